@@ -62,6 +62,14 @@ free_port() {
   die "no free port between 10000 and 15000"
 }
 
+# next_port: another free port in PORT. None is given twice: they are not in use before long.
+TAKEN=' '
+next_port() {
+  PORT=$(free_port)
+  while [[ $TAKEN = *" $PORT "* ]]; do PORT=$(free_port); done
+  TAKEN+="$PORT "
+}
+
 # alive PID: does the process run? One that has ended and that nobody has waited for does not; one of which only the
 # first thread has ended does, and still holds its ports.
 alive() {
@@ -138,6 +146,19 @@ compile() {
   (cd "$ROOT" && CGO_ENABLED=0 go build -trimpath -buildvcs=false -tags nethttpomithttp2 "${@:3}" \
     -ldflags "${2:-} -X main.version=${VERSION:-$(version)} -X main.commit=${COMMIT:-$(commit)}" \
     -o "$1" ./cmd/wayside)
+}
+
+# compile_movable OUTPUT: the product with a wall clock that a test can move while it runs, for all of its code and all
+# libraries, and for nobody else on the machine (scripts/movable). Go lays nothing over files in its module cache, where
+# a fetched Go lies: so that is reached by a link.
+compile_movable() {
+  local root=$1.go
+  ln -s "$(go env GOROOT)" "$root"
+  sed 's/^\tsec, nsec, mono := runtimeNow()$/&; sec += shift.Load()/' "$root/src/time/time.go" >"$1.time"
+  grep -q 'shift.Load' "$1.time" || die "time.Now of this Go is not as expected"
+  printf '{"Replace": {"%s": "%s", "%s": "%s"}}' "$root/src/time/time.go" "$1.time" \
+    "$root/src/time/shift.go" "$ROOT/scripts/movable/shift.go.txt" >"$1.json"
+  PATH=$root/bin:$PATH GOROOT=$root GOTOOLCHAIN=local compile "$1" '' -overlay "$1.json"
 }
 
 # serve BINARY FOLDER [SERVE-ARGUMENTS]: starts a broker on free ports with its data and log in FOLDER and waits until

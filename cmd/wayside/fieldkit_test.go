@@ -23,13 +23,18 @@ import (
 // official connects the official client.
 func (b *broker) official() pulsar.Client {
 	b.t.Helper()
+	return clientOf(b.t, b.url)
+}
+
+func clientOf(t *testing.T, url string) pulsar.Client {
+	t.Helper()
 	c, err := pulsar.NewClient(pulsar.ClientOptions{
-		URL: b.url, OperationTimeout: patience, Logger: pulsarlog.DefaultNopLogger(), MetricsRegisterer: prometheus.NewRegistry(),
+		URL: url, OperationTimeout: patience, Logger: pulsarlog.DefaultNopLogger(), MetricsRegisterer: prometheus.NewRegistry(),
 	})
 	if err != nil {
-		b.t.Fatal(err)
+		t.Fatal(err)
 	}
-	b.t.Cleanup(c.Close)
+	t.Cleanup(c.Close)
 	return c
 }
 

@@ -92,6 +92,12 @@ type background struct {
 // start runs a command in the background; the test's end stops it.
 func start(t *testing.T, env func(string) (string, bool), args ...string) *background {
 	t.Helper()
+	return startBy(t, env, func(ctx context.Context, m *Main) int { return m.Run(ctx, args) })
+}
+
+// startBy is start of anything that takes a program's streams and signals.
+func startBy(t *testing.T, env func(string) (string, bool), run func(context.Context, *Main) int) *background {
+	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
 	b := &background{t: t, signals: make(chan os.Signal, 2), cancel: cancel, ended: make(chan struct{})}
 	b.moved = sync.NewCond(&b.mu)
@@ -101,7 +107,7 @@ func start(t *testing.T, env func(string) (string, bool), args ...string) *backg
 	m := &Main{Stdin: strings.NewReader(""), Stdout: lockedWriter{b}, Stderr: w, Env: env, Signals: b.signals}
 	go func() {
 		defer close(b.ended)
-		b.code = m.Run(ctx, args)
+		b.code = run(ctx, m)
 		_ = w.Close()
 		reading.Wait()
 	}()
@@ -201,12 +207,25 @@ type broker struct {
 // ready.
 func serve(t *testing.T, dir string, args ...string) *broker {
 	t.Helper()
-	all := append([]string{"serve", "--data", dir, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--set", "log.format=json"}, args...)
-	b := &broker{background: start(t, environment(), all...)}
+	return start(t, environment(), serving(dir, args...)...).ready()
+}
+
+// serving are the arguments of such a broker.
+func serving(dir string, args ...string) []string {
+	return append([]string{"serve", "--data", dir, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--set", "log.format=json"}, args...)
+}
+
+// ready waits until what was started serves.
+func (b *background) ready() *broker {
+	b.t.Helper()
 	b.logged("ready")
-	b.url = "pulsar://" + b.logged("listening", "for", "pulsar")["address"].(string)
-	b.admin = "http://" + b.logged("listening", "for", "admin")["address"].(string)
-	return b
+	return &broker{b, "pulsar://" + b.address("pulsar"), "http://" + b.address("admin")}
+}
+
+// address is where a listener is, by its name in the log.
+func (b *background) address(of string) string {
+	b.t.Helper()
+	return b.logged("listening", "for", of)["address"].(string)
 }
 
 // end stops it with SIGTERM.

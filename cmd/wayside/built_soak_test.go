@@ -1,0 +1,325 @@
+package main
+
+import (
+	"context"
+	"encoding/binary"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/apache/pulsar-client-go/pulsar"
+
+	"wayside/wire/wiretest"
+)
+
+const (
+	soakTopics = 5
+	soakRate   = 500 // messages a second, of all topics
+	soakBytes  = 1024
+	// soakRound has each kind of event once. It is long enough for an absent consumer's
+	// backlog to outgrow the journal.
+	soakRound = 5 * time.Minute
+	soakSteps = 100 // of a round
+	soakSlope = 1.0 // per cent an hour by which anything may grow
+)
+
+// soak is a device under steady load, and all that happens to it.
+type soak struct {
+	*process
+	rng         *rand.Rand
+	clock       *wallClock
+	link        *wiretest.Proxy
+	dir, config string
+	cuts        []wiretest.Mode
+
+	confirmed            atomic.Int64
+	cloud, steady, tardy follower
+	leave                func() // ends tardy's consumer
+}
+
+// Everything arrives once and in order, in the cloud and at local consumers, and neither memory nor
+// descriptors, goroutines or files grow after the first quarter.
+func TestBuiltSoak(t *testing.T) {
+	t.Parallel()
+	whole, judged := measuring(t, 30*time.Second)
+	s := startSoak(t)
+	quiet := s.sense()
+	var rounds []usage
+	round := min(whole, soakRound)
+	for i := 0; i < int(whole/round) && !t.Failed(); i++ {
+		rounds = append(rounds, s.play(i, round))
+		t.Logf("round %d: %v; %d confirmed, %d in the cloud", i+1, rounds[i], s.confirmed.Load(), s.cloud.count.Load())
+	}
+	sent := quiet()
+	for _, f := range []*follower{&s.cloud, &s.steady, &s.tardy} {
+		comes(t, f.name+" has all", func() bool { return f.count.Load() == sent })
+	}
+	t.Logf("%d messages, all at both consumers and in the cloud, in order; %v steps of the clock, %d lines of log",
+		sent, s.figure("wayside_clock_steps_total"), strings.Count(s.stderr(), "\n"))
+	if judged {
+		judgeGrowth(t, rounds[len(rounds)/4:])
+	}
+}
+
+func startSoak(t *testing.T) *soak {
+	seed, err := strconv.ParseUint(provided(t, "WAYSIDE_SEED"), 10, 64)
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := &soak{rng: rand.New(rand.NewPCG(seed, 0)), clock: newWallClock(t), dir: t.TempDir(), config: filepath.Join(t.TempDir(), "config"),
+		cloud: follower{name: "cloud", once: true}, steady: follower{name: "steady", once: true}, tardy: follower{name: "tardy"}}
+	target, listen, _ := strings.Cut(provided(t, "WAYSIDE_PULSAR_SITES"), "=")
+	if s.link, err = wiretest.StartProxy(wiretest.ProxyOptions{Target: target, Listen: listen, Raw: true}); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { s.link.Close() })
+	s.configure(t, "none")
+	s.process = s.clock.launch(s.dir, "-c", s.config)
+	s.cloud.follow(t, provided(t, "WAYSIDE_PULSAR"))
+	s.steady.follow(t, s.url)
+	s.leave = s.tardy.follow(t, s.url)
+	return s
+}
+
+func (s *soak) configure(t *testing.T, compression string) {
+	text := fmt.Sprintf("uplink:\n  url: pulsar://%s\n  routes: [{from: soak-*, compression: %s}]\n", s.link.Addr(), compression)
+	if err := os.WriteFile(s.config, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func (s *soak) reload(compression string) {
+	s.configure(s.t, compression)
+	s.signals <- hangup
+}
+
+// cut has the link fail in the next way; each comes once before any comes again.
+func (s *soak) cut() {
+	if len(s.cuts) == 0 {
+		s.cuts = []wiretest.Mode{wiretest.Reset, wiretest.AcceptClose, wiretest.Blackhole, wiretest.HalfOpen,
+			wiretest.SwallowUp, wiretest.SwallowDown, wiretest.Stall}
+		s.rng.Shuffle(len(s.cuts), func(i, j int) { s.cuts[i], s.cuts[j] = s.cuts[j], s.cuts[i] })
+	}
+	s.setLink(s.cuts[0])
+	if s.cuts[0] == wiretest.AcceptClose {
+		s.link.ResetAll()
+	}
+	s.cuts = s.cuts[1:]
+}
+
+func (s *soak) setLink(m wiretest.Mode) {
+	if err := s.link.SetMode(m); err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+// events are those of a round, by step. The clock is moved far in every third round only, so
+// that it is believed again between.
+func (s *soak) events(round int) map[int]func() {
+	events := map[int]func(){
+		1:  func() { s.tardy.pause.Store(int64(20 * time.Millisecond)) },
+		5:  s.cut,
+		10: func() { s.reload("lz4") },
+		15: func() { s.setLink(wiretest.Pass) },
+		20: func() { s.leave() },
+		35: func() { s.reload("no such thing") },
+		40: func() { s.clock.set(30 * time.Second) },
+		44: func() { s.clock.set(-20 * time.Second) },
+		52: func() { s.clock.set(0) },
+		60: func() { s.tardy.pause.Store(0); s.leave = s.tardy.follow(s.t, s.url) },
+		70: func() { s.link.ResetAll() },
+		80: func() { s.reload("none") },
+	}
+	if round%3 == 0 {
+		events[40] = func() { s.clock.set(6 * time.Hour) }
+		events[48] = func() { s.clock.set(-6 * time.Hour) }
+		events[50] = s.clock.lose
+	}
+	return events
+}
+
+// play lets a round go by.
+func (s *soak) play(round int, length time.Duration) usage {
+	events, tick := s.events(round), time.NewTicker(length/soakSteps)
+	defer tick.Stop()
+	var memory, files float64
+	var open, goroutines []float64
+	for step := range soakSteps {
+		<-tick.C
+		memory, files = memory+s.memory()/soakSteps, max(files, mebibytesIn(s.dir))
+		open, goroutines = append(open, float64(s.descriptors())), append(goroutines, s.figure("go_goroutines"))
+		if happen := events[step]; happen != nil {
+			happen()
+		}
+	}
+	const calm = soakSteps * 85 / 100 // from here on everybody is connected
+	return usage{memory, median(open[calm:]), median(goroutines[calm:]), files}
+}
+
+// sense publishes numbered messages until quiet is called, which tells how many were confirmed.
+func (s *soak) sense() (quiet func() int64) {
+	client := s.official()
+	var producers []pulsar.Producer
+	for i, topic := range soakTopicNames() {
+		producers = append(producers, producerOf(s.t, client, pulsar.ProducerOptions{Topic: topic, SendTimeout: patience, DisableBatching: i > 0}))
+	}
+	ctx, stop := context.WithCancel(s.t.Context())
+	var running sync.WaitGroup
+	running.Go(func() {
+		tick, began := time.NewTicker(time.Second*soakTopics/soakRate), time.Now()
+		defer tick.Stop()
+		for n := uint64(0); ctx.Err() == nil; <-tick.C {
+			for ; n < uint64(time.Since(began).Seconds()*soakRate); n++ {
+				body := make([]byte, soakBytes)
+				binary.BigEndian.PutUint64(body, n)
+				running.Add(1)
+				producers[n%soakTopics].SendAsync(context.Background(), &pulsar.ProducerMessage{Payload: body}, func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
+					defer running.Done()
+					if err != nil {
+						s.t.Errorf("publish: %v", err)
+						stop()
+						return
+					}
+					s.confirmed.Add(1)
+				})
+			}
+		}
+	})
+	s.t.Cleanup(running.Wait)
+	return func() int64 {
+		stop()
+		running.Wait()
+		return s.confirmed.Load()
+	}
+}
+
+func soakTopicNames() (names []string) {
+	for i := range soakTopics {
+		names = append(names, fmt.Sprint("soak-", i))
+	}
+	return names
+}
+
+// follower is a subscription of all topics that holds what comes against what was sent.
+type follower struct {
+	name  string
+	once  bool         // nothing may come again: it never leaves
+	pause atomic.Int64 // ns that it takes for a message
+	count atomic.Int64
+	next  [soakTopics]uint64
+}
+
+// follow consumes, on a connection of its own, until leave is called or the test ends.
+func (f *follower) follow(t *testing.T, url string) (leave func()) {
+	client := clientOf(t, url)
+	c, err := client.Subscribe(pulsar.ConsumerOptions{Topics: soakTopicNames(), SubscriptionName: f.name})
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, stop := context.WithCancel(t.Context())
+	var running sync.WaitGroup
+	running.Go(func() {
+		defer client.Close()
+		for ctx.Err() == nil {
+			m, err := c.Receive(ctx)
+			if err == nil {
+				err = f.take(binary.BigEndian.Uint64(m.Payload()))
+			}
+			if err == nil {
+				err = c.Ack(m)
+			}
+			if err != nil && ctx.Err() == nil {
+				t.Errorf("%s: %v", f.name, err)
+				return
+			}
+			time.Sleep(time.Duration(f.pause.Load()))
+		}
+	})
+	t.Cleanup(running.Wait)
+	return func() { stop(); running.Wait() }
+}
+
+func (f *follower) take(n uint64) error {
+	switch topic, i := n%soakTopics, n/soakTopics; {
+	case i == f.next[topic]:
+		f.next[topic]++
+		f.count.Add(1)
+	case i > f.next[topic] || f.once:
+		return fmt.Errorf("message %d of topic %d came in place of %d", i, topic, f.next[topic])
+	}
+	return nil
+}
+
+// usage is what a round took, in the order of usageNames.
+type usage [4]float64
+
+func usageNames() [4]string {
+	return [4]string{"MiB of memory on average", "descriptors", "goroutines", "MiB of files at most"}
+}
+
+func (u usage) String() string {
+	var parts []string
+	for i, name := range usageNames() {
+		parts = append(parts, fmt.Sprintf("%.4g %s", u[i], name))
+	}
+	return strings.Join(parts, ", ")
+}
+
+func judgeGrowth(t *testing.T, rounds []usage) {
+	if len(rounds) < 3 {
+		t.Fatalf("%d rounds of %v are too few for a slope", len(rounds), soakRound)
+	}
+	for i, name := range usageNames() {
+		var series []float64
+		for _, u := range rounds {
+			series = append(series, u[i])
+		}
+		say, slope := t.Logf, growth(series)*float64(time.Hour/soakRound)
+		if slope >= soakSlope {
+			say = t.Errorf
+		}
+		say("%s: %.4g to %.4g, %+.2f %% an hour", name, slices.Min(series), slices.Max(series), slope)
+	}
+}
+
+// growth is the slope of a series by least squares, in per cent of its mean for each step.
+func growth(series []float64) float64 {
+	var mean, rise, run float64
+	for i, y := range series {
+		x := float64(i) - float64(len(series)-1)/2
+		mean, rise, run = mean+y/float64(len(series)), rise+x*y, run+x*x
+	}
+	return 100 * rise / run / mean
+}
+
+func TestSoakNotices(t *testing.T) {
+	if got := growth([]float64{98, 99, 100, 101, 102}); math.Abs(got-1) > 1e-9 {
+		t.Errorf("a growth of 1 %% is taken for %v", got)
+	}
+	f := follower{once: true}
+	if f.take(0) != nil || f.take(0) == nil || f.take(2*soakTopics) == nil {
+		t.Error("a double or a hole is not noticed")
+	}
+}
+
+func median(of []float64) float64 { return slices.Sorted(slices.Values(of))[len(of)/2] }
+
+// mebibytesIn is the size of a directory's files, without those that go while it is read.
+func mebibytesIn(dir string) (sum float64) {
+	files, _ := os.ReadDir(dir)
+	for _, f := range files {
+		if info, err := f.Info(); err == nil {
+			sum += float64(info.Size()) / (1 << 20)
+		}
+	}
+	return sum
+}
