@@ -1138,10 +1138,6 @@ type Schema struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Schema) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
 func (*Schema) ProtoMessage() {}
 
 func (x *Schema) ProtoReflect() protoreflect.Message {
@@ -1204,10 +1200,6 @@ const (
 	Default_MessageIdData_Partition  = int32(-1)
 	Default_MessageIdData_BatchIndex = int32(-1)
 )
-
-func (x *MessageIdData) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
 
 func (*MessageIdData) ProtoMessage() {}
 
@@ -1280,10 +1272,6 @@ type KeyValue struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *KeyValue) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
 func (*KeyValue) ProtoMessage() {}
 
 func (x *KeyValue) ProtoReflect() protoreflect.Message {
@@ -1318,10 +1306,6 @@ type KeyLongValue struct {
 	Value         *uint64                `protobuf:"varint,2,req,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
-}
-
-func (x *KeyLongValue) String() string {
-	return protoimpl.X.MessageStringOf(x)
 }
 
 func (*KeyLongValue) ProtoMessage() {}
@@ -1360,10 +1344,6 @@ type IntRange struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *IntRange) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
 func (*IntRange) ProtoMessage() {}
 
 func (x *IntRange) ProtoReflect() protoreflect.Message {
@@ -1399,10 +1379,6 @@ type EncryptionKeys struct {
 	Metadata      []*KeyValue            `protobuf:"bytes,3,rep,name=metadata"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
-}
-
-func (x *EncryptionKeys) String() string {
-	return protoimpl.X.MessageStringOf(x)
 }
 
 func (*EncryptionKeys) ProtoMessage() {}
@@ -1487,10 +1463,6 @@ const (
 	Default_MessageMetadata_NullValue              = bool(false)
 	Default_MessageMetadata_NullPartitionKey       = bool(false)
 )
-
-func (x *MessageMetadata) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
 
 func (*MessageMetadata) ProtoMessage() {}
 
@@ -1728,10 +1700,6 @@ const (
 	Default_SingleMessageMetadata_NullPartitionKey       = bool(false)
 )
 
-func (x *SingleMessageMetadata) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
 func (*SingleMessageMetadata) ProtoMessage() {}
 
 func (x *SingleMessageMetadata) ProtoReflect() protoreflect.Message {
@@ -1825,10 +1793,6 @@ type BrokerEntryMetadata struct {
 	sizeCache       protoimpl.SizeCache
 }
 
-func (x *BrokerEntryMetadata) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
 func (*BrokerEntryMetadata) ProtoMessage() {}
 
 func (x *BrokerEntryMetadata) ProtoReflect() protoreflect.Message {
@@ -1878,10 +1842,6 @@ type CommandConnect struct {
 const (
 	Default_CommandConnect_ProtocolVersion = int32(0)
 )
-
-func (x *CommandConnect) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
 
 func (*CommandConnect) ProtoMessage() {}
 
@@ -1996,10 +1956,6 @@ const (
 	Default_FeatureFlags_SupportsReplDedupByLidAndEid                      = bool(false)
 )
 
-func (x *FeatureFlags) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
 func (*FeatureFlags) ProtoMessage() {}
 
 func (x *FeatureFlags) ProtoReflect() protoreflect.Message {
@@ -2071,10 +2027,6 @@ const (
 	Default_CommandConnected_ProtocolVersion = int32(0)
 )
 
-func (x *CommandConnected) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
 func (*CommandConnected) ProtoMessage() {}
 
 func (x *CommandConnected) ProtoReflect() protoreflect.Message {
@@ -2131,10 +2083,6 @@ const (
 	Default_CommandAuthResponse_ProtocolVersion = int32(0)
 )
 
-func (x *CommandAuthResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
 func (*CommandAuthResponse) ProtoMessage() {}
 
 func (x *CommandAuthResponse) ProtoReflect() protoreflect.Message {
@@ -2184,10 +2132,6 @@ const (
 	Default_CommandAuthChallenge_ProtocolVersion = int32(0)
 )
 
-func (x *CommandAuthChallenge) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
 func (*CommandAuthChallenge) ProtoMessage() {}
 
 func (x *CommandAuthChallenge) ProtoReflect() protoreflect.Message {
@@ -2229,10 +2173,6 @@ type AuthData struct {
 	AuthData       []byte                 `protobuf:"bytes,2,opt,name=auth_data,json=authData"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
-}
-
-func (x *AuthData) String() string {
-	return protoimpl.X.MessageStringOf(x)
 }
 
 func (*AuthData) ProtoMessage() {}
@@ -2277,10 +2217,6 @@ type KeySharedMeta struct {
 const (
 	Default_KeySharedMeta_AllowOutOfOrderDelivery = bool(false)
 )
-
-func (x *KeySharedMeta) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
 
 func (*KeySharedMeta) ProtoMessage() {}
 
@@ -2349,10 +2285,6 @@ const (
 	Default_CommandSubscribe_ForceTopicCreation              = bool(true)
 	Default_CommandSubscribe_StartMessageRollbackDurationSec = uint64(0)
 )
-
-func (x *CommandSubscribe) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
 
 func (*CommandSubscribe) ProtoMessage() {}
 
@@ -2518,10 +2450,6 @@ const (
 	Default_CommandPartitionedTopicMetadata_MetadataAutoCreationEnabled = bool(true)
 )
 
-func (x *CommandPartitionedTopicMetadata) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
 func (*CommandPartitionedTopicMetadata) ProtoMessage() {}
 
 func (x *CommandPartitionedTopicMetadata) ProtoReflect() protoreflect.Message {
@@ -2587,10 +2515,6 @@ type CommandPartitionedTopicMetadataResponse struct {
 	Message       *string                                             `protobuf:"bytes,5,opt,name=message"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CommandPartitionedTopicMetadataResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
 }
 
 func (*CommandPartitionedTopicMetadataResponse) ProtoMessage() {}
@@ -2660,10 +2584,6 @@ type CommandLookupTopic struct {
 const (
 	Default_CommandLookupTopic_Authoritative = bool(false)
 )
-
-func (x *CommandLookupTopic) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
 
 func (*CommandLookupTopic) ProtoMessage() {}
 
@@ -2754,10 +2674,6 @@ const (
 	Default_CommandLookupTopicResponse_Authoritative          = bool(false)
 	Default_CommandLookupTopicResponse_ProxyThroughServiceUrl = bool(false)
 )
-
-func (x *CommandLookupTopicResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
 
 func (*CommandLookupTopicResponse) ProtoMessage() {}
 
@@ -2856,10 +2772,6 @@ const (
 	Default_CommandProducer_ProducerAccessMode       = ProducerAccessMode_Shared
 	Default_CommandProducer_TxnEnabled               = bool(false)
 )
-
-func (x *CommandProducer) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
 
 func (*CommandProducer) ProtoMessage() {}
 
@@ -2992,10 +2904,6 @@ const (
 	Default_CommandSend_Marker            = bool(false)
 )
 
-func (x *CommandSend) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
 func (*CommandSend) ProtoMessage() {}
 
 func (x *CommandSend) ProtoReflect() protoreflect.Message {
@@ -3088,10 +2996,6 @@ const (
 	Default_CommandSendReceipt_HighestSequenceId = uint64(0)
 )
 
-func (x *CommandSendReceipt) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
 func (*CommandSendReceipt) ProtoMessage() {}
 
 func (x *CommandSendReceipt) ProtoReflect() protoreflect.Message {
@@ -3142,10 +3046,6 @@ type CommandSendError struct {
 	Message       *string                `protobuf:"bytes,4,req,name=message"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CommandSendError) String() string {
-	return protoimpl.X.MessageStringOf(x)
 }
 
 func (*CommandSendError) ProtoMessage() {}
@@ -3206,10 +3106,6 @@ type CommandMessage struct {
 const (
 	Default_CommandMessage_RedeliveryCount = uint32(0)
 )
-
-func (x *CommandMessage) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
 
 func (*CommandMessage) ProtoMessage() {}
 
@@ -3280,10 +3176,6 @@ const (
 	Default_CommandAck_TxnidLeastBits = uint64(0)
 	Default_CommandAck_TxnidMostBits  = uint64(0)
 )
-
-func (x *CommandAck) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
 
 func (*CommandAck) ProtoMessage() {}
 
@@ -3373,10 +3265,6 @@ const (
 	Default_CommandAckResponse_TxnidMostBits  = uint64(0)
 )
 
-func (x *CommandAckResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
 func (*CommandAckResponse) ProtoMessage() {}
 
 func (x *CommandAckResponse) ProtoReflect() protoreflect.Message {
@@ -3446,10 +3334,6 @@ const (
 	Default_CommandActiveConsumerChange_IsActive = bool(false)
 )
 
-func (x *CommandActiveConsumerChange) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
 func (*CommandActiveConsumerChange) ProtoMessage() {}
 
 func (x *CommandActiveConsumerChange) ProtoReflect() protoreflect.Message {
@@ -3484,10 +3368,6 @@ type CommandFlow struct {
 	MessagePermits *uint32                `protobuf:"varint,2,req,name=messagePermits"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
-}
-
-func (x *CommandFlow) String() string {
-	return protoimpl.X.MessageStringOf(x)
 }
 
 func (*CommandFlow) ProtoMessage() {}
@@ -3532,10 +3412,6 @@ const (
 	Default_CommandUnsubscribe_Force = bool(false)
 )
 
-func (x *CommandUnsubscribe) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
 func (*CommandUnsubscribe) ProtoMessage() {}
 
 func (x *CommandUnsubscribe) ProtoReflect() protoreflect.Message {
@@ -3579,10 +3455,6 @@ type CommandSeek struct {
 	MessagePublishTime *uint64                `protobuf:"varint,4,opt,name=message_publish_time,json=messagePublishTime"`
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
-}
-
-func (x *CommandSeek) String() string {
-	return protoimpl.X.MessageStringOf(x)
 }
 
 func (*CommandSeek) ProtoMessage() {}
@@ -3634,10 +3506,6 @@ type CommandReachedEndOfTopic struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *CommandReachedEndOfTopic) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
 func (*CommandReachedEndOfTopic) ProtoMessage() {}
 
 func (x *CommandReachedEndOfTopic) ProtoReflect() protoreflect.Message {
@@ -3667,10 +3535,6 @@ type CommandTopicMigrated struct {
 	BrokerServiceUrlTls *string                            `protobuf:"bytes,4,opt,name=brokerServiceUrlTls"`
 	unknownFields       protoimpl.UnknownFields
 	sizeCache           protoimpl.SizeCache
-}
-
-func (x *CommandTopicMigrated) String() string {
-	return protoimpl.X.MessageStringOf(x)
 }
 
 func (*CommandTopicMigrated) ProtoMessage() {}
@@ -3725,10 +3589,6 @@ type CommandCloseProducer struct {
 	sizeCache                   protoimpl.SizeCache
 }
 
-func (x *CommandCloseProducer) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
 func (*CommandCloseProducer) ProtoMessage() {}
 
 func (x *CommandCloseProducer) ProtoReflect() protoreflect.Message {
@@ -3779,10 +3639,6 @@ type CommandCloseConsumer struct {
 	AssignedBrokerServiceUrlTls *string                `protobuf:"bytes,4,opt,name=assignedBrokerServiceUrlTls"`
 	unknownFields               protoimpl.UnknownFields
 	sizeCache                   protoimpl.SizeCache
-}
-
-func (x *CommandCloseConsumer) String() string {
-	return protoimpl.X.MessageStringOf(x)
 }
 
 func (*CommandCloseConsumer) ProtoMessage() {}
@@ -3836,10 +3692,6 @@ type CommandRedeliverUnacknowledgedMessages struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *CommandRedeliverUnacknowledgedMessages) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
 func (*CommandRedeliverUnacknowledgedMessages) ProtoMessage() {}
 
 func (x *CommandRedeliverUnacknowledgedMessages) ProtoReflect() protoreflect.Message {
@@ -3881,10 +3733,6 @@ type CommandSuccess struct {
 	Schema        *Schema                `protobuf:"bytes,2,opt,name=schema"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CommandSuccess) String() string {
-	return protoimpl.X.MessageStringOf(x)
 }
 
 func (*CommandSuccess) ProtoMessage() {}
@@ -3932,10 +3780,6 @@ const (
 	Default_CommandProducerSuccess_LastSequenceId = int64(-1)
 	Default_CommandProducerSuccess_ProducerReady  = bool(true)
 )
-
-func (x *CommandProducerSuccess) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
 
 func (*CommandProducerSuccess) ProtoMessage() {}
 
@@ -4002,10 +3846,6 @@ type CommandError struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *CommandError) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
 func (*CommandError) ProtoMessage() {}
 
 func (x *CommandError) ProtoReflect() protoreflect.Message {
@@ -4048,10 +3888,6 @@ type CommandPing struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *CommandPing) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
 func (*CommandPing) ProtoMessage() {}
 
 func (x *CommandPing) ProtoReflect() protoreflect.Message {
@@ -4070,10 +3906,6 @@ type CommandPong struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CommandPong) String() string {
-	return protoimpl.X.MessageStringOf(x)
 }
 
 func (*CommandPong) ProtoMessage() {}
@@ -4096,10 +3928,6 @@ type CommandConsumerStats struct {
 	ConsumerId    *uint64                `protobuf:"varint,4,req,name=consumer_id,json=consumerId"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CommandConsumerStats) String() string {
-	return protoimpl.X.MessageStringOf(x)
 }
 
 func (*CommandConsumerStats) ProtoMessage() {}
@@ -4150,10 +3978,6 @@ type CommandConsumerStatsResponse struct {
 	MessageAckRate               *float64               `protobuf:"fixed64,16,opt,name=messageAckRate"`
 	unknownFields                protoimpl.UnknownFields
 	sizeCache                    protoimpl.SizeCache
-}
-
-func (x *CommandConsumerStatsResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
 }
 
 func (*CommandConsumerStatsResponse) ProtoMessage() {}
@@ -4290,10 +4114,6 @@ type CommandGetLastMessageId struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *CommandGetLastMessageId) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
 func (*CommandGetLastMessageId) ProtoMessage() {}
 
 func (x *CommandGetLastMessageId) ProtoReflect() protoreflect.Message {
@@ -4329,10 +4149,6 @@ type CommandGetLastMessageIdResponse struct {
 	ConsumerMarkDeletePosition *MessageIdData         `protobuf:"bytes,3,opt,name=consumer_mark_delete_position,json=consumerMarkDeletePosition"`
 	unknownFields              protoimpl.UnknownFields
 	sizeCache                  protoimpl.SizeCache
-}
-
-func (x *CommandGetLastMessageIdResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
 }
 
 func (*CommandGetLastMessageIdResponse) ProtoMessage() {}
@@ -4385,10 +4201,6 @@ type CommandGetTopicsOfNamespace struct {
 const (
 	Default_CommandGetTopicsOfNamespace_Mode = CommandGetTopicsOfNamespace_PERSISTENT
 )
-
-func (x *CommandGetTopicsOfNamespace) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
 
 func (*CommandGetTopicsOfNamespace) ProtoMessage() {}
 
@@ -4456,10 +4268,6 @@ const (
 	Default_CommandGetTopicsOfNamespaceResponse_Changed  = bool(true)
 )
 
-func (x *CommandGetTopicsOfNamespaceResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
 func (*CommandGetTopicsOfNamespaceResponse) ProtoMessage() {}
 
 func (x *CommandGetTopicsOfNamespaceResponse) ProtoReflect() protoreflect.Message {
@@ -4518,10 +4326,6 @@ type CommandWatchTopicList struct {
 	TopicsHash    *string                `protobuf:"bytes,5,opt,name=topics_hash,json=topicsHash"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CommandWatchTopicList) String() string {
-	return protoimpl.X.MessageStringOf(x)
 }
 
 func (*CommandWatchTopicList) ProtoMessage() {}
@@ -4583,10 +4387,6 @@ type CommandWatchTopicListSuccess struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *CommandWatchTopicListSuccess) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
 func (*CommandWatchTopicListSuccess) ProtoMessage() {}
 
 func (x *CommandWatchTopicListSuccess) ProtoReflect() protoreflect.Message {
@@ -4639,10 +4439,6 @@ type CommandWatchTopicUpdate struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *CommandWatchTopicUpdate) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
 func (*CommandWatchTopicUpdate) ProtoMessage() {}
 
 func (x *CommandWatchTopicUpdate) ProtoReflect() protoreflect.Message {
@@ -4693,10 +4489,6 @@ type CommandWatchTopicListClose struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *CommandWatchTopicListClose) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
 func (*CommandWatchTopicListClose) ProtoMessage() {}
 
 func (x *CommandWatchTopicListClose) ProtoReflect() protoreflect.Message {
@@ -4732,10 +4524,6 @@ type CommandGetSchema struct {
 	SchemaVersion []byte                 `protobuf:"bytes,3,opt,name=schema_version,json=schemaVersion"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CommandGetSchema) String() string {
-	return protoimpl.X.MessageStringOf(x)
 }
 
 func (*CommandGetSchema) ProtoMessage() {}
@@ -4782,10 +4570,6 @@ type CommandGetSchemaResponse struct {
 	SchemaVersion []byte                 `protobuf:"bytes,5,opt,name=schema_version,json=schemaVersion"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CommandGetSchemaResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
 }
 
 func (*CommandGetSchemaResponse) ProtoMessage() {}
@@ -4846,10 +4630,6 @@ type CommandGetOrCreateSchema struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *CommandGetOrCreateSchema) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
 func (*CommandGetOrCreateSchema) ProtoMessage() {}
 
 func (x *CommandGetOrCreateSchema) ProtoReflect() protoreflect.Message {
@@ -4893,10 +4673,6 @@ type CommandGetOrCreateSchemaResponse struct {
 	SchemaVersion []byte                 `protobuf:"bytes,4,opt,name=schema_version,json=schemaVersion"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CommandGetOrCreateSchemaResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
 }
 
 func (*CommandGetOrCreateSchemaResponse) ProtoMessage() {}
@@ -4954,10 +4730,6 @@ const (
 	Default_CommandTcClientConnectRequest_TcId = uint64(0)
 )
 
-func (x *CommandTcClientConnectRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
 func (*CommandTcClientConnectRequest) ProtoMessage() {}
 
 func (x *CommandTcClientConnectRequest) ProtoReflect() protoreflect.Message {
@@ -4993,10 +4765,6 @@ type CommandTcClientConnectResponse struct {
 	Message       *string                `protobuf:"bytes,3,opt,name=message"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CommandTcClientConnectResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
 }
 
 func (*CommandTcClientConnectResponse) ProtoMessage() {}
@@ -5050,10 +4818,6 @@ const (
 	Default_CommandNewTxn_TcId          = uint64(0)
 )
 
-func (x *CommandNewTxn) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
 func (*CommandNewTxn) ProtoMessage() {}
 
 func (x *CommandNewTxn) ProtoReflect() protoreflect.Message {
@@ -5105,10 +4869,6 @@ const (
 	Default_CommandNewTxnResponse_TxnidLeastBits = uint64(0)
 	Default_CommandNewTxnResponse_TxnidMostBits  = uint64(0)
 )
-
-func (x *CommandNewTxnResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
 
 func (*CommandNewTxnResponse) ProtoMessage() {}
 
@@ -5175,10 +4935,6 @@ const (
 	Default_CommandAddPartitionToTxn_TxnidMostBits  = uint64(0)
 )
 
-func (x *CommandAddPartitionToTxn) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
 func (*CommandAddPartitionToTxn) ProtoMessage() {}
 
 func (x *CommandAddPartitionToTxn) ProtoReflect() protoreflect.Message {
@@ -5238,10 +4994,6 @@ const (
 	Default_CommandAddPartitionToTxnResponse_TxnidMostBits  = uint64(0)
 )
 
-func (x *CommandAddPartitionToTxnResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
 func (*CommandAddPartitionToTxnResponse) ProtoMessage() {}
 
 func (x *CommandAddPartitionToTxnResponse) ProtoReflect() protoreflect.Message {
@@ -5299,10 +5051,6 @@ type Subscription struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Subscription) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
 func (*Subscription) ProtoMessage() {}
 
 func (x *Subscription) ProtoReflect() protoreflect.Message {
@@ -5346,10 +5094,6 @@ const (
 	Default_CommandAddSubscriptionToTxn_TxnidLeastBits = uint64(0)
 	Default_CommandAddSubscriptionToTxn_TxnidMostBits  = uint64(0)
 )
-
-func (x *CommandAddSubscriptionToTxn) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
 
 func (*CommandAddSubscriptionToTxn) ProtoMessage() {}
 
@@ -5409,10 +5153,6 @@ const (
 	Default_CommandAddSubscriptionToTxnResponse_TxnidLeastBits = uint64(0)
 	Default_CommandAddSubscriptionToTxnResponse_TxnidMostBits  = uint64(0)
 )
-
-func (x *CommandAddSubscriptionToTxnResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
 
 func (*CommandAddSubscriptionToTxnResponse) ProtoMessage() {}
 
@@ -5479,10 +5219,6 @@ const (
 	Default_CommandEndTxn_TxnidMostBits  = uint64(0)
 )
 
-func (x *CommandEndTxn) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
 func (*CommandEndTxn) ProtoMessage() {}
 
 func (x *CommandEndTxn) ProtoReflect() protoreflect.Message {
@@ -5541,10 +5277,6 @@ const (
 	Default_CommandEndTxnResponse_TxnidLeastBits = uint64(0)
 	Default_CommandEndTxnResponse_TxnidMostBits  = uint64(0)
 )
-
-func (x *CommandEndTxnResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
 
 func (*CommandEndTxnResponse) ProtoMessage() {}
 
@@ -5612,10 +5344,6 @@ const (
 	Default_CommandEndTxnOnPartition_TxnidLeastBits = uint64(0)
 	Default_CommandEndTxnOnPartition_TxnidMostBits  = uint64(0)
 )
-
-func (x *CommandEndTxnOnPartition) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
 
 func (*CommandEndTxnOnPartition) ProtoMessage() {}
 
@@ -5690,10 +5418,6 @@ const (
 	Default_CommandEndTxnOnPartitionResponse_TxnidMostBits  = uint64(0)
 )
 
-func (x *CommandEndTxnOnPartitionResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
 func (*CommandEndTxnOnPartitionResponse) ProtoMessage() {}
 
 func (x *CommandEndTxnOnPartitionResponse) ProtoReflect() protoreflect.Message {
@@ -5760,10 +5484,6 @@ const (
 	Default_CommandEndTxnOnSubscription_TxnidLeastBits = uint64(0)
 	Default_CommandEndTxnOnSubscription_TxnidMostBits  = uint64(0)
 )
-
-func (x *CommandEndTxnOnSubscription) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
 
 func (*CommandEndTxnOnSubscription) ProtoMessage() {}
 
@@ -5837,10 +5557,6 @@ const (
 	Default_CommandEndTxnOnSubscriptionResponse_TxnidLeastBits = uint64(0)
 	Default_CommandEndTxnOnSubscriptionResponse_TxnidMostBits  = uint64(0)
 )
-
-func (x *CommandEndTxnOnSubscriptionResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
 
 func (*CommandEndTxnOnSubscriptionResponse) ProtoMessage() {}
 
@@ -5956,10 +5672,6 @@ type BaseCommand struct {
 	TopicMigrated                   *CommandTopicMigrated                    `protobuf:"bytes,68,opt,name=topicMigrated"`
 	unknownFields                   protoimpl.UnknownFields
 	sizeCache                       protoimpl.SizeCache
-}
-
-func (x *BaseCommand) String() string {
-	return protoimpl.X.MessageStringOf(x)
 }
 
 func (*BaseCommand) ProtoMessage() {}
