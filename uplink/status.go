@@ -47,6 +47,9 @@ type report struct {
 
 // Status is a snapshot of the uplink.
 type Status struct {
+	// Uncounted are topics of routes whose backlog is not known, as just after a start or a reload.
+	Uncounted int
+
 	URL     string
 	Cluster string
 	// State is the worst that any topic has to say, from connected and idle over backing
@@ -129,6 +132,8 @@ type TopicStatus struct {
 	Conflicts int64
 	// Rivals is how often that was because somebody else sends under this device's id.
 	Rivals int64
+
+	counted bool // the backlog is known
 }
 
 // set notes a change of state. The first word of trouble is logged, not its echoes.
@@ -236,8 +241,24 @@ func (u *Uplink) Status() Status {
 		a, b := &st.Topics[i], &st.Topics[j]
 		return cmp.Or(strings.Compare(a.Route, b.Route), strings.Compare(a.Topic, b.Topic)) < 0
 	})
-	st.Tariff = u.tariffStatus(st.Topics)
+	st.Tariff, st.Uncounted = u.tariffStatus(st.Topics), u.uncounted(st.Topics)
 	return st
+}
+
+func (u *Uplink) uncounted(told []TopicStatus) (n int) {
+	if u.broker == nil { // before the start
+		return 0
+	}
+	routes := u.table.Load()
+	for _, name := range u.broker.Names("") {
+		n += len(routes.match(name))
+	}
+	for i := range told {
+		if told[i].counted {
+			n--
+		}
+	}
+	return max(n, 0)
 }
 
 const pausedReason = "paused by hand: wayside uplink resume ends it"
@@ -304,6 +325,7 @@ func (t *TopicStatus) join(other *TopicStatus) {
 	t.Rate = max(t.Rate, other.Rate)
 	t.Strands += other.Strands
 	t.Gaps += other.Gaps
+	t.counted = t.counted && other.counted
 	for why, n := range other.Missing { // each cursor passes the same messages
 		t.Missing[why] = max(t.Missing[why], n)
 	}
@@ -339,7 +361,7 @@ func (f *forwarder) status() TopicStatus {
 	t := TopicStatus{
 		Route: f.route.Name, Topic: f.name.String(), Target: f.target.String(),
 		State: r.state, Since: r.since, Until: r.until, Reason: r.reason,
-		Backlog: backlog, BacklogBytes: backlogBytes, Strands: 1, Missing: sub.Missing, Gaps: sub.Gaps,
+		Backlog: backlog, BacklogBytes: backlogBytes, Strands: 1, Missing: sub.Missing, Gaps: sub.Gaps, counted: r.seat != nil,
 		Sent: c.sent.Load(), SentBytes: c.sentBytes.Load(), Handed: c.handed.Load(), Duplicates: c.duplicates.Load(),
 		Parked: c.parked.Load(), Returned: c.returned.Load(), Reconnects: c.reconnects.Load(), Conflicts: c.conflicts.Load(), Repeated: c.repeated.Load(), Rivals: c.rivals.Load(),
 	}
