@@ -33,6 +33,7 @@ type jws struct {
 	signed    string
 	claims    []byte
 	signature []byte
+	keyID     string // "" if it names none
 }
 
 func parseJWS(text string) (t jws, err error) {
@@ -48,6 +49,7 @@ func parseJWS(text string) (t jws, err error) {
 	}
 	var head struct {
 		Alg  string   `json:"alg"`
+		Kid  string   `json:"kid"`
 		Crit []string `json:"crit"`
 	}
 	if json.Unmarshal(raw[0], &head) != nil {
@@ -56,7 +58,7 @@ func parseJWS(text string) (t jws, err error) {
 	if len(head.Alg) != 5 || head.Crit != nil || hashes[head.Alg[2:]] == 0 {
 		return t, errOtherKey
 	}
-	return jws{head.Alg[:2], hashes[head.Alg[2:]], parts[0] + "." + parts[1], raw[1], raw[2]}, nil
+	return jws{head.Alg[:2], hashes[head.Alg[2:]], parts[0] + "." + parts[1], raw[1], raw[2], head.Kid}, nil
 }
 
 // holds checks the signature. The kind of key and the family have to be the same: whoever

@@ -21,6 +21,12 @@ type Methods struct {
 	Anonymous string
 	// Secret is the key of tokens signed by HMAC, Public that of the others, as DER or PEM.
 	Secret, Public func() ([]byte, error)
+	// KeySet are the keys of an issuer, as JSON. Its tokens have to be for Audience, and
+	// from Issuer unless that is "". KeyMissed, if set, is told of a token that none of the keys
+	// fits; it must not wait.
+	KeySet           func() ([]byte, error)
+	Audience, Issuer string
+	KeyMissed        func()
 	// Passwords are lines of user:hash, by bcrypt, SHA-1 or MD5-crypt.
 	Passwords func() ([]byte, error)
 	// Roots are the authorities of clients' certificates. Who is named in one is the role.
@@ -87,6 +93,7 @@ func (d *Doorman) basis(method, user string) [sha256.Size]byte {
 	case "token":
 		add(d.m.Secret)
 		add(d.m.Public)
+		add(d.m.KeySet)
 	case "tls":
 		add(d.m.Roots)
 	case "basic":

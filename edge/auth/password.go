@@ -29,6 +29,9 @@ type basic struct {
 	known  map[[sha256.Size]byte]struct{}
 }
 
+// maxPassword is as long as htpasswd takes them, in bytes. MD5-crypt reads one thousands of times.
+const maxPassword = 256
+
 // maxKnown bounds the quick hashes; beyond it all are forgotten.
 const maxKnown = 1024
 
@@ -41,8 +44,8 @@ func (d *Doorman) password(ctx context.Context, shown string) (string, error) {
 		return "", err
 	}
 	user, password, ok := strings.Cut(shown, ":")
-	if !ok {
-		return "", errors.New("it shows no USER:PASSWORD")
+	if !ok || len(password) > maxPassword {
+		return "", fmt.Errorf("it shows no USER:PASSWORD with a password of up to %d bytes", maxPassword)
 	}
 	hash, quick, known := d.basic.find(data, user, shown)
 	if known {

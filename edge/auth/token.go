@@ -22,19 +22,15 @@ const leastSecret = 32
 // token reads a JWT: its subject is the role, the first one if there are several, as in the
 // reference.
 func (d *Doorman) token(text string) (login edge.Login, err error) {
-	if d.m.Secret == nil && d.m.Public == nil {
+	if d.m.Secret == nil && d.m.Public == nil && d.m.KeySet == nil {
 		return login, errors.New("it shows a token, and no auth.token key is set")
 	}
 	t, err := parseJWS(text)
 	if err != nil {
 		return login, err
 	}
-	key, err := d.tokenKey(t.family)
-	switch {
-	case err != nil:
+	if err := d.verify(&t); err != nil {
 		return login, err
-	case !t.holds(key):
-		return login, errOtherKey
 	}
 	var claims struct {
 		Subject any     `json:"sub"`
@@ -53,6 +49,20 @@ func (d *Doorman) token(text string) (login edge.Login, err error) {
 		return login, errors.New(wrong)
 	}
 	return login, nil
+}
+
+// verify says why a token is signed neither with a key of this broker's nor by its issuer.
+func (d *Doorman) verify(t *jws) error {
+	key, err := d.tokenKey(t.family)
+	switch {
+	case err == nil && t.holds(key):
+		return nil
+	case d.m.KeySet != nil && t.family != "HS":
+		return d.issued(t)
+	case err != nil:
+		return err
+	}
+	return errOtherKey
 }
 
 // date is a time in a token, zero for none.

@@ -1,0 +1,56 @@
+package auth
+
+import (
+	"bytes"
+	"crypto"
+	"encoding/base64"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/crypto/bcrypt"
+
+	"wayside/edge"
+)
+
+// FuzzToken shows any head and claims, signed with the broker's secret so that they are read, or
+// with anything else, which must let nobody in. The claims serve as the issuer's key set too.
+func FuzzToken(f *testing.F) {
+	f.Add(`{"alg":"HS256"}`, `{"sub":"a","nbf":1,"exp":1e99}`, "")
+	f.Add(`{"alg":"HS256","crit":["x"]}`, `{"sub":["a",1]}`, "")
+	f.Add(`{"alg":"none"}`, `{"sub":"a"}`, "a.b")
+	f.Add(`{"alg":"RS256","kid":"k"}`, `{"keys":[{"kty":"RSA","kid":"k","n":"q83v","e":"AQAB"}]}`, "AAAA")
+	f.Add(`{"alg":"ES256"}`, `{"keys":[{"kty":"EC","crv":"P-256","use":"sig",`+
+		`"x":"axfR8uEsQkf4vOblY6RA8ncDfYEt6zOg9KE5RdiYwpY","y":"T-NC4v4af5uO5-tKfA-eFivOM1drMV7Oy7ZAaDe_UfU"}]}`, "AAAA")
+	secret, code := bytes.Repeat([]byte("k"), leastSecret), base64.RawURLEncoding.EncodeToString
+	f.Fuzz(func(t *testing.T, head, claims, forged string) {
+		token, signature := jws{hash: crypto.SHA256, signed: code([]byte(head)) + "." + code([]byte(claims))}, forged
+		if forged == "" {
+			signature = code(token.mac(secret))
+		}
+		d := New(Methods{Secret: fixed(secret), KeySet: fixed([]byte(claims)), Audience: "edge", Anonymous: "nobody", Clock: time.Now})
+		login, err := d.Authenticate(t.Context(), edge.Credentials{Method: "token", Data: []byte(token.signed + "." + signature)})
+		if (err == nil) != (login.Role != "") || err == nil && forged != "" {
+			t.Errorf("%+v, %v", login, err)
+		}
+	})
+}
+
+// FuzzPasswords reads any file: only a user who stands in it comes in, and only with the
+// password, of which the fuzzer knows one.
+func FuzzPasswords(f *testing.F) {
+	f.Add("# users\na:{SHA}qUqP5cyxm6YcTAhz05Hph5gvu9M=\r\n", "a:test")
+	f.Add("b:$apr1$salt$"+md5Crypt("test", "apr1", "salt")+"\nc:$1$$\n", "b:test")
+	f.Add("d:$2y$04$"+strings.Repeat("a", 53)+"\n:\n", "d:")
+	f.Fuzz(func(t *testing.T, file, shown string) {
+		user, password, _ := strings.Cut(shown, ":")
+		if cost, _ := bcrypt.Cost([]byte(passwords([]byte(file))[user])); cost > bcrypt.MinCost {
+			return // as slow as its owner wants
+		}
+		_ = CheckPasswords([]byte(file))
+		login, err := New(Methods{Passwords: fixed([]byte(file))}).Authenticate(t.Context(), edge.Credentials{Method: "basic", Data: []byte(shown)})
+		if err == nil && (login.Role != user || password != "test" || !strings.Contains(file, user+":")) {
+			t.Errorf("%q came in", login.Role)
+		}
+	})
+}
