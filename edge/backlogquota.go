@@ -2,6 +2,7 @@ package edge
 
 import (
 	"fmt"
+	"time"
 )
 
 // Backlog quotas of topics and namespaces (protocol 3.11). The store's own quota stands
@@ -48,17 +49,43 @@ func (t *Topic) overAge(q *BacklogQuota) (over bool, err error) {
 	if q == nil || q.Time <= 0 {
 		return false, nil
 	}
+	age, err := t.backlogAge()
+	return age > q.Time*1000, err
+}
+
+// backlogAge is the age of that entry in ms, 0 without one.
+func (t *Topic) backlogAge() (ms int64, err error) {
 	spans := t.ledger.Spans()
 	p, ok := spans.After(slowestDurable(t.ageing(), spans))
 	if !ok {
-		return false, nil
+		return 0, nil
 	}
 	now := t.broker.times.moment()
 	err = t.ledger.Scan(Range{p, p}, func(_ Position, f Facts) bool {
-		over = now.age(&f) > q.Time*1000
+		ms = now.age(&f)
 		return false
 	})
-	return over, err
+	return ms, err
+}
+
+// QuotaReport is how a topic stands by its backlog quotas.
+type QuotaReport struct {
+	Oldest    time.Duration // age of the backlog
+	Verdict   string        // "kept", or which is exceeded and its policy
+	NextCheck time.Duration // until present producers are closed or messages dropped for it
+}
+
+// Quota looks now, for which it reads.
+func (t *Topic) Quota() (QuotaReport, error) {
+	age, err := t.backlogAge()
+	rules, every := t.policies.Load(), t.broker.opts.BacklogCheckInterval
+	r := QuotaReport{milliseconds(age), "kept", every - time.Since(t.broker.housekept)%every}
+	if _, over := t.overSize(rules.BacklogSize); over {
+		r.Verdict = "destination_storage exceeded: " + rules.BacklogSize.Policy
+	} else if _, seconds := rules.quotas(); seconds > 0 && age > seconds*1000 {
+		r.Verdict = "message_age exceeded: " + rules.BacklogAge.Policy
+	}
+	return r, err
 }
 
 // refusal is what producers are told by the quota's policy, nil if they are not.

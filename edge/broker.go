@@ -19,7 +19,9 @@ type Broker struct {
 	store     Store
 	budget    *Budget
 	times     *timekeeper
+	arrival   func(*Facts) int64 // see dueAt
 	catalog   *Catalog
+	makers    *makers
 	txns      *Coordinator
 	tails     *tails
 	crew      *crew
@@ -28,6 +30,7 @@ type Broker struct {
 	run       context.Context
 	stop      context.CancelFunc
 	wg        sync.WaitGroup // housekeeper, and what goes on without its caller
+	housekept time.Time      // since when the housekeeper goes its rounds
 	born      int64          // boot counter of this store, in generated producer names
 	stopping  atomic.Bool    // its front ends are about to close
 	names     atomic.Int64   // number of generated producer names
@@ -72,6 +75,9 @@ func NewBroker(store Store, o Options) (*Broker, error) {
 		open:     map[TopicName]*slot{},
 		watchers: map[*watcher]struct{}{}, aged: map[TopicName]Position{},
 	}
+	if o.RelativeDelays {
+		b.arrival = b.ReceivedAt
+	}
 	_, publish := b.budget.Usage(SharePublish)
 	b.holding.limit = publish / 4
 	var err error
@@ -79,6 +85,7 @@ func NewBroker(store Store, o Options) (*Broker, error) {
 		stop()
 		return nil, fmt.Errorf("read catalog: %w", err)
 	}
+	b.catalog.fix(run, &b.opts)
 	if b.times, err = loadTimekeeper(store, &b.opts); err != nil {
 		stop()
 		return nil, fmt.Errorf("read the times noted: %w", err)
@@ -95,6 +102,10 @@ func NewBroker(store Store, o Options) (*Broker, error) {
 			b.known[r.Name] = struct{}{}
 		}
 	}
+	if b.makers, err = loadMakers(b); err != nil {
+		stop()
+		return nil, fmt.Errorf("read which role has made what: %w", err)
+	}
 	b.dropOrphans()
 	if err = b.reclaimGaps(); err != nil {
 		stop()
@@ -105,6 +116,7 @@ func NewBroker(store Store, o Options) (*Broker, error) {
 		return nil, fmt.Errorf("read transactions: %w", err)
 	}
 	b.txns.resume()
+	b.housekept = time.Now()
 	b.wg.Go(b.keepHouse)
 	return b, nil
 }

@@ -18,6 +18,7 @@ type Catalog struct {
 	values  Values
 	looking chan struct{} // semaphore of those who look at schemas
 	clock   func() time.Time
+	fixed   map[string]*Policies // of the configuration, by namespace; not changed
 
 	change sync.Mutex // one change at a time, held over its commit
 

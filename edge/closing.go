@@ -113,6 +113,9 @@ func (b *Broker) DeleteNamespace(ctx context.Context, ns string, force bool) err
 	if !b.catalog.HasNamespace(ns) {
 		return fmt.Errorf("%w: %s", ErrNamespaceNotFound, ns)
 	}
+	if b.catalog.fixed[ns] != nil {
+		return advise(ErrNotAllowed, "Namespace %s is named in the configuration file: take it out there first", ns)
+	}
 	names := b.Names(ns)
 	if len(names) > 0 && !force {
 		return fmt.Errorf("%w: namespace %s has %d topics", ErrNotEmpty, ns, len(names))

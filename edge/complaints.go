@@ -10,8 +10,9 @@ const (
 	// complaintPause is how long the same complaint about the same host is kept quiet.
 	// Clients that are refused come back several times a second (protocol 4, number 83).
 	complaintPause = time.Minute
-	// maxComplaints is how many are remembered. Beyond that all are forgotten, which
-	// costs a line more.
+	// maxComplaints is how many are remembered. They are forgotten together, once in a
+	// pause at most; until then further hosts count as one. That bounds the log, however
+	// many there are.
 	maxComplaints = 512
 )
 
@@ -19,8 +20,9 @@ const (
 type Complaints struct {
 	Log *slog.Logger
 
-	mu   sync.Mutex
-	seen map[complaint]*silence
+	mu    sync.Mutex
+	seen  map[complaint]*silence
+	since time.Time // when seen was made
 }
 
 type complaint struct{ host, what string }
@@ -33,8 +35,14 @@ type silence struct {
 // About logs a warning, unless it was logged not long ago. args are as for slog.
 func (c *Complaints) About(host, what string, args ...any) {
 	c.mu.Lock()
-	now := time.Now()
-	s := c.seen[complaint{host, what}]
+	now, key := time.Now(), complaint{host, what}
+	switch full := len(c.seen) >= maxComplaints; {
+	case c.seen == nil, full && now.Sub(c.since) >= complaintPause:
+		c.seen, c.since = map[complaint]*silence{}, now
+	case full && c.seen[key] == nil:
+		key = complaint{}
+	}
+	s := c.seen[key]
 	if s != nil && now.Before(s.until) {
 		s.kept++
 		c.mu.Unlock()
@@ -44,10 +52,7 @@ func (c *Complaints) About(host, what string, args ...any) {
 	if s != nil {
 		kept = s.kept
 	}
-	if c.seen == nil || len(c.seen) >= maxComplaints {
-		c.seen = map[complaint]*silence{}
-	}
-	c.seen[complaint{host, what}] = &silence{until: now.Add(complaintPause)}
+	c.seen[key] = &silence{until: now.Add(complaintPause)}
 	c.mu.Unlock()
 	if kept > 0 {
 		args = append(args, "repeated", kept)

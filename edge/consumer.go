@@ -78,6 +78,9 @@ func (t *Topic) Subscribe(ctx context.Context, o SubscribeOptions, r Receiver, p
 	if err := t.policies.Load().enables(t.name, &o); err != nil {
 		return nil, err
 	}
+	if err := t.countSubscribing(&o, peer); err != nil {
+		return nil, err
+	}
 	c := &Consumer{
 		opts: o, recv: r, peer: peer, epoch: o.Epoch,
 		since: t.broker.opts.Clock(), joined: t.broker.joins.Add(1),

@@ -64,6 +64,16 @@ func (s *Subscription) scanDelayed(ledgers []int64) bool {
 	return true
 }
 
+// dueAt is when an entry may be delivered, 0 for at once. With arrival its delay counts from
+// when that says it came.
+func dueAt(f *Facts, arrival func(*Facts) int64) int64 {
+	if arrival == nil || f.DeliverAt == 0 || f.Publish == 0 {
+		return f.DeliverAt
+	}
+	own := *f // else the facts of every entry would be memory of their own
+	return arrival(&own) + min(f.DeliverAt-f.Publish, math.MaxInt64/2)
+}
+
 // foundDelayed takes in what a scan comes upon.
 func (s *Subscription) foundDelayed(p Position, f Facts) bool {
 	if f.DeliverAt == 0 {
@@ -73,6 +83,7 @@ func (s *Subscription) foundDelayed(p Position, f Facts) bool {
 	defer s.mu.Unlock()
 	d, ok := s.dispatch.(*shared)
 	if ok {
+		f.DeliverAt = dueAt(&f, s.topic.broker.arrival)
 		d.found(p, &f)
 	}
 	return ok && s.closed == nil

@@ -59,12 +59,13 @@ type dispatcher interface {
 
 // view is what a decision is made on.
 type view struct {
-	now   time.Time
-	wall  int64 // ms since 1970
-	ripe  int64 // what is to be delivered at that time may go
-	spans Spans
-	limit Position // the last position that may be read
-	hand  *hand    // who decides, nil for a publisher
+	now     time.Time
+	wall    int64              // ms since 1970
+	ripe    int64              // what is to be delivered at that time may go
+	arrival func(*Facts) int64 // when an entry came, if delays count from then; else nil
+	spans   Spans
+	limit   Position // the last position that may be read
+	hand    *hand    // who decides, nil for a publisher
 }
 
 // readPlan is what a dispatcher wants from the ledger.
@@ -179,7 +180,7 @@ func (s *Subscription) viewLocked(h *hand) view {
 	v := s.boundsLocked()
 	v.hand = h
 	v.now, v.wall = time.Now(), s.topic.broker.opts.Clock().UnixMilli()
-	v.ripe = v.wall
+	v.ripe, v.arrival = v.wall, s.topic.broker.arrival
 	if !s.topic.policies.Load().delays() {
 		v.ripe = math.MaxInt64
 	}

@@ -65,14 +65,21 @@ var (
 	ErrBadMessage = errors.New("message metadata is unusable")
 )
 
-// WaitingError is ErrWaiting with what to do about it.
-type WaitingError struct{ What string }
+// AdviceError is a sentinel with a sentence for people that says what to do about it.
+type AdviceError struct {
+	Err  error
+	What string
+}
 
-// Error says what waits where.
-func (e *WaitingError) Error() string { return ErrWaiting.Error() + ": " + e.What }
+func advise(sentinel error, format string, args ...any) error {
+	return &AdviceError{sentinel, fmt.Sprintf(format, args...)}
+}
+
+// Error says both.
+func (e *AdviceError) Error() string { return e.Err.Error() + ": " + e.What }
 
 // Unwrap gives the sentinel.
-func (e *WaitingError) Unwrap() error { return ErrWaiting }
+func (e *AdviceError) Unwrap() error { return e.Err }
 
 // InUseError says that a name or a seat is held by a peer. Whoever gets it asks
 // the holder for a sign of life and tries again if there is none.

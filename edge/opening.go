@@ -28,7 +28,7 @@ func (b *Broker) Open(ctx context.Context, name TopicName, create bool) (*Topic,
 		case err != nil:
 			return nil, err
 		case mine:
-			b.fill(name, s)
+			b.fill(ctx, name, s)
 			return s.topic, s.err
 		case wait == nil:
 			return s.topic, nil
@@ -112,8 +112,12 @@ func (b *Broker) namespaceFor(name TopicName) error {
 
 // fill opens the ledger for a placed slot. No client's context ends it, since others
 // may wait for the same slot.
-func (b *Broker) fill(name TopicName, s *slot) {
-	s.topic, s.err = b.load(name, !s.creates)
+func (b *Broker) fill(ctx context.Context, name TopicName, s *slot) {
+	if s.creates {
+		s.topic, s.err = b.create(ctx, name)
+	} else {
+		s.topic, s.err = b.load(name, true)
+	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if s.creates {
@@ -127,6 +131,20 @@ func (b *Broker) fill(name TopicName, s *slot) {
 		b.noteLocked(name, true)
 	}
 	close(s.ready)
+}
+
+// create makes a topic for the context's role.
+func (b *Broker) create(ctx context.Context, name TopicName) (*Topic, error) {
+	if err := b.makers.claim(ctx, made{topic: name}); err != nil {
+		return nil, err
+	}
+	t, err := b.load(name, false)
+	if err != nil {
+		b.makers.release(made{topic: name})
+		return nil, err
+	}
+	t.noteCreation()
+	return t, nil
 }
 
 // load opens a topic's ledger and all its cursors.

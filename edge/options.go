@@ -37,12 +37,20 @@ type Options struct {
 	AutoPartitions       int  // of a topic that is created so; 0 makes a plain one
 	AutoCreateNamespaces bool // and missing tenants and namespaces
 	Deduplication        bool // by producer name and sequence, on every topic
+	RelativeDelays       bool // count from an entry's arrival, whatever its publisher's clock says
 	MaxMessageSize       int  // bytes, told to clients and bounding a read
+
+	// Namespaces, by tenant/namespace, are there from the start and cannot be deleted. Of their
+	// policies TTL, Retention, BacklogSize and Deduplication count; those that are set cannot be changed.
+	Namespaces map[string]*Policies
 
 	// Authorize has roles do only what they may: those of SuperRoles everything, the others
 	// what is granted to them.
 	Authorize  bool
 	SuperRoles []string
+	// TopicsPerRole and SubscriptionsPerRole bound what each of the others has made, of all that
+	// exists (see WithRole).
+	TopicsPerRole, SubscriptionsPerRole int
 
 	Opener Opener // looks into entries for compaction; nil refuses that
 
@@ -99,6 +107,8 @@ func DefaultOptions() Options {
 		IdleUnload:               2 * time.Minute,
 		Cluster:                  "standalone",
 		Topics:                   100_000,
+		TopicsPerRole:            1_000,
+		SubscriptionsPerRole:     5_000,
 		ProducersPerTopic:        10_000,
 		SubscriptionsPerTopic:    10_000,
 		ConsumersPerSubscription: 10_000,

@@ -75,13 +75,14 @@ func (p *pace) took(messages, bytes int64) {
 // subscriptions leave. It reports whether anything is left.
 func (s *Subscription) pacedLocked(v *view, p *readPlan) bool {
 	rules := s.topic.policies.Load()
-	if !rules.DispatchRate.limits() && !rules.SubscriptionRate.limits() {
+	own := s.rateBy(rules)
+	if !rules.DispatchRate.limits() && !own.limits() {
 		return true
 	}
 	for _, x := range []struct {
 		rate *DispatchRate
 		of   *pace
-	}{{rules.DispatchRate, s.topic.pacing()}, {rules.SubscriptionRate, s.pacingLocked()}} {
+	}{{rules.DispatchRate, s.topic.pacing()}, {own, s.pacingLocked()}} {
 		if !x.rate.limits() {
 			continue
 		}
@@ -96,13 +97,21 @@ func (s *Subscription) pacedLocked(v *view, p *readPlan) bool {
 	return true
 }
 
+// rateBy is the rate of this subscription alone.
+func (s *Subscription) rateBy(rules *Policies) *DispatchRate {
+	if rules.ReplicatorRate != nil && s.topic.reservation(s.name).Tells {
+		return rules.ReplicatorRate
+	}
+	return rules.SubscriptionRate
+}
+
 // chargeLocked counts a delivery against the rates.
 func (s *Subscription) chargeLocked(messages, bytes int) {
 	rules := s.topic.policies.Load()
 	if rules.DispatchRate.limits() {
 		s.topic.pacing().took(int64(messages), int64(bytes))
 	}
-	if rules.SubscriptionRate.limits() {
+	if s.rateBy(rules).limits() {
 		s.pacingLocked().took(int64(messages), int64(bytes))
 	}
 }

@@ -50,6 +50,9 @@ func (b *Broker) CreatePartitions(ctx context.Context, base TopicName, n int) er
 	if err := b.namespaceFor(base); err != nil {
 		return err
 	}
+	if err := b.makers.room(ctx, n); err != nil {
+		return err
+	}
 	b.mu.Lock()
 	err := b.roomLocked(base, n)
 	b.mu.Unlock()
@@ -114,6 +117,8 @@ func (b *Broker) UpdatePartitions(ctx context.Context, base TopicName, n int) er
 		err = fmt.Errorf("%w: Desired partitions %d can't be less than the current partitions %d", ErrBadRequest, n, have)
 	case n > maxPartitions:
 		err = fmt.Errorf("%w: at most %d partitions", ErrBadRequest, maxPartitions)
+	default:
+		err = b.makers.room(ctx, n-have)
 	}
 	c.change.Unlock()
 	if err != nil {

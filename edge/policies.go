@@ -34,9 +34,11 @@ type Policies struct {
 	UnackedPerConsumer     *int64 `json:"max_unacked_messages_per_consumer,omitempty"`
 	UnackedPerSubscription *int64 `json:"max_unacked_messages_per_subscription,omitempty"`
 
-	PublishRate      *PublishRate  `json:"publishMaxMessageRate,omitempty"`
-	DispatchRate     *DispatchRate `json:"topicDispatchRate,omitempty"`
-	SubscriptionRate *DispatchRate `json:"subscriptionDispatchRate,omitempty"`
+	PublishRate      *PublishRate   `json:"publishMaxMessageRate,omitempty"`
+	DispatchRate     *DispatchRate  `json:"topicDispatchRate,omitempty"`
+	SubscriptionRate *DispatchRate  `json:"subscriptionDispatchRate,omitempty"`
+	ReplicatorRate   *DispatchRate  `json:"replicatorDispatchRate,omitempty"` // in its place for the uplink's subscriptions
+	SubscribeRate    *SubscribeRate `json:"clusterSubscribeRate,omitempty"`
 
 	// SubscriptionTypes are those that consumers may have, by SubKind's names; all if nil.
 	SubscriptionTypes  *[]string        `json:"subscription_types_enabled,omitempty"`
@@ -60,7 +62,14 @@ type Policies struct {
 	// Who may do what. Those of a topic are beside those of its namespace, not in their place.
 	Grants            *Grants              `json:"grants,omitempty"`
 	SubscriptionRoles *map[string][]string `json:"subscription_auth_roles,omitempty"` // of a namespace
+
+	// Noted are values in JSON, by name, that change nothing here and are only told back.
+	Noted *map[string]string `json:"noted,omitempty"`
 }
+
+// WholeBroker is what policies are set for that hold where a namespace says nothing. Of these
+// only AutoSubscriptions counts.
+const WholeBroker = "*"
 
 // BacklogQuota bounds what waits to be acknowledged.
 type BacklogQuota struct {
@@ -172,6 +181,7 @@ func (p *Policies) over(wide *Policies) *Policies {
 	m.EncryptionRequired, m.DelayedDelivery = wide.EncryptionRequired, cmp.Or(p.DelayedDelivery, wide.DelayedDelivery)
 	m.DispatchRate = cmp.Or(p.DispatchRate, wide.DispatchRate)
 	m.SubscriptionRate = cmp.Or(p.SubscriptionRate, wide.SubscriptionRate)
+	m.ReplicatorRate, m.SubscribeRate = cmp.Or(p.ReplicatorRate, wide.ReplicatorRate), cmp.Or(p.SubscribeRate, wide.SubscribeRate)
 	m.SchemaStrategy = cmp.Or(p.SchemaStrategy, wide.SchemaStrategy)
 	m.SchemaAutoUpdateStrategy = wide.SchemaAutoUpdateStrategy
 	m.SchemaAutoUpdate, m.SchemaEnforced = wide.SchemaAutoUpdate, cmp.Or(p.SchemaEnforced, wide.SchemaEnforced)
@@ -237,7 +247,11 @@ func (c *Catalog) changePolicies(ctx context.Context, of string, change func(*Po
 	if len(keyPolicies)+len(of) > MaxValueKey {
 		return fmt.Errorf("%w: a name of %d bytes is too long for policies of its own", ErrBadRequest, len(of))
 	}
-	raw, err := json.Marshal(&next)
+	stored, err := c.unfixed(of, next)
+	if err != nil {
+		return err
+	}
+	raw, err := json.Marshal(&stored)
 	if err != nil {
 		return fmt.Errorf("write policies of %s: %w", of, err)
 	}

@@ -2,7 +2,6 @@ package edge
 
 import (
 	"context"
-	"fmt"
 	"slices"
 )
 
@@ -55,9 +54,9 @@ func (s *Subscription) waits() error {
 	case n == 0:
 		return nil
 	case !r.Tells:
-		return &WaitingError{fmt.Sprintf("Topic %s holds messages that were put aside (backlog %d): see wayside uplink parked list, or delete by force", s.topic.name, n)}
+		return advise(ErrWaiting, "Topic %s holds messages that were put aside (backlog %d): see wayside uplink parked list, or delete by force", s.topic.name, n)
 	}
-	return &WaitingError{fmt.Sprintf("Topic %s holds messages for the cloud (subscription %s, backlog %d): let the uplink bring them, or delete by force", s.topic.name, s.name, n)}
+	return advise(ErrWaiting, "Topic %s holds messages for the cloud (subscription %s, backlog %d): let the uplink bring them, or delete by force", s.topic.name, s.name, n)
 }
 
 // removable says why a person may not remove a subscription. What the uplink is at work on
@@ -67,7 +66,7 @@ func (s *Subscription) removable(force bool) error {
 		return s.waits()
 	}
 	if s.topic.reservation(s.name).Live {
-		return &WaitingError{fmt.Sprintf("Subscription %s is the uplink's: take its route out of uplink.routes, reload, and use wayside uplink forget", s.name)}
+		return advise(ErrWaiting, "Subscription %s is the uplink's: take its route out of uplink.routes, reload, and use wayside uplink forget", s.name)
 	}
 	return nil
 }

@@ -80,6 +80,8 @@ type BrokerStats struct {
 
 // TopicStats is a snapshot of a topic.
 type TopicStats struct {
+	Created, LastPublish int64 // ms since 1970, 0 for not known
+
 	Name                                         TopicName
 	BirthID                                      string
 	MsgIn, BytesIn, MsgOut, BytesOut             int64 // since it was loaded
@@ -204,7 +206,11 @@ func (t *Topic) Stats() TopicStats {
 	if form := t.compacted.Load(); form != nil {
 		st.CompactedEntries, st.CompactedBytes = form.state.Entries, form.bytes()
 	}
+	t.lastMu.Lock()
+	st.LastPublish = t.published
+	t.lastMu.Unlock()
 	t.mu.Lock()
+	st.Created = t.state.Created
 	st.Waiting, st.Terminated, st.Epoch, st.Properties = len(t.queue), t.state.Terminated, t.state.Epoch-1, t.state.Properties
 	producers := t.allProducersLocked()
 	subs := *t.wakes.Load()

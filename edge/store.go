@@ -38,6 +38,14 @@ type Values interface {
 	PutValue(key string, value []byte, done func(error))
 }
 
+// TimeNotes is what a Store may have beside: a place for the last known time, in ms since 1970,
+// that costs less to write than a value.
+type TimeNotes interface {
+	NotedTime() int64 // 0 for none
+	// NoteTime never waits. done runs like those of Append.
+	NoteTime(ms int64, done func(error))
+}
+
 // Ledger is one topic's ordered log of entries, together with its cursors.
 // A done function runs on the store's goroutine once the change is synced or has
 // failed, those of Append and Barrier in call order. It must not block and must

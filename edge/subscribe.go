@@ -1,6 +1,7 @@
 package edge
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -43,8 +44,12 @@ func (o *SubscribeOptions) start(c *Cursor, s Spans) {
 // firstSave makes a new subscription durable, at the place where a rollback wants it,
 // and lets others come. What fails leaves no trace.
 func (s *Subscription) firstSave(ctx context.Context, o *SubscribeOptions) error {
-	var err error
-	if o.Rollback > 0 {
+	var refused error
+	if s.durable {
+		refused = s.topic.broker.makers.claim(ctx, made{s.topic.name, s.name})
+	}
+	err := refused
+	if err == nil && o.Rollback > 0 {
 		err = s.rollBack(o.Rollback)
 	}
 	if err == nil && s.durable {
@@ -64,6 +69,8 @@ func (s *Subscription) firstSave(ctx context.Context, o *SubscribeOptions) error
 	switch {
 	case closed != nil:
 		return closed // with the topic: whatever is stored, the next to ask finds it
+	case refused != nil:
+		return refused
 	case err != nil:
 		return fmt.Errorf("%w: create subscription %s: %w", ErrStorage, s.name, err)
 	}
@@ -136,7 +143,7 @@ func (t *Topic) CreateSubscriptionWith(ctx context.Context, name string, at Posi
 
 // AutoSubscribes reports whether clients may make durable subscriptions by subscribing.
 func (t *Topic) AutoSubscribes() bool {
-	rule := t.policies.Load().AutoSubscriptions
+	rule := cmp.Or(t.policies.Load().AutoSubscriptions, t.broker.catalog.Policies(WholeBroker).AutoSubscriptions)
 	return rule == nil || rule.Allow
 }
 

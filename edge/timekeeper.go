@@ -40,6 +40,7 @@ type ClockReport struct {
 type timekeeper struct {
 	opts   *Options
 	values Values
+	notes  TimeNotes // nil where the store has none
 
 	mu      sync.Mutex
 	earlier []bootStart   // of other starts, oldest first
@@ -49,6 +50,7 @@ type timekeeper struct {
 	moved   bool          // back, in this life: once calm that is the time
 	noted   time.Duration // since the machine's start: when the store was last told, 0 for not yet
 	saving  bool
+	valued  bool        // the store's value is right but for a later time
 	state   ClockReport // at the last look
 }
 
@@ -65,6 +67,9 @@ func loadTimekeeper(values Values, o *Options) (*timekeeper, error) {
 	if bad != nil {
 		o.Logger.Warn("the times noted in the store cannot be read and are begun anew", "error", bad)
 		t.known, t.earlier = 0, nil
+	}
+	if t.notes, _ = values.(TimeNotes); t.notes != nil {
+		t.known = max(t.known, t.notes.NotedTime())
 	}
 	wall, up := t.now()
 	t.began = wall - up.Milliseconds()
@@ -91,6 +96,7 @@ func (t *timekeeper) look() {
 	t.began += step
 	moved := step > smallStep || step < -smallStep
 	if moved {
+		t.valued = false
 		t.state.Steps++
 		t.state.LastStep = milliseconds(step)
 		t.opts.Logger.Warn("the clock was moved", "by", milliseconds(step).String(), "to", time.UnixMilli(wall).UTC().Format(time.RFC3339))
@@ -99,43 +105,57 @@ func (t *timekeeper) look() {
 		t.calm = up + settling
 		t.moved = t.moved || step < 0
 	}
-	data := t.dueLocked(wall, up, synchronized)
+	due := t.dueLocked(wall, up, synchronized)
 	t.judgeLocked(wall, up, synchronized)
 	t.mu.Unlock()
-	if data != nil {
-		t.values.PutValue(keyTimes, data, t.saved)
+	if due {
+		t.save()
 	}
 	if moved && t.opts.OnClock != nil {
 		t.opts.OnClock()
 	}
 }
 
-// dueLocked takes the time as known if it is believed, and returns what the store is to
-// have of it, nil for nothing now.
-func (t *timekeeper) dueLocked(wall int64, up time.Duration, synchronized bool) []byte {
+// dueLocked takes the time as known if it is believed, and reports whether the store is to
+// have it now.
+func (t *timekeeper) dueLocked(wall int64, up time.Duration, synchronized bool) bool {
 	switch {
 	case wall < t.opts.EarliestTime.UnixMilli() || up < t.calm && !synchronized:
-		return nil
+		return false
 	case synchronized || t.moved:
 		if wall < t.known {
-			t.noted = 0 // the store is not to believe the future at the next start
+			t.noted, t.valued = 0, false // the store is not to believe the future at the next start
 		}
 		t.known, t.moved = wall, false
 	case wall < t.known-behindBy:
-		return nil
+		return false
 	}
 	t.known = max(t.known, wall)
 	if t.saving || t.noted != 0 && up-t.noted < noteEvery {
-		return nil
+		return false
 	}
 	t.saving, t.noted = true, up
-	return t.encodeLocked()
+	return true
+}
+
+// save notes the time, and writes the whole value only if more than that has changed.
+func (t *timekeeper) save() {
+	t.mu.Lock()
+	known, value, valued := t.known, t.encodeLocked(), t.valued
+	t.valued = t.notes != nil
+	t.mu.Unlock()
+	if t.notes != nil {
+		t.notes.NoteTime(known, t.saved)
+	}
+	if !valued {
+		t.values.PutValue(keyTimes, value, t.saved)
+	}
 }
 
 // saved runs on the store's goroutine. What failed is tried again when it is next due.
-func (t *timekeeper) saved(error) {
+func (t *timekeeper) saved(err error) {
 	t.mu.Lock()
-	t.saving = false
+	t.saving, t.valued = false, t.valued && err == nil
 	t.mu.Unlock()
 }
 

@@ -26,9 +26,10 @@ type Topic struct {
 	txns      atomic.Pointer[topicTxns] // nil without transactions; set with mu held
 
 	// wakes are the subscriptions to wake after an append: the values of subs.
-	wakes  atomic.Pointer[[]*Subscription]
-	lastMu sync.Mutex // leaf, guards the next two
-	last   lastEntry  // the newest durable one
+	wakes     atomic.Pointer[[]*Subscription]
+	lastMu    sync.Mutex // leaf, guards the next three
+	published int64      // when the newest entry was, by its publisher's clock, ms since 1970
+	last      lastEntry  // the newest durable one
 	// arrived is where readers stop: what is durable beyond it is about to be told, and
 	// can then be had from the tail.
 	arrived Position
@@ -50,6 +51,7 @@ type Topic struct {
 	failures   quietly         // of appends, logged
 	used       time.Time       // when a client last came or went
 	compaction *compactionWork // nil until it is asked for
+	subscribed *subscribings   // nil without a subscribe rate
 	retiring   *compacted      // the newest of the forms that are on their way out
 }
 
@@ -97,7 +99,7 @@ func newTopic(b *Broker, name TopicName, ledger Ledger) (*Topic, error) {
 func (t *Topic) noteLast(p Position, f *Facts) {
 	if f.Marker == 0 {
 		t.lastMu.Lock()
-		t.last = lastEntry{p, f.Messages, f.Batch}
+		t.last, t.published = lastEntry{p, f.Messages, f.Batch}, f.Publish
 		t.lastMu.Unlock()
 	}
 }

@@ -9,6 +9,7 @@ import (
 // topicState is the topic's own small state, kept as JSON in its properties, where
 // later versions may add fields: unknown ones are refused by none.
 type topicState struct {
+	Created    int64             `json:"created,omitempty"` // ms since 1970, 0 if it is not known
 	Terminated bool              `json:"terminated,omitempty"`
 	Epoch      int64             `json:"epoch,omitempty"` // of exclusive producers, counted from 1 here: wire epoch + 1
 	Properties map[string]string `json:"properties,omitempty"`
@@ -34,6 +35,14 @@ func (t *Topic) loadState() error {
 	}
 	t.terminatedNow.Store(t.state.Terminated)
 	return nil
+}
+
+// noteCreation is for a new topic. Nobody waits for it: the time serves statistics alone.
+func (t *Topic) noteCreation() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.state.Created = t.broker.opts.Clock().UnixMilli()
+	t.ledger.SetProperties(t.state.encode(), func(error) {})
 }
 
 // saveState makes the state durable. t.mu is not held; the newest state is written.

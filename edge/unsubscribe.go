@@ -99,6 +99,7 @@ func (t *Topic) dropLocked(s *Subscription) {
 		return
 	}
 	delete(t.subs, s.name)
+	t.broker.makers.release(made{t.name, s.name})
 	t.setWakesLocked()
 	t.ending = slices.DeleteFunc(append(t.ending, s), (*Subscription).tryEnd)
 	s.dropped.Store(true)

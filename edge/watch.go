@@ -81,6 +81,7 @@ func (b *Broker) noteLocked(name TopicName, exists bool) {
 		b.known[name] = struct{}{}
 	} else {
 		delete(b.known, name)
+		b.makers.release(made{topic: name})
 	}
 	for w := range b.watchers {
 		if w.note(name, exists) {

@@ -12,8 +12,6 @@ func (s *Server) absentRoutes() {
 	for path, none := range map[string]any{
 		"/clusters/{cluster}/peers":                             empty{},
 		"/clusters/{cluster}/failureDomains":                    struct{}{},
-		"/brokers/configuration":                                []string{}, // that could be changed over HTTP
-		"/brokers/configuration/values":                         struct{}{},
 		"/resourcegroups":                                       []string{},
 		"/persistent/{tenant}/{namespace}/{topic}/offload":      map[string]string{"status": "NOT_RUN", "lastError": ""},
 		"/persistent/{tenant}/{namespace}/{topic}/shadowSource": empty{},

@@ -89,6 +89,8 @@ func (s *Server) allow(role string, r *http.Request, pattern string) error {
 		return edge.ErrUnauthorized
 	case governs:
 		return nil
+	case !s.hasTenant(tenant) && strings.HasPrefix(path, "/admin/v2/namespaces/"): // as the reference tells every role
+		return edge.ErrTenantNotFound
 	case namespace == "":
 		return edge.ErrUnauthorized
 	case r.PathValue("topic") != "":
@@ -97,6 +99,10 @@ func (s *Server) allow(role string, r *http.Request, pattern string) error {
 		return s.broker.AllowNamespace(role, "", tenant, tenant+"/"+namespace)
 	}
 	return edge.ErrUnauthorized
+}
+
+func (s *Server) hasTenant(name string) bool {
+	return slices.Contains(s.broker.Catalog().Tenants(), name)
 }
 
 func (s *Server) allowTopic(role string, r *http.Request, method, path string) error {

@@ -1,7 +1,6 @@
 package admin
 
 import (
-	"context"
 	"net/http"
 
 	"wayside/edge"
@@ -34,15 +33,5 @@ func (s *Server) access(r *http.Request) (any, error) {
 	return a, nil
 }
 
-type roleKey struct{}
-
-// withRole notes who asks, for handlers whose answer depends on it.
-func withRole(r *http.Request, role string) *http.Request {
-	return r.WithContext(context.WithValue(r.Context(), roleKey{}, role))
-}
-
 // roleOf is the role that was let in, "" where nobody is asked for one.
-func roleOf(r *http.Request) string {
-	role, _ := r.Context().Value(roleKey{}).(string)
-	return role
-}
+func roleOf(r *http.Request) string { return edge.RoleOf(r.Context()) }

@@ -4,6 +4,8 @@ import (
 	"net/http"
 	"slices"
 	"strconv"
+
+	"wayside/edge"
 )
 
 // pulsarVersion is the Pulsar whose API this is, for tools that compare versions.
@@ -19,6 +21,10 @@ func (s *Server) brokerRoutes() {
 	s.handle("GET /admin/v2/brokers/{cluster}", s.listBrokers)
 	s.handle("GET /admin/v2/brokers/leaderBroker", s.leaderBroker)
 	s.handle("GET /admin/v2/brokers/configuration/runtime", s.runtimeConfiguration)
+	s.handle("GET /admin/v2/brokers/configuration", func(*http.Request) (any, error) { return []string{autoSubscriptions}, nil })
+	s.handle("GET /admin/v2/brokers/configuration/values", s.changedSettings)
+	s.handle("POST /admin/v2/brokers/configuration/{name}/{value}", s.changeSetting)
+	s.handle("DELETE /admin/v2/brokers/configuration/{name}", s.changeSetting)
 	s.handle("GET /admin/v2/brokers/version", func(*http.Request) (any, error) { return text(pulsarVersion), nil })
 }
 
@@ -41,7 +47,9 @@ func (s *Server) leaderBroker(r *http.Request) (any, error) {
 
 func (s *Server) runtimeConfiguration(*http.Request) (any, error) {
 	o := s.broker.Options()
+	rule := s.broker.Catalog().Policies(edge.WholeBroker).AutoSubscriptions
 	return map[string]string{
+		autoSubscriptions:                   strconv.FormatBool(rule == nil || rule.Allow),
 		"clusterName":                       s.opts.Cluster,
 		"maxMessageSize":                    strconv.Itoa(o.MaxMessageSize),
 		"allowAutoTopicCreation":            strconv.FormatBool(o.AutoCreate),
@@ -51,4 +59,39 @@ func (s *Server) runtimeConfiguration(*http.Request) (any, error) {
 		"maxUnackedMessagesPerConsumer":     strconv.Itoa(o.UnackedPerConsumer),
 		"maxUnackedMessagesPerSubscription": strconv.Itoa(o.UnackedPerSubscription),
 	}, nil
+}
+
+// autoSubscriptions is the one setting that is changed over HTTP. The others are the file's.
+const autoSubscriptions = "allowAutoSubscriptionCreation"
+
+func (s *Server) changedSettings(*http.Request) (any, error) {
+	all := map[string]any{}
+	if value := noted(s.broker.Catalog().Policies(edge.WholeBroker), autoSubscriptions); value != nil {
+		all[autoSubscriptions] = value
+	}
+	return all, nil
+}
+
+// changeSetting sets it, or takes it back without a value.
+func (s *Server) changeSetting(r *http.Request) (any, error) {
+	if r.PathValue("name") != autoSubscriptions {
+		return nil, refuse(http.StatusPreconditionFailed, "Can't update non-dynamic configuration")
+	}
+	value := r.PathValue("value")
+	return empty{}, s.broker.ChangePolicies(r.Context(), edge.WholeBroker, func(p *edge.Policies) error {
+		switch allow, err := strconv.ParseBool(value); {
+		case value == "":
+			*p = edge.Policies{}
+			return nil
+		case err == nil:
+			p.AutoSubscriptions = &edge.AutoSubscriptions{Allow: allow}
+		case s.opts.KeepMoot:
+			s.log.Warn("a value is kept that has no effect", "setting", autoSubscriptions)
+		default:
+			return refuse(http.StatusPreconditionFailed, "%s is true or false", autoSubscriptions)
+		}
+		data, err := encode(value)
+		note(p, autoSubscriptions, data)
+		return err
+	})
 }

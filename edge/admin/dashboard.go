@@ -30,6 +30,14 @@ var (
 	renderScript string
 	//go:embed packed/topic.js.gz
 	topicScript string
+	//go:embed packed/bytes.js.gz
+	bytesScript string
+	//go:embed packed/schema.js.gz
+	schemaScript string
+	//go:embed packed/avro.js.gz
+	avroScript string
+	//go:embed packed/protobuf.js.gz
+	protobufScript string
 )
 
 // dashboardFiles are all of them, by the last part of their path.
@@ -47,6 +55,10 @@ var dashboardFiles = []struct {
 	{"overview.js", "text/javascript; charset=utf-8", &overviewScript},
 	{"render.js", "text/javascript; charset=utf-8", &renderScript},
 	{"topic.js", "text/javascript; charset=utf-8", &topicScript},
+	{"bytes.js", "text/javascript; charset=utf-8", &bytesScript},
+	{"schema.js", "text/javascript; charset=utf-8", &schemaScript},
+	{"avro.js", "text/javascript; charset=utf-8", &avroScript},
+	{"protobuf.js", "text/javascript; charset=utf-8", &protobufScript},
 }
 
 // dashboardPolicy lets the page load what lies beside it and ask this server, and nothing else.
@@ -71,7 +83,7 @@ func (s *Server) dashboardFile(w http.ResponseWriter, r *http.Request) {
 		if f.name != r.PathValue("file") {
 			continue
 		}
-		// Nothing is kept by the browser: 16 KB in all, and an upgrade shows at once.
+		// Nothing is kept by the browser: 20 KB in all, and an upgrade shows at once.
 		h := w.Header()
 		h.Set("Content-Security-Policy", dashboardPolicy)
 		h.Set("X-Content-Type-Options", "nosniff")

@@ -105,7 +105,7 @@ func judge(err error) *refusal {
 		return r
 	}
 	v := judgeBare(err)
-	if w := (*edge.WaitingError)(nil); errors.As(err, &w) {
+	if w := (*edge.AdviceError)(nil); errors.As(err, &w) {
 		v.reason = w.What
 	}
 	return &refusal{status: v.status, reason: v.reason, cause: err}

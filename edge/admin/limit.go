@@ -1,52 +1,53 @@
 package admin
 
 import (
+	"context"
 	"net"
-	"sync"
+
+	"wayside/edge"
 )
 
-// limit makes a listener that has at most n connections open at once. Further ones wait
-// in the kernel's queue until one ends; idle ones end by themselves.
-func limit(l net.Listener, n int) net.Listener {
-	return &limited{Listener: l, room: make(chan struct{}, max(n, 1)), done: make(chan struct{})}
+// limit makes a listener that has at most n connections open at once. HTTP has no login that
+// lasts, so they stay in the lobby for as long as they live; idle ones end by themselves.
+func limit(l net.Listener, n int, complaints *edge.Complaints) net.Listener {
+	open, end := context.WithCancel(context.Background())
+	return &limited{l, edge.NewLobby(n, complaints), open, end}
 }
 
 type limited struct {
 	net.Listener
-	room chan struct{}
-	once sync.Once
-	done chan struct{} // closed with the listener, so that nobody waits for room for ever
+	lobby *edge.Lobby
+	open  context.Context // ends with the listener, so that nobody waits for room for ever
+	end   context.CancelFunc
 }
 
-// Accept waits for room, then for a connection.
+// Accept waits for a connection that there is room for.
 func (l *limited) Accept() (net.Conn, error) {
-	select {
-	case l.room <- struct{}{}:
-	case <-l.done:
-		return nil, net.ErrClosed
+	for {
+		c, err := l.Listener.Accept()
+		if err != nil {
+			return nil, err
+		}
+		if leave := l.lobby.Enter(l.open, c); leave != nil {
+			return &counted{c, leave}, nil
+		}
 	}
-	c, err := l.Listener.Accept()
-	if err != nil {
-		<-l.room
-		return nil, err
-	}
-	return &counted{Conn: c, free: sync.OnceFunc(func() { <-l.room })}, nil
 }
 
 // Close lets a waiting Accept go.
 func (l *limited) Close() error {
-	l.once.Do(func() { close(l.done) })
+	defer l.end()
 	return l.Listener.Close()
 }
 
-// counted gives its room back once.
+// counted gives its room back.
 type counted struct {
 	net.Conn
-	free func()
+	leave func()
 }
 
 // Close may be called by several.
 func (c *counted) Close() error {
-	defer c.free()
+	defer c.leave()
 	return c.Conn.Close()
 }

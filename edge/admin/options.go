@@ -36,12 +36,16 @@ type Options struct {
 	// Authenticator tells who asks. With nil everybody may do everything.
 	Authenticator edge.Authenticator
 
+	// KeepMoot has policies of tiers and groups of storage nodes, and values of a setting that
+	// mean nothing, kept and told back as a Pulsar without such things does. Else they are refused.
+	KeepMoot bool
+
 	MaxBody        int64         // bytes of a request's body
 	HeaderTimeout  time.Duration // for a request's head to come in
 	ReadTimeout    time.Duration // for head and body
 	RequestTimeout time.Duration // for the work on it: waits for disk and commits end
 	IdleTimeout    time.Duration // a connection without requests is closed after it
-	Connections    int           // at once on each listener; more wait to be accepted
+	Connections    int           // at once on each listener; shared among hosts as edge.Lobby does
 
 	// Up to MetricsTopics topics have metrics of their own, above it sums per namespace
 	// stand for them. Up to MetricsSubscriptions durable subscriptions have too, as long
@@ -77,7 +81,7 @@ func DefaultOptions() Options {
 		HeaderTimeout:        5 * time.Second,
 		ReadTimeout:          10 * time.Second,
 		RequestTimeout:       30 * time.Second,
-		IdleTimeout:          time.Minute,
+		IdleTimeout:          30 * time.Second,
 		Connections:          64,
 		MetricsTopics:        100,
 		MetricsSubscriptions: 500,

@@ -29,8 +29,8 @@ type policies struct {
 	ClusterDispatchRate     struct{}          `json:"clusterDispatchRate"`
 	TopicDispatchRate       map[string]any    `json:"topicDispatchRate"`
 	SubscriptionDispatch    map[string]any    `json:"subscriptionDispatchRate"`
-	ReplicatorDispatchRate  struct{}          `json:"replicatorDispatchRate"`
-	ClusterSubscribeRate    struct{}          `json:"clusterSubscribeRate"`
+	ReplicatorDispatchRate  map[string]any    `json:"replicatorDispatchRate"`
+	ClusterSubscribeRate    map[string]any    `json:"clusterSubscribeRate"`
 	PublishMaxMessageRate   map[string]any    `json:"publishMaxMessageRate"`
 	LatencyStatsSampleRate  struct{}          `json:"latency_stats_sample_rate"`
 	Deleted                 bool              `json:"deleted"`
@@ -65,6 +65,8 @@ type set struct {
 	AutoSubscriptions        *edge.AutoSubscriptions `json:"autoSubscriptionCreationOverride,omitempty"`
 	InactiveTopics           *edge.InactiveTopics    `json:"inactive_topic_policies,omitempty"`
 	SubscriptionExpiry       *int64                  `json:"subscription_expiration_time_minutes,omitempty"`
+	Persistence              any                     `json:"persistence,omitempty"`
+	SnapshotInterval         any                     `json:"deduplicationSnapshotIntervalSeconds,omitempty"`
 }
 
 // authPolicies are the grants (permissions.go).
@@ -97,11 +99,10 @@ var keptNames = []string{"replication_clusters", "bundles", "properties"}
 // this broker does not have; anything else that is unknown is ignored as Pulsar does.
 var enforced = []string{
 	"allowed_clusters", "antiAffinityGroup",
-	"clusterDispatchRate", "clusterSubscribeRate",
-	"deduplicationSnapshotIntervalSeconds",
+	"clusterDispatchRate",
 	"dispatcherPauseOnAckStatePersistentEnabled", "entryFilters",
 	"migrated", "offload_deletion_lag_ms", "offload_policies", "offload_threshold",
-	"offload_threshold_in_seconds", "persistence", "replicatorDispatchRate",
+	"offload_threshold_in_seconds",
 	"resource_group_name", "subscription_auth_mode",
 }
 
@@ -217,11 +218,14 @@ func (s *Server) policiesOf(stored []byte, rules *edge.Policies) (policies, erro
 		BacklogQuota:            quotas(rules),
 		TopicDispatchRate:       byCluster(s, rules.DispatchRate),
 		SubscriptionDispatch:    byCluster(s, rules.SubscriptionRate),
+		ReplicatorDispatchRate:  byCluster(s, rules.ReplicatorRate),
+		ClusterSubscribeRate:    byCluster(s, rules.SubscribeRate),
 		PublishMaxMessageRate:   byCluster(s, rules.PublishRate),
 		set: set{
 			rules.Retention, rules.TTL, rules.Deduplication, rules.Producers, rules.Consumers,
 			rules.ConsumersPerSubscription, rules.Subscriptions, rules.UnackedPerConsumer, rules.UnackedPerSubscription,
 			rules.DelayedDelivery, rules.Topics, rules.AutoTopics, rules.AutoSubscriptions, rules.InactiveTopics, rules.SubscriptionExpiry,
+			noted(rules, "persistence"), noted(rules, "deduplicationSnapshotInterval"),
 		},
 	}
 	if rules.SubscriptionTypes != nil {

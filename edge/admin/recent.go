@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"encoding/binary"
 	"net/http"
 	"slices"
 	"strconv"
@@ -14,6 +15,7 @@ import (
 const (
 	recentMessages = 20
 	recentShown    = 2 << 10
+	recentDecoded  = 16 << 10 // of one with a schema, which is read whole or not at all
 	recentRead     = 8 << 20
 )
 
@@ -24,6 +26,7 @@ type RecentMessage struct {
 	Producer   string            `json:"producer"`
 	Key        string            `json:"key,omitempty"`
 	Properties map[string]string `json:"properties,omitempty"`
+	Schema     *uint64           `json:"schemaVersion,omitempty"`
 	Size       int               `json:"size"`              // bytes of the payload
 	Payload    []byte            `json:"payload"`           // its beginning
 	Problem    string            `json:"problem,omitempty"` // why there is no payload
@@ -61,6 +64,10 @@ func lastOf(e *edge.Entry, limit, most int) []RecentMessage {
 		return []RecentMessage{{ID: e.Position.String(), Problem: "it is damaged"}}
 	}
 	common := RecentMessage{ID: e.Position.String(), Published: isoMillis(m.PublishTime), Producer: string(m.ProducerName), Key: string(m.PartitionKey), Size: len(m.Payload)}
+	shown := recentShown
+	if len(m.SchemaVersion) == 8 {
+		common.Schema, shown = new(binary.BigEndian.Uint64(m.SchemaVersion)), recentDecoded
+	}
 	var list []RecentMessage
 	err = wire.Unpack(e.Data, limit, func(single wire.Single) error {
 		if m.Batch && single.Index < int(m.NumMessages)-most {
@@ -71,7 +78,7 @@ func lastOf(e *edge.Entry, limit, most int) []RecentMessage {
 			one.ID += ":" + strconv.Itoa(single.Index)
 		}
 		one.Key, one.Size = string(single.Key), len(single.Payload)
-		one.Payload = slices.Clone(single.Payload[:min(len(single.Payload), recentShown)])
+		one.Payload = slices.Clone(single.Payload[:min(len(single.Payload), shown)])
 		if len(single.Properties) > 0 {
 			one.Properties = map[string]string{}
 			for _, p := range single.Properties {

@@ -1,7 +1,7 @@
 package admin
 
 import (
-	"encoding/json"
+	"math"
 	"net/http"
 	"slices"
 
@@ -29,6 +29,10 @@ func (s *Server) rules() []rule {
 		ruleOf("dispatchRate", "dispatchRate", "topicDispatchRate", func(p *edge.Policies) **edge.DispatchRate { return &p.DispatchRate }, dispatchRate, edge.DispatchRate{Period: 1}).byClusters(),
 		ruleOf("subscriptionDispatchRate", "subscriptionDispatchRate", "subscriptionDispatchRate",
 			func(p *edge.Policies) **edge.DispatchRate { return &p.SubscriptionRate }, dispatchRate, edge.DispatchRate{Period: 1}).byClusters(),
+		ruleOf("replicatorDispatchRate", "replicatorDispatchRate", "replicatorDispatchRate",
+			func(p *edge.Policies) **edge.DispatchRate { return &p.ReplicatorRate }, dispatchRate, edge.DispatchRate{Period: 1}).byClusters().orNothing(),
+		ruleOf("subscribeRate", "subscribeRate", "clusterSubscribeRate",
+			func(p *edge.Policies) **edge.SubscribeRate { return &p.SubscribeRate }, subscribeRate, edge.SubscribeRate{Period: 30}).byClusters().orNothing(),
 		ruleOf("publishRate", "publishRate", "publishMaxMessageRate", func(p *edge.Policies) **edge.PublishRate { return &p.PublishRate }, anything, nil).byClusters().answering(http.StatusNoContent).orNothing(),
 		ruleOf("subscriptionTypesEnabled", "subscriptionTypesEnabled", "subscription_types_enabled",
 			func(p *edge.Policies) **[]string { return &p.SubscriptionTypes }, subscriptionTypes, nil).showing([]string{}),
@@ -43,64 +47,6 @@ func (s *Server) rules() []rule {
 			func(p *edge.Policies) **edge.InactiveTopics { return &p.InactiveTopics }, inactiveTopics, edge.InactiveTopics{Mode: edge.InactiveUnsubscribed, Seconds: 60}),
 		ruleOf("subscriptionExpirationTime", "", "subscription_expiration_time_minutes", func(p *edge.Policies) **int64 { return &p.SubscriptionExpiry }, subscriptionExpiry, nil),
 	)
-}
-
-// moots are the policies of what one broker does not have: storage nodes, tiers, other
-// clusters, load balancing, plugins, and roles as prefixes of subscriptions.
-var moots = [...]mootPolicy{
-	{namespace: "antiAffinity", bareText: true},
-	{namespace: "deduplicationSnapshotInterval", topic: "deduplicationSnapshotInterval"},
-	{namespace: "dispatcherPauseOnAckStatePersistent", topic: "dispatcherPauseOnAckStatePersistent", blank: false}, // it always does so
-	{namespace: "entryFilters", topic: "entryFilters"},
-	{namespace: "offloadDeletionLagMs", put: true},
-	{namespace: "offloadPolicies", topic: "offloadPolicies"},
-	{namespace: "offloadThreshold", blank: -1, put: true},
-	{namespace: "offloadThresholdInSeconds", blank: -1, put: true},
-	{namespace: "persistence", topic: "persistence"},
-	{namespace: "persistence/bookieAffinity"},
-	{namespace: "replicatorDispatchRate", topic: "replicatorDispatchRate", usual: edge.DispatchRate{Period: 1}},
-	{namespace: "resourcegroup"},
-	{namespace: "subscribeRate", topic: "subscribeRate", usual: subscribeRate{Period: 30}},
-	{namespace: "subscriptionAuthMode", blank: "None"},
-	{topic: "shadowTopics"},
-}
-
-// subscribeRate is how often a consumer may subscribe in a period.
-type subscribeRate struct {
-	Times  int `json:"subscribeThrottlingRatePerConsumer"`
-	Period int `json:"ratePeriodInSecond"`
-}
-
-// mootRules are these, and the lists of clusters.
-func (s *Server) mootRules() []rule {
-	own := []string{s.opts.Cluster}
-	all := []rule{
-		ownCluster(mootPolicy{namespace: "replication", blank: own}, s.opts.Cluster),
-		ownCluster(mootPolicy{topic: "replication", usual: own}, s.opts.Cluster),
-		ownCluster(mootPolicy{namespace: "allowedClusters", blank: []string{}}, s.opts.Cluster),
-	}
-	for i := range moots {
-		all = append(all, moots[i].rule())
-	}
-	return all
-}
-
-// ownCluster is a list of clusters, in which there can be only this one.
-func ownCluster(p mootPolicy, own string) rule {
-	r := p.rule()
-	r.set = func(_ *edge.Policies, data []byte) error {
-		var clusters []string
-		if json.Unmarshal(data, &clusters) != nil {
-			return refuse(http.StatusBadRequest, "A list of clusters is expected")
-		}
-		for _, c := range clusters {
-			if c != own {
-				return refuse(http.StatusForbidden, "Invalid cluster id: %s", c)
-			}
-		}
-		return nil
-	}
-	return r
 }
 
 func retention(r *edge.Retention) error {
@@ -145,6 +91,11 @@ func timeToLive(seconds *int64) error {
 }
 
 func dispatchRate(r *edge.DispatchRate) error {
+	r.Period = min(max(r.Period, 1), math.MaxInt32) // as a duration it must not overflow
+	return nil
+}
+
+func subscribeRate(r *edge.SubscribeRate) error {
 	r.Period = max(r.Period, 1)
 	return nil
 }

@@ -129,34 +129,6 @@ func (s *Server) ruleRoutes() {
 	}
 }
 
-// mootPolicy is the policy of something that this broker does not have. It is never set: what
-// says nothing is taken, all else is refused rather than forgotten.
-type mootPolicy struct {
-	namespace, topic string
-	blank, usual     any
-	put              bool // sets a namespace's
-	bareText         bool // its value has no quotes
-}
-
-func (m *mootPolicy) rule() rule {
-	r := rule{
-		namespace: m.namespace, topic: m.topic, verb: http.MethodPost, namespaceVerb: http.MethodPost, bare: http.StatusOK, bodiless: true,
-		blank: m.blank, usual: m.usual, plain: m.bareText,
-		get: func(*edge.Policies) any { return nil },
-		set: func(_ *edge.Policies, data []byte) error {
-			if isDefault(data) {
-				return nil
-			}
-			return refuse(http.StatusNotImplemented, "Policy %s cannot be enforced by this broker, so it is not kept", cmp.Or(m.namespace, m.topic))
-		},
-		unset: func(*edge.Policies) {},
-	}
-	if m.put {
-		r.namespaceVerb = http.MethodPut
-	}
-	return r
-}
-
 // dropRules unsets all of a topic's own, but leaves who may do what.
 func (s *Server) dropRules(q *http.Request, name edge.TopicName) (any, error) {
 	return nil, s.changeTopicRule(q, name, func(p *edge.Policies) error {

@@ -104,10 +104,10 @@ func (s *Server) Serve(ctx context.Context) error {
 		go func() { ended <- s.http.Serve(l) }()
 	}
 	if s.opts.Listener != nil {
-		serve(limit(s.opts.Listener, s.opts.Connections))
+		serve(limit(s.opts.Listener, s.opts.Connections, &s.complaints))
 	}
 	if s.opts.TLSListener != nil {
-		serve(s.opts.Secure(limit(s.opts.TLSListener, s.opts.Connections)))
+		serve(s.opts.Secure(limit(s.opts.TLSListener, s.opts.Connections, &s.complaints)))
 	}
 	err := <-ended
 	if !errors.Is(err, http.ErrServerClosed) {
@@ -215,7 +215,7 @@ func (s *Server) handle(pattern string, h handler) {
 		role, err := s.permit(r, pattern)
 		var value any
 		if err == nil {
-			value, err = h(withRole(r, role))
+			value, err = h(r.WithContext(edge.WithRole(ctx, role)))
 		}
 		if err == nil {
 			err = write(w, value)

@@ -184,7 +184,7 @@ func TestLimitedListener(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	l := limit(inner, 1)
+	l := limit(inner, 1, &edge.Complaints{Log: DefaultOptions().Logger})
 	dial := func() {
 		c, err := net.Dial("tcp", inner.Addr().String())
 		if err != nil {

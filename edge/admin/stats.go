@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"errors"
 	"net/http"
 
@@ -48,7 +49,20 @@ func (s *Server) getStats(r *http.Request, name edge.TopicName) (any, error) {
 	if name.IsPersistent() {
 		view.DeduplicationStatus = deduplication(stats.Deduplication)
 	}
-	return view, nil
+	err = s.judgeQuota(r, name, &view)
+	return view, err
+}
+
+// judgeQuota tells how a topic that has a backlog quota stands by it.
+func (s *Server) judgeQuota(r *http.Request, name edge.TopicName, view *topicStats) error {
+	if !name.IsPersistent() || view.QuotaSize < 0 && view.QuotaTime < 0 {
+		return nil
+	}
+	return s.withTopic(r.Context(), name, func(t *edge.Topic) error {
+		q, err := t.Quota()
+		view.OldestAge, view.QuotaVerdict, view.QuotaCheck = int64(q.Oldest.Seconds()), q.Verdict, new(int64(q.NextCheck.Seconds()))
+		return err
+	})
 }
 
 // findEarliest tells when the first message was published that waits, for a subscription and
@@ -116,6 +130,7 @@ func (s *Server) getPartitionedStats(r *http.Request, name edge.TopicName) (any,
 		}
 		view := statsOf(stats, options)
 		sum.add(&view)
+		sum.Created, sum.LastPublish = cmp.Or(sum.Created, view.Created), max(sum.LastPublish, view.LastPublish)
 		if switchOr(r, "perPartition", true) {
 			view.OwnerBroker = s.brokerID(r)
 			view.DeduplicationStatus = deduplication(stats.Deduplication)
@@ -155,6 +170,8 @@ func statsOf(t edge.TopicStats, o statsOptions) topicStats {
 		QuotaSize:     t.QuotaSize,
 		QuotaTime:     t.QuotaTime,
 		OldestAge:     -1,
+		Created:       t.Created,
+		LastPublish:   t.LastPublish,
 		Compaction:    compactionOf(t.Compaction),
 		Publishers:    []publisherStats{},
 		WaitingOwners: t.Waiting,

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"os"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -20,8 +21,13 @@ func TestStatsMembers(t *testing.T) {
 	server, _ := newServer(t, func(_ *Options, eo *edge.Options) { eo.Deduplication = true })
 	topic := open(t, server, "persistent://public/default/t")
 	busy(t, topic)
-	sameMembers(t, "testdata/stats-clients.json", answerOf(t, server, "/admin/v2/persistent/public/default/t/stats"))
+	sameMembers(t, "testdata/stats-clients.json", ofOld(answerOf(t, server, "/admin/v2/persistent/public/default/t/stats")))
 	sameMembers(t, "testdata/internal-clients.json", answerOf(t, server, "/admin/v2/persistent/public/default/t/internalStats"))
+}
+
+// ofOld takes out what versions after 4.0 have added.
+func ofOld(stats []byte) []byte {
+	return regexp.MustCompile(`,"(topicCreation|lastPublish)TimeStamp":\d+`).ReplaceAll(stats, nil)
 }
 
 // busy brings clients of every kind to a topic: names and counts as in testdata.
@@ -52,7 +58,7 @@ func TestStatsOfEmptyTopic(t *testing.T) {
 	server, _ := newServer(t, func(_ *Options, eo *edge.Options) { eo.Deduplication = true })
 	open(t, server, "persistent://public/default/e")
 	want := compact(t, "testdata/stats-empty.json")
-	got := answerOf(t, server, "/admin/v2/persistent/public/default/e/stats")
+	got := ofOld(answerOf(t, server, "/admin/v2/persistent/public/default/e/stats"))
 	if string(got) != want {
 		t.Errorf("to the byte\n got %s\nwant %s", got, want)
 	}
@@ -66,7 +72,7 @@ func TestPartitionedStats(t *testing.T) {
 	produce(t, open(t, server, "persistent://public/default/p-partition-1"), "a", 0, "one", "two", "three").Close(nil)
 	path := "/admin/v2/persistent/public/default/p/partitioned-stats"
 	got := answerOf(t, server, path)
-	sameMembers(t, "testdata/stats-partitioned.json", got)
+	sameMembers(t, "testdata/stats-partitioned.json", ofOld(got))
 	var sum struct {
 		MsgInCounter  int64
 		Subscriptions map[string]struct{ MsgBacklog, BacklogSize int64 }

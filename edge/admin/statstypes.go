@@ -22,7 +22,7 @@ type topicStats struct {
 	BacklogSize         int64                        `json:"backlogSize"`
 	QuotaSize           int64                        `json:"backlogQuotaLimitSize"`          // −1 for none
 	QuotaTime           int64                        `json:"backlogQuotaLimitTime"`          // seconds, −1 for none
-	OldestAge           int64                        `json:"oldestBacklogMessageAgeSeconds"` // always: −1, unknown
+	OldestAge           int64                        `json:"oldestBacklogMessageAgeSeconds"` // −1 without a quota
 	RateLimited         int64                        `json:"publishRateLimitedTimes"`
 	EarliestTime        int64                        `json:"earliestMsgPublishTimeInBacklogs"` // 0 unless asked for
 	OffloadedSize       int64                        `json:"offloadedStorageSize"`             // always
@@ -43,6 +43,10 @@ type topicStats struct {
 	DelayedBytes        int64                        `json:"delayedMessageIndexSizeInBytes"`                   // always
 	Compaction          compactionStats              `json:"compaction"`
 	OwnerBroker         string                       `json:"ownerBroker,omitempty"`
+	Created             int64                        `json:"topicCreationTimeStamp,omitempty"` // this and the next as in 4.1
+	LastPublish         int64                        `json:"lastPublishTimeStamp,omitempty"`
+	QuotaVerdict        string                       `json:"backlogQuotaVerdict,omitempty"` // this and the next are our own, with a quota
+	QuotaCheck          *int64                       `json:"backlogQuotaNextCheckSeconds,omitempty"`
 	DropRate            *rate                        `json:"msgDropRate,omitempty"` // of a non-persistent topic alone
 }
 

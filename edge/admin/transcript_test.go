@@ -203,7 +203,7 @@ func differs(at string, want, have any) string {
 			return at + " is no object"
 		}
 		for k := range have {
-			if _, ok := want[k]; !ok {
+			if _, ok := want[k]; !ok && k != "topicCreationTimeStamp" { // of later versions
 				return at + "." + k + " is too many"
 			}
 		}

@@ -33,14 +33,14 @@ type Door struct {
 	Complaints *edge.Complaints
 }
 
-// handshakes is how many may go on at once; more clients wait to be accepted. Each takes some
+// handshakes is how many may go on at once; edge.Lobby says whose. Each takes some
 // 40 KiB.
 const handshakes = 32
 
 // Secure makes a listener that lets clients in by TLS 1.2 or later. What it accepts is a
 // *tls.Conn whose handshake is done. Why one failed is logged.
 func Secure(l net.Listener, d Door) net.Listener {
-	h := &hall{Listener: l, door: d, came: make(chan came), room: make(chan struct{}, handshakes)}
+	h := &hall{Listener: l, door: d, came: make(chan came), lobby: edge.NewLobby(handshakes, d.Complaints)}
 	h.ctx, h.cancel = context.WithCancel(context.Background())
 	h.config = &tls.Config{MinVersion: tls.VersionTLS12, GetConfigForClient: h.current}
 	h.wg.Go(h.greet)
@@ -53,7 +53,7 @@ type hall struct {
 	door   Door
 	config *tls.Config
 	came   chan came
-	room   chan struct{}
+	lobby  *edge.Lobby
 	ctx    context.Context // ends with the listener
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
@@ -87,22 +87,18 @@ func (h *hall) Close() error {
 }
 
 func (h *hall) greet() {
-	for {
-		select {
-		case h.room <- struct{}{}:
-		case <-h.ctx.Done():
-			return
-		}
+	for h.ctx.Err() == nil {
 		conn, err := h.Listener.Accept()
 		if err != nil {
-			<-h.room
 			h.bring(came{err: err}) // whoever accepts knows how to go on
 			continue
 		}
-		h.wg.Go(func() {
-			defer func() { <-h.room }()
-			h.shake(conn)
-		})
+		if leave := h.lobby.Enter(h.ctx, conn); leave != nil {
+			h.wg.Go(func() {
+				defer leave()
+				h.shake(conn)
+			})
+		}
 	}
 }
 
@@ -126,8 +122,7 @@ func (h *hall) shake(raw net.Conn) {
 		return
 	}
 	if h.ctx.Err() == nil && !left(err) {
-		host, _, _ := net.SplitHostPort(raw.RemoteAddr().String())
-		h.door.Complaints.About(host, "client not let in by TLS", "peer", raw.RemoteAddr(), "listener", h.Addr(),
+		h.door.Complaints.About(edge.HostOf(raw.RemoteAddr()), "client not let in by TLS", "peer", raw.RemoteAddr(), "listener", h.Addr(),
 			"why", h.explain(err, conn.ConnectionState().ServerName))
 	}
 	_ = raw.Close() // it may be closed already

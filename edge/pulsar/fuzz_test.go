@@ -1,10 +1,13 @@
 package pulsar
 
 import (
+	"bytes"
+	"context"
 	"encoding/binary"
 	"io"
 	"log/slog"
 	"net"
+	"strings"
 	"testing"
 	"time"
 
@@ -61,6 +64,78 @@ func FuzzSession(f *testing.F) {
 			t.Fatalf("left in the core: %d producers, %d consumers", st.Producers, st.Consumers)
 		}
 	})
+}
+
+// FuzzHandshake feeds a session whatever a stranger may send. Without the one right token
+// it is told nothing but that it is refused, and what was taken for it is given back.
+func FuzzHandshake(f *testing.F) {
+	seeds(f)
+	for _, token := range []string{oneToken, "wrong", strings.Repeat("long", shortLogin/3)} {
+		connect := connectCmd(proto.Int32(21))
+		connect.AuthMethodName, connect.AuthData = new("token"), []byte(token)
+		frame, err := wire.AppendCommand(nil, wire.Wrap(connect))
+		if err != nil {
+			f.Fatal(err)
+		}
+		f.Add(append(frame, wire.PingFrame...))
+	}
+	r := fuzzRig(f)
+	r.server.opts.Authenticator = byOneToken{}
+	pipe, _ := net.Pipe()
+	f.Fuzz(func(t *testing.T, data []byte) {
+		conn := &recital{Conn: pipe, says: bytes.NewReader(data)}
+		s := newSession(r.server, conn)
+		s.serve()
+		if lines := r.log.with("defect"); len(lines) > 0 {
+			t.Fatal(lines[0])
+		}
+		if n := r.server.logins.used.Load(); n != 0 {
+			t.Fatalf("%d bytes for logins are not given back", n)
+		}
+		if bytes.Contains(data, []byte(oneToken)) {
+			return
+		}
+		if s.stage.Load() != stageStart {
+			t.Fatal("a stranger is logged in")
+		}
+		for rest := conn.heard; len(rest) > 0; {
+			size := 4 + binary.BigEndian.Uint32(rest)
+			if frame, err := wire.SplitFrame(rest[:size]); err != nil || frame.Type != pulsarpb.BaseCommand_ERROR && frame.Type != pulsarpb.BaseCommand_PONG {
+				t.Fatalf("a stranger is told %v, %v", frame.Type, err)
+			}
+			rest = rest[size:]
+		}
+	})
+}
+
+const oneToken = "the one token"
+
+type byOneToken struct{}
+
+func (byOneToken) Holds(edge.Login) bool { return true }
+
+func (byOneToken) Authenticate(_ context.Context, c edge.Credentials) (edge.Login, error) {
+	if string(c.Data) != oneToken {
+		return edge.Login{}, edge.ErrUnauthorized
+	}
+	return edge.Login{Role: "known", Method: c.Method}, nil
+}
+
+// recital is a client that says its bytes, whatever it hears, and leaves.
+type recital struct {
+	net.Conn // for its addresses
+	says     io.Reader
+	heard    []byte
+}
+
+func (r *recital) Read(p []byte) (int, error)       { return r.says.Read(p) }
+func (r *recital) Close() error                     { return nil }
+func (r *recital) SetReadDeadline(time.Time) error  { return nil }
+func (r *recital) SetWriteDeadline(time.Time) error { return nil }
+
+func (r *recital) Write(p []byte) (int, error) {
+	r.heard = append(r.heard, p...)
+	return len(p), nil
 }
 
 // fuzzRig has a broker whose topics are few, so that it does not grow with the inputs.

@@ -46,8 +46,8 @@ func loginCmd(token string, refreshes bool) *pulsarpb.CommandConnect {
 }
 
 // What a client is told whose token ends while it is connected, as 4.0.7 does (captures
-// raw-auth-refresh). Until it answers everything goes on.
-func TestExpiredTokensAreRefreshed(t *testing.T) {
+// raw-auth-refresh). Until it answers everything goes on. TL-03: the answer is not checked.
+func TestTrap84ExpiredTokensAreRefreshed(t *testing.T) {
 	for name, test := range map[string]struct {
 		answer, method string // "" for none
 		mute           bool   // without supports_auth_refresh

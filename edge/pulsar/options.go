@@ -15,6 +15,9 @@ type Options struct {
 	MaxMessageSize int
 	// Connections is how many clients may be connected; one more is closed at once.
 	Connections int
+	// ConnectionsPerHost is the same for those from one address. This machine's own have
+	// the first limit alone.
+	ConnectionsPerHost int
 	// KeepAlive is the interval of our PINGs. A client that sent nothing in the whole
 	// interval after one is closed.
 	KeepAlive time.Duration
@@ -68,26 +71,30 @@ type Options struct {
 // 2.2, 3.5).
 func DefaultOptions() Options {
 	return Options{
-		MaxMessageSize:   wire.DefaultMaxMessageSize,
-		Connections:      1000,
-		KeepAlive:        30 * time.Second,
-		HandshakeTimeout: 30 * time.Second,
-		FrameTimeout:     10 * time.Second,
-		Hurry:            2 * time.Second,
-		StallTimeout:     time.Second,
-		WriteTimeout:     30 * time.Second,
-		LivenessTimeout:  5 * time.Second,
-		ServerVersion:    "Wayside",
-		Producers:        10_000,
-		Consumers:        10_000,
-		Requests:         64,
-		Replies:          1000,
-		Buffers:          8,
-		Logger:           slog.New(slog.DiscardHandler),
+		MaxMessageSize:     wire.DefaultMaxMessageSize,
+		Connections:        1000,
+		ConnectionsPerHost: 250,
+		KeepAlive:          30 * time.Second,
+		HandshakeTimeout:   30 * time.Second,
+		FrameTimeout:       10 * time.Second,
+		Hurry:              2 * time.Second,
+		StallTimeout:       time.Second,
+		WriteTimeout:       30 * time.Second,
+		LivenessTimeout:    5 * time.Second,
+		ServerVersion:      "Wayside",
+		Producers:          10_000,
+		Consumers:          10_000,
+		Requests:           64,
+		Replies:            1000,
+		Buffers:            8,
+		Logger:             slog.New(slog.DiscardHandler),
 	}
 }
 
 const (
+	// strangers is how many clients may be connected that are not logged in yet, but half of
+	// all connections at most.
+	strangers = 128
 	// preLogin is the largest frame before a client is logged in: a CONNECT with a
 	// large token takes some KiB.
 	preLogin = 64 << 10

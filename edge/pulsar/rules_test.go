@@ -37,7 +37,7 @@ func receiptOf(sequence int) string {
 
 // What is held back holds nothing else on its connection: PINGs, acknowledgements and
 // another topic's sends go on, and errors keep their place.
-func TestPublishersAreHeldBackAlone(t *testing.T) {
+func TestTrap82PublishersAreHeldBackAlone(t *testing.T) {
 	r := serve(t)
 	c := r.connect().producing("slow").consuming("slow", "s", shared, 1)
 	c.say(producerCmd("free", 2, 2))

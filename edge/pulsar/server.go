@@ -32,6 +32,7 @@ type Server struct {
 	texts         texts        // of producers and consumers
 	logins        texts        // of those who are logging in
 	complaints    edge.Complaints
+	lobby         *edge.Lobby     // of those who are not logged in
 	coordinating  atomic.Bool     // somebody has asked for the transaction coordinator
 	run           context.Context // ends when connections are to be cut
 	cut           context.CancelCauseFunc
@@ -40,6 +41,7 @@ type Server struct {
 	mu        sync.Mutex
 	listeners map[net.Listener]struct{}
 	sessions  map[*session]struct{}
+	hosts     map[string]int // how many of them each has
 	closing   bool
 }
 
@@ -57,9 +59,10 @@ func New(broker *edge.Broker, o Options) (*Server, error) {
 		batches:   sync.Pool{New: func() any { return new(batch) }},
 		acks:      sync.Pool{New: func() any { return new(acks) }},
 		listing:   make(turn, 1),
-		listeners: map[net.Listener]struct{}{}, sessions: map[*session]struct{}{},
+		listeners: map[net.Listener]struct{}{}, sessions: map[*session]struct{}{}, hosts: map[string]int{},
 	}
 	s.complaints.Log = o.Logger
+	s.lobby = edge.NewLobby(min(strangers, o.Connections/2), &s.complaints)
 	s.run, s.cut = context.WithCancelCause(context.Background())
 	s.deliveryBytes = int64(o.DeliveryBytes)
 	if s.deliveryBytes <= 0 {
@@ -127,25 +130,52 @@ func (s *Server) stopping() bool {
 
 // welcome starts the session of a new connection, or closes it if there are too many.
 func (s *Server) welcome(conn net.Conn) {
+	known := s.lobby.Enter(s.run, conn)
+	if known == nil {
+		return
+	}
+	from := host(conn)
 	s.mu.Lock()
-	full := len(s.sessions) >= s.opts.Connections
-	if full || s.closing {
+	key, limit := s.reachedLocked(conn)
+	if key != "" || s.closing {
 		s.mu.Unlock()
+		known()
 		conn.Close() //nolint:errcheck // nobody is told
-		if full {
-			s.complaints.About(host(conn), "too many connections, one more closed", "limit", s.opts.Connections)
+		if key != "" {
+			s.complaints.About(from, "too many connections, one more closed", "peer", conn.RemoteAddr(), "key", key, "limit", limit)
 		}
 		return
 	}
 	c := newSession(s, conn)
+	c.known = known
 	s.sessions[c] = struct{}{}
+	s.hosts[from]++
 	s.wg.Go(func() {
 		c.serve()
-		s.mu.Lock()
-		delete(s.sessions, c)
-		s.mu.Unlock()
+		s.forget(c, from)
+		known()
 	})
 	s.mu.Unlock()
+}
+
+// reachedLocked names the limit that keeps a connection out, "" for none.
+func (s *Server) reachedLocked(conn net.Conn) (key string, limit int) {
+	switch from := host(conn); {
+	case len(s.sessions) >= s.opts.Connections:
+		return "limits.connections", s.opts.Connections
+	case s.hosts[from] >= s.opts.ConnectionsPerHost && from != edge.HostOf(conn.LocalAddr()):
+		return "limits.connections_per_address", s.opts.ConnectionsPerHost
+	}
+	return "", 0
+}
+
+func (s *Server) forget(c *session, from string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.sessions, c)
+	if s.hosts[from]--; s.hosts[from] == 0 {
+		delete(s.hosts, from)
+	}
 }
 
 // Sessions counts the connected clients.
@@ -185,10 +215,4 @@ func (s *Server) Close(ctx context.Context) error {
 	return fmt.Errorf("close clients: %w", ctx.Err())
 }
 
-func host(conn net.Conn) string {
-	h, _, err := net.SplitHostPort(conn.RemoteAddr().String())
-	if err != nil {
-		return conn.RemoteAddr().String()
-	}
-	return h
-}
+func host(conn net.Conn) string { return edge.HostOf(conn.RemoteAddr()) }

@@ -38,6 +38,7 @@ type session struct {
 	out     *outbox
 	pen     *writer
 	stage   atomic.Int32
+	known   func()        // leaves the lobby
 	held    atomic.Bool   // the reader waits for us, not for the client
 	removed chan struct{} // closed when its producers and consumers are out of the core
 
@@ -65,7 +66,7 @@ type session struct {
 
 func newSession(srv *Server, conn net.Conn) *session {
 	s := &session{
-		srv: srv, conn: conn, address: conn.RemoteAddr().String(),
+		srv: srv, conn: conn, address: conn.RemoteAddr().String(), known: func() {},
 		src: source{
 			conn: conn, pause: srv.opts.FrameTimeout, hurry: srv.opts.Hurry,
 			crowded: func() bool { return srv.broker.Budget().Contended(edge.SharePublish) },
@@ -187,6 +188,7 @@ func (s *session) request(work func(ctx context.Context)) error {
 }
 
 func (s *session) requestFor(ctx context.Context, work func(ctx context.Context)) error {
+	ctx = edge.WithRole(ctx, s.login.role)
 	select {
 	case s.open <- struct{}{}:
 	default:

@@ -35,7 +35,7 @@ func tableLines(t *testing.T, name string) map[string][]string {
 func testNames(t *testing.T) map[string]bool {
 	t.Helper()
 	names := map[string]bool{}
-	for _, pattern := range []string{"*_test.go", "../*_test.go", "../admin/*_test.go", "../../uplink/*_test.go"} {
+	for _, pattern := range []string{"*_test.go", "../*_test.go", "../admin/*_test.go", "../../uplink/*_test.go", "../../cmd/*/*_test.go"} {
 		files, err := filepath.Glob(pattern)
 		if err != nil || len(files) == 0 {
 			t.Fatal(pattern, err)

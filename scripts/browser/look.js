@@ -1,17 +1,17 @@
 // Looks at the dashboard with a browser and plays a person who needs it:
 //
-//   node look.js http://BUSY http://GUARDED
+//   node look.js http://BUSY http://GUARDED http://SMALL
 //
 // BUSY has TOPICS topics and those of the demo's sensors, and an uplink that leads nowhere; it is stopped at the end, by
-// BROKER_PID. GUARDED asks for tokens: OPS may do everything, PUMP may publish to the topic flow. Each check prints one line; the
-// first that fails ends the program with exit code 1.
+// BROKER_PID. GUARDED asks for tokens: OPS may do everything, PUMP may publish to the topic flow. SMALL has what Shapes.java
+// publishes, and little room. Each check prints one line; the first that fails ends the program with exit code 1.
 'use strict'
 const { chromium } = require('playwright-core')
 const assert = require('node:assert/strict')
 const fs = require('node:fs')
 const axe = fs.readFileSync(require.resolve('axe-core/axe.min.js'), 'utf8')
 
-const [busy, guarded] = process.argv.slice(2)
+const [busy, guarded, small] = process.argv.slice(2)
 const { BROWSER, PICTURES, TOPICS, BROKER_PID, OPS, PUMP } = process.env
 const SENSORS = 3 // topics of the demo
 const POLL = 2000
@@ -130,6 +130,45 @@ const checks = {
     await page.evaluate(() => { location.hash = `#/topic/${encodeURIComponent('persistent://public/default/nowhere')}` })
     await sees(page, 'not found')
     await judge(page, 'missing-phone-dark')
+    await page.context().close()
+  },
+
+  async 'messages are read by their schemas'(browser) {
+    const reading = (former) => `{"celsius":21.3,"count":-9007199254740993,"former":${former},"limits":{"°C":[-5,300]},"state":"ON"}`
+    const pair = `{"key":"pump","value":${reading(null)}}`
+    const page = await open(browser, small)
+    for (const [shape, wanted] of Object.entries({
+      double: '-0.25', short: '-300', instant: '"2026-03-04T05:06:07.089Z"', local: '"2026-03-04T05:06:07.000"', INLINE: pair, SEPARATED: pair,
+      native: '{"name":"pump","fields":[{"kind":"TYPE_BOOL","number":-7,"name":"on","packed":true}]}', listed: '{"path":[1,300]}', avro: reading(reading(null))
+    })) {
+      await page.getByRole('link', { name: `shape-${shape}` }).click()
+      assert.equal((await page.locator('.messages pre').last().textContent()).replace(/\s/g, ''), wanted)
+      if (shape !== 'avro') await page.getByRole('link', { name: 'All topics' }).click()
+    }
+    await sees(page, 'it does not fit its AVRO schema')
+    await judge(page, 'schema-desk-light')
+    await page.context().close()
+  },
+
+  async 'a disk that is full'(browser) {
+    const topic = `${small}/admin/v2/persistent/public/default/camera`
+    await fetch(`${topic}/subscription/away`, { method: 'PUT' })
+    const picture = { method: 'POST', headers: { 'Content-Type': 'application/json' }, body: JSON.stringify({ payload: 'x'.repeat(100000) }) }
+    let sent = 0
+    const filling = setInterval(() => sent++ < 3000 && fetch(`${topic}/wayside/messages`, picture).then((r) => r.text()), 25).unref()
+    const page = await open(browser, small)
+    await page.getByRole('heading', { name: 'The broker is in trouble', level: 1 }).waitFor()
+    await sees(page, /Make room on the device|raise storage.quota/)
+    await judge(page, 'full-desk-light')
+    await page.emulateMedia({ colorScheme: 'dark' })
+    await page.setViewportSize(PHONE)
+    await judge(page, 'full-phone-dark')
+    await page.getByRole('link', { name: 'camera' }).first().click()
+    await page.getByLabel('Text').fill('one more '.repeat(12000))
+    await page.getByRole('button', { name: 'Publish' }).click()
+    await page.locator('[role=status].failed').waitFor()
+    await judge(page, 'refused-phone-dark')
+    clearInterval(filling)
     await page.context().close()
   },
 

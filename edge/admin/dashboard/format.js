@@ -1,5 +1,7 @@
 // Figures, times and payloads as people read them.
 
+import { bytesOf, hexOf } from './bytes.js'
+
 const whole = new Intl.NumberFormat('en', { maximumFractionDigits: 0 })
 const tenths = new Intl.NumberFormat('en', { minimumFractionDigits: 1, maximumFractionDigits: 1 })
 
@@ -52,7 +54,7 @@ const shownBinary = 256
 
 /** payload reads the beginning of a message: text, JSON with line breaks, or else hex digits. */
 export function payload(base64, total) {
-  const bytes = Uint8Array.from(atob(base64 ?? ''), (c) => c.charCodeAt(0))
+  const bytes = bytesOf(base64)
   const part = (shown) => (shown < total ? `the first ${size(shown)} of ${size(total)}` : size(total))
   try {
     // A character that is cut in two at the end is no error with stream.
@@ -62,12 +64,11 @@ export function payload(base64, total) {
     }
   } catch { /* no text */ }
   const shown = bytes.subarray(0, shownBinary)
-  const hex = [...shown].map((b) => b.toString(16).padStart(2, '0')).join(' ')
-  return { text: hex.replace(/(.{47}) /g, '$1\n'), note: `binary, ${part(shown.length)}` }
+  return { text: hexOf(shown).replace(/(.{47}) /g, '$1\n'), note: `binary, ${part(shown.length)}` }
 }
 
 /** indented breaks JSON into lines. It does not read it: large numbers and a cut end stay as they are. */
-function indented(json) {
+export function indented(json) {
   let depth = 0
   const line = () => '\n' + '  '.repeat(Math.max(depth, 0))
   return json.replace(/("(?:\\.|[^"\\])*"?)|\s+|([{[])\s*([}\]])?|([}\]])|(,)|(:)/g, (all, string, opens, closesAtOnce, closes, comma, colon) => {

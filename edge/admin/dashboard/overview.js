@@ -149,22 +149,16 @@ function lags(topics) {
         ])))
 }
 
-// What a card of flash bears: each cell so many writings, of which the card makes several out of one. scripts/wear has the same.
-const cycles = 1000
-const waste = 4
-const year = 365 * 86400
-
 function disk({ disk: d, sections }) {
   const data = sections?.data
-  const pace = data?.written > 0 && data.machineSeconds >= 600 && data.written / data.machineSeconds // bytes a second
-  const years = Math.floor((data?.volume * cycles) / waste / pace / year)
+  const [pace, years] = [data?.writtenPerDay, Math.floor(data?.flashYears)]
   return section('disk', 'Disk',
     facts(
       ['Not acknowledged', size(d.liveBytes), d.quota > 0 && `of ${size(d.quota)}`, d.quota > 0 && bar('Storage in use', d.liveBytes, d.quota)],
       ['Files', size(d.fileBytes), d.fileLimit > 0 && `of ${size(d.fileLimit)}`],
       data && ['Free', size(data.free), `on ${data.fileSystem}`],
-      pace && ['Written a day', size(pace * 86400), 'by all programs'],
-      pace && ['A flash card lasts', years >= 20 ? 'over 20 years' : years < 1 ? 'under a year' : `about ${count(years, 'year')}`, 'at this pace, estimated'],
+      pace && ['Written a day', size(pace), 'by all programs'],
+      pace && ['A flash card lasts', years >= 20 ? 'over 20 years' : years < 1 ? 'under a year' : `about ${count(years, 'year')}`, `at this pace, if it bears ${size(data.endurance)}`],
     ))
 }
 

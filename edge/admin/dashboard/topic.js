@@ -1,9 +1,10 @@
 // The page of one topic: figures, subscriptions, the last messages, and a way to publish one.
 
 import { ask, pathOf, Refusal } from './broker.js'
-import { clock, count, number, payload, rate, shortName, size } from './format.js'
+import { clock, count, number, rate, shortName, size } from './format.js'
 import { facts, reader, states, table } from './overview.js'
 import { h } from './render.js'
+import { readable } from './schema.js'
 
 export const title = shortName
 
@@ -23,10 +24,20 @@ export async function load(topic, access) {
   const stats = await ask(`${pathOf(topic)}/stats`)
   mine.now = `${stats.msgInCounter} ${stats.storageSize}`
   if (!mine.messages && access.consume && stored(topic)) {
-    mine.messages = await ask(`${pathOf(topic)}/wayside/messages`)
+    mine.messages = await last(topic)
     mine.shown = mine.now
   }
   return { stats }
+}
+
+/** last are the last messages, each read by its schema, unless that has been deleted. */
+async function last(topic) {
+  const list = await ask(`${pathOf(topic)}/wayside/messages`)
+  const schemas = new Map([[undefined, null]])
+  for (const { schemaVersion: v } of list) {
+    if (!schemas.has(v)) schemas.set(v, await ask(`${pathOf(topic).replace('persistent', 'schemas')}/schema/${v}`).catch(() => null))
+  }
+  return list.map((m) => ({ ...m, shown: readable(m, schemas.get(m.schemaVersion)) }))
 }
 
 export function view({ key, more, access, status, again, draw }) {
@@ -80,13 +91,13 @@ function renew(again) {
 }
 
 function message(m) {
-  const shown = m.problem ? { note: `${size(m.size)}, not shown: ${m.problem}` } : payload(m.payload, m.size)
+  const { shown } = m
   const properties = Object.entries(m.properties ?? {})
   return h('li', { key: m.id },
     h('p', { class: 'quiet' },
       h('time', { datetime: m.published }, clock(m.published)), m.key && h('span', { class: 'name' }, `key ${m.key}`),
       h('span', null, shown.note), h('span', { class: 'name' }, `from ${m.producer}`)),
-    shown.text && h('pre', { tabindex: shown.text.length > 400 ? 0 : null }, shown.text),
+    shown.text && h('pre', { tabindex: shown.text.length > 400 || shown.text.includes('\n') ? 0 : null }, shown.text),
     properties.length > 0 && h('p', { class: 'quiet name' }, properties.map(([k, v]) => `${k}=${v}`).join('  ').slice(0, 500)))
 }
 
