@@ -31,7 +31,7 @@ var ErrTarget = errors.New("backup cannot go there")
 // ErrBackupBusy says that another backup is under way.
 var ErrBackupBusy = errors.New("another backup is under way")
 
-// Progress is told how many bytes of how many have been copied. It may be nil.
+// Progress is told how much of how much work is done: of a backup, bytes. It may be nil.
 type Progress = func(done, total int64)
 
 // backup is one that is being made.

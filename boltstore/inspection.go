@@ -20,6 +20,9 @@ var ErrNoStore = errors.New("no store is there")
 // Inspection is a data directory that is read as a start would read it, and not changed.
 // Nobody can start on it meanwhile. It is for one goroutine.
 type Inspection struct {
+	// Progress, if set, counts the entries that Check has read.
+	Progress Progress
+
 	s        *Store // without committer
 	lock     *os.File
 	names    []os.DirEntry

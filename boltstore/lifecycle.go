@@ -135,6 +135,12 @@ func newBirth() uint64 {
 	return binary.LittleEndian.Uint64(b[:])
 }
 
+// topicParts are the buckets that every topic has beside its ledgers.
+var topicParts = []struct {
+	name string
+	key  []byte
+}{{"subscriptions", bucketCursors}, {"properties", bucketProps}, {"sequences of producers", bucketSequences}}
+
 // load reads what an open ledger keeps in memory: its closed ledgers and where its
 // cursors stand.
 func (g *group) load(t *topic) (*ledger, error) {
@@ -157,9 +163,9 @@ func (g *group) load(t *topic) (*ledger, error) {
 	if len(closed) < rec.closed {
 		g.store.logger().Error("ledgers of a topic are damaged and lost", "topic", t.name.String(), "count", rec.closed-len(closed))
 	}
-	for what, key := range map[string][]byte{"subscriptions": bucketCursors, "properties": bucketProps, "sequences of producers": bucketSequences} {
-		if b.Bucket(key) == nil {
-			g.store.logger().Error(what+" of a topic are damaged and lost", "topic", t.name.String())
+	for _, part := range topicParts {
+		if b.Bucket(part.key) == nil {
+			g.store.logger().Error(part.name+" of a topic are damaged and lost", "topic", t.name.String())
 		}
 	}
 	led.setView(closed, rec)

@@ -19,8 +19,9 @@ type Salvaged struct {
 // Salvage does with the directory of a stopped store what a start does with a damaged
 // one: files that cannot be served are set aside, what can be read of them is kept, the
 // journal is replayed. A directory that is not damaged so is left as it is. Copies of the
-// journal's files stay beside those that are set aside.
-func Salvage(dir string, logger *slog.Logger) (out Salvaged, err error) {
+// journal's files stay beside those that are set aside. tell counts the entries of the
+// check at the end; how long the mending before it takes is not known.
+func Salvage(dir string, logger *slog.Logger, tell Progress) (out Salvaged, err error) {
 	mends := false
 	o, err := maintenance(dir, logger, func(i *Inspection) error {
 		mends = len(i.Mendable()) > 0
@@ -47,6 +48,7 @@ func Salvage(dir string, logger *slog.Logger) (out Salvaged, err error) {
 	if err != nil {
 		return out, fmt.Errorf("check what was salvaged: %w", err)
 	}
+	i.Progress = tell
 	out.Checked, err = i.Check(func(f Finding) {
 		if !f.Note && len(out.Left) < maxLeft {
 			out.Left = append(out.Left, f)

@@ -76,7 +76,7 @@ func TestCompactLeavesWhatRetentionKeeps(t *testing.T) {
 		}))
 		must(t, b.Close(t.Context()))
 		must(t, s.Close())
-		if _, err := Compact(t.Context(), o.Path, false, quiet); err != nil {
+		if _, err := Compact(t.Context(), o.Path, false, quiet, nil); err != nil {
 			t.Fatal(err)
 		}
 		s = mustOpen(t, o)

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"go.etcd.io/bbolt"
 )
@@ -40,7 +41,7 @@ func (s *Store) salvage(name string, next uint64) (bool, error) {
 		return false, os.Remove(s.path(next))
 	}
 	s.bereft = r.lost > 0
-	s.remark(fmt.Sprintf("%d topics were salvaged from %s, %d are lost", r.kept, name, r.lost))
+	s.remark(fmt.Sprintf("%d topics were salvaged from %s, %d are lost%s", r.kept, name, r.lost, r.maimedText()))
 	return true, nil
 }
 
@@ -51,6 +52,9 @@ type rescue struct {
 	held map[uint64]*volume // files by number, with what rescued topics have in them
 	kept int                // topics
 	lost int
+
+	maimed int      // parts that are lost of topics that are kept
+	named  []string // the first maxNamed of them
 }
 
 // findFiles lists what may serve as a volume, the damaged file too.
@@ -159,7 +163,7 @@ func (r *rescue) topic(tx *bbolt.Tx, c *treeCursor) error {
 		r.lost++
 		return nil
 	}
-	_, rec, err := decodeRecord(v)
+	name, rec, err := decodeRecord(v)
 	from, ferr := r.t.find(topicKey(n))
 	if err != nil || ferr != nil || tx.Bucket(topicKey(n)) != nil {
 		r.lost++
@@ -170,6 +174,9 @@ func (r *rescue) topic(tx *bbolt.Tx, c *treeCursor) error {
 		return err
 	}
 	if err := r.copy(to, from, prefixLedger, 1); err != nil {
+		return err
+	}
+	if err := r.complete(to, name.String()); err != nil {
 		return err
 	}
 	places, err := closedPlaces(to, n)
@@ -183,6 +190,36 @@ func (r *rescue) topic(tx *bbolt.Tx, c *treeCursor) error {
 	}
 	r.kept++
 	return putRecord(tx, number(n), v)
+}
+
+// maxNamed keeps the line readable that tells of a salvage.
+const maxNamed = 20
+
+// complete gives a topic empty parts for those that could not be read, so that their loss is told
+// once, with the salvage, and not whenever the topic is opened.
+func (r *rescue) complete(b *bbolt.Bucket, topic string) error {
+	for _, part := range topicParts {
+		if b.Bucket(part.key) != nil || b.Get(part.key) != nil { // the latter is found out at the opening
+			continue
+		}
+		if _, err := b.CreateBucket(part.key); err != nil {
+			return err
+		}
+		if r.maimed++; r.maimed <= maxNamed {
+			r.named = append(r.named, part.name+" of "+topic)
+		}
+	}
+	return nil
+}
+
+func (r *rescue) maimedText() (text string) {
+	if r.maimed > 0 {
+		text = "; damaged and lost are also " + strings.Join(r.named, ", ")
+	}
+	if r.maimed > maxNamed {
+		text += fmt.Sprintf(" and %d more such parts", r.maimed-maxNamed)
+	}
+	return text
 }
 
 // copy copies what can be read of a bucket, but for keys that start with skip. An

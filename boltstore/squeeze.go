@@ -25,9 +25,9 @@ type Compacted struct {
 // what no ledger lists any more, and what every subscription has acknowledged and no
 // retention policy keeps, unless keepAcked is set. It goes in the steps of a running store:
 // a crash or the end of ctx leaves a directory as good as it was. The journal's content goes
-// into the files.
+// into the files. tell counts the bytes that are moved, about.
 // edge.ErrStoreFull says that the disk had no room for the next step.
-func Compact(ctx context.Context, dir string, keepAcked bool, logger *slog.Logger) (c Compacted, err error) {
+func Compact(ctx context.Context, dir string, keepAcked bool, logger *slog.Logger, tell Progress) (c Compacted, err error) {
 	o, err := maintenance(dir, logger, func(i *Inspection) error {
 		if list := i.Mendable(); len(list) > 0 {
 			return fmt.Errorf("%w: %v", ErrSalvage, list[0])
@@ -49,7 +49,7 @@ func Compact(ctx context.Context, dir string, keepAcked bool, logger *slog.Logge
 		s.retains, err = edge.Retained(s)
 	}
 	if err == nil {
-		err = s.squeeze(ctx)
+		err = s.squeeze(ctx, tell)
 	}
 	c.Freed = max(0, files-len(s.volumes))
 	path, high := s.main.path, s.space.high
@@ -106,7 +106,7 @@ func cut(path string, high int64) error {
 }
 
 // squeeze runs the winning back of space to its end.
-func (s *Store) squeeze(ctx context.Context) error {
+func (s *Store) squeeze(ctx context.Context, tell Progress) error {
 	if err := s.sweepAll(ctx); err != nil {
 		return err
 	}
@@ -114,9 +114,10 @@ func (s *Store) squeeze(ctx context.Context) error {
 	if err := s.setApart(ctx, upTo); err != nil {
 		return err
 	}
+	var total int64
 	for moved := true; moved; {
 		c := s.look(upTo)
-		for more := true; more; {
+		for more, stepped := true, int64(0); more; {
 			if err := ctx.Err(); err != nil {
 				return err
 			}
@@ -125,10 +126,27 @@ func (s *Store) squeeze(ctx context.Context) error {
 			if more, err = s.compact(c); err != nil {
 				return err
 			}
-			moved = c.move != nil
+			if moved = c.move != nil; moved && tell != nil {
+				left := s.toMove(c, stepped)
+				total, stepped = max(total, left), stepped+moveBytes
+				tell(total-left, total)
+			}
 		}
 	}
 	return s.sweepAll(ctx)
+}
+
+// toMove is what lives in volumes that are worth a move, less what the present move has done.
+func (s *Store) toMove(c *compaction, done int64) (bytes int64) {
+	for _, v := range s.volumes {
+		switch f, live := s.shelf.get(v.number), c.live[v.number]; {
+		case v.number == c.move.volume:
+			bytes += max(live-done, 0)
+		case f != nil && c.worth(v.number, live, f.size.Load()):
+			bytes += live
+		}
+	}
+	return bytes
 }
 
 // look starts a pass of a stopped store.

@@ -91,9 +91,10 @@ func TestCompactStopped(t *testing.T) {
 		for _, keep := range []bool{false, true} {
 			o := withPath(o, t.TempDir())
 			kept, wanted := wasteful(t, o, 6<<20)
-			c, err := Compact(t.Context(), o.Path, keep, quiet)
-			if err != nil {
-				t.Fatal(err)
+			var far, all int64
+			c, err := Compact(t.Context(), o.Path, keep, quiet, func(done, total int64) { far, all = done, total })
+			if err != nil || !keep && far == 0 || far > all {
+				t.Fatalf("%v, told %d of %d", err, far, all)
 			}
 			room := int64(7 << 18) // a tenth of 6 MiB in chunks that hold others too
 			if keep {
@@ -115,7 +116,7 @@ func TestCompactStopped(t *testing.T) {
 			if err := s.Close(); err != nil {
 				t.Fatal(err)
 			}
-			again, err := Compact(t.Context(), o.Path, keep, quiet)
+			again, err := Compact(t.Context(), o.Path, keep, quiet, nil)
 			if err != nil || again.After > c.After+64<<10 {
 				t.Errorf("again: %+v, %v", again, err)
 			}
@@ -134,7 +135,7 @@ func TestMoveOverTurn(t *testing.T) {
 		t.Fatal(err)
 	}
 	before := s.main.number
-	err = s.squeeze(t.Context())
+	err = s.squeeze(t.Context(), nil)
 	turns := s.main.number - before
 	if err := errors.Join(err, s.closeFiles()); err != nil {
 		t.Fatal(err)
@@ -167,7 +168,7 @@ func TestCompactInParts(t *testing.T) {
 	kept, wanted := wasteful(t, o, 4<<20)
 	stops := 0
 	for left := 0; ; left += 2 {
-		_, err := Compact(&counted{t.Context(), left}, o.Path, true, quiet)
+		_, err := Compact(&counted{t.Context(), left}, o.Path, true, quiet, nil)
 		if err != nil && !errors.Is(err, context.Canceled) {
 			t.Fatal(err)
 		}
@@ -193,10 +194,10 @@ func TestCompactRefuses(t *testing.T) {
 	o := journalOptions(t)
 	template(t, o)
 	s := mustOpen(t, o)
-	if _, err := Compact(t.Context(), o.Path, false, quiet); !errors.Is(err, ErrLocked) {
+	if _, err := Compact(t.Context(), o.Path, false, quiet, nil); !errors.Is(err, ErrLocked) {
 		t.Error(err)
 	}
-	if _, err := Salvage(o.Path, quiet); !errors.Is(err, ErrLocked) {
+	if _, err := Salvage(o.Path, quiet, nil); !errors.Is(err, ErrLocked) {
 		t.Error(err)
 	}
 	if err := s.Close(); err != nil {
@@ -204,7 +205,7 @@ func TestCompactRefuses(t *testing.T) {
 	}
 	edit(t, mainPath(t, o.Path), func(b []byte) []byte { clear(b[:2*pageSize]); return b })
 	before := contents(t, o.Path)
-	if _, err := Compact(t.Context(), o.Path, false, quiet); !errors.Is(err, ErrSalvage) {
+	if _, err := Compact(t.Context(), o.Path, false, quiet, nil); !errors.Is(err, ErrSalvage) {
 		t.Error(err)
 	}
 	if !maps.Equal(before, contents(t, o.Path)) {
@@ -216,7 +217,7 @@ func TestSalvageStopped(t *testing.T) {
 	o := journalOptions(t)
 	stored := template(t, o)
 	before := contents(t, o.Path)
-	if out, err := Salvage(o.Path, quiet); err != nil || len(out.Remarks)+len(out.Left) > 0 || out.Checked.Entries != 123 {
+	if out, err := Salvage(o.Path, quiet, nil); err != nil || len(out.Remarks)+len(out.Left) > 0 || out.Checked.Entries != 123 {
 		t.Errorf("%+v, %v", out, err)
 	}
 	if !maps.Equal(before, contents(t, o.Path)) {
@@ -233,7 +234,7 @@ func TestSalvageStopped(t *testing.T) {
 		}
 		return b
 	})
-	out, err := Salvage(o.Path, quiet)
+	out, err := Salvage(o.Path, quiet, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -31,6 +31,7 @@ func (i *Inspection) Check(tell func(Finding)) (Checked, error) {
 		return v.sum, err
 	}
 	v.values()
+	v.total = i.Summary().Entries
 	for _, t := range i.sorted() {
 		v.topic(t)
 	}
@@ -58,6 +59,14 @@ type verifier struct {
 	tell  func(Finding)
 	sum   Checked
 	names interned
+	total int64 // entries
+}
+
+// count notes an entry that was read.
+func (v *verifier) count() {
+	if v.sum.Entries++; v.i.Progress != nil {
+		v.i.Progress(v.sum.Entries, v.total)
+	}
 }
 
 func (v *verifier) find(f Finding) {
@@ -249,7 +258,7 @@ func (e *stretch) chunk(c *chunk, covers edge.Range) {
 		if _, err := c.open(f, &e.v.names); err != nil {
 			e.lose(edge.Range{First: e.next, Last: e.next})
 		} else {
-			e.v.sum.Entries++
+			e.v.count()
 		}
 		e.next = e.next.Next()
 	}

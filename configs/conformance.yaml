@@ -14,3 +14,5 @@ topics:
   # Tests invent tenants and namespaces.
   auto_create_namespaces: true
   backlog_check_interval: 1s
+  # Those of the admin client set policies of tiered storage and read them back.
+  keep_moot_policies: true

@@ -28,6 +28,9 @@ storage:
   # Size of the journal's files, written in turn: larger ones cost fewer syncs, smaller ones suit a small card. The journal
   # takes two more than it needs. 0: a quarter of the journal, at most 16MiB.
   segment_size: 0
+  # Bytes that the card or disk bears being written in its life, the TBW of its data sheet, such as 17TB: for the forecast
+  # in status, dashboard and metrics. 0: 250 times the size of the file system, as of a cheap card.
+  endurance: 0
 
 listen:
   # Where Pulsar clients connect. Without a host: all addresses of the machine. Empty: none, if there is the next.
@@ -67,6 +70,15 @@ auth:
     secret_key_file: ""
     # The public key of those signed by RSA or ECDSA, PEM or DER.
     public_key_file: ""
+    # The keys of an issuer whose tokens OAuth2 clients bring: a JSON Web Key Set, RSA or ECDSA.
+    key_set_file: ""
+    # Or where it publishes them, its jwks_uri. Fetched every hour, and within five minutes of a token with an unknown
+    # key. The last ones are kept in the store, so clients come in without a link too.
+    key_set_url: ""
+    # Whom the issuer's tokens have to be for (aud). Needed with a key set: it signs those of other services too.
+    audience: ""
+    # And whom from (iss), where several issuers share keys. Empty: anybody who has them.
+    issuer: ""
   basic:
     # Users with their passwords' hashes, as htpasswd writes them: bcrypt (-B), SHA (-s) or MD5 (-m).
     htpasswd_file: ""
@@ -82,6 +94,13 @@ limits:
   memory: 32MiB
   # Connections of Pulsar clients at once.
   connections: 1000
+  # Of these, from one address other than this machine's own.
+  connections_per_address: 250
+  # With auth.enabled, topics that one role may have made, each partition counted; what is deleted counts no more.
+  # Superusers have no such limit.
+  topics_per_role: 1000
+  # And durable subscriptions.
+  subscriptions_per_role: 5000
 
 topics:
   # Producers and consumers create topics that are missing.
@@ -96,6 +115,22 @@ topics:
   deduplication: false
   # Clients may publish and acknowledge in transactions. Switched off, what is open still ends when its time is over.
   transactions: true
+  # When a delayed message is due. absolute: at the time that it names, as in Pulsar. relative: as long after its arrival
+  # as that time lies after its publishing, which is right whatever a sensor's clock says.
+  delays: absolute
+  # Policies of tiered storage and of groups of storage nodes, which one broker does not have, are refused. true keeps
+  # them, without any effect and with a warning, so that a script that sets up the cloud runs here unchanged.
+  keep_moot_policies: false
+
+# Namespaces that are there from the start, as "tenant/namespace": {key: value}. A key that is named here is the file's:
+# changing it over HTTP is refused. All else can be set there, and a topic's own policy beats its namespace's.
+#   ttl             messages that no consumer has acknowledged for so long expire, but not for the uplink. 0s: never
+#   retention       acknowledged messages stay readable for so long
+#   retention_size  and up to so many bytes of each topic; either of the two may stand alone
+#   quota           bytes that each topic may hold unacknowledged, within storage.quota
+#   when_full       at that quota: hold, fail or drop-oldest. Default: storage.when_full
+#   deduplication   in place of topics.deduplication
+namespaces: {}
 
 schemas:
   # Which schemas may follow those that a topic has, unless its namespace or the topic itself says otherwise: FULL,

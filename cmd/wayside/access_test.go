@@ -254,7 +254,8 @@ func TestWhoMayDoWhatByHTTP(t *testing.T) {
 
 // Rights that are taken close exactly what lost them, right behind the HTTP answer; the
 // connection stays, and what is still allowed goes on (captures raw-auth-revoke).
-func TestRightsTakenWhileConnected(t *testing.T) {
+// TL-07; users and authorities that go are in TestLoginsHoldAsLongAsTheirBasis.
+func TestTrap85RightsTakenWhileConnected(t *testing.T) {
 	g := guard(t)
 	const ns, topic = "/admin/v2/namespaces/plant/line", "persistent://plant/line/t"
 	ask := func(request string) {

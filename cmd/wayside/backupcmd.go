@@ -68,8 +68,12 @@ func (m *Main) storeBackup(c *cobra.Command, f *backupFlags, args []string) erro
 	if err != nil {
 		return err
 	}
-	copied := int64(0)
-	err = i.Backup(ctx, target, rate, func(done, _ int64) { copied = done })
+	copied, bar := int64(0), showProgress(m.Stderr, "backup")
+	err = i.Backup(ctx, target, rate, func(done, total int64) {
+		copied = done
+		bar.set(done, total)
+	})
+	bar.end()
 	if err = errors.Join(err, i.Close()); err != nil {
 		return d.refuseBackup(target, err)
 	}

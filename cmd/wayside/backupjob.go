@@ -96,19 +96,17 @@ func (m *Main) backupRunning(ctx context.Context, url string, r admin.BackupRequ
 	}
 	// A signal does not cut this question off: whose backup it would give up is known behind the answer only.
 	s, err := askBackup(context.WithoutCancel(ctx), url, http.MethodPost, request)
-	for err == nil && s.State == admin.BackupRunning {
-		timer := time.NewTimer(backupPoll)
-		select {
-		case <-timer.C:
-			s, err = askBackup(ctx, url, http.MethodGet, nil)
-		case <-ctx.Done():
-		}
-		timer.Stop()
-		if ctx.Err() != nil {
-			return giveUpBackup(ctx, url, r.To)
-		}
+	running := func() bool { return err == nil && s.State == admin.BackupRunning }
+	began, bar := running(), showProgress(m.Stderr, "backup")
+	for running() {
+		bar.set(s.Copied, s.Total)
+		pause(ctx, backupPoll)
+		s, err = askBackup(ctx, url, http.MethodGet, nil) // fails behind a signal
 	}
+	bar.end()
 	switch {
+	case began && err != nil && ctx.Err() != nil:
+		return giveUpBackup(ctx, url, r.To)
 	case err != nil:
 		return err
 	case s.State != admin.BackupDone || s.To != r.To:

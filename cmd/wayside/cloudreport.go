@@ -35,7 +35,8 @@ type uplinkReport struct {
 	Duplicates   int64         `json:"duplicates"`             // of them the cloud had already
 	Parked       int64         `json:"parked"`
 	Topics       []uplinkTopic `json:"topics"`
-	Left         int           `json:"left"` // topics beyond those named
+	Left         int           `json:"left"`                // topics beyond those named
+	Uncounted    int           `json:"uncounted,omitempty"` // topics whose backlog is not known yet
 	Downlinks    []downReport  `json:"downlinks"`
 
 	RateLimit int64               `json:"rateLimit"` // over all routes, bytes a second, 0 for none
@@ -94,7 +95,7 @@ func (b *server) reportUplink() any {
 
 // reportOf adds the topics up, and names as many as may be.
 func reportOf(st uplink.Status, now time.Time) uplinkReport {
-	r := uplinkReport{URL: st.URL, State: string(st.State), Reason: st.Reason, Topics: []uplinkTopic{}, Downlinks: downReports(st.Downlinks, now),
+	r := uplinkReport{URL: st.URL, State: string(st.State), Reason: st.Reason, Uncounted: st.Uncounted, Topics: []uplinkTopic{}, Downlinks: downReports(st.Downlinks, now),
 		RateLimit: st.RateLimit, Tariff: tariffReport(&st.Tariff), ByRoute: routeReports(st.Routes), Former: formerReports(st.Former), Missing: missingIn(&st)}
 	if !st.Since.IsZero() {
 		r.Since = stamp(st.Since)

@@ -19,6 +19,7 @@ type Config struct {
 		KeepAcked   int64
 		WhenFull    string // hold, fail or drop-oldest
 		CommitDelay time.Duration
+		Endurance   int64 // 0: guessed from the volume's size
 		SegmentSize int64 // 0: by the journal's size
 	}
 	Listen struct {
@@ -31,12 +32,15 @@ type Config struct {
 		Enabled                                    bool
 		Anonymous                                  string // role, "": none
 		SecretKeyFile, PublicKeyFile, PasswordFile string
+		KeySetFile, KeySetURL, Audience, Issuer    string
 		Superusers                                 []string // roles
 	}
 	Limits struct {
-		MessageSize int64
-		Memory      int64
-		Connections int64
+		MessageSize                   int64
+		Memory                        int64
+		Connections                   int64
+		PerAddress                    int64 // connections
+		RoleTopics, RoleSubscriptions int64
 	}
 	Topics struct {
 		AutoCreate           bool
@@ -45,8 +49,11 @@ type Config struct {
 		BacklogCheckInterval time.Duration
 		Deduplication        bool
 		Transactions         bool
+		Delays               string // absolute or relative
+		KeepMoot             bool
 	}
-	Schemas struct {
+	Namespaces []Namespace
+	Schemas    struct {
 		Compatibility string // name of a strategy
 		AutoUpdate    bool
 		Required      bool
@@ -112,9 +119,13 @@ func defaultConfig() Config {
 	c.Limits.MessageSize = 5 << 20
 	c.Limits.Memory = 32 << 20
 	c.Limits.Connections = 1000
+	c.Limits.PerAddress = 250
+	c.Limits.RoleTopics = 1000
+	c.Limits.RoleSubscriptions = 5000
 	c.Topics.AutoCreate = true
 	c.Topics.BacklogCheckInterval = 5 * time.Second
 	c.Topics.Transactions = true
+	c.Topics.Delays = "absolute"
 	c.Schemas.Compatibility = edge.Full.String()
 	c.Schemas.AutoUpdate = true
 	c.Uplink.Memory = 5 * time.Hour

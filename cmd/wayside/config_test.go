@@ -35,6 +35,7 @@ func inDirectory(t *testing.T, text string) {
 	}
 }
 
+// UX-01: one misspelt option, no start, nothing in the log.
 func TestConfigErrors(t *testing.T) {
 	for _, c := range []struct{ name, text, want string }{
 		{"unknown key", "storage:\n  qouta: 1GiB\n", "f.yaml:2:3: storage.qouta: unknown key, did you mean storage.quota?"},
@@ -48,6 +49,10 @@ func TestConfigErrors(t *testing.T) {
 		{"nobody let in", "auth: {enabled: true}\n", "f.yaml:1:17: auth.enabled: lets nobody in: set auth.token, auth.basic, tls.client_ca_file or auth.anonymous_role"},
 		{"keys for nothing", "auth: {token: {secret_key_file: x}}\n", "f.yaml:1:33: auth.token.secret_key_file: has no use without auth.enabled: true"},
 		{"roles", "auth: {enabled: false, superuser_roles: [admin, 7]}\n", "f.yaml:1:49: auth.superuser_roles[1]: wants a name, has the number 7"},
+		{"any token of an issuer", "auth: {enabled: true, token: {key_set_file: x}}\n", "default: auth.token.audience: is needed with a key set, or tokens that are meant for other services would count here"},
+		{"keys in the open", "auth: {token: {key_set_url: http://issuer}}\n", "f.yaml:1:29: auth.token.key_set_url: has to be https://, unless the issuer is on this machine"},
+		{"namespace without tenant", "namespaces: {line: {}}\n", "f.yaml:1:14: namespaces.line: is not TENANT/NAMESPACE, of letters, digits and '_-=:.'"},
+		{"never full", "namespaces: {a/b: {when_full: fail}}\n", "f.yaml:1:14: namespaces.a/b.when_full: wants quota beside it"},
 		{"no door", "listen: {pulsar: \"\"}\n", "f.yaml:1:18: listen.pulsar: is empty, and so is listen.pulsar_tls: no client could connect"},
 		{"two doors in one place", "listen: {pulsar: \":8443\", admin_tls: \":8443\"}\ntls: {cert_file: x, key_file: x}\n", "f.yaml:1:38: listen.admin_tls: :8443 is the address of listen.pulsar too"},
 		{"repeated key", "log:\n  level: info\n  level: warn\n", "f.yaml:3:3: log.level: is repeated, first in line 2"},
@@ -144,6 +149,7 @@ func wantFault(t *testing.T, err error, code int, want string) {
 	}
 }
 
+// UX-03: the file is not read, and the broker runs on without it.
 func TestConfigFileErrors(t *testing.T) {
 	inDirectory(t, "# nothing but a comment\n")
 	if err := os.Mkdir("folder", 0o700); err != nil {
@@ -241,22 +247,20 @@ func TestDefaultFileIsTheDefaults(t *testing.T) {
 		if k.get != nil {
 			continue
 		}
-		var members []string
-		for _, member := range routeKeys() {
-			members = append(members, member.path)
-		}
-		if k.path == "uplink.downlinks" {
-			members = nil
-			for _, member := range downlinkKeys() {
-				members = append(members, member.path)
-			}
-		}
-		for _, member := range members {
+		members := map[string][]string{"uplink.routes": pathsOf(routeKeys()), "uplink.downlinks": pathsOf(downlinkKeys()), "namespaces": pathsOf(namespaceKeys())}
+		for _, member := range members[k.path] {
 			if !strings.Contains(comment, "  "+member+" ") {
 				t.Errorf("the comment of %s does not explain %s", k.path, member)
 			}
 		}
 	}
+}
+
+func pathsOf[T any](keys []key[T]) (paths []string) {
+	for _, k := range keys {
+		paths = append(paths, k.path)
+	}
+	return paths
 }
 
 // commentOf returns what stands above a key, "" if the key is not there.

@@ -124,6 +124,9 @@ func (s *settings) show(w io.Writer) {
 
 func (s *settings) showKey(w io.Writer, name string, k key[Config]) {
 	switch k.path {
+	case "namespaces":
+		s.showNamespaces(w, name)
+		return
 	case "uplink.routes":
 		showList(s, w, name, k.path, s.Uplink.Routes, routeKeys())
 		return

@@ -19,11 +19,13 @@ type dataDir struct {
 	path       string // absolute
 	exists     bool
 	fileSystem string
-	free       int64  // bytes that this process may use
-	volume     int64  // bytes of the whole file system
-	volatile   bool   // gone after a reboot
-	foreign    string // its owner, if that is somebody else
-	copied     string // what to do about it as a copy, "" for nothing
+	free       int64       // bytes that this process may use
+	volume     int64       // bytes of the whole file system
+	volatile   bool        // gone after a reboot
+	foreign    string      // its owner, if that is somebody else
+	unmounted  string      // a place above it that lacks its volume, "" for none
+	opened     fs.FileInfo // what the store was opened in, nil before that
+	copied     string      // what to do about it as a copy, "" for nothing
 }
 
 // inspectDataDir finds out whether the directory can be used, or made, without
@@ -33,7 +35,7 @@ func inspectDataDir(path string) (dataDir, error) {
 	if err != nil {
 		return dataDir{}, failed(exitFailed, "cannot use the data directory", path, err.Error())
 	}
-	d := dataDir{path: full}
+	d := dataDir{path: full, unmounted: missingMount(full)}
 	info, err := os.Stat(full)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -133,6 +135,12 @@ func (d *dataDir) warnings() []string {
 	list := []string{}
 	if d.volatile {
 		list = append(list, "data directory is on "+d.fileSystem+": everything in it is lost at the next restart of the machine")
+	}
+	if d.unmounted != "" {
+		list = append(list, "data directory is not on the volume that /etc/fstab has for "+d.unmounted+": mount that, and start again")
+	}
+	if now, _ := os.Stat(d.path); d.opened != nil && !os.SameFile(d.opened, now) {
+		list = append(list, "data directory was moved, deleted or unmounted: the next start will not find what is written now; put it back")
 	}
 	if d.foreign != "" {
 		list = append(list, "data directory belongs to user "+d.foreign+", who will not be able to use the files made now")

@@ -73,7 +73,7 @@ func (m *Main) examine(ctx context.Context, s settings) error {
 		}
 	}}
 	d.say(well, "configuration", "read from "+s.name(), "")
-	for _, look := range []func(context.Context){d.directory, d.limits, d.clock, d.ports, d.doorway, d.cloud} {
+	for _, look := range []func(context.Context){d.directory, d.limits, d.clock, d.ports, d.advertised, d.doorway, d.cloud} {
 		if ctx.Err() != nil {
 			return failed(exitFailed, "stopped", "doctor", "run it again")
 		}
@@ -151,6 +151,28 @@ func (d *doctor) ports(context.Context) {
 		}
 		d.say(well, p.key, p.address+" is free, "+reach, "")
 	}
+}
+
+// advertised looks where clients are sent.
+func (d *doctor) advertised(ctx context.Context) {
+	const key, advice = "advertised", "correct listen.advertised, or leave it empty: then clients stay on the address that they dialled"
+	if d.Listen.Advertised == "" {
+		return
+	}
+	host := advertisedHost(d.Listen.Advertised)
+	found, err := net.DefaultResolver.LookupHost(ctx, host)
+	if err != nil {
+		d.say(wrong, key, fmt.Sprintf("clients are sent to %s, which cannot be resolved here: %v", host, rootCause(err)), advice)
+		return
+	}
+	for _, address := range found {
+		if l, err := net.Listen("tcp", net.JoinHostPort(address, "0")); err == nil {
+			d.say(well, key, "clients are sent to "+host+", which is here: "+reachOf(l.Addr()), "")
+			_ = l.Close() // nobody has connected that would be told
+			return
+		}
+	}
+	d.say(worry, key, "clients are sent to "+host+", which is not this machine: that is right only if it forwards to here", advice)
 }
 
 // taken is no fault where a broker on this very directory runs.

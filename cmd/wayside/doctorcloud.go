@@ -34,16 +34,24 @@ func (d *doctor) files(files []*renewed, advice string) {
 		}
 		d.say(well, "credentials", f.key+" can be used", "")
 		secret := f.names[len(f.names)-1] // a key stands behind its certificate
-		if info, err := os.Stat(secret); err == nil && !strings.HasSuffix(f.key, "ca_file") && info.Mode()&0o004 != 0 {
+		public := strings.HasSuffix(f.key, "ca_file") || f.key == "auth.token.public_key_file" || f.key == "auth.token.key_set_file"
+		if info, err := os.Stat(secret); err == nil && !public && info.Mode()&0o004 != 0 {
 			d.say(worry, "credentials", secret+" can be read by everybody on this machine", "chmod o-r "+secret)
 		}
 	}
 }
 
 // doorway looks at what clients are shown, and at what they are judged by.
-func (d *doctor) doorway(context.Context) {
+func (d *doctor) doorway(ctx context.Context) {
 	w := newDoorway(&d.Config, slog.New(slog.DiscardHandler))
 	d.files(w.files, "put it in place: clients that need it are not let in")
+	if w.issuer != nil {
+		if _, err := w.issuer.fetch(ctx); err != nil {
+			d.say(wrong, "credentials", "auth.token.key_set_url: "+err.Error(), "check the URL and the link")
+		} else {
+			d.say(well, "credentials", "auth.token.key_set_url can be used", "")
+		}
+	}
 	if c := w.shown(); c != nil {
 		d.ends("certificate", uplink.Proof{What: "this broker's certificate for " + auth.Holder(c), From: c.NotBefore, Until: c.NotAfter})
 	}

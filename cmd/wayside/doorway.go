@@ -18,9 +18,10 @@ import (
 // doorway is what clients and requests for admin pass: what TLS listeners show, and whom
 // they ask for a certificate.
 type doorway struct {
-	tls   auth.Door
-	login edge.Authenticator // nil: nobody is asked
-	files []*renewed
+	tls    auth.Door
+	login  edge.Authenticator // nil: nobody is asked
+	files  []*renewed
+	issuer *issuerKeys // nil without auth.token.key_set_url
 }
 
 // handshakeTimeout is for TLS with clients: a small machine with many at once takes seconds.
@@ -43,12 +44,19 @@ func newDoorway(c *Config, log *slog.Logger) (w doorway) {
 	if !c.Auth.Enabled {
 		return w
 	}
-	m := auth.Methods{Anonymous: c.Auth.Anonymous, Roots: w.tls.Roots, Clock: time.Now}
+	m := auth.Methods{Anonymous: c.Auth.Anonymous, Audience: c.Auth.Audience, Issuer: c.Auth.Issuer, Roots: w.tls.Roots, Clock: time.Now}
 	if c.Auth.SecretKeyFile != "" {
 		m.Secret = from("auth.token.secret_key_file", auth.CheckSecret, c.Auth.SecretKeyFile)
 	}
 	if c.Auth.PublicKeyFile != "" {
 		m.Public = from("auth.token.public_key_file", auth.CheckPublic, c.Auth.PublicKeyFile)
+	}
+	if c.Auth.KeySetFile != "" {
+		m.KeySet = from("auth.token.key_set_file", auth.CheckKeySet, c.Auth.KeySetFile)
+	}
+	if c.Auth.KeySetURL != "" {
+		w.issuer = newIssuerKeys(c.Auth.KeySetURL, log)
+		m.KeySet, m.KeyMissed = w.issuer.read, w.issuer.missed
 	}
 	if c.Auth.PasswordFile != "" {
 		m.Passwords = from("auth.basic.htpasswd_file", auth.CheckPasswords, c.Auth.PasswordFile)
@@ -91,6 +99,11 @@ func (w *doorway) complaints() (all []string) {
 	}
 	for _, f := range w.files {
 		if text := f.complaint(); text != "" {
+			all = append(all, text)
+		}
+	}
+	if w.issuer != nil {
+		if text := w.issuer.complaint(); text != "" {
 			all = append(all, text)
 		}
 	}
@@ -156,19 +169,37 @@ func (s *settings) checkDoors(report func(path, format string, args ...any)) {
 // checkAuth sees to it that clients can come in, and that nobody only seems to be kept out.
 func (s *settings) checkAuth(report func(path, format string, args ...any)) {
 	a := &s.Auth
-	if a.Enabled && a.Anonymous+a.SecretKeyFile+a.PublicKeyFile+a.PasswordFile+s.TLS.ClientCAFile == "" {
+	if a.Enabled && a.Anonymous+a.SecretKeyFile+a.PublicKeyFile+a.KeySetFile+a.KeySetURL+a.PasswordFile+s.TLS.ClientCAFile == "" {
 		report("auth.enabled", "lets nobody in: set auth.token, auth.basic, tls.client_ca_file or auth.anonymous_role")
 	}
+	s.checkKeySet(report)
 	if _, said := s.origins["auth.enabled"]; said {
 		return
 	}
 	for _, f := range []struct{ path, value string }{
 		{"auth.anonymous_role", a.Anonymous}, {"auth.token.secret_key_file", a.SecretKeyFile}, {"auth.token.public_key_file", a.PublicKeyFile},
+		{"auth.token.key_set_file", a.KeySetFile}, {"auth.token.key_set_url", a.KeySetURL},
 		{"auth.basic.htpasswd_file", a.PasswordFile}, {"auth.superuser_roles", strings.Join(a.Superusers, ",")},
 	} {
 		if f.value != "" {
 			report(f.path, "has no use without auth.enabled: true")
 		}
+	}
+}
+
+func (s *settings) checkKeySet(report func(path, format string, args ...any)) {
+	const useless = "has no use without auth.token.key_set_file or auth.token.key_set_url"
+	switch a := &s.Auth; {
+	case a.KeySetFile != "" && a.KeySetURL != "":
+		report("auth.token.key_set_url", "and auth.token.key_set_file are both set, keep one")
+	case a.KeySetFile+a.KeySetURL != "":
+		if a.Audience == "" {
+			report("auth.token.audience", "is needed with a key set, or tokens that are meant for other services would count here")
+		}
+	case a.Audience != "":
+		report("auth.token.audience", useless)
+	case a.Issuer != "":
+		report("auth.token.issuer", useless)
 	}
 }
 
@@ -180,13 +211,18 @@ func (b *server) advertised() (plain, tls string) {
 		return "", ""
 	}
 	if b.ports.pulsarTLS != nil {
-		host := strings.TrimSuffix(strings.TrimPrefix(configured, "pulsar://"), "/")
-		if name, _, err := net.SplitHostPort(host); err == nil {
-			host = name
-		}
-		tls = "pulsar+ssl://" + withPort(host, portOf(b.ports.pulsarTLS))
+		tls = "pulsar+ssl://" + withPort(advertisedHost(configured), portOf(b.ports.pulsarTLS))
 	}
 	return withPort(configured, portOf(b.ports.pulsar)), tls
+}
+
+// advertisedHost is listen.advertised without scheme and port.
+func advertisedHost(configured string) string {
+	host := strings.TrimSuffix(strings.TrimPrefix(configured, "pulsar://"), "/")
+	if name, _, err := net.SplitHostPort(host); err == nil {
+		return name
+	}
+	return strings.Trim(host, "[]")
 }
 
 // withPort completes an advertised host without a port by the one that is listened on.

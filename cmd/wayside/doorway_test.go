@@ -51,7 +51,8 @@ func securely(t *testing.T, url, roots string, change func(*pulsar.ClientOptions
 }
 
 // Plain clients and those with TLS meet on the same topics, whichever way they look for them;
-// a renewed certificate counts for the next client and cuts nobody off.
+// a renewed certificate counts for the next client and cuts nobody off (TL-01; pairs that are
+// broken are in TestRenewedPair).
 func TestTLSBesidePlain(t *testing.T) {
 	dir := t.TempDir()
 	roots := filepath.Join(dir, "cert")

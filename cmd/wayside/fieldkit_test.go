@@ -227,3 +227,19 @@ func less(a, b pulsar.MessageID) bool {
 	}
 	return a.EntryID() < b.EntryID()
 }
+
+// sets are flags for KEY=VALUE.
+func sets(pairs ...string) (args []string) {
+	for _, pair := range pairs {
+		args = append(args, "--set", pair)
+	}
+	return args
+}
+
+// answers fails the test unless "METHOD PATH BODY" is answered with the status and a part of the text.
+func (b *broker) answers(request string, status int, part string) {
+	b.t.Helper()
+	if got, text := (&guarded{broker: b}).as("", request); got != status || !strings.Contains(text, part) {
+		b.t.Errorf("%s: %d %s, want %d %s", request, got, text, status, part)
+	}
+}

@@ -17,11 +17,13 @@ const (
 	maxEdgeID       = 128              // it stands in every producer's and many topics' names
 	minQuota        = 1 << 20          // room for one commit group
 	maxDisk         = 1 << 50          // beyond any disk of an edge device: a slip of the unit
+	maxEndurance    = 1 << 56          // beyond any flash memory
 	minMessageSize  = 1 << 10          //
 	maxMessageSize  = 64 << 20         // one message is held in memory whole
 	minMemory       = 16 << 20         // the program itself, idle, needs half of it
 	maxMemory       = 1 << 40          //
 	maxConnections  = 100_000          // descriptors
+	maxPerRole      = 100_000          // as many topics as the core has
 	maxPartitions   = 1_024            // as the core has it
 	maxCommitDelay  = 10 * time.Second // clients wait for a receipt 30 s
 	minSegment      = 64 << 10         // making one costs three syncs
@@ -83,6 +85,7 @@ func storageKeys() []key[Config] {
 		bind("storage.when_full", choiceKind("hold", "fail", "drop-oldest"), func(c *Config) *string { return &c.Storage.WhenFull }),
 		bind("storage.commit_delay", durationKind(0, maxCommitDelay), func(c *Config) *time.Duration { return &c.Storage.CommitDelay }),
 		bind("storage.segment_size", sizeKind(minSegment, maxSegment, true), func(c *Config) *int64 { return &c.Storage.SegmentSize }),
+		bind("storage.endurance", sizeKind(1<<30, maxEndurance, true), func(c *Config) *int64 { return &c.Storage.Endurance }),
 	}
 }
 
@@ -100,18 +103,28 @@ func listenKeys() []key[Config] {
 		bind("auth.anonymous_role", textKind("a name", anyText), func(c *Config) *string { return &c.Auth.Anonymous }),
 		file("auth.token.secret_key_file", func(c *Config) *string { return &c.Auth.SecretKeyFile }),
 		file("auth.token.public_key_file", func(c *Config) *string { return &c.Auth.PublicKeyFile }),
+		file("auth.token.key_set_file", func(c *Config) *string { return &c.Auth.KeySetFile }),
+		bind("auth.token.key_set_url", textKind("an https:// URL", checkKeySetURL), func(c *Config) *string { return &c.Auth.KeySetURL }),
+		bind("auth.token.audience", textKind("a name", anyText), func(c *Config) *string { return &c.Auth.Audience }),
+		bind("auth.token.issuer", textKind("a name", anyText), func(c *Config) *string { return &c.Auth.Issuer }),
 		file("auth.basic.htpasswd_file", func(c *Config) *string { return &c.Auth.PasswordFile }),
 		{path: "auth.superuser_roles", tags: []string{"!!seq"}, wants: "a list of roles", list: readRoles,
 			get: func(c *Config) string { return "[" + strings.Join(c.Auth.Superusers, ", ") + "]" }},
 		bind("limits.message_size", sizeKind(minMessageSize, maxMessageSize, false), func(c *Config) *int64 { return &c.Limits.MessageSize }),
 		bind("limits.memory", sizeKind(minMemory, maxMemory, false), func(c *Config) *int64 { return &c.Limits.Memory }),
 		bind("limits.connections", countKind(1, maxConnections), func(c *Config) *int64 { return &c.Limits.Connections }),
+		bind("limits.connections_per_address", countKind(1, maxConnections), func(c *Config) *int64 { return &c.Limits.PerAddress }),
+		bind("limits.topics_per_role", countKind(1, maxPerRole), func(c *Config) *int64 { return &c.Limits.RoleTopics }),
+		bind("limits.subscriptions_per_role", countKind(1, maxPerRole), func(c *Config) *int64 { return &c.Limits.RoleSubscriptions }),
 		bind("topics.auto_create", boolKind(), func(c *Config) *bool { return &c.Topics.AutoCreate }),
 		bind("topics.auto_partitions", countKind(0, maxPartitions), func(c *Config) *int64 { return &c.Topics.AutoPartitions }),
 		bind("topics.auto_create_namespaces", boolKind(), func(c *Config) *bool { return &c.Topics.AutoCreateNamespaces }),
 		bind("topics.backlog_check_interval", durationKind(minBacklogCheck, maxBacklogCheck), func(c *Config) *time.Duration { return &c.Topics.BacklogCheckInterval }),
 		bind("topics.deduplication", boolKind(), func(c *Config) *bool { return &c.Topics.Deduplication }),
 		bind("topics.transactions", boolKind(), func(c *Config) *bool { return &c.Topics.Transactions }),
+		bind("topics.delays", choiceKind("absolute", "relative"), func(c *Config) *string { return &c.Topics.Delays }),
+		bind("topics.keep_moot_policies", boolKind(), func(c *Config) *bool { return &c.Topics.KeepMoot }),
+		{path: "namespaces", tags: []string{"!!map"}, wants: "a group for each TENANT/NAMESPACE", list: readNamespaces},
 	}
 }
 

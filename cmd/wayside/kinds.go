@@ -176,12 +176,12 @@ func checkUplinkURL(s string) error {
 }
 
 func checkURL(s string, schemes ...string) error {
+	if strings.Contains(s, "@") { // first: other errors repeat it
+		return errors.New("holds a name or password, which have no place in it")
+	}
 	u, err := url.Parse(s)
 	if err != nil || u.Host == "" {
 		return fmt.Errorf("%q is not a URL such as %s://HOST:PORT", s, schemes[0])
-	}
-	if u.User != nil {
-		return errors.New("holds a name or password, which have no place in it")
 	}
 	for _, scheme := range schemes {
 		if u.Scheme == scheme && strings.Trim(u.Path, "/") == "" && u.RawQuery == "" {

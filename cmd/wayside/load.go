@@ -69,9 +69,13 @@ func (r *reader) readFile(to *Config) error {
 	if err != nil {
 		return err
 	}
+	return r.readText(to, data)
+}
+
+func (r *reader) readText(to *Config, data []byte) error {
 	var document, second yaml.Node
 	decoder := yaml.NewDecoder(strings.NewReader(string(data)))
-	err = decoder.Decode(&document)
+	err := decoder.Decode(&document)
 	switch {
 	case errors.Is(err, io.EOF):
 		return failed(exitUsage, "configuration file is empty", r.source, "write at least one key, or leave -c away to run on the defaults")

@@ -100,6 +100,9 @@ func readKey[T any](r *reader, to *T, n *yaml.Node, path string, k key[T]) {
 	case n.Kind == yaml.ScalarNode && n.Tag == "!!null":
 		r.report(n, path, "has no value, remove the line or write one: wants %s", k.wants)
 		return
+	case !slices.Contains(k.tags, n.Tag) && k.secret: // a password of digits is not to be repeated
+		r.report(n, path, "is a secret, wants %s", k.wants)
+		return
 	case !slices.Contains(k.tags, n.Tag):
 		r.report(n, path, "wants %s, has %s", k.wants, describe(n))
 		return

@@ -80,6 +80,8 @@ func changedKeys(a, b *Config) []string {
 		switch k.path {
 		case "uplink.routes":
 			same = reflect.DeepEqual(a.Uplink.Routes, b.Uplink.Routes)
+		case "namespaces":
+			same = reflect.DeepEqual(a.Namespaces, b.Namespaces)
 		case "uplink.downlinks":
 			same = reflect.DeepEqual(a.Uplink.Downlinks, b.Uplink.Downlinks)
 		}

@@ -54,7 +54,7 @@ func checkMessages(t *testing.T, lines string, payloads ...string) {
 	}
 }
 
-// What the broker says at its start, a line each.
+// What the broker says at its start, a line each. UX-03: nobody knows that it is for this machine only.
 func TestStartLines(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	b := serve(t, dir)
@@ -77,6 +77,7 @@ func TestStartLines(t *testing.T) {
 	}
 }
 
+// UX-07: a second instance on the same data directory hangs without a word.
 func TestSecondInstance(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	b := serve(t, dir)

@@ -56,7 +56,7 @@ func (b *server) start() error {
 	b.log.Info("starting", "version", build.version, "commit", build.commit, "go", build.goes, "platform", build.platform)
 	b.log.Info("configuration", "from", b.name())
 	for _, step := range []func() error{
-		b.claimData, b.claimPorts, b.readDoors, b.boundMemory, b.openStore, b.identify, b.makeUplink, b.openBroker,
+		b.claimData, b.claimPorts, b.readDoors, b.boundMemory, b.openStore, b.identify, b.followIssuer, b.makeUplink, b.openBroker,
 		b.startUplink, b.startFrontEnds, b.reportReady,
 	} {
 		if err := step(); err != nil {
@@ -122,6 +122,7 @@ func (b *server) openStore() error {
 		return b.refuseStore(err)
 	}
 	b.push("store", func(context.Context) error { return b.store.Close() })
+	b.data.opened, _ = os.Stat(b.data.path) // without it nothing is compared
 	b.tellData()
 	return nil
 }
@@ -189,8 +190,9 @@ func (b *server) coreOptions() edge.Options {
 	o.Budget = edge.NewBudget(b.Limits.Memory)
 	o.AutoCreate, o.AutoCreateNamespaces = b.Topics.AutoCreate, b.Topics.AutoCreateNamespaces
 	o.AutoPartitions = int(b.Topics.AutoPartitions)
-	o.Deduplication = b.Topics.Deduplication
+	o.Deduplication, o.Namespaces = b.Topics.Deduplication, b.fixedPolicies()
 	o.Transactions, o.Marker = b.Topics.Transactions, pulsar.Marker
+	o.RelativeDelays = b.Topics.Delays == "relative"
 	o.MaxMessageSize = int(b.Limits.MessageSize)
 	o.BacklogCheckInterval = b.Topics.BacklogCheckInterval
 	o.WhenFull = map[string]edge.WhenFull{
@@ -199,6 +201,7 @@ func (b *server) coreOptions() edge.Options {
 	o.KeepAcked = b.Storage.KeepAcked
 	o.Opener = newOpener(b.Limits.MessageSize)
 	o.Authorize, o.SuperRoles = b.Auth.Enabled, b.Auth.Superusers
+	o.TopicsPerRole, o.SubscriptionsPerRole = int(b.Limits.RoleTopics), int(b.Limits.RoleSubscriptions)
 	o.SchemaRules = schema.Rules{}
 	o.SchemaStrategy, _ = edge.ParseSchemaStrategy(b.Schemas.Compatibility)
 	o.SchemaAutoUpdate, o.SchemaEnforced = b.Schemas.AutoUpdate, b.Schemas.Required
@@ -262,7 +265,7 @@ func (b *server) clientOptions() pulsar.Options {
 	o := pulsar.DefaultOptions()
 	o.Logger = b.log
 	o.MaxMessageSize = int(b.Limits.MessageSize)
-	o.Connections = int(b.Limits.Connections)
+	o.Connections, o.ConnectionsPerHost = int(b.Limits.Connections), int(b.Limits.PerAddress)
 	o.Advertised, o.AdvertisedTLS = b.advertised()
 	o.Authenticator = b.doorway.login
 	o.ServerVersion = "Wayside " + thisBuild().version
@@ -276,15 +279,15 @@ func (b *server) startAdmin(clients *pulsar.Server) error {
 	o := admin.DefaultOptions()
 	o.Listener, o.TLSListener, o.Secure = b.ports.admin, b.ports.adminTLS, b.secure
 	o.Broker, o.Logger = b.broker, b.log
-	o.Version = thisBuild().version
+	o.Version, o.KeepMoot = thisBuild().version, b.Topics.KeepMoot
 	o.PulsarPort, o.PulsarTLSPort = portOf(b.ports.pulsar), portOf(b.ports.pulsarTLS)
 	o.Advertised, o.AdvertisedTLS = b.advertised()
 	o.Clients = clients.Sessions
 	o.Backups = b.startBackups()
 	o.Uplink, o.Authenticator = &uplinkControl{b}, b.doorway.login
 	o.Remarks = func() []string { return append(b.formerRoutes(), b.doorway.complaints()...) }
-	o.Sections = map[string]func() any{"data": b.reportData, "uplink": b.reportUplink}
-	o.Collectors = append(o.Collectors, processCollector(float64(b.began.UnixMilli())/1e3), b.doorway.collector())
+	o.Sections = map[string]func() any{"data": func() any { return b.reportData() }, "uplink": b.reportUplink}
+	o.Collectors = append(o.Collectors, processCollector(float64(b.began.UnixMilli())/1e3), b.doorway.collector(), b.dataCollector())
 	if b.uplink != nil {
 		o.Collectors = append(o.Collectors, newUplinkMetrics(b.uplink.Status))
 	}
@@ -305,27 +308,6 @@ func (b *server) startAdmin(clients *pulsar.Server) error {
 		return err
 	})
 	return nil
-}
-
-// dataReport is what status says of the data directory.
-type dataReport struct {
-	EdgeID     string   `json:"edgeId"`
-	Path       string   `json:"path"`
-	FileSystem string   `json:"fileSystem"`
-	Free       int64    `json:"free"`
-	Volume     int64    `json:"volume"`            // bytes of the whole file system
-	Written    int64    `json:"written,omitempty"` // bytes written to its device since the machine's start, by all programs
-	UpSeconds  int64    `json:"machineSeconds"`    // since then
-	Warnings   []string `json:"warnings"`
-}
-
-func (b *server) reportData() any {
-	now := b.data
-	// What cannot be asked any more stays as it was at the start.
-	if err := now.statFileSystem(now.path); err != nil {
-		now = b.data
-	}
-	return dataReport{b.edgeID, now.path, now.fileSystem, now.free, now.volume, writtenTo(now.path), int64(sinceBoot().Seconds()), now.warnings()}
 }
 
 // segmentStep is what the size of a segment is a multiple of.

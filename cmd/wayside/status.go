@@ -181,6 +181,9 @@ func (w screen) data(raw json.RawMessage) {
 	for _, warning := range d.Warnings {
 		w.line("", "WARNING: %s", warning)
 	}
+	if d.PerDay > 0 {
+		w.line("flash", "%s", d.flashLife())
+	}
 }
 
 func (w screen) backlog(t admin.TopicSummary) {

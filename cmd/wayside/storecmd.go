@@ -234,7 +234,9 @@ func (m *Main) storeSalvageCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			out, err := boltstore.Salvage(d.path, slog.New(slog.DiscardHandler))
+			bar := showProgress(m.Stderr, "salvage")
+			out, err := boltstore.Salvage(d.path, slog.New(slog.DiscardHandler), bar.set)
+			bar.end()
 			for _, r := range out.Remarks {
 				fmt.Fprintln(m.Stdout, r)
 			}
@@ -285,7 +287,9 @@ func (m *Main) storeCompactCommand() *cobra.Command {
 		}
 		ctx, cancel := m.untilSignal(c.Context())
 		defer cancel()
-		r, err := boltstore.Compact(ctx, d.path, keep, slog.New(slog.DiscardHandler))
+		bar := showProgress(m.Stderr, "compact")
+		r, err := boltstore.Compact(ctx, d.path, keep, slog.New(slog.DiscardHandler), bar.set)
+		bar.end()
 		if err != nil {
 			return d.refuse("cannot compact the data directory", err)
 		}

@@ -136,6 +136,7 @@ func openPty(t *testing.T) (keys, terminal *os.File, shown *glass) {
 		t.Fatal(err)
 	}
 	shown = &glass{width: 80, height: 24}
+	shown.obey("2", 'J')
 	gone := make(chan struct{})
 	go func() {
 		defer close(gone)

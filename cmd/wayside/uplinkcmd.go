@@ -24,7 +24,8 @@ func (m *Main) uplinkCommand() *cobra.Command {
 		Args:  oneCommand,
 		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
-	c.AddCommand(m.uplinkPauseCommand("pause"), m.uplinkPauseCommand("resume"), m.uplinkRateCommand(), m.uplinkReloadCommand(), m.uplinkRoutesCommand(), m.uplinkForgetCommand(), m.parkedCommand())
+	c.AddCommand(m.uplinkPauseCommand("pause"), m.uplinkPauseCommand("resume"), m.uplinkRateCommand(), m.uplinkReloadCommand(), m.uplinkRoutesCommand(),
+		m.uplinkDrainCommand(), m.uplinkForgetCommand(), m.parkedCommand())
 	return c
 }
 

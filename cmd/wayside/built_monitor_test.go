@@ -1,0 +1,159 @@
+package main
+
+import (
+	"encoding/json"
+	"fmt"
+	"net"
+	"net/http"
+	"net/url"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/apache/pulsar-client-go/pulsar"
+)
+
+// A real Prometheus takes the rules of configs/ and scrapes brokers that are well and in trouble:
+// every alert fires for its trouble and not for the one that is well, and every query of the
+// board has an answer.
+func TestBuiltPrometheus(t *testing.T) {
+	t.Parallel()
+	clock, dir := newWallClock(t), t.TempDir()
+	clock.lose()
+	cert, key := certified(t, "broker")
+	put(t, filepath.Join(dir, "pair"), append(cert, key...))
+	cloud := launch(t, t.TempDir(), sets("limits.message_size=64KiB", "storage.quota=8MiB")...)
+	to := func(url, topic string, more ...string) *process {
+		return launch(t, t.TempDir(), sets(append(more, looksOften, "uplink.url="+url, "uplink.routes=[{from: t, to: "+topic+"}]")...)...)
+	}
+	well := to(cloud.url, "well", "storage.quota=8MiB", "uplink.budget=1GB", "storage.endurance=60000TB")
+	full := to("pulsar://127.0.0.1:1", "t", "storage.quota=1MiB", "storage.when_full=fail")
+	refused := to(cloud.url, "no/such/t", "storage.quota=1MiB", "storage.when_full=drop-oldest")
+	metered := to(cloud.url, "metered", "uplink.budget=4MiB")
+	odd := clock.launch(filepath.Join(dir, "data"), sets("storage.quota=100TiB", "storage.file_limit=100TiB", "storage.endurance=1GiB",
+		"listen.pulsar_tls=127.0.0.1:0", "tls.cert_file="+filepath.Join(dir, "pair"), "tls.key_file="+filepath.Join(dir, "pair"))...)
+	if err := os.Rename(filepath.Join(dir, "data"), filepath.Join(dir, "moved")); err != nil {
+		t.Fatal(err)
+	}
+	troubles := map[string]string{
+		"127.0.0.1:1": "Down", well.address("admin"): "", full.address("admin"): "RefusesPublishers QuotaNearlyUsed UplinkDown",
+		refused.address("admin"): "UplinkRefused MessagesLost", metered.address("admin"): "BudgetNearlyUsed MessagesParked",
+		odd.address("admin"): "DiskSmallerThanQuota DataAtRisk CardWearsOut ClockWrong CertificateEnds",
+	}
+	p := startPrometheus(t, troubles)
+	well.pour(1, 10)
+	metered.pour(1, 10)
+	full.pour(1, 1<<20)
+	refused.pour(200, 10<<10)
+	p.awaits(fmt.Sprintf(`wayside_uplink_parked_total{instance=%q}`, metered.address("admin")))
+	metered.pour(1, 100<<10)
+	metered.pour(500, 10<<10)
+
+	tried := 0
+	for instance, alerts := range troubles {
+		for alert := range strings.FieldsSeq(alerts) {
+			if tried++; alert != "CardWearsOut" || odd.figure(diskWritten.Name) > 0 { // not every file system has a device that counts
+				p.awaits(fmt.Sprintf(`ALERTS{alertname="Wayside%s",alertstate="firing",instance=%q}`, alert, instance))
+			}
+		}
+	}
+	if all := strings.Count(shipped(t, "alerts.yaml"), "- alert:"); tried != all {
+		t.Errorf("%d of %d alerts were tried", tried, all)
+	}
+	const volatile = ` unless on (instance) wayside_disk_warnings > 0` // as the folders of tests may be
+	if got := p.query(fmt.Sprintf(`ALERTS{instance=%q}`, well.address("admin")) + volatile); len(got) > 0 {
+		t.Errorf("all is well, and yet %s", got)
+	}
+	p.awaitsBoard()
+}
+
+// pour publishes messages of a size to the topic t.
+func (b *broker) pour(n, size int) {
+	p := producerOf(b.t, b.official(), pulsar.ProducerOptions{Topic: "t", DisableBatching: true})
+	defer p.Close()
+	for range n {
+		publish(b.t, p, strings.Repeat("x", size))
+	}
+}
+
+// shipped is a file of configs/.
+func shipped(t *testing.T, name string) string {
+	text, err := os.ReadFile(filepath.Join("..", "..", "configs", name))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
+}
+
+type monitor struct {
+	t       *testing.T
+	address string
+}
+
+// startPrometheus scrapes the keys of targets. Its alerts do not wait.
+func startPrometheus(t *testing.T, targets map[string]string) *monitor {
+	if out, err := exec.Command("promtool", "check", "rules", "../../configs/alerts.yaml").CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	dir := t.TempDir()
+	config := "global: {scrape_interval: 2s, evaluation_interval: 1s}\nrule_files: [alerts]\nscrape_configs:\n- job_name: wayside\n  static_configs:\n"
+	for target := range targets {
+		config += fmt.Sprintf("  - targets: [%q]\n", target)
+	}
+	put(t, filepath.Join(dir, "prometheus.yml"), []byte(config))
+	put(t, filepath.Join(dir, "alerts"), regexp.MustCompile(`(?m)^ +for: .*$`).ReplaceAll([]byte(shipped(t, "alerts.yaml")), nil))
+	l, err := net.Listen("tcp", "127.0.1.1:0") // an address at which nobody else takes the port meanwhile
+	if err != nil {
+		t.Fatal(err)
+	}
+	_ = l.Close()
+	cmd := exec.CommandContext(t.Context(), "prometheus", "--config.file=prometheus.yml", "--storage.tsdb.path=data", "--log.level=error",
+		"--web.listen-address="+l.Addr().String())
+	cmd.Dir, cmd.Stderr, cmd.SysProcAttr = dir, t.Output(), &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = cmd.Wait() }) // it is killed
+	t.Cleanup(http.DefaultClient.CloseIdleConnections)
+	return &monitor{t, l.Addr().String()}
+}
+
+// query has no result while Prometheus starts.
+func (m *monitor) query(expression string) []json.RawMessage {
+	response, err := http.PostForm("http://"+m.address+"/api/v1/query", url.Values{"query": {expression}})
+	if err != nil {
+		return nil
+	}
+	defer response.Body.Close()
+	var answer struct {
+		Error string
+		Data  struct{ Result []json.RawMessage }
+	}
+	if json.NewDecoder(response.Body).Decode(&answer) == nil && answer.Error != "" {
+		m.t.Fatalf("%s: %s", expression, answer.Error)
+	}
+	return answer.Data.Result
+}
+
+func (m *monitor) awaits(expression string) {
+	m.t.Helper()
+	comes(m.t, expression, func() bool { return len(m.query(expression)) > 0 })
+}
+
+func (m *monitor) awaitsBoard() {
+	var board struct {
+		Panels []struct{ Targets []struct{ Expr string } }
+	}
+	if err := json.Unmarshal([]byte(shipped(m.t, "grafana.json")), &board); err != nil || len(board.Panels) == 0 {
+		m.t.Fatalf("%d panels, %v", len(board.Panels), err)
+	}
+	for _, panel := range board.Panels {
+		for _, target := range panel.Targets {
+			m.awaits(strings.NewReplacer("$device", ".+", "$__rate_interval", "1m").Replace(target.Expr))
+		}
+	}
+}

@@ -1,0 +1,65 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"wayside/edge/admin"
+)
+
+// drainPoll is how often the broker is asked what still waits.
+const drainPoll = 500 * time.Millisecond
+
+func (m *Main) uplinkDrainCommand() *cobra.Command {
+	c := &cobra.Command{
+		Use:   "drain",
+		Short: "Wait until nothing waits for the cloud, and show how far that is",
+		Long:  "Changes nothing. For before a device is switched off or its card is changed: stop its publishers first.",
+		Args:  onlyFlags,
+	}
+	return m.uplinkLeaf(c, func(ctx context.Context, f *uplinkFlags, _ []string) error {
+		bar := showProgress(m.Stderr, "drain")
+		last, err := awaitDrain(ctx, withScheme(f.admin), bar)
+		bar.end()
+		if err != nil {
+			return err
+		}
+		fmt.Fprintln(m.Stdout, "nothing waits for the cloud; wayside uplink parked list shows what it would not take")
+		for _, former := range last.Former {
+			fmt.Fprintln(m.Stdout, formerText(former))
+		}
+		return nil
+	})
+}
+
+func awaitDrain(ctx context.Context, url string, bar *progress) (*uplinkReport, error) {
+	for most := int64(0); ; pause(ctx, drainPoll) {
+		var s admin.Status
+		var r uplinkReport
+		switch raw, err := fetchStatus(ctx, url); {
+		case ctx.Err() != nil:
+			return nil, failed(exitFailed, "stopped waiting", url, "the broker goes on sending")
+		case err != nil:
+			return nil, err
+		case json.Unmarshal(raw, &s) != nil || json.Unmarshal(s.Sections["uplink"], &r) != nil:
+			return nil, failed(exitUnreachable, "no status of a Wayside", url, "is this its listen.admin?")
+		case r.State == "off":
+			return nil, failed(exitFailed, "the broker has no uplink", url, "set uplink.url and uplink.routes")
+		case r.Backlog == 0 && r.Uncounted == 0:
+			return &r, nil
+		}
+		outlook := r.Reason
+		if r.Uncounted > 0 {
+			outlook = "and " + count(r.Uncounted, "topic") + " not counted yet; if that lasts, the log says why"
+		} else if outlook == "" && r.Drain > 0 {
+			outlook = fmt.Sprint("about ", time.Duration(r.Drain+1)*time.Second)
+		}
+		most = max(most, r.BacklogBytes)
+		bar.set(most-r.BacklogBytes, most)
+		bar.say(fmt.Sprintf("%s left  %s", roughSize(r.BacklogBytes), outlook))
+	}
+}

@@ -1,0 +1,34 @@
+package main
+
+import (
+	"reflect"
+	"testing"
+)
+
+// What the file says of a namespace holds and is the file's; the rest is the store's.
+func TestNamespacesOfTheFile(t *testing.T) {
+	const ns = " /admin/v2/namespaces/plant/line"
+	inDirectory(t, "namespaces:\n  plant/line: {ttl: 1h, retention: 90s, quota: 1KiB, when_full: fail}\n  plant/bare:\n")
+	b := serve(t, "data", "-c", "f.yaml")
+	b.answers("GET /admin/v2/namespaces/plant", 200, `["plant/bare","plant/line"]`)
+	b.answers("GET"+ns+"/retention", 200, `{"retentionTimeInMinutes":2,"retentionSizeInMB":-1}`)
+	b.answers("GET"+ns+"/backlogQuotaMap", 200, "producer_exception")
+	b.answers("POST"+ns+"/messageTTL 60", 405, "The ttl of plant/line is set in the configuration file")
+	b.answers("DELETE"+ns+"/retention", 405, "configuration file")
+	b.answers("DELETE /admin/v2/namespaces/plant/bare", 405, "configuration file")
+	b.answers("POST"+ns+"/messageTTL 3600", 204, "")
+	b.answers("POST"+ns+"/deduplication true", 204, "")
+	b.answers("GET"+ns+"/messageTTL", 200, "3600")
+	b.end()
+	b = serve(t, "data")
+	b.answers("GET"+ns+"/deduplication", 200, "true")
+	if _, ttl := b.get(ns[1:] + "/messageTTL"); ttl != "" {
+		t.Errorf("a time to live of %s outlives its line in the file", ttl)
+	}
+
+	put(t, "shown.yaml", []byte(command(t, "", "config", "show", "-c", "f.yaml").stdout))
+	written, _ := loadConfig("f.yaml", nil, environment())
+	if shown, err := loadConfig("shown.yaml", nil, environment()); err != nil || !reflect.DeepEqual(shown.Namespaces, written.Namespaces) {
+		t.Errorf("shown as %+v, %v", shown.Namespaces, err)
+	}
+}

@@ -1,0 +1,53 @@
+package main
+
+import (
+	"context"
+	"strings"
+	"testing"
+	"time"
+)
+
+func TestProgressLine(t *testing.T) {
+	p := &progress{what: "backup"}
+	for want, total := range map[string]int64{
+		"backup [     #              ]        1s": 0, "backup [#####               ]  25 %  1s": 40, "backup [####################] 100 %  1s": 9,
+	} {
+		if p.set(10, total); p.line(time.Second) != want {
+			t.Errorf("got %q, want %q", p.line(time.Second), want)
+		}
+	}
+}
+
+// A drain shows on a terminal what waits and why, and ends when that has gone.
+func TestDrainOnATerminal(t *testing.T) {
+	cloud := serve(t, t.TempDir())
+	command(t, "", "uplink", "drain", "--admin", cloud.admin).want(t, exitFailed, "", "the broker has no uplink")
+	b := serve(t, t.TempDir(), sets("uplink.url="+cloud.url, "uplink.routes=[{from: t}]")...)
+	command(t, "", "uplink", "pause", "--admin", b.admin).want(t, exitDone, "paused", "")
+	command(t, "a\nb\nc\n", "produce", "t", "--url", b.url).want(t, exitDone, anything, anything)
+	_, terminal, shown := openPty(t)
+	drain := startBy(t, environment(), func(ctx context.Context, m *Main) int {
+		m.Stderr = terminal
+		return m.Run(ctx, []string{"uplink", "drain", "--admin", b.admin})
+	})
+	comes(t, "the bar", func() bool { return strings.Contains(shown.text(), " B left  paused by hand") })
+	command(t, "", "uplink", "resume", "--admin", b.admin).want(t, exitDone, "resumed", "")
+	if code := drain.wait(); code != exitDone || cloud.figure("wayside_messages_in_total") != 3 {
+		t.Errorf("exit %d with %v messages in the cloud", code, cloud.figure("wayside_messages_in_total"))
+	}
+}
+
+// Just behind a start nothing is known of any backlog, which is not the same as none.
+func TestDrainWaitsForTopicsThatAreNotCounted(t *testing.T) {
+	dir := t.TempDir()
+	b := serve(t, dir)
+	b.answers("PUT /admin/v2/persistent/public/default/a/partitions 100", 204, "")
+	command(t, "last\n", "produce", "z", "--url", b.url).want(t, exitDone, anything, anything)
+	b.end()
+	cloud := serve(t, t.TempDir())
+	b = serve(t, dir, sets("uplink.url="+cloud.url, `uplink.routes=[{from: "*"}]`)...)
+	command(t, "", "uplink", "drain", "--admin", b.admin).want(t, exitDone, "nothing waits", "")
+	if n := cloud.figure("wayside_messages_in_total"); n != 1 {
+		t.Errorf("%v messages are in the cloud", n)
+	}
+}

@@ -1,0 +1,61 @@
+package main
+
+import (
+	"flag"
+	"fmt"
+	"log/slog"
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+
+	"gopkg.in/yaml.v3"
+
+	"wayside/configs"
+	"wayside/uplink"
+)
+
+var update = flag.Bool("update", false, "write docs/configuration.md anew")
+
+const referenceHead = `# Configuration reference
+
+<!-- Made by scripts/gen of the program's keys and the comments of configs/wayside.yaml: change those. -->
+
+A file needs only what differs from the defaults. Sizes are written 512KiB, 32MiB, 2GiB (powers of two) or 512KB, 32MB, 2GB
+(powers of ten), durations 500ms, 90s, 15m, 36h, 7d. Keys that are not marked *reloaded* take effect at the next start.
+`
+
+func TestReferenceIsUpToDate(t *testing.T) {
+	const path = "../../docs/configuration.md"
+	var document yaml.Node
+	if err := yaml.Unmarshal([]byte(configs.Default()), &document); err != nil {
+		t.Fatal(err)
+	}
+	text, last := referenceHead, ""
+	for _, k := range configKeys() {
+		parts := strings.Split(k.path, ".")
+		if parts[0] != last {
+			text, last = text+"\n## "+parts[0]+"\n", parts[0]
+		}
+		text += describeKey(k, commentOf(document.Content[0], parts))
+	}
+	if *update {
+		put(t, path, []byte(text))
+	}
+	if have, err := os.ReadFile(path); err != nil || string(have) != text {
+		t.Errorf("docs/configuration.md is not as the program has it: run make gen (%v)", err)
+	}
+}
+
+func describeKey(k key[Config], comment string) string {
+	defaults, facts := defaultConfig(), k.wants
+	if k.get != nil && k.get(&defaults) != "" {
+		facts += "; default `" + k.get(&defaults) + "`"
+	}
+	if (&server{uplink: &uplink.Uplink{}, level: new(slog.LevelVar)}).apply(k.path, &defaults) {
+		facts += "; *reloaded*"
+	}
+	comment = regexp.MustCompile(`(?m)^# ?`).ReplaceAllString(comment+"\n", "")
+	comment = regexp.MustCompile(`(?m)(^  .*\n)+`).ReplaceAllString(comment, "\n```text\n${0}```\n") // the members of a list
+	return fmt.Sprintf("\n**`%s`** (%s)\\\n%s", k.path, facts, comment)
+}
