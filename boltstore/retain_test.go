@@ -86,3 +86,24 @@ func TestCompactLeavesWhatRetentionKeeps(t *testing.T) {
 		must(t, s.Close())
 	}
 }
+
+// And those that the configuration had at the last start.
+func TestCompactLeavesWhatTheConfigurationKeeps(t *testing.T) {
+	o := journalOptions(t)
+	kept, wanted := wasteful(t, o, 4<<20)
+	for _, retention := range []*edge.Retention{{Minutes: -1, MiB: -1}, nil} {
+		s, configured := mustOpen(t, o), edge.DefaultOptions()
+		configured.Namespaces = map[string]*edge.Policies{"public/default": {Retention: retention}}
+		b, err := edge.NewBroker(s, configured)
+		must(t, err)
+		must(t, b.Close(t.Context()))
+		must(t, s.Close())
+		_, err = Compact(t.Context(), o.Path, false, quiet, nil)
+		must(t, err)
+		s = mustOpen(t, o)
+		if n := verifyKept(t, s, kept, wanted); (n == len(kept)) != (retention != nil) {
+			t.Errorf("%d of %d entries with a retention of %v", n, len(kept), retention)
+		}
+		must(t, s.Close())
+	}
+}

@@ -72,8 +72,10 @@ groups:
           summary: "The cloud does not take some messages of {{ $labels.instance }}"
           description: wayside uplink parked list says why.
       - alert: WaysideMessagesLost
-        # The second half is for the first loss, with which the series begins.
-        expr: increase(wayside_uplink_missing_total[1h]) > 0 or (wayside_uplink_missing_total > 0 unless wayside_uplink_missing_total offset 1h)
+        # The second half is for the first loss, with which the series begins, and for those of a time without scrapes.
+        expr: >
+          increase(wayside_uplink_missing_total[1h]) > 0
+          or (wayside_uplink_missing_total > 0 unless wayside_uplink_missing_total == last_over_time(wayside_uplink_missing_total[7d] offset 1h))
         labels: {severity: critical}
         annotations:
           summary: "Messages of {{ $labels.instance }} will never reach the cloud: {{ $labels.reason }}"

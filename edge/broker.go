@@ -85,7 +85,9 @@ func NewBroker(store Store, o Options) (*Broker, error) {
 		stop()
 		return nil, fmt.Errorf("read catalog: %w", err)
 	}
-	b.catalog.fix(run, &b.opts)
+	if err := b.catalog.fix(run, o.Namespaces); err != nil { // a full disk keeps nobody from reading
+		o.Logger.Error("the namespaces of the configuration cannot be stored; the next start tries again", "error", err)
+	}
 	if b.times, err = loadTimekeeper(store, &b.opts); err != nil {
 		stop()
 		return nil, fmt.Errorf("read the times noted: %w", err)

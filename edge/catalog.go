@@ -15,10 +15,11 @@ import (
 // schemas. All but the schemas is in memory, and each change is durable before it is
 // answered.
 type Catalog struct {
-	values  Values
-	looking chan struct{} // semaphore of those who look at schemas
-	clock   func() time.Time
-	fixed   map[string]*Policies // of the configuration, by namespace; not changed
+	values   Values
+	looking  chan struct{} // semaphore of those who look at schemas
+	clock    func() time.Time
+	fixed    map[string]*Policies // of the configuration, by namespace; not changed
+	shadowed map[string]*Policies // what was stored for these at the start
 
 	change sync.Mutex // one change at a time, held over its commit
 

@@ -40,7 +40,7 @@ func (c *Complaints) About(host, what string, args ...any) {
 	case c.seen == nil, full && now.Sub(c.since) >= complaintPause:
 		c.seen, c.since = map[complaint]*silence{}, now
 	case full && c.seen[key] == nil:
-		key = complaint{}
+		key = complaint{what: what}
 	}
 	s := c.seen[key]
 	if s != nil && now.Before(s.until) {

@@ -1,48 +1,76 @@
 package edge
 
 import (
+	"bytes"
 	"cmp"
 	"context"
+	"encoding/json"
+	"errors"
 	"strings"
 )
 
 // Namespaces of the configuration (Options.Namespaces). What that says of one lies over what is
-// stored and is never stored itself, so a key that leaves the file holds no more.
+// stored and does not replace it, so a key that leaves the file holds no more.
 
-// fix makes the namespaces and lays their policies over. Nobody else knows the catalog yet.
-func (c *Catalog) fix(ctx context.Context, o *Options) {
-	c.fixed = o.Namespaces
+// keyFixedRetention has their retention by namespace as of the last start, for Retained alone.
+const keyFixedRetention = "fixed/retention"
+
+// fix makes the namespaces and lays their policies over, also where it returns that the store does
+// not take something. Nobody else knows the catalog yet.
+func (c *Catalog) fix(ctx context.Context, namespaces map[string]*Policies) (err error) {
+	c.fixed, c.shadowed = namespaces, map[string]*Policies{}
+	retentions := map[string]*Policies{}
 	for ns, f := range c.fixed {
 		tenant, _, _ := strings.Cut(ns, "/")
-		if err := c.ensureNamespace(ctx, tenant, ns); err != nil { // a full disk keeps nobody from reading
-			o.Logger.Error("a namespace of the configuration cannot be made; the next start tries again", "namespace", ns, "error", err)
-		}
-		p := *c.Policies(ns)
+		err = errors.Join(err, c.ensureNamespace(ctx, tenant, ns))
+		c.shadowed[ns] = c.Policies(ns)
+		p := *c.shadowed[ns]
 		p.TTL, p.Retention = cmp.Or(f.TTL, p.TTL), cmp.Or(f.Retention, p.Retention)
 		p.BacklogSize, p.Deduplication = cmp.Or(f.BacklogSize, p.BacklogSize), cmp.Or(f.Deduplication, p.Deduplication)
 		c.policies[ns] = &p
+		if f.Retention != nil {
+			retentions[ns] = &Policies{Retention: f.Retention}
+		}
 	}
+	now, _ := json.Marshal(retentions) // of numbers
+	if was, _ := fixedRetention(c.values); !bytes.Equal(was, now) {
+		err = errors.Join(err, c.put(ctx, keyFixedRetention, now, func() {}))
+	}
+	return err
+}
+
+// fixedRetention reads that value, which is JSON.
+func fixedRetention(values Values) (raw []byte, err error) {
+	raw = []byte("{}")
+	err = values.ScanValues(keyFixedRetention, func(_ string, value []byte) bool {
+		raw = bytes.Clone(value)
+		return false
+	})
+	return raw, err
 }
 
 // unfixed is what is stored of changed policies, or why they may not be so.
 func (c *Catalog) unfixed(of string, p Policies) (Policies, error) {
-	f := cmp.Or(c.fixed[of], &noPolicies)
-	key := cmp.Or(lift(&p.TTL, f.TTL, "ttl"), lift(&p.Retention, f.Retention, "retention"),
-		lift(&p.BacklogSize, f.BacklogSize, "quota"), lift(&p.Deduplication, f.Deduplication, "deduplication"))
+	f, under := c.fixed[of], c.shadowed[of]
+	if f == nil {
+		return p, nil
+	}
+	key := cmp.Or(lift(&p.TTL, f.TTL, under.TTL, "ttl"), lift(&p.Retention, f.Retention, under.Retention, "retention"),
+		lift(&p.BacklogSize, f.BacklogSize, under.BacklogSize, "quota"), lift(&p.Deduplication, f.Deduplication, under.Deduplication, "deduplication"))
 	if key != "" {
 		return p, advise(ErrNotAllowed, "The %s of %s is set in the configuration file, under namespaces: change it there", key, of)
 	}
 	return p, nil
 }
 
-// lift takes a fixed value out of its field, or returns key where the field has another.
-func lift[T comparable](field **T, fixed *T, key string) string {
+// lift puts back what lies under a fixed value, or returns key where the field has another.
+func lift[T comparable](field **T, fixed, under *T, key string) string {
 	if fixed == nil {
 		return ""
 	}
 	if *field == nil || **field != *fixed {
 		return key
 	}
-	*field = nil
+	*field = under
 	return ""
 }

@@ -8,16 +8,20 @@ import (
 	"time"
 )
 
-// lingering is how long a connection may take in a full Lobby before that is held against its
-// host. Most logins take a round trip or three.
-const lingering = time.Second
+const (
+	// lobbyPatience is how long newcomers may have waited in all before a Lobby is crowded: a
+	// burst of logins is over by then.
+	lobbyPatience = time.Second
+	// lobbyCalm is how long nobody has to find it full for that to be forgotten.
+	lobbyCalm = 5 * time.Second
+)
 
 // Lobby bounds the connections of which a front end does not know yet whether they are
-// welcome, and shares the room among hosts. While it is full:
+// welcome, and shares the room among hosts. While it is full newcomers wait, and all behind them
+// in the kernel's queue. When that lasts it is crowded:
 //
-//   - a newcomer takes the place of one that lingers, if that one's host has two more than its own;
-//   - else a host whose connections linger gets no more, so the kernel's queue moves on however
-//     many it makes;
+//   - a newcomer takes the oldest place of the host that has most, if that is two more than its own;
+//   - else a host that has a place gets no more, so the queue moves on however many it makes;
 //   - else the newcomer waits. No host loses its only connection, so a thousand devices that
 //     come back at once to a slow machine all get their turn.
 type Lobby struct {
@@ -28,12 +32,13 @@ type Lobby struct {
 	mu     sync.Mutex
 	guests []*guest       // oldest first
 	hosts  map[string]int // how many of them each has
+	full   time.Time      // when somebody last found it so
+	waited time.Duration  // by newcomers since it was calm
 }
 
 type guest struct {
-	conn  net.Conn
-	host  string
-	since time.Time
+	conn net.Conn
+	host string
 }
 
 // NewLobby makes one for so many connections, at least one.
@@ -46,11 +51,11 @@ func NewLobby(seats int, complaints *Complaints) *Lobby {
 // is none for it, or the context ends, it is closed and leave is nil.
 func (l *Lobby) Enter(ctx context.Context, conn net.Conn) (leave func()) {
 	g := &guest{conn: conn, host: HostOf(conn.RemoteAddr())}
-	for {
-		seated, out := l.seat(g)
+	for waited := time.Duration(0); ; {
+		seated, out := l.seat(g, waited)
 		if out != nil {
 			_ = out.conn.Close() // whoever reads from it is told
-			l.complaints.About(out.host, "connection closed: there is no room for new ones, and those of this host linger",
+			l.complaints.About(out.host, "connection closed: there is no room for new ones, and this host has its share",
 				"peer", out.conn.RemoteAddr(), "listener", out.conn.LocalAddr())
 		}
 		switch {
@@ -59,22 +64,27 @@ func (l *Lobby) Enter(ctx context.Context, conn net.Conn) (leave func()) {
 		case out == g:
 			return nil
 		}
+		began := time.Now()
 		select {
 		case <-l.freed:
-		case <-time.After(lingering / 4):
+		case <-time.After(lobbyPatience / 4):
 		case <-ctx.Done():
 			_ = conn.Close() // nobody has spoken to it
 			return nil
 		}
+		waited = time.Since(began)
 	}
 }
 
-// seat tries once, and says who has to go, if anybody.
-func (l *Lobby) seat(g *guest) (seated bool, out *guest) {
+// seat tries once more after a wait, and says who has to go, if anybody.
+func (l *Lobby) seat(g *guest, waited time.Duration) (seated bool, out *guest) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	g.since = time.Now()
+	if l.waited += waited; time.Since(l.full) > lobbyCalm {
+		l.waited = 0
+	}
 	if len(l.guests) >= l.seats {
+		l.full = time.Now()
 		if out = l.loserLocked(g); out == nil || out == g {
 			return false, out
 		}
@@ -85,16 +95,18 @@ func (l *Lobby) seat(g *guest) (seated bool, out *guest) {
 	return true, out
 }
 
-// loserLocked chooses among a newcomer and those who linger; nil is nobody yet.
+// loserLocked chooses among a newcomer and those who are there; nil is nobody yet.
 func (l *Lobby) loserLocked(g *guest) (loser *guest) {
+	if l.waited < lobbyPatience {
+		return nil
+	}
 	most := l.hosts[g.host] + 1
+	if most > 1 {
+		loser = g
+	}
 	for _, other := range l.guests {
-		switch {
-		case g.since.Sub(other.since) < lingering:
-		case l.hosts[other.host] > most:
-			loser, most = other, l.hosts[other.host]
-		case loser == nil && other.host == g.host:
-			loser = g
+		if n := l.hosts[other.host]; n > most {
+			loser, most = other, n
 		}
 	}
 	return loser

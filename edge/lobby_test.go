@@ -31,10 +31,10 @@ func TestLobbySharesItsRoom(t *testing.T) {
 		after  time.Duration
 	}{
 		"a burst waits its turn":             {[]byte{1, 1, 1, 1}, time.Millisecond, -1, time.Millisecond},
-		"who lingers gets no more":           {[]byte{1, 1, 1, 1}, 0, 3, lingering},
-		"who has most makes room":            {[]byte{1, 1, 2, 2, 2, 3}, 0, 2, lingering},
-		"also for one that has a few":        {[]byte{1, 2, 2, 2, 1}, 0, 1, lingering},
-		"equals do not drive each other out": {[]byte{1, 1, 2, 2}, 0, 3, lingering},
+		"who lingers gets no more":           {[]byte{1, 1, 1, 1}, 0, 3, lobbyPatience},
+		"who has most makes room":            {[]byte{1, 1, 2, 2, 2, 3}, 0, 2, lobbyPatience},
+		"also for one that has a few":        {[]byte{1, 2, 2, 2, 1}, 0, 1, lobbyPatience},
+		"equals do not drive each other out": {[]byte{1, 1, 2, 2}, 0, 3, lobbyPatience},
 		"slow devices keep their only one":   {[]byte{1, 2, 3, 4}, 20 * time.Second, -1, 20 * time.Second},
 		"until the listener ends":            {[]byte{1, 2, 3, 4}, 0, 3, giveUp},
 	} {
@@ -66,6 +66,30 @@ func TestLobbySharesItsRoom(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A host that gives each place back soon, and has thousands more in the queue, holds nobody up
+// either; when it has stopped, its bursts wait their turn again.
+func TestLobbyIsNotFooledByShortStays(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l, began := NewLobby(32, &Complaints{Log: slog.New(slog.DiscardHandler)}), time.Now()
+		burst := func(n int) (refused int) {
+			for range n {
+				if leave := l.Enter(t.Context(), &caller{host: 1}); leave != nil {
+					time.AfterFunc(lobbyPatience/10, leave)
+				} else {
+					refused++
+				}
+			}
+			return refused
+		}
+		if burst(4096); l.Enter(t.Context(), &caller{host: 2}) == nil || time.Since(began) > lobbyPatience {
+			t.Errorf("another host has waited %v", time.Since(began))
+		}
+		if time.Sleep(2 * lobbyCalm); burst(100) > 0 {
+			t.Error("it is held against the host for ever")
+		}
+	})
 }
 
 func TestComplaintsAboutManyHostsAreBounded(t *testing.T) {

@@ -159,8 +159,8 @@ func (b *Broker) createWith(ctx context.Context, name TopicName, subs []string) 
 	if err != nil {
 		return err
 	}
-	for _, s := range subs {
-		if err := t.ensureSubscription(ctx, s); err != nil {
+	for _, s := range subs { // they are not of whoever adds partitions, and no limit of that role may leave one out
+		if err := t.ensureSubscription(WithRole(ctx, ""), s); err != nil {
 			return err
 		}
 	}

@@ -1,6 +1,7 @@
 package edge
 
 import (
+	"encoding/json"
 	"errors"
 	"math"
 )
@@ -68,7 +69,8 @@ func Retained(values Values) (func(TopicName) bool, error) {
 		bad = c.load(key, value)
 		return bad == nil
 	})
-	return c.retains, errors.Join(err, bad)
+	fixed, unread := fixedRetention(values)
+	return c.retains, errors.Join(err, bad, unread, json.Unmarshal(fixed, &c.policies))
 }
 
 // retains reports whether something acknowledged is kept of a topic.

@@ -63,7 +63,7 @@ func (s *Subscription) firstSave(ctx context.Context, o *SubscribeOptions) error
 	}
 	s.mu.Unlock()
 	if failed {
-		s.topic.forget(s)
+		s.topic.forget(s, s.durable && refused == nil)
 	}
 	s.goOn()
 	switch {

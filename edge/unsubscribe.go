@@ -120,8 +120,8 @@ func (s *Subscription) sendAway(reason error) {
 	}
 }
 
-// forget takes back a subscription whose making failed.
-func (t *Topic) forget(s *Subscription) {
+// forget takes back a subscription whose making failed; saved says that the store may have it.
+func (t *Topic) forget(s *Subscription, saved bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.subs[s.name] != s {
@@ -131,7 +131,7 @@ func (t *Topic) forget(s *Subscription) {
 	s.mu.Lock()
 	s.followLocked(nil)
 	s.mu.Unlock()
-	if s.durable {
+	if saved {
 		t.ledger.DeleteCursor(s.name, func(error) {})
 	}
 }

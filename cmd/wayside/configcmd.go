@@ -122,7 +122,7 @@ func (s *settings) show(w io.Writer) {
 	}
 }
 
-func (s *settings) showKey(w io.Writer, name string, k key[Config]) {
+func (s *settings) showKey(w io.Writer, name string, k key[*Config]) {
 	switch k.path {
 	case "namespaces":
 		s.showNamespaces(w, name)
@@ -142,7 +142,7 @@ func (s *settings) showKey(w io.Writer, name string, k key[Config]) {
 }
 
 // showList shows a list of groups, one a line.
-func showList[T any](s *settings, w io.Writer, name, path string, list []T, keys []key[T]) {
+func showList[T any](s *settings, w io.Writer, name, path string, list []T, keys []key[*T]) {
 	if len(list) == 0 {
 		showLine(w, name+" []", s.origin(path))
 		return

@@ -120,6 +120,7 @@ func (k *issuerKeys) follow(ctx context.Context, kept edge.Values) {
 			retry = min(2*retry, keysRest)
 		default:
 			k.take(set, kept)
+			retry = keysRetry
 			pause(keysRest, nil)
 			pause(keysEvery-keysRest, k.wanted)
 		}

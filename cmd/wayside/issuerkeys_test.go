@@ -84,7 +84,7 @@ func TestIssuerIsAskedSeldom(t *testing.T) {
 			t.Errorf("asked %d times in an hour of strange tokens", issuer.asked.Load()-3)
 		}
 		time.Sleep(time.Hour)
-		if set, _ := k.read(); !strings.Contains(string(set), "RSA") || k.complaint() == "" || issuer.asked.Load() > 15+20 {
+		if set, _ := k.read(); !strings.Contains(string(set), "RSA") || k.complaint() == "" || issuer.asked.Load() > 15+25 {
 			t.Errorf("after an hour of nonsense: %s, %q, asked %d times", set, k.complaint(), issuer.asked.Load()-15)
 		}
 	})

@@ -33,50 +33,51 @@ const (
 	maxCloudMemory  = 365 * 24 * time.Hour
 )
 
-// key is one setting of a T: where it stands and how it is read and written.
+// key is one setting of a T: where it stands and how it is read and written. T is a pointer, so that
+// all share one copy of the code that reads them.
 type key[T any] struct {
 	path   string
 	secret bool // only from the environment, never shown
 	tags   []string
 	wants  string
-	set    func(*T, string) error
-	get    func(*T) string
-	list   func(r *reader, to *T, n *yaml.Node, path string) // in place of set, for a list
+	set    func(T, string) error
+	get    func(T) string
+	list   func(r *reader, to T, n *yaml.Node, path string) // in place of set, for a list
 }
 
 // bind ties a path to a field.
-func bind[T, V any](path string, k kind[V], field func(*T) *V) key[T] {
+func bind[T, V any](path string, k kind[V], field func(T) *V) key[T] {
 	return key[T]{
 		path: path, tags: k.tags, wants: k.wants,
-		set: func(to *T, s string) error {
+		set: func(to T, s string) error {
 			v, err := k.parse(s)
 			if err == nil {
 				*field(to) = v
 			}
 			return err
 		},
-		get: func(from *T) string { return k.format(*field(from)) },
+		get: func(from T) string { return k.format(*field(from)) },
 	}
 }
 
 // configKeys lists every setting, in the order in which they are shown.
-func configKeys() []key[Config] {
-	return slices.Concat(storageKeys(), listenKeys(), schemaKeys(), uplinkKeys(), []key[Config]{
+func configKeys() []key[*Config] {
+	return slices.Concat(storageKeys(), listenKeys(), schemaKeys(), uplinkKeys(), []key[*Config]{
 		bind("log.level", choiceKind("debug", "info", "warn", "error"), func(c *Config) *string { return &c.Log.Level }),
 		bind("log.format", choiceKind("text", "json"), func(c *Config) *string { return &c.Log.Format }),
 	})
 }
 
-func address(path string, field func(*Config) *string) key[Config] {
+func address(path string, field func(*Config) *string) key[*Config] {
 	return bind(path, textKind("HOST:PORT or :PORT", checkAddressOrNone), field)
 }
 
-func file(path string, field func(*Config) *string) key[Config] {
+func file(path string, field func(*Config) *string) key[*Config] {
 	return bind(path, textKind("a file", anyText), field)
 }
 
-func storageKeys() []key[Config] {
-	return []key[Config]{
+func storageKeys() []key[*Config] {
+	return []key[*Config]{
 		bind("edge.id", textKind("a name", checkEdgeID), func(c *Config) *string { return &c.Edge.ID }),
 		bind("storage.path", textKind("a directory", checkPath), func(c *Config) *string { return &c.Storage.Path }),
 		bind("storage.quota", sizeKind(minQuota, maxDisk, false), func(c *Config) *int64 { return &c.Storage.Quota }),
@@ -89,8 +90,8 @@ func storageKeys() []key[Config] {
 	}
 }
 
-func listenKeys() []key[Config] {
-	return []key[Config]{
+func listenKeys() []key[*Config] {
+	return []key[*Config]{
 		address("listen.pulsar", func(c *Config) *string { return &c.Listen.Pulsar }),
 		address("listen.pulsar_tls", func(c *Config) *string { return &c.Listen.PulsarTLS }),
 		address("listen.admin", func(c *Config) *string { return &c.Listen.Admin }),
@@ -128,18 +129,18 @@ func listenKeys() []key[Config] {
 	}
 }
 
-func schemaKeys() []key[Config] {
-	return []key[Config]{
+func schemaKeys() []key[*Config] {
+	return []key[*Config]{
 		bind("schemas.compatibility", choiceKind(edge.SchemaStrategyNames()...), func(c *Config) *string { return &c.Schemas.Compatibility }),
 		bind("schemas.auto_update", boolKind(), func(c *Config) *bool { return &c.Schemas.AutoUpdate }),
 		bind("schemas.required", boolKind(), func(c *Config) *bool { return &c.Schemas.Required }),
 	}
 }
 
-func uplinkKeys() []key[Config] {
-	return slices.Concat([]key[Config]{
+func uplinkKeys() []key[*Config] {
+	return slices.Concat([]key[*Config]{
 		bind("uplink.url", textKind("a pulsar:// or pulsar+ssl:// URL", checkUplinkURL), func(c *Config) *string { return &c.Uplink.URL }),
-	}, authKeys(), []key[Config]{
+	}, authKeys(), []key[*Config]{
 		file("uplink.tls.ca_file", func(c *Config) *string { return &c.Uplink.CAFile }),
 		bind("uplink.tls.server_name", textKind("a host's name", checkHost), func(c *Config) *string { return &c.Uplink.ServerName }),
 		bind("uplink.rate_limit", sizeKind(1<<10, maxDisk, true), func(c *Config) *int64 { return &c.Uplink.RateLimit }),
@@ -153,16 +154,16 @@ func uplinkKeys() []key[Config] {
 }
 
 // authKeys are the ways to prove who we are, of which one is used.
-func authKeys() []key[Config] {
-	secret := func(path string, field func(*Config) *string) key[Config] {
+func authKeys() []key[*Config] {
+	secret := func(path string, field func(*Config) *string) key[*Config] {
 		k := bind(path, textKind("${NAME} from the environment", anyText), field)
 		k.secret = true
 		return k
 	}
-	name := func(path string, field func(*Config) *string) key[Config] {
+	name := func(path string, field func(*Config) *string) key[*Config] {
 		return bind(path, textKind("a name", anyText), field)
 	}
-	return []key[Config]{
+	return []key[*Config]{
 		secret("uplink.auth.token", func(c *Config) *string { return &c.Uplink.Token }),
 		file("uplink.auth.token_file", func(c *Config) *string { return &c.Uplink.TokenFile }),
 		file("uplink.auth.tls.cert_file", func(c *Config) *string { return &c.Uplink.CertFile }),
@@ -187,8 +188,8 @@ func required(s string) error {
 }
 
 // downlinkKeys lists the settings of one downlink.
-func downlinkKeys() []key[Downlink] {
-	return []key[Downlink]{
+func downlinkKeys() []key[*Downlink] {
+	return []key[*Downlink]{
 		bind("from", textKind("a topic of the cloud", required), func(d *Downlink) *string { return &d.From }),
 		bind("to", textKind("a topic, with {…} for what varies", required), func(d *Downlink) *string { return &d.To }),
 		bind("subscription", textKind("a name", required), func(d *Downlink) *string { return &d.Subscription }),
@@ -197,8 +198,8 @@ func downlinkKeys() []key[Downlink] {
 }
 
 // routeKeys lists the settings of one route.
-func routeKeys() []key[Route] {
-	return []key[Route]{
+func routeKeys() []key[*Route] {
+	return []key[*Route]{
 		bind("name", textKind("a name", required), func(r *Route) *string { return &r.Name }),
 		bind("from", textKind("a topic or pattern", required), func(r *Route) *string { return &r.From }),
 		bind("to", textKind("a topic, with {…} for what varies", required), func(r *Route) *string { return &r.To }),

@@ -51,6 +51,9 @@ func TestWhatARoleMakesIsBounded(t *testing.T) {
 			t.Errorf("%+v: %s", step, got)
 		}
 	}
+	if status, _ := g.as("maker", `POST /admin/v2/schemas/plant/line/none/schema {"type":"STRING","schema":""}`); status != 403 {
+		t.Errorf("a producer's schema for a topic that is not there: %d", status)
+	}
 	for _, what := range []string{"b", "b/partitions 2", "a/subscription/other"} {
 		if got := fmt.Sprint(g.as("boss", "PUT /admin/v2/persistent/plant/line/"+what)); got[0] != '4' || !strings.Contains(got, "_per_role") {
 			t.Errorf("%s: %s", what, got)

@@ -131,7 +131,7 @@ func syntaxProblems(source, text string, err error) []problem {
 // quoting; a list is YAML.
 func (r *reader) readOverride(to *Config, o override) {
 	keys, at := configKeys(), &yaml.Node{}
-	i := slices.IndexFunc(keys, func(k key[Config]) bool { return k.path == o.path })
+	i := slices.IndexFunc(keys, func(k key[*Config]) bool { return k.path == o.path })
 	switch {
 	case i < 0 && isGroup(keys, o.path):
 		r.report(at, o.path, "is a group, name one of its keys")

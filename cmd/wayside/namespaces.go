@@ -27,8 +27,8 @@ type Namespace struct {
 	Deduplication        bool
 }
 
-func namespaceKeys() []key[Namespace] {
-	return []key[Namespace]{
+func namespaceKeys() []key[*Namespace] {
+	return []key[*Namespace]{
 		bind("ttl", durationKind(0, maxAge), func(n *Namespace) *time.Duration { return &n.TTL }),
 		bind("retention", durationKind(time.Minute, maxAge), func(n *Namespace) *time.Duration { return &n.Retention }),
 		bind("retention_size", sizeKind(1<<20, maxDisk, false), func(n *Namespace) *int64 { return &n.RetentionSize }),

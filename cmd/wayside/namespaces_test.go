@@ -25,6 +25,12 @@ func TestNamespacesOfTheFile(t *testing.T) {
 	if _, ttl := b.get(ns[1:] + "/messageTTL"); ttl != "" {
 		t.Errorf("a time to live of %s outlives its line in the file", ttl)
 	}
+	b.answers("POST"+ns+"/messageTTL 77", 204, "")
+	b.end()
+	b = serve(t, "data", "-c", "f.yaml")
+	b.answers("DELETE"+ns+"/deduplication", 204, "")
+	b.end()
+	serve(t, "data").answers("GET"+ns+"/messageTTL", 200, "77") // it lay under the file's
 
 	put(t, "shown.yaml", []byte(command(t, "", "config", "show", "-c", "f.yaml").stdout))
 	written, _ := loadConfig("f.yaml", nil, environment())

@@ -59,7 +59,7 @@ func (r *reader) place(n *yaml.Node) place {
 
 // readGroup reads a mapping whose members are keys, or groups of keys, of a T.
 // An empty group says nothing.
-func readGroup[T any](r *reader, to *T, n *yaml.Node, prefix, group string, keys []key[T]) {
+func readGroup[T any](r *reader, to T, n *yaml.Node, prefix, group string, keys []key[T]) {
 	if n.Kind == yaml.ScalarNode && n.Tag == "!!null" {
 		return
 	}
@@ -80,7 +80,7 @@ func readGroup[T any](r *reader, to *T, n *yaml.Node, prefix, group string, keys
 	}
 }
 
-func readMember[T any](r *reader, to *T, name, value *yaml.Node, prefix, path string, keys []key[T]) {
+func readMember[T any](r *reader, to T, name, value *yaml.Node, prefix, path string, keys []key[T]) {
 	at := slices.IndexFunc(keys, func(k key[T]) bool { return k.path == path })
 	switch {
 	case value.Kind == yaml.AliasNode || value.Anchor != "":
@@ -95,7 +95,7 @@ func readMember[T any](r *reader, to *T, name, value *yaml.Node, prefix, path st
 }
 
 // readKey checks the written type before the text, so that `id: 12` is told from `id: "12"`.
-func readKey[T any](r *reader, to *T, n *yaml.Node, path string, k key[T]) {
+func readKey[T any](r *reader, to T, n *yaml.Node, path string, k key[T]) {
 	switch {
 	case n.Kind == yaml.ScalarNode && n.Tag == "!!null":
 		r.report(n, path, "has no value, remove the line or write one: wants %s", k.wants)

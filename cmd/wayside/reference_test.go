@@ -47,7 +47,7 @@ func TestReferenceIsUpToDate(t *testing.T) {
 	}
 }
 
-func describeKey(k key[Config], comment string) string {
+func describeKey(k key[*Config], comment string) string {
 	defaults, facts := defaultConfig(), k.wants
 	if k.get != nil && k.get(&defaults) != "" {
 		facts += "; default `" + k.get(&defaults) + "`"

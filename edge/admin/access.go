@@ -121,6 +121,9 @@ func (s *Server) allowTopic(role string, r *http.Request, method, path string) e
 	case strings.HasPrefix(path, "/lookup/"), slices.Contains(told, word) && (method == http.MethodGet || word == "version"):
 		return s.broker.Allow(role, "", name, edge.Produce, edge.Consume)
 	case schemas && method == http.MethodPost:
+		if _, known, _ := s.broker.Known(name); !known && word == "schema" { // it would take room that no limit of the role counts
+			return edge.ErrUnauthorized
+		}
 		return s.broker.Allow(role, "", name, edge.Produce)
 	case word == "subscription":
 		return s.broker.AllowSubscribe(role, name, r.PathValue("subscription"))

@@ -3,6 +3,7 @@ package admin
 import (
 	"context"
 	"net"
+	"net/http"
 
 	"wayside/edge"
 )
@@ -50,4 +51,16 @@ type counted struct {
 func (c *counted) Close() error {
 	defer c.leave()
 	return c.Conn.Close()
+}
+
+// browserConnections are as many as one browser keeps open.
+const browserConnections = 6
+
+func (s *Server) count(_ net.Conn, state http.ConnState) {
+	switch state {
+	case http.StateNew:
+		s.open.Add(1)
+	case http.StateClosed:
+		s.open.Add(-1)
+	}
 }

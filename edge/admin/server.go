@@ -30,6 +30,7 @@ type Server struct {
 	http       *http.Server
 	started    time.Time // monotonic
 	closing    atomic.Bool
+	open       atomic.Int64 // connections
 	complaints edge.Complaints
 	origins    http.CrossOriginProtection
 	cancel     context.CancelFunc // ends the work on all requests
@@ -79,6 +80,7 @@ func New(o Options) (*Server, error) {
 	s.http = &http.Server{
 		Handler:           s,
 		BaseContext:       func(net.Listener) context.Context { return base },
+		ConnState:         s.count,
 		ReadHeaderTimeout: o.HeaderTimeout,
 		ReadTimeout:       o.ReadTimeout,
 		WriteTimeout:      o.ReadTimeout + o.RequestTimeout + o.HeaderTimeout,
@@ -144,6 +146,9 @@ func (s *Server) Close(ctx context.Context) error {
 // ServeHTTP finds the route. The mux answers in its own words what has none, so that is
 // done here.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if s.open.Load() > max(int64(s.opts.Connections)/2, browserConnections) { // idle ones are not to fill the lobby
+		w.Header().Set("Connection", "close")
+	}
 	r.Body = http.MaxBytesReader(w, r.Body, s.opts.MaxBody)
 	r, ok := tidied(r)
 	if !ok {

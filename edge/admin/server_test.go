@@ -136,6 +136,20 @@ func TestCloseCutsWhatWaits(t *testing.T) {
 	}
 }
 
+func TestIdleConnectionsKeepNobodyOut(t *testing.T) {
+	server, url := serve(t)
+	for i := range 2 * server.opts.Connections {
+		c, err := net.Dial("tcp", strings.TrimPrefix(url, "http://"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = c.Close() })
+		if line := get(t, c); !strings.HasPrefix(line, "HTTP/1.1 200") {
+			t.Fatalf("connection %d: %q", i, line)
+		}
+	}
+}
+
 func TestConnectionsAreBounded(t *testing.T) {
 	_, url := serve(t, func(o *Options, _ *edge.Options) { o.Connections = 2 })
 	address := strings.TrimPrefix(url, "http://")

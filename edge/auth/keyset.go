@@ -35,10 +35,10 @@ func CheckKeySet(data []byte) error {
 }
 
 // keySet leaves out keys of other kinds and for other uses, as the RFC wants. Shared secrets are
-// among these: a set is public.
+// among these: a set is public. That none is left is no error: the issuer has withdrawn them.
 func keySet(data []byte) (keys []setKey, err error) {
 	var set struct{ Keys []jwk }
-	if json.Unmarshal(data, &set) != nil {
+	if json.Unmarshal(data, &set) != nil || set.Keys == nil {
 		return nil, errors.New(`is no key set: JSON with "keys", as at an issuer's jwks_uri`)
 	}
 	for _, k := range set.Keys {
@@ -46,8 +46,8 @@ func keySet(data []byte) (keys []setKey, err error) {
 			keys = append(keys, setKey{k.Kid, key})
 		}
 	}
-	if len(keys) == 0 || len(keys) > maxSetKeys {
-		return nil, errors.New("does not hold 1 to 32 keys for signatures by RSA or ECDSA")
+	if len(keys) > maxSetKeys {
+		return nil, errors.New("holds more than 32 keys")
 	}
 	return keys, nil
 }

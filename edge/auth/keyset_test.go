@@ -59,7 +59,8 @@ func TestTokensOfAnIssuer(t *testing.T) {
 		}
 	}
 	held := d.Holds(good)
-	if set = []byte(`{"keys":[{"kty":"EC","crv":"P-256","x":"AQ","y":"AQ"}]}`); !held || d.Holds(good) || CheckKeySet(set) == nil {
+	set = []byte(`{"keys":[{"kty":"EC","crv":"P-256","x":"AQ","y":"AQ"}]}`)
+	if keys, err := keySet(set); !held || d.Holds(good) || len(keys) > 0 || err != nil || CheckKeySet([]byte("{}")) == nil {
 		t.Error("a login outlives its key, or a point off its curve is taken for one")
 	}
 }

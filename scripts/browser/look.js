@@ -147,6 +147,10 @@ const checks = {
     }
     await sees(page, 'it does not fit its AVRO schema')
     await judge(page, 'schema-desk-light')
+    const data = { type: 'array', items: { type: 'record', name: 'r', fields: [{ name: 'n'.repeat(1000), type: 'null' }] } }
+    const swollen = await page.evaluate(async (schema) =>
+      (await import('./dashboard/schema.js')).readable({ payload: 'oP4KAA==', size: 4 }, schema).text.length, { type: 'AVRO', data })
+    assert(swollen < 100000, `four bytes become ${swollen} letters`)
     await page.context().close()
   },
 

@@ -70,7 +70,7 @@ export function payload(base64, total) {
 /** indented breaks JSON into lines. It does not read it: large numbers and a cut end stay as they are. */
 export function indented(json) {
   let depth = 0
-  const line = () => '\n' + '  '.repeat(Math.max(depth, 0))
+  const line = () => '\n' + '  '.repeat(Math.min(Math.max(depth, 0), 16))
   return json.replace(/("(?:\\.|[^"\\])*"?)|\s+|([{[])\s*([}\]])?|([}\]])|(,)|(:)/g, (all, string, opens, closesAtOnce, closes, comma, colon) => {
     if (string) return string
     if (opens && closesAtOnce) return opens + closesAtOnce

@@ -48,10 +48,30 @@ function decode(bytes, schema, key) {
   return value
 }
 
-function json(value) {
-  if (value instanceof Map) return `{${[...value].map(([k, v]) => `${json(k)}: ${json(v)}`).join(', ')}}`
-  if (Array.isArray(value)) return `[${value.map(json).join(', ')}]`
-  return typeof value === 'string' ? JSON.stringify(value) : String(value)
+// A few bytes can stand for a million fields with long names.
+const mostText = 50000
+
+/** json ends where the room does. */
+function json(whole) {
+  let text = ''
+  const write = (value) => {
+    const map = value instanceof Map
+    if (!map && !Array.isArray(value)) {
+      text += typeof value === 'string' ? JSON.stringify(value) : value
+      return
+    }
+    let comma = ''
+    text += map ? '{' : '['
+    for (const [name, member] of value.entries()) {
+      if (text.length > mostText) return
+      text += map ? `${comma}${JSON.stringify(name)}: ` : comma
+      comma = ', '
+      write(member)
+    }
+    text += map ? '}' : ']'
+  }
+  write(whole)
+  return text.length > mostText ? `${text.slice(0, mostText)}…` : text
 }
 
 /** readable is text and note of one of the last messages. What does not fit its schema is shown as it is, and said so. */
