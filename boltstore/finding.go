@@ -18,6 +18,6 @@ func (f Finding) String() string { return strings.Join([]string{f.What, f.To, f.
 
 const (
 	doSalvage = "run wayside store salvage, or start the broker, which does the same"
-	doNothing = "nothing, what cannot be read is lost and the rest is served"
-	doSkipped = "nothing, they are lost and subscriptions skip them"
+	doNothing = "nothing to do, what cannot be read is lost and the rest is served"
+	doSkipped = "nothing to do, they are lost and subscriptions skip them"
 )

@@ -204,10 +204,11 @@ func (b *Broker) healthOf(st *StoreStats) []string {
 		why = append(why, fmt.Sprintf("publishing is refused: %v", st.Failed))
 	}
 	if st.Quota > 0 && st.LiveBytes >= st.Quota {
-		why = append(why, fmt.Sprintf("the store is full: %d of %d bytes wait to be acknowledged", st.LiveBytes, st.Quota))
+		why = append(why, fmt.Sprintf("the store is full: %d of %d bytes wait to be acknowledged; bring their consumer or the link back, or raise storage.quota",
+			st.LiveBytes, st.Quota))
 	}
 	if b.shortage.lasts() {
-		why = append(why, "publishing is refused: the store finds no room on the disk")
+		why = append(why, "publishing is refused: the store finds no room on the disk, or within storage.file_limit")
 	}
 	return why
 }

@@ -89,9 +89,9 @@ func (t *timekeeper) synchronized() bool { return t.opts.Synchronized != nil && 
 // look notices steps of the clock, and notes the time when that is due. It is called
 // every few seconds.
 func (t *timekeeper) look() {
-	wall, up := t.now()
 	synchronized := t.synchronized()
 	t.mu.Lock()
+	wall, up := t.now()
 	step := wall - up.Milliseconds() - t.began
 	t.began += step
 	moved := step > smallStep || step < -smallStep
@@ -184,7 +184,8 @@ func (t *timekeeper) judgeLocked(wall int64, up time.Duration, synchronized bool
 	case wall < floor.UnixMilli():
 		r.Reason = "clock is before " + floor.UTC().Format(time.DateOnly) + ", which has passed: set it, or let it be synchronized"
 	case r.Behind > 0:
-		r.Reason = fmt.Sprintf("clock is %v behind the last time known: set it, or let it be synchronized", r.Behind.Round(time.Second))
+		r.Reason = fmt.Sprintf("clock is %v behind the last time known: set it, or let it be synchronized; if it is right, say so by wayside uplink trust-clock",
+			r.Behind.Round(time.Second))
 	case up < t.calm && !synchronized:
 		r.Reason = fmt.Sprintf("clock was moved by %v a short while ago", r.LastStep.Round(time.Second))
 	}
@@ -252,6 +253,21 @@ func (b *Broker) ReceivedAt(f *Facts) int64 {
 		return f.Receive
 	}
 	return t.began + f.ReceiveMono
+}
+
+// TrustClock takes the wall clock for right on somebody's word: for one that was ahead, and was
+// corrected while the broker did not run. One before Options.EarliestTime stays wrong.
+func (b *Broker) TrustClock() ClockReport {
+	t := b.times
+	t.look() // a step just now is not to bring doubt later
+	t.mu.Lock()
+	t.moved, t.calm = true, 0
+	t.mu.Unlock()
+	t.look()
+	if t.opts.OnClock != nil {
+		t.opts.OnClock()
+	}
+	return b.Clock()
 }
 
 // Clock tells how far the wall clock is believed, as of the last round of housekeeping.

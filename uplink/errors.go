@@ -128,7 +128,7 @@ func wordsOf(name string) string {
 	return map[string]string{
 		"AuthenticationError":                   "the cloud does not accept the credentials",
 		"AuthorizationError":                    "the cloud does not allow producing to this topic",
-		"TopicNotFound":                         "the cloud has no such topic and does not create it",
+		"TopicNotFound":                         "the cloud lacks the namespace, or lacks the topic and does not create it",
 		"TopicTerminatedError":                  "the cloud topic is terminated",
 		"ProducerBlockedQuotaExceededError":     "the cloud topic is over its backlog quota",
 		"ProducerBlockedQuotaExceededException": "the cloud topic is over its backlog quota",

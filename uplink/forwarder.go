@@ -62,8 +62,9 @@ type forwarder struct {
 	earlier  *leaving // the one before, perhaps still closing
 	opening  bool
 	back     pauses
-	ration   ration    // of producers that ended
-	retryAt  time.Time // no producer before
+	ration   ration      // of producers that ended
+	retryAt  time.Time   // no producer before
+	urged    atomic.Bool // by anybody, to forget that
 	gateWake <-chan struct{}
 	gateAt   time.Time
 	pace     time.Time // no send before: rate limit

@@ -167,9 +167,14 @@ func (l *link) explain(err error, host string) *unwelcome {
 	switch {
 	case denied:
 		l.login.issuer.forget()
-		text += l.login.refusal()
+		if text += l.login.refusal(); l.login.Name() == "" || l.login.Name() == "none" {
+			text += ": none are set in uplink.auth"
+		}
 	case l.gate.quietSince(time.Unix(0, 0)) && // never a receipt yet
 		(errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, wire.ErrTooLarge) || errors.Is(err, wire.ErrMalformed)):
+		if errors.Is(err, wire.ErrTooLarge) {
+			text = "the cloud cannot be reached: what answers does not speak Pulsar's protocol"
+		}
 		scheme, _, _ := strings.Cut(l.o.URL, ":")
 		text += ": is " + host + " its port for " + scheme + "://?"
 	}

@@ -36,6 +36,9 @@ func (f *forwarder) loop() {
 // absorb takes in what others have left.
 func (f *forwarder) absorb(now time.Time) {
 	events, deliveries := f.inbox.take()
+	if f.urged.Swap(false) {
+		f.retryAt = time.Time{}
+	}
 	f.packed = append(f.packed, deliveries...)
 	for i := range events {
 		f.happened(&events[i], now)

@@ -3,8 +3,8 @@ package uplink
 import (
 	"context"
 	"crypto/tls"
-	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"wayside/edge"
@@ -15,11 +15,11 @@ type Probed struct {
 	Subject string    // of the cloud's certificate, "" without TLS
 	Expires time.Time // zero without TLS
 	Own     Proof
-	Topic   string // that was asked for
+	Topic   string // that was asked for last, "" if it did not come to that
 }
 
 // Probe connects to the cloud as an Uplink of these Options would, and asks for a topic of
-// the routes. It makes nothing there. An error says in plain words what fails.
+// each route. It makes nothing there. An error says in plain words what fails.
 func Probe(ctx context.Context, o Options) (Probed, error) {
 	var seen Probed
 	if err := o.check(); err != nil {
@@ -48,33 +48,50 @@ func Probe(ctx context.Context, o Options) (Probed, error) {
 		return seen, err
 	}
 	defer c.release()
-	seen.Topic = o.someTarget()
-	began := time.Now()
-	if _, err = c.TopicPartitions(seen.Topic); err != nil {
-		reason, _ := l.why(err, began)
-		return seen, errors.New(reason)
+	for _, seen.Topic = range o.someTargets() {
+		began := time.Now()
+		if _, err = c.TopicPartitions(seen.Topic); err != nil {
+			reason, _ := l.why(err, began)
+			return seen, fmt.Errorf("asked for %s: %s", seen.Topic, reason)
+		}
 	}
 	return seen, nil
 }
 
-// someTarget is the cloud topic of the first route without a pattern, or one that need not
-// exist.
-func (o *Options) someTarget() string {
-	t, err := parseTable(o.EdgeID, o.URL, o.Self, o.Routes)
+// Knock says in plain words why the broker at a URL does not let somebody in. The official
+// client tries until its time is over, and tells no more than that.
+func Knock(ctx context.Context, url string, a Auth) error {
+	o := DefaultOptions()
+	o.URL, o.Auth = url, a
+	l := newLink(&o, newGroup())
+	defer l.close()
+	conn, err := l.knock(ctx)
 	if err != nil {
-		return "persistent://public/default/wayside"
+		return err
 	}
+	_ = conn.Close() // nothing is under way on it
+	return nil
+}
+
+// someTargets are a cloud topic of each route whose namespace is known, with "wayside" for a star;
+// without any, one that need not exist.
+func (o *Options) someTargets() (all []string) {
+	t, _ := parseTable(o.EdgeID, o.URL, o.Self, o.Routes) // those that are right
 	for _, r := range t.routes {
-		if r.from.stars > 0 {
-			continue
+		sample := func(star string) (edge.TopicName, error) {
+			name, err := edge.ParseTopicName(strings.ReplaceAll(r.from.tenant+"/"+r.from.namespace+"/"+r.from.local, "*", star))
+			if err == nil {
+				name, _, err = t.places(r, name)
+			}
+			return name, err
 		}
-		name, err := edge.ParseTopicName(r.from.tenant + "/" + r.from.namespace + "/" + r.from.local)
-		if err != nil {
-			continue
-		}
-		if to, _, err := t.places(r, name); err == nil {
-			return to.String()
+		other, _ := sample("other")
+		if to, err := sample("wayside"); err == nil && to.NamespaceName() == other.NamespaceName() {
+			all = append(all, to.String())
 		}
 	}
-	return "persistent://public/default/wayside"
+	if all == nil {
+		return []string{"persistent://public/default/wayside"}
+	}
+	return all
 }

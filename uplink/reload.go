@@ -40,10 +40,24 @@ func (u *Uplink) Reload(routes []Route, rateLimit int64) error {
 	if len(ending) == 0 { // who leaves a topic does not begin another try
 		u.link.gate.again()
 	}
+	u.urgeRefused()
 	if d := before.changes(t); len(d.added)+len(d.changed)+len(d.removed) > 0 {
 		u.o.Logger.Info("uplink routes reloaded", "added", d.added, "changed", d.changed, "removed", d.removed, "topics_stopped", len(ending))
 	}
 	return nil
+}
+
+// urgeRefused ends the pauses of topics that the cloud has refused: somebody may have seen to it.
+func (u *Uplink) urgeRefused() {
+	for _, f := range u.forwarders() {
+		f.mu.Lock()
+		refused := f.report.state == Refused
+		f.mu.Unlock()
+		if refused {
+			f.urged.Store(true)
+			u.start(f, f.inbox.rouse())
+		}
+	}
 }
 
 // difference is what another table has that one has not, by names of routes, sorted.

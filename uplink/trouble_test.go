@@ -31,7 +31,7 @@ func TestClassify(t *testing.T) {
 		{errors.New("server error: AuthorizationError: Client is not authorized to Produce"), refused,
 			"the cloud does not allow producing to this topic (Client is not authorized to Produce)"},
 		{errors.New("AuthorizationError"), refused, "the cloud does not allow producing to this topic"},
-		{errors.New("server error: TopicNotFound: "), refused, "the cloud has no such topic and does not create it"},
+		{errors.New("server error: TopicNotFound: "), refused, "the cloud lacks the namespace, or lacks the topic and does not create it"},
 		{errors.New("server error: ProducerBlockedQuotaExceededError: full"), refused, "the cloud topic is over its backlog quota (full)"},
 		{errors.New("server error: TopicTerminatedError: over"), refused, "the cloud topic is terminated (over)"},
 		{errors.New("MetadataError"), refused, "the cloud has no such namespace, or cannot read what it knows of it"},

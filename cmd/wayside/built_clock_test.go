@@ -100,3 +100,29 @@ func TestBuiltStartsWithoutAClock(t *testing.T) {
 		t.Errorf("published at %v, it tells %v", published, m.EventTime())
 	}
 }
+
+// A clock that was ahead and is corrected while the broker is stopped can be vouched for, for good.
+func TestBuiltACorrectedClockIsTrusted(t *testing.T) {
+	t.Parallel()
+	const years = 10 * 365 * 24 * time.Hour
+	clock, dir := newWallClock(t), t.TempDir()
+	args := sets(looksOften, "uplink.url="+provided(t, "WAYSIDE_PULSAR"), "uplink.routes=[{from: t, to: corrected}]")
+	clock.set(years)
+	b := clock.launch(dir, args...)
+	comes(t, "the time is noted", func() bool { return uptime(b.broker, years) > 2 })
+	b.end()
+	clock.set(0)
+	b = clock.launch(dir, args...)
+	b.pour(1, 1)
+	if !synchronized() {
+		command(t, "", "status", "--admin", b.admin).want(t, exitDone, "wayside uplink trust-clock", "")
+	}
+	command(t, "", "uplink", "trust-clock", "--admin", b.admin).want(t, exitDone, "believed", "")
+	comes(t, "it is in the cloud", func() bool { return b.figure("wayside_uplink_sent_total") == 1 })
+	b.end()
+	if b = clock.launch(dir, args...); b.figure("wayside_clock_believed") != 1 {
+		t.Error("the next start doubts again")
+	}
+	clock.lose()
+	command(t, "", "uplink", "trust-clock", "--admin", b.admin).want(t, exitFailed, "", "clock is before")
+}

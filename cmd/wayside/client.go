@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"net"
 	"net/url"
+	"os"
 	"strings"
 	"time"
 
@@ -17,6 +18,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"wayside/edge"
+	"wayside/uplink"
 )
 
 const (
@@ -47,6 +49,9 @@ func (f *clientFlags) connect(ctx context.Context, stderr io.Writer) (pulsar.Cli
 	if err := reach(ctx, u); err != nil {
 		return nil, failed(exitUnreachable, "no broker answers", f.url, fmt.Sprintf("%v; start one with wayside serve, or name another with --url", rootCause(err)))
 	}
+	if err := f.knock(ctx); err != nil {
+		return nil, err
+	}
 	logger := slog.New(slog.DiscardHandler)
 	if f.verbose {
 		logger = slog.New(slog.NewTextHandler(stderr, nil))
@@ -54,9 +59,6 @@ func (f *clientFlags) connect(ctx context.Context, stderr io.Writer) (pulsar.Cli
 	by := proofIn(ctx)
 	var login pulsar.Authentication
 	if by.token != "" {
-		if _, err := by.read(); err != nil {
-			return nil, err
-		}
 		login = pulsar.NewAuthenticationTokenFromFile(by.token)
 	}
 	client, err := pulsar.NewClient(pulsar.ClientOptions{
@@ -76,6 +78,41 @@ func (f *clientFlags) connect(ctx context.Context, stderr io.Writer) (pulsar.Cli
 		return nil, failed(exitFailed, "cannot use the broker", f.url, err.Error())
 	}
 	return client, nil
+}
+
+// knock finds out at once, and in words, why the broker would not let the client in.
+func (f *clientFlags) knock(ctx context.Context) error {
+	var a uplink.Auth
+	by := proofIn(ctx)
+	if token, err := by.read(); err != nil {
+		return err
+	} else if token != "" {
+		a.Token = by.read
+	}
+	if by.roots != "" {
+		a.Roots = func() ([]byte, error) { return os.ReadFile(by.roots) }
+	}
+	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
+	defer cancel()
+	if err := uplink.Knock(ctx, f.url, a); err != nil {
+		words := strings.NewReplacer("the cloud", "the broker", "in uplink.auth", "by --token-file", "uplink.tls.ca_file", "--ca-file")
+		return failed(exitFailed, "not let in", f.url, words.Replace(err.Error()))
+	}
+	return nil
+}
+
+// withAdvice is what the official client says of a topic, and what to do where it is usual.
+func withAdvice(err error) string {
+	switch text := err.Error(); {
+	case strings.Contains(text, "AuthorizationError"):
+		return text + "; this role lacks the right: an administrator grants it by POST /admin/v2/namespaces/TENANT/NAMESPACE/permissions/ROLE"
+	case strings.Contains(text, "TopicNotFound"):
+		return text + "; is the name right, and does its namespace exist?"
+	case strings.Contains(text, "Quota"), errors.Is(err, context.DeadlineExceeded), errors.Is(err, pulsar.ErrSendTimeout):
+		return text + "; the broker's quota or disk may be full: wayside status tells"
+	default:
+		return text
+	}
 }
 
 // reach dials the hosts of a URL in turn until one takes the connection.

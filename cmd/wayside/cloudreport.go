@@ -172,6 +172,9 @@ func (w screen) uplink(raw json.RawMessage) (refused string) {
 	}
 	w.missing(r.Missing)
 	w.routes(&r)
+	for _, text := range r.unmatched() {
+		w.line("", "%s", text)
+	}
 	rivals := int64(0)
 	for _, t := range r.Topics {
 		w.line("", "%s -> %s: %s", t.Topic, t.Target, t.describe())
@@ -194,6 +197,16 @@ func (w screen) uplink(raw json.RawMessage) (refused string) {
 		return "uplink is refused: " + r.Reason
 	}
 	return ""
+}
+
+// unmatched tells of routes that no topic takes, as happens by a slip in one.
+func (r *uplinkReport) unmatched() (texts []string) {
+	for _, route := range r.ByRoute {
+		if route.Topics == 0 && r.Uncounted == 0 {
+			texts = append(texts, "route "+route.Name+" matches no topic so far: is its from right?")
+		}
+	}
+	return texts
 }
 
 // uplinkHead tells how the uplink as a whole stands.

@@ -120,9 +120,12 @@ func (m *Main) consume(ctx context.Context, topicText string, f *consumeFlags) e
 	in, err := f.open(client, topic)
 	if err != nil {
 		leave(client.Close)
-		return failed(exitFailed, "cannot subscribe", topic, err.Error())
+		return failed(exitFailed, "cannot subscribe", topic, withAdvice(err))
 	}
 	defer leave(in.close, client.Close)
+	if terminalOf(m.Stderr) >= 0 {
+		fmt.Fprintf(m.Stderr, "reading %s; if nothing comes, wayside top shows which topics have messages\n", topic)
+	}
 	return f.receive(ctx, in, topic, m.Stdout)
 }
 

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -59,7 +60,7 @@ func (d *doctor) doorway(ctx context.Context) {
 
 // connect goes all the way: TLS, who we are, and a question about a topic.
 func (d *doctor) connect(ctx context.Context, auth uplink.Auth) {
-	o := uplinkOptions(&d.Config, "doctor")
+	o := uplinkOptions(&d.Config, cmp.Or(d.Edge.ID, "doctor"))
 	o.Auth = auth
 	seen, err := uplink.Probe(ctx, o)
 	if seen.Subject != "" {
@@ -69,7 +70,10 @@ func (d *doctor) connect(ctx context.Context, auth uplink.Auth) {
 		d.ends("credentials", seen.Own)
 	}
 	if err != nil {
-		advice := "check uplink.auth, uplink.tls and the rights of that role in the cloud"
+		advice := "check uplink.url, uplink.tls and uplink.auth"
+		if seen.Topic != "" {
+			advice = "in the cloud its namespace has to exist, and this role has to have the right to produce there; or correct the route's to"
+		}
 		if time.Now().Before(earliestTime()) {
 			advice = "set the clock first: by it no certificate is valid"
 		}

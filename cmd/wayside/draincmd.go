@@ -29,6 +29,9 @@ func (m *Main) uplinkDrainCommand() *cobra.Command {
 			return err
 		}
 		fmt.Fprintln(m.Stdout, "nothing waits for the cloud; wayside uplink parked list shows what it would not take")
+		for _, text := range last.unmatched() {
+			fmt.Fprintln(m.Stdout, text)
+		}
 		for _, former := range last.Former {
 			fmt.Fprintln(m.Stdout, formerText(former))
 		}
@@ -42,7 +45,7 @@ func awaitDrain(ctx context.Context, url string, bar *progress) (*uplinkReport, 
 		var r uplinkReport
 		switch raw, err := fetchStatus(ctx, url); {
 		case ctx.Err() != nil:
-			return nil, failed(exitFailed, "stopped waiting", url, "the broker goes on sending")
+			return nil, failed(exitFailed, "stopped waiting", url, "wayside status tells what still waits, and why")
 		case err != nil:
 			return nil, err
 		case json.Unmarshal(raw, &s) != nil || json.Unmarshal(s.Sections["uplink"], &r) != nil:
@@ -51,6 +54,8 @@ func awaitDrain(ctx context.Context, url string, bar *progress) (*uplinkReport, 
 			return nil, failed(exitFailed, "the broker has no uplink", url, "set uplink.url and uplink.routes")
 		case r.Backlog == 0 && r.Uncounted == 0:
 			return &r, nil
+		case r.State == "refused":
+			return nil, failed(exitFailed, "uplink is refused", r.URL, r.Reason+"; see to that, then wayside uplink reload")
 		}
 		outlook := r.Reason
 		if r.Uncounted > 0 {

@@ -69,7 +69,7 @@ func (m *Main) produce(ctx context.Context, topicText string, f *produceFlags) e
 	producer, err := client.CreateProducer(pulsar.ProducerOptions{Topic: topic})
 	if err != nil {
 		leave(client.Close)
-		return failed(exitFailed, "cannot publish", topic, err.Error())
+		return failed(exitFailed, "cannot publish", topic, withAdvice(err))
 	}
 	defer leave(producer.Close, client.Close)
 	p := &publisher{producer: producer, key: f.key, properties: properties, limiter: limiter(f.rate)}
@@ -211,7 +211,7 @@ func (p *publisher) flush() error {
 	ctx, cancel := context.WithTimeout(context.Background(), operationTimeout)
 	defer cancel()
 	if err := p.producer.FlushWithCtx(ctx); err != nil {
-		return failed(exitFailed, "not everything is confirmed", p.producer.Topic(), err.Error())
+		return failed(exitFailed, "not everything is confirmed", p.producer.Topic(), withAdvice(err))
 	}
 	return nil
 }
@@ -234,7 +234,7 @@ func (p *publisher) finish(w io.Writer, topic string, took time.Duration, err er
 	defer p.mu.Unlock()
 	fmt.Fprintf(w, "%d confirmed in %v\n", p.confirmed, took.Round(time.Millisecond))
 	if p.refused > 0 {
-		return failed(exitFailed, fmt.Sprintf("%d of %d messages not confirmed", p.refused, p.refused+p.confirmed), topic, p.failure.Error())
+		return failed(exitFailed, fmt.Sprintf("%d of %d messages not confirmed", p.refused, p.refused+p.confirmed), topic, withAdvice(p.failure))
 	}
 	return err
 }

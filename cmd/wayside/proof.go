@@ -44,7 +44,11 @@ func (p proof) read() (string, error) {
 	if err != nil {
 		return "", failed(exitUsage, "cannot read the token", p.token, reason(err))
 	}
-	return strings.TrimSpace(string(token)), nil
+	text := strings.TrimSpace(string(token))
+	if strings.ContainsFunc(text, func(r rune) bool { return r <= ' ' || r > '~' }) { // and is not to be sent anywhere
+		return "", failed(exitUsage, "no token", p.token, "if that is the key, wayside token create makes one with it")
+	}
+	return text, nil
 }
 
 // trust is whom to believe, nil for the system's authorities.

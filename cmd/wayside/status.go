@@ -57,13 +57,14 @@ func (m *Main) status(ctx context.Context, f *statusFlags) error {
 		fmt.Fprintln(m.Stdout, strings.TrimSpace(string(raw)))
 		w.Writer = io.Discard
 	}
-	w.show(url, &s)
-	reasons := s.Reasons
-	if refused := w.uplink(s.Sections["uplink"]); refused != "" {
-		reasons = append(reasons, refused)
+	var below strings.Builder
+	if refused := (screen{&below}).uplink(s.Sections["uplink"]); refused != "" {
+		s.Healthy, s.Reasons = false, append(s.Reasons, refused)
 	}
-	if len(reasons) > 0 {
-		return failed(exitFailed, "broker is degraded", url, strings.Join(reasons, "; "))
+	w.show(url, &s)
+	fmt.Fprint(w, below.String())
+	if len(s.Reasons) > 0 {
+		return failed(exitFailed, "broker is degraded", url, strings.Join(s.Reasons, "; "))
 	}
 	return nil
 }
@@ -93,7 +94,7 @@ func noWayside(url string, status int) error {
 // askAdmin sends one request to an admin listener.
 func askAdmin(ctx context.Context, url, method, path string, body io.Reader) (status int, raw []byte, err error) {
 	request, err := http.NewRequestWithContext(ctx, method, url, body)
-	if err != nil || request.URL.Host == "" {
+	if err != nil || request.URL.Host == "" || !strings.HasPrefix(request.URL.Scheme, "http") {
 		return 0, nil, failed(exitUsage, "wrong usage", "--admin "+url, "write http://HOST:PORT")
 	}
 	path, query, _ := strings.Cut(path, "?")

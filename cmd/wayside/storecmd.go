@@ -261,7 +261,9 @@ func tellSalvaged(w io.Writer, path string, out *boltstore.Salvaged) error {
 		return failed(exitFailed, "data directory is still damaged", path, count(broken, "finding")+" as told; restore it from a backup")
 	}
 	what := "is whole"
-	if len(out.Remarks) == 0 {
+	if len(out.Left) > 0 {
+		what = "can be served without what is lost"
+	} else if len(out.Remarks) == 0 {
 		what = "had nothing to salvage"
 	}
 	fmt.Fprintf(w, "%s: %s, %s, %s\n", path, what, count(out.Checked.Topics, "topic"), entryCount(out.Checked.Entries))

@@ -25,7 +25,7 @@ func (m *Main) uplinkCommand() *cobra.Command {
 		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
 	c.AddCommand(m.uplinkPauseCommand("pause"), m.uplinkPauseCommand("resume"), m.uplinkRateCommand(), m.uplinkReloadCommand(), m.uplinkRoutesCommand(),
-		m.uplinkDrainCommand(), m.uplinkForgetCommand(), m.parkedCommand())
+		m.uplinkDrainCommand(), m.uplinkTrustCommand(), m.uplinkForgetCommand(), m.parkedCommand())
 	return c
 }
 
@@ -134,6 +134,21 @@ func (m *Main) uplinkReloadCommand() *cobra.Command {
 		if len(r.Waiting) > 0 {
 			fmt.Fprintf(m.Stdout, "changed, but takes effect only after a restart: %s\n", strings.Join(r.Waiting, ", "))
 		}
+		return nil
+	})
+}
+
+func (m *Main) uplinkTrustCommand() *cobra.Command {
+	c := &cobra.Command{
+		Use:   "trust-clock",
+		Short: "Say that the clock is right, though the broker knows of a later time",
+		Args:  onlyFlags,
+	}
+	return m.uplinkLeaf(c, func(ctx context.Context, f *uplinkFlags, _ []string) error {
+		if err := f.post(ctx, "trust-clock", admin.UplinkRequest{}, nil); err != nil {
+			return err
+		}
+		fmt.Fprintln(m.Stdout, "the clock is believed")
 		return nil
 	})
 }

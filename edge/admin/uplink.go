@@ -104,6 +104,12 @@ func (s *Server) uplinkRoutes() {
 		return done, err
 	})
 	s.uplinkPost("forget", func(ctx context.Context, r *UplinkRequest) (any, error) { return u.Forget(ctx, r.Route) })
+	s.uplinkPost("trust-clock", func(context.Context, *UplinkRequest) (any, error) {
+		if r := s.broker.TrustClock(); !r.Believed {
+			return nil, Refuse(r.Reason)
+		}
+		return nil, nil
+	})
 	s.parkedRoutes(u)
 }
 

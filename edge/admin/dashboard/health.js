@@ -4,7 +4,7 @@ import { clock, count, duration, number, size } from './format.js'
 
 // What the broker's own reasons call for.
 const remedies = [
-  [/no room on the disk/, 'Make room on the device’s disk. Publishing goes on by itself then.'],
+  [/no room on the disk/, 'Make room on the device’s disk, or raise the limit if there is some. Publishing goes on by itself then.'],
   [/store is full/, 'See below what waits longest: bring its consumer or the link back, delete a subscription that nobody needs, or raise storage.quota.'],
   [/is stopping/, 'It was asked to. If it does not come back, start it on the device.'],
   [/./, 'Run “wayside doctor” on the device: it finds the cause and says what to do.'],

@@ -1,0 +1,61 @@
+package main
+
+import (
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"wayside/edge/admin"
+)
+
+// The wrong steps of a newcomer are each answered by something that leads on.
+
+func TestMisstepsOfAClient(t *testing.T) {
+	g, dir := guard(t), t.TempDir()
+	g.tokens["key"] = "\x01\xfe"
+	for _, c := range []struct {
+		url, role, topic string
+		code             int
+		want             string
+	}{
+		{g.url, "none", "t", exitFailed, "none are set by --token-file"},
+		{g.url, "wrong", "t", exitFailed, "the broker does not accept the credentials"},
+		{g.url, "key", "t", exitUsage, "wayside token create"},
+		{g.url, "other", "t", exitFailed, "/permissions/ROLE"},
+		{g.url, "root", "public/defualt/t", exitFailed, "does its namespace exist?"},
+		{"pulsar+ssl://" + g.address("pulsar"), "root", "t", exitFailed, "its port for pulsar+ssl://?"},
+		{"pulsar://" + g.address("admin"), "root", "t", exitFailed, "its port for pulsar://?"},
+	} {
+		put(t, filepath.Join(dir, c.role), []byte(g.tokens[c.role]))
+		for _, verb := range []string{"produce", "consume"} {
+			command(t, "", verb, c.topic, "--url", c.url, "--token-file", filepath.Join(dir, c.role)).want(t, c.code, "", c.want)
+		}
+	}
+	command(t, "", "status", "--admin", g.url).want(t, exitUsage, "", "write http://")
+}
+
+func TestMisstepsInRoutes(t *testing.T) {
+	cloud := serve(t, t.TempDir())
+	args := serving(t.TempDir(), sets("uplink.url="+cloud.url, `uplink.routes=[{from: tmep}, {from: "h*", to: "public/plant/{topic}"}]`)...)
+	command(t, "", append([]string{"doctor"}, args[1:]...)...).want(t, exitFailed, "public/plant/hwayside: the cloud lacks the namespace", anything)
+	b := start(t, environment(), args...).ready()
+	command(t, "x\n", "produce", "humidity", "--url", b.url).want(t, exitDone, anything, anything)
+	command(t, "", "uplink", "drain", "--admin", b.admin).want(t, exitFailed, "", "lacks the namespace")
+	status := command(t, "", "status", "--admin", b.admin)
+	status.want(t, exitFailed, "health   DEGRADED", anything)
+	status.want(t, exitFailed, "matches no topic", anything)
+	// Each reload is a try, and each try makes the next pause longer: up to minutes.
+	comes(t, "a long pause", func() bool {
+		var s struct{ Sections struct{ Uplink uplinkReport } }
+		b.ask(admin.StatusPath, &s)
+		if s.Sections.Uplink.Topics[0].RetrySeconds > 2*patience.Seconds() {
+			return true
+		}
+		command(t, "", "uplink", "reload", "--admin", b.admin)
+		return false
+	})
+	cloud.answers("PUT /admin/v2/namespaces/public/plant", 204, "")
+	comes(t, "it arrives", func() bool {
+		return strings.Contains(command(t, "", "uplink", "reload", "--admin", b.admin).stdout, "reloaded") && cloud.figure("wayside_messages_in_total") == 1
+	})
+}
