@@ -46,9 +46,10 @@ func openIDs(dir, medium string) (*ids, error) {
 	i.read()
 	i.home = i.home.or(i.last)
 	if st, err := f.Stat(); err == nil && st.Size() == 0 { // both have their place before the disk is full
-		_, err = f.WriteAt(make([]byte, 2*idSlot), 0)
-		if err != nil {
-			return nil, errors.Join(fmt.Errorf("make id file: %w", err), f.Close())
+		for slot := range int64(2) { // what is written at once, newer kernels cache and dirty as one
+			if _, err := f.WriteAt(make([]byte, idSlot), slot*idSlot); err != nil {
+				return nil, errors.Join(fmt.Errorf("make id file: %w", err), f.Close())
+			}
 		}
 	}
 	return i, nil
