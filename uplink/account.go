@@ -148,12 +148,11 @@ func (a *account) noteLocked(bound int64) (save func()) {
 		a.values.PutValue(accountKey, []byte(value), func(err error) {
 			a.mu.Lock()
 			a.saving = false
-			known := err == nil && number == a.month.number
-			if known {
+			if err == nil && number == a.month.number {
 				a.bound = bound
 			}
 			a.mu.Unlock()
-			if known {
+			if err == nil { // also where the month has turned meanwhile: who waits has to ask for its bound
 				a.rouse()
 			}
 		})
