@@ -87,6 +87,9 @@ func TestFieldRC01ALongOutageIsOverSoon(t *testing.T) {
 // RC-03: a cloud that lets us in and hangs up at the first producer, or at the first message, is asked
 // less and less, however many topics wait. Three seconds stand for five minutes.
 func TestFieldRC03HangingUpIsNotHammered(t *testing.T) {
+	if raced {
+		t.Skip("the official client races with itself: see TestCutsLoseNothing")
+	}
 	for _, at := range []string{"producer", "message"} {
 		t.Run(at, func(t *testing.T) {
 			t.Parallel()

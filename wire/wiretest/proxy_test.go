@@ -30,9 +30,10 @@ func TestProxyPass(t *testing.T) {
 			s.hear(s.server, i)
 			s.hear(s.client, i)
 		}
-		if c := s.proxy.Counts(wiretest.Pass); !raw && c.Frames != [2]int64{100, 100} || c.Bytes[0] != c.Bytes[1] || c.Accepted != 1 {
-			t.Errorf("%+v", c)
-		}
+		s.eventually(func() bool { // a frame is counted when it has been passed on
+			c := s.proxy.Counts(wiretest.Pass)
+			return (raw || c.Frames == [2]int64{100, 100}) && c.Bytes[0] == c.Bytes[1] && c.Accepted == 1
+		}, "%+v", s.proxy.Counts(wiretest.Pass))
 		// An end goes one way; the other direction stays open.
 		if err := s.client.Conn().(*net.TCPConn).CloseWrite(); err != nil {
 			t.Fatal(err)
