@@ -25,16 +25,8 @@ func (t *Topic) failed(cause error) {
 	for _, s := range t.sequences {
 		s.fallBack()
 	}
-	all := t.allProducersLocked()
-	t.queue, t.owner = nil, nil
-	t.tellFailureLocked(len(all), cause)
-	for _, p := range all {
-		p.reason = fmt.Errorf("%w: %w", ErrStorage, cause)
-		t.removeProducerLocked(p)
-		if !p.unborn {
-			p.end.Closed(p.reason)
-		}
-	}
+	t.tellFailureLocked(len(t.producers)+len(t.queue), cause)
+	t.kickAllLocked(fmt.Errorf("%w: %w", ErrStorage, cause))
 }
 
 // Close ends the producer for its client. done runs behind all its answers, and so the

@@ -82,7 +82,8 @@ type producerKey struct {
 func (s *session) handleProducer(c *pulsarpb.BaseCommand) error {
 	m := c.GetProducer()
 	owed := newOwed()
-	if p, ok := s.producers.find(m.GetProducerId()); ok {
+	before, follows := s.producers.find(m.GetProducerId())
+	if p := before; follows {
 		owed = p.owed
 		switch p.state.Load() {
 		case creating, closing:
@@ -114,8 +115,25 @@ func (s *session) handleProducer(c *pulsarpb.BaseCommand) error {
 		if prior != nil {
 			<-prior // it ends soon: its context has ended
 		}
+		if follows {
+			before.awaitAnswers(ctx)
+		}
 		p.make(ctx, name, o)
 	})
+}
+
+// awaitAnswers waits until all that was sent to a producer which is gone has had its turn in
+// the store: only then is it known what is owed.
+func (p *producer) awaitAnswers(ctx context.Context) {
+	if p.core == nil {
+		return
+	}
+	answered := make(chan struct{})
+	p.core.Close(func() { close(answered) })
+	select {
+	case <-answered:
+	case <-ctx.Done():
+	}
 }
 
 // producerOptions checks a request in itself.

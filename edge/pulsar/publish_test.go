@@ -1,6 +1,7 @@
 package pulsar
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"math"
@@ -214,6 +215,51 @@ func TestNothingOvertakesWhatWasNotAnswered(t *testing.T) {
 		}
 	}
 }
+
+// The same while the store's goroutine is still on its way to the answer: the client has been told of
+// the end, and what it sent in between is not known yet to be owed.
+func TestASuccessorWaitsForTheAnswersBeforeIt(t *testing.T) {
+	r := serve(t)
+	c := r.connect().producing("overtaken")
+	topic, err := r.broker.Open(t.Context(), topicName(t, "overtaken"), false)
+	if err != nil {
+		t.Fatal(err)
+	}
+	other, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, bystander{}, bystander{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	failed, sent := make(chan struct{}), make(chan struct{})
+	late, goOn := context.WithCancel(t.Context())
+	defer goOn()
+	r.store.Fail(errors.New("no space"))
+	other.Publish(edge.Message{Data: []byte("m"), Facts: edge.Facts{Messages: 1}}, func(edge.Receipt, error) { close(failed); <-sent })
+	<-failed
+	r.store.Fail(nil)
+	other.Close(func() { <-late.Done() }) // behind the word of the end, before the answer
+	c.publish(1, 0, "0")
+	c.sync()
+	close(sent)
+	c.hear("CLOSE_PRODUCER {producer_id:1 *")
+	c.say(producerCmd("overtaken", 1, 2))
+	for range 50 { // an answer would come among these
+		c.sync()
+	}
+	goOn()
+	c.hear("PRODUCER_SUCCESS *")
+	c.publish(1, 7, "7")
+	c.closed()
+}
+
+// bystander is a producer without a connection.
+type bystander struct{}
+
+func (bystander) Ready(int64)                {}
+func (bystander) Closed(error)               {}
+func (bystander) Alive(context.Context) bool { return true }
+func (bystander) Address() string            { return "" }
+func (bystander) Principal() string          { return "" }
+func (bystander) Version() string            { return "" }
 
 func TestTrap11And27ATerminatedTopic(t *testing.T) {
 	r := serve(t)
