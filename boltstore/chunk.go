@@ -100,8 +100,8 @@ func placedSum(ledger, entry int64, b []byte) uint32 {
 // chunkValue is a stored value, wherever it lies.
 type chunkValue interface {
 	size() int
-	// read returns a part of it. Whether the bytes are shared is the value's matter:
-	// they are not changed, and not kept beyond the transaction.
+	// read returns a part of it. The bytes are not changed. Those of a mapped value
+	// are not kept beyond the transaction.
 	read(offset, n int) ([]byte, error)
 }
 
@@ -171,14 +171,20 @@ type frame struct {
 	entry int64
 	sum   uint32
 	body  []byte
+	alone bool // body was read by itself
 }
+
+// wholeStride is up to how many bytes a stride is read at once. Of a longer one each frame is
+// read when it is wanted: sixteen batches may be megabytes.
+const wholeStride = 64 << 10
 
 // chunkReader walks the frames of a chunk, stride by stride.
 type chunkReader struct {
 	*chunk
-	next   int    // ordinal of the next frame in the chunk
-	stride []byte // what is left of the frames up to the next mark
-	err    error  // why strides could not be read
+	next     int    // ordinal of the next frame in the chunk
+	from, to int    // what is left of the frames up to the next mark
+	ahead    []byte // what was read of that
+	singly   bool   // the stride is a long one
 }
 
 // at starts at an entry of the chunk.
@@ -186,24 +192,19 @@ func (c *chunk) at(entry int64) chunkReader {
 	r := chunkReader{chunk: c}
 	r.jump(int(entry-c.first) / chunkStride)
 	for r.more() && r.first+int64(r.next) < entry {
-		r.read()
+		r.pass(r.size())
 	}
 	return r
 }
 
 // jump goes to a mark; the one before the first is the chunk's start.
 func (r *chunkReader) jump(mark int) {
-	r.next = mark * chunkStride
-	r.stride = nil
-	if !r.more() {
-		return
+	r.next, r.ahead = min(mark*chunkStride, r.count), nil
+	r.from, r.to = r.mark(mark), r.mark(mark+1)
+	if r.from < 0 || r.to < r.from || r.to > r.length {
+		r.from, r.to = 0, 0
 	}
-	from, to := r.mark(mark), r.mark(mark+1)
-	stride, err := r.value.read(r.start()+from, to-from)
-	if err != nil {
-		r.err = err
-	}
-	r.stride = stride
+	r.singly = r.to-r.from > wholeStride
 }
 
 // mark is the offset of a mark's frame, or the end.
@@ -224,27 +225,49 @@ func (r *chunkReader) more() bool { return r.next < r.count }
 // false, and the walk goes on at the next mark: what lies before it is lost.
 func (r *chunkReader) read() (f frame, ok bool) {
 	f.entry = r.first + int64(r.next)
-	mark := r.next/chunkStride + 1
-	if len(r.stride) < frameHeader {
-		r.skipTo(mark)
-		return f, false
+	n := r.size()
+	if ok = n > 0 && r.fetch(n); ok {
+		f.sum, f.body, f.alone = binary.LittleEndian.Uint32(r.ahead[4:]), r.ahead[frameHeader:n:n], r.singly
+	} else {
+		n = 0
 	}
-	n := binary.LittleEndian.Uint32(r.stride)
-	f.sum = binary.LittleEndian.Uint32(r.stride[4:])
-	if uint64(n) > uint64(len(r.stride)-frameHeader) {
-		r.skipTo(mark)
-		return f, false
-	}
-	f.body, r.stride = r.stride[frameHeader:frameHeader+n], r.stride[frameHeader+n:]
-	if r.next++; r.next == mark*chunkStride {
-		r.jump(mark)
-	}
-	return f, true
+	r.pass(n)
+	return f, ok
 }
 
-func (r *chunkReader) skipTo(mark int) {
-	r.jump(mark)
-	r.next = min(r.next, r.count)
+// size is that of the next frame with its header, 0 if that is not sound.
+func (r *chunkReader) size() int {
+	if r.to-r.from < frameHeader || !r.fetch(frameHeader) {
+		return 0
+	}
+	n := binary.LittleEndian.Uint32(r.ahead)
+	if uint64(n) > uint64(r.to-r.from-frameHeader) {
+		return 0
+	}
+	return frameHeader + int(n)
+}
+
+// fetch reports whether the next n bytes of the stride are at hand, after reading them if need be.
+func (r *chunkReader) fetch(n int) bool {
+	if len(r.ahead) >= n {
+		return true
+	}
+	want := r.to - r.from
+	if r.singly {
+		want = min(want, n+frameHeader) // with the header of the next
+	}
+	var err error
+	r.ahead, err = r.value.read(r.start()+r.from, want)
+	return err == nil
+}
+
+// pass goes behind the next frame, of n bytes; for 0 to the next mark.
+func (r *chunkReader) pass(n int) {
+	mark := r.next/chunkStride + 1
+	r.from, r.ahead = r.from+n, r.ahead[min(n, len(r.ahead)):]
+	if r.next++; n == 0 || r.next == mark*chunkStride {
+		r.jump(mark)
+	}
 }
 
 // open verifies a frame and decodes it. Facts are copies, data is shared with the value.

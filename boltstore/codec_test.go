@@ -127,13 +127,21 @@ func TestChunkSurvives(t *testing.T) {
 // TestDamagedChunk damages each byte of a chunk: it costs at most the entries up to
 // the next mark, and none comes back changed.
 func TestDamagedChunk(t *testing.T) {
+	t.Run("read by strides", func(t *testing.T) { damageChunk(t, 0) })
+	t.Run("read by frames", func(t *testing.T) { damageChunk(t, wholeStride/chunkStride) })
+}
+
+func damageChunk(t *testing.T, padding int) {
 	const n = 40
 	entry := func(i int) (*edge.Facts, []byte) {
-		return &edge.Facts{Messages: 1, Producer: "p", Sequence: int64(i)}, fmt.Appendf(nil, "data %d", i)
+		return &edge.Facts{Messages: 1, Producer: "p", Sequence: int64(i)}, fmt.Appendf(nil, "data %d%*s", i, padding, "")
 	}
 	clean := appendChunk(nil, edge.Position{Ledger: 3, Entry: 10}, 100, n, entry)
 	head := chunkFixed + 2*chunkMark + 4
 	for i := range clean {
+		if bytes.HasPrefix(clean[i:], []byte("   ")) { // of padding the end will do
+			continue
+		}
 		v := bytes.Clone(clean)
 		v[i] ^= 0xff
 		c, err := openChunk(3, 10, mapped(v))
@@ -159,6 +167,39 @@ func TestDamagedChunk(t *testing.T) {
 		}
 		if good < n-chunkStride || good == n {
 			t.Fatalf("byte %d: %d of %d entries are left", i, good, n)
+		}
+	}
+}
+
+// metered is a value that counts what is read of it.
+type metered struct {
+	mapped
+	bytes int
+}
+
+func (v *metered) read(offset, n int) ([]byte, error) {
+	v.bytes += n
+	return v.mapped.read(offset, n)
+}
+
+// One of many large entries costs its own bytes, not those of its neighbours.
+func TestALargeEntryIsReadAlone(t *testing.T) {
+	const n, size = 20, 50_000
+	entry := func(i int) (*edge.Facts, []byte) {
+		return &edge.Facts{Messages: 1}, bytes.Repeat([]byte{byte(i)}, size)
+	}
+	all := appendChunk(nil, edge.Position{Ledger: 3}, 0, n, entry)
+	for i := range n {
+		v := &metered{mapped: all}
+		c, err := openChunk(3, 0, v)
+		if err != nil {
+			t.Fatal(err)
+		}
+		walk := c.at(int64(i))
+		f, _ := walk.read()
+		e, err := c.open(f, nil)
+		if _, want := entry(i); err != nil || !bytes.Equal(e.Data, want) || v.bytes > size+1000 {
+			t.Errorf("entry %d: %d bytes read, %v", i, v.bytes, err)
 		}
 	}
 }

@@ -274,11 +274,20 @@ func (g *group) begin() (err error) {
 // resetArena frees the last transaction's values for use by the next. A large one,
 // made for a large message, is given back.
 func (s *Store) resetArena(expected int) {
+	if s.modest++; expected > cap(s.arena)/8 {
+		s.modest = 0
+	}
 	if cap(s.arena) > 2*s.opts.GroupBytes {
 		s.arena = nil
 	}
+	if s.modest == modestGroups {
+		s.arena, s.filing = nil, nil
+	}
 	s.arena = slices.Grow(s.arena[:0], expected)
 }
+
+// modestGroups is after how many small groups in a row the memory of a burst is given back.
+const modestGroups = 16
 
 // applyAll lets the operations that were not refused make their changes.
 func (g *group) applyAll() error {

@@ -199,7 +199,9 @@ func (r *reading) chunk(c *chunk, next *edge.Position, last edge.Position) error
 			r.lose(edge.Range{First: next.Before(), Last: next.Before()})
 			continue
 		}
-		e.Data = slices.Clone(e.Data)
+		if _, borrowed := c.value.(mapped); borrowed || !f.alone {
+			e.Data = slices.Clone(e.Data)
+		}
 		r.batch.Entries = append(r.batch.Entries, e)
 		r.bytes += len(e.Data)
 	}

@@ -75,6 +75,7 @@ type Store struct {
 	slackSince   int64  // uptime, 0 for none (slack.go)
 	slackNoted   int64  // in the main file
 	arena        []byte // values of the transaction under way
+	modest       int    // groups in a row that needed little of it
 
 	// Of the journal.
 	loosened map[*topic]struct{} // topics with loose chunks

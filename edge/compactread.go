@@ -33,7 +33,7 @@ func (s *Subscription) compactedFor(c *Consumer, from Position) *compacted {
 // bring reads what is planned from where it stands.
 func (s *Subscription) bring(p *readPlan) (b Batch, err error) {
 	if p.form == nil {
-		return s.topic.ledger.Read(p.ranges, p.entries, readBytes)
+		return s.topic.ledger.Read(p.ranges, p.entries, p.bytes())
 	}
 	b.Entries, b.passed, err = p.form.read(p.ranges[0].First, &s.place, p.entries, readBytes)
 	return b, err

@@ -73,11 +73,20 @@ type readPlan struct {
 	form    *compacted // to be read from instead of the topic, nil for the topic
 	ranges  []Range
 	entries int
+	room    int // bytes that can be taken, 0 if that is not known
 	replay  bool
 	deaf    bool      // nobody could take a new entry now
 	moved   bool      // set by offer: something came forward, or who was planned for cannot take it any more
 	scan    []int64   // ledgers whose delayed entries have to be found again first
 	wakeAt  time.Time // when to look again though nothing happens; zero for never
+}
+
+// bytes is behind how many no further entry is read.
+func (p *readPlan) bytes() int {
+	if p.room > 0 {
+		return min(p.room, readBytes)
+	}
+	return readBytes
 }
 
 // wake has the subscription dispatched, or makes who does so look again. It never
