@@ -119,6 +119,29 @@ func TestHeldClientCountsAsAlive(t *testing.T) {
 	}
 }
 
+// One client that sends all it can leaves most of the memory for publishes to others.
+func TestOneClientDoesNotFillTheLine(t *testing.T) {
+	const n = 100
+	r := serve(t)
+	c := r.connect().producing("flood")
+	r.store.Hold()
+	var sending sync.WaitGroup
+	defer sending.Wait()
+	sending.Go(func() {
+		for i := range uint64(n) {
+			c.publish(1, i, string(make([]byte, 100_000)))
+		}
+	})
+	eventually(t, "the reader is held", func() bool { return r.only().held.Load() })
+	if used, limit := r.broker.Budget().Usage(edge.SharePublish); used > limit/2 {
+		t.Errorf("it has %d of %d bytes", used, limit)
+	}
+	r.store.Release()
+	for i := range n {
+		c.hear(fmt.Sprintf("SEND_RECEIPT {producer_id:1 sequence_id:%d *", i))
+	}
+}
+
 // pipe is a listener for connections in memory, so that time may be faked.
 type pipe struct {
 	conns chan net.Conn

@@ -49,6 +49,9 @@ func (s *session) handleSend(h wire.Header) error {
 	if err := s.takeRoomOf(p); err != nil {
 		return err
 	}
+	if err := s.awaitStore(); err != nil {
+		return err
+	}
 	if err := s.takeSlot(); err != nil {
 		return err
 	}
@@ -74,6 +77,18 @@ func (s *session) takeRoomOf(p *producer) error {
 		return nil
 	}
 	return s.wait(func() error { return p.core.Room(s.ctx) })
+}
+
+// awaitStore waits, without reading, while this connection has a third of the memory for publishes before the store.
+// That is more than it takes at once: the rest may as well wait at the client, and not ahead of other clients.
+func (s *session) awaitStore() error {
+	little := func() bool { return s.slots.coming.Load() < s.srv.ahead }
+	for !little() {
+		if err := s.wait(func() error { return s.slots.wait(s.ctx, little) }); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // entry reads the entry of a SEND. On an error the session's end gives the loan back.
@@ -192,7 +207,9 @@ func (s *session) describeContent(f *edge.Facts, w *wire.Message) {
 // answers makes the answer to one SEND, whose entry came in buf. It runs on the store's
 // goroutine.
 func (p *producer) answers(sequence, highest int64, buf *entryBuffer) func(edge.Receipt, error) {
+	p.s.slots.coming.Add(int64(cap(buf.data)))
 	return func(r edge.Receipt, err error) {
+		p.s.slots.stored(cap(buf.data))
 		if err == nil && !r.Kept {
 			p.s.srv.entries.put(buf)
 		}

@@ -21,6 +21,7 @@ type Server struct {
 	url, urlTLS   string // what LOOKUP answers
 	proxied       bool   // clients stay on the address that they dialled
 	deliveryBytes int64
+	ahead         int64 // bytes of entries that a connection may have before the store
 	readers       *wire.Buffers
 	writers       *buffers
 	entries       entries
@@ -69,6 +70,8 @@ func New(broker *edge.Broker, o Options) (*Server, error) {
 		_, limit := broker.Budget().Usage(edge.ShareRead)
 		s.deliveryBytes = min(max(limit/8, 64<<10), 1<<20)
 	}
+	_, publishes := broker.Budget().Usage(edge.SharePublish)
+	s.ahead = max(publishes/3, 1)
 	s.texts.limit = max(s.deliveryBytes, 1<<20)
 	s.logins.limit = max(s.deliveryBytes, 1<<20)
 	return s, s.advertise()

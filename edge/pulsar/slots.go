@@ -16,6 +16,7 @@ type slots struct {
 	limit  int64
 	used   atomic.Int64
 	weight atomic.Int64  // bytes of answers that wait to be written
+	coming atomic.Int64  // bytes of entries that wait for their answers
 	wanted atomic.Bool   // somebody waits
 	freed  chan struct{} // of capacity one
 }
@@ -82,6 +83,16 @@ func (s *slots) written(n, bytes int) {
 	}
 	s.weight.Add(-int64(bytes))
 	s.used.Add(-int64(n))
+	s.wake()
+}
+
+// stored is told that an entry of so many bytes waits no longer.
+func (s *slots) stored(bytes int) {
+	s.coming.Add(-int64(bytes))
+	s.wake()
+}
+
+func (s *slots) wake() {
 	if s.wanted.Load() {
 		select {
 		case s.freed <- struct{}{}:
