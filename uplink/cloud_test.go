@@ -341,6 +341,22 @@ func TestCloud(t *testing.T) {
 			t.Errorf("cloud: %v; local: %v", &cloud, &local)
 		}
 	})
+	t.Run("at least once without deduplication", func(t *testing.T) {
+		r := newTrial(t, pulsar, caught, false)
+		r.shapes = []string{plain}
+		r.holdAll(t.Context())
+		for i := range r.extent.topics {
+			pulsar.deduplicate(t, r.target(i), 0, false)
+		}
+		cloud, local := r.run()
+		// What is on the way, and what was confirmed since the mark of singles was last synced.
+		window := 2 * DefaultOptions().WindowMessages
+		t.Logf("at most %d came again at once", cloud.repeat)
+		if cloud.doubled = 0; !cloud.clean() || !local.clean() || cloud.repeat > window {
+			r.showLog()
+			t.Errorf("want none lost or out of order, and at most %d again", window)
+		}
+	})
 	t.Run("missing plan is caught", func(t *testing.T) {
 		r := newTrial(t, pulsar, caught, true)
 		cloud, local := r.run()

@@ -201,6 +201,10 @@ func (f *forwarder) endSession() {
 	f.settle()
 	f.open.Store(false)
 	f.earlier, f.session = f.session.close(f.up.wg), nil
+	if w := &f.line.window; w.unanswered > 0 {
+		f.up.link.flight.lose(w.items[w.sent-1].send)
+	}
+	f.up.link.flight.leave(f.inbox.wake)
 	f.line.lost()
 	f.breadth.lost()
 	f.line.set.singles = f.up.o.BatchMessages

@@ -89,8 +89,9 @@
 // leave events in the inbox, and never wait there.
 //
 // One link is shared by all topics: one client, which is replaced when it has gone
-// silent, and one gate, which lets a single topic try while the cloud cannot be
-// reached.
+// silent; one gate, which lets a single topic try while the cloud cannot be
+// reached; one bound of what is on the way, within which they take turns (flight.go); and
+// one compressor (packer.go).
 //
 // # Who is let in
 //

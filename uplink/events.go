@@ -81,12 +81,13 @@ func (b *inbox) rouseLocked() bool {
 	return start
 }
 
-// take empties the inbox.
-func (b *inbox) take() (events []event, deliveries []edge.Delivery) {
+// take empties the inbox. spent is what it has returned the last time, for its room, or nil.
+func (b *inbox) take(spent []event) (events []event, deliveries []edge.Delivery) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	events, deliveries = b.events, b.deliveries
-	b.events, b.deliveries = nil, nil
+	clear(spent)
+	b.events, b.deliveries = spent[:0], nil
 	return events, deliveries
 }
 
@@ -97,6 +98,6 @@ func (b *inbox) rest() bool {
 	if len(b.events) > 0 || len(b.deliveries) > 0 {
 		return false
 	}
-	b.running = false
+	b.running, b.events = false, nil
 	return true
 }

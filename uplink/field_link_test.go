@@ -283,6 +283,32 @@ func TestFieldBR05OneAnswerIsLost(t *testing.T) {
 	}
 }
 
+// BR-07: a long backlog goes over a far link while new messages come. It goes oldest first and in batches;
+// the new ones follow, and those of another topic do not wait for it.
+func TestFieldBR07ABacklogBesideLiveMessages(t *testing.T) {
+	const backlog = 50_000
+	l := &wide{delay: 25 * time.Millisecond}
+	r := farRig(t, l, func(*Options) {})
+	for i := 0; i < backlog; i += 100 {
+		r.batch("in-a", i, i+100)
+	}
+	if err := r.up.Resume(t.Context(), ""); err != nil {
+		t.Fatal(err)
+	}
+	live, begin := 0, time.Now()
+	for sent := int64(0); sent < backlog; live++ {
+		r.publish("in-a", backlog+live, backlog+live+1)
+		r.publish("in-b", live, live+1)
+		r.expect("out-b", live+1)
+		sent = r.status("in-a", func(s TopicStatus) bool { return s.Sent > sent }).Sent
+	}
+	frames := r.expect("out-a", backlog+live)
+	t.Logf("%.0f messages a second in %d frames, beside %d round trips of the other topic", backlog/time.Since(begin).Seconds(), len(frames), live)
+	if len(frames) > backlog/10 || live < 5 {
+		t.Error("the backlog goes singly, or holds the other topic up")
+	}
+}
+
 // BR-11: what is published after the link has died, and before anybody has noticed, arrives.
 func TestFieldBR11PublishedIntoADeadLink(t *testing.T) {
 	r, p := troubledRig(t, nil)

@@ -40,25 +40,30 @@ func (p *realPulsar) admin(t *testing.T, method, path, body string) string {
 // last of them has gone.
 func (p *realPulsar) forget(t *testing.T, topic string, partitions int) {
 	t.Helper()
+	p.deduplicate(t, topic, partitions, false)
+	p.deduplicate(t, topic, partitions, true)
+}
+
+// deduplicate sets whether a topic does, and waits until that holds.
+func (p *realPulsar) deduplicate(t *testing.T, topic string, partitions int, on bool) {
+	t.Helper()
 	ctx, cancel := testContext(20 * time.Second)
 	defer cancel()
-	for _, on := range []string{"false", "true"} {
-		p.admin(t, http.MethodPost, topic+"/deduplicationEnabled", on)
-		err := retry(ctx, func() error {
-			for i := range max(1, partitions) {
-				name := topic
-				if partitions > 0 {
-					name += fmt.Sprint("-partition-", i)
-				}
-				if strings.Contains(p.admin(t, http.MethodGet, name+"/internalStats", ""), `"pulsar.dedup"`) != (on == "true") {
-					return errPass
-				}
+	p.admin(t, http.MethodPost, topic+"/deduplicationEnabled", fmt.Sprint(on))
+	err := retry(ctx, func() error {
+		for i := range max(1, partitions) {
+			name := topic
+			if partitions > 0 {
+				name += fmt.Sprint("-partition-", i)
 			}
-			return nil
-		})
-		if err != nil {
-			t.Fatal(err)
+			if strings.Contains(p.admin(t, http.MethodGet, name+"/internalStats", ""), `"pulsar.dedup"`) != on {
+				return errPass
+			}
 		}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
 	}
 }
 

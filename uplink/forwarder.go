@@ -14,26 +14,27 @@ import (
 // forwarder brings one topic to the cloud along one route. It has a goroutine only
 // while there is something to do; all fields without a remark are that goroutine's.
 type forwarder struct {
-	up      *Uplink
-	route   *route
-	name    edge.TopicName
-	target  edge.TopicName // without partition, if it has some
-	strand  strand
-	spread  *spread
-	parkOn  edge.TopicName
-	inbox   inbox
-	holding atomic.Int64 // bytes delivered and not settled
-	full    atomic.Bool  // Room has said none: the core waits for a wake
-	open    atomic.Bool  // there is a producer: the window may fill
-	starved atomic.Bool  // a planned batch waits for messages, whatever the window says
-	counts  *counts
-	limiter *rate.Limiter // of the route
-	repace  atomic.Bool   // a limit has changed
-	paused  atomic.Bool
-	short   atomic.Int32    // lack, for others
-	retired atomic.Bool     // its route is no more, or another
-	run     context.Context // ends with the uplink, or when a retired one takes too long
-	cancel  context.CancelFunc
+	up       *Uplink
+	route    *route
+	name     edge.TopicName
+	target   edge.TopicName // without partition, if it has some
+	strand   strand
+	spread   *spread
+	parkOn   edge.TopicName
+	inbox    inbox
+	holding  atomic.Int64 // bytes delivered and not settled
+	lastCost atomic.Int64 // cost of the last entry, by which the next is judged
+	full     atomic.Bool  // Room has said none: the core waits for a wake
+	open     atomic.Bool  // there is a producer: the window may fill
+	starved  atomic.Bool  // a planned batch waits for messages, whatever the window says
+	counts   *counts
+	limiter  *rate.Limiter // of the route
+	repace   atomic.Bool   // a limit has changed
+	paused   atomic.Bool
+	short    atomic.Int32    // lack, for others
+	retired  atomic.Bool     // its route is no more, or another
+	run      context.Context // ends with the uplink, or when a retired one takes too long
+	cancel   context.CancelFunc
 
 	topic     *edge.Topic
 	seat      *attachment // nil while not subscribed
@@ -81,6 +82,8 @@ type forwarder struct {
 	used     time.Time // last send or receipt
 	looked   time.Time // when it was last decided what is due
 	fresh    int       // bytes that receipts came for since the last look
+	landed   uint64    // the last of these sends, as the link's flight counts
+	queued   bool      // for its turn on the link, at the last decision
 	claimed  int64     // of the budget, for the send that is next
 	lack     lack      // of the budget, at the last decision
 
@@ -130,7 +133,11 @@ func (f *forwarder) room() int {
 	if used > limit/2 { // the rest is for topics that have little on their way
 		window = min(window, f.up.o.WindowBytes)
 	}
-	return int(min(int64(window)-held, limit-used))
+	free := limit - used
+	if free < f.lastCost.Load() { // it would stay in the share of reads, beside this one
+		return 0
+	}
+	return int(min(int64(window)-held, free/copiesOfEntry))
 }
 
 // Deliver takes an entry over and moves its memory to the uplink's share, if that has
@@ -141,6 +148,7 @@ func (a *attachment) Deliver(d edge.Delivery) {
 		d.Grant.Release()
 		d.Grant = g
 	}
+	f.lastCost.Store(cost(&d.Entry))
 	f.holding.Add(int64(len(d.Entry.Data)))
 	f.up.start(f, f.inbox.deliver(d))
 }
@@ -237,7 +245,7 @@ func (f *forwarder) seated(a *attachment) {
 		stored.open = nil
 	}
 	birth := f.topic.BirthID()
-	f.line = planner{set: f.up.o.sizes(), afford: f.afford, name: func(epoch uint64) string {
+	f.line = planner{set: f.up.o.sizes(), afford: f.maySend, name: func(epoch uint64) string {
 		return producerName(f.up.o.EdgeID, f.name.String(), birth, f.route.Name+f.strand.suffix(), epoch)
 	}, trace: func(it *item) trace {
 		return traceOf(string(it.msg.key), it.msg.payload, f.up.eventOf(it))

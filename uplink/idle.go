@@ -21,9 +21,12 @@ func (f *forwarder) look(now time.Time) {
 	if f.session == nil {
 		return
 	}
-	if f.line.window.unanswered > 0 && !f.line.parking && !now.Before(f.watchdog.due(f.line.headBytes())) {
-		f.alarm(now)
-		return
+	if w := &f.line.window; w.unanswered > 0 && !f.line.parking {
+		f.watchdog.start(later(f.watchdog.since, f.up.link.flight.nearing(w.items[w.head].send)))
+		if !now.Before(f.watchdog.due(f.line.headBytes())) {
+			f.alarm(now)
+			return
+		}
 	}
 	if f.quiet() && !now.Before(f.used.Add(f.up.o.IdleClose)) {
 		f.endSession()
@@ -49,6 +52,7 @@ func (f *forwarder) pause() time.Duration {
 	consider(f.gateAt, waiting && f.session == nil && f.gateWake != nil && !now.Before(f.retryAt))
 	consider(f.retryAt, waiting && f.session != nil && now.Before(f.retryAt))
 	consider(f.pace, waiting && now.Before(f.pace))
+	consider(now.Add(f.up.link.flight.patience/4), f.queued)
 	consider(f.giveUp, now.Before(f.giveUp))
 	consider(f.saveAt, !f.saveAt.IsZero())
 	consider(f.flushAt, !f.flushAt.IsZero())

@@ -17,6 +17,8 @@ import (
 type link struct {
 	o      *Options
 	gate   *gate
+	flight flight
+	packer *packer
 	login  *login
 	folder *folder
 	wg     *group // of clients being closed
@@ -56,7 +58,8 @@ type client struct {
 }
 
 func newLink(o *Options, wg *group) *link {
-	l := &link{o: o, gate: newGate(o), login: newLogin(o), wg: wg}
+	l := &link{o: o, gate: newGate(o), login: newLogin(o), packer: newPacker(), wg: wg}
+	l.flight.window, l.flight.patience = o.WindowBytes-o.BatchBytes, o.ReceiptTimeout/4
 	l.doubted.Store(true)
 	l.folder = newFolder(o.Logger, l.note, l.login.hide)
 	l.folder.connected = l.connected

@@ -10,10 +10,12 @@ import (
 // loop is the forwarder's goroutine. It ends when nothing is held and no producer is
 // open; the next entry starts it anew.
 func (f *forwarder) loop() {
+	var events []event
 	for {
 		now := time.Now()
-		f.looked = now
-		f.absorb(now)
+		queued := f.queued
+		f.looked, f.queued = now, false
+		events = f.absorb(now, events)
 		if f.ending() {
 			if f.finish(now) {
 				f.depart()
@@ -22,6 +24,9 @@ func (f *forwarder) loop() {
 		} else {
 			f.look(now)
 			f.work(now)
+		}
+		if queued && !f.queued {
+			f.up.link.flight.leave(f.inbox.wake)
 		}
 		f.publish(now)
 		gone := f.gone
@@ -33,9 +38,9 @@ func (f *forwarder) loop() {
 	}
 }
 
-// absorb takes in what others have left.
-func (f *forwarder) absorb(now time.Time) {
-	events, deliveries := f.inbox.take()
+// absorb takes in what others have left. It returns the events, and is given them back for their room.
+func (f *forwarder) absorb(now time.Time, spent []event) []event {
+	events, deliveries := f.inbox.take(spent)
 	if f.urged.Swap(false) {
 		f.retryAt = time.Time{}
 	}
@@ -45,6 +50,7 @@ func (f *forwarder) absorb(now time.Time) {
 	}
 	f.progress(now)
 	f.settle()
+	return events
 }
 
 // progress notes that receipts came.
@@ -57,6 +63,7 @@ func (f *forwarder) progress(now time.Time) {
 	f.line.plan.contact = f.up.broker.Now()
 	f.back.reset()
 	f.up.link.gate.received(now)
+	f.up.link.flight.land(f.landed, now)
 }
 
 func (f *forwarder) happened(e *event, now time.Time) {

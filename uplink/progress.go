@@ -196,9 +196,10 @@ func (p *planner) settle(gone func(*item)) (moved bool) {
 			break
 		}
 		for range n {
-			it := p.window.pop()
+			it := &p.window.items[p.window.head]
 			p.plan.next = it.last + 1
-			gone(&it)
+			gone(it)
+			p.window.pop()
 		}
 		moved = true
 	}

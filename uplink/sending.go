@@ -148,6 +148,11 @@ func (f *forwarder) send(s *step, now time.Time) bool {
 	f.breadth.send(w.items[from].first, alone, now)
 	ctx, cancel := context.WithTimeout(f.session.ctx, f.up.o.ReceiptTimeout)
 	defer cancel()
+	send := f.up.link.flight.hand(f.inbox.wake, bytesOf(w.items[from:w.sent]), now)
+	for i := from; i < w.sent; i++ {
+		send += uint64(w.items[i].size)
+		w.items[i].send = send
+	}
 	bytes, frames := 0, 1
 	for i := from; i < w.sent && !f.session.broken.Load(); i++ {
 		it := &w.items[i]
@@ -217,7 +222,7 @@ func (f *forwarder) onAnswer(e *event, now time.Time) {
 		f.counts.sent.Add(1)
 		f.counts.sentBytes.Add(int64(it.size))
 	}
-	f.fresh += it.size
+	f.fresh, f.landed = f.fresh+it.size, it.send
 }
 
 // sendFailed handles the first failure of a session, which is its end.

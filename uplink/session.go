@@ -48,7 +48,7 @@ func openSession(run context.Context, l *link, by identity, how Compression, pen
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.alive, s.end = context.WithCancel(run)
 	s.hand(seatCost)
-	s.p, err = c.CreateProducer(pulsar.ProducerOptions{
+	s.p, err = l.packer.create(run, c, pulsar.ProducerOptions{
 		Topic:                           by.target,
 		Name:                            by.producer,
 		SendTimeout:                     -1, // the watchdog's business

@@ -14,6 +14,7 @@ import (
 type tally struct {
 	arrived, lost, doubled, disordered, changed int
 	lines                                       int    // partitions and lanes
+	repeat                                      int    // by how many messages a line was set back at most
 	first                                       string // of what is wrong
 }
 
@@ -30,6 +31,7 @@ func (t *tally) add(o tally) {
 	t.doubled += o.doubled
 	t.disordered += o.disordered
 	t.changed += o.changed
+	t.repeat = max(t.repeat, o.repeat)
 	if t.first == "" {
 		t.first = o.first
 	}
@@ -76,7 +78,9 @@ func compare(ctx context.Context, c pulsar.Client, topic, name string, count int
 			distinct++
 		}
 		line := fmt.Sprint(m.ID().PartitionIdx(), " ", m.Properties()["wayside.lane"])
-		if before, ok := lines[line]; ok && i <= before {
+		if before, ok := lines[line]; seen[i] > 1 {
+			t.repeat = max(t.repeat, before-i+1)
+		} else if ok && i <= before {
 			t.disordered++
 			t.wrong("%s: %d behind %d", topic, i, before)
 		}

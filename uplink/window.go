@@ -15,8 +15,9 @@ type item struct {
 	msg         message
 	held        *held
 
-	tried    bool // an earlier send of it ended unanswered
-	found    bool // in the cloud, by reading back
+	send     uint64 // its last, as the link's flight counts
+	tried    bool   // an earlier send of it ended unanswered
+	found    bool   // in the cloud, by reading back
 	answered bool
 }
 
@@ -30,6 +31,11 @@ type window struct {
 }
 
 func (w *window) add(it item) {
+	if len(w.items) == cap(w.items) && w.head > len(w.items)/8 { // moving up is cheaper than growing
+		n := copy(w.items, w.items[w.head:])
+		clear(w.items[n:])
+		w.items, w.sent, w.head = w.items[:n], w.sent-w.head, 0
+	}
 	w.items = append(w.items, it)
 	w.bytes += it.size
 }
@@ -83,10 +89,6 @@ func (w *window) pop() item {
 	w.bytes -= it.size
 	if w.head == len(w.items) {
 		w.items, w.head, w.sent = w.items[:0], 0, 0
-	} else if w.head > 256 && w.head > len(w.items)/2 {
-		n := copy(w.items, w.items[w.head:])
-		clear(w.items[n:])
-		w.items, w.sent, w.head = w.items[:n], w.sent-w.head, 0
 	}
 	return it
 }

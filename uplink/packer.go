@@ -1,0 +1,88 @@
+package uplink
+
+import (
+	"context"
+	"reflect"
+	"sync"
+	"sync/atomic"
+
+	"github.com/apache/pulsar-client-go/pulsar"
+	"github.com/klauspost/compress/zstd"
+)
+
+// packer lets all producers compress with the same memory. The official client gives each its own: for zstd
+// 3 MB for every core, for lz4 a MiB that it never reads. It has no setting for that, so a new producer's
+// private fields are changed. With a client that is built otherwise than v0.19.0 they stay as they are,
+// which costs memory alone, and TestCompressionCostsNoMemoryPerTopic fails.
+type packer struct {
+	encoder func() (*zstd.Encoder, error)
+	making  chan struct{} // places for producers of lz4, which have their tables until they are made
+}
+
+const (
+	packWindow = 256 << 10 // how far zstd looks back, bytes: more than a batch
+	packMaking = 8
+)
+
+func newPacker() *packer {
+	return &packer{making: make(chan struct{}, packMaking), encoder: sync.OnceValues(func() (*zstd.Encoder, error) {
+		return zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(packWindow), zstd.WithLowerEncoderMem(true))
+	})}
+}
+
+// create is Client.CreateProducer.
+func (k *packer) create(run context.Context, c pulsar.Client, o pulsar.ProducerOptions) (pulsar.Producer, error) {
+	if o.CompressionType == pulsar.LZ4 {
+		select {
+		case k.making <- struct{}{}:
+			defer func() { <-k.making }()
+		case <-run.Done():
+			return nil, run.Err()
+		}
+	}
+	p, err := c.CreateProducer(o)
+	if err != nil || o.CompressionType == pulsar.NoCompression {
+		return p, err
+	}
+	all := private[atomic.Value](p, "producers")
+	if all == nil {
+		return p, nil
+	}
+	partitions, _ := all.Load().([]pulsar.Producer)
+	for _, part := range partitions {
+		k.share(part, "compressionProvider")
+		k.share(part, "batchBuilder", "compressionProvider")
+	}
+	return p, nil
+}
+
+// share changes a compressor that has not been used yet. That its producer will close the encoder does
+// nothing to one that writes no stream.
+func (k *packer) share(p pulsar.Producer, path ...string) {
+	if table := private[[]int](p, append(path, "hashTable")...); table != nil {
+		*table = nil
+	}
+	if own := private[*zstd.Encoder](p, append(path, "encoder")...); own != nil {
+		if shared, err := k.encoder(); err == nil {
+			*own = shared
+		}
+	}
+}
+
+// private is the field at the end of a path of names, nil if there is none of that type.
+func private[T any](of any, path ...string) *T {
+	v := reflect.ValueOf(of)
+	for _, name := range path {
+		for v.Kind() == reflect.Pointer || v.Kind() == reflect.Interface {
+			v = v.Elem()
+		}
+		if v.Kind() != reflect.Struct {
+			return nil
+		}
+		v = v.FieldByName(name)
+	}
+	if !v.CanAddr() || v.Type() != reflect.TypeFor[T]() {
+		return nil
+	}
+	return (*T)(v.Addr().UnsafePointer())
+}

@@ -1,0 +1,144 @@
+package uplink
+
+import (
+	"encoding/binary"
+	"io"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"wayside/wire"
+	"wayside/wire/pulsarpb"
+	"wayside/wire/wiretest"
+)
+
+// wide is a link that is slow or far: what it carries in a second, and how long a byte travels. All its
+// connections share it. It takes whatever it is given and lets it wait, as modems do.
+type wide struct {
+	name  string
+	rate  int           // bytes per second each way, 0 for no bound
+	delay time.Duration // one way
+
+	mu       sync.Mutex
+	free     [2]time.Time // when each direction has sent what it took
+	sends    []passage    // answered in their order, or nearly
+	answered int          // of them
+}
+
+// passage is the way of a SEND and its receipt.
+type passage struct {
+	bytes                  int
+	taken, sent, confirmed time.Time
+}
+
+// needs is how long the link is busy with n bytes.
+func (l *wide) needs(n int) time.Duration {
+	if l.rate == 0 {
+		return 0
+	}
+	return time.Duration(n) * time.Second / time.Duration(l.rate)
+}
+
+// book has the link carry a frame, and says when it arrives.
+func (l *wide) book(frame []byte, d wiretest.Direction) time.Time {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	now := time.Now()
+	l.free[d] = later(l.free[d], now).Add(l.needs(len(frame)))
+	due := l.free[d].Add(l.delay)
+	switch f, _ := wire.SplitFrame(frame); f.Type {
+	case pulsarpb.BaseCommand_SEND:
+		l.sends = append(l.sends, passage{bytes: len(frame), taken: now, sent: l.free[d]})
+	case pulsarpb.BaseCommand_SEND_RECEIPT:
+		l.sends[l.answered].confirmed = due
+		l.answered++
+	}
+	return due
+}
+
+// use tells of all SENDs since it was last asked, but for the first and the last tenth of their bytes, how much
+// of the link they have filled, and how old their receipts were, sorted.
+func (l *wide) use() (share float64, ages []time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	var all, before, counted int
+	for _, s := range l.sends {
+		all += s.bytes
+	}
+	var begin, end time.Time
+	for _, s := range l.sends {
+		switch {
+		case before < all/10:
+			begin = s.sent
+		case before < all-all/10:
+			end, counted, ages = s.sent, counted+s.bytes, append(ages, s.confirmed.Sub(s.taken))
+		}
+		before += s.bytes
+	}
+	l.sends, l.answered = nil, 0
+	slices.Sort(ages)
+	return float64(l.needs(counted)) / float64(end.Sub(begin)), ages
+}
+
+// carry moves one direction until it ends.
+func (l *wide) carry(from, to net.Conn, d wiretest.Direction) {
+	type parcel struct {
+		frame []byte
+		due   time.Time
+	}
+	way := make(chan parcel, 4096)
+	var sender sync.WaitGroup
+	defer sender.Wait()
+	defer close(way)
+	sender.Go(func() {
+		for p := range way {
+			time.Sleep(time.Until(p.due))
+			_, _ = to.Write(p.frame) // who has gone is noticed by the other direction
+		}
+		to.Close()
+	})
+	for {
+		frame := make([]byte, 4)
+		if _, err := io.ReadFull(from, frame); err != nil {
+			return
+		}
+		frame = append(frame, make([]byte, binary.BigEndian.Uint32(frame))...)
+		if _, err := io.ReadFull(from, frame[4:]); err != nil {
+			return
+		}
+		way <- parcel{frame, l.book(frame, d)}
+	}
+}
+
+// serve puts the link between two addresses, TARGET=LISTEN, until the test ends.
+func (l *wide) serve(t *testing.T, way string) (url string) {
+	target, listen, _ := strings.Cut(way, "=")
+	listener, err := net.Listen("tcp", listen)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var all sync.WaitGroup
+	all.Go(func() {
+		for {
+			near, err := listener.Accept()
+			if err != nil {
+				return
+			}
+			all.Go(func() {
+				time.Sleep(2 * l.delay) // the handshake
+				far, err := net.Dial("tcp", target)
+				if err != nil {
+					near.Close()
+					return
+				}
+				all.Go(func() { l.carry(near, far, wiretest.Up) })
+				l.carry(far, near, wiretest.Down)
+			})
+		}
+	})
+	t.Cleanup(func() { listener.Close(); all.Wait() })
+	return "pulsar://" + listener.Addr().String()
+}
