@@ -21,7 +21,7 @@ func provided(t *testing.T, name string) string {
 	t.Helper()
 	value := os.Getenv(name)
 	if value == "" {
-		t.Skipf("%s is not set: scripts/field runs this test", name)
+		t.Skipf("%s is not set: scripts/field or scripts/uplink runs this test", name)
 	}
 	return value
 }

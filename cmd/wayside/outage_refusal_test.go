@@ -1,0 +1,130 @@
+package main
+
+import (
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/apache/pulsar-client-go/pulsar"
+)
+
+// A cloud that cannot be had, for whichever reason, is tried seldom however many topics wait. Nothing
+// grows, and status says why. No time is scaled: scripts/uplink refusals runs it, for an hour.
+func TestOutageRefusals(t *testing.T) {
+	cloud, secure := provided(t, "WAYSIDE_PULSAR"), provided(t, "WAYSIDE_PULSAR_TLS")
+	resolver, roots := knowNoNames(t), filepath.Join(t.TempDir(), "roots")
+	stranger, _ := certified(t, "stranger")
+	token := filepath.Join(t.TempDir(), "token")
+	put(t, roots, stranger)
+	put(t, token, []byte("no.such.token"))
+	for name, r := range map[string]refusedFor{
+		"credentials": {"credentials", 1, sets("uplink.url="+cloud, "uplink.auth.token_file="+token)},
+		"authority":   {"certificate", 1, sets("uplink.url="+secure, "uplink.tls.ca_file="+roots)},
+		"port":        {"refuse", 1, sets("uplink.url=pulsar://127.0.0.1:1")},
+		"name":        {"name", 2, sets("uplink.url=pulsar://cloud.invalid:6650")},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			r.endure(t, resolver)
+		})
+	}
+}
+
+// refusedFor is one reason.
+type refusedFor struct {
+	word     string // that status has for it
+	connects int    // of an attempt: a name is asked for in two families
+	args     []string
+}
+
+func (r refusedFor) endure(t *testing.T, resolver string) {
+	const topics, mostAttempts, mostLines = 100, 60, 200
+	whole, _ := measuring(t, time.Hour)
+	first := min(5*time.Minute, whole/3)
+	args := append([]string{"--mount", "sh", "-c", `mount --bind "$0" /etc/resolv.conf && exec "$@"`, resolver, provided(t, "WAYSIDE_BINARY")},
+		serving(t.TempDir(), append(r.args, sets("uplink.routes=[{from: in-*}]")...)...)...)
+	b := launchAs(t, exec.Command("unshare", args...))
+	connects, client := b.traceConnects(), b.official()
+	for i := range topics {
+		publish(t, producerOf(t, client, pulsar.ProducerOptions{Topic: fmt.Sprint("in-", i)}), "m")
+	}
+	client.Close()
+	early := b.held(first)
+	attempts := connects() / r.connects
+	time.Sleep(whole - 2*first)
+	late, lines := b.held(first), strings.Count(b.stderr(), "\n")
+	var status struct {
+		Sections struct {
+			Uplink struct{ State, Reason string }
+		}
+	}
+	b.ask("/admin/v2/wayside/status", &status)
+	t.Logf("%d attempts in %v, %d in %v; %d lines of log; at first %+v, at last %+v; %+v",
+		attempts, first, connects()/r.connects, whole, lines, early, late, status.Sections.Uplink)
+	if attempts == 0 || attempts > mostAttempts || lines > mostLines || late.descriptors > early.descriptors || late.goroutines > early.goroutines {
+		t.Errorf("want 1 to %d attempts, at most %d lines, and nothing to grow", mostAttempts, mostLines)
+	}
+	if !strings.Contains(status.Sections.Uplink.Reason, r.word) {
+		t.Errorf("status does not say %q", r.word)
+	}
+}
+
+type holdings struct{ descriptors, goroutines float64 }
+
+// held is what the process has for most of some time.
+func (p *process) held(length time.Duration) holdings {
+	var descriptors, goroutines []float64
+	for end := time.Now().Add(length); time.Now().Before(end); time.Sleep(length / 30) {
+		descriptors, goroutines = append(descriptors, float64(p.descriptors())), append(goroutines, p.figure("go_goroutines"))
+	}
+	return holdings{median(descriptors), median(goroutines)}
+}
+
+// traceConnects counts calls of connect(2) from now on.
+func (p *process) traceConnects() (count func() int) {
+	file := filepath.Join(p.t.TempDir(), "trace")
+	tracer := exec.CommandContext(p.t.Context(), "strace", "-f", "-e", "trace=connect", "-e", "signal=none", "-o", file, "-p", strconv.Itoa(p.pid))
+	if err := tracer.Start(); err != nil {
+		p.t.Fatal(err)
+	}
+	p.t.Cleanup(func() { _ = tracer.Wait() }) // it is killed
+	comes(p.t, "it is traced", func() bool { return p.counted("status", "TracerPid") != 0 })
+	return func() int {
+		text, err := os.ReadFile(file)
+		if err != nil {
+			p.t.Fatal(err)
+		}
+		return strings.Count(string(text), " connect(")
+	}
+}
+
+// knowNoNames serves DNS on loopback, where no name exists, and returns a resolv.conf for that.
+func knowNoNames(t *testing.T) string {
+	const address, answer, noSuchName = "127.0.53.53", 0x80, 0x83 // flags of RFC 1035, 4.1.1
+	server, err := net.ListenPacket("udp", address+":53")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var running sync.WaitGroup
+	running.Go(func() {
+		for packet := make([]byte, 1500); ; {
+			n, from, err := server.ReadFrom(packet)
+			if err != nil {
+				return
+			}
+			packet[2], packet[3] = packet[2]|answer, noSuchName
+			_, _ = server.WriteTo(packet[:n], from) // who has no answer asks again
+		}
+	})
+	t.Cleanup(func() { server.Close(); running.Wait() })
+	file := filepath.Join(t.TempDir(), "resolv.conf")
+	put(t, file, []byte("nameserver "+address+"\nsearch .\n"))
+	return file
+}
