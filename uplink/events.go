@@ -38,15 +38,20 @@ type event struct {
 	err        error
 }
 
+// mail is what was left in an inbox.
+type mail struct {
+	events     []event
+	deliveries []edge.Delivery
+}
+
 // inbox is where other goroutines leave things for a forwarder's own. It never blocks
 // them: what it holds is bounded by what was asked for.
 type inbox struct {
 	wake chan struct{} // capacity one
 
-	mu         sync.Mutex
-	events     []event
-	deliveries []edge.Delivery
-	running    bool // the forwarder's goroutine looks, or will
+	mu sync.Mutex
+	mail
+	running bool // the forwarder's goroutine looks, or will
 }
 
 // post leaves an event. It reports whether the goroutine has to be started.
@@ -81,14 +86,15 @@ func (b *inbox) rouseLocked() bool {
 	return start
 }
 
-// take empties the inbox. spent is what it has returned the last time, for its room, or nil.
-func (b *inbox) take(spent []event) (events []event, deliveries []edge.Delivery) {
+// take empties the inbox. spent is what it has returned the last time, for its room, or nothing.
+func (b *inbox) take(spent mail) mail {
+	clear(spent.events)
+	clear(spent.deliveries)
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	events, deliveries = b.events, b.deliveries
-	clear(spent)
-	b.events, b.deliveries = spent[:0], nil
-	return events, deliveries
+	m := b.mail
+	b.mail = mail{spent.events[:0], spent.deliveries[:0]}
+	return m
 }
 
 // rest lets the goroutine end, unless something was left meanwhile.
@@ -98,6 +104,6 @@ func (b *inbox) rest() bool {
 	if len(b.events) > 0 || len(b.deliveries) > 0 {
 		return false
 	}
-	b.running, b.events = false, nil
+	b.running, b.mail = false, mail{}
 	return true
 }

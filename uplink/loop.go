@@ -10,12 +10,13 @@ import (
 // loop is the forwarder's goroutine. It ends when nothing is held and no producer is
 // open; the next entry starts it anew.
 func (f *forwarder) loop() {
-	var events []event
+	var m mail
 	for {
 		now := time.Now()
 		queued := f.queued
 		f.looked, f.queued = now, false
-		events = f.absorb(now, events)
+		m = f.inbox.take(m)
+		f.absorb(m, now)
 		if f.ending() {
 			if f.finish(now) {
 				f.depart()
@@ -29,6 +30,9 @@ func (f *forwarder) loop() {
 			f.up.link.flight.leave(f.inbox.wake)
 		}
 		f.publish(now)
+		if f.quiet() { // the room that a backlog has needed is not kept
+			m, f.packed = mail{}, nil
+		}
 		gone := f.gone
 		if f.resting() && f.inbox.rest() { // from here on everything may be another goroutine's
 			f.leave(gone)
@@ -38,19 +42,17 @@ func (f *forwarder) loop() {
 	}
 }
 
-// absorb takes in what others have left. It returns the events, and is given them back for their room.
-func (f *forwarder) absorb(now time.Time, spent []event) []event {
-	events, deliveries := f.inbox.take(spent)
+// absorb takes in what others have left.
+func (f *forwarder) absorb(m mail, now time.Time) {
 	if f.urged.Swap(false) {
 		f.retryAt = time.Time{}
 	}
-	f.packed = append(f.packed, deliveries...)
-	for i := range events {
-		f.happened(&events[i], now)
+	f.packed = append(f.packed, m.deliveries...)
+	for i := range m.events {
+		f.happened(&m.events[i], now)
 	}
 	f.progress(now)
 	f.settle()
-	return events
 }
 
 // progress notes that receipts came.

@@ -7,7 +7,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -20,13 +19,16 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// reading is a payload of 1 KiB that compresses as such things do.
-func reading(rng *rand.Rand) []byte {
-	var b strings.Builder
-	for b.Len() < 1000 {
-		fmt.Fprintf(&b, `{"sensor":"pump-%d","pressure":%.3f,"temperature":%.2f},`, rng.IntN(20), rng.Float64()*9, 20+rng.Float64()*5)
+// readings are payloads of 1 KiB that compress as such things do, more than a batch has.
+func readings() [][]byte {
+	rng, all := rand.New(rand.NewPCG(1, 1)), make([][]byte, 1000)
+	for i := range all {
+		for len(all[i]) < 1024 {
+			all[i] = fmt.Appendf(all[i], `{"sensor":"pump-%d","pressure":%.3f,"temperature":%.2f},`, rng.IntN(20), rng.Float64()*9, 20+rng.Float64()*5)
+		}
+		all[i] = all[i][:1024]
 	}
-	return []byte(b.String()[:1000])
+	return all
 }
 
 // order is the ordering key of message i. Messages of different ones share no batch, so that the uplink sends
@@ -41,7 +43,7 @@ func (s shape) order(i int) string {
 // waited is a backlog of such messages on a local topic, each an entry of its own.
 func (r *rig) waited(name string, n int, order func(int) string) {
 	r.t.Helper()
-	rng, topic := rand.New(rand.NewPCG(1, 1)), r.topic(name)
+	payloads, topic := readings(), r.topic(name)
 	p, err := topic.AddProducer(r.context(), edge.ProducerOptions{Name: "sensor"}, nobody{}, self{})
 	if err != nil {
 		r.t.Fatal(err)
@@ -52,7 +54,7 @@ func (r *rig) waited(name string, n int, order func(int) string) {
 		if key := order(i); key != "" {
 			meta.OrderingKey = []byte(key)
 		}
-		data, err := wire.Build(meta, reading(rng))
+		data, err := wire.Build(meta, payloads[i%len(payloads)])
 		if err != nil {
 			r.t.Fatal(err)
 		}
@@ -89,16 +91,24 @@ func (s shape) String() string {
 	return fmt.Sprintf("batches of %d, %s", s.batch, s.compression)
 }
 
-// uplink has the uplink drain n messages, and returns how many went in a second behind the first tenth.
+// pending is how many messages the bare client has on the way.
+func (s shape) pending() int { return max(1000, 4*s.batch) }
+
+// uplink is drain with the batches of the bare client, and as much on the way.
 func (s shape) uplink(t *testing.T, url, topic string, n int) float64 {
 	o := DefaultOptions()
-	o.URL, o.EdgeID = url, "rate"
-	if s.batch > 1 {
-		o.BatchMessages = s.batch
+	o.BatchMessages, o.WindowMessages = s.batch, s.pending()+2*s.batch // one is being read, and one planned
+	if s.batch == 1 {
+		o.BatchMessages, o.WindowMessages = s.pending(), s.pending()+200 // so many singles may be unanswered
 	}
+	o.BatchBytes, o.WindowBytes = o.BatchMessages*1200, o.WindowMessages*1200
+	return s.drain(t, o, url, topic, n)
+}
+
+// drain has the uplink drain n messages, and returns how many went in a second behind the first tenth.
+func (s shape) drain(t *testing.T, o Options, url, topic string, n int) float64 {
+	o.URL, o.EdgeID = url, "rate"
 	o.Routes = []Route{{From: "in-*", To: topic + "-{1}", Provenance: ProvenanceNone, Compression: s.compression}}
-	o.BatchBytes = max(o.BatchBytes, s.batch*1200)
-	o.WindowBytes, o.WindowMessages = max(o.WindowBytes, 4*o.BatchBytes), max(o.WindowMessages, 4*s.batch)
 	l := beginLife(t, filepath.Join(t.TempDir(), "data"), o)
 	defer l.end()
 	if err := l.up.Pause(t.Context(), ""); err != nil {
@@ -139,21 +149,17 @@ func (s shape) client(t *testing.T, url, topic string, n int) float64 {
 	}
 	defer c.Close()
 	p, err := c.CreateProducer(pulsar.ProducerOptions{
-		Topic: topic + "-0", MaxPendingMessages: max(600, 4*s.batch), SendTimeout: -1, CompressionType: compressionOf(s.compression),
+		Topic: topic + "-0", MaxPendingMessages: s.pending(), SendTimeout: -1, CompressionType: compressionOf(s.compression),
 		DisableBatching: s.batch == 1, BatchingMaxMessages: uint(s.batch), BatchingMaxSize: noLimit, BatchingMaxPublishDelay: 100 * time.Millisecond,
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer p.Close()
-	rng, got, all := rand.New(rand.NewPCG(1, 1)), 0, make(chan struct{})
-	payloads := make([][]byte, n) // made before: the uplink finds them made too
-	for i := range payloads {
-		payloads[i] = reading(rng)
-	}
+	payloads, got, all := readings(), 0, make(chan struct{})
 	var begin time.Time
 	for i := range n {
-		p.SendAsync(t.Context(), &pulsar.ProducerMessage{Payload: payloads[i], OrderingKey: s.order(i)}, func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
+		p.SendAsync(t.Context(), &pulsar.ProducerMessage{Payload: payloads[i%len(payloads)], OrderingKey: s.order(i)}, func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
 			if err != nil {
 				t.Error(err)
 			}
@@ -221,7 +227,7 @@ func TestDrainRateOverLinks(t *testing.T) {
 					n *= 6
 				}
 				for range repetitions() {
-					rate := s.uplink(t, url, fresh(fmt.Sprint("link", i)), n)
+					rate := s.drain(t, DefaultOptions(), url, fresh(fmt.Sprint("link", i)), n)
 					share, ages := l.use()
 					t.Logf("%-14v %2d topics %5.0f msg/s, %.3f of the link; receipts after %v, at most %v, where 200 KB take %v", s, s.topics, rate, share,
 						ages[len(ages)/2].Round(time.Millisecond), ages[len(ages)-1].Round(time.Millisecond), l.needs(200_000))

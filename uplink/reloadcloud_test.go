@@ -35,6 +35,7 @@ func beginLife(t *testing.T, dir string, o Options) *life {
 		t.Fatal(err)
 	}
 	bo := edge.DefaultOptions()
+	bo.Budget = edge.NewBudget(32 * max(1<<20, int64(o.WindowBytes))) // its share holds a window
 	bo.OnCreate, bo.Reserved, bo.Logger = l.up.Reserved, l.up.Reservation, l.log
 	if l.broker, err = edge.NewBroker(l.disk, bo); err != nil {
 		t.Fatal(err)

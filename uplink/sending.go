@@ -3,6 +3,7 @@ package uplink
 import (
 	"context"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/apache/pulsar-client-go/pulsar"
@@ -22,8 +23,10 @@ const maxOpened = 1000
 func (f *forwarder) unpack(now time.Time) (some bool) {
 	w := &f.line.window
 	f.thirsty = time.Time{}
-	for len(f.packed) > 0 && (w.empty() || w.bytes < f.windowBytes() || f.line.starved) {
-		d := &f.packed[0]
+	done := 0
+	defer func() { f.packed = slices.Delete(f.packed, 0, done) }()
+	for done < len(f.packed) && (w.empty() || w.bytes < f.windowBytes() || f.line.starved) {
+		d := &f.packed[done]
 		ways, known := f.spread.reach(d.Entry.LastIndex())
 		if !known {
 			return some // whoever decides it wakes us
@@ -47,11 +50,7 @@ func (f *forwarder) unpack(now time.Time) (some bool) {
 		items = f.ours(ways, items)
 		f.seen, f.reached = d.Entry.LastIndex()+1, d.Entry.Position
 		f.enter(h, unacked(d), items, now)
-		f.packed[0] = edge.Delivery{}
-		f.packed = f.packed[1:]
-	}
-	if len(f.packed) == 0 {
-		f.packed = nil
+		done++
 	}
 	return some
 }

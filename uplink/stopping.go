@@ -82,7 +82,7 @@ func (f *forwarder) onHanded(e *event, now time.Time) {
 // one comes when this one's is free.
 func (f *forwarder) depart() {
 	f.cancel()
-	_, late := f.inbox.take(nil)
+	late := f.inbox.take(mail{}).deliveries
 	for i := range late {
 		late[i].Grant.Release()
 	}

@@ -28,7 +28,7 @@ func TestOutageRefusals(t *testing.T) {
 		"credentials": {"credentials", 1, sets("uplink.url="+cloud, "uplink.auth.token_file="+token)},
 		"authority":   {"certificate", 1, sets("uplink.url="+secure, "uplink.tls.ca_file="+roots)},
 		"port":        {"refuse", 1, sets("uplink.url=pulsar://127.0.0.1:1")},
-		"name":        {"name", 2, sets("uplink.url=pulsar://cloud.invalid:6650")},
+		"name":        {"no such host", 2, sets("uplink.url=pulsar://cloud.invalid:6650")},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
