@@ -171,6 +171,24 @@ func damageChunk(t *testing.T, padding int) {
 	}
 }
 
+// A read that begins behind a damaged length names what that hides, and ends where it was to end.
+func TestAReadBehindDamageNamesWhatIsLost(t *testing.T) {
+	at := func(entry int64) edge.Position { return edge.Position{Ledger: 3, Entry: entry} }
+	v := appendChunk(nil, at(0), 0, 40, func(int) (*edge.Facts, []byte) { return &edge.Facts{Messages: 1}, []byte("m") })
+	c, err := openChunk(3, 0, mapped(v))
+	if err != nil {
+		t.Fatal(err)
+	}
+	v[c.start()+3] ^= 0xff
+	r, next := reading{maxEntries: 100, maxBytes: 1 << 20}, at(7)
+	if err := r.chunk(&c, &next, at(17)); err != nil {
+		t.Fatal(err)
+	}
+	if b := r.batch; !reflect.DeepEqual(b.Lost, []edge.Range{{First: at(7), Last: at(15)}}) || len(b.Entries) != 2 || b.Entries[0].Position != at(16) {
+		t.Errorf("%d entries, lost %v", len(b.Entries), b.Lost)
+	}
+}
+
 // metered is a value that counts what is read of it.
 type metered struct {
 	mapped

@@ -182,15 +182,18 @@ func (r *reading) chunk(c *chunk, next *edge.Position, last edge.Position) error
 		if r.full() {
 			return errStop
 		}
+		if at := c.first + int64(walk.next); at > next.Entry { // it has passed damage, perhaps on its way here
+			upTo := edge.Position{Ledger: last.Ledger, Entry: min(at-1, last.Entry)}
+			r.lose(edge.Range{First: *next, Last: upTo})
+			*next = upTo.Next()
+			continue
+		}
 		if !walk.more() {
 			break
 		}
 		r.looked++
 		f, ok := walk.read()
 		if !ok {
-			upTo := edge.Position{Ledger: last.Ledger, Entry: min(c.first+int64(walk.next)-1, last.Entry)}
-			r.lose(edge.Range{First: *next, Last: upTo})
-			*next = upTo.Next()
 			continue
 		}
 		e, err := c.open(f, &r.names)

@@ -76,3 +76,6 @@ func (p *Producer) isClosed() bool {
 	defer p.topic.mu.Unlock()
 	return p.closed
 }
+
+// HasRate reports whether a publish rate may hold the producer's sends back.
+func (p *Producer) HasRate() bool { return p.topic.throttle.Load() != nil }

@@ -200,10 +200,10 @@ func (f *forwarder) wait(now time.Time, most time.Duration, state State, reason 
 func (f *forwarder) endSession() {
 	f.settle()
 	f.open.Store(false)
-	f.earlier, f.session = f.session.close(f.up.wg), nil
-	if w := &f.line.window; w.unanswered > 0 {
-		f.up.link.flight.lose(w.items[w.sent-1].send)
+	if f.session.lost.Load() || f.session.client.isRetired() {
+		f.up.link.flight.lose(f.lastSend)
 	}
+	f.earlier, f.session = f.session.close(f.up.wg), nil
 	f.up.link.flight.leave(f.inbox.wake)
 	f.line.lost()
 	f.breadth.lost()

@@ -23,6 +23,7 @@ type flight struct {
 	last           turn          // who has sent last
 	others         uint64        // the last send of anybody else
 	line           []turn        // at most one for each forwarder
+	ahead          uint64        // the last send when the first in line became that
 	breadth        breadth
 }
 
@@ -38,9 +39,13 @@ func (a *flight) admit(who turn, bytes int, now time.Time) bool {
 	switch {
 	case len(a.line) > 0 && a.line[0] != who:
 	case a.last == who && a.others <= a.landed, // alone, its own window bounds it
+		len(a.line) > 0 && a.ahead <= a.landed, // however much has passed the line since
 		a.handed-a.landed+uint64(min(bytes, limit/2)) <= uint64(limit),
 		now.Sub(later(a.handedAt, a.landedAt)) >= max(a.patience, 2*a.gap):
 		return true
+	}
+	if len(a.line) == 0 {
+		a.ahead = a.handed
 	}
 	if !slices.Contains(a.line, who) {
 		a.line = append(a.line, who)
@@ -72,12 +77,12 @@ func (a *flight) land(send uint64, now time.Time) {
 	if send <= a.landed {
 		return
 	}
-	a.landed, a.landedAt, a.gap = send, now, now.Sub(a.landedAt)
+	a.landed, a.landedAt, a.gap = send, now, min(now.Sub(a.landedAt), 4*a.patience)
 	a.breadth.answer(min(send, a.breadth.probe), len(a.line) > 0, now)
 	a.wakeLocked()
 }
 
-// lose is told of a send that has ended unanswered.
+// lose is told of a send whose connection has ended. That of a producer which has ended alone still takes the link.
 func (a *flight) lose(send uint64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -109,6 +114,9 @@ func (a *flight) leave(who turn) {
 func (a *flight) leaveLocked(who turn) {
 	if i := slices.Index(a.line, who); i >= 0 {
 		a.line = slices.Delete(a.line, i, i+1)
+		if i == 0 {
+			a.ahead = a.handed
+		}
 		a.wakeLocked()
 	}
 }
@@ -122,12 +130,13 @@ func (a *flight) wakeLocked() {
 	}
 }
 
-// trickle is up to how many bytes in its window a topic waits for no turn: it has no backlog.
+// trickle is up to how many bytes in its window a topic waits for no turn, if that is all it has.
 const trickle = 4 << 10
 
 // maySend reports whether link and budget have room for a send.
 func (f *forwarder) maySend(bytes, frames int) bool {
-	if f.queued || f.line.window.bytes > trickle && !f.up.link.flight.admit(f.inbox.wake, bytes, f.looked) {
+	backlog := f.line.window.bytes > trickle || f.full.Load()
+	if f.queued || backlog && !f.up.link.flight.admit(f.inbox.wake, bytes, f.looked) {
 		f.queued, f.line.patient = true, true // no next batch comes soon that would close an open one
 		return false
 	}

@@ -54,6 +54,11 @@ func TestTopicsTakeTurns(t *testing.T) {
 	sends("room for two", b, true)
 	f.lose(320)
 	sends("nor does what was lost", a, true)
+	f.hand(b, 200, now) // of topics without a backlog, which do not ask
+	sends("no room", c, false)
+	f.hand(b, 200, now)
+	f.land(560, now)
+	sends("they do not keep the first in line for ever", c, true)
 }
 
 // farRig has a slow or far link on the way to the stub, and is paused.

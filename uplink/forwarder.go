@@ -83,6 +83,7 @@ type forwarder struct {
 	looked   time.Time // when it was last decided what is due
 	fresh    int       // bytes that receipts came for since the last look
 	landed   uint64    // the last of these sends, as the link's flight counts
+	lastSend uint64    // and the last of all
 	queued   bool      // for its turn on the link, at the last decision
 	claimed  int64     // of the budget, for the send that is next
 	lack     lack      // of the budget, at the last decision

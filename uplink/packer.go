@@ -30,16 +30,21 @@ func newPacker() *packer {
 	})}
 }
 
-// create is Client.CreateProducer.
-func (k *packer) create(run context.Context, c pulsar.Client, o pulsar.ProducerOptions) (pulsar.Producer, error) {
-	if o.CompressionType == pulsar.LZ4 {
-		select {
-		case k.making <- struct{}{}:
-			defer func() { <-k.making }()
-		case <-run.Done():
-			return nil, run.Err()
-		}
+// place waits until one more producer may be made; leave is called when it has been.
+func (k *packer) place(run context.Context, how Compression) (leave func(), err error) {
+	if how != CompressionLZ4 {
+		return func() {}, nil
 	}
+	select {
+	case k.making <- struct{}{}:
+		return func() { <-k.making }, nil
+	case <-run.Done():
+		return nil, run.Err()
+	}
+}
+
+// create is Client.CreateProducer.
+func (k *packer) create(c pulsar.Client, o pulsar.ProducerOptions) (pulsar.Producer, error) {
 	p, err := c.CreateProducer(o)
 	if err != nil || o.CompressionType == pulsar.NoCompression {
 		return p, err

@@ -147,10 +147,10 @@ func (f *forwarder) send(s *step, now time.Time) bool {
 	f.breadth.send(w.items[from].first, alone, now)
 	ctx, cancel := context.WithTimeout(f.session.ctx, f.up.o.ReceiptTimeout)
 	defer cancel()
-	send := f.up.link.flight.hand(f.inbox.wake, bytesOf(w.items[from:w.sent]), now)
+	f.lastSend = f.up.link.flight.hand(f.inbox.wake, bytesOf(w.items[from:w.sent]), now)
 	for i := from; i < w.sent; i++ {
-		send += uint64(w.items[i].size)
-		w.items[i].send = send
+		f.lastSend += uint64(w.items[i].size)
+		w.items[i].send = f.lastSend
 	}
 	bytes, frames := 0, 1
 	for i := from; i < w.sent && !f.session.broken.Load(); i++ {

@@ -40,6 +40,11 @@ const noLimit = 1 << 30
 
 // openSession creates a producer. It waits for the cloud.
 func openSession(run context.Context, l *link, by identity, how Compression, pending int, post func(event)) (*session, error) {
+	leave, err := l.packer.place(run, how)
+	if err != nil {
+		return nil, err
+	}
+	defer leave()
 	c, err := l.acquire()
 	if err != nil {
 		return nil, err
@@ -48,7 +53,7 @@ func openSession(run context.Context, l *link, by identity, how Compression, pen
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.alive, s.end = context.WithCancel(run)
 	s.hand(seatCost)
-	s.p, err = l.packer.create(run, c, pulsar.ProducerOptions{
+	s.p, err = l.packer.create(c, pulsar.ProducerOptions{
 		Topic:                           by.target,
 		Name:                            by.producer,
 		SendTimeout:                     -1, // the watchdog's business

@@ -207,9 +207,13 @@ func (s *session) describeContent(f *edge.Facts, w *wire.Message) {
 // answers makes the answer to one SEND, whose entry came in buf. It runs on the store's
 // goroutine.
 func (p *producer) answers(sequence, highest int64, buf *entryBuffer) func(edge.Receipt, error) {
-	p.s.slots.coming.Add(int64(cap(buf.data)))
+	bytes := cap(buf.data)
+	if p.core.HasRate() { // what that holds back has a bound of its own, and is not to stop other topics
+		bytes = 0
+	}
+	p.s.slots.coming.Add(int64(bytes))
 	return func(r edge.Receipt, err error) {
-		p.s.slots.stored(cap(buf.data))
+		p.s.slots.stored(bytes)
 		if err == nil && !r.Kept {
 			p.s.srv.entries.put(buf)
 		}
