@@ -274,14 +274,18 @@ func (g *group) begin() (err error) {
 // resetArena frees the last transaction's values for use by the next. A large one,
 // made for a large message, is given back.
 func (s *Store) resetArena(expected int) {
-	if s.modest++; expected > cap(s.arena)/8 {
+	if s.modest++; expected > s.opts.GroupBytes/16 {
 		s.modest = 0
 	}
-	if cap(s.arena) > 2*s.opts.GroupBytes {
-		s.arena = nil
-	}
+	most := 2 * s.opts.GroupBytes
 	if s.modest == modestGroups {
-		s.arena, s.filing = nil, nil
+		most, s.modest = s.opts.GroupBytes/8, 0
+		if s.log != nil && !s.fileDue() {
+			s.filing = nil
+		}
+	}
+	if cap(s.arena) > most {
+		s.arena = nil
 	}
 	s.arena = slices.Grow(s.arena[:0], expected)
 }

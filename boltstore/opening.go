@@ -47,7 +47,7 @@ func prepare(o Options) (*Store, error) {
 		closing: make(chan struct{}), done: make(chan struct{}),
 		unsaved: map[*topic]*unsaved{}, loosened: map[*topic]struct{}{}, ends: map[uint64]uint64{},
 		topics: map[edge.TopicName]*topic{}, volumes: map[uint64]*volume{}, stuck: map[uint64]bool{},
-		zeros: make([]byte, 256<<10), nextTopic: 1, compactPause: cmp.Or(o.hooks.pause, compactPause),
+		nextTopic: 1, compactPause: cmp.Or(o.hooks.pause, compactPause),
 	}
 	err = s.openFiles()
 	s.tellRemarks()

@@ -167,9 +167,10 @@ func (s *Store) extend(f *os.File, from, to int64) error {
 			return err
 		}
 	}
+	zeros := make([]byte, 256<<10)
 	for from < to {
-		n := min(to-from, int64(len(s.zeros)))
-		if _, err := f.WriteAt(s.zeros[:n], from); err != nil {
+		n := min(to-from, int64(len(zeros)))
+		if _, err := f.WriteAt(zeros[:n], from); err != nil {
 			return err
 		}
 		from += n

@@ -89,7 +89,6 @@ type Store struct {
 	turning  bool                // the main file is to turn over
 	pause    time.Time           // until then nothing is settled, after a failure
 	refill   time.Time           // until then no segment is made for acknowledgements alone
-	zeros    []byte
 }
 
 // Records implements edge.Store.

@@ -189,11 +189,14 @@ func repetitions() int {
 // TestDrainRateBesideTheClient holds what the uplink drains against what the bare official client sends by the same shape,
 // in turn, so that whatever else the machine does meets both. It judges nothing. scripts/uplink rate runs it.
 func TestDrainRateBesideTheClient(t *testing.T) {
-	const n = 100_000
 	cloud, reps := findPulsar(t), repetitions()
 	for _, s := range []shape{{1, CompressionNone, 1}, {100, CompressionNone, 1}, {100, CompressionZstd, 1}, {500, CompressionNone, 1}, {500, CompressionZstd, 1}} {
+		n := 300_000 // some seconds
+		if s.batch == 1 {
+			n = 100_000
+		}
 		both := []func(*testing.T, string, string, int) float64{s.client, s.uplink}
-		s.client(t, cloud.url, fresh("warm"), 3*n) // Java gets faster for a while
+		s.client(t, cloud.url, fresh("warm"), 300_000) // Java gets faster for a while
 		var ratios, rates []float64
 		for rep := range reps {
 			var rate [2]float64

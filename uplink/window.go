@@ -1,6 +1,9 @@
 package uplink
 
-import "sort"
+import (
+	"slices"
+	"sort"
+)
 
 // item is one place in the line: a message, or an entry that is parked whole.
 type item struct {
@@ -31,13 +34,19 @@ type window struct {
 }
 
 func (w *window) add(it item) {
-	if len(w.items) == cap(w.items) && w.head > len(w.items)/8 { // moving up is cheaper than growing
-		n := copy(w.items, w.items[w.head:])
-		clear(w.items[n:])
-		w.items, w.sent, w.head = w.items[:n], w.sent-w.head, 0
+	if len(w.items) == cap(w.items) {
+		w.makeRoom()
 	}
 	w.items = append(w.items, it)
 	w.bytes += it.size
+}
+
+// makeRoom moves the items up, and takes more memory only if that leaves little: they are large.
+func (w *window) makeRoom() {
+	w.items, w.sent, w.head = slices.Delete(w.items, 0, w.head), w.sent-w.head, 0
+	if n := len(w.items); n+n/8 >= cap(w.items) {
+		w.items = append(make([]item, 0, n+n/4+2), w.items...)
+	}
 }
 
 // empty reports whether nothing is held.
