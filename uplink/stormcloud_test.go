@@ -24,7 +24,7 @@ type storm struct {
 
 func stormOf() storm {
 	if os.Getenv("WAYSIDE_RUN") == "full" {
-		return storm{kills: 500, restarts: 50, shown: 200, silent: 25, limit: time.Hour}
+		return storm{kills: 500, restarts: 55, shown: 200, silent: 25, limit: time.Hour}
 	}
 	return storm{kills: 12, shown: 1, silent: 1, limit: 3 * time.Minute} // TestCloud restarts Pulsar
 }
@@ -153,7 +153,10 @@ func TestCloudStorm(t *testing.T) {
 		delays := delays{t: t, all: map[string][]time.Duration{}}
 		all := begin(t, e.limit, 100*time.Millisecond)
 		for i := range e.restarts {
-			how := []string{"kill", "kill", "stop"}[i%3]
+			how := "kill"
+			if i%11 == 10 {
+				how = "stop"
+			}
 			if err := cloud.restart(how); err != nil {
 				t.Fatal(err)
 			}
