@@ -200,5 +200,5 @@ run_tests() {
   done
   [ ${#found[@]} -gt 0 ] || die "no test begins with $prefix in $*"
   # shellcheck disable=SC2086
-  (cd "$ROOT" && go test -count=1 -timeout "$limit" -run "^($prefix)" ${TEST_FLAGS:-} "${found[@]}") || return 1
+  (cd "$ROOT" && CGO_ENABLED=${CGO_ENABLED:-0} go test -count=1 -timeout "$limit" -run "^($prefix)" ${TEST_FLAGS:-} "${found[@]}") || return 1
 }
