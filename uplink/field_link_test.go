@@ -84,6 +84,23 @@ func TestFieldRC01ALongOutageIsOverSoon(t *testing.T) {
 	})
 }
 
+// So is one that comes and goes every few seconds, and brings receipts between.
+func TestFieldRC01AFlappingLinkIsNotShunned(t *testing.T) {
+	g, now := testGate(), time.Now()
+	for i := range 50 {
+		g.enter(now)
+		g.passed()
+		g.received(now.Add(time.Millisecond))
+		now = now.Add(time.Second)
+		g.failed(now, now, false, "gone")
+		_, _, until := g.trouble()
+		if pause := until.Sub(now); pause > 8*time.Second {
+			t.Fatalf("a pause of %v after %d cuts", pause, i+1)
+		}
+		now = until
+	}
+}
+
 // RC-03: a cloud that lets us in and hangs up at the first producer, or at the first message, is asked
 // less and less, however many topics wait. Three seconds stand for five minutes.
 func TestFieldRC03HangingUpIsNotHammered(t *testing.T) {

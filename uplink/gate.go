@@ -81,7 +81,7 @@ func (g *gate) failed(now, since time.Time, refused bool, reason string) {
 		most = g.mostRefused
 	}
 	longest := most
-	if !g.shut { // it had let us in, without any use: no link is down that could be back at any moment
+	if !g.shut && !g.progress.After(g.shutAt) { // it had let us in, without any use: no link is down that could be back at any moment
 		g.ration.spend(now)
 		longest = 2 * g.ration.span
 	}
