@@ -1,0 +1,151 @@
+package boltstore
+
+import (
+	"bytes"
+	"fmt"
+	"reflect"
+	"testing"
+
+	"pgregory.net/rapid"
+
+	"wayside/edge"
+)
+
+func TestChunkSurvives(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		var entries []edge.Entry
+		p := edge.Position{Ledger: rapid.Int64Min(1).Draw(t, "ledger"), Entry: rapid.Int64Range(0, 1<<40).Draw(t, "entry")}
+		index := rapid.Uint64Max(1<<60).Draw(t, "index")
+		next := index
+		for i := range rapid.IntRange(1, 70).Draw(t, "n") {
+			f := edge.Facts{Messages: rapid.Int32Range(1, 1000).Draw(t, "messages"), Producer: "p", Publish: int64(i)}
+			if i%7 == 0 {
+				f = drawFacts(t)
+				f.Messages = 1
+			}
+			entries = append(entries, edge.Entry{
+				Position: edge.Position{Ledger: p.Ledger, Entry: p.Entry + int64(i)}, Index: next, Facts: f,
+				Data: rapid.SliceOfN(rapid.Byte(), 0, 100).Draw(t, "data"),
+			})
+			next += uint64(f.Messages)
+		}
+		v := appendChunk([]byte("before"), p, index, len(entries), func(i int) (*edge.Facts, []byte) { return &entries[i].Facts, entries[i].Data })[6:]
+		c, err := openChunk(p.Ledger, p.Entry, mapped(v))
+		if err != nil || c.last() != entries[len(entries)-1].Position.Entry || c.messages != next-index {
+			t.Fatalf("opened as %+v (%v)", c, err)
+		}
+		from := rapid.IntRange(0, len(entries)-1).Draw(t, "from")
+		walk := c.at(p.Entry + int64(from))
+		for _, want := range entries[from:] {
+			f, ok := walk.read()
+			got, err := c.open(f, &interned{})
+			if !ok || err != nil || !reflect.DeepEqual(got, want) {
+				t.Fatalf("entry %+v came back as %+v (%v)", want, got, err)
+			}
+		}
+		if walk.more() {
+			t.Fatal("there are more")
+		}
+		if _, err := openChunk(p.Ledger, p.Entry+1, mapped(v)); err == nil {
+			t.Fatal("a chunk in a wrong place is not seen")
+		}
+	})
+}
+
+// TestDamagedChunk damages each byte of a chunk: it costs at most the entries up to
+// the next mark, and none comes back changed.
+func TestDamagedChunk(t *testing.T) {
+	t.Run("read by strides", func(t *testing.T) { damageChunk(t, 0) })
+	t.Run("read by frames", func(t *testing.T) { damageChunk(t, wholeStride/chunkStride) })
+}
+
+func damageChunk(t *testing.T, padding int) {
+	const n = 40
+	entry := func(i int) (*edge.Facts, []byte) {
+		return &edge.Facts{Messages: 1, Producer: "p", Sequence: int64(i)}, fmt.Appendf(nil, "data %d%*s", i, padding, "")
+	}
+	clean := appendChunk(nil, edge.Position{Ledger: 3, Entry: 10}, 100, n, entry)
+	head := chunkFixed + 2*chunkMark + 4
+	for i := range clean {
+		if bytes.HasPrefix(clean[i:], []byte("   ")) { // of padding the end will do
+			continue
+		}
+		v := bytes.Clone(clean)
+		v[i] ^= 0xff
+		c, err := openChunk(3, 10, mapped(v))
+		if (err != nil) != (i < head) {
+			t.Fatalf("byte %d: open says %v", i, err)
+		}
+		if err != nil {
+			continue
+		}
+		good := 0
+		for walk := c.at(10); walk.more(); {
+			f, ok := walk.read()
+			if !ok {
+				continue
+			}
+			if e, err := c.open(f, nil); err == nil {
+				k := int(e.Position.Entry - 10)
+				if want, data := entry(k); e.Index != uint64(100+k) || e.Facts.Sequence != want.Sequence || !bytes.Equal(e.Data, data) {
+					t.Fatalf("byte %d: entry %d came back as %+v", i, k, e)
+				}
+				good++
+			}
+		}
+		if good < n-chunkStride || good == n {
+			t.Fatalf("byte %d: %d of %d entries are left", i, good, n)
+		}
+	}
+}
+
+// A read that begins behind a damaged length names what that hides, and ends where it was to end.
+func TestAReadBehindDamageNamesWhatIsLost(t *testing.T) {
+	at := func(entry int64) edge.Position { return edge.Position{Ledger: 3, Entry: entry} }
+	v := appendChunk(nil, at(0), 0, 40, func(int) (*edge.Facts, []byte) { return &edge.Facts{Messages: 1}, []byte("m") })
+	c, err := openChunk(3, 0, mapped(v))
+	if err != nil {
+		t.Fatal(err)
+	}
+	v[c.start()+3] ^= 0xff
+	r, next := reading{maxEntries: 100, maxBytes: 1 << 20}, at(7)
+	if err := r.chunk(&c, &next, at(17)); err != nil {
+		t.Fatal(err)
+	}
+	if b := r.batch; !reflect.DeepEqual(b.Lost, []edge.Range{{First: at(7), Last: at(15)}}) || len(b.Entries) != 2 || b.Entries[0].Position != at(16) {
+		t.Errorf("%d entries, lost %v", len(b.Entries), b.Lost)
+	}
+}
+
+// metered is a value that counts what is read of it.
+type metered struct {
+	mapped
+	bytes int
+}
+
+func (v *metered) read(offset, n int) ([]byte, error) {
+	v.bytes += n
+	return v.mapped.read(offset, n)
+}
+
+// One of many large entries costs its own bytes, not those of its neighbours.
+func TestALargeEntryIsReadAlone(t *testing.T) {
+	const n, size = 20, 50_000
+	entry := func(i int) (*edge.Facts, []byte) {
+		return &edge.Facts{Messages: 1}, bytes.Repeat([]byte{byte(i)}, size)
+	}
+	all := appendChunk(nil, edge.Position{Ledger: 3}, 0, n, entry)
+	for i := range n {
+		v := &metered{mapped: all}
+		c, err := openChunk(3, 0, v)
+		if err != nil {
+			t.Fatal(err)
+		}
+		walk := c.at(int64(i))
+		f, _ := walk.read()
+		e, err := c.open(f, nil)
+		if _, want := entry(i); err != nil || !bytes.Equal(e.Data, want) || v.bytes > size+1000 {
+			t.Errorf("entry %d: %d bytes read, %v", i, v.bytes, err)
+		}
+	}
+}
