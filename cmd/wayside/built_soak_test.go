@@ -77,11 +77,7 @@ func startSoak(t *testing.T) *soak {
 	}
 	s := &soak{rng: rand.New(rand.NewPCG(seed, 0)), clock: newWallClock(t), dir: t.TempDir(), config: filepath.Join(t.TempDir(), "config"),
 		cloud: follower{name: "cloud", once: true}, steady: follower{name: "steady", once: true}, tardy: follower{name: "tardy"}}
-	target, listen, _ := strings.Cut(provided(t, "WAYSIDE_PULSAR_SITES"), "=")
-	if s.link, err = wiretest.StartProxy(wiretest.ProxyOptions{Target: target, Listen: listen, Raw: true}); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { s.link.Close() })
+	s.link = wayToCloud(t)
 	s.configure(t, "none")
 	s.process = s.clock.launch(s.dir, "-c", s.config)
 	s.cloud.follow(t, provided(t, "WAYSIDE_PULSAR"))

@@ -12,6 +12,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"wayside/wire/wiretest"
 )
 
 // What the tests share that scripts/field runs: the built program as a process of its own.
@@ -39,6 +41,17 @@ func measuring(t *testing.T, short time.Duration) (d time.Duration, judged bool)
 		t.Fatal(err)
 	}
 	return d, true
+}
+
+// wayToCloud puts a proxy into one of the ways that the script has made.
+func wayToCloud(t *testing.T) *wiretest.Proxy {
+	target, listen, _ := strings.Cut(strings.Fields(provided(t, "WAYSIDE_PULSAR_SITES"))[0], "=")
+	link, err := wiretest.StartProxy(wiretest.ProxyOptions{Target: target, Listen: listen, Raw: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { link.Close() })
+	return link
 }
 
 // process is a broker whose use of the machine can be told from the test's.

@@ -22,19 +22,8 @@ const (
 	backlogMiB    = 24   // of anonymous memory at most
 )
 
-// wayToCloud puts a proxy into one of the ways that scripts/uplink has made.
-func wayToCloud(t *testing.T) *wiretest.Proxy {
-	target, listen, _ := strings.Cut(strings.Fields(provided(t, "WAYSIDE_PULSAR_SITES"))[0], "=")
-	link, err := wiretest.StartProxy(wiretest.ProxyOptions{Target: target, Listen: listen, Raw: true})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { link.Close() })
-	return link
-}
-
-// Gigabytes wait on ten routes. They begin to go as soon as there is a connection, in memory that does
-// not know how many they are, and a local publisher hardly notices. scripts/uplink backlog runs it.
+// Gigabytes wait on ten routes. All go, in memory that does not know how many they are. How soon they
+// begin, and what that costs a local publisher, is told and not judged. scripts/uplink backlog runs it.
 func TestOutageBacklog(t *testing.T) {
 	gigabytes, err := strconv.ParseFloat(provided(t, "WAYSIDE_GB"), 64)
 	link := wayToCloud(t)

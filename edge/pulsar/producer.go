@@ -82,9 +82,9 @@ type producerKey struct {
 func (s *session) handleProducer(c *pulsarpb.BaseCommand) error {
 	m := c.GetProducer()
 	owed := newOwed()
-	before, follows := s.producers.find(m.GetProducerId())
-	if p := before; follows {
-		owed = p.owed
+	var before *producer
+	if p, ok := s.producers.find(m.GetProducerId()); ok {
+		before, owed = p, p.owed
 		switch p.state.Load() {
 		case creating, closing:
 			s.refuseRequest(m.GetRequestId(), pulsarpb.ServerError_ServiceNotReady, "Producer is already present on the connection")
@@ -115,7 +115,7 @@ func (s *session) handleProducer(c *pulsarpb.BaseCommand) error {
 		if prior != nil {
 			<-prior // it ends soon: its context has ended
 		}
-		if follows {
+		if before != nil {
 			before.awaitAnswers(ctx)
 		}
 		p.make(ctx, name, o)
