@@ -7,7 +7,8 @@ import (
 	"sync/atomic"
 
 	"github.com/apache/pulsar-client-go/pulsar"
-	"github.com/klauspost/compress/zstd"
+
+	"wayside/wire"
 )
 
 // packer lets all producers compress with the same memory. The official client gives each its own: for zstd
@@ -15,7 +16,7 @@ import (
 // private fields are changed. With a client that is built otherwise than v0.19.0 they stay as they are,
 // which costs memory alone, and TestCompressionCostsNoMemoryPerTopic fails.
 type packer struct {
-	encoder func() (*zstd.Encoder, error)
+	encoder func() (*wire.ZstdEncoder, error)
 	making  chan struct{} // places for producers of lz4, which have their tables until they are made
 }
 
@@ -25,8 +26,8 @@ const (
 )
 
 func newPacker() *packer {
-	return &packer{making: make(chan struct{}, packMaking), encoder: sync.OnceValues(func() (*zstd.Encoder, error) {
-		return zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(packWindow), zstd.WithLowerEncoderMem(true))
+	return &packer{making: make(chan struct{}, packMaking), encoder: sync.OnceValues(func() (*wire.ZstdEncoder, error) {
+		return wire.NewZstdEncoder(packWindow)
 	})}
 }
 
@@ -67,7 +68,7 @@ func (k *packer) share(p pulsar.Producer, path ...string) {
 	if table := private[[]int](p, append(path, "hashTable")...); table != nil {
 		*table = nil
 	}
-	if own := private[*zstd.Encoder](p, append(path, "encoder")...); own != nil {
+	if own := private[*wire.ZstdEncoder](p, append(path, "encoder")...); own != nil {
 		if shared, err := k.encoder(); err == nil {
 			*own = shared
 		}

@@ -130,3 +130,12 @@ func (u *Unpacker) zstdDecoder() (d *zstd.Decoder, err error) {
 	}
 	return u.zstd, err
 }
+
+// ZstdEncoder packs payloads. It is the type that the official client has for that.
+type ZstdEncoder = zstd.Encoder
+
+// NewZstdEncoder makes one that looks back window bytes, a power of two, and has memory for one
+// payload at a time: goroutines that share it wait for each other.
+func NewZstdEncoder(window int) (*ZstdEncoder, error) {
+	return zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(window), zstd.WithLowerEncoderMem(true))
+}
