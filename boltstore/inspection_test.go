@@ -175,11 +175,11 @@ func TestCheckMissesNothing(t *testing.T) {
 	if testing.Short() {
 		rounds = min(rounds, 15)
 	}
-	random := rand.New(rand.NewPCG(7, 7))
 	for form, o := range storeForms(t) {
+		random := rand.New(rand.NewPCG(7, 7)) // its own: the forms come in any order
 		stored := template(t, o)
 		found := 0
-		for round := range rounds {
+		for round := 0; round < rounds || found == 0 && round < 60; round++ { // a few may all miss
 			dir := copyDir(t, o.Path)
 			paths, _ := filepath.Glob(filepath.Join(dir, "*"))
 			path := paths[random.IntN(len(paths))]
