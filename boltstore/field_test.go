@@ -37,18 +37,20 @@ func appendAll(t *testing.T, l edge.Ledger, n, size int) {
 }
 
 // DF-03: a file never shrinks after the backlog was forwarded and deleted, and the operator
-// thinks that data is stuck.
+// thinks that data is stuck. What the files have ahead of their data swings by 4 MB with the
+// moment of a checkpoint, whatever they hold: a tenth of the backlog has to be well above that.
 func TestFieldDF03OutagesDoNotGrowTheFiles(t *testing.T) {
 	o := fieldOptions(t)
+	o.Quota = 512 << 20 // which is not what keeps them small
 	s := mustOpen(t, o)
 	l := mustLedger(t, s, "a", "c")
 	var most [4]int64
 	for round := range most {
-		for range 24 {
+		for range 96 {
 			appendAll(t, l, 100, 10<<10)
 			most[round] = max(most[round], s.Stats().FileBytes)
 		}
-		if live := s.Stats().LiveBytes; live < 24_000_000 {
+		if live := s.Stats().LiveBytes; live < 96_000_000 {
 			t.Errorf("%d live bytes", live)
 		}
 		if err := await(l.Roll); err != nil {
