@@ -205,7 +205,7 @@ func (b *backup) rename() error {
 	if err := cut(path, high); err != nil {
 		return err
 	}
-	i, err := openIDs(b.temp, "")
+	i, err := openIDs(b.temp, "", newMedium(hooks{}))
 	if err != nil {
 		return err
 	}
@@ -220,7 +220,7 @@ func sound(path string) error {
 		return err
 	}
 	defer f.Close()
-	metas, i, err := servedState(f)
+	metas, i, err := servedState(onMedium{f: f})
 	if err == nil && metas[i].txid != metas[0].txid {
 		err = errDamaged
 	}

@@ -94,15 +94,15 @@ func (v plainValue) size() int { return v.cur.valueSize() }
 func (v plainValue) read(offset, n int) ([]byte, error) { return v.cur.read(offset, n) }
 
 // viewLedger reads the chunks of a ledger in the file that holds it. It is
-// edge.ErrGone when the ledger is not there any more.
+// edge.ErrGone when the ledger is not there any more, and errUnread when what fn has seen is void.
 func (s *Store) viewLedger(t *topic, number uint64, id int64, fn func(src chunkSource) error) error {
 	f, err := s.shelf.take(number)
 	if err != nil {
 		return err
 	}
 	for {
-		if err := f.viewLedger(topicKey(t.key), ledgerKey(id), fn); !errors.Is(err, errTurned) {
-			return err
+		if err := f.viewLedger(s.medium, topicKey(t.key), ledgerKey(id), fn); !errors.Is(err, errTurned) {
+			return s.medium.weigh(err)
 		}
 	}
 }
@@ -111,7 +111,7 @@ func (s *Store) viewLedger(t *topic, number uint64, id int64, fn func(src chunkS
 // repair, while somebody was about to read it.
 var errTurned = errors.New("file changes its part")
 
-func (f *file) viewLedger(topic, id []byte, fn func(src chunkSource) error) error {
+func (f *file) viewLedger(m *medium, topic, id []byte, fn func(src chunkSource) error) error {
 	if f.mapped() {
 		return f.view(func(tx *bbolt.Tx) error {
 			if b := tx.Bucket(topic); b != nil {
@@ -122,7 +122,7 @@ func (f *file) viewLedger(topic, id []byte, fn func(src chunkSource) error) erro
 			return fmt.Errorf("ledger: %w", edge.ErrGone)
 		})
 	}
-	return f.plain(func(t *treeFile) error {
+	return f.plain(m, func(t *treeFile) error {
 		led, err := t.find(topic, id)
 		if err != nil {
 			return err

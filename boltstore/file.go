@@ -72,7 +72,11 @@ func (f *file) name() string { return filepath.Base(f.path) }
 func protect(fn func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
-		if p := recover(); p != nil {
+		switch p := recover().(type) {
+		case nil:
+		case interface{ Addr() uintptr }:
+			err = &misread{int64(p.Addr() / pageSize), "a page of the main file cannot be read"}
+		default:
 			err = fmt.Errorf("%w: %v", errDamaged, p)
 		}
 	}()
@@ -101,7 +105,7 @@ func (f *file) view(fn func(tx *bbolt.Tx) error) error {
 }
 
 // plain runs fn on a file that is not mapped, and opens it if need be.
-func (f *file) plain(fn func(t *treeFile) error) error {
+func (f *file) plain(m *medium, fn func(t *treeFile) error) error {
 	f.used.Store(time.Now().UnixNano())
 	for {
 		f.mu.RLock()
@@ -111,16 +115,18 @@ func (f *file) plain(fn func(t *treeFile) error) error {
 		}
 		if f.tree != nil {
 			defer f.mu.RUnlock()
-			return fn(f.tree)
+			t, w := *f.tree, witness{from: onMedium{m, f.f}}
+			t.f = &w
+			return w.outcome(m, fn(&t))
 		}
 		f.mu.RUnlock()
-		if err := f.openPlain(); err != nil {
+		if err := f.openPlain(m); err != nil {
 			return err
 		}
 	}
 }
 
-func (f *file) openPlain() error {
+func (f *file) openPlain(m *medium) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.db != nil || f.tree != nil {
@@ -130,8 +136,9 @@ func (f *file) openPlain() error {
 	if err != nil {
 		return fmt.Errorf("open %s: %w", f.name(), err)
 	}
-	t, err := openTree(h)
-	if err != nil {
+	w := witness{from: onMedium{m, h}}
+	t, err := openTree(&w)
+	if err = w.outcome(m, err); err != nil {
 		return fmt.Errorf("open %s: %w", f.name(), errors.Join(err, h.Close()))
 	}
 	f.f, f.tree = h, t

@@ -36,14 +36,15 @@ type ids struct {
 	last  home         // where it was when this was noted last
 }
 
-// openIDs opens or makes the side file. What it cannot read counts as not noted.
-func openIDs(dir, medium string) (*ids, error) {
+// openIDs opens or makes the side file, which is the medium's probe. What it cannot read counts as not noted.
+func openIDs(dir, mediumID string, m *medium) (*ids, error) {
 	f, err := os.OpenFile(filepath.Join(dir, idsName), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("open id file: %w", err)
 	}
-	i := &ids{file: f, home: homeOf(f, medium)}
-	i.read()
+	i := &ids{file: f, home: homeOf(f, mediumID)}
+	m.probe = f
+	i.read(m)
 	i.home = i.home.or(i.last)
 	if st, err := f.Stat(); err == nil && st.Size() == 0 { // both have their place before the disk is full
 		for slot := range int64(2) { // what is written at once, newer kernels cache and dirty as one
@@ -56,10 +57,10 @@ func openIDs(dir, medium string) (*ids, error) {
 }
 
 // read takes the newer of the two notes.
-func (i *ids) read() {
+func (i *ids) read(m *medium) {
 	for slot := range int64(2) {
 		var b [timeAt + 12]byte
-		if _, err := i.file.ReadAt(b[:], slot*idSlot); err != nil {
+		if _, err := m.readAt(i.file, b[:], slot*idSlot); err != nil {
 			continue
 		}
 		v, err := unseal(b[:36])

@@ -142,7 +142,7 @@ func (i *Inspection) readIDs() bool {
 		return false
 	}
 	i.s.ids.file = f
-	i.s.ids.read()
+	i.s.ids.read(nil)
 	i.s.ids.file = nil
 	if i.s.ids.turn == 0 {
 		i.find(Finding{What: "the notes about ids cannot be read", To: idsName, Do: "nothing, the next start writes them anew"})
@@ -167,7 +167,7 @@ func (i *Inspection) openMain(files []uint64) error {
 	if st, err := f.Stat(); err == nil {
 		file.size.Store(st.Size())
 	}
-	metas, at, err := servedState(f)
+	metas, at, err := servedState(onMedium{f: f})
 	switch {
 	case errors.Is(err, ErrFormat):
 		return err

@@ -34,12 +34,13 @@ type looseChunks struct {
 	log    *journal.Log
 	pin    *journal.Pinned
 	pinned uint64
+	reads  witness // of pin
 	i      int
 	err    error
 }
 
 // viewLoose reads the loose chunks of a ledger. It is errSettled when one of them is not
-// loose any more.
+// loose any more, and errUnread when what fn has seen is void.
 func (s *Store) viewLoose(loose []looseChunk, id int64, fn func(src chunkSource) error) error {
 	from, _ := slices.BinarySearchFunc(loose, id, func(c looseChunk, id int64) int { return cmp.Compare(c.ledger, id) })
 	to, _ := slices.BinarySearchFunc(loose, id+1, func(c looseChunk, id int64) int { return cmp.Compare(c.ledger, id) })
@@ -49,7 +50,7 @@ func (s *Store) viewLoose(loose []looseChunk, id int64, fn func(src chunkSource)
 	if src.err != nil {
 		return src.err
 	}
-	return err
+	return src.reads.outcome(s.medium, err)
 }
 
 func (l *looseChunks) let() {
@@ -80,14 +81,14 @@ func (l *looseChunks) at() (int64, chunkValue, bool) {
 			l.err = errSettled
 			return 0, nil, false
 		}
-		l.pinned = c.segment
+		l.pinned, l.reads.from = c.segment, l.pin
 	}
-	return c.first, &looseValue{pin: l.pin, offset: c.offset, length: int(c.length)}, true
+	return c.first, &looseValue{pin: &l.reads, offset: c.offset, length: int(c.length)}, true
 }
 
 // looseValue is a chunk's value in the journal.
 type looseValue struct {
-	pin    *journal.Pinned
+	pin    *witness
 	offset int64
 	length int
 	all    []byte // if it is short, once something of it was read

@@ -86,7 +86,7 @@ func (s *Store) change(apply func(g *group) error) error {
 		return g.apply()
 	})
 	if err != nil || !g.changed {
-		return joinRollback(err, g.tx)
+		return joinRollback(s.medium.weigh(err), g.tx)
 	}
 	if err := s.commit(g.tx); err != nil {
 		return err

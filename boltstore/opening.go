@@ -47,14 +47,16 @@ func prepare(o Options) (*Store, error) {
 		closing: make(chan struct{}), done: make(chan struct{}),
 		unsaved: map[*topic]*unsaved{}, loosened: map[*topic]struct{}{}, ends: map[uint64]uint64{},
 		topics: map[edge.TopicName]*topic{}, volumes: map[uint64]*volume{}, stuck: map[uint64]bool{},
-		nextTopic: 1, compactPause: cmp.Or(o.hooks.pause, compactPause),
+		nextTopic: 1, compactPause: cmp.Or(o.hooks.pause, compactPause), medium: newMedium(o.hooks),
 	}
-	err = s.openFiles()
+	if err = s.openFiles(); err == nil {
+		err = s.medium.away
+	}
 	s.tellRemarks()
 	if err != nil {
 		return nil, fmt.Errorf("store: %w", errors.Join(err, s.closeFiles()))
 	}
-	s.serving = true
+	s.serving, s.medium.opening = true, false
 	return s, nil
 }
 
@@ -96,7 +98,7 @@ func (s *Store) openFiles() (err error) {
 	if err != nil {
 		return err
 	}
-	if s.ids, err = openIDs(s.opts.Path, s.opts.Medium); err != nil {
+	if s.ids, err = openIDs(s.opts.Path, s.opts.Medium, s.medium); err != nil {
 		return err
 	}
 	dir.next = max(dir.next, s.ids.main+1)
@@ -131,7 +133,7 @@ func (s *Store) tryMain(number uint64, dir *directory) (served bool, err error) 
 			rebirth, s.bereft = true, true
 		}
 		return true, s.openMain(number, rebirth)
-	case errors.Is(err, ErrFormat) || errors.Is(err, fs.ErrPermission):
+	case errors.Is(err, ErrFormat) || errors.Is(err, fs.ErrPermission) || errors.Is(err, errUnread):
 		return false, err
 	}
 	s.remark(fmt.Sprintf("%s cannot be served: %v", fileName(number), err))
@@ -210,7 +212,7 @@ func (s *Store) checkFile(number uint64) (older bool, err error) {
 		return false, err
 	}
 	defer f.Close()
-	metas, i, err := servedState(f)
+	metas, i, err := servedState(onMedium{s.medium, f})
 	if err != nil {
 		return false, err
 	}
@@ -222,8 +224,8 @@ func (s *Store) checkFile(number uint64) (older bool, err error) {
 
 // servedState finds the newest state of a file that can be served, among those whose
 // meta pages can be read.
-func servedState(f *os.File) (metas []metaPage, i int, err error) {
-	st, err := f.Stat()
+func servedState(f onMedium) (metas []metaPage, i int, err error) {
+	st, err := f.f.Stat()
 	if err != nil {
 		return nil, 0, err
 	}

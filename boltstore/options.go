@@ -54,14 +54,16 @@ type Options struct {
 
 // hooks let tests of this package stand in for a bad disk. Nil functions do nothing.
 type hooks struct {
-	refuse  *atomic.Pointer[error]           // why groups fail before anything is written
-	commit  func(tx *bbolt.Tx) error         // instead of tx.Commit
-	grow    func(f *os.File, to int64) error // instead of extending it up to that size
-	reopen  func() error                     // before a failed main file is opened anew
-	sync    func(f *os.File) error           // instead of fdatasync of the journal
-	pause   time.Duration                    // instead of compactPause, unless 0
-	settled bool                             // a copied directory is taken for the original, as after a power cut
-	small   int64                            // instead of smallMain, unless 0
+	refuse   *atomic.Pointer[error]                            // why groups fail before anything is written
+	commit   func(tx *bbolt.Tx) error                          // instead of tx.Commit
+	grow     func(f *os.File, to int64) error                  // instead of extending it up to that size
+	reopen   func() error                                      // before a failed main file is opened anew
+	sync     func(f *os.File) error                            // instead of fdatasync of the journal
+	read     func(f *os.File, b []byte, at int64) (int, error) // instead of f.ReadAt
+	patience time.Duration                                     // instead of mediumPatience, unless 0
+	pause    time.Duration                                     // instead of compactPause, unless 0
+	settled  bool                                              // a copied directory is taken for the original, as after a power cut
+	small    int64                                             // instead of smallMain, unless 0
 }
 
 // DefaultOptions are the values of an installation that configures nothing.

@@ -21,6 +21,7 @@ func (s *Store) openJournal() error {
 		o.SegmentBytes = minJournalSegment
 	}
 	var err error
+	o.Read = s.medium.readAt
 	if s.log, err = journal.Open(o); err != nil {
 		return err
 	}

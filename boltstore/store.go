@@ -21,11 +21,12 @@ import (
 
 // Store is an edge.Store in bbolt files. It owns its directory until Close.
 type Store struct {
-	opts  Options
-	lock  *os.File
-	queue *queue
-	shelf *shelf
-	spent sync.Pool // of *appendOp
+	opts   Options
+	lock   *os.File
+	queue  *queue
+	shelf  *shelf
+	medium *medium
+	spent  sync.Pool // of *appendOp
 
 	started time.Time
 	closing chan struct{} // closed when Close was called

@@ -36,7 +36,7 @@ func (s *Store) sweep() error {
 	})
 	if err != nil || !more {
 		s.sweeping = false
-		err = joinRollback(err, tx)
+		err = joinRollback(s.medium.weigh(err), tx)
 		if errors.Is(err, errDamaged) {
 			return errors.Join(err, s.forgetDead())
 		}

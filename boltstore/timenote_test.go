@@ -28,7 +28,7 @@ func TestTimeNotes(t *testing.T) {
 		defer f.Close()
 		for _, want := range []int64{1000, 2000} {
 			i := &ids{file: f}
-			if i.read(); i.time.Load() != want || i.end != lease {
+			if i.read(nil); i.time.Load() != want || i.end != lease {
 				t.Errorf("%s: time %d and lease %d, want %d and %d", form, i.time.Load(), i.end, want, lease)
 			}
 			if _, err := f.WriteAt(make([]byte, 512), i.turn%2*idSlot); err != nil {

@@ -87,7 +87,7 @@ func (v *verifier) volumes() error {
 		if err != nil {
 			return err
 		}
-		_, _, err = servedState(f)
+		_, _, err = servedState(onMedium{f: f})
 		if cerr := f.Close(); cerr != nil {
 			return cerr
 		}

@@ -40,6 +40,9 @@ func Open(o Options) (*Log, error) {
 	if err := o.check(); err != nil {
 		return nil, err
 	}
+	if o.Read == nil {
+		o.Read = (*os.File).ReadAt
+	}
 	if o.Sync == nil {
 		o.Sync = func(f *os.File) error { return syscall.Fdatasync(int(f.Fd())) }
 	}
@@ -90,7 +93,7 @@ func (l *Log) take() (spares []spare, highest uint64, err error) {
 // admit opens a file as a segment if it is one in use. A spare was made ready and not
 // used, or is on its way to its next use.
 func (l *Log) admit(path string, number uint64) (isSpare bool, err error) {
-	s, err := openSegment(path, number, l.opts.ReadOnly)
+	s, err := openSegment(path, number, &l.opts)
 	switch {
 	case errors.Is(err, ErrDamaged):
 		return false, l.setAside(path, err)
@@ -101,7 +104,7 @@ func (l *Log) admit(path string, number uint64) (isSpare bool, err error) {
 		l.segments = append(l.segments, s)
 		return false, nil
 	}
-	return true, s.file.Close()
+	return true, errors.Join(s.unread, s.file.Close())
 }
 
 // inUse reports whether a segment holds part of the log. A cut in its first write leaves

@@ -21,6 +21,8 @@ type Options struct {
 	ReadOnly bool
 	// Sync makes what was written to a file durable; nil is fdatasync.
 	Sync func(f *os.File) error
+	// Read reads from a file; nil is its ReadAt. At the opening EIO is a bad sector, and any other error ends it.
+	Read func(f *os.File, b []byte, at int64) (int, error)
 
 	hooks hooks
 }

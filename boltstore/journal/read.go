@@ -26,12 +26,14 @@ type Pinned struct {
 	seg *segment
 }
 
-// ReadAt reads what is durable. What a bad sector hides reads as zeros.
+// ReadAt reads what is durable. What is behind the end of a file that was cut reads as zeros.
 func (p *Pinned) ReadAt(b []byte, at int64) (int, error) {
-	if err := p.seg.read(b, at); err != nil {
-		return 0, err
+	n, err := p.seg.readAt(p.seg.file, b, at)
+	if errors.Is(err, io.EOF) {
+		clear(b[n:])
+		return len(b), nil
 	}
-	return len(b), nil
+	return n, err
 }
 
 // Unpin ends it. It is called once.
@@ -82,10 +84,10 @@ func (l *Log) Used() (n int64) {
 // Bytes is what all files take on disk. Any goroutine may call it.
 func (l *Log) Bytes() int64 { return l.Used() + l.supply.bytes() }
 
-// read reads from a segment. What a bad sector hides, and what is behind the end of a
+// read is for the opening. What a bad sector hides, and what is behind the end of a
 // file that was cut, reads as zeros: it is damage, which the checksums show.
 func (s *segment) read(p []byte, at int64) error {
-	n, err := s.file.ReadAt(p, at)
+	n, err := s.readAt(s.file, p, at)
 	if err == nil {
 		return nil
 	}
@@ -93,6 +95,7 @@ func (s *segment) read(p []byte, at int64) error {
 	if errors.Is(err, io.EOF) || errors.Is(err, syscall.EIO) {
 		return nil
 	}
+	s.unread = err
 	return err
 }
 

@@ -164,7 +164,7 @@ func (r *replay) segment(s *segment, limit int64) error {
 		at += frameBytes(f.length)
 		s.end = at
 	}
-	return nil
+	return s.unread
 }
 
 // rotten visits a group that is not as it was written, if the next one starts where its

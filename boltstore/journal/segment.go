@@ -43,10 +43,12 @@ type segment struct {
 	number   uint64
 	mark     uint64
 	file     *os.File
+	readAt   func(*os.File, []byte, int64) (int, error)
 	size     int64 // of the file, all of it written
 	end      int64 // of what counts in it, 0 before it is in use
 	pins     int   // readers; guarded by Log.mu
 	unlinked bool  // has lost its link
+	unread   error // has ended a read at the opening: what was not found in it may be there
 }
 
 func segmentName(number uint64) string { return fmt.Sprintf("%s%06d%s", segmentPrefix, number, suffix) }
@@ -90,16 +92,16 @@ var errForeign = errors.New("journal was written by a newer version")
 
 // openSegment opens a file as a segment. One with a rotten head is rescued if it is in use.
 // Otherwise it is ErrDamaged.
-func openSegment(path string, number uint64, readOnly bool) (*segment, error) {
+func openSegment(path string, number uint64, o *Options) (*segment, error) {
 	flag := os.O_RDWR
-	if readOnly {
+	if o.ReadOnly {
 		flag = os.O_RDONLY
 	}
 	f, err := os.OpenFile(path, flag, 0)
 	if err != nil {
 		return nil, err
 	}
-	s := &segment{file: f}
+	s := &segment{file: f, readAt: o.Read}
 	st, err := f.Stat()
 	if err == nil {
 		s.size = st.Size()
@@ -110,6 +112,9 @@ func openSegment(path string, number uint64, readOnly bool) (*segment, error) {
 	}
 	if errors.Is(err, ErrDamaged) && s.rescue(number) {
 		err = nil
+	}
+	if s.unread != nil {
+		err = s.unread
 	}
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("%s: %w", filepath.Base(path), err), f.Close())

@@ -121,7 +121,7 @@ func (p *supply) make(size, least int64) (*segment, error) {
 	}
 	p.mu.Lock()
 	p.number++
-	s := &segment{number: p.number, mark: newMark(), file: f}
+	s := &segment{number: p.number, mark: newMark(), file: f, readAt: p.opts.Read}
 	p.mu.Unlock()
 	if err := s.mount(p.opts.Dir, path); err != nil {
 		return nil, errors.Join(err, f.Close())

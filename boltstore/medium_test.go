@@ -1,0 +1,189 @@
+package boltstore
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"wayside/edge"
+)
+
+// shakyCard fails reads: so many of them, after so many more.
+type shakyCard struct{ after, fails atomic.Int64 }
+
+const forGood = 1 << 40
+
+func (c *shakyCard) set(after, fails int64) {
+	c.after.Store(after)
+	c.fails.Store(fails)
+}
+
+func (c *shakyCard) read(f *os.File, b []byte, at int64) (int, error) {
+	if c.after.Add(-1) < 0 && c.fails.Add(-1) >= 0 {
+		return 0, &os.PathError{Op: "read", Path: f.Name(), Err: syscall.EIO}
+	}
+	return f.ReadAt(b, at)
+}
+
+// onCard is a closed store with entries in volumes, in the main file and in the journal.
+func onCard(t *testing.T) (Options, *shakyCard, []edge.Entry) {
+	o, card := volumeOptions(t), new(shakyCard)
+	o.JournalBytes, o.JournalSegment, o.hooks.read = 512<<10, 256<<10, card.read
+	s := mustOpen(t, o)
+	stored := fillBytes(t, mustLedger(t, s, "a", "c"), 2<<20)
+	must(t, s.Close())
+	return o, card, stored
+}
+
+// Whichever read fails, alone or with all behind it: nothing is called lost or left out.
+func TestACardThatIsAwayLosesNothing(t *testing.T) {
+	o, card, stored := onCard(t)
+	o.JournalBytes = 8 << 20 // nobody else reads
+	o.hooks.patience = time.Hour
+	s := mustOpen(t, o)
+	l := mustLedger(t, s, "a")
+	all := edge.Range{First: stored[0].Position, Last: edge.Latest}
+	for name, read := range map[string]func() error{
+		"read": func() error { _, err := collectEntries(l, all.First); return err },
+		"scan": func() error { return l.Scan(all, func(edge.Position, edge.Facts) bool { return true }) },
+	} {
+		for after := int64(0); ; after++ {
+			must(t, s.shelf.get(1).close()) // a volume is opened by reads, too
+			card.set(after, 1+after%2*forGood)
+			err := read()
+			if card.after.Load() >= 0 && after > 10 {
+				must(t, err)
+				break
+			}
+			if !errors.Is(err, errUnread) {
+				t.Fatalf("%s, failing after %d: %v", name, after, err)
+			}
+		}
+	}
+	card.set(0, 0)
+	wantEntries(t, l, stored)
+}
+
+func TestNothingIsMovedThatWasNotRead(t *testing.T) {
+	o, card, stored := onCard(t)
+	o.hooks.patience = time.Nanosecond // time alone proves nothing
+	s, err := prepare(o)
+	must(t, err)
+	a := s.topics[crashName("a")]
+	card.set(0, forGood)
+	for range 3 {
+		if err := s.fileLedger(a); !errors.Is(err, errUnread) {
+			t.Errorf("out of the journal: %v", err)
+		}
+		m := &mover{volume: 1, topic: a, id: stored[0].Position.Ledger, into: s.main.number, live: newWanted(nil)}
+		if err := s.moveChunks(m); !errors.Is(err, errUnread) {
+			t.Errorf("out of a volume: %v", err)
+		}
+	}
+	card.set(0, 0)
+	must(t, s.closeFiles())
+	wantEntries(t, mustLedger(t, mustOpen(t, o), "a"), stored)
+}
+
+// A page that the system cannot bring into the map is a signal, as is one behind the end of the file.
+func TestAFaultInTheMapIsNoDamageAtOnce(t *testing.T) {
+	o := testOptions(t)
+	s := mustOpen(t, o)
+	stored := fillBytes(t, mustLedger(t, s, "a", "c"), 100<<10)
+	must(t, s.Close())
+	s, err := prepare(o)
+	must(t, err)
+	a, whole := s.topics[crashName("a")], onDisk(t, o.Path)[fileName(1)]
+	must(t, os.Truncate(s.main.path, 2*pageSize))
+	if err := s.viewLedger(a, 1, stored[0].Position.Ledger, nil); !errors.Is(err, errUnread) {
+		t.Errorf("reading: %v", err)
+	}
+	change := func(g *group, at **topic) (err error) {
+		if a.bad == nil {
+			*at = a
+			_, err = g.bucket(a)
+		}
+		return err
+	}
+	if err := s.sparing(change); !errors.Is(err, errUnread) || a.bad != nil {
+		t.Errorf("changing: %v; the topic: %v", err, a.bad)
+	}
+	must(t, os.WriteFile(s.main.path, whole, 0o600))
+	must(t, s.sparing(change))
+	must(t, s.closeFiles())
+}
+
+// A start waits for a card that is back soon, and else fails without a change.
+func TestStartOnACardThatIsAway(t *testing.T) {
+	o, card, stored := onCard(t)
+	o.hooks.patience = time.Millisecond
+	for after := int64(0); ; after++ {
+		card.set(after, forGood)
+		s, err := prepare(o)
+		if err == nil && card.after.Load() >= 0 && after > 10 {
+			must(t, s.closeFiles())
+			return
+		}
+		if !errors.Is(err, errUnread) {
+			t.Fatalf("away after %d reads: %v", after, err)
+		}
+		card.set(after, 5)
+		s, err = prepare(o)
+		must(t, err)
+		card.set(0, 0)
+		go s.run()
+		wantEntries(t, mustLedger(t, s, "a"), stored)
+		must(t, s.Close())
+		if len(s.remarks) > 0 || after > 1000 {
+			t.Fatalf("after %d reads: %q", after, s.remarks)
+		}
+	}
+}
+
+// What stays unreadable on a card that works costs its entries, which are named, and no others.
+func TestABadSectorIsPassedInTheEnd(t *testing.T) {
+	o, _, stored := onCard(t)
+	bad := int64(strings.Index(string(onDisk(t, o.Path)[fileName(1)]), string(stored[20].Data))) + 5000
+	o.hooks.patience = time.Nanosecond
+	o.hooks.read = func(f *os.File, b []byte, at int64) (int, error) {
+		if filepath.Base(f.Name()) == fileName(1) && at <= bad && bad < at+int64(len(b)) {
+			n, _ := f.ReadAt(b[:bad-at], at)
+			return n, syscall.EIO
+		}
+		return f.ReadAt(b, at)
+	}
+	l := mustLedger(t, mustOpen(t, o), "a")
+	all := []edge.Range{{First: stored[0].Position, Last: edge.Latest}}
+	if _, err := l.Read(all, 1000, 8<<20); !errors.Is(err, errUnread) {
+		t.Fatalf("at first: %v", err)
+	}
+	b, err := l.Read(all, 1000, 8<<20)
+	if err != nil || len(b.Lost) != 1 || b.Lost[0].First != stored[20].Position || len(b.Entries) < len(stored)-chunkStride {
+		t.Errorf("%d entries of %d, lost %v: %v", len(b.Entries), len(stored), b.Lost, err)
+	}
+}
+
+func TestMoreBadSectorsThanAreWatchedAllHaveTheirTurn(t *testing.T) {
+	m, now, left := newMedium(hooks{}), time.Now(), map[int64]bool{}
+	for at := range int64(3 * maxSuspects) {
+		left[at] = true
+	}
+	for passed := time.Duration(0); passed < 4*mediumPatience; passed += time.Second {
+		for at := range left {
+			if m.lasts(misread{at: at}, true, now.Add(passed)) {
+				delete(left, at)
+			}
+		}
+		if len(m.suspects) > maxSuspects || passed < mediumPatience && len(left) < 3*maxSuspects {
+			t.Fatalf("after %v: %d are watched, %d left", passed, len(m.suspects), len(left))
+		}
+	}
+	if len(left) > 0 {
+		t.Errorf("%d are still waited for", len(left))
+	}
+}
