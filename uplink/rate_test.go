@@ -58,7 +58,7 @@ func (r *rig) waited(name string, n int, order func(int) string) {
 		if err != nil {
 			r.t.Fatal(err)
 		}
-		grant, err := r.broker.Budget().Take(r.context(), edge.SharePublish, int64(len(data)))
+		grant, err := r.broker.Budget().Take(r.t.Context(), edge.SharePublish, int64(len(data)))
 		if err != nil {
 			r.t.Fatal(err)
 		}
