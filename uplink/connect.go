@@ -183,7 +183,7 @@ func (l *link) openFailed(err error, since, now time.Time) (state State, reason 
 	if errors.Is(err, context.DeadlineExceeded) { // of the client's own tries
 		l.doubted.Store(true)
 	}
-	l.gate.failed(now, since, false, reason)
+	l.gate.missed(now, since, reason)
 	return BackingOff, reason, 0
 }
 

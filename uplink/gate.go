@@ -68,11 +68,27 @@ func (g *gate) enter(now time.Time) (ok bool, pause time.Duration, changed <-cha
 	return true, 0, nil
 }
 
-// failed tells that the cloud could not be reached, by a try or a connection that
-// began at since. Many topics lose one connection: only the first of them counts.
+// failed tells that the cloud refuses us, or that a connection has ended, which began at since.
+// Many topics lose one connection: only the first of them counts.
 func (g *gate) failed(now, since time.Time, refused bool, reason string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+	g.shutLocked(now, since, 0, refused, reason)
+}
+
+// missed tells that a try which began at since has not reached the cloud. What it has waited counts
+// towards the pause: a cloud that starts takes connections long before it answers.
+func (g *gate) missed(now, since time.Time, reason string) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	waited := now.Sub(since)
+	if since.Before(g.shutAt) { // one of many that wait side by side
+		waited = 0
+	}
+	g.shutLocked(now, since, waited, false, reason)
+}
+
+func (g *gate) shutLocked(now, since time.Time, waited time.Duration, refused bool, reason string) {
 	if g.shut && !g.probing && since.Before(g.shutAt) {
 		return
 	}
@@ -81,12 +97,14 @@ func (g *gate) failed(now, since time.Time, refused bool, reason string) {
 		most = g.mostRefused
 	}
 	longest := most
-	if !g.shut && !g.progress.After(g.shutAt) { // it had let us in, without any use: no link is down that could be back at any moment
+	// It had let us in, without any use: no link is down that could be back at any moment.
+	if !g.shut && !g.progress.After(g.shutAt) && waited < most {
 		g.ration.spend(now)
 		longest = 2 * g.ration.span
 	}
 	g.shut, g.probing, g.shutAt, g.reason, g.refused = true, false, now, reason, refused
-	g.until = now.Add(max(g.back.next(most), g.ration.pause(now, longest)))
+	from := now.Add(-waited)
+	g.until = later(now, from.Add(max(g.back.next(most), g.ration.pause(from, longest))))
 	g.wakeLocked()
 }
 

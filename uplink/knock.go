@@ -8,6 +8,7 @@ import (
 	"io"
 	"net"
 	"net/url"
+	"os"
 	"strings"
 	"syscall"
 	"time"
@@ -165,6 +166,8 @@ func (l *link) explain(err error, host string) *unwelcome {
 	denied := classify(err) != unreachable
 	text := plainWords(errors.New(l.login.hide(err.Error())), "")
 	switch {
+	case errors.Is(err, net.ErrClosed) || errors.Is(err, os.ErrDeadlineExceeded): // both by the end of the time
+		text = "the cloud cannot be reached: " + host + " does not answer in time"
 	case denied:
 		l.login.issuer.forget()
 		if text += l.login.refusal(); l.login.Name() == "" || l.login.Name() == "none" {
