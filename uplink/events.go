@@ -29,12 +29,12 @@ type event struct {
 	session    *session
 	consumer   *attachment
 	index      uint64
-	batch      int32    // messages of the batch that the receipt was for
 	partitions int      // of the target
 	chunks     *chunked // that are parked
 	found      *finding // what the cloud topic was asked for, nil for nothing
 	at         place    // in the cloud, of a receipt
 	duplicate  bool
+	more       bool // receipts of the same batch follow at once: the last one wakes
 	err        error
 }
 
@@ -58,6 +58,10 @@ type inbox struct {
 func (b *inbox) post(e event) (start bool) {
 	b.mu.Lock()
 	b.events = append(b.events, e)
+	if e.more && b.running {
+		b.mu.Unlock()
+		return false
+	}
 	return b.rouseLocked()
 }
 

@@ -25,6 +25,8 @@ type link struct {
 	meter  *meter // nil for none
 	bar    atomic.Pointer[bar]
 
+	parcels sync.Pool // of *parcel
+
 	proving sync.Mutex
 	knocked time.Time   // when that was last tried, guarded by proving
 	answer  error       // to that, guarded by proving

@@ -16,7 +16,7 @@ func (f *forwarder) loop() {
 		queued := f.queued
 		f.looked, f.queued = now, false
 		m = f.inbox.take(m)
-		f.absorb(m, now)
+		f.absorb(&m, now)
 		if f.ending() {
 			if f.finish(now) {
 				f.depart()
@@ -43,9 +43,12 @@ func (f *forwarder) loop() {
 }
 
 // absorb takes in what others have left.
-func (f *forwarder) absorb(m mail, now time.Time) {
+func (f *forwarder) absorb(m *mail, now time.Time) {
 	if f.urged.Swap(false) {
 		f.retryAt = time.Time{}
+	}
+	if len(f.packed) == 0 {
+		f.packed, m.deliveries = m.deliveries, f.packed
 	}
 	f.packed = append(f.packed, m.deliveries...)
 	for i := range m.events {

@@ -168,13 +168,13 @@ func (f *forwarder) itemOf(h *held, e *edge.Entry, s *wire.Single) item {
 
 // outgoing is the message as the official client takes it. The sequence id is the
 // topic-wide index, the same after any restart.
-func (f *forwarder) outgoing(it *item) *pulsar.ProducerMessage {
-	m := &it.msg
-	sequence := int64(it.first)
-	out := &pulsar.ProducerMessage{
+func (f *forwarder) outgoing(it *item) *parcel {
+	m, out := &it.msg, f.up.link.parcel()
+	out.sequence = int64(it.first)
+	out.ProducerMessage = pulsar.ProducerMessage{
 		Payload: m.payload, Key: string(m.key), OrderingKey: string(m.ordering),
-		Properties: f.properties(it), EventTime: time.UnixMilli(f.up.eventOf(it)),
-		SequenceID: &sequence, Schema: m.schema,
+		Properties: f.properties(it, out.labels), EventTime: time.UnixMilli(f.up.eventOf(it)),
+		SequenceID: &out.sequence, Schema: m.schema,
 	}
 	if out.Payload == nil {
 		out.Payload = []byte{}
@@ -185,13 +185,12 @@ func (f *forwarder) outgoing(it *item) *pulsar.ProducerMessage {
 // originProperty tells of a message which it is: the birth id of its topic, and its index.
 const originProperty = "wayside"
 
-// properties are the producer's own and those that tell where the message is from.
-func (f *forwarder) properties(it *item) map[string]string {
+// properties are the producer's own and those that tell where the message is from. all is empty room for them.
+func (f *forwarder) properties(it *item, all map[string]string) map[string]string {
 	m := &it.msg
 	if len(m.properties) == 0 && f.route.Provenance == ProvenanceNone {
 		return nil
 	}
-	all := make(map[string]string, len(m.properties)+7)
 	for _, p := range m.properties {
 		all[string(p.Key)] = string(p.Value)
 	}

@@ -158,10 +158,9 @@ func (f *forwarder) send(s *step, now time.Time) bool {
 		m := f.outgoing(it)
 		switch {
 		case !s.batch:
-			f.aside(it, m)
+			f.aside(it, &m.ProducerMessage)
 		case i == from:
-			id := int64(s.id)
-			m.SequenceID = &id
+			m.sequence = int64(s.id)
 		}
 		bytes += it.size
 		f.session.send(ctx, it.first, it.size, frames, m)

@@ -115,29 +115,6 @@ func (s *session) reconnecting() backoff.Policy {
 // only a time above zero into the metadata.
 func single() time.Time { return time.Unix(0, 0) }
 
-// send hands a message over. It may wait for the client's memory, at most until ctx
-// ends. The outcome is posted from the client's goroutines, or from here. frames are those
-// that it adds.
-func (s *session) send(ctx context.Context, index uint64, size, frames int, m *pulsar.ProducerMessage) {
-	price := priceOf(size, frames)
-	s.hand(price)
-	s.bytes.Add(int64(size))
-	s.p.SendAsync(ctx, m, func(id pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
-		s.bytes.Add(-int64(size))
-		s.settle(price)
-		if err != nil {
-			s.broken.Store(true)
-		}
-		e := event{session: s, what: sessionAnswer, index: index, err: err}
-		if err == nil {
-			e.at = placeOf(id)
-			e.duplicate = e.at == place{-1, -1}
-			e.batch = id.BatchSize()
-		}
-		s.post(e)
-	})
-}
-
 // flush closes the open batch. The client waits for all receipts then; nobody here
 // waits for the client.
 func (s *session) flush() {

@@ -64,6 +64,9 @@ func (w *window) send(n int) {
 // at finds the item with an index among those in the producer's hands.
 func (w *window) at(index uint64) *item {
 	flying := w.items[w.head:w.sent]
+	if i := len(flying) - w.unanswered; w.unanswered > 0 && flying[i].first == index { // receipts come in order
+		return &flying[i]
+	}
 	i := sort.Search(len(flying), func(i int) bool { return flying[i].last >= index })
 	if i == len(flying) || flying[i].first > index {
 		return nil

@@ -1,0 +1,63 @@
+package uplink
+
+import (
+	"context"
+
+	"github.com/apache/pulsar-client-go/pulsar"
+)
+
+// parcel is a message in the hands of the official client, with what its outcome is told by. One that has its
+// receipt is used again. After a failure the client may still look at it.
+type parcel struct {
+	pulsar.ProducerMessage
+	sequence int64             // what SequenceID points to
+	labels   map[string]string // room for Properties
+
+	session  *session
+	index    uint64
+	size     int
+	price    int64
+	callback func(pulsar.MessageID, *pulsar.ProducerMessage, error) // answered, bound once
+}
+
+// keptLabels is up to how many properties the room for them is kept.
+const keptLabels = 8
+
+// parcel returns an empty one.
+func (l *link) parcel() *parcel {
+	p, ok := l.parcels.Get().(*parcel)
+	if !ok {
+		p = &parcel{labels: map[string]string{}}
+		p.callback = p.answered
+	}
+	return p
+}
+
+// send hands a parcel over, which is not the caller's any more. It may wait for the client's memory, at most
+// until ctx ends. The outcome is posted from the client's goroutines, or from here. frames are those that it adds.
+func (s *session) send(ctx context.Context, index uint64, size, frames int, p *parcel) {
+	p.session, p.index, p.size, p.price = s, index, size, priceOf(size, frames)
+	s.hand(p.price)
+	s.bytes.Add(int64(size))
+	s.p.SendAsync(ctx, &p.ProducerMessage, p.callback)
+}
+
+func (p *parcel) answered(id pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
+	s := p.session
+	s.bytes.Add(-int64(p.size))
+	s.settle(p.price)
+	e := event{session: s, what: sessionAnswer, index: p.index, err: err}
+	if err != nil {
+		s.broken.Store(true)
+		s.post(e)
+		return
+	}
+	e.at = placeOf(id)
+	e.duplicate, e.more = e.at == place{-1, -1}, id.BatchIdx()+1 < id.BatchSize()
+	s.post(e)
+	if len(p.labels) <= keptLabels {
+		clear(p.labels)
+		p.ProducerMessage, p.session = pulsar.ProducerMessage{}, nil
+		s.client.link.parcels.Put(p)
+	}
+}
