@@ -205,7 +205,7 @@ func (b *backup) rename() error {
 	if err := cut(path, high); err != nil {
 		return err
 	}
-	i, err := openIDs(b.temp, "", newMedium(hooks{}))
+	i, err := openIDs(b.temp, "", nil)
 	if err != nil {
 		return err
 	}

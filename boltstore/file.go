@@ -75,13 +75,27 @@ func protect(fn func() error) (err error) {
 		switch p := recover().(type) {
 		case nil:
 		case interface{ Addr() uintptr }:
-			err = &misread{int64(p.Addr() / pageSize), "a page of the main file cannot be read"}
+			err = &misread{p.Addr() / pageSize, "a page of the main file cannot be read"}
 		default:
 			err = fmt.Errorf("%w: %v", errDamaged, p)
 		}
 	}()
 	if err = fn(); errors.Is(err, berrors.ErrIncompatibleValue) { // a value where a bucket was, or the other way round
 		err = fmt.Errorf("%w: %w", errDamaged, err)
+	}
+	return err
+}
+
+// protectIn is protect within a transaction. A fault outside of its pages is none of the disk: a damaged page
+// has pointed there.
+func protectIn(tx *bbolt.Tx, fn func() error) error {
+	err := protect(fn)
+	if err == nil {
+		return nil
+	}
+	var r *misread
+	if errors.As(err, &r) && r.page-tx.DB().Info().Data/pageSize >= uintptr(tx.Size()/pageSize) {
+		return fmt.Errorf("a page points out of the main file: %w", errDamaged)
 	}
 	return err
 }
@@ -101,7 +115,9 @@ func (f *file) view(fn func(tx *bbolt.Tx) error) error {
 	if f.db == nil {
 		return errTurned
 	}
-	return protect(func() error { return f.db.View(fn) })
+	return protect(func() error {
+		return f.db.View(func(tx *bbolt.Tx) error { return protectIn(tx, func() error { return fn(tx) }) })
+	})
 }
 
 // plain runs fn on a file that is not mapped, and opens it if need be.
@@ -115,9 +131,9 @@ func (f *file) plain(m *medium, fn func(t *treeFile) error) error {
 		}
 		if f.tree != nil {
 			defer f.mu.RUnlock()
-			t, w := *f.tree, witness{from: onMedium{m, f.f}}
+			t, w := *f.tree, witness{m: m, from: onMedium{m, f.f}}
 			t.f = &w
-			return w.outcome(m, fn(&t))
+			return w.outcome(fn(&t))
 		}
 		f.mu.RUnlock()
 		if err := f.openPlain(m); err != nil {
@@ -136,9 +152,9 @@ func (f *file) openPlain(m *medium) error {
 	if err != nil {
 		return fmt.Errorf("open %s: %w", f.name(), err)
 	}
-	w := witness{from: onMedium{m, h}}
+	w := witness{m: m, from: onMedium{m, h}}
 	t, err := openTree(&w)
-	if err = w.outcome(m, err); err != nil {
+	if err = w.outcome(err); err != nil {
 		return fmt.Errorf("open %s: %w", f.name(), errors.Join(err, h.Close()))
 	}
 	f.f, f.tree = h, t

@@ -250,7 +250,7 @@ func (g *group) attempt() error {
 	if err := g.begin(); err != nil {
 		return err
 	}
-	err := g.store.medium.weigh(protect(g.apply))
+	err := g.store.medium.weigh(protectIn(g.tx, g.apply))
 	if err != nil || !g.changed {
 		return joinRollback(err, g.tx)
 	}

@@ -36,14 +36,13 @@ type ids struct {
 	last  home         // where it was when this was noted last
 }
 
-// openIDs opens or makes the side file, which is the medium's probe. What it cannot read counts as not noted.
+// openIDs opens or makes the side file. What it cannot read counts as not noted.
 func openIDs(dir, mediumID string, m *medium) (*ids, error) {
 	f, err := os.OpenFile(filepath.Join(dir, idsName), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("open id file: %w", err)
 	}
 	i := &ids{file: f, home: homeOf(f, mediumID)}
-	m.probe = f
 	i.read(m)
 	i.home = i.home.or(i.last)
 	if st, err := f.Stat(); err == nil && st.Size() == 0 { // both have their place before the disk is full

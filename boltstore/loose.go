@@ -44,13 +44,13 @@ type looseChunks struct {
 func (s *Store) viewLoose(loose []looseChunk, id int64, fn func(src chunkSource) error) error {
 	from, _ := slices.BinarySearchFunc(loose, id, func(c looseChunk, id int64) int { return cmp.Compare(c.ledger, id) })
 	to, _ := slices.BinarySearchFunc(loose, id+1, func(c looseChunk, id int64) int { return cmp.Compare(c.ledger, id) })
-	src := &looseChunks{chunks: loose[from:to], log: s.log}
+	src := &looseChunks{chunks: loose[from:to], log: s.log, reads: witness{m: s.medium}}
 	defer src.let()
 	err := fn(src)
 	if src.err != nil {
 		return src.err
 	}
-	return src.reads.outcome(s.medium, err)
+	return src.reads.outcome(err)
 }
 
 func (l *looseChunks) let() {

@@ -6,40 +6,45 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
+	"syscall"
 	"time"
-
-	"golang.org/x/sys/unix"
 )
 
 // medium tells a bad sector from a card that is away for a while: after a drop of the voltage, or a reset of
 // its bus. Both fail reads alike, but what is damaged is passed over for good. So a read that fails is only
-// an error, and whoever wanted it comes again, until its place has failed for some time while the card has
-// answered elsewhere.
+// an error, and whoever wanted it comes again, until its file has failed for some time while the card has
+// answered elsewhere. From then on a place in it is damaged that fails twice between such answers.
 //
 // nil takes every failed read for damage: it is for those who change nothing.
 type medium struct {
-	probe    *os.File // the id file, whose two pages are clean
+	dir      string
 	patience time.Duration
 	read     func(f *os.File, b []byte, at int64) (int, error)
 
-	// Of the opening, which has one goroutine and cannot come again.
-	opening bool
-	waited  time.Duration
-	away    error // once it is, for all that follows
+	// Of the opening and of Compact, which have one goroutine and cannot come again.
+	alone  bool
+	waited time.Duration
+	away   error // once it is, for all that follows
 
 	mu       sync.Mutex
 	suspects []suspect // at most maxSuspects
 }
 
 const (
-	// mediumPatience is how long a place fails before it is damaged. An opening waits a sixth of it, for
+	// mediumPatience is how long a file fails before it has damage. Who is alone waits a sixth of it, for
 	// all places together.
 	mediumPatience = 30 * time.Second
-	// suspectLife is after how long a place is forgotten that nobody has failed to read.
+	// mediumFailures is how often it does so at least.
+	mediumFailures = 5
+	// mediumProbes is how many files are asked whether the card answers.
+	mediumProbes = 4
+	// suspectLife is after how long one is forgotten that nobody has failed to read.
 	suspectLife = 15 * time.Minute
-	// maxSuspects bounds the places that are watched. Others wait for their turn.
+	// maxSuspects bounds those that are watched. Others wait for their turn.
 	maxSuspects = 64
 )
 
@@ -48,36 +53,67 @@ var errUnread = errors.New("the disk does not give what it holds, which is not g
 
 // misread is a read that the system has failed. It is damage to whoever does not weigh it.
 type misread struct {
-	at    int64  // offset in the file, or page of the address space
-	cause string // names the file
+	page  uintptr // of a fault in the map, which cannot be tried twice; else 0
+	cause string  // names the file
 }
 
 func (m *misread) Error() string { return m.cause }
 func (m *misread) Unwrap() error { return errDamaged }
 
-// suspect is a place that has failed while the card answered.
+// suspect is a file, or a page of the map, that has failed while the card answered.
 type suspect struct {
 	misread
 	first, last time.Time
+	failures    int
 }
 
-func newMedium(h hooks) *medium {
-	m := &medium{patience: cmp.Or(h.patience, mediumPatience), read: h.read, opening: true}
+func (s *suspect) proven(patience time.Duration) bool {
+	return s.failures >= mediumFailures && s.last.Sub(s.first) >= patience
+}
+
+func newMedium(dir string, h hooks) *medium {
+	m := &medium{dir: dir, patience: cmp.Or(h.patience, mediumPatience), read: h.read, alone: true}
 	if m.read == nil {
 		m.read = (*os.File).ReadAt
 	}
 	return m
 }
 
-// answers reports whether the card itself, not the system's cache, gives a page.
+// answers reports whether the card itself, not the system's cache, gives the first page of any of some files,
+// or has nothing to give.
 func (m *medium) answers() bool {
-	_ = unix.Fadvise(int(m.probe.Fd()), 0, 0, unix.FADV_DONTNEED) // where that is refused, time alone decides
-	for slot := range int64(2) {
-		if _, err := m.read(m.probe, make([]byte, 1), slot*idSlot); !refused(err) {
+	names, failed := os.ReadDir(m.dir)
+	names = slices.DeleteFunc(names, func(e os.DirEntry) bool { return e.Name() != idsName && !strings.HasPrefix(e.Name(), filePrefix) })
+	for _, e := range names[max(0, len(names)-mediumProbes):] {
+		n, err := m.probe(e.Name(), syscall.O_DIRECT)
+		if errors.Is(err, syscall.EINVAL) { // on such a file system time alone decides
+			n, err = m.probe(e.Name(), 0)
+		}
+		if n > 0 {
 			return true
 		}
+		if refused(err) {
+			failed = err
+		}
 	}
-	return false
+	return failed == nil
+}
+
+func (m *medium) probe(name string, flag int) (int, error) {
+	f, err := os.OpenFile(filepath.Join(m.dir, name), flag, 0)
+	if err != nil {
+		return 0, err
+	}
+	defer f.Close()
+	return m.read(f, make([]byte, pageSize), 0) // the heap aligns that size
+}
+
+// absent is errUnread if the card is away. Who is alone asks before he gives something up for a cause.
+func (m *medium) absent(cause error) error {
+	if m.away == nil && !m.answers() {
+		m.away = fmt.Errorf("%w: %s", errUnread, cause.Error())
+	}
+	return m.away
 }
 
 // refused reports whether a read has failed by more than the end of its file.
@@ -89,13 +125,18 @@ func (m *medium) weigh(err error) error {
 		return err
 	}
 	var r *misread
-	if !errors.As(err, &r) || m.opening && m.away == nil || m.lasts(*r, m.answers(), time.Now()) {
+	switch {
+	case !errors.As(err, &r):
+		return err
+	case m.alone:
+		return cmp.Or(m.absent(r), err)
+	case m.lasts(*r, m.answers(), time.Now()):
 		return err
 	}
 	return fmt.Errorf("%w: %s", errUnread, r.cause)
 }
 
-// lasts notes a failure, and reports whether its place has had its time.
+// lasts notes a failure, and reports whether what failed has had its time.
 func (m *medium) lasts(r misread, answers bool, now time.Time) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -103,23 +144,23 @@ func (m *medium) lasts(r misread, answers bool, now time.Time) bool {
 		m.suspects = nil
 		return false
 	}
-	full := len(m.suspects) == maxSuspects
-	m.suspects = slices.DeleteFunc(m.suspects, func(s suspect) bool {
-		return now.Sub(s.last) > suspectLife || full && s.misread != r && s.last.Sub(s.first) >= m.patience
-	})
+	m.suspects = slices.DeleteFunc(m.suspects, func(s suspect) bool { return now.Sub(s.last) > suspectLife })
 	for i := range m.suspects {
 		if s := &m.suspects[i]; s.misread == r {
-			s.last = now
-			return now.Sub(s.first) >= m.patience
+			s.last, s.failures = now, s.failures+1
+			return s.proven(m.patience)
 		}
 	}
+	if len(m.suspects) == maxSuspects {
+		m.suspects = slices.DeleteFunc(m.suspects, func(s suspect) bool { return s.proven(m.patience) })
+	}
 	if len(m.suspects) < maxSuspects {
-		m.suspects = append(m.suspects, suspect{r, now, now})
+		m.suspects = append(m.suspects, suspect{r, now, now, 1})
 	}
 	return false
 }
 
-// readAt reads from a file. At the opening it waits for a place that fails, and is errUnread if the whole
+// readAt reads from a file. Who is alone waits for a place that fails, and has errUnread if the whole
 // card does then.
 func (m *medium) readAt(f *os.File, b []byte, at int64) (int, error) {
 	if m == nil {
@@ -128,15 +169,13 @@ func (m *medium) readAt(f *os.File, b []byte, at int64) (int, error) {
 	for m.away == nil {
 		n, err := m.read(f, b, at)
 		switch pause := m.patience / 300; {
-		case !refused(err) || !m.opening:
+		case !refused(err) || !m.alone:
 			return n, err
 		case m.waited < m.patience/6:
 			m.waited += pause
 			time.Sleep(pause)
-		case m.answers():
+		case m.absent(err) == nil:
 			return m.read(f, b, at) // it may just have come back
-		default:
-			m.away = fmt.Errorf("%w: %s", errUnread, err.Error())
 		}
 	}
 	return 0, m.away
@@ -150,29 +189,28 @@ type onMedium struct {
 
 func (o onMedium) ReadAt(b []byte, at int64) (int, error) { return o.m.readAt(o.f, b, at) }
 
-// witness reads for one walk, which passes over damage. What fails reads as zeros, which checksums show, and the
-// first such place is weighed at the end.
+// witness reads for one walk, which passes over whatever fails. Damage reads as zeros, which checksums show.
 type witness struct {
-	from  io.ReaderAt
-	first error
+	m      *medium
+	from   io.ReaderAt
+	unread error // if set, nothing of the walk may be believed
 }
 
-func (w *witness) ReadAt(b []byte, at int64) (int, error) {
-	n, err := w.from.ReadAt(b, at)
-	if !refused(err) {
-		return n, err
+func (w *witness) ReadAt(b []byte, at int64) (n int, err error) {
+	for try := 0; try < 2 && w.unread == nil; try++ {
+		if n, err = w.from.ReadAt(b, at); !refused(err) {
+			return n, err
+		}
+		if err := w.m.weigh(&misread{cause: err.Error()}); errors.Is(err, errUnread) {
+			w.unread = err
+		}
 	}
-	if w.first == nil {
-		w.first = &misread{at + int64(n), err.Error()}
+	if w.unread != nil {
+		return 0, w.unread
 	}
 	clear(b[n:])
 	return len(b), nil
 }
 
-// outcome is that of the walk, or errUnread if nothing of it may be believed.
-func (w *witness) outcome(m *medium, walk error) error {
-	if err := m.weigh(w.first); errors.Is(err, errUnread) {
-		return err
-	}
-	return walk
-}
+// outcome is that of the walk, unless something was not read.
+func (w *witness) outcome(walk error) error { return cmp.Or(w.unread, walk) }

@@ -76,7 +76,7 @@ func TestNothingIsMovedThatWasNotRead(t *testing.T) {
 	must(t, err)
 	a := s.topics[crashName("a")]
 	card.set(0, forGood)
-	for range 3 {
+	for range 2 * mediumFailures {
 		if err := s.fileLedger(a); !errors.Is(err, errUnread) {
 			t.Errorf("out of the journal: %v", err)
 		}
@@ -147,35 +147,42 @@ func TestStartOnACardThatIsAway(t *testing.T) {
 
 // What stays unreadable on a card that works costs its entries, which are named, and no others.
 func TestABadSectorIsPassedInTheEnd(t *testing.T) {
-	o, _, stored := onCard(t)
+	o, card, stored := onCard(t)
+	o.JournalBytes = 8 << 20 // nobody else reads
 	bad := int64(strings.Index(string(onDisk(t, o.Path)[fileName(1)]), string(stored[20].Data))) + 5000
 	o.hooks.patience = time.Nanosecond
 	o.hooks.read = func(f *os.File, b []byte, at int64) (int, error) {
 		if filepath.Base(f.Name()) == fileName(1) && at <= bad && bad < at+int64(len(b)) {
 			n, _ := f.ReadAt(b[:bad-at], at)
-			return n, syscall.EIO
+			return n, &os.PathError{Op: "read", Path: f.Name(), Err: syscall.EIO}
+		}
+		if filepath.Base(f.Name()) == fileName(1) && len(b) > pageSize {
+			return card.read(f, b, at)
 		}
 		return f.ReadAt(b, at)
 	}
 	l := mustLedger(t, mustOpen(t, o), "a")
 	all := []edge.Range{{First: stored[0].Position, Last: edge.Latest}}
-	if _, err := l.Read(all, 1000, 8<<20); !errors.Is(err, errUnread) {
-		t.Fatalf("at first: %v", err)
+	for range mediumFailures - 1 {
+		if _, err := l.Read(all, 1000, 8<<20); !errors.Is(err, errUnread) {
+			t.Fatalf("at first: %v", err)
+		}
 	}
+	card.set(30, 1) // another place in the same file, but once
 	b, err := l.Read(all, 1000, 8<<20)
 	if err != nil || len(b.Lost) != 1 || b.Lost[0].First != stored[20].Position || len(b.Entries) < len(stored)-chunkStride {
 		t.Errorf("%d entries of %d, lost %v: %v", len(b.Entries), len(stored), b.Lost, err)
 	}
 }
 
-func TestMoreBadSectorsThanAreWatchedAllHaveTheirTurn(t *testing.T) {
-	m, now, left := newMedium(hooks{}), time.Now(), map[int64]bool{}
-	for at := range int64(3 * maxSuspects) {
+func TestMoreSuspectsThanAreWatchedAllHaveTheirTurn(t *testing.T) {
+	m, now, left := newMedium("", hooks{}), time.Now(), map[uintptr]bool{}
+	for at := range uintptr(3 * maxSuspects) {
 		left[at] = true
 	}
 	for passed := time.Duration(0); passed < 4*mediumPatience; passed += time.Second {
 		for at := range left {
-			if m.lasts(misread{at: at}, true, now.Add(passed)) {
+			if m.lasts(misread{page: at}, true, now.Add(passed)) {
 				delete(left, at)
 			}
 		}
@@ -186,4 +193,24 @@ func TestMoreBadSectorsThanAreWatchedAllHaveTheirTurn(t *testing.T) {
 	if len(left) > 0 {
 		t.Errorf("%d are still waited for", len(left))
 	}
+}
+
+// Neither the start nor the journal waits for ever for files of which nothing can be read any more.
+func TestUnreadableFilesStopNothing(t *testing.T) {
+	o, _, _ := onCard(t)
+	bad := ".ids"
+	o.hooks.patience = time.Microsecond
+	o.hooks.read = func(f *os.File, b []byte, at int64) (int, error) {
+		if strings.HasSuffix(f.Name(), bad) {
+			return 0, syscall.EIO
+		}
+		return f.ReadAt(b, at)
+	}
+	s, err := prepare(o)
+	must(t, err)
+	bad = ".seg"
+	for range mediumFailures {
+		err = s.fileAll()
+	}
+	must(t, errors.Join(err, s.closeFiles()))
 }

@@ -79,7 +79,7 @@ func (s *Store) change(apply func(g *group) error) error {
 	if err := g.begin(); err != nil {
 		return err
 	}
-	err := protect(func() error {
+	err := protectIn(g.tx, func() error {
 		if err := apply(g); err != nil {
 			return err
 		}

@@ -47,7 +47,7 @@ func prepare(o Options) (*Store, error) {
 		closing: make(chan struct{}), done: make(chan struct{}),
 		unsaved: map[*topic]*unsaved{}, loosened: map[*topic]struct{}{}, ends: map[uint64]uint64{},
 		topics: map[edge.TopicName]*topic{}, volumes: map[uint64]*volume{}, stuck: map[uint64]bool{},
-		nextTopic: 1, compactPause: cmp.Or(o.hooks.pause, compactPause), medium: newMedium(o.hooks),
+		nextTopic: 1, compactPause: cmp.Or(o.hooks.pause, compactPause), medium: newMedium(o.Path, o.hooks),
 	}
 	if err = s.openFiles(); err == nil {
 		err = s.medium.away
@@ -56,7 +56,7 @@ func prepare(o Options) (*Store, error) {
 	if err != nil {
 		return nil, fmt.Errorf("store: %w", errors.Join(err, s.closeFiles()))
 	}
-	s.serving, s.medium.opening = true, false
+	s.serving, s.medium.alone = true, false
 	return s, nil
 }
 
@@ -133,8 +133,10 @@ func (s *Store) tryMain(number uint64, dir *directory) (served bool, err error) 
 			rebirth, s.bereft = true, true
 		}
 		return true, s.openMain(number, rebirth)
-	case errors.Is(err, ErrFormat) || errors.Is(err, fs.ErrPermission) || errors.Is(err, errUnread):
+	case errors.Is(err, ErrFormat) || errors.Is(err, fs.ErrPermission):
 		return false, err
+	case s.medium.absent(err) != nil:
+		return false, s.medium.away
 	}
 	s.remark(fmt.Sprintf("%s cannot be served: %v", fileName(number), err))
 	name, err := s.setAside(number)
@@ -144,6 +146,9 @@ func (s *Store) tryMain(number uint64, dir *directory) (served bool, err error) 
 	next := dir.next
 	dir.next++
 	if ok, err := s.salvage(name, next); err != nil || !ok {
+		if s.medium.away != nil { // the next start tries anew
+			err = errors.Join(s.medium.away, os.Rename(filepath.Join(s.opts.Path, name), s.path(number)))
+		}
 		return false, err
 	}
 	return true, s.openMain(next, true)

@@ -2,6 +2,7 @@ package boltstore
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"maps"
 	"os"
@@ -21,7 +22,7 @@ func (s *Store) salvage(name string, next uint64) (bool, error) {
 		return false, err
 	}
 	defer f.Close()
-	t, err := openTree(f)
+	t, err := openTree(onMedium{s.medium, f})
 	if err != nil {
 		return false, nil // not even its root can be read
 	}
@@ -34,7 +35,10 @@ func (s *Store) salvage(name string, next uint64) (bool, error) {
 	if !r.meta() {
 		return false, nil
 	}
-	if err := s.makeMain(next, r.run); err != nil {
+	if err := s.makeMain(next, func(db *bbolt.DB) error {
+		err := r.run(db)
+		return errors.Join(err, s.medium.away)
+	}); err != nil {
 		return false, err
 	}
 	if r.kept == 0 {

@@ -44,6 +44,7 @@ func Compact(ctx context.Context, dir string, keepAcked bool, logger *slog.Logge
 	if err != nil {
 		return c, fmt.Errorf("compact store: %w", err)
 	}
+	s.medium.alone = true
 	files := len(s.volumes)
 	if !keepAcked {
 		s.retains, err = edge.Retained(s)

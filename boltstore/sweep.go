@@ -30,7 +30,7 @@ func (s *Store) sweep() error {
 		return err
 	}
 	more := false
-	err = protect(func() (err error) {
+	err = protectIn(tx, func() (err error) {
 		more, err = sweepStep(tx, sweepChunks)
 		return err
 	})

@@ -90,6 +90,9 @@ func (s *Store) tidyVolumes(sound bool) error {
 		path := filepath.Join(s.opts.Path, v.name)
 		st, err := os.Stat(path)
 		if err != nil {
+			if away := s.medium.absent(err); away != nil {
+				return away
+			}
 			s.remark(fmt.Sprintf("volume %s is missing, %d ledgers are lost: %v", v.name, v.ledgers, err))
 			delete(s.volumes, number)
 			continue
