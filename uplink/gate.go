@@ -104,7 +104,8 @@ func (g *gate) shutLocked(now, since time.Time, waited time.Duration, refused bo
 	}
 	g.shut, g.probing, g.shutAt, g.reason, g.refused = true, false, now, reason, refused
 	from := now.Add(-waited)
-	g.until = later(now, from.Add(max(g.back.next(most), g.ration.pause(from, longest))))
+	g.until = now.Add(rand.N(min(waited, most)/8 + 1)) // a fleet whose time has run out together
+	g.until = later(g.until, from.Add(max(g.back.next(most), g.ration.pause(from, longest))))
 	g.wakeLocked()
 }
 

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// However long a try waits for an answer, the next begins at its end or within the longest pause of its
+// However long a try waits for an answer, the next begins within a second of its end or within the longest pause of its
 // beginning, and they stay few.
 func TestATryThatHasWaitedHasHadItsPause(t *testing.T) {
 	for _, wait := range []time.Duration{0, 3 * time.Second, 5 * time.Second, 10 * time.Second} {
@@ -18,7 +18,7 @@ func TestATryThatHasWaitedHasHadItsPause(t *testing.T) {
 				g.left() // a cloud that starts answers another topic with an error
 			}
 			g.missed(now.Add(wait), now, "silent")
-			if apart := g.until.Sub(now); apart > max(wait, g.most) {
+			if apart := g.until.Sub(now); apart > max(wait+time.Second, g.most) {
 				t.Fatalf("tries of %v begin %v apart", wait, apart)
 			}
 			now = g.until
