@@ -143,6 +143,7 @@ func (s *Store) tryMain(number uint64, dir *directory) (served bool, err error) 
 	if err != nil {
 		return false, err
 	}
+	s.ids.main = max(s.ids.main, number) // noted or not: an older file is not the whole truth
 	next := dir.next
 	dir.next++
 	if ok, err := s.salvage(name, next); err != nil || !ok {

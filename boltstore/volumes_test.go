@@ -287,3 +287,19 @@ func TestStaleMain(t *testing.T) {
 		t.Errorf("remarks again: %v", s.Stats().Remarks)
 	}
 }
+
+// The same where the newest file is of no use, and the id file had not been told of it.
+func TestStaleMainBehindOneThatIsSetAside(t *testing.T) {
+	o := volumeOptions(t)
+	s := mustOpen(t, o)
+	entries := fillBytes(t, mustLedger(t, s, "a", "c"), 100<<10)
+	birth := s.Records()[0].BirthID
+	must(t, s.Close())
+	must(t, os.WriteFile(s.path(2), make([]byte, 4*pageSize), 0o600))
+	s = mustOpen(t, o)
+	l := mustLedger(t, s, "a")
+	wantEntries(t, l, entries)
+	if e := fillBytes(t, l, 1)[0]; s.Records()[0].BirthID == birth || e.Position.Ledger == entries[0].Position.Ledger {
+		t.Errorf("goes on at %v, as if nothing could be missing", e.Position)
+	}
+}
