@@ -47,6 +47,7 @@ func (b *Broker) sweep(now time.Time) {
 		t.compactIfDue(now)
 		t.enforceBacklog()
 		t.trimRetained(full)
+		t.trimAborted()
 		if since, idle := t.idle(); idle && now.Sub(since) > b.opts.IdleUnload {
 			b.unloadIdle(t, now)
 		}

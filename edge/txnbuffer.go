@@ -30,7 +30,10 @@ type openTxn struct {
 }
 
 // full reports whether one transaction more would be too many.
-func (b *txnBuffer) full() bool { return len(b.open)+len(b.ids)+b.runs.Count() >= maxAborted }
+func (b *txnBuffer) full() bool { return len(b.open)+b.remembered() >= maxAborted }
+
+// remembered counts what is known of aborted ones.
+func (b *txnBuffer) remembered() int { return len(b.ids) + b.runs.Count() }
 
 // coming notes that an entry of a transaction was handed to the ledger, which ends at end
 // so far, with its newest user's entry.

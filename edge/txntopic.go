@@ -83,9 +83,30 @@ func (t *Topic) barsTxnLocked(id TxnID) error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if x.buf.open[id] == nil && x.buf.full() {
-		return fmt.Errorf("%w: topic %s remembers too many aborted transactions until what they published is consumed", ErrNotAllowed, t.name)
+		return fmt.Errorf("%w: topic %s remembers too many aborted transactions until what they published is consumed and not retained", ErrNotAllowed, t.name)
 	}
 	return nil
+}
+
+// trimAborted makes room for more aborted transactions when half of it is taken. They are remembered as
+// long as their entries are there, so what is only kept for late readers goes.
+func (t *Topic) trimAborted() {
+	x := t.txns.Load()
+	if x == nil {
+		return
+	}
+	spans := t.ledger.Spans()
+	x.mu.Lock()
+	x.buf.trim(spans.Start())
+	crowded := x.buf.remembered() >= maxAborted/2
+	x.mu.Unlock()
+	switch {
+	case !crowded:
+	case len(spans.Closed) > 0:
+		t.ledger.Trim(t.spare(spans, false).Next(), t.trimmed)
+	default:
+		t.ledger.Roll(func(error) {}) // it goes with a later round
+	}
 }
 
 // txnComingLocked notes an entry that is about to be handed to the ledger.

@@ -20,6 +20,10 @@ const (
 	// txnTime is how long a transaction may last. One that a kill has left open holds back what is behind it for as
 	// long, once the broker is there again.
 	txnTime = 2 * time.Second
+	// txnBacklog is from how many readings in the source on a round feeds none: each check holds them all unacknowledged.
+	txnBacklog = 2000
+	// txnStall is after how many rounds without a commit the broker is taken to refuse them.
+	txnStall = 30
 )
 
 var txnTargets = []string{"crash-txn-x", "crash-txn-y"}
@@ -30,6 +34,8 @@ type ledger struct {
 	fed       map[string]bool           // readings with a receipt
 	committed map[string]bool           // by a commit that was confirmed
 	out       map[string]map[string]int // target → reading → how often it is there
+	left      int                       // readings in the source at the last check
+	stalled   int                       // checks since the last commit
 	totals    struct{ commits, aborts int }
 }
 
@@ -44,6 +50,12 @@ func newLedger() *ledger {
 // feed publishes readings, each by itself: of a batch the Go client acknowledges in a transaction also what it had
 // acknowledged in an earlier one that was aborted.
 func (l *ledger) feed(ctx context.Context, c pulsar.Client, r *rand.Rand, round int) {
+	l.mu.Lock()
+	enough := l.left >= txnBacklog
+	l.mu.Unlock()
+	if enough {
+		return
+	}
 	p, err := c.CreateProducer(pulsar.ProducerOptions{Topic: txnSource, Name: fmt.Sprintf("feed-r%d", round), DisableBatching: true})
 	if err != nil {
 		return
@@ -122,6 +134,7 @@ func (l *ledger) one(ctx context.Context, c pulsar.Client, r *rand.Rand, s pulsa
 		return true
 	}
 	l.totals.commits++
+	l.stalled = 0
 	for _, payload := range moved {
 		l.committed[payload] = true
 	}
@@ -141,6 +154,9 @@ func (l *ledger) verify(c pulsar.Client) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if l.left, l.stalled = len(left), l.stalled+1; l.stalled > txnStall {
+		return fmt.Errorf("no transaction was committed in %d rounds", txnStall)
+	}
 	for _, all := range []map[string]int{l.out[txnTargets[0]], l.out[txnTargets[1]]} {
 		for payload := range all {
 			l.fed[payload] = true // though its receipt may never have come
