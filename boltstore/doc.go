@@ -45,7 +45,8 @@
 // topic whose pages are damaged is given up alone (giveup.go). Opening checks every page
 // header by plain reads before bbolt maps the file (check.go), falls back to the older of its two
 // states, sets aside what cannot be served and keeps the topics that can be read
-// (opening.go, salvage.go).
+// (opening.go, salvage.go). A read that the system fails is an error, and damage only when it
+// lasts on a card that answers elsewhere (medium.go).
 //
 // A stopped store's directory is read without a change (inspection.go, picture.go), all of
 // it for a check (verify.go), and worked on in the steps of a running one (squeeze.go,
