@@ -1130,10 +1130,10 @@ func (x BaseCommand_Type) Number() protoreflect.EnumNumber {
 
 type Schema struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          *string                `protobuf:"bytes,1,req,name=name"`
-	SchemaData    []byte                 `protobuf:"bytes,3,req,name=schema_data,json=schemaData"`
-	Type          *Schema_Type           `protobuf:"varint,4,req,name=type,enum=wayside.wire.v1.Schema_Type"`
-	Properties    []*KeyValue            `protobuf:"bytes,5,rep,name=properties"`
+	Name          *string                `protobuf:"1"`
+	SchemaData    []byte                 `protobuf:"3"`
+	Type          *Schema_Type           `protobuf:"4"`
+	Properties    []*KeyValue            `protobuf:"5"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1141,15 +1141,7 @@ type Schema struct {
 func (*Schema) ProtoMessage() {}
 
 func (x *Schema) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[0]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[0])
 }
 
 func (x *Schema) GetName() string {
@@ -1184,13 +1176,13 @@ func (x *Schema) GetProperties() []*KeyValue {
 // -1 travels as 2^64-1. A bit set in ack_set is a message not yet acknowledged.
 type MessageIdData struct {
 	state               protoimpl.MessageState `protogen:"open.v1"`
-	LedgerId            *uint64                `protobuf:"varint,1,req,name=ledgerId"`
-	EntryId             *uint64                `protobuf:"varint,2,req,name=entryId"`
-	Partition           *int32                 `protobuf:"varint,3,opt,name=partition,def=-1"`
-	BatchIndex          *int32                 `protobuf:"varint,4,opt,name=batch_index,json=batchIndex,def=-1"`
-	AckSet              []int64                `protobuf:"varint,5,rep,name=ack_set,json=ackSet"`
-	BatchSize           *int32                 `protobuf:"varint,6,opt,name=batch_size,json=batchSize"`
-	FirstChunkMessageId *MessageIdData         `protobuf:"bytes,7,opt,name=first_chunk_message_id,json=firstChunkMessageId"`
+	LedgerId            *uint64                `protobuf:"1"`
+	EntryId             *uint64                `protobuf:"2"`
+	Partition           *int32                 `protobuf:"3"`
+	BatchIndex          *int32                 `protobuf:"4"`
+	AckSet              []int64                `protobuf:"5"`
+	BatchSize           *int32                 `protobuf:"6"`
+	FirstChunkMessageId *MessageIdData         `protobuf:"7"`
 	unknownFields       protoimpl.UnknownFields
 	sizeCache           protoimpl.SizeCache
 }
@@ -1204,15 +1196,7 @@ const (
 func (*MessageIdData) ProtoMessage() {}
 
 func (x *MessageIdData) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[1]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[1])
 }
 
 func (x *MessageIdData) GetLedgerId() uint64 {
@@ -1266,8 +1250,8 @@ func (x *MessageIdData) GetFirstChunkMessageId() *MessageIdData {
 
 type KeyValue struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Key           *string                `protobuf:"bytes,1,req,name=key"`
-	Value         *string                `protobuf:"bytes,2,req,name=value"`
+	Key           *string                `protobuf:"1"`
+	Value         *string                `protobuf:"2"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1275,15 +1259,7 @@ type KeyValue struct {
 func (*KeyValue) ProtoMessage() {}
 
 func (x *KeyValue) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[2]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[2])
 }
 
 func (x *KeyValue) GetKey() string {
@@ -1302,8 +1278,8 @@ func (x *KeyValue) GetValue() string {
 
 type KeyLongValue struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Key           *string                `protobuf:"bytes,1,req,name=key"`
-	Value         *uint64                `protobuf:"varint,2,req,name=value"`
+	Key           *string                `protobuf:"1"`
+	Value         *uint64                `protobuf:"2"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1311,15 +1287,7 @@ type KeyLongValue struct {
 func (*KeyLongValue) ProtoMessage() {}
 
 func (x *KeyLongValue) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[3]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[3])
 }
 
 func (x *KeyLongValue) GetKey() string {
@@ -1338,8 +1306,8 @@ func (x *KeyLongValue) GetValue() uint64 {
 
 type IntRange struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Start         *int32                 `protobuf:"varint,1,req,name=start"`
-	End           *int32                 `protobuf:"varint,2,req,name=end"`
+	Start         *int32                 `protobuf:"1"`
+	End           *int32                 `protobuf:"2"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1347,15 +1315,7 @@ type IntRange struct {
 func (*IntRange) ProtoMessage() {}
 
 func (x *IntRange) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[4]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[4])
 }
 
 func (x *IntRange) GetStart() int32 {
@@ -1374,9 +1334,9 @@ func (x *IntRange) GetEnd() int32 {
 
 type EncryptionKeys struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Key           *string                `protobuf:"bytes,1,req,name=key"`
-	Value         []byte                 `protobuf:"bytes,2,req,name=value"`
-	Metadata      []*KeyValue            `protobuf:"bytes,3,rep,name=metadata"`
+	Key           *string                `protobuf:"1"`
+	Value         []byte                 `protobuf:"2"`
+	Metadata      []*KeyValue            `protobuf:"3"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1384,15 +1344,7 @@ type EncryptionKeys struct {
 func (*EncryptionKeys) ProtoMessage() {}
 
 func (x *EncryptionKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[5]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[5])
 }
 
 func (x *EncryptionKeys) GetKey() string {
@@ -1420,34 +1372,34 @@ func (x *EncryptionKeys) GetMetadata() []*KeyValue {
 // told by the presence of num_messages_in_batch, whatever its value.
 type MessageMetadata struct {
 	state                  protoimpl.MessageState `protogen:"open.v1"`
-	ProducerName           *string                `protobuf:"bytes,1,req,name=producer_name,json=producerName"`
-	SequenceId             *uint64                `protobuf:"varint,2,req,name=sequence_id,json=sequenceId"`
-	PublishTime            *uint64                `protobuf:"varint,3,req,name=publish_time,json=publishTime"`
-	Properties             []*KeyValue            `protobuf:"bytes,4,rep,name=properties"`
-	ReplicatedFrom         *string                `protobuf:"bytes,5,opt,name=replicated_from,json=replicatedFrom"`
-	PartitionKey           *string                `protobuf:"bytes,6,opt,name=partition_key,json=partitionKey"`
-	ReplicateTo            []string               `protobuf:"bytes,7,rep,name=replicate_to,json=replicateTo"`
-	Compression            *CompressionType       `protobuf:"varint,8,opt,name=compression,enum=wayside.wire.v1.CompressionType,def=0"`
-	UncompressedSize       *uint32                `protobuf:"varint,9,opt,name=uncompressed_size,json=uncompressedSize,def=0"`
-	NumMessagesInBatch     *int32                 `protobuf:"varint,11,opt,name=num_messages_in_batch,json=numMessagesInBatch,def=1"`
-	EventTime              *uint64                `protobuf:"varint,12,opt,name=event_time,json=eventTime,def=0"`
-	EncryptionKeys         []*EncryptionKeys      `protobuf:"bytes,13,rep,name=encryption_keys,json=encryptionKeys"`
-	EncryptionAlgo         *string                `protobuf:"bytes,14,opt,name=encryption_algo,json=encryptionAlgo"`
-	EncryptionParam        []byte                 `protobuf:"bytes,15,opt,name=encryption_param,json=encryptionParam"`
-	SchemaVersion          []byte                 `protobuf:"bytes,16,opt,name=schema_version,json=schemaVersion"`
-	PartitionKeyB64Encoded *bool                  `protobuf:"varint,17,opt,name=partition_key_b64_encoded,json=partitionKeyB64Encoded,def=0"`
-	OrderingKey            []byte                 `protobuf:"bytes,18,opt,name=ordering_key,json=orderingKey"`
-	DeliverAtTime          *int64                 `protobuf:"varint,19,opt,name=deliver_at_time,json=deliverAtTime"`
-	MarkerType             *int32                 `protobuf:"varint,20,opt,name=marker_type,json=markerType"`
-	TxnidLeastBits         *uint64                `protobuf:"varint,22,opt,name=txnid_least_bits,json=txnidLeastBits"`
-	TxnidMostBits          *uint64                `protobuf:"varint,23,opt,name=txnid_most_bits,json=txnidMostBits"`
-	HighestSequenceId      *uint64                `protobuf:"varint,24,opt,name=highest_sequence_id,json=highestSequenceId,def=0"`
-	NullValue              *bool                  `protobuf:"varint,25,opt,name=null_value,json=nullValue,def=0"`
-	Uuid                   *string                `protobuf:"bytes,26,opt,name=uuid"`
-	NumChunksFromMsg       *int32                 `protobuf:"varint,27,opt,name=num_chunks_from_msg,json=numChunksFromMsg"`
-	TotalChunkMsgSize      *int32                 `protobuf:"varint,28,opt,name=total_chunk_msg_size,json=totalChunkMsgSize"`
-	ChunkId                *int32                 `protobuf:"varint,29,opt,name=chunk_id,json=chunkId"`
-	NullPartitionKey       *bool                  `protobuf:"varint,30,opt,name=null_partition_key,json=nullPartitionKey,def=0"`
+	ProducerName           *string                `protobuf:"1"`
+	SequenceId             *uint64                `protobuf:"2"`
+	PublishTime            *uint64                `protobuf:"3"`
+	Properties             []*KeyValue            `protobuf:"4"`
+	ReplicatedFrom         *string                `protobuf:"5"`
+	PartitionKey           *string                `protobuf:"6"`
+	ReplicateTo            []string               `protobuf:"7"`
+	Compression            *CompressionType       `protobuf:"8"`
+	UncompressedSize       *uint32                `protobuf:"9"`
+	NumMessagesInBatch     *int32                 `protobuf:"11"`
+	EventTime              *uint64                `protobuf:"12"`
+	EncryptionKeys         []*EncryptionKeys      `protobuf:"13"`
+	EncryptionAlgo         *string                `protobuf:"14"`
+	EncryptionParam        []byte                 `protobuf:"15"`
+	SchemaVersion          []byte                 `protobuf:"16"`
+	PartitionKeyB64Encoded *bool                  `protobuf:"17"`
+	OrderingKey            []byte                 `protobuf:"18"`
+	DeliverAtTime          *int64                 `protobuf:"19"`
+	MarkerType             *int32                 `protobuf:"20"`
+	TxnidLeastBits         *uint64                `protobuf:"22"`
+	TxnidMostBits          *uint64                `protobuf:"23"`
+	HighestSequenceId      *uint64                `protobuf:"24"`
+	NullValue              *bool                  `protobuf:"25"`
+	Uuid                   *string                `protobuf:"26"`
+	NumChunksFromMsg       *int32                 `protobuf:"27"`
+	TotalChunkMsgSize      *int32                 `protobuf:"28"`
+	ChunkId                *int32                 `protobuf:"29"`
+	NullPartitionKey       *bool                  `protobuf:"30"`
 	unknownFields          protoimpl.UnknownFields
 	sizeCache              protoimpl.SizeCache
 }
@@ -1467,15 +1419,7 @@ const (
 func (*MessageMetadata) ProtoMessage() {}
 
 func (x *MessageMetadata) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[6])
 }
 
 func (x *MessageMetadata) GetProducerName() string {
@@ -1677,16 +1621,16 @@ func (x *MessageMetadata) GetNullPartitionKey() bool {
 // The header of one message inside a batch.
 type SingleMessageMetadata struct {
 	state                  protoimpl.MessageState `protogen:"open.v1"`
-	Properties             []*KeyValue            `protobuf:"bytes,1,rep,name=properties"`
-	PartitionKey           *string                `protobuf:"bytes,2,opt,name=partition_key,json=partitionKey"`
-	PayloadSize            *int32                 `protobuf:"varint,3,req,name=payload_size,json=payloadSize"`
-	CompactedOut           *bool                  `protobuf:"varint,4,opt,name=compacted_out,json=compactedOut,def=0"`
-	EventTime              *uint64                `protobuf:"varint,5,opt,name=event_time,json=eventTime,def=0"`
-	PartitionKeyB64Encoded *bool                  `protobuf:"varint,6,opt,name=partition_key_b64_encoded,json=partitionKeyB64Encoded,def=0"`
-	OrderingKey            []byte                 `protobuf:"bytes,7,opt,name=ordering_key,json=orderingKey"`
-	SequenceId             *uint64                `protobuf:"varint,8,opt,name=sequence_id,json=sequenceId"`
-	NullValue              *bool                  `protobuf:"varint,9,opt,name=null_value,json=nullValue,def=0"`
-	NullPartitionKey       *bool                  `protobuf:"varint,10,opt,name=null_partition_key,json=nullPartitionKey,def=0"`
+	Properties             []*KeyValue            `protobuf:"1"`
+	PartitionKey           *string                `protobuf:"2"`
+	PayloadSize            *int32                 `protobuf:"3"`
+	CompactedOut           *bool                  `protobuf:"4"`
+	EventTime              *uint64                `protobuf:"5"`
+	PartitionKeyB64Encoded *bool                  `protobuf:"6"`
+	OrderingKey            []byte                 `protobuf:"7"`
+	SequenceId             *uint64                `protobuf:"8"`
+	NullValue              *bool                  `protobuf:"9"`
+	NullPartitionKey       *bool                  `protobuf:"10"`
 	unknownFields          protoimpl.UnknownFields
 	sizeCache              protoimpl.SizeCache
 }
@@ -1703,15 +1647,7 @@ const (
 func (*SingleMessageMetadata) ProtoMessage() {}
 
 func (x *SingleMessageMetadata) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[7]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[7])
 }
 
 func (x *SingleMessageMetadata) GetProperties() []*KeyValue {
@@ -1787,8 +1723,8 @@ func (x *SingleMessageMetadata) GetNullPartitionKey() bool {
 // What a broker adds in front of an entry on delivery, when asked for.
 type BrokerEntryMetadata struct {
 	state           protoimpl.MessageState `protogen:"open.v1"`
-	BrokerTimestamp *uint64                `protobuf:"varint,1,opt,name=broker_timestamp,json=brokerTimestamp"`
-	Index           *uint64                `protobuf:"varint,2,opt,name=index"`
+	BrokerTimestamp *uint64                `protobuf:"1"`
+	Index           *uint64                `protobuf:"2"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -1796,15 +1732,7 @@ type BrokerEntryMetadata struct {
 func (*BrokerEntryMetadata) ProtoMessage() {}
 
 func (x *BrokerEntryMetadata) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[8]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[8])
 }
 
 func (x *BrokerEntryMetadata) GetBrokerTimestamp() uint64 {
@@ -1823,17 +1751,17 @@ func (x *BrokerEntryMetadata) GetIndex() uint64 {
 
 type CommandConnect struct {
 	state              protoimpl.MessageState `protogen:"open.v1"`
-	ClientVersion      *string                `protobuf:"bytes,1,req,name=client_version,json=clientVersion"`
-	AuthMethod         *AuthMethod            `protobuf:"varint,2,opt,name=auth_method,json=authMethod,enum=wayside.wire.v1.AuthMethod"`
-	AuthMethodName     *string                `protobuf:"bytes,5,opt,name=auth_method_name,json=authMethodName"`
-	AuthData           []byte                 `protobuf:"bytes,3,opt,name=auth_data,json=authData"`
-	ProtocolVersion    *int32                 `protobuf:"varint,4,opt,name=protocol_version,json=protocolVersion,def=0"`
-	ProxyToBrokerUrl   *string                `protobuf:"bytes,6,opt,name=proxy_to_broker_url,json=proxyToBrokerUrl"`
-	OriginalPrincipal  *string                `protobuf:"bytes,7,opt,name=original_principal,json=originalPrincipal"`
-	OriginalAuthData   *string                `protobuf:"bytes,8,opt,name=original_auth_data,json=originalAuthData"`
-	OriginalAuthMethod *string                `protobuf:"bytes,9,opt,name=original_auth_method,json=originalAuthMethod"`
-	FeatureFlags       *FeatureFlags          `protobuf:"bytes,10,opt,name=feature_flags,json=featureFlags"`
-	ProxyVersion       *string                `protobuf:"bytes,11,opt,name=proxy_version,json=proxyVersion"`
+	ClientVersion      *string                `protobuf:"1"`
+	AuthMethod         *AuthMethod            `protobuf:"2"`
+	AuthMethodName     *string                `protobuf:"5"`
+	AuthData           []byte                 `protobuf:"3"`
+	ProtocolVersion    *int32                 `protobuf:"4"`
+	ProxyToBrokerUrl   *string                `protobuf:"6"`
+	OriginalPrincipal  *string                `protobuf:"7"`
+	OriginalAuthData   *string                `protobuf:"8"`
+	OriginalAuthMethod *string                `protobuf:"9"`
+	FeatureFlags       *FeatureFlags          `protobuf:"10"`
+	ProxyVersion       *string                `protobuf:"11"`
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -1846,15 +1774,7 @@ const (
 func (*CommandConnect) ProtoMessage() {}
 
 func (x *CommandConnect) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[9]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[9])
 }
 
 func (x *CommandConnect) GetClientVersion() string {
@@ -1936,12 +1856,12 @@ func (x *CommandConnect) GetProxyVersion() string {
 
 type FeatureFlags struct {
 	state                                             protoimpl.MessageState `protogen:"open.v1"`
-	SupportsAuthRefresh                               *bool                  `protobuf:"varint,1,opt,name=supports_auth_refresh,json=supportsAuthRefresh,def=0"`
-	SupportsBrokerEntryMetadata                       *bool                  `protobuf:"varint,2,opt,name=supports_broker_entry_metadata,json=supportsBrokerEntryMetadata,def=0"`
-	SupportsPartialProducer                           *bool                  `protobuf:"varint,3,opt,name=supports_partial_producer,json=supportsPartialProducer,def=0"`
-	SupportsTopicWatchers                             *bool                  `protobuf:"varint,4,opt,name=supports_topic_watchers,json=supportsTopicWatchers,def=0"`
-	SupportsGetPartitionedMetadataWithoutAutoCreation *bool                  `protobuf:"varint,5,opt,name=supports_get_partitioned_metadata_without_auto_creation,json=supportsGetPartitionedMetadataWithoutAutoCreation,def=0"`
-	SupportsReplDedupByLidAndEid                      *bool                  `protobuf:"varint,6,opt,name=supports_repl_dedup_by_lid_and_eid,json=supportsReplDedupByLidAndEid,def=0"`
+	SupportsAuthRefresh                               *bool                  `protobuf:"1"`
+	SupportsBrokerEntryMetadata                       *bool                  `protobuf:"2"`
+	SupportsPartialProducer                           *bool                  `protobuf:"3"`
+	SupportsTopicWatchers                             *bool                  `protobuf:"4"`
+	SupportsGetPartitionedMetadataWithoutAutoCreation *bool                  `protobuf:"5"`
+	SupportsReplDedupByLidAndEid                      *bool                  `protobuf:"6"`
 	unknownFields                                     protoimpl.UnknownFields
 	sizeCache                                         protoimpl.SizeCache
 }
@@ -1959,15 +1879,7 @@ const (
 func (*FeatureFlags) ProtoMessage() {}
 
 func (x *FeatureFlags) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[10]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[10])
 }
 
 func (x *FeatureFlags) GetSupportsAuthRefresh() bool {
@@ -2014,10 +1926,10 @@ func (x *FeatureFlags) GetSupportsReplDedupByLidAndEid() bool {
 
 type CommandConnected struct {
 	state           protoimpl.MessageState `protogen:"open.v1"`
-	ServerVersion   *string                `protobuf:"bytes,1,req,name=server_version,json=serverVersion"`
-	ProtocolVersion *int32                 `protobuf:"varint,2,opt,name=protocol_version,json=protocolVersion,def=0"`
-	MaxMessageSize  *int32                 `protobuf:"varint,3,opt,name=max_message_size,json=maxMessageSize"`
-	FeatureFlags    *FeatureFlags          `protobuf:"bytes,4,opt,name=feature_flags,json=featureFlags"`
+	ServerVersion   *string                `protobuf:"1"`
+	ProtocolVersion *int32                 `protobuf:"2"`
+	MaxMessageSize  *int32                 `protobuf:"3"`
+	FeatureFlags    *FeatureFlags          `protobuf:"4"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -2030,15 +1942,7 @@ const (
 func (*CommandConnected) ProtoMessage() {}
 
 func (x *CommandConnected) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[11]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[11])
 }
 
 func (x *CommandConnected) GetServerVersion() string {
@@ -2071,9 +1975,9 @@ func (x *CommandConnected) GetFeatureFlags() *FeatureFlags {
 
 type CommandAuthResponse struct {
 	state           protoimpl.MessageState `protogen:"open.v1"`
-	ClientVersion   *string                `protobuf:"bytes,1,opt,name=client_version,json=clientVersion"`
-	Response        *AuthData              `protobuf:"bytes,2,opt,name=response"`
-	ProtocolVersion *int32                 `protobuf:"varint,3,opt,name=protocol_version,json=protocolVersion,def=0"`
+	ClientVersion   *string                `protobuf:"1"`
+	Response        *AuthData              `protobuf:"2"`
+	ProtocolVersion *int32                 `protobuf:"3"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -2086,15 +1990,7 @@ const (
 func (*CommandAuthResponse) ProtoMessage() {}
 
 func (x *CommandAuthResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[12]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[12])
 }
 
 func (x *CommandAuthResponse) GetClientVersion() string {
@@ -2120,9 +2016,9 @@ func (x *CommandAuthResponse) GetProtocolVersion() int32 {
 
 type CommandAuthChallenge struct {
 	state           protoimpl.MessageState `protogen:"open.v1"`
-	ServerVersion   *string                `protobuf:"bytes,1,opt,name=server_version,json=serverVersion"`
-	Challenge       *AuthData              `protobuf:"bytes,2,opt,name=challenge"`
-	ProtocolVersion *int32                 `protobuf:"varint,3,opt,name=protocol_version,json=protocolVersion,def=0"`
+	ServerVersion   *string                `protobuf:"1"`
+	Challenge       *AuthData              `protobuf:"2"`
+	ProtocolVersion *int32                 `protobuf:"3"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -2135,15 +2031,7 @@ const (
 func (*CommandAuthChallenge) ProtoMessage() {}
 
 func (x *CommandAuthChallenge) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[13]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[13])
 }
 
 func (x *CommandAuthChallenge) GetServerVersion() string {
@@ -2169,8 +2057,8 @@ func (x *CommandAuthChallenge) GetProtocolVersion() int32 {
 
 type AuthData struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
-	AuthMethodName *string                `protobuf:"bytes,1,opt,name=auth_method_name,json=authMethodName"`
-	AuthData       []byte                 `protobuf:"bytes,2,opt,name=auth_data,json=authData"`
+	AuthMethodName *string                `protobuf:"1"`
+	AuthData       []byte                 `protobuf:"2"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -2178,15 +2066,7 @@ type AuthData struct {
 func (*AuthData) ProtoMessage() {}
 
 func (x *AuthData) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[14]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[14])
 }
 
 func (x *AuthData) GetAuthMethodName() string {
@@ -2206,9 +2086,9 @@ func (x *AuthData) GetAuthData() []byte {
 // Ranges are inclusive and only given with STICKY.
 type KeySharedMeta struct {
 	state                   protoimpl.MessageState `protogen:"open.v1"`
-	KeySharedMode           *KeySharedMode         `protobuf:"varint,1,req,name=keySharedMode,enum=wayside.wire.v1.KeySharedMode"`
-	HashRanges              []*IntRange            `protobuf:"bytes,3,rep,name=hashRanges"`
-	AllowOutOfOrderDelivery *bool                  `protobuf:"varint,4,opt,name=allowOutOfOrderDelivery,def=0"`
+	KeySharedMode           *KeySharedMode         `protobuf:"1"`
+	HashRanges              []*IntRange            `protobuf:"3"`
+	AllowOutOfOrderDelivery *bool                  `protobuf:"4"`
 	unknownFields           protoimpl.UnknownFields
 	sizeCache               protoimpl.SizeCache
 }
@@ -2221,15 +2101,7 @@ const (
 func (*KeySharedMeta) ProtoMessage() {}
 
 func (x *KeySharedMeta) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[15]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[15])
 }
 
 func (x *KeySharedMeta) GetKeySharedMode() KeySharedMode {
@@ -2255,25 +2127,25 @@ func (x *KeySharedMeta) GetAllowOutOfOrderDelivery() bool {
 
 type CommandSubscribe struct {
 	state                           protoimpl.MessageState            `protogen:"open.v1"`
-	Topic                           *string                           `protobuf:"bytes,1,req,name=topic"`
-	Subscription                    *string                           `protobuf:"bytes,2,req,name=subscription"`
-	SubType                         *CommandSubscribe_SubType         `protobuf:"varint,3,req,name=subType,enum=wayside.wire.v1.CommandSubscribe_SubType"`
-	ConsumerId                      *uint64                           `protobuf:"varint,4,req,name=consumer_id,json=consumerId"`
-	RequestId                       *uint64                           `protobuf:"varint,5,req,name=request_id,json=requestId"`
-	ConsumerName                    *string                           `protobuf:"bytes,6,opt,name=consumer_name,json=consumerName"`
-	PriorityLevel                   *int32                            `protobuf:"varint,7,opt,name=priority_level,json=priorityLevel"`
-	Durable                         *bool                             `protobuf:"varint,8,opt,name=durable,def=1"`
-	StartMessageId                  *MessageIdData                    `protobuf:"bytes,9,opt,name=start_message_id,json=startMessageId"`
-	Metadata                        []*KeyValue                       `protobuf:"bytes,10,rep,name=metadata"`
-	ReadCompacted                   *bool                             `protobuf:"varint,11,opt,name=read_compacted,json=readCompacted"`
-	Schema                          *Schema                           `protobuf:"bytes,12,opt,name=schema"`
-	InitialPosition                 *CommandSubscribe_InitialPosition `protobuf:"varint,13,opt,name=initialPosition,enum=wayside.wire.v1.CommandSubscribe_InitialPosition,def=0"`
-	ReplicateSubscriptionState      *bool                             `protobuf:"varint,14,opt,name=replicate_subscription_state,json=replicateSubscriptionState"`
-	ForceTopicCreation              *bool                             `protobuf:"varint,15,opt,name=force_topic_creation,json=forceTopicCreation,def=1"`
-	StartMessageRollbackDurationSec *uint64                           `protobuf:"varint,16,opt,name=start_message_rollback_duration_sec,json=startMessageRollbackDurationSec,def=0"`
-	KeySharedMeta                   *KeySharedMeta                    `protobuf:"bytes,17,opt,name=keySharedMeta"`
-	SubscriptionProperties          []*KeyValue                       `protobuf:"bytes,18,rep,name=subscription_properties,json=subscriptionProperties"`
-	ConsumerEpoch                   *uint64                           `protobuf:"varint,19,opt,name=consumer_epoch,json=consumerEpoch"`
+	Topic                           *string                           `protobuf:"1"`
+	Subscription                    *string                           `protobuf:"2"`
+	SubType                         *CommandSubscribe_SubType         `protobuf:"3"`
+	ConsumerId                      *uint64                           `protobuf:"4"`
+	RequestId                       *uint64                           `protobuf:"5"`
+	ConsumerName                    *string                           `protobuf:"6"`
+	PriorityLevel                   *int32                            `protobuf:"7"`
+	Durable                         *bool                             `protobuf:"8"`
+	StartMessageId                  *MessageIdData                    `protobuf:"9"`
+	Metadata                        []*KeyValue                       `protobuf:"10"`
+	ReadCompacted                   *bool                             `protobuf:"11"`
+	Schema                          *Schema                           `protobuf:"12"`
+	InitialPosition                 *CommandSubscribe_InitialPosition `protobuf:"13"`
+	ReplicateSubscriptionState      *bool                             `protobuf:"14"`
+	ForceTopicCreation              *bool                             `protobuf:"15"`
+	StartMessageRollbackDurationSec *uint64                           `protobuf:"16"`
+	KeySharedMeta                   *KeySharedMeta                    `protobuf:"17"`
+	SubscriptionProperties          []*KeyValue                       `protobuf:"18"`
+	ConsumerEpoch                   *uint64                           `protobuf:"19"`
 	unknownFields                   protoimpl.UnknownFields
 	sizeCache                       protoimpl.SizeCache
 }
@@ -2289,15 +2161,7 @@ const (
 func (*CommandSubscribe) ProtoMessage() {}
 
 func (x *CommandSubscribe) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[16]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[16])
 }
 
 func (x *CommandSubscribe) GetTopic() string {
@@ -2435,12 +2299,12 @@ func (x *CommandSubscribe) GetConsumerEpoch() uint64 {
 
 type CommandPartitionedTopicMetadata struct {
 	state                       protoimpl.MessageState `protogen:"open.v1"`
-	Topic                       *string                `protobuf:"bytes,1,req,name=topic"`
-	RequestId                   *uint64                `protobuf:"varint,2,req,name=request_id,json=requestId"`
-	OriginalPrincipal           *string                `protobuf:"bytes,3,opt,name=original_principal,json=originalPrincipal"`
-	OriginalAuthData            *string                `protobuf:"bytes,4,opt,name=original_auth_data,json=originalAuthData"`
-	OriginalAuthMethod          *string                `protobuf:"bytes,5,opt,name=original_auth_method,json=originalAuthMethod"`
-	MetadataAutoCreationEnabled *bool                  `protobuf:"varint,6,opt,name=metadata_auto_creation_enabled,json=metadataAutoCreationEnabled,def=1"`
+	Topic                       *string                `protobuf:"1"`
+	RequestId                   *uint64                `protobuf:"2"`
+	OriginalPrincipal           *string                `protobuf:"3"`
+	OriginalAuthData            *string                `protobuf:"4"`
+	OriginalAuthMethod          *string                `protobuf:"5"`
+	MetadataAutoCreationEnabled *bool                  `protobuf:"6"`
 	unknownFields               protoimpl.UnknownFields
 	sizeCache                   protoimpl.SizeCache
 }
@@ -2453,15 +2317,7 @@ const (
 func (*CommandPartitionedTopicMetadata) ProtoMessage() {}
 
 func (x *CommandPartitionedTopicMetadata) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[17]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[17])
 }
 
 func (x *CommandPartitionedTopicMetadata) GetTopic() string {
@@ -2508,11 +2364,11 @@ func (x *CommandPartitionedTopicMetadata) GetMetadataAutoCreationEnabled() bool 
 
 type CommandPartitionedTopicMetadataResponse struct {
 	state         protoimpl.MessageState                              `protogen:"open.v1"`
-	Partitions    *uint32                                             `protobuf:"varint,1,opt,name=partitions"`
-	RequestId     *uint64                                             `protobuf:"varint,2,req,name=request_id,json=requestId"`
-	Response      *CommandPartitionedTopicMetadataResponse_LookupType `protobuf:"varint,3,opt,name=response,enum=wayside.wire.v1.CommandPartitionedTopicMetadataResponse_LookupType"`
-	Error         *ServerError                                        `protobuf:"varint,4,opt,name=error,enum=wayside.wire.v1.ServerError"`
-	Message       *string                                             `protobuf:"bytes,5,opt,name=message"`
+	Partitions    *uint32                                             `protobuf:"1"`
+	RequestId     *uint64                                             `protobuf:"2"`
+	Response      *CommandPartitionedTopicMetadataResponse_LookupType `protobuf:"3"`
+	Error         *ServerError                                        `protobuf:"4"`
+	Message       *string                                             `protobuf:"5"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2520,15 +2376,7 @@ type CommandPartitionedTopicMetadataResponse struct {
 func (*CommandPartitionedTopicMetadataResponse) ProtoMessage() {}
 
 func (x *CommandPartitionedTopicMetadataResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[18]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[18])
 }
 
 func (x *CommandPartitionedTopicMetadataResponse) GetPartitions() uint32 {
@@ -2568,14 +2416,14 @@ func (x *CommandPartitionedTopicMetadataResponse) GetMessage() string {
 
 type CommandLookupTopic struct {
 	state                  protoimpl.MessageState `protogen:"open.v1"`
-	Topic                  *string                `protobuf:"bytes,1,req,name=topic"`
-	RequestId              *uint64                `protobuf:"varint,2,req,name=request_id,json=requestId"`
-	Authoritative          *bool                  `protobuf:"varint,3,opt,name=authoritative,def=0"`
-	OriginalPrincipal      *string                `protobuf:"bytes,4,opt,name=original_principal,json=originalPrincipal"`
-	OriginalAuthData       *string                `protobuf:"bytes,5,opt,name=original_auth_data,json=originalAuthData"`
-	OriginalAuthMethod     *string                `protobuf:"bytes,6,opt,name=original_auth_method,json=originalAuthMethod"`
-	AdvertisedListenerName *string                `protobuf:"bytes,7,opt,name=advertised_listener_name,json=advertisedListenerName"`
-	Properties             []*KeyValue            `protobuf:"bytes,8,rep,name=properties"`
+	Topic                  *string                `protobuf:"1"`
+	RequestId              *uint64                `protobuf:"2"`
+	Authoritative          *bool                  `protobuf:"3"`
+	OriginalPrincipal      *string                `protobuf:"4"`
+	OriginalAuthData       *string                `protobuf:"5"`
+	OriginalAuthMethod     *string                `protobuf:"6"`
+	AdvertisedListenerName *string                `protobuf:"7"`
+	Properties             []*KeyValue            `protobuf:"8"`
 	unknownFields          protoimpl.UnknownFields
 	sizeCache              protoimpl.SizeCache
 }
@@ -2588,15 +2436,7 @@ const (
 func (*CommandLookupTopic) ProtoMessage() {}
 
 func (x *CommandLookupTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[19]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[19])
 }
 
 func (x *CommandLookupTopic) GetTopic() string {
@@ -2657,14 +2497,14 @@ func (x *CommandLookupTopic) GetProperties() []*KeyValue {
 
 type CommandLookupTopicResponse struct {
 	state                  protoimpl.MessageState                 `protogen:"open.v1"`
-	BrokerServiceUrl       *string                                `protobuf:"bytes,1,opt,name=brokerServiceUrl"`
-	BrokerServiceUrlTls    *string                                `protobuf:"bytes,2,opt,name=brokerServiceUrlTls"`
-	Response               *CommandLookupTopicResponse_LookupType `protobuf:"varint,3,opt,name=response,enum=wayside.wire.v1.CommandLookupTopicResponse_LookupType"`
-	RequestId              *uint64                                `protobuf:"varint,4,req,name=request_id,json=requestId"`
-	Authoritative          *bool                                  `protobuf:"varint,5,opt,name=authoritative,def=0"`
-	Error                  *ServerError                           `protobuf:"varint,6,opt,name=error,enum=wayside.wire.v1.ServerError"`
-	Message                *string                                `protobuf:"bytes,7,opt,name=message"`
-	ProxyThroughServiceUrl *bool                                  `protobuf:"varint,8,opt,name=proxy_through_service_url,json=proxyThroughServiceUrl,def=0"`
+	BrokerServiceUrl       *string                                `protobuf:"1"`
+	BrokerServiceUrlTls    *string                                `protobuf:"2"`
+	Response               *CommandLookupTopicResponse_LookupType `protobuf:"3"`
+	RequestId              *uint64                                `protobuf:"4"`
+	Authoritative          *bool                                  `protobuf:"5"`
+	Error                  *ServerError                           `protobuf:"6"`
+	Message                *string                                `protobuf:"7"`
+	ProxyThroughServiceUrl *bool                                  `protobuf:"8"`
 	unknownFields          protoimpl.UnknownFields
 	sizeCache              protoimpl.SizeCache
 }
@@ -2678,15 +2518,7 @@ const (
 func (*CommandLookupTopicResponse) ProtoMessage() {}
 
 func (x *CommandLookupTopicResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[20]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[20])
 }
 
 func (x *CommandLookupTopicResponse) GetBrokerServiceUrl() string {
@@ -2747,19 +2579,19 @@ func (x *CommandLookupTopicResponse) GetProxyThroughServiceUrl() bool {
 
 type CommandProducer struct {
 	state                    protoimpl.MessageState `protogen:"open.v1"`
-	Topic                    *string                `protobuf:"bytes,1,req,name=topic"`
-	ProducerId               *uint64                `protobuf:"varint,2,req,name=producer_id,json=producerId"`
-	RequestId                *uint64                `protobuf:"varint,3,req,name=request_id,json=requestId"`
-	ProducerName             *string                `protobuf:"bytes,4,opt,name=producer_name,json=producerName"`
-	Encrypted                *bool                  `protobuf:"varint,5,opt,name=encrypted,def=0"`
-	Metadata                 []*KeyValue            `protobuf:"bytes,6,rep,name=metadata"`
-	Schema                   *Schema                `protobuf:"bytes,7,opt,name=schema"`
-	Epoch                    *uint64                `protobuf:"varint,8,opt,name=epoch,def=0"`
-	UserProvidedProducerName *bool                  `protobuf:"varint,9,opt,name=user_provided_producer_name,json=userProvidedProducerName,def=1"`
-	ProducerAccessMode       *ProducerAccessMode    `protobuf:"varint,10,opt,name=producer_access_mode,json=producerAccessMode,enum=wayside.wire.v1.ProducerAccessMode,def=0"`
-	TopicEpoch               *uint64                `protobuf:"varint,11,opt,name=topic_epoch,json=topicEpoch"`
-	TxnEnabled               *bool                  `protobuf:"varint,12,opt,name=txn_enabled,json=txnEnabled,def=0"`
-	InitialSubscriptionName  *string                `protobuf:"bytes,13,opt,name=initial_subscription_name,json=initialSubscriptionName"`
+	Topic                    *string                `protobuf:"1"`
+	ProducerId               *uint64                `protobuf:"2"`
+	RequestId                *uint64                `protobuf:"3"`
+	ProducerName             *string                `protobuf:"4"`
+	Encrypted                *bool                  `protobuf:"5"`
+	Metadata                 []*KeyValue            `protobuf:"6"`
+	Schema                   *Schema                `protobuf:"7"`
+	Epoch                    *uint64                `protobuf:"8"`
+	UserProvidedProducerName *bool                  `protobuf:"9"`
+	ProducerAccessMode       *ProducerAccessMode    `protobuf:"10"`
+	TopicEpoch               *uint64                `protobuf:"11"`
+	TxnEnabled               *bool                  `protobuf:"12"`
+	InitialSubscriptionName  *string                `protobuf:"13"`
 	unknownFields            protoimpl.UnknownFields
 	sizeCache                protoimpl.SizeCache
 }
@@ -2776,15 +2608,7 @@ const (
 func (*CommandProducer) ProtoMessage() {}
 
 func (x *CommandProducer) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[21]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[21])
 }
 
 func (x *CommandProducer) GetTopic() string {
@@ -2881,15 +2705,15 @@ func (x *CommandProducer) GetInitialSubscriptionName() string {
 // Followed by the entry to store. The sequence id is that of its first message.
 type CommandSend struct {
 	state             protoimpl.MessageState `protogen:"open.v1"`
-	ProducerId        *uint64                `protobuf:"varint,1,req,name=producer_id,json=producerId"`
-	SequenceId        *uint64                `protobuf:"varint,2,req,name=sequence_id,json=sequenceId"`
-	NumMessages       *int32                 `protobuf:"varint,3,opt,name=num_messages,json=numMessages,def=1"`
-	TxnidLeastBits    *uint64                `protobuf:"varint,4,opt,name=txnid_least_bits,json=txnidLeastBits,def=0"`
-	TxnidMostBits     *uint64                `protobuf:"varint,5,opt,name=txnid_most_bits,json=txnidMostBits,def=0"`
-	HighestSequenceId *uint64                `protobuf:"varint,6,opt,name=highest_sequence_id,json=highestSequenceId,def=0"`
-	IsChunk           *bool                  `protobuf:"varint,7,opt,name=is_chunk,json=isChunk,def=0"`
-	Marker            *bool                  `protobuf:"varint,8,opt,name=marker,def=0"`
-	MessageId         *MessageIdData         `protobuf:"bytes,9,opt,name=message_id,json=messageId"`
+	ProducerId        *uint64                `protobuf:"1"`
+	SequenceId        *uint64                `protobuf:"2"`
+	NumMessages       *int32                 `protobuf:"3"`
+	TxnidLeastBits    *uint64                `protobuf:"4"`
+	TxnidMostBits     *uint64                `protobuf:"5"`
+	HighestSequenceId *uint64                `protobuf:"6"`
+	IsChunk           *bool                  `protobuf:"7"`
+	Marker            *bool                  `protobuf:"8"`
+	MessageId         *MessageIdData         `protobuf:"9"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -2907,15 +2731,7 @@ const (
 func (*CommandSend) ProtoMessage() {}
 
 func (x *CommandSend) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[22]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[22])
 }
 
 func (x *CommandSend) GetProducerId() uint64 {
@@ -2983,10 +2799,10 @@ func (x *CommandSend) GetMessageId() *MessageIdData {
 
 type CommandSendReceipt struct {
 	state             protoimpl.MessageState `protogen:"open.v1"`
-	ProducerId        *uint64                `protobuf:"varint,1,req,name=producer_id,json=producerId"`
-	SequenceId        *uint64                `protobuf:"varint,2,req,name=sequence_id,json=sequenceId"`
-	MessageId         *MessageIdData         `protobuf:"bytes,3,opt,name=message_id,json=messageId"`
-	HighestSequenceId *uint64                `protobuf:"varint,4,opt,name=highest_sequence_id,json=highestSequenceId,def=0"`
+	ProducerId        *uint64                `protobuf:"1"`
+	SequenceId        *uint64                `protobuf:"2"`
+	MessageId         *MessageIdData         `protobuf:"3"`
+	HighestSequenceId *uint64                `protobuf:"4"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -2999,15 +2815,7 @@ const (
 func (*CommandSendReceipt) ProtoMessage() {}
 
 func (x *CommandSendReceipt) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[23]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[23])
 }
 
 func (x *CommandSendReceipt) GetProducerId() uint64 {
@@ -3040,10 +2848,10 @@ func (x *CommandSendReceipt) GetHighestSequenceId() uint64 {
 
 type CommandSendError struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	ProducerId    *uint64                `protobuf:"varint,1,req,name=producer_id,json=producerId"`
-	SequenceId    *uint64                `protobuf:"varint,2,req,name=sequence_id,json=sequenceId"`
-	Error         *ServerError           `protobuf:"varint,3,req,name=error,enum=wayside.wire.v1.ServerError"`
-	Message       *string                `protobuf:"bytes,4,req,name=message"`
+	ProducerId    *uint64                `protobuf:"1"`
+	SequenceId    *uint64                `protobuf:"2"`
+	Error         *ServerError           `protobuf:"3"`
+	Message       *string                `protobuf:"4"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3051,15 +2859,7 @@ type CommandSendError struct {
 func (*CommandSendError) ProtoMessage() {}
 
 func (x *CommandSendError) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[24]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[24])
 }
 
 func (x *CommandSendError) GetProducerId() uint64 {
@@ -3093,11 +2893,11 @@ func (x *CommandSendError) GetMessage() string {
 // Followed by the stored entry.
 type CommandMessage struct {
 	state           protoimpl.MessageState `protogen:"open.v1"`
-	ConsumerId      *uint64                `protobuf:"varint,1,req,name=consumer_id,json=consumerId"`
-	MessageId       *MessageIdData         `protobuf:"bytes,2,req,name=message_id,json=messageId"`
-	RedeliveryCount *uint32                `protobuf:"varint,3,opt,name=redelivery_count,json=redeliveryCount,def=0"`
-	AckSet          []int64                `protobuf:"varint,4,rep,name=ack_set,json=ackSet"`
-	ConsumerEpoch   *uint64                `protobuf:"varint,5,opt,name=consumer_epoch,json=consumerEpoch"`
+	ConsumerId      *uint64                `protobuf:"1"`
+	MessageId       *MessageIdData         `protobuf:"2"`
+	RedeliveryCount *uint32                `protobuf:"3"`
+	AckSet          []int64                `protobuf:"4"`
+	ConsumerEpoch   *uint64                `protobuf:"5"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -3110,15 +2910,7 @@ const (
 func (*CommandMessage) ProtoMessage() {}
 
 func (x *CommandMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[25]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[25])
 }
 
 func (x *CommandMessage) GetConsumerId() uint64 {
@@ -3159,14 +2951,14 @@ func (x *CommandMessage) GetConsumerEpoch() uint64 {
 // Without ack_set an id stands for its whole entry.
 type CommandAck struct {
 	state           protoimpl.MessageState      `protogen:"open.v1"`
-	ConsumerId      *uint64                     `protobuf:"varint,1,req,name=consumer_id,json=consumerId"`
-	AckType         *CommandAck_AckType         `protobuf:"varint,2,req,name=ack_type,json=ackType,enum=wayside.wire.v1.CommandAck_AckType"`
-	MessageId       []*MessageIdData            `protobuf:"bytes,3,rep,name=message_id,json=messageId"`
-	ValidationError *CommandAck_ValidationError `protobuf:"varint,4,opt,name=validation_error,json=validationError,enum=wayside.wire.v1.CommandAck_ValidationError"`
-	Properties      []*KeyLongValue             `protobuf:"bytes,5,rep,name=properties"`
-	TxnidLeastBits  *uint64                     `protobuf:"varint,6,opt,name=txnid_least_bits,json=txnidLeastBits,def=0"`
-	TxnidMostBits   *uint64                     `protobuf:"varint,7,opt,name=txnid_most_bits,json=txnidMostBits,def=0"`
-	RequestId       *uint64                     `protobuf:"varint,8,opt,name=request_id,json=requestId"`
+	ConsumerId      *uint64                     `protobuf:"1"`
+	AckType         *CommandAck_AckType         `protobuf:"2"`
+	MessageId       []*MessageIdData            `protobuf:"3"`
+	ValidationError *CommandAck_ValidationError `protobuf:"4"`
+	Properties      []*KeyLongValue             `protobuf:"5"`
+	TxnidLeastBits  *uint64                     `protobuf:"6"`
+	TxnidMostBits   *uint64                     `protobuf:"7"`
+	RequestId       *uint64                     `protobuf:"8"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -3180,15 +2972,7 @@ const (
 func (*CommandAck) ProtoMessage() {}
 
 func (x *CommandAck) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[26]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[26])
 }
 
 func (x *CommandAck) GetConsumerId() uint64 {
@@ -3249,12 +3033,12 @@ func (x *CommandAck) GetRequestId() uint64 {
 
 type CommandAckResponse struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
-	ConsumerId     *uint64                `protobuf:"varint,1,req,name=consumer_id,json=consumerId"`
-	TxnidLeastBits *uint64                `protobuf:"varint,2,opt,name=txnid_least_bits,json=txnidLeastBits,def=0"`
-	TxnidMostBits  *uint64                `protobuf:"varint,3,opt,name=txnid_most_bits,json=txnidMostBits,def=0"`
-	Error          *ServerError           `protobuf:"varint,4,opt,name=error,enum=wayside.wire.v1.ServerError"`
-	Message        *string                `protobuf:"bytes,5,opt,name=message"`
-	RequestId      *uint64                `protobuf:"varint,6,opt,name=request_id,json=requestId"`
+	ConsumerId     *uint64                `protobuf:"1"`
+	TxnidLeastBits *uint64                `protobuf:"2"`
+	TxnidMostBits  *uint64                `protobuf:"3"`
+	Error          *ServerError           `protobuf:"4"`
+	Message        *string                `protobuf:"5"`
+	RequestId      *uint64                `protobuf:"6"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -3268,15 +3052,7 @@ const (
 func (*CommandAckResponse) ProtoMessage() {}
 
 func (x *CommandAckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[27]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[27])
 }
 
 func (x *CommandAckResponse) GetConsumerId() uint64 {
@@ -3323,8 +3099,8 @@ func (x *CommandAckResponse) GetRequestId() uint64 {
 
 type CommandActiveConsumerChange struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	ConsumerId    *uint64                `protobuf:"varint,1,req,name=consumer_id,json=consumerId"`
-	IsActive      *bool                  `protobuf:"varint,2,opt,name=is_active,json=isActive,def=0"`
+	ConsumerId    *uint64                `protobuf:"1"`
+	IsActive      *bool                  `protobuf:"2"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3337,15 +3113,7 @@ const (
 func (*CommandActiveConsumerChange) ProtoMessage() {}
 
 func (x *CommandActiveConsumerChange) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[28]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[28])
 }
 
 func (x *CommandActiveConsumerChange) GetConsumerId() uint64 {
@@ -3364,8 +3132,8 @@ func (x *CommandActiveConsumerChange) GetIsActive() bool {
 
 type CommandFlow struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
-	ConsumerId     *uint64                `protobuf:"varint,1,req,name=consumer_id,json=consumerId"`
-	MessagePermits *uint32                `protobuf:"varint,2,req,name=messagePermits"`
+	ConsumerId     *uint64                `protobuf:"1"`
+	MessagePermits *uint32                `protobuf:"2"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -3373,15 +3141,7 @@ type CommandFlow struct {
 func (*CommandFlow) ProtoMessage() {}
 
 func (x *CommandFlow) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[29]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[29])
 }
 
 func (x *CommandFlow) GetConsumerId() uint64 {
@@ -3400,9 +3160,9 @@ func (x *CommandFlow) GetMessagePermits() uint32 {
 
 type CommandUnsubscribe struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	ConsumerId    *uint64                `protobuf:"varint,1,req,name=consumer_id,json=consumerId"`
-	RequestId     *uint64                `protobuf:"varint,2,req,name=request_id,json=requestId"`
-	Force         *bool                  `protobuf:"varint,3,opt,name=force,def=0"`
+	ConsumerId    *uint64                `protobuf:"1"`
+	RequestId     *uint64                `protobuf:"2"`
+	Force         *bool                  `protobuf:"3"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3415,15 +3175,7 @@ const (
 func (*CommandUnsubscribe) ProtoMessage() {}
 
 func (x *CommandUnsubscribe) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[30]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[30])
 }
 
 func (x *CommandUnsubscribe) GetConsumerId() uint64 {
@@ -3449,10 +3201,10 @@ func (x *CommandUnsubscribe) GetForce() bool {
 
 type CommandSeek struct {
 	state              protoimpl.MessageState `protogen:"open.v1"`
-	ConsumerId         *uint64                `protobuf:"varint,1,req,name=consumer_id,json=consumerId"`
-	RequestId          *uint64                `protobuf:"varint,2,req,name=request_id,json=requestId"`
-	MessageId          *MessageIdData         `protobuf:"bytes,3,opt,name=message_id,json=messageId"`
-	MessagePublishTime *uint64                `protobuf:"varint,4,opt,name=message_publish_time,json=messagePublishTime"`
+	ConsumerId         *uint64                `protobuf:"1"`
+	RequestId          *uint64                `protobuf:"2"`
+	MessageId          *MessageIdData         `protobuf:"3"`
+	MessagePublishTime *uint64                `protobuf:"4"`
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -3460,15 +3212,7 @@ type CommandSeek struct {
 func (*CommandSeek) ProtoMessage() {}
 
 func (x *CommandSeek) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[31]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[31])
 }
 
 func (x *CommandSeek) GetConsumerId() uint64 {
@@ -3501,7 +3245,7 @@ func (x *CommandSeek) GetMessagePublishTime() uint64 {
 
 type CommandReachedEndOfTopic struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	ConsumerId    *uint64                `protobuf:"varint,1,req,name=consumer_id,json=consumerId"`
+	ConsumerId    *uint64                `protobuf:"1"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3509,15 +3253,7 @@ type CommandReachedEndOfTopic struct {
 func (*CommandReachedEndOfTopic) ProtoMessage() {}
 
 func (x *CommandReachedEndOfTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[32]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[32])
 }
 
 func (x *CommandReachedEndOfTopic) GetConsumerId() uint64 {
@@ -3529,10 +3265,10 @@ func (x *CommandReachedEndOfTopic) GetConsumerId() uint64 {
 
 type CommandTopicMigrated struct {
 	state               protoimpl.MessageState             `protogen:"open.v1"`
-	ResourceId          *uint64                            `protobuf:"varint,1,req,name=resource_id,json=resourceId"`
-	ResourceType        *CommandTopicMigrated_ResourceType `protobuf:"varint,2,req,name=resource_type,json=resourceType,enum=wayside.wire.v1.CommandTopicMigrated_ResourceType"`
-	BrokerServiceUrl    *string                            `protobuf:"bytes,3,opt,name=brokerServiceUrl"`
-	BrokerServiceUrlTls *string                            `protobuf:"bytes,4,opt,name=brokerServiceUrlTls"`
+	ResourceId          *uint64                            `protobuf:"1"`
+	ResourceType        *CommandTopicMigrated_ResourceType `protobuf:"2"`
+	BrokerServiceUrl    *string                            `protobuf:"3"`
+	BrokerServiceUrlTls *string                            `protobuf:"4"`
 	unknownFields       protoimpl.UnknownFields
 	sizeCache           protoimpl.SizeCache
 }
@@ -3540,15 +3276,7 @@ type CommandTopicMigrated struct {
 func (*CommandTopicMigrated) ProtoMessage() {}
 
 func (x *CommandTopicMigrated) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[33]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[33])
 }
 
 func (x *CommandTopicMigrated) GetResourceId() uint64 {
@@ -3581,10 +3309,10 @@ func (x *CommandTopicMigrated) GetBrokerServiceUrlTls() string {
 
 type CommandCloseProducer struct {
 	state                       protoimpl.MessageState `protogen:"open.v1"`
-	ProducerId                  *uint64                `protobuf:"varint,1,req,name=producer_id,json=producerId"`
-	RequestId                   *uint64                `protobuf:"varint,2,req,name=request_id,json=requestId"`
-	AssignedBrokerServiceUrl    *string                `protobuf:"bytes,3,opt,name=assignedBrokerServiceUrl"`
-	AssignedBrokerServiceUrlTls *string                `protobuf:"bytes,4,opt,name=assignedBrokerServiceUrlTls"`
+	ProducerId                  *uint64                `protobuf:"1"`
+	RequestId                   *uint64                `protobuf:"2"`
+	AssignedBrokerServiceUrl    *string                `protobuf:"3"`
+	AssignedBrokerServiceUrlTls *string                `protobuf:"4"`
 	unknownFields               protoimpl.UnknownFields
 	sizeCache                   protoimpl.SizeCache
 }
@@ -3592,15 +3320,7 @@ type CommandCloseProducer struct {
 func (*CommandCloseProducer) ProtoMessage() {}
 
 func (x *CommandCloseProducer) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[34]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[34])
 }
 
 func (x *CommandCloseProducer) GetProducerId() uint64 {
@@ -3633,10 +3353,10 @@ func (x *CommandCloseProducer) GetAssignedBrokerServiceUrlTls() string {
 
 type CommandCloseConsumer struct {
 	state                       protoimpl.MessageState `protogen:"open.v1"`
-	ConsumerId                  *uint64                `protobuf:"varint,1,req,name=consumer_id,json=consumerId"`
-	RequestId                   *uint64                `protobuf:"varint,2,req,name=request_id,json=requestId"`
-	AssignedBrokerServiceUrl    *string                `protobuf:"bytes,3,opt,name=assignedBrokerServiceUrl"`
-	AssignedBrokerServiceUrlTls *string                `protobuf:"bytes,4,opt,name=assignedBrokerServiceUrlTls"`
+	ConsumerId                  *uint64                `protobuf:"1"`
+	RequestId                   *uint64                `protobuf:"2"`
+	AssignedBrokerServiceUrl    *string                `protobuf:"3"`
+	AssignedBrokerServiceUrlTls *string                `protobuf:"4"`
 	unknownFields               protoimpl.UnknownFields
 	sizeCache                   protoimpl.SizeCache
 }
@@ -3644,15 +3364,7 @@ type CommandCloseConsumer struct {
 func (*CommandCloseConsumer) ProtoMessage() {}
 
 func (x *CommandCloseConsumer) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[35]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[35])
 }
 
 func (x *CommandCloseConsumer) GetConsumerId() uint64 {
@@ -3685,9 +3397,9 @@ func (x *CommandCloseConsumer) GetAssignedBrokerServiceUrlTls() string {
 
 type CommandRedeliverUnacknowledgedMessages struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	ConsumerId    *uint64                `protobuf:"varint,1,req,name=consumer_id,json=consumerId"`
-	MessageIds    []*MessageIdData       `protobuf:"bytes,2,rep,name=message_ids,json=messageIds"`
-	ConsumerEpoch *uint64                `protobuf:"varint,3,opt,name=consumer_epoch,json=consumerEpoch"`
+	ConsumerId    *uint64                `protobuf:"1"`
+	MessageIds    []*MessageIdData       `protobuf:"2"`
+	ConsumerEpoch *uint64                `protobuf:"3"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3695,15 +3407,7 @@ type CommandRedeliverUnacknowledgedMessages struct {
 func (*CommandRedeliverUnacknowledgedMessages) ProtoMessage() {}
 
 func (x *CommandRedeliverUnacknowledgedMessages) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[36]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[36])
 }
 
 func (x *CommandRedeliverUnacknowledgedMessages) GetConsumerId() uint64 {
@@ -3729,8 +3433,8 @@ func (x *CommandRedeliverUnacknowledgedMessages) GetConsumerEpoch() uint64 {
 
 type CommandSuccess struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	RequestId     *uint64                `protobuf:"varint,1,req,name=request_id,json=requestId"`
-	Schema        *Schema                `protobuf:"bytes,2,opt,name=schema"`
+	RequestId     *uint64                `protobuf:"1"`
+	Schema        *Schema                `protobuf:"2"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3738,15 +3442,7 @@ type CommandSuccess struct {
 func (*CommandSuccess) ProtoMessage() {}
 
 func (x *CommandSuccess) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[37]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[37])
 }
 
 func (x *CommandSuccess) GetRequestId() uint64 {
@@ -3765,12 +3461,12 @@ func (x *CommandSuccess) GetSchema() *Schema {
 
 type CommandProducerSuccess struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
-	RequestId      *uint64                `protobuf:"varint,1,req,name=request_id,json=requestId"`
-	ProducerName   *string                `protobuf:"bytes,2,req,name=producer_name,json=producerName"`
-	LastSequenceId *int64                 `protobuf:"varint,3,opt,name=last_sequence_id,json=lastSequenceId,def=-1"`
-	SchemaVersion  []byte                 `protobuf:"bytes,4,opt,name=schema_version,json=schemaVersion"`
-	TopicEpoch     *uint64                `protobuf:"varint,5,opt,name=topic_epoch,json=topicEpoch"`
-	ProducerReady  *bool                  `protobuf:"varint,6,opt,name=producer_ready,json=producerReady,def=1"`
+	RequestId      *uint64                `protobuf:"1"`
+	ProducerName   *string                `protobuf:"2"`
+	LastSequenceId *int64                 `protobuf:"3"`
+	SchemaVersion  []byte                 `protobuf:"4"`
+	TopicEpoch     *uint64                `protobuf:"5"`
+	ProducerReady  *bool                  `protobuf:"6"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -3784,15 +3480,7 @@ const (
 func (*CommandProducerSuccess) ProtoMessage() {}
 
 func (x *CommandProducerSuccess) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[38]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[38])
 }
 
 func (x *CommandProducerSuccess) GetRequestId() uint64 {
@@ -3839,9 +3527,9 @@ func (x *CommandProducerSuccess) GetProducerReady() bool {
 
 type CommandError struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	RequestId     *uint64                `protobuf:"varint,1,req,name=request_id,json=requestId"`
-	Error         *ServerError           `protobuf:"varint,2,req,name=error,enum=wayside.wire.v1.ServerError"`
-	Message       *string                `protobuf:"bytes,3,req,name=message"`
+	RequestId     *uint64                `protobuf:"1"`
+	Error         *ServerError           `protobuf:"2"`
+	Message       *string                `protobuf:"3"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3849,15 +3537,7 @@ type CommandError struct {
 func (*CommandError) ProtoMessage() {}
 
 func (x *CommandError) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[39]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[39])
 }
 
 func (x *CommandError) GetRequestId() uint64 {
@@ -3891,15 +3571,7 @@ type CommandPing struct {
 func (*CommandPing) ProtoMessage() {}
 
 func (x *CommandPing) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[40]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[40])
 }
 
 type CommandPong struct {
@@ -3911,21 +3583,13 @@ type CommandPong struct {
 func (*CommandPong) ProtoMessage() {}
 
 func (x *CommandPong) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[41]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[41])
 }
 
 type CommandConsumerStats struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	RequestId     *uint64                `protobuf:"varint,1,req,name=request_id,json=requestId"`
-	ConsumerId    *uint64                `protobuf:"varint,4,req,name=consumer_id,json=consumerId"`
+	RequestId     *uint64                `protobuf:"1"`
+	ConsumerId    *uint64                `protobuf:"4"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3933,15 +3597,7 @@ type CommandConsumerStats struct {
 func (*CommandConsumerStats) ProtoMessage() {}
 
 func (x *CommandConsumerStats) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[42]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[42])
 }
 
 func (x *CommandConsumerStats) GetRequestId() uint64 {
@@ -3960,22 +3616,22 @@ func (x *CommandConsumerStats) GetConsumerId() uint64 {
 
 type CommandConsumerStatsResponse struct {
 	state                        protoimpl.MessageState `protogen:"open.v1"`
-	RequestId                    *uint64                `protobuf:"varint,1,req,name=request_id,json=requestId"`
-	ErrorCode                    *ServerError           `protobuf:"varint,2,opt,name=error_code,json=errorCode,enum=wayside.wire.v1.ServerError"`
-	ErrorMessage                 *string                `protobuf:"bytes,3,opt,name=error_message,json=errorMessage"`
-	MsgRateOut                   *float64               `protobuf:"fixed64,4,opt,name=msgRateOut"`
-	MsgThroughputOut             *float64               `protobuf:"fixed64,5,opt,name=msgThroughputOut"`
-	MsgRateRedeliver             *float64               `protobuf:"fixed64,6,opt,name=msgRateRedeliver"`
-	ConsumerName                 *string                `protobuf:"bytes,7,opt,name=consumerName"`
-	AvailablePermits             *uint64                `protobuf:"varint,8,opt,name=availablePermits"`
-	UnackedMessages              *uint64                `protobuf:"varint,9,opt,name=unackedMessages"`
-	BlockedConsumerOnUnackedMsgs *bool                  `protobuf:"varint,10,opt,name=blockedConsumerOnUnackedMsgs"`
-	Address                      *string                `protobuf:"bytes,11,opt,name=address"`
-	ConnectedSince               *string                `protobuf:"bytes,12,opt,name=connectedSince"`
-	Type                         *string                `protobuf:"bytes,13,opt,name=type"`
-	MsgRateExpired               *float64               `protobuf:"fixed64,14,opt,name=msgRateExpired"`
-	MsgBacklog                   *uint64                `protobuf:"varint,15,opt,name=msgBacklog"`
-	MessageAckRate               *float64               `protobuf:"fixed64,16,opt,name=messageAckRate"`
+	RequestId                    *uint64                `protobuf:"1"`
+	ErrorCode                    *ServerError           `protobuf:"2"`
+	ErrorMessage                 *string                `protobuf:"3"`
+	MsgRateOut                   *float64               `protobuf:"4"`
+	MsgThroughputOut             *float64               `protobuf:"5"`
+	MsgRateRedeliver             *float64               `protobuf:"6"`
+	ConsumerName                 *string                `protobuf:"7"`
+	AvailablePermits             *uint64                `protobuf:"8"`
+	UnackedMessages              *uint64                `protobuf:"9"`
+	BlockedConsumerOnUnackedMsgs *bool                  `protobuf:"10"`
+	Address                      *string                `protobuf:"11"`
+	ConnectedSince               *string                `protobuf:"12"`
+	Type                         *string                `protobuf:"13"`
+	MsgRateExpired               *float64               `protobuf:"14"`
+	MsgBacklog                   *uint64                `protobuf:"15"`
+	MessageAckRate               *float64               `protobuf:"16"`
 	unknownFields                protoimpl.UnknownFields
 	sizeCache                    protoimpl.SizeCache
 }
@@ -3983,15 +3639,7 @@ type CommandConsumerStatsResponse struct {
 func (*CommandConsumerStatsResponse) ProtoMessage() {}
 
 func (x *CommandConsumerStatsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[43]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[43])
 }
 
 func (x *CommandConsumerStatsResponse) GetRequestId() uint64 {
@@ -4108,8 +3756,8 @@ func (x *CommandConsumerStatsResponse) GetMessageAckRate() float64 {
 
 type CommandGetLastMessageId struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	ConsumerId    *uint64                `protobuf:"varint,1,req,name=consumer_id,json=consumerId"`
-	RequestId     *uint64                `protobuf:"varint,2,req,name=request_id,json=requestId"`
+	ConsumerId    *uint64                `protobuf:"1"`
+	RequestId     *uint64                `protobuf:"2"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4117,15 +3765,7 @@ type CommandGetLastMessageId struct {
 func (*CommandGetLastMessageId) ProtoMessage() {}
 
 func (x *CommandGetLastMessageId) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[44]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[44])
 }
 
 func (x *CommandGetLastMessageId) GetConsumerId() uint64 {
@@ -4144,9 +3784,9 @@ func (x *CommandGetLastMessageId) GetRequestId() uint64 {
 
 type CommandGetLastMessageIdResponse struct {
 	state                      protoimpl.MessageState `protogen:"open.v1"`
-	LastMessageId              *MessageIdData         `protobuf:"bytes,1,req,name=last_message_id,json=lastMessageId"`
-	RequestId                  *uint64                `protobuf:"varint,2,req,name=request_id,json=requestId"`
-	ConsumerMarkDeletePosition *MessageIdData         `protobuf:"bytes,3,opt,name=consumer_mark_delete_position,json=consumerMarkDeletePosition"`
+	LastMessageId              *MessageIdData         `protobuf:"1"`
+	RequestId                  *uint64                `protobuf:"2"`
+	ConsumerMarkDeletePosition *MessageIdData         `protobuf:"3"`
 	unknownFields              protoimpl.UnknownFields
 	sizeCache                  protoimpl.SizeCache
 }
@@ -4154,15 +3794,7 @@ type CommandGetLastMessageIdResponse struct {
 func (*CommandGetLastMessageIdResponse) ProtoMessage() {}
 
 func (x *CommandGetLastMessageIdResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[45]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[45])
 }
 
 func (x *CommandGetLastMessageIdResponse) GetLastMessageId() *MessageIdData {
@@ -4188,11 +3820,11 @@ func (x *CommandGetLastMessageIdResponse) GetConsumerMarkDeletePosition() *Messa
 
 type CommandGetTopicsOfNamespace struct {
 	state         protoimpl.MessageState            `protogen:"open.v1"`
-	RequestId     *uint64                           `protobuf:"varint,1,req,name=request_id,json=requestId"`
-	Namespace     *string                           `protobuf:"bytes,2,req,name=namespace"`
-	Mode          *CommandGetTopicsOfNamespace_Mode `protobuf:"varint,3,opt,name=mode,enum=wayside.wire.v1.CommandGetTopicsOfNamespace_Mode,def=0"`
-	TopicsPattern *string                           `protobuf:"bytes,4,opt,name=topics_pattern,json=topicsPattern"`
-	TopicsHash    *string                           `protobuf:"bytes,5,opt,name=topics_hash,json=topicsHash"`
+	RequestId     *uint64                           `protobuf:"1"`
+	Namespace     *string                           `protobuf:"2"`
+	Mode          *CommandGetTopicsOfNamespace_Mode `protobuf:"3"`
+	TopicsPattern *string                           `protobuf:"4"`
+	TopicsHash    *string                           `protobuf:"5"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4205,15 +3837,7 @@ const (
 func (*CommandGetTopicsOfNamespace) ProtoMessage() {}
 
 func (x *CommandGetTopicsOfNamespace) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[46]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[46])
 }
 
 func (x *CommandGetTopicsOfNamespace) GetRequestId() uint64 {
@@ -4253,11 +3877,11 @@ func (x *CommandGetTopicsOfNamespace) GetTopicsHash() string {
 
 type CommandGetTopicsOfNamespaceResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	RequestId     *uint64                `protobuf:"varint,1,req,name=request_id,json=requestId"`
-	Topics        []string               `protobuf:"bytes,2,rep,name=topics"`
-	Filtered      *bool                  `protobuf:"varint,3,opt,name=filtered,def=0"`
-	TopicsHash    *string                `protobuf:"bytes,4,opt,name=topics_hash,json=topicsHash"`
-	Changed       *bool                  `protobuf:"varint,5,opt,name=changed,def=1"`
+	RequestId     *uint64                `protobuf:"1"`
+	Topics        []string               `protobuf:"2"`
+	Filtered      *bool                  `protobuf:"3"`
+	TopicsHash    *string                `protobuf:"4"`
+	Changed       *bool                  `protobuf:"5"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4271,15 +3895,7 @@ const (
 func (*CommandGetTopicsOfNamespaceResponse) ProtoMessage() {}
 
 func (x *CommandGetTopicsOfNamespaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[47]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[47])
 }
 
 func (x *CommandGetTopicsOfNamespaceResponse) GetRequestId() uint64 {
@@ -4319,11 +3935,11 @@ func (x *CommandGetTopicsOfNamespaceResponse) GetChanged() bool {
 
 type CommandWatchTopicList struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	RequestId     *uint64                `protobuf:"varint,1,req,name=request_id,json=requestId"`
-	WatcherId     *uint64                `protobuf:"varint,2,req,name=watcher_id,json=watcherId"`
-	Namespace     *string                `protobuf:"bytes,3,req,name=namespace"`
-	TopicsPattern *string                `protobuf:"bytes,4,req,name=topics_pattern,json=topicsPattern"`
-	TopicsHash    *string                `protobuf:"bytes,5,opt,name=topics_hash,json=topicsHash"`
+	RequestId     *uint64                `protobuf:"1"`
+	WatcherId     *uint64                `protobuf:"2"`
+	Namespace     *string                `protobuf:"3"`
+	TopicsPattern *string                `protobuf:"4"`
+	TopicsHash    *string                `protobuf:"5"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4331,15 +3947,7 @@ type CommandWatchTopicList struct {
 func (*CommandWatchTopicList) ProtoMessage() {}
 
 func (x *CommandWatchTopicList) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[48]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[48])
 }
 
 func (x *CommandWatchTopicList) GetRequestId() uint64 {
@@ -4379,10 +3987,10 @@ func (x *CommandWatchTopicList) GetTopicsHash() string {
 
 type CommandWatchTopicListSuccess struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	RequestId     *uint64                `protobuf:"varint,1,req,name=request_id,json=requestId"`
-	WatcherId     *uint64                `protobuf:"varint,2,req,name=watcher_id,json=watcherId"`
-	Topic         []string               `protobuf:"bytes,3,rep,name=topic"`
-	TopicsHash    *string                `protobuf:"bytes,4,req,name=topics_hash,json=topicsHash"`
+	RequestId     *uint64                `protobuf:"1"`
+	WatcherId     *uint64                `protobuf:"2"`
+	Topic         []string               `protobuf:"3"`
+	TopicsHash    *string                `protobuf:"4"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4390,15 +3998,7 @@ type CommandWatchTopicListSuccess struct {
 func (*CommandWatchTopicListSuccess) ProtoMessage() {}
 
 func (x *CommandWatchTopicListSuccess) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[49]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[49])
 }
 
 func (x *CommandWatchTopicListSuccess) GetRequestId() uint64 {
@@ -4431,10 +4031,10 @@ func (x *CommandWatchTopicListSuccess) GetTopicsHash() string {
 
 type CommandWatchTopicUpdate struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	WatcherId     *uint64                `protobuf:"varint,1,req,name=watcher_id,json=watcherId"`
-	NewTopics     []string               `protobuf:"bytes,2,rep,name=new_topics,json=newTopics"`
-	DeletedTopics []string               `protobuf:"bytes,3,rep,name=deleted_topics,json=deletedTopics"`
-	TopicsHash    *string                `protobuf:"bytes,4,req,name=topics_hash,json=topicsHash"`
+	WatcherId     *uint64                `protobuf:"1"`
+	NewTopics     []string               `protobuf:"2"`
+	DeletedTopics []string               `protobuf:"3"`
+	TopicsHash    *string                `protobuf:"4"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4442,15 +4042,7 @@ type CommandWatchTopicUpdate struct {
 func (*CommandWatchTopicUpdate) ProtoMessage() {}
 
 func (x *CommandWatchTopicUpdate) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[50]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[50])
 }
 
 func (x *CommandWatchTopicUpdate) GetWatcherId() uint64 {
@@ -4483,8 +4075,8 @@ func (x *CommandWatchTopicUpdate) GetTopicsHash() string {
 
 type CommandWatchTopicListClose struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	RequestId     *uint64                `protobuf:"varint,1,req,name=request_id,json=requestId"`
-	WatcherId     *uint64                `protobuf:"varint,2,req,name=watcher_id,json=watcherId"`
+	RequestId     *uint64                `protobuf:"1"`
+	WatcherId     *uint64                `protobuf:"2"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4492,15 +4084,7 @@ type CommandWatchTopicListClose struct {
 func (*CommandWatchTopicListClose) ProtoMessage() {}
 
 func (x *CommandWatchTopicListClose) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[51]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[51])
 }
 
 func (x *CommandWatchTopicListClose) GetRequestId() uint64 {
@@ -4519,9 +4103,9 @@ func (x *CommandWatchTopicListClose) GetWatcherId() uint64 {
 
 type CommandGetSchema struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	RequestId     *uint64                `protobuf:"varint,1,req,name=request_id,json=requestId"`
-	Topic         *string                `protobuf:"bytes,2,req,name=topic"`
-	SchemaVersion []byte                 `protobuf:"bytes,3,opt,name=schema_version,json=schemaVersion"`
+	RequestId     *uint64                `protobuf:"1"`
+	Topic         *string                `protobuf:"2"`
+	SchemaVersion []byte                 `protobuf:"3"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4529,15 +4113,7 @@ type CommandGetSchema struct {
 func (*CommandGetSchema) ProtoMessage() {}
 
 func (x *CommandGetSchema) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[52]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[52])
 }
 
 func (x *CommandGetSchema) GetRequestId() uint64 {
@@ -4563,11 +4139,11 @@ func (x *CommandGetSchema) GetSchemaVersion() []byte {
 
 type CommandGetSchemaResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	RequestId     *uint64                `protobuf:"varint,1,req,name=request_id,json=requestId"`
-	ErrorCode     *ServerError           `protobuf:"varint,2,opt,name=error_code,json=errorCode,enum=wayside.wire.v1.ServerError"`
-	ErrorMessage  *string                `protobuf:"bytes,3,opt,name=error_message,json=errorMessage"`
-	Schema        *Schema                `protobuf:"bytes,4,opt,name=schema"`
-	SchemaVersion []byte                 `protobuf:"bytes,5,opt,name=schema_version,json=schemaVersion"`
+	RequestId     *uint64                `protobuf:"1"`
+	ErrorCode     *ServerError           `protobuf:"2"`
+	ErrorMessage  *string                `protobuf:"3"`
+	Schema        *Schema                `protobuf:"4"`
+	SchemaVersion []byte                 `protobuf:"5"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4575,15 +4151,7 @@ type CommandGetSchemaResponse struct {
 func (*CommandGetSchemaResponse) ProtoMessage() {}
 
 func (x *CommandGetSchemaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[53]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[53])
 }
 
 func (x *CommandGetSchemaResponse) GetRequestId() uint64 {
@@ -4623,9 +4191,9 @@ func (x *CommandGetSchemaResponse) GetSchemaVersion() []byte {
 
 type CommandGetOrCreateSchema struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	RequestId     *uint64                `protobuf:"varint,1,req,name=request_id,json=requestId"`
-	Topic         *string                `protobuf:"bytes,2,req,name=topic"`
-	Schema        *Schema                `protobuf:"bytes,3,req,name=schema"`
+	RequestId     *uint64                `protobuf:"1"`
+	Topic         *string                `protobuf:"2"`
+	Schema        *Schema                `protobuf:"3"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4633,15 +4201,7 @@ type CommandGetOrCreateSchema struct {
 func (*CommandGetOrCreateSchema) ProtoMessage() {}
 
 func (x *CommandGetOrCreateSchema) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[54]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[54])
 }
 
 func (x *CommandGetOrCreateSchema) GetRequestId() uint64 {
@@ -4667,10 +4227,10 @@ func (x *CommandGetOrCreateSchema) GetSchema() *Schema {
 
 type CommandGetOrCreateSchemaResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	RequestId     *uint64                `protobuf:"varint,1,req,name=request_id,json=requestId"`
-	ErrorCode     *ServerError           `protobuf:"varint,2,opt,name=error_code,json=errorCode,enum=wayside.wire.v1.ServerError"`
-	ErrorMessage  *string                `protobuf:"bytes,3,opt,name=error_message,json=errorMessage"`
-	SchemaVersion []byte                 `protobuf:"bytes,4,opt,name=schema_version,json=schemaVersion"`
+	RequestId     *uint64                `protobuf:"1"`
+	ErrorCode     *ServerError           `protobuf:"2"`
+	ErrorMessage  *string                `protobuf:"3"`
+	SchemaVersion []byte                 `protobuf:"4"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4678,15 +4238,7 @@ type CommandGetOrCreateSchemaResponse struct {
 func (*CommandGetOrCreateSchemaResponse) ProtoMessage() {}
 
 func (x *CommandGetOrCreateSchemaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[55]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[55])
 }
 
 func (x *CommandGetOrCreateSchemaResponse) GetRequestId() uint64 {
@@ -4719,8 +4271,8 @@ func (x *CommandGetOrCreateSchemaResponse) GetSchemaVersion() []byte {
 
 type CommandTcClientConnectRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	RequestId     *uint64                `protobuf:"varint,1,req,name=request_id,json=requestId"`
-	TcId          *uint64                `protobuf:"varint,2,req,name=tc_id,json=tcId,def=0"`
+	RequestId     *uint64                `protobuf:"1"`
+	TcId          *uint64                `protobuf:"2"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4733,15 +4285,7 @@ const (
 func (*CommandTcClientConnectRequest) ProtoMessage() {}
 
 func (x *CommandTcClientConnectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[56]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[56])
 }
 
 func (x *CommandTcClientConnectRequest) GetRequestId() uint64 {
@@ -4760,9 +4304,9 @@ func (x *CommandTcClientConnectRequest) GetTcId() uint64 {
 
 type CommandTcClientConnectResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	RequestId     *uint64                `protobuf:"varint,1,req,name=request_id,json=requestId"`
-	Error         *ServerError           `protobuf:"varint,2,opt,name=error,enum=wayside.wire.v1.ServerError"`
-	Message       *string                `protobuf:"bytes,3,opt,name=message"`
+	RequestId     *uint64                `protobuf:"1"`
+	Error         *ServerError           `protobuf:"2"`
+	Message       *string                `protobuf:"3"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4770,15 +4314,7 @@ type CommandTcClientConnectResponse struct {
 func (*CommandTcClientConnectResponse) ProtoMessage() {}
 
 func (x *CommandTcClientConnectResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[57]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[57])
 }
 
 func (x *CommandTcClientConnectResponse) GetRequestId() uint64 {
@@ -4805,9 +4341,9 @@ func (x *CommandTcClientConnectResponse) GetMessage() string {
 // txn_ttl_seconds holds milliseconds: the name is older than the habit.
 type CommandNewTxn struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	RequestId     *uint64                `protobuf:"varint,1,req,name=request_id,json=requestId"`
-	TxnTtlSeconds *uint64                `protobuf:"varint,2,opt,name=txn_ttl_seconds,json=txnTtlSeconds,def=0"`
-	TcId          *uint64                `protobuf:"varint,3,opt,name=tc_id,json=tcId,def=0"`
+	RequestId     *uint64                `protobuf:"1"`
+	TxnTtlSeconds *uint64                `protobuf:"2"`
+	TcId          *uint64                `protobuf:"3"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4821,15 +4357,7 @@ const (
 func (*CommandNewTxn) ProtoMessage() {}
 
 func (x *CommandNewTxn) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[58]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[58])
 }
 
 func (x *CommandNewTxn) GetRequestId() uint64 {
@@ -4855,11 +4383,11 @@ func (x *CommandNewTxn) GetTcId() uint64 {
 
 type CommandNewTxnResponse struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
-	RequestId      *uint64                `protobuf:"varint,1,req,name=request_id,json=requestId"`
-	TxnidLeastBits *uint64                `protobuf:"varint,2,opt,name=txnid_least_bits,json=txnidLeastBits,def=0"`
-	TxnidMostBits  *uint64                `protobuf:"varint,3,opt,name=txnid_most_bits,json=txnidMostBits,def=0"`
-	Error          *ServerError           `protobuf:"varint,4,opt,name=error,enum=wayside.wire.v1.ServerError"`
-	Message        *string                `protobuf:"bytes,5,opt,name=message"`
+	RequestId      *uint64                `protobuf:"1"`
+	TxnidLeastBits *uint64                `protobuf:"2"`
+	TxnidMostBits  *uint64                `protobuf:"3"`
+	Error          *ServerError           `protobuf:"4"`
+	Message        *string                `protobuf:"5"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -4873,15 +4401,7 @@ const (
 func (*CommandNewTxnResponse) ProtoMessage() {}
 
 func (x *CommandNewTxnResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[59]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[59])
 }
 
 func (x *CommandNewTxnResponse) GetRequestId() uint64 {
@@ -4921,10 +4441,10 @@ func (x *CommandNewTxnResponse) GetMessage() string {
 
 type CommandAddPartitionToTxn struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
-	RequestId      *uint64                `protobuf:"varint,1,req,name=request_id,json=requestId"`
-	TxnidLeastBits *uint64                `protobuf:"varint,2,opt,name=txnid_least_bits,json=txnidLeastBits,def=0"`
-	TxnidMostBits  *uint64                `protobuf:"varint,3,opt,name=txnid_most_bits,json=txnidMostBits,def=0"`
-	Partitions     []string               `protobuf:"bytes,4,rep,name=partitions"`
+	RequestId      *uint64                `protobuf:"1"`
+	TxnidLeastBits *uint64                `protobuf:"2"`
+	TxnidMostBits  *uint64                `protobuf:"3"`
+	Partitions     []string               `protobuf:"4"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -4938,15 +4458,7 @@ const (
 func (*CommandAddPartitionToTxn) ProtoMessage() {}
 
 func (x *CommandAddPartitionToTxn) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[60]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[60])
 }
 
 func (x *CommandAddPartitionToTxn) GetRequestId() uint64 {
@@ -4979,11 +4491,11 @@ func (x *CommandAddPartitionToTxn) GetPartitions() []string {
 
 type CommandAddPartitionToTxnResponse struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
-	RequestId      *uint64                `protobuf:"varint,1,req,name=request_id,json=requestId"`
-	TxnidLeastBits *uint64                `protobuf:"varint,2,opt,name=txnid_least_bits,json=txnidLeastBits,def=0"`
-	TxnidMostBits  *uint64                `protobuf:"varint,3,opt,name=txnid_most_bits,json=txnidMostBits,def=0"`
-	Error          *ServerError           `protobuf:"varint,4,opt,name=error,enum=wayside.wire.v1.ServerError"`
-	Message        *string                `protobuf:"bytes,5,opt,name=message"`
+	RequestId      *uint64                `protobuf:"1"`
+	TxnidLeastBits *uint64                `protobuf:"2"`
+	TxnidMostBits  *uint64                `protobuf:"3"`
+	Error          *ServerError           `protobuf:"4"`
+	Message        *string                `protobuf:"5"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -4997,15 +4509,7 @@ const (
 func (*CommandAddPartitionToTxnResponse) ProtoMessage() {}
 
 func (x *CommandAddPartitionToTxnResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[61]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[61])
 }
 
 func (x *CommandAddPartitionToTxnResponse) GetRequestId() uint64 {
@@ -5045,8 +4549,8 @@ func (x *CommandAddPartitionToTxnResponse) GetMessage() string {
 
 type Subscription struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Topic         *string                `protobuf:"bytes,1,req,name=topic"`
-	Subscription  *string                `protobuf:"bytes,2,req,name=subscription"`
+	Topic         *string                `protobuf:"1"`
+	Subscription  *string                `protobuf:"2"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5054,15 +4558,7 @@ type Subscription struct {
 func (*Subscription) ProtoMessage() {}
 
 func (x *Subscription) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[62]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[62])
 }
 
 func (x *Subscription) GetTopic() string {
@@ -5081,10 +4577,10 @@ func (x *Subscription) GetSubscription() string {
 
 type CommandAddSubscriptionToTxn struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
-	RequestId      *uint64                `protobuf:"varint,1,req,name=request_id,json=requestId"`
-	TxnidLeastBits *uint64                `protobuf:"varint,2,opt,name=txnid_least_bits,json=txnidLeastBits,def=0"`
-	TxnidMostBits  *uint64                `protobuf:"varint,3,opt,name=txnid_most_bits,json=txnidMostBits,def=0"`
-	Subscription   []*Subscription        `protobuf:"bytes,4,rep,name=subscription"`
+	RequestId      *uint64                `protobuf:"1"`
+	TxnidLeastBits *uint64                `protobuf:"2"`
+	TxnidMostBits  *uint64                `protobuf:"3"`
+	Subscription   []*Subscription        `protobuf:"4"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -5098,15 +4594,7 @@ const (
 func (*CommandAddSubscriptionToTxn) ProtoMessage() {}
 
 func (x *CommandAddSubscriptionToTxn) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[63]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[63])
 }
 
 func (x *CommandAddSubscriptionToTxn) GetRequestId() uint64 {
@@ -5139,11 +4627,11 @@ func (x *CommandAddSubscriptionToTxn) GetSubscription() []*Subscription {
 
 type CommandAddSubscriptionToTxnResponse struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
-	RequestId      *uint64                `protobuf:"varint,1,req,name=request_id,json=requestId"`
-	TxnidLeastBits *uint64                `protobuf:"varint,2,opt,name=txnid_least_bits,json=txnidLeastBits,def=0"`
-	TxnidMostBits  *uint64                `protobuf:"varint,3,opt,name=txnid_most_bits,json=txnidMostBits,def=0"`
-	Error          *ServerError           `protobuf:"varint,4,opt,name=error,enum=wayside.wire.v1.ServerError"`
-	Message        *string                `protobuf:"bytes,5,opt,name=message"`
+	RequestId      *uint64                `protobuf:"1"`
+	TxnidLeastBits *uint64                `protobuf:"2"`
+	TxnidMostBits  *uint64                `protobuf:"3"`
+	Error          *ServerError           `protobuf:"4"`
+	Message        *string                `protobuf:"5"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -5157,15 +4645,7 @@ const (
 func (*CommandAddSubscriptionToTxnResponse) ProtoMessage() {}
 
 func (x *CommandAddSubscriptionToTxnResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[64]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[64])
 }
 
 func (x *CommandAddSubscriptionToTxnResponse) GetRequestId() uint64 {
@@ -5205,10 +4685,10 @@ func (x *CommandAddSubscriptionToTxnResponse) GetMessage() string {
 
 type CommandEndTxn struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
-	RequestId      *uint64                `protobuf:"varint,1,req,name=request_id,json=requestId"`
-	TxnidLeastBits *uint64                `protobuf:"varint,2,opt,name=txnid_least_bits,json=txnidLeastBits,def=0"`
-	TxnidMostBits  *uint64                `protobuf:"varint,3,opt,name=txnid_most_bits,json=txnidMostBits,def=0"`
-	TxnAction      *TxnAction             `protobuf:"varint,4,opt,name=txn_action,json=txnAction,enum=wayside.wire.v1.TxnAction"`
+	RequestId      *uint64                `protobuf:"1"`
+	TxnidLeastBits *uint64                `protobuf:"2"`
+	TxnidMostBits  *uint64                `protobuf:"3"`
+	TxnAction      *TxnAction             `protobuf:"4"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -5222,15 +4702,7 @@ const (
 func (*CommandEndTxn) ProtoMessage() {}
 
 func (x *CommandEndTxn) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[65]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[65])
 }
 
 func (x *CommandEndTxn) GetRequestId() uint64 {
@@ -5263,11 +4735,11 @@ func (x *CommandEndTxn) GetTxnAction() TxnAction {
 
 type CommandEndTxnResponse struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
-	RequestId      *uint64                `protobuf:"varint,1,req,name=request_id,json=requestId"`
-	TxnidLeastBits *uint64                `protobuf:"varint,2,opt,name=txnid_least_bits,json=txnidLeastBits,def=0"`
-	TxnidMostBits  *uint64                `protobuf:"varint,3,opt,name=txnid_most_bits,json=txnidMostBits,def=0"`
-	Error          *ServerError           `protobuf:"varint,4,opt,name=error,enum=wayside.wire.v1.ServerError"`
-	Message        *string                `protobuf:"bytes,5,opt,name=message"`
+	RequestId      *uint64                `protobuf:"1"`
+	TxnidLeastBits *uint64                `protobuf:"2"`
+	TxnidMostBits  *uint64                `protobuf:"3"`
+	Error          *ServerError           `protobuf:"4"`
+	Message        *string                `protobuf:"5"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -5281,15 +4753,7 @@ const (
 func (*CommandEndTxnResponse) ProtoMessage() {}
 
 func (x *CommandEndTxnResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[66]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[66])
 }
 
 func (x *CommandEndTxnResponse) GetRequestId() uint64 {
@@ -5329,12 +4793,12 @@ func (x *CommandEndTxnResponse) GetMessage() string {
 
 type CommandEndTxnOnPartition struct {
 	state                        protoimpl.MessageState `protogen:"open.v1"`
-	RequestId                    *uint64                `protobuf:"varint,1,req,name=request_id,json=requestId"`
-	TxnidLeastBits               *uint64                `protobuf:"varint,2,opt,name=txnid_least_bits,json=txnidLeastBits,def=0"`
-	TxnidMostBits                *uint64                `protobuf:"varint,3,opt,name=txnid_most_bits,json=txnidMostBits,def=0"`
-	Topic                        *string                `protobuf:"bytes,4,opt,name=topic"`
-	TxnAction                    *TxnAction             `protobuf:"varint,5,opt,name=txn_action,json=txnAction,enum=wayside.wire.v1.TxnAction"`
-	TxnidLeastBitsOfLowWatermark *uint64                `protobuf:"varint,6,opt,name=txnid_least_bits_of_low_watermark,json=txnidLeastBitsOfLowWatermark"`
+	RequestId                    *uint64                `protobuf:"1"`
+	TxnidLeastBits               *uint64                `protobuf:"2"`
+	TxnidMostBits                *uint64                `protobuf:"3"`
+	Topic                        *string                `protobuf:"4"`
+	TxnAction                    *TxnAction             `protobuf:"5"`
+	TxnidLeastBitsOfLowWatermark *uint64                `protobuf:"6"`
 	unknownFields                protoimpl.UnknownFields
 	sizeCache                    protoimpl.SizeCache
 }
@@ -5348,15 +4812,7 @@ const (
 func (*CommandEndTxnOnPartition) ProtoMessage() {}
 
 func (x *CommandEndTxnOnPartition) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[67]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[67])
 }
 
 func (x *CommandEndTxnOnPartition) GetRequestId() uint64 {
@@ -5403,11 +4859,11 @@ func (x *CommandEndTxnOnPartition) GetTxnidLeastBitsOfLowWatermark() uint64 {
 
 type CommandEndTxnOnPartitionResponse struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
-	RequestId      *uint64                `protobuf:"varint,1,req,name=request_id,json=requestId"`
-	TxnidLeastBits *uint64                `protobuf:"varint,2,opt,name=txnid_least_bits,json=txnidLeastBits,def=0"`
-	TxnidMostBits  *uint64                `protobuf:"varint,3,opt,name=txnid_most_bits,json=txnidMostBits,def=0"`
-	Error          *ServerError           `protobuf:"varint,4,opt,name=error,enum=wayside.wire.v1.ServerError"`
-	Message        *string                `protobuf:"bytes,5,opt,name=message"`
+	RequestId      *uint64                `protobuf:"1"`
+	TxnidLeastBits *uint64                `protobuf:"2"`
+	TxnidMostBits  *uint64                `protobuf:"3"`
+	Error          *ServerError           `protobuf:"4"`
+	Message        *string                `protobuf:"5"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -5421,15 +4877,7 @@ const (
 func (*CommandEndTxnOnPartitionResponse) ProtoMessage() {}
 
 func (x *CommandEndTxnOnPartitionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[68]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[68])
 }
 
 func (x *CommandEndTxnOnPartitionResponse) GetRequestId() uint64 {
@@ -5469,12 +4917,12 @@ func (x *CommandEndTxnOnPartitionResponse) GetMessage() string {
 
 type CommandEndTxnOnSubscription struct {
 	state                        protoimpl.MessageState `protogen:"open.v1"`
-	RequestId                    *uint64                `protobuf:"varint,1,req,name=request_id,json=requestId"`
-	TxnidLeastBits               *uint64                `protobuf:"varint,2,opt,name=txnid_least_bits,json=txnidLeastBits,def=0"`
-	TxnidMostBits                *uint64                `protobuf:"varint,3,opt,name=txnid_most_bits,json=txnidMostBits,def=0"`
-	Subscription                 *Subscription          `protobuf:"bytes,4,opt,name=subscription"`
-	TxnAction                    *TxnAction             `protobuf:"varint,5,opt,name=txn_action,json=txnAction,enum=wayside.wire.v1.TxnAction"`
-	TxnidLeastBitsOfLowWatermark *uint64                `protobuf:"varint,6,opt,name=txnid_least_bits_of_low_watermark,json=txnidLeastBitsOfLowWatermark"`
+	RequestId                    *uint64                `protobuf:"1"`
+	TxnidLeastBits               *uint64                `protobuf:"2"`
+	TxnidMostBits                *uint64                `protobuf:"3"`
+	Subscription                 *Subscription          `protobuf:"4"`
+	TxnAction                    *TxnAction             `protobuf:"5"`
+	TxnidLeastBitsOfLowWatermark *uint64                `protobuf:"6"`
 	unknownFields                protoimpl.UnknownFields
 	sizeCache                    protoimpl.SizeCache
 }
@@ -5488,15 +4936,7 @@ const (
 func (*CommandEndTxnOnSubscription) ProtoMessage() {}
 
 func (x *CommandEndTxnOnSubscription) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[69]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[69])
 }
 
 func (x *CommandEndTxnOnSubscription) GetRequestId() uint64 {
@@ -5543,11 +4983,11 @@ func (x *CommandEndTxnOnSubscription) GetTxnidLeastBitsOfLowWatermark() uint64 {
 
 type CommandEndTxnOnSubscriptionResponse struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
-	RequestId      *uint64                `protobuf:"varint,1,req,name=request_id,json=requestId"`
-	TxnidLeastBits *uint64                `protobuf:"varint,2,opt,name=txnid_least_bits,json=txnidLeastBits,def=0"`
-	TxnidMostBits  *uint64                `protobuf:"varint,3,opt,name=txnid_most_bits,json=txnidMostBits,def=0"`
-	Error          *ServerError           `protobuf:"varint,4,opt,name=error,enum=wayside.wire.v1.ServerError"`
-	Message        *string                `protobuf:"bytes,5,opt,name=message"`
+	RequestId      *uint64                `protobuf:"1"`
+	TxnidLeastBits *uint64                `protobuf:"2"`
+	TxnidMostBits  *uint64                `protobuf:"3"`
+	Error          *ServerError           `protobuf:"4"`
+	Message        *string                `protobuf:"5"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -5561,15 +5001,7 @@ const (
 func (*CommandEndTxnOnSubscriptionResponse) ProtoMessage() {}
 
 func (x *CommandEndTxnOnSubscriptionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[70]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[70])
 }
 
 func (x *CommandEndTxnOnSubscriptionResponse) GetRequestId() uint64 {
@@ -5611,65 +5043,65 @@ func (x *CommandEndTxnOnSubscriptionResponse) GetMessage() string {
 // value; exactly one command is set, the one the type names.
 type BaseCommand struct {
 	state                           protoimpl.MessageState                   `protogen:"open.v1"`
-	Type                            *BaseCommand_Type                        `protobuf:"varint,1,req,name=type,enum=wayside.wire.v1.BaseCommand_Type"`
-	Connect                         *CommandConnect                          `protobuf:"bytes,2,opt,name=connect"`
-	Connected                       *CommandConnected                        `protobuf:"bytes,3,opt,name=connected"`
-	Subscribe                       *CommandSubscribe                        `protobuf:"bytes,4,opt,name=subscribe"`
-	Producer                        *CommandProducer                         `protobuf:"bytes,5,opt,name=producer"`
-	Send                            *CommandSend                             `protobuf:"bytes,6,opt,name=send"`
-	SendReceipt                     *CommandSendReceipt                      `protobuf:"bytes,7,opt,name=send_receipt,json=sendReceipt"`
-	SendError                       *CommandSendError                        `protobuf:"bytes,8,opt,name=send_error,json=sendError"`
-	Message                         *CommandMessage                          `protobuf:"bytes,9,opt,name=message"`
-	Ack                             *CommandAck                              `protobuf:"bytes,10,opt,name=ack"`
-	Flow                            *CommandFlow                             `protobuf:"bytes,11,opt,name=flow"`
-	Unsubscribe                     *CommandUnsubscribe                      `protobuf:"bytes,12,opt,name=unsubscribe"`
-	Success                         *CommandSuccess                          `protobuf:"bytes,13,opt,name=success"`
-	Error                           *CommandError                            `protobuf:"bytes,14,opt,name=error"`
-	CloseProducer                   *CommandCloseProducer                    `protobuf:"bytes,15,opt,name=close_producer,json=closeProducer"`
-	CloseConsumer                   *CommandCloseConsumer                    `protobuf:"bytes,16,opt,name=close_consumer,json=closeConsumer"`
-	ProducerSuccess                 *CommandProducerSuccess                  `protobuf:"bytes,17,opt,name=producer_success,json=producerSuccess"`
-	Ping                            *CommandPing                             `protobuf:"bytes,18,opt,name=ping"`
-	Pong                            *CommandPong                             `protobuf:"bytes,19,opt,name=pong"`
-	RedeliverUnacknowledgedMessages *CommandRedeliverUnacknowledgedMessages  `protobuf:"bytes,20,opt,name=redeliverUnacknowledgedMessages"`
-	PartitionMetadata               *CommandPartitionedTopicMetadata         `protobuf:"bytes,21,opt,name=partitionMetadata"`
-	PartitionMetadataResponse       *CommandPartitionedTopicMetadataResponse `protobuf:"bytes,22,opt,name=partitionMetadataResponse"`
-	LookupTopic                     *CommandLookupTopic                      `protobuf:"bytes,23,opt,name=lookupTopic"`
-	LookupTopicResponse             *CommandLookupTopicResponse              `protobuf:"bytes,24,opt,name=lookupTopicResponse"`
-	ConsumerStats                   *CommandConsumerStats                    `protobuf:"bytes,25,opt,name=consumerStats"`
-	ConsumerStatsResponse           *CommandConsumerStatsResponse            `protobuf:"bytes,26,opt,name=consumerStatsResponse"`
-	ReachedEndOfTopic               *CommandReachedEndOfTopic                `protobuf:"bytes,27,opt,name=reachedEndOfTopic"`
-	Seek                            *CommandSeek                             `protobuf:"bytes,28,opt,name=seek"`
-	GetLastMessageId                *CommandGetLastMessageId                 `protobuf:"bytes,29,opt,name=getLastMessageId"`
-	GetLastMessageIdResponse        *CommandGetLastMessageIdResponse         `protobuf:"bytes,30,opt,name=getLastMessageIdResponse"`
-	ActiveConsumerChange            *CommandActiveConsumerChange             `protobuf:"bytes,31,opt,name=active_consumer_change,json=activeConsumerChange"`
-	GetTopicsOfNamespace            *CommandGetTopicsOfNamespace             `protobuf:"bytes,32,opt,name=getTopicsOfNamespace"`
-	GetTopicsOfNamespaceResponse    *CommandGetTopicsOfNamespaceResponse     `protobuf:"bytes,33,opt,name=getTopicsOfNamespaceResponse"`
-	GetSchema                       *CommandGetSchema                        `protobuf:"bytes,34,opt,name=getSchema"`
-	GetSchemaResponse               *CommandGetSchemaResponse                `protobuf:"bytes,35,opt,name=getSchemaResponse"`
-	AuthChallenge                   *CommandAuthChallenge                    `protobuf:"bytes,36,opt,name=authChallenge"`
-	AuthResponse                    *CommandAuthResponse                     `protobuf:"bytes,37,opt,name=authResponse"`
-	AckResponse                     *CommandAckResponse                      `protobuf:"bytes,38,opt,name=ackResponse"`
-	GetOrCreateSchema               *CommandGetOrCreateSchema                `protobuf:"bytes,39,opt,name=getOrCreateSchema"`
-	GetOrCreateSchemaResponse       *CommandGetOrCreateSchemaResponse        `protobuf:"bytes,40,opt,name=getOrCreateSchemaResponse"`
-	NewTxn                          *CommandNewTxn                           `protobuf:"bytes,50,opt,name=newTxn"`
-	NewTxnResponse                  *CommandNewTxnResponse                   `protobuf:"bytes,51,opt,name=newTxnResponse"`
-	AddPartitionToTxn               *CommandAddPartitionToTxn                `protobuf:"bytes,52,opt,name=addPartitionToTxn"`
-	AddPartitionToTxnResponse       *CommandAddPartitionToTxnResponse        `protobuf:"bytes,53,opt,name=addPartitionToTxnResponse"`
-	AddSubscriptionToTxn            *CommandAddSubscriptionToTxn             `protobuf:"bytes,54,opt,name=addSubscriptionToTxn"`
-	AddSubscriptionToTxnResponse    *CommandAddSubscriptionToTxnResponse     `protobuf:"bytes,55,opt,name=addSubscriptionToTxnResponse"`
-	EndTxn                          *CommandEndTxn                           `protobuf:"bytes,56,opt,name=endTxn"`
-	EndTxnResponse                  *CommandEndTxnResponse                   `protobuf:"bytes,57,opt,name=endTxnResponse"`
-	EndTxnOnPartition               *CommandEndTxnOnPartition                `protobuf:"bytes,58,opt,name=endTxnOnPartition"`
-	EndTxnOnPartitionResponse       *CommandEndTxnOnPartitionResponse        `protobuf:"bytes,59,opt,name=endTxnOnPartitionResponse"`
-	EndTxnOnSubscription            *CommandEndTxnOnSubscription             `protobuf:"bytes,60,opt,name=endTxnOnSubscription"`
-	EndTxnOnSubscriptionResponse    *CommandEndTxnOnSubscriptionResponse     `protobuf:"bytes,61,opt,name=endTxnOnSubscriptionResponse"`
-	TcClientConnectRequest          *CommandTcClientConnectRequest           `protobuf:"bytes,62,opt,name=tcClientConnectRequest"`
-	TcClientConnectResponse         *CommandTcClientConnectResponse          `protobuf:"bytes,63,opt,name=tcClientConnectResponse"`
-	WatchTopicList                  *CommandWatchTopicList                   `protobuf:"bytes,64,opt,name=watchTopicList"`
-	WatchTopicListSuccess           *CommandWatchTopicListSuccess            `protobuf:"bytes,65,opt,name=watchTopicListSuccess"`
-	WatchTopicUpdate                *CommandWatchTopicUpdate                 `protobuf:"bytes,66,opt,name=watchTopicUpdate"`
-	WatchTopicListClose             *CommandWatchTopicListClose              `protobuf:"bytes,67,opt,name=watchTopicListClose"`
-	TopicMigrated                   *CommandTopicMigrated                    `protobuf:"bytes,68,opt,name=topicMigrated"`
+	Type                            *BaseCommand_Type                        `protobuf:"1"`
+	Connect                         *CommandConnect                          `protobuf:"2"`
+	Connected                       *CommandConnected                        `protobuf:"3"`
+	Subscribe                       *CommandSubscribe                        `protobuf:"4"`
+	Producer                        *CommandProducer                         `protobuf:"5"`
+	Send                            *CommandSend                             `protobuf:"6"`
+	SendReceipt                     *CommandSendReceipt                      `protobuf:"7"`
+	SendError                       *CommandSendError                        `protobuf:"8"`
+	Message                         *CommandMessage                          `protobuf:"9"`
+	Ack                             *CommandAck                              `protobuf:"10"`
+	Flow                            *CommandFlow                             `protobuf:"11"`
+	Unsubscribe                     *CommandUnsubscribe                      `protobuf:"12"`
+	Success                         *CommandSuccess                          `protobuf:"13"`
+	Error                           *CommandError                            `protobuf:"14"`
+	CloseProducer                   *CommandCloseProducer                    `protobuf:"15"`
+	CloseConsumer                   *CommandCloseConsumer                    `protobuf:"16"`
+	ProducerSuccess                 *CommandProducerSuccess                  `protobuf:"17"`
+	Ping                            *CommandPing                             `protobuf:"18"`
+	Pong                            *CommandPong                             `protobuf:"19"`
+	RedeliverUnacknowledgedMessages *CommandRedeliverUnacknowledgedMessages  `protobuf:"20"`
+	PartitionMetadata               *CommandPartitionedTopicMetadata         `protobuf:"21"`
+	PartitionMetadataResponse       *CommandPartitionedTopicMetadataResponse `protobuf:"22"`
+	LookupTopic                     *CommandLookupTopic                      `protobuf:"23"`
+	LookupTopicResponse             *CommandLookupTopicResponse              `protobuf:"24"`
+	ConsumerStats                   *CommandConsumerStats                    `protobuf:"25"`
+	ConsumerStatsResponse           *CommandConsumerStatsResponse            `protobuf:"26"`
+	ReachedEndOfTopic               *CommandReachedEndOfTopic                `protobuf:"27"`
+	Seek                            *CommandSeek                             `protobuf:"28"`
+	GetLastMessageId                *CommandGetLastMessageId                 `protobuf:"29"`
+	GetLastMessageIdResponse        *CommandGetLastMessageIdResponse         `protobuf:"30"`
+	ActiveConsumerChange            *CommandActiveConsumerChange             `protobuf:"31"`
+	GetTopicsOfNamespace            *CommandGetTopicsOfNamespace             `protobuf:"32"`
+	GetTopicsOfNamespaceResponse    *CommandGetTopicsOfNamespaceResponse     `protobuf:"33"`
+	GetSchema                       *CommandGetSchema                        `protobuf:"34"`
+	GetSchemaResponse               *CommandGetSchemaResponse                `protobuf:"35"`
+	AuthChallenge                   *CommandAuthChallenge                    `protobuf:"36"`
+	AuthResponse                    *CommandAuthResponse                     `protobuf:"37"`
+	AckResponse                     *CommandAckResponse                      `protobuf:"38"`
+	GetOrCreateSchema               *CommandGetOrCreateSchema                `protobuf:"39"`
+	GetOrCreateSchemaResponse       *CommandGetOrCreateSchemaResponse        `protobuf:"40"`
+	NewTxn                          *CommandNewTxn                           `protobuf:"50"`
+	NewTxnResponse                  *CommandNewTxnResponse                   `protobuf:"51"`
+	AddPartitionToTxn               *CommandAddPartitionToTxn                `protobuf:"52"`
+	AddPartitionToTxnResponse       *CommandAddPartitionToTxnResponse        `protobuf:"53"`
+	AddSubscriptionToTxn            *CommandAddSubscriptionToTxn             `protobuf:"54"`
+	AddSubscriptionToTxnResponse    *CommandAddSubscriptionToTxnResponse     `protobuf:"55"`
+	EndTxn                          *CommandEndTxn                           `protobuf:"56"`
+	EndTxnResponse                  *CommandEndTxnResponse                   `protobuf:"57"`
+	EndTxnOnPartition               *CommandEndTxnOnPartition                `protobuf:"58"`
+	EndTxnOnPartitionResponse       *CommandEndTxnOnPartitionResponse        `protobuf:"59"`
+	EndTxnOnSubscription            *CommandEndTxnOnSubscription             `protobuf:"60"`
+	EndTxnOnSubscriptionResponse    *CommandEndTxnOnSubscriptionResponse     `protobuf:"61"`
+	TcClientConnectRequest          *CommandTcClientConnectRequest           `protobuf:"62"`
+	TcClientConnectResponse         *CommandTcClientConnectResponse          `protobuf:"63"`
+	WatchTopicList                  *CommandWatchTopicList                   `protobuf:"64"`
+	WatchTopicListSuccess           *CommandWatchTopicListSuccess            `protobuf:"65"`
+	WatchTopicUpdate                *CommandWatchTopicUpdate                 `protobuf:"66"`
+	WatchTopicListClose             *CommandWatchTopicListClose              `protobuf:"67"`
+	TopicMigrated                   *CommandTopicMigrated                    `protobuf:"68"`
 	unknownFields                   protoimpl.UnknownFields
 	sizeCache                       protoimpl.SizeCache
 }
@@ -5677,15 +5109,7 @@ type BaseCommand struct {
 func (*BaseCommand) ProtoMessage() {}
 
 func (x *BaseCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_wayside_wire_pulsar_proto_msgTypes[71]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
+	return reflected(x, unsafe.Pointer(x), &file_wayside_wire_pulsar_proto_msgTypes[71])
 }
 
 func (x *BaseCommand) GetType() BaseCommand_Type {
