@@ -41,7 +41,18 @@ func freeAddress() (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return l.Addr().String(), l.Close()
+	defer l.Close()
+	// A connection that this side ends lingers, and meanwhile the kernel offers its port to nobody else.
+	from, err := net.Dial("tcp", l.Addr().String())
+	if err != nil {
+		return "", err
+	}
+	defer from.Close()
+	to, err := l.Accept()
+	if err != nil {
+		return "", err
+	}
+	return l.Addr().String(), to.Close()
 }
 
 // start starts the server and waits until it listens.

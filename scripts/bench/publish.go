@@ -19,10 +19,18 @@ func (c cell) publishing(p *peer, o options) (result, error) {
 		return result{}, fmt.Errorf("preparing: %w", err)
 	}
 	publishers, err := c.open(p, t, o.size)
-	defer closeAll(publishers)
+	var r result
+	if err == nil {
+		r, err = c.publishWith(p, publishers, o)
+	}
+	closeAll(publishers) // first: those of a topic that is dropped connect again, and stay
 	if err != nil {
 		return result{}, err
 	}
+	return r, p.driver.drop(t)
+}
+
+func (c cell) publishWith(p *peer, publishers []publisher, o options) (_ result, err error) {
 	before, begin := p.cpu(), time.Now()
 	var latencies []time.Duration
 	if c.publishers > 0 {
@@ -37,7 +45,7 @@ func (c cell) publishing(p *peer, o options) (result, error) {
 	if len(latencies) == 0 {
 		return result{}, errors.New("no message got a receipt")
 	}
-	return newResult(len(latencies), took, used, latencies), p.driver.drop(t)
+	return newResult(len(latencies), took, used, latencies), nil
 }
 
 // open makes the publishers and sends one message with each, so that connecting is not timed.
