@@ -91,10 +91,14 @@ func appendSizedFacts(b []byte, f *edge.Facts) []byte {
 
 // placedSum is the checksum of bytes that belong to a position.
 func placedSum(ledger, entry int64, b []byte) uint32 {
-	var place [16]byte
-	binary.LittleEndian.PutUint64(place[:], uint64(ledger))
-	binary.LittleEndian.PutUint64(place[8:], uint64(entry))
-	return crc32.Update(crc32.Checksum(place[:], castagnoli), castagnoli, b)
+	// The 16 bytes of the place go by the table: what package crc32 is handed has to be allocated.
+	sum := ^uint32(0)
+	for _, n := range [2]int64{ledger, entry} {
+		for range 8 {
+			sum, n = castagnoli[byte(sum)^byte(n)]^sum>>8, n>>8
+		}
+	}
+	return crc32.Update(^sum, castagnoli, b)
 }
 
 // chunkValue is a stored value, wherever it lies.

@@ -2,7 +2,9 @@ package boltstore
 
 import (
 	"bytes"
+	"encoding/binary"
 	"fmt"
+	"hash/crc32"
 	"reflect"
 	"testing"
 
@@ -146,6 +148,16 @@ func TestALargeEntryIsReadAlone(t *testing.T) {
 		e, err := c.open(f, nil)
 		if _, want := entry(i); err != nil || !bytes.Equal(e.Data, want) || v.bytes > size+1000 {
 			t.Errorf("entry %d: %d bytes read, %v", i, v.bytes, err)
+		}
+	}
+}
+
+// Stores in the field have these sums.
+func TestPlacedSumIsThatOfPlaceAndBytes(t *testing.T) {
+	for _, p := range [][2]int64{{0, 0}, {1, 2}, {0x0102030405060708, -1}} {
+		all := binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(nil, uint64(p[0])), uint64(p[1]))
+		if got, want := placedSum(p[0], p[1], []byte("entry")), crc32.Checksum(append(all, "entry"...), castagnoli); got != want {
+			t.Errorf("at %v: %08x, want %08x", p, got, want)
 		}
 	}
 }
