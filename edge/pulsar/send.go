@@ -171,8 +171,25 @@ func (s *session) describe(m *edge.Message) error {
 	if w.HasDeliverAt {
 		f.DeliverAt = w.DeliverAt
 	}
-	s.srv.broker.Stamp(f)
+	s.stamp(f)
 	return nil
+}
+
+// arrival is when a read came back, as facts tell it.
+type arrival struct {
+	read       uint64 // which, as the source counts them; 0 for none
+	wall, mono int64
+	boot       uint64
+}
+
+// stamp states when an entry came. Those of one read have come together: the clocks are asked once.
+func (s *session) stamp(f *edge.Facts) {
+	a := &s.arrived
+	if read := s.src.heard.Load(); read != a.read {
+		s.srv.broker.Stamp(f)
+		*a = arrival{read, f.Receive, f.ReceiveMono, f.Boot}
+	}
+	f.Receive, f.ReceiveMono, f.Boot = a.wall, a.mono, a.boot
 }
 
 // describeTxn states the transaction of a message. The Go client names it in the command

@@ -60,6 +60,7 @@ type session struct {
 	loan      edge.Grant        // memory of the frame in hand
 	scratch   [512]byte         // the command in hand, if it is short
 	send      wire.Send
+	arrived   arrival
 	again     wire.Redeliver
 	positions []edge.Position
 }
@@ -218,6 +219,7 @@ func (s *session) requestFor(ctx context.Context, work func(ctx context.Context)
 
 // wait marks the reader as held back by us while something waits.
 func (s *session) wait(something func() error) error {
+	s.arrived = arrival{} // what is taken up behind a wait has come then
 	s.held.Store(true)
 	defer s.held.Store(false)
 	return something()
