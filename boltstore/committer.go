@@ -24,8 +24,11 @@ func (s *Store) run() {
 		work, save, closed := s.queue.next(s.opts.SaveInterval)
 		switch {
 		case work || save == 0 || closed && save > 0:
-			s.commitGroup()
-			runtime.Gosched() // the answers are written before anything else is done here
+			if wait := s.forCompany(); wait > 0 {
+				s.sleep(wait)
+			} else {
+				s.commitGroup()
+			}
 		case closed:
 			s.saveAll()
 			return
@@ -36,24 +39,31 @@ func (s *Store) run() {
 	}
 }
 
+// forCompany is how long the line still waits for publishers that are about to come back.
+func (s *Store) forCompany() time.Duration {
+	inLine, ripe := s.queue.expect(s.company.expected, s.opts.GroupBytes)
+	return s.company.wait(inLine, ripe, time.Now())
+}
+
 // commitGroup takes one group through.
 func (s *Store) commitGroup() {
 	if d := s.opts.CommitDelay; d > 0 {
 		s.gather(d)
 	}
-	// Those who were answered just now run first and put their next messages in line:
-	// groups of publishers that wait for receipts nearly double.
-	runtime.Gosched()
 	ops, saves := s.queue.take(s.opts.GroupBytes, s.opts.SaveInterval)
 	if s.log != nil && len(saves) > 0 && len(ops) > 0 && !journals(ops[0]) {
 		s.newGroup(nil, saves).run() // cursors go to the journal, these operations do not
 		saves = nil
 	}
 	s.newGroup(ops, saves).run()
-	if s.log != nil && s.pushed() {
+	clear(ops) // the line shares the array, and would keep what is done
+	pushed := s.log != nil && s.pushed()
+	if pushed || s.busy() {
+		runtime.Gosched() // the answers are written before the disk is waited for again
+	}
+	if pushed {
 		s.settleStep()
 	}
-	clear(ops) // the line shares the array, and would keep what is done
 	if s.groups++; s.groups%choreEvery == 0 {
 		s.chore()
 	}
@@ -80,11 +90,16 @@ func (s *Store) rest(save time.Duration) {
 			wait = due
 		}
 	}
-	if wait < 0 {
+	s.sleep(wait)
+}
+
+// sleep waits for a wake, and at most so long unless that is negative.
+func (s *Store) sleep(most time.Duration) {
+	if most < 0 {
 		<-s.queue.wake
 		return
 	}
-	t := time.NewTimer(wait)
+	t := time.NewTimer(most)
 	defer t.Stop()
 	select {
 	case <-s.queue.wake:

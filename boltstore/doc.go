@@ -4,7 +4,8 @@
 // returns. The committer, one goroutine, takes what has gathered while the last sync
 // ran (queue.go), makes one group of it (group.go, committer.go), has it synced and then
 // calls everybody back in call order. Nothing is confirmed before that, so a kill at any
-// moment loses no receipt.
+// moment loses no receipt. Publishers that were just answered are let come back before the next
+// sync, where that is seen to pay (company.go).
 //
 // What happens all the time, appends and states of cursors, goes to the journal
 // (journaled.go, package journal): one write and one sync. All else, and everything where

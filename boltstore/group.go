@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"go.etcd.io/bbolt"
 
@@ -24,7 +25,8 @@ type group struct {
 	late    []dirtyCursor
 	now     int64 // ms since 1970
 
-	appends  int   // bytes that the admitted appends add to files, with overhead
+	appended int   // appends that were admitted
+	appends  int   // bytes that these add to files, with overhead
 	others   int   // the same of all else
 	data     int64 // bytes of entries
 	saved    map[*topic]bool
@@ -59,7 +61,10 @@ func (g *group) run() {
 	if err == nil {
 		g.settle()
 		g.askCursors()
-		err = g.write()
+		began := time.Now()
+		if err = g.write(); g.appended > 0 && g.store.opts.CommitDelay == 0 {
+			g.store.company.committed(g.appended, g.store.queue.inLine(), began, time.Now())
+		}
 	}
 	if err != nil {
 		g.failed(err)
@@ -85,6 +90,7 @@ func (g *group) admit() {
 func (g *group) weigh(op operation) {
 	if _, ok := op.(*appendOp); ok {
 		g.appends += op.size()
+		g.appended++
 	} else {
 		g.others += op.size()
 	}

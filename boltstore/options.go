@@ -32,7 +32,7 @@ type Options struct {
 	// GroupBytes caps the data of one transaction, unless one message is larger.
 	GroupBytes int
 	// CommitDelay lets a group gather for that long before it is written. 0 commits
-	// at once and gathers only while a sync runs.
+	// at once, and gathers only while a sync runs or those come back whom the last has answered.
 	CommitDelay time.Duration
 	// SaveInterval is the longest that a cursor saved without done stays unwritten.
 	SaveInterval time.Duration

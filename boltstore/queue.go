@@ -41,6 +41,11 @@ type queue struct {
 	taken  uint64           // operations taken so far: the order number of ops[0]
 	late   []lateLedger
 	closed bool
+
+	appends  int // of ops
+	bytes    int // of these
+	expected int // appends in line below which one wakes nobody
+	enough   int // bytes of them from which it does
 }
 
 // lateLedger is a ledger with dirty cursors and when the first became so.
@@ -77,8 +82,11 @@ func (q *queue) put(op operation) {
 	q.mu.Lock()
 	if !q.closed {
 		q.putLocked(op)
+		wake := q.appends >= q.expected || q.ripeLocked()
 		q.mu.Unlock()
-		q.signal()
+		if wake {
+			q.signal()
+		}
 		return
 	}
 	q.mu.Unlock()
@@ -86,7 +94,37 @@ func (q *queue) put(op operation) {
 	go op.finish(edge.ErrClosing)
 }
 
-func (q *queue) putLocked(op operation) { q.ops = append(q.ops, op) }
+func (q *queue) putLocked(op operation) {
+	q.ops = append(q.ops, op)
+	q.countLocked(op, 1)
+}
+
+// countLocked counts an operation in, or with −1 out.
+func (q *queue) countLocked(op operation, sign int) {
+	if a, ok := op.(*appendOp); ok {
+		q.appends += sign
+		q.bytes += sign * a.size()
+	}
+}
+
+// expect lets appends wake nobody until so many, or so many bytes, are in line, or the next group
+// is taken. It tells how many are, and whether the line is ripe without more.
+func (q *queue) expect(appends, bytes int) (inLine int, ripe bool) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.expected, q.enough = appends, bytes
+	return q.appends, q.ripeLocked()
+}
+
+// ripeLocked reports whether the line has a whole group, or something that is not an append.
+func (q *queue) ripeLocked() bool { return q.bytes >= q.enough || q.appends < len(q.ops) || q.closed }
+
+// inLine counts the appends that wait.
+func (q *queue) inLine() int {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.appends
+}
 
 // putDelete appends the deletion of a cursor. It clears the cursor's dirty mark and
 // keeps later saves from overtaking it.
@@ -140,7 +178,9 @@ func (q *queue) take(maxBytes int, interval time.Duration) (ops []operation, sav
 		q.ops = nil
 	}
 	q.taken += uint64(n)
+	q.expected = 0
 	for _, op := range ops {
+		q.countLocked(op, -1)
 		last := lastChance(op)
 		if l := op.ledger(); l != nil && len(l.dirty) > 0 && (last || !l.heavy && len(l.dirty) <= maxRiders) {
 			saves = q.takeDirty(l, saves)

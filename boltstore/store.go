@@ -59,6 +59,7 @@ type Store struct {
 	active       int64 // topics whose open ledger has entries
 	confirmed    uint64
 	groups       int
+	company      company
 	sweeping     bool
 	copied       bool   // the directory is a copy that had not been started here
 	reborn       bool   // no giving of new birth ids was interrupted
