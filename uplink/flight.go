@@ -133,8 +133,11 @@ func (a *flight) wakeLocked() {
 // trickle is up to how many bytes in its window a topic waits for no turn, if that is all it has.
 const trickle = 4 << 10
 
-// maySend reports whether link and budget have room for a send.
+// maySend reports whether window, link and budget have room for a send.
 func (f *forwarder) maySend(bytes, frames int) bool {
+	if w := &f.line.window; (w.unanswered > f.line.open || frames > 1) && w.away+bytes > f.windowBytes() {
+		return false
+	}
 	backlog := f.line.window.bytes > trickle || f.full.Load()
 	if f.queued || backlog && !f.up.link.flight.admit(f.inbox.wake, bytes, f.looked) {
 		f.queued, f.line.patient = true, true // no next batch comes soon that would close an open one

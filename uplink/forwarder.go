@@ -121,6 +121,9 @@ func (a *attachment) Room() int {
 	return f.room() // looked at again: what was settled before the mark is not told of
 }
 
+// windowsHeld is how many times what may be on the way is read: the rest is ready when receipts make room.
+const windowsHeld = 2
+
 func (f *forwarder) room() int {
 	held := f.holding.Load()
 	if held == 0 || f.starved.Load() {
@@ -130,9 +133,9 @@ func (f *forwarder) room() int {
 		return 0
 	}
 	used, limit := f.up.broker.Budget().Usage(edge.ShareUplink)
-	window := f.windowBytes()
-	if used > limit/2 { // the rest is for topics that have little on their way
-		window = min(window, f.up.o.WindowBytes)
+	window := windowsHeld * f.windowBytes()
+	if used > limit/4*3 { // the rest is for topics that have little on their way
+		window = min(f.windowBytes(), f.up.o.WindowBytes)
 	}
 	free := limit - used
 	if free < f.lastCost.Load() { // it would stay in the share of reads, beside this one
@@ -258,7 +261,7 @@ func (f *forwarder) seated(a *attachment) {
 	f.spread.pass(f.strand, f.line.plan.next)
 	f.seen, f.skipped, f.skipAt = 0, 0, time.Time{}
 	f.tidy()
-	a.consumer.Flow(max(f.up.o.WindowMessages, f.line.widest()))
+	a.consumer.Flow(max(windowsHeld*f.up.o.WindowMessages, f.line.widest()))
 }
 
 // unseated lets go of everything that came from a seat that is lost. What was in

@@ -141,16 +141,17 @@ func TestUntoldGapsHoldUpNobody(t *testing.T) {
 		}
 		r.cloud.judge = func(*stubSend) stubAnswer { return answerNothing }
 	})
-	r.publish("in-a", 0, 1000)
+	n := windowsHeld*r.up.o.WindowMessages + 400 // more than the forwarder holds
+	r.publish("in-a", 0, n)
 	r.cloud.frames(t, "out-a", 1)
 	if err := r.topic("in-a").SkipAll(t.Context(), "wayside.uplink.in-any"); err != nil {
 		t.Fatal(err)
 	}
 	r.cloud.set(func() { r.cloud.judge = nil })
-	r.publish("in-a", 1000, 1010)
+	r.publish("in-a", n, n+10)
 	r.cloud.until(t, "word of it", func() bool { return strings.Contains(r.up.Status().Untold, gapTopic+": ") })
 	r.cloud.set(func() { r.cloud.refuse = nil })
-	r.accounted("out-a", 1010)
+	r.accounted("out-a", n+10)
 }
 
 // A topic with messages for the cloud is deleted by force alone, and then the cloud is told what

@@ -176,11 +176,8 @@ func (p *planner) sendBatch(s *segment) step {
 		p.starved = p.window.unanswered == 0
 		return p.drain()
 	}
-	if p.window.unanswered > 0 && p.window.unanswered+n > p.set.flying {
-		return p.drain()
-	}
-	if !p.pay(n, 1) {
-		return p.drain()
+	if p.window.unanswered > 0 && p.window.unanswered+n > p.set.flying || !p.pay(n, 1) {
+		return p.planAhead()
 	}
 	short := n < p.session.count
 	p.window.send(n)
@@ -192,16 +189,28 @@ func (p *planner) sendBatch(s *segment) step {
 	return step{do: doSend, n: n, batch: true, id: s.first, flush: short}
 }
 
+// planAhead uses the time in which a batch waits for room on the link: what is read behind it is planned and
+// synced meanwhile, once that is as much as is planned. So no receipt is followed by a wait for the disk, and one
+// sync does for several batches.
+func (p *planner) planAhead() step {
+	last := &p.plan.open[len(p.plan.open)-1]
+	if !p.saving && last.batch && last.by == *p.session && last.by.producer == p.current() && last.by.target == p.plan.target &&
+		2*len(p.fresh()) >= len(p.window.unsent()) && p.planBatches() {
+		return p.saveNow()
+	}
+	return p.drain()
+}
+
+// planBatches adds segments for what has none yet, and reports whether that was worth any.
+func (p *planner) planBatches() bool {
+	segments := p.batchUp(*p.session)
+	p.plan.open = append(p.plan.open, segments...)
+	return len(segments) > 0
+}
+
 // pay asks whether the next n messages may be sent.
 func (p *planner) pay(n, frames int) bool {
-	if p.afford == nil {
-		return true
-	}
-	bytes := 0
-	for _, it := range p.window.unsent()[:n] {
-		bytes += it.size
-	}
-	return p.afford(bytes, frames)
+	return p.afford == nil || p.afford(bytesOf(p.window.unsent()[:n]), frames)
 }
 
 // members counts the unsent messages of a segment, and reports whether its end is there.
@@ -244,8 +253,9 @@ func (p *planner) sendSingles(s *segment) step {
 // of those with a schema one, alone.
 func (p *planner) loose(s *segment) int {
 	n := 0
-	for _, it := range p.window.unsent() {
-		if it.first >= s.durable || it.park != "" || p.isThere(&it) || p.window.unanswered+n >= p.set.singles {
+	for rest := p.window.unsent(); n < len(rest); {
+		it := &rest[n]
+		if it.first >= s.durable || it.park != "" || p.isThere(it) || p.window.unanswered+n >= p.set.singles {
 			break
 		}
 		if it.schema {
@@ -269,8 +279,7 @@ func (p *planner) plot(it *item) step {
 		if p.window.unanswered == 0 && !near(p.session.count, by.count) {
 			return p.reopen(by)
 		}
-		if segments := p.batchUp(*p.session); len(segments) > 0 {
-			p.plan.open = append(p.plan.open, segments...)
+		if p.planBatches() {
 			return p.saveNow()
 		}
 	}

@@ -138,8 +138,7 @@ func (p *planner) parked() {
 // unparked is told that parking has failed; it is tried again.
 func (p *planner) unparked() {
 	p.parking = false
-	p.window.sent--
-	p.window.unanswered--
+	p.window.unsend()
 }
 
 // quiet lifts what held only as long as something was unanswered.

@@ -97,9 +97,9 @@ func (s shape) pending() int { return max(1000, 4*s.batch) }
 // uplink is drain with the batches of the bare client, and as much on the way.
 func (s shape) uplink(t *testing.T, url, topic string, n int) float64 {
 	o := DefaultOptions()
-	o.BatchMessages, o.WindowMessages = s.batch, s.pending()+2*s.batch // one is being read, and one planned
+	o.BatchMessages, o.WindowMessages = s.batch, s.pending()
 	if s.batch == 1 {
-		o.BatchMessages, o.WindowMessages = s.pending(), s.pending()+200 // so many singles may be unanswered
+		o.BatchMessages, o.WindowMessages = s.pending(), s.pending() // so many singles may be unanswered
 	}
 	o.BatchBytes, o.WindowBytes = o.BatchMessages*1200, o.WindowMessages*1200
 	return s.drain(t, o, url, topic, n)
@@ -131,7 +131,7 @@ func (s shape) drain(t *testing.T, o Options, url, topic string, n int) float64 
 				return sent
 			}
 			select {
-			case <-time.After(time.Millisecond):
+			case <-time.After(10 * time.Millisecond): // the bare client has nobody looking on
 			case <-late:
 				t.Fatalf("%d of %d messages after ten minutes", sent, n)
 			}

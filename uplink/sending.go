@@ -25,7 +25,7 @@ func (f *forwarder) unpack(now time.Time) (some bool) {
 	f.thirsty = time.Time{}
 	done := 0
 	defer func() { f.packed = slices.Delete(f.packed, 0, done) }()
-	for done < len(f.packed) && (w.empty() || w.bytes < f.windowBytes() || f.line.starved) {
+	for done < len(f.packed) && (w.empty() || w.bytes < windowsHeld*f.windowBytes() || f.line.starved) {
 		d := &f.packed[done]
 		ways, known := f.spread.reach(d.Entry.LastIndex())
 		if !known {
@@ -210,7 +210,7 @@ func (f *forwarder) onAnswer(e *event, now time.Time) {
 		f.counts.duplicates.Add(1)
 	case stored:
 		w := &f.line.window
-		crowded := 4*w.bytes >= 3*f.windowBytes() || 4*w.unanswered >= 3*f.line.set.singles
+		crowded := 4*w.away >= 3*f.windowBytes() || 4*w.unanswered >= 3*f.line.set.singles
 		f.breadth.answer(e.index, crowded && !now.Before(f.pace), now)
 		f.line.set.singles = min(f.breadth.of(f.up.o.BatchMessages), f.up.o.WindowMessages)
 		f.line.plan.last = e.at

@@ -217,7 +217,7 @@ func (f *forwarder) tellSkipped() bool {
 	return f.upTo != nil && (f.skipped >= skipMost || f.spread.simple() || !f.skipAt.IsZero() && !f.looked.Before(f.skipAt))
 }
 
-// windowBytes bounds what is read and not confirmed. What waited leaves room on the link for
+// windowBytes bounds what is sent and not confirmed. What waited leaves room on the link for
 // what comes.
 func (f *forwarder) windowBytes() int {
 	if f.route.Lanes == LanesLiveFirst && f.spread.current().last().lane != f.strand.lane {

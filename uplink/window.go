@@ -31,6 +31,7 @@ type window struct {
 	head, sent int
 	unanswered int // of items[head:sent]
 	bytes      int // of items[head:]
+	away       int // bytes of items[head:sent]
 }
 
 func (w *window) add(it item) {
@@ -57,8 +58,16 @@ func (w *window) unsent() []item { return w.items[w.sent:] }
 
 // send hands n more to the producer.
 func (w *window) send(n int) {
+	w.away += bytesOf(w.unsent()[:n])
 	w.sent += n
 	w.unanswered += n
+}
+
+// unsend takes the last one back, which has no answer.
+func (w *window) unsend() {
+	w.sent--
+	w.unanswered--
+	w.away -= w.items[w.sent].size
 }
 
 // at finds the item with an index among those in the producer's hands.
@@ -90,14 +99,16 @@ func (w *window) lost() {
 		w.items[i].tried = true
 		w.items[i].answered = false
 	}
-	w.sent, w.unanswered = w.head, 0
+	w.sent, w.unanswered, w.away = w.head, 0, 0
 }
 
 // pop lets the head leave.
 func (w *window) pop() item {
 	it := w.items[w.head]
 	w.items[w.head] = item{}
-	w.head++
+	if w.head++; w.head <= w.sent {
+		w.away -= it.size
+	}
 	w.bytes -= it.size
 	if w.head == len(w.items) {
 		w.items, w.head, w.sent = w.items[:0], 0, 0

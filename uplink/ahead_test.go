@@ -1,0 +1,51 @@
+package uplink
+
+import "testing"
+
+// waitingPlanner has so many messages of 10 bytes, and may have four batches of ten on the way.
+func waitingPlanner(messages int) *planner {
+	p := &planner{set: sizes{count: 10, batchBytes: 100, hardBytes: 400, singles: 10, flying: 40, step: 40}, name: func(uint64) string { return "edge" }}
+	p.load(plan{}, "edge", "cloud")
+	p.opened(identity{"edge", "cloud", 10})
+	p.read(messages)
+	return p
+}
+
+// read adds so many messages to the line.
+func (p *planner) read(messages int) {
+	next := p.plan.next + uint64(len(p.window.items)-p.window.head)
+	for i := range uint64(messages) {
+		p.window.add(item{first: next + i, last: next + i, size: 10})
+	}
+}
+
+// In a drain that the link bounds, a batch leaves as soon as a receipt makes room, and one sync plans several.
+func TestNoReceiptIsFollowedByAWaitForTheDisk(t *testing.T) {
+	const batches = 100
+	p, syncs := waitingPlanner(80), 0
+	work := func() {
+		for s := p.next(); s.do != doWait; s = p.next() {
+			if s.do == doSave {
+				syncs++
+				p.saved()
+			}
+		}
+	}
+	work()
+	for batch := range uint64(batches) {
+		for i := range uint64(10) {
+			p.answered(10*batch+i, false)
+		}
+		p.settle(func(*item) {})
+		if s := p.next(); s.do != doSend {
+			t.Fatalf("behind the receipt of batch %d comes %+v", batch, s)
+		}
+		p.read(10)
+		if work(); p.window.away != 400 {
+			t.Fatalf("%d bytes are on the way", p.window.away)
+		}
+	}
+	if syncs > batches/2+1 {
+		t.Errorf("%d syncs for %d batches", syncs, batches)
+	}
+}
