@@ -164,6 +164,21 @@ func (s Spans) MessagesUpTo(p Position) int64 {
 	return span.MessagesBefore + int64(float64(span.Messages)*float64(n)/float64(span.Entries()))
 }
 
+// MessagesBehind counts the stored messages behind p. Within a ledger that takes the index of
+// the first of them; where the one that is given cannot be it, it is an estimate.
+func (s Spans) MessagesBehind(p Position, index int64) int64 {
+	first, ok := s.After(p)
+	if !ok {
+		return 0
+	}
+	span := s.At(s.search(first.Ledger))
+	least, most := span.MessagesBefore+first.Entry-span.First, span.MessagesBefore+span.Messages-(span.Last-first.Entry+1)
+	if index < least || index > most {
+		index = s.MessagesUpTo(first.Before())
+	}
+	return s.Open.MessagesBefore + s.Open.Messages - index
+}
+
 // bytesOf estimates the bytes of n of the span's entries; of all it is exact.
 func (s Span) bytesOf(n int64) int64 {
 	if n == s.Entries() {

@@ -139,6 +139,7 @@ type SubscriptionStats struct {
 	Paused                                string        // why new entries are not dispatched
 	Missing                               [Losses]int64 // messages that a reserved one will never bring, since the load and what was not told before
 	Gaps                                  int           // of them, not told of yet
+	BehindGaps                            uint64        // index of the message behind the last of these, 0 without any
 }
 
 // ConsumerStats is a snapshot of a consumer.
@@ -253,6 +254,9 @@ func (s *Subscription) stats(now time.Time, spans Spans) SubscriptionStats {
 		Expired: s.expired.Load(), LastExpire: s.lastExpired.Load(),
 	}
 	st.Missing, st.Gaps = s.told, len(s.cursor.gaps)
+	if st.Gaps > 0 {
+		st.BehindGaps = s.cursor.gaps[st.Gaps-1].Last + 1
+	}
 	s.cursor.gaps.count(&st.Missing)
 	s.dispatch.fill(&st)
 	for _, c := range s.consumers {

@@ -306,6 +306,7 @@ func TestFieldBR07ABacklogBesideLiveMessages(t *testing.T) {
 	const backlog = 50_000
 	l := &wide{delay: 25 * time.Millisecond}
 	r := farRig(t, l, func(*Options) {})
+	r.padding = 1024
 	for i := 0; i < backlog; i += 100 {
 		r.batch("in-a", i, i+100)
 	}

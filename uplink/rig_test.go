@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"strings"
 	"testing"
 	"time"
 
@@ -25,6 +26,7 @@ type rig struct {
 	edgeID    string
 	producers map[string]*edge.Producer
 	next      map[string]int64
+	padding   int                         // bytes of a property that each message of a batch has
 	core      func(*edge.Options)         // changes the broker's, nil for none
 	disk      func(edge.Store) edge.Store // stands before the store, nil for nothing
 }
@@ -178,9 +180,13 @@ func (r *rig) publish(topic string, from, to int) {
 func (r *rig) batch(topic string, from, to int) {
 	r.t.Helper()
 	var payload []byte
+	single := &pulsarpb.SingleMessageMetadata{}
+	if r.padding > 0 {
+		single.Properties = []*pulsarpb.KeyValue{{Key: proto.String("padding"), Value: proto.String(strings.Repeat("x", r.padding))}}
+	}
 	for i := from; i < to; i++ {
 		var err error
-		if payload, err = wire.AppendSingle(payload, &pulsarpb.SingleMessageMetadata{}, []byte(fmt.Sprint(i))); err != nil {
+		if payload, err = wire.AppendSingle(payload, single, []byte(fmt.Sprint(i))); err != nil {
 			r.t.Fatal(err)
 		}
 	}

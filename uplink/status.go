@@ -334,16 +334,21 @@ func (t *TopicStatus) join(other *TopicStatus) {
 	}
 }
 
-// waits is what of a cursor's backlog is the strand's.
+// waits is what of a cursor's backlog is the strand's. The cursor counts entries, of which each may be a batch.
 func (f *forwarder) waits(t *edge.Topic, sub *edge.SubscriptionStats) (messages, bytes int64) {
-	if f.spread.simple() || sub.Backlog == 0 {
-		return sub.Backlog, sub.BacklogBytes
-	}
 	f.spread.mu.Lock()
 	w, from := f.spread.ways, f.spread.passed[f.strand]
 	f.spread.mu.Unlock()
-	messages = min(sub.Backlog, int64(w.waiting(f.strand, from, nextIndex(t))))
-	return messages, int64(float64(sub.BacklogBytes) / float64(sub.Backlog) * float64(messages))
+	spans := t.Spans()
+	// Entries that are acknowledged out of turn, and those that have come since, are taken for one message each.
+	all := spans.MessagesBehind(sub.MarkDelete, int64(max(from, sub.BehindGaps))) - (spans.EntriesBetween(sub.MarkDelete, spans.End()) - sub.Backlog)
+	if sub.Backlog == 0 || all <= 0 {
+		return 0, 0
+	}
+	if messages = all; !f.spread.simple() {
+		messages = min(all, int64(w.waiting(f.strand, from, nextIndex(t))))
+	}
+	return messages, int64(float64(sub.BacklogBytes) / float64(all) * float64(messages))
 }
 
 func (f *forwarder) status() TopicStatus {

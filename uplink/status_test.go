@@ -1,0 +1,29 @@
+package uplink
+
+import "testing"
+
+// Clients publish in batches unless they are told otherwise, and a person wants to know how many readings wait.
+func TestBacklogCountsMessagesNotEntries(t *testing.T) {
+	r := newRig(t, nil)
+	waits := func(n int64) {
+		t.Helper()
+		r.status("in-a", func(s TopicStatus) bool { return s.Backlog == n })
+	}
+	r.batch("in-a", 0, 90)
+	r.expect("out-a", 90)
+	waits(0)
+	if err := r.up.Pause(t.Context(), ""); err != nil {
+		t.Fatal(err)
+	}
+	r.batch("in-a", 90, 95) // an average over the ledger would be far off
+	r.publish("in-a", 95, 96)
+	r.batch("in-a", 96, 103)
+	waits(13)
+	r.cloud.set(func() { r.cloud.deny = "not now" })
+	r.restart(r.up.o)
+	waits(13)
+	if err := r.topic("in-a").Skip(t.Context(), "wayside.uplink.in-any", 1); err != nil {
+		t.Fatal(err)
+	}
+	waits(8)
+}
