@@ -39,9 +39,14 @@ func (t *Topic) overSize(q *BacklogQuota) (excess int64, over bool) {
 	if q == nil || q.Size < 0 {
 		return 0, false
 	}
-	spans := t.ledger.Spans()
-	have := spans.BytesBetween(slowestDurable(*t.wakes.Load(), spans), spans.End())
+	have := t.backlogBytes()
 	return have - q.Size/10*9, have >= q.Size
+}
+
+// backlogBytes are those behind the slowest durable subscription.
+func (t *Topic) backlogBytes() int64 {
+	spans := t.ledger.Spans()
+	return spans.BytesBetween(slowestDurable(*t.wakes.Load(), spans), spans.End())
 }
 
 // overAge reports whether the oldest entry that is not acknowledged is too old. It reads.

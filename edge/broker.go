@@ -42,6 +42,8 @@ type Broker struct {
 	shortage   shortage
 	untrimmed  atomic.Int64  // bytes stored since acknowledged data was last looked at
 	trimDue    chan struct{} // capacity one
+	allowance  atomic.Int64  // bytes that may be stored until the quota is looked at
+	quotaDue   chan struct{} // capacity one
 	holding    holdRoom
 	// aged are quiet topics that were opened up to that entry to let all expire: what they hold
 	// still is for the patient. The housekeeper's alone.
@@ -69,7 +71,7 @@ func NewBroker(store Store, o Options) (*Broker, error) {
 	run, stop := context.WithCancel(context.Background())
 	b := &Broker{
 		opts: o, store: store, budget: o.Budget, tails: newTails(o.Budget), crew: newCrew(runtime.GOMAXPROCS(0)),
-		reads: make(chan struct{}, max(o.ConcurrentReads, 1)), trimDue: make(chan struct{}, 1),
+		reads: make(chan struct{}, max(o.ConcurrentReads, 1)), trimDue: make(chan struct{}, 1), quotaDue: make(chan struct{}, 1),
 		run: run, stop: stop,
 		known:    map[TopicName]struct{}{},
 		open:     map[TopicName]*slot{},
@@ -119,6 +121,7 @@ func NewBroker(store Store, o Options) (*Broker, error) {
 	}
 	b.txns.resume()
 	b.housekept = time.Now()
+	b.allow()
 	b.wg.Go(b.keepHouse)
 	return b, nil
 }

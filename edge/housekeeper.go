@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"sort"
 	"time"
@@ -19,6 +20,8 @@ func (b *Broker) keepHouse() {
 			return
 		case <-tick.C:
 			b.sweep(time.Now())
+		case <-b.quotaDue:
+			b.enforceQuota()
 		case <-b.trimDue:
 			b.untrimmed.Store(0)
 			excess, _ := b.excess()
@@ -32,7 +35,7 @@ func (b *Broker) sweep(now time.Time) {
 	b.times.look()
 	b.tails.age()
 	open := b.openTopics()
-	b.enforceQuota(open)
+	b.enforceQuota()
 	excess, full := b.excess()
 	if excess > 0 {
 		b.openQuiet()
@@ -134,9 +137,25 @@ func (b *Broker) overQuota() error {
 	return ErrQuotaHold
 }
 
-// enforceQuota closes all producers while live bytes are over the quota, or makes room.
-func (b *Broker) enforceQuota(open []*Topic) {
+// quotaSteps is into how many steps the quota is cut: publishing has it looked at once in each at most.
+const quotaSteps = 64
+
+// allow has the quota looked at again when so much has been stored as could reach it, so that no burst
+// passes it by more than a step and what is admitted meanwhile. It returns how the store stands.
+func (b *Broker) allow() StoreStats {
+	left := b.allowance.Load() // what is stored from now on may not be in the figures, and stays counted
 	st := b.store.Stats()
+	room := max(st.Quota-st.LiveBytes, st.Quota/quotaSteps)
+	if st.Quota <= 0 {
+		room = math.MaxInt64 / 2
+	}
+	b.allowance.Add(room - left)
+	return st
+}
+
+// enforceQuota closes all producers while live bytes are over the quota, or makes room.
+func (b *Broker) enforceQuota() {
+	st := b.allow()
 	if st.Quota <= 0 || st.LiveBytes < st.Quota {
 		return
 	}
@@ -144,7 +163,7 @@ func (b *Broker) enforceQuota(open []*Topic) {
 		b.dropOldest(st.LiveBytes - st.Quota/10*9)
 		return
 	}
-	for _, t := range open {
+	for _, t := range b.openTopics() {
 		t.mu.Lock()
 		t.kickAllLocked(b.overQuota())
 		t.mu.Unlock()
@@ -154,7 +173,16 @@ func (b *Broker) enforceQuota(open []*Topic) {
 // dropOldest advances the slowest cursors of the topics with most live bytes until so
 // many bytes are free.
 func (b *Broker) dropOldest(excess int64) {
-	records := b.Records()
+	records, waiting := b.Records(), map[TopicName]int64{}
+	for _, t := range b.openTopics() {
+		waiting[t.name] = t.backlogBytes()
+	}
+	for i := range records { // what was acknowledged or dropped reaches the store up to a second later
+		r := &records[i]
+		if bytes, open := waiting[r.Name]; open && bytes < r.LiveBytes {
+			excess, r.LiveBytes = excess-(r.LiveBytes-bytes), bytes
+		}
+	}
 	sort.Slice(records, func(i, j int) bool { return records[i].LiveBytes > records[j].LiveBytes })
 	for _, r := range records {
 		if excess <= 0 || r.LiveBytes == 0 {
@@ -174,15 +202,11 @@ func (b *Broker) dropOldest(excess int64) {
 // about so many bytes, and returns how many bytes that were.
 func (t *Topic) dropOldest(bytes int64) int64 {
 	spans := t.ledger.Spans()
-	from := spans.End()
-	for _, s := range *t.wakes.Load() {
-		if s.durable { // the others hold nothing that counts for the quota
-			from = Min(from, *s.marked.Load())
-		}
-	}
+	subs := *t.wakes.Load()
+	from := slowestDurable(subs, spans) // the others hold nothing that counts for the quota
 	upTo := spans.positionAfterBytes(from, bytes)
 	var dropped int64
-	for _, s := range *t.wakes.Load() {
+	for _, s := range subs {
 		dropped += s.drop(upTo, LossFull, nil)
 	}
 	if dropped > 0 {

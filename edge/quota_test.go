@@ -193,3 +193,55 @@ func TestPartitionsNeverBecomeFewer(t *testing.T) {
 		}
 	}
 }
+
+// burstKit has a quota of 100,000 bytes from its start, and a topic whose subscription takes nothing. No round of
+// housekeeping comes.
+func burstKit(t *testing.T, full edge.WhenFull) (*kit, *edge.Producer, *end) {
+	k := newKit(t, nil)
+	k.quota(100_000)
+	k.restart(func(o *edge.Options) { o.WhenFull = full })
+	topic := k.topic("burst")
+	k.subscribe(topic, subscription("s", edge.Exclusive))
+	p, e := k.producer(topic, edge.ProducerOptions{})
+	return k, p, e
+}
+
+func TestABurstEndsAtTheQuota(t *testing.T) {
+	k, p, e := burstKit(t, edge.WhenFullHold)
+	k.publishAll(p, messages(999, hundredBytes)...)
+	if e.reason() != nil {
+		t.Fatalf("below the quota: %v", e.reason())
+	}
+	for range 1 + 1000/64 + 1 { // the last, and a step
+		recv(t, send(p, messages(1, hundredBytes)[0]))
+	}
+	eventually(t, "the producer is closed", func() bool { return errors.Is(e.reason(), edge.ErrQuotaHold) })
+}
+
+func TestABurstDropsNoMoreThanItHasTo(t *testing.T) {
+	k, p, _ := burstKit(t, edge.WhenFullDropOldest)
+	left := func() int64 { return k.topic("burst").Stats().Subscriptions["s"].Backlog }
+	for round := range 100 {
+		k.publishAll(p, messages(30, hundredBytes)...)
+		eventually(t, "the quota is kept", func() bool { return left() <= 1000+1000/64 })
+		if n := left(); round > 30 && n < 890 {
+			t.Fatalf("%d entries are left where nine tenths of the quota are 900", n)
+		}
+	}
+}
+
+// The store hears of acknowledgements late. Nothing gives way to what is not there any more.
+func TestNothingIsDroppedForWhatIsAcknowledged(t *testing.T) {
+	k := newKit(t, func(o *edge.Options) { o.WhenFull = edge.WhenFullDropOldest })
+	topic := k.topic("drop")
+	p, _ := k.producer(topic, edge.ProducerOptions{})
+	c, _ := k.subscribe(topic, subscription("s", edge.Exclusive))
+	at := k.publishAll(p, messages(100, hundredBytes)...)
+	k.store.Hold()
+	c.Ack(parts(at[69]), true, nil)
+	k.quota(5_000)
+	k.broker.Sweep(0)
+	if n := k.broker.Stats().Dropped; n != 0 {
+		t.Errorf("%d entries were dropped with 3,000 of 5,000 bytes waiting", n)
+	}
+}

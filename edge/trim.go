@@ -17,13 +17,21 @@ type spareLedger struct {
 
 // grown counts what is stored. When that has become a part of what may be kept, the
 // housekeeper trims at once: what waits longer is moved out of the journal for nothing.
+// When it may have reached the quota, the housekeeper looks at that.
 func (b *Broker) grown(bytes int64) {
 	due := max(b.opts.KeepAcked/8, 1<<20)
-	if n := b.untrimmed.Add(bytes); n < due || n-bytes >= due {
-		return
+	if n := b.untrimmed.Add(bytes); n >= due && n-bytes < due {
+		nudge(b.trimDue)
 	}
+	if b.allowance.Add(-bytes) <= 0 {
+		nudge(b.quotaDue)
+	}
+}
+
+// nudge wakes who waits on a channel of capacity one.
+func nudge(due chan<- struct{}) {
 	select {
-	case b.trimDue <- struct{}{}:
+	case due <- struct{}{}:
 	default:
 	}
 }
