@@ -112,23 +112,31 @@ func (s *Store) viewLedger(t *topic, number uint64, id int64, fn func(src chunkS
 var errTurned = errors.New("file changes its part")
 
 func (f *file) viewLedger(m *medium, topic, id []byte, fn func(src chunkSource) error) error {
-	if f.mapped() {
-		return f.view(func(tx *bbolt.Tx) error {
-			if b := tx.Bucket(topic); b != nil {
-				if led := b.Bucket(id); led != nil {
-					return fn(&mappedChunks{ledger: led})
-				}
-			}
-			return fmt.Errorf("ledger: %w", edge.ErrGone)
-		})
-	}
-	return f.plain(m, func(t *treeFile) error {
+	plain := func(t *treeFile) error {
 		led, err := t.find(topic, id)
 		if err != nil {
 			return err
 		}
 		return fn(&plainChunks{t: t, ledger: led})
+	}
+	switch {
+	case !f.mapped():
+		return f.plain(m, plain)
+	case f.faulted.Load():
+		return f.view(func(tx *bbolt.Tx) error { return f.besideMap(m, tx, plain) })
+	}
+	err := f.view(func(tx *bbolt.Tx) error {
+		if b := tx.Bucket(topic); b != nil {
+			if led := b.Bucket(id); led != nil {
+				return fn(&mappedChunks{ledger: led})
+			}
+		}
+		return fmt.Errorf("ledger: %w", edge.ErrGone)
 	})
+	if err != nil && errors.As(err, new(*misread)) {
+		f.faulted.Store(true)
+	}
+	return err
 }
 
 // eachChunk visits the chunks that overlap a piece of one ledger, in order, with what

@@ -40,6 +40,9 @@ type file struct {
 	size   atomic.Int64 // bytes on disk
 	used   atomic.Int64 // time of the last read, for closing the idlest
 	open   atomic.Bool  // whether tree is set
+	// faulted says that a page of the map could not be read. That ends a walk, whereas plain reads go on
+	// behind a bad sector: entries are read by these from then on.
+	faulted atomic.Bool
 
 	mu   sync.RWMutex
 	db   *bbolt.DB // set in the main file
@@ -140,6 +143,24 @@ func (f *file) plain(m *medium, fn func(t *treeFile) error) error {
 			return err
 		}
 	}
+}
+
+// besideMap runs fn on the main file by plain reads. The transaction keeps its pages from being used again.
+func (f *file) besideMap(m *medium, tx *bbolt.Tx, fn func(t *treeFile) error) error {
+	h, err := os.Open(f.path)
+	if err != nil {
+		return fmt.Errorf("open %s: %w", f.name(), err)
+	}
+	defer h.Close()
+	w := witness{m: m, from: onMedium{m, h}}
+	root := treeBucket{page: uint64(tx.Cursor().Bucket().Root())}
+	return w.outcome(fn(&treeFile{f: &w, high: uint64(tx.Size() / pageSize), root: root}))
+}
+
+// holdMetas keeps the two meta pages of the map in memory. bbolt reads them under its locks, which a card
+// that does not give them back would leave locked for ever. Where that is not allowed it goes without.
+func (f *file) holdMetas() {
+	_, _, _ = syscall.Syscall(syscall.SYS_MLOCK, f.db.Info().Data, 2*pageSize, 0)
 }
 
 func (f *file) openPlain(m *medium) error {

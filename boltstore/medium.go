@@ -196,7 +196,25 @@ type witness struct {
 	unread error // if set, nothing of the walk may be believed
 }
 
-func (w *witness) ReadAt(b []byte, at int64) (n int, err error) {
+// ReadAt goes on behind a bad page. Behind each further one it leaves twice as much out: a read that fails may take seconds.
+func (w *witness) ReadAt(b []byte, at int64) (done int, err error) {
+	for skip := int64(pageSize); done < len(b); skip *= 2 {
+		n, err := w.twice(b[done:], at+int64(done))
+		if w.unread != nil {
+			return 0, w.unread
+		}
+		if done += n; !refused(err) {
+			return done, err
+		}
+		next := int(min((at+int64(done))/pageSize*pageSize+skip-at, int64(len(b))))
+		clear(b[done:next])
+		done = next
+	}
+	return done, nil
+}
+
+// twice reads, and once more if that fails. Unless unread is set then, what it fails at is damage.
+func (w *witness) twice(b []byte, at int64) (n int, err error) {
 	for try := 0; try < 2 && w.unread == nil; try++ {
 		if n, err = w.from.ReadAt(b, at); !refused(err) {
 			return n, err
@@ -205,11 +223,7 @@ func (w *witness) ReadAt(b []byte, at int64) (n int, err error) {
 			w.unread = err
 		}
 	}
-	if w.unread != nil {
-		return 0, w.unread
-	}
-	clear(b[n:])
-	return len(b), nil
+	return n, err
 }
 
 // outcome is that of the walk, unless something was not read.

@@ -170,7 +170,7 @@ func TestABadSectorIsPassedInTheEnd(t *testing.T) {
 	}
 	card.set(30, 1) // another place in the same file, but once
 	b, err := l.Read(all, 1000, 8<<20)
-	if err != nil || len(b.Lost) != 1 || b.Lost[0].First != stored[20].Position || len(b.Entries) < len(stored)-chunkStride {
+	if err != nil || len(b.Lost) != 1 || b.Lost[0].First != stored[20].Position || len(b.Entries) != len(stored)-1 {
 		t.Errorf("%d entries of %d, lost %v: %v", len(b.Entries), len(stored), b.Lost, err)
 	}
 }
@@ -213,4 +213,45 @@ func TestUnreadableFilesStopNothing(t *testing.T) {
 		err = s.fileAll()
 	}
 	must(t, errors.Join(err, s.closeFiles()))
+}
+
+// In the main file too: its map is not used for entries any more once a page of it has failed.
+func TestABadSectorInTheMainFileCostsItsEntriesAlone(t *testing.T) {
+	o := testOptions(t)
+	s := mustOpen(t, o)
+	stored := fillBytes(t, mustLedger(t, s, "a", "c"), 500<<10)
+	must(t, s.Close())
+	whole := onDisk(t, o.Path)[fileName(1)]
+	bad := int64(strings.Index(string(whole), string(stored[20].Data))) + 5000
+	o.hooks.patience = time.Nanosecond
+	o.hooks.read = func(f *os.File, b []byte, at int64) (int, error) {
+		if len(b) > pageSize && at <= bad && bad < at+int64(len(b)) {
+			n, _ := f.ReadAt(b[:bad-at], at)
+			return n, &os.PathError{Op: "read", Path: f.Name(), Err: syscall.EIO}
+		}
+		return f.ReadAt(b, at)
+	}
+	s = mustOpen(t, o)
+	l := mustLedger(t, s, "a")
+	all := []edge.Range{{First: stored[0].Position, Last: edge.Latest}}
+	page := s.main.db.Info().Data + uintptr(bad&^int64(os.Getpagesize()-1))
+	if _, _, errno := syscall.Syscall(syscall.SYS_MPROTECT, page, 1, syscall.PROT_NONE); errno != 0 { // it is a signal now
+		t.Fatal(errno)
+	}
+	b, err := l.Read(all, 1000, 8<<20)
+	for try := 0; errors.Is(err, errUnread) && try < 2*mediumFailures; try++ {
+		b, err = l.Read(all, 1000, 8<<20)
+	}
+	if err != nil || len(b.Lost) != 1 || b.Lost[0].First != stored[20].Position || len(b.Entries) != len(stored)-1 {
+		t.Errorf("%d entries of %d, lost %v: %v", len(b.Entries), len(stored), b.Lost, err)
+	}
+}
+
+// Memory that is short does not take them: the card need not give them again.
+func TestMetaPagesStayInMemory(t *testing.T) {
+	s := mustOpen(t, testOptions(t))
+	mustAppend(t, mustLedger(t, s, "a"), "reading")
+	if _, _, errno := syscall.Syscall(syscall.SYS_MADVISE, s.main.db.Info().Data, 2*pageSize, syscall.MADV_DONTNEED); errno != syscall.EINVAL {
+		t.Errorf("letting them go: %v", errno)
+	}
 }

@@ -37,6 +37,7 @@ func (p *space) available() int64 { return p.tail() + p.free }
 
 // measure takes the main file's state after a transaction.
 func (s *Store) measure() error {
+	s.main.holdMetas() // the map may be a new one
 	tx, err := s.main.db.Begin(false)
 	if err != nil {
 		return err
