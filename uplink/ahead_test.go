@@ -1,6 +1,44 @@
 package uplink
 
-import "testing"
+import (
+	"testing"
+	"time"
+)
+
+// While receipts stay out one window is on the way, and a second is read only by a topic that is alone.
+func TestWhoReadsAhead(t *testing.T) {
+	r := newRig(t, func(o *Options) { o.ReceiptTimeout = time.Minute })
+	r.padding = 1000
+	r.cloud.set(func() { r.cloud.judge = func(*stubSend) stubAnswer { return answerNothing } })
+	fill := func(topic string) {
+		for i := 0; i < 1000; i += 10 {
+			r.batch(topic, i, i+10)
+		}
+	}
+	if err := r.up.Pause(t.Context(), ""); err != nil {
+		t.Fatal(err)
+	}
+	fill("in-a")
+	if err := r.up.Resume(t.Context(), ""); err != nil {
+		t.Fatal(err)
+	}
+	window := int64(r.up.o.WindowBytes)
+	r.cloud.until(t, "two windows", func() bool { return r.up.holding.Load() >= 2*window })
+	if s := r.status("in-a", func(s TopicStatus) bool { return s.Handed > window/2 }); s.Handed > window {
+		t.Errorf("%d bytes are on the way", s.Handed)
+	}
+	fill("in-b")
+	r.cloud.until(t, "a window of the other", func() bool { return r.up.holding.Load() >= 3*window })
+	for _, f := range r.up.forwarders() {
+		if f.name.Local == "in-b" && f.ahead.Load() {
+			t.Error("the second reads ahead too")
+		}
+	}
+	r.cloud.set(func() { r.cloud.judge = nil })
+	r.cloud.cut()
+	r.expect("out-a", 1000)
+	r.expect("out-b", 1000)
+}
 
 // waitingPlanner has so many messages of 10 bytes, and may have four batches of ten on the way.
 func waitingPlanner(messages int) *planner {

@@ -66,7 +66,7 @@ func (f *forwarder) gather(h *held, e *edge.Entry, m *wire.Message, now time.Tim
 		h.entry = &kept
 		h.apart = true
 		c.parts = append(c.parts, h)
-		f.holding.Add(-h.bytes) // it does not keep the others from coming
+		f.count(-h.bytes) // it does not keep the others from coming
 		return false, ""
 	}
 	var all bytes.Buffer

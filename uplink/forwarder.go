@@ -27,6 +27,7 @@ type forwarder struct {
 	full     atomic.Bool  // Room has said none: the core waits for a wake
 	open     atomic.Bool  // there is a producer: the window may fill
 	starved  atomic.Bool  // a planned batch waits for messages, whatever the window says
+	ahead    atomic.Bool  // a second window is read
 	counts   *counts
 	limiter  *rate.Limiter // of the route
 	repace   atomic.Bool   // a limit has changed
@@ -47,7 +48,7 @@ type forwarder struct {
 	opened    []item          // room to open entries in
 	begun     bool            // the first entry since attaching is in the line
 	upTo      *edge.Position  // settled and not handed to the core yet
-	flow      int             // permits to give back
+	flow      int             // permits to give back; negative, to keep
 	schemas   schemas
 	parker    parker
 	thirsty   time.Time     // when to look for memory again
@@ -121,9 +122,6 @@ func (a *attachment) Room() int {
 	return f.room() // looked at again: what was settled before the mark is not told of
 }
 
-// windowsHeld is how many times what may be on the way is read: the rest is ready when receipts make room.
-const windowsHeld = 2
-
 func (f *forwarder) room() int {
 	held := f.holding.Load()
 	if held == 0 || f.starved.Load() {
@@ -133,8 +131,11 @@ func (f *forwarder) room() int {
 		return 0
 	}
 	used, limit := f.up.broker.Budget().Usage(edge.ShareUplink)
-	window := windowsHeld * f.windowBytes()
-	if used > limit/4*3 { // the rest is for topics that have little on their way
+	window, most := f.readBytes(), limit/2
+	if f.ahead.Load() {
+		most += limit / 4
+	}
+	if used > most { // the rest is for topics that have little on their way
 		window = min(f.windowBytes(), f.up.o.WindowBytes)
 	}
 	free := limit - used
@@ -153,7 +154,7 @@ func (a *attachment) Deliver(d edge.Delivery) {
 		d.Grant = g
 	}
 	f.lastCost.Store(cost(&d.Entry))
-	f.holding.Add(int64(len(d.Entry.Data)))
+	f.count(int64(len(d.Entry.Data)))
 	f.up.start(f, f.inbox.deliver(d))
 }
 
@@ -261,7 +262,7 @@ func (f *forwarder) seated(a *attachment) {
 	f.spread.pass(f.strand, f.line.plan.next)
 	f.seen, f.skipped, f.skipAt = 0, 0, time.Time{}
 	f.tidy()
-	a.consumer.Flow(max(windowsHeld*f.up.o.WindowMessages, f.line.widest()))
+	a.consumer.Flow(max(f.up.o.WindowMessages, f.line.widest()))
 }
 
 // unseated lets go of everything that came from a seat that is lost. What was in
@@ -282,6 +283,7 @@ func (f *forwarder) unseated() {
 		}
 	}
 	f.take(nil)
+	f.ahead.Store(false)
 	f.upTo, f.flow, f.skipped, f.skipAt = nil, 0, 0, time.Time{}
 	f.saveAt, f.flushAt, f.thirsty = time.Time{}, time.Time{}, time.Time{}
 }
@@ -296,7 +298,7 @@ func (f *forwarder) take(a *attachment) {
 
 func (f *forwarder) drop(h *held) {
 	h.release()
-	f.holding.Add(-h.bytes)
+	f.count(-h.bytes)
 }
 
 // leave is the last word of a goroutine that ends. When the topic is gone the uplink

@@ -263,11 +263,12 @@ func (f *forwarder) settle() {
 		f.upTo, f.skipped, f.skipAt = nil, 0, time.Time{}
 		f.spread.pass(f.strand, f.line.plan.next)
 	}
+	wider := f.decideAhead()
 	if f.flow > 0 {
 		f.seat.consumer.Flow(f.flow)
 		f.flow = 0
 	}
-	if (moved || skipped) && f.full.Swap(false) {
+	if (moved || skipped || wider) && f.full.Swap(false) {
 		f.seat.consumer.Wake()
 	}
 }

@@ -111,6 +111,7 @@ func (s shape) drain(t *testing.T, o Options, url, topic string, n int) float64 
 	o.Routes = []Route{{From: "in-*", To: topic + "-{1}", Provenance: ProvenanceNone, Compression: s.compression}}
 	l := beginLife(t, filepath.Join(t.TempDir(), "data"), o)
 	defer l.end()
+	l.up.link.gate.again() // a fleet's first moments after power are not what is measured
 	if err := l.up.Pause(t.Context(), ""); err != nil {
 		t.Fatal(err)
 	}
@@ -120,25 +121,26 @@ func (s shape) drain(t *testing.T, o Options, url, topic string, n int) float64 
 	if err := l.up.Resume(t.Context(), ""); err != nil {
 		t.Fatal(err)
 	}
-	late := time.After(10 * time.Minute)
-	reach := func(most int) int {
-		for {
-			sent := 0
-			for _, f := range l.up.forwarders() {
-				sent += int(f.counts.sent.Load() + f.counts.duplicates.Load())
-			}
-			if sent >= most {
-				return sent
-			}
-			select {
-			case <-time.After(10 * time.Millisecond): // the bare client has nobody looking on
-			case <-late:
-				t.Fatalf("%d of %d messages after ten minutes", sent, n)
-			}
+	first, begin := l.reach(n/10), time.Now()
+	return float64(l.reach(n)-first) / time.Since(begin).Seconds()
+}
+
+// reach waits until the cloud has confirmed so many messages, and returns how many it has.
+func (r *rig) reach(most int) int {
+	for late := time.After(10 * time.Minute); ; {
+		sent := 0
+		for _, f := range r.up.forwarders() {
+			sent += int(f.counts.sent.Load() + f.counts.duplicates.Load())
+		}
+		if sent >= most {
+			return sent
+		}
+		select {
+		case <-time.After(10 * time.Millisecond): // seldom: the bare client has nobody looking on
+		case <-late:
+			r.t.Fatalf("%d of %d messages after ten minutes", sent, most)
 		}
 	}
-	first, begin := reach(n/10), time.Now()
-	return float64(reach(n)-first) / time.Since(begin).Seconds()
 }
 
 // client is the same with the bare official client.
@@ -232,10 +234,36 @@ func TestDrainRateOverLinks(t *testing.T) {
 				for range repetitions() {
 					rate := s.drain(t, DefaultOptions(), url, fresh(fmt.Sprint("link", i)), n)
 					share, ages := l.use()
-					t.Logf("%-14v %2d topics %5.0f msg/s, %.3f of the link; receipts after %v, at most %v, where 200 KB take %v", s, s.topics, rate, share,
-						ages[len(ages)/2].Round(time.Millisecond), ages[len(ages)-1].Round(time.Millisecond), l.needs(200_000))
+					t.Logf("%-14v %2d topics %5.0f msg/s, %.3f of the link; receipts after %v, 99 in 100 within %v, at most %v, where 200 KB take %v", s, s.topics, rate, share,
+						ages[len(ages)/2].Round(time.Millisecond), ages[len(ages)*99/100].Round(time.Millisecond), ages[len(ages)-1].Round(time.Millisecond), l.needs(200_000))
 				}
 			}
 		})
+	}
+}
+
+// TestDrainRateOfFiveHundredTopics tells how soon all have receipts, beside one that the cloud refuses: first while it makes
+// their topics, then when it has them.
+func TestDrainRateOfFiveHundredTopics(t *testing.T) {
+	const topics, each = 500, 10
+	cloud, o := findPulsar(t), DefaultOptions()
+	o.URL, o.EdgeID = cloud.url, "many"
+	o.Routes = []Route{{From: "in-*", To: fresh("many") + "-{1}"}, {From: "refused", To: "nobody/has/this"}}
+	l := beginLife(t, filepath.Join(t.TempDir(), "data"), o)
+	l.up.link.gate.again()
+	for round := range 1 + repetitions() {
+		if err := l.up.Pause(t.Context(), ""); err != nil {
+			t.Fatal(err)
+		}
+		l.publish("refused", round, round+1)
+		for i := range topics {
+			l.publish(fmt.Sprint("in-", i), round*each, (round+1)*each)
+		}
+		if err := l.up.Resume(t.Context(), ""); err != nil {
+			t.Fatal(err)
+		}
+		begin := time.Now()
+		l.reach((round + 1) * topics * each)
+		t.Logf("round %d: all are there after %v", round, time.Since(begin).Round(time.Millisecond))
 	}
 }

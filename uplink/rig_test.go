@@ -107,6 +107,9 @@ func (r *rig) stop() {
 	if err := r.store.Close(); err != nil {
 		r.t.Error(err)
 	}
+	if n := r.up.holding.Load(); n != 0 {
+		r.t.Errorf("%d bytes count as held behind the end", n)
+	}
 	r.up = nil
 }
 

@@ -25,7 +25,7 @@ func (f *forwarder) unpack(now time.Time) (some bool) {
 	f.thirsty = time.Time{}
 	done := 0
 	defer func() { f.packed = slices.Delete(f.packed, 0, done) }()
-	for done < len(f.packed) && (w.empty() || w.bytes < windowsHeld*f.windowBytes() || f.line.starved) {
+	for done < len(f.packed) && (w.empty() || w.bytes < f.readBytes() || f.line.starved) {
 		d := &f.packed[done]
 		ways, known := f.spread.reach(d.Entry.LastIndex())
 		if !known {
@@ -78,7 +78,7 @@ func (f *forwarder) takeMemory(h *held, m *wire.Message, now time.Time) bool {
 	}
 	h.more = g
 	h.bytes += more
-	f.holding.Add(more)
+	f.count(more)
 	return true
 }
 

@@ -85,6 +85,7 @@ func (f *forwarder) depart() {
 	late := f.inbox.take(mail{}).deliveries
 	for i := range late {
 		late[i].Grant.Release()
+		f.count(-int64(len(late[i].Entry.Data)))
 	}
 	if f.retired.Load() && !f.up.ending() {
 		f.earlier.awaitClose(f.up.o.OperationTimeout)

@@ -20,7 +20,8 @@ type Uplink struct {
 	o        Options
 	table    atomic.Pointer[table]
 	link     *link
-	pullers  []*puller // one for each downlink
+	pullers  []*puller    // one for each downlink
+	holding  atomic.Int64 // bytes that all forwarders have
 	limiter  *rate.Limiter
 	account  *account
 	last     atomic.Pointer[Trouble]

@@ -1,0 +1,34 @@
+package uplink
+
+// A topic that drains in batches has as much again read as may be on the way, and the planner plans it
+// while it waits (planAhead). Among several that drain none needs that: while one reads and syncs, the
+// others fill the link.
+
+// count counts bytes that are delivered, or with a negative number settled.
+func (f *forwarder) count(bytes int64) {
+	f.holding.Add(bytes)
+	f.up.holding.Add(bytes)
+}
+
+// decideAhead begins or ends reading ahead, and lets the permits follow. It reports whether it has begun.
+func (f *forwarder) decideAhead() bool {
+	others := f.up.holding.Load() - f.holding.Load()
+	ahead := f.session != nil && f.line.batches && others < int64(f.up.o.WindowBytes/2)
+	if f.ahead.Swap(ahead) == ahead {
+		return false
+	}
+	if ahead {
+		f.flow += f.up.o.WindowMessages
+	} else {
+		f.flow -= f.up.o.WindowMessages // so many of those that come back are kept
+	}
+	return ahead
+}
+
+// readBytes bounds what is read and not confirmed.
+func (f *forwarder) readBytes() int {
+	if f.ahead.Load() {
+		return 2 * f.windowBytes()
+	}
+	return f.windowBytes()
+}
