@@ -56,12 +56,9 @@ func (s *Store) commitGroup() {
 		saves = nil
 	}
 	s.newGroup(ops, saves).run()
-	clear(ops) // the line shares the array, and would keep what is done
-	pushed := s.log != nil && s.pushed()
-	if pushed || s.busy() {
-		runtime.Gosched() // the answers are written before the disk is waited for again
-	}
-	if pushed {
+	clear(ops)        // the line shares the array, and would keep what is done
+	runtime.Gosched() // the answers are written before anything else is done here
+	if s.log != nil && s.pushed() {
 		s.settleStep()
 	}
 	if s.groups++; s.groups%choreEvery == 0 {

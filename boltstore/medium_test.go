@@ -249,6 +249,10 @@ func TestABadSectorInTheMainFileCostsItsEntriesAlone(t *testing.T) {
 
 // Memory that is short does not take them: the card need not give them again.
 func TestMetaPagesStayInMemory(t *testing.T) {
+	probe := make([]byte, pageSize)
+	if err := errors.Join(syscall.Mlock(probe), syscall.Munlock(probe)); err != nil {
+		t.Skip("this process may keep nothing in memory: ", err)
+	}
 	s := mustOpen(t, testOptions(t))
 	mustAppend(t, mustLedger(t, s, "a"), "reading")
 	if _, _, errno := syscall.Syscall(syscall.SYS_MADVISE, s.main.db.Info().Data, 2*pageSize, syscall.MADV_DONTNEED); errno != syscall.EINVAL {

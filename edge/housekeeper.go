@@ -159,30 +159,41 @@ func (b *Broker) enforceQuota() {
 	if st.Quota <= 0 || st.LiveBytes < st.Quota {
 		return
 	}
-	if b.opts.WhenFull == WhenFullDropOldest {
-		b.dropOldest(st.LiveBytes - st.Quota/10*9)
-		return
+	records, live := b.waiting()
+	switch {
+	case live < st.Quota:
+	case b.opts.WhenFull == WhenFullDropOldest:
+		b.dropOldest(records, live-st.Quota/10*9)
+	default:
+		for _, t := range b.openTopics() {
+			t.mu.Lock()
+			t.kickAllLocked(b.overQuota())
+			t.mu.Unlock()
+		}
 	}
+}
+
+// waiting are the store's records, and the sum of their live bytes, less what has been acknowledged
+// or dropped and is not saved: that may take a second.
+func (b *Broker) waiting() (records []TopicRecord, live int64) {
+	records, open := b.store.Records(), map[TopicName]*Topic{}
 	for _, t := range b.openTopics() {
-		t.mu.Lock()
-		t.kickAllLocked(b.overQuota())
-		t.mu.Unlock()
+		open[t.name] = t
 	}
+	for i := range records {
+		r := &records[i]
+		if t := open[r.Name]; t != nil {
+			r.LiveBytes = min(r.LiveBytes, t.backlogBytes())
+		}
+		live += r.LiveBytes
+	}
+	return records, live
 }
 
 // dropOldest advances the slowest cursors of the topics with most live bytes until so
 // many bytes are free.
-func (b *Broker) dropOldest(excess int64) {
-	records, waiting := b.Records(), map[TopicName]int64{}
-	for _, t := range b.openTopics() {
-		waiting[t.name] = t.backlogBytes()
-	}
-	for i := range records { // what was acknowledged or dropped reaches the store up to a second later
-		r := &records[i]
-		if bytes, open := waiting[r.Name]; open && bytes < r.LiveBytes {
-			excess, r.LiveBytes = excess-(r.LiveBytes-bytes), bytes
-		}
-	}
+func (b *Broker) dropOldest(records []TopicRecord, excess int64) {
+	records = slices.DeleteFunc(records, func(r TopicRecord) bool { return r.Name.hidden() })
 	sort.Slice(records, func(i, j int) bool { return records[i].LiveBytes > records[j].LiveBytes })
 	for _, r := range records {
 		if excess <= 0 || r.LiveBytes == 0 {

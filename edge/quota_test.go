@@ -238,10 +238,10 @@ func TestNothingIsDroppedForWhatIsAcknowledged(t *testing.T) {
 	c, _ := k.subscribe(topic, subscription("s", edge.Exclusive))
 	at := k.publishAll(p, messages(100, hundredBytes)...)
 	k.store.Hold()
-	c.Ack(parts(at[69]), true, nil)
+	c.Ack(parts(at[51]), true, nil)
 	k.quota(5_000)
 	k.broker.Sweep(0)
 	if n := k.broker.Stats().Dropped; n != 0 {
-		t.Errorf("%d entries were dropped with 3,000 of 5,000 bytes waiting", n)
+		t.Errorf("%d entries were dropped with 4,800 of 5,000 bytes waiting", n)
 	}
 }

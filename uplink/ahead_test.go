@@ -87,3 +87,17 @@ func TestNoReceiptIsFollowedByAWaitForTheDisk(t *testing.T) {
 		t.Errorf("%d syncs for %d batches", syncs, batches)
 	}
 }
+
+// Pictures, each more than half a window, do not wait for each other's receipts.
+func TestLargeMessagesShareTheWay(t *testing.T) {
+	r := newRig(t, func(o *Options) { o.ReceiptTimeout = time.Minute })
+	r.padding = r.up.o.WindowBytes * 9 / 10
+	r.cloud.set(func() { r.cloud.judge = func(*stubSend) stubAnswer { return answerNothing } })
+	for i := range 5 {
+		r.batch("in-a", i, i+1)
+	}
+	r.status("in-a", func(s TopicStatus) bool { return s.Handed > int64(r.up.o.WindowBytes) })
+	r.cloud.set(func() { r.cloud.judge = nil })
+	r.cloud.cut()
+	r.expect("out-a", 5)
+}

@@ -133,9 +133,19 @@ func (a *flight) wakeLocked() {
 // trickle is up to how many bytes in its window a topic waits for no turn, if that is all it has.
 const trickle = 4 << 10
 
+// fitsWindow reports whether the topic's own window has room for a send. A large one may pass its end: else
+// each would travel alone, and nothing would show that the link has room for more.
+func (f *forwarder) fitsWindow(bytes, frames int) bool {
+	w, window := &f.line.window, f.windowBytes()
+	if frames == 1 && (w.unanswered <= f.line.open || bytes > window/4 && w.away < window) {
+		return true
+	}
+	return w.away+bytes <= window
+}
+
 // maySend reports whether window, link and budget have room for a send.
 func (f *forwarder) maySend(bytes, frames int) bool {
-	if w := &f.line.window; (w.unanswered > f.line.open || frames > 1) && w.away+bytes > f.windowBytes() {
+	if !f.fitsWindow(bytes, frames) {
 		return false
 	}
 	backlog := f.line.window.bytes > trickle || f.full.Load()

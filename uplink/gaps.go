@@ -25,7 +25,7 @@ type gapRecord struct {
 	From     uint64 `json:"from"`   // index of the first, as in that property
 	To       uint64 `json:"to"`     // of the last
 	Messages uint64 `json:"messages"`
-	// Unsure is how many of the first indexes may have arrived: they were on their way when the device
+	// Unsure is how many of the first indexes may have arrived: they were on their way, or next in line, when the device
 	// lost power, and cannot be sent again.
 	Unsure uint64 `json:"unsure,omitempty"`
 	Bytes  int64  `json:"bytes"` // about

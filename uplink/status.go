@@ -39,7 +39,8 @@ type report struct {
 	until  time.Time // when it is tried again, monotonic; zero if not by time
 	reason string
 	seat   *attachment
-	oldest int64 // publish time of the head of the line, ms since 1970, 0 for none
+	next   uint64 // of the plan
+	oldest int64  // publish time of the head of the line, ms since 1970, 0 for none
 	rate   float64
 	last   int64 // sent bytes at the last look
 	lastAt time.Time
@@ -187,7 +188,7 @@ func (f *forwarder) publish(now time.Time) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	r := &f.report
-	r.oldest = 0
+	r.oldest, r.next = 0, f.line.plan.next
 	if w := &f.line.window; !w.empty() {
 		r.oldest = w.items[w.head].held.publish
 	}
@@ -334,20 +335,22 @@ func (t *TopicStatus) join(other *TopicStatus) {
 	}
 }
 
-// waits is what of a cursor's backlog is the strand's. The cursor counts entries, of which each may be a batch.
-func (f *forwarder) waits(t *edge.Topic, sub *edge.SubscriptionStats) (messages, bytes int64) {
-	f.spread.mu.Lock()
-	w, from := f.spread.ways, f.spread.passed[f.strand]
-	f.spread.mu.Unlock()
+// waits is what of a cursor's backlog is the strand's. The cursor counts entries, of which each may be a batch;
+// next is the first index that is not settled.
+func (f *forwarder) waits(t *edge.Topic, sub *edge.SubscriptionStats, next uint64) (messages, bytes int64) {
 	spans := t.Spans()
 	// Entries that are acknowledged out of turn, and those that have come since, are taken for one message each.
-	all := spans.MessagesBehind(sub.MarkDelete, int64(max(from, sub.BehindGaps))) - (spans.EntriesBetween(sub.MarkDelete, spans.End()) - sub.Backlog)
+	all := spans.MessagesBehind(sub.MarkDelete, int64(max(next, sub.BehindGaps))) - (spans.EntriesBetween(sub.MarkDelete, spans.End()) - sub.Backlog)
 	if sub.Backlog == 0 || all <= 0 {
 		return 0, 0
 	}
-	if messages = all; !f.spread.simple() {
-		messages = min(all, int64(w.waiting(f.strand, from, nextIndex(t))))
+	if f.spread.simple() {
+		return all, sub.BacklogBytes
 	}
+	f.spread.mu.Lock()
+	w, from := f.spread.ways, f.spread.passed[f.strand]
+	f.spread.mu.Unlock()
+	messages = min(all, int64(w.waiting(f.strand, from, nextIndex(t))))
 	return messages, int64(float64(sub.BacklogBytes) / float64(all) * float64(messages))
 }
 
@@ -360,7 +363,7 @@ func (f *forwarder) status() TopicStatus {
 	if r.seat != nil {
 		topic := r.seat.consumer.Topic()
 		sub = topic.Stats().Subscriptions[f.subscription()]
-		backlog, backlogBytes = f.waits(topic, &sub)
+		backlog, backlogBytes = f.waits(topic, &sub, r.next)
 	}
 	c := f.counts
 	t := TopicStatus{

@@ -1,6 +1,10 @@
 package uplink
 
-import "testing"
+import (
+	"testing"
+
+	"wayside/edge"
+)
 
 // Clients publish in batches unless they are told otherwise, and a person wants to know how many readings wait.
 func TestBacklogCountsMessagesNotEntries(t *testing.T) {
@@ -26,4 +30,9 @@ func TestBacklogCountsMessagesNotEntries(t *testing.T) {
 		t.Fatal(err)
 	}
 	waits(8)
+	if err := r.topic("in-a").ResetSubscription(t.Context(), "wayside.uplink.in-any", edge.SeekTarget{Position: edge.Earliest}); err != nil {
+		t.Fatal(err)
+	}
+	r.batch("in-a", 103, 200)
+	waits(200)
 }
