@@ -17,7 +17,7 @@ import (
 // it, and Decode refuses its type alone.
 func TestCommandTable(t *testing.T) {
 	all := (&pulsarpb.BaseCommand{}).ProtoReflect().Descriptor().Fields()
-	types := pulsarpb.BaseCommand_CONNECT.Descriptor().Values()
+	types := new(pulsarpb.BaseCommand).ProtoReflect().Descriptor().Fields().ByName("type").Enum().Values()
 	if all.Len() != types.Len()+1 {
 		t.Errorf("%d fields, %d types", all.Len(), types.Len())
 	}

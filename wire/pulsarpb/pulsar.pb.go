@@ -67,19 +67,7 @@ func (x CompressionType) Enum() *CompressionType {
 }
 
 func (x CompressionType) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (CompressionType) Descriptor() protoreflect.EnumDescriptor {
-	return file_wayside_wire_pulsar_proto_enumTypes[0].Descriptor()
-}
-
-func (CompressionType) Type() protoreflect.EnumType {
-	return &file_wayside_wire_pulsar_proto_enumTypes[0]
-}
-
-func (x CompressionType) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
+	return protoimpl.X.EnumStringOf(file_wayside_wire_pulsar_proto_enumTypes[0].Descriptor(), protoreflect.EnumNumber(x))
 }
 
 type ProducerAccessMode int32
@@ -114,19 +102,7 @@ func (x ProducerAccessMode) Enum() *ProducerAccessMode {
 }
 
 func (x ProducerAccessMode) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (ProducerAccessMode) Descriptor() protoreflect.EnumDescriptor {
-	return file_wayside_wire_pulsar_proto_enumTypes[1].Descriptor()
-}
-
-func (ProducerAccessMode) Type() protoreflect.EnumType {
-	return &file_wayside_wire_pulsar_proto_enumTypes[1]
-}
-
-func (x ProducerAccessMode) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
+	return protoimpl.X.EnumStringOf(file_wayside_wire_pulsar_proto_enumTypes[1].Descriptor(), protoreflect.EnumNumber(x))
 }
 
 type ServerError int32
@@ -227,19 +203,7 @@ func (x ServerError) Enum() *ServerError {
 }
 
 func (x ServerError) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (ServerError) Descriptor() protoreflect.EnumDescriptor {
-	return file_wayside_wire_pulsar_proto_enumTypes[2].Descriptor()
-}
-
-func (ServerError) Type() protoreflect.EnumType {
-	return &file_wayside_wire_pulsar_proto_enumTypes[2]
-}
-
-func (x ServerError) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
+	return protoimpl.X.EnumStringOf(file_wayside_wire_pulsar_proto_enumTypes[2].Descriptor(), protoreflect.EnumNumber(x))
 }
 
 type AuthMethod int32
@@ -271,19 +235,7 @@ func (x AuthMethod) Enum() *AuthMethod {
 }
 
 func (x AuthMethod) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (AuthMethod) Descriptor() protoreflect.EnumDescriptor {
-	return file_wayside_wire_pulsar_proto_enumTypes[3].Descriptor()
-}
-
-func (AuthMethod) Type() protoreflect.EnumType {
-	return &file_wayside_wire_pulsar_proto_enumTypes[3]
-}
-
-func (x AuthMethod) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
+	return protoimpl.X.EnumStringOf(file_wayside_wire_pulsar_proto_enumTypes[3].Descriptor(), protoreflect.EnumNumber(x))
 }
 
 type ProtocolVersion int32
@@ -372,19 +324,7 @@ func (x ProtocolVersion) Enum() *ProtocolVersion {
 }
 
 func (x ProtocolVersion) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (ProtocolVersion) Descriptor() protoreflect.EnumDescriptor {
-	return file_wayside_wire_pulsar_proto_enumTypes[4].Descriptor()
-}
-
-func (ProtocolVersion) Type() protoreflect.EnumType {
-	return &file_wayside_wire_pulsar_proto_enumTypes[4]
-}
-
-func (x ProtocolVersion) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
+	return protoimpl.X.EnumStringOf(file_wayside_wire_pulsar_proto_enumTypes[4].Descriptor(), protoreflect.EnumNumber(x))
 }
 
 type KeySharedMode int32
@@ -413,19 +353,7 @@ func (x KeySharedMode) Enum() *KeySharedMode {
 }
 
 func (x KeySharedMode) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (KeySharedMode) Descriptor() protoreflect.EnumDescriptor {
-	return file_wayside_wire_pulsar_proto_enumTypes[5].Descriptor()
-}
-
-func (KeySharedMode) Type() protoreflect.EnumType {
-	return &file_wayside_wire_pulsar_proto_enumTypes[5]
-}
-
-func (x KeySharedMode) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
+	return protoimpl.X.EnumStringOf(file_wayside_wire_pulsar_proto_enumTypes[5].Descriptor(), protoreflect.EnumNumber(x))
 }
 
 type TxnAction int32
@@ -454,19 +382,7 @@ func (x TxnAction) Enum() *TxnAction {
 }
 
 func (x TxnAction) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (TxnAction) Descriptor() protoreflect.EnumDescriptor {
-	return file_wayside_wire_pulsar_proto_enumTypes[6].Descriptor()
-}
-
-func (TxnAction) Type() protoreflect.EnumType {
-	return &file_wayside_wire_pulsar_proto_enumTypes[6]
-}
-
-func (x TxnAction) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
+	return protoimpl.X.EnumStringOf(file_wayside_wire_pulsar_proto_enumTypes[6].Descriptor(), protoreflect.EnumNumber(x))
 }
 
 type Schema_Type int32
@@ -555,19 +471,7 @@ func (x Schema_Type) Enum() *Schema_Type {
 }
 
 func (x Schema_Type) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (Schema_Type) Descriptor() protoreflect.EnumDescriptor {
-	return file_wayside_wire_pulsar_proto_enumTypes[7].Descriptor()
-}
-
-func (Schema_Type) Type() protoreflect.EnumType {
-	return &file_wayside_wire_pulsar_proto_enumTypes[7]
-}
-
-func (x Schema_Type) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
+	return protoimpl.X.EnumStringOf(file_wayside_wire_pulsar_proto_enumTypes[7].Descriptor(), protoreflect.EnumNumber(x))
 }
 
 type CommandSubscribe_SubType int32
@@ -602,19 +506,7 @@ func (x CommandSubscribe_SubType) Enum() *CommandSubscribe_SubType {
 }
 
 func (x CommandSubscribe_SubType) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (CommandSubscribe_SubType) Descriptor() protoreflect.EnumDescriptor {
-	return file_wayside_wire_pulsar_proto_enumTypes[8].Descriptor()
-}
-
-func (CommandSubscribe_SubType) Type() protoreflect.EnumType {
-	return &file_wayside_wire_pulsar_proto_enumTypes[8]
-}
-
-func (x CommandSubscribe_SubType) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
+	return protoimpl.X.EnumStringOf(file_wayside_wire_pulsar_proto_enumTypes[8].Descriptor(), protoreflect.EnumNumber(x))
 }
 
 type CommandSubscribe_InitialPosition int32
@@ -643,19 +535,7 @@ func (x CommandSubscribe_InitialPosition) Enum() *CommandSubscribe_InitialPositi
 }
 
 func (x CommandSubscribe_InitialPosition) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (CommandSubscribe_InitialPosition) Descriptor() protoreflect.EnumDescriptor {
-	return file_wayside_wire_pulsar_proto_enumTypes[9].Descriptor()
-}
-
-func (CommandSubscribe_InitialPosition) Type() protoreflect.EnumType {
-	return &file_wayside_wire_pulsar_proto_enumTypes[9]
-}
-
-func (x CommandSubscribe_InitialPosition) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
+	return protoimpl.X.EnumStringOf(file_wayside_wire_pulsar_proto_enumTypes[9].Descriptor(), protoreflect.EnumNumber(x))
 }
 
 type CommandPartitionedTopicMetadataResponse_LookupType int32
@@ -684,19 +564,7 @@ func (x CommandPartitionedTopicMetadataResponse_LookupType) Enum() *CommandParti
 }
 
 func (x CommandPartitionedTopicMetadataResponse_LookupType) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (CommandPartitionedTopicMetadataResponse_LookupType) Descriptor() protoreflect.EnumDescriptor {
-	return file_wayside_wire_pulsar_proto_enumTypes[10].Descriptor()
-}
-
-func (CommandPartitionedTopicMetadataResponse_LookupType) Type() protoreflect.EnumType {
-	return &file_wayside_wire_pulsar_proto_enumTypes[10]
-}
-
-func (x CommandPartitionedTopicMetadataResponse_LookupType) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
+	return protoimpl.X.EnumStringOf(file_wayside_wire_pulsar_proto_enumTypes[10].Descriptor(), protoreflect.EnumNumber(x))
 }
 
 type CommandLookupTopicResponse_LookupType int32
@@ -728,19 +596,7 @@ func (x CommandLookupTopicResponse_LookupType) Enum() *CommandLookupTopicRespons
 }
 
 func (x CommandLookupTopicResponse_LookupType) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (CommandLookupTopicResponse_LookupType) Descriptor() protoreflect.EnumDescriptor {
-	return file_wayside_wire_pulsar_proto_enumTypes[11].Descriptor()
-}
-
-func (CommandLookupTopicResponse_LookupType) Type() protoreflect.EnumType {
-	return &file_wayside_wire_pulsar_proto_enumTypes[11]
-}
-
-func (x CommandLookupTopicResponse_LookupType) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
+	return protoimpl.X.EnumStringOf(file_wayside_wire_pulsar_proto_enumTypes[11].Descriptor(), protoreflect.EnumNumber(x))
 }
 
 type CommandAck_AckType int32
@@ -769,19 +625,7 @@ func (x CommandAck_AckType) Enum() *CommandAck_AckType {
 }
 
 func (x CommandAck_AckType) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (CommandAck_AckType) Descriptor() protoreflect.EnumDescriptor {
-	return file_wayside_wire_pulsar_proto_enumTypes[12].Descriptor()
-}
-
-func (CommandAck_AckType) Type() protoreflect.EnumType {
-	return &file_wayside_wire_pulsar_proto_enumTypes[12]
-}
-
-func (x CommandAck_AckType) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
+	return protoimpl.X.EnumStringOf(file_wayside_wire_pulsar_proto_enumTypes[12].Descriptor(), protoreflect.EnumNumber(x))
 }
 
 type CommandAck_ValidationError int32
@@ -819,19 +663,7 @@ func (x CommandAck_ValidationError) Enum() *CommandAck_ValidationError {
 }
 
 func (x CommandAck_ValidationError) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (CommandAck_ValidationError) Descriptor() protoreflect.EnumDescriptor {
-	return file_wayside_wire_pulsar_proto_enumTypes[13].Descriptor()
-}
-
-func (CommandAck_ValidationError) Type() protoreflect.EnumType {
-	return &file_wayside_wire_pulsar_proto_enumTypes[13]
-}
-
-func (x CommandAck_ValidationError) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
+	return protoimpl.X.EnumStringOf(file_wayside_wire_pulsar_proto_enumTypes[13].Descriptor(), protoreflect.EnumNumber(x))
 }
 
 type CommandTopicMigrated_ResourceType int32
@@ -860,19 +692,7 @@ func (x CommandTopicMigrated_ResourceType) Enum() *CommandTopicMigrated_Resource
 }
 
 func (x CommandTopicMigrated_ResourceType) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (CommandTopicMigrated_ResourceType) Descriptor() protoreflect.EnumDescriptor {
-	return file_wayside_wire_pulsar_proto_enumTypes[14].Descriptor()
-}
-
-func (CommandTopicMigrated_ResourceType) Type() protoreflect.EnumType {
-	return &file_wayside_wire_pulsar_proto_enumTypes[14]
-}
-
-func (x CommandTopicMigrated_ResourceType) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
+	return protoimpl.X.EnumStringOf(file_wayside_wire_pulsar_proto_enumTypes[14].Descriptor(), protoreflect.EnumNumber(x))
 }
 
 type CommandGetTopicsOfNamespace_Mode int32
@@ -904,19 +724,7 @@ func (x CommandGetTopicsOfNamespace_Mode) Enum() *CommandGetTopicsOfNamespace_Mo
 }
 
 func (x CommandGetTopicsOfNamespace_Mode) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (CommandGetTopicsOfNamespace_Mode) Descriptor() protoreflect.EnumDescriptor {
-	return file_wayside_wire_pulsar_proto_enumTypes[15].Descriptor()
-}
-
-func (CommandGetTopicsOfNamespace_Mode) Type() protoreflect.EnumType {
-	return &file_wayside_wire_pulsar_proto_enumTypes[15]
-}
-
-func (x CommandGetTopicsOfNamespace_Mode) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
+	return protoimpl.X.EnumStringOf(file_wayside_wire_pulsar_proto_enumTypes[15].Descriptor(), protoreflect.EnumNumber(x))
 }
 
 type BaseCommand_Type int32
@@ -1113,19 +921,7 @@ func (x BaseCommand_Type) Enum() *BaseCommand_Type {
 }
 
 func (x BaseCommand_Type) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (BaseCommand_Type) Descriptor() protoreflect.EnumDescriptor {
-	return file_wayside_wire_pulsar_proto_enumTypes[16].Descriptor()
-}
-
-func (BaseCommand_Type) Type() protoreflect.EnumType {
-	return &file_wayside_wire_pulsar_proto_enumTypes[16]
-}
-
-func (x BaseCommand_Type) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
+	return protoimpl.X.EnumStringOf(file_wayside_wire_pulsar_proto_enumTypes[16].Descriptor(), protoreflect.EnumNumber(x))
 }
 
 type Schema struct {
