@@ -13,7 +13,7 @@ const (
 	companyEach  = 100 * time.Microsecond // is waited for each that is expected,
 	companyMost  = 4 * time.Millisecond   // up to that, or for half a commit if that is longer
 	companyLeast = 500 * time.Microsecond // a shorter wait is none: timers are not so fine
-	companyBan   = 128                    // commits without a wait, at most
+	companyBan   = 32                     // commits without a wait, at most
 )
 
 // company decides whether appends wait for others. It is pure, and the committer's.
