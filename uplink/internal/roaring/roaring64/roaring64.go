@@ -13,7 +13,9 @@ func NewBitmap() *Bitmap { return new(Bitmap) }
 // Add puts a number in.
 func (b *Bitmap) Add(x uint64) {
 	if i, there := slices.BinarySearch(b.sorted, x); !there {
-		b.sorted = slices.Insert(b.sorted, i, x)
+		b.sorted = append(b.sorted, x) // slices.Insert makes 3 KB of program
+		copy(b.sorted[i+1:], b.sorted[i:])
+		b.sorted[i] = x
 	}
 }
 
