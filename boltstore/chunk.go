@@ -105,8 +105,16 @@ func placedSum(ledger, entry int64, b []byte) uint32 {
 type chunkValue interface {
 	size() int
 	// read returns a part of it. The bytes are not changed. Those of a mapped value
-	// are not kept beyond the transaction.
-	read(offset, n int) ([]byte, error)
+	// are not kept beyond the transaction. They may lie in room, which may be nil.
+	read(room []byte, offset, n int) ([]byte, error)
+}
+
+// within is n bytes to read into: those of room, if it has so many.
+func within(room []byte, n int) []byte {
+	if n > len(room) {
+		return make([]byte, n)
+	}
+	return room[:n]
 }
 
 // mapped is a value in a mapped file.
@@ -114,7 +122,7 @@ type mapped []byte
 
 func (v mapped) size() int { return len(v) }
 
-func (v mapped) read(offset, n int) ([]byte, error) {
+func (v mapped) read(_ []byte, offset, n int) ([]byte, error) {
 	if n < 0 || offset < 0 || offset+n > len(v) {
 		return nil, errDamaged
 	}
@@ -132,6 +140,7 @@ type chunk struct {
 	length   int // of the frames
 	marks    []byte
 	value    chunkValue
+	room     []byte // for short strides, whose frames then last only until the next is read; nil for none
 }
 
 // openChunk checks the header of a value found at a position.
@@ -139,7 +148,7 @@ func openChunk(ledger, first int64, value chunkValue) (chunk, error) {
 	damaged := func(err error) (chunk, error) {
 		return chunk{}, fmt.Errorf("chunk %d:%d: %w", ledger, first, errors.Join(errDamaged, err))
 	}
-	head, err := value.read(0, chunkFixed)
+	head, err := value.read(nil, 0, chunkFixed)
 	if err != nil || head[0] != chunkVersion {
 		return damaged(err)
 	}
@@ -154,7 +163,7 @@ func openChunk(ledger, first int64, value chunkValue) (chunk, error) {
 	if c.count < 1 || c.count > maxChunkEntries {
 		return damaged(nil)
 	}
-	if head, err = value.read(0, c.start()); err != nil {
+	if head, err = value.read(nil, 0, c.start()); err != nil {
 		return damaged(err)
 	}
 	sum := len(head) - 4
@@ -256,12 +265,12 @@ func (r *chunkReader) fetch(n int) bool {
 	if len(r.ahead) >= n {
 		return true
 	}
-	want := r.to - r.from
+	want, room := r.to-r.from, r.room
 	if r.singly {
-		want = min(want, n+frameHeader) // with the header of the next
+		want, room = min(want, n+frameHeader), nil // with the header of the next
 	}
 	var err error
-	r.ahead, err = r.value.read(r.start()+r.from, want)
+	r.ahead, err = r.value.read(room, r.start()+r.from, want)
 	return err == nil
 }
 

@@ -125,9 +125,9 @@ type metered struct {
 	bytes int
 }
 
-func (v *metered) read(offset, n int) ([]byte, error) {
+func (v *metered) read(room []byte, offset, n int) ([]byte, error) {
 	v.bytes += n
-	return v.mapped.read(offset, n)
+	return v.mapped.read(room, offset, n)
 }
 
 // One of many large entries costs its own bytes, not those of its neighbours.
@@ -158,6 +158,38 @@ func TestPlacedSumIsThatOfPlaceAndBytes(t *testing.T) {
 		all := binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(nil, uint64(p[0])), uint64(p[1]))
 		if got, want := placedSum(p[0], p[1], []byte("entry")), crc32.Checksum(append(all, "entry"...), castagnoli); got != want {
 			t.Errorf("at %v: %08x, want %08x", p, got, want)
+		}
+	}
+}
+
+// copied is a value that is read as those in volumes and in the journal are.
+type copied struct{ mapped }
+
+func (v copied) read(room []byte, offset, n int) ([]byte, error) {
+	b, err := v.mapped.read(nil, offset, n)
+	return append(within(room, len(b))[:0], b...), err
+}
+
+// The room that strides are read into is used again: nothing that a read returns lies in it.
+func TestEntriesOutliveTheRoomOfTheirRead(t *testing.T) {
+	for _, size := range []int{100, wholeStride / 4} { // strides that are read whole, and frame by frame
+		entry := func(i int) (*edge.Facts, []byte) {
+			return &edge.Facts{Messages: 1, Producer: "p", Key: []byte{byte(i)}}, bytes.Repeat([]byte{byte(i)}, size)
+		}
+		next := edge.Position{Ledger: 3}
+		c, err := openChunk(3, 0, copied{appendChunk(nil, next, 0, 40, entry)})
+		r := reading{maxEntries: 100, maxBytes: 1 << 20, room: make([]byte, wholeStride)}
+		if err == nil {
+			err = r.chunk(&c, &next, edge.Position{Ledger: 3, Entry: 39})
+		}
+		if err != nil || len(r.batch.Entries) != 40 {
+			t.Fatalf("%d entries, %v", len(r.batch.Entries), err)
+		}
+		clear(r.room)
+		for i, e := range r.batch.Entries {
+			if facts, data := entry(i); !reflect.DeepEqual(&e.Facts, facts) || !bytes.Equal(e.Data, data) {
+				t.Errorf("entry %d of %d bytes has changed", i, size)
+			}
 		}
 	}
 }

@@ -91,7 +91,9 @@ type plainValue struct{ cur *treeCursor }
 
 func (v plainValue) size() int { return v.cur.valueSize() }
 
-func (v plainValue) read(offset, n int) ([]byte, error) { return v.cur.read(offset, n) }
+func (v plainValue) read(room []byte, offset, n int) ([]byte, error) {
+	return v.cur.read(room, offset, n)
+}
 
 // viewLedger reads the chunks of a ledger in the file that holds it. It is
 // edge.ErrGone when the ledger is not there any more, and errUnread when what fn has seen is void.

@@ -99,7 +99,7 @@ const shortValue = 32 << 10
 
 func (v *looseValue) size() int { return v.length }
 
-func (v *looseValue) read(offset, n int) ([]byte, error) {
+func (v *looseValue) read(room []byte, offset, n int) ([]byte, error) {
 	if n < 0 || offset < 0 || offset+n > v.length {
 		return nil, errDamaged
 	}
@@ -114,7 +114,7 @@ func (v *looseValue) read(offset, n int) ([]byte, error) {
 		v.all = all
 		return v.all[offset : offset+n], nil
 	}
-	b := make([]byte, n)
+	b := within(room, n)
 	_, err := v.pin.ReadAt(b, v.offset+int64(offset))
 	return b, err
 }

@@ -182,7 +182,7 @@ func (s *Store) readChunks(m *mover) (chunks []storedChunk, done bool, err error
 			if done = size == 0 || size+value.size() <= moveBytes; !done {
 				return nil
 			}
-			v, err := value.read(0, value.size())
+			v, err := value.read(nil, 0, value.size())
 			if err != nil {
 				continue
 			}

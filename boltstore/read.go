@@ -3,7 +3,6 @@ package boltstore
 import (
 	"errors"
 	"fmt"
-	"slices"
 
 	"wayside/edge"
 )
@@ -18,6 +17,7 @@ type reading struct {
 	bytes      int
 	looked     int // frames inspected, sound or not
 	names      interned
+	room       []byte // for strides
 }
 
 // maxLooked bounds the frames that one call inspects, so that a damaged stretch does
@@ -29,8 +29,13 @@ var errStop = errors.New("stop")
 
 // Read implements edge.Ledger.
 func (l *ledger) Read(want []edge.Range, maxEntries, maxBytes int) (edge.Batch, error) {
+	room, ok := l.store.rooms.Get().(*[wholeStride]byte)
+	if !ok {
+		room = new([wholeStride]byte)
+	}
+	defer l.store.rooms.Put(room)
 	for {
-		r := reading{l: l, v: l.view.Load(), maxEntries: maxEntries, maxBytes: maxBytes}
+		r := reading{l: l, v: l.view.Load(), maxEntries: maxEntries, maxBytes: maxBytes, room: room[:]}
 		r.batch.Entries = make([]edge.Entry, 0, expect(want, maxEntries))
 		err := r.spans(want)
 		if errors.Is(err, errSettled) {
@@ -177,6 +182,7 @@ func (r *reading) ledger(i int, piece edge.Range) error {
 
 // chunk copies entries of a chunk from next to last and moves next along.
 func (r *reading) chunk(c *chunk, next *edge.Position, last edge.Position) error {
+	c.room = r.room
 	walk := c.at(next.Entry)
 	for next.Entry <= last.Entry {
 		if r.full() {
@@ -203,7 +209,9 @@ func (r *reading) chunk(c *chunk, next *edge.Position, last edge.Position) error
 			continue
 		}
 		if _, borrowed := c.value.(mapped); borrowed || !f.alone {
-			e.Data = slices.Clone(e.Data)
+			data := make([]byte, len(e.Data)) // unlike slices.Clone this clears nothing
+			copy(data, e.Data)
+			e.Data = data
 		}
 		r.batch.Entries = append(r.batch.Entries, e)
 		r.bytes += len(e.Data)

@@ -157,18 +157,19 @@ func (c *treeCursor) valueSize() int {
 	return int(to - from)
 }
 
-// read copies a part of the element's value.
-func (c *treeCursor) read(offset, n int) ([]byte, error) {
+// read copies a part of the element's value, into room if that is large enough.
+func (c *treeCursor) read(room []byte, offset, n int) ([]byte, error) {
 	top := &c.stack[len(c.stack)-1]
 	_, from, to, _, _ := top.element(top.i)
 	if offset < 0 || n < 0 || uint64(offset)+uint64(n) > to-from {
 		return nil, top.damaged("has a value that is too short")
 	}
 	from += uint64(offset)
+	b := within(room, n)
 	if from+uint64(n) <= uint64(len(top.b)) {
-		return bytes.Clone(top.b[from : from+uint64(n)]), nil
+		copy(b, top.b[from:])
+		return b, nil
 	}
-	b := make([]byte, n)
 	if _, err := c.t.f.ReadAt(b, int64(top.id)*pageSize+int64(from)); err != nil {
 		return nil, fmt.Errorf("page %d: %w", top.id, err)
 	}
@@ -181,7 +182,7 @@ func (c *treeCursor) value(most int) ([]byte, error) {
 	if n > most {
 		return nil, fmt.Errorf("value of %d bytes: %w", n, errDamaged)
 	}
-	return c.read(0, n)
+	return c.read(nil, 0, n)
 }
 
 // bucket is the nested bucket of the element.
@@ -190,7 +191,7 @@ func (c *treeCursor) bucket() (treeBucket, error) {
 	if !c.isBucket() || n < bucketHeader || n > bucketHeader+pageSize {
 		return treeBucket{}, fmt.Errorf("bucket: %w", errDamaged)
 	}
-	v, err := c.read(0, n)
+	v, err := c.read(nil, 0, n)
 	if err != nil {
 		return treeBucket{}, err
 	}
