@@ -63,6 +63,8 @@ type Message struct {
 	HasTxn            bool // both transaction fields are present
 	SchemaVersion     []byte
 	HasSchemaVersion  bool
+
+	hasProperties bool
 }
 
 // IsChunk tells whether the entry is a part of a message in several.
@@ -73,30 +75,39 @@ func (m *Message) IsChunk() bool { return len(m.UUID) > 0 && m.NumChunks > 1 }
 // first (ErrChecksum); then the metadata must be what a client can parse, lists
 // within included (ErrMetadata). Payload and counts are not looked into; for
 // counts there is Check.
-func ParseMessage(data []byte) (Message, error) {
-	var m Message
+func ParseMessage(data []byte) (m Message, err error) {
+	if hasChecksum(data) && crc32c(data[checksumLength:]) != binary.BigEndian.Uint32(data[magicLength:]) {
+		return Message{}, fmt.Errorf("wire: entry of %d bytes: %w", len(data), ErrChecksum)
+	}
+	if err := m.ParseStored(data); err != nil {
+		return Message{}, err
+	}
+	return m, nil
+}
+
+func hasChecksum(data []byte) bool {
+	return len(data) >= checksumLength && binary.BigEndian.Uint16(data) == magicChecksum
+}
+
+// ParseStored is ParseMessage for an entry whose checksum was verified when it came in, and that a store
+// has kept under one of its own: it is not computed again. After an error m means nothing.
+func (m *Message) ParseStored(data []byte) error {
+	*m = Message{HasChecksum: hasChecksum(data)}
 	at := 0
-	if len(data) >= checksumLength && binary.BigEndian.Uint16(data) == magicChecksum {
-		m.HasChecksum = true
+	if m.HasChecksum {
 		at = checksumLength
-		if crc32c(data[at:]) != binary.BigEndian.Uint32(data[magicLength:]) {
-			return Message{}, fmt.Errorf("wire: entry of %d bytes: %w", len(data), ErrChecksum)
-		}
 	}
 	if len(data)-at < sizeField {
-		return Message{}, fmt.Errorf("wire: entry of %d bytes: %w", len(data), ErrMetadata)
+		return fmt.Errorf("wire: entry of %d bytes: %w", len(data), ErrMetadata)
 	}
 	size := binary.BigEndian.Uint32(data[at:])
 	m.MetadataAt = at + sizeField
 	if uint64(size) > uint64(len(data)-m.MetadataAt) {
-		return Message{}, fmt.Errorf("wire: metadata of %d bytes in an entry of %d: %w", size, len(data), ErrMetadata)
+		return fmt.Errorf("wire: metadata of %d bytes in an entry of %d: %w", size, len(data), ErrMetadata)
 	}
 	m.PayloadAt = m.MetadataAt + int(size)
 	m.Metadata, m.Payload = data[m.MetadataAt:m.PayloadAt:m.PayloadAt], data[m.PayloadAt:]
-	if err := m.scan(); err != nil {
-		return Message{}, err
-	}
-	return m, nil
+	return m.scan()
 }
 
 // Check refuses a count that the payload cannot hold. A batch has at least one

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"hash/crc32"
+	"reflect"
 	"testing"
 
 	"google.golang.org/protobuf/proto"
@@ -56,6 +57,20 @@ func TestParseMessageChecksum(t *testing.T) {
 		if _, err := wire.ParseMessage(good[:n]); !errors.Is(err, wire.ErrChecksum) {
 			t.Errorf("cut at %d: %v", n, err)
 		}
+	}
+}
+
+// Of a stored entry all is told alike, whatever was parsed before, and only its checksum is not looked at.
+func TestParseStored(t *testing.T) {
+	data := build(t, metadata(), "hello")
+	want, err := wire.ParseMessage(data)
+	data[2] ^= 1
+	got := wire.Message{Batch: true, EncryptionKeys: 1, UUID: []byte("of another")}
+	if err := errors.Join(err, got.ParseStored(data)); err != nil || !reflect.DeepEqual(got, want) {
+		t.Errorf("%+v, %v", got, err)
+	}
+	if err := got.ParseStored(data[:12]); !errors.Is(err, wire.ErrMetadata) {
+		t.Errorf("cut: %v", err)
 	}
 }
 

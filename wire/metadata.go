@@ -114,6 +114,7 @@ func (m *Message) setBytes(f *field) bool {
 		m.ProducerName = f.b
 	case 4:
 		_, ok := parseProperty(f.b)
+		m.hasProperties = true
 		return ok
 	case 6:
 		m.PartitionKey = f.b

@@ -108,6 +108,9 @@ func (m *Message) alone(payload []byte) Single {
 		OrderingKey: m.OrderingKey, HasOrderingKey: m.HasOrderingKey,
 		NullValue: m.NullValue,
 	}
+	if !m.hasProperties {
+		return s
+	}
 	var f field
 	for all := fields(m.Metadata); ; {
 		if ok, _ := all.more(&f); !ok {
