@@ -239,3 +239,12 @@ func (g *Grant) Join(o Grant) {
 	}
 	g.n += o.n
 }
+
+// Gather adds another grant to g, so that both are released at once. One of another share or kind is released now.
+func (g *Grant) Gather(o Grant) {
+	if g.share != nil && (g.share != o.share || g.large != o.large) {
+		o.Release()
+		return
+	}
+	g.Join(o)
+}

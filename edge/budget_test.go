@@ -253,3 +253,26 @@ func TestGrantJoin(t *testing.T) {
 		}
 	}
 }
+
+// Whatever is gathered, each share has all back in the end, and no more.
+func TestGrantGather(t *testing.T) {
+	b := NewBudget(32 << 20)
+	var all Grant
+	for _, wish := range []struct {
+		share Share
+		n     int64
+	}{{ShareUplink, 0}, {ShareUplink, 100}, {ShareRead, 200}, {ShareUplink, 2 << 20}, {ShareUplink, 300}} {
+		g, _ := b.TryTake(wish.share, wish.n)
+		all.Gather(g)
+		all.Gather(Grant{})
+	}
+	if all.Bytes() != 400 {
+		t.Errorf("%d bytes are gathered", all.Bytes())
+	}
+	all.Release()
+	for s := range shares {
+		if st := &b.share[s]; st.used != 0 || st.large != 0 {
+			t.Errorf("share %d: %d bytes are used, %d by large ones", s, st.used, st.large)
+		}
+	}
+}
