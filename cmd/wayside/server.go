@@ -18,10 +18,6 @@ import (
 	"wayside/uplink"
 )
 
-// smallHeap is GOGC while the environment does not say otherwise: the heap grows by half
-// of what is alive before it is cleared, which suits a machine with little memory.
-const smallHeap = 50
-
 // server is a running broker: everything, wired together.
 type server struct {
 	settings
@@ -100,7 +96,10 @@ func (b *server) boundMemory() error {
 			debug.SetGCPercent(percent)
 		}
 	}
+	lid := &heapLid{most: b.Limits.Memory}
+	lid.follow()
 	b.push("memory limit", func(context.Context) error {
+		lid.lift()
 		restore()
 		return nil
 	})

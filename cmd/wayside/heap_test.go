@@ -1,0 +1,37 @@
+package main
+
+import (
+	"runtime"
+	"runtime/debug"
+	"testing"
+)
+
+// The lid is low over a small heap, rises while it presses on one that needs more, and never above the setting.
+func TestTheLidFollowsTheHeap(t *testing.T) {
+	const most = 48 << 20
+	lid := int64(0)
+	for _, c := range []struct{ alive, beside, least, most int64 }{{2, 7, 32, 32}, {4, 30, 37, 38}, {20, 7, 38, 41}, {40, 7, 48, 48}, {2, 7, 32, 32}} {
+		alive, beside := c.alive<<20, c.beside<<20
+		for range 8 { // two seconds
+			room := lid - beside
+			goal := max(min(alive*3/2, room-max(room*3/100, 1<<20)), alive) // as the runtime has it
+			lid = lidFor(&runtime.MemStats{Sys: uint64(beside + alive), HeapAlloc: uint64(alive), NextGC: uint64(goal)}, most)
+		}
+		if lid>>20 < c.least || lid>>20 > c.most {
+			t.Errorf("%d MiB over %d that are alive and %d beside", lid>>20, c.alive, c.beside)
+		}
+	}
+}
+
+// Collections bring it to look again, until it is lifted.
+func TestTheLidIsSetBehindCollections(t *testing.T) {
+	defer debug.SetMemoryLimit(debug.SetMemoryLimit(-1))
+	l := &heapLid{most: 3 << 30}
+	l.follow()
+	defer l.lift()
+	debug.SetMemoryLimit(1 << 40)
+	comes(t, "the lid", func() bool {
+		runtime.GC()
+		return debug.SetMemoryLimit(-1) == 2<<30
+	})
+}
