@@ -42,9 +42,10 @@ func TestOutageBacklog(t *testing.T) {
 	b.watch("filling", func() { b.fillRoutes(each) })
 	b.watch("beginning", func() { b.linkReturns(link) })
 	sensor := producerOf(t, b.official(), pulsar.ProducerOptions{Topic: "local", DisableBatching: true})
+	bystander := producerOf(t, launch(t, t.TempDir()).official(), pulsar.ProducerOptions{Topic: "local", DisableBatching: true})
 	for _, mbit := range []int{10, 100, 0} {
 		link.SetRate(mbit * 1_000_000 / 8)
-		b.watch(fmt.Sprintf("at most %d Mbit/s (0 for no bound)", mbit), func() { b.besideTheDrain(sensor) })
+		b.watch(fmt.Sprintf("at most %d Mbit/s (0 for no bound)", mbit), func() { b.besideTheDrain(sensor, bystander) })
 	}
 	b.watch("the rest", func() {
 		for left := 1.0; left > 0; left = b.sum("pulsar_replication_backlog") {
@@ -144,23 +145,31 @@ func (b *broker) linkReturns(link *wiretest.Proxy) {
 	b.t.Logf("the link is found after %v, and %v later all routes have receipts", found.Sub(back).Round(time.Millisecond), time.Since(found).Round(time.Millisecond))
 }
 
-// besideTheDrain holds a publisher's times in the drain against those in a pause of it, in turns.
-func (b *broker) besideTheDrain(sensor pulsar.Producer) {
+// besideTheDrain holds a publisher's times in the drain against those in a pause of it, in turns. Those of a publisher
+// to another broker, which has no uplink, tell how much of that comes from sharing cores and disk with the drain and the cloud.
+func (b *broker) besideTheDrain(sensor, bystander pulsar.Producer) {
 	const turns, length = 7, 3 * time.Second
-	measure := func(verb string) float64 {
+	measure := func(verb string) (ms [2]float64) {
 		command(b.t, "", "uplink", verb, "--admin", b.admin).want(b.t, exitDone, anything, anything)
 		slowest(b.t, sensor, length/3) // what is on the way arrives
-		return slowest(b.t, sensor, length).Seconds() * 1000
+		for i, p := range []pulsar.Producer{sensor, bystander} {
+			ms[i] = slowest(b.t, p, length).Seconds() * 1000
+		}
+		return ms
 	}
-	var without, with, ratios []float64
-	for i := range turns {
-		without, with = append(without, measure("pause")), append(with, measure("resume"))
-		ratios = append(ratios, with[i]/without[i])
+	var without, with, ratios [2][]float64
+	for range turns {
+		paused, draining := measure("pause"), measure("resume")
+		for i := range ratios {
+			without[i], with[i], ratios[i] = append(without[i], paused[i]), append(with[i], draining[i]), append(ratios[i], draining[i]/paused[i])
+		}
 	}
 	if b.sum("pulsar_replication_backlog") == 0 {
 		b.t.Log("the backlog has not lasted for this")
 		return
 	}
-	b.t.Logf("p99 of a publish %.2f ms in a pause, %.2f ms in the drain: %.2fx (%.2f to %.2f)",
-		median(without), median(with), median(ratios), slices.Min(ratios), slices.Max(ratios))
+	for i, where := range []string{"here", "to a broker beside"} {
+		b.t.Logf("p99 of a publish %s %.2f ms in a pause, %.2f ms in the drain: %.2fx (%.2f to %.2f)", where,
+			median(without[i]), median(with[i]), median(ratios[i]), slices.Min(ratios[i]), slices.Max(ratios[i]))
+	}
 }
