@@ -45,12 +45,12 @@ func (r *ration) spend(now time.Time) {
 }
 
 // pause is how long to wait until another event is within the limit, but not longer than a pause
-// drawn from the upper half of most: a link that is back after a minute is found soon.
+// drawn from the upper quarter of most: a link that is back after a minute is found soon.
 func (r *ration) pause(now time.Time, most time.Duration) time.Duration {
 	if r.limit == 0 || len(r.times) < r.limit {
 		return 0
 	}
-	return min(max(0, r.times[0].Add(r.span).Sub(now)), most/2+rand.N(most/2+1))
+	return min(max(0, r.times[0].Add(r.span).Sub(now)), most-rand.N(most/4+1))
 }
 
 // later is the second of two moments.

@@ -64,7 +64,7 @@ func TestFieldRC01AnyNumberOfFailedTries(t *testing.T) {
 	}
 }
 
-// A link that is back is found within eight seconds, however long it was away.
+// A link that is back is found within seven seconds, however long it was away.
 func TestFieldRC01ALongOutageIsOverSoon(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for outage := time.Second; outage < 5*time.Minute; outage += 1700 * time.Millisecond {
@@ -77,7 +77,7 @@ func TestFieldRC01ALongOutageIsOverSoon(t *testing.T) {
 				_, _, until := g.trouble()
 				time.Sleep(time.Until(until))
 			}
-			if late := time.Since(back); late > 8*time.Second {
+			if late := time.Since(back); late > 7*time.Second {
 				t.Errorf("after an outage of %v it took %v", outage, late)
 			}
 		}
@@ -94,7 +94,7 @@ func TestFieldRC01AFlappingLinkIsNotShunned(t *testing.T) {
 		now = now.Add(time.Second)
 		g.failed(now, now, false, "gone")
 		_, _, until := g.trouble()
-		if pause := until.Sub(now); pause > 8*time.Second {
+		if pause := until.Sub(now); pause > 7*time.Second {
 			t.Fatalf("a pause of %v after %d cuts", pause, i+1)
 		}
 		now = until

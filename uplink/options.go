@@ -68,7 +68,7 @@ type Options struct {
 	// BackoffMax, or RefusedMax when the cloud answers and refuses.
 	BackoffMin, BackoffMax, RefusedMax time.Duration
 	// After ReconnectsPerMinute connections in ReconnectSpan, which is a minute except in tests, the
-	// pauses are long at once: half of what they may be, or more. 0 for no limit.
+	// pauses are long at once: three quarters of what they may be, or more. 0 for no limit.
 	ReconnectsPerMinute int
 	ReconnectSpan       time.Duration
 	// Recount is after how long the partitions of a target that has some are counted again.
@@ -130,7 +130,7 @@ func DefaultOptions() Options {
 		OperationTimeout:    10 * time.Second,
 		KeepAlive:           30 * time.Second,
 		BackoffMin:          time.Second,
-		BackoffMax:          8 * time.Second, // a link that is back is of use within ten, connecting included
+		BackoffMax:          7 * time.Second, // a cloud that is back is of use within ten, loading of the topic included
 		RefusedMax:          5 * time.Minute,
 		ReconnectsPerMinute: 10,
 		ReconnectSpan:       time.Minute,

@@ -38,6 +38,7 @@ type site struct {
 
 	mu      sync.Mutex
 	wanted  func(sequence uint64) bool // guarded by mu
+	refused time.Time                  // when the cloud last answered with an error; guarded by mu
 	arrived chan time.Time             // when a wanted receipt came
 }
 
@@ -187,7 +188,7 @@ func (s *site) publish(ctx context.Context, pause time.Duration) {
 // watch sees each frame that has passed the proxy.
 func (s *site) watch(d wiretest.Direction, frame []byte) {
 	f, err := wire.SplitFrame(frame)
-	if d == wiretest.Up || err != nil || f.Type != pulsarpb.BaseCommand_SEND_RECEIPT {
+	if d == wiretest.Up || err != nil {
 		return
 	}
 	c, err := wire.Decode(f.CommandBytes)
@@ -196,10 +197,20 @@ func (s *site) watch(d wiretest.Direction, frame []byte) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.wanted != nil && s.wanted(c.SendReceipt.GetSequenceId()) {
+	if c.Error != nil || c.SendError != nil || c.GetLookupTopicResponse().GetResponse() == pulsarpb.CommandLookupTopicResponse_Failed {
+		s.refused = time.Now()
+	}
+	if c.SendReceipt != nil && s.wanted != nil && s.wanted(c.SendReceipt.GetSequenceId()) {
 		s.wanted = nil
 		s.arrived <- time.Now()
 	}
+}
+
+// refusedFor is for how long behind a moment the cloud has still answered with errors.
+func (s *site) refusedFor(since time.Time) time.Duration {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return later(s.refused, since).Sub(since)
 }
 
 func anyReceipt(uint64) bool { return true }

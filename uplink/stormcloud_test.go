@@ -163,9 +163,17 @@ func TestCloudStorm(t *testing.T) {
 			var resumed sync.WaitGroup
 			for _, s := range all.sites {
 				resumed.Go(func() {
+					healthy := time.Now()
 					took, err := s.resumes(anyReceipt, 2*time.Minute)
 					if err != nil {
 						t.Error(err)
+					}
+					// A standalone that was killed may go on losing and finding its one bookie, healthy by its own
+					// word. The fault lasts as long as it refuses.
+					if refused := s.refusedFor(healthy); refused > 0 {
+						t.Logf("%s: refused for %v of %v", s.name, refused.Round(time.Millisecond), took.Round(time.Millisecond))
+						delays.note(failure{name: how + ", from the last refusal"}, max(took-refused, 0))
+						return
 					}
 					delays.note(failure{name: how}, took)
 				})
