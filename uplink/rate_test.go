@@ -49,6 +49,7 @@ func (r *rig) waited(name string, n int, order func(int) string) {
 		r.t.Fatal(err)
 	}
 	var stored sync.WaitGroup
+	defer p.Close(nil)
 	for i := range n {
 		meta := &pulsarpb.MessageMetadata{ProducerName: proto.String("sensor"), SequenceId: proto.Uint64(uint64(i)), PublishTime: proto.Uint64(uint64(time.Now().UnixMilli()))}
 		if key := order(i); key != "" {
@@ -94,23 +95,22 @@ func (s shape) String() string {
 // pending is how many messages the bare client has on the way.
 func (s shape) pending() int { return max(1000, 4*s.batch) }
 
-// uplink is drain with the batches of the bare client, and as much on the way.
-func (s shape) uplink(t *testing.T, url, topic string, n int) float64 {
+// options are those for the batches of the bare client, and as much on the way.
+func (s shape) options() Options {
 	o := DefaultOptions()
 	o.BatchMessages, o.WindowMessages = s.batch, s.pending()
 	if s.batch == 1 {
-		o.BatchMessages, o.WindowMessages = s.pending(), s.pending() // so many singles may be unanswered
+		o.BatchMessages = s.pending() // so many singles may be unanswered
 	}
 	o.BatchBytes, o.WindowBytes = o.BatchMessages*1200, o.WindowMessages*1200
-	return s.drain(t, o, url, topic, n)
+	return o
 }
 
-// drain has the uplink drain n messages, and returns how many went in a second behind the first tenth.
-func (s shape) drain(t *testing.T, o Options, url, topic string, n int) float64 {
+// backlog is an uplink that is paused, for which n messages wait.
+func (s shape) backlog(t *testing.T, o Options, url, topic string, n int) *life {
 	o.URL, o.EdgeID = url, "rate"
 	o.Routes = []Route{{From: "in-*", To: topic + "-{1}", Provenance: ProvenanceNone, Compression: s.compression}}
 	l := beginLife(t, filepath.Join(t.TempDir(), "data"), o)
-	defer l.end()
 	l.up.link.gate.again() // a fleet's first moments after power are not what is measured
 	if err := l.up.Pause(t.Context(), ""); err != nil {
 		t.Fatal(err)
@@ -118,11 +118,21 @@ func (s shape) drain(t *testing.T, o Options, url, topic string, n int) float64 
 	for i := range s.topics {
 		l.waited(fmt.Sprint("in-", i), n/s.topics, s.order)
 	}
-	if err := l.up.Resume(t.Context(), ""); err != nil {
-		t.Fatal(err)
+	return l
+}
+
+// drain lets n more messages go, and returns how many went in a second behind the first tenth.
+func (l *life) drain(n int) float64 {
+	before := l.reach(0)
+	if err := l.up.Resume(l.t.Context(), ""); err != nil {
+		l.t.Fatal(err)
 	}
-	first, begin := l.reach(n/10), time.Now()
-	return float64(l.reach(n)-first) / time.Since(begin).Seconds()
+	first, begin := l.reach(before+n/10), time.Now()
+	rate := float64(l.reach(before+n)-first) / time.Since(begin).Seconds()
+	if err := l.up.Pause(l.t.Context(), ""); err != nil {
+		l.t.Fatal(err)
+	}
+	return rate
 }
 
 // reach waits until the cloud has confirmed so many messages, and returns how many it has.
@@ -188,31 +198,49 @@ func repetitions() int {
 	return 3
 }
 
-// TestDrainRateBesideTheClient holds what the uplink drains against what the bare official client sends by the same shape,
-// in turn, so that whatever else the machine does meets both. It judges nothing. scripts/uplink rate runs it.
+// TestDrainRateBesideTheClient holds what the uplink drains against what the bare official client sends by the same shape.
+// It judges nothing. scripts/uplink rate runs it.
 func TestDrainRateBesideTheClient(t *testing.T) {
 	cloud, reps := findPulsar(t), repetitions()
 	for _, s := range []shape{{1, CompressionNone, 1}, {100, CompressionNone, 1}, {100, CompressionZstd, 1}, {500, CompressionNone, 1}, {500, CompressionZstd, 1}} {
-		n := 300_000 // some seconds
-		if s.batch == 1 {
-			n = 100_000
-		}
-		both := []func(*testing.T, string, string, int) float64{s.client, s.uplink}
-		s.client(t, cloud.url, fresh("warm"), 300_000) // Java gets faster for a while
-		var ratios, rates []float64
-		for rep := range reps {
-			var rate [2]float64
-			for k := range both { // who is first changes
-				who, topic := (k+rep)%2, fresh("rate")
-				holdTopics(t, cloud.client(t), topic+"-0")
-				rate[who] = both[who](t, cloud.url, topic, n)
+		t.Run(s.String(), func(t *testing.T) {
+			s.client(t, cloud.url, fresh("warm"), 300_000) // Java gets faster for a while
+			var ratios, rates []float64
+			for range reps {
+				bare, ours := s.inTurns(t, cloud)
+				ratios, rates = append(ratios, ours/bare), append(rates, ours)
 			}
-			ratios, rates = append(ratios, rate[1]/rate[0]), append(rates, rate[1])
-		}
-		slices.Sort(ratios)
-		slices.Sort(rates)
-		t.Logf("%-21v %6.0f msg/s, %.2f of the bare client (%.2f to %.2f)", s, rates[reps/2], ratios[reps/2], ratios[0], ratios[reps-1])
+			slices.Sort(ratios)
+			slices.Sort(rates)
+			t.Logf("%-21v %6.0f msg/s, %.2f of the bare client (%.2f to %.2f)", s, rates[reps/2], ratios[reps/2], ratios[0], ratios[reps-1])
+		})
 	}
+}
+
+// inTurns returns the messages a second of the bare client and of the uplink. They take short turns, so that whatever else
+// the machine does meets both, and each comes as often as the other behind the filling of the store: on a virtual machine that
+// leaves the cloud with memory which has to be fetched from the host.
+func (s shape) inTurns(t *testing.T, cloud *realPulsar) (bare, ours float64) {
+	const turns = 6
+	n := 100_000 // about a second
+	if s.batch == 1 {
+		n = 30_000
+	}
+	theirs, topic := fresh("bare"), fresh("rate")
+	holdTopics(t, cloud.client(t), theirs+"-0", topic+"-0")
+	l := s.backlog(t, s.options(), cloud.url, topic, n/2) // a turn's end is seen a little later, and is not the backlog's
+	defer l.end()
+	for turn := range turns {
+		l.waited("in-0", n, s.order)
+		for k := range 2 {
+			if k == turn%2 {
+				bare += 1 / s.client(t, cloud.url, theirs, n)
+			} else {
+				ours += 1 / l.drain(n)
+			}
+		}
+	}
+	return turns / bare, turns / ours
 }
 
 // TestDrainRateOverLinks tells how much of a narrow link a drain fills, and how long receipts take then.
@@ -232,10 +260,13 @@ func TestDrainRateOverLinks(t *testing.T) {
 					n *= 6
 				}
 				for range repetitions() {
-					rate := s.drain(t, DefaultOptions(), url, fresh(fmt.Sprint("link", i)), n)
-					share, ages := l.use()
-					t.Logf("%-14v %2d topics %5.0f msg/s, %.3f of the link; receipts after %v, 99 in 100 within %v, at most %v, where 200 KB take %v", s, s.topics, rate, share,
-						ages[len(ages)/2].Round(time.Millisecond), ages[len(ages)*99/100].Round(time.Millisecond), ages[len(ages)-1].Round(time.Millisecond), l.needs(200_000))
+					device := s.backlog(t, DefaultOptions(), url, fresh(fmt.Sprint("link", i)), n)
+					rate := device.drain(n / s.topics * s.topics)
+					device.end()
+					share, ages, travel := l.use()
+					t.Logf("%-14v %2d topics %5.0f msg/s, %.3f of the link; receipts after %v, 99 in 100 within %v, at most %v (%v without the cloud's own time), where 200 KB take %v", s, s.topics, rate, share,
+						ages[len(ages)/2].Round(time.Millisecond), ages[len(ages)*99/100].Round(time.Millisecond), ages[len(ages)-1].Round(time.Millisecond),
+						travel.Round(time.Millisecond), l.needs(200_000))
 				}
 			}
 		})

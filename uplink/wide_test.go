@@ -60,8 +60,8 @@ func (l *wide) book(frame []byte, d wiretest.Direction) time.Time {
 }
 
 // use tells of all SENDs since it was last asked, but for the first and the last tenth of their bytes, how much
-// of the link they have filled, and how old their receipts were, sorted.
-func (l *wide) use() (share float64, ages []time.Duration) {
+// of the link they have filled, and how old their receipts were, sorted, and the oldest had the cloud answered at once.
+func (l *wide) use() (share float64, ages []time.Duration, travel time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	var all, before, counted int
@@ -75,12 +75,13 @@ func (l *wide) use() (share float64, ages []time.Duration) {
 			begin = s.sent
 		case before < all-all/10:
 			end, counted, ages = s.sent, counted+s.bytes, append(ages, s.confirmed.Sub(s.taken))
+			travel = max(travel, s.sent.Sub(s.taken)+2*l.delay)
 		}
 		before += s.bytes
 	}
 	l.sends, l.answered = nil, 0
 	slices.Sort(ages)
-	return float64(l.needs(counted)) / float64(end.Sub(begin)), ages
+	return float64(l.needs(counted)) / float64(end.Sub(begin)), ages, travel
 }
 
 // carry moves one direction until it ends.
