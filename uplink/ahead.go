@@ -1,8 +1,12 @@
 package uplink
 
-// A topic that drains in batches has as much again read as may be on the way, and the planner plans it
+// A topic that drains in batches has more read than may be on the way, and the planner plans it
 // while it waits (planAhead). Among several that drain none needs that: while one reads and syncs, the
 // others fill the link.
+
+// windowsAhead is how many are read beyond the one that is on the way. A sync plans half of them, and has the time
+// of the other half.
+const windowsAhead = 2
 
 // count counts bytes that are delivered, or with a negative number settled.
 func (f *forwarder) count(bytes int64) {
@@ -18,9 +22,9 @@ func (f *forwarder) decideAhead() bool {
 		return false
 	}
 	if ahead {
-		f.flow += f.up.o.WindowMessages
+		f.flow += windowsAhead * f.up.o.WindowMessages
 	} else {
-		f.flow -= f.up.o.WindowMessages // so many of those that come back are kept
+		f.flow -= windowsAhead * f.up.o.WindowMessages // so many of those that come back are kept
 	}
 	return ahead
 }
@@ -28,7 +32,7 @@ func (f *forwarder) decideAhead() bool {
 // readBytes bounds what is read and not confirmed.
 func (f *forwarder) readBytes() int {
 	if f.ahead.Load() {
-		return 2 * f.windowBytes()
+		return (1 + windowsAhead) * f.windowBytes()
 	}
 	return f.windowBytes()
 }

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// While receipts stay out one window is on the way, and a second is read only by a topic that is alone.
+// While receipts stay out one window is on the way, and more are read only by a topic that is alone.
 func TestWhoReadsAhead(t *testing.T) {
 	r := newRig(t, func(o *Options) { o.ReceiptTimeout = time.Minute })
 	r.padding = 1000
@@ -23,12 +23,12 @@ func TestWhoReadsAhead(t *testing.T) {
 		t.Fatal(err)
 	}
 	window := int64(r.up.o.WindowBytes)
-	r.cloud.until(t, "two windows", func() bool { return r.up.holding.Load() >= 2*window })
+	r.cloud.until(t, "the windows ahead", func() bool { return r.up.holding.Load() >= (1+windowsAhead)*window })
 	if s := r.status("in-a", func(s TopicStatus) bool { return s.Handed > window/2 }); s.Handed > window {
 		t.Errorf("%d bytes are on the way", s.Handed)
 	}
 	fill("in-b")
-	r.cloud.until(t, "a window of the other", func() bool { return r.up.holding.Load() >= 3*window })
+	r.cloud.until(t, "a window of the other", func() bool { return r.up.holding.Load() >= (2+windowsAhead)*window })
 	for _, f := range r.up.forwarders() {
 		if f.name.Local == "in-b" && f.ahead.Load() {
 			t.Error("the second reads ahead too")

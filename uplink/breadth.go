@@ -9,12 +9,19 @@ import (
 // little, since on a slow link whatever is ahead of a message delays its receipt; over a fast one,
 // or when it packs well, it would leave the link idle. So as long as receipts come as soon as
 // those of messages that travelled alone, it grows.
+//
+// The first of those comes from a cloud that is still loading topics. So before it grows for the first time, a
+// while later, the link is let run empty once, and another travels alone.
 type breadth struct {
 	times atomic.Int64  // in hundredths, for others too; 0 is as at first
 	probe uint64        // index of the message whose receipt is waited for
 	sent  time.Time     // when it left, zero if there is none
 	alone bool          // nothing was ahead of it
 	quick time.Duration // the shortest wait of one that was alone, 0 if there was none
+
+	began    time.Time // when the first was answered
+	emptying bool      // nothing is to be sent until all is answered
+	checked  bool      // that has been
 }
 
 const (
@@ -22,6 +29,8 @@ const (
 	widest = 600
 	// jitter is by how much a receipt may be late without a reason.
 	jitter = 10 * time.Millisecond
+	// warming is how long a cloud is given to load topics.
+	warming = time.Second
 )
 
 // of multiplies what may be on the way at first.
@@ -30,7 +39,8 @@ func (b *breadth) of(n int) int { return int(int64(n) * max(b.times.Load(), narr
 // send is told the first of some messages that leave, and whether nothing is ahead of them.
 func (b *breadth) send(index uint64, alone bool, now time.Time) {
 	if b.sent.IsZero() {
-		b.probe, b.alone, b.sent = index, alone, now
+		b.probe, b.alone, b.sent = index, alone || b.emptying, now
+		b.emptying = false
 	}
 }
 
@@ -43,18 +53,22 @@ func (b *breadth) answer(index uint64, crowded bool, now time.Time) {
 	b.sent = time.Time{}
 	switch {
 	case b.alone:
-		if b.quick == 0 || took < b.quick {
-			b.quick = took
+		if b.quick == 0 {
+			b.began, b.quick = now, took
 		}
+		b.quick = min(b.quick, took)
 	case took > 2*b.quick+2*jitter:
 		b.times.Store(max(times*2/3, narrow))
-	case crowded && took <= b.quick*3/2+jitter:
-		b.times.Store(min(times*3/2, widest))
+	case !crowded || took > b.quick*3/2+jitter:
+	case b.checked || b.quick <= 2*jitter: // on a link that is full the wait grows with it: not up to where it shrinks
+		b.times.Store(min(times*3/2, times*int64(b.quick*7/4+jitter)/int64(max(took, 1)), widest))
+	case now.Sub(b.began) >= warming:
+		b.emptying, b.checked = true, true
 	}
 }
 
 // lost forgets the link: the next one may be another.
 func (b *breadth) lost() {
 	b.times.Store(narrow)
-	b.sent, b.quick = time.Time{}, 0
+	b.sent, b.quick, b.emptying, b.checked = time.Time{}, 0, false, false
 }

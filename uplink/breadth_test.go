@@ -42,3 +42,30 @@ func TestBreadthFitsTheLink(t *testing.T) {
 		}
 	}
 }
+
+// A cloud that was slow at first does not make a narrow link pass for a far one, on which receipts would be late for good.
+func TestAColdCloudDoesNotWidenTheWindow(t *testing.T) {
+	const first, rate, delay, cold = 110_000, 1.25e6, 45 * time.Millisecond, 150 * time.Millisecond
+	var b breadth
+	begin := time.Unix(0, 0)
+	now, emptied := begin, 0
+	for i := range uint64(100) {
+		alone := i == 0 || b.emptying
+		took := max(delay, time.Duration(float64(b.of(first))/rate*float64(time.Second)))
+		if alone {
+			took = delay
+			emptied++
+		}
+		if now.Sub(begin) < warming/2 {
+			took = max(took, cold)
+		}
+		b.send(i, alone, now)
+		now = now.Add(took)
+		if b.answer(i, true, now); b.of(first) > first*5/4 {
+			t.Fatalf("%d bytes after %v", b.of(first), now.Sub(begin))
+		}
+	}
+	if emptied != 2 {
+		t.Errorf("the link was empty %d times", emptied)
+	}
+}

@@ -29,12 +29,12 @@ type event struct {
 	session    *session
 	consumer   *attachment
 	index      uint64
+	before     []uint64 // of a receipt: the other indexes of its batch
 	partitions int      // of the target
 	chunks     *chunked // that are parked
 	found      *finding // what the cloud topic was asked for, nil for nothing
 	at         place    // in the cloud, of a receipt
 	duplicate  bool
-	more       bool // receipts of the same batch follow at once: the last one wakes
 	err        error
 }
 
@@ -58,18 +58,14 @@ type inbox struct {
 func (b *inbox) post(e event) (start bool) {
 	b.mu.Lock()
 	b.events = append(b.events, e)
-	if e.more && b.running {
-		b.mu.Unlock()
-		return false
-	}
 	return b.rouseLocked()
 }
 
-// deliver leaves an entry; the same.
-func (b *inbox) deliver(d edge.Delivery) (start bool) {
+// deliver leaves an entry. Who has no more rouses.
+func (b *inbox) deliver(d *edge.Delivery) {
 	b.mu.Lock()
-	b.deliveries = append(b.deliveries, d)
-	return b.rouseLocked()
+	b.deliveries = append(b.deliveries, *d)
+	b.mu.Unlock()
 }
 
 // rouse wakes or starts the goroutine though nothing is left for it.

@@ -40,7 +40,7 @@ func (a *flight) admit(who turn, bytes int, now time.Time) bool {
 	case len(a.line) > 0 && a.line[0] != who:
 	case a.last == who && a.others <= a.landed, // alone, its own window bounds it
 		len(a.line) > 0 && a.ahead <= a.landed, // however much has passed the line since
-		a.handed-a.landed+uint64(min(bytes, limit/2)) <= uint64(limit),
+		!a.breadth.emptying && a.handed-a.landed+uint64(min(bytes, limit/2)) <= uint64(limit),
 		now.Sub(later(a.handedAt, a.landedAt)) >= max(a.patience, 2*a.gap):
 		return true
 	}
@@ -130,13 +130,18 @@ func (a *flight) wakeLocked() {
 	}
 }
 
-// trickle is up to how many bytes in its window a topic waits for no turn, if that is all it has.
+// trickle is up to how many bytes in its window a topic waits for no turn, if that is all it has. The end of a
+// backlog does wait: many may end together.
 const trickle = 4 << 10
 
 // fitsWindow reports whether the topic's own window has room for a send. A large one may pass its end: else
 // each would travel alone, and nothing would show that the link has room for more.
 func (f *forwarder) fitsWindow(bytes, frames int) bool {
 	w, window := &f.line.window, f.windowBytes()
+	if f.breadth.emptying && w.unanswered > 0 {
+		f.line.patient = true // no next batch comes that would close an open one
+		return false
+	}
 	if frames == 1 && (w.unanswered <= f.line.open || bytes > window/4 && w.away < window) {
 		return true
 	}
@@ -148,8 +153,8 @@ func (f *forwarder) maySend(bytes, frames int) bool {
 	if !f.fitsWindow(bytes, frames) {
 		return false
 	}
-	backlog := f.line.window.bytes > trickle || f.full.Load()
-	if f.queued || backlog && !f.up.link.flight.admit(f.inbox.wake, bytes, f.looked) {
+	f.draining = f.draining || f.line.window.bytes > trickle || f.full.Load()
+	if f.queued || f.draining && !f.up.link.flight.admit(f.inbox.wake, bytes, f.looked) {
 		f.queued, f.line.patient = true, true // no next batch comes soon that would close an open one
 		return false
 	}

@@ -27,7 +27,7 @@ type forwarder struct {
 	full     atomic.Bool  // Room has said none: the core waits for a wake
 	open     atomic.Bool  // there is a producer: the window may fill
 	starved  atomic.Bool  // a planned batch waits for messages, whatever the window says
-	ahead    atomic.Bool  // a second window is read
+	ahead    atomic.Bool  // more than a window is read
 	counts   *counts
 	limiter  *rate.Limiter // of the route
 	repace   atomic.Bool   // a limit has changed
@@ -46,9 +46,12 @@ type forwarder struct {
 	line      planner
 	packed    []edge.Delivery // not opened yet
 	opened    []item          // room to open entries in
+	spare     []*held         // of entries that are settled, for the next
+	through   edge.Position   // what upTo points to
 	begun     bool            // the first entry since attaching is in the line
 	upTo      *edge.Position  // settled and not handed to the core yet
 	flow      int             // permits to give back; negative, to keep
+	roomier   bool            // something has left since the core was last asked for more
 	schemas   schemas
 	parker    parker
 	thirsty   time.Time     // when to look for memory again
@@ -86,6 +89,7 @@ type forwarder struct {
 	landed   uint64    // the last of these sends, as the link's flight counts
 	lastSend uint64    // and the last of all
 	queued   bool      // for its turn on the link, at the last decision
+	draining bool      // it has had more than a trickle, and not sent all since
 	claimed  int64     // of the budget, for the send that is next
 	lack     lack      // of the budget, at the last decision
 
@@ -155,11 +159,11 @@ func (a *attachment) Deliver(d edge.Delivery) {
 	}
 	f.lastCost.Store(cost(&d.Entry))
 	f.count(int64(len(d.Entry.Data)))
-	f.up.start(f, f.inbox.deliver(d))
+	f.inbox.deliver(&d)
 }
 
-// Flush has nothing to do: what is delivered is on its way.
-func (a *attachment) Flush() {}
+// Flush has the forwarder look at what was delivered.
+func (a *attachment) Flush() { a.f.up.start(a.f, a.f.inbox.rouse()) }
 
 // What an entry takes of memory while it is on its way: its bytes here, in the client's
 // batch and in the client's frame; and for each message what describes it here and
@@ -277,9 +281,10 @@ func (f *forwarder) unseated() {
 	f.packed = nil
 	w := &f.line.window
 	for !w.empty() {
-		it := w.pop()
-		if it.held.left--; it.held.left == 0 {
-			f.drop(it.held)
+		h := w.items[w.head].held
+		w.pop()
+		if h.left--; h.left == 0 {
+			f.drop(h)
 		}
 	}
 	f.take(nil)

@@ -31,7 +31,7 @@ func (f *forwarder) loop() {
 		}
 		f.publish(now)
 		if f.quiet() { // the room that a backlog has needed is not kept
-			m, f.packed = mail{}, nil
+			m, f.packed, f.spare = mail{}, nil, nil
 		}
 		gone := f.gone
 		if f.resting() && f.inbox.rest() { // from here on everything may be another goroutine's
@@ -196,27 +196,20 @@ func (f *forwarder) work(now time.Time) {
 		return
 	}
 	f.saveAgain(now)
-	f.unpack(now)
-	f.giveChunksUp(now)
-	f.recountSometimes(now)
 	if f.repace.Swap(false) {
 		f.pace = now.Add(f.paceNow(now))
 	}
-	for {
-		f.line.hold, f.lack = f.held() || now.Before(f.pace), enough
-		f.line.patient = !f.flushAt.IsZero() && !now.Before(f.flushAt)
-		s := f.line.next()
-		if s.do == doWait && f.line.starved && f.unpack(now) {
-			continue
-		}
-		if s.do == doWait || !f.do(&s, now) {
-			break
-		}
-		now = time.Now()
-		f.looked = now
+	for f.line.ready() && f.step() { // what a receipt has made room for does not wait for what was read
 	}
+	f.unpack(now)
+	f.giveChunksUp(now)
+	f.recountSometimes(now)
+	for f.step() {
+	}
+	now = f.looked
 	f.short.Store(int32(f.lack))
 	f.settle()
+	f.ask()
 	if f.spread.untidy() {
 		f.alter(nil, "")
 	}
@@ -235,6 +228,22 @@ func (f *forwarder) work(now time.Time) {
 	}
 }
 
+// step does what the planner says next, and reports whether it is worth asking again.
+func (f *forwarder) step() bool {
+	now := f.looked
+	f.line.hold, f.lack = f.held() || now.Before(f.pace), enough
+	f.line.patient = !f.flushAt.IsZero() && !now.Before(f.flushAt)
+	s := f.line.next()
+	if s.do == doWait {
+		return f.line.starved && f.unpack(now)
+	}
+	if !f.do(&s, now) {
+		return false
+	}
+	f.looked = time.Now()
+	return true
+}
+
 // lingering is how long a full batch at the end of what is there waits for a next one.
 const lingering = 20 * time.Millisecond
 
@@ -244,31 +253,41 @@ func (f *forwarder) settle() {
 	if f.seat == nil {
 		return
 	}
+	var gone held // all together
 	moved := f.line.settle(func(it *item) {
 		f.flow += int(it.last - it.first + 1)
 		if it.found {
 			f.counts.duplicates.Add(1)
 		}
 		if it.held.left--; it.held.left == 0 {
-			f.upTo = &it.held.through
-			f.drop(it.held)
+			f.through, f.upTo = it.held.through, &f.through
+			gone.take(it.held)
+			it.held.entry, f.spare = nil, append(f.spare, it.held)
 		}
 	})
+	f.drop(&gone)
 	if f.line.window.empty() && !f.line.parking {
 		f.line.plan.settle(f.seen)
 	}
+	f.draining = f.draining && len(f.line.window.unsent()) > 0
 	skipped := f.upTo != nil
 	if moved || f.tellSkipped() {
 		f.seat.consumer.SavePlan(f.encode(), f.line.plan.next, f.upTo, nil)
 		f.upTo, f.skipped, f.skipAt = nil, 0, time.Time{}
 		f.spread.pass(f.strand, f.line.plan.next)
 	}
-	wider := f.decideAhead()
+	f.roomier = f.roomier || moved || skipped
+}
+
+// ask has the core bring what there is room for. It comes behind the sends, from which reading would take the processor.
+func (f *forwarder) ask() {
+	roomier := f.decideAhead() || f.roomier
+	f.roomier = false
 	if f.flow > 0 {
 		f.seat.consumer.Flow(f.flow)
 		f.flow = 0
 	}
-	if (moved || skipped || wider) && f.full.Swap(false) {
+	if roomier && f.full.Swap(false) {
 		f.seat.consumer.Wake()
 	}
 }

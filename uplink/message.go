@@ -43,7 +43,13 @@ type held struct {
 }
 
 func (f *forwarder) hold(d *edge.Delivery) *held {
-	h := &held{
+	var h *held
+	if n := len(f.spare); n > 0 {
+		h, f.spare = f.spare[n-1], f.spare[:n-1]
+	} else {
+		h = new(held)
+	}
+	*h = held{
 		position: d.Entry.Position, through: d.Entry.Position, publish: d.Entry.Facts.Publish, grant: d.Grant, bytes: int64(len(d.Entry.Data)),
 	}
 	h.receive, h.mono, h.boot = d.Entry.Facts.Receive, d.Entry.Facts.ReceiveMono, d.Entry.Facts.Boot
@@ -57,6 +63,13 @@ func (f *forwarder) hold(d *edge.Delivery) *held {
 func (h *held) release() {
 	h.grant.Release()
 	h.more.Release()
+}
+
+// take takes over the memory of another.
+func (h *held) take(o *held) {
+	h.grant.Gather(o.grant)
+	o.more.Release()
+	h.bytes += o.bytes
 }
 
 // perMessage is counted for each message beside its bytes: headers on the wire, and

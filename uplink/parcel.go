@@ -44,20 +44,36 @@ func (s *session) send(ctx context.Context, index uint64, size, frames int, p *p
 
 func (p *parcel) answered(id pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
 	s := p.session
-	s.bytes.Add(-int64(p.size))
-	s.settle(p.price)
-	e := event{session: s, what: sessionAnswer, index: p.index, err: err}
 	if err != nil {
+		s.bytes.Add(-int64(p.size))
+		s.settle(p.price)
 		s.broken.Store(true)
-		s.post(e)
+		s.post(event{session: s, what: sessionAnswer, index: p.index, err: err})
 		return
 	}
-	e.at = placeOf(id)
-	e.duplicate, e.more = e.at == place{-1, -1}, id.BatchIdx()+1 < id.BatchSize()
-	s.post(e)
+	r := &s.receipt
+	r.bytes, r.price = r.bytes+int64(p.size), r.price+p.price
+	if others := id.BatchSize() - 1; id.BatchIdx() < others && id.BatchIdx() >= 0 {
+		if r.before == nil {
+			r.before = make([]uint64, 0, others)
+		}
+		r.before = append(r.before, p.index)
+	} else {
+		s.bytes.Add(-r.bytes)
+		s.settle(r.price)
+		e := event{session: s, what: sessionAnswer, index: p.index, before: r.before, at: placeOf(id)}
+		e.duplicate, *r = e.at == place{-1, -1}, receipt{}
+		s.post(e)
+	}
 	if len(p.labels) <= keptLabels {
 		clear(p.labels)
 		p.ProducerMessage, p.session = pulsar.ProducerMessage{}, nil
 		s.client.link.parcels.Put(p)
 	}
+}
+
+// receipt is that of a batch, while the client tells it message by message. It is posted once, with the last.
+type receipt struct {
+	before       []uint64 // indexes
+	bytes, price int64
 }

@@ -89,6 +89,16 @@ func (p *planner) next() step {
 	}
 }
 
+// ready reports whether a batch is next whose plan is synced: nothing that comes behind it changes what is done with it.
+func (p *planner) ready() bool {
+	rest := p.window.unsent()
+	if len(rest) == 0 {
+		return false
+	}
+	s := p.plan.find(rest[0].first)
+	return s != nil && s.batch && s.durable > s.last
+}
+
 func (p *planner) startSave() step {
 	p.dirty, p.saving = false, true
 	for i := range p.plan.open {

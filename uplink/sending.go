@@ -23,6 +23,7 @@ const maxOpened = 1000
 func (f *forwarder) unpack(now time.Time) (some bool) {
 	w := &f.line.window
 	f.thirsty = time.Time{}
+	var m wire.Message
 	done := 0
 	defer func() { f.packed = slices.Delete(f.packed, 0, done) }()
 	for done < len(f.packed) && (w.empty() || w.bytes < f.readBytes() || f.line.starved) {
@@ -32,7 +33,7 @@ func (f *forwarder) unpack(now time.Time) (some bool) {
 			return some // whoever decides it wakes us
 		}
 		h := f.hold(d)
-		m, err := wire.ParseMessage(d.Entry.Data)
+		err := m.ParseStored(d.Entry.Data)
 		if err == nil && !f.takeMemory(h, &m, now) {
 			return some
 		}
@@ -127,7 +128,7 @@ func (f *forwarder) enter(h *held, permits int, items []item, now time.Time) {
 func (f *forwarder) passed(p edge.Position, now time.Time) {
 	p = f.before(p)
 	if w := &f.line.window; w.empty() {
-		f.upTo = &p
+		f.through, f.upTo = p, &f.through
 		f.skip(now)
 	} else {
 		last := w.items[len(w.items)-1].held
@@ -199,28 +200,36 @@ func (f *forwarder) onAnswer(e *event, now time.Time) {
 		f.sendFailed(e, now)
 		return
 	}
-	it := f.line.window.at(e.index)
-	switch f.line.answered(e.index, e.duplicate) {
-	case conflict:
-		f.conflict(e.index, now)
-		return
-	case unknown:
-		return
-	case duplicate:
-		f.counts.duplicates.Add(1)
-	case stored:
-		w := &f.line.window
-		crowded := 4*w.away >= 3*f.windowBytes() || 4*w.unanswered >= 3*f.line.set.singles
-		f.breadth.answer(e.index, crowded && !now.Before(f.pace), now)
-		f.line.set.singles = min(f.breadth.of(f.up.o.BatchMessages), f.up.o.WindowMessages)
-		f.line.plan.last = e.at
-		if it.first < f.vague {
-			f.counts.repeated.Add(1)
+	var sent, bytes int64
+	w := &f.line.window
+	crowded := (4*w.away >= 3*f.windowBytes() || 4*w.unanswered >= 3*f.line.set.singles) && !now.Before(f.pace)
+	for i := range len(e.before) + 1 {
+		index := e.index
+		if i < len(e.before) {
+			index = e.before[i]
 		}
-		f.counts.sent.Add(1)
-		f.counts.sentBytes.Add(int64(it.size))
+		it := w.at(index)
+		switch f.line.answered(index, e.duplicate) {
+		case conflict:
+			f.conflict(index, now)
+			return
+		case unknown:
+			continue
+		case duplicate:
+			f.counts.duplicates.Add(1)
+		case stored:
+			f.breadth.answer(index, crowded, now)
+			f.line.plan.last = e.at
+			if it.first < f.vague {
+				f.counts.repeated.Add(1)
+			}
+			sent, bytes = sent+1, bytes+int64(it.size)
+		}
+		f.fresh, f.landed = f.fresh+it.size, it.send
 	}
-	f.fresh, f.landed = f.fresh+it.size, it.send
+	f.line.set.singles = min(f.breadth.of(f.up.o.BatchMessages), f.up.o.WindowMessages)
+	f.counts.sent.Add(sent)
+	f.counts.sentBytes.Add(bytes)
 }
 
 // sendFailed handles the first failure of a session, which is its end.

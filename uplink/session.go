@@ -24,6 +24,7 @@ type session struct {
 	owed    atomic.Int64   // what the meter expects of it yet, in bytes on the wire
 	broken  atomic.Bool    // something has failed
 	lost    atomic.Bool    // the connection has ended
+	receipt receipt        // of the connection's reader, which alone tells of successes
 	flushes sync.WaitGroup // in the client
 	ctx     context.Context
 	cancel  context.CancelFunc

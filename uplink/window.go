@@ -103,15 +103,14 @@ func (w *window) lost() {
 }
 
 // pop lets the head leave.
-func (w *window) pop() item {
-	it := w.items[w.head]
+func (w *window) pop() {
+	size := w.items[w.head].size
 	w.items[w.head] = item{}
 	if w.head++; w.head <= w.sent {
-		w.away -= it.size
+		w.away -= size
 	}
-	w.bytes -= it.size
+	w.bytes -= size
 	if w.head == len(w.items) {
 		w.items, w.head, w.sent = w.items[:0], 0, 0
 	}
-	return it
 }
