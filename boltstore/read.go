@@ -29,6 +29,11 @@ var errStop = errors.New("stop")
 
 // Read implements edge.Ledger.
 func (l *ledger) Read(want []edge.Range, maxEntries, maxBytes int) (edge.Batch, error) {
+	return l.ReadInto(nil, want, maxEntries, maxBytes)
+}
+
+// ReadInto implements edge.RoomReader.
+func (l *ledger) ReadInto(entries []edge.Entry, want []edge.Range, maxEntries, maxBytes int) (edge.Batch, error) {
 	room, ok := l.store.rooms.Get().(*[wholeStride]byte)
 	if !ok {
 		room = new([wholeStride]byte)
@@ -36,10 +41,14 @@ func (l *ledger) Read(want []edge.Range, maxEntries, maxBytes int) (edge.Batch, 
 	defer l.store.rooms.Put(room)
 	for {
 		r := reading{l: l, v: l.view.Load(), maxEntries: maxEntries, maxBytes: maxBytes, room: room[:]}
-		r.batch.Entries = make([]edge.Entry, 0, expect(want, maxEntries))
+		if n := expect(want, maxEntries); n > cap(entries) {
+			entries = make([]edge.Entry, 0, n)
+		}
+		r.batch.Entries = entries
 		err := r.spans(want)
 		if errors.Is(err, errSettled) {
 			if r.v != l.view.Load() {
+				clear(r.batch.Entries)
 				continue // with a view that knows
 			}
 			err = edge.ErrGone // nobody tells this ledger any more

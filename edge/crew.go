@@ -26,7 +26,7 @@ type hand struct {
 	batch   Batch
 	grant   Grant
 	ranges  []Range    // room for those of the plan
-	entries []Entry    // room for what is read from the tail
+	entries []Entry    // room for what is read
 	fed     []Receiver // who got something that is not sent off
 }
 

@@ -29,7 +29,7 @@ func (s *Subscription) fetch(v *view, p *readPlan) (Batch, Grant, error) {
 }
 
 // keptEntries is the room for entries that a hand keeps.
-const keptEntries = 32
+const keptEntries = readEntries
 
 // forget lets go of what was read, but for some room for the next.
 func (h *hand) forget() {

@@ -232,3 +232,9 @@ func Descends(birth, former string) bool {
 	const digits = 16
 	return len(birth) == digits && len(former) == digits && birth != former && birth[:digits/2] == former[:digits/2]
 }
+
+// RoomReader is a Ledger that can spare who reads again and again the list of entries.
+type RoomReader interface {
+	// ReadInto is Read, whose entries are put into room, which is empty, as far as they fit. Where it fails some may be there.
+	ReadInto(room []Entry, want []Range, maxEntries, maxBytes int) (Batch, error)
+}
