@@ -89,8 +89,8 @@ auth:
 limits:
   # The largest message, its metadata included, as sent. At most a quarter of the memory.
   message_size: 5MiB
-  # The process's own memory, heap and stacks: buffers are cut to size from it and the Go runtime's soft limit is set
-  # to it. Pages of mapped files belong to the kernel and are not counted.
+  # The process's own memory, heap and stacks: buffers are cut to size from it and the Go runtime's soft limit stays
+  # within it. Pages of mapped files belong to the kernel and are not counted.
   memory: 32MiB
   # Connections of Pulsar clients at once.
   connections: 1000

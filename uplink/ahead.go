@@ -1,6 +1,6 @@
 package uplink
 
-// A topic that drains in batches has more read than may be on the way, and the planner plans it
+// A topic that drains has more read than may be on the way, and the planner plans it
 // while it waits (planAhead). Among several that drain none needs that: while one reads and syncs, the
 // others fill the link.
 
@@ -17,7 +17,9 @@ func (f *forwarder) count(bytes int64) {
 // decideAhead begins or ends reading ahead, and lets the permits follow. It reports whether it has begun.
 func (f *forwarder) decideAhead() bool {
 	others := f.up.holding.Load() - f.holding.Load()
-	ahead := f.session != nil && f.line.batches && others < int64(f.up.o.WindowBytes/2)
+	w := &f.line.window
+	drains := f.line.batches || w.unanswered >= f.line.set.singles || f.ahead.Load() && !w.empty()
+	ahead := f.session != nil && drains && others < int64(f.up.o.WindowBytes/2)
 	if f.ahead.Swap(ahead) == ahead {
 		return false
 	}
@@ -27,6 +29,14 @@ func (f *forwarder) decideAhead() bool {
 		f.flow -= windowsAhead * f.up.o.WindowMessages // so many of those that come back are kept
 	}
 	return ahead
+}
+
+// stocked reports whether so much is read ahead that more can wait until a read is worth its while: each costs the way to
+// its place in the store.
+func (f *forwarder) stocked() bool {
+	w := &f.line.window
+	return f.ahead.Load() && !f.line.starved && len(w.unsent()) > w.unanswered &&
+		4*f.flow < f.up.o.WindowMessages && 4*(f.readBytes()-w.bytes) < f.windowBytes()
 }
 
 // readBytes bounds what is read and not confirmed.

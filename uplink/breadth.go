@@ -67,6 +67,13 @@ func (b *breadth) answer(index uint64, crowded bool, now time.Time) {
 	}
 }
 
+// skip is told of a receipt whose time says nothing: the cloud had the message already.
+func (b *breadth) skip(index uint64) {
+	if index == b.probe && !b.sent.IsZero() {
+		b.sent, b.emptying = time.Time{}, b.emptying || b.alone && b.quick == 0 // another has to travel alone
+	}
+}
+
 // lost forgets the link: the next one may be another.
 func (b *breadth) lost() {
 	b.times.Store(narrow)

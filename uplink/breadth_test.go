@@ -69,3 +69,19 @@ func TestAColdCloudDoesNotWidenTheWindow(t *testing.T) {
 		t.Errorf("the link was empty %d times", emptied)
 	}
 }
+
+// What goes first behind a cut is often in the cloud already. Another is timed then.
+func TestADuplicateDoesNotKeepTheWindowNarrow(t *testing.T) {
+	var b breadth
+	now := time.Unix(0, 0)
+	b.send(0, true, now)
+	b.skip(0)
+	for i := range uint64(30) {
+		b.send(i+1, false, now)
+		now = now.Add(100 * time.Millisecond)
+		b.answer(i+1, true, now)
+	}
+	if b.of(narrow) != widest {
+		t.Errorf("%d hundredths on a far link", b.of(narrow))
+	}
+}

@@ -40,7 +40,7 @@ func (a *flight) admit(who turn, bytes int, now time.Time) bool {
 	case len(a.line) > 0 && a.line[0] != who:
 	case a.last == who && a.others <= a.landed, // alone, its own window bounds it
 		len(a.line) > 0 && a.ahead <= a.landed, // however much has passed the line since
-		!a.breadth.emptying && a.handed-a.landed+uint64(min(bytes, limit/2)) <= uint64(limit),
+		(!a.breadth.emptying || a.handed == a.landed) && a.handed-a.landed+uint64(min(bytes, limit/2)) <= uint64(limit),
 		now.Sub(later(a.handedAt, a.landedAt)) >= max(a.patience, 2*a.gap):
 		return true
 	}
@@ -65,7 +65,9 @@ func (a *flight) hand(who turn, bytes int, now time.Time) uint64 {
 		a.last, a.others = who, before
 	}
 	a.handed, a.handedAt = before+uint64(bytes), now
-	a.breadth.send(before+1, before == a.landed, now)
+	if !a.breadth.emptying || before == a.landed || len(a.line) > 0 && a.line[0] == who { // else it has not waited for that
+		a.breadth.send(before+1, before == a.landed, now)
+	}
 	a.leaveLocked(who)
 	return before
 }

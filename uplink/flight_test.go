@@ -99,3 +99,21 @@ func TestManyTopicsShareOneWindow(t *testing.T) {
 		t.Errorf("a send has waited %v for the link, want at most %v", longest, most)
 	}
 }
+
+// While the link is let run empty a topic that does not wait for that is not taken for alone, and an empty link takes anybody.
+func TestTheLinkRunsEmptyBesideLiveMessages(t *testing.T) {
+	f, now := flight{window: 100, patience: time.Second}, time.Unix(0, 0)
+	a, b, live := make(chan struct{}, 1), make(chan struct{}, 1), make(chan struct{}, 1)
+	f.hand(a, 40, now)
+	f.breadth.sent, f.breadth.emptying = time.Time{}, true
+	if f.hand(live, 1, now); !f.breadth.emptying || f.admit(b, 40, now) {
+		t.Fatal("it is taken for empty")
+	}
+	f.leave(b)
+	if f.land(41, now); !f.admit(b, 40, now) {
+		t.Fatal("an empty link is refused")
+	}
+	if f.hand(b, 40, now); f.breadth.emptying || !f.breadth.alone {
+		t.Error("who is alone is not timed so")
+	}
+}

@@ -47,6 +47,7 @@ type forwarder struct {
 	packed    []edge.Delivery // not opened yet
 	opened    []item          // room to open entries in
 	spare     []*held         // of entries that are settled, for the next
+	parcels   *parcel         // that are free
 	through   edge.Position   // what upTo points to
 	begun     bool            // the first entry since attaching is in the line
 	upTo      *edge.Position  // settled and not handed to the core yet

@@ -31,7 +31,7 @@ func (f *forwarder) loop() {
 		}
 		f.publish(now)
 		if f.quiet() { // the room that a backlog has needed is not kept
-			m, f.packed, f.spare = mail{}, nil, nil
+			m, f.packed, f.spare, f.parcels = mail{}, nil, nil, nil
 		}
 		gone := f.gone
 		if f.resting() && f.inbox.rest() { // from here on everything may be another goroutine's
@@ -281,15 +281,18 @@ func (f *forwarder) settle() {
 
 // ask has the core bring what there is room for. It comes behind the sends, from which reading would take the processor.
 func (f *forwarder) ask() {
-	roomier := f.decideAhead() || f.roomier
-	f.roomier = false
+	f.roomier = f.decideAhead() || f.roomier
+	if f.stocked() {
+		return
+	}
 	if f.flow > 0 {
 		f.seat.consumer.Flow(f.flow)
 		f.flow = 0
 	}
-	if roomier && f.full.Swap(false) {
+	if f.roomier && f.full.Swap(false) {
 		f.seat.consumer.Wake()
 	}
+	f.roomier = false
 }
 
 // encode is the plan as it is stored.

@@ -182,7 +182,7 @@ func (f *forwarder) itemOf(h *held, e *edge.Entry, s *wire.Single) item {
 // outgoing is the message as the official client takes it. The sequence id is the
 // topic-wide index, the same after any restart.
 func (f *forwarder) outgoing(it *item) *parcel {
-	m, out := &it.msg, f.up.link.parcel()
+	m, out := &it.msg, f.up.link.parcel(&f.parcels)
 	out.sequence = int64(it.first)
 	out.ProducerMessage = pulsar.ProducerMessage{
 		Payload: m.payload, Key: string(m.key), OrderingKey: string(m.ordering),

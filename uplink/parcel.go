@@ -17,19 +17,24 @@ type parcel struct {
 	index    uint64
 	size     int
 	price    int64
+	next     *parcel                                                // that is free too
 	callback func(pulsar.MessageID, *pulsar.ProducerMessage, error) // answered, bound once
 }
 
 // keptLabels is up to how many properties the room for them is kept.
 const keptLabels = 8
 
-// parcel returns an empty one.
-func (l *link) parcel() *parcel {
-	p, ok := l.parcels.Get().(*parcel)
-	if !ok {
+// parcel returns an empty one. Those of a batch come back together: free has the rest of them.
+func (l *link) parcel(free **parcel) *parcel {
+	p := *free
+	if p == nil {
+		p, _ = l.parcels.Get().(*parcel)
+	}
+	if p == nil {
 		p = &parcel{labels: map[string]string{}}
 		p.callback = p.answered
 	}
+	*free, p.next = p.next, nil
 	return p
 }
 
@@ -53,27 +58,32 @@ func (p *parcel) answered(id pulsar.MessageID, _ *pulsar.ProducerMessage, err er
 	}
 	r := &s.receipt
 	r.bytes, r.price = r.bytes+int64(p.size), r.price+p.price
+	if len(p.labels) <= keptLabels {
+		clear(p.labels)
+		p.ProducerMessage, p.session = pulsar.ProducerMessage{}, nil
+		p.next, r.free = r.free, p
+	}
 	if others := id.BatchSize() - 1; id.BatchIdx() < others && id.BatchIdx() >= 0 {
 		if r.before == nil {
 			r.before = make([]uint64, 0, others)
 		}
 		r.before = append(r.before, p.index)
-	} else {
-		s.bytes.Add(-r.bytes)
-		s.settle(r.price)
-		e := event{session: s, what: sessionAnswer, index: p.index, before: r.before, at: placeOf(id)}
-		e.duplicate, *r = e.at == place{-1, -1}, receipt{}
-		s.post(e)
+		return
 	}
-	if len(p.labels) <= keptLabels {
-		clear(p.labels)
-		p.ProducerMessage, p.session = pulsar.ProducerMessage{}, nil
-		s.client.link.parcels.Put(p)
+	e := event{session: s, what: sessionAnswer, index: p.index, before: r.before, at: placeOf(id)}
+	e.duplicate = e.at == place{-1, -1}
+	s.bytes.Add(-r.bytes)
+	s.settle(r.price)
+	if r.free != nil {
+		s.client.link.parcels.Put(r.free)
 	}
+	*r = receipt{}
+	s.post(e)
 }
 
 // receipt is that of a batch, while the client tells it message by message. It is posted once, with the last.
 type receipt struct {
 	before       []uint64 // indexes
 	bytes, price int64
+	free         *parcel
 }

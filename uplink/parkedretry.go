@@ -190,7 +190,7 @@ func (u *Uplink) sendAlone(ctx context.Context, by identity, how Compression, m 
 	if n := partitions(s.p); n > most {
 		return false, refuse("the cloud topic has %d partitions", n)
 	}
-	p := u.link.parcel()
+	p := u.link.parcel(new(*parcel))
 	p.ProducerMessage = *m
 	s.send(ctx, uint64(*m.SequenceID), size, 1, p)
 	if m.DeliverAt.IsZero() { // else it goes by itself

@@ -217,6 +217,7 @@ func (f *forwarder) onAnswer(e *event, now time.Time) {
 			continue
 		case duplicate:
 			f.counts.duplicates.Add(1)
+			f.breadth.skip(index)
 		case stored:
 			f.breadth.answer(index, crowded, now)
 			f.line.plan.last = e.at

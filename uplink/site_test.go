@@ -38,7 +38,7 @@ type site struct {
 
 	mu      sync.Mutex
 	wanted  func(sequence uint64) bool // guarded by mu
-	refused time.Time                  // when the cloud last answered with an error; guarded by mu
+	refused time.Time                  // when the cloud last said that it cannot store; guarded by mu
 	arrived chan time.Time             // when a wanted receipt came
 }
 
@@ -197,7 +197,7 @@ func (s *site) watch(d wiretest.Direction, frame []byte) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if c.Error != nil || c.SendError != nil || c.GetLookupTopicResponse().GetResponse() == pulsarpb.CommandLookupTopicResponse_Failed {
+	if c.GetError().GetError() == pulsarpb.ServerError_PersistenceError || c.GetSendError().GetError() == pulsarpb.ServerError_PersistenceError {
 		s.refused = time.Now()
 	}
 	if c.SendReceipt != nil && s.wanted != nil && s.wanted(c.SendReceipt.GetSequenceId()) {
@@ -206,7 +206,7 @@ func (s *site) watch(d wiretest.Direction, frame []byte) {
 	}
 }
 
-// refusedFor is for how long behind a moment the cloud has still answered with errors.
+// refusedFor is for how long behind a moment the cloud has still said that it cannot store.
 func (s *site) refusedFor(since time.Time) time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
