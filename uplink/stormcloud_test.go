@@ -169,13 +169,16 @@ func TestCloudStorm(t *testing.T) {
 						t.Error(err)
 					}
 					// A standalone that was killed may go on losing and finding its one bookie, healthy by its own
-					// word. The fault lasts as long as it refuses.
-					if refused := s.refusedFor(healthy); refused > 0 {
+					// word: the fault lasts as long as it refuses. And it may never answer what came while it started.
+					w := failure{name: how}
+					switch refused, silent := s.ailing(healthy); {
+					case refused > 0:
 						t.Logf("%s: refused for %v of %v", s.name, refused.Round(time.Millisecond), took.Round(time.Millisecond))
-						delays.note(failure{name: how + ", from the last refusal"}, max(took-refused, 0))
-						return
+						w, took = failure{name: how + ", from the last refusal", silent: silent}, max(took-refused, 0)
+					case silent:
+						w = failure{name: how + ", a producer unanswered", silent: true}
 					}
-					delays.note(failure{name: how}, took)
+					delays.note(w, took)
 				})
 			}
 			resumed.Wait()
