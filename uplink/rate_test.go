@@ -1,6 +1,7 @@
 package uplink
 
 import (
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -41,7 +42,10 @@ func (s shape) order(i int) string {
 }
 
 // waited is a backlog of such messages on a local topic, each an entry of its own.
-func (r *rig) waited(name string, n int, order func(int) string) {
+func (r *rig) waited(name string, n int, order func(int) string) { r.waitedBy(name, n, 1, order) }
+
+// waitedBy is one that was published in batches of so many, 1 for singly.
+func (r *rig) waitedBy(name string, n, each int, order func(int) string) {
 	r.t.Helper()
 	payloads, topic := readings(), r.topic(name)
 	p, err := topic.AddProducer(r.context(), edge.ProducerOptions{Name: "sensor"}, nobody{}, self{})
@@ -50,13 +54,20 @@ func (r *rig) waited(name string, n int, order func(int) string) {
 	}
 	var stored sync.WaitGroup
 	defer p.Close(nil)
-	for i := range n {
+	for i := 0; i < n; i += each {
 		meta := &pulsarpb.MessageMetadata{ProducerName: proto.String("sensor"), SequenceId: proto.Uint64(uint64(i)), PublishTime: proto.Uint64(uint64(time.Now().UnixMilli()))}
 		if key := order(i); key != "" {
 			meta.OrderingKey = []byte(key)
 		}
-		data, err := wire.Build(meta, payloads[i%len(payloads)])
-		if err != nil {
+		payload := payloads[i%len(payloads)]
+		if each > 1 {
+			payload, meta.NumMessagesInBatch = nil, proto.Int32(int32(each))
+			for k := i; k < i+each && err == nil; k++ {
+				payload, err = wire.AppendSingle(payload, &pulsarpb.SingleMessageMetadata{}, payloads[k%len(payloads)])
+			}
+		}
+		data, unbuilt := wire.Build(meta, payload)
+		if err := errors.Join(err, unbuilt); err != nil {
 			r.t.Fatal(err)
 		}
 		grant, err := r.broker.Budget().Take(r.t.Context(), edge.SharePublish, int64(len(data)))
@@ -64,7 +75,7 @@ func (r *rig) waited(name string, n int, order func(int) string) {
 			r.t.Fatal(err)
 		}
 		stored.Add(1)
-		facts := edge.Facts{Producer: "sensor", Sequence: int64(i), Highest: int64(i), Messages: 1, Publish: int64(meta.GetPublishTime())}
+		facts := edge.Facts{Producer: "sensor", Sequence: int64(i), Highest: int64(i), Messages: int32(each), Batch: each > 1, Publish: int64(meta.GetPublishTime())}
 		p.Publish(edge.Message{Facts: facts, Data: data, Grant: grant}, func(_ edge.Receipt, err error) {
 			if err != nil {
 				r.t.Error(err)
@@ -203,24 +214,30 @@ func repetitions() int {
 func TestDrainRateBesideTheClient(t *testing.T) {
 	cloud, reps := findPulsar(t), repetitions()
 	for _, s := range []shape{{1, CompressionNone, 1}, {100, CompressionNone, 1}, {100, CompressionZstd, 1}, {500, CompressionNone, 1}, {500, CompressionZstd, 1}} {
-		t.Run(s.String(), func(t *testing.T) {
-			s.client(t, cloud.url, fresh("warm"), 300_000) // Java gets faster for a while
-			var ratios, rates []float64
-			for range reps {
-				bare, ours := s.inTurns(t, cloud)
-				ratios, rates = append(ratios, ours/bare), append(rates, ours)
+		for _, each := range []int{1, 100} { // an entry for each message is the most work for the store and the core
+			if each > 1 && (s.batch == 1 || s.compression != CompressionNone) {
+				continue
 			}
-			slices.Sort(ratios)
-			slices.Sort(rates)
-			t.Logf("%-21v %6.0f msg/s, %.2f of the bare client (%.2f to %.2f)", s, rates[reps/2], ratios[reps/2], ratios[0], ratios[reps-1])
-		})
+			name := fmt.Sprintf("%v, %d in an entry", s, each)
+			t.Run(name, func(t *testing.T) {
+				s.client(t, cloud.url, fresh("warm"), 300_000) // Java gets faster for a while
+				var ratios, rates []float64
+				for range reps {
+					bare, ours := s.inTurns(t, cloud, each)
+					ratios, rates = append(ratios, ours/bare), append(rates, ours)
+				}
+				slices.Sort(ratios)
+				slices.Sort(rates)
+				t.Logf("%-37s %6.0f msg/s, %.2f of the bare client (%.2f to %.2f)", name, rates[reps/2], ratios[reps/2], ratios[0], ratios[reps-1])
+			})
+		}
 	}
 }
 
 // inTurns returns the messages a second of the bare client and of the uplink. They take short turns, so that whatever else
 // the machine does meets both, and each comes as often as the other behind the filling of the store: on a virtual machine that
 // leaves the cloud with memory which has to be fetched from the host.
-func (s shape) inTurns(t *testing.T, cloud *realPulsar) (bare, ours float64) {
+func (s shape) inTurns(t *testing.T, cloud *realPulsar, each int) (bare, ours float64) {
 	const turns = 6
 	n := 100_000 // about a second
 	if s.batch == 1 {
@@ -228,10 +245,11 @@ func (s shape) inTurns(t *testing.T, cloud *realPulsar) (bare, ours float64) {
 	}
 	theirs, topic := fresh("bare"), fresh("rate")
 	holdTopics(t, cloud.client(t), theirs+"-0", topic+"-0")
-	l := s.backlog(t, s.options(), cloud.url, topic, n/2) // a turn's end is seen a little later, and is not the backlog's
+	l := s.backlog(t, s.options(), cloud.url, topic, 0)
 	defer l.end()
+	l.waitedBy("in-0", n/2, each, s.order) // a turn's end is seen a little later, and is not the backlog's
 	for turn := range turns {
-		l.waited("in-0", n, s.order)
+		l.waitedBy("in-0", n, each, s.order)
 		for k := range 2 {
 			if k == turn%2 {
 				bare += 1 / s.client(t, cloud.url, theirs, n)
