@@ -27,6 +27,7 @@ const (
 
 // counts are a topic's counters since the start of the program.
 type counts struct {
+	_                                   uncompared
 	sent, sentBytes, duplicates, parked atomic.Int64
 	handed, reconnects, conflicts       atomic.Int64
 	returned, repeated, rivals          atomic.Int64
@@ -34,6 +35,7 @@ type counts struct {
 
 // report is what a forwarder says about itself.
 type report struct {
+	_      uncompared
 	state  State
 	since  time.Time // wall clock
 	until  time.Time // when it is tried again, monotonic; zero if not by time
