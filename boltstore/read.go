@@ -32,6 +32,8 @@ func (l *ledger) Read(want []edge.Range, maxEntries, maxBytes int) (edge.Batch, 
 	return l.ReadInto(nil, want, maxEntries, maxBytes)
 }
 
+var _ edge.RoomReader = (*ledger)(nil)
+
 // ReadInto implements edge.RoomReader.
 func (l *ledger) ReadInto(entries []edge.Entry, want []edge.Range, maxEntries, maxBytes int) (edge.Batch, error) {
 	room, ok := l.store.rooms.Get().(*[wholeStride]byte)

@@ -233,7 +233,7 @@ func Descends(birth, former string) bool {
 	return len(birth) == digits && len(former) == digits && birth != former && birth[:digits/2] == former[:digits/2]
 }
 
-// RoomReader is a Ledger that can spare who reads again and again the list of entries.
+// RoomReader is a Ledger that can read into its caller's list of entries, so that not every read makes one.
 type RoomReader interface {
 	// ReadInto is Read, whose entries are put into room, which is empty, as far as they fit. Where it fails some may be there.
 	ReadInto(room []Entry, want []Range, maxEntries, maxBytes int) (Batch, error)
