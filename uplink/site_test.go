@@ -33,6 +33,7 @@ type site struct {
 	args          []string
 	log           *os.File
 	life          *exec.Cmd
+	ended         chan error    // how the life has ended
 	quiet         chan struct{} // closed when the sensor shall stop
 	sent          chan int      // how many it has sent, once all have receipts
 
@@ -120,6 +121,10 @@ func (s *site) revive(ctx context.Context) error {
 	if err := s.life.Start(); err != nil {
 		return err
 	}
+	life, ended := s.life, make(chan error, 1)
+	s.ended = ended
+	go func() { ended <- life.Wait() }()
+	s.t.Cleanup(func() { life.Process.Kill() }) // of a test that has failed; one that has ended is not touched
 	defer http.DefaultClient.CloseIdleConnections()
 	for {
 		answer, err := http.Get("http://" + s.admin + "/healthz")
@@ -129,6 +134,10 @@ func (s *site) revive(ctx context.Context) error {
 		}
 		select {
 		case <-time.After(20 * time.Millisecond):
+		case how := <-ended:
+			said, err := os.ReadFile(s.log.Name())
+			ended <- how
+			return errors.Join(fmt.Errorf("%s has not started (%v): %s", s.name, how, said[max(0, len(said)-500):]), err)
 		case <-ctx.Done():
 			return errors.Join(ctx.Err(), err)
 		}
@@ -139,7 +148,7 @@ func (s *site) end(how os.Signal) error {
 	if err := s.life.Process.Signal(how); err != nil {
 		return err
 	}
-	if err := s.life.Wait(); how != os.Kill {
+	if err := <-s.ended; how != os.Kill {
 		return err
 	}
 	return nil
