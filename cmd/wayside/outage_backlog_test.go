@@ -148,28 +148,32 @@ func (b *broker) linkReturns(link *wiretest.Proxy) {
 // besideTheDrain holds a publisher's times in the drain against those in a pause of it, in turns. Those of a publisher
 // to another broker, which has no uplink, tell how much of that comes from sharing cores and disk with the drain and the cloud.
 func (b *broker) besideTheDrain(sensor, bystander pulsar.Producer) {
-	const turns, length = 7, 3 * time.Second
-	measure := func(verb string) (ms [2]float64) {
+	const turns, length = 10, 4 * time.Second
+	var without, with [2][]float64 // of all turns: a single one has too few for a hundredth
+	measure := func(verb string, ms *[2][]float64) {
 		command(b.t, "", "uplink", verb, "--admin", b.admin).want(b.t, exitDone, anything, anything)
-		slowest(b.t, sensor, length/3) // what is on the way arrives
-		for i, p := range []pulsar.Producer{sensor, bystander} {
-			ms[i] = slowest(b.t, p, length).Seconds() * 1000
+		slowest(b.t, sensor, length/8) // what is on the way arrives
+		for end := time.Now().Add(length); time.Now().Before(end); {
+			for i, p := range []pulsar.Producer{sensor, bystander} {
+				time.Sleep(4 * time.Millisecond)
+				began := time.Now()
+				publish(b.t, p, "21.5")
+				ms[i] = append(ms[i], time.Since(began).Seconds()*1000)
+			}
 		}
-		return ms
 	}
-	var without, with, ratios [2][]float64
 	for range turns {
-		paused, draining := measure("pause"), measure("resume")
-		for i := range ratios {
-			without[i], with[i], ratios[i] = append(without[i], paused[i]), append(with[i], draining[i]), append(ratios[i], draining[i]/paused[i])
-		}
+		measure("pause", &without)
+		measure("resume", &with)
 	}
 	if b.sum("pulsar_replication_backlog") == 0 {
 		b.t.Log("the backlog has not lasted for this")
 		return
 	}
+	p99 := func(ms []float64) float64 { return slices.Sorted(slices.Values(ms))[len(ms)*99/100] }
 	for i, where := range []string{"here", "to a broker beside"} {
-		b.t.Logf("p99 of a publish %s %.2f ms in a pause, %.2f ms in the drain: %.2fx (%.2f to %.2f)", where,
-			median(without[i]), median(with[i]), median(ratios[i]), slices.Min(ratios[i]), slices.Max(ratios[i]))
+		paused, draining := p99(without[i]), p99(with[i])
+		b.t.Logf("p99 of %d publishes %s: %.2f ms in a pause, %.2f ms in the drain, %.2fx; medians %.2f and %.2f", len(with[i]), where,
+			paused, draining, draining/paused, median(without[i]), median(with[i]))
 	}
 }
