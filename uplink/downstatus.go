@@ -4,6 +4,7 @@ import "time"
 
 // DownlinkStatus is a snapshot of one downlink.
 type DownlinkStatus struct {
+	_                      uncompared
 	From, To, Subscription string
 	State                  State
 	Since                  time.Time

@@ -103,6 +103,7 @@ type RouteStatus struct {
 
 // TopicStatus is a snapshot of one topic on one route.
 type TopicStatus struct {
+	_                    uncompared
 	Route, Topic, Target string
 	State                State
 	Since                time.Time

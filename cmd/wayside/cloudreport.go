@@ -51,6 +51,7 @@ type uplinkReport struct {
 }
 
 type uplinkTopic struct {
+	_            uncompared
 	Route        string  `json:"route"`
 	Topic        string  `json:"topic"`
 	Target       string  `json:"target"`
@@ -263,3 +264,6 @@ func pace(oldest, rate, drain float64) (text string) {
 func seconds(s float64) string {
 	return (time.Duration(s * float64(time.Second))).Round(time.Second).String()
 }
+
+// uncompared, as a struct's first field, spares the program a function that compares two of them: up to a KB on ARM.
+type uncompared [0]func()
