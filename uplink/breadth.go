@@ -19,6 +19,7 @@ type breadth struct {
 	sent  time.Time     // when it left, zero if there is none
 	alone bool          // nothing was ahead of it
 	quick time.Duration // the shortest wait of one that was alone, 0 if there was none
+	took  time.Duration // the last wait
 
 	began    time.Time // when the first was answered
 	emptying bool      // nothing is to be sent until all is answered
@@ -51,7 +52,8 @@ func (b *breadth) answer(index uint64, crowded bool, now time.Time) {
 		return
 	}
 	took, times := now.Sub(b.sent), max(b.times.Load(), narrow)
-	b.sent = time.Time{}
+	slower := max(took, b.took) // one that is quick may just have found a gap
+	b.sent, b.took = time.Time{}, took
 	switch {
 	case b.alone:
 		if b.quick == 0 {
@@ -60,9 +62,9 @@ func (b *breadth) answer(index uint64, crowded bool, now time.Time) {
 		b.quick = min(b.quick, took)
 	case took > 2*b.quick+2*jitter:
 		b.times.Store(max(times*2/3, narrow))
-	case !crowded || took > b.quick*3/2+jitter:
+	case !crowded || slower > b.quick*3/2+jitter:
 	case b.checked || b.quick <= 2*jitter: // on a link that is full the wait grows with it: not up to where it shrinks
-		b.times.Store(min(times*3/2, times*int64(b.quick*7/4+jitter)/int64(max(took, 1)), widest))
+		b.times.Store(min(times*3/2, times*int64(b.quick*7/4+jitter)/int64(max(slower, 1)), widest))
 	case now.Sub(b.began) >= warming:
 		b.emptying, b.checked = true, true
 	}

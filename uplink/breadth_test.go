@@ -70,6 +70,18 @@ func TestAColdCloudDoesNotWidenTheWindow(t *testing.T) {
 	}
 }
 
+// Among many topics a send finds a gap on a full link now and then.
+func TestOneQuickReceiptDoesNotWidenTheWindow(t *testing.T) {
+	b, now := breadth{quick: 70 * time.Millisecond, checked: true}, time.Unix(0, 0)
+	for i, ms := range []time.Duration{130, 80, 130, 80, 130} {
+		b.send(uint64(i), false, now)
+		now = now.Add(ms * time.Millisecond)
+		if b.answer(uint64(i), true, now); b.of(narrow) != narrow {
+			t.Fatalf("%d hundredths behind receipt %d", b.of(narrow), i)
+		}
+	}
+}
+
 // What goes first behind a cut is often in the cloud already. Another is timed then.
 func TestADuplicateDoesNotKeepTheWindowNarrow(t *testing.T) {
 	var b breadth
