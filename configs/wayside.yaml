@@ -181,7 +181,7 @@ uplink:
     # The name that the cloud's certificate has to be for, and that a proxy on the way is told (SNI). Empty: the host in
     # uplink.url. For a tunnel, where that is another one.
     server_name: ""
-  # Bytes per second to the cloud, retries included. 0: no limit.
+  # Bytes per second to the cloud, retries included. 0: no limit, but a drain gives way to local publishers.
   rate_limit: 0
   # For how long the cloud certainly remembers what a producer that is away has sent: less than
   # brokerDeduplicationProducerInactivityTimeoutMinutes there, which is 6h. After a longer absence the end of a topic is

@@ -53,7 +53,7 @@ func waitingPlanner(messages int) *planner {
 func (p *planner) read(messages int) {
 	next := p.plan.next + uint64(len(p.window.items)-p.window.head)
 	for i := range uint64(messages) {
-		p.window.add(item{first: next + i, last: next + i, size: 10})
+		p.window.add(&item{first: next + i, last: next + i, size: 10})
 	}
 }
 

@@ -32,7 +32,7 @@ func (p *planner) fullCount() int {
 	if len(rest) == 0 {
 		return p.set.count
 	}
-	average := max(bytesOf(rest)/len(rest), 1)
+	average := max((p.window.bytes-p.window.away)/len(rest), 1)
 	return min(max(p.set.batchBytes/average, 1), p.set.count)
 }
 
@@ -63,10 +63,7 @@ func (p *planner) fresh() []item {
 	if n == 0 {
 		return rest
 	}
-	for len(rest) > 0 && rest[0].first <= p.plan.open[n-1].last {
-		rest = rest[1:]
-	}
-	return rest
+	return rest[upTo(rest, p.plan.open[n-1].last):]
 }
 
 // group counts the messages that can share a batch, from the first on.

@@ -110,6 +110,7 @@ func (f *forwarder) onOpened(e *event, now time.Time) {
 	f.line.plan.contact = f.up.broker.Now()
 	f.open.Store(true)
 	f.seat.consumer.Wake()
+	f.par = f.lead(f.line.plan.next)
 	f.pace = now.Add(lingering) // until the window shows whether there is a backlog
 	f.recountAt = now.Add(f.up.o.Recount)
 	f.set(Connected, "")

@@ -53,6 +53,13 @@ func (a *flight) admit(who turn, bytes int, now time.Time) bool {
 	return false
 }
 
+// thronged reports whether those in line fill the link without the first, at so many bytes each.
+func (a *flight) thronged(bytes int) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return (len(a.line)-1)*bytes >= a.breadth.of(a.window)
+}
+
 // hand counts bytes that are sent, and returns how many there were before.
 func (a *flight) hand(who turn, bytes int, now time.Time) uint64 {
 	a.mu.Lock()
@@ -160,5 +167,6 @@ func (f *forwarder) maySend(bytes, frames int) bool {
 		f.queued, f.line.patient = true, true // no next batch comes soon that would close an open one
 		return false
 	}
+	f.line.thronged = f.up.link.flight.thronged(bytes)
 	return f.afford(bytes, frames)
 }

@@ -117,3 +117,20 @@ func TestTheLinkRunsEmptyBesideLiveMessages(t *testing.T) {
 		t.Error("who is alone is not timed so")
 	}
 }
+
+// A full batch stays in the client until the next one comes. Behind a long line that is turns later, when the link
+// has long been taken for having carried it.
+func TestABatchLeavesInItsTurn(t *testing.T) {
+	f, now := flight{window: 300, patience: time.Second}, time.Unix(0, 0)
+	f.hand(make(chan struct{}), 300, now)
+	for waiting := 1; waiting <= 4; waiting++ {
+		f.admit(make(chan struct{}), 100, now)
+		p := waitingPlanner(20)
+		p.thronged = f.thronged(100)
+		p.next()
+		p.saved()
+		if s := p.next(); s.do != doSend || s.flush != (waiting == 4) {
+			t.Errorf("first of %d in line: %+v", waiting, s)
+		}
+	}
+}

@@ -91,6 +91,7 @@ type forwarder struct {
 	lastSend uint64    // and the last of all
 	queued   bool      // for its turn on the link, at the last decision
 	draining bool      // it has had more than a trickle, and not sent all since
+	par      int64     // the lead up to which it does not give way to publishers
 	claimed  int64     // of the budget, for the send that is next
 	lack     lack      // of the budget, at the last decision
 
@@ -144,6 +145,9 @@ func (f *forwarder) room() int {
 		window = min(f.windowBytes(), f.up.o.WindowBytes)
 	}
 	free := limit - used
+	if free < limit/4 { // for those that have not even a batch, and would send singly
+		window = min(window, 2*f.up.o.BatchBytes)
+	}
 	if free < f.lastCost.Load() { // it would stay in the share of reads, beside this one
 		return 0
 	}

@@ -109,7 +109,8 @@ func (f *forwarder) split(h *held, d *edge.Delivery, m *wire.Message) []item {
 			down++
 			return nil
 		}
-		items = append(items, f.itemOf(h, e, &s))
+		items = append(items, item{held: h})
+		f.fill(&items[len(items)-1], e, &s)
 		return nil
 	})
 	f.opened = items
@@ -143,6 +144,9 @@ func (h *held) whole(e *edge.Entry, reason string) []item {
 // stillWanted leaves out what was settled before the last restart, and what was
 // acknowledged by others.
 func (f *forwarder) stillWanted(rest []uint64, items []item) []item {
+	if rest == nil && (len(items) == 0 || items[0].first >= f.line.plan.next) {
+		return items
+	}
 	kept := items[:0]
 	for i := range items {
 		open := rest == nil || i/64 < len(rest) && rest[i/64]&(1<<(i%64)) != 0
@@ -153,11 +157,11 @@ func (f *forwarder) stillWanted(rest []uint64, items []item) []item {
 	return kept
 }
 
-func (f *forwarder) itemOf(h *held, e *edge.Entry, s *wire.Single) item {
-	m := message{
-		payload: s.Payload, properties: append([]wire.Property(nil), s.Properties...),
-		event: s.EventTime, deliverAt: e.Facts.DeliverAt, sequence: s.SequenceID, part: -1,
-	}
+// fill makes an empty item that of one message of an entry, in its place: items are large.
+func (f *forwarder) fill(it *item, e *edge.Entry, s *wire.Single) {
+	m := &it.msg
+	m.payload, m.properties = s.Payload, append([]wire.Property(nil), s.Properties...)
+	m.event, m.deliverAt, m.sequence, m.part = s.EventTime, e.Facts.DeliverAt, s.SequenceID, -1
 	if s.HasKey && !s.NullKey {
 		m.key = s.Key
 	}
@@ -167,7 +171,7 @@ func (f *forwarder) itemOf(h *held, e *edge.Entry, s *wire.Single) item {
 	if e.Facts.Batch {
 		m.part = int32(s.Index)
 	}
-	it := item{first: e.Index + uint64(s.Index), held: h, alone: m.deliverAt != 0}
+	it.first, it.alone = e.Index+uint64(s.Index), m.deliverAt != 0
 	it.last = it.first
 	if len(e.Facts.Schema) > 0 {
 		m.schema, it.group, it.family = f.schemas.find(e.Facts.Schema)
@@ -176,8 +180,7 @@ func (f *forwarder) itemOf(h *held, e *edge.Entry, s *wire.Single) item {
 	if !f.route.MixOrderingKeys {
 		it.group += "\x00" + string(m.ordering)
 	}
-	it.size, it.msg = m.size(), m
-	return it
+	it.size = m.size()
 }
 
 // outgoing is the message as the official client takes it. The sequence id is the

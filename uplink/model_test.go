@@ -133,7 +133,7 @@ func (w *modelWorld) deliver() {
 	}
 	for i := e[0]; i < e[1]; i++ {
 		if uint64(i) >= w.p.plan.next {
-			w.p.window.add(w.messages[i].item)
+			w.p.window.add(&w.messages[i].item)
 		}
 	}
 }
@@ -198,6 +198,7 @@ func (w *modelWorld) send(s step) {
 // work lets the client take up a flush, and the parking topic answer.
 func (w *modelWorld) work() {
 	w.p.patient = w.p.patient || w.p.linger
+	w.p.thronged = w.rng.IntN(8) == 0
 	if w.client != nil && w.client.asked {
 		w.client.asked = false
 		w.client.flush()

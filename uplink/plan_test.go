@@ -160,7 +160,7 @@ func TestWhatWasFoundDoesNotGoAgain(t *testing.T) {
 	p := &planner{set: sizes{count: 1, singles: 10, flying: 10, step: 10, hardBytes: 100}, name: func(epoch uint64) string { return fmt.Sprint(epoch) }}
 	p.load(plan{}, "edge", "cloud")
 	for i := range uint64(3) {
-		p.window.add(item{first: i, last: i, size: 1})
+		p.window.add(&item{first: i, last: i, size: 1})
 	}
 	p.found(map[uint64]trace{1: {}, 2: {}})
 	for range 2 {

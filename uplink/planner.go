@@ -19,6 +19,9 @@ type planner struct {
 	plan   plan
 	window window
 
+	named   string // what name has said last: it may be a hash
+	namedIn uint64 // of which epoch
+
 	trace   func(*item) trace
 	there   map[uint64]trace // indexes that were found in the cloud and have not passed
 	session *identity        // of the open producer, nil without one
@@ -33,6 +36,8 @@ type planner struct {
 	starved bool             // a planned batch waits for messages of which the core has more
 	dirty   bool             // the plan has to be synced
 	saving  bool             // a sync is under way
+
+	thronged bool // so many others wait for the link that a batch which stayed open would leave out of its turn
 }
 
 // sizes are the bounds of sends.
@@ -155,7 +160,12 @@ func (p *planner) forward(it *item) step {
 }
 
 // current is the producer name that new segments have.
-func (p *planner) current() string { return p.name(p.plan.epoch) }
+func (p *planner) current() string {
+	if p.named == "" || p.namedIn != p.plan.epoch {
+		p.named, p.namedIn = p.name(p.plan.epoch), p.plan.epoch
+	}
+	return p.named
+}
 
 // fits reports whether the session can send a segment.
 func (p *planner) fits(s *segment, it *item) bool {
@@ -189,7 +199,7 @@ func (p *planner) sendBatch(s *segment) step {
 	if p.window.unanswered > 0 && p.window.unanswered+n > p.set.flying || !p.pay(n, 1) {
 		return p.planAhead()
 	}
-	short := n < p.session.count
+	short := n < p.session.count || p.thronged
 	p.window.send(n)
 	p.batches, p.closing, p.open, p.patient = true, short, n, false
 	if short {
@@ -226,9 +236,7 @@ func (p *planner) pay(n, frames int) bool {
 // members counts the unsent messages of a segment, and reports whether its end is there.
 func (p *planner) members(s *segment) (n int, complete bool) {
 	rest := p.window.unsent()
-	for n < len(rest) && rest[n].first <= s.last {
-		n++
-	}
+	n = upTo(rest, s.last)
 	return n, n < len(rest) || n > 0 && rest[n-1].last == s.last
 }
 

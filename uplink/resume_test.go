@@ -42,7 +42,7 @@ func TestCursorMovedForward(t *testing.T) {
 	l.begin(105, 112)
 	l.opened(identity{"edge:0", "t", 10})
 	for i := uint64(105); i < 113; i++ {
-		l.window.add(item{first: i, last: i, size: 10})
+		l.window.add(&item{first: i, last: i, size: 10})
 	}
 	if s := l.next(); s.do != doSend || !s.batch || s.n != 5 || s.id != 100 || l.plan.next != 105 {
 		t.Errorf("%+v of %+v", s, l.plan)
@@ -88,7 +88,7 @@ func TestDuplicatesOfAnEarlierLife(t *testing.T) {
 	l := testPlanner(openPlan())
 	l.begin(100, 100)
 	for i := uint64(100); i < 110; i++ {
-		l.window.add(item{first: i, last: i, size: 10})
+		l.window.add(&item{first: i, last: i, size: 10})
 	}
 	if s := l.next(); s.do != doOpen || s.by.count != 10 {
 		t.Fatalf("%+v", s)

@@ -106,7 +106,7 @@ func (f *forwarder) enter(h *held, permits int, items []item, now time.Time) {
 	taken := 0
 	for i := range items {
 		taken += int(items[i].last - items[i].first + 1)
-		f.line.window.add(items[i])
+		f.line.window.add(&items[i])
 	}
 	clear(f.opened)
 	if cap(f.opened) > maxOpened {
@@ -176,7 +176,7 @@ func (f *forwarder) send(s *step, now time.Time) bool {
 	}
 	f.used = now
 	f.counts.handed.Add(int64(bytes))
-	f.pace = now.Add(f.takePace(bytes, now))
+	f.pace = now.Add(max(f.takePace(bytes, now), f.giveWay(w.items[w.sent-1].last, bytes, now)))
 	return true
 }
 

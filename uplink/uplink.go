@@ -23,6 +23,7 @@ type Uplink struct {
 	pullers  []*puller    // one for each downlink
 	holding  atomic.Int64 // bytes that all forwarders have
 	limiter  *rate.Limiter
+	courtesy courtesy
 	account  *account
 	last     atomic.Pointer[Trouble]
 	unpacker wire.Unpacker
@@ -98,6 +99,7 @@ func New(o Options) (*Uplink, error) {
 	u.account.rouse = u.rouseShort
 	u.run, u.stop = context.WithCancel(context.Background())
 	u.limiter = rate.NewLimiter(rate.Inf, o.WindowBytes)
+	u.courtesy.limiter = rate.NewLimiter(rate.Inf, o.WindowBytes)
 	u.SetRateLimit(o.RateLimit)
 	u.limitLocked(t)
 	u.link = newLink(&u.o, u.wg)

@@ -34,11 +34,11 @@ type window struct {
 	away       int // bytes of items[head:sent]
 }
 
-func (w *window) add(it item) {
+func (w *window) add(it *item) {
 	if len(w.items) == cap(w.items) {
 		w.makeRoom()
 	}
-	w.items = append(w.items, it)
+	w.items = append(w.items, *it)
 	w.bytes += it.size
 }
 
@@ -76,11 +76,15 @@ func (w *window) at(index uint64) *item {
 	if i := len(flying) - w.unanswered; w.unanswered > 0 && flying[i].first == index { // receipts come in order
 		return &flying[i]
 	}
-	i := sort.Search(len(flying), func(i int) bool { return flying[i].last >= index })
-	if i == len(flying) || flying[i].first > index {
-		return nil
+	if n := upTo(flying, index); n > 0 && flying[n-1].last >= index {
+		return &flying[n-1]
 	}
-	return &flying[i]
+	return nil
+}
+
+// upTo counts the items that begin at an index or below.
+func upTo(items []item, index uint64) int {
+	return sort.Search(len(items), func(i int) bool { return items[i].first > index })
 }
 
 // answer notes a receipt. It returns false for one that is not waited for.
