@@ -11,12 +11,13 @@ import (
 
 // courtesy holds drains back while messages are published here. Behind a link that is faster than the processor they
 // would take all of it, and each receipt would wait behind them and their garbage. So they go no faster than lets
-// the whole program do with a share of the processor, by what a byte has cost of late. Where the link is the narrower,
-// or nobody publishes, that changes nothing.
+// the whole program do with a share of the processor, by what a byte has cost of late. Where the link keeps it
+// below that, or nobody publishes, that changes nothing.
 type courtesy struct {
 	limiter *rate.Limiter
 
 	mu        sync.Mutex
+	latest    time.Time // that anybody has told: the limiter pays twice for time that goes back
 	looked    time.Time
 	worked    time.Duration // by the program, at that time
 	published int64         // messages, at that time
@@ -26,26 +27,29 @@ type courtesy struct {
 
 const (
 	courtesyShare  = 4              // one part in so many of the processor
-	courtesyFloor  = 10_000_000 / 8 // bytes a second that are never held back, whatever keeps the processor busy
+	courtesyFloor  = 10_000_000 / 8 // bytes a second, before compression, that go whatever keeps the processor busy
 	courtesySpan   = 100 * time.Millisecond
 	courtesyMemory = 10 * time.Second
 )
 
-// count is told of all bytes that are handed to the client. published counts the broker's messages.
-func (c *courtesy) count(bytes int, published int64, now time.Time) {
+// take is told of all bytes that are handed to the client, and returns how long nothing may follow those that are not
+// free. published counts the broker's messages.
+func (c *courtesy) take(bytes int, free bool, published int64, now time.Time) time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.bytes += bytes; now.Sub(c.looked) >= courtesySpan {
-		c.lookLocked(busy(), runtime.GOMAXPROCS(0), published, now)
+	c.latest = later(c.latest, now)
+	if c.bytes += bytes; c.latest.Sub(c.looked) >= courtesySpan {
+		c.lookLocked(busy(), runtime.GOMAXPROCS(0), published, c.latest)
 	}
+	if free {
+		return 0
+	}
+	return pace(c.limiter, bytes, c.latest)
 }
 
-// lookLocked sets the limit. What happened while nothing was sent says nothing of a drain.
+// lookLocked sets the limit. Who has published while nothing was sent may be long gone.
 func (c *courtesy) lookLocked(worked time.Duration, cores int, published int64, now time.Time) {
-	switch {
-	case now.Sub(c.looked) > 5*courtesySpan:
-		c.until = now
-	case published != c.published:
+	if published != c.published && now.Sub(c.looked) <= 5*courtesySpan {
 		c.until = now.Add(courtesyMemory)
 	}
 	limit := rate.Inf
@@ -70,11 +74,8 @@ func (f *forwarder) lead(index uint64) int64 { return int64(index) - 2*int64(nex
 // giveWay counts a send that ends at an index, and returns how long nothing more may follow for the publishers' sake. A
 // backlog always shrinks: twice what comes to its topic is free. A person's own limit takes the place of all this.
 func (f *forwarder) giveWay(index uint64, bytes int, now time.Time) time.Duration {
-	c := &f.up.courtesy
-	c.count(bytes, f.up.broker.Published(), now)
-	if !f.draining || f.lead(index) <= f.par || f.up.RateLimit() > 0 {
-		return 0
-	}
-	f.par = f.lead(index)
-	return pace(c.limiter, bytes, now)
+	lead := f.lead(index)
+	free := !f.draining || lead <= f.par || f.up.RateLimit() > 0
+	f.par = max(f.par, lead)
+	return f.up.courtesy.take(bytes, free, f.up.broker.Published(), now)
 }

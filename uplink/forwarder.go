@@ -146,7 +146,7 @@ func (f *forwarder) room() int {
 	}
 	free := limit - used
 	if free < limit/4 { // for those that have not even a batch, and would send singly
-		window = min(window, 2*f.up.o.BatchBytes)
+		window = min(window, 2*f.up.o.BatchBytes*max(f.spread.partitions(), 1)) // of an entry each partition has its part
 	}
 	if free < f.lastCost.Load() { // it would stay in the share of reads, beside this one
 		return 0
