@@ -7,6 +7,7 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -161,12 +162,14 @@ func TestCloudStorm(t *testing.T) {
 				t.Fatal(err)
 			}
 			var resumed sync.WaitGroup
+			var stuck atomic.Bool
 			for _, s := range all.sites {
 				resumed.Go(func() {
 					healthy := time.Now()
 					took, err := s.resumes(anyReceipt, 2*time.Minute)
 					if err != nil {
 						t.Error(err)
+						stuck.Store(true)
 					}
 					// A standalone that was killed may go on losing and finding its one bookie, healthy by its own
 					// word: the fault lasts as long as it refuses. And it may never answer what came while it started.
@@ -181,7 +184,9 @@ func TestCloudStorm(t *testing.T) {
 					delays.note(w, took)
 				})
 			}
-			resumed.Wait()
+			if resumed.Wait(); stuck.Load() {
+				t.Fatalf("behind restart %d; the cloud's log tells whether it can still open its ledgers", i+1)
+			}
 		}
 		all.judge()
 		delays.tell()
