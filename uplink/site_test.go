@@ -39,9 +39,6 @@ type site struct {
 
 	mu      sync.Mutex
 	wanted  func(sequence uint64) bool // guarded by mu
-	refused time.Time                  // when the cloud last said that it cannot store; guarded by mu
-	asked   time.Time                  // for a producer, zero once that is answered; guarded by mu
-	ignored time.Time                  // when one was last asked for again that had no answer in time; guarded by mu
 	arrived chan time.Time             // when a wanted receipt came
 }
 
@@ -197,9 +194,9 @@ func (s *site) publish(ctx context.Context, pause time.Duration) {
 }
 
 // watch sees each frame that has passed the proxy.
-func (s *site) watch(d wiretest.Direction, frame []byte) {
+func (s *site) watch(_ wiretest.Direction, frame []byte) {
 	f, err := wire.SplitFrame(frame)
-	if err != nil || d == wiretest.Up && f.Type != pulsarpb.BaseCommand_PRODUCER {
+	if err != nil || f.Type != pulsarpb.BaseCommand_SEND_RECEIPT {
 		return
 	}
 	c, err := wire.Decode(f.CommandBytes)
@@ -208,30 +205,10 @@ func (s *site) watch(d wiretest.Direction, frame []byte) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	switch {
-	case c.Producer != nil:
-		if !s.asked.IsZero() && time.Since(s.asked) >= DefaultOptions().OperationTimeout {
-			s.ignored = time.Now()
-		}
-		s.asked = time.Now()
-	case c.ProducerSuccess != nil || c.Error != nil:
-		s.asked = time.Time{}
-	}
-	if c.GetError().GetError() == pulsarpb.ServerError_PersistenceError || c.GetSendError().GetError() == pulsarpb.ServerError_PersistenceError {
-		s.refused = time.Now()
-	}
-	if c.SendReceipt != nil && s.wanted != nil && s.wanted(c.SendReceipt.GetSequenceId()) {
+	if s.wanted != nil && s.wanted(c.SendReceipt.GetSequenceId()) {
 		s.wanted = nil
 		s.arrived <- time.Now()
 	}
-}
-
-// ailing is for how long behind a moment the cloud has still said that it cannot store, and whether it has left a
-// producer without an answer.
-func (s *site) ailing(since time.Time) (refused time.Duration, silent bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return later(s.refused, since).Sub(since), s.ignored.After(since)
 }
 
 func anyReceipt(uint64) bool { return true }

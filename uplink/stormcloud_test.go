@@ -165,23 +165,12 @@ func TestCloudStorm(t *testing.T) {
 			var stuck atomic.Bool
 			for _, s := range all.sites {
 				resumed.Go(func() {
-					healthy := time.Now()
 					took, err := s.resumes(anyReceipt, 2*time.Minute)
 					if err != nil {
 						t.Error(err)
 						stuck.Store(true)
 					}
-					// A standalone that was killed may go on losing and finding its one bookie, healthy by its own
-					// word: the fault lasts as long as it refuses. And it may never answer what came while it started.
-					w := failure{name: how}
-					switch refused, silent := s.ailing(healthy); {
-					case refused > 0:
-						t.Logf("%s: refused for %v of %v", s.name, refused.Round(time.Millisecond), took.Round(time.Millisecond))
-						w, took = failure{name: how + ", from the last refusal", silent: silent}, max(took-refused, 0)
-					case silent:
-						w = failure{name: how + ", a producer unanswered", silent: true}
-					}
-					delays.note(w, took)
+					delays.note(failure{name: how}, took)
 				})
 			}
 			if resumed.Wait(); stuck.Load() {
