@@ -88,6 +88,15 @@ func TestCloudForgets(t *testing.T) {
 			t.Error(err)
 		}
 	}
+	// Else all rounds may pass within the pause behind a first handshake that was cut, and nothing is ever in doubt.
+	if err := retry(ctx, func() error {
+		if strings.Contains(cloud.admin(t, http.MethodGet, r.target(0)+"/internalStats", ""), `"entriesAddedCounter":0,`) {
+			return errPass
+		}
+		return nil
+	}); err != nil {
+		t.Fatal(err)
+	}
 	for range rounds {
 		time.Sleep(time.Duration(r.rng.IntN(500)) * time.Millisecond)
 		if r.rng.IntN(2) == 0 {
