@@ -155,7 +155,7 @@ func (b *broker) besideTheDrain(sensor, bystander pulsar.Producer) {
 		slowest(b.t, sensor, length/8) // what is on the way arrives
 		for end := time.Now().Add(length); time.Now().Before(end); {
 			for i, p := range []pulsar.Producer{sensor, bystander} {
-				time.Sleep(4 * time.Millisecond)
+				time.Sleep(4 * time.Millisecond) // the pace of a sensor: nothing is waited for
 				began := time.Now()
 				publish(b.t, p, "21.5")
 				ms[i] = append(ms[i], time.Since(began).Seconds()*1000)
