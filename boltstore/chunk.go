@@ -140,7 +140,7 @@ type chunk struct {
 	length   int // of the frames
 	marks    []byte
 	value    chunkValue
-	room     []byte // for short strides, whose frames then last only until the next is read; nil for none
+	room     []byte // to read into: frames that fit last only until the next is read; nil for none
 }
 
 // openChunk checks the header of a value found at a position.
@@ -184,7 +184,7 @@ type frame struct {
 	entry int64
 	sum   uint32
 	body  []byte
-	alone bool // body was read by itself
+	alone bool // body was read by itself, into memory of its own
 }
 
 // wholeStride is up to how many bytes a stride is read at once. Of a longer one each frame is
@@ -240,7 +240,7 @@ func (r *chunkReader) read() (f frame, ok bool) {
 	f.entry = r.first + int64(r.next)
 	n := r.size()
 	if ok = n > 0 && r.fetch(n); ok {
-		f.sum, f.body, f.alone = binary.LittleEndian.Uint32(r.ahead[4:]), r.ahead[frameHeader:n:n], r.singly
+		f.sum, f.body, f.alone = binary.LittleEndian.Uint32(r.ahead[4:]), r.ahead[frameHeader:n:n], r.singly && n > len(r.room)
 	} else {
 		n = 0
 	}
@@ -265,12 +265,12 @@ func (r *chunkReader) fetch(n int) bool {
 	if len(r.ahead) >= n {
 		return true
 	}
-	want, room := r.to-r.from, r.room
+	want := r.to - r.from
 	if r.singly {
-		want, room = min(want, n+frameHeader), nil // with the header of the next
+		want = min(want, n+frameHeader) // with the header of the next
 	}
 	var err error
-	r.ahead, err = r.value.read(room, r.start()+r.from, want)
+	r.ahead, err = r.value.read(r.room, r.start()+r.from, want)
 	return err == nil
 }
 

@@ -172,13 +172,17 @@ func (v copied) read(room []byte, offset, n int) ([]byte, error) {
 
 // The room that strides are read into is used again: nothing that a read returns lies in it.
 func TestEntriesOutliveTheRoomOfTheirRead(t *testing.T) {
-	for _, size := range []int{100, wholeStride / 4} { // strides that are read whole, and frame by frame
+	sizes := []int{100, wholeStride / 4} // strides that are read whole, and frame by frame
+	for short := range 64 {
+		sizes = append(sizes, wholeStride-short) // frames that just fit the room, and just do not
+	}
+	for _, size := range sizes {
 		entry := func(i int) (*edge.Facts, []byte) {
 			return &edge.Facts{Messages: 1, Producer: "p", Key: []byte{byte(i)}}, bytes.Repeat([]byte{byte(i)}, size)
 		}
 		next := edge.Position{Ledger: 3}
 		c, err := openChunk(3, 0, copied{appendChunk(nil, next, 0, 40, entry)})
-		r := reading{maxEntries: 100, maxBytes: 1 << 20, room: make([]byte, wholeStride)}
+		r := reading{maxEntries: 100, maxBytes: 4 << 20, room: make([]byte, wholeStride)}
 		if err == nil {
 			err = r.chunk(&c, &next, edge.Position{Ledger: 3, Entry: 39})
 		}

@@ -17,32 +17,36 @@ type reading struct {
 	bytes      int
 	looked     int // frames inspected, sound or not
 	names      interned
-	room       []byte // for strides
+	room       []byte // for strides and frames
+	spares     *edge.Spares
 }
 
 // maxLooked bounds the frames that one call inspects, so that a damaged stretch does
 // not make a transaction long.
 const maxLooked = 20_000
 
+// readRoom holds a stride that is read whole, or the frame of a batch as large as clients make them by default.
+const readRoom = max(wholeStride, 136<<10)
+
 // errStop ends a walk early.
 var errStop = errors.New("stop")
 
 // Read implements edge.Ledger.
 func (l *ledger) Read(want []edge.Range, maxEntries, maxBytes int) (edge.Batch, error) {
-	return l.ReadInto(nil, want, maxEntries, maxBytes)
+	return l.ReadInto(nil, nil, want, maxEntries, maxBytes)
 }
 
 var _ edge.RoomReader = (*ledger)(nil)
 
 // ReadInto implements edge.RoomReader.
-func (l *ledger) ReadInto(entries []edge.Entry, want []edge.Range, maxEntries, maxBytes int) (edge.Batch, error) {
-	room, ok := l.store.rooms.Get().(*[wholeStride]byte)
+func (l *ledger) ReadInto(entries []edge.Entry, spares *edge.Spares, want []edge.Range, maxEntries, maxBytes int) (edge.Batch, error) {
+	room, ok := l.store.rooms.Get().(*[readRoom]byte)
 	if !ok {
-		room = new([wholeStride]byte)
+		room = new([readRoom]byte)
 	}
 	defer l.store.rooms.Put(room)
 	for {
-		r := reading{l: l, v: l.view.Load(), maxEntries: maxEntries, maxBytes: maxBytes, room: room[:]}
+		r := reading{l: l, v: l.view.Load(), maxEntries: maxEntries, maxBytes: maxBytes, room: room[:], spares: spares}
 		if n := expect(want, maxEntries); n > cap(entries) {
 			entries = make([]edge.Entry, 0, n)
 		}
@@ -220,9 +224,7 @@ func (r *reading) chunk(c *chunk, next *edge.Position, last edge.Position) error
 			continue
 		}
 		if _, borrowed := c.value.(mapped); borrowed || !f.alone {
-			data := make([]byte, len(e.Data)) // unlike slices.Clone this clears nothing
-			copy(data, e.Data)
-			e.Data = data
+			e.Data = r.spares.Copy(e.Data)
 		}
 		r.batch.Entries = append(r.batch.Entries, e)
 		r.bytes += len(e.Data)

@@ -27,7 +27,7 @@ type Store struct {
 	shelf  *shelf
 	medium *medium
 	spent  sync.Pool // of *appendOp
-	rooms  sync.Pool // of *[wholeStride]byte, to read into
+	rooms  sync.Pool // of *[readRoom]byte, to read into
 
 	started time.Time
 	closing chan struct{} // closed when Close was called

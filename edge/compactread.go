@@ -33,7 +33,8 @@ func (s *Subscription) compactedFor(c *Consumer, from Position) *compacted {
 // bring reads what is planned from where it stands.
 func (s *Subscription) bring(p *readPlan) (b Batch, err error) {
 	if r, ok := s.topic.ledger.(RoomReader); ok && p.form == nil {
-		b, err = r.ReadInto(s.hand.entries[:0], p.ranges, p.entries, p.bytes())
+		b, err = r.ReadInto(s.hand.entries[:0], p.spares, p.ranges, p.entries, p.bytes())
+		b.sole = true
 		s.hand.entries = b.Entries // after a failure the room is given up with what it holds
 		return b, err
 	}

@@ -66,6 +66,8 @@ type SubscribeOptions struct {
 	AutoSubscribe bool   // a missing durable subscription may be made
 	Own           bool   // the broker's: whatever types of subscriptions are enabled
 	Follow        string // reads only what this other subscription has acknowledged
+
+	Spares *Spares // where an Exclusive or Failover consumer puts the bytes that it is done with (Delivery.Sole), or nil
 }
 
 // Subscribe adds a consumer to a subscription, which it makes if need be. It may wait.

@@ -73,7 +73,8 @@ type readPlan struct {
 	form    *compacted // to be read from instead of the topic, nil for the topic
 	ranges  []Range
 	entries int
-	room    int // bytes that can be taken, 0 if that is not known
+	spares  *Spares // of the consumer, nil for none
+	room    int     // bytes that can be taken, 0 if that is not known
 	replay  bool
 	deaf    bool      // nobody could take a new entry now
 	moved   bool      // set by offer: something came forward, or who was planned for cannot take it any more
@@ -327,7 +328,7 @@ func (s *Subscription) deliverLocked(v *view, c *Consumer, e *Entry, rest []uint
 	s.lastSent.Store(v.wall)
 	c.recv.Deliver(Delivery{
 		Entry: *e, Redelivered: count, Rest: rest, Epoch: c.deliveredEpoch(),
-		Grant: g.Split(int64(len(e.Data))),
+		Grant: g.Split(int64(len(e.Data))), Sole: v.hand != nil && v.hand.batch.sole,
 	})
 	if v.hand != nil { // else whoever has called it sends it off
 		v.hand.feed(c.recv)

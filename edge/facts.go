@@ -79,7 +79,7 @@ type Entry struct {
 	Position Position
 	Index    uint64 // ordinal of its first message in the topic, counted from 0 for the life of the ledger's birth id
 	Facts    Facts
-	Data     []byte // shared by all readers, written by nobody
+	Data     []byte // shared by all readers and written by nobody, unless Delivery.Sole
 }
 
 // LastIndex is the ordinal of the entry's last message.

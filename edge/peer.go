@@ -55,4 +55,5 @@ type Delivery struct {
 	Rest        []uint64 // unacknowledged messages of a batch, nil for all
 	Epoch       int64    // consumer epoch of Exclusive and Failover, −1 if unknown
 	Grant       Grant    // memory of Entry.Data
+	Sole        bool     // Entry.Data was read for this delivery, and is shared with nobody
 }

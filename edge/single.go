@@ -110,7 +110,7 @@ func (d *single) plan(v *view) readPlan {
 		d.s.paused = "too many acknowledged holes"
 		return readPlan{}
 	}
-	return readPlan{ranges: d.s.unreadLocked(v, d.read), entries: d.s.wanted(c.permits), room: c.recv.Room()}
+	return readPlan{ranges: d.s.unreadLocked(v, d.read), entries: d.s.wanted(c.permits), room: c.recv.Room(), spares: c.opts.Spares}
 }
 
 func (d *single) offer(v *view, p *readPlan, e *Entry, g *Grant) bool {

@@ -119,6 +119,7 @@ type Batch struct {
 	Lost []Range
 
 	passed Position // of a compacted form: everything up to it is read or was taken out
+	sole   bool     // the entries' bytes are nobody else's
 }
 
 // MaxProperties bounds a topic's own small state, in bytes. MaxSequences is the
@@ -236,5 +237,6 @@ func Descends(birth, former string) bool {
 // RoomReader is a Ledger that can read into its caller's list of entries, so that not every read makes one.
 type RoomReader interface {
 	// ReadInto is Read, whose entries are put into room, which is empty, as far as they fit. Where it fails some may be there.
-	ReadInto(room []Entry, want []Range, maxEntries, maxBytes int) (Batch, error)
+	// Their bytes are the caller's alone, and come from spares, which may be nil.
+	ReadInto(room []Entry, spares *Spares, want []Range, maxEntries, maxBytes int) (Batch, error)
 }

@@ -38,6 +38,7 @@ type forwarder struct {
 	cancel   context.CancelFunc
 
 	topic     *edge.Topic
+	birth     string      // its birth id
 	seat      *attachment // nil while not subscribed
 	attaching bool
 	attachAt  time.Time // not before
@@ -239,6 +240,7 @@ func (a *attachment) join() error {
 	a.consumer, err = t.Subscribe(f.run, edge.SubscribeOptions{
 		Name: f.subscription(), Kind: edge.Exclusive, Durable: true, Consumer: "uplink",
 		Initial: edge.InitialEarliest, AutoSubscribe: true, Epoch: -1, Follow: f.route.By, Own: true,
+		Spares: &f.up.spares,
 	}, a, self{})
 	return err
 }
@@ -259,6 +261,7 @@ func (f *forwarder) seated(a *attachment) {
 		stored.open = nil
 	}
 	birth := f.topic.BirthID()
+	f.birth = birth
 	f.line = planner{set: f.up.o.sizes(), afford: f.maySend, name: func(epoch uint64) string {
 		return producerName(f.up.o.EdgeID, f.name.String(), birth, f.route.Name+f.strand.suffix(), epoch)
 	}, trace: func(it *item) trace {

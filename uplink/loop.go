@@ -259,10 +259,14 @@ func (f *forwarder) settle() {
 		if it.found {
 			f.counts.duplicates.Add(1)
 		}
+		if !it.back {
+			it.held.data = nil
+		}
 		if it.held.left--; it.held.left == 0 {
+			f.up.spares.Keep(it.held.data)
 			f.through, f.upTo = it.held.through, &f.through
 			gone.take(it.held)
-			it.held.entry, f.spare = nil, append(f.spare, it.held)
+			it.held.entry, it.held.data, f.spare = nil, nil, append(f.spare, it.held)
 		}
 	})
 	f.drop(&gone)
@@ -298,7 +302,7 @@ func (f *forwarder) ask() {
 // encode is the plan as it is stored.
 func (f *forwarder) encode() []byte {
 	if f.line.plan.until == 0 {
-		f.line.plan.birth = f.topic.BirthID()
+		f.line.plan.birth = f.birth
 	}
 	if f.up.o.fault {
 		bare := f.line.plan

@@ -36,6 +36,7 @@ type held struct {
 	boot     uint64        // the id of that
 	producer string        // where its messages are to tell it
 	entry    *edge.Entry   // of one that is parked whole
+	data     []byte        // its bytes, if they can be used again once it is settled
 	grant    edge.Grant    // of the entry
 	more     edge.Grant    // of what it was decompressed to
 	bytes    int64         // that it counts for in the window
@@ -54,6 +55,9 @@ func (f *forwarder) hold(d *edge.Delivery) *held {
 		position: d.Entry.Position, through: d.Entry.Position, publish: d.Entry.Facts.Publish, grant: d.Grant, bytes: int64(len(d.Entry.Data)),
 	}
 	h.receive, h.mono, h.boot = d.Entry.Facts.Receive, d.Entry.Facts.ReceiveMono, d.Entry.Facts.Boot
+	if d.Sole && !d.Entry.Facts.Chunk.IsChunk() {
+		h.data = d.Entry.Data
+	}
 	if f.route.Provenance == ProvenanceFull {
 		h.producer = d.Entry.Facts.Producer
 	}
@@ -214,7 +218,7 @@ func (f *forwarder) properties(it *item, all map[string]string) map[string]strin
 	if f.route.Provenance == ProvenanceNone {
 		return all
 	}
-	all[originProperty] = f.topic.BirthID() + ":" + strconv.FormatUint(it.first, 10)
+	all[originProperty] = f.birth + ":" + strconv.FormatUint(it.first, 10)
 	if f.route.Lanes == LanesLiveFirst {
 		all["wayside.lane"] = strconv.Itoa(f.strand.lane)
 	}

@@ -151,7 +151,7 @@ func (f *forwarder) send(s *step, now time.Time) bool {
 	f.lastSend = f.up.link.flight.hand(f.inbox.wake, bytesOf(w.items[from:w.sent]), now)
 	for i := from; i < w.sent; i++ {
 		f.lastSend += uint64(w.items[i].size)
-		w.items[i].send = f.lastSend
+		w.items[i].send, w.items[i].again = f.lastSend, w.items[i].send != 0
 	}
 	bytes, frames := 0, 1
 	for i := from; i < w.sent && !f.session.broken.Load(); i++ {
@@ -226,7 +226,7 @@ func (f *forwarder) onAnswer(e *event, now time.Time) {
 			}
 			sent, bytes = sent+1, bytes+int64(it.size)
 		}
-		f.fresh, f.landed = f.fresh+it.size, it.send
+		f.fresh, f.landed, it.back = f.fresh+it.size, it.send, !it.again
 	}
 	f.line.set.singles = min(f.breadth.of(f.up.o.BatchMessages), f.up.o.WindowMessages)
 	f.counts.sent.Add(sent)

@@ -27,6 +27,7 @@ type Uplink struct {
 	account  *account
 	last     atomic.Pointer[Trouble]
 	unpacker wire.Unpacker
+	spares   edge.Spares
 	broker   *edge.Broker // from Start on
 
 	run      context.Context // ends when the uplink stops
