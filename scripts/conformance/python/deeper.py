@@ -94,8 +94,8 @@ def add(check, h):
         same("threshold", 204, ask(b, "PUT", f"/admin/v2/namespaces/public/small-{topic}/compactionThreshold", "1000"))
         b.subscribe(name).close()
         producer = b.client.create_producer(name)
-        for i in range(60):
-            producer.send(f"m-{i:03}".encode() + b"." * 100, partition_key=f"k{i % 3}")
+        for i in range(60):  # each beyond the threshold: what comes behind a compaction and stays below it is left as it is
+            producer.send(f"m-{i:03}".encode() + b"." * 1100, partition_key=f"k{i % 3}")
         producer.close()
 
         def read():
