@@ -14,6 +14,7 @@ import (
 // the whole program do with a share of the processor, by what a byte has cost of late. Where the link keeps it
 // below that, or nobody publishes, that changes nothing.
 type courtesy struct {
+	_       uncompared
 	limiter *rate.Limiter
 
 	mu        sync.Mutex

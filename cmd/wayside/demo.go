@@ -83,6 +83,7 @@ func (m *Main) demo(ctx context.Context, f *demoFlags) error {
 
 // stage is a demo under way.
 type stage struct {
+	_      uncompared
 	client pulsar.Client
 	out    io.Writer
 
