@@ -4,6 +4,8 @@ import (
 	"math/rand/v2"
 	"sync"
 	"time"
+
+	"golang.org/x/time/rate"
 )
 
 // gate lets forwarders connect. While the cloud cannot be reached one at a time may
@@ -24,6 +26,10 @@ type gate struct {
 	refused  bool          // the cloud answered, and does not accept who we are
 	changed  chan struct{} // closed when waiting forwarders shall ask again
 	progress time.Time     // of the last receipt
+
+	early   *rate.Limiter // of tries that a new route brings forward
+	earlyAt time.Time     // when such a one is due, zero for none
+	calmTo  time.Time     // before which there are none: power may have come back to a fleet
 }
 
 func newGate(o *Options) *gate {
@@ -33,6 +39,7 @@ func newGate(o *Options) *gate {
 		ration:  ration{limit: o.ReconnectsPerMinute, span: o.ReconnectSpan},
 		shut:    true, // the first topic tries for all
 		changed: make(chan struct{}),
+		early:   rate.NewLimiter(rate.Every(earlyEvery), earlyBurst),
 	}
 }
 
@@ -45,8 +52,34 @@ func (g *gate) powered(up time.Duration, now time.Time) {
 	if up < afterPower {
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		g.until = now.Add(rand.N(g.most))
+		g.until, g.calmTo = now.Add(rand.N(g.most)), now.Add(afterPower-up)
 	}
+}
+
+// A new route brings a try forward: so many in a row, then one in such a time, however a link flaps. It waits a
+// moment, or up to twice that, for what comes with a route: further ones, name servers.
+const (
+	earlyBurst = 2
+	earlyEvery = time.Minute
+	earlyPause = 200 * time.Millisecond
+)
+
+// routed tells of a new route, which may be the one to a cloud that could not be reached.
+func (g *gate) routed(now time.Time) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.shut && !g.refused && g.earlyAt.IsZero() && !now.Before(g.calmTo) && g.early.AllowN(now, 1) {
+		g.earlyAt = now.Add(earlyPause + rand.N(earlyPause))
+		g.wakeLocked()
+	}
+}
+
+// dueLocked is when the next try may begin.
+func (g *gate) dueLocked() time.Time {
+	if !g.earlyAt.IsZero() && !g.refused && g.earlyAt.Before(g.until) {
+		return g.earlyAt
+	}
+	return g.until
 }
 
 // enter asks to connect. If that may not be now, it says how long to wait at most,
@@ -55,13 +88,15 @@ func (g *gate) powered(up time.Duration, now time.Time) {
 func (g *gate) enter(now time.Time) (ok bool, pause time.Duration, changed <-chan struct{}) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	switch {
+	switch due := g.dueLocked(); {
 	case !g.shut:
 		return true, 0, nil
 	case g.probing:
 		return false, g.most, g.changed
-	case now.Before(g.until):
-		return false, g.until.Sub(now), g.changed
+	case now.Before(due):
+		return false, due.Sub(now), g.changed
+	case !now.Before(g.earlyAt): // else this one may be too early for the new route
+		g.earlyAt = time.Time{}
 	}
 	g.probing = true
 	g.ration.spend(now)
@@ -115,7 +150,7 @@ func (g *gate) passed() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.shut {
-		g.shut, g.probing = false, false
+		g.shut, g.probing, g.earlyAt = false, false, time.Time{}
 		g.wakeLocked()
 	}
 }
@@ -132,7 +167,7 @@ func (g *gate) received(now time.Time) {
 	g.progress = now
 	g.reason = ""
 	if g.shut {
-		g.shut, g.probing = false, false
+		g.shut, g.probing, g.earlyAt = false, false, time.Time{}
 		g.wakeLocked()
 	}
 }
@@ -153,7 +188,7 @@ func (g *gate) trouble() (reason string, refused bool, until time.Time) {
 	if !g.shut {
 		return "", false, time.Time{}
 	}
-	return g.reason, g.refused, g.until
+	return g.reason, g.refused, g.dueLocked()
 }
 
 // again lets somebody try at once: a person has changed something.

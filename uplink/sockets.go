@@ -73,15 +73,19 @@ func localPort(fd int) int {
 // listenEnds asks the kernel to tell of every TCP connection of this machine that ends. It
 // needs no rights.
 func listenEnds() (*os.File, error) {
-	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, unix.NETLINK_SOCK_DIAG)
+	return listenKernel(unix.NETLINK_SOCK_DIAG, 1<<(unix.SKNLGRP_INET_TCP_DESTROY-1)|1<<(unix.SKNLGRP_INET6_TCP_DESTROY-1))
+}
+
+// listenKernel joins groups of a netlink protocol.
+func listenKernel(protocol int, groups uint32) (*os.File, error) {
+	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, protocol)
 	if err != nil {
 		return nil, err
 	}
-	groups := uint32(1<<(unix.SKNLGRP_INET_TCP_DESTROY-1) | 1<<(unix.SKNLGRP_INET6_TCP_DESTROY-1))
 	if err := unix.Bind(fd, &unix.SockaddrNetlink{Family: unix.AF_NETLINK, Groups: groups}); err != nil {
 		return nil, errors.Join(err, unix.Close(fd))
 	}
-	return os.NewFile(uintptr(fd), "sock_diag"), nil
+	return os.NewFile(uintptr(fd), "netlink"), nil
 }
 
 // end is the kernel's last word on a connection.

@@ -122,6 +122,7 @@ func (u *Uplink) Start(b *edge.Broker) {
 	u.judge() // before anything leaves
 	u.wg.Go(u.watchTariff)
 	u.wg.Go(u.watch)
+	u.wg.Go(u.watchNetwork)
 	u.wg.Go(u.tellGaps)
 	for _, r := range u.pullers {
 		u.wg.Go(r.run)

@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"os"
+	"os/exec"
 	"slices"
 	"strconv"
 	"strings"
@@ -139,6 +141,11 @@ func (b *broker) linkReturns(link *wiretest.Proxy) {
 		b.t.Fatal(err)
 	}
 	back := time.Now()
+	if os.Getenv("WAYSIDE_ISLAND") != "" { // as a modem does that has dialled
+		if out, err := exec.Command("ip", "route", "add", "default", "dev", "lo").CombinedOutput(); err != nil {
+			b.t.Fatalf("ip: %v: %s", err, out)
+		}
+	}
 	comes(b.t, "a connection", func() bool { return link.Counts(wiretest.Pass).Accepted > 0 })
 	found := time.Now()
 	comes(b.t, "receipts on all routes", func() bool { return slices.Min(b.series("wayside_uplink_sent_total")) > 0 })
