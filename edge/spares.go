@@ -13,11 +13,11 @@ type Spares struct {
 	sizes [spareSteps * spareOctaves]sync.Pool // of the first bytes: a slice would have to be allocated
 }
 
-// Sizes that are kept go up by eighths, from above spareLeast to 128 KiB.
+// Sizes that are kept go up by eighths, from above spareLeast to 256 KiB.
 const (
 	spareLeast   = 64
 	spareSteps   = 8
-	spareOctaves = 11
+	spareOctaves = 12
 )
 
 // spareFor is the smallest size that holds n bytes, and its number, which is negative if that is not kept.

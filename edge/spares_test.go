@@ -10,7 +10,7 @@ func TestEveryNumberOfSparesHasOneSize(t *testing.T) {
 	var sizes [len(Spares{}.sizes)]int
 	for n := range 2 * spareLeast << spareOctaves {
 		size, number := spareFor(n)
-		if size < n || size > n+n/spareSteps || (number >= 0) != (n > 64 && n <= 128<<10) {
+		if size < n || size > n+n/spareSteps || (number >= 0) != (n > 64 && n <= 256<<10) {
 			t.Fatalf("%d bytes take %d, number %d", n, size, number)
 		}
 		if number < 0 {

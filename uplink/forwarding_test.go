@@ -3,9 +3,12 @@ package uplink
 import (
 	"errors"
 	"fmt"
+	"math"
 	"strings"
 	"testing"
 	"time"
+
+	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
 	"wayside/wire/pulsarpb"
@@ -292,6 +295,20 @@ func TestDeliveryTimesAreKept(t *testing.T) {
 			t.Errorf("%v with %d messages", f.meta, len(f.messages))
 		} else if f.messages[0].payload != "20" && f.meta.DeliverAtTime != nil {
 			t.Errorf("%v", f.meta)
+		}
+	}
+}
+
+// A time in the wrong unit, or none of this world, holds nothing up.
+func TestTimesThatTheClientCannotTell(t *testing.T) {
+	const latest = 9223372036854
+	for given, want := range map[int64]int64{-1: 0, math.MinInt64: 0, latest: latest, latest + 1: latest, math.MaxInt64: latest} {
+		r := newRig(t, func(o *Options) { o.ReceiptTimeout = time.Hour })
+		meta := &pulsarpb.MessageMetadata{DeliverAtTime: &given, EventTime: proto.Uint64(uint64(given))}
+		r.put("in-a", meta, edge.Facts{DeliverAt: given}, []byte("0"))
+		r.publish("in-a", 1, 3)
+		if m := r.expect("out-a", 3)[0].meta; m.GetDeliverAtTime() != want || int64(m.GetEventTime()) != want {
+			t.Errorf("%d arrives as %v", given, m)
 		}
 	}
 }

@@ -259,7 +259,7 @@ func (f *forwarder) settle() {
 		if it.found {
 			f.counts.duplicates.Add(1)
 		}
-		if !it.back {
+		if !it.back || it.again {
 			it.held.data = nil
 		}
 		if it.held.left--; it.held.left == 0 {

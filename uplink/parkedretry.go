@@ -266,7 +266,7 @@ func (u *Uplink) outgoingParked(ctx context.Context, e *parkedEntry) (*pulsar.Pr
 		Properties: e.properties(false), SequenceID: &index, DeliverAt: single(),
 	}
 	if at := e.meta.GetEventTime(); at > 0 {
-		m.EventTime = time.UnixMilli(int64(at))
+		m.EventTime = time.UnixMilli(tellable(int64(at)))
 	}
 	if m.Payload == nil {
 		m.Payload = []byte{}
@@ -290,7 +290,7 @@ func (u *Uplink) outgoingParked(ctx context.Context, e *parkedEntry) (*pulsar.Pr
 		if err != nil {
 			return nil, refuse("its time of delivery cannot be read: %q", text)
 		}
-		m.DeliverAt = time.UnixMilli(at)
+		m.DeliverAt = time.UnixMilli(tellable(at))
 	}
 	return m, nil
 }

@@ -185,7 +185,7 @@ func (f *forwarder) send(s *step, now time.Time) bool {
 func (f *forwarder) aside(it *item, m *pulsar.ProducerMessage) {
 	switch {
 	case it.alone:
-		m.DeliverAt = time.UnixMilli(it.msg.deliverAt)
+		m.DeliverAt = time.UnixMilli(tellable(it.msg.deliverAt))
 	case !it.schema:
 		m.DeliverAt = single()
 	}
@@ -226,7 +226,7 @@ func (f *forwarder) onAnswer(e *event, now time.Time) {
 			}
 			sent, bytes = sent+1, bytes+int64(it.size)
 		}
-		f.fresh, f.landed, it.back = f.fresh+it.size, it.send, !it.again
+		f.fresh, f.landed, it.back = f.fresh+it.size, it.send, true
 	}
 	f.line.set.singles = min(f.breadth.of(f.up.o.BatchMessages), f.up.o.WindowMessages)
 	f.counts.sent.Add(sent)

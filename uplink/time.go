@@ -1,6 +1,11 @@
 package uplink
 
-import "wayside/edge"
+import (
+	"math"
+	"time"
+
+	"wayside/edge"
+)
 
 // timeless says why nothing goes over the link now: without the time no certificate of the
 // cloud is valid, and messages would carry stamps that nobody can mend any more. "" lets
@@ -40,7 +45,11 @@ func (u *Uplink) published(h *held) int64 {
 // eventOf is a message's event time, or that of its publishing if it has none.
 func (u *Uplink) eventOf(it *item) int64 {
 	if it.msg.event != 0 {
-		return it.msg.event
+		return tellable(it.msg.event)
 	}
-	return u.published(it.held)
+	return tellable(u.published(it.held))
 }
+
+// tellable is the nearest time that the official client can tell, in ms since 1970: up to the year 2262. It counts in
+// nanoseconds, and a message whose time of delivery is negative in those joins a batch, where others would overtake it.
+func tellable(ms int64) int64 { return min(max(ms, 0), math.MaxInt64/int64(time.Millisecond)) }

@@ -23,7 +23,7 @@ type item struct {
 	found    bool   // in the cloud, by reading back
 	answered bool
 	again    bool // it was handed to a producer more than once: one that has failed may still look at its bytes
-	back     bool // the only producer that had it has brought its receipt
+	back     bool // a producer has brought its receipt
 }
 
 // window is the line of messages between the core and the cloud, in index order. Its
