@@ -225,13 +225,16 @@ func TestDrainRateBesideTheClient(t *testing.T) {
 			t.Run(name, func(t *testing.T) {
 				s.client(t, cloud.url, fresh("warm"), 300_000) // Java gets faster for a while
 				var ratios, rates []float64
+				var theirTime, ourTime float64
 				for range reps {
 					bare, ours := s.inTurns(t, cloud, each)
 					ratios, rates = append(ratios, ours/bare), append(rates, ours)
+					theirTime, ourTime = theirTime+1/bare, ourTime+1/ours
 				}
 				slices.Sort(ratios)
 				slices.Sort(rates)
-				t.Logf("%-37s %6.0f msg/s, %.2f of the bare client (%.2f to %.2f)", name, rates[reps/2], ratios[reps/2], ratios[0], ratios[reps-1])
+				t.Logf("%-37s %6.0f msg/s, %.2f of the bare client (%.2f to %.2f), %.2f over all turns", name, rates[reps/2],
+					ratios[reps/2], ratios[0], ratios[reps-1], theirTime/ourTime)
 			})
 		}
 	}
