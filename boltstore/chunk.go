@@ -101,6 +101,13 @@ func placedSum(ledger, entry int64, b []byte) uint32 {
 	return crc32.Update(^sum, castagnoli, b)
 }
 
+// sumOf is placedSum of a frame. With room for the place that is the processor's work too.
+func (c *chunk) sumOf(f *frame) uint32 {
+	binary.LittleEndian.PutUint64(c.place[:], uint64(c.ledger))
+	binary.LittleEndian.PutUint64(c.place[8:], uint64(f.entry))
+	return crc32.Update(crc32.Checksum(c.place[:], castagnoli), castagnoli, f.body)
+}
+
 // chunkValue is a stored value, wherever it lies.
 type chunkValue interface {
 	size() int
@@ -122,9 +129,12 @@ type mapped []byte
 
 func (v mapped) size() int { return len(v) }
 
-func (v mapped) read(_ []byte, offset, n int) ([]byte, error) {
+func (v mapped) read(room []byte, offset, n int) ([]byte, error) {
 	if n < 0 || offset < 0 || offset+n > len(v) {
 		return nil, errDamaged
+	}
+	if n <= min(len(room), wholeStride) { // memory brings a stride at once much faster than frame by frame
+		return append(room[:0], v[offset:offset+n]...), nil
 	}
 	return v[offset : offset+n], nil
 }
@@ -140,7 +150,8 @@ type chunk struct {
 	length   int // of the frames
 	marks    []byte
 	value    chunkValue
-	room     []byte // to read into: frames that fit last only until the next is read; nil for none
+	room     []byte   // to read into: frames that fit last only until the next is read; nil for none
+	place    [16]byte // room for sumOf
 }
 
 // openChunk checks the header of a value found at a position.
@@ -285,14 +296,19 @@ func (r *chunkReader) pass(n int) {
 
 // open verifies a frame and decodes it. Facts are copies, data is shared with the value.
 func (c *chunk) open(f frame, names *interned) (e edge.Entry, err error) {
+	err = c.openInto(&e, &f, names)
+	return e, err
+}
+
+// openInto is open for an empty entry that is in its place already: they are large. After an error it means nothing.
+func (c *chunk) openInto(e *edge.Entry, f *frame, names *interned) error {
 	e.Position = edge.Position{Ledger: c.ledger, Entry: f.entry}
 	d := decoder{b: f.body}
 	e.Index = c.index + d.uvarint()
 	facts := d.text()
-	if d.bad || placedSum(c.ledger, f.entry, f.body) != f.sum {
-		return edge.Entry{}, fmt.Errorf("entry %v: %w", e.Position, errDamaged)
+	if d.bad || c.sumOf(f) != f.sum {
+		return fmt.Errorf("entry %v: %w", e.Position, errDamaged)
 	}
 	e.Data = d.b
-	e.Facts, err = decodeFacts(facts, names)
-	return e, err
+	return decodeFacts(&e.Facts, facts, names)
 }

@@ -170,18 +170,23 @@ func (v copied) read(room []byte, offset, n int) ([]byte, error) {
 	return append(within(room, len(b))[:0], b...), err
 }
 
-// The room that strides are read into is used again: nothing that a read returns lies in it.
+// The room that strides are read into is used again: nothing that a read returns lies in it, nor in the map.
 func TestEntriesOutliveTheRoomOfTheirRead(t *testing.T) {
 	sizes := []int{100, wholeStride / 4} // strides that are read whole, and frame by frame
 	for short := range 64 {
 		sizes = append(sizes, wholeStride-short) // frames that just fit the room, and just do not
 	}
-	for _, size := range sizes {
+	for k, size := range append(sizes, sizes...) {
 		entry := func(i int) (*edge.Facts, []byte) {
 			return &edge.Facts{Messages: 1, Producer: "p", Key: []byte{byte(i)}}, bytes.Repeat([]byte{byte(i)}, size)
 		}
 		next := edge.Position{Ledger: 3}
-		c, err := openChunk(3, 0, copied{appendChunk(nil, next, 0, 40, entry)})
+		stored := mapped(appendChunk(nil, next, 0, 40, entry))
+		value := chunkValue(stored)
+		if k < len(sizes) {
+			value = copied{stored}
+		}
+		c, err := openChunk(3, 0, value)
 		r := reading{maxEntries: 100, maxBytes: 4 << 20, room: make([]byte, wholeStride)}
 		if err == nil {
 			err = r.chunk(&c, &next, edge.Position{Ledger: 3, Entry: 39})
@@ -190,6 +195,7 @@ func TestEntriesOutliveTheRoomOfTheirRead(t *testing.T) {
 			t.Fatalf("%d entries, %v", len(r.batch.Entries), err)
 		}
 		clear(r.room)
+		clear(stored)
 		for i, e := range r.batch.Entries {
 			if facts, data := entry(i); !reflect.DeepEqual(&e.Facts, facts) || !bytes.Equal(e.Data, data) {
 				t.Errorf("entry %d of %d bytes has changed", i, size)

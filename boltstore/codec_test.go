@@ -56,8 +56,8 @@ func TestFactsSurvive(t *testing.T) {
 			t.Fatal("a tail of whole fields is refused")
 		}
 		b := appendFacts(nil, &f)
-		got, err := decodeFacts(b, &interned{})
-		if err != nil || !reflect.DeepEqual(got, f) {
+		var got edge.Facts
+		if err := decodeFacts(&got, b, &interned{}); err != nil || !reflect.DeepEqual(got, f) {
 			t.Fatalf("%+v\ncame back as %+v (%v)", f, got, err)
 		}
 		if again := appendFacts(nil, &got); !bytes.Equal(again, b) {
@@ -111,11 +111,11 @@ func TestCursorPagesAreStable(t *testing.T) {
 // memory beyond the input's size, and what they accept is written back the same.
 var decoders = map[string]func(b []byte) error{
 	"facts": func(b []byte) error {
-		f, err := decodeFacts(b, &interned{})
-		if err != nil {
+		var f, g edge.Facts
+		if err := decodeFacts(&f, b, &interned{}); err != nil {
 			return err
 		}
-		g, err := decodeFacts(appendFacts(nil, &f), nil)
+		err := decodeFacts(&g, appendFacts(nil, &f), nil)
 		return same(f, g, err)
 	},
 	"cursor": func(b []byte) error {

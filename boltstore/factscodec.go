@@ -99,15 +99,13 @@ func appendTag(b []byte, tag uint64, value []byte) []byte {
 	return appendText(binary.AppendUvarint(b, tag), value)
 }
 
-// decodeFacts reads what appendFacts wrote. The facts share nothing with b. names
+// decodeFacts reads what appendFacts wrote into empty facts, which share nothing with b. names
 // saves a copy for each run of entries from one producer.
-func decodeFacts(b []byte, names *interned) (edge.Facts, error) {
+func decodeFacts(f *edge.Facts, b []byte, names *interned) error {
 	d := decoder{b: b}
 	flags := d.uvarint()
-	f := edge.Facts{
-		Batch: flags&factBatch != 0, KeyBinary: flags&factKeyBinary != 0, Tombstone: flags&factTombstone != 0,
-		Encrypted: flags&factEncrypted != 0, InTxn: flags&factInTxn != 0,
-	}
+	f.Batch, f.KeyBinary, f.Tombstone = flags&factBatch != 0, flags&factKeyBinary != 0, flags&factTombstone != 0
+	f.Encrypted, f.InTxn = flags&factEncrypted != 0, flags&factInTxn != 0
 	f.Producer = names.text(d.text())
 	f.Sequence = d.varint()
 	f.Highest = f.Sequence + d.varint()
@@ -118,15 +116,15 @@ func decodeFacts(b []byte, names *interned) (edge.Facts, error) {
 	f.ReceiveMono = d.varint()
 	f.Boot = d.uint64()
 	for len(d.b) > 0 {
-		d.tagged(&f)
+		d.tagged(f)
 	}
 	if f.Messages < 1 {
 		d.fail()
 	}
 	if err := d.err(); err != nil {
-		return edge.Facts{}, fmt.Errorf("facts: %w", err)
+		return fmt.Errorf("facts: %w", err)
 	}
-	return f, nil
+	return nil
 }
 
 // tagged reads one tagged field; one that is unknown goes into the tail as it is.

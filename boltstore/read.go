@@ -217,16 +217,18 @@ func (r *reading) chunk(c *chunk, next *edge.Position, last edge.Position) error
 		if !ok {
 			continue
 		}
-		e, err := c.open(f, &r.names)
+		longer := append(r.batch.Entries, edge.Entry{}) // it counts when it is whole: a page that cannot be read ends all this
+		e := &longer[len(longer)-1]
 		*next = next.Next()
-		if err != nil {
+		if c.openInto(e, &f, &r.names) != nil {
+			*e = edge.Entry{}
 			r.lose(edge.Range{First: next.Before(), Last: next.Before()})
 			continue
 		}
 		if _, borrowed := c.value.(mapped); borrowed || !f.alone {
 			e.Data = r.spares.Copy(e.Data)
 		}
-		r.batch.Entries = append(r.batch.Entries, e)
+		r.batch.Entries = longer
 		r.bytes += len(e.Data)
 	}
 	return nil
