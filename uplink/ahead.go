@@ -4,8 +4,8 @@ package uplink
 // while it waits (planAhead). Among several that drain none needs that: while one reads and syncs, the
 // others fill the link.
 
-// windowsAhead is how many are read beyond the one that is on the way. A sync plans half of them, and has the time
-// of the other half.
+// windowsAhead is how many are read beyond the one that is on the way. A sync plans two thirds of them, and has the time
+// of the rest.
 const windowsAhead = 2
 
 // count counts bytes that are delivered, or with a negative number settled.
@@ -20,7 +20,7 @@ func (f *forwarder) decideAhead() bool {
 	w := &f.line.window
 	drains := f.line.batches || w.unanswered >= f.line.set.singles || f.ahead.Load() && !w.empty()
 	ahead := f.session != nil && drains && others < int64(f.up.o.WindowBytes/2)
-	if f.ahead.Swap(ahead) == ahead {
+	if w.roomy = ahead; f.ahead.Swap(ahead) == ahead {
 		return false
 	}
 	if ahead {

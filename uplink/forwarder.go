@@ -47,13 +47,13 @@ type forwarder struct {
 	line      planner
 	packed    []edge.Delivery // not opened yet
 	opened    []item          // room to open entries in
-	spare     []*held         // of entries that are settled, for the next
-	parcels   *parcel         // that are free
-	through   edge.Position   // what upTo points to
-	begun     bool            // the first entry since attaching is in the line
-	upTo      *edge.Position  // settled and not handed to the core yet
-	flow      int             // permits to give back; negative, to keep
-	roomier   bool            // something has left since the core was last asked for more
+	spare     helds
+	parcels   *parcel        // that are free
+	through   edge.Position  // what upTo points to
+	begun     bool           // the first entry since attaching is in the line
+	upTo      *edge.Position // settled and not handed to the core yet
+	flow      int            // permits to give back; negative, to keep
+	roomier   bool           // something has left since the core was last asked for more
 	schemas   schemas
 	parker    parker
 	thirsty   time.Time     // when to look for memory again

@@ -31,7 +31,7 @@ func (f *forwarder) loop() {
 		}
 		f.publish(now)
 		if f.quiet() { // the room that a backlog has needed is not kept
-			m, f.packed, f.spare, f.parcels = mail{}, nil, nil, nil
+			m, f.packed, f.spare, f.parcels = mail{}, nil, helds{}, nil
 		}
 		gone := f.gone
 		if f.resting() && f.inbox.rest() { // from here on everything may be another goroutine's
@@ -266,7 +266,7 @@ func (f *forwarder) settle() {
 			f.up.spares.Keep(it.held.data)
 			f.through, f.upTo = it.held.through, &f.through
 			gone.take(it.held)
-			it.held.entry, it.held.data, f.spare = nil, nil, append(f.spare, it.held)
+			f.spare.keep(it.held)
 		}
 	})
 	f.drop(&gone)

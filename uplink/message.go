@@ -42,18 +42,37 @@ type held struct {
 	bytes    int64         // that it counts for in the window
 	left     int           // items in the line
 	apart    bool          // a chunk: it is held beside the line
+	next     *held         // among the spare ones
+}
+
+// helds are those of settled entries, for the next. They are used again in the order in which they came, which so stays
+// that of their places in memory: the processor fetches them ahead.
+type helds struct{ first, last *held }
+
+// take returns an empty one.
+func (s *helds) take() *held {
+	h := s.first
+	if h == nil {
+		return new(held)
+	}
+	s.first, h.next = h.next, nil
+	return h
+}
+
+func (s *helds) keep(h *held) {
+	*h = held{}
+	if s.first == nil {
+		s.first = h
+	} else {
+		s.last.next = h
+	}
+	s.last = h
 }
 
 func (f *forwarder) hold(d *edge.Delivery) *held {
-	var h *held
-	if n := len(f.spare); n > 0 {
-		h, f.spare = f.spare[n-1], f.spare[:n-1]
-	} else {
-		h = new(held)
-	}
-	*h = held{
-		position: d.Entry.Position, through: d.Entry.Position, publish: d.Entry.Facts.Publish, grant: d.Grant, bytes: int64(len(d.Entry.Data)),
-	}
+	h := f.spare.take()
+	h.position, h.through, h.publish = d.Entry.Position, d.Entry.Position, d.Entry.Facts.Publish
+	h.grant, h.bytes = d.Grant, int64(len(d.Entry.Data))
 	h.receive, h.mono, h.boot = d.Entry.Facts.Receive, d.Entry.Facts.ReceiveMono, d.Entry.Facts.Boot
 	if d.Sole && !d.Entry.Facts.Chunk.IsChunk() {
 		h.data = d.Entry.Data

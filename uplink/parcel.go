@@ -58,8 +58,10 @@ func (p *parcel) answered(id pulsar.MessageID, _ *pulsar.ProducerMessage, err er
 	}
 	r := &s.receipt
 	r.bytes, r.price = r.bytes+int64(p.size), r.price+p.price
-	if len(p.labels) <= keptLabels {
-		clear(p.labels)
+	if len(p.Properties) <= keptLabels {
+		if p.Properties != nil { // else the labels are empty, and far away in memory
+			clear(p.labels)
+		}
 		p.ProducerMessage, p.session = pulsar.ProducerMessage{}, nil
 		p.next, r.free = r.free, p
 	}

@@ -210,12 +210,12 @@ func (p *planner) sendBatch(s *segment) step {
 }
 
 // planAhead uses the time in which a batch waits for room on the link: what is read behind it is planned and
-// synced meanwhile, once that is as much as is planned. So no receipt is followed by a wait for the disk, and one
+// synced meanwhile, once that is twice what is planned. So no receipt is followed by a wait for the disk, and one
 // sync does for several batches.
 func (p *planner) planAhead() step {
 	last := &p.plan.open[len(p.plan.open)-1]
 	if !p.saving && last.batch && last.by == *p.session && last.by.producer == p.current() && last.by.target == p.plan.target &&
-		2*len(p.fresh()) >= len(p.window.unsent()) && p.planBatches() {
+		3*len(p.fresh()) >= 2*len(p.window.unsent()) && p.planBatches() {
 		return p.saveNow()
 	}
 	return p.drain()

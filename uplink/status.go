@@ -90,6 +90,7 @@ func (u *Uplink) noteTrouble(state State, topic edge.TopicName, reason string) {
 
 // RouteStatus is a snapshot of a route.
 type RouteStatus struct {
+	_            uncompared
 	Name         string
 	State        State // the worst of its topics
 	Reason       string
