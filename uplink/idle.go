@@ -23,7 +23,7 @@ func (f *forwarder) look(now time.Time) {
 	}
 	if w := &f.line.window; w.unanswered > 0 && !f.line.parking {
 		f.watchdog.start(later(f.watchdog.since, f.up.link.flight.nearing(w.items[w.head].send)))
-		if !now.Before(f.watchdog.due(f.line.headBytes())) {
+		if !now.Before(f.alarmAt(now)) {
 			f.alarm(now)
 			return
 		}
@@ -34,6 +34,14 @@ func (f *forwarder) look(now time.Time) {
 		f.parker.leave()
 		f.set(Idle, "")
 	}
+}
+
+// alarmAt is when the watchdog is worth asking: what is on the way is counted only once a receipt for nothing would be late.
+func (f *forwarder) alarmAt(now time.Time) time.Time {
+	if soonest := f.watchdog.due(0); now.Before(soonest) {
+		return soonest
+	}
+	return f.watchdog.due(f.line.headBytes())
 }
 
 // pause is how long there is nothing to do unless something happens; 0 for ever. What
@@ -61,7 +69,7 @@ func (f *forwarder) pause() time.Duration {
 	due := f.chunksDue()
 	consider(due, !due.IsZero())
 	if f.session != nil {
-		consider(f.watchdog.due(f.line.headBytes()), f.line.window.unanswered > 0 && !f.line.parking)
+		consider(f.alarmAt(now), f.line.window.unanswered > 0 && !f.line.parking)
 		consider(f.used.Add(f.up.o.IdleClose), f.quiet())
 	}
 	if next.IsZero() {
