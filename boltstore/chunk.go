@@ -294,13 +294,13 @@ func (r *chunkReader) pass(n int) {
 	}
 }
 
-// open verifies a frame and decodes it. Facts are copies, data is shared with the value.
+// open verifies a frame and decodes it. Facts are copies, data is the frame's. After an error the entry means nothing.
 func (c *chunk) open(f frame, names *interned) (e edge.Entry, err error) {
 	err = c.openInto(&e, &f, names)
 	return e, err
 }
 
-// openInto is open for an empty entry that is in its place already: they are large. After an error it means nothing.
+// openInto is open for an empty entry that is in its place already: they are large.
 func (c *chunk) openInto(e *edge.Entry, f *frame, names *interned) error {
 	e.Position = edge.Position{Ledger: c.ledger, Entry: f.entry}
 	d := decoder{b: f.body}

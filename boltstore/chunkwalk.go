@@ -137,6 +137,9 @@ func (f *file) viewLedger(m *medium, topic, id []byte, fn func(src chunkSource) 
 	})
 	if err != nil && errors.As(err, new(*misread)) {
 		f.faulted.Store(true)
+		if m != nil && !m.alone { // whatever others have proven of the page: what lies behind it is read the next time
+			return fmt.Errorf("%w: %s", errUnread, err.Error())
+		}
 	}
 	return err
 }

@@ -217,6 +217,12 @@ func TestUnreadableFilesStopNothing(t *testing.T) {
 
 // In the main file too: its map is not used for entries any more once a page of it has failed.
 func TestABadSectorInTheMainFileCostsItsEntriesAlone(t *testing.T) {
+	t.Run("a reader meets it first", func(t *testing.T) { badSectorInTheMainFile(t, 0) })
+	t.Run("commits have proven it before", func(t *testing.T) { badSectorInTheMainFile(t, mediumFailures) })
+}
+
+// badSectorInTheMainFile reads over a page that has failed so often already.
+func badSectorInTheMainFile(t *testing.T, failures int) {
 	o := testOptions(t)
 	s := mustOpen(t, o)
 	stored := fillBytes(t, mustLedger(t, s, "a", "c"), 500<<10)
@@ -237,6 +243,9 @@ func TestABadSectorInTheMainFileCostsItsEntriesAlone(t *testing.T) {
 	page := s.main.db.Info().Data + uintptr(bad&^int64(os.Getpagesize()-1))
 	if _, _, errno := syscall.Syscall(syscall.SYS_MPROTECT, page, 1, syscall.PROT_NONE); errno != 0 { // it is a signal now
 		t.Fatal(errno)
+	}
+	for range failures {
+		_ = s.medium.weigh(&misread{page / pageSize, "a page of the main file cannot be read"})
 	}
 	b, err := l.Read(all, 1000, 8<<20)
 	for try := 0; errors.Is(err, errUnread) && try < 2*mediumFailures; try++ {

@@ -219,9 +219,10 @@ func (r *reading) chunk(c *chunk, next *edge.Position, last edge.Position) error
 		}
 		longer := append(r.batch.Entries, edge.Entry{}) // it counts when it is whole: a page that cannot be read ends all this
 		e := &longer[len(longer)-1]
+		err := c.openInto(e, &f, &r.names)
 		*next = next.Next()
-		if c.openInto(e, &f, &r.names) != nil {
-			*e = edge.Entry{}
+		if err != nil {
+			*e, r.batch.Entries = edge.Entry{}, longer[:len(longer)-1]
 			r.lose(edge.Range{First: next.Before(), Last: next.Before()})
 			continue
 		}

@@ -210,8 +210,8 @@ func (p *planner) sendBatch(s *segment) step {
 }
 
 // planAhead uses the time in which a batch waits for room on the link: what is read behind it is planned and
-// synced meanwhile, once that is twice what is planned. So no receipt is followed by a wait for the disk, and one
-// sync does for several batches.
+// synced meanwhile, once that is twice what is planned. So where three batches or more are read ahead no receipt is
+// followed by a wait for the disk, and one sync does for several.
 func (p *planner) planAhead() step {
 	last := &p.plan.open[len(p.plan.open)-1]
 	if !p.saving && last.batch && last.by == *p.session && last.by.producer == p.current() && last.by.target == p.plan.target &&
