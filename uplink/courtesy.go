@@ -27,7 +27,7 @@ type courtesy struct {
 }
 
 const (
-	courtesyShare  = 4              // one part in so many of the processor
+	courtesyShare  = 8              // one part in so many of the processor
 	courtesyFloor  = 10_000_000 / 8 // bytes a second, before compression, that go whatever keeps the processor busy
 	courtesySpan   = 100 * time.Millisecond
 	courtesyMemory = 10 * time.Second

@@ -19,11 +19,11 @@ func TestDrainsGiveWayToPublishers(t *testing.T) {
 	}
 	look("what came before the drain", time.Hour, time.Minute, 1000, 1000, rate.Inf)
 	look("nobody publishes", courtesySpan, time.Second/8, 5*mega, 0, rate.Inf)
-	look("half of one core", courtesySpan, time.Second/8, 5*mega, 1, 20*mega)
+	look("a quarter of one core", courtesySpan, time.Second/8, 5*mega, 1, 10*mega)
 	look("something else keeps the processor busy", courtesySpan, time.Second/8, 1000, 0, courtesyFloor)
-	look("a large message has taken long", 10*courtesySpan, time.Second/8, 5*mega, 0, 20*mega)
+	look("a large message has taken long", 10*courtesySpan, time.Second/8, 5*mega, 0, 10*mega)
 	for range courtesyMemory/courtesySpan - 12 {
-		look("a publisher comes back", courtesySpan, time.Second/4, 5*mega, 0, 10*mega)
+		look("a publisher comes back", courtesySpan, time.Second/4, 5*mega, 0, 5*mega)
 	}
 	look("it has not", courtesySpan, time.Second/4, 5*mega, 0, rate.Inf)
 }
