@@ -33,6 +33,7 @@ func TestRestoredPartitions(t *testing.T) {
 	l := beginLife(t, dir, testOptions(cloud.url(), Route{From: "in", To: "out"}))
 	l.cloud = cloud
 	l.keyed("in", 0, 60)
+	l.expectPartitions("out", 3, 60) // while the topic is being divided no line may tell of a backlog
 	l.drained()
 	cloud.set(func() {
 		cloud.refuse = func(topic string) (pulsarpb.ServerError, bool) {
