@@ -5,6 +5,7 @@ import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 import java.util.stream.Collectors;
 import org.apache.pulsar.client.api.*;
+import org.apache.pulsar.client.impl.MessageImpl;
 import org.apache.pulsar.common.util.Murmur3_32Hash;
 
 /** What the Java client does with subscriptions beyond the plain cases. */
@@ -226,10 +227,27 @@ class Subscriptions extends Broker {
         Consumer<byte[]> c = consumer(topic, SubscriptionType.Exclusive).subscribe();
         publish(topic, numbered("m", 0, 10));
         for (int i = 0; i < 3; i++) {
-            same("first ones", numbered("m", 0, 3), texts(take(c, 3, false)));
+            same("first ones", numbered("m", 0, 3), texts(takeOfEpoch(c, i, 3, false)));
             c.redeliverUnacknowledgedMessages();
         }
-        same("all, once", numbered("m", 0, 10), texts(take(c, 10, true)));
+        same("all, once", numbered("m", 0, 10), texts(takeOfEpoch(c, 3, 10, true)));
         nothingMore(c, 200);
+    }
+
+    /**
+     * The client looks at a message's epoch before it locks its queue, so one that was on its way when redelivery was asked for
+     * may still get in, with a real Pulsar too. That one is passed over.
+     */
+    static List<Message<byte[]>> takeOfEpoch(Consumer<byte[]> c, long epoch, int count, boolean ack) throws Exception {
+        List<Message<byte[]>> out = new ArrayList<>();
+        for (boolean first = true; out.size() < count; first = false) {
+            Message<byte[]> m = take(c, 1, false).get(0);
+            long its = ((MessageImpl<byte[]>) m).getConsumerEpoch();
+            if (first && its >= 0 && its < epoch) continue;
+            same("epoch of " + text(m), epoch, its);
+            if (ack) c.acknowledge(m);
+            out.add(m);
+        }
+        return out;
     }
 }
