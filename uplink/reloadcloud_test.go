@@ -66,11 +66,11 @@ func (l *life) drained() {
 	l.t.Helper()
 	deadline := time.After(2 * time.Minute)
 	for {
-		left := int64(0)
-		for _, s := range l.up.Status().Topics {
+		left, status := int64(0), l.up.Status()
+		for _, s := range status.Topics {
 			left += s.Backlog
 		}
-		if left == 0 {
+		if left == 0 && status.Uncounted == 0 {
 			return
 		}
 		select {
