@@ -28,6 +28,7 @@ type demoFlags struct {
 
 // quantity is what a kind of sensor measures; the topic has its name.
 type quantity struct {
+	_            uncompared
 	name, unit   string
 	mean, swing  float64
 	noise, clock float64 // clock: seconds of one swing
@@ -35,9 +36,9 @@ type quantity struct {
 
 func quantities() []quantity {
 	return []quantity{
-		{"temperature", "°C", 21, 4, 0.1, 60},
-		{"humidity", "%", 55, 10, 0.5, 90},
-		{"vibration", "mm/s", 2.8, 0.6, 0.4, 20},
+		{name: "temperature", unit: "°C", mean: 21, swing: 4, noise: 0.1, clock: 60},
+		{name: "humidity", unit: "%", mean: 55, swing: 10, noise: 0.5, clock: 90},
+		{name: "vibration", unit: "mm/s", mean: 2.8, swing: 0.6, noise: 0.4, clock: 20},
 	}
 }
 

@@ -16,6 +16,7 @@ type listeners struct{ pulsar, pulsarTLS, admin, adminTLS net.Listener }
 
 // door is an address at which clients are awaited, as it is configured.
 type door struct {
+	_                  uncompared
 	address, key, flag string
 	tls                bool
 	bound              *net.Listener
@@ -24,10 +25,10 @@ type door struct {
 // doors are those that are to be opened.
 func (l *listeners) doors(c *Config) []door {
 	all := []door{
-		{c.Listen.Pulsar, "listen.pulsar", "--listen", false, &l.pulsar},
-		{c.Listen.PulsarTLS, "listen.pulsar_tls", "--set", true, &l.pulsarTLS},
-		{c.Listen.Admin, "listen.admin", "--admin", false, &l.admin},
-		{c.Listen.AdminTLS, "listen.admin_tls", "--set", true, &l.adminTLS},
+		{address: c.Listen.Pulsar, key: "listen.pulsar", flag: "--listen", bound: &l.pulsar},
+		{address: c.Listen.PulsarTLS, key: "listen.pulsar_tls", flag: "--set", tls: true, bound: &l.pulsarTLS},
+		{address: c.Listen.Admin, key: "listen.admin", flag: "--admin", bound: &l.admin},
+		{address: c.Listen.AdminTLS, key: "listen.admin_tls", flag: "--set", tls: true, bound: &l.adminTLS},
 	}
 	return slices.DeleteFunc(all, func(d door) bool { return d.address == "" })
 }
