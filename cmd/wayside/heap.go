@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// smallHeap is GOGC while the environment does not say otherwise: the heap grows by half
-// of what is alive before it is cleared, which suits a machine with little memory.
-const smallHeap = 50
+// heapGrowth is GOGC for a limits.memory, while the environment does not say otherwise. With little memory the heap grows by
+// half of what is alive before it is cleared, which is a third of a fast drain's work. What is given beyond 64 MiB buys speed.
+func heapGrowth(memory int64) int { return min(max(2*(int(memory>>20)-64), 50), 400) }
 
 // heapLid keeps the runtime's memory limit a little above what is needed. By GOGC alone a busy machine lets the heap
 // run megabytes past its goal while it is cleared, and these go back to the system slowly. A limit that was low for

@@ -90,7 +90,7 @@ func (b *server) boundMemory() error {
 	limit := debug.SetMemoryLimit(b.Limits.Memory)
 	restore := func() { debug.SetMemoryLimit(limit) }
 	if text, _ := b.env("GOGC"); text == "" {
-		percent := debug.SetGCPercent(smallHeap)
+		percent := debug.SetGCPercent(heapGrowth(b.Limits.Memory))
 		restore = func() {
 			debug.SetMemoryLimit(limit)
 			debug.SetGCPercent(percent)
