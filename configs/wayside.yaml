@@ -90,7 +90,8 @@ limits:
   # The largest message, its metadata included, as sent. At most a quarter of the memory.
   message_size: 5MiB
   # The process's own memory, heap and stacks: buffers are cut to size from it and the Go runtime's soft limit stays
-  # within it. Pages of mapped files belong to the kernel and are not counted.
+  # within it. Pages of mapped files belong to the kernel and are not counted. From about 100MiB on some
+  # of it is spent on speed: garbage is collected less often.
   memory: 32MiB
   # Connections of Pulsar clients at once.
   connections: 1000
@@ -183,6 +184,14 @@ uplink:
     server_name: ""
   # Bytes per second to the cloud, retries included. 0: no limit, but a drain gives way to local publishers.
   rate_limit: 0
+  # How a backlog leaves. This suits links of up to about 100 Mbit/s; docs/uplink.md has values for faster ones.
+  batch:
+    # Messages in a batch at most.
+    messages: 100
+    # Bytes that a batch aims at, before compression.
+    size: 32KiB
+    # Batches on their way at once. Together they may be a 40th of limits.memory, and 3MiB.
+    in_flight: 6
   # For how long the cloud certainly remembers what a producer that is away has sent: less than
   # brokerDeduplicationProducerInactivityTimeoutMinutes there, which is 6h. After a longer absence the end of a topic is
   # read back before what was on its way goes again.

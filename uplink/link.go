@@ -114,7 +114,7 @@ func (l *link) dial(roots []byte) (pulsar.Client, error) {
 		ConnectionTimeout: l.o.ConnectTimeout, // none by default, whatever its comment says
 		OperationTimeout:  l.o.OperationTimeout,
 		KeepAliveInterval: l.o.KeepAlive,
-		MemoryLimitBytes:  clientMemory,
+		MemoryLimitBytes:  l.o.clientMemory(),
 		Logger:            &lines{f: l.folder},
 		// Nobody reads the client's metrics, and a second client may not share them.
 		MetricsRegisterer:  prometheus.NewRegistry(),
@@ -174,7 +174,7 @@ func (c *client) closeUnusedLocked() {
 // lose counts bytes that a closed producer took with it: the client never gives them
 // back to its memory limit. When they have become much the client is replaced.
 func (c *client) lose(bytes int64) {
-	if c.leaked.Add(bytes) > clientMemory/2 {
+	if c.leaked.Add(bytes) > c.link.o.clientMemory()/2 {
 		c.retire()
 	}
 }

@@ -143,8 +143,8 @@ func DefaultOptions() Options {
 }
 
 // clientMemory is what the official client may hold of all topics together, in bytes;
-// beyond it a send waits.
-const clientMemory = 4 << 20
+// beyond it a send waits. Half of it, which is never lost to closed producers, has room for the widest window.
+func (o *Options) clientMemory() int64 { return max(4<<20, 3*int64(o.WindowBytes)*widest/narrow) }
 
 // maxEdgeID bounds EdgeID in bytes.
 const maxEdgeID = 256

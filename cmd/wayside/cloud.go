@@ -54,6 +54,8 @@ func uplinkOptions(c *Config, edgeID string) uplink.Options {
 	o := uplink.DefaultOptions()
 	o.URL, o.EdgeID = c.Uplink.URL, edgeID
 	o.RateLimit, o.CloudMemory = c.Uplink.RateLimit, c.Uplink.Memory
+	o.BatchMessages, o.WindowMessages = int(c.Uplink.BatchCount), int(c.Uplink.BatchCount*c.Uplink.InFlight)
+	o.BatchBytes, o.WindowBytes = int(c.Uplink.BatchSize), int(c.Uplink.BatchSize*c.Uplink.InFlight)
 	o.Tariff, o.Descriptors = c.tariff(), descriptors
 	o.MaxMessageSize = int(c.Limits.MessageSize)
 	o.Self = ownAddresses(c)

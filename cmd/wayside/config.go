@@ -70,6 +70,9 @@ type Config struct {
 		ServerName string
 		RateLimit  int64         // bytes per second, 0 for none
 		Memory     time.Duration // of the cloud
+		BatchCount int64         // messages at most
+		BatchSize  int64         // bytes that a batch aims at
+		InFlight   int64         // batches of a window
 		Budget     int64         // bytes a month, 0 for none
 		BudgetDay  int64         // of the month, on which it begins anew
 		Hours      string        // "": always
@@ -130,6 +133,7 @@ func defaultConfig() Config {
 	c.Schemas.Compatibility = edge.Full.String()
 	c.Schemas.AutoUpdate = true
 	c.Uplink.Memory = 5 * time.Hour
+	c.Uplink.BatchCount, c.Uplink.BatchSize, c.Uplink.InFlight = 100, 32<<10, 6
 	c.Uplink.BudgetDay = 1
 	c.Log.Level = "info"
 	c.Log.Format = "text"

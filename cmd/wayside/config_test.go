@@ -116,6 +116,8 @@ func TestConfigErrors(t *testing.T) {
 		{"trust without TLS", "uplink:\n  url: pulsar://c:1\n  tls: {ca_file: x}\n  routes: [{from: a, to: b}]\n", "f.yaml:3:18: uplink.tls.ca_file: has no use with pulsar://c:1, which is not pulsar+ssl://"},
 		{"file limit under quota", "storage:\n  quota: 1GiB\n  file_limit: 1MiB\n", "f.yaml:3:15: storage.file_limit: 1MiB is less than storage.quota, 1GiB"},
 		{"file limit against the default", "storage:\n  file_limit: 1MiB\n", "f.yaml:2:15: storage.file_limit: 1MiB is less than storage.quota, 1GiB"},
+		{"batches too large for the memory", "uplink:\n  batch:\n    size: 256KiB\n", "f.yaml:3:11: uplink.batch.size: times uplink.batch.in_flight is 1536KiB: a 40th of limits.memory is possible, and 3MiB at most"},
+		{"batches too large for a cloud", "limits:\n  memory: 1GiB\nuplink:\n  batch:\n    size: 1MiB\n", "f.yaml:5:11: uplink.batch.size: times uplink.batch.in_flight is 6MiB: a 40th of limits.memory is possible, and 3MiB at most"},
 		{"messages too large for the memory", "limits:\n  memory: 16MiB\n", "default: limits.message_size: 5MiB is more than a quarter of limits.memory, 16MiB"},
 		{"anchor", "log:\n  level: &l info\n  format: json\n", "f.yaml:2:10: log.level: has an anchor or alias, write the value out"},
 		{"two documents", "log: {level: info}\n---\nlog: {level: warn}\n", "f.yaml:2:1: a second document begins here, one is all that is read"},

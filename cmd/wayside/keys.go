@@ -31,6 +31,14 @@ const (
 	minBacklogCheck = 100 * time.Millisecond
 	maxBacklogCheck = time.Hour
 	maxCloudMemory  = 365 * 24 * time.Hour
+	minBatchCount   = 10      //
+	maxBatchCount   = 1_000   // as the official clients have it
+	minBatchSize    = 8 << 10 //
+	maxBatchSize    = 1 << 20 //
+	minInFlight     = 4       // a full batch leaves when the next begins, and a lane of backlog has a quarter of the window
+	maxInFlight     = 64      //
+	maxWindow       = 3 << 20 // a batch of unlike messages may grow to it, and a cloud takes 5 MiB
+	windowsInMemory = 40      // the uplink's share then holds a window, and more that is read ahead
 )
 
 // key is one setting of a T: where it stands and how it is read and written. T is a pointer, so that
@@ -144,6 +152,9 @@ func uplinkKeys() []key[*Config] {
 		file("uplink.tls.ca_file", func(c *Config) *string { return &c.Uplink.CAFile }),
 		bind("uplink.tls.server_name", textKind("a host's name", checkHost), func(c *Config) *string { return &c.Uplink.ServerName }),
 		bind("uplink.rate_limit", sizeKind(1<<10, maxDisk, true), func(c *Config) *int64 { return &c.Uplink.RateLimit }),
+		bind("uplink.batch.messages", countKind(minBatchCount, maxBatchCount), func(c *Config) *int64 { return &c.Uplink.BatchCount }),
+		bind("uplink.batch.size", sizeKind(minBatchSize, maxBatchSize, false), func(c *Config) *int64 { return &c.Uplink.BatchSize }),
+		bind("uplink.batch.in_flight", countKind(minInFlight, maxInFlight), func(c *Config) *int64 { return &c.Uplink.InFlight }),
 		bind("uplink.cloud_memory", durationKind(time.Minute, maxCloudMemory), func(c *Config) *time.Duration { return &c.Uplink.Memory }),
 		bind("uplink.budget", sizeKind(uplink.MinBudget, maxDisk, true), func(c *Config) *int64 { return &c.Uplink.Budget }),
 		bind("uplink.budget_day", countKind(1, 31), func(c *Config) *int64 { return &c.Uplink.BudgetDay }),

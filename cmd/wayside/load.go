@@ -174,6 +174,9 @@ func (s *settings) check() []problem {
 	if s.Limits.MessageSize > s.Limits.Memory/4 {
 		report("limits.message_size", "%s is more than a quarter of limits.memory, %s", formatSize(s.Limits.MessageSize), formatSize(s.Limits.Memory))
 	}
+	if window := s.Uplink.BatchSize * s.Uplink.InFlight; window > min(s.Limits.Memory/windowsInMemory, maxWindow) {
+		report("uplink.batch.size", "times uplink.batch.in_flight is %s: a %dth of limits.memory is possible, and %s at most", formatSize(window), windowsInMemory, formatSize(maxWindow))
+	}
 	s.checkDoors(report)
 	s.checkAuth(report)
 	s.checkUplink(report)

@@ -1,0 +1,153 @@
+package main
+
+import (
+	"fmt"
+	"os"
+	"slices"
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/apache/pulsar-client-go/pulsar"
+
+	"wayside/wire/wiretest"
+)
+
+// drainShape is how messages of 1 KiB go to the cloud.
+type drainShape struct {
+	name     string
+	batch    int // messages, 1 for single sends
+	pending  int // messages that the bare client has on the way
+	zstd     bool
+	entry    int      // messages that were published together
+	settings []string // by which the program sends so
+}
+
+// fastLink are settings for a link that is faster than the processor (docs/uplink.md).
+func fastLink(messages, kib, inFlight int) []string {
+	return []string{"limits.memory=256MiB", fmt.Sprint("uplink.batch.messages=", messages),
+		fmt.Sprintf("uplink.batch.size=%dKiB", kib), fmt.Sprint("uplink.batch.in_flight=", inFlight)}
+}
+
+// TestDrainRateBesideTheClient holds what the program drains against what the bare official client sends in the same shape.
+// It judges nothing. scripts/uplink rate runs it.
+func TestDrainRateBesideTheClient(t *testing.T) {
+	url, turns := provided(t, "WAYSIDE_PULSAR"), 6
+	if n, err := strconv.Atoi(os.Getenv("WAYSIDE_REPS")); err == nil {
+		turns = 2 * n
+	}
+	small, large := fastLink(100, 128, 20), fastLink(500, 512, 6)
+	for _, s := range []drainShape{
+		{"singles", 1, 3000, false, 1, large},
+		{"100", 100, 2000, false, 1, small},
+		{"500", 500, 3000, false, 1, large},
+		{"100-from-batches", 100, 2000, false, 100, small},
+		{"500-from-batches", 500, 3000, false, 100, large},
+		{"100-zstd", 100, 2000, true, 1, small},
+		{"500-zstd", 500, 3000, true, 1, large},
+		{"default-singles", 1, 600, false, 1, nil},
+		{"default-batches", 30, 600, false, 1, nil},
+		{"default-zstd", 30, 600, true, 1, nil},
+	} {
+		t.Run(s.name, func(t *testing.T) { s.inTurns(t, url, turns) })
+	}
+}
+
+// inTurns lets the two take short turns, so that whatever else the machine does meets both. Each comes as often as the other
+// behind the filling of the store: on a virtual machine that leaves the cloud with memory which has to be fetched from the host.
+func (s drainShape) inTurns(t *testing.T, url string, turns int) {
+	n, compression, bare := 300_000, "none", s.producer("bare-"+s.name, s.batch)
+	if s.batch == 1 {
+		n = 100_000
+	}
+	if s.zstd {
+		compression, bare.CompressionType = "zstd", pulsar.ZSTD
+	}
+	b := launch(t, t.TempDir(), sets(append(s.settings, "uplink.url="+url,
+		fmt.Sprintf("uplink.routes=[{from: in, to: drained-%s, provenance: none, compression: %s}]", s.name, compression))...)...)
+	cloud, here := clientOf(t, url), b.official()
+	for _, topic := range []string{bare.Topic, "drained-" + s.name} { // the cloud has as much to keep of both
+		consumerOf(t, cloud, topic, "held").Close()
+	}
+	s.send(t, cloud, s.producer("warm-"+s.name, s.batch), 3*n) // Java gets faster for a while
+	var ratios []float64
+	var theirs, ours float64 // seconds for a message, of all turns
+	for turn := range turns {
+		command(t, "", "uplink", "pause", "--admin", b.admin).want(t, exitDone, anything, anything)
+		s.send(t, here, s.producer("in", s.entry), n)
+		var took [2]float64
+		for k := range 2 {
+			if k == turn%2 {
+				took[0] = s.send(t, cloud, bare, n)
+			} else {
+				took[1] = b.timeDrain(turn*n, n)
+			}
+		}
+		ratios, theirs, ours = append(ratios, took[0]/took[1]), theirs+took[0], ours+took[1]
+	}
+	t.Logf("%-16s %6.0f msg/s beside %6.0f: %.2f over %d turns, median %.2f (%.2f to %.2f); anonymous memory %.0f MiB at the end", s.name,
+		float64(turns)/ours, float64(turns)/theirs, theirs/ours, turns, median(ratios), slices.Min(ratios), slices.Max(ratios), b.memory())
+}
+
+// producer is one that makes batches of so many.
+func (s drainShape) producer(topic string, batch int) pulsar.ProducerOptions {
+	return pulsar.ProducerOptions{
+		Topic: topic, MaxPendingMessages: s.pending, SendTimeout: -1, DisableBatching: batch == 1,
+		BatchingMaxMessages: uint(batch), BatchingMaxSize: 1 << 20, BatchingMaxPublishDelay: 100 * time.Millisecond,
+	}
+}
+
+// send returns the seconds that one of n messages took, behind the first tenth.
+func (s drainShape) send(t *testing.T, c pulsar.Client, o pulsar.ProducerOptions, n int) float64 {
+	p, payloads, keys := producerOf(t, c, o), wiretest.Readings(), []string{""}
+	defer p.Close()
+	if s.batch == 1 { // messages of different ordering keys share no batch, so that the uplink sends a backlog singly
+		keys = []string{"a", "b"}
+	}
+	var began time.Time
+	got, all := 0, make(chan struct{})
+	answered := func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
+		if err != nil {
+			t.Error(err)
+		}
+		switch got++; got { // receipts come one after the other
+		case n / 10:
+			began = time.Now()
+		case n:
+			close(all)
+		}
+	}
+	for i := range n {
+		p.SendAsync(t.Context(), &pulsar.ProducerMessage{Payload: payloads[i%len(payloads)], OrderingKey: keys[i%len(keys)]}, answered)
+	}
+	if err := p.FlushWithCtx(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	<-all
+	return time.Since(began).Seconds() / float64(n-n/10)
+}
+
+// timeDrain resumes the uplink and returns the same of the n messages that wait behind so many that have gone.
+func (b *broker) timeDrain(gone, n int) float64 {
+	command(b.t, "", "uplink", "resume", "--admin", b.admin).want(b.t, exitDone, anything, anything)
+	var began, ended time.Time
+	var first, last float64
+	tick := time.NewTicker(200 * time.Millisecond) // seldom: the bare client has nobody looking on
+	defer tick.Stop()
+	for late := time.Now().Add(2 * time.Minute); (<-tick.C).Before(late); {
+		sent := b.sum("wayside_uplink_sent_total") - float64(gone)
+		switch {
+		case sent >= float64(n) && last > first:
+			return ended.Sub(began).Seconds() / (last - first)
+		case sent >= float64(n):
+			b.t.Fatalf("%d messages are too few to be timed on this machine", n)
+		case sent < float64(n/10):
+		case began.IsZero():
+			began, first = time.Now(), sent
+		default:
+			ended, last = time.Now(), sent
+		}
+	}
+	b.t.Fatal("the drain does not end")
+	return 0
+}

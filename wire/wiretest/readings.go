@@ -1,0 +1,18 @@
+package wiretest
+
+import (
+	"fmt"
+	"math/rand/v2"
+)
+
+// Readings are 1,000 payloads of 1 KiB that compress as such things do, the same at each call.
+func Readings() [][]byte {
+	rng, all := rand.New(rand.NewPCG(1, 1)), make([][]byte, 1000)
+	for i := range all {
+		for len(all[i]) < 1024 {
+			all[i] = fmt.Appendf(all[i], `{"sensor":"pump-%d","pressure":%.3f,"temperature":%.2f},`, rng.IntN(20), rng.Float64()*9, 20+rng.Float64()*5)
+		}
+		all[i] = all[i][:1024]
+	}
+	return all
+}
