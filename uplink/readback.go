@@ -112,7 +112,8 @@ func (q *question) read(ctx context.Context, r pulsar.Reader, end place, there m
 		if ours && (at == q.last || i == q.first && q.last == place{}) {
 			why = ""
 		}
-		if ours && i >= q.from && i < q.to {
+		doubted := ours && i >= q.from && i < q.to
+		if doubted {
 			there[i] = trace{}
 			if q.rival {
 				there[i] = traceOf(m.Key(), m.Payload(), m.EventTime().UnixMilli())
@@ -121,7 +122,9 @@ func (q *question) read(ctx context.Context, r pulsar.Reader, end place, there m
 		if ours && i+1 == q.to {
 			return why, nil
 		}
-		bytes += perMessage + len(m.Payload())
+		if bytes += perMessage; !doubted || q.rival { // our own were a window, of whatever settings
+			bytes += len(m.Payload())
+		}
 		if at == end && m.ID().BatchIdx()+1 >= m.ID().BatchSize() || at.ledger > end.ledger || at.ledger == end.ledger && at.entry > end.entry {
 			return why, nil
 		}
@@ -167,7 +170,7 @@ func (f *forwarder) question(by identity) *question {
 	}
 	return &question{
 		topic: by.target, last: p.last, first: first, from: p.next, to: to, births: []string{p.birth, f.topic.BirthID()}, names: names, rival: p.rival,
-		bytes: readWindows * f.up.o.WindowBytes * widest / narrow, most: readReceipts * f.up.o.ReceiptTimeout,
+		bytes: readWindows * (widest / narrow) * f.up.o.WindowBytes, most: readReceipts * f.up.o.ReceiptTimeout,
 	}
 }
 

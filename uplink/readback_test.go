@@ -2,6 +2,7 @@ package uplink
 
 import (
 	"context"
+	"fmt"
 	"testing"
 	"time"
 
@@ -40,5 +41,32 @@ func TestReadBackThatHalts(t *testing.T) {
 	}
 	if why, err := q.read(t.Context(), &haltingReader{}, place{ledger: 1, entry: 99}, nil); why == "" || err != nil {
 		t.Errorf("a topic that is not kept: %q, %v", why, err)
+	}
+}
+
+// ownReader has messages of 1 KiB of a line, from index 0 on.
+type ownReader struct {
+	pulsar.Reader
+	next int64
+}
+
+type ownMessage struct{ othersMessage }
+
+func (m ownMessage) ProducerName() string { return "edge" }
+func (m ownMessage) Payload() []byte      { return make([]byte, 1<<10) }
+func (m ownMessage) Properties() map[string]string {
+	return map[string]string{originProperty: fmt.Sprint("birth:", m.id.EntryID())}
+}
+
+func (r *ownReader) Next(context.Context) (pulsar.Message, error) {
+	r.next++
+	return ownMessage{othersMessage{id: pulsar.NewMessageID(1, r.next-1, -1, 0)}}, nil
+}
+
+// What is in doubt may have left under a wider window than there is now: all of it is read.
+func TestReadBackOfAWiderWindow(t *testing.T) {
+	q, there := &question{to: 1000, births: []string{"birth"}, names: []string{"edge"}, bytes: 256 << 10, most: time.Minute}, map[uint64]trace{}
+	if why, err := q.read(t.Context(), &ownReader{}, place{ledger: 1, entry: 999}, there); why != "" || err != nil || len(there) != 1000 {
+		t.Errorf("%d are found: %q, %v", len(there), why, err)
 	}
 }
