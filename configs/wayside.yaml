@@ -188,9 +188,10 @@ uplink:
   batch:
     # Messages in a batch at most.
     messages: 100
-    # Bytes that a batch aims at, before compression.
+    # Bytes that a batch aims at, before compression. One of unlike messages may have twice that, or 192KiB.
     size: 32KiB
-    # Batches on their way at once. Together they may be a 40th of limits.memory, and 3MiB.
+    # Batches on their way at first; a link that has room gets up to six times the bytes. More than by default may need
+    # a higher limits.memory: an error says how high.
     in_flight: 6
   # For how long the cloud certainly remembers what a producer that is away has sent: less than
   # brokerDeduplicationProducerInactivityTimeoutMinutes there, which is 6h. After a longer absence the end of a topic is

@@ -64,7 +64,7 @@ func (u *Uplink) judge() time.Duration {
 	t, spent := u.account.state()
 	_, ends := t.month(now)
 	// Less than a batch is left for the keep-alives. What the cloud has sent ahead comes anyway.
-	left := t.line() - spent - priceOf(u.o.BatchBytes, 1) - int64(len(u.pullers)*u.o.WindowBytes)
+	left := t.line() - spent - priceOf(u.o.BatchBytes, 1) - int64(len(u.pullers)*u.o.downBytes())
 	why := ""
 	switch {
 	case len(t.spans) > 0 && !clock.Believed:

@@ -40,12 +40,16 @@ func (p *planner) fullCount() int {
 // trips, an unsuitable one batches that are too small, or too short to follow each other.
 func near(have, want int) bool { return have == want || want <= 4*have && have <= 4*want && have > 1 }
 
+// mostPlanned bounds the segments behind which a batch is planned: a wide window of short ones would give a plan that
+// cannot be read again.
+const mostPlanned = maxSegments / 4
+
 // batchUp cuts the messages that have no segment into batches, up to the first that
 // would not be worth it: those wait for more to come, or go singly.
 func (p *planner) batchUp(by identity) []segment {
 	var made []segment
 	full := min(p.fullCount(), by.count)
-	for rest := p.fresh(); len(rest) > 0; {
+	for rest := p.fresh(); len(rest) > 0 && len(p.plan.open)+len(made) < mostPlanned; {
 		n := p.group(rest, by.count)
 		if !p.worth(rest[:n], full) {
 			break

@@ -64,3 +64,79 @@ func TestTheEdgeIDChangesWhileBatchesAreOpen(t *testing.T) {
 		t.Errorf("%d went again, the last came from %s", s.Duplicates, frames[len(frames)-1].producer)
 	}
 }
+
+// Topics have more in planned batches than all memory that is given after a restart. They go one after the other, and
+// what is planned behind them keeps to the new bounds.
+func TestWideBatchesAreOpenWhenTheSettingsShrink(t *testing.T) {
+	const topics, wide, n = 24, 200, 600
+	r := newRig(t, nil)
+	r.padding, r.core = 1000, func(bo *edge.Options) { bo.Budget = edge.NewBudget(256 << 20) }
+	o := r.up.o
+	o.BatchMessages, o.BatchBytes, o.WindowMessages, o.WindowBytes, o.ReceiptTimeout = wide, 256<<10, 4*wide, 1<<20, time.Minute
+	r.restart(o)
+	r.cloud.set(func() { r.cloud.judge = func(*stubSend) stubAnswer { return answerNothing } })
+	if err := r.up.Pause(t.Context(), ""); err != nil {
+		t.Fatal(err)
+	}
+	for i := range topics {
+		for k := 0; k < wide; k += 10 {
+			r.batch(fmt.Sprint("in-", i), k, k+10)
+		}
+	}
+	r.up.link.flight.window = 1 << 28 // all leave, as they would in turns
+	if err := r.up.Resume(t.Context(), ""); err != nil {
+		t.Fatal(err)
+	}
+	for i := range topics {
+		r.cloud.frames(t, fmt.Sprint("out-", i), wide)
+	}
+	if err := r.up.Pause(t.Context(), ""); err != nil {
+		t.Fatal(err)
+	}
+	r.cloud.cut()
+	r.cloud.set(func() { r.cloud.judge = nil })
+	r.core = func(bo *edge.Options) { bo.Budget = edge.NewBudget(4 << 20) }
+	o.BatchMessages, o.WindowMessages, o.BatchBytes, o.WindowBytes = wide/4, wide, 64<<10, 256<<10
+	r.restart(o)
+	for k := wide; k < n; k += 10 {
+		r.batch("in-0", k, k+10)
+	}
+	if err := r.up.Resume(t.Context(), ""); err != nil {
+		t.Fatal(err)
+	}
+	for i := range topics {
+		r.settled(fmt.Sprint("in-", i))
+	}
+	for _, f := range r.expect("out-0", n)[1:] {
+		if len(f.messages) > o.BatchMessages {
+			t.Errorf("a new batch of %d messages", len(f.messages))
+		}
+	}
+}
+
+// However wide the window, a plan can be read again, and a batch of unlike messages stays near its aim.
+func TestBatchesOfAWideWindow(t *testing.T) {
+	o := Options{BatchMessages: 1000, BatchBytes: 128 << 10, WindowMessages: 32_000, WindowBytes: 4 << 20}
+	for what, itemAt := range map[string]func(i int) item{
+		"pairs with a schema": func(i int) item { return item{size: 10, schema: true, group: fmt.Sprint(i / 2)} },
+		"large ones":          func(int) item { return item{size: 26 << 10} },
+	} {
+		p := waitingPlanner(0)
+		p.set = o.sizes()
+		p.opened(identity{"edge", "cloud", 100})
+		for i := range 3 * maxSegments {
+			it := itemAt(i)
+			it.first, it.last = uint64(i), uint64(i)
+			p.window.add(&it)
+		}
+		if !p.planBatches() {
+			t.Fatalf("%s: nothing is planned", what)
+		}
+		if _, err := decodePlan(p.plan.encode()); err != nil {
+			t.Errorf("%s: %v", what, err)
+		}
+		if bytes := p.widest() * itemAt(0).size; bytes > 2*o.BatchBytes {
+			t.Errorf("%s: a batch of %d bytes", what, bytes)
+		}
+	}
+}

@@ -131,7 +131,7 @@ func (a *attachment) Room() int {
 
 func (f *forwarder) room() int {
 	held := f.holding.Load()
-	if held == 0 || f.starved.Load() {
+	if held == 0 || f.starved.Load() && f.mayOverdraw() {
 		return 1
 	}
 	if !f.open.Load() {
@@ -153,6 +153,13 @@ func (f *forwarder) room() int {
 		return 0
 	}
 	return int(min(int64(window)-held, free/copiesOfEntry))
+}
+
+// mayOverdraw reports whether the rest of a planned batch may stay in the share of reads. When that runs short only one
+// may: parts of many batches would fill it for good.
+func (f *forwarder) mayOverdraw() bool {
+	used, limit := f.up.broker.Budget().Usage(edge.ShareRead)
+	return used < limit/2 || f.up.fed.Load() == f
 }
 
 // Deliver takes an entry over and moves its memory to the uplink's share, if that has

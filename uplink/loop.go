@@ -223,9 +223,13 @@ func (f *forwarder) work(now time.Time) {
 	case f.flushAt.IsZero():
 		f.flushAt = now.Add(lingering)
 	}
-	if f.starved.Swap(f.line.starved) != f.line.starved && f.line.starved {
-		f.seat.consumer.Wake()
+	if f.starved.Store(f.line.starved); !f.line.starved {
+		f.up.fed.CompareAndSwap(f, nil)
+		return
 	}
+	f.up.fed.CompareAndSwap(nil, f)
+	f.thirsty = now.Add(memoryRetry)
+	f.seat.consumer.Wake()
 }
 
 // step does what the planner says next, and reports whether it is worth asking again.

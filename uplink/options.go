@@ -50,7 +50,8 @@ type Options struct {
 	// Bounds of each topic's window: what is sent and not yet confirmed. Twice as much may be read ahead.
 	WindowMessages int
 	WindowBytes    int
-	// A batch has at most BatchMessages, and aims at BatchBytes before compression.
+	// A batch has at most BatchMessages, and aims at BatchBytes before compression. One of unlike messages may have twice
+	// that, or 192 KiB.
 	BatchMessages int
 	BatchBytes    int
 	// MaxMessageSize bounds what an entry may unpack to, in bytes.
@@ -114,14 +115,24 @@ type OAuth2 struct {
 	Key func() ([]byte, error)
 }
 
+// The window by default. A wider one is for what goes up.
+const (
+	usualMessages = 600
+	usualBytes    = 192 << 10
+)
+
+// downMessages and downBytes bound what a downlink has on its way here.
+func (o *Options) downMessages() int { return min(o.WindowMessages, usualMessages) }
+func (o *Options) downBytes() int    { return min(o.WindowBytes, usualBytes) }
+
 // DefaultOptions are the values of an installation that configures nothing.
 func DefaultOptions() Options {
 	return Options{
 		Cluster:             "cloud",
 		Logger:              slog.New(slog.DiscardHandler),
 		Clock:               time.Now,
-		WindowMessages:      600,
-		WindowBytes:         192 << 10,
+		WindowMessages:      usualMessages,
+		WindowBytes:         usualBytes,
 		BatchMessages:       100,
 		BatchBytes:          32 << 10,
 		MaxMessageSize:      5 << 20,
@@ -184,7 +195,7 @@ func (o *Options) check() error {
 // sizes are the planner's bounds.
 func (o *Options) sizes() sizes {
 	return sizes{
-		count: o.BatchMessages, batchBytes: o.BatchBytes, hardBytes: o.WindowBytes,
+		count: o.BatchMessages, batchBytes: o.BatchBytes, hardBytes: min(o.WindowBytes, max(2*o.BatchBytes, usualBytes)),
 		singles: o.BatchMessages, flying: o.WindowMessages, step: uint64(o.WindowMessages),
 	}
 }

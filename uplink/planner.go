@@ -223,6 +223,9 @@ func (p *planner) planAhead() step {
 
 // planBatches adds segments for what has none yet, and reports whether that was worth any.
 func (p *planner) planBatches() bool {
+	if p.session.count > p.set.count { // it is there for what was planned under other settings
+		return false
+	}
 	segments := p.batchUp(*p.session)
 	p.plan.open = append(p.plan.open, segments...)
 	return len(segments) > 0
@@ -290,7 +293,7 @@ func (p *planner) loose(s *segment) int {
 // plot lays out segments for messages that have none yet.
 func (p *planner) plot(it *item) step {
 	by := identity{p.current(), p.plan.target, p.fullCount()}
-	if p.session == nil || p.session.producer != by.producer || p.session.target != by.target {
+	if p.session == nil || p.session.producer != by.producer || p.session.target != by.target || p.session.count > p.set.count {
 		return p.reopen(by)
 	}
 	if p.backlog() && (p.window.unanswered == 0 || p.batches) {

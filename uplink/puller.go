@@ -123,7 +123,7 @@ func (r *puller) queue() int {
 	if r.mean == 0 {
 		return firstQueue
 	}
-	return min(max(r.up.o.WindowBytes/r.mean, leastQueue), max(r.up.o.WindowMessages, leastQueue))
+	return min(max(r.up.o.downBytes()/r.mean, leastQueue), max(r.up.o.downMessages(), leastQueue))
 }
 
 // discovery is how often a topic with partitions is asked for more of them.
@@ -138,7 +138,7 @@ func (r *puller) pump(in *intake) time.Duration {
 	defer look.Stop()
 	for {
 		messages := in.messages
-		if r.flying >= r.up.o.WindowMessages || drain {
+		if r.flying >= r.up.o.downMessages() || drain {
 			messages = nil
 		}
 		select {

@@ -20,8 +20,9 @@ type Uplink struct {
 	o        Options
 	table    atomic.Pointer[table]
 	link     *link
-	pullers  []*puller    // one for each downlink
-	holding  atomic.Int64 // bytes that all forwarders have
+	pullers  []*puller                 // one for each downlink
+	holding  atomic.Int64              // bytes that all forwarders have
+	fed      atomic.Pointer[forwarder] // the starved one that gets the rest of its batch in any case
 	limiter  *rate.Limiter
 	courtesy courtesy
 	account  *account

@@ -3,7 +3,6 @@ package main
 import (
 	"fmt"
 	"os"
-	"slices"
 	"syscall"
 	"testing"
 	"time"
@@ -20,7 +19,7 @@ func TestBuiltBatchesAreSetAnewAfterKills(t *testing.T) {
 		url = launch(t, t.TempDir(), sets("topics.deduplication=true")...).url
 	}
 	dir, route := t.TempDir(), sets("uplink.routes=[{from: in, to: "+topic+"}]", "uplink.rate_limit=20MB")
-	large, least := fastLink(700, 768, 4), []string{"uplink.batch.messages=10", "uplink.batch.in_flight=4"}
+	large, least := fastLink(400, 512, 6), []string{"uplink.batch.messages=10", "uplink.batch.in_flight=4"}
 	lives := [][]string{large, nil, large, least, nil}
 	live := func(url string, settings []string) *process {
 		return launch(t, dir, append(sets(append(settings, "uplink.url="+url)...), route...)...)
@@ -36,7 +35,7 @@ func TestBuiltBatchesAreSetAnewAfterKills(t *testing.T) {
 		b.wait()
 		b = live(url, settings)
 		comes(t, "the drain", func() bool {
-			return b.sum("wayside_uplink_sent_total") >= each || slices.Equal(b.series("pulsar_replication_backlog"), []float64{0})
+			return b.sum("wayside_uplink_sent_total") >= each || b.drained()
 		})
 	}
 	sizes := map[int32]bool{}
@@ -51,7 +50,14 @@ func TestBuiltBatchesAreSetAnewAfterKills(t *testing.T) {
 			t.Fatalf("%d of %d messages came", i, len(want))
 		}
 	}
-	if !sizes[700] {
+	if !sizes[400] {
 		t.Errorf("batches had the sizes %v", sizes)
 	}
+}
+
+// drained reports whether nothing waits for the cloud.
+func (b *broker) drained() bool {
+	var r uplinkReport
+	section(b.t, b, "uplink", &r)
+	return len(r.Topics) > 0 && r.Backlog == 0 && r.Uncounted == 0
 }

@@ -85,8 +85,9 @@ func (s drainShape) inTurns(t *testing.T, url string, turns int) {
 		}
 		ratios, theirs, ours = append(ratios, took[0]/took[1]), theirs+took[0], ours+took[1]
 	}
+	slices.Sort(ratios)
 	t.Logf("%-16s %6.0f msg/s beside %6.0f: %.2f over %d turns, median %.2f (%.2f to %.2f); anonymous memory %.0f MiB at the end", s.name,
-		float64(turns)/ours, float64(turns)/theirs, theirs/ours, turns, median(ratios), slices.Min(ratios), slices.Max(ratios), b.memory())
+		float64(turns)/ours, float64(turns)/theirs, theirs/ours, turns, (ratios[turns/2-1]+ratios[turns/2])/2, ratios[0], ratios[turns-1], b.memory())
 }
 
 // producer is one that makes batches of so many.

@@ -31,14 +31,14 @@ const (
 	minBacklogCheck = 100 * time.Millisecond
 	maxBacklogCheck = time.Hour
 	maxCloudMemory  = 365 * 24 * time.Hour
-	minBatchCount   = 10      //
-	maxBatchCount   = 1_000   // as the official clients have it
-	minBatchSize    = 8 << 10 //
-	maxBatchSize    = 1 << 20 //
-	minInFlight     = 4       // a full batch leaves when the next begins, and a lane of backlog has a quarter of the window
-	maxInFlight     = 64      //
-	maxWindow       = 3 << 20 // a batch of unlike messages may grow to it, and a cloud takes 5 MiB
-	windowsInMemory = 40      // the uplink's share then holds a window, and more that is read ahead
+	minBatchCount   = 10        //
+	maxBatchCount   = 1_000     // as the official clients have it
+	minBatchSize    = 8 << 10   //
+	maxBatchSize    = 512 << 10 // twice that passes 256 kbit/s before a connection is taken for dead
+	minInFlight     = 4         // a full batch leaves when the next begins, and a lane of backlog has a quarter of the window
+	maxInFlight     = 32        //
+	// Of limits.memory for each byte and message of a window: the default one then fits the least memory.
+	memoryPerByte, memoryPerMessage = 80, 24 << 10
 )
 
 // key is one setting of a T: where it stands and how it is read and written. T is a pointer, so that

@@ -174,8 +174,8 @@ func (s *settings) check() []problem {
 	if s.Limits.MessageSize > s.Limits.Memory/4 {
 		report("limits.message_size", "%s is more than a quarter of limits.memory, %s", formatSize(s.Limits.MessageSize), formatSize(s.Limits.Memory))
 	}
-	if window := s.Uplink.BatchSize * s.Uplink.InFlight; window > min(s.Limits.Memory/windowsInMemory, maxWindow) {
-		report("uplink.batch.size", "times uplink.batch.in_flight is %s: a %dth of limits.memory is possible, and %s at most", formatSize(window), windowsInMemory, formatSize(maxWindow))
+	if least := s.Uplink.InFlight * max(s.Uplink.BatchSize*memoryPerByte, s.Uplink.BatchCount*memoryPerMessage); least > s.Limits.Memory {
+		report("limits.memory", "%s is too little for uplink.batch, which needs %dMiB", formatSize(s.Limits.Memory), (least-1)>>20+1)
 	}
 	s.checkDoors(report)
 	s.checkAuth(report)
