@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"os"
+	"os/exec"
 	"slices"
 	"strconv"
 	"testing"
@@ -53,23 +54,31 @@ func TestDrainRateBesideTheClient(t *testing.T) {
 	}
 }
 
-// inTurns lets the two take short turns, so that whatever else the machine does meets both. Each comes as often as the other
+// inTurns lets the two take turns, so that whatever else the machine does meets both. Each comes as often as the other
 // behind the filling of the store: on a virtual machine that leaves the cloud with memory which has to be fetched from the host.
+// A turn lasts for several seconds: in its first the program's heap grows anew, which a long drain has but once.
 func (s drainShape) inTurns(t *testing.T, url string, turns int) {
-	n, compression, bare := 300_000, "none", s.producer("bare-"+s.name, s.batch)
+	for _, verb := range []string{"kill", "start"} { // an empty cloud: it keeps gigabytes of each shape
+		cmd := exec.Command(provided(t, "WAYSIDE_PULSAR_RUN"), verb)
+		cmd.Env = append(os.Environ(), "PULSAR_KEEP=")
+		if out, err := cmd.CombinedOutput(); err != nil {
+			t.Fatalf("%s of the cloud: %v: %s", verb, err, out)
+		}
+	}
+	n, compression, bare := 900_000, "none", s.producer("bare-"+s.name, s.batch)
 	if s.batch == 1 {
-		n = 100_000
+		n = 300_000
 	}
 	if s.zstd {
 		compression, bare.CompressionType = "zstd", pulsar.ZSTD
 	}
-	b := launch(t, t.TempDir(), sets(append(s.settings, "uplink.url="+url,
+	b := launch(t, t.TempDir(), sets(append(s.settings, "storage.quota=4GiB", "uplink.url="+url,
 		fmt.Sprintf("uplink.routes=[{from: in, to: drained-%s, provenance: none, compression: %s}]", s.name, compression))...)...)
 	cloud, here := clientOf(t, url), b.official()
 	for _, topic := range []string{bare.Topic, "drained-" + s.name} { // the cloud has as much to keep of both
 		consumerOf(t, cloud, topic, "held").Close()
 	}
-	s.send(t, cloud, s.producer("warm-"+s.name, s.batch), 3*n) // Java gets faster for a while
+	s.send(t, cloud, s.producer("warm-"+s.name, s.batch), n) // Java gets faster for a while
 	var ratios []float64
 	var theirs, ours float64 // seconds for a message, of all turns
 	for turn := range turns {
