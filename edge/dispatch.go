@@ -190,7 +190,7 @@ func (s *Subscription) viewLocked(h *hand) view {
 	v := s.boundsLocked()
 	v.hand = h
 	v.now, v.wall = time.Now(), s.topic.broker.opts.Clock().UnixMilli()
-	v.ripe, v.arrival = v.wall, s.topic.broker.arrival
+	v.ripe, v.arrival = v.wall-1, s.topic.broker.arrival // clients round down: the millisecond has to be over
 	if !s.topic.policies.Load().delays() {
 		v.ripe = math.MaxInt64
 	}

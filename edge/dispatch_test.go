@@ -188,7 +188,7 @@ func TestMoreDelayedEntriesThanFitMemoryAllCome(t *testing.T) {
 					st := topic.Stats().Subscriptions["s"]
 					return st.Delayed == 10_000 && st.Read == topic.Spans().End().Next()
 				})
-				clock.ms.Store(1_000_000 + n*apart)
+				clock.ms.Store(1_000_001 + n*apart)
 				c.Wake()
 				eventually(t, "all came", func() bool { return in.count() == n })
 			})
@@ -216,7 +216,7 @@ func TestAScanOfDelayedEntriesThatFailsIsTriedAgain(t *testing.T) {
 	eventually(t, "all are delayed", func() bool {
 		return topic.Stats().Subscriptions["s"].Read == topic.Spans().End().Next()
 	})
-	clock.ms.Store(1_000_000)
+	clock.ms.Store(1_000_001)
 	c.Wake()
 	eventually(t, "all came", func() bool { return in.count() == n })
 	if failed.Load() < 2 {

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"wayside/edge"
@@ -267,6 +268,25 @@ func TestDelayedEntriesWaitAndHoldNobodyUp(t *testing.T) {
 	if time.Now().UnixMilli() < due.UnixMilli() {
 		t.Fatal("the delayed message came early")
 	}
+}
+
+// Clients round the time of delivery down to a millisecond: before that one is over a message would be early.
+func TestADelayEndsWithItsMillisecond(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		k := newKit(t, nil)
+		p, _ := k.producer(k.topic("delay"), edge.ProducerOptions{})
+		c, in := k.subscribe(k.topic("delay"), subscription("s", edge.Shared))
+		c.Flow(1)
+		m, due := message("later"), time.Now().Add(time.Second+900*time.Microsecond)
+		m.Facts.DeliverAt = due.UnixMilli()
+		recv(t, send(p, m))
+		for want, at := range []time.Time{due.Add(-time.Microsecond), due.Add(time.Millisecond)} {
+			time.Sleep(time.Until(at))
+			if synctest.Wait(); in.count() != want {
+				t.Errorf("%d have come %v behind the time", in.count(), at.Sub(due))
+			}
+		}
+	})
 }
 
 func TestFollowerReadsOnlyWhatTheOtherAcknowledged(t *testing.T) {
