@@ -124,6 +124,13 @@ func (b *Budget) TryTake(s Share, n int64) (Grant, bool) {
 	return st.take(n), true
 }
 
+// Overdraw takes n bytes whatever is free, for somebody who is alone in that and cannot give anything back without them.
+func (b *Budget) Overdraw(s Share, n int64) Grant {
+	g := Grant{share: &b.share[s]}
+	g.raise(n)
+	return g
+}
+
 // Contended reports whether somebody waits for the share. Whoever holds some of it
 // and makes no use of it should give it up.
 func (b *Budget) Contended(s Share) bool {

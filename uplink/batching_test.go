@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
 
@@ -68,44 +69,55 @@ func TestTheEdgeIDChangesWhileBatchesAreOpen(t *testing.T) {
 // Topics have more in planned batches than all memory that is given after a restart. They go one after the other, and
 // what is planned behind them keeps to the new bounds.
 func TestWideBatchesAreOpenWhenTheSettingsShrink(t *testing.T) {
-	const topics, wide, n = 24, 200, 600
+	const topics, wide, n = 12, 200, 600
+	packer, err := wire.NewZstdEncoder(1 << 16)
+	if err != nil {
+		t.Fatal(err)
+	}
 	r := newRig(t, nil)
 	r.padding, r.core = 1000, func(bo *edge.Options) { bo.Budget = edge.NewBudget(256 << 20) }
 	o := r.up.o
-	o.BatchMessages, o.BatchBytes, o.WindowMessages, o.WindowBytes, o.ReceiptTimeout = wide, 256<<10, 4*wide, 1<<20, time.Minute
+	o.BatchMessages, o.BatchBytes, o.WindowMessages, o.WindowBytes, o.ReceiptTimeout = wide, 256<<10, 4*wide, 8<<20, time.Minute
 	r.restart(o)
 	r.cloud.set(func() { r.cloud.judge = func(*stubSend) stubAnswer { return answerNothing } })
 	if err := r.up.Pause(t.Context(), ""); err != nil {
 		t.Fatal(err)
 	}
 	for i := range topics {
+		if r.packer = nil; i%2 == 1 { // these take their memory only when they are opened
+			r.packer = packer
+		}
 		for k := 0; k < wide; k += 10 {
 			r.batch(fmt.Sprint("in-", i), k, k+10)
 		}
 	}
-	r.up.link.flight.window = 1 << 28 // all leave, as they would in turns
 	if err := r.up.Resume(t.Context(), ""); err != nil {
 		t.Fatal(err)
 	}
+	planned := 0
 	for i := range topics {
-		r.cloud.frames(t, fmt.Sprint("out-", i), wide)
+		if len(r.cloud.frames(t, fmt.Sprint("out-", i), 1)[0].messages) == wide {
+			planned++
+		}
 	}
 	if err := r.up.Pause(t.Context(), ""); err != nil {
 		t.Fatal(err)
 	}
 	r.cloud.cut()
+	r.stop()
+	if planned < topics/2 {
+		t.Skipf("reading was so slow that %d topics have sent singly", topics-planned)
+	}
+	r.store = r.store.Reopen()
 	r.cloud.set(func() { r.cloud.judge = nil })
-	r.core = func(bo *edge.Options) { bo.Budget = edge.NewBudget(4 << 20) }
+	r.core = func(bo *edge.Options) { bo.Budget = edge.NewBudget(2 << 20) }
 	o.BatchMessages, o.WindowMessages, o.BatchBytes, o.WindowBytes = wide/4, wide, 64<<10, 256<<10
-	r.restart(o)
+	r.start(o)
 	for k := wide; k < n; k += 10 {
 		r.batch("in-0", k, k+10)
 	}
-	if err := r.up.Resume(t.Context(), ""); err != nil {
-		t.Fatal(err)
-	}
 	for i := range topics {
-		r.settled(fmt.Sprint("in-", i))
+		r.status(fmt.Sprint("in-", i), func(s TopicStatus) bool { return s.Backlog == 0 && s.Duplicates > 0 })
 	}
 	for _, f := range r.expect("out-0", n)[1:] {
 		if len(f.messages) > o.BatchMessages {

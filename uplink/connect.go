@@ -201,7 +201,7 @@ func (f *forwarder) wait(now time.Time, most time.Duration, state State, reason 
 func (f *forwarder) endSession() {
 	f.settle()
 	f.open.Store(false)
-	f.up.fed.CompareAndSwap(f, nil)
+	f.unfeed()
 	if f.session.lost.Load() || f.session.client.isRetired() {
 		f.up.link.flight.lose(f.lastSend)
 	}

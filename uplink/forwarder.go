@@ -22,12 +22,12 @@ type forwarder struct {
 	spread   *spread
 	parkOn   edge.TopicName
 	inbox    inbox
-	holding  atomic.Int64 // bytes delivered and not settled
-	lastCost atomic.Int64 // cost of the last entry, by which the next is judged
-	full     atomic.Bool  // Room has said none: the core waits for a wake
-	open     atomic.Bool  // there is a producer: the window may fill
-	starved  atomic.Bool  // a planned batch waits for messages, whatever the window says
-	ahead    atomic.Bool  // more than a window is read
+	holding  atomic.Int64  // bytes delivered and not settled
+	lastCost atomic.Int64  // cost of the last entry, by which the next is judged
+	full     atomic.Bool   // Room has said none: the core waits for a wake
+	open     atomic.Bool   // there is a producer: the window may fill
+	starved  atomic.Uint64 // behind the last index of a planned batch that waits for messages, whatever the window says; 0 for none
+	ahead    atomic.Bool   // more than a window is read
 	counts   *counts
 	limiter  *rate.Limiter // of the route
 	repace   atomic.Bool   // a limit has changed
@@ -131,7 +131,7 @@ func (a *attachment) Room() int {
 
 func (f *forwarder) room() int {
 	held := f.holding.Load()
-	if held == 0 || f.starved.Load() && f.mayOverdraw() {
+	if held == 0 || f.isFed() {
 		return 1
 	}
 	if !f.open.Load() {
@@ -152,23 +152,37 @@ func (f *forwarder) room() int {
 	if free < f.lastCost.Load() { // it would stay in the share of reads, beside this one
 		return 0
 	}
+	if f.starved.Load() > 0 {
+		return 1
+	}
 	return int(min(int64(window)-held, free/copiesOfEntry))
 }
 
-// mayOverdraw reports whether the rest of a planned batch may stay in the share of reads. When that runs short only one
-// may: parts of many batches would fill it for good.
-func (f *forwarder) mayOverdraw() bool {
-	used, limit := f.up.broker.Budget().Usage(edge.ShareRead)
-	return used < limit/2 || f.up.fed.Load() == f
+// isFed reports whether it gets the rest of a planned batch whatever the uplink's share has free. One at a time does, until
+// its receipt: after a life with more memory the parts of many batches would fill the share for good.
+func (f *forwarder) isFed() bool { return f.starved.Load() > 0 && f.up.fed.Load() == f }
+
+// unfeed leaves that to another.
+func (f *forwarder) unfeed() { f.up.fed.CompareAndSwap(f, nil) }
+
+// grant takes bytes of the uplink's share, beyond its limit for one that is fed.
+func (f *forwarder) grant(n int64, fed bool) (edge.Grant, bool) {
+	if fed {
+		return f.up.broker.Budget().Overdraw(edge.ShareUplink, n), true
+	}
+	return f.up.broker.Budget().TryTake(edge.ShareUplink, n)
 }
 
 // Deliver takes an entry over and moves its memory to the uplink's share, if that has
 // room; else it stays where it was counted.
 func (a *attachment) Deliver(d edge.Delivery) {
 	f := a.f
-	if g, ok := f.up.broker.Budget().TryTake(edge.ShareUplink, cost(&d.Entry)); ok {
+	if g, ok := f.grant(cost(&d.Entry), f.isFed()); ok {
 		d.Grant.Release()
 		d.Grant = g
+	}
+	if d.Entry.LastIndex()+1 >= f.starved.Load() { // what follows is read by the usual rules
+		f.starved.Store(0)
 	}
 	f.lastCost.Store(cost(&d.Entry))
 	f.count(int64(len(d.Entry.Data)))
@@ -303,6 +317,7 @@ func (f *forwarder) unseated() {
 		}
 	}
 	f.take(nil)
+	f.unfeed()
 	f.ahead.Store(false)
 	f.upTo, f.flow, f.skipped, f.skipAt = nil, 0, 0, time.Time{}
 	f.saveAt, f.flushAt, f.thirsty = time.Time{}, time.Time{}, time.Time{}

@@ -66,6 +66,7 @@ func (f *forwarder) progress(now time.Time) {
 	f.watchdog.progress(now, f.fresh)
 	f.fresh, f.used = 0, now
 	f.line.plan.contact = f.up.broker.Now()
+	f.unfeed()
 	f.back.reset()
 	f.up.link.gate.received(now)
 	f.up.link.flight.land(f.landed, now)
@@ -223,13 +224,22 @@ func (f *forwarder) work(now time.Time) {
 	case f.flushAt.IsZero():
 		f.flushAt = now.Add(lingering)
 	}
-	if f.starved.Store(f.line.starved); !f.line.starved {
-		f.up.fed.CompareAndSwap(f, nil)
+	f.feed(now)
+}
+
+// feed has the core bring the rest of a planned batch.
+func (f *forwarder) feed(now time.Time) {
+	if f.line.starved && f.session != nil {
+		f.starved.Store(f.line.wanted + 1)
+		f.up.fed.CompareAndSwap(nil, f)
+		f.thirsty = now.Add(memoryRetry)
+		f.seat.consumer.Wake()
 		return
 	}
-	f.up.fed.CompareAndSwap(nil, f)
-	f.thirsty = now.Add(memoryRetry)
-	f.seat.consumer.Wake()
+	f.starved.Store(0)
+	if f.line.window.empty() { // the rest was dropped, or found in the cloud: no receipt comes
+		f.unfeed()
+	}
 }
 
 // step does what the planner says next, and reports whether it is worth asking again.

@@ -34,6 +34,7 @@ type planner struct {
 	linger  bool             // an open batch is all that is left: more may come that closes it
 	patient bool             // it was waited for long enough
 	starved bool             // a planned batch waits for messages of which the core has more
+	wanted  uint64           // its last index
 	dirty   bool             // the plan has to be synced
 	saving  bool             // a sync is under way
 
@@ -193,7 +194,7 @@ func (p *planner) sendBatch(s *segment) step {
 	}
 	n, complete := p.members(s)
 	if !complete {
-		p.starved = p.window.unanswered == 0
+		p.starved, p.wanted = p.window.unanswered == 0, s.last
 		return p.drain()
 	}
 	if p.window.unanswered > 0 && p.window.unanswered+n > p.set.flying || !p.pay(n, 1) {

@@ -27,6 +27,7 @@ type rig struct {
 	producers map[string]*edge.Producer
 	next      map[string]int64
 	padding   int                         // bytes of a property that each message of a batch has
+	packer    *wire.ZstdEncoder           // of batches, nil for none
 	core      func(*edge.Options)         // changes the broker's, nil for none
 	disk      func(edge.Store) edge.Store // stands before the store, nil for nothing
 }
@@ -194,7 +195,12 @@ func (r *rig) batch(topic string, from, to int) {
 		}
 	}
 	n := int32(to - from)
-	r.put(topic, &pulsarpb.MessageMetadata{NumMessagesInBatch: &n}, edge.Facts{Messages: n, Batch: true}, payload)
+	meta := &pulsarpb.MessageMetadata{NumMessagesInBatch: &n}
+	if r.packer != nil {
+		meta.Compression, meta.UncompressedSize = pulsarpb.CompressionType_ZSTD.Enum(), proto.Uint32(uint32(len(payload)))
+		payload = r.packer.EncodeAll(payload, nil)
+	}
+	r.put(topic, meta, edge.Facts{Messages: n, Batch: true}, payload)
 }
 
 // count is "from … to−1" as texts gives it.

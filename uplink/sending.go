@@ -72,7 +72,7 @@ func (f *forwarder) takeMemory(h *held, m *wire.Message, now time.Time) bool {
 	if more <= 0 || more > 2*int64(f.up.o.MaxMessageSize) {
 		return true
 	}
-	g, ok := f.up.broker.Budget().TryTake(edge.ShareUplink, copiesOfEntry*more)
+	g, ok := f.grant(copiesOfEntry*more, f.line.starved && f.up.fed.Load() == f)
 	if !ok && !f.line.window.empty() {
 		f.thirsty = now.Add(memoryRetry)
 		return false
