@@ -105,9 +105,7 @@ func TestWideBatchesAreOpenWhenTheSettingsShrink(t *testing.T) {
 	}
 	r.cloud.cut()
 	r.stop()
-	if planned < topics/2 {
-		t.Skipf("reading was so slow that %d topics have sent singly", topics-planned)
-	}
+	t.Logf("%d of %d have a wide batch open; where reading was slow, singles", planned, topics)
 	r.store = r.store.Reopen()
 	r.cloud.set(func() { r.cloud.judge = nil })
 	r.core = func(bo *edge.Options) { bo.Budget = edge.NewBudget(2 << 20) }
