@@ -171,3 +171,28 @@ func TestNoPositionTwiceBehindALossInTheJournal(t *testing.T) {
 		t.Errorf("%d entries, lost %v: %v", len(batch.Entries), batch.Lost, err)
 	}
 }
+
+func TestDamageToTheLastCommitIsReported(t *testing.T) {
+	o := testOptions(t)
+	mustAppend(t, mustLedger(t, mustOpen(t, o), "a"), "first", "last"+strings.Repeat("x", 2000))
+	for _, torn := range []bool{false, true} {
+		crashed := o
+		crashed.Path = copyDir(t, o.Path)
+		edit(t, filepath.Join(crashed.Path, "journal-000001.seg"), func(b []byte) []byte {
+			if at := bytes.Index(b, []byte("lastx"))/512*512 + 512; torn {
+				clear(b[at : at+512])
+			} else {
+				b[at] ^= 1
+			}
+			return b
+		})
+		s := mustOpen(t, crashed)
+		if st := s.Stats(); st.Damage.TornCommit != torn || st.Damage.Uncounted == torn || (len(st.Remarks) == 0) != torn {
+			t.Errorf("torn %t: remarks %q, damage %+v", torn, st.Remarks, st.Damage)
+		}
+		must(t, s.Close())
+		if st := mustOpen(t, crashed).Stats(); st.Damage.TornCommit || st.Damage.Uncounted || len(st.Remarks) > 0 {
+			t.Errorf("torn %t: the second start reports %q, %+v", torn, st.Remarks, st.Damage)
+		}
+	}
+}

@@ -22,11 +22,12 @@ import (
 
 // lossTable holds the damage found since opening. It is safe for concurrent use.
 type lossTable struct {
-	mu        sync.Mutex
-	ledgers   map[ledgerID]*ledgerLoss
-	metadata  map[string]bool // descriptions of lost metadata, at most maxLostMetadata
-	values    []string        // keys that were corrupt at opening
-	uncounted bool
+	mu         sync.Mutex
+	ledgers    map[ledgerID]*ledgerLoss
+	metadata   map[string]bool // descriptions of lost metadata, at most maxLostMetadata
+	values     []string        // keys that were corrupt at opening
+	uncounted  bool
+	tornCommit bool // set only while opening
 }
 
 type ledgerID struct {
@@ -109,7 +110,7 @@ func (t *lossTable) trimmed(id ledgerID) {
 func (t *lossTable) report() edge.Damage {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	d := edge.Damage{Uncounted: t.uncounted, Metadata: int64(len(t.metadata)), Values: slices.Clone(t.values)}
+	d := edge.Damage{Uncounted: t.uncounted, TornCommit: t.tornCommit, Metadata: int64(len(t.metadata)), Values: slices.Clone(t.values)}
 	topics := map[edge.TopicName]edge.TopicLoss{}
 	for _, l := range t.ledgers {
 		if l.lost != (amount{}) {

@@ -53,10 +53,11 @@ func TestRecoveryOfRandomlyDamagedStores(t *testing.T) {
 	}
 }
 
-// recoverySummary counts outcomes. Each store has one of the four in the second line.
+// recoverySummary counts outcomes. Each store has one of those in the last two lines.
 type recoverySummary struct {
 	Stores, EntriesStored, EntriesChecked, EntriesServed int
-	NoLoss, LossCounted, FlaggedUncounted, TornTail      int
+	NoLoss, LossCounted, FlaggedUncounted                int
+	TornTail, ErasedTail                                 int
 }
 
 // storeImage is the files of a store and the entries that it acknowledged and did not trim.
@@ -243,8 +244,17 @@ func (image *storeImage) verifyRecovery(t *testing.T, files map[string][]byte, s
 	case unreported == 0:
 		sum.LossCounted++
 	case image.killed && unreported > 0 && unreported <= tail && image.differs(files, "journal-"):
-		// After a crash, damage to the last commits looks exactly like a torn write.
-		sum.TornTail++
+		// After a crash, overwritten sectors in the last commits look like a torn write,
+		// or like no write at all.
+		if !image.journalOverwritten(files) {
+			t.Errorf("a flipped bit lost %d messages, reported %+v", lost, damage)
+		}
+		if damage.TornCommit {
+			sum.TornTail++
+		} else {
+			t.Logf("%d messages are lost without a trace", unreported)
+			sum.ErasedTail++
+		}
 	default:
 		t.Errorf("%d messages are lost (the tail from commit %d on has %d), reported %+v", lost, firstLost, tail, damage)
 	}
@@ -273,6 +283,20 @@ func (image *storeImage) verifyRecovery(t *testing.T, files map[string][]byte, s
 func (image *storeImage) differs(files map[string][]byte, prefix string) bool {
 	for name, b := range image.files {
 		if strings.HasPrefix(name, prefix) && !bytes.Equal(b, files[name]) {
+			return true
+		}
+	}
+	return false
+}
+
+// journalOverwritten reports whether a journal file differs in more than one byte.
+func (image *storeImage) journalOverwritten(files map[string][]byte) bool {
+	for name, b := range image.files {
+		changed := len(b) - len(files[name])
+		for i, c := range files[name] {
+			changed += int(b2i(c != b[i]))
+		}
+		if strings.HasPrefix(name, "journal-") && changed > 1 {
 			return true
 		}
 	}

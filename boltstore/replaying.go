@@ -40,6 +40,10 @@ func (s *Store) openJournal() error {
 	if err := s.replay(); err != nil {
 		return err
 	}
+	if s.log.Torn() {
+		s.loss.tornCommit = true
+		s.logger().Info("discarded an incomplete last commit of the journal, which is normal after a power cut", "commit", s.log.Next())
+	}
 	if err := s.startLog(); isFull(err) {
 		s.logger().Warn("disk is full: all is served, nothing is taken until there is space", "error", err)
 	} else if err != nil {

@@ -22,6 +22,9 @@ type Damage struct {
 	// Uncounted reports that the records needed to count the loss are themselves lost,
 	// for example with the main file. Messages is then an estimate.
 	Uncounted bool
+	// TornCommit reports that opening discarded an incomplete last commit. If a power cut
+	// interrupted it, it was never acknowledged and nothing is lost.
+	TornCommit bool
 	// Metadata counts corrupt or lost subscription states, topic properties, producer
 	// sequences and values.
 	Metadata int64
@@ -51,6 +54,9 @@ func (d *Damage) addProblems(l *Problems) {
 	if d.Uncounted {
 		l.AddIncident("messages_lost_uncounted", SeverityError, 1, "",
 			"an unknown number of messages may be lost, because the records that count them are damaged; see the log")
+	}
+	if d.TornCommit {
+		l.Add("commit_discarded", SeverityInfo, "an incomplete last commit was discarded at startup; this is normal after a power cut, otherwise check the storage device with wayside doctor")
 	}
 	l.AddIncident("metadata_lost", SeverityError, d.Metadata, "record",
 		"of subscriptions, policies or other metadata lost to storage damage; the log names each one")

@@ -15,7 +15,8 @@
 //
 // After a start the log is replayed (replay.go), then it goes on in a new segment. Only
 // the last group can be torn by a loss of power, since no two are under way: a frame that
-// is bad and has good ones behind it is damage, which is passed over and named.
+// is bad and has good ones behind it is damage, which is passed over and named. A bad
+// last frame is damage only if a power cut cannot explain it (tail.go).
 //
 // Segments that are needed no more are given back by Release; readers pin what they read.
 package journal

@@ -27,6 +27,7 @@ type Log struct {
 	damage  []string
 	newest  extent // the newest segment in use, according to the unused ones
 	endLost bool
+	torn    bool
 
 	mu       sync.Mutex // guards segments, and their pins
 	segments []*segment // in use, in order; the last is current once it has started

@@ -33,6 +33,7 @@ type replay struct {
 	done  uint64
 	next  uint64 // the commit that is expected, 0 before the first
 	gaps  []Gap
+	torn  bool // the log ends with an incomplete commit
 	buf   []byte
 }
 
@@ -47,13 +48,17 @@ func (l *Log) Replay(done uint64, visit func(Group) error) ([]Gap, error) {
 	}
 	r := replay{visit: visit, done: done}
 	for i, s := range l.segments {
-		if err := r.segment(s, ends[i]); err != nil {
+		if err := r.segment(s, ends[i], i == len(l.segments)-1); err != nil {
 			return nil, fmt.Errorf("replay journal: %w", err)
 		}
 	}
-	l.commit = max(r.next, done+1)
+	l.commit, l.torn = max(r.next, done+1), r.torn
 	return r.missing(), nil
 }
+
+// Torn reports whether Replay discarded an incomplete last commit. That is normal after a
+// power cut, but damage to a commit that was synced can look the same.
+func (l *Log) Torn() bool { return l.torn }
 
 // missing are the gaps behind what is known from elsewhere.
 func (r *replay) missing() (list []Gap) {
@@ -118,7 +123,7 @@ func (s *segment) begunAt(before link) bool {
 }
 
 // segment replays one segment as far as it goes, up to a limit.
-func (r *replay) segment(s *segment, limit int64) error {
+func (r *replay) segment(s *segment, limit int64, newest bool) error {
 	if !s.unlinked {
 		_, commit, err := s.readLink()
 		if err != nil {
@@ -149,6 +154,9 @@ func (r *replay) segment(s *segment, limit int64) error {
 				// A bad last frame is a torn write, unless it is known to have been synced.
 				if s.followed || r.next <= r.done {
 					return r.rottenTail(s, at, limit)
+				}
+				if newest {
+					return r.tail(s, at, limit)
 				}
 				break
 			}
@@ -255,6 +263,11 @@ func grow(b []byte, n int) []byte {
 
 // search finds the next sound frame from an offset on.
 func (s *segment) search(from, limit int64) (at int64, found bool) {
+	return s.findMark(from, limit, func(at int64) bool { return s.probe(at, limit) })
+}
+
+// findMark returns the first aligned offset that holds the segment's mark and satisfies accept.
+func (s *segment) findMark(from, limit int64, accept func(at int64) bool) (at int64, found bool) {
 	var mark [8]byte
 	binary.LittleEndian.PutUint64(mark[:], s.mark)
 	const piece = 64 << 10
@@ -270,7 +283,7 @@ func (s *segment) search(from, limit int64) (at int64, found bool) {
 				break
 			}
 			if i += j; from+int64(i) == align(from+int64(i)) {
-				if s.probe(from+int64(i), limit) {
+				if accept(from + int64(i)) {
 					return from + int64(i), true
 				}
 			}

@@ -10,8 +10,7 @@ import (
 	"testing"
 )
 
-// Whatever byte is rotten: what is sound comes again, what is not is missing and named,
-// but for the last group, which is as one that was cut.
+// Whatever byte is rotten: what is sound comes again, what is not is missing and named.
 func TestEveryByteMayRot(t *testing.T) {
 	r := newRig(t, nil)
 	for i := range 12 {
@@ -80,7 +79,7 @@ func rotten(t *testing.T, r *rig, dir string, groups uint64, what string) {
 	if err != nil {
 		t.Fatalf("%s: %v", what, err)
 	}
-	for n := uint64(1); n < groups; n++ { // the last may be missing without a word
+	for n := uint64(1); n <= groups; n++ {
 		named := slices.ContainsFunc(gaps, func(g Gap) bool { return g.First <= n && n <= g.Last })
 		if seen[n] == named {
 			t.Fatalf("%s: commit %d: there %t, named %t (gaps %v)", what, n, seen[n], named, gaps)

@@ -97,6 +97,7 @@ var brokerFamilies = []struct {
 	{true, "wayside_store_lost_messages_total", "Stored messages found to be lost to storage damage since start.", func(c *brokerNow) float64 { return float64(c.stats.Store.Damage.Messages) }},
 	{true, "wayside_store_lost_metadata_total", "Metadata records found to be lost to storage damage since start.", func(c *brokerNow) float64 { return float64(c.stats.Store.Damage.Metadata) }},
 	{false, "wayside_store_loss_uncounted", "1 if storage damage may have lost more messages than could be counted.", func(c *brokerNow) float64 { return oneIf(c.stats.Store.Damage.Uncounted) }},
+	{false, "wayside_store_commit_discarded", "1 if an incomplete last commit was discarded at startup, which is normal after a power cut.", func(c *brokerNow) float64 { return oneIf(c.stats.Store.Damage.TornCommit) }},
 	{true, "wayside_duplicates_total", "Messages that deduplication has dropped since start.", func(c *brokerNow) float64 { return float64(c.stats.Duplicates) }},
 	{true, "wayside_dropped_entries_total", "Entries that gave way to newer ones in a full store since start.", func(c *brokerNow) float64 { return float64(c.stats.Dropped) }},
 

@@ -1,0 +1,109 @@
+package journal
+
+import (
+	"encoding/binary"
+	"hash/crc32"
+	"io"
+	"math/bits"
+	"slices"
+)
+
+// sectorBytes is the smallest unit that a device writes completely or not at all.
+const sectorBytes = 512
+
+// tail classifies what follows the last intact frame of the log, from offset at on.
+//
+// A power cut tears at most one commit, and leaves each of its sectors either old or new. A
+// later commit's header or a single flipped bit therefore proves that a complete commit was
+// damaged, which is a gap. Any other remains may be an interrupted write, and are discarded.
+func (r *replay) tail(s *segment, at, limit int64) error {
+	// Writes pad their last page with zeros. The pages after it hold an earlier use of the file.
+	padding := make([]byte, min(pageUp(at), limit)-at)
+	if err := s.read(padding, at); err != nil {
+		return err
+	}
+	r.torn = !allZero(padding)
+	var last uint64 // the last commit that is known to be damaged
+	for _, start := range []int64{at, pageUp(at)} {
+		if s.bitFlipped(start, limit) {
+			last = r.next
+		}
+	}
+	s.findMark(at, limit, func(start int64) bool {
+		r.torn = true
+		var b [FrameHead]byte
+		if start%sectorBytes+FrameHead <= sectorBytes && s.read(b[:], start) == nil {
+			f, ok := parseFrame(b[:], s.mark, limit-start)
+			if ok && f.commit > r.next && f.commit-r.next <= uint64(start-at)/FrameHead {
+				last = max(last, f.commit)
+			}
+		}
+		return false
+	})
+	if last == 0 {
+		return s.unread
+	}
+	err := r.rottenTail(s, at, limit)
+	r.torn = false
+	r.expect(last + 1)
+	return err
+}
+
+// bitFlipped reports whether the frame at an offset was written completely and is intact
+// except for one bit.
+func (s *segment) bitFlipped(at, limit int64) bool {
+	var head [FrameHead]byte
+	if limit-at < FrameHead || s.read(head[:], at) != nil {
+		return false
+	}
+	length := binary.LittleEndian.Uint32(head[12:])
+	// syndrome is the stored checksum XOR the actual one, for a payload of n bytes.
+	syndrome := func(n uint32) (uint32, bool) {
+		if int64(n) > limit-at-FrameHead {
+			return 0, false
+		}
+		binary.LittleEndian.PutUint32(head[12:], n)
+		h := crc32.New(castagnoli)
+		h.Write(head[12:])
+		_, err := io.Copy(h, io.NewSectionReader(s, at+FrameHead, int64(n)))
+		return h.Sum32() ^ binary.LittleEndian.Uint32(head[8:]), err == nil
+	}
+	wrong := bits.OnesCount64(binary.LittleEndian.Uint64(head[:]) ^ s.mark)
+	if wrong > 1 {
+		return false
+	}
+	diff, ok := syndrome(length)
+	if wrong == 1 {
+		return ok && diff == 0
+	}
+	if ok && bits.OnesCount32(diff) == 1 {
+		return true // in the checksum itself
+	}
+	// An error in the k-th bit from the end has the syndrome of a 1 that is shifted k times.
+	end := at + FrameHead + int64(length)
+	for k, e := int64(0), uint32(1); ok && k < 8*(end-at-16); k++ {
+		if e = e>>1 ^ crc32.Castagnoli&-(e&1); e == diff {
+			// A sector that was never written may differ by one bit if it is blank, or
+			// holds only a few bytes of the frame.
+			from := (end - 1 - k/8) &^ (sectorBytes - 1)
+			sector := make([]byte, min(sectorBytes, end-from))
+			return len(sector) >= frameAlign && s.read(sector, from) == nil && !allZero(sector)
+		}
+	}
+	for bit := range 32 {
+		if diff, ok := syndrome(length ^ 1<<bit); ok && diff == 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// ReadAt implements io.ReaderAt with the semantics of read.
+func (s *segment) ReadAt(p []byte, at int64) (int, error) {
+	if err := s.read(p, at); err != nil {
+		return 0, err
+	}
+	return len(p), nil
+}
+
+func allZero(b []byte) bool { return !slices.ContainsFunc(b, func(c byte) bool { return c != 0 }) }
