@@ -24,6 +24,8 @@ type compactionWork struct {
 	cancel  context.CancelFunc // set while it runs
 	done    chan struct{}      // closed when it has ended
 	retryAt time.Time          // not before by itself, after a failure
+
+	repairOnly bool // the current run was requested by a reader that found damage
 }
 
 // compactRetry is the pause behind a compaction that failed before the next one that
@@ -32,14 +34,17 @@ const compactRetry = time.Minute
 
 // Compact has the topic compacted up to its present end. It does not wait for it. ErrExists
 // if that goes on already.
-func (t *Topic) Compact() error {
+func (t *Topic) Compact() error { return t.startCompaction(false) }
+
+// startCompaction queues a compaction. With repairOnly it leaves the horizon where it is.
+func (t *Topic) startCompaction(repairOnly bool) error {
 	switch {
 	case !t.name.IsPersistent():
 		return fmt.Errorf("%w: a non-persistent topic holds nothing to compact", ErrNotAllowed)
 	case t.broker.opts.Opener == nil:
 		return fmt.Errorf("%w: this broker cannot look into messages", ErrNotAllowed)
 	}
-	if err := t.claimCompaction(); err != nil {
+	if err := t.claimCompaction(repairOnly); err != nil {
 		return err
 	}
 	if !t.broker.compactor.add(t.broker, t) {
@@ -49,7 +54,7 @@ func (t *Topic) Compact() error {
 	return nil
 }
 
-func (t *Topic) claimCompaction() error {
+func (t *Topic) claimCompaction(repairOnly bool) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.closed != nil {
@@ -62,6 +67,7 @@ func (t *Topic) claimCompaction() error {
 		return fmt.Errorf("%w: Compaction already in progress", ErrExists)
 	}
 	t.compaction.Running, t.compaction.done = true, make(chan struct{})
+	t.compaction.repairOnly = repairOnly
 	return nil
 }
 
@@ -105,19 +111,25 @@ func (t *Topic) compact(run context.Context) {
 	defer cancel()
 	t.mu.Lock()
 	t.compaction.cancel = cancel
-	closed := t.closed
+	closed, repairOnly := t.closed, t.compaction.repairOnly
 	t.mu.Unlock()
 	if closed != nil {
 		t.compactionEnded(0, 0, closed)
 		return
 	}
 	began := time.Now()
-	r := compacting{t: t, ctx: ctx, opener: t.broker.opts.Opener}
+	r := compacting{t: t, ctx: ctx, opener: t.broker.opts.Opener, repairOnly: repairOnly}
 	err := r.all()
 	if err != nil && ctx.Err() == nil {
 		t.broker.opts.Logger.Error("compacting a topic failed", "topic", t.name.String(), "error", err)
+		if c := t.compacted.Load(); c != nil && c.damaged.Load() {
+			c.repairFailed.Store(true)
+		}
 	}
 	t.compactionEnded(r.removed, time.Since(began), err)
+	for _, s := range *t.wakes.Load() {
+		s.wake() // it may be waiting for a repair
+	}
 }
 
 func (t *Topic) compactionEnded(removed int64, took time.Duration, err error) {

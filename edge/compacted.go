@@ -8,6 +8,7 @@ import (
 	"sort"
 	"strings"
 	"sync"
+	"sync/atomic"
 )
 
 // CompactionSubscription is the subscription whose mark-delete says up to where a topic
@@ -30,6 +31,9 @@ const CompactionSubscription = "__compaction"
 type compacted struct {
 	topic *Topic
 	state compactedState
+
+	damaged      atomic.Bool // a reader has found copies missing
+	repairFailed atomic.Bool // readers skip the damage instead of waiting for a repair
 
 	opening sync.Mutex // held while the ledger is opened, with no other lock
 
@@ -54,6 +58,13 @@ type compactedState struct {
 	First     Position `json:"first"` // of its entries, in the topic
 	Last      Position `json:"last"`
 	LastIndex int      `json:"lastIndex"` // of the last message in a batch, −1 if Last is none
+	// Repairs counts the rewrites at this horizon.
+	Repairs int `json:"repairs,omitempty"`
+}
+
+// olderThan reports whether other was written after s.
+func (s *compactedState) olderThan(other *compactedState) bool {
+	return s.Horizon.Less(other.Horizon) || s.Horizon == other.Horizon && s.Repairs < other.Repairs
 }
 
 // compactedPlan goes before a state in a cursor's plan.
@@ -109,7 +120,7 @@ func (t *Topic) loadCompacted() {
 		if err != nil {
 			continue // the next load or compaction decides
 		}
-		if complete && (state.Side < 0 || state.Horizon.Less(other.Horizon)) {
+		if complete && (state.Side < 0 || state.olderThan(&other)) {
 			state, other = other, state
 			side = other.Side
 		}
@@ -289,12 +300,16 @@ type compactedPlace struct {
 
 // read returns copies from a position of the topic on, under their own positions and
 // indexes. Everything up to passed is in them or was compacted away. It reads.
+// It returns errRepairPending instead of skipping damaged copies that may be restored.
 func (c *compacted) read(from Position, place *compactedPlace, maxEntries, maxBytes int) (list []Entry, passed Position, err error) {
 	l, err := c.pin()
 	if err != nil {
 		return nil, Position{}, err
 	}
 	defer c.unpin()
+	if stored, _, _ := l.Spans().Totals(); stored < c.state.Entries && c.requestRepair() {
+		return nil, Position{}, errRepairPending
+	}
 	at := place.at
 	if place.form != c || place.from != from {
 		if at, err = firstCopy(l, from); err != nil {
@@ -306,6 +321,9 @@ func (c *compacted) read(from Position, place *compactedPlace, maxEntries, maxBy
 		b, err := l.Read([]Range{{at, end}}, maxEntries, maxBytes)
 		if err != nil {
 			return nil, Position{}, err
+		}
+		if len(b.Lost) > 0 && c.requestRepair() {
+			return nil, Position{}, errRepairPending
 		}
 		at = behind(&b, end)
 		c.noteLost(&b)

@@ -30,6 +30,9 @@ type compacting struct {
 	ids     maphash.Seed        // of chunked messages' identities
 	open    map[uint64]struct{} // chunked messages that are not complete
 	removed int64               // messages
+
+	repairOnly bool // stop after repairIfDamaged
+	repairing  bool // old copies are kept regardless of the table
 }
 
 // voided is the newest message of a key that a null value has voided.
@@ -53,6 +56,9 @@ func (r *compacting) all() error {
 	}
 	defer grant.Release()
 	r.table, r.ids = newKeyTable(), maphash.MakeSeed()
+	if err := r.repairIfDamaged(); err != nil || r.repairOnly {
+		return err
+	}
 	target := r.t.readable(r.t.ledger.Spans())
 	for {
 		more, err := r.round(target)
@@ -79,7 +85,7 @@ func (r *compacting) round(target Position) (more bool, err error) {
 			return false, err
 		}
 	}
-	dirty.Last, err = r.note(dirty)
+	dirty.Last, err = r.note(dirty, true)
 	if err != nil {
 		return false, err
 	}
@@ -183,20 +189,21 @@ func (r *compacting) passes(e *Entry) bool {
 	return e.Facts.Marker != 0 || r.t.Aborted(e.Position, &e.Facts)
 }
 
-// note fills the table from a range, and returns how far it came.
-func (r *compacting) note(dirty Range) (Position, error) {
+// note fills the table from a range, and returns how far it came. Without addKeys it only
+// updates the keys that the table already has.
+func (r *compacting) note(dirty Range, addKeys bool) (Position, error) {
 	return r.each(r.t.ledger, dirty, func(e *Entry) (bool, error) {
 		f := &e.Facts
 		r.noteChunk(f)
 		switch {
 		case r.passes(e) || f.Chunk.IsChunk() && !f.Chunk.Last() || whole(e):
 			return true, nil
-		case !r.table.holds(int(f.Messages)):
+		case addKeys && !r.table.holds(int(f.Messages)):
 			return false, nil
 		}
 		_ = r.opener.Keys(e.Data, func(k MessageKey) { // what cannot be opened voids nothing
 			switch {
-			case !k.Has:
+			case !k.Has, !addKeys && r.table.get(k.Key) == 0:
 			case k.Null:
 				r.table.put(k.Key, voided)
 			default:
@@ -219,6 +226,11 @@ func (r *compacting) write(old *compacted, dirty Range) error {
 	if err == nil {
 		_, err = r.each(r.t.ledger, dirty, func(e *Entry) (bool, error) { return true, r.copy(w, e, true) })
 	}
+	return r.commit(w, err)
+}
+
+// commit switches the topic to the ledger of w, or discards it if writing has failed with err.
+func (r *compacting) commit(w *formWriter, err error) error {
 	if err = w.settle(err); err == nil {
 		err = wait(r.ctx, func(done func(error)) { w.ledger.SetProperties(w.state.encode(), done) })
 	}
@@ -236,13 +248,18 @@ func (r *compacting) copyOld(old *compacted, w *formWriter) error {
 	}
 	defer old.unpin()
 	spans := l.Spans()
+	missing := old.state.Entries
 	_, err = r.each(l, Range{spans.Start().Next(), spans.End()}, func(e *Entry) (bool, error) {
+		missing--
 		own := []Entry{*e}
 		if own = originals(own, Earliest); len(own) == 0 {
 			return true, nil
 		}
 		return true, r.copy(w, &own[0], false)
 	})
+	if err == nil && missing > 0 { // since repairIfDamaged
+		return fmt.Errorf("%w: %d compacted entries became unreadable; compact again to repair them", ErrStorage, missing)
+	}
 	return err
 }
 
@@ -301,6 +318,9 @@ func (r *compacting) thin(e *Entry, keep []int) ([]byte, error) {
 func (r *compacting) keeps(e *Entry, k MessageKey, fresh bool) bool {
 	if !k.Has {
 		return false
+	}
+	if r.repairing && !fresh {
+		return true
 	}
 	id := r.identity(e, k.Index)
 	chunk := e.Facts.Chunk.IsChunk()

@@ -7,3 +7,6 @@ func (b *Broker) Sweep(ahead time.Duration) { b.sweep(time.Now().Add(ahead)) }
 
 // DropTail lets what is kept for readers of the tail go: the next read asks the ledger.
 func (b *Broker) DropTail() { b.tails.drop() }
+
+// KeysAtOnce is the capacity of a compaction's key table.
+const KeysAtOnce = keysAtOnce

@@ -1,6 +1,9 @@
 package edge
 
-import "time"
+import (
+	"errors"
+	"time"
+)
 
 // What dispatch reads, and with what memory.
 
@@ -94,8 +97,10 @@ func (s *Subscription) readFailed(err error) {
 	if s.topic.broker.run.Err() != nil {
 		return
 	}
-	s.topic.broker.opts.Logger.Error("reading a topic failed, trying again",
-		"topic", s.topic.name.String(), "subscription", s.name, "error", err)
+	if !errors.Is(err, errRepairPending) { // the repair logs its outcome
+		s.topic.broker.opts.Logger.Error("reading a topic failed, trying again",
+			"topic", s.topic.name.String(), "subscription", s.name, "error", err)
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.wakeAtLocked(time.Now().Add(readRetry), time.Now())
