@@ -24,6 +24,9 @@ const (
 //   - else a host that has a place gets no more, so the queue moves on however many it makes;
 //   - else the newcomer waits. No host loses its only connection, so a thousand devices that
 //     come back at once to a slow machine all get their turn.
+//
+// A host that has to give up a connection loses its oldest Evictable one that is not busy, if it
+// has one. A host's stalled connections therefore do not lock out its new ones.
 type Lobby struct {
 	seats      int
 	complaints *Complaints
@@ -34,6 +37,12 @@ type Lobby struct {
 	hosts  map[string]int // how many of them each has
 	full   time.Time      // when somebody last found it so
 	waited time.Duration  // by newcomers since it was calm
+}
+
+// Evictable is implemented by connections that a Lobby should close first while they are not busy.
+type Evictable interface {
+	// Busy reports whether a complete request is being served. It must not block.
+	Busy() bool
 }
 
 type guest struct {
@@ -107,6 +116,14 @@ func (l *Lobby) loserLocked(g *guest) (loser *guest) {
 	for _, other := range l.guests {
 		if n := l.hosts[other.host]; n > most {
 			loser, most = other, n
+		}
+	}
+	if loser == nil {
+		return nil
+	}
+	for _, other := range l.guests {
+		if c, ok := other.conn.(Evictable); ok && other.host == loser.host && !c.Busy() {
+			return other
 		}
 	}
 	return loser

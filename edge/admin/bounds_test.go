@@ -1,11 +1,15 @@
 package admin
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
+	"net/http"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -119,5 +123,47 @@ func TestReasonsAreNotEscaped(t *testing.T) {
 	text, err := encode(reason{"a<b>&c"})
 	if err != nil || string(text) != `{"reason":"a<b>&c"}` {
 		t.Errorf("%s, %v", text, err)
+	}
+}
+
+// At the limit, a request in progress survives, and an evicted connection's handler is canceled.
+func TestEvictionSparesCompleteRequests(t *testing.T) {
+	t.Parallel()
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	s, _ := newServer(t, func(o *Options, _ *edge.Options) {
+		o.Listener, o.Connections, o.ReadTimeout = listener, 3, time.Hour
+	})
+	entered, canceled := make(chan struct{}, 4), make(chan string, 4)
+	s.mux.HandleFunc("/block/{name}", func(_ http.ResponseWriter, r *http.Request) {
+		if r.PathValue("name") == "complete" {
+			_, _ = io.Copy(io.Discard, r.Body)
+		}
+		entered <- struct{}{}
+		<-r.Context().Done()
+		canceled <- r.PathValue("name")
+	})
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	var serving sync.WaitGroup
+	serving.Go(func() { _ = s.Serve(ctx) })
+	defer serving.Wait()
+	defer cancel()
+	for _, c := range []struct{ name, length, body string }{{"empty", "0", ""}, {"complete", "2", "{}"}, {"partial", "2", "{"}, {"new", "0", ""}} {
+		conn, err := net.Dial("tcp", listener.Addr().String())
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		fmt.Fprintf(conn, "PUT /block/%s HTTP/1.1\r\nHost: localhost\r\nContent-Length: %s\r\n\r\n%s", c.name, c.length, c.body)
+		select {
+		case <-entered:
+		case <-ctx.Done():
+			t.Fatalf("request %q was not served", c.name)
+		}
+	}
+	if name := <-canceled; name != "partial" || ctx.Err() != nil {
+		t.Errorf("request %q was canceled first (%v), want the partial one", name, ctx.Err())
 	}
 }

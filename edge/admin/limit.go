@@ -2,35 +2,58 @@ package admin
 
 import (
 	"context"
+	"crypto/tls"
+	"errors"
+	"io"
 	"net"
 	"net/http"
+	"sync"
+	"sync/atomic"
 
 	"wayside/edge"
 )
 
 // limit makes a listener that has at most n connections open at once. HTTP has no login that
 // lasts, so they stay in the lobby for as long as they live; idle ones end by themselves.
+// At the limit, the oldest connection without a complete request is evicted first.
 func limit(l net.Listener, n int, complaints *edge.Complaints) net.Listener {
 	open, end := context.WithCancel(context.Background())
-	return &limited{l, edge.NewLobby(n, complaints), open, end}
+	return &limited{l, edge.NewLobby(n, complaints), open, end, make(chan struct{}, unreleasedPerSeat*max(n, 1))}
 }
+
+// unreleasedPerSeat bounds the connections that net/http still holds, as a multiple of the limit.
+// It can keep an evicted connection's goroutine and buffers for half a second.
+const unreleasedPerSeat = 3
 
 type limited struct {
 	net.Listener
 	lobby *edge.Lobby
 	open  context.Context // ends with the listener, so that nobody waits for room for ever
 	end   context.CancelFunc
+
+	unreleased chan struct{} // semaphore of accepted connections that the server has not closed
 }
 
 // Accept waits for a connection that there is room for.
 func (l *limited) Accept() (net.Conn, error) {
+	select {
+	case l.unreleased <- struct{}{}:
+	case <-l.open.Done():
+		return nil, net.ErrClosed
+	}
 	for {
 		c, err := l.Listener.Accept()
 		if err != nil {
+			<-l.unreleased
 			return nil, err
 		}
-		if leave := l.lobby.Enter(l.open, c); leave != nil {
-			return &counted{c, leave}, nil
+		conn := &httpConn{Conn: c}
+		conn.closed, conn.markClosed = context.WithCancel(context.Background())
+		if leave := l.lobby.Enter(l.open, conn); leave != nil {
+			return &counted{conn, sync.OnceFunc(func() {
+				leave()
+				<-l.unreleased
+			})}, nil
 		}
 	}
 }
@@ -43,14 +66,83 @@ func (l *limited) Close() error {
 
 // counted gives its room back.
 type counted struct {
-	net.Conn
+	*httpConn
 	leave func()
 }
 
 // Close may be called by several.
 func (c *counted) Close() error {
 	defer c.leave()
+	return c.httpConn.Close()
+}
+
+// httpConn is a connection that knows whether its current request has arrived in full.
+type httpConn struct {
+	net.Conn
+	busy       atomic.Bool
+	closed     context.Context // done after Close
+	markClosed context.CancelFunc
+}
+
+// Busy implements edge.Evictable.
+func (c *httpConn) Busy() bool { return c.busy.Load() }
+
+// Close closes the connection and cancels its request.
+func (c *httpConn) Close() error {
+	c.markClosed()
 	return c.Conn.Close()
+}
+
+// connKey is the context key of a request's *httpConn.
+type connKey struct{}
+
+// connContext implements http.Server.ConnContext. The context ends when the connection is evicted:
+// net/http does not notice that before the body is read, and waiting handlers would accumulate.
+func connContext(ctx context.Context, conn net.Conn) context.Context {
+	if secure, ok := conn.(*tls.Conn); ok {
+		conn = secure.NetConn()
+	}
+	c, ok := conn.(*counted)
+	if !ok {
+		return ctx
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	context.AfterFunc(c.closed, cancel)
+	return context.WithValue(ctx, connKey{}, c.httpConn)
+}
+
+// trackRequest marks the connection of r as busy from the end of r's body until done is called.
+// If the connection was evicted, done aborts the handler, so that net/http releases it at once.
+func trackRequest(r *http.Request) (done func()) {
+	c, ok := r.Context().Value(connKey{}).(*httpConn)
+	if !ok {
+		return func() {}
+	}
+	if r.ContentLength == 0 {
+		c.busy.Store(true)
+	} else {
+		r.Body = trackedBody{r.Body, c}
+	}
+	return func() {
+		c.busy.Store(false)
+		if c.closed.Err() != nil {
+			panic(http.ErrAbortHandler)
+		}
+	}
+}
+
+// trackedBody marks a connection as busy at the end of a request body.
+type trackedBody struct {
+	io.ReadCloser
+	conn *httpConn
+}
+
+func (b trackedBody) Read(p []byte) (int, error) {
+	n, err := b.ReadCloser.Read(p)
+	if errors.Is(err, io.EOF) {
+		b.conn.busy.Store(true)
+	}
+	return n, err
 }
 
 // browserConnections are as many as one browser keeps open.

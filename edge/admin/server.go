@@ -82,6 +82,7 @@ func New(o Options) (*Server, error) {
 	s.http = &http.Server{
 		Handler:           s,
 		BaseContext:       func(net.Listener) context.Context { return base },
+		ConnContext:       connContext,
 		ConnState:         s.count,
 		ReadHeaderTimeout: o.HeaderTimeout,
 		ReadTimeout:       o.ReadTimeout,
@@ -151,6 +152,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if s.open.Load() > max(int64(s.opts.Connections)/2, browserConnections) { // idle ones are not to fill the lobby
 		w.Header().Set("Connection", "close")
 	}
+	defer trackRequest(r)()
 	r.Body = http.MaxBytesReader(w, r.Body, s.opts.MaxBody)
 	if s.opts.Authenticator == nil { // otherwise permit checks the requests of the anonymous role
 		if err := s.checkHost(r); err != nil {
