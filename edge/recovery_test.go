@@ -6,8 +6,11 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"runtime/pprof"
 	"slices"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -284,15 +287,34 @@ func TestPolicyChangeOutlivesItsCaller(t *testing.T) {
 		t.Fatalf("first change: %v", err)
 	}
 	second := make(chan error, 1)
+	var started atomic.Bool
 	go func() {
-		second <- k.broker.ChangePolicies(t.Context(), own, func(p *edge.Policies) error { p.TTL = new(int64(60)); return nil })
+		second <- k.broker.ChangePolicies(t.Context(), own, func(p *edge.Policies) error {
+			p.TTL = new(int64(60))
+			started.Store(true)
+			return nil
+		})
 	}()
-	time.Sleep(10 * time.Millisecond) // lets the second change overtake, if it can
+	eventually(t, "the second change waits for the first or overtakes it", func() bool {
+		return started.Load() || blockedOnMutexIn("changePolicies")
+	})
 	k.store.Release()
 	k.must(recv(t, second))
 	if !topic.Stats().Deduplication || k.broker.Effective(topic.Name()).TTL == nil {
 		t.Errorf("a change is not in force: %+v", k.broker.Effective(topic.Name()))
 	}
+}
+
+// blockedOnMutexIn reports whether a goroutine waits for a mutex with the named function on its stack.
+func blockedOnMutexIn(function string) bool {
+	var dump strings.Builder
+	_ = pprof.Lookup("goroutine").WriteTo(&dump, 2) // a Builder does not fail
+	for stack := range strings.SplitSeq(dump.String(), "\n\n") {
+		if strings.Contains(stack, "[sync.Mutex.Lock") && strings.Contains(stack, "."+function+"(") {
+			return true
+		}
+	}
+	return false
 }
 
 // TestCorruptValuesAreReplacedOnAFullDisk starts a broker that cannot store the replacements.

@@ -56,7 +56,7 @@ func TestBuiltFieldCK09AClockBehindIsNamed(t *testing.T) {
 	clock.set(tenDays)
 	first := clock.launch(dir, args...)
 	comes(t, "the clock is trusted", func() bool { return first.figure("wayside_clock_believed") == 1 })
-	time.Sleep(clockSaveTime)
+	awaitTimeSaved(t, first.broker, clock, tenDays)
 	first.end()
 	clock.set(0)
 	token, _ := jwt.NewWithClaims(jwt.SigningMethodHS256, jwt.MapClaims{"sub": "pump", "nbf": time.Now().Add(tenDays - time.Minute).Unix()}).SignedString(testSecret)
@@ -74,8 +74,14 @@ func TestBuiltFieldCK09AClockBehindIsNamed(t *testing.T) {
 	}
 }
 
-// clockSaveTime is how long a broker runs before it has saved the current time.
-const clockSaveTime = 3 * time.Second
+// awaitTimeSaved waits until b has checked its clock, which is set to offset. The first check
+// queues the time for saving, and a clean stop commits it. A step that is too small to make the
+// clock untrusted makes the check visible.
+func awaitTimeSaved(t *testing.T, b *broker, clock *wallClock, offset time.Duration) {
+	t.Helper()
+	clock.set(offset + 10*time.Second)
+	comes(t, "the broker has checked its clock", func() bool { return b.figure("wayside_clock_steps_total") > 0 })
+}
 
 // A first start in 1970 serves, says why nothing leaves, and sends with the right times once it has them.
 func TestBuiltStartsWithoutAClock(t *testing.T) {
@@ -108,7 +114,7 @@ func TestBuiltACorrectedClockIsTrusted(t *testing.T) {
 	args := sets(looksOften, "uplink.url="+provided(t, "WAYSIDE_PULSAR"), "uplink.routes=[{from: t, to: corrected}]")
 	clock.set(years)
 	b := clock.launch(dir, args...)
-	time.Sleep(clockSaveTime)
+	awaitTimeSaved(t, b.broker, clock, years)
 	b.end()
 	clock.set(0)
 	b = clock.launch(dir, args...)
