@@ -133,7 +133,7 @@ func (t *Topic) enforceBacklog() {
 	}
 	if q := rules.BacklogSize; q != nil && q.Policy == QuotaEvict {
 		if excess, over := t.overSize(q); over {
-			t.dropOldest(excess)
+			t.dropOldest(excess, "backlog quota exceeded; dropped the oldest messages")
 		}
 	}
 	if q := rules.BacklogAge; q != nil && q.Policy == QuotaEvict && q.Time > 0 {

@@ -97,7 +97,7 @@ func (b *Broker) Health() Problems {
 	l.AddIncident("entries_unreadable", SeverityError, b.counts.lost.Load(), "range",
 		"of entries skipped as damaged or missing; check the storage device with wayside doctor")
 	l.AddIncident("backlog_dropped", SeverityError, b.counts.dropped.Load(), "entry",
-		"dropped by storage.when_full: drop-oldest; restore the consumer or the uplink, or raise storage.quota")
+		"dropped by a backlog quota or by storage.when_full: drop-oldest; restore the consumer or the uplink, or raise the quota that the log names")
 	return l
 }
 

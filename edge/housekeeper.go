@@ -216,13 +216,13 @@ func (b *Broker) dropOldest(records []TopicRecord, excess int64) {
 		if err != nil {
 			continue
 		}
-		excess -= t.dropOldest(min(excess, r.LiveBytes))
+		excess -= t.dropOldest(min(excess, r.LiveBytes), "the store is full, oldest messages are dropped")
 	}
 }
 
 // dropOldest acknowledges the oldest entries for every cursor that stands before them,
-// about so many bytes, and returns how many bytes that were.
-func (t *Topic) dropOldest(bytes int64) int64 {
+// about so many bytes, and returns how many bytes that were. It logs warning if it drops any.
+func (t *Topic) dropOldest(bytes int64, warning string) int64 {
 	spans := t.ledger.Spans()
 	subs := *t.wakes.Load()
 	from := slowestDurable(subs, spans) // the others hold nothing that counts for the quota
@@ -233,7 +233,7 @@ func (t *Topic) dropOldest(bytes int64) int64 {
 	}
 	if dropped > 0 {
 		t.broker.counts.dropped.Add(dropped)
-		t.broker.opts.Logger.Warn("the store is full, oldest messages are dropped", "topic", t.name.String(),
+		t.broker.opts.Logger.Warn(warning, "topic", t.name.String(),
 			"entries", dropped, "up to", upTo.String())
 	}
 	return spans.BytesBetween(from, upTo)

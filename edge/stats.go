@@ -72,10 +72,11 @@ func (c *counters) rates(t time.Time) [5]float64 {
 // BrokerStats is a snapshot of the whole broker.
 type BrokerStats struct {
 	Topics, Open, Producers, Consumers, Subscriptions int
+	OwnProducers, ReservedConsumers                   int // the part of Producers and Consumers that is the uplink's, not a client's
 	MsgIn, BytesIn, MsgOut, BytesOut                  int64
 	RateIn, ThroughputIn, RateOut, ThroughputOut      float64             // per second, over the last minute or two
 	Lost                                              int64               // ranges of entries that were gone or damaged
-	Dropped                                           int64               // entries that gave way to newer ones when the store was full
+	Dropped                                           int64               // entries dropped by a backlog quota or a full store
 	Duplicates                                        int64               // messages that deduplication has dropped
 	MemoryRefusals                                    int64               // objects and acknowledgements refused for lack of memory
 	Paused                                            [PauseReasons]int   // subscriptions whose delivery is paused now
@@ -174,10 +175,19 @@ func (b *Broker) Stats() BrokerStats {
 		st.Open++
 		t.mu.Lock()
 		st.Producers += len(t.producers) + len(t.queue)
-		for _, s := range t.subs {
-			st.Consumers += s.consumerCount()
+		for _, p := range t.producers {
+			if p.opts.Own {
+				st.OwnProducers++
+			}
 		}
 		t.mu.Unlock()
+		for _, s := range *t.wakes.Load() {
+			n := s.consumerCount()
+			st.Consumers += n
+			if n > 0 && t.Reserved(s.name) {
+				st.ReservedConsumers += n
+			}
+		}
 	}
 	for _, r := range b.Records() {
 		st.Subscriptions += r.Subscriptions

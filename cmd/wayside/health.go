@@ -19,6 +19,9 @@ import (
 func (b *server) problems() edge.Problems {
 	l := b.broker.Health()
 	l = append(l, b.data.problems()...)
+	if clients := b.clients.Load(); clients != nil {
+		l = append(l, clients.Problems()...)
+	}
 	for _, text := range b.doorway.complaints() {
 		l.Add("auth_credentials", edge.SeverityWarning, "%s", text)
 	}

@@ -8,6 +8,7 @@ import (
 	"os"
 	"runtime/debug"
 	"sync"
+	"sync/atomic"
 
 	"wayside/boltstore"
 	"wayside/edge"
@@ -36,6 +37,8 @@ type server struct {
 	uplink *uplink.Uplink // nil for none
 	health *healthMonitor
 	edgeID string
+
+	clients atomic.Pointer[pulsar.Server] // nil until it is started, after the health monitor
 
 	uplinkChanged chan struct{} // wakes the health monitor; nil without an uplink
 
@@ -215,6 +218,7 @@ func (b *server) startFrontEnds() error {
 	if err != nil {
 		return err
 	}
+	b.clients.Store(clients)
 	if err := b.startAdmin(clients); err != nil {
 		return err
 	}

@@ -99,7 +99,7 @@ var brokerFamilies = []struct {
 	{false, "wayside_store_loss_uncounted", "1 if storage damage may have lost more messages than could be counted.", func(c *brokerNow) float64 { return oneIf(c.stats.Store.Damage.Uncounted) }},
 	{false, "wayside_store_commit_discarded", "1 if an incomplete last commit was discarded at startup, which is normal after a power cut.", func(c *brokerNow) float64 { return oneIf(c.stats.Store.Damage.TornCommit) }},
 	{true, "wayside_duplicates_total", "Messages that deduplication has dropped since start.", func(c *brokerNow) float64 { return float64(c.stats.Duplicates) }},
-	{true, "wayside_dropped_entries_total", "Entries that gave way to newer ones in a full store since start.", func(c *brokerNow) float64 { return float64(c.stats.Dropped) }},
+	{true, "wayside_dropped_entries_total", "Entries dropped by a backlog quota or a full store since start.", func(c *brokerNow) float64 { return float64(c.stats.Dropped) }},
 
 	{false, "wayside_clock_believed", "1 if the wall clock is believed, 0 if not: the status says why.", func(c *brokerNow) float64 {
 		if c.stats.Clock.Believed {

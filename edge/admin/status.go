@@ -38,7 +38,7 @@ type TopicSummary struct {
 	Count         int           `json:"count"`
 	Open          int           `json:"open"`
 	Producers     int           `json:"producers"`     // connected now
-	Consumers     int           `json:"consumers"`     // connected now
+	Consumers     int           `json:"consumers"`     // connected now, without the uplink's
 	Subscriptions int           `json:"subscriptions"` // of all topics
 	Clients       int           `json:"clients"`       // Pulsar connections; −1 if nobody counts
 	RateIn        float64       `json:"rateIn"`        // messages per second, over the last minute or two
@@ -134,8 +134,8 @@ func (s *Server) topicSummary(stats edge.BrokerStats) TopicSummary {
 	sum := TopicSummary{
 		Count:     len(records),
 		Open:      stats.Open,
-		Producers: stats.Producers,
-		Consumers: stats.Consumers,
+		Producers: stats.Producers - stats.OwnProducers,
+		Consumers: stats.Consumers - stats.ReservedConsumers,
 		Clients:   s.clientCount(),
 		RateIn:    stats.RateIn,
 		RateOut:   stats.RateOut,

@@ -45,6 +45,15 @@ type Server struct {
 	sessions  map[*session]struct{}
 	hosts     map[string]int // how many of them each has
 	closing   bool
+	refused   refusedConnection // the latest
+}
+
+// refusedConnection records a connection that a limit has refused.
+type refusedConnection struct {
+	at    time.Time // monotonic
+	host  string
+	key   string // of the limit's setting
+	limit int
 }
 
 // ErrServerClosed is what Serve returns after Close.
@@ -141,6 +150,9 @@ func (s *Server) welcome(conn net.Conn) {
 	from := host(conn)
 	s.mu.Lock()
 	key, limit := s.reachedLocked(conn)
+	if key != "" {
+		s.refused = refusedConnection{time.Now(), from, key, limit}
+	}
 	if key != "" || s.closing {
 		s.mu.Unlock()
 		known()
@@ -182,6 +194,22 @@ func (s *Server) forget(c *session, from string) {
 	if s.hosts[from]--; s.hosts[from] == 0 {
 		delete(s.hosts, from)
 	}
+}
+
+// Problems reports a connection limit that has refused a client within the last minute and is
+// still more than 90% used.
+func (s *Server) Problems() (l edge.Problems) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	r, open := s.refused, len(s.sessions)
+	if r.key == "limits.connections_per_address" {
+		open = s.hosts[r.host]
+	}
+	if time.Since(r.at) < time.Minute && open*10 > r.limit*9 {
+		l.Add("connections_refused", edge.SeverityWarning, "new clients are refused because %s (%d) is reached, most recently from %s; close clients or raise the limit",
+			r.key, r.limit, r.host)
+	}
+	return l
 }
 
 // Sessions counts the connected clients.
