@@ -8,6 +8,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"wayside/edge"
+	"wayside/internal/memlimit"
 )
 
 // noFile is the place of a ledger none of whose entries are in a file.
@@ -74,6 +75,7 @@ func (s *Store) file(batch []*topic, upTo uint64) error {
 	s.clearFiling()
 	for _, t := range batch {
 		f, err := s.readLoose(t, fileBytes-bytes, func(c *looseChunk) bool { return c.segment <= upTo })
+		defer f.release()
 		if err != nil {
 			return err
 		}
@@ -126,6 +128,36 @@ type filing struct {
 	chunks []filedChunk
 	bytes  int
 	last   edge.Position
+	unmaps []func() // see mapLoose
+}
+
+// release invalidates the values of the chunks. It is called once, after the transaction.
+func (f *filing) release() {
+	for _, unmap := range f.unmaps {
+		unmap()
+	}
+}
+
+// mapLoose maps the value of c from the journal until f is released. bbolt copies each value
+// into pages on the heap, and two copies of a large message do not fit into the memory limit.
+// If it reports false, the caller reads the value instead, which also handles damage.
+func (s *Store) mapLoose(f *filing, c *looseChunk) (value []byte, ok bool) {
+	pin := s.log.Pin(c.segment)
+	if pin == nil {
+		return nil, false
+	}
+	value, unmap, err := pin.Map(c.offset, int(c.length))
+	if err != nil {
+		pin.Unpin()
+		return nil, false
+	}
+	f.unmaps = append(f.unmaps, func() {
+		if err := unmap(); err != nil {
+			s.logger().Warn("failed to unmap a journal segment", "segment", c.segment, "error", err)
+		}
+		pin.Unpin()
+	})
+	return value, true
 }
 
 type filedChunk struct {
@@ -134,7 +166,7 @@ type filedChunk struct {
 }
 
 // readLoose reads the first loose chunks of a topic that are wanted, about so many bytes,
-// and puts small ones together.
+// and puts small ones together. The caller must release the result, also after an error.
 func (s *Store) readLoose(t *topic, most int, wanted func(*looseChunk) bool) (filing, error) {
 	f := filing{t: t}
 	m := merger{arena: s.filing}
@@ -159,6 +191,12 @@ func (s *Store) readLoose(t *topic, most int, wanted func(*looseChunk) bool) (fi
 			opened, err := openChunk(c.ledger, c.first, value)
 			if err != nil {
 				return err
+			}
+			if c.length > memlimit.Large {
+				if value, ok := s.mapLoose(&f, c); ok {
+					m.put(&opened, value)
+					return nil
+				}
 			}
 			if c.length >= wholeBytes {
 				return m.copy(&opened)
@@ -256,6 +294,7 @@ func (s *Store) fileLedger(t *topic) error {
 	s.clearFiling()
 	id := t.loose[0].ledger
 	f, err := s.readLoose(t, fileBytes, func(c *looseChunk) bool { return c.ledger == id })
+	defer f.release()
 	if err != nil {
 		return err
 	}

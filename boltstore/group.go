@@ -9,6 +9,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"wayside/edge"
+	"wayside/internal/memlimit"
 )
 
 // group is the operations of one transaction and what they make of the topics they
@@ -66,6 +67,7 @@ func (g *group) run() {
 			g.store.company.committed(g.appended, g.store.queue.inLine(), began, time.Now())
 		}
 	}
+	g.store.dropLargeArena()
 	if err != nil {
 		g.failed(err)
 	}
@@ -263,6 +265,7 @@ func (g *group) attempt() error {
 		return joinRollback(err, g.tx)
 	}
 	g.current = nil
+	memlimit.MakeRoom(g.appends) // bbolt copies the values into pages
 	if err := g.store.commit(g.tx); err != nil {
 		return err
 	}
@@ -295,7 +298,17 @@ func (s *Store) resetArena(expected int) {
 	if cap(s.arena) > most {
 		s.arena = nil
 	}
+	if expected > cap(s.arena) {
+		memlimit.MakeRoom(expected)
+	}
 	s.arena = slices.Grow(s.arena[:0], expected)
+}
+
+// dropLargeArena releases an arena that has grown for a large message.
+func (s *Store) dropLargeArena() {
+	if cap(s.arena) > 2*s.opts.GroupBytes {
+		s.arena = nil
+	}
 }
 
 // modestGroups is after how many small groups in a row the memory of a burst is given back.

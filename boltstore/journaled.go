@@ -41,7 +41,8 @@ func journals(op operation) bool {
 
 // beginPayload starts the payload of a group.
 func (g *group) beginPayload() {
-	g.store.resetArena(g.appends + g.others + groupHead + journal.Padding)
+	// The sizes exclude the headers of records. Without spare room for those, append would copy the payload.
+	g.store.resetArena(g.appends + g.appends/64 + g.others + groupHead + journal.Padding)
 	b := append(g.store.arena[:0], make([]byte, journal.FrameHead)...)
 	g.store.arena = binary.LittleEndian.AppendUint64(b, uint64(g.now))
 }

@@ -2,6 +2,7 @@ package boltstore
 
 import (
 	"wayside/edge"
+	"wayside/internal/memlimit"
 )
 
 // merger puts chunks that follow each other together.
@@ -39,9 +40,15 @@ func (m *merger) copy(c *chunk) error {
 	value := m.room(c.value.size())
 	err := c.value.(*looseValue).readAll(value)
 	if err == nil {
-		m.out = append(m.out, filedChunk{c.ledger, storedChunk{c.first, c.last(), value}})
+		m.put(c, value)
 	}
 	return err
+}
+
+// put adds c unchanged. value is its encoding, and is not copied.
+func (m *merger) put(c *chunk, value []byte) {
+	m.flush()
+	m.out = append(m.out, filedChunk{c.ledger, storedChunk{c.first, c.last(), value}})
 }
 
 // room is memory for a value: of the arena, unless that is used up.
@@ -49,9 +56,10 @@ func (m *merger) room(n int) []byte {
 	start := len(m.arena)
 	switch {
 	case start+n <= cap(m.arena):
-	case start == 0:
+	case start == 0 && n <= memlimit.Large:
 		m.arena = make([]byte, 0, n) // the next one is as large
 	default:
+		memlimit.MakeRoom(n)
 		return make([]byte, n)
 	}
 	m.arena = m.arena[:start+n]

@@ -39,6 +39,8 @@ type Broker struct {
 	archive   totalsArchive
 	// readMu serializes reads while memory is tight; see Subscription.read.
 	readMu sync.Mutex
+	// largeEntries is set once an entry of more than a quarter of ShareRead was stored or read.
+	largeEntries atomic.Bool
 	// duplicates are messages that deduplication has dropped.
 	duplicates atomic.Int64
 	forms      map[TopicName]bool // names of the compacted ledgers that existed at startup; read-only

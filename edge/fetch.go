@@ -53,11 +53,12 @@ func (s *Subscription) expected(v *view, from Position) int64 {
 
 // read asks the ledger, with memory for what it is expected to bring. What came beyond
 // that overdraws the share at once, so that further readers wait. Concurrent reads can each
-// overdraw it by an entry, so they take turns while objects leave no room for that.
+// overdraw it by an entry, so they take turns while objects leave no room for that, and
+// once large entries are known to exist. A read that expects one has reserved its memory.
 func (s *Subscription) read(p *readPlan, bytes int64) (batch Batch, grant Grant, err error) {
 	b := s.topic.broker
 	err = s.reading(func() error {
-		if b.budget.tight(ShareRead) {
+		if b.budget.tight(ShareRead) || b.largeEntries.Load() && !b.budget.share[ShareRead].isLarge(bytes) {
 			b.readMu.Lock()
 			defer b.readMu.Unlock()
 		}
@@ -68,6 +69,7 @@ func (s *Subscription) read(p *readPlan, bytes int64) (batch Batch, grant Grant,
 		brought := int64(0)
 		for i := range batch.Entries {
 			brought += int64(len(batch.Entries[i].Data))
+			b.noteEntrySize(len(batch.Entries[i].Data))
 		}
 		grant.raise(brought)
 		return err
@@ -77,6 +79,13 @@ func (s *Subscription) read(p *readPlan, bytes int64) (batch Batch, grant Grant,
 		return Batch{}, Grant{}, err
 	}
 	return batch, grant, nil
+}
+
+// noteEntrySize records that an entry of n bytes was stored or read.
+func (b *Broker) noteEntrySize(n int) {
+	if b.budget.share[ShareRead].isLarge(int64(n)) {
+		b.largeEntries.Store(true)
+	}
 }
 
 // reading does something within the broker's bound of concurrent reads.

@@ -189,6 +189,7 @@ func (t *Topic) appended(e *Entry) (kept bool) {
 	}
 	t.noteLast(e.Position, &e.Facts)
 	t.broker.grown(int64(len(e.Data)))
+	t.broker.noteEntrySize(len(e.Data))
 	list := *t.wakes.Load()
 	if slices.ContainsFunc(list, func(s *Subscription) bool { return !s.deaf.Load() }) {
 		t.broker.tails.keep(t, e)

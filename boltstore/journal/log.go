@@ -252,13 +252,13 @@ func (l *Log) append(buf []byte) (Place, error) {
 	// Link and group are one write: a crash leaves both, or the log ends before them.
 	s := l.current
 	seal(buf, s.mark, l.commit, kindGroup)
-	l.links = append(appendLink(l.links[:0], s.mark, l.commit, end), buf...)
+	l.links = appendLink(l.links[:0], s.mark, l.commit, end)
 	at := Place{s.number, l.at + frameBytes(linkBytes) + FrameHead}
-	if err := l.put(l.links); err != nil {
+	both := slices.Insert(buf, 0, l.links...) // in place if there is room: a group can be several MiB
+	err := l.put(both)
+	copy(buf, both[len(l.links):])
+	if err != nil {
 		return Place{}, err
-	}
-	if cap(l.links) > 64<<10 {
-		l.links = nil
 	}
 	l.join(s)
 	return at, nil

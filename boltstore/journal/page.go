@@ -4,8 +4,9 @@ package journal
 const (
 	pageBytes = 4096
 
-	// Padding is what a write may take beside its frames, to end with a page.
-	Padding = pageBytes
+	// Padding is the most that a write adds to a group, in bytes: the link that starts a
+	// segment, and zeros up to the end of a page.
+	Padding = FrameHead + linkBytes + pageBytes
 )
 
 // place is where a frame begins that follows at: there, or at the next page if that saves

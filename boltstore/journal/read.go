@@ -2,7 +2,9 @@ package journal
 
 import (
 	"errors"
+	"fmt"
 	"io"
+	"os"
 	"syscall"
 )
 
@@ -34,6 +36,24 @@ func (p *Pinned) ReadAt(b []byte, at int64) (int, error) {
 		return len(b), nil
 	}
 	return n, err
+}
+
+// Map maps n durable bytes at offset at into memory, read-only. It reads them first and fails
+// if any is unreadable, because a failed read through a mapping is a fault. The caller must
+// keep the segment pinned while it uses data, and then call unmap once.
+func (p *Pinned) Map(at int64, n int) (data []byte, unmap func() error, err error) {
+	piece := make([]byte, 64<<10)
+	for done := 0; done < n; done += len(piece) {
+		if _, err := p.seg.readAt(p.seg.file, piece[:min(len(piece), n-done)], at+int64(done)); err != nil {
+			return nil, nil, fmt.Errorf("map segment %d: %w", p.seg.number, err)
+		}
+	}
+	skip := int(at % int64(os.Getpagesize()))
+	pages, err := syscall.Mmap(int(p.seg.file.Fd()), at-int64(skip), skip+n, syscall.PROT_READ, syscall.MAP_SHARED)
+	if err != nil {
+		return nil, nil, fmt.Errorf("map segment %d: %w", p.seg.number, err)
+	}
+	return pages[skip:], func() error { return syscall.Munmap(pages) }, nil
 }
 
 // Unpin ends it. It is called once.

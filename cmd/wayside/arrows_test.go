@@ -18,8 +18,8 @@ const module = "wayside"
 var arrows = map[string][]string{
 	"cmd/wayside":   {"configs", "boltstore", "edge", "edge/admin", "edge/auth", "edge/pulsar", "edge/schema", "uplink", "wire"},
 	"configs":       {},
-	"edge":          {},
-	"edge/pulsar":   {"edge", "wire", "wire/pulsarpb"}, // the messages that wire decodes and encodes
+	"edge":          {"internal/memlimit"},
+	"edge/pulsar":   {"edge", "internal/memlimit", "wire", "wire/pulsarpb"}, // the messages that wire decodes and encodes
 	"edge/admin":    {"edge", "wire", "wire/pulsarpb"},
 	"edge/auth":     {"edge"},
 	"edge/edgetest": {"edge"},
@@ -27,10 +27,11 @@ var arrows = map[string][]string{
 	"wire":          {"wire/pulsarpb"},
 	"wire/pulsarpb": {},
 	"wire/wiretest": {"wire", "wire/pulsarpb"},
-	"boltstore":     {"edge", "boltstore/journal"},
+	"boltstore":     {"edge", "boltstore/journal", "internal/memlimit"},
 	"uplink":        {"edge", "edge/auth", "wire", "wire/pulsarpb"}, // what to say of certificates; the metadata that wire unpacks
 
 	"boltstore/journal": {},
+	"internal/memlimit": {},
 }
 
 // testArrows is what tests of a package may import beyond its own arrows: doubles, and

@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -394,6 +395,8 @@ func clientFloods() map[string]func(*flood) {
 				f.t.Fatal(err)
 			}
 		},
+		"full/largest messages at the limit":     largestMessages(0, 0),
+		"full/mixed message sizes at two thirds": largestMessages(10_000, 200),
 		"watchers": func(f *flood) {
 			f.untilRefused("Unable to create topic list watcher", func(int) error {
 				c, err := f.dial(false)
@@ -405,6 +408,61 @@ func clientFloods() map[string]func(*flood) {
 				})
 			})
 		},
+	}
+}
+
+// largestMessages publishes and consumes messages of the maximum size on four topics, each
+// followed by the given number of small ones. First it creates idle producers: the given
+// number, or as many as the broker accepts if that is 0.
+func largestMessages(idleProducers, small int) func(*flood) {
+	// Together the messages exceed the journal, so that the store also moves them to the main file.
+	const topics, rounds = 4, 12
+	topic := func(i int) string { return numbered(floodTopic, i%20) }
+	return func(f *flood) {
+		payload := make([]byte, 5<<20-100)
+		var clients []func() error
+		for i := range topics {
+			publisher, receiver := f.client(), f.client()
+			producer, consumer := publisher.producerCommand(topic(i)), receiver.subscribeCommand(topic(i), "s", pb.CommandSubscribe_Shared)
+			publisher.must(producer)
+			receiver.must(consumer)
+			clients = append(clients, func() error {
+				publisher.queueSend(producer.ProducerId, payload, nil)
+				for range small {
+					publisher.queueSend(producer.ProducerId, payload[:100], nil)
+				}
+				_, err := publisher.responses(1 + small)
+				return err
+			}, func() (err error) {
+				receiver.queue(&pb.CommandFlow{ConsumerId: consumer.ConsumerId, MessagePermits: proto.Uint32(uint32(1 + small))}, nil)
+				for receiver.messages = nil; len(receiver.messages) <= small && err == nil; {
+					_, err = receiver.read()
+				}
+				return err
+			})
+		}
+		if idleProducers == 0 {
+			f.commandsUntilRefused(memoryRefusal, func(c *pipelineClient, i int) proto.Message { return c.producerCommand(topic(i)) })
+		}
+		for range idleProducers / 500 {
+			c := f.client()
+			if err := c.pipeline(500, func(i int) proto.Message { return c.producerCommand(topic(i)) }); err != nil {
+				f.t.Fatal(err)
+			}
+		}
+		run := func(n, first, step int) {
+			err := concurrently(len(clients)/step, func(i int) (err error) {
+				for round := 0; round < n && err == nil; round++ {
+					err = clients[first+i*step]()
+				}
+				return err
+			})
+			if err != nil {
+				f.t.Fatal(err)
+			}
+		}
+		run(rounds/3, 0, 2)   // publishers build a backlog,
+		run(rounds/3*2, 0, 1) // which all consumers then read at once
 	}
 }
 
@@ -539,7 +597,21 @@ func requestFloods() map[string]func(*flood) {
 					f.t.Fatal(err)
 				}
 			}
-			time.Sleep(3 * time.Second)
+			// The responses fill the sockets and then the broker's buffers, until nothing moves.
+			readShare := regexp.MustCompile(`wayside_memory_share_used_bytes\{.*share="read".*\} (\S+)`)
+			var last string
+			var unchanged int
+			var filled bool
+			comes(f.t, "the unread responses stop growing", func() bool {
+				time.Sleep(20 * time.Millisecond)
+				_, metrics := f.get("/metrics")
+				used := readShare.FindStringSubmatch(metrics)[1]
+				if unchanged++; used != last {
+					last, unchanged = used, 0
+				}
+				filled = filled || used != "0"
+				return filled && unchanged >= 5
+			})
 		},
 		"transactions": func(f *flood) {
 			c := f.client()

@@ -3,6 +3,8 @@ package pulsar
 import (
 	"math/bits"
 	"sync"
+
+	"wayside/internal/memlimit"
 )
 
 // entries has buffers for the entries of SENDs. One whose entry nobody has kept is used
@@ -25,6 +27,7 @@ const (
 func (e *entries) get(size int) *entryBuffer {
 	class, room := classOf(size)
 	if class == classes {
+		memlimit.MakeRoom(size)
 		return &entryBuffer{class, make([]byte, size)}
 	}
 	b, _ := e[class].Get().(*entryBuffer)

@@ -1,0 +1,36 @@
+// Package memlimit keeps large allocations within the runtime's memory limit.
+//
+// The runtime starts a collection only after an allocation has taken the heap past its goal.
+// With buffers of several MiB and a limit of a few dozen, the previous buffers are then still
+// resident, although nothing refers to them.
+package memlimit
+
+import (
+	"runtime/debug"
+	"runtime/metrics"
+)
+
+// Large is the size in bytes above which MakeRoom checks an allocation. Smaller ones fit into
+// the tolerance of the limit.
+const Large = 3 << 19
+
+// MakeRoom is called before n bytes are allocated. If n exceeds Large and would take the
+// process past the limit set with debug.SetMemoryLimit, it blocks for one garbage collection
+// and returns free pages to the system. It is safe for concurrent use.
+func MakeRoom(n int) {
+	if n > Large && !fits(uint64(n)) {
+		debug.FreeOSMemory()
+	}
+}
+
+func fits(n uint64) bool {
+	s := []metrics.Sample{
+		{Name: "/gc/gomemlimit:bytes"},
+		{Name: "/memory/classes/total:bytes"},
+		{Name: "/memory/classes/heap/released:bytes"},
+		{Name: "/memory/classes/heap/free:bytes"},
+	}
+	metrics.Read(s)
+	limit, total, released, free := s[0].Value.Uint64(), s[1].Value.Uint64(), s[2].Value.Uint64(), s[3].Value.Uint64()
+	return total-released-free+n <= limit
+}
