@@ -8,6 +8,7 @@ import (
 
 	"wayside/edge"
 	"wayside/wire"
+	"wayside/wire/pulsarpb"
 )
 
 // decodeStep is the most messages of an entry that become items at once. An item takes
@@ -29,6 +30,7 @@ type entryHeader struct {
 	schema      schemaOf
 	replicateTo []string
 	compressed  bool
+	zstdPayload []byte // as stored, if the entry is one zstd-compressed message
 	altered     alterations
 }
 
@@ -146,6 +148,9 @@ func (f *forwarder) openEntry(h *held, e *edge.Entry, m *wire.Message) []item {
 		return h.whole(e, fmt.Sprintf("it cannot be decoded: %v", err))
 	case messages.Remaining() != int(e.Facts.Messages):
 		return h.whole(e, fmt.Sprintf("holds %d messages, its header says %d", messages.Remaining(), e.Facts.Messages))
+	}
+	if m.Compression == pulsarpb.CompressionType_ZSTD && !m.Batch {
+		header.zstdPayload = m.Payload
 	}
 	f.decoding.messages = messages
 	return nil

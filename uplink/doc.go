@@ -41,7 +41,7 @@
 // Entries are decoded in steps (decode.go). What they decompress to is charged to the uplink's
 // memory pool, or waits for its turn to exceed it (oversized.go). A field that the official client
 // cannot send is marked on the message and counted (alteration.go). Encrypted and large compressed
-// messages need a producer with other settings (encoding.go). Chunked messages are assembled
+// messages need a producer with other settings (encoding.go, precompress.go). Chunked messages are assembled
 // (chunks.go). A message that cannot be sent at all, or whose schema the cloud refuses
 // (schemarefusal.go), is dead-lettered. docs/uplink.md has the full table.
 //

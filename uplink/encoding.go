@@ -21,6 +21,8 @@ import (
 type encoding struct {
 	compression Compression // "" means that of the route
 	encryption  string      // names of the encryption keys, "" for a plain message
+
+	precompressed bool // the payload bypasses the client's compression
 }
 
 // Codecs that routes do not offer, but that an encrypted message may have been compressed with.
@@ -114,10 +116,10 @@ func encryptedEncoding(format *pulsarpb.MessageMetadata) encoding {
 	for _, key := range format.EncryptionKeys {
 		fmt.Fprintf(&names, "%q", key.GetKey())
 	}
-	return encoding{Compression(strings.ToLower(format.GetCompression().String())), names.String()}
+	return encoding{compression: Compression(strings.ToLower(format.GetCompression().String())), encryption: names.String()}
 }
 
-// ciphertext is an encrypted payload with the header fields that its readers need.
+// ciphertext is an encrypted or precompressed payload with the header fields that its readers need.
 type ciphertext struct {
 	format  *pulsarpb.MessageMetadata
 	payload []byte
@@ -126,6 +128,9 @@ type ciphertext struct {
 // placeholder returns the payload to give to the client in place of c. The client derives
 // uncompressed_size from its length, and passthroughCrypto discards it.
 func (c *ciphertext) placeholder() []byte {
+	if len(c.format.EncryptionKeys) == 0 {
+		return []byte{0} // passthroughCrypto corrects the size
+	}
 	size := c.format.GetUncompressedSize()
 	if c.format.GetCompression() != pulsarpb.CompressionType_NONE {
 		return make([]byte, size)
@@ -134,8 +139,8 @@ func (c *ciphertext) placeholder() []byte {
 }
 
 // passthroughCrypto is a crypto.MessageCrypto that does not encrypt, but substitutes the
-// ciphertext of messages that their producer has encrypted. Its session sends nothing else, and
-// the client calls Encrypt once for each send, in order.
+// ciphertext of messages that their producer has encrypted, or a precompressed payload. Its
+// session sends nothing else, and the client calls Encrypt once for each send, in order.
 type passthroughCrypto struct {
 	crypto.MessageCrypto // nil: a producer calls only Encrypt
 
@@ -158,6 +163,9 @@ func (c *passthroughCrypto) Encrypt(_ []string, _ crypto.KeyReader, header crypt
 	}
 	next := c.queue[0]
 	c.queue[0], c.queue = nil, c.queue[1:]
+	if len(next.format.EncryptionKeys) == 0 {
+		return next.payload, setUncompressedSize(header, next.format.GetUncompressedSize())
+	}
 	for _, key := range next.format.EncryptionKeys {
 		metadata := map[string]string{}
 		for _, p := range key.Metadata {

@@ -304,6 +304,9 @@ func (f *forwarder) seated(a *attachment) {
 	f.line = planner{set: f.up.o.sizes(), afford: f.maySend, name: func(epoch uint64) string {
 		return producerName(f.up.o.EdgeID, f.name.String(), birth, f.route.Name+f.strand.suffix(), epoch)
 	}, trace: func(it *item) trace {
+		if it.msg.precompressed {
+			return trace{it.msg.sum, f.up.eventOf(it)}
+		}
 		return traceOf(string(it.msg.key), it.msg.payload, f.up.eventOf(it))
 	}}
 	f.spread.born(birth)

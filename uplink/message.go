@@ -30,6 +30,9 @@ type message struct {
 	null        bool                      // the value is null
 	recompress  bool                      // it was published compressed and exceeds largeMessage
 	altered     alterations
+
+	precompressed bool   // payload is zstd-compressed as format says; see precompress
+	sum           uint32 // trace.sum of a precompressed message
 }
 
 // held is what is still needed of an entry whose messages are in the line.
@@ -183,6 +186,7 @@ func (f *forwarder) fill(it *item, e *edge.Entry, s *wire.Single) {
 	m.altered.addIf(s.HasKey && !s.NullKey && len(s.Key) == 0 || s.HasOrderingKey && len(s.OrderingKey) == 0, AlteredEmptyKey)
 	m.altered.addIf(tellable(m.event) != m.event, AlteredEventTime)
 	m.altered.addIf(tellable(m.deliverAt) != m.deliverAt, AlteredDeliverAt)
+	f.precompress(it, header.zstdPayload, len(e.Data))
 }
 
 // outgoing is the message as the official client takes it. The sequence id is the
@@ -200,10 +204,10 @@ func (f *forwarder) outgoing(it *item) *parcel {
 }
 
 // clientPayload returns the payload to give to the client, which sends nil as a null value, and
-// for an encrypted message what replaces it.
+// for an encrypted or precompressed message what replaces it.
 func (m *message) clientPayload() (payload []byte, encrypted *ciphertext) {
 	payload = m.payload
-	if m.encrypted() {
+	if m.encrypted() || m.precompressed {
 		encrypted = &ciphertext{m.format, m.payload}
 		payload = encrypted.placeholder()
 	}

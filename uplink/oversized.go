@@ -9,9 +9,9 @@ import (
 	"wayside/wire"
 )
 
-// oversizedQueue orders the forwarders whose next entry, once decompressed, does not fit
-// into the uplink's memory pool. Only the first may hold such an entry, so the pool is
-// exceeded by at most Options.MaxUncompressedSize and no topic starves.
+// oversizedQueue orders the forwarders whose next entry, with the copies that forwarding
+// makes of it, does not fit into the uplink's memory pool. Only the first may decode and send
+// such an entry, so the pool is exceeded by the copies of one entry and no topic starves.
 type oversizedQueue struct {
 	mu         sync.Mutex
 	forwarders []*forwarder
@@ -60,7 +60,7 @@ type oversizedTurn struct {
 }
 
 // takeMemory charges the memory that an entry needs beyond its stored bytes when it is decompressed or
-// assembled from chunks. It returns false if the entry has to wait.
+// assembled from chunks, or takes a turn in the oversizedQueue. It returns false if the entry has to wait.
 func (f *forwarder) takeMemory(h *held, e *edge.Entry, m *wire.Message, now time.Time) bool {
 	more := int64(0)
 	if m.Compression != 0 && !f.exceedsMemory(m) {
@@ -72,10 +72,17 @@ func (f *forwarder) takeMemory(h *held, e *edge.Entry, m *wire.Message, now time
 		}
 		more += int64(min(max(int(m.TotalChunkSize), 0), f.largestChunked()))
 	}
-	if more == 0 {
+	// The pool admits any size while it is unused, which must not make a second oversized entry.
+	_, pool := f.up.broker.Budget().Usage(edge.ShareUplink)
+	fits := copiesOfEntry*(int64(len(e.Data))+more) <= pool
+	if fits && more == 0 {
 		return true
 	}
-	g, ok := f.grant(copiesOfEntry*more, f.line.starved && f.up.fed.Load() == f)
+	var g edge.Grant
+	ok := false
+	if fed := f.line.starved && f.up.fed.Load() == f; fits || fed {
+		g, ok = f.grant(copiesOfEntry*more, fed)
+	}
 	switch {
 	case ok:
 		if f.turn.progress.IsZero() {

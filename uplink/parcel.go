@@ -12,7 +12,7 @@ type parcel struct {
 	pulsar.ProducerMessage
 	sequence   int64             // what SequenceID points to
 	labels     map[string]string // room for Properties
-	ciphertext *ciphertext       // replaces Payload; nil unless the message is encrypted
+	ciphertext *ciphertext       // replaces Payload; nil unless the message is encrypted or precompressed
 
 	session  *session
 	index    uint64

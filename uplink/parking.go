@@ -111,7 +111,7 @@ func (p *parker) entry(it *item, name string) ([]byte, error) {
 				return nil, err
 			}
 			meta.Compression, meta.UncompressedSize = pulsarpb.CompressionType_ZSTD.Enum(), proto.Uint32(uint32(len(payload)))
-			payload = encoder.EncodeAll(payload, nil)
+			payload = encoder.EncodeAll(payload, make([]byte, 0, encoder.MaxEncodedSize(len(payload))))
 		}
 	case (e.Facts.Encrypted || e.Facts.Chunk.IsChunk()) && decodable(e.Data):
 		m, err := wire.ParseMessage(e.Data)

@@ -49,6 +49,7 @@ func (f *forwarder) handleUnsendable(e *event, now time.Time) bool {
 	if errors.Is(e.err, pulsar.ErrMessageTooLarge) && it.schema && it.msg.recompress {
 		it.schema = false
 		it.msg.altered.addIf(true, AlteredSchemaVersion)
+		f.precompress(it, nil, len(it.msg.payload))
 		f.endSession()
 		return true
 	}

@@ -34,7 +34,7 @@ type session struct {
 	end         context.CancelFunc
 	closed      chan struct{} // when Close has returned
 
-	crypto  passthroughCrypto // used only for encrypted messages
+	crypto  passthroughCrypto // used only for encrypted and precompressed messages
 	bloated bool              // it has sent a message larger than largeBatchBuffer in a batch
 }
 
@@ -59,7 +59,7 @@ func openSession(run context.Context, l *link, by identity, how producerConfig, 
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.alive, s.end = context.WithCancel(run)
 	var encryption *pulsar.ProducerEncryptionInfo
-	if how.encryption != "" {
+	if how.encryption != "" || how.precompressed {
 		encryption = &pulsar.ProducerEncryptionInfo{MessageCrypto: &s.crypto}
 	}
 	s.hand(seatCost)

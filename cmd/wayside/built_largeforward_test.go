@@ -1,0 +1,106 @@
+package main
+
+import (
+	"bytes"
+	"crypto/rand"
+	"fmt"
+	"os"
+	"testing"
+	"time"
+
+	"github.com/apache/pulsar-client-go/pulsar"
+
+	"wayside/wire/wiretest"
+)
+
+// A backlog of large messages on several topics is forwarded or dead-lettered within limits.memory.
+func TestBuiltLargeBacklogDrainsWithinMemory(t *testing.T) {
+	provided(t, "WAYSIDE_BINARY")
+	for i, c := range []largeBacklog{
+		{"zstd refused", pulsar.ZSTD, false, true},
+		{"zstd accepted", pulsar.ZSTD, false, false},
+		{"lz4 refused", pulsar.LZ4, false, true},
+		{"lz4 accepted", pulsar.LZ4, false, false},
+		{"zstd batch refused", pulsar.ZSTD, true, true},
+		{"zstd batch accepted", pulsar.ZSTD, true, false},
+		{"plain refused", pulsar.NoCompression, false, true},
+		{"plain accepted", pulsar.NoCompression, false, false},
+	} {
+		if i == 0 || os.Getenv("WAYSIDE_RUN") == "full" {
+			t.Run(c.name, c.drain)
+		}
+	}
+}
+
+type largeBacklog struct {
+	name    string
+	codec   pulsar.CompressionType
+	batched bool
+	refused bool // by the cloud, as too large
+}
+
+func (c largeBacklog) drain(t *testing.T) {
+	const limitMiB, topics, messages = 32, 4, 3
+	cloudLimit, counter := "5MiB", "wayside_uplink_sent_total"
+	if c.refused {
+		cloudLimit, counter = "1MiB", "wayside_uplink_parked_total"
+	}
+	cloud := serve(t, t.TempDir(), sets("limits.memory=1GiB", "limits.message_size="+cloudLimit)...)
+	link := proxyBefore(t, cloud)
+	if err := link.SetMode(wiretest.Reset); err != nil {
+		t.Fatal(err)
+	}
+	var consumer pulsar.Consumer
+	if !c.refused {
+		var err error
+		if consumer, err = cloud.official().Subscribe(pulsar.ConsumerOptions{Topic: "out-0", SubscriptionName: "check"}); err != nil {
+			t.Fatal(err)
+		}
+		defer consumer.Close()
+	}
+
+	dir, settings := t.TempDir(), sets("uplink.url=pulsar://"+link.Addr(), `uplink.routes=[{from: "in-*", to: "out-{1}"}]`)
+	p := launch(t, dir, settings...)
+	client, payload := p.official(), make([]byte, 4_500_000)
+	_, _ = rand.Read(payload) // it never fails
+	for i := range topics {
+		producer, err := client.CreateProducer(pulsar.ProducerOptions{
+			Topic: fmt.Sprint("in-", i), CompressionType: c.codec, DisableBatching: !c.batched, BatchingMaxSize: 5 << 20,
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		for range messages {
+			if _, err := producer.Send(t.Context(), &pulsar.ProducerMessage{Key: "k", Payload: payload}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		producer.Close()
+	}
+	p.end()
+
+	if err := link.SetMode(wiretest.Pass); err != nil {
+		t.Fatal(err)
+	}
+	p = launch(t, dir, settings...)
+	defer p.end()
+	peak := p.watchMemory()
+	for done := 0.0; done < topics*messages; {
+		before := done
+		comes(t, fmt.Sprintf("%s exceeds %v", counter, before), func() bool {
+			time.Sleep(100 * time.Millisecond) // scrapes take memory too
+			done = p.figure(counter)
+			return done > before
+		})
+	}
+	most := peak()
+	t.Logf("peak anonymous memory %.1f MiB", most)
+	if most > 1.25*limitMiB {
+		t.Errorf("want at most 25%% over the limit of %d MiB", limitMiB)
+	}
+	if consumer != nil {
+		if m, err := consumer.Receive(t.Context()); err != nil || m.Key() != "k" || !bytes.Equal(m.Payload(), payload) {
+			t.Errorf("the cloud does not have the message as published; error %v", err)
+		}
+	}
+}

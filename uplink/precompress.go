@@ -1,0 +1,57 @@
+package uplink
+
+import (
+	"bytes"
+	"errors"
+
+	"github.com/apache/pulsar-client-go/pulsar/crypto"
+	"google.golang.org/protobuf/proto"
+
+	"wayside/wire/pulsarpb"
+)
+
+// precompressAbove is the payload size above which the uplink compresses a message itself. The
+// official client compresses into a buffer that grows by appending and copies the result twice,
+// which allocates about seven times the size of an incompressible message.
+const precompressAbove = 1 << 20
+
+// precompress replaces the payload of a large single that is forwarded compressed by its zstd
+// form, so that the decompressed copy can be freed. Sends and dead letters use that form as it is.
+// stored is the entry's payload if that is a zstd frame of this message alone, and nil otherwise.
+// sizeHint is the expected compressed size in bytes.
+func (f *forwarder) precompress(it *item, stored []byte, sizeHint int) {
+	m := &it.msg
+	if !m.recompress || it.schema || len(m.payload) <= precompressAbove {
+		return
+	}
+	if stored == nil {
+		encoder, err := f.up.link.packer.encoder()
+		if err != nil {
+			return // the client compresses it
+		}
+		stored = encoder.EncodeAll(m.payload, make([]byte, 0, encoder.MaxEncodedSize(min(sizeHint, len(m.payload)))))
+	}
+	m.sum = traceOf(string(m.key), m.payload, 0).sum
+	m.format = &pulsarpb.MessageMetadata{Compression: pulsarpb.CompressionType_ZSTD.Enum(), UncompressedSize: proto.Uint32(uint32(len(m.payload)))}
+	m.payload, m.recompress, m.precompressed = stored, false, true
+	it.encoding = encoding{compression: CompressionZstd, precompressed: true}
+
+	// These would keep the stored or the decompressed entry in memory.
+	it.held.data = nil
+	m.key, m.ordering = bytes.Clone(m.key), bytes.Clone(m.ordering)
+	for i := range m.properties {
+		p := &m.properties[i]
+		p.Key, p.Value = bytes.Clone(p.Key), bytes.Clone(p.Value)
+	}
+}
+
+// setUncompressedSize overwrites the size that the client derived from a placeholder payload. The
+// client has no setter for it.
+func setUncompressedSize(header crypto.MessageMetadataSupplier, size uint32) error {
+	field := private[*uint32](header, "messageMetadata", "UncompressedSize")
+	if field == nil {
+		return errors.New("this version of the Pulsar client does not allow setting uncompressed_size")
+	}
+	*field = &size
+	return nil
+}
