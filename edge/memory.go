@@ -175,8 +175,16 @@ func (t *Topic) pin() {
 
 func (t *Topic) isPinned() bool { return t.account.parent.Load() == &t.broker.budget.pinned }
 
-// ChargeForwarding charges n bytes of uplink state for a routed topic. It never fails,
-// because stored messages must be forwarded: new routed topics are refused instead while
+// FitsForwarding reports whether the uplink may keep another stored topic loaded, with n bytes
+// of its own state. Forwarding and Pinned may exceed their limits by an eighth for that, so that
+// topics which were created within the limits are forwarded, also after a restart.
+func (b *Budget) FitsForwarding(n int64) bool {
+	full := b.forwarding.overdrawn(n)
+	return full == nil || full == &b.objects // idle topics and clients do not displace routed topics
+}
+
+// ChargeForwarding charges n bytes of uplink state for a routed topic. It never fails: the uplink
+// checks Budget.FitsForwarding first, and new routed topics are refused while
 // Budget.Forwarding is full. The caller must release the charge.
 func (b *Broker) ChargeForwarding(n int64) Charge {
 	c := Charge{account: &b.budget.forwarding}

@@ -100,6 +100,7 @@
 // leave events in the inbox, and never wait there.
 //
 // Open producers, and forwarders that hold entries, are limited by Options.MaxProducers (slots.go).
+// Topics that do not fit into limits.memory get no forwarder until there is room (admission.go).
 //
 // One link is shared by all topics: one client, which is replaced when it has gone
 // silent; one gate, which lets a single topic try while the cloud cannot be

@@ -227,10 +227,13 @@ func (a *attachment) Closed(reason error) {
 	a.f.post(event{what: consumerGone, consumer: a, err: reason})
 }
 
+// forwarderBytes is memoryBytes without the topic names.
+const forwarderBytes = 4400
+
 // memoryBytes estimates what an idle forwarder takes, with its consumer, its counters and
 // the copies of its topic names, on a 64-bit platform.
 func (f *forwarder) memoryBytes() int64 {
-	return 4400 + 3*int64(len(f.name.Local)+len(f.target.Local))
+	return forwarderBytes + 3*int64(len(f.name.Local)+len(f.target.Local))
 }
 
 func newForwarder(u *Uplink, r *route, key line, sp *spread, target, parkOn edge.TopicName) *forwarder {

@@ -14,6 +14,9 @@ import (
 func (s *Status) Problems() edge.Problems {
 	var l edge.Problems
 	s.addConditions(&l)
+	if s.Deferred > 0 {
+		l.Add("uplink_topics_deferred", edge.SeverityWarning, "%s", deferredReason(s.Deferred))
+	}
 	var total TopicStatus
 	for i := range s.Topics {
 		t := &s.Topics[i]

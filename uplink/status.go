@@ -57,6 +57,9 @@ type Status struct {
 
 	// Uncounted are topics of routes whose backlog is not known, as just after a start or a reload.
 	Uncounted int
+	// Deferred counts the topics, once for each route, that are not forwarded because limits.memory has
+	// no room for them. Their messages are retained. They are in Uncounted and not in Topics.
+	Deferred int
 
 	URL     string
 	Cluster string
@@ -276,6 +279,9 @@ func (u *Uplink) Status() Status {
 		if gravity(d.State) > gravity(st.State) {
 			st.State, st.Reason, st.Since = d.State, d.Reason, d.Since
 		}
+	}
+	if st.Deferred = int(u.deferred.Load()); st.Deferred > 0 && gravity(st.State) < gravity(Paused) {
+		st.State, st.Reason, st.Since = Waiting, deferredReason(st.Deferred), time.Time{}
 	}
 	slices.SortFunc(st.Topics, func(a, b TopicStatus) int {
 		return cmp.Or(strings.Compare(a.Route, b.Route), strings.Compare(a.Topic, b.Topic))

@@ -1,6 +1,7 @@
 package uplink
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -41,7 +42,8 @@ type Uplink struct {
 	attaches chan struct{} // bounds how many topics are opened at once
 	again    chan struct{} // capacity one: a forwarder has ended with its topic
 
-	hurry sync.Once
+	hurry    sync.Once
+	deferred atomic.Int64 // topics that wait for memory; see admission.go
 
 	slots       slotPool
 	slotsLogged sync.Once     // that topics have to wait for a slot
@@ -54,16 +56,17 @@ type Uplink struct {
 	repriced chan struct{} // capacity one: there is another tariff
 	judged   judgement     // of watchTariff
 
-	mu      sync.Mutex
-	lines   map[line]*forwarder
-	totals  map[line]*counts         // of topics on routes that are there, or will be again
-	spreads map[line]*spread         // likewise
-	limits  map[string]*rate.Limiter // of each route
-	pauses  pauseSet
-	former  former
-	untold  string        // why the cloud cannot be told of gaps, "" if it can
-	turned  chan struct{} // closed when the link is barred, or open again
-	ended   bool          // nothing is started any more
+	mu       sync.Mutex
+	lines    map[line]*forwarder
+	totals   map[line]*counts         // of topics on routes that are there, or will be again
+	spreads  map[line]*spread         // likewise
+	limits   map[string]*rate.Limiter // of each route
+	retained map[line]bool            // deferred topics whose subscription exists or is being created
+	pauses   pauseSet
+	former   former
+	untold   string        // why the cloud cannot be told of gaps, "" if it can
+	turned   chan struct{} // closed when the link is barred, or open again
+	ended    bool          // nothing is started any more
 }
 
 // line is one strand of a topic on a route. Without a strand it stands for all of them.
@@ -91,6 +94,7 @@ func New(o Options) (*Uplink, error) {
 		wg: newGroup(), attaches: make(chan struct{}, concurrentAttaches), again: make(chan struct{}, 1), retrying: make(chan struct{}, 1),
 		repriced: make(chan struct{}, 1), succeeded: make(chan struct{}, 1), turned: make(chan struct{})}
 	u.readBacks = make(chan struct{}, maxReadBacks)
+	u.retained = map[line]bool{}
 	u.slots.limit = o.MaxProducers
 	u.table.Store(t)
 	if u.pauses, err = loadPauses(o.Values); err != nil {
@@ -147,16 +151,34 @@ func (u *Uplink) Start(b *edge.Broker) {
 func (u *Uplink) watch() {
 	wake, stop := u.broker.Watch()
 	defer stop()
+	var t *table
 	for {
-		t := u.table.Load()
+		if current := u.table.Load(); current != t {
+			t = current
+			u.forgetRetained() // a route may have been forgotten and added again
+		}
+		var deferred int
+		var first edge.TopicName
 		for _, name := range u.broker.Names("") {
 			for _, r := range t.match(name) {
-				if !u.forward(t, r, name) {
+				if key := (line{route: r.Name, topic: name}); !u.admits(key) {
+					u.retain(r, key)
+					deferred, first = deferred+1, cmp.Or(first, name)
+				} else if !u.forward(t, r, name) {
 					return
 				}
 			}
+			if u.ending() {
+				return
+			}
+		}
+		u.setDeferred(deferred, first)
+		var retry <-chan time.Time
+		if deferred > 0 { // nothing signals that memory is free
+			retry = time.After(u.o.BackoffMax)
 		}
 		select {
+		case <-retry:
 		case <-wake:
 		case <-u.again:
 		case <-u.run.Done():

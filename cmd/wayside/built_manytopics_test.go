@@ -131,3 +131,42 @@ func (p *process) watchMemory() (peak func() float64) {
 	p.t.Cleanup(func() { peak() })
 	return peak
 }
+
+// A route that is added over more stored topics than fit leaves the process within limits.memory.
+func TestBuiltRouteOverTooManyStoredTopics(t *testing.T) {
+	provided(t, "WAYSIDE_BINARY")
+	const limitMiB, workers = 32, 10
+	topics := 4000
+	if os.Getenv("WAYSIDE_RUN") == "full" {
+		topics = 7500 // nearly all that the metadata share holds
+	}
+	dir := t.TempDir()
+	p := launch(t, dir)
+	var creators sync.WaitGroup
+	for w := range workers {
+		creators.Go(func() {
+			for i := w; i < topics; i += workers {
+				p.answers(fmt.Sprint("PUT /admin/v2/persistent/public/default/in-", i), 204, "")
+			}
+		})
+	}
+	creators.Wait()
+	p.end()
+
+	cloud := serve(t, t.TempDir())
+	p = launch(t, dir, sets("uplink.url="+cloud.url, `uplink.routes=[{from: "in-*", to: "out-{1}"}]`)...)
+	defer p.end()
+	peak := p.watchMemory()
+	var deferred float64
+	comes(t, "topics are deferred", func() bool {
+		time.Sleep(time.Second) // a scrape visits every topic
+		deferred = p.figure("wayside_uplink_deferred_topics")
+		return deferred > 0
+	})
+	command(t, "", "status", "--admin", p.admin)
+	most := peak()
+	t.Logf("%v of %d topics are deferred; peak anonymous memory %.1f MiB", deferred, topics, most)
+	if most > 1.25*limitMiB {
+		t.Errorf("want at most 25%% over the limit of %d MiB", limitMiB)
+	}
+}

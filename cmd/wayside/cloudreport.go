@@ -39,6 +39,7 @@ type uplinkReport struct {
 	Topics       []uplinkTopic    `json:"topics"`
 	Left         int              `json:"left"`                // topics beyond those named
 	Uncounted    int              `json:"uncounted,omitempty"` // topics whose backlog is not known yet
+	Deferred     int              `json:"deferred,omitempty"`  // of those, topics that wait for memory
 	Downlinks    []downReport     `json:"downlinks"`
 
 	RateLimit int64               `json:"rateLimit"` // over all routes, bytes a second, 0 for none
@@ -107,7 +108,7 @@ func (b *server) uplinkCredentialWarnings(st *uplink.Status) (warnings []string)
 
 // reportOf adds the topics up, and names as many as may be.
 func reportOf(st uplink.Status, now time.Time) uplinkReport {
-	r := uplinkReport{URL: st.URL, State: string(st.State), Reason: st.Reason, Uncounted: st.Uncounted, Topics: []uplinkTopic{}, Downlinks: downReports(st.Downlinks, now),
+	r := uplinkReport{URL: st.URL, State: string(st.State), Reason: st.Reason, Uncounted: st.Uncounted, Deferred: st.Deferred, Topics: []uplinkTopic{}, Downlinks: downReports(st.Downlinks, now),
 		RateLimit: st.RateLimit, Tariff: tariffReport(&st.Tariff), ByRoute: routeReports(st.Routes), Former: formerReports(st.Former), Missing: missingIn(&st)}
 	if !st.Since.IsZero() {
 		r.Since = stamp(st.Since)

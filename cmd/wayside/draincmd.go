@@ -54,6 +54,8 @@ func awaitDrain(ctx context.Context, url string, bar *progress) (*uplinkReport, 
 			return nil, failed(exitFailed, "the broker has no uplink", url, "set uplink.url and uplink.routes")
 		case r.Backlog == 0 && r.Uncounted == 0:
 			return &r, nil
+		case r.Backlog == 0 && r.Uncounted == r.Deferred:
+			return nil, failed(exitFailed, "limits.memory has no room to forward "+count(r.Deferred, "topic"), r.URL, "raise limits.memory, or narrow the routes")
 		case r.State == "refused":
 			return nil, failed(exitFailed, "uplink is refused", r.URL, r.Reason+"; see to that, then wayside uplink reload")
 		}

@@ -23,12 +23,14 @@ var linkColumns = []struct {
 
 // linkMetrics are the families of linkColumns, and the state, whose reason is a label.
 type linkMetrics struct {
-	figures []*admin.Family
-	state   *admin.Family
+	figures  []*admin.Family
+	state    *admin.Family
+	deferred *admin.Family
 }
 
 func newLinkMetrics() linkMetrics {
 	m := linkMetrics{state: &admin.Family{Name: "wayside_uplink_state", Help: "Always 1. reason is none, unreachable, refused, paused, restricted or local; the status has the details.", Labels: []string{"reason", "remote_cluster", "state"}}}
+	m.deferred = &admin.Family{Name: "wayside_uplink_deferred_topics", Help: "Routed topics that are not forwarded because limits.memory has no room for them.", Labels: []string{"remote_cluster"}}
 	for _, c := range linkColumns {
 		m.figures = append(m.figures, &admin.Family{Name: c.name, Help: c.help, Counts: c.counts, Labels: []string{"remote_cluster"}})
 	}
@@ -36,12 +38,13 @@ func newLinkMetrics() linkMetrics {
 }
 
 func (m *linkMetrics) families() []*admin.Family {
-	return append(m.figures[:len(m.figures):len(m.figures)], m.state)
+	return append(m.figures[:len(m.figures):len(m.figures)], m.state, m.deferred)
 }
 
 func (m *linkMetrics) collect(to *admin.Scrape, st *uplink.Status) {
 	for i, c := range linkColumns {
 		to.Put(m.figures[i], float64(c.value(&st.Tariff)), st.Cluster)
 	}
+	to.Put(m.deferred, float64(st.Deferred), st.Cluster)
 	to.Put(m.state, 1, st.ReasonCode(), st.Cluster, string(st.State))
 }
