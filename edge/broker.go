@@ -60,6 +60,7 @@ type Broker struct {
 	reclaimFailed  time.Time     // when reclaim last ran out of idle topics; guarded by reclaimMu
 	reclaimDue     chan struct{} // capacity one
 	started        time.Time     // monotonic
+	evictedNames   atomic.Int64  // see BrokerStats.EvictedProducerNames
 	memoryRefusals atomic.Int64
 	lastRefusal    atomic.Pointer[refusalRecord] // the latest of memoryRefusals
 	refusedAcks    Complaints

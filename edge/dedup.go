@@ -120,7 +120,7 @@ const forgetAtOnce = MaxSequences / 100
 // forgetSequencesLocked drops some of the names that are not in use.
 func (t *Topic) forgetSequencesLocked() {
 	idle := t.idleNamesLocked()
-	t.dropSequencesLocked(idle[:min(len(idle), forgetAtOnce)])
+	t.evictSequencesLocked(idle[:min(len(idle), forgetAtOnce)])
 }
 
 // minSequenceLimit is the memory for producer names, in bytes, that a topic may always use.
@@ -147,7 +147,7 @@ func (t *Topic) enforceSequenceLimitLocked() {
 	if len(names) == 0 {
 		return
 	}
-	t.dropSequencesLocked(names)
+	t.evictSequencesLocked(names)
 	t.sequences = ShrinkMap(t.sequences, &t.peaks.sequences)
 	t.broker.droppedNames.About(t.name.String(), "memory is full; dropped the deduplication state of unused producer names; raise limits.memory",
 		"topic", t.name.String(), "names", len(names))
@@ -194,7 +194,7 @@ func (t *Topic) forgetGeneratedNames() {
 	}
 	slices.SortFunc(names, func(a, b string) int { return t.sequences[a].compare(t.sequences[b]) })
 	names = names[:len(names)-forgetAtOnce]
-	t.dropSequencesLocked(names)
+	t.evictSequencesLocked(names)
 	t.sequences = copyMap(t.sequences)
 	t.broker.opts.Logger.Info("memory is low; dropped the deduplication state of old generated producer names", "topic", t.name.String(), "names", len(names))
 }
@@ -208,6 +208,12 @@ func (s *sequence) compare(o *sequence) int {
 		return 1
 	}
 	return cmp.Compare(s.used, o.used)
+}
+
+// evictSequencesLocked drops and counts names that exceed a limit.
+func (t *Topic) evictSequencesLocked(names []string) {
+	t.broker.evictedNames.Add(int64(len(names)))
+	t.dropSequencesLocked(names)
 }
 
 func (t *Topic) dropSequencesLocked(names []string) {

@@ -96,6 +96,8 @@ func TestProducerNamesDoNotGrowRoutedTopicsBeyondTheLimit(t *testing.T) {
 		p.Close(nil)
 	}
 	eventually(t, "the oldest names are dropped", func() bool { return k.objectBytes()-before <= 1<<10 })
+	const kept = 6 // in 1 KiB
+	eventually(t, "the dropped names are counted", func() bool { return k.broker.Stats().EvictedProducerNames == 50-kept })
 	if p, _ := k.producer(topic, edge.ProducerOptions{Name: "49", UserProvided: true}); p.LastSequence() != 0 {
 		t.Errorf("the most recent name has sequence %d, want 0", p.LastSequence())
 	}

@@ -79,6 +79,7 @@ type BrokerStats struct {
 	Dropped                                           int64               // entries dropped by a backlog quota or a full store
 	Duplicates                                        int64               // messages that deduplication has dropped
 	MemoryRefusals                                    int64               // objects and acknowledgements refused for lack of memory
+	EvictedProducerNames                              int64               // unused names whose deduplication state was dropped because of a limit
 	Paused                                            [PauseReasons]int   // subscriptions whose delivery is paused now
 	Pauses                                            [PauseReasons]int64 // pauses that have begun since the start
 	Store                                             StoreStats
@@ -197,6 +198,7 @@ func (b *Broker) Stats() BrokerStats {
 	st.Lost, st.Dropped, st.Duplicates = c.lost.Load(), c.dropped.Load(), b.duplicates.Load()
 	r := c.rates(time.Now())
 	st.RateIn, st.ThroughputIn, st.RateOut, st.ThroughputOut = r[0], r[1], r[2], r[3]
+	st.EvictedProducerNames = b.evictedNames.Load()
 	st.MemoryRefusals, st.Paused = b.memoryRefusals.Load(), b.pausedSubscriptions()
 	for reason := range st.Pauses {
 		st.Pauses[reason] = b.pauses[reason].Load()

@@ -191,6 +191,9 @@ func (w screen) show(url string, s *admin.Status) {
 	w.backlog(t)
 	w.disk(s.Disk)
 	w.line("memory", "%s heap, %s stacks", roughSize(int64(s.Memory.Heap)), roughSize(int64(s.Memory.Stacks)))
+	if n := s.Memory.EvictedProducerNames; n > 0 {
+		w.line("", "%s evicted from deduplication", count(int(n), "unused producer name"))
+	}
 	w.data(s.Sections["data"])
 }
 

@@ -88,6 +88,7 @@ var brokerFamilies = []struct {
 	{false, "wayside_topics_open", "Topics that are loaded.", func(c *brokerNow) float64 { return float64(c.stats.Open) }},
 	{false, "wayside_healthy", "1 if the broker is healthy, 0 if it is degraded; see wayside_health_problem.", func(c *brokerNow) float64 { return oneIf(c.health.Healthy) }},
 	{false, "wayside_ready", "1 if the broker accepts publishes, 0 if not.", func(c *brokerNow) float64 { return oneIf(c.health.Ready) }},
+	{true, "wayside_producer_names_evicted_total", "Unused producer names whose deduplication state was dropped because of a limit since start.", func(c *brokerNow) float64 { return float64(c.stats.EvictedProducerNames) }},
 	{true, "wayside_memory_refusals_total", "Objects and acknowledgements refused because of limits.memory since start.", func(c *brokerNow) float64 { return float64(c.stats.MemoryRefusals) }},
 	{true, "wayside_messages_in_total", "Messages published since start.", func(c *brokerNow) float64 { return float64(c.stats.MsgIn) }},
 	{true, "wayside_bytes_in_total", "Bytes published since start.", func(c *brokerNow) float64 { return float64(c.stats.BytesIn) }},

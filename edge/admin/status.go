@@ -88,6 +88,10 @@ type MemoryReport struct {
 	Stacks uint64        `json:"stacks"` // of goroutines
 	System uint64        `json:"system"` // all that the Go runtime has from the system
 	Shares []ShareReport `json:"shares"`
+
+	// EvictedProducerNames counts the unused producer names whose deduplication state was
+	// dropped because of a limit, since the start.
+	EvictedProducerNames int64 `json:"evictedProducerNames"`
 }
 
 // ShareReport is a part of the memory limit and what is taken of it.
@@ -116,6 +120,7 @@ func (s *Server) Status() (Status, error) {
 		Disk:          diskSummary(stats.Store),
 		Memory:        s.memoryReport(),
 	}
+	status.Memory.EvictedProducerNames = stats.EvictedProducerNames
 	for name, section := range s.opts.Sections {
 		raw, err := encode(section())
 		if err != nil {
