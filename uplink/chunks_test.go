@@ -76,18 +76,26 @@ func (r *rig) settledBut(topic string, backlog int64) {
 // A forwarder stops reading while it cannot send. The chunks that it has not read yet are not
 // missing.
 func TestUnreadChunksAreNotMissing(t *testing.T) {
-	const wait = 300 * time.Millisecond
 	r := newRig(t, nil)
 	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
 	r.chunk("in-a", "u", 0, 2, 8, "half")
 	r.publish("in-a", 0, 200)
 	r.chunk("in-a", "u", 1, 2, 8, "half")
 	o := r.up.o
-	o.ChunkWait = wait
+	o.ChunkWait = time.Millisecond // shorter than any backoff; the rig gives all entries the same arrival time
 	r.crash()
+	attempts := 0
+	r.cloud.set(func() {
+		r.cloud.refuse = func(string) (pulsarpb.ServerError, bool) {
+			attempts++
+			return pulsarpb.ServerError_ServiceNotReady, true
+		}
+	})
 	r.restart(o)
-	r.status("in-a", func(s TopicStatus) bool { return s.State == BackingOff })
-	time.Sleep(2 * wait)
+	r.status("in-a", inState(BackingOff))
+	var before int
+	r.cloud.set(func() { before = attempts })
+	r.cloud.until(t, "retries that outlast ChunkWait", func() bool { return attempts >= before+3 })
 	r.cloud.set(func() { r.cloud.refuse = nil })
 	if s := r.settled("in-a"); s.Parked != 0 {
 		t.Fatalf("%d chunks were dead-lettered", s.Parked)

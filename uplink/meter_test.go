@@ -7,6 +7,8 @@ import (
 	"strconv"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // openFiles visits the descriptors of this process.
@@ -20,10 +22,40 @@ func openFiles(visit func(fd int)) error {
 	return err
 }
 
+// overheadOf returns what a connection has sent and received beyond its payload: headers and
+// retransmissions. Both depend on the load, even on loopback.
+func overheadOf(t *testing.T, c net.Conn) int64 {
+	t.Helper()
+	raw, err := c.(*net.TCPConn).SyscallConn()
+	if err != nil {
+		t.Fatal(err)
+	}
+	var info *unix.TCPInfo
+	if closed := raw.Control(func(fd uintptr) { info, err = unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO) }); closed != nil || err != nil {
+		t.Fatal(closed, err)
+	}
+	return int64(info.Bytes_retrans) + headers4*int64(info.Segs_in+info.Segs_out)
+}
+
 // The kernel's figures of own connections are counted, those of others are not; and what a
 // connection sent between the last look and its end is not lost.
 func TestMeter(t *testing.T) {
-	m := newMeter(openFiles)
+	// Sockets that earlier tests have left open may still send.
+	earlier := map[uint64]bool{}
+	cookieOf := func(fd int) uint64 {
+		cookie, _ := unix.GetsockoptUint64(fd, unix.SOL_SOCKET, unix.SO_COOKIE) // 0 for other files
+		return cookie
+	}
+	if err := openFiles(func(fd int) { earlier[cookieOf(fd)] = true }); err != nil {
+		t.Fatal(err)
+	}
+	m := newMeter(func(visit func(fd int)) error {
+		return openFiles(func(fd int) {
+			if !earlier[cookieOf(fd)] {
+				visit(fd)
+			}
+		})
+	})
 	if err := m.start(); err != nil {
 		t.Fatal(err)
 	}
@@ -42,16 +74,20 @@ func TestMeter(t *testing.T) {
 		return m.total
 	}
 	before := total()
-	grown := func(to int64, what string) {
+	var overhead int64 // of the closed connections
+	grown := func(to int64, open net.Conn, what string) {
 		t.Helper()
 		to += before
 		for end := time.Now().Add(10 * time.Second); ; time.Sleep(time.Millisecond) {
-			now := total()
-			if now >= to && now < to+to/50+2000 {
+			now, most := total(), to+overhead+2000 // for the handshakes and the closing segments
+			if open != nil {
+				most += overheadOf(t, open)
+			}
+			if now >= to && now <= most {
 				return
 			}
 			if time.Now().After(end) {
-				t.Fatalf("%s: %d bytes counted, want %d and a little", what, now, to)
+				t.Fatalf("%s: %d bytes counted, want %d to %d", what, now, to, most)
 			}
 		}
 	}
@@ -75,19 +111,27 @@ func TestMeter(t *testing.T) {
 		}
 		return client, accepted
 	}
+	// The peer's FIN acknowledges all that the client has sent, so nothing is retransmitted afterwards.
+	hangUp := func(client, accepted net.Conn) {
+		t.Helper()
+		accepted.Close()
+		if _, err := client.Read(make([]byte, 1)); err != io.EOF {
+			t.Fatalf("read after the peer closed: %v", err)
+		}
+		overhead += overheadOf(t, client)
+		client.Close()
+	}
 	client, accepted := send(chunk, chunk)
-	grown(2*chunk, "both ways")
+	grown(2*chunk, client, "both ways")
 	go client.Write(make([]byte, chunk))
 	if _, err := io.ReadFull(accepted, make([]byte, chunk)); err != nil {
 		t.Fatal(err)
 	}
-	client.Close()
-	accepted.Close()
-	grown(3*chunk, "closed before the next look")
+	hangUp(client, accepted)
+	grown(3*chunk, nil, "closed before the next look")
 	client, accepted = send(chunk, 0)
-	client.Close()
-	accepted.Close()
-	grown(4*chunk, "come and gone between two looks")
+	hangUp(client, accepted)
+	grown(4*chunk, nil, "come and gone between two looks")
 
 	d := net.Dialer{Control: m.expect}
 	server.Close()
