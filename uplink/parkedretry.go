@@ -294,6 +294,10 @@ func (u *Uplink) outgoingParked(ctx context.Context, e *parkedEntry) (out *parce
 	if keepsVersion || e.meta.NumMessagesInBatch != nil {
 		out.DeliverAt = time.Time{}
 	}
+	if codec == pulsarpb.CompressionType_ZSTD && !m.encrypted() && size > precompressAbove && !out.DeliverAt.IsZero() {
+		m.payload, m.precompressed, how.precompressed = e.payload, true, true
+		out.Payload, out.ciphertext = m.clientPayload()
+	}
 	if text := e.marks["deliver"]; text != "" {
 		at, err := strconv.ParseInt(text, 10, 64)
 		if err != nil {

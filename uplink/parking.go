@@ -28,6 +28,10 @@ func (p *parker) park(it *item) {
 	f, seat, name := p.f, p.f.seat, p.name()
 	p.busy = true
 	data, err := p.entry(it, name)
+	if m := &it.msg; err == nil && !it.whole && !m.recompress && len(m.payload) > precompressAbove {
+		m.payload = data[len(data)-len(m.payload):] // one copy less while the store makes its own
+		it.detach()
+	}
 	f.up.wg.Go(func() {
 		if err == nil {
 			err = p.publish(f.run, name, data)

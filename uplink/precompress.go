@@ -35,8 +35,13 @@ func (f *forwarder) precompress(it *item, stored []byte, sizeHint int) {
 	m.format = &pulsarpb.MessageMetadata{Compression: pulsarpb.CompressionType_ZSTD.Enum(), UncompressedSize: proto.Uint32(uint32(len(m.payload)))}
 	m.payload, m.recompress, m.precompressed = stored, false, true
 	it.encoding = encoding{compression: CompressionZstd, precompressed: true}
+	it.detach()
+}
 
-	// These would keep the stored or the decompressed entry in memory.
+// detach copies the key and the properties of a message whose payload was replaced, so that they
+// do not keep the stored or the decompressed entry in memory.
+func (it *item) detach() {
+	m := &it.msg
 	it.held.data = nil
 	m.key, m.ordering = bytes.Clone(m.key), bytes.Clone(m.ordering)
 	for i := range m.properties {

@@ -5,6 +5,8 @@ import (
 	"crypto/rand"
 	"fmt"
 	"os"
+	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -89,7 +91,14 @@ func (c largeBacklog) drain(t *testing.T) {
 		before := done
 		comes(t, fmt.Sprintf("%s exceeds %v", counter, before), func() bool {
 			time.Sleep(100 * time.Millisecond) // scrapes take memory too
-			done = p.figure(counter)
+			done = 0
+			_, metrics := p.get("/metrics")
+			for line := range strings.Lines(metrics) {
+				if strings.HasPrefix(line, counter+"{") {
+					n, _ := strconv.ParseFloat(strings.TrimSpace(line[strings.LastIndex(line, " "):]), 64)
+					done += n
+				}
+			}
 			return done > before
 		})
 	}
