@@ -138,11 +138,11 @@ func (t *Topic) CreateSubscriptionWith(ctx context.Context, name string, at Posi
 		defer t.mu.Unlock()
 		return t.closed
 	}
+	t.used = time.Now() // also if it exists, so that reclaim does not wait for this caller
 	if t.subs[name] != nil {
 		defer t.mu.Unlock()
 		return fmt.Errorf("%w: Subscription already exists for topic", ErrExists)
 	}
-	t.used = time.Now()
 	s, err := t.makeSubscriptionLocked(&o, func(c *Cursor, s Spans) { c.Reset(s, at, nil) })
 	t.mu.Unlock()
 	if err != nil {

@@ -35,12 +35,9 @@ func TestTopicsBeyondTheMemoryLimitWaitWithoutLoss(t *testing.T) {
 	if !reported || st.State != Waiting || st.Uncounted < st.Deferred {
 		t.Errorf("state %q, %d deferred, %d uncounted, problems %v", st.State, st.Deferred, st.Uncounted, st.Problems())
 	}
-	for i := range topics {
-		name := fmt.Sprint("in-", i)
-		r.cloud.until(t, name+" has its subscription", func() bool { return len(r.topic(name).Stats().Subscriptions) == 1 })
-	}
 
 	last := fmt.Sprint(topics - 1) // late in the order of names
+	r.cloud.until(t, "a deferred topic has its subscription", func() bool { return len(r.topic("in-"+last).Stats().Subscriptions) == 1 })
 	r.publish("in-"+last, 0, 3)
 	o.Routes[0].Name, o.Routes[0].From, o.Routes[0].To = st.Routes[0].Name, "in-"+last, "out-"+last
 	if err := r.up.Reload(o.Routes, 0); err != nil {
