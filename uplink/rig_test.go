@@ -245,5 +245,5 @@ func inState(want State) func(TopicStatus) bool {
 // settled waits until nothing of a topic waits any more.
 func (r *rig) settled(topic string) TopicStatus {
 	r.t.Helper()
-	return r.status(topic, func(s TopicStatus) bool { return s.Backlog == 0 })
+	return r.status(topic, func(s TopicStatus) bool { return s.counted && s.Backlog == 0 })
 }
