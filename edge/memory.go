@@ -176,11 +176,11 @@ func (t *Topic) pin() {
 func (t *Topic) isPinned() bool { return t.account.parent.Load() == &t.broker.budget.pinned }
 
 // FitsForwarding reports whether the uplink may keep another stored topic loaded, with n bytes
-// of its own state. Forwarding and Pinned may exceed their limits by an eighth for that, so that
+// of its own state. Forwarding and Pinned may exceed their limits by 1/32 for that, so that
 // topics which were created within the limits are forwarded, also after a restart.
 func (b *Budget) FitsForwarding(n int64) bool {
-	full := b.forwarding.overdrawn(n)
-	return full == nil || full == &b.objects // idle topics and clients do not displace routed topics
+	fits := func(a *Account) bool { return a.used.Load()+n <= a.limit+a.limit/32 }
+	return fits(&b.forwarding) && fits(&b.pinned)
 }
 
 // ChargeForwarding charges n bytes of uplink state for a routed topic. It never fails: the uplink

@@ -11,7 +11,7 @@ import (
 // A route over more stored topics than fit defers the rest, and retains their messages until
 // there is memory.
 func TestTopicsBeyondTheMemoryLimitWaitWithoutLoss(t *testing.T) {
-	const topics = 90 // about 65 fit
+	const topics = 90 // about 60 fit
 	r := newRig(t, func(o *Options) { o.Routes = []Route{{From: "other"}} })
 	for i := range topics {
 		r.topic(fmt.Sprint("in-", i))
@@ -28,7 +28,7 @@ func TestTopicsBeyondTheMemoryLimitWaitWithoutLoss(t *testing.T) {
 		st = r.up.Status()
 		return len(st.Topics)+st.Deferred == topics
 	})
-	if used, limit := r.broker.Budget().Forwarding().Usage(); used > limit+limit/8+forwarderBytes {
+	if used, limit := r.broker.Budget().Forwarding().Usage(); used > limit+limit/32+forwarderBytes {
 		t.Fatalf("forwarders take %d of %d bytes", used, limit)
 	}
 	reported := slices.ContainsFunc(st.Problems(), func(p edge.Problem) bool { return p.Code == "uplink_topics_deferred" })

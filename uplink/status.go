@@ -259,16 +259,17 @@ func (u *Uplink) Status() Status {
 	u.mu.Lock()
 	st.Untold = u.untold
 	u.mu.Unlock()
-	for _, t := range u.topicStatus() {
+	st.Topics = u.topicStatus()
+	for i := range st.Topics {
+		t := &st.Topics[i]
 		if since := u.pausedSince(t.Route); since != nil {
 			t.State, t.Since, t.Until, t.Reason = Paused, *since, time.Time{}, pausedReason
 		} else if barred != nil {
 			t.State, t.Since, t.Until, t.Reason = Waiting, barred.since, time.Time{}, barred.reason
 		}
 		for i := range st.Routes {
-			st.Routes[i].add(&t)
+			st.Routes[i].add(t)
 		}
-		st.Topics = append(st.Topics, t)
 		if gravity(t.State) > gravity(st.State) {
 			st.State, st.Reason, st.Since = t.State, t.Reason, t.Since
 		}
@@ -347,9 +348,10 @@ func gravity(s State) int {
 
 // topicStatus tells of each topic, all its strands in one.
 func (u *Uplink) topicStatus() []TopicStatus {
-	var all []TopicStatus
-	at := map[line]int{}
-	for _, f := range u.forwarders() {
+	forwarders := u.forwarders()
+	all := slices.Grow([]TopicStatus(nil), len(forwarders))
+	at := make(map[line]int, len(forwarders))
+	for _, f := range forwarders {
 		t := f.status()
 		i, known := at[f.key()]
 		if !known {
