@@ -1,6 +1,7 @@
 package journal
 
 import (
+	"bytes"
 	"encoding/binary"
 	"hash/crc32"
 	"io"
@@ -18,11 +19,13 @@ const sectorBytes = 512
 // damaged, which is a gap. Any other remains may be an interrupted write, and are discarded.
 func (r *replay) tail(s *segment, at, limit int64) error {
 	// Writes pad their last page with zeros. The pages after it hold an earlier use of the file.
-	padding := make([]byte, min(pageUp(at), limit)-at)
-	if err := s.read(padding, at); err != nil {
+	// Erased flash reads as 0xFF.
+	b := make([]byte, pageUp(at)-at+sectorBytes)
+	if err := s.read(b, at); err != nil {
 		return err
 	}
-	r.torn = !allZero(padding)
+	padding, next := b[:len(b)-sectorBytes], b[len(b)-sectorBytes:]
+	r.torn = !allZero(padding) || bytes.Count(next, []byte{0xFF}) == len(next)
 	var last uint64 // the last commit that is known to be damaged
 	for _, start := range []int64{at, pageUp(at)} {
 		if s.bitFlipped(start, limit) {
@@ -31,9 +34,9 @@ func (r *replay) tail(s *segment, at, limit int64) error {
 	}
 	s.findMark(at, limit, func(start int64) bool {
 		r.torn = true
-		var b [FrameHead]byte
-		if start%sectorBytes+FrameHead <= sectorBytes && s.read(b[:], start) == nil {
-			f, ok := parseFrame(b[:], s.mark, limit-start)
+		var head [FrameHead]byte
+		if start%sectorBytes+FrameHead <= sectorBytes && s.read(head[:], start) == nil {
+			f, ok := parseFrame(head[:], s.mark, limit-start)
 			if ok && f.commit > r.next && f.commit-r.next <= uint64(start-at)/FrameHead {
 				last = max(last, f.commit)
 			}

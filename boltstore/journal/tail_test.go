@@ -54,6 +54,7 @@ func TestDamagedTailIsDistinguishedFromTornWrite(t *testing.T) {
 		clear(b[last+1024 : last+1536])
 	}, false, Gap{2, 3})
 	check("unwritten sector", func(b []byte) { clear(b[last+1024 : last+1536]) }, true)
+	check("erased page", func(b []byte) { copy(b[last:], bytes.Repeat([]byte{0xFF}, pageBytes)) }, true)
 	check("unwritten header", func(b []byte) {
 		clear(b[second : second/sectorBytes*sectorBytes+sectorBytes])
 		clear(b[last:])
