@@ -39,7 +39,7 @@ type compaction struct {
 // pressed reports whether files take so much that space has to be won back.
 func (s *Store) pressed() bool {
 	files := s.shelf.bytes()
-	limit := min(s.opts.FileLimit-s.opts.JournalBytes, files+s.growth())
+	limit := min(s.opts.FileLimit-s.opts.journalReserve(), files+s.growth())
 	return files-s.space.tail()-s.space.free > limit/4*3
 }
 

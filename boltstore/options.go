@@ -140,6 +140,15 @@ func (o Options) withLimits() (Options, error) {
 	return o, nil
 }
 
+// journalReserve is the part of FileLimit, in bytes, that the other files leave to the journal.
+// Appends stop two segments above JournalBytes; the last may start a third, and a fourth is prepared.
+func (o Options) journalReserve() int64 {
+	if o.JournalBytes == 0 {
+		return 0
+	}
+	return min(o.JournalBytes+4*o.JournalSegment, max(o.JournalBytes, o.FileLimit/4))
+}
+
 // space is what follows from the limits for a main file: the reserve, which appends
 // leave alone, so that acknowledgements, trims and deletes still find room when the
 // disk or the limit is full, and the step of growth.

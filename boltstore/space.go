@@ -58,7 +58,7 @@ func (s *Store) measure() error {
 // mainLimit is how large the main file may become. It has to fit into the map, which
 // is short on 32-bit machines.
 func (s *Store) mainLimit() int64 {
-	limit := s.opts.FileLimit - s.volumeBytes() - s.journalBytes()
+	limit := s.opts.FileLimit - s.volumeBytes() - s.journalShare()
 	if !s.serving && (s.doubtful || len(s.remarks) > 0) {
 		// A salvaged file counts as a volume. Recovery must not fail for lack of room beside it.
 		limit = s.opts.FileLimit + s.journalBytes()
@@ -207,7 +207,7 @@ func (s *Store) fileBytes() int64 { return s.main.size.Load() + s.volumeBytes() 
 
 // growth is how much the files may still grow, as limit and disk stand.
 func (s *Store) growth() int64 {
-	return max(0, min(s.opts.FileLimit-s.shelf.bytes()-s.journalBytes(), s.diskFree()))
+	return max(0, min(s.opts.FileLimit-s.shelf.bytes()-s.journalShare(), s.diskFree()))
 }
 
 // diskFree is what the disk has for this process, without end if it does not say.
@@ -218,6 +218,9 @@ func (s *Store) diskFree() int64 {
 	}
 	return int64(st.Bavail) * int64(st.Bsize) //nolint:unconvert // other types elsewhere
 }
+
+// journalShare is the number of bytes of the file limit that the other files cannot use.
+func (s *Store) journalShare() int64 { return max(s.journalBytes(), s.opts.journalReserve()) }
 
 func (s *Store) journalBytes() int64 {
 	if s.log == nil {

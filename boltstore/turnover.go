@@ -29,7 +29,7 @@ func (s *Store) turnOverIfDue(need int64) error {
 	if p.high+need <= size || p.free >= size/4 && p.high+need <= size+size/4 || p.free >= size/2 {
 		return nil
 	}
-	if s.shelf.bytes()-p.tail()+s.mainStart() > s.opts.FileLimit {
+	if s.shelf.bytes()-p.tail()+s.mainStart() > s.opts.FileLimit-s.opts.journalReserve() {
 		return nil
 	}
 	if c := s.compaction; c != nil && c.move != nil && c.move.after > 0 {

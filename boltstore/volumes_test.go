@@ -176,7 +176,7 @@ func fillUp(t *testing.T, s *Store, l edge.Ledger) (stored []edge.Entry) {
 			t.Fatal(err)
 		}
 		stored = append(stored, e)
-		if st := s.Stats(); st.FileBytes > st.FileLimit+s.opts.JournalBytes+4*s.opts.JournalSegment { // the journal grows last
+		if st := s.Stats(); st.FileBytes > st.FileLimit {
 			t.Fatalf("%d of %d bytes are taken", st.FileBytes, st.FileLimit)
 		}
 	}

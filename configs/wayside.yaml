@@ -16,7 +16,9 @@ storage:
   path: /var/lib/wayside
   # Bytes of all topics together that some subscription has not acknowledged yet.
   quota: 1GiB
-  # Bytes that the files may take on disk. 0: twice the quota.
+  # Bytes that the files may take on disk, of which up to a quarter is reserved for the journal. 0: twice the quota. The journal
+  # can exceed its share, and the files this limit, if a segment or a message is larger than a 32nd of the limit, while the journal's
+  # transfer to the main file lags, or by acknowledgements in a full store. A damaged file that recovery keeps can exceed it too.
   file_limit: 0
   # Acknowledged data that stays readable, for readers and for seeks backwards: less where the room beside it is less.
   keep_acked: 32MiB
