@@ -109,7 +109,7 @@ func (s *Store) viewLedger(t *topic, number uint64, id int64, fn func(src chunkS
 		return err
 	}
 	for {
-		if err := f.viewLedger(s.medium, topicKey(t.key), ledgerKey(id), fn); !errors.Is(err, errTurned) {
+		if err := f.viewLedger(s.medium, topicKey(t.key), id, fn); !errors.Is(err, errTurned) {
 			return s.medium.weigh(err)
 		}
 	}
@@ -119,9 +119,9 @@ func (s *Store) viewLedger(t *topic, number uint64, id int64, fn func(src chunkS
 // repair, while somebody was about to read it.
 var errTurned = errors.New("file changes its part")
 
-func (f *file) viewLedger(m *medium, topic, id []byte, fn func(src chunkSource) error) error {
+func (f *file) viewLedger(m *medium, topic []byte, id int64, fn func(src chunkSource) error) error {
 	plain := func(t *treeFile) error {
-		led, err := t.find(topic, id)
+		led, err := t.find(topic, ledgerKey(id))
 		if err != nil {
 			return err
 		}
@@ -129,13 +129,13 @@ func (f *file) viewLedger(m *medium, topic, id []byte, fn func(src chunkSource) 
 	}
 	switch {
 	case !f.mapped():
-		return f.plain(m, plain)
+		return f.plain(m, func(t *treeFile, w *witness) error { return f.viewVolume(t, w, topic, id, fn) })
 	case f.faulted.Load():
 		return f.view(func(tx *bbolt.Tx) error { return f.besideMap(m, tx, plain) })
 	}
 	err := f.view(func(tx *bbolt.Tx) error {
 		if b := tx.Bucket(topic); b != nil {
-			if led := b.Bucket(id); led != nil {
+			if led := b.Bucket(ledgerKey(id)); led != nil {
 				return fn(&mappedChunks{ledger: led})
 			}
 		}

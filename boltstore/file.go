@@ -44,10 +44,11 @@ type file struct {
 	// behind a bad sector: entries are read by these from then on.
 	faulted atomic.Bool
 
-	mu   sync.RWMutex
-	db   *bbolt.DB // set in the main file
-	tree *treeFile // set in a volume that is open
-	f    *os.File  // under tree
+	mu      sync.RWMutex
+	db      *bbolt.DB    // set in the main file
+	tree    *treeFile    // set in a volume that is open
+	f       *os.File     // under tree
+	orphans *orphanIndex // set with tree
 }
 
 func fileName(number uint64) string {
@@ -124,7 +125,7 @@ func (f *file) view(fn func(tx *bbolt.Tx) error) error {
 }
 
 // plain runs fn on a file that is not mapped, and opens it if need be.
-func (f *file) plain(m *medium, fn func(t *treeFile) error) error {
+func (f *file) plain(m *medium, fn func(t *treeFile, w *witness) error) error {
 	f.used.Store(time.Now().UnixNano())
 	for {
 		f.mu.RLock()
@@ -135,8 +136,8 @@ func (f *file) plain(m *medium, fn func(t *treeFile) error) error {
 		if f.tree != nil {
 			defer f.mu.RUnlock()
 			t, w := *f.tree, witness{m: m, from: onMedium{m, f.f}}
-			t.f = &w
-			return w.outcome(fn(&t))
+			t.f, t.metDamage = &w, false
+			return w.outcome(fn(&t, &w))
 		}
 		f.mu.RUnlock()
 		if err := f.openPlain(m); err != nil {
@@ -178,7 +179,7 @@ func (f *file) openPlain(m *medium) error {
 	if err = w.outcome(err); err != nil {
 		return fmt.Errorf("open %s: %w", f.name(), errors.Join(err, h.Close()))
 	}
-	f.f, f.tree = h, t
+	f.f, f.tree, f.orphans = h, t, new(orphanIndex)
 	f.open.Store(true)
 	return nil
 }
@@ -206,7 +207,7 @@ func (f *file) closeLocked() (err error) {
 	}
 	if f.f != nil {
 		err = errors.Join(err, f.f.Close())
-		f.f, f.tree = nil, nil
+		f.f, f.tree, f.orphans = nil, nil, nil
 		f.open.Store(false)
 	}
 	return err

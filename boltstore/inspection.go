@@ -190,7 +190,7 @@ func (i *Inspection) openMain(files []uint64) error {
 	if main := i.s.ids.main; number < main {
 		i.find(Finding{What: "a newer data file is missing, an older one is served", To: fileName(main), Do: "put it back if you have it, or " + doSalvage, Mends: true})
 	}
-	file.tree = i.tree
+	file.tree, file.orphans = i.tree, new(orphanIndex)
 	file.open.Store(true)
 	return nil
 }

@@ -88,8 +88,8 @@ func TestRecoveryKeepsReadableEntries(t *testing.T) {
 	}{
 		"page of a ledger": {func(t *testing.T, o Options) {
 			fillPage(t, o, func(tx *bbolt.Tx) *bbolt.Bucket { return topicA(tx).Bucket(firstKey(topicA(tx), prefixLedger)) })
-		}, 40, 40},
-		"page of a topic": {func(t *testing.T, o Options) { fillPage(t, o, topicA) }, 81, 119},
+		}, 0, 0},
+		"page of a topic": {func(t *testing.T, o Options) { fillPage(t, o, topicA) }, 80, 80},
 		"topic record":    {damage: inMain(func(tx *bbolt.Tx) error { return corruptValue(tx.Bucket(bucketRecords), number(1)) })},
 		"ledger metadata": {damage: inMain(func(tx *bbolt.Tx) error { return corruptValue(topicA(tx), firstKey(topicA(tx), prefixPlace)) })},
 		"catalog value":   {damage: inMain(func(tx *bbolt.Tx) error { return corruptValue(tx.Bucket(bucketValues), []byte("key")) })},

@@ -135,7 +135,7 @@ func (s *Store) findLedgers(t *topic, listed []place, files []*file) (map[int64]
 		return id > t.rec.floor.Ledger && !slices.ContainsFunc(listed, func(p place) bool { return p.span.Ledger == id })
 	}
 	for _, f := range files {
-		err := f.plain(s.medium, func(tree *treeFile) error {
+		err := f.plain(s.medium, func(tree *treeFile, _ *witness) error {
 			b, err := tree.find(topicKey(t.key))
 			if err != nil || belongsToOther(tree, t) {
 				return err

@@ -19,6 +19,8 @@ type treeFile struct {
 	// left is the number of pages that all walks together may still read, nil for
 	// no such bound; then each has its own.
 	left *uint64
+	// metDamage reports that a cursor has skipped an unreadable page.
+	metDamage bool
 }
 
 // treeBucket is a bucket by its root page, or inline by the bytes of its page.
@@ -86,7 +88,7 @@ func (c *treeCursor) push(b treeBucket, key []byte) bool {
 		*c.budget--
 		p, err := c.t.load(b)
 		if err != nil {
-			c.damage = errors.Join(c.damage, err)
+			c.damage, c.t.metDamage = errors.Join(c.damage, err), true
 			return len(c.stack) > 0
 		}
 		i := sort.Search(p.count, func(i int) bool { return bytes.Compare(p.key(i), key) > 0 })

@@ -1,0 +1,261 @@
+package boltstore
+
+import (
+	"cmp"
+	"encoding/binary"
+	"hash/crc32"
+	"maps"
+	"slices"
+	"sync"
+)
+
+// A damaged page cuts off the pages below it, although their chunks are intact. When a read
+// of a volume meets such a page, it scans the unreachable pages of the file for these orphans.
+// A chunk does not store its ledger or first entry, but its checksum covers both. An orphan is
+// attributed to a ledger only if the checksum confirms a position that is known from elsewhere:
+// its key, the start of the ledger, or the boundary of a neighboring chunk.
+
+// maxOrphans bounds the index of one damaged file to about 1 MiB. Further chunks count as lost.
+const maxOrphans = 16 << 10
+
+// orphan is a chunk that the root of its file does not lead to.
+type orphan struct {
+	page            uint64 // the chunk's own page, or the leaf that holds its key
+	first           int64  // ID of its first entry; -1 if page is its own and it is not attributed
+	index, messages uint64
+	count           int32
+	position        uint32 // placedSum of its ledger and first entry
+	keyed           bool   // page holds its key
+}
+
+// orphanIndex caches the orphans of a read-only file. It is safe for concurrent use.
+type orphanIndex struct {
+	mu      sync.Mutex
+	scanned bool
+	all     []orphan           // sorted by index
+	ledgers map[int64][]orphan // sorted by first entry
+}
+
+// of returns the orphans of a ledger. reachable walks its other chunks. The first call blocks
+// while it scans the file. Nothing is cached if w reports a transient read error.
+func (x *orphanIndex) of(id int64, reachable *plainChunks, w *witness) []orphan {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if !x.scanned {
+		all := scanOrphans(reachable.t, w)
+		if w.unread != nil {
+			return nil
+		}
+		x.scanned, x.all, x.ledgers = true, all, map[int64][]orphan{}
+	}
+	list, ok := x.ledgers[id]
+	if !ok {
+		if list = attribute(x.all, id, reachable); w.unread == nil {
+			x.ledgers[id] = list
+		}
+	}
+	return list
+}
+
+// attribute selects the orphans that belong to a ledger and do not duplicate a reachable chunk.
+func attribute(all []orphan, id int64, reachable *plainChunks) []orphan {
+	entryAt := map[uint64]int64{} // entry IDs at chunk boundaries, by message index
+	known, found := map[int64]bool{}, map[int64]orphan{}
+	note := func(first, count int64, index, messages uint64) {
+		known[first], entryAt[index], entryAt[index+messages] = true, first, first+count
+	}
+	for reachable.seek(0); reachable.cur.valid(); reachable.next() {
+		first, value, _ := reachable.at()
+		if c, err := openChunk(id, first, value); err == nil {
+			note(first, int64(c.count), c.index, c.messages)
+		}
+	}
+	try := func(o orphan, first int64) {
+		if first >= 0 && placedSum(id, first, nil) == o.position && !known[first] {
+			o.first = first
+			found[first] = o
+			note(first, int64(o.count), o.index, o.messages)
+		}
+	}
+	for _, o := range all {
+		if o.keyed {
+			try(o, o.first)
+		} else {
+			try(o, entryAt[o.index]) // 0, the start of the ledger, if no chunk ends here
+		}
+	}
+	for _, o := range slices.Backward(all) {
+		if end, ok := entryAt[o.index+o.messages]; ok && !o.keyed {
+			try(o, end-int64(o.count))
+		}
+	}
+	return slices.SortedFunc(maps.Values(found), func(a, b orphan) int { return cmp.Compare(a.first, b.first) })
+}
+
+// scanOrphans returns the chunks in the unreachable pages of a file, free pages included.
+func scanOrphans(t *treeFile, w *witness) (all []orphan) {
+	pages := checker{f: t.f, high: t.high, visited: make([]uint64, t.high/64+1)}
+	pages.markReachable(t.root.page, 0)
+	seen := map[orphan]bool{} // free pages hold many copies of a leaf
+	for id := uint64(2); id < t.high && w.unread == nil; id++ {
+		if pages.visited[id/64]&(1<<(id%64)) != 0 {
+			continue
+		}
+		p, err := t.load(treeBucket{page: id})
+		if err != nil || p.flags != flagLeaf {
+			continue
+		}
+		src := plainChunks{t: t, cur: &treeCursor{t: t, stack: []treeLevel{{page: p}}}}
+		for i := 0; i < p.count && len(all) < maxOrphans; i++ {
+			src.cur.stack[0].i = i
+			o := orphan{first: -1, keyed: src.cur.isBucket()}
+			var value chunkValue = plainValue{src.cur}
+			if o.keyed {
+				o.first, value, _ = src.at()
+			}
+			if (o.keyed || string(p.key(i)) == string(keyValue)) && o.readHeader(value) && !seen[o] {
+				seen[o] = true
+				o.page = id
+				all = append(all, o)
+			}
+		}
+	}
+	slices.SortStableFunc(all, func(a, b orphan) int { return cmp.Compare(a.index, b.index) })
+	return all
+}
+
+// markReachable visits a page and all pages below it, and skips those that are damaged.
+func (c *checker) markReachable(id uint64, depth int) {
+	p, err := readPage(c.f, id, c.high, make([]byte, pageSize))
+	if err != nil || depth >= maxDepth || c.visit(&p) != nil {
+		return
+	}
+	for i := range p.count {
+		_, value, end, flags, child := p.element(i)
+		if flags&flagBucket != 0 && end-value >= bucketHeader {
+			child = native.Uint64(p.b[value:])
+		}
+		if child != 0 {
+			c.markReachable(child, depth+1)
+		}
+	}
+}
+
+// readHeader fills in o from a value, and reports whether that has the form of a chunk.
+func (o *orphan) readHeader(value chunkValue) bool {
+	head, err := value.read(nil, 0, chunkFixed)
+	if err != nil || head[0] != chunkVersion {
+		return false
+	}
+	c := chunk{count: int(binary.LittleEndian.Uint32(head[4:]))}
+	if c.count < 1 || c.count > maxChunkEntries || value.size() != c.start()+int(binary.LittleEndian.Uint32(head[32:])) {
+		return false
+	}
+	if head, err = value.read(nil, 0, c.start()); err != nil {
+		return false
+	}
+	o.count, o.index, o.messages = int32(c.count), binary.LittleEndian.Uint64(head[8:]), binary.LittleEndian.Uint64(head[16:])
+	n := len(head) - 4
+	o.position = undoChecksum(binary.LittleEndian.Uint32(head[n:]), head[:n])
+	return true
+}
+
+// undoChecksum is the inverse of crc32.Update: it returns the checksum before b was added.
+func undoChecksum(sum uint32, b []byte) uint32 {
+	sum = ^sum
+	for _, c := range slices.Backward(b) {
+		for range 8 {
+			bit := sum >> 31
+			sum = (sum^crc32.Castagnoli&-bit)<<1 | bit
+		}
+		sum ^= uint32(c)
+	}
+	return ^sum
+}
+
+// volumeChunks walks a ledger in a read-only file. From the first damaged page on, it merges
+// the ledger's orphans with the chunks that are reachable.
+type volumeChunks struct {
+	tree    plainChunks
+	load    func() []orphan // nil once it has been called
+	orphans []orphan
+	i       int // the next orphan
+}
+
+// viewVolume runs fn on the chunks of a ledger in a read-only file.
+func (f *file) viewVolume(t *treeFile, w *witness, topic []byte, id int64, fn func(src chunkSource) error) error {
+	ledger, err := t.find(topic, ledgerKey(id))
+	v := &volumeChunks{tree: plainChunks{t: t, ledger: ledger}}
+	v.load = func() []orphan { return f.orphans.of(id, &plainChunks{t: t, ledger: ledger}, w) }
+	if v.loadIfDamaged(); err != nil && len(v.orphans) == 0 {
+		return err
+	}
+	return fn(v)
+}
+
+// loadIfDamaged loads the orphans once a page has been unreadable, and reports whether it just did.
+func (v *volumeChunks) loadIfDamaged() bool {
+	if v.load == nil || !v.tree.t.metDamage {
+		return false
+	}
+	v.orphans, v.load = v.load(), nil
+	return true
+}
+
+// after returns the index of the first orphan that starts after an entry.
+func (v *volumeChunks) after(entry int64) int {
+	i, _ := slices.BinarySearchFunc(v.orphans, entry+1, func(o orphan, e int64) int { return cmp.Compare(o.first, e) })
+	return i
+}
+
+// key returns the key of the current reachable chunk.
+func (v *volumeChunks) key() (first int64, ok bool) {
+	if !v.tree.cur.valid() {
+		return 0, false
+	}
+	n, _ := keyNumber(v.tree.cur.key(), 0)
+	return int64(n), true
+}
+
+func (v *volumeChunks) atOrphan() bool {
+	first, ok := v.key()
+	return v.i < len(v.orphans) && (!ok || v.orphans[v.i].first < first)
+}
+
+func (v *volumeChunks) seek(entry int64) {
+	v.tree.seek(entry)
+	v.loadIfDamaged()
+	if v.i = v.after(entry); v.i > 0 && entry < v.orphans[v.i-1].first+int64(v.orphans[v.i-1].count) {
+		v.i--
+		if first, ok := v.key(); ok && first < v.orphans[v.i].first {
+			v.tree.next()
+		}
+	}
+}
+
+func (v *volumeChunks) next() {
+	if v.atOrphan() {
+		v.i++
+		return
+	}
+	first, _ := v.key()
+	if v.tree.next(); v.loadIfDamaged() {
+		v.i = v.after(first)
+	}
+}
+
+func (v *volumeChunks) at() (int64, chunkValue, bool) {
+	if !v.atOrphan() {
+		return v.tree.at()
+	}
+	o, t := v.orphans[v.i], v.tree.t
+	if o.keyed {
+		leaf := plainChunks{t: t, cur: t.seek(treeBucket{page: o.page}, number(uint64(o.first)))}
+		if _, value, ok := leaf.at(); ok {
+			return o.first, value, true
+		}
+	} else if c := t.seek(treeBucket{page: o.page}, keyValue); c.valid() {
+		return o.first, plainValue{c}, true
+	}
+	return o.first, mapped(nil), true
+}

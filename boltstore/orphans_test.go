@@ -1,0 +1,67 @@
+package boltstore
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"testing"
+
+	"go.etcd.io/bbolt"
+
+	"wayside/edge"
+)
+
+// TestDamagedIndexPageLosesNoEntries overwrites each page between the root of a file and the
+// chunks of a ledger. Two topics have chunks of the same sizes and message indexes.
+func TestDamagedIndexPageLosesNoEntries(t *testing.T) {
+	o := testOptions(t)
+	withoutJournal(&o) // one chunk for each append
+	o.hooks.sync = func(*os.File) error { return nil }
+	s := mustOpen(t, o)
+	stored := map[string][]edge.Entry{}
+	for _, topic := range []string{"a", "b"} {
+		l := mustLedger(t, s, topic, "sub")
+		for i := range 120 { // two leaves below a branch page
+			stored[topic] = append(stored[topic], mustAppend(t, l, fmt.Sprintf("%s%1200d", topic, i))...)
+		}
+	}
+	must(t, s.Close())
+	var topicPage, branch uint64
+	editMain(t, o, func(tx *bbolt.Tx) error {
+		b := tx.Bucket(topicKey(1))
+		topicPage, branch = uint64(b.Root()), uint64(b.Bucket(firstKey(b, prefixLedger)).Root())
+		return nil
+	})
+	file, err := os.ReadFile(mainPath(t, o.Path))
+	must(t, err)
+	p, err := readPage(bytes.NewReader(file), branch, uint64(len(file)/pageSize), make([]byte, pageSize))
+	if err != nil || p.flags != flagBranch || p.count < 2 {
+		t.Fatalf("the ledger's root has flags %d and %d elements: %v", p.flags, p.count, err)
+	}
+	pages := map[string]uint64{"topic": topicPage, "branch": branch}
+	for i := range p.count {
+		_, _, _, _, pages[fmt.Sprint("leaf ", i)] = p.element(i)
+	}
+	for name, id := range pages {
+		t.Run(name, func(t *testing.T) {
+			o := withPath(o, copyDir(t, o.Path))
+			edit(t, mainPath(t, o.Path), func(b []byte) []byte {
+				copy(b[id*pageSize:], bytes.Repeat([]byte{0xFF}, pageSize))
+				return b
+			})
+			for range 2 {
+				s := mustOpen(t, o)
+				for topic, want := range stored {
+					l := mustLedger(t, s, topic)
+					for _, from := range []int{0, 60, 119} {
+						wantEntries(t, l, want[from:])
+					}
+				}
+				if d := s.Stats().Damage; d.Messages > 0 || d.Uncounted {
+					t.Errorf("damage %+v, want no lost messages", d)
+				}
+				must(t, s.Close())
+			}
+		})
+	}
+}
