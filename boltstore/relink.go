@@ -135,19 +135,22 @@ func (s *Store) findLedgers(t *topic, listed []place, files []*file) (map[int64]
 		return id > t.rec.floor.Ledger && !slices.ContainsFunc(listed, func(p place) bool { return p.span.Ledger == id })
 	}
 	for _, f := range files {
-		err := f.plain(s.medium, func(tree *treeFile, _ *witness) error {
+		err := f.plain(s.medium, func(tree *treeFile, w *witness) error {
 			b, err := tree.find(topicKey(t.key))
 			if err != nil || belongsToOther(tree, t) {
 				return err
 			}
 			for c := tree.seek(b, nil); c.valid(); c.next() {
 				n, ok := keyNumber(c.key(), 1)
-				ledger, err := c.bucket()
+				_, err := c.bucket()
 				id, l := int64(n), &foundLedger{file: f.number}
 				if !ok || c.key()[0] != prefixLedger || err != nil || !unlisted(id) {
 					continue
 				}
-				if err := eachChunk(&plainChunks{t: tree, ledger: ledger}, wholeLedger(id), l.add); err != nil {
+				err = f.viewVolume(tree, w, topicKey(t.key), id, func(src chunkSource) error {
+					return eachChunk(src, wholeLedger(id), l.add)
+				})
+				if err != nil && !errors.Is(err, errDamaged) {
 					return err
 				}
 				// After an interrupted move, two files have chunks of the same ledger.
@@ -219,22 +222,31 @@ func fillHoles(rec *record, listed []place, found map[int64]*foundLedger) (list 
 				Bytes: int64(share * float64(max(end.bytes-at.bytes, 0))), Created: next.span.Created, LastTime: w.newest,
 			}, w}
 		}
-		for _, id := range ids {
-			if f := found[id]; previous < id && id < next.span.Ledger && f.entries > 0 && at.messages <= f.begin && f.end <= end.messages {
-				add(filler(id, f.last, f.end, where{f.file, f.newest}))
+		// lose accounts for the messages from at to the index upTo, where the ledger following starts.
+		lose := func(upTo, following int64) {
+			messages := upTo - at.messages
+			if messages <= 0 {
+				return
 			}
-		}
-		if messages := end.messages - at.messages; messages > 0 {
 			entries := min(max(end.entries-at.entries, 1), messages)
 			// The placeholder takes the highest free ID, so that no cursor is past it by accident.
-			if id := next.span.Ledger - 1; id > previous {
-				add(filler(id, entries-1, end.messages, where{noFile, next.span.Created}))
+			if id := following - 1; id > previous {
+				add(filler(id, entries-1, upTo, where{noFile, next.span.Created}))
 			} else if n := len(list); n > 0 {
 				list[n-1].span.Last += entries
 				list[n-1].span.Messages += messages
 				at = list[n-1].behind()
 			}
 		}
+		for _, id := range ids {
+			if f := found[id]; previous < id && id < next.span.Ledger && f.entries > 0 && at.messages <= f.begin && f.end <= end.messages {
+				if f.entries == f.last+1 { // no read of this ledger would notice the loss before it
+					lose(f.begin, id)
+				}
+				add(filler(id, f.last, f.end, where{f.file, f.newest}))
+			}
+		}
+		lose(end.messages, next.span.Ledger)
 		add(next)
 	}
 	return list
