@@ -7,6 +7,7 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar/crypto"
 	"google.golang.org/protobuf/proto"
 
+	"wayside/internal/memlimit"
 	"wayside/wire/pulsarpb"
 )
 
@@ -29,7 +30,9 @@ func (f *forwarder) precompress(it *item, stored []byte, sizeHint int) {
 		if err != nil {
 			return // the client compresses it
 		}
-		stored = encoder.EncodeAll(m.payload, make([]byte, 0, encoder.MaxEncodedSize(min(sizeHint, len(m.payload)))))
+		size := encoder.MaxEncodedSize(min(sizeHint, len(m.payload)))
+		memlimit.MakeRoom(size)
+		stored = encoder.EncodeAll(m.payload, make([]byte, 0, size))
 	}
 	m.sum = traceOf(string(m.key), m.payload, 0).sum
 	m.format = &pulsarpb.MessageMetadata{Compression: pulsarpb.CompressionType_ZSTD.Enum(), UncompressedSize: proto.Uint32(uint32(len(m.payload)))}
