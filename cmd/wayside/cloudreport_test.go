@@ -81,11 +81,11 @@ func TestReportOfWhatIsMissing(t *testing.T) {
 // Up to the bound every topic has its own figures, above it namespaces have sums.
 func TestUplinkMetricsAreBounded(t *testing.T) {
 	lines := gathered(t, statusOf(maxUplinkTopics))
-	if want := maxUplinkTopics*len(uplinkColumns) + 2*int(edge.Losses) + len(linkColumns) + 1; len(lines) != want {
+	if want := maxUplinkTopics*len(uplinkColumns) + 2*int(edge.Losses) + len(linkColumns) + 2; len(lines) != want {
 		t.Errorf("%d figures, want %d", len(lines), want)
 	}
 	lines = gathered(t, statusOf(300))
-	if want := 2*len(uplinkColumns) + 2*int(edge.Losses) + len(linkColumns) + 1; len(lines) != want {
+	if want := 2*len(uplinkColumns) + 2*int(edge.Losses) + len(linkColumns) + 2; len(lines) != want {
 		t.Errorf("%d figures, want %d", len(lines), want)
 	}
 	for _, want := range []string{
