@@ -20,7 +20,7 @@ type appendOp struct {
 // frameOverhead is what an entry takes in a chunk beside its data and variable facts.
 const frameOverhead = 80
 
-// Append implements edge.Ledger.
+// Append implements edge.Log.
 func (l *ledger) Append(m edge.Message, done func(edge.Entry, error)) {
 	l.store.queue.put(l.newAppend(m, done))
 }
@@ -37,7 +37,7 @@ func (l *ledger) newAppend(m edge.Message, done func(edge.Entry, error)) *append
 func (op *appendOp) ledger() *ledger { return op.l }
 
 func (op *appendOp) size() int {
-	f := &op.m.Facts
+	f := &op.m.Meta
 	return len(op.m.Data) + len(f.Key) + len(f.Producer) + len(f.Chunk.UUID) + len(f.Schema) + len(f.Tail) + frameOverhead
 }
 
@@ -46,7 +46,7 @@ func (op *appendOp) admit(g *group) error {
 	switch {
 	case op.l.closed || op.l.topic.bad != nil:
 		return op.l.usable("append")
-	case size-len(op.m.Data) > maxFacts || len(op.m.Data) > maxEntry || !validTail(op.m.Facts.Tail):
+	case size-len(op.m.Data) > maxFacts || len(op.m.Data) > maxEntry || !validTail(op.m.Meta.Tail):
 		return fmt.Errorf("append to %s: %w", op.l.topic.name, edge.ErrBadRequest)
 	}
 	g.needs = true
@@ -67,14 +67,14 @@ func (op *appendOp) apply(g *group) error {
 		w.first, w.index = op.at, op.n
 	}
 	w.pending = append(w.pending, op)
-	f := &op.m.Facts
-	if s.Entries() == 0 || f.Publish > w.rec.open.newest {
-		w.rec.open.newest = f.Publish
+	f := &op.m.Meta
+	if s.Entries() == 0 || f.PublishTime > w.rec.open.newest {
+		w.rec.open.newest = f.PublishTime
 	}
 	s.Last++
 	s.Messages += int64(max(f.Messages, 1))
 	s.Bytes += int64(len(op.m.Data))
-	s.LastTime = f.Publish
+	s.LastTime = f.PublishTime
 	w.rec.lastAppend = g.now
 	g.data += int64(len(op.m.Data))
 	if op.m.Sequenced && f.Producer != "" {
@@ -85,11 +85,11 @@ func (op *appendOp) apply(g *group) error {
 
 // finish is the operation's end: its memory goes to the next append.
 func (op *appendOp) finish(err error) {
-	op.m.Grant.Release()
+	op.m.Lease.Release()
 	if err != nil {
 		op.done(edge.Entry{}, err)
 	} else {
-		op.done(edge.Entry{Position: op.at, Index: op.n, Facts: op.m.Facts, Data: op.m.Data}, nil)
+		op.done(edge.Entry{Position: op.at, Index: op.n, Meta: op.m.Meta, Data: op.m.Data}, nil)
 	}
 	spent := &op.l.store.spent
 	*op = appendOp{}
@@ -147,8 +147,8 @@ func (g *group) flushChunk(w *touch) error {
 func (g *group) putChunk(led *bbolt.Bucket, p edge.Position, index uint64, ops []*appendOp) error {
 	s := g.store
 	start := len(s.arena)
-	s.arena = appendChunk(s.arena, p, index, len(ops), func(i int) (*edge.Facts, []byte) {
-		return &ops[i].m.Facts, ops[i].m.Data
+	s.arena = appendChunk(s.arena, p, index, len(ops), func(i int) (*edge.EntryMetadata, []byte) {
+		return &ops[i].m.Meta, ops[i].m.Data
 	})
 	c, err := led.CreateBucket(number(uint64(p.Entry)))
 	if err != nil {

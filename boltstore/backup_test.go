@@ -38,7 +38,7 @@ func TestBackupStopped(t *testing.T) {
 			t.Errorf("%s: %+v %v", form, sum, found)
 		}
 		s, b := mustOpen(t, o), mustOpen(t, withPath(o, target))
-		if r := b.Stats().Remarks; len(r) > 0 {
+		if r := b.Stats().RecoveryNotes; len(r) > 0 {
 			t.Errorf("%s: %v", form, r)
 		}
 		if n := look(t, b, stored); n != 123 {
@@ -46,8 +46,8 @@ func TestBackupStopped(t *testing.T) {
 		}
 		for name := range stored {
 			here, there := mustLedger(t, s, name), mustLedger(t, b, name)
-			if !edge.Descends(there.BirthID(), here.BirthID()) {
-				t.Errorf("%s: %s of birth %s is copied as %s", form, name, here.BirthID(), there.BirthID())
+			if !edge.SameLineage(there.IncarnationID(), here.IncarnationID()) {
+				t.Errorf("%s: %s of birth %s is copied as %s", form, name, here.IncarnationID(), there.IncarnationID())
 			}
 			if err := await(here.Roll); err != nil {
 				t.Fatal(err)

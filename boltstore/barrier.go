@@ -13,12 +13,12 @@ type barrierOp struct {
 	done    func(error)
 }
 
-// Barrier implements edge.Ledger.
+// Barrier implements edge.Log.
 func (l *ledger) Barrier(done func(error)) {
 	l.store.queue.put(&barrierOp{l: l, done: done})
 }
 
-// Recover implements edge.Ledger.
+// Recover implements edge.Log.
 func (l *ledger) Recover(done func(error)) {
 	l.store.queue.put(&barrierOp{l: l, recover: true, done: done})
 }
@@ -32,7 +32,7 @@ func (op *barrierOp) finish(err error)   { answer(op.done, err) }
 // usable is ErrGone for a ledger that was closed, or says why its topic is unusable.
 func (l *ledger) usable(step string) error {
 	if l.closed {
-		return fmt.Errorf("%s on %s: %w", step, l.topic.name, edge.ErrGone)
+		return fmt.Errorf("%s on %s: %w", step, l.topic.name, edge.ErrClosed)
 	}
 	return l.topic.bad
 }

@@ -43,7 +43,7 @@ func benchAppend(b *testing.B, journal int64, group, size int, steady bool) {
 	o.Quota = 4 << 30
 	o.JournalBytes = journal
 	s := mustOpen(b, o)
-	l, err := s.OpenLedger(edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "default", Local: "bench"}, []string{"sub"})
+	l, err := s.OpenLog(edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "default", Local: "bench"}, []string{"sub"})
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -51,7 +51,7 @@ func benchAppend(b *testing.B, journal int64, group, size int, steady bool) {
 	if steady {
 		warm(b, l)
 	}
-	m := edge.Message{Facts: edge.Facts{Producer: "bench", Messages: 1, Publish: 1}, Data: make([]byte, size)}
+	m := edge.Message{Meta: edge.EntryMetadata{Producer: "bench", Messages: 1, PublishTime: 1}, Data: make([]byte, size)}
 	before := s.Stats()
 	written, counts := deviceBytes(b, o.Path)
 	var mine, best []time.Duration
@@ -112,7 +112,7 @@ func deviceBytes(b *testing.B, dir string) (n int64, counts bool) {
 }
 
 // warm writes and trims 96 MiB, so that there are free pages and segments to recycle.
-func warm(b *testing.B, l edge.Ledger) {
+func warm(b *testing.B, l edge.Log) {
 	fillBytes(b, l, 96<<20)
 	err := errors.Join(await(l.Roll), await(func(done func(error)) { l.Trim(edge.Latest, done) }))
 	if err != nil {
@@ -198,7 +198,7 @@ func BenchmarkRead(b *testing.B) {
 	l := mustLedger(b, s, "a", "sub")
 	const n = 50_000
 	answers := make(chan error, n)
-	m := edge.Message{Facts: edge.Facts{Producer: "bench", Messages: 1, Publish: 1}, Data: make([]byte, 128)}
+	m := edge.Message{Meta: edge.EntryMetadata{Producer: "bench", Messages: 1, PublishTime: 1}, Data: make([]byte, 128)}
 	for range n {
 		l.Append(m, func(_ edge.Entry, err error) { answers <- err })
 	}
@@ -207,7 +207,7 @@ func BenchmarkRead(b *testing.B) {
 			b.Fatal(err)
 		}
 	}
-	next := l.Spans().Start()
+	next := l.Ledgers().Start()
 	b.ReportAllocs()
 	entries := 0
 	for b.Loop() {
@@ -216,7 +216,7 @@ func BenchmarkRead(b *testing.B) {
 			b.Fatal(err)
 		}
 		if len(batch.Entries) == 0 {
-			next = l.Spans().Start()
+			next = l.Ledgers().Start()
 			continue
 		}
 		entries += len(batch.Entries)
@@ -238,7 +238,7 @@ func BenchmarkPublishers(b *testing.B) {
 			before := s.Stats().Commits
 			b.ResetTimer()
 			b.RunParallel(func(pb *testing.PB) {
-				m := edge.Message{Facts: edge.Facts{Producer: "bench", Messages: 1, Publish: 1}, Data: make([]byte, 1024)}
+				m := edge.Message{Meta: edge.EntryMetadata{Producer: "bench", Messages: 1, PublishTime: 1}, Data: make([]byte, 1024)}
 				done := make(chan error, 1)
 				for pb.Next() {
 					l.Append(m, func(_ edge.Entry, err error) { done <- err })

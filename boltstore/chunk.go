@@ -38,7 +38,7 @@ const (
 )
 
 // appendChunk appends the value of a chunk of n entries that starts at p with index.
-func appendChunk(b []byte, p edge.Position, index uint64, n int, entry func(int) (*edge.Facts, []byte)) []byte {
+func appendChunk(b []byte, p edge.Position, index uint64, n int, entry func(int) (*edge.EntryMetadata, []byte)) []byte {
 	start := len(b)
 	marks := start + chunkFixed
 	frames := marks + (n-1)/chunkStride*chunkMark + 4
@@ -51,7 +51,7 @@ func appendChunk(b []byte, p edge.Position, index uint64, n int, entry func(int)
 		f, data := entry(i)
 		b = appendFrame(b, edge.Position{Ledger: p.Ledger, Entry: p.Entry + int64(i)}, messages, f, data)
 		messages += uint64(max(f.Messages, 1))
-		newest = max(newest, f.Publish)
+		newest = max(newest, f.PublishTime)
 	}
 	head := b[start:]
 	head[0] = chunkVersion
@@ -65,7 +65,7 @@ func appendChunk(b []byte, p edge.Position, index uint64, n int, entry func(int)
 	return b
 }
 
-func appendFrame(b []byte, p edge.Position, ordinal uint64, f *edge.Facts, data []byte) []byte {
+func appendFrame(b []byte, p edge.Position, ordinal uint64, f *edge.EntryMetadata, data []byte) []byte {
 	start := len(b)
 	b = append(b, make([]byte, frameHeader)...)
 	b = binary.AppendUvarint(b, ordinal)
@@ -79,7 +79,7 @@ func appendFrame(b []byte, p edge.Position, ordinal uint64, f *edge.Facts, data 
 
 // appendSizedFacts writes facts behind their length, which takes one byte for all
 // but the few that have a long key.
-func appendSizedFacts(b []byte, f *edge.Facts) []byte {
+func appendSizedFacts(b []byte, f *edge.EntryMetadata) []byte {
 	start := len(b)
 	b = appendFacts(append(b, 0), f)
 	n := len(b) - start - 1
@@ -312,5 +312,5 @@ func (c *chunk) openInto(e *edge.Entry, f *frame, names *interned) error {
 		return fmt.Errorf("entry %v: %w", e.Position, errDamaged)
 	}
 	e.Data = d.b
-	return decodeFacts(&e.Facts, facts, names)
+	return decodeFacts(&e.Meta, facts, names)
 }

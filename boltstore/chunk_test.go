@@ -20,18 +20,18 @@ func TestChunkSurvives(t *testing.T) {
 		index := rapid.Uint64Max(1<<60).Draw(t, "index")
 		next := index
 		for i := range rapid.IntRange(1, 70).Draw(t, "n") {
-			f := edge.Facts{Messages: rapid.Int32Range(1, 1000).Draw(t, "messages"), Producer: "p", Publish: int64(i)}
+			f := edge.EntryMetadata{Messages: rapid.Int32Range(1, 1000).Draw(t, "messages"), Producer: "p", PublishTime: int64(i)}
 			if i%7 == 0 {
 				f = drawFacts(t)
 				f.Messages = 1
 			}
 			entries = append(entries, edge.Entry{
-				Position: edge.Position{Ledger: p.Ledger, Entry: p.Entry + int64(i)}, Index: next, Facts: f,
+				Position: edge.Position{Ledger: p.Ledger, Entry: p.Entry + int64(i)}, Index: next, Meta: f,
 				Data: rapid.SliceOfN(rapid.Byte(), 0, 100).Draw(t, "data"),
 			})
 			next += uint64(f.Messages)
 		}
-		v := appendChunk([]byte("before"), p, index, len(entries), func(i int) (*edge.Facts, []byte) { return &entries[i].Facts, entries[i].Data })[6:]
+		v := appendChunk([]byte("before"), p, index, len(entries), func(i int) (*edge.EntryMetadata, []byte) { return &entries[i].Meta, entries[i].Data })[6:]
 		c, err := openChunk(p.Ledger, p.Entry, mapped(v))
 		if err != nil || c.last() != entries[len(entries)-1].Position.Entry || c.messages != next-index {
 			t.Fatalf("opened as %+v (%v)", c, err)
@@ -63,8 +63,8 @@ func TestDamagedChunk(t *testing.T) {
 
 func damageChunk(t *testing.T, padding int) {
 	const n = 40
-	entry := func(i int) (*edge.Facts, []byte) {
-		return &edge.Facts{Messages: 1, Producer: "p", Sequence: int64(i)}, fmt.Appendf(nil, "data %d%*s", i, padding, "")
+	entry := func(i int) (*edge.EntryMetadata, []byte) {
+		return &edge.EntryMetadata{Messages: 1, Producer: "p", SequenceID: int64(i)}, fmt.Appendf(nil, "data %d%*s", i, padding, "")
 	}
 	clean := appendChunk(nil, edge.Position{Ledger: 3, Entry: 10}, 100, n, entry)
 	head := chunkFixed + 2*chunkMark + 4
@@ -89,7 +89,7 @@ func damageChunk(t *testing.T, padding int) {
 			}
 			if e, err := c.open(f, nil); err == nil {
 				k := int(e.Position.Entry - 10)
-				if want, data := entry(k); e.Index != uint64(100+k) || e.Facts.Sequence != want.Sequence || !bytes.Equal(e.Data, data) {
+				if want, data := entry(k); e.Index != uint64(100+k) || e.Meta.SequenceID != want.SequenceID || !bytes.Equal(e.Data, data) {
 					t.Fatalf("byte %d: entry %d came back as %+v", i, k, e)
 				}
 				good++
@@ -104,7 +104,7 @@ func damageChunk(t *testing.T, padding int) {
 // A read that begins behind a damaged length names what that hides, and ends where it was to end.
 func TestAReadBehindDamageNamesWhatIsLost(t *testing.T) {
 	at := func(entry int64) edge.Position { return edge.Position{Ledger: 3, Entry: entry} }
-	v := appendChunk(nil, at(0), 0, 40, func(int) (*edge.Facts, []byte) { return &edge.Facts{Messages: 1}, []byte("m") })
+	v := appendChunk(nil, at(0), 0, 40, func(int) (*edge.EntryMetadata, []byte) { return &edge.EntryMetadata{Messages: 1}, []byte("m") })
 	c, err := openChunk(3, 0, mapped(v))
 	if err != nil {
 		t.Fatal(err)
@@ -133,8 +133,8 @@ func (v *metered) read(room []byte, offset, n int) ([]byte, error) {
 // One of many large entries costs its own bytes, not those of its neighbours.
 func TestALargeEntryIsReadAlone(t *testing.T) {
 	const n, size = 20, 50_000
-	entry := func(i int) (*edge.Facts, []byte) {
-		return &edge.Facts{Messages: 1}, bytes.Repeat([]byte{byte(i)}, size)
+	entry := func(i int) (*edge.EntryMetadata, []byte) {
+		return &edge.EntryMetadata{Messages: 1}, bytes.Repeat([]byte{byte(i)}, size)
 	}
 	all := appendChunk(nil, edge.Position{Ledger: 3}, 0, n, entry)
 	for i := range n {
@@ -180,8 +180,8 @@ func TestEntriesOutliveTheRoomOfTheirRead(t *testing.T) {
 		sizes = append(sizes, wholeStride-short) // frames that just fit the room, and just do not
 	}
 	for k, size := range append(sizes, sizes...) {
-		entry := func(i int) (*edge.Facts, []byte) {
-			return &edge.Facts{Messages: 1, Producer: "p", Key: []byte{byte(i)}}, bytes.Repeat([]byte{byte(i)}, size)
+		entry := func(i int) (*edge.EntryMetadata, []byte) {
+			return &edge.EntryMetadata{Messages: 1, Producer: "p", Key: []byte{byte(i)}}, bytes.Repeat([]byte{byte(i)}, size)
 		}
 		next := edge.Position{Ledger: 3}
 		stored := mapped(appendChunk(nil, next, 0, 40, entry))
@@ -200,7 +200,7 @@ func TestEntriesOutliveTheRoomOfTheirRead(t *testing.T) {
 		clear(r.room)
 		clear(stored)
 		for i, e := range r.batch.Entries {
-			if facts, data := entry(i); !reflect.DeepEqual(&e.Facts, facts) || !bytes.Equal(e.Data, data) {
+			if facts, data := entry(i); !reflect.DeepEqual(&e.Meta, facts) || !bytes.Equal(e.Data, data) {
 				t.Errorf("entry %d of %d bytes has changed", i, size)
 			}
 		}

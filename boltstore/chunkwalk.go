@@ -102,7 +102,7 @@ func (v plainValue) read(room []byte, offset, n int) ([]byte, error) {
 }
 
 // viewLedger reads the chunks of a ledger in the file that holds it. It is
-// edge.ErrGone when the ledger is not there any more, and errUnread when what fn has seen is void.
+// edge.ErrClosed when the ledger is not there any more, and errUnread when what fn has seen is void.
 func (s *Store) viewLedger(t *topic, number uint64, id int64, fn func(src chunkSource) error) error {
 	f, err := s.shelf.take(number)
 	if err != nil {
@@ -139,7 +139,7 @@ func (f *file) viewLedger(m *medium, topic []byte, id int64, fn func(src chunkSo
 				return fn(&mappedChunks{ledger: led})
 			}
 		}
-		return fmt.Errorf("ledger: %w", edge.ErrGone)
+		return fmt.Errorf("ledger: %w", edge.ErrClosed)
 	})
 	if err != nil && errors.As(err, new(*misread)) {
 		f.faulted.Store(true)

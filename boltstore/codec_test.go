@@ -16,7 +16,7 @@ import (
 )
 
 // drawFacts makes any facts.
-func drawFacts(t *rapid.T) edge.Facts {
+func drawFacts(t *rapid.T) edge.EntryMetadata {
 	text := rapid.StringN(0, 20, 60)
 	raw := rapid.SliceOfN(rapid.Byte(), 0, 300)
 	maybe := func(name string) []byte {
@@ -26,22 +26,22 @@ func drawFacts(t *rapid.T) edge.Facts {
 		return nil
 	}
 	n := rapid.Int64()
-	f := edge.Facts{
-		Producer: text.Draw(t, "producer"), Sequence: n.Draw(t, "sequence"), Highest: n.Draw(t, "highest"),
+	f := edge.EntryMetadata{
+		Producer: text.Draw(t, "producer"), SequenceID: n.Draw(t, "sequence"), HighestSequenceID: n.Draw(t, "highest"),
 		Messages: rapid.Int32Range(1, 1<<31-1).Draw(t, "messages"), Batch: rapid.Bool().Draw(t, "batch"),
-		Slot: rapid.Uint16().Draw(t, "slot"), Key: maybe("key"), KeyBinary: rapid.Bool().Draw(t, "binary"),
+		KeyHash: rapid.Uint16().Draw(t, "slot"), Key: maybe("key"), KeyBinary: rapid.Bool().Draw(t, "binary"),
 		Tombstone: rapid.Bool().Draw(t, "tombstone"), Encrypted: rapid.Bool().Draw(t, "encrypted"),
 		Marker: rapid.Int32().Draw(t, "marker"), InTxn: rapid.Bool().Draw(t, "txn"),
-		Txn:     edge.TxnID{Most: rapid.Uint64().Draw(t, "most"), Least: rapid.Uint64().Draw(t, "least")},
-		Publish: n.Draw(t, "publish"), Event: n.Draw(t, "event"), DeliverAt: n.Draw(t, "deliver"),
-		Receive: n.Draw(t, "receive"), ReceiveMono: n.Draw(t, "mono"), Boot: rapid.Uint64().Draw(t, "boot"),
+		Txn:         edge.TxnID{Most: rapid.Uint64().Draw(t, "most"), Least: rapid.Uint64().Draw(t, "least")},
+		PublishTime: n.Draw(t, "publish"), Event: n.Draw(t, "event"), DeliverAt: n.Draw(t, "deliver"),
+		ReceiveTime: n.Draw(t, "receive"), ReceiveMono: n.Draw(t, "mono"), Boot: rapid.Uint64().Draw(t, "boot"),
 		Schema: maybe("schema"),
 	}
 	if rapid.Bool().Draw(t, "chunk") {
-		f.Chunk = edge.Chunk{UUID: text.Draw(t, "uuid"), ID: rapid.Int32().Draw(t, "id"), Of: rapid.Int32Min(1).Draw(t, "of")}
+		f.Chunk = edge.Chunk{UUID: text.Draw(t, "uuid"), ID: rapid.Int32().Draw(t, "id"), Total: rapid.Int32Min(1).Draw(t, "of")}
 	}
 	if rapid.Bool().Draw(t, "copy") {
-		f.Origin = &edge.Origin{Position: edge.Position{Ledger: n.Draw(t, "ledger"), Entry: n.Draw(t, "entry")}, Index: rapid.Uint64().Draw(t, "index")}
+		f.Source = &edge.SourcePosition{Position: edge.Position{Ledger: n.Draw(t, "ledger"), Entry: n.Draw(t, "entry")}, Index: rapid.Uint64().Draw(t, "index")}
 	}
 	for range rapid.IntRange(0, 3).Draw(t, "tail") {
 		f.Tail = appendTag(f.Tail, rapid.Uint64Min(tagOrigin+1).Draw(t, "tag"), raw.Draw(t, "value"))
@@ -56,7 +56,7 @@ func TestFactsSurvive(t *testing.T) {
 			t.Fatal("a tail of whole fields is refused")
 		}
 		b := appendFacts(nil, &f)
-		var got edge.Facts
+		var got edge.EntryMetadata
 		if err := decodeFacts(&got, b, &interned{}); err != nil || !reflect.DeepEqual(got, f) {
 			t.Fatalf("%+v\ncame back as %+v (%v)", f, got, err)
 		}
@@ -68,11 +68,11 @@ func TestFactsSurvive(t *testing.T) {
 
 // TestFactsFormat holds the bytes of the first format: they have to be read for ever.
 func TestFactsFormat(t *testing.T) {
-	f := edge.Facts{
-		Producer: "p", Sequence: 1, Highest: 3, Messages: 3, Batch: true, Slot: 300,
-		Publish: 1000, Receive: 1001, ReceiveMono: 5, Boot: 7, Key: []byte("k"), Chunk: edge.Chunk{UUID: "u", ID: 1, Of: 2},
+	f := edge.EntryMetadata{
+		Producer: "p", SequenceID: 1, HighestSequenceID: 3, Messages: 3, Batch: true, KeyHash: 300,
+		PublishTime: 1000, ReceiveTime: 1001, ReceiveMono: 5, Boot: 7, Key: []byte("k"), Chunk: edge.Chunk{UUID: "u", ID: 1, Total: 2},
 		Marker: 4, InTxn: true, Txn: edge.TxnID{Most: 1, Least: 2}, Event: 6, DeliverAt: 8, Schema: []byte{9},
-		Origin: &edge.Origin{Position: edge.Position{Ledger: 10, Entry: 11}, Index: 12},
+		Source: &edge.SourcePosition{Position: edge.Position{Ledger: 10, Entry: 11}, Index: 12},
 		Tail:   []byte{100, 1, 42},
 	}
 	const want = "1101700204" + "03ac02d00f02" + "0a0700000000000000" +
@@ -86,7 +86,7 @@ func TestFactsFormat(t *testing.T) {
 func TestCursorPagesAreStable(t *testing.T) {
 	s := edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: 5}}
 	for i := range int64(60_000) {
-		s.Holes = append(s.Holes, edge.Run{Ledger: 7, First: 10 + i*3, Last: 10 + i*3 + i%2})
+		s.IndividuallyAcked = append(s.IndividuallyAcked, edge.EntryRange{Ledger: 7, First: 10 + i*3, Last: 10 + i*3 + i%2})
 	}
 	before := map[string]string{}
 	for _, p := range encodePages(&s) {
@@ -95,7 +95,7 @@ func TestCursorPagesAreStable(t *testing.T) {
 	if len(before) < 4 {
 		t.Fatalf("%d pages", len(before))
 	}
-	s.Holes = append(append([]edge.Run(nil), s.Holes[:30_000]...), s.Holes[30_002:]...)
+	s.IndividuallyAcked = append(append([]edge.EntryRange(nil), s.IndividuallyAcked[:30_000]...), s.IndividuallyAcked[30_002:]...)
 	changed := 0
 	for _, p := range encodePages(&s) {
 		if before[string(p.key)] != string(p.value) {
@@ -111,7 +111,7 @@ func TestCursorPagesAreStable(t *testing.T) {
 // memory beyond the input's size, and what they accept is written back the same.
 var decoders = map[string]func(b []byte) error{
 	"facts": func(b []byte) error {
-		var f, g edge.Facts
+		var f, g edge.EntryMetadata
 		if err := decodeFacts(&f, b, &interned{}); err != nil {
 			return err
 		}
@@ -195,11 +195,11 @@ func checkBytes(b []byte) error {
 }
 
 func FuzzDecoders(f *testing.F) {
-	facts := edge.Facts{Messages: 1, Key: []byte("k"), Schema: []byte("s"), Tail: []byte{50, 1, 1}, Chunk: edge.Chunk{UUID: "u", Of: 2}}
+	facts := edge.EntryMetadata{Messages: 1, Key: []byte("k"), Schema: []byte("s"), Tail: []byte{50, 1, 1}, Chunk: edge.Chunk{UUID: "u", Total: 2}}
 	f.Add(appendFacts(nil, &facts))
 	v, _ := encodeCursor(&edge.CursorState{
-		Holes: []edge.Run{{Ledger: 1, First: 2, Last: 3}}, Rests: []edge.BatchRest{{Words: []uint64{1}}},
-		Counts: []edge.RedeliveryCount{{Count: 1}}, Properties: map[string]string{"a": "b"},
+		IndividuallyAcked: []edge.EntryRange{{Ledger: 1, First: 2, Last: 3}}, AckSets: []edge.BatchAckSet{{Words: []uint64{1}}},
+		RedeliveryCounts: []edge.RedeliveryCount{{Count: 1}}, Properties: map[string]string{"a": "b"},
 	})
 	f.Add(v[:len(v)-4])
 	rec := record{}
@@ -207,7 +207,7 @@ func FuzzDecoders(f *testing.F) {
 	f.Add(enc[:len(enc)-4])
 	q := storedSequence{}
 	f.Add(q.encode())
-	f.Add(append([]byte{3}, appendChunk(nil, edge.Position{Ledger: 1, Entry: 5}, 0, 3, func(int) (*edge.Facts, []byte) { return &facts, []byte("d") })...))
+	f.Add(append([]byte{3}, appendChunk(nil, edge.Position{Ledger: 1, Entry: 5}, 0, 3, func(int) (*edge.EntryMetadata, []byte) { return &facts, []byte("d") })...))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		for _, decode := range decoders {
 			_ = decode(b) // an error is an answer

@@ -15,7 +15,7 @@ import (
 const cardSync = 20 * time.Millisecond
 
 // onSlowCard gives do a topic of a store whose syncs take so long.
-func onSlowCard(t *testing.T, do func(t *testing.T, s *Store, l edge.Ledger)) {
+func onSlowCard(t *testing.T, do func(t *testing.T, s *Store, l edge.Log)) {
 	synctest.Test(t, func(t *testing.T) {
 		o := testOptions(t)
 		o.JournalBytes, o.LedgerEntries = 8<<20, 50_000
@@ -29,7 +29,7 @@ func onSlowCard(t *testing.T, do func(t *testing.T, s *Store, l edge.Ledger)) {
 }
 
 // timed appends one message, and tells how many syncs' time its receipt has taken.
-func timed(t *testing.T, l edge.Ledger) float64 {
+func timed(t *testing.T, l edge.Log) float64 {
 	began := time.Now()
 	if _, err := tryAppend(l, "reading"); err != nil {
 		t.Error(err)
@@ -39,7 +39,7 @@ func timed(t *testing.T, l edge.Ledger) float64 {
 
 // inTurn lets publishers send rounds messages each, the next a while after the last receipt. It returns
 // the mean of timed.
-func inTurn(t *testing.T, l edge.Ledger, publishers, rounds int) (mean float64) {
+func inTurn(t *testing.T, l edge.Log, publishers, rounds int) (mean float64) {
 	var all sync.WaitGroup
 	sums := make([]float64, publishers)
 	for i := range publishers {
@@ -58,7 +58,7 @@ func inTurn(t *testing.T, l edge.Ledger, publishers, rounds int) (mean float64) 
 }
 
 func TestPublishersThatWaitShareOneSync(t *testing.T) {
-	onSlowCard(t, func(t *testing.T, s *Store, l edge.Ledger) {
+	onSlowCard(t, func(t *testing.T, s *Store, l edge.Log) {
 		const publishers, rounds = 16, 50
 		before := s.Stats().Commits
 		if took := inTurn(t, l, publishers, rounds); took > 1.1 {
@@ -71,7 +71,7 @@ func TestPublishersThatWaitShareOneSync(t *testing.T) {
 }
 
 func TestOnePublisherWaitsForNobody(t *testing.T) {
-	onSlowCard(t, func(t *testing.T, _ *Store, l edge.Ledger) {
+	onSlowCard(t, func(t *testing.T, _ *Store, l edge.Log) {
 		inTurn(t, l, 16, 10)
 		if took := timed(t, l); took > 1.5 {
 			t.Errorf("the first after the others have left takes %.2f syncs", took)
@@ -87,7 +87,7 @@ func TestOnePublisherWaitsForNobody(t *testing.T) {
 // Without any wait, what comes to a busy card by itself takes a sync and a half on average.
 func TestReadingsThatComeByThemselvesAreHardlyDelayed(t *testing.T) {
 	for _, apart := range []time.Duration{cardSync / 20, cardSync / 3, cardSync} {
-		onSlowCard(t, func(t *testing.T, _ *Store, l edge.Ledger) {
+		onSlowCard(t, func(t *testing.T, _ *Store, l edge.Log) {
 			r, times := rand.New(rand.NewPCG(1, 2)), make([]float64, 3000)
 			var all sync.WaitGroup
 			for i := range times {
@@ -108,7 +108,7 @@ func TestReadingsThatComeByThemselvesAreHardlyDelayed(t *testing.T) {
 
 // Who sends some and then waits for all is not back before the last is answered: two syncs a round.
 func TestBurstsThatAreFlushedAreHardlyDelayed(t *testing.T) {
-	onSlowCard(t, func(t *testing.T, _ *Store, l edge.Ledger) {
+	onSlowCard(t, func(t *testing.T, _ *Store, l edge.Log) {
 		const rounds = 200
 		began := time.Now()
 		for range rounds {
@@ -126,10 +126,10 @@ func TestBurstsThatAreFlushedAreHardlyDelayed(t *testing.T) {
 }
 
 func TestWhatIsNoAppendEndsTheWait(t *testing.T) {
-	onSlowCard(t, func(t *testing.T, _ *Store, l edge.Ledger) {
+	onSlowCard(t, func(t *testing.T, _ *Store, l edge.Log) {
 		inTurn(t, l, 16, 10)
 		began := time.Now()
-		l.Append(edge.Message{Facts: edge.Facts{Messages: 1}, Data: []byte("reading")}, func(edge.Entry, error) {})
+		l.Append(edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: []byte("reading")}, func(edge.Entry, error) {})
 		synctest.Wait()
 		must(t, await(func(done func(error)) { l.SaveCursor("c", func() edge.CursorState { return edge.CursorState{} }, done) }))
 		if took := time.Since(began); took != cardSync {

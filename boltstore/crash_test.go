@@ -39,8 +39,8 @@ func TestCrash(t *testing.T) {
 		if err != nil {
 			t.Fatalf("round %d: %v", round, err)
 		}
-		if st := s.Stats(); len(st.Remarks) > 0 {
-			t.Fatalf("round %d: a kill is no damage: %v", round, st.Remarks)
+		if st := s.Stats(); len(st.RecoveryNotes) > 0 {
+			t.Fatalf("round %d: a kill is no damage: %v", round, st.RecoveryNotes)
 		}
 		if err := known.verify(s); err != nil {
 			t.Fatalf("round %d: %v", round, err)
@@ -120,13 +120,13 @@ func crashRound(t *testing.T, dir string, known *crashKnown, life time.Duration)
 	}
 }
 
-func readAllEntries(t testing.TB, led edge.Ledger) (all []edge.Entry) {
+func readAllEntries(t testing.TB, led edge.Log) (all []edge.Entry) {
 	t.Helper()
-	return readEntries(t, led, led.Spans().Start())
+	return readEntries(t, led, led.Ledgers().Start())
 }
 
 // readEntries reads all from a position on.
-func readEntries(t testing.TB, led edge.Ledger, next edge.Position) []edge.Entry {
+func readEntries(t testing.TB, led edge.Log, next edge.Position) []edge.Entry {
 	t.Helper()
 	all, err := collectEntries(led, next)
 	if err != nil {

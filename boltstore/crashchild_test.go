@@ -60,7 +60,7 @@ func fail(err error) {
 type worker struct {
 	s     *Store
 	name  string
-	led   edge.Ledger
+	led   edge.Log
 	birth string
 	r     *rand.Rand
 
@@ -144,12 +144,12 @@ func (w *worker) wait(call func(func(error))) {
 }
 
 func (w *worker) open() {
-	led, err := w.s.OpenLedger(crashName(w.name), []string{crashCursors[0], "keep"})
+	led, err := w.s.OpenLog(crashName(w.name), []string{crashCursors[0], "keep"})
 	if err != nil {
 		fail(err)
 	}
-	w.led, w.birth = led, led.BirthID()
-	w.last = led.Spans().End()
+	w.led, w.birth = led, led.IncarnationID()
+	w.last = led.Ledgers().End()
 	states, err := led.Sequences()
 	if err != nil {
 		fail(err)
@@ -172,7 +172,7 @@ func (w *worker) publish(n int) {
 			if err != nil {
 				fail(err)
 			}
-			w.say("append", e.Position, e.Index, e.Facts.Sequence)
+			w.say("append", e.Position, e.Index, e.Meta.SequenceID)
 			w.last = e.Position
 		})
 	}
@@ -206,7 +206,7 @@ func (w *worker) save(at edge.Position) {
 
 // earlier is a place to seek to.
 func (w *worker) earlier() edge.Position {
-	s := w.led.Spans()
+	s := w.led.Ledgers()
 	span := s.At(w.r.IntN(s.Len()))
 	return edge.Position{Ledger: span.Ledger, Entry: span.First - 1 + w.r.Int64N(span.Entries()+1)}
 }
@@ -232,7 +232,7 @@ func (w *worker) trim() {
 
 func (w *worker) remove() {
 	w.say("delete", edge.Position{}, 0, 0)
-	w.wait(func(done func(error)) { w.s.DeleteLedger(crashName(w.name), done) })
+	w.wait(func(done func(error)) { w.s.DeleteLog(crashName(w.name), done) })
 	w.say("deleted", edge.Position{}, 0, 0)
 	w.open()
 }

@@ -71,7 +71,7 @@ func (k *crashKnown) note(line string) error {
 	switch what {
 	case "birth":
 	case "append":
-		e := edge.Entry{Position: p, Index: n, Facts: edge.Facts{Sequence: seq, Messages: 1}}
+		e := edge.Entry{Position: p, Index: n, Meta: edge.EntryMetadata{SequenceID: seq, Messages: 1}}
 		w.entries = append(w.entries, e)
 		k.receipts++
 		return k.use(name, w, e)
@@ -118,7 +118,7 @@ func (k *crashKnown) noteValue(what, key string, n uint64) bool {
 
 // use notes that a position was used. It is an error when it was for something else.
 func (k *crashKnown) use(name string, w *crashTopic, e edge.Entry) error {
-	content := fmt.Sprint(name, " ", w.birth, " ", e.Facts.Sequence)
+	content := fmt.Sprint(name, " ", w.birth, " ", e.Meta.SequenceID)
 	if was, ok := k.used[e.Position]; ok && was != content {
 		return fmt.Errorf("position %v is used for %q and for %q", e.Position, was, content)
 	}
@@ -137,7 +137,7 @@ func (k *crashKnown) verify(s *Store) error {
 }
 
 func (k *crashKnown) verifyTopic(s *Store, name string, w *crashTopic) error {
-	there := slices.ContainsFunc(s.Records(), func(r edge.TopicRecord) bool { return r.Name.Local == name })
+	there := slices.ContainsFunc(s.Summaries(), func(r edge.TopicSummary) bool { return r.Name.Local == name })
 	if !there {
 		if !w.deleting && w.birth != "" {
 			return fmt.Errorf("the topic is gone")
@@ -145,15 +145,15 @@ func (k *crashKnown) verifyTopic(s *Store, name string, w *crashTopic) error {
 		k.topics[name] = newCrashTopic("")
 		return nil
 	}
-	led, err := s.OpenLedger(crashName(name), nil)
+	led, err := s.OpenLog(crashName(name), nil)
 	if err != nil {
 		return err
 	}
-	if led.BirthID() != w.birth {
-		*w = *newCrashTopic(led.BirthID()) // created, but not told of any more
+	if led.IncarnationID() != w.birth {
+		*w = *newCrashTopic(led.IncarnationID()) // created, but not told of any more
 	}
 	w.deleting = false
-	for _, step := range []func(edge.Ledger, string, *crashTopic) error{k.verifyEntries, verifyCursors, verifyProperties, verifySequence} {
+	for _, step := range []func(edge.Log, string, *crashTopic) error{k.verifyEntries, verifyCursors, verifyProperties, verifySequence} {
 		if err := step(led, name, w); err != nil {
 			return err
 		}
@@ -161,19 +161,19 @@ func (k *crashKnown) verifyTopic(s *Store, name string, w *crashTopic) error {
 	return await(led.Close)
 }
 
-func (k *crashKnown) verifyEntries(led edge.Ledger, name string, w *crashTopic) error {
-	got, err := collectEntries(led, led.Spans().Start())
+func (k *crashKnown) verifyEntries(led edge.Log, name string, w *crashTopic) error {
+	got, err := collectEntries(led, led.Ledgers().Start())
 	if err != nil {
 		return err
 	}
 	at := map[edge.Position]edge.Entry{}
 	for i, e := range got {
-		if string(e.Data) != crashData(name, e.Facts.Sequence) {
+		if string(e.Data) != crashData(name, e.Meta.SequenceID) {
 			return fmt.Errorf("entry %v has other data", e.Position)
 		}
-		if i > 0 && (e.Index != got[i-1].Index+1 || e.Facts.Sequence != got[i-1].Facts.Sequence+1) {
-			return fmt.Errorf("entry %v, index %d, sequence %d follows %v, %d, %d", e.Position, e.Index, e.Facts.Sequence,
-				got[i-1].Position, got[i-1].Index, got[i-1].Facts.Sequence)
+		if i > 0 && (e.Index != got[i-1].Index+1 || e.Meta.SequenceID != got[i-1].Meta.SequenceID+1) {
+			return fmt.Errorf("entry %v, index %d, sequence %d follows %v, %d, %d", e.Position, e.Index, e.Meta.SequenceID,
+				got[i-1].Position, got[i-1].Index, got[i-1].Meta.SequenceID)
 		}
 		at[e.Position] = e
 		if err := k.use(name, w, e); err != nil {
@@ -183,10 +183,10 @@ func (k *crashKnown) verifyEntries(led edge.Ledger, name string, w *crashTopic) 
 	for _, e := range w.entries {
 		g, ok := at[e.Position]
 		switch {
-		case !ok && e.Position.Less(w.trimmed) && !led.Spans().Start().Less(e.Position):
+		case !ok && e.Position.Less(w.trimmed) && !led.Ledgers().Start().Less(e.Position):
 		case !ok:
 			return fmt.Errorf("confirmed entry %v is gone", e.Position)
-		case g.Index != e.Index || g.Facts.Sequence != e.Facts.Sequence:
+		case g.Index != e.Index || g.Meta.SequenceID != e.Meta.SequenceID:
 			return fmt.Errorf("entry %v changed", e.Position)
 		}
 	}
@@ -196,7 +196,7 @@ func (k *crashKnown) verifyEntries(led edge.Ledger, name string, w *crashTopic) 
 
 // verifyCursors wants each cursor as one of those that were asked for since the last that
 // was confirmed, with all that it holds: not behind, and never ahead.
-func verifyCursors(led edge.Ledger, name string, w *crashTopic) error {
+func verifyCursors(led edge.Log, name string, w *crashTopic) error {
 	states, err := led.Cursors()
 	if err != nil {
 		return err
@@ -216,7 +216,7 @@ func verifyCursors(led edge.Ledger, name string, w *crashTopic) error {
 				x.at = floor
 			}
 		}
-		want := crashState(name+" "+cursor, x).Raised(led.(*ledger).view.Load().floor)
+		want := crashState(name+" "+cursor, x).AdvancedTo(led.(*ledger).view.Load().floor)
 		if !sameState(state, want) {
 			return fmt.Errorf("cursor %s, version %d: %v, want %v", cursor, x.n, state, want)
 		}
@@ -224,7 +224,7 @@ func verifyCursors(led edge.Ledger, name string, w *crashTopic) error {
 	return nil
 }
 
-func verifyProperties(led edge.Ledger, name string, w *crashTopic) error {
+func verifyProperties(led edge.Log, name string, w *crashTopic) error {
 	value, err := led.Properties()
 	if err != nil {
 		return err
@@ -235,13 +235,13 @@ func verifyProperties(led edge.Ledger, name string, w *crashTopic) error {
 	return nil
 }
 
-func verifySequence(led edge.Ledger, _ string, w *crashTopic) error {
+func verifySequence(led edge.Log, _ string, w *crashTopic) error {
 	sequences, err := led.Sequences()
 	if err != nil {
 		return err
 	}
-	if n := len(w.entries); n > 0 && sequences["p"].Highest != w.entries[n-1].Facts.Sequence {
-		return fmt.Errorf("sequence %d behind entry %+v", sequences["p"].Highest, w.entries[n-1].Facts)
+	if n := len(w.entries); n > 0 && sequences["p"].Highest != w.entries[n-1].Meta.SequenceID {
+		return fmt.Errorf("sequence %d behind entry %+v", sequences["p"].Highest, w.entries[n-1].Meta)
 	}
 	return nil
 }
@@ -267,18 +267,18 @@ func (k *crashKnown) verifyValues(s *Store) error {
 // goOn appends to every topic and to a new one, and wants positions that were never used.
 func (k *crashKnown) goOn(s *Store) error {
 	for _, name := range append(slices.Sorted(maps.Keys(k.topics)), "fresh") {
-		led, err := s.OpenLedger(crashName(name), crashCursors[:1])
+		led, err := s.OpenLog(crashName(name), crashCursors[:1])
 		if err != nil {
 			return err
 		}
 		w := k.topics[name]
-		if w == nil || w.birth != led.BirthID() {
-			w = newCrashTopic(led.BirthID())
+		if w == nil || w.birth != led.IncarnationID() {
+			w = newCrashTopic(led.IncarnationID())
 			k.topics[name] = w
 		}
 		seq := int64(0)
 		if n := len(w.entries); n > 0 {
-			seq = w.entries[n-1].Facts.Sequence + 1
+			seq = w.entries[n-1].Meta.SequenceID + 1
 		} else if states, err := led.Sequences(); err != nil {
 			return err
 		} else if q, ok := states["p"]; ok {
@@ -299,7 +299,7 @@ func (k *crashKnown) goOn(s *Store) error {
 	return nil
 }
 
-func appendCrash(led edge.Ledger, name string, seq int64) (edge.Entry, error) {
+func appendCrash(led edge.Log, name string, seq int64) (edge.Entry, error) {
 	type outcome struct {
 		e   edge.Entry
 		err error
@@ -312,14 +312,14 @@ func appendCrash(led edge.Ledger, name string, seq int64) (edge.Entry, error) {
 
 func crashMessage(name string, seq int64) edge.Message {
 	return edge.Message{
-		Facts:     edge.Facts{Producer: "p", Sequence: seq, Highest: seq, Messages: 1},
+		Meta:      edge.EntryMetadata{Producer: "p", SequenceID: seq, HighestSequenceID: seq, Messages: 1},
 		Data:      []byte(crashData(name, seq)),
 		Sequenced: true,
 	}
 }
 
 // collectEntries reads all from a position on, and wants nothing lost.
-func collectEntries(led edge.Ledger, next edge.Position) (all []edge.Entry, err error) {
+func collectEntries(led edge.Log, next edge.Position) (all []edge.Entry, err error) {
 	for {
 		b, err := led.Read([]edge.Range{{First: next, Last: edge.Latest}}, 500, 1<<20)
 		if err != nil {

@@ -36,7 +36,7 @@ func appendCursorHead(b []byte, version byte, s *edge.CursorState) []byte {
 			b = appendText(appendText(b, k), s.Properties[k])
 		}
 	}
-	return appendText(b, s.Plan)
+	return appendText(b, s.Attachment)
 }
 
 func (d *decoder) cursorHead(s *edge.CursorState) {
@@ -49,7 +49,7 @@ func (d *decoder) cursorHead(s *edge.CursorState) {
 		}
 	}
 	if plan := d.text(); len(plan) > 0 {
-		s.Plan = slices.Clone(plan)
+		s.Attachment = slices.Clone(plan)
 	}
 }
 
@@ -89,23 +89,25 @@ type cursorItems struct {
 
 func itemsOf(s *edge.CursorState) [3]cursorItems {
 	return [3]cursorItems{
-		{pageHoles, len(s.Holes),
-			func(i int) edge.Position { return edge.Position{Ledger: s.Holes[i].Ledger, Entry: s.Holes[i].First} },
+		{pageHoles, len(s.IndividuallyAcked),
+			func(i int) edge.Position {
+				return edge.Position{Ledger: s.IndividuallyAcked[i].Ledger, Entry: s.IndividuallyAcked[i].First}
+			},
 			func(b []byte, i int) []byte {
-				return binary.AppendUvarint(b, uint64(s.Holes[i].Last-s.Holes[i].First))
+				return binary.AppendUvarint(b, uint64(s.IndividuallyAcked[i].Last-s.IndividuallyAcked[i].First))
 			}},
-		{pageRests, len(s.Rests),
-			func(i int) edge.Position { return s.Rests[i].Position },
+		{pageRests, len(s.AckSets),
+			func(i int) edge.Position { return s.AckSets[i].Position },
 			func(b []byte, i int) []byte {
-				b = binary.AppendUvarint(b, uint64(len(s.Rests[i].Words)))
-				for _, w := range s.Rests[i].Words {
+				b = binary.AppendUvarint(b, uint64(len(s.AckSets[i].Words)))
+				for _, w := range s.AckSets[i].Words {
 					b = binary.LittleEndian.AppendUint64(b, w)
 				}
 				return b
 			}},
-		{pageCounts, len(s.Counts),
-			func(i int) edge.Position { return s.Counts[i].Position },
-			func(b []byte, i int) []byte { return binary.AppendUvarint(b, uint64(s.Counts[i].Count)) }},
+		{pageCounts, len(s.RedeliveryCounts),
+			func(i int) edge.Position { return s.RedeliveryCounts[i].Position },
+			func(b []byte, i int) []byte { return binary.AppendUvarint(b, uint64(s.RedeliveryCounts[i].Count)) }},
 	}
 }
 
@@ -132,11 +134,11 @@ func (d *decoder) items(kind byte, s *edge.CursorState) {
 		p = d.step(p)
 		switch kind {
 		case pageHoles:
-			s.Holes = append(s.Holes, edge.Run{Ledger: p.Ledger, First: p.Entry, Last: p.Entry + int64(d.uvarint())})
+			s.IndividuallyAcked = append(s.IndividuallyAcked, edge.EntryRange{Ledger: p.Ledger, First: p.Entry, Last: p.Entry + int64(d.uvarint())})
 		case pageRests:
-			s.Rests = append(s.Rests, edge.BatchRest{Position: p, Words: d.words()})
+			s.AckSets = append(s.AckSets, edge.BatchAckSet{Position: p, Words: d.words()})
 		case pageCounts:
-			s.Counts = append(s.Counts, edge.RedeliveryCount{Position: p, Count: uint32(d.uvarint())})
+			s.RedeliveryCounts = append(s.RedeliveryCounts, edge.RedeliveryCount{Position: p, Count: uint32(d.uvarint())})
 		}
 		if d.bad {
 			return
@@ -155,7 +157,7 @@ func (d *decoder) words() []uint64 {
 // encodeCursor writes a state as one value, unless it is too large for that.
 func encodeCursor(s *edge.CursorState) (value []byte, fits bool) {
 	b := appendCursorHead(make([]byte, 0, 128), cursorVersion, s)
-	if len(s.Holes)+len(s.Rests)+len(s.Counts) == 0 { // as most are
+	if len(s.IndividuallyAcked)+len(s.AckSets)+len(s.RedeliveryCounts) == 0 { // as most are
 		return seal(append(b, 0, 0, 0)), len(b) <= cursorInline
 	}
 	for _, c := range itemsOf(s) {

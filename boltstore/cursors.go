@@ -57,7 +57,7 @@ type saveCursorOp struct {
 	done  func(error)
 }
 
-// SaveCursor implements edge.Ledger.
+// SaveCursor implements edge.Log.
 func (l *ledger) SaveCursor(name string, state func() edge.CursorState, done func(error)) {
 	if done == nil {
 		l.store.queue.markDirty(l, name, state)
@@ -86,7 +86,7 @@ type deleteCursorOp struct {
 	done func(error)
 }
 
-// DeleteCursor implements edge.Ledger.
+// DeleteCursor implements edge.Log.
 func (l *ledger) DeleteCursor(name string, done func(error)) {
 	l.store.queue.putDelete(&deleteCursorOp{l, name, done})
 }

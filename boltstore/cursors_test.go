@@ -16,7 +16,7 @@ import (
 func holes(n int64) edge.CursorState {
 	s := edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: n}}
 	for i := range n {
-		s.Holes = append(s.Holes, edge.Run{Ledger: 2, First: 3 * i, Last: 3 * i})
+		s.IndividuallyAcked = append(s.IndividuallyAcked, edge.EntryRange{Ledger: 2, First: 3 * i, Last: 3 * i})
 	}
 	return s
 }

@@ -201,7 +201,7 @@ func (v *view) mend(s edge.CursorState, err error) edge.CursorState {
 	if err != nil {
 		return edge.CursorState{MarkDelete: edge.Max(v.spans.Start(), v.floor)}
 	}
-	return s.Raised(v.floor)
+	return s.AdvancedTo(v.floor)
 }
 
 // loadMarks reads where a topic's cursors stand.
@@ -213,7 +213,7 @@ func loadMarks(topic *bbolt.Bucket, key uint64, v *view) (marks []mark, err erro
 	return marks, err
 }
 
-// Cursors implements edge.Ledger.
+// Cursors implements edge.Log.
 func (l *ledger) Cursors() (map[string]edge.CursorState, error) {
 	states := map[string]edge.CursorState{}
 	var damaged []string

@@ -109,7 +109,7 @@ func inspect(t testing.TB, s *Store, stored map[string][]edge.Entry) (found int)
 func look(t testing.TB, s *Store, stored map[string][]edge.Entry) (found int) {
 	t.Helper()
 	for name, entries := range stored {
-		l, err := s.OpenLedger(crashName(name), nil)
+		l, err := s.OpenLog(crashName(name), nil)
 		if errors.Is(err, errDamaged) {
 			continue // its own page, hit behind the store's back
 		}
@@ -120,7 +120,7 @@ func look(t testing.TB, s *Store, stored map[string][]edge.Entry) (found int) {
 		for _, e := range entries {
 			at[e.Position] = e
 		}
-		next := l.Spans().Start()
+		next := l.Ledgers().Start()
 		for {
 			b, err := l.Read([]edge.Range{{First: next, Last: edge.Latest}}, 7, 10_000)
 			if err != nil {
@@ -144,7 +144,7 @@ func look(t testing.TB, s *Store, stored map[string][]edge.Entry) (found int) {
 		if _, err := l.Cursors(); err != nil && !errors.Is(err, errDamaged) {
 			t.Fatalf("cursors of %s: %v", name, err)
 		}
-		if err := l.Scan(edge.Range{First: edge.Earliest, Last: edge.Latest}, func(edge.Position, edge.Facts) bool { return true }); err != nil {
+		if err := l.Scan(edge.Range{First: edge.Earliest, Last: edge.Latest}, func(edge.Position, edge.EntryMetadata) bool { return true }); err != nil {
 			t.Fatalf("scan %s: %v", name, err)
 		}
 		if err := await(l.Close); err != nil {
@@ -187,7 +187,7 @@ func TestDamagedFile(t *testing.T) {
 			edit(t, path, c.damage)
 			damaged, _ := os.ReadFile(path)
 			s := mustOpen(t, o)
-			if len(s.Stats().Remarks) == 0 && c.name != "older meta page torn" {
+			if len(s.Stats().RecoveryNotes) == 0 && c.name != "older meta page torn" {
 				t.Error("nobody is told")
 			}
 			if found := inspect(t, s, stored); found < c.keeps {
@@ -206,7 +206,7 @@ func TestDamagedFile(t *testing.T) {
 				t.Fatal(err)
 			}
 			s = mustOpen(t, o)
-			if r := s.Stats().Remarks; len(r) > 0 {
+			if r := s.Stats().RecoveryNotes; len(r) > 0 {
 				t.Errorf("remarks again: %v", r)
 			}
 		})
@@ -247,7 +247,7 @@ func TestBirthAfterDamage(t *testing.T) {
 	o := spreadOptions(t)
 	template(t, o)
 	s := mustOpen(t, o)
-	before := s.Records()
+	before := s.Summaries()
 	ends := map[string]edge.Position{}
 	for _, r := range before {
 		ends[r.Name.Local] = r.End
@@ -257,9 +257,9 @@ func TestBirthAfterDamage(t *testing.T) {
 	}
 	edit(t, mainPath(t, o.Path), func(b []byte) []byte { b[newerMeta(b)*pageSize+40] ^= 1; return b })
 	s = mustOpen(t, o)
-	for i, r := range s.Records() {
-		if r.BirthID == before[i].BirthID {
-			t.Errorf("%s keeps birth id %s", r.Name.Local, r.BirthID)
+	for i, r := range s.Summaries() {
+		if r.IncarnationID == before[i].IncarnationID {
+			t.Errorf("%s keeps birth id %s", r.Name.Local, r.IncarnationID)
 		}
 		l := mustLedger(t, s, r.Name.Local)
 		if e := mustAppend(t, l, "x")[0]; e.Position.Ledger <= ends[r.Name.Local].Ledger {
@@ -279,7 +279,7 @@ func TestDamagedEntry(t *testing.T) {
 		return b
 	})
 	s := mustOpen(t, o)
-	if r := s.Stats().Remarks; len(r) > 0 {
+	if r := s.Stats().RecoveryNotes; len(r) > 0 {
 		t.Errorf("remarks %v", r)
 	}
 	l := mustLedger(t, s, "b")

@@ -15,4 +15,4 @@ var ErrLocked = errors.New("data directory is in use")
 var ErrFormat = errors.New("unknown store format")
 
 // errDamaged marks bytes that are not what was written.
-var errDamaged = edge.ErrDamaged
+var errDamaged = edge.ErrCorrupt

@@ -37,22 +37,22 @@ const (
 const maxFacts = 256 << 10
 
 // appendFacts writes the fixed fields, the tagged ones that are set, and the tail.
-func appendFacts(b []byte, f *edge.Facts) []byte {
+func appendFacts(b []byte, f *edge.EntryMetadata) []byte {
 	b = binary.AppendUvarint(b, factFlags(f))
 	b = appendText(b, f.Producer)
-	b = binary.AppendVarint(b, f.Sequence)
-	b = binary.AppendVarint(b, f.Highest-f.Sequence)
+	b = binary.AppendVarint(b, f.SequenceID)
+	b = binary.AppendVarint(b, f.HighestSequenceID-f.SequenceID)
 	b = binary.AppendUvarint(b, uint64(max(f.Messages, 1)))
-	b = binary.AppendUvarint(b, uint64(f.Slot))
-	b = binary.AppendVarint(b, f.Publish)
-	b = binary.AppendVarint(b, f.Receive-f.Publish)
+	b = binary.AppendUvarint(b, uint64(f.KeyHash))
+	b = binary.AppendVarint(b, f.PublishTime)
+	b = binary.AppendVarint(b, f.ReceiveTime-f.PublishTime)
 	b = binary.AppendVarint(b, f.ReceiveMono)
 	b = binary.LittleEndian.AppendUint64(b, f.Boot)
 	b = appendTagged(b, f)
 	return append(b, f.Tail...)
 }
 
-func factFlags(f *edge.Facts) uint64 {
+func factFlags(f *edge.EntryMetadata) uint64 {
 	return bit(f.Batch, factBatch) | bit(f.KeyBinary, factKeyBinary) | bit(f.Tombstone, factTombstone) |
 		bit(f.Encrypted, factEncrypted) | bit(f.InTxn, factInTxn) | bit(f.Downlink, factDownlink) |
 		bit(f.Chunk.Sequenced, factChunkSequenced)
@@ -65,14 +65,14 @@ func bit(set bool, mask uint64) uint64 {
 	return 0
 }
 
-func appendTagged(b []byte, f *edge.Facts) []byte {
+func appendTagged(b []byte, f *edge.EntryMetadata) []byte {
 	var field [3*binary.MaxVarintLen64 + 64]byte
 	if f.Key != nil {
 		b = appendTag(b, tagKey, f.Key)
 	}
 	if f.Chunk != (edge.Chunk{}) {
 		v := binary.AppendVarint(field[:0], int64(f.Chunk.ID))
-		v = binary.AppendVarint(v, int64(f.Chunk.Of))
+		v = binary.AppendVarint(v, int64(f.Chunk.Total))
 		b = appendTag(b, tagChunk, append(v, f.Chunk.UUID...))
 	}
 	if f.Marker != 0 {
@@ -91,9 +91,9 @@ func appendTagged(b []byte, f *edge.Facts) []byte {
 	if f.Schema != nil {
 		b = appendTag(b, tagSchema, f.Schema)
 	}
-	if f.Origin != nil {
-		v := appendPosition(field[:0], f.Origin.Position)
-		b = appendTag(b, tagOrigin, binary.AppendUvarint(v, f.Origin.Index))
+	if f.Source != nil {
+		v := appendPosition(field[:0], f.Source.Position)
+		b = appendTag(b, tagOrigin, binary.AppendUvarint(v, f.Source.Index))
 	}
 	return b
 }
@@ -104,19 +104,19 @@ func appendTag(b []byte, tag uint64, value []byte) []byte {
 
 // decodeFacts reads what appendFacts wrote into empty facts, which share nothing with b. names
 // saves a copy for each run of entries from one producer.
-func decodeFacts(f *edge.Facts, b []byte, names *interned) error {
+func decodeFacts(f *edge.EntryMetadata, b []byte, names *interned) error {
 	d := decoder{b: b}
 	flags := d.uvarint()
 	f.Batch, f.KeyBinary, f.Tombstone = flags&factBatch != 0, flags&factKeyBinary != 0, flags&factTombstone != 0
 	f.Encrypted, f.InTxn = flags&factEncrypted != 0, flags&factInTxn != 0
 	f.Downlink, f.Chunk.Sequenced = flags&factDownlink != 0, flags&factChunkSequenced != 0
 	f.Producer = names.text(d.text())
-	f.Sequence = d.varint()
-	f.Highest = f.Sequence + d.varint()
+	f.SequenceID = d.varint()
+	f.HighestSequenceID = f.SequenceID + d.varint()
 	f.Messages = int32(d.uvarint())
-	f.Slot = uint16(d.uvarint())
-	f.Publish = d.varint()
-	f.Receive = f.Publish + d.varint()
+	f.KeyHash = uint16(d.uvarint())
+	f.PublishTime = d.varint()
+	f.ReceiveTime = f.PublishTime + d.varint()
 	f.ReceiveMono = d.varint()
 	f.Boot = d.uint64()
 	for len(d.b) > 0 {
@@ -132,7 +132,7 @@ func decodeFacts(f *edge.Facts, b []byte, names *interned) error {
 }
 
 // tagged reads one tagged field; one that is unknown goes into the tail as it is.
-func (d *decoder) tagged(f *edge.Facts) {
+func (d *decoder) tagged(f *edge.EntryMetadata) {
 	whole := d.b
 	tag := d.uvarint()
 	v := decoder{b: d.text()}
@@ -143,7 +143,7 @@ func (d *decoder) tagged(f *edge.Facts) {
 	case tagKey:
 		f.Key = cloneSet(v.b)
 	case tagChunk:
-		f.Chunk.ID, f.Chunk.Of = int32(v.varint()), int32(v.varint())
+		f.Chunk.ID, f.Chunk.Total = int32(v.varint()), int32(v.varint())
 		f.Chunk.UUID = string(v.b)
 	case tagMarker:
 		f.Marker = int32(v.varint())
@@ -156,7 +156,7 @@ func (d *decoder) tagged(f *edge.Facts) {
 	case tagSchema:
 		f.Schema = cloneSet(v.b)
 	case tagOrigin:
-		f.Origin = &edge.Origin{Position: v.position(), Index: v.uvarint()}
+		f.Source = &edge.SourcePosition{Position: v.position(), Index: v.uvarint()}
 	default:
 		f.Tail = append(f.Tail, whole[:len(whole)-len(d.b)]...)
 	}

@@ -17,13 +17,13 @@ import (
 )
 
 // tryAppend appends one message and returns what became of it.
-func tryAppend(l edge.Ledger, data string) (edge.Entry, error) {
+func tryAppend(l edge.Log, data string) (edge.Entry, error) {
 	type outcome struct {
 		e   edge.Entry
 		err error
 	}
 	done := make(chan outcome, 1)
-	l.Append(edge.Message{Facts: edge.Facts{Messages: 1}, Data: []byte(data)}, func(e edge.Entry, err error) { done <- outcome{e, err} })
+	l.Append(edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: []byte(data)}, func(e edge.Entry, err error) { done <- outcome{e, err} })
 	o := <-done
 	return o.e, o.err
 }
@@ -34,16 +34,16 @@ func await(call func(done func(error))) error {
 	return <-done
 }
 
-func mustLedger(t testing.TB, s *Store, name string, cursors ...string) edge.Ledger {
+func mustLedger(t testing.TB, s *Store, name string, cursors ...string) edge.Log {
 	t.Helper()
-	l, err := s.OpenLedger(crashName(name), cursors)
+	l, err := s.OpenLog(crashName(name), cursors)
 	if err != nil {
 		t.Fatal(err)
 	}
 	return l
 }
 
-func mustAppend(t testing.TB, l edge.Ledger, data ...string) (entries []edge.Entry) {
+func mustAppend(t testing.TB, l edge.Log, data ...string) (entries []edge.Entry) {
 	t.Helper()
 	for _, d := range data {
 		e, err := tryAppend(l, d)
@@ -55,7 +55,7 @@ func mustAppend(t testing.TB, l edge.Ledger, data ...string) (entries []edge.Ent
 	return entries
 }
 
-func texts(t testing.TB, l edge.Ledger) (list []string) {
+func texts(t testing.TB, l edge.Log) (list []string) {
 	t.Helper()
 	for _, e := range readAllEntries(t, l) {
 		list = append(list, string(e.Data))
@@ -63,7 +63,7 @@ func texts(t testing.TB, l edge.Ledger) (list []string) {
 	return list
 }
 
-func wantTexts(t testing.TB, l edge.Ledger, want ...string) {
+func wantTexts(t testing.TB, l edge.Log, want ...string) {
 	t.Helper()
 	got := texts(t, l)
 	if len(got) != len(want) {
@@ -112,7 +112,7 @@ func testFailedSync(t *testing.T, commit func(tx *bbolt.Tx) error, cause error) 
 		t.Fatalf("commit on a broken disk: %v", err)
 	}
 	broken.Store(false)
-	for _, l := range []edge.Ledger{l, other} {
+	for _, l := range []edge.Log{l, other} {
 		if _, err := tryAppend(l, "refused"); !errors.Is(err, edge.ErrStorage) {
 			t.Fatalf("append before the repair: %v", err)
 		}
@@ -134,10 +134,10 @@ func testFailedSync(t *testing.T, commit func(tx *bbolt.Tx) error, cause error) 
 	if c, err := l.Cursors(); err != nil || c["c"].MarkDelete != first[0].Position {
 		t.Fatalf("a cursor saved while the store was broken is %v, %v", c, err)
 	}
-	if _, err := tryAppend(l, "behind"); !errors.Is(err, edge.ErrLedgerFailed) {
+	if _, err := tryAppend(l, "behind"); !errors.Is(err, edge.ErrLogFailed) {
 		t.Fatalf("append before Recover: %v", err)
 	}
-	for _, l := range []edge.Ledger{l, other} {
+	for _, l := range []edge.Log{l, other} {
 		if err := await(l.Recover); err != nil {
 			t.Fatal(err)
 		}
@@ -151,7 +151,7 @@ func testFailedSync(t *testing.T, commit func(tx *bbolt.Tx) error, cause error) 
 		t.Fatal(err)
 	}
 	s = mustOpen(t, o)
-	if r := s.Stats().Remarks; len(r) > 0 {
+	if r := s.Stats().RecoveryNotes; len(r) > 0 {
 		t.Fatalf("remarks %v", r)
 	}
 	wantTexts(t, mustLedger(t, s, "a"), "one", "two", "three")
@@ -231,7 +231,7 @@ func TestDiskFull(t *testing.T) {
 		}
 		stored--
 		for i := range 50 {
-			at := l.Spans().End()
+			at := l.Ledgers().End()
 			at.Entry -= int64(i)
 			save := func() edge.CursorState { return edge.CursorState{MarkDelete: at} }
 			err := errors.Join(await(func(done func(error)) { l.SaveCursor("c", save, done) }), await(l.Roll))

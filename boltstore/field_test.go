@@ -22,12 +22,12 @@ func fieldOptions(t *testing.T) Options {
 }
 
 // appendAll appends so many messages at once and waits for them.
-func appendAll(t *testing.T, l edge.Ledger, n, size int) {
+func appendAll(t *testing.T, l edge.Log, n, size int) {
 	t.Helper()
 	data := []byte(strings.Repeat("x", size))
 	done := make(chan error, n)
 	for range n {
-		l.Append(edge.Message{Data: data, Facts: edge.Facts{Messages: 1}}, func(_ edge.Entry, err error) { done <- err })
+		l.Append(edge.Message{Data: data, Meta: edge.EntryMetadata{Messages: 1}}, func(_ edge.Entry, err error) { done <- err })
 	}
 	for range n {
 		if err := <-done; err != nil {
@@ -53,13 +53,13 @@ func TestFieldDF03OutagesDoNotGrowTheFiles(t *testing.T) {
 			appendAll(t, l, 100, 10<<10)
 			most[round] = max(most[round], s.Stats().FileBytes)
 		}
-		if live := s.Stats().LiveBytes; live < 96_000_000 {
+		if live := s.Stats().BacklogBytes; live < 96_000_000 {
 			t.Errorf("%d live bytes", live)
 		}
 		if err := await(l.Roll); err != nil {
 			t.Fatal(err)
 		}
-		end := l.Spans().End()
+		end := l.Ledgers().End()
 		save := func() edge.CursorState { return edge.CursorState{MarkDelete: end} }
 		if err := await(func(done func(error)) { l.SaveCursor("c", save, done) }); err != nil {
 			t.Fatal(err)
@@ -67,8 +67,8 @@ func TestFieldDF03OutagesDoNotGrowTheFiles(t *testing.T) {
 		if err := await(func(done func(error)) { l.Trim(end.Next(), done) }); err != nil {
 			t.Fatal(err)
 		}
-		if st := s.Stats(); st.LiveBytes != 0 {
-			t.Errorf("%d bytes are live of nothing, the files take %d", st.LiveBytes, st.FileBytes)
+		if st := s.Stats(); st.BacklogBytes != 0 {
+			t.Errorf("%d bytes are live of nothing, the files take %d", st.BacklogBytes, st.FileBytes)
 		}
 	}
 	t.Logf("the files took at most %d", most)
@@ -107,7 +107,7 @@ func TestFieldES03AFileBeyondTheMapIsRefusedInWords(t *testing.T) {
 	}
 	s, err := Open(o)
 	if err == nil {
-		t.Errorf("it was opened: %q", s.Stats().Remarks)
+		t.Errorf("it was opened: %q", s.Stats().RecoveryNotes)
 		s.Close() //nolint:errcheck // it should not be open
 		return
 	}

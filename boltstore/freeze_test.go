@@ -22,7 +22,7 @@ func TestBackupRunning(t *testing.T) {
 		o.hooks.small = 64 << 10
 		s := mustOpen(t, o)
 		names := []string{"a", "b", "c"}
-		var ledgers []edge.Ledger
+		var ledgers []edge.Log
 		for _, name := range names {
 			ledgers = append(ledgers, mustLedger(t, s, name, "sub"))
 		}
@@ -88,7 +88,7 @@ func verifyMoment(t *testing.T, o Options, names []string) (total int) {
 		t.Errorf("%+v %v", sum, found)
 	}
 	s := mustOpen(t, o)
-	if r := s.Stats().Remarks; len(r) > 0 {
+	if r := s.Stats().RecoveryNotes; len(r) > 0 {
 		t.Error(r)
 	}
 	var counts []int

@@ -63,7 +63,7 @@ func TestRestartsOnAFullDisk(t *testing.T) {
 			if s, err = Open(o); err != nil {
 				t.Fatalf("start %d: %v", round, err)
 			}
-			l, err := s.OpenLedger(crashName("a"), nil)
+			l, err := s.OpenLog(crashName("a"), nil)
 			if err != nil {
 				t.Fatalf("start %d: %v", round, err)
 			}
@@ -78,7 +78,7 @@ func TestRestartsOnAFullDisk(t *testing.T) {
 			if await(func(done func(error)) { l.SaveCursor("c", func() edge.CursorState { return mark }, done) }) == nil {
 				marked++
 			}
-			if r := s.Stats().Remarks; len(r) > 0 {
+			if r := s.Stats().RecoveryNotes; len(r) > 0 {
 				t.Fatalf("start %d: %q", round, r)
 			}
 			left := onDisk(t, dir)

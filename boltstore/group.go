@@ -181,7 +181,7 @@ func (g *group) settle() {
 
 // fail makes the appends that follow fail too.
 func (l *ledger) fail(cause error) {
-	l.failed = fmt.Errorf("%w: %w", edge.ErrLedgerFailed, cause)
+	l.failed = fmt.Errorf("%w: %w", edge.ErrLogFailed, cause)
 }
 
 // failed gives every operation the error of the transaction that it was part of.

@@ -20,8 +20,8 @@ func TestCopiesAreNoticed(t *testing.T) {
 			s := mustOpen(t, o)
 			defer s.Close()
 			ids = map[edge.TopicName]string{}
-			for _, r := range s.Records() {
-				ids[r.Name] = r.BirthID
+			for _, r := range s.Summaries() {
+				ids[r.Name] = r.IncarnationID
 			}
 			end = s.ids.free
 			if n := look(t, s, stored); n != 123 {
@@ -46,7 +46,7 @@ func TestCopiesAreNoticed(t *testing.T) {
 			t.Helper()
 			ids, end, copied := births(o)
 			for name, id := range ids {
-				if !copied || !edge.Descends(id, first[name]) {
+				if !copied || !edge.SameLineage(id, first[name]) {
 					t.Errorf("%s: %s: %s goes on as %s, was %s", form, how, name, id, first[name])
 				}
 			}

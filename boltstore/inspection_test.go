@@ -78,10 +78,10 @@ func TestSoundDirectories(t *testing.T) {
 			t.Fatal(err)
 		}
 		s := mustOpen(t, o)
-		if st := s.Stats(); got.Entries != 123 || got.LiveBytes != st.LiveBytes || got.Format != formatNumber || len(got.Findings) > 0 {
+		if st := s.Stats(); got.Entries != 123 || got.LiveBytes != st.BacklogBytes || got.Format != formatNumber || len(got.Findings) > 0 {
 			t.Errorf("%s: %+v, the store says %+v", form, got, st)
 		}
-		for n, r := range s.Records() {
+		for n, r := range s.Summaries() {
 			if got.Topics[n] != r {
 				t.Errorf("%s: %+v, the store says %+v", form, got.Topics[n], r)
 			}
@@ -117,8 +117,8 @@ func TestInspectKilled(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer i.Close()
-	if got, st := i.Summary(), s.Stats(); got.LiveBytes != st.LiveBytes || got.Topics[0] != s.Records()[0] {
-		t.Errorf("%+v, the store says %+v", got, s.Records()[0])
+	if got, st := i.Summary(), s.Stats(); got.LiveBytes != st.BacklogBytes || got.Topics[0] != s.Summaries()[0] {
+		t.Errorf("%+v, the store says %+v", got, s.Summaries()[0])
 	}
 	if _, err := Inspect(o.Path); !errors.Is(err, ErrLocked) {
 		t.Errorf("a directory in use: %v", err)
@@ -200,7 +200,7 @@ func TestCheckMissesNothing(t *testing.T) {
 			if err != nil {
 				t.Fatalf("%s: %v", what, err)
 			}
-			remarks := s.Stats().Remarks
+			remarks := s.Stats().RecoveryNotes
 			there := look(t, s, stored)
 			if err := s.Close(); err != nil {
 				t.Fatal(err)

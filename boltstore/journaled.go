@@ -106,7 +106,7 @@ func (g *group) recordChunk(w *touch) {
 			b = binary.AppendVarint(b, first.Ledger)
 			b = appendFlags(binary.AppendVarint(b, first.Entry), ops)
 			at = len(b)
-			return appendChunk(b, first, index, len(ops), func(i int) (*edge.Facts, []byte) { return &ops[i].m.Facts, ops[i].m.Data })
+			return appendChunk(b, first, index, len(ops), func(i int) (*edge.EntryMetadata, []byte) { return &ops[i].m.Meta, ops[i].m.Data })
 		})
 		w.chunks = append(w.chunks, looseChunk{
 			ledger: first.Ledger, first: first.Entry, count: int32(len(ops)),
@@ -226,7 +226,7 @@ func (g *group) keep(w *touch) {
 	uptime := s.uptime()
 	for _, ops := range w.sequenced { // of names that were forgotten, those behind it
 		for _, op := range ops {
-			u.note(&op.m.Facts, op.m.Generated, uptime)
+			u.note(&op.m.Meta, op.m.Generated, uptime)
 		}
 	}
 }

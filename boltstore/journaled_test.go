@@ -74,7 +74,7 @@ func TestStoreOfTheFirstForm(t *testing.T) {
 	o.JournalBytes = 256 << 10
 	s = mustOpen(t, o)
 	l = mustLedger(t, s, "a")
-	birth := l.BirthID()
+	birth := l.IncarnationID()
 	wantTexts(t, l, numbered(0, 100)...)
 	mustAppend(t, l, numbered(100, 200)...)
 	s = reopened(t, s, o)
@@ -99,8 +99,8 @@ func TestStoreOfTheFirstForm(t *testing.T) {
 	o.Path = copyDir(t, kept)
 	l = mustLedger(t, mustOpen(t, o), "a")
 	wantTexts(t, l, numbered(0, 100)...)
-	if c, err := l.Cursors(); err != nil || c["c"].MarkDelete != at[9].Position || l.BirthID() == birth {
-		t.Errorf("kept: cursors %v, %v, birth %s", c, err, l.BirthID())
+	if c, err := l.Cursors(); err != nil || c["c"].MarkDelete != at[9].Position || l.IncarnationID() == birth {
+		t.Errorf("kept: cursors %v, %v, birth %s", c, err, l.IncarnationID())
 	}
 }
 
@@ -197,8 +197,8 @@ func TestReadersMeetFiling(t *testing.T) {
 }
 
 // readWhole wants all entries, in order.
-func readWhole(l edge.Ledger) error {
-	want := l.Spans()
+func readWhole(l edge.Log) error {
+	want := l.Ledgers()
 	next, n := want.Start(), 0
 	for !want.End().Less(next) {
 		b, err := l.Read([]edge.Range{{First: next, Last: want.End()}}, 100, 1<<20)
@@ -264,10 +264,10 @@ func TestWhatIsTrimmedInTimeIsWrittenOnce(t *testing.T) {
 // Whatever writes a topic's record writes what the record counts on: a ledger that was
 // closed in the journal is not forgotten because something else has moved the record on.
 func TestARecordNeverGetsAheadOfItsLedgers(t *testing.T) {
-	for name, change := range map[string]func(l edge.Ledger, done func(error)){
-		"properties": func(l edge.Ledger, done func(error)) { l.SetProperties([]byte("p"), done) },
-		"trim": func(l edge.Ledger, done func(error)) {
-			l.Trim(edge.Position{Ledger: l.Spans().Closed[1].Ledger}, done)
+	for name, change := range map[string]func(l edge.Log, done func(error)){
+		"properties": func(l edge.Log, done func(error)) { l.SetProperties([]byte("p"), done) },
+		"trim": func(l edge.Log, done func(error)) {
+			l.Trim(edge.Position{Ledger: l.Ledgers().Closed[1].Ledger}, done)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -97,8 +97,8 @@ func TestTopicWithoutBucketIsRestored(t *testing.T) {
 	o.Path = copyDir(t, o.Path)
 	editMain(t, o, func(tx *bbolt.Tx) error { return tx.DeleteBucket(topicKey(1)) })
 	s = mustOpen(t, o)
-	if st := s.Stats(); len(st.Remarks) != 1 || st.Damage.Messages != 0 {
-		t.Errorf("remarks %q, damage %+v", st.Remarks, st.Damage)
+	if st := s.Stats(); len(st.RecoveryNotes) != 1 || st.Damage.Messages != 0 {
+		t.Errorf("remarks %q, damage %+v", st.RecoveryNotes, st.Damage)
 	}
 	for _, name := range []string{"a", "b"} {
 		l := mustLedger(t, s, name)
@@ -129,11 +129,11 @@ func TestRotInTheJournal(t *testing.T) {
 		t.Fatal(err)
 	}
 	damaged := mustOpen(t, o)
-	if st := damaged.Stats(); len(st.Remarks) != 1 || !strings.Contains(st.Remarks[0], "the journal has lost commits") {
-		t.Errorf("remarks %q", st.Remarks)
+	if st := damaged.Stats(); len(st.RecoveryNotes) != 1 || !strings.Contains(st.RecoveryNotes[0], "the journal has lost commits") {
+		t.Errorf("remarks %q", st.RecoveryNotes)
 	}
 	d := mustLedger(t, damaged, "a")
-	batch, err := d.Read([]edge.Range{{First: d.Spans().Start(), Last: edge.Latest}}, 1000, 1<<20)
+	batch, err := d.Read([]edge.Range{{First: d.Ledgers().Start(), Last: edge.Latest}}, 1000, 1<<20)
 	if err != nil || len(batch.Entries) != 99 || len(batch.Lost) != 1 {
 		t.Errorf("%d entries, lost %v: %v", len(batch.Entries), batch.Lost, err)
 	}
@@ -151,20 +151,20 @@ func TestNoPositionTwiceBehindALossInTheJournal(t *testing.T) {
 	mustAppend(t, b, "first of b")
 	lost := mustAppend(t, b, "lost of b")[0]
 	mustAppend(t, a, "behind it")
-	birth := b.BirthID()
+	birth := b.IncarnationID()
 	o.Path = copyDir(t, o.Path) // as a crash would leave it
 	edit(t, filepath.Join(o.Path, "journal-000001.seg"), func(file []byte) []byte {
 		file[bytes.Index(file, []byte("lost of b"))] ^= 1
 		return file
 	})
 	s = mustOpen(t, o)
-	if st := s.Stats(); len(st.Remarks) != 1 {
-		t.Errorf("remarks %q", st.Remarks)
+	if st := s.Stats(); len(st.RecoveryNotes) != 1 {
+		t.Errorf("remarks %q", st.RecoveryNotes)
 	}
 	wantTexts(t, mustLedger(t, s, "a"), "behind it")
 	b = mustLedger(t, s, "b")
-	if e := mustAppend(t, b, "new")[0]; e.Position == lost.Position || b.BirthID() == birth {
-		t.Errorf("%v again, birth id %s was %s", e.Position, b.BirthID(), birth)
+	if e := mustAppend(t, b, "new")[0]; e.Position == lost.Position || b.IncarnationID() == birth {
+		t.Errorf("%v again, birth id %s was %s", e.Position, b.IncarnationID(), birth)
 	}
 	batch, err := b.Read([]edge.Range{{First: edge.Earliest, Last: edge.Latest}}, 10, 1<<20)
 	if err != nil || len(batch.Entries) != 2 || len(batch.Lost) != 1 || batch.Lost[0].First != lost.Position {
@@ -187,12 +187,12 @@ func TestDamageToTheLastCommitIsReported(t *testing.T) {
 			return b
 		})
 		s := mustOpen(t, crashed)
-		if st := s.Stats(); st.Damage.TornCommit != torn || st.Damage.Uncounted == torn || (len(st.Remarks) == 0) != torn {
-			t.Errorf("torn %t: remarks %q, damage %+v", torn, st.Remarks, st.Damage)
+		if st := s.Stats(); st.Damage.TornCommit != torn || st.Damage.Uncounted == torn || (len(st.RecoveryNotes) == 0) != torn {
+			t.Errorf("torn %t: remarks %q, damage %+v", torn, st.RecoveryNotes, st.Damage)
 		}
 		must(t, s.Close())
-		if st := mustOpen(t, crashed).Stats(); st.Damage.TornCommit || st.Damage.Uncounted || len(st.Remarks) > 0 {
-			t.Errorf("torn %t: the second start reports %q, %+v", torn, st.Remarks, st.Damage)
+		if st := mustOpen(t, crashed).Stats(); st.Damage.TornCommit || st.Damage.Uncounted || len(st.RecoveryNotes) > 0 {
+			t.Errorf("torn %t: the second start reports %q, %+v", torn, st.RecoveryNotes, st.Damage)
 		}
 	}
 }

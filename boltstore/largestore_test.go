@@ -58,14 +58,14 @@ func newLargeStore(t *testing.T, mib int) *smallStore {
 	large := &smallStore{o: o, files: map[string][]byte{}, topics: map[string]*smallTopic{}}
 	s := mustOpen(t, o)
 	const entry = 4 << 10
-	names, ledgers := []string{"a", "b", "c"}, []edge.Ledger{}
+	names, ledgers := []string{"a", "b", "c"}, []edge.Log{}
 	for _, name := range names {
 		large.topics[name] = &smallTopic{}
 		ledgers = append(ledgers, mustLedger(t, s, name, "c"))
 	}
 	for i := range mib * (1 << 20) / entry {
 		name, l := names[i%3], ledgers[i%3]
-		m := edge.Message{Data: fmt.Appendf(nil, "%s %d %*s", name, i, entry-20, ""), Facts: edge.Facts{Messages: 1}}
+		m := edge.Message{Data: fmt.Appendf(nil, "%s %d %*s", name, i, entry-20, ""), Meta: edge.EntryMetadata{Messages: 1}}
 		if err := await(func(done func(error)) {
 			l.Append(m, func(e edge.Entry, err error) {
 				large.topics[name].entries = append(large.topics[name].entries, e)

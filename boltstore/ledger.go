@@ -7,7 +7,7 @@ import (
 	"wayside/edge"
 )
 
-// ledger is an open topic; it implements edge.Ledger.
+// ledger is an open topic; it implements edge.Log.
 type ledger struct {
 	store *Store
 	topic *topic
@@ -28,7 +28,7 @@ type ledger struct {
 // view is what readers see of a ledger: durable entries only. It is immutable and
 // replaced when a commit is durable.
 type view struct {
-	spans edge.Spans
+	spans edge.LedgerList
 	where []where // of the closed ledgers, as in spans.Closed
 	open  where
 	floor edge.Position // last position that was trimmed
@@ -46,11 +46,11 @@ type mark struct {
 	large bool // its state is paged
 }
 
-// Spans implements edge.Ledger.
-func (l *ledger) Spans() edge.Spans { return l.view.Load().spans }
+// Ledgers implements edge.Log.
+func (l *ledger) Ledgers() edge.LedgerList { return l.view.Load().spans }
 
-// BirthID implements edge.Ledger.
-func (l *ledger) BirthID() string {
+// IncarnationID implements edge.Log.
+func (l *ledger) IncarnationID() string {
 	l.store.topicsMu.RLock()
 	defer l.store.topicsMu.RUnlock()
 	return l.topic.rec.birthID()
@@ -59,7 +59,7 @@ func (l *ledger) BirthID() string {
 // setView builds the view for a list of closed ledgers and the record.
 func (l *ledger) setView(closed []place, rec *record) {
 	v := &view{
-		spans: edge.Spans{Closed: make([]edge.Span, len(closed)), Open: rec.open.span},
+		spans: edge.LedgerList{Closed: make([]edge.LedgerInfo, len(closed)), Open: rec.open.span},
 		where: make([]where, len(closed)), open: rec.open.where, floor: rec.floor,
 		filed: rec.filed, loose: l.topic.loose,
 	}

@@ -25,8 +25,8 @@ type openOp struct {
 // then holds so many that its transaction stays small.
 const openBytes = 4 * pageSize
 
-// OpenLedger implements edge.Store. It waits for its place in line.
-func (s *Store) OpenLedger(name edge.TopicName, reserved []string) (edge.Ledger, error) {
+// OpenLog implements edge.Store. It waits for its place in line.
+func (s *Store) OpenLog(name edge.TopicName, reserved []string) (edge.Log, error) {
 	op := &openOp{s: s, name: name, reserved: reserved, done: make(chan error, 1)}
 	s.queue.put(op)
 	if err := <-op.done; err != nil {
@@ -98,7 +98,7 @@ func (g *group) create(op *openOp) error {
 	}
 	w := g.touch(t)
 	w.rec.birth = newBirth()
-	w.rec.open = place{span: edge.Span{Ledger: id, Last: -1, Created: g.now}, where: where{file: s.firstFile()}}
+	w.rec.open = place{span: edge.LedgerInfo{Ledger: id, Last: -1, Created: g.now}, where: where{file: s.firstFile()}}
 	led := &ledger{store: s, topic: t}
 	led.setView(nil, &w.rec)
 	w.led, op.led = led, led
@@ -231,7 +231,7 @@ type closeOp struct {
 	done func(error)
 }
 
-// Close implements edge.Ledger.
+// Close implements edge.Log.
 func (l *ledger) Close(done func(error)) { l.store.queue.put(&closeOp{l, done}) }
 
 func (op *closeOp) ledger() *ledger    { return op.l }
@@ -265,8 +265,8 @@ type deleteOp struct {
 	done func(error)
 }
 
-// DeleteLedger implements edge.Store.
-func (s *Store) DeleteLedger(name edge.TopicName, done func(error)) {
+// DeleteLog implements edge.Store.
+func (s *Store) DeleteLog(name edge.TopicName, done func(error)) {
 	s.queue.put(&deleteOp{s, name, done})
 }
 

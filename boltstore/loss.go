@@ -209,12 +209,12 @@ func (l *ledger) findMissing(v *view, i int) (*ledgerLoss, error) {
 				return c.eachEntry(covers, &names, func(e *edge.Entry) error {
 					missingBefore(e.Position)
 					loss.lost.entries--
-					loss.lost.messages -= int64(e.Facts.Messages)
+					loss.lost.messages -= int64(e.Meta.Messages)
 					return nil
 				})
 			})
 		})
-		if err != nil && !errors.Is(err, errDamaged) && !errors.Is(err, edge.ErrGone) {
+		if err != nil && !errors.Is(err, errDamaged) && !errors.Is(err, edge.ErrClosed) {
 			return nil, err
 		}
 	}
@@ -227,7 +227,7 @@ func (v *view) index(id int64) (int, bool) {
 	if id == v.spans.Open.Ledger {
 		return len(v.spans.Closed), true
 	}
-	return slices.BinarySearchFunc(v.spans.Closed, id, func(s edge.Span, id int64) int { return cmp.Compare(s.Ledger, id) })
+	return slices.BinarySearchFunc(v.spans.Closed, id, func(s edge.LedgerInfo, id int64) int { return cmp.Compare(s.Ledger, id) })
 }
 
 // relocated reports whether a ledger of v has been trimmed or moved to another file in a newer view.

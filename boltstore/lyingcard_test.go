@@ -78,7 +78,7 @@ func (l *lies) look(dir string, known *crashKnown) error {
 	l.Silent += int(b2i(missing > 0 && named == nil))
 	if reused := known.reused(s); reused != nil {
 		l.Reused++
-		if doubt := s.Stats().Remarks; len(lasting(doubt)) > 0 && l.ids {
+		if doubt := s.Stats().RecoveryNotes; len(lasting(doubt)) > 0 && l.ids {
 			return fmt.Errorf("%w, behind %q", reused, doubt)
 		}
 	}
@@ -92,7 +92,7 @@ func (l *lies) look(dir string, known *crashKnown) error {
 	if now, err := known.verifyServed(again); err != nil && !errors.Is(err, errUntold) || now > missing {
 		return errors.Join(fmt.Errorf("second start: %d entries are missing, were %d: %w", now, missing, err), again.Close())
 	}
-	if remarks := lasting(again.Stats().Remarks); len(remarks) > 0 {
+	if remarks := lasting(again.Stats().RecoveryNotes); len(remarks) > 0 {
 		return errors.Join(fmt.Errorf("second start: remarks again: %q", remarks), again.Close())
 	}
 	return again.Close()
@@ -117,10 +117,10 @@ func startSoon(dir string) (*Store, *listener, error) {
 func (k *crashKnown) verifyServed(s *Store) (missing int, err error) {
 	var untold error
 	there := map[string]bool{}
-	for _, r := range s.Records() {
+	for _, r := range s.Summaries() {
 		name := r.Name.Local
 		there[name] = true
-		led, err := s.OpenLedger(r.Name, nil)
+		led, err := s.OpenLog(r.Name, nil)
 		if err != nil {
 			if errors.Is(err, edge.ErrStorage) {
 				continue // given up, and named
@@ -150,17 +150,17 @@ func (k *crashKnown) verifyServed(s *Store) (missing int, err error) {
 	return missing, errors.Join(err, untold)
 }
 
-func (k *crashKnown) verifyTopicServed(led edge.Ledger, name string) (missing int, err error) {
+func (k *crashKnown) verifyTopicServed(led edge.Log, name string) (missing int, err error) {
 	got, lost, err := collectServed(led)
 	if err != nil {
 		return 0, err
 	}
 	for _, e := range got {
-		if string(e.Data) != crashData(name, e.Facts.Sequence) {
-			return 0, fmt.Errorf("entry %v has other data: %.40q, was %q; %v", e.Position, e.Data, k.used[e.Position], led.Spans())
+		if string(e.Data) != crashData(name, e.Meta.SequenceID) {
+			return 0, fmt.Errorf("entry %v has other data: %.40q, was %q; %v", e.Position, e.Data, k.used[e.Position], led.Ledgers())
 		}
-		if was := strings.Fields(k.used[e.Position]); len(was) > 0 && (was[0] != name || was[2] != fmt.Sprint(e.Facts.Sequence)) {
-			return 0, fmt.Errorf("entry %v is %d, was %v", e.Position, e.Facts.Sequence, was)
+		if was := strings.Fields(k.used[e.Position]); len(was) > 0 && (was[0] != name || was[2] != fmt.Sprint(e.Meta.SequenceID)) {
+			return 0, fmt.Errorf("entry %v is %d, was %v", e.Position, e.Meta.SequenceID, was)
 		}
 	}
 	var untold error
@@ -184,12 +184,12 @@ func (k *crashKnown) verifyTopicServed(led edge.Ledger, name string) (missing in
 
 // missing counts confirmed entries that are not served. Those before the topic's end have
 // to be among what is lost.
-func (w *crashTopic) missing(led edge.Ledger, got []edge.Entry, lost []edge.Range) (n int, err error) {
+func (w *crashTopic) missing(led edge.Log, got []edge.Entry, lost []edge.Range) (n int, err error) {
 	at := map[edge.Position]bool{}
 	for _, e := range got {
 		at[e.Position] = true
 	}
-	end := led.Spans().End()
+	end := led.Ledgers().End()
 	for _, e := range w.entries {
 		if at[e.Position] || e.Position.Less(w.trimmed) {
 			continue
@@ -210,7 +210,7 @@ func (w *crashTopic) missing(led edge.Ledger, got []edge.Entry, lost []edge.Rang
 var errUntold = errors.New("an entry is missing, and not among what is lost")
 
 // collectServed reads all that is there, and what is told of what is not.
-func collectServed(led edge.Ledger) (all []edge.Entry, lost []edge.Range, err error) {
+func collectServed(led edge.Log) (all []edge.Entry, lost []edge.Range, err error) {
 	next := edge.Earliest
 	for {
 		b, err := led.Read([]edge.Range{{First: next, Last: edge.Latest}}, 500, 1<<20)
@@ -237,7 +237,7 @@ func collectServed(led edge.Ledger) (all []edge.Entry, lost []edge.Range, err er
 // reused appends to all topics and is an error if a position was used before.
 func (k *crashKnown) reused(s *Store) error {
 	for name := range k.topics {
-		led, err := s.OpenLedger(crashName(name), nil)
+		led, err := s.OpenLog(crashName(name), nil)
 		if err != nil {
 			continue
 		}
@@ -246,7 +246,7 @@ func (k *crashKnown) reused(s *Store) error {
 			if was, ok := k.used[e.Position]; ok {
 				err = fmt.Errorf("%s: position %v was used for %q", name, e.Position, was)
 			}
-			k.used[e.Position] = fmt.Sprint(name, " ", led.BirthID(), " ", int64(1<<20))
+			k.used[e.Position] = fmt.Sprint(name, " ", led.IncarnationID(), " ", int64(1<<20))
 		}
 		if err := errors.Join(err, await(led.Close)); err != nil {
 			return err

@@ -50,7 +50,7 @@ func TestACardThatIsAwayLosesNothing(t *testing.T) {
 	all := edge.Range{First: stored[0].Position, Last: edge.Latest}
 	for name, read := range map[string]func() error{
 		"read": func() error { _, err := collectEntries(l, all.First); return err },
-		"scan": func() error { return l.Scan(all, func(edge.Position, edge.Facts) bool { return true }) },
+		"scan": func() error { return l.Scan(all, func(edge.Position, edge.EntryMetadata) bool { return true }) },
 	} {
 		for after := int64(0); ; after++ {
 			must(t, s.shelf.get(1).close()) // a volume is opened by reads, too

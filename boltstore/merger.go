@@ -72,8 +72,8 @@ func (m *merger) flush() {
 	}
 	first := &m.entries[0]
 	start := len(m.arena)
-	value := appendChunk(m.arena, first.Position, first.Index, len(m.entries), func(i int) (*edge.Facts, []byte) {
-		return &m.entries[i].Facts, m.entries[i].Data
+	value := appendChunk(m.arena, first.Position, first.Index, len(m.entries), func(i int) (*edge.EntryMetadata, []byte) {
+		return &m.entries[i].Meta, m.entries[i].Data
 	})
 	if cap(value) == cap(m.arena) {
 		m.arena = value

@@ -41,8 +41,8 @@ func TestStateOfAnotherTopic(t *testing.T) {
 	s := mustOpen(t, o)
 	for _, name := range []string{"a", "b"} {
 		l := mustLedger(t, s, name)
-		at := l.Spans().End()
-		m := edge.Message{Facts: edge.Facts{Producer: "p", Sequence: at.Ledger, Highest: at.Ledger, Messages: 1}, Sequenced: true}
+		at := l.Ledgers().End()
+		m := edge.Message{Meta: edge.EntryMetadata{Producer: "p", SequenceID: at.Ledger, HighestSequenceID: at.Ledger, Messages: 1}, Sequenced: true}
 		l.Append(m, func(edge.Entry, error) {})
 		for _, err := range []error{
 			await(func(done func(error)) {
@@ -76,7 +76,7 @@ func TestStateOfAnotherTopic(t *testing.T) {
 	o.Logger = said.logger()
 	s = mustOpen(t, o)
 	b := mustLedger(t, s, "b")
-	if states, err := b.Cursors(); err != nil || states["sub"].MarkDelete != b.Spans().Start() {
+	if states, err := b.Cursors(); err != nil || states["sub"].MarkDelete != b.Ledgers().Start() {
 		t.Errorf("cursors %v, %v", states, err)
 	}
 	if value, err := b.Properties(); err == nil {
@@ -107,7 +107,7 @@ func TestAValueWhereABucketWas(t *testing.T) {
 		return b.Put(bucketCursors, []byte("value"))
 	})
 	s = mustOpen(t, o)
-	if r := s.Stats().Remarks; len(r) != 1 {
+	if r := s.Stats().RecoveryNotes; len(r) != 1 {
 		t.Errorf("remarks %q", r)
 	}
 	b := mustLedger(t, s, "b")
@@ -130,7 +130,7 @@ func TestAVolumeThatIsNotListed(t *testing.T) {
 	if err != nil || missing > 0 || len(named) == 0 {
 		t.Errorf("%d entries are missing, named %q: %v", missing, named, err)
 	}
-	if r := mustOpen(t, o).Stats().Remarks; len(r) > 0 {
+	if r := mustOpen(t, o).Stats().RecoveryNotes; len(r) > 0 {
 		t.Errorf("remarks again: %q", r)
 	}
 }
@@ -141,7 +141,7 @@ func TestATopicWithoutARecord(t *testing.T) {
 	template(t, o)
 	editMain(t, o, func(tx *bbolt.Tx) error { return tx.Bucket(bucketRecords).Delete(number(3)) })
 	s := mustOpen(t, o)
-	if r := s.Stats().Remarks; len(r) != 1 {
+	if r := s.Stats().RecoveryNotes; len(r) != 1 {
 		t.Errorf("remarks %q", r)
 	}
 	mustAppend(t, mustLedger(t, s, "d"), "one")

@@ -67,7 +67,7 @@ func TestDamagedIndexPageLosesNoEntries(t *testing.T) {
 }
 
 func TestLossBeforeARelinkedLedgerGetsAPlaceholder(t *testing.T) {
-	open := place{span: edge.Span{Ledger: 9, Last: -1, MessagesBefore: 30, EntriesBefore: 30}}
+	open := place{span: edge.LedgerInfo{Ledger: 9, Last: -1, MessagesBefore: 30, EntriesBefore: 30}}
 	list := fillHoles(&record{}, []place{open}, map[int64]*foundLedger{5: {file: 1, entries: 10, last: 9, begin: 20, end: 30}})
 	if len(list) != 3 || list[0].file != noFile || list[0].span.Messages != 20 || list[1].span.Messages != 10 {
 		t.Errorf("ledgers %+v, want a placeholder of 20 messages before the found ledger of 10", list)

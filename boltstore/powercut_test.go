@@ -208,7 +208,7 @@ func (l *listener) all() []string {
 
 // damage is an error if the store or its log have named any.
 func (l *listener) damage(s *Store) error {
-	if said := append(s.Stats().Remarks, l.all()...); len(said) > 0 {
+	if said := append(s.Stats().RecoveryNotes, l.all()...); len(said) > 0 {
 		return fmt.Errorf("a power cut is no damage: %q", said)
 	}
 	return nil

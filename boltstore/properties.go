@@ -17,7 +17,7 @@ type propertiesOp struct {
 	done  func(error)
 }
 
-// SetProperties implements edge.Ledger.
+// SetProperties implements edge.Log.
 func (l *ledger) SetProperties(value []byte, done func(error)) {
 	l.store.queue.put(&propertiesOp{l, slices.Clone(value), done})
 }
@@ -48,7 +48,7 @@ func (op *propertiesOp) apply(g *group) error {
 	return putBound(b, op.l.topic.key, keyValue, seal(slices.Clone(op.value)))
 }
 
-// Properties implements edge.Ledger.
+// Properties implements edge.Log.
 func (l *ledger) Properties() (value []byte, err error) {
 	err = l.store.viewTopic(l.topic, func(b *bbolt.Bucket) error {
 		p := b.Bucket(bucketProps)

@@ -12,7 +12,7 @@ import (
 type reading struct {
 	l          *ledger
 	v          *view
-	batch      edge.Batch
+	batch      edge.ReadResult
 	missing    []edge.Range // the part of batch.Lost that was not trimmed
 	maxEntries int
 	maxBytes   int
@@ -33,15 +33,15 @@ const readRoom = max(wholeStride, 136<<10)
 // errStop ends a walk early.
 var errStop = errors.New("stop")
 
-// Read implements edge.Ledger.
-func (l *ledger) Read(want []edge.Range, maxEntries, maxBytes int) (edge.Batch, error) {
+// Read implements edge.Log.
+func (l *ledger) Read(want []edge.Range, maxEntries, maxBytes int) (edge.ReadResult, error) {
 	return l.ReadInto(nil, nil, want, maxEntries, maxBytes)
 }
 
 var _ edge.RoomReader = (*ledger)(nil)
 
 // ReadInto implements edge.RoomReader.
-func (l *ledger) ReadInto(entries []edge.Entry, spares *edge.Spares, want []edge.Range, maxEntries, maxBytes int) (edge.Batch, error) {
+func (l *ledger) ReadInto(entries []edge.Entry, spares *edge.Spares, want []edge.Range, maxEntries, maxBytes int) (edge.ReadResult, error) {
 	room, ok := l.store.rooms.Get().(*[readRoom]byte)
 	if !ok {
 		room = new([readRoom]byte)
@@ -59,10 +59,10 @@ func (l *ledger) ReadInto(entries []edge.Entry, spares *edge.Spares, want []edge
 				clear(r.batch.Entries)
 				continue // with a view that knows
 			}
-			err = edge.ErrGone // nobody tells this ledger any more
+			err = edge.ErrClosed // nobody tells this ledger any more
 		}
 		if err != nil {
-			return edge.Batch{}, fmt.Errorf("read %s: %w", l.topic.name, err)
+			return edge.ReadResult{}, fmt.Errorf("read %s: %w", l.topic.name, err)
 		}
 		if slices.ContainsFunc(r.missing, func(w edge.Range) bool { return r.v.relocated(l.view.Load(), w.First.Ledger) }) {
 			clear(r.batch.Entries)
@@ -196,7 +196,7 @@ func (r *reading) ledger(i int, piece edge.Range) error {
 	switch {
 	case errors.Is(err, errStop) || err == nil && r.full():
 		return errStop
-	case err != nil && !errors.Is(err, errDamaged) && !errors.Is(err, edge.ErrGone):
+	case err != nil && !errors.Is(err, errDamaged) && !errors.Is(err, edge.ErrClosed):
 		return err
 	}
 	if !piece.Last.Less(next) {

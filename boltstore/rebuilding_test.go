@@ -33,7 +33,7 @@ func TestLostMainFile(t *testing.T) {
 						must(t, await(l.Roll))
 					}
 				}
-				births[name] = l.BirthID()
+				births[name] = l.IncarnationID()
 			}
 			mustLedger(t, s, "empty") // nothing was ever told of it
 			left := copyDir(t, o.Path)
@@ -53,7 +53,7 @@ func TestLostMainFile(t *testing.T) {
 				for range 2 { // at the second start all is as it was left
 					s := mustOpen(t, again)
 					lookRebuilt(t, s, name, stored, births)
-					if _, err := s.OpenLedger(edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "default", Local: "a"}, nil); err == nil {
+					if _, err := s.OpenLog(edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "default", Local: "a"}, nil); err == nil {
 						t.Fatal("opened twice")
 					}
 					must(t, s.Close())
@@ -72,13 +72,13 @@ func must(t testing.TB, err error) {
 
 func lookRebuilt(t *testing.T, s *Store, what string, stored map[string][]string, births map[string]string) {
 	t.Helper()
-	if n := len(s.Records()); n != len(stored) {
-		t.Fatalf("%s: %d topics, remarks %q", what, n, s.Stats().Remarks)
+	if n := len(s.Summaries()); n != len(stored) {
+		t.Fatalf("%s: %d topics, remarks %q", what, n, s.Stats().RecoveryNotes)
 	}
 	for _, name := range slices.Sorted(maps.Keys(stored)) {
 		l := mustLedger(t, s, name)
 		wantTexts(t, l, stored[name]...)
-		if l.BirthID() == births[name] {
+		if l.IncarnationID() == births[name] {
 			t.Errorf("%s: %s has the birth id of old", what, name)
 		}
 		states, err := l.Cursors()
@@ -110,7 +110,7 @@ func TestRebuiltWithoutItsBeginning(t *testing.T) {
 	must(t, os.Remove(mainPath(t, left)))
 	o.Path = left
 	s = mustOpen(t, o)
-	if remarks := fmt.Sprint(s.Stats().Remarks); !strings.Contains(remarks, "1 topics were rebuilt") {
+	if remarks := fmt.Sprint(s.Stats().RecoveryNotes); !strings.Contains(remarks, "1 topics were rebuilt") {
 		t.Errorf("remarks are %s", remarks)
 	}
 	l = mustLedger(t, s, "a")
@@ -152,7 +152,7 @@ func TestWhatWasDeletedStaysGone(t *testing.T) {
 			}
 		}
 		for _, name := range []string{"gone", "again"} {
-			must(t, await(func(done func(error)) { s.DeleteLedger(crashName(name), done) }))
+			must(t, await(func(done func(error)) { s.DeleteLog(crashName(name), done) }))
 		}
 		left := copyDir(t, o.Path) // as a kill leaves it, at once
 		mustAppend(t, mustLedger(t, s, "again", "c"), "new")
@@ -163,7 +163,7 @@ func TestWhatWasDeletedStaysGone(t *testing.T) {
 			here.Path = dir
 			s := mustOpen(t, here)
 			names := map[string]bool{}
-			for _, r := range s.Records() {
+			for _, r := range s.Summaries() {
 				names[r.Name.Local] = true
 			}
 			if names["gone"] || !names["stays"] || names["again"] != (dir == o.Path) {

@@ -30,7 +30,7 @@ type sums struct{ entries, messages, bytes int64 }
 
 // place is a ledger with what the store alone knows of it.
 type place struct {
-	span edge.Span
+	span edge.LedgerInfo
 	where
 }
 
@@ -63,7 +63,7 @@ func (p *place) behind() sums {
 func (p *place) following(id, created int64, file uint64) place {
 	b := p.behind()
 	return place{
-		span: edge.Span{
+		span: edge.LedgerInfo{
 			Ledger: id, Last: -1, Created: created,
 			EntriesBefore: b.entries, MessagesBefore: b.messages, BytesBefore: b.bytes,
 		},
@@ -140,7 +140,7 @@ func appendPlace(b []byte, p *place) []byte {
 }
 
 func (d *decoder) place() place {
-	p := place{span: edge.Span{
+	p := place{span: edge.LedgerInfo{
 		Ledger: d.varint(), First: d.varint(), Last: d.varint(),
 		EntriesBefore: d.varint(), MessagesBefore: d.varint(), BytesBefore: d.varint(),
 		Messages: d.varint(), Bytes: d.varint(), Created: d.varint(), LastTime: d.varint(),

@@ -88,7 +88,7 @@ func buildImage(t *testing.T, r *rand.Rand, killed bool) *storeImage {
 	o.LedgerEntries = int64(15 + r.IntN(60))
 	image := &storeImage{options: o, killed: killed, entries: map[edge.Position]storedEntry{}}
 	s := mustOpen(t, o)
-	ledgers := make([]edge.Ledger, 2+r.IntN(5))
+	ledgers := make([]edge.Log, 2+r.IntN(5))
 	for i := range ledgers {
 		ledgers[i] = mustLedger(t, s, fmt.Sprint("t", i), "sub")
 	}
@@ -97,7 +97,7 @@ func buildImage(t *testing.T, r *rand.Rand, killed bool) *storeImage {
 		i := r.IntN(len(ledgers))
 		l := ledgers[i]
 		image.appendBurst(t, r, fmt.Sprint("t", i), l)
-		switch closed := l.Spans().Closed; {
+		switch closed := l.Ledgers().Closed; {
 		case step == steps/3 || step == 2*steps/3:
 			must(t, onCommitter(s, func() error { return forceTurnover(s) }))
 		case r.IntN(15) == 0 && len(closed) > 1:
@@ -131,13 +131,13 @@ func forceTurnover(s *Store) error {
 	return s.turnOver()
 }
 
-func (image *storeImage) appendBurst(t *testing.T, r *rand.Rand, topic string, l edge.Ledger) {
+func (image *storeImage) appendBurst(t *testing.T, r *rand.Rand, topic string, l edge.Log) {
 	image.commits++
 	n := 1 + r.IntN(12)
 	done := make(chan error, n)
 	for range n {
 		data := fmt.Appendf(nil, "%x %*s", r.Uint64(), r.IntN(1200), "")
-		l.Append(edge.Message{Data: data, Facts: edge.Facts{Messages: int32(1 + r.IntN(3))}}, func(e edge.Entry, err error) {
+		l.Append(edge.Message{Data: data, Meta: edge.EntryMetadata{Messages: int32(1 + r.IntN(3))}}, func(e edge.Entry, err error) {
 			image.entries[e.Position] = storedEntry{e, topic, image.commits}
 			done <- err
 		})
@@ -209,7 +209,7 @@ func (image *storeImage) verifyRecovery(t *testing.T, files map[string][]byte, s
 	}
 	readable := checkedPositions(t, o.Path)
 	s := mustOpen(t, o)
-	t.Logf("remarks: %q", s.Stats().Remarks)
+	t.Logf("remarks: %q", s.Stats().RecoveryNotes)
 	served := image.served(t, s)
 	for _, p := range readable {
 		if !served[p] {
@@ -224,13 +224,13 @@ func (image *storeImage) verifyRecovery(t *testing.T, files map[string][]byte, s
 		if served[p] {
 			lastServed = max(lastServed, e.commit)
 		} else {
-			lost += int64(e.Facts.Messages)
+			lost += int64(e.Meta.Messages)
 		}
 	}
 	var tail int64 // messages after the last one that is served, and in its burst
 	for p, e := range image.entries {
 		if !served[p] && e.commit >= lastServed {
-			tail, firstLost = tail+int64(e.Facts.Messages), min(firstLost, e.commit)
+			tail, firstLost = tail+int64(e.Meta.Messages), min(firstLost, e.commit)
 		}
 	}
 	switch unreported := lost - damage.Messages; {
@@ -263,7 +263,7 @@ func (image *storeImage) verifyRecovery(t *testing.T, files map[string][]byte, s
 	sum.EntriesChecked += len(readable)
 	sum.EntriesServed += len(served)
 
-	for _, record := range s.Records() {
+	for _, record := range s.Summaries() {
 		l := mustLedger(t, s, record.Name.Local)
 		if e := mustAppend(t, l, "new")[0]; served[e.Position] {
 			t.Errorf("position %v is used twice", e.Position)
@@ -319,7 +319,7 @@ func checkedPositions(t *testing.T, dir string) (readable []edge.Position) {
 	must(t, err)
 	for _, topic := range i.sorted() {
 		l := i.picture(topic).led
-		must(t, l.Scan(edge.Range{First: edge.Earliest, Last: edge.Latest}, func(p edge.Position, _ edge.Facts) bool {
+		must(t, l.Scan(edge.Range{First: edge.Earliest, Last: edge.Latest}, func(p edge.Position, _ edge.EntryMetadata) bool {
 			readable = append(readable, p)
 			return true
 		}))
@@ -333,12 +333,12 @@ func checkedPositions(t *testing.T, dir string) (readable []edge.Position) {
 // served reads all topics in small batches, as consumers do, and verifies what it gets.
 func (image *storeImage) served(t *testing.T, s *Store) map[edge.Position]bool {
 	served := map[edge.Position]bool{}
-	for _, record := range s.Records() {
-		l, err := s.OpenLedger(record.Name, nil)
+	for _, record := range s.Summaries() {
+		l, err := s.OpenLog(record.Name, nil)
 		must(t, err)
 		_, err = l.Cursors()
 		must(t, err)
-		for next := l.Spans().Start().Next(); ; {
+		for next := l.Ledgers().Start().Next(); ; {
 			b, err := l.Read([]edge.Range{{First: next, Last: edge.Latest}}, 7, 1<<20)
 			must(t, err)
 			if len(b.Entries)+len(b.Lost) == 0 {

@@ -22,13 +22,13 @@ func spreadStore(t *testing.T) Options {
 	o := testOptions(t)
 	o.JournalBytes, o.JournalSegment, o.LedgerEntries = 64<<10, 32<<10, 40
 	s := mustOpen(t, o)
-	var ledgers []edge.Ledger
+	var ledgers []edge.Log
 	for _, name := range []string{"a", "b", "c"} {
 		ledgers = append(ledgers, mustLedger(t, s, name, "sub"))
 	}
 	for i := range 30 {
 		for _, l := range ledgers {
-			must(t, appendTogether(l.(*ledger), edge.Message{Data: fmt.Appendf(nil, "%1000d", i), Facts: edge.Facts{Messages: 2}}, 4))
+			must(t, appendTogether(l.(*ledger), edge.Message{Data: fmt.Appendf(nil, "%1000d", i), Meta: edge.EntryMetadata{Messages: 2}}, 4))
 		}
 	}
 	must(t, onCommitter(s, func() (err error) {
@@ -123,8 +123,8 @@ func TestRecoveryKeepsReadableEntries(t *testing.T) {
 			if lost < c.min || lost > c.max {
 				t.Errorf("topic a lost %d entries, want %d to %d", lost, c.min, c.max)
 			}
-			if d := stats.Damage; d.Entries != int64(lost) || d.Messages != int64(2*lost) || len(stats.Remarks) == 0 {
-				t.Errorf("%d entries are lost, the start reported %+v and %q", lost, d, stats.Remarks)
+			if d := stats.Damage; d.Entries != int64(lost) || d.Messages != int64(2*lost) || len(stats.RecoveryNotes) == 0 {
+				t.Errorf("%d entries are lost, the start reported %+v and %q", lost, d, stats.RecoveryNotes)
 			}
 			var value string
 			must(t, s.ScanValues("key", func(_ string, v []byte) bool { value = string(v); return true }))
@@ -175,7 +175,7 @@ func TestReclaimedEntriesAreNoDamage(t *testing.T) {
 	s := mustOpen(t, o)
 	s.Retain(func(edge.TopicName) bool { return false })
 	l := mustLedger(t, s, "a")
-	state := edge.CursorState{MarkDelete: l.Spans().Closed[0].End().Before()}
+	state := edge.CursorState{MarkDelete: l.Ledgers().Closed[0].End().Before()}
 	must(t, await(func(done func(error)) { l.SaveCursor("sub", func() edge.CursorState { return state }, done) }))
 	must(t, onCommitter(s, func() error { _, err := s.thin(l.(*ledger).topic); return err }))
 	_, lost, err := collectServed(l)
@@ -267,10 +267,10 @@ func TestTopicOpensWhileWritesFail(t *testing.T) {
 	if cursors, err := a.Cursors(); err != nil || len(cursors) != 1 {
 		t.Errorf("cursors are %v: %v", cursors, err)
 	}
-	if _, err := s.OpenLedger(crashName("new"), nil); !errors.Is(err, edge.ErrStorage) {
+	if _, err := s.OpenLog(crashName("new"), nil); !errors.Is(err, edge.ErrStorage) {
 		t.Errorf("creating a topic: %v", err)
 	}
-	if slices.ContainsFunc(s.Records(), func(r edge.TopicRecord) bool { return r.Name.Local == "new" }) {
+	if slices.ContainsFunc(s.Summaries(), func(r edge.TopicSummary) bool { return r.Name.Local == "new" }) {
 		t.Error("the refused topic exists")
 	}
 }

@@ -217,7 +217,7 @@ func fillHoles(rec *record, listed []place, found map[int64]*foundLedger) (list 
 		// filler is a ledger that reaches from at to the message index upTo.
 		filler := func(id, last, upTo int64, w where) place {
 			share := float64(upTo-at.messages) / float64(end.messages-at.messages)
-			return place{edge.Span{
+			return place{edge.LedgerInfo{
 				Ledger: id, Last: last, MessagesBefore: at.messages, Messages: upTo - at.messages,
 				Bytes: int64(share * float64(max(end.bytes-at.bytes, 0))), Created: next.span.Created, LastTime: w.newest,
 			}, w}

@@ -371,14 +371,14 @@ func (r *replaying) entries(t *topic, c *chunk, flags byte, each []byte, now int
 		}
 		if grows && f.entry > open.span.Last {
 			open.span.Bytes += int64(len(e.Data))
-			open.span.LastTime = e.Facts.Publish
-			open.newest = max(open.newest, e.Facts.Publish)
+			open.span.LastTime = e.Meta.PublishTime
+			open.newest = max(open.newest, e.Meta.PublishTime)
 		}
 		if i < len(each) {
 			flags = each[i]
 		}
 		if flags&flagSequenced != 0 {
-			u.note(&e.Facts, flags&flagGenerated != 0, r.s.uptimeBase)
+			u.note(&e.Meta, flags&flagGenerated != 0, r.s.uptimeBase)
 		}
 	}
 	if grows {
@@ -397,7 +397,7 @@ const (
 )
 
 func flagsOf(op *appendOp) (f byte) {
-	if op.m.Sequenced && op.m.Facts.Producer != "" {
+	if op.m.Sequenced && op.m.Meta.Producer != "" {
 		f = flagSequenced
 		if op.m.Generated {
 			f |= flagGenerated

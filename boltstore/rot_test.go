@@ -134,7 +134,7 @@ func TestDamagedTopicStandsAlone(t *testing.T) {
 	q := s.queue
 	done := make(chan error, 4)
 	q.mu.Lock()
-	for _, l := range []edge.Ledger{good, bad, good, bad} {
+	for _, l := range []edge.Log{good, bad, good, bad} {
 		q.putLocked(&appendOp{l: l.(*ledger), m: edge.Message{Data: []byte("two")}, done: func(_ edge.Entry, err error) { done <- err }})
 	}
 	q.mu.Unlock()
@@ -151,10 +151,10 @@ func TestDamagedTopicStandsAlone(t *testing.T) {
 	if err := errors.Join(await(bad.Close), s.Stats().Failed); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := s.OpenLedger(crashName("bad"), nil); !errors.Is(err, edge.ErrStorage) {
+	if _, err := s.OpenLog(crashName("bad"), nil); !errors.Is(err, edge.ErrStorage) {
 		t.Fatalf("open: %v", err)
 	}
-	if err := await(func(done func(error)) { s.DeleteLedger(crashName("bad"), done) }); err != nil {
+	if err := await(func(done func(error)) { s.DeleteLog(crashName("bad"), done) }); err != nil {
 		t.Fatal(err)
 	}
 	mustAppend(t, mustLedger(t, s, "bad"), "anew")

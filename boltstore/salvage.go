@@ -314,7 +314,7 @@ func (g *group) rebear(t *topic) error {
 	return err
 }
 
-// familyBits is the number of leading bits of a birth ID that rebirth keeps (see edge.Descends).
+// familyBits is the number of leading bits of a birth ID that rebirth keeps (see edge.SameLineage).
 const familyBits = 32
 
 func sameFamily(a, b uint64) bool { return a>>familyBits == b>>familyBits }

@@ -21,16 +21,16 @@ func heap() int64 {
 }
 
 // openMany opens or creates topics, many at a time.
-func openMany(t testing.TB, s *Store, n int) []edge.Ledger {
+func openMany(t testing.TB, s *Store, n int) []edge.Log {
 	t.Helper()
-	leds := make([]edge.Ledger, n)
+	leds := make([]edge.Log, n)
 	errs := make([]error, n)
 	var all sync.WaitGroup
 	seats := make(chan struct{}, 128)
 	for i := range n {
 		seats <- struct{}{}
 		all.Go(func() {
-			leds[i], errs[i] = s.OpenLedger(crashName(fmt.Sprintf("sensors/line-%d/temperature", i)), []string{"sub"})
+			leds[i], errs[i] = s.OpenLog(crashName(fmt.Sprintf("sensors/line-%d/temperature", i)), []string{"sub"})
 			<-seats
 		})
 	}
@@ -55,7 +55,7 @@ func TestManyTopics(t *testing.T) {
 	s := mustOpen(t, o)
 	leds := openMany(t, s, int(n))
 	for i, l := range leds {
-		l.Append(edge.Message{Facts: edge.Facts{Messages: 1}, Data: fmt.Append(nil, i)}, func(_ edge.Entry, err error) {
+		l.Append(edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: fmt.Append(nil, i)}, func(_ edge.Entry, err error) {
 			if err != nil {
 				t.Error(err)
 			}
@@ -73,7 +73,7 @@ func TestManyTopics(t *testing.T) {
 	leds = openMany(t, s, int(n))
 	open := (heap() - before) / n
 	t.Logf("%d topics: open in %v; %d bytes each known, %d open", n, took, known, open)
-	records := s.Records()
+	records := s.Summaries()
 	for _, r := range records {
 		if r.Entries != 1 {
 			t.Fatalf("record %+v", r)
@@ -92,7 +92,7 @@ func TestManyTopics(t *testing.T) {
 }
 
 // appendMany appends n entries of 128 bytes, some thousand at a time.
-func appendMany(t testing.TB, l edge.Ledger, n int) {
+func appendMany(t testing.TB, l edge.Log, n int) {
 	t.Helper()
 	data := make([]byte, 128)
 	var all sync.WaitGroup
@@ -100,7 +100,7 @@ func appendMany(t testing.TB, l edge.Ledger, n int) {
 	all.Add(n)
 	for i := range n {
 		seats <- struct{}{}
-		m := edge.Message{Facts: edge.Facts{Producer: "p", Sequence: int64(i), Messages: 1, Publish: int64(i)}, Data: data}
+		m := edge.Message{Meta: edge.EntryMetadata{Producer: "p", SequenceID: int64(i), Messages: 1, PublishTime: int64(i)}, Data: data}
 		l.Append(m, func(_ edge.Entry, err error) {
 			if err != nil {
 				t.Error(err)
@@ -113,9 +113,9 @@ func appendMany(t testing.TB, l edge.Ledger, n int) {
 }
 
 // countEntries reads all without keeping them.
-func countEntries(t testing.TB, l edge.Ledger) (n int) {
+func countEntries(t testing.TB, l edge.Log) (n int) {
 	t.Helper()
-	next := l.Spans().Start()
+	next := l.Ledgers().Start()
 	for {
 		b, err := l.Read([]edge.Range{{First: next, Last: edge.Latest}}, 500, 1<<20)
 		if err != nil || len(b.Lost) > 0 {
@@ -158,7 +158,7 @@ func TestMillionEntries(t *testing.T) {
 	kept := heap() - before
 	lap()
 	at, ok, err := l.Find(edge.Earliest, n/2)
-	if err != nil || !ok || l.Spans().EntriesUpTo(at) != n/2+1 {
+	if err != nil || !ok || l.Ledgers().EntriesUpTo(at) != n/2+1 {
 		t.Fatalf("found %v %v %v", at, ok, err)
 	}
 	found := lap()

@@ -13,28 +13,28 @@ const scanFacts = 512
 
 type scanned struct {
 	at    edge.Position
-	facts edge.Facts
+	facts edge.EntryMetadata
 }
 
-// Scan implements edge.Ledger. It collects in pieces, so that visit may take its time.
-func (l *ledger) Scan(want edge.Range, visit func(edge.Position, edge.Facts) bool) error {
+// Scan implements edge.Log. It collects in pieces, so that visit may take its time.
+func (l *ledger) Scan(want edge.Range, visit func(edge.Position, edge.EntryMetadata) bool) error {
 	return l.scan(want, math.MinInt64, visit)
 }
 
-// Find implements edge.Ledger. Ledgers and chunks whose latest publish time lies
+// Find implements edge.Log. Ledgers and chunks whose latest publish time lies
 // before the one sought are passed over.
 func (l *ledger) Find(from edge.Position, publish int64) (edge.Position, bool, error) {
 	var found edge.Position
 	ok := false
-	err := l.scan(edge.Range{First: from, Last: edge.Latest}, publish, func(p edge.Position, f edge.Facts) bool {
-		found, ok = p, f.Publish >= publish
+	err := l.scan(edge.Range{First: from, Last: edge.Latest}, publish, func(p edge.Position, f edge.EntryMetadata) bool {
+		found, ok = p, f.PublishTime >= publish
 		return !ok
 	})
 	return found, ok, err
 }
 
 // scan visits entries, but for those in ledgers and chunks without one as new as newest.
-func (l *ledger) scan(want edge.Range, newest int64, visit func(edge.Position, edge.Facts) bool) error {
+func (l *ledger) scan(want edge.Range, newest int64, visit func(edge.Position, edge.EntryMetadata) bool) error {
 	next := want.First
 	for !want.Last.Less(next) {
 		piece, after, err := l.collect(edge.Range{First: next, Last: want.Last}, newest)
@@ -68,7 +68,7 @@ func (l *ledger) collect(want edge.Range, newest int64) (piece []scanned, after 
 			switch {
 			case errors.Is(err, errSettled) && v != l.view.Load(), v.relocated(l.view.Load(), part.First.Ledger):
 				return l.collect(want, newest) // with a view that knows
-			case errors.Is(err, errDamaged), errors.Is(err, edge.ErrGone), errors.Is(err, errSettled):
+			case errors.Is(err, errDamaged), errors.Is(err, edge.ErrClosed), errors.Is(err, errSettled):
 				err = nil
 			case errors.Is(err, errStop):
 				return piece, piece[len(piece)-1].at.Next(), nil
@@ -97,7 +97,7 @@ func (l *ledger) collectLedger(v *view, i int, part edge.Range, newest int64) (p
 				return nil
 			}
 			return c.eachEntry(covers, &names, func(e *edge.Entry) error {
-				if piece = append(piece, scanned{e.Position, e.Facts}); len(piece) >= scanFacts {
+				if piece = append(piece, scanned{e.Position, e.Meta}); len(piece) >= scanFacts {
 					return errStop
 				}
 				return nil

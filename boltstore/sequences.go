@@ -52,7 +52,7 @@ func (w *touch) note(op *appendOp) {
 	if w.sequenced == nil {
 		w.sequenced = map[string][]*appendOp{}
 	}
-	name := op.m.Facts.Producer
+	name := op.m.Meta.Producer
 	w.sequenced[name] = append(w.sequenced[name], op)
 }
 
@@ -73,7 +73,7 @@ func (g *group) flushSequences(w *touch) error {
 			q = old
 		}
 		for _, op := range ops {
-			q.SequenceState = q.Advance(&op.m.Facts)
+			q.SequenceState = q.Advance(&op.m.Meta)
 			q.Generated = op.m.Generated
 		}
 		q.used = g.store.uptime()
@@ -135,7 +135,7 @@ func forgettable(all []namedSequence) []namedSequence {
 	return all[:min(len(all), len(all)-edge.MaxSequences+evictSequences)]
 }
 
-// Sequences implements edge.Ledger.
+// Sequences implements edge.Log.
 func (l *ledger) Sequences() (map[string]edge.SequenceState, error) {
 	newer := l.store.unsavedSequences(l.topic) // before the file is read
 	stored := map[string]storedSequence{}
@@ -180,7 +180,7 @@ type dropSequencesOp struct {
 	done  func(error)
 }
 
-// DropSequences implements edge.Ledger.
+// DropSequences implements edge.Log.
 func (l *ledger) DropSequences(names []string, done func(error)) {
 	l.store.queue.put(&dropSequencesOp{l, names == nil, slices.Clone(names), done})
 }

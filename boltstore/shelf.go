@@ -47,7 +47,7 @@ func (h *shelf) get(number uint64) *file {
 func (h *shelf) take(number uint64) (*file, error) {
 	f := h.get(number)
 	if f == nil {
-		return nil, fmt.Errorf("file %d: %w", number, edge.ErrGone)
+		return nil, fmt.Errorf("file %d: %w", number, edge.ErrClosed)
 	}
 	h.closeIdlest(f)
 	return f, nil

@@ -19,7 +19,7 @@ func outage(t *testing.T, o Options, bytes int) (kept []edge.Entry) {
 		fillBytes(t, l, bytes/4)
 	}
 	must(t, await(l.Roll))
-	end := l.Spans().End()
+	end := l.Ledgers().End()
 	must(t, await(func(done func(error)) {
 		l.SaveCursor("c", func() edge.CursorState { return edge.CursorState{MarkDelete: end} }, done)
 	}))
@@ -74,7 +74,7 @@ func TestSlackGoesWhenNoOutageNeedsIt(t *testing.T) {
 		}
 		s := mustOpen(t, o)
 		wantEntries(t, mustLedger(t, s, "kept"), kept)
-		if r := s.Stats().Remarks; len(r) > 0 {
+		if r := s.Stats().RecoveryNotes; len(r) > 0 {
 			t.Error(r)
 		}
 	}

@@ -186,11 +186,11 @@ func (small *smallStore) fill(t *testing.T, s *Store, part int) {
 	}
 	for _, name := range []string{"a", "b"} {
 		l := mustLedger(t, s, name, "c")
-		at := l.Spans().End().Next()
+		at := l.Ledgers().End().Next()
 		for i := range smallEntries[part] {
 			seq := int64(10*part + i)
 			m := edge.Message{
-				Facts:     edge.Facts{Producer: fmt.Sprint("p", i%2), Sequence: seq, Highest: seq, Messages: int32(1 + i%3), Key: []byte("k")},
+				Meta:      edge.EntryMetadata{Producer: fmt.Sprint("p", i%2), SequenceID: seq, HighestSequenceID: seq, Messages: int32(1 + i%3), Key: []byte("k")},
 				Data:      fmt.Appendf(nil, "%s %d %d %*s", name, part, i, 20*i, ""),
 				Sequenced: true,
 			}
@@ -226,7 +226,7 @@ func (small *smallStore) look(t *testing.T, s *Store) {
 		l := mustLedger(t, s, name)
 		w := &smallTopic{}
 		var errs [4]error
-		w.entries, errs[0] = collectEntries(l, l.Spans().Start())
+		w.entries, errs[0] = collectEntries(l, l.Ledgers().Start())
 		w.cursors, errs[1] = l.Cursors()
 		w.props, errs[2] = l.Properties()
 		w.sequences, errs[3] = l.Sequences()
@@ -266,7 +266,7 @@ func (small *smallStore) open(dir string) (missing int, named []string, err erro
 		missing += n
 		unnamed = append(unnamed, what...)
 	}
-	if named = append(s.Stats().Remarks, said.all()...); len(named) == 0 && len(unnamed) > 0 {
+	if named = append(s.Stats().RecoveryNotes, said.all()...); len(named) == 0 && len(unnamed) > 0 {
 		return 0, nil, fmt.Errorf("missing, and not named: %q", unnamed)
 	}
 	return missing, named, small.goOn(s)
@@ -289,10 +289,10 @@ func (small *smallStore) changedValues(s *Store) (unnamed []string) {
 
 // compare compares a topic. unnamed is what is missing and was not told to who asked.
 func (w *smallTopic) compare(s *Store, name string) (missing int, unnamed []string, err error) {
-	if !slices.ContainsFunc(s.Records(), func(r edge.TopicRecord) bool { return r.Name == crashName(name) }) {
+	if !slices.ContainsFunc(s.Summaries(), func(r edge.TopicSummary) bool { return r.Name == crashName(name) }) {
 		return len(w.entries), []string{"topic " + name}, nil
 	}
-	l, err := s.OpenLedger(crashName(name), nil)
+	l, err := s.OpenLog(crashName(name), nil)
 	if errors.Is(err, edge.ErrStorage) || errors.Is(err, errDamaged) {
 		return len(w.entries), nil, nil // who asks is told
 	} else if err != nil {
@@ -322,7 +322,7 @@ func (w *smallTopic) compare(s *Store, name string) (missing int, unnamed []stri
 	return missing, append(unnamed, w.compareState(l)...), await(l.Close)
 }
 
-func (w *smallTopic) compareState(l edge.Ledger) (unnamed []string) {
+func (w *smallTopic) compareState(l edge.Log) (unnamed []string) {
 	states, err := l.Cursors()
 	for cursor, state := range w.cursors {
 		if err == nil && !sameState(states[cursor], state) {
@@ -344,7 +344,7 @@ func (w *smallTopic) compareState(l edge.Ledger) (unnamed []string) {
 // goOn appends to each topic and wants positions that were never used.
 func (small *smallStore) goOn(s *Store) error {
 	for name, w := range small.topics {
-		l, err := s.OpenLedger(crashName(name), nil)
+		l, err := s.OpenLog(crashName(name), nil)
 		if errors.Is(err, edge.ErrStorage) || errors.Is(err, errDamaged) {
 			continue
 		}

@@ -34,16 +34,16 @@ func wasteful(t testing.TB, o Options, bytes int) (kept []edge.Entry, wanted map
 		if wanted[e.Position] = n%100 < 10; wanted[e.Position] {
 			continue
 		}
-		if k := len(state.Holes) - 1; k >= 0 && state.Holes[k].Ledger == e.Position.Ledger && state.Holes[k].Last+1 == e.Position.Entry {
-			state.Holes[k].Last++
+		if k := len(state.IndividuallyAcked) - 1; k >= 0 && state.IndividuallyAcked[k].Ledger == e.Position.Ledger && state.IndividuallyAcked[k].Last+1 == e.Position.Entry {
+			state.IndividuallyAcked[k].Last++
 			continue
 		}
-		state.Holes = append(state.Holes, edge.Run{Ledger: e.Position.Ledger, First: e.Position.Entry, Last: e.Position.Entry})
+		state.IndividuallyAcked = append(state.IndividuallyAcked, edge.EntryRange{Ledger: e.Position.Ledger, First: e.Position.Entry, Last: e.Position.Entry})
 	}
 	if err := await(func(done func(error)) { a.SaveCursor("c", func() edge.CursorState { return state }, done) }); err != nil {
 		t.Fatal(err)
 	}
-	if err := await(func(done func(error)) { s.DeleteLedger(crashName("b"), done) }); err != nil {
+	if err := await(func(done func(error)) { s.DeleteLog(crashName("b"), done) }); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.Close(); err != nil {
@@ -113,7 +113,7 @@ func TestCompactStopped(t *testing.T) {
 			if n := verifyKept(t, s, kept, wanted); keep && n != len(kept) {
 				t.Errorf("%d of %d entries", n, len(kept))
 			}
-			if r := s.Stats().Remarks; len(r) > 0 {
+			if r := s.Stats().RecoveryNotes; len(r) > 0 {
 				t.Error(r)
 			}
 			if err := s.Close(); err != nil {
@@ -251,7 +251,7 @@ func TestSalvageStopped(t *testing.T) {
 		t.Errorf("%+v %v, told %v", sum, found, out.Left)
 	}
 	s := mustOpen(t, o)
-	if r := s.Stats().Remarks; len(r) > 0 {
+	if r := s.Stats().RecoveryNotes; len(r) > 0 {
 		t.Error(r)
 	}
 	inspect(t, s, stored)

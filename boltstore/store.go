@@ -98,15 +98,15 @@ type Store struct {
 	refill      time.Time           // until then no segment is made for acknowledgements alone
 }
 
-// Records implements edge.Store.
-func (s *Store) Records() []edge.TopicRecord {
+// Summaries implements edge.Store.
+func (s *Store) Summaries() []edge.TopicSummary {
 	s.topicsMu.RLock()
-	list := make([]edge.TopicRecord, 0, len(s.topics))
+	list := make([]edge.TopicSummary, 0, len(s.topics))
 	for _, t := range s.topics {
 		list = append(list, t.record())
 	}
 	s.topicsMu.RUnlock()
-	slices.SortFunc(list, func(a, b edge.TopicRecord) int {
+	slices.SortFunc(list, func(a, b edge.TopicSummary) int {
 		x, y := a.Name, b.Name
 		return cmp.Or(strings.Compare(x.Domain, y.Domain), strings.Compare(x.Tenant, y.Tenant),
 			strings.Compare(x.Namespace, y.Namespace), strings.Compare(x.Local, y.Local))
@@ -132,17 +132,17 @@ func (s *Store) keeps(name edge.TopicName) bool {
 // Stats implements edge.Store.
 func (s *Store) Stats() edge.StoreStats {
 	st := edge.StoreStats{
-		LiveBytes:   s.live.Load(),
-		FileBytes:   s.shelf.bytes() + s.journalBytes(),
-		Quota:       s.opts.Quota,
-		FileLimit:   s.opts.FileLimit,
-		Room:        max(0, s.growth()+s.spare.Load()),
-		Commits:     s.commits.Load(),
-		Syncs:       s.syncs.Load(),
-		WrittenData: s.written.Load(),
-		Failed:      s.failure(),
-		Remarks:     slices.Clone(s.remarks),
-		Damage:      s.loss.report(),
+		BacklogBytes:  s.live.Load(),
+		FileBytes:     s.shelf.bytes() + s.journalBytes(),
+		Quota:         s.opts.Quota,
+		FileLimit:     s.opts.FileLimit,
+		FreeBytes:     max(0, s.growth()+s.spare.Load()),
+		Commits:       s.commits.Load(),
+		Syncs:         s.syncs.Load(),
+		WrittenData:   s.written.Load(),
+		Failed:        s.failure(),
+		RecoveryNotes: slices.Clone(s.remarks),
+		Damage:        s.loss.report(),
 	}
 	st.Damage.Quarantined = int(s.quarantined.Load())
 	return st
@@ -198,7 +198,7 @@ func (s *Store) viewTopic(t *topic, fn func(b *bbolt.Bucket) error) error {
 	return s.viewMain(func(tx *bbolt.Tx) error {
 		b := tx.Bucket(topicKey(t.key))
 		if b == nil {
-			return fmt.Errorf("topic %s: %w", t.name, edge.ErrGone)
+			return fmt.Errorf("topic %s: %w", t.name, edge.ErrClosed)
 		}
 		return fn(b)
 	})

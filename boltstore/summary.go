@@ -9,7 +9,7 @@ import (
 // Summary is what a data directory holds.
 type Summary struct {
 	Format       int64
-	Topics       []edge.TopicRecord // by name
+	Topics       []edge.TopicSummary // by name
 	Entries      int64
 	LiveBytes    int64 // that some subscription has not acknowledged
 	FileBytes    int64 // of all files, the journal's too
@@ -42,7 +42,7 @@ func (i *Inspection) Summary() Summary {
 		r := t.record()
 		sum.Topics = append(sum.Topics, r)
 		sum.Entries += r.Entries
-		sum.LiveBytes += r.LiveBytes
+		sum.LiveBytes += r.BacklogBytes
 	}
 	return sum
 }

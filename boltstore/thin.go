@@ -44,14 +44,14 @@ func acknowledged(s *edge.CursorState, ledger, first, last int64) bool {
 	if s.MarkDelete.Ledger == ledger {
 		first = max(first, s.MarkDelete.Entry+1)
 	}
-	i, _ := slices.BinarySearchFunc(s.Holes, edge.Position{Ledger: ledger, Entry: first}, func(r edge.Run, p edge.Position) int {
+	i, _ := slices.BinarySearchFunc(s.IndividuallyAcked, edge.Position{Ledger: ledger, Entry: first}, func(r edge.EntryRange, p edge.Position) int {
 		return edge.Position{Ledger: r.Ledger, Entry: r.Last}.Compare(p)
 	})
-	return i < len(s.Holes) && s.Holes[i].Ledger == ledger && s.Holes[i].First <= first && last <= s.Holes[i].Last
+	return i < len(s.IndividuallyAcked) && s.IndividuallyAcked[i].Ledger == ledger && s.IndividuallyAcked[i].First <= first && last <= s.IndividuallyAcked[i].Last
 }
 
 // entries counts, at most, those of a ledger that some cursor wants.
-func (w *wanted) entries(s edge.Span) (n int64) {
+func (w *wanted) entries(s edge.LedgerInfo) (n int64) {
 	if len(w.states) == 0 {
 		return s.Entries()
 	}
@@ -62,7 +62,7 @@ func (w *wanted) entries(s edge.Span) (n int64) {
 }
 
 // covered counts the entries of a ledger that a state has acknowledged.
-func covered(c *edge.CursorState, s edge.Span) (n int64) {
+func covered(c *edge.CursorState, s edge.LedgerInfo) (n int64) {
 	first := s.First
 	switch {
 	case c.MarkDelete.Ledger > s.Ledger:
@@ -71,9 +71,9 @@ func covered(c *edge.CursorState, s edge.Span) (n int64) {
 		first = max(first, min(c.MarkDelete.Entry, s.Last)+1)
 	}
 	n = first - s.First
-	i, _ := slices.BinarySearchFunc(c.Holes, s.Ledger, func(r edge.Run, id int64) int { return cmp.Compare(r.Ledger, id) })
-	for ; i < len(c.Holes) && c.Holes[i].Ledger == s.Ledger; i++ {
-		n += max(0, min(c.Holes[i].Last, s.Last)-max(c.Holes[i].First, first)+1)
+	i, _ := slices.BinarySearchFunc(c.IndividuallyAcked, s.Ledger, func(r edge.EntryRange, id int64) int { return cmp.Compare(r.Ledger, id) })
+	for ; i < len(c.IndividuallyAcked) && c.IndividuallyAcked[i].Ledger == s.Ledger; i++ {
+		n += max(0, min(c.IndividuallyAcked[i].Last, s.Last)-max(c.IndividuallyAcked[i].First, first)+1)
 	}
 	return n
 }

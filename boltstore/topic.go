@@ -24,17 +24,17 @@ type topic struct {
 // birthID is the birth id's text.
 func (r *record) birthID() string { return fmt.Sprintf("%016x", r.birth) }
 
-func (t *topic) record() edge.TopicRecord {
+func (t *topic) record() edge.TopicSummary {
 	r := &t.rec
 	entries, bytes := r.stored()
 	end := r.end()
-	out := edge.TopicRecord{
+	out := edge.TopicSummary{
 		Name:          t.name,
-		BirthID:       r.birthID(),
+		IncarnationID: r.birthID(),
 		End:           end,
 		Entries:       entries,
 		Bytes:         bytes,
-		LiveBytes:     r.live,
+		BacklogBytes:  r.live,
 		NextIndex:     uint64(r.open.behind().messages),
 		Subscriptions: r.cursors,
 		Slowest:       end,

@@ -146,7 +146,7 @@ func (w *touch) liveBytes() int64 {
 	case w.led == nil:
 		return w.rec.live
 	}
-	spans := edge.Spans{Open: w.rec.open.span}
+	spans := edge.LedgerList{Open: w.rec.open.span}
 	if w.moved {
 		for i := range w.closed {
 			spans.Closed = append(spans.Closed, w.closed[i].span)

@@ -13,7 +13,7 @@ type trimOp struct {
 	done   func(error)
 }
 
-// Trim implements edge.Ledger.
+// Trim implements edge.Log.
 func (l *ledger) Trim(before edge.Position, done func(error)) {
 	l.store.queue.put(&trimOp{l, before, done})
 }
@@ -87,7 +87,7 @@ type rollOp struct {
 	done func(error)
 }
 
-// Roll implements edge.Ledger.
+// Roll implements edge.Log.
 func (l *ledger) Roll(done func(error)) { l.store.queue.put(&rollOp{l, done}) }
 
 func (op *rollOp) ledger() *ledger  { return op.l }

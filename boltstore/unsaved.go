@@ -42,7 +42,7 @@ func (u *unsaved) cursor(name string, value []byte) {
 }
 
 // note counts an entry for its producer's sequence.
-func (u *unsaved) note(f *edge.Facts, generated bool, uptime int64) {
+func (u *unsaved) note(f *edge.EntryMetadata, generated bool, uptime int64) {
 	if u.sequences == nil {
 		u.sequences = map[string]storedSequence{}
 	}

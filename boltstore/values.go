@@ -17,7 +17,7 @@ type valueOp struct {
 	done  func(error)
 }
 
-// PutValue implements edge.Values.
+// PutValue implements edge.KV.
 func (s *Store) PutValue(key string, value []byte, done func(error)) {
 	s.queue.put(&valueOp{key, slices.Clone(value), done})
 }
@@ -96,7 +96,7 @@ func readValue(tx *bbolt.Tx, key, v []byte) ([]byte, error) {
 // scanPiece bounds what one read transaction of a scan collects.
 const scanPiece = 256 << 10
 
-// ScanValues implements edge.Values. It skips corrupt values, which Stats lists.
+// ScanValues implements edge.KV. It skips corrupt values, which Stats lists.
 func (s *Store) ScanValues(prefix string, visit func(key string, value []byte) bool) error {
 	type pair struct {
 		key   string

@@ -71,14 +71,14 @@ func crashState(of string, x version) edge.CursorState {
 	at := x.at.Entry
 	for range runs {
 		at += 2 + r.Int64N(9)
-		s.Holes = append(s.Holes, edge.Run{Ledger: x.at.Ledger, First: at, Last: at + r.Int64N(3)})
-		at = s.Holes[len(s.Holes)-1].Last
+		s.IndividuallyAcked = append(s.IndividuallyAcked, edge.EntryRange{Ledger: x.at.Ledger, First: at, Last: at + r.Int64N(3)})
+		at = s.IndividuallyAcked[len(s.IndividuallyAcked)-1].Last
 	}
 	for range r.IntN(4) {
 		at += 2
 		p := edge.Position{Ledger: x.at.Ledger, Entry: at}
-		s.Rests = append(s.Rests, edge.BatchRest{Position: p, Words: []uint64{r.Uint64() | 1}})
-		s.Counts = append(s.Counts, edge.RedeliveryCount{Position: p, Count: 1 + r.Uint32N(5)})
+		s.AckSets = append(s.AckSets, edge.BatchAckSet{Position: p, Words: []uint64{r.Uint64() | 1}})
+		s.RedeliveryCounts = append(s.RedeliveryCounts, edge.RedeliveryCount{Position: p, Count: 1 + r.Uint32N(5)})
 	}
 	return s
 }
@@ -86,8 +86,8 @@ func crashState(of string, x version) edge.CursorState {
 // sameState compares states.
 func sameState(a, b edge.CursorState) bool {
 	return a.MarkDelete == b.MarkDelete && maps.Equal(a.Properties, b.Properties) &&
-		slices.Equal(a.Holes, b.Holes) && slices.Equal(a.Counts, b.Counts) &&
-		slices.EqualFunc(a.Rests, b.Rests, func(x, y edge.BatchRest) bool {
+		slices.Equal(a.IndividuallyAcked, b.IndividuallyAcked) && slices.Equal(a.RedeliveryCounts, b.RedeliveryCounts) &&
+		slices.EqualFunc(a.AckSets, b.AckSets, func(x, y edge.BatchAckSet) bool {
 			return x.Position == y.Position && slices.Equal(x.Words, y.Words)
 		})
 }

@@ -34,12 +34,12 @@ func dataFiles(t testing.TB, dir string) (names []string) {
 }
 
 // fillBytes appends about so many bytes in pieces of 10 KiB.
-func fillBytes(t testing.TB, l edge.Ledger, bytes int) (entries []edge.Entry) {
+func fillBytes(t testing.TB, l edge.Log, bytes int) (entries []edge.Entry) {
 	t.Helper()
 	done := make(chan error, bytes/10240+1)
 	n := 0
 	for ; n*10240 < bytes; n++ {
-		m := edge.Message{Facts: edge.Facts{Messages: 1}, Data: fmt.Appendf(nil, "%d %10230d", n, n)}
+		m := edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: fmt.Appendf(nil, "%d %10230d", n, n)}
 		l.Append(m, func(e edge.Entry, err error) {
 			entries = append(entries, e)
 			done <- err
@@ -53,7 +53,7 @@ func fillBytes(t testing.TB, l edge.Ledger, bytes int) (entries []edge.Entry) {
 	return entries
 }
 
-func wantEntries(t testing.TB, l edge.Ledger, want []edge.Entry) {
+func wantEntries(t testing.TB, l edge.Log, want []edge.Entry) {
 	t.Helper()
 	got := readEntries(t, l, want[0].Position)
 	if !slices.EqualFunc(got, want, func(a, b edge.Entry) bool {
@@ -80,7 +80,7 @@ func TestTurnOver(t *testing.T) {
 	for round := range 3 {
 		wantEntries(t, l, entries)
 		wantEntries(t, idle, kept)
-		if st := s.Stats(); st.FileBytes > st.FileLimit || len(st.Remarks) > 0 {
+		if st := s.Stats(); st.FileBytes > st.FileLimit || len(st.RecoveryNotes) > 0 {
 			t.Fatalf("stats %+v", st)
 		}
 		if round == 2 {
@@ -94,7 +94,7 @@ func TestTurnOver(t *testing.T) {
 		kept = append(kept, mustAppend(t, idle, "more")...)
 		entries = append(entries, fillBytes(t, l, 1<<20)...)
 	}
-	if err := await(func(done func(error)) { s.DeleteLedger(crashName("idle"), done) }); err != nil {
+	if err := await(func(done func(error)) { s.DeleteLog(crashName("idle"), done) }); err != nil {
 		t.Fatal(err)
 	}
 	if err := errors.Join(await(l.Roll), await(func(done func(error)) { l.Trim(edge.Latest, done) })); err != nil {
@@ -165,7 +165,7 @@ func TestFileLimit(t *testing.T) {
 const fullEntry = 40 << 10
 
 // fillUp appends until the store is full.
-func fillUp(t *testing.T, s *Store, l edge.Ledger) (stored []edge.Entry) {
+func fillUp(t *testing.T, s *Store, l edge.Log) (stored []edge.Entry) {
 	t.Helper()
 	for {
 		e, err := tryAppend(l, fmt.Sprintf("%*d", fullEntry, len(stored)))
@@ -193,7 +193,7 @@ func TestPinnedSpace(t *testing.T) {
 	s.Retain(nothing)
 	l := mustLedger(t, s, "a", "c")
 	var pinned []edge.Entry
-	state := edge.CursorState{MarkDelete: l.Spans().Start()}
+	state := edge.CursorState{MarkDelete: l.Ledgers().Start()}
 	for written := 0; written < 12<<20; written += 200 << 10 {
 		entries := fillOrWait(t, l)
 		pinned = append(pinned, entries[7])
@@ -201,15 +201,15 @@ func TestPinnedSpace(t *testing.T) {
 			if e.Position == entries[7].Position {
 				continue
 			}
-			n := len(state.Holes)
-			if n > 0 && state.Holes[n-1].Ledger == e.Position.Ledger && state.Holes[n-1].Last+1 == e.Position.Entry {
-				state.Holes[n-1].Last++
+			n := len(state.IndividuallyAcked)
+			if n > 0 && state.IndividuallyAcked[n-1].Ledger == e.Position.Ledger && state.IndividuallyAcked[n-1].Last+1 == e.Position.Entry {
+				state.IndividuallyAcked[n-1].Last++
 			} else {
-				state.Holes = append(state.Holes, edge.Run{Ledger: e.Position.Ledger, First: e.Position.Entry, Last: e.Position.Entry})
+				state.IndividuallyAcked = append(state.IndividuallyAcked, edge.EntryRange{Ledger: e.Position.Ledger, First: e.Position.Entry, Last: e.Position.Entry})
 			}
 		}
 		saved := state
-		saved.Holes = slices.Clone(state.Holes)
+		saved.IndividuallyAcked = slices.Clone(state.IndividuallyAcked)
 		if err := await(func(done func(error)) { l.SaveCursor("c", func() edge.CursorState { return saved }, done) }); err != nil {
 			t.Fatal(err)
 		}
@@ -226,7 +226,7 @@ func TestPinnedSpace(t *testing.T) {
 }
 
 // fillOrWait appends 20 entries one by one, each again until there is space.
-func fillOrWait(t *testing.T, l edge.Ledger) (entries []edge.Entry) {
+func fillOrWait(t *testing.T, l edge.Log) (entries []edge.Entry) {
 	t.Helper()
 	retry := time.NewTicker(5 * time.Millisecond)
 	defer retry.Stop()
@@ -261,8 +261,8 @@ func TestLostVolume(t *testing.T) {
 		t.Fatal(err)
 	}
 	s = mustOpen(t, o)
-	if len(s.Stats().Remarks) != 1 {
-		t.Errorf("remarks %v", s.Stats().Remarks)
+	if len(s.Stats().RecoveryNotes) != 1 {
+		t.Errorf("remarks %v", s.Stats().RecoveryNotes)
 	}
 	stored := map[string][]edge.Entry{"a": entries}
 	if found := inspect(t, s, stored); found == len(entries) || found < len(entries)/2 {
@@ -276,7 +276,7 @@ func TestStaleMain(t *testing.T) {
 	o := volumeOptions(t)
 	s := mustOpen(t, o)
 	entries := fillBytes(t, mustLedger(t, s, "a", "c"), 5<<20)
-	birth := s.Records()[0].BirthID
+	birth := s.Summaries()[0].IncarnationID
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -284,8 +284,8 @@ func TestStaleMain(t *testing.T) {
 		t.Fatal(err)
 	}
 	s = mustOpen(t, o)
-	if len(s.Stats().Remarks) == 0 || s.Records()[0].BirthID == birth {
-		t.Errorf("remarks %v", s.Stats().Remarks)
+	if len(s.Stats().RecoveryNotes) == 0 || s.Summaries()[0].IncarnationID == birth {
+		t.Errorf("remarks %v", s.Stats().RecoveryNotes)
 	}
 	if found := inspect(t, s, map[string][]edge.Entry{"a": entries}); found < len(entries)/2 {
 		t.Errorf("%d entries of %d are left", found, len(entries))
@@ -293,8 +293,8 @@ func TestStaleMain(t *testing.T) {
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if s = mustOpen(t, o); len(s.Stats().Remarks) > 0 {
-		t.Errorf("remarks again: %v", s.Stats().Remarks)
+	if s = mustOpen(t, o); len(s.Stats().RecoveryNotes) > 0 {
+		t.Errorf("remarks again: %v", s.Stats().RecoveryNotes)
 	}
 }
 
@@ -303,13 +303,13 @@ func TestStaleMainBehindOneThatIsSetAside(t *testing.T) {
 	o := volumeOptions(t)
 	s := mustOpen(t, o)
 	entries := fillBytes(t, mustLedger(t, s, "a", "c"), 100<<10)
-	birth := s.Records()[0].BirthID
+	birth := s.Summaries()[0].IncarnationID
 	must(t, s.Close())
 	must(t, os.WriteFile(s.path(2), make([]byte, 4*pageSize), 0o600))
 	s = mustOpen(t, o)
 	l := mustLedger(t, s, "a")
 	wantEntries(t, l, entries)
-	if e := fillBytes(t, l, 1)[0]; s.Records()[0].BirthID == birth || e.Position.Ledger == entries[0].Position.Ledger {
+	if e := fillBytes(t, l, 1)[0]; s.Summaries()[0].IncarnationID == birth || e.Position.Ledger == entries[0].Position.Ledger {
 		t.Errorf("goes on at %v, as if nothing could be missing", e.Position)
 	}
 }

@@ -1,12 +1,12 @@
 package edge
 
-// AckPart is an entry that a client acknowledges.
-type AckPart struct {
+// AckID is an entry that a client acknowledges.
+type AckID struct {
 	Position Position
-	// Rest are the messages of a batch that stay unacknowledged, bit i for message i,
+	// AckSet are the messages of a batch that stay unacknowledged, bit i for message i,
 	// least significant first. Nil acknowledges the whole entry.
-	Rest []uint64
-	Size int // messages of the batch, 0 if the client does not say
+	AckSet []uint64
+	Size   int // messages of the batch, 0 if the client does not say
 }
 
 // Ack acknowledges entries (protocol 3.9). Whoever holds them, of whatever consumer of
@@ -14,14 +14,14 @@ type AckPart struct {
 // ignored. A cumulative one has one part, and is ignored on kinds that share. done
 // may be nil; with one a commit is brought on, and done runs behind it. Parts that do not
 // fit into memory are not applied: done gets ErrLimit, or without done the consumer is closed.
-func (c *Consumer) Ack(parts []AckPart, cumulative bool, done func(error)) {
+func (c *Consumer) Ack(parts []AckID, cumulative bool, done func(error)) {
 	s := c.sub
 	s.noteTime(&c.lastAck, &s.lastAck)
 	s.mu.Lock()
 	if s.closed != nil || s.pause != nil || c.gone {
 		s.mu.Unlock()
 		if done != nil {
-			done(ErrGone)
+			done(ErrClosed)
 		}
 		return
 	}
@@ -46,11 +46,11 @@ func (c *Consumer) Ack(parts []AckPart, cumulative bool, done func(error)) {
 }
 
 // ackPartsLocked applies all parts that fit into memory. refusal is set if one does not.
-func (s *Subscription) ackPartsLocked(v *view, c *Consumer, parts []AckPart, cumulative bool) (changed bool, refusal error) {
+func (s *Subscription) ackPartsLocked(v *view, c *Consumer, parts []AckID, cumulative bool) (changed bool, refusal error) {
 	if !cumulative {
 		for i := range parts {
 			p := parts[i].Position
-			rest := clampAckSet(v.spans, p, parts[i].Rest)
+			rest := clampAckSet(v.spans, p, parts[i].AckSet)
 			if full := s.ackExceedsLocked(v, p, rest); full != nil {
 				if refusal == nil {
 					refusal = s.topic.broker.memoryRefusal(full, "an acknowledgement")
@@ -67,13 +67,13 @@ func (s *Subscription) ackPartsLocked(v *view, c *Consumer, parts []AckPart, cum
 		return false, nil
 	}
 	p := parts[0].Position
-	rest := clampAckSet(v.spans, p, parts[0].Rest)
+	rest := clampAckSet(v.spans, p, parts[0].AckSet)
 	if len(rest) > 0 {
 		if full := s.ackExceedsLocked(v, p, rest); full != nil {
-			return s.cursor.AckUpTo(v.spans, p.Before(), nil), s.topic.broker.memoryRefusal(full, "an acknowledgement")
+			return s.cursor.AckCumulative(v.spans, p.Before(), nil), s.topic.broker.memoryRefusal(full, "an acknowledgement")
 		}
 	}
-	return s.cursor.AckUpTo(v.spans, p, rest), nil
+	return s.cursor.AckCumulative(v.spans, p, rest), nil
 }
 
 // ackLocked acknowledges one entry, or all of it but rest.
@@ -108,32 +108,32 @@ func (s *Subscription) afterAckLocked(v *view, changed bool) bool {
 	return s.paused.endsWithAck() || s.dispatch.freed()
 }
 
-// Plan is the small state that an uplink keeps with its cursor; nil at first.
-func (c *Consumer) Plan() []byte {
+// Attachment is the small state that an uplink keeps with its cursor; nil at first.
+func (c *Consumer) Attachment() []byte {
 	c.sub.mu.Lock()
 	defer c.sub.mu.Unlock()
-	return c.sub.cursor.Plan()
+	return c.sub.cursor.Attachment()
 }
 
-// SavePlan replaces that state and, with upTo, acknowledges everything up to there, in
+// SaveAttachment replaces that state and, with upTo, acknowledges everything up to there, in
 // one durable write. Every message below the index next is done with, also of what was
 // dropped meanwhile. done runs behind it; without done it is written within the store's save
 // interval.
-func (c *Consumer) SavePlan(plan []byte, next uint64, upTo *Position, done func(error)) {
+func (c *Consumer) SaveAttachment(plan []byte, next uint64, upTo *Position, done func(error)) {
 	s := c.sub
 	s.mu.Lock()
 	if s.closed != nil || s.pause != nil || c.gone {
 		s.mu.Unlock()
 		if done != nil {
-			done(ErrGone)
+			done(ErrClosed)
 		}
 		return
 	}
-	s.cursor.SetPlan(plan)
+	s.cursor.SetAttachment(plan)
 	s.brought = next
 	s.cursor.gaps = s.cursor.gaps.brought(next)
 	v := s.boundsLocked()
-	acked := upTo != nil && s.cursor.AckUpTo(v.spans, Min(*upTo, v.limit), nil)
+	acked := upTo != nil && s.cursor.AckCumulative(v.spans, Min(*upTo, v.limit), nil)
 	s.changedLocked(done)
 	again := s.afterAckLocked(&v, acked)
 	s.mu.Unlock()

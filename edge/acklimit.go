@@ -15,19 +15,19 @@ const (
 
 // ackBytes estimates the memory of the cursor's state above the mark-delete position.
 func (c *Cursor) ackBytes() int64 {
-	return int64(c.holes.Count()+c.counts.n)*ackRangeBytes + int64(c.rests.n)*ackSetBytes + 3*8*int64(c.restWords)
+	return int64(c.individuallyAcked.Count()+c.counts.n)*ackRangeBytes + int64(c.rests.n)*ackSetBytes + 3*8*int64(c.restWords)
 }
 
 // grows reports whether acknowledging p adds a range or an ack set to the cursor.
-func (c *Cursor) grows(s Spans, p Position, rest []uint64) bool {
-	if !s.Contains(p) || c.Acked(p) || c.Rest(p) != nil {
+func (c *Cursor) grows(s LedgerList, p Position, rest []uint64) bool {
+	if !s.Contains(p) || c.Acked(p) || c.AckSet(p) != nil {
 		return false
 	}
 	if len(trimWords(rest)) > 0 {
 		return true
 	}
 	next, _ := s.After(c.mark)
-	return next != p && !c.holes.Contains(p.Before()) && !c.holes.Contains(p.Next())
+	return next != p && !c.individuallyAcked.Contains(p.Before()) && !c.individuallyAcked.Contains(p.Next())
 }
 
 // bytes estimates the memory of the acknowledgements in open transactions. a may be nil.
@@ -49,7 +49,7 @@ const (
 // clampAckSet shortens an ack set that is longer than the batch at p can be. The bits beyond
 // the batch are replaced by a single one, so an entry never counts as acknowledged because of
 // the shortening. rest is not modified.
-func clampAckSet(s Spans, p Position, rest []uint64) []uint64 {
+func clampAckSet(s LedgerList, p Position, rest []uint64) []uint64 {
 	if len(rest) <= 2 {
 		return rest
 	}
@@ -76,7 +76,7 @@ func (s *Subscription) ackMemoryFullLocked() bool {
 // crowdsOutClientsLocked reports whether the cursor is large while fewer than so many 32nds of
 // the memory for objects are free. Idle topics never take the last four.
 func (s *Subscription) crowdsOutClientsLocked(parts int64) bool {
-	used, limit := s.topic.broker.budget.objects.Usage()
+	used, limit := s.topic.broker.limiter.objects.Usage()
 	return s.cursor.ackBytes() > largeAckBytes && limit-used < limit/32*parts
 }
 
@@ -86,7 +86,7 @@ func (s *Subscription) crowdsOutClientsLocked(parts int64) bool {
 func (s *Subscription) ackExceedsLocked(v *view, p Position, rest []uint64) *Account {
 	full := s.topic.account.overdrawn(8 * int64(len(rest)))
 	if full == nil && s.crowdsOutClientsLocked(2) {
-		full = &s.topic.broker.budget.objects
+		full = &s.topic.broker.limiter.objects
 	}
 	if full == nil || !s.cursor.grows(v.spans, p, rest) {
 		return nil
@@ -100,10 +100,10 @@ func (s *Subscription) ackExceedsLocked(v *view, p Position, rest []uint64) *Acc
 }
 
 // checkTxnAcksLocked refuses acknowledgements in a transaction that may not fit into memory.
-func (s *Subscription) checkTxnAcksLocked(parts []AckPart) error {
+func (s *Subscription) checkTxnAcksLocked(parts []AckID) error {
 	n := int64(txnBytes)
 	for i := range parts {
-		if words := len(parts[i].Rest); words > 0 {
+		if words := len(parts[i].AckSet); words > 0 {
 			n += txnAckPartBytes + int64(words)*txnAckWordBytes
 		} else {
 			n += txnAckBytes

@@ -24,13 +24,13 @@ func (t *Topic) Analyze(ctx context.Context, name string) (b Backlog, err error)
 	}
 	for from := (Position{}); ; from = b.Last.Next() {
 		s.mu.Lock()
-		ranges := s.cursor.Unacked(nil, t.ledger.Spans(), from, readRanges)
+		ranges := s.cursor.Unacked(nil, t.ledger.Ledgers(), from, readRanges)
 		s.mu.Unlock()
 		if len(ranges) == 0 {
 			return b, ctx.Err()
 		}
 		for _, r := range ranges {
-			err := t.ledger.Scan(r, func(p Position, f Facts) bool {
+			err := t.ledger.Scan(r, func(p Position, f EntryMetadata) bool {
 				if b.Cut = b.Entries == maxAnalyzed || ctx.Err() != nil; b.Cut {
 					return false
 				}
@@ -56,7 +56,7 @@ func (t *Topic) Analyze(ctx context.Context, name string) (b Backlog, err error)
 // Since is the first entry that was published at a time or later, in ms since 1970, and
 // the place behind the last one if there is none. It reads.
 func (t *Topic) Since(ms int64) (Position, error) {
-	spans := t.ledger.Spans()
+	spans := t.ledger.Ledgers()
 	p, ok, err := t.ledger.Find(spans.Start(), ms)
 	if err != nil {
 		return p, fmt.Errorf("%w: find a time on %s: %w", ErrStorage, t.name, err)

@@ -18,11 +18,11 @@ func (t *Topic) BacklogMessages(ctx context.Context, subscription string) int64 
 		return 0
 	}
 	s.mu.Lock()
-	spans := t.ledger.Spans()
+	spans := t.ledger.Ledgers()
 	entries := s.cursor.Backlog(spans)
 	first, ok := s.cursor.FirstUnacked(spans)
 	var rest int64 // unacknowledged messages of a partly acknowledged first entry
-	for _, word := range s.cursor.Rest(first) {
+	for _, word := range s.cursor.AckSet(first) {
 		rest += int64(bits.OnesCount64(word))
 	}
 	s.mu.Unlock()
@@ -33,7 +33,7 @@ func (t *Topic) BacklogMessages(ctx context.Context, subscription string) int64 
 	if span := spans.At(spans.search(first.Ledger)); span.Messages > span.Entries() && (first.Entry > span.First || rest > 0) {
 		if e, ok := t.sampleEntry(ctx, first); ok {
 			index = int64(e.Index)
-			if size := int64(e.Facts.Messages); 0 < rest && rest < size {
+			if size := int64(e.Meta.Messages); 0 < rest && rest < size {
 				acked = size - rest
 			}
 		}

@@ -24,7 +24,7 @@ func (p *Policies) quotas() (size, seconds int64) {
 }
 
 // slowestDurable is the mark-delete of the slowest durable one, the end without any.
-func slowestDurable(subs []*Subscription, spans Spans) Position {
+func slowestDurable(subs []*Subscription, spans LedgerList) Position {
 	at := spans.End()
 	for _, s := range subs {
 		if s.durable {
@@ -46,7 +46,7 @@ func (t *Topic) overSize(q *BacklogQuota) (excess int64, over bool) {
 
 // backlogBytes are those behind the slowest durable subscription.
 func (t *Topic) backlogBytes() int64 {
-	spans := t.ledger.Spans()
+	spans := t.ledger.Ledgers()
 	return spans.BytesBetween(slowestDurable(*t.wakes.Load(), spans), spans.End())
 }
 
@@ -61,13 +61,13 @@ func (t *Topic) overAge(q *BacklogQuota) (over bool, err error) {
 
 // backlogAge is the age of that entry in ms, 0 without one.
 func (t *Topic) backlogAge() (ms int64, err error) {
-	spans := t.ledger.Spans()
+	spans := t.ledger.Ledgers()
 	p, ok := spans.After(slowestDurable(t.ageing(), spans))
 	if !ok {
 		return 0, nil
 	}
 	now := t.broker.times.moment()
-	err = t.ledger.Scan(Range{p, p}, func(_ Position, f Facts) bool {
+	err = t.ledger.Scan(Range{p, p}, func(_ Position, f EntryMetadata) bool {
 		ms = now.age(&f)
 		return false
 	})
@@ -166,7 +166,7 @@ func (b *Broker) quotaBlockedTopics() (count int, first string) {
 // dropOlder acknowledges for all subscriptions what is older than so many ms, as far as
 // it lies in front of the first entry that is not.
 func (t *Topic) dropOlder(ms int64) {
-	spans := t.ledger.Spans()
+	spans := t.ledger.Ledgers()
 	now := t.broker.times.moment()
 	subs := t.ageing()
 	upTo, ok := t.olderThan(spans, slowestDurable(subs, spans), &now, ms)
@@ -174,7 +174,7 @@ func (t *Topic) dropOlder(ms int64) {
 		return
 	}
 	for _, s := range subs {
-		s.drop(upTo, LossAge, nil)
+		s.drop(upTo, DropAge, nil)
 	}
 }
 

@@ -15,7 +15,7 @@ import (
 // benchBroker is a broker on a store in memory.
 func benchBroker(b testing.TB, store edge.Store) *edge.Broker {
 	o := edge.DefaultOptions()
-	o.Budget = edge.NewBudget(256 << 20)
+	o.Memory = edge.NewLimiter(256 << 20)
 	broker, err := edge.NewBroker(store, o)
 	if err != nil {
 		b.Fatal(err)
@@ -45,17 +45,17 @@ type eater struct {
 	left  *atomic.Int64
 	done  chan struct{}
 	group int
-	parts []edge.AckPart
-	full  chan []edge.AckPart
-	free  chan []edge.AckPart
+	parts []edge.AckID
+	full  chan []edge.AckID
+	free  chan []edge.AckID
 }
 
 // eat subscribes. done closes when left is down to 0.
 func eat(b testing.TB, t *edge.Topic, o edge.SubscribeOptions, group int, left *atomic.Int64, done chan struct{}) (stop func()) {
 	e := &eater{
 		left: left, done: done, group: group,
-		parts: make([]edge.AckPart, 0, group),
-		full:  make(chan []edge.AckPart, 2000/group+2), free: make(chan []edge.AckPart, 2000/group+2),
+		parts: make([]edge.AckID, 0, group),
+		full:  make(chan []edge.AckID, 2000/group+2), free: make(chan []edge.AckID, 2000/group+2),
 	}
 	var err error
 	if e.c, err = t.Subscribe(context.Background(), o, e, &peer{}); err != nil {
@@ -77,20 +77,20 @@ func eat(b testing.TB, t *edge.Topic, o edge.SubscribeOptions, group int, left *
 	}
 }
 
-func (e *eater) Room() int { return 1 << 20 }
+func (e *eater) WritableBytes() int { return 1 << 20 }
 
 func (*eater) Flush() {}
 
 func (e *eater) Deliver(d edge.Delivery) {
-	d.Grant.Release()
-	e.parts = append(e.parts, edge.AckPart{Position: d.Entry.Position})
+	d.Lease.Release()
+	e.parts = append(e.parts, edge.AckID{Position: d.Entry.Position})
 	left := e.left.Add(-1)
 	if len(e.parts) == e.group || left == 0 {
 		e.full <- e.parts
 		select {
 		case e.parts = <-e.free:
 		default:
-			e.parts = make([]edge.AckPart, 0, e.group)
+			e.parts = make([]edge.AckID, 0, e.group)
 		}
 	}
 	if left == 0 {
@@ -108,7 +108,7 @@ func publishN(p *edge.Producer, n, window int) {
 	data := make([]byte, 128)
 	for i := range n {
 		slots <- struct{}{}
-		m := edge.Message{Data: data, Facts: edge.Facts{Producer: p.Name(), Sequence: int64(i), Messages: 1, Slot: uint16(i%100 + 1)}}
+		m := edge.Message{Data: data, Meta: edge.EntryMetadata{Producer: p.Name(), SequenceID: int64(i), Messages: 1, KeyHash: uint16(i%100 + 1)}}
 		p.Publish(m, func(edge.Receipt, error) { <-slots })
 	}
 	for range window {
@@ -181,7 +181,7 @@ func BenchmarkPublishUnread(b *testing.B) {
 // A client acknowledges 1000 messages in one command.
 func BenchmarkAck1000(b *testing.B) {
 	const n = 1000
-	for _, kind := range []edge.SubKind{edge.Exclusive, edge.Shared} {
+	for _, kind := range []edge.SubscriptionType{edge.Exclusive, edge.Shared} {
 		for _, order := range []string{"in order", "backwards"} {
 			b.Run(kind.String()+" "+order, func(b *testing.B) {
 				topic := benchTopic(b, benchBroker(b, edgetest.NewMemStore()), "bench")
@@ -222,7 +222,7 @@ func BenchmarkAck1000(b *testing.B) {
 
 // bytesPerTopic is the memory of the core for an idle topic with a subscription and a
 // consumer, without what the store and the front end keep.
-func bytesPerTopic(t testing.TB, kind edge.SubKind, n int) int {
+func bytesPerTopic(t testing.TB, kind edge.SubscriptionType, n int) int {
 	broker := benchBroker(t, nullStore{})
 	before := heap()
 	for i := range n {
@@ -270,8 +270,8 @@ func TestAnIdleTopicTakesLittleMemoryAndNoGoroutine(t *testing.T) {
 // nobody is a receiver and a peer that takes no memory.
 type nobody struct{}
 
-func (nobody) Room() int { return 1 << 20 }
-func (nobody) Flush()    {}
+func (nobody) WritableBytes() int { return 1 << 20 }
+func (nobody) Flush()             {}
 
 func (nobody) Deliver(edge.Delivery)      {}
 func (nobody) ActiveChanged(bool)         {}
@@ -285,11 +285,11 @@ func (nobody) Version() string            { return "test" }
 // nullStore keeps nothing, so that what is measured on it is the core alone.
 type nullStore struct{}
 
-func (nullStore) Records() []edge.TopicRecord { return nil }
-func (nullStore) OpenLedger(edge.TopicName, []string) (edge.Ledger, error) {
+func (nullStore) Summaries() []edge.TopicSummary { return nil }
+func (nullStore) OpenLog(edge.TopicName, []string) (edge.Log, error) {
 	return nullLedger{}, nil
 }
-func (nullStore) DeleteLedger(_ edge.TopicName, done func(error))    { done(nil) }
+func (nullStore) DeleteLog(_ edge.TopicName, done func(error))       { done(nil) }
 func (nullStore) ScanValues(string, func(string, []byte) bool) error { return nil }
 func (nullStore) Retain(func(edge.TopicName) bool)                   {}
 func (nullStore) PutValue(_ string, _ []byte, done func(error))      { done(nil) }
@@ -298,18 +298,20 @@ func (nullStore) Close() error                                       { return ni
 
 type nullLedger struct{}
 
-func (nullLedger) Append(_ edge.Message, done func(edge.Entry, error))         { go done(edge.Entry{}, nil) }
-func (nullLedger) Barrier(done func(error))                                    { go done(nil) }
-func (nullLedger) Recover(done func(error))                                    { go done(nil) }
-func (nullLedger) Read([]edge.Range, int, int) (edge.Batch, error)             { return edge.Batch{}, nil }
-func (nullLedger) Scan(edge.Range, func(edge.Position, edge.Facts) bool) error { return nil }
+func (nullLedger) Append(_ edge.Message, done func(edge.Entry, error)) { go done(edge.Entry{}, nil) }
+func (nullLedger) Barrier(done func(error))                            { go done(nil) }
+func (nullLedger) Recover(done func(error))                            { go done(nil) }
+func (nullLedger) Read([]edge.Range, int, int) (edge.ReadResult, error) {
+	return edge.ReadResult{}, nil
+}
+func (nullLedger) Scan(edge.Range, func(edge.Position, edge.EntryMetadata) bool) error { return nil }
 func (nullLedger) Find(edge.Position, int64) (edge.Position, bool, error) {
 	return edge.Position{}, false, nil
 }
-func (nullLedger) Spans() edge.Spans {
-	return edge.Spans{Open: edge.Span{Ledger: 1, Last: -1}}
+func (nullLedger) Ledgers() edge.LedgerList {
+	return edge.LedgerList{Open: edge.LedgerInfo{Ledger: 1, Last: -1}}
 }
-func (nullLedger) BirthID() string                                   { return "" }
+func (nullLedger) IncarnationID() string                             { return "" }
 func (nullLedger) Trim(_ edge.Position, done func(error))            { go done(nil) }
 func (nullLedger) Roll(done func(error))                             { go done(nil) }
 func (nullLedger) Sequences() (map[string]edge.SequenceState, error) { return nil, nil }
@@ -344,7 +346,7 @@ func BenchmarkBesideAStalledOwner(b *testing.B) {
 	publish := func(n int, slot uint16) {
 		for range n {
 			answer := make(chan struct{})
-			m := edge.Message{Data: make([]byte, 128), Facts: edge.Facts{Messages: 1, Slot: slot}}
+			m := edge.Message{Data: make([]byte, 128), Meta: edge.EntryMetadata{Messages: 1, KeyHash: slot}}
 			p.Publish(m, func(edge.Receipt, error) { close(answer) })
 			<-answer
 		}

@@ -16,9 +16,9 @@ import (
 type Broker struct {
 	opts      Options
 	store     Store
-	budget    *Budget
+	limiter   *Limiter
 	times     *timekeeper
-	arrival   func(*Facts) int64 // see dueAt
+	arrival   func(*EntryMetadata) int64 // see dueAt
 	catalog   *Catalog
 	makers    *makers
 	txns      *Coordinator
@@ -39,7 +39,7 @@ type Broker struct {
 	archive   totalsArchive
 	// readMu serializes reads while memory is tight; see Subscription.read.
 	readMu sync.Mutex
-	// largeEntries is set once an entry of more than a quarter of ShareRead was stored or read.
+	// largeEntries is set once an entry of more than a quarter of PoolRead was stored or read.
 	largeEntries atomic.Bool
 	// duplicates are messages that deduplication has dropped.
 	duplicates atomic.Int64
@@ -63,8 +63,8 @@ type Broker struct {
 	evictedNames   atomic.Int64  // see BrokerStats.EvictedProducerNames
 	memoryRefusals atomic.Int64
 	lastRefusal    atomic.Pointer[refusalRecord] // the latest of memoryRefusals
-	refusedAcks    Complaints
-	droppedNames   Complaints
+	refusedAcks    LogLimiter
+	droppedNames   LogLimiter
 	pauses         [PauseReasons]atomic.Int64
 
 	mu       sync.Mutex
@@ -78,8 +78,8 @@ type Broker struct {
 // NewBroker reads catalog and topic records and starts the housekeeper. The store
 // stays its caller's, who closes it after the broker.
 func NewBroker(store Store, o Options) (*Broker, error) {
-	if o.Budget == nil {
-		o.Budget = NewBudget(32 << 20)
+	if o.Memory == nil {
+		o.Memory = NewLimiter(32 << 20)
 	}
 	if o.SinceBoot == nil {
 		began := o.Clock()
@@ -87,10 +87,10 @@ func NewBroker(store Store, o Options) (*Broker, error) {
 	}
 	run, stop := context.WithCancel(context.Background())
 	b := &Broker{
-		opts: o, store: store, budget: o.Budget, tails: newTails(o.Budget), crew: newCrew(runtime.GOMAXPROCS(0)),
+		opts: o, store: store, limiter: o.Memory, tails: newTails(o.Memory), crew: newCrew(runtime.GOMAXPROCS(0)),
 		reads: make(chan struct{}, max(o.ConcurrentReads, 1)), trimDue: make(chan struct{}, 1), quotaDue: make(chan struct{}, 1),
-		run: run, stop: stop, started: time.Now(), reclaimDue: make(chan struct{}, 1), refusedAcks: Complaints{Log: o.Logger},
-		droppedNames: Complaints{Log: o.Logger},
+		run: run, stop: stop, started: time.Now(), reclaimDue: make(chan struct{}, 1), refusedAcks: LogLimiter{Log: o.Logger},
+		droppedNames: LogLimiter{Log: o.Logger},
 		sampling:     make(chan struct{}, 1),
 		known:        map[TopicName]struct{}{},
 		open:         map[TopicName]*slot{},
@@ -99,7 +99,7 @@ func NewBroker(store Store, o Options) (*Broker, error) {
 	if o.RelativeDelays {
 		b.arrival = b.ReceivedAt
 	}
-	_, publish := b.budget.Usage(SharePublish)
+	_, publish := b.limiter.Usage(PoolPublish)
 	b.holding.limit = publish / 4
 	unsaved, err := b.replaceDamagedValues()
 	if err != nil {
@@ -125,10 +125,10 @@ func NewBroker(store Store, o Options) (*Broker, error) {
 		return nil, fmt.Errorf("note start: %w", err)
 	}
 	store.Retain(b.retains)
-	for _, r := range store.Records() {
+	for _, r := range store.Summaries() {
 		if !r.Name.hidden() {
 			b.known[r.Name] = struct{}{}
-			b.budget.metadata.add(recordBytes(r.Name))
+			b.limiter.metadata.add(recordBytes(r.Name))
 		}
 	}
 	if b.makers, err = loadMakers(b); err != nil {
@@ -157,15 +157,15 @@ func (b *Broker) Catalog() *Catalog { return b.catalog }
 // Coordinator is who transactions begin and end with.
 func (b *Broker) Coordinator() *Coordinator { return b.txns }
 
-// Budget is the memory that everybody shares.
-func (b *Broker) Budget() *Budget { return b.budget }
+// Memory is the memory that everybody shares.
+func (b *Broker) Memory() *Limiter { return b.limiter }
 
 // Options are those that the broker was made with.
 func (b *Broker) Options() Options { return b.opts }
 
-// Records tells of every topic, open or not.
-func (b *Broker) Records() []TopicRecord {
-	return slices.DeleteFunc(b.store.Records(), func(r TopicRecord) bool { return r.Name.hidden() })
+// Summaries tells of every topic, open or not.
+func (b *Broker) Summaries() []TopicSummary {
+	return slices.DeleteFunc(b.store.Summaries(), func(r TopicSummary) bool { return r.Name.hidden() })
 }
 
 // Exists reports whether a topic is stored.

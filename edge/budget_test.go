@@ -8,14 +8,14 @@ import (
 )
 
 // used returns what is taken of the publish share.
-func used(b *Budget) int64 {
-	n, _ := b.Usage(SharePublish)
+func used(b *Limiter) int64 {
+	n, _ := b.Usage(PoolPublish)
 	return n
 }
 
-func mustTake(t *testing.T, b *Budget, n int64) Grant {
+func mustTake(t *testing.T, b *Limiter, n int64) Lease {
 	t.Helper()
-	g, err := b.Take(t.Context(), SharePublish, n)
+	g, err := b.Acquire(t.Context(), PoolPublish, n)
 	if err != nil || g.Bytes() != n {
 		t.Fatalf("take %d: %d, %v", n, g.Bytes(), err)
 	}
@@ -23,21 +23,21 @@ func mustTake(t *testing.T, b *Budget, n int64) Grant {
 }
 
 func TestBudgetShares(t *testing.T) {
-	b := NewBudget(5600)
-	for s, want := range map[Share]int64{SharePublish: 1200, ShareRead: 1200, ShareSubscription: 600, ShareTail: 300, ShareUplink: 900} {
+	b := NewLimiter(5600)
+	for s, want := range map[Pool]int64{PoolPublish: 1200, PoolRead: 1200, PoolSubscription: 600, PoolCache: 300, PoolUplink: 900} {
 		if used, limit := b.Usage(s); used != 0 || limit != want {
 			t.Errorf("share %d: %d of %d, want 0 of %d", s, used, limit, want)
 		}
 	}
 	mustTake(t, b, 1200).Release()
 	g := mustTake(t, b, 1000)
-	if _, ok := b.TryTake(SharePublish, 201); ok {
+	if _, ok := b.TryAcquire(PoolPublish, 201); ok {
 		t.Error("more than is free was given")
 	}
-	if _, ok := b.TryTake(ShareRead, 1200); !ok {
+	if _, ok := b.TryAcquire(PoolRead, 1200); !ok {
 		t.Error("another share is not free")
 	}
-	h, ok := b.TryTake(SharePublish, 200)
+	h, ok := b.TryAcquire(PoolPublish, 200)
 	if !ok || used(b) != 1200 {
 		t.Errorf("the rest: %v, %d used", ok, used(b))
 	}
@@ -46,25 +46,25 @@ func TestBudgetShares(t *testing.T) {
 	if used(b) != 0 {
 		t.Errorf("%d used after all came back", used(b))
 	}
-	(Grant{}).Release()
+	(Lease{}).Release()
 }
 
 func TestBudgetLargerThanTheShare(t *testing.T) {
-	b := NewBudget(5600)
+	b := NewLimiter(5600)
 	g := mustTake(t, b, 5000)
-	if _, ok := b.TryTake(SharePublish, 1); ok {
+	if _, ok := b.TryAcquire(PoolPublish, 1); ok {
 		t.Error("given beside an oversized one")
 	}
 	g.Release()
 	small := mustTake(t, b, 1)
-	if _, ok := b.TryTake(SharePublish, 5000); ok {
+	if _, ok := b.TryAcquire(PoolPublish, 5000); ok {
 		t.Error("an oversized one was given beside another")
 	}
 	small.Release()
 }
 
 func TestGrantSplit(t *testing.T) {
-	b := NewBudget(5600)
+	b := NewLimiter(5600)
 	g := mustTake(t, b, 1000)
 	part := g.Split(300)
 	if g.Bytes() != 700 || part.Bytes() != 300 || used(b) != 1000 {
@@ -80,7 +80,7 @@ func TestGrantSplit(t *testing.T) {
 	if used(b) != 0 {
 		t.Errorf("%d used after all came back", used(b))
 	}
-	var none Grant
+	var none Lease
 	if none.Split(5).Bytes() != 0 {
 		t.Error("nothing was split into something")
 	}
@@ -89,14 +89,14 @@ func TestGrantSplit(t *testing.T) {
 // The first in line is served first, also when a later one would fit.
 func TestBudgetFirstComeFirstServed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := NewBudget(5600)
+		b := NewLimiter(5600)
 		held := mustTake(t, b, 300)
 		more := mustTake(t, b, 300)
 		held.Join(mustTake(t, b, 300))
 		held.Join(more)
-		wait := func(n int64) chan Grant {
-			got := make(chan Grant, 1)
-			go func() { g, _ := b.Take(t.Context(), SharePublish, n); got <- g }()
+		wait := func(n int64) chan Lease {
+			got := make(chan Lease, 1)
+			go func() { g, _ := b.Acquire(t.Context(), PoolPublish, n); got <- g }()
 			synctest.Wait()
 			return got
 		}
@@ -104,7 +104,7 @@ func TestBudgetFirstComeFirstServed(t *testing.T) {
 		if len(first)+len(second) > 0 {
 			t.Fatal("somebody overtook the large one, though no other is held")
 		}
-		if _, ok := b.TryTake(SharePublish, 1); ok {
+		if _, ok := b.TryAcquire(PoolPublish, 1); ok {
 			t.Fatal("TryTake overtook")
 		}
 		held.Release()
@@ -123,17 +123,17 @@ func TestBudgetFirstComeFirstServed(t *testing.T) {
 // Whoever gives up waiting lets those behind it go on, and leaves nothing taken.
 func TestBudgetGivingUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := NewBudget(5600)
+		b := NewLimiter(5600)
 		held := mustTake(t, b, 1000)
 		ctx, cancel := context.WithCancel(t.Context())
 		gaveUp := make(chan error, 1)
 		go func() {
-			_, err := b.Take(ctx, SharePublish, 1100)
+			_, err := b.Acquire(ctx, PoolPublish, 1100)
 			gaveUp <- err
 		}()
 		synctest.Wait()
-		behind := make(chan Grant, 1)
-		go func() { g, _ := b.Take(t.Context(), SharePublish, 200); behind <- g }()
+		behind := make(chan Lease, 1)
+		go func() { g, _ := b.Acquire(t.Context(), PoolPublish, 200); behind <- g }()
 		synctest.Wait()
 		cancel()
 		if err := <-gaveUp; !errors.Is(err, context.Canceled) {
@@ -155,13 +155,13 @@ func TestBudgetGivingUp(t *testing.T) {
 func TestBudgetServedWhileGivingUp(t *testing.T) {
 	for range 200 {
 		synctest.Test(t, func(t *testing.T) {
-			b := NewBudget(5600)
+			b := NewLimiter(5600)
 			held := mustTake(t, b, 1200)
 			ctx, cancel := context.WithCancel(t.Context())
 			done := make(chan struct{})
 			go func() {
 				defer close(done)
-				if g, err := b.Take(ctx, SharePublish, 1200); err == nil {
+				if g, err := b.Acquire(ctx, PoolPublish, 1200); err == nil {
 					g.Release()
 				}
 			}()
@@ -181,10 +181,10 @@ func TestBudgetServedWhileGivingUp(t *testing.T) {
 // left; they keep their own order, and when it is back nobody passes them any more.
 func TestBudgetSmallPassLarge(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := NewBudget(5600)
-		wait := func(n int64) chan Grant {
-			got := make(chan Grant, 1)
-			go func() { g, _ := b.Take(t.Context(), SharePublish, n); got <- g }()
+		b := NewLimiter(5600)
+		wait := func(n int64) chan Lease {
+			got := make(chan Lease, 1)
+			go func() { g, _ := b.Acquire(t.Context(), PoolPublish, n); got <- g }()
 			synctest.Wait()
 			return got
 		}
@@ -193,15 +193,15 @@ func TestBudgetSmallPassLarge(t *testing.T) {
 		if len(first)+len(second) > 0 || len(third) != 1 {
 			t.Fatalf("%d, %d and %d served, want the small one", len(first), len(second), len(third))
 		}
-		small, ok := b.TryTake(SharePublish, 200)
+		small, ok := b.TryAcquire(PoolPublish, 200)
 		if !ok {
 			t.Fatal("TryTake of a small one was refused")
 		}
-		if _, ok := b.TryTake(SharePublish, 301); ok {
+		if _, ok := b.TryAcquire(PoolPublish, 301); ok {
 			t.Fatal("TryTake of a large one overtook")
 		}
 		fourth := wait(100)
-		if len(fourth) != 0 || !b.Contended(SharePublish) {
+		if len(fourth) != 0 || !b.Contended(PoolPublish) {
 			t.Fatal("more than there is was given")
 		}
 		small.Release()
@@ -217,7 +217,7 @@ func TestBudgetSmallPassLarge(t *testing.T) {
 		if synctest.Wait(); len(first)+len(second) != 0 {
 			t.Fatal("a large one did not leave a quarter")
 		}
-		if _, ok := b.TryTake(SharePublish, 1); ok {
+		if _, ok := b.TryAcquire(PoolPublish, 1); ok {
 			t.Fatal("a small one passed a large one though no other was held")
 		}
 		(<-third).Release()
@@ -227,61 +227,61 @@ func TestBudgetSmallPassLarge(t *testing.T) {
 		(<-first).Release()
 		(<-fourth).Release()
 		(<-second).Release()
-		if used(b) != 0 || b.share[SharePublish].large != 0 {
-			t.Errorf("%d used, %d large, after all came back", used(b), b.share[SharePublish].large)
+		if used(b) != 0 || b.pools[PoolPublish].large != 0 {
+			t.Errorf("%d used, %d large, after all came back", used(b), b.pools[PoolPublish].large)
 		}
 	})
 }
 
 // Memory that was taken as small and as large counts as large once it is together.
 func TestGrantJoin(t *testing.T) {
-	b := NewBudget(5600)
+	b := NewLimiter(5600)
 	for _, sizes := range [][2]int64{{100, 500}, {500, 100}, {100, 100}, {0, 500}} {
-		var g Grant
+		var g Lease
 		for _, n := range sizes {
 			if n > 0 {
 				g.Join(mustTake(t, b, n))
 			}
 		}
-		g.Join(Grant{})
+		g.Join(Lease{})
 		if g.Bytes() != sizes[0]+sizes[1] {
 			t.Errorf("%v make %d", sizes, g.Bytes())
 		}
 		g.Release()
-		if used(b) != 0 || b.share[SharePublish].large != 0 {
-			t.Errorf("%v: %d used, %d large, after all came back", sizes, used(b), b.share[SharePublish].large)
+		if used(b) != 0 || b.pools[PoolPublish].large != 0 {
+			t.Errorf("%v: %d used, %d large, after all came back", sizes, used(b), b.pools[PoolPublish].large)
 		}
 	}
 }
 
 // Whatever is gathered, each share has all back in the end, and no more.
 func TestGrantGather(t *testing.T) {
-	b := NewBudget(32 << 20)
-	var all Grant
+	b := NewLimiter(32 << 20)
+	var all Lease
 	for _, wish := range []struct {
-		share Share
+		share Pool
 		n     int64
-	}{{ShareUplink, 0}, {ShareUplink, 100}, {ShareRead, 200}, {ShareUplink, 2 << 20}, {ShareUplink, 300}} {
-		g, _ := b.TryTake(wish.share, wish.n)
+	}{{PoolUplink, 0}, {PoolUplink, 100}, {PoolRead, 200}, {PoolUplink, 2 << 20}, {PoolUplink, 300}} {
+		g, _ := b.TryAcquire(wish.share, wish.n)
 		all.Gather(g)
-		all.Gather(Grant{})
+		all.Gather(Lease{})
 	}
 	if all.Bytes() != 400 {
 		t.Errorf("%d bytes are gathered", all.Bytes())
 	}
 	all.Release()
-	for s := range shares {
-		if st := &b.share[s]; st.used != 0 || st.large != 0 {
+	for s := range numPools {
+		if st := &b.pools[s]; st.used != 0 || st.large != 0 {
 			t.Errorf("share %d: %d bytes are used, %d by large ones", s, st.used, st.large)
 		}
 	}
 }
 
 func TestObjectsBorrowFromBufferShares(t *testing.T) {
-	b := NewBudget(32 << 20)
+	b := NewLimiter(32 << 20)
 	takeAll := func() (n int) {
 		for ; ; n++ {
-			g, ok := b.TryTake(SharePublish, 256<<10)
+			g, ok := b.TryAcquire(PoolPublish, 256<<10)
 			if !ok {
 				return n
 			}

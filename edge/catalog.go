@@ -17,7 +17,7 @@ import (
 // schemas. All but the schemas is in memory, and each change is durable before it is
 // answered.
 type Catalog struct {
-	values   Values
+	values   KV
 	looking  chan struct{} // semaphore of those who look at schemas
 	clock    func() time.Time
 	fixed    map[string]*Policies // of the configuration, by namespace; not changed
@@ -60,7 +60,7 @@ const (
 )
 
 // loadCatalog reads everything, and makes public/default in a new store.
-func loadCatalog(values Values, unsaved replacements, clock func() time.Time) (*Catalog, error) {
+func loadCatalog(values KV, unsaved replacements, clock func() time.Time) (*Catalog, error) {
 	c := &Catalog{
 		values: values, clock: clock, looking: make(chan struct{}, 1),
 		tenants: map[string]Tenant{}, namespaces: map[string][]byte{},
@@ -113,7 +113,7 @@ func (c *Catalog) resizeLocked(key string, size int64) int64 {
 func (c *Catalog) chargeTo(b *Broker) {
 	c.broker = b
 	for _, size := range c.sizes {
-		b.budget.metadata.add(size)
+		b.limiter.metadata.add(size)
 	}
 }
 
@@ -149,7 +149,7 @@ func (c *Catalog) put(ctx context.Context, key string, value []byte, apply func(
 	growth := size - c.sizes[key]
 	c.mu.RUnlock()
 	if b := c.broker; b != nil && growth > 0 && !isForBrokerTopic(ctx) {
-		if err := b.memoryRefusal(b.budget.metadata.exceeded(growth), "a tenant, namespace, policy or partitioned topic"); err != nil {
+		if err := b.memoryRefusal(b.limiter.metadata.exceeded(growth), "a tenant, namespace, policy or partitioned topic"); err != nil {
 			return err
 		}
 	}
@@ -159,7 +159,7 @@ func (c *Catalog) put(ctx context.Context, key string, value []byte, apply func(
 				c.mu.Lock()
 				apply()
 				if growth := c.resizeLocked(key, size); c.broker != nil {
-					c.broker.budget.metadata.add(growth)
+					c.broker.limiter.metadata.add(growth)
 					c.broker.requestReclaim()
 				}
 				c.mu.Unlock()
@@ -207,7 +207,7 @@ func (c *Catalog) Tenant(name string) (Tenant, bool) {
 // PutTenant creates or changes a tenant. It may wait.
 func (c *Catalog) PutTenant(ctx context.Context, name string, t Tenant) error {
 	if !ValidPart(name) {
-		return fmt.Errorf("%w: tenant %q", ErrName, name)
+		return fmt.Errorf("%w: tenant %q", ErrInvalidTopicName, name)
 	}
 	c.change.Lock()
 	defer c.change.Unlock()
@@ -268,7 +268,7 @@ func (c *Catalog) NamespaceData(ns string) ([]byte, bool) {
 func (c *Catalog) CreateNamespace(ctx context.Context, ns string, policies []byte) error {
 	tenant, local, ok := strings.Cut(ns, "/")
 	if !ok || !ValidPart(tenant) || !ValidPart(local) {
-		return fmt.Errorf("%w: namespace %q", ErrName, ns)
+		return fmt.Errorf("%w: namespace %q", ErrInvalidTopicName, ns)
 	}
 	if len(policies) > maxPolicies {
 		return fmt.Errorf("%w: policies of %d bytes", ErrLimit, len(policies))

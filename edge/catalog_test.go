@@ -79,8 +79,8 @@ func TestTheCatalogOutlivesARestart(t *testing.T) {
 func TestWhatTheCatalogRefuses(t *testing.T) {
 	k := newKit(t, func(o *edge.Options) { o.AutoCreate = false })
 	ctx, c := t.Context(), k.broker.Catalog()
-	wants(t, "a tenant's name", c.PutTenant(ctx, "a/b", edge.Tenant{}), edge.ErrName)
-	wants(t, "a namespace's name", c.CreateNamespace(ctx, "public", nil), edge.ErrName)
+	wants(t, "a tenant's name", c.PutTenant(ctx, "a/b", edge.Tenant{}), edge.ErrInvalidTopicName)
+	wants(t, "a namespace's name", c.CreateNamespace(ctx, "public", nil), edge.ErrInvalidTopicName)
 	wants(t, "a namespace without tenant", c.CreateNamespace(ctx, "nobody/a", nil), edge.ErrTenantNotFound)
 	wants(t, "a namespace that is there", c.CreateNamespace(ctx, "public/default", nil), edge.ErrExists)
 	wants(t, "policies", c.CreateNamespace(ctx, "public/big", make([]byte, 1<<20)), edge.ErrLimit)
@@ -95,7 +95,7 @@ func TestWhatTheCatalogRefuses(t *testing.T) {
 	wants(t, "a topic that is there", k.broker.CreateTopic(ctx, k.name("plain")), edge.ErrExists)
 	wants(t, "partitions of a plain topic", k.broker.CreatePartitions(ctx, k.name("plain"), 2), edge.ErrExists)
 	wants(t, "no partitions", k.broker.CreatePartitions(ctx, k.name("x"), 0), edge.ErrBadRequest)
-	wants(t, "partitions of a partition", k.broker.CreatePartitions(ctx, k.name("x-partition-0"), 2), edge.ErrName)
+	wants(t, "partitions of a partition", k.broker.CreatePartitions(ctx, k.name("x-partition-0"), 2), edge.ErrInvalidTopicName)
 	wants(t, "more of a plain topic", k.broker.UpdatePartitions(ctx, k.name("plain"), 2), edge.ErrNotAllowed)
 	wants(t, "deleting what is not partitioned", k.broker.DeletePartitions(ctx, k.name("plain"), true), edge.ErrTopicNotFound)
 	if err := k.broker.CreatePartitions(ctx, k.name("p"), 2); err != nil {
@@ -149,11 +149,11 @@ func TestSchemasOfProducersAndConsumersHaveToFit(t *testing.T) {
 		t.Errorf("version %d", p.SchemaVersion())
 	}
 	_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{Schema: other}, &end{}, &peer{})
-	wants(t, "another schema", err, edge.ErrSchema)
+	wants(t, "another schema", err, edge.ErrIncompatibleSchema)
 	o := subscription("s", edge.Shared)
 	o.Schema = other
 	_, err = topic.Subscribe(t.Context(), o, &inbox{}, &peer{})
-	wants(t, "a consumer with another schema", err, edge.ErrSchema)
+	wants(t, "a consumer with another schema", err, edge.ErrIncompatibleSchema)
 	o.Schema = first
 	k.subscribe(topic, o)
 	if p, _ := k.producer(topic, edge.ProducerOptions{}); p.SchemaVersion() != -1 {

@@ -10,7 +10,7 @@ import (
 // they hold nobody up. The zero value is empty; the subscription's lock guards it.
 type chunkOwners struct {
 	owners map[uint64]*Consumer // by chunkKey
-	parked map[*Consumer]*Runs  // read, and waiting for their owner
+	parked map[*Consumer]*Set   // read, and waiting for their owner
 }
 
 // chunkKey hashes the id of a chunked message, whose length the client chooses.
@@ -40,11 +40,11 @@ func (o *chunkOwners) own(id uint64, c *Consumer) {
 // park keeps an entry for its owner.
 func (o *chunkOwners) park(c *Consumer, p Position) {
 	if o.parked == nil {
-		o.parked = map[*Consumer]*Runs{}
+		o.parked = map[*Consumer]*Set{}
 	}
 	r := o.parked[c]
 	if r == nil {
-		r = &Runs{}
+		r = &Set{}
 		o.parked[c] = r
 	}
 	r.Add(p)

@@ -99,7 +99,7 @@ func (b *Broker) removeSealed(ctx context.Context, name TopicName, s *slot) erro
 		b.leaveGaps(ctx, s.topic)
 	}
 	if name.IsPersistent() {
-		if err := wait(ctx, func(done func(error)) { b.store.DeleteLedger(name, done) }); err != nil {
+		if err := wait(ctx, func(done func(error)) { b.store.DeleteLog(name, done) }); err != nil {
 			return fmt.Errorf("delete topic %s: %w", name, err)
 		}
 		b.deleteCompacted(name)
@@ -163,7 +163,7 @@ func (b *Broker) DeleteNamespace(ctx context.Context, ns string, force bool) err
 		return fmt.Errorf("%w: %s", ErrNamespaceNotFound, ns)
 	}
 	if b.catalog.fixed[ns] != nil {
-		return advise(ErrNotAllowed, "Namespace %s is named in the configuration file: take it out there first", ns)
+		return WithHint(ErrNotAllowed, "Namespace %s is named in the configuration file: take it out there first", ns)
 	}
 	names := b.Names(ns)
 	if len(names) > 0 && !force {

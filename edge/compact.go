@@ -41,7 +41,7 @@ func (t *Topic) startCompaction(repairOnly bool) error {
 	switch {
 	case !t.name.IsPersistent():
 		return fmt.Errorf("%w: a non-persistent topic holds nothing to compact", ErrNotAllowed)
-	case t.broker.opts.Opener == nil:
+	case t.broker.opts.BatchCodec == nil:
 		return fmt.Errorf("%w: this broker cannot look into messages", ErrNotAllowed)
 	}
 	if err := t.claimCompaction(repairOnly); err != nil {
@@ -118,7 +118,7 @@ func (t *Topic) compact(run context.Context) {
 		return
 	}
 	began := time.Now()
-	r := compacting{t: t, ctx: ctx, opener: t.broker.opts.Opener, repairOnly: repairOnly}
+	r := compacting{t: t, ctx: ctx, opener: t.broker.opts.BatchCodec, repairOnly: repairOnly}
 	err := r.all()
 	if err != nil && ctx.Err() == nil {
 		t.broker.opts.Logger.Error("compacting a topic failed", "topic", t.name.String(), "error", err)
@@ -152,7 +152,7 @@ func (t *Topic) compactionEnded(removed int64, took time.Duration, err error) {
 // trimmed away.
 func (t *Topic) compactIfDue(now time.Time) {
 	threshold := t.policies.Load().CompactionThreshold
-	if threshold == nil || *threshold <= 0 || !t.name.IsPersistent() || t.broker.opts.Opener == nil {
+	if threshold == nil || *threshold <= 0 || !t.name.IsPersistent() || t.broker.opts.BatchCodec == nil {
 		return
 	}
 	t.mu.Lock()
@@ -168,7 +168,7 @@ func (t *Topic) compactIfDue(now time.Time) {
 		}
 		return // the next round sees to it
 	}
-	spans := t.ledger.Spans()
+	spans := t.ledger.Ledgers()
 	if spans.BytesBetween(*s.marked.Load(), spans.End()) > *threshold {
 		_ = t.Compact() // or it is closing, or somebody was quicker
 	}
@@ -206,8 +206,8 @@ func (t *Topic) compactedTo(ctx context.Context, s *Subscription, w *formWriter)
 
 // switchCompactedLocked points the compaction cursor at a compacted ledger. done may be nil.
 func (s *Subscription) switchCompactedLocked(state compactedState, done func(error)) {
-	s.cursor.SetPlan(state.encode())
-	s.cursor.AckUpTo(s.topic.ledger.Spans(), state.Horizon, nil)
+	s.cursor.SetAttachment(state.encode())
+	s.cursor.AckCumulative(s.topic.ledger.Ledgers(), state.Horizon, nil)
 	s.changedLocked(done)
 }
 

@@ -29,7 +29,7 @@ func (words) Keys(data []byte, visit func(edge.MessageKey)) error {
 	return nil
 }
 
-func (words) Thin(data []byte, keep func(int) bool) ([]byte, error) {
+func (words) FilterBatch(data []byte, keep func(int) bool) ([]byte, error) {
 	all := strings.Split(string(data), " ")
 	for i := range all {
 		if !keep(i) {
@@ -39,15 +39,15 @@ func (words) Thin(data []byte, keep func(int) bool) ([]byte, error) {
 	return []byte(strings.Join(all, " ")), nil
 }
 
-func compacting(o *edge.Options) { o.Opener = words{} }
+func compacting(o *edge.Options) { o.BatchCodec = words{} }
 
 // put publishes entries; several words make a batch.
 func (k *kit) put(p *edge.Producer, entries ...string) (at []edge.Position) {
 	k.Helper()
 	for _, e := range entries {
 		m := message(e)
-		m.Facts.Messages = int32(strings.Count(e, " ") + 1)
-		m.Facts.Batch = m.Facts.Messages > 1
+		m.Meta.Messages = int32(strings.Count(e, " ") + 1)
+		m.Meta.Batch = m.Meta.Messages > 1
 		a := recv(k.T, send(p, m))
 		if a.err != nil {
 			k.Fatal(a.err)
@@ -75,7 +75,7 @@ func (k *kit) mustCompact(t *edge.Topic) {
 }
 
 func compactedReader(name string) edge.SubscribeOptions {
-	return edge.SubscribeOptions{Name: name, Kind: edge.Exclusive, Start: &edge.Earliest, ReadCompacted: true, Epoch: -1}
+	return edge.SubscribeOptions{Name: name, Type: edge.Exclusive, Start: &edge.Earliest, ReadCompacted: true, Epoch: -1}
 }
 
 // readAll reads a topic as a reader does, up to its last id.
@@ -186,10 +186,10 @@ func TestWhatIsCompactedAwayIsNoBacklog(t *testing.T) {
 // trimmed lets the topic's own ledgers go as far as they may.
 func (k *kit) trimmed(topic *edge.Topic) {
 	k.Helper()
-	start := topic.Spans().Start()
+	start := topic.Ledgers().Start()
 	eventually(k.T, "the topic is trimmed", func() bool {
 		k.broker.Sweep(0)
-		return start.Less(topic.Spans().Start())
+		return start.Less(topic.Ledgers().Start())
 	})
 }
 
@@ -279,7 +279,7 @@ func TestSeeksIntoTheCompactedForm(t *testing.T) {
 			eventually(t, "a reader that has all is let go", func() bool {
 				c.Close()
 				k.broker.Sweep(time.Hour)
-				return topic.Stats().Subscriptions["s"].Kind == 0 && len(topic.Stats().Subscriptions) == 1
+				return topic.Stats().Subscriptions["s"].Type == 0 && len(topic.Stats().Subscriptions) == 1
 			})
 		})
 	}
@@ -319,7 +319,7 @@ func TestManyKeys(t *testing.T) {
 func (k *kit) chunk(p *edge.Producer, body, uuid string, id, of int32) {
 	k.Helper()
 	m := message(body)
-	m.Facts.Chunk = edge.Chunk{UUID: uuid, ID: id, Of: of}
+	m.Meta.Chunk = edge.Chunk{UUID: uuid, ID: id, Total: of}
 	if a := recv(k.T, send(p, m)); a.err != nil {
 		k.Fatal(a.err)
 	}

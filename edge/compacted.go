@@ -21,7 +21,7 @@ const CompactionSubscription = "__compaction"
 //
 // Why a ledger of the store under a name that no client can say, and not a bucket in the
 // topic: appends, rolling, volumes, damage, quota and deletion are there already, with
-// the tests that prove them, and one compaction's copies go as a whole by DeleteLedger.
+// the tests that prove them, and one compaction's copies go as a whole by DeleteLog.
 // A reserved cursor at its start lets all of it count as live, so that a full store does
 // not thin it out. There are two names for each topic: a compaction writes the one that
 // is not in use and then says so in the plan of the subscription's cursor, in one durable
@@ -38,14 +38,14 @@ type compacted struct {
 	opening sync.Mutex // held while the ledger is opened, with no other lock
 
 	mu      sync.Mutex
-	ledger  Ledger        // nil until it is needed
+	ledger  Log           // nil until it is needed
 	failed  error         // why it cannot be used
 	pins    int           // who reads it now
 	retired bool          // a newer one has taken its place: it goes with the last pin
 	gone    chan struct{} // closed once a retired one is deleted, or cannot be
 }
 
-func newCompacted(t *Topic, state compactedState, l Ledger) *compacted {
+func newCompacted(t *Topic, state compactedState, l Log) *compacted {
 	return &compacted{topic: t, state: state, ledger: l, gone: make(chan struct{})}
 }
 
@@ -105,7 +105,7 @@ func (t *Topic) loadCompacted() {
 	state := compactedState{Side: -1}
 	s := t.subs[CompactionSubscription]
 	if s != nil {
-		if planned, ok := decodeCompacted(s.cursor.Plan()); ok {
+		if planned, ok := decodeCompacted(s.cursor.Attachment()); ok {
 			state = planned
 		}
 	}
@@ -125,7 +125,7 @@ func (t *Topic) loadCompacted() {
 			side = other.Side
 		}
 		if side >= 0 {
-			t.broker.store.DeleteLedger(t.name.compactedName(side), func(error) {})
+			t.broker.store.DeleteLog(t.name.compactedName(side), func(error) {})
 		}
 	}
 	if state.Side < 0 {
@@ -136,7 +136,7 @@ func (t *Topic) loadCompacted() {
 		return
 	}
 	if s == nil {
-		s = newSubscription(t, CompactionSubscription, true, NewCursor(CursorState{MarkDelete: state.Horizon}, t.ledger.Spans()))
+		s = newSubscription(t, CompactionSubscription, true, NewCursor(CursorState{MarkDelete: state.Horizon}, t.ledger.Ledgers()))
 		t.subs[s.name] = s
 		t.setWakesLocked()
 	}
@@ -147,7 +147,7 @@ func (t *Topic) loadCompacted() {
 
 // readCompactedState reads the state that a compaction stores in its ledger as the last step.
 func (b *Broker) readCompactedState(name TopicName) (state compactedState, complete bool, err error) {
-	l, err := b.store.OpenLedger(name, []string{keptAll})
+	l, err := b.store.OpenLog(name, []string{keptAll})
 	if err != nil {
 		return state, false, err
 	}
@@ -159,7 +159,7 @@ func (b *Broker) readCompactedState(name TopicName) (state compactedState, compl
 // deleteCompacted deletes what a topic that is gone had of it.
 func (b *Broker) deleteCompacted(name TopicName) {
 	for side := range 2 {
-		b.store.DeleteLedger(name.compactedName(side), func(error) {})
+		b.store.DeleteLog(name.compactedName(side), func(error) {})
 	}
 }
 
@@ -167,7 +167,7 @@ func (b *Broker) deleteCompacted(name TopicName) {
 // of other topics are looked at when these are opened.
 func (b *Broker) dropOrphans() {
 	b.forms = map[TopicName]bool{}
-	for _, r := range b.store.Records() {
+	for _, r := range b.store.Summaries() {
 		if !r.Name.hidden() {
 			continue
 		}
@@ -176,13 +176,13 @@ func (b *Broker) dropOrphans() {
 		if _, ok := b.known[base]; ok {
 			b.forms[r.Name] = true
 		} else {
-			b.store.DeleteLedger(r.Name, func(error) {})
+			b.store.DeleteLog(r.Name, func(error) {})
 		}
 	}
 }
 
 // pin returns the ledger, which stays until unpin. It may wait for the disk.
-func (c *compacted) pin() (Ledger, error) {
+func (c *compacted) pin() (Log, error) {
 	c.opening.Lock()
 	defer c.opening.Unlock()
 	c.mu.Lock()
@@ -202,30 +202,30 @@ func (c *compacted) pin() (Ledger, error) {
 	return c.pinLocked()
 }
 
-func (c *compacted) pinLocked() (Ledger, error) {
+func (c *compacted) pinLocked() (Log, error) {
 	switch {
 	case c.failed != nil:
 		return nil, c.failed
 	case c.retired && c.pins == 0:
-		return nil, ErrGone
+		return nil, ErrClosed
 	}
 	c.pins++
 	return c.ledger, nil
 }
 
 // open opens the ledger and looks whether it is the right one.
-func (c *compacted) open() (Ledger, error) {
+func (c *compacted) open() (Log, error) {
 	b := c.topic.broker
 	name := c.topic.name.compactedName(c.state.Side)
-	l, err := b.store.OpenLedger(name, []string{keptAll})
+	l, err := b.store.OpenLog(name, []string{keptAll})
 	if err != nil {
 		return nil, fmt.Errorf("open compacted form of %s: %w: %w", c.topic.name, ErrStorage, err)
 	}
-	entries, _, _ := l.Spans().Totals()
-	if birth := l.BirthID(); birth == c.state.Birth || Descends(birth, c.state.Birth) { // a restore or a recovery changes the ID
+	entries, _, _ := l.Ledgers().Totals()
+	if birth := l.IncarnationID(); birth == c.state.Birth || SameLineage(birth, c.state.Birth) { // a restore or a recovery changes the ID
 		return l, nil
 	}
-	b.store.DeleteLedger(name, func(error) {})
+	b.store.DeleteLog(name, func(error) {})
 	b.opts.Logger.Error("the compacted form of a topic is damaged and is dropped; readers get what the topic itself still has",
 		"topic", c.topic.name.String(), "entries", entries, "expected", c.state.Entries)
 	b.counts.lost.Add(1)
@@ -256,8 +256,8 @@ func (c *compacted) retire() {
 }
 
 func (c *compacted) dropLocked() {
-	c.ledger, c.failed = nil, ErrGone
-	c.topic.broker.store.DeleteLedger(c.topic.name.compactedName(c.state.Side), func(err error) {
+	c.ledger, c.failed = nil, ErrClosed
+	c.topic.broker.store.DeleteLog(c.topic.name.compactedName(c.state.Side), func(err error) {
 		if err != nil { // the next opening of the topic does it
 			c.topic.broker.opts.Logger.Warn("an old compacted form cannot be deleted", "topic", c.topic.name.String(), "error", err)
 		}
@@ -270,7 +270,7 @@ func (c *compacted) bytes() (n int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.ledger != nil {
-		_, _, n = c.ledger.Spans().Totals()
+		_, _, n = c.ledger.Ledgers().Totals()
 	}
 	return n
 }
@@ -307,7 +307,7 @@ func (c *compacted) read(from Position, place *compactedPlace, maxEntries, maxBy
 		return nil, Position{}, err
 	}
 	defer c.unpin()
-	if stored, _, _ := l.Spans().Totals(); stored < c.state.Entries && c.requestRepair() {
+	if stored, _, _ := l.Ledgers().Totals(); stored < c.state.Entries && c.requestRepair() {
 		return nil, Position{}, errRepairPending
 	}
 	at := place.at
@@ -316,7 +316,7 @@ func (c *compacted) read(from Position, place *compactedPlace, maxEntries, maxBy
 			return nil, Position{}, err
 		}
 	}
-	end := l.Spans().End()
+	end := l.Ledgers().End()
 	for !end.Less(at) {
 		b, err := l.Read([]Range{{at, end}}, maxEntries, maxBytes)
 		if err != nil {
@@ -340,7 +340,7 @@ func (c *compacted) read(from Position, place *compactedPlace, maxEntries, maxBy
 }
 
 // behind is where reading goes on behind a batch: past the end if it brought nothing.
-func behind(b *Batch, end Position) Position {
+func behind(b *ReadResult, end Position) Position {
 	switch e, l := len(b.Entries), len(b.Lost); {
 	case e > 0:
 		return b.Entries[e-1].Position.Next()
@@ -351,7 +351,7 @@ func behind(b *Batch, end Position) Position {
 }
 
 // noteLost counts copies that are damaged. Nobody gets them.
-func (c *compacted) noteLost(b *Batch) {
+func (c *compacted) noteLost(b *ReadResult) {
 	if len(b.Lost) == 0 {
 		return
 	}
@@ -364,8 +364,8 @@ func (c *compacted) noteLost(b *Batch) {
 func originals(list []Entry, from Position) []Entry {
 	kept := list[:0]
 	for _, e := range list {
-		if o := e.Facts.Origin; o != nil && !o.Position.Less(from) {
-			e.Position, e.Index, e.Facts.Origin = o.Position, o.Index, nil
+		if o := e.Meta.Source; o != nil && !o.Position.Less(from) {
+			e.Position, e.Index, e.Meta.Source = o.Position, o.Index, nil
 			kept = append(kept, e)
 		}
 	}
@@ -374,8 +374,8 @@ func originals(list []Entry, from Position) []Entry {
 
 // firstCopy finds the first copy of an entry at or behind a position. One that cannot be
 // read counts as behind it, so that none is passed over.
-func firstCopy(l Ledger, from Position) (Position, error) {
-	spans := l.Spans()
+func firstCopy(l Log, from Position) (Position, error) {
+	spans := l.Ledgers()
 	n, _, _ := spans.Totals()
 	start := spans.Start().Next()
 	var failed error
@@ -383,8 +383,8 @@ func firstCopy(l Ledger, from Position) (Position, error) {
 		p, ok := spans.nth(start, int64(i)+1)
 		found := true
 		if ok && failed == nil {
-			failed = l.Scan(Range{p, p}, func(_ Position, f Facts) bool {
-				found = f.Origin == nil || !f.Origin.Position.Less(from)
+			failed = l.Scan(Range{p, p}, func(_ Position, f EntryMetadata) bool {
+				found = f.Source == nil || !f.Source.Position.Less(from)
 				return false
 			})
 		}
@@ -407,14 +407,14 @@ func (c *compacted) find(ms int64) (at Position, ok bool, err error) {
 		return Position{}, false, err
 	}
 	defer c.unpin()
-	p, ok, err := l.Find(l.Spans().Start(), ms)
+	p, ok, err := l.Find(l.Ledgers().Start(), ms)
 	if err != nil || !ok {
 		return Position{}, false, err
 	}
 	ok = false
-	err = l.Scan(Range{p, p}, func(_ Position, f Facts) bool {
-		if f.Origin != nil {
-			at, ok = f.Origin.Position, true
+	err = l.Scan(Range{p, p}, func(_ Position, f EntryMetadata) bool {
+		if f.Source != nil {
+			at, ok = f.Source.Position, true
 		}
 		return false
 	})

@@ -10,7 +10,7 @@ import (
 type formWriter struct {
 	t      *Topic
 	name   TopicName
-	ledger Ledger
+	ledger Log
 	state  compactedState
 	slots  chan struct{} // one for each append under way
 
@@ -33,14 +33,14 @@ func (r *compacting) newForm(old *compacted, horizon Position) (*formWriter, err
 		return nil, err
 	}
 	store := r.t.broker.store
-	err := wait(r.ctx, func(done func(error)) { store.DeleteLedger(w.name, done) })
+	err := wait(r.ctx, func(done func(error)) { store.DeleteLog(w.name, done) })
 	if err == nil {
-		w.ledger, err = store.OpenLedger(w.name, []string{keptAll})
+		w.ledger, err = store.OpenLog(w.name, []string{keptAll})
 	}
 	if err != nil {
 		return nil, fmt.Errorf("make a compacted form: %w: %w", ErrStorage, err)
 	}
-	w.state.Birth, w.state.Horizon, w.state.LastIndex = w.ledger.BirthID(), horizon, -1
+	w.state.Birth, w.state.Horizon, w.state.LastIndex = w.ledger.IncarnationID(), horizon, -1
 	return w, nil
 }
 
@@ -70,7 +70,7 @@ func (w *formWriter) append(ctx context.Context, e *Entry, data []byte, last int
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	grant, err := w.t.broker.budget.Take(ctx, SharePublish, int64(len(data)))
+	grant, err := w.t.broker.limiter.Acquire(ctx, PoolPublish, int64(len(data)))
 	if err != nil {
 		<-w.slots
 		return err
@@ -79,9 +79,9 @@ func (w *formWriter) append(ctx context.Context, e *Entry, data []byte, last int
 		w.state.First = e.Position
 	}
 	w.state.Last, w.state.LastIndex = e.Position, last
-	f := e.Facts
-	f.Origin = &Origin{e.Position, e.Index}
-	w.ledger.Append(Message{Facts: f, Data: data, Grant: grant}, func(_ Entry, err error) {
+	f := e.Meta
+	f.Source = &SourcePosition{e.Position, e.Index}
+	w.ledger.Append(Message{Meta: f, Data: data, Lease: grant}, func(_ Entry, err error) {
 		w.note(err)
 		<-w.slots
 	})
@@ -116,5 +116,5 @@ func (w *formWriter) settle(err error) error {
 
 // discard deletes what was written.
 func (w *formWriter) discard() {
-	w.t.broker.store.DeleteLedger(w.name, func(error) {})
+	w.t.broker.store.DeleteLog(w.name, func(error) {})
 }

@@ -17,7 +17,7 @@ func TestOldCompactedFormsGo(t *testing.T) {
 	topic := k.topic("old")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	hidden := func() (n int) {
-		for _, r := range k.store.Records() {
+		for _, r := range k.store.Summaries() {
 			if r.Name.Domain != edge.Persistent {
 				n++
 			}
@@ -29,7 +29,7 @@ func TestOldCompactedFormsGo(t *testing.T) {
 		k.mustCompact(topic)
 		eventually(t, "one form is left", func() bool { return hidden() == 1 })
 	}
-	if n := len(k.broker.Records()); n != 1 {
+	if n := len(k.broker.Summaries()); n != 1 {
 		t.Errorf("%d topics are told of", n)
 	}
 	if names := k.broker.Names(""); len(names) != 1 {
@@ -57,7 +57,7 @@ func TestACompactionThatFails(t *testing.T) {
 	k.put(p, "a=1", "b=1")
 	k.mustCompact(topic)
 	k.put(p, "a=2")
-	refuse := func(m *edge.Message) bool { return m.Facts.Origin != nil }
+	refuse := func(m *edge.Message) bool { return m.Meta.Source != nil }
 	k.hooks.refuse.Store(&refuse)
 	if st := k.compact(topic); st.Err == nil || st.Failed == 0 {
 		t.Fatalf("status %+v", st)
@@ -143,7 +143,7 @@ func TestACompactionEndsWithItsTopic(t *testing.T) {
 		t.Errorf("status %+v", st)
 	}
 	eventually(t, "nothing is left of it", func() bool {
-		return !slices.ContainsFunc(k.store.Records(), func(r edge.TopicRecord) bool { return r.Name.Domain != edge.Persistent })
+		return !slices.ContainsFunc(k.store.Summaries(), func(r edge.TopicSummary) bool { return r.Name.Domain != edge.Persistent })
 	})
 }
 

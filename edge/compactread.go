@@ -31,7 +31,7 @@ func (s *Subscription) compactedFor(c *Consumer, from Position) *compacted {
 }
 
 // bring reads what is planned from where it stands.
-func (s *Subscription) bring(p *readPlan) (b Batch, err error) {
+func (s *Subscription) bring(p *readPlan) (b ReadResult, err error) {
 	if r, ok := s.topic.ledger.(RoomReader); ok && p.form == nil {
 		b, err = r.ReadInto(s.hand.entries[:0], p.spares, p.ranges, p.entries, p.bytes())
 		b.sole = true
@@ -47,11 +47,11 @@ func (s *Subscription) bring(p *readPlan) (b Batch, err error) {
 
 // superseded reports whether a read failed because its compacted form has gone.
 func (p *readPlan) superseded(err error) bool {
-	return p.form != nil && (errors.Is(err, ErrGone) || errors.Is(err, errCompactedGone))
+	return p.form != nil && (errors.Is(err, ErrClosed) || errors.Is(err, errCompactedGone))
 }
 
 // assignCompactedLocked hands out a batch from a compacted form.
-func (s *Subscription) assignCompactedLocked(v *view, p *readPlan, b *Batch, g *Grant) bool {
+func (s *Subscription) assignCompactedLocked(v *view, p *readPlan, b *ReadResult, g *Lease) bool {
 	d, ok := s.dispatch.(*single)
 	if !ok {
 		return true
@@ -81,7 +81,7 @@ func (s *Subscription) assignCompactedLocked(v *view, p *readPlan, b *Batch, g *
 // holes stay below their bound; the rest is backlog until a cumulative acknowledgement.
 func (s *Subscription) passLocked(v *view, from, to Position) {
 	const maxHoles = 5_000
-	if gap := (Range{from, to.Before()}); !gap.Empty() && s.cursor.holes.Count() < maxHoles && !s.ackMemoryFullLocked() {
+	if gap := (Range{from, to.Before()}); !gap.Empty() && s.cursor.individuallyAcked.Count() < maxHoles && !s.ackMemoryFullLocked() {
 		s.cursor.Lost(v.spans, []Range{gap})
 		s.accountLocked()
 	}
@@ -113,7 +113,7 @@ func newBelow(mark Position) *below { return &below{mark: mark, upTo: mark} }
 // if it wants only what the topic itself holds.
 func (t *Topic) belowFor(next Position) *below {
 	form := t.compacted.Load()
-	if form == nil || form.state.Entries == 0 || t.ledger.Spans().Start().Less(next) {
+	if form == nil || form.state.Entries == 0 || t.ledger.Ledgers().Start().Less(next) {
 		return nil
 	}
 	if next != Earliest {
@@ -144,11 +144,11 @@ func (b *below) encode() []byte {
 
 // loadBelow takes over what a cursor's plan tells of it.
 func (s *Subscription) loadBelow() {
-	text, ok := strings.CutPrefix(string(s.cursor.Plan()), belowPlan)
+	text, ok := strings.CutPrefix(string(s.cursor.Attachment()), belowPlan)
 	if !ok {
 		return
 	}
-	s.cursor.SetPlan(nil)
+	s.cursor.SetAttachment(nil)
 	ledger, entry, _ := strings.Cut(text, " ")
 	l, notLedger := strconv.ParseInt(ledger, 10, 64)
 	e, notEntry := strconv.ParseInt(entry, 10, 64)
@@ -200,13 +200,13 @@ func (b *below) ack(p Position, cumulative bool) {
 
 // ackBelowLocked takes acknowledgements of what only the compacted form still holds, and
 // reports whether there were some.
-func (s *Subscription) ackBelowLocked(v *view, parts []AckPart, cumulative bool) (any bool) {
+func (s *Subscription) ackBelowLocked(v *view, parts []AckID, cumulative bool) (any bool) {
 	if s.below == nil {
 		return false
 	}
 	for i := range parts {
 		p := parts[i].Position
-		if p.Ledger >= 0 && (cumulative || !v.spans.Start().Less(p) && parts[i].Rest == nil) {
+		if p.Ledger >= 0 && (cumulative || !v.spans.Start().Less(p) && parts[i].AckSet == nil) {
 			s.below.ack(p, cumulative)
 			any = true
 		}

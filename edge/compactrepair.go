@@ -30,7 +30,7 @@ func (r *compacting) repairIfDamaged() error {
 	}
 	defer old.unpin()
 	var intact int64
-	_, err = r.each(l, Range{l.Spans().Start().Next(), l.Spans().End()}, func(*Entry) (bool, error) {
+	_, err = r.each(l, Range{l.Ledgers().Start().Next(), l.Ledgers().End()}, func(*Entry) (bool, error) {
 		intact++
 		return true, nil
 	})
@@ -62,9 +62,9 @@ func (r *compacting) repairIfDamaged() error {
 // positions whose originals are trimmed or damaged. It works on as many keys at a time as the
 // table holds. Topics are trimmed from the start, so if an original still exists, so does the
 // update or tombstone that supersedes it: a deleted key does not come back.
-func (r *compacting) rebuild(old Ledger, w *formWriter) error {
+func (r *compacting) rebuild(old Log, w *formWriter) error {
 	horizon := w.state.Horizon
-	from := r.t.ledger.Spans().Start().Next()
+	from := r.t.ledger.Ledgers().Start().Next()
 	if err := r.copyRange(old, w, Range{Earliest, from.Before()}); err != nil {
 		return err
 	}
@@ -87,8 +87,8 @@ func (r *compacting) rebuild(old Ledger, w *formWriter) error {
 }
 
 // merge writes the originals in part that the table keeps, and fills the gaps between the
-// originals from old. It never reads both ledgers at once, which could exhaust ShareRead.
-func (r *compacting) merge(old Ledger, w *formWriter, part Range) error {
+// originals from old. It never reads both ledgers at once, which could exhaust PoolRead.
+func (r *compacting) merge(old Log, w *formWriter, part Range) error {
 	for !part.Empty() {
 		resume := part.Last.Next()
 		_, err := r.each(r.t.ledger, part, func(e *Entry) (bool, error) {
@@ -111,7 +111,7 @@ func (r *compacting) merge(old Ledger, w *formWriter, part Range) error {
 }
 
 // copyRange writes the intact copies in old whose originals had a position in origins.
-func (r *compacting) copyRange(old Ledger, w *formWriter, origins Range) error {
+func (r *compacting) copyRange(old Log, w *formWriter, origins Range) error {
 	if origins.Empty() {
 		return nil
 	}
@@ -119,7 +119,7 @@ func (r *compacting) copyRange(old Ledger, w *formWriter, origins Range) error {
 	if err != nil {
 		return err
 	}
-	_, err = r.each(old, Range{first, old.Spans().End()}, func(e *Entry) (bool, error) {
+	_, err = r.each(old, Range{first, old.Ledgers().End()}, func(e *Entry) (bool, error) {
 		own := originals([]Entry{*e}, origins.First)
 		switch {
 		case len(own) == 0:

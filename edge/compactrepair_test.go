@@ -15,18 +15,18 @@ func (k *kit) damageCopy(origin edge.Position) {
 	var hidden []edge.TopicName
 	eventually(k.T, "one compacted ledger is left", func() bool {
 		hidden = nil
-		for _, r := range k.store.Records() {
+		for _, r := range k.store.Summaries() {
 			if r.Name.Domain != edge.Persistent {
 				hidden = append(hidden, r.Name)
 			}
 		}
 		return len(hidden) == 1
 	})
-	l, err := k.store.OpenLedger(hidden[0], nil)
+	l, err := k.store.OpenLog(hidden[0], nil)
 	k.must(err)
 	found := false
-	k.must(l.Scan(edge.Range{First: edge.Earliest, Last: edge.Latest}, func(p edge.Position, f edge.Facts) bool {
-		if found = f.Origin.Position == origin; found {
+	k.must(l.Scan(edge.Range{First: edge.Earliest, Last: edge.Latest}, func(p edge.Position, f edge.EntryMetadata) bool {
+		if found = f.Source.Position == origin; found {
 			k.store.Damage(hidden[0], p)
 		}
 		return !found
@@ -144,7 +144,7 @@ func TestCompactedReaderSkipsDamageThatCannotBeRepaired(t *testing.T) {
 	k.restart(compacting)
 	k.damageCopy(at[0])
 	topic = k.topic("t")
-	refuse := func(m *edge.Message) bool { return m.Facts.Origin != nil }
+	refuse := func(m *edge.Message) bool { return m.Meta.Source != nil }
 	k.hooks.refuse.Store(&refuse)
 	if got := k.readAll(topic, compactedReader("r")); !slices.Equal(got, []string{"b=1"}) || k.broker.Stats().Lost == 0 {
 		t.Errorf("got %q with %d losses counted", got, k.broker.Stats().Lost)

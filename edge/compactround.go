@@ -24,7 +24,7 @@ import (
 type compacting struct {
 	t       *Topic
 	ctx     context.Context
-	opener  Opener
+	opener  BatchCodec
 	sub     *Subscription
 	table   *keyTable
 	ids     maphash.Seed        // of chunked messages' identities
@@ -50,7 +50,7 @@ func (r *compacting) all() error {
 	if r.sub, err = r.t.subscription(r.ctx, CompactionSubscription); err != nil {
 		return err
 	}
-	grant, err := r.t.broker.budget.Take(r.ctx, ShareSubscription, tableBytes)
+	grant, err := r.t.broker.limiter.Acquire(r.ctx, PoolSubscription, tableBytes)
 	if err != nil {
 		return err
 	}
@@ -59,7 +59,7 @@ func (r *compacting) all() error {
 	if err := r.repairIfDamaged(); err != nil || r.repairOnly {
 		return err
 	}
-	target := r.t.readable(r.t.ledger.Spans())
+	target := r.t.readable(r.t.ledger.Ledgers())
 	for {
 		more, err := r.round(target)
 		if err != nil || !more {
@@ -71,11 +71,11 @@ func (r *compacting) all() error {
 // round compacts a piece. It returns false when there is nothing left.
 func (r *compacting) round(target Position) (more bool, err error) {
 	old := r.t.compacted.Load()
-	dirty := Range{r.t.ledger.Spans().Start().Next(), target}
+	dirty := Range{r.t.ledger.Ledgers().Start().Next(), target}
 	if old != nil {
 		dirty.First = Max(dirty.First, old.state.Horizon.Next())
 	}
-	if r.t.ledger.Spans().EntriesBetween(dirty.First.Before(), target) == 0 {
+	if r.t.ledger.Ledgers().EntriesBetween(dirty.First.Before(), target) == 0 {
 		return false, nil
 	}
 	r.table.clear()
@@ -97,10 +97,10 @@ func (r *compacting) round(target Position) (more bool, err error) {
 
 // each visits the entries of a range until visit returns false. It returns the last one
 // that it has passed, lost ones included.
-func (r *compacting) each(l Ledger, all Range, visit func(*Entry) (bool, error)) (last Position, err error) {
+func (r *compacting) each(l Log, all Range, visit func(*Entry) (bool, error)) (last Position, err error) {
 	last = all.First.Before()
 	for !all.Empty() {
-		grant, err := r.t.broker.budget.Take(r.ctx, ShareRead, readBytes)
+		grant, err := r.t.broker.limiter.Acquire(r.ctx, PoolRead, readBytes)
 		if err != nil {
 			return last, err
 		}
@@ -125,7 +125,7 @@ func (r *compacting) each(l Ledger, all Range, visit func(*Entry) (bool, error))
 }
 
 // raiseTo lets a grant count what has come.
-func raiseTo(g *Grant, list []Entry) {
+func raiseTo(g *Lease, list []Entry) {
 	n := int64(0)
 	for i := range list {
 		n += int64(len(list[i].Data))
@@ -150,15 +150,15 @@ func (r *compacting) scanChunks(old *compacted) error {
 		return err
 	}
 	defer old.unpin()
-	spans := l.Spans()
-	return l.Scan(Range{spans.Start().Next(), spans.End()}, func(_ Position, f Facts) bool {
+	spans := l.Ledgers()
+	return l.Scan(Range{spans.Start().Next(), spans.End()}, func(_ Position, f EntryMetadata) bool {
 		r.noteChunk(&f)
 		return true
 	})
 }
 
 // noteChunk notes which chunked messages are under way.
-func (r *compacting) noteChunk(f *Facts) {
+func (r *compacting) noteChunk(f *EntryMetadata) {
 	switch {
 	case !f.Chunk.IsChunk():
 	case f.Chunk.Last():
@@ -168,32 +168,32 @@ func (r *compacting) noteChunk(f *Facts) {
 	}
 }
 
-func (r *compacting) chunked(f *Facts) uint64 {
+func (r *compacting) chunked(f *EntryMetadata) uint64 {
 	return maphash.String(r.ids, f.Chunk.UUID) | chunkedBit
 }
 
 // identity tells a message, or all of a chunked one, from the others.
 func (r *compacting) identity(e *Entry, index int) uint64 {
-	if e.Facts.Chunk.IsChunk() {
-		return r.chunked(&e.Facts)
+	if e.Meta.Chunk.IsChunk() {
+		return r.chunked(&e.Meta)
 	}
 	return e.Index + uint64(index) + 1
 }
 
 // whole reports whether an entry is never opened: it has more messages than the table
 // holds keys.
-func whole(e *Entry) bool { return e.Facts.Messages > keysAtOnce }
+func whole(e *Entry) bool { return e.Meta.Messages > keysAtOnce }
 
 // passes reports whether an entry is nobody's: a marker, or what was aborted.
 func (r *compacting) passes(e *Entry) bool {
-	return e.Facts.Marker != 0 || r.t.Aborted(e.Position, &e.Facts)
+	return e.Meta.Marker != 0 || r.t.Aborted(e.Position, &e.Meta)
 }
 
 // note fills the table from a range, and returns how far it came. Without addKeys it only
 // updates the keys that the table already has.
 func (r *compacting) note(dirty Range, addKeys bool) (Position, error) {
 	return r.each(r.t.ledger, dirty, func(e *Entry) (bool, error) {
-		f := &e.Facts
+		f := &e.Meta
 		r.noteChunk(f)
 		switch {
 		case r.passes(e) || f.Chunk.IsChunk() && !f.Chunk.Last() || whole(e):
@@ -247,7 +247,7 @@ func (r *compacting) copyOld(old *compacted, w *formWriter) error {
 		return err
 	}
 	defer old.unpin()
-	spans := l.Spans()
+	spans := l.Ledgers()
 	missing := old.state.Entries
 	_, err = r.each(l, Range{spans.Start().Next(), spans.End()}, func(e *Entry) (bool, error) {
 		missing--
@@ -269,8 +269,8 @@ func (r *compacting) copy(w *formWriter, e *Entry, fresh bool) error {
 	if r.passes(e) {
 		return nil
 	}
-	data, last := e.Data, int(e.Facts.Messages)-1
-	if !e.Facts.Batch {
+	data, last := e.Data, int(e.Meta.Messages)-1
+	if !e.Meta.Batch {
 		last = -1
 	}
 	if whole(e) {
@@ -291,7 +291,7 @@ func (r *compacting) copy(w *formWriter, e *Entry, fresh bool) error {
 	if len(keep) == 0 {
 		return nil
 	}
-	if e.Facts.Batch && len(keep) < int(e.Facts.Messages) {
+	if e.Meta.Batch && len(keep) < int(e.Meta.Messages) {
 		last = keep[len(keep)-1]
 		if data, err = r.thin(e, keep); err != nil {
 			return err
@@ -302,7 +302,7 @@ func (r *compacting) copy(w *formWriter, e *Entry, fresh bool) error {
 
 // thin writes a batch with only some of its messages, in ascending order.
 func (r *compacting) thin(e *Entry, keep []int) ([]byte, error) {
-	data, err := r.opener.Thin(e.Data, func(i int) bool {
+	data, err := r.opener.FilterBatch(e.Data, func(i int) bool {
 		for len(keep) > 0 && keep[0] < i {
 			keep = keep[1:]
 		}
@@ -323,7 +323,7 @@ func (r *compacting) keeps(e *Entry, k MessageKey, fresh bool) bool {
 		return true
 	}
 	id := r.identity(e, k.Index)
-	chunk := e.Facts.Chunk.IsChunk()
+	chunk := e.Meta.Chunk.IsChunk()
 	if _, begun := r.open[id]; chunk && begun {
 		return true
 	}

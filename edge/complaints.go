@@ -20,8 +20,8 @@ const (
 	maxObjects = 8
 )
 
-// Complaints logs what is wrong with clients, once a minute for each host and thing.
-type Complaints struct {
+// LogLimiter logs what is wrong with clients, once a minute for each host and thing.
+type LogLimiter struct {
 	Log *slog.Logger
 
 	mu    sync.Mutex
@@ -38,11 +38,11 @@ type silence struct {
 }
 
 // About logs a warning, unless it was logged not long ago. args are as for slog.
-func (c *Complaints) About(host, what string, args ...any) { c.AboutObject(host, what, "", args...) }
+func (c *LogLimiter) About(host, what string, args ...any) { c.AboutObject(host, what, "", args...) }
 
 // AboutObject is About for a complaint that concerns an object, such as a topic. It logs each
 // object once a minute, and at most 8 objects a minute per host and message.
-func (c *Complaints) AboutObject(host, what, object string, args ...any) {
+func (c *LogLimiter) AboutObject(host, what, object string, args ...any) {
 	sum := crc32.ChecksumIEEE([]byte(object))
 	c.mu.Lock()
 	now, key := time.Now(), complaint{host, what}

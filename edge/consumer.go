@@ -34,12 +34,12 @@ type Consumer struct {
 	rate                          rate
 }
 
-// Initial is where a new durable subscription begins.
-type Initial int
+// InitialPosition is where a new durable subscription begins.
+type InitialPosition int
 
 // Initial positions, numbered as on the wire.
 const (
-	InitialLatest Initial = iota
+	InitialLatest InitialPosition = iota
 	InitialEarliest
 )
 
@@ -47,18 +47,18 @@ const (
 type SubscribeOptions struct {
 	ID            uint64 // the client's id, for stats
 	Name          string // of the subscription
-	Kind          SubKind
+	Type          SubscriptionType
 	Durable       bool
 	Consumer      string // name of the consumer, may be empty or taken
 	Priority      int    // 0 is the best
-	Initial       Initial
+	Initial       InitialPosition
 	Start         *Position // where a new non-durable subscription begins, that entry included
 	Rollback      time.Duration
 	ReadCompacted bool
 	Metadata      map[string]string
 	Properties    map[string]string // of the subscription, set when it is made
 	Sticky        bool              // Key_Shared with ranges of its own
-	Ranges        []SlotRange
+	Ranges        []HashRange
 	OutOfOrder    bool  // Key_Shared may reorder a key when it moves
 	Epoch         int64 // consumer epoch, −1 for none
 	Schema        *Schema
@@ -114,14 +114,14 @@ func (t *Topic) checkSubscribe(ctx context.Context, o *SubscribeOptions) error {
 		return fmt.Errorf("%w: Empty subscription name", ErrNotAllowed)
 	case len(o.Name) > 1024:
 		return fmt.Errorf("%w: subscription name of %d bytes", ErrNotAllowed, len(o.Name))
-	case !o.Kind.valid():
-		return fmt.Errorf("%w: unknown subscription type %d", ErrBadRequest, int(o.Kind))
+	case !o.Type.valid():
+		return fmt.Errorf("%w: unknown subscription type %d", ErrBadRequest, int(o.Type))
 	case o.ReadCompacted && !t.name.IsPersistent():
 		return fmt.Errorf("%w: readCompacted only valid on persistent topics", ErrNotAllowed)
-	case o.ReadCompacted && o.Kind.shares():
+	case o.ReadCompacted && o.Type.shares():
 		return fmt.Errorf("%w: readCompacted only allowed on failover or exclusive subscriptions", ErrNotAllowed)
-	case o.Kind == KeyShared && o.Sticky && len(o.Ranges) == 0:
-		return fmt.Errorf("%w: Ranges for KeyShared policy must not be empty", ErrSticky)
+	case o.Type == KeyShared && o.Sticky && len(o.Ranges) == 0:
+		return fmt.Errorf("%w: Ranges for KeyShared policy must not be empty", ErrHashRangeConflict)
 	}
 	if err := checkPropertyKeys(o.Properties); err != nil || t.broker.internalTopic(t.name) {
 		return err // a consumer must not give an internal topic a schema
@@ -182,7 +182,7 @@ func (s *Subscription) seat(c *Consumer) (wait <-chan struct{}, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
-	case s.closed == ErrGone || s.follow != nil && s.follow.dropped.Load():
+	case s.closed == ErrClosed || s.follow != nil && s.follow.dropped.Load():
 		again := make(chan struct{})
 		close(again)
 		return again, nil
@@ -285,7 +285,7 @@ func (c *Consumer) ready() bool {
 	if c.permits <= 0 || c.blocked || c.gone {
 		return false
 	}
-	return c.recv.Room() > 0
+	return c.recv.WritableBytes() > 0
 }
 
 // take counts a delivery of so many messages against the consumer.

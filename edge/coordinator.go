@@ -13,7 +13,7 @@ import (
 // everywhere. Its methods never wait; done runs when the change is durable or has failed.
 type Coordinator struct {
 	b     *Broker
-	store Values
+	store KV
 
 	mu     sync.Mutex // leaf; held while records are handed to the store, for their order
 	open   map[uint64]*txn
@@ -56,7 +56,7 @@ func (c *Coordinator) begin(role string, timeout time.Duration, done func(TxnID,
 		timeout = maxTxnTime
 	}
 	x := &txn{id: TxnID{Least: c.next}, record: txnRecord{Timeout: timeout.Milliseconds(), Owner: role}}
-	x.memory.account = &c.b.budget.metadata
+	x.memory.account = &c.b.limiter.metadata
 	if err := c.b.memoryRefusal(x.memory.trySet(x.bytes(0, 0)), "a transaction"); err != nil {
 		return err
 	}
@@ -145,7 +145,7 @@ func (c *Coordinator) Allow(role string, id TxnID) error {
 	c.mu.Lock()
 	x, err := c.findLocked(id)
 	c.mu.Unlock()
-	if err != nil || x.record.Owner == role || c.b.Super(role) {
+	if err != nil || x.record.Owner == role || c.b.IsSuperuser(role) {
 		return nil
 	}
 	return fmt.Errorf("%w: Client is not authorized to change transaction %v", ErrUnauthorized, id)
@@ -281,7 +281,7 @@ func (b *Broker) endOf(name TopicName) Position {
 		select {
 		case <-s.ready:
 			if s.topic != nil {
-				return s.topic.ledger.Spans().End()
+				return s.topic.ledger.Ledgers().End()
 			}
 		default:
 		}
@@ -289,7 +289,7 @@ func (b *Broker) endOf(name TopicName) Position {
 	if !known {
 		return Position{}
 	}
-	for _, r := range b.store.Records() {
+	for _, r := range b.store.Summaries() {
 		if r.Name == name {
 			return r.End
 		}

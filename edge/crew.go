@@ -23,8 +23,8 @@ type hand struct {
 	away    bool // it waits, or has waited, and is not counted
 	view    view
 	plan    readPlan
-	batch   Batch
-	grant   Grant
+	batch   ReadResult
+	grant   Lease
 	ranges  []Range    // room for those of the plan
 	entries []Entry    // room for what is read
 	fed     []Receiver // who got something that is not sent off

@@ -17,46 +17,46 @@ const maxCounts = 200_000
 // therefore Follow has to be called when ledgers have gone from the spans. Entries
 // that are added, and ledgers that are rolled, need no call.
 type Cursor struct {
-	mark      Position
-	holes     Runs
-	rests     ordered[BatchRest]       // of entries that are not acknowledged
-	restWords int                      // in all of rests
-	counts    ordered[RedeliveryCount] // the same
-	props     map[string]string        // replaced as a whole
-	plan      []byte                   // replaced as a whole
-	gaps      gaps                     // of a reserved subscription
+	mark              Position
+	individuallyAcked Set
+	rests             blockList[BatchAckSet]     // of entries that are not acknowledged
+	restWords         int                        // in all of rests
+	counts            blockList[RedeliveryCount] // the same
+	props             map[string]string          // replaced as a whole
+	attachment        []byte                     // replaced as a whole
+	gaps              gaps                       // of a reserved subscription
 }
 
 // NewCursor goes on from a state, which it takes over. A mark-delete below what the
 // topic still holds is raised to that, one beyond its end is lowered to the end, and
 // what the state says of entries that are not stored is dropped.
-func NewCursor(state CursorState, s Spans) *Cursor {
-	c := &Cursor{mark: Min(state.MarkDelete, s.Open.End()), plan: state.Plan}
+func NewCursor(state CursorState, s LedgerList) *Cursor {
+	c := &Cursor{mark: Min(state.MarkDelete, s.Open.End()), attachment: state.Attachment}
 	c.props, c.gaps = gapsWithin(state.Properties)
-	for _, run := range state.Holes {
-		c.holes.AddRun(run)
+	for _, run := range state.IndividuallyAcked {
+		c.individuallyAcked.AddRun(run)
 	}
-	for _, r := range state.Rests {
+	for _, r := range state.AckSets {
 		if words := trimWords(r.Words); len(words) > 0 {
 			c.setRest(r.Position, words)
 		}
 	}
-	for _, n := range state.Counts {
+	for _, n := range state.RedeliveryCounts {
 		c.setCount(n.Position, n.Count)
 	}
-	c.Follow(s)
+	c.AdvanceToTrimmed(s)
 	return c
 }
 
 // State copies the cursor for the store; later changes do not show in it.
 func (c *Cursor) State() CursorState {
 	return CursorState{
-		MarkDelete: c.mark,
-		Holes:      c.holes.All(),
-		Rests:      c.rests.all(), // words are never changed in place
-		Counts:     c.counts.all(),
-		Properties: c.gaps.within(c.props),
-		Plan:       c.plan,
+		MarkDelete:        c.mark,
+		IndividuallyAcked: c.individuallyAcked.All(),
+		AckSets:           c.rests.all(), // words are never changed in place
+		RedeliveryCounts:  c.counts.all(),
+		Properties:        c.gaps.within(c.props),
+		Attachment:        c.attachment,
 	}
 }
 
@@ -65,7 +65,7 @@ func (c *Cursor) State() CursorState {
 func (c *Cursor) MarkDelete() Position { return c.mark }
 
 // Acked reports whether all of the entry at p is acknowledged.
-func (c *Cursor) Acked(p Position) bool { return !c.mark.Less(p) || c.holes.Contains(p) }
+func (c *Cursor) Acked(p Position) bool { return !c.mark.Less(p) || c.individuallyAcked.Contains(p) }
 
 // Properties are those that the subscriber gave at creation; shared, do not write.
 func (c *Cursor) Properties() map[string]string { return c.props }
@@ -73,20 +73,20 @@ func (c *Cursor) Properties() map[string]string { return c.props }
 // SetProperties replaces them by a copy of p.
 func (c *Cursor) SetProperties(p map[string]string) { c.props = maps.Clone(p) }
 
-// Plan is the uplink's own small state; shared, do not write.
-func (c *Cursor) Plan() []byte { return c.plan }
+// Attachment is the uplink's own small state; shared, do not write.
+func (c *Cursor) Attachment() []byte { return c.attachment }
 
-// SetPlan replaces it by a copy of p.
-func (c *Cursor) SetPlan(p []byte) { c.plan = slices.Clone(p) }
+// SetAttachment replaces it by a copy of p.
+func (c *Cursor) SetAttachment(p []byte) { c.attachment = slices.Clone(p) }
 
 // FirstUnacked returns the first stored entry that is not acknowledged, or false if
 // there is none.
-func (c *Cursor) FirstUnacked(s Spans) (Position, bool) {
+func (c *Cursor) FirstUnacked(s LedgerList) (Position, bool) {
 	p, ok := s.After(c.mark)
 	if !ok {
 		return p, false
 	}
-	for hole := range c.holes.From(p) {
+	for hole := range c.individuallyAcked.From(p) {
 		if !ok || p.Less(hole.Start()) {
 			break
 		}
@@ -98,12 +98,12 @@ func (c *Cursor) FirstUnacked(s Spans) (Position, bool) {
 // Unacked appends to out, which is empty, the ranges of stored entries that are ≥ from
 // and not acknowledged, in order and at most maxRanges of them. Both ends of a range are
 // stored; it may reach over ledgers.
-func (c *Cursor) Unacked(out []Range, s Spans, from Position, maxRanges int) []Range {
+func (c *Cursor) Unacked(out []Range, s LedgerList, from Position, maxRanges int) []Range {
 	p, ok := s.AtOrAfter(Max(from, c.mark.Next()))
 	if !ok {
 		return out
 	}
-	for hole := range c.holes.From(p) {
+	for hole := range c.individuallyAcked.From(p) {
 		if !ok || len(out) >= maxRanges {
 			return out
 		}
@@ -121,13 +121,13 @@ func (c *Cursor) Unacked(out []Range, s Spans, from Position, maxRanges int) []R
 }
 
 // Backlog counts the stored entries that are not wholly acknowledged.
-func (c *Cursor) Backlog(s Spans) int64 {
-	return max(0, s.EntriesBetween(c.mark, s.End())-c.holes.Len())
+func (c *Cursor) Backlog(s LedgerList) int64 {
+	return max(0, s.EntriesBetween(c.mark, s.End())-c.individuallyAcked.Len())
 }
 
 // BacklogBytes estimates their bytes, by the average size of the entries behind the
 // mark-delete.
-func (c *Cursor) BacklogBytes(s Spans) int64 {
+func (c *Cursor) BacklogBytes(s LedgerList) int64 {
 	entries := s.EntriesBetween(c.mark, s.End())
 	if entries == 0 {
 		return 0
@@ -144,9 +144,9 @@ func (c *Cursor) Count(p Position) uint32 {
 	return 0
 }
 
-// Raise adds one to the count of an entry and returns the new one; of an
+// IncRedeliveryCount adds one to the count of an entry and returns the new one; of an
 // acknowledged entry it is 0 and stays so.
-func (c *Cursor) Raise(p Position) uint32 {
+func (c *Cursor) IncRedeliveryCount(p Position) uint32 {
 	if c.Acked(p) {
 		return 0
 	}
@@ -156,9 +156,9 @@ func (c *Cursor) Raise(p Position) uint32 {
 }
 
 // ClearCounts forgets all redelivery counts.
-func (c *Cursor) ClearCounts() { c.counts = ordered[RedeliveryCount]{} }
+func (c *Cursor) ClearCounts() { c.counts = blockList[RedeliveryCount]{} }
 
-func (c *Cursor) countAt(p Position) place {
+func (c *Cursor) countAt(p Position) blockPos {
 	return c.counts.search(func(n *RedeliveryCount) bool { return !n.Position.Less(p) })
 }
 
@@ -171,5 +171,5 @@ func (c *Cursor) setCount(p Position, count uint32) {
 	}
 }
 
-// Holes are the acknowledged runs above the mark-delete, ascending; a copy.
-func (c *Cursor) Holes() []Run { return c.holes.All() }
+// AckedRangeCount are the acknowledged runs above the mark-delete, ascending; a copy.
+func (c *Cursor) AckedRangeCount() []EntryRange { return c.individuallyAcked.All() }

@@ -11,20 +11,20 @@ func TestCursorAckMovesOverBorders(t *testing.T) {
 	c := NewCursor(CursorState{MarkDelete: Position{1, -1}}, s)
 	for _, step := range []struct {
 		p    Position
-		want AckOutcome
+		want AckResult
 		mark Position
 	}{
-		{Position{1, 1}, AckOutcome{Entry: true, Changed: true, Freed: -1}, Position{1, -1}},
-		{Position{1, 1}, AckOutcome{}, Position{1, -1}},
-		{Position{2, 0}, AckOutcome{Entry: true, Changed: true, Freed: -1}, Position{1, -1}},
-		{Position{1, 0}, AckOutcome{Entry: true, Changed: true, Moved: true, Freed: -1}, Position{2, 0}},
-		{Position{1, 0}, AckOutcome{}, Position{2, 0}},
-		{Position{2, -1}, AckOutcome{}, Position{2, 0}},
-		{Position{2, 2}, AckOutcome{}, Position{2, 0}},
-		{Position{9, 0}, AckOutcome{}, Position{2, 0}},
-		{Latest, AckOutcome{}, Position{2, 0}},
-		{Earliest, AckOutcome{}, Position{2, 0}},
-		{Position{2, 1}, AckOutcome{Entry: true, Changed: true, Moved: true, Freed: -1}, Position{2, 1}},
+		{Position{1, 1}, AckResult{Entry: true, Changed: true, Freed: -1}, Position{1, -1}},
+		{Position{1, 1}, AckResult{}, Position{1, -1}},
+		{Position{2, 0}, AckResult{Entry: true, Changed: true, Freed: -1}, Position{1, -1}},
+		{Position{1, 0}, AckResult{Entry: true, Changed: true, Moved: true, Freed: -1}, Position{2, 0}},
+		{Position{1, 0}, AckResult{}, Position{2, 0}},
+		{Position{2, -1}, AckResult{}, Position{2, 0}},
+		{Position{2, 2}, AckResult{}, Position{2, 0}},
+		{Position{9, 0}, AckResult{}, Position{2, 0}},
+		{Latest, AckResult{}, Position{2, 0}},
+		{Earliest, AckResult{}, Position{2, 0}},
+		{Position{2, 1}, AckResult{Entry: true, Changed: true, Moved: true, Freed: -1}, Position{2, 1}},
 	} {
 		if got := c.Ack(s, step.p, nil); got != step.want || c.MarkDelete() != step.mark {
 			t.Errorf("Ack(%v) = %+v and mark-delete %v, want %+v and %v", step.p, got, c.MarkDelete(), step.want, step.mark)
@@ -43,31 +43,31 @@ func TestCursorAckParts(t *testing.T) {
 	c := NewCursor(CursorState{MarkDelete: Position{1, -1}}, s)
 	for i, step := range []struct {
 		rest []uint64
-		want AckOutcome
+		want AckResult
 		left []uint64
 	}{
-		{[]uint64{0x3FE}, AckOutcome{Changed: true, Freed: -1, Left: 9}, []uint64{0x3FE}},
-		{[]uint64{0x3DD}, AckOutcome{Changed: true, Freed: 2, Left: 7}, []uint64{0x3DC}}, // it claims message 0 again
-		{[]uint64{0x3FF}, AckOutcome{Freed: 0, Left: 7}, []uint64{0x3DC}},
-		{[]uint64{0x3DC, 1}, AckOutcome{Freed: 0, Left: 7}, []uint64{0x3DC}},
-		{[]uint64{0x008, 0}, AckOutcome{Changed: true, Freed: 6, Left: 1}, []uint64{0x008}},
-		{[]uint64{0x3F7}, AckOutcome{Entry: true, Changed: true, Freed: 1}, nil},
-		{[]uint64{0x3F7}, AckOutcome{}, nil},
+		{[]uint64{0x3FE}, AckResult{Changed: true, Freed: -1, Left: 9}, []uint64{0x3FE}},
+		{[]uint64{0x3DD}, AckResult{Changed: true, Freed: 2, Left: 7}, []uint64{0x3DC}}, // it claims message 0 again
+		{[]uint64{0x3FF}, AckResult{Freed: 0, Left: 7}, []uint64{0x3DC}},
+		{[]uint64{0x3DC, 1}, AckResult{Freed: 0, Left: 7}, []uint64{0x3DC}},
+		{[]uint64{0x008, 0}, AckResult{Changed: true, Freed: 6, Left: 1}, []uint64{0x008}},
+		{[]uint64{0x3F7}, AckResult{Entry: true, Changed: true, Freed: 1}, nil},
+		{[]uint64{0x3F7}, AckResult{}, nil},
 	} {
-		if got := c.Ack(s, p, step.rest); got != step.want || !slices.Equal(c.Rest(p), step.left) {
-			t.Errorf("step %d: %+v and rest %x, want %+v and %x", i, got, c.Rest(p), step.want, step.left)
+		if got := c.Ack(s, p, step.rest); got != step.want || !slices.Equal(c.AckSet(p), step.left) {
+			t.Errorf("step %d: %+v and rest %x, want %+v and %x", i, got, c.AckSet(p), step.want, step.left)
 		}
 	}
 	long := []uint64{0, 32}
-	if got := c.Ack(s, Position{1, 2}, long); got.FreedOf(70) != 69 || !slices.Equal(c.Rest(Position{1, 2}), long) {
-		t.Errorf("of 70 messages %d were freed, rest %x", got.FreedOf(70), c.Rest(Position{1, 2}))
+	if got := c.Ack(s, Position{1, 2}, long); got.FreedOf(70) != 69 || !slices.Equal(c.AckSet(Position{1, 2}), long) {
+		t.Errorf("of 70 messages %d were freed, rest %x", got.FreedOf(70), c.AckSet(Position{1, 2}))
 	}
 	long[1] = 0
-	if c.Rest(Position{1, 2})[1] != 32 {
+	if c.AckSet(Position{1, 2})[1] != 32 {
 		t.Error("the cursor kept the caller's slice")
 	}
-	if got := c.Ack(s, Position{1, 2}, nil); got.FreedOf(70) != 1 || c.Rest(Position{1, 2}) != nil {
-		t.Errorf("the whole entry freed %d, rest %x", got.FreedOf(70), c.Rest(Position{1, 2}))
+	if got := c.Ack(s, Position{1, 2}, nil); got.FreedOf(70) != 1 || c.AckSet(Position{1, 2}) != nil {
+		t.Errorf("the whole entry freed %d, rest %x", got.FreedOf(70), c.AckSet(Position{1, 2}))
 	}
 	if got := c.Ack(s, Position{1, 0}, []uint64{}); !got.Entry || got.FreedOf(10) != 10 || c.MarkDelete() != (Position{1, 2}) {
 		t.Errorf("an empty rest: %+v, mark-delete %v", got, c.MarkDelete())
@@ -107,16 +107,16 @@ func TestCursorAckUpTo(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			s := paperOf(10, 10).spans
 			cursor := NewCursor(CursorState{
-				MarkDelete: Position{1, 1},
-				Holes:      []Run{{1, 5, 5}},
-				Rests:      []BatchRest{{Position{1, 8}, []uint64{3}}},
+				MarkDelete:        Position{1, 1},
+				IndividuallyAcked: []EntryRange{{1, 5, 5}},
+				AckSets:           []BatchAckSet{{Position{1, 8}, []uint64{3}}},
 			}, s)
-			changed := cursor.AckUpTo(s, c.p, c.rest)
+			changed := cursor.AckCumulative(s, c.p, c.rest)
 			if changed != c.changed || cursor.MarkDelete() != c.mark {
 				t.Errorf("changed %v, mark-delete %v, want %v, %v", changed, cursor.MarkDelete(), c.changed, c.mark)
 			}
-			if !slices.Equal(cursor.Rest(c.p), c.left) {
-				t.Errorf("rest %x, want %x", cursor.Rest(c.p), c.left)
+			if !slices.Equal(cursor.AckSet(c.p), c.left) {
+				t.Errorf("rest %x, want %x", cursor.AckSet(c.p), c.left)
 			}
 		})
 	}
@@ -144,21 +144,21 @@ func TestCursorReset(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			s := paperOf(5, 5).spans
 			cursor := NewCursor(CursorState{
-				MarkDelete: Position{1, 3},
-				Holes:      []Run{{2, 1, 1}},
-				Rests:      []BatchRest{{Position{2, 2}, []uint64{3}}},
-				Counts:     []RedeliveryCount{{Position{2, 3}, 4}},
+				MarkDelete:        Position{1, 3},
+				IndividuallyAcked: []EntryRange{{2, 1, 1}},
+				AckSets:           []BatchAckSet{{Position{2, 2}, []uint64{3}}},
+				RedeliveryCounts:  []RedeliveryCount{{Position{2, 3}, 4}},
 			}, s)
 			cursor.Reset(s, c.next, c.rest)
 			first, ok := cursor.FirstUnacked(s)
 			if cursor.MarkDelete() != c.mark || first != c.first || ok != (c.first != Position{}) {
 				t.Errorf("mark-delete %v, first %v %v", cursor.MarkDelete(), first, ok)
 			}
-			if !slices.Equal(cursor.Rest(first), c.left) {
-				t.Errorf("rest %x, want %x", cursor.Rest(first), c.left)
+			if !slices.Equal(cursor.AckSet(first), c.left) {
+				t.Errorf("rest %x, want %x", cursor.AckSet(first), c.left)
 			}
 			state := cursor.State()
-			if len(state.Holes) > 0 || len(state.Counts) > 0 || len(state.Rests) != len(c.left) {
+			if len(state.IndividuallyAcked) > 0 || len(state.RedeliveryCounts) > 0 || len(state.AckSets) != len(c.left) {
 				t.Errorf("left over: %+v", state)
 			}
 		})
@@ -172,20 +172,20 @@ func TestNewCursorFitsTheSpans(t *testing.T) {
 	topic.lose(0)
 	rest := []uint64{3}
 	state := CursorState{
-		MarkDelete: Position{1, 2},
-		Holes:      []Run{{1, 4, 4}, {2, 0, 1}, {2, 3, 9}, {3, 1, 2}, {4, 2, 3}, {4, 7, 9}, {5, 0, 0}},
-		Rests:      []BatchRest{{Position{1, 3}, rest}, {Position{2, 1}, rest}, {Position{2, 2}, rest}, {Position{3, 0}, rest}, {Position{4, 0}, []uint64{0}}, {Position{9, 0}, rest}},
-		Counts:     []RedeliveryCount{{Position{1, 3}, 1}, {Position{2, 2}, 2}, {Position{3, 0}, 3}, {Position{9, 0}, 4}},
-		Properties: map[string]string{"a": "b"},
-		Plan:       []byte("plan"),
+		MarkDelete:        Position{1, 2},
+		IndividuallyAcked: []EntryRange{{1, 4, 4}, {2, 0, 1}, {2, 3, 9}, {3, 1, 2}, {4, 2, 3}, {4, 7, 9}, {5, 0, 0}},
+		AckSets:           []BatchAckSet{{Position{1, 3}, rest}, {Position{2, 1}, rest}, {Position{2, 2}, rest}, {Position{3, 0}, rest}, {Position{4, 0}, []uint64{0}}, {Position{9, 0}, rest}},
+		RedeliveryCounts:  []RedeliveryCount{{Position{1, 3}, 1}, {Position{2, 2}, 2}, {Position{3, 0}, 3}, {Position{9, 0}, 4}},
+		Properties:        map[string]string{"a": "b"},
+		Attachment:        []byte("plan"),
 	}
 	want := CursorState{
-		MarkDelete: Position{2, 1},
-		Holes:      []Run{{2, 3, 4}, {4, 2, 3}},
-		Rests:      []BatchRest{{Position{2, 2}, rest}},
-		Counts:     []RedeliveryCount{{Position{2, 2}, 2}},
-		Properties: map[string]string{"a": "b"},
-		Plan:       []byte("plan"),
+		MarkDelete:        Position{2, 1},
+		IndividuallyAcked: []EntryRange{{2, 3, 4}, {4, 2, 3}},
+		AckSets:           []BatchAckSet{{Position{2, 2}, rest}},
+		RedeliveryCounts:  []RedeliveryCount{{Position{2, 2}, 2}},
+		Properties:        map[string]string{"a": "b"},
+		Attachment:        []byte("plan"),
 	}
 	if got := NewCursor(state, topic.spans).State(); !reflect.DeepEqual(got, want) {
 		t.Errorf("state %+v, want %+v", got, want)
@@ -205,51 +205,51 @@ func TestCursorStateIsACopy(t *testing.T) {
 	s := paperOf(10).spans
 	c := NewCursor(CursorState{MarkDelete: Position{1, -1}}, s)
 	c.SetProperties(map[string]string{"k": "v"})
-	c.SetPlan([]byte("one"))
+	c.SetAttachment([]byte("one"))
 	c.Ack(s, Position{1, 2}, nil)
 	c.Ack(s, Position{1, 4}, []uint64{7})
-	c.Raise(Position{1, 5})
+	c.IncRedeliveryCount(Position{1, 5})
 	before := c.State()
 	want := CursorState{
-		MarkDelete: Position{1, -1},
-		Holes:      []Run{{1, 2, 2}},
-		Rests:      []BatchRest{{Position{1, 4}, []uint64{7}}},
-		Counts:     []RedeliveryCount{{Position{1, 5}, 1}},
-		Properties: map[string]string{"k": "v"},
-		Plan:       []byte("one"),
+		MarkDelete:        Position{1, -1},
+		IndividuallyAcked: []EntryRange{{1, 2, 2}},
+		AckSets:           []BatchAckSet{{Position{1, 4}, []uint64{7}}},
+		RedeliveryCounts:  []RedeliveryCount{{Position{1, 5}, 1}},
+		Properties:        map[string]string{"k": "v"},
+		Attachment:        []byte("one"),
 	}
 	c.Ack(s, Position{1, 3}, nil)
 	c.Ack(s, Position{1, 4}, []uint64{3})
-	c.Raise(Position{1, 5})
-	c.SetPlan([]byte("two"))
+	c.IncRedeliveryCount(Position{1, 5})
+	c.SetAttachment([]byte("two"))
 	c.SetProperties(map[string]string{"k": "w"})
-	c.AckUpTo(s, Position{1, 4}, nil)
+	c.AckCumulative(s, Position{1, 4}, nil)
 	if !reflect.DeepEqual(before, want) {
 		t.Errorf("state became %+v, want %+v", before, want)
 	}
-	if string(c.Plan()) != "two" || c.Properties()["k"] != "w" {
-		t.Errorf("plan %q, properties %v", c.Plan(), c.Properties())
+	if string(c.Attachment()) != "two" || c.Properties()["k"] != "w" {
+		t.Errorf("plan %q, properties %v", c.Attachment(), c.Properties())
 	}
 }
 
 func TestCursorCounts(t *testing.T) {
 	s := paperOf(10).spans
-	c := NewCursor(CursorState{MarkDelete: Position{1, 1}, Holes: []Run{{1, 8, 8}}}, s)
+	c := NewCursor(CursorState{MarkDelete: Position{1, 1}, IndividuallyAcked: []EntryRange{{1, 8, 8}}}, s)
 	p := Position{1, 5}
-	if c.Count(p) != 0 || c.Raise(p) != 1 || c.Raise(p) != 2 || c.Count(p) != 2 {
+	if c.Count(p) != 0 || c.IncRedeliveryCount(p) != 1 || c.IncRedeliveryCount(p) != 2 || c.Count(p) != 2 {
 		t.Errorf("count of %v is %d after two", p, c.Count(p))
 	}
 	for _, acked := range []Position{{1, 0}, {1, 1}, {1, 8}} {
-		if n := c.Raise(acked); n != 0 || c.Count(acked) != 0 {
+		if n := c.IncRedeliveryCount(acked); n != 0 || c.Count(acked) != 0 {
 			t.Errorf("acknowledged %v was raised to %d", acked, n)
 		}
 	}
 	c.Ack(s, p, nil)
-	c.Raise(Position{1, 3})
-	c.Raise(Position{1, 6})
-	c.AckUpTo(s, Position{1, 4}, nil)
-	if want := []RedeliveryCount{{Position{1, 6}, 1}}; !slices.Equal(c.State().Counts, want) {
-		t.Errorf("counts %v, want %v", c.State().Counts, want)
+	c.IncRedeliveryCount(Position{1, 3})
+	c.IncRedeliveryCount(Position{1, 6})
+	c.AckCumulative(s, Position{1, 4}, nil)
+	if want := []RedeliveryCount{{Position{1, 6}, 1}}; !slices.Equal(c.State().RedeliveryCounts, want) {
+		t.Errorf("counts %v, want %v", c.State().RedeliveryCounts, want)
 	}
 	c.ClearCounts()
 	if c.Count(Position{1, 6}) != 0 {
@@ -259,10 +259,10 @@ func TestCursorCounts(t *testing.T) {
 
 func TestCursorLost(t *testing.T) {
 	topic := paperOf(5, 5, 5)
-	c := NewCursor(CursorState{MarkDelete: Position{1, 0}, Rests: []BatchRest{{Position{2, 1}, []uint64{1}}}}, topic.spans)
-	c.Raise(Position{3, 0})
+	c := NewCursor(CursorState{MarkDelete: Position{1, 0}, AckSets: []BatchAckSet{{Position{2, 1}, []uint64{1}}}}, topic.spans)
+	c.IncRedeliveryCount(Position{3, 0})
 	c.Lost(topic.spans, []Range{{Position{3, 0}, Position{3, 1}}, {Position{1, 3}, Position{2, 2}}, {Earliest, Position{1, 0}}, {Position{8, 0}, Latest}})
-	want := CursorState{MarkDelete: Position{1, 0}, Holes: []Run{{1, 3, 4}, {2, 0, 2}, {3, 0, 1}}}
+	want := CursorState{MarkDelete: Position{1, 0}, IndividuallyAcked: []EntryRange{{1, 3, 4}, {2, 0, 2}, {3, 0, 1}}}
 	if got := c.State(); !reflect.DeepEqual(got, want) {
 		t.Errorf("state %+v, want %+v", got, want)
 	}
@@ -279,7 +279,7 @@ func TestCursorLost(t *testing.T) {
 // Questions may come between a loss and Follow.
 func TestCursorBeforeFollow(t *testing.T) {
 	topic := paperOf(5, 5, 5)
-	c := NewCursor(CursorState{MarkDelete: Position{1, 4}, Holes: []Run{{2, 2, 2}, {3, 0, 1}}}, topic.spans)
+	c := NewCursor(CursorState{MarkDelete: Position{1, 4}, IndividuallyAcked: []EntryRange{{2, 2, 2}, {3, 0, 1}}}, topic.spans)
 	topic.lose(1)
 	want := Range{Position{3, 2}, Position{3, 4}}
 	for _, when := range []string{"before", "after"} {
@@ -289,7 +289,7 @@ func TestCursorBeforeFollow(t *testing.T) {
 		if got := c.Unacked(nil, topic.spans, Earliest, 9); !slices.Equal(got, []Range{want}) {
 			t.Errorf("%s Follow the ranges are %v", when, got)
 		}
-		c.Follow(topic.spans)
+		c.AdvanceToTrimmed(topic.spans)
 	}
 	if c.MarkDelete() != (Position{3, 1}) || c.Backlog(topic.spans) != 3 {
 		t.Errorf("mark-delete %v, backlog %d", c.MarkDelete(), c.Backlog(topic.spans))
@@ -302,13 +302,13 @@ func TestCursorCountsTheWordsOfItsAckSets(t *testing.T) {
 	for i := range int64(4) {
 		c.Ack(s, Position{1, i}, []uint64{1, 1, 1})
 	}
-	c.Ack(s, Position{1, 3}, []uint64{1}) // shortens one
-	c.Ack(s, Position{1, 2}, nil)         // removes one
-	c.AckUpTo(s, Position{1, 0}, nil)     // passes one
+	c.Ack(s, Position{1, 3}, []uint64{1})   // shortens one
+	c.Ack(s, Position{1, 2}, nil)           // removes one
+	c.AckCumulative(s, Position{1, 0}, nil) // passes one
 	if c.restWords != 4 {
 		t.Errorf("counted %d words, want 4", c.restWords)
 	}
-	c.AckUpTo(s, Position{1, 9}, nil)
+	c.AckCumulative(s, Position{1, 9}, nil)
 	if n := c.ackBytes(); n != 0 {
 		t.Errorf("a cursor without backlog takes %d bytes, want 0", n)
 	}

@@ -5,8 +5,8 @@ import (
 	"slices"
 )
 
-// AckOutcome tells what an acknowledgement changed.
-type AckOutcome struct {
+// AckResult tells what an acknowledgement changed.
+type AckResult struct {
 	Entry   bool // the entry is now wholly acknowledged and was not before
 	Changed bool // anything changed at all
 	Moved   bool // the mark-delete moved
@@ -18,7 +18,7 @@ type AckOutcome struct {
 }
 
 // FreedOf is Freed of an entry that has so many messages.
-func (o AckOutcome) FreedOf(messages int) int {
+func (o AckResult) FreedOf(messages int) int {
 	if o.Freed < 0 {
 		return max(0, messages-o.Left)
 	}
@@ -29,13 +29,13 @@ func (o AckOutcome) FreedOf(messages int) int {
 // messages whose bits are set in rest and in what was left before. Words missing at
 // the end of a rest are zero. Positions that are not stored or acknowledged already
 // change nothing. The rest is not kept by reference.
-func (c *Cursor) Ack(s Spans, p Position, rest []uint64) AckOutcome {
+func (c *Cursor) Ack(s LedgerList, p Position, rest []uint64) AckResult {
 	if !s.Contains(p) || c.Acked(p) {
-		return AckOutcome{}
+		return AckResult{}
 	}
-	old := c.Rest(p)
+	old := c.AckSet(p)
 	left := intersect(old, rest)
-	out := AckOutcome{Freed: -1, Left: ones(left), Changed: true}
+	out := AckResult{Freed: -1, Left: ones(left), Changed: true}
 	if old != nil {
 		out.Freed = ones(old) - out.Left
 		out.Changed = out.Freed > 0
@@ -54,15 +54,15 @@ func (c *Cursor) Ack(s Spans, p Position, rest []uint64) AckOutcome {
 		return out
 	}
 	c.forget(Range{p, p})
-	c.holes.Add(p)
+	c.individuallyAcked.Add(p)
 	return out
 }
 
-// AckUpTo acknowledges everything up to p, or with a rest everything before p and of
+// AckCumulative acknowledges everything up to p, or with a rest everything before p and of
 // p all but what the rest leaves. It reports whether that changed anything. It never
 // goes backwards. A p beyond the end counts as the end; the caller has to refuse what
 // a client cannot have been given. Entry −1 stands before the ledger's first entry.
-func (c *Cursor) AckUpTo(s Spans, p Position, rest []uint64) bool {
+func (c *Cursor) AckCumulative(s LedgerList, p Position, rest []uint64) bool {
 	whole := len(trimWords(rest)) == 0 || !s.Contains(p)
 	upTo := p
 	if !whole {
@@ -76,7 +76,7 @@ func (c *Cursor) AckUpTo(s Spans, p Position, rest []uint64) bool {
 }
 
 // raise moves the mark-delete forward to the last stored entry up to p.
-func (c *Cursor) raise(s Spans, p Position) bool {
+func (c *Cursor) raise(s LedgerList, p Position) bool {
 	p, ok := s.AtOrBefore(p)
 	if !ok || !c.mark.Less(p) {
 		return false
@@ -89,9 +89,9 @@ func (c *Cursor) raise(s Spans, p Position) bool {
 // moveTo sets the mark-delete and forgets what is known of entries up to it.
 func (c *Cursor) moveTo(p Position) {
 	c.mark = p
-	c.holes.RemoveUpTo(p)
-	end := c.rests.search(func(r *BatchRest) bool { return p.Less(r.Position) })
-	for at := (place{}); at != end; at = c.rests.next(at) {
+	c.individuallyAcked.RemoveUpTo(p)
+	end := c.rests.search(func(r *BatchAckSet) bool { return p.Less(r.Position) })
+	for at := (blockPos{}); at != end; at = c.rests.next(at) {
 		c.restWords -= len(c.rests.at(at).Words)
 	}
 	c.rests.removeBefore(end)
@@ -100,9 +100,9 @@ func (c *Cursor) moveTo(p Position) {
 
 // advance moves the mark-delete over the acknowledged entries that follow it
 // without a stored one between, and reports whether it did.
-func (c *Cursor) advance(s Spans) bool {
+func (c *Cursor) advance(s LedgerList) bool {
 	to := c.mark
-	for hole := range c.holes.From(to) {
+	for hole := range c.individuallyAcked.From(to) {
 		if next, ok := s.After(to); !ok || next.Less(hole.Start()) {
 			break
 		}
@@ -119,9 +119,9 @@ func (c *Cursor) advance(s Spans) bool {
 // beyond the end it is the next to come. All that was known of single entries is
 // forgotten. A rest tells which messages of next are still wanted; one without a
 // bit, or for an entry that is not stored, is ignored.
-func (c *Cursor) Reset(s Spans, next Position, rest []uint64) {
-	c.holes.Clear()
-	c.rests, c.restWords = ordered[BatchRest]{}, 0
+func (c *Cursor) Reset(s LedgerList, next Position, rest []uint64) {
+	c.individuallyAcked.Clear()
+	c.rests, c.restWords = blockList[BatchAckSet]{}, 0
 	c.ClearCounts()
 	p, ok := s.AtOrAfter(next)
 	if !ok {
@@ -134,9 +134,9 @@ func (c *Cursor) Reset(s Spans, next Position, rest []uint64) {
 	}
 }
 
-// Follow adapts the cursor to spans from which ledgers have gone: what is gone
+// AdvanceToTrimmed adapts the cursor to spans from which ledgers have gone: what is gone
 // counts as acknowledged.
-func (c *Cursor) Follow(s Spans) {
+func (c *Cursor) AdvanceToTrimmed(s LedgerList) {
 	c.moveTo(Max(c.mark, s.Start()))
 	for i := 0; i+1 < s.Len(); i++ {
 		c.prune(s, Range{s.At(i).End(), s.At(i + 1).Start()})
@@ -146,14 +146,14 @@ func (c *Cursor) Follow(s Spans) {
 }
 
 // prune forgets what lies behind gap.First up to gap.Last, where nothing is stored.
-func (c *Cursor) prune(s Spans, gap Range) {
+func (c *Cursor) prune(s LedgerList, gap Range) {
 	gap.First = gap.First.Next()
 	c.forget(gap)
-	c.holes.RemoveRange(gap)
+	c.individuallyAcked.RemoveRange(gap)
 }
 
 // Lost counts entries as acknowledged that cannot be read any more.
-func (c *Cursor) Lost(s Spans, lost []Range) {
+func (c *Cursor) Lost(s LedgerList, lost []Range) {
 	for _, r := range lost {
 		r.First = Max(r.First, c.mark.Next())
 		if r.Empty() {
@@ -165,25 +165,25 @@ func (c *Cursor) Lost(s Spans, lost []Range) {
 			first := Max(r.First, Position{span.Ledger, span.First})
 			last := Min(r.Last, span.End())
 			if first.Ledger == span.Ledger && last.Ledger == span.Ledger {
-				c.holes.AddRun(Run{span.Ledger, first.Entry, last.Entry})
+				c.individuallyAcked.AddRun(EntryRange{span.Ledger, first.Entry, last.Entry})
 			}
 		}
 	}
 	c.advance(s)
 }
 
-// Rest returns which messages of a partly acknowledged batch are left, bit i for
+// AckSet returns which messages of a partly acknowledged batch are left, bit i for
 // message i, least significant first; nil if the entry is untouched or acknowledged.
 // It is shared: do not write.
-func (c *Cursor) Rest(p Position) []uint64 {
+func (c *Cursor) AckSet(p Position) []uint64 {
 	if r := c.rests.at(c.restAt(p)); r != nil && r.Position == p {
 		return r.Words
 	}
 	return nil
 }
 
-func (c *Cursor) restAt(p Position) place {
-	return c.rests.search(func(r *BatchRest) bool { return !r.Position.Less(p) })
+func (c *Cursor) restAt(p Position) blockPos {
+	return c.rests.search(func(r *BatchAckSet) bool { return !r.Position.Less(p) })
 }
 
 // setRest keeps words, which must have a bit set and not change any more.
@@ -195,7 +195,7 @@ func (c *Cursor) setRest(p Position, words []uint64) {
 		r.Words = words
 		return
 	}
-	c.rests.insert(at, BatchRest{p, words})
+	c.rests.insert(at, BatchAckSet{p, words})
 }
 
 // forget drops rests and counts of the entries in r.

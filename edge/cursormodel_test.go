@@ -65,7 +65,7 @@ func TestCursorAgainstList(t *testing.T) {
 		r.Repeat(map[string]func(*rapid.T){
 			"change ledgers": func(r *rapid.T) {
 				if topic.change(r) {
-					c.Follow(topic.spans)
+					c.AdvanceToTrimmed(topic.spans)
 				}
 			},
 			"ack": func(r *rapid.T) {
@@ -87,12 +87,12 @@ func TestCursorAgainstList(t *testing.T) {
 			},
 			"ack up to": func(r *rapid.T) {
 				p := topic.anywhere(r)
-				c.AckUpTo(topic.spans, p, nil)
+				c.AckCumulative(topic.spans, p, nil)
 				n.ackUpTo(topic, p)
 			},
 			"ack up to part": func(r *rapid.T) {
 				p, rest := topic.anywhere(r), word(r)
-				c.AckUpTo(topic.spans, p, []uint64{rest})
+				c.AckCumulative(topic.spans, p, []uint64{rest})
 				n.ackUpTo(topic, p.Before())
 				if topic.spans.Contains(p) {
 					n.ackPart(p, rest)
@@ -121,7 +121,7 @@ func TestCursorAgainstList(t *testing.T) {
 					return
 				}
 				p := rapid.SampledFrom(topic.stored).Draw(r, "position")
-				if got := c.Raise(p); n.acked[p] && got != 0 || !n.acked[p] && got != n.counts[p]+1 {
+				if got := c.IncRedeliveryCount(p); n.acked[p] && got != 0 || !n.acked[p] && got != n.counts[p]+1 {
 					r.Fatalf("Raise(%v) = %d of %d", p, got, n.counts[p])
 				}
 				if !n.acked[p] {
@@ -168,7 +168,7 @@ func checkCursor(r *rapid.T, topic *paper, c *Cursor, n *naive) {
 		if c.Acked(p) != n.acked[p] {
 			r.Fatalf("Acked(%v) = %v", p, c.Acked(p))
 		}
-		if rest := c.Rest(p); n.rests[p] == 0 && rest != nil || n.rests[p] != 0 && !slices.Equal(rest, []uint64{n.rests[p]}) {
+		if rest := c.AckSet(p); n.rests[p] == 0 && rest != nil || n.rests[p] != 0 && !slices.Equal(rest, []uint64{n.rests[p]}) {
 			r.Fatalf("Rest(%v) = %x, want %x", p, rest, n.rests[p])
 		}
 		if c.Count(p) != n.counts[p] {

@@ -90,7 +90,7 @@ func (b *Broker) replaceDamagedValues() (replacements, error) {
 type replacements map[string][]byte
 
 // scan is like values.ScanValues, but also visits the replacements, first and in any order.
-func (r replacements) scan(values Values, prefix string, visit func(key string, value []byte) bool) error {
+func (r replacements) scan(values KV, prefix string, visit func(key string, value []byte) bool) error {
 	for key, value := range r {
 		if value != nil && strings.HasPrefix(key, prefix) && !visit(key, value) {
 			return nil
@@ -111,7 +111,7 @@ func (b *Broker) replacementFor(key string) (value []byte, action string, err er
 	case strings.HasPrefix(key, keyTenant), strings.HasPrefix(key, keyNamespace):
 		return []byte("{}"), "recreated with default settings", nil
 	case strings.HasPrefix(key, keyParts):
-		for _, r := range b.store.Records() { // sorted as text, so the last one need not be the highest
+		for _, r := range b.store.Summaries() { // sorted as text, so the last one need not be the highest
 			if base, i := r.Name.Partition(); i >= 0 && keyParts+base.String() == key {
 				n, _ := strconv.Atoi(string(value))
 				value = strconv.AppendInt(nil, int64(max(n, i+1)), 10)
@@ -131,13 +131,13 @@ func (b *Broker) replacementFor(key string) (value []byte, action string, err er
 // its entries would be delivered as if it had committed.
 func (b *Broker) rebuildTxnRecord(id TxnID) ([]byte, error) {
 	record := txnRecord{State: TxnAborting}
-	for _, r := range b.Records() {
-		l, err := b.store.OpenLedger(r.Name, nil)
+	for _, r := range b.Summaries() {
+		l, err := b.store.OpenLog(r.Name, nil)
 		if err != nil {
 			return nil, err
 		}
 		found := false
-		err = l.Scan(Range{Earliest, Latest}, func(p Position, f Facts) bool {
+		err = l.Scan(Range{Earliest, Latest}, func(p Position, f EntryMetadata) bool {
 			if !f.InTxn || f.Txn != id {
 				return true
 			}
@@ -164,7 +164,7 @@ func (b *Broker) rebuildTxnRecord(id TxnID) ([]byte, error) {
 // never committed.
 func (t *Topic) rebuildState() error {
 	buf := txnBuffer{open: map[TxnID]*openTxn{}}
-	err := t.ledger.Scan(Range{Earliest, Latest}, func(p Position, f Facts) bool {
+	err := t.ledger.Scan(Range{Earliest, Latest}, func(p Position, f EntryMetadata) bool {
 		switch {
 		case !f.InTxn:
 		case f.Marker == 0:

@@ -127,7 +127,7 @@ func (t *Topic) forgetSequencesLocked() {
 const minSequenceLimit = 1 << 10
 
 func (t *Topic) pinnedMemoryFull() bool {
-	used, limit := t.broker.budget.pinned.Usage()
+	used, limit := t.broker.limiter.pinned.Usage()
 	return used > limit && t.isPinned()
 }
 
@@ -234,7 +234,7 @@ func (s *sequence) bytes(name string) int64 {
 }
 
 // admitSequenceLocked calls s.admit and charges the chunk id that it may keep.
-func (t *Topic) admitSequenceLocked(s *sequence, f *Facts) (duplicate bool) {
+func (t *Topic) admitSequenceLocked(s *sequence, f *EntryMetadata) (duplicate bool) {
 	before := s.bytes("")
 	duplicate = s.admit(f)
 	if growth := s.bytes("") - before; growth != 0 {
@@ -248,12 +248,12 @@ func (t *Topic) admitSequenceLocked(s *sequence, f *Facts) (duplicate bool) {
 // pushed. A duplicate is told by the sequence that has to be durable before it may
 // be called one. Only the last chunk of a message moves the sequence; the others
 // are told apart by their number.
-func (s *sequence) admit(f *Facts) (duplicate bool) {
+func (s *sequence) admit(f *EntryMetadata) (duplicate bool) {
 	if f.Marker != 0 {
 		return false
 	}
 	if f.Chunk.sharesSequence() {
-		if f.Sequence <= s.pushed {
+		if f.SequenceID <= s.pushed {
 			return true
 		}
 		if s.chunk.uuid == f.Chunk.UUID {
@@ -266,18 +266,20 @@ func (s *sequence) admit(f *Facts) (duplicate bool) {
 		s.chunk = chunkProgress{f.Chunk.UUID, f.Chunk.ID, -1}
 		return false
 	}
-	if f.Sequence <= s.pushed {
+	if f.SequenceID <= s.pushed {
 		return true
 	}
-	s.pushed = max(f.Highest, f.Sequence)
+	s.pushed = max(f.HighestSequenceID, f.SequenceID)
 	return false
 }
 
 // goesBeyond reports whether a duplicate is a batch that does not end with what is known.
-func (s *sequence) goesBeyond(f *Facts) bool { return !f.Chunk.IsChunk() && f.Highest > s.pushed }
+func (s *sequence) goesBeyond(f *EntryMetadata) bool {
+	return !f.Chunk.IsChunk() && f.HighestSequenceID > s.pushed
+}
 
 // settled notes a message as durable.
-func (s *sequence) settled(f *Facts) {
+func (s *sequence) settled(f *EntryMetadata) {
 	if f.Marker != 0 {
 		return
 	}
@@ -287,12 +289,12 @@ func (s *sequence) settled(f *Facts) {
 		}
 		return
 	}
-	s.persisted = max(s.persisted, f.Highest, f.Sequence)
+	s.persisted = max(s.persisted, f.HighestSequenceID, f.SequenceID)
 }
 
 // covers reports whether what a message repeats is durable.
-func (s *sequence) covers(f *Facts) bool {
-	if f.Sequence <= s.persisted {
+func (s *sequence) covers(f *EntryMetadata) bool {
+	if f.SequenceID <= s.persisted {
 		return true
 	}
 	return f.Chunk.sharesSequence() && s.chunk.uuid == f.Chunk.UUID && f.Chunk.ID <= s.chunk.persisted

@@ -12,13 +12,13 @@ import (
 // numbered is a message with a sequence.
 func numbered(sequence int64) edge.Message {
 	m := message("x")
-	m.Facts.Sequence, m.Facts.Highest = sequence, sequence
+	m.Meta.SequenceID, m.Meta.HighestSequenceID = sequence, sequence
 	return m
 }
 
 func (k *kit) send(p *edge.Producer, m edge.Message) edge.Receipt {
 	k.Helper()
-	m.Facts.Producer = p.Name()
+	m.Meta.Producer = p.Name()
 	a := recv(k.T, send(p, m))
 	if a.err != nil {
 		k.Fatal(a.err)
@@ -46,7 +46,7 @@ func TestGeneratedNamesAreForgottenFirst(t *testing.T) {
 			}
 			p, _ := k.producer(topic, o)
 			m := numbered(0)
-			m.Facts.Producer = p.Name()
+			m.Meta.Producer = p.Name()
 			p.Publish(m, func(edge.Receipt, error) {})
 			p.Close(nil)
 		}

@@ -9,14 +9,14 @@ import (
 // in two lists they take half a megabyte.
 const maxDelayed = 10_000
 
-// Delayed keeps entries that are not to be delivered before their time (protocol
+// DelayTracker keeps entries that are not to be delivered before their time (protocol
 // 3.17): the soonest maxDelayed ones themselves, of the others the earliest due time
 // per ledger. Those come back by a scan of the ledger's facts, when Refill asks for
 // it. Due times are ms since 1970. The zero value is empty; the subscription's lock
 // guards it.
-type Delayed struct {
-	byDue      ordered[delayedEntry]
-	byPosition ordered[delayedEntry]
+type DelayTracker struct {
+	byDue      blockList[delayedEntry]
+	byPosition blockList[delayedEntry]
 	noted      map[int64]int64 // ledger → earliest due time of an entry that is not held
 }
 
@@ -32,16 +32,16 @@ func (e *delayedEntry) compareDue(f delayedEntry) int {
 // Add puts an entry in that is due at the given time; one that is held already gets
 // the new time. If there are too many, full is true and out is not held any more, or
 // was not taken.
-func (d *Delayed) Add(p Position, due int64) (out Position, full bool) {
+func (d *DelayTracker) Add(p Position, due int64) (out Position, full bool) {
 	return d.addWithin(p, due, maxDelayed)
 }
 
 // addWithin is Add with another bound, which must be positive.
-func (d *Delayed) addWithin(p Position, due int64, limit int) (out Position, full bool) {
+func (d *DelayTracker) addWithin(p Position, due int64, limit int) (out Position, full bool) {
 	d.Remove(p)
 	e := delayedEntry{due, p}
 	if d.Len() >= limit {
-		_, at := d.byDue.before(place{len(d.byDue.blocks), 0})
+		_, at := d.byDue.before(blockPos{len(d.byDue.blocks), 0})
 		latest := *d.byDue.at(at)
 		if latest.compareDue(e) <= 0 {
 			d.Note(p.Ledger, due)
@@ -58,7 +58,7 @@ func (d *Delayed) addWithin(p Position, due int64, limit int) (out Position, ful
 
 // Note says that some entry of the ledger is due then and is not held: for a ledger
 // that Refill has given and that could not be scanned.
-func (d *Delayed) Note(ledger, due int64) {
+func (d *DelayTracker) Note(ledger, due int64) {
 	if old, ok := d.noted[ledger]; ok && old <= due {
 		return
 	}
@@ -69,7 +69,7 @@ func (d *Delayed) Note(ledger, due int64) {
 }
 
 // Remove takes an entry out, due or not, if it is held.
-func (d *Delayed) Remove(p Position) {
+func (d *DelayTracker) Remove(p Position) {
 	at := d.positionAt(p)
 	e := d.byPosition.at(at)
 	if e == nil || e.position != p {
@@ -81,10 +81,10 @@ func (d *Delayed) Remove(p Position) {
 
 // Due takes out up to limit entries whose time has come, the soonest ones, and returns
 // their positions in ascending order.
-func (d *Delayed) Due(now int64, limit int) []Position {
+func (d *DelayTracker) Due(now int64, limit int) []Position {
 	var out []Position
 	for len(out) < limit {
-		e := d.byDue.at(place{})
+		e := d.byDue.at(blockPos{})
 		if e == nil || e.due > now {
 			break
 		}
@@ -97,8 +97,8 @@ func (d *Delayed) Due(now int64, limit int) []Position {
 
 // Next is the time when Due or Refill has something to give, or false if nothing is
 // delayed.
-func (d *Delayed) Next() (due int64, ok bool) {
-	if e := d.byDue.at(place{}); e != nil {
+func (d *DelayTracker) Next() (due int64, ok bool) {
+	if e := d.byDue.at(blockPos{}); e != nil {
 		due, ok = e.due, true
 	}
 	for _, noted := range d.noted {
@@ -113,9 +113,9 @@ func (d *Delayed) Next() (due int64, ok bool) {
 // that are held, and forgets what it knew of them. Of such a ledger every entry that
 // still waits for its time has to be added again; those that are held do not mind.
 // Called again after the scan it may return more, at last none.
-func (d *Delayed) Refill() []int64 {
+func (d *DelayTracker) Refill() []int64 {
 	due, ok := d.Next()
-	if e := d.byDue.at(place{}); !ok || e != nil && e.due == due {
+	if e := d.byDue.at(blockPos{}); !ok || e != nil && e.due == due {
 		return nil
 	}
 	var out []int64
@@ -130,15 +130,15 @@ func (d *Delayed) Refill() []int64 {
 }
 
 // Clear forgets everything.
-func (d *Delayed) Clear() { *d = Delayed{} }
+func (d *DelayTracker) Clear() { *d = DelayTracker{} }
 
 // Len is the number of entries that are held.
-func (d *Delayed) Len() int { return d.byDue.n }
+func (d *DelayTracker) Len() int { return d.byDue.n }
 
-func (d *Delayed) dueAt(e delayedEntry) place {
+func (d *DelayTracker) dueAt(e delayedEntry) blockPos {
 	return d.byDue.search(func(f *delayedEntry) bool { return f.compareDue(e) >= 0 })
 }
 
-func (d *Delayed) positionAt(p Position) place {
+func (d *DelayTracker) positionAt(p Position) blockPos {
 	return d.byPosition.search(func(f *delayedEntry) bool { return !f.position.Less(p) })
 }

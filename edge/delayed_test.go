@@ -8,7 +8,7 @@ import (
 )
 
 func TestDelayedInPositionOrder(t *testing.T) {
-	var d Delayed
+	var d DelayTracker
 	if _, ok := d.Next(); ok || d.Due(99, 9) != nil || d.Refill() != nil {
 		t.Error("nothing is delayed")
 	}
@@ -39,7 +39,7 @@ func TestDelayedInPositionOrder(t *testing.T) {
 }
 
 func TestDelayedNotes(t *testing.T) {
-	var d Delayed
+	var d DelayTracker
 	for i := range int64(maxDelayed) {
 		d.Add(Position{1, i}, 1000+i)
 	}
@@ -73,7 +73,7 @@ func TestDelayedNotes(t *testing.T) {
 
 // Entries that are all due at once do not make Refill ask for ever.
 func TestDelayedSameDue(t *testing.T) {
-	var d Delayed
+	var d DelayTracker
 	waiting := map[Position]int64{}
 	for i := range int64(2*maxDelayed + 5) {
 		waiting[Position{1, i}] = 7
@@ -89,7 +89,7 @@ func TestDelayedSameDue(t *testing.T) {
 
 // drain takes what is due, scanning ledgers when asked, and fails on anything early,
 // unknown or endless.
-func drain(t *testing.T, d *Delayed, waiting map[Position]int64, now int64) {
+func drain(t *testing.T, d *DelayTracker, waiting map[Position]int64, now int64) {
 	for rounds := 0; ; rounds++ {
 		if rounds > 10_000 {
 			t.Fatalf("no end: %d held, notes %v", d.Len(), d.noted)
@@ -120,7 +120,7 @@ func drain(t *testing.T, d *Delayed, waiting map[Position]int64, now int64) {
 func TestDelayedAgainstMap(t *testing.T) {
 	for seed := range uint64(4) {
 		rnd := rand.New(rand.NewPCG(seed, 1))
-		var d Delayed
+		var d DelayTracker
 		waiting := map[Position]int64{}
 		var now, next int64
 		for range 5 {

@@ -35,7 +35,7 @@ const minDelayed = 16
 // scan. They grow only into the first half of the share, because they may stay for days and
 // must not keep other messages from being delivered.
 func (d *shared) delayedLimit() int {
-	used, limit := d.s.topic.broker.budget.Usage(ShareSubscription)
+	used, limit := d.s.topic.broker.limiter.Usage(PoolSubscription)
 	if held := d.delayed.Len(); used > limit/2 || d.grow(1) < 1 {
 		return min(max(held, minDelayed), maxDelayed)
 	}
@@ -56,11 +56,11 @@ func (d *shared) nextDue(v *view) time.Time {
 }
 
 // found takes a delayed entry in again that a scan came upon.
-func (d *shared) found(p Position, f *Facts) {
+func (d *shared) found(p Position, f *EntryMetadata) {
 	if _, held := d.pending[p]; held || d.replay.Contains(p) || !p.Less(d.read) || d.s.cursor.Acked(p) {
 		return
 	}
-	d.delay(p, f.Slot, f.DeliverAt)
+	d.delay(p, f.KeyHash, f.DeliverAt)
 }
 
 // scanDelayed finds the delayed entries of ledgers anew, of which too many were
@@ -80,16 +80,16 @@ func (s *Subscription) scanDelayed(ledgers []int64) bool {
 
 // dueAt is when an entry may be delivered, 0 for at once. With arrival its delay counts from
 // when that says it came.
-func dueAt(f *Facts, arrival func(*Facts) int64) int64 {
-	if arrival == nil || f.DeliverAt == 0 || f.Publish == 0 {
+func dueAt(f *EntryMetadata, arrival func(*EntryMetadata) int64) int64 {
+	if arrival == nil || f.DeliverAt == 0 || f.PublishTime == 0 {
 		return f.DeliverAt
 	}
 	own := *f // else the facts of every entry would be memory of their own
-	return arrival(&own) + min(f.DeliverAt-f.Publish, math.MaxInt64/2)
+	return arrival(&own) + min(f.DeliverAt-f.PublishTime, math.MaxInt64/2)
 }
 
 // foundDelayed takes in what a scan comes upon.
-func (s *Subscription) foundDelayed(p Position, f Facts) bool {
+func (s *Subscription) foundDelayed(p Position, f EntryMetadata) bool {
 	if f.DeliverAt == 0 {
 		return true
 	}

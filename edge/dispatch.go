@@ -37,13 +37,13 @@ type dispatcher interface {
 	// plan says what to read.
 	plan(v *view) readPlan
 	// offer gives an entry to a consumer. It returns false when reading has to stop there.
-	offer(v *view, p *readPlan, e *Entry, g *Grant) bool
+	offer(v *view, p *readPlan, e *Entry, g *Lease) bool
 	// pass goes by an entry that is acknowledged in a transaction.
 	pass(e *Entry, replay bool)
 	// taker picks who is to get a message that nobody keeps, nil if it cannot be taken.
 	taker(e *Entry) *Consumer
 	// acked is told of an acknowledgement; by may be nil.
-	acked(p Position, out AckOutcome, by *Consumer)
+	acked(p Position, out AckResult, by *Consumer)
 	// skipTo lets everything up to p be forgotten: cumulative acks, seeks, lost ranges.
 	skipTo(p Position)
 	// lost lets entries be forgotten that are gone or damaged.
@@ -60,10 +60,10 @@ type dispatcher interface {
 // view is what a decision is made on.
 type view struct {
 	now     time.Time
-	wall    int64              // ms since 1970
-	ripe    int64              // what is to be delivered at that time may go
-	arrival func(*Facts) int64 // when an entry came, if delays count from then; else nil
-	spans   Spans
+	wall    int64                      // ms since 1970
+	ripe    int64                      // what is to be delivered at that time may go
+	arrival func(*EntryMetadata) int64 // when an entry came, if delays count from then; else nil
+	spans   LedgerList
 	limit   Position // the last position that may be read
 	hand    *hand    // who decides, nil for a publisher
 }
@@ -199,7 +199,7 @@ func (s *Subscription) viewLocked(h *hand) view {
 
 // boundsLocked is a view without the time.
 func (s *Subscription) boundsLocked() view {
-	v := view{spans: s.topic.ledger.Spans()}
+	v := view{spans: s.topic.ledger.Ledgers()}
 	v.limit = s.topic.readable(v.spans)
 	if s.follow != nil {
 		v.limit = Min(v.limit, *s.follow.marked.Load())
@@ -245,7 +245,7 @@ func (s *Subscription) wakeAtLocked(at, now time.Time) {
 
 // assignLocked hands a batch out. A batch that was read before a seek or a rewind is
 // dropped: what it holds is read again.
-func (s *Subscription) assignLocked(v *view, p *readPlan, b *Batch, generation uint64, g *Grant) bool {
+func (s *Subscription) assignLocked(v *view, p *readPlan, b *ReadResult, generation uint64, g *Lease) bool {
 	if s.closed != nil || s.pause != nil {
 		return false
 	}
@@ -264,9 +264,9 @@ func (s *Subscription) assignLocked(v *view, p *readPlan, b *Batch, generation u
 		e := &b.Entries[i]
 		switch {
 		case s.cursor.Acked(e.Position): // since it was planned
-			s.dispatch.acked(e.Position, AckOutcome{Entry: true}, nil)
+			s.dispatch.acked(e.Position, AckResult{Entry: true}, nil)
 			p.moved = true
-		case e.Facts.Marker != 0 || e.Facts.InTxn && s.topic.Aborted(e.Position, &e.Facts):
+		case e.Meta.Marker != 0 || e.Meta.InTxn && s.topic.Aborted(e.Position, &e.Meta):
 			s.ackLocked(v, nil, e.Position, nil)
 			s.changedLocked(nil)
 			p.moved = true
@@ -274,7 +274,7 @@ func (s *Subscription) assignLocked(v *view, p *readPlan, b *Batch, generation u
 			s.dispatch.pass(e, p.replay)
 			p.moved = true
 		default:
-			s.average += (float64(e.Facts.Messages) - s.average) / 16
+			s.average += (float64(e.Meta.Messages) - s.average) / 16
 			if !s.dispatch.offer(v, p, e, g) {
 				return p.moved
 			}
@@ -334,7 +334,7 @@ func (s *Subscription) fullLocked(v *view, read Position) bool {
 const queuedEntryBytes = 384
 
 // deliverLocked hands an entry to a consumer. The caller has recorded what it holds.
-func (s *Subscription) deliverLocked(v *view, c *Consumer, e *Entry, rest []uint64, count uint32, g *Grant) {
+func (s *Subscription) deliverLocked(v *view, c *Consumer, e *Entry, rest []uint64, count uint32, g *Lease) {
 	s.countLocked(c, unackedOf(e, rest), len(e.Data), count > 0)
 	s.chargeLocked(unackedOf(e, rest), len(e.Data))
 	c.lastSent.Store(v.wall)
@@ -344,8 +344,8 @@ func (s *Subscription) deliverLocked(v *view, c *Consumer, e *Entry, rest []uint
 		size = max(size, queuedEntryBytes)
 	}
 	c.recv.Deliver(Delivery{
-		Entry: *e, Redelivered: count, Rest: rest, Epoch: c.deliveredEpoch(),
-		Grant: g.Split(size), Sole: v.hand != nil && v.hand.batch.sole,
+		Entry: *e, Redelivered: count, AckSet: rest, Epoch: c.deliveredEpoch(),
+		Lease: g.Split(size), Sole: v.hand != nil && v.hand.batch.sole,
 	})
 	if v.hand != nil { // else whoever has called it sends it off
 		v.hand.feed(c.recv)
@@ -365,7 +365,7 @@ func (s *Subscription) countLocked(c *Consumer, messages, bytes int, again bool)
 }
 
 func (c *Consumer) deliveredEpoch() int64 {
-	if c.opts.Kind.shares() {
+	if c.opts.Type.shares() {
 		return -1
 	}
 	return c.epoch
@@ -374,9 +374,9 @@ func (c *Consumer) deliveredEpoch() int64 {
 // unackedOf is the number of messages of an entry that are not acknowledged.
 func unackedOf(e *Entry, rest []uint64) int {
 	if rest == nil {
-		return int(e.Facts.Messages)
+		return int(e.Meta.Messages)
 	}
-	return min(ones(rest), int(e.Facts.Messages))
+	return min(ones(rest), int(e.Meta.Messages))
 }
 
 // tellEndLocked tells the consumers of a terminated topic, each once, that all is

@@ -54,7 +54,7 @@ func (b *inbox) from(n int) []edge.Position {
 }
 
 func TestAnEntryThatIsDamagedWhenItComesBackIsSkippedOnce(t *testing.T) {
-	for _, kind := range []edge.SubKind{edge.Shared, edge.KeyShared} {
+	for _, kind := range []edge.SubscriptionType{edge.Shared, edge.KeyShared} {
 		t.Run(kind.String(), func(t *testing.T) {
 			k := newKit(t, nil)
 			topic := k.topic("damage")
@@ -86,7 +86,7 @@ func TestAnEntryThatIsDamagedWhenItComesBackIsSkippedOnce(t *testing.T) {
 
 // A subscription at its bound of holes still gives out what fills them, whoever comes.
 func TestHolesAtTheirBoundDoNotStopASubscription(t *testing.T) {
-	for _, kind := range []edge.SubKind{edge.Exclusive, edge.Shared} {
+	for _, kind := range []edge.SubscriptionType{edge.Exclusive, edge.Shared} {
 		t.Run(kind.String(), func(t *testing.T) {
 			k := newKit(t, nil)
 			topic := k.topic("holes")
@@ -116,8 +116,8 @@ func TestHolesAtTheirBoundDoNotStopASubscription(t *testing.T) {
 }
 
 func TestIdleConsumersTakeNoMemory(t *testing.T) {
-	budget := edge.NewBudget(1 << 20) // 2,300 entries in all may be unacknowledged
-	k := newKit(t, func(o *edge.Options) { o.Budget = budget })
+	budget := edge.NewLimiter(1 << 20) // 2,300 entries in all may be unacknowledged
+	k := newKit(t, func(o *edge.Options) { o.Memory = budget })
 	for i := range 50 {
 		topic := k.topic(fmt.Sprint("idle", i))
 		c, in := k.subscribe(topic, subscription("s", edge.Shared))
@@ -128,13 +128,13 @@ func TestIdleConsumersTakeNoMemory(t *testing.T) {
 		k.ack(c, at...)
 	}
 	eventually(t, "no memory is taken", func() bool {
-		used, _ := budget.Usage(edge.ShareSubscription)
+		used, _ := budget.Usage(edge.PoolSubscription)
 		return used == 0
 	})
 }
 
 func TestMemoryThatComesBackLetsOthersGoOn(t *testing.T) {
-	k := newKit(t, func(o *edge.Options) { o.Budget = edge.NewBudget(1 << 20) })
+	k := newKit(t, func(o *edge.Options) { o.Memory = edge.NewLimiter(1 << 20) })
 	greedy, modest := k.topic("greedy"), k.topic("modest")
 	p, _ := k.producer(greedy, edge.ProducerOptions{})
 	k.publishAll(p, messages(3_000, nil)...)
@@ -169,7 +169,7 @@ func (w *wallClock) now() time.Time {
 }
 
 func TestMoreDelayedEntriesThanFitMemoryAllCome(t *testing.T) {
-	for _, kind := range []edge.SubKind{edge.Shared, edge.KeyShared} {
+	for _, kind := range []edge.SubscriptionType{edge.Shared, edge.KeyShared} {
 		for _, apart := range []int64{0, 1} {
 			t.Run(fmt.Sprint(kind, " ", apart, " ms apart"), func(t *testing.T) {
 				clock := &wallClock{}
@@ -179,14 +179,14 @@ func TestMoreDelayedEntriesThanFitMemoryAllCome(t *testing.T) {
 				p, _ := k.producer(topic, edge.ProducerOptions{})
 				const n = 12_000 // 10,000 are kept one by one
 				k.publishAll(p, messages(n, func(i int, m *edge.Message) {
-					m.Facts.DeliverAt = 1_000_000 + int64(n-i)*apart // the latest first
-					m.Facts.Slot = uint16(1 + i%100)
+					m.Meta.DeliverAt = 1_000_000 + int64(n-i)*apart // the latest first
+					m.Meta.KeyHash = uint16(1 + i%100)
 				})...)
 				c, in := k.subscribe(topic, subscription("s", kind))
 				c.Flow(n)
 				eventually(t, "all are delayed", func() bool {
 					st := topic.Stats().Subscriptions["s"]
-					return st.Delayed == 10_000 && st.Read == topic.Spans().End().Next()
+					return st.Delayed == 10_000 && st.Read == topic.Ledgers().End().Next()
 				})
 				clock.ms.Store(1_000_001 + n*apart)
 				c.Wake()
@@ -202,7 +202,7 @@ func TestAScanOfDelayedEntriesThatFailsIsTriedAgain(t *testing.T) {
 	topic := k.topic("scan")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	const n = 10_100
-	k.publishAll(p, messages(n, func(i int, m *edge.Message) { m.Facts.DeliverAt = 1_000_000 })...)
+	k.publishAll(p, messages(n, func(i int, m *edge.Message) { m.Meta.DeliverAt = 1_000_000 })...)
 	var failed atomic.Int32
 	scan := func() error {
 		if failed.Add(1) == 1 {
@@ -214,7 +214,7 @@ func TestAScanOfDelayedEntriesThatFailsIsTriedAgain(t *testing.T) {
 	c, in := k.subscribe(topic, subscription("s", edge.Shared))
 	c.Flow(n)
 	eventually(t, "all are delayed", func() bool {
-		return topic.Stats().Subscriptions["s"].Read == topic.Spans().End().Next()
+		return topic.Stats().Subscriptions["s"].Read == topic.Ledgers().End().Next()
 	})
 	clock.ms.Store(1_000_001)
 	c.Wake()
@@ -231,7 +231,7 @@ func TestADelayOfAgesCostsNothing(t *testing.T) {
 	topic := k.topic("ages")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	m := message("much later")
-	m.Facts.DeliverAt = math.MaxInt64
+	m.Meta.DeliverAt = math.MaxInt64
 	recv(t, send(p, m))
 	c, _ := k.subscribe(topic, subscription("s", edge.Shared))
 	c.Flow(10)
@@ -246,7 +246,7 @@ func TestADelayOfAgesCostsNothing(t *testing.T) {
 func TestAChunkThatWaitsForItsOwnerHoldsNobodyUp(t *testing.T) {
 	chunk := func(id int32) edge.Message {
 		m := message(fmt.Sprint("chunk", id))
-		m.Facts.Chunk = edge.Chunk{UUID: "u", ID: id, Of: 3}
+		m.Meta.Chunk = edge.Chunk{UUID: "u", ID: id, Total: 3}
 		return m
 	}
 	setUp := func(t *testing.T) (k *kit, a, b *edge.Consumer, inA, inB *inbox) {
@@ -301,7 +301,7 @@ func TestAnEntryDoesNotOvertakeOneOfItsKeyThatIsJustGivenBack(t *testing.T) {
 	c, in := k.subscribe(topic, subscription("s", edge.KeyShared))
 	other.Flow(100)
 	c.Flow(1)
-	at := k.publishAll(p, messages(2, func(_ int, m *edge.Message) { m.Facts.Slot = 7 })...)
+	at := k.publishAll(p, messages(2, func(_ int, m *edge.Message) { m.Meta.KeyHash = 7 })...)
 	in.await(t, 1)
 	eventually(t, "the second one waits", func() bool { return topic.Stats().Subscriptions["s"].Replay == 1 })
 	once := false
@@ -324,7 +324,7 @@ func TestATurnIsCountedInMessages(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("turns")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
-	k.publishAll(p, messages(8, func(_ int, m *edge.Message) { m.Facts.Messages, m.Facts.Batch = 10, true })...)
+	k.publishAll(p, messages(8, func(_ int, m *edge.Message) { m.Meta.Messages, m.Meta.Batch = 10, true })...)
 	a, inA := k.subscribe(topic, subscription("s", edge.Shared))
 	in := &inbox{room: -1}
 	b, err := topic.Subscribe(t.Context(), subscription("s", edge.Shared), in, &peer{})
@@ -353,7 +353,7 @@ func TestWhatIsGivenBackIsNotCountedAsSent(t *testing.T) {
 	c, in := k.subscribe(topic, subscription("s", edge.Shared))
 	c.Flow(1)
 	in.await(t, 1)
-	c.GiveBack(in.all())
+	c.Return(in.all())
 	in.await(t, 2)
 	st := topic.Stats()
 	if st.MsgOut != 1 || st.BytesOut != 3 || st.Subscriptions["s"].MsgOut != 1 || k.broker.Stats().MsgOut != 1 {

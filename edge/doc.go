@@ -1,10 +1,10 @@
 // Package edge is the core of the broker: topics, ledgers, subscriptions, cursors and
 // dispatch. It imports nothing of ours. Front ends bring clients in and hand it messages
-// with their [Facts]; a [Store] keeps what has to last.
+// with their [EntryMetadata]; a [Store] keeps what has to last.
 //
 // The way of a message: [Broker.Open] gives the [Topic], which admits a [Producer] by
 // name and access mode (access.go). [Producer.Publish] checks and queues in one step
-// under the topic's lock; [Ledger.Append] never waits. When the entry is durable the
+// under the topic's lock; [Log.Append] never waits. When the entry is durable the
 // store's goroutine raises the topic's last entry, wakes the subscriptions, and answers.
 // The dispatch of a [Subscription] runs only while there is work, by one of the broker's
 // few hands (dispatch.go, crew.go): it asks its dispatcher for a plan, reads (fetch.go),
@@ -14,14 +14,14 @@
 // knows who holds what. A [Receiver] takes deliveries as far as it has permits and room.
 //
 // The way of an acknowledgement: [Consumer.Ack] moves the [Cursor] in memory and hands
-// its newest state to [Ledger.SaveCursor]; an answer that is asked for comes behind the
+// its newest state to [Log.SaveCursor]; an answer that is asked for comes behind the
 // commit. What comes back is in redeliver.go, what moves a whole subscription in seek.go,
 // what ends it in unsubscribe.go. What is acknowledged though nobody has read it passes
 // drop.go, and leaves a [Gap] where a subscription is reserved for the uplink.
 //
 // A topic's compacted form (compacted.go) is a ledger of its own under a hidden name. The
 // [Topic.Compact] of one topic after the other writes it (compactor.go, compactround.go,
-// compactform.go), with the help of an [Opener]; who has asked for it reads it up to its
+// compactform.go), with the help of an [BatchCodec]; who has asked for it reads it up to its
 // horizon and then the topic (compactread.go).
 //
 // Transactions begin and end with the [Coordinator] (coordinator.go, txnlog.go, txnend.go).
@@ -36,8 +36,8 @@
 // autocreate.go). The housekeeper
 // (housekeeper.go) watches the quotas, lets expire, trims (trim.go), deletes what nobody
 // uses where a policy says so (inactive.go) and unloads; what is
-// reserved for the uplink stays out of some of that (reserved.go). A [Follower]
-// (watch.go) is told which topics come and go. [Budget] divides the memory limit
+// reserved for the uplink stays out of some of that (reserved.go). A [TopicWatcher]
+// (watch.go) is told which topics come and go. [Limiter] divides the memory limit
 // among buffers, and an [Account] limits the objects that clients create (memory.go).
 //
 // # Rules that hold everywhere
@@ -50,7 +50,7 @@
 //     a topic, pause of a subscription.
 //   - Functions that the store calls back run on its goroutine: they take locks for a
 //     moment, and never wait.
-//   - Decisions are made in pure code: [Cursor], [Runs], [Delayed], [Spans] and the
+//   - Decisions are made in pure code: [Cursor], [Set], [DelayTracker], [LedgerList] and the
 //     dispatchers know neither goroutine nor clock nor disk.
 //   - What was admitted is answered in line. What is closed is never saved again, so that
 //     nothing removed comes back.

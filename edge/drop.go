@@ -8,9 +8,9 @@ import (
 // drop acknowledges everything up to a position, or the end as it is now, though nobody has
 // read it, and returns how many entries that were. Of a reserved subscription they become a
 // gap. With done, which may be nil, a commit is brought on. It may read.
-func (s *Subscription) drop(upTo Position, why Loss, done func(error)) (dropped int64) {
+func (s *Subscription) drop(upTo Position, why DropReason, done func(error)) (dropped int64) {
 	defer s.wake() // it may have been blocked by what is dropped
-	spans := s.topic.ledger.Spans()
+	spans := s.topic.ledger.Ledgers()
 	upTo = Min(upTo, spans.End())
 	gap, tells := s.missing(spans, upTo)
 	s.mu.Lock()
@@ -22,7 +22,7 @@ func (s *Subscription) drop(upTo Position, why Loss, done func(error)) (dropped 
 		return 0
 	}
 	before, mark := s.cursor.Backlog(spans), s.cursor.MarkDelete()
-	if s.cursor.AckUpTo(spans, upTo, nil) {
+	if s.cursor.AckCumulative(spans, upTo, nil) {
 		dropped = before - s.cursor.Backlog(spans)
 		s.dispatch.skipTo(upTo)
 		if tells {
@@ -38,8 +38,8 @@ func (s *Subscription) drop(upTo Position, why Loss, done func(error)) (dropped 
 
 // missing says which messages a reserved subscription would not bring if all up to a position
 // were dropped. The first of them may be brought before that happens: then the gap begins behind.
-func (s *Subscription) missing(spans Spans, upTo Position) (g Gap, some bool) {
-	if !s.topic.reservation(s.name).Tells {
+func (s *Subscription) missing(spans LedgerList, upTo Position) (g Gap, some bool) {
+	if !s.topic.reservation(s.name).TrackGaps {
 		return g, false
 	}
 	s.mu.Lock()
@@ -56,8 +56,8 @@ func (s *Subscription) missing(spans Spans, upTo Position) (g Gap, some bool) {
 
 // turn says what a seek does to the gaps of a reserved subscription: forward it makes one,
 // and behind its place back there are none. Nobody reads meanwhile.
-func (s *Subscription) turn(spans Spans, next Position) func(*Cursor) {
-	if !s.topic.reservation(s.name).Tells {
+func (s *Subscription) turn(spans LedgerList, next Position) func(*Cursor) {
+	if !s.topic.reservation(s.name).TrackGaps {
 		return func(*Cursor) {}
 	}
 	end := uint64(spans.MessagesUpTo(spans.End()))
@@ -78,14 +78,14 @@ func (s *Subscription) turn(spans Spans, next Position) func(*Cursor) {
 			c.gaps = c.gaps.back(to)
 			return
 		}
-		c.gaps = c.gaps.add(Gap{First: from, Last: to - 1, Bytes: spans.BytesBetween(mark, next.Before()), Why: LossSeek})
+		c.gaps = c.gaps.add(Gap{First: from, Last: to - 1, Bytes: spans.BytesBetween(mark, next.Before()), Why: DropSeek})
 	}
 }
 
 // damagedLocked notes what a reserved subscription cannot read: what lies between the messages
 // that were read before and behind.
-func (s *Subscription) damagedLocked(v *view, b *Batch) {
-	if !s.topic.reservation(s.name).Tells {
+func (s *Subscription) damagedLocked(v *view, b *ReadResult) {
+	if !s.topic.reservation(s.name).TrackGaps {
 		return
 	}
 	for _, r := range b.Lost {
@@ -103,7 +103,7 @@ func (s *Subscription) damagedLocked(v *view, b *Batch) {
 			from = e.LastIndex() + 1
 		}
 		if from < to {
-			s.cursor.gaps = s.cursor.gaps.add(Gap{First: from, Last: to - 1, Bytes: v.spans.BytesBetween(before, r.Last), Why: LossDamage})
+			s.cursor.gaps = s.cursor.gaps.add(Gap{First: from, Last: to - 1, Bytes: v.spans.BytesBetween(before, r.Last), Why: DropDamage})
 		}
 	}
 }
@@ -112,7 +112,7 @@ func (s *Subscription) damagedLocked(v *view, b *Batch) {
 const lookTime = 5 * time.Second
 
 // indexes are those of an entry's first and last message; an estimate if it cannot be read.
-func (t *Topic) indexes(spans Spans, p Position) (first, last uint64) {
+func (t *Topic) indexes(spans LedgerList, p Position) (first, last uint64) {
 	ctx, cancel := context.WithTimeout(t.broker.run, lookTime)
 	defer cancel()
 	if e, err := t.Entry(ctx, p); err == nil {
@@ -134,23 +134,23 @@ func (s *Subscription) gapLocked(g Gap) {
 	s.cursor.gaps = s.cursor.gaps.add(g)
 }
 
-// Gapped reports whether there are any gaps.
-func (c *Consumer) Gapped() bool {
+// HasGaps reports whether there are any gaps.
+func (c *Consumer) HasGaps() bool {
 	c.sub.mu.Lock()
 	defer c.sub.mu.Unlock()
 	return len(c.sub.cursor.gaps) > 0
 }
 
 // Gaps are the ranges of messages that the subscription will not bring, as far as that is
-// certain by now. They stay until GapTold, over a restart too.
+// certain by now. They stay until AckGap, over a restart too.
 func (c *Consumer) Gaps() []Gap {
 	c.sub.mu.Lock()
 	defer c.sub.mu.Unlock()
 	return c.sub.cursor.gaps.ready()
 }
 
-// GapTold drops a gap that Gaps has returned. done runs behind the commit.
-func (c *Consumer) GapTold(g Gap, done func(error)) {
+// AckGap drops a gap that Gaps has returned. done runs behind the commit.
+func (c *Consumer) AckGap(g Gap, done func(error)) {
 	s := c.sub
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -9,9 +9,9 @@ import (
 // with the step that failed; front ends map them to codes of their protocol.
 var (
 	// A name or a request is wrong in itself.
-	ErrName       = errors.New("invalid topic name")
-	ErrBadRequest = errors.New("bad request")
-	ErrNotAllowed = errors.New("not allowed")
+	ErrInvalidTopicName = errors.New("invalid topic name")
+	ErrBadRequest       = errors.New("bad request")
+	ErrNotAllowed       = errors.New("not allowed")
 
 	// Something is not there.
 	ErrNamespaceNotFound    = errors.New("namespace not found")
@@ -24,29 +24,29 @@ var (
 	ErrNothingToExpire      = errors.New("nothing to expire")
 
 	// Something is there already, or in use.
-	ErrExists       = errors.New("already exists")
-	ErrNotEmpty     = errors.New("not empty")
-	ErrTopicInUse   = errors.New("topic has connected producers or consumers")
-	ErrConsumerBusy = errors.New("subscription is taken")
-	ErrProducerBusy = errors.New("producer name is taken")
-	ErrTypeMismatch = errors.New("subscription is of different type")
-	ErrSticky       = errors.New("key ranges conflict")
-	ErrWaiting      = errors.New("messages wait there") // that have to leave the device
+	ErrExists             = errors.New("already exists")
+	ErrNotEmpty           = errors.New("not empty")
+	ErrTopicInUse         = errors.New("topic has connected producers or consumers")
+	ErrConsumerBusy       = errors.New("subscription is taken")
+	ErrProducerBusy       = errors.New("producer name is taken")
+	ErrTypeMismatch       = errors.New("subscription is of different type")
+	ErrHashRangeConflict  = errors.New("key ranges conflict")
+	ErrUnforwardedBacklog = errors.New("messages wait there") // that have to leave the device
 
 	// Ends of a producer or a topic.
-	ErrFenced       = errors.New("producer is fenced")
-	ErrTerminated   = errors.New("topic is terminated")
-	ErrQuotaHold    = errors.New("backlog quota exceeded, producer has to wait")
-	ErrQuotaFail    = errors.New("backlog quota exceeded")
-	ErrLimit        = errors.New("limit reached")
-	ErrSchema       = errors.New("incompatible schema")
-	ErrSchemaForm   = errors.New("invalid schema")
-	ErrUnauthorized = errors.New("not authorized")
+	ErrFenced             = errors.New("producer is fenced")
+	ErrTerminated         = errors.New("topic is terminated")
+	ErrQuotaHold          = errors.New("backlog quota exceeded, producer has to wait")
+	ErrQuotaFail          = errors.New("backlog quota exceeded")
+	ErrLimit              = errors.New("limit reached")
+	ErrIncompatibleSchema = errors.New("incompatible schema")
+	ErrInvalidSchema      = errors.New("invalid schema")
+	ErrUnauthorized       = errors.New("not authorized")
 
 	// States that pass.
 	ErrUnloaded = errors.New("topic was unloaded")
 	ErrClosing  = errors.New("broker is stopping")
-	ErrGone     = errors.New("closed meanwhile")
+	ErrClosed   = errors.New("closed meanwhile")
 
 	// Transactions.
 	ErrTxnNotFound    = errors.New("transaction not found")
@@ -55,10 +55,10 @@ var (
 	ErrTxnConflict    = errors.New("transaction conflict")
 
 	// The disk.
-	ErrStorage      = errors.New("storage failed")
-	ErrStoreFull    = errors.New("no space left in the store")
-	ErrDamaged      = errors.New("damaged") // stored bytes are corrupt; a retry does not help
-	ErrLedgerFailed = errors.New("an earlier write failed")
+	ErrStorage   = errors.New("storage failed")
+	ErrStoreFull = errors.New("no space left in the store")
+	ErrCorrupt   = errors.New("damaged") // stored bytes are corrupt; a retry does not help
+	ErrLogFailed = errors.New("an earlier write failed")
 
 	// A message itself.
 	ErrDuplicate  = errors.New("duplicate")
@@ -66,32 +66,32 @@ var (
 	ErrBadMessage = errors.New("message metadata is unusable")
 )
 
-// AdviceError is a sentinel with a sentence for people that says what to do about it.
-type AdviceError struct {
+// HintError is a sentinel with a sentence for people that says what to do about it.
+type HintError struct {
 	Err  error
-	What string
+	Hint string
 }
 
-func advise(sentinel error, format string, args ...any) error {
-	return &AdviceError{sentinel, fmt.Sprintf(format, args...)}
+func WithHint(sentinel error, format string, args ...any) error {
+	return &HintError{sentinel, fmt.Sprintf(format, args...)}
 }
 
 // Error says both.
-func (e *AdviceError) Error() string { return e.Err.Error() + ": " + e.What }
+func (e *HintError) Error() string { return e.Err.Error() + ": " + e.Hint }
 
 // Unwrap gives the sentinel.
-func (e *AdviceError) Unwrap() error { return e.Err }
+func (e *HintError) Unwrap() error { return e.Err }
 
 // InUseError says that a name or a seat is held by a peer. Whoever gets it asks
 // the holder for a sign of life and tries again if there is none.
 type InUseError struct {
-	Err    error // ErrConsumerBusy, ErrProducerBusy or ErrSticky
-	What   string
-	Holder Peer
+	Err      error // ErrConsumerBusy, ErrProducerBusy or ErrHashRangeConflict
+	Resource string
+	Holder   Peer
 }
 
 // Error says what is taken.
-func (e *InUseError) Error() string { return fmt.Sprintf("%v: %s", e.Err, e.What) }
+func (e *InUseError) Error() string { return fmt.Sprintf("%v: %s", e.Err, e.Resource) }
 
 // Unwrap gives the sentinel.
 func (e *InUseError) Unwrap() error { return e.Err }

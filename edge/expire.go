@@ -19,7 +19,7 @@ func (t *Topic) Expire(ctx context.Context, name string, seconds int64) error {
 		return err
 	}
 	mark, backlog, connected := s.standing()
-	spans := t.ledger.Spans()
+	spans := t.ledger.Ledgers()
 	upTo, some := Position{}, false
 	if seconds != 0 {
 		now := t.broker.times.moment()
@@ -36,7 +36,7 @@ func (t *Topic) ExpireUpTo(ctx context.Context, name string, p Position) error {
 		return err
 	}
 	mark, backlog, connected := s.standing()
-	if t.ledger.Spans().End().Less(p) {
+	if t.ledger.Ledgers().End().Less(p) {
 		backlog = 0
 	}
 	return s.expireUpTo(ctx, p, mark.Less(p), backlog, connected)
@@ -46,7 +46,7 @@ func (t *Topic) ExpireUpTo(ctx context.Context, name string, p Position) error {
 func (s *Subscription) standing() (mark Position, backlog int64, connected bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.cursor.MarkDelete(), s.cursor.Backlog(s.topic.ledger.Spans()), len(s.consumers) > 0
+	return s.cursor.MarkDelete(), s.cursor.Backlog(s.topic.ledger.Ledgers()), len(s.consumers) > 0
 }
 
 func (s *Subscription) expireUpTo(ctx context.Context, p Position, some bool, backlog int64, connected bool) error {
@@ -92,7 +92,7 @@ func (t *Topic) SkipAll(ctx context.Context, name string) error {
 // skipUpTo does so with all up to a position, or the end, and returns how many entries
 // that were. Consumers stay, and are not told.
 func (s *Subscription) skipUpTo(ctx context.Context, p Position) (skipped int64, err error) {
-	err = wait(ctx, func(done func(error)) { skipped = s.drop(p, LossSkip, done) })
+	err = wait(ctx, func(done func(error)) { skipped = s.drop(p, DropSkip, done) })
 	s.logDiscarded(ctx, skipped)
 	return skipped, err
 }

@@ -1,15 +1,15 @@
 package edge
 
-// Facts are what the broker must know of an entry without opening it. Whoever
+// EntryMetadata are what the broker must know of an entry without opening it. Whoever
 // brings a message in states them; they are stored whole beside the entry's bytes.
-type Facts struct {
-	Producer string // its name
-	Sequence int64  // sequence id of the first message
-	Highest  int64  // of the last one; equal to Sequence where the producer did not say
-	Messages int32  // in the entry, ≥ 1: what permits, backlog and indexes count
-	Batch    bool   // the entry is a batch, be it of one
+type EntryMetadata struct {
+	Producer          string // its name
+	SequenceID        int64  // sequence id of the first message
+	HighestSequenceID int64  // of the last one; equal to Sequence where the producer did not say
+	Messages          int32  // in the entry, ≥ 1: what permits, backlog and indexes count
+	Batch             bool   // the entry is a batch, be it of one
 
-	Slot      uint16 // of the sticky key in Pulsar's 65536 (protocol 3.8)
+	KeyHash   uint16 // of the sticky key in Pulsar's 65536 (protocol 3.8)
 	Key       []byte // partition key as text of the metadata, nil if none: for compaction; not beyond 64 KiB
 	KeyBinary bool   // Key is base64 of the real key
 	Tombstone bool   // the message's value is null
@@ -24,35 +24,35 @@ type Facts struct {
 	Txn    TxnID // transaction of the entry; the zero value if none
 	InTxn  bool  // Txn is meant, whatever its value
 
-	Publish   int64 // producer's clock, ms since 1970
-	Event     int64 // application's time, ms since 1970, 0 if none
-	DeliverAt int64 // ms since 1970, 0 for at once
+	PublishTime int64 // producer's clock, ms since 1970
+	Event       int64 // application's time, ms since 1970, 0 if none
+	DeliverAt   int64 // ms since 1970, 0 for at once
 
-	Receive     int64  // own wall clock when it came in, ms since 1970
+	ReceiveTime int64  // own wall clock when it came in, ms since 1970
 	ReceiveMono int64  // ms since boot at that moment: with Boot it can mend Receive
 	Boot        uint64 // id of that boot of the machine
 
 	Schema []byte // schema version of the metadata, nil if none
 
-	Origin *Origin // of an entry in a topic's compacted form, nil elsewhere
+	Source *SourcePosition // of an entry in a topic's compacted form, nil elsewhere
 
 	// Tail holds tagged fields that this version does not know, exactly as read.
 	// They are written back unchanged.
 	Tail []byte
 }
 
-// Origin is where an entry of a compacted form comes from (see compacted). It is not
+// SourcePosition is where an entry of a compacted form comes from (see compacted). It is not
 // changed any more.
-type Origin struct {
+type SourcePosition struct {
 	Position Position // in the topic's own ledgers
 	Index    uint64   // of its first message there
 }
 
 // Chunk tells a part of a chunked message from the others.
 type Chunk struct {
-	UUID string // of the whole message
-	ID   int32  // 0 … Of−1
-	Of   int32  // number of chunks, 0 when the entry is none
+	UUID  string // of the whole message
+	ID    int32  // 0 … Of−1
+	Total int32  // number of chunks, 0 when the entry is none
 	// Sequenced means that the chunk has a sequence ID of its own and is deduplicated like a
 	// whole message. Clients send all chunks of a message with one sequence ID.
 	Sequenced bool
@@ -62,10 +62,10 @@ type Chunk struct {
 func (c Chunk) sharesSequence() bool { return c.IsChunk() && !c.Last() && !c.Sequenced }
 
 // IsChunk reports whether the entry is a part of a chunked message.
-func (c Chunk) IsChunk() bool { return c.Of > 0 }
+func (c Chunk) IsChunk() bool { return c.Total > 0 }
 
 // Last reports whether it is the one that completes the message.
-func (c Chunk) Last() bool { return c.Of > 0 && c.ID == c.Of-1 }
+func (c Chunk) Last() bool { return c.Total > 0 && c.ID == c.Total-1 }
 
 // TxnID names a transaction as Pulsar does, by two 64-bit halves.
 type TxnID struct{ Most, Least uint64 }
@@ -73,9 +73,9 @@ type TxnID struct{ Most, Least uint64 }
 // Message is an entry on its way into a ledger: the producer's own bytes, from the
 // checksum's magic on, and what is known of them. Data must not change any more.
 type Message struct {
-	Facts Facts
+	Meta  EntryMetadata
 	Data  []byte
-	Grant Grant // memory that Data takes; the ledger releases it when the write has ended
+	Lease Lease // memory that Data takes; the ledger releases it when the write has ended
 	// Sequenced asks the ledger to note the producer's sequence in the same commit:
 	// deduplication is on.
 	Sequenced bool
@@ -88,9 +88,9 @@ type Message struct {
 type Entry struct {
 	Position Position
 	Index    uint64 // ordinal of its first message in the topic, counted from 0 for the life of the ledger's birth id
-	Facts    Facts
+	Meta     EntryMetadata
 	Data     []byte // shared by all readers and written by nobody, unless Delivery.Sole
 }
 
 // LastIndex is the ordinal of the entry's last message.
-func (e *Entry) LastIndex() uint64 { return e.Index + uint64(e.Facts.Messages) - 1 }
+func (e *Entry) LastIndex() uint64 { return e.Index + uint64(e.Meta.Messages) - 1 }

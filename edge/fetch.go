@@ -8,7 +8,7 @@ import (
 // What dispatch reads, and with what memory.
 
 // fetch brings what is planned: the newest entries from memory, all else from the ledger.
-func (s *Subscription) fetch(v *view, p *readPlan) (Batch, Grant, error) {
+func (s *Subscription) fetch(v *view, p *readPlan) (ReadResult, Lease, error) {
 	b := s.topic.broker
 	var entries []Entry
 	var bytes int64
@@ -20,15 +20,15 @@ func (s *Subscription) fetch(v *view, p *readPlan) (Batch, Grant, error) {
 	if !ok {
 		return s.read(p, s.expected(v, p.ranges[0].First))
 	}
-	grant, ok := b.budget.TryTake(ShareRead, bytes)
+	grant, ok := b.limiter.TryAcquire(PoolRead, bytes)
 	if !ok {
 		s.hand.leave()
 		var err error
-		if grant, err = b.budget.Take(b.run, ShareRead, bytes); err != nil {
-			return Batch{}, Grant{}, err
+		if grant, err = b.limiter.Acquire(b.run, PoolRead, bytes); err != nil {
+			return ReadResult{}, Lease{}, err
 		}
 	}
-	return Batch{Entries: entries}, grant, nil
+	return ReadResult{Entries: entries}, grant, nil
 }
 
 // keptEntries is the room for entries that a hand keeps.
@@ -36,7 +36,7 @@ const keptEntries = readEntries
 
 // forget lets go of what was read, but for some room for the next.
 func (h *hand) forget() {
-	h.batch, h.grant = Batch{}, Grant{}
+	h.batch, h.grant = ReadResult{}, Lease{}
 	clear(h.entries)
 	h.entries = h.entries[:0]
 	if cap(h.entries) > keptEntries {
@@ -55,14 +55,14 @@ func (s *Subscription) expected(v *view, from Position) int64 {
 // that overdraws the share at once, so that further readers wait. Concurrent reads can each
 // overdraw it by an entry, so they take turns while objects leave no room for that, and
 // once large entries are known to exist. A read that expects one has reserved its memory.
-func (s *Subscription) read(p *readPlan, bytes int64) (batch Batch, grant Grant, err error) {
+func (s *Subscription) read(p *readPlan, bytes int64) (batch ReadResult, grant Lease, err error) {
 	b := s.topic.broker
 	err = s.reading(func() error {
-		if b.budget.tight(ShareRead) || b.largeEntries.Load() && !b.budget.share[ShareRead].isLarge(bytes) {
+		if b.limiter.tight(PoolRead) || b.largeEntries.Load() && !b.limiter.pools[PoolRead].isLarge(bytes) {
 			b.readMu.Lock()
 			defer b.readMu.Unlock()
 		}
-		if grant, err = b.budget.Take(b.run, ShareRead, bytes); err != nil {
+		if grant, err = b.limiter.Acquire(b.run, PoolRead, bytes); err != nil {
 			return err
 		}
 		batch, err = s.bring(p)
@@ -76,14 +76,14 @@ func (s *Subscription) read(p *readPlan, bytes int64) (batch Batch, grant Grant,
 	})
 	if err != nil {
 		grant.Release()
-		return Batch{}, Grant{}, err
+		return ReadResult{}, Lease{}, err
 	}
 	return batch, grant, nil
 }
 
 // noteEntrySize records that an entry of n bytes was stored or read.
 func (b *Broker) noteEntrySize(n int) {
-	if b.budget.share[ShareRead].isLarge(int64(n)) {
+	if b.limiter.pools[PoolRead].isLarge(int64(n)) {
 		b.largeEntries.Store(true)
 	}
 }

@@ -48,7 +48,7 @@ func newClockCase(t *testing.T, m *machine) *clockCase {
 func (c *clockCase) publish(n int) {
 	c.t.Helper()
 	p, _ := c.k.producer(c.k.topic("ck"), edge.ProducerOptions{})
-	c.k.publishAll(p, messages(n, func(_ int, m *edge.Message) { c.k.broker.Stamp(&m.Facts) })...)
+	c.k.publishAll(p, messages(n, func(_ int, m *edge.Message) { c.k.broker.Stamp(&m.Meta) })...)
 	p.Close(nil)
 }
 
@@ -101,7 +101,7 @@ func TestTheClockMayJumpWhileMessagesWait(t *testing.T) {
 func TestTheTimeBecomesKnownLater(t *testing.T) {
 	c := newClockCase(t, &machine{boot: 1, wall: time.Unix(100, 0)})
 	c.publish(3)
-	if r := c.k.broker.Clock(); r.Believed || r.Reason == "" {
+	if r := c.k.broker.Clock(); r.Trusted || r.Reason == "" {
 		t.Errorf("in 1970: %+v", r)
 	}
 	c.m.pass(30 * time.Minute)
@@ -109,10 +109,10 @@ func TestTheTimeBecomesKnownLater(t *testing.T) {
 	c.m.step(aDay.Sub(time.Unix(100, 0)))
 	c.left("as the time is known", 3)
 	at := c.k.broker.Options().Clock()
-	if r := c.k.broker.Clock(); !r.Believed {
+	if r := c.k.broker.Clock(); !r.Trusted {
 		t.Errorf("synchronized: %+v", r)
 	}
-	f := edge.Facts{Receive: 100_000, ReceiveMono: 1000, Boot: 1}
+	f := edge.EntryMetadata{ReceiveTime: 100_000, ReceiveMono: 1000, Boot: 1}
 	if got := time.UnixMilli(c.k.broker.ReceivedAt(&f)); at.Sub(got) != 30*time.Minute {
 		t.Errorf("the stamp is mended to %v, it is %v", got, at)
 	}
@@ -143,7 +143,7 @@ func TestFieldCK09AClockBehindTheLastTimeKnown(t *testing.T) {
 
 	c.reboot(&machine{boot: 2, wall: last.AddDate(0, 0, -10)})
 	r := c.k.broker.Clock()
-	if r.Believed || r.Behind.Round(time.Hour) != 240*time.Hour {
+	if r.Trusted || r.Behind.Round(time.Hour) != 240*time.Hour {
 		t.Errorf("ten days behind: %+v", r)
 	}
 	c.publish(2)
@@ -152,7 +152,7 @@ func TestFieldCK09AClockBehindTheLastTimeKnown(t *testing.T) {
 	c.m.synced = true
 	c.m.step(10*24*time.Hour - 50*time.Minute + 61*time.Minute) // off for so long
 	c.left("at the true time, the first are older than an hour", 2)
-	if r := c.k.broker.Clock(); !r.Believed || r.Steps != 1 || r.Behind != 0 {
+	if r := c.k.broker.Clock(); !r.Trusted || r.Steps != 1 || r.Behind != 0 {
 		t.Errorf("true again: %+v", r)
 	}
 	c.m.pass(11 * time.Minute)
@@ -170,17 +170,17 @@ func TestTheFutureIsForgottenAgain(t *testing.T) {
 	}
 	c.m.step(-1000 * 24 * time.Hour)
 	c.left("back", 0)
-	if r := c.k.broker.Clock(); r.Believed || r.Behind == 0 {
+	if r := c.k.broker.Clock(); r.Trusted || r.Behind == 0 {
 		t.Errorf("just back: %+v", r)
 	}
 	c.m.pass(11 * time.Minute)
 	c.left("later", 0)
-	if r := c.k.broker.Clock(); !r.Believed || r.Behind != 0 {
+	if r := c.k.broker.Clock(); !r.Trusted || r.Behind != 0 {
 		t.Errorf("calm since: %+v", r)
 	}
 	c.saved()
 	c.reboot(&machine{boot: 2, wall: aDay.Add(time.Hour)})
-	if r := c.k.broker.Clock(); !r.Believed {
+	if r := c.k.broker.Clock(); !r.Trusted {
 		t.Errorf("a start later: %+v", r)
 	}
 }

@@ -64,7 +64,7 @@ func TestFieldDD05WhatIsResentWaitsForTheFirstOutcome(t *testing.T) {
 		answers := make(chan answer, n)
 		for i := range int64(n) {
 			m := numbered(i)
-			m.Facts.Producer = p.Name()
+			m.Meta.Producer = p.Name()
 			p.Publish(m, func(r edge.Receipt, err error) { answers <- answer{r, err} })
 		}
 		return answers

@@ -110,7 +110,7 @@ func TestDD01DeduplicationIsSwitchedUnderItsProducers(t *testing.T) {
 	p, _ := k.producer(topic, edge.ProducerOptions{Name: "meter", UserProvided: true})
 	same := func() bool {
 		m := message("x")
-		m.Facts.Producer, m.Facts.Sequence, m.Facts.Highest = "meter", 7, 7
+		m.Meta.Producer, m.Meta.SequenceID, m.Meta.HighestSequenceID = "meter", 7, 7
 		a := recv(t, send(p, m))
 		if a.err != nil {
 			t.Fatal(a.err)

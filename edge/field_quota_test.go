@@ -34,7 +34,7 @@ func TestFieldDF05AnEmptyBacklogBlocksNobody(t *testing.T) {
 			old, end := k.producer(topic, edge.ProducerOptions{Name: "old", UserProvided: true})
 			k.publishAll(old, messages(12, func(i int, m *edge.Message) {
 				hundredBytes(i, m)
-				m.Facts.Receive, m.Facts.Key = now.time().UnixMilli(), []byte{byte(i)}
+				m.Meta.ReceiveTime, m.Meta.Key = now.time().UnixMilli(), []byte{byte(i)}
 			})...)
 			now.pass(11 * time.Second)
 			k.broker.Sweep(0)
@@ -46,7 +46,7 @@ func TestFieldDF05AnEmptyBacklogBlocksNobody(t *testing.T) {
 			}
 			for _, name := range []string{"old", "new"} {
 				p, end := k.producer(topic, edge.ProducerOptions{Name: name, UserProvided: true})
-				k.publishAll(p, messages(1, func(_ int, m *edge.Message) { m.Facts.Receive = now.time().UnixMilli() })...)
+				k.publishAll(p, messages(1, func(_ int, m *edge.Message) { m.Meta.ReceiveTime = now.time().UnixMilli() })...)
 				k.broker.Sweep(0)
 				if err := end.reason(); err != nil {
 					t.Errorf("%s is blocked: %v", name, err)
@@ -60,7 +60,7 @@ func TestFieldDF05AnEmptyBacklogBlocksNobody(t *testing.T) {
 // are taken away, and does not. The consumer stands for whatever drains slowly, the uplink
 // too, whose cursor is one.
 func TestFieldDF07RoomComesBackMessageByMessage(t *testing.T) {
-	k := newKit(t, func(o *edge.Options) { o.WhenFull = edge.WhenFullFail })
+	k := newKit(t, func(o *edge.Options) { o.WhenFull = edge.FullFail })
 	topic := k.topic("df07")
 	c, in := k.subscribe(topic, subscription("s", edge.Exclusive))
 	c.Flow(1000)
@@ -77,7 +77,7 @@ func TestFieldDF07RoomComesBackMessageByMessage(t *testing.T) {
 			p, _ := k.producer(topic, edge.ProducerOptions{})
 			defer p.Close(nil)
 			err := recv(t, send(p, messages(1, hundredBytes)[0])).err
-			if !errors.Is(err, edge.ErrGone) {
+			if !errors.Is(err, edge.ErrClosed) {
 				k.must(err)
 			}
 			return err == nil
@@ -87,8 +87,8 @@ func TestFieldDF07RoomComesBackMessageByMessage(t *testing.T) {
 			t.Fatalf("after %d: one too many: %v", n, err)
 		}
 	}
-	if st := k.broker.Stats().Store; st.LiveBytes != st.Quota {
-		t.Errorf("%d of %d bytes", st.LiveBytes, st.Quota)
+	if st := k.broker.Stats().Store; st.BacklogBytes != st.Quota {
+		t.Errorf("%d of %d bytes", st.BacklogBytes, st.Quota)
 	}
 }
 
@@ -98,15 +98,15 @@ func newEnd() *end { return &end{} }
 // memory climbs. What the uplink has for a topic is a cursor that stands still.
 func TestFieldMG01DroppingTheOldestHoldsTheQuota(t *testing.T) {
 	const quota = 50_000
-	k := newKit(t, func(o *edge.Options) { o.WhenFull = edge.WhenFullDropOldest })
+	k := newKit(t, func(o *edge.Options) { o.WhenFull = edge.FullDropOldest })
 	topic := k.topic("mg01")
 	k.subscribe(topic, subscription("never", edge.Exclusive)) // it takes nothing
 	k.quota(quota)
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	const n = 3_000
 	used := func() (sum int64) {
-		for _, s := range []edge.Share{edge.SharePublish, edge.ShareRead, edge.ShareSubscription, edge.ShareTail} {
-			u, _ := k.broker.Budget().Usage(s)
+		for _, s := range []edge.Pool{edge.PoolPublish, edge.PoolRead, edge.PoolSubscription, edge.PoolCache} {
+			u, _ := k.broker.Memory().Usage(s)
 			sum += u
 		}
 		return sum
@@ -140,11 +140,11 @@ func TestFieldCK03ExpiryGoesByTheBrokersTime(t *testing.T) {
 	k.subscribe(topic, subscription("s", edge.Shared))
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	ahead := func(_ int, m *edge.Message) {
-		m.Facts.Receive = now.time().UnixMilli()
-		m.Facts.Publish = now.time().AddDate(1, 0, 0).UnixMilli()
+		m.Meta.ReceiveTime = now.time().UnixMilli()
+		m.Meta.PublishTime = now.time().AddDate(1, 0, 0).UnixMilli()
 	}
 	k.publishAll(p, messages(2_500, ahead)...)
-	k.publishAll(p, messages(1, func(_ int, m *edge.Message) { m.Facts.Receive = now.time().UnixMilli() })...)
+	k.publishAll(p, messages(1, func(_ int, m *edge.Message) { m.Meta.ReceiveTime = now.time().UnixMilli() })...)
 	now.pass(5 * time.Second)
 	k.broker.Sweep(0)
 	if n := topic.Stats().Subscriptions["s"].Backlog; n != 2_501 {
@@ -170,7 +170,7 @@ func TestFieldCK07ARestartGivesNoMessageMoreTime(t *testing.T) {
 	k.rule(topic.Name().String(), func(p *edge.Policies) { p.TTL = new(int64(60)) })
 	k.subscribe(topic, subscription("s", edge.Shared))
 	p, _ := k.producer(topic, edge.ProducerOptions{})
-	k.publishAll(p, messages(10, func(_ int, m *edge.Message) { m.Facts.Receive = now.time().UnixMilli() })...)
+	k.publishAll(p, messages(10, func(_ int, m *edge.Message) { m.Meta.ReceiveTime = now.time().UnixMilli() })...)
 	now.pass(30 * time.Second)
 	k.restart(clock)
 	topic = k.topic("ck07")

@@ -34,8 +34,8 @@ func (w *worker) work() (messages int) {
 	}
 	for _, d := range w.in.all()[w.done:] {
 		w.Ack(parts(d.Entry.Position), false, nil)
-		w.Flow(int(d.Entry.Facts.Messages))
-		messages += int(d.Entry.Facts.Messages)
+		w.Flow(int(d.Entry.Meta.Messages))
+		messages += int(d.Entry.Meta.Messages)
 		w.done++
 	}
 	return messages
@@ -52,7 +52,7 @@ func TestFieldSH01PermitsBelowZeroComeBack(t *testing.T) {
 		c, in := k.subscribe(topic, subscription("s", edge.Shared))
 		workers = append(workers, &worker{Consumer: c, in: in})
 	}
-	k.publishAll(p, messages(batches, func(_ int, m *edge.Message) { m.Facts.Messages, m.Facts.Batch = size, true })...)
+	k.publishAll(p, messages(batches, func(_ int, m *edge.Message) { m.Meta.Messages, m.Meta.Batch = size, true })...)
 	for _, w := range workers {
 		w.Flow(queue)
 	}
@@ -84,7 +84,7 @@ func TestFieldSH03ANewcomerGetsKeysThatNobodyHolds(t *testing.T) {
 		topic := k.topic("sh03")
 		p, _ := k.producer(topic, edge.ProducerOptions{})
 		slot := func(i int) uint16 { return uint16(1 + i%keys*650) }
-		all := messages(held+more, func(i int, m *edge.Message) { m.Facts.Slot = slot(i) })
+		all := messages(held+more, func(i int, m *edge.Message) { m.Meta.KeyHash = slot(i) })
 		c1, in1 := k.subscribe(topic, subscription("s", edge.KeyShared))
 		c1.Flow(1000)
 		k.publishAll(p, all[:held]...)
@@ -103,7 +103,7 @@ func TestFieldSH03ANewcomerGetsKeysThatNobodyHolds(t *testing.T) {
 			}
 		}
 		for _, d := range in2.all() {
-			if s := d.Entry.Facts.Slot; acked[s] < held/keys {
+			if s := d.Entry.Meta.KeyHash; acked[s] < held/keys {
 				t.Fatalf("round %d: the newcomer got %s while the old one holds some of its key", round, d.Entry.Data)
 			}
 		}
@@ -119,7 +119,7 @@ func inKeyOrder(t *testing.T, in *inbox) {
 	t.Helper()
 	last := map[uint16]edge.Position{}
 	for _, d := range in.all() {
-		s := d.Entry.Facts.Slot
+		s := d.Entry.Meta.KeyHash
 		if before, ok := last[s]; ok && !before.Less(d.Entry.Position) {
 			t.Fatalf("of slot %d came %v behind %v", s, d.Entry.Position, before)
 		}

@@ -40,7 +40,7 @@ func (c *Catalog) fix(ctx context.Context, namespaces map[string]*Policies) (err
 }
 
 // fixedRetention reads that value, which is JSON.
-func fixedRetention(values Values) (raw []byte, err error) {
+func fixedRetention(values KV) (raw []byte, err error) {
 	raw = []byte("{}")
 	err = values.ScanValues(keyFixedRetention, func(_ string, value []byte) bool {
 		raw = bytes.Clone(value)
@@ -58,7 +58,7 @@ func (c *Catalog) unfixed(of string, p Policies) (Policies, error) {
 	key := cmp.Or(lift(&p.TTL, f.TTL, under.TTL, "ttl"), lift(&p.Retention, f.Retention, under.Retention, "retention"),
 		lift(&p.BacklogSize, f.BacklogSize, under.BacklogSize, "quota"), lift(&p.Deduplication, f.Deduplication, under.Deduplication, "deduplication"))
 	if key != "" {
-		return p, advise(ErrNotAllowed, "The %s of %s is set in the configuration file, under namespaces: change it there", key, of)
+		return p, WithHint(ErrNotAllowed, "The %s of %s is set in the configuration file, under namespaces: change it there", key, of)
 	}
 	return p, nil
 }

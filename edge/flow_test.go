@@ -42,7 +42,7 @@ func TestPermitsAreCountedInMessages(t *testing.T) {
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	for range 4 {
 		m := message("batch")
-		m.Facts.Messages, m.Facts.Batch = 10, true
+		m.Meta.Messages, m.Meta.Batch = 10, true
 		recv(t, send(p, m))
 	}
 	c, in := k.subscribe(topic, subscription("s", edge.Shared))
@@ -64,13 +64,13 @@ func TestAckedPartsOfABatchCostNoPermitsAndAreMarked(t *testing.T) {
 	topic := k.topic("parts")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	m := message("batch")
-	m.Facts.Messages, m.Facts.Batch = 10, true
+	m.Meta.Messages, m.Meta.Batch = 10, true
 	at := recv(t, send(p, m)).Position
 	c, in := k.subscribe(topic, subscription("s", edge.Shared))
 	c.Flow(10)
 	in.await(t, 1)
 	done := make(chan error, 1)
-	c.Ack([]edge.AckPart{{Position: at, Rest: []uint64{0x3DC}}}, false, func(err error) { done <- err })
+	c.Ack([]edge.AckID{{Position: at, AckSet: []uint64{0x3DC}}}, false, func(err error) { done <- err })
 	if err := recv(t, done); err != nil {
 		t.Fatal(err)
 	}
@@ -81,8 +81,8 @@ func TestAckedPartsOfABatchCostNoPermitsAndAreMarked(t *testing.T) {
 	c.Flow(7)
 	in.await(t, 2)
 	d := in.all()[1]
-	if d.Redelivered != 1 || !slices.Equal(d.Rest, []uint64{0x3DC}) {
-		t.Fatalf("came again with count %d and rest %x", d.Redelivered, d.Rest)
+	if d.Redelivered != 1 || !slices.Equal(d.AckSet, []uint64{0x3DC}) {
+		t.Fatalf("came again with count %d and rest %x", d.Redelivered, d.AckSet)
 	}
 	if got := c.Stats().Permits; got != 0 {
 		t.Fatalf("permits are %d", got)
@@ -205,7 +205,7 @@ func TestUnackedLimitBlocksAndOpensAtHalf(t *testing.T) {
 }
 
 func TestGivenBackEntriesComeAgainUncounted(t *testing.T) {
-	for _, kind := range []edge.SubKind{edge.Exclusive, edge.Shared} {
+	for _, kind := range []edge.SubscriptionType{edge.Exclusive, edge.Shared} {
 		t.Run(kind.String(), func(t *testing.T) {
 			k := newKit(t, nil)
 			topic := k.topic("back")
@@ -214,7 +214,7 @@ func TestGivenBackEntriesComeAgainUncounted(t *testing.T) {
 			c, in := k.subscribe(topic, subscription("s", kind))
 			c.Flow(3)
 			in.await(t, 3)
-			c.GiveBack(in.all()[1:])
+			c.Return(in.all()[1:])
 			if got := in.await(t, 5)[3:]; !slices.Equal(got, []string{"1", "2"}) {
 				t.Fatalf("came again: %v", got)
 			}
@@ -258,7 +258,7 @@ func TestDelayedEntriesWaitAndHoldNobodyUp(t *testing.T) {
 	c.Flow(100)
 	m := message("later")
 	due := time.Now().Add(50 * time.Millisecond)
-	m.Facts.DeliverAt = due.UnixMilli()
+	m.Meta.DeliverAt = due.UnixMilli()
 	recv(t, send(p, m))
 	k.publish(p, "now")
 	if got := in.await(t, 1); got[0] != "now" {
@@ -278,7 +278,7 @@ func TestADelayEndsWithItsMillisecond(t *testing.T) {
 		c, in := k.subscribe(k.topic("delay"), subscription("s", edge.Shared))
 		c.Flow(1)
 		m, due := message("later"), time.Now().Add(time.Second+900*time.Microsecond)
-		m.Facts.DeliverAt = due.UnixMilli()
+		m.Meta.DeliverAt = due.UnixMilli()
 		recv(t, send(p, m))
 		for want, at := range []time.Time{due.Add(-time.Microsecond), due.Add(time.Millisecond)} {
 			time.Sleep(time.Until(at))
@@ -316,7 +316,7 @@ func TestKeysKeepTheirOrderWhenConsumersComeAndGo(t *testing.T) {
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	put := func(slot uint16, body string) {
 		m := message(body)
-		m.Facts.Slot = slot
+		m.Meta.KeyHash = slot
 		recv(t, send(p, m))
 	}
 	a, inA := k.subscribe(topic, subscription("s", edge.KeyShared))
@@ -343,7 +343,7 @@ func TestKeysKeepTheirOrderWhenConsumersComeAndGo(t *testing.T) {
 }
 
 func TestDamagedEntriesAreSkippedOnceByEveryKind(t *testing.T) {
-	for _, kind := range []edge.SubKind{edge.Exclusive, edge.Shared, edge.KeyShared} {
+	for _, kind := range []edge.SubscriptionType{edge.Exclusive, edge.Shared, edge.KeyShared} {
 		t.Run(kind.String(), func(t *testing.T) {
 			k := newKit(t, nil)
 			topic := k.topic("damaged")
@@ -356,7 +356,7 @@ func TestDamagedEntriesAreSkippedOnceByEveryKind(t *testing.T) {
 			k.store.Damage(topic.Name(), at[2])
 			c.Redeliver([]edge.Position{at[1], at[3]}, -1) // all of them on Exclusive
 			c.Flow(5)
-			want := map[edge.SubKind]int{edge.Exclusive: 8, edge.Shared: 6, edge.KeyShared: 6}[kind]
+			want := map[edge.SubscriptionType]int{edge.Exclusive: 8, edge.Shared: 6, edge.KeyShared: 6}[kind]
 			in.await(t, want)
 			eventually(t, "the damage is skipped", func() bool { return topic.Stats().Subscriptions["s"].Backlog <= 4 })
 			st := topic.Stats().Subscriptions["s"]
@@ -376,7 +376,7 @@ func TestManyDelayedEntriesAllCome(t *testing.T) {
 	var last <-chan answer
 	for i := range n {
 		m := message("x")
-		m.Facts.DeliverAt = due + int64(i%50)
+		m.Meta.DeliverAt = due + int64(i%50)
 		last = send(p, m)
 	}
 	recv(t, last)

@@ -10,10 +10,10 @@ import (
 // were to go. It stands in the cursor from the commit that drops them until its holder has
 // told of it.
 type Gap struct {
-	First uint64 `json:"f"` // topic-wide indexes of messages, both included
-	Last  uint64 `json:"l"`
-	Bytes int64  `json:"b"` // about, as stored
-	Why   Loss   `json:"w"`
+	First uint64     `json:"f"` // topic-wide indexes of messages, both included
+	Last  uint64     `json:"l"`
+	Bytes int64      `json:"b"` // about, as stored
+	Why   DropReason `json:"w"`
 	// Unsure is behind those that may have been brought all the same: their consumer had them when it
 	// went. Up to First there are none.
 	Unsure uint64 `json:"u,omitempty"`
@@ -28,22 +28,22 @@ type Gap struct {
 // Messages is how many are missing.
 func (g *Gap) Messages() int64 { return int64(g.Last - g.First + 1) }
 
-// Loss is why messages are dropped.
-type Loss int
+// DropReason is why messages are dropped.
+type DropReason int
 
 // The reasons.
 const (
-	LossFull    Loss = iota // the oldest gave way to new ones
-	LossAge                 // they became too old
-	LossSkip                // somebody has let them be skipped or expire
-	LossSeek                // somebody has moved the subscription
-	LossDamage              // they cannot be read any more
-	LossDeleted             // somebody has deleted the topic
-	Losses                  // how many reasons there are
+	DropFull       DropReason = iota // the oldest gave way to new ones
+	DropAge                          // they became too old
+	DropSkip                         // somebody has let them be skipped or expire
+	DropSeek                         // somebody has moved the subscription
+	DropDamage                       // they cannot be read any more
+	DropDeleted                      // somebody has deleted the topic
+	NumDropReasons                   // how many reasons there are
 )
 
 // String is the reason's name in stats and for whoever is told.
-func (l Loss) String() string {
+func (l DropReason) String() string {
 	return [...]string{"full", "expired", "skipped", "moved", "damaged", "deleted"}[l]
 }
 
@@ -163,7 +163,7 @@ func (l gaps) ready() (list []Gap) {
 }
 
 // count adds up what is known to be missing, by reason.
-func (l gaps) count(sums *[Losses]int64) {
+func (l gaps) count(sums *[NumDropReasons]int64) {
 	for i := range l {
 		sums[l[i].Why] += int64(l[i].Last + 1 - max(l[i].First, l[i].held))
 	}
@@ -207,7 +207,7 @@ func gapsWithin(props map[string]string) (map[string]string, gaps) {
 	if json.Unmarshal([]byte(text), &l) != nil {
 		l = nil // set by a client: the store has checksums
 	}
-	l = slices.DeleteFunc(l, func(g Gap) bool { return g.Last < g.First || g.Why < 0 || g.Why >= Losses })
+	l = slices.DeleteFunc(l, func(g Gap) bool { return g.Last < g.First || g.Why < 0 || g.Why >= NumDropReasons })
 	for i := range l {
 		l[i].told = true
 	}

@@ -14,7 +14,7 @@ func TestGapsModel(t *testing.T) {
 	for seed := range uint64(300) {
 		rng := rand.New(rand.NewPCG(seed, 3))
 		var l gaps
-		why, held := map[uint64]Loss{}, map[uint64]bool{}
+		why, held := map[uint64]DropReason{}, map[uint64]bool{}
 		mark, given, full := uint64(0), uint64(0), false
 		for range 60 {
 			switch rng.IntN(6) {
@@ -37,10 +37,10 @@ func TestGapsModel(t *testing.T) {
 			case 4: // a message cannot be read, behind what was given
 				i := max(mark, given) + uint64(rng.IntN(5))
 				if _, known := why[i]; !known {
-					l, why[i] = l.add(Gap{First: i, Last: i, Why: LossDamage}), LossDamage
+					l, why[i] = l.add(Gap{First: i, Last: i, Why: DropDamage}), DropDamage
 				}
 			case 5:
-				g := Gap{First: mark, Last: mark + uint64(rng.IntN(12)), Why: LossFull}
+				g := Gap{First: mark, Last: mark + uint64(rng.IntN(12)), Why: DropFull}
 				g.held = min(max(given, g.First), g.Last+1)
 				for i := g.First; i <= g.Last; i++ {
 					if _, known := why[i]; !known {
@@ -60,7 +60,7 @@ func TestGapsModel(t *testing.T) {
 		if len(l) > 0 && !reflect.DeepEqual(l, again) {
 			t.Fatalf("seed %d: %+v came back as %+v", seed, l, again)
 		}
-		got := map[uint64]Loss{}
+		got := map[uint64]DropReason{}
 		for i, g := range l {
 			if i > 0 && g.First <= l[i-1].Last || g.First > g.Last {
 				t.Fatalf("seed %d: %+v", seed, l)

@@ -60,15 +60,15 @@ func (b *Broker) Health() Problems {
 	if st.Failed != nil {
 		l.Add("storage_failed", SeverityCritical, "publishing is refused: %v; check the storage device with wayside doctor", st.Failed)
 	}
-	if st.Quota > 0 && st.LiveBytes >= st.Quota {
+	if st.Quota > 0 && st.BacklogBytes >= st.Quota {
 		severity := SeverityCritical
-		if b.opts.WhenFull == WhenFullDropOldest { // publishes are still accepted
+		if b.opts.WhenFull == FullDropOldest { // publishes are still accepted
 			severity = SeverityWarning
 		}
 		l.Add("quota_exceeded", severity, "the store is full: the backlog is %d bytes of a quota of %d; restore the consumer or the uplink, or raise storage.quota",
-			st.LiveBytes, st.Quota)
-	} else if st.Quota > 0 && st.LiveBytes > st.Quota/10*8 {
-		l.Add("quota_nearly_full", SeverityInfo, "the backlog uses %d%% of storage.quota", st.LiveBytes*100/st.Quota)
+			st.BacklogBytes, st.Quota)
+	} else if st.Quota > 0 && st.BacklogBytes > st.Quota/10*8 {
+		l.Add("quota_nearly_full", SeverityInfo, "the backlog uses %d%% of storage.quota", st.BacklogBytes*100/st.Quota)
 	}
 	if count, first := b.quotaBlockedTopics(); count > 0 {
 		l.Add("backlog_quota_exceeded", SeverityWarning, "a backlog quota refuses producers on %d topic(s), including %s; restore the consumer or the uplink, or raise the quota", count, first)
@@ -87,11 +87,11 @@ func (b *Broker) Health() Problems {
 	}
 	if clock := b.Clock(); clock.Lost {
 		l.Add("clock_wrong", SeverityWarning, "the system clock is wrong: %s", clock.Reason)
-	} else if !clock.Believed {
+	} else if !clock.Trusted {
 		l.Add("clock_untrusted", SeverityInfo, "the system clock is not trusted yet: %s", clock.Reason)
 	}
-	if len(st.Remarks) > 0 {
-		l.AddIncident("storage_damaged", SeverityError, 1, "", "the store was damaged at startup: "+strings.Join(st.Remarks, "; "))
+	if len(st.RecoveryNotes) > 0 {
+		l.AddIncident("storage_damaged", SeverityError, 1, "", "the store was damaged at startup: "+strings.Join(st.RecoveryNotes, "; "))
 	}
 	st.Damage.addProblems(&l)
 	l.AddIncident("entries_unreadable", SeverityError, b.counts.lost.Load(), "range",

@@ -27,11 +27,11 @@ type hookedStore struct {
 	h *hooks
 }
 
-func (s hookedStore) OpenLedger(name edge.TopicName, reserved []string) (edge.Ledger, error) {
+func (s hookedStore) OpenLog(name edge.TopicName, reserved []string) (edge.Log, error) {
 	if hook := s.h.open.Load(); hook != nil {
 		(*hook)(name)
 	}
-	l, err := s.Store.OpenLedger(name, reserved)
+	l, err := s.Store.OpenLog(name, reserved)
 	if err != nil {
 		return nil, err
 	}
@@ -52,48 +52,48 @@ func (s hookedStore) Stats() edge.StoreStats {
 }
 
 type hookedLedger struct {
-	edge.Ledger
+	edge.Log
 	name edge.TopicName
 	h    *hooks
 }
 
-func (l hookedLedger) Read(want []edge.Range, entries, bytes int) (edge.Batch, error) {
+func (l hookedLedger) Read(want []edge.Range, entries, bytes int) (edge.ReadResult, error) {
 	if hook := l.h.read.Load(); hook != nil {
 		if err := (*hook)(want); err != nil {
-			return edge.Batch{}, err
+			return edge.ReadResult{}, err
 		}
 	}
-	return l.Ledger.Read(want, entries, bytes)
+	return l.Log.Read(want, entries, bytes)
 }
 
 func (l hookedLedger) Close(done func(error)) {
 	if hook := l.h.closed.Load(); hook != nil {
 		(*hook)(l.name)
 	}
-	l.Ledger.Close(done)
+	l.Log.Close(done)
 }
 
 func (l hookedLedger) Find(from edge.Position, publish int64) (edge.Position, bool, error) {
 	if hook := l.h.find.Load(); hook != nil {
 		(*hook)()
 	}
-	return l.Ledger.Find(from, publish)
+	return l.Log.Find(from, publish)
 }
 
 func (l hookedLedger) DeleteCursor(name string, done func(error)) {
 	if hook := l.h.drop.Load(); hook != nil {
 		(*hook)(name)
 	}
-	l.Ledger.DeleteCursor(name, done)
+	l.Log.DeleteCursor(name, done)
 }
 
-func (l hookedLedger) Scan(want edge.Range, visit func(edge.Position, edge.Facts) bool) error {
+func (l hookedLedger) Scan(want edge.Range, visit func(edge.Position, edge.EntryMetadata) bool) error {
 	if hook := l.h.scan.Load(); hook != nil {
 		if err := (*hook)(); err != nil {
 			return err
 		}
 	}
-	return l.Ledger.Scan(want, visit)
+	return l.Log.Scan(want, visit)
 }
 
 func (l hookedLedger) SaveCursor(name string, state func() edge.CursorState, done func(error)) {
@@ -103,14 +103,14 @@ func (l hookedLedger) SaveCursor(name string, state func() edge.CursorState, don
 			return
 		}
 	}
-	l.Ledger.SaveCursor(name, state, done)
+	l.Log.SaveCursor(name, state, done)
 }
 
 func (l hookedLedger) Append(m edge.Message, done func(edge.Entry, error)) {
 	if hook := l.h.refuse.Load(); hook != nil && (*hook)(&m) {
-		m.Grant.Release()
-		l.Ledger.Barrier(func(error) { done(edge.Entry{}, edge.ErrBadRequest) })
+		m.Lease.Release()
+		l.Log.Barrier(func(error) { done(edge.Entry{}, edge.ErrBadRequest) })
 		return
 	}
-	l.Ledger.Append(m, done)
+	l.Log.Append(m, done)
 }

@@ -88,19 +88,19 @@ func (b *Broker) unloadIdle(t *Topic, now time.Time) {
 // to give way.
 func (b *Broker) excess() (excess int64, full bool) {
 	var kept, retained, live int64
-	for _, r := range b.store.Records() {
-		live += r.LiveBytes
+	for _, r := range b.store.Summaries() {
+		live += r.BacklogBytes
 		if b.catalog.retains(r.Name) {
-			retained += r.Bytes - r.LiveBytes
+			retained += r.Bytes - r.BacklogBytes
 		} else {
-			kept += r.Bytes - r.LiveBytes
+			kept += r.Bytes - r.BacklogBytes
 		}
 	}
 	if b.shortage.lasts() {
 		return kept, true // what is acknowledged is kept only as long as there is room
 	}
 	st := b.store.Stats()
-	return kept - min(b.opts.KeepAcked, st.Room), retained > 0 && st.Quota > 0 && live+kept+retained >= st.Quota
+	return kept - min(b.opts.KeepAcked, st.FreeBytes), retained > 0 && st.Quota > 0 && live+kept+retained >= st.Quota
 }
 
 // quietAtOnce bounds how many topics a round opens only to trim them.
@@ -109,14 +109,14 @@ const quietAtOnce = 10
 // openQuiet opens topics that nobody uses and that hold most acknowledged data: the
 // next round trims them, and later they are unloaded again.
 func (b *Broker) openQuiet(excess int64) {
-	acked := func(r *TopicRecord) int64 { return r.Bytes - r.LiveBytes }
+	acked := func(r *TopicSummary) int64 { return r.Bytes - r.BacklogBytes }
 	b.mu.Lock()
 	open := maps.Clone(b.open)
 	b.mu.Unlock()
-	quiet := slices.DeleteFunc(b.Records(), func(r TopicRecord) bool {
+	quiet := slices.DeleteFunc(b.Summaries(), func(r TopicSummary) bool {
 		return acked(&r) <= 0 || open[r.Name] != nil
 	})
-	slices.SortFunc(quiet, func(a, b TopicRecord) int { return cmp.Compare(acked(&b), acked(&a)) })
+	slices.SortFunc(quiet, func(a, b TopicSummary) int { return cmp.Compare(acked(&b), acked(&a)) })
 	for i := range quiet[:min(len(quiet), quietAtOnce)] {
 		name := quiet[i].Name
 		if t, err := b.Open(b.run, name, false); err != nil {
@@ -130,11 +130,11 @@ func (b *Broker) openQuiet(excess int64) {
 
 // quotaRefusal says why no producer is admitted now, nil if one is.
 func (b *Broker) quotaRefusal() error {
-	if b.opts.WhenFull == WhenFullDropOldest {
+	if b.opts.WhenFull == FullDropOldest {
 		return nil
 	}
 	st := b.store.Stats()
-	if b.shortage.justNow() || st.Quota > 0 && st.LiveBytes >= st.Quota {
+	if b.shortage.justNow() || st.Quota > 0 && st.BacklogBytes >= st.Quota {
 		return b.overQuota()
 	}
 	return nil
@@ -142,7 +142,7 @@ func (b *Broker) quotaRefusal() error {
 
 // overQuota is what producers are told at the quota.
 func (b *Broker) overQuota() error {
-	if b.opts.WhenFull == WhenFullFail {
+	if b.opts.WhenFull == FullFail {
 		return ErrQuotaFail
 	}
 	return ErrQuotaHold
@@ -156,7 +156,7 @@ const quotaSteps = 64
 func (b *Broker) allow() StoreStats {
 	left := b.allowance.Load() // what is stored from now on may not be in the figures, and stays counted
 	st := b.store.Stats()
-	room := max(st.Quota-st.LiveBytes, st.Quota/quotaSteps)
+	room := max(st.Quota-st.BacklogBytes, st.Quota/quotaSteps)
 	if st.Quota <= 0 {
 		room = math.MaxInt64 / 2
 	}
@@ -167,13 +167,13 @@ func (b *Broker) allow() StoreStats {
 // enforceQuota closes all producers while live bytes are over the quota, or makes room.
 func (b *Broker) enforceQuota() {
 	st := b.allow()
-	if st.Quota <= 0 || st.LiveBytes < st.Quota {
+	if st.Quota <= 0 || st.BacklogBytes < st.Quota {
 		return
 	}
 	records, live := b.waiting()
 	switch {
 	case live < st.Quota:
-	case b.opts.WhenFull == WhenFullDropOldest:
+	case b.opts.WhenFull == FullDropOldest:
 		b.dropOldest(records, live-st.Quota/10*9)
 	default:
 		for _, t := range b.openTopics() {
@@ -186,28 +186,28 @@ func (b *Broker) enforceQuota() {
 
 // waiting are the store's records, and the sum of their live bytes, less what has been acknowledged
 // or dropped and is not saved: that may take a second.
-func (b *Broker) waiting() (records []TopicRecord, live int64) {
-	records, open := b.store.Records(), map[TopicName]*Topic{}
+func (b *Broker) waiting() (records []TopicSummary, live int64) {
+	records, open := b.store.Summaries(), map[TopicName]*Topic{}
 	for _, t := range b.openTopics() {
 		open[t.name] = t
 	}
 	for i := range records {
 		r := &records[i]
 		if t := open[r.Name]; t != nil {
-			r.LiveBytes = min(r.LiveBytes, t.backlogBytes())
+			r.BacklogBytes = min(r.BacklogBytes, t.backlogBytes())
 		}
-		live += r.LiveBytes
+		live += r.BacklogBytes
 	}
 	return records, live
 }
 
 // dropOldest advances the slowest cursors of the topics with most live bytes until so
 // many bytes are free.
-func (b *Broker) dropOldest(records []TopicRecord, excess int64) {
-	records = slices.DeleteFunc(records, func(r TopicRecord) bool { return r.Name.hidden() })
-	slices.SortFunc(records, func(a, b TopicRecord) int { return cmp.Compare(b.LiveBytes, a.LiveBytes) })
+func (b *Broker) dropOldest(records []TopicSummary, excess int64) {
+	records = slices.DeleteFunc(records, func(r TopicSummary) bool { return r.Name.hidden() })
+	slices.SortFunc(records, func(a, b TopicSummary) int { return cmp.Compare(b.BacklogBytes, a.BacklogBytes) })
 	for _, r := range records {
-		if excess <= 0 || r.LiveBytes == 0 {
+		if excess <= 0 || r.BacklogBytes == 0 {
 			return
 		}
 		ctx, cancel := context.WithTimeout(b.run, 10*time.Second)
@@ -216,20 +216,20 @@ func (b *Broker) dropOldest(records []TopicRecord, excess int64) {
 		if err != nil {
 			continue
 		}
-		excess -= t.dropOldest(min(excess, r.LiveBytes), "the store is full, oldest messages are dropped")
+		excess -= t.dropOldest(min(excess, r.BacklogBytes), "the store is full, oldest messages are dropped")
 	}
 }
 
 // dropOldest acknowledges the oldest entries for every cursor that stands before them,
 // about so many bytes, and returns how many bytes that were. It logs warning if it drops any.
 func (t *Topic) dropOldest(bytes int64, warning string) int64 {
-	spans := t.ledger.Spans()
+	spans := t.ledger.Ledgers()
 	subs := *t.wakes.Load()
 	from := slowestDurable(subs, spans) // the others hold nothing that counts for the quota
 	upTo := spans.positionAfterBytes(from, bytes)
 	var dropped int64
 	for _, s := range subs {
-		dropped += s.drop(upTo, LossFull, nil)
+		dropped += s.drop(upTo, DropFull, nil)
 	}
 	if dropped > 0 {
 		t.broker.counts.dropped.Add(dropped)

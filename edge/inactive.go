@@ -31,7 +31,7 @@ func (b *Broker) dropInactive(now time.Time) {
 		open[t.name] = t
 	}
 	opened := 0
-	for _, r := range b.Records() {
+	for _, r := range b.Summaries() {
 		rules := b.catalog.effective(r.Name)
 		expires := rules.SubscriptionExpiry != nil && *rules.SubscriptionExpiry > 0 && r.Subscriptions > 0
 		if !expires && !rules.InactiveTopics.applies(&r) {
@@ -66,8 +66,8 @@ func (b *Broker) dropInactive(now time.Time) {
 }
 
 // applies reports whether a topic goes when it has no clients.
-func (p *InactiveTopics) applies(r *TopicRecord) bool {
-	return p != nil && p.Delete && (r.Subscriptions == 0 || p.Mode == InactiveCaughtUp && r.LiveBytes == 0)
+func (p *InactiveTopics) applies(r *TopicSummary) bool {
+	return p != nil && p.Delete && (r.Subscriptions == 0 || p.Mode == InactiveCaughtUp && r.BacklogBytes == 0)
 }
 
 // look notes who is alone on an open topic.
@@ -113,7 +113,7 @@ func (b *Broker) gone(err error, what string, topic TopicName, subscription stri
 	switch {
 	case err == nil:
 		log.Info("an inactive " + what + " was deleted, as its policy says")
-	case errors.Is(err, ErrTopicInUse), errors.Is(err, ErrWaiting), errors.Is(err, context.Canceled), errors.Is(err, ErrClosing):
+	case errors.Is(err, ErrTopicInUse), errors.Is(err, ErrUnforwardedBacklog), errors.Is(err, context.Canceled), errors.Is(err, ErrClosing):
 	default:
 		log.Warn("an inactive "+what+" cannot be deleted", "error", err)
 	}

@@ -9,7 +9,7 @@ func (b *Broker) OpenTopics() []*Topic { return b.openTopics() }
 func (t *Topic) LastID() LastID {
 	last, ok := t.lastStored()
 	if !ok {
-		return LastID{Last: t.ledger.Spans().End()}
+		return LastID{Last: t.ledger.Ledgers().End()}
 	}
 	return LastID{Last: last.position, Messages: last.messages, Batch: last.batch}
 }

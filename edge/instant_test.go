@@ -11,7 +11,7 @@ import (
 // is right now, or it is not known.
 func TestSince(t *testing.T) {
 	c := newClockCase(t, &machine{boot: 1, wall: aDay})
-	want := func(when string, i edge.Instant, d time.Duration, known bool) {
+	want := func(when string, i edge.Timestamp, d time.Duration, known bool) {
 		t.Helper()
 		if got, ok := c.k.broker.Since(i); ok != known || known && got != d {
 			t.Errorf("%s: %v, %v", when, got, ok)
@@ -21,12 +21,12 @@ func TestSince(t *testing.T) {
 	c.m.pass(time.Hour)
 	c.m.step(-24 * time.Hour)
 	want("an hour later, the clock moved", then, time.Hour, true)
-	want("never", edge.Instant{}, 0, false)
+	want("never", edge.Timestamp{}, 0, false)
 	c.m.step(24 * time.Hour)
 	c.saved()
 	c.reboot(&machine{boot: 2, wall: aDay.Add(8 * time.Hour)})
 	want("after a restart", then, 0, false)
 	c.m.synced = true
 	want("after a restart, the time known", then, 8*time.Hour, true)
-	want("in the future", edge.Instant{Wall: then.Wall + 1e9, Up: 1, Boot: 3}, 0, false)
+	want("in the future", edge.Timestamp{Wall: then.Wall + 1e9, Up: 1, Boot: 3}, 0, false)
 }

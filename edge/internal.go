@@ -17,7 +17,7 @@ func (b *Broker) internalTopic(name TopicName) bool {
 
 // heldSubscription reports whether a subscription is reserved through Options.Reserved.
 func (b *Broker) heldSubscription(name TopicName, subscription string) bool {
-	return b.opts.Reserved != nil && b.opts.Reserved(name, subscription).Held
+	return b.opts.Reserved != nil && b.opts.Reserved(name, subscription).Protected
 }
 
 // AllowProduce returns an error wrapping ErrUnauthorized if role may not publish on a topic
@@ -27,8 +27,8 @@ func (b *Broker) AllowProduce(role, action string, name TopicName) error {
 	if err := b.Allow(role, action, name, Produce); err != nil {
 		return err
 	}
-	if b.internalTopic(name) && !(b.opts.Authorize && b.Governs(role, name.Tenant)) {
-		return advise(ErrUnauthorized, "Topic %s is reserved for the broker's own records: publish to another topic", name)
+	if b.internalTopic(name) && !(b.opts.Authorize && b.IsTenantAdmin(role, name.Tenant)) {
+		return WithHint(ErrUnauthorized, "Topic %s is reserved for the broker's own records: publish to another topic", name)
 	}
 	return nil
 }
@@ -40,8 +40,8 @@ func (b *Broker) AllowManage(role string, name TopicName, subscription string) e
 	if err := b.AllowSubscribe(role, name, subscription); err != nil {
 		return err
 	}
-	if (subscription == CompactionSubscription || b.heldSubscription(name, subscription)) && !b.Governs(role, name.Tenant) {
-		return advise(ErrUnauthorized, "Subscription %s is reserved for the broker: only an administrator can change it", subscription)
+	if (subscription == CompactionSubscription || b.heldSubscription(name, subscription)) && !b.IsTenantAdmin(role, name.Tenant) {
+		return WithHint(ErrUnauthorized, "Subscription %s is reserved for the broker: only an administrator can change it", subscription)
 	}
 	return nil
 }
@@ -51,7 +51,7 @@ func (b *Broker) AllowManage(role string, name TopicName, subscription string) e
 // acknowledgements leave no gap record. It does not block.
 func (b *Broker) AllowConsume(role string, name TopicName, subscription string) error {
 	if b.heldSubscription(name, subscription) {
-		return advise(ErrUnauthorized, "Subscription name %s is reserved for the broker: use another name", subscription)
+		return WithHint(ErrUnauthorized, "Subscription name %s is reserved for the broker: use another name", subscription)
 	}
 	return b.AllowManage(role, name, subscription)
 }
@@ -59,7 +59,7 @@ func (b *Broker) AllowConsume(role string, name TopicName, subscription string) 
 // checkProducerName rejects a client's producer that claims an internal name.
 func checkProducerName(o *ProducerOptions) error {
 	if !o.Own && strings.HasPrefix(o.Name, InternalProducerPrefix) {
-		return advise(ErrNotAllowed, "Producer names starting with %s are reserved for the broker: use another name", InternalProducerPrefix)
+		return WithHint(ErrNotAllowed, "Producer names starting with %s are reserved for the broker: use another name", InternalProducerPrefix)
 	}
 	return nil
 }
@@ -67,7 +67,7 @@ func checkProducerName(o *ProducerOptions) error {
 // checkPropertyKeys rejects the subscription property in which cursors store their gaps.
 func checkPropertyKeys(properties map[string]string) error {
 	if _, ok := properties[gapsProperty]; ok {
-		return advise(ErrBadRequest, "Subscription property %s is reserved for the broker: use another key", gapsProperty)
+		return WithHint(ErrBadRequest, "Subscription property %s is reserved for the broker: use another key", gapsProperty)
 	}
 	return nil
 }

@@ -26,7 +26,7 @@ func TestGeneratedProducerNameHasNoHistory(t *testing.T) {
 	first, _ := k.producer(topic, edge.ProducerOptions{})
 	next := fmt.Sprint(strings.TrimSuffix(first.Name(), "0"), 1)
 	squatter, _ := k.producer(topic, edge.ProducerOptions{Name: next, UserProvided: true})
-	k.publishAll(squatter, messages(3, func(i int, m *edge.Message) { m.Facts.Producer, m.Facts.Sequence = next, int64(100+i) })...)
+	k.publishAll(squatter, messages(3, func(i int, m *edge.Message) { m.Meta.Producer, m.Meta.SequenceID = next, int64(100+i) })...)
 	squatter.Close(nil)
 	if p, _ := k.producer(topic, edge.ProducerOptions{}); p.Name() != next || p.LastSequence() != -1 {
 		t.Errorf("producer %s starts after sequence %d, want %s and -1", p.Name(), p.LastSequence(), next)
@@ -37,7 +37,7 @@ func TestClientsCannotWriteTransactionMarkers(t *testing.T) {
 	k := newKit(t, nil)
 	p, _ := k.producer(k.topic("markers"), edge.ProducerOptions{})
 	answer := make(chan error, 1)
-	p.Publish(edge.Message{Facts: edge.Facts{Messages: 1, Marker: 21, InTxn: true}, Data: []byte("x")}, func(_ edge.Receipt, err error) { answer <- err })
+	p.Publish(edge.Message{Meta: edge.EntryMetadata{Messages: 1, Marker: 21, InTxn: true}, Data: []byte("x")}, func(_ edge.Receipt, err error) { answer <- err })
 	if err := <-answer; !errors.Is(err, edge.ErrNotAllowed) || !strings.Contains(err.Error(), "marker") {
 		t.Errorf("got %v, want the marker refused", err)
 	}

@@ -40,7 +40,7 @@ func (k *keyOrder) join(c *Consumer) error {
 	err := k.owners.stick(c, c.opts.Ranges)
 	var conflict *slotConflict[*Consumer]
 	if errors.As(err, &conflict) {
-		return &InUseError{ErrSticky, "Range conflict with consumer " + conflict.holder.opts.Consumer, conflict.holder.peer}
+		return &InUseError{ErrHashRangeConflict, "Range conflict with consumer " + conflict.holder.opts.Consumer, conflict.holder.peer}
 	}
 	return err
 }
@@ -131,7 +131,7 @@ func (k *keyOrder) choose(p Position, slot uint16, replay bool) *Consumer {
 }
 
 // pick returns up to n entries of the replay set that could go now. It begins a round.
-func (k *keyOrder) pick(replay *Runs, n int) []Range {
+func (k *keyOrder) pick(replay *Set, n int) []Range {
 	clear(k.stuck)
 	if k.idle {
 		return nil
@@ -161,7 +161,7 @@ func (k *keyOrder) pick(replay *Runs, n int) []Range {
 }
 
 // positions goes through a set in order.
-func positions(r *Runs) iter.Seq[Position] {
+func positions(r *Set) iter.Seq[Position] {
 	return func(yield func(Position) bool) {
 		for run := range r.From(Position{}) {
 			for e := run.First; e <= run.Last; e++ {

@@ -13,7 +13,7 @@ import (
 
 func withSlot(body string, slot uint16) edge.Message {
 	m := message(body)
-	m.Facts.Slot = slot
+	m.Meta.KeyHash = slot
 	return m
 }
 
@@ -78,12 +78,12 @@ func TestFieldSH05KeysKeepTheirOrderWhenTheirOwnerLeavesAmidARead(t *testing.T) 
 		eventually(t, "all came", func() bool { return inB.count() >= 40 })
 		byKey := map[uint16][]string{}
 		for _, d := range inB.all() {
-			byKey[d.Entry.Facts.Slot] = append(byKey[d.Entry.Facts.Slot], string(d.Entry.Data))
+			byKey[d.Entry.Meta.KeyHash] = append(byKey[d.Entry.Meta.KeyHash], string(d.Entry.Data))
 		}
 		for slot, got := range byKey {
 			var want []string
 			for i, m := range all {
-				if m.Facts.Slot == slot {
+				if m.Meta.KeyHash == slot {
 					want = append(want, fmt.Sprint(i))
 				}
 			}
@@ -102,7 +102,7 @@ type roomFor struct {
 	none  func(asked int32) bool
 }
 
-func (r *roomFor) Room() int {
+func (r *roomFor) WritableBytes() int {
 	if r.none(r.asked.Add(1)) {
 		return 0
 	}
@@ -115,7 +115,7 @@ func TestRoomThatComesBackLetsNothingOvertake(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("room")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
-	k.publishAll(p, messages(4, func(_ int, m *edge.Message) { m.Facts.Slot = 7 })...)
+	k.publishAll(p, messages(4, func(_ int, m *edge.Message) { m.Meta.KeyHash = 7 })...)
 	r := &roomFor{inbox: &inbox{room: -1}, none: func(asked int32) bool { return asked == 2 || asked == 8 }} // the first offer of each round
 	c, err := topic.Subscribe(t.Context(), subscription("s", edge.KeyShared), r, &peer{})
 	if err != nil {

@@ -10,9 +10,9 @@ import (
 // keySlots is the number of hash slots of Key_Shared (protocol 3.8).
 const keySlots = 65536
 
-// SlotRange is a piece of the slots of Key_Shared, First to Last, both included.
+// HashRange is a piece of the slots of Key_Shared, First to Last, both included.
 // Clients and stats may name a slot 65536, which no key has.
-type SlotRange struct{ First, Last int }
+type HashRange struct{ First, Last int }
 
 // slotOwners tells which consumer owns which of Key_Shared's slots. Consumers either
 // all split or all stick; a consumer that is in already must not come again. The
@@ -23,7 +23,7 @@ type slotOwners[C comparable] struct {
 }
 
 type ownedSlots[C comparable] struct {
-	SlotRange
+	HashRange
 	owner C
 }
 
@@ -34,7 +34,7 @@ type slotError string
 func (e slotError) Error() string { return string(e) }
 
 // Unwrap gives the sentinel.
-func (e slotError) Unwrap() error { return ErrSticky }
+func (e slotError) Unwrap() error { return ErrHashRangeConflict }
 
 // slotConflict says who owns slots that another consumer wants for itself.
 type slotConflict[C comparable] struct{ holder C }
@@ -45,14 +45,14 @@ func (e *slotConflict[C]) Error() string {
 }
 
 // Unwrap gives the sentinel.
-func (e *slotConflict[C]) Unwrap() error { return ErrSticky }
+func (e *slotConflict[C]) Unwrap() error { return ErrHashRangeConflict }
 
 // split gives c the lower half of the biggest range, of equal ones the lowest
-// (AUTO_SPLIT by range halving). It fails with ErrSticky if none can be halved.
+// (AUTO_SPLIT by range halving). It fails with ErrHashRangeConflict if none can be halved.
 func (o *slotOwners[C]) split(c C) error {
 	o.sticky = false
 	if len(o.owned) == 0 {
-		o.owned = []ownedSlots[C]{{SlotRange{0, keySlots}, c}}
+		o.owned = []ownedSlots[C]{{HashRange{0, keySlots}, c}}
 		return nil
 	}
 	biggest, size, lower := 0, 0, 0
@@ -67,15 +67,15 @@ func (o *slotOwners[C]) split(c C) error {
 		return slotError("No range is left to be split.")
 	}
 	r := &o.owned[biggest]
-	half := ownedSlots[C]{SlotRange{r.First, r.Last - size/2}, c}
+	half := ownedSlots[C]{HashRange{r.First, r.Last - size/2}, c}
 	r.First = half.Last + 1
 	o.owned = slices.Insert(o.owned, biggest, half)
 	return nil
 }
 
 // stick gives c exactly the ranges that it asks for (STICKY), or nothing. The error
-// wraps ErrSticky; it is a slotConflict if another consumer owns some of them.
-func (o *slotOwners[C]) stick(c C, ranges []SlotRange) error {
+// wraps ErrHashRangeConflict; it is a slotConflict if another consumer owns some of them.
+func (o *slotOwners[C]) stick(c C, ranges []HashRange) error {
 	if len(ranges) == 0 {
 		return slotError("Ranges for KeyShared policy must not be empty.")
 	}
@@ -97,9 +97,9 @@ func (o *slotOwners[C]) stick(c C, ranges []SlotRange) error {
 
 // union returns what the ranges cover of the slots, ascending and apart from each
 // other; so a consumer's ranges are bounded, however many it names.
-func union(ranges []SlotRange) []SlotRange {
+func union(ranges []HashRange) []HashRange {
 	sorted := slices.Clone(ranges)
-	slices.SortFunc(sorted, func(a, b SlotRange) int { return cmp.Compare(a.First, b.First) })
+	slices.SortFunc(sorted, func(a, b HashRange) int { return cmp.Compare(a.First, b.First) })
 	out := sorted[:0]
 	for _, r := range sorted {
 		r.First, r.Last = max(r.First, 0), min(r.Last, keySlots)
@@ -151,11 +151,11 @@ func (o *slotOwners[C]) search(slot int) int {
 }
 
 // ranges returns what c owns, ascending.
-func (o *slotOwners[C]) ranges(c C) []SlotRange {
-	var out []SlotRange
+func (o *slotOwners[C]) ranges(c C) []HashRange {
+	var out []HashRange
 	for _, r := range o.owned {
 		if r.owner == c {
-			out = append(out, r.SlotRange)
+			out = append(out, r.HashRange)
 		}
 	}
 	return out

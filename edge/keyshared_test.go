@@ -12,10 +12,10 @@ import (
 // protocol 6.5: halving with three joins, then the first one leaves.
 func TestSplitByHalving(t *testing.T) {
 	var o slotOwners[string]
-	check := func(when string, want map[string]SlotRange) {
+	check := func(when string, want map[string]HashRange) {
 		t.Helper()
 		for c, r := range want {
-			if got := o.ranges(c); !slices.Equal(got, []SlotRange{r}) {
+			if got := o.ranges(c); !slices.Equal(got, []HashRange{r}) {
 				t.Errorf("%s %s owns %v, want %v", when, c, got, r)
 			}
 			for _, slot := range []int{r.First, (r.First + r.Last) / 2, min(r.Last, 65535)} {
@@ -37,16 +37,16 @@ func TestSplitByHalving(t *testing.T) {
 		t.Error("nobody owns a slot")
 	}
 	join("A")
-	check("alone", map[string]SlotRange{"A": {0, 65536}})
+	check("alone", map[string]HashRange{"A": {0, 65536}})
 	join("B")
-	check("with B", map[string]SlotRange{"B": {0, 32768}, "A": {32769, 65536}})
+	check("with B", map[string]HashRange{"B": {0, 32768}, "A": {32769, 65536}})
 	join("C")
-	check("with C", map[string]SlotRange{"C": {0, 16384}, "B": {16385, 32768}, "A": {32769, 65536}})
+	check("with C", map[string]HashRange{"C": {0, 16384}, "B": {16385, 32768}, "A": {32769, 65536}})
 	o.remove("X")
 	o.remove("A")
-	check("without A", map[string]SlotRange{"C": {0, 16384}, "B": {16385, 65536}})
+	check("without A", map[string]HashRange{"C": {0, 16384}, "B": {16385, 65536}})
 	o.remove("C")
-	check("without C", map[string]SlotRange{"B": {0, 65536}})
+	check("without C", map[string]HashRange{"B": {0, 65536}})
 	o.remove("B")
 	check("at last", nil)
 }
@@ -130,16 +130,16 @@ func TestSplitAgainstMap(t *testing.T) {
 func TestSplitEnds(t *testing.T) {
 	var o slotOwners[int]
 	for slot := range keySlots + 1 {
-		o.owned = append(o.owned, ownedSlots[int]{SlotRange{slot, slot}, slot})
+		o.owned = append(o.owned, ownedSlots[int]{HashRange{slot, slot}, slot})
 	}
-	if err := o.split(-1); !errors.Is(err, ErrSticky) {
+	if err := o.split(-1); !errors.Is(err, ErrHashRangeConflict) {
 		t.Errorf("ranges of one slot were split: %v", err)
 	}
 	o.remove(7)
 	if err := o.split(-1); err != nil {
 		t.Errorf("a range of two slots: %v", err)
 	}
-	if got := o.ranges(-1); !slices.Equal(got, []SlotRange{{7, 7}}) {
+	if got := o.ranges(-1); !slices.Equal(got, []HashRange{{7, 7}}) {
 		t.Errorf("the newcomer owns %v", got)
 	}
 }
@@ -148,20 +148,20 @@ func TestStick(t *testing.T) {
 	var o slotOwners[string]
 	for _, step := range []struct {
 		consumer string
-		ranges   []SlotRange
+		ranges   []HashRange
 		text     string // of the error
 		holder   string
 	}{
 		{"A", nil, "Ranges for KeyShared policy must not be empty.", ""},
-		{"A", []SlotRange{{0, 9}, {10, 5}}, "Fixed hash range start > end for range: [10,5]", ""},
-		{"A", []SlotRange{{10, 20}, {100, 100}, {15, 30}}, "", ""}, // its own may overlap
-		{"B", []SlotRange{{0, 5}, {30, 40}}, "Range conflict with consumer A", "A"},
-		{"B", []SlotRange{{25, 26}}, "Range conflict with consumer A", "A"},
-		{"B", []SlotRange{{0, 65535}}, "Range conflict with consumer A", "A"},
-		{"B", []SlotRange{{0, 9}, {31, 99}}, "", ""},
-		{"C", []SlotRange{{99, 99}}, "Range conflict with consumer B", "B"},
-		{"C", []SlotRange{{60000, 70000}}, "", ""},
-		{"D", []SlotRange{{-5, -1}, {101, 101}}, "", ""},
+		{"A", []HashRange{{0, 9}, {10, 5}}, "Fixed hash range start > end for range: [10,5]", ""},
+		{"A", []HashRange{{10, 20}, {100, 100}, {15, 30}}, "", ""}, // its own may overlap
+		{"B", []HashRange{{0, 5}, {30, 40}}, "Range conflict with consumer A", "A"},
+		{"B", []HashRange{{25, 26}}, "Range conflict with consumer A", "A"},
+		{"B", []HashRange{{0, 65535}}, "Range conflict with consumer A", "A"},
+		{"B", []HashRange{{0, 9}, {31, 99}}, "", ""},
+		{"C", []HashRange{{99, 99}}, "Range conflict with consumer B", "B"},
+		{"C", []HashRange{{60000, 70000}}, "", ""},
+		{"D", []HashRange{{-5, -1}, {101, 101}}, "", ""},
 	} {
 		err := o.stick(step.consumer, step.ranges)
 		if step.text == "" {
@@ -170,7 +170,7 @@ func TestStick(t *testing.T) {
 			}
 			continue
 		}
-		if !errors.Is(err, ErrSticky) || err.Error() != step.text {
+		if !errors.Is(err, ErrHashRangeConflict) || err.Error() != step.text {
 			t.Errorf("%s wants %v: %v, want %q", step.consumer, step.ranges, err, step.text)
 		}
 		var conflict *slotConflict[string]
@@ -198,7 +198,7 @@ func TestStick(t *testing.T) {
 	}
 	o.remove("A")
 	owners("BB---BB-D--CC")
-	if err := o.stick("E", []SlotRange{{10, 30}}); err != nil {
+	if err := o.stick("E", []HashRange{{10, 30}}); err != nil {
 		t.Errorf("a freed range: %v", err)
 	}
 	owners("BBEEEBB-D--CC")
@@ -207,9 +207,9 @@ func TestStick(t *testing.T) {
 // However many ranges a consumer names, what is kept fits the slots.
 func TestStickIsBounded(t *testing.T) {
 	var o slotOwners[int]
-	var many []SlotRange
+	var many []HashRange
 	for i := range 300_000 {
-		many = append(many, SlotRange{i % 70_000, i%70_000 + i%2})
+		many = append(many, HashRange{i % 70_000, i%70_000 + i%2})
 	}
 	if err := o.stick(1, many); err != nil || len(o.owned) > keySlots {
 		t.Errorf("%d ranges kept, %v", len(o.owned), err)

@@ -47,8 +47,8 @@ func (k *kit) start(change func(*edge.Options)) {
 	if change != nil {
 		change(&o)
 	}
-	if o.Budget == nil {
-		o.Budget = edge.NewBudget(32 << 20)
+	if o.Memory == nil {
+		o.Memory = edge.NewLimiter(32 << 20)
 	}
 	var err error
 	if k.broker, err = edge.NewBroker(hookedStore{k.store, k.hooks}, o); err != nil {
@@ -67,13 +67,13 @@ func (k *kit) stop() {
 	if err := k.store.Close(); err != nil {
 		k.Error(err)
 	}
-	for _, s := range []edge.Share{edge.SharePublish, edge.ShareRead, edge.ShareSubscription, edge.ShareTail} {
-		if used, _ := k.broker.Budget().Usage(s); used != 0 {
+	for _, s := range []edge.Pool{edge.PoolPublish, edge.PoolRead, edge.PoolSubscription, edge.PoolCache} {
+		if used, _ := k.broker.Memory().Usage(s); used != 0 {
 			k.Errorf("%d bytes of share %d did not come back", used, s)
 		}
 	}
-	objects, _ := k.broker.Budget().Objects().Usage()
-	if metadata, _ := k.broker.Budget().Metadata().Usage(); objects != metadata {
+	objects, _ := k.broker.Memory().Objects().Usage()
+	if metadata, _ := k.broker.Memory().Metadata().Usage(); objects != metadata {
 		k.Errorf("%d bytes of objects were not released", objects-metadata)
 	}
 }
@@ -138,7 +138,7 @@ func (k *kit) producer(t *edge.Topic, o edge.ProducerOptions) (*edge.Producer, *
 }
 
 func message(body string) edge.Message {
-	return edge.Message{Data: []byte(body), Facts: edge.Facts{Messages: 1, Publish: time.Now().UnixMilli()}}
+	return edge.Message{Data: []byte(body), Meta: edge.EntryMetadata{Messages: 1, PublishTime: time.Now().UnixMilli()}}
 }
 
 type answer struct {
@@ -159,7 +159,7 @@ func (k *kit) publish(p *edge.Producer, bodies ...string) []edge.Position {
 	var at []edge.Position
 	for i, b := range bodies {
 		m := message(b)
-		m.Facts.Producer, m.Facts.Sequence, m.Facts.Highest = p.Name(), int64(i), int64(i)
+		m.Meta.Producer, m.Meta.SequenceID, m.Meta.HighestSequenceID = p.Name(), int64(i), int64(i)
 		a := recv(k.T, send(p, m))
 		if a.err != nil {
 			k.Fatal(a.err)
@@ -203,7 +203,7 @@ type inbox struct {
 	room   int // bytes it still welcomes; below zero it always does
 }
 
-func (b *inbox) Room() int {
+func (b *inbox) WritableBytes() int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.room < 0 {
@@ -224,8 +224,8 @@ func (b *inbox) Deliver(d edge.Delivery) {
 	if b.room >= 0 {
 		b.room -= len(d.Entry.Data)
 	}
-	d.Grant.Release()
-	d.Grant = edge.Grant{}
+	d.Lease.Release()
+	d.Lease = edge.Lease{}
 	b.fresh = append(b.fresh, d)
 }
 
@@ -260,9 +260,9 @@ func (b *inbox) await(t *testing.T, n int) []string {
 	return b.bodies()
 }
 
-func subscription(name string, kind edge.SubKind) edge.SubscribeOptions {
+func subscription(name string, kind edge.SubscriptionType) edge.SubscribeOptions {
 	return edge.SubscribeOptions{
-		Name: name, Kind: kind, Durable: true, AutoSubscribe: true, Epoch: -1, Initial: edge.InitialEarliest,
+		Name: name, Type: kind, Durable: true, AutoSubscribe: true, Epoch: -1, Initial: edge.InitialEarliest,
 	}
 }
 
@@ -290,10 +290,10 @@ func (k *kit) reopened(t **edge.Topic, err error) bool {
 	return true
 }
 
-func parts(at ...edge.Position) []edge.AckPart {
-	var ps []edge.AckPart
+func parts(at ...edge.Position) []edge.AckID {
+	var ps []edge.AckID
 	for _, p := range at {
-		ps = append(ps, edge.AckPart{Position: p})
+		ps = append(ps, edge.AckID{Position: p})
 	}
 	return ps
 }

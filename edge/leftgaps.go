@@ -6,9 +6,9 @@ import (
 	"slices"
 )
 
-// LeftGaps are the gaps of a reserved subscription whose topic was deleted. They stay among the
+// OrphanedGaps are the gaps of a reserved subscription whose topic was deleted. They stay among the
 // store's values until somebody has told of them.
-type LeftGaps struct {
+type OrphanedGaps struct {
 	Topic, Birth string // name and birth id
 	Subscription string
 	Gaps         []Gap
@@ -20,13 +20,13 @@ const (
 	maxLeftGaps = 1_000
 )
 
-func (l *LeftGaps) key() string { return keyGaps + l.Birth + "/" + l.Subscription }
+func (l *OrphanedGaps) key() string { return keyGaps + l.Birth + "/" + l.Subscription }
 
 // dropReserved lets everything go that reserved subscriptions still wait for.
 func (t *Topic) dropReserved() {
 	for _, s := range *t.wakes.Load() {
-		if t.reservation(s.name).Tells {
-			s.drop(Latest, LossDeleted, nil)
+		if t.reservation(s.name).TrackGaps {
+			s.drop(Latest, DropDeleted, nil)
 		}
 	}
 }
@@ -38,11 +38,11 @@ func (b *Broker) leaveGaps(ctx context.Context, t *Topic) {
 		if len(s.cursor.gaps) == 0 {
 			continue
 		}
-		left := LeftGaps{t.name.String(), t.BirthID(), s.name, s.cursor.gaps}
+		left := OrphanedGaps{t.name.String(), t.IncarnationID(), s.name, s.cursor.gaps}
 		value, err := json.Marshal(left)
 		if err == nil {
-			var others []LeftGaps
-			if others, err = b.LeftGaps(); len(others) >= maxLeftGaps {
+			var others []OrphanedGaps
+			if others, err = b.OrphanedGaps(); len(others) >= maxLeftGaps {
 				err = ErrLimit
 			}
 		}
@@ -56,10 +56,10 @@ func (b *Broker) leaveGaps(ctx context.Context, t *Topic) {
 	}
 }
 
-// LeftGaps lists what deleted topics have left.
-func (b *Broker) LeftGaps() (all []LeftGaps, err error) {
+// OrphanedGaps lists what deleted topics have left.
+func (b *Broker) OrphanedGaps() (all []OrphanedGaps, err error) {
 	err = b.store.ScanValues(keyGaps, func(_ string, value []byte) bool {
-		var l LeftGaps
+		var l OrphanedGaps
 		if json.Unmarshal(value, &l) == nil {
 			all = append(all, l)
 		}
@@ -68,15 +68,15 @@ func (b *Broker) LeftGaps() (all []LeftGaps, err error) {
 	return all, err
 }
 
-// ForgetGaps drops what LeftGaps has returned.
-func (b *Broker) ForgetGaps(l *LeftGaps) { b.store.PutValue(l.key(), nil, func(error) {}) }
+// ForgetGaps drops what OrphanedGaps has returned.
+func (b *Broker) ForgetGaps(l *OrphanedGaps) { b.store.PutValue(l.key(), nil, func(error) {}) }
 
 // reclaimGaps drops, at the start, what was left of topics that were not deleted in the end:
 // they have it in their cursors.
 func (b *Broker) reclaimGaps() error {
-	all, err := b.LeftGaps()
+	all, err := b.OrphanedGaps()
 	for i := range all {
-		if slices.ContainsFunc(b.store.Records(), func(r TopicRecord) bool { return r.BirthID == all[i].Birth }) {
+		if slices.ContainsFunc(b.store.Summaries(), func(r TopicSummary) bool { return r.IncarnationID == all[i].Birth }) {
 			b.ForgetGaps(&all[i])
 		}
 	}

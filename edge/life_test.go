@@ -66,7 +66,7 @@ func TestCloseWaitsForATopicThatIsBeingOpened(t *testing.T) {
 		t.Fatal(err)
 	}
 	k.hooks.open.Store(nil)
-	if _, err := k.store.OpenLedger(k.name("late"), nil); err != nil {
+	if _, err := k.store.OpenLog(k.name("late"), nil); err != nil {
 		t.Fatalf("the ledger was left open: %v", err)
 	}
 }

@@ -16,7 +16,7 @@ const (
 	lobbyCalm = 5 * time.Second
 )
 
-// Lobby bounds the connections of which a front end does not know yet whether they are
+// Admission bounds the connections of which a front end does not know yet whether they are
 // welcome, and shares the room among hosts. While it is full newcomers wait, and all behind them
 // in the kernel's queue. When that lasts it is crowded:
 //
@@ -27,13 +27,13 @@ const (
 //
 // A host that has to give up a connection loses its oldest Evictable one that is not busy, if it
 // has one. A host's stalled connections therefore do not lock out its new ones.
-type Lobby struct {
+type Admission struct {
 	seats      int
-	complaints *Complaints
+	complaints *LogLimiter
 	freed      chan struct{} // wakes who waits
 
 	mu     sync.Mutex
-	guests []*guest       // oldest first
+	guests []*pendingConn // oldest first
 	hosts  map[string]int // how many of them each has
 	full   time.Time      // when somebody last found it so
 	waited time.Duration  // by newcomers since it was calm
@@ -45,21 +45,21 @@ type Evictable interface {
 	Busy() bool
 }
 
-type guest struct {
+type pendingConn struct {
 	conn net.Conn
 	host string
 }
 
-// NewLobby makes one for so many connections, at least one.
-func NewLobby(seats int, complaints *Complaints) *Lobby {
-	return &Lobby{seats: max(seats, 1), complaints: complaints, freed: make(chan struct{}, 1), hosts: map[string]int{}}
+// NewAdmission makes one for so many connections, at least one.
+func NewAdmission(seats int, complaints *LogLimiter) *Admission {
+	return &Admission{seats: max(seats, 1), complaints: complaints, freed: make(chan struct{}, 1), hosts: map[string]int{}}
 }
 
 // Enter finds room for a connection that was just accepted, and may wait for it. Until leave is
 // called, once or more often, the lobby may close the connection for another's sake. Where there
 // is none for it, or the context ends, it is closed and leave is nil.
-func (l *Lobby) Enter(ctx context.Context, conn net.Conn) (leave func()) {
-	g := &guest{conn: conn, host: HostOf(conn.RemoteAddr())}
+func (l *Admission) Enter(ctx context.Context, conn net.Conn) (leave func()) {
+	g := &pendingConn{conn: conn, host: HostOf(conn.RemoteAddr())}
 	for waited := time.Duration(0); ; {
 		seated, out := l.seat(g, waited)
 		if out != nil {
@@ -86,7 +86,7 @@ func (l *Lobby) Enter(ctx context.Context, conn net.Conn) (leave func()) {
 }
 
 // seat tries once more after a wait, and says who has to go, if anybody.
-func (l *Lobby) seat(g *guest, waited time.Duration) (seated bool, out *guest) {
+func (l *Admission) seat(g *pendingConn, waited time.Duration) (seated bool, out *pendingConn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.waited += waited; time.Since(l.full) > lobbyCalm {
@@ -105,7 +105,7 @@ func (l *Lobby) seat(g *guest, waited time.Duration) (seated bool, out *guest) {
 }
 
 // loserLocked chooses among a newcomer and those who are there; nil is nobody yet.
-func (l *Lobby) loserLocked(g *guest) (loser *guest) {
+func (l *Admission) loserLocked(g *pendingConn) (loser *pendingConn) {
 	if l.waited < lobbyPatience {
 		return nil
 	}
@@ -129,7 +129,7 @@ func (l *Lobby) loserLocked(g *guest) (loser *guest) {
 	return loser
 }
 
-func (l *Lobby) leave(g *guest) {
+func (l *Admission) leave(g *pendingConn) {
 	l.mu.Lock()
 	l.removeLocked(g)
 	l.mu.Unlock()
@@ -139,7 +139,7 @@ func (l *Lobby) leave(g *guest) {
 	}
 }
 
-func (l *Lobby) removeLocked(g *guest) {
+func (l *Admission) removeLocked(g *pendingConn) {
 	i := slices.Index(l.guests, g)
 	if i < 0 {
 		return

@@ -41,7 +41,7 @@ func TestLobbySharesItsRoom(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), giveUp)
 			defer cancel()
-			l, began := NewLobby(len(c.hosts)-1, &Complaints{Log: slog.New(slog.DiscardHandler)}), time.Now()
+			l, began := NewAdmission(len(c.hosts)-1, &LogLimiter{Log: slog.New(slog.DiscardHandler)}), time.Now()
 			var callers []*caller
 			var leaves []func()
 			for i, host := range c.hosts {
@@ -72,7 +72,7 @@ func TestLobbySharesItsRoom(t *testing.T) {
 // either; when it has stopped, its bursts wait their turn again.
 func TestLobbyIsNotFooledByShortStays(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l, began := NewLobby(32, &Complaints{Log: slog.New(slog.DiscardHandler)}), time.Now()
+		l, began := NewAdmission(32, &LogLimiter{Log: slog.New(slog.DiscardHandler)}), time.Now()
 		burst := func(n int) (refused int) {
 			for range n {
 				if leave := l.Enter(t.Context(), &caller{host: 1}); leave != nil {
@@ -95,7 +95,7 @@ func TestLobbyIsNotFooledByShortStays(t *testing.T) {
 func TestComplaintsAboutManyHostsAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log strings.Builder
-		c := Complaints{Log: slog.New(slog.NewTextHandler(&log, nil))}
+		c := LogLimiter{Log: slog.New(slog.NewTextHandler(&log, nil))}
 		for minute := 1; minute <= 2; minute++ {
 			for i := range 10 * maxComplaints {
 				c.About(fmt.Sprint(minute, i), "garbage")

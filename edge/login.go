@@ -9,10 +9,10 @@ import (
 // Authenticator tells who a client is. It may wait. Its error is for the log; a client is
 // told no more than that it failed.
 type Authenticator interface {
-	Authenticate(ctx context.Context, c Credentials) (Login, error)
-	// Holds reports whether a client need not show anything again: its time is not over, and
+	Authenticate(ctx context.Context, c Credentials) (Identity, error)
+	// Valid reports whether a client need not show anything again: its time is not over, and
 	// the keys, passwords or authorities that it was judged by are the same. It never waits.
-	Holds(l Login) bool
+	Valid(l Identity) bool
 }
 
 // Credentials are what a client shows of itself.
@@ -22,10 +22,10 @@ type Credentials struct {
 	TLS    *tls.ConnectionState // nil on a plain connection
 }
 
-// Login is who a client is.
-type Login struct {
-	Role   string    // never empty
-	Method string    // as in its Credentials
-	Until  time.Time // by the wall clock, zero for ever
-	Basis  [32]byte  // stands for what it was judged by
+// Identity is who a client is.
+type Identity struct {
+	Role        string    // never empty
+	Method      string    // as in its Credentials
+	Expires     time.Time // by the wall clock, zero for ever
+	Fingerprint [32]byte  // stands for what it was judged by
 }

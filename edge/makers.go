@@ -84,7 +84,7 @@ func (m *makers) save(key string, value []byte) {
 // room says why the context's role may not make so many more topics.
 func (m *makers) room(ctx context.Context, topics int) error {
 	role := RoleOf(ctx)
-	if m.broker.Super(role) {
+	if m.broker.IsSuperuser(role) {
 		return nil
 	}
 	m.mu.Lock()
@@ -98,7 +98,7 @@ func (m *makers) roomLocked(a allowance, more int) error {
 		most, of = m.broker.opts.SubscriptionsPerRole, "subscriptions"
 	}
 	if m.counts[a]+more > most {
-		return advise(ErrLimit, "Role %s has made %d of the %d %s that it may: delete some, or raise limits.%[4]s_per_role", a.role, m.counts[a], most, of)
+		return WithHint(ErrLimit, "Role %s has made %d of the %d %s that it may: delete some, or raise limits.%[4]s_per_role", a.role, m.counts[a], most, of)
 	}
 	return nil
 }
@@ -106,7 +106,7 @@ func (m *makers) roomLocked(a allowance, more int) error {
 // claim counts what is about to be made for the context's role, or says why it may not be.
 func (m *makers) claim(ctx context.Context, what made) error {
 	role := RoleOf(ctx)
-	if m.broker.Super(role) {
+	if m.broker.IsSuperuser(role) {
 		return nil
 	}
 	m.mu.Lock()

@@ -147,25 +147,25 @@ func recordBytes(name TopicName) int64 {
 // If there is still no room, the error wraps ErrLimit. The caller must release the charge.
 func (b *Broker) Reserve(n int64, object string) (Charge, error) {
 	b.reclaim(n, nil)
-	c := Charge{account: &b.budget.objects}
+	c := Charge{account: &b.limiter.objects}
 	c.set(n) // before the check, so that concurrent callers see each other
-	if !b.budget.fitsClients(0, 0) {
+	if !b.limiter.fitsClients(0, 0) {
 		c.Release()
-		return c, b.memoryRefusal(&b.budget.objects, object)
+		return c, b.memoryRefusal(&b.limiter.objects, object)
 	}
 	return c, nil
 }
 
 // fitsClients reports whether clients may use n more bytes: if objects stay within their limit,
 // or if what is neither pinned nor exempt stays within an eighth of it.
-func (b *Budget) fitsClients(n, exempt int64) bool {
+func (b *Limiter) fitsClients(n, exempt int64) bool {
 	used, limit := b.objects.Usage()
 	return used+n <= max(limit, b.pinned.used.Load()+exempt+limit/8)
 }
 
 // pin moves the topic's account into the pinned account until the topic is unloaded.
 func (t *Topic) pin() {
-	a, pinned := &t.account, &t.broker.budget.pinned
+	a, pinned := &t.account, &t.broker.limiter.pinned
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.parent.Swap(pinned) != pinned {
@@ -173,12 +173,12 @@ func (t *Topic) pin() {
 	}
 }
 
-func (t *Topic) isPinned() bool { return t.account.parent.Load() == &t.broker.budget.pinned }
+func (t *Topic) isPinned() bool { return t.account.parent.Load() == &t.broker.limiter.pinned }
 
 // FitsForwarding reports whether the uplink may keep another stored topic loaded, with n bytes
 // of its own state. Forwarding and Pinned may exceed their limits by 1/32 for that, so that
 // topics which were created within the limits are forwarded, also after a restart.
-func (b *Budget) FitsForwarding(n int64) bool {
+func (b *Limiter) FitsForwarding(n int64) bool {
 	fits := func(a *Account) bool { return a.used.Load()+n <= a.limit+a.limit/32 }
 	return fits(&b.forwarding) && fits(&b.pinned)
 }
@@ -187,7 +187,7 @@ func (b *Budget) FitsForwarding(n int64) bool {
 // checks Budget.FitsForwarding first, and new routed topics are refused while
 // Budget.Forwarding is full. The caller must release the charge.
 func (b *Broker) ChargeForwarding(n int64) Charge {
-	c := Charge{account: &b.budget.forwarding}
+	c := Charge{account: &b.limiter.forwarding}
 	c.set(n)
 	b.requestReclaim()
 	return c
@@ -196,7 +196,7 @@ func (b *Broker) ChargeForwarding(n int64) Charge {
 // roomForRouted refuses a new topic that the uplink would keep loaded, if that would leave
 // too little memory for clients.
 func (b *Broker) roomForRouted(name TopicName) error {
-	full := b.budget.forwarding.exceeded(0)
+	full := b.limiter.forwarding.exceeded(0)
 	if full == nil || b.opts.OnCreate == nil || len(b.opts.OnCreate(name)) == 0 {
 		return nil
 	}
@@ -214,7 +214,7 @@ func (b *Broker) memoryRefusal(full *Account, object string) error {
 	reason := fmt.Sprintf("%s: %s may use %d KiB of limits.memory; close or delete some, or raise limits.memory",
 		object, full.purpose, full.limit>>10)
 	b.lastRefusal.Store(&refusalRecord{time.Now(), reason})
-	return advise(ErrLimit, "Not enough memory for %s", reason)
+	return WithHint(ErrLimit, "Not enough memory for %s", reason)
 }
 
 // refusalRecord describes a refusal for lack of memory.
@@ -230,7 +230,7 @@ const refusalLasts = time.Minute
 // Usage alone does not show every refusal: an object can be larger than what is free, and a
 // topic that was loaded for a refused client is unloaded again.
 func (b *Broker) memoryProblem() string {
-	for _, a := range []*Account{&b.budget.objects, &b.budget.pinned, &b.budget.metadata, &b.budget.forwarding} {
+	for _, a := range []*Account{&b.limiter.objects, &b.limiter.pinned, &b.limiter.metadata, &b.limiter.forwarding} {
 		if used, limit := a.Usage(); used > limit-limit/32 {
 			return fmt.Sprintf("%s have used up their %d KiB of limits.memory, so new ones are refused; close or delete some, or raise limits.memory", a.purpose, limit>>10)
 		}
@@ -250,18 +250,18 @@ func (t *Topic) admitClient(n int64, object string) error {
 	if !t.isPinned() {
 		own = t.account.used.Load()
 	}
-	if t.broker.budget.fitsClients(0, own) {
+	if t.broker.limiter.fitsClients(0, own) {
 		return nil
 	}
-	return t.broker.memoryRefusal(&t.broker.budget.objects, object)
+	return t.broker.memoryRefusal(&t.broker.limiter.objects, object)
 }
 
 // underPressure reports whether idle topics must be unloaded before n more bytes are charged.
 // The last eighth of the limit is kept free of them for callers that cannot wait. Metadata
 // counts twice, because housekeeping and listings copy it.
 func (b *Broker) underPressure(n int64) bool {
-	used, limit := b.budget.objects.Usage()
-	return used+n+b.budget.metadata.used.Load() > limit-limit/8
+	used, limit := b.limiter.objects.Usage()
+	return used+n+b.limiter.metadata.used.Load() > limit-limit/8
 }
 
 // requestReclaim makes the housekeeper call reclaim if necessary. It does not block.
@@ -290,7 +290,7 @@ func (b *Broker) reclaim(n int64, keep *Topic) {
 	b.reclaimMu.Lock()
 	defer b.reclaimMu.Unlock()
 	// While busy topics alone cause the pressure, scan again only before a refusal or after a pause.
-	if !b.underPressure(n) || time.Since(b.reclaimFailed) < reclaimPause && b.budget.fitsClients(n, 0) {
+	if !b.underPressure(n) || time.Since(b.reclaimFailed) < reclaimPause && b.limiter.fitsClients(n, 0) {
 		return
 	}
 	idle := slices.DeleteFunc(b.openTopics(), func(t *Topic) bool {
@@ -300,7 +300,7 @@ func (b *Broker) reclaim(n int64, keep *Topic) {
 	slices.SortFunc(idle, func(x, y *Topic) int { return cmp.Compare(x.lastOpened.Load(), y.lastOpened.Load()) })
 	for len(idle) > 0 && b.underPressure(n) {
 		var unloading sync.WaitGroup
-		for count, freed := 0, int64(0); len(idle) > 0 && count < reclaimBatch && freed < b.budget.objects.limit/32; count++ {
+		for count, freed := 0, int64(0); len(idle) > 0 && count < reclaimBatch && freed < b.limiter.objects.limit/32; count++ {
 			t := idle[0]
 			idle, freed = idle[1:], freed+t.account.used.Load()
 			unloading.Go(func() { b.evict(t) })

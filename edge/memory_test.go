@@ -16,7 +16,7 @@ import (
 
 // withMemory sets limits.memory. Of 1 MiB, objects get 640 KiB, and metadata and one topic 240 KiB each.
 func withMemory(limit int64) func(*edge.Options) {
-	return func(o *edge.Options) { o.Budget = edge.NewBudget(limit) }
+	return func(o *edge.Options) { o.Memory = edge.NewLimiter(limit) }
 }
 
 func liveHeapBytes() int64 {
@@ -27,7 +27,7 @@ func liveHeapBytes() int64 {
 }
 
 func (k *kit) objectBytes() int64 {
-	used, _ := k.broker.Budget().Objects().Usage()
+	used, _ := k.broker.Memory().Objects().Usage()
 	return used
 }
 
@@ -52,7 +52,7 @@ type positionsOnly struct {
 }
 
 func (r *positionsOnly) Deliver(d edge.Delivery) {
-	d.Grant.Release()
+	d.Lease.Release()
 	r.delivered.Add(1)
 }
 
@@ -71,7 +71,7 @@ func (k *kit) ackAsDelivered(c *edge.Consumer, in *inbox, n int) {
 func delayEverySecond(n int) []edge.Message {
 	list := messages(n, nil)
 	for i := 0; i < n; i += 2 {
-		list[i].Facts.DeliverAt = time.Now().Add(time.Hour).UnixMilli()
+		list[i].Meta.DeliverAt = time.Now().Add(time.Hour).UnixMilli()
 	}
 	return list
 }
@@ -95,7 +95,7 @@ func TestDelayedMessagesLeaveMemoryForOtherDeliveries(t *testing.T) {
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	list := messages(3_500, nil)
 	for i := range 3_000 {
-		list[i].Facts.DeliverAt = time.Now().Add(time.Hour).UnixMilli()
+		list[i].Meta.DeliverAt = time.Now().Add(time.Hour).UnixMilli()
 	}
 	k.publishAll(p, list...)
 	c, in := k.subscribe(topic, subscription("s", edge.Shared))
@@ -165,15 +165,15 @@ func TestEveryPauseIsLoggedAndCounted(t *testing.T) {
 		},
 		edge.PausedReplayLimit: func(k *kit, topic *edge.Topic) {
 			o := subscription("s", edge.KeyShared)
-			o.Sticky, o.Ranges = true, []edge.SlotRange{{First: 1, Last: 1}} // no consumer owns slot 0
+			o.Sticky, o.Ranges = true, []edge.HashRange{{First: 1, Last: 1}} // no consumer owns slot 0
 			consume(k, topic, o, messages(2_500, nil))
 		},
 		edge.PausedTransaction: func(k *kit, topic *edge.Topic) {
 			begun, joined := make(chan edge.TxnID, 1), make(chan error, 1)
 			k.broker.Coordinator().Begin("", time.Hour, func(id edge.TxnID, _ error) { begun <- id })
 			list := messages(1, nil)
-			list[0].Facts.InTxn, list[0].Facts.Txn = true, recv(k.T, begun)
-			k.broker.Coordinator().AddTopics(list[0].Facts.Txn, []string{"t"}, func(err error) { joined <- err })
+			list[0].Meta.InTxn, list[0].Meta.Txn = true, recv(k.T, begun)
+			k.broker.Coordinator().AddTopics(list[0].Meta.Txn, []string{"t"}, func(err error) { joined <- err })
 			if err := recv(k.T, joined); err != nil {
 				k.Fatal(err)
 			}
@@ -183,7 +183,7 @@ func TestEveryPauseIsLoggedAndCounted(t *testing.T) {
 		t.Run(reason.Label(), func(t *testing.T) {
 			var log lockedLog
 			k := newKit(t, func(o *edge.Options) {
-				o.Budget, o.Logger = edge.NewBudget(2<<20), slog.New(slog.NewTextHandler(&log, nil))
+				o.Memory, o.Logger = edge.NewLimiter(2<<20), slog.New(slog.NewTextHandler(&log, nil))
 			})
 			topic := k.topic("t")
 			cause(k, topic)
@@ -209,7 +209,7 @@ func TestOversizedAckSetIsShortenedAndAcknowledgesNothing(t *testing.T) {
 	rest[len(rest)-1] = 1
 	before := liveHeapBytes()
 	for _, position := range at {
-		c.Ack([]edge.AckPart{{Position: position, Rest: rest}}, false, nil)
+		c.Ack([]edge.AckID{{Position: position, AckSet: rest}}, false, nil)
 	}
 	if grown := liveHeapBytes() - before; grown > 1<<20 {
 		t.Errorf("the heap grew by %d KiB", grown>>10)
@@ -285,7 +285,7 @@ func TestSubscriptionPropertiesAreChargedAlsoAfterRestart(t *testing.T) {
 	}
 
 	k.restart(withMemory(4 << 20))
-	_, limit := k.broker.Budget().Objects().Usage()
+	_, limit := k.broker.Memory().Objects().Usage()
 	for _, name := range numbers(0, 6) {
 		c, _ := k.subscribe(k.topic(name), subscription("0", edge.Shared))
 		if used := k.objectBytes(); used > limit {
@@ -340,7 +340,7 @@ func (k *kit) problem(code string) string {
 
 func TestHealthReportsFullForwardingMemory(t *testing.T) {
 	k := newKit(t, withMemory(1<<20))
-	_, limit := k.broker.Budget().Forwarding().Usage()
+	_, limit := k.broker.Memory().Forwarding().Usage()
 	charge := k.broker.ChargeForwarding(limit + 1)
 	if got := k.problem("memory_full"); !strings.Contains(got, "topics with an uplink route") {
 		t.Errorf("memory_full is %q, want it to name the routed topics", got)
@@ -353,7 +353,7 @@ func TestHealthReportsFullForwardingMemory(t *testing.T) {
 
 func TestHealthReportsRefusalOfLargeObjectBelowTheLimit(t *testing.T) {
 	k := newKit(t, withMemory(1<<20))
-	_, limit := k.broker.Budget().Objects().Usage()
+	_, limit := k.broker.Memory().Objects().Usage()
 	_, err := k.broker.Reserve(limit+1, "a consumer")
 	wantMemoryRefusal(t, err)
 	if got := k.problem("memory_full"); !strings.Contains(got, "a consumer") {
@@ -362,7 +362,7 @@ func TestHealthReportsRefusalOfLargeObjectBelowTheLimit(t *testing.T) {
 }
 
 func TestGeneratedProducerNamesDoNotFillTheMemory(t *testing.T) {
-	k := newKit(t, func(o *edge.Options) { o.Budget, o.Deduplication = edge.NewBudget(1<<20), true })
+	k := newKit(t, func(o *edge.Options) { o.Memory, o.Deduplication = edge.NewLimiter(1<<20), true })
 	for _, name := range numbers(0, 10) { // together more names than fit
 		topic := k.topic(name)
 		k.subscribe(topic, subscription("keeps it loaded", edge.Shared))

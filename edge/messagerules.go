@@ -26,13 +26,13 @@ func (p *Policies) admits(t TopicName, o *ProducerOptions) error {
 
 // takes says why a message is not taken. A chunk may be as large as any.
 func (p *Policies) takes(m *Message) error {
-	f, d := &m.Facts, p.DelayedDelivery
+	f, d := &m.Meta, p.DelayedDelivery
 	switch {
 	case p.needsEncryption() && !f.Encrypted:
 		return fmt.Errorf("%w: Messages must be encrypted", ErrBadMessage)
-	case p.MessageSize != nil && *p.MessageSize > 0 && int64(len(m.Data)) > *p.MessageSize && f.Chunk.Of == 0:
+	case p.MessageSize != nil && *p.MessageSize > 0 && int64(len(m.Data)) > *p.MessageSize && f.Chunk.Total == 0:
 		return fmt.Errorf("%w: Exceed maximum message size", ErrNotAllowed)
-	case d != nil && d.Active && d.Most > 0 && f.DeliverAt-f.Publish > d.Most:
+	case d != nil && d.Active && d.Most > 0 && f.DeliverAt-f.PublishTime > d.Most:
 		return fmt.Errorf("%w: Exceeds max allowed delivery delay of %d milliseconds", ErrNotAllowed, d.Most)
 	}
 	return nil
@@ -40,8 +40,8 @@ func (p *Policies) takes(m *Message) error {
 
 // enables says why a type of subscription is not allowed.
 func (p *Policies) enables(t TopicName, o *SubscribeOptions) error {
-	if p.SubscriptionTypes != nil && !o.Own && o.Kind.valid() && !slices.Contains(*p.SubscriptionTypes, o.Kind.String()) {
-		text := fmt.Sprintf("Topic[{%s}] doesn't support %s sub type!", t, o.Kind) // the reference's own words
+	if p.SubscriptionTypes != nil && !o.Own && o.Type.valid() && !slices.Contains(*p.SubscriptionTypes, o.Type.String()) {
+		text := fmt.Sprintf("Topic[{%s}] doesn't support %s sub type!", t, o.Type) // the reference's own words
 		return fmt.Errorf("%w: %s", ErrNotAllowed, text)
 	}
 	return nil

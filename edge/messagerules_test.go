@@ -17,10 +17,10 @@ func TestTypesOfSubscriptionsThatAreNotEnabled(t *testing.T) {
 	base := topic.Name().String()
 	for _, x := range []struct {
 		topical *[]string
-		refused map[edge.SubKind]bool
+		refused map[edge.SubscriptionType]bool
 	}{
-		{nil, map[edge.SubKind]bool{edge.Exclusive: true, edge.Shared: true, edge.Failover: false, edge.KeyShared: false}},
-		{&[]string{"Shared"}, map[edge.SubKind]bool{edge.Exclusive: true, edge.Shared: false, edge.Failover: true, edge.KeyShared: true}},
+		{nil, map[edge.SubscriptionType]bool{edge.Exclusive: true, edge.Shared: true, edge.Failover: false, edge.KeyShared: false}},
+		{&[]string{"Shared"}, map[edge.SubscriptionType]bool{edge.Exclusive: true, edge.Shared: false, edge.Failover: true, edge.KeyShared: true}},
 	} {
 		k.rule(base, func(p *edge.Policies) { p.SubscriptionTypes = x.topical })
 		for kind, refused := range x.refused {
@@ -58,16 +58,16 @@ func TestMessagesThatRulesRefuse(t *testing.T) {
 		text  string
 	}{
 		"plain where all is encrypted": {edge.Policies{EncryptionRequired: yes}, nil, edge.ErrBadMessage, "Messages must be encrypted"},
-		"encrypted":                    {edge.Policies{EncryptionRequired: yes}, func(m *edge.Message) { m.Facts.Encrypted = true }, nil, ""},
+		"encrypted":                    {edge.Policies{EncryptionRequired: yes}, func(m *edge.Message) { m.Meta.Encrypted = true }, nil, ""},
 		"plain where it may be":        {edge.Policies{EncryptionRequired: new(false)}, nil, nil, ""},
 		"of the largest size":          {edge.Policies{MessageSize: new(int64(10))}, nil, nil, ""},
 		"larger":                       {edge.Policies{MessageSize: new(int64(9))}, nil, edge.ErrNotAllowed, "Exceed maximum message size"},
-		"a large chunk":                {edge.Policies{MessageSize: new(int64(9))}, func(m *edge.Message) { m.Facts.Chunk = edge.Chunk{UUID: "u", Of: 2} }, nil, ""},
+		"a large chunk":                {edge.Policies{MessageSize: new(int64(9))}, func(m *edge.Message) { m.Meta.Chunk = edge.Chunk{UUID: "u", Total: 2} }, nil, ""},
 		"larger without a limit":       {edge.Policies{MessageSize: new(int64(0))}, nil, nil, ""},
-		"delayed as long as it may be": {edge.Policies{DelayedDelivery: &edge.DelayedDelivery{Active: true, Most: 500}}, func(m *edge.Message) { m.Facts.DeliverAt = now + 500 }, nil, ""},
-		"delayed longer": {edge.Policies{DelayedDelivery: &edge.DelayedDelivery{Active: true, Most: 500}}, func(m *edge.Message) { m.Facts.DeliverAt = now + 501 },
+		"delayed as long as it may be": {edge.Policies{DelayedDelivery: &edge.DelayedDelivery{Active: true, Most: 500}}, func(m *edge.Message) { m.Meta.DeliverAt = now + 500 }, nil, ""},
+		"delayed longer": {edge.Policies{DelayedDelivery: &edge.DelayedDelivery{Active: true, Most: 500}}, func(m *edge.Message) { m.Meta.DeliverAt = now + 501 },
 			edge.ErrNotAllowed, "Exceeds max allowed delivery delay of 500 milliseconds"},
-		"delayed where nothing is": {edge.Policies{DelayedDelivery: &edge.DelayedDelivery{Most: 500}}, func(m *edge.Message) { m.Facts.DeliverAt = now + 501 }, nil, ""},
+		"delayed where nothing is": {edge.Policies{DelayedDelivery: &edge.DelayedDelivery{Most: 500}}, func(m *edge.Message) { m.Meta.DeliverAt = now + 501 }, nil, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			k := newKit(t, nil)
@@ -79,7 +79,7 @@ func TestMessagesThatRulesRefuse(t *testing.T) {
 				p.MessageSize, p.DelayedDelivery = x.rules.MessageSize, x.rules.DelayedDelivery
 			})
 			m := message("ten bytes.")
-			m.Facts.Publish = now
+			m.Meta.PublishTime = now
 			if x.m != nil {
 				x.m(&m)
 			}
@@ -121,7 +121,7 @@ func TestDelayedMessagesWhereDelaysAreOff(t *testing.T) {
 		k := newKit(t, nil)
 		topic := k.topic("t")
 		p, _ := k.producer(topic, edge.ProducerOptions{})
-		later := func(f *edge.Facts) { f.DeliverAt = time.Now().Add(time.Hour).UnixMilli() }
+		later := func(f *edge.EntryMetadata) { f.DeliverAt = time.Now().Add(time.Hour).UnixMilli() }
 		c, in := k.subscribe(topic, subscription("s", edge.Shared))
 		c.Flow(100)
 		comes := func(n int, when string) {
@@ -134,7 +134,7 @@ func TestDelayedMessagesWhereDelaysAreOff(t *testing.T) {
 		publish := func(n int) {
 			for range n {
 				m := message("late")
-				later(&m.Facts)
+				later(&m.Meta)
 				recv(t, send(p, m))
 			}
 		}

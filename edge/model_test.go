@@ -9,12 +9,12 @@ import (
 // paper is a topic's ledgers on paper: every stored position in a list, beside the
 // spans that a ledger would give for it.
 type paper struct {
-	spans  Spans
+	spans  LedgerList
 	stored []Position
 }
 
 func newPaper(ledger int64) *paper {
-	return &paper{spans: Spans{Open: Span{Ledger: ledger, Last: -1}}}
+	return &paper{spans: LedgerList{Open: LedgerInfo{Ledger: ledger, Last: -1}}}
 }
 
 // paperOf has one ledger for each count, the last one open, ledger ids from 1.
@@ -41,9 +41,9 @@ func (t *paper) append(n int) {
 
 func (t *paper) roll() {
 	old := t.spans.Open
-	t.spans = Spans{
+	t.spans = LedgerList{
 		Closed: append(slices.Clone(t.spans.Closed), old),
-		Open: Span{
+		Open: LedgerInfo{
 			Ledger: old.Ledger + 1, Last: -1,
 			EntriesBefore:  old.EntriesBefore + old.Entries(),
 			MessagesBefore: old.MessagesBefore + old.Messages,

@@ -20,7 +20,7 @@ type moment struct {
 
 // age is how long ago an entry was received, in ms; at least so long where that is not
 // known for certain, so that nothing goes too early.
-func (m *moment) age(f *Facts) int64 {
+func (m *moment) age(f *EntryMetadata) int64 {
 	stamped := f.Boot != 0 && f.ReceiveMono > 0
 	if stamped && f.Boot == m.boot {
 		return max(m.up-f.ReceiveMono, 0)
@@ -38,7 +38,7 @@ func (m *moment) age(f *Facts) int64 {
 
 // receivedBy is when an entry came in, in ms since 1970, mended where the clock of that
 // start of the machine has become known later.
-func receivedBy(earlier []bootStart, f *Facts) int64 {
+func receivedBy(earlier []bootStart, f *EntryMetadata) int64 {
 	if f.Boot != 0 && f.ReceiveMono > 0 {
 		for i := len(earlier) - 1; i >= 0; i-- {
 			if earlier[i].boot == f.Boot {
@@ -46,5 +46,5 @@ func receivedBy(earlier []bootStart, f *Facts) int64 {
 			}
 		}
 	}
-	return f.Receive
+	return f.ReceiveTime
 }

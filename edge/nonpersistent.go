@@ -16,29 +16,29 @@ package edge
 type fleeting struct{}
 
 // nothing is what it holds: no entry, the next would be 0:0.
-var nothing = Spans{Open: Span{Last: -1}}
+var nothing = LedgerList{Open: LedgerInfo{Last: -1}}
 
 func (fleeting) Append(m Message, done func(Entry, error)) {
-	m.Grant.Release()
-	done(Entry{Facts: m.Facts, Data: m.Data}, nil)
+	m.Lease.Release()
+	done(Entry{Meta: m.Meta, Data: m.Data}, nil)
 }
 
-func (fleeting) Barrier(done func(error))                     { done(nil) }
-func (fleeting) Recover(done func(error))                     { done(nil) }
-func (fleeting) Read(want []Range, _, _ int) (Batch, error)   { return Batch{Lost: want}, nil }
-func (fleeting) Scan(Range, func(Position, Facts) bool) error { return nil }
-func (fleeting) Find(Position, int64) (Position, bool, error) { return Position{}, false, nil }
-func (fleeting) Spans() Spans                                 { return nothing }
-func (fleeting) BirthID() string                              { return "" }
-func (fleeting) Trim(_ Position, done func(error))            { done(nil) }
-func (fleeting) Roll(done func(error))                        { done(nil) }
-func (fleeting) Sequences() (map[string]SequenceState, error) { return nil, nil }
-func (fleeting) DropSequences(_ []string, done func(error))   { done(nil) }
-func (fleeting) Properties() ([]byte, error)                  { return nil, nil }
-func (fleeting) SetProperties(_ []byte, done func(error))     { done(nil) }
-func (fleeting) Cursors() (map[string]CursorState, error)     { return nil, nil }
-func (fleeting) DeleteCursor(_ string, done func(error))      { done(nil) }
-func (fleeting) Close(done func(error))                       { done(nil) }
+func (fleeting) Barrier(done func(error))                             { done(nil) }
+func (fleeting) Recover(done func(error))                             { done(nil) }
+func (fleeting) Read(want []Range, _, _ int) (ReadResult, error)      { return ReadResult{Lost: want}, nil }
+func (fleeting) Scan(Range, func(Position, EntryMetadata) bool) error { return nil }
+func (fleeting) Find(Position, int64) (Position, bool, error)         { return Position{}, false, nil }
+func (fleeting) Ledgers() LedgerList                                  { return nothing }
+func (fleeting) IncarnationID() string                                { return "" }
+func (fleeting) Trim(_ Position, done func(error))                    { done(nil) }
+func (fleeting) Roll(done func(error))                                { done(nil) }
+func (fleeting) Sequences() (map[string]SequenceState, error)         { return nil, nil }
+func (fleeting) DropSequences(_ []string, done func(error))           { done(nil) }
+func (fleeting) Properties() ([]byte, error)                          { return nil, nil }
+func (fleeting) SetProperties(_ []byte, done func(error))             { done(nil) }
+func (fleeting) Cursors() (map[string]CursorState, error)             { return nil, nil }
+func (fleeting) DeleteCursor(_ string, done func(error))              { done(nil) }
+func (fleeting) Close(done func(error))                               { done(nil) }
 func (fleeting) SaveCursor(_ string, _ func() CursorState, done func(error)) {
 	if done != nil {
 		done(nil)
@@ -47,12 +47,12 @@ func (fleeting) SaveCursor(_ string, _ func() CursorState, done func(error)) {
 
 // pass gives a message to all subscriptions of a non-persistent topic. t.mu is held.
 func (t *Topic) pass(e *Entry) {
-	if e.Facts.Marker != 0 {
+	if e.Meta.Marker != 0 {
 		return
 	}
 	for _, s := range *t.wakes.Load() {
 		if !s.pass(e) {
-			t.counts.dropped.Add(int64(e.Facts.Messages))
+			t.counts.dropped.Add(int64(e.Meta.Messages))
 		}
 	}
 }
@@ -61,7 +61,7 @@ func (t *Topic) pass(e *Entry) {
 func (s *Subscription) pass(e *Entry) bool {
 	c := s.passTo(e)
 	if c == nil {
-		s.counts.dropped.Add(int64(e.Facts.Messages))
+		s.counts.dropped.Add(int64(e.Meta.Messages))
 		return false
 	}
 	c.recv.Flush()
@@ -76,7 +76,7 @@ func (s *Subscription) passTo(e *Entry) *Consumer {
 	if c == nil {
 		return nil
 	}
-	grant, ok := s.topic.broker.budget.TryTake(ShareRead, int64(len(e.Data)))
+	grant, ok := s.topic.broker.limiter.TryAcquire(PoolRead, int64(len(e.Data)))
 	if !ok {
 		return nil
 	}
@@ -104,9 +104,9 @@ func (d *single) taker(*Entry) *Consumer {
 func (d *shared) taker(e *Entry) *Consumer {
 	if d.keys == nil {
 		d.left = 0
-		return d.chooseInTurn(int(e.Facts.Messages))
+		return d.chooseInTurn(int(e.Meta.Messages))
 	}
-	c, ok := d.keys.owners.owner(e.Facts.Slot)
+	c, ok := d.keys.owners.owner(e.Meta.KeyHash)
 	if !ok || !c.ready() {
 		return nil
 	}

@@ -84,9 +84,9 @@ func TestANonPersistentTopicKeepsAKeyTogetherAndABatchWhole(t *testing.T) {
 	one.Flow(1)
 	two.Flow(100)
 	batch := message("batch")
-	batch.Facts.Messages, batch.Facts.Batch, batch.Facts.Slot = 5, true, 65_000
+	batch.Meta.Messages, batch.Meta.Batch, batch.Meta.KeyHash = 5, true, 65_000
 	low, high := message("low"), message("high")
-	low.Facts.Slot, high.Facts.Slot = 1, 65_000
+	low.Meta.KeyHash, high.Meta.KeyHash = 1, 65_000
 	for _, m := range []edge.Message{batch, high, low} {
 		recv(t, send(p, m))
 	}
@@ -109,7 +109,7 @@ func TestANonPersistentTopicLivesAsLongAsItsClients(t *testing.T) {
 	if !errors.Is(pe.reason(), edge.ErrUnloaded) || k.broker.Exists(name) {
 		t.Fatalf("unloaded: the producer was told %v", pe.reason())
 	}
-	if a := recv(t, send(p, message("late"))); !errors.Is(a.err, edge.ErrGone) {
+	if a := recv(t, send(p, message("late"))); !errors.Is(a.err, edge.ErrClosed) {
 		t.Fatalf("a late message: %v", a.err)
 	}
 	p, _ = k.producer(k.topic(fleeting), edge.ProducerOptions{})
@@ -128,7 +128,7 @@ func TestANonPersistentTopicLivesAsLongAsItsClients(t *testing.T) {
 }
 
 func TestWhatANonPersistentTopicHandsOutIsBoundedByMemory(t *testing.T) {
-	k := newKit(t, func(o *edge.Options) { o.Budget = edge.NewBudget(4 << 20) })
+	k := newKit(t, func(o *edge.Options) { o.Memory = edge.NewLimiter(4 << 20) })
 	topic := k.topic(fleeting)
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	hoard := &hoarder{}
@@ -142,12 +142,12 @@ func TestWhatANonPersistentTopicHandsOutIsBoundedByMemory(t *testing.T) {
 		m.Data = make([]byte, 64<<10)
 		recv(t, send(p, m))
 	}
-	_, limit := k.broker.Budget().Usage(edge.ShareRead)
+	_, limit := k.broker.Memory().Usage(edge.PoolRead)
 	if n := len(hoard.got); n == 0 || n*64<<10 > int(limit) {
 		t.Errorf("%d messages of 64 KiB were handed out, the limit is %d bytes", n, limit)
 	}
 	for _, d := range hoard.got {
-		d.Grant.Release()
+		d.Lease.Release()
 	}
 }
 
@@ -157,8 +157,8 @@ type hoarder struct {
 	got []edge.Delivery
 }
 
-func (h *hoarder) Room() int { return 1 << 20 }
-func (*hoarder) Flush()      {}
+func (h *hoarder) WritableBytes() int { return 1 << 20 }
+func (*hoarder) Flush()               {}
 
 func (h *hoarder) Deliver(d edge.Delivery) { h.got = append(h.got, d) }
 
@@ -174,7 +174,7 @@ func TestANonPersistentTopicUnderLoad(t *testing.T) {
 		work.Go(func() {
 			for n := range each {
 				m := message(fmt.Sprintf("%d %d", i, n))
-				m.Facts.Slot = uint16(i)
+				m.Meta.KeyHash = uint16(i)
 				<-send(p, m)
 			}
 			p.Close(nil)
@@ -182,7 +182,7 @@ func TestANonPersistentTopicUnderLoad(t *testing.T) {
 	}
 	steady, in := k.subscribe(topic, subscription("steady", edge.Exclusive))
 	steady.Flow(1 << 20)
-	for _, kind := range []edge.SubKind{edge.Exclusive, edge.Shared, edge.Failover, edge.KeyShared} {
+	for _, kind := range []edge.SubscriptionType{edge.Exclusive, edge.Shared, edge.Failover, edge.KeyShared} {
 		work.Go(func() {
 			for n := range 50 {
 				c, err := topic.Subscribe(t.Context(), subscription(fmt.Sprint(kind, n%2), kind), &inbox{room: -1}, &peer{})

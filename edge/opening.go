@@ -124,7 +124,7 @@ func (b *Broker) namespaceFor(name TopicName) error {
 // fill opens the ledger for a placed slot. No client's context ends it, since others
 // may wait for the same slot.
 func (b *Broker) fill(ctx context.Context, name TopicName, s *slot) {
-	record := Charge{account: &b.budget.metadata}
+	record := Charge{account: &b.limiter.metadata}
 	defer record.Release() // noteLocked charges it for good
 	if s.creates {
 		s.topic, s.err = b.create(ctx, name, &record)
@@ -187,7 +187,7 @@ func (b *Broker) load(ctx context.Context, name TopicName, existed bool) (*Topic
 	if !existed && b.opts.OnCreate != nil {
 		reserved = b.opts.OnCreate(name)
 	}
-	ledger, err := b.store.OpenLedger(name, reserved)
+	ledger, err := b.store.OpenLog(name, reserved)
 	if err != nil {
 		return nil, fmt.Errorf("open topic %s: %w: %w", name, ErrStorage, err)
 	}

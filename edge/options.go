@@ -5,14 +5,14 @@ import (
 	"time"
 )
 
-// WhenFull says what happens to publishers when live bytes reach the quota.
-type WhenFull int
+// FullPolicy says what happens to publishers when live bytes reach the quota.
+type FullPolicy int
 
 // Pulsar's three backlog quota policies (protocol 3.11).
 const (
-	WhenFullHold       WhenFull = iota // producers wait: producer_request_hold
-	WhenFullFail                       // producers are refused: producer_exception
-	WhenFullDropOldest                 // the slowest cursors are advanced: consumer_backlog_eviction
+	FullHold       FullPolicy = iota // producers wait: producer_request_hold
+	FullFail                         // producers are refused: producer_exception
+	FullDropOldest                   // the slowest cursors are advanced: consumer_backlog_eviction
 )
 
 // Options configure a Broker. DefaultOptions fills in all but Budget, which the
@@ -31,7 +31,7 @@ type Options struct {
 	EarliestTime time.Time
 	// OnClock is called some seconds after the wall clock was moved; nil is nobody. It must not wait.
 	OnClock func()
-	Budget  *Budget // shares of the memory limit
+	Memory  *Limiter // shares of the memory limit
 
 	AutoCreate           bool // PRODUCER and SUBSCRIBE create missing topics
 	AutoPartitions       int  // of a topic that is created so; 0 makes a plain one
@@ -54,9 +54,9 @@ type Options struct {
 	// exists (see WithRole).
 	TopicsPerRole, SubscriptionsPerRole int
 
-	Opener Opener // looks into entries for compaction; nil refuses that
+	BatchCodec BatchCodec // looks into entries for compaction; nil refuses that
 
-	SchemaRules      SchemaRules    // knows schemas; nil knows only equal ones
+	SchemaChecker    SchemaChecker  // knows schemas; nil knows only equal ones
 	SchemaStrategy   SchemaStrategy // which schemas may follow which
 	SchemaAutoUpdate bool           // clients may bring new schemas
 	SchemaEnforced   bool           // producers without a schema are refused on topics with one
@@ -64,14 +64,14 @@ type Options struct {
 	Transactions bool // clients may have some; those that are open end in any case
 	// Marker makes the bytes of a marker that ends a transaction's entries, as a front end
 	// would have them; nil makes none. Nobody is ever delivered them.
-	Marker func(*Facts) []byte
+	Marker func(*EntryMetadata) []byte
 
 	UnackedPerConsumer     int // messages, 0 for no limit
 	UnackedPerSubscription int // messages, 0 for no limit
 	FailoverDelay          time.Duration
 
 	BacklogCheckInterval time.Duration // housekeeping: quota, trim, idle topics
-	WhenFull             WhenFull
+	WhenFull             FullPolicy
 	KeepAcked            int64         // bytes of acknowledged data kept readable as long as there is room
 	IdleUnload           time.Duration // a topic without clients is unloaded after this
 
@@ -82,7 +82,7 @@ type Options struct {
 	OnDelete func(TopicName, TopicTotals)
 	// Reserved tells of a subscription whether rules treat it otherwise than a client's. Of
 	// memory only, for locks may be held. Nil is for none.
-	Reserved func(topic TopicName, subscription string) Reservation
+	Reserved func(topic TopicName, subscription string) SystemSubscription
 	// InternalTopic reports whether a topic holds the broker's own records, such as dead
 	// letters, so that clients may not publish on it. It must not block. Nil means none.
 	InternalTopic func(TopicName) bool

@@ -6,20 +6,20 @@ import "slices"
 // elements, 6 KiB of runs, and 200,000 elements make a table of some 800 blocks.
 const blockLen = 256
 
-// ordered is a sorted list in blocks. Finding costs two binary searches, a change
+// blockList is a sorted list in blocks. Finding costs two binary searches, a change
 // moves one block's elements, appending at the end moves none. Where an element
 // belongs is the user's matter. The zero value is empty and holds no memory.
-type ordered[T any] struct {
+type blockList[T any] struct {
 	blocks [][]T // none is empty
 	n      int
 }
 
-// place names an element of an ordered list, or its end; any change makes it stale.
-type place struct{ block, i int }
+// blockPos names an element of an ordered list, or its end; any change makes it stale.
+type blockPos struct{ block, i int }
 
 // search returns the place of the first element for which match holds. Once match
 // holds, it must hold for all elements behind.
-func (o *ordered[T]) search(match func(*T) bool) place {
+func (o *blockList[T]) search(match func(*T) bool) blockPos {
 	lo, hi := 0, len(o.blocks) // the first block whose last element matches
 	for lo < hi {
 		mid := int(uint(lo+hi) >> 1)
@@ -30,7 +30,7 @@ func (o *ordered[T]) search(match func(*T) bool) place {
 		}
 	}
 	if lo == len(o.blocks) {
-		return place{lo, 0}
+		return blockPos{lo, 0}
 	}
 	block := o.blocks[lo]
 	i, j := 0, len(block)-1
@@ -42,11 +42,11 @@ func (o *ordered[T]) search(match func(*T) bool) place {
 			i = mid + 1
 		}
 	}
-	return place{lo, i}
+	return blockPos{lo, i}
 }
 
 // at returns the element at a place, which stays in the list, or nil at the end.
-func (o *ordered[T]) at(p place) *T {
+func (o *blockList[T]) at(p blockPos) *T {
 	if p.block >= len(o.blocks) {
 		return nil
 	}
@@ -54,15 +54,15 @@ func (o *ordered[T]) at(p place) *T {
 }
 
 // next is the place behind p, which must not be the end.
-func (o *ordered[T]) next(p place) place {
+func (o *blockList[T]) next(p blockPos) blockPos {
 	if p.i+1 < len(o.blocks[p.block]) {
-		return place{p.block, p.i + 1}
+		return blockPos{p.block, p.i + 1}
 	}
-	return place{p.block + 1, 0}
+	return blockPos{p.block + 1, 0}
 }
 
 // before returns the element in front of p and its place, or nil if p is the first.
-func (o *ordered[T]) before(p place) (*T, place) {
+func (o *blockList[T]) before(p blockPos) (*T, blockPos) {
 	if p.i > 0 {
 		p.i--
 	} else {
@@ -76,7 +76,7 @@ func (o *ordered[T]) before(p place) (*T, place) {
 }
 
 // insert puts v in front of p.
-func (o *ordered[T]) insert(p place, v T) {
+func (o *blockList[T]) insert(p blockPos, v T) {
 	o.n++
 	if p.block == len(o.blocks) {
 		if p.block == 0 || len(o.blocks[p.block-1]) >= blockLen {
@@ -93,7 +93,7 @@ func (o *ordered[T]) insert(p place, v T) {
 }
 
 // split halves the block of p and returns where p is now.
-func (o *ordered[T]) split(p place) place {
+func (o *blockList[T]) split(p blockPos) blockPos {
 	block := o.blocks[p.block]
 	half := len(block) / 2
 	upper := append(make([]T, 0, blockLen), block[half:]...)
@@ -101,20 +101,20 @@ func (o *ordered[T]) split(p place) place {
 	o.blocks[p.block] = block[:half]
 	o.blocks = slices.Insert(o.blocks, p.block+1, upper)
 	if p.i > half {
-		return place{p.block + 1, p.i - half}
+		return blockPos{p.block + 1, p.i - half}
 	}
 	return p
 }
 
 // remove takes out the element at p.
-func (o *ordered[T]) remove(p place) {
+func (o *blockList[T]) remove(p blockPos) {
 	o.n--
 	o.blocks[p.block] = slices.Delete(o.blocks[p.block], p.i, p.i+1)
 	o.tidy(p.block)
 }
 
 // removeBefore takes out all elements in front of p.
-func (o *ordered[T]) removeBefore(p place) {
+func (o *blockList[T]) removeBefore(p blockPos) {
 	for _, b := range o.blocks[:p.block] {
 		o.n -= len(b)
 	}
@@ -127,7 +127,7 @@ func (o *ordered[T]) removeBefore(p place) {
 }
 
 // tidy gives back the memory of a block that has shrunk.
-func (o *ordered[T]) tidy(b int) {
+func (o *blockList[T]) tidy(b int) {
 	if o.n == 0 {
 		o.blocks = nil
 		return
@@ -146,7 +146,7 @@ func (o *ordered[T]) tidy(b int) {
 }
 
 // all copies the elements in order.
-func (o *ordered[T]) all() []T {
+func (o *blockList[T]) all() []T {
 	if o.n == 0 {
 		return nil
 	}

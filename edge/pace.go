@@ -99,7 +99,7 @@ func (s *Subscription) pacedLocked(v *view, p *readPlan) bool {
 
 // rateBy is the rate of this subscription alone.
 func (s *Subscription) rateBy(rules *Policies) *DispatchRate {
-	if rules.ReplicatorRate != nil && s.topic.reservation(s.name).Tells {
+	if rules.ReplicatorRate != nil && s.topic.reservation(s.name).TrackGaps {
 		return rules.ReplicatorRate
 	}
 	return rules.SubscriptionRate

@@ -43,10 +43,10 @@ func (b *Broker) CreatePartitions(ctx context.Context, base TopicName, n int) er
 		return fmt.Errorf("%w: number of partitions has to be from 1 to %d", ErrBadRequest, maxPartitions)
 	}
 	if _, i := base.Partition(); i >= 0 {
-		return fmt.Errorf("%w: %s names a partition", ErrName, base)
+		return fmt.Errorf("%w: %s names a partition", ErrInvalidTopicName, base)
 	}
 	if len(keyParts)+len(base.String()) > MaxValueKey {
-		return fmt.Errorf("%w: a name of %d bytes is too long for a partitioned topic", ErrName, len(base.String()))
+		return fmt.Errorf("%w: a name of %d bytes is too long for a partitioned topic", ErrInvalidTopicName, len(base.String()))
 	}
 	if err := b.namespaceFor(base); err != nil {
 		return err
@@ -68,11 +68,11 @@ func (b *Broker) CreatePartitions(ctx context.Context, base TopicName, n int) er
 
 // roomForPartitions refuses n new partitions that would not all fit into memory.
 func (b *Broker) roomForPartitions(ctx context.Context, base TopicName, n int) error {
-	used, limit := b.budget.metadata.Usage() // loaded topics do not count: they can be unloaded
+	used, limit := b.limiter.metadata.Usage() // loaded topics do not count: they can be unloaded
 	if n == 0 || isForBrokerTopic(ctx) || used+int64(n)*recordBytes(base.WithPartition(n)) <= limit {
 		return nil
 	}
-	return b.memoryRefusal(&b.budget.metadata, fmt.Sprintf("%d partitions", n))
+	return b.memoryRefusal(&b.limiter.metadata, fmt.Sprintf("%d partitions", n))
 }
 
 // declare notes a partition count for a name that nothing has. Meanwhile nobody can

@@ -8,10 +8,10 @@ import (
 // Entry reads one stored entry for a person who looks; nothing is acknowledged or
 // counted by that. It may wait. ErrMessageNotFound if nothing is stored there.
 func (t *Topic) Entry(ctx context.Context, p Position) (Entry, error) {
-	if !t.ledger.Spans().Contains(p) {
+	if !t.ledger.Ledgers().Contains(p) {
 		return Entry{}, fmt.Errorf("%w: %v of topic %s", ErrMessageNotFound, p, t.name)
 	}
-	grant, err := t.broker.budget.Take(ctx, ShareRead, readBytes)
+	grant, err := t.broker.limiter.Acquire(ctx, PoolRead, readBytes)
 	if err != nil {
 		return Entry{}, err
 	}
@@ -47,7 +47,7 @@ func (s *Subscription) unackedAt(n int) (Position, bool) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	spans := s.topic.ledger.Spans()
+	spans := s.topic.ledger.Ledgers()
 	from, left := s.cursor.MarkDelete(), int64(n)
 	for {
 		ranges := s.cursor.Unacked(nil, spans, from, readRanges)
@@ -75,7 +75,7 @@ func (t *Topic) Unacked(ctx context.Context, name string, from Position, most in
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var all []Position
-	spans := t.ledger.Spans()
+	spans := t.ledger.Ledgers()
 	for len(all) < most {
 		ranges := s.cursor.Unacked(nil, spans, from, readRanges)
 		if len(ranges) == 0 {

@@ -20,11 +20,11 @@ type Peer interface {
 // Receiver takes what a consumer is given. Its methods are called with the
 // subscription locked: they must neither block nor call back.
 type Receiver interface {
-	// Room is how many bytes of deliveries are welcome now, ≤ 0 for none. Whoever
+	// WritableBytes is how many bytes of deliveries are welcome now, ≤ 0 for none. Whoever
 	// said none calls Consumer.Wake when that has changed.
-	Room() int
+	WritableBytes() int
 	// Deliver hands over an entry. The receiver releases its grant once the bytes are
-	// written, or gives the delivery back by Consumer.GiveBack. It may keep the entry
+	// written, or gives the delivery back by Consumer.Return. It may keep the entry
 	// until Flush, which follows soon: several go out together then.
 	Deliver(d Delivery)
 	// Flush sends off what was delivered. The subscription is not locked here, and
@@ -38,8 +38,8 @@ type Receiver interface {
 	Closed(reason error)
 }
 
-// ProducerEnd is told what happens to a producer; same rules as Receiver.
-type ProducerEnd interface {
+// ProducerListener is told what happens to a producer; same rules as Receiver.
+type ProducerListener interface {
 	// Ready says that a producer which waited has become the exclusive one.
 	Ready(topicEpoch int64)
 	// Closed says that the producer is removed. It comes behind the answers to all
@@ -52,8 +52,8 @@ type ProducerEnd interface {
 type Delivery struct {
 	Entry       Entry
 	Redelivered uint32   // redelivery count, 0 for the first time
-	Rest        []uint64 // unacknowledged messages of a batch, nil for all
+	AckSet      []uint64 // unacknowledged messages of a batch, nil for all
 	Epoch       int64    // consumer epoch of Exclusive and Failover, −1 if unknown
-	Grant       Grant    // memory of Entry.Data
+	Lease       Lease    // memory of Entry.Data
 	Sole        bool     // Entry.Data was read for this delivery, and is shared with nobody
 }

@@ -82,7 +82,7 @@ func (d *shared) unblock() {
 	}
 }
 
-func (d *shared) acked(p Position, out AckOutcome, by *Consumer) {
+func (d *shared) acked(p Position, out AckResult, by *Consumer) {
 	h, held := d.pending[p]
 	switch {
 	case held && out.Entry:
@@ -146,7 +146,7 @@ func (d *shared) clear() {
 	d.unacked, d.blocked = 0, false
 	d.read = d.s.cursor.MarkDelete()
 	d.memory.Release()
-	d.memory, d.reserve = Grant{}, 0
+	d.memory, d.reserve = Lease{}, 0
 	d.shrinkMaps()
 }
 
@@ -177,7 +177,7 @@ func (d *shared) outstanding() int { return len(d.pending) + int(d.replay.Len())
 func (d *shared) grow(more int) int {
 	kept := d.kept()
 	for kept+more > d.reserve {
-		g, ok := d.s.topic.broker.budget.TryTake(ShareSubscription, pendStep*pendBytes)
+		g, ok := d.s.topic.broker.limiter.TryAcquire(PoolSubscription, pendStep*pendBytes)
 		if !ok {
 			break
 		}

@@ -47,7 +47,7 @@ func TestSubscriptionsOfRoutedTopicsLeaveMemoryForClients(t *testing.T) {
 	for _, topic := range []*edge.Topic{k.route("a"), k.route("b"), k.route("c")} {
 		k.fillWithSubscriptions(topic)
 	}
-	if used, limit := k.broker.Budget().Objects().Usage(); used > limit/8*7 {
+	if used, limit := k.broker.Memory().Objects().Usage(); used > limit/8*7 {
 		t.Errorf("objects take %d of %d bytes without any client", used, limit)
 	}
 	k.connectAndPublish("a")
@@ -72,7 +72,7 @@ func TestClientsConnectWhenStoredRoutedTopicsExceedTheLimit(t *testing.T) {
 		t.Errorf("health is %v", k.broker.Health())
 	}
 
-	_, limit := k.broker.Budget().Objects().Usage()
+	_, limit := k.broker.Memory().Objects().Usage()
 	all, err := k.broker.Reserve(limit/8, "connections")
 	k.must(err)
 	defer all.Release()
@@ -81,7 +81,7 @@ func TestClientsConnectWhenStoredRoutedTopicsExceedTheLimit(t *testing.T) {
 }
 
 func TestProducerNamesDoNotGrowRoutedTopicsBeyondTheLimit(t *testing.T) {
-	k := newKit(t, func(o *edge.Options) { o.Budget, o.Deduplication = edge.NewBudget(1<<20), true })
+	k := newKit(t, func(o *edge.Options) { o.Memory, o.Deduplication = edge.NewLimiter(1<<20), true })
 	topic := k.route("t")
 	forwarding := k.broker.ChargeForwarding(1 << 20)
 	defer forwarding.Release()

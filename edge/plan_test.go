@@ -16,19 +16,19 @@ func TestAPlanIsKeptWithWhatItAcknowledges(t *testing.T) {
 	c, in := k.subscribe(topic, subscription("s", edge.Exclusive))
 	c.Flow(10)
 	in.await(t, 4)
-	if c.Plan() != nil || c.Topic() != topic || c.Subscription().Name() != "s" {
-		t.Fatalf("plan %q of %v on %s", c.Plan(), c.Topic().Name(), c.Subscription().Name())
+	if c.Attachment() != nil || c.Topic() != topic || c.Subscription().Name() != "s" {
+		t.Fatalf("plan %q of %v on %s", c.Attachment(), c.Topic().Name(), c.Subscription().Name())
 	}
 	done := make(chan error, 1)
 	beyond := edge.Position{Ledger: at[3].Ledger + 1}
 	for i, upTo := range []*edge.Position{&at[1], nil, &beyond} {
 		plan := []byte{byte(i)}
-		c.SavePlan(plan, 0, upTo, func(err error) { done <- err })
+		c.SaveAttachment(plan, 0, upTo, func(err error) { done <- err })
 		if err := recv(t, done); err != nil {
 			t.Fatal(err)
 		}
 		plan[0] = 99 // the caller's own
-		if got := c.Plan(); !slices.Equal(got, []byte{byte(i)}) {
+		if got := c.Attachment(); !slices.Equal(got, []byte{byte(i)}) {
 			t.Fatalf("plan %v", got)
 		}
 		if n, want := topic.Stats().Subscriptions["s"].Backlog, []int64{2, 2, 0}[i]; n != want {
@@ -38,16 +38,16 @@ func TestAPlanIsKeptWithWhatItAcknowledges(t *testing.T) {
 	k.restart(nil)
 	topic = k.topic("plan")
 	c, _ = k.subscribe(topic, subscription("s", edge.Exclusive))
-	if got := c.Plan(); !slices.Equal(got, []byte{2}) {
+	if got := c.Attachment(); !slices.Equal(got, []byte{2}) {
 		t.Fatalf("after the restart the plan is %v", got)
 	}
 	c.Close()
-	c.SavePlan(nil, 0, nil, func(err error) { done <- err })
-	if err := recv(t, done); !errors.Is(err, edge.ErrGone) {
+	c.SaveAttachment(nil, 0, nil, func(err error) { done <- err })
+	if err := recv(t, done); !errors.Is(err, edge.ErrClosed) {
 		t.Fatalf("a consumer that is gone saved: %v", err)
 	}
 	c.Ack(parts(at[0]), false, func(err error) { done <- err })
-	if err := recv(t, done); !errors.Is(err, edge.ErrGone) {
+	if err := recv(t, done); !errors.Is(err, edge.ErrClosed) {
 		t.Fatalf("a consumer that is gone acknowledged: %v", err)
 	}
 }
@@ -55,12 +55,12 @@ func TestAPlanIsKeptWithWhatItAcknowledges(t *testing.T) {
 func TestWhatSubscribeRefuses(t *testing.T) {
 	k := newKit(t, func(o *edge.Options) { o.ConsumersPerSubscription, o.SubscriptionsPerTopic = 2, 6 })
 	topic := k.topic("refuse")
-	sticky := func(r ...edge.SlotRange) edge.SubscribeOptions {
+	sticky := func(r ...edge.HashRange) edge.SubscribeOptions {
 		o := subscription("sticky", edge.KeyShared)
 		o.Sticky, o.Ranges = true, r
 		return o
 	}
-	k.subscribe(topic, sticky(edge.SlotRange{First: 0, Last: 9}))
+	k.subscribe(topic, sticky(edge.HashRange{First: 0, Last: 9}))
 	k.subscribe(topic, subscription("shared", edge.Shared))
 	k.subscribe(topic, subscription("shared", edge.Shared))
 	k.subscribe(topic, subscription("keys", edge.KeyShared))
@@ -82,9 +82,9 @@ func TestWhatSubscribeRefuses(t *testing.T) {
 		"a long name":      {subscription(string(make([]byte, 1025)), edge.Shared), edge.ErrNotAllowed},
 		"an unknown kind":  {subscription("new", 4), edge.ErrBadRequest},
 		"compacted":        {compacted, edge.ErrNotAllowed},
-		"no ranges":        {sticky(), edge.ErrSticky},
-		"a turned range":   {sticky(edge.SlotRange{First: 20, Last: 10}), edge.ErrSticky},
-		"a taken range":    {sticky(edge.SlotRange{First: 5, Last: 15}), edge.ErrSticky},
+		"no ranges":        {sticky(), edge.ErrHashRangeConflict},
+		"a turned range":   {sticky(edge.HashRange{First: 20, Last: 10}), edge.ErrHashRangeConflict},
+		"a taken range":    {sticky(edge.HashRange{First: 5, Last: 15}), edge.ErrHashRangeConflict},
 		"missing":          {missing, edge.ErrSubscriptionNotFound},
 		"not durable":      {volatile, edge.ErrNotAllowed},
 		"one too many":     {subscription("shared", edge.Shared), edge.ErrConsumerBusy},
@@ -113,8 +113,8 @@ func TestARefusalStandsInLine(t *testing.T) {
 	k.store.Hold()
 	answers := make(chan string, 2)
 	p.Publish(message("a"), func(edge.Receipt, error) { answers <- "stored" })
-	grant, _ := k.broker.Budget().TryTake(edge.SharePublish, 100)
-	p.Refuse(edge.Message{Grant: grant}, edge.ErrChecksum, func(_ edge.Receipt, err error) { answers <- err.Error() })
+	grant, _ := k.broker.Memory().TryAcquire(edge.PoolPublish, 100)
+	p.Refuse(edge.Message{Lease: grant}, edge.ErrChecksum, func(_ edge.Receipt, err error) { answers <- err.Error() })
 	k.store.Release()
 	for _, want := range []string{"stored", edge.ErrChecksum.Error()} {
 		if got := recv(t, answers); got != want {

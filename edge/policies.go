@@ -40,7 +40,7 @@ type Policies struct {
 	ReplicatorRate   *DispatchRate  `json:"replicatorDispatchRate,omitempty"` // in its place for the uplink's subscriptions
 	SubscribeRate    *SubscribeRate `json:"clusterSubscribeRate,omitempty"`
 
-	// SubscriptionTypes are those that consumers may have, by SubKind's names; all if nil.
+	// SubscriptionTypes are those that consumers may have, by SubscriptionType's names; all if nil.
 	SubscriptionTypes  *[]string        `json:"subscription_types_enabled,omitempty"`
 	MessageSize        *int64           `json:"maxMessageSize,omitempty"`      // bytes of an entry, 0 for none but the broker's; of a topic
 	EncryptionRequired *bool            `json:"encryption_required,omitempty"` // of a namespace
@@ -60,7 +60,7 @@ type Policies struct {
 	SubscriptionExpiry *int64             `json:"subscription_expiration_time_minutes,omitempty"` // without consumers; 0 for never
 
 	// Who may do what. Those of a topic are beside those of its namespace, not in their place.
-	Grants            *Grants              `json:"grants,omitempty"`
+	Permissions       *Permissions         `json:"grants,omitempty"`
 	SubscriptionRoles *map[string][]string `json:"subscription_auth_roles,omitempty"` // of a namespace
 
 	// Noted are values in JSON, by name, that change nothing here and are only told back.

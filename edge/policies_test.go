@@ -163,7 +163,7 @@ func TestABacklogThatIsTooOld(t *testing.T) {
 	topic := k.topic("old")
 	k.subscribe(topic, subscription("s", edge.Exclusive))
 	p, pe := k.producer(topic, edge.ProducerOptions{})
-	received := func(_ int, m *edge.Message) { m.Facts.Receive = now.time().UnixMilli() }
+	received := func(_ int, m *edge.Message) { m.Meta.ReceiveTime = now.time().UnixMilli() }
 	k.publishAll(p, messages(3, received)...)
 	now.pass(time.Minute)
 	k.publishAll(p, messages(2, received)...)
@@ -190,7 +190,7 @@ func TestMessagesExpire(t *testing.T) {
 	k.subscribe(topic, edge.SubscribeOptions{Name: "r", Start: &edge.Earliest, Epoch: -1})
 	c.Flow(1)
 	p, _ := k.producer(topic, edge.ProducerOptions{})
-	received := func(_ int, m *edge.Message) { m.Facts.Receive = now.time().UnixMilli() }
+	received := func(_ int, m *edge.Message) { m.Meta.ReceiveTime = now.time().UnixMilli() }
 	k.publishAll(p, messages(3, received)...)
 	in.await(t, 1)
 	now.pass(time.Minute)
@@ -222,7 +222,7 @@ func TestMessagesOfQuietTopicsExpire(t *testing.T) {
 	topic := k.topic("quiet")
 	c, _ := k.subscribe(topic, subscription("s", edge.Shared))
 	p, _ := k.producer(topic, edge.ProducerOptions{})
-	k.publishAll(p, messages(3, func(_ int, m *edge.Message) { m.Facts.Receive = now.time().UnixMilli() })...)
+	k.publishAll(p, messages(3, func(_ int, m *edge.Message) { m.Meta.ReceiveTime = now.time().UnixMilli() })...)
 	p.Close(nil)
 	c.Close()
 	k.broker.Sweep(3 * time.Minute)
@@ -246,21 +246,21 @@ func TestRetentionKeepsWhatIsAcknowledged(t *testing.T) {
 	c.Flow(5_000)
 	k.publishAll(p, messages(4_500, func(i int, m *edge.Message) { // four closed ledgers
 		hundredBytes(i, m)
-		m.Facts.Receive, m.Facts.Publish = now.time().UnixMilli(), now.time().UnixMilli()
+		m.Meta.ReceiveTime, m.Meta.PublishTime = now.time().UnixMilli(), now.time().UnixMilli()
 	})...)
 	in.await(t, 4_500)
 	k.rule(own, func(p *edge.Policies) { p.Retention = &edge.Retention{Minutes: 10, MiB: -1} })
 	k.ack(c, in.from(0)...)
-	start := topic.Spans().Start()
+	start := topic.Ledgers().Start()
 	now.pass(9 * time.Minute)
 	k.broker.Sweep(0)
 	barrier(t, k, topic)
-	if topic.Spans().Start() != start {
+	if topic.Ledgers().Start() != start {
 		t.Fatal("younger than its time, and gone")
 	}
 	now.pass(2 * time.Minute)
 	k.broker.Sweep(0)
-	eventually(t, "all closed ledgers are gone", func() bool { return len(topic.Spans().Closed) == 0 })
+	eventually(t, "all closed ledgers are gone", func() bool { return len(topic.Ledgers().Closed) == 0 })
 }
 
 // The store knows of every topic, open or not, whether what is acknowledged may go.
@@ -299,12 +299,12 @@ func TestRetentionGivesWayWhenTheStoreIsFull(t *testing.T) {
 	k.ack(c, in.from(0)...)
 	k.broker.Sweep(time.Hour)
 	barrier(t, k, topic)
-	if n := len(topic.Spans().Closed); n != 4 {
+	if n := len(topic.Ledgers().Closed); n != 4 {
 		t.Fatalf("%d closed ledgers are left", n)
 	}
 	k.quota(400_000)
 	k.broker.Sweep(0)
-	eventually(t, "half of it is gone", func() bool { n := len(topic.Spans().Closed); return n == 2 || n == 1 })
+	eventually(t, "half of it is gone", func() bool { n := len(topic.Ledgers().Closed); return n == 2 || n == 1 })
 }
 
 func TestWhatComesIntoBeingByItself(t *testing.T) {

@@ -14,7 +14,7 @@ type Producer struct {
 	topic   *Topic
 	opts    ProducerOptions
 	name    string
-	end     ProducerEnd
+	end     ProducerListener
 	peer    Peer
 	since   time.Time
 	schema  int64 // version, −1 without
@@ -80,7 +80,7 @@ func (p *Producer) TopicEpoch() (int64, bool) {
 	return p.epoch, p.epoch >= 0
 }
 
-// Ready reports whether the producer may publish; if not, ProducerEnd.Ready comes.
+// Ready reports whether the producer may publish; if not, ProducerListener.Ready comes.
 func (p *Producer) Ready() bool {
 	if p.opts.Access == AccessShared {
 		return true
@@ -93,7 +93,7 @@ func (p *Producer) Ready() bool {
 // AddProducer admits a producer. It may wait for a commit. *InUseError says that a
 // living peer may hold the name; ErrUnloaded that the broker has to be asked for the
 // topic again.
-func (t *Topic) AddProducer(ctx context.Context, o ProducerOptions, end ProducerEnd, peer Peer) (*Producer, error) {
+func (t *Topic) AddProducer(ctx context.Context, o ProducerOptions, end ProducerListener, peer Peer) (*Producer, error) {
 	if err := checkProducerName(&o); err != nil {
 		return nil, err
 	}
@@ -210,16 +210,16 @@ func (t *Topic) replaceLocked(p *Producer) error {
 		return nil
 	}
 	return &InUseError{
-		Err:    ErrProducerBusy,
-		What:   fmt.Sprintf("Producer with name '%s' is already connected to topic '%s'", p.name, t.name),
-		Holder: old.peer,
+		Err:      ErrProducerBusy,
+		Resource: fmt.Sprintf("Producer with name '%s' is already connected to topic '%s'", p.name, t.name),
+		Holder:   old.peer,
 	}
 }
 
 // Publish hands a message to the ledger and never waits. done runs in line with the
 // answers to all other messages of the topic, on the store's goroutine. After
-// ErrGone, ErrStorage or ErrLedgerFailed nothing is to be answered: the producer is
-// closed, and ProducerEnd.Closed says so. What the topic's publish rate has no room for
+// ErrClosed, ErrStorage or ErrLogFailed nothing is to be answered: the producer is
+// closed, and ProducerListener.Closed says so. What the topic's publish rate has no room for
 // yet is held back, and the producer's next messages behind it; see Room.
 func (p *Producer) Publish(m Message, done func(Receipt, error)) {
 	t := p.topic
@@ -234,20 +234,20 @@ func (p *Producer) Publish(m Message, done func(Receipt, error)) {
 func (p *Producer) publishLocked(m Message, done func(Receipt, error)) {
 	t := p.topic
 	if err := p.barredLocked(&m); err != nil {
-		m.Grant.Release()
+		m.Lease.Release()
 		t.ledger.Barrier(func(error) { done(Receipt{}, err) })
 		return
 	}
 	seq := p.seq
-	if seq != nil && t.admitSequenceLocked(seq, &m.Facts) {
-		facts, mixed := m.Facts, seq.goesBeyond(&m.Facts)
-		m.Grant.Release()
+	if seq != nil && t.admitSequenceLocked(seq, &m.Meta) {
+		facts, mixed := m.Meta, seq.goesBeyond(&m.Meta)
+		m.Lease.Release()
 		t.ledger.Barrier(func(error) { p.repeated(seq, &facts, mixed, done) })
 		return
 	}
 	m.Sequenced, m.Generated = seq != nil, p.generated()
-	last := max(m.Facts.Highest, m.Facts.Sequence)
-	txn, inTxn := m.Facts.Txn, m.Facts.InTxn
+	last := max(m.Meta.HighestSequenceID, m.Meta.SequenceID)
+	txn, inTxn := m.Meta.Txn, m.Meta.InTxn
 	if inTxn {
 		t.txnComingLocked(txn)
 	}
@@ -290,26 +290,26 @@ func (p *Producer) barredLocked(m *Message) error {
 	t := p.topic
 	switch {
 	case p.closed:
-		return ErrGone
+		return ErrClosed
 	case t.state.Terminated:
 		return fmt.Errorf("%w: %s", ErrTerminated, t.name)
 	case p.opts.Access != AccessShared && (t.owner != p || p.becoming):
-		return ErrGone
+		return ErrClosed
 	}
 	if !p.opts.Own {
 		if err := t.policies.Load().takes(m); err != nil {
 			return err
 		}
 	}
-	if m.Facts.InTxn && m.Facts.Marker != 0 {
+	if m.Meta.InTxn && m.Meta.Marker != 0 {
 		return fmt.Errorf("%w: Only the broker writes transaction markers", ErrNotAllowed)
 	}
 	// A marker is delivered to no subscription, so the uplink would never see it.
-	if m.Facts.Marker != 0 && slices.ContainsFunc(*t.wakes.Load(), func(s *Subscription) bool { return t.Reserved(s.name) }) {
+	if m.Meta.Marker != 0 && slices.ContainsFunc(*t.wakes.Load(), func(s *Subscription) bool { return t.Reserved(s.name) }) {
 		return fmt.Errorf("%w: a message with marker_type cannot be forwarded from %s; publish it without", ErrNotAllowed, t.name)
 	}
-	if m.Facts.InTxn {
-		return t.barsTxnLocked(m.Facts.Txn)
+	if m.Meta.InTxn {
+		return t.barsTxnLocked(m.Meta.Txn)
 	}
 	return nil
 }
@@ -317,7 +317,7 @@ func (p *Producer) barredLocked(m *Message) error {
 // stored runs on the store's goroutine when an entry of the producer is durable. It
 // reports whether the entry's bytes are kept.
 func (p *Producer) stored(e *Entry, seq *sequence) (kept bool) {
-	n := int64(e.Facts.Messages)
+	n := int64(e.Meta.Messages)
 	p.msgIn.Add(n)
 	p.bytesIn.Add(int64(len(e.Data)))
 	p.topic.counts.in(n, int64(len(e.Data)))
@@ -325,7 +325,7 @@ func (p *Producer) stored(e *Entry, seq *sequence) (kept bool) {
 	p.topic.broker.shortage.over()
 	if seq != nil {
 		p.topic.mu.Lock()
-		seq.settled(&e.Facts)
+		seq.settled(&e.Meta)
 		p.topic.mu.Unlock()
 	}
 	return p.topic.appended(e)
@@ -333,12 +333,12 @@ func (p *Producer) stored(e *Entry, seq *sequence) (kept bool) {
 
 // repeated answers a message whose sequence is known: a duplicate only if the
 // first one is durable by now.
-func (p *Producer) repeated(seq *sequence, f *Facts, mixed bool, done func(Receipt, error)) {
+func (p *Producer) repeated(seq *sequence, f *EntryMetadata, mixed bool, done func(Receipt, error)) {
 	p.topic.mu.Lock()
 	ok := seq.covers(f)
 	p.topic.mu.Unlock()
 	if !ok {
-		done(Receipt{}, ErrGone) // its first append failed, which closed the producer
+		done(Receipt{}, ErrClosed) // its first append failed, which closed the producer
 		return
 	}
 	p.dropped(f, mixed)
@@ -348,7 +348,7 @@ func (p *Producer) repeated(seq *sequence, f *Facts, mixed bool, done func(Recei
 // Refuse puts an answer that the front end has decided in line. The message's grant
 // is released.
 func (p *Producer) Refuse(m Message, err error, done func(Receipt, error)) {
-	m.Grant.Release()
+	m.Lease.Release()
 	t := p.topic
 	if t.throttle.Load() != nil {
 		t.mu.Lock()

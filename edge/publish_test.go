@@ -20,7 +20,7 @@ func TestProducerNamesAreTakenOnce(t *testing.T) {
 	if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{Name: "p", PeerKey: key, Epoch: 1}, &end{}, &peer{}); err != nil {
 		t.Fatalf("the successor got %v", err)
 	}
-	if a := recv(t, send(p, message("old"))); !errors.Is(a.err, edge.ErrGone) || e.reason() != nil {
+	if a := recv(t, send(p, message("old"))); !errors.Is(a.err, edge.ErrClosed) || e.reason() != nil {
 		t.Fatalf("the replaced one published: %v, and was told %v", a.err, e.reason())
 	}
 	q, _ := k.producer(topic, edge.ProducerOptions{})
@@ -36,7 +36,7 @@ func TestDuplicatesAreToldInLine(t *testing.T) {
 	p, _ := k.producer(topic, edge.ProducerOptions{Name: "p"})
 	numbered := func(s, h int64) edge.Message {
 		m := message("x")
-		m.Facts.Producer, m.Facts.Sequence, m.Facts.Highest = "p", s, h
+		m.Meta.Producer, m.Meta.SequenceID, m.Meta.HighestSequenceID = "p", s, h
 		return m
 	}
 	k.store.Hold()
@@ -68,8 +68,8 @@ func TestChunksShareASequence(t *testing.T) {
 	p, _ := k.producer(k.topic("chunks"), edge.ProducerOptions{Name: "p"})
 	chunk := func(id int32) answer {
 		m := message("x")
-		m.Facts.Producer, m.Facts.Sequence, m.Facts.Highest = "p", 3, 3
-		m.Facts.Chunk = edge.Chunk{UUID: "u", ID: id, Of: 3}
+		m.Meta.Producer, m.Meta.SequenceID, m.Meta.HighestSequenceID = "p", 3, 3
+		m.Meta.Chunk = edge.Chunk{UUID: "u", ID: id, Total: 3}
 		return recv(t, send(p, m))
 	}
 	for id := range int32(3) {
@@ -90,7 +90,7 @@ func TestFailedAppendClosesProducersAndNothingOvertakes(t *testing.T) {
 	p, e := k.producer(topic, edge.ProducerOptions{Name: "p"})
 	numbered := func(s int64) edge.Message {
 		m := message("x")
-		m.Facts.Producer, m.Facts.Sequence, m.Facts.Highest = "p", s, s
+		m.Meta.Producer, m.Meta.SequenceID, m.Meta.HighestSequenceID = "p", s, s
 		return m
 	}
 	k.store.Hold()
@@ -182,7 +182,7 @@ func TestIdsNeverComeBack(t *testing.T) {
 	topic := k.topic("ids")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	before := k.publish(p, "a")[0]
-	birth := topic.BirthID()
+	birth := topic.IncarnationID()
 	if err := k.broker.Delete(t.Context(), topic.Name(), false); !errors.Is(err, edge.ErrTopicInUse) {
 		t.Fatalf("deleting a topic in use: %v", err)
 	}
@@ -190,7 +190,7 @@ func TestIdsNeverComeBack(t *testing.T) {
 		t.Fatal(err)
 	}
 	topic = k.topic("ids")
-	if topic.BirthID() == birth {
+	if topic.IncarnationID() == birth {
 		t.Fatal("the recreated topic has the old birth id")
 	}
 	p, _ = k.producer(topic, edge.ProducerOptions{})

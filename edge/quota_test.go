@@ -19,7 +19,7 @@ func (k *kit) quota(bytes int64) {
 func hundredBytes(_ int, m *edge.Message) { m.Data = []byte(strings.Repeat("x", 100)) }
 
 func TestAtTheQuotaProducersWaitUntilThereIsRoom(t *testing.T) {
-	for full, want := range map[edge.WhenFull]error{edge.WhenFullHold: edge.ErrQuotaHold, edge.WhenFullFail: edge.ErrQuotaFail} {
+	for full, want := range map[edge.FullPolicy]error{edge.FullHold: edge.ErrQuotaHold, edge.FullFail: edge.ErrQuotaFail} {
 		k := newKit(t, func(o *edge.Options) { o.WhenFull = full })
 		topic := k.topic("full")
 		c, in := k.subscribe(topic, subscription("s", edge.Exclusive))
@@ -46,7 +46,7 @@ func TestAtTheQuotaProducersWaitUntilThereIsRoom(t *testing.T) {
 }
 
 func TestDroppingTheOldestLetsABlockedConsumerGoOn(t *testing.T) {
-	k := newKit(t, func(o *edge.Options) { o.WhenFull, o.UnackedPerConsumer = edge.WhenFullDropOldest, 10 })
+	k := newKit(t, func(o *edge.Options) { o.WhenFull, o.UnackedPerConsumer = edge.FullDropOldest, 10 })
 	topic := k.topic("drop")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	at := k.publishAll(p, messages(30, hundredBytes)...)
@@ -67,7 +67,7 @@ func TestDroppingTheOldestLetsABlockedConsumerGoOn(t *testing.T) {
 // What a reader has in front of it that is acknowledged does not count for the room
 // that is made.
 func TestDroppingTheOldestBeginsAtTheSlowestCursor(t *testing.T) {
-	k := newKit(t, func(o *edge.Options) { o.WhenFull = edge.WhenFullDropOldest })
+	k := newKit(t, func(o *edge.Options) { o.WhenFull = edge.FullDropOldest })
 	topic := k.topic("drop")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	c, _ := k.subscribe(topic, subscription("s", edge.Exclusive))
@@ -95,17 +95,17 @@ func TestAReaderHoldsWhatItHasNotRead(t *testing.T) {
 	reader, inReader := k.subscribe(topic, edge.SubscribeOptions{Name: "r", Start: &edge.Earliest, Epoch: -1})
 	eventually(t, "all came", func() bool { return in.count() == 2_500 })
 	k.ack(durable, in.from(0)...)
-	start := topic.Spans().Start()
+	start := topic.Ledgers().Start()
 	k.broker.Sweep(0)
 	barrier(t, k, topic)
-	if topic.Spans().Start() != start {
+	if topic.Ledgers().Start() != start {
 		t.Fatal("a connected reader lost what it had not read")
 	}
 	reader.Flow(3_000)
 	eventually(t, "all came", func() bool { return inReader.count() == 2_500 })
 	k.ack(reader, inReader.from(0)...)
 	k.broker.Sweep(0)
-	eventually(t, "closed ledgers are trimmed", func() bool { return start.Less(topic.Spans().Start()) })
+	eventually(t, "closed ledgers are trimmed", func() bool { return start.Less(topic.Ledgers().Start()) })
 }
 
 // barrier waits until all that was asked of the store is done.
@@ -196,7 +196,7 @@ func TestPartitionsNeverBecomeFewer(t *testing.T) {
 
 // burstKit has a quota of 100,000 bytes from its start, and a topic whose subscription takes nothing. No round of
 // housekeeping comes.
-func burstKit(t *testing.T, full edge.WhenFull) (*kit, *edge.Producer, *end) {
+func burstKit(t *testing.T, full edge.FullPolicy) (*kit, *edge.Producer, *end) {
 	k := newKit(t, nil)
 	k.quota(100_000)
 	k.restart(func(o *edge.Options) { o.WhenFull = full })
@@ -207,7 +207,7 @@ func burstKit(t *testing.T, full edge.WhenFull) (*kit, *edge.Producer, *end) {
 }
 
 func TestABurstEndsAtTheQuota(t *testing.T) {
-	k, p, e := burstKit(t, edge.WhenFullHold)
+	k, p, e := burstKit(t, edge.FullHold)
 	k.publishAll(p, messages(999, hundredBytes)...)
 	if e.reason() != nil {
 		t.Fatalf("below the quota: %v", e.reason())
@@ -219,7 +219,7 @@ func TestABurstEndsAtTheQuota(t *testing.T) {
 }
 
 func TestABurstDropsNoMoreThanItHasTo(t *testing.T) {
-	k, p, _ := burstKit(t, edge.WhenFullDropOldest)
+	k, p, _ := burstKit(t, edge.FullDropOldest)
 	left := func() int64 { return k.topic("burst").Stats().Subscriptions["s"].Backlog }
 	for round := range 100 {
 		k.publishAll(p, messages(30, hundredBytes)...)
@@ -232,7 +232,7 @@ func TestABurstDropsNoMoreThanItHasTo(t *testing.T) {
 
 // The store hears of acknowledgements late. Nothing gives way to what is not there any more.
 func TestNothingIsDroppedForWhatIsAcknowledged(t *testing.T) {
-	k := newKit(t, func(o *edge.Options) { o.WhenFull = edge.WhenFullDropOldest })
+	k := newKit(t, func(o *edge.Options) { o.WhenFull = edge.FullDropOldest })
 	topic := k.topic("drop")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	c, _ := k.subscribe(topic, subscription("s", edge.Exclusive))

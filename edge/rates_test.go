@@ -31,7 +31,9 @@ func TestSubscribeRate(t *testing.T) {
 func TestReplicatorRateHoldsTheUplinkAlone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := newKit(t, func(o *edge.Options) {
-			o.Reserved = func(_ edge.TopicName, name string) edge.Reservation { return edge.Reservation{Tells: name == "up"} }
+			o.Reserved = func(_ edge.TopicName, name string) edge.SystemSubscription {
+				return edge.SystemSubscription{TrackGaps: name == "up"}
+			}
 		})
 		topic := k.topic("t")
 		k.rule("public/default", func(p *edge.Policies) { p.ReplicatorRate = &edge.DispatchRate{Messages: 3, Period: 10} })
@@ -61,8 +63,8 @@ func TestFieldCK05DelaysOfSensorsWithWrongClocks(t *testing.T) {
 			consumer.Flow(1)
 			p, _ := k.producer(k.topic("t"), edge.ProducerOptions{})
 			m, began := message("later"), time.Now()
-			m.Facts.Publish, m.Facts.DeliverAt = began.Add(c.clock).UnixMilli(), began.Add(c.clock+delay).UnixMilli()
-			k.broker.Stamp(&m.Facts)
+			m.Meta.PublishTime, m.Meta.DeliverAt = began.Add(c.clock).UnixMilli(), began.Add(c.clock+delay).UnixMilli()
+			k.broker.Stamp(&m.Meta)
 			k.publishAll(p, m)
 			for in.count() == 0 && time.Since(began) < time.Hour {
 				time.Sleep(100 * time.Millisecond)

@@ -14,7 +14,7 @@ import (
 type keeper struct {
 	nobody
 	mu    sync.Mutex
-	kept  []edge.Grant
+	kept  []edge.Lease
 	going bool
 }
 
@@ -24,10 +24,10 @@ func (h *keeper) Deliver(d edge.Delivery) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.going {
-		d.Grant.Release()
+		d.Lease.Release()
 		return
 	}
-	h.kept = append(h.kept, d.Grant)
+	h.kept = append(h.kept, d.Lease)
 }
 
 func (h *keeper) letGo() {
@@ -44,8 +44,8 @@ func (h *keeper) letGo() {
 // of them, not by one each.
 func TestLargeEntriesOverdrawTheShareOnce(t *testing.T) {
 	const size = 512 << 10
-	budget := edge.NewBudget(4 << 20)
-	k := newKit(t, func(o *edge.Options) { o.Budget = budget })
+	budget := edge.NewLimiter(4 << 20)
+	k := newKit(t, func(o *edge.Options) { o.Memory = budget })
 	topic := k.topic("large")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	k.publish(p, strings.Repeat("x", size), strings.Repeat("y", size))
@@ -59,15 +59,15 @@ func TestLargeEntriesOverdrawTheShareOnce(t *testing.T) {
 		}
 		c.Flow(10)
 	}
-	eventually(t, "somebody has to wait", func() bool { return budget.Contended(edge.ShareRead) })
-	if used, limit := budget.Usage(edge.ShareRead); used > limit+size {
+	eventually(t, "somebody has to wait", func() bool { return budget.Contended(edge.PoolRead) })
+	if used, limit := budget.Usage(edge.PoolRead); used > limit+size {
 		t.Errorf("%d bytes are held, of %d", used, limit)
 	}
 	for _, h := range all {
 		h.letGo()
 	}
 	eventually(t, "all is back", func() bool {
-		used, _ := budget.Usage(edge.ShareRead)
-		return used == 0 && !budget.Contended(edge.ShareRead)
+		used, _ := budget.Usage(edge.PoolRead)
+		return used == 0 && !budget.Contended(edge.PoolRead)
 	})
 }

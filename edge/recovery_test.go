@@ -96,7 +96,7 @@ var features = map[string]func(k *kit) (verify func()){
 		k.must(topic.CreateSubscription(k.Context(), "s", edge.Earliest))
 		p, _ := k.producer(topic, edge.ProducerOptions{})
 		m := message("later")
-		m.Facts.DeliverAt = time.Now().Add(time.Hour).UnixMilli()
+		m.Meta.DeliverAt = time.Now().Add(time.Hour).UnixMilli()
 		k.must(recv(k.T, send(p, m)).err)
 		k.publish(p, "now")
 		return func() {
@@ -364,7 +364,7 @@ func TestForcedDeleteRecordsGapOfUnloadedPartition(t *testing.T) {
 		}
 	}))
 	k.must(k.broker.DeletePartitions(t.Context(), base, true))
-	if left, err := k.broker.LeftGaps(); err != nil || len(left) != 1 || left[0].Topic != first.Name().String() {
+	if left, err := k.broker.OrphanedGaps(); err != nil || len(left) != 1 || left[0].Topic != first.Name().String() {
 		t.Errorf("gaps are %+v, %v; want one of the first partition", left, err)
 	}
 }

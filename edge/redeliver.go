@@ -42,7 +42,7 @@ func (d *shared) giveUp(c *Consumer, ids []Position) bool {
 			continue
 		}
 		d.release(p, h)
-		d.s.cursor.Raise(p)
+		d.s.cursor.IncRedeliveryCount(p)
 		d.requeue(p, h.slot)
 		any = true
 	}
@@ -53,12 +53,12 @@ func (d *shared) giveUp(c *Consumer, ids []Position) bool {
 	return any
 }
 
-// GiveBack returns deliveries that never reached the client. Permits are restored and
+// Return returns deliveries that never reached the client. Permits are restored and
 // counts stay; the grants are released.
-func (c *Consumer) GiveBack(ds []Delivery) {
+func (c *Consumer) Return(ds []Delivery) {
 	s := c.sub
 	for i := range ds {
-		ds[i].Grant.Release()
+		ds[i].Lease.Release()
 	}
 	s.mu.Lock()
 	if c.gone || s.closed != nil {
@@ -73,10 +73,10 @@ func (c *Consumer) GiveBack(ds []Delivery) {
 }
 
 func (s *Subscription) backLocked(c *Consumer, d *Delivery) {
-	s.countLocked(c, -unackedOf(&d.Entry, d.Rest), -len(d.Entry.Data), d.Redelivered > 0)
+	s.countLocked(c, -unackedOf(&d.Entry, d.AckSet), -len(d.Entry.Data), d.Redelivered > 0)
 	if !s.topic.name.IsPersistent() { // nobody has it any more
-		s.counts.dropped.Add(int64(d.Entry.Facts.Messages))
-		s.topic.counts.dropped.Add(int64(d.Entry.Facts.Messages))
+		s.counts.dropped.Add(int64(d.Entry.Meta.Messages))
+		s.topic.counts.dropped.Add(int64(d.Entry.Meta.Messages))
 	}
 	switch f := s.dispatch.(type) {
 	case *shared:

@@ -8,7 +8,7 @@ import "time"
 // A client that comes back repeats what it had no receipt for, and nothing is said of
 // that. One that is new was told where its name stands: if it begins below that, as a
 // device does that was restarted and counts from the start, all it publishes is lost.
-func (p *Producer) dropped(f *Facts, mixed bool) {
+func (p *Producer) dropped(f *EntryMetadata, mixed bool) {
 	b := p.topic.broker
 	b.duplicates.Add(int64(f.Messages))
 	if p.opts.Deduplicate || p.opts.Epoch > 0 && !mixed {
@@ -24,7 +24,7 @@ func (p *Producer) dropped(f *Facts, mixed bool) {
 	if !tell {
 		return
 	}
-	args := []any{"topic", p.topic.name.String(), "producer", p.name, "first", f.Sequence, "last", max(f.Highest, f.Sequence), "told", p.last}
+	args := []any{"topic", p.topic.name.String(), "producer", p.name, "first", f.SequenceID, "last", max(f.HighestSequenceID, f.SequenceID), "told", p.last}
 	if kept > 0 {
 		args = append(args, "repeated", kept)
 	}

@@ -5,58 +5,58 @@ import (
 	"slices"
 )
 
-// Reservation says how the broker's rules treat a subscription.
-type Reservation struct {
-	// Held is set of one that is not a client's, but holds what has to leave the device, or
+// SystemSubscription says how the broker's rules treat a subscription.
+type SystemSubscription struct {
+	// Protected is set of one that is not a client's, but holds what has to leave the device, or
 	// waits for a person. What is asked for all subscriptions at once leaves it alone.
-	Held bool
-	// Expires lets messages become too old for it all the same.
-	Expires bool
-	// Tells keeps what is dropped of it as gaps, until its consumer has told of them.
-	Tells bool
-	// Live is set while somebody is at work on it, or will be: then nobody else removes it.
-	Live bool
+	Protected bool
+	// AllowExpiry lets messages become too old for it all the same.
+	AllowExpiry bool
+	// TrackGaps keeps what is dropped of it as gaps, until its consumer has told of them.
+	TrackGaps bool
+	// Active is set while somebody is at work on it, or will be: then nobody else removes it.
+	Active bool
 }
 
 // reservation asks whoever may have reserved it.
-func (t *Topic) reservation(subscription string) Reservation {
+func (t *Topic) reservation(subscription string) SystemSubscription {
 	if ask := t.broker.opts.Reserved; ask != nil {
 		return ask(t.name, subscription)
 	}
-	return Reservation{}
+	return SystemSubscription{}
 }
 
 // Reserved reports whether a subscription is left alone by what is asked for all of them.
-func (t *Topic) Reserved(subscription string) bool { return t.reservation(subscription).Held }
+func (t *Topic) Reserved(subscription string) bool { return t.reservation(subscription).Protected }
 
-// Patient reports whether nothing becomes too old for a subscription.
-func (t *Topic) Patient(subscription string) bool {
+// ExemptFromTTL reports whether nothing becomes too old for a subscription.
+func (t *Topic) ExemptFromTTL(subscription string) bool {
 	r := t.reservation(subscription)
-	return r.Held && !r.Expires
+	return r.Protected && !r.AllowExpiry
 }
 
 // ageing are the subscriptions for which messages become too old.
 func (t *Topic) ageing() []*Subscription {
-	return slices.DeleteFunc(slices.Clone(*t.wakes.Load()), func(s *Subscription) bool { return t.Patient(s.name) })
+	return slices.DeleteFunc(slices.Clone(*t.wakes.Load()), func(s *Subscription) bool { return t.ExemptFromTTL(s.name) })
 }
 
 // waits says why a reserved subscription is not removed without force: what it holds would be
 // lost.
 func (s *Subscription) waits() error {
 	r := s.topic.reservation(s.name)
-	if !r.Held {
+	if !r.Protected {
 		return nil
 	}
 	s.mu.Lock()
-	n := s.cursor.Backlog(s.topic.ledger.Spans())
+	n := s.cursor.Backlog(s.topic.ledger.Ledgers())
 	s.mu.Unlock()
 	switch {
 	case n == 0:
 		return nil
-	case !r.Tells:
-		return advise(ErrWaiting, "Topic %s holds messages that were put aside (backlog %d): see wayside uplink parked list, or delete by force", s.topic.name, n)
+	case !r.TrackGaps:
+		return WithHint(ErrUnforwardedBacklog, "Topic %s holds messages that were put aside (backlog %d): see wayside uplink parked list, or delete by force", s.topic.name, n)
 	}
-	return advise(ErrWaiting, "Topic %s holds messages for the cloud (subscription %s, backlog %d): let the uplink bring them, or delete by force", s.topic.name, s.name, n)
+	return WithHint(ErrUnforwardedBacklog, "Topic %s holds messages for the cloud (subscription %s, backlog %d): let the uplink bring them, or delete by force", s.topic.name, s.name, n)
 }
 
 // removable says why a person may not remove a subscription. What the uplink is at work on
@@ -67,10 +67,10 @@ func (s *Subscription) removable(force bool) error {
 		return err
 	}
 	switch {
-	case r.Live && r.Tells:
-		return advise(ErrWaiting, "Subscription %s is the uplink's: take its route out of uplink.routes, reload, and use wayside uplink forget", s.name)
-	case r.Live:
-		return advise(ErrWaiting, "Subscription %s retains dead letters and cannot be deleted: use wayside uplink parked drop", s.name)
+	case r.Active && r.TrackGaps:
+		return WithHint(ErrUnforwardedBacklog, "Subscription %s is the uplink's: take its route out of uplink.routes, reload, and use wayside uplink forget", s.name)
+	case r.Active:
+		return WithHint(ErrUnforwardedBacklog, "Subscription %s retains dead letters and cannot be deleted: use wayside uplink parked drop", s.name)
 	}
 	return nil
 }

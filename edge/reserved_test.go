@@ -12,8 +12,8 @@ import (
 // reserve has subscriptions "up…" treated as reserved ones, those that end in "!" with
 // expiry.
 func reserve(o *edge.Options) {
-	o.Reserved = func(_ edge.TopicName, name string) edge.Reservation {
-		return edge.Reservation{Held: strings.HasPrefix(name, "up"), Expires: strings.HasSuffix(name, "!")}
+	o.Reserved = func(_ edge.TopicName, name string) edge.SystemSubscription {
+		return edge.SystemSubscription{Protected: strings.HasPrefix(name, "up"), AllowExpiry: strings.HasSuffix(name, "!")}
 	}
 }
 
@@ -32,7 +32,7 @@ func TestRulesByAgeLeaveReservedSubscriptionsAlone(t *testing.T) {
 			k.subscribe(topic, subscription("up", edge.Exclusive))
 			expiring, also := k.subscribe(topic, subscription("up!", edge.Exclusive))
 			p, _ := k.producer(topic, edge.ProducerOptions{})
-			k.publishAll(p, messages(3, func(_ int, m *edge.Message) { m.Facts.Receive = now.time().UnixMilli() })...)
+			k.publishAll(p, messages(3, func(_ int, m *edge.Message) { m.Meta.ReceiveTime = now.time().UnixMilli() })...)
 			if name == "hold" { // what clients have taken blocks nobody
 				client.Flow(3)
 				expiring.Flow(3)
@@ -64,7 +64,7 @@ func TestQuietTopicsThatWaitAreOpenedOnce(t *testing.T) {
 	topic := k.topic("waits")
 	c, _ := k.subscribe(topic, subscription("up", edge.Exclusive))
 	p, _ := k.producer(topic, edge.ProducerOptions{})
-	k.publishAll(p, messages(3, func(_ int, m *edge.Message) { m.Facts.Receive = now.time().UnixMilli() })...)
+	k.publishAll(p, messages(3, func(_ int, m *edge.Message) { m.Meta.ReceiveTime = now.time().UnixMilli() })...)
 	p.Close(nil)
 	c.Close()
 	now.pass(time.Hour)
@@ -88,7 +88,7 @@ func TestUnsubscribingFromWhatWaitsTakesForce(t *testing.T) {
 	c, _ := k.subscribe(topic, subscription("up", edge.Exclusive))
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	k.publish(p, "a")
-	if err := c.Unsubscribe(t.Context(), false); !errors.Is(err, edge.ErrWaiting) {
+	if err := c.Unsubscribe(t.Context(), false); !errors.Is(err, edge.ErrUnforwardedBacklog) {
 		t.Errorf("%v", err)
 	}
 	if err := c.Unsubscribe(t.Context(), true); err != nil {
@@ -103,7 +103,7 @@ func TestMarkerIsRefusedOnRoutedTopic(t *testing.T) {
 	k.subscribe(topic, subscription("up", edge.Exclusive))
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	m := message("reading")
-	m.Facts.Producer, m.Facts.Marker = p.Name(), 10
+	m.Meta.Producer, m.Meta.Marker = p.Name(), 10
 	if a := recv(t, send(p, m)); !errors.Is(a.err, edge.ErrNotAllowed) {
 		t.Errorf("got %v, want ErrNotAllowed", a.err)
 	}

@@ -11,7 +11,7 @@ import (
 // and that retention does not keep. As in the reference whole closed ledgers are kept
 // or not, the oldest go first, and a ledger's age is that of its last entry.
 // When the store is full a topic keeps half of what it has.
-func (t *Topic) spare(spans Spans, full bool) Position {
+func (t *Topic) spare(spans LedgerList, full bool) Position {
 	floor := t.floor(spans)
 	r := t.policies.Load().Retention
 	if !r.keeps() {
@@ -40,12 +40,12 @@ func (t *Topic) spare(spans Spans, full bool) Position {
 
 // outlived reports whether the last entry of a ledger is older than so many ms. It reads,
 // unless the clock says plainly that it is not.
-func (t *Topic) outlived(s *Span, now *moment, ms int64) (old bool) {
+func (t *Topic) outlived(s *LedgerInfo, now *moment, ms int64) (old bool) {
 	if passed := now.wall - s.LastTime; passed >= 0 && passed <= ms {
 		return false
 	}
 	end := s.End()
-	err := t.ledger.Scan(Range{end, end}, func(_ Position, f Facts) bool {
+	err := t.ledger.Scan(Range{end, end}, func(_ Position, f EntryMetadata) bool {
 		old = now.age(&f) > ms
 		return false
 	})
@@ -69,7 +69,7 @@ func (b *Broker) retains(name TopicName) bool {
 
 // Retained reads from a store's values of which topics a policy keeps what is acknowledged.
 // It is for work on a store that no broker has.
-func Retained(values Values) (func(TopicName) bool, error) {
+func Retained(values KV) (func(TopicName) bool, error) {
 	c := &Catalog{policies: map[string]*Policies{}, sizes: map[string]int64{}}
 	var bad error
 	err := values.ScanValues(keyPolicies, func(key string, value []byte) bool {

@@ -8,29 +8,29 @@ import (
 	"time"
 )
 
-// Right is something that a role may be allowed to do with topics. Who has one of the two
+// Action is something that a role may be allowed to do with topics. Who has one of the two
 // may look topics up too (protocol 2.3).
-type Right string
+type Action string
 
 // The rights, as Pulsar names them.
 const (
-	Produce Right = "produce"
-	Consume Right = "consume"
+	Produce Action = "produce"
+	Consume Action = "consume"
 )
 
-// Grants are the rights of roles on a namespace or topic. A value that is in use is not
+// Permissions are the rights of roles on a namespace or topic. A value that is in use is not
 // changed any more.
-type Grants map[string][]Right
+type Permissions map[string][]Action
 
-// Super reports whether a role may do everything. So may all without authorization, and the
+// IsSuperuser reports whether a role may do everything. So may all without authorization, and the
 // broker itself, whose role is "".
-func (b *Broker) Super(role string) bool {
+func (b *Broker) IsSuperuser(role string) bool {
 	return !b.opts.Authorize || role == "" || slices.Contains(b.opts.SuperRoles, role)
 }
 
-// Governs reports whether a role may do everything in a tenant.
-func (b *Broker) Governs(role, tenant string) bool {
-	if b.Super(role) {
+// IsTenantAdmin reports whether a role may do everything in a tenant.
+func (b *Broker) IsTenantAdmin(role, tenant string) bool {
+	if b.IsSuperuser(role) {
 		return true
 	}
 	t, _ := b.catalog.Tenant(tenant)
@@ -39,9 +39,9 @@ func (b *Broker) Governs(role, tenant string) bool {
 
 // Allow says why a role may not do something, what, that one of the rights on a topic is
 // enough for. It looks at memory only.
-func (b *Broker) Allow(role, what string, name TopicName, any ...Right) error {
+func (b *Broker) Allow(role, what string, name TopicName, any ...Action) error {
 	base, _ := name.Partition()
-	if b.Governs(role, name.Tenant) || name.isCoordinator() || b.catalog.grants(name.NamespaceName(), role, any) || b.catalog.grants(base.String(), role, any) {
+	if b.IsTenantAdmin(role, name.Tenant) || name.isCoordinator() || b.catalog.grants(name.NamespaceName(), role, any) || b.catalog.grants(base.String(), role, any) {
 		return nil
 	}
 	return b.denial(name.Tenant, what)
@@ -50,7 +50,7 @@ func (b *Broker) Allow(role, what string, name TopicName, any ...Right) error {
 // AllowNamespace is Allow for what concerns all topics of a tenant/namespace: a right on a
 // single one is not enough.
 func (b *Broker) AllowNamespace(role, what, tenant, ns string) error {
-	if b.Governs(role, tenant) || b.catalog.grants(ns, role, []Right{Produce, Consume}) {
+	if b.IsTenantAdmin(role, tenant) || b.catalog.grants(ns, role, []Action{Produce, Consume}) {
 		return nil
 	}
 	return b.denial(tenant, what)
@@ -68,7 +68,7 @@ func (b *Broker) denial(tenant, what string) error {
 // AllowSubscribe is Allow for a consumer. A subscription that has roles of its own is theirs.
 func (b *Broker) AllowSubscribe(role string, name TopicName, subscription string) error {
 	own := b.catalog.Policies(name.NamespaceName()).SubscriptionRoles
-	if own != nil && !b.Governs(role, name.Tenant) {
+	if own != nil && !b.IsTenantAdmin(role, name.Tenant) {
 		if roles := (*own)[subscription]; len(roles) > 0 && !slices.Contains(roles, role) {
 			return fmt.Errorf("%w: Client is not authorized to subscribe", ErrUnauthorized)
 		}
@@ -77,9 +77,9 @@ func (b *Broker) AllowSubscribe(role string, name TopicName, subscription string
 }
 
 // grants reports whether a role has one of the rights by what is set for a namespace or topic.
-func (c *Catalog) grants(of, role string, any []Right) bool {
-	set := c.Policies(of).Grants
-	return set != nil && slices.ContainsFunc((*set)[role], func(r Right) bool { return slices.Contains(any, r) })
+func (c *Catalog) grants(of, role string, any []Action) bool {
+	set := c.Policies(of).Permissions
+	return set != nil && slices.ContainsFunc((*set)[role], func(r Action) bool { return slices.Contains(any, r) })
 }
 
 // ChangeTenant changes a tenant. Clients who governed it and do so no more have lost what
@@ -144,14 +144,14 @@ func (s *Subscription) mayConsume(c *Consumer) error {
 	return s.topic.broker.AllowSubscribe(c.peer.Principal(), s.topic.name, s.name)
 }
 
-// TopicGrants are the grants on single topics of a namespace, by their full names.
-func (c *Catalog) TopicGrants(ns string) map[string]Grants {
+// TopicPermissions are the grants on single topics of a namespace, by their full names.
+func (c *Catalog) TopicPermissions(ns string) map[string]Permissions {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
-	all := map[string]Grants{}
+	all := map[string]Permissions{}
 	for of, p := range c.policies {
-		if name, err := ParseTopicName(of); p.Grants != nil && strings.Contains(of, "://") && err == nil && name.NamespaceName() == ns {
-			all[of] = *p.Grants
+		if name, err := ParseTopicName(of); p.Permissions != nil && strings.Contains(of, "://") && err == nil && name.NamespaceName() == ns {
+			all[of] = *p.Permissions
 		}
 	}
 	return all

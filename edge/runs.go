@@ -2,37 +2,37 @@ package edge
 
 import "iter"
 
-// Runs is a set of positions kept as runs of neighbours, in order. The zero value
+// Set is a set of positions kept as runs of neighbours, in order. The zero value
 // is empty. It is not safe for concurrent use: the owner's lock guards it.
 //
 // A run takes 24 bytes. The runs lie in an ordered list of small blocks, so that a
 // change in the middle costs the same with ten runs and with 200,000.
-type Runs struct {
-	list ordered[Run]
+type Set struct {
+	list blockList[EntryRange]
 	n    int64 // positions
 }
 
 // Start and End are the first and the last position of the run.
-func (r Run) Start() Position { return Position{r.Ledger, r.First} }
+func (r EntryRange) Start() Position { return Position{r.Ledger, r.First} }
 
 // End is the last position of the run.
-func (r Run) End() Position { return Position{r.Ledger, r.Last} }
+func (r EntryRange) End() Position { return Position{r.Ledger, r.Last} }
 
 // Len is the number of positions in the run, 0 for one that ends before it begins.
-func (r Run) Len() int64 { return max(0, r.Last-r.First+1) }
+func (r EntryRange) Len() int64 { return max(0, r.Last-r.First+1) }
 
 // Range is the run as a range.
-func (r Run) Range() Range { return Range{r.Start(), r.End()} }
+func (r EntryRange) Range() Range { return Range{r.Start(), r.End()} }
 
 // ending finds the first run that ends at p or behind.
-func (r *Runs) ending(p Position) place {
-	return r.list.search(func(run *Run) bool {
+func (r *Set) ending(p Position) blockPos {
+	return r.list.search(func(run *EntryRange) bool {
 		return run.Ledger > p.Ledger || run.Ledger == p.Ledger && run.Last >= p.Entry
 	})
 }
 
 // Add puts p in and reports whether it was not there before.
-func (r *Runs) Add(p Position) bool {
+func (r *Set) Add(p Position) bool {
 	at := r.ending(p)
 	next := r.list.at(at)
 	if next != nil && !p.Less(next.Start()) {
@@ -50,13 +50,13 @@ func (r *Runs) Add(p Position) bool {
 	case joins:
 		next.First = p.Entry
 	default:
-		r.list.insert(at, Run{p.Ledger, p.Entry, p.Entry})
+		r.list.insert(at, EntryRange{p.Ledger, p.Entry, p.Entry})
 	}
 	return true
 }
 
 // AddRun puts all positions of a run in; one that ends before it begins adds nothing.
-func (r *Runs) AddRun(run Run) {
+func (r *Set) AddRun(run EntryRange) {
 	if run.Len() == 0 {
 		return
 	}
@@ -79,7 +79,7 @@ func (r *Runs) AddRun(run Run) {
 }
 
 // Remove takes p out and reports whether it was there.
-func (r *Runs) Remove(p Position) bool {
+func (r *Set) Remove(p Position) bool {
 	at := r.ending(p)
 	run := r.list.at(at)
 	if run == nil || p.Less(run.Start()) {
@@ -94,7 +94,7 @@ func (r *Runs) Remove(p Position) bool {
 	case run.Last == p.Entry:
 		run.Last--
 	default:
-		head := Run{run.Ledger, run.First, p.Entry - 1}
+		head := EntryRange{run.Ledger, run.First, p.Entry - 1}
 		run.First = p.Entry + 1
 		r.list.insert(at, head)
 	}
@@ -102,7 +102,7 @@ func (r *Runs) Remove(p Position) bool {
 }
 
 // RemoveUpTo takes out every position that is ≤ p.
-func (r *Runs) RemoveUpTo(p Position) {
+func (r *Set) RemoveUpTo(p Position) {
 	at := r.ending(p)
 	for _, b := range r.list.blocks[:at.block] {
 		r.forget(b)
@@ -111,27 +111,27 @@ func (r *Runs) RemoveUpTo(p Position) {
 		r.forget(r.list.blocks[at.block][:at.i])
 	}
 	r.list.removeBefore(at)
-	first := r.list.at(place{})
+	first := r.list.at(blockPos{})
 	if first == nil || p.Less(first.Start()) {
 		return
 	}
 	if first.Last == p.Entry {
 		r.n -= first.Len()
-		r.list.remove(place{})
+		r.list.remove(blockPos{})
 		return
 	}
 	r.n -= p.Entry - first.First + 1
 	first.First = p.Entry + 1
 }
 
-func (r *Runs) forget(runs []Run) {
+func (r *Set) forget(runs []EntryRange) {
 	for _, run := range runs {
 		r.n -= run.Len()
 	}
 }
 
 // RemoveRange takes out every position that lies in the range.
-func (r *Runs) RemoveRange(gone Range) {
+func (r *Set) RemoveRange(gone Range) {
 	for {
 		at := r.ending(gone.First)
 		run := r.list.at(at)
@@ -142,24 +142,24 @@ func (r *Runs) RemoveRange(gone Range) {
 		r.n -= old.Len()
 		r.list.remove(at)
 		if old.Start().Less(gone.First) {
-			r.AddRun(Run{old.Ledger, old.First, gone.First.Entry - 1})
+			r.AddRun(EntryRange{old.Ledger, old.First, gone.First.Entry - 1})
 		}
 		if gone.Last.Less(old.End()) {
-			r.AddRun(Run{old.Ledger, gone.Last.Entry + 1, old.Last})
+			r.AddRun(EntryRange{old.Ledger, gone.Last.Entry + 1, old.Last})
 			return
 		}
 	}
 }
 
 // Contains reports whether p is in the set.
-func (r *Runs) Contains(p Position) bool {
+func (r *Set) Contains(p Position) bool {
 	run := r.list.at(r.ending(p))
 	return run != nil && !p.Less(run.Start())
 }
 
 // First returns the lowest position, or false if the set is empty.
-func (r *Runs) First() (Position, bool) {
-	run := r.list.at(place{})
+func (r *Set) First() (Position, bool) {
+	run := r.list.at(blockPos{})
 	if run == nil {
 		return Position{}, false
 	}
@@ -167,7 +167,7 @@ func (r *Runs) First() (Position, bool) {
 }
 
 // AtOrAfter returns the first position of the set that is ≥ p, or false if there is none.
-func (r *Runs) AtOrAfter(p Position) (Position, bool) {
+func (r *Set) AtOrAfter(p Position) (Position, bool) {
 	run := r.list.at(r.ending(p))
 	if run == nil {
 		return Position{}, false
@@ -176,18 +176,18 @@ func (r *Runs) AtOrAfter(p Position) (Position, bool) {
 }
 
 // Len is the number of positions.
-func (r *Runs) Len() int64 { return r.n }
+func (r *Set) Len() int64 { return r.n }
 
 // Count is the number of runs.
-func (r *Runs) Count() int { return r.list.n }
+func (r *Set) Count() int { return r.list.n }
 
 // All returns the runs in ascending order; the caller owns the slice.
-func (r *Runs) All() []Run { return r.list.all() }
+func (r *Set) All() []EntryRange { return r.list.all() }
 
 // From visits, in order, the runs that end at p or behind; the first may begin
 // before p. The set must not be changed meanwhile.
-func (r *Runs) From(p Position) iter.Seq[Run] {
-	return func(yield func(Run) bool) {
+func (r *Set) From(p Position) iter.Seq[EntryRange] {
+	return func(yield func(EntryRange) bool) {
 		for at := r.ending(p); ; at = r.list.next(at) {
 			run := r.list.at(at)
 			if run == nil || !yield(*run) {
@@ -198,13 +198,13 @@ func (r *Runs) From(p Position) iter.Seq[Run] {
 }
 
 // Clear takes everything out.
-func (r *Runs) Clear() { *r = Runs{} }
+func (r *Set) Clear() { *r = Set{} }
 
 // Pick returns the first count positions as ranges, one for each run, and leaves them in.
-func (r *Runs) Pick(count int) []Range {
+func (r *Set) Pick(count int) []Range {
 	var out []Range
 	left := int64(count)
-	for at := (place{}); left > 0; at = r.list.next(at) {
+	for at := (blockPos{}); left > 0; at = r.list.next(at) {
 		run := r.list.at(at)
 		if run == nil {
 			break

@@ -10,9 +10,9 @@ import (
 )
 
 // checkRuns compares a set with its naive twin and looks at its inner order.
-func checkRuns(t interface{ Fatalf(string, ...any) }, r *Runs, want map[Position]bool) {
+func checkRuns(t interface{ Fatalf(string, ...any) }, r *Set, want map[Position]bool) {
 	var got []Position
-	var before *Run
+	var before *EntryRange
 	for _, run := range r.All() {
 		if run.Len() == 0 {
 			t.Fatalf("empty run %v", run)
@@ -41,14 +41,14 @@ func checkRuns(t interface{ Fatalf(string, ...any) }, r *Runs, want map[Position
 	}
 }
 
-func drawRun(r *rapid.T, entries int64) Run {
+func drawRun(r *rapid.T, entries int64) EntryRange {
 	first := rapid.Int64Range(0, entries).Draw(r, "first")
-	return Run{rapid.Int64Range(1, 3).Draw(r, "ledger"), first, first + rapid.Int64Range(-1, entries/2).Draw(r, "more")}
+	return EntryRange{rapid.Int64Range(1, 3).Draw(r, "ledger"), first, first + rapid.Int64Range(-1, entries/2).Draw(r, "more")}
 }
 
 func TestRunsAgainstMap(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
-		var runs Runs
+		var runs Set
 		want := map[Position]bool{}
 		position := func(r *rapid.T) Position { return drawRun(r, 20).Start() }
 		removed := func(gone func(Position) bool) {
@@ -98,7 +98,7 @@ func TestRunsAgainstMap(t *testing.T) {
 	})
 }
 
-func checkQuestions(r *rapid.T, runs *Runs, want map[Position]bool, p Position) {
+func checkQuestions(r *rapid.T, runs *Set, want map[Position]bool, p Position) {
 	sorted := slices.SortedFunc(maps.Keys(want), Position.Compare)
 	if runs.Contains(p) != want[p] {
 		r.Fatalf("Contains(%v) = %v", p, !want[p])
@@ -133,7 +133,7 @@ func checkQuestions(r *rapid.T, runs *Runs, want map[Position]bool, p Position) 
 // With thousands of runs the blocks split, join and shrink.
 func TestRunsInManyBlocks(t *testing.T) {
 	rnd := rand.New(rand.NewPCG(1, 2))
-	var runs Runs
+	var runs Set
 	want := map[Position]bool{}
 	position := func() Position { return Position{1 + rnd.Int64N(2), rnd.Int64N(6000)} }
 	steps := []func(){
@@ -162,7 +162,7 @@ func TestRunsInManyBlocks(t *testing.T) {
 
 // A set that was large once holds little memory afterwards.
 func TestRunsShrink(t *testing.T) {
-	var runs Runs
+	var runs Set
 	const n = 100_000
 	for i := range int64(n) {
 		runs.Add(Position{1, 2 * i})
@@ -182,7 +182,7 @@ func TestRunsShrink(t *testing.T) {
 }
 
 func BenchmarkRunsAppend(b *testing.B) {
-	var runs Runs
+	var runs Set
 	for i := range int64(b.N) {
 		runs.Add(Position{1, 2 * i}) // a run of its own each
 		if runs.Count() == 200_000 {
@@ -196,11 +196,11 @@ func BenchmarkRunsAppend(b *testing.B) {
 func BenchmarkRunsRemoveRandom(b *testing.B) {
 	const n = 200_000
 	order := rand.New(rand.NewPCG(1, 2)).Perm(n)
-	var runs Runs
+	var runs Set
 	for i := range b.N {
 		if i%n == 0 {
 			runs.Clear()
-			runs.AddRun(Run{1, 0, n - 1})
+			runs.AddRun(EntryRange{1, 0, n - 1})
 		}
 		runs.Remove(Position{1, int64(order[i%n])})
 	}
@@ -209,7 +209,7 @@ func BenchmarkRunsRemoveRandom(b *testing.B) {
 func BenchmarkRunsAddRandom(b *testing.B) {
 	const n = 200_000
 	order := rand.New(rand.NewPCG(1, 2)).Perm(n)
-	var runs Runs
+	var runs Set
 	for i := range b.N {
 		if i%n == 0 {
 			runs.Clear()
@@ -219,7 +219,7 @@ func BenchmarkRunsAddRandom(b *testing.B) {
 }
 
 func BenchmarkRunsContains(b *testing.B) {
-	var runs Runs
+	var runs Set
 	const maxHoles = 10_000
 	for i := range int64(maxHoles) {
 		runs.Add(Position{1, 2 * i})

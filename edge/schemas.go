@@ -39,7 +39,7 @@ func (s *Schema) bounded() error {
 		size += len(k) + len(v)
 	}
 	if size > MaxSchemaBytes || len(s.Properties) > maxSchemaProperties {
-		return fmt.Errorf("%w: a schema has at most %d bytes and %d properties", ErrSchemaForm, MaxSchemaBytes, maxSchemaProperties)
+		return fmt.Errorf("%w: a schema has at most %d bytes and %d properties", ErrInvalidSchema, MaxSchemaBytes, maxSchemaProperties)
 	}
 	return nil
 }

@@ -83,20 +83,20 @@ func (s SchemaStrategy) Forward() bool {
 	return s == Forward || s == Full || s == ForwardTransitive || s == FullTransitive
 }
 
-// SchemaRules knows what definitions mean. Its methods are called without locks and by one
-// at a time, so they may take a while and much memory. Those that refuse wrap ErrSchema or ErrSchemaForm.
-type SchemaRules interface {
+// SchemaChecker knows what definitions mean. Its methods are called without locks and by one
+// at a time, so they may take a while and much memory. Those that refuse wrap ErrIncompatibleSchema or ErrInvalidSchema.
+type SchemaChecker interface {
 	// Validate says what is wrong with a definition in itself.
 	Validate(s *Schema) error
 	// Find is the place of a schema that means the same, −1 for none.
 	Find(s *Schema, among []Schema) int
-	// Follows says why a schema may not be added to those that a topic has, oldest first.
-	Follows(s *Schema, have []Schema, strategy SchemaStrategy) error
-	// Reads says why a consumer's schema does not fit those that a topic has, oldest first.
-	Reads(s *Schema, have []Schema, strategy SchemaStrategy) error
+	// CheckCompatible says why a schema may not be added to those that a topic has, oldest first.
+	CheckCompatible(s *Schema, have []Schema, strategy SchemaStrategy) error
+	// CheckReadable says why a consumer's schema does not fit those that a topic has, oldest first.
+	CheckReadable(s *Schema, have []Schema, strategy SchemaStrategy) error
 }
 
-// plainRules knows of equal bytes only: what is left without Options.SchemaRules.
+// plainRules knows of equal bytes only: what is left without Options.SchemaChecker.
 type plainRules struct{}
 
 func (plainRules) Validate(*Schema) error { return nil }
@@ -110,13 +110,13 @@ func (plainRules) Find(s *Schema, among []Schema) int {
 	return -1
 }
 
-func (r plainRules) Follows(s *Schema, have []Schema, _ SchemaStrategy) error {
+func (r plainRules) CheckCompatible(s *Schema, have []Schema, _ SchemaStrategy) error {
 	if len(have) > 0 && r.Find(s, have) < 0 {
-		return ErrSchema
+		return ErrIncompatibleSchema
 	}
 	return nil
 }
 
-func (r plainRules) Reads(s *Schema, have []Schema, strategy SchemaStrategy) error {
-	return r.Follows(s, have, strategy)
+func (r plainRules) CheckReadable(s *Schema, have []Schema, strategy SchemaStrategy) error {
+	return r.CheckCompatible(s, have, strategy)
 }

@@ -5,19 +5,19 @@ import (
 	"fmt"
 )
 
-// What clients and administrators do with schemas, under the rules of Options.SchemaRules
+// What clients and administrators do with schemas, under the rules of Options.SchemaChecker
 // and the policy of the topic.
 
-func (b *Broker) schemaRules() SchemaRules {
-	if b.opts.SchemaRules == nil {
+func (b *Broker) schemaRules() SchemaChecker {
+	if b.opts.SchemaChecker == nil {
 		return plainRules{}
 	}
-	return b.opts.SchemaRules
+	return b.opts.SchemaChecker
 }
 
 // PutSchema returns the version of a schema, which is added to a topic that does not have
 // it, if it may follow those there. With upload it is an administrator's, who may do so
-// where clients may not. ErrSchema, ErrSchemaForm or ErrLimit if not. It may wait.
+// where clients may not. ErrIncompatibleSchema, ErrInvalidSchema or ErrLimit if not. It may wait.
 func (b *Broker) PutSchema(ctx context.Context, name TopicName, s Schema, upload bool) (int64, error) {
 	base, _ := name.Partition()
 	for { // until nobody else adds one meanwhile, of which a topic has at most maxSchemaVersions
@@ -55,9 +55,9 @@ func (b *Broker) judge(ctx context.Context, name TopicName, s *Schema, upload bo
 			return err
 		}
 		if !policy.AutoUpdate && !upload {
-			return fmt.Errorf("%w: Schema not found and schema auto updating is disabled", ErrSchema)
+			return fmt.Errorf("%w: Schema not found and schema auto updating is disabled", ErrIncompatibleSchema)
 		}
-		return b.schemaRules().Follows(s, live, policy.Strategy)
+		return b.schemaRules().CheckCompatible(s, live, policy.Strategy)
 	})
 	return version, have, err
 }
@@ -86,7 +86,7 @@ func (b *Broker) ProducerSchema(ctx context.Context, name TopicName, s *Schema) 
 	}
 	live, _, err := b.catalog.SchemaHistory(ctx, name)
 	if err == nil && len(live) > 0 {
-		err = fmt.Errorf("%w: Producers cannot connect or send message without a schema to topics with a schema when SchemaValidationEnforced is enabled", ErrSchema)
+		err = fmt.Errorf("%w: Producers cannot connect or send message without a schema to topics with a schema when SchemaValidationEnforced is enabled", ErrIncompatibleSchema)
 	}
 	return -1, err
 }
@@ -106,12 +106,12 @@ func (t *Topic) consumerSchema(ctx context.Context, s *Schema) error {
 			return nil
 		case len(live) == 0:
 			return fmt.Errorf("%w: Failed to add schema to an active topic with empty(BYTES) schema: new schema type %s",
-				ErrSchema, SchemaTypeName(s.Type))
+				ErrIncompatibleSchema, SchemaTypeName(s.Type))
 		}
 		if err := s.bounded(); err != nil {
 			return err
 		}
-		return t.broker.schemaRules().Reads(s, live, strategy)
+		return t.broker.schemaRules().CheckReadable(s, live, strategy)
 	})
 	if err == nil && add {
 		_, err = t.broker.PutSchema(ctx, t.name, *s, false)
@@ -124,7 +124,7 @@ func (t *Topic) consumerSchema(ctx context.Context, s *Schema) error {
 func (t *Topic) inUse() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if entries, _, _ := t.ledger.Spans().Totals(); entries > 0 || len(t.producers)+len(t.queue) > 0 {
+	if entries, _, _ := t.ledger.Ledgers().Totals(); entries > 0 || len(t.producers)+len(t.queue) > 0 {
 		return true
 	}
 	for _, s := range t.subs {

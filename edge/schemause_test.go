@@ -20,7 +20,7 @@ func avro(text string) *edge.Schema { return &edge.Schema{Type: 4, Data: []byte(
 
 func newSchemaKit(t *testing.T, change func(*edge.Options)) *kit {
 	return newKit(t, func(o *edge.Options) {
-		o.SchemaRules = schema.Rules{}
+		o.SchemaChecker = schema.Rules{}
 		if change != nil {
 			change(o)
 		}
@@ -54,13 +54,13 @@ func TestWhoSetsATopicsSchema(t *testing.T) {
 	}{
 		{"nobody", func(*edge.Topic) error { return nil }, nil},
 		{"a consumer of any schema", func(topic *edge.Topic) error { return k.tryConsumer(topic, "any", nil, true) }, nil},
-		{"a consumer without", func(topic *edge.Topic) error { return k.tryConsumer(topic, "none", nil, false) }, edge.ErrSchema},
+		{"a consumer without", func(topic *edge.Topic) error { return k.tryConsumer(topic, "none", nil, false) }, edge.ErrIncompatibleSchema},
 		{"a producer without", func(topic *edge.Topic) error {
 			_, err := topic.AddProducer(k.Context(), edge.ProducerOptions{}, &end{}, &peer{})
 			return err
-		}, edge.ErrSchema},
+		}, edge.ErrIncompatibleSchema},
 		{"a schema that it reads", func(topic *edge.Topic) error { _, err := k.tryProducer(topic, avro(schemaAB)); return err }, nil},
-		{"a schema that it cannot read", func(topic *edge.Topic) error { _, err := k.tryProducer(topic, avro(schemaS)); return err }, edge.ErrSchema},
+		{"a schema that it cannot read", func(topic *edge.Topic) error { _, err := k.tryProducer(topic, avro(schemaS)); return err }, edge.ErrIncompatibleSchema},
 	} {
 		topic := k.topic("after " + c.name)
 		if err := c.before(topic); err != nil {
@@ -88,12 +88,12 @@ func TestSchemaPolicies(t *testing.T) {
 	}
 	set("public/default", func(p *edge.Policies) { p.SchemaEnforced, p.SchemaAutoUpdate = &yes, &no })
 	_, err := k.tryProducer(topic, nil)
-	wants(t, "none where one has to be", err, edge.ErrSchema)
+	wants(t, "none where one has to be", err, edge.ErrIncompatibleSchema)
 	if _, err := k.tryProducer(k.topic("bare"), nil); err != nil {
 		t.Errorf("none where there is none: %v", err)
 	}
 	_, err = k.tryProducer(topic, avro(schemaAB))
-	wants(t, "a new one without automatic updates", err, edge.ErrSchema)
+	wants(t, "a new one without automatic updates", err, edge.ErrIncompatibleSchema)
 	if v, err := k.broker.PutSchema(k.Context(), topic.Name(), *avro(schemaAB), true); v != 1 || err != nil {
 		t.Errorf("an administrator's: %d, %v", v, err)
 	}
@@ -118,9 +118,9 @@ func TestSchemasAreBounded(t *testing.T) {
 	k := newSchemaKit(t, func(o *edge.Options) { o.SchemaStrategy = edge.AlwaysCompatible })
 	put := func(s edge.Schema) (int64, error) { return k.broker.PutSchema(k.Context(), k.name("t"), s, false) }
 	_, err := put(edge.Schema{Type: 0, Data: make([]byte, 1<<20)})
-	wants(t, "a large one", err, edge.ErrSchemaForm)
+	wants(t, "a large one", err, edge.ErrInvalidSchema)
 	_, err = put(edge.Schema{Type: 0, Properties: map[string]string{"k": string(make([]byte, 1<<20))}})
-	wants(t, "a large property", err, edge.ErrSchemaForm)
+	wants(t, "a large property", err, edge.ErrInvalidSchema)
 	for i := range 100 {
 		if v, err := put(edge.Schema{Type: 0, Data: []byte{byte(i)}}); v != int64(i) || err != nil {
 			t.Fatal(i, v, err)

@@ -9,7 +9,7 @@ import (
 )
 
 // named is a consumer of subscription s.
-func named(kind edge.SubKind, name string, priority int) edge.SubscribeOptions {
+func named(kind edge.SubscriptionType, name string, priority int) edge.SubscribeOptions {
 	o := subscription("s", kind)
 	o.Consumer, o.Priority = name, priority
 	return o

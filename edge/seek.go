@@ -10,7 +10,7 @@ import (
 // SeekTarget is where a subscription is to go on.
 type SeekTarget struct {
 	Position Position // this entry comes next; Earliest and Latest are understood
-	Rest     []uint64 // of a batch: the messages that are still wanted
+	AckSet   []uint64 // of a batch: the messages that are still wanted
 	Time     int64    // ms since 1970, with ByTime
 	ByTime   bool     // the first entry published at Time or later comes next
 }
@@ -47,7 +47,7 @@ func (s *Subscription) seek(ctx context.Context, to SeekTarget, by *Consumer) er
 
 	next, err := s.target(to, by != nil && by.opts.ReadCompacted)
 	if err == nil {
-		err = wait(ctx, func(done func(error)) { s.reset(next, to.Rest, done) })
+		err = wait(ctx, func(done func(error)) { s.reset(next, to.AckSet, done) })
 	}
 	s.goOn()
 	s.wake()
@@ -74,7 +74,7 @@ func (s *Subscription) target(to SeekTarget, readCompacted bool) (Position, erro
 	if !to.ByTime {
 		return to.Position, nil
 	}
-	spans := s.topic.ledger.Spans()
+	spans := s.topic.ledger.Ledgers()
 	if form := s.topic.compacted.Load(); form != nil && readCompacted {
 		p, ok, err := form.find(to.Time)
 		if err == nil && ok && !spans.Start().Less(p) {
@@ -93,7 +93,7 @@ func (s *Subscription) target(to SeekTarget, readCompacted bool) (Position, erro
 
 // reset puts the cursor to its new place and makes that durable.
 func (s *Subscription) reset(next Position, rest []uint64, done func(error)) {
-	spans := s.topic.ledger.Spans()
+	spans := s.topic.ledger.Ledgers()
 	turn := s.turn(spans, next)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -101,7 +101,7 @@ func (s *Subscription) reset(next Position, rest []uint64, done func(error)) {
 		done(s.closed)
 		return
 	}
-	s.cursor.Reset(s.topic.ledger.Spans(), next, clampAckSet(spans, next, rest))
+	s.cursor.Reset(s.topic.ledger.Ledgers(), next, clampAckSet(spans, next, rest))
 	turn(s.cursor)
 	s.below = s.topic.belowFor(next)
 	s.dispatch.clear()

@@ -10,7 +10,7 @@ import (
 )
 
 func TestSeekSendsTheConsumerAwayAndGoesOnAtTheEntry(t *testing.T) {
-	for _, kind := range []edge.SubKind{edge.Exclusive, edge.Shared} {
+	for _, kind := range []edge.SubscriptionType{edge.Exclusive, edge.Shared} {
 		t.Run(kind.String(), func(t *testing.T) {
 			k := newKit(t, nil)
 			topic := k.topic("seek")
@@ -43,7 +43,7 @@ func TestReaderKeepsASoughtPosition(t *testing.T) {
 	topic := k.topic("reader")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	at := k.publish(p, numbers(0, 6)...)
-	o := edge.SubscribeOptions{Name: "r", Kind: edge.Exclusive, Start: &edge.Earliest, Epoch: -1}
+	o := edge.SubscribeOptions{Name: "r", Type: edge.Exclusive, Start: &edge.Earliest, Epoch: -1}
 	c, in := k.subscribe(topic, o)
 	c.Flow(100)
 	in.await(t, 6)
@@ -73,7 +73,7 @@ func TestLastIDOfEveryState(t *testing.T) {
 	}
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	m := message("batch")
-	m.Facts.Messages, m.Facts.Batch = 4, true
+	m.Meta.Messages, m.Meta.Batch = 4, true
 	at := recv(t, send(p, m)).Position
 	if id := c.LastID(); id.Last != at || id.Messages != 4 || !id.Batch {
 		t.Fatalf("a batch: %+v", id)
@@ -123,7 +123,7 @@ func TestASeekByTimeGoesToTheFirstPublishedThenOrLater(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("time")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
-	at := k.publishAll(p, messages(5, func(i int, m *edge.Message) { m.Facts.Publish = int64(100 + 10*i) })...)
+	at := k.publishAll(p, messages(5, func(i int, m *edge.Message) { m.Meta.PublishTime = int64(100 + 10*i) })...)
 	for time, next := range map[int64]int{0: 0, 100: 0, 101: 1, 125: 3, 140: 4, 141: 5} {
 		if err := topic.CreateSubscription(t.Context(), "s", edge.Latest); err != nil {
 			t.Fatal(err)
@@ -145,7 +145,7 @@ func TestARollbackBeginsInThePast(t *testing.T) {
 	k := newKit(t, func(o *edge.Options) { o.Clock = func() time.Time { return time.UnixMilli(10_000) } })
 	topic := k.topic("rollback")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
-	k.publishAll(p, messages(5, func(i int, m *edge.Message) { m.Facts.Publish = int64(6_000 + 1_000*i) })...)
+	k.publishAll(p, messages(5, func(i int, m *edge.Message) { m.Meta.PublishTime = int64(6_000 + 1_000*i) })...)
 	o := subscription("s", edge.Exclusive)
 	o.Initial, o.Rollback = edge.InitialLatest, 2*time.Second
 	c, in := k.subscribe(topic, o)
@@ -164,7 +164,7 @@ func TestWhereANonDurableSubscriptionBegins(t *testing.T) {
 	cases := []struct {
 		name    string
 		start   *edge.Position
-		initial edge.Initial
+		initial edge.InitialPosition
 		want    []string
 	}{
 		{"nothing said", nil, edge.InitialLatest, []string{"4"}},

@@ -11,8 +11,8 @@ type shared struct {
 	s       *Subscription
 	read    Position // the next new entry to read
 	pending map[Position]pend
-	replay  Runs // entries that came back or wait for their key's owner
-	delayed Delayed
+	replay  Set // entries that came back or wait for their key's owner
+	delayed DelayTracker
 	slots   map[Position]uint16 // of delayed entries, with keys only
 	keys    *keyOrder           // of Key_Shared, nil for Shared
 	chunks  chunkOwners
@@ -21,7 +21,7 @@ type shared struct {
 	opened  bool // a consumer, a key or the subscription was freed since freed was asked
 	turn    int  // index of the consumer whose turn it is or was last, −1 at first
 	left    int  // messages left of its turn
-	memory  Grant
+	memory  Lease
 	reserve int // entries that memory is good for
 }
 
@@ -146,14 +146,14 @@ func (d *shared) whyNoneNew(v *view) PauseReason {
 	return NotPaused
 }
 
-func (d *shared) offer(v *view, p *readPlan, e *Entry, g *Grant) bool {
+func (d *shared) offer(v *view, p *readPlan, e *Entry, g *Lease) bool {
 	at := e.Position
 	if p.replay && !d.replay.Contains(at) {
 		return true // acknowledged or taken meanwhile
 	}
-	if due := dueAt(&e.Facts, v.arrival); due > v.ripe && !p.replay {
+	if due := dueAt(&e.Meta, v.arrival); due > v.ripe && !p.replay {
 		p.moved, d.read = true, at.Next()
-		d.delay(at, e.Facts.Slot, due)
+		d.delay(at, e.Meta.KeyHash, due)
 		return true
 	}
 	if d.blocked && !p.replay {
@@ -184,7 +184,7 @@ func (d *shared) postpone(p *readPlan, e *Entry, owner *Consumer) bool {
 		return false
 	case !p.replay:
 		d.replay.Add(e.Position)
-		d.keys.wait(e.Position, e.Facts.Slot)
+		d.keys.wait(e.Position, e.Meta.KeyHash)
 	}
 	// Of the replay set only those were planned that could go: now that one cannot, the
 	// next plan leaves it out, and comes to the others.
@@ -196,12 +196,12 @@ func (d *shared) postpone(p *readPlan, e *Entry, owner *Consumer) bool {
 }
 
 // hand gives an entry to a consumer and remembers that it holds it.
-func (d *shared) hand(v *view, c *Consumer, e *Entry, g *Grant) {
+func (d *shared) hand(v *view, c *Consumer, e *Entry, g *Lease) {
 	rest, _ := d.s.leftLocked(e.Position)
 	messages := unackedOf(e, rest)
-	d.pending[e.Position] = pend{c, int32(messages), e.Facts.Slot}
+	d.pending[e.Position] = pend{c, int32(messages), e.Meta.KeyHash}
 	if d.keys != nil {
-		d.keys.hold(e.Facts.Slot, c)
+		d.keys.hold(e.Meta.KeyHash, c)
 	}
 	d.unacked += messages
 	c.unacked += messages
@@ -230,11 +230,11 @@ func (d *shared) tellLimit(c *Consumer) {
 func (d *shared) choose(e *Entry, replay bool) (c, owner *Consumer) {
 	switch {
 	case d.keys != nil:
-		return d.keys.choose(e.Position, e.Facts.Slot, replay), nil
-	case e.Facts.Chunk.IsChunk():
-		return d.chooseForChunk(&e.Facts.Chunk)
+		return d.keys.choose(e.Position, e.Meta.KeyHash, replay), nil
+	case e.Meta.Chunk.IsChunk():
+		return d.chooseForChunk(&e.Meta.Chunk)
 	}
-	return d.chooseInTurn(int(e.Facts.Messages)), nil
+	return d.chooseInTurn(int(e.Meta.Messages)), nil
 }
 
 // chooseForChunk keeps the chunks of a message together with one consumer.

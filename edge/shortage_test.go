@@ -46,7 +46,7 @@ func TestWhereThereIsNoRoomNothingAcknowledgedIsKept(t *testing.T) {
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	k.publish(p, "a", "b", "c")
 	kept := func() (n int64) {
-		for _, r := range k.broker.Records() {
+		for _, r := range k.broker.Summaries() {
 			n += r.Bytes
 		}
 		return n

@@ -50,7 +50,7 @@ func (d *single) seated(s *Subscription) {
 		s.wakeAtLocked(d.switchAt, time.Now())
 	}
 	for _, c := range s.consumers {
-		if c.opts.Kind == Failover && !c.told && c != d.next {
+		if c.opts.Type == Failover && !c.told && c != d.next {
 			c.told = true
 			c.recv.ActiveChanged(c == d.active)
 		}
@@ -85,7 +85,7 @@ func (d *single) activate(c *Consumer) {
 	d.active, d.next = c, nil
 	d.rewind()
 	for _, o := range d.s.consumers {
-		if o.opts.Kind == Failover {
+		if o.opts.Type == Failover {
 			o.told = true
 			o.recv.ActiveChanged(o == c)
 		}
@@ -110,10 +110,10 @@ func (d *single) plan(v *view) readPlan {
 		d.s.paused = PausedAckMemory
 		return readPlan{}
 	}
-	return readPlan{ranges: d.s.unreadLocked(v, d.read), entries: d.s.wanted(c.permits), room: c.recv.Room(), spares: c.opts.Spares}
+	return readPlan{ranges: d.s.unreadLocked(v, d.read), entries: d.s.wanted(c.permits), room: c.recv.WritableBytes(), spares: c.opts.Spares}
 }
 
-func (d *single) offer(v *view, p *readPlan, e *Entry, g *Grant) bool {
+func (d *single) offer(v *view, p *readPlan, e *Entry, g *Lease) bool {
 	c := d.active
 	if c == nil || !c.ready() {
 		return false
@@ -124,7 +124,7 @@ func (d *single) offer(v *view, p *readPlan, e *Entry, g *Grant) bool {
 	return true
 }
 
-func (d *single) acked(Position, AckOutcome, *Consumer) {}
+func (d *single) acked(Position, AckResult, *Consumer) {}
 
 func (d *single) skipTo(Position) {}
 

@@ -2,8 +2,8 @@ package edge
 
 import "sort"
 
-// Span is one ledger of a topic: which entries it has and what lies before them.
-type Span struct {
+// LedgerInfo is one ledger of a topic: which entries it has and what lies before them.
+type LedgerInfo struct {
 	Ledger int64
 	First  int64 // entry id of its first entry, 0 unless its head was lost
 	Last   int64 // of its last; First−1 when it is empty
@@ -21,26 +21,26 @@ type Span struct {
 }
 
 // Entries is the number of entries in the span.
-func (s Span) Entries() int64 { return s.Last - s.First + 1 }
+func (s LedgerInfo) Entries() int64 { return s.Last - s.First + 1 }
 
 // Start is the position before the span's first entry.
-func (s Span) Start() Position { return Position{s.Ledger, s.First - 1} }
+func (s LedgerInfo) Start() Position { return Position{s.Ledger, s.First - 1} }
 
 // End is the position of its last entry, or Start when it is empty.
-func (s Span) End() Position { return Position{s.Ledger, s.Last} }
+func (s LedgerInfo) End() Position { return Position{s.Ledger, s.Last} }
 
-// Spans is the list of a topic's ledgers in order, the open one last. It is
+// LedgerList is the list of a topic's ledgers in order, the open one last. It is
 // immutable: rolling and trimming replace it as a whole, appending replaces Open.
-type Spans struct {
-	Closed []Span
-	Open   Span
+type LedgerList struct {
+	Closed []LedgerInfo
+	Open   LedgerInfo
 }
 
 // Len is the number of ledgers, the open one included.
-func (s Spans) Len() int { return len(s.Closed) + 1 }
+func (s LedgerList) Len() int { return len(s.Closed) + 1 }
 
 // At returns ledger i of Len.
-func (s Spans) At(i int) Span {
+func (s LedgerList) At(i int) LedgerInfo {
 	if i == len(s.Closed) {
 		return s.Open
 	}
@@ -48,11 +48,11 @@ func (s Spans) At(i int) Span {
 }
 
 // Start is the position before the first entry that the topic holds.
-func (s Spans) Start() Position { return s.At(0).Start() }
+func (s LedgerList) Start() Position { return s.At(0).Start() }
 
 // Last is the position of the last entry. Without any it is the position before the
 // first one to come, and ok is false.
-func (s Spans) Last() (p Position, ok bool) {
+func (s LedgerList) Last() (p Position, ok bool) {
 	for i := s.Len() - 1; i >= 0; i-- {
 		if span := s.At(i); span.Entries() > 0 {
 			return span.End(), true
@@ -63,13 +63,13 @@ func (s Spans) Last() (p Position, ok bool) {
 
 // End is the position of the last entry, or the one before the first to come: the
 // mark-delete of a cursor that has acknowledged everything.
-func (s Spans) End() Position {
+func (s LedgerList) End() Position {
 	p, _ := s.Last()
 	return p
 }
 
 // search returns the index of the first span whose ledger is ≥ ledger.
-func (s Spans) search(ledger int64) int {
+func (s LedgerList) search(ledger int64) int {
 	if ledger >= s.Open.Ledger { // most are asked for there
 		return len(s.Closed) + int(min(ledger-s.Open.Ledger, 1))
 	}
@@ -77,7 +77,7 @@ func (s Spans) search(ledger int64) int {
 }
 
 // Contains reports whether an entry is stored at p.
-func (s Spans) Contains(p Position) bool {
+func (s LedgerList) Contains(p Position) bool {
 	i := s.search(p.Ledger)
 	if i == s.Len() {
 		return false
@@ -87,7 +87,7 @@ func (s Spans) Contains(p Position) bool {
 }
 
 // AtOrAfter returns the first stored position that is ≥ p, or false if there is none.
-func (s Spans) AtOrAfter(p Position) (Position, bool) {
+func (s LedgerList) AtOrAfter(p Position) (Position, bool) {
 	for i := s.search(p.Ledger); i < s.Len(); i++ {
 		span := s.At(i)
 		first := span.First
@@ -102,10 +102,10 @@ func (s Spans) AtOrAfter(p Position) (Position, bool) {
 }
 
 // After returns the first stored position behind p, or false if there is none.
-func (s Spans) After(p Position) (Position, bool) { return s.AtOrAfter(p.Next()) }
+func (s LedgerList) After(p Position) (Position, bool) { return s.AtOrAfter(p.Next()) }
 
 // AtOrBefore returns the last stored position that is ≤ p, or false if there is none.
-func (s Spans) AtOrBefore(p Position) (Position, bool) {
+func (s LedgerList) AtOrBefore(p Position) (Position, bool) {
 	for i := min(s.search(p.Ledger), s.Len()-1); i >= 0; i-- {
 		span := s.At(i)
 		last := span.Last
@@ -124,11 +124,11 @@ func (s Spans) AtOrBefore(p Position) (Position, bool) {
 
 // MarkBefore is the mark-delete that leaves p as the next entry: the position just
 // before it in its own ledger (protocol 3.13).
-func (s Spans) MarkBefore(p Position) Position { return p.Before() }
+func (s LedgerList) MarkBefore(p Position) Position { return p.Before() }
 
 // EntriesUpTo counts the entries ever stored up to p, p included, be they there still
 // or not.
-func (s Spans) EntriesUpTo(p Position) int64 {
+func (s LedgerList) EntriesUpTo(p Position) int64 {
 	i := s.search(p.Ledger)
 	if i == s.Len() {
 		return s.Open.EntriesBefore + s.Open.Entries()
@@ -142,7 +142,7 @@ func (s Spans) EntriesUpTo(p Position) int64 {
 
 // BytesUpTo is the same for bytes; inside a ledger it is an estimate from the average
 // size of its entries.
-func (s Spans) BytesUpTo(p Position) int64 {
+func (s LedgerList) BytesUpTo(p Position) int64 {
 	i := s.search(p.Ledger)
 	if i == s.Len() {
 		return s.Open.BytesBefore + s.Open.Bytes
@@ -152,7 +152,7 @@ func (s Spans) BytesUpTo(p Position) int64 {
 }
 
 // MessagesUpTo is the same for messages: the index of the one behind p.
-func (s Spans) MessagesUpTo(p Position) int64 {
+func (s LedgerList) MessagesUpTo(p Position) int64 {
 	i := s.search(p.Ledger)
 	if i == s.Len() {
 		return s.Open.MessagesBefore + s.Open.Messages
@@ -166,7 +166,7 @@ func (s Spans) MessagesUpTo(p Position) int64 {
 
 // MessagesBehind counts the stored messages behind p. Within a ledger that takes the index of
 // the first of them; where the one that is given cannot be it, it is an estimate.
-func (s Spans) MessagesBehind(p Position, index int64) int64 {
+func (s LedgerList) MessagesBehind(p Position, index int64) int64 {
 	first, ok := s.After(p)
 	if !ok {
 		return 0
@@ -180,7 +180,7 @@ func (s Spans) MessagesBehind(p Position, index int64) int64 {
 }
 
 // bytesOf estimates the bytes of n of the span's entries; of all it is exact.
-func (s Span) bytesOf(n int64) int64 {
+func (s LedgerInfo) bytesOf(n int64) int64 {
 	if n == s.Entries() {
 		return s.Bytes
 	}
@@ -188,7 +188,7 @@ func (s Span) bytesOf(n int64) int64 {
 }
 
 // EntriesBetween counts the stored entries in (after, upTo].
-func (s Spans) EntriesBetween(after, upTo Position) int64 {
+func (s LedgerList) EntriesBetween(after, upTo Position) int64 {
 	var n int64
 	for i := s.search(after.Ledger); i < s.Len() && s.At(i).Ledger <= upTo.Ledger; i++ {
 		n += s.At(i).between(after, upTo)
@@ -198,7 +198,7 @@ func (s Spans) EntriesBetween(after, upTo Position) int64 {
 
 // BytesBetween is the same for bytes; of a ledger that lies in it by a part it is
 // an estimate from the average size of its entries.
-func (s Spans) BytesBetween(after, upTo Position) int64 {
+func (s LedgerList) BytesBetween(after, upTo Position) int64 {
 	var n int64
 	for i := s.search(after.Ledger); i < s.Len() && s.At(i).Ledger <= upTo.Ledger; i++ {
 		span := s.At(i)
@@ -208,7 +208,7 @@ func (s Spans) BytesBetween(after, upTo Position) int64 {
 }
 
 // between counts the span's entries in (after, upTo].
-func (s Span) between(after, upTo Position) int64 {
+func (s LedgerInfo) between(after, upTo Position) int64 {
 	first, last := s.First, s.Last
 	if after.Ledger == s.Ledger {
 		first = max(first, after.Next().Entry)
@@ -220,7 +220,7 @@ func (s Span) between(after, upTo Position) int64 {
 }
 
 // Totals counts what is stored now.
-func (s Spans) Totals() (entries, messages, bytes int64) {
+func (s LedgerList) Totals() (entries, messages, bytes int64) {
 	for i := range s.Len() {
 		span := s.At(i)
 		entries += span.Entries()
@@ -232,7 +232,7 @@ func (s Spans) Totals() (entries, messages, bytes int64) {
 
 // positionAfterBytes is the last entry of about so many bytes behind a position. The
 // estimate goes by each ledger's average and may be one entry more.
-func (s Spans) positionAfterBytes(after Position, bytes int64) Position {
+func (s LedgerList) positionAfterBytes(after Position, bytes int64) Position {
 	at := after
 	for i := s.search(after.Ledger); i < s.Len() && bytes > 0; i++ {
 		span := s.At(i)
@@ -253,7 +253,7 @@ func (s Spans) positionAfterBytes(after Position, bytes int64) Position {
 }
 
 // nth is the n-th stored position from p on, counted from 1.
-func (s Spans) nth(p Position, n int64) (Position, bool) {
+func (s LedgerList) nth(p Position, n int64) (Position, bool) {
 	for i := s.search(p.Ledger); i < s.Len(); i++ {
 		span := s.At(i)
 		first := span.First

@@ -91,12 +91,12 @@ type TopicStats struct {
 	Created, LastPublish int64 // ms since 1970, 0 for not known
 
 	Name                                         TopicName
-	BirthID                                      string
+	IncarnationID                                string
 	MsgIn, BytesIn, MsgOut, BytesOut             int64 // since the process started
 	RateIn, ThroughputIn, RateOut, ThroughputOut float64
 	StorageSize, BacklogSize                     int64
 	Entries                                      int64
-	Spans                                        Spans
+	Ledgers                                      LedgerList
 	Publishers                                   []ProducerStats
 	Waiting                                      int // producers that wait to become exclusive
 	Subscriptions                                map[string]SubscriptionStats
@@ -125,7 +125,7 @@ type ProducerStats struct {
 
 // SubscriptionStats is a snapshot of a subscription. Times are ms since 1970, 0 for never.
 type SubscriptionStats struct {
-	Kind                                  SubKind
+	Type                                  SubscriptionType
 	Typed                                 bool // a consumer came since the load, so Kind is meant
 	Durable                               bool
 	Backlog, BacklogBytes                 int64 // entries, bytes
@@ -137,17 +137,17 @@ type SubscriptionStats struct {
 	RateOut, ThroughputOut                float64
 	Consumers                             []ConsumerStats
 	MarkDelete, Read                      Position
-	Holes                                 []Run
+	Holes                                 []EntryRange
 	Properties                            map[string]string
 	LastAck, LastFlow, LastSent, LastMove int64
 	OutOfOrder, Sticky                    bool
 	Expired, LastExpire                   int64 // entries past their time to live, and when some were
 	Dropped                               int64 // messages that nobody could take, on a non-persistent topic
 	DropRate                              float64
-	Paused                                string        // why new entries are not dispatched
-	Missing                               [Losses]int64 // messages that a reserved one will never bring, since the process started and what was not told before
-	Gaps                                  int           // of them, not told of yet
-	BehindGaps                            uint64        // index of the message behind the last of these, 0 without any
+	Paused                                string                // why new entries are not dispatched
+	Missing                               [NumDropReasons]int64 // messages that a reserved one will never bring, since the process started and what was not told before
+	Gaps                                  int                   // of them, not told of yet
+	BehindGaps                            uint64                // index of the message behind the last of these, 0 without any
 }
 
 // ConsumerStats is a snapshot of a consumer.
@@ -156,14 +156,14 @@ type ConsumerStats struct {
 	Name, Address, Version        string
 	Connected                     time.Time
 	Metadata                      map[string]string
-	Kind                          SubKind
+	Kind                          SubscriptionType
 	Permits, Unacked              int64
 	Blocked                       bool
 	MsgOut, BytesOut, Redelivered int64
 	RateOut, ThroughputOut        float64
 	RateRedeliver                 float64
 	LastAck, LastSent, LastFlow   int64
-	Ranges                        []SlotRange // of Key_Shared
+	Ranges                        []HashRange // of Key_Shared
 	Backlog                       int64       // of the subscription, entries
 }
 
@@ -190,7 +190,7 @@ func (b *Broker) Stats() BrokerStats {
 			}
 		}
 	}
-	for _, r := range b.Records() {
+	for _, r := range b.Summaries() {
 		st.Subscriptions += r.Subscriptions
 	}
 	c := &b.counts
@@ -211,11 +211,11 @@ func (b *Broker) Stats() BrokerStats {
 // Stats is a snapshot of the topic.
 func (t *Topic) Stats() TopicStats {
 	now := time.Now()
-	spans := t.ledger.Spans()
+	spans := t.ledger.Ledgers()
 	c := &t.counts
 	r := c.rates(now)
 	st := TopicStats{
-		Name: t.name, BirthID: t.ledger.BirthID(), Spans: spans,
+		Name: t.name, IncarnationID: t.ledger.IncarnationID(), Ledgers: spans,
 		MsgIn: c.msgIn.Load(), BytesIn: c.bytesIn.Load(), MsgOut: c.msgOut.Load(), BytesOut: c.bytesOut.Load(),
 		RateIn: r[0], ThroughputIn: r[1], RateOut: r[2], ThroughputOut: r[3],
 		Dropped: c.dropped.Load(), DropRate: r[4],
@@ -261,15 +261,15 @@ func (p *Producer) stats(now time.Time) ProducerStats {
 	}
 }
 
-func (s *Subscription) stats(now time.Time, spans Spans) SubscriptionStats {
+func (s *Subscription) stats(now time.Time, spans LedgerList) SubscriptionStats {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	r := s.counts.rates(now)
 	st := SubscriptionStats{
-		Kind: s.kind, Typed: s.typed, Durable: s.durable && s.topic.name.IsPersistent(),
+		Type: s.kind, Typed: s.typed, Durable: s.durable && s.topic.name.IsPersistent(),
 		Backlog: s.cursor.Backlog(spans), BacklogBytes: s.cursor.BacklogBytes(spans),
 		MsgOut: s.counts.msgOut.Load(), BytesOut: s.counts.bytesOut.Load(), Redelivered: s.redelivers.Load(),
-		RateOut: r[2], ThroughputOut: r[3], MarkDelete: s.cursor.MarkDelete(), Holes: s.cursor.Holes(),
+		RateOut: r[2], ThroughputOut: r[3], MarkDelete: s.cursor.MarkDelete(), Holes: s.cursor.AckedRangeCount(),
 		Properties: s.cursor.Properties(), LastAck: s.lastAck.Load(), LastFlow: s.lastFlow.Load(),
 		LastSent: s.lastSent.Load(), LastMove: s.lastMove.Load(),
 		OutOfOrder: s.outOfOrder, Sticky: s.sticky, Paused: s.pauseReasonLocked().String(), Dropped: s.counts.dropped.Load(), DropRate: r[4],
@@ -293,14 +293,14 @@ func (c *Consumer) Stats() ConsumerStats {
 	s := c.sub
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return c.statsLocked(time.Now(), s.cursor.Backlog(s.topic.ledger.Spans()))
+	return c.statsLocked(time.Now(), s.cursor.Backlog(s.topic.ledger.Ledgers()))
 }
 
 func (c *Consumer) statsLocked(now time.Time, backlog int64) ConsumerStats {
 	r := c.rate.per(now, [5]int64{c.msgOut.Load(), c.bytesOut.Load(), c.redelivered.Load()})
 	st := ConsumerStats{
 		ID: c.opts.ID, Name: c.opts.Consumer, Address: c.peer.Address(), Version: c.peer.Version(), Connected: c.since,
-		Metadata: c.opts.Metadata, Kind: c.opts.Kind, Permits: int64(c.permits), Unacked: int64(c.unacked), Blocked: c.blocked,
+		Metadata: c.opts.Metadata, Kind: c.opts.Type, Permits: int64(c.permits), Unacked: int64(c.unacked), Blocked: c.blocked,
 		MsgOut: c.msgOut.Load(), BytesOut: c.bytesOut.Load(), Redelivered: c.redelivered.Load(),
 		RateOut: r[0], ThroughputOut: r[1], RateRedeliver: r[2],
 		LastAck: c.lastAck.Load(), LastSent: c.lastSent.Load(), LastFlow: c.lastFlow.Load(), Backlog: backlog,

@@ -5,20 +5,20 @@ import "strconv"
 // Store keeps every topic's ledger durable. All methods may be called from any
 // goroutine; those with done never wait for the disk.
 type Store interface {
-	// Records tells of every topic, open or not.
-	Records() []TopicRecord
-	// OpenLedger opens a topic's ledger and creates it, with a new birth id, if
+	// Summaries tells of every topic, open or not.
+	Summaries() []TopicSummary
+	// OpenLog opens a topic's ledger and creates it, with a new birth id, if
 	// need be. A ledger is opened once; Ledger.Close lets it be opened again.
 	// reserved names cursors that the creating commit makes at the earliest position.
-	OpenLedger(name TopicName, reserved []string) (Ledger, error)
-	// DeleteLedger removes a topic with everything in it, open or not. Ids handed
+	OpenLog(name TopicName, reserved []string) (Log, error)
+	// DeleteLog removes a topic with everything in it, open or not. Ids handed
 	// out before are not handed out again. Unknown names are no error.
-	DeleteLedger(name TopicName, done func(error))
+	DeleteLog(name TopicName, done func(error))
 	// Retain tells whose entries have to stay though every cursor has acknowledged them;
 	// before that is known all do. Trim lets them go all the same. keeps is asked on the
 	// store's goroutine and must not wait.
 	Retain(keeps func(TopicName) bool)
-	Values
+	KV
 	// Stats is a snapshot of the whole store.
 	Stats() StoreStats
 	// Close drains what is queued, commits and closes the files.
@@ -31,9 +31,9 @@ const (
 	MaxValue    = 1 << 20
 )
 
-// Values are small values by key, for what exists besides messages. What is beyond
+// KV are small values by key, for what exists besides messages. What is beyond
 // MaxValueKey or MaxValue is refused with ErrBadRequest.
-type Values interface {
+type KV interface {
 	// ScanValues visits keys with the prefix in order until visit returns false.
 	ScanValues(prefix string, visit func(key string, value []byte) bool) error
 	// PutValue sets a value, or removes it when value is nil. done runs like those of Append.
@@ -48,15 +48,15 @@ type TimeNotes interface {
 	NoteTime(ms int64, done func(error))
 }
 
-// Ledger is one topic's ordered log of entries, together with its cursors.
+// Log is one topic's ordered log of entries, together with its cursors.
 // A done function runs on the store's goroutine once the change is synced or has
 // failed, those of Append and Barrier in call order. It must not block and must
 // not call the ledger's reading methods.
 //
 // After a failed Append everything queued behind it on the same ledger fails too
-// (ErrLedgerFailed), up to the call of Recover, so that nothing later overtakes it. Only
+// (ErrLogFailed), up to the call of Recover, so that nothing later overtakes it. Only
 // a message that no store could take fails alone, with ErrBadRequest.
-type Ledger interface {
+type Log interface {
 	// Append queues a message and never waits: the message brings its grant, which
 	// the ledger releases. The entry given to done shares the message's bytes, which are
 	// the caller's again behind it.
@@ -72,19 +72,19 @@ type Ledger interface {
 	// ranges in the order given, at most maxEntries, and no further one once
 	// maxBytes of data are reached; the first comes whatever its size. The caller
 	// owns the slices and shares the bytes. A short read transaction, no commit in between.
-	Read(want []Range, maxEntries, maxBytes int) (Batch, error)
+	Read(want []Range, maxEntries, maxBytes int) (ReadResult, error)
 	// Scan visits the facts of the entries in the range, without their data, in
 	// order until visit returns false.
-	Scan(want Range, visit func(Position, Facts) bool) error
+	Scan(want Range, visit func(Position, EntryMetadata) bool) error
 	// Find returns the first entry at or behind from whose publish time is ≥ ms,
 	// and false if there is none.
 	Find(from Position, publish int64) (Position, bool, error)
 
-	// Spans is the list of what the ledger holds now.
-	Spans() Spans
-	// BirthID differs from any earlier ledger of this name, on any disk. One that goes on from a
+	// Ledgers is the list of what the ledger holds now.
+	Ledgers() LedgerList
+	// IncarnationID differs from any earlier ledger of this name, on any disk. One that goes on from a
 	// copy, or from what damage has left, descends from the one before (Descends).
-	BirthID() string
+	IncarnationID() string
 	// Trim lets go whole closed ledgers that lie before the position.
 	Trim(before Position, done func(error))
 	// Roll closes the open ledger, so that Trim can reach it, unless it is empty.
@@ -113,8 +113,8 @@ type Ledger interface {
 	Close(done func(error))
 }
 
-// Batch is the outcome of a read.
-type Batch struct {
+// ReadResult is the outcome of a read.
+type ReadResult struct {
 	Entries []Entry
 	// Lost are ranges that were wanted and exist no longer, or are damaged. They
 	// count as acknowledged for whoever wanted them.
@@ -142,13 +142,13 @@ type SequenceState struct {
 
 // Advance is the state after an entry of the producer was stored. Only the last chunk
 // of a chunked message moves the sequence; markers move nothing.
-func (s SequenceState) Advance(f *Facts) SequenceState {
+func (s SequenceState) Advance(f *EntryMetadata) SequenceState {
 	switch {
 	case f.Marker != 0:
 	case f.Chunk.sharesSequence():
 		s.ChunkUUID, s.ChunkID = f.Chunk.UUID, f.Chunk.ID
 	default:
-		s.Highest = max(s.Highest, f.Highest, f.Sequence)
+		s.Highest = max(s.Highest, f.HighestSequenceID, f.SequenceID)
 		s.ChunkUUID, s.ChunkID = "", 0
 	}
 	return s
@@ -157,38 +157,38 @@ func (s SequenceState) Advance(f *Facts) SequenceState {
 // CursorState is the durable part of a subscription. A state handed to the store is
 // not changed any more.
 type CursorState struct {
-	MarkDelete Position          // everything up to it is acknowledged; Entry −1 stands before a ledger's first
-	Holes      []Run             // acknowledged above it: ascending, apart from each other
-	Rests      []BatchRest       // partly acknowledged batches, ascending
-	Counts     []RedeliveryCount // entries that were redelivered, ascending
-	Properties map[string]string // given by the subscriber at creation
-	Plan       []byte            // the uplink's own small state, opaque here
+	MarkDelete        Position          // everything up to it is acknowledged; Entry −1 stands before a ledger's first
+	IndividuallyAcked []EntryRange      // acknowledged above it: ascending, apart from each other
+	AckSets           []BatchAckSet     // partly acknowledged batches, ascending
+	RedeliveryCounts  []RedeliveryCount // entries that were redelivered, ascending
+	Properties        map[string]string // given by the subscriber at creation
+	Attachment        []byte            // the uplink's own small state, opaque here
 }
 
-// Raised is the state of a cursor when everything up to floor is gone: it counts as
+// AdvancedTo is the state of a cursor when everything up to floor is gone: it counts as
 // acknowledged. The lists are shared with s as far as they stay.
-func (s CursorState) Raised(floor Position) CursorState {
+func (s CursorState) AdvancedTo(floor Position) CursorState {
 	if !s.MarkDelete.Less(floor) {
 		return s
 	}
 	s.MarkDelete = floor
-	for len(s.Holes) > 0 && !floor.Less(Position{s.Holes[0].Ledger, s.Holes[0].Last}) {
-		s.Holes = s.Holes[1:]
+	for len(s.IndividuallyAcked) > 0 && !floor.Less(Position{s.IndividuallyAcked[0].Ledger, s.IndividuallyAcked[0].Last}) {
+		s.IndividuallyAcked = s.IndividuallyAcked[1:]
 	}
-	for len(s.Rests) > 0 && !floor.Less(s.Rests[0].Position) {
-		s.Rests = s.Rests[1:]
+	for len(s.AckSets) > 0 && !floor.Less(s.AckSets[0].Position) {
+		s.AckSets = s.AckSets[1:]
 	}
-	for len(s.Counts) > 0 && !floor.Less(s.Counts[0].Position) {
-		s.Counts = s.Counts[1:]
+	for len(s.RedeliveryCounts) > 0 && !floor.Less(s.RedeliveryCounts[0].Position) {
+		s.RedeliveryCounts = s.RedeliveryCounts[1:]
 	}
 	return s
 }
 
-// Run is a piece of one ledger, entries First to Last.
-type Run struct{ Ledger, First, Last int64 }
+// EntryRange is a piece of one ledger, entries First to Last.
+type EntryRange struct{ Ledger, First, Last int64 }
 
-// BatchRest tells which messages of a batch are still unacknowledged.
-type BatchRest struct {
+// BatchAckSet tells which messages of a batch are still unacknowledged.
+type BatchAckSet struct {
 	Position Position
 	Words    []uint64 // bit i set: message i is unacknowledged; least significant first
 }
@@ -199,15 +199,15 @@ type RedeliveryCount struct {
 	Count    uint32
 }
 
-// TopicRecord is what is known of every topic without opening it, at most 500 bytes
+// TopicSummary is what is known of every topic without opening it, at most 500 bytes
 // of memory. The store keeps it with each commit.
-type TopicRecord struct {
+type TopicSummary struct {
 	Name          TopicName
-	BirthID       string
+	IncarnationID string
 	End           Position // last entry, or one before the first of an empty ledger
 	Entries       int64    // stored now
 	Bytes         int64    // stored now, data only
-	LiveBytes     int64    // of these, not acknowledged by the slowest cursor
+	BacklogBytes  int64    // of these, not acknowledged by the slowest cursor
 	NextIndex     uint64   // ordinal of the next message
 	Subscriptions int
 	Slowest       Position // mark-delete of the slowest cursor; End when there is none
@@ -217,22 +217,22 @@ type TopicRecord struct {
 
 // StoreStats describes the store as a whole.
 type StoreStats struct {
-	LiveBytes   int64 // what the quota counts
-	FileBytes   int64 // what the files take on disk
-	Quota       int64
-	FileLimit   int64
-	Room        int64 // bytes that can about still be stored, as limit and disk stand
-	Commits     int64
-	Syncs       int64
-	WrittenData int64    // bytes of entries committed since start
-	Failed      error    // why publishes are refused, nil when all is well
-	Remarks     []string // what happened to the files at opening, in plain words
-	Damage      Damage
+	BacklogBytes  int64 // what the quota counts
+	FileBytes     int64 // what the files take on disk
+	Quota         int64
+	FileLimit     int64
+	FreeBytes     int64 // bytes that can about still be stored, as limit and disk stand
+	Commits       int64
+	Syncs         int64
+	WrittenData   int64    // bytes of entries committed since start
+	Failed        error    // why publishes are refused, nil when all is well
+	RecoveryNotes []string // what happened to the files at opening, in plain words
+	Damage        Damage
 }
 
-// Descends reports whether a ledger goes on from another, whose entries, cursors and indexes it
+// SameLineage reports whether a ledger goes on from another, whose entries, cursors and indexes it
 // has, and is no topic made anew: the ids of a family have the first half in common.
-func Descends(birth, former string) bool {
+func SameLineage(birth, former string) bool {
 	const digits = 16
 	return len(birth) == digits && len(former) == digits && birth != former && birth[:digits/2] == former[:digits/2]
 }
@@ -248,5 +248,5 @@ func Restored(birth string) bool {
 type RoomReader interface {
 	// ReadInto is Read, whose entries are put into room, which is empty, as far as they fit. Where it fails some may be there.
 	// Their bytes are the caller's alone, and come from spares, which may be nil.
-	ReadInto(room []Entry, spares *Spares, want []Range, maxEntries, maxBytes int) (Batch, error)
+	ReadInto(room []Entry, spares *Spares, want []Range, maxEntries, maxBytes int) (ReadResult, error)
 }

@@ -54,7 +54,7 @@ func newStress(t *testing.T, seed uint64) *stress {
 		o.Deduplication = seed%2 == 0
 		o.UnackedPerConsumer, o.UnackedPerSubscription = 40, 100
 		o.KeepAcked = 1 << 10
-		o.Budget = edge.NewBudget(1 << 20)
+		o.Memory = edge.NewLimiter(1 << 20)
 		o.FailoverDelay = time.Millisecond
 	})
 	for _, name := range []string{"kept", "mortal"} {
@@ -63,7 +63,7 @@ func newStress(t *testing.T, seed uint64) *stress {
 	for kind := edge.Exclusive; kind <= edge.KeyShared; kind++ {
 		s.subs = append(s.subs, subscription(kind.String(), kind))
 	}
-	reader := edge.SubscribeOptions{Name: "reader", Kind: edge.Exclusive, Start: &edge.Earliest, Epoch: -1}
+	reader := edge.SubscribeOptions{Name: "reader", Type: edge.Exclusive, Start: &edge.Earliest, Epoch: -1}
 	follower := subscription("follower", edge.Exclusive)
 	follower.Follow = edge.Shared.String()
 	s.subs = append(s.subs, reader, follower)
@@ -139,9 +139,9 @@ func (s *stress) drain(name edge.TopicName) {
 	if err != nil {
 		s.Fatal(err)
 	}
-	kinds := map[string]edge.SubKind{}
+	kinds := map[string]edge.SubscriptionType{}
 	for _, o := range s.subs {
-		kinds[o.Name] = o.Kind
+		kinds[o.Name] = o.Type
 	}
 	for _, sub := range topic.Subscriptions() {
 		in := &stressInbox{s: s}
@@ -170,7 +170,7 @@ func (s *stress) compare(name edge.TopicName) {
 	if err != nil {
 		s.Fatal(err)
 	}
-	spans, seen := topic.Spans(), 0
+	spans, seen := topic.Ledgers(), 0
 	s.mu.Lock()
 	receipts := s.receipts[name]
 	s.mu.Unlock()

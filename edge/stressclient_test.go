@@ -63,18 +63,18 @@ func (c *stressClient) produce() {
 
 func (c *stressClient) publish() {
 	m := message(fmt.Sprintf("%p %s %d", c, c.producer.Name(), c.sequence))
-	m.Facts.Producer, m.Facts.Sequence, m.Facts.Highest = c.producer.Name(), c.sequence, c.sequence
-	m.Facts.Slot = uint16(c.rnd.IntN(5) * 13_000)
+	m.Meta.Producer, m.Meta.SequenceID, m.Meta.HighestSequenceID = c.producer.Name(), c.sequence, c.sequence
+	m.Meta.KeyHash = uint16(c.rnd.IntN(5) * 13_000)
 	switch c.rnd.IntN(8) {
 	case 0:
-		m.Facts.Batch, m.Facts.Messages = true, int32(1+c.rnd.IntN(20))
+		m.Meta.Batch, m.Meta.Messages = true, int32(1+c.rnd.IntN(20))
 	case 1:
-		m.Facts.DeliverAt = time.Now().UnixMilli() + c.rnd.Int64N(20)
+		m.Meta.DeliverAt = time.Now().UnixMilli() + c.rnd.Int64N(20)
 	case 2:
-		m.Facts.Chunk = edge.Chunk{UUID: fmt.Sprint(c.sequence / 3), ID: int32(c.sequence % 3), Of: 3}
+		m.Meta.Chunk = edge.Chunk{UUID: fmt.Sprint(c.sequence / 3), ID: int32(c.sequence % 3), Total: 3}
 	}
 	c.sequence++
-	m.Grant, _ = c.broker.Budget().TryTake(edge.SharePublish, int64(len(m.Data)))
+	m.Lease, _ = c.broker.Memory().TryAcquire(edge.PoolPublish, int64(len(m.Data)))
 	name, body := c.onto, string(m.Data)
 	c.producer.Publish(m, func(r edge.Receipt, err error) {
 		if err == nil && !r.Duplicate {
@@ -126,7 +126,7 @@ func (c *stressClient) join() {
 	c.in = &stressInbox{s: c.stress}
 	if c.consumer, err = topic.Subscribe(c.ctx, o, c.in, &peer{}); err != nil {
 		c.consumer = nil
-		if errors.Is(err, edge.ErrGone) {
+		if errors.Is(err, edge.ErrClosed) {
 			c.Errorf("subscribe: %v", err)
 		}
 	}
@@ -143,7 +143,7 @@ func (c *stressClient) ack() {
 	}
 	all := parts(at...)
 	if c.rnd.IntN(5) == 0 {
-		all[0].Rest = []uint64{c.rnd.Uint64()}
+		all[0].AckSet = []uint64{c.rnd.Uint64()}
 	}
 	if c.rnd.IntN(3) > 0 {
 		c.consumer.Ack(all, cumulative, nil)
@@ -206,7 +206,7 @@ type stressInbox struct {
 	got     []edge.Delivery
 }
 
-func (b *stressInbox) Room() int {
+func (b *stressInbox) WritableBytes() int {
 	if b.stalled.Load() {
 		return 0
 	}
@@ -229,16 +229,16 @@ func (b *stressInbox) Deliver(d edge.Delivery) {
 }
 
 func unacked(d *edge.Delivery) int {
-	if d.Rest == nil {
-		return int(d.Entry.Facts.Messages)
+	if d.AckSet == nil {
+		return int(d.Entry.Meta.Messages)
 	}
 	n := 0
-	for _, w := range d.Rest {
+	for _, w := range d.AckSet {
 		for ; w != 0; w &= w - 1 {
 			n++
 		}
 	}
-	return min(n, int(d.Entry.Facts.Messages))
+	return min(n, int(d.Entry.Meta.Messages))
 }
 
 func (b *stressInbox) ActiveChanged(bool) {}
@@ -258,7 +258,7 @@ func (b *stressInbox) take(n int) []edge.Position {
 	defer b.mu.Unlock()
 	var at []edge.Position
 	for _, d := range b.got[:min(n, len(b.got))] {
-		d.Grant.Release()
+		d.Lease.Release()
 		at = append(at, d.Entry.Position)
 	}
 	b.got = b.got[len(at):]
@@ -275,7 +275,7 @@ func (b *stressInbox) giveBack(c *edge.Consumer) {
 		b.permits += unacked(&back[i])
 	}
 	b.mu.Unlock()
-	c.GiveBack(back)
+	c.Return(back)
 }
 
 // drop forgets what the client will never have.
@@ -283,7 +283,7 @@ func (b *stressInbox) drop() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, d := range b.got {
-		d.Grant.Release()
+		d.Lease.Release()
 	}
 	b.got = nil
 }

@@ -12,7 +12,7 @@ import (
 
 // makeSubscriptionLocked puts a new subscription into the topic, at the place that
 // start gives to its cursor, paused until its first state is durable. t.mu is held.
-func (t *Topic) makeSubscriptionLocked(o *SubscribeOptions, start func(*Cursor, Spans)) (*Subscription, error) {
+func (t *Topic) makeSubscriptionLocked(o *SubscribeOptions, start func(*Cursor, LedgerList)) (*Subscription, error) {
 	switch {
 	case o.Durable && !o.AutoSubscribe:
 		return nil, fmt.Errorf("%w: Subscription does not exist", ErrSubscriptionNotFound)
@@ -24,7 +24,7 @@ func (t *Topic) makeSubscriptionLocked(o *SubscribeOptions, start func(*Cursor, 
 			return nil, err
 		}
 	}
-	spans := t.ledger.Spans()
+	spans := t.ledger.Ledgers()
 	c := NewCursor(CursorState{MarkDelete: spans.End()}, spans)
 	c.SetProperties(o.Properties)
 	start(c, spans)
@@ -40,7 +40,7 @@ func (t *Topic) makeSubscriptionLocked(o *SubscribeOptions, start func(*Cursor, 
 // start places a new cursor, which stands at the end (protocol 3.12). Of one that is not
 // durable the start's own entry is delivered; no start, or one beyond the end, goes by the
 // initial position (watched on 4.0.7), but exactly one beyond the last entry is the end.
-func (o *SubscribeOptions) start(c *Cursor, s Spans) {
+func (o *SubscribeOptions) start(c *Cursor, s LedgerList) {
 	switch {
 	case !o.Durable && o.Start != nil && !s.End().Next().Less(*o.Start):
 		c.Reset(s, *o.Start, nil)
@@ -67,7 +67,7 @@ func (s *Subscription) firstSave(ctx context.Context, o *SubscribeOptions) error
 	closed := s.closed
 	failed := err != nil && closed == nil
 	if failed {
-		s.letGoLocked(ErrGone, nil)
+		s.letGoLocked(ErrClosed, nil)
 	}
 	s.mu.Unlock()
 	if failed {
@@ -102,7 +102,7 @@ func (s *Subscription) rollBack(by time.Duration) error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.cursor.Reset(s.topic.ledger.Spans(), p, nil)
+	s.cursor.Reset(s.topic.ledger.Ledgers(), p, nil)
 	return nil
 }
 
@@ -143,7 +143,7 @@ func (t *Topic) CreateSubscriptionWith(ctx context.Context, name string, at Posi
 		defer t.mu.Unlock()
 		return fmt.Errorf("%w: Subscription already exists for topic", ErrExists)
 	}
-	s, err := t.makeSubscriptionLocked(&o, func(c *Cursor, s Spans) { c.Reset(s, at, nil) })
+	s, err := t.makeSubscriptionLocked(&o, func(c *Cursor, s LedgerList) { c.Reset(s, at, nil) })
 	t.mu.Unlock()
 	if err != nil {
 		return err

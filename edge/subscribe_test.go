@@ -59,7 +59,7 @@ func TestNothingBringsARemovedSubscriptionBack(t *testing.T) {
 		}
 	}
 	k.hooks.find.Store(&hook)
-	if err := a.Seek(t.Context(), edge.SeekTarget{ByTime: true, Time: 1}); !errors.Is(err, edge.ErrGone) {
+	if err := a.Seek(t.Context(), edge.SeekTarget{ByTime: true, Time: 1}); !errors.Is(err, edge.ErrClosed) {
 		t.Fatalf("the seek of a removed subscription: %v", err)
 	}
 	if err := topic.SkipAll(t.Context(), "s"); !errors.Is(err, edge.ErrSubscriptionNotFound) {

@@ -8,27 +8,27 @@ import (
 	"time"
 )
 
-// SubKind is how the consumers of a subscription share its messages.
-type SubKind int
+// SubscriptionType is how the consumers of a subscription share its messages.
+type SubscriptionType int
 
 // The kinds, numbered as on the wire.
 const (
-	Exclusive SubKind = iota
+	Exclusive SubscriptionType = iota
 	Shared
 	Failover
 	KeyShared
 )
 
 // String is the name that stats and errors show.
-func (k SubKind) String() string {
+func (k SubscriptionType) String() string {
 	return [...]string{"Exclusive", "Shared", "Failover", "Key_Shared"}[k]
 }
 
-func (k SubKind) valid() bool { return k >= Exclusive && k <= KeyShared }
+func (k SubscriptionType) valid() bool { return k >= Exclusive && k <= KeyShared }
 
 // shares reports whether several consumers get different entries, so that what each
 // of them holds has to be known.
-func (k SubKind) shares() bool { return k == Shared || k == KeyShared }
+func (k SubscriptionType) shares() bool { return k == Shared || k == KeyShared }
 
 // Subscription is a named reader of a topic. What it decides stands in dispatch.go,
 // ack.go, redeliver.go and seek.go; here is who may join, and what happens when they leave.
@@ -55,7 +55,7 @@ type Subscription struct {
 	pause       chan struct{} // open while being created or sought; waiters look again when it closes
 	cursor      *Cursor
 	txns        *txnAcks // nil as long as no transaction has acknowledged anything
-	kind        SubKind
+	kind        SubscriptionType
 	typed       bool // kind is meant: a consumer came since the load
 	sticky      bool
 	outOfOrder  bool
@@ -63,10 +63,10 @@ type Subscription struct {
 	dispatch    dispatcher
 	generation  uint64 // raised by everything that makes a running read stale
 	timer       *time.Timer
-	pace        *pace         // nil until a rate is looked at
-	follow      *Subscription // only up to its mark-delete, nil for all
-	brought     uint64        // the consumer is done with every message below this index
-	told        [Losses]int64 // messages of gaps that somebody has told of
+	pace        *pace                 // nil until a rate is looked at
+	follow      *Subscription         // only up to its mark-delete, nil for all
+	brought     uint64                // the consumer is done with every message below this index
+	told        [NumDropReasons]int64 // messages of gaps that somebody has told of
 	memory      Charge
 	fixedMemory int64       // see subscriptionMemory
 	paused      PauseReason // as of the last plan
@@ -106,7 +106,7 @@ func (s *Subscription) snapshot() CursorState {
 	defer s.mu.Unlock()
 	state := s.cursor.State()
 	if s.below != nil {
-		state.Plan = s.below.encode()
+		state.Attachment = s.below.encode()
 	}
 	return state
 }
@@ -189,11 +189,11 @@ func (s *Subscription) mayJoinLocked(o *SubscribeOptions) error {
 		return fmt.Errorf("%w: subscription %s is durable: %t", ErrNotAllowed, s.name, s.durable)
 	case len(s.consumers) == 0:
 		return nil
-	case s.kind != o.Kind:
+	case s.kind != o.Type:
 		return fmt.Errorf("%w: Subscription is of different type: %s is %s", ErrTypeMismatch, s.name, s.kind)
-	case o.Kind == Exclusive:
+	case o.Type == Exclusive:
 		return &InUseError{ErrConsumerBusy, "Exclusive consumer is already connected", s.consumers[0].peer}
-	case o.Kind == KeyShared && (s.sticky != o.Sticky || s.outOfOrder != o.OutOfOrder):
+	case o.Type == KeyShared && (s.sticky != o.Sticky || s.outOfOrder != o.OutOfOrder):
 		return fmt.Errorf("%w: Subscription is of different type: another key-shared mode", ErrTypeMismatch)
 	case len(s.consumers) >= lower(s.topic.policies.Load().ConsumersPerSubscription, s.topic.broker.opts.ConsumersPerSubscription):
 		return fmt.Errorf("%w: Subscription reached max consumers limit", ErrConsumerBusy)
@@ -224,9 +224,9 @@ func (s *Subscription) joinLocked(c *Consumer) error {
 // formLocked gives an empty subscription the shape that its first consumer wants. All
 // that is unacknowledged is read anew.
 func (s *Subscription) formLocked(o *SubscribeOptions) {
-	s.kind, s.typed, s.sticky, s.outOfOrder = o.Kind, true, o.Sticky, o.OutOfOrder
+	s.kind, s.typed, s.sticky, s.outOfOrder = o.Type, true, o.Sticky, o.OutOfOrder
 	s.dispatch.clear()
-	if o.Kind.shares() {
+	if o.Type.shares() {
 		s.dispatch = newShared(s)
 	} else {
 		s.dispatch = newSingle(s)

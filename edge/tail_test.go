@@ -23,11 +23,11 @@ func TestTheTailNeedsNoReading(t *testing.T) {
 	}
 	broken := func([]edge.Range) error { return errors.New("not to be read") }
 	k.hooks.read.Store(&broken)
-	k.publishAll(p, messages(20, func(i int, m *edge.Message) { m.Facts.Producer, m.Facts.Sequence = "p", int64(i) })...)
+	k.publishAll(p, messages(20, func(i int, m *edge.Message) { m.Meta.Producer, m.Meta.SequenceID = "p", int64(i) })...)
 	for _, in := range ins {
 		in.await(t, 20)
 		for i, d := range in.all() {
-			if e := d.Entry; string(e.Data) != fmt.Sprint(i) || e.Index != uint64(i) || e.Facts.Sequence != int64(i) || e.Facts.Messages != 1 {
+			if e := d.Entry; string(e.Data) != fmt.Sprint(i) || e.Index != uint64(i) || e.Meta.SequenceID != int64(i) || e.Meta.Messages != 1 {
 				t.Fatalf("as number %d came %+v", i, e)
 			}
 		}
@@ -36,8 +36,8 @@ func TestTheTailNeedsNoReading(t *testing.T) {
 
 // The tail stays in its share, whatever is published, and lets go what nobody reads.
 func TestTheTailStaysInItsShare(t *testing.T) {
-	k := newKit(t, func(o *edge.Options) { o.Budget = edge.NewBudget(4 << 20) })
-	_, limit := k.broker.Budget().Usage(edge.ShareTail)
+	k := newKit(t, func(o *edge.Options) { o.Memory = edge.NewLimiter(4 << 20) })
+	_, limit := k.broker.Memory().Usage(edge.PoolCache)
 	topics := []*edge.Topic{k.topic("a"), k.topic("b")}
 	ins := make([]*inbox, len(topics))
 	for round := range 40 {
@@ -50,7 +50,7 @@ func TestTheTailStaysInItsShare(t *testing.T) {
 			}
 			size := 1 << (round % 18)
 			k.publishAll(p, messages(10, func(_ int, m *edge.Message) { m.Data = make([]byte, size) })...)
-			if used, _ := k.broker.Budget().Usage(edge.ShareTail); used > limit {
+			if used, _ := k.broker.Memory().Usage(edge.PoolCache); used > limit {
 				t.Fatalf("%d bytes of %d are kept", used, limit)
 			}
 			p.Close(nil)
@@ -65,12 +65,12 @@ func TestTheTailStaysInItsShare(t *testing.T) {
 		}
 	}
 	k.publish(mustProduce(k, topics[0]), "x")
-	if used, _ := k.broker.Budget().Usage(edge.ShareTail); used == 0 {
+	if used, _ := k.broker.Memory().Usage(edge.PoolCache); used == 0 {
 		t.Error("nothing is kept")
 	}
 	k.broker.Sweep(0)
 	k.broker.Sweep(0)
-	if used, _ := k.broker.Budget().Usage(edge.ShareTail); used != 0 {
+	if used, _ := k.broker.Memory().Usage(edge.PoolCache); used != 0 {
 		t.Errorf("%d bytes are kept for nobody", used)
 	}
 }

@@ -83,8 +83,8 @@ func (h *throttle) holds(p *Producer, m Message, done func(Receipt, error)) bool
 	case p.closed:
 		return false
 	case p.leaving: // its client said so, and sends all the same
-		m.Grant.Release()
-		h.t.ledger.Barrier(func(error) { done(Receipt{}, ErrGone) })
+		m.Lease.Release()
+		h.t.ledger.Barrier(func(error) { done(Receipt{}, ErrClosed) })
 		return true
 	}
 	if len(h.line) == 0 {
@@ -99,7 +99,7 @@ func (h *throttle) holds(p *Producer, m Message, done func(Receipt, error)) bool
 }
 
 func (h *throttle) charge(m *Message) {
-	h.messages -= float64(m.Facts.Messages)
+	h.messages -= float64(m.Meta.Messages)
 	h.bytes -= float64(len(m.Data))
 }
 
@@ -176,7 +176,7 @@ func (h *throttle) drop(p *Producer) {
 			continue
 		}
 		h.out(&x)
-		x.m.Grant.Release()
+		x.m.Lease.Release()
 		gone = append(gone, x)
 	}
 	clear(h.line[len(rest):])
@@ -186,7 +186,7 @@ func (h *throttle) drop(p *Producer) {
 			if x.left != nil {
 				x.left()
 			} else {
-				x.done(Receipt{}, ErrGone)
+				x.done(Receipt{}, ErrClosed)
 			}
 		}
 	})

@@ -47,7 +47,7 @@ func (a *answers) to(n int64) func(edge.Receipt, error) {
 		switch {
 		case err == nil:
 			a.stored.Add(1)
-		case errors.Is(err, edge.ErrGone):
+		case errors.Is(err, edge.ErrClosed):
 			a.gone.Add(1)
 		default:
 			a.refused.Add(1)
@@ -64,10 +64,10 @@ func (k throttled) send(p *edge.Producer, a *answers, from, n int, body string) 
 	for i := range n {
 		m := message(body)
 		var ok bool
-		if m.Grant, ok = k.broker.Budget().TryTake(edge.SharePublish, int64(len(m.Data))); !ok {
+		if m.Lease, ok = k.broker.Memory().TryAcquire(edge.PoolPublish, int64(len(m.Data))); !ok {
 			k.Fatal("no memory")
 		}
-		m.Facts.Producer, m.Facts.Sequence, m.Facts.Highest = p.Name(), int64(from+i), int64(from+i)
+		m.Meta.Producer, m.Meta.SequenceID, m.Meta.HighestSequenceID = p.Name(), int64(from+i), int64(from+i)
 		p.Publish(m, a.to(int64(from+i)))
 	}
 	synctest.Wait()
@@ -267,7 +267,7 @@ func TestWhatIsHeldBackIsBounded(t *testing.T) {
 			n++
 			k.send(p, a, n, 1, strings.Repeat("m", 100_000))
 		}
-		used, limit := k.broker.Budget().Usage(edge.SharePublish)
+		used, limit := k.broker.Memory().Usage(edge.PoolPublish)
 		if used < limit/5 || used > limit/4+100_000 || !other.TryRoom() {
 			t.Fatalf("%d of %d bytes are held, others may go on: %t", used, limit, other.TryRoom())
 		}

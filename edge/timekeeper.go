@@ -27,7 +27,7 @@ const (
 
 // ClockReport tells how far the wall clock is believed.
 type ClockReport struct {
-	Believed bool
+	Trusted  bool
 	Reason   string        // why it is not, "" if it is
 	Lost     bool          // it is certainly wrong: earlier than what has passed
 	Behind   time.Duration // how far it lies below the last time that the store knows, 0 if it does not
@@ -39,7 +39,7 @@ type ClockReport struct {
 // in the store what time it was last and when the machine's starts were.
 type timekeeper struct {
 	opts   *Options
-	values Values
+	values KV
 	notes  TimeNotes // nil where the store has none
 
 	mu      sync.Mutex
@@ -54,7 +54,7 @@ type timekeeper struct {
 	state   ClockReport // at the last look
 }
 
-func loadTimekeeper(values Values, o *Options) (*timekeeper, error) {
+func loadTimekeeper(values KV, o *Options) (*timekeeper, error) {
 	t := &timekeeper{opts: o, values: values}
 	var bad error
 	err := values.ScanValues(keyTimes, func(_ string, value []byte) bool {
@@ -74,7 +74,7 @@ func loadTimekeeper(values Values, o *Options) (*timekeeper, error) {
 	wall, up := t.now()
 	t.began = wall - up.Milliseconds()
 	t.judgeLocked(wall, up, t.synchronized())
-	if !t.state.Believed {
+	if !t.state.Trusted {
 		o.Logger.Warn("the clock is not believed", "reason", t.state.Reason, "time", time.UnixMilli(wall).UTC().Format(time.RFC3339))
 	}
 	return t, nil
@@ -168,7 +168,7 @@ func (t *timekeeper) moment() moment {
 	step := wall - up.Milliseconds() - t.began
 	return moment{
 		wall: wall, up: up.Milliseconds(), boot: t.opts.Boot, floor: t.opts.EarliestTime.UnixMilli(),
-		believed: t.state.Believed && step <= behindBy && step >= -behindBy,
+		believed: t.state.Trusted && step <= behindBy && step >= -behindBy,
 		earlier:  t.earlier, // replaced as a whole, never changed
 	}
 }
@@ -189,7 +189,7 @@ func (t *timekeeper) judgeLocked(wall int64, up time.Duration, synchronized bool
 	case up < t.calm && !synchronized:
 		r.Reason = fmt.Sprintf("clock was moved by %v a short while ago", r.LastStep.Round(time.Second))
 	}
-	r.Believed = r.Reason == ""
+	r.Trusted = r.Reason == ""
 	r.Lost = wall < floor.UnixMilli() || r.Behind > 0
 	t.state = r
 }
@@ -235,14 +235,14 @@ func (t *timekeeper) decode(b []byte) error {
 
 // Stamp states when an entry is received: by the wall clock, and by the time since the
 // machine's start, which can mend that.
-func (b *Broker) Stamp(f *Facts) {
+func (b *Broker) Stamp(f *EntryMetadata) {
 	wall, up := b.times.now()
-	f.Receive, f.ReceiveMono, f.Boot = wall, up.Milliseconds(), b.opts.Boot
+	f.ReceiveTime, f.ReceiveMono, f.Boot = wall, up.Milliseconds(), b.opts.Boot
 }
 
 // ReceivedAt is when an entry was received, in ms since 1970, mended by what has become
 // known of that start of the machine. It asks no clock.
-func (b *Broker) ReceivedAt(f *Facts) int64 {
+func (b *Broker) ReceivedAt(f *EntryMetadata) int64 {
 	t := b.times
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -250,7 +250,7 @@ func (b *Broker) ReceivedAt(f *Facts) int64 {
 		return receivedBy(t.earlier, f)
 	}
 	if t.state.Lost {
-		return f.Receive
+		return f.ReceiveTime
 	}
 	return t.began + f.ReceiveMono
 }

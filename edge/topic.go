@@ -16,7 +16,7 @@ type Topic struct {
 	broker    *Broker
 	name      TopicName
 	partition int // index, −1 for none
-	ledger    Ledger
+	ledger    Log
 	created   time.Time // when it was loaded
 	counts    counters
 
@@ -77,14 +77,14 @@ type lastEntry struct {
 	batch    bool
 }
 
-func newTopic(b *Broker, name TopicName, ledger Ledger) (*Topic, error) {
+func newTopic(b *Broker, name TopicName, ledger Log) (*Topic, error) {
 	t := &Topic{
 		broker: b, name: name, ledger: ledger, created: time.Now(), used: time.Now(),
 		producers: map[string]*Producer{}, subs: map[string]*Subscription{}, sequences: map[string]*sequence{},
-		arrived: ledger.Spans().End(),
+		arrived: ledger.Ledgers().End(),
 	}
-	t.account.parent.Store(&b.budget.objects)
-	t.account.limit = b.budget.objects.limit / 8 * 3
+	t.account.parent.Store(&b.limiter.objects)
+	t.account.limit = b.limiter.objects.limit / 8 * 3
 	t.account.purpose = "the subscriptions, acknowledgements and producer names of one topic"
 	t.memory.account = &t.account
 	_, t.partition = name.Partition()
@@ -105,7 +105,7 @@ func newTopic(b *Broker, name TopicName, ledger Ledger) (*Topic, error) {
 		return nil, fmt.Errorf("read cursors: %w", err)
 	}
 	for sub, state := range states {
-		t.subs[sub] = newSubscription(t, sub, true, NewCursor(state, ledger.Spans()))
+		t.subs[sub] = newSubscription(t, sub, true, NewCursor(state, ledger.Ledgers()))
 	}
 	t.setWakesLocked()
 	t.restoreTotals()
@@ -122,10 +122,10 @@ func newTopic(b *Broker, name TopicName, ledger Ledger) (*Topic, error) {
 	return t, nil
 }
 
-func (t *Topic) noteLast(p Position, f *Facts) {
+func (t *Topic) noteLast(p Position, f *EntryMetadata) {
 	if f.Marker == 0 {
 		t.lastMu.Lock()
-		t.last, t.published = lastEntry{p, f.Messages, f.Batch}, f.Publish
+		t.last, t.published = lastEntry{p, f.Messages, f.Batch}, f.PublishTime
 		t.lastMu.Unlock()
 	}
 }
@@ -155,17 +155,17 @@ func (t *Topic) lastStored() (lastEntry, bool) {
 		}
 		x.mu.Unlock()
 	}
-	return last, t.ledger.Spans().Contains(last.position)
+	return last, t.ledger.Ledgers().Contains(last.position)
 }
 
 // Name is the topic's full name.
 func (t *Topic) Name() TopicName { return t.name }
 
-// BirthID differs for every creation of the topic.
-func (t *Topic) BirthID() string { return t.ledger.BirthID() }
+// IncarnationID differs for every creation of the topic.
+func (t *Topic) IncarnationID() string { return t.ledger.IncarnationID() }
 
-// Spans is what the topic's ledger holds now.
-func (t *Topic) Spans() Spans { return t.ledger.Spans() }
+// Ledgers is what the topic's ledger holds now.
+func (t *Topic) Ledgers() LedgerList { return t.ledger.Ledgers() }
 
 // setWakesLocked refreshes what appended wakes. t.mu is held, or nobody knows t yet.
 func (t *Topic) setWakesLocked() {
@@ -184,10 +184,10 @@ func (t *Topic) appended(e *Entry) (kept bool) {
 		t.pass(&own)
 		return true
 	}
-	if e.Facts.InTxn && e.Facts.Marker == 0 {
+	if e.Meta.InTxn && e.Meta.Marker == 0 {
 		t.txnCame(e)
 	}
-	t.noteLast(e.Position, &e.Facts)
+	t.noteLast(e.Position, &e.Meta)
 	t.broker.grown(int64(len(e.Data)))
 	t.broker.noteEntrySize(len(e.Data))
 	list := *t.wakes.Load()
@@ -313,7 +313,7 @@ func (t *Topic) terminate(ctx context.Context) (Position, error) {
 	if err != nil {
 		return Position{}, fmt.Errorf("terminate topic %s: %w", t.name, err)
 	}
-	return t.ledger.Spans().End(), nil
+	return t.ledger.Ledgers().End(), nil
 }
 
 // idle reports whether nobody uses the topic, and since when.

@@ -28,10 +28,10 @@ const partitionMark = "-partition-"
 const maxTopicName = 2048
 
 // ParseTopicName accepts the forms that clients send: full, "tenant/namespace/local"
-// and "local". The old form with a cluster in it is refused. The error wraps ErrName.
+// and "local". The old form with a cluster in it is refused. The error wraps ErrInvalidTopicName.
 func ParseTopicName(s string) (TopicName, error) {
 	if len(s) > maxTopicName {
-		return TopicName{}, fmt.Errorf("%w: %d bytes long, at most %d", ErrName, len(s), maxTopicName)
+		return TopicName{}, fmt.Errorf("%w: %d bytes long, at most %d", ErrInvalidTopicName, len(s), maxTopicName)
 	}
 	domain, rest, full := strings.Cut(s, "://")
 	if !full {
@@ -42,29 +42,29 @@ func ParseTopicName(s string) (TopicName, error) {
 		parts = []string{"public", "default", parts[0]}
 	}
 	if len(parts) != 3 {
-		return TopicName{}, fmt.Errorf("%w: %q is not domain://tenant/namespace/topic", ErrName, s)
+		return TopicName{}, fmt.Errorf("%w: %q is not domain://tenant/namespace/topic", ErrInvalidTopicName, s)
 	}
 	return NewTopicName(domain, parts[0], parts[1], parts[2])
 }
 
 // NewTopicName puts a name together from its parts, as the HTTP paths give them.
-// What it accepts, ParseTopicName reads back from String. The error wraps ErrName.
+// What it accepts, ParseTopicName reads back from String. The error wraps ErrInvalidTopicName.
 func NewTopicName(domain, tenant, namespace, local string) (TopicName, error) {
 	switch {
 	case domain != Persistent && domain != NonPersistent:
-		return TopicName{}, fmt.Errorf("%w: unknown domain %q", ErrName, domain)
+		return TopicName{}, fmt.Errorf("%w: unknown domain %q", ErrInvalidTopicName, domain)
 	case !ValidPart(tenant) || !ValidPart(namespace):
-		return TopicName{}, fmt.Errorf("%w: tenant %q or namespace %q is not made of letters, digits and any of _-=:. alone", ErrName, tenant, namespace)
+		return TopicName{}, fmt.Errorf("%w: tenant %q or namespace %q is not made of letters, digits and any of _-=:. alone", ErrInvalidTopicName, tenant, namespace)
 	case strings.TrimSpace(local) == "":
-		return TopicName{}, fmt.Errorf("%w: empty topic in %s/%s", ErrName, tenant, namespace)
+		return TopicName{}, fmt.Errorf("%w: empty topic in %s/%s", ErrInvalidTopicName, tenant, namespace)
 	case strings.Contains(local, "/"):
-		return TopicName{}, fmt.Errorf("%w: topic %q has a slash", ErrName, local)
+		return TopicName{}, fmt.Errorf("%w: topic %q has a slash", ErrInvalidTopicName, local)
 	case !utf8.ValidString(local): // could not stand in JSON nor as a metric's label
-		return TopicName{}, fmt.Errorf("%w: topic %q is not UTF-8", ErrName, local)
+		return TopicName{}, fmt.Errorf("%w: topic %q is not UTF-8", ErrInvalidTopicName, local)
 	}
 	t := TopicName{domain, tenant, namespace, local}
 	if n := len(t.String()); n > maxTopicName {
-		return TopicName{}, fmt.Errorf("%w: %d bytes long, at most %d", ErrName, n, maxTopicName)
+		return TopicName{}, fmt.Errorf("%w: %d bytes long, at most %d", ErrInvalidTopicName, n, maxTopicName)
 	}
 	return t, nil
 }

@@ -39,7 +39,7 @@ func TestParseTopicName(t *testing.T) {
 	} {
 		got, err := ParseTopicName(in)
 		switch {
-		case want == "" && !errors.Is(err, ErrName):
+		case want == "" && !errors.Is(err, ErrInvalidTopicName):
 			t.Errorf("%q is %v, %v", in, got, err)
 		case want != "" && (err != nil || got.String() != want):
 			t.Errorf("%q is %v, %v, want %s", in, got, err, want)
@@ -49,7 +49,7 @@ func TestParseTopicName(t *testing.T) {
 	if n, err := ParseTopicName(longest); err != nil || n.String() != longest {
 		t.Errorf("the longest name: %v", err)
 	}
-	if _, err := NewTopicName(Persistent, "t", "n", strings.Repeat("x", maxTopicName-16)); !errors.Is(err, ErrName) {
+	if _, err := NewTopicName(Persistent, "t", "n", strings.Repeat("x", maxTopicName-16)); !errors.Is(err, ErrInvalidTopicName) {
 		t.Errorf("one byte more: %v", err)
 	}
 }
@@ -59,7 +59,7 @@ func TestTopicNameParts(t *testing.T) {
 	if err != nil || n.NamespaceName() != "t/n" || n.IsPersistent() {
 		t.Errorf("%v in %s, persistent %v, %v", n, n.NamespaceName(), n.IsPersistent(), err)
 	}
-	if n, err := NewTopicName(Persistent, "t", "n", "a/b"); !errors.Is(err, ErrName) {
+	if n, err := NewTopicName(Persistent, "t", "n", "a/b"); !errors.Is(err, ErrInvalidTopicName) {
 		t.Errorf("a slash in the local name: %v, %v", n, err)
 	}
 	if p, _ := ParseTopicName("l"); !p.IsPersistent() {

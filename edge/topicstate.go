@@ -25,7 +25,7 @@ func (s *topicState) encode() []byte {
 
 func (t *Topic) loadState() error {
 	raw, err := t.ledger.Properties()
-	if errors.Is(err, ErrDamaged) {
+	if errors.Is(err, ErrCorrupt) {
 		return t.rebuildState()
 	}
 	if err != nil {

@@ -18,7 +18,7 @@ type TopicTotals struct {
 type SubscriptionTotals struct {
 	Name             string
 	MsgOut, BytesOut int64
-	Missing          [Losses]int64 // as in SubscriptionStats
+	Missing          [NumDropReasons]int64 // as in SubscriptionStats
 
 	redelivered, expired int64
 }
@@ -94,7 +94,7 @@ func (a *totalsArchive) save(t *Topic) {
 		saved.Subscriptions = append(saved.Subscriptions, s)
 		bytes += size
 	}
-	saved.memory.account = &t.broker.budget.metadata
+	saved.memory.account = &t.broker.limiter.metadata
 	saved.memory.set(int64(bytes))
 	if a.topics == nil {
 		a.topics = map[TopicName]*savedTotals{}
@@ -159,7 +159,7 @@ func (t *Topic) restoreTotals() {
 		s.counts.out(one.MsgOut, one.BytesOut)
 		s.redelivers.Store(one.redelivered)
 		s.expired.Store(one.expired)
-		var pending [Losses]int64 // still in the cursor, and counted from there
+		var pending [NumDropReasons]int64 // still in the cursor, and counted from there
 		s.cursor.gaps.count(&pending)
 		for why := range s.told {
 			s.told[why] = max(one.Missing[why]-pending[why], 0)

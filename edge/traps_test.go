@@ -24,7 +24,7 @@ func TestTrap72WhatIsAcknowledgedCanBeReadAgain(t *testing.T) {
 		k.broker.Sweep(0)
 		barrier(t, k, topic)
 	}
-	r, got := k.subscribe(topic, edge.SubscribeOptions{Name: "r", Kind: edge.Exclusive, Start: &edge.Earliest, Epoch: -1})
+	r, got := k.subscribe(topic, edge.SubscribeOptions{Name: "r", Type: edge.Exclusive, Start: &edge.Earliest, Epoch: -1})
 	r.Flow(10)
 	if bodies := got.await(t, 5); !slices.Equal(bodies, numbers(0, 5)) {
 		t.Errorf("a reader got %v", bodies)
@@ -45,12 +45,12 @@ func TestTrap86TheUnackedLimitsHoldForEachEntryAndOpenAgain(t *testing.T) {
 		"consumer":     func(o *edge.Options) { o.UnackedPerConsumer = limit },
 		"subscription": func(o *edge.Options) { o.UnackedPerSubscription = limit },
 	} {
-		for _, kind := range []edge.SubKind{edge.Shared, edge.KeyShared} {
+		for _, kind := range []edge.SubscriptionType{edge.Shared, edge.KeyShared} {
 			t.Run(name+" "+kind.String(), func(t *testing.T) {
 				k := newKit(t, set)
 				topic := k.topic("limit")
 				p, _ := k.producer(topic, edge.ProducerOptions{})
-				k.publishAll(p, messages(n, func(i int, m *edge.Message) { m.Facts.Slot = uint16(1 + i%7) })...)
+				k.publishAll(p, messages(n, func(i int, m *edge.Message) { m.Meta.KeyHash = uint16(1 + i%7) })...)
 				c, in := k.subscribe(topic, subscription("s", kind))
 				c.Flow(10 * n)
 				for acked := range n {

@@ -72,7 +72,7 @@ func (t *Topic) appendSpare(list []spareLedger) []spareLedger {
 	if t.policies.Load().Retention.keeps() {
 		return list
 	}
-	spans := t.ledger.Spans()
+	spans := t.ledger.Ledgers()
 	floor := t.floor(spans)
 	last := int64(0) // a producer's clock may go back, the order of a topic's ledgers may not
 	for i := range spans.Len() {
@@ -91,7 +91,7 @@ func (t *Topic) trimRetained(full bool) {
 	if !t.policies.Load().Retention.keeps() {
 		return
 	}
-	if spans := t.ledger.Spans(); len(spans.Closed) > 0 {
+	if spans := t.ledger.Ledgers(); len(spans.Closed) > 0 {
 		t.ledger.Trim(t.spare(spans, full).Next(), t.trimmed)
 	}
 }
@@ -102,7 +102,7 @@ func (t *Topic) TrimNow(ctx context.Context, all bool) error {
 	if err := wait(ctx, t.ledger.Roll); err != nil {
 		return fmt.Errorf("close the ledger of %s: %w", t.name, err)
 	}
-	upTo := t.spare(t.ledger.Spans(), all)
+	upTo := t.spare(t.ledger.Ledgers(), all)
 	err := wait(ctx, func(done func(error)) {
 		t.ledger.Trim(upTo.Next(), func(err error) {
 			t.trimmed(err)
@@ -117,10 +117,10 @@ func (t *Topic) TrimNow(ctx context.Context, all bool) error {
 
 // floor is the position up to which nobody needs an entry: neither a durable cursor
 // nor a reader that is connected or expected back.
-func (t *Topic) floor(spans Spans) Position { return slowestOf(*t.wakes.Load(), spans) }
+func (t *Topic) floor(spans LedgerList) Position { return slowestOf(*t.wakes.Load(), spans) }
 
 // slowestOf is the least mark-delete, the end without subscriptions.
-func slowestOf(subs []*Subscription, spans Spans) Position {
+func slowestOf(subs []*Subscription, spans LedgerList) Position {
 	floor := spans.End()
 	for _, s := range subs {
 		floor = Min(floor, *s.marked.Load())
@@ -133,10 +133,10 @@ func (t *Topic) trimmed(err error) {
 	if err != nil {
 		return // the next round tries again
 	}
-	spans := t.ledger.Spans()
+	spans := t.ledger.Ledgers()
 	for _, s := range *t.wakes.Load() {
 		s.mu.Lock()
-		s.cursor.Follow(spans)
+		s.cursor.AdvanceToTrimmed(spans)
 		s.noteMarkLocked()
 		s.mu.Unlock()
 	}

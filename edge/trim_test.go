@@ -13,13 +13,13 @@ func TestTheNewestAcknowledgedDataIsKept(t *testing.T) {
 	const entry = 100
 	k := newKit(t, func(o *edge.Options) { o.KeepAcked = 3 * edgetest.MemRollAfter * entry })
 	stored := func(topic *edge.Topic) int64 {
-		_, _, bytes := topic.Spans().Totals()
+		_, _, bytes := topic.Ledgers().Totals()
 		return bytes / entry
 	}
 	fill := func(topic *edge.Topic, ledgers int, publish int64) {
 		p, _ := k.producer(topic, edge.ProducerOptions{})
 		k.publishAll(p, messages(ledgers*edgetest.MemRollAfter, func(_ int, m *edge.Message) {
-			m.Data, m.Facts.Publish = make([]byte, entry), publish
+			m.Data, m.Meta.PublishTime = make([]byte, entry), publish
 		})...)
 		p.Close(nil)
 	}
@@ -52,11 +52,11 @@ func TestAcknowledgedDataLeavesRoom(t *testing.T) {
 	k.publishAll(p, messages(4*edgetest.MemRollAfter, hundredBytes)...)
 	for _, ledgers := range []int64{4, 2, 1} {
 		room := ledgers * edgetest.MemRollAfter * entry
-		hook := func(st *edge.StoreStats) { st.Room = room }
+		hook := func(st *edge.StoreStats) { st.FreeBytes = room }
 		k.hooks.stats.Store(&hook)
 		k.broker.Sweep(0)
 		barrier(t, k, topic)
-		if _, _, bytes := topic.Spans().Totals(); bytes != room {
+		if _, _, bytes := topic.Ledgers().Totals(); bytes != room {
 			t.Errorf("%d bytes are kept where there is room for %d", bytes, room)
 		}
 	}
@@ -80,7 +80,7 @@ func TestUnacknowledgedDataIsNotTrimmed(t *testing.T) {
 		k.broker.Sweep(0)
 		barrier(t, k, topic)
 	}
-	if entries, _, _ := topic.Spans().Totals(); entries != edgetest.MemRollAfter+10 {
+	if entries, _, _ := topic.Ledgers().Totals(); entries != edgetest.MemRollAfter+10 {
 		t.Fatalf("%d entries are there", entries)
 	}
 }
@@ -99,7 +99,7 @@ func TestTrimmedByRequest(t *testing.T) {
 		if err := topic.TrimNow(t.Context(), false); err != nil {
 			t.Fatal(err)
 		}
-		n, _, _ = topic.Spans().Totals()
+		n, _, _ = topic.Ledgers().Totals()
 		return n
 	}
 	if n := entries(); n != 10 {
@@ -130,11 +130,11 @@ func TestTrimmingKeepsUpWithPublishers(t *testing.T) {
 	for range 8 {
 		k.publishAll(p, messages(edgetest.MemRollAfter, func(_ int, m *edge.Message) { m.Data = make([]byte, 1000) })...)
 		eventually(t, "no more is kept than a ledger and what comes between two trims beyond what may be", func() bool {
-			_, _, bytes := topic.Spans().Totals()
+			_, _, bytes := topic.Ledgers().Totals()
 			return bytes <= 1<<20+1<<20+edgetest.MemRollAfter*1000
 		})
 	}
-	if topic.Spans().Start().Ledger == 0 && topic.Spans().Start().Entry == 0 {
+	if topic.Ledgers().Start().Ledger == 0 && topic.Ledgers().Start().Entry == 0 {
 		t.Error("nothing was trimmed")
 	}
 }

@@ -12,7 +12,7 @@ func (t *Topic) expire() {
 	if ttl == nil || *ttl <= 0 || !t.name.IsPersistent() {
 		return
 	}
-	spans := t.ledger.Spans()
+	spans := t.ledger.Ledgers()
 	now := t.broker.times.moment()
 	subs := slices.DeleteFunc(t.ageing(), func(s *Subscription) bool {
 		return s.name == CompactionSubscription // what expires may still be a key's newest
@@ -22,7 +22,7 @@ func (t *Topic) expire() {
 		return
 	}
 	for _, s := range subs {
-		if n := s.drop(upTo, LossAge, nil); n > 0 {
+		if n := s.drop(upTo, DropAge, nil); n > 0 {
 			s.expired.Add(n)
 			s.lastExpired.Store(now.wall)
 		}
@@ -31,11 +31,11 @@ func (t *Topic) expire() {
 
 // olderThan is the last of the entries behind a position that are older than so many ms,
 // up to the first that is not; false if there is none. It reads.
-func (t *Topic) olderThan(spans Spans, after Position, now *moment, ms int64) (last Position, ok bool) {
+func (t *Topic) olderThan(spans LedgerList, after Position, now *moment, ms int64) (last Position, ok bool) {
 	if after == spans.End() {
 		return Position{}, false
 	}
-	err := t.ledger.Scan(Range{after.Next(), spans.End()}, func(p Position, f Facts) bool {
+	err := t.ledger.Scan(Range{after.Next(), spans.End()}, func(p Position, f EntryMetadata) bool {
 		if now.age(&f) <= ms {
 			return false
 		}
@@ -57,8 +57,8 @@ func (b *Broker) openExpired() {
 	}
 	now := b.opts.Clock().UnixMilli()
 	left := quietAtOnce
-	for _, r := range b.Records() {
-		if r.LiveBytes == 0 {
+	for _, r := range b.Summaries() {
+		if r.BacklogBytes == 0 {
 			delete(b.aged, r.Name)
 			continue
 		}

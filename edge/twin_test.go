@@ -63,11 +63,11 @@ func newTwinRun(t *testing.T, seed uint64) *twinRun {
 		t: t, rnd: rnd, store: newTestStore(t), opts: edge.DefaultOptions(),
 		sub: edge.SubscribeOptions{
 			Name: "sub", Durable: true, AutoSubscribe: true, Initial: edge.InitialEarliest, Epoch: -1,
-			Kind: edge.SubKind(seed % 4), Sticky: rnd.IntN(3) == 0, OutOfOrder: rnd.IntN(4) == 0,
+			Type: edge.SubscriptionType(seed % 4), Sticky: rnd.IntN(3) == 0, OutOfOrder: rnd.IntN(4) == 0,
 		},
 	}
 	limit := 0
-	if r.sub.Kind == edge.Shared || r.sub.Kind == edge.KeyShared {
+	if r.sub.Type == edge.Shared || r.sub.Type == edge.KeyShared {
 		limit = []int{0, 0, 10}[rnd.IntN(3)]
 		r.delays = rnd.IntN(2) == 0
 	}
@@ -92,7 +92,7 @@ func (r *twinRun) note(format string, args ...any) {
 
 func (r *twinRun) start() {
 	var err error
-	r.opts.Budget = edge.NewBudget(32 << 20)
+	r.opts.Memory = edge.NewLimiter(32 << 20)
 	r.broker, err = edge.NewBroker(slowStore{r.store, &r.slow}, r.opts)
 	r.must(err)
 	r.topic, err = r.broker.Open(r.t.Context(), twinTopic, true)
@@ -175,7 +175,7 @@ func (r *twinRun) one(m moment) {
 }
 
 func (r *twinRun) oneOf(c *twinClient, n int, m moment) {
-	shares := r.sub.Kind == edge.Shared || r.sub.Kind == edge.KeyShared
+	shares := r.sub.Type == edge.Shared || r.sub.Type == edge.KeyShared
 	switch {
 	case n < 60:
 		c.flow(1 + r.rnd.IntN(12))
@@ -206,16 +206,16 @@ func (r *twinRun) settle() {
 		synctest.Wait()
 	}
 	st := r.topic.Stats().Subscriptions[r.sub.Name]
-	r.twin.Trimmed(r.topic.Spans().Start())
+	r.twin.Trimmed(r.topic.Ledgers().Start())
 	r.twin.Settled(st.MarkDelete, st.Backlog, time.Now())
 	r.must(r.twin.Err())
 }
 
 func (r *twinRun) publish(n int) {
 	for range n {
-		f := edge.Facts{
-			Producer: "p", Sequence: r.sequence, Highest: r.sequence, Messages: 1,
-			Slot: twinKeys[r.rnd.IntN(len(twinKeys))], Publish: time.Now().UnixMilli(),
+		f := edge.EntryMetadata{
+			Producer: "p", SequenceID: r.sequence, HighestSequenceID: r.sequence, Messages: 1,
+			KeyHash: twinKeys[r.rnd.IntN(len(twinKeys))], PublishTime: time.Now().UnixMilli(),
 		}
 		if r.rnd.IntN(3) == 0 {
 			f.Batch, f.Messages = true, int32(1+r.rnd.IntN(9))
@@ -224,8 +224,8 @@ func (r *twinRun) publish(n int) {
 			f.DeliverAt = time.Now().UnixMilli() + r.rnd.Int64N(8000)
 		}
 		r.sequence++
-		g, _ := r.broker.Budget().TryTake(edge.SharePublish, 10)
-		r.producer.Publish(edge.Message{Facts: f, Data: make([]byte, 10), Grant: g}, func(got edge.Receipt, err error) {
+		g, _ := r.broker.Memory().TryAcquire(edge.PoolPublish, 10)
+		r.producer.Publish(edge.Message{Meta: f, Data: make([]byte, 10), Lease: g}, func(got edge.Receipt, err error) {
 			if err != nil {
 				r.t.Errorf("publish: %v", err)
 				return
@@ -245,7 +245,7 @@ func (r *twinRun) join() {
 		delete(free, c.name)
 	}
 	name := twinNames[r.rnd.IntN(len(twinNames))]
-	if !free[name] || r.sub.Kind == edge.Exclusive && len(r.clients) > 0 {
+	if !free[name] || r.sub.Type == edge.Exclusive && len(r.clients) > 0 {
 		return
 	}
 	r.joinAs(name)
@@ -257,8 +257,8 @@ func (r *twinRun) joinAs(name string) {
 	o.Consumer = name
 	o.Priority = r.rnd.IntN(2)
 	for i, n := range twinNames {
-		if n == name && o.Kind == edge.KeyShared && o.Sticky {
-			o.Ranges = []edge.SlotRange{{First: i * 16384, Last: i*16384 + 16383}}
+		if n == name && o.Type == edge.KeyShared && o.Sticky {
+			o.Ranges = []edge.HashRange{{First: i * 16384, Last: i*16384 + 16383}}
 		}
 	}
 	r.note("join %s", name)
@@ -286,17 +286,17 @@ func (r *twinRun) seek() {
 		d := seen[r.rnd.IntN(len(seen))]
 		to.Position = d.Entry.Position
 		if r.rnd.IntN(2) == 0 {
-			to.Rest = r.someOf(&d)
+			to.AckSet = r.someOf(&d)
 		}
 	}
-	r.note("seek %s to %v %x", c.name, to.Position, to.Rest)
-	r.twin.Sought(to.Position, to.Rest, func() { r.must(c.c.Seek(r.t.Context(), to)) })
+	r.note("seek %s to %v %x", c.name, to.Position, to.AckSet)
+	r.twin.Sought(to.Position, to.AckSet, func() { r.must(c.c.Seek(r.t.Context(), to)) })
 	r.dropClosed()
 }
 
 // someOf is a rest of a batch with a bit or more.
 func (r *twinRun) someOf(d *edge.Delivery) []uint64 {
-	all := ^uint64(0) >> (64 - d.Entry.Facts.Messages)
+	all := ^uint64(0) >> (64 - d.Entry.Meta.Messages)
 	if rest := r.rnd.Uint64() & all; rest != 0 {
 		return []uint64{rest}
 	}
@@ -310,7 +310,7 @@ func (r *twinRun) restart() {
 	r.stop()
 	r.store = r.store.reopen()
 	if r.rnd.IntN(2) == 0 {
-		l, err := r.store.OpenLedger(twinTopic, nil)
+		l, err := r.store.OpenLog(twinTopic, nil)
 		r.must(err)
 		for _, change := range []func(func(error)){l.Roll, l.Close} {
 			done := make(chan error, 1)
@@ -328,8 +328,8 @@ func (r *twinRun) stop() {
 	r.restarting.Store(false)
 	r.dropClosed()
 	r.must(r.store.Close())
-	for _, share := range []edge.Share{edge.SharePublish, edge.ShareRead, edge.ShareSubscription} {
-		if used, _ := r.broker.Budget().Usage(share); used != 0 {
+	for _, share := range []edge.Pool{edge.PoolPublish, edge.PoolRead, edge.PoolSubscription} {
+		if used, _ := r.broker.Memory().Usage(share); used != 0 {
 			r.t.Errorf("%d bytes of share %d did not come back", used, share)
 		}
 	}
@@ -362,7 +362,7 @@ func (r *twinRun) drain() {
 		}
 		for _, name := range twinNames {
 			here := slices.ContainsFunc(r.clients, func(c *twinClient) bool { return c.name == name })
-			if !here && (len(r.clients) == 0 || r.sub.Kind != edge.Exclusive) {
+			if !here && (len(r.clients) == 0 || r.sub.Type != edge.Exclusive) {
 				r.joinAs(name)
 			}
 		}
@@ -373,7 +373,7 @@ func (r *twinRun) drain() {
 		for _, c := range r.clients {
 			c.see()
 			for _, d := range c.known() {
-				c.ackParts([]edge.AckPart{{Position: d.Entry.Position}}, false)
+				c.ackParts([]edge.AckID{{Position: d.Entry.Position}}, false)
 			}
 		}
 		r.settle()

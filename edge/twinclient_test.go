@@ -23,7 +23,7 @@ type twinClient struct {
 	seen   []edge.Delivery
 }
 
-func (c *twinClient) Room() int {
+func (c *twinClient) WritableBytes() int {
 	if c.stalled.Load() {
 		return 0
 	}
@@ -53,7 +53,7 @@ func (c *twinClient) see() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, d := range c.unseen {
-		d.Grant.Release()
+		d.Lease.Release()
 	}
 	c.seen = append(c.seen, c.unseen...)
 	c.seen = c.seen[max(0, len(c.seen)-100):]
@@ -89,13 +89,13 @@ func (c *twinClient) ack() {
 	if len(seen) == 0 {
 		return
 	}
-	var parts []edge.AckPart
+	var parts []edge.AckID
 	cumulative := rnd.IntN(4) == 0
 	for range 1 + rnd.IntN(5) {
 		d := seen[rnd.IntN(len(seen))]
-		part := edge.AckPart{Position: d.Entry.Position}
-		if d.Entry.Facts.Batch && rnd.IntN(2) == 0 {
-			part.Rest = c.r.someOf(&d)
+		part := edge.AckID{Position: d.Entry.Position}
+		if d.Entry.Meta.Batch && rnd.IntN(2) == 0 {
+			part.AckSet = c.r.someOf(&d)
 		}
 		if !cumulative && rnd.IntN(20) == 0 {
 			part.Position.Ledger += 100
@@ -108,10 +108,10 @@ func (c *twinClient) ack() {
 	c.ackParts(parts, cumulative)
 }
 
-func (c *twinClient) ackParts(parts []edge.AckPart, cumulative bool) {
+func (c *twinClient) ackParts(parts []edge.AckID, cumulative bool) {
 	c.r.note("ack %s %v %v", c.name, parts, cumulative)
 	for _, part := range parts { // one by one: a part may come twice
-		c.r.twin.Acked([]edge.AckPart{part}, cumulative, func() { c.c.Ack([]edge.AckPart{part}, cumulative, nil) })
+		c.r.twin.Acked([]edge.AckID{part}, cumulative, func() { c.c.Ack([]edge.AckID{part}, cumulative, nil) })
 	}
 }
 
@@ -140,7 +140,7 @@ func (c *twinClient) giveBack() {
 	c.mu.Unlock()
 	c.r.note("give back %s %d", c.name, len(back))
 	c.r.twin.GaveBack(c.name, back)
-	c.c.GiveBack(back)
+	c.c.Return(back)
 }
 
 func (c *twinClient) leave() {
@@ -175,20 +175,20 @@ type slowReads struct {
 	reads atomic.Int64 // so far
 }
 
-func (s slowStore) OpenLedger(name edge.TopicName, reserved []string) (edge.Ledger, error) {
-	l, err := s.Store.OpenLedger(name, reserved)
+func (s slowStore) OpenLog(name edge.TopicName, reserved []string) (edge.Log, error) {
+	l, err := s.Store.OpenLog(name, reserved)
 	return slowLedger{l, s.slow}, err
 }
 
 type slowLedger struct {
-	edge.Ledger
+	edge.Log
 	slow *slowReads
 }
 
-func (l slowLedger) Read(want []edge.Range, entries, bytes int) (edge.Batch, error) {
+func (l slowLedger) Read(want []edge.Range, entries, bytes int) (edge.ReadResult, error) {
 	l.slow.reads.Add(1)
 	half := time.Duration(l.slow.takes.Load() / 2)
 	time.Sleep(half)
 	defer time.Sleep(half)
-	return l.Ledger.Read(want, entries, bytes)
+	return l.Log.Read(want, entries, bytes)
 }

@@ -84,7 +84,7 @@ func TestAbortedAndMarkersAreNotTheNewest(t *testing.T) {
 
 // Acknowledgements in a transaction count when it is committed, on every kind.
 func TestAcksOfACommit(t *testing.T) {
-	for _, kind := range []edge.SubKind{edge.Exclusive, edge.Shared, edge.Failover, edge.KeyShared} {
+	for _, kind := range []edge.SubscriptionType{edge.Exclusive, edge.Shared, edge.Failover, edge.KeyShared} {
 		k := newKit(t, nil)
 		top := k.topic("t")
 		p, _ := k.producer(top, edge.ProducerOptions{Name: "p"})
@@ -118,7 +118,7 @@ func TestAcksOfACommit(t *testing.T) {
 // Until the end they are not delivered, whoever comes; when it is aborted they come back,
 // with their count raised where counts are.
 func TestAcksOfAnAbort(t *testing.T) {
-	for _, kind := range []edge.SubKind{edge.Exclusive, edge.Shared, edge.Failover, edge.KeyShared} {
+	for _, kind := range []edge.SubscriptionType{edge.Exclusive, edge.Shared, edge.Failover, edge.KeyShared} {
 		for _, again := range []string{"", "redeliver", "leave", "restart"} {
 			k := newKit(t, nil)
 			top := k.topic("t")
@@ -192,7 +192,7 @@ func TestBatchInTransactions(t *testing.T) {
 	top := k.topic("t")
 	p, _ := k.producer(top, edge.ProducerOptions{Name: "p"})
 	m := message("batch")
-	m.Facts.Messages, m.Facts.Batch = 4, true
+	m.Meta.Messages, m.Meta.Batch = 4, true
 	at := recv(t, send(p, m)).Position
 	c, in := k.subscribe(top, subscription("s", edge.Shared))
 	c.Flow(100)
@@ -201,7 +201,7 @@ func TestBatchInTransactions(t *testing.T) {
 	x, y := k.begin(time.Minute, nil, sub), k.begin(time.Minute, nil, sub)
 	part := func(id edge.TxnID, rest uint64) error {
 		done := make(chan error, 1)
-		c.AckIn(id, []edge.AckPart{{Position: at, Rest: []uint64{rest}, Size: 4}}, false, func(err error) { done <- err })
+		c.AckIn(id, []edge.AckID{{Position: at, AckSet: []uint64{rest}, Size: 4}}, false, func(err error) { done <- err })
 		return recv(t, done)
 	}
 	if err := errors.Join(part(x, 0b1110), part(y, 0b1101)); err != nil {
@@ -216,7 +216,7 @@ func TestBatchInTransactions(t *testing.T) {
 	unacked(2)
 	c.Redeliver(nil, -1)
 	in.await(t, 2)
-	c.Ack([]edge.AckPart{{Position: at, Rest: []uint64{0b1011}}}, false, nil)
+	c.Ack([]edge.AckID{{Position: at, AckSet: []uint64{0b1011}}}, false, nil)
 	unacked(1)
 	k.mustEnd(y, false)
 	in.await(t, 3)
@@ -225,7 +225,7 @@ func TestBatchInTransactions(t *testing.T) {
 	unacked(2)
 	var rests [][]uint64
 	for _, d := range in.all() {
-		rests = append(rests, d.Rest)
+		rests = append(rests, d.AckSet)
 	}
 	if fmt.Sprint(rests) != "[[] [12] [10]]" {
 		t.Errorf("delivered %v", rests)
@@ -299,7 +299,7 @@ func TestWhoTakesNoPart(t *testing.T) {
 		t.Error(err)
 	}
 	k.publish(q, "x") // nothing holds back the other topic
-	if other.Readable() != other.Spans().End() {
+	if other.Readable() != other.Ledgers().End() {
 		t.Error("the other topic is held back")
 	}
 }

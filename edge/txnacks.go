@@ -12,7 +12,7 @@ import (
 // two of them. It is a pure value; the subscription's lock guards it.
 type txnAcks struct {
 	sets               map[TxnID]*txnAckSet
-	whole              Runs                  // entries that are in a transaction as a whole
+	whole              Set                   // entries that are in a transaction as a whole
 	parts              map[Position][]uint64 // of batches: the messages that are in none
 	words              int                   // of all parts
 	setParts, setWords int                   // in the parts and cumulative acknowledgements of all sets
@@ -21,9 +21,9 @@ type txnAcks struct {
 
 // txnAckSet is the part of one transaction.
 type txnAckSet struct {
-	whole Runs
+	whole Set
 	parts map[Position][]uint64 // of batches: the messages that are not in it
-	upTo  *AckPart              // acknowledged cumulatively
+	upTo  *AckID                // acknowledged cumulatively
 
 	key     string // under which it is stored
 	writing bool
@@ -93,12 +93,12 @@ func (a *txnAcks) count(words []uint64, sign int) {
 }
 
 // setUpTo replaces a transaction's cumulative acknowledgement.
-func (a *txnAcks) setUpTo(x *txnAckSet, upTo *AckPart) {
+func (a *txnAcks) setUpTo(x *txnAckSet, upTo *AckID) {
 	if x.upTo != nil {
-		a.count(x.upTo.Rest, -1)
+		a.count(x.upTo.AckSet, -1)
 	}
 	x.upTo = upTo
-	a.count(upTo.Rest, 1)
+	a.count(upTo.AckSet, 1)
 }
 
 // setPart keeps what is in no transaction; nil: nothing is known of the entry.
@@ -130,7 +130,7 @@ func (a *txnAcks) take(id TxnID) *txnAckSet {
 		a.setPart(p, a.others(p))
 	}
 	if x.upTo != nil {
-		a.count(x.upTo.Rest, -1)
+		a.count(x.upTo.AckSet, -1)
 	}
 	if len(a.sets) == 0 {
 		a.sets, a.parts = nil, nil // frees their buckets
@@ -155,9 +155,9 @@ func (a *txnAcks) others(p Position) (words []uint64) {
 // acknowledged, or is in a transaction, be it the same. A client that does not say how
 // large the batch is tells all that it has acknowledged of it, in whatever transaction, as
 // the Go client does: of that only what is new counts.
-func (a *txnAcks) conflict(c *Cursor, id TxnID, part *AckPart) error {
-	p, rest := part.Position, trimWords(part.Rest)
-	if c.Acked(p) || len(rest) > 0 && overlap(c.Rest(p), rest, part.Size) {
+func (a *txnAcks) conflict(c *Cursor, id TxnID, part *AckID) error {
+	p, rest := part.Position, trimWords(part.AckSet)
+	if c.Acked(p) || len(rest) > 0 && overlap(c.AckSet(p), rest, part.Size) {
 		return fmt.Errorf("%w: message %v is acknowledged already", ErrTxnConflict, p)
 	}
 	if a == nil {
@@ -236,7 +236,7 @@ func highest(words []uint64) int {
 
 // cumulativeConflict is conflict for an acknowledgement of everything up to a part: only
 // one transaction may have one, and it only grows.
-func (a *txnAcks) cumulativeConflict(c *Cursor, id TxnID, part *AckPart) error {
+func (a *txnAcks) cumulativeConflict(c *Cursor, id TxnID, part *AckID) error {
 	p := part.Position
 	if !c.MarkDelete().Less(p) {
 		return fmt.Errorf("%w: position %v is acknowledged already", ErrTxnConflict, p)
@@ -253,11 +253,11 @@ func (a *txnAcks) cumulativeConflict(c *Cursor, id TxnID, part *AckPart) error {
 }
 
 // before reports whether a cumulative acknowledgement takes in less than another one.
-func (p *AckPart) before(o *AckPart) bool {
+func (p *AckID) before(o *AckID) bool {
 	if p.Position != o.Position {
 		return p.Position.Less(o.Position)
 	}
-	return len(p.Rest) > 0 && (len(o.Rest) == 0 || ones(o.Rest) < ones(p.Rest))
+	return len(p.AckSet) > 0 && (len(o.AckSet) == 0 || ones(o.AckSet) < ones(p.AckSet))
 }
 
 // txnAckValue is a txnAckSet as it is stored, in JSON, where later versions may add fields.
@@ -270,7 +270,7 @@ type txnAckValue struct {
 type txnPartValue struct {
 	Ledger int64    `json:"l"`
 	Entry  int64    `json:"e"`
-	Rest   []uint64 `json:"r,omitempty"`
+	AckSet []uint64 `json:"r,omitempty"`
 }
 
 // encode never fails: the type has nothing that JSON cannot say.
@@ -283,7 +283,7 @@ func (x *txnAckSet) encode() []byte {
 		v.Parts = append(v.Parts, txnPartValue{p.Ledger, p.Entry, rest})
 	}
 	if x.upTo != nil {
-		v.UpTo = &txnPartValue{x.upTo.Position.Ledger, x.upTo.Position.Entry, x.upTo.Rest}
+		v.UpTo = &txnPartValue{x.upTo.Position.Ledger, x.upTo.Position.Entry, x.upTo.AckSet}
 	}
 	raw, _ := json.Marshal(v)
 	return raw
@@ -298,15 +298,15 @@ func (a *txnAcks) load(id TxnID, key string, raw []byte) error {
 	x := a.set(id)
 	x.key = key
 	for _, r := range v.Whole {
-		run := Run{r[0], r[1], r[2]}
+		run := EntryRange{r[0], r[1], r[2]}
 		x.whole.AddRun(run)
 		a.whole.AddRun(run)
 	}
 	for _, p := range v.Parts {
-		a.add(id, Position{p.Ledger, p.Entry}, slices.Clone(p.Rest))
+		a.add(id, Position{p.Ledger, p.Entry}, slices.Clone(p.AckSet))
 	}
 	if v.UpTo != nil {
-		a.setUpTo(x, &AckPart{Position: Position{v.UpTo.Ledger, v.UpTo.Entry}, Rest: v.UpTo.Rest})
+		a.setUpTo(x, &AckID{Position: Position{v.UpTo.Ledger, v.UpTo.Entry}, AckSet: v.UpTo.AckSet})
 	}
 	return nil
 }

@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-func ackSpans(entries int64) Spans {
-	return Spans{Open: Span{Ledger: 1, Last: entries - 1, Messages: entries}}
+func ackSpans(entries int64) LedgerList {
+	return LedgerList{Open: LedgerInfo{Ledger: 1, Last: entries - 1, Messages: entries}}
 }
 
 func TestTxnAckConflicts(t *testing.T) {
@@ -24,27 +24,27 @@ func TestTxnAckConflicts(t *testing.T) {
 	a.add(x, Position{1, 3}, []uint64{0b0111})
 	for name, test := range map[string]struct {
 		id   TxnID
-		part AckPart
+		part AckID
 		ok   bool
 	}{
-		"acknowledged":                {x, AckPart{Position: Position{1, 0}}, false},
-		"acknowledged in a hole":      {x, AckPart{Position: Position{1, 7}}, false},
-		"acknowledged by a part":      {x, AckPart{Position: Position{1, 8}, Rest: []uint64{0b1110}, Size: 4}, false},
-		"another part of that batch":  {x, AckPart{Position: Position{1, 8}, Rest: []uint64{0b1101}, Size: 4}, true},
-		"all that is left of it":      {x, AckPart{Position: Position{1, 8}}, true},
-		"free":                        {y, AckPart{Position: Position{1, 5}}, true},
-		"in another transaction":      {y, AckPart{Position: Position{1, 1}}, false},
-		"in the same one":             {x, AckPart{Position: Position{1, 1}}, false},
-		"a part of what is in one":    {y, AckPart{Position: Position{1, 1}, Rest: []uint64{0b10}, Size: 2}, false},
-		"the same message of a batch": {y, AckPart{Position: Position{1, 2}, Rest: []uint64{0b1110}, Size: 4}, false},
-		"another message of it":       {y, AckPart{Position: Position{1, 2}, Rest: []uint64{0b1101}, Size: 4}, true},
-		"one too many":                {y, AckPart{Position: Position{1, 2}, Rest: []uint64{0b1100}, Size: 4}, false},
-		"the whole batch":             {y, AckPart{Position: Position{1, 2}, Size: 4}, false},
-		"the same, size not told":     {x, AckPart{Position: Position{1, 2}, Rest: []uint64{0b1110}}, true},
-		"more, size not told":         {y, AckPart{Position: Position{1, 2}, Rest: []uint64{0b1100}}, true},
-		"the rest, size not told":     {x, AckPart{Position: Position{1, 2}}, true},
-		"that of another one":         {y, AckPart{Position: Position{1, 2}}, false},
-		"that of two":                 {x, AckPart{Position: Position{1, 3}}, false},
+		"acknowledged":                {x, AckID{Position: Position{1, 0}}, false},
+		"acknowledged in a hole":      {x, AckID{Position: Position{1, 7}}, false},
+		"acknowledged by a part":      {x, AckID{Position: Position{1, 8}, AckSet: []uint64{0b1110}, Size: 4}, false},
+		"another part of that batch":  {x, AckID{Position: Position{1, 8}, AckSet: []uint64{0b1101}, Size: 4}, true},
+		"all that is left of it":      {x, AckID{Position: Position{1, 8}}, true},
+		"free":                        {y, AckID{Position: Position{1, 5}}, true},
+		"in another transaction":      {y, AckID{Position: Position{1, 1}}, false},
+		"in the same one":             {x, AckID{Position: Position{1, 1}}, false},
+		"a part of what is in one":    {y, AckID{Position: Position{1, 1}, AckSet: []uint64{0b10}, Size: 2}, false},
+		"the same message of a batch": {y, AckID{Position: Position{1, 2}, AckSet: []uint64{0b1110}, Size: 4}, false},
+		"another message of it":       {y, AckID{Position: Position{1, 2}, AckSet: []uint64{0b1101}, Size: 4}, true},
+		"one too many":                {y, AckID{Position: Position{1, 2}, AckSet: []uint64{0b1100}, Size: 4}, false},
+		"the whole batch":             {y, AckID{Position: Position{1, 2}, Size: 4}, false},
+		"the same, size not told":     {x, AckID{Position: Position{1, 2}, AckSet: []uint64{0b1110}}, true},
+		"more, size not told":         {y, AckID{Position: Position{1, 2}, AckSet: []uint64{0b1100}}, true},
+		"the rest, size not told":     {x, AckID{Position: Position{1, 2}}, true},
+		"that of another one":         {y, AckID{Position: Position{1, 2}}, false},
+		"that of two":                 {x, AckID{Position: Position{1, 3}}, false},
 	} {
 		if err := a.conflict(c, test.id, &test.part); (err == nil) != test.ok || err != nil && !errors.Is(err, ErrTxnConflict) {
 			t.Errorf("%s: %v, want ok: %t", name, err, test.ok)
@@ -57,20 +57,20 @@ func TestTxnCumulativeConflicts(t *testing.T) {
 	spans := ackSpans(20)
 	c := NewCursor(CursorState{MarkDelete: Position{1, 3}}, spans)
 	a := &txnAcks{}
-	a.set(x).upTo = &AckPart{Position: Position{1, 9}, Rest: []uint64{0b1100}}
+	a.set(x).upTo = &AckID{Position: Position{1, 9}, AckSet: []uint64{0b1100}}
 	for name, test := range map[string]struct {
 		id   TxnID
-		part AckPart
+		part AckID
 		ok   bool
 	}{
-		"acknowledged":         {x, AckPart{Position: Position{1, 3}}, false},
-		"less":                 {x, AckPart{Position: Position{1, 8}}, false},
-		"the same":             {x, AckPart{Position: Position{1, 9}, Rest: []uint64{0b1100}}, false},
-		"more of the batch":    {x, AckPart{Position: Position{1, 9}, Rest: []uint64{0b1000}}, true},
-		"all of the batch":     {x, AckPart{Position: Position{1, 9}}, true},
-		"more":                 {x, AckPart{Position: Position{1, 10}}, true},
-		"in another one":       {y, AckPart{Position: Position{1, 10}}, false},
-		"less, in another one": {y, AckPart{Position: Position{1, 5}}, false},
+		"acknowledged":         {x, AckID{Position: Position{1, 3}}, false},
+		"less":                 {x, AckID{Position: Position{1, 8}}, false},
+		"the same":             {x, AckID{Position: Position{1, 9}, AckSet: []uint64{0b1100}}, false},
+		"more of the batch":    {x, AckID{Position: Position{1, 9}, AckSet: []uint64{0b1000}}, true},
+		"all of the batch":     {x, AckID{Position: Position{1, 9}}, true},
+		"more":                 {x, AckID{Position: Position{1, 10}}, true},
+		"in another one":       {y, AckID{Position: Position{1, 10}}, false},
+		"less, in another one": {y, AckID{Position: Position{1, 5}}, false},
 	} {
 		if err := a.cumulativeConflict(c, test.id, &test.part); (err == nil) != test.ok {
 			t.Errorf("%s: %v, want ok: %t", name, err, test.ok)
@@ -111,7 +111,7 @@ func TestTxnAcksTwin(t *testing.T) {
 				}
 				continue
 			}
-			part := AckPart{Position: p, Size: size}
+			part := AckID{Position: p, Size: size}
 			whole := rnd.IntN(3) == 0
 			rest := []uint64{^uint64(0), 1<<(size-64) - 1}
 			var of []message
@@ -122,7 +122,7 @@ func TestTxnAcksTwin(t *testing.T) {
 				}
 			}
 			if !whole {
-				part.Rest = rest
+				part.AckSet = rest
 			}
 			free := len(of) > 0
 			for _, m := range of {
@@ -135,7 +135,7 @@ func TestTxnAcksTwin(t *testing.T) {
 			if !free {
 				continue
 			}
-			a.add(id, p, part.Rest)
+			a.add(id, p, part.AckSet)
 			for _, m := range of {
 				held[m] = id
 			}
@@ -149,7 +149,7 @@ func TestTxnAcksTwin(t *testing.T) {
 				a = again
 			}
 			for e := range int64(entries) {
-				left, none := a.left(Position{1, e}, c.Rest(Position{1, e}))
+				left, none := a.left(Position{1, e}, c.AckSet(Position{1, e}))
 				some := false
 				for i := range size {
 					_, h := held[message{int(e), i}]

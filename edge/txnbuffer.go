@@ -16,7 +16,7 @@ import (
 type txnBuffer struct {
 	open   map[TxnID]*openTxn
 	lowest *openTxn // of the open ones, whose entries come first
-	runs   Runs
+	runs   Set
 	ids    map[TxnID]Range // first to last entry
 }
 
@@ -121,7 +121,7 @@ func (b *txnBuffer) abort(id TxnID) {
 	switch {
 	case x == nil || x.entries.Last.Ledger == 0:
 	case x.together:
-		b.runs.AddRun(Run{x.entries.First.Ledger, x.entries.First.Entry, x.entries.Last.Entry})
+		b.runs.AddRun(EntryRange{x.entries.First.Ledger, x.entries.First.Entry, x.entries.Last.Entry})
 	default:
 		if b.ids == nil {
 			b.ids = map[TxnID]Range{}
@@ -138,7 +138,7 @@ func (b *txnBuffer) marked(p Position) {
 }
 
 // aborted reports whether an entry is never to be read.
-func (b *txnBuffer) aborted(p Position, f *Facts) bool {
+func (b *txnBuffer) aborted(p Position, f *EntryMetadata) bool {
 	if b.runs.Contains(p) {
 		return true
 	}
@@ -234,7 +234,7 @@ func (b *txnBuffer) decode(text string) error {
 		if length <= 0 || last.Entry < first.Entry {
 			return errAborted
 		}
-		b.runs.AddRun(Run{first.Ledger, first.Entry, last.Entry})
+		b.runs.AddRun(EntryRange{first.Ledger, first.Entry, last.Entry})
 	}
 	last = Position{}
 	for len(r.b) > 0 && !r.bad {

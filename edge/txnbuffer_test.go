@@ -9,7 +9,7 @@ import (
 // twinEntry is an entry of a topic as a list of all entries knows it.
 type bufferEntry struct {
 	at    Position
-	facts Facts
+	facts EntryMetadata
 }
 
 // bufferTwin says the same as a txnBuffer by looking through everything.
@@ -59,7 +59,7 @@ func TestTxnBufferTwin(t *testing.T) {
 		b, w := &txnBuffer{}, &bufferTwin{begun: map[TxnID]Position{}, aborted: map[TxnID]bool{}}
 		next, ledger, entry := uint64(0), int64(1), int64(-1)
 		flying := map[TxnID]int{}
-		place := func(f Facts) Position {
+		place := func(f EntryMetadata) Position {
 			if rnd.IntN(12) == 0 {
 				ledger, entry = ledger+1+rnd.Int64N(3), -1
 			}
@@ -76,7 +76,7 @@ func TestTxnBufferTwin(t *testing.T) {
 			slices.SortFunc(ids, func(x, y TxnID) int { return int(x.Least) - int(y.Least) })
 			switch op := rnd.IntN(10); {
 			case op < 2: // a plain entry
-				place(Facts{})
+				place(EntryMetadata{})
 			case op < 4 || len(ids) == 0: // a transaction publishes for the first time
 				id := TxnID{Most: next % 2, Least: next}
 				next++
@@ -91,7 +91,7 @@ func TestTxnBufferTwin(t *testing.T) {
 				}
 				flying[id]--
 				last := w.last(w.end())
-				b.came(id, place(Facts{InTxn: true, Txn: id}), last)
+				b.came(id, place(EntryMetadata{InTxn: true, Txn: id}), last)
 			case op == 7: // or fails
 				id := ids[rnd.IntN(len(ids))]
 				if flying[id] == 0 {
@@ -111,7 +111,7 @@ func TestTxnBufferTwin(t *testing.T) {
 				if rnd.IntN(2) == 0 {
 					b.abort(id)
 					w.aborted[id] = true
-					b.marked(place(Facts{InTxn: true, Txn: id, Marker: markerAbort}))
+					b.marked(place(EntryMetadata{InTxn: true, Txn: id, Marker: markerAbort}))
 				}
 				b.end(id)
 				delete(w.begun, id)
@@ -186,7 +186,7 @@ func TestAbortedNeighboursAreOne(t *testing.T) {
 
 func TestAbortedThatIsDamagedIsRefused(t *testing.T) {
 	whole := &txnBuffer{ids: map[TxnID]Range{{1, 2}: {Position{3, 4}, Position{5, 6}}}}
-	whole.runs.AddRun(Run{1, 2, 3})
+	whole.runs.AddRun(EntryRange{1, 2, 3})
 	text := whole.encode()
 	for _, bad := range []string{"!", text[:len(text)-4], "AwAAAA==", "/////w=="} {
 		if err := new(txnBuffer).decode(bad); err == nil {

@@ -61,13 +61,13 @@ func (k *kit) publishIn(p *edge.Producer, id edge.TxnID, bodies ...string) (at [
 
 func sendIn(p *edge.Producer, id edge.TxnID, body string) <-chan answer {
 	m := message(body)
-	m.Facts.Producer, m.Facts.InTxn, m.Facts.Txn = p.Name(), true, id
+	m.Meta.Producer, m.Meta.InTxn, m.Meta.Txn = p.Name(), true, id
 	return send(p, m)
 }
 
 func ackIn(c *edge.Consumer, id edge.TxnID, cumulative bool, at ...edge.Position) <-chan error {
 	done := make(chan error, 1)
-	parts := make([]edge.AckPart, len(at))
+	parts := make([]edge.AckID, len(at))
 	for i, p := range at {
 		parts[i].Position = p
 	}

@@ -28,7 +28,7 @@ func (t *Topic) loadTxns() error {
 	if len(open) == 0 {
 		return nil
 	}
-	err := t.ledger.Scan(Range{from.Next(), t.ledger.Spans().End()}, func(p Position, f Facts) bool {
+	err := t.ledger.Scan(Range{from.Next(), t.ledger.Ledgers().End()}, func(p Position, f EntryMetadata) bool {
 		if x := open[f.Txn]; x != nil && f.InTxn && f.Marker == 0 {
 			x.add(p, lastEntry{})
 		}
@@ -88,7 +88,7 @@ func (t *Topic) loadAcks() error {
 
 // loadLast finds the newest entry that a user published.
 func (t *Topic) loadLast() error {
-	last, err := t.newest(t.ledger.Spans().End())
+	last, err := t.newest(t.ledger.Ledgers().End())
 	if err == nil && last.position.Ledger != 0 {
 		t.last = last
 	}
@@ -102,10 +102,10 @@ const newestPiece = 64
 // newest finds the newest entry up to a position that a user published and nobody has
 // aborted, ledger 0 if there is none. It reads.
 func (t *Topic) newest(upTo Position) (last lastEntry, err error) {
-	spans, piece := t.ledger.Spans(), int64(1)
+	spans, piece := t.ledger.Ledgers(), int64(1)
 	for p, ok := spans.AtOrBefore(upTo); ok && last.position.Ledger == 0; piece = newestPiece {
 		from := Position{p.Ledger, max(p.Entry-piece+1, 0)}
-		err := t.ledger.Scan(Range{from, p}, func(p Position, f Facts) bool {
+		err := t.ledger.Scan(Range{from, p}, func(p Position, f EntryMetadata) bool {
 			if f.Marker == 0 && !t.Aborted(p, &f) {
 				last = lastEntry{p, f.Messages, f.Batch}
 			}

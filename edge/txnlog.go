@@ -110,7 +110,7 @@ func loadCoordinator(b *Broker, unsaved replacements) (*Coordinator, error) {
 	for key := range acks { // of transactions that have ended
 		c.store.PutValue(key, nil, func(error) {})
 	}
-	if st := b.store.Stats(); len(st.Remarks)+len(st.Damage.Values) > 0 {
+	if st := b.store.Stats(); len(st.RecoveryNotes)+len(st.Damage.Values) > 0 {
 		// The lease may be lost. A reused ID could be on a topic's list of aborted transactions.
 		c.next = max(c.next, uint64(max(b.opts.Clock().UnixMicro(), 0)))
 	}
@@ -134,7 +134,7 @@ func (c *Coordinator) load(id string, value []byte) error {
 	c.addLocked(x)
 	x.retake()
 	c.texts += x.text
-	x.memory.account = &c.b.budget.metadata
+	x.memory.account = &c.b.limiter.metadata
 	x.memory.set(x.bytes(0, 0))
 	return nil
 }

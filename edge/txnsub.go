@@ -8,7 +8,7 @@ import (
 // leftLocked is the rest of an entry that may be delivered, nil for all of it: what is
 // neither acknowledged nor in a transaction. none says that it is in some as a whole.
 func (s *Subscription) leftLocked(p Position) (rest []uint64, none bool) {
-	return s.txns.left(p, s.cursor.Rest(p))
+	return s.txns.left(p, s.cursor.AckSet(p))
 }
 
 // passesLocked reports whether an entry is in transactions as a whole.
@@ -22,7 +22,7 @@ func (s *Subscription) passesLocked(p Position) bool {
 
 // ackedBesides corrects what a plain acknowledgement of a batch has freed by what is in
 // transactions; before is what was left until then.
-func (s *Subscription) ackedBesides(p Position, before []uint64, out *AckOutcome) {
+func (s *Subscription) ackedBesides(p Position, before []uint64, out *AckResult) {
 	if before == nil || out.Entry {
 		return
 	}
@@ -37,7 +37,7 @@ func (s *Subscription) ackedBesides(p Position, before []uint64, out *AckOutcome
 // with ErrTxnConflict, none. As in the reference a cumulative one does nothing on kinds
 // that share, and what does not exist is ignored (watched on 4.0.7). done, which may be
 // nil, runs when that is durable.
-func (c *Consumer) AckIn(id TxnID, parts []AckPart, cumulative bool, done func(error)) {
+func (c *Consumer) AckIn(id TxnID, parts []AckID, cumulative bool, done func(error)) {
 	s := c.sub
 	s.noteTime(&c.lastAck, &s.lastAck)
 	if done == nil {
@@ -67,18 +67,18 @@ func (c *Consumer) AckIn(id TxnID, parts []AckPart, cumulative bool, done func(e
 
 // joinTxnLocked returns the transaction's part in the subscription, nil if there is
 // nothing to add to it, or why nothing may be.
-func (s *Subscription) joinTxnLocked(c *Consumer, id TxnID, parts []AckPart, cumulative bool) (*txnAckSet, error) {
+func (s *Subscription) joinTxnLocked(c *Consumer, id TxnID, parts []AckID, cumulative bool) (*txnAckSet, error) {
 	switch {
 	case s.closed != nil || s.pause != nil || c.gone:
-		return nil, ErrGone
+		return nil, ErrClosed
 	case !s.durable || !s.topic.name.IsPersistent():
 		return nil, fmt.Errorf("%w: Server don't support transaction ack", ErrNotAllowed)
 	case len(parts) == 0 || cumulative && (len(parts) != 1 || s.kind.shares()):
 		return nil, nil
 	}
-	spans := s.topic.ledger.Spans()
+	spans := s.topic.ledger.Ledgers()
 	for i := range parts {
-		parts[i].Rest = clampAckSet(spans, parts[i].Position, parts[i].Rest)
+		parts[i].AckSet = clampAckSet(spans, parts[i].Position, parts[i].AckSet)
 		err := s.txns.conflict(s.cursor, id, &parts[i])
 		if cumulative {
 			err = s.txns.cumulativeConflict(s.cursor, id, &parts[i])
@@ -105,11 +105,11 @@ func (s *Subscription) joinTxnLocked(c *Consumer, id TxnID, parts []AckPart, cum
 }
 
 // holdLocked takes one part into a transaction.
-func (s *Subscription) holdLocked(c *Consumer, id TxnID, part *AckPart, cumulative bool) {
+func (s *Subscription) holdLocked(c *Consumer, id TxnID, part *AckID, cumulative bool) {
 	v := s.boundsLocked()
 	p := part.Position
 	if cumulative {
-		s.txns.setUpTo(s.txns.set(id), &AckPart{Position: Min(p, v.limit), Rest: slices.Clone(part.Rest)})
+		s.txns.setUpTo(s.txns.set(id), &AckID{Position: Min(p, v.limit), AckSet: slices.Clone(part.AckSet)})
 		return
 	}
 	if v.limit.Less(p) || !v.spans.Contains(p) {
@@ -122,13 +122,13 @@ func (s *Subscription) holdLocked(c *Consumer, id TxnID, part *AckPart, cumulati
 	if d, ok := s.dispatch.(*shared); ok {
 		d.noteSlot(p)
 	}
-	rest := part.Rest
+	rest := part.AckSet
 	if part.Size == 0 && len(rest) > 0 {
 		rest = onlyNew(rest, before)
 	}
 	s.txns.add(id, p, rest)
 	after, none := s.leftLocked(p)
-	out := AckOutcome{Changed: true, Freed: -1, Left: ones(after), Entry: none}
+	out := AckResult{Changed: true, Freed: -1, Left: ones(after), Entry: none}
 	if before != nil {
 		out.Freed = ones(before) - out.Left
 	}
@@ -168,7 +168,7 @@ func (s *Subscription) commitAcks(id TxnID, done func(error)) {
 	if s.closed != nil {
 		err := s.closed
 		s.mu.Unlock()
-		if err == ErrGone { // and its cursor with it
+		if err == ErrClosed { // and its cursor with it
 			err = nil
 		}
 		done(err)
@@ -190,7 +190,7 @@ func (s *Subscription) commitAcks(id TxnID, done func(error)) {
 			changed = out.Changed || changed
 		}
 		if up := set.upTo; up != nil {
-			changed = s.cursor.AckUpTo(v.spans, Min(up.Position, v.limit), up.Rest) || changed
+			changed = s.cursor.AckCumulative(v.spans, Min(up.Position, v.limit), up.AckSet) || changed
 		}
 		s.txns.dropSlots(set)
 	}
@@ -245,13 +245,13 @@ func (d *shared) comeBack(p Position) {
 	if h, ok := d.pending[p]; ok {
 		d.release(p, h)
 	}
-	d.s.cursor.Raise(p)
+	d.s.cursor.IncRedeliveryCount(p)
 	d.requeue(p, d.s.txns.slots[p])
 }
 
 func (d *shared) pass(e *Entry, replay bool) {
 	if d.keys != nil {
-		d.s.txns.setSlot(e.Position, e.Facts.Slot)
+		d.s.txns.setSlot(e.Position, e.Meta.KeyHash)
 	}
 	if replay {
 		d.unqueue(e.Position)

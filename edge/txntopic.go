@@ -20,7 +20,7 @@ type txnFacts struct {
 
 // readable is the last position that readers may reach: what has arrived, up to the one
 // before the first entry of the first open transaction.
-func (t *Topic) readable(s Spans) Position {
+func (t *Topic) readable(s LedgerList) Position {
 	t.lastMu.Lock()
 	end := Min(s.End(), t.arrived)
 	t.lastMu.Unlock()
@@ -34,11 +34,11 @@ func (t *Topic) readable(s Spans) Position {
 }
 
 // Readable is the last position that readers may reach.
-func (t *Topic) Readable() Position { return t.readable(t.ledger.Spans()) }
+func (t *Topic) Readable() Position { return t.readable(t.ledger.Ledgers()) }
 
 // Aborted reports whether an entry belongs to a transaction that was aborted: it counts as
 // acknowledged by everybody who reaches it.
-func (t *Topic) Aborted(p Position, f *Facts) bool {
+func (t *Topic) Aborted(p Position, f *EntryMetadata) bool {
 	x := t.txns.Load()
 	if x == nil {
 		return false
@@ -94,7 +94,7 @@ func (t *Topic) trimAborted() {
 	if x == nil {
 		return
 	}
-	spans := t.ledger.Spans()
+	spans := t.ledger.Ledgers()
 	x.mu.Lock()
 	x.buf.trim(spans.Start())
 	crowded := x.buf.remembered() >= maxAborted/2
@@ -110,7 +110,7 @@ func (t *Topic) trimAborted() {
 
 // txnComingLocked notes an entry that is about to be handed to the ledger.
 func (t *Topic) txnComingLocked(id TxnID) {
-	end, last := t.ledger.Spans().End(), t.newestEntry()
+	end, last := t.ledger.Ledgers().End(), t.newestEntry()
 	x := t.useTxnsLocked()
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -122,7 +122,7 @@ func (t *Topic) txnCame(e *Entry) {
 	last, x := t.newestEntry(), t.txns.Load()
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	x.buf.came(e.Facts.Txn, e.Position, last)
+	x.buf.came(e.Meta.Txn, e.Position, last)
 }
 
 // txnFailed runs on the store's goroutine when one could not be stored.
@@ -231,7 +231,7 @@ func (t *Topic) saveAborted(id TxnID, done func(error)) {
 	}
 	x := t.useTxnsLocked()
 	x.mu.Lock()
-	x.buf.trim(t.ledger.Spans().Start())
+	x.buf.trim(t.ledger.Ledgers().Start())
 	x.buf.abort(id)
 	t.state.Txns = &txnFacts{Aborted: x.buf.encode()}
 	x.mu.Unlock()
@@ -273,11 +273,11 @@ func (t *Topic) mark(id TxnID, marker int32, done func(error)) {
 
 func (t *Topic) marker(id TxnID, marker int32) Message {
 	o := &t.broker.opts
-	m := Message{Facts: Facts{Messages: 1, Marker: marker, Txn: id, InTxn: true}}
-	t.broker.Stamp(&m.Facts)
-	m.Facts.Publish = m.Facts.Receive
+	m := Message{Meta: EntryMetadata{Messages: 1, Marker: marker, Txn: id, InTxn: true}}
+	t.broker.Stamp(&m.Meta)
+	m.Meta.PublishTime = m.Meta.ReceiveTime
 	if o.Marker != nil {
-		m.Data = o.Marker(&m.Facts)
+		m.Data = o.Marker(&m.Meta)
 	}
 	return m
 }

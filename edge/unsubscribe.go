@@ -59,7 +59,7 @@ func (t *Topic) removeNow(s *Subscription, by *Consumer, force bool, done func(e
 	s.mu.Lock()
 	err := s.mayRemoveLocked(by, force)
 	if err == nil {
-		s.letGoLocked(ErrGone, by)
+		s.letGoLocked(ErrClosed, by)
 		s.followLocked(nil)
 	}
 	s.mu.Unlock()
@@ -152,7 +152,7 @@ func (t *Topic) removeIfDone(s *Subscription, now time.Time) {
 	s.mu.Lock()
 	done := len(s.consumers) == 0 && s.pause == nil && !now.Before(s.keptUntil) && s.closed == nil
 	if done {
-		s.letGoLocked(ErrGone, nil)
+		s.letGoLocked(ErrClosed, nil)
 		s.followLocked(nil)
 	}
 	s.mu.Unlock()

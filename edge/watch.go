@@ -5,13 +5,13 @@ type watcher struct {
 	wake      chan struct{}
 	follows   bool   // wants to know which
 	namespace string // of those that it follows
-	changes   []Change
+	changes   []TopicEvent
 	missed    bool   // there were more than it keeps
 	memory    Charge // of changes
 }
 
-// Change is a topic that came or went.
-type Change struct {
+// TopicEvent is a topic that came or went.
+type TopicEvent struct {
 	Name   TopicName
 	Exists bool
 }
@@ -39,30 +39,30 @@ func (b *Broker) unwatch(w *watcher) {
 	b.mu.Unlock()
 }
 
-// Follower is told which topics of a namespace come and go.
-type Follower struct {
+// TopicWatcher is told which topics of a namespace come and go.
+type TopicWatcher struct {
 	broker *Broker
 	w      *watcher
 }
 
 // Follow lists the topics of a namespace, as Names does, and tells of all that come and
 // go from then on.
-func (b *Broker) Follow(namespace string) ([]TopicName, *Follower) {
-	w := &watcher{wake: make(chan struct{}, 1), follows: true, namespace: namespace, memory: Charge{account: &b.budget.objects}}
+func (b *Broker) Follow(namespace string) ([]TopicName, *TopicWatcher) {
+	w := &watcher{wake: make(chan struct{}, 1), follows: true, namespace: namespace, memory: Charge{account: &b.limiter.objects}}
 	b.mu.Lock()
 	names := b.namesLocked(namespace)
 	b.watchers[w] = struct{}{}
 	b.mu.Unlock()
-	return sortedNames(names), &Follower{b, w}
+	return sortedNames(names), &TopicWatcher{b, w}
 }
 
 // Wake gives one whenever Changes has something new.
-func (f *Follower) Wake() <-chan struct{} { return f.w.wake }
+func (f *TopicWatcher) Wake() <-chan struct{} { return f.w.wake }
 
-// Changes are those since the last call, in order; and the topics that exist behind
+// Events are those since the last call, in order; and the topics that exist behind
 // them, as Names lists them. missed says that there were more than are kept: then only
 // that list counts.
-func (f *Follower) Changes() (changes []Change, names []TopicName, missed bool) {
+func (f *TopicWatcher) Events() (changes []TopicEvent, names []TopicName, missed bool) {
 	b := f.broker
 	b.mu.Lock()
 	changes, missed = f.w.changes, f.w.missed
@@ -76,7 +76,7 @@ func (f *Follower) Changes() (changes []Change, names []TopicName, missed bool) 
 }
 
 // Stop ends it.
-func (f *Follower) Stop() { f.broker.unwatch(f.w) }
+func (f *TopicWatcher) Stop() { f.broker.unwatch(f.w) }
 
 // noteLocked records that a topic exists or not, and tells the watchers.
 func (b *Broker) noteLocked(name TopicName, exists bool) {
@@ -85,9 +85,9 @@ func (b *Broker) noteLocked(name TopicName, exists bool) {
 	}
 	if exists {
 		b.known[name] = struct{}{}
-		b.budget.metadata.add(recordBytes(name))
+		b.limiter.metadata.add(recordBytes(name))
 	} else {
-		b.budget.metadata.add(-recordBytes(name))
+		b.limiter.metadata.add(-recordBytes(name))
 		delete(b.known, name)
 		b.makers.release(made{topic: name})
 	}
@@ -113,7 +113,7 @@ func (w *watcher) note(name TopicName, exists bool) bool {
 		w.changes, w.missed = nil, true
 		w.memory.Release()
 	default:
-		w.changes = append(w.changes, Change{name, exists})
+		w.changes = append(w.changes, TopicEvent{name, exists})
 	}
 	return true
 }

@@ -19,8 +19,8 @@ import (
 // crash costs a step of the budget, never more than the budget.
 type account struct {
 	meter  *meter
-	values edge.Values // nil keeps nothing
-	rouse  func()      // more may be spent
+	values edge.KV // nil keeps nothing
+	rouse  func()  // more may be spent
 
 	mu      sync.Mutex
 	tariff  *tariff
@@ -54,7 +54,7 @@ func priceOf(bytes, frames int) int64 {
 	return int64(bytes) + int64(bytes)/16 + int64(frames)*frameCost
 }
 
-func loadAccount(m *meter, values edge.Values, t *tariff) (*account, error) {
+func loadAccount(m *meter, values edge.KV, t *tariff) (*account, error) {
 	a := &account{meter: m, values: values, tariff: t}
 	if values == nil {
 		return a, nil

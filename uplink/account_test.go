@@ -112,7 +112,7 @@ func TestAccountClockAhead(t *testing.T) {
 
 // What is on its way counts until the kernel has counted it, and once.
 func TestAccountExpects(t *testing.T) {
-	var none edge.Values
+	var none edge.KV
 	p, _ := Tariff{Budget: 10 << 20}.parse()
 	a, err := loadAccount(newMeter(nil), none, p)
 	if err != nil {

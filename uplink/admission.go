@@ -29,7 +29,7 @@ func (u *Uplink) admits(key line) bool {
 	if sp != nil {
 		strands = len(sp.strands())
 	}
-	return u.broker.Budget().FitsForwarding(int64(strands) * forwarderBytes)
+	return u.broker.Memory().FitsForwarding(int64(strands) * forwarderBytes)
 }
 
 // retain creates the subscription of a deferred topic in the background, unless that was done

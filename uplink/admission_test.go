@@ -17,7 +17,7 @@ func TestTopicsBeyondTheMemoryLimitWaitWithoutLoss(t *testing.T) {
 		r.topic(fmt.Sprint("in-", i))
 	}
 	o := r.up.o
-	r.core = func(o *edge.Options) { o.Budget = edge.NewBudget(1 << 20) }
+	r.core = func(o *edge.Options) { o.Memory = edge.NewLimiter(1 << 20) }
 	r.restart(o)
 	o.Routes = []Route{{From: "in-*", To: "out-{1}", Provenance: ProvenanceNone}}
 	if err := r.up.Reload(o.Routes, 0); err != nil {
@@ -28,7 +28,7 @@ func TestTopicsBeyondTheMemoryLimitWaitWithoutLoss(t *testing.T) {
 		st = r.up.Status()
 		return len(st.Topics)+st.Deferred == topics
 	})
-	if used, limit := r.broker.Budget().Forwarding().Usage(); used > limit+limit/32+forwarderBytes {
+	if used, limit := r.broker.Memory().Forwarding().Usage(); used > limit+limit/32+forwarderBytes {
 		t.Fatalf("forwarders take %d of %d bytes", used, limit)
 	}
 	reported := slices.ContainsFunc(st.Problems(), func(p edge.Problem) bool { return p.Code == "uplink_topics_deferred" })

@@ -57,7 +57,7 @@ func (u *Uplink) watchTariff() {
 // judge looks whether the link may be used, and returns when to look again, 0 for never.
 func (u *Uplink) judge() time.Duration {
 	now, clock := u.o.Clock(), u.broker.Clock()
-	if clock.Believed {
+	if clock.Trusted {
 		u.account.turn(now)
 	}
 	err := u.account.meter.look()
@@ -67,7 +67,7 @@ func (u *Uplink) judge() time.Duration {
 	left := t.line() - spent - priceOf(u.o.BatchBytes, 1) - int64(len(u.pullers)*u.o.downBytes())
 	why := ""
 	switch {
-	case len(t.spans) > 0 && !clock.Believed:
+	case len(t.spans) > 0 && !clock.Trusted:
 		why = "whether the link may be used at this hour is not known: " + clock.Reason
 	case !t.open(now):
 		why = fmt.Sprintf("the link may be used at %s: goes on %s", t.Hours, moment(t.opens(now)))

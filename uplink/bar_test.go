@@ -26,7 +26,7 @@ func TestBudget(t *testing.T) {
 	})
 	long := strings.Repeat("x", 30_000)
 	for range 100 {
-		r.put("in-a", &pulsarpb.MessageMetadata{}, edge.Facts{}, []byte(long))
+		r.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, []byte(long))
 	}
 	s := r.status("in-a", func(s TopicStatus) bool { return s.State == Waiting && strings.Contains(s.Reason, "used up") })
 	if s.Sent < 55 || s.Sent > 70 || s.Reason != "the month's budget is used up: goes on 2027-01-01 00:00 UTC" {
@@ -52,7 +52,7 @@ func TestBudgetLargeMessage(t *testing.T) {
 	r := newRig(t, func(o *Options) {
 		o.Clock, o.Descriptors, o.Tariff = read, openFiles, Tariff{Budget: 1 << 20}
 	})
-	r.put("in-a", &pulsarpb.MessageMetadata{}, edge.Facts{}, make([]byte, 1<<20))
+	r.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, make([]byte, 1<<20))
 	r.status("in-a", func(s TopicStatus) bool {
 		return s.State == Waiting && strings.Contains(s.Reason, "next message does not fit")
 	})

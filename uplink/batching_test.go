@@ -19,7 +19,7 @@ func TestOrderingKeysShareABatchOnlyIfTheRouteSays(t *testing.T) {
 			t.Fatal(err)
 		}
 		for i := range n {
-			r.put("in-a", &pulsarpb.MessageMetadata{OrderingKey: fmt.Append(nil, i/run)}, edge.Facts{}, fmt.Append(nil, i))
+			r.put("in-a", &pulsarpb.MessageMetadata{OrderingKey: fmt.Append(nil, i/run)}, edge.EntryMetadata{}, fmt.Append(nil, i))
 		}
 		if err := r.up.Resume(t.Context(), ""); err != nil {
 			t.Fatal(err)
@@ -75,7 +75,7 @@ func TestWideBatchesAreOpenWhenTheSettingsShrink(t *testing.T) {
 		t.Fatal(err)
 	}
 	r := newRig(t, nil)
-	r.padding, r.core = 1000, func(bo *edge.Options) { bo.Budget = edge.NewBudget(256 << 20) }
+	r.padding, r.core = 1000, func(bo *edge.Options) { bo.Memory = edge.NewLimiter(256 << 20) }
 	o := r.up.o
 	o.BatchMessages, o.BatchBytes, o.WindowMessages, o.WindowBytes, o.ReceiptTimeout = wide, 256<<10, 4*wide, 8<<20, time.Minute
 	r.restart(o)
@@ -108,7 +108,7 @@ func TestWideBatchesAreOpenWhenTheSettingsShrink(t *testing.T) {
 	t.Logf("%d of %d have a wide batch open; where reading was slow, singles", planned, topics)
 	r.store = r.store.Reopen()
 	r.cloud.set(func() { r.cloud.judge = nil })
-	r.core = func(bo *edge.Options) { bo.Budget = edge.NewBudget(2 << 20) }
+	r.core = func(bo *edge.Options) { bo.Memory = edge.NewLimiter(2 << 20) }
 	o.BatchMessages, o.WindowMessages, o.BatchBytes, o.WindowBytes = wide/4, wide, 64<<10, 256<<10
 	r.start(o)
 	for k := wide; k < n; k += 10 {

@@ -111,9 +111,9 @@ func runChild(config string) error {
 	}
 	bo := edge.DefaultOptions()
 	bo.Logger, bo.Deduplication, bo.AutoCreateNamespaces, bo.OnCreate, bo.Reserved = log, true, true, up.Reserved, up.Reservation
-	bo.Budget = edge.NewBudget(32 << 20)
+	bo.Memory = edge.NewLimiter(32 << 20)
 	if c.Quota > 0 {
-		bo.WhenFull, bo.BacklogCheckInterval = edge.WhenFullDropOldest, 50*time.Millisecond
+		bo.WhenFull, bo.BacklogCheckInterval = edge.FullDropOldest, 50*time.Millisecond
 	}
 	broker, err := edge.NewBroker(store, bo)
 	if err != nil {

@@ -34,7 +34,7 @@ const maxAssembledChunks = 1024
 // largestChunked bounds the bytes of one: what is put together is there three times, like
 // everything on its way, and has to fit the uplink's share of memory.
 func (f *forwarder) largestChunked() int {
-	_, share := f.up.broker.Budget().Usage(edge.ShareUplink)
+	_, share := f.up.broker.Memory().Usage(edge.PoolUplink)
 	return min(f.up.o.MaxMessageSize, int(share/copiesOfEntry))
 }
 
@@ -149,7 +149,7 @@ func (f *forwarder) giveChunksUp(now time.Time) {
 			continue
 		}
 		seat, apart := f.seat, parker{f: f}
-		name := producerName(f.up.o.EdgeID, f.name.String(), f.topic.BirthID(), fmt.Sprintf("%s.chunks%s.%s", f.route.Name, f.strand.suffix(), c.uuid), 0)
+		name := producerName(f.up.o.EdgeID, f.name.String(), f.topic.IncarnationID(), fmt.Sprintf("%s.chunks%s.%s", f.route.Name, f.strand.suffix(), c.uuid), 0)
 		var entries [][]byte
 		var err error
 		for _, part := range c.parts {

@@ -15,7 +15,7 @@ func (r *rig) chunk(topic, uuid string, id, of int32, total int, payload string)
 	r.t.Helper()
 	r.put(topic, &pulsarpb.MessageMetadata{
 		Uuid: &uuid, NumChunksFromMsg: &of, ChunkId: &id, TotalChunkMsgSize: proto.Int32(int32(total)), PartitionKey: proto.String("k"),
-	}, edge.Facts{Chunk: edge.Chunk{UUID: uuid, ID: id, Of: of}}, []byte(payload))
+	}, edge.EntryMetadata{Chunk: edge.Chunk{UUID: uuid, ID: id, Total: of}}, []byte(payload))
 }
 
 // Messages in chunks go as one each, in the order of their ends; what lies between goes before.

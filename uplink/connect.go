@@ -14,7 +14,7 @@ func (f *forwarder) do(s *step, now time.Time) bool {
 		return f.connect(s.by, now)
 	case doSave:
 		seat := f.seat
-		seat.consumer.SavePlan(f.encode(), f.line.plan.next, f.upTo, func(err error) {
+		seat.consumer.SaveAttachment(f.encode(), f.line.plan.next, f.upTo, func(err error) {
 			f.post(event{what: planSaved, consumer: seat, err: err})
 		})
 		f.upTo = nil

@@ -91,21 +91,21 @@ func (f *forwarder) beginEntry(d *edge.Delivery, ways ways, now time.Time) (item
 	var header entryHeader
 	err := m.ParseStored(e.Data)
 	h := f.hold(d)
-	forward := err == nil && !m.LocalOnly && !e.Facts.Downlink
+	forward := err == nil && !m.LocalOnly && !e.Meta.Downlink
 	if forward && !(f.readSchema(e, &header, now) && f.takeMemory(h, e, &m, now)) {
 		return nil, false
 	}
 	f.begin(e)
-	f.decoding = decoding{held: h, header: header, charged: d.Grant.Bytes() >= cost(e), permits: unacked(d)}
+	f.decoding = decoding{held: h, header: header, charged: d.Lease.Bytes() >= cost(e), permits: unacked(d)}
 	settled := e.LastIndex() < f.line.plan.next // it was read again for the sake of an earlier chunk
 	switch {
 	case forward:
 		items = f.openEntry(h, e, &m)
-	case e.Facts.Downlink: // it came from the cloud, so forwarding it would create a loop
+	case e.Meta.Downlink: // it came from the cloud, so forwarding it would create a loop
 		f.counts.returned.Add(int64(unacked(d)))
 	case err != nil:
 		items = h.whole(e, "its metadata is malformed: "+err.Error())
-	case !settled && ways.takes(f.strand, e.Index, nil, nil) && (!e.Facts.Chunk.IsChunk() || e.Facts.Chunk.Last()):
+	case !settled && ways.takes(f.strand, e.Index, nil, nil) && (!e.Meta.Chunk.IsChunk() || e.Meta.Chunk.Last()):
 		if n := int64(unacked(d)); f.counts.localOnly.Add(n) == n {
 			f.up.o.Logger.Info("messages with replication disabled are not forwarded", "topic", f.name.String(), "route", f.route.Name)
 		}
@@ -121,7 +121,7 @@ func (f *forwarder) openEntry(h *held, e *edge.Entry, m *wire.Message) []item {
 	if m.ListItems > wire.MaxListItems {
 		return h.whole(e, fmt.Sprintf("it has more than %d properties", wire.MaxListItems))
 	}
-	if m.IsChunk() && !e.Facts.Chunk.IsChunk() {
+	if m.IsChunk() && !e.Meta.Chunk.IsChunk() {
 		return h.whole(e, "it is a chunk with an invalid uuid or chunk ID")
 	}
 	header := &f.decoding.header
@@ -130,7 +130,7 @@ func (f *forwarder) openEntry(h *held, e *edge.Entry, m *wire.Message) []item {
 	if m.EncryptionKeys > 0 {
 		return f.encryptedItem(h, e, m)
 	}
-	if e.Facts.Chunk.IsChunk() {
+	if e.Meta.Chunk.IsChunk() {
 		switch complete, reason := f.gather(h, e, m, f.looked); {
 		case reason != "":
 			return h.whole(e, reason)
@@ -146,8 +146,8 @@ func (f *forwarder) openEntry(h *held, e *edge.Entry, m *wire.Message) []item {
 		return h.whole(e, f.memoryReason(m))
 	case err != nil:
 		return h.whole(e, fmt.Sprintf("it cannot be decoded: %v", err))
-	case messages.Remaining() != int(e.Facts.Messages):
-		return h.whole(e, fmt.Sprintf("holds %d messages, its header says %d", messages.Remaining(), e.Facts.Messages))
+	case messages.Remaining() != int(e.Meta.Messages):
+		return h.whole(e, fmt.Sprintf("holds %d messages, its header says %d", messages.Remaining(), e.Meta.Messages))
 	}
 	if m.Compression == pulsarpb.CompressionType_ZSTD && !m.Batch {
 		header.zstdPayload = m.Payload
@@ -172,7 +172,7 @@ func (f *forwarder) nextItems(d *edge.Delivery) []item {
 	for len(items) < decodeStep && messages.Next() {
 		s := &messages.Message
 		i := s.Index
-		acked := d.Rest != nil && (i/64 >= len(d.Rest) || d.Rest[i/64]&(1<<(i%64)) == 0)
+		acked := d.AckSet != nil && (i/64 >= len(d.AckSet) || d.AckSet[i/64]&(1<<(i%64)) == 0)
 		if acked || s.CompactedOut || d.Entry.Index+uint64(i) < f.line.plan.next {
 			continue
 		}
@@ -211,10 +211,10 @@ func (f *forwarder) finishEntry(e *edge.Entry, items []item, now time.Time) {
 	if w := &f.line.window; len(items) == 0 && !w.empty() {
 		if last := w.items[len(w.items)-1].held; last.position == h.position { // an earlier step still uses the memory
 			last.grant, last.more, last.oversized = h.grant, h.more, h.oversized
-			h.grant, h.more, h.oversized = edge.Grant{}, edge.Grant{}, nil
+			h.grant, h.more, h.oversized = edge.Lease{}, edge.Lease{}, nil
 		}
 	}
-	f.seen, f.reached, f.arrived = e.LastIndex()+1, e.Position, e.Facts.Receive
+	f.seen, f.reached, f.arrived = e.LastIndex()+1, e.Position, e.Meta.ReceiveTime
 	f.enter(h, permits, items, now)
 }
 

@@ -81,7 +81,7 @@
 // ID in the stored entry metadata follow from the cloud's message ID alone (origin.go), with
 // one name for each cloud ledger, because a message ID does not fit into a sequence ID.
 //
-// Two rules prevent loops: a forwarder skips entries with [edge.Facts.Downlink], and a puller
+// Two rules prevent loops: a forwarder skips entries with [edge.EntryMetadata.Downlink], and a puller
 // skips entries whose producer name this device generated (identity.go).
 //
 // # What it costs

@@ -288,7 +288,7 @@ func TestCloudDownlinkAcknowledgesWhatIsDurable(t *testing.T) {
 	r.store.Hold()
 	send(t, c, pulsar.ProducerOptions{Topic: topic}, &pulsar.ProducerMessage{Payload: []byte("held")})
 	for ctx := r.context(); ; {
-		if used, _ := r.broker.Budget().Usage(edge.SharePublish); used > 0 {
+		if used, _ := r.broker.Memory().Usage(edge.PoolPublish); used > 0 {
 			break
 		}
 		select {

@@ -47,7 +47,7 @@ type cloudFrame struct {
 	consumer *cloudConsumer
 	data     []byte // the entry; only its beginning if size exceeds maxEntrySize
 	size     int    // of the whole entry, in bytes
-	grant    edge.Grant
+	grant    edge.Lease
 }
 
 // subscribe opens the subscription of d, without permits. It blocks until the cloud has
@@ -148,14 +148,14 @@ const truncatedEntrySize = 4 << 10
 // readEntry reads the entry that follows a MESSAGE. It first waits for memory, as a local
 // publisher does, so TCP backpressure bounds memory whatever the cloud sends. The caller
 // releases the grant.
-func (u *Uplink) readEntry(ctx context.Context, conn *brokerConn) ([]byte, edge.Grant, error) {
+func (u *Uplink) readEntry(ctx context.Context, conn *brokerConn) ([]byte, edge.Lease, error) {
 	size := conn.reader.Left()
 	if size > u.maxEntrySize() {
 		size = truncatedEntrySize
 	}
-	grant, err := u.broker.Budget().Take(ctx, edge.SharePublish, int64(size))
+	grant, err := u.broker.Memory().Acquire(ctx, edge.PoolPublish, int64(size))
 	if err != nil {
-		return nil, edge.Grant{}, err
+		return nil, edge.Lease{}, err
 	}
 	data := make([]byte, size)
 	if err = conn.reader.ReadBody(data); err == nil {
@@ -163,7 +163,7 @@ func (u *Uplink) readEntry(ctx context.Context, conn *brokerConn) ([]byte, edge.
 	}
 	if err != nil {
 		grant.Release()
-		return nil, edge.Grant{}, err
+		return nil, edge.Lease{}, err
 	}
 	return data, grant, nil
 }
@@ -177,7 +177,7 @@ func (u *Uplink) maxEntrySize() int {
 func (u *Uplink) maxUncompressedSize() int { return max(u.o.MaxMessageSize, u.publishMemory()) }
 
 func (u *Uplink) publishMemory() int {
-	_, limit := u.broker.Budget().Usage(edge.SharePublish)
+	_, limit := u.broker.Memory().Usage(edge.PoolPublish)
 	return int(min(limit, 1<<30))
 }
 

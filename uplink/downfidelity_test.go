@@ -141,7 +141,7 @@ func TestCloudDownlinkStoresEntriesUnchanged(t *testing.T) {
 		}
 		m, got := opened(t, &local[i])
 		got.Properties = slices.DeleteFunc(got.Properties, func(p *pulsarpb.KeyValue) bool { return p.GetKey() == downProperty })
-		if !proto.Equal(got, want) || !bytes.Equal(m.Payload, original.Payload) || local[i].Facts.DeliverAt != want.GetDeliverAtTime() {
+		if !proto.Equal(got, want) || !bytes.Equal(m.Payload, original.Payload) || local[i].Meta.DeliverAt != want.GetDeliverAtTime() {
 			t.Errorf("entry %d: %v with %d bytes, want %v with %d bytes", i, got, len(m.Payload), want, len(original.Payload))
 		}
 	}

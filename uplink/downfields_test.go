@@ -68,7 +68,7 @@ func TestCloudDownlinkCarriesOver(t *testing.T) {
 		int64(meta.GetPublishTime()) < before || property(meta, "p") != "1" || property(meta, "wayside") != "b:7" || !strings.HasPrefix(property(meta, downProperty), "cloud:") {
 		t.Errorf("%v %q", meta, m.Payload)
 	}
-	if f := all[0].Facts; string(f.Key) != "k" || f.Event != at.UnixMilli() || f.Slot != wire.Slot([]byte("o")) {
+	if f := all[0].Meta; string(f.Key) != "k" || f.Event != at.UnixMilli() || f.KeyHash != wire.Slot([]byte("o")) {
 		t.Errorf("%+v", f)
 	}
 	if m, meta := opened(t, &all[1]); len(m.Payload) != 0 || meta.GetPartitionKey() != "gone" {
@@ -164,8 +164,8 @@ func TestCloudDownlinkChunksAndPartitions(t *testing.T) {
 		m, _ := opened(t, &e)
 		if m.IsChunk() {
 			chunked += string(m.Payload)
-			if len(e.Data) > 10_000 || !e.Facts.Chunk.IsChunk() {
-				t.Errorf("%d bytes, %+v", len(e.Data), e.Facts.Chunk)
+			if len(e.Data) > 10_000 || !e.Meta.Chunk.IsChunk() {
+				t.Errorf("%d bytes, %+v", len(e.Data), e.Meta.Chunk)
 			}
 			continue
 		}
@@ -206,7 +206,7 @@ func TestCloudDownlinkLeavesEncrypted(t *testing.T) {
 	all := r.entries("landing")
 	m, meta := opened(t, &all[0])
 	keys := meta.GetEncryptionKeys()
-	if !all[0].Facts.Encrypted || len(keys) != 1 || keys[0].GetKey() != "mine" || len(keys[0].GetValue()) == 0 || len(meta.GetEncryptionParam()) == 0 ||
+	if !all[0].Meta.Encrypted || len(keys) != 1 || keys[0].GetKey() != "mine" || len(keys[0].GetValue()) == 0 || len(meta.GetEncryptionParam()) == 0 ||
 		meta.GetPartitionKey() != "k" || strings.Contains(string(m.Payload), "secret") || len(m.Payload) < len("secret") {
 		t.Errorf("%v %q", meta, m.Payload)
 	}

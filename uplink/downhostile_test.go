@@ -196,8 +196,8 @@ func FuzzDownlinkEntry(f *testing.F) {
 		}
 		for _, e := range stored {
 			m, _ := opened(t, &e)
-			if len(e.Data) > wire.MaxFrame(256)-1024 || !e.Facts.Downlink || e.Facts.Messages != m.NumMessages || e.Facts.Marker != 0 {
-				t.Errorf("stored %d bytes with %+v", len(e.Data), e.Facts)
+			if len(e.Data) > wire.MaxFrame(256)-1024 || !e.Meta.Downlink || e.Meta.Messages != m.NumMessages || e.Meta.Marker != 0 {
+				t.Errorf("stored %d bytes with %+v", len(e.Data), e.Meta)
 			}
 			if m.EncryptionKeys == 0 && !m.IsChunk() && (m.Batch || m.UncompressedSize > 0) {
 				if err := wire.Unpack(e.Data, 8<<20, func(wire.Single) error { return nil }); err != nil {
@@ -210,8 +210,8 @@ func FuzzDownlinkEntry(f *testing.F) {
 }
 
 func (r *rig) memoryReleased() bool {
-	publish, _ := r.broker.Budget().Usage(edge.SharePublish)
-	uplink, _ := r.broker.Budget().Usage(edge.ShareUplink)
+	publish, _ := r.broker.Memory().Usage(edge.PoolPublish)
+	uplink, _ := r.broker.Memory().Usage(edge.PoolUplink)
 	return publish+uplink == 0
 }
 

@@ -35,11 +35,11 @@ func TestDownlinkKeepsNullEmptyAndDelayedMessages(t *testing.T) {
 	r.down(received(3))
 	r.wantPayloads("landing", "", "", "later")
 	all := r.entries("landing")
-	if m := storedMeta(t, all[0]); !m.GetNullValue() || !m.GetPartitionKeyB64Encoded() || !all[0].Facts.Tombstone || !all[0].Facts.KeyBinary {
-		t.Errorf("null value with a binary key: %v, %+v", m, all[0].Facts)
+	if m := storedMeta(t, all[0]); !m.GetNullValue() || !m.GetPartitionKeyB64Encoded() || !all[0].Meta.Tombstone || !all[0].Meta.KeyBinary {
+		t.Errorf("null value with a binary key: %v, %+v", m, all[0].Meta)
 	}
-	if m := storedMeta(t, all[2]); m.GetDeliverAtTime() != due || all[2].Facts.DeliverAt != due {
-		t.Errorf("delayed message: %v, %+v", m, all[2].Facts)
+	if m := storedMeta(t, all[2]); m.GetDeliverAtTime() != due || all[2].Meta.DeliverAt != due {
+		t.Errorf("delayed message: %v, %+v", m, all[2].Meta)
 	}
 }
 
@@ -61,7 +61,7 @@ func TestDownlinkComparesWholeDeviceID(t *testing.T) {
 // A reply that copies the properties of a downlink message is forwarded.
 func TestReplyWithDownlinkPropertiesIsForwarded(t *testing.T) {
 	r := newRig(t, nil)
-	r.put("in-a", &pulsarpb.MessageMetadata{Properties: []*pulsarpb.KeyValue{pair(downProperty, "cloud:1:2")}}, edge.Facts{}, []byte("0"))
+	r.put("in-a", &pulsarpb.MessageMetadata{Properties: []*pulsarpb.KeyValue{pair(downProperty, "cloud:1:2")}}, edge.EntryMetadata{}, []byte("0"))
 	r.publish("in-a", 1, 2)
 	if s := r.status("in-a", func(s TopicStatus) bool { return s.Sent+s.Returned == 2 }); s.Returned != 0 {
 		t.Fatalf("%d messages were not forwarded", s.Returned)
@@ -144,7 +144,7 @@ func TestDownlinkSplitsHugeBatch(t *testing.T) {
 	f.publish(batchEntry(want...), batchEntry("a", "b"))
 	r := downlinkRig(t, f.url(), "t", nil)
 	r.down(received(10_003))
-	if entries, _, _ := r.topic("landing").Spans().Totals(); entries != 10_002 {
+	if entries, _, _ := r.topic("landing").Ledgers().Totals(); entries != 10_002 {
 		t.Errorf("%d entries, want 10,001 single messages and one batch", entries)
 	}
 }
@@ -246,8 +246,8 @@ func TestDownlinkDeadLettersMessageWithUnavailableSchema(t *testing.T) {
 
 func TestDownlinkCreatesItsTopicsWhenMemoryIsFull(t *testing.T) {
 	for partitions, target := range []string{"public/new/landing", "public/new/landing-partition-0"} {
-		f, budget := startFeed(t), edge.NewBudget(32<<20)
-		r := &rig{t: t, store: edgetest.NewMemStore(), core: func(o *edge.Options) { o.Budget, o.AutoPartitions = budget, partitions }}
+		f, budget := startFeed(t), edge.NewLimiter(32<<20)
+		r := &rig{t: t, store: edgetest.NewMemStore(), core: func(o *edge.Options) { o.Memory, o.AutoPartitions = budget, partitions }}
 		o := testOptions(f.url())
 		r.start(o)
 		t.Cleanup(r.stop)

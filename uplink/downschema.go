@@ -85,7 +85,7 @@ func (s *schemaMapper) fetch(version []byte) (mappedSchema, error) {
 	}
 	local, err := s.up.broker.PutSchema(s.up.run, s.to, *schema, false)
 	switch {
-	case errors.Is(err, edge.ErrSchema), errors.Is(err, edge.ErrSchemaForm), errors.Is(err, edge.ErrLimit), errors.Is(err, edge.ErrBadRequest):
+	case errors.Is(err, edge.ErrIncompatibleSchema), errors.Is(err, edge.ErrInvalidSchema), errors.Is(err, edge.ErrLimit), errors.Is(err, edge.ErrBadRequest):
 		m.refusal = fmt.Sprintf("its schema: %.500s", err)
 	case err != nil:
 		return m, err

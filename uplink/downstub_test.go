@@ -229,7 +229,7 @@ func (r *rig) storedPayloads(topic string) (all []string) {
 		m, _ := opened(r.t, &e)
 		if m.IsChunk() {
 			chunks[string(m.UUID)] = append(chunks[string(m.UUID)], m.Payload...)
-			if !e.Facts.Chunk.Last() {
+			if !e.Meta.Chunk.Last() {
 				continue
 			}
 			m.Payload = chunks[string(m.UUID)]

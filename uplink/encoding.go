@@ -94,9 +94,9 @@ func (f *forwarder) storedItem(h *held, e *edge.Entry, m *wire.Message, reason s
 func (f *forwarder) encryptedItem(h *held, e *edge.Entry, m *wire.Message) []item {
 	const limitation = "; the official client cannot forward that"
 	switch {
-	case e.Facts.Chunk.IsChunk():
+	case e.Meta.Chunk.IsChunk():
 		return h.whole(e, "it is a chunk of an encrypted message"+limitation)
-	case m.Batch && (m.NumMessages != 1 || m.Compression != 0 || e.Facts.DeliverAt > 0 || m.HasReplicateTo):
+	case m.Batch && (m.NumMessages != 1 || m.Compression != 0 || e.Meta.DeliverAt > 0 || m.HasReplicateTo):
 		return h.whole(e, "it is an encrypted batch"+limitation+", so disable batching in the producer")
 	case pulsarpb.CompressionType_name[int32(m.Compression)] == "":
 		return h.whole(e, fmt.Sprintf("its compression type %d is unknown", m.Compression))

@@ -23,7 +23,7 @@ import (
 // send stores an entry with the facts that the Pulsar listener derives from its header.
 func (r *rig) send(topic string, meta *pulsarpb.MessageMetadata, payload []byte) {
 	r.t.Helper()
-	r.put(topic, meta, edge.Facts{
+	r.put(topic, meta, edge.EntryMetadata{
 		Messages: meta.GetNumMessagesInBatch(), Batch: meta.NumMessagesInBatch != nil, Encrypted: len(meta.EncryptionKeys) > 0,
 		DeliverAt: meta.GetDeliverAtTime(), Schema: meta.SchemaVersion,
 	}, payload)
@@ -53,15 +53,15 @@ func (r *rig) addSchema(topic string, typ int32, definition string) []byte {
 // anySchemas makes a broker accept every schema.
 type anySchemas struct{}
 
-func (anySchemas) Validate(*edge.Schema) error                                    { return nil }
-func (anySchemas) Find(*edge.Schema, []edge.Schema) int                           { return -1 }
-func (anySchemas) Follows(*edge.Schema, []edge.Schema, edge.SchemaStrategy) error { return nil }
-func (anySchemas) Reads(*edge.Schema, []edge.Schema, edge.SchemaStrategy) error   { return nil }
+func (anySchemas) Validate(*edge.Schema) error                                            { return nil }
+func (anySchemas) Find(*edge.Schema, []edge.Schema) int                                   { return -1 }
+func (anySchemas) CheckCompatible(*edge.Schema, []edge.Schema, edge.SchemaStrategy) error { return nil }
+func (anySchemas) CheckReadable(*edge.Schema, []edge.Schema, edge.SchemaStrategy) error   { return nil }
 
 // newSchemaRig is newRig for a broker that accepts every schema.
 func newSchemaRig(t *testing.T, change func(*Options)) *rig {
 	r := newRig(t, change)
-	r.core = func(o *edge.Options) { o.SchemaRules = anySchemas{} }
+	r.core = func(o *edge.Options) { o.SchemaChecker = anySchemas{} }
 	r.restart(r.up.o)
 	return r
 }
@@ -376,7 +376,7 @@ func TestHugeBatchResumesAfterCrash(t *testing.T) {
 	r.publish("in-a", n, n+1)
 	r.expect("out-a", n+1)
 	r.settled("in-a")
-	if used, _ := r.broker.Budget().Usage(edge.ShareUplink); used != 0 {
+	if used, _ := r.broker.Memory().Usage(edge.PoolUplink); used != 0 {
 		t.Errorf("%d bytes are still charged", used)
 	}
 }

@@ -236,19 +236,19 @@ func TestFieldBR01ASilentCutInTheDrain(t *testing.T) {
 // slowDisk reads nothing in less than 20 ms.
 type slowDisk struct{ edge.Store }
 
-type slowLedger struct{ edge.Ledger }
+type slowLedger struct{ edge.Log }
 
-func (d slowDisk) OpenLedger(name edge.TopicName, reserved []string) (edge.Ledger, error) {
-	l, err := d.Store.OpenLedger(name, reserved)
+func (d slowDisk) OpenLog(name edge.TopicName, reserved []string) (edge.Log, error) {
+	l, err := d.Store.OpenLog(name, reserved)
 	if err != nil {
 		return nil, err
 	}
 	return slowLedger{l}, nil
 }
 
-func (l slowLedger) Read(want []edge.Range, entries, bytes int) (edge.Batch, error) {
+func (l slowLedger) Read(want []edge.Range, entries, bytes int) (edge.ReadResult, error) {
 	time.Sleep(20 * time.Millisecond)
-	return l.Ledger.Read(want, entries, bytes)
+	return l.Log.Read(want, entries, bytes)
 }
 
 // BR-03: sends fail while reads are under way. The place in the topic does not move past what has

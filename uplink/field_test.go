@@ -59,7 +59,7 @@ func TestFieldDF07ABridgedTopicTakesMoreAsItDrains(t *testing.T) {
 		t.Fatal(err)
 	}
 	for range n { // half a KB each
-		r.put("in-a", &pulsarpb.MessageMetadata{}, edge.Facts{}, make([]byte, 450))
+		r.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, make([]byte, 450))
 	}
 	admitted := func() bool {
 		p, err := r.topic("in-a").AddProducer(t.Context(), edge.ProducerOptions{}, nobody{}, self{})
@@ -76,7 +76,7 @@ func TestFieldDF07ABridgedTopicTakesMoreAsItDrains(t *testing.T) {
 	}
 	r.cloud.set(func() { r.cloud.refuse = nil })
 	s := r.status("in-a", func(s TopicStatus) bool { return admitted() })
-	if s.Backlog < n/2 || s.Missing[edge.LossFull] != 0 {
+	if s.Backlog < n/2 || s.Missing[edge.DropFull] != 0 {
 		t.Errorf("it takes more only now: %+v", s)
 	}
 }

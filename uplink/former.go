@@ -37,7 +37,7 @@ type former struct {
 // formerLook is how old what is told of former routes may be: to look again opens topics.
 const formerLook = 5 * time.Minute
 
-func loadFormer(values edge.Values) (f former, err error) {
+func loadFormer(values edge.KV) (f former, err error) {
 	f.froms = map[string][]string{}
 	if values == nil {
 		return f, nil

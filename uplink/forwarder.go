@@ -122,11 +122,11 @@ type attachment struct {
 
 var _ edge.Receiver = (*attachment)(nil)
 
-// Room is what the window and the uplink's share of memory have free. An empty window
+// WritableBytes is what the window and the uplink's share of memory have free. An empty window
 // always takes one entry, so that no topic starves, and so does one that waits for the
 // rest of a batch that was planned under wider bounds. Without a producer more would
 // only take memory.
-func (a *attachment) Room() int {
+func (a *attachment) WritableBytes() int {
 	f := a.f
 	if room := f.room(); room > 0 {
 		return room
@@ -146,7 +146,7 @@ func (f *forwarder) room() int {
 	if !f.open.Load() {
 		return 0
 	}
-	used, limit := f.up.broker.Budget().Usage(edge.ShareUplink)
+	used, limit := f.up.broker.Memory().Usage(edge.PoolUplink)
 	window, most := f.readBytes(), limit/2
 	if f.ahead.Load() {
 		most += limit / 4
@@ -175,11 +175,11 @@ func (f *forwarder) isFed() bool { return f.starved.Load() > 0 && f.up.fed.Load(
 func (f *forwarder) unfeed() { f.up.fed.CompareAndSwap(f, nil) }
 
 // grant takes bytes of the uplink's share, beyond its limit for one that is fed.
-func (f *forwarder) grant(n int64, fed bool) (edge.Grant, bool) {
+func (f *forwarder) grant(n int64, fed bool) (edge.Lease, bool) {
 	if fed {
-		return f.up.broker.Budget().Overdraw(edge.ShareUplink, n), true
+		return f.up.broker.Memory().ForceAcquire(edge.PoolUplink, n), true
 	}
-	return f.up.broker.Budget().TryTake(edge.ShareUplink, n)
+	return f.up.broker.Memory().TryAcquire(edge.PoolUplink, n)
 }
 
 // Deliver takes an entry over and moves its memory to the uplink's share, if that has
@@ -187,8 +187,8 @@ func (f *forwarder) grant(n int64, fed bool) (edge.Grant, bool) {
 func (a *attachment) Deliver(d edge.Delivery) {
 	f := a.f
 	if g, ok := f.grant(cost(&d.Entry), f.isFed()); ok {
-		d.Grant.Release()
-		d.Grant = g
+		d.Lease.Release()
+		d.Lease = g
 	}
 	if d.Entry.LastIndex()+1 >= f.starved.Load() { // what follows is read by the usual rules
 		f.starved.Store(0)
@@ -213,7 +213,7 @@ const (
 )
 
 func cost(e *edge.Entry) int64 {
-	return copiesOfEntry*int64(len(e.Data)) + costOfMessage*int64(min(e.Facts.Messages, chargedMessages))
+	return copiesOfEntry*int64(len(e.Data)) + costOfMessage*int64(min(e.Meta.Messages, chargedMessages))
 }
 
 // ActiveChanged is not told to exclusive consumers.
@@ -280,7 +280,7 @@ func (a *attachment) join() error {
 		return err
 	}
 	a.consumer, err = t.Subscribe(f.run, edge.SubscribeOptions{
-		Name: f.subscription(), Kind: edge.Exclusive, Durable: true, Consumer: "uplink",
+		Name: f.subscription(), Type: edge.Exclusive, Durable: true, Consumer: "uplink",
 		Initial: edge.InitialEarliest, AutoSubscribe: true, Epoch: -1, Follow: f.route.By, Own: true,
 		Spares: &f.up.spares,
 	}, a, self{})
@@ -292,7 +292,7 @@ func (f *forwarder) seated(a *attachment) {
 	f.attaching = false
 	f.take(a)
 	f.topic, f.begun = a.consumer.Topic(), false
-	stored, err := decodePlan(a.consumer.Plan())
+	stored, err := decodePlan(a.consumer.Attachment())
 	if err != nil {
 		// Which ids went under which name is not known: a name that was never used.
 		f.up.o.Logger.Error("the uplink's plan of a topic cannot be read; what was open goes again under a new name",
@@ -302,7 +302,7 @@ func (f *forwarder) seated(a *attachment) {
 	if f.up.o.fault {
 		stored.open = nil
 	}
-	birth := f.topic.BirthID()
+	birth := f.topic.IncarnationID()
 	f.birth = birth
 	f.line = planner{set: f.up.o.sizes(), afford: f.maySend, name: func(epoch uint64) string {
 		return producerName(f.up.o.EdgeID, f.name.String(), birth, f.route.Name+f.strand.suffix(), epoch)

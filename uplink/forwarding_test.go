@@ -190,13 +190,13 @@ func TestForwardAcknowledged(t *testing.T) {
 	worker.Flow(100)
 	for i := range 10 {
 		d := <-got
-		d.Grant.Release()
+		d.Lease.Release()
 		if i == 3 {
-			worker.Ack([]edge.AckPart{{Position: d.Entry.Position}}, true, nil)
+			worker.Ack([]edge.AckID{{Position: d.Entry.Position}}, true, nil)
 			r.expect("out-a", 4)
 		}
 		if i == 9 {
-			worker.Ack([]edge.AckPart{{Position: d.Entry.Position}}, true, nil)
+			worker.Ack([]edge.AckID{{Position: d.Entry.Position}}, true, nil)
 		}
 	}
 	r.expect("out-a", 10)
@@ -205,8 +205,8 @@ func TestForwardAcknowledged(t *testing.T) {
 
 type receiver chan edge.Delivery
 
-func (r receiver) Room() int { return 1 << 20 }
-func (receiver) Flush()      {}
+func (r receiver) WritableBytes() int { return 1 << 20 }
+func (receiver) Flush()               {}
 
 func (r receiver) Deliver(d edge.Delivery) { r <- d }
 func (receiver) ActiveChanged(bool)        {}
@@ -282,7 +282,7 @@ func TestDeliveryTimesAreKept(t *testing.T) {
 	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
 	r.publish("in-a", 0, 20)
 	at := time.Now().Add(time.Hour).UnixMilli()
-	r.put("in-a", &pulsarpb.MessageMetadata{DeliverAtTime: &at}, edge.Facts{DeliverAt: at}, []byte("20"))
+	r.put("in-a", &pulsarpb.MessageMetadata{DeliverAtTime: &at}, edge.EntryMetadata{DeliverAt: at}, []byte("20"))
 	r.publish("in-a", 21, 40)
 	r.cloud.set(func() { r.cloud.refuse = nil })
 	for _, f := range r.expect("out-a", 40) {
@@ -300,7 +300,7 @@ func TestTimesThatTheClientCannotTell(t *testing.T) {
 	for given, want := range map[int64]int64{-1: 0, math.MinInt64: 0, latest: latest, latest + 1: latest, math.MaxInt64: latest} {
 		r := newRig(t, func(o *Options) { o.ReceiptTimeout = time.Hour })
 		meta := &pulsarpb.MessageMetadata{DeliverAtTime: &given, EventTime: proto.Uint64(uint64(given))}
-		r.put("in-a", meta, edge.Facts{DeliverAt: given}, []byte("0"))
+		r.put("in-a", meta, edge.EntryMetadata{DeliverAt: given}, []byte("0"))
 		r.publish("in-a", 1, 3)
 		if m := r.expect("out-a", 3)[0].meta; m.GetDeliverAtTime() != want || int64(m.GetEventTime()) != want {
 			t.Errorf("%d arrives as %v", given, m)
@@ -316,12 +316,12 @@ func TestProvenance(t *testing.T) {
 	}{{ProvenanceNone, 1}, {ProvenanceID, 2}, {ProvenanceFull, 8}} {
 		t.Run(string(c.how), func(t *testing.T) {
 			r := newRig(t, func(o *Options) { o.Routes[0].Provenance = c.how })
-			r.put("in-a", &pulsarpb.MessageMetadata{Properties: []*pulsarpb.KeyValue{pair("own", "1")}}, edge.Facts{}, []byte("0"))
+			r.put("in-a", &pulsarpb.MessageMetadata{Properties: []*pulsarpb.KeyValue{pair("own", "1")}}, edge.EntryMetadata{}, []byte("0"))
 			got := r.expect("out-a", 1)[0].messages[0].properties
 			if len(got) != c.want || got["own"] != "1" {
 				t.Errorf("%v", got)
 			}
-			if id := r.topic("in-a").BirthID() + ":0"; c.how != ProvenanceNone && got["wayside"] != id {
+			if id := r.topic("in-a").IncarnationID() + ":0"; c.how != ProvenanceNone && got["wayside"] != id {
 				t.Errorf("%v, want %s", got, id)
 			}
 		})
@@ -337,7 +337,7 @@ func TestSchemas(t *testing.T) {
 	}
 	version := make([]byte, 8)
 	for i := range 30 {
-		r.put("in-a", &pulsarpb.MessageMetadata{SchemaVersion: version}, edge.Facts{Schema: version}, []byte(fmt.Sprint(i)))
+		r.put("in-a", &pulsarpb.MessageMetadata{SchemaVersion: version}, edge.EntryMetadata{Schema: version}, []byte(fmt.Sprint(i)))
 	}
 	for _, f := range r.expect("out-a", 30) {
 		if len(f.meta.GetSchemaVersion()) == 0 {

@@ -64,22 +64,22 @@ func (t *teller) tellOf(f *forwarder) {
 	f.mu.Lock()
 	seat := f.report.seat
 	f.mu.Unlock()
-	if seat == nil || !seat.consumer.Gapped() || !t.may(f.route, f.target) {
+	if seat == nil || !seat.consumer.HasGaps() || !t.may(f.route, f.target) {
 		return
 	}
 	topic, w := seat.consumer.Topic(), f.spread.current()
-	r := gapRecord{Topic: f.name.String(), Birth: topic.BirthID(), Target: f.physical(f.spread.partitions()).String()}
+	r := gapRecord{Topic: f.name.String(), Birth: topic.IncarnationID(), Target: f.physical(f.spread.partitions()).String()}
 	for _, g := range seat.consumer.Gaps() {
 		if n := w.share(f.strand, g.First, g.Last+1); n > 0 && !t.tell(&r, f.target, f.subscription(), &g, n) {
 			return
 		}
-		seat.consumer.GapTold(g, nil)
+		seat.consumer.AckGap(g, nil)
 	}
 }
 
 // tellLeft tells of topics that were deleted. Of a route that is no more nobody knows where to.
 func (t *teller) tellLeft() {
-	all, err := t.u.broker.LeftGaps()
+	all, err := t.u.broker.OrphanedGaps()
 	if err != nil {
 		t.u.o.Logger.Warn("it cannot be read what deleted topics have left", "error", err)
 	}

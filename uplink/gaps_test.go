@@ -84,7 +84,7 @@ func TestTheCloudIsToldWhatGaveWay(t *testing.T) {
 	}
 	const n = 1500
 	r.publish("in-a", 0, n)
-	s := r.status("in-a", func(s TopicStatus) bool { return s.Missing[edge.LossFull] > n/2 && s.Gaps > 0 })
+	s := r.status("in-a", func(s TopicStatus) bool { return s.Missing[edge.DropFull] > n/2 && s.Gaps > 0 })
 	if s.Sent != 0 || s.Backlog == 0 {
 		t.Errorf("%+v", s)
 	}
@@ -93,7 +93,7 @@ func TestTheCloudIsToldWhatGaveWay(t *testing.T) {
 	if g := records[0]; g.Topic != "persistent://public/default/in-a" || g.Target != "persistent://public/default/out-a" || g.Reason != "full" {
 		t.Errorf("%+v", g)
 	}
-	r.status("in-a", func(s TopicStatus) bool { return s.Gaps == 0 && s.Sent > 0 && s.Missing[edge.LossFull] == n-s.Sent })
+	r.status("in-a", func(s TopicStatus) bool { return s.Gaps == 0 && s.Sent > 0 && s.Missing[edge.DropFull] == n-s.Sent })
 }
 
 // Kills at every point between the drop and the receipt of its record. A batch that had
@@ -163,11 +163,11 @@ func TestDeletedTopicsLeaveWordOfWhatIsMissing(t *testing.T) {
 	r.producers["in-a"].Close(func() {})
 	name := mustName(t, "in-a")
 	err := r.broker.Delete(r.context(), name, false)
-	if !errors.Is(err, edge.ErrWaiting) || !strings.Contains(err.Error(), "holds messages for the cloud (subscription wayside.uplink.in-any, backlog 30): let the uplink bring them, or delete by force") {
+	if !errors.Is(err, edge.ErrUnforwardedBacklog) || !strings.Contains(err.Error(), "holds messages for the cloud (subscription wayside.uplink.in-any, backlog 30): let the uplink bring them, or delete by force") {
 		t.Fatalf("%v", err)
 	}
 	err = r.topic("in-a").DeleteSubscription(r.context(), "wayside.uplink.in-any", true)
-	if !errors.Is(err, edge.ErrWaiting) || !strings.Contains(err.Error(), "wayside uplink forget") {
+	if !errors.Is(err, edge.ErrUnforwardedBacklog) || !strings.Contains(err.Error(), "wayside uplink forget") {
 		t.Fatalf("%v", err)
 	}
 	if err := r.broker.Delete(r.context(), name, true); err != nil {
@@ -180,7 +180,7 @@ func TestDeletedTopicsLeaveWordOfWhatIsMissing(t *testing.T) {
 	if records := r.accounted("out-a", 30); len(records) != 1 || records[0].Reason != "deleted" || records[0].Target != "persistent://public/default/out-a" {
 		t.Errorf("%+v", records)
 	}
-	r.cloud.until(t, "the end of it", func() bool { left, err := r.broker.LeftGaps(); return err == nil && len(left) == 0 })
+	r.cloud.until(t, "the end of it", func() bool { left, err := r.broker.OrphanedGaps(); return err == nil && len(left) == 0 })
 
 	r.publish("in-a", 0, 5) // another topic of this name
 	r.cloud.frames(t, "out-a", 5)

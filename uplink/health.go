@@ -115,7 +115,7 @@ func (s *Status) addConditions(l *edge.Problems) {
 func (s *Status) addMissing(l *edge.Problems) {
 	var sum int64
 	var causes []string
-	for cause := range edge.Losses {
+	for cause := range edge.NumDropReasons {
 		var n int64
 		for i := range s.Topics {
 			n += s.Topics[i].Missing[cause]

@@ -384,10 +384,10 @@ func (in *ingestion) publish(e localEntry) error {
 	if err != nil {
 		return err
 	}
-	m.Facts.Chunk.Sequenced = e.sequenced
+	m.Meta.Chunk.Sequenced = e.sequenced
 	// Waiting for memory here could deadlock with the grant of the cloud entry. awaitRoom
 	// bounds the excess.
-	m.Grant = r.up.broker.Budget().Overdraw(edge.SharePublish, int64(len(m.Data)))
+	m.Lease = r.up.broker.Memory().ForceAcquire(edge.PoolPublish, int64(len(m.Data)))
 	result := publishResult{entry: in.entry, messages: e.messages, bytes: len(m.Data), deadLetter: e.deadLetter, noSchema: in.schema.missing}
 	in.entry.refs++
 	r.inFlight++

@@ -103,23 +103,23 @@ func (u *Uplink) downlinkMessage(meta *pulsarpb.MessageMetadata, payload []byte,
 	}
 	f := u.facts(&m, producer)
 	f.Downlink, f.DeliverAt = true, m.DeliverAt
-	f.Sequence, f.Highest = sequence, sequence+int64(f.Messages)-1
+	f.SequenceID, f.HighestSequenceID = sequence, sequence+int64(f.Messages)-1
 	if len(f.Key) > maxStoredKey {
 		f.Key, f.KeyBinary = nil, false
 	}
-	return edge.Message{Facts: f, Data: data}, nil
+	return edge.Message{Meta: f, Data: data}, nil
 }
 
 // facts states those of an entry of our own making.
-func (u *Uplink) facts(m *wire.Message, producer string) edge.Facts {
-	f := edge.Facts{
-		Producer: producer, Sequence: m.SequenceID, Highest: m.SequenceID,
-		Messages: m.NumMessages, Batch: m.Batch, Encrypted: m.EncryptionKeys > 0, Slot: m.Slot(),
+func (u *Uplink) facts(m *wire.Message, producer string) edge.EntryMetadata {
+	f := edge.EntryMetadata{
+		Producer: producer, SequenceID: m.SequenceID, HighestSequenceID: m.SequenceID,
+		Messages: m.NumMessages, Batch: m.Batch, Encrypted: m.EncryptionKeys > 0, KeyHash: m.Slot(),
 		Key: m.PartitionKey, KeyBinary: m.PartitionKeyB64, Tombstone: m.NullValue,
-		Publish: m.PublishTime, Event: m.EventTime, Schema: m.SchemaVersion,
+		PublishTime: m.PublishTime, Event: m.EventTime, Schema: m.SchemaVersion,
 	}
 	if m.IsChunk() {
-		f.Chunk = edge.Chunk{UUID: string(m.UUID), ID: m.ChunkID, Of: m.NumChunks}
+		f.Chunk = edge.Chunk{UUID: string(m.UUID), ID: m.ChunkID, Total: m.NumChunks}
 	}
 	u.broker.Stamp(&f)
 	return f

@@ -312,7 +312,7 @@ func (f *forwarder) settle() {
 	f.draining = f.draining && len(f.line.window.unsent()) > 0
 	skipped := f.upTo != nil
 	if moved || f.tellSkipped() {
-		f.seat.consumer.SavePlan(f.encode(), f.line.plan.next, f.upTo, nil)
+		f.seat.consumer.SaveAttachment(f.encode(), f.line.plan.next, f.upTo, nil)
 		f.upTo, f.skipped, f.skipAt = nil, 0, time.Time{}
 		f.spread.pass(f.strand, f.line.plan.next)
 	}

@@ -12,7 +12,7 @@ import (
 type DeletedLosses struct {
 	Namespace string // "" for all namespaces beyond maxDeletedLosses
 	Route     string
-	Missing   [edge.Losses]int64
+	Missing   [edge.NumDropReasons]int64
 }
 
 // maxDeletedLosses limits the pairs of namespace and route that are counted separately.
@@ -30,7 +30,7 @@ func (d *deletedLosses) list() []DeletedLosses {
 	return slices.Clone(d.all)
 }
 
-func (d *deletedLosses) add(namespace, route string, missing [edge.Losses]int64) {
+func (d *deletedLosses) add(namespace, route string, missing [edge.NumDropReasons]int64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	matches := func(l DeletedLosses) bool { return l.Namespace == namespace && l.Route == route }
@@ -51,10 +51,10 @@ func (u *Uplink) TopicDeleted(name edge.TopicName, totals edge.TopicTotals) {
 	if u == nil {
 		return
 	}
-	routes := map[string][edge.Losses]int64{}
+	routes := map[string][edge.NumDropReasons]int64{}
 	for _, sub := range totals.Subscriptions {
 		route, ok := strings.CutPrefix(sub.Name, subscriptionPrefix)
-		if !ok || sub.Missing == [edge.Losses]int64{} {
+		if !ok || sub.Missing == [edge.NumDropReasons]int64{} {
 			continue
 		}
 		route, _, _ = strings.Cut(route, "/")
@@ -70,7 +70,7 @@ func (u *Uplink) TopicDeleted(name edge.TopicName, totals edge.TopicTotals) {
 }
 
 // savedMissing returns the losses of a forwarder that is not attached to its topic.
-func (f *forwarder) savedMissing() (missing [edge.Losses]int64) {
+func (f *forwarder) savedMissing() (missing [edge.NumDropReasons]int64) {
 	for _, sub := range f.up.broker.Totals(f.name).Subscriptions {
 		if sub.Name == f.subscription() {
 			return sub.Missing

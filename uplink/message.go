@@ -46,8 +46,8 @@ type held struct {
 	producer  string        // where its messages are to tell it
 	entry     *edge.Entry   // of one that is parked whole
 	data      []byte        // its bytes, if they can be used again once it is settled
-	grant     edge.Grant    // of the entry
-	more      edge.Grant    // of what it was decompressed to
+	grant     edge.Lease    // of the entry
+	more      edge.Lease    // of what it was decompressed to
 	oversized *forwarder    // if not nil, has its turn in the oversizedQueue for this entry
 	bytes     int64         // that it counts for in the window
 	left      int           // items in the line
@@ -81,14 +81,14 @@ func (s *helds) keep(h *held) {
 
 func (f *forwarder) hold(d *edge.Delivery) *held {
 	h := f.spare.take()
-	h.position, h.through, h.publish = d.Entry.Position, d.Entry.Position, d.Entry.Facts.Publish
-	h.grant, h.bytes = d.Grant, int64(len(d.Entry.Data))
-	h.receive, h.mono, h.boot = d.Entry.Facts.Receive, d.Entry.Facts.ReceiveMono, d.Entry.Facts.Boot
-	if d.Sole && !d.Entry.Facts.Chunk.IsChunk() {
+	h.position, h.through, h.publish = d.Entry.Position, d.Entry.Position, d.Entry.Meta.PublishTime
+	h.grant, h.bytes = d.Lease, int64(len(d.Entry.Data))
+	h.receive, h.mono, h.boot = d.Entry.Meta.ReceiveTime, d.Entry.Meta.ReceiveMono, d.Entry.Meta.Boot
+	if d.Sole && !d.Entry.Meta.Chunk.IsChunk() {
 		h.data = d.Entry.Data
 	}
 	if f.route.Provenance == ProvenanceFull {
-		h.producer = d.Entry.Facts.Producer
+		h.producer = d.Entry.Meta.Producer
 	}
 	return h
 }
@@ -145,7 +145,7 @@ func (h *held) whole(e *edge.Entry, reason string) []item {
 func (f *forwarder) fill(it *item, e *edge.Entry, s *wire.Single) {
 	m, header := &it.msg, &f.decoding.header
 	m.payload, m.null, m.properties = s.Payload, s.NullValue, append([]wire.Property(nil), s.Properties...)
-	m.event, m.deliverAt, m.sequence, m.part = s.EventTime, max(e.Facts.DeliverAt, 0), s.SequenceID, -1
+	m.event, m.deliverAt, m.sequence, m.part = s.EventTime, max(e.Meta.DeliverAt, 0), s.SequenceID, -1
 	m.schema, m.replicateTo, m.altered = header.schema.object, header.replicateTo, header.altered
 	m.recompress = header.compressed && m.format == nil && len(m.payload) > largeMessage
 	if s.HasKey && !s.NullKey {
@@ -154,7 +154,7 @@ func (f *forwarder) fill(it *item, e *edge.Entry, s *wire.Single) {
 	if s.HasOrderingKey {
 		m.ordering = s.OrderingKey
 	}
-	if e.Facts.Batch {
+	if e.Meta.Batch {
 		m.part = int32(s.Index)
 	}
 	it.first = e.Index + uint64(s.Index)
@@ -172,7 +172,7 @@ func (f *forwarder) fill(it *item, e *edge.Entry, s *wire.Single) {
 	it.alone = unbatched || m.recompress || m.format != nil
 	switch {
 	case m.encrypted():
-		it.encoding, it.schema = encryptedEncoding(m.format), e.Facts.Batch
+		it.encoding, it.schema = encryptedEncoding(m.format), e.Meta.Batch
 	case m.recompress && f.route.Compression != CompressionZstd:
 		it.encoding.compression = CompressionZstd
 	}
@@ -180,7 +180,7 @@ func (f *forwarder) fill(it *item, e *edge.Entry, s *wire.Single) {
 		it.park = schema.refusal
 	}
 
-	m.altered.addIf(len(e.Facts.Schema) > 0 && (m.schema == nil || !it.schema), AlteredSchemaVersion)
+	m.altered.addIf(len(e.Meta.Schema) > 0 && (m.schema == nil || !it.schema), AlteredSchemaVersion)
 	m.altered.addIf(s.KeyB64 && len(m.key) > 0, AlteredBinaryKey)
 	m.altered.addIf(s.NullKey, AlteredNullKey)
 	m.altered.addIf(s.HasKey && !s.NullKey && len(s.Key) == 0 || s.HasOrderingKey && len(s.OrderingKey) == 0, AlteredEmptyKey)
@@ -275,12 +275,12 @@ func (m *message) setProperty(all map[string]string, name, value string) {
 
 // unacked is what the core took permits for.
 func unacked(d *edge.Delivery) int {
-	if d.Rest == nil {
-		return int(d.Entry.Facts.Messages)
+	if d.AckSet == nil {
+		return int(d.Entry.Meta.Messages)
 	}
 	n := 0
-	for i := range int(d.Entry.Facts.Messages) {
-		if i/64 < len(d.Rest) && d.Rest[i/64]&(1<<(i%64)) != 0 {
+	for i := range int(d.Entry.Meta.Messages) {
+		if i/64 < len(d.AckSet) && d.AckSet[i/64]&(1<<(i%64)) != 0 {
 			n++
 		}
 	}

@@ -94,7 +94,7 @@ type Options struct {
 	ProducerTurn time.Duration
 
 	// Values keep what a person has paused, and which routes there were; nil keeps nothing.
-	Values edge.Values
+	Values edge.KV
 
 	// fault is set by tests that must be caught: no plan is kept.
 	fault bool

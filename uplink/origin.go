@@ -55,7 +55,7 @@ func lineOf(cloud, topic, subscription string) string {
 }
 
 // downProperty tells consumers the cloud's message ID of an unbatched message. It is only
-// informative: clients can copy it, so loop protection uses edge.Facts.Downlink.
+// informative: clients can copy it, so loop protection uses edge.EntryMetadata.Downlink.
 const downProperty = "wayside.down"
 
 // property returns the value of downProperty. batchIndex is -1 for an unbatched message.

@@ -66,19 +66,19 @@ func (f *forwarder) takeMemory(h *held, e *edge.Entry, m *wire.Message, now time
 	if m.Compression != 0 && !f.exceedsMemory(m) {
 		more = max(int64(m.UncompressedSize)-int64(len(m.Payload)), 0)
 	}
-	if c := e.Facts.Chunk; c.IsChunk() {
+	if c := e.Meta.Chunk; c.IsChunk() {
 		if !c.Last() {
 			return true
 		}
 		more += int64(min(max(int(m.TotalChunkSize), 0), f.largestChunked()))
 	}
 	// The pool admits any size while it is unused, which must not make a second oversized entry.
-	_, pool := f.up.broker.Budget().Usage(edge.ShareUplink)
+	_, pool := f.up.broker.Memory().Usage(edge.PoolUplink)
 	fits := copiesOfEntry*(int64(len(e.Data))+more) <= pool
 	if fits && more == 0 {
 		return true
 	}
-	var g edge.Grant
+	var g edge.Lease
 	ok := false
 	if fed := f.line.starved && f.up.fed.Load() == f; fits || fed {
 		g, ok = f.grant(copiesOfEntry*more, fed)

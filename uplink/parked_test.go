@@ -27,7 +27,7 @@ func parkSome(t *testing.T, r *rig) (allow func()) {
 	r.publish("in-a", 0, 10)
 	key := &pulsarpb.EncryptionKeys{Key: proto.String("k"), Value: []byte("v")}
 	r.put("in-a", &pulsarpb.MessageMetadata{EncryptionKeys: []*pulsarpb.EncryptionKeys{key}, NumMessagesInBatch: proto.Int32(1), Compression: pulsarpb.CompressionType_LZ4.Enum()},
-		edge.Facts{Encrypted: true, Batch: true}, []byte("sealed"))
+		edge.EntryMetadata{Encrypted: true, Batch: true}, []byte("sealed"))
 	r.status("in-a", func(s TopicStatus) bool { return s.Parked == 4 && s.Backlog == 0 })
 	return func() { r.cloud.set(func() { clear(bad) }) }
 }
@@ -131,7 +131,7 @@ func TestParkedRetry(t *testing.T) {
 		t.Errorf("the cloud has %q", got)
 	}
 	last := frames[len(frames)-1]
-	if m := last.messages[0]; m.key != "k2" || m.properties["wayside"] != r.topic("in-a").BirthID()+":2" || len(m.properties) != 1 {
+	if m := last.messages[0]; m.key != "k2" || m.properties["wayside"] != r.topic("in-a").IncarnationID()+":2" || len(m.properties) != 1 {
 		t.Errorf("%+v", m)
 	}
 	if frames[7].producer == last.producer {

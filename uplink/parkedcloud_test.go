@@ -41,14 +41,14 @@ func TestCloudParked(t *testing.T) {
 	o.ReceiptTimeout = 3 * time.Second
 	l := beginLife(t, filepath.Join(t.TempDir(), "data"), o)
 	l.publish("plain", 0, 3)
-	l.put("plain", &pulsarpb.MessageMetadata{}, edge.Facts{}, bytes.Repeat([]byte("x"), 2<<20))
+	l.put("plain", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, bytes.Repeat([]byte("x"), 2<<20))
 	at, err := l.broker.PutSchema(l.context(), l.topic("shaped").Name(), edge.Schema{Name: "s", Type: 2, Data: fmt.Appendf(nil, person, "string")}, true)
 	if err != nil {
 		t.Fatal(err)
 	}
 	version := binary.BigEndian.AppendUint64(nil, uint64(at))
 	l.put("shaped", &pulsarpb.MessageMetadata{PartitionKey: proto.String("k"), EventTime: proto.Uint64(1234567890123), SchemaVersion: version,
-		Properties: []*pulsarpb.KeyValue{pair("unit", "C")}}, edge.Facts{Schema: version}, []byte(`{"a":"b"}`))
+		Properties: []*pulsarpb.KeyValue{pair("unit", "C")}}, edge.EntryMetadata{Schema: version}, []byte(`{"a":"b"}`))
 	l.drained()
 	page := l.list(ParkedQuery{})
 	if len(page.Messages) != 2 {
@@ -87,7 +87,7 @@ func TestCloudParked(t *testing.T) {
 	if len(all) != 1 || string(all[0].Payload()) != `{"a":"b"}` || all[0].Key() != "k" || all[0].EventTime().UnixMilli() != 1234567890123 || len(all[0].SchemaVersion()) != 8 {
 		t.Fatalf("%d came: %+v", len(all), all)
 	}
-	if got := all[0].Properties(); len(got) != 2 || got["unit"] != "C" || got["wayside"] != l.topic("shaped").BirthID()+":0" {
+	if got := all[0].Properties(); len(got) != 2 || got["unit"] != "C" || got["wayside"] != l.topic("shaped").IncarnationID()+":0" {
 		t.Errorf("properties %v", got)
 	}
 
@@ -97,7 +97,7 @@ func TestCloudParked(t *testing.T) {
 		l.put("wayside.parked", &pulsarpb.MessageMetadata{Properties: []*pulsarpb.KeyValue{
 			pair("wayside.parked.topic", "persistent://public/default/plain"), pair("wayside.parked.target", "persistent://public/default/"+target),
 			pair("wayside.parked.index", fmt.Sprint(i)), pair("wayside.parked.reason", "by hand"), pair("wayside.parked.route", "plain"),
-		}}, edge.Facts{}, fmt.Append(nil, i))
+		}}, edge.EntryMetadata{}, fmt.Append(nil, i))
 	}
 	ids := idsOf(l.list(ParkedQuery{Reason: "by hand"}))
 	if _, err := retry(ids[2]); err != nil {

@@ -115,7 +115,7 @@ type idleSeat struct{}
 // takeParkedSeat joins the reserved subscription. Whoever reads it alone keeps others out.
 func takeParkedSeat(ctx context.Context, t *edge.Topic) (*edge.Consumer, error) {
 	c, err := t.Subscribe(ctx, edge.SubscribeOptions{
-		Name: parkedSubscription, Kind: edge.Shared, Durable: true, Consumer: "uplink", Epoch: -1, Own: true,
+		Name: parkedSubscription, Type: edge.Shared, Durable: true, Consumer: "uplink", Epoch: -1, Own: true,
 	}, idleSeat{}, self{})
 	var busy *edge.InUseError
 	if errors.As(err, &busy) || errors.Is(err, edge.ErrConsumerBusy) || errors.Is(err, edge.ErrTypeMismatch) {
@@ -125,9 +125,9 @@ func takeParkedSeat(ctx context.Context, t *edge.Topic) (*edge.Consumer, error) 
 }
 
 func settleParked(ctx context.Context, seat *edge.Consumer, at ...edge.Position) error {
-	parts := make([]edge.AckPart, 0, len(at))
+	parts := make([]edge.AckID, 0, len(at))
 	for _, p := range at {
-		parts = append(parts, edge.AckPart{Position: p})
+		parts = append(parts, edge.AckID{Position: p})
 	}
 	done := make(chan error, 1)
 	seat.Ack(parts, false, func(err error) { done <- err })
@@ -141,7 +141,7 @@ func settleParked(ctx context.Context, seat *edge.Consumer, at ...edge.Position)
 
 // retryName is the producer of one parked message, here or in the cloud.
 func (u *Uplink) retryName(e *parkedEntry) string {
-	return producerName(u.o.EdgeID, e.topic.Name().String(), e.topic.BirthID(), "retry."+e.at.String(), 0)
+	return producerName(u.o.EdgeID, e.topic.Name().String(), e.topic.IncarnationID(), "retry."+e.at.String(), 0)
 }
 
 // sendParked sends a message to the cloud and waits for its receipt.
@@ -354,7 +354,7 @@ func (u *Uplink) publishParked(ctx context.Context, to edge.TopicName, name stri
 	if err != nil {
 		return err
 	}
-	if m.Grant, err = u.broker.Budget().Take(ctx, edge.SharePublish, int64(len(m.Data))); err != nil {
+	if m.Lease, err = u.broker.Memory().Acquire(ctx, edge.PoolPublish, int64(len(m.Data))); err != nil {
 		return err
 	}
 	p.Publish(m, func(_ edge.Receipt, err error) { answer <- err })
@@ -387,11 +387,11 @@ func (u *Uplink) parkedSchema(e *parkedEntry, to edge.TopicName, version string)
 	return made.version, nil
 }
 
-// Room is none: nothing is asked for.
-func (idleSeat) Room() int { return 0 }
+// WritableBytes is none: nothing is asked for.
+func (idleSeat) WritableBytes() int { return 0 }
 
 // Deliver does not happen.
-func (idleSeat) Deliver(d edge.Delivery) { d.Grant.Release() }
+func (idleSeat) Deliver(d edge.Delivery) { d.Lease.Release() }
 
 // Flush does not happen.
 func (idleSeat) Flush() {}

@@ -54,14 +54,14 @@ func (p *parker) publish(ctx context.Context, name string, data []byte) error {
 	if err != nil {
 		return err
 	}
-	grant, err := p.f.up.broker.Budget().Take(ctx, edge.SharePublish, int64(len(data)))
+	grant, err := p.f.up.broker.Memory().Acquire(ctx, edge.PoolPublish, int64(len(data)))
 	if err != nil {
 		return err
 	}
 	facts := p.f.up.facts(&m, name)
 	facts.Chunk, facts.Schema = edge.Chunk{}, nil // of another topic
 	answer := make(chan error, 1)
-	p.producer.Publish(edge.Message{Facts: facts, Data: data, Grant: grant}, func(_ edge.Receipt, err error) { answer <- err })
+	p.producer.Publish(edge.Message{Meta: facts, Data: data, Lease: grant}, func(_ edge.Receipt, err error) { answer <- err })
 	select {
 	case err := <-answer:
 		return err
@@ -84,7 +84,7 @@ func (p *parker) open(ctx context.Context, name string) error {
 
 // name identifies the source and the birth of its ledger: sequences are indexes in it.
 func (p *parker) name() string {
-	return producerName(p.f.up.o.EdgeID, p.f.name.String(), p.f.topic.BirthID(), p.f.route.Name+".parked"+p.f.strand.suffix(), 0)
+	return producerName(p.f.up.o.EdgeID, p.f.name.String(), p.f.topic.IncarnationID(), p.f.route.Name+".parked"+p.f.strand.suffix(), 0)
 }
 
 // leave gives the producer up, now or when what is on its way has ended.
@@ -118,7 +118,7 @@ func (p *parker) entry(it *item, name string) ([]byte, error) {
 			meta.Compression, meta.UncompressedSize = pulsarpb.CompressionType_ZSTD.Enum(), proto.Uint32(uint32(len(payload)))
 			payload = encoder.EncodeAll(payload, make([]byte, 0, encoder.MaxEncodedSize(len(payload))))
 		}
-	case (e.Facts.Encrypted || e.Facts.Chunk.IsChunk()) && decodable(e.Data):
+	case (e.Meta.Encrypted || e.Meta.Chunk.IsChunk()) && decodable(e.Data):
 		m, err := wire.ParseMessage(e.Data)
 		if err != nil {
 			return nil, err

@@ -42,7 +42,7 @@ func (r *rig) parked(n int) []wire.Message {
 	var all []wire.Message
 	for range n {
 		d := <-got
-		d.Grant.Release()
+		d.Lease.Release()
 		m, err := wire.ParseMessage(d.Entry.Data)
 		if err != nil {
 			r.t.Fatal(err)
@@ -74,7 +74,7 @@ func TestTooLargeIsParked(t *testing.T) {
 	})
 	r.publish("in-a", 0, 4)
 	large := make([]byte, 3000)
-	r.put("in-a", &pulsarpb.MessageMetadata{PartitionKey: proto.String("key")}, edge.Facts{}, large)
+	r.put("in-a", &pulsarpb.MessageMetadata{PartitionKey: proto.String("key")}, edge.EntryMetadata{}, large)
 	r.publish("in-a", 5, 30)
 	r.cloud.set(func() { r.cloud.refuse = nil })
 	frames := r.cloud.frames(t, "out-a", 29)
@@ -96,10 +96,10 @@ func TestSealedAndBrokenAreParked(t *testing.T) {
 	r.publish("in-a", 0, 1)
 	key := &pulsarpb.EncryptionKeys{Key: proto.String("k"), Value: []byte("v")}
 	r.put("in-a", &pulsarpb.MessageMetadata{EncryptionKeys: []*pulsarpb.EncryptionKeys{key}, NumMessagesInBatch: proto.Int32(1), Compression: pulsarpb.CompressionType_LZ4.Enum()},
-		edge.Facts{Encrypted: true, Batch: true}, []byte("sealed"))
+		edge.EntryMetadata{Encrypted: true, Batch: true}, []byte("sealed"))
 	three := int32(3)
-	r.put("in-a", &pulsarpb.MessageMetadata{NumMessagesInBatch: &three}, edge.Facts{Messages: 3, Batch: true}, []byte("no batch at all"))
-	r.put("in-a", &pulsarpb.MessageMetadata{}, edge.Facts{}, []byte("1"))
+	r.put("in-a", &pulsarpb.MessageMetadata{NumMessagesInBatch: &three}, edge.EntryMetadata{Messages: 3, Batch: true}, []byte("no batch at all"))
+	r.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, []byte("1"))
 	frames := r.expect("out-a", 2)
 	if last := frames[1].meta.GetSequenceId(); last != 5 {
 		t.Errorf("sequence %d behind an entry of one and one of three", last)
@@ -129,7 +129,7 @@ func TestBatchFoundTooLargeLate(t *testing.T) {
 	})
 	sizes := []int{284, 30} // batches just too large with their header, and small ones
 	for i := range 100 {
-		r.put("in-a", &pulsarpb.MessageMetadata{}, edge.Facts{}, fmt.Appendf(nil, "%-*d", sizes[i/10%2], i))
+		r.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, fmt.Appendf(nil, "%-*d", sizes[i/10%2], i))
 	}
 	r.cloud.set(func() { r.cloud.refuse = nil })
 	s := r.settled("in-a")
@@ -169,7 +169,7 @@ func TestParkingTwiceIsDropped(t *testing.T) {
 	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
 	key := &pulsarpb.EncryptionKeys{Key: proto.String("k"), Value: []byte("v")}
 	r.put("in-a", &pulsarpb.MessageMetadata{EncryptionKeys: []*pulsarpb.EncryptionKeys{key}, NumMessagesInBatch: proto.Int32(1), Compression: pulsarpb.CompressionType_LZ4.Enum()},
-		edge.Facts{Encrypted: true, Batch: true}, []byte("sealed"))
+		edge.EntryMetadata{Encrypted: true, Batch: true}, []byte("sealed"))
 	r.status("in-a", func(s TopicStatus) bool { return s.Parked == 1 })
 	o := r.up.o
 	name := "wayside.uplink.in-any"
@@ -179,7 +179,7 @@ func TestParkingTwiceIsDropped(t *testing.T) {
 	}
 	r.status("in-a", func(s TopicStatus) bool { return s.Parked == 1 })
 	park, _ := edge.ParseTopicName("wayside.parked")
-	for _, rec := range r.broker.Records() {
+	for _, rec := range r.broker.Summaries() {
 		if rec.Name == park && rec.Entries != 1 {
 			t.Errorf("%d entries are parked", rec.Entries)
 		}

@@ -23,7 +23,7 @@ type pauseSet map[string]time.Time
 // pauseKey is where a pause is kept among the store's values, by route.
 const pauseKey = "uplink/paused/"
 
-func loadPauses(values edge.Values) (pauseSet, error) {
+func loadPauses(values edge.KV) (pauseSet, error) {
 	p := pauseSet{}
 	if values == nil {
 		return p, nil

@@ -45,13 +45,13 @@ func (r *rig) waited(name string, n int, order func(int) string) {
 		if err != nil {
 			r.t.Fatal(err)
 		}
-		grant, err := r.broker.Budget().Take(r.t.Context(), edge.SharePublish, int64(len(data)))
+		grant, err := r.broker.Memory().Acquire(r.t.Context(), edge.PoolPublish, int64(len(data)))
 		if err != nil {
 			r.t.Fatal(err)
 		}
 		stored.Add(1)
-		facts := edge.Facts{Producer: "sensor", Sequence: int64(i), Highest: int64(i), Messages: 1, Publish: int64(meta.GetPublishTime())}
-		p.Publish(edge.Message{Facts: facts, Data: data, Grant: grant}, func(_ edge.Receipt, err error) {
+		facts := edge.EntryMetadata{Producer: "sensor", SequenceID: int64(i), HighestSequenceID: int64(i), Messages: 1, PublishTime: int64(meta.GetPublishTime())}
+		p.Publish(edge.Message{Meta: facts, Data: data, Lease: grant}, func(_ edge.Receipt, err error) {
 			if err != nil {
 				r.t.Error(err)
 			}

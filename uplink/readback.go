@@ -129,7 +129,7 @@ func (s *scan) origin(single *wire.Single) (uint64, bool) {
 		}
 		birth, text, _ := strings.Cut(string(p.Value), ":")
 		index, err := strconv.ParseUint(text, 10, 64)
-		return index, err == nil && (birth == s.birth || edge.Descends(s.birth, birth))
+		return index, err == nil && (birth == s.birth || edge.SameLineage(s.birth, birth))
 	}
 	return 0, false
 }

@@ -77,8 +77,8 @@ func TestRateLimit(t *testing.T) {
 	begin := time.Now()
 	payload := make([]byte, 900)
 	for range 8 {
-		r.put("in-a", &pulsarpb.MessageMetadata{}, edge.Facts{}, payload)
-		r.put("in-b", &pulsarpb.MessageMetadata{}, edge.Facts{}, payload)
+		r.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, payload)
+		r.put("in-b", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, payload)
 	}
 	r.cloud.frames(t, "out-a", 8)
 	r.cloud.frames(t, "out-b", 8)

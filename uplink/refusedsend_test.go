@@ -104,7 +104,7 @@ func TestCloudTopicSizeLimitDeadLettersOnlyTheLargeMessage(t *testing.T) {
 			large := make([]byte, 25_000)
 			rand.Read(large)
 			l.publish("in", 0, 150)
-			l.put("in", &pulsarpb.MessageMetadata{}, edge.Facts{}, large)
+			l.put("in", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, large)
 			l.publish("in", 151, 600)
 			if err := l.up.Resume(t.Context(), ""); err != nil {
 				t.Fatal(err)

@@ -35,7 +35,7 @@ func beginLife(t *testing.T, dir string, o Options) *life {
 		t.Fatal(err)
 	}
 	bo := edge.DefaultOptions()
-	bo.Budget = edge.NewBudget(max(32<<20, 128*int64(o.WindowBytes))) // its share holds what is read
+	bo.Memory = edge.NewLimiter(max(32<<20, 128*int64(o.WindowBytes))) // its share holds what is read
 	bo.OnCreate, bo.Reserved, bo.Logger = l.up.Reserved, l.up.Reservation, l.log
 	if l.broker, err = edge.NewBroker(l.disk, bo); err != nil {
 		t.Fatal(err)

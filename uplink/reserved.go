@@ -13,21 +13,21 @@ func (u *Uplink) Reserved(name edge.TopicName) []string { return u.table.Load().
 // Reservation is ready for the broker's Options.Reserved: the broker's own rules keep away from
 // what waits for the cloud, unless a route asks for its time to live, and from what is parked.
 // Without an uplink, nil, that holds for what an earlier one has left.
-func (u *Uplink) Reservation(topic edge.TopicName, subscription string) edge.Reservation {
+func (u *Uplink) Reservation(topic edge.TopicName, subscription string) edge.SystemSubscription {
 	if subscription == parkedSubscription {
-		return edge.Reservation{Held: true, Live: u != nil && u.table.Load().isParking(topic)}
+		return edge.SystemSubscription{Protected: true, Active: u != nil && u.table.Load().isParking(topic)}
 	}
 	name, ok := strings.CutPrefix(subscription, subscriptionPrefix)
 	if !ok {
-		return edge.Reservation{}
+		return edge.SystemSubscription{}
 	}
-	held := edge.Reservation{Held: true, Tells: true}
+	held := edge.SystemSubscription{Protected: true, TrackGaps: true}
 	if u == nil {
 		return held
 	}
 	name, _, _ = strings.Cut(name, "/") // of any strand
 	if r := u.table.Load().named(name); r != nil {
-		held.Expires, held.Live = r.Expire, true
+		held.AllowExpiry, held.Active = r.Expire, true
 	}
 	return held
 }

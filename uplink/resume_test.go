@@ -117,7 +117,7 @@ func TestBatchWiderThanTheWindow(t *testing.T) {
 	})
 	payload := make([]byte, 800)
 	for range 60 {
-		r.put("in-a", &pulsarpb.MessageMetadata{}, edge.Facts{}, payload)
+		r.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, payload)
 	}
 	r.cloud.set(func() { r.cloud.refuse = nil })
 	r.cloud.until(t, "a batch", func() bool {
@@ -160,7 +160,7 @@ func TestUnreadablePlan(t *testing.T) {
 // spoil puts another plan into a cursor.
 func spoil(t *testing.T, r *rig, topic, subscription string) {
 	t.Helper()
-	ledger, err := r.store.OpenLedger(mustName(t, topic), nil)
+	ledger, err := r.store.OpenLog(mustName(t, topic), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -169,7 +169,7 @@ func spoil(t *testing.T, r *rig, topic, subscription string) {
 		t.Fatal(err)
 	}
 	state := all[subscription]
-	state.Plan = []byte("what is this")
+	state.Attachment = []byte("what is this")
 	saved := make(chan error, 2)
 	ledger.SaveCursor(subscription, func() edge.CursorState { return state }, func(err error) { saved <- err })
 	ledger.Close(func(err error) { saved <- err })

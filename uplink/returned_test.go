@@ -11,7 +11,7 @@ import (
 
 // returning stores a message as a downlink does.
 func (r *rig) returning(topic string, i int) {
-	r.put(topic, &pulsarpb.MessageMetadata{}, edge.Facts{Downlink: true}, []byte(fmt.Sprint(i)))
+	r.put(topic, &pulsarpb.MessageMetadata{}, edge.EntryMetadata{Downlink: true}, []byte(fmt.Sprint(i)))
 }
 
 // What came down from this cloud does not go up, and is settled, but never before what is

@@ -136,7 +136,7 @@ func (r *rig) topic(name string) *edge.Topic {
 }
 
 // put stores an entry and waits for it.
-func (r *rig) put(topic string, meta *pulsarpb.MessageMetadata, facts edge.Facts, payload []byte) {
+func (r *rig) put(topic string, meta *pulsarpb.MessageMetadata, facts edge.EntryMetadata, payload []byte) {
 	r.t.Helper()
 	p := r.producers[topic]
 	if p == nil {
@@ -156,17 +156,17 @@ func (r *rig) put(topic string, meta *pulsarpb.MessageMetadata, facts edge.Facts
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	facts.Producer, facts.Sequence, facts.Highest = "sensor", sequence, sequence
-	facts.Publish = int64(meta.GetPublishTime())
+	facts.Producer, facts.SequenceID, facts.HighestSequenceID = "sensor", sequence, sequence
+	facts.PublishTime = int64(meta.GetPublishTime())
 	if facts.Messages == 0 {
 		facts.Messages = 1
 	}
-	grant, err := r.broker.Budget().Take(r.context(), edge.SharePublish, int64(len(data)))
+	grant, err := r.broker.Memory().Acquire(r.context(), edge.PoolPublish, int64(len(data)))
 	if err != nil {
 		r.t.Fatal(err)
 	}
 	done := make(chan error, 1)
-	p.Publish(edge.Message{Facts: facts, Data: data, Grant: grant}, func(_ edge.Receipt, err error) { done <- err })
+	p.Publish(edge.Message{Meta: facts, Data: data, Lease: grant}, func(_ edge.Receipt, err error) { done <- err })
 	if err := <-done; err != nil {
 		r.t.Fatal(err)
 	}
@@ -176,7 +176,7 @@ func (r *rig) put(topic string, meta *pulsarpb.MessageMetadata, facts edge.Facts
 func (r *rig) publish(topic string, from, to int) {
 	r.t.Helper()
 	for i := from; i < to; i++ {
-		r.put(topic, &pulsarpb.MessageMetadata{PartitionKey: proto.String(fmt.Sprint("k", i%3))}, edge.Facts{}, []byte(fmt.Sprint(i)))
+		r.put(topic, &pulsarpb.MessageMetadata{PartitionKey: proto.String(fmt.Sprint("k", i%3))}, edge.EntryMetadata{}, []byte(fmt.Sprint(i)))
 	}
 }
 
@@ -200,7 +200,7 @@ func (r *rig) batch(topic string, from, to int) {
 		meta.Compression, meta.UncompressedSize = pulsarpb.CompressionType_ZSTD.Enum(), proto.Uint32(uint32(len(payload)))
 		payload = r.packer.EncodeAll(payload, nil)
 	}
-	r.put(topic, meta, edge.Facts{Messages: n, Batch: true}, payload)
+	r.put(topic, meta, edge.EntryMetadata{Messages: n, Batch: true}, payload)
 }
 
 // count is "from … to−1" as texts gives it.

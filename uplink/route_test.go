@@ -149,16 +149,16 @@ func TestReservations(t *testing.T) {
 	for _, c := range []struct {
 		u            *Uplink
 		subscription string
-		want         edge.Reservation
+		want         edge.SystemSubscription
 	}{
-		{u, "wayside.uplink.a", edge.Reservation{Held: true, Tells: true, Live: true}},
-		{u, "wayside.uplink.b", edge.Reservation{Held: true, Expires: true, Tells: true, Live: true}},
-		{u, "wayside.uplink.b/1.0", edge.Reservation{Held: true, Expires: true, Tells: true, Live: true}},
-		{u, "wayside.uplink.former", edge.Reservation{Held: true, Tells: true}},
-		{u, "wayside.parked", edge.Reservation{Held: true}},
-		{u, "archive", edge.Reservation{}},
-		{off, "wayside.uplink.b", edge.Reservation{Held: true, Tells: true}},
-		{off, "archive", edge.Reservation{}},
+		{u, "wayside.uplink.a", edge.SystemSubscription{Protected: true, TrackGaps: true, Active: true}},
+		{u, "wayside.uplink.b", edge.SystemSubscription{Protected: true, AllowExpiry: true, TrackGaps: true, Active: true}},
+		{u, "wayside.uplink.b/1.0", edge.SystemSubscription{Protected: true, AllowExpiry: true, TrackGaps: true, Active: true}},
+		{u, "wayside.uplink.former", edge.SystemSubscription{Protected: true, TrackGaps: true}},
+		{u, "wayside.parked", edge.SystemSubscription{Protected: true}},
+		{u, "archive", edge.SystemSubscription{}},
+		{off, "wayside.uplink.b", edge.SystemSubscription{Protected: true, TrackGaps: true}},
+		{off, "archive", edge.SystemSubscription{}},
 	} {
 		if got := c.u.Reservation(mustName(t, "a-1"), c.subscription); got != c.want {
 			t.Errorf("%s: %+v, want %+v", c.subscription, got, c.want)

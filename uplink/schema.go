@@ -90,7 +90,7 @@ func (s *schemas) topicHasSchema() bool {
 // a retry and returns false.
 func (f *forwarder) readSchema(e *edge.Entry, header *entryHeader, now time.Time) bool {
 	var err error
-	if header.schema, err = f.schemas.find(e.Facts.Schema); err != nil {
+	if header.schema, err = f.schemas.find(e.Meta.Schema); err != nil {
 		f.schemas.unreadable, f.thirsty = true, now.Add(f.up.o.BackoffMin)
 		if f.run.Err() == nil {
 			f.set(Waiting, "failed to read the schema of the next message; retrying: "+err.Error())

@@ -21,7 +21,7 @@ func (f *forwarder) begin(e *edge.Entry) {
 	}
 	f.begun = true
 	first, last := e.Index, e.LastIndex()
-	if e.Facts.Chunk.IsChunk() {
+	if e.Meta.Chunk.IsChunk() {
 		last = max(last, f.line.plan.next)
 	}
 	if f.line.begin(first, last) {

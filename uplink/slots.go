@@ -246,7 +246,7 @@ func (f *forwarder) suspend(now time.Time) {
 	f.publish(now)
 	f.slot.suspended.Store(true)
 	f.line.plan.trim()
-	seat.consumer.SavePlan(f.encode(), f.line.plan.next, f.upTo, nil)
+	seat.consumer.SaveAttachment(f.encode(), f.line.plan.next, f.upTo, nil)
 	seat.consumer.Close()
 	f.packed = append(f.packed, f.inbox.takeDeliveries()...)
 	f.onConsumerGone(&event{consumer: seat}, now)

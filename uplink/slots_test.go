@@ -121,13 +121,13 @@ func TestWaitingTopicsLeaveMemoryForReads(t *testing.T) {
 	r := newRig(t, func(o *Options) { o.ReceiptTimeout, o.OperationTimeout = time.Minute, time.Minute })
 	r.cloud.set(func() { r.cloud.deny = "not yet" })
 	for i := range topics {
-		r.put(fmt.Sprint("in-", i), &pulsarpb.MessageMetadata{}, edge.Facts{}, make([]byte, 300<<10))
+		r.put(fmt.Sprint("in-", i), &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, make([]byte, 300<<10))
 	}
 	for i := range topics {
 		r.status(fmt.Sprint("in-", i), inState(Refused))
 	}
 	r.cloud.until(t, "half of the memory for reads to be free", func() bool {
-		used, limit := r.broker.Budget().Usage(edge.ShareRead)
+		used, limit := r.broker.Memory().Usage(edge.PoolRead)
 		return used < limit/2
 	})
 	r.cloud.set(func() { r.cloud.deny = "" })
@@ -139,7 +139,7 @@ func TestWaitingTopicsLeaveMemoryForReads(t *testing.T) {
 // Routed topics stay loaded, so their number is limited before clients run out of memory.
 func TestRoutedTopicsAreChargedToMemoryLimit(t *testing.T) {
 	r := newRig(t, nil)
-	r.core = func(o *edge.Options) { o.Budget = edge.NewBudget(1 << 20) }
+	r.core = func(o *edge.Options) { o.Memory = edge.NewLimiter(1 << 20) }
 	r.restart(r.up.o)
 	r.cloud.set(func() { r.cloud.partitions = maxPartitions })
 	topics := 0

@@ -17,19 +17,19 @@ type lendingDisk struct {
 }
 
 type lendingLedger struct {
-	edge.Ledger
+	edge.Log
 	disk *lendingDisk
 }
 
-func (d *lendingDisk) OpenLedger(name edge.TopicName, reserved []string) (edge.Ledger, error) {
-	l, err := d.Store.OpenLedger(name, reserved)
+func (d *lendingDisk) OpenLog(name edge.TopicName, reserved []string) (edge.Log, error) {
+	l, err := d.Store.OpenLog(name, reserved)
 	if err != nil {
 		return nil, err
 	}
 	return lendingLedger{l, d}, nil
 }
 
-func (l lendingLedger) ReadInto(_ []edge.Entry, spares *edge.Spares, want []edge.Range, entries, bytes int) (edge.Batch, error) {
+func (l lendingLedger) ReadInto(_ []edge.Entry, spares *edge.Spares, want []edge.Range, entries, bytes int) (edge.ReadResult, error) {
 	b, err := l.Read(want, entries, bytes)
 	l.disk.mu.Lock()
 	defer l.disk.mu.Unlock()

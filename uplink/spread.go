@@ -186,7 +186,7 @@ func (s *spread) strands() []strand {
 func (s *spread) born(birth string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.birth != "" && s.birth != birth && !edge.Descends(birth, s.birth) {
+	if s.birth != "" && s.birth != birth && !edge.SameLineage(birth, s.birth) {
 		s.ways, s.next, s.pending, s.asked, s.over = ways{{}}, nil, nil, 0, false
 		clear(s.passed)
 	}

@@ -129,7 +129,7 @@ func (r *rig) keyed(topic string, from, to int) {
 		if i%3 > 0 {
 			m.PartitionKey = proto.String(keyOf(i))
 		}
-		r.put(topic, m, edge.Facts{}, []byte(fmt.Sprint(i)))
+		r.put(topic, m, edge.EntryMetadata{}, []byte(fmt.Sprint(i)))
 	}
 }
 

@@ -81,7 +81,7 @@ func (s *spread) width() int {
 
 // nextIndex is that of the next message.
 func nextIndex(t *edge.Topic) uint64 {
-	open := t.Spans().Open
+	open := t.Ledgers().Open
 	return uint64(open.MessagesBefore + open.Messages)
 }
 

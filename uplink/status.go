@@ -145,7 +145,7 @@ type TopicStatus struct {
 	AlteredBy [NumAlterations]int64
 	// Missing are messages that the cloud will never get, by reason: rules, people or damage have
 	// taken them. Gaps are ranges of them that it is to be told of still.
-	Missing [edge.Losses]int64
+	Missing [edge.NumDropReasons]int64
 	Gaps    int
 	// Strands is how many ways lead there side by side: one for each partition, and more with
 	// lanes live-first after an outage.
@@ -388,7 +388,7 @@ func (t *TopicStatus) join(other *TopicStatus) {
 // waits is what of a cursor's backlog is the strand's. The cursor counts entries, of which each may be a batch;
 // next is the first index that is not settled.
 func (f *forwarder) waits(t *edge.Topic, sub *edge.SubscriptionStats, next uint64) (messages, bytes int64) {
-	spans := t.Spans()
+	spans := t.Ledgers()
 	// Entries that are acknowledged out of turn, and those that have come since, are taken for one message each.
 	all := spans.MessagesBehind(sub.MarkDelete, int64(max(next, sub.BehindGaps))) - (spans.EntriesBetween(sub.MarkDelete, spans.End()) - sub.Backlog)
 	if sub.Backlog == 0 || all <= 0 {

@@ -44,7 +44,7 @@ func (f *forwarder) finish(now time.Time) bool {
 		return false
 	}
 	if f.seat != nil {
-		f.seat.consumer.SavePlan(f.encode(), f.line.plan.next, f.upTo, nil)
+		f.seat.consumer.SaveAttachment(f.encode(), f.line.plan.next, f.upTo, nil)
 		f.seat.consumer.Close()
 		f.unseated()
 	}
@@ -59,7 +59,7 @@ func (f *forwarder) handOver(now time.Time) bool {
 	}
 	f.handing = true
 	seat := f.seat
-	seat.consumer.SavePlan(f.encode(), f.line.plan.next, f.upTo, func(err error) {
+	seat.consumer.SaveAttachment(f.encode(), f.line.plan.next, f.upTo, func(err error) {
 		f.post(event{what: planHanded, consumer: seat, err: err})
 	})
 	f.upTo = nil
@@ -85,7 +85,7 @@ func (f *forwarder) depart() {
 	f.cancel()
 	late := f.inbox.take(mail{}).deliveries
 	for i := range late {
-		late[i].Grant.Release()
+		late[i].Lease.Release()
 		f.count(-int64(len(late[i].Entry.Data)))
 	}
 	if f.retired.Load() && !f.up.ending() {

@@ -119,7 +119,7 @@ func (f *forwarder) recount(n int, now time.Time) {
 // number, or the current one if limits.memory has no room for a forwarder for each. Half of
 // the room is kept for new topics.
 func (f *forwarder) affordableWidth(wanted, current int) int {
-	used, limit := f.up.broker.Budget().Forwarding().Usage()
+	used, limit := f.up.broker.Memory().Forwarding().Usage()
 	if wanted <= current || used+int64(wanted-current)*f.memoryBytes() <= limit/2 {
 		return wanted
 	}

@@ -38,7 +38,7 @@ func (u *Uplink) published(h *held) int64 {
 	if apart := h.publish - h.receive; apart > sameClock || apart < -sameClock {
 		return h.publish
 	}
-	f := edge.Facts{Receive: h.receive, ReceiveMono: h.mono, Boot: h.boot}
+	f := edge.EntryMetadata{ReceiveTime: h.receive, ReceiveMono: h.mono, Boot: h.boot}
 	return h.publish + u.broker.ReceivedAt(&f) - h.receive
 }
 

@@ -34,10 +34,10 @@ func TestWithoutTimeEverythingWaits(t *testing.T) {
 
 	n := 0
 	stamped := func(publish int64) {
-		var f edge.Facts
+		var f edge.EntryMetadata
 		r.broker.Stamp(&f)
 		if publish == 0 {
-			publish = f.Receive
+			publish = f.ReceiveTime
 		}
 		r.put("in-a", &pulsarpb.MessageMetadata{PublishTime: proto.Uint64(uint64(publish))}, f, []byte(strconv.Itoa(n)))
 		n++

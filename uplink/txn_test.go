@@ -41,7 +41,7 @@ func TestOnlyCommittedMessagesGo(t *testing.T) {
 	r := newRig(t, func(o *Options) { o.BatchMessages, o.BatchBytes = 4, 100<<10 })
 	n := 0
 	put := func(id *edge.TxnID) {
-		facts := edge.Facts{}
+		facts := edge.EntryMetadata{}
 		if id != nil {
 			facts.InTxn, facts.Txn = true, *id
 		}
@@ -49,7 +49,7 @@ func TestOnlyCommittedMessagesGo(t *testing.T) {
 		n++
 	}
 	lost := func(id *edge.TxnID) {
-		r.put("in-a", &pulsarpb.MessageMetadata{}, edge.Facts{InTxn: true, Txn: *id}, []byte("lost"))
+		r.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{InTxn: true, Txn: *id}, []byte("lost"))
 	}
 	put(nil)
 	for round := range 6 {

@@ -130,7 +130,7 @@ func New(o Options) (*Uplink, error) {
 
 // Start begins to forward from a broker, which stays its caller's.
 func (u *Uplink) Start(b *edge.Broker) {
-	u.broker, u.slots.memory = b, b.Budget().Forwarding()
+	u.broker, u.slots.memory = b, b.Memory().Forwarding()
 	u.link.gate.powered(time.Duration(b.Now().Up)*time.Millisecond, time.Now())
 	u.note()
 	if err := u.account.meter.start(); err != nil {

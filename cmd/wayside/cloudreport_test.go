@@ -57,7 +57,7 @@ func TestReportOfWhatIsMissing(t *testing.T) {
 	if r := reportOf(st, time.Now()); r.Missing != nil {
 		t.Errorf("%+v", r.Missing)
 	}
-	st.Topics[0].Missing[edge.LossFull], st.Topics[1].Missing[edge.LossFull], st.Topics[1].Missing[edge.LossAge] = 3, 4, 1
+	st.Topics[0].Missing[edge.DropFull], st.Topics[1].Missing[edge.DropFull], st.Topics[1].Missing[edge.DropAge] = 3, 4, 1
 	for _, c := range []struct {
 		gaps         int
 		untold, want string
@@ -81,11 +81,11 @@ func TestReportOfWhatIsMissing(t *testing.T) {
 // Up to the bound every topic has its own figures, above it namespaces have sums.
 func TestUplinkMetricsAreBounded(t *testing.T) {
 	lines := gathered(t, statusOf(maxUplinkTopics))
-	if want := maxUplinkTopics*len(uplinkColumns) + 2*int(edge.Losses) + len(linkColumns) + 2; len(lines) != want {
+	if want := maxUplinkTopics*len(uplinkColumns) + 2*int(edge.NumDropReasons) + len(linkColumns) + 2; len(lines) != want {
 		t.Errorf("%d figures, want %d", len(lines), want)
 	}
 	lines = gathered(t, statusOf(300))
-	if want := 2*len(uplinkColumns) + 2*int(edge.Losses) + len(linkColumns) + 2; len(lines) != want {
+	if want := 2*len(uplinkColumns) + 2*int(edge.NumDropReasons) + len(linkColumns) + 2; len(lines) != want {
 		t.Errorf("%d figures, want %d", len(lines), want)
 	}
 	for _, want := range []string{

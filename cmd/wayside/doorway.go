@@ -35,7 +35,7 @@ func newDoorway(c *Config, log *slog.Logger) (w doorway) {
 		w.files = append(w.files, f)
 		return f.read
 	}
-	w.tls = auth.Door{Clock: time.Now, Complaints: &edge.Complaints{Log: log}, Must: !c.Auth.Enabled, Timeout: handshakeTimeout}
+	w.tls = auth.Door{Clock: time.Now, Complaints: &edge.LogLimiter{Log: log}, Must: !c.Auth.Enabled, Timeout: handshakeTimeout}
 	if c.TLS.CertFile != "" {
 		w.tls.Pair = from("tls.cert_file", checkPair, c.TLS.CertFile, c.TLS.KeyFile)
 	}

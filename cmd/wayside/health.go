@@ -76,7 +76,7 @@ func (n *incident) problem() edge.Problem {
 // admin.HealthSource.
 type healthMonitor struct {
 	collect func() edge.Problems
-	values  edge.Values
+	values  edge.KV
 	now     func() time.Time
 	log     *slog.Logger
 

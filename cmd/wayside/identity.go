@@ -28,7 +28,7 @@ type edgeID struct{ name, warning string }
 // In a new store it puts one: the machine's name, and random digits because a flashed fleet
 // shares its machine name. So it does in a copy that is started on another machine, for the
 // original may run on. A card that was put into another machine is no copy.
-func identify(values edge.Values, configured string, copied bool, here machine, name string) (edgeID, error) {
+func identify(values edge.KV, configured string, copied bool, here machine, name string) (edgeID, error) {
 	kept, err := keptValue(values, edgeIDKey)
 	if err != nil {
 		return edgeID{}, fmt.Errorf("read the edge id: %w", err)
@@ -63,7 +63,7 @@ func identify(values edge.Values, configured string, copied bool, here machine, 
 }
 
 // keptValue is "" where there is none.
-func keptValue(values edge.Values, key string) (kept string, err error) {
+func keptValue(values edge.KV, key string) (kept string, err error) {
 	err = values.ScanValues(key, func(found string, value []byte) bool {
 		if found == key {
 			kept = string(value)
@@ -73,7 +73,7 @@ func keptValue(values edge.Values, key string) (kept string, err error) {
 	return kept, err
 }
 
-func keepValue(values edge.Values, key, value string) error {
+func keepValue(values edge.KV, key, value string) error {
 	done := make(chan error, 1)
 	values.PutValue(key, []byte(value), func(err error) { done <- err })
 	return <-done

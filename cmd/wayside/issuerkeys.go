@@ -89,7 +89,7 @@ func (k *issuerKeys) complaint() string {
 }
 
 // recall takes what an earlier life has fetched from the same URL. Nobody reads yet.
-func (k *issuerKeys) recall(kept edge.Values) {
+func (k *issuerKeys) recall(kept edge.KV) {
 	err := kept.ScanValues(keyIssuerKeys, func(_ string, value []byte) bool {
 		if set, same := bytes.CutPrefix(value, []byte(k.url+"\n")); same {
 			k.good = bytes.Clone(set)
@@ -101,7 +101,7 @@ func (k *issuerKeys) recall(kept edge.Values) {
 	}
 }
 
-func (k *issuerKeys) follow(ctx context.Context, kept edge.Values) {
+func (k *issuerKeys) follow(ctx context.Context, kept edge.KV) {
 	pause := func(d time.Duration, or <-chan struct{}) {
 		select {
 		case <-time.After(d):
@@ -165,7 +165,7 @@ func (k *issuerKeys) fail(err error) {
 	}
 }
 
-func (k *issuerKeys) take(set []byte, kept edge.Values) {
+func (k *issuerKeys) take(set []byte, kept edge.KV) {
 	k.mu.Lock()
 	same := bytes.Equal(set, k.good)
 	k.good, k.problem = set, ""

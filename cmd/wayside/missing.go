@@ -23,14 +23,14 @@ func missingIn(st *uplink.Status) *missingReport {
 		r.Gaps += st.Topics[i].Gaps
 		for why, n := range st.Topics[i].Missing {
 			if n > 0 {
-				r.Messages[edge.Loss(why).String()] += n
+				r.Messages[edge.DropReason(why).String()] += n
 			}
 		}
 	}
 	for _, d := range st.Deleted {
 		for why, n := range d.Missing {
 			if n > 0 {
-				r.Messages[edge.Loss(why).String()] += n
+				r.Messages[edge.DropReason(why).String()] += n
 			}
 		}
 	}
@@ -47,7 +47,7 @@ func (w screen) missing(r *missingReport) {
 	}
 	var parts []string
 	sum := int64(0)
-	for why := range edge.Losses {
+	for why := range edge.NumDropReasons {
 		if n := r.Messages[why.String()]; n > 0 {
 			sum += n
 			parts = append(parts, fmt.Sprintf("%d %s", n, why))
@@ -73,7 +73,7 @@ func missingFamily() *admin.Family {
 
 func collectMissing(to *admin.Scrape, f *admin.Family, st *uplink.Status) {
 	type place struct{ namespace, route string }
-	sums := map[place]*[edge.Losses]int64{}
+	sums := map[place]*[edge.NumDropReasons]int64{}
 	for _, d := range st.Deleted {
 		sums[place{d.Namespace, d.Route}] = &d.Missing
 	}
@@ -81,7 +81,7 @@ func collectMissing(to *admin.Scrape, f *admin.Family, st *uplink.Status) {
 		t := &st.Topics[i]
 		at := place{namespaceName(t), t.Route}
 		if sums[at] == nil {
-			sums[at] = &[edge.Losses]int64{}
+			sums[at] = &[edge.NumDropReasons]int64{}
 		}
 		for why, n := range t.Missing {
 			sums[at][why] += n
@@ -89,7 +89,7 @@ func collectMissing(to *admin.Scrape, f *admin.Family, st *uplink.Status) {
 	}
 	for at, all := range sums {
 		for why, n := range all {
-			to.Put(f, float64(n), at.namespace, st.Cluster, at.route, edge.Loss(why).String())
+			to.Put(f, float64(n), at.namespace, st.Cluster, at.route, edge.DropReason(why).String())
 		}
 	}
 }

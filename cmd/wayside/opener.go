@@ -15,12 +15,12 @@ type opener struct {
 // quarter of limits.memory, which is also the largest allowed limits.message_size.
 func (c *Config) maxUncompressedSize() int { return int(min(c.Limits.Memory/4, 1<<30)) }
 
-// Keys implements edge.Opener.
+// Keys implements edge.BatchCodec.
 func (o *opener) Keys(data []byte, visit func(edge.MessageKey)) error {
 	return o.unpacker.Keys(data, o.limit, func(k wire.Keyed) { visit(edge.MessageKey(k)) })
 }
 
-// Thin implements edge.Opener.
-func (o *opener) Thin(data []byte, keep func(index int) bool) ([]byte, error) {
+// FilterBatch implements edge.BatchCodec.
+func (o *opener) FilterBatch(data []byte, keep func(index int) bool) ([]byte, error) {
 	return o.unpacker.Thin(data, o.limit, keep)
 }

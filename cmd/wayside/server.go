@@ -189,7 +189,7 @@ func (b *server) coreOptions() edge.Options {
 	o := edge.DefaultOptions()
 	o.Logger, o.Boot, o.SinceBoot = b.log, readBootID(b.log), sinceBoot
 	o.Synchronized, o.EarliestTime = synchronized, earliestTime()
-	o.Budget = edge.NewBudget(b.Limits.Memory)
+	o.Memory = edge.NewLimiter(b.Limits.Memory)
 	o.AutoCreate, o.AutoCreateNamespaces = b.Topics.AutoCreate, b.Topics.AutoCreateNamespaces
 	o.AutoPartitions = int(b.Topics.AutoPartitions)
 	o.Deduplication, o.Namespaces = b.Topics.Deduplication, b.fixedPolicies()
@@ -197,15 +197,15 @@ func (b *server) coreOptions() edge.Options {
 	o.RelativeDelays = b.Topics.Delays == "relative"
 	o.MaxMessageSize = int(b.Limits.MessageSize)
 	o.BacklogCheckInterval = b.Topics.BacklogCheckInterval
-	o.WhenFull = map[string]edge.WhenFull{
-		"hold": edge.WhenFullHold, "fail": edge.WhenFullFail, "drop-oldest": edge.WhenFullDropOldest,
+	o.WhenFull = map[string]edge.FullPolicy{
+		"hold": edge.FullHold, "fail": edge.FullFail, "drop-oldest": edge.FullDropOldest,
 	}[b.Storage.WhenFull]
 	o.KeepAcked = b.Storage.KeepAcked
 	o.MaxUncompressedSize = b.maxUncompressedSize()
-	o.Opener = &opener{limit: o.MaxUncompressedSize}
+	o.BatchCodec = &opener{limit: o.MaxUncompressedSize}
 	o.Authorize, o.SuperRoles = b.Auth.Enabled, b.Auth.Superusers
 	o.TopicsPerRole, o.SubscriptionsPerRole = int(b.Limits.RoleTopics), int(b.Limits.RoleSubscriptions)
-	o.SchemaRules = schema.Rules{}
+	o.SchemaChecker = schema.Rules{}
 	o.SchemaStrategy, _ = edge.ParseSchemaStrategy(b.Schemas.Compatibility)
 	o.SchemaAutoUpdate, o.SchemaEnforced = b.Schemas.AutoUpdate, b.Schemas.Required
 	o.InternalTopic, o.OnDelete = b.uplink.InternalTopic, b.uplink.TopicDeleted

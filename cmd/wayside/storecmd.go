@@ -167,9 +167,9 @@ func newStoreReport(path string, s boltstore.Summary, n int) *storeReport {
 	for _, f := range s.Findings {
 		r.Remarks = append(r.Remarks, f.String())
 	}
-	slices.SortStableFunc(s.Topics, func(a, b edge.TopicRecord) int { return cmp.Compare(b.Bytes, a.Bytes) })
+	slices.SortStableFunc(s.Topics, func(a, b edge.TopicSummary) int { return cmp.Compare(b.Bytes, a.Bytes) })
 	for _, t := range s.Topics[:min(n, len(s.Topics))] {
-		r.Largest = append(r.Largest, storeTopicReport{t.Name.String(), t.Entries, t.Bytes, t.LiveBytes, t.Subscriptions})
+		r.Largest = append(r.Largest, storeTopicReport{t.Name.String(), t.Entries, t.Bytes, t.BacklogBytes, t.Subscriptions})
 	}
 	r.Left = len(s.Topics) - len(r.Largest)
 	return r

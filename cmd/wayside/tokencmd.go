@@ -103,8 +103,8 @@ func (m *Main) tokenVerifyCommand() *cobra.Command {
 			return failed(exitFailed, "a broker with this key would refuse it", args[0], err.Error())
 		}
 		until := "for ever"
-		if !login.Until.IsZero() {
-			until = "until " + auth.Minute(login.Until)
+		if !login.Expires.IsZero() {
+			until = "until " + auth.Minute(login.Expires)
 		}
 		fmt.Fprintf(m.Stdout, "role %s, %s\n", escape(login.Role), until)
 		return nil

@@ -36,7 +36,7 @@ func TestSettingsReachTheirParts(t *testing.T) {
 		core.AutoCreate || core.AutoCreateNamespaces {
 		t.Errorf("core: %+v", core)
 	}
-	for name, want := range map[string]edge.WhenFull{"hold": edge.WhenFullHold, "fail": edge.WhenFullFail, "drop-oldest": edge.WhenFullDropOldest} {
+	for name, want := range map[string]edge.FullPolicy{"hold": edge.FullHold, "fail": edge.FullFail, "drop-oldest": edge.FullDropOldest} {
 		if b.Storage.WhenFull = name; b.coreOptions().WhenFull != want {
 			t.Errorf("when_full %s becomes %v", name, b.coreOptions().WhenFull)
 		}

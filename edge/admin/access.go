@@ -46,7 +46,7 @@ func (s *Server) permit(r *http.Request, pattern string) (role string, err error
 		return login.Role, nil
 	}
 	err = s.allow(login.Role, r, pattern)
-	if errors.Is(err, edge.ErrUnauthorized) && !errors.As(err, new(*edge.AdviceError)) {
+	if errors.Is(err, edge.ErrUnauthorized) && !errors.As(err, new(*edge.HintError)) {
 		err = refuse(http.StatusForbidden, "Role %s is not authorized to %s %s", login.Role, r.Method, r.URL.EscapedPath())
 	}
 	return login.Role, err
@@ -56,7 +56,7 @@ func (s *Server) permit(r *http.Request, pattern string) (role string, err error
 var errUnauthenticated = refuse(http.StatusUnauthorized, "Authentication required")
 
 // authenticate identifies the sender of a request. Login.Method is "" for the anonymous role.
-func (s *Server) authenticate(r *http.Request) (edge.Login, error) {
+func (s *Server) authenticate(r *http.Request) (edge.Identity, error) {
 	login, err := s.opts.Authenticator.Authenticate(r.Context(), shown(r))
 	if err != nil {
 		s.logUnauthenticated(r, err)
@@ -112,9 +112,9 @@ func shown(r *http.Request) edge.Credentials {
 func (s *Server) allow(role string, r *http.Request, pattern string) error {
 	method, path, _ := strings.Cut(pattern, " ")
 	tenant, namespace := r.PathValue("tenant"), r.PathValue("namespace")
-	governs := s.broker.Governs(role, tenant)
+	governs := s.broker.IsTenantAdmin(role, tenant)
 	switch {
-	case s.broker.Super(role):
+	case s.broker.IsSuperuser(role):
 		return nil
 	case r.PathValue("least") != "": // a transaction, which is its owner's
 		id, err := transactionOf(r)

@@ -21,7 +21,7 @@ type Access struct {
 
 func (s *Server) access(r *http.Request) (any, error) {
 	role := roleOf(r)
-	a := Access{Asked: s.broker.Options().Authorize, Role: role, Super: s.broker.Super(role)}
+	a := Access{Asked: s.broker.Options().Authorize, Role: role, Super: s.broker.IsSuperuser(role)}
 	if topic := r.URL.Query().Get("topic"); topic != "" {
 		name, err := edge.ParseTopicName(topic)
 		if err != nil {

@@ -22,7 +22,7 @@ func TestConnectionsAreLimited(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	l := limit(inner, 2, &edge.Complaints{Log: slog.New(slog.DiscardHandler)})
+	l := limit(inner, 2, &edge.LogLimiter{Log: slog.New(slog.DiscardHandler)})
 	accepted, ended := make(chan net.Conn), make(chan struct{})
 	go func() {
 		defer close(ended)
@@ -109,9 +109,9 @@ func TestPlaceNext(t *testing.T) {
 
 // However many holes a cursor has, so many are written out.
 func TestHolesAreBounded(t *testing.T) {
-	runs := make([]edge.Run, maxHoles+1)
+	runs := make([]edge.EntryRange, maxHoles+1)
 	for i := range runs {
-		runs[i] = edge.Run{Ledger: 1, First: int64(2*i + 1), Last: int64(2*i + 1)}
+		runs[i] = edge.EntryRange{Ledger: 1, First: int64(2*i + 1), Last: int64(2*i + 1)}
 	}
 	if n := strings.Count(holes(runs), "("); n != maxHoles {
 		t.Errorf("%d holes, want %d", n, maxHoles)

@@ -27,14 +27,14 @@ type consumer struct {
 
 func newConsumer(wanted int) *consumer { return &consumer{wanted: wanted, full: make(chan struct{})} }
 
-func (c *consumer) Room() int { return 1 << 20 }
+func (c *consumer) WritableBytes() int { return 1 << 20 }
 
 func (*consumer) Flush() {}
 
 func (c *consumer) Deliver(d edge.Delivery) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	d.Grant.Release()
+	d.Lease.Release()
 	c.got = append(c.got, d)
 	if len(c.got) == c.wanted {
 		close(c.full)
@@ -81,9 +81,9 @@ func produce(t testing.TB, topic *edge.Topic, name string, batch int32, data ...
 	}
 	for i, d := range data {
 		stored := make(chan error, 1)
-		m := edge.Message{Data: []byte(d), Facts: edge.Facts{
-			Producer: name, Sequence: int64(i), Highest: int64(i), Messages: max(batch, 1), Batch: batch > 0, Publish: 1_700_000_000_000 + int64(i),
-			Receive: time.Now().UnixMilli(),
+		m := edge.Message{Data: []byte(d), Meta: edge.EntryMetadata{
+			Producer: name, SequenceID: int64(i), HighestSequenceID: int64(i), Messages: max(batch, 1), Batch: batch > 0, PublishTime: 1_700_000_000_000 + int64(i),
+			ReceiveTime: time.Now().UnixMilli(),
 		}}
 		p.Publish(m, func(_ edge.Receipt, err error) { stored <- err })
 		if err := <-stored; err != nil {

@@ -185,5 +185,5 @@ func TestAccessWithoutRoles(t *testing.T) {
 	if err := json.Unmarshal(answerOf(t, server, AccessPath+"?topic=t"), &got); err != nil || got != (Access{Super: true, Produce: true, Consume: true}) {
 		t.Errorf("%+v, %v", got, err)
 	}
-	mustDo(t, server, http.MethodGet, AccessPath+"?topic=a/b", "", judge(edge.ErrName).status)
+	mustDo(t, server, http.MethodGet, AccessPath+"?topic=a/b", "", judge(edge.ErrInvalidTopicName).status)
 }

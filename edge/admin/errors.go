@@ -25,7 +25,7 @@ var verdicts = []verdict{
 	{context.DeadlineExceeded, http.StatusServiceUnavailable, "The request took too long: it may still be carried out"},
 	{context.Canceled, http.StatusServiceUnavailable, "The request was given up"},
 
-	{edge.ErrName, http.StatusPreconditionFailed, "Topic name is not valid"},
+	{edge.ErrInvalidTopicName, http.StatusPreconditionFailed, "Topic name is not valid"},
 	{edge.ErrBadRequest, http.StatusBadRequest, "The request cannot be carried out as it stands"},
 	{edge.ErrNotAllowed, http.StatusMethodNotAllowed, "This is not allowed on this topic"},
 
@@ -41,24 +41,24 @@ var verdicts = []verdict{
 	{edge.ErrExists, http.StatusConflict, "This already exists"},
 	{edge.ErrNotEmpty, http.StatusConflict, "This is not empty"},
 	{edge.ErrTopicInUse, http.StatusPreconditionFailed, "Topic has connected producers/consumers"},
-	{edge.ErrWaiting, http.StatusPreconditionFailed, "Messages wait there"},
+	{edge.ErrUnforwardedBacklog, http.StatusPreconditionFailed, "Messages wait there"},
 	{edge.ErrConsumerBusy, http.StatusPreconditionFailed, "Subscription has active connected consumers"},
 	{edge.ErrProducerBusy, http.StatusConflict, "Producer name is taken"},
 	{edge.ErrTypeMismatch, http.StatusConflict, "Subscription is of another type"},
-	{edge.ErrSticky, http.StatusConflict, "Key ranges overlap with those of another consumer"},
+	{edge.ErrHashRangeConflict, http.StatusConflict, "Key ranges overlap with those of another consumer"},
 
 	{edge.ErrFenced, http.StatusConflict, "Producer is fenced"},
 	{edge.ErrTerminated, http.StatusConflict, "Topic is terminated"},
 	{edge.ErrQuotaHold, http.StatusInsufficientStorage, "Backlog quota is exceeded"},
 	{edge.ErrQuotaFail, http.StatusInsufficientStorage, "Backlog quota is exceeded"},
 	{edge.ErrLimit, http.StatusPreconditionFailed, "A limit of this broker is reached"},
-	{edge.ErrSchemaForm, http.StatusUnprocessableEntity, "Schema is invalid"},
-	{edge.ErrSchema, http.StatusConflict, "Schema is incompatible with the one that the topic has"},
+	{edge.ErrInvalidSchema, http.StatusUnprocessableEntity, "Schema is invalid"},
+	{edge.ErrIncompatibleSchema, http.StatusConflict, "Schema is incompatible with the one that the topic has"},
 	{edge.ErrUnauthorized, http.StatusForbidden, "Not authorized"},
 
 	{edge.ErrUnloaded, http.StatusServiceUnavailable, "Topic was unloaded meanwhile: try again"},
 	{edge.ErrClosing, http.StatusServiceUnavailable, "Broker is stopping"},
-	{edge.ErrGone, http.StatusServiceUnavailable, "Closed meanwhile: try again"},
+	{edge.ErrClosed, http.StatusServiceUnavailable, "Closed meanwhile: try again"},
 
 	{edge.ErrTxnNotFound, http.StatusNotFound, "Transaction not found"},
 	{edge.ErrTxnCoordinator, http.StatusNotFound, "Transaction coordinator not found"},
@@ -66,9 +66,9 @@ var verdicts = []verdict{
 	{edge.ErrTxnConflict, http.StatusConflict, "It is acknowledged already, or in a transaction"},
 
 	{edge.ErrStoreFull, http.StatusInsufficientStorage, "No space is left in the store"},
-	{edge.ErrLedgerFailed, http.StatusServiceUnavailable, "An earlier write to this topic failed"},
+	{edge.ErrLogFailed, http.StatusServiceUnavailable, "An earlier write to this topic failed"},
 	{edge.ErrStorage, http.StatusServiceUnavailable, "The store failed: see the broker's log"},
-	{edge.ErrDamaged, http.StatusServiceUnavailable, "Stored data is damaged: see the broker's log"},
+	{edge.ErrCorrupt, http.StatusServiceUnavailable, "Stored data is damaged: see the broker's log"},
 
 	{edge.ErrDuplicate, http.StatusConflict, "Duplicate"},
 	{edge.ErrChecksum, http.StatusBadRequest, "Checksum does not match"},
@@ -106,8 +106,8 @@ func judge(err error) *refusal {
 		return r
 	}
 	v := judgeBare(err)
-	if w := (*edge.AdviceError)(nil); errors.As(err, &w) {
-		v.reason = w.What
+	if w := (*edge.HintError)(nil); errors.As(err, &w) {
+		v.reason = w.Hint
 	}
 	return &refusal{status: v.status, reason: v.reason, cause: err}
 }

@@ -89,7 +89,7 @@ func TestJudge(t *testing.T) {
 		{ofTopic(refuse(http.StatusNotFound, "first word"), topic), http.StatusNotFound, "first word"},
 		{ofSubscription(edge.ErrTopicInUse, topic, "s"), http.StatusPreconditionFailed, "Subscription has active connected consumers"},
 		{ofSubscription(edge.ErrSubscriptionNotFound, topic, "s"), http.StatusNotFound, "Subscription s not found for topic persistent://a/b/c"},
-		{&edge.InUseError{Err: edge.ErrConsumerBusy, What: "s"}, http.StatusPreconditionFailed, "Subscription has active connected consumers"},
+		{&edge.InUseError{Err: edge.ErrConsumerBusy, Resource: "s"}, http.StatusPreconditionFailed, "Subscription has active connected consumers"},
 		{fmt.Errorf("wait: %w", context.DeadlineExceeded), http.StatusServiceUnavailable, "The request took too long: it may still be carried out"},
 	} {
 		if got := judge(test.err); got.status != test.status || got.reason != test.reason {

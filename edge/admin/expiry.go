@@ -91,7 +91,7 @@ func (s *Server) expireAll(r *http.Request, name edge.TopicName) (any, error) {
 		var refused error
 		err := s.withTopic(r.Context(), n, func(t *edge.Topic) error {
 			for _, sub := range t.Subscriptions() {
-				if t.Patient(sub) || sub == edge.CompactionSubscription || s.broker.AllowManage(roleOf(r), n, sub) != nil {
+				if t.ExemptFromTTL(sub) || sub == edge.CompactionSubscription || s.broker.AllowManage(roleOf(r), n, sub) != nil {
 					continue
 				}
 				err := t.Expire(r.Context(), sub, seconds)

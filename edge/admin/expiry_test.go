@@ -19,10 +19,10 @@ func TestExpiryAndSkips(t *testing.T) {
 	for _, sub := range []string{"s", "read"} {
 		mustDo(t, server, http.MethodPut, base+"/subscription/"+sub, `"earliest"`, http.StatusNoContent)
 	}
-	subscribe(t, topic, edge.SubscribeOptions{Name: "read", Kind: edge.Exclusive, Durable: true, Epoch: -1}, 0)
+	subscribe(t, topic, edge.SubscribeOptions{Name: "read", Type: edge.Exclusive, Durable: true, Epoch: -1}, 0)
 	mustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/pt/partitions", "2", http.StatusNoContent)
 	mustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/pt/subscription/s", `"earliest"`, http.StatusNoContent)
-	ledger := topic.Spans().Open.Ledger
+	ledger := topic.Ledgers().Open.Ledger
 	for _, x := range []struct {
 		path, body string
 		status     int
@@ -73,7 +73,9 @@ func TestExpiryAndSkips(t *testing.T) {
 // What is asked for all subscriptions leaves alone what waits for the cloud.
 func TestRequestsForAllLeaveReservedSubscriptionsAlone(t *testing.T) {
 	server, _ := newServer(t, func(_ *Options, o *edge.Options) {
-		o.Reserved = func(_ edge.TopicName, name string) edge.Reservation { return edge.Reservation{Held: name == "up"} }
+		o.Reserved = func(_ edge.TopicName, name string) edge.SystemSubscription {
+			return edge.SystemSubscription{Protected: name == "up"}
+		}
 	})
 	topic := open(t, server, "persistent://public/default/e")
 	const base = "/admin/v2/persistent/public/default/e"
@@ -100,8 +102,8 @@ func TestRequestsForAllLeaveReservedSubscriptionsAlone(t *testing.T) {
 // What holds messages for the cloud is removed by force alone, and the refusal leads on.
 func TestWhatWaitsIsNotDeletedByTheWay(t *testing.T) {
 	server, _ := newServer(t, func(_ *Options, o *edge.Options) {
-		o.Reserved = func(_ edge.TopicName, name string) edge.Reservation {
-			return edge.Reservation{Held: true, Tells: name == "up"}
+		o.Reserved = func(_ edge.TopicName, name string) edge.SystemSubscription {
+			return edge.SystemSubscription{Protected: true, TrackGaps: name == "up"}
 		}
 	})
 	topic := open(t, server, "persistent://public/default/e")
@@ -135,10 +137,10 @@ func (oneKey) Keys(data []byte, visit func(edge.MessageKey)) error {
 	return nil
 }
 
-func (oneKey) Thin(data []byte, _ func(int) bool) ([]byte, error) { return data, nil }
+func (oneKey) FilterBatch(data []byte, _ func(int) bool) ([]byte, error) { return data, nil }
 
 func TestCompaction(t *testing.T) {
-	server, _ := newServer(t, func(_ *Options, o *edge.Options) { o.Opener = oneKey{} })
+	server, _ := newServer(t, func(_ *Options, o *edge.Options) { o.BatchCodec = oneKey{} })
 	topic := open(t, server, "persistent://public/default/c")
 	produce(t, topic, "p", 0, "0", "1", "2").Close(nil)
 	mustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/pt/partitions", "2", http.StatusNoContent)

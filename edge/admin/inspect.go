@@ -47,7 +47,7 @@ func (s *Server) backlogSize(r *http.Request, name edge.TopicName) (any, error) 
 	}
 	var bytes int64
 	err := s.withTopic(r.Context(), name, func(t *edge.Topic) error {
-		spans := t.Spans()
+		spans := t.Ledgers()
 		bytes = spans.BytesBetween(edge.Max(at.position, spans.Start().Before()), spans.End())
 		return nil
 	})

@@ -14,7 +14,7 @@ func TestInspect(t *testing.T) {
 	const at = "/admin/v2/persistent/public/default/i"
 	mustDo(t, server, http.MethodPut, at+"/subscription/s", `{"ledgerId":-1,"entryId":-1,"properties":{"a":"b"}}`, http.StatusNoContent)
 	mustDo(t, server, http.MethodPost, at+"/subscription/s/skip/1", "", http.StatusNoContent)
-	_, _, bytes := topic.Spans().Totals()
+	_, _, bytes := topic.Ledgers().Totals()
 	for _, test := range []struct{ method, path, body, want string }{
 		{"GET", "/messageid/0", "", `{"ledgerId":L,"entryId":0,"partitionIndex":-1,"batchIndex":-1,"batchSize":0}`},
 		{"GET", "/messageid/99999999999999", "", `{"ledgerId":L,"entryId":3,"partitionIndex":-1,"batchIndex":-1,"batchSize":0}`},
@@ -28,7 +28,7 @@ func TestInspect(t *testing.T) {
 		{"DELETE", "/truncate", "", ""},
 		{"PUT", "/backlogSize", `{"ledgerId":-1,"entryId":-1}`, "0"},
 	} {
-		ledger := strings.NewReplacer("L", fmt.Sprint(topic.Spans().At(0).Ledger))
+		ledger := strings.NewReplacer("L", fmt.Sprint(topic.Ledgers().At(0).Ledger))
 		got := ask(server, test.method, at+test.path, "", ledger.Replace(test.body))
 		if want := ledger.Replace(test.want); got.Code >= 300 || got.Body.String() != want {
 			t.Errorf("%s %s %s: %d %s\nwant %s", test.method, test.path, test.body, got.Code, got.Body, want)

@@ -98,15 +98,15 @@ func (s *Server) getPartitionedInternalStats(r *http.Request, name edge.TopicNam
 }
 
 func internalOf(t edge.TopicStats) internalStats {
-	entries, _, size := t.Spans.Totals()
-	last := t.Spans.End()
+	entries, _, size := t.Ledgers.Totals()
+	last := t.Ledgers.End()
 	v := internalStats{
-		EntriesAdded:      t.Spans.Open.EntriesBefore + t.Spans.Open.Entries(),
+		EntriesAdded:      t.Ledgers.Open.EntriesBefore + t.Ledgers.Open.Entries(),
 		Entries:           entries,
 		Size:              size,
-		CurrentEntries:    t.Spans.Open.Entries(),
-		CurrentSize:       t.Spans.Open.Bytes,
-		LastLedgerCreated: isoMillis(t.Spans.Open.Created),
+		CurrentEntries:    t.Ledgers.Open.Entries(),
+		CurrentSize:       t.Ledgers.Open.Bytes,
+		LastLedgerCreated: isoMillis(t.Ledgers.Open.Created),
 		LastConfirmed:     last.String(),
 		State:             "LedgerOpened",
 		Ledgers:           []ledgerInfo{},
@@ -120,12 +120,12 @@ func internalOf(t edge.TopicStats) internalStats {
 	if t.Terminated {
 		v.State = "Terminated"
 	}
-	for _, span := range t.Spans.Closed {
+	for _, span := range t.Ledgers.Closed {
 		v.Ledgers = append(v.Ledgers, ledgerInfo{ID: span.Ledger, Entries: span.Entries(), Size: span.Bytes})
 	}
-	v.Ledgers = append(v.Ledgers, ledgerInfo{ID: t.Spans.Open.Ledger})
+	v.Ledgers = append(v.Ledgers, ledgerInfo{ID: t.Ledgers.Open.Ledger})
 	for name, sub := range t.Subscriptions {
-		c := cursorOf(t.Spans, sub)
+		c := cursorOf(t.Ledgers, sub)
 		if c.WaitingRead {
 			v.WaitingCursors++
 		}
@@ -134,7 +134,7 @@ func internalOf(t edge.TopicStats) internalStats {
 	return v
 }
 
-func cursorOf(spans edge.Spans, sub edge.SubscriptionStats) cursorStats {
+func cursorOf(spans edge.LedgerList, sub edge.SubscriptionStats) cursorStats {
 	end, read := spans.End(), edge.Max(sub.Read, sub.MarkDelete.Next())
 	waiting := len(sub.Consumers) > 0 && end.Less(read)
 	return cursorStats{
@@ -159,7 +159,7 @@ func cursorOf(spans edge.Spans, sub edge.SubscriptionStats) cursorStats {
 const maxHoles = 1000
 
 // holes writes acknowledged ranges as Pulsar does: "[(5:1..5:3],(5:6..5:7]]".
-func holes(runs []edge.Run) string {
+func holes(runs []edge.EntryRange) string {
 	var b strings.Builder
 	b.WriteByte('[')
 	for i, run := range runs {

@@ -36,9 +36,9 @@ func (s *Server) peek(r *http.Request, name edge.TopicName, subscription string)
 	}
 	return s.entry(r, name, func(t *edge.Topic) (edge.Entry, error) {
 		e, err := t.Peek(r.Context(), subscription, int(n))
-		total, _, _ := t.Spans().Totals()
+		total, _, _ := t.Ledgers().Totals()
 		if errors.Is(err, edge.ErrSubscriptionNotFound) && 0 < n && n <= total {
-			first, _ := nthOf(t.Spans(), n, true)
+			first, _ := nthOf(t.Ledgers(), n, true)
 			return t.Entry(r.Context(), first)
 		}
 		return e, reworded(err, edge.ErrSubscriptionNotFound, "Message not found")
@@ -73,7 +73,7 @@ func (s *Server) examine(r *http.Request, name edge.TopicName) (any, error) {
 		}
 	}
 	return s.entry(r, name, func(t *edge.Topic) (edge.Entry, error) {
-		p, ok := nthOf(t.Spans(), max(n, 1), query.Get("initialPosition") == "earliest")
+		p, ok := nthOf(t.Ledgers(), max(n, 1), query.Get("initialPosition") == "earliest")
 		if !ok {
 			return edge.Entry{}, refuse(http.StatusPreconditionFailed, "Could not examine messages due to the total message is zero")
 		}
@@ -83,7 +83,7 @@ func (s *Server) examine(r *http.Request, name edge.TopicName) (any, error) {
 
 // nthOf is the n-th entry from an end, n ≥ 1, or the last one in that direction; false
 // if there is none.
-func nthOf(spans edge.Spans, n int64, fromStart bool) (edge.Position, bool) {
+func nthOf(spans edge.LedgerList, n int64, fromStart bool) (edge.Position, bool) {
 	total, _, _ := spans.Totals()
 	if total == 0 {
 		return edge.Position{}, false
@@ -157,11 +157,11 @@ func (s *Server) entry(r *http.Request, name edge.TopicName, find func(*edge.Top
 
 // transaction sets what pulsar-admin goes by to leave out what consumers are not given.
 func (m *message) transaction(t *edge.Topic, e *edge.Entry) {
-	aborted := t.Aborted(e.Position, &e.Facts)
+	aborted := t.Aborted(e.Position, &e.Meta)
 	m.header.Set("X-Pulsar-txn-aborted", strconv.FormatBool(aborted))
-	m.header.Set("X-Pulsar-txn-uncommitted", strconv.FormatBool(!aborted && e.Facts.InTxn && t.Readable().Less(e.Position)))
-	if e.Facts.Marker != 0 {
-		m.header.Set("X-Pulsar-marker-type", strconv.Itoa(int(e.Facts.Marker)))
+	m.header.Set("X-Pulsar-txn-uncommitted", strconv.FormatBool(!aborted && e.Meta.InTxn && t.Readable().Less(e.Position)))
+	if e.Meta.Marker != 0 {
+		m.header.Set("X-Pulsar-marker-type", strconv.Itoa(int(e.Meta.Marker)))
 	}
 }
 

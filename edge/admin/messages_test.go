@@ -86,7 +86,7 @@ func TestMessages(t *testing.T) {
 		}),
 	).Close(nil)
 	mustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/m/subscription/s", `"earliest"`, http.StatusNoContent)
-	ledger := topic.Spans().Open.Ledger
+	ledger := topic.Ledgers().Open.Ledger
 	for _, test := range []struct {
 		rest   string
 		status int
@@ -158,12 +158,12 @@ func TestMessagesElsewhere(t *testing.T) {
 
 // The n-th entry, over several ledgers of which one is empty and one lost its head.
 func TestNthOf(t *testing.T) {
-	spans := edge.Spans{
-		Closed: []edge.Span{
+	spans := edge.LedgerList{
+		Closed: []edge.LedgerInfo{
 			{Ledger: 1, First: 2, Last: 3, EntriesBefore: 2},
 			{Ledger: 5, First: 0, Last: -1, EntriesBefore: 4},
 		},
-		Open: edge.Span{Ledger: 6, First: 0, Last: 1, EntriesBefore: 4},
+		Open: edge.LedgerInfo{Ledger: 6, First: 0, Last: 1, EntriesBefore: 4},
 	}
 	for _, test := range []struct {
 		n         int64
@@ -177,7 +177,7 @@ func TestNthOf(t *testing.T) {
 			t.Errorf("%d from start %v: %v, %v, want %s", test.n, test.fromStart, p, ok, test.want)
 		}
 	}
-	if _, ok := nthOf(edge.Spans{Open: edge.Span{Ledger: 1, Last: -1}}, 1, true); ok {
+	if _, ok := nthOf(edge.LedgerList{Open: edge.LedgerInfo{Ledger: 1, Last: -1}}, 1, true); ok {
 		t.Error("an empty topic has a first entry")
 	}
 }
@@ -194,7 +194,7 @@ func TestTrim(t *testing.T) {
 			t.Errorf("%s: %s", name, body)
 		}
 	}
-	if n, _, _ := topic.Spans().Totals(); n != 0 {
+	if n, _, _ := topic.Ledgers().Totals(); n != 0 {
 		t.Errorf("%d entries are there that nobody wants", n)
 	}
 	mustDo(t, server, http.MethodPost, base+"none/trim", "", http.StatusNotFound)

@@ -40,7 +40,7 @@ func (s *Server) metricsHandler() (http.Handler, error) {
 }
 
 // scrapeLog logs the errors of promhttp, rate limited.
-type scrapeLog struct{ complaints *edge.Complaints }
+type scrapeLog struct{ complaints *edge.LogLimiter }
 
 // Println implements promhttp.Logger.
 func (l scrapeLog) Println(v ...any) {
@@ -103,7 +103,7 @@ var brokerFamilies = []struct {
 	{true, "wayside_dropped_entries_total", "Entries dropped by a backlog quota or a full store since start.", func(c *brokerNow) float64 { return float64(c.stats.Dropped) }},
 
 	{false, "wayside_clock_believed", "1 if the wall clock is believed, 0 if not: the status says why.", func(c *brokerNow) float64 {
-		if c.stats.Clock.Believed {
+		if c.stats.Clock.Trusted {
 			return 1
 		}
 		return 0
@@ -112,11 +112,11 @@ var brokerFamilies = []struct {
 	{true, "wayside_clock_steps_total", "Times that the wall clock was moved since start.", func(c *brokerNow) float64 { return float64(c.stats.Clock.Steps) }},
 	{false, "wayside_clock_last_step_seconds", "By how much it was last moved; below zero went back.", func(c *brokerNow) float64 { return c.stats.Clock.LastStep.Seconds() }},
 
-	{false, "wayside_store_live_bytes", "Bytes not yet acknowledged by all, or retained: what the quota counts.", func(c *brokerNow) float64 { return float64(c.stats.Store.LiveBytes) }},
+	{false, "wayside_store_live_bytes", "Bytes not yet acknowledged by all, or retained: what the quota counts.", func(c *brokerNow) float64 { return float64(c.stats.Store.BacklogBytes) }},
 	{false, "wayside_store_quota_bytes", "Quota of live bytes, 0 for none.", func(c *brokerNow) float64 { return float64(c.stats.Store.Quota) }},
 	{false, "wayside_store_file_bytes", "Bytes that the store's files take.", func(c *brokerNow) float64 { return float64(c.stats.Store.FileBytes) }},
 	{false, "wayside_store_file_limit_bytes", "Limit of the files' bytes, 0 for none.", func(c *brokerNow) float64 { return float64(c.stats.Store.FileLimit) }},
-	{false, "wayside_store_remarks", "What happened to the store's files at the start: damage found, files reset; status has the words.", func(c *brokerNow) float64 { return float64(len(c.stats.Store.Remarks)) }},
+	{false, "wayside_store_remarks", "What happened to the store's files at the start: damage found, files reset; status has the words.", func(c *brokerNow) float64 { return float64(len(c.stats.Store.RecoveryNotes)) }},
 	{true, "wayside_store_commits_total", "Commits since start.", func(c *brokerNow) float64 { return float64(c.stats.Store.Commits) }},
 	{true, "wayside_store_syncs_total", "Syncs to disk since start.", func(c *brokerNow) float64 { return float64(c.stats.Store.Syncs) }},
 	{true, "wayside_store_written_bytes_total", "Bytes of entries committed since start.", func(c *brokerNow) float64 { return float64(c.stats.Store.WrittenData) }},
@@ -125,7 +125,7 @@ var brokerFamilies = []struct {
 // brokerNow is the broker as one scrape sees it.
 type brokerNow struct {
 	stats   edge.BrokerStats
-	records []edge.TopicRecord
+	records []edge.TopicSummary
 	stored  float64
 	health  Health
 }
@@ -165,7 +165,7 @@ func (c *brokerCollector) collector() Collector {
 
 // collect reads the broker. It opens no topic.
 func (c *brokerCollector) collect(out *Scrape) {
-	now := brokerNow{stats: c.server.broker.Stats(), records: c.server.broker.Records(), health: c.server.health()}
+	now := brokerNow{stats: c.server.broker.Stats(), records: c.server.broker.Summaries(), health: c.server.health()}
 	reported := map[string]bool{}
 	for _, p := range now.health.Problems {
 		if !reported[p.Code] {
@@ -184,11 +184,11 @@ func (c *brokerCollector) collect(out *Scrape) {
 		out.Put(c.made[connections], float64(n))
 	}
 	for _, named := range shareNames {
-		used, limit := c.server.broker.Budget().Usage(named.share)
+		used, limit := c.server.broker.Memory().Usage(named.share)
 		out.Put(c.made[memoryUsed], float64(used), named.name)
 		out.Put(c.made[memoryLimit], float64(limit), named.name)
 	}
-	for _, named := range accountsOf(c.server.broker.Budget()) {
+	for _, named := range accountsOf(c.server.broker.Memory()) {
 		used, limit := named.account.Usage()
 		out.Put(c.made[memoryUsed], float64(used), named.name)
 		out.Put(c.made[memoryLimit], float64(limit), named.name)

@@ -191,15 +191,15 @@ func (c *brokerCollector) collectSums(out *Scrape, sums map[string]*topicFigures
 
 // figuresOf is what a record tells. The backlog in entries is the share of the entries
 // that the live bytes are of all bytes.
-func figuresOf(record *edge.TopicRecord) topicFigures {
+func figuresOf(record *edge.TopicSummary) topicFigures {
 	f := topicFigures{
 		topics:        1,
 		subscriptions: record.Subscriptions,
 		stored:        record.Bytes,
-		backlogBytes:  record.LiveBytes,
+		backlogBytes:  record.BacklogBytes,
 	}
 	if record.Bytes > 0 {
-		f.backlog = int64(float64(record.Entries) * float64(record.LiveBytes) / float64(record.Bytes))
+		f.backlog = int64(float64(record.Entries) * float64(record.BacklogBytes) / float64(record.Bytes))
 	}
 	return f
 }

@@ -52,7 +52,7 @@ type Options struct {
 	ReadTimeout    time.Duration // for head and body
 	RequestTimeout time.Duration // for the work on it: waits for disk and commits end
 	IdleTimeout    time.Duration // a connection without requests is closed after it
-	Connections    int           // at once on each listener; shared among hosts as edge.Lobby does
+	Connections    int           // at once on each listener; shared among hosts as edge.Admission does
 
 	// Up to MetricsTopics topics have metrics of their own, above it sums per namespace
 	// stand for them. Up to MetricsSubscriptions durable subscriptions have too, as long

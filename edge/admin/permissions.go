@@ -33,13 +33,13 @@ func (s *Server) permissionRoutes() {
 }
 
 // actions are Pulsar's words for rights. All but the first two are kept and mean nothing here.
-var actions = []edge.Right{edge.Produce, edge.Consume, "functions", "sources", "sinks", "packages"}
+var actions = []edge.Action{edge.Produce, edge.Consume, "functions", "sources", "sinks", "packages"}
 
-func permissionsOf(p *edge.Policies) edge.Grants {
-	if p.Grants == nil {
-		return edge.Grants{}
+func permissionsOf(p *edge.Policies) edge.Permissions {
+	if p.Permissions == nil {
+		return edge.Permissions{}
 	}
-	return *p.Grants
+	return *p.Permissions
 }
 
 func subscriptionRoles(p *edge.Policies) map[string][]string {
@@ -66,16 +66,16 @@ func (s *Server) grantTopic(r *http.Request, name edge.TopicName) (any, error) {
 
 // grant sets, or takes, what a role may do with a namespace or topic.
 func (s *Server) grant(r *http.Request, of string) error {
-	var rights []edge.Right
+	var rights []edge.Action
 	if r.Method == http.MethodPost {
 		present, err := body(r, &rights)
 		if err != nil || !present {
 			return refuse(http.StatusBadRequest, `The body has to be a list such as ["produce","consume"]`)
 		}
 	}
-	rights = slices.DeleteFunc(list(rights), func(a edge.Right) bool { return !slices.Contains(actions, a) })
+	rights = slices.DeleteFunc(list(rights), func(a edge.Action) bool { return !slices.Contains(actions, a) })
 	return s.broker.ChangePolicies(r.Context(), of, func(p *edge.Policies) error {
-		p.Grants = with(p.Grants, r.PathValue("role"), rights, r.Method == http.MethodDelete)
+		p.Permissions = with(p.Permissions, r.PathValue("role"), rights, r.Method == http.MethodDelete)
 		return nil
 	})
 }
@@ -128,7 +128,7 @@ func (s *Server) topicPermissions(_ *http.Request, name edge.TopicName) (any, er
 	if err := s.ruled(name); err != nil {
 		return nil, err
 	}
-	all := edge.Grants{}
+	all := edge.Permissions{}
 	for _, of := range []string{name.NamespaceName(), name.String()} {
 		for role, rights := range permissionsOf(s.broker.Catalog().Policies(of)) {
 			for _, a := range rights {
@@ -144,7 +144,7 @@ func (s *Server) topicPermissions(_ *http.Request, name edge.TopicName) (any, er
 // authPoliciesOf is the part of a namespace's policies object that tells all of this.
 func (s *Server) authPoliciesOf(ns string) authPolicies {
 	c := s.broker.Catalog()
-	return authPolicies{permissionsOf(c.Policies(ns)), c.TopicGrants(ns), subscriptionRoles(c.Policies(ns))}
+	return authPolicies{permissionsOf(c.Policies(ns)), c.TopicPermissions(ns), subscriptionRoles(c.Policies(ns))}
 }
 
 // grantsIn takes over what a namespace is created with.
@@ -153,7 +153,7 @@ func grantsIn(auth *authPolicies, rules *edge.Policies) error {
 		return refuse(http.StatusPreconditionFailed, "Permissions on topics cannot be set before there are any")
 	}
 	if len(auth.Namespace) > 0 {
-		rules.Grants = &auth.Namespace
+		rules.Permissions = &auth.Namespace
 	}
 	if len(auth.Subscription) > 0 {
 		rules.SubscriptionRoles = &auth.Subscription

@@ -71,9 +71,9 @@ type set struct {
 
 // authPolicies are the grants (permissions.go).
 type authPolicies struct {
-	Namespace    edge.Grants            `json:"namespace_auth"`
-	Destination  map[string]edge.Grants `json:"destination_auth"`
-	Subscription map[string][]string    `json:"subscription_auth_roles"`
+	Namespace    edge.Permissions            `json:"namespace_auth"`
+	Destination  map[string]edge.Permissions `json:"destination_auth"`
+	Subscription map[string][]string         `json:"subscription_auth_roles"`
 }
 
 type bundles struct {

@@ -49,18 +49,18 @@ func (s *Server) put(ctx context.Context, producer *edge.Producer, p *Publicatio
 	if err != nil {
 		return edge.Receipt{}, err
 	}
-	grant, err := s.broker.Budget().Take(ctx, edge.SharePublish, int64(len(data)))
+	grant, err := s.broker.Memory().Acquire(ctx, edge.PoolPublish, int64(len(data)))
 	if err != nil {
 		return edge.Receipt{}, err
 	}
-	facts := edge.Facts{Producer: producer.Name(), Messages: 1, Slot: m.Slot(), Key: m.PartitionKey, Publish: now}
+	facts := edge.EntryMetadata{Producer: producer.Name(), Messages: 1, KeyHash: m.Slot(), Key: m.PartitionKey, PublishTime: now}
 	s.broker.Stamp(&facts)
 	type answer struct {
 		receipt edge.Receipt
 		err     error
 	}
 	stored := make(chan answer, 1)
-	producer.Publish(edge.Message{Facts: facts, Data: data, Grant: grant}, func(r edge.Receipt, err error) { stored <- answer{r, err} })
+	producer.Publish(edge.Message{Meta: facts, Data: data, Lease: grant}, func(r edge.Receipt, err error) { stored <- answer{r, err} })
 	select {
 	case a := <-stored:
 		return a.receipt, a.err

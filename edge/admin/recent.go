@@ -45,7 +45,7 @@ func (s *Server) recent(r *http.Request, name edge.TopicName) (any, error) {
 	list := []RecentMessage{}
 	err = s.withTopic(r.Context(), name, func(t *edge.Topic) error {
 		list = list[:0]
-		spans, read := t.Spans(), 0
+		spans, read := t.Ledgers(), 0
 		total, _, _ := spans.Totals()
 		for n := int64(1); n <= min(total, 10*recentMessages) && len(list) < recentMessages && read < recentRead; n++ {
 			p, _ := nthOf(spans, n, false)
@@ -54,7 +54,7 @@ func (s *Server) recent(r *http.Request, name edge.TopicName) (any, error) {
 				return err
 			}
 			read += len(e.Data)
-			if e.Facts.Marker != 0 || t.Aborted(p, &e.Facts) || t.Readable().Less(p) {
+			if e.Meta.Marker != 0 || t.Aborted(p, &e.Meta) || t.Readable().Less(p) {
 				continue
 			}
 			m, err := wire.ParseMessage(e.Data)

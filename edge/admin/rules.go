@@ -137,7 +137,7 @@ func (s *Server) ruleRoutes() {
 // dropRules unsets all of a topic's own, but leaves who may do what.
 func (s *Server) dropRules(q *http.Request, name edge.TopicName) (any, error) {
 	return nil, s.changeTopicRule(q, name, func(p *edge.Policies) error {
-		*p = edge.Policies{Grants: p.Grants, SubscriptionRoles: p.SubscriptionRoles}
+		*p = edge.Policies{Permissions: p.Permissions, SubscriptionRoles: p.SubscriptionRoles}
 		return nil
 	})
 }

@@ -232,7 +232,7 @@ func (s *Server) schemaCompatibility(r *http.Request) (any, error) {
 	if err == nil {
 		err = s.broker.MayPutSchema(r.Context(), name, &schema)
 	}
-	if err != nil && !errors.Is(err, edge.ErrSchema) {
+	if err != nil && !errors.Is(err, edge.ErrIncompatibleSchema) {
 		return nil, ofSchema(err)
 	}
 	return withStatus{http.StatusAccepted, struct {
@@ -243,7 +243,7 @@ func (s *Server) schemaCompatibility(r *http.Request) (any, error) {
 
 // ofSchema tells what the core found wrong with a schema.
 func ofSchema(err error) error {
-	for _, sentinel := range []error{edge.ErrSchemaForm, edge.ErrSchema} {
+	for _, sentinel := range []error{edge.ErrInvalidSchema, edge.ErrIncompatibleSchema} {
 		err = reworded(err, sentinel, "%s", strings.TrimPrefix(err.Error(), sentinel.Error()+": "))
 	}
 	return err

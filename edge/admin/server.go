@@ -32,7 +32,7 @@ type Server struct {
 	admission  admission
 	closing    atomic.Bool
 	open       atomic.Int64 // connections
-	complaints edge.Complaints
+	complaints edge.LogLimiter
 	origins    http.CrossOriginProtection
 	cancel     context.CancelFunc // ends the work on all requests
 	inspecting chan struct{}      // semaphore: one request at a time reads and decompresses entries

@@ -198,7 +198,7 @@ func TestLimitedListener(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	l := limit(inner, 1, &edge.Complaints{Log: DefaultOptions().Logger})
+	l := limit(inner, 1, &edge.LogLimiter{Log: DefaultOptions().Logger})
 	dial := func() {
 		c, err := net.Dial("tcp", inner.Addr().String())
 		if err != nil {

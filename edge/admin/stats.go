@@ -86,7 +86,7 @@ func (s *Server) findEarliest(r *http.Request, name edge.TopicName, view *topicS
 			if err != nil && !gone(err) && !errors.Is(err, edge.ErrMessageNotFound) {
 				return err
 			}
-			stats.EarliestTime = first.Facts.Publish
+			stats.EarliestTime = first.Meta.PublishTime
 			view.Subscriptions[sub] = stats
 			if at := view.EarliestTime; at == 0 || 0 < stats.EarliestTime && stats.EarliestTime < at {
 				view.EarliestTime = stats.EarliestTime
@@ -272,9 +272,9 @@ func subscriptionOfStats(sub edge.SubscriptionStats, o statsOptions) subscriptio
 		v.BacklogSize = sub.BacklogBytes
 	}
 	if sub.Typed {
-		v.Type = sub.Kind.String()
+		v.Type = sub.Type.String()
 	}
-	if sub.Typed && sub.Kind == edge.KeyShared {
+	if sub.Typed && sub.Type == edge.KeyShared {
 		v.KeySharedMode = keySharedMode(sub.Sticky)
 	}
 	for _, c := range sub.Consumers {

@@ -35,9 +35,9 @@ func busy(t *testing.T, topic *edge.Topic) {
 	produce(t, topic, "maker", 0, "one", "two", "three", "four")
 	properties := map[string]string{"made-by": "hold"}
 	site := map[string]string{"site": "north"}
-	add := func(sub, consumer string, kind edge.SubKind, durable bool, wanted int) {
+	add := func(sub, consumer string, kind edge.SubscriptionType, durable bool, wanted int) {
 		o := edge.SubscribeOptions{
-			Name: sub, Consumer: consumer, Kind: kind, Durable: durable, Initial: edge.InitialEarliest, Metadata: site,
+			Name: sub, Consumer: consumer, Type: kind, Durable: durable, Initial: edge.InitialEarliest, Metadata: site,
 		}
 		if durable {
 			o.Properties = properties
@@ -96,7 +96,7 @@ func TestPartitionedStatsCountAClientOnce(t *testing.T) {
 	for i, names := range [][]string{{"a", "b", "b"}, {"b", "a"}} { // they come in any order, and not to all at once
 		topic := open(t, server, fmt.Sprintf("persistent://public/default/p-partition-%d", i))
 		for _, name := range names {
-			subscribe(t, topic, edge.SubscribeOptions{Name: "s", Consumer: name, Kind: edge.Shared, Durable: true, Initial: edge.InitialEarliest}, 0)
+			subscribe(t, topic, edge.SubscribeOptions{Name: "s", Consumer: name, Type: edge.Shared, Durable: true, Initial: edge.InitialEarliest}, 0)
 		}
 		produce(t, topic, fmt.Sprintf("made-%d", i), 0)
 		produce(t, topic, fmt.Sprintf("up-%d", i), 0)
@@ -124,9 +124,9 @@ func TestStatsValues(t *testing.T) {
 	server, _ := newServer(t)
 	topic := open(t, server, "persistent://public/default/v")
 	produce(t, topic, "maker", 5, "abcde", "fghij")
-	c, r := subscribe(t, topic, edge.SubscribeOptions{Name: "s", Consumer: "c", Kind: edge.Shared, Durable: true, Initial: edge.InitialEarliest}, 2)
+	c, r := subscribe(t, topic, edge.SubscribeOptions{Name: "s", Consumer: "c", Type: edge.Shared, Durable: true, Initial: edge.InitialEarliest}, 2)
 	done := make(chan error, 1)
-	c.Ack([]edge.AckPart{{Position: r.got[1].Entry.Position}}, false, func(err error) { done <- err })
+	c.Ack([]edge.AckID{{Position: r.got[1].Entry.Position}}, false, func(err error) { done <- err })
 	if err := <-done; err != nil {
 		t.Fatal(err)
 	}

@@ -18,7 +18,7 @@ const (
 // statsBudget is the memory that one statistics response may still use, in bytes.
 type statsBudget int64
 
-func (s *Server) newStatsBudget() statsBudget { return statsBudget(s.broker.Budget().Limit() / 5) }
+func (s *Server) newStatsBudget() statsBudget { return statsBudget(s.broker.Memory().Limit() / 5) }
 
 // take charges the statistics of one topic, or refuses the request if they do not fit.
 func (b *statsBudget) take(t *edge.TopicStats, o statsOptions) error {

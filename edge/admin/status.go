@@ -135,7 +135,7 @@ func (s *Server) Status() (Status, error) {
 }
 
 func (s *Server) topicSummary(stats edge.BrokerStats) TopicSummary {
-	records := s.broker.Records()
+	records := s.broker.Summaries()
 	sum := TopicSummary{
 		Count:     len(records),
 		Open:      stats.Open,
@@ -148,16 +148,16 @@ func (s *Server) topicSummary(stats edge.BrokerStats) TopicSummary {
 
 		MessagesIn: stats.MsgIn, BytesIn: stats.BytesIn, MessagesOut: stats.MsgOut, BytesOut: stats.BytesOut,
 	}
-	behind := make([]edge.TopicRecord, 0, len(records))
+	behind := make([]edge.TopicSummary, 0, len(records))
 	for _, record := range records {
 		sum.Subscriptions += record.Subscriptions
-		sum.BacklogBytes += record.LiveBytes
-		if record.LiveBytes > 0 {
+		sum.BacklogBytes += record.BacklogBytes
+		if record.BacklogBytes > 0 {
 			behind = append(behind, record)
 		}
 	}
-	slices.SortFunc(behind, func(a, b edge.TopicRecord) int {
-		return cmp.Or(cmp.Compare(b.LiveBytes, a.LiveBytes), cmp.Compare(a.Name.String(), b.Name.String()))
+	slices.SortFunc(behind, func(a, b edge.TopicSummary) int {
+		return cmp.Or(cmp.Compare(b.BacklogBytes, a.BacklogBytes), cmp.Compare(a.Name.String(), b.Name.String()))
 	})
 	named := min(len(behind), max(s.opts.StatusTopics, 0))
 	for _, record := range behind[:named] {
@@ -175,12 +175,12 @@ func (s *Server) clientCount() int {
 	return s.opts.Clients()
 }
 
-func reportOf(record edge.TopicRecord) TopicReport {
+func reportOf(record edge.TopicSummary) TopicReport {
 	t := TopicReport{
 		Name:          record.Name.String(),
 		Entries:       record.Entries,
 		StoredBytes:   record.Bytes,
-		BacklogBytes:  record.LiveBytes,
+		BacklogBytes:  record.BacklogBytes,
 		Subscriptions: record.Subscriptions,
 	}
 	if record.LastAppend > 0 {
@@ -191,13 +191,13 @@ func reportOf(record edge.TopicRecord) TopicReport {
 
 func diskSummary(store edge.StoreStats) DiskSummary {
 	d := DiskSummary{
-		LiveBytes: store.LiveBytes,
+		LiveBytes: store.BacklogBytes,
 		Quota:     store.Quota,
 		FileBytes: store.FileBytes,
 		FileLimit: store.FileLimit,
 		Commits:   store.Commits,
 		Syncs:     store.Syncs,
-		Remarks:   list(store.Remarks),
+		Remarks:   list(store.RecoveryNotes),
 
 		LostMessages:  store.Damage.Messages,
 		LostEntries:   store.Damage.Entries,
@@ -213,14 +213,14 @@ func diskSummary(store edge.StoreStats) DiskSummary {
 
 // shareNames are the shares of the memory limit as people read them.
 var shareNames = []struct {
-	share edge.Share
+	share edge.Pool
 	name  string
 }{
-	{edge.SharePublish, "publish"},
-	{edge.ShareRead, "read"},
-	{edge.ShareSubscription, "subscription"},
-	{edge.ShareTail, "tail"},
-	{edge.ShareUplink, "uplink"},
+	{edge.PoolPublish, "publish"},
+	{edge.PoolRead, "read"},
+	{edge.PoolSubscription, "subscription"},
+	{edge.PoolCache, "tail"},
+	{edge.PoolUplink, "uplink"},
 }
 
 // memoryMetrics are those of the Go runtime that a MemoryReport shows; reading them
@@ -237,7 +237,7 @@ type namedAccount struct {
 }
 
 // accountsOf lists the accounts that are reported like shares. The others are parts of "objects".
-func accountsOf(b *edge.Budget) []namedAccount {
+func accountsOf(b *edge.Limiter) []namedAccount {
 	return []namedAccount{{b.Objects(), "objects"}, {b.Pinned(), "pinned"}, {b.Metadata(), "metadata"}, {b.Forwarding(), "forwarding"}}
 }
 
@@ -253,10 +253,10 @@ func (s *Server) memoryReport() MemoryReport {
 		System: samples[2].Value.Uint64(),
 	}
 	for _, named := range shareNames {
-		used, limit := s.broker.Budget().Usage(named.share)
+		used, limit := s.broker.Memory().Usage(named.share)
 		report.Shares = append(report.Shares, ShareReport{named.name, used, limit})
 	}
-	for _, named := range accountsOf(s.broker.Budget()) {
+	for _, named := range accountsOf(s.broker.Memory()) {
 		used, limit := named.account.Usage()
 		report.Shares = append(report.Shares, ShareReport{named.name, used, limit})
 	}

@@ -82,7 +82,7 @@ func TestHealth(t *testing.T) {
 		t.Fatal(err)
 	}
 	failed := make(chan error, 1)
-	p.Publish(edge.Message{Data: []byte("x"), Facts: edge.Facts{Producer: "p", Messages: 1}}, func(_ edge.Receipt, err error) { failed <- err })
+	p.Publish(edge.Message{Data: []byte("x"), Meta: edge.EntryMetadata{Producer: "p", Messages: 1}}, func(_ edge.Receipt, err error) { failed <- err })
 	if err := <-failed; err == nil {
 		t.Fatal("the store took a message")
 	}

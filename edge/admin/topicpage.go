@@ -80,7 +80,7 @@ func (s *Server) topicPage(r *http.Request) (any, error) {
 // are loaded. Non-persistent ones have no record.
 func (s *Server) topicRows(role, search string) ([]TopicRow, map[edge.TopicName]*edge.Topic) {
 	rows, open := []TopicRow{}, map[edge.TopicName]*edge.Topic{}
-	add := func(record edge.TopicRecord) {
+	add := func(record edge.TopicSummary) {
 		name := record.Name.String()
 		if !strings.Contains(strings.ToLower(name), search) || s.broker.Allow(role, "", record.Name, edge.Produce, edge.Consume) != nil {
 			return
@@ -91,13 +91,13 @@ func (s *Server) topicRows(role, search string) ([]TopicRow, map[edge.TopicName]
 			LastAppend: known.LastAppend, name: record.Name,
 		})
 	}
-	for _, record := range s.broker.Records() {
+	for _, record := range s.broker.Summaries() {
 		add(record)
 	}
 	for _, t := range s.broker.OpenTopics() {
 		open[t.Name()] = t
 		if !t.Name().IsPersistent() {
-			add(edge.TopicRecord{Name: t.Name()})
+			add(edge.TopicSummary{Name: t.Name()})
 		}
 	}
 	return rows, open

@@ -94,7 +94,7 @@ func (s *Server) createTopic(r *http.Request, name edge.TopicName) (any, error) 
 		return nil, err
 	}
 	if err := s.broker.CreateTopic(r.Context(), name); err != nil {
-		if errors.Is(err, edge.ErrLimit) && !errors.As(err, new(*edge.AdviceError)) { // 412 is for partitioned ones (watched on 4.0.7)
+		if errors.Is(err, edge.ErrLimit) && !errors.As(err, new(*edge.HintError)) { // 412 is for partitioned ones (watched on 4.0.7)
 			return nil, refuse(http.StatusConflict, "Exceed maximum number of topics in namespace.")
 		}
 		return nil, reworded(err, edge.ErrExists, "This topic already exists")

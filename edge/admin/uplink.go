@@ -108,7 +108,7 @@ func (s *Server) uplinkRoutes() {
 	})
 	s.uplinkPost("forget", func(ctx context.Context, r *UplinkRequest) (any, error) { return u.Forget(ctx, r.Route) }, "route")
 	s.uplinkPost("trust-clock", func(context.Context, *UplinkRequest) (any, error) {
-		if r := s.broker.TrustClock(); !r.Believed {
+		if r := s.broker.TrustClock(); !r.Trusted {
 			return nil, Refuse(r.Reason)
 		}
 		return nil, nil

@@ -30,17 +30,17 @@ type Door struct {
 	Timeout time.Duration
 
 	Clock      func() time.Time
-	Complaints *edge.Complaints
+	Complaints *edge.LogLimiter
 }
 
-// handshakes is how many may go on at once; edge.Lobby says whose. Each takes some
+// handshakes is how many may go on at once; edge.Admission says whose. Each takes some
 // 40 KiB.
 const handshakes = 32
 
 // Secure makes a listener that lets clients in by TLS 1.2 or later. What it accepts is a
 // *tls.Conn whose handshake is done. Why one failed is logged.
 func Secure(l net.Listener, d Door) net.Listener {
-	h := &hall{Listener: l, door: d, came: make(chan came), lobby: edge.NewLobby(handshakes, d.Complaints)}
+	h := &hall{Listener: l, door: d, came: make(chan came), lobby: edge.NewAdmission(handshakes, d.Complaints)}
 	h.ctx, h.cancel = context.WithCancel(context.Background())
 	h.config = &tls.Config{MinVersion: tls.VersionTLS12, GetConfigForClient: h.current}
 	h.wg.Go(h.greet)
@@ -53,7 +53,7 @@ type hall struct {
 	door   Door
 	config *tls.Config
 	came   chan came
-	lobby  *edge.Lobby
+	lobby  *edge.Admission
 	ctx    context.Context // ends with the listener
 	cancel context.CancelFunc
 	wg     sync.WaitGroup

@@ -29,7 +29,7 @@ func TestTokensOfAnIssuer(t *testing.T) {
 	d := New(Methods{Clock: time.Now, Public: fixed(der(t, &own.PublicKey)), Audience: "edge", Issuer: "us",
 		KeySet: func() ([]byte, error) { return set, nil }, KeyMissed: func() { missed = true }})
 	rs := jwt.SigningMethodRS256
-	var good edge.Login
+	var good edge.Identity
 	for name, c := range map[string]struct {
 		method   jwt.SigningMethod
 		key      any
@@ -58,9 +58,9 @@ func TestTokensOfAnIssuer(t *testing.T) {
 			good = login
 		}
 	}
-	held := d.Holds(good)
+	held := d.Valid(good)
 	set = []byte(`{"keys":[{"kty":"EC","crv":"P-256","x":"AQ","y":"AQ"}]}`)
-	if keys, err := keySet(set); !held || d.Holds(good) || len(keys) > 0 || err != nil || CheckKeySet([]byte("{}")) == nil {
+	if keys, err := keySet(set); !held || d.Valid(good) || len(keys) > 0 || err != nil || CheckKeySet([]byte("{}")) == nil {
 		t.Error("a login outlives its key, or a point off its curve is taken for one")
 	}
 }

@@ -50,7 +50,7 @@ type Doorman struct {
 }
 
 // Authenticate tells the role of a client, or why it has none. Secrets are not in its error.
-func (d *Doorman) Authenticate(ctx context.Context, c edge.Credentials) (login edge.Login, err error) {
+func (d *Doorman) Authenticate(ctx context.Context, c edge.Credentials) (login edge.Identity, err error) {
 	user, _, _ := strings.Cut(string(c.Data), ":")
 	basis := d.basis(c.Method, user) // first: what changes meanwhile shows at the next look
 	switch c.Method {
@@ -67,17 +67,17 @@ func (d *Doorman) Authenticate(ctx context.Context, c edge.Credentials) (login e
 	}
 	switch {
 	case err != nil:
-		return edge.Login{}, err
+		return edge.Identity{}, err
 	case login.Role == "" || len(login.Role) > maxRole:
-		return edge.Login{}, fmt.Errorf("its role has %d bytes: 1 to %d are possible", len(login.Role), maxRole)
+		return edge.Identity{}, fmt.Errorf("its role has %d bytes: 1 to %d are possible", len(login.Role), maxRole)
 	}
-	login.Method, login.Basis = c.Method, basis
+	login.Method, login.Fingerprint = c.Method, basis
 	return login, nil
 }
 
-// Holds implements edge.Authenticator.
-func (d *Doorman) Holds(l edge.Login) bool {
-	return (l.Until.IsZero() || d.m.Clock().Before(l.Until)) && l.Basis == d.basis(l.Method, l.Role)
+// Valid implements edge.Authenticator.
+func (d *Doorman) Valid(l edge.Identity) bool {
+	return (l.Expires.IsZero() || d.m.Clock().Before(l.Expires)) && l.Fingerprint == d.basis(l.Method, l.Role)
 }
 
 // basis stands for all that a client is judged by.
@@ -103,14 +103,14 @@ func (d *Doorman) basis(method, user string) [sha256.Size]byte {
 	return sha256.Sum256(all)
 }
 
-func (d *Doorman) certificate(c edge.Credentials) (edge.Login, error) {
+func (d *Doorman) certificate(c edge.Credentials) (edge.Identity, error) {
 	if c.TLS == nil || len(c.TLS.VerifiedChains) == 0 || d.m.Roots == nil {
-		return edge.Login{}, errors.New("it shows no certificate: is it on the TLS port, and is tls.client_ca_file set?")
+		return edge.Identity{}, errors.New("it shows no certificate: is it on the TLS port, and is tls.client_ca_file set?")
 	}
 	leaf := c.TLS.PeerCertificates[0]
 	roots, err := d.m.Roots()
 	if err != nil {
-		return edge.Login{}, err
+		return edge.Identity{}, err
 	}
 	trusted := x509.VerifyOptions{Roots: x509.NewCertPool(), Intermediates: x509.NewCertPool(), CurrentTime: d.m.Clock(), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
 	trusted.Roots.AppendCertsFromPEM(roots)
@@ -119,7 +119,7 @@ func (d *Doorman) certificate(c edge.Credentials) (edge.Login, error) {
 	}
 	// The handshake has done so too, a while ago perhaps: the authority may be trusted no more.
 	if _, err := leaf.Verify(trusted); err != nil {
-		return edge.Login{}, fmt.Errorf("its certificate for %s is not valid any more: %w", Holder(leaf), err)
+		return edge.Identity{}, fmt.Errorf("its certificate for %s is not valid any more: %w", Holder(leaf), err)
 	}
-	return edge.Login{Role: leaf.Subject.CommonName, Until: leaf.NotAfter}, nil
+	return edge.Identity{Role: leaf.Subject.CommonName, Expires: leaf.NotAfter}, nil
 }

@@ -186,8 +186,8 @@ func TestCertificatesAndAnonymous(t *testing.T) {
 			t.Errorf("%s: %+v, %v", test.name, login, err)
 		}
 	}
-	if login, _ := New(Methods{Roots: fixed(roots), Clock: time.Now}).Authenticate(t.Context(), edge.Credentials{Method: "tls", TLS: proved}); !login.Until.Equal(device.Leaf.NotAfter) {
-		t.Errorf("until %v", login.Until)
+	if login, _ := New(Methods{Roots: fixed(roots), Clock: time.Now}).Authenticate(t.Context(), edge.Credentials{Method: "tls", TLS: proved}); !login.Expires.Equal(device.Leaf.NotAfter) {
+		t.Errorf("until %v", login.Expires)
 	}
 }
 
@@ -219,7 +219,7 @@ func TestSignedTokensAreOrdinary(t *testing.T) {
 			t.Fatal(err)
 		}
 		login, err := New(Verifying(key.checks, time.Now)).Authenticate(t.Context(), edge.Credentials{Method: "token", Data: []byte(token)})
-		if err != nil || login.Role != `pump "7"` || !login.Until.Equal(until) {
+		if err != nil || login.Role != `pump "7"` || !login.Expires.Equal(until) {
 			t.Errorf("key %d: %+v, %v", i, login, err)
 		}
 		if _, err := New(Verifying(keys[(i+2)%len(keys)].checks, time.Now)).Authenticate(t.Context(), edge.Credentials{Method: "token", Data: []byte(token)}); err == nil {
@@ -259,7 +259,7 @@ func TestLoginsHoldAsLongAsTheirBasis(t *testing.T) {
 		t.Fatal(err)
 	}
 	d := New(m)
-	var logins []edge.Login
+	var logins []edge.Identity
 	shown := []edge.Credentials{{Method: "token", Data: []byte(token)}, {Method: "basic", Data: []byte("a:secret")},
 		{Method: "tls", TLS: &tls.ConnectionState{PeerCertificates: chain, VerifiedChains: [][]*x509.Certificate{chain}}}, {}}
 	for _, c := range shown {
@@ -272,7 +272,7 @@ func TestLoginsHoldAsLongAsTheirBasis(t *testing.T) {
 	want := func(what string, holds ...bool) {
 		t.Helper()
 		for i, l := range logins {
-			if got := d.Holds(l); got != holds[i] {
+			if got := d.Valid(l); got != holds[i] {
 				t.Errorf("%s: login %d by %q holds: %v", what, i, l.Method, got)
 			}
 		}

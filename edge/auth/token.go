@@ -29,7 +29,7 @@ var (
 var algorithms = []string{"HS256", "HS384", "HS512", "RS256", "RS384", "RS512", "ES256", "ES384", "ES512"}
 
 // token verifies a JWT. The subject is the role; of several subjects the first counts, as in Pulsar.
-func (d *Doorman) token(text string) (login edge.Login, err error) {
+func (d *Doorman) token(text string) (login edge.Identity, err error) {
 	if d.m.Secret == nil && d.m.Public == nil && d.m.KeySet == nil {
 		return login, errors.New("it shows a token, and no auth.token key is set")
 	}
@@ -54,10 +54,10 @@ func (d *Doorman) token(text string) (login edge.Login, err error) {
 	if err != nil {
 		return login, err
 	}
-	if login.Until, err = timeClaim(claims, "exp"); err != nil {
+	if login.Expires, err = timeClaim(claims, "exp"); err != nil {
 		return login, err
 	}
-	if wrong := Dates(fmt.Sprintf("its token for %.64q", login.Role), from, login.Until, d.m.Clock()); wrong != "" {
+	if wrong := Dates(fmt.Sprintf("its token for %.64q", login.Role), from, login.Expires, d.m.Clock()); wrong != "" {
 		return login, errors.New(wrong)
 	}
 	return login, nil

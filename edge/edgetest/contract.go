@@ -21,7 +21,7 @@ type Harness struct {
 	RollAfter int
 }
 
-// TestStore runs the contract of edge.Store, edge.Ledger and edge.Values: what every
+// TestStore runs the contract of edge.Store, edge.Log and edge.KV: what every
 // store has to do, and what the core relies on.
 func TestStore(t *testing.T, h Harness) {
 	for _, c := range []struct {
@@ -89,9 +89,9 @@ func topicName(local string) edge.TopicName {
 	return edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "default", Local: local}
 }
 
-func (b *bench) open(local string, reserved ...string) edge.Ledger {
+func (b *bench) open(local string, reserved ...string) edge.Log {
 	b.Helper()
-	l, err := b.store.OpenLedger(topicName(local), reserved)
+	l, err := b.store.OpenLog(topicName(local), reserved)
 	b.check(err)
 	return l
 }
@@ -124,16 +124,16 @@ func (b *bench) do(call func(done func(error))) {
 // message is number i of a topic, different in size and facts from its neighbours.
 func message(i int) edge.Message {
 	return edge.Message{
-		Facts: edge.Facts{
-			Producer: fmt.Sprintf("p-%d", i%3), Sequence: int64(i), Highest: int64(i),
-			Messages: int32(1 + i%4), Batch: i%4 > 0, Publish: 1000 + int64(i), Receive: 2000 + int64(i),
+		Meta: edge.EntryMetadata{
+			Producer: fmt.Sprintf("p-%d", i%3), SequenceID: int64(i), HighestSequenceID: int64(i),
+			Messages: int32(1 + i%4), Batch: i%4 > 0, PublishTime: 1000 + int64(i), ReceiveTime: 2000 + int64(i),
 		},
 		Data: fmt.Appendf(nil, "entry %d %*s", i, i%50, ""),
 	}
 }
 
 // appendAll appends messages and waits for all answers.
-func (b *bench) appendAll(l edge.Ledger, messages ...edge.Message) []edge.Entry {
+func (b *bench) appendAll(l edge.Log, messages ...edge.Message) []edge.Entry {
 	b.Helper()
 	entries := make([]edge.Entry, 0, len(messages))
 	errs := make(chan error, len(messages))
@@ -155,7 +155,7 @@ func (b *bench) appendAll(l edge.Ledger, messages ...edge.Message) []edge.Entry 
 }
 
 // fill appends messages from … from+n−1.
-func (b *bench) fill(l edge.Ledger, from, n int) []edge.Entry {
+func (b *bench) fill(l edge.Log, from, n int) []edge.Entry {
 	b.Helper()
 	messages := make([]edge.Message, n)
 	for i := range messages {
@@ -167,10 +167,10 @@ func (b *bench) fill(l edge.Ledger, from, n int) []edge.Entry {
 // all is the range that holds everything.
 var all = edge.Range{First: edge.Earliest, Last: edge.Latest}
 
-func (b *bench) readAll(l edge.Ledger) []edge.Entry {
+func (b *bench) readAll(l edge.Log) []edge.Entry {
 	b.Helper()
 	var entries []edge.Entry
-	next := edge.Range{First: l.Spans().Start(), Last: edge.Latest}
+	next := edge.Range{First: l.Ledgers().Start(), Last: edge.Latest}
 	for {
 		batch, err := l.Read([]edge.Range{next}, 100, 1<<20)
 		b.check(err)

@@ -11,23 +11,23 @@ import (
 )
 
 // fullFacts has every field set.
-func fullFacts() edge.Facts {
-	return edge.Facts{
-		Producer: "sensor", Sequence: -5, Highest: 1 << 40, Messages: 7, Batch: true,
-		Slot: 65535, Key: []byte("key"), KeyBinary: true, Tombstone: true, Encrypted: true, Downlink: true,
-		Chunk: edge.Chunk{UUID: "uuid", ID: 2, Of: 3, Sequenced: true}, Marker: 10, Txn: edge.TxnID{Most: 1 << 63, Least: 2}, InTxn: true,
-		Publish: 1_700_000_000_000, Event: -1, DeliverAt: 1 << 50,
-		Receive: 1_600_000_000_000, ReceiveMono: 12345, Boot: 1<<64 - 1,
+func fullFacts() edge.EntryMetadata {
+	return edge.EntryMetadata{
+		Producer: "sensor", SequenceID: -5, HighestSequenceID: 1 << 40, Messages: 7, Batch: true,
+		KeyHash: 65535, Key: []byte("key"), KeyBinary: true, Tombstone: true, Encrypted: true, Downlink: true,
+		Chunk: edge.Chunk{UUID: "uuid", ID: 2, Total: 3, Sequenced: true}, Marker: 10, Txn: edge.TxnID{Most: 1 << 63, Least: 2}, InTxn: true,
+		PublishTime: 1_700_000_000_000, Event: -1, DeliverAt: 1 << 50,
+		ReceiveTime: 1_600_000_000_000, ReceiveMono: 12345, Boot: 1<<64 - 1,
 		Schema: []byte{0, 1}, Tail: []byte{100, 2, 'x', 'y'},
-		Origin: &edge.Origin{Position: edge.Position{Ledger: 3, Entry: 4}, Index: 5},
+		Source: &edge.SourcePosition{Position: edge.Position{Ledger: 3, Entry: 4}, Index: 5},
 	}
 }
 
 func testAppend(t *testing.T, b *bench) {
 	l := b.open("append")
-	start := l.Spans().Open.Start()
-	full := edge.Message{Facts: fullFacts(), Data: []byte("full")}
-	bare := edge.Message{Facts: edge.Facts{Sequence: 1, Highest: 1, Messages: 1, Key: []byte{}}, Data: []byte{}}
+	start := l.Ledgers().Open.Start()
+	full := edge.Message{Meta: fullFacts(), Data: []byte("full")}
+	bare := edge.Message{Meta: edge.EntryMetadata{SequenceID: 1, HighestSequenceID: 1, Messages: 1, Key: []byte{}}, Data: []byte{}}
 	entries := b.appendAll(l, full, bare)
 	entries = append(entries, b.fill(l, 0, 40)...)
 	index := uint64(0)
@@ -38,7 +38,7 @@ func testAppend(t *testing.T, b *bench) {
 		if e.Index != index {
 			t.Fatalf("entry %d has index %d, want %d", i, e.Index, index)
 		}
-		index += uint64(e.Facts.Messages)
+		index += uint64(e.Meta.Messages)
 	}
 	for round := range 2 {
 		got := b.readAll(l)
@@ -56,17 +56,17 @@ func testAppend(t *testing.T, b *bench) {
 // What a message was made of is used again for others as soon as it is answered.
 func testBytes(t *testing.T, b *bench) {
 	l := b.open("bytes")
-	full := edge.Message{Facts: fullFacts(), Data: []byte("full")}
+	full := edge.Message{Meta: fullFacts(), Data: []byte("full")}
 	b.do(func(done func(error)) {
 		l.Append(full, func(_ edge.Entry, err error) {
-			for _, part := range [][]byte{full.Data, full.Facts.Key, full.Facts.Schema, full.Facts.Tail} {
+			for _, part := range [][]byte{full.Data, full.Meta.Key, full.Meta.Schema, full.Meta.Tail} {
 				clear(part)
 			}
 			done(err)
 		})
 	})
 	got := b.readAll(l)
-	if len(got) != 1 || string(got[0].Data) != "full" || !reflect.DeepEqual(got[0].Facts, fullFacts()) {
+	if len(got) != 1 || string(got[0].Data) != "full" || !reflect.DeepEqual(got[0].Meta, fullFacts()) {
 		t.Errorf("read %+v", got)
 	}
 }
@@ -100,17 +100,17 @@ func testBarrier(t *testing.T, b *bench) {
 }
 
 func testGrants(t *testing.T, b *bench) {
-	budget := edge.NewBudget(1 << 20)
+	budget := edge.NewLimiter(1 << 20)
 	l := b.open("grants")
 	send := func() {
 		m := message(1)
 		var err error
-		m.Grant, err = budget.Take(context.Background(), edge.SharePublish, 1000)
+		m.Lease, err = budget.Acquire(context.Background(), edge.PoolPublish, 1000)
 		b.check(err)
 		if err := await(func(done func(error)) { l.Append(m, func(_ edge.Entry, err error) { done(err) }) }); err != nil {
 			t.Logf("refused: %v", err)
 		}
-		if used, _ := budget.Usage(edge.SharePublish); used != 0 {
+		if used, _ := budget.Usage(edge.PoolPublish); used != 0 {
 			t.Fatalf("%d bytes still granted", used)
 		}
 	}
@@ -128,13 +128,13 @@ func testFailure(t *testing.T, b *bench) {
 	kept := b.fill(l, 0, 3)
 	cause := errors.New("cause")
 	b.h.Fail(b.store, cause)
-	try := func(l edge.Ledger) error {
+	try := func(l edge.Log) error {
 		return await(func(done func(error)) { l.Append(message(9), func(_ edge.Entry, err error) { done(err) }) })
 	}
 	b.want(try(l), cause)
 	b.h.Fail(b.store, nil)
-	b.want(try(l), edge.ErrLedgerFailed)
-	b.want(await(l.Barrier), edge.ErrLedgerFailed)
+	b.want(try(l), edge.ErrLogFailed)
+	b.want(await(l.Barrier), edge.ErrLogFailed)
 	b.check(try(other))
 	b.check(await(l.Recover))
 	b.check(await(l.Barrier))

@@ -9,32 +9,32 @@ import (
 	"wayside/edge"
 )
 
-func (b *bench) cursors(l edge.Ledger) map[string]edge.CursorState {
+func (b *bench) cursors(l edge.Log) map[string]edge.CursorState {
 	b.Helper()
 	c, err := l.Cursors()
 	b.check(err)
 	return c
 }
 
-func (b *bench) save(l edge.Ledger, name string, s edge.CursorState) {
+func (b *bench) save(l edge.Log, name string, s edge.CursorState) {
 	b.Helper()
 	b.do(func(done func(error)) { l.SaveCursor(name, func() edge.CursorState { return s }, done) })
 }
 
 func fullCursor(p edge.Position) edge.CursorState {
 	return edge.CursorState{
-		MarkDelete: p,
-		Holes:      []edge.Run{{Ledger: p.Ledger, First: p.Entry + 2, Last: p.Entry + 2}, {Ledger: p.Ledger, First: p.Entry + 5, Last: p.Entry + 90}, {Ledger: p.Ledger + 4, First: 0, Last: 3}},
-		Rests:      []edge.BatchRest{{Position: p.Next(), Words: []uint64{1 << 63, 5}}, {Position: edge.Position{Ledger: p.Ledger + 9, Entry: 1}, Words: []uint64{1}}},
-		Counts:     []edge.RedeliveryCount{{Position: p.Next(), Count: 7}},
-		Properties: map[string]string{"a": "b", "": "x"},
-		Plan:       []byte("plan"),
+		MarkDelete:        p,
+		IndividuallyAcked: []edge.EntryRange{{Ledger: p.Ledger, First: p.Entry + 2, Last: p.Entry + 2}, {Ledger: p.Ledger, First: p.Entry + 5, Last: p.Entry + 90}, {Ledger: p.Ledger + 4, First: 0, Last: 3}},
+		AckSets:           []edge.BatchAckSet{{Position: p.Next(), Words: []uint64{1 << 63, 5}}, {Position: edge.Position{Ledger: p.Ledger + 9, Entry: 1}, Words: []uint64{1}}},
+		RedeliveryCounts:  []edge.RedeliveryCount{{Position: p.Next(), Count: 7}},
+		Properties:        map[string]string{"a": "b", "": "x"},
+		Attachment:        []byte("plan"),
 	}
 }
 
 func testCursors(t *testing.T, b *bench) {
 	l := b.open("cursors", "reserved", "other")
-	start := edge.CursorState{MarkDelete: l.Spans().Start()}
+	start := edge.CursorState{MarkDelete: l.Ledgers().Start()}
 	want := map[string]edge.CursorState{"reserved": start, "other": start}
 	expect := func() {
 		t.Helper()
@@ -66,7 +66,7 @@ func testCursorOrder(t *testing.T, b *bench) {
 		return func() edge.CursorState { return edge.CursorState{MarkDelete: edge.Position{Ledger: 1 << 40, Entry: i}} }
 	}
 	// Large appends in between cut the line into several commits.
-	big := edge.Message{Facts: edge.Facts{Messages: 1}, Data: make([]byte, 700<<10)}
+	big := edge.Message{Meta: edge.EntryMetadata{Messages: 1}, Data: make([]byte, 700<<10)}
 	push := func() { l.Append(big, func(edge.Entry, error) {}) }
 	none := func(error) {}
 	for round := range 20 {
@@ -136,33 +136,33 @@ func testCursorLate(t *testing.T, b *bench) {
 func testLargeCursor(t *testing.T, b *bench) {
 	l := b.open("large")
 	e := b.fill(l, 0, 1)
-	s := edge.CursorState{MarkDelete: e[0].Position, Properties: map[string]string{"a": "b"}, Plan: make([]byte, 3000)}
+	s := edge.CursorState{MarkDelete: e[0].Position, Properties: map[string]string{"a": "b"}, Attachment: make([]byte, 3000)}
 	for i := range int64(40_000) {
-		s.Holes = append(s.Holes, edge.Run{Ledger: 10 + i/10_000, First: i % 10_000 * 3, Last: i%10_000*3 + i%2})
+		s.IndividuallyAcked = append(s.IndividuallyAcked, edge.EntryRange{Ledger: 10 + i/10_000, First: i % 10_000 * 3, Last: i%10_000*3 + i%2})
 		if i%4 == 0 {
-			s.Rests = append(s.Rests, edge.BatchRest{Position: edge.Position{Ledger: 20, Entry: i}, Words: []uint64{uint64(i) + 1}})
-			s.Counts = append(s.Counts, edge.RedeliveryCount{Position: edge.Position{Ledger: 20, Entry: i}, Count: uint32(i)})
+			s.AckSets = append(s.AckSets, edge.BatchAckSet{Position: edge.Position{Ledger: 20, Entry: i}, Words: []uint64{uint64(i) + 1}})
+			s.RedeliveryCounts = append(s.RedeliveryCounts, edge.RedeliveryCount{Position: edge.Position{Ledger: 20, Entry: i}, Count: uint32(i)})
 		}
 	}
 	expect := func() {
 		t.Helper()
 		if got := b.cursors(l)["c"]; !reflect.DeepEqual(got, s) {
-			t.Fatalf("a state of %d holes came back with %d", len(s.Holes), len(got.Holes))
+			t.Fatalf("a state of %d holes came back with %d", len(s.IndividuallyAcked), len(got.IndividuallyAcked))
 		}
 	}
 	b.save(l, "c", s)
 	expect()
-	s.Holes = append(append([]edge.Run(nil), s.Holes[:20_000]...), s.Holes[20_001:]...)
-	s.Rests = s.Rests[1:]
+	s.IndividuallyAcked = append(append([]edge.EntryRange(nil), s.IndividuallyAcked[:20_000]...), s.IndividuallyAcked[20_001:]...)
+	s.AckSets = s.AckSets[1:]
 	b.save(l, "c", s)
 	expect()
 	b.reopen()
 	l = b.open("large")
 	expect()
-	s.Holes, s.Rests, s.Counts, s.Plan = s.Holes[:3], nil, nil, nil
+	s.IndividuallyAcked, s.AckSets, s.RedeliveryCounts, s.Attachment = s.IndividuallyAcked[:3], nil, nil, nil
 	b.save(l, "c", s)
 	expect()
-	s.Plan = make([]byte, 10_000)
+	s.Attachment = make([]byte, 10_000)
 	b.save(l, "c", s)
 	expect()
 	b.do(func(done func(error)) { l.DeleteCursor("c", done) })

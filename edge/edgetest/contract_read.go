@@ -7,7 +7,7 @@ import (
 	"wayside/edge"
 )
 
-func (b *bench) read(l edge.Ledger, maxEntries, maxBytes int, want ...edge.Range) edge.Batch {
+func (b *bench) read(l edge.Log, maxEntries, maxBytes int, want ...edge.Range) edge.ReadResult {
 	b.Helper()
 	batch, err := l.Read(want, maxEntries, maxBytes)
 	b.check(err)
@@ -121,17 +121,17 @@ func testScan(t *testing.T, b *bench) {
 	b.do(l.Roll)
 	e = append(e, b.fill(l, 15, 1500)...)
 	var got []edge.Entry
-	b.check(l.Scan(between(e[3].Position, e[1400].Position), func(p edge.Position, f edge.Facts) bool {
+	b.check(l.Scan(between(e[3].Position, e[1400].Position), func(p edge.Position, f edge.EntryMetadata) bool {
 		b.read(l, 1, 1, all) // a visitor may use the ledger
-		got = append(got, edge.Entry{Position: p, Facts: f})
+		got = append(got, edge.Entry{Position: p, Meta: f})
 		return p != e[1300].Position
 	}))
 	if len(got) != 1298 {
 		t.Fatalf("visited %d entries, want 1298", len(got))
 	}
 	for i := range got {
-		if want := e[3+i]; got[i].Position != want.Position || !reflect.DeepEqual(got[i].Facts, want.Facts) {
-			t.Fatalf("visited %v with %+v, want %+v", got[i].Position, got[i].Facts, want)
+		if want := e[3+i]; got[i].Position != want.Position || !reflect.DeepEqual(got[i].Meta, want.Meta) {
+			t.Fatalf("visited %v with %+v, want %+v", got[i].Position, got[i].Meta, want)
 		}
 	}
 	for _, c := range []struct {

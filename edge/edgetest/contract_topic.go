@@ -11,14 +11,14 @@ import (
 
 func testRollTrim(t *testing.T, b *bench) {
 	l := b.open("roll")
-	first := l.Spans().Open.Ledger
+	first := l.Ledgers().Open.Ledger
 	b.do(l.Roll)
-	if got := l.Spans(); got.Len() != 1 || got.Open.Ledger != first {
+	if got := l.Ledgers(); got.Len() != 1 || got.Open.Ledger != first {
 		t.Fatalf("an empty ledger was rolled: %+v", got)
 	}
 	n := 3*b.h.RollAfter + 1
 	e := b.fill(l, 0, n)
-	s := l.Spans()
+	s := l.Ledgers()
 	if s.Len() != 4 || s.Open.Entries() != 1 {
 		t.Fatalf("%d entries in %d ledgers, the last with %d", n, s.Len(), s.Open.Entries())
 	}
@@ -29,26 +29,26 @@ func testRollTrim(t *testing.T, b *bench) {
 	}
 	trim := func(p edge.Position) { b.do(func(done func(error)) { l.Trim(p, done) }) }
 	trim(e[b.h.RollAfter-1].Position) // its own last entry stays
-	if got := l.Spans().Len(); got != 4 {
+	if got := l.Ledgers().Len(); got != 4 {
 		t.Fatalf("%d ledgers after a trim inside the first", got)
 	}
 	trim(e[2*b.h.RollAfter].Position)
-	if got := l.Spans(); got.Len() != 2 || got.At(0).End() != e[3*b.h.RollAfter-1].Position {
+	if got := l.Ledgers(); got.Len() != 2 || got.At(0).End() != e[3*b.h.RollAfter-1].Position {
 		t.Fatalf("after trim %+v", got)
 	}
 	trim(edge.Latest)
-	if got := l.Spans(); got.Len() != 1 || got.Open != s.Open {
+	if got := l.Ledgers(); got.Len() != 1 || got.Open != s.Open {
 		t.Fatalf("the open ledger was touched: %+v, was %+v", got.Open, s.Open)
 	}
 	b.do(l.Roll)
 	trim(edge.Latest)
-	empty := l.Spans()
+	empty := l.Ledgers()
 	if empty.Len() != 1 || empty.Open.Entries() != 0 || !s.Open.End().Less(empty.Open.Start()) {
 		t.Fatalf("after all was trimmed %+v", empty)
 	}
 	b.reopen()
 	l = b.open("roll")
-	if got := l.Spans(); !reflect.DeepEqual(got.Open, empty.Open) {
+	if got := l.Ledgers(); !reflect.DeepEqual(got.Open, empty.Open) {
 		t.Fatalf("after reopening %+v, was %+v", got.Open, empty.Open)
 	}
 	last := e[n-1]
@@ -62,16 +62,16 @@ func testSpans(t *testing.T, b *bench) {
 	n := b.h.RollAfter + b.h.RollAfter/2
 	e := b.fill(l, 0, n)
 	for range 2 {
-		s := l.Spans()
+		s := l.Ledgers()
 		var messages, size int64
 		for i := range e {
-			messages += int64(e[i].Facts.Messages)
+			messages += int64(e[i].Meta.Messages)
 			size += int64(len(e[i].Data))
 		}
 		if entries, m, bytes := s.Totals(); entries != int64(n) || m != messages || bytes != size {
 			t.Fatalf("totals %d %d %d, want %d %d %d", entries, m, bytes, n, messages, size)
 		}
-		if s.End() != e[n-1].Position || s.Open.LastTime != e[n-1].Facts.Publish || s.Closed[0].LastTime != e[b.h.RollAfter-1].Facts.Publish {
+		if s.End() != e[n-1].Position || s.Open.LastTime != e[n-1].Meta.PublishTime || s.Closed[0].LastTime != e[b.h.RollAfter-1].Meta.PublishTime {
 			t.Fatalf("ends %+v", s)
 		}
 		if got := s.EntriesBetween(e[10].Position, e[n-1].Position); got != int64(n-11) {
@@ -84,18 +84,18 @@ func testSpans(t *testing.T, b *bench) {
 
 func testSequences(t *testing.T, b *bench) {
 	l := b.open("sequences")
-	send := func(f edge.Facts, sequenced, generated bool) {
-		b.appendAll(l, edge.Message{Facts: f, Data: []byte("x"), Sequenced: sequenced, Generated: generated})
+	send := func(f edge.EntryMetadata, sequenced, generated bool) {
+		b.appendAll(l, edge.Message{Meta: f, Data: []byte("x"), Sequenced: sequenced, Generated: generated})
 	}
-	send(edge.Facts{Producer: "a", Sequence: 5, Highest: 9, Messages: 5}, true, false)
-	send(edge.Facts{Producer: "a", Sequence: 7, Highest: 7, Messages: 1}, true, false)
-	send(edge.Facts{Producer: "unheard", Sequence: 5, Highest: 5, Messages: 1}, false, false)
-	send(edge.Facts{Producer: "", Sequence: 5, Highest: 5, Messages: 1}, true, false)
-	send(edge.Facts{Producer: "gen", Sequence: 0, Highest: 0, Messages: 1}, true, true)
-	send(edge.Facts{Producer: "chunks", Sequence: 3, Highest: 3, Messages: 1}, true, false)
-	send(edge.Facts{Producer: "chunks", Sequence: 4, Highest: 4, Messages: 1, Chunk: edge.Chunk{UUID: "u", ID: 0, Of: 3}}, true, false)
-	send(edge.Facts{Producer: "chunks", Sequence: 4, Highest: 4, Messages: 1, Chunk: edge.Chunk{UUID: "u", ID: 1, Of: 3}}, true, false)
-	send(edge.Facts{Producer: "done", Sequence: 4, Highest: 4, Messages: 1, Chunk: edge.Chunk{UUID: "u", ID: 2, Of: 3}}, true, false)
+	send(edge.EntryMetadata{Producer: "a", SequenceID: 5, HighestSequenceID: 9, Messages: 5}, true, false)
+	send(edge.EntryMetadata{Producer: "a", SequenceID: 7, HighestSequenceID: 7, Messages: 1}, true, false)
+	send(edge.EntryMetadata{Producer: "unheard", SequenceID: 5, HighestSequenceID: 5, Messages: 1}, false, false)
+	send(edge.EntryMetadata{Producer: "", SequenceID: 5, HighestSequenceID: 5, Messages: 1}, true, false)
+	send(edge.EntryMetadata{Producer: "gen", SequenceID: 0, HighestSequenceID: 0, Messages: 1}, true, true)
+	send(edge.EntryMetadata{Producer: "chunks", SequenceID: 3, HighestSequenceID: 3, Messages: 1}, true, false)
+	send(edge.EntryMetadata{Producer: "chunks", SequenceID: 4, HighestSequenceID: 4, Messages: 1, Chunk: edge.Chunk{UUID: "u", ID: 0, Total: 3}}, true, false)
+	send(edge.EntryMetadata{Producer: "chunks", SequenceID: 4, HighestSequenceID: 4, Messages: 1, Chunk: edge.Chunk{UUID: "u", ID: 1, Total: 3}}, true, false)
+	send(edge.EntryMetadata{Producer: "done", SequenceID: 4, HighestSequenceID: 4, Messages: 1, Chunk: edge.Chunk{UUID: "u", ID: 2, Total: 3}}, true, false)
 	want := map[string]edge.SequenceState{
 		"a": {Highest: 9}, "gen": {Highest: 0, Generated: true},
 		"chunks": {Highest: 3, ChunkUUID: "u", ChunkID: 1}, "done": {Highest: 4},
@@ -124,7 +124,7 @@ func testSequences(t *testing.T, b *bench) {
 	b.do(func(done func(error)) { l.DropSequences(nil, done) })
 	clear(want)
 	expect()
-	send(edge.Facts{Producer: "a", Sequence: 1, Highest: 1, Messages: 1}, true, false)
+	send(edge.EntryMetadata{Producer: "a", SequenceID: 1, HighestSequenceID: 1, Messages: 1}, true, false)
 	want["a"] = edge.SequenceState{Highest: 1}
 	expect()
 }
@@ -135,7 +135,7 @@ func testSequenceBound(t *testing.T, b *bench) {
 	messages := make([]edge.Message, n)
 	for i := range messages {
 		messages[i] = edge.Message{
-			Facts: edge.Facts{Producer: fmt.Sprint("p", i), Messages: 1}, Data: []byte("x"),
+			Meta: edge.EntryMetadata{Producer: fmt.Sprint("p", i), Messages: 1}, Data: []byte("x"),
 			Sequenced: true, Generated: i < 1000,
 		}
 	}
@@ -209,50 +209,50 @@ func testSmallState(t *testing.T, b *bench) {
 
 func testRebirth(t *testing.T, b *bench) {
 	l := b.open("reborn")
-	seen := map[string]bool{l.BirthID(): true}
+	seen := map[string]bool{l.IncarnationID(): true}
 	b.fill(l, 0, 5)
-	last := l.Spans().Open
+	last := l.Ledgers().Open
 	for round := range 4 {
-		b.do(func(done func(error)) { b.store.DeleteLedger(topicName("reborn"), done) })
-		b.want(await(l.Barrier), edge.ErrGone)
-		b.want(await(func(done func(error)) { l.Append(message(1), func(_ edge.Entry, err error) { done(err) }) }), edge.ErrGone)
-		if n := len(b.store.Records()); n != 0 {
+		b.do(func(done func(error)) { b.store.DeleteLog(topicName("reborn"), done) })
+		b.want(await(l.Barrier), edge.ErrClosed)
+		b.want(await(func(done func(error)) { l.Append(message(1), func(_ edge.Entry, err error) { done(err) }) }), edge.ErrClosed)
+		if n := len(b.store.Summaries()); n != 0 {
 			t.Fatalf("%d records after the deletion", n)
 		}
 		if round%2 == 1 {
 			b.reopen()
 		}
 		l = b.open("reborn")
-		if seen[l.BirthID()] || l.BirthID() == "" {
-			t.Fatalf("birth id %q again", l.BirthID())
+		if seen[l.IncarnationID()] || l.IncarnationID() == "" {
+			t.Fatalf("birth id %q again", l.IncarnationID())
 		}
-		seen[l.BirthID()] = true
-		if now := l.Spans().Open; now.Ledger <= last.Ledger || now.Entries() != 0 || now.MessagesBefore != 0 {
+		seen[l.IncarnationID()] = true
+		if now := l.Ledgers().Open; now.Ledger <= last.Ledger || now.Entries() != 0 || now.MessagesBefore != 0 {
 			t.Fatalf("reborn as %+v after %+v", now, last)
 		}
-		last = l.Spans().Open
+		last = l.Ledgers().Open
 		if c, err := l.Cursors(); err != nil || len(c) != 0 {
 			t.Fatalf("cursors %v, %v", c, err)
 		}
 		b.fill(l, 0, 2)
 	}
-	b.check(await(func(done func(error)) { b.store.DeleteLedger(topicName("unknown"), done) }))
+	b.check(await(func(done func(error)) { b.store.DeleteLog(topicName("unknown"), done) }))
 }
 
 func testLedgerClose(t *testing.T, b *bench) {
 	l := b.open("close")
-	_, err := b.store.OpenLedger(topicName("close"), nil)
+	_, err := b.store.OpenLog(topicName("close"), nil)
 	b.want(err, edge.ErrExists)
 	e := b.fill(l, 0, 5)
-	birth := l.BirthID()
+	birth := l.IncarnationID()
 	l.SaveCursor("c", func() edge.CursorState { return edge.CursorState{MarkDelete: e[2].Position} }, nil)
 	b.do(l.Close)
-	b.want(await(l.Barrier), edge.ErrGone)
-	b.want(await(l.Roll), edge.ErrGone)
+	b.want(await(l.Barrier), edge.ErrClosed)
+	b.want(await(l.Roll), edge.ErrClosed)
 	b.check(await(l.Close))
 	l = b.open("close", "ignored")
-	if l.BirthID() != birth {
-		t.Fatalf("birth id %q, was %q", l.BirthID(), birth)
+	if l.IncarnationID() != birth {
+		t.Fatalf("birth id %q, was %q", l.IncarnationID(), birth)
 	}
 	c, err := l.Cursors()
 	b.check(err)
@@ -277,8 +277,8 @@ func testStoreClose(t *testing.T, b *bench) {
 		b.check(<-answers)
 	}
 	b.want(await(l.Barrier), edge.ErrClosing)
-	b.want(await(func(done func(error)) { b.store.DeleteLedger(topicName("drain"), done) }), edge.ErrClosing)
-	_, err := b.store.OpenLedger(topicName("x"), nil)
+	b.want(await(func(done func(error)) { b.store.DeleteLog(topicName("drain"), done) }), edge.ErrClosing)
+	_, err := b.store.OpenLog(topicName("x"), nil)
 	b.want(err, edge.ErrClosing)
 	b.check(b.store.Close())
 	b.store = b.h.Reopen(t, b.store)
@@ -303,30 +303,30 @@ func testRecords(t *testing.T, b *bench) {
 		l.SaveCursor("fast", func() edge.CursorState { return edge.CursorState{MarkDelete: e[9].Position} }, done)
 	})
 	for round := range 2 {
-		r := b.store.Records()
+		r := b.store.Summaries()
 		if len(r) != 2 || r[0].Name.Local != "a" || r[1].Name.Local != "b" {
 			t.Fatalf("round %d: records %+v", round, r)
 		}
-		if r[0].Subscriptions != 1 || r[0].Entries != 0 || r[0].LiveBytes != 0 {
+		if r[0].Subscriptions != 1 || r[0].Entries != 0 || r[0].BacklogBytes != 0 {
 			t.Fatalf("record of the empty topic %+v", r[0])
 		}
 		got := r[1]
 		if got.Entries != 10 || got.End != e[9].Position || got.NextIndex != e[9].LastIndex()+1 || got.Subscriptions != 2 ||
-			got.Slowest != e[1].Position || got.BirthID == "" || got.LastAppend == 0 {
+			got.Slowest != e[1].Position || got.IncarnationID == "" || got.LastAppend == 0 {
 			t.Fatalf("record %+v", got)
 		}
-		if got.LiveBytes <= 0 || got.LiveBytes >= got.Bytes || b.store.Stats().LiveBytes != got.LiveBytes {
-			t.Fatalf("%d live of %d bytes, in all %d", got.LiveBytes, got.Bytes, b.store.Stats().LiveBytes)
+		if got.BacklogBytes <= 0 || got.BacklogBytes >= got.Bytes || b.store.Stats().BacklogBytes != got.BacklogBytes {
+			t.Fatalf("%d live of %d bytes, in all %d", got.BacklogBytes, got.Bytes, b.store.Stats().BacklogBytes)
 		}
 		b.reopen()
 	}
 	l = b.open("b")
 	b.do(func(done func(error)) { l.DeleteCursor("slow", done) })
-	if r := b.store.Records()[1]; r.LiveBytes != 0 || r.Slowest != e[9].Position {
+	if r := b.store.Summaries()[1]; r.BacklogBytes != 0 || r.Slowest != e[9].Position {
 		t.Fatalf("record %+v", r)
 	}
 	b.do(func(done func(error)) { l.DeleteCursor("fast", done) })
-	if r := b.store.Records()[1]; r.LiveBytes != 0 || r.Slowest != e[9].Position || r.Subscriptions != 0 {
+	if r := b.store.Summaries()[1]; r.BacklogBytes != 0 || r.Slowest != e[9].Position || r.Subscriptions != 0 {
 		t.Fatalf("record %+v", r)
 	}
 }

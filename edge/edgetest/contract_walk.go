@@ -12,7 +12,7 @@ import (
 // walkTopic is what the random walk expects of one topic. Its entries are all that
 // were ever stored; trimmed ones lie at or before floor.
 type walkTopic struct {
-	ledger  edge.Ledger
+	ledger  edge.Log
 	entries []edge.Entry
 	floor   edge.Position
 	cursors map[string]edge.CursorState
@@ -81,7 +81,7 @@ func (b *bench) walk(r *rand.Rand, name string, w *walkTopic, topics map[string]
 		}
 	case 11:
 		if r.IntN(3) == 0 {
-			b.do(func(done func(error)) { b.store.DeleteLedger(topicName(name), done) })
+			b.do(func(done func(error)) { b.store.DeleteLog(topicName(name), done) })
 			w.ledger, w.entries, w.floor = nil, nil, edge.Position{}
 			clear(w.cursors)
 		}
@@ -109,7 +109,7 @@ func (b *bench) walkAppend(w *walkTopic, n int) {
 
 func (b *bench) walkTrim(w *walkTopic, before edge.Position) {
 	b.Helper()
-	for _, s := range w.ledger.Spans().Closed {
+	for _, s := range w.ledger.Ledgers().Closed {
 		if s.End().Less(before) {
 			w.floor = s.End()
 		}
@@ -128,7 +128,7 @@ func (b *bench) compare(w *walkTopic) {
 		b.Fatalf("read %d entries, want %d", len(got), len(kept))
 	}
 	for name, s := range w.cursors {
-		w.cursors[name] = s.Raised(w.floor)
+		w.cursors[name] = s.AdvancedTo(w.floor)
 	}
 	if got := b.cursors(w.ledger); !reflect.DeepEqual(tidy(got), tidy(w.cursors)) {
 		b.Fatalf("cursors %+v, want %+v", got, w.cursors)
@@ -139,15 +139,15 @@ func (b *bench) compare(w *walkTopic) {
 func tidy(states map[string]edge.CursorState) map[string]edge.CursorState {
 	out := make(map[string]edge.CursorState, len(states))
 	for name, s := range states {
-		s.Holes, s.Rests, s.Counts = slices.Clip(s.Holes), slices.Clip(s.Rests), slices.Clip(s.Counts)
-		if len(s.Holes) == 0 {
-			s.Holes = nil
+		s.IndividuallyAcked, s.AckSets, s.RedeliveryCounts = slices.Clip(s.IndividuallyAcked), slices.Clip(s.AckSets), slices.Clip(s.RedeliveryCounts)
+		if len(s.IndividuallyAcked) == 0 {
+			s.IndividuallyAcked = nil
 		}
-		if len(s.Rests) == 0 {
-			s.Rests = nil
+		if len(s.AckSets) == 0 {
+			s.AckSets = nil
 		}
-		if len(s.Counts) == 0 {
-			s.Counts = nil
+		if len(s.RedeliveryCounts) == 0 {
+			s.RedeliveryCounts = nil
 		}
 		out[name] = s
 	}

@@ -22,7 +22,7 @@ func (l *memLedger) change(done func(error), apply func() error) {
 	s.submit(true, func() func() {
 		switch {
 		case l.closed:
-			return answer(done, edge.ErrGone)
+			return answer(done, edge.ErrClosed)
 		case s.fail != nil:
 			return answer(done, s.fail)
 		}
@@ -39,23 +39,23 @@ func (l *memLedger) close() {
 // state returns the error that stands in the line now. The store is locked.
 func (l *memLedger) state() error {
 	if l.closed {
-		return edge.ErrGone
+		return edge.ErrClosed
 	}
 	return l.failed
 }
 
-// Append implements edge.Ledger.
+// Append implements edge.Log.
 func (l *memLedger) Append(m edge.Message, done func(edge.Entry, error)) {
 	s := l.store
 	refuse := func(err error) {
-		m.Grant.Release()
+		m.Lease.Release()
 		done(edge.Entry{}, err)
 	}
 	s.submit(true, func() func() {
 		err := l.state()
 		if err == nil && s.fail != nil {
 			err = fmt.Errorf("append to %s: %w", l.topic.name, s.fail)
-			l.failed = fmt.Errorf("%w: %w", edge.ErrLedgerFailed, s.fail)
+			l.failed = fmt.Errorf("%w: %w", edge.ErrLogFailed, s.fail)
 		}
 		if err != nil {
 			return func() { refuse(err) }
@@ -63,18 +63,18 @@ func (l *memLedger) Append(m edge.Message, done func(edge.Entry, error)) {
 		e := l.topic.append(m, s.disk)
 		s.stats.WrittenData += int64(len(m.Data))
 		return func() {
-			m.Grant.Release()
+			m.Lease.Release()
 			done(e, nil)
 		}
 	}, refuse)
 }
 
-// Barrier implements edge.Ledger.
+// Barrier implements edge.Log.
 func (l *memLedger) Barrier(done func(error)) {
 	l.store.submit(true, func() func() { return answer(done, l.state()) }, done)
 }
 
-// Recover implements edge.Ledger.
+// Recover implements edge.Log.
 func (l *memLedger) Recover(done func(error)) {
 	l.store.submit(true, func() func() {
 		l.failed = nil
@@ -82,11 +82,11 @@ func (l *memLedger) Recover(done func(error)) {
 	}, done)
 }
 
-// Read implements edge.Ledger.
-func (l *memLedger) Read(want []edge.Range, maxEntries, maxBytes int) (edge.Batch, error) {
+// Read implements edge.Log.
+func (l *memLedger) Read(want []edge.Range, maxEntries, maxBytes int) (edge.ReadResult, error) {
 	l.store.mu.Lock()
 	defer l.store.mu.Unlock()
-	var b edge.Batch
+	var b edge.ReadResult
 	bytes := 0
 	for _, r := range want {
 		for p := range l.topic.walk(r, &b.Lost) {
@@ -105,8 +105,8 @@ func (l *memLedger) Read(want []edge.Range, maxEntries, maxBytes int) (edge.Batc
 	return b, nil
 }
 
-// Scan implements edge.Ledger.
-func (l *memLedger) Scan(want edge.Range, visit func(edge.Position, edge.Facts) bool) error {
+// Scan implements edge.Log.
+func (l *memLedger) Scan(want edge.Range, visit func(edge.Position, edge.EntryMetadata) bool) error {
 	l.store.mu.Lock()
 	var found []edge.Entry
 	for p := range l.topic.walk(want, nil) {
@@ -116,18 +116,18 @@ func (l *memLedger) Scan(want edge.Range, visit func(edge.Position, edge.Facts) 
 	}
 	l.store.mu.Unlock()
 	for _, e := range found {
-		if !visit(e.Position, e.Facts) {
+		if !visit(e.Position, e.Meta) {
 			break
 		}
 	}
 	return nil
 }
 
-// Find implements edge.Ledger.
+// Find implements edge.Log.
 func (l *memLedger) Find(from edge.Position, publish int64) (edge.Position, bool, error) {
 	found, ok := edge.Position{}, false
-	err := l.Scan(edge.Range{First: from, Last: edge.Latest}, func(p edge.Position, f edge.Facts) bool {
-		found, ok = p, f.Publish >= publish
+	err := l.Scan(edge.Range{First: from, Last: edge.Latest}, func(p edge.Position, f edge.EntryMetadata) bool {
+		found, ok = p, f.PublishTime >= publish
 		return !ok
 	})
 	if !ok {
@@ -136,17 +136,17 @@ func (l *memLedger) Find(from edge.Position, publish int64) (edge.Position, bool
 	return found, true, err
 }
 
-// Spans implements edge.Ledger.
-func (l *memLedger) Spans() edge.Spans {
+// Ledgers implements edge.Log.
+func (l *memLedger) Ledgers() edge.LedgerList {
 	l.store.mu.Lock()
 	defer l.store.mu.Unlock()
 	return l.topic.spans()
 }
 
-// BirthID implements edge.Ledger.
-func (l *memLedger) BirthID() string { return l.topic.birth }
+// IncarnationID implements edge.Log.
+func (l *memLedger) IncarnationID() string { return l.topic.birth }
 
-// Trim implements edge.Ledger.
+// Trim implements edge.Log.
 func (l *memLedger) Trim(before edge.Position, done func(error)) {
 	l.change(done, func() error {
 		l.topic.trim(before)
@@ -154,7 +154,7 @@ func (l *memLedger) Trim(before edge.Position, done func(error)) {
 	})
 }
 
-// Roll implements edge.Ledger.
+// Roll implements edge.Log.
 func (l *memLedger) Roll(done func(error)) {
 	l.change(done, func() error {
 		l.topic.roll(l.store.disk)
@@ -162,14 +162,14 @@ func (l *memLedger) Roll(done func(error)) {
 	})
 }
 
-// Sequences implements edge.Ledger.
+// Sequences implements edge.Log.
 func (l *memLedger) Sequences() (map[string]edge.SequenceState, error) {
 	l.store.mu.Lock()
 	defer l.store.mu.Unlock()
 	return maps.Clone(l.topic.sequences), nil
 }
 
-// DropSequences implements edge.Ledger.
+// DropSequences implements edge.Log.
 func (l *memLedger) DropSequences(names []string, done func(error)) {
 	names = slices.Clone(names)
 	l.change(done, func() error {
@@ -183,14 +183,14 @@ func (l *memLedger) DropSequences(names []string, done func(error)) {
 	})
 }
 
-// Properties implements edge.Ledger.
+// Properties implements edge.Log.
 func (l *memLedger) Properties() ([]byte, error) {
 	l.store.mu.Lock()
 	defer l.store.mu.Unlock()
 	return slices.Clone(l.topic.properties), nil
 }
 
-// SetProperties implements edge.Ledger.
+// SetProperties implements edge.Log.
 func (l *memLedger) SetProperties(value []byte, done func(error)) {
 	value = slices.Clone(value)
 	l.change(done, func() error {
@@ -202,30 +202,30 @@ func (l *memLedger) SetProperties(value []byte, done func(error)) {
 	})
 }
 
-// Cursors implements edge.Ledger.
+// Cursors implements edge.Log.
 func (l *memLedger) Cursors() (map[string]edge.CursorState, error) {
 	l.store.mu.Lock()
 	defer l.store.mu.Unlock()
 	states := make(map[string]edge.CursorState, len(l.topic.cursors))
 	for name, s := range l.topic.cursors {
-		states[name] = s.Raised(l.topic.floor)
+		states[name] = s.AdvancedTo(l.topic.floor)
 	}
 	return states, nil
 }
 
-// SaveCursor implements edge.Ledger.
+// SaveCursor implements edge.Log.
 func (l *memLedger) SaveCursor(name string, state func() edge.CursorState, done func(error)) {
 	s := l.store
 	s.submit(done != nil, func() func() {
 		if l.closed {
-			return answer(done, edge.ErrGone)
+			return answer(done, edge.ErrClosed)
 		}
 		s.dirty[memCursor{l.topic, name}] = state
 		return answer(done, s.fail)
 	}, done)
 }
 
-// DeleteCursor implements edge.Ledger.
+// DeleteCursor implements edge.Log.
 func (l *memLedger) DeleteCursor(name string, done func(error)) {
 	l.change(done, func() error {
 		delete(l.store.dirty, memCursor{l.topic, name})
@@ -234,7 +234,7 @@ func (l *memLedger) DeleteCursor(name string, done func(error)) {
 	})
 }
 
-// Close implements edge.Ledger.
+// Close implements edge.Log.
 func (l *memLedger) Close(done func(error)) {
 	l.store.submit(true, func() func() {
 		if l.closed {

@@ -216,20 +216,20 @@ func (s *MemStore) saveDirty() {
 	}
 }
 
-// Records implements edge.Store.
-func (s *MemStore) Records() []edge.TopicRecord {
+// Summaries implements edge.Store.
+func (s *MemStore) Summaries() []edge.TopicSummary {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	list := make([]edge.TopicRecord, 0, len(s.disk.topics))
+	list := make([]edge.TopicSummary, 0, len(s.disk.topics))
 	for _, t := range s.disk.topics {
 		list = append(list, t.record())
 	}
-	slices.SortFunc(list, func(a, b edge.TopicRecord) int { return strings.Compare(a.Name.String(), b.Name.String()) })
+	slices.SortFunc(list, func(a, b edge.TopicSummary) int { return strings.Compare(a.Name.String(), b.Name.String()) })
 	return list
 }
 
-// OpenLedger implements edge.Store.
-func (s *MemStore) OpenLedger(name edge.TopicName, reserved []string) (edge.Ledger, error) {
+// OpenLog implements edge.Store.
+func (s *MemStore) OpenLog(name edge.TopicName, reserved []string) (edge.Log, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
@@ -250,8 +250,8 @@ func (s *MemStore) OpenLedger(name edge.TopicName, reserved []string) (edge.Ledg
 	return l, nil
 }
 
-// DeleteLedger implements edge.Store.
-func (s *MemStore) DeleteLedger(name edge.TopicName, done func(error)) {
+// DeleteLog implements edge.Store.
+func (s *MemStore) DeleteLog(name edge.TopicName, done func(error)) {
 	s.submit(true, func() func() {
 		if s.fail != nil {
 			return answer(done, s.fail)
@@ -264,7 +264,7 @@ func (s *MemStore) DeleteLedger(name edge.TopicName, done func(error)) {
 	}, done)
 }
 
-// ScanValues implements edge.Values.
+// ScanValues implements edge.KV.
 func (s *MemStore) ScanValues(prefix string, visit func(key string, value []byte) bool) error {
 	s.mu.Lock()
 	values := maps.Clone(s.disk.values)
@@ -277,7 +277,7 @@ func (s *MemStore) ScanValues(prefix string, visit func(key string, value []byte
 	return nil
 }
 
-// PutValue implements edge.Values.
+// PutValue implements edge.KV.
 func (s *MemStore) PutValue(key string, value []byte, done func(error)) {
 	value = slices.Clone(value)
 	s.submit(true, func() func() {
@@ -303,10 +303,10 @@ func (s *MemStore) Stats() edge.StoreStats {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	st := s.stats
-	st.Failed, st.Room = s.fail, 1<<40
+	st.Failed, st.FreeBytes = s.fail, 1<<40
 	for _, t := range s.disk.topics {
 		r := t.record()
-		st.LiveBytes += r.LiveBytes
+		st.BacklogBytes += r.BacklogBytes
 		st.FileBytes += r.Bytes
 	}
 	return st

@@ -24,7 +24,7 @@ type memTopic struct {
 
 // memSpan is one ledger with its entries from First on.
 type memSpan struct {
-	edge.Span
+	edge.LedgerInfo
 	entries []edge.Entry
 }
 
@@ -47,7 +47,7 @@ func (d *memDisk) create(name edge.TopicName, reserved []string) *memTopic {
 
 func (d *memDisk) span() *memSpan {
 	d.nextLedger++
-	return &memSpan{Span: edge.Span{Ledger: d.nextLedger - 1, Last: -1}}
+	return &memSpan{LedgerInfo: edge.LedgerInfo{Ledger: d.nextLedger - 1, Last: -1}}
 }
 
 func (t *memTopic) open() *memSpan { return t.chain[len(t.chain)-1] }
@@ -60,35 +60,35 @@ func (t *memTopic) append(m edge.Message, d *memDisk) edge.Entry {
 	e := edge.Entry{
 		Position: s.End().Next(),
 		Index:    uint64(s.MessagesBefore + s.Messages),
-		Facts:    m.Facts,
+		Meta:     m.Meta,
 		Data:     m.Data,
 	}
 	kept := e
 	kept.Data = bytes.Clone(m.Data)
-	f := &kept.Facts
+	f := &kept.Meta
 	f.Key, f.Schema, f.Tail = bytes.Clone(f.Key), bytes.Clone(f.Schema), bytes.Clone(f.Tail)
 	s.entries = append(s.entries, kept)
 	s.Last++
-	s.Messages += int64(m.Facts.Messages)
+	s.Messages += int64(m.Meta.Messages)
 	s.Bytes += int64(len(m.Data))
-	s.LastTime = m.Facts.Publish
-	t.lastAppend = m.Facts.Receive
-	if m.Sequenced && m.Facts.Producer != "" {
+	s.LastTime = m.Meta.PublishTime
+	t.lastAppend = m.Meta.ReceiveTime
+	if m.Sequenced && m.Meta.Producer != "" {
 		t.sequence(&m)
 	}
 	return e
 }
 
 func (t *memTopic) sequence(m *edge.Message) {
-	state, ok := t.sequences[m.Facts.Producer]
+	state, ok := t.sequences[m.Meta.Producer]
 	if !ok {
 		state.Highest = -1
 	}
-	state = state.Advance(&m.Facts)
+	state = state.Advance(&m.Meta)
 	state.Generated = m.Generated
-	t.sequences[m.Facts.Producer] = state
+	t.sequences[m.Meta.Producer] = state
 	for len(t.sequences) > edge.MaxSequences {
-		t.forgetSequence(m.Facts.Producer)
+		t.forgetSequence(m.Meta.Producer)
 	}
 }
 
@@ -125,12 +125,12 @@ func (t *memTopic) trim(before edge.Position) {
 	}
 }
 
-func (t *memTopic) spans() edge.Spans {
-	var s edge.Spans
+func (t *memTopic) spans() edge.LedgerList {
+	var s edge.LedgerList
 	for _, closed := range t.chain[:len(t.chain)-1] {
-		s.Closed = append(s.Closed, closed.Span)
+		s.Closed = append(s.Closed, closed.LedgerInfo)
 	}
-	s.Open = t.open().Span
+	s.Open = t.open().LedgerInfo
 	return s
 }
 
@@ -160,7 +160,7 @@ func (t *memTopic) walk(r edge.Range, lost *[]edge.Range) iter.Seq[edge.Position
 
 // gone names the part of a range that was trimmed away, and a range inside one
 // ledger that is not there, or beyond its end.
-func (t *memTopic) gone(spans edge.Spans, r edge.Range) []edge.Range {
+func (t *memTopic) gone(spans edge.LedgerList, r edge.Range) []edge.Range {
 	if !r.First.Less(spans.Open.Start()) || r.Empty() || r.First.Ledger < 1 {
 		return nil
 	}
@@ -200,12 +200,12 @@ func (t *memTopic) saveCursor(mu *sync.Mutex, name string, state edge.CursorStat
 	t.cursors[name] = state
 }
 
-func (t *memTopic) record() edge.TopicRecord {
+func (t *memTopic) record() edge.TopicSummary {
 	spans := t.spans()
 	entries, _, bytes := spans.Totals()
-	r := edge.TopicRecord{
+	r := edge.TopicSummary{
 		Name:          t.name,
-		BirthID:       t.birth,
+		IncarnationID: t.birth,
 		End:           spans.End(),
 		Entries:       entries,
 		Bytes:         bytes,
@@ -217,6 +217,6 @@ func (t *memTopic) record() edge.TopicRecord {
 	for _, c := range t.cursors {
 		r.Slowest = edge.Min(r.Slowest, c.MarkDelete)
 	}
-	r.LiveBytes = spans.BytesBetween(r.Slowest, spans.End())
+	r.BacklogBytes = spans.BytesBetween(r.Slowest, spans.End())
 	return r
 }

@@ -31,7 +31,7 @@ import (
 // called from any goroutine.
 type Twin struct {
 	mu        sync.Mutex
-	kind      edge.SubKind
+	kind      edge.SubscriptionType
 	unordered bool // Key_Shared with out-of-order delivery
 	loose     bool
 	limit     int // of unacknowledged messages per consumer, 0 for none
@@ -88,14 +88,14 @@ func (w *Twin) Loose(on bool) {
 }
 
 // Published tells of an entry, at the latest before it is acknowledged.
-func (w *Twin) Published(p edge.Position, f *edge.Facts) {
+func (w *Twin) Published(p edge.Position, f *edge.EntryMetadata) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.entry(p, f)
 }
 
 // entry finds an entry, or puts a new one in its place.
-func (w *Twin) entry(p edge.Position, f *edge.Facts) *twinEntry {
+func (w *Twin) entry(p edge.Position, f *edge.EntryMetadata) *twinEntry {
 	at := len(w.entries)
 	for at > 0 && !w.entries[at-1].position.Less(p) {
 		at--
@@ -106,7 +106,7 @@ func (w *Twin) entry(p edge.Position, f *edge.Facts) *twinEntry {
 	if f == nil {
 		return nil
 	}
-	e := &twinEntry{position: p, slot: f.Slot, due: f.DeliverAt, all: ^uint64(0) >> (64 - f.Messages)}
+	e := &twinEntry{position: p, slot: f.KeyHash, due: f.DeliverAt, all: ^uint64(0) >> (64 - f.Messages)}
 	e.left = e.all
 	w.entries = append(w.entries[:at], append([]*twinEntry{e}, w.entries[at:]...)...)
 	return e
@@ -120,7 +120,7 @@ func (w *Twin) Joined(o *edge.SubscribeOptions) {
 	defer w.mu.Unlock()
 	seat := &twinSeat{name: o.Consumer}
 	if len(w.seats) == 0 {
-		w.kind, w.unordered = o.Kind, o.OutOfOrder
+		w.kind, w.unordered = o.Type, o.OutOfOrder
 		w.slots = twinSlots{sticky: o.Sticky}
 		w.rewind()
 	}
@@ -202,17 +202,17 @@ func (w *Twin) Stalled(name string, on bool) {
 }
 
 // Acked acknowledges parts by do. A cumulative one has one part.
-func (w *Twin) Acked(parts []edge.AckPart, cumulative bool, do func()) {
+func (w *Twin) Acked(parts []edge.AckID, cumulative bool, do func()) {
 	w.mu.Lock()
 	cumulative = cumulative && len(parts) == 1
-	hit := map[*twinEntry]edge.AckPart{}
+	hit := map[*twinEntry]edge.AckID{}
 	for _, part := range parts {
 		for _, e := range w.entries {
 			switch {
 			case e.position == part.Position:
 				hit[e] = part
 			case cumulative && e.position.Less(part.Position):
-				hit[e] = edge.AckPart{}
+				hit[e] = edge.AckID{}
 			}
 		}
 	}
@@ -228,7 +228,7 @@ func (w *Twin) Acked(parts []edge.AckPart, cumulative bool, do func()) {
 	defer w.mu.Unlock()
 	for e, part := range hit {
 		e.leaving = false
-		e.ack(part.Rest)
+		e.ack(part.AckSet)
 	}
 }
 
@@ -300,10 +300,10 @@ func (w *Twin) takeBack(p edge.Position) {
 }
 
 func messagesOf(d *edge.Delivery) int {
-	if d.Rest == nil {
-		return int(d.Entry.Facts.Messages)
+	if d.AckSet == nil {
+		return int(d.Entry.Meta.Messages)
 	}
-	return ones(d.Rest...)
+	return ones(d.AckSet...)
 }
 
 func ones(words ...uint64) int {

@@ -11,7 +11,7 @@ import (
 func (w *Twin) Delivered(name string, d *edge.Delivery, now time.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	seat, e := w.seat(name), w.entry(d.Entry.Position, &d.Entry.Facts)
+	seat, e := w.seat(name), w.entry(d.Entry.Position, &d.Entry.Meta)
 	if seat == nil {
 		if !w.loose {
 			w.object("%s has left and is given %v", name, e.position)
@@ -48,8 +48,8 @@ func (w *Twin) judgeEntry(e *twinEntry, d *edge.Delivery) {
 		w.object("%v is acknowledged and comes again", e.position)
 	case d.Redelivered != count:
 		w.object("%v comes with count %d, was given back %d times", e.position, d.Redelivered, count)
-	case !e.leaving && !slices.Equal(d.Rest, rest):
-		w.object("of %v comes %x, left is %x", e.position, d.Rest, rest)
+	case !e.leaving && !slices.Equal(d.AckSet, rest):
+		w.object("of %v comes %x, left is %x", e.position, d.AckSet, rest)
 	}
 }
 

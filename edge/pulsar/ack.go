@@ -52,7 +52,7 @@ func (s *session) handleAck(cmd []byte) error {
 	a.parts = slices.Grow(a.parts[:0], len(m.IDs))
 	for i := range m.IDs {
 		id := &m.IDs[i]
-		a.parts = append(a.parts, edge.AckPart{Position: edge.Position{Ledger: id.Ledger, Entry: id.Entry}, Rest: words(id.AckSet), Size: int(id.BatchSize)})
+		a.parts = append(a.parts, edge.AckID{Position: edge.Position{Ledger: id.Ledger, Entry: id.Entry}, AckSet: words(id.AckSet), Size: int(id.BatchSize)})
 	}
 	if m.HasTxn {
 		c.core.AckIn(edge.TxnID{Most: m.TxnMost, Least: m.TxnLeast}, a.parts, m.Cumulative, s.acknowledged(c, m))
@@ -103,7 +103,7 @@ func words(set []int64) []uint64 {
 // acks is room for one ACK, which sessions share: most of them are idle.
 type acks struct {
 	cmd   wire.Ack
-	parts []edge.AckPart
+	parts []edge.AckID
 }
 
 // putAcks keeps the room for the next, but for what a large command needed.

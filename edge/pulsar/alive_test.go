@@ -133,7 +133,7 @@ func TestOneClientDoesNotFillTheLine(t *testing.T) {
 		}
 	})
 	eventually(t, "the reader is held", func() bool { return r.only().held.Load() })
-	if used, limit := r.broker.Budget().Usage(edge.SharePublish); used > limit/2 {
+	if used, limit := r.broker.Memory().Usage(edge.PoolPublish); used > limit/2 {
 		t.Errorf("it has %d of %d bytes", used, limit)
 	}
 	r.store.Release()
@@ -313,7 +313,7 @@ func TestPausesWithinAFrame(t *testing.T) {
 			}
 			c.Close() //nolint:errcheck // closed by the other side, often
 			synctest.Wait()
-			if used, _ := r.broker.Budget().Usage(edge.SharePublish); used != 0 {
+			if used, _ := r.broker.Memory().Usage(edge.PoolPublish); used != 0 {
 				t.Errorf("%s: %d bytes are held", test.name, used)
 			}
 		}

@@ -79,8 +79,8 @@ func (b *batch) cut() {
 func (b *batch) head(it *item) *wire.MessageHead {
 	d := &it.d
 	b.words = b.words[:0]
-	if len(d.Entry.Data)+maxWord*len(d.Rest) <= it.to.s.srv.longest() { // otherwise the batch comes whole
-		for _, w := range d.Rest {
+	if len(d.Entry.Data)+maxWord*len(d.AckSet) <= it.to.s.srv.longest() { // otherwise the batch comes whole
+		for _, w := range d.AckSet {
 			b.words = append(b.words, int64(w))
 		}
 	}
@@ -104,7 +104,7 @@ func (b *batch) retire(o *outbox) {
 	freed := int64(0)
 	for i := range b.items[:done] {
 		freed += b.items[i].cost()
-		b.items[i].d.Grant.Release()
+		b.items[i].d.Lease.Release()
 	}
 	o.free.Add(freed)
 	b.items = slices.Delete(b.items, 0, done)

@@ -21,7 +21,7 @@ func benchRig(b *testing.B) *rig {
 	b.Helper()
 	r := &rig{store: edgetest.NewMemStore(), log: &logged{}}
 	bo, so := edge.DefaultOptions(), DefaultOptions()
-	bo.Budget = edge.NewBudget(64 << 20)
+	bo.Memory = edge.NewLimiter(64 << 20)
 	var err error
 	if r.broker, err = edge.NewBroker(r.store, bo); err != nil {
 		b.Fatal(err)

@@ -164,7 +164,7 @@ func TestLoginHasToComeInTime(t *testing.T) {
 		t.Fatal(err)
 	}
 	trickling.closed()
-	used, _ := r.broker.Budget().Usage(edge.SharePublish)
+	used, _ := r.broker.Memory().Usage(edge.PoolPublish)
 	if used != 0 {
 		t.Errorf("publishers' memory was taken before a login: %d bytes", used)
 	}
@@ -186,7 +186,7 @@ func TestFrameHasToComeInTime(t *testing.T) {
 	}
 	c.closed()
 	r.stop()
-	if used, _ := r.broker.Budget().Usage(edge.SharePublish); used != 0 {
+	if used, _ := r.broker.Memory().Usage(edge.PoolPublish); used != 0 {
 		t.Errorf("memory of a frame that never came is still held: %d bytes", used)
 	}
 }
@@ -200,14 +200,14 @@ func TestConnectionsAreLimited(t *testing.T) {
 
 type onlyToken struct{ token, role string }
 
-func (a onlyToken) Authenticate(_ context.Context, c edge.Credentials) (edge.Login, error) {
+func (a onlyToken) Authenticate(_ context.Context, c edge.Credentials) (edge.Identity, error) {
 	if c.Method != "token" || string(c.Data) != a.token {
-		return edge.Login{}, errors.New("wrong token")
+		return edge.Identity{}, errors.New("wrong token")
 	}
-	return edge.Login{Role: a.role}, nil
+	return edge.Identity{Role: a.role}, nil
 }
 
-func (onlyToken) Holds(edge.Login) bool { return true }
+func (onlyToken) Valid(edge.Identity) bool { return true }
 
 func TestAuthenticatorDecides(t *testing.T) {
 	r := serve(t, func(o *Options, _ *edge.Options) { o.Authenticator = onlyToken{"secret", "sensor"} })

@@ -44,8 +44,8 @@ const (
 	becameInactive
 )
 
-// Room says how much may be delivered.
-func (c *consumer) Room() int { return c.s.out.room(c) }
+// WritableBytes says how much may be delivered.
+func (c *consumer) WritableBytes() int { return c.s.out.room(c) }
 
 // Deliver queues an entry, which is not written before Flush.
 func (c *consumer) Deliver(d edge.Delivery) { c.s.out.deliver(c, d) }

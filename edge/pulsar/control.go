@@ -15,7 +15,7 @@ type control struct {
 	half   int  // which of own is filling
 	own    [2][inlineBytes]byte
 	frames int        // answers among them, each of which holds a slot
-	grant  edge.Grant // memory of the large ones among them
+	grant  edge.Lease // memory of the large ones among them
 }
 
 // grow makes room for n bytes behind buf.
@@ -53,13 +53,13 @@ type gathered struct {
 	buf    []byte
 	lent   bool
 	frames int
-	grant  edge.Grant // whoever ends them releases it
+	grant  edge.Lease // whoever ends them releases it
 }
 
 // take empties c. What it returns goes back by release before the next take.
 func (c *control) take() gathered {
 	g := gathered{c.buf, c.lent, c.frames, c.grant}
-	c.buf, c.lent, c.frames, c.grant = nil, false, 0, edge.Grant{}
+	c.buf, c.lent, c.frames, c.grant = nil, false, 0, edge.Lease{}
 	c.half = 1 - c.half
 	return g
 }

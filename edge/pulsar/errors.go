@@ -27,7 +27,7 @@ type fault struct {
 func faults() []fault {
 	const storage = "The broker cannot store anything now"
 	return []fault{
-		{edge.ErrName, pulsarpb.ServerError_InvalidTopicName, "Invalid topic name", true},
+		{edge.ErrInvalidTopicName, pulsarpb.ServerError_InvalidTopicName, "Invalid topic name", true},
 		{edge.ErrBadRequest, pulsarpb.ServerError_MetadataError, "The request makes no sense", true},
 		{edge.ErrNotAllowed, pulsarpb.ServerError_NotAllowedError, "Not allowed", true},
 		{edge.ErrNamespaceNotFound, pulsarpb.ServerError_TopicNotFound, "Namespace not found", false},
@@ -41,30 +41,30 @@ func faults() []fault {
 		{edge.ErrExists, pulsarpb.ServerError_NotAllowedError, "It exists already", true},
 		{edge.ErrNotEmpty, pulsarpb.ServerError_NotAllowedError, "It is not empty", true},
 		{edge.ErrTopicInUse, pulsarpb.ServerError_ConsumerBusy, "Others are connected", true},
-		{edge.ErrWaiting, pulsarpb.ServerError_NotAllowedError, "Messages wait there", true},
+		{edge.ErrUnforwardedBacklog, pulsarpb.ServerError_NotAllowedError, "Messages wait there", true},
 		{edge.ErrConsumerBusy, pulsarpb.ServerError_ConsumerBusy, "Consumer is already connected", true},
 		{edge.ErrProducerBusy, pulsarpb.ServerError_ProducerBusy, "Producer is already connected", true},
 		{edge.ErrTypeMismatch, pulsarpb.ServerError_ConsumerBusy, "Subscription is of different type", true},
-		{edge.ErrSticky, pulsarpb.ServerError_ConsumerAssignError, "Key ranges conflict", true},
+		{edge.ErrHashRangeConflict, pulsarpb.ServerError_ConsumerAssignError, "Key ranges conflict", true},
 		{edge.ErrFenced, pulsarpb.ServerError_ProducerFenced, "Producer was fenced", true},
 		{edge.ErrTerminated, pulsarpb.ServerError_TopicTerminatedError, "Topic was already terminated", false},
 		{edge.ErrQuotaHold, pulsarpb.ServerError_ProducerBlockedQuotaExceededError, "Cannot create producer on topic with backlog quota exceeded", false},
 		{edge.ErrQuotaFail, pulsarpb.ServerError_ProducerBlockedQuotaExceededException, "Cannot create producer on topic with backlog quota exceeded", false},
 		{edge.ErrLimit, pulsarpb.ServerError_NotAllowedError, "A limit is reached", true},
-		{edge.ErrSchemaForm, pulsarpb.ServerError_IncompatibleSchema, "Invalid schema", true},
-		{edge.ErrSchema, pulsarpb.ServerError_IncompatibleSchema, "Incompatible schema", true},
+		{edge.ErrInvalidSchema, pulsarpb.ServerError_IncompatibleSchema, "Invalid schema", true},
+		{edge.ErrIncompatibleSchema, pulsarpb.ServerError_IncompatibleSchema, "Incompatible schema", true},
 		{edge.ErrUnauthorized, pulsarpb.ServerError_AuthorizationError, "Client is not authorized", true},
 		{edge.ErrUnloaded, pulsarpb.ServerError_ServiceNotReady, "Topic is temporarily unavailable", false},
 		{edge.ErrClosing, pulsarpb.ServerError_ServiceNotReady, "The broker is stopping", false},
-		{edge.ErrGone, pulsarpb.ServerError_ServiceNotReady, "It was closed meanwhile", false},
+		{edge.ErrClosed, pulsarpb.ServerError_ServiceNotReady, "It was closed meanwhile", false},
 		{edge.ErrTxnNotFound, pulsarpb.ServerError_TransactionNotFound, "The transaction was not found", true},
 		{edge.ErrTxnCoordinator, pulsarpb.ServerError_TransactionCoordinatorNotFound, "The transaction coordinator was not found", true},
 		{edge.ErrTxnStatus, pulsarpb.ServerError_InvalidTxnStatus, "The transaction has another status", true},
 		{edge.ErrTxnConflict, pulsarpb.ServerError_TransactionConflict, "It is acknowledged already, or in a transaction", true},
 		{edge.ErrStoreFull, pulsarpb.ServerError_PersistenceError, storage, false},
-		{edge.ErrLedgerFailed, pulsarpb.ServerError_PersistenceError, storage, false},
+		{edge.ErrLogFailed, pulsarpb.ServerError_PersistenceError, storage, false},
 		{edge.ErrStorage, pulsarpb.ServerError_PersistenceError, storage, false},
-		{edge.ErrDamaged, pulsarpb.ServerError_PersistenceError, "Stored data is damaged", false},
+		{edge.ErrCorrupt, pulsarpb.ServerError_PersistenceError, "Stored data is damaged", false},
 		{edge.ErrDuplicate, pulsarpb.ServerError_PersistenceError, "It is not known yet whether the message is a duplicate", false},
 		{edge.ErrChecksum, pulsarpb.ServerError_ChecksumError, "Checksum failed on the broker", false},
 		{edge.ErrBadMessage, pulsarpb.ServerError_MetadataError, "The message's metadata cannot be used", true},
@@ -96,14 +96,14 @@ func (f *fault) sentence(err error) string {
 	var busy *edge.InUseError
 	detail := ""
 	if errors.As(err, &busy) {
-		detail = busy.What
+		detail = busy.Resource
 	} else if _, behind, ok := strings.Cut(err.Error(), f.err.Error()+": "); ok {
 		detail = shortened(behind)
 	}
 	switch {
 	case detail == "" || misleading(f.code, detail):
 		return f.text
-	case errors.Is(f.err, edge.ErrName):
+	case errors.Is(f.err, edge.ErrInvalidTopicName):
 		return f.text + ": " + detail
 	}
 	return detail

@@ -17,11 +17,11 @@ func TestExplain(t *testing.T) {
 		code pulsarpb.ServerError
 		text string
 	}{
-		{fmt.Errorf("open: %w: %q is odd", edge.ErrName, "x"), pulsarpb.ServerError_InvalidTopicName, `Invalid topic name: "x" is odd`},
+		{fmt.Errorf("open: %w: %q is odd", edge.ErrInvalidTopicName, "x"), pulsarpb.ServerError_InvalidTopicName, `Invalid topic name: "x" is odd`},
 		{fmt.Errorf("%w: Topic not found t", edge.ErrTopicNotFound), pulsarpb.ServerError_TopicNotFound, "Topic not found t"},
 		{edge.ErrTopicNotFound, pulsarpb.ServerError_TopicNotFound, "Topic not found"},
-		{&edge.InUseError{Err: edge.ErrProducerBusy, What: "It is taken"}, pulsarpb.ServerError_ProducerBusy, "It is taken"},
-		{fmt.Errorf("add: %w", &edge.InUseError{Err: edge.ErrSticky, What: "Range conflict"}), pulsarpb.ServerError_ConsumerAssignError, "Range conflict"},
+		{&edge.InUseError{Err: edge.ErrProducerBusy, Resource: "It is taken"}, pulsarpb.ServerError_ProducerBusy, "It is taken"},
+		{fmt.Errorf("add: %w", &edge.InUseError{Err: edge.ErrHashRangeConflict, Resource: "Range conflict"}), pulsarpb.ServerError_ConsumerAssignError, "Range conflict"},
 		{fmt.Errorf("%w: write /var/lib/x: input/output error", edge.ErrStorage), pulsarpb.ServerError_PersistenceError, "The broker cannot store anything now"},
 		{fmt.Errorf("seek: %w", context.Canceled), pulsarpb.ServerError_ServiceNotReady, "The request was given up"},
 		{errors.New("surprise in /var/lib"), pulsarpb.ServerError_UnknownError, "The broker failed"},

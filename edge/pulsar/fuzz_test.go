@@ -112,13 +112,13 @@ const oneToken = "the one token"
 
 type byOneToken struct{}
 
-func (byOneToken) Holds(edge.Login) bool { return true }
+func (byOneToken) Valid(edge.Identity) bool { return true }
 
-func (byOneToken) Authenticate(_ context.Context, c edge.Credentials) (edge.Login, error) {
+func (byOneToken) Authenticate(_ context.Context, c edge.Credentials) (edge.Identity, error) {
 	if string(c.Data) != oneToken {
-		return edge.Login{}, edge.ErrUnauthorized
+		return edge.Identity{}, edge.ErrUnauthorized
 	}
-	return edge.Login{Role: "known", Method: c.Method}, nil
+	return edge.Identity{Role: "known", Method: c.Method}, nil
 }
 
 // recital is a client that says its bytes, whatever it hears, and leaves.
@@ -142,7 +142,7 @@ func (r *recital) Write(p []byte) (int, error) {
 func fuzzRig(f *testing.F) *rig {
 	r := &rig{store: edgetest.NewMemStore(), log: &logged{}}
 	bo, so := edge.DefaultOptions(), DefaultOptions()
-	bo.Budget, bo.Topics, bo.SubscriptionsPerTopic = edge.NewBudget(8<<20), 20, 20
+	bo.Memory, bo.Topics, bo.SubscriptionsPerTopic = edge.NewLimiter(8<<20), 20, 20
 	so.Logger = slog.New(slog.NewTextHandler(r.log, &slog.HandlerOptions{Level: slog.LevelError}))
 	so.MaxMessageSize = 64 << 10
 	so.LivenessTimeout = time.Millisecond

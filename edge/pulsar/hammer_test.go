@@ -20,7 +20,7 @@ func TestHammer(t *testing.T) {
 	r := serve(t, probeWithin(5*time.Millisecond), func(o *Options, b *edge.Options) {
 		o.Replies, o.Requests, o.DeliveryBytes = 20, 4, 4<<10
 		o.StallTimeout = 5 * time.Millisecond
-		b.Budget = edge.NewBudget(4 << 20)
+		b.Memory = edge.NewLimiter(4 << 20)
 	})
 	const clients, rounds = 6, 6
 	var wg sync.WaitGroup
@@ -54,7 +54,7 @@ func TestHammer(t *testing.T) {
 		return r.server.Sessions() == 0 && st.Producers == 0 && st.Consumers == 0
 	})
 	eventually(t, "all memory is free", func() bool {
-		used, _ := r.broker.Budget().Usage(edge.SharePublish)
+		used, _ := r.broker.Memory().Usage(edge.PoolPublish)
 		return used == 0 && r.reads() == 0
 	})
 	if lines := r.log.with("defect"); len(lines) > 0 {

@@ -68,9 +68,9 @@ func newRig(t *testing.T, tweaks ...tweak) *rig {
 	t.Cleanup(func() { goleak.VerifyNone(t, leaks) })
 	r := &rig{t: t, store: edgetest.NewMemStore(), log: &logged{}}
 	bo, so := edge.DefaultOptions(), DefaultOptions()
-	bo.SchemaRules = schema.Rules{}
+	bo.SchemaChecker = schema.Rules{}
 	bo.FailoverDelay = time.Millisecond
-	bo.Budget = edge.NewBudget(32 << 20)
+	bo.Memory = edge.NewLimiter(32 << 20)
 	so.Logger = slog.New(slog.NewTextHandler(r.log, nil))
 	so.MaxMessageSize = 1 << 20
 	for _, tweak := range tweaks {

@@ -63,7 +63,7 @@ func (s *session) logRefusal(op operation, code pulsarpb.ServerError, err error)
 
 // routine reports whether err is transient and clients retry it without a person's help.
 func routine(err error) bool {
-	for _, transient := range []error{edge.ErrUnloaded, edge.ErrClosing, edge.ErrGone, edge.ErrDuplicate, edge.ErrConsumerNotFound, context.Canceled} {
+	for _, transient := range []error{edge.ErrUnloaded, edge.ErrClosing, edge.ErrClosed, edge.ErrDuplicate, edge.ErrConsumerNotFound, context.Canceled} {
 		if errors.Is(err, transient) {
 			return true
 		}

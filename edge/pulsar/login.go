@@ -25,10 +25,10 @@ import (
 
 // login is who a client has proved to be.
 type login struct {
-	role      string                     // fixed from CONNECT on
-	now       atomic.Pointer[edge.Login] // nil where nobody is asked
-	refreshes bool                       // it can be asked again
-	asked     atomic.Bool                // and has not answered yet
+	role      string                        // fixed from CONNECT on
+	now       atomic.Pointer[edge.Identity] // nil where nobody is asked
+	refreshes bool                          // it can be asked again
+	asked     atomic.Bool                   // and has not answered yet
 }
 
 // errExpired ends a session whose client has not proved itself anew.
@@ -54,7 +54,7 @@ func (s *session) identify(m *pulsarpb.CommandConnect) error {
 	return nil
 }
 
-func (s *session) authenticate(method string, data []byte) (edge.Login, error) {
+func (s *session) authenticate(method string, data []byte) (edge.Identity, error) {
 	ctx, cancel := context.WithTimeout(s.ctx, s.srv.opts.HandshakeTimeout)
 	defer cancel()
 	c := edge.Credentials{Method: method, Data: data}
@@ -87,7 +87,7 @@ func oldAuthMethod(m pulsarpb.AuthMethod) string {
 // time.
 func (s *session) proved() error {
 	l := s.login.now.Load()
-	if l == nil || s.srv.opts.Authenticator.Holds(*l) {
+	if l == nil || s.srv.opts.Authenticator.Valid(*l) {
 		return nil
 	}
 	if l.Method == "tls" {
@@ -105,7 +105,7 @@ func (s *session) proved() error {
 		ServerVersion:   &s.srv.opts.ServerVersion,
 		Challenge:       &pulsarpb.AuthData{AuthMethodName: &l.Method, AuthData: []byte("PulsarAuthRefresh")},
 		ProtocolVersion: &s.protocol,
-	}, edge.Grant{})
+	}, edge.Lease{})
 	return nil
 }
 

@@ -18,22 +18,22 @@ import (
 // dated takes "role" and "role until-ms" as tokens, and tells the time.
 type dated struct{ now atomic.Int64 }
 
-func (d *dated) Authenticate(_ context.Context, c edge.Credentials) (edge.Login, error) {
+func (d *dated) Authenticate(_ context.Context, c edge.Credentials) (edge.Identity, error) {
 	role, until, _ := strings.Cut(string(c.Data), " ")
 	ms, _ := strconv.ParseInt(until, 10, 64)
 	switch {
 	case c.Method != "token" || role == "bad":
-		return edge.Login{}, errors.New("no good token")
+		return edge.Identity{}, errors.New("no good token")
 	case ms == 0:
-		return edge.Login{Role: role, Method: c.Method}, nil
+		return edge.Identity{Role: role, Method: c.Method}, nil
 	case ms <= d.now.Load():
-		return edge.Login{}, errors.New("expired")
+		return edge.Identity{}, errors.New("expired")
 	}
-	return edge.Login{Role: role, Method: c.Method, Until: time.UnixMilli(ms)}, nil
+	return edge.Identity{Role: role, Method: c.Method, Expires: time.UnixMilli(ms)}, nil
 }
 
-func (d *dated) Holds(l edge.Login) bool {
-	return l.Until.IsZero() || d.now.Load() < l.Until.UnixMilli()
+func (d *dated) Valid(l edge.Identity) bool {
+	return l.Expires.IsZero() || d.now.Load() < l.Expires.UnixMilli()
 }
 
 const failedLogin = `ERROR {request_id:18446744073709551615 error:AuthenticationError message:"Failed to authenticate"}`

@@ -70,16 +70,16 @@ func (o *outbox) reply(answer proto.Message) {
 // settle queues the answer that build, called with the outbox locked, gives. Without
 // one the slot is free again, and false is returned.
 func (o *outbox) settle(build func() proto.Message) bool {
-	return o.settleLarge(build, edge.Grant{})
+	return o.settleLarge(build, edge.Lease{})
 }
 
 // replyLarge is reply for an answer for which memory was taken. It is released when
 // the answer is written.
-func (o *outbox) replyLarge(answer proto.Message, memory edge.Grant) {
+func (o *outbox) replyLarge(answer proto.Message, memory edge.Lease) {
 	o.settleLarge(func() proto.Message { return answer }, memory)
 }
 
-func (o *outbox) settleLarge(build func() proto.Message, memory edge.Grant) bool {
+func (o *outbox) settleLarge(build func() proto.Message, memory edge.Lease) bool {
 	agreed, queued := o.tryReply(build, memory)
 	if queued {
 		o.poke()
@@ -90,7 +90,7 @@ func (o *outbox) settleLarge(build func() proto.Message, memory edge.Grant) bool
 	return agreed
 }
 
-func (o *outbox) tryReply(build func() proto.Message, memory edge.Grant) (agreed, queued bool) {
+func (o *outbox) tryReply(build func() proto.Message, memory edge.Lease) (agreed, queued bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.flushLocked()
@@ -112,7 +112,7 @@ func (o *outbox) addLocked(frame []byte) {
 
 // pushLarge queues a frame that answers nothing, for which memory was taken. Whoever
 // calls it looks first at how much waits.
-func (o *outbox) pushLarge(m proto.Message, memory edge.Grant) {
+func (o *outbox) pushLarge(m proto.Message, memory edge.Lease) {
 	o.mu.Lock()
 	ended := o.ended
 	if !ended {
@@ -203,7 +203,7 @@ func (o *outbox) deliver(c *consumer, d edge.Delivery) {
 	o.mu.Lock()
 	if o.ended || c.dead {
 		o.mu.Unlock()
-		d.Grant.Release()
+		d.Lease.Release()
 		return
 	}
 	o.queue.push(it)
@@ -259,9 +259,9 @@ func (o *outbox) end() {
 	}
 	g := o.control.take()
 	o.control.release(g)
-	var grants []edge.Grant
+	var grants []edge.Lease
 	for !o.queue.empty() {
-		grants = append(grants, o.queue.pop().d.Grant)
+		grants = append(grants, o.queue.pop().d.Lease)
 	}
 	o.pushed, o.starved = nil, nil
 	o.mu.Unlock()

@@ -75,7 +75,7 @@ func TestASuccessorWaitsForTheAnswersBeforeIt(t *testing.T) {
 	late, goOn := context.WithCancel(t.Context())
 	defer goOn()
 	r.store.Fail(errors.New("no space"))
-	other.Publish(edge.Message{Data: []byte("m"), Facts: edge.Facts{Messages: 1}}, func(edge.Receipt, error) { close(failed); <-sent })
+	other.Publish(edge.Message{Data: []byte("m"), Meta: edge.EntryMetadata{Messages: 1}}, func(edge.Receipt, error) { close(failed); <-sent })
 	<-failed
 	r.store.Fail(nil)
 	other.Close(func() { <-late.Done() }) // behind the word of the end, before the answer

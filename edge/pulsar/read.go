@@ -72,7 +72,7 @@ func (s *session) frame(h wire.Header) error {
 		err = s.decoded(h, cmd, c)
 	}
 	s.loan.Release()
-	s.loan = edge.Grant{}
+	s.loan = edge.Lease{}
 	return err
 }
 
@@ -152,23 +152,23 @@ func (s *session) fill(buf []byte) error {
 // takeMemory takes a grant for the frame in hand. While there is none, this client is
 // not read from: that is what holds it back.
 func (s *session) takeMemory(n int) error {
-	budget := s.srv.broker.Budget()
-	grant, ok := budget.TryTake(edge.SharePublish, int64(n))
+	budget := s.srv.broker.Memory()
+	grant, ok := budget.TryAcquire(edge.PoolPublish, int64(n))
 	if ok {
 		s.loan = grant
 		return nil
 	}
 	return s.wait(func() (err error) {
-		s.loan, err = budget.Take(s.ctx, edge.SharePublish, int64(n))
+		s.loan, err = budget.Acquire(s.ctx, edge.PoolPublish, int64(n))
 		return err
 	})
 }
 
 // takeRoom takes memory for an answer of so many bytes, of the share of what waits for
 // clients. While there is none, this client is not read from.
-func (s *session) takeRoom(n int) (grant edge.Grant, err error) {
+func (s *session) takeRoom(n int) (grant edge.Lease, err error) {
 	err = s.wait(func() (err error) {
-		grant, err = s.srv.broker.Budget().Take(s.ctx, edge.ShareRead, int64(n))
+		grant, err = s.srv.broker.Memory().Acquire(s.ctx, edge.PoolRead, int64(n))
 		return err
 	})
 	return grant, err

@@ -36,7 +36,7 @@ func (s *session) handleGetSchema(c *pulsarpb.BaseCommand) error {
 
 func (s *session) getSchema(ctx context.Context, m *pulsarpb.CommandGetSchema) {
 	// The memory is taken before the schema is read: as a command, and as a frame.
-	memory, err := s.srv.broker.Budget().Take(ctx, edge.ShareRead, 2*edge.MaxSchemaBytes)
+	memory, err := s.srv.broker.Memory().Acquire(ctx, edge.PoolRead, 2*edge.MaxSchemaBytes)
 	var found edge.Schema
 	var version int64
 	if err == nil {
@@ -74,7 +74,7 @@ func (s *session) findSchema(ctx context.Context, m *pulsarpb.CommandGetSchema) 
 	asked := int64(-1)
 	if m.SchemaVersion != nil {
 		if len(m.SchemaVersion) == 0 {
-			return found, 0, fmt.Errorf("%w: Empty schema version", edge.ErrSchema)
+			return found, 0, fmt.Errorf("%w: Empty schema version", edge.ErrIncompatibleSchema)
 		}
 		if asked = versionOf(m.SchemaVersion); asked < 0 {
 			return found, 0, fmt.Errorf("%w: Topic not found or no-schema %s", edge.ErrSchemaNotFound, name)
@@ -164,7 +164,7 @@ func (s *session) answerPutSchema(m *pulsarpb.CommandGetOrCreateSchema, version 
 // producerSchema is the schema that a producer brings, nil for none.
 func producerSchema(m *pulsarpb.Schema, name edge.TopicName) (*edge.Schema, error) {
 	if m.GetType() == pulsarpb.Schema_AutoConsume {
-		return nil, fmt.Errorf("%w: Schema AUTO_CONSUME is a client-side schema type", edge.ErrSchema)
+		return nil, fmt.Errorf("%w: Schema AUTO_CONSUME is a client-side schema type", edge.ErrIncompatibleSchema)
 	}
 	return consumerSchema(m, name), nil
 }

@@ -28,7 +28,7 @@ func (s *session) handleSeek(d *pulsarpb.BaseCommand) error {
 	switch {
 	case m.MessageId != nil:
 		to.Position = position(m.GetMessageId())
-		to.Rest = words(m.GetMessageId().GetAckSet())
+		to.AckSet = words(m.GetMessageId().GetAckSet())
 	case m.MessagePublishTime != nil:
 		to.ByTime, to.Time = true, int64(m.GetMessagePublishTime())
 	default:

@@ -66,7 +66,7 @@ func (s *session) handleSend(h wire.Header) error {
 		p.core.Refuse(m, err, done)
 		return nil
 	}
-	m.Facts.Producer = p.core.Name()
+	m.Meta.Producer = p.core.Name()
 	p.core.Publish(m, done)
 	return nil
 }
@@ -102,7 +102,7 @@ func (s *session) entry(size int) (m edge.Message, buf *entryBuffer, err error) 
 	if err := s.fill(m.Data); err != nil {
 		return m, nil, err
 	}
-	m.Grant, s.loan = s.loan, edge.Grant{}
+	m.Lease, s.loan = s.loan, edge.Lease{}
 	return m, buf, nil
 }
 
@@ -161,14 +161,14 @@ func (s *session) describe(m *edge.Message) error {
 	case w.Check(maxBatch) != nil:
 		return fmt.Errorf("%w: The batch cannot hold as many messages as it claims", edge.ErrBadMessage)
 	}
-	f := &m.Facts
-	f.Sequence = s.send.SequenceID
-	f.Highest = max(f.Sequence, s.send.HighestSequenceID)
+	f := &m.Meta
+	f.SequenceID = s.send.SequenceID
+	f.HighestSequenceID = max(f.SequenceID, s.send.HighestSequenceID)
 	f.Messages, f.Batch = max(w.NumMessages, 1), w.Batch
-	f.Slot = w.Slot()
+	f.KeyHash = w.Slot()
 	s.describeTxn(f, &w)
 	s.describeContent(f, &w)
-	f.Publish, f.Event = w.PublishTime, w.EventTime
+	f.PublishTime, f.Event = w.PublishTime, w.EventTime
 	if w.HasDeliverAt {
 		f.DeliverAt = w.DeliverAt
 	}
@@ -184,18 +184,18 @@ type arrival struct {
 }
 
 // stamp states when an entry came. Those of one read have come together: the clocks are asked once.
-func (s *session) stamp(f *edge.Facts) {
+func (s *session) stamp(f *edge.EntryMetadata) {
 	a := &s.arrived
 	if read := s.src.heard.Load(); read != a.read {
 		s.srv.broker.Stamp(f)
-		*a = arrival{read, f.Receive, f.ReceiveMono, f.Boot}
+		*a = arrival{read, f.ReceiveTime, f.ReceiveMono, f.Boot}
 	}
-	f.Receive, f.ReceiveMono, f.Boot = a.wall, a.mono, a.boot
+	f.ReceiveTime, f.ReceiveMono, f.Boot = a.wall, a.mono, a.boot
 }
 
 // describeTxn states the transaction of a message. The Go client names it in the command
 // alone; the reference then delivers what was aborted (watched on 4.0.7).
-func (s *session) describeTxn(f *edge.Facts, w *wire.Message) {
+func (s *session) describeTxn(f *edge.EntryMetadata, w *wire.Message) {
 	switch {
 	case s.send.HasTxn:
 		f.InTxn, f.Txn = true, edge.TxnID{Most: s.send.TxnMost, Least: s.send.TxnLeast}
@@ -205,7 +205,7 @@ func (s *session) describeTxn(f *edge.Facts, w *wire.Message) {
 }
 
 // describeContent states what kind of content an entry has.
-func (s *session) describeContent(f *edge.Facts, w *wire.Message) {
+func (s *session) describeContent(f *edge.EntryMetadata, w *wire.Message) {
 	if w.HasPartitionKey && len(w.PartitionKey) <= maxKey {
 		f.Key, f.KeyBinary = w.PartitionKey, w.PartitionKeyB64
 	}
@@ -218,7 +218,7 @@ func (s *session) describeContent(f *edge.Facts, w *wire.Message) {
 		f.Schema = w.SchemaVersion
 	}
 	if w.IsChunk() && len(w.UUID) <= maxChunkID && w.ChunkID >= 0 && w.ChunkID < w.NumChunks {
-		f.Chunk = edge.Chunk{UUID: string(w.UUID), ID: w.ChunkID, Of: w.NumChunks}
+		f.Chunk = edge.Chunk{UUID: string(w.UUID), ID: w.ChunkID, Total: w.NumChunks}
 	}
 }
 
@@ -275,8 +275,8 @@ func (s *session) deviceFailed(err error) bool {
 // unanswered knows the errors behind which CLOSE_PRODUCER comes.
 func unanswered(err error) bool {
 	for _, e := range []error{
-		edge.ErrGone, edge.ErrUnloaded, edge.ErrTerminated, edge.ErrClosing, edge.ErrFenced,
-		edge.ErrStorage, edge.ErrStoreFull, edge.ErrLedgerFailed, edge.ErrQuotaHold, edge.ErrQuotaFail,
+		edge.ErrClosed, edge.ErrUnloaded, edge.ErrTerminated, edge.ErrClosing, edge.ErrFenced,
+		edge.ErrStorage, edge.ErrStoreFull, edge.ErrLogFailed, edge.ErrQuotaHold, edge.ErrQuotaFail,
 	} {
 		if errors.Is(err, e) {
 			return true

@@ -33,8 +33,8 @@ type Server struct {
 	watching      atomic.Int64 // watchers of all sessions
 	logins        loginMemory
 	requests      chan struct{} // semaphore of the requests of all sessions
-	complaints    edge.Complaints
-	lobby         *edge.Lobby     // of those who are not logged in
+	complaints    edge.LogLimiter
+	lobby         *edge.Admission // of those who are not logged in
 	coordinating  atomic.Bool     // somebody has asked for the transaction coordinator
 	run           context.Context // ends when connections are to be cut
 	cut           context.CancelCauseFunc
@@ -73,16 +73,16 @@ func New(broker *edge.Broker, o Options) (*Server, error) {
 		listeners: map[net.Listener]struct{}{}, sessions: map[*session]struct{}{}, hosts: map[string]int{},
 	}
 	s.complaints.Log = o.Logger
-	s.lobby = edge.NewLobby(min(strangers, o.Connections/2), &s.complaints)
+	s.lobby = edge.NewAdmission(min(strangers, o.Connections/2), &s.complaints)
 	s.run, s.cut = context.WithCancelCause(context.Background())
 	s.deliveryBytes = int64(o.DeliveryBytes)
 	if s.deliveryBytes <= 0 {
-		_, limit := broker.Budget().Usage(edge.ShareRead)
+		_, limit := broker.Memory().Usage(edge.PoolRead)
 		s.deliveryBytes = min(max(limit/8, 64<<10), 1<<20)
 	}
-	_, publishes := broker.Budget().Usage(edge.SharePublish)
+	_, publishes := broker.Memory().Usage(edge.PoolPublish)
 	s.ahead = max(publishes/3, 1)
-	s.requests = make(chan struct{}, max(broker.Budget().Limit()/requestBytes, 2*int64(o.Requests), 1))
+	s.requests = make(chan struct{}, max(broker.Memory().Limit()/requestBytes, 2*int64(o.Requests), 1))
 	s.logins.limit = max(s.deliveryBytes, 1<<20)
 	return s, s.advertise()
 }

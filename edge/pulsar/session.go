@@ -58,7 +58,7 @@ type session struct {
 	consumers table[*consumer]
 	watches   map[uint64]*watch // by the client's ids; nil without any
 	resets    []reset           // seeks and unsubscriptions that are being worked on
-	loan      edge.Grant        // memory of the frame in hand
+	loan      edge.Lease        // memory of the frame in hand
 	scratch   [512]byte         // the command in hand, if it is short
 	send      wire.Send
 	arrived   arrival
@@ -71,7 +71,7 @@ func newSession(srv *Server, conn net.Conn) *session {
 		srv: srv, conn: conn, address: conn.RemoteAddr().String(), known: func() {},
 		src: source{
 			conn: conn, pause: srv.opts.FrameTimeout, hurry: srv.opts.Hurry,
-			crowded: func() bool { return srv.broker.Budget().Contended(edge.SharePublish) },
+			crowded: func() bool { return srv.broker.Memory().Contended(edge.PoolPublish) },
 		},
 		slots:     newSlots(srv.opts.Replies, &srv.connections),
 		removed:   make(chan struct{}),
@@ -196,7 +196,7 @@ func (s *session) requestFor(ctx context.Context, work func(ctx context.Context)
 		return err
 	}
 	loan := s.loan
-	s.loan = edge.Grant{}
+	s.loan = edge.Lease{}
 	s.requests.Go(func() {
 		defer func() {
 			loan.Release()

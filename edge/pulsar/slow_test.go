@@ -43,7 +43,7 @@ func filled(t *testing.T, dial func() *client, topic string, n, size int) (login
 
 // reads is what is held of the share of reads.
 func (r *rig) reads() int64 {
-	used, _ := r.broker.Budget().Usage(edge.ShareRead)
+	used, _ := r.broker.Memory().Usage(edge.PoolRead)
 	return used
 }
 

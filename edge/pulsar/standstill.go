@@ -26,7 +26,7 @@ func (w *writer) standStill(b *batch) {
 			g.Release()
 		}
 		for c, ds := range returned {
-			c.core.GiveBack(ds)
+			c.core.Return(ds)
 		}
 	}
 }
@@ -48,13 +48,13 @@ func (o *outbox) withdraw(items []item) []item {
 }
 
 // sortByConsumer divides items by who they are for.
-func sortByConsumer(o *outbox, items []item) (returned map[*consumer][]edge.Delivery, dropped []edge.Grant) {
+func sortByConsumer(o *outbox, items []item) (returned map[*consumer][]edge.Delivery, dropped []edge.Lease) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	returned = map[*consumer][]edge.Delivery{}
 	for _, it := range items {
 		if it.to.dead {
-			dropped = append(dropped, it.d.Grant)
+			dropped = append(dropped, it.d.Lease)
 			continue
 		}
 		returned[it.to] = append(returned[it.to], it.d)

@@ -136,7 +136,7 @@ func TestIdleSessionHoldsLittle(t *testing.T) {
 	if s.out.control.lent || !s.out.queue.empty() || cap(s.out.pushed) > 64 {
 		t.Error("an idle outbox holds buffers")
 	}
-	if used, _ := r.broker.Budget().Usage(edge.SharePublish); used != 0 {
+	if used, _ := r.broker.Memory().Usage(edge.PoolPublish); used != 0 {
 		t.Errorf("%d bytes of publishes are held", used)
 	}
 }

@@ -103,7 +103,7 @@ func (c *consumer) make(ctx context.Context, request uint64, o edge.SubscribeOpt
 		return
 	}
 	c.core = core
-	s.debug("consumer subscribed", c.operation(""), "consumer", o.Consumer, "type", o.Kind.String())
+	s.debug("consumer subscribed", c.operation(""), "consumer", o.Consumer, "type", o.Type.String())
 	if !s.out.settle(func() proto.Message { return c.completeLocked(request) }) {
 		core.Close()
 	}
@@ -112,9 +112,9 @@ func (c *consumer) make(ctx context.Context, request uint64, o edge.SubscribeOpt
 // subscribeOptions checks a request in itself.
 func (s *session) subscribeOptions(m *pulsarpb.CommandSubscribe) (edge.TopicName, edge.SubscribeOptions, error) {
 	o := edge.SubscribeOptions{
-		ID: m.GetConsumerId(), Name: m.GetSubscription(), Kind: edge.SubKind(m.GetSubType()),
+		ID: m.GetConsumerId(), Name: m.GetSubscription(), Type: edge.SubscriptionType(m.GetSubType()),
 		Durable: m.GetDurable(), Consumer: m.GetConsumerName(), Priority: int(m.GetPriorityLevel()),
-		Initial:       edge.Initial(m.GetInitialPosition()),
+		Initial:       edge.InitialPosition(m.GetInitialPosition()),
 		Rollback:      rollback(m.GetStartMessageRollbackDurationSec()),
 		ReadCompacted: m.GetReadCompacted(), Epoch: -1,
 	}
@@ -168,7 +168,7 @@ func rollback(seconds uint64) time.Duration {
 
 // keyShared sets how a Key_Shared consumer wants its keys.
 func keyShared(o *edge.SubscribeOptions, m *pulsarpb.KeySharedMeta) {
-	if m == nil || o.Kind != edge.KeyShared {
+	if m == nil || o.Type != edge.KeyShared {
 		return
 	}
 	o.Sticky = m.GetKeySharedMode() == pulsarpb.KeySharedMode_STICKY
@@ -177,6 +177,6 @@ func keyShared(o *edge.SubscribeOptions, m *pulsarpb.KeySharedMeta) {
 		return
 	}
 	for _, r := range m.GetHashRanges() {
-		o.Ranges = append(o.Ranges, edge.SlotRange{First: int(r.GetStart()), Last: int(r.GetEnd())})
+		o.Ranges = append(o.Ranges, edge.HashRange{First: int(r.GetStart()), Last: int(r.GetEnd())})
 	}
 }

@@ -14,8 +14,8 @@ import (
 // Producers and consumers are refused with a reason at the memory limit. Closing them makes
 // room at once, also for other connections.
 func TestClientObjectsAreChargedToTheMemoryLimit(t *testing.T) {
-	r := serve(t, func(_ *Options, o *edge.Options) { o.Budget = edge.NewBudget(1 << 20) })
-	objects := r.broker.Budget().Objects()
+	r := serve(t, func(_ *Options, o *edge.Options) { o.Memory = edge.NewLimiter(1 << 20) })
+	objects := r.broker.Memory().Objects()
 	long := strings.Repeat("v", maxProducerMetadata-1)
 	producer := func(id uint64) *pulsarpb.CommandProducer {
 		m := producerCmd("t", id, id)
@@ -42,7 +42,7 @@ func TestClientObjectsAreChargedToTheMemoryLimit(t *testing.T) {
 	d.hear("PRODUCER_SUCCESS *")
 	r.stop()
 	used, _ := objects.Usage()
-	if metadata, _ := r.broker.Budget().Metadata().Usage(); used != metadata {
+	if metadata, _ := r.broker.Memory().Metadata().Usage(); used != metadata {
 		t.Errorf("%d bytes are still charged after the stop", used-metadata)
 	}
 }

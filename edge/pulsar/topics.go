@@ -78,10 +78,10 @@ func (s *session) mayList(what, ns string) error {
 
 // takeList takes the memory for an answer with these names, twice: as names, and as a
 // frame. ErrLimit says that the frame would be so large that clients close the connection.
-func (s *session) takeList(names []edge.TopicName) (edge.Grant, error) {
+func (s *session) takeList(names []edge.TopicName) (edge.Lease, error) {
 	size := listBytes(names)
 	if size > s.srv.opts.MaxMessageSize {
-		return edge.Grant{}, fmt.Errorf("%w: the names of %d topics make more than %d bytes", edge.ErrLimit, len(names), s.srv.opts.MaxMessageSize)
+		return edge.Lease{}, fmt.Errorf("%w: the names of %d topics make more than %d bytes", edge.ErrLimit, len(names), s.srv.opts.MaxMessageSize)
 	}
 	return s.takeRoom(2 * size)
 }

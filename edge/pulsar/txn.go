@@ -27,9 +27,9 @@ import (
 
 // Marker is the entry of a marker that ends a transaction's entries, as the reference
 // writes it. No client is ever given one.
-func Marker(f *edge.Facts) []byte {
+func Marker(f *edge.EntryMetadata) []byte {
 	raw, err := wire.Build(&pulsarpb.MessageMetadata{
-		ProducerName: proto.String(""), SequenceId: proto.Uint64(0), PublishTime: proto.Uint64(uint64(f.Publish)),
+		ProducerName: proto.String(""), SequenceId: proto.Uint64(0), PublishTime: proto.Uint64(uint64(f.PublishTime)),
 		MarkerType: &f.Marker, TxnidLeastBits: &f.Txn.Least, TxnidMostBits: &f.Txn.Most,
 	}, nil)
 	if err != nil { // of a few numbers

@@ -42,7 +42,7 @@ func (s *session) handleUnsubscribe(d *pulsarpb.BaseCommand) error {
 
 // missing is the error of a request to a consumer that is gone.
 func missing(err error) error {
-	if errors.Is(err, edge.ErrGone) || errors.Is(err, edge.ErrUnloaded) {
+	if errors.Is(err, edge.ErrClosed) || errors.Is(err, edge.ErrUnloaded) {
 		return edge.ErrConsumerNotFound
 	}
 	return err

@@ -42,7 +42,7 @@ type watch struct {
 	s       *session
 	id      uint64
 	pattern string // compiled for each update, because the program is far larger
-	follow  *edge.Follower
+	follow  *edge.TopicWatcher
 	memory  edge.Charge
 	cancel  context.CancelFunc
 }
@@ -176,7 +176,7 @@ func (w *watch) tell(ctx context.Context) {
 		return // the watcher has ended
 	}
 	defer w.s.srv.listing.give()
-	changes, all, missed := w.follow.Changes()
+	changes, all, missed := w.follow.Events()
 	pattern := regexp.MustCompile(w.pattern) // handleWatch has compiled it before
 	came, went := netChanges(changes, pattern)
 	if len(came)+len(went) == 0 && !missed {
@@ -192,7 +192,7 @@ func (w *watch) tell(ctx context.Context) {
 		var nowCame, nowWent []edge.TopicName
 		nowCame, came = cutList(came, most/2)
 		nowWent, went = cutList(went, most/2)
-		memory, err := w.s.srv.broker.Budget().Take(ctx, edge.ShareRead, int64(2*(listBytes(nowCame)+listBytes(nowWent))))
+		memory, err := w.s.srv.broker.Memory().Acquire(ctx, edge.PoolRead, int64(2*(listBytes(nowCame)+listBytes(nowWent))))
 		if err != nil {
 			return // as above
 		}
@@ -204,7 +204,7 @@ func (w *watch) tell(ctx context.Context) {
 }
 
 // netChanges are the topics among the changes that match, each by the last thing that it did.
-func netChanges(changes []edge.Change, pattern *regexp.Regexp) (came, went []edge.TopicName) {
+func netChanges(changes []edge.TopicEvent, pattern *regexp.Regexp) (came, went []edge.TopicName) {
 	last := make(map[edge.TopicName]bool, len(changes))
 	for _, c := range changes {
 		last[c.Name] = c.Exists

@@ -51,7 +51,7 @@ func newWriter(s *session) *writer {
 	w := &writer{
 		out: s.out, batches: &s.srv.batches, guard: s.guard,
 		patience: patience{stall: o.StallTimeout, hurry: o.Hurry, giveUp: o.WriteTimeout, resume: s.tls == nil},
-		crowded:  func() bool { return s.srv.broker.Budget().Contended(edge.ShareRead) },
+		crowded:  func() bool { return s.srv.broker.Memory().Contended(edge.PoolRead) },
 	}
 	w.direct.open(s.conn)
 	return w
@@ -107,7 +107,7 @@ func (w *writer) gather() (b *batch, done bool) {
 	return b, done
 }
 
-func (w *writer) collect() (b *batch, dropped []edge.Grant, done bool) {
+func (w *writer) collect() (b *batch, dropped []edge.Lease, done bool) {
 	o := w.out
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -130,14 +130,14 @@ func (w *writer) collect() (b *batch, dropped []edge.Grant, done bool) {
 
 // loadLocked fills a batch with entries. Those of consumers that are closed are
 // dropped; their grants are returned.
-func (w *writer) loadLocked(b *batch) (dropped []edge.Grant) {
+func (w *writer) loadLocked(b *batch) (dropped []edge.Lease) {
 	o := w.out
 	freed := int64(0)
 	for !o.queue.empty() && !b.full() {
 		it := o.queue.pop()
 		if it.to.dead {
 			freed += it.cost()
-			dropped = append(dropped, it.d.Grant)
+			dropped = append(dropped, it.d.Lease)
 			continue
 		}
 		if b.buf == nil {
@@ -216,7 +216,7 @@ func (w *writer) settle(b *batch, ok bool) []*consumer {
 	freed := int64(0)
 	for i := range b.items {
 		freed += b.items[i].cost()
-		b.items[i].d.Grant.Release()
+		b.items[i].d.Lease.Release()
 	}
 	o.mu.Lock()
 	if freed > 0 {

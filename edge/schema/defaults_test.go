@@ -39,8 +39,8 @@ func TestLaterVersionNeedsValidDefaults(t *testing.T) {
 			t.Errorf("%s = %s as the first version: %v", c.typ, c.value, err)
 		}
 		for _, strategy := range []edge.SchemaStrategy{edge.Full, edge.Forward, edge.AlwaysCompatible} {
-			for _, err := range []error{Rules{}.Follows(&next, []edge.Schema{old}, strategy), Rules{}.Follows(&old, []edge.Schema{next}, strategy)} {
-				if c.valid && err != nil || !c.valid && !errors.Is(err, edge.ErrSchema) {
+			for _, err := range []error{Rules{}.CheckCompatible(&next, []edge.Schema{old}, strategy), Rules{}.CheckCompatible(&old, []edge.Schema{next}, strategy)} {
+				if c.valid && err != nil || !c.valid && !errors.Is(err, edge.ErrIncompatibleSchema) {
 					t.Errorf("%s = %s, %s: error %v, want valid = %v", c.typ, c.value, strategy, err, c.valid)
 				}
 			}

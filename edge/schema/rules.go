@@ -7,7 +7,7 @@ import (
 	"wayside/edge"
 )
 
-// Rules is the edge.SchemaRules of a Pulsar broker. The zero value is ready to use.
+// Rules is the edge.SchemaChecker of a Pulsar broker. The zero value is ready to use.
 type Rules struct{}
 
 // Numbers of Pulsar's Schema.Type that are treated apart (protocol 6.4).
@@ -23,16 +23,16 @@ const (
 	typeAutoConsume    = 21
 )
 
-// errForm says that a definition is none. It is always wrapped as edge.ErrSchemaForm.
+// errForm says that a definition is none. It is always wrapped as edge.ErrInvalidSchema.
 func errForm(format string, args ...any) error {
-	return fmt.Errorf("%w: %w", edge.ErrSchemaForm, fmt.Errorf(format, args...))
+	return fmt.Errorf("%w: %w", edge.ErrInvalidSchema, fmt.Errorf(format, args...))
 }
 
 func incompatible(format string, args ...any) error {
-	return fmt.Errorf("%w: %w", edge.ErrSchema, fmt.Errorf(format, args...))
+	return fmt.Errorf("%w: %w", edge.ErrIncompatibleSchema, fmt.Errorf(format, args...))
 }
 
-// Validate implements edge.SchemaRules.
+// Validate implements edge.SchemaChecker.
 func (r Rules) Validate(s *edge.Schema) error {
 	return validate(s)
 }
@@ -67,7 +67,7 @@ func validate(s *edge.Schema) error {
 // usesAvro reports whether definitions of a type are Avro's text form.
 func usesAvro(t int32) bool { return t == typeAvro || t == typeJSON || t == typeProtobuf }
 
-// Find implements edge.SchemaRules. Definitions in Avro's form are equal when they mean the same:
+// Find implements edge.SchemaChecker. Definitions in Avro's form are equal when they mean the same:
 // spaces, order of members, documentation and aliases do not matter, anything else does.
 // All others are equal byte by byte, those of pairs too, whatever their properties say
 // the parts are (watched on 4.0.7).
@@ -95,8 +95,8 @@ func (r Rules) Find(s *edge.Schema, among []edge.Schema) int {
 	return -1
 }
 
-// Follows implements edge.SchemaRules.
-func (r Rules) Follows(s *edge.Schema, have []edge.Schema, strategy edge.SchemaStrategy) error {
+// CheckCompatible implements edge.SchemaChecker.
+func (r Rules) CheckCompatible(s *edge.Schema, have []edge.Schema, strategy edge.SchemaStrategy) error {
 	if len(have) == 0 {
 		return nil
 	}
@@ -126,9 +126,9 @@ func compatible(s *edge.Schema, have []edge.Schema, strategy edge.SchemaStrategy
 	return checkAll(s, have, strategy)
 }
 
-// Reads implements edge.SchemaRules. One way is enough under the plain strategies:
+// CheckReadable implements edge.SchemaChecker. One way is enough under the plain strategies:
 // a consumer has to read the latest (watched on 4.0.7).
-func (r Rules) Reads(s *edge.Schema, have []edge.Schema, strategy edge.SchemaStrategy) error {
+func (r Rules) CheckReadable(s *edge.Schema, have []edge.Schema, strategy edge.SchemaStrategy) error {
 	switch strategy {
 	case edge.Backward, edge.Forward, edge.ForwardTransitive, edge.Full:
 		return compatible(s, have[max(0, len(have)-1):], edge.Backward)

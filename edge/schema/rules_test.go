@@ -51,13 +51,13 @@ func TestStrategies(t *testing.T) {
 				if wants = strings.ReplaceAll(wants, " ", ""); wants != "" && (err == nil) != (wants[i] == '+') {
 					t.Errorf("%s %s under %s: %v", c.name, what, strategy, err)
 				}
-				if err != nil && !errors.Is(err, edge.ErrSchema) {
+				if err != nil && !errors.Is(err, edge.ErrIncompatibleSchema) {
 					t.Errorf("%s %s under %s: %v is no ErrSchema", c.name, what, strategy, err)
 				}
 			}
-			check("follows", c.follows, Rules{}.Follows(&c.next, c.have, strategy))
+			check("follows", c.follows, Rules{}.CheckCompatible(&c.next, c.have, strategy))
 			if len(c.have) > 0 {
-				check("reads", c.reads, Rules{}.Reads(&c.next, c.have, strategy))
+				check("reads", c.reads, Rules{}.CheckReadable(&c.next, c.have, strategy))
 			}
 		}
 	}
@@ -93,7 +93,7 @@ func TestWhatIsNoDefinition(t *testing.T) {
 		{of(typeKeyValue, ""), false}, {of(typeProtobufNative, "{}"), false},
 	} {
 		err := Rules{}.Validate(&c.s)
-		if (err == nil) != c.good || err != nil && !errors.Is(err, edge.ErrSchemaForm) {
+		if (err == nil) != c.good || err != nil && !errors.Is(err, edge.ErrInvalidSchema) {
 			t.Errorf("%d %q: %v", c.s.Type, c.s.Data, err)
 		}
 	}
@@ -113,7 +113,7 @@ func TestOldFormOfJSON(t *testing.T) {
 		{"the new form behind it", old("urn:x", "a"), of(typeJSON, recA), true},
 		{"behind the new form", of(typeJSON, recA), old("urn:x", "a"), true},
 	} {
-		if err := (Rules{}).Follows(&c.next, []edge.Schema{c.had}, edge.Full); (err == nil) != c.good {
+		if err := (Rules{}).CheckCompatible(&c.next, []edge.Schema{c.had}, edge.Full); (err == nil) != c.good {
 			t.Errorf("%s: %v", c.name, err)
 		}
 	}
@@ -144,7 +144,7 @@ func TestPairs(t *testing.T) {
 				t.Errorf("%s: %v", c.name, err)
 			}
 		}
-		if err := (Rules{}).Follows(&c.next, []edge.Schema{c.had}, edge.Full); (err == nil) != c.good {
+		if err := (Rules{}).CheckCompatible(&c.next, []edge.Schema{c.had}, edge.Full); (err == nil) != c.good {
 			t.Errorf("%s: %v", c.name, err)
 		}
 	}
@@ -200,10 +200,10 @@ func TestDescriptorSets(t *testing.T) {
 	outer, inner := nativeOf("my.pkg.Outer", "a.proto"), nativeOf("my.pkg.Outer.Inner", "a.proto")
 	again := outer
 	again.Data = append([]byte(" "), outer.Data...)
-	if err := (Rules{}).Follows(&again, []edge.Schema{outer}, edge.Full); err != nil {
+	if err := (Rules{}).CheckCompatible(&again, []edge.Schema{outer}, edge.Full); err != nil {
 		t.Error(err)
 	}
-	if err := (Rules{}).Follows(&inner, []edge.Schema{outer}, edge.Full); !errors.Is(err, edge.ErrSchema) {
+	if err := (Rules{}).CheckCompatible(&inner, []edge.Schema{outer}, edge.Full); !errors.Is(err, edge.ErrIncompatibleSchema) {
 		t.Errorf("another root: %v", err)
 	}
 }
@@ -235,7 +235,7 @@ func TestHostileDefinitionsAreHarmless(t *testing.T) {
 			s, had := of(kind, text), of(kind, strings.Replace(text, `"R"`, `"Q"`, 1))
 			_ = Rules{}.Validate(&s)
 			_ = Rules{}.Find(&s, []edge.Schema{had})
-			_ = Rules{}.Follows(&s, []edge.Schema{had}, edge.FullTransitive)
+			_ = Rules{}.CheckCompatible(&s, []edge.Schema{had}, edge.FullTransitive)
 			if took := time.Since(begin); took > 10*time.Second { // a few hundred ms, on a busy machine too
 				t.Errorf("%s takes %v", name, took)
 			}
@@ -258,7 +258,7 @@ func FuzzRules(f *testing.F) {
 			t.Error("a definition is not equal to itself")
 		}
 		same := (Rules{}).Find(&a, []edge.Schema{b}) == 0
-		if err := (Rules{}).Follows(&a, []edge.Schema{b}, edge.Full); same && err != nil && usesAvro(kind) && !errors.Is(err, errSteps) {
+		if err := (Rules{}).CheckCompatible(&a, []edge.Schema{b}, edge.Full); same && err != nil && usesAvro(kind) && !errors.Is(err, errSteps) {
 			t.Errorf("equal definitions do not fit: %v", err)
 		}
 	})
