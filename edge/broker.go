@@ -9,6 +9,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"wayside/edge/listener"
 )
 
 // Broker holds the topics by name, open or not. It opens and unloads them, lets
@@ -63,8 +65,8 @@ type Broker struct {
 	evictedNames   atomic.Int64  // see BrokerStats.EvictedProducerNames
 	memoryRefusals atomic.Int64
 	lastRefusal    atomic.Pointer[refusalRecord] // the latest of memoryRefusals
-	refusedAcks    LogLimiter
-	droppedNames   LogLimiter
+	refusedAcks    listener.LogLimiter
+	droppedNames   listener.LogLimiter
 	pauses         [PauseReasons]atomic.Int64
 
 	mu       sync.Mutex
@@ -89,8 +91,8 @@ func NewBroker(store Store, o Options) (*Broker, error) {
 	b := &Broker{
 		opts: o, store: store, limiter: o.Memory, tails: newTails(o.Memory), crew: newCrew(runtime.GOMAXPROCS(0)),
 		reads: make(chan struct{}, max(o.ConcurrentReads, 1)), trimDue: make(chan struct{}, 1), quotaDue: make(chan struct{}, 1),
-		run: run, stop: stop, started: time.Now(), reclaimDue: make(chan struct{}, 1), refusedAcks: LogLimiter{Log: o.Logger},
-		droppedNames: LogLimiter{Log: o.Logger},
+		run: run, stop: stop, started: time.Now(), reclaimDue: make(chan struct{}, 1), refusedAcks: listener.LogLimiter{Log: o.Logger},
+		droppedNames: listener.LogLimiter{Log: o.Logger},
 		sampling:     make(chan struct{}, 1),
 		known:        map[TopicName]struct{}{},
 		open:         map[TopicName]*slot{},

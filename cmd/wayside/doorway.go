@@ -14,6 +14,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/admin"
 	"wayside/edge/auth"
+	"wayside/edge/listener"
 )
 
 // doorway is what clients and requests for admin pass: what TLS listeners show, and whom
@@ -35,7 +36,7 @@ func newDoorway(c *Config, log *slog.Logger) (w doorway) {
 		w.files = append(w.files, f)
 		return f.read
 	}
-	w.tls = auth.Door{Clock: time.Now, Complaints: &edge.LogLimiter{Log: log}, Must: !c.Auth.Enabled, Timeout: handshakeTimeout}
+	w.tls = auth.Door{Clock: time.Now, Complaints: &listener.LogLimiter{Log: log}, Must: !c.Auth.Enabled, Timeout: handshakeTimeout}
 	if c.TLS.CertFile != "" {
 		w.tls.Pair = from("tls.cert_file", checkPair, c.TLS.CertFile, c.TLS.KeyFile)
 	}

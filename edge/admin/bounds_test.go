@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/listener"
 )
 
 // A connection above the limit waits until another one ends.
@@ -22,7 +23,7 @@ func TestConnectionsAreLimited(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	l := limit(inner, 2, &edge.LogLimiter{Log: slog.New(slog.DiscardHandler)})
+	l := limit(inner, 2, &listener.LogLimiter{Log: slog.New(slog.DiscardHandler)})
 	accepted, ended := make(chan net.Conn), make(chan struct{})
 	go func() {
 		defer close(ended)

@@ -10,15 +10,15 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"wayside/edge"
+	"wayside/edge/listener"
 )
 
 // limit makes a listener that has at most n connections open at once. HTTP has no login that
 // lasts, so they stay in the lobby for as long as they live; idle ones end by themselves.
 // At the limit, the oldest connection without a complete request is evicted first.
-func limit(l net.Listener, n int, complaints *edge.LogLimiter) net.Listener {
+func limit(l net.Listener, n int, complaints *listener.LogLimiter) net.Listener {
 	open, end := context.WithCancel(context.Background())
-	return &limited{l, edge.NewAdmission(n, complaints), open, end, make(chan struct{}, unreleasedPerSeat*max(n, 1))}
+	return &limited{l, listener.NewAdmission(n, complaints), open, end, make(chan struct{}, unreleasedPerSeat*max(n, 1))}
 }
 
 // unreleasedPerSeat bounds the connections that net/http still holds, as a multiple of the limit.
@@ -27,7 +27,7 @@ const unreleasedPerSeat = 3
 
 type limited struct {
 	net.Listener
-	lobby *edge.Admission
+	lobby *listener.Admission
 	open  context.Context // ends with the listener, so that nobody waits for room for ever
 	end   context.CancelFunc
 

@@ -12,6 +12,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"wayside/edge"
+	"wayside/edge/listener"
 )
 
 // maxScrapes limits concurrent scrapes; further ones get 503.
@@ -40,7 +41,7 @@ func (s *Server) metricsHandler() (http.Handler, error) {
 }
 
 // scrapeLog logs the errors of promhttp, rate limited.
-type scrapeLog struct{ complaints *edge.LogLimiter }
+type scrapeLog struct{ complaints *listener.LogLimiter }
 
 // Println implements promhttp.Logger.
 func (l scrapeLog) Println(v ...any) {

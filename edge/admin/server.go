@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/listener"
 )
 
 // maxHeader bounds a request's head: a topic name of 2 KiB, encoded twice, takes 18.
@@ -32,7 +33,7 @@ type Server struct {
 	admission  admission
 	closing    atomic.Bool
 	open       atomic.Int64 // connections
-	complaints edge.LogLimiter
+	complaints listener.LogLimiter
 	origins    http.CrossOriginProtection
 	cancel     context.CancelFunc // ends the work on all requests
 	inspecting chan struct{}      // semaphore: one request at a time reads and decompresses entries
@@ -216,7 +217,8 @@ func (p *probe) Header() http.Header {
 }
 
 func (p *probe) Write(b []byte) (int, error) { return len(b), nil }
-func (p *probe) WriteHeader(int)             {}
+
+func (p *probe) WriteHeader(int) {}
 
 // handler does the work of one route. Its value goes out as write says.
 type handler func(r *http.Request) (any, error)

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/listener"
 )
 
 // serve runs a server on a port of its own until the test ends, and returns its URL.
@@ -198,7 +199,7 @@ func TestLimitedListener(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	l := limit(inner, 1, &edge.LogLimiter{Log: DefaultOptions().Logger})
+	l := limit(inner, 1, &listener.LogLimiter{Log: DefaultOptions().Logger})
 	dial := func() {
 		c, err := net.Dial("tcp", inner.Addr().String())
 		if err != nil {
@@ -304,6 +305,7 @@ type logged struct {
 }
 
 func (l *logged) Enabled(context.Context, slog.Level) bool { return true }
+
 func (l *logged) Handle(_ context.Context, r slog.Record) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()

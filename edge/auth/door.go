@@ -13,7 +13,7 @@ import (
 	"sync"
 	"time"
 
-	"wayside/edge"
+	"wayside/edge/listener"
 )
 
 // Door is what a TLS listener shows, and what it wants to see.
@@ -30,7 +30,7 @@ type Door struct {
 	Timeout time.Duration
 
 	Clock      func() time.Time
-	Complaints *edge.LogLimiter
+	Complaints *listener.LogLimiter
 }
 
 // handshakes is how many may go on at once; edge.Admission says whose. Each takes some
@@ -40,7 +40,7 @@ const handshakes = 32
 // Secure makes a listener that lets clients in by TLS 1.2 or later. What it accepts is a
 // *tls.Conn whose handshake is done. Why one failed is logged.
 func Secure(l net.Listener, d Door) net.Listener {
-	h := &hall{Listener: l, door: d, came: make(chan came), lobby: edge.NewAdmission(handshakes, d.Complaints)}
+	h := &hall{Listener: l, door: d, came: make(chan came), lobby: listener.NewAdmission(handshakes, d.Complaints)}
 	h.ctx, h.cancel = context.WithCancel(context.Background())
 	h.config = &tls.Config{MinVersion: tls.VersionTLS12, GetConfigForClient: h.current}
 	h.wg.Go(h.greet)
@@ -53,7 +53,7 @@ type hall struct {
 	door   Door
 	config *tls.Config
 	came   chan came
-	lobby  *edge.Admission
+	lobby  *listener.Admission
 	ctx    context.Context // ends with the listener
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
@@ -122,7 +122,7 @@ func (h *hall) shake(raw net.Conn) {
 		return
 	}
 	if h.ctx.Err() == nil && !left(err) {
-		h.door.Complaints.About(edge.HostOf(raw.RemoteAddr()), "client not let in by TLS", "peer", raw.RemoteAddr(), "listener", h.Addr(),
+		h.door.Complaints.About(listener.HostOf(raw.RemoteAddr()), "client not let in by TLS", "peer", raw.RemoteAddr(), "listener", h.Addr(),
 			"why", h.explain(err, conn.ConnectionState().ServerName))
 	}
 	_ = raw.Close() // it may be closed already

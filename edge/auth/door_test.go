@@ -14,7 +14,7 @@ import (
 
 	"go.uber.org/goleak"
 
-	"wayside/edge"
+	"wayside/edge/listener"
 )
 
 const patience = 10 * time.Second
@@ -52,7 +52,7 @@ func open(t *testing.T, d Door) (addr string, log *lines) {
 	t.Helper()
 	leaks := goleak.IgnoreCurrent()
 	log = &lines{}
-	d.Complaints = &edge.LogLimiter{Log: slog.New(slog.NewTextHandler(log, nil))}
+	d.Complaints = &listener.LogLimiter{Log: slog.New(slog.NewTextHandler(log, nil))}
 	if d.Clock == nil {
 		d.Clock = time.Now
 	}

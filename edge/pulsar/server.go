@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/listener"
 	"wayside/wire"
 )
 
@@ -33,10 +34,10 @@ type Server struct {
 	watching      atomic.Int64 // watchers of all sessions
 	logins        loginMemory
 	requests      chan struct{} // semaphore of the requests of all sessions
-	complaints    edge.LogLimiter
-	lobby         *edge.Admission // of those who are not logged in
-	coordinating  atomic.Bool     // somebody has asked for the transaction coordinator
-	run           context.Context // ends when connections are to be cut
+	complaints    listener.LogLimiter
+	lobby         *listener.Admission // of those who are not logged in
+	coordinating  atomic.Bool         // somebody has asked for the transaction coordinator
+	run           context.Context     // ends when connections are to be cut
 	cut           context.CancelCauseFunc
 	wg            sync.WaitGroup // sessions
 
@@ -73,7 +74,7 @@ func New(broker *edge.Broker, o Options) (*Server, error) {
 		listeners: map[net.Listener]struct{}{}, sessions: map[*session]struct{}{}, hosts: map[string]int{},
 	}
 	s.complaints.Log = o.Logger
-	s.lobby = edge.NewAdmission(min(strangers, o.Connections/2), &s.complaints)
+	s.lobby = listener.NewAdmission(min(strangers, o.Connections/2), &s.complaints)
 	s.run, s.cut = context.WithCancelCause(context.Background())
 	s.deliveryBytes = int64(o.DeliveryBytes)
 	if s.deliveryBytes <= 0 {
@@ -180,7 +181,7 @@ func (s *Server) reachedLocked(conn net.Conn) (key string, limit int) {
 	switch from := host(conn); {
 	case len(s.sessions) >= s.opts.Connections:
 		return "limits.connections", s.opts.Connections
-	case s.hosts[from] >= s.opts.ConnectionsPerHost && from != edge.HostOf(conn.LocalAddr()):
+	case s.hosts[from] >= s.opts.ConnectionsPerHost && from != listener.HostOf(conn.LocalAddr()):
 		return "limits.connections_per_address", s.opts.ConnectionsPerHost
 	}
 	return "", 0
@@ -249,4 +250,4 @@ func (s *Server) Close(ctx context.Context) error {
 	return fmt.Errorf("close clients: %w", ctx.Err())
 }
 
-func host(conn net.Conn) string { return edge.HostOf(conn.RemoteAddr()) }
+func host(conn net.Conn) string { return listener.HostOf(conn.RemoteAddr()) }

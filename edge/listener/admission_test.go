@@ -1,4 +1,4 @@
-package edge
+package listener
 
 import (
 	"context"
@@ -19,8 +19,10 @@ type caller struct {
 }
 
 func (c *caller) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(10, 0, 0, c.host)} }
-func (c *caller) LocalAddr() net.Addr  { return &net.TCPAddr{} }
-func (c *caller) Close() error         { c.closed = true; return nil }
+
+func (c *caller) LocalAddr() net.Addr { return &net.TCPAddr{} }
+
+func (c *caller) Close() error { c.closed = true; return nil }
 
 func TestLobbySharesItsRoom(t *testing.T) {
 	const giveUp = time.Minute
