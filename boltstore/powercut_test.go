@@ -47,10 +47,10 @@ func TestPowerCutJournal(t *testing.T) {
 func recordChild(t *testing.T) *recording {
 	t.Helper()
 	if testing.Short() {
-		t.Skip("slow, and needs strace; scripts/crash runs it")
+		t.Skip("slow, and needs strace; scripts/e2e/crash/run runs it")
 	}
 	if raced {
-		t.Skip("a record takes minutes to play with the race detector: scripts/crash does it without")
+		t.Skip("a record takes minutes to play with the race detector: scripts/e2e/crash/run does it without")
 	}
 	strace, err := exec.LookPath("strace")
 	if err != nil {

@@ -17,7 +17,7 @@ topics:
   auto_create_namespaces: true
 
 uplink:
-  # Started by: PULSAR_PORT=16650 PULSAR_ADMIN=18080 scripts/pulsar start
+  # Started by: PULSAR_PORT=16650 PULSAR_ADMIN=18080 scripts/dev/pulsar start
   url: pulsar://127.0.0.1:16650
   routes:
     - from: public/default/*

@@ -1,8 +1,8 @@
 # shellcheck shell=bash
-# Shared functions, sourced by the other scripts. Nothing here installs anything: see scripts/setup.
+# Shared functions, sourced by the other scripts. Nothing here installs anything: see scripts/ci/setup.
 #
 #   ROOT    the repository
-#   CACHE   where scripts/setup puts its downloads (WAYSIDE_CACHE, default ~/.cache/wayside)
+#   CACHE   where scripts/ci/setup puts its downloads (WAYSIDE_CACHE, default ~/.cache/wayside)
 
 ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 CACHE=${WAYSIDE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/wayside}
@@ -58,7 +58,7 @@ need() {
   for name in "$@"; do
     command -v "$name" >/dev/null && continue
     [ "$name" != go ] || die "go is not installed: see https://go.dev/doc/install"
-    die "$name is not installed: install the Debian package $(debian_package "$name"), or see scripts/setup --help"
+    die "$name is not installed: install the Debian package $(debian_package "$name"), or see scripts/ci/setup --help"
   done
 }
 
@@ -71,16 +71,16 @@ go_tool() {
   esac
 }
 
-# component_dir NAME prints the directory in which scripts/setup installs a component. The path changes with the
+# component_dir NAME prints the directory in which scripts/ci/setup installs a component. The path changes with the
 # component's version or dependency list, so an outdated installation is never used.
 component_dir() {
   case $1 in
     pulsar) echo "$CACHE/pulsar-$PULSAR_VERSION" ;;
-    python) echo "$CACHE/conformance/python-$(digest conformance/python/requirements.txt)" ;;
-    java) echo "$CACHE/conformance/java-$(digest conformance/java/pom.xml)" ;;
-    node) echo "$CACHE/conformance/node-$(digest conformance/node/package.json)" ;;
-    pulsar-cli) echo "$CACHE/pulsar-cli-$(digest difftest/commands/pom.xml)" ;;
-    browser) echo "$CACHE/browser-$(digest browser/package.json)" ;;
+    python) echo "$CACHE/conformance/python-$(digest e2e/clients/python/requirements.txt)" ;;
+    java) echo "$CACHE/conformance/java-$(digest e2e/clients/java/pom.xml)" ;;
+    node) echo "$CACHE/conformance/node-$(digest e2e/clients/node/package.json)" ;;
+    pulsar-cli) echo "$CACHE/pulsar-cli-$(digest e2e/differential/commands/pom.xml)" ;;
+    browser) echo "$CACHE/browser-$(digest e2e/dashboard/package.json)" ;;
     *) echo "$CACHE/tools/$(go env GOVERSION)/$1@$(go_tool "$1" | cut -d@ -f2)" ;;
   esac
 }
@@ -92,7 +92,7 @@ digest() { sha256sum <"$ROOT/scripts/$1" | cut -c1-12; }
 installed() {
   local dir
   dir=$(component_dir "$1")
-  [ -e "$dir/complete" ] || die "$1 is not installed for the tests: run scripts/setup $1"
+  [ -e "$dir/complete" ] || die "$1 is not installed for the tests: run scripts/ci/setup $1"
   echo "$dir"
 }
 
@@ -170,7 +170,7 @@ compile() {
 }
 
 # compile_movable OUTPUT builds the product with a patched time.Now, so that a test can step the wall clock of that one
-# process (scripts/movable). Overlays do not apply inside the module cache, where a downloaded toolchain is stored,
+# process (scripts/e2e/soak/fakeclock). Overlays do not apply inside the module cache, where a downloaded toolchain is stored,
 # so GOROOT is reached through a symbolic link.
 compile_movable() {
   local root=$1.go
@@ -178,7 +178,7 @@ compile_movable() {
   sed 's/^\tsec, nsec, mono := runtimeNow()$/&; sec += shift.Load()/' "$root/src/time/time.go" >"$1.time"
   grep -q 'shift.Load' "$1.time" || die "cannot patch time.Now of $(go env GOVERSION): update compile_movable"
   printf '{"Replace": {"%s": "%s", "%s": "%s"}}' "$root/src/time/time.go" "$1.time" \
-    "$root/src/time/shift.go" "$ROOT/scripts/movable/shift.go.txt" >"$1.json"
+    "$root/src/time/shift.go" "$ROOT/scripts/e2e/soak/fakeclock/shift.go.txt" >"$1.json"
   PATH=$root/bin:$PATH GOROOT=$root GOTOOLCHAIN=local compile "$1" -overlay "$1.json"
 }
 

@@ -25,7 +25,7 @@ type metered struct {
 func newMetered(t *testing.T, budget int64) *metered {
 	service, address := os.Getenv("WAYSIDE_PULSAR"), os.Getenv("WAYSIDE_PULSAR_EDGE")
 	if service == "" {
-		t.Skip("WAYSIDE_PULSAR names no real Pulsar: scripts/uplink starts one")
+		t.Skip("WAYSIDE_PULSAR names no real Pulsar: scripts/e2e/uplink/run starts one")
 	}
 	u, err := url.Parse(service)
 	if err != nil {

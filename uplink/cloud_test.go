@@ -19,7 +19,7 @@ import (
 	"wayside/wire/wiretest"
 )
 
-// These tests run against a real Pulsar, which scripts/uplink starts:
+// These tests run against a real Pulsar, which scripts/e2e/uplink/run starts:
 //
 //	WAYSIDE_PULSAR      its service URL
 //	WAYSIDE_PULSAR_RUN  a program that starts, stops and kills it

@@ -106,7 +106,7 @@ func TestDownlinkDeadLettersInvalidEntries(t *testing.T) {
 func directPulsar(t *testing.T) string {
 	url := os.Getenv("WAYSIDE_PULSAR")
 	if url == "" {
-		t.Skip("WAYSIDE_PULSAR is not set; scripts/uplink starts a Pulsar")
+		t.Skip("WAYSIDE_PULSAR is not set; scripts/e2e/uplink/run starts a Pulsar")
 	}
 	return url
 }

@@ -19,7 +19,7 @@ import (
 	"wayside/edge/auth"
 )
 
-// secrets are what scripts/uplink has made for the cloud and this device.
+// secrets are what scripts/e2e/uplink/run has made for the cloud and this device.
 type secrets struct {
 	t   *testing.T
 	dir string
@@ -65,7 +65,7 @@ func grant(t *testing.T, namespace, role string) {
 func TestCloudLogin(t *testing.T) {
 	cloud := os.Getenv("WAYSIDE_PULSAR_TLS")
 	if cloud == "" {
-		t.Skip("WAYSIDE_PULSAR_TLS names no real Pulsar: scripts/uplink starts one")
+		t.Skip("WAYSIDE_PULSAR_TLS names no real Pulsar: scripts/e2e/uplink/run starts one")
 	}
 	s := secrets{t, os.Getenv("WAYSIDE_PULSAR_KEYS")}
 	device, err := tls.LoadX509KeyPair(filepath.Join(s.dir, "device.pem"), filepath.Join(s.dir, "device.key"))

@@ -6,7 +6,7 @@ import (
 )
 
 // Topics that are connected and have sent singles and batches hold no compressor of their own, and go on when
-// another's producer has been closed. Of zstd it tells only without cgo, as the program is built: scripts/test runs it so.
+// another's producer has been closed. Of zstd it tells only without cgo, as the program is built: scripts/ci/test runs it so.
 func TestCompressionCostsNoMemoryPerTopic(t *testing.T) {
 	const topics, each, most = 20, 250, 400 << 10
 	for _, how := range []Compression{CompressionZstd, CompressionLZ4} {

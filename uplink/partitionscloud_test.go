@@ -25,7 +25,7 @@ func cloudRig(t *testing.T, url string) (r *rig, target string) {
 func realPulsarURL(t *testing.T) string {
 	url := os.Getenv("WAYSIDE_PULSAR")
 	if url == "" {
-		t.Skip("WAYSIDE_PULSAR names no real Pulsar: scripts/uplink starts one")
+		t.Skip("WAYSIDE_PULSAR names no real Pulsar: scripts/e2e/uplink/run starts one")
 	}
 	return url
 }

@@ -29,7 +29,7 @@ const edgeListener = "edge"
 func findPulsar(t *testing.T) *realPulsar {
 	service, address := os.Getenv("WAYSIDE_PULSAR"), os.Getenv("WAYSIDE_PULSAR_EDGE")
 	if service == "" {
-		t.Skip("WAYSIDE_PULSAR names no real Pulsar: scripts/uplink starts one")
+		t.Skip("WAYSIDE_PULSAR names no real Pulsar: scripts/e2e/uplink/run starts one")
 	}
 	u, err := url.Parse(service)
 	if err != nil {

@@ -46,7 +46,7 @@ type site struct {
 // topic is that of a site, here and in the cloud.
 const siteTopic = "in"
 
-// waysToCloud are those that scripts/uplink has made, apart from each other.
+// waysToCloud are those that scripts/e2e/uplink/run has made, apart from each other.
 func waysToCloud() []string { return strings.Fields(os.Getenv("WAYSIDE_PULSAR_SITES")) }
 
 // startWay puts a proxy into one of them that knows frames.
@@ -65,7 +65,7 @@ func startWay(t *testing.T, way string, watch func(wiretest.Direction, []byte)) 
 func sites(t *testing.T) []*site {
 	binary, ways := os.Getenv("WAYSIDE_BINARY"), waysToCloud()
 	if binary == "" {
-		t.Skip("WAYSIDE_BINARY names no program: scripts/uplink builds it")
+		t.Skip("WAYSIDE_BINARY names no program: scripts/e2e/uplink/run builds it")
 	}
 	all, stamp := make([]*site, len(ways)), time.Now().UnixMilli()
 	for i, way := range ways {

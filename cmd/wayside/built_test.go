@@ -16,14 +16,14 @@ import (
 	"wayside/wire/wiretest"
 )
 
-// What the tests share that scripts/field runs: the built program as a process of its own.
+// What the tests share that scripts/e2e/soak/run runs: the built program as a process of its own.
 
-// provided is something that scripts/field sets up. Without it the test is skipped.
+// provided is something that scripts/e2e/soak/run sets up. Without it the test is skipped.
 func provided(t *testing.T, name string) string {
 	t.Helper()
 	value := os.Getenv(name)
 	if value == "" {
-		t.Skipf("%s is not set: scripts/field or scripts/uplink runs this test", name)
+		t.Skipf("%s is not set: scripts/e2e/soak/run or scripts/e2e/uplink/run runs this test", name)
 	}
 	return value
 }

@@ -13,7 +13,7 @@ import (
 
 const (
 	// cardWritings is how often a cheap card can be written whole: 1,000 cycles of its cells, of
-	// which it makes four out of one. scripts/wear reckons the same.
+	// which it makes four out of one. scripts/bench/wear reckons the same.
 	cardWritings = 250
 	// paceAfter is how long the machine has to be up before what it has written says anything.
 	paceAfter = 10 * time.Minute

@@ -31,7 +31,7 @@ func fastLink(messages, kib, inFlight int) []string {
 }
 
 // TestDrainRateBesideTheClient holds what the program drains against what the bare official client sends in the same shape.
-// It judges nothing. scripts/uplink rate runs it.
+// It judges nothing. scripts/e2e/uplink/run rate runs it.
 func TestDrainRateBesideTheClient(t *testing.T) {
 	url, turns := provided(t, "WAYSIDE_PULSAR"), 6
 	if n, err := strconv.Atoi(os.Getenv("WAYSIDE_REPS")); err == nil {

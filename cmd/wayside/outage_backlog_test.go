@@ -25,7 +25,7 @@ const (
 )
 
 // Gigabytes wait on ten routes. All go, in memory that does not know how many they are. How soon they
-// begin, and what that costs a local publisher, is told and not judged. scripts/uplink backlog runs it.
+// begin, and what that costs a local publisher, is told and not judged. scripts/e2e/uplink/run backlog runs it.
 func TestOutageBacklog(t *testing.T) {
 	gigabytes, err := strconv.ParseFloat(provided(t, "WAYSIDE_GB"), 64)
 	link := wayToCloud(t)

@@ -16,7 +16,7 @@ import (
 )
 
 // A cloud that cannot be had, for whichever reason, is tried seldom however many topics wait. Nothing
-// grows, and status says why. No time is scaled: scripts/uplink refusals runs it, for an hour.
+// grows, and status says why. No time is scaled: scripts/e2e/uplink/run refusals runs it, for an hour.
 func TestOutageRefusals(t *testing.T) {
 	cloud, secure := provided(t, "WAYSIDE_PULSAR"), provided(t, "WAYSIDE_PULSAR_TLS")
 	resolver, roots := knowNoNames(t), filepath.Join(t.TempDir(), "roots")

@@ -19,7 +19,7 @@ var update = flag.Bool("update", false, "write docs/configuration.md anew")
 
 const referenceHead = `# Configuration reference
 
-<!-- Made by scripts/gen of the program's keys and the comments of configs/wayside.yaml: change those. -->
+<!-- Made by scripts/dev/gen of the program's keys and the comments of configs/wayside.yaml: change those. -->
 
 A file needs only what differs from the defaults. Sizes are written 512KiB, 32MiB, 2GiB (powers of two) or 512KB, 32MB, 2GB
 (powers of ten), durations 500ms, 90s, 15m, 36h, 7d. Keys that are not marked *reloaded* take effect at the next start.

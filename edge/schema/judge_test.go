@@ -21,7 +21,7 @@ func TestMadeDefinitionsAreJudgedAsByARealBroker(t *testing.T) {
 func TestNewDefinitionsAreJudgedAsByARealBroker(t *testing.T) {
 	lib := os.Getenv("WAYSIDE_PULSAR_LIB")
 	if lib == "" {
-		t.Skip("WAYSIDE_PULSAR_LIB names no folder with the libraries of a Pulsar 4.0.7: scripts/nightly has one")
+		t.Skip("WAYSIDE_PULSAR_LIB names no folder with the libraries of a Pulsar 4.0.7: scripts/ci/nightly has one")
 	}
 	seed, err := strconv.ParseUint(os.Getenv("WAYSIDE_SEED"), 10, 64)
 	if err != nil {

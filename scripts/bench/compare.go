@@ -34,7 +34,7 @@ func compare(args []string) error {
 	f.StringVar(&files.nats, "nats", "", "`FILE` of nats-server")
 	f.StringVar(&files.redis, "redis", "", "`FILE` of redis-server")
 	f.StringVar(&files.mosquitto, "mosquitto", "", "`FILE` of mosquitto")
-	f.StringVar(&files.pulsar, "pulsar", "", "`SCRIPT` that starts and stops a Pulsar: scripts/pulsar")
+	f.StringVar(&files.pulsar, "pulsar", "", "`SCRIPT` that starts and stops a Pulsar: scripts/dev/pulsar")
 	names := f.String("peers", defaultPeers, "`NAMES`, the first is set against the others: "+candidateNames(candidates(files, ""))+", or all")
 	chosen := f.String("cells", defaultCells, "`NAMES`, or what they begin with before a dash: "+cellNames(cells())+", or all")
 	data := f.String("data", "", "`FOLDER` below which a new one for all data is made, and removed at the end")

@@ -9,7 +9,7 @@ import (
 	"strings"
 )
 
-// A service is a server that a script starts, waits for, and stops: scripts/pulsar. It outlives the script, and an
+// A service is a server that a script starts, waits for, and stops: scripts/dev/pulsar. It outlives the script, and an
 // interrupt of the terminal does not reach it.
 type service struct {
 	script  string
