@@ -8,7 +8,7 @@ import (
 	"math"
 
 	"wayside/edge"
-	"wayside/internal/memlimit"
+	"wayside/edge/memory"
 )
 
 // A chunk is the entries that one commit brought to a topic, as one value:
@@ -120,7 +120,7 @@ type chunkValue interface {
 // within is n bytes to read into: those of room, if it has so many.
 func within(room []byte, n int) []byte {
 	if n > len(room) {
-		memlimit.MakeRoom(n)
+		memory.MakeRoom(n)
 		return make([]byte, n)
 	}
 	return room[:n]

@@ -8,7 +8,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"wayside/edge"
-	"wayside/internal/memlimit"
+	"wayside/edge/memory"
 )
 
 // noFile is the place of a ledger none of whose entries are in a file.
@@ -192,7 +192,7 @@ func (s *Store) readLoose(t *topic, most int, wanted func(*looseChunk) bool) (fi
 			if err != nil {
 				return err
 			}
-			if c.length > memlimit.Large {
+			if c.length > memory.Large {
 				if value, ok := s.mapLoose(&f, c); ok {
 					m.put(&opened, value)
 					return nil

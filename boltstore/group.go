@@ -9,7 +9,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"wayside/edge"
-	"wayside/internal/memlimit"
+	"wayside/edge/memory"
 )
 
 // group is the operations of one transaction and what they make of the topics they
@@ -265,7 +265,7 @@ func (g *group) attempt() error {
 		return joinRollback(err, g.tx)
 	}
 	g.current = nil
-	memlimit.MakeRoom(g.appends) // bbolt copies the values into pages
+	memory.MakeRoom(g.appends) // bbolt copies the values into pages
 	if err := g.store.commit(g.tx); err != nil {
 		return err
 	}
@@ -299,7 +299,7 @@ func (s *Store) resetArena(expected int) {
 		s.arena = nil
 	}
 	if expected > cap(s.arena) {
-		memlimit.MakeRoom(expected)
+		memory.MakeRoom(expected)
 	}
 	s.arena = slices.Grow(s.arena[:0], expected)
 }

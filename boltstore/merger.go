@@ -2,7 +2,7 @@ package boltstore
 
 import (
 	"wayside/edge"
-	"wayside/internal/memlimit"
+	"wayside/edge/memory"
 )
 
 // merger puts chunks that follow each other together.
@@ -56,10 +56,10 @@ func (m *merger) room(n int) []byte {
 	start := len(m.arena)
 	switch {
 	case start+n <= cap(m.arena):
-	case start == 0 && n <= memlimit.Large:
+	case start == 0 && n <= memory.Large:
 		m.arena = make([]byte, 0, n) // the next one is as large
 	default:
-		memlimit.MakeRoom(n)
+		memory.MakeRoom(n)
 		return make([]byte, n)
 	}
 	m.arena = m.arena[:start+n]

@@ -8,7 +8,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"wayside/edge"
-	"wayside/internal/memlimit"
+	"wayside/edge/memory"
 )
 
 // mover is a volume being moved into the main file.
@@ -188,7 +188,7 @@ func (s *Store) readChunks(m *mover) (chunks []storedChunk, next int64, dead amo
 			if err != nil {
 				return err
 			}
-			if _, borrowed := c.value.(mapped); borrowed || len(v) <= memlimit.Large {
+			if _, borrowed := c.value.(mapped); borrowed || len(v) <= memory.Large {
 				v = slices.Clone(v) // a large value that was read has a buffer of its own already
 			}
 			chunks = append(chunks, storedChunk{c.first, c.last(), v})
@@ -218,7 +218,7 @@ func putChunks(topic *bbolt.Bucket, id int64, chunks []storedChunk) error {
 			return err
 		}
 		b.FillPercent = appendFill
-		memlimit.MakeRoom(len(c.value)) // the commit copies it into pages
+		memory.MakeRoom(len(c.value)) // the commit copies it into pages
 		if err := b.Put(keyValue, c.value); err != nil {
 			return err
 		}

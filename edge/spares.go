@@ -5,7 +5,7 @@ import (
 	"sync"
 	"unsafe"
 
-	"wayside/internal/memlimit"
+	"wayside/edge/memory"
 )
 
 // Spares is memory for the bytes of entries that is used again and again, so that a reader of a long backlog does not
@@ -40,7 +40,7 @@ func (s *Spares) Copy(b []byte) []byte {
 		}
 		return append(make([]byte, 0, size), b...)
 	}
-	memlimit.MakeRoom(len(b))
+	memory.MakeRoom(len(b))
 	data := make([]byte, len(b)) // unlike slices.Clone this clears nothing
 	copy(data, b)
 	return data

@@ -9,7 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
-	"wayside/internal/memlimit"
+	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -135,7 +135,7 @@ func (p *parker) entry(it *item, name string) ([]byte, error) {
 	meta.SequenceId = proto.Uint64(it.first)
 	meta.PublishTime = proto.Uint64(uint64(p.f.up.o.Clock().UnixMilli()))
 	meta.Properties = append(meta.Properties, p.reason(it)...)
-	memlimit.MakeRoom(len(payload))
+	memory.MakeRoom(len(payload))
 	return wire.Build(meta, payload)
 }
 

@@ -7,7 +7,7 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar/crypto"
 	"google.golang.org/protobuf/proto"
 
-	"wayside/internal/memlimit"
+	"wayside/edge/memory"
 	"wayside/wire/pulsarpb"
 )
 
@@ -31,7 +31,7 @@ func (f *forwarder) precompress(it *item, stored []byte, sizeHint int) {
 			return // the client compresses it
 		}
 		size := encoder.MaxEncodedSize(min(sizeHint, len(m.payload)))
-		memlimit.MakeRoom(size)
+		memory.MakeRoom(size)
 		stored = encoder.EncodeAll(m.payload, make([]byte, 0, size))
 	}
 	m.sum = traceOf(string(m.key), m.payload, 0).sum

@@ -4,7 +4,7 @@ import (
 	"math/bits"
 	"sync"
 
-	"wayside/internal/memlimit"
+	"wayside/edge/memory"
 )
 
 // entries has buffers for the entries of SENDs. One whose entry nobody has kept is used
@@ -27,7 +27,7 @@ const (
 func (e *entries) get(size int) *entryBuffer {
 	class, room := classOf(size)
 	if class == classes {
-		memlimit.MakeRoom(size)
+		memory.MakeRoom(size)
 		return &entryBuffer{class, make([]byte, size)}
 	}
 	b, _ := e[class].Get().(*entryBuffer)

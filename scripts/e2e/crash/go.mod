@@ -33,6 +33,6 @@ require (
 )
 
 replace (
-	github.com/AthenZ/athenz => ../../uplink/internal/athenz
-	github.com/hamba/avro/v2 => ../../uplink/internal/avro
+	github.com/AthenZ/athenz => ../../../uplink/internal/athenz
+	github.com/hamba/avro/v2 => ../../../uplink/internal/avro
 )

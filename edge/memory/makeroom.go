@@ -1,9 +1,4 @@
-// Package memlimit keeps large allocations within the runtime's memory limit.
-//
-// The runtime starts a collection only after an allocation has taken the heap past its goal.
-// With buffers of several MiB and a limit of a few dozen, the previous buffers are then still
-// resident, although nothing refers to them.
-package memlimit
+package memory
 
 import (
 	"runtime/debug"
@@ -17,6 +12,10 @@ const Large = 3 << 19
 // MakeRoom is called before n bytes are allocated. If n exceeds Large and would take the
 // process past the limit set with debug.SetMemoryLimit, it blocks for one garbage collection
 // and returns free pages to the system. It is safe for concurrent use.
+//
+// The runtime starts a collection only after an allocation has taken the heap past its goal.
+// With buffers of several MiB and a limit of a few dozen, the previous buffers would then still
+// be resident, although nothing refers to them.
 func MakeRoom(n int) {
 	if n > Large && !fits(uint64(n)) {
 		debug.FreeOSMemory()
