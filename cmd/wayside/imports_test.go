@@ -1,0 +1,127 @@
+package main
+
+import (
+	"os/exec"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// In the tables below, "p/..." matches package p and all packages below it.
+
+var (
+	// core is the part of the broker that front ends and the uplink are built on.
+	core = []string{
+		"edge", "edge/memory", "edge/broker", "edge/topic", "edge/catalog", "edge/schema", "edge/txn",
+		"edge/clock", "edge/listener",
+	}
+	codec = []string{"wire", "wire/pulsarpb"}
+)
+
+// layers lists the packages of this module that each package may import. The first matching row
+// applies, and every package must match one. docs/architecture.md has the same rules as a diagram.
+var layers = []struct {
+	pkg     string
+	imports []string
+}{
+	{"cmd/...", []string{"cmd/...", "configs", "boltstore/...", "edge/...", "uplink/...", "wire/..."}},
+	{"configs", nil},
+	{"docs/...", nil},
+
+	// Front ends and the uplink never import each other or the store.
+	{"edge/pulsar", slices.Concat(core, codec)},
+	{"edge/admin/...", slices.Concat(core, codec, []string{"edge/admin/...", "edge/inproc"})},
+	{"uplink/...", slices.Concat(core, codec, []string{"uplink/...", "edge/inproc", "edge/auth"})},
+	{"edge/inproc", slices.Concat(core, codec)},
+
+	// The core knows no protocol and no storage engine.
+	{"edge/memory", nil},
+	{"edge/edgetest/...", core},
+	{"edge/...", slices.Concat(core, []string{"edge/internal/...", "edge/schema/..."})},
+	{"boltstore/...", []string{"edge", "edge/memory", "edge/listener", "boltstore/..."}},
+	{"wire/...", []string{"wire/..."}},
+}
+
+// libraries lists the only packages that may import a library.
+var libraries = map[string][]string{
+	"flag":                                   nil,
+	"net/http/...":                           {"edge/admin/...", "cmd/...", "uplink/..."},
+	"go.etcd.io/bbolt/...":                   {"boltstore/..."},
+	"github.com/apache/pulsar-client-go/...": {"uplink/...", "cmd/...", "docs/..."},
+	"github.com/spf13/...":                   {"cmd/..."},
+	"gopkg.in/yaml.v3":                       {"cmd/..."},
+	"google.golang.org/protobuf/...":         {"wire/...", "edge/schema/...", "edge/pulsar", "uplink/..."},
+	"github.com/klauspost/compress/...":      {"wire"},
+	"github.com/pierrec/lz4/...":             {"wire"},
+	"github.com/golang-jwt/jwt/...":          {"edge/auth"},
+	"golang.org/x/crypto/...":                {"edge/auth"},
+	"github.com/twmb/avro/...":               nil, // a reference for tests only
+}
+
+func matchesAny(pkg string, patterns ...string) bool {
+	return slices.ContainsFunc(patterns, func(pattern string) bool {
+		root, tree := strings.CutSuffix(pattern, "/...")
+		return pkg == root || tree && strings.HasPrefix(pkg, root+"/")
+	})
+}
+
+// mayImport reports whether pkg, a path relative to the module, may import the given import path.
+func mayImport(pkg, imported string) bool {
+	local, isLocal := strings.CutPrefix(imported, "wayside/")
+	for _, layer := range layers {
+		if !matchesAny(pkg, layer.pkg) {
+			continue
+		}
+		if isLocal {
+			return matchesAny(local, layer.imports...)
+		}
+		for library, users := range libraries {
+			if matchesAny(imported, library) {
+				return matchesAny(pkg, users...)
+			}
+		}
+		return true
+	}
+	return false
+}
+
+func TestImportsFollowTheLayers(t *testing.T) {
+	out, err := exec.Command("go", "list", "-f", `{{.ImportPath}} {{join .Imports " "}}`, "wayside/...").Output()
+	if err != nil {
+		t.Fatalf("go list: %v", err)
+	}
+	lines := strings.Split(strings.TrimSpace(string(out)), "\n")
+	if len(lines) < 10 {
+		t.Fatalf("go list found only %d packages", len(lines))
+	}
+	for _, line := range lines {
+		fields := strings.Fields(line)
+		pkg := strings.TrimPrefix(fields[0], "wayside/")
+		for _, imported := range fields[1:] {
+			if !mayImport(pkg, imported) {
+				t.Errorf("%s must not import %s", pkg, imported)
+			}
+		}
+	}
+}
+
+func TestImportRulesRejectWrongImports(t *testing.T) {
+	for _, c := range []struct {
+		pkg, imported string
+		want          bool
+	}{
+		{"edge", "sync", true},
+		{"edge", "net/http", false},
+		{"edge/topic", "wayside/wire", false},
+		{"edge/pulsar", "wayside/edge/broker", true},
+		{"edge/pulsar", "wayside/boltstore", false},
+		{"edge/pulsar", "wayside/edge/admin", false},
+		{"boltstore/fsck", "go.etcd.io/bbolt/errors", true},
+		{"uplink", "go.etcd.io/bbolt/errors", false},
+		{"unlisted", "fmt", false},
+	} {
+		if got := mayImport(c.pkg, c.imported); got != c.want {
+			t.Errorf("mayImport(%q, %q) = %t, want %t", c.pkg, c.imported, got, c.want)
+		}
+	}
+}
