@@ -161,6 +161,7 @@ type CursorState struct {
 	IndividuallyAcked []EntryRange      // acknowledged above it: ascending, apart from each other
 	AckSets           []BatchAckSet     // partly acknowledged batches, ascending
 	RedeliveryCounts  []RedeliveryCount // entries that were redelivered, ascending
+	Delivered         []EntryRange      // delivered but unacknowledged: ascending, disjoint
 	Properties        map[string]string // given by the subscriber at creation
 	Attachment        []byte            // the uplink's own small state, opaque here
 }
