@@ -1,6 +1,10 @@
 package edge
 
-import "slices"
+import (
+	"slices"
+
+	"wayside/edge/memory"
+)
 
 // MaxBatchMessages is the largest number of messages in an entry.
 const MaxBatchMessages = 1 << 18
@@ -70,23 +74,23 @@ func clampAckSet(s LedgerList, p Position, rest []uint64) []uint64 {
 func (s *Subscription) ackMemoryFullLocked() bool {
 	c := s.cursor
 	size := c.ackBytes() - int64(c.counts.n)*ackRangeBytes
-	return size > freeAckBytes && s.topic.account.exceeded(0) != nil || s.crowdsOutClientsLocked(3)
+	return size > freeAckBytes && s.topic.account.Exceeded(0) != nil || s.crowdsOutClientsLocked(3)
 }
 
 // crowdsOutClientsLocked reports whether the cursor is large while fewer than so many 32nds of
 // the memory for objects are free. Idle topics never take the last four.
 func (s *Subscription) crowdsOutClientsLocked(parts int64) bool {
-	used, limit := s.topic.broker.limiter.objects.Usage()
+	used, limit := s.topic.broker.limiter.Objects().Usage()
 	return s.cursor.ackBytes() > largeAckBytes && limit-used < limit/32*parts
 }
 
 // ackExceedsLocked returns the account whose margin has no room for an acknowledgement, or nil.
 // A pending entry of a Shared subscription can always be acknowledged as a whole, because
 // that frees as much as it takes.
-func (s *Subscription) ackExceedsLocked(v *view, p Position, rest []uint64) *Account {
-	full := s.topic.account.overdrawn(8 * int64(len(rest)))
+func (s *Subscription) ackExceedsLocked(v *view, p Position, rest []uint64) *memory.Account {
+	full := s.topic.account.ExceededWithGrace(8 * int64(len(rest)))
 	if full == nil && s.crowdsOutClientsLocked(2) {
-		full = &s.topic.broker.limiter.objects
+		full = s.topic.broker.limiter.Objects()
 	}
 	if full == nil || !s.cursor.grows(v.spans, p, rest) {
 		return nil
@@ -109,7 +113,7 @@ func (s *Subscription) checkTxnAcksLocked(parts []AckID) error {
 			n += txnAckBytes
 		}
 	}
-	return s.topic.broker.memoryRefusal(s.topic.account.overdrawn(n), "acknowledgements in a transaction")
+	return s.topic.broker.memoryRefusal(s.topic.account.ExceededWithGrace(n), "acknowledgements in a transaction")
 }
 
 // disconnectAfterRefusedAckLocked closes a consumer whose client cannot be told that its

@@ -94,7 +94,7 @@ func (t *Topic) SetSubscriptionProperties(ctx context.Context, name string, prop
 		defer s.mu.Unlock()
 		size := subscriptionMemory(s.name, properties)
 		if growth := size - s.fixedMemory; growth > 0 {
-			if err := t.broker.memoryRefusal(t.account.exceeded(growth), "subscription properties"); err != nil {
+			if err := t.broker.memoryRefusal(t.account.Exceeded(growth), "subscription properties"); err != nil {
 				done(err)
 				return
 			}

@@ -10,12 +10,13 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/edgetest"
+	"wayside/edge/memory"
 )
 
 // benchBroker is a broker on a store in memory.
 func benchBroker(b testing.TB, store edge.Store) *edge.Broker {
 	o := edge.DefaultOptions()
-	o.Memory = edge.NewLimiter(256 << 20)
+	o.Memory = memory.NewLimiter(256 << 20)
 	broker, err := edge.NewBroker(store, o)
 	if err != nil {
 		b.Fatal(err)
@@ -99,8 +100,10 @@ func (e *eater) Deliver(d edge.Delivery) {
 }
 
 func (e *eater) ActiveChanged(bool) {}
-func (e *eater) EndReached()        {}
-func (e *eater) Closed(error)       {}
+
+func (e *eater) EndReached() {}
+
+func (e *eater) Closed(error) {}
 
 // publishN publishes n messages with at most so many under way.
 func publishN(p *edge.Producer, n, window int) {
@@ -271,61 +274,93 @@ func TestAnIdleTopicTakesLittleMemoryAndNoGoroutine(t *testing.T) {
 type nobody struct{}
 
 func (nobody) WritableBytes() int { return 1 << 20 }
-func (nobody) Flush()             {}
 
-func (nobody) Deliver(edge.Delivery)      {}
-func (nobody) ActiveChanged(bool)         {}
-func (nobody) EndReached()                {}
-func (nobody) Closed(error)               {}
+func (nobody) Flush() {}
+
+func (nobody) Deliver(edge.Delivery) {}
+
+func (nobody) ActiveChanged(bool) {}
+
+func (nobody) EndReached() {}
+
+func (nobody) Closed(error) {}
+
 func (nobody) Alive(context.Context) bool { return true }
-func (nobody) Address() string            { return "127.0.0.1:1" }
-func (nobody) Principal() string          { return "" }
-func (nobody) Version() string            { return "test" }
+
+func (nobody) Address() string { return "127.0.0.1:1" }
+
+func (nobody) Principal() string { return "" }
+
+func (nobody) Version() string { return "test" }
 
 // nullStore keeps nothing, so that what is measured on it is the core alone.
 type nullStore struct{}
 
 func (nullStore) Summaries() []edge.TopicSummary { return nil }
+
 func (nullStore) OpenLog(edge.TopicName, []string) (edge.Log, error) {
 	return nullLedger{}, nil
 }
-func (nullStore) DeleteLog(_ edge.TopicName, done func(error))       { done(nil) }
+
+func (nullStore) DeleteLog(_ edge.TopicName, done func(error)) { done(nil) }
+
 func (nullStore) ScanValues(string, func(string, []byte) bool) error { return nil }
-func (nullStore) Retain(func(edge.TopicName) bool)                   {}
-func (nullStore) PutValue(_ string, _ []byte, done func(error))      { done(nil) }
-func (nullStore) Stats() edge.StoreStats                             { return edge.StoreStats{} }
-func (nullStore) Close() error                                       { return nil }
+
+func (nullStore) Retain(func(edge.TopicName) bool) {}
+
+func (nullStore) PutValue(_ string, _ []byte, done func(error)) { done(nil) }
+
+func (nullStore) Stats() edge.StoreStats { return edge.StoreStats{} }
+
+func (nullStore) Close() error { return nil }
 
 type nullLedger struct{}
 
 func (nullLedger) Append(_ edge.Message, done func(edge.Entry, error)) { go done(edge.Entry{}, nil) }
-func (nullLedger) Barrier(done func(error))                            { go done(nil) }
-func (nullLedger) Recover(done func(error))                            { go done(nil) }
+
+func (nullLedger) Barrier(done func(error)) { go done(nil) }
+
+func (nullLedger) Recover(done func(error)) { go done(nil) }
+
 func (nullLedger) Read([]edge.Range, int, int) (edge.ReadResult, error) {
 	return edge.ReadResult{}, nil
 }
+
 func (nullLedger) Scan(edge.Range, func(edge.Position, edge.EntryMetadata) bool) error { return nil }
+
 func (nullLedger) Find(edge.Position, int64) (edge.Position, bool, error) {
 	return edge.Position{}, false, nil
 }
+
 func (nullLedger) Ledgers() edge.LedgerList {
 	return edge.LedgerList{Open: edge.LedgerInfo{Ledger: 1, Last: -1}}
 }
-func (nullLedger) IncarnationID() string                             { return "" }
-func (nullLedger) Trim(_ edge.Position, done func(error))            { go done(nil) }
-func (nullLedger) Roll(done func(error))                             { go done(nil) }
+
+func (nullLedger) IncarnationID() string { return "" }
+
+func (nullLedger) Trim(_ edge.Position, done func(error)) { go done(nil) }
+
+func (nullLedger) Roll(done func(error)) { go done(nil) }
+
 func (nullLedger) Sequences() (map[string]edge.SequenceState, error) { return nil, nil }
-func (nullLedger) DropSequences(_ []string, done func(error))        { go done(nil) }
-func (nullLedger) Properties() ([]byte, error)                       { return nil, nil }
-func (nullLedger) SetProperties(_ []byte, done func(error))          { go done(nil) }
-func (nullLedger) Cursors() (map[string]edge.CursorState, error)     { return nil, nil }
+
+func (nullLedger) DropSequences(_ []string, done func(error)) { go done(nil) }
+
+func (nullLedger) Properties() ([]byte, error) { return nil, nil }
+
+func (nullLedger) SetProperties(_ []byte, done func(error)) { go done(nil) }
+
+func (nullLedger) Cursors() (map[string]edge.CursorState, error) { return nil, nil }
+
 func (nullLedger) SaveCursor(_ string, _ func() edge.CursorState, done func(error)) {
 	if done != nil {
 		go done(nil)
 	}
 }
+
 func (nullLedger) DeleteCursor(_ string, done func(error)) { go done(nil) }
-func (nullLedger) Close(done func(error))                  { go done(nil) }
+
+func (nullLedger) Close(done func(error)) { go done(nil) }
 
 // A message to one consumer of Key_Shared while another, who takes nothing, has as many
 // entries waiting as there may be.

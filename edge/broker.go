@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"wayside/edge/listener"
+	"wayside/edge/memory"
 )
 
 // Broker holds the topics by name, open or not. It opens and unloads them, lets
@@ -18,7 +19,7 @@ import (
 type Broker struct {
 	opts      Options
 	store     Store
-	limiter   *Limiter
+	limiter   *memory.Limiter
 	times     *timekeeper
 	arrival   func(*EntryMetadata) int64 // see dueAt
 	catalog   *Catalog
@@ -81,7 +82,7 @@ type Broker struct {
 // stays its caller's, who closes it after the broker.
 func NewBroker(store Store, o Options) (*Broker, error) {
 	if o.Memory == nil {
-		o.Memory = NewLimiter(32 << 20)
+		o.Memory = memory.NewLimiter(32 << 20)
 	}
 	if o.SinceBoot == nil {
 		began := o.Clock()
@@ -101,7 +102,7 @@ func NewBroker(store Store, o Options) (*Broker, error) {
 	if o.RelativeDelays {
 		b.arrival = b.ReceivedAt
 	}
-	_, publish := b.limiter.Usage(PoolPublish)
+	_, publish := b.limiter.Usage(memory.PoolPublish)
 	b.holding.limit = publish / 4
 	unsaved, err := b.replaceDamagedValues()
 	if err != nil {
@@ -130,7 +131,7 @@ func NewBroker(store Store, o Options) (*Broker, error) {
 	for _, r := range store.Summaries() {
 		if !r.Name.hidden() {
 			b.known[r.Name] = struct{}{}
-			b.limiter.metadata.add(recordBytes(r.Name))
+			b.limiter.Metadata().Add(recordBytes(r.Name))
 		}
 	}
 	if b.makers, err = loadMakers(b); err != nil {
@@ -160,7 +161,7 @@ func (b *Broker) Catalog() *Catalog { return b.catalog }
 func (b *Broker) Coordinator() *Coordinator { return b.txns }
 
 // Memory is the memory that everybody shares.
-func (b *Broker) Memory() *Limiter { return b.limiter }
+func (b *Broker) Memory() *memory.Limiter { return b.limiter }
 
 // Options are those that the broker was made with.
 func (b *Broker) Options() Options { return b.opts }

@@ -113,7 +113,7 @@ func (c *Catalog) resizeLocked(key string, size int64) int64 {
 func (c *Catalog) chargeTo(b *Broker) {
 	c.broker = b
 	for _, size := range c.sizes {
-		b.limiter.metadata.add(size)
+		b.limiter.Metadata().Add(size)
 	}
 }
 
@@ -149,7 +149,7 @@ func (c *Catalog) put(ctx context.Context, key string, value []byte, apply func(
 	growth := size - c.sizes[key]
 	c.mu.RUnlock()
 	if b := c.broker; b != nil && growth > 0 && !isForBrokerTopic(ctx) {
-		if err := b.memoryRefusal(b.limiter.metadata.exceeded(growth), "a tenant, namespace, policy or partitioned topic"); err != nil {
+		if err := b.memoryRefusal(b.limiter.Metadata().Exceeded(growth), "a tenant, namespace, policy or partitioned topic"); err != nil {
 			return err
 		}
 	}
@@ -159,7 +159,7 @@ func (c *Catalog) put(ctx context.Context, key string, value []byte, apply func(
 				c.mu.Lock()
 				apply()
 				if growth := c.resizeLocked(key, size); c.broker != nil {
-					c.broker.limiter.metadata.add(growth)
+					c.broker.limiter.Metadata().Add(growth)
 					c.broker.requestReclaim()
 				}
 				c.mu.Unlock()

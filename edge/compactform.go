@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"sync"
+
+	"wayside/edge/memory"
 )
 
 // formWriter writes the ledger of a new compacted form.
@@ -70,7 +72,7 @@ func (w *formWriter) append(ctx context.Context, e *Entry, data []byte, last int
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	grant, err := w.t.broker.limiter.Acquire(ctx, PoolPublish, int64(len(data)))
+	grant, err := w.t.broker.limiter.Acquire(ctx, memory.PoolPublish, int64(len(data)))
 	if err != nil {
 		<-w.slots
 		return err

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"wayside/edge/memory"
 )
 
 // How a consumer with ReadCompacted reads a topic that is compacted: up to the horizon
@@ -51,7 +53,7 @@ func (p *readPlan) superseded(err error) bool {
 }
 
 // assignCompactedLocked hands out a batch from a compacted form.
-func (s *Subscription) assignCompactedLocked(v *view, p *readPlan, b *ReadResult, g *Lease) bool {
+func (s *Subscription) assignCompactedLocked(v *view, p *readPlan, b *ReadResult, g *memory.Lease) bool {
 	d, ok := s.dispatch.(*single)
 	if !ok {
 		return true

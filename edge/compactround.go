@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"hash/maphash"
+
+	"wayside/edge/memory"
 )
 
 // compacting is one compaction of a topic. It works in rounds, of which each is complete
@@ -50,7 +52,7 @@ func (r *compacting) all() error {
 	if r.sub, err = r.t.subscription(r.ctx, CompactionSubscription); err != nil {
 		return err
 	}
-	grant, err := r.t.broker.limiter.Acquire(r.ctx, PoolSubscription, tableBytes)
+	grant, err := r.t.broker.limiter.Acquire(r.ctx, memory.PoolSubscription, tableBytes)
 	if err != nil {
 		return err
 	}
@@ -100,7 +102,7 @@ func (r *compacting) round(target Position) (more bool, err error) {
 func (r *compacting) each(l Log, all Range, visit func(*Entry) (bool, error)) (last Position, err error) {
 	last = all.First.Before()
 	for !all.Empty() {
-		grant, err := r.t.broker.limiter.Acquire(r.ctx, PoolRead, readBytes)
+		grant, err := r.t.broker.limiter.Acquire(r.ctx, memory.PoolRead, readBytes)
 		if err != nil {
 			return last, err
 		}
@@ -125,12 +127,12 @@ func (r *compacting) each(l Log, all Range, visit func(*Entry) (bool, error)) (l
 }
 
 // raiseTo lets a grant count what has come.
-func raiseTo(g *Lease, list []Entry) {
+func raiseTo(g *memory.Lease, list []Entry) {
 	n := int64(0)
 	for i := range list {
 		n += int64(len(list[i].Data))
 	}
-	g.raise(n)
+	g.GrowTo(n)
 }
 
 func visitAll(list []Entry, visit func(*Entry) (bool, error)) (last Position, more bool, err error) {

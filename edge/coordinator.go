@@ -5,6 +5,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"wayside/edge/memory"
 )
 
 // Coordinator begins and ends transactions (protocol 2.12), with the id 0 among
@@ -31,7 +33,7 @@ type txn struct {
 	members map[TxnSubscription]int // who takes part, with its place in the record; a topic has Subscription ""
 	ended   map[TopicName]bool      // topics that have ended their part
 	text    int
-	memory  Charge
+	memory  memory.Charge
 	saving  bool          // a record with new members is being written
 	joining []func(error) // wait for the next such write
 	opened  time.Time
@@ -56,8 +58,8 @@ func (c *Coordinator) begin(role string, timeout time.Duration, done func(TxnID,
 		timeout = maxTxnTime
 	}
 	x := &txn{id: TxnID{Least: c.next}, record: txnRecord{Timeout: timeout.Milliseconds(), Owner: role}}
-	x.memory.account = &c.b.limiter.metadata
-	if err := c.b.memoryRefusal(x.memory.trySet(x.bytes(0, 0)), "a transaction"); err != nil {
+	x.memory = c.b.limiter.Metadata().NewCharge()
+	if err := c.b.memoryRefusal(x.memory.TrySet(x.bytes(0, 0)), "a transaction"); err != nil {
 		return err
 	}
 	c.next++
@@ -237,10 +239,10 @@ func (c *Coordinator) takeLocked(x *txn, adds []txnAdd) error {
 	if len(x.members)+len(adds) > maxTxnParts || x.text+text > maxTxnText || c.texts+text > maxTxnTexts {
 		return fmt.Errorf("%w: too many topics and subscriptions take part in transactions", ErrLimit)
 	}
-	if err := c.b.memoryRefusal(x.memory.trySet(x.bytes(len(adds), text)), "a transaction's topics"); err != nil {
+	if err := c.b.memoryRefusal(x.memory.TrySet(x.bytes(len(adds), text)), "a transaction's topics"); err != nil {
 		return err
 	}
-	defer func() { x.memory.set(x.bytes(0, 0)) }() // some may be members already
+	defer func() { x.memory.Set(x.bytes(0, 0)) }() // some may be members already
 	for _, a := range adds {
 		if !x.take(a.TxnSubscription, a.name) {
 			continue

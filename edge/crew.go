@@ -1,6 +1,10 @@
 package edge
 
-import "sync"
+import (
+	"sync"
+
+	"wayside/edge/memory"
+)
 
 // crew runs the dispatch of the subscriptions that were woken: a few goroutines take
 // them in the order of their wakes. One that has to wait for the disk or for memory
@@ -24,7 +28,7 @@ type hand struct {
 	view    view
 	plan    readPlan
 	batch   ReadResult
-	grant   Lease
+	grant   memory.Lease
 	ranges  []Range    // room for those of the plan
 	entries []Entry    // room for what is read
 	fed     []Receiver // who got something that is not sent off

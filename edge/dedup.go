@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"wayside/edge/memory"
 )
 
 // sequence is what deduplication knows of a producer name (protocol 3.18).
@@ -69,7 +71,7 @@ func (t *Topic) takeSequenceLocked(p *Producer) {
 	s := t.sequences[p.name]
 	if s == nil {
 		// Long names reach half of the topic's memory before they reach MaxSequences.
-		if len(t.sequences) >= MaxSequences || len(t.sequences) > forgetAtOnce && t.sequenceMemory > t.account.limit/2 {
+		if len(t.sequences) >= MaxSequences || len(t.sequences) > forgetAtOnce && t.sequenceMemory > t.account.Limit()/2 {
 			t.forgetSequencesLocked()
 		}
 		if !t.pinnedMemoryFull() {
@@ -127,7 +129,7 @@ func (t *Topic) forgetSequencesLocked() {
 const minSequenceLimit = 1 << 10
 
 func (t *Topic) pinnedMemoryFull() bool {
-	used, limit := t.broker.limiter.pinned.Usage()
+	used, limit := t.broker.limiter.Pinned().Usage()
 	return used > limit && t.isPinned()
 }
 
@@ -148,7 +150,7 @@ func (t *Topic) enforceSequenceLimitLocked() {
 		return
 	}
 	t.evictSequencesLocked(names)
-	t.sequences = ShrinkMap(t.sequences, &t.peaks.sequences)
+	t.sequences = memory.ShrinkMap(t.sequences, &t.peaks.sequences)
 	t.broker.droppedNames.About(t.name.String(), "memory is full; dropped the deduplication state of unused producer names; raise limits.memory",
 		"topic", t.name.String(), "names", len(names))
 }
@@ -195,7 +197,7 @@ func (t *Topic) forgetGeneratedNames() {
 	slices.SortFunc(names, func(a, b string) int { return t.sequences[a].compare(t.sequences[b]) })
 	names = names[:len(names)-forgetAtOnce]
 	t.evictSequencesLocked(names)
-	t.sequences = copyMap(t.sequences)
+	t.sequences = memory.CompactMap(t.sequences)
 	t.broker.opts.Logger.Info("memory is low; dropped the deduplication state of old generated producer names", "topic", t.name.String(), "names", len(names))
 }
 

@@ -3,6 +3,8 @@ package edge
 import (
 	"math"
 	"time"
+
+	"wayside/edge/memory"
 )
 
 // How a subscription that shares deals with delayed entries (protocol 3.17). Which they
@@ -35,7 +37,7 @@ const minDelayed = 16
 // scan. They grow only into the first half of the share, because they may stay for days and
 // must not keep other messages from being delivered.
 func (d *shared) delayedLimit() int {
-	used, limit := d.s.topic.broker.limiter.Usage(PoolSubscription)
+	used, limit := d.s.topic.broker.limiter.Usage(memory.PoolSubscription)
 	if held := d.delayed.Len(); used > limit/2 || d.grow(1) < 1 {
 		return min(max(held, minDelayed), maxDelayed)
 	}

@@ -4,6 +4,8 @@ import (
 	"math"
 	"runtime"
 	"time"
+
+	"wayside/edge/memory"
 )
 
 // States of a subscription's dispatch.
@@ -37,7 +39,7 @@ type dispatcher interface {
 	// plan says what to read.
 	plan(v *view) readPlan
 	// offer gives an entry to a consumer. It returns false when reading has to stop there.
-	offer(v *view, p *readPlan, e *Entry, g *Lease) bool
+	offer(v *view, p *readPlan, e *Entry, g *memory.Lease) bool
 	// pass goes by an entry that is acknowledged in a transaction.
 	pass(e *Entry, replay bool)
 	// taker picks who is to get a message that nobody keeps, nil if it cannot be taken.
@@ -245,7 +247,7 @@ func (s *Subscription) wakeAtLocked(at, now time.Time) {
 
 // assignLocked hands a batch out. A batch that was read before a seek or a rewind is
 // dropped: what it holds is read again.
-func (s *Subscription) assignLocked(v *view, p *readPlan, b *ReadResult, generation uint64, g *Lease) bool {
+func (s *Subscription) assignLocked(v *view, p *readPlan, b *ReadResult, generation uint64, g *memory.Lease) bool {
 	if s.closed != nil || s.pause != nil {
 		return false
 	}
@@ -334,7 +336,7 @@ func (s *Subscription) fullLocked(v *view, read Position) bool {
 const queuedEntryBytes = 384
 
 // deliverLocked hands an entry to a consumer. The caller has recorded what it holds.
-func (s *Subscription) deliverLocked(v *view, c *Consumer, e *Entry, rest []uint64, count uint32, g *Lease) {
+func (s *Subscription) deliverLocked(v *view, c *Consumer, e *Entry, rest []uint64, count uint32, g *memory.Lease) {
 	s.countLocked(c, unackedOf(e, rest), len(e.Data), count > 0)
 	s.chargeLocked(unackedOf(e, rest), len(e.Data))
 	c.lastSent.Store(v.wall)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 )
 
 // publishAll stores messages without waiting for each, and returns their positions.
@@ -116,7 +117,7 @@ func TestHolesAtTheirBoundDoNotStopASubscription(t *testing.T) {
 }
 
 func TestIdleConsumersTakeNoMemory(t *testing.T) {
-	budget := edge.NewLimiter(1 << 20) // 2,300 entries in all may be unacknowledged
+	budget := memory.NewLimiter(1 << 20) // 2,300 entries in all may be unacknowledged
 	k := newKit(t, func(o *edge.Options) { o.Memory = budget })
 	for i := range 50 {
 		topic := k.topic(fmt.Sprint("idle", i))
@@ -128,13 +129,13 @@ func TestIdleConsumersTakeNoMemory(t *testing.T) {
 		k.ack(c, at...)
 	}
 	eventually(t, "no memory is taken", func() bool {
-		used, _ := budget.Usage(edge.PoolSubscription)
+		used, _ := budget.Usage(memory.PoolSubscription)
 		return used == 0
 	})
 }
 
 func TestMemoryThatComesBackLetsOthersGoOn(t *testing.T) {
-	k := newKit(t, func(o *edge.Options) { o.Memory = edge.NewLimiter(1 << 20) })
+	k := newKit(t, func(o *edge.Options) { o.Memory = memory.NewLimiter(1 << 20) })
 	greedy, modest := k.topic("greedy"), k.topic("modest")
 	p, _ := k.producer(greedy, edge.ProducerOptions{})
 	k.publishAll(p, messages(3_000, nil)...)

@@ -1,5 +1,7 @@
 package edge
 
+import "wayside/edge/memory"
+
 // EntryMetadata are what the broker must know of an entry without opening it. Whoever
 // brings a message in states them; they are stored whole beside the entry's bytes.
 type EntryMetadata struct {
@@ -75,7 +77,7 @@ type TxnID struct{ Most, Least uint64 }
 type Message struct {
 	Meta  EntryMetadata
 	Data  []byte
-	Lease Lease // memory that Data takes; the ledger releases it when the write has ended
+	Lease memory.Lease // memory that Data takes; the ledger releases it when the write has ended
 	// Sequenced asks the ledger to note the producer's sequence in the same commit:
 	// deduplication is on.
 	Sequenced bool

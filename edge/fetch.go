@@ -3,12 +3,14 @@ package edge
 import (
 	"errors"
 	"time"
+
+	"wayside/edge/memory"
 )
 
 // What dispatch reads, and with what memory.
 
 // fetch brings what is planned: the newest entries from memory, all else from the ledger.
-func (s *Subscription) fetch(v *view, p *readPlan) (ReadResult, Lease, error) {
+func (s *Subscription) fetch(v *view, p *readPlan) (ReadResult, memory.Lease, error) {
 	b := s.topic.broker
 	var entries []Entry
 	var bytes int64
@@ -20,12 +22,12 @@ func (s *Subscription) fetch(v *view, p *readPlan) (ReadResult, Lease, error) {
 	if !ok {
 		return s.read(p, s.expected(v, p.ranges[0].First))
 	}
-	grant, ok := b.limiter.TryAcquire(PoolRead, bytes)
+	grant, ok := b.limiter.TryAcquire(memory.PoolRead, bytes)
 	if !ok {
 		s.hand.leave()
 		var err error
-		if grant, err = b.limiter.Acquire(b.run, PoolRead, bytes); err != nil {
-			return ReadResult{}, Lease{}, err
+		if grant, err = b.limiter.Acquire(b.run, memory.PoolRead, bytes); err != nil {
+			return ReadResult{}, memory.Lease{}, err
 		}
 	}
 	return ReadResult{Entries: entries}, grant, nil
@@ -36,7 +38,7 @@ const keptEntries = readEntries
 
 // forget lets go of what was read, but for some room for the next.
 func (h *hand) forget() {
-	h.batch, h.grant = ReadResult{}, Lease{}
+	h.batch, h.grant = ReadResult{}, memory.Lease{}
 	clear(h.entries)
 	h.entries = h.entries[:0]
 	if cap(h.entries) > keptEntries {
@@ -55,14 +57,14 @@ func (s *Subscription) expected(v *view, from Position) int64 {
 // that overdraws the share at once, so that further readers wait. Concurrent reads can each
 // overdraw it by an entry, so they take turns while objects leave no room for that, and
 // once large entries are known to exist. A read that expects one has reserved its memory.
-func (s *Subscription) read(p *readPlan, bytes int64) (batch ReadResult, grant Lease, err error) {
+func (s *Subscription) read(p *readPlan, bytes int64) (batch ReadResult, grant memory.Lease, err error) {
 	b := s.topic.broker
 	err = s.reading(func() error {
-		if b.limiter.tight(PoolRead) || b.largeEntries.Load() && !b.limiter.pools[PoolRead].isLarge(bytes) {
+		if b.limiter.UnderPressure(memory.PoolRead) || b.largeEntries.Load() && !b.limiter.IsLarge(memory.PoolRead, bytes) {
 			b.readMu.Lock()
 			defer b.readMu.Unlock()
 		}
-		if grant, err = b.limiter.Acquire(b.run, PoolRead, bytes); err != nil {
+		if grant, err = b.limiter.Acquire(b.run, memory.PoolRead, bytes); err != nil {
 			return err
 		}
 		batch, err = s.bring(p)
@@ -71,19 +73,19 @@ func (s *Subscription) read(p *readPlan, bytes int64) (batch ReadResult, grant L
 			brought += int64(len(batch.Entries[i].Data))
 			b.noteEntrySize(len(batch.Entries[i].Data))
 		}
-		grant.raise(brought)
+		grant.GrowTo(brought)
 		return err
 	})
 	if err != nil {
 		grant.Release()
-		return ReadResult{}, Lease{}, err
+		return ReadResult{}, memory.Lease{}, err
 	}
 	return batch, grant, nil
 }
 
 // noteEntrySize records that an entry of n bytes was stored or read.
 func (b *Broker) noteEntrySize(n int) {
-	if b.limiter.pools[PoolRead].isLarge(int64(n)) {
+	if b.limiter.IsLarge(memory.PoolRead, int64(n)) {
 		b.largeEntries.Store(true)
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 )
 
 // Cases that people met with other brokers, by the numbers that they have among ours: what
@@ -105,7 +106,7 @@ func TestFieldMG01DroppingTheOldestHoldsTheQuota(t *testing.T) {
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	const n = 3_000
 	used := func() (sum int64) {
-		for _, s := range []edge.Pool{edge.PoolPublish, edge.PoolRead, edge.PoolSubscription, edge.PoolCache} {
+		for _, s := range []memory.Pool{memory.PoolPublish, memory.PoolRead, memory.PoolSubscription, memory.PoolCache} {
 			u, _ := k.broker.Memory().Usage(s)
 			sum += u
 		}

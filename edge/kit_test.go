@@ -11,6 +11,7 @@ import (
 	"go.uber.org/goleak"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -48,7 +49,7 @@ func (k *kit) start(change func(*edge.Options)) {
 		change(&o)
 	}
 	if o.Memory == nil {
-		o.Memory = edge.NewLimiter(32 << 20)
+		o.Memory = memory.NewLimiter(32 << 20)
 	}
 	var err error
 	if k.broker, err = edge.NewBroker(hookedStore{k.store, k.hooks}, o); err != nil {
@@ -67,7 +68,7 @@ func (k *kit) stop() {
 	if err := k.store.Close(); err != nil {
 		k.Error(err)
 	}
-	for _, s := range []edge.Pool{edge.PoolPublish, edge.PoolRead, edge.PoolSubscription, edge.PoolCache} {
+	for _, s := range []memory.Pool{memory.PoolPublish, memory.PoolRead, memory.PoolSubscription, memory.PoolCache} {
 		if used, _ := k.broker.Memory().Usage(s); used != 0 {
 			k.Errorf("%d bytes of share %d did not come back", used, s)
 		}
@@ -108,9 +109,12 @@ func (k *kit) topic(name string) *edge.Topic {
 type peer struct{ dead bool }
 
 func (p *peer) Alive(context.Context) bool { return !p.dead }
-func (p *peer) Address() string            { return "127.0.0.1:1" }
-func (p *peer) Principal() string          { return "" }
-func (p *peer) Version() string            { return "test" }
+
+func (p *peer) Address() string { return "127.0.0.1:1" }
+
+func (p *peer) Principal() string { return "" }
+
+func (p *peer) Version() string { return "test" }
 
 // end records what a producer is told.
 type end struct {
@@ -120,9 +124,12 @@ type end struct {
 }
 
 func (e *end) Ready(epoch int64) { e.mu.Lock(); e.ready = append(e.ready, epoch); e.mu.Unlock() }
-func (e *end) Closed(err error)  { e.mu.Lock(); e.closed = err; e.mu.Unlock() }
-func (e *end) reason() error     { e.mu.Lock(); defer e.mu.Unlock(); return e.closed }
-func (e *end) turns() []int64    { e.mu.Lock(); defer e.mu.Unlock(); return e.ready }
+
+func (e *end) Closed(err error) { e.mu.Lock(); e.closed = err; e.mu.Unlock() }
+
+func (e *end) reason() error { e.mu.Lock(); defer e.mu.Unlock(); return e.closed }
+
+func (e *end) turns() []int64 { e.mu.Lock(); defer e.mu.Unlock(); return e.ready }
 
 func (k *kit) producer(t *edge.Topic, o edge.ProducerOptions) (*edge.Producer, *end) {
 	k.Helper()
@@ -225,13 +232,15 @@ func (b *inbox) Deliver(d edge.Delivery) {
 		b.room -= len(d.Entry.Data)
 	}
 	d.Lease.Release()
-	d.Lease = edge.Lease{}
+	d.Lease = memory.Lease{}
 	b.fresh = append(b.fresh, d)
 }
 
 func (b *inbox) ActiveChanged(a bool) { b.mu.Lock(); b.active = append(b.active, a); b.mu.Unlock() }
-func (b *inbox) EndReached()          { b.mu.Lock(); b.ended++; b.mu.Unlock() }
-func (b *inbox) Closed(err error)     { b.mu.Lock(); b.closed = err; b.mu.Unlock() }
+
+func (b *inbox) EndReached() { b.mu.Lock(); b.ended++; b.mu.Unlock() }
+
+func (b *inbox) Closed(err error) { b.mu.Lock(); b.closed = err; b.mu.Unlock() }
 
 func (b *inbox) all() []edge.Delivery {
 	b.mu.Lock()

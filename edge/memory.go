@@ -4,33 +4,13 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"maps"
 	"math"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
-)
 
-// Accounting of the objects that clients create.
-//
-// Buffers are short-lived, so a caller that finds a Share of the Budget exhausted waits.
-// Objects live as long as a client wants, so a caller that finds an Account exhausted is
-// refused. The accounts form a tree, and a charge counts against all ancestors:
-//
-//	objects           connections, producers, consumers, watchers, and:
-//	├─ each topic     what is loaded with it: subscriptions, acknowledgement state,
-//	│                 properties, deduplication state
-//	└─ pinned         what stays in memory without any client:
-//	   ├─ metadata    topic records, tenants, namespaces, policies, open transactions
-//	   ├─ forwarding  the uplink's state of routed topics
-//	   └─ each topic  that the uplink or a downlink keeps loaded
-//
-// State that is already stored is charged without a check, and idle topics are unloaded to
-// make room for it. Clients cannot grow pinned beyond seven eighths of objects, but stored
-// state can, for example when a route is added. Clients may use one eighth in either case.
-// So any topic can be loaded, published to and consumed once other clients have left, also
-// after a restart.
+	"wayside/edge/memory"
+)
 
 // Estimated sizes of objects in bytes, without their strings. They are measured on a 64-bit
 // platform and include the share of the maps that hold the objects.
@@ -42,100 +22,12 @@ const (
 	catalogEntryBytes = 500
 	txnBytes          = 1000
 	txnMemberBytes    = 250
-	mapEntryBytes     = 80 // of a map[string]string
 	ackRangeBytes     = 48 // in the cursor, and in the snapshot that the store saves
 	ackSetBytes       = 96 // the same for a partly acknowledged batch, without its words
 )
 
-// Account limits the memory of a group of objects. It is safe for concurrent use.
-type Account struct {
-	mu      sync.Mutex // makes add atomic with respect to Topic.pin
-	parent  atomic.Pointer[Account]
-	purpose string // completes "the memory for ..."
-	limit   int64
-	used    atomic.Int64
-}
-
-// Usage returns the bytes that are charged to the account, and its limit. The first may
-// exceed the second, because stored state is never refused.
-func (a *Account) Usage() (used, limit int64) { return a.used.Load(), a.limit }
-
-func (a *Account) add(n int64) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	for ; a != nil; a = a.parent.Load() {
-		a.used.Add(n)
-	}
-}
-
-// exceeded returns the innermost account that n more bytes would take past its limit, or nil.
-func (a *Account) exceeded(n int64) *Account {
-	for ; a != nil; a = a.parent.Load() {
-		if a.used.Load()+n > a.limit {
-			return a
-		}
-	}
-	return nil
-}
-
-// overdrawn is like exceeded, but tolerates an eighth more than each limit. Acknowledgements
-// may use that margin, so that messages delivered before the limit was reached can be
-// acknowledged.
-func (a *Account) overdrawn(n int64) *Account {
-	for ; a != nil; a = a.parent.Load() {
-		if a.used.Load()+n > a.limit+a.limit/8 {
-			return a
-		}
-	}
-	return nil
-}
-
-// Charge is the memory that one object holds in an Account. The zero value holds nothing.
-// The object's owner serializes calls.
-type Charge struct {
-	account *Account
-	bytes   int64
-}
-
-// set changes the charge to n bytes, even beyond the account's limit.
-func (c *Charge) set(n int64) {
-	if n != c.bytes {
-		c.account.add(n - c.bytes)
-		c.bytes = n
-	}
-}
-
-// trySet changes the charge to n bytes, or returns the account that has no room for that.
-// Lowering a charge always succeeds.
-func (c *Charge) trySet(n int64) (full *Account) {
-	old := c.bytes
-	c.set(n) // before the check, so that concurrent callers see each other
-	if n <= old {
-		return nil
-	}
-	if full = c.account.exceeded(0); full != nil {
-		c.set(old)
-	}
-	return full
-}
-
-// Release returns the memory to the account. Further calls do nothing.
-func (c *Charge) Release() { c.set(0) }
-
-// PropertiesBytes estimates the memory of a map of strings.
-func PropertiesBytes(m map[string]string) int64 {
-	if len(m) == 0 {
-		return 0
-	}
-	n := int64(max(len(m), 4) * mapEntryBytes)
-	for k, v := range m {
-		n += int64(len(k) + len(v))
-	}
-	return n
-}
-
 // storedPropertiesBytes also counts the copies that the store makes to save the properties.
-func storedPropertiesBytes(m map[string]string) int64 { return 2 * PropertiesBytes(m) }
+func storedPropertiesBytes(m map[string]string) int64 { return 2 * memory.PropertiesBytes(m) }
 
 // recordBytes is the memory of a topic that is not loaded.
 func recordBytes(name TopicName) int64 {
@@ -145,50 +37,28 @@ func recordBytes(name TopicName) int64 {
 // Reserve charges n bytes for an object of a front end, such as a connection. object names
 // it in the error, for example "a producer". Reserve may wait while idle topics are unloaded.
 // If there is still no room, the error wraps ErrLimit. The caller must release the charge.
-func (b *Broker) Reserve(n int64, object string) (Charge, error) {
+func (b *Broker) Reserve(n int64, object string) (memory.Charge, error) {
 	b.reclaim(n, nil)
-	c := Charge{account: &b.limiter.objects}
-	c.set(n) // before the check, so that concurrent callers see each other
-	if !b.limiter.fitsClients(0, 0) {
+	c := b.limiter.Objects().NewCharge()
+	c.Set(n) // before the check, so that concurrent callers see each other
+	if !b.limiter.FitsClients(0, 0) {
 		c.Release()
-		return c, b.memoryRefusal(&b.limiter.objects, object)
+		return c, b.memoryRefusal(b.limiter.Objects(), object)
 	}
 	return c, nil
 }
 
-// fitsClients reports whether clients may use n more bytes: if objects stay within their limit,
-// or if what is neither pinned nor exempt stays within an eighth of it.
-func (b *Limiter) fitsClients(n, exempt int64) bool {
-	used, limit := b.objects.Usage()
-	return used+n <= max(limit, b.pinned.used.Load()+exempt+limit/8)
-}
+// pin counts the topic's memory as pinned until the topic is unloaded.
+func (t *Topic) pin() { t.broker.limiter.Pin(t.account) }
 
-// pin moves the topic's account into the pinned account until the topic is unloaded.
-func (t *Topic) pin() {
-	a, pinned := &t.account, &t.broker.limiter.pinned
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.parent.Swap(pinned) != pinned {
-		pinned.used.Add(a.used.Load()) // objects include it already
-	}
-}
-
-func (t *Topic) isPinned() bool { return t.account.parent.Load() == &t.broker.limiter.pinned }
-
-// FitsForwarding reports whether the uplink may keep another stored topic loaded, with n bytes
-// of its own state. Forwarding and Pinned may exceed their limits by 1/32 for that, so that
-// topics which were created within the limits are forwarded, also after a restart.
-func (b *Limiter) FitsForwarding(n int64) bool {
-	fits := func(a *Account) bool { return a.used.Load()+n <= a.limit+a.limit/32 }
-	return fits(&b.forwarding) && fits(&b.pinned)
-}
+func (t *Topic) isPinned() bool { return t.broker.limiter.IsPinned(t.account) }
 
 // ChargeForwarding charges n bytes of uplink state for a routed topic. It never fails: the uplink
 // checks Budget.FitsForwarding first, and new routed topics are refused while
 // Budget.Forwarding is full. The caller must release the charge.
-func (b *Broker) ChargeForwarding(n int64) Charge {
-	c := Charge{account: &b.limiter.forwarding}
-	c.set(n)
+func (b *Broker) ChargeForwarding(n int64) memory.Charge {
+	c := b.limiter.Forwarding().NewCharge()
+	c.Set(n)
 	b.requestReclaim()
 	return c
 }
@@ -196,7 +66,7 @@ func (b *Broker) ChargeForwarding(n int64) Charge {
 // roomForRouted refuses a new topic that the uplink would keep loaded, if that would leave
 // too little memory for clients.
 func (b *Broker) roomForRouted(name TopicName) error {
-	full := b.limiter.forwarding.exceeded(0)
+	full := b.limiter.Forwarding().Exceeded(0)
 	if full == nil || b.opts.OnCreate == nil || len(b.opts.OnCreate(name)) == 0 {
 		return nil
 	}
@@ -205,14 +75,14 @@ func (b *Broker) roomForRouted(name TopicName) error {
 
 // memoryRefusal counts and returns the error for an object that does not fit into the
 // account full. It returns nil if full is nil.
-func (b *Broker) memoryRefusal(full *Account, object string) error {
+func (b *Broker) memoryRefusal(full *memory.Account, object string) error {
 	if full == nil {
 		return nil
 	}
 	b.memoryRefusals.Add(1)
 	b.requestReclaim()
 	reason := fmt.Sprintf("%s: %s may use %d KiB of limits.memory; close or delete some, or raise limits.memory",
-		object, full.purpose, full.limit>>10)
+		object, full.Purpose(), full.Limit()>>10)
 	b.lastRefusal.Store(&refusalRecord{time.Now(), reason})
 	return WithHint(ErrLimit, "Not enough memory for %s", reason)
 }
@@ -230,9 +100,9 @@ const refusalLasts = time.Minute
 // Usage alone does not show every refusal: an object can be larger than what is free, and a
 // topic that was loaded for a refused client is unloaded again.
 func (b *Broker) memoryProblem() string {
-	for _, a := range []*Account{&b.limiter.objects, &b.limiter.pinned, &b.limiter.metadata, &b.limiter.forwarding} {
+	for _, a := range []*memory.Account{b.limiter.Objects(), b.limiter.Pinned(), b.limiter.Metadata(), b.limiter.Forwarding()} {
 		if used, limit := a.Usage(); used > limit-limit/32 {
-			return fmt.Sprintf("%s have used up their %d KiB of limits.memory, so new ones are refused; close or delete some, or raise limits.memory", a.purpose, limit>>10)
+			return fmt.Sprintf("%s have used up their %d KiB of limits.memory, so new ones are refused; close or delete some, or raise limits.memory", a.Purpose(), limit>>10)
 		}
 	}
 	if r := b.lastRefusal.Load(); r != nil && time.Since(r.at) < refusalLasts {
@@ -248,20 +118,20 @@ func (t *Topic) admitClient(n int64, object string) error {
 	t.broker.reclaim(n, t)
 	var own int64 // a topic must be usable even if it is larger than the clients' minimum
 	if !t.isPinned() {
-		own = t.account.used.Load()
+		own = t.account.Used()
 	}
-	if t.broker.limiter.fitsClients(0, own) {
+	if t.broker.limiter.FitsClients(0, own) {
 		return nil
 	}
-	return t.broker.memoryRefusal(&t.broker.limiter.objects, object)
+	return t.broker.memoryRefusal(t.broker.limiter.Objects(), object)
 }
 
 // underPressure reports whether idle topics must be unloaded before n more bytes are charged.
 // The last eighth of the limit is kept free of them for callers that cannot wait. Metadata
 // counts twice, because housekeeping and listings copy it.
 func (b *Broker) underPressure(n int64) bool {
-	used, limit := b.limiter.objects.Usage()
-	return used+n+b.limiter.metadata.used.Load() > limit-limit/8
+	used, limit := b.limiter.Objects().Usage()
+	return used+n+b.limiter.Metadata().Used() > limit-limit/8
 }
 
 // requestReclaim makes the housekeeper call reclaim if necessary. It does not block.
@@ -290,7 +160,7 @@ func (b *Broker) reclaim(n int64, keep *Topic) {
 	b.reclaimMu.Lock()
 	defer b.reclaimMu.Unlock()
 	// While busy topics alone cause the pressure, scan again only before a refusal or after a pause.
-	if !b.underPressure(n) || time.Since(b.reclaimFailed) < reclaimPause && b.limiter.fitsClients(n, 0) {
+	if !b.underPressure(n) || time.Since(b.reclaimFailed) < reclaimPause && b.limiter.FitsClients(n, 0) {
 		return
 	}
 	idle := slices.DeleteFunc(b.openTopics(), func(t *Topic) bool {
@@ -300,9 +170,9 @@ func (b *Broker) reclaim(n int64, keep *Topic) {
 	slices.SortFunc(idle, func(x, y *Topic) int { return cmp.Compare(x.lastOpened.Load(), y.lastOpened.Load()) })
 	for len(idle) > 0 && b.underPressure(n) {
 		var unloading sync.WaitGroup
-		for count, freed := 0, int64(0); len(idle) > 0 && count < reclaimBatch && freed < b.limiter.objects.limit/32; count++ {
+		for count, freed := 0, int64(0); len(idle) > 0 && count < reclaimBatch && freed < b.limiter.Objects().Limit()/32; count++ {
 			t := idle[0]
-			idle, freed = idle[1:], freed+t.account.used.Load()
+			idle, freed = idle[1:], freed+t.account.Used()
 			unloading.Go(func() { b.evict(t) })
 		}
 		unloading.Wait()
@@ -318,7 +188,7 @@ func (t *Topic) awaitsClient() bool {
 	const moment, small = 250 * time.Millisecond, 8 << 10
 	opened := t.broker.started.Add(time.Duration(t.lastOpened.Load()))
 	used, _ := t.idle()
-	return time.Since(opened) < moment && !used.After(opened) && t.account.used.Load() < small
+	return time.Since(opened) < moment && !used.After(opened) && t.account.Used() < small
 }
 
 func (t *Topic) noteOpened() { t.lastOpened.Store(int64(time.Since(t.broker.started))) }
@@ -356,7 +226,7 @@ func (t *Topic) accountLocked() {
 	if t.closed != nil {
 		return
 	}
-	t.memory.set(topicBytes + int64(len(t.name.Local)) + storedPropertiesBytes(t.state.Properties) + t.sequenceMemory)
+	t.memory.Set(topicBytes + int64(len(t.name.Local)) + storedPropertiesBytes(t.state.Properties) + t.sequenceMemory)
 }
 
 // accountLocked updates the subscription's charge.
@@ -365,9 +235,9 @@ func (s *Subscription) accountLocked() {
 		s.memory.Release()
 		return
 	}
-	before := s.memory.bytes
-	s.memory.set(s.fixedMemory + s.cursor.ackBytes() + s.txns.bytes())
-	if s.memory.bytes > before {
+	before := s.memory.Bytes()
+	s.memory.Set(s.fixedMemory + s.cursor.ackBytes() + s.txns.bytes())
+	if s.memory.Bytes() > before {
 		s.topic.broker.requestReclaim()
 	}
 }
@@ -375,25 +245,4 @@ func (s *Subscription) accountLocked() {
 // subscriptionMemory is the size of a subscription without acknowledgement state.
 func subscriptionMemory(name string, properties map[string]string) int64 {
 	return subscriptionBytes + 3*int64(len(name)) + storedPropertiesBytes(properties)
-}
-
-// ShrinkMap returns m, or a smaller copy once three quarters of its entries are deleted: a Go
-// map never frees its buckets. Call it after each deletion. peak is its state, initially 0.
-func ShrinkMap[K comparable, V any](m map[K]V, peak *int) map[K]V {
-	*peak = max(*peak, len(m)+1)
-	if *peak <= 8 || len(m) > *peak/4 {
-		return m
-	}
-	*peak = len(m)
-	return copyMap(m)
-}
-
-// copyMap is maps.Clone without the original's spare capacity.
-func copyMap[K comparable, V any](m map[K]V) map[K]V {
-	if m == nil {
-		return nil
-	}
-	c := make(map[K]V, len(m))
-	maps.Copy(c, m)
-	return c
 }

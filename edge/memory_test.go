@@ -12,11 +12,12 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 )
 
 // withMemory sets limits.memory. Of 1 MiB, objects get 640 KiB, and metadata and one topic 240 KiB each.
 func withMemory(limit int64) func(*edge.Options) {
-	return func(o *edge.Options) { o.Memory = edge.NewLimiter(limit) }
+	return func(o *edge.Options) { o.Memory = memory.NewLimiter(limit) }
 }
 
 func liveHeapBytes() int64 {
@@ -183,7 +184,7 @@ func TestEveryPauseIsLoggedAndCounted(t *testing.T) {
 		t.Run(reason.Label(), func(t *testing.T) {
 			var log lockedLog
 			k := newKit(t, func(o *edge.Options) {
-				o.Memory, o.Logger = edge.NewLimiter(2<<20), slog.New(slog.NewTextHandler(&log, nil))
+				o.Memory, o.Logger = memory.NewLimiter(2<<20), slog.New(slog.NewTextHandler(&log, nil))
 			})
 			topic := k.topic("t")
 			cause(k, topic)
@@ -362,7 +363,7 @@ func TestHealthReportsRefusalOfLargeObjectBelowTheLimit(t *testing.T) {
 }
 
 func TestGeneratedProducerNamesDoNotFillTheMemory(t *testing.T) {
-	k := newKit(t, func(o *edge.Options) { o.Memory, o.Deduplication = edge.NewLimiter(1<<20), true })
+	k := newKit(t, func(o *edge.Options) { o.Memory, o.Deduplication = memory.NewLimiter(1<<20), true })
 	for _, name := range numbers(0, 10) { // together more names than fit
 		topic := k.topic(name)
 		k.subscribe(topic, subscription("keeps it loaded", edge.Shared))

@@ -1,5 +1,7 @@
 package edge
 
+import "wayside/edge/memory"
+
 // Non-persistent topics (protocol 3.20). They are topics like all others, with the same
 // producers, subscriptions and consumers, on a ledger that keeps nothing: each message
 // goes, while its publisher waits for that, to the consumer that each subscription
@@ -23,22 +25,38 @@ func (fleeting) Append(m Message, done func(Entry, error)) {
 	done(Entry{Meta: m.Meta, Data: m.Data}, nil)
 }
 
-func (fleeting) Barrier(done func(error))                             { done(nil) }
-func (fleeting) Recover(done func(error))                             { done(nil) }
-func (fleeting) Read(want []Range, _, _ int) (ReadResult, error)      { return ReadResult{Lost: want}, nil }
+func (fleeting) Barrier(done func(error)) { done(nil) }
+
+func (fleeting) Recover(done func(error)) { done(nil) }
+
+func (fleeting) Read(want []Range, _, _ int) (ReadResult, error) { return ReadResult{Lost: want}, nil }
+
 func (fleeting) Scan(Range, func(Position, EntryMetadata) bool) error { return nil }
-func (fleeting) Find(Position, int64) (Position, bool, error)         { return Position{}, false, nil }
-func (fleeting) Ledgers() LedgerList                                  { return nothing }
-func (fleeting) IncarnationID() string                                { return "" }
-func (fleeting) Trim(_ Position, done func(error))                    { done(nil) }
-func (fleeting) Roll(done func(error))                                { done(nil) }
-func (fleeting) Sequences() (map[string]SequenceState, error)         { return nil, nil }
-func (fleeting) DropSequences(_ []string, done func(error))           { done(nil) }
-func (fleeting) Properties() ([]byte, error)                          { return nil, nil }
-func (fleeting) SetProperties(_ []byte, done func(error))             { done(nil) }
-func (fleeting) Cursors() (map[string]CursorState, error)             { return nil, nil }
-func (fleeting) DeleteCursor(_ string, done func(error))              { done(nil) }
-func (fleeting) Close(done func(error))                               { done(nil) }
+
+func (fleeting) Find(Position, int64) (Position, bool, error) { return Position{}, false, nil }
+
+func (fleeting) Ledgers() LedgerList { return nothing }
+
+func (fleeting) IncarnationID() string { return "" }
+
+func (fleeting) Trim(_ Position, done func(error)) { done(nil) }
+
+func (fleeting) Roll(done func(error)) { done(nil) }
+
+func (fleeting) Sequences() (map[string]SequenceState, error) { return nil, nil }
+
+func (fleeting) DropSequences(_ []string, done func(error)) { done(nil) }
+
+func (fleeting) Properties() ([]byte, error) { return nil, nil }
+
+func (fleeting) SetProperties(_ []byte, done func(error)) { done(nil) }
+
+func (fleeting) Cursors() (map[string]CursorState, error) { return nil, nil }
+
+func (fleeting) DeleteCursor(_ string, done func(error)) { done(nil) }
+
+func (fleeting) Close(done func(error)) { done(nil) }
+
 func (fleeting) SaveCursor(_ string, _ func() CursorState, done func(error)) {
 	if done != nil {
 		done(nil)
@@ -76,7 +94,7 @@ func (s *Subscription) passTo(e *Entry) *Consumer {
 	if c == nil {
 		return nil
 	}
-	grant, ok := s.topic.broker.limiter.TryAcquire(PoolRead, int64(len(e.Data)))
+	grant, ok := s.topic.broker.limiter.TryAcquire(memory.PoolRead, int64(len(e.Data)))
 	if !ok {
 		return nil
 	}

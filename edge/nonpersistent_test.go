@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 )
 
 const fleeting = "non-persistent://public/default/np"
@@ -128,7 +129,7 @@ func TestANonPersistentTopicLivesAsLongAsItsClients(t *testing.T) {
 }
 
 func TestWhatANonPersistentTopicHandsOutIsBoundedByMemory(t *testing.T) {
-	k := newKit(t, func(o *edge.Options) { o.Memory = edge.NewLimiter(4 << 20) })
+	k := newKit(t, func(o *edge.Options) { o.Memory = memory.NewLimiter(4 << 20) })
 	topic := k.topic(fleeting)
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	hoard := &hoarder{}
@@ -142,7 +143,7 @@ func TestWhatANonPersistentTopicHandsOutIsBoundedByMemory(t *testing.T) {
 		m.Data = make([]byte, 64<<10)
 		recv(t, send(p, m))
 	}
-	_, limit := k.broker.Memory().Usage(edge.PoolRead)
+	_, limit := k.broker.Memory().Usage(memory.PoolRead)
 	if n := len(hoard.got); n == 0 || n*64<<10 > int(limit) {
 		t.Errorf("%d messages of 64 KiB were handed out, the limit is %d bytes", n, limit)
 	}
@@ -158,7 +159,8 @@ type hoarder struct {
 }
 
 func (h *hoarder) WritableBytes() int { return 1 << 20 }
-func (*hoarder) Flush()               {}
+
+func (*hoarder) Flush() {}
 
 func (h *hoarder) Deliver(d edge.Delivery) { h.got = append(h.got, d) }
 

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+
+	"wayside/edge/memory"
 )
 
 // slot is the place of a topic that is open, being opened, or being closed. Its
@@ -124,7 +126,7 @@ func (b *Broker) namespaceFor(name TopicName) error {
 // fill opens the ledger for a placed slot. No client's context ends it, since others
 // may wait for the same slot.
 func (b *Broker) fill(ctx context.Context, name TopicName, s *slot) {
-	record := Charge{account: &b.limiter.metadata}
+	record := b.limiter.Metadata().NewCharge()
 	defer record.Release() // noteLocked charges it for good
 	if s.creates {
 		s.topic, s.err = b.create(ctx, name, &record)
@@ -147,13 +149,13 @@ func (b *Broker) fill(ctx context.Context, name TopicName, s *slot) {
 }
 
 // create makes a topic for the context's role, and charges its memory to record.
-func (b *Broker) create(ctx context.Context, name TopicName, record *Charge) (*Topic, error) {
+func (b *Broker) create(ctx context.Context, name TopicName, record *memory.Charge) (*Topic, error) {
 	b.reclaim(recordBytes(name)+topicBytes, nil)
 	if !isForBrokerTopic(ctx) {
 		if err := b.roomForRouted(name); err != nil {
 			return nil, err
 		}
-		if err := b.memoryRefusal(record.trySet(recordBytes(name)), "a new topic"); err != nil {
+		if err := b.memoryRefusal(record.TrySet(recordBytes(name)), "a new topic"); err != nil {
 			return nil, err
 		}
 	}

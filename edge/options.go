@@ -3,6 +3,8 @@ package edge
 import (
 	"log/slog"
 	"time"
+
+	"wayside/edge/memory"
 )
 
 // FullPolicy says what happens to publishers when live bytes reach the quota.
@@ -31,7 +33,7 @@ type Options struct {
 	EarliestTime time.Time
 	// OnClock is called some seconds after the wall clock was moved; nil is nobody. It must not wait.
 	OnClock func()
-	Memory  *Limiter // shares of the memory limit
+	Memory  *memory.Limiter // shares of the memory limit
 
 	AutoCreate           bool // PRODUCER and SUBSCRIBE create missing topics
 	AutoPartitions       int  // of a topic that is created so; 0 makes a plain one

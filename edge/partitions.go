@@ -68,11 +68,11 @@ func (b *Broker) CreatePartitions(ctx context.Context, base TopicName, n int) er
 
 // roomForPartitions refuses n new partitions that would not all fit into memory.
 func (b *Broker) roomForPartitions(ctx context.Context, base TopicName, n int) error {
-	used, limit := b.limiter.metadata.Usage() // loaded topics do not count: they can be unloaded
+	used, limit := b.limiter.Metadata().Usage() // loaded topics do not count: they can be unloaded
 	if n == 0 || isForBrokerTopic(ctx) || used+int64(n)*recordBytes(base.WithPartition(n)) <= limit {
 		return nil
 	}
-	return b.memoryRefusal(&b.limiter.metadata, fmt.Sprintf("%d partitions", n))
+	return b.memoryRefusal(b.limiter.Metadata(), fmt.Sprintf("%d partitions", n))
 }
 
 // declare notes a partition count for a name that nothing has. Meanwhile nobody can

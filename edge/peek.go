@@ -3,6 +3,8 @@ package edge
 import (
 	"context"
 	"fmt"
+
+	"wayside/edge/memory"
 )
 
 // Entry reads one stored entry for a person who looks; nothing is acknowledged or
@@ -11,7 +13,7 @@ func (t *Topic) Entry(ctx context.Context, p Position) (Entry, error) {
 	if !t.ledger.Ledgers().Contains(p) {
 		return Entry{}, fmt.Errorf("%w: %v of topic %s", ErrMessageNotFound, p, t.name)
 	}
-	grant, err := t.broker.limiter.Acquire(ctx, PoolRead, readBytes)
+	grant, err := t.broker.limiter.Acquire(ctx, memory.PoolRead, readBytes)
 	if err != nil {
 		return Entry{}, err
 	}

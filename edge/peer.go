@@ -1,6 +1,10 @@
 package edge
 
-import "context"
+import (
+	"context"
+
+	"wayside/edge/memory"
+)
 
 // Peer is the connection behind a producer or a consumer.
 type Peer interface {
@@ -51,9 +55,9 @@ type ProducerListener interface {
 // Delivery is one entry on its way to a consumer.
 type Delivery struct {
 	Entry       Entry
-	Redelivered uint32   // redelivery count, 0 for the first time
-	AckSet      []uint64 // unacknowledged messages of a batch, nil for all
-	Epoch       int64    // consumer epoch of Exclusive and Failover, −1 if unknown
-	Lease       Lease    // memory of Entry.Data
-	Sole        bool     // Entry.Data was read for this delivery, and is shared with nobody
+	Redelivered uint32       // redelivery count, 0 for the first time
+	AckSet      []uint64     // unacknowledged messages of a batch, nil for all
+	Epoch       int64        // consumer epoch of Exclusive and Failover, −1 if unknown
+	Lease       memory.Lease // memory of Entry.Data
+	Sole        bool         // Entry.Data was read for this delivery, and is shared with nobody
 }

@@ -1,5 +1,7 @@
 package edge
 
+import "wayside/edge/memory"
+
 // What a subscription that shares remembers of entries one by one: who holds them, and
 // which came back. How it chooses is in shared.go.
 
@@ -146,7 +148,7 @@ func (d *shared) clear() {
 	d.unacked, d.blocked = 0, false
 	d.read = d.s.cursor.MarkDelete()
 	d.memory.Release()
-	d.memory, d.reserve = Lease{}, 0
+	d.memory, d.reserve = memory.Lease{}, 0
 	d.shrinkMaps()
 }
 
@@ -177,7 +179,7 @@ func (d *shared) outstanding() int { return len(d.pending) + int(d.replay.Len())
 func (d *shared) grow(more int) int {
 	kept := d.kept()
 	for kept+more > d.reserve {
-		g, ok := d.s.topic.broker.limiter.TryAcquire(PoolSubscription, pendStep*pendBytes)
+		g, ok := d.s.topic.broker.limiter.TryAcquire(memory.PoolSubscription, pendStep*pendBytes)
 		if !ok {
 			break
 		}
@@ -203,8 +205,8 @@ func (d *shared) shrink() {
 
 // shrinkMaps frees the buckets of deleted entries, which Go maps keep.
 func (d *shared) shrinkMaps() {
-	d.pending, d.slots, d.chunks.owners = copyMap(d.pending), copyMap(d.slots), copyMap(d.chunks.owners)
+	d.pending, d.slots, d.chunks.owners = memory.CompactMap(d.pending), memory.CompactMap(d.slots), memory.CompactMap(d.chunks.owners)
 	if k := d.keys; k != nil {
-		k.waiting, k.perSlot, k.held, k.stuck = copyMap(k.waiting), copyMap(k.perSlot), copyMap(k.held), copyMap(k.stuck)
+		k.waiting, k.perSlot, k.held, k.stuck = memory.CompactMap(k.waiting), memory.CompactMap(k.perSlot), memory.CompactMap(k.held), memory.CompactMap(k.stuck)
 	}
 }

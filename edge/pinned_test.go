@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 )
 
 // route attaches a consumer like the uplink's, which keeps the topic loaded.
@@ -81,7 +82,7 @@ func TestClientsConnectWhenStoredRoutedTopicsExceedTheLimit(t *testing.T) {
 }
 
 func TestProducerNamesDoNotGrowRoutedTopicsBeyondTheLimit(t *testing.T) {
-	k := newKit(t, func(o *edge.Options) { o.Memory, o.Deduplication = edge.NewLimiter(1<<20), true })
+	k := newKit(t, func(o *edge.Options) { o.Memory, o.Deduplication = memory.NewLimiter(1<<20), true })
 	topic := k.route("t")
 	forwarding := k.broker.ChargeForwarding(1 << 20)
 	defer forwarding.Release()

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 )
 
 func TestAPlanIsKeptWithWhatItAcknowledges(t *testing.T) {
@@ -113,7 +114,7 @@ func TestARefusalStandsInLine(t *testing.T) {
 	k.store.Hold()
 	answers := make(chan string, 2)
 	p.Publish(message("a"), func(edge.Receipt, error) { answers <- "stored" })
-	grant, _ := k.broker.Memory().TryAcquire(edge.PoolPublish, 100)
+	grant, _ := k.broker.Memory().TryAcquire(memory.PoolPublish, 100)
 	p.Refuse(edge.Message{Lease: grant}, edge.ErrChecksum, func(_ edge.Receipt, err error) { answers <- err.Error() })
 	k.store.Release()
 	for _, want := range []string{"stored", edge.ErrChecksum.Error()} {

@@ -3,6 +3,8 @@ package edge
 import (
 	"fmt"
 	"time"
+
+	"wayside/edge/memory"
 )
 
 // How producers come to their end: by their client, by us, or by a write that failed.
@@ -92,7 +94,7 @@ func (t *Topic) removeProducerLocked(p *Producer) {
 	}
 	if t.producers[p.name] == p {
 		delete(t.producers, p.name)
-		t.producers = ShrinkMap(t.producers, &t.peaks.producers)
+		t.producers = memory.ShrinkMap(t.producers, &t.peaks.producers)
 	}
 	for i, q := range t.queue {
 		if q == p {

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 )
 
 // keeper is a receiver that keeps the memory of what it is given until it is told to
@@ -14,7 +15,7 @@ import (
 type keeper struct {
 	nobody
 	mu    sync.Mutex
-	kept  []edge.Lease
+	kept  []memory.Lease
 	going bool
 }
 
@@ -44,7 +45,7 @@ func (h *keeper) letGo() {
 // of them, not by one each.
 func TestLargeEntriesOverdrawTheShareOnce(t *testing.T) {
 	const size = 512 << 10
-	budget := edge.NewLimiter(4 << 20)
+	budget := memory.NewLimiter(4 << 20)
 	k := newKit(t, func(o *edge.Options) { o.Memory = budget })
 	topic := k.topic("large")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
@@ -59,15 +60,15 @@ func TestLargeEntriesOverdrawTheShareOnce(t *testing.T) {
 		}
 		c.Flow(10)
 	}
-	eventually(t, "somebody has to wait", func() bool { return budget.Contended(edge.PoolRead) })
-	if used, limit := budget.Usage(edge.PoolRead); used > limit+size {
+	eventually(t, "somebody has to wait", func() bool { return budget.Contended(memory.PoolRead) })
+	if used, limit := budget.Usage(memory.PoolRead); used > limit+size {
 		t.Errorf("%d bytes are held, of %d", used, limit)
 	}
 	for _, h := range all {
 		h.letGo()
 	}
 	eventually(t, "all is back", func() bool {
-		used, _ := budget.Usage(edge.PoolRead)
-		return used == 0 && !budget.Contended(edge.PoolRead)
+		used, _ := budget.Usage(memory.PoolRead)
+		return used == 0 && !budget.Contended(memory.PoolRead)
 	})
 }

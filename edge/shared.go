@@ -3,6 +3,8 @@ package edge
 import (
 	"slices"
 	"time"
+
+	"wayside/edge/memory"
 )
 
 // shared dispatches entries one by one to several consumers: Shared and Key_Shared.
@@ -21,7 +23,7 @@ type shared struct {
 	opened  bool // a consumer, a key or the subscription was freed since freed was asked
 	turn    int  // index of the consumer whose turn it is or was last, −1 at first
 	left    int  // messages left of its turn
-	memory  Lease
+	memory  memory.Lease
 	reserve int // entries that memory is good for
 }
 
@@ -146,7 +148,7 @@ func (d *shared) whyNoneNew(v *view) PauseReason {
 	return NotPaused
 }
 
-func (d *shared) offer(v *view, p *readPlan, e *Entry, g *Lease) bool {
+func (d *shared) offer(v *view, p *readPlan, e *Entry, g *memory.Lease) bool {
 	at := e.Position
 	if p.replay && !d.replay.Contains(at) {
 		return true // acknowledged or taken meanwhile
@@ -196,7 +198,7 @@ func (d *shared) postpone(p *readPlan, e *Entry, owner *Consumer) bool {
 }
 
 // hand gives an entry to a consumer and remembers that it holds it.
-func (d *shared) hand(v *view, c *Consumer, e *Entry, g *Lease) {
+func (d *shared) hand(v *view, c *Consumer, e *Entry, g *memory.Lease) {
 	rest, _ := d.s.leftLocked(e.Position)
 	messages := unackedOf(e, rest)
 	d.pending[e.Position] = pend{c, int32(messages), e.Meta.KeyHash}

@@ -1,6 +1,10 @@
 package edge
 
-import "time"
+import (
+	"time"
+
+	"wayside/edge/memory"
+)
 
 // single dispatches to one consumer at a time: Exclusive, and Failover, of which
 // Exclusive is the case with one seat. It keeps no pending entries: redelivery is
@@ -113,7 +117,7 @@ func (d *single) plan(v *view) readPlan {
 	return readPlan{ranges: d.s.unreadLocked(v, d.read), entries: d.s.wanted(c.permits), room: c.recv.WritableBytes(), spares: c.opts.Spares}
 }
 
-func (d *single) offer(v *view, p *readPlan, e *Entry, g *Lease) bool {
+func (d *single) offer(v *view, p *readPlan, e *Entry, g *memory.Lease) bool {
 	c := d.active
 	if c == nil || !c.ready() {
 		return false

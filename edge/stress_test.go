@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 )
 
 var (
@@ -54,7 +55,7 @@ func newStress(t *testing.T, seed uint64) *stress {
 		o.Deduplication = seed%2 == 0
 		o.UnackedPerConsumer, o.UnackedPerSubscription = 40, 100
 		o.KeepAcked = 1 << 10
-		o.Memory = edge.NewLimiter(1 << 20)
+		o.Memory = memory.NewLimiter(1 << 20)
 		o.FailoverDelay = time.Millisecond
 	})
 	for _, name := range []string{"kept", "mortal"} {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 )
 
 // stressClient is one that comes and goes, publishes or consumes.
@@ -74,7 +75,7 @@ func (c *stressClient) publish() {
 		m.Meta.Chunk = edge.Chunk{UUID: fmt.Sprint(c.sequence / 3), ID: int32(c.sequence % 3), Total: 3}
 	}
 	c.sequence++
-	m.Lease, _ = c.broker.Memory().TryAcquire(edge.PoolPublish, int64(len(m.Data)))
+	m.Lease, _ = c.broker.Memory().TryAcquire(memory.PoolPublish, int64(len(m.Data)))
 	name, body := c.onto, string(m.Data)
 	c.producer.Publish(m, func(r edge.Receipt, err error) {
 		if err == nil && !r.Duplicate {
@@ -242,8 +243,10 @@ func unacked(d *edge.Delivery) int {
 }
 
 func (b *stressInbox) ActiveChanged(bool) {}
-func (b *stressInbox) EndReached()        {}
-func (b *stressInbox) Closed(error)       { b.closed.Store(true); b.drop() }
+
+func (b *stressInbox) EndReached() {}
+
+func (b *stressInbox) Closed(error) { b.closed.Store(true); b.drop() }
 
 func (b *stressInbox) flow(c *edge.Consumer, n int) {
 	b.mu.Lock()

@@ -20,7 +20,7 @@ func (t *Topic) makeSubscriptionLocked(o *SubscribeOptions, start func(*Cursor, 
 		return nil, fmt.Errorf("%w: Exceed the maximum number of subscriptions of the topic: %s", ErrNotAllowed, t.name)
 	}
 	if !o.Own {
-		if err := t.broker.memoryRefusal(t.account.exceeded(subscriptionMemory(o.Name, o.Properties)), "a subscription"); err != nil {
+		if err := t.broker.memoryRefusal(t.account.Exceeded(subscriptionMemory(o.Name, o.Properties)), "a subscription"); err != nil {
 			return nil, err
 		}
 	}

@@ -6,6 +6,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"wayside/edge/memory"
 )
 
 // SubscriptionType is how the consumers of a subscription share its messages.
@@ -67,7 +69,7 @@ type Subscription struct {
 	follow      *Subscription         // only up to its mark-delete, nil for all
 	brought     uint64                // the consumer is done with every message below this index
 	told        [NumDropReasons]int64 // messages of gaps that somebody has told of
-	memory      Charge
+	memory      memory.Charge
 	fixedMemory int64       // see subscriptionMemory
 	paused      PauseReason // as of the last plan
 	pauseLogged bool
@@ -93,7 +95,7 @@ const keptSeek = time.Minute
 
 func newSubscription(t *Topic, name string, durable bool, c *Cursor) *Subscription {
 	s := &Subscription{topic: t, name: name, durable: durable, cursor: c, average: 1}
-	s.memory.account, s.fixedMemory = &t.account, subscriptionMemory(name, c.Properties())
+	s.memory, s.fixedMemory = t.account.NewCharge(), subscriptionMemory(name, c.Properties())
 	s.save = s.snapshot
 	s.dispatch = newSingle(s)
 	s.noteMarkLocked()

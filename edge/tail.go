@@ -1,12 +1,16 @@
 package edge
 
-import "sync"
+import (
+	"sync"
+
+	"wayside/edge/memory"
+)
 
 // tails keeps the newest entries of topics that somebody waits on, so that they are
 // handed out as the publisher's own bytes instead of being read back, once for every
 // subscription. It lives on PoolCache: what is oldest, of whatever topic, makes room.
 type tails struct {
-	budget  *Limiter
+	budget  *memory.Limiter
 	largest int64 // entry that is kept, with its overhead
 
 	mu     sync.Mutex
@@ -23,7 +27,7 @@ type tail struct{ entries []Entry }
 type kept struct {
 	topic    *Topic
 	position Position
-	grant    Lease
+	grant    memory.Lease
 }
 
 // tailOverhead is what an entry takes in the tail beside its data.
@@ -33,8 +37,8 @@ const tailOverhead = 768
 // back.
 const maxTailEntry = 4
 
-func newTails(b *Limiter) *tails {
-	_, limit := b.Usage(PoolCache)
+func newTails(b *memory.Limiter) *tails {
+	_, limit := b.Usage(memory.PoolCache)
 	return &tails{budget: b, largest: limit / maxTailEntry, topics: map[*Topic]*tail{}}
 }
 
@@ -47,9 +51,9 @@ func (ts *tails) keep(t *Topic, e *Entry) {
 		ts.forgetLocked(t)
 		return
 	}
-	grant, ok := ts.budget.TryAcquire(PoolCache, size)
+	grant, ok := ts.budget.TryAcquire(memory.PoolCache, size)
 	for !ok && ts.dropOldest() {
-		grant, ok = ts.budget.TryAcquire(PoolCache, size)
+		grant, ok = ts.budget.TryAcquire(memory.PoolCache, size)
 	}
 	if !ok {
 		ts.forgetLocked(t)

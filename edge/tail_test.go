@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 )
 
 // Who waits gets what is published though the ledger cannot be read: it comes from memory,
@@ -36,8 +37,8 @@ func TestTheTailNeedsNoReading(t *testing.T) {
 
 // The tail stays in its share, whatever is published, and lets go what nobody reads.
 func TestTheTailStaysInItsShare(t *testing.T) {
-	k := newKit(t, func(o *edge.Options) { o.Memory = edge.NewLimiter(4 << 20) })
-	_, limit := k.broker.Memory().Usage(edge.PoolCache)
+	k := newKit(t, func(o *edge.Options) { o.Memory = memory.NewLimiter(4 << 20) })
+	_, limit := k.broker.Memory().Usage(memory.PoolCache)
 	topics := []*edge.Topic{k.topic("a"), k.topic("b")}
 	ins := make([]*inbox, len(topics))
 	for round := range 40 {
@@ -50,7 +51,7 @@ func TestTheTailStaysInItsShare(t *testing.T) {
 			}
 			size := 1 << (round % 18)
 			k.publishAll(p, messages(10, func(_ int, m *edge.Message) { m.Data = make([]byte, size) })...)
-			if used, _ := k.broker.Memory().Usage(edge.PoolCache); used > limit {
+			if used, _ := k.broker.Memory().Usage(memory.PoolCache); used > limit {
 				t.Fatalf("%d bytes of %d are kept", used, limit)
 			}
 			p.Close(nil)
@@ -65,12 +66,12 @@ func TestTheTailStaysInItsShare(t *testing.T) {
 		}
 	}
 	k.publish(mustProduce(k, topics[0]), "x")
-	if used, _ := k.broker.Memory().Usage(edge.PoolCache); used == 0 {
+	if used, _ := k.broker.Memory().Usage(memory.PoolCache); used == 0 {
 		t.Error("nothing is kept")
 	}
 	k.broker.Sweep(0)
 	k.broker.Sweep(0)
-	if used, _ := k.broker.Memory().Usage(edge.PoolCache); used != 0 {
+	if used, _ := k.broker.Memory().Usage(memory.PoolCache); used != 0 {
 		t.Errorf("%d bytes are kept for nobody", used)
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 )
 
 // throttled is a topic with a publish rate, in a bubble of false time.
@@ -64,7 +65,7 @@ func (k throttled) send(p *edge.Producer, a *answers, from, n int, body string) 
 	for i := range n {
 		m := message(body)
 		var ok bool
-		if m.Lease, ok = k.broker.Memory().TryAcquire(edge.PoolPublish, int64(len(m.Data))); !ok {
+		if m.Lease, ok = k.broker.Memory().TryAcquire(memory.PoolPublish, int64(len(m.Data))); !ok {
 			k.Fatal("no memory")
 		}
 		m.Meta.Producer, m.Meta.SequenceID, m.Meta.HighestSequenceID = p.Name(), int64(from+i), int64(from+i)
@@ -267,7 +268,7 @@ func TestWhatIsHeldBackIsBounded(t *testing.T) {
 			n++
 			k.send(p, a, n, 1, strings.Repeat("m", 100_000))
 		}
-		used, limit := k.broker.Memory().Usage(edge.PoolPublish)
+		used, limit := k.broker.Memory().Usage(memory.PoolPublish)
 		if used < limit/5 || used > limit/4+100_000 || !other.TryRoom() {
 			t.Fatalf("%d of %d bytes are held, others may go on: %t", used, limit, other.TryRoom())
 		}

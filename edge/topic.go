@@ -8,6 +8,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"wayside/edge/memory"
 )
 
 // Topic is one ledger with its producers, its subscriptions and the sequences by
@@ -20,8 +22,8 @@ type Topic struct {
 	created   time.Time // when it was loaded
 	counts    counters
 
-	account    Account      // of the topic and its subscriptions
-	lastOpened atomic.Int64 // nanoseconds after Broker.started
+	account    *memory.Account // of the topic and its subscriptions
+	lastOpened atomic.Int64    // nanoseconds after Broker.started
 
 	policies  atomic.Pointer[Policies]  // the rules that hold; never nil
 	pace      atomic.Pointer[pace]      // nil until a rate is looked at
@@ -56,7 +58,7 @@ type Topic struct {
 	subs           map[string]*Subscription
 	ending         []*Subscription // taken out of subs, their dispatch may still run
 	sequences      map[string]*sequence
-	memory         Charge                                   // of the topic itself
+	memory         memory.Charge                            // of the topic itself
 	sequenceMemory int64                                    // bytes of sequences
 	sequenceLimit  int64                                    // of sequenceMemory while pinned memory is full; 0 for none
 	peaks          struct{ producers, subs, sequences int } // for ShrinkMap
@@ -83,10 +85,8 @@ func newTopic(b *Broker, name TopicName, ledger Log) (*Topic, error) {
 		producers: map[string]*Producer{}, subs: map[string]*Subscription{}, sequences: map[string]*sequence{},
 		arrived: ledger.Ledgers().End(),
 	}
-	t.account.parent.Store(&b.limiter.objects)
-	t.account.limit = b.limiter.objects.limit / 8 * 3
-	t.account.purpose = "the subscriptions, acknowledgements and producer names of one topic"
-	t.memory.account = &t.account
+	t.account = b.limiter.NewTopicAccount()
+	t.memory = t.account.NewCharge()
 	_, t.partition = name.Partition()
 	if err := t.loadState(); err != nil {
 		return nil, err

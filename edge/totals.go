@@ -3,6 +3,8 @@ package edge
 import (
 	"slices"
 	"sync"
+
+	"wayside/edge/memory"
 )
 
 // TopicTotals are the counters of a topic since the process started or the topic was created.
@@ -44,7 +46,7 @@ type totalsArchive struct {
 type savedTotals struct {
 	TopicTotals
 	clientBytes int
-	memory      Charge
+	memory      memory.Charge
 }
 
 func (a *totalsArchive) get(name TopicName) TopicTotals {
@@ -94,8 +96,8 @@ func (a *totalsArchive) save(t *Topic) {
 		saved.Subscriptions = append(saved.Subscriptions, s)
 		bytes += size
 	}
-	saved.memory.account = &t.broker.limiter.metadata
-	saved.memory.set(int64(bytes))
+	saved.memory = t.broker.limiter.Metadata().NewCharge()
+	saved.memory.Set(int64(bytes))
 	if a.topics == nil {
 		a.topics = map[TopicName]*savedTotals{}
 	}

@@ -15,6 +15,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/edgetest"
+	"wayside/edge/memory"
 )
 
 var (
@@ -92,7 +93,7 @@ func (r *twinRun) note(format string, args ...any) {
 
 func (r *twinRun) start() {
 	var err error
-	r.opts.Memory = edge.NewLimiter(32 << 20)
+	r.opts.Memory = memory.NewLimiter(32 << 20)
 	r.broker, err = edge.NewBroker(slowStore{r.store, &r.slow}, r.opts)
 	r.must(err)
 	r.topic, err = r.broker.Open(r.t.Context(), twinTopic, true)
@@ -224,7 +225,7 @@ func (r *twinRun) publish(n int) {
 			f.DeliverAt = time.Now().UnixMilli() + r.rnd.Int64N(8000)
 		}
 		r.sequence++
-		g, _ := r.broker.Memory().TryAcquire(edge.PoolPublish, 10)
+		g, _ := r.broker.Memory().TryAcquire(memory.PoolPublish, 10)
 		r.producer.Publish(edge.Message{Meta: f, Data: make([]byte, 10), Lease: g}, func(got edge.Receipt, err error) {
 			if err != nil {
 				r.t.Errorf("publish: %v", err)
@@ -328,7 +329,7 @@ func (r *twinRun) stop() {
 	r.restarting.Store(false)
 	r.dropClosed()
 	r.must(r.store.Close())
-	for _, share := range []edge.Pool{edge.PoolPublish, edge.PoolRead, edge.PoolSubscription} {
+	for _, share := range []memory.Pool{memory.PoolPublish, memory.PoolRead, memory.PoolSubscription} {
 		if used, _ := r.broker.Memory().Usage(share); used != 0 {
 			r.t.Errorf("%d bytes of share %d did not come back", used, share)
 		}

@@ -134,8 +134,8 @@ func (c *Coordinator) load(id string, value []byte) error {
 	c.addLocked(x)
 	x.retake()
 	c.texts += x.text
-	x.memory.account = &c.b.limiter.metadata
-	x.memory.set(x.bytes(0, 0))
+	x.memory = c.b.limiter.Metadata().NewCharge()
+	x.memory.Set(x.bytes(0, 0))
 	return nil
 }
 

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"wayside/edge/memory"
 )
 
 // DeleteSubscription removes a subscription and its cursor; with consumers, or messages that
@@ -104,7 +106,7 @@ func (t *Topic) dropLocked(s *Subscription) {
 		return
 	}
 	delete(t.subs, s.name)
-	t.subs = ShrinkMap(t.subs, &t.peaks.subs)
+	t.subs = memory.ShrinkMap(t.subs, &t.peaks.subs)
 	t.broker.makers.release(made{t.name, s.name})
 	t.setWakesLocked()
 	t.ending = slices.DeleteFunc(append(t.ending, s), (*Subscription).tryEnd)

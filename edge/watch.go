@@ -1,13 +1,15 @@
 package edge
 
+import "wayside/edge/memory"
+
 // watcher is told when topics come or go. Broker.mu guards all but wake.
 type watcher struct {
 	wake      chan struct{}
 	follows   bool   // wants to know which
 	namespace string // of those that it follows
 	changes   []TopicEvent
-	missed    bool   // there were more than it keeps
-	memory    Charge // of changes
+	missed    bool          // there were more than it keeps
+	memory    memory.Charge // of changes
 }
 
 // TopicEvent is a topic that came or went.
@@ -48,7 +50,7 @@ type TopicWatcher struct {
 // Follow lists the topics of a namespace, as Names does, and tells of all that come and
 // go from then on.
 func (b *Broker) Follow(namespace string) ([]TopicName, *TopicWatcher) {
-	w := &watcher{wake: make(chan struct{}, 1), follows: true, namespace: namespace, memory: Charge{account: &b.limiter.objects}}
+	w := &watcher{wake: make(chan struct{}, 1), follows: true, namespace: namespace, memory: b.limiter.Objects().NewCharge()}
 	b.mu.Lock()
 	names := b.namesLocked(namespace)
 	b.watchers[w] = struct{}{}
@@ -85,9 +87,9 @@ func (b *Broker) noteLocked(name TopicName, exists bool) {
 	}
 	if exists {
 		b.known[name] = struct{}{}
-		b.limiter.metadata.add(recordBytes(name))
+		b.limiter.Metadata().Add(recordBytes(name))
 	} else {
-		b.limiter.metadata.add(-recordBytes(name))
+		b.limiter.Metadata().Add(-recordBytes(name))
 		delete(b.known, name)
 		b.makers.release(made{topic: name})
 	}
@@ -109,7 +111,7 @@ func (w *watcher) note(name TopicName, exists bool) bool {
 	case name.NamespaceName() != w.namespace:
 		return false
 	case w.missed:
-	case len(w.changes) >= keptChanges || w.memory.trySet(int64(len(w.changes)+1)*changeBytes) != nil:
+	case len(w.changes) >= keptChanges || w.memory.TrySet(int64(len(w.changes)+1)*changeBytes) != nil:
 		w.changes, w.missed = nil, true
 		w.memory.Release()
 	default:

@@ -17,6 +17,7 @@ import (
 
 	"wayside/boltstore"
 	"wayside/edge"
+	"wayside/edge/memory"
 	"wayside/edge/pulsar"
 )
 
@@ -111,7 +112,7 @@ func runChild(config string) error {
 	}
 	bo := edge.DefaultOptions()
 	bo.Logger, bo.Deduplication, bo.AutoCreateNamespaces, bo.OnCreate, bo.Reserved = log, true, true, up.Reserved, up.Reservation
-	bo.Memory = edge.NewLimiter(32 << 20)
+	bo.Memory = memory.NewLimiter(32 << 20)
 	if c.Quota > 0 {
 		bo.WhenFull, bo.BacklogCheckInterval = edge.FullDropOldest, 50*time.Millisecond
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 	"wayside/wire"
 )
 
@@ -34,7 +35,7 @@ const maxAssembledChunks = 1024
 // largestChunked bounds the bytes of one: what is put together is there three times, like
 // everything on its way, and has to fit the uplink's share of memory.
 func (f *forwarder) largestChunked() int {
-	_, share := f.up.broker.Memory().Usage(edge.PoolUplink)
+	_, share := f.up.broker.Memory().Usage(memory.PoolUplink)
 	return min(f.up.o.MaxMessageSize, int(share/copiesOfEntry))
 }
 

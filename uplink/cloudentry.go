@@ -4,7 +4,7 @@ import (
 	"errors"
 	"fmt"
 
-	"wayside/edge"
+	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -66,7 +66,7 @@ func (u *Uplink) openCloudEntry(m *wire.Message, visit func(wire.Single) error) 
 	if m.Compression != pulsarpb.CompressionType_NONE && int64(m.UncompressedSize) <= int64(limit) {
 		u.decompressMu.Lock()
 		defer u.decompressMu.Unlock()
-		defer u.broker.Memory().ForceAcquire(edge.PoolUplink, int64(m.UncompressedSize)).Release()
+		defer u.broker.Memory().ForceAcquire(memory.PoolUplink, int64(m.UncompressedSize)).Release()
 	}
 	return u.unpacker.Open(m, limit, visit)
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -211,7 +212,7 @@ func (f *forwarder) finishEntry(e *edge.Entry, items []item, now time.Time) {
 	if w := &f.line.window; len(items) == 0 && !w.empty() {
 		if last := w.items[len(w.items)-1].held; last.position == h.position { // an earlier step still uses the memory
 			last.grant, last.more, last.oversized = h.grant, h.more, h.oversized
-			h.grant, h.more, h.oversized = edge.Lease{}, edge.Lease{}, nil
+			h.grant, h.more, h.oversized = memory.Lease{}, memory.Lease{}, nil
 		}
 	}
 	f.seen, f.reached, f.arrived = e.LastIndex()+1, e.Position, e.Meta.ReceiveTime

@@ -15,6 +15,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/edgetest"
+	"wayside/edge/memory"
 	"wayside/wire/wiretest"
 )
 
@@ -288,7 +289,7 @@ func TestCloudDownlinkAcknowledgesWhatIsDurable(t *testing.T) {
 	r.store.Hold()
 	send(t, c, pulsar.ProducerOptions{Topic: topic}, &pulsar.ProducerMessage{Payload: []byte("held")})
 	for ctx := r.context(); ; {
-		if used, _ := r.broker.Memory().Usage(edge.PoolPublish); used > 0 {
+		if used, _ := r.broker.Memory().Usage(memory.PoolPublish); used > 0 {
 			break
 		}
 		select {

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -47,7 +48,7 @@ type cloudFrame struct {
 	consumer *cloudConsumer
 	data     []byte // the entry; only its beginning if size exceeds maxEntrySize
 	size     int    // of the whole entry, in bytes
-	grant    edge.Lease
+	grant    memory.Lease
 }
 
 // subscribe opens the subscription of d, without permits. It blocks until the cloud has
@@ -148,14 +149,14 @@ const truncatedEntrySize = 4 << 10
 // readEntry reads the entry that follows a MESSAGE. It first waits for memory, as a local
 // publisher does, so TCP backpressure bounds memory whatever the cloud sends. The caller
 // releases the grant.
-func (u *Uplink) readEntry(ctx context.Context, conn *brokerConn) ([]byte, edge.Lease, error) {
+func (u *Uplink) readEntry(ctx context.Context, conn *brokerConn) ([]byte, memory.Lease, error) {
 	size := conn.reader.Left()
 	if size > u.maxEntrySize() {
 		size = truncatedEntrySize
 	}
-	grant, err := u.broker.Memory().Acquire(ctx, edge.PoolPublish, int64(size))
+	grant, err := u.broker.Memory().Acquire(ctx, memory.PoolPublish, int64(size))
 	if err != nil {
-		return nil, edge.Lease{}, err
+		return nil, memory.Lease{}, err
 	}
 	data := make([]byte, size)
 	if err = conn.reader.ReadBody(data); err == nil {
@@ -163,7 +164,7 @@ func (u *Uplink) readEntry(ctx context.Context, conn *brokerConn) ([]byte, edge.
 	}
 	if err != nil {
 		grant.Release()
-		return nil, edge.Lease{}, err
+		return nil, memory.Lease{}, err
 	}
 	return data, grant, nil
 }
@@ -177,7 +178,7 @@ func (u *Uplink) maxEntrySize() int {
 func (u *Uplink) maxUncompressedSize() int { return max(u.o.MaxMessageSize, u.publishMemory()) }
 
 func (u *Uplink) publishMemory() int {
-	_, limit := u.broker.Memory().Usage(edge.PoolPublish)
+	_, limit := u.broker.Memory().Usage(memory.PoolPublish)
 	return int(min(limit, 1<<30))
 }
 

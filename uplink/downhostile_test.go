@@ -12,7 +12,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"wayside/edge"
+	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
@@ -210,8 +210,8 @@ func FuzzDownlinkEntry(f *testing.F) {
 }
 
 func (r *rig) memoryReleased() bool {
-	publish, _ := r.broker.Memory().Usage(edge.PoolPublish)
-	uplink, _ := r.broker.Memory().Usage(edge.PoolUplink)
+	publish, _ := r.broker.Memory().Usage(memory.PoolPublish)
+	uplink, _ := r.broker.Memory().Usage(memory.PoolUplink)
 	return publish+uplink == 0
 }
 

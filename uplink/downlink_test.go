@@ -12,6 +12,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/edgetest"
+	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
@@ -246,7 +247,7 @@ func TestDownlinkDeadLettersMessageWithUnavailableSchema(t *testing.T) {
 
 func TestDownlinkCreatesItsTopicsWhenMemoryIsFull(t *testing.T) {
 	for partitions, target := range []string{"public/new/landing", "public/new/landing-partition-0"} {
-		f, budget := startFeed(t), edge.NewLimiter(32<<20)
+		f, budget := startFeed(t), memory.NewLimiter(32<<20)
 		r := &rig{t: t, store: edgetest.NewMemStore(), core: func(o *edge.Options) { o.Memory, o.AutoPartitions = budget, partitions }}
 		o := testOptions(f.url())
 		r.start(o)

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -53,10 +54,13 @@ func (r *rig) addSchema(topic string, typ int32, definition string) []byte {
 // anySchemas makes a broker accept every schema.
 type anySchemas struct{}
 
-func (anySchemas) Validate(*edge.Schema) error                                            { return nil }
-func (anySchemas) Find(*edge.Schema, []edge.Schema) int                                   { return -1 }
+func (anySchemas) Validate(*edge.Schema) error { return nil }
+
+func (anySchemas) Find(*edge.Schema, []edge.Schema) int { return -1 }
+
 func (anySchemas) CheckCompatible(*edge.Schema, []edge.Schema, edge.SchemaStrategy) error { return nil }
-func (anySchemas) CheckReadable(*edge.Schema, []edge.Schema, edge.SchemaStrategy) error   { return nil }
+
+func (anySchemas) CheckReadable(*edge.Schema, []edge.Schema, edge.SchemaStrategy) error { return nil }
 
 // newSchemaRig is newRig for a broker that accepts every schema.
 func newSchemaRig(t *testing.T, change func(*Options)) *rig {
@@ -376,7 +380,7 @@ func TestHugeBatchResumesAfterCrash(t *testing.T) {
 	r.publish("in-a", n, n+1)
 	r.expect("out-a", n+1)
 	r.settled("in-a")
-	if used, _ := r.broker.Memory().Usage(edge.PoolUplink); used != 0 {
+	if used, _ := r.broker.Memory().Usage(memory.PoolUplink); used != 0 {
 		t.Errorf("%d bytes are still charged", used)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 )
 
 // forwarder brings one topic to the cloud along one route. It has a goroutine only
@@ -23,7 +24,7 @@ type forwarder struct {
 	parkOn   edge.TopicName
 	inbox    inbox
 	slot     slot
-	memory   edge.Charge   // guarded by Uplink.mu
+	memory   memory.Charge // guarded by Uplink.mu
 	holding  atomic.Int64  // bytes delivered and not settled
 	lastCost atomic.Int64  // cost of the last entry, by which the next is judged
 	full     atomic.Bool   // Room has said none: the core waits for a wake
@@ -146,7 +147,7 @@ func (f *forwarder) room() int {
 	if !f.open.Load() {
 		return 0
 	}
-	used, limit := f.up.broker.Memory().Usage(edge.PoolUplink)
+	used, limit := f.up.broker.Memory().Usage(memory.PoolUplink)
 	window, most := f.readBytes(), limit/2
 	if f.ahead.Load() {
 		most += limit / 4
@@ -175,11 +176,11 @@ func (f *forwarder) isFed() bool { return f.starved.Load() > 0 && f.up.fed.Load(
 func (f *forwarder) unfeed() { f.up.fed.CompareAndSwap(f, nil) }
 
 // grant takes bytes of the uplink's share, beyond its limit for one that is fed.
-func (f *forwarder) grant(n int64, fed bool) (edge.Lease, bool) {
+func (f *forwarder) grant(n int64, fed bool) (memory.Lease, bool) {
 	if fed {
-		return f.up.broker.Memory().ForceAcquire(edge.PoolUplink, n), true
+		return f.up.broker.Memory().ForceAcquire(memory.PoolUplink, n), true
 	}
-	return f.up.broker.Memory().TryAcquire(edge.PoolUplink, n)
+	return f.up.broker.Memory().TryAcquire(memory.PoolUplink, n)
 }
 
 // Deliver takes an entry over and moves its memory to the uplink's share, if that has

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -387,7 +388,7 @@ func (in *ingestion) publish(e localEntry) error {
 	m.Meta.Chunk.Sequenced = e.sequenced
 	// Waiting for memory here could deadlock with the grant of the cloud entry. awaitRoom
 	// bounds the excess.
-	m.Lease = r.up.broker.Memory().ForceAcquire(edge.PoolPublish, int64(len(m.Data)))
+	m.Lease = r.up.broker.Memory().ForceAcquire(memory.PoolPublish, int64(len(m.Data)))
 	result := publishResult{entry: in.entry, messages: e.messages, bytes: len(m.Data), deadLetter: e.deadLetter, noSchema: in.schema.missing}
 	in.entry.refs++
 	r.inFlight++

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -46,8 +47,8 @@ type held struct {
 	producer  string        // where its messages are to tell it
 	entry     *edge.Entry   // of one that is parked whole
 	data      []byte        // its bytes, if they can be used again once it is settled
-	grant     edge.Lease    // of the entry
-	more      edge.Lease    // of what it was decompressed to
+	grant     memory.Lease  // of the entry
+	more      memory.Lease  // of what it was decompressed to
 	oversized *forwarder    // if not nil, has its turn in the oversizedQueue for this entry
 	bytes     int64         // that it counts for in the window
 	left      int           // items in the line
@@ -109,7 +110,7 @@ func (h *held) releaseDecoded() {
 
 // take takes over the memory of another.
 func (h *held) take(o *held) {
-	h.grant.Gather(o.grant)
+	h.grant.JoinOrRelease(o.grant)
 	o.releaseDecoded()
 	h.bytes += o.bytes
 }

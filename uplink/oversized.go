@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 	"wayside/wire"
 )
 
@@ -73,12 +74,12 @@ func (f *forwarder) takeMemory(h *held, e *edge.Entry, m *wire.Message, now time
 		more += int64(min(max(int(m.TotalChunkSize), 0), f.largestChunked()))
 	}
 	// The pool admits any size while it is unused, which must not make a second oversized entry.
-	_, pool := f.up.broker.Memory().Usage(edge.PoolUplink)
+	_, pool := f.up.broker.Memory().Usage(memory.PoolUplink)
 	fits := copiesOfEntry*(int64(len(e.Data))+more) <= pool
 	if fits && more == 0 {
 		return true
 	}
-	var g edge.Lease
+	var g memory.Lease
 	ok := false
 	if fed := f.line.starved && f.up.fed.Load() == f; fits || fed {
 		g, ok = f.grant(copiesOfEntry*more, fed)

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -354,7 +355,7 @@ func (u *Uplink) publishParked(ctx context.Context, to edge.TopicName, name stri
 	if err != nil {
 		return err
 	}
-	if m.Lease, err = u.broker.Memory().Acquire(ctx, edge.PoolPublish, int64(len(m.Data))); err != nil {
+	if m.Lease, err = u.broker.Memory().Acquire(ctx, memory.PoolPublish, int64(len(m.Data))); err != nil {
 		return err
 	}
 	p.Publish(m, func(_ edge.Receipt, err error) { answer <- err })

@@ -54,7 +54,7 @@ func (p *parker) publish(ctx context.Context, name string, data []byte) error {
 	if err != nil {
 		return err
 	}
-	grant, err := p.f.up.broker.Memory().Acquire(ctx, edge.PoolPublish, int64(len(data)))
+	grant, err := p.f.up.broker.Memory().Acquire(ctx, memory.PoolPublish, int64(len(data)))
 	if err != nil {
 		return err
 	}

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
@@ -45,7 +46,7 @@ func (r *rig) waited(name string, n int, order func(int) string) {
 		if err != nil {
 			r.t.Fatal(err)
 		}
-		grant, err := r.broker.Memory().Acquire(r.t.Context(), edge.PoolPublish, int64(len(data)))
+		grant, err := r.broker.Memory().Acquire(r.t.Context(), memory.PoolPublish, int64(len(data)))
 		if err != nil {
 			r.t.Fatal(err)
 		}

@@ -13,6 +13,7 @@ import (
 
 	"wayside/boltstore"
 	"wayside/edge"
+	"wayside/edge/memory"
 )
 
 // life is a broker in this process on a store on disk, with an uplink to a real Pulsar.
@@ -35,7 +36,7 @@ func beginLife(t *testing.T, dir string, o Options) *life {
 		t.Fatal(err)
 	}
 	bo := edge.DefaultOptions()
-	bo.Memory = edge.NewLimiter(max(32<<20, 128*int64(o.WindowBytes))) // its share holds what is read
+	bo.Memory = memory.NewLimiter(max(32<<20, 128*int64(o.WindowBytes))) // its share holds what is read
 	bo.OnCreate, bo.Reserved, bo.Logger = l.up.Reserved, l.up.Reservation, l.log
 	if l.broker, err = edge.NewBroker(l.disk, bo); err != nil {
 		t.Fatal(err)

@@ -12,6 +12,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/edgetest"
+	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -161,7 +162,7 @@ func (r *rig) put(topic string, meta *pulsarpb.MessageMetadata, facts edge.Entry
 	if facts.Messages == 0 {
 		facts.Messages = 1
 	}
-	grant, err := r.broker.Memory().Acquire(r.context(), edge.PoolPublish, int64(len(data)))
+	grant, err := r.broker.Memory().Acquire(r.context(), memory.PoolPublish, int64(len(data)))
 	if err != nil {
 		r.t.Fatal(err)
 	}

@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"wayside/edge"
+	"wayside/edge/memory"
 )
 
 // An open producer of the official client costs about 40 KiB, and a forwarder that
@@ -52,8 +52,8 @@ type slot struct {
 // slotPool limits the number of open producers. Its methods never block.
 type slotPool struct {
 	limit   int
-	memory  *edge.Account // of all forwarders
-	standby atomic.Int64  // weight of the forwarders that keep entries without a slot
+	memory  *memory.Account // of all forwarders
+	standby atomic.Int64    // weight of the forwarders that keep entries without a slot
 
 	mu       sync.Mutex
 	held     int          // slots in state slotHeld or slotYielding

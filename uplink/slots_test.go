@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 	"wayside/wire/pulsarpb"
 )
 
@@ -127,7 +128,7 @@ func TestWaitingTopicsLeaveMemoryForReads(t *testing.T) {
 		r.status(fmt.Sprint("in-", i), inState(Refused))
 	}
 	r.cloud.until(t, "half of the memory for reads to be free", func() bool {
-		used, limit := r.broker.Memory().Usage(edge.PoolRead)
+		used, limit := r.broker.Memory().Usage(memory.PoolRead)
 		return used < limit/2
 	})
 	r.cloud.set(func() { r.cloud.deny = "" })
@@ -139,7 +140,7 @@ func TestWaitingTopicsLeaveMemoryForReads(t *testing.T) {
 // Routed topics stay loaded, so their number is limited before clients run out of memory.
 func TestRoutedTopicsAreChargedToMemoryLimit(t *testing.T) {
 	r := newRig(t, nil)
-	r.core = func(o *edge.Options) { o.Memory = edge.NewLimiter(1 << 20) }
+	r.core = func(o *edge.Options) { o.Memory = memory.NewLimiter(1 << 20) }
 	r.restart(r.up.o)
 	r.cloud.set(func() { r.cloud.partitions = maxPartitions })
 	topics := 0

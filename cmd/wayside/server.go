@@ -13,6 +13,7 @@ import (
 	"wayside/boltstore"
 	"wayside/edge"
 	"wayside/edge/admin"
+	"wayside/edge/memory"
 	"wayside/edge/pulsar"
 	"wayside/edge/schema"
 	"wayside/uplink"
@@ -189,7 +190,7 @@ func (b *server) coreOptions() edge.Options {
 	o := edge.DefaultOptions()
 	o.Logger, o.Boot, o.SinceBoot = b.log, readBootID(b.log), sinceBoot
 	o.Synchronized, o.EarliestTime = synchronized, earliestTime()
-	o.Memory = edge.NewLimiter(b.Limits.Memory)
+	o.Memory = memory.NewLimiter(b.Limits.Memory)
 	o.AutoCreate, o.AutoCreateNamespaces = b.Topics.AutoCreate, b.Topics.AutoCreateNamespaces
 	o.AutoPartitions = int(b.Topics.AutoPartitions)
 	o.Deduplication, o.Namespaces = b.Topics.Deduplication, b.fixedPolicies()

@@ -5,6 +5,7 @@ import (
 	"net/http"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 	"wayside/wire"
 )
 
@@ -49,7 +50,7 @@ func (s *Server) put(ctx context.Context, producer *edge.Producer, p *Publicatio
 	if err != nil {
 		return edge.Receipt{}, err
 	}
-	grant, err := s.broker.Memory().Acquire(ctx, edge.PoolPublish, int64(len(data)))
+	grant, err := s.broker.Memory().Acquire(ctx, memory.PoolPublish, int64(len(data)))
 	if err != nil {
 		return edge.Receipt{}, err
 	}

@@ -4,6 +4,7 @@ import (
 	"net/http"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 )
 
 // Memory of the parts of a statistics response in bytes, from the snapshot to the JSON text.
@@ -22,17 +23,17 @@ func (s *Server) newStatsBudget() statsBudget { return statsBudget(s.broker.Memo
 
 // take charges the statistics of one topic, or refuses the request if they do not fit.
 func (b *statsBudget) take(t *edge.TopicStats, o statsOptions) error {
-	n := topicStatsBytes + textCopies*(int64(len(t.Name.Local))+edge.PropertiesBytes(t.Properties))
+	n := topicStatsBytes + textCopies*(int64(len(t.Name.Local))+memory.PropertiesBytes(t.Properties))
 	for i := range t.Publishers {
 		if p := &t.Publishers[i]; o.publishers {
-			n += publisherStatsBytes + textCopies*(int64(len(p.Name)+len(p.Version))+edge.PropertiesBytes(p.Metadata))
+			n += publisherStatsBytes + textCopies*(int64(len(p.Name)+len(p.Version))+memory.PropertiesBytes(p.Metadata))
 		}
 	}
 	for name, sub := range t.Subscriptions {
-		n += subscriptionStatsBytes + textCopies*(int64(len(name))+edge.PropertiesBytes(sub.Properties))
+		n += subscriptionStatsBytes + textCopies*(int64(len(name))+memory.PropertiesBytes(sub.Properties))
 		for i := range sub.Consumers {
 			if c := &sub.Consumers[i]; o.consumers {
-				n += consumerStatsBytes + textCopies*(int64(len(c.Name)+len(c.Version)+16*len(c.Ranges))+edge.PropertiesBytes(c.Metadata))
+				n += consumerStatsBytes + textCopies*(int64(len(c.Name)+len(c.Version)+16*len(c.Ranges))+memory.PropertiesBytes(c.Metadata))
 			}
 		}
 	}

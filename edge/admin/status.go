@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 )
 
 // StatusPath is where a Status is read with GET.
@@ -213,14 +214,14 @@ func diskSummary(store edge.StoreStats) DiskSummary {
 
 // shareNames are the shares of the memory limit as people read them.
 var shareNames = []struct {
-	share edge.Pool
+	share memory.Pool
 	name  string
 }{
-	{edge.PoolPublish, "publish"},
-	{edge.PoolRead, "read"},
-	{edge.PoolSubscription, "subscription"},
-	{edge.PoolCache, "tail"},
-	{edge.PoolUplink, "uplink"},
+	{memory.PoolPublish, "publish"},
+	{memory.PoolRead, "read"},
+	{memory.PoolSubscription, "subscription"},
+	{memory.PoolCache, "tail"},
+	{memory.PoolUplink, "uplink"},
 }
 
 // memoryMetrics are those of the Go runtime that a MemoryReport shows; reading them
@@ -232,12 +233,12 @@ var memoryMetrics = [...]string{
 }
 
 type namedAccount struct {
-	account *edge.Account
+	account *memory.Account
 	name    string
 }
 
 // accountsOf lists the accounts that are reported like shares. The others are parts of "objects".
-func accountsOf(b *edge.Limiter) []namedAccount {
+func accountsOf(b *memory.Limiter) []namedAccount {
 	return []namedAccount{{b.Objects(), "objects"}, {b.Pinned(), "pinned"}, {b.Metadata(), "metadata"}, {b.Forwarding(), "forwarding"}}
 }
 

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 )
 
 // fullFacts has every field set.
@@ -100,17 +101,17 @@ func testBarrier(t *testing.T, b *bench) {
 }
 
 func testGrants(t *testing.T, b *bench) {
-	budget := edge.NewLimiter(1 << 20)
+	budget := memory.NewLimiter(1 << 20)
 	l := b.open("grants")
 	send := func() {
 		m := message(1)
 		var err error
-		m.Lease, err = budget.Acquire(context.Background(), edge.PoolPublish, 1000)
+		m.Lease, err = budget.Acquire(context.Background(), memory.PoolPublish, 1000)
 		b.check(err)
 		if err := await(func(done func(error)) { l.Append(m, func(_ edge.Entry, err error) { done(err) }) }); err != nil {
 			t.Logf("refused: %v", err)
 		}
-		if used, _ := budget.Usage(edge.PoolPublish); used != 0 {
+		if used, _ := budget.Usage(memory.PoolPublish); used != 0 {
 			t.Fatalf("%d bytes still granted", used)
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
@@ -133,7 +134,7 @@ func TestOneClientDoesNotFillTheLine(t *testing.T) {
 		}
 	})
 	eventually(t, "the reader is held", func() bool { return r.only().held.Load() })
-	if used, limit := r.broker.Memory().Usage(edge.PoolPublish); used > limit/2 {
+	if used, limit := r.broker.Memory().Usage(memory.PoolPublish); used > limit/2 {
 		t.Errorf("it has %d of %d bytes", used, limit)
 	}
 	r.store.Release()
@@ -313,7 +314,7 @@ func TestPausesWithinAFrame(t *testing.T) {
 			}
 			c.Close() //nolint:errcheck // closed by the other side, often
 			synctest.Wait()
-			if used, _ := r.broker.Memory().Usage(edge.PoolPublish); used != 0 {
+			if used, _ := r.broker.Memory().Usage(memory.PoolPublish); used != 0 {
 				t.Errorf("%s: %d bytes are held", test.name, used)
 			}
 		}

@@ -12,6 +12,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/edgetest"
+	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -21,7 +22,7 @@ func benchRig(b *testing.B) *rig {
 	b.Helper()
 	r := &rig{store: edgetest.NewMemStore(), log: &logged{}}
 	bo, so := edge.DefaultOptions(), DefaultOptions()
-	bo.Memory = edge.NewLimiter(64 << 20)
+	bo.Memory = memory.NewLimiter(64 << 20)
 	var err error
 	if r.broker, err = edge.NewBroker(r.store, bo); err != nil {
 		b.Fatal(err)

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -164,7 +165,7 @@ func TestLoginHasToComeInTime(t *testing.T) {
 		t.Fatal(err)
 	}
 	trickling.closed()
-	used, _ := r.broker.Memory().Usage(edge.PoolPublish)
+	used, _ := r.broker.Memory().Usage(memory.PoolPublish)
 	if used != 0 {
 		t.Errorf("publishers' memory was taken before a login: %d bytes", used)
 	}
@@ -186,7 +187,7 @@ func TestFrameHasToComeInTime(t *testing.T) {
 	}
 	c.closed()
 	r.stop()
-	if used, _ := r.broker.Memory().Usage(edge.PoolPublish); used != 0 {
+	if used, _ := r.broker.Memory().Usage(memory.PoolPublish); used != 0 {
 		t.Errorf("memory of a frame that never came is still held: %d bytes", used)
 	}
 }

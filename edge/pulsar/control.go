@@ -1,6 +1,6 @@
 package pulsar
 
-import "wayside/edge"
+import "wayside/edge/memory"
 
 // inlineBytes is what a connection has of its own for answers and pushed frames: a few
 // receipts. More are gathered in a buffer that is lent.
@@ -14,8 +14,8 @@ type control struct {
 	lent   bool // buf is the pool's
 	half   int  // which of own is filling
 	own    [2][inlineBytes]byte
-	frames int        // answers among them, each of which holds a slot
-	grant  edge.Lease // memory of the large ones among them
+	frames int          // answers among them, each of which holds a slot
+	grant  memory.Lease // memory of the large ones among them
 }
 
 // grow makes room for n bytes behind buf.
@@ -53,13 +53,13 @@ type gathered struct {
 	buf    []byte
 	lent   bool
 	frames int
-	grant  edge.Lease // whoever ends them releases it
+	grant  memory.Lease // whoever ends them releases it
 }
 
 // take empties c. What it returns goes back by release before the next take.
 func (c *control) take() gathered {
 	g := gathered{c.buf, c.lent, c.frames, c.grant}
-	c.buf, c.lent, c.frames, c.grant = nil, false, 0, edge.Lease{}
+	c.buf, c.lent, c.frames, c.grant = nil, false, 0, memory.Lease{}
 	c.half = 1 - c.half
 	return g
 }

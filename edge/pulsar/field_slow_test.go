@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"wayside/edge"
+	"wayside/edge/memory"
 	"wayside/wire/pulsarpb"
 )
 
@@ -26,7 +26,7 @@ func TestFieldMG05ManyThatDoNotReadShareOneBudget(t *testing.T) {
 			slow[i].say(flowCmd(1, 1000))
 			synctest.Wait()
 		}
-		_, limit := r.broker.Memory().Usage(edge.PoolRead)
+		_, limit := r.broker.Memory().Usage(memory.PoolRead)
 		if wanted := int64(subs * n * size); wanted < 4*limit {
 			t.Fatalf("%d bytes are no trial for a share of %d", wanted, limit)
 		}

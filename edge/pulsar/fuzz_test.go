@@ -15,6 +15,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/edgetest"
+	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
@@ -128,9 +129,12 @@ type recital struct {
 	heard    []byte
 }
 
-func (r *recital) Read(p []byte) (int, error)       { return r.says.Read(p) }
-func (r *recital) Close() error                     { return nil }
-func (r *recital) SetReadDeadline(time.Time) error  { return nil }
+func (r *recital) Read(p []byte) (int, error) { return r.says.Read(p) }
+
+func (r *recital) Close() error { return nil }
+
+func (r *recital) SetReadDeadline(time.Time) error { return nil }
+
 func (r *recital) SetWriteDeadline(time.Time) error { return nil }
 
 func (r *recital) Write(p []byte) (int, error) {
@@ -142,7 +146,7 @@ func (r *recital) Write(p []byte) (int, error) {
 func fuzzRig(f *testing.F) *rig {
 	r := &rig{store: edgetest.NewMemStore(), log: &logged{}}
 	bo, so := edge.DefaultOptions(), DefaultOptions()
-	bo.Memory, bo.Topics, bo.SubscriptionsPerTopic = edge.NewLimiter(8<<20), 20, 20
+	bo.Memory, bo.Topics, bo.SubscriptionsPerTopic = memory.NewLimiter(8<<20), 20, 20
 	so.Logger = slog.New(slog.NewTextHandler(r.log, &slog.HandlerOptions{Level: slog.LevelError}))
 	so.MaxMessageSize = 64 << 10
 	so.LivenessTimeout = time.Millisecond

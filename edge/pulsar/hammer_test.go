@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
 )
@@ -20,7 +21,7 @@ func TestHammer(t *testing.T) {
 	r := serve(t, probeWithin(5*time.Millisecond), func(o *Options, b *edge.Options) {
 		o.Replies, o.Requests, o.DeliveryBytes = 20, 4, 4<<10
 		o.StallTimeout = 5 * time.Millisecond
-		b.Memory = edge.NewLimiter(4 << 20)
+		b.Memory = memory.NewLimiter(4 << 20)
 	})
 	const clients, rounds = 6, 6
 	var wg sync.WaitGroup
@@ -54,7 +55,7 @@ func TestHammer(t *testing.T) {
 		return r.server.Sessions() == 0 && st.Producers == 0 && st.Consumers == 0
 	})
 	eventually(t, "all memory is free", func() bool {
-		used, _ := r.broker.Memory().Usage(edge.PoolPublish)
+		used, _ := r.broker.Memory().Usage(memory.PoolPublish)
 		return used == 0 && r.reads() == 0
 	})
 	if lines := r.log.with("defect"); len(lines) > 0 {

@@ -17,6 +17,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/edgetest"
+	"wayside/edge/memory"
 	"wayside/edge/schema"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
@@ -70,7 +71,7 @@ func newRig(t *testing.T, tweaks ...tweak) *rig {
 	bo, so := edge.DefaultOptions(), DefaultOptions()
 	bo.SchemaChecker = schema.Rules{}
 	bo.FailoverDelay = time.Millisecond
-	bo.Memory = edge.NewLimiter(32 << 20)
+	bo.Memory = memory.NewLimiter(32 << 20)
 	so.Logger = slog.New(slog.NewTextHandler(r.log, nil))
 	so.MaxMessageSize = 1 << 20
 	for _, tweak := range tweaks {

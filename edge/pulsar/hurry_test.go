@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"wayside/edge"
+	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -69,7 +69,7 @@ func TestSlowSendersGiveWay(t *testing.T) {
 		}
 		time.Sleep(2 * time.Second) // the trickles end
 		synctest.Wait()
-		if used, _ := r.broker.Memory().Usage(edge.PoolPublish); used != 0 {
+		if used, _ := r.broker.Memory().Usage(memory.PoolPublish); used != 0 {
 			t.Errorf("%d bytes are held", used)
 		}
 		if lines := r.log.with("client was too slow"); len(lines) == 0 {

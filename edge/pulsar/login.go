@@ -1,18 +1,5 @@
 package pulsar
 
-// AUTH_CHALLENGE, AUTH_RESPONSE (protocol version 14 on).
-//
-// When what a client has proved itself with ends, or the keys or passwords have changed that
-// it was judged by, it is asked to prove itself again, at the next look, which comes with
-// each interval of PINGs. Until it answers everything goes on. A
-// good answer is met with silence, a bad one by ERROR and the end of the connection, and so
-// is one that nobody asked for. Who has not answered at the next look is closed, and at once
-// who cannot be asked.
-//
-// Deviations: the reference looks every 60 s, and at the time alone. A certificate is judged
-// again without a word; one that has ended, or whose authority is trusted no more, closes the
-// connection, since a new one takes a new handshake.
-
 import (
 	"context"
 	"errors"
@@ -20,6 +7,7 @@ import (
 	"sync/atomic"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 	"wayside/wire/pulsarpb"
 )
 
@@ -105,7 +93,7 @@ func (s *session) proved() error {
 		ServerVersion:   &s.srv.opts.ServerVersion,
 		Challenge:       &pulsarpb.AuthData{AuthMethodName: &l.Method, AuthData: []byte("PulsarAuthRefresh")},
 		ProtocolVersion: &s.protocol,
-	}, edge.Lease{})
+	}, memory.Lease{})
 	return nil
 }
 

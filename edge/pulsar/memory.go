@@ -3,7 +3,7 @@ package pulsar
 import (
 	"sync/atomic"
 
-	"wayside/edge"
+	"wayside/edge/memory"
 )
 
 // Estimated sizes of a connection's objects in bytes, without their strings. They are measured
@@ -22,12 +22,12 @@ func objectBytes(base int64, metadata map[string]string, names ...string) int64 
 	for _, name := range names {
 		base += int64(len(name))
 	}
-	return base + edge.PropertiesBytes(metadata)
+	return base + memory.PropertiesBytes(metadata)
 }
 
 // reserve charges an object of this connection to the memory limit. The client is not read
 // from while the broker makes room.
-func (s *session) reserve(n int64, object string) (c edge.Charge, err error) {
+func (s *session) reserve(n int64, object string) (c memory.Charge, err error) {
 	err = s.wait(func() (err error) {
 		c, err = s.srv.broker.Reserve(n, object)
 		return err

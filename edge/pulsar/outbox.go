@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 	"wayside/wire"
 )
 
@@ -70,16 +71,16 @@ func (o *outbox) reply(answer proto.Message) {
 // settle queues the answer that build, called with the outbox locked, gives. Without
 // one the slot is free again, and false is returned.
 func (o *outbox) settle(build func() proto.Message) bool {
-	return o.settleLarge(build, edge.Lease{})
+	return o.settleLarge(build, memory.Lease{})
 }
 
 // replyLarge is reply for an answer for which memory was taken. It is released when
 // the answer is written.
-func (o *outbox) replyLarge(answer proto.Message, memory edge.Lease) {
+func (o *outbox) replyLarge(answer proto.Message, memory memory.Lease) {
 	o.settleLarge(func() proto.Message { return answer }, memory)
 }
 
-func (o *outbox) settleLarge(build func() proto.Message, memory edge.Lease) bool {
+func (o *outbox) settleLarge(build func() proto.Message, memory memory.Lease) bool {
 	agreed, queued := o.tryReply(build, memory)
 	if queued {
 		o.poke()
@@ -90,7 +91,7 @@ func (o *outbox) settleLarge(build func() proto.Message, memory edge.Lease) bool
 	return agreed
 }
 
-func (o *outbox) tryReply(build func() proto.Message, memory edge.Lease) (agreed, queued bool) {
+func (o *outbox) tryReply(build func() proto.Message, memory memory.Lease) (agreed, queued bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.flushLocked()
@@ -112,7 +113,7 @@ func (o *outbox) addLocked(frame []byte) {
 
 // pushLarge queues a frame that answers nothing, for which memory was taken. Whoever
 // calls it looks first at how much waits.
-func (o *outbox) pushLarge(m proto.Message, memory edge.Lease) {
+func (o *outbox) pushLarge(m proto.Message, memory memory.Lease) {
 	o.mu.Lock()
 	ended := o.ended
 	if !ended {
@@ -259,7 +260,7 @@ func (o *outbox) end() {
 	}
 	g := o.control.take()
 	o.control.release(g)
-	var grants []edge.Lease
+	var grants []memory.Lease
 	for !o.queue.empty() {
 		grants = append(grants, o.queue.pop().d.Lease)
 	}

@@ -1,18 +1,5 @@
 package pulsar
 
-// PRODUCER (protocol version 0 on; access modes since 17, initial subscription since 19).
-//
-// Answered by PRODUCER_SUCCESS, in which schema_version is always set (protocol 4,
-// number 1), or by ERROR. A producer that waits for exclusive access is answered at
-// once with producer_ready=false and again under the same request id when its turn
-// comes. The same id again: while it is being made ServiceNotReady, afterwards the same
-// answer again, whatever else the request says. CLOSE_PRODUCER before the answer
-// cancels, and then only that is answered.
-//
-// Deviations: a producer that is fenced gets CLOSE_PRODUCER, where the reference says
-// nothing and closes the connection at its next SEND. An empty name counts as none. The
-// base name of a partitioned topic is refused.
-
 import (
 	"context"
 	"encoding/binary"
@@ -24,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 	"wayside/wire/pulsarpb"
 )
 
@@ -101,7 +89,7 @@ func (s *session) handleProducer(c *pulsarpb.BaseCommand) error {
 	if err == nil {
 		err = s.producers.admit("producers")
 	}
-	var memory edge.Charge
+	var memory memory.Charge
 	if err == nil {
 		memory, err = s.reserve(objectBytes(producerBytes, o.Metadata, o.Name, o.InitialSubscription), "a producer")
 	}

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -121,7 +122,7 @@ func TestRefusedMessages(t *testing.T) {
 	c.publish(1, 9, "good")
 	c.hearInAnyOrder("SEND_RECEIPT {producer_id:1 sequence_id:9 *", `MESSAGE *"good"`)
 	r.stop()
-	if used, _ := r.broker.Memory().Usage(edge.PoolPublish); used != 0 {
+	if used, _ := r.broker.Memory().Usage(memory.PoolPublish); used != 0 {
 		t.Errorf("memory of refused messages is still held: %d bytes", used)
 	}
 }
@@ -274,10 +275,10 @@ func TestSlotsHoldTheReader(t *testing.T) {
 }
 
 func TestMemoryHoldsTheReader(t *testing.T) {
-	r := serve(t, func(_ *Options, o *edge.Options) { o.Memory = edge.NewLimiter(1 << 20) })
+	r := serve(t, func(_ *Options, o *edge.Options) { o.Memory = memory.NewLimiter(1 << 20) })
 	c := r.connect().producing("memory")
 	r.store.Hold()
-	_, limit := r.broker.Memory().Usage(edge.PoolPublish)
+	_, limit := r.broker.Memory().Usage(memory.PoolPublish)
 	n := int(limit/(64<<10)) + 4
 	sent := make(chan struct{})
 	go func() {
@@ -287,7 +288,7 @@ func TestMemoryHoldsTheReader(t *testing.T) {
 		}
 	}()
 	eventually(t, "the reader waits for memory", func() bool { return r.only().held.Load() })
-	if used, _ := r.broker.Memory().Usage(edge.PoolPublish); used > limit {
+	if used, _ := r.broker.Memory().Usage(memory.PoolPublish); used > limit {
 		t.Errorf("%d bytes taken of %d", used, limit)
 	}
 	r.store.Release()

@@ -7,7 +7,7 @@ import (
 	"os"
 	"time"
 
-	"wayside/edge"
+	"wayside/edge/memory"
 	"wayside/wire"
 )
 
@@ -72,7 +72,7 @@ func (s *session) frame(h wire.Header) error {
 		err = s.decoded(h, cmd, c)
 	}
 	s.loan.Release()
-	s.loan = edge.Lease{}
+	s.loan = memory.Lease{}
 	return err
 }
 
@@ -153,22 +153,22 @@ func (s *session) fill(buf []byte) error {
 // not read from: that is what holds it back.
 func (s *session) takeMemory(n int) error {
 	budget := s.srv.broker.Memory()
-	grant, ok := budget.TryAcquire(edge.PoolPublish, int64(n))
+	grant, ok := budget.TryAcquire(memory.PoolPublish, int64(n))
 	if ok {
 		s.loan = grant
 		return nil
 	}
 	return s.wait(func() (err error) {
-		s.loan, err = budget.Acquire(s.ctx, edge.PoolPublish, int64(n))
+		s.loan, err = budget.Acquire(s.ctx, memory.PoolPublish, int64(n))
 		return err
 	})
 }
 
 // takeRoom takes memory for an answer of so many bytes, of the share of what waits for
 // clients. While there is none, this client is not read from.
-func (s *session) takeRoom(n int) (grant edge.Lease, err error) {
+func (s *session) takeRoom(n int) (grant memory.Lease, err error) {
 	err = s.wait(func() (err error) {
-		grant, err = s.srv.broker.Memory().Acquire(s.ctx, edge.PoolRead, int64(n))
+		grant, err = s.srv.broker.Memory().Acquire(s.ctx, memory.PoolRead, int64(n))
 		return err
 	})
 	return grant, err

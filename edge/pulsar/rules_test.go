@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -117,7 +118,7 @@ func TestHeldBackSendsAreBounded(t *testing.T) {
 			s := r.only()
 			eventually(t, "the reader waits", s.held.Load)
 			end(r, c)
-			if used, _ := r.broker.Memory().Usage(edge.PoolPublish); used != 0 {
+			if used, _ := r.broker.Memory().Usage(memory.PoolPublish); used != 0 {
 				t.Errorf("%d bytes are held", used)
 			}
 		})
@@ -127,8 +128,8 @@ func TestHeldBackSendsAreBounded(t *testing.T) {
 // Large sends that are held back leave memory to other topics, and their connections wait
 // without taking any.
 func TestHeldBackSendsLeaveMemory(t *testing.T) {
-	r := serve(t, func(_ *Options, o *edge.Options) { o.Memory = edge.NewLimiter(8 << 20) })
-	_, limit := r.broker.Memory().Usage(edge.PoolPublish)
+	r := serve(t, func(_ *Options, o *edge.Options) { o.Memory = memory.NewLimiter(8 << 20) })
+	_, limit := r.broker.Memory().Usage(memory.PoolPublish)
 	c, free := r.connect().producing("slow"), r.connect().producing("free")
 	r.publishRate("slow", &edge.PublishRate{Messages: 1})
 	body := bytes.Repeat([]byte("m"), 100<<10)
@@ -140,12 +141,12 @@ func TestHeldBackSendsLeaveMemory(t *testing.T) {
 		}
 		sent <- err
 	}()
-	eventually(t, "its part of the memory is held", func() bool { used, _ := r.broker.Memory().Usage(edge.PoolPublish); return used > limit/5 })
+	eventually(t, "its part of the memory is held", func() bool { used, _ := r.broker.Memory().Usage(memory.PoolPublish); return used > limit/5 })
 	for i := range 50 {
 		free.sendEntry(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(uint64(i))}, entryOf(t, uint64(i), 0, body))
 		free.hear(receiptOf(i))
 	}
-	if used, _ := r.broker.Memory().Usage(edge.PoolPublish); used > limit/4+300<<10 {
+	if used, _ := r.broker.Memory().Usage(memory.PoolPublish); used > limit/4+300<<10 {
 		t.Errorf("%d of %d bytes are held", used, limit)
 	}
 	r.publishRate("slow", nil)

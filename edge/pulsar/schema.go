@@ -1,20 +1,5 @@
 package pulsar
 
-// GET_SCHEMA (protocol version 13 on), GET_OR_CREATE_SCHEMA (15 on), and the schemas in
-// PRODUCER and SUBSCRIBE.
-//
-// Versions are 8 bytes, the highest first. GET_SCHEMA without one means the latest; one
-// of no bytes is IncompatibleSchema; none found is TopicNotFound with a text. The schema
-// is named after its topic, whatever its client called it. A deleted schema is one of
-// type None, without data, under a version of its own, and what was before it is not found
-// any more. GET_OR_CREATE_SCHEMA of type None stores nothing and succeeds with an empty
-// version, unless topics have to have schemas: the Java client sends it before a message
-// to a retry or dead letter topic. In PRODUCER and SUBSCRIBE type None is a schema like
-// others: the Go client sends it for bytes, and reads it back (watched on 4.0.7).
-//
-// Deviations: the reference lets everybody read and store schemas. Here that takes the
-// right to look the topic up, or to publish to it.
-
 import (
 	"context"
 	"encoding/binary"
@@ -26,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 	"wayside/wire/pulsarpb"
 )
 
@@ -36,7 +22,7 @@ func (s *session) handleGetSchema(c *pulsarpb.BaseCommand) error {
 
 func (s *session) getSchema(ctx context.Context, m *pulsarpb.CommandGetSchema) {
 	// The memory is taken before the schema is read: as a command, and as a frame.
-	memory, err := s.srv.broker.Memory().Acquire(ctx, edge.PoolRead, 2*edge.MaxSchemaBytes)
+	memory, err := s.srv.broker.Memory().Acquire(ctx, memory.PoolRead, 2*edge.MaxSchemaBytes)
 	var found edge.Schema
 	var version int64
 	if err == nil {

@@ -1,27 +1,5 @@
 package pulsar
 
-// SEND, SEND_RECEIPT, SEND_ERROR (protocol version 0 on; highest_sequence_id since 14,
-// chunks since 15).
-//
-// The entry is taken as it is, its checksum verified if it has one, and nothing of it
-// is changed. The answers come in the order of the SENDs: SEND_RECEIPT, with the
-// sequence ids exactly as they were sent and always a message id, -1:-1 for a
-// duplicate; or SEND_ERROR, whose sequence id is the higher of the two. When the broker
-// closed the producer nothing is answered, since CLOSE_PRODUCER says it all (protocol
-// 2.8); only if the storage device fails does a SEND_ERROR with the cause precede it. A SEND to an id that never was, or that its client has closed, closes the
-// connection; so does one that comes to the next producer before what was not answered.
-//
-// What a publish rate holds back is answered later, in line, and all else that comes on
-// the connection is handled meanwhile; only beyond the bounds it is not read from.
-//
-// Deviations: above a publish rate the reference does not read from the connection at all.
-// Metadata that is not protobuf, and a batch that claims more messages than it can hold,
-// are refused with MetadataError, where the reference stores them. An entry that fits the
-// frame of its SEND and would not fit that of a MESSAGE is refused with NotAllowedError,
-// where the reference stores it and loses every consumer by it (protocol 4, number 18).
-// In a transaction that is not open, or in which the topic takes no part, it is
-// NotAllowedError: the reference stores it, and the topic stands still for ever behind it.
-
 import (
 	"errors"
 	"fmt"
@@ -30,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -102,7 +81,7 @@ func (s *session) entry(size int) (m edge.Message, buf *entryBuffer, err error) 
 	if err := s.fill(m.Data); err != nil {
 		return m, nil, err
 	}
-	m.Lease, s.loan = s.loan, edge.Lease{}
+	m.Lease, s.loan = s.loan, memory.Lease{}
 	return m, buf, nil
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/listener"
+	"wayside/edge/memory"
 	"wayside/wire"
 )
 
@@ -78,10 +79,10 @@ func New(broker *edge.Broker, o Options) (*Server, error) {
 	s.run, s.cut = context.WithCancelCause(context.Background())
 	s.deliveryBytes = int64(o.DeliveryBytes)
 	if s.deliveryBytes <= 0 {
-		_, limit := broker.Memory().Usage(edge.PoolRead)
+		_, limit := broker.Memory().Usage(memory.PoolRead)
 		s.deliveryBytes = min(max(limit/8, 64<<10), 1<<20)
 	}
-	_, publishes := broker.Memory().Usage(edge.PoolPublish)
+	_, publishes := broker.Memory().Usage(memory.PoolPublish)
 	s.ahead = max(publishes/3, 1)
 	s.requests = make(chan struct{}, max(broker.Memory().Limit()/requestBytes, 2*int64(o.Requests), 1))
 	s.logins.limit = max(s.deliveryBytes, 1<<20)

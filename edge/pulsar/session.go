@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 	"wayside/wire"
 )
 
@@ -50,7 +51,7 @@ type session struct {
 	protocol int32
 	java     bool
 	login    login
-	memory   edge.Charge // of the connection itself
+	memory   memory.Charge // of the connection itself
 
 	// of the reader alone
 	in        *wire.Reader
@@ -58,7 +59,7 @@ type session struct {
 	consumers table[*consumer]
 	watches   map[uint64]*watch // by the client's ids; nil without any
 	resets    []reset           // seeks and unsubscriptions that are being worked on
-	loan      edge.Lease        // memory of the frame in hand
+	loan      memory.Lease      // memory of the frame in hand
 	scratch   [512]byte         // the command in hand, if it is short
 	send      wire.Send
 	arrived   arrival
@@ -71,7 +72,7 @@ func newSession(srv *Server, conn net.Conn) *session {
 		srv: srv, conn: conn, address: conn.RemoteAddr().String(), known: func() {},
 		src: source{
 			conn: conn, pause: srv.opts.FrameTimeout, hurry: srv.opts.Hurry,
-			crowded: func() bool { return srv.broker.Memory().Contended(edge.PoolPublish) },
+			crowded: func() bool { return srv.broker.Memory().Contended(memory.PoolPublish) },
 		},
 		slots:     newSlots(srv.opts.Replies, &srv.connections),
 		removed:   make(chan struct{}),
@@ -196,7 +197,7 @@ func (s *session) requestFor(ctx context.Context, work func(ctx context.Context)
 		return err
 	}
 	loan := s.loan
-	s.loan = edge.Lease{}
+	s.loan = memory.Lease{}
 	s.requests.Go(func() {
 		defer func() {
 			loan.Release()

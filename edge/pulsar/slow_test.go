@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 	"wayside/wire"
 )
 
@@ -43,7 +44,7 @@ func filled(t *testing.T, dial func() *client, topic string, n, size int) (login
 
 // reads is what is held of the share of reads.
 func (r *rig) reads() int64 {
-	used, _ := r.broker.Memory().Usage(edge.PoolRead)
+	used, _ := r.broker.Memory().Usage(memory.PoolRead)
 	return used
 }
 

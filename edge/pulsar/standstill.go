@@ -1,6 +1,9 @@
 package pulsar
 
-import "wayside/edge"
+import (
+	"wayside/edge"
+	"wayside/edge/memory"
+)
 
 // standStill gives back to their subscriptions all entries whose frame was not begun,
 // and tells no room until the client takes bytes again. Only the frame in hand is held.
@@ -48,7 +51,7 @@ func (o *outbox) withdraw(items []item) []item {
 }
 
 // sortByConsumer divides items by who they are for.
-func sortByConsumer(o *outbox, items []item) (returned map[*consumer][]edge.Delivery, dropped []edge.Lease) {
+func sortByConsumer(o *outbox, items []item) (returned map[*consumer][]edge.Delivery, dropped []memory.Lease) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	returned = map[*consumer][]edge.Delivery{}

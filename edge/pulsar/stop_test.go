@@ -10,7 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"wayside/edge"
+	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -103,8 +103,10 @@ func TestCloseCutsAfterItsTime(t *testing.T) {
 type brokenListener struct{ fails chan error }
 
 func (l brokenListener) Accept() (net.Conn, error) { return nil, <-l.fails }
-func (l brokenListener) Close() error              { return nil }
-func (l brokenListener) Addr() net.Addr            { return &net.TCPAddr{} }
+
+func (l brokenListener) Close() error { return nil }
+
+func (l brokenListener) Addr() net.Addr { return &net.TCPAddr{} }
 
 func TestServeBearsPassingFailures(t *testing.T) {
 	r := newRig(t)
@@ -136,7 +138,7 @@ func TestIdleSessionHoldsLittle(t *testing.T) {
 	if s.out.control.lent || !s.out.queue.empty() || cap(s.out.pushed) > 64 {
 		t.Error("an idle outbox holds buffers")
 	}
-	if used, _ := r.broker.Memory().Usage(edge.PoolPublish); used != 0 {
+	if used, _ := r.broker.Memory().Usage(memory.PoolPublish); used != 0 {
 		t.Errorf("%d bytes of publishes are held", used)
 	}
 }

@@ -1,16 +1,5 @@
 package pulsar
 
-// SUBSCRIBE (protocol version 0 on; consumer_epoch since 20).
-//
-// Answered by SUCCESS, before any MESSAGE, or by ERROR. The same id again: while it is
-// being made ServiceNotReady, afterwards SUCCESS, whatever else the request says.
-// CLOSE_CONSUMER before the answer cancels, and then only that is answered. A request
-// that meets a running seek of its subscription waits for its end.
-//
-// Deviations: the base name of a partitioned topic is refused.
-// replicate_subscription_state is ignored. The broker's own subscriptions are refused
-// (AuthorizationError).
-
 import (
 	"context"
 	"errors"
@@ -21,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 	"wayside/wire/pulsarpb"
 )
 
@@ -40,7 +30,7 @@ func (s *session) handleSubscribe(d *pulsarpb.BaseCommand) error {
 	if err == nil {
 		err = s.consumers.admit("consumers")
 	}
-	var memory edge.Charge
+	var memory memory.Charge
 	if err == nil {
 		size := objectBytes(consumerBytes, o.Metadata, o.Name, o.Consumer, m.GetTopic()) + int64(len(o.Ranges))*rangeBytes
 		memory, err = s.reserve(size, "a consumer")

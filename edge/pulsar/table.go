@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 )
 
 // States of a table entry. Whoever moves it on does so by one compare-and-set, so that
@@ -30,7 +31,7 @@ type place struct {
 	// gone and not forgotten was closed by the broker: what its client had sent before
 	// it knew is ignored.
 	forgotten atomic.Bool
-	memory    edge.Charge   // released when it leaves its table, under the table's lock
+	memory    memory.Charge // released when it leaves its table, under the table's lock
 	remove    func()        // takes it out of its table; set by put
 	goneAt    time.Time     // set before the state is gone, unless forgotten
 	done      chan struct{} // closed when it has been made, or what was made of it undone
@@ -236,7 +237,7 @@ func (t *table[E]) removeLocked(p *place) {
 	if e, ok := t.entries[p.id]; ok && e.at() == p {
 		p.memory.Release()
 		delete(t.entries, p.id)
-		t.entries = edge.ShrinkMap(t.entries, &t.peak)
+		t.entries = memory.ShrinkMap(t.entries, &t.peak)
 	}
 }
 

@@ -1,17 +1,5 @@
 package pulsar
 
-// GET_TOPICS_OF_NAMESPACE (protocol version 13 on; pattern and hash since 20).
-//
-// Lists the topics of a namespace by their full names, every partition as its own. An
-// unknown namespace is an empty list. A pattern of at most 50 characters has to match
-// the whole name without scheme and partition. topics_hash is the CRC-32C of the sorted
-// names, joined by commas, its four bytes written in hex from the lowest; a request that
-// has the same gets changed=false and no names.
-//
-// Deviations: a pattern that Go's regular expressions cannot say, or that exceeds
-// maxPatternCost, is ignored, and the answer is unfiltered and says so. A namespace
-// that is none is MetadataError, where the reference closes the connection.
-
 import (
 	"context"
 	"encoding/binary"
@@ -29,6 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 	"wayside/wire/pulsarpb"
 )
 
@@ -78,10 +67,10 @@ func (s *session) mayList(what, ns string) error {
 
 // takeList takes the memory for an answer with these names, twice: as names, and as a
 // frame. ErrLimit says that the frame would be so large that clients close the connection.
-func (s *session) takeList(names []edge.TopicName) (edge.Lease, error) {
+func (s *session) takeList(names []edge.TopicName) (memory.Lease, error) {
 	size := listBytes(names)
 	if size > s.srv.opts.MaxMessageSize {
-		return edge.Lease{}, fmt.Errorf("%w: the names of %d topics make more than %d bytes", edge.ErrLimit, len(names), s.srv.opts.MaxMessageSize)
+		return memory.Lease{}, fmt.Errorf("%w: the names of %d topics make more than %d bytes", edge.ErrLimit, len(names), s.srv.opts.MaxMessageSize)
 	}
 	return s.takeRoom(2 * size)
 }

@@ -1,19 +1,5 @@
 package pulsar
 
-// WATCH_TOPIC_LIST, WATCH_TOPIC_UPDATE, WATCH_TOPIC_LIST_CLOSE (protocol version 20 on).
-//
-// A watcher is told by SUCCESS which persistent topics of a namespace match its pattern,
-// as GET_TOPICS_OF_NAMESPACE lists and hashes them, and from then on by UPDATE which come
-// and go. The list is empty when the request has its hash. The same id again is a new
-// watcher in the old one's place; a namespace that does not exist has no topics; closing
-// what is not there succeeds.
-//
-// Deviations: changes that come faster than they are told are merged into one UPDATE, and
-// it may follow the answer to what caused them. One that missed some, being slow, is told
-// all names as new, and polls for those that went. A pattern that Go's regular
-// expressions cannot say, or that exceeds maxPatternCost, is NotAllowedError, upon which
-// clients poll.
-
 import (
 	"cmp"
 	"context"
@@ -26,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 	"wayside/wire/pulsarpb"
 )
 
@@ -43,7 +30,7 @@ type watch struct {
 	id      uint64
 	pattern string // compiled for each update, because the program is far larger
 	follow  *edge.TopicWatcher
-	memory  edge.Charge
+	memory  memory.Charge
 	cancel  context.CancelFunc
 }
 
@@ -72,16 +59,16 @@ func (s *session) handleWatch(c *pulsarpb.BaseCommand) error {
 	if m.GetTopicsHash() == hash {
 		names = nil
 	}
-	memory, err := s.takeList(names)
+	me, err := s.takeList(names)
 	if err != nil {
 		follow.Stop()
 		return s.unlisted(m.GetNamespace(), m.GetRequestId(), err)
 	}
 	s.out.replyLarge(&pulsarpb.CommandWatchTopicListSuccess{
 		RequestId: m.RequestId, WatcherId: m.WatcherId, Topic: slices.Collect(fullNames(names)), TopicsHash: &hash,
-	}, memory)
+	}, me)
 	s.startWatch(&watch{s: s, id: m.GetWatcherId(), pattern: pattern.String(), follow: follow, memory: charge})
-	charge = edge.Charge{} // the watcher has it now
+	charge = memory.Charge{} // the watcher has it now
 	return nil
 }
 
@@ -192,7 +179,7 @@ func (w *watch) tell(ctx context.Context) {
 		var nowCame, nowWent []edge.TopicName
 		nowCame, came = cutList(came, most/2)
 		nowWent, went = cutList(went, most/2)
-		memory, err := w.s.srv.broker.Memory().Acquire(ctx, edge.PoolRead, int64(2*(listBytes(nowCame)+listBytes(nowWent))))
+		memory, err := w.s.srv.broker.Memory().Acquire(ctx, memory.PoolRead, int64(2*(listBytes(nowCame)+listBytes(nowWent))))
 		if err != nil {
 			return // as above
 		}

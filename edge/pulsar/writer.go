@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"wayside/edge"
+	"wayside/edge/memory"
 )
 
 // writer writes one client's outbox: a goroutine of its own, and for little, whoever has
@@ -51,7 +51,7 @@ func newWriter(s *session) *writer {
 	w := &writer{
 		out: s.out, batches: &s.srv.batches, guard: s.guard,
 		patience: patience{stall: o.StallTimeout, hurry: o.Hurry, giveUp: o.WriteTimeout, resume: s.tls == nil},
-		crowded:  func() bool { return s.srv.broker.Memory().Contended(edge.PoolRead) },
+		crowded:  func() bool { return s.srv.broker.Memory().Contended(memory.PoolRead) },
 	}
 	w.direct.open(s.conn)
 	return w
@@ -107,7 +107,7 @@ func (w *writer) gather() (b *batch, done bool) {
 	return b, done
 }
 
-func (w *writer) collect() (b *batch, dropped []edge.Lease, done bool) {
+func (w *writer) collect() (b *batch, dropped []memory.Lease, done bool) {
 	o := w.out
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -130,7 +130,7 @@ func (w *writer) collect() (b *batch, dropped []edge.Lease, done bool) {
 
 // loadLocked fills a batch with entries. Those of consumers that are closed are
 // dropped; their grants are returned.
-func (w *writer) loadLocked(b *batch) (dropped []edge.Lease) {
+func (w *writer) loadLocked(b *batch) (dropped []memory.Lease) {
 	o := w.out
 	freed := int64(0)
 	for !o.queue.empty() && !b.full() {

@@ -1,4 +1,4 @@
-package edge
+package memory
 
 import (
 	"context"
@@ -25,7 +25,7 @@ const (
 type Limiter struct {
 	pools      [numPools]poolState
 	limit      int64
-	objects    Account // see memory.go
+	objects    Account
 	pinned     Account
 	metadata   Account
 	forwarding Account
@@ -98,8 +98,11 @@ func (st *poolState) lent() int64 {
 	return int64(float64(st.limit/8*7) * float64(min(used, limit)-limit/3) / float64(limit-limit/3))
 }
 
-// tight reports whether objects have borrowed more than half of the share.
-func (b *Limiter) tight(s Pool) bool { return b.pools[s].lent() > b.pools[s].limit/2 }
+// UnderPressure reports whether objects have borrowed more than half of the share.
+func (b *Limiter) UnderPressure(s Pool) bool { return b.pools[s].lent() > b.pools[s].limit/2 }
+
+// IsLarge reports whether a request for n bytes counts as large: more than a quarter of the pool.
+func (b *Limiter) IsLarge(s Pool, n int64) bool { return b.pools[s].isLarge(n) }
 
 // Lease is memory that somebody holds. The zero value holds nothing.
 type Lease struct {
@@ -125,14 +128,14 @@ func (g *Lease) Split(n int64) Lease {
 	if g.pool == nil {
 		return Lease{}
 	}
-	g.raise(n)
+	g.GrowTo(n)
 	g.n -= n
 	return Lease{g.pool, n, g.large}
 }
 
-// raise makes the grant as large as what is there already: the share is overdrawn by
+// GrowTo makes the grant as large as what is there already: the share is overdrawn by
 // what it lacked.
-func (g *Lease) raise(n int64) {
+func (g *Lease) GrowTo(n int64) {
 	if g.pool == nil || n <= g.n {
 		return
 	}
@@ -178,7 +181,7 @@ func (b *Limiter) TryAcquire(s Pool, n int64) (Lease, bool) {
 // ForceAcquire takes n bytes whatever is free, for somebody who is alone in that and cannot give anything back without them.
 func (b *Limiter) ForceAcquire(s Pool, n int64) Lease {
 	g := Lease{pool: &b.pools[s]}
-	g.raise(n)
+	g.GrowTo(n)
 	return g
 }
 
@@ -299,8 +302,8 @@ func (g *Lease) Join(o Lease) {
 	g.n += o.n
 }
 
-// Gather adds another grant to g, so that both are released at once. One of another share or kind is released now.
-func (g *Lease) Gather(o Lease) {
+// JoinOrRelease adds another grant to g, so that both are released at once. One of another share or kind is released now.
+func (g *Lease) JoinOrRelease(o Lease) {
 	if g.pool != nil && (g.pool != o.pool || g.large != o.large) {
 		o.Release()
 		return

@@ -1,4 +1,4 @@
-package edge
+package memory
 
 import (
 	"context"
@@ -263,8 +263,8 @@ func TestGrantGather(t *testing.T) {
 		n     int64
 	}{{PoolUplink, 0}, {PoolUplink, 100}, {PoolRead, 200}, {PoolUplink, 2 << 20}, {PoolUplink, 300}} {
 		g, _ := b.TryAcquire(wish.share, wish.n)
-		all.Gather(g)
-		all.Gather(Lease{})
+		all.JoinOrRelease(g)
+		all.JoinOrRelease(Lease{})
 	}
 	if all.Bytes() != 400 {
 		t.Errorf("%d bytes are gathered", all.Bytes())
@@ -291,7 +291,7 @@ func TestObjectsBorrowFromBufferShares(t *testing.T) {
 	if got := takeAll(); got != 27 {
 		t.Errorf("%d publishes of 256 KiB fit without objects, want 27", got)
 	}
-	b.objects.add(b.objects.limit)
+	b.objects.Add(b.objects.limit)
 	if got := takeAll(); got != 3 {
 		t.Errorf("%d publishes of 256 KiB fit with objects at their limit, want 3", got)
 	}

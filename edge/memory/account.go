@@ -1,0 +1,131 @@
+package memory
+
+import (
+	"sync"
+	"sync/atomic"
+)
+
+// Account limits the memory of a group of objects. It is safe for concurrent use.
+type Account struct {
+	mu      sync.Mutex // makes add atomic with respect to Limiter.Pin
+	parent  atomic.Pointer[Account]
+	purpose string // completes "the memory for ..."
+	limit   int64
+	used    atomic.Int64
+}
+
+// Usage returns the bytes that are charged to the account, and its limit. The first may
+// exceed the second, because stored state is never refused.
+func (a *Account) Usage() (used, limit int64) { return a.used.Load(), a.limit }
+
+// Used returns the bytes that are charged to the account.
+func (a *Account) Used() int64 { return a.used.Load() }
+
+// Limit returns the account's limit in bytes.
+func (a *Account) Limit() int64 { return a.limit }
+
+// Purpose names what the account holds, as a plural noun phrase for error messages.
+func (a *Account) Purpose() string { return a.purpose }
+
+// NewCharge returns an empty charge against the account.
+func (a *Account) NewCharge() Charge { return Charge{account: a} }
+
+// Add charges n bytes, which may be negative, to the account and its ancestors without a check.
+func (a *Account) Add(n int64) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for ; a != nil; a = a.parent.Load() {
+		a.used.Add(n)
+	}
+}
+
+// Exceeded returns the innermost account that n more bytes would take past its limit, or nil.
+func (a *Account) Exceeded(n int64) *Account {
+	for ; a != nil; a = a.parent.Load() {
+		if a.used.Load()+n > a.limit {
+			return a
+		}
+	}
+	return nil
+}
+
+// ExceededWithGrace is like exceeded, but tolerates an eighth more than each limit. Acknowledgements
+// may use that margin, so that messages delivered before the limit was reached can be
+// acknowledged.
+func (a *Account) ExceededWithGrace(n int64) *Account {
+	for ; a != nil; a = a.parent.Load() {
+		if a.used.Load()+n > a.limit+a.limit/8 {
+			return a
+		}
+	}
+	return nil
+}
+
+// Charge is the memory that one object holds in an Account. The zero value holds nothing.
+// The object's owner serializes calls.
+type Charge struct {
+	account *Account
+	bytes   int64
+}
+
+// Bytes returns the size of the charge.
+func (c *Charge) Bytes() int64 { return c.bytes }
+
+// Set changes the charge to n bytes, even beyond the account's limit.
+func (c *Charge) Set(n int64) {
+	if n != c.bytes {
+		c.account.Add(n - c.bytes)
+		c.bytes = n
+	}
+}
+
+// TrySet changes the charge to n bytes, or returns the account that has no room for that.
+// Lowering a charge always succeeds.
+func (c *Charge) TrySet(n int64) (full *Account) {
+	old := c.bytes
+	c.Set(n) // before the check, so that concurrent callers see each other
+	if n <= old {
+		return nil
+	}
+	if full = c.account.Exceeded(0); full != nil {
+		c.Set(old)
+	}
+	return full
+}
+
+// Release returns the memory to the account. Further calls do nothing.
+func (c *Charge) Release() { c.Set(0) }
+
+// FitsClients reports whether clients may use n more bytes: if objects stay within their limit,
+// or if what is neither pinned nor exempt stays within an eighth of it.
+func (b *Limiter) FitsClients(n, exempt int64) bool {
+	used, limit := b.objects.Usage()
+	return used+n <= max(limit, b.pinned.used.Load()+exempt+limit/8)
+}
+
+// NewTopicAccount returns the account of one loaded topic, which may use three eighths of Objects.
+func (b *Limiter) NewTopicAccount() *Account {
+	a := &Account{limit: b.objects.limit / 8 * 3, purpose: "the subscriptions, acknowledgements and producer names of one topic"}
+	a.parent.Store(&b.objects)
+	return a
+}
+
+// Pin moves an account from NewTopicAccount below Pinned. It cannot be moved back.
+func (b *Limiter) Pin(a *Account) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.parent.Swap(&b.pinned) != &b.pinned {
+		b.pinned.used.Add(a.used.Load()) // Objects includes it already
+	}
+}
+
+// IsPinned reports whether Pin was called for a.
+func (b *Limiter) IsPinned(a *Account) bool { return a.parent.Load() == &b.pinned }
+
+// FitsForwarding reports whether the uplink may keep another stored topic loaded, with n bytes
+// of its own state. Forwarding and Pinned may exceed their limits by 1/32 for that, so that
+// topics which were created within the limits are forwarded, also after a restart.
+func (b *Limiter) FitsForwarding(n int64) bool {
+	fits := func(a *Account) bool { return a.used.Load()+n <= a.limit+a.limit/32 }
+	return fits(&b.forwarding) && fits(&b.pinned)
+}
