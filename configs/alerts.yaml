@@ -40,19 +40,19 @@ groups:
           summary: "The disk of {{ $labels.instance }} will be full before storage.quota is used"
           description: Make room on it, or an outage is bridged for less long than planned.
       - alert: WaysideDataAtRisk
-        expr: wayside_disk_warnings > 0 or wayside_store_remarks > 0
+        expr: wayside_disk_warnings > 0 or wayside_store_recovery_notes > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "The data directory of {{ $labels.instance }} is in the wrong place, or was damaged"
           description: wayside status says what it is.
       - alert: WaysideCardWearsOut
-        expr: wayside_disk_endurance_bytes / rate(wayside_disk_written_bytes_total[1d]) < 2 * 365 * 86400
+        expr: wayside_disk_flash_tbw_bytes / rate(wayside_disk_written_bytes_total[1d]) < 2 * 365 * 86400
         for: 1d
         labels: {severity: warning}
         annotations:
           summary: "At this pace a card lasts {{ $value | humanizeDuration }} in {{ $labels.instance }}"
-          description: Set storage.commit_delay, find what else writes, or state the card's own storage.endurance.
+          description: Set storage.commit_delay, find what else writes, or state the card's own storage.flash_tbw.
       - alert: WaysideUplinkDown
         expr: max by (instance) (max_over_time(pulsar_replication_disconnected_count[5m])) > 0 and sum by (instance) (rate(wayside_uplink_sent_total[5m])) == 0
         for: 30m
@@ -67,18 +67,18 @@ groups:
         annotations:
           summary: "The cloud refuses {{ $labels.instance }}"
           description: That does not pass by itself. wayside status names the credentials, right or namespace that is missing.
-      - alert: WaysideBudgetNearlyUsed
-        expr: wayside_uplink_budget_spent_bytes / (wayside_uplink_budget_bytes > 0) > 0.9
+      - alert: WaysideDataCapNearlyUsed
+        expr: wayside_uplink_data_cap_spent_bytes / (wayside_uplink_data_cap_bytes > 0) > 0.9
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of this month's data"
-          description: At its end all waits for the next month. Raise uplink.budget, or compress the routes.
-      - alert: WaysideMessagesParked
-        expr: sum by (instance) (increase(wayside_uplink_parked_total[1h])) > 0
+          description: At its end all waits for the next month. Raise uplink.data_cap.monthly, or compress the routes.
+      - alert: WaysideMessagesDeadLettered
+        expr: sum by (instance) (increase(wayside_uplink_dead_letters_total[1h])) > 0
         labels: {severity: warning}
         annotations:
           summary: "The cloud does not take some messages of {{ $labels.instance }}"
-          description: wayside uplink parked list says why.
+          description: wayside uplink dlq list says why.
       - alert: WaysideMessagesLost
         # The second half is for the first loss, with which the series begins, and for those of a time without scrapes.
         expr: >
@@ -89,7 +89,7 @@ groups:
           summary: "Messages of {{ $labels.instance }} will never reach the cloud: {{ $labels.reason }}"
           description: The cloud's topic wayside.gaps tells which.
       - alert: WaysideClockWrong
-        expr: wayside_clock_believed == 0
+        expr: wayside_clock_trusted == 0
         for: 30m
         labels: {severity: warning}
         annotations:

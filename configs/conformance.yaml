@@ -15,4 +15,4 @@ topics:
   auto_create_namespaces: true
   backlog_check_interval: 1s
   # Those of the admin client set policies of tiered storage and read them back.
-  keep_moot_policies: true
+  ignore_unsupported_policies: true

@@ -49,7 +49,7 @@ uplink:
     - from: plant/alarms/*
       to: plant/{edge}/alarms-{topic}
       forward: acknowledged
-      by: panel
+      subscription: panel
   downlinks:
     # Settings for all gateways of the plant. What was published while the link was down comes when it is back.
     - from: plant/common/settings

@@ -33,7 +33,7 @@ storage:
   segment_size: 0
   # Bytes that the card or disk bears being written in its life, the TBW of its data sheet, such as 17TB: for the forecast
   # in status, dashboard and metrics. 0: 250 times the size of the file system, as of a cheap card.
-  endurance: 0
+  flash_tbw: 0
 
 listen:
   # Where Pulsar clients connect. The default accepts clients on this machine only. To accept remote clients use ":6650"
@@ -76,15 +76,15 @@ auth:
   anonymous_role: ""
   token:
     # The key of tokens (JWT) that are signed with a shared secret, HS256 to HS512: at least 32 bytes, taken as they are.
-    # wayside token keys makes one, wayside token create the tokens.
+    # wayside token keygen makes one, wayside token create the tokens.
     secret_key_file: ""
     # The public key of those signed by RSA or ECDSA, PEM or DER.
     public_key_file: ""
     # The keys of an issuer whose tokens OAuth2 clients bring: a JSON Web Key Set, RSA or ECDSA.
-    key_set_file: ""
+    jwks_file: ""
     # Or where it publishes them, its jwks_uri. Fetched every hour, and within five minutes of a token with an unknown
     # key. The last ones are kept in the store, so clients come in without a link too.
-    key_set_url: ""
+    jwks_url: ""
     # Whom the issuer's tokens have to be for (aud). Needed with a key set: it signs those of other services too.
     audience: ""
     # And whom from (iss), where several issuers share keys. Empty: anybody who has them.
@@ -129,10 +129,10 @@ topics:
   transactions: true
   # When a delayed message is due. absolute: at the time that it names, as in Pulsar. relative: as long after its arrival
   # as that time lies after its publishing, which is right whatever a sensor's clock says.
-  delays: absolute
+  delayed_delivery: absolute
   # Policies of tiered storage and of groups of storage nodes, which one broker does not have, are refused. true keeps
   # them, without any effect and with a warning, so that a script that sets up the cloud runs here unchanged.
-  keep_moot_policies: false
+  ignore_unsupported_policies: false
 
 # Namespaces that are there from the start, as "tenant/namespace": {key: value}. A key that is named here is the file's:
 # changing it over HTTP is refused. All else can be set there, and a topic's own policy beats its namespace's.
@@ -207,15 +207,16 @@ uplink:
   # For how long the cloud certainly remembers what a producer that is away has sent: less than
   # brokerDeduplicationProducerInactivityTimeoutMinutes there, which is 6h. After a longer absence the end of a topic is
   # read back before what was on its way goes again.
-  cloud_memory: 5h
-  # Bytes that may go over the link in a month, both ways, as a provider counts them: whole IP packets with TLS, and what
-  # was sent again. At its end all waits for the next month, with every connection closed. 0: no bound. At least 1MiB.
-  budget: 0
-  # The day on which that month begins, 1 to 31; in a shorter month its last one.
-  budget_day: 1
-  # Times of day in which the link may be used, in the machine's own time zone: 22:00-06:00, or several with commas.
-  # Empty: always. Like the two above, changed by SIGHUP too.
-  hours: ""
+  dedup_window: 5h
+  data_cap:
+    # Bytes that the link may carry per month in both directions, counted as a provider does: whole IP packets, including
+    # TLS and retransmissions. At the cap all connections close until the next month. 0: no cap. Otherwise at least 1MiB.
+    monthly: 0
+    # Day of the month on which the data cap resets, 1 to 31. Shorter months use their last day.
+    reset_day: 1
+  # Times of day during which the link may be used, in the machine's time zone: 22:00-06:00, or several ranges separated
+  # by commas. Empty: always.
+  schedule: ""
   # What goes where; changed by SIGHUP too. Each route has
   #   from         a topic, or a pattern: topic or tenant/namespace/topic, with * for one or more characters within a
   #                part. All partitions of a topic match.
@@ -223,16 +224,16 @@ uplink:
   #                stars stood for. Default: {tenant}/{namespace}/{topic}
   #   forward      stored, the default: every message. acknowledged: what a local subscription has acknowledged, in
   #                order; a gap waits.
-  #   by           with acknowledged, the name of that subscription
+  #   subscription with acknowledged, the name of that subscription
   #   compression  of what is sent: none (the default), lz4 or zstd
   #   provenance   properties added to each message: none, id (the default, one short property) or full
-  #   lanes        fifo, the default: all in order. live-first: after an outage new messages go at once, and what waited
+  #   order        fifo, the default: all in order. live-first: after an outage new messages go at once, and what waited
   #                behind them; each of both in order, and each message says which it was (property wayside.lane)
   #   mix_ordering_keys  true lets messages of different ordering keys share a batch, better for the link. A Key_Shared
   #                subscription in the cloud then hands a key's messages to whoever gets the batch. Default: false
-  #   park         the local topic for messages that the cloud will never take, written like to.
+  #   dead_letter_topic  the local topic for messages that the cloud will never take, written like to.
   #                Default: {tenant}/{namespace}/wayside.parked
-  #   expire       true lets the time to live of namespaces and topics drop what waits for the cloud too. Default: false
+  #   apply_ttl    true lets the time to live of namespaces and topics drop what waits for the cloud too. Default: false
   #   rate_limit   bytes per second of all the route's topics together, beside the one above. 0, the default: no limit
   #   name         names the route's place in each topic: under another name it begins anew, at the earliest message.
   #                Default: made of from

@@ -54,7 +54,7 @@ func (s *Subscription) waits() error {
 	case n == 0:
 		return nil
 	case !r.TrackGaps:
-		return WithHint(ErrUnforwardedBacklog, "Topic %s holds messages that were put aside (backlog %d): see wayside uplink parked list, or delete by force", s.topic.name, n)
+		return WithHint(ErrUnforwardedBacklog, "Topic %s holds messages that were put aside (backlog %d): see wayside uplink dlq list, or delete by force", s.topic.name, n)
 	}
 	return WithHint(ErrUnforwardedBacklog, "Topic %s holds messages for the cloud (subscription %s, backlog %d): let the uplink bring them, or delete by force", s.topic.name, s.name, n)
 }
@@ -68,9 +68,9 @@ func (s *Subscription) removable(force bool) error {
 	}
 	switch {
 	case r.Active && r.TrackGaps:
-		return WithHint(ErrUnforwardedBacklog, "Subscription %s is the uplink's: take its route out of uplink.routes, reload, and use wayside uplink forget", s.name)
+		return WithHint(ErrUnforwardedBacklog, "Subscription %s is the uplink's: take its route out of uplink.routes, reload, and use wayside uplink routes delete", s.name)
 	case r.Active:
-		return WithHint(ErrUnforwardedBacklog, "Subscription %s retains dead letters and cannot be deleted: use wayside uplink parked drop", s.name)
+		return WithHint(ErrUnforwardedBacklog, "Subscription %s retains dead letters and cannot be deleted: use wayside uplink dlq drop", s.name)
 	}
 	return nil
 }

@@ -184,7 +184,7 @@ func (t *timekeeper) judgeLocked(wall int64, up time.Duration, synchronized bool
 	case wall < floor.UnixMilli():
 		r.Reason = "clock is before " + floor.UTC().Format(time.DateOnly) + ", which has passed: set it, or let it be synchronized"
 	case r.Behind > 0:
-		r.Reason = fmt.Sprintf("clock is %v behind the last time known: set it, or let it be synchronized; if it is right, say so by wayside uplink trust-clock",
+		r.Reason = fmt.Sprintf("clock is %v behind the last time known: set it, or let it be synchronized; if it is right, say so by wayside clock trust",
 			r.Behind.Round(time.Second))
 	case up < t.calm && !synchronized:
 		r.Reason = fmt.Sprintf("clock was moved by %v a short while ago", r.LastStep.Round(time.Second))

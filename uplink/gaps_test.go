@@ -167,7 +167,7 @@ func TestDeletedTopicsLeaveWordOfWhatIsMissing(t *testing.T) {
 		t.Fatalf("%v", err)
 	}
 	err = r.topic("in-a").DeleteSubscription(r.context(), "wayside.uplink.in-any", true)
-	if !errors.Is(err, edge.ErrUnforwardedBacklog) || !strings.Contains(err.Error(), "wayside uplink forget") {
+	if !errors.Is(err, edge.ErrUnforwardedBacklog) || !strings.Contains(err.Error(), "wayside uplink routes delete") {
 		t.Fatalf("%v", err)
 	}
 	if err := r.broker.Delete(r.context(), name, true); err != nil {

@@ -27,7 +27,7 @@ func (s *Status) Problems() edge.Problems {
 		total.Rivals += t.Rivals
 	}
 	l.AddIncident("uplink_dead_letters", edge.SeverityError, total.Parked, "message",
-		"dead-lettered instead of forwarded; see wayside uplink parked list")
+		"dead-lettered instead of forwarded; see wayside uplink dlq list")
 	l.AddIncident("uplink_messages_altered", edge.SeverityWarning, total.Altered, "message",
 		"forwarded with a field changed, such as a binary key; the property wayside.altered and wayside status say which")
 	l.AddIncident("uplink_possible_duplicates", edge.SeverityWarning, total.newRepeated, "message",
@@ -43,7 +43,7 @@ func (s *Status) Problems() edge.Problems {
 		down.WithoutSchema += s.Downlinks[i].WithoutSchema
 	}
 	l.AddIncident("downlink_dead_letters", edge.SeverityError, down.Parked, "cloud message",
-		"dead-lettered instead of stored; see wayside uplink parked list")
+		"dead-lettered instead of stored; see wayside uplink dlq list")
 	l.AddIncident("downlink_schema_missing", edge.SeverityWarning, down.WithoutSchema, "cloud message",
 		"stored without a schema version, because the cloud does not have the one that the producer named")
 	return l
@@ -98,7 +98,7 @@ func (s *Status) addConditions(l *edge.Problems) {
 		l.Add("uplink_offline", edge.SeverityWarning, "uplink is offline, messages are kept on disk: %s", reason)
 	}
 	if restricted != "" {
-		l.Add("uplink_restricted", edge.SeverityInfo, "uplink is held back by uplink.hours or uplink.budget: %s", restricted)
+		l.Add("uplink_restricted", edge.SeverityInfo, "uplink is held back by uplink.schedule or uplink.data_cap.monthly: %s", restricted)
 		reasons[Waiting] = nil
 	}
 	for _, reason := range reasons[Waiting] {

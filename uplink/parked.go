@@ -229,7 +229,7 @@ func (u *Uplink) findParked(ctx context.Context, topic string, at edge.Position)
 		found = t
 	}
 	if found == nil {
-		return nil, refuse("no message %s is parked: wayside uplink parked list shows those that are", at)
+		return nil, refuse("no message %s is parked: wayside uplink dlq list shows those that are", at)
 	}
 	return found, nil
 }

@@ -141,7 +141,7 @@ func (r *route) parse() (err error) {
 		return fmt.Errorf("to: %w", err)
 	}
 	if r.park, err = parseTemplate(r.Park, r.from.stars); err != nil {
-		return fmt.Errorf("park: %w", err)
+		return fmt.Errorf("dead_letter_topic: %w", err)
 	}
 	return r.checkWords()
 }
@@ -150,14 +150,14 @@ func (r *route) checkWords() error {
 	switch r.Forward {
 	case ForwardStored:
 		if r.By != "" {
-			return fmt.Errorf("by goes with forward: acknowledged only")
+			return fmt.Errorf("subscription goes with forward: acknowledged only")
 		}
 	case ForwardAcknowledged:
 		if r.By == "" {
-			return fmt.Errorf("by is missing: the subscription whose acknowledgements count")
+			return fmt.Errorf("subscription is missing: the local one whose acknowledgements count")
 		}
 		if strings.HasPrefix(r.By, subscriptionPrefix) {
-			return fmt.Errorf("by: %s is an uplink's own subscription", r.By)
+			return fmt.Errorf("subscription: %s is an uplink's own subscription", r.By)
 		}
 	default:
 		return fmt.Errorf("forward: %q is neither stored nor acknowledged", r.Forward)
@@ -168,7 +168,7 @@ func (r *route) checkWords() error {
 		return fmt.Errorf("compression: %q is none of none, lz4, zstd", r.Compression)
 	}
 	if r.Lanes != LanesFIFO && r.Lanes != LanesLiveFirst {
-		return fmt.Errorf("lanes: %q is neither fifo nor live-first", r.Lanes)
+		return fmt.Errorf("order: %q is neither fifo nor live-first", r.Lanes)
 	}
 	switch r.Provenance {
 	case ProvenanceNone, ProvenanceID, ProvenanceFull:

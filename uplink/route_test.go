@@ -88,15 +88,15 @@ func TestRoutesAreChecked(t *testing.T) {
 		{"open brace", []Route{{From: "a", To: "b{topic"}}, []string{"{ without }"}},
 		{"closing brace", []Route{{From: "a", To: "b}"}}, []string{"} without {"}},
 		{"target of two parts", []Route{{From: "a", To: "b/{topic}"}}, []string{"to: "}},
-		{"by without need", []Route{{From: "a", By: "w"}}, []string{"by goes with forward: acknowledged only"}},
-		{"by missing", []Route{{From: "a", Forward: ForwardAcknowledged}}, []string{"by is missing"}},
+		{"by without need", []Route{{From: "a", By: "w"}}, []string{"subscription goes with forward: acknowledged only"}},
+		{"by missing", []Route{{From: "a", Forward: ForwardAcknowledged}}, []string{"subscription is missing"}},
 		{"by an uplink", []Route{{From: "a", Forward: ForwardAcknowledged, By: "wayside.uplink.x"}}, []string{"an uplink's own subscription"}},
 		{"words", []Route{{From: "a", Forward: "x"}, {From: "b", Compression: "x"}, {From: "c", Provenance: "x"}},
 			[]string{"route a: forward:", "route b: compression:", "route c: provenance:"}},
 		{"two of a name", []Route{{From: "a"}, {From: "a", To: "b"}}, []string{"route a: there are two of this name"}},
 		{"loop", []Route{{From: "a", To: "b"}, {From: "b", To: "c"}}, []string{"route a: writes to this very broker, where route b forwards b: a loop"}},
 		{"loop by pattern", []Route{{From: "x/*/t", To: "x/{1}-copy/t"}}, []string{"a loop"}},
-		{"bad parking topic", []Route{{From: "a", Park: "{x}"}}, []string{"park: "}},
+		{"bad parking topic", []Route{{From: "a", Park: "{x}"}}, []string{"dead_letter_topic: "}},
 		{"slash in the name", []Route{{From: "a", Name: "a/b"}}, []string{"name: "}},
 	} {
 		t.Run(c.name, func(t *testing.T) {

@@ -45,7 +45,8 @@ func (m *Main) command() *cobra.Command {
 	root.SetErr(m.Stderr)
 	root.SetFlagErrorFunc(badFlag)
 	asking := []*cobra.Command{
-		m.statusCommand(), m.topCommand(), m.uplinkCommand(), m.produceCommand(), m.consumeCommand(), m.demoCommand(),
+		m.statusCommand(), m.topCommand(), m.reloadCommand(), m.clockCommand(), m.uplinkCommand(),
+		m.produceCommand(), m.consumeCommand(), m.demoCommand(),
 	}
 	prove(asking...)
 	root.AddCommand(asking...)

@@ -55,7 +55,7 @@ func TestBuiltFieldCK09AClockBehindIsNamed(t *testing.T) {
 	args := sets(looksOften, "auth.enabled=true", "auth.token.secret_key_file="+secret)
 	clock.set(tenDays)
 	first := clock.launch(dir, args...)
-	comes(t, "the clock is trusted", func() bool { return first.figure("wayside_clock_believed") == 1 })
+	comes(t, "the clock is trusted", func() bool { return first.figure("wayside_clock_trusted") == 1 })
 	awaitTimeSaved(t, first.broker, clock, tenDays)
 	first.end()
 	clock.set(0)
@@ -120,14 +120,14 @@ func TestBuiltACorrectedClockIsTrusted(t *testing.T) {
 	b = clock.launch(dir, args...)
 	b.pour(1, 1)
 	if !synchronized() {
-		command(t, "", "status", "--admin", b.admin).want(t, exitFailed, "wayside uplink trust-clock", anything)
+		command(t, "", "status", "--admin", b.admin).want(t, exitFailed, "wayside clock trust", anything)
 	}
-	command(t, "", "uplink", "trust-clock", "--admin", b.admin).want(t, exitDone, "believed", "")
+	command(t, "", "clock", "trust", "--admin", b.admin).want(t, exitDone, "believed", "")
 	comes(t, "it is in the cloud", func() bool { return b.figure("wayside_uplink_sent_total") == 1 })
 	b.end()
-	if b = clock.launch(dir, args...); b.figure("wayside_clock_believed") != 1 {
+	if b = clock.launch(dir, args...); b.figure("wayside_clock_trusted") != 1 {
 		t.Error("the next start doubts again")
 	}
 	clock.lose()
-	command(t, "", "uplink", "trust-clock", "--admin", b.admin).want(t, exitFailed, "", "clock is before")
+	command(t, "", "clock", "trust", "--admin", b.admin).want(t, exitFailed, "", "clock is before")
 }

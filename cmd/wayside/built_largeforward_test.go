@@ -45,7 +45,7 @@ func (c largeBacklog) drain(t *testing.T) {
 	const limitMiB, topics, messages = 32, 4, 3
 	cloudLimit, counter := "5MiB", "wayside_uplink_sent_total"
 	if c.refused {
-		cloudLimit, counter = "1MiB", "wayside_uplink_parked_total"
+		cloudLimit, counter = "1MiB", "wayside_uplink_dead_letters_total"
 	}
 	cloud := serve(t, t.TempDir(), sets("limits.memory=1GiB", "limits.message_size="+cloudLimit)...)
 	link := proxyBefore(t, cloud)

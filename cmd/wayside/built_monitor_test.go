@@ -30,11 +30,11 @@ func TestBuiltPrometheus(t *testing.T) {
 	to := func(url, topic string, more ...string) *process {
 		return launch(t, t.TempDir(), sets(append(more, looksOften, "uplink.url="+url, "uplink.routes=[{from: t, to: "+topic+"}]")...)...)
 	}
-	well := to(cloud.url, "well", "storage.quota=8MiB", "uplink.budget=1GB", "storage.endurance=60000TB")
+	well := to(cloud.url, "well", "storage.quota=8MiB", "uplink.data_cap.monthly=1GB", "storage.flash_tbw=60000TB")
 	full := to("pulsar://127.0.0.1:1", "t", "storage.quota=1MiB", "storage.when_full=fail")
 	refused := to(cloud.url, "no/such/t", "storage.quota=1MiB", "storage.when_full=drop-oldest")
-	metered := to(cloud.url, "metered", "uplink.budget=4MiB")
-	odd := clock.launch(filepath.Join(dir, "data"), sets("storage.quota=100TiB", "storage.file_limit=100TiB", "storage.endurance=1GiB",
+	metered := to(cloud.url, "metered", "uplink.data_cap.monthly=4MiB")
+	odd := clock.launch(filepath.Join(dir, "data"), sets("storage.quota=100TiB", "storage.file_limit=100TiB", "storage.flash_tbw=1GiB",
 		"listen.pulsar_tls=127.0.0.1:0", "tls.cert_file="+filepath.Join(dir, "pair"), "tls.key_file="+filepath.Join(dir, "pair"))...)
 	if err := os.Rename(filepath.Join(dir, "data"), filepath.Join(dir, "moved")); err != nil {
 		t.Fatal(err)
@@ -49,7 +49,7 @@ func TestBuiltPrometheus(t *testing.T) {
 	metered.pour(1, 10)
 	full.pour(1, 1<<20)
 	refused.pour(200, 10<<10)
-	p.awaits(fmt.Sprintf(`wayside_uplink_parked_total{instance=%q}`, metered.address("admin")))
+	p.awaits(fmt.Sprintf(`wayside_uplink_dead_letters_total{instance=%q}`, metered.address("admin")))
 	metered.pour(1, 100<<10)
 	metered.pour(500, 10<<10)
 

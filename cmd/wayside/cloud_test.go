@@ -17,7 +17,7 @@ func TestUplink(t *testing.T) {
 	address := strings.TrimPrefix(cloud.url, "pulsar://")
 	cloud.end()
 
-	routes := `[{from: public/default/temperature, to: "{edge}-{topic}", compression: zstd}, {from: "alarm*", to: "{edge}-{topic}", forward: acknowledged, by: panel}]`
+	routes := `[{from: public/default/temperature, to: "{edge}-{topic}", compression: zstd}, {from: "alarm*", to: "{edge}-{topic}", forward: acknowledged, subscription: panel}]`
 	e := serve(t, filepath.Join(root, "edge"), "--set", "edge.id=pump-7", "--set", "uplink.url=pulsar://"+address, "--set", "uplink.routes="+routes)
 	if line := e.logged("uplink"); line["target"] != "pulsar://"+address || line["routes"] != 2.0 || line["edge_id"] != "pump-7" {
 		t.Errorf("start line %v", line)

@@ -59,7 +59,7 @@ var uplinkColumns = []struct {
 		value: func(t *uplink.TopicStatus) float64 { return float64(t.Handed) }},
 	{name: "wayside_uplink_duplicates_total", help: "Messages that the cloud had already.", counts: true,
 		value: func(t *uplink.TopicStatus) float64 { return float64(t.Duplicates) }},
-	{name: "wayside_uplink_parked_total", help: "Messages that the cloud will never take.", counts: true,
+	{name: "wayside_uplink_dead_letters_total", help: "Messages that the cloud will never take.", counts: true,
 		value: func(t *uplink.TopicStatus) float64 { return float64(t.Parked) }},
 	{name: "wayside_uplink_altered_total", help: "Messages forwarded with a field changed and marked with the property wayside.altered.", counts: true,
 		value: func(t *uplink.TopicStatus) float64 { return float64(t.Altered) }},

@@ -49,8 +49,8 @@ func TestConfigErrors(t *testing.T) {
 		{"nobody let in", "auth: {enabled: true}\n", "f.yaml:1:17: auth.enabled: lets nobody in: set auth.token, auth.basic, tls.client_ca_file or auth.anonymous_role"},
 		{"keys for nothing", "auth: {token: {secret_key_file: x}}\n", "f.yaml:1:33: auth.token.secret_key_file: has no use without auth.enabled: true"},
 		{"roles", "auth: {enabled: false, superuser_roles: [admin, 7]}\n", "f.yaml:1:49: auth.superuser_roles[1]: wants a name, has the number 7"},
-		{"any token of an issuer", "auth: {enabled: true, token: {key_set_file: x}}\n", "default: auth.token.audience: is needed with a key set, or tokens that are meant for other services would count here"},
-		{"keys in the open", "auth: {token: {key_set_url: http://issuer}}\n", "f.yaml:1:29: auth.token.key_set_url: has to be https://, unless the issuer is on this machine"},
+		{"any token of an issuer", "auth: {enabled: true, token: {jwks_file: x}}\n", "default: auth.token.audience: is needed with a key set, or tokens that are meant for other services would count here"},
+		{"keys in the open", "auth: {token: {jwks_url: http://issuer}}\n", "f.yaml:1:26: auth.token.jwks_url: has to be https://, unless the issuer is on this machine"},
 		{"namespace without tenant", "namespaces: {line: {}}\n", "f.yaml:1:14: namespaces.line: is not TENANT/NAMESPACE, of letters, digits and '_-=:.'"},
 		{"never full", "namespaces: {a/b: {when_full: fail}}\n", "f.yaml:1:14: namespaces.a/b.when_full: wants quota beside it"},
 		{"no door", "listen: {pulsar: \"\"}\n", "f.yaml:1:18: listen.pulsar: is empty, and so is listen.pulsar_tls: no client could connect"},
@@ -94,8 +94,8 @@ func TestConfigErrors(t *testing.T) {
 		{"two routes of one name", "uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, to: b}\n    - {from: a, to: c}\n", "f.yaml:4:5: uplink.routes: route a: there are two of this name, give each its own"},
 		{"loop", "uplink:\n  url: pulsar://localhost:6650\n  routes:\n    - {from: \"a*\", to: \"a-{topic}\"}\n", "f.yaml:4:5: uplink.routes: route aany: writes to this very broker, where route aany forwards a*: a loop"},
 		{"route without source", "uplink:\n  url: pulsar://c:1\n  routes:\n    - to: a\n", "f.yaml:4:7: uplink.routes[0]: lacks from, the topic or pattern to forward"},
-		{"route without by", "uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, to: b, forward: acknowledged}\n", "f.yaml:4:7: uplink.routes[0]: lacks by, the subscription whose acknowledgements are meant"},
-		{"route with by", "uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, to: b, by: c}\n", "f.yaml:4:7: uplink.routes[0].by: goes with forward: acknowledged only"},
+		{"route without subscription", "uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, to: b, forward: acknowledged}\n", "f.yaml:4:7: uplink.routes[0]: lacks subscription, the local one whose acknowledgements are meant"},
+		{"route with subscription", "uplink:\n  url: pulsar://c:1\n  routes:\n    - {from: a, to: b, subscription: c}\n", "f.yaml:4:7: uplink.routes[0].subscription: goes with forward: acknowledged only"},
 		{"route as text", "uplink:\n  url: pulsar://c:1\n  routes: [a]\n", "f.yaml:3:12: uplink.routes[0]: wants a group of keys, has the text a"},
 		{"routes as group", "uplink:\n  url: pulsar://c:1\n  routes: {from: a}\n", "f.yaml:3:11: uplink.routes: wants a list of routes, has a group of keys"},
 		{"secret written out", "uplink: {auth: {token: abc}}\n", "f.yaml:1:24: uplink.auth.token: is a secret, write ${NAME} and put it into the environment, or use a file"},
@@ -189,7 +189,7 @@ func TestOverrideErrors(t *testing.T) {
 // Flags beat the file, the file beats the defaults, and each value knows its origin.
 func TestConfigPrecedence(t *testing.T) {
 	inDirectory(t, "storage:\n  quota: 2GiB\n  keep_acked: 0\nlog:\n  level: warn\nuplink:\n  url: pulsar://cloud:6650\n  auth: {token: \"${TOKEN}\"}\n"+
-		"  routes:\n    - {from: a, to: \"x-{edge}\"}\n    - {from: b, to: y, forward: acknowledged, by: archive, compression: zstd}\n")
+		"  routes:\n    - {from: a, to: \"x-{edge}\"}\n    - {from: b, to: y, forward: acknowledged, subscription: archive, compression: zstd}\n")
 	s, err := loadConfig("f.yaml", []override{{"--set", "storage.quota", "3GiB"}, {"--data", "storage.path", "12"}}, environment("TOKEN", "s3cret"))
 	if err != nil {
 		t.Fatal(err)

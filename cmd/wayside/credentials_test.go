@@ -71,7 +71,7 @@ func TestServesWithoutCredentials(t *testing.T) {
 	command(t, "", "produce", "a", "--url", e.url, "-m", "1").want(t, exitDone, "1 confirmed", "")
 	status(exitFailed, "the credentials cannot be used: "+password+": there is no such file")
 	put(t, password, []byte(secret))
-	command(t, "", "uplink", "reload", "--admin", e.admin).want(t, exitDone, anything, "")
+	command(t, "", "reload", "--admin", e.admin).want(t, exitDone, anything, "")
 	status(exitDone, "1 confirmed since the start")
 	put(t, password, nil)
 	cloud.end()

@@ -65,7 +65,7 @@ func (r *dataReport) flashLife() string {
 var (
 	diskFree      = &admin.Family{Name: "wayside_disk_free_bytes", Help: "Room on the data directory's file system."}
 	diskWritten   = &admin.Family{Name: "wayside_disk_written_bytes_total", Help: "Written to its device by all programs.", Counts: true}
-	diskEndurance = &admin.Family{Name: "wayside_disk_endurance_bytes", Help: "What that device bears in its life."}
+	diskEndurance = &admin.Family{Name: "wayside_disk_flash_tbw_bytes", Help: "What that device bears in its life."}
 	diskWarnings  = &admin.Family{Name: "wayside_disk_warnings", Help: "Things about the data directory that may lose data; status names them."}
 )
 

@@ -36,7 +36,7 @@ func (d *doctor) files(files []*renewed, advice string) {
 		}
 		d.say(well, "credentials", f.key+" can be used", "")
 		secret := f.names[len(f.names)-1] // a key stands behind its certificate
-		public := strings.HasSuffix(f.key, "ca_file") || f.key == "auth.token.public_key_file" || f.key == "auth.token.key_set_file"
+		public := strings.HasSuffix(f.key, "ca_file") || f.key == "auth.token.public_key_file" || f.key == "auth.token.jwks_file"
 		if info, err := os.Stat(secret); err == nil && !public && info.Mode()&0o004 != 0 {
 			d.say(worry, "credentials", secret+" can be read by everybody on this machine", "chmod o-r "+secret)
 		}
@@ -49,9 +49,9 @@ func (d *doctor) doorway(ctx context.Context) {
 	d.files(w.files, "put it in place: clients that need it are not let in")
 	if w.issuer != nil {
 		if _, err := w.issuer.fetch(ctx); err != nil {
-			d.say(wrong, "credentials", "auth.token.key_set_url: "+err.Error(), "check the URL and the link")
+			d.say(wrong, "credentials", "auth.token.jwks_url: "+err.Error(), "check the URL and the link")
 		} else {
-			d.say(well, "credentials", "auth.token.key_set_url can be used", "")
+			d.say(well, "credentials", "auth.token.jwks_url can be used", "")
 		}
 	}
 	if c := w.shown(); c != nil {

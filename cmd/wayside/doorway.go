@@ -23,7 +23,7 @@ type doorway struct {
 	tls    auth.Door
 	login  edge.Authenticator // nil: nobody is asked
 	files  []*renewed
-	issuer *issuerKeys // nil without auth.token.key_set_url
+	issuer *issuerKeys // nil without auth.token.jwks_url
 }
 
 // handshakeTimeout is for TLS with clients: a small machine with many at once takes seconds.
@@ -54,7 +54,7 @@ func newDoorway(c *Config, log *slog.Logger) (w doorway) {
 		m.Public = from("auth.token.public_key_file", auth.CheckPublic, c.Auth.PublicKeyFile)
 	}
 	if c.Auth.KeySetFile != "" {
-		m.KeySet = from("auth.token.key_set_file", auth.CheckKeySet, c.Auth.KeySetFile)
+		m.KeySet = from("auth.token.jwks_file", auth.CheckKeySet, c.Auth.KeySetFile)
 	}
 	if c.Auth.KeySetURL != "" {
 		w.issuer = newIssuerKeys(c.Auth.KeySetURL, log)
@@ -183,7 +183,7 @@ func (s *settings) checkAuth(report func(path, format string, args ...any)) {
 	}
 	for _, f := range []struct{ path, value string }{
 		{"auth.anonymous_role", a.Anonymous}, {"auth.token.secret_key_file", a.SecretKeyFile}, {"auth.token.public_key_file", a.PublicKeyFile},
-		{"auth.token.key_set_file", a.KeySetFile}, {"auth.token.key_set_url", a.KeySetURL},
+		{"auth.token.jwks_file", a.KeySetFile}, {"auth.token.jwks_url", a.KeySetURL},
 		{"auth.basic.htpasswd_file", a.PasswordFile}, {"auth.superuser_roles", strings.Join(a.Superusers, ",")},
 	} {
 		if f.value != "" {
@@ -193,10 +193,10 @@ func (s *settings) checkAuth(report func(path, format string, args ...any)) {
 }
 
 func (s *settings) checkKeySet(report func(path, format string, args ...any)) {
-	const useless = "has no use without auth.token.key_set_file or auth.token.key_set_url"
+	const useless = "has no use without auth.token.jwks_file or auth.token.jwks_url"
 	switch a := &s.Auth; {
 	case a.KeySetFile != "" && a.KeySetURL != "":
-		report("auth.token.key_set_url", "and auth.token.key_set_file are both set, keep one")
+		report("auth.token.jwks_url", "and auth.token.jwks_file are both set, keep one")
 	case a.KeySetFile+a.KeySetURL != "":
 		if a.Audience == "" {
 			report("auth.token.audience", "is needed with a key set, or tokens that are meant for other services would count here")

@@ -16,7 +16,7 @@ const drainPoll = 500 * time.Millisecond
 
 func (m *Main) uplinkDrainCommand() *cobra.Command {
 	c := &cobra.Command{
-		Use:   "drain",
+		Use:   "wait",
 		Short: "Wait until nothing waits for the cloud, and show how far that is",
 		Long:  "Changes nothing. For before a device is switched off or its card is changed: stop its publishers first.",
 		Args:  onlyFlags,
@@ -28,7 +28,7 @@ func (m *Main) uplinkDrainCommand() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		fmt.Fprintln(m.Stdout, "nothing waits for the cloud; wayside uplink parked list shows what it would not take")
+		fmt.Fprintln(m.Stdout, "nothing waits for the cloud; wayside uplink dlq list shows what it would not take")
 		for _, text := range last.unmatched() {
 			fmt.Fprintln(m.Stdout, text)
 		}
@@ -57,7 +57,7 @@ func awaitDrain(ctx context.Context, url string, bar *progress) (*uplinkReport, 
 		case r.Backlog == 0 && r.Uncounted == r.Deferred:
 			return nil, failed(exitFailed, "limits.memory has no room to forward "+count(r.Deferred, "topic"), r.URL, "raise limits.memory, or narrow the routes")
 		case r.State == "refused":
-			return nil, failed(exitFailed, "uplink is refused", r.URL, r.Reason+"; see to that, then wayside uplink reload")
+			return nil, failed(exitFailed, "uplink is refused", r.URL, r.Reason+"; see to that, then wayside reload")
 		}
 		outlook := r.Reason
 		if r.Uncounted > 0 {

@@ -444,7 +444,7 @@ func TestCloudSchemaRefusalsDoNotStallTopic(t *testing.T) {
 			t.Errorf("enforced = %v: the cloud has %q, want %q", enforced, got, want)
 		}
 	}
-	letters := command(t, "", "uplink", "parked", "list", "--admin", b.admin)
+	letters := command(t, "", "uplink", "dlq", "list", "--admin", b.admin)
 	for _, reason := range []string{"the cloud refuses its schema", "it has no schema"} {
 		letters.want(t, exitDone, reason, "")
 	}
@@ -496,7 +496,7 @@ func TestBuiltUplinkStaysWithinMemoryLimit(t *testing.T) {
 	if os.Getenv("WAYSIDE_RUN") == "full" {
 		want = routes * (100 + large + batched)
 	}
-	for sent := 0.0; sent < want || b.sum("wayside_uplink_parked_total") < routes; {
+	for sent := 0.0; sent < want || b.sum("wayside_uplink_dead_letters_total") < routes; {
 		before := sent
 		comes(t, "progress", func() bool {
 			time.Sleep(100 * time.Millisecond)
@@ -505,7 +505,7 @@ func TestBuiltUplinkStaysWithinMemoryLimit(t *testing.T) {
 		})
 	}
 	t.Logf("peak anonymous memory: %.1f MiB", peak())
-	if parked := b.sum("wayside_uplink_parked_total"); peak() > 40 || parked != routes {
+	if parked := b.sum("wayside_uplink_dead_letters_total"); peak() > 40 || parked != routes {
 		t.Errorf("peak of %.1f MiB and %v dead letters, want at most 40 and %d", peak(), parked, routes)
 	}
 	b.end()

@@ -49,14 +49,14 @@ func TestFieldPL01ALostFileIsSetAsideAndToldOnce(t *testing.T) {
 			}
 			var ready admin.Health
 			b.ask("/readyz", &ready)
-			if !ready.Ready || !strings.Contains(strings.Join(ready.Reasons, "\n"), filepath.Base(aside[0])) || b.metric("wayside_store_remarks") == "0" {
-				t.Errorf("readyz %+v, metric %s", ready, b.metric("wayside_store_remarks"))
+			if !ready.Ready || !strings.Contains(strings.Join(ready.Reasons, "\n"), filepath.Base(aside[0])) || b.metric("wayside_store_recovery_notes") == "0" {
+				t.Errorf("readyz %+v, metric %s", ready, b.metric("wayside_store_recovery_notes"))
 			}
 			command(t, "", "produce", "a", "-m", "after", "--url", b.url).want(t, exitDone, "1 confirmed", "")
 			command(t, "", "consume", "a", "-s", "new", "--from", "earliest", "-n", "1", "--url", b.url).want(t, exitDone, anything, "")
 			b.end()
 			b = serve(t, dir)
-			if told := b.errors(); len(told) > 0 || b.metric("wayside_store_remarks") != "0" {
+			if told := b.errors(); len(told) > 0 || b.metric("wayside_store_recovery_notes") != "0" {
 				t.Errorf("again it says %q", told)
 			}
 			if again, err := filepath.Glob(filepath.Join(dir, "*damaged*")); err != nil || !slices.Equal(again, aside) {

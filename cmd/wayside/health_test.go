@@ -89,7 +89,7 @@ func TestOfflineCloudDegradesHealthButNotReadiness(t *testing.T) {
 	b.wantHealth("uplink_offline")
 	serve(t, t.TempDir(), "--listen", address)
 	comes(t, "the backlog drains", func() bool {
-		command(t, "", "uplink", "reload", "--admin", b.admin)
+		command(t, "", "reload", "--admin", b.admin)
 		return b.figure("wayside_uplink_sent_total") > 0
 	})
 	b.wantHealth()

@@ -20,7 +20,7 @@ const (
 
 // offlineRoute configures a route for all of plant/line to a cloud that is unreachable.
 func offlineRoute() []string {
-	return sets("uplink.url=pulsar://127.0.0.1:1", `uplink.routes=[{name: r, from: "plant/line/*", expire: true}]`)
+	return sets("uplink.url=pulsar://127.0.0.1:1", `uplink.routes=[{name: r, from: "plant/line/*", apply_ttl: true}]`)
 }
 
 func (g *guarded) expect(role, request string, want int) string {

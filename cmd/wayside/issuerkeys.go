@@ -30,7 +30,7 @@ const (
 	keysTimeout = 30 * time.Second
 )
 
-// issuerKeys is the key set at auth.token.key_set_url. No client waits for it to be fetched,
+// issuerKeys is the key set at auth.token.jwks_url. No client waits for it to be fetched,
 // and the last good one is kept in the store, so that clients come in after a start without a link.
 type issuerKeys struct {
 	url       string
@@ -70,7 +70,7 @@ func (k *issuerKeys) read() ([]byte, error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.good == nil {
-		return nil, errors.New("the keys at auth.token.key_set_url have not been fetched yet")
+		return nil, errors.New("the keys at auth.token.jwks_url have not been fetched yet")
 	}
 	return k.good, nil
 }
@@ -159,7 +159,7 @@ func (k *issuerKeys) fail(err error) {
 	if k.good == nil {
 		meanwhile = "the issuer's tokens are refused until it answers"
 	}
-	k.problem = fmt.Sprintf("auth.token.key_set_url: %v; %s", err, meanwhile)
+	k.problem = fmt.Sprintf("auth.token.jwks_url: %v; %s", err, meanwhile)
 	if first {
 		k.log.Warn("the issuer's keys cannot be fetched", "problem", k.problem)
 	}

@@ -40,7 +40,7 @@ func TestIssuersKeysOutliveTheLink(t *testing.T) {
 		{"url=" + issuer.URL + "/other", "the issuer's keys cannot be fetched", "auth_credentials", "ERROR", 401},
 		{"file=" + file, "ready", "", "CONNECTED", 200},
 	} {
-		g := &guarded{serve(t, dir, sets("auth.enabled=true", "auth.token.audience=edge", "auth.token.key_set_"+life.from)...), map[string]string{"pump": token}}
+		g := &guarded{serve(t, dir, sets("auth.enabled=true", "auth.token.audience=edge", "auth.token.jwks_"+life.from)...), map[string]string{"pump": token}}
 		g.logged(life.logs)
 		_, answer := g.dial("pump")
 		status, _ := g.as("pump", "GET /admin/v2/clusters")

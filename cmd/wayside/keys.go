@@ -94,7 +94,7 @@ func storageKeys() []key[*Config] {
 		bind("storage.when_full", choiceKind("hold", "fail", "drop-oldest"), func(c *Config) *string { return &c.Storage.WhenFull }),
 		bind("storage.commit_delay", durationKind(0, maxCommitDelay), func(c *Config) *time.Duration { return &c.Storage.CommitDelay }),
 		bind("storage.segment_size", sizeKind(minSegment, maxSegment, true), func(c *Config) *int64 { return &c.Storage.SegmentSize }),
-		bind("storage.endurance", sizeKind(1<<30, maxEndurance, true), func(c *Config) *int64 { return &c.Storage.Endurance }),
+		bind("storage.flash_tbw", sizeKind(1<<30, maxEndurance, true), func(c *Config) *int64 { return &c.Storage.Endurance }),
 	}
 }
 
@@ -115,8 +115,8 @@ func listenKeys() []key[*Config] {
 		bind("auth.anonymous_role", textKind("a name", anyText), func(c *Config) *string { return &c.Auth.Anonymous }),
 		file("auth.token.secret_key_file", func(c *Config) *string { return &c.Auth.SecretKeyFile }),
 		file("auth.token.public_key_file", func(c *Config) *string { return &c.Auth.PublicKeyFile }),
-		file("auth.token.key_set_file", func(c *Config) *string { return &c.Auth.KeySetFile }),
-		bind("auth.token.key_set_url", textKind("an https:// URL", checkKeySetURL), func(c *Config) *string { return &c.Auth.KeySetURL }),
+		file("auth.token.jwks_file", func(c *Config) *string { return &c.Auth.KeySetFile }),
+		bind("auth.token.jwks_url", textKind("an https:// URL", checkKeySetURL), func(c *Config) *string { return &c.Auth.KeySetURL }),
 		bind("auth.token.audience", textKind("a name", anyText), func(c *Config) *string { return &c.Auth.Audience }),
 		bind("auth.token.issuer", textKind("a name", anyText), func(c *Config) *string { return &c.Auth.Issuer }),
 		file("auth.basic.htpasswd_file", func(c *Config) *string { return &c.Auth.PasswordFile }),
@@ -134,8 +134,8 @@ func listenKeys() []key[*Config] {
 		bind("topics.backlog_check_interval", durationKind(minBacklogCheck, maxBacklogCheck), func(c *Config) *time.Duration { return &c.Topics.BacklogCheckInterval }),
 		bind("topics.deduplication", boolKind(), func(c *Config) *bool { return &c.Topics.Deduplication }),
 		bind("topics.transactions", boolKind(), func(c *Config) *bool { return &c.Topics.Transactions }),
-		bind("topics.delays", choiceKind("absolute", "relative"), func(c *Config) *string { return &c.Topics.Delays }),
-		bind("topics.keep_moot_policies", boolKind(), func(c *Config) *bool { return &c.Topics.KeepMoot }),
+		bind("topics.delayed_delivery", choiceKind("absolute", "relative"), func(c *Config) *string { return &c.Topics.Delays }),
+		bind("topics.ignore_unsupported_policies", boolKind(), func(c *Config) *bool { return &c.Topics.KeepMoot }),
 		{path: "namespaces", tags: []string{"!!map"}, wants: "a group for each TENANT/NAMESPACE", list: readNamespaces},
 	}
 }
@@ -158,10 +158,10 @@ func uplinkKeys() []key[*Config] {
 		bind("uplink.batch.messages", countKind(minBatchCount, maxBatchCount), func(c *Config) *int64 { return &c.Uplink.BatchCount }),
 		bind("uplink.batch.size", sizeKind(minBatchSize, maxBatchSize, false), func(c *Config) *int64 { return &c.Uplink.BatchSize }),
 		bind("uplink.batch.in_flight", countKind(minInFlight, maxInFlight), func(c *Config) *int64 { return &c.Uplink.InFlight }),
-		bind("uplink.cloud_memory", durationKind(time.Minute, maxCloudMemory), func(c *Config) *time.Duration { return &c.Uplink.Memory }),
-		bind("uplink.budget", sizeKind(uplink.MinBudget, maxDisk, true), func(c *Config) *int64 { return &c.Uplink.Budget }),
-		bind("uplink.budget_day", countKind(1, 31), func(c *Config) *int64 { return &c.Uplink.BudgetDay }),
-		bind("uplink.hours", textKind("times of day such as 22:00-06:00", checkHours), func(c *Config) *string { return &c.Uplink.Hours }),
+		bind("uplink.dedup_window", durationKind(time.Minute, maxCloudMemory), func(c *Config) *time.Duration { return &c.Uplink.Memory }),
+		bind("uplink.data_cap.monthly", sizeKind(uplink.MinBudget, maxDisk, true), func(c *Config) *int64 { return &c.Uplink.Budget }),
+		bind("uplink.data_cap.reset_day", countKind(1, 31), func(c *Config) *int64 { return &c.Uplink.BudgetDay }),
+		bind("uplink.schedule", textKind("times of day such as 22:00-06:00", checkHours), func(c *Config) *string { return &c.Uplink.Hours }),
 		{path: "uplink.routes", tags: []string{"!!seq"}, wants: "a list of routes", list: readRoutes},
 		{path: "uplink.downlinks", tags: []string{"!!seq"}, wants: "a list of downlinks", list: readDownlinks},
 	})
@@ -218,13 +218,13 @@ func routeKeys() []key[*Route] {
 		bind("from", textKind("a topic or pattern", required), func(r *Route) *string { return &r.From }),
 		bind("to", textKind("a topic, with {…} for what varies", required), func(r *Route) *string { return &r.To }),
 		bind("forward", choiceKind("stored", "acknowledged"), func(r *Route) *string { return &r.Forward }),
-		bind("by", textKind("a subscription", required), func(r *Route) *string { return &r.By }),
+		bind("subscription", textKind("a subscription", required), func(r *Route) *string { return &r.By }),
 		bind("compression", choiceKind("none", "lz4", "zstd"), func(r *Route) *string { return &r.Compression }),
 		bind("provenance", choiceKind("none", "id", "full"), func(r *Route) *string { return &r.Provenance }),
-		bind("lanes", choiceKind("fifo", "live-first"), func(r *Route) *string { return &r.Lanes }),
+		bind("order", choiceKind("fifo", "live-first"), func(r *Route) *string { return &r.Lanes }),
 		bind("mix_ordering_keys", boolKind(), func(r *Route) *bool { return &r.MixKeys }),
-		bind("park", textKind("a topic, with {…} for what varies", required), func(r *Route) *string { return &r.Park }),
-		bind("expire", boolKind(), func(r *Route) *bool { return &r.Expire }),
+		bind("dead_letter_topic", textKind("a topic, with {…} for what varies", required), func(r *Route) *string { return &r.Park }),
+		bind("apply_ttl", boolKind(), func(r *Route) *bool { return &r.Expire }),
 		bind("rate_limit", sizeKind(1<<10, maxDisk, true), func(r *Route) *int64 { return &r.RateLimit }),
 	}
 }

@@ -93,7 +93,7 @@ func TestOutageIsLoggedOnceAndSoIsRecovery(t *testing.T) {
 	comes(t, "a warning", func() bool { return len(b.logLines("WARN", address)) > 0 })
 	serve(t, t.TempDir(), "--listen", address)
 	comes(t, "the recovery is logged", func() bool {
-		command(t, "", "uplink", "reload", "--admin", b.admin)
+		command(t, "", "reload", "--admin", b.admin)
 		return len(b.logLines("INFO", "uplink recovered")) > 0
 	})
 	b.end()

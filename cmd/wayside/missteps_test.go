@@ -40,7 +40,7 @@ func TestMisstepsInRoutes(t *testing.T) {
 	command(t, "", append([]string{"doctor"}, args[1:]...)...).want(t, exitFailed, "public/plant/hwayside: the cloud lacks the namespace", anything)
 	b := start(t, environment(), args...).ready()
 	command(t, "x\n", "produce", "humidity", "--url", b.url).want(t, exitDone, anything, anything)
-	command(t, "", "uplink", "drain", "--admin", b.admin).want(t, exitFailed, "", "lacks the namespace")
+	command(t, "", "uplink", "wait", "--admin", b.admin).want(t, exitFailed, "", "lacks the namespace")
 	status := command(t, "", "status", "--admin", b.admin)
 	status.want(t, exitFailed, "health   DEGRADED", anything)
 	status.want(t, exitFailed, "matches no topic", anything)
@@ -51,11 +51,11 @@ func TestMisstepsInRoutes(t *testing.T) {
 		if s.Sections.Uplink.Topics[0].RetrySeconds > 2*patience.Seconds() {
 			return true
 		}
-		command(t, "", "uplink", "reload", "--admin", b.admin)
+		command(t, "", "reload", "--admin", b.admin)
 		return false
 	})
 	cloud.answers("PUT /admin/v2/namespaces/public/plant", 204, "")
 	comes(t, "it arrives", func() bool {
-		return strings.Contains(command(t, "", "uplink", "reload", "--admin", b.admin).stdout, "reloaded") && cloud.figure("wayside_messages_in_total") == 1
+		return strings.Contains(command(t, "", "reload", "--admin", b.admin).stdout, "reloaded") && cloud.figure("wayside_messages_in_total") == 1
 	})
 }

@@ -26,7 +26,7 @@ type parkedFlags struct {
 
 func (m *Main) parkedCommand() *cobra.Command {
 	c := &cobra.Command{
-		Use:   "parked",
+		Use:   "dlq",
 		Short: "Look after what the uplink has set aside",
 		Args:  oneCommand,
 		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
@@ -145,7 +145,7 @@ func (m *Main) parkedRetryCommand() *cobra.Command {
 		Short: "Send parked messages again to where they were to go",
 		Long: "Each is taken off the parking topic when it has arrived. One that is refused again stays, with the reason told. What was " +
 			"parked as it was (encrypted, in chunks, unreadable) cannot be sent again. --all ends where the cloud cannot be reached.",
-		Example: "  wayside uplink parked retry 12:0 12:3\n  wayside uplink parked retry --all --reason larger",
+		Example: "  wayside uplink dlq retry 12:0 12:3\n  wayside uplink dlq retry --all --reason larger",
 	}
 	return m.parkedMany(c, func(ctx context.Context, f *uplinkFlags, topic string, ids []string) (done int, err error) {
 		var errs []error
@@ -172,7 +172,7 @@ func (m *Main) parkedDropCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:     "drop ID... | --all",
 		Short:   "Give parked messages up for good",
-		Example: "  wayside uplink parked drop 12:0\n  wayside uplink parked drop --all --topic plant/line/wayside.parked",
+		Example: "  wayside uplink dlq drop 12:0\n  wayside uplink dlq drop --all --topic plant/line/wayside.parked",
 	}
 	return m.parkedMany(c, func(ctx context.Context, f *uplinkFlags, topic string, ids []string) (int, error) {
 		if err := f.post(ctx, "parked/drop", admin.UplinkRequest{Topic: topic, IDs: ids}, nil); err != nil {

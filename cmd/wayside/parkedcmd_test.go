@@ -18,7 +18,7 @@ func TestParked(t *testing.T) {
 	// Only an authenticated administrator can publish dead letters.
 	b := serve(t, filepath.Join(t.TempDir(), "data"), append(sets("auth.enabled=true", "auth.anonymous_role=op", "auth.superuser_roles=[op]"), "-c", file)...)
 	parked := func(args ...string) outcome {
-		return command(t, "", append(append([]string{"uplink", "parked"}, args...), "--admin", b.admin)...)
+		return command(t, "", append(append([]string{"uplink", "dlq"}, args...), "--admin", b.admin)...)
 	}
 	parked("list").want(t, exitDone, "nothing is parked\n", "")
 	park := func(text string, properties ...string) {
@@ -50,7 +50,7 @@ func TestParked(t *testing.T) {
 	parked("show", first[0]).want(t, exitDone, "property  unit=C\n", "")
 	parked("show", third).want(t, exitDone, "not possible: nothing says where it was to go\n", "")
 	parked("show", "9").want(t, exitFailed, "", `"9" is no id of a parked message`)
-	parked("retry").want(t, exitUsage, "", "no ID: name some, or write --all: see wayside uplink parked retry --help")
+	parked("retry").want(t, exitUsage, "", "no ID: name some, or write --all: see wayside uplink dlq retry --help")
 	parked("retry", third, "--all").want(t, exitUsage, "", "do not go with an ID")
 
 	// The one from the cloud goes to its local topic, the odd one nowhere.
@@ -95,7 +95,7 @@ func TestRetryOfManyParked(t *testing.T) {
 		w.Write(marshal(t, answer))
 	}))
 	defer server.Close()
-	o := command(t, "", "uplink", "parked", "retry", "--all", "--admin", server.URL)
+	o := command(t, "", "uplink", "dlq", "retry", "--all", "--admin", server.URL)
 	o.want(t, exitFailed, "1:1: sent to x\n1 message: done\n", "wayside: not sent, it stays: 1:2: too large\nwayside: not sent, it stays: 1:3: no link\n")
 	if asked != "a1:2 b1:1 b1:3 " {
 		t.Errorf("asked for %s", asked)

@@ -21,14 +21,14 @@ func TestProgressLine(t *testing.T) {
 // A drain shows on a terminal what waits and why, and ends when that has gone.
 func TestDrainOnATerminal(t *testing.T) {
 	cloud := serve(t, t.TempDir())
-	command(t, "", "uplink", "drain", "--admin", cloud.admin).want(t, exitFailed, "", "the broker has no uplink")
+	command(t, "", "uplink", "wait", "--admin", cloud.admin).want(t, exitFailed, "", "the broker has no uplink")
 	b := serve(t, t.TempDir(), sets("uplink.url="+cloud.url, "uplink.routes=[{from: t}]")...)
 	command(t, "", "uplink", "pause", "--admin", b.admin).want(t, exitDone, "paused", "")
 	command(t, "a\nb\nc\n", "produce", "t", "--url", b.url).want(t, exitDone, anything, anything)
 	_, terminal, shown := openPty(t)
 	drain := startBy(t, environment(), func(ctx context.Context, m *Main) int {
 		m.Stderr = terminal
-		return m.Run(ctx, []string{"uplink", "drain", "--admin", b.admin})
+		return m.Run(ctx, []string{"uplink", "wait", "--admin", b.admin})
 	})
 	comes(t, "the bar", func() bool { return strings.Contains(shown.text(), " B left  paused by hand") })
 	command(t, "", "uplink", "resume", "--admin", b.admin).want(t, exitDone, "resumed", "")
@@ -46,7 +46,7 @@ func TestDrainWaitsForTopicsThatAreNotCounted(t *testing.T) {
 	b.end()
 	cloud := serve(t, t.TempDir())
 	b = serve(t, dir, sets("uplink.url="+cloud.url, `uplink.routes=[{from: "*"}]`)...)
-	command(t, "", "uplink", "drain", "--admin", b.admin).want(t, exitDone, "nothing waits", "")
+	command(t, "", "uplink", "wait", "--admin", b.admin).want(t, exitDone, "nothing waits", "")
 	if n := cloud.figure("wayside_messages_in_total"); n != 1 {
 		t.Errorf("%v messages are in the cloud", n)
 	}

@@ -199,9 +199,9 @@ func (r *reader) checkRoute(n *yaml.Node, path string, route Route) {
 	case route.From == "":
 		r.report(n, path, "lacks from, the topic or pattern to forward")
 	case route.Forward == "acknowledged" && route.By == "":
-		r.report(n, path, "lacks by, the subscription whose acknowledgements are meant")
+		r.report(n, path, "lacks subscription, the local one whose acknowledgements are meant")
 	case route.Forward != "acknowledged" && route.By != "":
-		r.report(n, path+".by", "goes with forward: acknowledged only")
+		r.report(n, path+".subscription", "goes with forward: acknowledged only")
 	}
 }
 

@@ -58,7 +58,7 @@ func (b *server) apply(path string, from *Config) bool {
 			b.Uplink.RateLimit = from.Uplink.RateLimit
 		}
 		return b.uplink != nil
-	case "uplink.budget", "uplink.budget_day", "uplink.hours":
+	case "uplink.data_cap.monthly", "uplink.data_cap.reset_day", "uplink.schedule":
 		if b.uplink != nil {
 			b.Uplink.Budget, b.Uplink.BudgetDay, b.Uplink.Hours = from.Uplink.Budget, from.Uplink.BudgetDay, from.Uplink.Hours
 		}

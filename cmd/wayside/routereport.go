@@ -123,6 +123,6 @@ func formerReports(all []uplink.FormerRoute) (list []admin.UplinkFormer) {
 
 // formerText says of a route that is no more what to do about it.
 func formerText(f admin.UplinkFormer) string {
-	return fmt.Sprintf("route %s is no longer configured and holds %s (%s) in %s: wayside uplink forget %s",
+	return fmt.Sprintf("route %s is no longer configured and holds %s (%s) in %s: wayside uplink routes delete %s",
 		f.Name, count(int(f.Messages), "message"), roughSize(f.Bytes), count(f.Topics, "topic"), f.Name)
 }

@@ -86,7 +86,7 @@ func TestSecretsAreToldNowhere(t *testing.T) {
 func TestSecretsInTheWrongPlaceAreNotRepeated(t *testing.T) {
 	for _, text := range []string{
 		"uplink: {auth: {token: x%s}}", "uplink: {auth: {basic: {password: %s}}}", `uplink: {url: "pulsar://me:%s%%@cloud"}`,
-		`uplink: {url: "me:%s@cloud"}`, `auth: {token: {key_set_url: "https://me:%s@issuer"}}`,
+		`uplink: {url: "me:%s@cloud"}`, `auth: {token: {jwks_url: "https://me:%s@issuer"}}`,
 	} {
 		inDirectory(t, fmt.Sprintf(text, planted))
 		got := command(t, "", "config", "check", "-c", "f.yaml")

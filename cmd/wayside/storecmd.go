@@ -78,7 +78,7 @@ func (d *dataDir) refuse(what string, err error) error {
 	case errors.Is(err, os.ErrPermission):
 		advice += "; its files belong to somebody else, do this as that user"
 	case errors.Is(err, boltstore.ErrSalvage):
-		advice += "; run wayside store salvage first"
+		advice += "; run wayside store repair first"
 	case errors.Is(err, edge.ErrStoreFull):
 		advice += "; make room on its disk and run this again, nothing is lost"
 	case errors.Is(err, context.Canceled):
@@ -225,7 +225,7 @@ func (m *Main) storeCheckCommand() *cobra.Command {
 
 func (m *Main) storeSalvageCommand() *cobra.Command {
 	return &cobra.Command{
-		Use:   "salvage DIR",
+		Use:   "repair DIR",
 		Short: "Do with a damaged data directory what a start would do",
 		Long: "Sets aside under a dated name what cannot be served, keeps what can be read of it, and replays the journal. Nothing is " +
 			"deleted. Says what was set aside and what is lost. A sound directory is left as it is. Exit status 0: what is left is whole.",
@@ -235,14 +235,14 @@ func (m *Main) storeSalvageCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			bar := showProgress(m.Stderr, "salvage")
+			bar := showProgress(m.Stderr, "repair")
 			out, err := boltstore.Salvage(d.path, slog.New(slog.DiscardHandler), bar.set)
 			bar.end()
 			for _, r := range out.Remarks {
 				fmt.Fprintln(m.Stdout, escape(r))
 			}
 			if err != nil {
-				return d.refuse("cannot salvage the data directory", err)
+				return d.refuse("cannot repair the data directory", err)
 			}
 			return tellSalvaged(m.Stdout, d.path, &out)
 		},
@@ -265,7 +265,7 @@ func tellSalvaged(w io.Writer, path string, out *boltstore.Salvaged) error {
 	if len(out.Left) > 0 {
 		what = "can be served without what is lost"
 	} else if len(out.Remarks) == 0 {
-		what = "had nothing to salvage"
+		what = "had nothing to repair"
 	}
 	fmt.Fprintf(w, "%s: %s, %s, %s\n", path, what, count(out.Checked.Topics, "topic"), entryCount(out.Checked.Entries))
 	return nil

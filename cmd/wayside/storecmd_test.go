@@ -25,7 +25,7 @@ func TestStoreRefuses(t *testing.T) {
 	dir, nothing := filepath.Join(t.TempDir(), "data"), t.TempDir()
 	b := serve(t, dir)
 	defer b.end()
-	for _, name := range []string{"stat", "check", "salvage", "compact", "backup"} {
+	for _, name := range []string{"stat", "check", "repair", "compact", "backup"} {
 		args := []string{"store", name, dir}
 		if name == "backup" {
 			args = append(args, "--to", filepath.Join(nothing, "b"))
@@ -53,7 +53,7 @@ func TestStoreStatCheckCompact(t *testing.T) {
 		t.Errorf("%v: %s", err, o.stdout)
 	}
 	command(t, "", "store", "check", dir).want(t, exitDone, dir+": sound, 1 topic, ", "")
-	command(t, "", "store", "salvage", dir).want(t, exitDone, dir+": had nothing to salvage, 1 topic, ", "")
+	command(t, "", "store", "repair", dir).want(t, exitDone, dir+": had nothing to repair, 1 topic, ", "")
 	command(t, "", "store", "compact", dir).want(t, exitDone, dir+": files took ", "")
 	command(t, "", "store", "check", dir).want(t, exitDone, "sound, 1 topic, ", "")
 	b := serve(t, dir)
@@ -82,9 +82,9 @@ func TestStoreDamaged(t *testing.T) {
 		t.Error("checking has changed the file")
 	}
 	for _, args := range [][]string{{"compact", dir}, {"backup", dir, "--to", filepath.Join(t.TempDir(), "b")}} {
-		command(t, "", append([]string{"store"}, args...)...).want(t, exitFailed, "", "run wayside store salvage first")
+		command(t, "", append([]string{"store"}, args...)...).want(t, exitFailed, "", "run wayside store repair first")
 	}
-	command(t, "", "store", "salvage", dir).want(t, exitDone, "is set aside as wayside-000001.damaged-", "")
+	command(t, "", "store", "repair", dir).want(t, exitDone, "is set aside as wayside-000001.damaged-", "")
 	command(t, "", "store", "check", dir).want(t, exitDone, "a damaged file was set aside: wayside-000001.damaged-", "")
 	b := serve(t, dir)
 	b.end()

@@ -31,11 +31,11 @@ func (m *Main) tokenCommand() *cobra.Command {
 
 func (m *Main) tokenKeysCommand() *cobra.Command {
 	return &cobra.Command{
-		Use:   "keys FILE",
+		Use:   "keygen FILE",
 		Short: "Make a secret that signs tokens, for auth.token.secret_key_file",
 		Long: "The secret is written to FILE, which must not be there yet. A broker that shall check tokens and not be able to make\n" +
 			"any takes the public one of a pair, from openssl or Pulsar's own tools.",
-		Example: "  wayside token keys /etc/wayside/token.key",
+		Example: "  wayside token keygen /etc/wayside/token.key",
 		Args:    oneFile,
 		RunE:    func(_ *cobra.Command, args []string) error { return writeKey(args[0], auth.NewSecret()) },
 	}

@@ -13,8 +13,8 @@ import (
 func TestTokenCommands(t *testing.T) {
 	dir := t.TempDir()
 	secret, private := filepath.Join(dir, "secret"), filepath.Join(dir, "private")
-	command(t, "", "token", "keys", secret).want(t, exitDone, "", "")
-	command(t, "", "token", "keys", secret).want(t, exitFailed, "", "wayside: file is there already: "+secret+": tokens may have been made with it: name another one, or take it away\n")
+	command(t, "", "token", "keygen", secret).want(t, exitDone, "", "")
+	command(t, "", "token", "keygen", secret).want(t, exitFailed, "", "wayside: file is there already: "+secret+": tokens may have been made with it: name another one, or take it away\n")
 	if info, err := os.Stat(secret); err != nil || info.Mode().Perm() != 0o600 || info.Size() != 32 {
 		t.Errorf("%v, %v", info, err)
 	}

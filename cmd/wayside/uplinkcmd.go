@@ -24,8 +24,8 @@ func (m *Main) uplinkCommand() *cobra.Command {
 		Args:  oneCommand,
 		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
-	c.AddCommand(m.uplinkPauseCommand("pause"), m.uplinkPauseCommand("resume"), m.uplinkRateCommand(), m.uplinkReloadCommand(), m.uplinkRoutesCommand(),
-		m.uplinkDrainCommand(), m.uplinkTrustCommand(), m.uplinkForgetCommand(), m.parkedCommand())
+	c.AddCommand(m.uplinkPauseCommand("pause"), m.uplinkPauseCommand("resume"), m.uplinkRateCommand(), m.uplinkRoutesCommand(),
+		m.uplinkDrainCommand(), m.parkedCommand())
 	return c
 }
 
@@ -118,7 +118,7 @@ func (m *Main) uplinkRateCommand() *cobra.Command {
 	})
 }
 
-func (m *Main) uplinkReloadCommand() *cobra.Command {
+func (m *Main) reloadCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "reload",
 		Short: "Read the configuration again, as SIGHUP does",
@@ -138,9 +138,13 @@ func (m *Main) uplinkReloadCommand() *cobra.Command {
 	})
 }
 
-func (m *Main) uplinkTrustCommand() *cobra.Command {
+func (m *Main) clockCommand() *cobra.Command {
+	return group("clock", "Manage the clock state of a running broker", m.clockTrustCommand())
+}
+
+func (m *Main) clockTrustCommand() *cobra.Command {
 	c := &cobra.Command{
-		Use:   "trust-clock",
+		Use:   "trust",
 		Short: "Say that the clock is right, though the broker knows of a later time",
 		Args:  onlyFlags,
 	}
@@ -159,6 +163,7 @@ func (m *Main) uplinkRoutesCommand() *cobra.Command {
 		Short: "Show each route with its backlog, rate, limit and pause",
 		Args:  onlyFlags,
 	}
+	c.AddCommand(m.routesDeleteCommand())
 	return m.uplinkLeaf(c, func(ctx context.Context, f *uplinkFlags, _ []string) error {
 		var r admin.UplinkRoutes
 		if err := f.ask(ctx, http.MethodGet, "routes", nil, &r); err != nil {
@@ -178,9 +183,9 @@ func (m *Main) uplinkRoutesCommand() *cobra.Command {
 	})
 }
 
-func (m *Main) uplinkForgetCommand() *cobra.Command {
+func (m *Main) routesDeleteCommand() *cobra.Command {
 	c := &cobra.Command{
-		Use:   "forget ROUTE",
+		Use:   "delete ROUTE",
 		Short: "Give up what a route that is no longer configured has not sent",
 		Long: "A route that is taken out of the configuration keeps its place in each topic, and with it what it has not sent, so that it " +
 			"can go on if it comes back. This removes its subscriptions. A route of that name then begins at the earliest message.",

@@ -59,20 +59,20 @@ func TestUplinkControl(t *testing.T) {
 
 	up("rate", "64KiB").want(t, exitDone, anything, "")
 	write(t, file, "[{name: a, from: in-a}]\nstorage: {keep_acked: 16MiB}")
-	up("reload").want(t, exitDone, file+": reloaded\nchanged, but takes effect only after a restart: storage.keep_acked\n", "")
+	command(t, "", "reload", "--admin", b.admin).want(t, exitDone, file+": reloaded\nchanged, but takes effect only after a restart: storage.keep_acked\n", "")
 	if o := up("routes"); strings.Count(o.stdout, "\n") != 2 {
 		t.Errorf("after the reload:\n%s", o.stdout)
 	}
 	up("pause").want(t, exitDone, "all routes: paused\n", "")
 	command(t, "", "status", "--admin", b.admin).want(t, exitDone, "route a is paused since ", "")
 	write(t, file, "[{form: in-a}, {from: x, forward: no}]")
-	o = up("reload")
+	o = command(t, "", "reload", "--admin", b.admin)
 	o.want(t, exitUsage, "", "wayside: refused by the broker: "+b.admin+": "+file)
 	if strings.Count(o.stderr, "\n") != 2 || !strings.Contains(o.stderr, "did you mean uplink.routes[0].from?") {
 		t.Errorf("errors of the file:\n%s", o.stderr)
 	}
 	b.end()
-	up("reload").want(t, exitUnreachable, "", "broker not reachable")
+	command(t, "", "reload", "--admin", b.admin).want(t, exitUnreachable, "", "broker not reachable")
 }
 
 // Without an uplink what there is to control says so; the rest is reloaded all the same.
@@ -81,7 +81,7 @@ func TestControlWithoutUplink(t *testing.T) {
 	for _, args := range []string{"pause", "resume", "rate off", "routes"} {
 		command(t, "", append(strings.Fields("uplink "+args), "--admin", b.admin)...).want(t, exitFailed, "", "the uplink is off: set uplink.url")
 	}
-	command(t, "", "uplink", "reload", "--admin", b.admin).want(t, exitDone, "built-in defaults: reloaded\n", "")
+	command(t, "", "reload", "--admin", b.admin).want(t, exitDone, "built-in defaults: reloaded\n", "")
 	command(t, "", "uplink", "puase").want(t, exitUsage, "", "unknown command: uplink puase: did you mean wayside uplink pause?")
 }
 
@@ -95,10 +95,10 @@ func TestForgetRoute(t *testing.T) {
 	}
 	up("pause").want(t, exitDone, anything, "")
 	command(t, "", "produce", "in-a", "-m", "x", "--url", b.url).want(t, exitDone, anything, anything)
-	up("forget", "a").want(t, exitFailed, "", "route a is configured: take it out of uplink.routes and reload before\n")
-	up("forget").want(t, exitUsage, "", "no ROUTE: see wayside uplink forget --help")
+	up("routes", "delete", "a").want(t, exitFailed, "", "route a is configured: take it out of uplink.routes and reload before\n")
+	up("routes", "delete").want(t, exitUsage, "", "no ROUTE: see wayside uplink routes delete --help")
 	write(t, file, "[{name: b, from: in-b}]")
-	up("reload").want(t, exitDone, anything, "")
+	command(t, "", "reload", "--admin", b.admin).want(t, exitDone, anything, "")
 	const text = "route a is no longer configured and holds 1 message ("
 	for end := time.Now().Add(patience); !strings.Contains(up("routes").stdout, text); {
 		if time.Now().After(end) {
@@ -115,8 +115,8 @@ func TestForgetRoute(t *testing.T) {
 	if body, err := io.ReadAll(response.Body); err != nil || !strings.Contains(string(body), text) {
 		t.Errorf("%s, %v", body, err)
 	}
-	up("forget", "a").want(t, exitDone, "route a: forgotten, with 1 message (", "")
-	up("forget", "a").want(t, exitFailed, "", "no former route a is known: there are none")
+	up("routes", "delete", "a").want(t, exitDone, "route a: forgotten, with 1 message (", "")
+	up("routes", "delete", "a").want(t, exitFailed, "", "no former route a is known: there are none")
 	if o := up("routes"); strings.Contains(o.stdout, "no longer") {
 		t.Errorf("%s", o.stdout)
 	}
@@ -126,7 +126,7 @@ func TestForgetRoute(t *testing.T) {
 // What bounds the use of the link is told, and changes by a reload.
 func TestTariff(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "w.yaml")
-	b := lonely(t, file, "[{name: a, from: in-a}]\n  budget: 500MB\n  budget_day: 15\n  hours: \"00:00-24:00\"")
+	b := lonely(t, file, "[{name: a, from: in-a}]\n  data_cap: {monthly: 500MB, reset_day: 15}\n  schedule: \"00:00-24:00\"")
 	up := func(args ...string) outcome {
 		return command(t, "", append(append([]string{"uplink"}, args...), "--admin", b.admin)...)
 	}
@@ -135,10 +135,10 @@ func TestTariff(t *testing.T) {
 		o.want(t, exitDone, "-15\n", "")
 		o.want(t, exitDone, "the link is used at 00:00-24:00\n", "")
 	}
-	write(t, file, "[{name: a, from: in-a}]\n  hours: 22-6")
-	up("reload").want(t, exitUsage, "", `"22-6" is not a time of day such as 22:00-06:00`)
+	write(t, file, "[{name: a, from: in-a}]\n  schedule: 22-6")
+	command(t, "", "reload", "--admin", b.admin).want(t, exitUsage, "", `"22-6" is not a time of day such as 22:00-06:00`)
 	write(t, file, "[{name: a, from: in-a}]")
-	up("reload").want(t, exitDone, file+": reloaded\n", "")
+	command(t, "", "reload", "--admin", b.admin).want(t, exitDone, file+": reloaded\n", "")
 	if o := up("routes"); strings.Contains(o.stdout, "month") || strings.Contains(o.stdout, "link") {
 		t.Errorf("without a tariff:\n%s", o.stdout)
 	}

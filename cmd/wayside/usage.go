@@ -6,6 +6,13 @@ import (
 	"github.com/spf13/cobra"
 )
 
+// group returns a command that only holds subcommands.
+func group(name, short string, commands ...*cobra.Command) *cobra.Command {
+	c := &cobra.Command{Use: name, Short: short, Args: oneCommand, RunE: func(c *cobra.Command, _ []string) error { return c.Help() }}
+	c.AddCommand(commands...)
+	return c
+}
+
 // onlyFlags is for commands that take nothing beside flags.
 func onlyFlags(c *cobra.Command, args []string) error {
 	if len(args) == 0 {

@@ -118,7 +118,7 @@ func TestWhatWaitsIsNotDeletedByTheWay(t *testing.T) {
 	produce(t, partition, "p", 0, "0").Close(nil)
 	mustDo(t, server, http.MethodDelete, base, "", http.StatusPreconditionFailed)
 	for _, c := range []struct{ path, reason string }{
-		{base + "/subscription/parked", "Topic persistent://public/default/e holds messages that were put aside (backlog 2): see wayside uplink parked list, or delete by force"},
+		{base + "/subscription/parked", "Topic persistent://public/default/e holds messages that were put aside (backlog 2): see wayside uplink dlq list, or delete by force"},
 		{base + "/subscription/up", "Topic persistent://public/default/e holds messages for the cloud (subscription up, backlog 2): let the uplink bring them, or delete by force"},
 		{parts + "/partitions", "Topic persistent://public/default/p-partition-1 holds messages for the cloud"},
 	} {

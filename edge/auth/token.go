@@ -123,7 +123,7 @@ func (d *Doorman) tokenKey(symmetric bool) (key any, err error) {
 // CheckSecret says why a key for HMAC is no good.
 func CheckSecret(data []byte) error {
 	if len(data) < leastSecret {
-		return fmt.Errorf("has %d bytes, and needs %d: wayside token keys makes one", len(data), leastSecret)
+		return fmt.Errorf("has %d bytes, and needs %d: wayside token keygen makes one", len(data), leastSecret)
 	}
 	return nil
 }
