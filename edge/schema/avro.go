@@ -8,19 +8,19 @@ import (
 	"wayside/edge"
 )
 
-// node is one type in a definition. References are followed, so the tree of a recursive
-// type is a graph.
+// Schema is one type of a parsed definition. Named references are resolved to pointers, so a
+// recursive type forms a cycle.
 type node struct {
 	kind     string // "error" counts as "record"
-	name     string // of record, enum and fixed, without namespace
-	space    string // their namespace
+	name     string // short name of a record, enum or fixed
+	space    string // namespace of a record, enum or fixed
 	aliases  []string
 	fields   []field
-	item     *node // of an array or a map
+	item     *node // element type of an array or map
 	branches []*node
 	symbols  []string
 	size     int
-	props    map[string]any // whatever else was said of it
+	props    map[string]any // attributes that Avro does not reserve
 }
 
 type field struct {
@@ -41,7 +41,8 @@ func (n *node) full() string {
 
 func (n *node) named() bool { return n.kind == "record" || n.kind == "enum" || n.kind == "fixed" }
 
-// validateAvro also takes JSON's old form for type JSON.
+// validateAvro validates an AVRO, JSON or PROTOBUF schema. A JSON schema may also be in the legacy
+// JSON Schema format.
 func validateAvro(s *edge.Schema) error {
 	tree, err := parseAvro(s.Data)
 	switch {
@@ -56,7 +57,8 @@ func validateAvro(s *edge.Schema) error {
 	return nil
 }
 
-// parseAvro reads a definition, as the Java library does that a real broker has.
+// Parse parses a definition. It accepts the same input as the Java library; see the package
+// documentation.
 func parseAvro(data []byte) (*node, error) {
 	value, err := readJSON(data)
 	if err != nil {
@@ -65,10 +67,10 @@ func parseAvro(data []byte) (*node, error) {
 	return builder{}.build(value, "")
 }
 
-// builder makes nodes of what JSON says, and knows the types that have been named so far.
+// parser converts decoded JSON to schemas. It maps the full names defined so far to their types.
 type builder map[string]*node
 
-// build makes the node of a type that stands in a namespace.
+// parse returns the schema for value, resolving short names in the given namespace.
 func (b builder) build(value any, space string) (*node, error) {
 	switch v := value.(type) {
 	case string:
@@ -78,7 +80,7 @@ func (b builder) build(value any, space string) (*node, error) {
 	case map[string]any:
 		return b.object(v, space)
 	}
-	return nil, fmt.Errorf("a type is a name, an object or a list, not %.40v", value)
+	return nil, fmt.Errorf("a type must be a name, an object or an array, got %.40v", value)
 }
 
 func primitive(kind string) bool {
@@ -89,7 +91,7 @@ func primitive(kind string) bool {
 	return false
 }
 
-// refer finds the type of a name, in the namespace that the name stands in or in none.
+// lookup resolves a type name, first in the given namespace and then in the null namespace.
 func (b builder) refer(name, space string) (*node, error) {
 	if primitive(name) {
 		return &node{kind: name}, nil
@@ -103,7 +105,7 @@ func (b builder) refer(name, space string) (*node, error) {
 	return nil, undefined(name)
 }
 
-func undefined(name string) error { return fmt.Errorf("%.40q is not defined before it is used", name) }
+func undefined(name string) error { return fmt.Errorf("undefined type %.40q", name) }
 
 func (b builder) union(list []any, space string) (*node, error) {
 	n, seen := &node{kind: "union"}, map[string]bool{}
@@ -118,9 +120,9 @@ func (b builder) union(list []any, space string) (*node, error) {
 		}
 		switch {
 		case branch.kind == "union":
-			return nil, fmt.Errorf("branch %d: a union directly within a union", i+1)
+			return nil, fmt.Errorf("branch %d: a union cannot directly contain a union", i+1)
 		case seen[name]:
-			return nil, fmt.Errorf("branch %d: %.40s is in the union twice", i+1, name)
+			return nil, fmt.Errorf("branch %d: duplicate type %.40s in union", i+1, name)
 		}
 		seen[name] = true
 		n.branches = append(n.branches, branch)
@@ -128,8 +130,8 @@ func (b builder) union(list []any, space string) (*node, error) {
 	return n, nil
 }
 
-// object makes the node of a type that has attributes. Those that a type has of itself are
-// taken out where they mean nothing, too; the others are its properties.
+// object parses a type written as a JSON object. Reserved attributes are removed even where they do
+// not apply; the remaining ones become the type's properties.
 func (b builder) object(v map[string]any, space string) (n *node, err error) {
 	kind, ok := v["type"].(string)
 	n = &node{kind: kind}
@@ -142,11 +144,11 @@ func (b builder) object(v map[string]any, space string) (n *node, err error) {
 		n.item, err = b.item(v, "values", space)
 	default:
 		if n := b[inSpace(kind, space)]; n != nil && !primitive(kind) {
-			return n, nil // whatever else is said here
+			return n, nil // other attributes of a reference are ignored
 		}
 		switch {
 		case !ok:
-			err = errors.New("an object without a type that is a name")
+			err = errors.New("\"type\" is missing or not a string")
 		case !primitive(kind):
 			err = undefined(kind)
 		}
@@ -166,7 +168,7 @@ func (b builder) item(v map[string]any, in, space string) (*node, error) {
 	return n, err
 }
 
-// define makes a node known by its name and reads what its kind has.
+// define registers the named type n and parses the attributes of its kind.
 func (b builder) define(n *node, v map[string]any, space string) (err error) {
 	name, _ := v["name"].(string)
 	if own, ok := v["namespace"].(string); ok {
@@ -208,7 +210,7 @@ func (b builder) define(n *node, v map[string]any, space string) (err error) {
 	return nil
 }
 
-// inSpace is the full name of what is called by a name in a namespace.
+// qualify returns the full name that name has in the given namespace.
 func inSpace(name, space string) string {
 	if space == "" || strings.Contains(name, ".") {
 		return strings.TrimPrefix(name, ".")

@@ -9,17 +9,17 @@ import (
 	"wayside/edge"
 )
 
-// verdict is a line of testdata/avro.jsonl: two definitions, and what a real 4.0.7 said to
-// them over HTTP when the one was uploaded behind the other.
+// referenceCase is a line of a testdata/*.jsonl file: two definitions and Pulsar 4.0.7's response
+// when New was uploaded after Old.
 type verdict struct {
 	Name       string
 	Old, New   json.RawMessage
-	Invalid    bool // the old one is none
-	NewInvalid int  `json:"newInvalid"` // the status that refused the new one in itself
-	Backward   bool // under the strategy BACKWARD
+	Invalid    bool // Old was rejected
+	NewInvalid int  `json:"newInvalid"` // HTTP status with which New was rejected as invalid
+	Backward   bool // compatible under the BACKWARD strategy
 	Forward    bool
-	Same       bool // got the old one's version
-	Broke      bool // the real broker failed over the new one; the verdict is our own
+	Same       bool // New was assigned the version of Old
+	Broke      bool // Pulsar threw an exception; the expected results are Wayside's
 }
 
 func verdicts(t *testing.T, file string) (all []verdict) {
@@ -54,24 +54,24 @@ func (v *verdict) check(t *testing.T, kind int32) {
 	var r Rules
 	old, next := edge.Schema{Type: kind, Data: v.Old}, edge.Schema{Type: kind, Data: v.New}
 	if err := r.Validate(&old); (err != nil) != v.Invalid {
-		t.Fatalf("the old one: %v", err)
+		t.Fatalf("Validate(old) = %v", err)
 	}
 	if v.Invalid {
 		return
 	}
 	if err := r.Validate(&next); (err != nil) != (v.NewInvalid > 0) {
-		t.Fatalf("the new one: %v", err)
+		t.Fatalf("Validate(new) = %v", err)
 	}
 	if v.NewInvalid > 0 {
 		return
 	}
 	have := []edge.Schema{old}
 	if same := r.Find(&next, have) == 0; same != v.Same {
-		t.Errorf("the same: %v, want %v", same, v.Same)
+		t.Errorf("same version = %v, want %v", same, v.Same)
 	}
 	for strategy, want := range map[edge.SchemaStrategy]bool{edge.Backward: v.Backward, edge.Forward: v.Forward, edge.Full: v.Backward && v.Forward} {
 		if err := compatible(&next, have, strategy); (err == nil) != want {
-			t.Errorf("%s: %v, want %v", strategy, err, want)
+			t.Errorf("%s: error %v, want compatible = %v", strategy, err, want)
 		}
 	}
 }

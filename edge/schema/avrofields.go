@@ -10,11 +10,12 @@ import (
 	"unicode"
 )
 
-// readFields also refuses a type that is spread over its field: "array" there is a name.
+// readFields parses the fields of a record. It rejects type attributes placed on the field itself:
+// in {"type":"array","items":...}, "array" is taken as a type name.
 func (b builder) readFields(n *node, v map[string]any) error {
 	list, ok := v["fields"].([]any)
 	if !ok {
-		return errors.New("its fields are no list")
+		return errors.New("\"fields\" must be an array")
 	}
 	seen := map[string]bool{}
 	for i, value := range list {
@@ -24,7 +25,7 @@ func (b builder) readFields(n *node, v map[string]any) error {
 			return fmt.Errorf("field %d: illegal name %.40q", i+1, name)
 		}
 		if seen[name] {
-			return fmt.Errorf("field %.40s: another one has its name", name)
+			return fmt.Errorf("duplicate field %.40s", name)
 		}
 		seen[name] = true
 		f, err := b.readField(v, n.space)
@@ -37,8 +38,8 @@ func (b builder) readFields(n *node, v map[string]any) error {
 	return nil
 }
 
-// readField leaves a default among the properties. It need not fit its type, but what
-// stands for a number has to be one.
+// readField parses a field and keeps its default among the properties. The default need not match
+// the field's type, except that a string default of a float or double must be numeric.
 func (b builder) readField(v map[string]any, space string) (f field, err error) {
 	if f.of, err = b.build(v["type"], space); err != nil {
 		return f, err
@@ -50,7 +51,7 @@ func (b builder) readField(v map[string]any, space string) (f field, err error) 
 			f.order = ""
 		case "DESCENDING", "IGNORE":
 		default:
-			return f, fmt.Errorf("its order is ascending, descending or ignore, not %.40v", order)
+			return f, fmt.Errorf("\"order\" must be ascending, descending or ignore, got %.40v", order)
 		}
 	}
 	var value any
@@ -68,7 +69,7 @@ func (b builder) readField(v map[string]any, space string) (f field, err error) 
 	return f, err
 }
 
-// readFloat takes the texts that Java does.
+// readFloat accepts the syntax of Java's Double.valueOf.
 func readFloat(text string) (any, error) {
 	s := strings.TrimFunc(text, func(r rune) bool { return r <= ' ' })
 	digits := s
@@ -82,7 +83,7 @@ func readFloat(text string) (any, error) {
 		_, err := strconv.ParseFloat(s, 64)
 		wrong := err != nil && !errors.Is(err, strconv.ErrRange)
 		if wrong || digits[0] != '.' && (digits[0] < '0' || digits[0] > '9') || strings.Contains(s, "_") {
-			return nil, fmt.Errorf("its default %.40q is no number", text)
+			return nil, fmt.Errorf("default %.40q is not a number", text)
 		}
 	} else if digits == "NaN" {
 		s = digits
@@ -93,7 +94,7 @@ func readFloat(text string) (any, error) {
 func (n *node) readSymbols(v map[string]any) error {
 	list, ok := v["symbols"].([]any)
 	if !ok {
-		return errors.New("its symbols are no list")
+		return errors.New("\"symbols\" must be an array")
 	}
 	seen := map[string]bool{}
 	for _, value := range list {
@@ -102,31 +103,32 @@ func (n *node) readSymbols(v map[string]any) error {
 			return fmt.Errorf("illegal symbol %.40q", symbol)
 		}
 		if seen[symbol] {
-			return fmt.Errorf("symbol %.40q is there twice", symbol)
+			return fmt.Errorf("duplicate symbol %.40q", symbol)
 		}
 		seen[symbol] = true
 		n.symbols = append(n.symbols, symbol)
 	}
 	if symbol, ok := v["default"].(string); ok && !slices.Contains(n.symbols, symbol) {
-		return fmt.Errorf("its default %.40q is none of its symbols", symbol)
+		return fmt.Errorf("default %.40q is not a symbol of the enum", symbol)
 	}
-	delete(v, "default") // it does not make a definition another one
+	delete(v, "default") // an enum's default does not affect equality
 	return nil
 }
 
-// maxFixed is the length of the longest array that Java has.
+// maxFixed is the maximum length of a Java array.
 const maxFixed = 1<<31 - 9
 
 func readSize(value any) (int, error) {
 	number, _ := value.(json.Number)
 	size, err := strconv.ParseInt(string(number), 10, 32)
 	if err != nil || size < 0 || size > maxFixed {
-		return 0, fmt.Errorf("its size is a whole number of at most %d, not %.40v", maxFixed, value)
+		return 0, fmt.Errorf("\"size\" must be an integer from 0 to %d, got %.40v", maxFixed, value)
 	}
 	return int(size), nil
 }
 
-// readAliases takes any text. Those of types are names besides.
+// readAliases accepts arbitrary strings. For named types, the caller checks that they are valid
+// names.
 func readAliases(v map[string]any) (aliases []string, err error) {
 	value, ok := v["aliases"]
 	if !ok {
@@ -138,13 +140,13 @@ func readAliases(v map[string]any) (aliases []string, err error) {
 		aliases, ok = append(aliases, alias), ok && isText
 	}
 	if !ok {
-		return nil, errors.New("its aliases are no list of names")
+		return nil, errors.New("\"aliases\" must be an array of strings")
 	}
 	return aliases, nil
 }
 
-// goodName follows the Java library: letters, digits and underscores of any script that
-// takes one unit of UTF-16, the first no digit. Namespaces are free.
+// validName applies the Java library's rule: letters, digits and underscores from the Basic
+// Multilingual Plane, not starting with a digit. Namespaces are not checked.
 func goodName(name string) bool {
 	for i, r := range name {
 		if r != '_' && !unicode.IsLetter(r) && (i == 0 || !unicode.IsDigit(r)) || r > 0xffff {

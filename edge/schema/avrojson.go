@@ -9,12 +9,12 @@ import (
 	"strings"
 )
 
-// maxDepth bounds how deeply a definition is nested, in brackets. Real ones have a few
-// dozen; a real broker's JSON reader gives up at a thousand.
+// maxDepth limits the bracket nesting of a definition. It equals the limit of Pulsar's JSON parser;
+// real schemas have a few dozen levels.
 const maxDepth = 1000
 
-// readJSON reads a definition, whose numbers are equal as the Java library has it when
-// they have one text.
+// readJSON decodes a definition. Numbers are normalized so that their text is equal exactly when
+// the Java library considers them equal.
 func readJSON(data []byte) (value any, err error) {
 	data = uncomment(data)
 	if depth(data) > maxDepth {
@@ -26,12 +26,12 @@ func readJSON(data []byte) (value any, err error) {
 		return nil, err
 	}
 	if _, err := d.Token(); err != io.EOF {
-		return nil, errors.New("something follows the definition")
+		return nil, errors.New("unexpected data after the definition")
 	}
 	return evenNumbers(value), nil
 }
 
-// depth is the deepest nesting of brackets outside of strings.
+// depth returns the maximum nesting of brackets outside strings.
 func depth(data []byte) int {
 	deep, most, text := 0, 0, false
 	for i := 0; i < len(data); i++ {
@@ -51,8 +51,8 @@ func depth(data []byte) int {
 	return most
 }
 
-// uncomment blanks comments as of Java, which a real broker takes up to the definition's
-// end. What is wrong with one is left to the reader of JSON.
+// stripComments replaces Java-style comments with spaces, up to the end of the top-level value, as
+// Pulsar allows. Malformed comments are left for the JSON decoder to reject.
 func uncomment(data []byte) []byte {
 	if bytes.IndexByte(data, '/') < 0 {
 		return data
@@ -86,7 +86,8 @@ func uncomment(data []byte) []byte {
 	return data
 }
 
-// comment is the length of the comment that data begins with, 0 if it is none or has no end.
+// commentLen returns the length of the comment at the start of data, or 0 if there is none or it is
+// unterminated.
 func comment(data []byte) int {
 	switch {
 	case bytes.HasPrefix(data, []byte("//")):
@@ -99,7 +100,7 @@ func comment(data []byte) int {
 	return 0
 }
 
-// evenNumbers gives numbers one text for one value.
+// normalizeNumbers rewrites every number in value to a canonical text.
 func evenNumbers(value any) any {
 	switch v := value.(type) {
 	case json.Number:
@@ -121,8 +122,8 @@ func evenNumbers(value any) any {
 	return value
 }
 
-// floatNumber is a double in the one text that it has here, which no whole number has.
+// floatNumber returns the canonical text of a double, which differs from that of any integer.
 func floatNumber(text string) json.Number {
-	f, _ := strconv.ParseFloat(text, 64) // an infinite one if it is too large
+	f, _ := strconv.ParseFloat(text, 64) // overflow yields an infinity
 	return json.Number(strconv.FormatFloat(f, 'e', -1, 64))
 }

@@ -43,9 +43,9 @@ func errDefault(record *node, f *field) error {
 	return fmt.Errorf("the default of field %s of record %s does not match its type (for a union: its first branch)", f.name, record.name)
 }
 
-// defaultCheck checks default values as Avro 1.11 for Java does, which has two rules. Its parser
-// is strict. Its encoder, which a compatibility check uses, treats a scalar as an empty array, map
-// or record, but also verifies enum symbols.
+// defaultCheck checks default values as Avro 1.11 for Java does, which has two rules. The parser's
+// rule is strict. The encoder's rule, used in compatibility checks, treats a scalar as an empty
+// array, map or record, but also verifies enum symbols.
 type defaultCheck struct {
 	*work
 	strict bool

@@ -31,7 +31,7 @@ func TestLaterVersionNeedsValidDefaults(t *testing.T) {
 		{`{"type":"map","values":"int"}`, `{"k":null}`, false},
 		{point, `{"x":1}`, true},
 		{point, `{"y":1}`, false},
-		{`"R"`, `{"a":1}`, false}, // expands without end
+		{`"R"`, `{"a":1}`, false}, // expands infinitely
 	} {
 		next := edge.Schema{Type: typeAvro, Data: []byte(`{"type":"record","name":"R","fields":[{"name":"a","type":"int"},` +
 			`{"name":"b","type":` + c.typ + `,"default":` + c.value + `}]}`)}

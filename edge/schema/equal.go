@@ -5,7 +5,8 @@ import (
 	"slices"
 )
 
-// equalTrees reports whether two definitions mean the same (see Rules.Find).
+// Equal reports whether two definitions are equivalent. Whitespace, attribute order, documentation
+// and aliases are ignored. It returns false if the comparison exceeds maxSteps.
 func equalTrees(a, b *node) bool {
 	e := equality{newWork(), map[pair]bool{}}
 	return e.equal(a, b)
@@ -51,7 +52,7 @@ func orderOf(f *field) string {
 	return f.order
 }
 
-// equalValues compares attributes, none being equal to no map.
+// equalValues compares attributes, treating a nil map as empty.
 func equalValues(a, b map[string]any) bool {
 	return len(a) == len(b) && (len(a) == 0 || reflect.DeepEqual(a, b))
 }

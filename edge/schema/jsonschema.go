@@ -6,8 +6,8 @@ import (
 	"wayside/edge"
 )
 
-// oldForm is the id of a definition in the form of JSON Schema, in which clients of long
-// ago described JSON; an id is all that is compared.
+// legacyJSONID returns the id of a definition in JSON Schema format, which early Pulsar clients
+// used for the JSON type. Only the id is compared.
 func oldForm(data []byte) (id string, err error) {
 	if depth(data) > maxDepth {
 		return "", errForm("Invalid schema definition data for JSON schema: nested too deeply")
@@ -22,23 +22,23 @@ func oldForm(data []byte) (id string, err error) {
 	return old.ID, nil
 }
 
-// oldTypes are those of JSON Schema.
+// jsonSchemaTypes are the values of "type" in JSON Schema.
 var oldTypes = map[string]bool{
 	"object": true, "array": true, "string": true, "number": true, "integer": true, "boolean": true, "null": true, "any": true,
 }
 
-// checkOldForm compares with an earlier definition that is not Avro's form. The new form
-// may take its place.
+// checkLegacyJSON checks next against an existing version that is not in Avro format. An Avro
+// definition may always replace it.
 func checkOldForm(old, next *edge.Schema) error {
 	before, err := oldForm(old.Data)
 	if err != nil || old.Type != typeJSON {
-		return nil // what nobody can read is overwritten
+		return nil // an unreadable version may be replaced
 	}
 	if _, err := parseAvro(next.Data); err == nil {
 		return nil
 	}
 	if after, err := oldForm(next.Data); err != nil || after != before {
-		return incompatible("Incompatible schema: its id is not %.200q", before)
+		return incompatible("Incompatible schema: id must be %.200q", before)
 	}
 	return nil
 }

@@ -10,18 +10,18 @@ import (
 	"testing"
 )
 
-// testdata/made.jsonl has some of what maker makes, as testdata/Judge.java judges it.
+// testdata/generated.jsonl holds output of generator with the results of testdata/Reference.java.
 func TestMadeDefinitionsAreJudgedAsByARealBroker(t *testing.T) {
 	for _, v := range verdicts(t, "testdata/made.jsonl") {
 		t.Run(v.Name, func(t *testing.T) { v.check(t, typeAvro) })
 	}
 }
 
-// With a broker's folder of libraries in WAYSIDE_PULSAR_LIB new ones are made and judged.
+// This test generates new cases. It needs Pulsar's lib directory in WAYSIDE_PULSAR_LIB.
 func TestNewDefinitionsAreJudgedAsByARealBroker(t *testing.T) {
 	lib := os.Getenv("WAYSIDE_PULSAR_LIB")
 	if lib == "" {
-		t.Skip("WAYSIDE_PULSAR_LIB names no folder with the libraries of a Pulsar 4.0.7: scripts/ci/nightly has one")
+		t.Skip("set WAYSIDE_PULSAR_LIB to the lib directory of Pulsar 4.0.7, as scripts/ci/nightly does")
 	}
 	seed, err := strconv.ParseUint(os.Getenv("WAYSIDE_SEED"), 10, 64)
 	if err != nil {
@@ -46,15 +46,15 @@ func TestNewDefinitionsAreJudgedAsByARealBroker(t *testing.T) {
 	judged := 0
 	for _, v := range verdicts(t, out) {
 		if v.Broke {
-			continue // over a default that does not fit, a record that always holds itself, aliases that clash
+			continue // an invalid default, an infinitely recursive record or conflicting aliases
 		}
 		if !v.Invalid && v.NewInvalid == 0 {
 			judged++
 		}
 		v.check(t, typeAvro)
 		if t.Failed() {
-			t.Fatalf("%s\nthen %s", v.Old, v.New)
+			t.Fatalf("old: %s\nnew: %s", v.Old, v.New)
 		}
 	}
-	t.Logf("%d judged", judged)
+	t.Logf("compared %d valid pairs", judged)
 }

@@ -6,8 +6,9 @@ import (
 	"wayside/edge"
 )
 
-// A pair's definition has for key and value each a length of four bytes, the highest
-// first, and so many bytes. Properties tell the types of both; without, they are bytes.
+// splitKeyValue returns the two parts of a KEY_VALUE schema. Each is encoded as a 4-byte big-endian
+// length followed by its definition. Their types are in the schema's properties and default to
+// BYTES.
 
 func pairParts(s *edge.Schema) (key, value edge.Schema, err error) {
 	data := s.Data
@@ -25,7 +26,7 @@ func pairParts(s *edge.Schema) (key, value edge.Schema, err error) {
 			}
 		}
 		if part.of.Type == typeKeyValue {
-			return key, value, errForm("A part of a KEY_VALUE schema cannot be one itself")
+			return key, value, errForm("KEY_VALUE schemas cannot be nested")
 		}
 	}
 	return key, value, nil

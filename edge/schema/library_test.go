@@ -9,17 +9,16 @@ import (
 	"github.com/twmb/avro"
 )
 
-// The library that once read definitions here has to take and to refuse the same, and to
-// judge the same, with two kinds of exceptions, in which Java is followed and not it:
-// forLibrary changes what it would refuse, and the tables below have the rest.
+// The tests in this file compare the parser with github.com/twmb/avro. Where that library differs
+// from Java, Wayside follows Java: adaptForLibrary removes some differences, and the tables below
+// list the others.
 
 func readByLibrary(text string) (*avro.Schema, error) {
 	return avro.Parse(text, avro.WithLaxNames(func(string) error { return nil }))
 }
 
-// forLibrary takes away what the library checks and Java does not: whether defaults fit
-// and whether aliases of fields clash, what logical types need, the case of an order, and
-// attributes where they mean nothing.
+// adaptForLibrary removes what the library checks and Java does not: defaults, field aliases,
+// logical types, the case of "order", and attributes that do not apply to their type.
 func forLibrary(tree any) {
 	switch v := tree.(type) {
 	case []any:
@@ -55,31 +54,31 @@ func forLibrary(tree any) {
 	}
 }
 
-// Texts of errors that one side alone has, and why.
+// These tables map fragments of errors that only one side reports to the reason for the difference.
 var (
 	readOnlyByLibrary = map[string]string{
-		"illegal ":                         "it was asked to take any name",
-		"its default \"":                   "defaults were kept from it",
-		"its aliases are no list":          "so were aliases of fields",
-		"its size is a whole number":       "it takes a text, and more than Java has memory for",
-		"is not defined before it is used": "it takes what is defined later, and a type that is spread over its field",
+		"illegal ":            "the library is configured to accept any name",
+		"default \"":          "defaults are removed for the library",
+		"\"aliases\" must be": "field aliases are removed for the library",
+		"\"size\" must be":    "the library accepts strings and sizes above Java's limit",
+		"undefined type":      "the library accepts forward references and type attributes on a field",
 	}
 	readOnlyHere = map[string]string{
-		"unknown complex type": "it takes no attributes beside a name in a union",
+		"unknown complex type": "the library rejects attributes on a reference in a union",
 	}
 	fitsOnlyForLibrary = map[string]string{
-		"is called":                     "it goes by the alias of any namespace",
-		"no branch":                     "the same",
-		"is missing and has no default": "to it a union that begins with null has one",
+		"is named":                      "the library matches aliases in any namespace",
+		"no branch":                     "the library matches aliases in any namespace",
+		"is missing and has no default": "the library gives an implicit default to a union that starts with null",
 	}
 	fitsOnlyHere = map[string]string{
-		"record names do not match": "names of records matter to it outside of unions, too",
-		"record: writer ":           "and within one it does not go by their shape",
-		"enum symbol":               "to it an enum may not lose symbols",
+		"record names do not match": "the library compares record names outside unions too",
+		"record: writer ":           "the library does not match records in a union by structure",
+		"enum symbol":               "the library does not let an enum lose symbols",
 	}
 )
 
-// named reports whether a difference is in a table.
+// isKnown reports whether err matches an entry of table.
 func named(err error, table map[string]string) bool {
 	for text := range table {
 		if strings.Contains(err.Error(), text) {
@@ -89,7 +88,8 @@ func named(err error, table map[string]string) bool {
 	return false
 }
 
-// differ reports a difference that has no name.
+// unexpectedDifference reports whether exactly one side failed, for a reason that the tables do not
+// list.
 func differ(ours, theirs error, onlyTheirs, onlyOurs map[string]string) bool {
 	switch {
 	case ours != nil && theirs == nil:
@@ -100,8 +100,8 @@ func differ(ours, theirs error, onlyTheirs, onlyOurs map[string]string) bool {
 	return false
 }
 
-// compareWithLibrary also tells whether both read two definitions, and whether one can
-// read what the other has written.
+// compareWithLibrary checks one generated pair. It reports whether both sides parsed both
+// definitions and whether both found them compatible.
 func compareWithLibrary(t *testing.T, choices []byte) (both, fits bool) {
 	m := maker{choices: choices}
 	var ours [2]*node
@@ -146,7 +146,7 @@ func TestDefinitionsAreJudgedAsByTheLibrary(t *testing.T) {
 		}
 	}
 	if both < 1500 || fit < 500 || both-fit < 500 {
-		t.Errorf("%d pairs were read, and %d of them fit: that says little", both, fit)
+		t.Errorf("parsed %d pairs, %d of them compatible: too few for a meaningful comparison", both, fit)
 	}
 }
 

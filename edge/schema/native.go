@@ -9,17 +9,19 @@ import (
 	"wayside/edge"
 )
 
-// A PROTOBUF_NATIVE definition is JSON: a serialized FileDescriptorSet, the file in it
-// that has the root message, and that message's full name. Like on a real broker two are
-// compatible when their roots have one name, and a definition is one when its root is in
-// its file.
+// protobufNative is the JSON definition of a PROTOBUF_NATIVE schema. As in Pulsar, a definition is
+// valid if its root message exists in its root file, and two definitions are compatible if their
+// root messages have the same name.
+//
+// The descriptor set is scanned in place. Unmarshaling it with descriptorpb would let a client
+// allocate about 100 times the size of its input.
 type native struct {
 	Set  []byte `json:"fileDescriptorSet"`
 	Type string `json:"rootMessageTypeName"`
 	File string `json:"rootFileDescriptorName"`
 }
 
-// Numbers of fields in descriptor.proto.
+// Field numbers in descriptor.proto.
 const (
 	setFile        = 1 // FileDescriptorSet.file
 	fileName       = 1 // FileDescriptorProto.name
@@ -30,7 +32,7 @@ const (
 	messageNested  = 3
 )
 
-// rootMessage is the full name of a definition's root.
+// rootMessage validates a definition and returns the full name of its root message.
 func rootMessage(data []byte) (string, error) {
 	var d native
 	if err := json.Unmarshal(data, &d); err != nil {
@@ -40,13 +42,13 @@ func rootMessage(data []byte) (string, error) {
 	each(d.Set, setFile, func(file []byte) { files[text(file, fileName)] = file })
 	root, ok := files[d.File]
 	if !ok {
-		return "", errForm("deserialize ProtobufNative Schema failed: file %.80q is not in it", d.File)
+		return "", errForm("deserialize ProtobufNative Schema failed: file %.80q is not in the descriptor set", d.File)
 	}
 	for _, file := range files {
 		each(file, fileDependency, func(name []byte) { ok = ok && files[string(name)] != nil })
 	}
 	if !ok {
-		return "", errForm("deserialize ProtobufNative Schema failed: a file that it depends on is not in it")
+		return "", errForm("deserialize ProtobufNative Schema failed: a dependency is not in the descriptor set")
 	}
 	path := strings.TrimPrefix(strings.TrimPrefix(d.Type, text(root, filePackage)), ".")
 	message, number := root, protowire.Number(fileMessage)
@@ -74,7 +76,8 @@ func checkNative(old, next *edge.Schema) error {
 	return nil
 }
 
-// each visits the values of a field of bytes, and stops at what cannot be read.
+// eachBytesField calls visit for each value of a length-delimited field. It stops at malformed
+// input.
 func each(message []byte, want protowire.Number, visit func([]byte)) {
 	for len(message) > 0 {
 		number, kind, n := protowire.ConsumeTag(message)
@@ -98,7 +101,7 @@ func text(message []byte, number protowire.Number) (value string) {
 	return value
 }
 
-// member is the message of a name among the values of a field.
+// findMessage returns the DescriptorProto with the given name in a repeated field, or nil.
 func member(message []byte, number protowire.Number, name string) (found []byte) {
 	each(message, number, func(b []byte) {
 		if found == nil && text(b, messageName) == name {

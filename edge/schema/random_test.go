@@ -8,13 +8,13 @@ import (
 	"strings"
 )
 
-// maker makes definitions out of choices, which are a fuzzer's bytes or chance.
+// generator builds Avro definitions from a sequence of choices, which come from the fuzzer or a
+// random source.
 type maker struct {
 	choices []byte
 	named   []string
 }
 
-// choicesOf are by chance.
 func choicesOf(random *rand.Rand) []byte {
 	choices := make([]byte, 20+random.IntN(400))
 	for i := range choices {
@@ -23,7 +23,7 @@ func choicesOf(random *rand.Rand) []byte {
 	return choices
 }
 
-// pick is less than n, and 0 when there is no choice left.
+// pick consumes a choice and returns a number in [0, n), or 0 if no choices are left.
 func (m *maker) pick(n int) int {
 	if len(m.choices) == 0 {
 		return 0
@@ -41,7 +41,7 @@ type object = map[string]any
 
 var primitives = []any{"int", "null", "string", "long", "bytes", "double", "float", "boolean"}
 
-// pair is a definition, and one that some edits have made of it.
+// pair returns a definition and an edited copy of it.
 func (m *maker) pair() (one, two string) {
 	tree := m.record(0)
 	if m.seldom(8) {
@@ -61,7 +61,7 @@ func textOf(tree any) string {
 	return string(text)
 }
 
-// kind is any type.
+// anyType returns a type of any kind.
 func (m *maker) kind(depth int) any {
 	if depth > 5 {
 		return m.of(primitives...)
@@ -155,7 +155,7 @@ func (m *maker) record(depth int) any {
 	return r
 }
 
-// fitting is a default that mostly fits its type.
+// defaultFor returns a default that usually matches the type.
 func (m *maker) fitting(kind any) any {
 	if m.seldom(10) {
 		return m.of(nil, 1, "x", []any{}, 1.5, "2.5", object{}, true)
@@ -181,7 +181,7 @@ func (m *maker) fitting(kind any) any {
 	}[name]
 }
 
-// name gives a type a name that mostly is a new one.
+// name gives a type a name, usually an unused one.
 func (m *maker) name(v object) object {
 	name := m.of("R", "S", "T", "U", "x.R", "x.S", "y.R", "y.T", "x.y.S").(string)
 	space := m.of(nil, nil, nil, "x", "", "y")
@@ -206,7 +206,7 @@ func (m *maker) name(v object) object {
 	return v
 }
 
-// extra adds what a type may be given besides.
+// extra sometimes adds an optional attribute.
 func (m *maker) extra(v object) object {
 	switch m.pick(16) {
 	case 1:
@@ -219,7 +219,7 @@ func (m *maker) extra(v object) object {
 	return v
 }
 
-// edit changes something of a definition, anywhere.
+// edit makes a random change somewhere in a definition.
 func (m *maker) edit(tree any) any {
 	switch v := tree.(type) {
 	case []any:

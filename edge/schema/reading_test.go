@@ -9,7 +9,7 @@ func recordWith(fields string) string {
 	return `{"type":"record","name":"R","namespace":"n","fields":[` + fields + `]}`
 }
 
-// What Avro 1.11.4, which a Pulsar 4.0.7 has, says to definitions that are seldom seen.
+// The expected results are those of Avro 1.11.4, which Pulsar 4.0.7 uses.
 func TestDefinitionsAreReadAsByTheJavaLibrary(t *testing.T) {
 	number := func(text string) string { return recordWith(`{"name":"a","type":"double","default":"` + text + `"}`) }
 	for _, c := range []struct {
@@ -89,12 +89,11 @@ func TestValuesAreEqualAsInTheJavaLibrary(t *testing.T) {
 			t.Fatal(err)
 		}
 		if equalTrees(one, two) != c.same {
-			t.Errorf("%s and %s: the same: %v", c.one, c.two, !c.same)
+			t.Errorf("Equal(%s, %s) = %v", c.one, c.two, !c.same)
 		}
 	}
 }
 
-// A definition that follows itself is never refused for its aliases.
 func TestEqualDefinitionsFitWhateverTheirAliases(t *testing.T) {
 	tree, err := parseAvro([]byte(recordWith(`{"name":"a","type":"int"},{"name":"b","type":"int","aliases":["a"]}`)))
 	if err == nil {
@@ -108,9 +107,9 @@ func TestEqualDefinitionsFitWhateverTheirAliases(t *testing.T) {
 func TestErrorsTellTheWay(t *testing.T) {
 	text := recordWith(`{"name":"a","type":"int"},{"name":"b","type":{"type":"map","values":["null",{"type":"record","name":"S","fields":[{"name":"c","type":"Gone"}]}]}}`)
 	_, err := parseAvro([]byte(text))
-	const want = `record R: field b: values: branch 2: record S: field c: "Gone" is not defined before it is used`
+	const want = `record R: field b: values: branch 2: record S: field c: undefined type "Gone"`
 	if err == nil || err.Error() != want {
-		t.Errorf("%v, want %s", err, want)
+		t.Errorf("got %v, want %s", err, want)
 	}
 }
 
@@ -118,13 +117,13 @@ func TestDepthIsBounded(t *testing.T) {
 	for n, good := range map[int]bool{maxDepth: true, maxDepth + 1: false} {
 		text := strings.Repeat(`{"type":"array","items":`, n) + `"int"` + strings.Repeat("}", n)
 		if _, err := parseAvro([]byte(text)); (err == nil) != good {
-			t.Errorf("%d brackets: %v", n, err)
+			t.Errorf("depth %d: error %v", n, err)
 		}
 	}
-	// Comments that never end, or are many, are looked through once.
+	// Unterminated and repeated comments must take linear time.
 	for _, text := range []string{strings.Repeat("/*", 1<<19), strings.Repeat("/**/", 1<<18), strings.Repeat("//\n", 1<<18), strings.Repeat("/", 1<<20)} {
 		if _, err := parseAvro([]byte(text)); err == nil {
-			t.Errorf("%.10s…: is no definition", text)
+			t.Errorf("Parse(%.10s...) succeeded", text)
 		}
 	}
 }

@@ -9,15 +9,16 @@ import (
 	"wayside/edge"
 )
 
-// maxSteps bounds the pairs of types that one schema is compared in: a definition of the
-// largest size compared with as large a one takes fewer, unless it was made to take long.
+// maxSteps limits how many pairs of types are visited while checking one schema. Only crafted input
+// reaches it; two ordinary definitions of the maximum size need fewer steps.
 const maxSteps = 200_000
 
-var errSteps = errors.New("comparing it takes too long")
+var errSteps = errors.New("schema is too complex to compare")
 
-// work is what is left of maxSteps.
+// A Budget limits the total work of a series of comparisons. It is not safe for concurrent use.
 type work struct{ steps int }
 
+// NewBudget returns a budget that is enough to check one schema against all versions of a topic.
 func newWork() *work { return &work{steps: maxSteps} }
 
 func (w *work) checkAvro(old, next *edge.Schema, strategy edge.SchemaStrategy) error {
@@ -28,7 +29,7 @@ func (w *work) checkAvro(old, next *edge.Schema, strategy edge.SchemaStrategy) e
 	after, err := parseAvro(next.Data)
 	switch {
 	case err != nil && next.Type == typeJSON:
-		return nil // its old form, which a real broker takes after the new one
+		return nil // Pulsar accepts the legacy format after the Avro format
 	case err != nil:
 		return incompatible("%w", err)
 	}
@@ -44,10 +45,11 @@ func (w *work) checkAvro(old, next *edge.Schema, strategy edge.SchemaStrategy) e
 	return nil
 }
 
-// canRead says why a reader's schema cannot read what a writer's has written.
+// CanRead returns nil if data written with writer can be read with reader. Otherwise, or if the
+// budget runs out, it returns the reason.
 func (w *work) canRead(reader, writer *node) error {
 	if equalTrees(reader, writer) {
-		return nil // whatever their aliases would make of it
+		return nil // even if their aliases conflict
 	}
 	r := resolution{work: w, seen: map[pair]error{}, types: map[string]string{}, fields: map[string]map[string]string{}}
 	r.collect(reader, map[*node]bool{})
@@ -57,20 +59,20 @@ func (w *work) canRead(reader, writer *node) error {
 
 type pair struct{ reader, writer *node }
 
-// resolution is one comparison. The reader's aliases rename the writer's types and
-// fields, wherever in the writer's schema they are.
+// resolution is the state of one comparison. The reader's aliases rename the writer's types and
+// fields everywhere in the writer's schema.
 type resolution struct {
 	*work
-	seen   map[pair]error               // records: nil also while under way, which ends recursion
-	types  map[string]string            // the reader's alias to its type's full name
-	fields map[string]map[string]string // the reader's record to its fields' aliases to their names
+	seen   map[pair]error               // result per pair of records; nil while in progress, which ends recursion
+	types  map[string]string            // reader's type alias -> full name
+	fields map[string]map[string]string // reader's record -> field alias -> field name
 
 	// badDefault fails the whole comparison, even if it was found while trying a union
 	// branch that was then not chosen: Avro throws an exception there.
 	badDefault error
 }
 
-// collect notes the reader's aliases.
+// collectAliases records the aliases of the reader's schema.
 func (r *resolution) collect(n *node, seen map[*node]bool) {
 	if seen[n] {
 		return
@@ -104,7 +106,7 @@ func (r *resolution) collect(n *node, seen map[*node]bool) {
 	}
 }
 
-// fullName is a writer's type in the reader's words.
+// fullName returns the name of a writer's type after applying the reader's aliases.
 func (r *resolution) fullName(writer *node) string {
 	if name, ok := r.types[writer.full()]; ok {
 		return name
@@ -124,7 +126,7 @@ func (r *resolution) resolve(reader, writer *node) error {
 	case reader.kind == "union":
 		branch := r.branch(reader, writer)
 		if branch == nil {
-			return fmt.Errorf("no branch of the reader's union takes %s", writer.kind)
+			return fmt.Errorf("no branch of the reader's union matches %s", writer.kind)
 		}
 		return r.resolve(branch, writer)
 	case promotes(writer.kind, reader.kind):
@@ -133,8 +135,8 @@ func (r *resolution) resolve(reader, writer *node) error {
 	return fmt.Errorf("%s cannot be read as %s", writer.kind, reader.kind)
 }
 
-// resolveUnion lets each branch be read by the branch in its place if the unions have one
-// form, else by whatever fits.
+// resolveUnion resolves branches by position if both unions have the same shape, and each against
+// the whole reader type otherwise.
 func (r *resolution) resolveUnion(reader, writer *node) error {
 	alike := r.alike(reader, writer, map[pair]bool{})
 	for i, branch := range writer.branches {
@@ -149,8 +151,8 @@ func (r *resolution) resolveUnion(reader, writer *node) error {
 	return nil
 }
 
-// alike reports whether two types have one form: short names count, the names of fields
-// and namespaces do not.
+// sameShape reports whether two types have the same structure and short names. Field names and
+// namespaces are ignored.
 func (r *resolution) alike(reader, writer *node, seen map[pair]bool) bool {
 	if reader.kind != writer.kind || reader.name != short(r.fullName(writer)) || reader.size != writer.size ||
 		len(reader.fields) != len(writer.fields) || len(reader.branches) != len(writer.branches) ||
@@ -178,8 +180,8 @@ func (r *resolution) alike(reader, writer *node, seen map[pair]bool) bool {
 	return reader.item == nil || r.alike(reader.item, writer.item, seen)
 }
 
-// resolveSame compares types of one kind. Symbols of an enum and the numbers of a
-// decimal do not matter.
+// resolveSame compares types of the same kind. Enum symbols and the precision and scale of decimals
+// are ignored.
 func (r *resolution) resolveSame(reader, writer *node) error {
 	switch reader.kind {
 	case "array", "map":
@@ -188,7 +190,7 @@ func (r *resolution) resolveSame(reader, writer *node) error {
 		return r.resolveRecord(reader, writer)
 	case "enum", "fixed":
 		if short(r.fullName(writer)) != reader.name {
-			return fmt.Errorf("%s %s is called %s there", reader.kind, reader.name, writer.name)
+			return fmt.Errorf("%s %s is named %s in the writer's schema", reader.kind, reader.name, writer.name)
 		}
 		if reader.size != writer.size {
 			return fmt.Errorf("fixed %s has %d bytes, not %d", reader.name, writer.size, reader.size)
@@ -227,7 +229,7 @@ func (r *resolution) resolveFields(reader, writer *node) error {
 			name = alias
 		}
 		if written[name] != nil {
-			return fmt.Errorf("an alias makes two fields %s of record %s", name, reader.name)
+			return fmt.Errorf("an alias creates a duplicate field %s in record %s", name, reader.name)
 		}
 		written[name] = f
 	}
@@ -250,9 +252,9 @@ func (r *resolution) resolveFields(reader, writer *node) error {
 	return nil
 }
 
-// branch is the one of a reader's union that takes what a writer's type writes: of its
-// kind and, where it has one, its full name; a record of the same shape, best with its
-// short name; and at last one that it can be promoted to.
+// branch returns the branch of the reader's union that reads the writer's type, or nil. In order of
+// preference: the same kind and full name; a resolvable record, preferably with the same short
+// name; a type that the writer's can be promoted to.
 func (r *resolution) branch(union, writer *node) *node {
 	var shape *node
 	for _, b := range union.branches {

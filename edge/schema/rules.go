@@ -7,10 +7,10 @@ import (
 	"wayside/edge"
 )
 
-// Rules is the edge.SchemaChecker of a Pulsar broker. The zero value is ready to use.
+// Checker implements edge.SchemaChecker with Pulsar's rules. The zero value is ready to use.
 type Rules struct{}
 
-// Numbers of Pulsar's Schema.Type that are treated apart (protocol 6.4).
+// Values of Schema.Type in Pulsar's protocol that need special handling.
 const (
 	typeNone           = 0
 	typeString         = 1
@@ -23,7 +23,7 @@ const (
 	typeAutoConsume    = 21
 )
 
-// errForm says that a definition is none. It is always wrapped as edge.ErrInvalidSchema.
+// invalid returns an error that wraps edge.ErrInvalidSchema.
 func errForm(format string, args ...any) error {
 	return fmt.Errorf("%w: %w", edge.ErrInvalidSchema, fmt.Errorf(format, args...))
 }
@@ -42,7 +42,7 @@ func validate(s *edge.Schema) error {
 	case t == typeNone:
 		return nil
 	case t == typeString:
-		if len(s.Data) > 0 && string(s.Data) != "null" { // as the Python client sends it
+		if len(s.Data) > 0 && string(s.Data) != "null" { // the Python client sends "null"
 			return errForm("Invalid schema definition data for string schema : '%.40s'", s.Data)
 		}
 		return nil
@@ -64,13 +64,12 @@ func validate(s *edge.Schema) error {
 	return errForm("Unknown schema type : %d", s.Type)
 }
 
-// usesAvro reports whether definitions of a type are Avro's text form.
+// usesAvro reports whether definitions of type t are written in Avro's schema language.
 func usesAvro(t int32) bool { return t == typeAvro || t == typeJSON || t == typeProtobuf }
 
-// Find implements edge.SchemaChecker. Definitions in Avro's form are equal when they mean the same:
-// spaces, order of members, documentation and aliases do not matter, anything else does.
-// All others are equal byte by byte, those of pairs too, whatever their properties say
-// the parts are (watched on 4.0.7).
+// Find implements edge.SchemaChecker. Avro definitions are compared with avro.Equal. All others are
+// compared byte by byte; as in Pulsar 4.0.7, that includes KEY_VALUE schemas whose properties name
+// different types.
 func (r Rules) Find(s *edge.Schema, among []edge.Schema) int {
 	for i := range among {
 		if among[i].Type == s.Type && bytes.Equal(among[i].Data, s.Data) {
@@ -126,8 +125,8 @@ func compatible(s *edge.Schema, have []edge.Schema, strategy edge.SchemaStrategy
 	return checkAll(s, have, strategy)
 }
 
-// CheckReadable implements edge.SchemaChecker. One way is enough under the plain strategies:
-// a consumer has to read the latest (watched on 4.0.7).
+// CheckReadable implements edge.SchemaChecker. As in Pulsar 4.0.7, most strategies only require
+// that a consumer can read the latest version.
 func (r Rules) CheckReadable(s *edge.Schema, have []edge.Schema, strategy edge.SchemaStrategy) error {
 	switch strategy {
 	case edge.Backward, edge.Forward, edge.ForwardTransitive, edge.Full:
@@ -139,7 +138,7 @@ func (r Rules) CheckReadable(s *edge.Schema, have []edge.Schema, strategy edge.S
 	return checkAll(s, have, strategy)
 }
 
-// checkAll compares with every one of them, the latest first.
+// checkAll checks s against every version in have, newest first.
 func checkAll(s *edge.Schema, have []edge.Schema, strategy edge.SchemaStrategy) error {
 	for i := range have {
 		if have[i].Type != s.Type {
@@ -156,7 +155,7 @@ func checkAll(s *edge.Schema, have []edge.Schema, strategy edge.SchemaStrategy) 
 	return nil
 }
 
-// check compares two of a type.
+// checkVersion checks next against one existing version of the same type.
 func (w *work) check(old, next *edge.Schema, strategy edge.SchemaStrategy) error {
 	if strategy == edge.AlwaysIncompatible {
 		return incompatible("Schema compatibility strategy is ALWAYS_INCOMPATIBLE")
@@ -169,5 +168,5 @@ func (w *work) check(old, next *edge.Schema, strategy edge.SchemaStrategy) error
 	case next.Type == typeProtobufNative:
 		return checkNative(old, next)
 	}
-	return nil // primitives have nothing that could differ
+	return nil // primitive types have no definition
 }

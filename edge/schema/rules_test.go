@@ -31,20 +31,21 @@ func TestStrategies(t *testing.T) {
 		edge.AlwaysIncompatible, edge.AlwaysCompatible, edge.Backward, edge.Forward, edge.Full,
 		edge.BackwardTransitive, edge.ForwardTransitive, edge.FullTransitive,
 	}
-	// One letter for each strategy of all, in that order: + or - (watched on 4.0.7).
+	// The last two columns have + (accepted) or - (rejected) for each strategy in all, as observed
+	// on Pulsar 4.0.7.
 	for _, c := range []struct {
 		name           string
 		have           []edge.Schema
 		next           edge.Schema
 		follows, reads string
 	}{
-		{"the first", nil, a, "++++++++", ""},
-		{"the same", []edge.Schema{a}, a, "+++++ +++", "-+++++++"},
-		{"with a default more", []edge.Schema{a}, ab, "-+++++++", "-+++++++"},
-		{"without a default more", []edge.Schema{a}, abx, "-+-+--+-", "-+------"},
-		{"another type of a field", []edge.Schema{a}, s, "-+------", "-+------"},
-		{"another type", []edge.Schema{a}, asJSON, "-+------", "-+------"},
-		{"fits the latest alone", []edge.Schema{a, ab}, abx, "-++++-+-", "-++++-+-"},
+		{"first version", nil, a, "++++++++", ""},
+		{"identical", []edge.Schema{a}, a, "+++++ +++", "-+++++++"},
+		{"added field with default", []edge.Schema{a}, ab, "-+++++++", "-+++++++"},
+		{"added field without default", []edge.Schema{a}, abx, "-+-+--+-", "-+------"},
+		{"changed field type", []edge.Schema{a}, s, "-+------", "-+------"},
+		{"changed schema type", []edge.Schema{a}, asJSON, "-+------", "-+------"},
+		{"compatible with the latest only", []edge.Schema{a, ab}, abx, "-++++-+-", "-++++-+-"},
 	} {
 		for i, strategy := range all {
 			check := func(what, wants string, err error) {
@@ -52,7 +53,7 @@ func TestStrategies(t *testing.T) {
 					t.Errorf("%s %s under %s: %v", c.name, what, strategy, err)
 				}
 				if err != nil && !errors.Is(err, edge.ErrIncompatibleSchema) {
-					t.Errorf("%s %s under %s: %v is no ErrSchema", c.name, what, strategy, err)
+					t.Errorf("%s %s under %s: got %v, want ErrIncompatibleSchema", c.name, what, strategy, err)
 				}
 			}
 			check("follows", c.follows, Rules{}.CheckCompatible(&c.next, c.have, strategy))
@@ -74,7 +75,7 @@ func TestFind(t *testing.T) {
 		{edge.Schema{Type: typeKeyValue, Data: []byte("x"), Properties: map[string]string{"key.schema.type": "STRING"}}, 3},
 	} {
 		if got := (Rules{}).Find(&c.s, have); got != c.want {
-			t.Errorf("%d %s is at %d, want %d", c.s.Type, c.s.Data, got, c.want)
+			t.Errorf("Find(%d %s) = %d, want %d", c.s.Type, c.s.Data, got, c.want)
 		}
 	}
 }
@@ -108,10 +109,10 @@ func TestOldFormOfJSON(t *testing.T) {
 		had, next edge.Schema
 		good      bool
 	}{
-		{"one id", old("urn:x", "a"), old("urn:x", "b"), true},
-		{"another id", old("urn:x", "a"), old("urn:y", "a"), false},
-		{"the new form behind it", old("urn:x", "a"), of(typeJSON, recA), true},
-		{"behind the new form", of(typeJSON, recA), old("urn:x", "a"), true},
+		{"same id", old("urn:x", "a"), old("urn:x", "b"), true},
+		{"different id", old("urn:x", "a"), old("urn:y", "a"), false},
+		{"Avro after legacy", old("urn:x", "a"), of(typeJSON, recA), true},
+		{"legacy after Avro", of(typeJSON, recA), old("urn:x", "a"), true},
 	} {
 		if err := (Rules{}).CheckCompatible(&c.next, []edge.Schema{c.had}, edge.Full); (err == nil) != c.good {
 			t.Errorf("%s: %v", c.name, err)
@@ -119,7 +120,6 @@ func TestOldFormOfJSON(t *testing.T) {
 	}
 }
 
-// pairOf is a definition for a key and a value.
 func pairOf(keyType, key, valueType, value string) edge.Schema {
 	data := binary.BigEndian.AppendUint32(nil, uint32(len(key)))
 	data = binary.BigEndian.AppendUint32(append(data, key...), uint32(len(value)))
@@ -134,10 +134,10 @@ func TestPairs(t *testing.T) {
 		had, next edge.Schema
 		good      bool
 	}{
-		{"both follow", pairOf("STRING", "", "AVRO", recA), pairOf("STRING", "", "AVRO", recAB), true},
-		{"the value does not", pairOf("STRING", "", "AVRO", recA), pairOf("STRING", "", "AVRO", recS), false},
-		{"the key does not", pairOf("AVRO", recA, "INT32", ""), pairOf("AVRO", recS, "INT32", ""), false},
-		{"another type of value", pairOf("STRING", "", "AVRO", recA), pairOf("STRING", "", "JSON", recAB), false},
+		{"both compatible", pairOf("STRING", "", "AVRO", recA), pairOf("STRING", "", "AVRO", recAB), true},
+		{"incompatible value", pairOf("STRING", "", "AVRO", recA), pairOf("STRING", "", "AVRO", recS), false},
+		{"incompatible key", pairOf("AVRO", recA, "INT32", ""), pairOf("AVRO", recS, "INT32", ""), false},
+		{"changed value type", pairOf("STRING", "", "AVRO", recA), pairOf("STRING", "", "JSON", recAB), false},
 	} {
 		for _, s := range []*edge.Schema{&c.had, &c.next} {
 			if err := (Rules{}).Validate(s); err != nil {
@@ -154,7 +154,7 @@ func TestPairs(t *testing.T) {
 		s    edge.Schema
 		good bool
 	}{
-		{bare, true}, // both are bytes
+		{bare, true}, // both parts default to BYTES
 		{pairOf("STRING", "x", "INT32", ""), false}, {pairOf("STRING", "", "AVRO", "x"), false},
 		{pairOf("ODD", "", "INT32", ""), false}, {pairOf("STRING", "", "KEY_VALUE", ""), false},
 		{of(typeKeyValue, "\x00\x00\x00\x09x"), false}, {of(typeKeyValue, "\xff\xff\xff\xff"), false},
@@ -165,7 +165,7 @@ func TestPairs(t *testing.T) {
 	}
 }
 
-// nativeOf describes a file with a message, that has one nested, in a package.
+// nativeOf returns a schema whose only file, a.proto, defines my.pkg.Outer and my.pkg.Outer.Inner.
 func nativeOf(root, file string, depends ...string) edge.Schema {
 	bytesField := func(to []byte, number protowire.Number, value string) []byte {
 		return protowire.AppendString(protowire.AppendTag(to, number, protowire.BytesType), value)
@@ -204,11 +204,11 @@ func TestDescriptorSets(t *testing.T) {
 		t.Error(err)
 	}
 	if err := (Rules{}).CheckCompatible(&inner, []edge.Schema{outer}, edge.Full); !errors.Is(err, edge.ErrIncompatibleSchema) {
-		t.Errorf("another root: %v", err)
+		t.Errorf("changed root message: got %v, want ErrIncompatibleSchema", err)
 	}
 }
 
-// hostile are definitions of up to 128 KiB that were made to take long or to hold much.
+// hostile returns definitions of up to 128 KiB that are crafted to use much time or memory.
 func hostile() map[string]string {
 	const size = 100 << 10
 	var fields, wide []string
@@ -236,8 +236,8 @@ func TestHostileDefinitionsAreHarmless(t *testing.T) {
 			_ = Rules{}.Validate(&s)
 			_ = Rules{}.Find(&s, []edge.Schema{had})
 			_ = Rules{}.CheckCompatible(&s, []edge.Schema{had}, edge.FullTransitive)
-			if took := time.Since(begin); took > 10*time.Second { // a few hundred ms, on a busy machine too
-				t.Errorf("%s takes %v", name, took)
+			if took := time.Since(begin); took > 10*time.Second { // normally a few hundred milliseconds
+				t.Errorf("%s took %v", name, took)
 			}
 		}
 	}
