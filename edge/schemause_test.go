@@ -20,7 +20,7 @@ func avro(text string) *edge.Schema { return &edge.Schema{Type: 4, Data: []byte(
 
 func newSchemaKit(t *testing.T, change func(*edge.Options)) *kit {
 	return newKit(t, func(o *edge.Options) {
-		o.SchemaChecker = schema.Rules{}
+		o.SchemaChecker = schema.Checker{}
 		if change != nil {
 			change(o)
 		}

@@ -206,7 +206,7 @@ func (b *server) coreOptions() edge.Options {
 	o.BatchCodec = &opener{limit: o.MaxUncompressedSize}
 	o.Authorize, o.SuperRoles = b.Auth.Enabled, b.Auth.Superusers
 	o.TopicsPerRole, o.SubscriptionsPerRole = int(b.Limits.RoleTopics), int(b.Limits.RoleSubscriptions)
-	o.SchemaChecker = schema.Rules{}
+	o.SchemaChecker = schema.Checker{}
 	o.SchemaStrategy, _ = edge.ParseSchemaStrategy(b.Schemas.Compatibility)
 	o.SchemaAutoUpdate, o.SchemaEnforced = b.Schemas.AutoUpdate, b.Schemas.Required
 	o.InternalTopic, o.OnDelete = b.uplink.InternalTopic, b.uplink.TopicDeleted

@@ -21,7 +21,7 @@ func newServer(t testing.TB, change ...func(*Options, *edge.Options)) (*Server, 
 	store := edgetest.NewMemStore()
 	o, eo := DefaultOptions(), edge.DefaultOptions()
 	o.KnownHost = func(string) bool { return true }
-	eo.SchemaChecker = schema.Rules{}
+	eo.SchemaChecker = schema.Checker{}
 	for _, c := range change {
 		c(&o, &eo)
 	}

@@ -69,7 +69,7 @@ func newRig(t *testing.T, tweaks ...tweak) *rig {
 	t.Cleanup(func() { goleak.VerifyNone(t, leaks) })
 	r := &rig{t: t, store: edgetest.NewMemStore(), log: &logged{}}
 	bo, so := edge.DefaultOptions(), DefaultOptions()
-	bo.SchemaChecker = schema.Rules{}
+	bo.SchemaChecker = schema.Checker{}
 	bo.FailoverDelay = time.Millisecond
 	bo.Memory = memory.NewLimiter(32 << 20)
 	so.Logger = slog.New(slog.NewTextHandler(r.log, nil))

@@ -4,35 +4,36 @@ import (
 	"encoding/binary"
 
 	"wayside/edge"
+	"wayside/edge/schema/internal/avro"
 )
 
 // splitKeyValue returns the two parts of a KEY_VALUE schema. Each is encoded as a 4-byte big-endian
 // length followed by its definition. Their types are in the schema's properties and default to
 // BYTES.
 
-func pairParts(s *edge.Schema) (key, value edge.Schema, err error) {
+func splitKeyValue(s *edge.Schema) (key, value edge.Schema, err error) {
 	data := s.Data
 	for _, part := range []struct {
 		of *edge.Schema
 		in string
 	}{{&key, "key.schema.type"}, {&value, "value.schema.type"}} {
 		var ok bool
-		if part.of.Data, data, ok = cut(data); !ok {
-			return key, value, errForm("Invalid schema definition data for KEY_VALUE schema")
+		if part.of.Data, data, ok = cutPart(data); !ok {
+			return key, value, invalid("Invalid schema definition data for KEY_VALUE schema")
 		}
 		if name := s.Properties[part.in]; name != "" {
 			if part.of.Type, ok = edge.SchemaTypeNumber(name); !ok {
-				return key, value, errForm("Unknown schema type : %.40s", name)
+				return key, value, invalid("Unknown schema type : %.40s", name)
 			}
 		}
 		if part.of.Type == typeKeyValue {
-			return key, value, errForm("KEY_VALUE schemas cannot be nested")
+			return key, value, invalid("KEY_VALUE schemas cannot be nested")
 		}
 	}
 	return key, value, nil
 }
 
-func cut(data []byte) (part, rest []byte, ok bool) {
+func cutPart(data []byte) (part, rest []byte, ok bool) {
 	if len(data) < 4 {
 		return nil, nil, false
 	}
@@ -43,8 +44,8 @@ func cut(data []byte) (part, rest []byte, ok bool) {
 	return data[:n], data[n:], true
 }
 
-func validatePair(s *edge.Schema) error {
-	key, value, err := pairParts(s)
+func validateKeyValue(s *edge.Schema) error {
+	key, value, err := splitKeyValue(s)
 	if err == nil {
 		err = validate(&key)
 	}
@@ -54,12 +55,12 @@ func validatePair(s *edge.Schema) error {
 	return err
 }
 
-func (w *work) checkPair(old, next *edge.Schema, strategy edge.SchemaStrategy) error {
-	oldKey, oldValue, err := pairParts(old)
+func checkKeyValue(w *avro.Budget, old, next *edge.Schema, strategy edge.SchemaStrategy) error {
+	oldKey, oldValue, err := splitKeyValue(old)
 	if err != nil {
 		return incompatible("%w", err)
 	}
-	key, value, err := pairParts(next)
+	key, value, err := splitKeyValue(next)
 	if err != nil {
 		return incompatible("%w", err)
 	}
@@ -68,8 +69,8 @@ func (w *work) checkPair(old, next *edge.Schema, strategy edge.SchemaStrategy) e
 			edge.SchemaTypeName(key.Type), edge.SchemaTypeName(value.Type),
 			edge.SchemaTypeName(oldKey.Type), edge.SchemaTypeName(oldValue.Type))
 	}
-	if err := w.check(&oldKey, &key, strategy); err != nil {
+	if err := checkVersion(w, &oldKey, &key, strategy); err != nil {
 		return err
 	}
-	return w.check(&oldValue, &value, strategy)
+	return checkVersion(w, &oldValue, &value, strategy)
 }

@@ -6,24 +6,26 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/twmb/avro"
+	library "github.com/twmb/avro"
+
+	"wayside/edge/schema/internal/avro"
 )
 
 // The tests in this file compare the parser with github.com/twmb/avro. Where that library differs
 // from Java, Wayside follows Java: adaptForLibrary removes some differences, and the tables below
 // list the others.
 
-func readByLibrary(text string) (*avro.Schema, error) {
-	return avro.Parse(text, avro.WithLaxNames(func(string) error { return nil }))
+func parseWithLibrary(text string) (*library.Schema, error) {
+	return library.Parse(text, library.WithLaxNames(func(string) error { return nil }))
 }
 
 // adaptForLibrary removes what the library checks and Java does not: defaults, field aliases,
 // logical types, the case of "order", and attributes that do not apply to their type.
-func forLibrary(tree any) {
-	switch v := tree.(type) {
+func adaptForLibrary(parsed any) {
+	switch v := parsed.(type) {
 	case []any:
 		for _, e := range v {
-			forLibrary(e)
+			adaptForLibrary(e)
 		}
 	case object:
 		delete(v, "logicalType")
@@ -49,29 +51,29 @@ func forLibrary(tree any) {
 			}
 		}
 		for _, e := range v {
-			forLibrary(e)
+			adaptForLibrary(e)
 		}
 	}
 }
 
 // These tables map fragments of errors that only one side reports to the reason for the difference.
 var (
-	readOnlyByLibrary = map[string]string{
+	parsesOnlyInLibrary = map[string]string{
 		"illegal ":            "the library is configured to accept any name",
 		"default \"":          "defaults are removed for the library",
 		"\"aliases\" must be": "field aliases are removed for the library",
 		"\"size\" must be":    "the library accepts strings and sizes above Java's limit",
 		"undefined type":      "the library accepts forward references and type attributes on a field",
 	}
-	readOnlyHere = map[string]string{
+	parsesOnlyHere = map[string]string{
 		"unknown complex type": "the library rejects attributes on a reference in a union",
 	}
-	fitsOnlyForLibrary = map[string]string{
+	compatibleOnlyInLibrary = map[string]string{
 		"is named":                      "the library matches aliases in any namespace",
 		"no branch":                     "the library matches aliases in any namespace",
 		"is missing and has no default": "the library gives an implicit default to a union that starts with null",
 	}
-	fitsOnlyHere = map[string]string{
+	compatibleOnlyHere = map[string]string{
 		"record names do not match": "the library compares record names outside unions too",
 		"record: writer ":           "the library does not match records in a union by structure",
 		"enum symbol":               "the library does not let an enum lose symbols",
@@ -79,7 +81,7 @@ var (
 )
 
 // isKnown reports whether err matches an entry of table.
-func named(err error, table map[string]string) bool {
+func isKnown(err error, table map[string]string) bool {
 	for text := range table {
 		if strings.Contains(err.Error(), text) {
 			return true
@@ -90,12 +92,12 @@ func named(err error, table map[string]string) bool {
 
 // unexpectedDifference reports whether exactly one side failed, for a reason that the tables do not
 // list.
-func differ(ours, theirs error, onlyTheirs, onlyOurs map[string]string) bool {
+func unexpectedDifference(ours, theirs error, onlyTheirs, onlyOurs map[string]string) bool {
 	switch {
 	case ours != nil && theirs == nil:
-		return !named(ours, onlyTheirs)
+		return !isKnown(ours, onlyTheirs)
 	case ours == nil && theirs != nil:
-		return !named(theirs, onlyOurs)
+		return !isKnown(theirs, onlyOurs)
 	}
 	return false
 }
@@ -103,42 +105,42 @@ func differ(ours, theirs error, onlyTheirs, onlyOurs map[string]string) bool {
 // compareWithLibrary checks one generated pair. It reports whether both sides parsed both
 // definitions and whether both found them compatible.
 func compareWithLibrary(t *testing.T, choices []byte) (both, fits bool) {
-	m := maker{choices: choices}
-	var ours [2]*node
-	var theirs [2]*avro.Schema
+	m := generator{choices: choices}
+	var ours [2]*avro.Schema
+	var theirs [2]*library.Schema
 	one, two := m.pair()
 	for i, text := range []string{one, two} {
-		var tree any
-		if err := json.Unmarshal([]byte(text), &tree); err != nil {
+		var parsed any
+		if err := json.Unmarshal([]byte(text), &parsed); err != nil {
 			t.Fatal(err)
 		}
-		forLibrary(tree)
-		_, ourErr := parseAvro([]byte(text))
+		adaptForLibrary(parsed)
+		_, ourErr := avro.Parse([]byte(text))
 		var theirErr error
-		theirs[i], theirErr = readByLibrary(textOf(tree))
-		if differ(ourErr, theirErr, readOnlyByLibrary, readOnlyHere) {
+		theirs[i], theirErr = parseWithLibrary(toJSON(parsed))
+		if unexpectedDifference(ourErr, theirErr, parsesOnlyInLibrary, parsesOnlyHere) {
 			t.Errorf("%s:\nours %v\ntheirs %v", text, ourErr, theirErr)
 		}
 		if ourErr != nil || theirErr != nil {
 			return false, false
 		}
-		if ours[i], ourErr = parseAvro([]byte(textOf(tree))); ourErr != nil {
-			t.Fatalf("%s: %v", textOf(tree), ourErr)
+		if ours[i], ourErr = avro.Parse([]byte(toJSON(parsed))); ourErr != nil {
+			t.Fatalf("%s: %v", toJSON(parsed), ourErr)
 		}
 	}
-	ourErr, theirErr := newWork().canRead(ours[1], ours[0]), avro.CheckCompatibility(theirs[0], theirs[1])
-	if differ(ourErr, theirErr, fitsOnlyForLibrary, fitsOnlyHere) {
+	ourErr, theirErr := avro.NewBudget().CanRead(ours[1], ours[0]), library.CheckCompatibility(theirs[0], theirs[1])
+	if unexpectedDifference(ourErr, theirErr, compatibleOnlyInLibrary, compatibleOnlyHere) {
 		t.Errorf("%s\nread as %s:\nours %v\ntheirs %v", one, two, ourErr, theirErr)
 	}
 	return true, ourErr == nil && theirErr == nil
 }
 
-func TestDefinitionsAreJudgedAsByTheLibrary(t *testing.T) {
+func TestRandomCasesMatchGoLibrary(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
 	both, fit := 0, 0
 	for range 5000 {
-		good, fits := compareWithLibrary(t, choicesOf(random))
-		if good {
+		valid, fits := compareWithLibrary(t, randomChoices(random))
+		if valid {
 			both++
 		}
 		if fits {

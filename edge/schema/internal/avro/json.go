@@ -1,4 +1,4 @@
-package schema
+package avro
 
 import (
 	"bytes"
@@ -16,8 +16,8 @@ const maxDepth = 1000
 // readJSON decodes a definition. Numbers are normalized so that their text is equal exactly when
 // the Java library considers them equal.
 func readJSON(data []byte) (value any, err error) {
-	data = uncomment(data)
-	if depth(data) > maxDepth {
+	data = stripComments(data)
+	if TooDeep(data) {
 		return nil, errors.New("nested too deeply")
 	}
 	d := json.NewDecoder(bytes.NewReader(data))
@@ -28,8 +28,11 @@ func readJSON(data []byte) (value any, err error) {
 	if _, err := d.Token(); err != io.EOF {
 		return nil, errors.New("unexpected data after the definition")
 	}
-	return evenNumbers(value), nil
+	return normalizeNumbers(value), nil
 }
+
+// TooDeep reports whether the JSON text in data is nested more deeply than Parse allows.
+func TooDeep(data []byte) bool { return depth(data) > maxDepth }
 
 // depth returns the maximum nesting of brackets outside strings.
 func depth(data []byte) int {
@@ -53,7 +56,7 @@ func depth(data []byte) int {
 
 // stripComments replaces Java-style comments with spaces, up to the end of the top-level value, as
 // Pulsar allows. Malformed comments are left for the JSON decoder to reject.
-func uncomment(data []byte) []byte {
+func stripComments(data []byte) []byte {
 	if bytes.IndexByte(data, '/') < 0 {
 		return data
 	}
@@ -75,7 +78,7 @@ func uncomment(data []byte) []byte {
 				return data
 			}
 		case c == '/':
-			n := comment(data[i:])
+			n := commentLen(data[i:])
 			if n == 0 {
 				return data
 			}
@@ -88,7 +91,7 @@ func uncomment(data []byte) []byte {
 
 // commentLen returns the length of the comment at the start of data, or 0 if there is none or it is
 // unterminated.
-func comment(data []byte) int {
+func commentLen(data []byte) int {
 	switch {
 	case bytes.HasPrefix(data, []byte("//")):
 		return bytes.IndexAny(data, "\r\n") + 1
@@ -101,7 +104,7 @@ func comment(data []byte) int {
 }
 
 // normalizeNumbers rewrites every number in value to a canonical text.
-func evenNumbers(value any) any {
+func normalizeNumbers(value any) any {
 	switch v := value.(type) {
 	case json.Number:
 		switch {
@@ -112,11 +115,11 @@ func evenNumbers(value any) any {
 		}
 	case []any:
 		for i, e := range v {
-			v[i] = evenNumbers(e)
+			v[i] = normalizeNumbers(e)
 		}
 	case map[string]any:
 		for name, e := range v {
-			v[name] = evenNumbers(e)
+			v[name] = normalizeNumbers(e)
 		}
 	}
 	return value

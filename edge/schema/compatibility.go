@@ -5,10 +5,11 @@ import (
 	"fmt"
 
 	"wayside/edge"
+	"wayside/edge/schema/internal/avro"
 )
 
 // Checker implements edge.SchemaChecker with Pulsar's rules. The zero value is ready to use.
-type Rules struct{}
+type Checker struct{}
 
 // Values of Schema.Type in Pulsar's protocol that need special handling.
 const (
@@ -24,7 +25,7 @@ const (
 )
 
 // invalid returns an error that wraps edge.ErrInvalidSchema.
-func errForm(format string, args ...any) error {
+func invalid(format string, args ...any) error {
 	return fmt.Errorf("%w: %w", edge.ErrInvalidSchema, fmt.Errorf(format, args...))
 }
 
@@ -33,7 +34,7 @@ func incompatible(format string, args ...any) error {
 }
 
 // Validate implements edge.SchemaChecker.
-func (r Rules) Validate(s *edge.Schema) error {
+func (r Checker) Validate(s *edge.Schema) error {
 	return validate(s)
 }
 
@@ -43,25 +44,25 @@ func validate(s *edge.Schema) error {
 		return nil
 	case t == typeString:
 		if len(s.Data) > 0 && string(s.Data) != "null" { // the Python client sends "null"
-			return errForm("Invalid schema definition data for string schema : '%.40s'", s.Data)
+			return invalid("Invalid schema definition data for string schema : '%.40s'", s.Data)
 		}
 		return nil
 	case usesAvro(t):
 		return validateAvro(s)
 	case t == typeKeyValue:
-		return validatePair(s)
+		return validateKeyValue(s)
 	case t == typeProtobufNative:
 		_, err := rootMessage(s.Data)
 		return err
 	case t == typeAutoConsume:
-		return errForm("Schema AUTO_CONSUME is a client-side schema type")
+		return invalid("Schema AUTO_CONSUME is a client-side schema type")
 	case t > 0 && t <= typeLocalDateTime:
 		if len(s.Data) > 0 {
-			return errForm("Invalid schema definition data for primitive schemas :length of schema data should be zero, but %d bytes is found", len(s.Data))
+			return invalid("Invalid schema definition data for primitive schemas :length of schema data should be zero, but %d bytes is found", len(s.Data))
 		}
 		return nil
 	}
-	return errForm("Unknown schema type : %d", s.Type)
+	return invalid("Unknown schema type : %d", s.Type)
 }
 
 // usesAvro reports whether definitions of type t are written in Avro's schema language.
@@ -70,24 +71,24 @@ func usesAvro(t int32) bool { return t == typeAvro || t == typeJSON || t == type
 // Find implements edge.SchemaChecker. Avro definitions are compared with avro.Equal. All others are
 // compared byte by byte; as in Pulsar 4.0.7, that includes KEY_VALUE schemas whose properties name
 // different types.
-func (r Rules) Find(s *edge.Schema, among []edge.Schema) int {
-	for i := range among {
-		if among[i].Type == s.Type && bytes.Equal(among[i].Data, s.Data) {
+func (r Checker) Find(s *edge.Schema, versions []edge.Schema) int {
+	for i := range versions {
+		if versions[i].Type == s.Type && bytes.Equal(versions[i].Data, s.Data) {
 			return i
 		}
 	}
 	if !usesAvro(s.Type) {
 		return -1
 	}
-	tree, err := parseAvro(s.Data)
+	parsed, err := avro.Parse(s.Data)
 	if err != nil {
 		return -1
 	}
-	for i := range among {
-		if among[i].Type != s.Type {
+	for i := range versions {
+		if versions[i].Type != s.Type {
 			continue
 		}
-		if other, err := parseAvro(among[i].Data); err == nil && equalTrees(tree, other) {
+		if other, err := avro.Parse(versions[i].Data); err == nil && avro.Equal(parsed, other) {
 			return i
 		}
 	}
@@ -95,60 +96,60 @@ func (r Rules) Find(s *edge.Schema, among []edge.Schema) int {
 }
 
 // CheckCompatible implements edge.SchemaChecker.
-func (r Rules) CheckCompatible(s *edge.Schema, have []edge.Schema, strategy edge.SchemaStrategy) error {
-	if len(have) == 0 {
+func (r Checker) CheckCompatible(s *edge.Schema, versions []edge.Schema, strategy edge.SchemaStrategy) error {
+	if len(versions) == 0 {
 		return nil
 	}
 	if err := checkDefaults(s); err != nil {
 		return incompatible("%w", err)
 	}
-	for i := range have {
-		if err := checkDefaults(&have[i]); err != nil && usesAvro(s.Type) {
+	for i := range versions {
+		if err := checkDefaults(&versions[i]); err != nil && usesAvro(s.Type) {
 			return incompatible("an existing version is invalid, delete the topic's schema: %w", err)
 		}
 	}
-	return compatible(s, have, strategy)
+	return compatible(s, versions, strategy)
 }
 
 // compatible applies the compatibility strategy to a new version.
-func compatible(s *edge.Schema, have []edge.Schema, strategy edge.SchemaStrategy) error {
-	if strategy == edge.AlwaysCompatible || len(have) == 0 {
+func compatible(s *edge.Schema, versions []edge.Schema, strategy edge.SchemaStrategy) error {
+	if strategy == edge.AlwaysCompatible || len(versions) == 0 {
 		return nil
 	}
 	if !strategy.Transitive() {
-		last := &have[len(have)-1]
+		last := &versions[len(versions)-1]
 		if last.Type == s.Type && bytes.Equal(last.Data, s.Data) {
 			return nil
 		}
-		have = have[len(have)-1:]
+		versions = versions[len(versions)-1:]
 	}
-	return checkAll(s, have, strategy)
+	return checkAll(s, versions, strategy)
 }
 
 // CheckReadable implements edge.SchemaChecker. As in Pulsar 4.0.7, most strategies only require
 // that a consumer can read the latest version.
-func (r Rules) CheckReadable(s *edge.Schema, have []edge.Schema, strategy edge.SchemaStrategy) error {
+func (r Checker) CheckReadable(s *edge.Schema, versions []edge.Schema, strategy edge.SchemaStrategy) error {
 	switch strategy {
 	case edge.Backward, edge.Forward, edge.ForwardTransitive, edge.Full:
-		return compatible(s, have[max(0, len(have)-1):], edge.Backward)
+		return compatible(s, versions[max(0, len(versions)-1):], edge.Backward)
 	case edge.AlwaysCompatible:
 		return nil
 	}
 
-	return checkAll(s, have, strategy)
+	return checkAll(s, versions, strategy)
 }
 
 // checkAll checks s against every version in have, newest first.
-func checkAll(s *edge.Schema, have []edge.Schema, strategy edge.SchemaStrategy) error {
-	for i := range have {
-		if have[i].Type != s.Type {
+func checkAll(s *edge.Schema, versions []edge.Schema, strategy edge.SchemaStrategy) error {
+	for i := range versions {
+		if versions[i].Type != s.Type {
 			return incompatible("Incompatible schema: exists schema type %s, new schema type %s",
-				edge.SchemaTypeName(have[i].Type), edge.SchemaTypeName(s.Type))
+				edge.SchemaTypeName(versions[i].Type), edge.SchemaTypeName(s.Type))
 		}
 	}
-	w := newWork()
-	for i := len(have) - 1; i >= 0; i-- {
-		if err := w.check(&have[i], s, strategy); err != nil {
+	w := avro.NewBudget()
+	for i := len(versions) - 1; i >= 0; i-- {
+		if err := checkVersion(w, &versions[i], s, strategy); err != nil {
 			return err
 		}
 	}
@@ -156,17 +157,17 @@ func checkAll(s *edge.Schema, have []edge.Schema, strategy edge.SchemaStrategy) 
 }
 
 // checkVersion checks next against one existing version of the same type.
-func (w *work) check(old, next *edge.Schema, strategy edge.SchemaStrategy) error {
+func checkVersion(w *avro.Budget, old, next *edge.Schema, strategy edge.SchemaStrategy) error {
 	if strategy == edge.AlwaysIncompatible {
 		return incompatible("Schema compatibility strategy is ALWAYS_INCOMPATIBLE")
 	}
 	switch {
 	case usesAvro(next.Type):
-		return w.checkAvro(old, next, strategy)
+		return checkAvro(w, old, next, strategy)
 	case next.Type == typeKeyValue:
-		return w.checkPair(old, next, strategy)
+		return checkKeyValue(w, old, next, strategy)
 	case next.Type == typeProtobufNative:
-		return checkNative(old, next)
+		return checkProtobufNative(old, next)
 	}
 	return nil // primitive types have no definition
 }

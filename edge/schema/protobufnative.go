@@ -15,7 +15,7 @@ import (
 //
 // The descriptor set is scanned in place. Unmarshaling it with descriptorpb would let a client
 // allocate about 100 times the size of its input.
-type native struct {
+type protobufNative struct {
 	Set  []byte `json:"fileDescriptorSet"`
 	Type string `json:"rootMessageTypeName"`
 	File string `json:"rootFileDescriptorName"`
@@ -23,45 +23,45 @@ type native struct {
 
 // Field numbers in descriptor.proto.
 const (
-	setFile        = 1 // FileDescriptorSet.file
-	fileName       = 1 // FileDescriptorProto.name
-	filePackage    = 2
-	fileDependency = 3
-	fileMessage    = 4
-	messageName    = 1 // DescriptorProto.name
-	messageNested  = 3
+	fieldSetFile        = 1 // FileDescriptorSet.file
+	fieldFileName       = 1 // FileDescriptorProto.name
+	fieldFilePackage    = 2
+	fieldFileDependency = 3
+	fieldFileMessage    = 4
+	fieldMessageName    = 1 // DescriptorProto.name
+	fieldMessageNested  = 3
 )
 
 // rootMessage validates a definition and returns the full name of its root message.
 func rootMessage(data []byte) (string, error) {
-	var d native
+	var d protobufNative
 	if err := json.Unmarshal(data, &d); err != nil {
-		return "", errForm("deserialize ProtobufNative Schema failed: %w", err)
+		return "", invalid("deserialize ProtobufNative Schema failed: %w", err)
 	}
 	files := map[string][]byte{}
-	each(d.Set, setFile, func(file []byte) { files[text(file, fileName)] = file })
+	eachBytesField(d.Set, fieldSetFile, func(file []byte) { files[stringField(file, fieldFileName)] = file })
 	root, ok := files[d.File]
 	if !ok {
-		return "", errForm("deserialize ProtobufNative Schema failed: file %.80q is not in the descriptor set", d.File)
+		return "", invalid("deserialize ProtobufNative Schema failed: file %.80q is not in the descriptor set", d.File)
 	}
 	for _, file := range files {
-		each(file, fileDependency, func(name []byte) { ok = ok && files[string(name)] != nil })
+		eachBytesField(file, fieldFileDependency, func(name []byte) { ok = ok && files[string(name)] != nil })
 	}
 	if !ok {
-		return "", errForm("deserialize ProtobufNative Schema failed: a dependency is not in the descriptor set")
+		return "", invalid("deserialize ProtobufNative Schema failed: a dependency is not in the descriptor set")
 	}
-	path := strings.TrimPrefix(strings.TrimPrefix(d.Type, text(root, filePackage)), ".")
-	message, number := root, protowire.Number(fileMessage)
+	path := strings.TrimPrefix(strings.TrimPrefix(d.Type, stringField(root, fieldFilePackage)), ".")
+	message, number := root, protowire.Number(fieldFileMessage)
 	for name := range strings.SplitSeq(path, ".") {
-		if message = member(message, number, name); message == nil {
-			return "", errForm("protobuf root message descriptor is null: %.80q is not in file %.80q", d.Type, d.File)
+		if message = findMessage(message, number, name); message == nil {
+			return "", invalid("protobuf root message descriptor is null: %.80q is not in file %.80q", d.Type, d.File)
 		}
-		number = messageNested
+		number = fieldMessageNested
 	}
 	return d.Type, nil
 }
 
-func checkNative(old, next *edge.Schema) error {
+func checkProtobufNative(old, next *edge.Schema) error {
 	before, err := rootMessage(old.Data)
 	if err != nil {
 		return incompatible("%w", err)
@@ -78,7 +78,7 @@ func checkNative(old, next *edge.Schema) error {
 
 // eachBytesField calls visit for each value of a length-delimited field. It stops at malformed
 // input.
-func each(message []byte, want protowire.Number, visit func([]byte)) {
+func eachBytesField(message []byte, want protowire.Number, visit func([]byte)) {
 	for len(message) > 0 {
 		number, kind, n := protowire.ConsumeTag(message)
 		if n < 0 {
@@ -96,15 +96,15 @@ func each(message []byte, want protowire.Number, visit func([]byte)) {
 	}
 }
 
-func text(message []byte, number protowire.Number) (value string) {
-	each(message, number, func(b []byte) { value = string(b) })
+func stringField(message []byte, number protowire.Number) (value string) {
+	eachBytesField(message, number, func(b []byte) { value = string(b) })
 	return value
 }
 
 // findMessage returns the DescriptorProto with the given name in a repeated field, or nil.
-func member(message []byte, number protowire.Number, name string) (found []byte) {
-	each(message, number, func(b []byte) {
-		if found == nil && text(b, messageName) == name {
+func findMessage(message []byte, number protowire.Number, name string) (found []byte) {
+	eachBytesField(message, number, func(b []byte) {
+		if found == nil && stringField(b, fieldMessageName) == name {
 			found = b
 		}
 	})

@@ -1,4 +1,4 @@
-package schema
+package avro
 
 import (
 	"reflect"
@@ -7,18 +7,18 @@ import (
 
 // Equal reports whether two definitions are equivalent. Whitespace, attribute order, documentation
 // and aliases are ignored. It returns false if the comparison exceeds maxSteps.
-func equalTrees(a, b *node) bool {
-	e := equality{newWork(), map[pair]bool{}}
+func Equal(a, b *Schema) bool {
+	e := equality{NewBudget(), map[pair]bool{}}
 	return e.equal(a, b)
 }
 
 type equality struct {
-	*work
+	*Budget
 	seen map[pair]bool
 }
 
-func (e *equality) equal(a, b *node) bool {
-	if a.kind != b.kind || a.name != b.name || a.space != b.space || a.size != b.size ||
+func (e *equality) equal(a, b *Schema) bool {
+	if a.kind != b.kind || a.name != b.name || a.namespace != b.namespace || a.size != b.size ||
 		len(a.fields) != len(b.fields) || len(a.branches) != len(b.branches) ||
 		!slices.Equal(a.symbols, b.symbols) || !equalValues(a.props, b.props) {
 		return false
@@ -33,7 +33,7 @@ func (e *equality) equal(a, b *node) bool {
 	}
 	for i := range a.fields {
 		f, g := &a.fields[i], &b.fields[i]
-		if f.name != g.name || orderOf(f) != orderOf(g) || !equalValues(f.props, g.props) || !e.equal(f.of, g.of) {
+		if f.name != g.name || orderOf(f) != orderOf(g) || !equalValues(f.props, g.props) || !e.equal(f.typ, g.typ) {
 			return false
 		}
 	}

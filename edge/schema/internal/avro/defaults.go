@@ -1,27 +1,17 @@
-package schema
+package avro
 
 import (
 	"encoding/json"
 	"fmt"
 	"slices"
 	"strconv"
-
-	"wayside/edge"
 )
 
-// checkDefaults returns an error if a field anywhere in s has a default that does not match its
-// type. Pulsar 4.0.7 runs this check on the new and all existing versions whenever a version is
-// added to a topic that has one, under every compatibility strategy.
-func checkDefaults(s *edge.Schema) error {
-	if !usesAvro(s.Type) {
-		return nil
-	}
-	root, err := parseAvro(s.Data)
-	if err != nil {
-		return nil // the old JSON format has no defaults
-	}
-	check, seen := defaultCheck{work: newWork(), strict: true}, map[*node]bool{}
-	for todo := []*node{root}; len(todo) > 0; {
+// CheckDefaults returns an error if a field anywhere in root has a default that does not match
+// its type.
+func CheckDefaults(root *Schema) error {
+	check, seen := defaultCheck{Budget: NewBudget(), strict: true}, map[*Schema]bool{}
+	for todo := []*Schema{root}; len(todo) > 0; {
 		n := todo[len(todo)-1]
 		if todo = todo[:len(todo)-1]; n == nil || seen[n] {
 			continue
@@ -30,16 +20,16 @@ func checkDefaults(s *edge.Schema) error {
 		todo = append(append(todo, n.item), n.branches...)
 		for i := range n.fields {
 			f := &n.fields[i]
-			if f.hasDefault && !check.valid(f.of, f.props["default"], 0) {
+			if f.hasDefault && !check.valid(f.typ, f.props["default"], 0) {
 				return errDefault(n, f)
 			}
-			todo = append(todo, f.of)
+			todo = append(todo, f.typ)
 		}
 	}
 	return nil
 }
 
-func errDefault(record *node, f *field) error {
+func errDefault(record *Schema, f *field) error {
 	return fmt.Errorf("the default of field %s of record %s does not match its type (for a union: its first branch)", f.name, record.name)
 }
 
@@ -47,12 +37,12 @@ func errDefault(record *node, f *field) error {
 // rule is strict. The encoder's rule, used in compatibility checks, treats a scalar as an empty
 // array, map or record, but also verifies enum symbols.
 type defaultCheck struct {
-	*work
+	*Budget
 	strict bool
 }
 
 // valid reports whether value is a valid default for type n.
-func (c defaultCheck) valid(n *node, value any, depth int) bool {
+func (c defaultCheck) valid(n *Schema, value any, depth int) bool {
 	if c.steps--; c.steps < 0 || depth > maxDepth {
 		return false
 	}
@@ -71,7 +61,7 @@ func (c defaultCheck) valid(n *node, value any, depth int) bool {
 			if !ok {
 				member, ok = f.props["default"], f.hasDefault
 			}
-			if !ok || !c.valid(f.of, member, depth+1) {
+			if !ok || !c.valid(f.typ, member, depth+1) {
 				return false
 			}
 		}
@@ -90,7 +80,7 @@ func (c defaultCheck) valid(n *node, value any, depth int) bool {
 	return validScalar(n, value)
 }
 
-func validScalar(n *node, value any) bool {
+func validScalar(n *Schema, value any) bool {
 	switch v := value.(type) {
 	case nil:
 		return n.kind == "null"

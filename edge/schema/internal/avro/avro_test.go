@@ -1,4 +1,4 @@
-package schema
+package avro
 
 import (
 	"strings"
@@ -10,7 +10,7 @@ func recordWith(fields string) string {
 }
 
 // The expected results are those of Avro 1.11.4, which Pulsar 4.0.7 uses.
-func TestDefinitionsAreReadAsByTheJavaLibrary(t *testing.T) {
+func TestParseMatchesJava(t *testing.T) {
 	number := func(text string) string { return recordWith(`{"name":"a","type":"double","default":"` + text + `"}`) }
 	for _, c := range []struct {
 		text string
@@ -56,13 +56,13 @@ func TestDefinitionsAreReadAsByTheJavaLibrary(t *testing.T) {
 		{number("5."), true}, {number("."), false}, {number(""), false}, {number("-"), false}, {number("d"), false}, {number("--1"), false}, {number("1_0"), false}, {number("abc"), false},
 		{recordWith(`{"name":"a","type":["double"],"default":"abc"}`), true}, {recordWith(`{"name":"a","type":"int","default":"abc"}`), true},
 	} {
-		if _, err := parseAvro([]byte(c.text)); (err == nil) != c.good {
+		if _, err := Parse([]byte(c.text)); (err == nil) != c.good {
 			t.Errorf("%s: %v", c.text, err)
 		}
 	}
 }
 
-func TestValuesAreEqualAsInTheJavaLibrary(t *testing.T) {
+func TestEqualMatchesJava(t *testing.T) {
 	property := func(value string) string { return `{"type":"int","p":` + value + `}` }
 	field := func(more string) string { return recordWith(`{"name":"a","type":"double"` + more + `}`) }
 	for _, c := range []struct {
@@ -80,33 +80,33 @@ func TestValuesAreEqualAsInTheJavaLibrary(t *testing.T) {
 		{`{"type":"enum","name":"E","symbols":["A"],"default":"A"}`, `{"type":"enum","name":"E","symbols":["A"]}`, true},
 		{`{"type":"error","name":"E","fields":[]}`, `{"type":"record","name":"E","fields":[]}`, true},
 	} {
-		one, err := parseAvro([]byte(c.one))
+		one, err := Parse([]byte(c.one))
 		if err != nil {
 			t.Fatal(err)
 		}
-		two, err := parseAvro([]byte(c.two))
+		two, err := Parse([]byte(c.two))
 		if err != nil {
 			t.Fatal(err)
 		}
-		if equalTrees(one, two) != c.same {
+		if Equal(one, two) != c.same {
 			t.Errorf("Equal(%s, %s) = %v", c.one, c.two, !c.same)
 		}
 	}
 }
 
-func TestEqualDefinitionsFitWhateverTheirAliases(t *testing.T) {
-	tree, err := parseAvro([]byte(recordWith(`{"name":"a","type":"int"},{"name":"b","type":"int","aliases":["a"]}`)))
+func TestEqualSchemasAreCompatibleDespiteConflictingAliases(t *testing.T) {
+	parsed, err := Parse([]byte(recordWith(`{"name":"a","type":"int"},{"name":"b","type":"int","aliases":["a"]}`)))
 	if err == nil {
-		err = newWork().canRead(tree, tree)
+		err = NewBudget().CanRead(parsed, parsed)
 	}
 	if err != nil {
 		t.Error(err)
 	}
 }
 
-func TestErrorsTellTheWay(t *testing.T) {
+func TestParseErrorIncludesPath(t *testing.T) {
 	text := recordWith(`{"name":"a","type":"int"},{"name":"b","type":{"type":"map","values":["null",{"type":"record","name":"S","fields":[{"name":"c","type":"Gone"}]}]}}`)
-	_, err := parseAvro([]byte(text))
+	_, err := Parse([]byte(text))
 	const want = `record R: field b: values: branch 2: record S: field c: undefined type "Gone"`
 	if err == nil || err.Error() != want {
 		t.Errorf("got %v, want %s", err, want)
@@ -114,15 +114,15 @@ func TestErrorsTellTheWay(t *testing.T) {
 }
 
 func TestDepthIsBounded(t *testing.T) {
-	for n, good := range map[int]bool{maxDepth: true, maxDepth + 1: false} {
+	for n, valid := range map[int]bool{maxDepth: true, maxDepth + 1: false} {
 		text := strings.Repeat(`{"type":"array","items":`, n) + `"int"` + strings.Repeat("}", n)
-		if _, err := parseAvro([]byte(text)); (err == nil) != good {
+		if _, err := Parse([]byte(text)); (err == nil) != valid {
 			t.Errorf("depth %d: error %v", n, err)
 		}
 	}
 	// Unterminated and repeated comments must take linear time.
 	for _, text := range []string{strings.Repeat("/*", 1<<19), strings.Repeat("/**/", 1<<18), strings.Repeat("//\n", 1<<18), strings.Repeat("/", 1<<20)} {
-		if _, err := parseAvro([]byte(text)); err == nil {
+		if _, err := Parse([]byte(text)); err == nil {
 			t.Errorf("Parse(%.10s...) succeeded", text)
 		}
 	}

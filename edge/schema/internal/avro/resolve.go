@@ -1,68 +1,44 @@
-package schema
+package avro
 
 import (
 	"cmp"
 	"errors"
 	"fmt"
 	"slices"
-
-	"wayside/edge"
+	"strings"
 )
 
 // maxSteps limits how many pairs of types are visited while checking one schema. Only crafted input
 // reaches it; two ordinary definitions of the maximum size need fewer steps.
 const maxSteps = 200_000
 
-var errSteps = errors.New("schema is too complex to compare")
+// ErrTooComplex is returned when a comparison exhausts its Budget.
+var ErrTooComplex = errors.New("schema is too complex to compare")
 
 // A Budget limits the total work of a series of comparisons. It is not safe for concurrent use.
-type work struct{ steps int }
+type Budget struct{ steps int }
 
 // NewBudget returns a budget that is enough to check one schema against all versions of a topic.
-func newWork() *work { return &work{steps: maxSteps} }
-
-func (w *work) checkAvro(old, next *edge.Schema, strategy edge.SchemaStrategy) error {
-	before, err := parseAvro(old.Data)
-	if err != nil {
-		return checkOldForm(old, next)
-	}
-	after, err := parseAvro(next.Data)
-	switch {
-	case err != nil && next.Type == typeJSON:
-		return nil // Pulsar accepts the legacy format after the Avro format
-	case err != nil:
-		return incompatible("%w", err)
-	}
-	if strategy.Backward() {
-		err = w.canRead(after, before)
-	}
-	if err == nil && strategy.Forward() {
-		err = w.canRead(before, after)
-	}
-	if err != nil {
-		return incompatible("Error during schema compatibility check with strategy %s: %w", strategy, err)
-	}
-	return nil
-}
+func NewBudget() *Budget { return &Budget{steps: maxSteps} }
 
 // CanRead returns nil if data written with writer can be read with reader. Otherwise, or if the
 // budget runs out, it returns the reason.
-func (w *work) canRead(reader, writer *node) error {
-	if equalTrees(reader, writer) {
+func (w *Budget) CanRead(reader, writer *Schema) error {
+	if Equal(reader, writer) {
 		return nil // even if their aliases conflict
 	}
-	r := resolution{work: w, seen: map[pair]error{}, types: map[string]string{}, fields: map[string]map[string]string{}}
-	r.collect(reader, map[*node]bool{})
+	r := resolution{Budget: w, seen: map[pair]error{}, types: map[string]string{}, fields: map[string]map[string]string{}}
+	r.collectAliases(reader, map[*Schema]bool{})
 	err := r.resolve(reader, writer)
 	return cmp.Or(r.badDefault, err)
 }
 
-type pair struct{ reader, writer *node }
+type pair struct{ reader, writer *Schema }
 
 // resolution is the state of one comparison. The reader's aliases rename the writer's types and
 // fields everywhere in the writer's schema.
 type resolution struct {
-	*work
+	*Budget
 	seen   map[pair]error               // result per pair of records; nil while in progress, which ends recursion
 	types  map[string]string            // reader's type alias -> full name
 	fields map[string]map[string]string // reader's record -> field alias -> field name
@@ -73,50 +49,50 @@ type resolution struct {
 }
 
 // collectAliases records the aliases of the reader's schema.
-func (r *resolution) collect(n *node, seen map[*node]bool) {
+func (r *resolution) collectAliases(n *Schema, seen map[*Schema]bool) {
 	if seen[n] {
 		return
 	}
 	seen[n] = true
 	for _, alias := range n.aliases {
-		r.types[alias] = n.full()
+		r.types[alias] = n.fullName()
 	}
 	for i := range n.fields {
 		f := &n.fields[i]
 		for _, alias := range f.aliases {
-			of := r.fields[n.full()]
+			of := r.fields[n.fullName()]
 			if of == nil {
 				of = map[string]string{}
-				r.fields[n.full()] = of
+				r.fields[n.fullName()] = of
 			}
 			of[alias] = f.name
 		}
-		r.collect(f.of, seen)
+		r.collectAliases(f.typ, seen)
 	}
-	if of := r.fields[n.full()]; of != nil && n.kind == "record" {
+	if of := r.fields[n.fullName()]; of != nil && n.kind == "record" {
 		for _, alias := range n.aliases {
 			r.fields[alias] = of
 		}
 	}
 	if n.item != nil {
-		r.collect(n.item, seen)
+		r.collectAliases(n.item, seen)
 	}
 	for _, b := range n.branches {
-		r.collect(b, seen)
+		r.collectAliases(b, seen)
 	}
 }
 
 // fullName returns the name of a writer's type after applying the reader's aliases.
-func (r *resolution) fullName(writer *node) string {
-	if name, ok := r.types[writer.full()]; ok {
+func (r *resolution) fullName(writer *Schema) string {
+	if name, ok := r.types[writer.fullName()]; ok {
 		return name
 	}
-	return writer.full()
+	return writer.fullName()
 }
 
-func (r *resolution) resolve(reader, writer *node) error {
+func (r *resolution) resolve(reader, writer *Schema) error {
 	if r.steps--; r.steps < 0 {
-		return errSteps
+		return ErrTooComplex
 	}
 	switch {
 	case writer.kind == "union":
@@ -137,11 +113,11 @@ func (r *resolution) resolve(reader, writer *node) error {
 
 // resolveUnion resolves branches by position if both unions have the same shape, and each against
 // the whole reader type otherwise.
-func (r *resolution) resolveUnion(reader, writer *node) error {
-	alike := r.alike(reader, writer, map[pair]bool{})
+func (r *resolution) resolveUnion(reader, writer *Schema) error {
+	byPosition := r.sameShape(reader, writer, map[pair]bool{})
 	for i, branch := range writer.branches {
 		to := reader
-		if alike {
+		if byPosition {
 			to = reader.branches[i]
 		}
 		if err := r.resolve(to, branch); err != nil {
@@ -153,8 +129,8 @@ func (r *resolution) resolveUnion(reader, writer *node) error {
 
 // sameShape reports whether two types have the same structure and short names. Field names and
 // namespaces are ignored.
-func (r *resolution) alike(reader, writer *node, seen map[pair]bool) bool {
-	if reader.kind != writer.kind || reader.name != short(r.fullName(writer)) || reader.size != writer.size ||
+func (r *resolution) sameShape(reader, writer *Schema, seen map[pair]bool) bool {
+	if reader.kind != writer.kind || reader.name != shortName(r.fullName(writer)) || reader.size != writer.size ||
 		len(reader.fields) != len(writer.fields) || len(reader.branches) != len(writer.branches) ||
 		!slices.Equal(reader.symbols, writer.symbols) {
 		return false
@@ -168,28 +144,28 @@ func (r *resolution) alike(reader, writer *node, seen map[pair]bool) bool {
 		return false
 	}
 	for i := range reader.fields {
-		if !r.alike(reader.fields[i].of, writer.fields[i].of, seen) {
+		if !r.sameShape(reader.fields[i].typ, writer.fields[i].typ, seen) {
 			return false
 		}
 	}
 	for i := range reader.branches {
-		if !r.alike(reader.branches[i], writer.branches[i], seen) {
+		if !r.sameShape(reader.branches[i], writer.branches[i], seen) {
 			return false
 		}
 	}
-	return reader.item == nil || r.alike(reader.item, writer.item, seen)
+	return reader.item == nil || r.sameShape(reader.item, writer.item, seen)
 }
 
 // resolveSame compares types of the same kind. Enum symbols and the precision and scale of decimals
 // are ignored.
-func (r *resolution) resolveSame(reader, writer *node) error {
+func (r *resolution) resolveSame(reader, writer *Schema) error {
 	switch reader.kind {
 	case "array", "map":
 		return r.resolve(reader.item, writer.item)
 	case "record":
 		return r.resolveRecord(reader, writer)
 	case "enum", "fixed":
-		if short(r.fullName(writer)) != reader.name {
+		if shortName(r.fullName(writer)) != reader.name {
 			return fmt.Errorf("%s %s is named %s in the writer's schema", reader.kind, reader.name, writer.name)
 		}
 		if reader.size != writer.size {
@@ -199,16 +175,9 @@ func (r *resolution) resolveSame(reader, writer *node) error {
 	return nil
 }
 
-func short(full string) string {
-	for i := len(full) - 1; i >= 0; i-- {
-		if full[i] == '.' {
-			return full[i+1:]
-		}
-	}
-	return full
-}
+func shortName(full string) string { return full[strings.LastIndexByte(full, '.')+1:] }
 
-func (r *resolution) resolveRecord(reader, writer *node) error {
+func (r *resolution) resolveRecord(reader, writer *Schema) error {
 	p := pair{reader, writer}
 	if err, ok := r.seen[p]; ok {
 		return err
@@ -219,7 +188,7 @@ func (r *resolution) resolveRecord(reader, writer *node) error {
 	return err
 }
 
-func (r *resolution) resolveFields(reader, writer *node) error {
+func (r *resolution) resolveFields(reader, writer *Schema) error {
 	written := make(map[string]*field, len(writer.fields))
 	aliases := r.fields[r.fullName(writer)]
 	for i := range writer.fields {
@@ -240,12 +209,12 @@ func (r *resolution) resolveFields(reader, writer *node) error {
 			if !f.hasDefault {
 				return fmt.Errorf("field %s of record %s is missing and has no default", f.name, reader.name)
 			}
-			if r.badDefault == nil && !(defaultCheck{work: r.work}).valid(f.of, f.props["default"], 0) {
+			if r.badDefault == nil && !(defaultCheck{Budget: r.Budget}).valid(f.typ, f.props["default"], 0) {
 				r.badDefault = errDefault(reader, f)
 			}
 			continue
 		}
-		if err := r.resolve(f.of, from.of); err != nil {
+		if err := r.resolve(f.typ, from.typ); err != nil {
 			return fmt.Errorf("field %s: %w", f.name, err)
 		}
 	}
@@ -255,15 +224,15 @@ func (r *resolution) resolveFields(reader, writer *node) error {
 // branch returns the branch of the reader's union that reads the writer's type, or nil. In order of
 // preference: the same kind and full name; a resolvable record, preferably with the same short
 // name; a type that the writer's can be promoted to.
-func (r *resolution) branch(union, writer *node) *node {
-	var shape *node
+func (r *resolution) branch(union, writer *Schema) *Schema {
+	var shape *Schema
 	for _, b := range union.branches {
 		switch {
 		case b.kind != writer.kind:
-		case !b.named() || b.full() == r.fullName(writer):
+		case !b.named() || b.fullName() == r.fullName(writer):
 			return b
 		case b.kind == "record" && r.resolveRecord(b, writer) == nil:
-			if shape == nil || b.name == short(r.fullName(writer)) {
+			if shape == nil || b.name == shortName(r.fullName(writer)) {
 				shape = b
 			}
 		}

@@ -13,10 +13,10 @@ import org.apache.pulsar.common.protocol.schema.SchemaData;
 import org.apache.pulsar.common.schema.SchemaType;
 
 /**
- * Adds to every line of a file, with an old and a new definition, what the classes of a real broker say of them:
- * java -cp "…/pulsar-4.0.7/lib/*" Judge.java PAIRS VERDICTS
+ * Reads pairs of definitions, one JSON object per line, and adds the results of Pulsar's own checks:
+ * java -cp "pulsar-4.0.7/lib/*" Reference.java PAIRS RESULTS
  */
-public class Judge {
+public class Reference {
     static SchemaData data(JsonNode definition) {
         return SchemaData.builder().type(SchemaType.AVRO).user("").data(definition.toString().getBytes()).build();
     }
@@ -30,15 +30,15 @@ public class Judge {
         }
     }
 
-    static void check(ObjectNode verdict, String name, SchemaData old, SchemaData next, SchemaCompatibilityStrategy s) {
+    static void check(ObjectNode result, String name, SchemaData old, SchemaData next, SchemaCompatibilityStrategy s) {
         try {
             new AvroSchemaCompatibilityCheck().checkCompatible(old, next, s);
-            verdict.put(name, true);
+            result.put(name, true);
         } catch (IncompatibleSchemaException e) {
-            // While it puts the message together that a default does not fit.
-            verdict.put(e.getMessage().contains("Can't redefine") ? "broke" : name, e.getMessage().contains("Can't redefine"));
+            // Avro throws "Can't redefine" while formatting the error for an invalid default.
+            result.put(e.getMessage().contains("Can't redefine") ? "broke" : name, e.getMessage().contains("Can't redefine"));
         } catch (Throwable e) {
-            verdict.put("broke", true);
+            result.put("broke", true);
         }
     }
 
@@ -52,18 +52,18 @@ public class Judge {
         ObjectMapper mapper = new ObjectMapper();
         try (PrintStream out = new PrintStream(Files.newOutputStream(Path.of(files[1])))) {
             for (String line : Files.readAllLines(Path.of(files[0]))) {
-                ObjectNode verdict = (ObjectNode) mapper.readTree(line);
-                SchemaData old = data(verdict.get("old")), next = data(verdict.get("new"));
+                ObjectNode result = (ObjectNode) mapper.readTree(line);
+                SchemaData old = data(result.get("old")), next = data(result.get("new"));
                 if (!valid(old)) {
-                    verdict.put("invalid", true);
+                    result.put("invalid", true);
                 } else if (!valid(next)) {
-                    verdict.put("newInvalid", 422);
+                    result.put("newInvalid", 422);
                 } else {
-                    check(verdict, "backward", old, next, SchemaCompatibilityStrategy.BACKWARD);
-                    check(verdict, "forward", old, next, SchemaCompatibilityStrategy.FORWARD);
-                    verdict.put("same", parse(old).equals(parse(next)));
+                    check(result, "backward", old, next, SchemaCompatibilityStrategy.BACKWARD);
+                    check(result, "forward", old, next, SchemaCompatibilityStrategy.FORWARD);
+                    result.put("same", parse(old).equals(parse(next)));
                 }
-                out.println(mapper.writeValueAsString(verdict));
+                out.println(mapper.writeValueAsString(result));
             }
         }
     }

@@ -1,0 +1,354 @@
+package avro
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"unicode"
+)
+
+// Schema is one type of a parsed definition. Named references are resolved to pointers, so a
+// recursive type forms a cycle.
+type Schema struct {
+	kind      string // "error" is stored as "record"
+	name      string // short name of a record, enum or fixed
+	namespace string // namespace of a record, enum or fixed
+	aliases   []string
+	fields    []field
+	item      *Schema // element type of an array or map
+	branches  []*Schema
+	symbols   []string
+	size      int
+	props     map[string]any // attributes that Avro does not reserve
+}
+
+type field struct {
+	name       string
+	aliases    []string
+	typ        *Schema
+	order      string
+	hasDefault bool
+	props      map[string]any
+}
+
+func (n *Schema) fullName() string {
+	if n.namespace == "" {
+		return n.name
+	}
+	return n.namespace + "." + n.name
+}
+
+// IsUnion reports whether n is a union.
+func (n *Schema) IsUnion() bool { return n.kind == "union" }
+
+func (n *Schema) named() bool { return n.kind == "record" || n.kind == "enum" || n.kind == "fixed" }
+
+// Parse parses a definition. It accepts the same input as the Java library; see the package
+// documentation.
+func Parse(data []byte) (*Schema, error) {
+	value, err := readJSON(data)
+	if err != nil {
+		return nil, err
+	}
+	return parser{}.parse(value, "")
+}
+
+// parser converts decoded JSON to schemas. It maps the full names defined so far to their types.
+type parser map[string]*Schema
+
+// parse returns the schema for value, resolving short names in the given namespace.
+func (b parser) parse(value any, namespace string) (*Schema, error) {
+	switch v := value.(type) {
+	case string:
+		return b.lookup(v, namespace)
+	case []any:
+		return b.union(v, namespace)
+	case map[string]any:
+		return b.object(v, namespace)
+	}
+	return nil, fmt.Errorf("a type must be a name, an object or an array, got %.40v", value)
+}
+
+func isPrimitive(kind string) bool {
+	switch kind {
+	case "null", "boolean", "int", "long", "float", "double", "bytes", "string":
+		return true
+	}
+	return false
+}
+
+// lookup resolves a type name, first in the given namespace and then in the null namespace.
+func (b parser) lookup(name, namespace string) (*Schema, error) {
+	if isPrimitive(name) {
+		return &Schema{kind: name}, nil
+	}
+	if n := b[qualify(name, namespace)]; n != nil {
+		return n, nil
+	}
+	if n := b[name]; n != nil {
+		return n, nil
+	}
+	return nil, undefined(name)
+}
+
+func undefined(name string) error { return fmt.Errorf("undefined type %.40q", name) }
+
+func (b parser) union(list []any, namespace string) (*Schema, error) {
+	n, seen := &Schema{kind: "union"}, map[string]bool{}
+	for i, value := range list {
+		branch, err := b.parse(value, namespace)
+		if err != nil {
+			return nil, fmt.Errorf("branch %d: %w", i+1, err)
+		}
+		name := branch.kind
+		if branch.named() {
+			name = branch.fullName()
+		}
+		switch {
+		case branch.kind == "union":
+			return nil, fmt.Errorf("branch %d: a union cannot directly contain a union", i+1)
+		case seen[name]:
+			return nil, fmt.Errorf("branch %d: duplicate type %.40s in union", i+1, name)
+		}
+		seen[name] = true
+		n.branches = append(n.branches, branch)
+	}
+	return n, nil
+}
+
+// object parses a type written as a JSON object. Reserved attributes are removed even where they do
+// not apply; the remaining ones become the type's properties.
+func (b parser) object(v map[string]any, namespace string) (n *Schema, err error) {
+	kind, ok := v["type"].(string)
+	n = &Schema{kind: kind}
+	switch kind {
+	case "record", "error", "enum", "fixed":
+		err = b.define(n, v, namespace)
+	case "array":
+		n.item, err = b.item(v, "items", namespace)
+	case "map":
+		n.item, err = b.item(v, "values", namespace)
+	default:
+		if n := b[qualify(kind, namespace)]; n != nil && !isPrimitive(kind) {
+			return n, nil // other attributes of a reference are ignored
+		}
+		switch {
+		case !ok:
+			err = errors.New("\"type\" is missing or not a string")
+		case !isPrimitive(kind):
+			err = undefined(kind)
+		}
+	}
+	for _, name := range []string{"aliases", "doc", "fields", "items", "name", "namespace", "size", "symbols", "type", "values"} {
+		delete(v, name)
+	}
+	n.props = v
+	return n, err
+}
+
+func (b parser) item(v map[string]any, in, namespace string) (*Schema, error) {
+	n, err := b.parse(v[in], namespace)
+	if err != nil {
+		err = fmt.Errorf("%s: %w", in, err)
+	}
+	return n, err
+}
+
+// define registers the named type n and parses the attributes of its kind.
+func (b parser) define(n *Schema, v map[string]any, namespace string) (err error) {
+	name, _ := v["name"].(string)
+	if own, ok := v["namespace"].(string); ok {
+		namespace = own
+	}
+	full := qualify(name, namespace)
+	n.name = shortName(full)
+	n.namespace = strings.TrimSuffix(full[:len(full)-len(n.name)], ".")
+	switch {
+	case !validName(n.name):
+		return fmt.Errorf("illegal name %.40q", name)
+	case isPrimitive(full):
+		return fmt.Errorf("%s is the name of a primitive type", full)
+	case b[full] != nil:
+		return fmt.Errorf("%.40q is defined twice", full)
+	}
+	b[full] = n
+	switch n.kind {
+	case "enum":
+		err = n.readSymbols(v)
+	case "fixed":
+		n.size, err = readSize(v["size"])
+	default:
+		n.kind = "record"
+		err = b.readFields(n, v)
+	}
+	if err == nil {
+		n.aliases, err = readAliases(v)
+	}
+	for i, alias := range n.aliases {
+		n.aliases[i] = qualify(alias, n.namespace)
+		if !validName(shortName(alias)) {
+			return fmt.Errorf("illegal alias %.40q", alias)
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("%s %.40s: %w", n.kind, n.name, err)
+	}
+	return nil
+}
+
+// qualify returns the full name that name has in the given namespace.
+func qualify(name, namespace string) string {
+	if namespace == "" || strings.Contains(name, ".") {
+		return strings.TrimPrefix(name, ".")
+	}
+	return namespace + "." + name
+}
+
+// readFields parses the fields of a record. It rejects type attributes placed on the field itself:
+// in {"type":"array","items":...}, "array" is taken as a type name.
+func (b parser) readFields(n *Schema, v map[string]any) error {
+	list, ok := v["fields"].([]any)
+	if !ok {
+		return errors.New("\"fields\" must be an array")
+	}
+	seen := map[string]bool{}
+	for i, value := range list {
+		v, _ := value.(map[string]any)
+		name, _ := v["name"].(string)
+		if !validName(name) {
+			return fmt.Errorf("field %d: illegal name %.40q", i+1, name)
+		}
+		if seen[name] {
+			return fmt.Errorf("duplicate field %.40s", name)
+		}
+		seen[name] = true
+		f, err := b.readField(v, n.namespace)
+		if err != nil {
+			return fmt.Errorf("field %.40s: %w", name, err)
+		}
+		f.name = name
+		n.fields = append(n.fields, f)
+	}
+	return nil
+}
+
+// readField parses a field and keeps its default among the properties. The default need not match
+// the field's type, except that a string default of a float or double must be numeric.
+func (b parser) readField(v map[string]any, namespace string) (f field, err error) {
+	if f.typ, err = b.parse(v["type"], namespace); err != nil {
+		return f, err
+	}
+	if order, ok := v["order"]; ok {
+		name, _ := order.(string)
+		switch f.order = strings.ToUpper(name); f.order {
+		case "ASCENDING":
+			f.order = ""
+		case "DESCENDING", "IGNORE":
+		default:
+			return f, fmt.Errorf("\"order\" must be ascending, descending or ignore, got %.40v", order)
+		}
+	}
+	var value any
+	value, f.hasDefault = v["default"]
+	if text, ok := value.(string); ok && (f.typ.kind == "float" || f.typ.kind == "double") {
+		if v["default"], err = readFloat(text); err != nil {
+			return f, err
+		}
+	}
+	f.aliases, err = readAliases(v)
+	for _, name := range []string{"aliases", "doc", "name", "order", "type"} {
+		delete(v, name)
+	}
+	f.props = v
+	return f, err
+}
+
+// readFloat accepts the syntax of Java's Double.valueOf.
+func readFloat(text string) (any, error) {
+	s := strings.TrimFunc(text, func(r rune) bool { return r <= ' ' })
+	digits := s
+	if s != "" && (s[0] == '-' || s[0] == '+') {
+		digits = s[1:]
+	}
+	if digits != "NaN" && digits != "Infinity" {
+		if s != "" && strings.ContainsRune("dDfF", rune(s[len(s)-1])) {
+			s = s[:len(s)-1]
+		}
+		_, err := strconv.ParseFloat(s, 64)
+		wrong := err != nil && !errors.Is(err, strconv.ErrRange)
+		if wrong || digits[0] != '.' && (digits[0] < '0' || digits[0] > '9') || strings.Contains(s, "_") {
+			return nil, fmt.Errorf("default %.40q is not a number", text)
+		}
+	} else if digits == "NaN" {
+		s = digits
+	}
+	return floatNumber(s), nil
+}
+
+func (n *Schema) readSymbols(v map[string]any) error {
+	list, ok := v["symbols"].([]any)
+	if !ok {
+		return errors.New("\"symbols\" must be an array")
+	}
+	seen := map[string]bool{}
+	for _, value := range list {
+		symbol, _ := value.(string)
+		if !validName(symbol) {
+			return fmt.Errorf("illegal symbol %.40q", symbol)
+		}
+		if seen[symbol] {
+			return fmt.Errorf("duplicate symbol %.40q", symbol)
+		}
+		seen[symbol] = true
+		n.symbols = append(n.symbols, symbol)
+	}
+	if symbol, ok := v["default"].(string); ok && !slices.Contains(n.symbols, symbol) {
+		return fmt.Errorf("default %.40q is not a symbol of the enum", symbol)
+	}
+	delete(v, "default") // an enum's default does not affect equality
+	return nil
+}
+
+// maxFixed is the maximum length of a Java array.
+const maxFixed = 1<<31 - 9
+
+func readSize(value any) (int, error) {
+	number, _ := value.(json.Number)
+	size, err := strconv.ParseInt(string(number), 10, 32)
+	if err != nil || size < 0 || size > maxFixed {
+		return 0, fmt.Errorf("\"size\" must be an integer from 0 to %d, got %.40v", maxFixed, value)
+	}
+	return int(size), nil
+}
+
+// readAliases accepts arbitrary strings. For named types, the caller checks that they are valid
+// names.
+func readAliases(v map[string]any) (aliases []string, err error) {
+	value, ok := v["aliases"]
+	if !ok {
+		return nil, nil
+	}
+	list, ok := value.([]any)
+	for _, e := range list {
+		alias, isText := e.(string)
+		aliases, ok = append(aliases, alias), ok && isText
+	}
+	if !ok {
+		return nil, errors.New("\"aliases\" must be an array of strings")
+	}
+	return aliases, nil
+}
+
+// validName applies the Java library's rule: letters, digits and underscores from the Basic
+// Multilingual Plane, not starting with a digit. Namespaces are not checked.
+func validName(name string) bool {
+	for i, r := range name {
+		if r != '_' && !unicode.IsLetter(r) && (i == 0 || !unicode.IsDigit(r)) || r > 0xffff {
+			return false
+		}
+	}
+	return name != ""
+}
