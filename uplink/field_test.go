@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"wayside/edge"
+	"wayside/edge/inproc"
 	"wayside/wire/pulsarpb"
 )
 
@@ -62,7 +63,7 @@ func TestFieldDF07ABridgedTopicTakesMoreAsItDrains(t *testing.T) {
 		r.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, make([]byte, 450))
 	}
 	admitted := func() bool {
-		p, err := r.topic("in-a").AddProducer(t.Context(), edge.ProducerOptions{}, nobody{}, self{})
+		p, err := r.topic("in-a").AddProducer(t.Context(), edge.ProducerOptions{}, inproc.Discard{}, localPeer)
 		if err != nil && !errors.Is(err, edge.ErrQuotaFail) {
 			t.Fatal(err)
 		}

@@ -284,7 +284,7 @@ func (a *attachment) join() error {
 		Name: f.subscription(), Type: edge.Exclusive, Durable: true, Consumer: "uplink",
 		Initial: edge.InitialEarliest, AutoSubscribe: true, Epoch: -1, Follow: f.route.By, Own: true,
 		Spares: &f.up.spares,
-	}, a, self{})
+	}, a, localPeer)
 	return err
 }
 

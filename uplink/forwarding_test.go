@@ -183,7 +183,7 @@ func TestForwardAcknowledged(t *testing.T) {
 	r.status("in-a", inState(Idle))
 	r.publish("in-a", 0, 10)
 	got := make(receiver, 100)
-	worker, err := topic.Subscribe(r.context(), edge.SubscribeOptions{Name: "worker", Durable: true, Epoch: -1}, got, self{})
+	worker, err := topic.Subscribe(r.context(), edge.SubscribeOptions{Name: "worker", Durable: true, Epoch: -1}, got, localPeer)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
-	"wayside/edge/memory"
+	"wayside/edge/inproc"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -367,7 +367,7 @@ func (in *ingestion) publishChunk(e localEntry) error {
 // maxParts bounds the local chunks that one cloud chunk is cut into.
 const maxParts = 1 << 14
 
-func (in *ingestion) producer(topic edge.TopicName) (*edge.Producer, error) {
+func (in *ingestion) producer(topic edge.TopicName) (*inproc.Producer, error) {
 	return in.r.land.producer(in.r.up.run, landed{topic, in.entry.origin.producer(in.entry.consumer.stream)})
 }
 
@@ -381,19 +381,18 @@ func (in *ingestion) publish(e localEntry) error {
 	if err != nil {
 		return err
 	}
-	m, err := r.up.downlinkMessage(e.meta, e.payload, p.Name(), in.entry.origin.sequence(e.index))
+	m, err := downlinkMessage(p, e.meta, e.payload, in.entry.origin.sequence(e.index))
 	if err != nil {
 		return err
 	}
 	m.Meta.Chunk.Sequenced = e.sequenced
-	// Waiting for memory here could deadlock with the grant of the cloud entry. awaitRoom
-	// bounds the excess.
-	m.Lease = r.up.broker.Memory().ForceAcquire(memory.PoolPublish, int64(len(m.Data)))
 	result := publishResult{entry: in.entry, messages: e.messages, bytes: len(m.Data), deadLetter: e.deadLetter, noSchema: in.schema.missing}
 	in.entry.refs++
 	r.inFlight++
 	r.inFlightBytes += result.bytes
-	p.Publish(m, func(receipt edge.Receipt, err error) {
+	// Waiting for memory here could deadlock with the lease of the cloud entry. awaitRoom
+	// bounds the excess.
+	p.PublishAsync(m, func(receipt edge.Receipt, err error) {
 		result.duplicate, result.err = receipt.Duplicate, err
 		r.post(result)
 	})

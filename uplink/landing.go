@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"wayside/edge"
+	"wayside/edge/inproc"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -24,7 +25,7 @@ type landed struct {
 }
 
 type landingProducer struct {
-	*edge.Producer
+	*inproc.Producer
 	used int
 }
 
@@ -47,17 +48,13 @@ func (l *landing) probe(ctx context.Context, d *downlink) error {
 
 // producer is the open one of a name, or a new one in place of that which was used
 // longest ago.
-func (l *landing) producer(ctx context.Context, at landed) (*edge.Producer, error) {
+func (l *landing) producer(ctx context.Context, at landed) (*inproc.Producer, error) {
 	l.turn++
 	if p := l.producers[at]; p != nil {
 		p.used = l.turn
 		return p.Producer, nil
 	}
-	t, err := l.up.broker.Open(edge.ForBrokerTopic(ctx), at.topic, true)
-	if err != nil {
-		return nil, err
-	}
-	p, err := t.AddProducer(ctx, edge.ProducerOptions{Name: at.name, UserProvided: true, Deduplicate: true, Own: true}, nobody{}, self{})
+	p, err := l.up.openLocalProducer(edge.ForBrokerTopic(ctx), at.topic, at.name)
 	if err != nil {
 		return nil, err
 	}
@@ -68,7 +65,7 @@ func (l *landing) producer(ctx context.Context, at landed) (*edge.Producer, erro
 				oldest = k
 			}
 		}
-		l.producers[oldest].Close(func() {})
+		l.producers[oldest].Close()
 		delete(l.producers, oldest)
 	}
 	if l.producers == nil {
@@ -81,46 +78,20 @@ func (l *landing) producer(ctx context.Context, at landed) (*edge.Producer, erro
 // leave gives the producers up.
 func (l *landing) leave() {
 	for _, p := range l.producers {
-		p.Close(func() {})
+		p.Close()
 	}
 	clear(l.producers)
 }
 
-// maxStoredKey is the longest key, in bytes, that is kept in entry metadata, as for local clients.
-const maxStoredKey = 64 << 10
-
-// downlinkMessage builds a local entry that is marked as coming from the cloud. producer and
-// sequence identify it for deduplication; meta keeps those of the original producer. The
-// caller sets the grant.
-func (u *Uplink) downlinkMessage(meta *pulsarpb.MessageMetadata, payload []byte, producer string, sequence int64) (edge.Message, error) {
+// downlinkMessage builds a local entry that is marked as coming from the cloud. The name of p
+// and sequence identify it for deduplication; meta keeps those of the original producer.
+func downlinkMessage(p *inproc.Producer, meta *pulsarpb.MessageMetadata, payload []byte, sequence int64) (edge.Message, error) {
 	data, err := wire.Build(meta, payload)
 	if err != nil {
 		return edge.Message{}, err
 	}
-	var m wire.Message
-	if err := m.ParseStored(data); err != nil {
-		return edge.Message{}, err
-	}
-	f := u.facts(&m, producer)
-	f.Downlink, f.DeliverAt = true, m.DeliverAt
-	f.SequenceID, f.HighestSequenceID = sequence, sequence+int64(f.Messages)-1
-	if len(f.Key) > maxStoredKey {
-		f.Key, f.KeyBinary = nil, false
-	}
-	return edge.Message{Meta: f, Data: data}, nil
-}
-
-// facts states those of an entry of our own making.
-func (u *Uplink) facts(m *wire.Message, producer string) edge.EntryMetadata {
-	f := edge.EntryMetadata{
-		Producer: producer, SequenceID: m.SequenceID, HighestSequenceID: m.SequenceID,
-		Messages: m.NumMessages, Batch: m.Batch, Encrypted: m.EncryptionKeys > 0, KeyHash: m.Slot(),
-		Key: m.PartitionKey, KeyBinary: m.PartitionKeyB64, Tombstone: m.NullValue,
-		PublishTime: m.PublishTime, Event: m.EventTime, Schema: m.SchemaVersion,
-	}
-	if m.IsChunk() {
-		f.Chunk = edge.Chunk{UUID: string(m.UUID), ID: m.ChunkID, Total: m.NumChunks}
-	}
-	u.broker.Stamp(&f)
-	return f
+	m, err := p.NewMessage(data)
+	m.Meta.Downlink = true
+	m.Meta.SequenceID, m.Meta.HighestSequenceID = sequence, sequence+int64(m.Meta.Messages)-1
+	return m, err
 }

@@ -12,7 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
-	"wayside/edge/memory"
+	"wayside/edge/inproc"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -110,14 +110,11 @@ func (u *Uplink) attended(ctx context.Context, do func(context.Context) error) e
 	return <-done
 }
 
-// idleSeat is a consumer that asks for nothing: it only acknowledges.
-type idleSeat struct{}
-
 // takeParkedSeat joins the reserved subscription. Whoever reads it alone keeps others out.
 func takeParkedSeat(ctx context.Context, t *edge.Topic) (*edge.Consumer, error) {
 	c, err := t.Subscribe(ctx, edge.SubscribeOptions{
 		Name: parkedSubscription, Type: edge.Shared, Durable: true, Consumer: "uplink", Epoch: -1, Own: true,
-	}, idleSeat{}, self{})
+	}, inproc.Discard{}, localPeer)
 	var busy *edge.InUseError
 	if errors.As(err, &busy) || errors.Is(err, edge.ErrConsumerBusy) || errors.Is(err, edge.ErrTypeMismatch) {
 		return nil, refuse("a client reads the subscription %s of %s alone: end it first", parkedSubscription, t.Name())
@@ -341,30 +338,17 @@ func (u *Uplink) landParked(ctx context.Context, e *parkedEntry) error {
 }
 
 func (u *Uplink) publishParked(ctx context.Context, to edge.TopicName, name string, meta *pulsarpb.MessageMetadata, payload []byte) error {
-	t, err := u.broker.Open(ctx, to, true)
+	p, err := u.openLocalProducer(ctx, to, name)
 	if err != nil {
 		return err
 	}
-	p, err := t.AddProducer(ctx, edge.ProducerOptions{Name: name, UserProvided: true, Deduplicate: true, Own: true}, nobody{}, self{})
+	defer p.Close()
+	m, err := downlinkMessage(p, meta, payload, 0)
 	if err != nil {
 		return err
 	}
-	defer p.Close(func() {})
-	answer := make(chan error, 1)
-	m, err := u.downlinkMessage(meta, payload, name, 0)
-	if err != nil {
-		return err
-	}
-	if m.Lease, err = u.broker.Memory().Acquire(ctx, memory.PoolPublish, int64(len(m.Data))); err != nil {
-		return err
-	}
-	p.Publish(m, func(_ edge.Receipt, err error) { answer <- err })
-	select {
-	case err := <-answer:
-		return err
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+	_, err = p.Publish(ctx, m)
+	return err
 }
 
 // parkedSchema asks the cloud again for the schema that a message had there.
@@ -387,21 +371,3 @@ func (u *Uplink) parkedSchema(e *parkedEntry, to edge.TopicName, version string)
 	}
 	return made.version, nil
 }
-
-// WritableBytes is none: nothing is asked for.
-func (idleSeat) WritableBytes() int { return 0 }
-
-// Deliver does not happen.
-func (idleSeat) Deliver(d edge.Delivery) { d.Lease.Release() }
-
-// Flush does not happen.
-func (idleSeat) Flush() {}
-
-// ActiveChanged needs nothing.
-func (idleSeat) ActiveChanged(bool) {}
-
-// EndReached needs nothing.
-func (idleSeat) EndReached() {}
-
-// Closed is found out by the acknowledgement.
-func (idleSeat) Closed(error) {}

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/inproc"
 	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
@@ -20,8 +21,8 @@ import (
 // does not park twice. Only one message of a topic is on its way at a time.
 type parker struct {
 	f        *forwarder
-	busy     bool           // a message is on its way; until then producer is the goroutine's
-	producer *edge.Producer // nil without
+	busy     bool             // a message is on its way; until then producer is the goroutine's
+	producer *inproc.Producer // nil without
 }
 
 // park makes an item durable on the parking topic, in the background.
@@ -45,40 +46,19 @@ func (p *parker) park(it *item) {
 	})
 }
 
-// publish hands the entry to the parking topic and waits until it is durable.
-func (p *parker) publish(ctx context.Context, name string, data []byte) error {
-	if err := p.open(ctx, name); err != nil {
-		return err
+// publish writes the entry to the dead letter topic and waits until it is durable.
+func (p *parker) publish(ctx context.Context, name string, data []byte) (err error) {
+	if p.producer == nil {
+		if p.producer, err = p.f.up.openLocalProducer(edge.ForBrokerTopic(ctx), p.f.parkOn, name); err != nil {
+			return err
+		}
 	}
-	m, err := wire.ParseMessage(data)
+	m, err := p.producer.NewMessage(data)
 	if err != nil {
 		return err
 	}
-	grant, err := p.f.up.broker.Memory().Acquire(ctx, memory.PoolPublish, int64(len(data)))
-	if err != nil {
-		return err
-	}
-	facts := p.f.up.facts(&m, name)
-	facts.Chunk, facts.Schema = edge.Chunk{}, nil // of another topic
-	answer := make(chan error, 1)
-	p.producer.Publish(edge.Message{Meta: facts, Data: data, Lease: grant}, func(_ edge.Receipt, err error) { answer <- err })
-	select {
-	case err := <-answer:
-		return err
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
-
-func (p *parker) open(ctx context.Context, name string) error {
-	if p.producer != nil {
-		return nil
-	}
-	t, err := p.f.up.broker.Open(edge.ForBrokerTopic(ctx), p.f.parkOn, true)
-	if err != nil {
-		return err
-	}
-	p.producer, err = t.AddProducer(ctx, edge.ProducerOptions{Name: name, UserProvided: true, Deduplicate: true, Own: true}, nobody{}, self{})
+	m.Meta.Chunk, m.Meta.Schema, m.Meta.DeliverAt = edge.Chunk{}, nil, 0 // these apply to the source topic only
+	_, err = p.producer.Publish(ctx, m)
 	return err
 }
 
@@ -96,7 +76,7 @@ func (p *parker) leave() {
 
 func (p *parker) close() {
 	if p.producer != nil {
-		p.producer.Close(func() {})
+		p.producer.Close()
 		p.producer = nil
 	}
 }
@@ -198,26 +178,14 @@ func pair(key, value string) *pulsarpb.KeyValue {
 	return &pulsarpb.KeyValue{Key: proto.String(key), Value: proto.String(value)}
 }
 
-// self is the uplink as the core's peer: it is always alive.
-type self struct{}
+// localPeer identifies the uplink in the statistics of local topics.
+var localPeer = inproc.Peer{Addr: "uplink", ClientVersion: "wayside uplink"}
 
-// Alive is true: the uplink lives as long as the broker.
-func (self) Alive(context.Context) bool { return true }
-
-// Address is no network address.
-func (self) Address() string { return "uplink" }
-
-// Principal is none.
-func (self) Principal() string { return "" }
-
-// Version tells what the peer is.
-func (self) Version() string { return "wayside uplink" }
-
-// nobody takes no word of a producer's end: the next publish finds out.
-type nobody struct{}
-
-// Ready is not told to shared producers.
-func (nobody) Ready(int64) {}
-
-// Closed is found out by the next publish.
-func (nobody) Closed(error) {}
+// openLocalProducer adds a deduplicating producer to a local topic, which is created if necessary.
+func (u *Uplink) openLocalProducer(ctx context.Context, topic edge.TopicName, name string) (*inproc.Producer, error) {
+	t, err := u.broker.Open(ctx, topic, true)
+	if err != nil {
+		return nil, err
+	}
+	return inproc.NewProducer(ctx, u.broker, t, edge.ProducerOptions{Name: name, UserProvided: true, Deduplicate: true, Own: true}, localPeer)
+}

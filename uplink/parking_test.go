@@ -33,7 +33,7 @@ func (r *rig) crash() {
 func (r *rig) parked(n int) []wire.Message {
 	r.t.Helper()
 	got := make(receiver, 1000)
-	c, err := r.topic("wayside.parked").Subscribe(r.context(), edge.SubscribeOptions{Name: "look", Epoch: -1, Start: &edge.Earliest}, got, self{})
+	c, err := r.topic("wayside.parked").Subscribe(r.context(), edge.SubscribeOptions{Name: "look", Epoch: -1, Start: &edge.Earliest}, got, localPeer)
 	if err != nil {
 		r.t.Fatal(err)
 	}

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/inproc"
 	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
@@ -31,7 +32,7 @@ func (s shape) order(i int) string {
 func (r *rig) waited(name string, n int, order func(int) string) {
 	r.t.Helper()
 	payloads, topic := wiretest.Readings(), r.topic(name)
-	p, err := topic.AddProducer(r.context(), edge.ProducerOptions{Name: "sensor"}, nobody{}, self{})
+	p, err := topic.AddProducer(r.context(), edge.ProducerOptions{Name: "sensor"}, inproc.Discard{}, localPeer)
 	if err != nil {
 		r.t.Fatal(err)
 	}

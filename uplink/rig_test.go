@@ -12,6 +12,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/edgetest"
+	"wayside/edge/inproc"
 	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
@@ -142,7 +143,7 @@ func (r *rig) put(topic string, meta *pulsarpb.MessageMetadata, facts edge.Entry
 	p := r.producers[topic]
 	if p == nil {
 		var err error
-		if p, err = r.topic(topic).AddProducer(r.context(), edge.ProducerOptions{Name: "sensor"}, nobody{}, self{}); err != nil {
+		if p, err = r.topic(topic).AddProducer(r.context(), edge.ProducerOptions{Name: "sensor"}, inproc.Discard{}, localPeer); err != nil {
 			r.t.Fatal(err)
 		}
 		r.producers[topic] = p

@@ -29,8 +29,8 @@ var layers = []struct {
 	{"docs/...", nil},
 
 	// Front ends and the uplink never import each other or the store.
-	{"edge/pulsar", slices.Concat(core, codec)},
-	{"edge/admin/...", slices.Concat(core, codec, []string{"edge/admin/...", "edge/inproc"})},
+	{"edge/pulsar", slices.Concat(core, codec, []string{"edge/inproc"})},
+	{"edge/admin/...", slices.Concat(core, codec, []string{"edge/admin/...", "edge/inproc", "uplink/api"})},
 	{"uplink/...", slices.Concat(core, codec, []string{"uplink/...", "edge/inproc", "edge/auth"})},
 	{"edge/inproc", slices.Concat(core, codec)},
 

@@ -109,10 +109,6 @@ const (
 	// maxName is how long names of producers, consumers and subscriptions may be.
 	// Dead letter producers of the Java client have the longest, of some topic names.
 	maxName = 2 << 10
-	// maxKey is the longest key kept among an entry's facts.
-	maxKey = 64 << 10
-	// maxChunkID is the longest id of a chunked message that is kept apart.
-	maxChunkID = 1 << 10
 	// maxMetadata bounds what a consumer says of itself (protocol 2.9), and
 	// maxProducerMetadata a producer, for which the reference has no bound.
 	maxMetadata         = 1 << 10

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/inproc"
 	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
@@ -140,17 +141,14 @@ func (s *session) describe(m *edge.Message) error {
 	case w.Check(maxBatch) != nil:
 		return fmt.Errorf("%w: The batch cannot hold as many messages as it claims", edge.ErrBadMessage)
 	}
+	m.Meta = inproc.EntryMetadata(&w)
 	f := &m.Meta
 	f.SequenceID = s.send.SequenceID
 	f.HighestSequenceID = max(f.SequenceID, s.send.HighestSequenceID)
-	f.Messages, f.Batch = max(w.NumMessages, 1), w.Batch
-	f.KeyHash = w.Slot()
-	s.describeTxn(f, &w)
-	s.describeContent(f, &w)
-	f.PublishTime, f.Event = w.PublishTime, w.EventTime
-	if w.HasDeliverAt {
-		f.DeliverAt = w.DeliverAt
+	if w.HasMarker {
+		f.Marker = w.Marker
 	}
+	s.describeTxn(f, &w)
 	s.stamp(f)
 	return nil
 }
@@ -180,24 +178,6 @@ func (s *session) describeTxn(f *edge.EntryMetadata, w *wire.Message) {
 		f.InTxn, f.Txn = true, edge.TxnID{Most: s.send.TxnMost, Least: s.send.TxnLeast}
 	case w.HasTxn && !w.HasMarker:
 		f.InTxn, f.Txn = true, edge.TxnID{Most: w.TxnMost, Least: w.TxnLeast}
-	}
-}
-
-// describeContent states what kind of content an entry has.
-func (s *session) describeContent(f *edge.EntryMetadata, w *wire.Message) {
-	if w.HasPartitionKey && len(w.PartitionKey) <= maxKey {
-		f.Key, f.KeyBinary = w.PartitionKey, w.PartitionKeyB64
-	}
-	f.Tombstone = w.NullValue
-	f.Encrypted = w.EncryptionKeys > 0
-	if w.HasMarker {
-		f.Marker = w.Marker
-	}
-	if w.HasSchemaVersion {
-		f.Schema = w.SchemaVersion
-	}
-	if w.IsChunk() && len(w.UUID) <= maxChunkID && w.ChunkID >= 0 && w.ChunkID < w.NumChunks {
-		f.Chunk = edge.Chunk{UUID: string(w.UUID), ID: w.ChunkID, Total: w.NumChunks}
 	}
 }
 

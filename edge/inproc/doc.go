@@ -1,0 +1,8 @@
+// Package inproc lets code inside the broker's process act as a Pulsar client without a
+// connection. The uplink uses it for dead letters and downlinks, and the dashboard for test
+// messages.
+//
+// The core stores entries as opaque bytes, together with an [edge.EntryMetadata] that the
+// publisher supplies. [EntryMetadata] derives that value from the Pulsar metadata of an entry.
+// The Pulsar front end uses it too, so an entry is described the same way on every path.
+package inproc
