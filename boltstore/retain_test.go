@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 )
 
 // winBack does all that a running store does for want of space, within a limit.
@@ -66,12 +67,12 @@ func TestCompactLeavesWhatRetentionKeeps(t *testing.T) {
 	kept, wanted := wasteful(t, o, 4<<20)
 	for _, minutes := range []int64{-1, 0} {
 		s := mustOpen(t, o)
-		b, err := edge.NewBroker(s, edge.DefaultOptions())
+		b, err := broker.NewBroker(s, broker.DefaultOptions())
 		if err != nil {
 			t.Fatal(err)
 		}
-		must(t, b.ChangePolicies(t.Context(), "public/default", func(p *edge.Policies) error {
-			p.Retention = &edge.Retention{Minutes: minutes, MiB: -1}
+		must(t, b.ChangePolicies(t.Context(), "public/default", func(p *broker.Policies) error {
+			p.Retention = &broker.Retention{Minutes: minutes, MiB: -1}
 			return nil
 		}))
 		must(t, b.Close(t.Context()))
@@ -91,10 +92,10 @@ func TestCompactLeavesWhatRetentionKeeps(t *testing.T) {
 func TestCompactLeavesWhatTheConfigurationKeeps(t *testing.T) {
 	o := testOptions(t)
 	kept, wanted := wasteful(t, o, 4<<20)
-	for _, retention := range []*edge.Retention{{Minutes: -1, MiB: -1}, nil} {
-		s, configured := mustOpen(t, o), edge.DefaultOptions()
-		configured.Namespaces = map[string]*edge.Policies{"public/default": {Retention: retention}}
-		b, err := edge.NewBroker(s, configured)
+	for _, retention := range []*broker.Retention{{Minutes: -1, MiB: -1}, nil} {
+		s, configured := mustOpen(t, o), broker.DefaultOptions()
+		configured.Namespaces = map[string]*broker.Policies{"public/default": {Retention: retention}}
+		b, err := broker.NewBroker(s, configured)
 		must(t, err)
 		must(t, b.Close(t.Context()))
 		must(t, s.Close())

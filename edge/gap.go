@@ -18,9 +18,9 @@ type Gap struct {
 	// went. Up to First there are none.
 	Unsure uint64 `json:"u,omitempty"`
 
-	// held is behind those that the consumer had when the others were dropped: it may bring
+	// Held is behind those that the consumer had when the others were dropped: it may bring
 	// them yet. Up to First there are none.
-	held uint64
+	Held uint64 `json:"-"`
 	// told is set once somebody may have told of it: then it does not grow any more.
 	told bool
 }
@@ -50,14 +50,14 @@ func (l DropReason) String() string {
 // maxGaps bounds what a cursor keeps: beyond it the last gap grows over what lies between.
 const maxGaps = 16
 
-// gapsProperty is where gaps are among the properties of a cursor's state.
-const gapsProperty = "wayside.gaps"
+// GapsProperty is where gaps are among the properties of a cursor's state.
+const GapsProperty = "wayside.gaps"
 
-// gaps are ascending and apart from each other.
-type gaps []Gap
+// Gaps are ascending and apart from each other.
+type Gaps []Gap
 
-// add notes one. What is noted already stays as it is.
-func (l gaps) add(g Gap) gaps {
+// Add notes one. What is noted already stays as it is.
+func (l Gaps) Add(g Gap) Gaps {
 	i := 0
 	for ; i < len(l) && l[i].First <= g.Last; i++ {
 		old := &l[i]
@@ -69,7 +69,7 @@ func (l gaps) add(g Gap) gaps {
 			l = l.insert(i, before)
 			i += len(l) - n
 		}
-		if g.cut(next); g.First > g.Last {
+		if g.Cut(next); g.First > g.Last {
 			return l
 		}
 	}
@@ -77,7 +77,7 @@ func (l gaps) add(g Gap) gaps {
 }
 
 // insert puts one between two others, or joins it with one of them.
-func (l gaps) insert(i int, g Gap) gaps {
+func (l Gaps) insert(i int, g Gap) Gaps {
 	switch {
 	case i > 0 && (l[i-1].follows(&g) || len(l) >= maxGaps):
 		l[i-1].Last = g.Last
@@ -93,11 +93,11 @@ func (l gaps) insert(i int, g Gap) gaps {
 
 // follows reports whether the next gap is a part of g: nothing was brought between them.
 func (g *Gap) follows(next *Gap) bool {
-	return !g.told && g.Why == next.Why && g.Last+1 == next.First && next.held <= next.First
+	return !g.told && g.Why == next.Why && g.Last+1 == next.First && next.Held <= next.First
 }
 
-// cut leaves only what is missing from an index on, if some was.
-func (g *Gap) cut(first uint64) {
+// Cut leaves only what is missing from an index on, if some was.
+func (g *Gap) Cut(first uint64) {
 	if first > g.First {
 		g.Bytes = g.part(g.Last + 1 - min(first, g.Last+1))
 		g.First = first
@@ -107,7 +107,7 @@ func (g *Gap) cut(first uint64) {
 // end leaves only what is missing before an index, which lies within.
 func (g *Gap) end(behind uint64) {
 	g.Bytes = g.part(behind - g.First)
-	g.Last, g.held, g.Unsure = behind-1, min(g.held, behind), min(g.Unsure, behind)
+	g.Last, g.Held, g.Unsure = behind-1, min(g.Held, behind), min(g.Unsure, behind)
 }
 
 // part is about the bytes of so many of its messages.
@@ -115,12 +115,12 @@ func (g *Gap) part(messages uint64) int64 {
 	return int64(float64(g.Bytes) * float64(messages) / float64(g.Messages()))
 }
 
-// brought is told that the consumer is done with everything below an index: what it had of
+// Brought is told that the consumer is done with everything below an index: what it had of
 // a gap is not missing.
-func (l gaps) brought(next uint64) gaps {
+func (l Gaps) Brought(next uint64) Gaps {
 	kept := l[:0]
 	for _, g := range l {
-		g.cut(min(next, g.held))
+		g.Cut(min(next, g.Held))
 		if g.First <= g.Last {
 			kept = append(kept, g)
 		}
@@ -128,18 +128,18 @@ func (l gaps) brought(next uint64) gaps {
 	return kept
 }
 
-// lost is told that the consumer has gone, with all that it had.
-func (l gaps) lost() {
+// Lost is told that the consumer has gone, with all that it had.
+func (l Gaps) Lost() {
 	for i := range l {
-		if g := &l[i]; g.held > g.First {
-			g.Unsure = max(g.Unsure, g.held)
+		if g := &l[i]; g.Held > g.First {
+			g.Unsure = max(g.Unsure, g.Held)
 		}
-		l[i].held = 0
+		l[i].Held = 0
 	}
 }
 
-// back is told that everything from an index on is read again.
-func (l gaps) back(next uint64) gaps {
+// Back is told that everything from an index on is read again.
+func (l Gaps) Back(next uint64) Gaps {
 	i := 0
 	for i < len(l) && l[i].Last < next {
 		i++
@@ -151,10 +151,10 @@ func (l gaps) back(next uint64) gaps {
 	return l[:i]
 }
 
-// ready are those of which it is known what is missing.
-func (l gaps) ready() (list []Gap) {
+// Ready are those of which it is known what is missing.
+func (l Gaps) Ready() (list []Gap) {
 	for i := range l {
-		if l[i].held <= l[i].First {
+		if l[i].Held <= l[i].First {
 			l[i].told = true
 			list = append(list, l[i])
 		}
@@ -162,48 +162,48 @@ func (l gaps) ready() (list []Gap) {
 	return list
 }
 
-// count adds up what is known to be missing, by reason.
-func (l gaps) count(sums *[NumDropReasons]int64) {
+// Count adds up what is known to be missing, by reason.
+func (l Gaps) Count(sums *[NumDropReasons]int64) {
 	for i := range l {
-		sums[l[i].Why] += int64(l[i].Last + 1 - max(l[i].First, l[i].held))
+		sums[l[i].Why] += int64(l[i].Last + 1 - max(l[i].First, l[i].Held))
 	}
 }
 
-// settle drops one that somebody has told of.
-func (l gaps) settle(g *Gap) gaps {
+// Settle drops one that somebody has told of.
+func (l Gaps) Settle(g *Gap) Gaps {
 	i := slices.IndexFunc(l, func(old Gap) bool { return old.First == g.First })
 	switch {
 	case i < 0:
 		return l
 	case l[i].Last > g.Last: // there was no room for more of them
-		l[i].cut(g.Last + 1)
+		l[i].Cut(g.Last + 1)
 		return l
 	}
 	return slices.Delete(l, i, i+1)
 }
 
-// within puts gaps into the properties of a state.
-func (l gaps) within(props map[string]string) map[string]string {
+// Within puts gaps into the properties of a state.
+func (l Gaps) Within(props map[string]string) map[string]string {
 	if len(l) == 0 {
 		return props
 	}
 	all := map[string]string{}
 	maps.Copy(all, props)
 	l = slices.Clone(l)
-	l.lost()                   // for whoever reads this the consumer has gone
+	l.Lost()                   // for whoever reads this the consumer has gone
 	text, _ := json.Marshal(l) // numbers alone: it cannot fail
-	all[gapsProperty] = string(text)
+	all[GapsProperty] = string(text)
 	return all
 }
 
-// gapsWithin takes them out again. Who held messages when the state was saved has gone,
+// GapsWithin takes them out again. Who held messages when the state was saved has gone,
 // and may have told of any.
-func gapsWithin(props map[string]string) (map[string]string, gaps) {
-	text, ok := props[gapsProperty]
+func GapsWithin(props map[string]string) (map[string]string, Gaps) {
+	text, ok := props[GapsProperty]
 	if !ok {
 		return props, nil
 	}
-	var l gaps
+	var l Gaps
 	if json.Unmarshal([]byte(text), &l) != nil {
 		l = nil // set by a client: the store has checksums
 	}
@@ -212,7 +212,7 @@ func gapsWithin(props map[string]string) (map[string]string, gaps) {
 		l[i].told = true
 	}
 	props = maps.Clone(props)
-	delete(props, gapsProperty)
+	delete(props, GapsProperty)
 	if len(props) == 0 {
 		props = nil
 	}

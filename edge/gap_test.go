@@ -13,7 +13,7 @@ import (
 func TestGapsModel(t *testing.T) {
 	for seed := range uint64(300) {
 		rng := rand.New(rand.NewPCG(seed, 3))
-		var l gaps
+		var l Gaps
 		why, held := map[uint64]DropReason{}, map[uint64]bool{}
 		mark, given, full := uint64(0), uint64(0), false
 		for range 60 {
@@ -29,34 +29,34 @@ func TestGapsModel(t *testing.T) {
 						delete(why, i)
 					}
 				}
-				l, mark = l.brought(next), max(mark, next)
+				l, mark = l.Brought(next), max(mark, next)
 			case 3: // it goes
-				l.lost()
+				l.Lost()
 				clear(held)
 				given = mark
 			case 4: // a message cannot be read, behind what was given
 				i := max(mark, given) + uint64(rng.IntN(5))
 				if _, known := why[i]; !known {
-					l, why[i] = l.add(Gap{First: i, Last: i, Why: DropDamage}), DropDamage
+					l, why[i] = l.Add(Gap{First: i, Last: i, Why: DropDamage}), DropDamage
 				}
 			case 5:
 				g := Gap{First: mark, Last: mark + uint64(rng.IntN(12)), Why: DropFull}
-				g.held = min(max(given, g.First), g.Last+1)
+				g.Held = min(max(given, g.First), g.Last+1)
 				for i := g.First; i <= g.Last; i++ {
 					if _, known := why[i]; !known {
-						why[i], held[i] = g.Why, i < g.held
+						why[i], held[i] = g.Why, i < g.Held
 					}
 				}
-				l, mark = l.add(g), g.Last+1
+				l, mark = l.Add(g), g.Last+1
 				given = max(given, mark)
 			}
 			if full = full || len(l) == maxGaps; len(l) > maxGaps {
 				t.Fatalf("seed %d: %d gaps", seed, len(l))
 			}
 		}
-		_, again := gapsWithin(l.within(nil))
-		l.lost()
-		l.ready()
+		_, again := GapsWithin(l.Within(nil))
+		l.Lost()
+		l.Ready()
 		if len(l) > 0 && !reflect.DeepEqual(l, again) {
 			t.Fatalf("seed %d: %+v came back as %+v", seed, l, again)
 		}
@@ -81,15 +81,15 @@ func TestGapsModel(t *testing.T) {
 }
 
 func TestGapsGoBackWithTheCursor(t *testing.T) {
-	l := gaps{{First: 10, Last: 19, Bytes: 100}, {First: 30, Last: 39, Bytes: 100}}
-	for next, want := range map[uint64]gaps{
+	l := Gaps{{First: 10, Last: 19, Bytes: 100}, {First: 30, Last: 39, Bytes: 100}}
+	for next, want := range map[uint64]Gaps{
 		5: {}, 10: {}, 15: {{First: 10, Last: 14, Bytes: 50}}, 20: {l[0]}, 30: {l[0]}, 40: l,
 	} {
-		if got := slices.Clone(l).back(next); !slices.Equal(got, want) {
+		if got := slices.Clone(l).Back(next); !slices.Equal(got, want) {
 			t.Errorf("back to %d: %+v", next, got)
 		}
 	}
-	if got := slices.Clone(l).settle(&l[0]); !slices.Equal(got, l[1:]) {
+	if got := slices.Clone(l).Settle(&l[0]); !slices.Equal(got, l[1:]) {
 		t.Errorf("after the first was told: %+v", got)
 	}
 }

@@ -1,11 +1,6 @@
 package edge
 
-import (
-	"errors"
-	"fmt"
-	"strings"
-	"syscall"
-)
+import "fmt"
 
 // Severity ranks a Problem.
 type Severity string
@@ -52,61 +47,59 @@ func (l *Problems) AddIncident(code string, severity Severity, count int64, unit
 	}
 }
 
-// Health returns the problems of the broker and its store. It does not block on the disk.
-// Every counter of lost messages, and every limit that stops delivery, belongs here.
-func (b *Broker) Health() Problems {
-	var l Problems
-	st := b.store.Stats()
-	if st.Failed != nil {
-		l.Add("storage_failed", SeverityCritical, "publishing is refused: %v; check the storage device with wayside doctor", st.Failed)
-	}
-	if st.Quota > 0 && st.BacklogBytes >= st.Quota {
-		severity := SeverityCritical
-		if b.opts.WhenFull == FullDropOldest { // publishes are still accepted
-			severity = SeverityWarning
-		}
-		l.Add("quota_exceeded", severity, "the store is full: the backlog is %d bytes of a quota of %d; restore the consumer or the uplink, or raise storage.quota",
-			st.BacklogBytes, st.Quota)
-	} else if st.Quota > 0 && st.BacklogBytes > st.Quota/10*8 {
-		l.Add("quota_nearly_full", SeverityInfo, "the backlog uses %d%% of storage.quota", st.BacklogBytes*100/st.Quota)
-	}
-	if count, first := b.quotaBlockedTopics(); count > 0 {
-		l.Add("backlog_quota_exceeded", SeverityWarning, "a backlog quota refuses producers on %d topic(s), including %s; restore the consumer or the uplink, or raise the quota", count, first)
-	}
-	if b.shortage.lasts() {
-		l.Add("disk_full", SeverityCritical, "publishing is refused: no room on the disk or within storage.file_limit; free disk space or raise the limit")
-	}
-	if problem := b.memoryProblem(); problem != "" {
-		l.Add("memory_full", SeverityWarning, "%s", problem)
-	}
-	paused := b.pausedSubscriptions()
-	for reason := PausedConsumerUnacked; reason <= PausedReplayLimit; reason++ {
-		if paused[reason] > 0 {
-			l.Add("delivery_paused", SeverityWarning, "delivery is paused on %d subscription(s): %v", paused[reason], reason)
-		}
-	}
-	if clock := b.Clock(); clock.Lost {
-		l.Add("clock_wrong", SeverityWarning, "the system clock is wrong: %s", clock.Reason)
-	} else if !clock.Trusted {
-		l.Add("clock_untrusted", SeverityInfo, "the system clock is not trusted yet: %s", clock.Reason)
-	}
-	if len(st.RecoveryNotes) > 0 {
-		l.AddIncident("storage_damaged", SeverityError, 1, "", "the store was damaged at startup: "+strings.Join(st.RecoveryNotes, "; "))
-	}
-	st.Damage.addProblems(&l)
-	l.AddIncident("entries_unreadable", SeverityError, b.counts.lost.Load(), "range",
-		"of entries skipped as damaged or missing; check the storage device with wayside doctor")
-	l.AddIncident("backlog_dropped", SeverityError, b.counts.dropped.Load(), "entry",
-		"dropped by a backlog quota or by storage.when_full: drop-oldest; restore the consumer or the uplink, or raise the quota that the log names")
-	return l
+// Damage reports what a store has found to be unreadable since it was opened. The store
+// finds most structural damage while opening. It finds a corrupt entry when a consumer
+// first reads it.
+type Damage struct {
+	// Messages and Entries count stored data that is lost, whether or not a subscription
+	// had acknowledged it. Each message counts once, also across restarts.
+	// If a ledger's metadata is lost too, Entries
+	// is an estimate.
+	Messages, Entries int64
+	// Topics lists the topics with the largest losses, largest first, at most MaxDamageTopics.
+	Topics []TopicLoss
+	// Uncounted reports that the records needed to count the loss are themselves lost,
+	// for example with the main file. Messages is then an estimate.
+	Uncounted bool
+	// TornCommit reports that opening discarded an incomplete last commit. If a power cut
+	// interrupted it, it was never acknowledged and nothing is lost.
+	TornCommit bool
+	// Metadata counts corrupt or lost subscription states, topic properties, producer
+	// sequences and values.
+	Metadata int64
+	// Quarantined counts topics that refuse writes until the next start repairs them.
+	Quarantined int
+	// Values lists the keys of the values that were corrupt at opening. ScanValues skips them.
+	Values []string
 }
 
-// StorageFailure returns an error that wraps ErrStorage while the store refuses all writes, and
-// nil otherwise. A full disk is not a failure: storage.when_full decides what producers see then.
-func (b *Broker) StorageFailure() error {
-	err := b.store.Stats().Failed
-	if err == nil || errors.Is(err, ErrStoreFull) || errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
-		return nil
+// MaxDamageTopics bounds Damage.Topics.
+const MaxDamageTopics = 20
+
+// TopicLoss is one topic's share of a Damage.
+type TopicLoss struct {
+	Topic    string `json:"topic"`
+	Messages int64  `json:"messages"`
+	Entries  int64  `json:"entries"`
+}
+
+// AddProblems appends the health problems that d causes.
+func (d *Damage) AddProblems(l *Problems) {
+	if d.Messages > 0 {
+		worst := d.Topics[0]
+		l.AddIncident("messages_lost", SeverityError, d.Messages, "message",
+			fmt.Sprintf("lost to storage damage, including %d of %s; check the storage device with wayside doctor", worst.Messages, worst.Topic))
 	}
-	return fmt.Errorf("%w: %w", ErrStorage, err)
+	if d.Uncounted {
+		l.AddIncident("messages_lost_uncounted", SeverityError, 1, "",
+			"an unknown number of messages may be lost, because the records that count them are damaged; see the log")
+	}
+	if d.TornCommit {
+		l.Add("commit_discarded", SeverityInfo, "an incomplete last commit was discarded at startup; this is normal after a power cut, otherwise check the storage device with wayside doctor")
+	}
+	l.AddIncident("metadata_lost", SeverityError, d.Metadata, "record",
+		"of subscriptions, policies or other metadata lost to storage damage; the log names each one")
+	if d.Quarantined > 0 {
+		l.Add("topic_quarantined", SeverityError, "%d damaged topics refuse writes; restart the broker to repair them", d.Quarantined)
+	}
 }

@@ -120,8 +120,8 @@ type ReadResult struct {
 	// count as acknowledged for whoever wanted them.
 	Lost []Range
 
-	passed Position // of a compacted form: everything up to it is read or was taken out
-	sole   bool     // the entries' bytes are nobody else's
+	Passed Position // of a compacted form: everything up to it is read or was taken out
+	Sole   bool     // the entries' bytes are nobody else's
 }
 
 // MaxProperties bounds a topic's own small state, in bytes. MaxSequences is the
@@ -145,7 +145,7 @@ type SequenceState struct {
 func (s SequenceState) Advance(f *EntryMetadata) SequenceState {
 	switch {
 	case f.Marker != 0:
-	case f.Chunk.sharesSequence():
+	case f.Chunk.SharesSequence():
 		s.ChunkUUID, s.ChunkID = f.Chunk.UUID, f.Chunk.ID
 	default:
 		s.Highest = max(s.Highest, f.HighestSequenceID, f.SequenceID)
@@ -251,3 +251,15 @@ type RoomReader interface {
 	// Their bytes are the caller's alone, and come from spares, which may be nil.
 	ReadInto(room []Entry, spares *Spares, want []Range, maxEntries, maxBytes int) (ReadResult, error)
 }
+
+// Start and End are the first and the last position of the run.
+func (r EntryRange) Start() Position { return Position{r.Ledger, r.First} }
+
+// End is the last position of the run.
+func (r EntryRange) End() Position { return Position{r.Ledger, r.Last} }
+
+// Len is the number of positions in the run, 0 for one that ends before it begins.
+func (r EntryRange) Len() int64 { return max(0, r.Last-r.First+1) }
+
+// Range is the run as a range.
+func (r EntryRange) Range() Range { return Range{r.Start(), r.End()} }

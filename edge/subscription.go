@@ -1,14 +1,6 @@
 package edge
 
-import (
-	"fmt"
-	"slices"
-	"sync"
-	"sync/atomic"
-	"time"
-
-	"wayside/edge/memory"
-)
+import "time"
 
 // SubscriptionType is how the consumers of a subscription share its messages.
 type SubscriptionType int
@@ -26,290 +18,127 @@ func (k SubscriptionType) String() string {
 	return [...]string{"Exclusive", "Shared", "Failover", "Key_Shared"}[k]
 }
 
-func (k SubscriptionType) valid() bool { return k >= Exclusive && k <= KeyShared }
+func (k SubscriptionType) Valid() bool { return k >= Exclusive && k <= KeyShared }
 
-// shares reports whether several consumers get different entries, so that what each
+// IsShared reports whether several consumers get different entries, so that what each
 // of them holds has to be known.
-func (k SubscriptionType) shares() bool { return k == Shared || k == KeyShared }
+func (k SubscriptionType) IsShared() bool { return k == Shared || k == KeyShared }
 
-// Subscription is a named reader of a topic. What it decides stands in dispatch.go,
-// ack.go, redeliver.go and seek.go; here is who may join, and what happens when they leave.
-type Subscription struct {
-	topic   *Topic
-	name    string
-	durable bool
-	counts  counters
-	// marked is the mark-delete for those who follow it without the lock.
-	marked atomic.Pointer[Position]
-	// followers read only up to marked; replaced as a whole under the topic's lock.
-	followers atomic.Pointer[[]*Subscription]
-	dropped   atomic.Bool   // no longer the topic's: nobody may begin to follow it
-	state     atomic.Int32  // of the dispatch: idle, running, again, stopped
-	deaf      atomic.Bool   // new entries change nothing until something else wakes it
-	working   sync.Mutex    // held as long as the dispatch runs
-	hand      *hand         // who runs it; guarded by working
-	behind    *Subscription // the next in the crew's line; guarded by its lock
-	save      func() CursorState
-	place     compactedPlace // where reading goes on; guarded by working
+// InitialPosition is where a new durable subscription begins.
+type InitialPosition int
 
-	mu          sync.Mutex
-	closed      error         // why nothing works any more
-	pause       chan struct{} // open while being created or sought; waiters look again when it closes
-	cursor      *Cursor
-	txns        *txnAcks // nil as long as no transaction has acknowledged anything
-	kind        SubscriptionType
-	typed       bool // kind is meant: a consumer came since the load
-	sticky      bool
-	outOfOrder  bool
-	consumers   []*Consumer // by priority, then as they came
-	dispatch    dispatcher
-	generation  uint64 // raised by everything that makes a running read stale
-	timer       *time.Timer
-	pace        *pace                 // nil until a rate is looked at
-	follow      *Subscription         // only up to its mark-delete, nil for all
-	brought     uint64                // the consumer is done with every message below this index
-	told        [NumDropReasons]int64 // messages of gaps that somebody has told of
-	memory      memory.Charge
-	fixedMemory int64       // see subscriptionMemory
-	paused      PauseReason // as of the last plan
-	pauseLogged bool
-	pausedSince time.Time
-	pauseLog    quietly
-	left        time.Time // when its last consumer left, zero if none came since the load
-	keptUntil   time.Time // of a sought non-durable position without consumers
-	average     float64   // messages per entry, to read what permits allow
-	below       *below    // among what only the compacted form holds, nil if it is past that
-	lastMove    atomic.Int64
-	lastAck     atomic.Int64
-	lastFlow    atomic.Int64
-	lastSent    atomic.Int64
-	redelivers  atomic.Int64
-	expired     atomic.Int64 // entries
-	// lastExpired is when some did, ms since 1970.
-	lastExpired atomic.Int64
+// Initial positions, numbered as on the wire.
+const (
+	InitialLatest InitialPosition = iota
+	InitialEarliest
+)
+
+// SubscribeOptions is what a client asks for (protocol 2.9).
+type SubscribeOptions struct {
+	ID            uint64 // the client's id, for stats
+	Name          string // of the subscription
+	Type          SubscriptionType
+	Durable       bool
+	Consumer      string // name of the consumer, may be empty or taken
+	Priority      int    // 0 is the best
+	Initial       InitialPosition
+	Start         *Position // where a new non-durable subscription begins, that entry included
+	Rollback      time.Duration
+	ReadCompacted bool
+	Metadata      map[string]string
+	Properties    map[string]string // of the subscription, set when it is made
+	Sticky        bool              // Key_Shared with ranges of its own
+	Ranges        []HashRange
+	OutOfOrder    bool  // Key_Shared may reorder a key when it moves
+	Epoch         int64 // consumer epoch, −1 for none
+	Schema        *Schema
+	AnySchema     bool   // takes whatever schema the topic has
+	AutoSubscribe bool   // a missing durable subscription may be made
+	Own           bool   // the broker's: whatever types of subscriptions are enabled
+	Follow        string // reads only what this other subscription has acknowledged
+
+	Spares *Spares // where an Exclusive or Failover consumer puts the bytes that it is done with (Delivery.Sole), or nil
 }
 
-// keptSeek is how long a sought position of a non-durable subscription waits for its
-// reader to come back (protocol 3.13).
-const keptSeek = time.Minute
-
-func newSubscription(t *Topic, name string, durable bool, c *Cursor) *Subscription {
-	s := &Subscription{topic: t, name: name, durable: durable, cursor: c, average: 1}
-	s.memory, s.fixedMemory = t.account.NewCharge(), subscriptionMemory(name, c.Properties())
-	s.save = s.snapshot
-	s.dispatch = newSingle(s)
-	s.noteMarkLocked()
-	return s
+// AckID is an entry that a client acknowledges.
+type AckID struct {
+	Position Position
+	// AckSet are the messages of a batch that stay unacknowledged, bit i for message i,
+	// least significant first. Nil acknowledges the whole entry.
+	AckSet []uint64
+	Size   int // messages of the batch, 0 if the client does not say
 }
 
-// snapshot is what the store asks for when it writes the cursor.
-func (s *Subscription) snapshot() CursorState {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	state := s.cursor.State()
-	if s.below != nil {
-		state.Attachment = s.below.encode()
-	}
-	return state
+// SeekTarget is where a subscription is to go on.
+type SeekTarget struct {
+	Position Position // this entry comes next; Earliest and Latest are understood
+	AckSet   []uint64 // of a batch: the messages that are still wanted
+	Time     int64    // ms since 1970, with ByTime
+	ByTime   bool     // the first entry published at Time or later comes next
 }
 
-// Name is the subscription's name.
-func (s *Subscription) Name() string { return s.name }
-
-func (s *Subscription) noteMarkLocked() {
-	mark := s.cursor.MarkDelete()
-	old := s.marked.Load()
-	if old != nil && *old == mark {
-		return
-	}
-	s.marked.Store(&mark)
-	if old != nil { // it is no move to come into being
-		s.noteTime(&s.lastMove)
-	}
-	if list := s.followers.Load(); list != nil {
-		for _, f := range *list {
-			f.wake()
-		}
-	}
+// LastID is the answer to GET_LAST_MESSAGE_ID.
+type LastID struct {
+	Last       Position // Earliest if the topic holds nothing
+	Messages   int32    // of the last entry
+	Batch      bool     // the last entry is a batch
+	MarkDelete Position // of the subscription
 }
 
-// changedLocked makes a change of the cursor known: to followers, and to the store.
-// done may be nil; with one a commit is brought on. What is closed is never saved: its
-// cursor may be deleted already.
-func (s *Subscription) changedLocked(done func(error)) {
-	s.noteMarkLocked()
-	s.accountLocked()
-	switch {
-	case s.closed != nil:
-		if done != nil {
-			done(s.closed)
-		}
-	case s.durable && done != nil:
-		s.topic.ledger.SaveCursor(s.name, s.save, func(err error) { s.saved(err); done(err) })
-	case s.durable:
-		s.topic.ledger.SaveCursor(s.name, s.save, nil)
-	case done != nil:
-		done(nil)
-	}
+// SystemSubscription says how the broker's rules treat a subscription.
+type SystemSubscription struct {
+	// Protected is set of one that is not a client's, but holds what has to leave the device, or
+	// waits for a person. What is asked for all subscriptions at once leaves it alone.
+	Protected bool
+	// AllowExpiry lets messages become too old for it all the same.
+	AllowExpiry bool
+	// TrackGaps keeps what is dropped of it as gaps, until its consumer has told of them.
+	TrackGaps bool
+	// Active is set while somebody is at work on it, or will be: then nobody else removes it.
+	Active bool
 }
 
-// saved runs on the store's goroutine. What could not be written is to be written later:
-// it has changed in memory, whatever its client was told.
-func (s *Subscription) saved(err error) {
-	if err == nil {
-		return
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.closed == nil {
-		s.topic.ledger.SaveCursor(s.name, s.save, nil)
-	}
+// HashRange is a piece of the slots of Key_Shared, First to Last, both included.
+// Clients and stats may name a slot 65536, which no key has.
+type HashRange struct{ First, Last int }
+
+// PauseReason is why a subscription with a backlog and permits is sent no new messages.
+type PauseReason uint8
+
+// The reasons. docs/sizing.md documents each.
+const (
+	NotPaused PauseReason = iota
+	PausedConsumerUnacked
+	PausedSubscriptionUnacked
+	PausedPendingMemory
+	PausedAckMemory
+	PausedReplayLimit
+	PausedTransaction
+	PausedDispatchRate
+	PauseReasons // the number of values
+)
+
+var pauseTexts = [PauseReasons]struct{ label, description string }{
+	PausedConsumerUnacked:     {"consumer_unacked", "a consumer has reached its limit of unacknowledged messages"},
+	PausedSubscriptionUnacked: {"subscription_unacked", "the subscription has reached its limit of unacknowledged messages"},
+	PausedPendingMemory:       {"pending_memory", "the memory for unacknowledged messages is used up; acknowledge them or raise limits.memory"},
+	PausedAckMemory:           {"ack_memory", "the memory for individually acknowledged ranges is used up; acknowledge the oldest messages or raise limits.memory"},
+	PausedReplayLimit:         {"replay_limit", "too many messages are queued for a consumer that does not take them"},
+	PausedTransaction:         {"transaction", "an open transaction holds back later messages until it ends or times out"},
+	PausedDispatchRate:        {"dispatch_rate", "the dispatch rate limit is reached"},
 }
 
-func (s *Subscription) consumerCount() int {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return len(s.consumers)
+// Label is the reason's value in metrics and logs.
+func (r PauseReason) Label() string { return pauseTexts[r].label }
+
+// String describes the reason. It is empty for NotPaused.
+func (r PauseReason) String() string { return pauseTexts[r].description }
+
+// EndsWithAck reports whether any acknowledgement may end the pause. The dispatcher itself
+// reports when a consumer is unblocked.
+func (r PauseReason) EndsWithAck() bool {
+	return r >= PausedSubscriptionUnacked && r <= PausedReplayLimit
 }
 
-// clients counts the consumers that are not the broker's own.
-func (s *Subscription) clients() (n int) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, c := range s.consumers {
-		if !c.opts.Own {
-			n++
-		}
-	}
-	return n
-}
-
-// mayJoinLocked says why a consumer is not admitted.
-func (s *Subscription) mayJoinLocked(o *SubscribeOptions) error {
-	switch {
-	case s.durable != o.Durable:
-		return fmt.Errorf("%w: subscription %s is durable: %t", ErrNotAllowed, s.name, s.durable)
-	case len(s.consumers) == 0:
-		return nil
-	case s.kind != o.Type:
-		return fmt.Errorf("%w: Subscription is of different type: %s is %s", ErrTypeMismatch, s.name, s.kind)
-	case o.Type == Exclusive:
-		return &InUseError{ErrConsumerBusy, "Exclusive consumer is already connected", s.consumers[0].peer}
-	case o.Type == KeyShared && (s.sticky != o.Sticky || s.outOfOrder != o.OutOfOrder):
-		return fmt.Errorf("%w: Subscription is of different type: another key-shared mode", ErrTypeMismatch)
-	case len(s.consumers) >= lower(s.topic.policies.Load().ConsumersPerSubscription, s.topic.broker.opts.ConsumersPerSubscription):
-		return fmt.Errorf("%w: Subscription reached max consumers limit", ErrConsumerBusy)
-	}
-	return nil
-}
-
-// joinLocked admits a consumer; mayJoinLocked was asked.
-func (s *Subscription) joinLocked(c *Consumer) error {
-	if len(s.consumers) == 0 {
-		s.formLocked(&c.opts)
-	}
-	if err := s.dispatch.join(c); err != nil {
-		return err
-	}
-	i, _ := slices.BinarySearchFunc(s.consumers, c, func(a, b *Consumer) int {
-		if a.opts.Priority != b.opts.Priority {
-			return a.opts.Priority - b.opts.Priority
-		}
-		return int(int64(a.joined) - int64(b.joined))
-	})
-	s.consumers = slices.Insert(s.consumers, i, c)
-	s.dispatch.seated(s)
-	s.keptUntil = time.Time{}
-	return nil
-}
-
-// formLocked gives an empty subscription the shape that its first consumer wants. All
-// that is unacknowledged is read anew.
-func (s *Subscription) formLocked(o *SubscribeOptions) {
-	s.kind, s.typed, s.sticky, s.outOfOrder = o.Type, true, o.Sticky, o.OutOfOrder
-	s.dispatch.clear()
-	if o.Type.shares() {
-		s.dispatch = newShared(s)
-	} else {
-		s.dispatch = newSingle(s)
-	}
-	s.generation++
-}
-
-// leaveLocked takes a consumer out. What it holds goes to the others, or is read anew
-// once somebody comes. With the last one redelivery counts go, unless the broker stops.
-func (s *Subscription) leaveLocked(c *Consumer) {
-	i := slices.Index(s.consumers, c)
-	if c.gone || i < 0 {
-		return
-	}
-	c.gone = true
-	s.consumers = slices.Delete(s.consumers, i, i+1)
-	s.dispatch.leave(c)
-	if len(s.consumers) == 0 {
-		s.left = time.Now()
-		s.cursor.gaps.lost()
-		s.brought = 0
-		s.dispatch.clear()
-		s.generation++
-		if s.kind.shares() && !s.topic.broker.stopping.Load() {
-			s.cursor.ClearCounts()
-			s.changedLocked(nil)
-		}
-	}
-	s.dispatch.seated(s)
-}
-
-// letGo removes all consumers with a reason and refuses everything from now on.
-func (s *Subscription) letGo(reason error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.letGoLocked(reason, nil)
-}
-
-// letGoLocked does it; but, if not nil, is a consumer that is not told. Redelivery
-// counts stay: a stop of the broker is not the last consumer's leave.
-func (s *Subscription) letGoLocked(reason error, but *Consumer) {
-	s.closed = reason
-	s.accountLocked()
-	s.generation++
-	s.dispatch.clear()
-	all := s.consumers
-	s.consumers = nil
-	s.dispatch = newSingle(s)
-	for _, c := range all {
-		c.gone = true
-		if c != but {
-			c.recv.Closed(reason)
-		}
-	}
-	if s.timer != nil {
-		s.timer.Stop()
-	}
-}
-
-// followLocked lets s read only what other has acknowledged, or all for nil. The
-// topic's lock and s.mu are held.
-func (s *Subscription) followLocked(other *Subscription) {
-	if s.follow == other {
-		return
-	}
-	if s.follow != nil {
-		s.follow.setFollower(s, false)
-	}
-	if s.follow = other; other != nil {
-		other.setFollower(s, true)
-	}
-}
-
-// setFollower adds or removes a follower. The topic's lock is held.
-func (s *Subscription) setFollower(f *Subscription, add bool) {
-	var list []*Subscription
-	if old := s.followers.Load(); old != nil {
-		list = slices.DeleteFunc(slices.Clone(*old), func(x *Subscription) bool { return x == f })
-	}
-	if add {
-		list = append(list, f)
-	}
-	s.followers.Store(&list)
-}
+// MaxBatchMessages is the largest number of messages in an entry.
+const MaxBatchMessages = 1 << 18

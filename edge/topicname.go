@@ -88,8 +88,8 @@ func (t TopicName) String() string {
 // LikePartition reports whether the name has what marks a partition's, whatever follows.
 func (t TopicName) LikePartition() bool { return strings.Contains(t.Local, partitionMark) }
 
-// compare orders as the full names do, without putting them together.
-func (t TopicName) compare(o TopicName) int {
+// Compare orders as the full names do, without putting them together.
+func (t TopicName) Compare(o TopicName) int {
 	return cmp.Or(
 		strings.Compare(t.Domain, o.Domain), // of two, which differ in their first letter
 		compareParts(t.Tenant, o.Tenant), compareParts(t.Namespace, o.Namespace),
@@ -139,9 +139,21 @@ func (t TopicName) WithPartition(i int) TopicName {
 	return t
 }
 
-// isCoordinator knows the topic by which clients find the transaction coordinator, by its
+// IsCoordinator knows the topic by which clients find the transaction coordinator, by its
 // partitions: it has one, and exists for lookups alone.
-func (t TopicName) isCoordinator() bool {
+func (t TopicName) IsCoordinator() bool {
 	base, _ := t.Partition()
 	return base.NamespaceName() == "pulsar/system" && base.Local == "transaction_coordinator_assign"
+}
+
+// compactedDomain stands in the names of compacted forms. ParseTopicName knows it not.
+const compactedDomain = "compacted"
+
+// IsCompactedLog reports whether a name is no topic's own.
+func (t TopicName) IsCompactedLog() bool { return t.Domain == compactedDomain }
+
+// CompactedLogName is one of the two names of a topic's compacted form.
+func (t TopicName) CompactedLogName(side int) TopicName {
+	t.Domain, t.Local = compactedDomain, fmt.Sprintf("%s/%d", t.Local, side)
+	return t
 }

@@ -124,7 +124,7 @@ func TestNamesAreInTheOrderOfTheFullNames(t *testing.T) {
 	}
 	for _, x := range names {
 		for _, y := range names {
-			if got, want := x.compare(y), strings.Compare(x.String(), y.String()); got != want {
+			if got, want := x.Compare(y), strings.Compare(x.String(), y.String()); got != want {
 				t.Fatalf("%s to %s: %d, want %d", x, y, got, want)
 			}
 		}

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/memory"
 )
 
@@ -18,7 +19,7 @@ func TestTopicsBeyondTheMemoryLimitWaitWithoutLoss(t *testing.T) {
 		r.topic(fmt.Sprint("in-", i))
 	}
 	o := r.up.o
-	r.core = func(o *edge.Options) { o.Memory = memory.NewLimiter(1 << 20) }
+	r.core = func(o *broker.Options) { o.Memory = memory.NewLimiter(1 << 20) }
 	r.restart(o)
 	o.Routes = []Route{{From: "in-*", To: "out-{1}", Provenance: ProvenanceNone}}
 	if err := r.up.Reload(o.Routes, 0); err != nil {

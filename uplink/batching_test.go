@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
@@ -76,7 +77,7 @@ func TestWideBatchesAreOpenWhenTheSettingsShrink(t *testing.T) {
 		t.Fatal(err)
 	}
 	r := newRig(t, nil)
-	r.padding, r.core = 1000, func(bo *edge.Options) { bo.Memory = memory.NewLimiter(256 << 20) }
+	r.padding, r.core = 1000, func(bo *broker.Options) { bo.Memory = memory.NewLimiter(256 << 20) }
 	o := r.up.o
 	o.BatchMessages, o.BatchBytes, o.WindowMessages, o.WindowBytes, o.ReceiptTimeout = wide, 256<<10, 4*wide, 8<<20, time.Minute
 	r.restart(o)
@@ -109,7 +110,7 @@ func TestWideBatchesAreOpenWhenTheSettingsShrink(t *testing.T) {
 	t.Logf("%d of %d have a wide batch open; where reading was slow, singles", planned, topics)
 	r.store = r.store.Reopen()
 	r.cloud.set(func() { r.cloud.judge = nil })
-	r.core = func(bo *edge.Options) { bo.Memory = memory.NewLimiter(2 << 20) }
+	r.core = func(bo *broker.Options) { bo.Memory = memory.NewLimiter(2 << 20) }
 	o.BatchMessages, o.WindowMessages, o.BatchBytes, o.WindowBytes = wide/4, wide, 64<<10, 256<<10
 	r.start(o)
 	for k := wide; k < n; k += 10 {

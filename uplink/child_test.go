@@ -16,7 +16,7 @@ import (
 	"go.uber.org/goleak"
 
 	"wayside/boltstore"
-	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/memory"
 	"wayside/edge/pulsar"
 )
@@ -110,13 +110,13 @@ func runChild(config string) error {
 	if err != nil {
 		return err
 	}
-	bo := edge.DefaultOptions()
+	bo := broker.DefaultOptions()
 	bo.Logger, bo.Deduplication, bo.AutoCreateNamespaces, bo.OnCreate, bo.Reserved = log, true, true, up.Reserved, up.Reservation
 	bo.Memory = memory.NewLimiter(32 << 20)
 	if c.Quota > 0 {
-		bo.WhenFull, bo.BacklogCheckInterval = edge.FullDropOldest, 50*time.Millisecond
+		bo.WhenFull, bo.BacklogCheckInterval = broker.FullDropOldest, 50*time.Millisecond
 	}
-	broker, err := edge.NewBroker(store, bo)
+	broker, err := broker.NewBroker(store, bo)
 	if err != nil {
 		return err
 	}

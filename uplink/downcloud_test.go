@@ -14,6 +14,7 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/edgetest"
 	"wayside/edge/memory"
 	"wayside/wire/wiretest"
@@ -136,11 +137,11 @@ func awaitSettled(ctx context.Context, t *testing.T, c pulsar.Client, topic, sub
 }
 
 // downRig is a rig whose cloud is a real Pulsar.
-func downRig(t *testing.T, cloud *realPulsar, change func(*Options, *edge.Options)) *rig {
+func downRig(t *testing.T, cloud *realPulsar, change func(*Options, *broker.Options)) *rig {
 	r := &rig{t: t, store: edgetest.NewMemStore()}
 	o := testOptions("pulsar://" + cloud.proxy.Addr())
 	o.Listener, o.OperationTimeout, o.EdgeID = edgeListener, 5*time.Second, fresh("e")
-	bo := edge.DefaultOptions()
+	bo := broker.DefaultOptions()
 	bo.AutoCreateNamespaces = true
 	change(&o, &bo)
 	up, err := New(o)
@@ -148,11 +149,11 @@ func downRig(t *testing.T, cloud *realPulsar, change func(*Options, *edge.Option
 		t.Fatal(err)
 	}
 	bo.OnCreate, bo.Reserved, bo.Logger = up.Reserved, up.Reservation, o.Logger
-	if r.broker, err = edge.NewBroker(r.store, bo); err != nil {
+	if r.broker, err = broker.NewBroker(r.store, bo); err != nil {
 		t.Fatal(err)
 	}
 	r.edgeID = o.EdgeID
-	r.up, r.producers, r.next = up, map[string]*edge.Producer{}, map[string]int64{}
+	r.up, r.producers, r.next = up, map[string]*broker.Producer{}, map[string]int64{}
 	up.Start(r.broker)
 	t.Cleanup(r.stop)
 	return r
@@ -217,7 +218,7 @@ func TestCloudDownlinkDoesNotLoop(t *testing.T) {
 	cloud := findPulsar(t)
 	c := cloud.client(t)
 	above, other := fresh("above"), fresh("other")
-	r := downRig(t, cloud, func(o *Options, _ *edge.Options) {
+	r := downRig(t, cloud, func(o *Options, _ *broker.Options) {
 		o.Downlinks = []Downlink{{From: above, To: "x", Start: StartEarliest}, {From: other, To: "y", Start: StartEarliest}}
 		o.Routes = []Route{{From: "x", To: other}, {From: "y", To: above, Provenance: ProvenanceNone}}
 	})
@@ -258,7 +259,7 @@ func TestCloudDownlinkDoesNotLoop(t *testing.T) {
 func TestCloudDownlinkWaitsForRoom(t *testing.T) {
 	cloud := findPulsar(t)
 	c, topic := cloud.client(t), fresh("full")
-	r := downRig(t, cloud, func(o *Options, _ *edge.Options) {
+	r := downRig(t, cloud, func(o *Options, _ *broker.Options) {
 		o.Downlinks = []Downlink{{From: topic, To: "landing", Start: StartEarliest}}
 	})
 	r.down(func(s DownlinkStatus) bool { return s.State == Connected })
@@ -280,7 +281,7 @@ func TestCloudDownlinkWaitsForRoom(t *testing.T) {
 func TestCloudDownlinkAcknowledgesWhatIsDurable(t *testing.T) {
 	cloud := findPulsar(t)
 	c, topic := cloud.client(t), fresh("durable")
-	r := downRig(t, cloud, func(o *Options, _ *edge.Options) {
+	r := downRig(t, cloud, func(o *Options, _ *broker.Options) {
 		o.Downlinks = []Downlink{{From: topic, To: "landing", Start: StartEarliest}}
 	})
 	r.down(func(s DownlinkStatus) bool { return s.State == Connected })

@@ -18,6 +18,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -50,7 +51,7 @@ func property(meta *pulsarpb.MessageMetadata, key string) string {
 func TestCloudDownlinkCarriesOver(t *testing.T) {
 	cloud := findPulsar(t)
 	c, topic := cloud.client(t), fresh("fields")
-	r := downRig(t, cloud, func(o *Options, _ *edge.Options) {
+	r := downRig(t, cloud, func(o *Options, _ *broker.Options) {
 		o.Downlinks = []Downlink{{From: topic, To: "landing", Start: StartEarliest}}
 	})
 	r.down(func(s DownlinkStatus) bool { return s.State == Connected })
@@ -86,7 +87,7 @@ func TestCloudDownlinkCarriesOver(t *testing.T) {
 func TestCloudDownlinkParks(t *testing.T) {
 	cloud := findPulsar(t)
 	c, topic := cloud.client(t), fresh("park")
-	r := downRig(t, cloud, func(o *Options, b *edge.Options) {
+	r := downRig(t, cloud, func(o *Options, b *broker.Options) {
 		o.Downlinks = []Downlink{{From: topic, To: "landing", Start: StartEarliest}}
 		b.SchemaAutoUpdate = false
 	})
@@ -138,7 +139,7 @@ func TestCloudDownlinkChunksAndPartitions(t *testing.T) {
 	cloud := findPulsar(t)
 	c, topic := cloud.client(t), fresh("parts")
 	setPartitions(t, http.MethodPut, topic, 2)
-	r := downRig(t, cloud, func(o *Options, _ *edge.Options) {
+	r := downRig(t, cloud, func(o *Options, _ *broker.Options) {
 		o.Downlinks = []Downlink{{From: topic, To: "landing"}}
 		o.MaxMessageSize = 10_000
 	})
@@ -184,7 +185,7 @@ func TestCloudDownlinkChunksAndPartitions(t *testing.T) {
 func TestCloudDownlinkLeavesEncrypted(t *testing.T) {
 	cloud := findPulsar(t)
 	c, topic, dir := cloud.client(t), fresh("sealed"), t.TempDir()
-	r := downRig(t, cloud, func(o *Options, _ *edge.Options) {
+	r := downRig(t, cloud, func(o *Options, _ *broker.Options) {
 		o.Downlinks = []Downlink{{From: topic, To: "landing", Start: StartEarliest}}
 	})
 	pair, err := rsa.GenerateKey(rand.Reader, 2048)

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/edgetest"
 	"wayside/edge/memory"
 	"wayside/wire"
@@ -124,7 +125,7 @@ func TestDownlinkCompletesPartlyStoredBatch(t *testing.T) {
 
 func TestDownlinkSplitsBatchOverLocalPartitions(t *testing.T) {
 	f := startFeed(t)
-	r := &rig{t: t, store: edgetest.NewMemStore(), core: func(o *edge.Options) { o.AutoPartitions = 2 }}
+	r := &rig{t: t, store: edgetest.NewMemStore(), core: func(o *broker.Options) { o.AutoPartitions = 2 }}
 	o := testOptions(f.url())
 	o.Downlinks = []Downlink{{From: "t", To: "parts"}}
 	r.start(o)
@@ -248,7 +249,7 @@ func TestDownlinkDeadLettersMessageWithUnavailableSchema(t *testing.T) {
 func TestDownlinkCreatesItsTopicsWhenMemoryIsFull(t *testing.T) {
 	for partitions, target := range []string{"public/new/landing", "public/new/landing-partition-0"} {
 		f, budget := startFeed(t), memory.NewLimiter(32<<20)
-		r := &rig{t: t, store: edgetest.NewMemStore(), core: func(o *edge.Options) { o.Memory, o.AutoPartitions = budget, partitions }}
+		r := &rig{t: t, store: edgetest.NewMemStore(), core: func(o *broker.Options) { o.Memory, o.AutoPartitions = budget, partitions }}
 		o := testOptions(f.url())
 		r.start(o)
 		t.Cleanup(r.stop)

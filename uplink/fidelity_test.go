@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
@@ -65,7 +66,7 @@ func (anySchemas) CheckReadable(*edge.Schema, []edge.Schema, edge.SchemaStrategy
 // newSchemaRig is newRig for a broker that accepts every schema.
 func newSchemaRig(t *testing.T, change func(*Options)) *rig {
 	r := newRig(t, change)
-	r.core = func(o *edge.Options) { o.SchemaChecker = anySchemas{} }
+	r.core = func(o *broker.Options) { o.SchemaChecker = anySchemas{} }
 	r.restart(r.up.o)
 	return r
 }

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/inproc"
 	"wayside/wire/pulsarpb"
 )
@@ -52,8 +53,8 @@ func TestFieldDF07ABridgedTopicTakesMoreAsItDrains(t *testing.T) {
 	r := newRig(t, func(o *Options) { o.RateLimit = 200 << 10 })
 	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
 	const most, n = 400_000, 900
-	err := r.broker.ChangePolicies(t.Context(), "public/default", func(p *edge.Policies) error {
-		p.BacklogSize = &edge.BacklogQuota{Size: most, Policy: edge.QuotaFail}
+	err := r.broker.ChangePolicies(t.Context(), "public/default", func(p *broker.Policies) error {
+		p.BacklogSize = &broker.BacklogQuota{Size: most, Policy: broker.QuotaFail}
 		return nil
 	})
 	if err != nil {

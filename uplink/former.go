@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 )
 
 // FormerRoute is a route that is not configured any more, with what its cursors hold.
@@ -136,7 +137,7 @@ func (u *Uplink) survey(names []string) {
 }
 
 // each adds up what a route's cursors hold, and does something about each.
-func (u *Uplink) each(ctx context.Context, name string, do func(*edge.Topic, string) error) (FormerRoute, error) {
+func (u *Uplink) each(ctx context.Context, name string, do func(*broker.Topic, string) error) (FormerRoute, error) {
 	r := FormerRoute{Name: name}
 	var patterns []pattern
 	u.mu.Lock()
@@ -198,7 +199,7 @@ func (u *Uplink) Forget(ctx context.Context, name string) (r FormerRoute, err er
 		for u.leaving(name) && wait(ctx, leaveLook) { // it gives up by itself after a while
 		}
 		var err error
-		r, err = u.each(ctx, name, func(t *edge.Topic, subscription string) error {
+		r, err = u.each(ctx, name, func(t *broker.Topic, subscription string) error {
 			err := t.DropReserved(ctx, subscription)
 			switch {
 			case errors.Is(err, edge.ErrSubscriptionNotFound):

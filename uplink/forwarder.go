@@ -9,6 +9,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/memory"
 )
 
@@ -40,7 +41,7 @@ type forwarder struct {
 	run      context.Context // ends with the uplink, or when a retired one takes too long
 	cancel   context.CancelFunc
 
-	topic     *edge.Topic
+	topic     *broker.Topic
 	birth     string      // its birth id
 	seat      *attachment // nil while not subscribed
 	attaching bool
@@ -118,7 +119,7 @@ type forwarder struct {
 // leaving. The core calls it with the subscription locked.
 type attachment struct {
 	f        *forwarder
-	consumer *edge.Consumer // set before the forwarder learns of it
+	consumer *broker.Consumer // set before the forwarder learns of it
 }
 
 var _ edge.Receiver = (*attachment)(nil)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/edgetest"
 	"wayside/wire/pulsarpb"
 )
@@ -71,12 +72,12 @@ func (r *rig) accounted(topic string, n int) (records []gapRecord) {
 // the same, what had to give way is named, the rest comes.
 func TestTheCloudIsToldWhatGaveWay(t *testing.T) {
 	r := &rig{t: t, cloud: startStub(t), store: edgetest.NewMemStore()}
-	r.core = func(o *edge.Options) { o.BacklogCheckInterval = 2 * time.Millisecond }
+	r.core = func(o *broker.Options) { o.BacklogCheckInterval = 2 * time.Millisecond }
 	r.start(testOptions(r.cloud.url(), Route{From: "in-*", To: "out-{1}", Provenance: ProvenanceNone}))
 	t.Cleanup(r.stop)
 	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
-	err := r.broker.ChangePolicies(t.Context(), "public/default", func(p *edge.Policies) error {
-		p.BacklogSize = &edge.BacklogQuota{Size: 20_000, Policy: edge.QuotaEvict}
+	err := r.broker.ChangePolicies(t.Context(), "public/default", func(p *broker.Policies) error {
+		p.BacklogSize = &broker.BacklogQuota{Size: 20_000, Policy: broker.QuotaEvict}
 		return nil
 	})
 	if err != nil {

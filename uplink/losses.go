@@ -6,6 +6,7 @@ import (
 	"sync"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 )
 
 // DeletedLosses counts, by reason, the messages of deleted topics that never reached the cloud.
@@ -47,7 +48,7 @@ func (d *deletedLosses) add(namespace, route string, missing [edge.NumDropReason
 }
 
 // TopicDeleted implements edge.Options.OnDelete. u may be nil.
-func (u *Uplink) TopicDeleted(name edge.TopicName, totals edge.TopicTotals) {
+func (u *Uplink) TopicDeleted(name edge.TopicName, totals broker.TopicTotals) {
 	if u == nil {
 		return
 	}

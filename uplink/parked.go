@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -63,7 +64,7 @@ const (
 
 // parkedEntry is what is parked, opened.
 type parkedEntry struct {
-	topic   *edge.Topic
+	topic   *broker.Topic
 	at      edge.Position
 	meta    pulsarpb.MessageMetadata
 	payload []byte
@@ -199,7 +200,7 @@ func (u *Uplink) takeParked(ctx context.Context, topic, id string) (*parkedEntry
 }
 
 // findParked finds the topic on which an entry is parked and not settled yet.
-func (u *Uplink) findParked(ctx context.Context, topic string, at edge.Position) (found *edge.Topic, err error) {
+func (u *Uplink) findParked(ctx context.Context, topic string, at edge.Position) (found *broker.Topic, err error) {
 	topics := u.parkingTopics()
 	if topic != "" {
 		name, err := edge.ParseTopicName(topic)
@@ -247,7 +248,7 @@ func parsePosition(id string) (p edge.Position, err error) {
 	return p, nil
 }
 
-func (u *Uplink) openParked(ctx context.Context, t *edge.Topic, at edge.Position) (*parkedEntry, error) {
+func (u *Uplink) openParked(ctx context.Context, t *broker.Topic, at edge.Position) (*parkedEntry, error) {
 	stored, err := t.Entry(ctx, at)
 	if err != nil {
 		return nil, err

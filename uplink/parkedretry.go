@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/inproc"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
@@ -57,7 +58,7 @@ func (u *Uplink) DropParked(ctx context.Context, topic string, ids []string) err
 		return refuse("%d messages at once: %d are possible", len(ids), MaxParkedPage)
 	}
 	return u.attended(ctx, func(ctx context.Context) error {
-		found := map[*edge.Topic][]edge.Position{}
+		found := map[*broker.Topic][]edge.Position{}
 		for _, id := range ids { // all of them, or none
 			at, err := parsePosition(id)
 			if err != nil {
@@ -111,7 +112,7 @@ func (u *Uplink) attended(ctx context.Context, do func(context.Context) error) e
 }
 
 // takeParkedSeat joins the reserved subscription. Whoever reads it alone keeps others out.
-func takeParkedSeat(ctx context.Context, t *edge.Topic) (*edge.Consumer, error) {
+func takeParkedSeat(ctx context.Context, t *broker.Topic) (*broker.Consumer, error) {
 	c, err := t.Subscribe(ctx, edge.SubscribeOptions{
 		Name: parkedSubscription, Type: edge.Shared, Durable: true, Consumer: "uplink", Epoch: -1, Own: true,
 	}, inproc.Discard{}, localPeer)
@@ -122,7 +123,7 @@ func takeParkedSeat(ctx context.Context, t *edge.Topic) (*edge.Consumer, error) 
 	return c, err
 }
 
-func settleParked(ctx context.Context, seat *edge.Consumer, at ...edge.Position) error {
+func settleParked(ctx context.Context, seat *broker.Consumer, at ...edge.Position) error {
 	parts := make([]edge.AckID, 0, len(at))
 	for _, p := range at {
 		parts = append(parts, edge.AckID{Position: p})

@@ -12,7 +12,7 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 
 	"wayside/boltstore"
-	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/memory"
 )
 
@@ -35,13 +35,13 @@ func beginLife(t *testing.T, dir string, o Options) *life {
 	if l.up, err = New(o); err != nil {
 		t.Fatal(err)
 	}
-	bo := edge.DefaultOptions()
+	bo := broker.DefaultOptions()
 	bo.Memory = memory.NewLimiter(max(32<<20, 128*int64(o.WindowBytes))) // its share holds what is read
 	bo.OnCreate, bo.Reserved, bo.Logger = l.up.Reserved, l.up.Reservation, l.log
-	if l.broker, err = edge.NewBroker(l.disk, bo); err != nil {
+	if l.broker, err = broker.NewBroker(l.disk, bo); err != nil {
 		t.Fatal(err)
 	}
-	l.producers, l.next = map[string]*edge.Producer{}, map[string]int64{}
+	l.producers, l.next = map[string]*broker.Producer{}, map[string]int64{}
 	l.up.Start(l.broker)
 	t.Cleanup(l.end)
 	return l

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/edgetest"
 	"wayside/edge/inproc"
 	"wayside/edge/memory"
@@ -23,14 +24,14 @@ type rig struct {
 	t         *testing.T
 	cloud     *stub
 	store     *edgetest.MemStore
-	broker    *edge.Broker
+	broker    *broker.Broker
 	up        *Uplink
 	edgeID    string
-	producers map[string]*edge.Producer
+	producers map[string]*broker.Producer
 	next      map[string]int64
 	padding   int                         // bytes of a property that each message of a batch has
 	packer    *wire.ZstdEncoder           // of batches, nil for none
-	core      func(*edge.Options)         // changes the broker's, nil for none
+	core      func(*broker.Options)       // changes the broker's, nil for none
 	disk      func(edge.Store) edge.Store // stands before the store, nil for nothing
 }
 
@@ -64,7 +65,7 @@ func (r *rig) start(o Options) {
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	bo := edge.DefaultOptions()
+	bo := broker.DefaultOptions()
 	bo.AutoCreateNamespaces, bo.OnCreate, bo.Reserved, bo.OnClock, bo.Logger = true, up.Reserved, up.Reservation, up.ClockMoved, o.Logger
 	if r.core != nil {
 		r.core(&bo)
@@ -73,11 +74,11 @@ func (r *rig) start(o Options) {
 	if r.disk != nil {
 		disk = r.disk(disk)
 	}
-	if r.broker, err = edge.NewBroker(disk, bo); err != nil {
+	if r.broker, err = broker.NewBroker(disk, bo); err != nil {
 		r.t.Fatal(err)
 	}
 	r.up = up
-	r.producers = map[string]*edge.Producer{}
+	r.producers = map[string]*broker.Producer{}
 	r.next = map[string]int64{}
 	up.Start(r.broker)
 }
@@ -125,7 +126,7 @@ func (r *rig) restart(o Options) {
 	r.start(o)
 }
 
-func (r *rig) topic(name string) *edge.Topic {
+func (r *rig) topic(name string) *broker.Topic {
 	n, err := edge.ParseTopicName(name)
 	if err != nil {
 		r.t.Fatal(err)

@@ -10,6 +10,7 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 )
 
 // pass is a schema object that names a schema and never encodes: payloads go as they
@@ -42,7 +43,7 @@ func (s *pass) GetSchemaInfo() *pulsar.SchemaInfo { return s.info }
 // many are kept as a topic has versions.
 type schemas struct {
 	run     context.Context // of the uplink
-	catalog *edge.Catalog
+	catalog *broker.Catalog
 	base    edge.TopicName
 	known   map[string]schemaOf
 

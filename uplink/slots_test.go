@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/memory"
 	"wayside/wire/pulsarpb"
 )
@@ -140,7 +141,7 @@ func TestWaitingTopicsLeaveMemoryForReads(t *testing.T) {
 // Routed topics stay loaded, so their number is limited before clients run out of memory.
 func TestRoutedTopicsAreChargedToMemoryLimit(t *testing.T) {
 	r := newRig(t, nil)
-	r.core = func(o *edge.Options) { o.Memory = memory.NewLimiter(1 << 20) }
+	r.core = func(o *broker.Options) { o.Memory = memory.NewLimiter(1 << 20) }
 	r.restart(r.up.o)
 	r.cloud.set(func() { r.cloud.partitions = maxPartitions })
 	topics := 0

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/wire"
 )
 
@@ -33,7 +34,7 @@ type Uplink struct {
 	unpacker  wire.Unpacker
 	oversized oversizedQueue
 	spares    edge.Spares
-	broker    *edge.Broker // from Start on
+	broker    *broker.Broker // from Start on
 
 	run      context.Context // ends when the uplink stops
 	stop     context.CancelFunc
@@ -129,7 +130,7 @@ func New(o Options) (*Uplink, error) {
 }
 
 // Start begins to forward from a broker, which stays its caller's.
-func (u *Uplink) Start(b *edge.Broker) {
+func (u *Uplink) Start(b *broker.Broker) {
 	u.broker, u.slots.memory = b, b.Memory().Forwarding()
 	u.link.gate.powered(time.Duration(b.Now().Up)*time.Millisecond, time.Now())
 	u.note()

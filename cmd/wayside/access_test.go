@@ -31,7 +31,7 @@ func tokenFor(t *testing.T, secret []byte, role string, until time.Time) string 
 // guarded is a broker that asks who everybody is. The roles may, in plant/line: maker
 // produce, taker consume, boss everything as the tenant's; root is the superuser.
 type guarded struct {
-	*broker
+	*testBroker
 	tokens map[string]string // "" for none
 }
 
@@ -40,7 +40,7 @@ func guard(t *testing.T, args ...string) *guarded {
 	dir := t.TempDir()
 	put(t, filepath.Join(dir, "secret"), testSecret)
 	g := &guarded{tokens: map[string]string{"none": ""}}
-	g.broker = serve(t, filepath.Join(dir, "data"), append([]string{"--set", "auth.enabled=true",
+	g.testBroker = serve(t, filepath.Join(dir, "data"), append([]string{"--set", "auth.enabled=true",
 		"--set", "auth.token.secret_key_file=" + filepath.Join(dir, "secret"), "--set", "auth.superuser_roles=[root]"}, args...)...)
 	t.Cleanup(g.end)
 	hour := time.Now().Add(time.Hour)
@@ -334,7 +334,7 @@ func TestGrantsAreKept(t *testing.T) {
 			{"DELETE " + topic, ""}, {"PUT " + topic, ""}, {"GET " + topic + "/permissions", `{"a":["consume"]}`},
 		},
 	} {
-		g.broker = serve(t, filepath.Join(dir, "data"), args...)
+		g.testBroker = serve(t, filepath.Join(dir, "data"), args...)
 		for _, step := range run {
 			if status, text := g.as("root", step[0]); status >= 300 || text != step[1] {
 				t.Errorf("%s: %d %s, want %s", step[0], status, text, step[1])

@@ -56,7 +56,7 @@ func TestBuiltBatchesAreSetAnewAfterKills(t *testing.T) {
 }
 
 // drained reports whether nothing waits for the cloud.
-func (b *broker) drained() bool {
+func (b *testBroker) drained() bool {
 	var r uplinkReport
 	section(b.t, b, "uplink", &r)
 	return len(r.Topics) > 0 && r.Backlog == 0 && r.Uncounted == 0

@@ -22,7 +22,7 @@ const looksOften = "topics.backlog_check_interval=100ms"
 func TestBuiltFieldCK01SettingTheDateDropsNobody(t *testing.T) {
 	t.Parallel()
 	clock := newWallClock(t)
-	g := &guarded{broker: clock.launch(t.TempDir(), sets(looksOften)...).broker}
+	g := &guarded{testBroker: clock.launch(t.TempDir(), sets(looksOften)...).testBroker}
 	var idle []*wiretest.Peer
 	for range 5 {
 		p, _ := g.dial("")
@@ -56,11 +56,11 @@ func TestBuiltFieldCK09AClockBehindIsNamed(t *testing.T) {
 	clock.set(tenDays)
 	first := clock.launch(dir, args...)
 	comes(t, "the clock is trusted", func() bool { return first.figure("wayside_clock_trusted") == 1 })
-	awaitTimeSaved(t, first.broker, clock, tenDays)
+	awaitTimeSaved(t, first.testBroker, clock, tenDays)
 	first.end()
 	clock.set(0)
 	token, _ := jwt.NewWithClaims(jwt.SigningMethodHS256, jwt.MapClaims{"sub": "pump", "nbf": time.Now().Add(tenDays - time.Minute).Unix()}).SignedString(testSecret)
-	g := &guarded{clock.launch(dir, args...).broker, map[string]string{"pump": token}}
+	g := &guarded{clock.launch(dir, args...).testBroker, map[string]string{"pump": token}}
 	g.dial("pump")
 	if why := fmt.Sprint(g.logged("client refused: authentication failed")); !strings.Contains(why, "the clock here is behind") {
 		t.Error(why)
@@ -77,7 +77,7 @@ func TestBuiltFieldCK09AClockBehindIsNamed(t *testing.T) {
 // awaitTimeSaved waits until b has checked its clock, which is set to offset. The first check
 // queues the time for saving, and a clean stop commits it. A step that is too small to make the
 // clock untrusted makes the check visible.
-func awaitTimeSaved(t *testing.T, b *broker, clock *wallClock, offset time.Duration) {
+func awaitTimeSaved(t *testing.T, b *testBroker, clock *wallClock, offset time.Duration) {
 	t.Helper()
 	clock.set(offset + 10*time.Second)
 	comes(t, "the broker has checked its clock", func() bool { return b.figure("wayside_clock_steps_total") > 0 })
@@ -114,7 +114,7 @@ func TestBuiltACorrectedClockIsTrusted(t *testing.T) {
 	args := sets(looksOften, "uplink.url="+provided(t, "WAYSIDE_PULSAR"), "uplink.routes=[{from: t, to: corrected}]")
 	clock.set(years)
 	b := clock.launch(dir, args...)
-	awaitTimeSaved(t, b.broker, clock, years)
+	awaitTimeSaved(t, b.testBroker, clock, years)
 	b.end()
 	clock.set(0)
 	b = clock.launch(dir, args...)

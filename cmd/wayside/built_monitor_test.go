@@ -72,7 +72,7 @@ func TestBuiltPrometheus(t *testing.T) {
 }
 
 // pour publishes messages of a size to the topic t.
-func (b *broker) pour(n, size int) {
+func (b *testBroker) pour(n, size int) {
 	p := producerOf(b.t, b.official(), pulsar.ProducerOptions{Topic: "t", DisableBatching: true})
 	defer p.Close()
 	for range n {

@@ -12,7 +12,7 @@ import (
 )
 
 // proxyBefore starts a proxy in front of a broker's Pulsar listener.
-func proxyBefore(t *testing.T, b *broker) *wiretest.Proxy {
+func proxyBefore(t *testing.T, b *testBroker) *wiretest.Proxy {
 	t.Helper()
 	link, err := wiretest.StartProxy(wiretest.ProxyOptions{Target: strings.TrimPrefix(b.url, "pulsar://")})
 	if err != nil {

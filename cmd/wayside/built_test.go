@@ -56,7 +56,7 @@ func wayToCloud(t *testing.T) *wiretest.Proxy {
 
 // process is a broker whose use of the machine can be told from the test's.
 type process struct {
-	*broker
+	*testBroker
 	pid int
 }
 
@@ -118,7 +118,7 @@ func (p *process) descriptors() int {
 }
 
 // figure is metric as a number.
-func (b *broker) figure(name string) float64 {
+func (b *testBroker) figure(name string) float64 {
 	b.t.Helper()
 	n, err := strconv.ParseFloat(b.metric(name), 64)
 	if err != nil {

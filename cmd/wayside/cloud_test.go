@@ -38,7 +38,7 @@ func TestUplink(t *testing.T) {
 	cloud.end()
 }
 
-func checkReport(t *testing.T, e *broker) {
+func checkReport(t *testing.T, e *testBroker) {
 	t.Helper()
 	var r uplinkReport
 	section(t, e, "uplink", &r)

@@ -23,7 +23,7 @@ import (
 )
 
 // serveTLS starts a broker with all four listeners, and its certificate in dir.
-func serveTLS(t *testing.T, dir string, args ...string) (b *broker, url, admin string) {
+func serveTLS(t *testing.T, dir string, args ...string) (b *testBroker, url, admin string) {
 	t.Helper()
 	cert, key := certified(t, "broker")
 	put(t, filepath.Join(dir, "cert"), cert)

@@ -18,7 +18,7 @@ import (
 
 // rawPublisher returns a function that publishes unchecked entries on the topic "commands",
 // where a subscription retains them.
-func rawPublisher(t *testing.T, cloud *broker) func(*pulsarpb.MessageMetadata, []byte) {
+func rawPublisher(t *testing.T, cloud *testBroker) func(*pulsarpb.MessageMetadata, []byte) {
 	p, err := wiretest.Dial(strings.TrimPrefix(cloud.url, "pulsar://"), patience)
 	if err != nil {
 		t.Fatal(err)
@@ -61,7 +61,7 @@ func zlibRepeat(block []byte, n int) (*pulsarpb.MessageMetadata, []byte) {
 	return &pulsarpb.MessageMetadata{Compression: pulsarpb.CompressionType_ZLIB.Enum(), UncompressedSize: proto.Uint32(uint32(n * len(block)))}, out.Bytes()
 }
 
-func downlinkFrom(cloud *broker) []string {
+func downlinkFrom(cloud *testBroker) []string {
 	return sets("edge.id=pump-7", "uplink.url="+cloud.url, "uplink.downlinks=[{from: commands, start: earliest}]")
 }
 

@@ -15,7 +15,7 @@ import (
 func TestDownlink(t *testing.T) {
 	root := t.TempDir()
 	cloud := serve(t, filepath.Join(root, "cloud"))
-	run := func() *broker {
+	run := func() *testBroker {
 		return serve(t, filepath.Join(root, "edge"), "--set", "edge.id=pump-7", "--set", "uplink.url="+cloud.url,
 			"--set", "uplink.downlinks=[{from: settings, to: \"{edge}-{topic}\", start: earliest}]")
 	}

@@ -138,7 +138,7 @@ func (s drainShape) send(t *testing.T, c pulsar.Client, o pulsar.ProducerOptions
 }
 
 // timeDrain resumes the uplink and returns the same of the n messages that wait behind so many that have gone.
-func (b *broker) timeDrain(gone, n int) float64 {
+func (b *testBroker) timeDrain(gone, n int) float64 {
 	command(b.t, "", "uplink", "resume", "--admin", b.admin).want(b.t, exitDone, anything, anything)
 	var began, ended time.Time
 	var first, last float64

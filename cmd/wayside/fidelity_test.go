@@ -298,7 +298,7 @@ func TestCloudFidelityMatrix(t *testing.T) {
 			c.checkCoverage(t, published)
 			c.compare(t, published, target, &totals)
 			if compared += c.messages; c.up && c.schema == "bytes" {
-				c.checkInspection(t, b.broker, published)
+				c.checkInspection(t, b.testBroker, published)
 			}
 		})
 	}
@@ -375,7 +375,7 @@ func (c *matrixCase) compare(t *testing.T, published []storedMessage, target end
 }
 
 // checkInspection verifies that peek, the dashboard and compaction can decode the published entries.
-func (c *matrixCase) checkInspection(t *testing.T, b *broker, published []storedMessage) {
+func (c *matrixCase) checkInspection(t *testing.T, b *testBroker, published []storedMessage) {
 	local, names := endpoint{b.url, b.admin}, partitionNames(c.topic, c.from)
 	entries, latest := map[int]map[*pulsarpb.MessageMetadata]bool{}, map[string]storedMessage{}
 	for _, m := range published {
@@ -460,7 +460,7 @@ func TestBuiltUplinkStaysWithinMemoryLimit(t *testing.T) {
 	cloud := serve(t, t.TempDir(), sets("limits.memory=256MiB")...)
 	b := launch(t, t.TempDir(), sets("uplink.url="+cloud.url,
 		"uplink.routes=[{name: a, from: commands, to: a}, {name: b, from: commands, to: b, compression: lz4}, {name: c, from: commands, to: c, compression: zstd}]")...)
-	peak, publish, local := b.watchMemory(), rawPublisher(t, b.broker), endpoint{b.url, b.admin}
+	peak, publish, local := b.watchMemory(), rawPublisher(t, b.testBroker), endpoint{b.url, b.admin}
 	batch := func(key *string, payload []byte, n int) {
 		single, _ := wire.AppendSingle(nil, &pulsarpb.SingleMessageMetadata{PartitionKey: key}, payload) // it fails only above 2 GiB
 		meta, compressed := zlibRepeat(single, n)

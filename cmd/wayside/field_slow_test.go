@@ -64,7 +64,7 @@ func TestFieldMG03OneThatIsAwayCostsTheOthersNothing(t *testing.T) {
 }
 
 // within fails if a share of memory is larger than it may be.
-func (b *broker) within() {
+func (b *testBroker) within() {
 	b.t.Helper()
 	var st admin.Status
 	b.ask(admin.StatusPath, &st)

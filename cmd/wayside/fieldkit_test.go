@@ -21,7 +21,7 @@ import (
 // what they share, a whole broker under the official client.
 
 // official connects the official client.
-func (b *broker) official() pulsar.Client {
+func (b *testBroker) official() pulsar.Client {
 	b.t.Helper()
 	return clientOf(b.t, b.url)
 }
@@ -110,7 +110,7 @@ func bodies(prefix string, n int) (list []string) {
 }
 
 // get asks the admin listener.
-func (b *broker) get(path string) (status int, body string) {
+func (b *testBroker) get(path string) (status int, body string) {
 	b.t.Helper()
 	defer http.DefaultClient.CloseIdleConnections()
 	response, err := http.Get(b.admin + path)
@@ -126,7 +126,7 @@ func (b *broker) get(path string) (status int, body string) {
 }
 
 // ask is get of something in JSON.
-func (b *broker) ask(path string, to any) {
+func (b *testBroker) ask(path string, to any) {
 	b.t.Helper()
 	status, body := b.get(path)
 	if err := json.Unmarshal([]byte(body), to); err != nil {
@@ -135,7 +135,7 @@ func (b *broker) ask(path string, to any) {
 }
 
 // metric is the value of a metric of the whole broker.
-func (b *broker) metric(name string) string {
+func (b *testBroker) metric(name string) string {
 	b.t.Helper()
 	_, text := b.get("/metrics")
 	for line := range strings.Lines(text) {
@@ -148,7 +148,7 @@ func (b *broker) metric(name string) string {
 }
 
 // errors are the error lines of the log.
-func (b *broker) errors() (lines []string) {
+func (b *testBroker) errors() (lines []string) {
 	for line := range strings.Lines(b.stderr()) {
 		if strings.Contains(line, `"level":"ERROR"`) {
 			lines = append(lines, line)
@@ -237,9 +237,9 @@ func sets(pairs ...string) (args []string) {
 }
 
 // answers fails the test unless "METHOD PATH BODY" is answered with the status and a part of the text.
-func (b *broker) answers(request string, status int, part string) {
+func (b *testBroker) answers(request string, status int, part string) {
 	b.t.Helper()
-	if got, text := (&guarded{broker: b}).as("", request); got != status || !strings.Contains(text, part) {
+	if got, text := (&guarded{testBroker: b}).as("", request); got != status || !strings.Contains(text, part) {
 		b.t.Errorf("%s: %d %s, want %d %s", request, got, text, status, part)
 	}
 }

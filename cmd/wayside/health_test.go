@@ -27,7 +27,7 @@ func (v *verdict) codes() (codes []string) {
 
 // wantHealth waits until the broker is degraded by exactly the given problem codes (sorted;
 // none means healthy), then checks that every view agrees. The broker must stay live and ready.
-func (b *broker) wantHealth(codes ...string) {
+func (b *testBroker) wantHealth(codes ...string) {
 	t := b.t
 	t.Helper()
 	healthy, exit, word, gauge := true, exitDone, "health   healthy", "1"

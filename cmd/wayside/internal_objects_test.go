@@ -100,7 +100,7 @@ func TestClientsCannotUseInternalObjects(t *testing.T) {
 
 	secured := guard(t, offlineRoute()...)
 	secured.expect("root", `POST /admin/v2/namespaces/plant/line/permissions/other ["produce","consume"]`, http.StatusNoContent)
-	open := &guarded{broker: serve(t, filepath.Join(t.TempDir(), "data"), append(offlineRoute(), sets("topics.auto_create_namespaces=true", "topics.auto_partitions=2")...)...)}
+	open := &guarded{testBroker: serve(t, filepath.Join(t.TempDir(), "data"), append(offlineRoute(), sets("topics.auto_create_namespaces=true", "topics.auto_partitions=2")...)...)}
 	t.Cleanup(open.end)
 	for _, g := range []*guarded{secured, open} {
 		answer := func(role string, command proto.Message) string {

@@ -12,6 +12,7 @@ import (
 	"gopkg.in/yaml.v3"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 )
 
 // maxAge bounds times to live and retention; Pulsar's tools hold such seconds in 32 bits.
@@ -83,20 +84,20 @@ func (s *settings) showNamespaces(w io.Writer, name string) {
 
 // fixedPolicies are the namespaces as the core takes them. Its units are coarser: nothing goes
 // earlier than the file says.
-func (c *Config) fixedPolicies() map[string]*edge.Policies {
+func (c *Config) fixedPolicies() map[string]*broker.Policies {
 	whole := func(n, unit int64) int64 { return (n + unit - 1) / unit }
-	policy := map[string]string{"hold": edge.QuotaHold, "fail": edge.QuotaFail, "drop-oldest": edge.QuotaEvict}
-	all := map[string]*edge.Policies{}
+	policy := map[string]string{"hold": broker.QuotaHold, "fail": broker.QuotaFail, "drop-oldest": broker.QuotaEvict}
+	all := map[string]*broker.Policies{}
 	for _, ns := range c.Namespaces {
-		p := &edge.Policies{}
+		p := &broker.Policies{}
 		if ns.says("ttl") {
 			p.TTL = new(whole(int64(ns.TTL), int64(time.Second)))
 		}
 		if ns.says("retention") || ns.says("retention_size") {
-			p.Retention = &edge.Retention{Minutes: cmp.Or(whole(int64(ns.Retention), int64(time.Minute)), -1), MiB: cmp.Or(whole(ns.RetentionSize, 1<<20), -1)}
+			p.Retention = &broker.Retention{Minutes: cmp.Or(whole(int64(ns.Retention), int64(time.Minute)), -1), MiB: cmp.Or(whole(ns.RetentionSize, 1<<20), -1)}
 		}
 		if ns.says("quota") {
-			p.BacklogSize = &edge.BacklogQuota{Size: ns.Quota, Time: -1, Policy: policy[cmp.Or(ns.WhenFull, c.Storage.WhenFull)]}
+			p.BacklogSize = &broker.BacklogQuota{Size: ns.Quota, Time: -1, Policy: policy[cmp.Or(ns.WhenFull, c.Storage.WhenFull)]}
 		}
 		if ns.says("deduplication") {
 			p.Deduplication = &ns.Deduplication

@@ -62,7 +62,7 @@ func TestOutageBacklog(t *testing.T) {
 }
 
 // series are all values of a metric.
-func (b *broker) series(name string) (values []float64) {
+func (b *testBroker) series(name string) (values []float64) {
 	_, text := b.get("/metrics")
 	for line := range strings.Lines(text) {
 		if strings.HasPrefix(line, name+"{") {
@@ -76,7 +76,7 @@ func (b *broker) series(name string) (values []float64) {
 	return values
 }
 
-func (b *broker) sum(name string) (sum float64) {
+func (b *testBroker) sum(name string) (sum float64) {
 	for _, n := range b.series(name) {
 		sum += n
 	}
@@ -107,7 +107,7 @@ func (p *process) watch(what string, do func()) {
 }
 
 // fillRoutes publishes to all routes at once, as fast as the broker takes it.
-func (b *broker) fillRoutes(each int) {
+func (b *testBroker) fillRoutes(each int) {
 	client := b.official()
 	defer client.Close()
 	body := make([]byte, backlogBytes)
@@ -133,7 +133,7 @@ func (b *broker) fillRoutes(each int) {
 }
 
 // linkReturns tells how long it takes until the link is found, and from then until all routes have receipts.
-func (b *broker) linkReturns(link *wiretest.Proxy) {
+func (b *testBroker) linkReturns(link *wiretest.Proxy) {
 	cloud := clientOf(b.t, provided(b.t, "WAYSIDE_PULSAR"))
 	publish(b.t, producerOf(b.t, cloud, pulsar.ProducerOptions{Topic: "other"}), "a cloud's first topic takes seconds")
 	cloud.Close()
@@ -154,7 +154,7 @@ func (b *broker) linkReturns(link *wiretest.Proxy) {
 
 // besideTheDrain holds a publisher's times in the drain against those in a pause of it, in turns. Those of a publisher
 // to another broker, which has no uplink, tell how much of that comes from sharing cores and disk with the drain and the cloud.
-func (b *broker) besideTheDrain(sensor, bystander pulsar.Producer) {
+func (b *testBroker) besideTheDrain(sensor, bystander pulsar.Producer) {
 	const turns, length = 10, 4 * time.Second
 	var without, with [2][]float64 // of all turns: a single one has too few for a hundredth
 	measure := func(verb string, ms *[2][]float64) {

@@ -196,8 +196,8 @@ func (b *background) stderr() string {
 	return strings.Join(b.lines, "\n")
 }
 
-// broker is a wayside serve in the background.
-type broker struct {
+// testBroker is a wayside serve in the background.
+type testBroker struct {
 	*background
 	url   string // of its Pulsar listener
 	admin string // of its admin listener
@@ -205,7 +205,7 @@ type broker struct {
 
 // serve starts a broker on free ports of the loopback interface and waits until it is
 // ready.
-func serve(t *testing.T, dir string, args ...string) *broker {
+func serve(t *testing.T, dir string, args ...string) *testBroker {
 	t.Helper()
 	return start(t, environment(), serving(dir, args...)...).ready()
 }
@@ -216,10 +216,10 @@ func serving(dir string, args ...string) []string {
 }
 
 // ready waits until what was started serves.
-func (b *background) ready() *broker {
+func (b *background) ready() *testBroker {
 	b.t.Helper()
 	b.logged("ready")
-	return &broker{b, "pulsar://" + b.address("pulsar"), "http://" + b.address("admin")}
+	return &testBroker{b, "pulsar://" + b.address("pulsar"), "http://" + b.address("admin")}
 }
 
 // address is where a listener is, by its name in the log.
@@ -229,7 +229,7 @@ func (b *background) address(of string) string {
 }
 
 // end stops it with SIGTERM.
-func (b *broker) end() {
+func (b *testBroker) end() {
 	b.t.Helper()
 	b.signals <- syscall.SIGTERM
 	if code := b.wait(); code != exitDone {

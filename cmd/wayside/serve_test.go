@@ -252,7 +252,7 @@ func edgeIDOf(t *testing.T, dir string, args ...string) string {
 }
 
 // section reads a part of the status.
-func section(t *testing.T, b *broker, name string, to any) {
+func section(t *testing.T, b *testBroker, name string, to any) {
 	t.Helper()
 	o := command(t, "", "status", "--json", "--admin", b.admin)
 	o.want(t, exitDone, anything, "")

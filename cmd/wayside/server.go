@@ -13,6 +13,7 @@ import (
 	"wayside/boltstore"
 	"wayside/edge"
 	"wayside/edge/admin"
+	"wayside/edge/broker"
 	"wayside/edge/memory"
 	"wayside/edge/pulsar"
 	"wayside/edge/schema"
@@ -34,7 +35,7 @@ type server struct {
 	data   dataDir
 	ports  listeners
 	store  *boltstore.Store
-	broker *edge.Broker
+	broker *broker.Broker
 	uplink *uplink.Uplink // nil for none
 	health *healthMonitor
 	edgeID string
@@ -179,15 +180,15 @@ func (b *server) identify() error {
 }
 
 func (b *server) openBroker() (err error) {
-	if b.broker, err = edge.NewBroker(b.store, b.coreOptions()); err != nil {
+	if b.broker, err = broker.NewBroker(b.store, b.coreOptions()); err != nil {
 		return failed(exitFailed, "cannot read the data directory", b.data.path, err.Error())
 	}
 	b.push("broker", b.broker.Close)
 	return nil
 }
 
-func (b *server) coreOptions() edge.Options {
-	o := edge.DefaultOptions()
+func (b *server) coreOptions() broker.Options {
+	o := broker.DefaultOptions()
 	o.Logger, o.Boot, o.SinceBoot = b.log, readBootID(b.log), sinceBoot
 	o.Synchronized, o.EarliestTime = synchronized, earliestTime()
 	o.Memory = memory.NewLimiter(b.Limits.Memory)
@@ -198,8 +199,8 @@ func (b *server) coreOptions() edge.Options {
 	o.RelativeDelays = b.Topics.Delays == "relative"
 	o.MaxMessageSize = int(b.Limits.MessageSize)
 	o.BacklogCheckInterval = b.Topics.BacklogCheckInterval
-	o.WhenFull = map[string]edge.FullPolicy{
-		"hold": edge.FullHold, "fail": edge.FullFail, "drop-oldest": edge.FullDropOldest,
+	o.WhenFull = map[string]broker.FullPolicy{
+		"hold": broker.FullHold, "fail": broker.FullFail, "drop-oldest": broker.FullDropOldest,
 	}[b.Storage.WhenFull]
 	o.KeepAcked = b.Storage.KeepAcked
 	o.MaxUncompressedSize = b.maxUncompressedSize()

@@ -97,7 +97,7 @@ func TestStoreBackup(t *testing.T) {
 	command(t, "", "store", "backup", dir, "--to", filepath.Join(dir, "x")).want(t, exitFailed, "", "it lies in the data directory")
 	command(t, "", "store", "check", target).want(t, exitDone, "sound, 1 topic, ", "")
 	a, b := serve(t, dir), serve(t, target)
-	for _, broker := range []*broker{a, b} {
+	for _, broker := range []*testBroker{a, b} {
 		command(t, "", "consume", "pump", "--from", "earliest", "-n", "3", "--url", broker.url).want(t, exitDone, "three of them", anything)
 	}
 	a.end()

@@ -30,7 +30,7 @@ func TestTopInAPipe(t *testing.T) {
 }
 
 // lagging makes a topic with a subscription that nobody reads.
-func lagging(t *testing.T, b *broker, topic, subscription string) {
+func lagging(t *testing.T, b *testBroker, topic, subscription string) {
 	t.Helper()
 	path := "/admin/v2/persistent/public/default/" + topic
 	for _, p := range []string{path, path + "/subscription/" + subscription} {

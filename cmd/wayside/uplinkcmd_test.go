@@ -11,7 +11,7 @@ import (
 )
 
 // lonely serves an uplink whose cloud nobody reaches, from a file with these routes.
-func lonely(t *testing.T, file, routes string) *broker {
+func lonely(t *testing.T, file, routes string) *testBroker {
 	t.Helper()
 	write(t, file, routes)
 	return serve(t, filepath.Join(t.TempDir(), "data"), "-c", file)

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"wayside/edge"
+	"wayside/edge/broker"
 )
 
 // Every setting reaches the part that it is for.
@@ -36,7 +36,7 @@ func TestSettingsReachTheirParts(t *testing.T) {
 		core.AutoCreate || core.AutoCreateNamespaces {
 		t.Errorf("core: %+v", core)
 	}
-	for name, want := range map[string]edge.FullPolicy{"hold": edge.FullHold, "fail": edge.FullFail, "drop-oldest": edge.FullDropOldest} {
+	for name, want := range map[string]broker.FullPolicy{"hold": broker.FullHold, "fail": broker.FullFail, "drop-oldest": broker.FullDropOldest} {
 		if b.Storage.WhenFull = name; b.coreOptions().WhenFull != want {
 			t.Errorf("when_full %s becomes %v", name, b.coreOptions().WhenFull)
 		}

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 )
 
 // Who may use which route (protocol 5.1, captures curl-auth). A route that nothing is said
@@ -159,7 +160,7 @@ func (s *Server) allowTopic(role string, r *http.Request, method, path string) e
 	schemas := strings.HasPrefix(path, "/admin/v2/schemas/")
 	switch {
 	case strings.HasPrefix(path, "/lookup/"), slices.Contains(told, word) && (method == http.MethodGet || word == "version"):
-		return s.broker.Allow(role, "", name, edge.Produce, edge.Consume)
+		return s.broker.Allow(role, "", name, broker.Produce, broker.Consume)
 	case schemas && method == http.MethodPost:
 		if _, known, _ := s.broker.Known(name); !known && word == "schema" { // it would take room that no limit of the role counts
 			return edge.ErrUnauthorized
@@ -172,7 +173,7 @@ func (s *Server) allowTopic(role string, r *http.Request, method, path string) e
 	case word == "wayside" && method == http.MethodPost:
 		return s.broker.AllowProduce(role, "", name)
 	case slices.Contains(consumed, word):
-		return s.broker.Allow(role, "", name, edge.Consume)
+		return s.broker.Allow(role, "", name, broker.Consume)
 	}
 	return edge.ErrUnauthorized
 }

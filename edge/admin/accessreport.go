@@ -4,6 +4,7 @@ import (
 	"net/http"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 )
 
 // AccessPath tells who asks, with GET. ?topic= names a topic in full, and adds what may be
@@ -28,10 +29,10 @@ func (s *Server) access(r *http.Request) (any, error) {
 			return nil, err
 		}
 		a.Produce = s.broker.AllowProduce(role, "", name) == nil
-		a.Consume = s.broker.Allow(role, "", name, edge.Consume) == nil
+		a.Consume = s.broker.Allow(role, "", name, broker.Consume) == nil
 	}
 	return a, nil
 }
 
 // roleOf is the role that was let in, "" where nobody is asked for one.
-func roleOf(r *http.Request) string { return edge.RoleOf(r.Context()) }
+func roleOf(r *http.Request) string { return broker.RoleOf(r.Context()) }

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"wayside/edge"
+	"wayside/edge/broker"
 )
 
 // fakeBackups has room for one.
@@ -19,12 +19,14 @@ func (f *fakeBackups) Start(r BackupRequest) bool {
 	f.s = BackupStatus{State: BackupRunning, To: r.To, Total: r.Rate}
 	return true
 }
+
 func (f *fakeBackups) Status() BackupStatus { return f.s }
-func (f *fakeBackups) GiveUp()              { f.s.State = BackupFailed }
+
+func (f *fakeBackups) GiveUp() { f.s.State = BackupFailed }
 
 func TestBackup(t *testing.T) {
 	fake := &fakeBackups{BackupStatus{State: BackupNone}}
-	s, _ := newServer(t, func(o *Options, _ *edge.Options) { o.Backups = fake })
+	s, _ := newServer(t, func(o *Options, _ *broker.Options) { o.Backups = fake })
 	for _, c := range []struct {
 		method, body string
 		status       int

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/listener"
 )
 
@@ -58,7 +59,7 @@ func TestConnectionsAreLimited(t *testing.T) {
 
 // Only a partition that the metadata promises may be created by name.
 func TestPromisedPartitions(t *testing.T) {
-	server, _ := newServer(t, func(*Options, *edge.Options) {})
+	server, _ := newServer(t, func(*Options, *broker.Options) {})
 	const topic = "/admin/v2/persistent/public/default/p"
 	for _, c := range []struct {
 		method, path, body string
@@ -78,7 +79,7 @@ func TestPromisedPartitions(t *testing.T) {
 
 // One subscription too many is a conflict (watched on 4.0.7).
 func TestOneSubscriptionTooMany(t *testing.T) {
-	server, _ := newServer(t, func(_ *Options, o *edge.Options) { o.SubscriptionsPerTopic = 1 })
+	server, _ := newServer(t, func(_ *Options, o *broker.Options) { o.SubscriptionsPerTopic = 1 })
 	const topic = "/admin/v2/persistent/public/default/t"
 	for i, want := range []int{204, 409} {
 		got := ask(server, "PUT", fmt.Sprintf("%s/subscription/s%d", topic, i), "application/json", "")
@@ -134,7 +135,7 @@ func TestEvictionSparesCompleteRequests(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s, _ := newServer(t, func(o *Options, _ *edge.Options) {
+	s, _ := newServer(t, func(o *Options, _ *broker.Options) {
 		o.Listener, o.Connections, o.ReadTimeout = listener, 3, time.Hour
 	})
 	entered, canceled := make(chan struct{}, 4), make(chan string, 4)

@@ -7,15 +7,19 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 )
 
 // peer is a client's connection that always answers.
 type peer struct{}
 
 func (peer) Alive(context.Context) bool { return true }
-func (peer) Address() string            { return "127.0.0.1:57704" }
-func (peer) Principal() string          { return "" }
-func (peer) Version() string            { return "Pulsar-Go-v0.19.0" }
+
+func (peer) Address() string { return "127.0.0.1:57704" }
+
+func (peer) Principal() string { return "" }
+
+func (peer) Version() string { return "Pulsar-Go-v0.19.0" }
 
 // consumer takes what comes and tells how much there was.
 type consumer struct {
@@ -42,12 +46,15 @@ func (c *consumer) Deliver(d edge.Delivery) {
 }
 
 func (c *consumer) ActiveChanged(bool) {}
-func (c *consumer) EndReached()        {}
-func (c *consumer) Closed(error)       {}
+
+func (c *consumer) EndReached() {}
+
+func (c *consumer) Closed(error) {}
 
 type producerEnd struct{}
 
-func (producerEnd) Ready(int64)  {}
+func (producerEnd) Ready(int64) {}
+
 func (producerEnd) Closed(error) {}
 
 // topicName parses a name that is right.
@@ -61,7 +68,7 @@ func topicName(t testing.TB, s string) edge.TopicName {
 }
 
 // open creates a topic.
-func open(t testing.TB, s *Server, name string) *edge.Topic {
+func open(t testing.TB, s *Server, name string) *broker.Topic {
 	t.Helper()
 	topic, err := s.broker.Open(context.Background(), topicName(t, name), true)
 	if err != nil {
@@ -71,7 +78,7 @@ func open(t testing.TB, s *Server, name string) *edge.Topic {
 }
 
 // produce publishes messages through a new producer and waits until they are stored.
-func produce(t testing.TB, topic *edge.Topic, name string, batch int32, data ...string) *edge.Producer {
+func produce(t testing.TB, topic *broker.Topic, name string, batch int32, data ...string) *broker.Producer {
 	t.Helper()
 	p, err := topic.AddProducer(context.Background(), edge.ProducerOptions{
 		ID: 1, Name: name, UserProvided: true, Metadata: map[string]string{"role": "sensor"}, PeerKey: name,
@@ -94,7 +101,7 @@ func produce(t testing.TB, topic *edge.Topic, name string, batch int32, data ...
 }
 
 // subscribe joins with permits for all messages and waits for the wanted number of entries.
-func subscribe(t testing.TB, topic *edge.Topic, o edge.SubscribeOptions, wanted int) (*edge.Consumer, *consumer) {
+func subscribe(t testing.TB, topic *broker.Topic, o edge.SubscribeOptions, wanted int) (*broker.Consumer, *consumer) {
 	t.Helper()
 	o.AutoSubscribe, o.Epoch = true, -1
 	r := newConsumer(wanted)

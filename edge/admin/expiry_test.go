@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 )
 
 func TestExpiryAndSkips(t *testing.T) {
@@ -72,7 +73,7 @@ func TestExpiryAndSkips(t *testing.T) {
 
 // What is asked for all subscriptions leaves alone what waits for the cloud.
 func TestRequestsForAllLeaveReservedSubscriptionsAlone(t *testing.T) {
-	server, _ := newServer(t, func(_ *Options, o *edge.Options) {
+	server, _ := newServer(t, func(_ *Options, o *broker.Options) {
 		o.Reserved = func(_ edge.TopicName, name string) edge.SystemSubscription {
 			return edge.SystemSubscription{Protected: name == "up"}
 		}
@@ -101,7 +102,7 @@ func TestRequestsForAllLeaveReservedSubscriptionsAlone(t *testing.T) {
 
 // What holds messages for the cloud is removed by force alone, and the refusal leads on.
 func TestWhatWaitsIsNotDeletedByTheWay(t *testing.T) {
-	server, _ := newServer(t, func(_ *Options, o *edge.Options) {
+	server, _ := newServer(t, func(_ *Options, o *broker.Options) {
 		o.Reserved = func(_ edge.TopicName, name string) edge.SystemSubscription {
 			return edge.SystemSubscription{Protected: true, TrackGaps: name == "up"}
 		}
@@ -140,7 +141,7 @@ func (oneKey) Keys(data []byte, visit func(edge.MessageKey)) error {
 func (oneKey) FilterBatch(data []byte, _ func(int) bool) ([]byte, error) { return data, nil }
 
 func TestCompaction(t *testing.T) {
-	server, _ := newServer(t, func(_ *Options, o *edge.Options) { o.BatchCodec = oneKey{} })
+	server, _ := newServer(t, func(_ *Options, o *broker.Options) { o.BatchCodec = oneKey{} })
 	topic := open(t, server, "persistent://public/default/c")
 	produce(t, topic, "p", 0, "0", "1", "2").Close(nil)
 	mustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/pt/partitions", "2", http.StatusNoContent)

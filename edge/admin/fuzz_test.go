@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/edgetest"
 )
 
@@ -116,7 +116,7 @@ func newFuzzed(f *testing.F) fuzzed {
 // begin puts a new broker in; end closes it.
 func (s fuzzed) begin(t *testing.T) (end func()) {
 	store := edgetest.NewMemStore()
-	broker, err := edge.NewBroker(store, edge.DefaultOptions())
+	broker, err := broker.NewBroker(store, broker.DefaultOptions())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"wayside/edge"
+	"wayside/edge/broker"
 )
 
 const (
@@ -15,7 +15,7 @@ const (
 
 func TestMisunderstoodBodiesAreRefused(t *testing.T) {
 	up, backups := &fakeUplink{}, &fakeBackups{}
-	server, _ := newServer(t, func(o *Options, _ *edge.Options) { o.Uplink, o.Backups = up, backups })
+	server, _ := newServer(t, func(o *Options, _ *broker.Options) { o.Uplink, o.Backups = up, backups })
 	topic := open(t, server, "persistent://public/default/t")
 	mustDo(t, server, http.MethodPut, someTopic+"/subscription/s", "", http.StatusNoContent)
 	const publish = someTopic + "/wayside/messages"

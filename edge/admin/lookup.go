@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 )
 
 // lookupRoutes: GET /lookup/v2/topic/{domain}/{tenant}/{namespace}/{topic} is asked by
@@ -79,7 +80,7 @@ func (s *Server) bundleOf(r *http.Request, domain string) (any, error) {
 // CRC-32 of its name.
 func (s *Server) bundle(name edge.TopicName) (string, error) {
 	stored, _ := s.broker.Catalog().NamespaceData(name.NamespaceName())
-	p, err := s.policiesOf(stored, &edge.Policies{})
+	p, err := s.policiesOf(stored, &broker.Policies{})
 	if err != nil {
 		return "", err
 	}
@@ -176,7 +177,8 @@ func (a addresses) http() string {
 }
 
 func (a addresses) httpPlain() string { return a.url("http://", !a.secure) }
-func (a addresses) httpTLS() string   { return a.url("https://", a.secure) }
+
+func (a addresses) httpTLS() string { return a.url("https://", a.secure) }
 
 // url is that of one of the two listeners, "" if it is not there.
 func (a addresses) url(scheme string, came bool) string {

@@ -10,15 +10,17 @@ import (
 	"strings"
 	"testing"
 
-	"wayside/edge"
+	"wayside/edge/broker"
 )
 
 // at is a listener of which nothing but the port matters.
 type at struct{ port int }
 
-func (a at) Addr() net.Addr          { return &net.TCPAddr{Port: a.port} }
+func (a at) Addr() net.Addr { return &net.TCPAddr{Port: a.port} }
+
 func (at) Accept() (net.Conn, error) { return nil, net.ErrClosed }
-func (at) Close() error              { return nil }
+
+func (at) Close() error { return nil }
 
 // Clients stay on the address that they dialled, unless another one is advertised.
 func TestAddresses(t *testing.T) {
@@ -59,7 +61,7 @@ func TestAddresses(t *testing.T) {
 			lookupData{BrokerURL: "pulsar://gateway.lan:6650", BrokerURLTLS: "pulsar+ssl://gateway.lan:6651", HTTPURL: "http://gateway.lan:8080", HTTPURLTLS: "https://gateway.lan:8443"}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			server, _ := newServer(t, func(o *Options, _ *edge.Options) {
+			server, _ := newServer(t, func(o *Options, _ *broker.Options) {
 				if test.change != nil {
 					test.change(o)
 				}
@@ -85,7 +87,7 @@ func TestAddresses(t *testing.T) {
 }
 
 func TestWithoutAutoCreation(t *testing.T) {
-	server, _ := newServer(t, func(_ *Options, eo *edge.Options) { eo.AutoCreate = false })
+	server, _ := newServer(t, func(_ *Options, eo *broker.Options) { eo.AutoCreate = false })
 	for _, test := range []struct {
 		method, path string
 		status       int
@@ -110,7 +112,7 @@ func contextWith(r *http.Request, local net.Addr) context.Context {
 }
 
 func TestRuntimeConfiguration(t *testing.T) {
-	server, _ := newServer(t, func(o *Options, eo *edge.Options) { o.Cluster, eo.MaxMessageSize = "gateway", 1<<20 })
+	server, _ := newServer(t, func(o *Options, eo *broker.Options) { o.Cluster, eo.MaxMessageSize = "gateway", 1<<20 })
 	var got map[string]string
 	if err := json.Unmarshal(answerOf(t, server, "/admin/v2/brokers/configuration/runtime"), &got); err != nil {
 		t.Fatal(err)

@@ -12,6 +12,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/listener"
 )
 
@@ -125,7 +126,7 @@ var brokerFamilies = []struct {
 
 // brokerNow is the broker as one scrape sees it.
 type brokerNow struct {
-	stats   edge.BrokerStats
+	stats   broker.BrokerStats
 	records []edge.TopicSummary
 	stored  float64
 	health  Health

@@ -13,7 +13,7 @@ import (
 	dto "github.com/prometheus/client_model/go"
 	"github.com/prometheus/common/expfmt"
 
-	"wayside/edge"
+	"wayside/edge/broker"
 )
 
 // scraped reads /metrics as Prometheus does.
@@ -102,7 +102,7 @@ func TestMetricsHavePulsarsNames(t *testing.T) {
 }
 
 func TestMetricsValues(t *testing.T) {
-	server, _ := newServer(t, func(o *Options, _ *edge.Options) {
+	server, _ := newServer(t, func(o *Options, _ *broker.Options) {
 		o.Clients = func() int { return 7 }
 		extra := &Family{Name: "wayside_extra", Help: "a \\ and\na line"}
 		o.Collectors = []Collector{{[]*Family{extra}, func(to *Scrape) { to.Put(extra, 3) }}}
@@ -147,7 +147,7 @@ func TestMetricsValues(t *testing.T) {
 }
 
 func TestMetricsAreBounded(t *testing.T) {
-	server, _ := newServer(t, func(o *Options, _ *edge.Options) { o.MetricsTopics, o.MetricsSubscriptions = 3, 2 })
+	server, _ := newServer(t, func(o *Options, _ *broker.Options) { o.MetricsTopics, o.MetricsSubscriptions = 3, 2 })
 	mustDo(t, server, http.MethodPut, "/admin/v2/namespaces/public/other", "", http.StatusNoContent)
 	for _, name := range []string{"default/a", "default/b", "other/c"} {
 		produce(t, open(t, server, "persistent://public/"+name), "p", 0, "12345").Close(nil)

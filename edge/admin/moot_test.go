@@ -4,7 +4,7 @@ import (
 	"net/http"
 	"testing"
 
-	"wayside/edge"
+	"wayside/edge/broker"
 )
 
 // What has no effect is kept only where somebody has asked for that, and never what promises safety.
@@ -14,7 +14,7 @@ func TestMootPoliciesAreKeptOnRequestAlone(t *testing.T) {
 		policy, setting int
 		told            string
 	}{false: {501, 412, "-1"}, true: {204, 200, "60"}} {
-		server, _ := newServer(t, func(o *Options, _ *edge.Options) { o.KeepMoot = keep })
+		server, _ := newServer(t, func(o *Options, _ *broker.Options) { o.KeepMoot = keep })
 		mustDo(t, server, http.MethodPut, ns+"offloadThresholdInSeconds", "60", want.policy)
 		if got := string(answerOf(t, server, ns+"offloadThresholdInSeconds")); got != want.told {
 			t.Errorf("keep %v: %s is told", keep, got)
@@ -58,7 +58,7 @@ func TestLoadSheddingExclusionsAreStored(t *testing.T) {
 
 func TestRemoveOffloadPolicies(t *testing.T) {
 	const ns = "/admin/v2/namespaces/public/default/"
-	server, _ := newServer(t, func(o *Options, _ *edge.Options) { o.KeepMoot = true })
+	server, _ := newServer(t, func(o *Options, _ *broker.Options) { o.KeepMoot = true })
 	mustDo(t, server, http.MethodPost, ns+"offloadPolicies", `{"managedLedgerOffloadDriver":"aws-s3"}`, 204)
 	mustDo(t, server, http.MethodDelete, ns+"removeOffloadPolicies", "", 204)
 	if got := answerOf(t, server, ns+"offloadPolicies"); len(got) != 0 {

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 )
 
 // namespaceRoutes: lists, creation, deletion, policies as read, topics of a namespace,
@@ -72,7 +73,7 @@ func (s *Server) namespaceBundles(r *http.Request) (any, error) {
 		return nil, err
 	}
 	raw, _ := s.broker.Catalog().NamespaceData(ns)
-	p, err := s.policiesOf(raw, &edge.Policies{})
+	p, err := s.policiesOf(raw, &broker.Policies{})
 	return p.Bundles, err
 }
 
@@ -89,7 +90,7 @@ func (s *Server) putNamespace(r *http.Request) (any, error) {
 		if err := s.broker.Catalog().CreateNamespace(ctx, ns, raw); err != nil {
 			return reworded(err, edge.ErrExists, "Namespace already exists")
 		}
-		return s.changeRules(r.WithContext(ctx), ns, func(p *edge.Policies) error { *p = *rules; return nil })
+		return s.changeRules(r.WithContext(ctx), ns, func(p *broker.Policies) error { *p = *rules; return nil })
 	})
 }
 
@@ -162,7 +163,7 @@ func (s *Server) clearNamespace(r *http.Request) (any, error) {
 	}
 	only := r.PathValue("subscription")
 	for _, name := range s.broker.Names(ns) {
-		err := s.withTopic(r.Context(), name, func(t *edge.Topic) error { return skipAllOf(r.Context(), t, only) })
+		err := s.withTopic(r.Context(), name, func(t *broker.Topic) error { return skipAllOf(r.Context(), t, only) })
 		if err != nil && !gone(err) {
 			return nil, err
 		}
@@ -171,7 +172,7 @@ func (s *Server) clearNamespace(r *http.Request) (any, error) {
 }
 
 // skipAllOf acknowledges everything of one subscription, or for "" of all but the uplink's.
-func skipAllOf(ctx context.Context, t *edge.Topic, only string) error {
+func skipAllOf(ctx context.Context, t *broker.Topic, only string) error {
 	for _, sub := range t.Subscriptions() {
 		if only != "" && sub != only || only == "" && t.Reserved(sub) {
 			continue
@@ -192,7 +193,7 @@ func (s *Server) unsubscribeNamespace(r *http.Request) (any, error) {
 	}
 	sub := r.PathValue("subscription")
 	for _, name := range s.broker.Names(ns) {
-		err := s.withTopic(r.Context(), name, func(t *edge.Topic) error {
+		err := s.withTopic(r.Context(), name, func(t *broker.Topic) error {
 			if !slices.Contains(t.Subscriptions(), sub) {
 				return nil
 			}

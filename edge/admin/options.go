@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 )
 
 // Options configure a Server. DefaultOptions fills in what has a usual value; Listener
@@ -16,7 +17,7 @@ type Options struct {
 	Listener    net.Listener
 	TLSListener net.Listener
 	Secure      func(net.Listener) net.Listener
-	Broker      *edge.Broker
+	Broker      *broker.Broker
 	Logger      *slog.Logger
 	Clock       func() time.Time // wall clock; uptime does not come from it
 

@@ -7,11 +7,11 @@ import (
 	"runtime"
 	"testing"
 
-	"wayside/edge"
+	"wayside/edge/broker"
 )
 
-func withCollector(f *Family, collect func(*Scrape)) func(*Options, *edge.Options) {
-	return func(o *Options, _ *edge.Options) {
+func withCollector(f *Family, collect func(*Scrape)) func(*Options, *broker.Options) {
+	return func(o *Options, _ *broker.Options) {
 		o.Collectors = append(o.Collectors, Collector{[]*Family{f}, collect})
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 )
 
 // Names are decoded once, and what is in them belongs to them.
@@ -41,7 +42,7 @@ func TestNamesInPaths(t *testing.T) {
 }
 
 func TestBodies(t *testing.T) {
-	server, _ := newServer(t, func(o *Options, _ *edge.Options) { o.MaxBody = 64 })
+	server, _ := newServer(t, func(o *Options, _ *broker.Options) { o.MaxBody = 64 })
 	const path = "/admin/v2/persistent/public/default/x/partitions"
 	for _, test := range []struct {
 		kind, body string
@@ -103,7 +104,9 @@ type recorder struct {
 }
 
 func (r *recorder) Header() http.Header { return r.header }
-func (r *recorder) WriteHeader(s int)   { r.status = s }
+
+func (r *recorder) WriteHeader(s int) { r.status = s }
+
 func (r *recorder) Write(b []byte) (int, error) {
 	r.body = append(r.body, b...)
 	return len(b), nil

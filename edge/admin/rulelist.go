@@ -6,50 +6,51 @@ import (
 	"slices"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 )
 
 // rules are those that this broker obeys, and the moot ones.
 func (s *Server) rules() []rule {
 	return append(s.mootRules(),
-		ruleOf("retention", "retention", "retention_policies", func(p *edge.Policies) **edge.Retention { return &p.Retention }, retention, edge.Retention{}),
-		ruleOf("messageTTL", "messageTTL", "message_ttl_in_seconds", func(p *edge.Policies) **int64 { return &p.TTL }, timeToLive, 0),
-		ruleOf("compactionThreshold", "compactionThreshold", "compaction_threshold", func(p *edge.Policies) **int64 { return &p.CompactionThreshold }, compactionThreshold, 0).putOnNamespaces(),
-		ruleOf("deduplication", "deduplicationEnabled", "deduplicationEnabled", func(p *edge.Policies) **bool { return &p.Deduplication }, anything, s.broker.Options().Deduplication),
-		atMost("maxProducersPerTopic", "maxProducers", "max_producers_per_topic", func(p *edge.Policies) **int64 { return &p.Producers }),
-		atMost("maxConsumersPerTopic", "maxConsumers", "max_consumers_per_topic", func(p *edge.Policies) **int64 { return &p.Consumers }),
+		ruleOf("retention", "retention", "retention_policies", func(p *broker.Policies) **broker.Retention { return &p.Retention }, retention, broker.Retention{}),
+		ruleOf("messageTTL", "messageTTL", "message_ttl_in_seconds", func(p *broker.Policies) **int64 { return &p.TTL }, timeToLive, 0),
+		ruleOf("compactionThreshold", "compactionThreshold", "compaction_threshold", func(p *broker.Policies) **int64 { return &p.CompactionThreshold }, compactionThreshold, 0).putOnNamespaces(),
+		ruleOf("deduplication", "deduplicationEnabled", "deduplicationEnabled", func(p *broker.Policies) **bool { return &p.Deduplication }, anything, s.broker.Options().Deduplication),
+		atMost("maxProducersPerTopic", "maxProducers", "max_producers_per_topic", func(p *broker.Policies) **int64 { return &p.Producers }),
+		atMost("maxConsumersPerTopic", "maxConsumers", "max_consumers_per_topic", func(p *broker.Policies) **int64 { return &p.Consumers }),
 		atMost("maxConsumersPerSubscription", "maxConsumersPerSubscription", "max_consumers_per_subscription",
-			func(p *edge.Policies) **int64 { return &p.ConsumersPerSubscription }).answering(http.StatusNoContent),
+			func(p *broker.Policies) **int64 { return &p.ConsumersPerSubscription }).answering(http.StatusNoContent),
 		atMost("maxSubscriptionsPerTopic", "maxSubscriptionsPerTopic", "max_subscriptions_per_topic",
-			func(p *edge.Policies) **int64 { return &p.Subscriptions }).answering(http.StatusNoContent),
+			func(p *broker.Policies) **int64 { return &p.Subscriptions }).answering(http.StatusNoContent),
 		atMost("maxUnackedMessagesPerConsumer", "maxUnackedMessagesOnConsumer", "max_unacked_messages_per_consumer",
-			func(p *edge.Policies) **int64 { return &p.UnackedPerConsumer }).or(s.broker.Options().UnackedPerConsumer),
+			func(p *broker.Policies) **int64 { return &p.UnackedPerConsumer }).or(s.broker.Options().UnackedPerConsumer),
 		atMost("maxUnackedMessagesPerSubscription", "maxUnackedMessagesOnSubscription", "max_unacked_messages_per_subscription",
-			func(p *edge.Policies) **int64 { return &p.UnackedPerSubscription }).or(s.broker.Options().UnackedPerSubscription),
-		atMost("maxTopicsPerNamespace", "", "max_topics_per_namespace", func(p *edge.Policies) **int64 { return &p.Topics }),
-		ruleOf("dispatchRate", "dispatchRate", "topicDispatchRate", func(p *edge.Policies) **edge.DispatchRate { return &p.DispatchRate }, dispatchRate, edge.DispatchRate{Period: 1}).byClusters(),
+			func(p *broker.Policies) **int64 { return &p.UnackedPerSubscription }).or(s.broker.Options().UnackedPerSubscription),
+		atMost("maxTopicsPerNamespace", "", "max_topics_per_namespace", func(p *broker.Policies) **int64 { return &p.Topics }),
+		ruleOf("dispatchRate", "dispatchRate", "topicDispatchRate", func(p *broker.Policies) **broker.DispatchRate { return &p.DispatchRate }, dispatchRate, broker.DispatchRate{Period: 1}).byClusters(),
 		ruleOf("subscriptionDispatchRate", "subscriptionDispatchRate", "subscriptionDispatchRate",
-			func(p *edge.Policies) **edge.DispatchRate { return &p.SubscriptionRate }, dispatchRate, edge.DispatchRate{Period: 1}).byClusters(),
+			func(p *broker.Policies) **broker.DispatchRate { return &p.SubscriptionRate }, dispatchRate, broker.DispatchRate{Period: 1}).byClusters(),
 		ruleOf("replicatorDispatchRate", "replicatorDispatchRate", "replicatorDispatchRate",
-			func(p *edge.Policies) **edge.DispatchRate { return &p.ReplicatorRate }, dispatchRate, edge.DispatchRate{Period: 1}).byClusters().orNothing(),
+			func(p *broker.Policies) **broker.DispatchRate { return &p.ReplicatorRate }, dispatchRate, broker.DispatchRate{Period: 1}).byClusters().orNothing(),
 		ruleOf("subscribeRate", "subscribeRate", "clusterSubscribeRate",
-			func(p *edge.Policies) **edge.SubscribeRate { return &p.SubscribeRate }, subscribeRate, edge.SubscribeRate{Period: 30}).byClusters().orNothing(),
-		ruleOf("publishRate", "publishRate", "publishMaxMessageRate", func(p *edge.Policies) **edge.PublishRate { return &p.PublishRate }, anything, nil).byClusters().answering(http.StatusNoContent).orNothing(),
+			func(p *broker.Policies) **broker.SubscribeRate { return &p.SubscribeRate }, subscribeRate, broker.SubscribeRate{Period: 30}).byClusters().orNothing(),
+		ruleOf("publishRate", "publishRate", "publishMaxMessageRate", func(p *broker.Policies) **broker.PublishRate { return &p.PublishRate }, anything, nil).byClusters().answering(http.StatusNoContent).orNothing(),
 		ruleOf("subscriptionTypesEnabled", "subscriptionTypesEnabled", "subscription_types_enabled",
-			func(p *edge.Policies) **[]string { return &p.SubscriptionTypes }, subscriptionTypes, nil).showing([]string{}),
-		ruleOf("", "maxMessageSize", "", func(p *edge.Policies) **int64 { return &p.MessageSize }, s.messageSize, nil).answering(http.StatusNoContent),
-		ruleOf("encryptionRequired", "", "encryption_required", func(p *edge.Policies) **bool { return &p.EncryptionRequired }, anything, nil).showing(false).forGood(),
+			func(p *broker.Policies) **[]string { return &p.SubscriptionTypes }, subscriptionTypes, nil).showing([]string{}),
+		ruleOf("", "maxMessageSize", "", func(p *broker.Policies) **int64 { return &p.MessageSize }, s.messageSize, nil).answering(http.StatusNoContent),
+		ruleOf("encryptionRequired", "", "encryption_required", func(p *broker.Policies) **bool { return &p.EncryptionRequired }, anything, nil).showing(false).forGood(),
 		ruleOf("delayedDelivery", "delayedDelivery", "delayed_delivery_policies",
-			func(p *edge.Policies) **edge.DelayedDelivery { return &p.DelayedDelivery }, anything, edge.DelayedDelivery{Tick: 1000, Active: true}).orNothing(),
-		ruleOf("autoTopicCreation", "", "autoTopicCreationOverride", func(p *edge.Policies) **edge.AutoTopics { return &p.AutoTopics }, autoTopics, nil),
+			func(p *broker.Policies) **broker.DelayedDelivery { return &p.DelayedDelivery }, anything, broker.DelayedDelivery{Tick: 1000, Active: true}).orNothing(),
+		ruleOf("autoTopicCreation", "", "autoTopicCreationOverride", func(p *broker.Policies) **broker.AutoTopics { return &p.AutoTopics }, autoTopics, nil),
 		ruleOf("autoSubscriptionCreation", "autoSubscriptionCreation", "autoSubscriptionCreationOverride",
-			func(p *edge.Policies) **edge.AutoSubscriptions { return &p.AutoSubscriptions }, anything, edge.AutoSubscriptions{Allow: true}),
+			func(p *broker.Policies) **broker.AutoSubscriptions { return &p.AutoSubscriptions }, anything, broker.AutoSubscriptions{Allow: true}),
 		ruleOf("inactiveTopicPolicies", "inactiveTopicPolicies", "inactive_topic_policies",
-			func(p *edge.Policies) **edge.InactiveTopics { return &p.InactiveTopics }, inactiveTopics, edge.InactiveTopics{Mode: edge.InactiveUnsubscribed, Seconds: 60}),
-		ruleOf("subscriptionExpirationTime", "", "subscription_expiration_time_minutes", func(p *edge.Policies) **int64 { return &p.SubscriptionExpiry }, subscriptionExpiry, nil),
+			func(p *broker.Policies) **broker.InactiveTopics { return &p.InactiveTopics }, inactiveTopics, broker.InactiveTopics{Mode: broker.InactiveUnsubscribed, Seconds: 60}),
+		ruleOf("subscriptionExpirationTime", "", "subscription_expiration_time_minutes", func(p *broker.Policies) **int64 { return &p.SubscriptionExpiry }, subscriptionExpiry, nil),
 	)
 }
 
-func retention(r *edge.Retention) error {
+func retention(r *broker.Retention) error {
 	switch {
 	case r.Minutes < -1 || r.MiB < -1:
 		return refuse(http.StatusBadRequest, "Invalid retention policy: time limit and size limit must be >= -1")
@@ -59,10 +60,10 @@ func retention(r *edge.Retention) error {
 	return nil
 }
 
-func inactiveTopics(p *edge.InactiveTopics) error {
+func inactiveTopics(p *broker.InactiveTopics) error {
 	switch {
-	case p.Mode != edge.InactiveUnsubscribed && p.Mode != edge.InactiveCaughtUp:
-		return refuse(http.StatusBadRequest, "inactiveTopicDeleteMode has to be %s or %s", edge.InactiveUnsubscribed, edge.InactiveCaughtUp)
+	case p.Mode != broker.InactiveUnsubscribed && p.Mode != broker.InactiveCaughtUp:
+		return refuse(http.StatusBadRequest, "inactiveTopicDeleteMode has to be %s or %s", broker.InactiveUnsubscribed, broker.InactiveCaughtUp)
 	case p.Seconds < 1:
 		return refuse(http.StatusPreconditionFailed, "maxInactiveDurationSeconds must be 1 or more")
 	}
@@ -90,12 +91,12 @@ func timeToLive(seconds *int64) error {
 	return nil
 }
 
-func dispatchRate(r *edge.DispatchRate) error {
+func dispatchRate(r *broker.DispatchRate) error {
 	r.Period = min(max(r.Period, 1), math.MaxInt32) // as a duration it must not overflow
 	return nil
 }
 
-func subscribeRate(r *edge.SubscribeRate) error {
+func subscribeRate(r *broker.SubscribeRate) error {
 	r.Period = max(r.Period, 1)
 	return nil
 }
@@ -123,12 +124,12 @@ func (s *Server) messageSize(n *int64) error {
 // maxAutoPartitions is the reference's own bound.
 const maxAutoPartitions = 1024
 
-func autoTopics(a *edge.AutoTopics) error {
+func autoTopics(a *broker.AutoTopics) error {
 	const invalid = "Invalid configuration for autoTopicCreationOverride. the detail is "
 	switch {
-	case a.Type != "" && a.Type != edge.AutoPartitioned && a.Type != edge.AutoPlain:
+	case a.Type != "" && a.Type != broker.AutoPartitioned && a.Type != broker.AutoPlain:
 		return refuse(http.StatusPreconditionFailed, invalid+"Unknown topic type [%s]", a.Type)
-	case a.Type == edge.AutoPartitioned && a.Partitions == 0:
+	case a.Type == broker.AutoPartitioned && a.Partitions == 0:
 		return refuse(http.StatusPreconditionFailed, invalid+"[defaultNumPartitions] cannot be null when the type is partitioned.")
 	case a.Partitions < 0:
 		return refuse(http.StatusPreconditionFailed, invalid+"[defaultNumPartitions] cannot be less than 1 for partition type.")

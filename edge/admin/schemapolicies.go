@@ -5,6 +5,7 @@ import (
 	"net/http"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 )
 
 // schemaPolicyRoutes: which schemas may follow which, and who may bring them (protocol 5.2,
@@ -13,15 +14,15 @@ import (
 // UNDEFINED, as in Pulsar.
 func (s *Server) schemaPolicyRoutes() {
 	const ns = " /admin/v2/namespaces/{tenant}/{namespace}/"
-	strategy := func(p *edge.Policies) **string { return &p.SchemaStrategy }
-	older := func(p *edge.Policies) **string { return &p.SchemaAutoUpdateStrategy }
+	strategy := func(p *broker.Policies) **string { return &p.SchemaStrategy }
+	older := func(p *broker.Policies) **string { return &p.SchemaAutoUpdateStrategy }
 	s.handle("GET"+ns+"schemaCompatibilityStrategy", namespacePolicy(s, strategy, edge.StrategyUndefined.String()))
 	s.handle("PUT"+ns+"schemaCompatibilityStrategy", setNamespacePolicy(s, strategy, knownStrategy))
 	s.handle("GET"+ns+"schemaAutoUpdateCompatibilityStrategy", namespacePolicy(s, older, nil))
 	s.handle("PUT"+ns+"schemaAutoUpdateCompatibilityStrategy", setNamespacePolicy(s, older, knownAutoUpdate))
-	for name, field := range map[string]func(*edge.Policies) **bool{
-		"schemaValidationEnforced": func(p *edge.Policies) **bool { return &p.SchemaEnforced },
-		"isAllowAutoUpdateSchema":  func(p *edge.Policies) **bool { return &p.SchemaAutoUpdate },
+	for name, field := range map[string]func(*broker.Policies) **bool{
+		"schemaValidationEnforced": func(p *broker.Policies) **bool { return &p.SchemaEnforced },
+		"isAllowAutoUpdateSchema":  func(p *broker.Policies) **bool { return &p.SchemaAutoUpdate },
 	} {
 		usual := name == "isAllowAutoUpdateSchema" && s.broker.Options().SchemaAutoUpdate
 		s.handle("GET"+ns+name, namespacePolicy(s, field, usual))
@@ -37,7 +38,7 @@ func (s *Server) schemaPolicyRoutes() {
 }
 
 // namespacePolicy answers a policy of a namespace, or what stands for none.
-func namespacePolicy[T any](s *Server, field func(*edge.Policies) **T, usual any) handler {
+func namespacePolicy[T any](s *Server, field func(*broker.Policies) **T, usual any) handler {
 	return func(r *http.Request) (any, error) {
 		ns, err := s.existing(r)
 		if err != nil {
@@ -51,7 +52,7 @@ func namespacePolicy[T any](s *Server, field func(*edge.Policies) **T, usual any
 }
 
 // setNamespacePolicy keeps what clean makes of a value, nil for nothing.
-func setNamespacePolicy[T any](s *Server, field func(*edge.Policies) **T, clean func(*T) *T) handler {
+func setNamespacePolicy[T any](s *Server, field func(*broker.Policies) **T, clean func(*T) *T) handler {
 	return func(r *http.Request) (any, error) {
 		ns, err := s.existing(r)
 		if err != nil {
@@ -61,7 +62,7 @@ func setNamespacePolicy[T any](s *Server, field func(*edge.Policies) **T, clean 
 		if err != nil {
 			return nil, err
 		}
-		return nil, s.broker.ChangePolicies(r.Context(), ns, func(p *edge.Policies) error {
+		return nil, s.broker.ChangePolicies(r.Context(), ns, func(p *broker.Policies) error {
 			*field(p) = value
 			return nil
 		})
@@ -92,7 +93,7 @@ func knownStrategy(name *string) *string {
 }
 
 func knownAutoUpdate(name *string) *string {
-	if !edge.KnownAutoUpdate(*name) {
+	if !broker.KnownAutoUpdate(*name) {
 		return nil
 	}
 	return name
@@ -120,12 +121,12 @@ func (s *Server) topicStrategy(r *http.Request, name edge.TopicName) (any, error
 	return empty{}, nil
 }
 
-func (s *Server) changeSchemaPolicy(r *http.Request, name edge.TopicName, change func(*edge.Policies)) error {
+func (s *Server) changeSchemaPolicy(r *http.Request, name edge.TopicName, change func(*broker.Policies)) error {
 	if err := s.schemaTopicExists(name); err != nil {
 		return err
 	}
 	base, _ := name.Partition()
-	return s.broker.ChangePolicies(r.Context(), base.String(), func(p *edge.Policies) error {
+	return s.broker.ChangePolicies(r.Context(), base.String(), func(p *broker.Policies) error {
 		change(p)
 		return nil
 	})
@@ -136,11 +137,11 @@ func (s *Server) setTopicStrategy(r *http.Request, name edge.TopicName) (any, er
 	if err != nil {
 		return nil, err
 	}
-	return nil, s.changeSchemaPolicy(r, name, func(p *edge.Policies) { p.SchemaStrategy = value })
+	return nil, s.changeSchemaPolicy(r, name, func(p *broker.Policies) { p.SchemaStrategy = value })
 }
 
 func (s *Server) dropTopicStrategy(r *http.Request, name edge.TopicName) (any, error) {
-	return nil, s.changeSchemaPolicy(r, name, func(p *edge.Policies) { p.SchemaStrategy = nil })
+	return nil, s.changeSchemaPolicy(r, name, func(p *broker.Policies) { p.SchemaStrategy = nil })
 }
 
 func (s *Server) topicEnforced(r *http.Request, name edge.TopicName) (any, error) {
@@ -156,11 +157,11 @@ func (s *Server) setTopicEnforced(r *http.Request, name edge.TopicName) (any, er
 	if err != nil {
 		return nil, err
 	}
-	return nil, s.changeSchemaPolicy(r, name, func(p *edge.Policies) { p.SchemaEnforced = value })
+	return nil, s.changeSchemaPolicy(r, name, func(p *broker.Policies) { p.SchemaEnforced = value })
 }
 
 // schemaPoliciesIn picks the policies out of the members of a namespace's object.
-func schemaPoliciesIn(members map[string]json.RawMessage, p *edge.Policies) error {
+func schemaPoliciesIn(members map[string]json.RawMessage, p *broker.Policies) error {
 	var in struct {
 		Strategy   *string `json:"schema_compatibility_strategy"`
 		Older      *string `json:"schema_auto_update_compatibility_strategy"`
@@ -188,7 +189,7 @@ func schemaPoliciesIn(members map[string]json.RawMessage, p *edge.Policies) erro
 }
 
 // showSchemaPolicies sets the members that tell of schemas.
-func showSchemaPolicies(object *policies, p *edge.Policies, autoUpdate bool) {
+func showSchemaPolicies(object *policies, p *broker.Policies, autoUpdate bool) {
 	object.SchemaCompatibility, object.SchemaAutoUpdate = edge.StrategyUndefined.String(), p.SchemaAutoUpdateStrategy
 	if p.SchemaStrategy != nil {
 		object.SchemaCompatibility = *p.SchemaStrategy

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/listener"
 )
 
@@ -25,7 +26,7 @@ const maxSegments = 32
 // Server answers HTTP for one broker.
 type Server struct {
 	opts       Options
-	broker     *edge.Broker
+	broker     *broker.Broker
 	log        *slog.Logger
 	mux        *http.ServeMux
 	http       *http.Server
@@ -237,13 +238,13 @@ func (s *Server) handle(pattern string, h handler) {
 		}
 		if err == nil {
 			defer leave()
-			value, err = h(r.WithContext(edge.WithRole(ctx, role)))
+			value, err = h(r.WithContext(broker.WithRole(ctx, role)))
 		}
 		if err == nil {
 			err = write(w, value)
 		}
 		if err != nil {
-			s.answer(w, r.WithContext(edge.WithRole(ctx, role)), err)
+			s.answer(w, r.WithContext(broker.WithRole(ctx, role)), err)
 			return
 		}
 		s.note(r, role)

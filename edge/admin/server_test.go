@@ -17,18 +17,18 @@ import (
 	"testing"
 	"time"
 
-	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/listener"
 )
 
 // serve runs a server on a port of its own until the test ends, and returns its URL.
-func serve(t *testing.T, change ...func(*Options, *edge.Options)) (*Server, string) {
+func serve(t *testing.T, change ...func(*Options, *broker.Options)) (*Server, string) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	server, _ := newServer(t, append(change, func(o *Options, _ *edge.Options) { o.Listener = l })...)
+	server, _ := newServer(t, append(change, func(o *Options, _ *broker.Options) { o.Listener = l })...)
 	served := make(chan error, 1)
 	go func() { served <- server.Serve(context.Background()) }()
 	t.Cleanup(func() {
@@ -68,7 +68,7 @@ func TestCloseWithoutServe(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	server, _ := newServer(t, func(o *Options, _ *edge.Options) { o.Listener = l })
+	server, _ := newServer(t, func(o *Options, _ *broker.Options) { o.Listener = l })
 	if err := server.Close(context.Background()); err != nil {
 		t.Fatal(err)
 	}
@@ -85,7 +85,7 @@ func TestServeEndsWithContext(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	server, _ := newServer(t, func(o *Options, _ *edge.Options) { o.Listener = l })
+	server, _ := newServer(t, func(o *Options, _ *broker.Options) { o.Listener = l })
 	ctx, cancel := context.WithCancel(context.Background())
 	served := make(chan error, 1)
 	go func() { served <- server.Serve(ctx) }()
@@ -103,7 +103,7 @@ func TestCloseCutsWhatWaits(t *testing.T) {
 	}
 	working := make(chan struct{})
 	var armed atomic.Bool
-	server, store := newServer(t, func(o *Options, eo *edge.Options) {
+	server, store := newServer(t, func(o *Options, eo *broker.Options) {
 		o.Listener = l
 		eo.Clock = func() time.Time { // asked for the time of a schema right before its commit
 			if armed.CompareAndSwap(true, false) {
@@ -152,7 +152,7 @@ func TestIdleConnectionsKeepNobodyOut(t *testing.T) {
 }
 
 func TestConnectionsAreBounded(t *testing.T) {
-	_, url := serve(t, func(o *Options, _ *edge.Options) { o.Connections = 2 })
+	_, url := serve(t, func(o *Options, _ *broker.Options) { o.Connections = 2 })
 	address := strings.TrimPrefix(url, "http://")
 	var held []net.Conn
 	for range 2 {
@@ -288,7 +288,7 @@ func isReason(body []byte) bool {
 }
 
 func TestRequestTakesTooLong(t *testing.T) {
-	server, store := newServer(t, func(o *Options, _ *edge.Options) { o.RequestTimeout = time.Millisecond })
+	server, store := newServer(t, func(o *Options, _ *broker.Options) { o.RequestTimeout = time.Millisecond })
 	store.Hold()
 	defer store.Release()
 	got := ask(server, http.MethodPut, "/admin/v2/namespaces/public/slow", "", "")
@@ -315,7 +315,7 @@ func (l *logged) Handle(_ context.Context, r slog.Record) error {
 
 func TestWhatIsLogged(t *testing.T) {
 	log := &logged{}
-	server, _ := newServer(t, func(o *Options, _ *edge.Options) {
+	server, _ := newServer(t, func(o *Options, _ *broker.Options) {
 		o.Logger = slog.New(log)
 		o.Sections = map[string]func() any{"odd": func() any { return func() {} }}
 	})

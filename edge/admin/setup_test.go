@@ -7,7 +7,7 @@ import (
 
 	"go.uber.org/goleak"
 
-	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/edgetest"
 	"wayside/edge/schema"
 )
@@ -16,16 +16,16 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // newServer makes a server, not listening, on a broker with a store in memory. Tests may
 // change the options.
-func newServer(t testing.TB, change ...func(*Options, *edge.Options)) (*Server, *edgetest.MemStore) {
+func newServer(t testing.TB, change ...func(*Options, *broker.Options)) (*Server, *edgetest.MemStore) {
 	t.Helper()
 	store := edgetest.NewMemStore()
-	o, eo := DefaultOptions(), edge.DefaultOptions()
+	o, eo := DefaultOptions(), broker.DefaultOptions()
 	o.KnownHost = func(string) bool { return true }
 	eo.SchemaChecker = schema.Checker{}
 	for _, c := range change {
 		c(&o, &eo)
 	}
-	broker, err := edge.NewBroker(store, eo)
+	broker, err := broker.NewBroker(store, eo)
 	if err != nil {
 		t.Fatal(err)
 	}

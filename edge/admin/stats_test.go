@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 )
 
 // The objects in testdata were answered by 4.0.7 for a topic with a producer, consumers
@@ -18,7 +19,7 @@ import (
 // order, deep down, whatever the values.
 
 func TestStatsMembers(t *testing.T) {
-	server, _ := newServer(t, func(_ *Options, eo *edge.Options) { eo.Deduplication = true })
+	server, _ := newServer(t, func(_ *Options, eo *broker.Options) { eo.Deduplication = true })
 	topic := open(t, server, "persistent://public/default/t")
 	busy(t, topic)
 	sameMembers(t, "testdata/stats-clients.json", ofOld(answerOf(t, server, "/admin/v2/persistent/public/default/t/stats")))
@@ -31,7 +32,7 @@ func ofOld(stats []byte) []byte {
 }
 
 // busy brings clients of every kind to a topic: names and counts as in testdata.
-func busy(t *testing.T, topic *edge.Topic) {
+func busy(t *testing.T, topic *broker.Topic) {
 	produce(t, topic, "maker", 0, "one", "two", "three", "four")
 	properties := map[string]string{"made-by": "hold"}
 	site := map[string]string{"site": "north"}
@@ -55,7 +56,7 @@ func busy(t *testing.T, topic *edge.Topic) {
 }
 
 func TestStatsOfEmptyTopic(t *testing.T) {
-	server, _ := newServer(t, func(_ *Options, eo *edge.Options) { eo.Deduplication = true })
+	server, _ := newServer(t, func(_ *Options, eo *broker.Options) { eo.Deduplication = true })
 	open(t, server, "persistent://public/default/e")
 	want := compact(t, "testdata/stats-empty.json")
 	got := ofOld(answerOf(t, server, "/admin/v2/persistent/public/default/e/stats"))
@@ -65,7 +66,7 @@ func TestStatsOfEmptyTopic(t *testing.T) {
 }
 
 func TestPartitionedStats(t *testing.T) {
-	server, _ := newServer(t, func(_ *Options, eo *edge.Options) { eo.Deduplication = true })
+	server, _ := newServer(t, func(_ *Options, eo *broker.Options) { eo.Deduplication = true })
 	mustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/p/partitions", "2", http.StatusNoContent)
 	mustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/p/subscription/s", "", http.StatusNoContent)
 	produce(t, open(t, server, "persistent://public/default/p-partition-0"), "a", 0, "one").Close(nil)

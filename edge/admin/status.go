@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/memory"
 )
 
@@ -135,7 +136,7 @@ func (s *Server) Status() (Status, error) {
 	return status, nil
 }
 
-func (s *Server) topicSummary(stats edge.BrokerStats) TopicSummary {
+func (s *Server) topicSummary(stats broker.BrokerStats) TopicSummary {
 	records := s.broker.Summaries()
 	sum := TopicSummary{
 		Count:     len(records),

@@ -10,13 +10,14 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 )
 
 func TestStatus(t *testing.T) {
 	type uplink struct {
 		State string `json:"state"`
 	}
-	server, _ := newServer(t, func(o *Options, _ *edge.Options) {
+	server, _ := newServer(t, func(o *Options, _ *broker.Options) {
 		o.Version, o.StatusTopics = "1.2.3", 2
 		o.Clock = func() time.Time { return time.Date(2026, 11, 30, 8, 0, 0, 0, time.UTC) }
 		o.Sections = map[string]func() any{"uplink": func() any { return uplink{"connected"} }}
@@ -61,7 +62,7 @@ func TestStatus(t *testing.T) {
 }
 
 func TestStatusWithBadSection(t *testing.T) {
-	server, _ := newServer(t, func(o *Options, _ *edge.Options) {
+	server, _ := newServer(t, func(o *Options, _ *broker.Options) {
 		o.Sections = map[string]func() any{"odd": func() any { return func() {} }}
 	})
 	got := ask(server, http.MethodGet, StatusPath, "", "")

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 )
 
 // tenantRoutes: GET lists and reads, PUT creates, POST changes, DELETE removes
@@ -63,13 +64,13 @@ func (s *Server) postTenant(r *http.Request) (any, error) {
 }
 
 // tenantIn reads the body, which has to allow this cluster and no other.
-func (s *Server) tenantIn(r *http.Request) (edge.Tenant, error) {
+func (s *Server) tenantIn(r *http.Request) (broker.Tenant, error) {
 	var t tenantData
 	present, err := body(r, &t)
 	why := ""
 	switch {
 	case err != nil:
-		return edge.Tenant{}, err
+		return broker.Tenant{}, err
 	case !present:
 		why = "TenantInfo is null"
 	case t.AllowedClusters == nil:
@@ -80,9 +81,9 @@ func (s *Server) tenantIn(r *http.Request) (edge.Tenant, error) {
 		why = "Clusters do not exist"
 	}
 	if why != "" {
-		return edge.Tenant{}, refuse(http.StatusPreconditionFailed, "%s", why)
+		return broker.Tenant{}, refuse(http.StatusPreconditionFailed, "%s", why)
 	}
-	return edge.Tenant{AdminRoles: list(t.AdminRoles), AllowedClusters: t.AllowedClusters}, nil
+	return broker.Tenant{AdminRoles: list(t.AdminRoles), AllowedClusters: t.AllowedClusters}, nil
 }
 
 func (s *Server) deleteTenant(r *http.Request) (any, error) {

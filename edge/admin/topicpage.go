@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 )
 
 // TopicPagePath is where a TopicPage is read with GET. search is a part of the name, sort one of
@@ -78,11 +79,11 @@ func (s *Server) topicPage(r *http.Request) (any, error) {
 
 // topicRows are the topics that a role has rights on, as their records tell them, and those that
 // are loaded. Non-persistent ones have no record.
-func (s *Server) topicRows(role, search string) ([]TopicRow, map[edge.TopicName]*edge.Topic) {
-	rows, open := []TopicRow{}, map[edge.TopicName]*edge.Topic{}
+func (s *Server) topicRows(role, search string) ([]TopicRow, map[edge.TopicName]*broker.Topic) {
+	rows, open := []TopicRow{}, map[edge.TopicName]*broker.Topic{}
 	add := func(record edge.TopicSummary) {
 		name := record.Name.String()
-		if !strings.Contains(strings.ToLower(name), search) || s.broker.Allow(role, "", record.Name, edge.Produce, edge.Consume) != nil {
+		if !strings.Contains(strings.ToLower(name), search) || s.broker.Allow(role, "", record.Name, broker.Produce, broker.Consume) != nil {
 			return
 		}
 		known, f := reportOf(record), figuresOf(&record)
@@ -104,7 +105,7 @@ func (s *Server) topicRows(role, search string) ([]TopicRow, map[edge.TopicName]
 }
 
 // look adds what only loaded topics know.
-func look(rows []TopicRow, open map[edge.TopicName]*edge.Topic) {
+func look(rows []TopicRow, open map[edge.TopicName]*broker.Topic) {
 	for i := range rows {
 		row := &rows[i]
 		t, loaded := open[row.name]

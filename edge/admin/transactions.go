@@ -7,6 +7,7 @@ import (
 	"strconv"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 )
 
 const transactionRoute = "GET /admin/v3/transactions/transactionMetadata/{most}/{least}"
@@ -24,17 +25,17 @@ func (s *Server) transactionRoutes() {
 	s.handle(transactionRoute, s.transaction)
 	s.handle("POST"+root+"abortTransaction/{most}/{least}", s.abortTransaction)
 	const topic = "/{tenant}/{namespace}/{topic}"
-	s.handle("GET"+root+"transactionBufferStats"+topic, s.ofTransactions(func(t *edge.Topic, _ string) any {
+	s.handle("GET"+root+"transactionBufferStats"+topic, s.ofTransactions(func(t *broker.Topic, _ string) any {
 		stats := t.Stats()
 		return map[string]any{
 			"state": "Ready", "maxReadPosition": t.Readable().String(), "ongoingTxnSize": stats.Transactions,
 			"totalAbortedTransactions": stats.Aborted,
 		}
 	}))
-	s.handle("GET"+root+"pendingAckStats"+topic+"/{subscription}", s.ofTransactions(func(t *edge.Topic, sub string) any {
+	s.handle("GET"+root+"pendingAckStats"+topic+"/{subscription}", s.ofTransactions(func(t *broker.Topic, sub string) any {
 		n := 0
 		for _, info := range s.broker.Coordinator().All() {
-			if slices.Contains(info.Subscriptions, edge.TxnSubscription{Topic: t.Name().String(), Subscription: sub}) {
+			if slices.Contains(info.Subscriptions, broker.TxnSubscription{Topic: t.Name().String(), Subscription: sub}) {
 				n++
 			}
 		}
@@ -47,14 +48,14 @@ func (s *Server) transactionRoutes() {
 }
 
 // ofTransactions is what a topic, or one of its subscriptions, knows of transactions.
-func (s *Server) ofTransactions(tell func(t *edge.Topic, subscription string) any) handler {
+func (s *Server) ofTransactions(tell func(t *broker.Topic, subscription string) any) handler {
 	return func(r *http.Request) (value any, err error) {
 		name, err := topicOf(r, edge.Persistent)
 		if err != nil {
 			return nil, err
 		}
 		sub := r.PathValue("subscription")
-		err = s.withTopic(r.Context(), name, func(t *edge.Topic) error {
+		err = s.withTopic(r.Context(), name, func(t *broker.Topic) error {
 			if sub != "" && !slices.Contains(t.Subscriptions(), sub) {
 				return edge.ErrSubscriptionNotFound
 			}
@@ -151,7 +152,7 @@ func (s *Server) transaction(r *http.Request) (any, error) {
 	}
 	hidden := func(topic string) bool {
 		name, err := edge.ParseTopicName(topic)
-		return err != nil || s.broker.Allow(edge.RoleOf(r.Context()), "", name, edge.Produce, edge.Consume) != nil
+		return err != nil || s.broker.Allow(broker.RoleOf(r.Context()), "", name, broker.Produce, broker.Consume) != nil
 	}
 	state := stateOf(&info)
 	maps.DeleteFunc(state.Produced, func(topic string, _ struct{}) bool { return hidden(topic) })
@@ -159,7 +160,7 @@ func (s *Server) transaction(r *http.Request) (any, error) {
 	return state, nil
 }
 
-func stateOf(info *edge.TxnInfo) transactionState {
+func stateOf(info *broker.TxnInfo) transactionState {
 	state := transactionState{
 		ID: info.ID.String(), Status: info.State.String(), Opened: info.Opened.UnixMilli(), Timeout: info.Timeout.Milliseconds(),
 		Produced: map[string]struct{}{}, Acked: map[string]map[string]struct{}{},

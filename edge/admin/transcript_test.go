@@ -16,7 +16,7 @@ import (
 	"strings"
 	"testing"
 
-	"wayside/edge"
+	"wayside/edge/broker"
 )
 
 // The files in testdata are what Apache Pulsar 4.0.7 answered to plain requests:
@@ -47,7 +47,7 @@ type exchange struct {
 var update = flag.Bool("update", false, "write the broker's own answers into the transcripts, to be reviewed as a diff")
 
 func runTranscript(t *testing.T, file string) {
-	server, _ := newServer(t, func(_ *Options, eo *edge.Options) { eo.Deduplication = true }) // as it was there
+	server, _ := newServer(t, func(_ *Options, eo *broker.Options) { eo.Deduplication = true }) // as it was there
 	if *update {
 		rewrite(t, server, file)
 		return

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"wayside/edge"
+	"wayside/edge/broker"
 )
 
 // fakeUplink notes what it is asked.
@@ -22,15 +22,19 @@ type fakeUplink struct {
 func (f *fakeUplink) Routes() (UplinkRoutes, error) {
 	return UplinkRoutes{RateLimit: f.rate, Routes: []UplinkRoute{{Name: "a"}}}, nil
 }
+
 func (f *fakeUplink) Pause(_ context.Context, route string) error {
 	f.asked += "pause " + route + ","
 	return nil
 }
+
 func (f *fakeUplink) Resume(context.Context, string) error { return Refuse("no route b") }
+
 func (f *fakeUplink) SetRate(rate int64) error {
 	f.rate = rate
 	return nil
 }
+
 func (f *fakeUplink) Reload(context.Context) (UplinkReload, error) {
 	if f.rate == 7 {
 		return UplinkReload{}, errors.New("odd")
@@ -42,12 +46,15 @@ func (f *fakeUplink) Parked(_ context.Context, q ParkedQuery) (ParkedPage, error
 	f.asked += fmt.Sprintf("list %+v,", q)
 	return ParkedPage{Messages: []ParkedMessage{}, Next: "1:2"}, nil
 }
+
 func (f *fakeUplink) ShowParked(_ context.Context, topic, id string) (ParkedMessage, error) {
 	return ParkedMessage{ID: id, Parking: topic}, nil
 }
+
 func (f *fakeUplink) RetryParked(_ context.Context, _, id string) (ParkedRetry, error) {
 	return ParkedRetry{Reason: "no " + id}, nil
 }
+
 func (f *fakeUplink) DropParked(_ context.Context, topic string, ids []string) error {
 	f.asked += fmt.Sprint("drop ", topic, ids)
 	return nil
@@ -59,7 +66,7 @@ func (f *fakeUplink) Forget(_ context.Context, route string) (UplinkFormer, erro
 
 func TestUplink(t *testing.T) {
 	fake := &fakeUplink{}
-	s, _ := newServer(t, func(o *Options, _ *edge.Options) { o.Uplink = fake })
+	s, _ := newServer(t, func(o *Options, _ *broker.Options) { o.Uplink = fake })
 	ask := func(method, path, body string, status int, want string) {
 		t.Helper()
 		w := httptest.NewRecorder()

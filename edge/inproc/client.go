@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/memory"
 	"wayside/wire"
 )
@@ -55,12 +56,12 @@ func (Discard) Closed(error) {}
 
 // Producer publishes to one topic from inside the process.
 type Producer struct {
-	broker *edge.Broker
-	core   *edge.Producer
+	broker *broker.Broker
+	core   *broker.Producer
 }
 
 // NewProducer adds a producer to t, which must be a topic of b. The caller must call Close.
-func NewProducer(ctx context.Context, b *edge.Broker, t *edge.Topic, opts edge.ProducerOptions, peer Peer) (*Producer, error) {
+func NewProducer(ctx context.Context, b *broker.Broker, t *broker.Topic, opts edge.ProducerOptions, peer Peer) (*Producer, error) {
 	core, err := t.AddProducer(ctx, opts, Discard{}, peer)
 	if err != nil {
 		return nil, err

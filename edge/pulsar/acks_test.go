@@ -6,7 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/wire/pulsarpb"
 )
 
@@ -134,7 +134,7 @@ func TestAckIsAnsweredWhenItIsDurable(t *testing.T) {
 }
 
 func TestTransactionsAreRefusedWhereTheyAreOff(t *testing.T) {
-	_, c, l := ackRig(t, func(_ *Options, o *edge.Options) { o.Transactions = false })
+	_, c, l := ackRig(t, func(_ *Options, o *broker.Options) { o.Transactions = false })
 	const off = `error:NotAllowedError message:"Transactions are not enabled."}`
 	least, most := num(1), num(0)
 	topic := proto.String(public + "acks")

@@ -10,7 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
@@ -18,7 +18,7 @@ import (
 )
 
 func probeWithin(d time.Duration) tweak {
-	return func(o *Options, _ *edge.Options) { o.LivenessTimeout = d }
+	return func(o *Options, _ *broker.Options) { o.LivenessTimeout = d }
 }
 
 func TestLivingHolderKeepsItsSeat(t *testing.T) {
@@ -98,7 +98,7 @@ func TestTrap38And39AClosedSocketFreesEverythingAtOnce(t *testing.T) {
 
 // A client that we hold back is alive, however mute.
 func TestHeldClientCountsAsAlive(t *testing.T) {
-	r := serve(t, probeWithin(50*time.Millisecond), func(o *Options, _ *edge.Options) { o.Replies = 2 })
+	r := serve(t, probeWithin(50*time.Millisecond), func(o *Options, _ *broker.Options) { o.Replies = 2 })
 	c := r.connect()
 	c.Mute = true
 	m := producerCmd("held", 1, 1)

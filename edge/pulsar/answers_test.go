@@ -8,7 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -86,7 +86,7 @@ func TestAnswersThatNobodyReadsAreBounded(t *testing.T) {
 }
 
 func TestListThatNoClientCouldReadIsRefused(t *testing.T) {
-	r := serve(t, func(o *Options, _ *edge.Options) { o.MaxMessageSize = 64 << 10 })
+	r := serve(t, func(o *Options, _ *broker.Options) { o.MaxMessageSize = 64 << 10 })
 	c := r.connect()
 	for i := range 33 {
 		c.say(producerCmd(fmt.Sprintf("%02d%s", i, strings.Repeat("x", 1990)), uint64(i), 3))

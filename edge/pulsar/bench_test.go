@@ -10,7 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/edgetest"
 	"wayside/edge/memory"
 	"wayside/wire"
@@ -21,10 +21,10 @@ import (
 func benchRig(b *testing.B) *rig {
 	b.Helper()
 	r := &rig{store: edgetest.NewMemStore(), log: &logged{}}
-	bo, so := edge.DefaultOptions(), DefaultOptions()
+	bo, so := broker.DefaultOptions(), DefaultOptions()
 	bo.Memory = memory.NewLimiter(64 << 20)
 	var err error
-	if r.broker, err = edge.NewBroker(r.store, bo); err != nil {
+	if r.broker, err = broker.NewBroker(r.store, bo); err != nil {
 		b.Fatal(err)
 	}
 	if r.server, err = New(r.broker, so); err != nil {

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
@@ -157,7 +158,7 @@ func TestUnaskedAuthResponseIsRefused(t *testing.T) {
 }
 
 func TestLoginHasToComeInTime(t *testing.T) {
-	r := serve(t, func(o *Options, _ *edge.Options) { o.HandshakeTimeout = 30 * time.Millisecond })
+	r := serve(t, func(o *Options, _ *broker.Options) { o.HandshakeTimeout = 30 * time.Millisecond })
 	silent := r.dial()
 	silent.closed()
 	trickling := r.dial() // announces 64 KiB and never sends them
@@ -176,7 +177,7 @@ func TestLoginHasToComeInTime(t *testing.T) {
 }
 
 func TestFrameHasToComeInTime(t *testing.T) {
-	r := serve(t, func(o *Options, _ *edge.Options) { o.FrameTimeout = 20 * time.Millisecond })
+	r := serve(t, func(o *Options, _ *broker.Options) { o.FrameTimeout = 20 * time.Millisecond })
 	c := r.connect().producing("late")
 	frame, err := wire.AppendPayloadCommand(nil, wire.Wrap(&pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(0)}), entryOf(t, 0, 0, []byte("x")))
 	if err != nil {
@@ -193,7 +194,7 @@ func TestFrameHasToComeInTime(t *testing.T) {
 }
 
 func TestConnectionsAreLimited(t *testing.T) {
-	r := serve(t, func(o *Options, _ *edge.Options) { o.Connections = 1 })
+	r := serve(t, func(o *Options, _ *broker.Options) { o.Connections = 1 })
 	first := r.connect()
 	r.dial().closed()
 	first.sync()
@@ -211,7 +212,7 @@ func (a onlyToken) Authenticate(_ context.Context, c edge.Credentials) (edge.Ide
 func (onlyToken) Valid(edge.Identity) bool { return true }
 
 func TestAuthenticatorDecides(t *testing.T) {
-	r := serve(t, func(o *Options, _ *edge.Options) { o.Authenticator = onlyToken{"secret", "sensor"} })
+	r := serve(t, func(o *Options, _ *broker.Options) { o.Authenticator = onlyToken{"secret", "sensor"} })
 	c := r.dial()
 	c.say(connectCmd(proto.Int32(21)))
 	c.hear(`ERROR {request_id:18446744073709551615 error:AuthenticationError message:"Failed to authenticate"}`)

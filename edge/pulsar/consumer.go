@@ -1,12 +1,5 @@
 package pulsar
 
-// ACTIVE_CONSUMER_CHANGE (protocol version 12 on), REACHED_END_OF_TOPIC (9 on), and
-// CLOSE_CONSUMER as the broker sends it.
-//
-// They are pushed behind the SUCCESS of their SUBSCRIBE; of several changes the last
-// counts. REACHED_END_OF_TOPIC goes to Java clients only: the Go and C++ clients drop
-// their connection over it (protocol 4, number 11).
-
 import (
 	"context"
 	"time"
@@ -14,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/wire/pulsarpb"
 )
 
@@ -21,8 +15,8 @@ import (
 type consumer struct {
 	place
 	s         *session
-	core      *edge.Consumer // set before it is ready
-	partition int32          // of its topic, -1 for none
+	core      *broker.Consumer // set before it is ready
+	partition int32            // of its topic, -1 for none
 	topic     edge.TopicName
 	name      string        // of its subscription
 	line      chan struct{} // of the reader: closed when its last request has ended; nil without one

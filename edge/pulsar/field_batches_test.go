@@ -7,7 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
 )
@@ -156,7 +156,7 @@ func TestFieldBI09WhatALostAckLeavesComesAgain(t *testing.T) {
 // DD-03: a batch that holds old and new ids is dropped whole. It is, as in the reference,
 // by its first id; whoever sent it is named in the log, with the ids that went with it.
 func TestFieldDD03ABatchOfOldAndNewIsDroppedAndNamed(t *testing.T) {
-	r := serve(t, func(o *Options, e *edge.Options) { e.Deduplication, e.Logger = true, o.Logger })
+	r := serve(t, func(o *Options, e *broker.Options) { e.Deduplication, e.Logger = true, o.Logger })
 	c := r.connect()
 	m := producerCmd("dd03", 1, 1)
 	m.ProducerName = proto.String("meter")

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/edgetest"
 	"wayside/edge/memory"
 	"wayside/wire"
@@ -145,13 +146,13 @@ func (r *recital) Write(p []byte) (int, error) {
 // fuzzRig has a broker whose topics are few, so that it does not grow with the inputs.
 func fuzzRig(f *testing.F) *rig {
 	r := &rig{store: edgetest.NewMemStore(), log: &logged{}}
-	bo, so := edge.DefaultOptions(), DefaultOptions()
+	bo, so := broker.DefaultOptions(), DefaultOptions()
 	bo.Memory, bo.Topics, bo.SubscriptionsPerTopic = memory.NewLimiter(8<<20), 20, 20
 	so.Logger = slog.New(slog.NewTextHandler(r.log, &slog.HandlerOptions{Level: slog.LevelError}))
 	so.MaxMessageSize = 64 << 10
 	so.LivenessTimeout = time.Millisecond
 	var err error
-	if r.broker, err = edge.NewBroker(r.store, bo); err != nil {
+	if r.broker, err = broker.NewBroker(r.store, bo); err != nil {
 		f.Fatal(err)
 	}
 	if r.server, err = New(r.broker, so); err != nil {

@@ -8,7 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/memory"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
@@ -18,7 +18,7 @@ import (
 // topics are unloaded under them. Afterwards nothing is left: no defect in the log, no
 // client in the core, no memory held.
 func TestHammer(t *testing.T) {
-	r := serve(t, probeWithin(5*time.Millisecond), func(o *Options, b *edge.Options) {
+	r := serve(t, probeWithin(5*time.Millisecond), func(o *Options, b *broker.Options) {
 		o.Replies, o.Requests, o.DeliveryBytes = 20, 4, 4<<10
 		o.StallTimeout = 5 * time.Millisecond
 		b.Memory = memory.NewLimiter(4 << 20)

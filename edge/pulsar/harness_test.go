@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/edgetest"
 	"wayside/edge/memory"
 	"wayside/edge/schema"
@@ -31,7 +32,7 @@ const patientFor = 10 * time.Second
 type rig struct {
 	t      *testing.T
 	store  *edgetest.MemStore
-	broker *edge.Broker
+	broker *broker.Broker
 	server *Server
 	addr   string
 	log    *logged
@@ -61,14 +62,14 @@ func (l *logged) with(part string) (found []string) {
 	return found
 }
 
-type tweak func(*Options, *edge.Options)
+type tweak func(*Options, *broker.Options)
 
 func newRig(t *testing.T, tweaks ...tweak) *rig {
 	t.Helper()
 	leaks := goleak.IgnoreCurrent()
 	t.Cleanup(func() { goleak.VerifyNone(t, leaks) })
 	r := &rig{t: t, store: edgetest.NewMemStore(), log: &logged{}}
-	bo, so := edge.DefaultOptions(), DefaultOptions()
+	bo, so := broker.DefaultOptions(), DefaultOptions()
 	bo.SchemaChecker = schema.Checker{}
 	bo.FailoverDelay = time.Millisecond
 	bo.Memory = memory.NewLimiter(32 << 20)
@@ -78,7 +79,7 @@ func newRig(t *testing.T, tweaks ...tweak) *rig {
 		tweak(&so, &bo)
 	}
 	var err error
-	if r.broker, err = edge.NewBroker(r.store, bo); err != nil {
+	if r.broker, err = broker.NewBroker(r.store, bo); err != nil {
 		t.Fatal(err)
 	}
 	if r.server, err = New(r.broker, so); err != nil {
@@ -315,7 +316,7 @@ func (c *client) consuming(topic, sub string, kind pulsarpb.CommandSubscribe_Sub
 }
 
 func limits(producers, consumers int) tweak {
-	return func(o *Options, _ *edge.Options) { o.Producers, o.Consumers = producers, consumers }
+	return func(o *Options, _ *broker.Options) { o.Producers, o.Consumers = producers, consumers }
 }
 
 func topicName(t testing.TB, local string) edge.TopicName {

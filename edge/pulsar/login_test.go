@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/wire/pulsarpb"
 )
 
@@ -65,7 +66,7 @@ func TestTrap84ExpiredTokensAreRefreshed(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			d := &dated{}
 			d.now.Store(1)
-			r := serve(t, func(o *Options, _ *edge.Options) {
+			r := serve(t, func(o *Options, _ *broker.Options) {
 				o.Authenticator, o.KeepAlive = d, 400*time.Millisecond
 			})
 			c := r.dial()
@@ -100,7 +101,7 @@ func TestTrap84ExpiredTokensAreRefreshed(t *testing.T) {
 
 // Nobody speaks for others.
 func TestOriginalPrincipalIsRefused(t *testing.T) {
-	r := serve(t, func(o *Options, _ *edge.Options) { o.Authenticator = &dated{} })
+	r := serve(t, func(o *Options, _ *broker.Options) { o.Authenticator = &dated{} })
 	c := r.dial()
 	m := loginCmd("rw", true)
 	m.OriginalPrincipal = proto.String("admin")

@@ -1,18 +1,5 @@
 package pulsar
 
-// LOOKUP (protocol version 0 on).
-//
-// Answered by Connect, with authoritative and an address, for every name whose
-// namespace exists; the topic need not exist and is not made. Without a configured
-// address it is the one at which this connection arrived, and proxy_through_service_url
-// is set: then official clients open their data connections to the address that they
-// dialled, which is right behind any NAT or port mapping (protocol 2.5). A client that
-// does not know the flag finds the broker as long as nothing translates addresses.
-//
-// Deviations: advertised_listener_name is ignored where the reference refuses unknown
-// ones. A failure is never ServiceNotReady or TooManyRequests, which would cost the
-// client its connection (protocol 4, numbers 6 and 7).
-
 import (
 	"fmt"
 	"net"
@@ -22,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/wire/pulsarpb"
 )
 
@@ -112,7 +100,7 @@ func (s *session) addresses() (url, urlTLS string) {
 func (s *session) lookup(topic string) error {
 	name, err := edge.ParseTopicName(topic)
 	if err == nil {
-		err = s.srv.broker.Allow(s.login.role, "Lookup", name, edge.Produce, edge.Consume)
+		err = s.srv.broker.Allow(s.login.role, "Lookup", name, broker.Produce, broker.Consume)
 	}
 	if err != nil {
 		return err

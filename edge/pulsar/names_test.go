@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/wire/pulsarpb"
 )
 
@@ -65,7 +66,7 @@ func TestMetadataOfMissingTopics(t *testing.T) {
 }
 
 func TestWithoutAutoCreation(t *testing.T) {
-	r := serve(t, func(_ *Options, o *edge.Options) { o.AutoCreate = false })
+	r := serve(t, func(_ *Options, o *broker.Options) { o.AutoCreate = false })
 	c := r.connect()
 	c.say(&pulsarpb.CommandLookupTopic{Topic: proto.String(public + "none"), RequestId: num(1)})
 	c.hear("LOOKUP_RESPONSE {*response:Connect *")
@@ -78,7 +79,7 @@ func TestWithoutAutoCreation(t *testing.T) {
 }
 
 func TestTopicsThatBecomePartitioned(t *testing.T) {
-	r := serve(t, func(_ *Options, o *edge.Options) { o.AutoPartitions = 2 })
+	r := serve(t, func(_ *Options, o *broker.Options) { o.AutoPartitions = 2 })
 	c := r.connect()
 	for topic, want := range map[string]string{
 		"many": "partitions:2", "s-DLQ": "partitions:0", "s-RETRY": "partitions:0", "x-partition-0": "partitions:0",
@@ -247,7 +248,7 @@ func TestAdvertisedAddresses(t *testing.T) {
 }
 
 func TestAdvertisedAddressIsAnswered(t *testing.T) {
-	r := serve(t, func(o *Options, _ *edge.Options) { o.Advertised, o.AdvertisedTLS = "edge-7", "edge-7" })
+	r := serve(t, func(o *Options, _ *broker.Options) { o.Advertised, o.AdvertisedTLS = "edge-7", "edge-7" })
 	c := r.connect()
 	c.say(&pulsarpb.CommandLookupTopic{Topic: proto.String("x"), RequestId: num(1)})
 	c.hear(`LOOKUP_RESPONSE {brokerServiceUrl:"pulsar://edge-7:6650" brokerServiceUrlTls:"pulsar+ssl://edge-7:6651" response:Connect request_id:1 authoritative:true proxy_through_service_url:false}`)

@@ -9,13 +9,14 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 )
 
 // The Go client can write what it sent for the old producer behind its request for the new one.
 // Stored there, it would make duplicates of those that were not answered.
 func TestNothingOvertakesWhatWasNotAnswered(t *testing.T) {
 	for _, late := range []bool{false, true} { // the store refuses them, or the broker has closed the producer before
-		r := serve(t, func(_ *Options, o *edge.Options) { o.Deduplication = true })
+		r := serve(t, func(_ *Options, o *broker.Options) { o.Deduplication = true })
 		c := r.connect()
 		m := producerCmd("overtaken", 1, 1)
 		m.ProducerName = proto.String("sensor")
@@ -96,9 +97,14 @@ func TestASuccessorWaitsForTheAnswersBeforeIt(t *testing.T) {
 // bystander is a producer without a connection.
 type bystander struct{}
 
-func (bystander) Ready(int64)                {}
-func (bystander) Closed(error)               {}
+func (bystander) Ready(int64) {}
+
+func (bystander) Closed(error) {}
+
 func (bystander) Alive(context.Context) bool { return true }
-func (bystander) Address() string            { return "" }
-func (bystander) Principal() string          { return "" }
-func (bystander) Version() string            { return "" }
+
+func (bystander) Address() string { return "" }
+
+func (bystander) Principal() string { return "" }
+
+func (bystander) Version() string { return "" }

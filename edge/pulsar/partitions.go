@@ -1,17 +1,5 @@
 package pulsar
 
-// PARTITIONED_METADATA (protocol version 1 on; metadata_auto_creation_enabled since 21).
-//
-// Answers how many partitions a topic has, 0 for a plain one and for one that would be
-// made when it is used. One that is to become partitioned is made here. With
-// metadata_auto_creation_enabled=false, or where topics are not made by themselves, a
-// missing one is TopicNotFound with an empty text. partitions is always set on success, and error and text on failure, which
-// the Java client reads unasked (protocol 4, numbers 2 to 5).
-//
-// Deviations: the transaction coordinator's topic has one partition also where
-// transactions are switched off, so that clients come to the clear refusal of
-// TC_CLIENT_CONNECT_REQUEST.
-
 import (
 	"context"
 	"errors"
@@ -19,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/wire/pulsarpb"
 )
 
@@ -46,7 +35,7 @@ func (s *session) findPartitions(ctx context.Context, m *pulsarpb.CommandPartiti
 
 func (s *session) partitionsKnown(name edge.TopicName, err error) (int, bool, error) {
 	if err == nil {
-		err = s.srv.broker.Allow(s.login.role, "Get Partition Metadata", name, edge.Produce, edge.Consume)
+		err = s.srv.broker.Allow(s.login.role, "Get Partition Metadata", name, broker.Produce, broker.Consume)
 	}
 	if err != nil {
 		return 0, false, err

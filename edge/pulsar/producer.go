@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/memory"
 	"wayside/wire/pulsarpb"
 )
@@ -20,12 +21,12 @@ type producer struct {
 	place
 	s       *session
 	topic   edge.TopicName
-	name    string         // as requested; empty if the broker chooses it
-	request uint64         // of its PRODUCER
-	core    *edge.Producer // set before it is ready
-	waits   atomic.Bool    // for exclusive access; sending is a breach until then
-	owed    *owed          // with those of the same id before
-	ending  atomic.Bool    // one of its sends was not answered: its end follows
+	name    string           // as requested; empty if the broker chooses it
+	request uint64           // of its PRODUCER
+	core    *broker.Producer // set before it is ready
+	waits   atomic.Bool      // for exclusive access; sending is a breach until then
+	owed    *owed            // with those of the same id before
+	ending  atomic.Bool      // one of its sends was not answered: its end follows
 
 	// guarded by the outbox's lock
 	turn   bool   // it has become the exclusive one, which its client does not know
@@ -171,13 +172,13 @@ func (s *session) producerOptions(m *pulsarpb.CommandProducer) (edge.TopicName, 
 // make asks the core for the producer and answers the request.
 func (p *producer) make(ctx context.Context, name edge.TopicName, o edge.ProducerOptions) {
 	s := p.s
-	broker := s.srv.broker
-	var core *edge.Producer
+	b := s.srv.broker
+	var core *broker.Producer
 	err := s.contend(ctx, func() error {
-		if err := broker.StorageFailure(); err != nil {
+		if err := b.StorageFailure(); err != nil {
 			return err
 		}
-		topic, err := broker.Open(ctx, name, broker.AutoCreates(name))
+		topic, err := b.Open(ctx, name, b.AutoCreates(name))
 		if err != nil {
 			return err
 		}

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
@@ -128,7 +129,7 @@ func TestRefusedMessages(t *testing.T) {
 }
 
 func TestDuplicatesGetAReceipt(t *testing.T) {
-	r := serve(t, func(_ *Options, o *edge.Options) { o.Deduplication = true })
+	r := serve(t, func(_ *Options, o *broker.Options) { o.Deduplication = true })
 	c := r.connect()
 	m := producerCmd("dedup", 1, 1)
 	m.ProducerName = proto.String("named")
@@ -258,7 +259,7 @@ func TestWaitingProducerMayNotSend(t *testing.T) {
 }
 
 func TestSlotsHoldTheReader(t *testing.T) {
-	r := serve(t, func(o *Options, _ *edge.Options) { o.Replies = 4 })
+	r := serve(t, func(o *Options, _ *broker.Options) { o.Replies = 4 })
 	c := r.connect().producing("slots")
 	r.store.Hold()
 	for i := range 20 {
@@ -275,7 +276,7 @@ func TestSlotsHoldTheReader(t *testing.T) {
 }
 
 func TestMemoryHoldsTheReader(t *testing.T) {
-	r := serve(t, func(_ *Options, o *edge.Options) { o.Memory = memory.NewLimiter(1 << 20) })
+	r := serve(t, func(_ *Options, o *broker.Options) { o.Memory = memory.NewLimiter(1 << 20) })
 	c := r.connect().producing("memory")
 	r.store.Hold()
 	_, limit := r.broker.Memory().Usage(memory.PoolPublish)

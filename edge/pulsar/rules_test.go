@@ -9,27 +9,27 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
 
 // rule sets policies of a topic, or of its namespace for "".
-func (r *rig) rule(topic string, change func(*edge.Policies)) {
+func (r *rig) rule(topic string, change func(*broker.Policies)) {
 	r.t.Helper()
 	of := "public/default"
 	if topic != "" {
 		of = public + topic
 	}
-	if err := r.broker.ChangePolicies(r.t.Context(), of, func(p *edge.Policies) error { change(p); return nil }); err != nil {
+	if err := r.broker.ChangePolicies(r.t.Context(), of, func(p *broker.Policies) error { change(p); return nil }); err != nil {
 		r.t.Fatal(err)
 	}
 }
 
-func (r *rig) publishRate(topic string, rate *edge.PublishRate) {
+func (r *rig) publishRate(topic string, rate *broker.PublishRate) {
 	r.t.Helper()
-	r.rule(topic, func(p *edge.Policies) { p.PublishRate = rate })
+	r.rule(topic, func(p *broker.Policies) { p.PublishRate = rate })
 }
 
 func receiptOf(sequence int) string {
@@ -43,7 +43,7 @@ func TestTrap82PublishersAreHeldBackAlone(t *testing.T) {
 	c := r.connect().producing("slow").consuming("slow", "s", shared, 1)
 	c.say(producerCmd("free", 2, 2))
 	c.hear("PRODUCER_SUCCESS {request_id:2 *")
-	r.publishRate("slow", &edge.PublishRate{Messages: 2})
+	r.publishRate("slow", &broker.PublishRate{Messages: 2})
 	for i := range 6 {
 		c.publish(1, uint64(i), "m")
 	}
@@ -56,7 +56,7 @@ func TestTrap82PublishersAreHeldBackAlone(t *testing.T) {
 	c.hear("SEND_RECEIPT {producer_id:2 *")
 	c.say(closeProducerCmd(1, 9))
 	c.sync()
-	r.publishRate("slow", &edge.PublishRate{})
+	r.publishRate("slow", &broker.PublishRate{})
 	c.hear(receiptOf(2), receiptOf(3), receiptOf(4), receiptOf(5),
 		"SEND_ERROR {producer_id:1 sequence_id:6 error:ChecksumError *", "SUCCESS {request_id:9}")
 }
@@ -64,7 +64,7 @@ func TestTrap82PublishersAreHeldBackAlone(t *testing.T) {
 func TestPublishersGetTheirRate(t *testing.T) {
 	r := serve(t)
 	c := r.connect().producing("slow")
-	r.publishRate("slow", &edge.PublishRate{Messages: 50})
+	r.publishRate("slow", &broker.PublishRate{Messages: 50})
 	begun := time.Now()
 	for i := range 100 {
 		c.publish(1, uint64(i), "m")
@@ -108,9 +108,9 @@ func TestHeldBackSendsAreBounded(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := serve(t, func(o *Options, _ *edge.Options) { o.Replies = 4 })
+			r := serve(t, func(o *Options, _ *broker.Options) { o.Replies = 4 })
 			c := r.connect().producing("slow")
-			r.publishRate("slow", &edge.PublishRate{Bytes: 1})
+			r.publishRate("slow", &broker.PublishRate{Bytes: 1})
 			for i := range 21 {
 				c.publish(1, uint64(i), "m")
 			}
@@ -128,10 +128,10 @@ func TestHeldBackSendsAreBounded(t *testing.T) {
 // Large sends that are held back leave memory to other topics, and their connections wait
 // without taking any.
 func TestHeldBackSendsLeaveMemory(t *testing.T) {
-	r := serve(t, func(_ *Options, o *edge.Options) { o.Memory = memory.NewLimiter(8 << 20) })
+	r := serve(t, func(_ *Options, o *broker.Options) { o.Memory = memory.NewLimiter(8 << 20) })
 	_, limit := r.broker.Memory().Usage(memory.PoolPublish)
 	c, free := r.connect().producing("slow"), r.connect().producing("free")
-	r.publishRate("slow", &edge.PublishRate{Messages: 1})
+	r.publishRate("slow", &broker.PublishRate{Messages: 1})
 	body := bytes.Repeat([]byte("m"), 100<<10)
 	sent := make(chan error, 1)
 	go func() {
@@ -162,7 +162,7 @@ func TestHeldBackSendsLeaveMemory(t *testing.T) {
 func TestEncryptionThatIsRequired(t *testing.T) {
 	r := serve(t)
 	c := r.connect().producing("e")
-	r.rule("", func(p *edge.Policies) { p.EncryptionRequired = new(true) })
+	r.rule("", func(p *broker.Policies) { p.EncryptionRequired = new(true) })
 	c.hear("CLOSE_PRODUCER {producer_id:1 request_id:18446744073709551615}")
 	c.say(producerCmd("e", 2, 2))
 	c.hear(`ERROR {request_id:2 error:MetadataError message:"Encryption is required in ` + public + `e"}`)
@@ -187,10 +187,10 @@ func TestEncryptionThatIsRequired(t *testing.T) {
 func TestWhatPoliciesRefuse(t *testing.T) {
 	r := serve(t)
 	c := r.connect().producing("m")
-	r.rule("m", func(p *edge.Policies) {
+	r.rule("m", func(p *broker.Policies) {
 		p.SubscriptionTypes = &[]string{"Shared"}
 		p.MessageSize = new(int64(100))
-		p.DelayedDelivery = &edge.DelayedDelivery{Active: true, Most: 5000}
+		p.DelayedDelivery = &broker.DelayedDelivery{Active: true, Most: 5000}
 	})
 	c.say(subscribeCmd("m", "s", exclusive, 1, 11))
 	c.hear(`ERROR {request_id:11 error:NotAllowedError message:"Topic[{` + public + `m}] doesn't support Exclusive sub type!"}`)

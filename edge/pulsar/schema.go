@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/memory"
 	"wayside/wire/pulsarpb"
 )
@@ -52,7 +53,7 @@ func (s *session) getSchema(ctx context.Context, m *pulsarpb.CommandGetSchema) {
 func (s *session) findSchema(ctx context.Context, m *pulsarpb.CommandGetSchema) (found edge.Schema, version int64, err error) {
 	name, err := edge.ParseTopicName(m.GetTopic())
 	if err == nil {
-		err = s.srv.broker.Allow(s.login.role, "GetSchema", name, edge.Produce, edge.Consume)
+		err = s.srv.broker.Allow(s.login.role, "GetSchema", name, broker.Produce, broker.Consume)
 	}
 	if err != nil {
 		return found, 0, err

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/listener"
 	"wayside/edge/memory"
 	"wayside/wire"
@@ -17,7 +18,7 @@ import (
 
 // Server speaks the Pulsar protocol to clients on behalf of a Broker.
 type Server struct {
-	broker *edge.Broker
+	broker *broker.Broker
 	opts   Options
 
 	url, urlTLS   string // what LOOKUP answers
@@ -63,7 +64,7 @@ var ErrServerClosed = errors.New("server closed")
 
 // New makes a server for a broker, which stays its caller's. It fails on an address
 // that cannot be advertised.
-func New(broker *edge.Broker, o Options) (*Server, error) {
+func New(broker *broker.Broker, o Options) (*Server, error) {
 	s := &Server{
 		broker: broker, opts: o,
 		readers:   wire.NewBuffers(o.Buffers, bufferSize),

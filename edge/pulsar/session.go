@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/memory"
 	"wayside/wire"
 )
@@ -188,7 +189,7 @@ func (s *session) request(work func(ctx context.Context)) error {
 }
 
 func (s *session) requestFor(ctx context.Context, work func(ctx context.Context)) error {
-	ctx = edge.WithRole(ctx, s.login.role)
+	ctx = broker.WithRole(ctx, s.login.role)
 	if err := s.acquire(s.open); err != nil {
 		return err
 	}

@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/memory"
 	"wayside/wire"
 )
@@ -145,7 +145,7 @@ func TestDeliveryIsBoundedAndComplete(t *testing.T) {
 	for _, size := range []int{10, copied - 100, 2 * copied, 100 << 10} {
 		t.Run(fmt.Sprint(size), func(t *testing.T) {
 			n := min(most, 8<<20/(size+1))
-			r := serve(t, func(o *Options, _ *edge.Options) { o.DeliveryBytes = 64 << 10 })
+			r := serve(t, func(o *Options, _ *broker.Options) { o.DeliveryBytes = 64 << 10 })
 			c := r.connect().producing("bounded")
 			go func() {
 				for i := range n {

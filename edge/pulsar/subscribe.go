@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/memory"
 	"wayside/wire/pulsarpb"
 )
@@ -71,7 +72,7 @@ func await(ctx context.Context, all []<-chan struct{}) {
 // make asks the core for the consumer and answers the request.
 func (c *consumer) make(ctx context.Context, request uint64, o edge.SubscribeOptions, create bool) {
 	s := c.s
-	var core *edge.Consumer
+	var core *broker.Consumer
 	err := s.contend(ctx, func() error {
 		topic, err := s.srv.broker.Open(ctx, c.topic, create)
 		if err != nil {

@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
@@ -15,7 +16,7 @@ import (
 // Producers and consumers are refused with a reason at the memory limit. Closing them makes
 // room at once, also for other connections.
 func TestClientObjectsAreChargedToTheMemoryLimit(t *testing.T) {
-	r := serve(t, func(_ *Options, o *edge.Options) { o.Memory = memory.NewLimiter(1 << 20) })
+	r := serve(t, func(_ *Options, o *broker.Options) { o.Memory = memory.NewLimiter(1 << 20) })
 	objects := r.broker.Memory().Objects()
 	long := strings.Repeat("v", maxProducerMetadata-1)
 	producer := func(id uint64) *pulsarpb.CommandProducer {

@@ -14,7 +14,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -140,7 +140,7 @@ func TestTrap17PingsAreAnsweredAtOnce(t *testing.T) {
 // the largest ids is its frame longer than clients take.
 func TestTrap18NoFrameIsTooLong(t *testing.T) {
 	const m = 64 << 10
-	r := serve(t, func(o *Options, _ *edge.Options) { o.MaxMessageSize = m })
+	r := serve(t, func(o *Options, _ *broker.Options) { o.MaxMessageSize = m })
 	c := r.connect().producing("long")
 	batch := func(n, size int) []byte {
 		data, err := wire.Build(&pulsarpb.MessageMetadata{
@@ -199,7 +199,7 @@ func TestTrap18NoFrameIsTooLong(t *testing.T) {
 }
 
 func TestTrap69OneClientTooManyIsClosedWithoutAWord(t *testing.T) {
-	r := serve(t, func(o *Options, _ *edge.Options) { o.Connections = 1 })
+	r := serve(t, func(o *Options, _ *broker.Options) { o.Connections = 1 })
 	first := r.connect()
 	r.dial().closed()
 	first.sync()
@@ -258,7 +258,7 @@ func TestTrap74ZeroIsAnID(t *testing.T) {
 }
 
 func TestTrap83AFailingLoginIsOneLine(t *testing.T) {
-	r := serve(t, func(o *Options, _ *edge.Options) { o.Authenticator = onlyToken{"secret", "sensor"} })
+	r := serve(t, func(o *Options, _ *broker.Options) { o.Authenticator = onlyToken{"secret", "sensor"} })
 	for range 20 {
 		c := r.dial()
 		c.say(connectCmd(proto.Int32(20)))

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/wire/pulsarpb"
 )
 
@@ -29,7 +30,7 @@ func TestTrap1ProducersAreToldASchemaVersion(t *testing.T) {
 
 // Whatever becomes of them, SENDs are answered one after the other.
 func TestTrap20And24AnswersComeInTheOrderOfTheSends(t *testing.T) {
-	r := serve(t, func(_ *Options, o *edge.Options) { o.Deduplication = true })
+	r := serve(t, func(_ *Options, o *broker.Options) { o.Deduplication = true })
 	c := r.connect()
 	p := producerCmd("order", 1, 1)
 	p.ProducerName = proto.String("p")
@@ -61,7 +62,7 @@ func TestTrap20And24AnswersComeInTheOrderOfTheSends(t *testing.T) {
 }
 
 func TestTrap23EveryReceiptHasAnID(t *testing.T) {
-	r := serve(t, func(_ *Options, o *edge.Options) { o.Deduplication = true })
+	r := serve(t, func(_ *Options, o *broker.Options) { o.Deduplication = true })
 	c := r.connect()
 	lasting, passing := producerCmd("ids", 1, 1), producerCmd("ids", 2, 2)
 	passing.Topic = proto.String("non-persistent://public/default/ids")

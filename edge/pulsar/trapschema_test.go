@@ -5,7 +5,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/wire/pulsarpb"
 )
 
@@ -51,7 +51,7 @@ func TestTrap63And64And65And79SchemaAnswersAreComplete(t *testing.T) {
 // its id, and for an ERROR by its request id.
 func TestTrap66AnswersAboutTransactionsAreFound(t *testing.T) {
 	for _, on := range []bool{true, false} {
-		answersAreFound(t, serve(t, func(_ *Options, o *edge.Options) { o.Transactions = on }).connect())
+		answersAreFound(t, serve(t, func(_ *Options, o *broker.Options) { o.Transactions = on }).connect())
 	}
 }
 

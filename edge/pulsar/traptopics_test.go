@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/wire/pulsarpb"
 )
 
@@ -119,7 +120,7 @@ func TestTrap62TheHashOfAListIsTheReferences(t *testing.T) {
 }
 
 func TestTrap67And68NeitherQuestionsNorLookupsCreateTopics(t *testing.T) {
-	r := serve(t, func(_ *Options, o *edge.Options) { o.AutoPartitions = 2 })
+	r := serve(t, func(_ *Options, o *broker.Options) { o.AutoPartitions = 2 })
 	c := r.connect()
 	topic := proto.String(public + "phantom")
 	c.answered(&pulsarpb.CommandPartitionedTopicMetadata{Topic: topic, RequestId: num(1), MetadataAutoCreationEnabled: proto.Bool(false)})

@@ -1,19 +1,5 @@
 package pulsar
 
-// TC_CLIENT_CONNECT_REQUEST, NEW_TXN, ADD_PARTITION_TO_TXN, ADD_SUBSCRIPTION_TO_TXN,
-// END_TXN (protocol version 19 on), END_TXN_ON_PARTITION, END_TXN_ON_SUBSCRIPTION.
-//
-// There is one coordinator, 0. As in the reference NEW_TXN fails until somebody has sent
-// TC_CLIENT_CONNECT_REQUEST since the start. txn_ttl_seconds counts milliseconds, whatever
-// its name. Every answer, failures too, bears both halves of the transaction's id: the
-// Java client finds by it who asked (protocol 4, number 66). A failure is an error and a
-// text inside the answer. With transactions switched off all is ERROR NotAllowedError.
-//
-// Deviations: ADD_* refuses names that are none, where the reference fails in END_TXN and
-// keeps the transaction for ever. The two commands that only brokers speak are refused by
-// ERROR NotAllowedError. Who may change a transaction may do so only with topics and
-// subscriptions that it has a right to.
-
 import (
 	"fmt"
 	"time"
@@ -21,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -117,7 +104,7 @@ const longestTxn = 100 * 365 * 24 * 60 * 60 * 1000
 
 // mayChange says why the client may not change a transaction, or have it publish on topics
 // or acknowledge on subscriptions. Names that are none are the coordinator's business.
-func (s *session) mayChange(id edge.TxnID, topics []string, subs []edge.TxnSubscription) error {
+func (s *session) mayChange(id edge.TxnID, topics []string, subs []broker.TxnSubscription) error {
 	b, role := s.srv.broker, s.login.role
 	err := b.Coordinator().Allow(role, id)
 	for i := 0; err == nil && i < len(topics); i++ {
@@ -158,9 +145,9 @@ func (s *session) handleAddSubscriptions(c *pulsarpb.BaseCommand) error {
 		return nil
 	}
 	id := edge.TxnID{Most: m.GetTxnidMostBits(), Least: m.GetTxnidLeastBits()}
-	subs := make([]edge.TxnSubscription, 0, len(m.GetSubscription()))
+	subs := make([]broker.TxnSubscription, 0, len(m.GetSubscription()))
 	for _, sub := range m.GetSubscription() {
-		subs = append(subs, edge.TxnSubscription{Topic: sub.GetTopic(), Subscription: sub.GetSubscription()})
+		subs = append(subs, broker.TxnSubscription{Topic: sub.GetTopic(), Subscription: sub.GetSubscription()})
 	}
 	answer := func(err error) {
 		r := &pulsarpb.CommandAddSubscriptionToTxnResponse{RequestId: m.RequestId, TxnidMostBits: &id.Most, TxnidLeastBits: &id.Least}

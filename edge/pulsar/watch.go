@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/memory"
 	"wayside/wire/pulsarpb"
 )
@@ -29,7 +30,7 @@ type watch struct {
 	s       *session
 	id      uint64
 	pattern string // compiled for each update, because the program is far larger
-	follow  *edge.TopicWatcher
+	follow  *broker.TopicWatcher
 	memory  memory.Charge
 	cancel  context.CancelFunc
 }
@@ -191,7 +192,7 @@ func (w *watch) tell(ctx context.Context) {
 }
 
 // netChanges are the topics among the changes that match, each by the last thing that it did.
-func netChanges(changes []edge.TopicEvent, pattern *regexp.Regexp) (came, went []edge.TopicName) {
+func netChanges(changes []broker.TopicEvent, pattern *regexp.Regexp) (came, went []edge.TopicName) {
 	last := make(map[edge.TopicName]bool, len(changes))
 	for _, c := range changes {
 		last[c.Name] = c.Exists

@@ -1,0 +1,193 @@
+package broker
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"wayside/edge"
+)
+
+// Backlog quotas of topics and namespaces (protocol 3.11). The store's own quota stands
+// in housekeeper.go. Until a round of housekeeping sees that a quota is exceeded
+// producers go on; a new one is looked at when it comes. What is evicted by age is what
+// is too old, where the reference drops whole closed ledgers only.
+
+// quotas are the limits in bytes and seconds, −1 for none.
+func (p *Policies) quotas() (size, seconds int64) {
+	size, seconds = -1, -1
+	if p.BacklogSize != nil && p.BacklogSize.Size >= 0 {
+		size = p.BacklogSize.Size
+	}
+	if p.BacklogAge != nil && p.BacklogAge.Time > 0 {
+		seconds = p.BacklogAge.Time
+	}
+	return size, seconds
+}
+
+// slowestDurable is the mark-delete of the slowest durable one, the end without any.
+func slowestDurable(subs []*Subscription, spans edge.LedgerList) edge.Position {
+	at := spans.End()
+	for _, s := range subs {
+		if s.durable {
+			at = edge.Min(at, *s.marked.Load())
+		}
+	}
+	return at
+}
+
+// overSize is how many bytes of backlog there are beyond nine tenths of the topic's
+// quota; false if the quota is kept.
+func (t *Topic) overSize(q *BacklogQuota) (excess int64, over bool) {
+	if q == nil || q.Size < 0 {
+		return 0, false
+	}
+	have := t.backlogBytes()
+	return have - q.Size/10*9, have >= q.Size
+}
+
+// backlogBytes are those behind the slowest durable subscription.
+func (t *Topic) backlogBytes() int64 {
+	spans := t.ledger.Ledgers()
+	return spans.BytesBetween(slowestDurable(*t.wakes.Load(), spans), spans.End())
+}
+
+// overAge reports whether the oldest entry that is not acknowledged is too old. It reads.
+func (t *Topic) overAge(q *BacklogQuota) (over bool, err error) {
+	if q == nil || q.Time <= 0 {
+		return false, nil
+	}
+	age, err := t.backlogAge()
+	return age > q.Time*1000, err
+}
+
+// backlogAge is the age of that entry in ms, 0 without one.
+func (t *Topic) backlogAge() (ms int64, err error) {
+	spans := t.ledger.Ledgers()
+	p, ok := spans.After(slowestDurable(t.ageing(), spans))
+	if !ok {
+		return 0, nil
+	}
+	now := t.broker.times.moment()
+	err = t.ledger.Scan(edge.Range{p, p}, func(_ edge.Position, f edge.EntryMetadata) bool {
+		ms = now.age(&f)
+		return false
+	})
+	return ms, err
+}
+
+// QuotaReport is how a topic stands by its backlog quotas.
+type QuotaReport struct {
+	Oldest    time.Duration // age of the backlog
+	Verdict   string        // "kept", or which is exceeded and its policy
+	NextCheck time.Duration // until present producers are closed or messages dropped for it
+}
+
+// Quota looks now, for which it reads.
+func (t *Topic) Quota() (QuotaReport, error) {
+	age, err := t.backlogAge()
+	rules, every := t.policies.Load(), t.broker.opts.BacklogCheckInterval
+	r := QuotaReport{milliseconds(age), "kept", every - time.Since(t.broker.housekept)%every}
+	if _, over := t.overSize(rules.BacklogSize); over {
+		r.Verdict = "destination_storage exceeded: " + rules.BacklogSize.Policy
+	} else if _, seconds := rules.quotas(); seconds > 0 && age > seconds*1000 {
+		r.Verdict = "message_age exceeded: " + rules.BacklogAge.Policy
+	}
+	return r, err
+}
+
+// refusal is what producers are told by the quota's policy, nil if they are not.
+func (q *BacklogQuota) refusal() error {
+	switch q.Policy {
+	case QuotaHold:
+		return edge.ErrQuotaHold
+	case QuotaFail:
+		return edge.ErrQuotaFail
+	}
+	return nil
+}
+
+// backlogRefusal says why the topic admits no producer now, nil if it does. It may read.
+func (t *Topic) backlogRefusal() error {
+	rules := t.policies.Load()
+	if _, over := t.overSize(rules.BacklogSize); over {
+		if err := rules.BacklogSize.refusal(); err != nil {
+			return err
+		}
+	}
+	over, err := t.overAge(rules.BacklogAge)
+	switch {
+	case err != nil:
+		return fmt.Errorf("%w: age of the backlog: %w", edge.ErrStorage, err)
+	case over:
+		return rules.BacklogAge.refusal()
+	}
+	return nil
+}
+
+// enforceBacklog closes all producers of a topic that is over its quota, or drops what
+// is too much.
+func (t *Topic) enforceBacklog() {
+	rules := t.policies.Load()
+	if rules.BacklogSize == nil && rules.BacklogAge == nil || !t.name.IsPersistent() {
+		t.quotaBlocked.Store(false)
+		return
+	}
+	if q := rules.BacklogSize; q != nil && q.Policy == QuotaEvict {
+		if excess, over := t.overSize(q); over {
+			t.dropOldest(excess, "backlog quota exceeded; dropped the oldest messages")
+		}
+	}
+	if q := rules.BacklogAge; q != nil && q.Policy == QuotaEvict && q.Time > 0 {
+		t.dropOlder(q.Time * 1000)
+	}
+	err := t.backlogRefusal()
+	t.quotaBlocked.Store(errors.Is(err, edge.ErrQuotaHold) || errors.Is(err, edge.ErrQuotaFail))
+	if err != nil {
+		t.mu.Lock()
+		t.kickAllLocked(err)
+		t.mu.Unlock()
+	}
+}
+
+// quotaBlockedTopics counts the loaded topics whose backlog quota refuses producers, and
+// returns the first of their names in sorted order.
+func (b *Broker) quotaBlockedTopics() (count int, first string) {
+	for _, t := range b.openTopics() {
+		if !t.quotaBlocked.Load() {
+			continue
+		}
+		if name := t.name.String(); count == 0 || name < first {
+			first = name
+		}
+		count++
+	}
+	return count, first
+}
+
+// dropOlder acknowledges for all subscriptions what is older than so many ms, as far as
+// it lies in front of the first entry that is not.
+func (t *Topic) dropOlder(ms int64) {
+	spans := t.ledger.Ledgers()
+	now := t.broker.times.moment()
+	subs := t.ageing()
+	upTo, ok := t.olderThan(spans, slowestDurable(subs, spans), &now, ms)
+	if !ok {
+		return
+	}
+	for _, s := range subs {
+		s.drop(upTo, edge.DropAge, nil)
+	}
+}
+
+// hasRoom says why a producer is not admitted for what the broker or the topic holds.
+func (t *Topic) hasRoom() error {
+	err := t.broker.quotaRefusal()
+	if err == nil {
+		err = t.backlogRefusal()
+	}
+	if err != nil {
+		return fmt.Errorf("%w: cannot create producer on topic %s", err, t.name)
+	}
+	return nil
+}

@@ -1,0 +1,317 @@
+package broker
+
+import (
+	"reflect"
+	"slices"
+	"testing"
+
+	"wayside/edge"
+)
+
+func TestCursorAckMovesOverBorders(t *testing.T) {
+	s := paperOf(2, 2, 2).spans
+	c := NewCursor(edge.CursorState{MarkDelete: edge.Position{1, -1}}, s)
+	for _, step := range []struct {
+		p    edge.Position
+		want AckResult
+		mark edge.Position
+	}{
+		{edge.Position{1, 1}, AckResult{Entry: true, Changed: true, Freed: -1}, edge.Position{1, -1}},
+		{edge.Position{1, 1}, AckResult{}, edge.Position{1, -1}},
+		{edge.Position{2, 0}, AckResult{Entry: true, Changed: true, Freed: -1}, edge.Position{1, -1}},
+		{edge.Position{1, 0}, AckResult{Entry: true, Changed: true, Moved: true, Freed: -1}, edge.Position{2, 0}},
+		{edge.Position{1, 0}, AckResult{}, edge.Position{2, 0}},
+		{edge.Position{2, -1}, AckResult{}, edge.Position{2, 0}},
+		{edge.Position{2, 2}, AckResult{}, edge.Position{2, 0}},
+		{edge.Position{9, 0}, AckResult{}, edge.Position{2, 0}},
+		{edge.Latest, AckResult{}, edge.Position{2, 0}},
+		{edge.Earliest, AckResult{}, edge.Position{2, 0}},
+		{edge.Position{2, 1}, AckResult{Entry: true, Changed: true, Moved: true, Freed: -1}, edge.Position{2, 1}},
+	} {
+		if got := c.Ack(s, step.p, nil); got != step.want || c.MarkDelete() != step.mark {
+			t.Errorf("Ack(%v) = %+v and mark-delete %v, want %+v and %v", step.p, got, c.MarkDelete(), step.want, step.mark)
+		}
+	}
+	if n := c.Backlog(s); n != 2 {
+		t.Errorf("backlog %d, want 2", n)
+	}
+}
+
+// protocol 6.5: a batch of 10 with messages 0, 1 and 5 acknowledged has 0x3DC left, a
+// batch of 70 with only message 69 left has [0, 32].
+func TestCursorAckParts(t *testing.T) {
+	s := paperOf(3).spans
+	p := edge.Position{1, 1}
+	c := NewCursor(edge.CursorState{MarkDelete: edge.Position{1, -1}}, s)
+	for i, step := range []struct {
+		rest []uint64
+		want AckResult
+		left []uint64
+	}{
+		{[]uint64{0x3FE}, AckResult{Changed: true, Freed: -1, Left: 9}, []uint64{0x3FE}},
+		{[]uint64{0x3DD}, AckResult{Changed: true, Freed: 2, Left: 7}, []uint64{0x3DC}}, // it claims message 0 again
+		{[]uint64{0x3FF}, AckResult{Freed: 0, Left: 7}, []uint64{0x3DC}},
+		{[]uint64{0x3DC, 1}, AckResult{Freed: 0, Left: 7}, []uint64{0x3DC}},
+		{[]uint64{0x008, 0}, AckResult{Changed: true, Freed: 6, Left: 1}, []uint64{0x008}},
+		{[]uint64{0x3F7}, AckResult{Entry: true, Changed: true, Freed: 1}, nil},
+		{[]uint64{0x3F7}, AckResult{}, nil},
+	} {
+		if got := c.Ack(s, p, step.rest); got != step.want || !slices.Equal(c.AckSet(p), step.left) {
+			t.Errorf("step %d: %+v and rest %x, want %+v and %x", i, got, c.AckSet(p), step.want, step.left)
+		}
+	}
+	long := []uint64{0, 32}
+	if got := c.Ack(s, edge.Position{1, 2}, long); got.FreedOf(70) != 69 || !slices.Equal(c.AckSet(edge.Position{1, 2}), long) {
+		t.Errorf("of 70 messages %d were freed, rest %x", got.FreedOf(70), c.AckSet(edge.Position{1, 2}))
+	}
+	long[1] = 0
+	if c.AckSet(edge.Position{1, 2})[1] != 32 {
+		t.Error("the cursor kept the caller's slice")
+	}
+	if got := c.Ack(s, edge.Position{1, 2}, nil); got.FreedOf(70) != 1 || c.AckSet(edge.Position{1, 2}) != nil {
+		t.Errorf("the whole entry freed %d, rest %x", got.FreedOf(70), c.AckSet(edge.Position{1, 2}))
+	}
+	if got := c.Ack(s, edge.Position{1, 0}, []uint64{}); !got.Entry || got.FreedOf(10) != 10 || c.MarkDelete() != (edge.Position{1, 2}) {
+		t.Errorf("an empty rest: %+v, mark-delete %v", got, c.MarkDelete())
+	}
+}
+
+func TestCursorAckUpTo(t *testing.T) {
+	for _, c := range []struct {
+		name    string
+		p       edge.Position
+		rest    []uint64
+		changed bool
+		mark    edge.Position
+		left    []uint64
+	}{
+		{"an entry", edge.Position{1, 3}, nil, true, edge.Position{1, 3}, nil},
+		{"up to a hole", edge.Position{1, 4}, nil, true, edge.Position{1, 5}, nil},
+		{"a hole itself", edge.Position{1, 5}, nil, true, edge.Position{1, 5}, nil},
+		{"at the mark", edge.Position{1, 1}, nil, false, edge.Position{1, 1}, nil},
+		{"backwards", edge.Position{1, 0}, nil, false, edge.Position{1, 1}, nil},
+		{"before the next ledger", edge.Position{2, -1}, nil, true, edge.Position{1, 9}, nil},
+		{"behind a ledger's end", edge.Position{1, 77}, nil, true, edge.Position{1, 9}, nil},
+		{"the end", edge.Position{2, 9}, nil, true, edge.Position{2, 9}, nil},
+		{"beyond the end", edge.Position{7, 0}, nil, true, edge.Position{2, 9}, nil},
+		{"latest", edge.Latest, nil, true, edge.Position{2, 9}, nil},
+		{"earliest", edge.Earliest, nil, false, edge.Position{1, 1}, nil},
+		{"part of a batch", edge.Position{1, 7}, []uint64{12}, true, edge.Position{1, 6}, []uint64{12}},
+		{"part of the next one", edge.Position{1, 2}, []uint64{12}, true, edge.Position{1, 1}, []uint64{12}},
+		{"part of a ledger's first", edge.Position{2, 0}, []uint64{12}, true, edge.Position{1, 9}, []uint64{12}},
+		{"more of a part", edge.Position{1, 8}, []uint64{6}, true, edge.Position{1, 7}, []uint64{2}},
+		{"the last of a part", edge.Position{1, 8}, []uint64{4}, true, edge.Position{1, 8}, nil},
+		{"part of an acknowledged one", edge.Position{1, 5}, []uint64{12}, true, edge.Position{1, 5}, nil},
+		{"part of one behind", edge.Position{1, 1}, []uint64{12}, false, edge.Position{1, 1}, nil},
+		{"nothing of a batch left", edge.Position{1, 7}, []uint64{0, 0}, true, edge.Position{1, 7}, nil},
+		{"part of none", edge.Position{7, 0}, []uint64{12}, true, edge.Position{2, 9}, nil},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			s := paperOf(10, 10).spans
+			cursor := NewCursor(edge.CursorState{
+				MarkDelete:        edge.Position{1, 1},
+				IndividuallyAcked: []edge.EntryRange{{1, 5, 5}},
+				AckSets:           []edge.BatchAckSet{{edge.Position{1, 8}, []uint64{3}}},
+			}, s)
+			changed := cursor.AckCumulative(s, c.p, c.rest)
+			if changed != c.changed || cursor.MarkDelete() != c.mark {
+				t.Errorf("changed %v, mark-delete %v, want %v, %v", changed, cursor.MarkDelete(), c.changed, c.mark)
+			}
+			if !slices.Equal(cursor.AckSet(c.p), c.left) {
+				t.Errorf("rest %x, want %x", cursor.AckSet(c.p), c.left)
+			}
+		})
+	}
+}
+
+func TestCursorReset(t *testing.T) {
+	for _, c := range []struct {
+		name  string
+		next  edge.Position
+		rest  []uint64
+		mark  edge.Position
+		first edge.Position // unacknowledged, zero for none
+		left  []uint64
+	}{
+		{"an entry", edge.Position{1, 3}, nil, edge.Position{1, 2}, edge.Position{1, 3}, nil},
+		{"a ledger's first", edge.Position{2, 0}, nil, edge.Position{2, -1}, edge.Position{2, 0}, nil},
+		{"earliest", edge.Earliest, nil, edge.Position{1, -1}, edge.Position{1, 0}, nil},
+		{"latest", edge.Latest, nil, edge.Position{2, 4}, edge.Position{}, nil},
+		{"behind the last", edge.Position{2, 5}, nil, edge.Position{2, 4}, edge.Position{}, nil},
+		{"none in its ledger", edge.Position{1, 50}, nil, edge.Position{2, -1}, edge.Position{2, 0}, nil},
+		{"into a batch", edge.Position{1, 3}, []uint64{6}, edge.Position{1, 2}, edge.Position{1, 3}, []uint64{6}},
+		{"into a batch that is not there", edge.Position{1, 50}, []uint64{6}, edge.Position{2, -1}, edge.Position{2, 0}, nil},
+		{"with an empty rest", edge.Position{1, 3}, []uint64{0}, edge.Position{1, 2}, edge.Position{1, 3}, nil},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			s := paperOf(5, 5).spans
+			cursor := NewCursor(edge.CursorState{
+				MarkDelete:        edge.Position{1, 3},
+				IndividuallyAcked: []edge.EntryRange{{2, 1, 1}},
+				AckSets:           []edge.BatchAckSet{{edge.Position{2, 2}, []uint64{3}}},
+				RedeliveryCounts:  []edge.RedeliveryCount{{edge.Position{2, 3}, 4}},
+			}, s)
+			cursor.Reset(s, c.next, c.rest)
+			first, ok := cursor.FirstUnacked(s)
+			if cursor.MarkDelete() != c.mark || first != c.first || ok != (c.first != edge.Position{}) {
+				t.Errorf("mark-delete %v, first %v %v", cursor.MarkDelete(), first, ok)
+			}
+			if !slices.Equal(cursor.AckSet(first), c.left) {
+				t.Errorf("rest %x, want %x", cursor.AckSet(first), c.left)
+			}
+			state := cursor.State()
+			if len(state.IndividuallyAcked) > 0 || len(state.RedeliveryCounts) > 0 || len(state.AckSets) != len(c.left) {
+				t.Errorf("left over: %+v", state)
+			}
+		})
+	}
+}
+
+// storage decision 14: what a state says of entries that are gone is dropped.
+func TestNewCursorFitsTheSpans(t *testing.T) {
+	topic := paperOf(5, 5, 5, 5)
+	topic.lose(2)
+	topic.lose(0)
+	rest := []uint64{3}
+	state := edge.CursorState{
+		MarkDelete:        edge.Position{1, 2},
+		IndividuallyAcked: []edge.EntryRange{{1, 4, 4}, {2, 0, 1}, {2, 3, 9}, {3, 1, 2}, {4, 2, 3}, {4, 7, 9}, {5, 0, 0}},
+		AckSets:           []edge.BatchAckSet{{edge.Position{1, 3}, rest}, {edge.Position{2, 1}, rest}, {edge.Position{2, 2}, rest}, {edge.Position{3, 0}, rest}, {edge.Position{4, 0}, []uint64{0}}, {edge.Position{9, 0}, rest}},
+		RedeliveryCounts:  []edge.RedeliveryCount{{edge.Position{1, 3}, 1}, {edge.Position{2, 2}, 2}, {edge.Position{3, 0}, 3}, {edge.Position{9, 0}, 4}},
+		Properties:        map[string]string{"a": "b"},
+		Attachment:        []byte("plan"),
+	}
+	want := edge.CursorState{
+		MarkDelete:        edge.Position{2, 1},
+		IndividuallyAcked: []edge.EntryRange{{2, 3, 4}, {4, 2, 3}},
+		AckSets:           []edge.BatchAckSet{{edge.Position{2, 2}, rest}},
+		RedeliveryCounts:  []edge.RedeliveryCount{{edge.Position{2, 2}, 2}},
+		Properties:        map[string]string{"a": "b"},
+		Attachment:        []byte("plan"),
+	}
+	if got := NewCursor(state, topic.spans).State(); !reflect.DeepEqual(got, want) {
+		t.Errorf("state %+v, want %+v", got, want)
+	}
+	beyond := NewCursor(edge.CursorState{MarkDelete: edge.Position{8, 3}}, topic.spans)
+	if beyond.MarkDelete() != topic.spans.End() {
+		t.Errorf("mark-delete %v beyond the end %v", beyond.MarkDelete(), topic.spans.End())
+	}
+	topic.roll()
+	open := NewCursor(edge.CursorState{MarkDelete: edge.Position{5, -1}}, topic.spans)
+	if open.MarkDelete() != (edge.Position{5, -1}) {
+		t.Errorf("mark-delete %v moved back from the start of an empty ledger", open.MarkDelete())
+	}
+}
+
+func TestCursorStateIsACopy(t *testing.T) {
+	s := paperOf(10).spans
+	c := NewCursor(edge.CursorState{MarkDelete: edge.Position{1, -1}}, s)
+	c.SetProperties(map[string]string{"k": "v"})
+	c.SetAttachment([]byte("one"))
+	c.Ack(s, edge.Position{1, 2}, nil)
+	c.Ack(s, edge.Position{1, 4}, []uint64{7})
+	c.IncRedeliveryCount(edge.Position{1, 5})
+	before := c.State()
+	want := edge.CursorState{
+		MarkDelete:        edge.Position{1, -1},
+		IndividuallyAcked: []edge.EntryRange{{1, 2, 2}},
+		AckSets:           []edge.BatchAckSet{{edge.Position{1, 4}, []uint64{7}}},
+		RedeliveryCounts:  []edge.RedeliveryCount{{edge.Position{1, 5}, 1}},
+		Properties:        map[string]string{"k": "v"},
+		Attachment:        []byte("one"),
+	}
+	c.Ack(s, edge.Position{1, 3}, nil)
+	c.Ack(s, edge.Position{1, 4}, []uint64{3})
+	c.IncRedeliveryCount(edge.Position{1, 5})
+	c.SetAttachment([]byte("two"))
+	c.SetProperties(map[string]string{"k": "w"})
+	c.AckCumulative(s, edge.Position{1, 4}, nil)
+	if !reflect.DeepEqual(before, want) {
+		t.Errorf("state became %+v, want %+v", before, want)
+	}
+	if string(c.Attachment()) != "two" || c.Properties()["k"] != "w" {
+		t.Errorf("plan %q, properties %v", c.Attachment(), c.Properties())
+	}
+}
+
+func TestCursorCounts(t *testing.T) {
+	s := paperOf(10).spans
+	c := NewCursor(edge.CursorState{MarkDelete: edge.Position{1, 1}, IndividuallyAcked: []edge.EntryRange{{1, 8, 8}}}, s)
+	p := edge.Position{1, 5}
+	if c.Count(p) != 0 || c.IncRedeliveryCount(p) != 1 || c.IncRedeliveryCount(p) != 2 || c.Count(p) != 2 {
+		t.Errorf("count of %v is %d after two", p, c.Count(p))
+	}
+	for _, acked := range []edge.Position{{1, 0}, {1, 1}, {1, 8}} {
+		if n := c.IncRedeliveryCount(acked); n != 0 || c.Count(acked) != 0 {
+			t.Errorf("acknowledged %v was raised to %d", acked, n)
+		}
+	}
+	c.Ack(s, p, nil)
+	c.IncRedeliveryCount(edge.Position{1, 3})
+	c.IncRedeliveryCount(edge.Position{1, 6})
+	c.AckCumulative(s, edge.Position{1, 4}, nil)
+	if want := []edge.RedeliveryCount{{edge.Position{1, 6}, 1}}; !slices.Equal(c.State().RedeliveryCounts, want) {
+		t.Errorf("counts %v, want %v", c.State().RedeliveryCounts, want)
+	}
+	c.ClearCounts()
+	if c.Count(edge.Position{1, 6}) != 0 {
+		t.Error("counts are left")
+	}
+}
+
+func TestCursorLost(t *testing.T) {
+	topic := paperOf(5, 5, 5)
+	c := NewCursor(edge.CursorState{MarkDelete: edge.Position{1, 0}, AckSets: []edge.BatchAckSet{{edge.Position{2, 1}, []uint64{1}}}}, topic.spans)
+	c.IncRedeliveryCount(edge.Position{3, 0})
+	c.Lost(topic.spans, []edge.Range{{edge.Position{3, 0}, edge.Position{3, 1}}, {edge.Position{1, 3}, edge.Position{2, 2}}, {edge.Earliest, edge.Position{1, 0}}, {edge.Position{8, 0}, edge.Latest}})
+	want := edge.CursorState{MarkDelete: edge.Position{1, 0}, IndividuallyAcked: []edge.EntryRange{{1, 3, 4}, {2, 0, 2}, {3, 0, 1}}}
+	if got := c.State(); !reflect.DeepEqual(got, want) {
+		t.Errorf("state %+v, want %+v", got, want)
+	}
+	c.Lost(topic.spans, []edge.Range{{edge.Earliest, edge.Position{1, 2}}})
+	if c.MarkDelete() != (edge.Position{2, 2}) {
+		t.Errorf("mark-delete %v, want 2:2", c.MarkDelete())
+	}
+	c.Lost(topic.spans, []edge.Range{{edge.Earliest, edge.Latest}})
+	if c.MarkDelete() != topic.spans.End() || c.Backlog(topic.spans) != 0 {
+		t.Errorf("with all lost, mark-delete %v and backlog %d", c.MarkDelete(), c.Backlog(topic.spans))
+	}
+}
+
+// Questions may come between a loss and Follow.
+func TestCursorBeforeFollow(t *testing.T) {
+	topic := paperOf(5, 5, 5)
+	c := NewCursor(edge.CursorState{MarkDelete: edge.Position{1, 4}, IndividuallyAcked: []edge.EntryRange{{2, 2, 2}, {3, 0, 1}}}, topic.spans)
+	topic.lose(1)
+	want := edge.Range{edge.Position{3, 2}, edge.Position{3, 4}}
+	for _, when := range []string{"before", "after"} {
+		if p, ok := c.FirstUnacked(topic.spans); p != want.First || !ok {
+			t.Errorf("%s Follow the first is %v, %v", when, p, ok)
+		}
+		if got := c.Unacked(nil, topic.spans, edge.Earliest, 9); !slices.Equal(got, []edge.Range{want}) {
+			t.Errorf("%s Follow the ranges are %v", when, got)
+		}
+		c.AdvanceToTrimmed(topic.spans)
+	}
+	if c.MarkDelete() != (edge.Position{3, 1}) || c.Backlog(topic.spans) != 3 {
+		t.Errorf("mark-delete %v, backlog %d", c.MarkDelete(), c.Backlog(topic.spans))
+	}
+}
+
+func TestCursorCountsTheWordsOfItsAckSets(t *testing.T) {
+	s := paperOf(10).spans
+	c := NewCursor(edge.CursorState{MarkDelete: edge.Position{1, -1}}, s)
+	for i := range int64(4) {
+		c.Ack(s, edge.Position{1, i}, []uint64{1, 1, 1})
+	}
+	c.Ack(s, edge.Position{1, 3}, []uint64{1})   // shortens one
+	c.Ack(s, edge.Position{1, 2}, nil)           // removes one
+	c.AckCumulative(s, edge.Position{1, 0}, nil) // passes one
+	if c.restWords != 4 {
+		t.Errorf("counted %d words, want 4", c.restWords)
+	}
+	c.AckCumulative(s, edge.Position{1, 9}, nil)
+	if n := c.ackBytes(); n != 0 {
+		t.Errorf("a cursor without backlog takes %d bytes, want 0", n)
+	}
+}

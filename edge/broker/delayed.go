@@ -1,0 +1,146 @@
+package broker
+
+import (
+	"cmp"
+	"slices"
+
+	"wayside/edge"
+)
+
+// maxDelayed bounds the delayed entries of a subscription that are held one by one:
+// in two lists they take half a megabyte.
+const maxDelayed = 10_000
+
+// DelayTracker keeps entries that are not to be delivered before their time (protocol
+// 3.17): the soonest maxDelayed ones themselves, of the others the earliest due time
+// per ledger. Those come back by a scan of the ledger's facts, when Refill asks for
+// it. Due times are ms since 1970. The zero value is empty; the subscription's lock
+// guards it.
+type DelayTracker struct {
+	byDue      blockList[delayedEntry]
+	byPosition blockList[delayedEntry]
+	noted      map[int64]int64 // ledger → earliest due time of an entry that is not held
+}
+
+type delayedEntry struct {
+	due      int64
+	position edge.Position
+}
+
+func (e *delayedEntry) compareDue(f delayedEntry) int {
+	return cmp.Or(cmp.Compare(e.due, f.due), e.position.Compare(f.position))
+}
+
+// Add puts an entry in that is due at the given time; one that is held already gets
+// the new time. If there are too many, full is true and out is not held any more, or
+// was not taken.
+func (d *DelayTracker) Add(p edge.Position, due int64) (out edge.Position, full bool) {
+	return d.addWithin(p, due, maxDelayed)
+}
+
+// addWithin is Add with another bound, which must be positive.
+func (d *DelayTracker) addWithin(p edge.Position, due int64, limit int) (out edge.Position, full bool) {
+	d.Remove(p)
+	e := delayedEntry{due, p}
+	if d.Len() >= limit {
+		_, at := d.byDue.before(blockPos{len(d.byDue.blocks), 0})
+		latest := *d.byDue.at(at)
+		if latest.compareDue(e) <= 0 {
+			d.Note(p.Ledger, due)
+			return p, true
+		}
+		d.Remove(latest.position)
+		d.Note(latest.position.Ledger, latest.due)
+		out, full = latest.position, true
+	}
+	d.byDue.insert(d.dueAt(e), e)
+	d.byPosition.insert(d.positionAt(p), e)
+	return out, full
+}
+
+// Note says that some entry of the ledger is due then and is not held: for a ledger
+// that Refill has given and that could not be scanned.
+func (d *DelayTracker) Note(ledger, due int64) {
+	if old, ok := d.noted[ledger]; ok && old <= due {
+		return
+	}
+	if d.noted == nil {
+		d.noted = make(map[int64]int64)
+	}
+	d.noted[ledger] = due
+}
+
+// Remove takes an entry out, due or not, if it is held.
+func (d *DelayTracker) Remove(p edge.Position) {
+	at := d.positionAt(p)
+	e := d.byPosition.at(at)
+	if e == nil || e.position != p {
+		return
+	}
+	d.byDue.remove(d.dueAt(*e))
+	d.byPosition.remove(at)
+}
+
+// Due takes out up to limit entries whose time has come, the soonest ones, and returns
+// their positions in ascending order.
+func (d *DelayTracker) Due(now int64, limit int) []edge.Position {
+	var out []edge.Position
+	for len(out) < limit {
+		e := d.byDue.at(blockPos{})
+		if e == nil || e.due > now {
+			break
+		}
+		out = append(out, e.position)
+		d.Remove(e.position)
+	}
+	slices.SortFunc(out, edge.Position.Compare)
+	return out
+}
+
+// Next is the time when Due or Refill has something to give, or false if nothing is
+// delayed.
+func (d *DelayTracker) Next() (due int64, ok bool) {
+	if e := d.byDue.at(blockPos{}); e != nil {
+		due, ok = e.due, true
+	}
+	for _, noted := range d.noted {
+		if !ok || noted < due {
+			due, ok = noted, true
+		}
+	}
+	return due, ok
+}
+
+// Refill returns, ascending, the ledgers with noted entries that are due before all
+// that are held, and forgets what it knew of them. Of such a ledger every entry that
+// still waits for its time has to be added again; those that are held do not mind.
+// Called again after the scan it may return more, at last none.
+func (d *DelayTracker) Refill() []int64 {
+	due, ok := d.Next()
+	if e := d.byDue.at(blockPos{}); !ok || e != nil && e.due == due {
+		return nil
+	}
+	var out []int64
+	for ledger, next := range d.noted {
+		if next == due {
+			out = append(out, ledger)
+			delete(d.noted, ledger)
+		}
+	}
+	slices.Sort(out)
+	return out
+}
+
+// Clear forgets everything.
+func (d *DelayTracker) Clear() { *d = DelayTracker{} }
+
+// Len is the number of entries that are held.
+func (d *DelayTracker) Len() int { return d.byDue.n }
+
+func (d *DelayTracker) dueAt(e delayedEntry) blockPos {
+	return d.byDue.search(func(f *delayedEntry) bool { return f.compareDue(e) >= 0 })
+}
+
+func (d *DelayTracker) positionAt(p edge.Position) blockPos {
+	return d.byPosition.search(func(f *delayedEntry) bool { return !f.position.Less(p) })
+}

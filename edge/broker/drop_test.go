@@ -1,0 +1,151 @@
+package broker_test
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/broker"
+)
+
+func tells(o *broker.Options) {
+	o.Reserved = func(_ edge.TopicName, name string) edge.SystemSubscription {
+		return edge.SystemSubscription{Protected: name == "up", AllowExpiry: true, TrackGaps: name == "up"}
+	}
+}
+
+// bare is what of gaps a test may compare.
+func bare(list []edge.Gap) (all []edge.Gap) {
+	for _, g := range list {
+		all = append(all, edge.Gap{First: g.First, Last: g.Last, Why: g.Why, Unsure: g.Unsure})
+	}
+	return all
+}
+
+func (k *kit) wantGaps(c *broker.Consumer, want ...edge.Gap) {
+	k.Helper()
+	if got := bare(c.Gaps()); !slices.Equal(got, want) {
+		k.Fatalf("gaps %+v, want %+v", got, want)
+	}
+}
+
+// batches of three messages, a hundred bytes each.
+func threes(i int, m *edge.Message) {
+	hundredBytes(i, m)
+	m.Meta.Messages, m.Meta.Batch = 3, true
+}
+
+// What a rule, a person or damage takes from a reserved subscription is known by its
+// indexes, apart from what its consumer has and brings yet.
+func TestWhatIsDroppedLeavesAGap(t *testing.T) {
+	now := &wall{}
+	k := newKit(t, func(o *broker.Options) { o.WhenFull, o.Clock = broker.FullDropOldest, now.time; tells(o) })
+	topic := k.topic("gaps")
+	c, in := k.subscribe(topic, subscription("up", edge.Exclusive))
+	c.Flow(6) // two entries
+	p, _ := k.producer(topic, edge.ProducerOptions{})
+	at := k.publishAll(p, messages(20, func(i int, m *edge.Message) { threes(i, m); m.Meta.ReceiveTime = now.time().UnixMilli() })...)
+	in.await(t, 2)
+	k.quota(1_500) // of 2,000 bytes 650 have to go
+	k.broker.Sweep(0)
+	k.quota(0)
+	k.wantGaps(c) // nothing is certain as long as two of the entries are on their way
+	st := topic.Stats().Subscriptions["up"]
+	if st.Gaps != 1 || st.Missing[edge.DropFull] != 3*(20-st.Backlog)-6 {
+		t.Errorf("%d gaps, missing %v", st.Gaps, st.Missing)
+	}
+	last := uint64(3*(20-st.Backlog) - 1)
+	c.SaveAttachment(nil, 3, &at[0], nil)
+	k.wantGaps(c)
+	c.SaveAttachment(nil, 6, &at[1], nil)
+	full := edge.Gap{First: 6, Last: last, Why: edge.DropFull}
+	k.wantGaps(c, full)
+
+	if err := topic.Skip(t.Context(), "up", 2); err != nil {
+		t.Fatal(err)
+	}
+	skipped := edge.Gap{First: last + 1, Last: last + 6, Why: edge.DropSkip}
+	now.pass(time.Hour)
+	k.rule(topic.Name().String(), func(p *broker.Policies) { p.TTL = new(int64(60)) })
+	k.publishAll(p, messages(5, func(i int, m *edge.Message) { threes(i, m); m.Meta.ReceiveTime = now.time().UnixMilli() })...)
+	k.broker.Sweep(0)
+	old := edge.Gap{First: last + 7, Last: 59, Why: edge.DropAge}
+	k.wantGaps(c, full, skipped, old)
+
+	done := make(chan error, 1)
+	c.AckGap(full, func(err error) { done <- err })
+	if err := recv(t, done); err != nil {
+		t.Fatal(err)
+	}
+	k.restart(tells)
+	topic = k.topic("gaps")
+	c, _ = k.subscribe(topic, subscription("up", edge.Exclusive))
+	k.wantGaps(c, skipped, old)
+	if st := topic.Stats().Subscriptions["up"]; len(st.Properties) != 0 || st.Missing[edge.DropSkip] != 6 {
+		t.Errorf("%+v", st)
+	}
+}
+
+// A crash between the drop and the record: what its consumer had is gone with it.
+func TestAGapGrowsOverWhatWasOnItsWay(t *testing.T) {
+	k := newKit(t, tells)
+	topic := k.topic("gaps")
+	c, in := k.subscribe(topic, subscription("up", edge.Exclusive))
+	c.Flow(5)
+	p, _ := k.producer(topic, edge.ProducerOptions{})
+	at := k.publishAll(p, messages(10, hundredBytes)...)
+	in.await(t, 5)
+	if err := topic.Skip(t.Context(), "up", 8); err != nil {
+		t.Fatal(err)
+	}
+	c.SaveAttachment(nil, 2, &at[1], nil)
+	k.wantGaps(c)
+	want := edge.Gap{First: 2, Last: 7, Why: edge.DropSkip, Unsure: 5} // three were on their way
+	c.Close()
+	c, _ = k.subscribe(topic, subscription("up", edge.Exclusive))
+	k.wantGaps(c, want)
+	k.restart(tells)
+	c, _ = k.subscribe(k.topic("gaps"), subscription("up", edge.Exclusive))
+	k.wantGaps(c, want)
+}
+
+func TestASeekForwardLeavesAGapAndOneBackTakesItAway(t *testing.T) {
+	k := newKit(t, tells)
+	topic := k.topic("gaps")
+	c, _ := k.subscribe(topic, subscription("up", edge.Exclusive))
+	p, _ := k.producer(topic, edge.ProducerOptions{})
+	at := k.publishAll(p, messages(10, threes)...)
+	seek := func(to edge.Position, want ...edge.Gap) {
+		t.Helper()
+		if err := topic.ResetSubscription(t.Context(), "up", edge.SeekTarget{Position: to}); err != nil {
+			t.Fatal(err)
+		}
+		c, _ = k.subscribe(topic, subscription("up", edge.Exclusive))
+		k.wantGaps(c, want...)
+	}
+	seek(at[4], edge.Gap{First: 0, Last: 11, Why: edge.DropSeek})
+	seek(at[2], edge.Gap{First: 0, Last: 5, Why: edge.DropSeek})
+	seek(edge.Latest, edge.Gap{First: 0, Last: 5, Why: edge.DropSeek}, edge.Gap{First: 6, Last: 29, Why: edge.DropSeek})
+	seek(edge.Earliest)
+	if c.Close(); topic.Stats().Subscriptions["up"].Gaps != 0 {
+		t.Error("a gap is left")
+	}
+}
+
+func TestWhatCannotBeReadLeavesAGap(t *testing.T) {
+	k := newKit(t, tells)
+	topic := k.topic("gaps")
+	p, _ := k.producer(topic, edge.ProducerOptions{})
+	at := k.publishAll(p, messages(10, threes)...)
+	for _, i := range []int{0, 4, 5, 9} {
+		k.store.Damage(topic.Name(), at[i])
+	}
+	k.broker.DropTail()
+	c, in := k.subscribe(topic, subscription("up", edge.Exclusive))
+	c.Flow(100)
+	in.await(t, 6)
+	damaged := func(first, last uint64) edge.Gap { return edge.Gap{First: first, Last: last, Why: edge.DropDamage} }
+	eventually(t, "all is read", func() bool { return topic.Stats().Subscriptions["up"].Gaps == 3 })
+	k.wantGaps(c, damaged(0, 2), damaged(12, 17), damaged(27, 29))
+}

@@ -1,0 +1,119 @@
+package broker
+
+import (
+	"errors"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/memory"
+)
+
+// What dispatch reads, and with what memory.
+
+// fetch brings what is planned: the newest entries from memory, all else from the ledger.
+func (s *Subscription) fetch(v *view, p *readPlan) (edge.ReadResult, memory.Lease, error) {
+	b := s.topic.broker
+	var entries []edge.Entry
+	var bytes int64
+	ok := false
+	if p.form == nil {
+		s.hand.entries, bytes, ok = b.tails.read(s.hand.entries[:0], s.topic, p.ranges, p.entries, readBytes)
+		entries = s.hand.entries
+	}
+	if !ok {
+		return s.read(p, s.expected(v, p.ranges[0].First))
+	}
+	grant, ok := b.limiter.TryAcquire(memory.PoolRead, bytes)
+	if !ok {
+		s.hand.leave()
+		var err error
+		if grant, err = b.limiter.Acquire(b.run, memory.PoolRead, bytes); err != nil {
+			return edge.ReadResult{}, memory.Lease{}, err
+		}
+	}
+	return edge.ReadResult{Entries: entries}, grant, nil
+}
+
+// keptEntries is the room for entries that a hand keeps.
+const keptEntries = readEntries
+
+// forget lets go of what was read, but for some room for the next.
+func (h *hand) forget() {
+	h.batch, h.grant = edge.ReadResult{}, memory.Lease{}
+	clear(h.entries)
+	h.entries = h.entries[:0]
+	if cap(h.entries) > keptEntries {
+		h.entries = nil
+	}
+}
+
+// expected is about how many bytes a read from a position brings: where entries are
+// large one alone is more than is asked for.
+func (s *Subscription) expected(v *view, from edge.Position) int64 {
+	one := v.spans.BytesBetween(from.Before(), from) // the average of its ledger
+	return min(max(one, readBytes), int64(max(s.topic.broker.opts.MaxMessageSize, readBytes)))
+}
+
+// read asks the ledger, with memory for what it is expected to bring. What came beyond
+// that overdraws the share at once, so that further readers wait. Concurrent reads can each
+// overdraw it by an entry, so they take turns while objects leave no room for that, and
+// once large entries are known to exist. A read that expects one has reserved its memory.
+func (s *Subscription) read(p *readPlan, bytes int64) (batch edge.ReadResult, grant memory.Lease, err error) {
+	b := s.topic.broker
+	err = s.reading(func() error {
+		if b.limiter.UnderPressure(memory.PoolRead) || b.largeEntries.Load() && !b.limiter.IsLarge(memory.PoolRead, bytes) {
+			b.readMu.Lock()
+			defer b.readMu.Unlock()
+		}
+		if grant, err = b.limiter.Acquire(b.run, memory.PoolRead, bytes); err != nil {
+			return err
+		}
+		batch, err = s.bring(p)
+		brought := int64(0)
+		for i := range batch.Entries {
+			brought += int64(len(batch.Entries[i].Data))
+			b.noteEntrySize(len(batch.Entries[i].Data))
+		}
+		grant.GrowTo(brought)
+		return err
+	})
+	if err != nil {
+		grant.Release()
+		return edge.ReadResult{}, memory.Lease{}, err
+	}
+	return batch, grant, nil
+}
+
+// noteEntrySize records that an entry of n bytes was stored or read.
+func (b *Broker) noteEntrySize(n int) {
+	if b.limiter.IsLarge(memory.PoolRead, int64(n)) {
+		b.largeEntries.Store(true)
+	}
+}
+
+// reading does something within the broker's bound of concurrent reads.
+func (s *Subscription) reading(do func() error) error {
+	b := s.topic.broker
+	s.hand.leave()
+	select {
+	case b.reads <- struct{}{}:
+	case <-b.run.Done():
+		return edge.ErrClosing
+	}
+	defer func() { <-b.reads }()
+	return do()
+}
+
+// readFailed notes a failed read and tries again later.
+func (s *Subscription) readFailed(err error) {
+	if s.topic.broker.run.Err() != nil {
+		return
+	}
+	if !errors.Is(err, errRepairPending) { // the repair logs its outcome
+		s.topic.broker.opts.Logger.Error("reading a topic failed, trying again",
+			"topic", s.topic.name.String(), "subscription", s.name, "error", err)
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.wakeAtLocked(time.Now().Add(readRetry), time.Now())
+}

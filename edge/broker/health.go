@@ -1,0 +1,69 @@
+package broker
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"syscall"
+
+	"wayside/edge"
+)
+
+// Health returns the problems of the broker and its store. It does not block on the disk.
+// Every counter of lost messages, and every limit that stops delivery, belongs here.
+func (b *Broker) Health() edge.Problems {
+	var l edge.Problems
+	st := b.store.Stats()
+	if st.Failed != nil {
+		l.Add("storage_failed", edge.SeverityCritical, "publishing is refused: %v; check the storage device with wayside doctor", st.Failed)
+	}
+	if st.Quota > 0 && st.BacklogBytes >= st.Quota {
+		severity := edge.SeverityCritical
+		if b.opts.WhenFull == FullDropOldest { // publishes are still accepted
+			severity = edge.SeverityWarning
+		}
+		l.Add("quota_exceeded", severity, "the store is full: the backlog is %d bytes of a quota of %d; restore the consumer or the uplink, or raise storage.quota",
+			st.BacklogBytes, st.Quota)
+	} else if st.Quota > 0 && st.BacklogBytes > st.Quota/10*8 {
+		l.Add("quota_nearly_full", edge.SeverityInfo, "the backlog uses %d%% of storage.quota", st.BacklogBytes*100/st.Quota)
+	}
+	if count, first := b.quotaBlockedTopics(); count > 0 {
+		l.Add("backlog_quota_exceeded", edge.SeverityWarning, "a backlog quota refuses producers on %d topic(s), including %s; restore the consumer or the uplink, or raise the quota", count, first)
+	}
+	if b.shortage.lasts() {
+		l.Add("disk_full", edge.SeverityCritical, "publishing is refused: no room on the disk or within storage.file_limit; free disk space or raise the limit")
+	}
+	if problem := b.memoryProblem(); problem != "" {
+		l.Add("memory_full", edge.SeverityWarning, "%s", problem)
+	}
+	paused := b.pausedSubscriptions()
+	for reason := edge.PausedConsumerUnacked; reason <= edge.PausedReplayLimit; reason++ {
+		if paused[reason] > 0 {
+			l.Add("delivery_paused", edge.SeverityWarning, "delivery is paused on %d subscription(s): %v", paused[reason], reason)
+		}
+	}
+	if clock := b.Clock(); clock.Lost {
+		l.Add("clock_wrong", edge.SeverityWarning, "the system clock is wrong: %s", clock.Reason)
+	} else if !clock.Trusted {
+		l.Add("clock_untrusted", edge.SeverityInfo, "the system clock is not trusted yet: %s", clock.Reason)
+	}
+	if len(st.RecoveryNotes) > 0 {
+		l.AddIncident("storage_damaged", edge.SeverityError, 1, "", "the store was damaged at startup: "+strings.Join(st.RecoveryNotes, "; "))
+	}
+	st.Damage.AddProblems(&l)
+	l.AddIncident("entries_unreadable", edge.SeverityError, b.counts.lost.Load(), "range",
+		"of entries skipped as damaged or missing; check the storage device with wayside doctor")
+	l.AddIncident("backlog_dropped", edge.SeverityError, b.counts.dropped.Load(), "entry",
+		"dropped by a backlog quota or by storage.when_full: drop-oldest; restore the consumer or the uplink, or raise the quota that the log names")
+	return l
+}
+
+// StorageFailure returns an error that wraps ErrStorage while the store refuses all writes, and
+// nil otherwise. A full disk is not a failure: storage.when_full decides what producers see then.
+func (b *Broker) StorageFailure() error {
+	err := b.store.Stats().Failed
+	if err == nil || errors.Is(err, edge.ErrStoreFull) || errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
+		return nil
+	}
+	return fmt.Errorf("%w: %w", edge.ErrStorage, err)
+}

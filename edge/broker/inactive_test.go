@@ -1,0 +1,89 @@
+package broker_test
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/broker"
+)
+
+func TestInactiveTopicsGoByTheirPolicy(t *testing.T) {
+	k := newKit(t, nil)
+	k.rule("public/default", func(p *broker.Policies) {
+		p.InactiveTopics = &broker.InactiveTopics{Mode: broker.InactiveUnsubscribed, Seconds: 60, Delete: true}
+	})
+	used := k.topic("used")
+	k.producer(used, edge.ProducerOptions{})
+	for _, name := range []string{"empty", "subscribed"} {
+		k.topic(name)
+	}
+	if err := k.topic("subscribed").CreateSubscription(t.Context(), "s", edge.Earliest); err != nil {
+		t.Fatal(err)
+	}
+	stay := func(when string, want ...string) {
+		t.Helper()
+		var have []string
+		for _, n := range k.broker.Names("public/default") {
+			have = append(have, n.Local)
+		}
+		slices.Sort(have)
+		if !slices.Equal(have, want) {
+			t.Fatalf("%s: there are %v, want %v", when, have, want)
+		}
+	}
+	k.broker.Sweep(0)
+	k.broker.Sweep(50 * time.Second)
+	stay("before the time", "empty", "subscribed", "used")
+	k.broker.Sweep(70 * time.Second)
+	stay("after it", "subscribed", "used")
+	k.rule("public/default", func(p *broker.Policies) {
+		p.InactiveTopics = &broker.InactiveTopics{Mode: broker.InactiveCaughtUp, Seconds: 60, Delete: true}
+	})
+	k.broker.Sweep(80 * time.Second)
+	k.broker.Sweep(200 * time.Second)
+	stay("caught up", "used")
+}
+
+func TestSubscriptionsWithoutConsumersExpire(t *testing.T) {
+	k := newKit(t, nil)
+	k.rule("public/default", func(p *broker.Policies) { p.SubscriptionExpiry = new(int64(10)) })
+	topic := k.topic("t")
+	for _, name := range []string{"left", "held"} {
+		if err := topic.CreateSubscription(t.Context(), name, edge.Earliest); err != nil {
+			t.Fatal(err)
+		}
+	}
+	k.subscribe(topic, edge.SubscribeOptions{Name: "held", Durable: true, AutoSubscribe: true})
+	k.broker.Sweep(0)
+	k.broker.Sweep(9 * time.Minute)
+	if have := topic.Subscriptions(); len(have) != 2 {
+		t.Fatalf("before the time there are %v", have)
+	}
+	k.broker.Sweep(11 * time.Minute)
+	if have := topic.Subscriptions(); !slices.Equal(have, []string{"held"}) {
+		t.Fatalf("after the time there are %v", have)
+	}
+}
+
+func TestSubscriptionsOfClosedTopicsExpire(t *testing.T) {
+	k := newKit(t, nil)
+	k.rule("public/default", func(p *broker.Policies) { p.SubscriptionExpiry = new(int64(10)) })
+	if err := k.topic("t").CreateSubscription(t.Context(), "s", edge.Earliest); err != nil {
+		t.Fatal(err)
+	}
+	k.restart(nil)
+	for _, minutes := range []time.Duration{0, 0, 3, 6, 9} { // it is opened, looked at, and unloaded again
+		k.broker.Sweep(minutes * time.Minute)
+	}
+	if n := len(k.broker.OpenTopics()); n != 0 {
+		t.Fatalf("%d topics are open", n)
+	}
+	for _, minutes := range []time.Duration{11, 11} { // it is opened, and looked at
+		k.broker.Sweep(minutes * time.Minute)
+	}
+	if have := k.topic("t").Subscriptions(); len(have) != 0 {
+		t.Fatalf("after the time there are %v", have)
+	}
+}

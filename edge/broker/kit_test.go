@@ -1,0 +1,327 @@
+package broker_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"testing"
+	"time"
+
+	"go.uber.org/goleak"
+
+	"wayside/edge"
+	"wayside/edge/broker"
+	"wayside/edge/memory"
+)
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+// patience bounds every wait of a test; a passing one needs a thousandth of it.
+const patience = 10 * time.Second
+
+// kit is a broker on a testStore.
+type kit struct {
+	*testing.T
+	store  testStore
+	hooks  *hooks
+	broker *broker.Broker
+}
+
+func newKit(t *testing.T, change func(*broker.Options)) *kit {
+	t.Helper()
+	return newKitOn(t, newTestStore(t), change)
+}
+
+func newKitOn(t *testing.T, store testStore, change func(*broker.Options)) *kit {
+	t.Helper()
+	k := &kit{T: t, store: store, hooks: &hooks{}}
+	k.start(change)
+	t.Cleanup(k.stop)
+	return k
+}
+
+func (k *kit) start(change func(*broker.Options)) {
+	k.Helper()
+	o := broker.DefaultOptions()
+	o.FailoverDelay = 10 * time.Millisecond
+	o.BacklogCheckInterval = time.Hour // rounds are run by hand
+	if change != nil {
+		change(&o)
+	}
+	if o.Memory == nil {
+		o.Memory = memory.NewLimiter(32 << 20)
+	}
+	var err error
+	if k.broker, err = broker.NewBroker(hookedStore{k.store, k.hooks}, o); err != nil {
+		k.Fatal(err)
+	}
+}
+
+// stop ends broker and store, and fails if memory did not come back.
+func (k *kit) stop() {
+	k.Helper()
+	k.hooks.read.Store(nil)
+	k.store.Release()
+	if err := k.broker.Close(context.Background()); err != nil {
+		k.Error(err)
+	}
+	if err := k.store.Close(); err != nil {
+		k.Error(err)
+	}
+	for _, s := range []memory.Pool{memory.PoolPublish, memory.PoolRead, memory.PoolSubscription, memory.PoolCache} {
+		if used, _ := k.broker.Memory().Usage(s); used != 0 {
+			k.Errorf("%d bytes of share %d did not come back", used, s)
+		}
+	}
+	objects, _ := k.broker.Memory().Objects().Usage()
+	if metadata, _ := k.broker.Memory().Metadata().Usage(); objects != metadata {
+		k.Errorf("%d bytes of objects were not released", objects-metadata)
+	}
+}
+
+// restart goes on with another broker on what the store holds.
+func (k *kit) restart(change func(*broker.Options)) {
+	k.Helper()
+	k.stop()
+	k.store = k.store.reopen()
+	k.start(change)
+}
+
+func (k *kit) name(name string) edge.TopicName {
+	k.Helper()
+	n, err := edge.ParseTopicName(name)
+	if err != nil {
+		k.Fatal(err)
+	}
+	return n
+}
+
+func (k *kit) topic(name string) *broker.Topic {
+	k.Helper()
+	t, err := k.broker.Open(k.Context(), k.name(name), true)
+	if err != nil {
+		k.Fatal(err)
+	}
+	return t
+}
+
+// peer is a connection that is alive as long as it says so.
+type peer struct{ dead bool }
+
+func (p *peer) Alive(context.Context) bool { return !p.dead }
+
+func (p *peer) Address() string { return "127.0.0.1:1" }
+
+func (p *peer) Principal() string { return "" }
+
+func (p *peer) Version() string { return "test" }
+
+// end records what a producer is told.
+type end struct {
+	mu     sync.Mutex
+	ready  []int64
+	closed error
+}
+
+func (e *end) Ready(epoch int64) { e.mu.Lock(); e.ready = append(e.ready, epoch); e.mu.Unlock() }
+
+func (e *end) Closed(err error) { e.mu.Lock(); e.closed = err; e.mu.Unlock() }
+
+func (e *end) reason() error { e.mu.Lock(); defer e.mu.Unlock(); return e.closed }
+
+func (e *end) turns() []int64 { e.mu.Lock(); defer e.mu.Unlock(); return e.ready }
+
+func (k *kit) producer(t *broker.Topic, o edge.ProducerOptions) (*broker.Producer, *end) {
+	k.Helper()
+	e := &end{}
+	p, err := t.AddProducer(k.Context(), o, e, &peer{})
+	for k.reopened(&t, err) {
+		p, err = t.AddProducer(k.Context(), o, e, &peer{})
+	}
+	if err != nil {
+		k.Fatal(err)
+	}
+	return p, e
+}
+
+func message(body string) edge.Message {
+	return edge.Message{Data: []byte(body), Meta: edge.EntryMetadata{Messages: 1, PublishTime: time.Now().UnixMilli()}}
+}
+
+type answer struct {
+	edge.Receipt
+	err error
+}
+
+// send publishes and returns where the answer will come.
+func send(p *broker.Producer, m edge.Message) <-chan answer {
+	ch := make(chan answer, 1)
+	p.Publish(m, func(r edge.Receipt, err error) { ch <- answer{r, err} })
+	return ch
+}
+
+// publish stores messages one by one and returns their positions.
+func (k *kit) publish(p *broker.Producer, bodies ...string) []edge.Position {
+	k.Helper()
+	var at []edge.Position
+	for i, b := range bodies {
+		m := message(b)
+		m.Meta.Producer, m.Meta.SequenceID, m.Meta.HighestSequenceID = p.Name(), int64(i), int64(i)
+		a := recv(k.T, send(p, m))
+		if a.err != nil {
+			k.Fatal(a.err)
+		}
+		at = append(at, a.Position)
+	}
+	return at
+}
+
+func recv[V any](t *testing.T, ch <-chan V) V {
+	t.Helper()
+	select {
+	case v := <-ch:
+		return v
+	case <-time.After(patience):
+		t.Fatal("nothing came")
+		panic("unreachable")
+	}
+}
+
+// eventually waits until ok, and fails with what if it never is.
+func eventually(t *testing.T, what string, ok func() bool) {
+	t.Helper()
+	for deadline := time.Now().Add(patience); !ok(); {
+		if time.Now().After(deadline) {
+			t.Fatalf("never: %s", what)
+		}
+		wake := time.NewTimer(time.Millisecond)
+		<-wake.C
+	}
+}
+
+// inbox is a receiver that keeps all it is given. What was not sent off nobody sees.
+type inbox struct {
+	mu     sync.Mutex
+	fresh  []edge.Delivery // not sent off
+	got    []edge.Delivery
+	active []bool
+	ended  int
+	closed error
+	room   int // bytes it still welcomes; below zero it always does
+}
+
+func (b *inbox) WritableBytes() int {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.room < 0 {
+		return 1 << 20
+	}
+	return b.room
+}
+
+func (b *inbox) Flush() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.got, b.fresh = append(b.got, b.fresh...), nil
+}
+
+func (b *inbox) Deliver(d edge.Delivery) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.room >= 0 {
+		b.room -= len(d.Entry.Data)
+	}
+	d.Lease.Release()
+	d.Lease = memory.Lease{}
+	b.fresh = append(b.fresh, d)
+}
+
+func (b *inbox) ActiveChanged(a bool) { b.mu.Lock(); b.active = append(b.active, a); b.mu.Unlock() }
+
+func (b *inbox) EndReached() { b.mu.Lock(); b.ended++; b.mu.Unlock() }
+
+func (b *inbox) Closed(err error) { b.mu.Lock(); b.closed = err; b.mu.Unlock() }
+
+func (b *inbox) all() []edge.Delivery {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return append([]edge.Delivery(nil), b.got...)
+}
+
+func (b *inbox) count() int { b.mu.Lock(); defer b.mu.Unlock(); return len(b.got) }
+
+func (b *inbox) bodies() []string { return bodiesOf(b.all()) }
+
+func bodiesOf(all []edge.Delivery) []string {
+	var s []string
+	for _, d := range all {
+		s = append(s, string(d.Entry.Data))
+	}
+	return s
+}
+
+func (b *inbox) reason() error { b.mu.Lock(); defer b.mu.Unlock(); return b.closed }
+
+// await waits for n deliveries in all and returns their bodies.
+func (b *inbox) await(t *testing.T, n int) []string {
+	t.Helper()
+	eventually(t, fmt.Sprintf("%d deliveries", n), func() bool { return b.count() >= n })
+	return b.bodies()
+}
+
+func subscription(name string, kind edge.SubscriptionType) edge.SubscribeOptions {
+	return edge.SubscribeOptions{
+		Name: name, Type: kind, Durable: true, AutoSubscribe: true, Epoch: -1, Initial: edge.InitialEarliest,
+	}
+}
+
+func (k *kit) subscribe(t *broker.Topic, o edge.SubscribeOptions) (*broker.Consumer, *inbox) {
+	k.Helper()
+	in := &inbox{room: -1}
+	c, err := t.Subscribe(k.Context(), o, in, &peer{})
+	for k.reopened(&t, err) {
+		c, err = t.Subscribe(k.Context(), o, in, &peer{})
+	}
+	if err != nil {
+		k.Fatal(err)
+	}
+	return c, in
+}
+
+// reopened opens *t again if err says that it was unloaded, as a front end does. Under memory
+// pressure, the broker unloads an idle topic at any moment.
+func (k *kit) reopened(t **broker.Topic, err error) bool {
+	k.Helper()
+	if !errors.Is(err, edge.ErrUnloaded) {
+		return false
+	}
+	*t = k.topic((*t).Name().String())
+	return true
+}
+
+func parts(at ...edge.Position) []edge.AckID {
+	var ps []edge.AckID
+	for _, p := range at {
+		ps = append(ps, edge.AckID{Position: p})
+	}
+	return ps
+}
+
+// ack acknowledges and waits until that is durable.
+func (k *kit) ack(c *broker.Consumer, at ...edge.Position) {
+	k.Helper()
+	done := make(chan error, 1)
+	c.Ack(parts(at...), false, func(err error) { done <- err })
+	if err := recv(k.T, done); err != nil {
+		k.Fatal(err)
+	}
+}
+
+func numbers(from, n int) []string {
+	s := make([]string, n)
+	for i := range s {
+		s[i] = fmt.Sprint(from + i)
+	}
+	return s
+}

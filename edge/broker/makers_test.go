@@ -1,0 +1,49 @@
+package broker_test
+
+import (
+	"errors"
+	"testing"
+
+	"wayside/edge"
+	"wayside/edge/broker"
+)
+
+// A role makes so many topics and subscriptions, by whatever way and over restarts; what is
+// deleted counts no more, and nobody else is held up.
+func TestARoleMakesSoMuch(t *testing.T) {
+	few := func(o *broker.Options) {
+		o.Authorize, o.SuperRoles, o.TopicsPerRole, o.SubscriptionsPerRole = true, []string{"root"}, 3, 1
+	}
+	k := newKit(t, few)
+	pump := broker.WithRole(t.Context(), "pump")
+	want := func(want, got error) {
+		t.Helper()
+		if !errors.Is(got, want) {
+			t.Fatalf("got %v, want %v", got, want)
+		}
+	}
+	want(nil, k.broker.CreateTopic(pump, k.name("a")))
+	want(edge.ErrLimit, k.broker.CreatePartitions(pump, k.name("p"), 3))
+	want(nil, k.broker.CreatePartitions(pump, k.name("p"), 2))
+	want(nil, k.topic("a").CreateSubscription(pump, "odd \"\n\xff", edge.Earliest))
+	for range 2 {
+		want(edge.ErrLimit, k.broker.CreateTopic(pump, k.name("b")))
+		want(edge.ErrLimit, k.broker.CreateTopic(pump, k.name("non-persistent://public/default/b")))
+		want(edge.ErrLimit, k.broker.UpdatePartitions(pump, k.name("p"), 3))
+		want(edge.ErrLimit, k.topic("theirs").CreateSubscription(pump, "s", edge.Earliest))
+		k.restart(few)
+	}
+	want(nil, k.broker.CreateTopic(broker.WithRole(pump, "valve"), k.name("valve")))
+	want(nil, k.broker.CreatePartitions(broker.WithRole(pump, "root"), k.name("wide"), 4))
+
+	want(nil, k.broker.Delete(pump, k.name("a"), true))
+	want(nil, k.broker.CreateTopic(pump, k.name("b")))
+	want(nil, k.topic("theirs").CreateSubscription(pump, "s", edge.Earliest))
+	want(nil, k.broker.Delete(pump, k.name("b"), true))
+	want(nil, k.topic("p-partition-0").CreateSubscription(t.Context(), "away", edge.Earliest))
+	want(nil, k.broker.UpdatePartitions(pump, k.name("p"), 3))
+	want(edge.ErrExists, k.topic("p-partition-2").CreateSubscription(t.Context(), "away", edge.Earliest))
+	want(nil, k.topic("theirs").DropReserved(pump, "s"))
+	k.restart(few)
+	want(nil, k.topic("theirs").CreateSubscription(pump, "another", edge.Earliest))
+}

@@ -1,0 +1,379 @@
+package broker_test
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"runtime"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/broker"
+	"wayside/edge/memory"
+)
+
+// withMemory sets limits.memory. Of 1 MiB, objects get 640 KiB, and metadata and one topic 240 KiB each.
+func withMemory(limit int64) func(*broker.Options) {
+	return func(o *broker.Options) { o.Memory = memory.NewLimiter(limit) }
+}
+
+func liveHeapBytes() int64 {
+	runtime.GC()
+	var m runtime.MemStats
+	runtime.ReadMemStats(&m)
+	return int64(m.HeapAlloc)
+}
+
+func (k *kit) objectBytes() int64 {
+	used, _ := k.broker.Memory().Objects().Usage()
+	return used
+}
+
+func wantMemoryRefusal(t *testing.T, err error) {
+	t.Helper()
+	if !errors.Is(err, edge.ErrLimit) || !strings.Contains(err.Error(), "limits.memory") {
+		t.Fatalf("got %v, want ErrLimit with a reason that names limits.memory", err)
+	}
+}
+
+func everySecond(at []edge.Position) (odd []edge.Position) {
+	for i := 1; i < len(at); i += 2 {
+		odd = append(odd, at[i])
+	}
+	return odd
+}
+
+// positionsOnly is a receiver that keeps no entry.
+type positionsOnly struct {
+	inbox
+	delivered atomic.Int64
+}
+
+func (r *positionsOnly) Deliver(d edge.Delivery) {
+	d.Lease.Release()
+	r.delivered.Add(1)
+}
+
+// ackAsDelivered acknowledges deliveries until there have been n.
+func (k *kit) ackAsDelivered(c *broker.Consumer, in *inbox, n int) {
+	k.Helper()
+	for acked := 0; acked < n; {
+		eventually(k.T, fmt.Sprintf("more than %d of %d deliveries", acked, n), func() bool { return in.count() > acked })
+		at := in.from(acked)
+		c.Ack(parts(at...), false, nil)
+		acked += len(at)
+		c.Flow(len(at))
+	}
+}
+
+func delayEverySecond(n int) []edge.Message {
+	list := messages(n, nil)
+	for i := 0; i < n; i += 2 {
+		list[i].Meta.DeliverAt = time.Now().Add(time.Hour).UnixMilli()
+	}
+	return list
+}
+
+func TestDelayedMessagesDoNotHoldBackImmediateOnes(t *testing.T) {
+	k := newKit(t, nil)
+	topic := k.topic("t")
+	p, _ := k.producer(topic, edge.ProducerOptions{})
+	k.publishAll(p, delayEverySecond(30_000)...)
+	c, in := k.subscribe(topic, subscription("s", edge.Shared))
+	c.Flow(1000)
+	k.ackAsDelivered(c, in, 15_000)
+	if backlog := topic.Stats().Subscriptions["s"].Backlog; in.count() != 15_000 || backlog != 15_000 {
+		t.Errorf("%d delivered and a backlog of %d, want 15000 each", in.count(), backlog)
+	}
+}
+
+func TestDelayedMessagesLeaveMemoryForOtherDeliveries(t *testing.T) {
+	k := newKit(t, withMemory(1<<20)) // room for 2,200 delayed or pending entries
+	topic := k.topic("t")
+	p, _ := k.producer(topic, edge.ProducerOptions{})
+	list := messages(3_500, nil)
+	for i := range 3_000 {
+		list[i].Meta.DeliverAt = time.Now().Add(time.Hour).UnixMilli()
+	}
+	k.publishAll(p, list...)
+	c, in := k.subscribe(topic, subscription("s", edge.Shared))
+	c.Flow(1000)
+	in.await(t, 500)
+}
+
+func TestConsumerThatNeverAcknowledgesDoesNotStopOthers(t *testing.T) {
+	k := newKit(t, withMemory(1<<20))
+	topic := k.topic("t")
+	p, _ := k.producer(topic, edge.ProducerOptions{})
+	k.publishAll(p, messages(3_000, nil)...)
+	greedy, _ := k.subscribe(topic, subscription("greedy", edge.Shared))
+	greedy.Flow(10_000)
+	eventually(t, "the memory is used up", func() bool { return k.broker.Stats().Paused[edge.PausedPendingMemory] == 1 })
+	c, in := k.subscribe(topic, subscription("modest", edge.Shared))
+	c.Flow(100)
+	k.ackAsDelivered(c, in, 100)
+}
+
+// lockedLog is a log destination that tests may read while the broker runs.
+type lockedLog struct {
+	mu   sync.Mutex
+	text strings.Builder
+}
+
+func (l *lockedLog) Write(p []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.text.Write(p)
+}
+
+func (l *lockedLog) contains(s string) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return strings.Contains(l.text.String(), s)
+}
+
+func TestEveryPauseIsLoggedAndCounted(t *testing.T) {
+	consume := func(k *kit, topic *broker.Topic, o edge.SubscribeOptions, list []edge.Message) (*broker.Consumer, *inbox) {
+		p, _ := k.producer(topic, edge.ProducerOptions{})
+		k.publishAll(p, list...)
+		c, in := k.subscribe(topic, o)
+		c.Flow(100_000)
+		return c, in
+	}
+	shared := subscription("s", edge.Shared)
+	withPolicies := func(p broker.Policies) func(*kit, *broker.Topic) {
+		return func(k *kit, topic *broker.Topic) {
+			if err := k.broker.ChangePolicies(k.Context(), "public/default", func(set *broker.Policies) error { *set = p; return nil }); err != nil {
+				k.Fatal(err)
+			}
+			consume(k, topic, shared, messages(20, nil))
+		}
+	}
+	ten := int64(10)
+	for reason, cause := range map[edge.PauseReason]func(*kit, *broker.Topic){
+		edge.PausedConsumerUnacked:     withPolicies(broker.Policies{UnackedPerConsumer: &ten}),
+		edge.PausedSubscriptionUnacked: withPolicies(broker.Policies{UnackedPerSubscription: &ten}),
+		edge.PausedDispatchRate:        withPolicies(broker.Policies{DispatchRate: &broker.DispatchRate{Messages: 1, Period: 3600}}),
+		edge.PausedPendingMemory:       func(k *kit, topic *broker.Topic) { consume(k, topic, shared, messages(5_000, nil)) },
+		edge.PausedAckMemory: func(k *kit, topic *broker.Topic) {
+			c, in := consume(k, topic, subscription("s", edge.Exclusive), messages(21_000, nil))
+			in.await(k.T, 21_000)
+			k.ack(c, everySecond(in.from(0))...)
+			c.Wake()
+		},
+		edge.PausedReplayLimit: func(k *kit, topic *broker.Topic) {
+			o := subscription("s", edge.KeyShared)
+			o.Sticky, o.Ranges = true, []edge.HashRange{{First: 1, Last: 1}} // no consumer owns slot 0
+			consume(k, topic, o, messages(2_500, nil))
+		},
+		edge.PausedTransaction: func(k *kit, topic *broker.Topic) {
+			begun, joined := make(chan edge.TxnID, 1), make(chan error, 1)
+			k.broker.Coordinator().Begin("", time.Hour, func(id edge.TxnID, _ error) { begun <- id })
+			list := messages(1, nil)
+			list[0].Meta.InTxn, list[0].Meta.Txn = true, recv(k.T, begun)
+			k.broker.Coordinator().AddTopics(list[0].Meta.Txn, []string{"t"}, func(err error) { joined <- err })
+			if err := recv(k.T, joined); err != nil {
+				k.Fatal(err)
+			}
+			consume(k, topic, shared, list)
+		},
+	} {
+		t.Run(reason.Label(), func(t *testing.T) {
+			var log lockedLog
+			k := newKit(t, func(o *broker.Options) {
+				o.Memory, o.Logger = memory.NewLimiter(2<<20), slog.New(slog.NewTextHandler(&log, nil))
+			})
+			topic := k.topic("t")
+			cause(k, topic)
+			eventually(t, "the subscription is paused", func() bool { return k.broker.Stats().Paused[reason] == 1 })
+			k.broker.Sweep(10 * time.Second)
+			if got := topic.Stats().Subscriptions["s"].Paused; got != reason.String() || k.broker.Stats().Pauses[reason] == 0 {
+				t.Errorf("stats say %q after %d pauses, want %q", got, k.broker.Stats().Pauses[reason], reason)
+			}
+			if !log.contains("reason=" + reason.Label()) {
+				t.Error("the pause is not logged")
+			}
+		})
+	}
+}
+
+func TestOversizedAckSetIsShortenedAndAcknowledgesNothing(t *testing.T) {
+	k := newKit(t, nil)
+	topic := k.topic("t")
+	c, _ := k.subscribe(topic, subscription("s", edge.Shared))
+	p, _ := k.producer(topic, edge.ProducerOptions{})
+	at := k.publish(p, numbers(0, 50)...)
+	rest := make([]uint64, 1<<16)
+	rest[len(rest)-1] = 1
+	before := liveHeapBytes()
+	for _, position := range at {
+		c.Ack([]edge.AckID{{Position: position, AckSet: rest}}, false, nil)
+	}
+	if grown := liveHeapBytes() - before; grown > 1<<20 {
+		t.Errorf("the heap grew by %d KiB", grown>>10)
+	}
+	if backlog := topic.Stats().Subscriptions["s"].Backlog; backlog != 50 {
+		t.Errorf("the backlog is %d, want 50", backlog)
+	}
+}
+
+func TestAckBeyondTheMemoryLimitIsRefused(t *testing.T) {
+	k := newKit(t, withMemory(1<<20))
+	topic := k.topic("t")
+	p, _ := k.producer(topic, edge.ProducerOptions{})
+	k.publishAll(p, messages(14_000, nil)...)
+	c, in := k.subscribe(topic, subscription("s", edge.Exclusive))
+	c.Flow(14_000)
+	in.await(t, 14_000)
+	at, empty := in.from(0), k.objectBytes()
+
+	done := make(chan error, 1)
+	c.Ack(parts(everySecond(at)...), false, func(err error) { done <- err })
+	wantMemoryRefusal(t, recv(t, done))
+	c.Ack(parts(at[len(at)-1]), false, nil) // without a receipt the client learns it by being closed
+	wantMemoryRefusal(t, in.reason())
+
+	c, _ = k.subscribe(topic, subscription("s", edge.Exclusive))
+	k.ack(c, at...)
+	if backlog := topic.Stats().Subscriptions["s"].Backlog; backlog != 0 || k.objectBytes() != empty {
+		t.Errorf("a backlog of %d takes %d bytes, want 0 and 0", backlog, k.objectBytes()-empty)
+	}
+}
+
+func TestDrainedSubscriptionsFreeTheirPendingEntries(t *testing.T) {
+	const entries = 10_000
+	k := newKit(t, nil)
+	topic := k.topic("t")
+	p, _ := k.producer(topic, edge.ProducerOptions{})
+	k.publishAll(p, messages(entries, nil)...)
+	first, in := k.subscribe(topic, subscription("first", edge.Exclusive))
+	first.Flow(entries)
+	in.await(t, entries)
+	all, before := parts(in.from(0)...), liveHeapBytes()
+	for i := range 6 {
+		r := &positionsOnly{inbox: inbox{room: -1}}
+		c, err := topic.Subscribe(t.Context(), subscription(fmt.Sprint(i), edge.Shared), r, &peer{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		c.Flow(entries)
+		eventually(t, "all are delivered", func() bool { return r.delivered.Load() == entries })
+		c.Ack(all[i%2:], false, nil) // half of them keep one entry pending
+	}
+	if grown := liveHeapBytes() - before; grown > 1<<20 {
+		t.Errorf("the heap grew by %d KiB", grown>>10)
+	}
+	runtime.KeepAlive(all)
+}
+
+func TestSubscriptionPropertiesAreChargedAlsoAfterRestart(t *testing.T) {
+	k := newKit(t, withMemory(4<<20))
+	large := map[string]string{"k": strings.Repeat("v", 60_000)}
+	create := func(topic string, i int) error {
+		return k.topic(topic).CreateSubscriptionWith(t.Context(), fmt.Sprint(i), edge.Latest, large)
+	}
+	const fit = 8 // into the 960 KiB of one topic
+	for _, topic := range numbers(0, 6) {
+		for i := range fit {
+			if err := create(topic, i); err != nil {
+				t.Fatal(err)
+			}
+		}
+		wantMemoryRefusal(t, create(topic, fit))
+	}
+
+	k.restart(withMemory(4 << 20))
+	_, limit := k.broker.Memory().Objects().Usage()
+	for _, name := range numbers(0, 6) {
+		c, _ := k.subscribe(k.topic(name), subscription("0", edge.Shared))
+		if used := k.objectBytes(); used > limit {
+			t.Fatalf("objects take %d of %d bytes", used, limit)
+		}
+		wantMemoryRefusal(t, create(name, fit))
+		if err := c.Unsubscribe(t.Context(), false); err != nil {
+			t.Fatal(err)
+		}
+		if err := create(name, fit); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+func TestIdleTopicsAreUnloadedAndNewOnesRefusedAtTheLimit(t *testing.T) {
+	k := newKit(t, withMemory(1<<20))
+	busy := k.topic("busy")
+	_, listener := k.producer(busy, edge.ProducerOptions{})
+	var err error
+	count := 0
+	for ; err == nil && count < 1000; count++ {
+		var topic *broker.Topic
+		if topic, err = k.broker.Open(t.Context(), k.name(fmt.Sprint(count)), true); err == nil {
+			p, _ := k.producer(topic, edge.ProducerOptions{})
+			k.publish(p, "a")
+			p.Close(nil)
+		}
+	}
+	wantMemoryRefusal(t, err)
+	if st := k.broker.Stats(); st.Open >= st.Topics || st.MemoryRefusals != 1 || listener.reason() != nil {
+		t.Errorf("%d of %d topics are loaded, %d refusals, the producer was closed by %v", st.Open, st.Topics, st.MemoryRefusals, listener.reason())
+	}
+	c, in := k.subscribe(k.topic("0"), subscription("s", edge.Shared))
+	c.Flow(1)
+	in.await(t, 1)
+	if err := k.broker.Delete(t.Context(), k.name("100"), false); err != nil {
+		t.Fatal(err)
+	}
+	k.topic("new")
+}
+
+// problem returns the message of the health problem with the given code, or "".
+func (k *kit) problem(code string) string {
+	for _, p := range k.broker.Health() {
+		if p.Code == code {
+			return p.Message
+		}
+	}
+	return ""
+}
+
+func TestHealthReportsFullForwardingMemory(t *testing.T) {
+	k := newKit(t, withMemory(1<<20))
+	_, limit := k.broker.Memory().Forwarding().Usage()
+	charge := k.broker.ChargeForwarding(limit + 1)
+	if got := k.problem("memory_full"); !strings.Contains(got, "topics with an uplink route") {
+		t.Errorf("memory_full is %q, want it to name the routed topics", got)
+	}
+	charge.Release()
+	if got := k.problem("memory_full"); got != "" {
+		t.Errorf("memory_full is %q after the release, want none", got)
+	}
+}
+
+func TestHealthReportsRefusalOfLargeObjectBelowTheLimit(t *testing.T) {
+	k := newKit(t, withMemory(1<<20))
+	_, limit := k.broker.Memory().Objects().Usage()
+	_, err := k.broker.Reserve(limit+1, "a consumer")
+	wantMemoryRefusal(t, err)
+	if got := k.problem("memory_full"); !strings.Contains(got, "a consumer") {
+		t.Errorf("memory_full is %q, want it to name the refused consumer", got)
+	}
+}
+
+func TestGeneratedProducerNamesDoNotFillTheMemory(t *testing.T) {
+	k := newKit(t, func(o *broker.Options) { o.Memory, o.Deduplication = memory.NewLimiter(1<<20), true })
+	for _, name := range numbers(0, 10) { // together more names than fit
+		topic := k.topic(name)
+		k.subscribe(topic, subscription("keeps it loaded", edge.Shared))
+		for i := range 500 {
+			p, _ := k.producer(topic, edge.ProducerOptions{})
+			p.Close(nil)
+			if i%100 == 0 {
+				k.broker.Sweep(0)
+			}
+		}
+	}
+}

@@ -1,0 +1,111 @@
+package broker_test
+
+import (
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/broker"
+)
+
+// reserve has subscriptions "up…" treated as reserved ones, those that end in "!" with
+// expiry.
+func reserve(o *broker.Options) {
+	o.Reserved = func(_ edge.TopicName, name string) edge.SystemSubscription {
+		return edge.SystemSubscription{Protected: strings.HasPrefix(name, "up"), AllowExpiry: strings.HasSuffix(name, "!")}
+	}
+}
+
+// Nothing becomes too old for who brings messages to the cloud, however long the link is down.
+func TestRulesByAgeLeaveReservedSubscriptionsAlone(t *testing.T) {
+	for name, rule := range map[string]func(*broker.Policies){
+		"ttl":   func(p *broker.Policies) { p.TTL = new(int64(60)) },
+		"evict": func(p *broker.Policies) { p.BacklogAge = &broker.BacklogQuota{Time: 60, Policy: broker.QuotaEvict} },
+		"hold":  func(p *broker.Policies) { p.BacklogAge = &broker.BacklogQuota{Time: 60, Policy: broker.QuotaHold} },
+	} {
+		t.Run(name, func(t *testing.T) {
+			now := &wall{}
+			k := newKit(t, func(o *broker.Options) { o.Clock = now.time; reserve(o) })
+			topic := k.topic("aged")
+			client, in := k.subscribe(topic, subscription("client", edge.Exclusive))
+			k.subscribe(topic, subscription("up", edge.Exclusive))
+			expiring, also := k.subscribe(topic, subscription("up!", edge.Exclusive))
+			p, _ := k.producer(topic, edge.ProducerOptions{})
+			k.publishAll(p, messages(3, func(_ int, m *edge.Message) { m.Meta.ReceiveTime = now.time().UnixMilli() })...)
+			if name == "hold" { // what clients have taken blocks nobody
+				client.Flow(3)
+				expiring.Flow(3)
+				in.await(t, 3)
+				also.await(t, 3)
+				k.ack(client, in.from(0)...)
+				k.ack(expiring, also.from(0)...)
+			}
+			k.rule(topic.Name().String(), rule)
+			now.pass(time.Hour)
+			k.broker.Sweep(0)
+			if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, newEnd(), &peer{}); err != nil {
+				t.Errorf("nobody may publish: %v", err)
+			}
+			for sub, want := range map[string]int64{"client": 0, "up": 3, "up!": 0} {
+				if n := topic.Stats().Subscriptions[sub].Backlog; n != want {
+					t.Errorf("%s: %d entries are left, want %d", sub, n, want)
+				}
+			}
+		})
+	}
+}
+
+// A quiet topic whose messages wait for the link is not opened again and again.
+func TestQuietTopicsThatWaitAreOpenedOnce(t *testing.T) {
+	now := &wall{}
+	k := newKit(t, func(o *broker.Options) { o.Clock = now.time; reserve(o) })
+	k.rule(own, func(p *broker.Policies) { p.TTL = new(int64(60)) })
+	topic := k.topic("waits")
+	c, _ := k.subscribe(topic, subscription("up", edge.Exclusive))
+	p, _ := k.producer(topic, edge.ProducerOptions{})
+	k.publishAll(p, messages(3, func(_ int, m *edge.Message) { m.Meta.ReceiveTime = now.time().UnixMilli() })...)
+	p.Close(nil)
+	c.Close()
+	now.pass(time.Hour)
+	k.broker.Sweep(3 * time.Minute)
+	for round, want := range []int{1, 0, 0} {
+		k.broker.Sweep(0)
+		if n := len(k.broker.OpenTopics()); n != want {
+			t.Errorf("round %d: %d topics are open, want %d", round, n, want)
+		}
+		k.broker.Sweep(3 * time.Minute)
+	}
+	if n := k.topic("waits").Stats().Subscriptions["up"].Backlog; n != 3 {
+		t.Errorf("%d entries are left", n)
+	}
+}
+
+// Who unsubscribes from what waits for the cloud has to mean it.
+func TestUnsubscribingFromWhatWaitsTakesForce(t *testing.T) {
+	k := newKit(t, reserve)
+	topic := k.topic("waits")
+	c, _ := k.subscribe(topic, subscription("up", edge.Exclusive))
+	p, _ := k.producer(topic, edge.ProducerOptions{})
+	k.publish(p, "a")
+	if err := c.Unsubscribe(t.Context(), false); !errors.Is(err, edge.ErrUnforwardedBacklog) {
+		t.Errorf("%v", err)
+	}
+	if err := c.Unsubscribe(t.Context(), true); err != nil {
+		t.Error(err)
+	}
+}
+
+// No subscription receives a marker, so one on a routed topic would be acknowledged and never forwarded.
+func TestMarkerIsRefusedOnRoutedTopic(t *testing.T) {
+	k := newKit(t, reserve)
+	topic := k.topic("routed")
+	k.subscribe(topic, subscription("up", edge.Exclusive))
+	p, _ := k.producer(topic, edge.ProducerOptions{})
+	m := message("reading")
+	m.Meta.Producer, m.Meta.Marker = p.Name(), 10
+	if a := recv(t, send(p, m)); !errors.Is(a.err, edge.ErrNotAllowed) {
+		t.Errorf("got %v, want ErrNotAllowed", a.err)
+	}
+}

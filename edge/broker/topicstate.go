@@ -1,0 +1,65 @@
+package broker
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+
+	"wayside/edge"
+)
+
+// topicState is the topic's own small state, kept as JSON in its properties, where
+// later versions may add fields: unknown ones are refused by none.
+type topicState struct {
+	Created    int64             `json:"created,omitempty"` // ms since 1970, 0 if it is not known
+	Terminated bool              `json:"terminated,omitempty"`
+	Epoch      int64             `json:"epoch,omitempty"` // of exclusive producers, counted from 1 here: wire epoch + 1
+	Properties map[string]string `json:"properties,omitempty"`
+	Txns       *txnFacts         `json:"txns,omitempty"` // nil without aborted transactions; replaced as a whole
+}
+
+// encode never fails: the type has nothing that JSON cannot say.
+func (s *topicState) encode() []byte {
+	raw, _ := json.Marshal(s)
+	return raw
+}
+
+func (t *Topic) loadState() error {
+	raw, err := t.ledger.Properties()
+	if errors.Is(err, edge.ErrCorrupt) {
+		return t.rebuildState()
+	}
+	if err != nil {
+		return fmt.Errorf("read topic state: %w", err)
+	}
+	if len(raw) == 0 {
+		return nil
+	}
+	if err := json.Unmarshal(raw, &t.state); err != nil {
+		return fmt.Errorf("read topic state: %w", err)
+	}
+	t.terminatedNow.Store(t.state.Terminated)
+	return nil
+}
+
+// noteCreation is for a new topic. Nobody waits for it: the time serves statistics alone.
+func (t *Topic) noteCreation() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.state.Created = t.broker.opts.Clock().UnixMilli()
+	t.ledger.SetProperties(t.state.encode(), func(error) {})
+}
+
+// saveState makes the state durable. t.mu is not held; the newest state is written.
+func (t *Topic) saveState(ctx context.Context) error {
+	err := wait(ctx, func(done func(error)) {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		t.ledger.SetProperties(t.state.encode(), done)
+	})
+	if err != nil {
+		return fmt.Errorf("%w: save state of %s: %w", edge.ErrStorage, t.name, err)
+	}
+	return nil
+}

@@ -1,0 +1,201 @@
+package broker
+
+import (
+	"math/rand/v2"
+	"slices"
+	"testing"
+
+	"wayside/edge"
+)
+
+// twinEntry is an entry of a topic as a list of all entries knows it.
+type bufferEntry struct {
+	at    edge.Position
+	facts edge.EntryMetadata
+}
+
+// bufferTwin says the same as a txnBuffer by looking through everything.
+type bufferTwin struct {
+	entries []bufferEntry
+	begun   map[edge.TxnID]edge.Position // end of the topic when the first entry came along
+	aborted map[edge.TxnID]bool
+}
+
+func (w *bufferTwin) end() edge.Position {
+	end := edge.Position{1, -1}
+	for _, e := range w.entries {
+		end = e.at
+	}
+	return end
+}
+
+func (w *bufferTwin) last(upTo edge.Position) (last lastEntry) {
+	for _, e := range w.entries {
+		if !upTo.Less(e.at) && e.facts.Marker == 0 {
+			last.position = e.at
+		}
+	}
+	return last
+}
+
+// limit is the position before the first entry of the first open transaction, or where the
+// topic ended when it was about to publish.
+func (w *bufferTwin) limit() edge.Position {
+	limit := w.end()
+	for id, end := range w.begun {
+		for _, e := range w.entries {
+			if e.facts.InTxn && e.facts.Txn == id && e.facts.Marker == 0 {
+				end = e.at.Before()
+				break
+			}
+		}
+		limit = edge.Min(limit, end)
+	}
+	return limit
+}
+
+// The buffer and its twin agree whatever happens, and after a restart.
+func TestTxnBufferTwin(t *testing.T) {
+	for seed := range uint64(300) {
+		rnd := rand.New(rand.NewPCG(seed, 7))
+		b, w := &txnBuffer{}, &bufferTwin{begun: map[edge.TxnID]edge.Position{}, aborted: map[edge.TxnID]bool{}}
+		next, ledger, entry := uint64(0), int64(1), int64(-1)
+		flying := map[edge.TxnID]int{}
+		place := func(f edge.EntryMetadata) edge.Position {
+			if rnd.IntN(12) == 0 {
+				ledger, entry = ledger+1+rnd.Int64N(3), -1
+			}
+			entry++
+			p := edge.Position{ledger, entry}
+			w.entries = append(w.entries, bufferEntry{at: p, facts: f})
+			return p
+		}
+		for range 120 {
+			var ids []edge.TxnID
+			for id := range w.begun {
+				ids = append(ids, id)
+			}
+			slices.SortFunc(ids, func(x, y edge.TxnID) int { return int(x.Least) - int(y.Least) })
+			switch op := rnd.IntN(10); {
+			case op < 2: // a plain entry
+				place(edge.EntryMetadata{})
+			case op < 4 || len(ids) == 0: // a transaction publishes for the first time
+				id := edge.TxnID{Most: next % 2, Least: next}
+				next++
+				b.coming(id, w.end(), w.last(w.end()))
+				w.begun[id] = w.end()
+				flying[id]++
+			case op < 7: // an entry comes
+				id := ids[rnd.IntN(len(ids))]
+				if flying[id] == 0 || rnd.IntN(3) == 0 {
+					b.coming(id, w.end(), w.last(w.end()))
+					flying[id]++
+				}
+				flying[id]--
+				last := w.last(w.end())
+				b.came(id, place(edge.EntryMetadata{InTxn: true, Txn: id}), last)
+			case op == 7: // or fails
+				id := ids[rnd.IntN(len(ids))]
+				if flying[id] == 0 {
+					continue
+				}
+				flying[id]--
+				b.failed(id)
+				some := slices.ContainsFunc(w.entries, func(e bufferEntry) bool { return e.facts.InTxn && e.facts.Txn == id })
+				if flying[id] == 0 && !some {
+					delete(w.begun, id)
+				}
+			default: // one ends
+				id := ids[rnd.IntN(len(ids))]
+				if flying[id] > 0 {
+					continue
+				}
+				if rnd.IntN(2) == 0 {
+					b.abort(id)
+					w.aborted[id] = true
+					b.marked(place(edge.EntryMetadata{InTxn: true, Txn: id, Marker: markerAbort}))
+				}
+				b.end(id)
+				delete(w.begun, id)
+			}
+			if rnd.IntN(20) == 0 { // a restart keeps what is aborted
+				again := &txnBuffer{}
+				if err := again.decode(b.encode()); err != nil {
+					t.Fatalf("seed %d: %v", seed, err)
+				}
+				b.runs, b.ids = again.runs, again.ids
+			}
+			w.check(t, seed, b)
+		}
+	}
+}
+
+func (w *bufferTwin) check(t *testing.T, seed uint64, b *txnBuffer) {
+	t.Helper()
+	if got, want := b.limit(w.end()), w.limit(); got != want {
+		t.Fatalf("seed %d: may be read up to %v, want %v", seed, got, want)
+	}
+	if got, ok := b.last(); ok && got.position != w.last(w.limit()).position {
+		t.Fatalf("seed %d: newest entry %v, want %v", seed, got.position, w.last(w.limit()).position)
+	}
+	for _, e := range w.entries {
+		want := e.facts.InTxn && e.facts.Marker == 0 && w.aborted[e.facts.Txn]
+		if got := b.aborted(e.at, &e.facts); got != want && e.facts.Marker == 0 {
+			t.Fatalf("seed %d: entry %v is aborted: %t, want %t", seed, e.at, got, want)
+		}
+	}
+}
+
+// One aborted transaction after the other takes the room of one; others take one each.
+func TestAbortedNeighboursAreOne(t *testing.T) {
+	b := &txnBuffer{}
+	at := int64(0)
+	entry := func(id edge.TxnID) {
+		b.coming(id, edge.Position{1, at - 1}, lastEntry{})
+		b.came(id, edge.Position{1, at}, lastEntry{})
+		at++
+	}
+	for i := range uint64(2000) {
+		entry(edge.TxnID{Least: i})
+		entry(edge.TxnID{Least: i})
+		b.abort(edge.TxnID{Least: i})
+		b.marked(edge.Position{1, at})
+		at++
+		b.end(edge.TxnID{Least: i})
+	}
+	if n := b.runs.Count() + len(b.ids); n != 1 || b.full() {
+		t.Errorf("%d pieces, full: %t", n, b.full())
+	}
+	for i := range uint64(maxAborted) - 1 { // with a plain entry between its own
+		id := edge.TxnID{Least: 10_000 + i}
+		entry(id)
+		at++
+		entry(id)
+		b.abort(id)
+		b.end(id)
+	}
+	if !b.full() {
+		t.Errorf("%d and %d pieces, not full", b.runs.Count(), len(b.ids))
+	}
+	if n := len(b.encode()); n > edge.MaxProperties/2-1024 {
+		t.Errorf("%d bytes to keep", n)
+	}
+	b.trim(edge.Position{1, at})
+	if b.runs.Count()+len(b.ids) != 0 || b.full() {
+		t.Error("what is trimmed is not forgotten")
+	}
+}
+
+func TestAbortedThatIsDamagedIsRefused(t *testing.T) {
+	whole := &txnBuffer{ids: map[edge.TxnID]edge.Range{{1, 2}: {edge.Position{3, 4}, edge.Position{5, 6}}}}
+	whole.runs.AddRun(edge.EntryRange{1, 2, 3})
+	text := whole.encode()
+	for _, bad := range []string{"!", text[:len(text)-4], "AwAAAA==", "/////w=="} {
+		if err := new(txnBuffer).decode(bad); err == nil {
+			t.Errorf("%q is taken", bad)
+		}
+	}
+	if err := new(txnBuffer).decode(text); err != nil {
+		t.Error(err)
+	}
+}
