@@ -135,3 +135,12 @@ func TestDemo(t *testing.T) {
 func scan(line string, published, confirmed, seen *int) (int, error) {
 	return fmt.Sscanf(line, "%d published, %d confirmed, %d seen", published, confirmed, seen)
 }
+
+func TestFormerCommandsSuggestTheirNewNames(t *testing.T) {
+	for old, current := range renamedCommands {
+		for _, rest := range []string{"", " x", " --admin localhost:1"} {
+			command(t, "", strings.Fields(old+rest)...).want(t, exitUsage, "", "unknown command: "+old+": did you mean wayside "+current+"?")
+		}
+		command(t, "", strings.Fields(current+" --help")...).want(t, exitDone, "Usage:\n  wayside "+current+" ", "")
+	}
+}

@@ -338,3 +338,14 @@ func TestNearest(t *testing.T) {
 		}
 	}
 }
+
+func TestFormerKeysSuggestTheirNewNames(t *testing.T) {
+	for old, current := range renamedKeys {
+		prefix, o := "", override{"--set", old, "x"}
+		if !strings.Contains(old, ".") {
+			prefix, o = "uplink.routes[0].", override{"--set", "uplink.routes", "[{" + old + ": x}]"}
+		}
+		_, err := loadConfig("", []override{o}, environment())
+		wantFault(t, err, exitUsage, "--set: "+prefix+old+": unknown key, did you mean "+prefix+current+"?")
+	}
+}

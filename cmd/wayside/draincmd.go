@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"time"
 
@@ -21,7 +22,17 @@ func (m *Main) uplinkDrainCommand() *cobra.Command {
 		Long:  "Changes nothing. For before a device is switched off or its card is changed: stop its publishers first.",
 		Args:  onlyFlags,
 	}
+	timeout := c.Flags().String("timeout", "0", "fail after `DURATION`, such as 90s or 2h; 0 waits indefinitely")
 	return m.uplinkLeaf(c, func(ctx context.Context, f *uplinkFlags, _ []string) error {
+		limit, err := parseDuration(*timeout)
+		if err != nil {
+			return failed(exitUsage, "wrong usage", "--timeout", err.Error())
+		}
+		if limit > 0 {
+			var cancel context.CancelFunc
+			ctx, cancel = context.WithTimeout(ctx, limit)
+			defer cancel()
+		}
 		bar := showProgress(m.Stderr, "drain")
 		last, err := awaitDrain(ctx, withScheme(f.admin), bar)
 		bar.end()
@@ -44,6 +55,8 @@ func awaitDrain(ctx context.Context, url string, bar *progress) (*uplinkReport, 
 		var s admin.Status
 		var r uplinkReport
 		switch raw, err := fetchStatus(ctx, url); {
+		case errors.Is(ctx.Err(), context.DeadlineExceeded):
+			return nil, failed(exitFailed, "timed out before the backlog was forwarded", url, "see wayside status")
 		case ctx.Err() != nil:
 			return nil, failed(exitFailed, "stopped waiting", url, "wayside status tells what still waits, and why")
 		case err != nil:

@@ -25,6 +25,7 @@ func TestDrainOnATerminal(t *testing.T) {
 	b := serve(t, t.TempDir(), sets("uplink.url="+cloud.url, "uplink.routes=[{from: t}]")...)
 	command(t, "", "uplink", "pause", "--admin", b.admin).want(t, exitDone, "paused", "")
 	command(t, "a\nb\nc\n", "produce", "t", "--url", b.url).want(t, exitDone, anything, anything)
+	command(t, "", "uplink", "wait", "--timeout", "100ms", "--admin", b.admin).want(t, exitFailed, "", "timed out")
 	_, terminal, shown := openPty(t)
 	drain := startBy(t, environment(), func(ctx context.Context, m *Main) int {
 		m.Stderr = terminal

@@ -216,6 +216,25 @@ func isGroup[T any](keys []key[T], path string) bool {
 	return slices.ContainsFunc(keys, func(k key[T]) bool { return strings.HasPrefix(k.path, path+".") })
 }
 
+// renamedKeys maps former key names, which are rejected, to the names to suggest.
+var renamedKeys = map[string]string{
+	"auth.token.key_set_file":   "auth.token.jwks_file",
+	"auth.token.key_set_url":    "auth.token.jwks_url",
+	"storage.endurance":         "storage.flash_tbw",
+	"topics.delays":             "topics.delayed_delivery",
+	"topics.keep_moot_policies": "topics.ignore_unsupported_policies",
+	"uplink.budget":             "uplink.data_cap.monthly",
+	"uplink.budget_day":         "uplink.data_cap.reset_day",
+	"uplink.cloud_memory":       "uplink.dedup_window",
+	"uplink.hours":              "uplink.schedule",
+
+	// Keys of a route.
+	"by":     "subscription",
+	"expire": "apply_ttl",
+	"lanes":  "order",
+	"park":   "dead_letter_topic",
+}
+
 // hint names the known key that is meant: one beside it that looks alike, one of
 // the same name in another group, or any that looks alike.
 func hint[T any](keys []key[T], prefix, path string) string {
@@ -231,9 +250,11 @@ func hint[T any](keys []key[T], prefix, path string) string {
 			beside = append(beside, member)
 		}
 	}
-	meant := nearest(name, beside)
-	if meant != "" {
-		meant = group + meant
+	meant := ""
+	if renamed := renamedKeys[path]; slices.Contains(all, renamed) {
+		meant = renamed
+	} else if near := nearest(name, beside); near != "" {
+		meant = group + near
 	}
 	for _, p := range all {
 		if meant == "" && strings.HasSuffix(p, "."+name) {

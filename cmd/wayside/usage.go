@@ -32,6 +32,17 @@ func oneTopic(c *cobra.Command, args []string) error {
 	return misused(c, strings.Join(args, " "), c.CommandPath()+" takes one TOPIC, ")
 }
 
+// renamedCommands maps former command names, which are rejected, to the names to suggest.
+var renamedCommands = map[string]string{
+	"store salvage":      "store repair",
+	"token keys":         "token keygen",
+	"uplink drain":       "uplink wait",
+	"uplink forget":      "uplink routes delete",
+	"uplink parked":      "uplink dlq",
+	"uplink reload":      "reload",
+	"uplink trust-clock": "clock trust",
+}
+
 // oneCommand is for commands that are nothing but groups of others. What cobra finds no
 // command for comes here.
 func oneCommand(c *cobra.Command, args []string) error {
@@ -44,14 +55,21 @@ func oneCommand(c *cobra.Command, args []string) error {
 	}
 	_, group, _ := strings.Cut(c.CommandPath()+" ", " ")
 	todo := "see " + c.CommandPath() + " --help"
-	if meant := nearest(args[0], known); meant != "" {
+	if renamed, ok := renamedCommands[group+args[0]]; ok {
+		todo = "did you mean wayside " + renamed + "?"
+	} else if meant := nearest(args[0], known); meant != "" {
 		todo = "did you mean " + c.CommandPath() + " " + meant + "?"
 	}
 	return failed(exitUsage, "unknown command", group+args[0], todo)
 }
 
-// badFlag is the answer to flags that cannot be read.
-func badFlag(c *cobra.Command, err error) error { return misused(c, err.Error(), "") }
+// badFlag reports a flag error. If an unknown command precedes the flag, it reports that instead.
+func badFlag(c *cobra.Command, err error) error {
+	if args := c.Flags().Args(); c.HasSubCommands() && len(args) > 0 {
+		return oneCommand(c, args)
+	}
+	return misused(c, err.Error(), "")
+}
 
 func misused(c *cobra.Command, what, why string) error {
 	return failed(exitUsage, "wrong usage", what, why+"see "+c.CommandPath()+" --help")
