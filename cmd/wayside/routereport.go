@@ -2,11 +2,9 @@ package main
 
 import (
 	"fmt"
-	"io"
 	"strconv"
 	"strings"
 	"time"
-	"unicode/utf8"
 
 	"wayside/edge/admin"
 	"wayside/uplink"
@@ -67,23 +65,6 @@ func routeRows(all []admin.UplinkRoute) [][]string {
 		})
 	}
 	return rows
-}
-
-// table lays rows out in columns, which are as wide as their widest cell but the last one.
-func table(w io.Writer, indent string, rows [][]string) {
-	width := make([]int, len(rows[0]))
-	for _, row := range rows {
-		for i, cell := range row {
-			width[i] = max(width[i], utf8.RuneCountInString(escape(cell)))
-		}
-	}
-	for _, row := range rows {
-		line := indent
-		for i, cell := range row {
-			line += fmt.Sprintf("%-*s  ", width[i], escape(cell))
-		}
-		fmt.Fprintln(w, strings.TrimRight(line, " "))
-	}
 }
 
 func tariffReport(t *uplink.TariffStatus) admin.UplinkTariff {

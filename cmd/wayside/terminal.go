@@ -1,13 +1,12 @@
 package main
 
 import (
-	"context"
+	"bytes"
 	"fmt"
 	"io"
 	"strings"
-	"time"
 
-	"golang.org/x/sys/unix"
+	"golang.org/x/term"
 )
 
 // terminal shows one screen after the other: in place on a terminal, of which it needs no more
@@ -16,10 +15,10 @@ type terminal struct {
 	out   io.Writer
 	width int
 	tall  int
-	in    int           // descriptor that keys come from, −1 for none
-	was   *unix.Termios // how that was set
-	fd    int           // of the output, −1 if it is no terminal
-	last  []string      // what stands there
+	in    int         // descriptor that keys come from, −1 for none
+	was   *term.State // input mode to restore, nil if unchanged
+	fd    int         // of the output, −1 if it is no terminal
+	last  []string    // what stands there
 }
 
 // A terminal that does not tell its size, as on a serial line, has this one.
@@ -28,22 +27,24 @@ const (
 	usualHeight = 24
 )
 
-// openTerminal takes keys without waiting for the end of a line. Ctrl-C still is a signal.
-func openTerminal(in io.Reader, out io.Writer) (*terminal, error) {
-	t := &terminal{out: unescaped(out), in: terminalOf(in), fd: terminalOf(out)}
+// openTerminal returns a screen that draws to out. If in and out are terminals, it switches in to
+// raw mode and calls quit when the user presses q or Ctrl-C. The caller must close the screen.
+func openTerminal(in io.Reader, out io.Writer, quit func()) (t *terminal, err error) {
+	t = &terminal{out: unescaped(out), in: terminalOf(in), fd: terminalOf(out)}
 	if t.fd < 0 || t.in < 0 {
 		return t, nil
 	}
-	was, err := unix.IoctlGetTermios(t.in, unix.TCGETS)
-	if err != nil {
+	if t.was, err = term.MakeRaw(t.in); err != nil {
 		return nil, err
 	}
-	raw := *was
-	raw.Lflag &^= unix.ICANON | unix.ECHO
-	if err := unix.IoctlSetTermios(t.in, unix.TCSETS, &raw); err != nil {
-		return nil, err
-	}
-	t.was = was
+	go func() { // a read cannot be interrupted, so this goroutine may outlive the screen
+		defer quit()
+		for keys := make([]byte, 16); ; {
+			if n, err := in.Read(keys); err != nil || bytes.ContainsAny(keys[:n], "qQ\x03") {
+				return
+			}
+		}
+	}()
 	return t, nil
 }
 
@@ -53,10 +54,7 @@ func terminalOf(stream any) int {
 		stream = unescaped(w)
 	}
 	f, ok := stream.(interface{ Fd() uintptr })
-	if !ok {
-		return -1
-	}
-	if _, err := unix.IoctlGetTermios(int(f.Fd()), unix.TCGETS); err != nil {
+	if !ok || !term.IsTerminal(int(f.Fd())) {
 		return -1
 	}
 	return int(f.Fd())
@@ -70,7 +68,7 @@ func (t *terminal) close() error {
 	if t.was == nil {
 		return nil
 	}
-	return unix.IoctlSetTermios(t.in, unix.TCSETS, t.was)
+	return term.Restore(t.in, t.was)
 }
 
 // size is 0, 0 where there is no terminal.
@@ -79,8 +77,8 @@ func (t *terminal) size() (width, height int) {
 		return 0, 0
 	}
 	width, height = usualWidth, usualHeight
-	if w, err := unix.IoctlGetWinsize(t.fd, unix.TIOCGWINSZ); err == nil && w.Col > 0 && w.Row > 0 {
-		width, height = int(w.Col), int(w.Row)
+	if w, h, err := term.GetSize(t.fd); err == nil && w > 0 && h > 0 {
+		width, height = w, h
 	}
 	if width != t.width || height != t.tall {
 		t.width, t.tall, t.last = width, height, nil
@@ -114,29 +112,4 @@ func (t *terminal) show(lines []string) error {
 	}
 	_, err := io.WriteString(t.out, b.String())
 	return err
-}
-
-// keyLook is how often it is looked whether the command is to end.
-const keyLook = 100 * time.Millisecond
-
-// pause waits, and reports false if the command is to end: by a key, or with ctx.
-func (t *terminal) pause(ctx context.Context, d time.Duration) bool {
-	if t.was == nil {
-		pause(ctx, d)
-		return ctx.Err() == nil
-	}
-	for end := time.Now().Add(d); time.Until(end) > 0; {
-		keys := []unix.PollFd{{Fd: int32(t.in), Events: unix.POLLIN}}
-		if n, err := unix.Poll(keys, int(min(time.Until(end), keyLook)/time.Millisecond)+1); err == nil && n > 0 {
-			var key [16]byte
-			n, err := unix.Read(t.in, key[:])
-			if n == 0 || err != nil || strings.ContainsAny(string(key[:n]), "qQ") {
-				return false
-			}
-		}
-		if ctx.Err() != nil {
-			return false
-		}
-	}
-	return true
 }

@@ -46,7 +46,7 @@ func (m *Main) top(ctx context.Context, url string, screens int) (err error) {
 	if err != nil {
 		return err
 	}
-	t, err := openTerminal(m.Stdin, m.Stdout)
+	t, err := openTerminal(m.Stdin, m.Stdout, cancel)
 	if err != nil {
 		return failed(exitFailed, "cannot use the terminal", "standard input", err.Error())
 	}
@@ -57,9 +57,10 @@ func (m *Main) top(ctx context.Context, url string, screens int) (err error) {
 		if err := t.show(now.lines(before, width, height)); err != nil {
 			return failed(exitFailed, "cannot write", "standard output", reason(err))
 		}
-		if n == screens || !t.pause(ctx, topEvery) {
+		if n == screens {
 			return nil
 		}
+		pause(ctx, topEvery)
 		next, err := takeLook(ctx, url)
 		switch {
 		case ctx.Err() != nil:
