@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"wayside/edge"
+	"wayside/edge/memory"
 )
 
 // reading is one call of Read on its way through ranges, ledgers and chunks.
@@ -20,7 +21,6 @@ type reading struct {
 	looked     int // frames inspected, sound or not
 	names      interned
 	room       []byte // for strides and frames
-	spares     *edge.Spares
 }
 
 // maxLooked bounds the frames that one call inspects, so that a damaged stretch does
@@ -35,28 +35,17 @@ var errStop = errors.New("stop")
 
 // Read implements edge.Log.
 func (l *ledger) Read(want []edge.Range, maxEntries, maxBytes int) (edge.ReadResult, error) {
-	return l.ReadInto(nil, nil, want, maxEntries, maxBytes)
-}
-
-var _ edge.RoomReader = (*ledger)(nil)
-
-// ReadInto implements edge.RoomReader.
-func (l *ledger) ReadInto(entries []edge.Entry, spares *edge.Spares, want []edge.Range, maxEntries, maxBytes int) (edge.ReadResult, error) {
 	room, ok := l.store.rooms.Get().(*[readRoom]byte)
 	if !ok {
 		room = new([readRoom]byte)
 	}
 	defer l.store.rooms.Put(room)
 	for {
-		r := reading{l: l, v: l.view.Load(), maxEntries: maxEntries, maxBytes: maxBytes, room: room[:], spares: spares}
-		if n := expect(want, maxEntries); n > cap(entries) {
-			entries = make([]edge.Entry, 0, n)
-		}
-		r.batch.Entries = entries
+		r := reading{l: l, v: l.view.Load(), maxEntries: maxEntries, maxBytes: maxBytes, room: room[:]}
+		r.batch.Entries = make([]edge.Entry, 0, expect(want, maxEntries))
 		err := r.spans(want)
 		if errors.Is(err, errSettled) {
 			if r.v != l.view.Load() {
-				clear(r.batch.Entries)
 				continue // with a view that knows
 			}
 			err = edge.ErrClosed // nobody tells this ledger any more
@@ -65,7 +54,6 @@ func (l *ledger) ReadInto(entries []edge.Entry, spares *edge.Spares, want []edge
 			return edge.ReadResult{}, fmt.Errorf("read %s: %w", l.topic.name, err)
 		}
 		if slices.ContainsFunc(r.missing, func(w edge.Range) bool { return r.v.relocated(l.view.Load(), w.First.Ledger) }) {
-			clear(r.batch.Entries)
 			continue // the entries were moved during the read, not lost
 		}
 		l.countMissing(r.missing)
@@ -237,7 +225,8 @@ func (r *reading) chunk(c *chunk, next *edge.Position, last edge.Position) error
 			continue
 		}
 		if _, borrowed := c.value.(mapped); borrowed || !f.alone {
-			e.Data = r.spares.Copy(e.Data)
+			memory.MakeRoom(len(e.Data))
+			e.Data = append(make([]byte, 0, len(e.Data)), e.Data...)
 		}
 		r.batch.Entries = longer
 		r.bytes += len(e.Data)

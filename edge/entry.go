@@ -95,7 +95,7 @@ type Entry struct {
 	Position Position
 	Index    uint64 // ordinal of its first message in the topic, counted from 0 for the life of the ledger's birth id
 	Meta     EntryMetadata
-	Data     []byte // shared by all readers and written by nobody, unless Delivery.Sole
+	Data     []byte // shared by all readers and written by nobody
 }
 
 // LastIndex is the ordinal of the entry's last message.

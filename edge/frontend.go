@@ -59,5 +59,4 @@ type Delivery struct {
 	AckSet      []uint64     // unacknowledged messages of a batch, nil for all
 	Epoch       int64        // consumer epoch of Exclusive and Failover, −1 if unknown
 	Lease       memory.Lease // memory of Entry.Data
-	Sole        bool         // Entry.Data was read for this delivery, and is shared with nobody
 }

@@ -121,7 +121,6 @@ type ReadResult struct {
 	Lost []Range
 
 	Passed Position // of a compacted form: everything up to it is read or was taken out
-	Sole   bool     // the entries' bytes are nobody else's
 }
 
 // MaxProperties bounds a topic's own small state, in bytes. MaxSequences is the
@@ -243,13 +242,6 @@ func SameLineage(birth, former string) bool {
 func Restored(birth string) bool {
 	n, err := strconv.ParseUint(birth, 16, 64)
 	return err == nil && n&1 == 1
-}
-
-// RoomReader is a Ledger that can read into its caller's list of entries, so that not every read makes one.
-type RoomReader interface {
-	// ReadInto is Read, whose entries are put into room, which is empty, as far as they fit. Where it fails some may be there.
-	// Their bytes are the caller's alone, and come from spares, which may be nil.
-	ReadInto(room []Entry, spares *Spares, want []Range, maxEntries, maxBytes int) (ReadResult, error)
 }
 
 // Start and End are the first and the last position of the run.

@@ -56,8 +56,6 @@ type SubscribeOptions struct {
 	AutoSubscribe bool   // a missing durable subscription may be made
 	Own           bool   // the broker's: whatever types of subscriptions are enabled
 	Follow        string // reads only what this other subscription has acknowledged
-
-	Spares *Spares // where an Exclusive or Failover consumer puts the bytes that it is done with (Delivery.Sole), or nil
 }
 
 // AckID is an entry that a client acknowledges.

@@ -189,7 +189,6 @@ func (f *forwarder) nextItems(d *edge.Delivery) []item {
 func (f *forwarder) enterStep(e *edge.Entry, items []item) {
 	f.seen = e.Index + uint64(f.decoding.messages.Message.Index) + 1
 	owner := f.decoding.held
-	owner.data = nil // the client may still read an earlier step when the last one is settled
 	if len(items) > 0 {
 		h := f.spare.take()
 		*h = held{

@@ -284,7 +284,6 @@ func (a *attachment) join() error {
 	a.consumer, err = t.Subscribe(f.run, edge.SubscribeOptions{
 		Name: f.subscription(), Type: edge.Exclusive, Durable: true, Consumer: "uplink",
 		Initial: edge.InitialEarliest, AutoSubscribe: true, Epoch: -1, Follow: f.route.By, Own: true,
-		Spares: &f.up.spares,
 	}, a, localPeer)
 	return err
 }

@@ -295,11 +295,7 @@ func (f *forwarder) settle() {
 		if it.late {
 			f.counts.reordered.Add(1)
 		}
-		if !it.back || it.again {
-			it.held.data = nil
-		}
 		if it.held.left--; it.held.left == 0 {
-			f.up.spares.Keep(it.held.data)
 			f.through, f.upTo = it.held.through, &f.through
 			gone.take(it.held)
 			f.spare.keep(it.held)

@@ -46,7 +46,6 @@ type held struct {
 	boot      uint64        // the id of that
 	producer  string        // where its messages are to tell it
 	entry     *edge.Entry   // of one that is parked whole
-	data      []byte        // its bytes, if they can be used again once it is settled
 	grant     memory.Lease  // of the entry
 	more      memory.Lease  // of what it was decompressed to
 	oversized *forwarder    // if not nil, has its turn in the oversizedQueue for this entry
@@ -85,9 +84,6 @@ func (f *forwarder) hold(d *edge.Delivery) *held {
 	h.position, h.through, h.publish = d.Entry.Position, d.Entry.Position, d.Entry.Meta.PublishTime
 	h.grant, h.bytes = d.Lease, int64(len(d.Entry.Data))
 	h.receive, h.mono, h.boot = d.Entry.Meta.ReceiveTime, d.Entry.Meta.ReceiveMono, d.Entry.Meta.Boot
-	if d.Sole && !d.Entry.Meta.Chunk.IsChunk() {
-		h.data = d.Entry.Data
-	}
 	if f.route.Provenance == ProvenanceFull {
 		h.producer = d.Entry.Meta.Producer
 	}

@@ -45,7 +45,6 @@ func (f *forwarder) precompress(it *item, stored []byte, sizeHint int) {
 // do not keep the stored or the decompressed entry in memory.
 func (it *item) detach() {
 	m := &it.msg
-	it.held.data = nil
 	m.key, m.ordering = bytes.Clone(m.key), bytes.Clone(m.ordering)
 	for i := range m.properties {
 		p := &m.properties[i]

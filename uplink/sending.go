@@ -83,7 +83,7 @@ func (f *forwarder) send(s *step, now time.Time) bool {
 	f.lastSend = f.up.link.flight.hand(f.inbox.wake, bytesOf(w.items[from:w.sent]), now)
 	for i := from; i < w.sent; i++ {
 		f.lastSend += uint64(w.items[i].size)
-		w.items[i].send, w.items[i].again = f.lastSend, w.items[i].send != 0
+		w.items[i].send = f.lastSend
 	}
 	bytes, frames := 0, 1
 	for i := from; i < w.sent && !f.session.broken.Load(); i++ {
@@ -160,7 +160,7 @@ func (f *forwarder) onAnswer(e *event, now time.Time) {
 			f.breadth.answer(index, crowded, now)
 			sent, bytes = sent+1, bytes+int64(it.size)
 		}
-		f.fresh, f.landed, it.back = f.fresh+it.size, it.send, true
+		f.fresh, f.landed = f.fresh+it.size, it.send
 	}
 	f.line.set.singles = min(f.breadth.of(f.up.o.BatchMessages), f.up.o.WindowMessages)
 	f.counts.sent.Add(sent)

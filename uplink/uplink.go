@@ -33,7 +33,6 @@ type Uplink struct {
 	last      atomic.Pointer[Trouble]
 	unpacker  wire.Unpacker
 	oversized oversizedQueue
-	spares    edge.Spares
 	broker    *broker.Broker // from Start on
 
 	run      context.Context // ends when the uplink stops

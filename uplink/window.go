@@ -25,8 +25,6 @@ type item struct {
 	late     bool   // stored after a message with a higher index
 	repeated bool   // it may have been stored more than once
 	answered bool
-	again    bool // it was handed to a producer more than once: one that has failed may still look at its bytes
-	back     bool // a producer has brought its receipt
 }
 
 // window is the line of messages between the core and the cloud, in index order. Its

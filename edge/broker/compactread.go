@@ -35,12 +35,6 @@ func (s *Subscription) compactedFor(c *Consumer, from edge.Position) *compacted 
 
 // bring reads what is planned from where it stands.
 func (s *Subscription) bring(p *readPlan) (b edge.ReadResult, err error) {
-	if r, ok := s.topic.ledger.(edge.RoomReader); ok && p.form == nil {
-		b, err = r.ReadInto(s.hand.entries[:0], p.spares, p.ranges, p.entries, p.bytes())
-		b.Sole = true
-		s.hand.entries = b.Entries // after a failure the room is given up with what it holds
-		return b, err
-	}
 	if p.form == nil {
 		return s.topic.ledger.Read(p.ranges, p.entries, p.bytes())
 	}

@@ -76,8 +76,7 @@ type readPlan struct {
 	form    *compacted // to be read from instead of the topic, nil for the topic
 	ranges  []edge.Range
 	entries int
-	spares  *edge.Spares // of the consumer, nil for none
-	room    int          // bytes that can be taken, 0 if that is not known
+	room    int // bytes that can be taken, 0 if that is not known
 	replay  bool
 	deaf    bool      // nobody could take a new entry now
 	moved   bool      // set by offer: something came forward, or who was planned for cannot take it any more
@@ -348,7 +347,7 @@ func (s *Subscription) deliverLocked(v *view, c *Consumer, e *edge.Entry, rest [
 	}
 	c.recv.Deliver(edge.Delivery{
 		Entry: *e, Redelivered: count, AckSet: rest, Epoch: c.deliveredEpoch(),
-		Lease: g.Split(size), Sole: v.hand != nil && v.hand.batch.Sole,
+		Lease: g.Split(size),
 	})
 	if v.hand != nil { // else whoever has called it sends it off
 		v.hand.feed(c.recv)

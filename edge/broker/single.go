@@ -115,7 +115,7 @@ func (d *single) plan(v *view) readPlan {
 		d.s.paused = edge.PausedAckMemory
 		return readPlan{}
 	}
-	return readPlan{ranges: d.s.unreadLocked(v, d.read), entries: d.s.wanted(c.permits), room: c.recv.WritableBytes(), spares: c.opts.Spares}
+	return readPlan{ranges: d.s.unreadLocked(v, d.read), entries: d.s.wanted(c.permits), room: c.recv.WritableBytes()}
 }
 
 func (d *single) offer(v *view, p *readPlan, e *edge.Entry, g *memory.Lease) bool {
