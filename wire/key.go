@@ -3,10 +3,10 @@ package wire
 import (
 	"bytes"
 	"encoding/base64"
-	"encoding/binary"
 	"math"
-	"math/bits"
 	"strconv"
+
+	"github.com/twmb/murmur3"
 )
 
 const (
@@ -43,7 +43,7 @@ func (m *Message) Slot() uint16 {
 // Slot returns the place of a key on the Key_Shared ring, 1 to 65535: the lower 16
 // bits of its Murmur3 hash, where 0 counts as 1.
 func Slot(key []byte) uint16 {
-	hash := murmur3(key) & math.MaxInt32 % Slots
+	hash := murmur3.Sum32(key) & math.MaxInt32 % Slots
 	return uint16(max(hash, 1))
 }
 
@@ -57,24 +57,4 @@ func appendDecoded(dst, key []byte) []byte {
 		return append(dst[:from], noKey...)
 	}
 	return dst[:from+n]
-}
-
-// murmur3 is the x86 32-bit variant of the hash with seed 0.
-func murmur3(b []byte) uint32 {
-	const c1, c2 = 0xcc9e2d51, 0x1b873593
-	mix := func(k uint32) uint32 { return bits.RotateLeft32(k*c1, 15) * c2 }
-	length, h := uint32(len(b)), uint32(0)
-	for ; len(b) >= 4; b = b[4:] {
-		h ^= mix(binary.LittleEndian.Uint32(b))
-		h = bits.RotateLeft32(h, 13)*5 + 0xe6546b64
-	}
-	var tail uint32
-	for i, c := range b {
-		tail |= uint32(c) << (8 * i)
-	}
-	h ^= mix(tail) // no bytes left mix to 0
-	h ^= length
-	h = (h ^ h>>16) * 0x85ebca6b
-	h = (h ^ h>>13) * 0xc2b2ae35
-	return h ^ h>>16
 }

@@ -2,8 +2,11 @@ package broker
 
 import (
 	"cmp"
+	"math"
 	"slices"
 	"strconv"
+
+	"github.com/twmb/murmur3"
 )
 
 // ringPoints is how often a candidate stands on the ring, as in the reference: a
@@ -57,7 +60,7 @@ func chooseActive(topic string, partition int, seats []seat, current int) int {
 // behind, going round; of those with the same point the current one or the last to
 // have joined.
 func onRing(topic string, seats []seat, candidates []int, current int) int {
-	target := murmur3([]byte(topic))
+	target := ringHash([]byte(topic))
 	chosen, nearest := -1, uint32(0)
 	for _, i := range candidates {
 		distance := seats[i].distance(target)
@@ -78,7 +81,7 @@ func (s *seat) distance(target uint32) uint32 {
 	name := []byte(s.name)
 	distance := ^uint32(0)
 	for n := range int64(ringPoints) {
-		point := murmur3(strconv.AppendInt(name, n, 10))
+		point := ringHash(strconv.AppendInt(name, n, 10))
 		distance = min(distance, (point-target)&0x7fffffff)
 	}
 	if s.ring != nil {
@@ -86,3 +89,6 @@ func (s *seat) distance(target uint32) uint32 {
 	}
 	return distance
 }
+
+// ringHash is 32-bit Murmur3 with seed 0 and the sign bit cleared, as in Pulsar.
+func ringHash(b []byte) uint32 { return murmur3.Sum32(b) & math.MaxInt32 }

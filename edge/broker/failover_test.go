@@ -21,8 +21,8 @@ func TestMurmur3(t *testing.T) {
 		{"NONE_KEY", 0x9e15bea3, 48803},
 		{"order-42", 0x4b11a18e, 41358},
 	} {
-		if got := murmur3([]byte(c.key)); got != c.hash&0x7fffffff || got%65536 != c.slot {
-			t.Errorf("murmur3(%q) = %x, slot %d", c.key, got, got%65536)
+		if got := ringHash([]byte(c.key)); got != c.hash&0x7fffffff || got%65536 != c.slot {
+			t.Errorf("ringHash(%q) = %x, slot %d", c.key, got, got%65536)
 		}
 	}
 }
