@@ -7,7 +7,7 @@
 // under the topic's lock; [Log.Append] never waits. When the entry is durable the
 // store's goroutine raises the topic's last entry, wakes the subscriptions, and answers.
 // The dispatch of a [Subscription] runs only while there is work, by one of the broker's
-// few hands (dispatch.go, crew.go): it asks its dispatcher for a plan, reads (fetch.go),
+// goroutine (dispatch.go): it asks its dispatcher for a plan, reads (fetch.go),
 // the newest entries from memory (tail.go), and hands out what it read. Of dispatchers there
 // are two: single (Exclusive, Failover) reads in order and knows no pending entries,
 // shared (Shared, Key_Shared: shared.go, pending.go, keyorder.go, chunks.go, delays.go)

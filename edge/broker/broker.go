@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -27,7 +26,6 @@ type Broker struct {
 	makers    *makers
 	txns      *Coordinator
 	tails     *tails
-	crew      *crew
 	compactor compactor
 	reads     chan struct{} // semaphore of dispatchers' disk reads
 	sampling  chan struct{} // semaphore of disk reads for statistics
@@ -91,7 +89,7 @@ func NewBroker(store edge.Store, o Options) (*Broker, error) {
 	}
 	run, stop := context.WithCancel(context.Background())
 	b := &Broker{
-		opts: o, store: store, limiter: o.Memory, tails: newTails(o.Memory), crew: newCrew(runtime.GOMAXPROCS(0)),
+		opts: o, store: store, limiter: o.Memory, tails: newTails(o.Memory),
 		reads: make(chan struct{}, max(o.ConcurrentReads, 1)), trimDue: make(chan struct{}, 1), quotaDue: make(chan struct{}, 1),
 		run: run, stop: stop, started: time.Now(), reclaimDue: make(chan struct{}, 1), refusedAcks: listener.LogLimiter{Log: o.Logger},
 		droppedNames: listener.LogLimiter{Log: o.Logger},
@@ -235,7 +233,6 @@ func (b *Broker) Close(ctx context.Context) error {
 		errs = append(errs, err)
 	}
 	b.tails.drop()
-	b.crew.wait()
 	return errors.Join(errs...)
 }
 

@@ -2,19 +2,11 @@ package broker
 
 import (
 	"math"
-	"runtime"
+	"sync"
 	"time"
 
 	"wayside/edge"
 	"wayside/edge/memory"
-)
-
-// States of a subscription's dispatch.
-const (
-	dispatchIdle int32 = iota
-	dispatchRunning
-	dispatchAgain
-	dispatchStopped
 )
 
 // Bounds of one read for dispatch. The bytes are what a slow link can be given at
@@ -68,7 +60,6 @@ type view struct {
 	arrival func(*edge.EntryMetadata) int64 // when an entry came, if delays count from then; else nil
 	spans   edge.LedgerList
 	limit   edge.Position // the last position that may be read
-	hand    *hand         // who decides, nil for a publisher
 }
 
 // readPlan is what a dispatcher wants from the ledger.
@@ -92,75 +83,65 @@ func (p *readPlan) bytes() int {
 	return readBytes
 }
 
-// wake has the subscription dispatched, or makes who does so look again. It never
-// blocks and needs no lock of the subscription.
+// readLoop tracks the goroutine that dispatches a subscription. The goroutine exists only while
+// there is work, so an idle subscription costs no stack.
+type readLoop struct {
+	mu      sync.Mutex // leaf lock
+	running bool
+	woken   bool // since the goroutine last started to look for work
+	stopped bool
+	wg      sync.WaitGroup
+}
+
+// wake starts the read loop, or makes the running one look for work again. It does not block and
+// may be called with any lock held.
 func (s *Subscription) wake() {
-	for {
-		switch st := s.state.Load(); st {
-		case dispatchIdle:
-			if s.state.CompareAndSwap(dispatchIdle, dispatchRunning) {
-				s.topic.broker.crew.add(s)
-				return
-			}
-		case dispatchRunning:
-			if s.state.CompareAndSwap(dispatchRunning, dispatchAgain) {
-				return
-			}
-		default:
-			return
-		}
+	l := &s.loop
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.woken = true
+	if l.running || l.stopped {
+		return
 	}
-}
-
-// run dispatches until nothing is wanted, and returns true where it is time to let
-// others have their turn first.
-func (s *Subscription) run(h *hand) (more bool) {
-	s.working.Lock()
-	s.hand = h
-	defer func() {
-		s.hand = nil // what it has room for goes with it
-		s.working.Unlock()
-	}()
-	for n := 0; ; {
-		s.state.Store(dispatchRunning)
-		for s.step() {
-			if n++; n < maxSteps && len(h.fed) < maxFed {
-				continue
-			}
-			n = 0
-			h.send()
-			if !h.away {
-				return true
+	l.running = true
+	l.wg.Go(func() {
+		for l.takeWakeup() {
+			for s.step() {
 			}
 		}
-		if s.state.CompareAndSwap(dispatchRunning, dispatchIdle) {
-			return false
-		}
-	}
+	})
 }
 
-// end waits for the dispatch and lets it not start again; letGo came before.
-func (s *Subscription) end() {
-	for s.state.Load() != dispatchStopped {
-		s.working.Lock() // free when it does not run, or is about to
-		s.tryEnd()
-		s.working.Unlock()
-		runtime.Gosched()
-	}
+// takeWakeup consumes a pending wakeup. If there is none, the goroutine must exit.
+func (l *readLoop) takeWakeup() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.running, l.woken = l.woken, false
+	return l.running
 }
 
-// tryEnd lets the dispatch not start again and returns true, if it does not run now.
-func (s *Subscription) tryEnd() bool { return s.state.CompareAndSwap(dispatchIdle, dispatchStopped) }
+// stop prevents new goroutines and reports whether none is running.
+func (l *readLoop) stop() (idle bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.stopped = true
+	return !l.running
+}
 
-// step does one round of plan, read and assign. It returns false when there is nothing
-// to do until the next wake.
+// stopAndWait stops the loop and waits for its goroutine. The subscription must be closed.
+func (l *readLoop) stopAndWait() {
+	l.stop()
+	l.wg.Wait()
+}
+
+// step plans one read, performs it and dispatches the entries. It returns false when there is
+// nothing to do until the next wake.
 func (s *Subscription) step() bool {
-	h := s.hand
-	v, p := &h.view, &h.plan
+	var p readPlan
 	s.mu.Lock()
-	s.deaf.Store(false) // before it is looked at what there is
-	*v = s.viewLocked(h)
-	ok := s.planLocked(v, p)
+	s.deaf.Store(false) // first, so that an append after viewLocked wakes the loop
+	v := s.viewLocked()
+	ok := s.planLocked(&v, &p)
 	s.deaf.Store(p.deaf)
 	generation := s.generation
 	s.mu.Unlock()
@@ -170,8 +151,7 @@ func (s *Subscription) step() bool {
 	if !ok {
 		return false
 	}
-	var err error
-	h.batch, h.grant, err = s.fetch(v, p)
+	batch, lease, err := s.fetch(&v, &p)
 	if p.superseded(err) {
 		return true
 	}
@@ -180,17 +160,20 @@ func (s *Subscription) step() bool {
 		return false
 	}
 	s.mu.Lock()
-	*v = s.viewLocked(h)
-	more := s.assignLocked(v, p, &h.batch, generation, &h.grant)
+	v = s.viewLocked()
+	more := s.assignLocked(&v, &p, &batch, generation, &lease)
+	receivers := s.unflushed
+	s.unflushed = nil
 	s.mu.Unlock()
-	h.grant.Release()
-	h.forget()
+	lease.Release()
+	for _, r := range receivers {
+		r.Flush()
+	}
 	return more
 }
 
-func (s *Subscription) viewLocked(h *hand) view {
+func (s *Subscription) viewLocked() view {
 	v := s.boundsLocked()
-	v.hand = h
 	v.now, v.wall = time.Now(), s.topic.broker.opts.Clock().UnixMilli()
 	v.ripe, v.arrival = v.wall-1, s.topic.broker.arrival // clients round down: the millisecond has to be over
 	if !s.topic.policies.Load().delays() {
@@ -310,8 +293,7 @@ func (s *Subscription) unreadLocked(v *view, from edge.Position) []edge.Range {
 	if v.limit.Less(from) {
 		return nil
 	}
-	ranges := s.cursor.Unacked(v.hand.ranges[:0], v.spans, from, readRanges)
-	v.hand.ranges = ranges
+	ranges := s.cursor.Unacked(nil, v.spans, from, readRanges)
 	for i := range ranges {
 		if v.limit.Less(ranges[i].First) {
 			return ranges[:i]
@@ -349,8 +331,8 @@ func (s *Subscription) deliverLocked(v *view, c *Consumer, e *edge.Entry, rest [
 		Entry: *e, Redelivered: count, AckSet: rest, Epoch: c.deliveredEpoch(),
 		Lease: g.Split(size),
 	})
-	if v.hand != nil { // else whoever has called it sends it off
-		v.hand.feed(c.recv)
+	if n := len(s.unflushed); n == 0 || s.unflushed[n-1] != c.recv {
+		s.unflushed = append(s.unflushed, c.recv)
 	}
 }
 

@@ -17,34 +17,13 @@ func (s *Subscription) fetch(v *view, p *readPlan) (edge.ReadResult, memory.Leas
 	var bytes int64
 	ok := false
 	if p.form == nil {
-		s.hand.entries, bytes, ok = b.tails.read(s.hand.entries[:0], s.topic, p.ranges, p.entries, readBytes)
-		entries = s.hand.entries
+		entries, bytes, ok = b.tails.read(s.topic, p.ranges, p.entries, readBytes)
 	}
 	if !ok {
 		return s.read(p, s.expected(v, p.ranges[0].First))
 	}
-	grant, ok := b.limiter.TryAcquire(memory.PoolRead, bytes)
-	if !ok {
-		s.hand.leave()
-		var err error
-		if grant, err = b.limiter.Acquire(b.run, memory.PoolRead, bytes); err != nil {
-			return edge.ReadResult{}, memory.Lease{}, err
-		}
-	}
-	return edge.ReadResult{Entries: entries}, grant, nil
-}
-
-// keptEntries is the room for entries that a hand keeps.
-const keptEntries = readEntries
-
-// forget lets go of what was read, but for some room for the next.
-func (h *hand) forget() {
-	h.batch, h.grant = edge.ReadResult{}, memory.Lease{}
-	clear(h.entries)
-	h.entries = h.entries[:0]
-	if cap(h.entries) > keptEntries {
-		h.entries = nil
-	}
+	grant, err := b.limiter.Acquire(b.run, memory.PoolRead, bytes)
+	return edge.ReadResult{Entries: entries}, grant, err
 }
 
 // expected is about how many bytes a read from a position brings: where entries are
@@ -94,7 +73,6 @@ func (b *Broker) noteEntrySize(n int) {
 // reading does something within the broker's bound of concurrent reads.
 func (s *Subscription) reading(do func() error) error {
 	b := s.topic.broker
-	s.hand.leave()
 	select {
 	case b.reads <- struct{}{}:
 	case <-b.run.Done():

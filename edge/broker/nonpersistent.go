@@ -107,6 +107,7 @@ func (s *Subscription) passTo(e *edge.Entry) *Consumer {
 	}
 	v := view{wall: s.topic.broker.opts.Clock().UnixMilli()}
 	s.deliverLocked(&v, c, e, nil, 0, &grant)
+	s.unflushed = s.unflushed[:0] // the caller flushes
 	grant.Release()
 	return c
 }

@@ -22,14 +22,11 @@ type Subscription struct {
 	marked atomic.Pointer[edge.Position]
 	// followers read only up to marked; replaced as a whole under the topic's lock.
 	followers atomic.Pointer[[]*Subscription]
-	dropped   atomic.Bool   // no longer the topic's: nobody may begin to follow it
-	state     atomic.Int32  // of the dispatch: idle, running, again, stopped
-	deaf      atomic.Bool   // new entries change nothing until something else wakes it
-	working   sync.Mutex    // held as long as the dispatch runs
-	hand      *hand         // who runs it; guarded by working
-	behind    *Subscription // the next in the crew's line; guarded by its lock
+	dropped   atomic.Bool // no longer the topic's: nobody may begin to follow it
+	loop      readLoop
+	deaf      atomic.Bool // new entries change nothing until something else wakes it
 	save      func() edge.CursorState
-	place     compactedPlace // where reading goes on; guarded by working
+	place     compactedPlace // where reading goes on; owned by the read loop
 
 	mu          sync.Mutex
 	closed      error         // why nothing works any more
@@ -42,7 +39,8 @@ type Subscription struct {
 	outOfOrder  bool
 	consumers   []*Consumer // by priority, then as they came
 	dispatch    dispatcher
-	generation  uint64 // raised by everything that makes a running read stale
+	unflushed   []edge.Receiver // got a delivery in the current step
+	generation  uint64          // raised by everything that makes a running read stale
 	timer       *time.Timer
 	pace        *pace                      // nil until a rate is looked at
 	follow      *Subscription              // only up to its mark-delete, nil for all

@@ -123,9 +123,9 @@ func (ts *tails) forget(t *Topic) {
 
 func (ts *tails) forgetLocked(t *Topic) { delete(ts.topics, t) }
 
-// read is Ledger.Read of what is kept, appended to list, which is empty. It returns false
+// read is Ledger.Read of what is kept. It returns false
 // if the first entry that is wanted is not kept, and ends early where a further one is not.
-func (ts *tails) read(list []edge.Entry, t *Topic, want []edge.Range, maxEntries, maxBytes int) (_ []edge.Entry, bytes int64, ok bool) {
+func (ts *tails) read(t *Topic, want []edge.Range, maxEntries, maxBytes int) (list []edge.Entry, bytes int64, ok bool) {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
 	l := ts.topics[t]
@@ -139,7 +139,7 @@ func (ts *tails) read(list []edge.Entry, t *Topic, want []edge.Range, maxEntries
 				return list, bytes, len(list) > 0
 			}
 			if cap(list) == 0 {
-				list = make([]edge.Entry, 0, max(4, l.expect(want, maxEntries)))
+				list = make([]edge.Entry, 0, l.expect(want, maxEntries))
 			}
 			list = append(list, *e)
 			bytes += int64(len(e.Data))

@@ -273,7 +273,7 @@ func (t *Topic) close(ctx context.Context, reason error) error {
 	t.mu.Unlock()
 	stopped := t.stopCompaction(ctx)
 	for _, s := range subs {
-		s.end()
+		s.loop.stopAndWait()
 	}
 	err := errors.Join(stopped, wait(ctx, t.ledger.Close))
 	if form := t.compacted.Load(); form != nil {

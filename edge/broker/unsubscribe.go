@@ -110,7 +110,7 @@ func (t *Topic) dropLocked(s *Subscription) {
 	t.subs = memory.ShrinkMap(t.subs, &t.peaks.subs)
 	t.broker.makers.release(made{t.name, s.name})
 	t.setWakesLocked()
-	t.ending = slices.DeleteFunc(append(t.ending, s), (*Subscription).tryEnd)
+	t.ending = slices.DeleteFunc(append(t.ending, s), func(s *Subscription) bool { return s.loop.stop() })
 	s.dropped.Store(true)
 	if list := s.followers.Load(); list != nil {
 		for _, f := range *list {

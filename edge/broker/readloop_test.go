@@ -11,7 +11,7 @@ import (
 
 // Subscriptions whose reads are stuck hold up none of those that need no reading, though
 // they are more than there are processors.
-func TestStuckReadsHoldUpNobody(t *testing.T) {
+func TestBlockedReadsDoNotDelayCachedReads(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.ConcurrentReads = 2 })
 	fast := k.topic("fast")
 	q, _ := k.producer(fast, edge.ProducerOptions{})
