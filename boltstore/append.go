@@ -38,7 +38,7 @@ func (op *appendOp) ledger() *ledger { return op.l }
 
 func (op *appendOp) size() int {
 	f := &op.m.Meta
-	return len(op.m.Data) + len(f.Key) + len(f.Producer) + len(f.Chunk.UUID) + len(f.Schema) + len(f.Tail) + frameOverhead
+	return len(op.m.Data) + len(f.Producer) + len(f.Chunk.UUID) + len(f.Schema) + frameOverhead
 }
 
 func (op *appendOp) admit(g *group) error {
@@ -46,7 +46,7 @@ func (op *appendOp) admit(g *group) error {
 	switch {
 	case op.l.closed || op.l.topic.bad != nil:
 		return op.l.usable("append")
-	case size-len(op.m.Data) > maxFacts || len(op.m.Data) > maxEntry || !validTail(op.m.Meta.Tail):
+	case size-len(op.m.Data) > maxFacts || len(op.m.Data) > maxEntry:
 		return fmt.Errorf("append to %s: %w", op.l.topic.name, edge.ErrBadRequest)
 	}
 	g.needs = true

@@ -181,7 +181,7 @@ func TestEntriesOutliveTheRoomOfTheirRead(t *testing.T) {
 	}
 	for k, size := range append(sizes, sizes...) {
 		entry := func(i int) (*edge.EntryMetadata, []byte) {
-			return &edge.EntryMetadata{Messages: 1, Producer: "p", Key: []byte{byte(i)}}, bytes.Repeat([]byte{byte(i)}, size)
+			return &edge.EntryMetadata{Messages: 1, Producer: "p", Schema: []byte{byte(i)}}, bytes.Repeat([]byte{byte(i)}, size)
 		}
 		next := edge.Position{Ledger: 3}
 		stored := mapped(appendChunk(nil, next, 0, 40, entry))

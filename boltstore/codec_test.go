@@ -29,11 +29,10 @@ func drawFacts(t *rapid.T) edge.EntryMetadata {
 	f := edge.EntryMetadata{
 		Producer: text.Draw(t, "producer"), SequenceID: n.Draw(t, "sequence"), HighestSequenceID: n.Draw(t, "highest"),
 		Messages: rapid.Int32Range(1, 1<<31-1).Draw(t, "messages"), Batch: rapid.Bool().Draw(t, "batch"),
-		KeyHash: rapid.Uint16().Draw(t, "slot"), Key: maybe("key"), KeyBinary: rapid.Bool().Draw(t, "binary"),
-		Tombstone: rapid.Bool().Draw(t, "tombstone"), Encrypted: rapid.Bool().Draw(t, "encrypted"),
+		KeyHash: rapid.Uint16().Draw(t, "slot"), Encrypted: rapid.Bool().Draw(t, "encrypted"),
 		Marker: rapid.Int32().Draw(t, "marker"), InTxn: rapid.Bool().Draw(t, "txn"),
 		Txn:         edge.TxnID{Most: rapid.Uint64().Draw(t, "most"), Least: rapid.Uint64().Draw(t, "least")},
-		PublishTime: n.Draw(t, "publish"), Event: n.Draw(t, "event"), DeliverAt: n.Draw(t, "deliver"),
+		PublishTime: n.Draw(t, "publish"), DeliverAt: n.Draw(t, "deliver"),
 		ReceiveTime: n.Draw(t, "receive"), ReceiveMono: n.Draw(t, "mono"), Boot: rapid.Uint64().Draw(t, "boot"),
 		Schema: maybe("schema"),
 	}
@@ -43,18 +42,12 @@ func drawFacts(t *rapid.T) edge.EntryMetadata {
 	if rapid.Bool().Draw(t, "copy") {
 		f.Source = &edge.SourcePosition{Position: edge.Position{Ledger: n.Draw(t, "ledger"), Entry: n.Draw(t, "entry")}, Index: rapid.Uint64().Draw(t, "index")}
 	}
-	for range rapid.IntRange(0, 3).Draw(t, "tail") {
-		f.Tail = appendTag(f.Tail, rapid.Uint64Min(tagOrigin+1).Draw(t, "tag"), raw.Draw(t, "value"))
-	}
 	return f
 }
 
 func TestFactsSurvive(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		f := drawFacts(t)
-		if !validTail(f.Tail) {
-			t.Fatal("a tail of whole fields is refused")
-		}
 		b := appendFacts(nil, &f)
 		var got edge.EntryMetadata
 		if err := decodeFacts(&got, b, &interned{}); err != nil || !reflect.DeepEqual(got, f) {
@@ -70,13 +63,12 @@ func TestFactsSurvive(t *testing.T) {
 func TestFactsFormat(t *testing.T) {
 	f := edge.EntryMetadata{
 		Producer: "p", SequenceID: 1, HighestSequenceID: 3, Messages: 3, Batch: true, KeyHash: 300,
-		PublishTime: 1000, ReceiveTime: 1001, ReceiveMono: 5, Boot: 7, Key: []byte("k"), Chunk: edge.Chunk{UUID: "u", ID: 1, Total: 2},
-		Marker: 4, InTxn: true, Txn: edge.TxnID{Most: 1, Least: 2}, Event: 6, DeliverAt: 8, Schema: []byte{9},
+		PublishTime: 1000, ReceiveTime: 1001, ReceiveMono: 5, Boot: 7, Chunk: edge.Chunk{UUID: "u", ID: 1, Total: 2},
+		Marker: 4, InTxn: true, Txn: edge.TxnID{Most: 1, Least: 2}, DeliverAt: 8, Schema: []byte{9},
 		Source: &edge.SourcePosition{Position: edge.Position{Ledger: 10, Entry: 11}, Index: 12},
-		Tail:   []byte{100, 1, 42},
 	}
 	const want = "1101700204" + "03ac02d00f02" + "0a0700000000000000" +
-		"01016b" + "0203020475" + "030108" + "041001000000000000000200000000000000" + "05010c" + "060110" + "070109" + "080314160c" + "64012a"
+		"0203020475" + "030108" + "041001000000000000000200000000000000" + "060110" + "070109" + "080314160c"
 	got := fmt.Sprintf("%x", appendFacts(nil, &f))
 	if got != want {
 		t.Fatalf("facts are written as\n%s, the format is\n%s", got, want)
@@ -195,7 +187,7 @@ func checkBytes(b []byte) error {
 }
 
 func FuzzDecoders(f *testing.F) {
-	facts := edge.EntryMetadata{Messages: 1, Key: []byte("k"), Schema: []byte("s"), Tail: []byte{50, 1, 1}, Chunk: edge.Chunk{UUID: "u", Total: 2}}
+	facts := edge.EntryMetadata{Messages: 1, Schema: []byte("s"), Chunk: edge.Chunk{UUID: "u", Total: 2}}
 	f.Add(appendFacts(nil, &facts))
 	v, _ := encodeCursor(&edge.CursorState{
 		IndividuallyAcked: []edge.EntryRange{{Ledger: 1, First: 2, Last: 3}}, AckSets: []edge.BatchAckSet{{Words: []uint64{1}}},

@@ -11,32 +11,31 @@ import (
 // Bits of the first field of stored facts.
 const (
 	factBatch = 1 << iota
-	factKeyBinary
-	factTombstone
+	_
+	_
 	factEncrypted
 	factInTxn
 	factDownlink
 	factChunkSequenced
 )
 
-// Tags of the fields that most entries lack. A new field gets a new tag; readers keep
+// Tags of the fields that most entries lack. A new field gets a new tag; readers skip
 // what they do not know.
 const (
-	tagKey = iota + 1
+	_ = iota + 1
 	tagChunk
 	tagMarker
 	tagTxn
-	tagEvent
+	_
 	tagDeliverAt
 	tagSchema
 	tagOrigin
 )
 
-// maxFacts bounds what is stored of an entry beside its bytes: the longest key with
-// room for the rest.
+// maxFacts bounds what is stored of an entry beside its bytes.
 const maxFacts = 256 << 10
 
-// appendFacts writes the fixed fields, the tagged ones that are set, and the tail.
+// appendFacts writes the fixed fields, and the tagged ones that are set.
 func appendFacts(b []byte, f *edge.EntryMetadata) []byte {
 	b = binary.AppendUvarint(b, factFlags(f))
 	b = appendText(b, f.Producer)
@@ -48,13 +47,11 @@ func appendFacts(b []byte, f *edge.EntryMetadata) []byte {
 	b = binary.AppendVarint(b, f.ReceiveTime-f.PublishTime)
 	b = binary.AppendVarint(b, f.ReceiveMono)
 	b = binary.LittleEndian.AppendUint64(b, f.Boot)
-	b = appendTagged(b, f)
-	return append(b, f.Tail...)
+	return appendTagged(b, f)
 }
 
 func factFlags(f *edge.EntryMetadata) uint64 {
-	return bit(f.Batch, factBatch) | bit(f.KeyBinary, factKeyBinary) | bit(f.Tombstone, factTombstone) |
-		bit(f.Encrypted, factEncrypted) | bit(f.InTxn, factInTxn) | bit(f.Downlink, factDownlink) |
+	return bit(f.Batch, factBatch) | bit(f.Encrypted, factEncrypted) | bit(f.InTxn, factInTxn) | bit(f.Downlink, factDownlink) |
 		bit(f.Chunk.Sequenced, factChunkSequenced)
 }
 
@@ -67,9 +64,6 @@ func bit(set bool, mask uint64) uint64 {
 
 func appendTagged(b []byte, f *edge.EntryMetadata) []byte {
 	var field [3*binary.MaxVarintLen64 + 64]byte
-	if f.Key != nil {
-		b = appendTag(b, tagKey, f.Key)
-	}
 	if f.Chunk != (edge.Chunk{}) {
 		v := binary.AppendVarint(field[:0], int64(f.Chunk.ID))
 		v = binary.AppendVarint(v, int64(f.Chunk.Total))
@@ -81,9 +75,6 @@ func appendTagged(b []byte, f *edge.EntryMetadata) []byte {
 	if f.InTxn || f.Txn != (edge.TxnID{}) {
 		v := binary.LittleEndian.AppendUint64(field[:0], f.Txn.Most)
 		b = appendTag(b, tagTxn, binary.LittleEndian.AppendUint64(v, f.Txn.Least))
-	}
-	if f.Event != 0 {
-		b = appendTag(b, tagEvent, binary.AppendVarint(field[:0], f.Event))
 	}
 	if f.DeliverAt != 0 {
 		b = appendTag(b, tagDeliverAt, binary.AppendVarint(field[:0], f.DeliverAt))
@@ -107,7 +98,7 @@ func appendTag(b []byte, tag uint64, value []byte) []byte {
 func decodeFacts(f *edge.EntryMetadata, b []byte, names *interned) error {
 	d := decoder{b: b}
 	flags := d.uvarint()
-	f.Batch, f.KeyBinary, f.Tombstone = flags&factBatch != 0, flags&factKeyBinary != 0, flags&factTombstone != 0
+	f.Batch = flags&factBatch != 0
 	f.Encrypted, f.InTxn = flags&factEncrypted != 0, flags&factInTxn != 0
 	f.Downlink, f.Chunk.Sequenced = flags&factDownlink != 0, flags&factChunkSequenced != 0
 	f.Producer = names.text(d.text())
@@ -131,17 +122,14 @@ func decodeFacts(f *edge.EntryMetadata, b []byte, names *interned) error {
 	return nil
 }
 
-// tagged reads one tagged field; one that is unknown goes into the tail as it is.
+// tagged reads one tagged field; one that is unknown is skipped.
 func (d *decoder) tagged(f *edge.EntryMetadata) {
-	whole := d.b
 	tag := d.uvarint()
 	v := decoder{b: d.text()}
 	if d.bad {
 		return
 	}
 	switch tag {
-	case tagKey:
-		f.Key = cloneSet(v.b)
 	case tagChunk:
 		f.Chunk.ID, f.Chunk.Total = int32(v.varint()), int32(v.varint())
 		f.Chunk.UUID = string(v.b)
@@ -149,16 +137,12 @@ func (d *decoder) tagged(f *edge.EntryMetadata) {
 		f.Marker = int32(v.varint())
 	case tagTxn:
 		f.Txn.Most, f.Txn.Least = v.uint64(), v.uint64()
-	case tagEvent:
-		f.Event = v.varint()
 	case tagDeliverAt:
 		f.DeliverAt = v.varint()
 	case tagSchema:
 		f.Schema = cloneSet(v.b)
 	case tagOrigin:
 		f.Source = &edge.SourcePosition{Position: v.position(), Index: v.uvarint()}
-	default:
-		f.Tail = append(f.Tail, whole[:len(whole)-len(d.b)]...)
 	}
 	if v.bad {
 		d.fail()
@@ -167,16 +151,6 @@ func (d *decoder) tagged(f *edge.EntryMetadata) {
 
 // cloneSet copies bytes that were there, if only as none: nil means absent.
 func cloneSet(b []byte) []byte { return append(make([]byte, 0, len(b)), b...) }
-
-// validTail reports whether a tail is made of whole tagged fields.
-func validTail(tail []byte) bool {
-	d := decoder{b: tail}
-	for len(d.b) > 0 {
-		d.uvarint()
-		d.text()
-	}
-	return !d.bad
-}
 
 // interned remembers the last few texts, so that a run of equal ones is one string.
 type interned struct {

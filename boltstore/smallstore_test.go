@@ -190,7 +190,7 @@ func (small *smallStore) fill(t *testing.T, s *Store, part int) {
 		for i := range smallEntries[part] {
 			seq := int64(10*part + i)
 			m := edge.Message{
-				Meta:      edge.EntryMetadata{Producer: fmt.Sprint("p", i%2), SequenceID: seq, HighestSequenceID: seq, Messages: int32(1 + i%3), Key: []byte("k")},
+				Meta:      edge.EntryMetadata{Producer: fmt.Sprint("p", i%2), SequenceID: seq, HighestSequenceID: seq, Messages: int32(1 + i%3), Schema: []byte("k")},
 				Data:      fmt.Appendf(nil, "%s %d %d %*s", name, part, i, 20*i, ""),
 				Sequenced: true,
 			}

@@ -27,23 +27,17 @@ func (r *record) birthID() string { return fmt.Sprintf("%016x", r.birth) }
 func (t *topic) record() edge.TopicSummary {
 	r := &t.rec
 	entries, bytes := r.stored()
-	end := r.end()
-	out := edge.TopicSummary{
+	return edge.TopicSummary{
 		Name:          t.name,
 		IncarnationID: r.birthID(),
-		End:           end,
+		End:           r.end(),
 		Entries:       entries,
 		Bytes:         bytes,
 		BacklogBytes:  r.live,
 		NextIndex:     uint64(r.open.behind().messages),
 		Subscriptions: r.cursors,
-		Slowest:       end,
 		LastAppend:    r.lastAppend,
 	}
-	if r.cursors > 0 {
-		out.Slowest = r.slowest
-	}
-	return out
 }
 
 // end is the last entry's position, or the one before the first to come.

@@ -16,9 +16,6 @@ type EntryMetadata struct {
 	Batch             bool   // the entry is a batch, be it of one
 
 	KeyHash   uint16 // of the sticky key in Pulsar's 65536 (protocol 3.8)
-	Key       []byte // partition key as text of the metadata, nil if none: for compaction; not beyond 64 KiB
-	KeyBinary bool   // Key is base64 of the real key
-	Tombstone bool   // the message's value is null
 	Encrypted bool   // end to end: nobody here can open it
 
 	// Downlink marks an entry that a downlink copied from the cloud. The uplink does not
@@ -31,7 +28,6 @@ type EntryMetadata struct {
 	InTxn  bool  // Txn is meant, whatever its value
 
 	PublishTime int64 // producer's clock, ms since 1970
-	Event       int64 // application's time, ms since 1970, 0 if none
 	DeliverAt   int64 // ms since 1970, 0 for at once
 
 	ReceiveTime int64  // own wall clock when it came in, ms since 1970
@@ -41,10 +37,6 @@ type EntryMetadata struct {
 	Schema []byte // schema version of the metadata, nil if none
 
 	Source *SourcePosition // of an entry in a topic's compacted form, nil elsewhere
-
-	// Tail holds tagged fields that this version does not know, exactly as read.
-	// They are written back unchanged.
-	Tail []byte
 }
 
 // SourcePosition is where an entry of a compacted form comes from (see compacted). It is not

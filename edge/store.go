@@ -2,8 +2,8 @@ package edge
 
 import "strconv"
 
-// Store keeps every topic's ledger durable. All methods may be called from any
-// goroutine; those with done never wait for the disk.
+// Store keeps the logs of all topics durable. Its methods are safe for concurrent use.
+// Those that take a done callback never wait for the disk.
 type Store interface {
 	// Summaries tells of every topic, open or not.
 	Summaries() []TopicSummary
@@ -48,69 +48,83 @@ type TimeNotes interface {
 	NoteTime(ms int64, done func(error))
 }
 
-// Log is one topic's ordered log of entries, together with its cursors.
-// A done function runs on the store's goroutine once the change is synced or has
-// failed, those of Append and Barrier in call order. It must not block and must
-// not call the ledger's reading methods.
+// Log is one topic's ordered list of ledgers, together with its cursors and producer state.
 //
-// After a failed Append everything queued behind it on the same ledger fails too
-// (ErrLogFailed), up to the call of Recover, so that nothing later overtakes it. Only
-// a message that no store could take fails alone, with ErrBadRequest.
+// Methods that take a done callback queue a change and return without waiting. The callback
+// runs on the store's goroutine once the change is synced or has failed. It must not block,
+// and must not call a method of the log that reads from the store.
 type Log interface {
-	// Append queues a message and never waits: the message brings its grant, which
-	// the ledger releases. The entry given to done shares the message's bytes, which are
-	// the caller's again behind it.
-	Append(m Message, done func(Entry, error))
-	// Barrier writes nothing; done keeps its place in line behind the appends
-	// before it, also when the ledger fails or closes. Its error is theirs.
-	Barrier(done func(error))
-	// Recover ends the failed state in its place in line: appends behind it are
-	// tried again. Without a failure it is a Barrier.
-	Recover(done func(error))
+	Appender
+	Reader
+	CursorStore
+	ProducerStore
 
-	// Read serves new entries, replays, holes and peeks alike: entries of the
-	// ranges in the order given, at most maxEntries, and no further one once
-	// maxBytes of data are reached; the first comes whatever its size. The caller
-	// owns the slices and shares the bytes. A short read transaction, no commit in between.
-	Read(want []Range, maxEntries, maxBytes int) (ReadResult, error)
-	// Scan visits the facts of the entries in the range, without their data, in
-	// order until visit returns false.
-	Scan(want Range, visit func(Position, EntryMetadata) bool) error
-	// Find returns the first entry at or behind from whose publish time is ≥ ms,
-	// and false if there is none.
-	Find(from Position, publish int64) (Position, bool, error)
-
-	// Ledgers is the list of what the ledger holds now.
-	Ledgers() LedgerList
-	// IncarnationID differs from any earlier ledger of this name, on any disk. One that goes on from a
-	// copy, or from what damage has left, descends from the one before (Descends).
+	// IncarnationID distinguishes the log from every earlier log of the same name, on any disk.
+	// A log that was restored from a copy or repaired gets a related ID; see SameLineage.
 	IncarnationID() string
-	// Trim lets go whole closed ledgers that lie before the position.
+	// Trim deletes the closed ledgers that end before the position.
 	Trim(before Position, done func(error))
-	// Roll closes the open ledger, so that Trim can reach it, unless it is empty.
+	// Roll closes the open ledger, unless it is empty, so that Trim can delete it.
 	Roll(done func(error))
-
-	// Sequences returns the last durable sequence of each producer name, at most 10,000.
-	Sequences() (map[string]SequenceState, error)
-	// DropSequences forgets names, all of them when names is nil.
-	DropSequences(names []string, done func(error))
-	// Properties and SetProperties keep the topic's own small state (terminated,
-	// epoch, partition facts): opaque bytes, at most 64 KiB.
+	// Properties returns the value of the last SetProperties, or nil.
 	Properties() ([]byte, error)
+	// SetProperties stores the topic's own state as opaque bytes, at most MaxProperties.
 	SetProperties(value []byte, done func(error))
-
-	// Cursors returns the durable state of every cursor.
-	Cursors() (map[string]CursorState, error)
-	// SaveCursor marks a cursor dirty and never waits. The committer asks state
-	// for it once, when it writes. Without done it may ride with the topic's next
-	// commit, and is written at the latest after the save interval. Saves and deletes
-	// act in call order.
-	SaveCursor(name string, state func() CursorState, done func(error))
-	DeleteCursor(name string, done func(error))
-
-	// Close lets go what is held in memory, behind all that is queued. Dirty
-	// cursors are written first.
+	// Close writes the dirty cursors and frees the log's memory, after all queued changes.
 	Close(done func(error))
+}
+
+// Appender adds entries to a log. Its callbacks run in call order.
+//
+// After a failed Append, all later appends to the log fail with ErrLogFailed until Recover is
+// called, so that no message overtakes another. The exception is a message that is too large
+// for the store, which fails alone with ErrBadRequest.
+type Appender interface {
+	// Append queues a message and releases its lease when it is done. The entry passed to done
+	// shares the message's bytes, which the caller owns again from then on.
+	Append(m Message, done func(Entry, error))
+	// Barrier writes nothing. It calls done after the callbacks of all earlier appends, with
+	// their error, even if the log fails or is closed.
+	Barrier(done func(error))
+	// Recover clears the failed state for the appends that are queued after it. If the log has
+	// not failed, it acts like Barrier.
+	Recover(done func(error))
+}
+
+// Reader reads the durable entries of a log. Read, Scan and Find may wait for the disk.
+type Reader interface {
+	// Read returns the entries in the ranges, in the given order. It stops after maxEntries
+	// entries or once it has maxBytes of data; the first entry is returned whatever its size.
+	// The caller owns the returned slices, but must not modify the entries' bytes.
+	Read(want []Range, maxEntries, maxBytes int) (ReadResult, error)
+	// Scan calls visit with the metadata of each entry in the range, in order, until visit
+	// returns false.
+	Scan(want Range, visit func(Position, EntryMetadata) bool) error
+	// Find returns the first entry at or after from whose publish time is at least publish, in
+	// Unix milliseconds. It reports false if there is none.
+	Find(from Position, publish int64) (Position, bool, error)
+	// Ledgers returns the log's current ledgers.
+	Ledgers() LedgerList
+}
+
+// CursorStore keeps the cursors of a log. Saves and deletions take effect in call order.
+type CursorStore interface {
+	// Cursors returns the durable state of every cursor, by subscription name.
+	Cursors() (map[string]CursorState, error)
+	// SaveCursor marks a cursor dirty. The store calls state once, when it writes the cursor.
+	// If done is nil, the write is deferred to the topic's next commit or to the end of the
+	// save interval, whichever comes first.
+	SaveCursor(name string, state func() CursorState, done func(error))
+	// DeleteCursor removes a cursor. An unknown name is not an error.
+	DeleteCursor(name string, done func(error))
+}
+
+// ProducerStore keeps the deduplication state of a log's producers, which Append advances.
+type ProducerStore interface {
+	// Sequences returns the durable state of at most MaxSequences producers, by name.
+	Sequences() (map[string]SequenceState, error)
+	// DropSequences forgets the named producers, or all of them if names is nil.
+	DropSequences(names []string, done func(error))
 }
 
 // ReadResult is the outcome of a read.
@@ -210,9 +224,7 @@ type TopicSummary struct {
 	BacklogBytes  int64    // of these, not acknowledged by the slowest cursor
 	NextIndex     uint64   // ordinal of the next message
 	Subscriptions int
-	Slowest       Position // mark-delete of the slowest cursor; End when there is none
-	LastAppend    int64    // wall clock of the last commit to it, ms since 1970
-	NextDue       int64    // when housekeeping has something to do, ms since 1970, 0 for nothing
+	LastAppend    int64 // wall clock of the last commit to it, ms since 1970
 }
 
 // StoreStats describes the store as a whole.

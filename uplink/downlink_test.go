@@ -37,7 +37,7 @@ func TestDownlinkKeepsNullEmptyAndDelayedMessages(t *testing.T) {
 	r.down(received(3))
 	r.wantPayloads("landing", "", "", "later")
 	all := r.entries("landing")
-	if m := storedMeta(t, all[0]); !m.GetNullValue() || !m.GetPartitionKeyB64Encoded() || !all[0].Meta.Tombstone || !all[0].Meta.KeyBinary {
+	if m := storedMeta(t, all[0]); !m.GetNullValue() || !m.GetPartitionKeyB64Encoded() {
 		t.Errorf("null value with a binary key: %v, %+v", m, all[0].Meta)
 	}
 	if m := storedMeta(t, all[2]); m.GetDeliverAtTime() != due || all[2].Meta.DeliverAt != due {

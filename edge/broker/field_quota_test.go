@@ -36,7 +36,7 @@ func TestFieldDF05AnEmptyBacklogBlocksNobody(t *testing.T) {
 			old, end := k.producer(topic, edge.ProducerOptions{Name: "old", UserProvided: true})
 			k.publishAll(old, messages(12, func(i int, m *edge.Message) {
 				hundredBytes(i, m)
-				m.Meta.ReceiveTime, m.Meta.Key = now.time().UnixMilli(), []byte{byte(i)}
+				m.Meta.ReceiveTime = now.time().UnixMilli()
 			})...)
 			now.pass(11 * time.Second)
 			k.broker.Sweep(0)

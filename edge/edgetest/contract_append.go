@@ -15,11 +15,11 @@ import (
 func fullFacts() edge.EntryMetadata {
 	return edge.EntryMetadata{
 		Producer: "sensor", SequenceID: -5, HighestSequenceID: 1 << 40, Messages: 7, Batch: true,
-		KeyHash: 65535, Key: []byte("key"), KeyBinary: true, Tombstone: true, Encrypted: true, Downlink: true,
+		KeyHash: 65535, Encrypted: true, Downlink: true,
 		Chunk: edge.Chunk{UUID: "uuid", ID: 2, Total: 3, Sequenced: true}, Marker: 10, Txn: edge.TxnID{Most: 1 << 63, Least: 2}, InTxn: true,
-		PublishTime: 1_700_000_000_000, Event: -1, DeliverAt: 1 << 50,
+		PublishTime: 1_700_000_000_000, DeliverAt: 1 << 50,
 		ReceiveTime: 1_600_000_000_000, ReceiveMono: 12345, Boot: 1<<64 - 1,
-		Schema: []byte{0, 1}, Tail: []byte{100, 2, 'x', 'y'},
+		Schema: []byte{0, 1},
 		Source: &edge.SourcePosition{Position: edge.Position{Ledger: 3, Entry: 4}, Index: 5},
 	}
 }
@@ -28,7 +28,7 @@ func testAppend(t *testing.T, b *bench) {
 	l := b.open("append")
 	start := l.Ledgers().Open.Start()
 	full := edge.Message{Meta: fullFacts(), Data: []byte("full")}
-	bare := edge.Message{Meta: edge.EntryMetadata{SequenceID: 1, HighestSequenceID: 1, Messages: 1, Key: []byte{}}, Data: []byte{}}
+	bare := edge.Message{Meta: edge.EntryMetadata{SequenceID: 1, HighestSequenceID: 1, Messages: 1, Schema: []byte{}}, Data: []byte{}}
 	entries := b.appendAll(l, full, bare)
 	entries = append(entries, b.fill(l, 0, 40)...)
 	index := uint64(0)
@@ -60,7 +60,7 @@ func testBytes(t *testing.T, b *bench) {
 	full := edge.Message{Meta: fullFacts(), Data: []byte("full")}
 	b.do(func(done func(error)) {
 		l.Append(full, func(_ edge.Entry, err error) {
-			for _, part := range [][]byte{full.Data, full.Meta.Key, full.Meta.Schema, full.Meta.Tail} {
+			for _, part := range [][]byte{full.Data, full.Meta.Schema} {
 				clear(part)
 			}
 			done(err)

@@ -312,7 +312,7 @@ func testRecords(t *testing.T, b *bench) {
 		}
 		got := r[1]
 		if got.Entries != 10 || got.End != e[9].Position || got.NextIndex != e[9].LastIndex()+1 || got.Subscriptions != 2 ||
-			got.Slowest != e[1].Position || got.IncarnationID == "" || got.LastAppend == 0 {
+			got.IncarnationID == "" || got.LastAppend == 0 {
 			t.Fatalf("record %+v", got)
 		}
 		if got.BacklogBytes <= 0 || got.BacklogBytes >= got.Bytes || b.store.Stats().BacklogBytes != got.BacklogBytes {
@@ -322,11 +322,11 @@ func testRecords(t *testing.T, b *bench) {
 	}
 	l = b.open("b")
 	b.do(func(done func(error)) { l.DeleteCursor("slow", done) })
-	if r := b.store.Summaries()[1]; r.BacklogBytes != 0 || r.Slowest != e[9].Position {
+	if r := b.store.Summaries()[1]; r.BacklogBytes != 0 {
 		t.Fatalf("record %+v", r)
 	}
 	b.do(func(done func(error)) { l.DeleteCursor("fast", done) })
-	if r := b.store.Summaries()[1]; r.BacklogBytes != 0 || r.Slowest != e[9].Position || r.Subscriptions != 0 {
+	if r := b.store.Summaries()[1]; r.BacklogBytes != 0 || r.Subscriptions != 0 {
 		t.Fatalf("record %+v", r)
 	}
 }

@@ -65,8 +65,7 @@ func (t *memTopic) append(m edge.Message, d *memDisk) edge.Entry {
 	}
 	kept := e
 	kept.Data = bytes.Clone(m.Data)
-	f := &kept.Meta
-	f.Key, f.Schema, f.Tail = bytes.Clone(f.Key), bytes.Clone(f.Schema), bytes.Clone(f.Tail)
+	kept.Meta.Schema = bytes.Clone(kept.Meta.Schema)
 	s.entries = append(s.entries, kept)
 	s.Last++
 	s.Messages += int64(m.Meta.Messages)
@@ -211,12 +210,12 @@ func (t *memTopic) record() edge.TopicSummary {
 		Bytes:         bytes,
 		NextIndex:     uint64(spans.Open.MessagesBefore + spans.Open.Messages),
 		Subscriptions: len(t.cursors),
-		Slowest:       spans.End(),
 		LastAppend:    t.lastAppend,
 	}
+	slowest := spans.End()
 	for _, c := range t.cursors {
-		r.Slowest = edge.Min(r.Slowest, c.MarkDelete)
+		slowest = edge.Min(slowest, c.MarkDelete)
 	}
-	r.BacklogBytes = spans.BytesBetween(r.Slowest, spans.End())
+	r.BacklogBytes = spans.BytesBetween(slowest, spans.End())
 	return r
 }

@@ -6,8 +6,6 @@ import (
 )
 
 const (
-	// maxKey is the longest partition key, in bytes, that is copied to the entry metadata.
-	maxKey = 64 << 10
 	// maxChunkUUID is the longest UUID, in bytes, for which an entry is treated as a chunk.
 	maxChunkUUID = 1 << 10
 )
@@ -24,14 +22,9 @@ func EntryMetadata(m *wire.Message) edge.EntryMetadata {
 		Messages:          max(m.NumMessages, 1),
 		Batch:             m.Batch,
 		KeyHash:           m.Slot(),
-		Tombstone:         m.NullValue,
 		Encrypted:         m.EncryptionKeys > 0,
 		PublishTime:       m.PublishTime,
-		Event:             m.EventTime,
 		DeliverAt:         m.DeliverAt,
-	}
-	if m.HasPartitionKey && len(m.PartitionKey) <= maxKey {
-		meta.Key, meta.KeyBinary = m.PartitionKey, m.PartitionKeyB64
 	}
 	if m.HasSchemaVersion {
 		meta.Schema = m.SchemaVersion
