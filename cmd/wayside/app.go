@@ -18,6 +18,8 @@ type Main struct {
 	// Signals brings SIGINT and SIGTERM, which end a command, a second one at
 	// once, and SIGHUP, which makes serve read its file again. May be nil.
 	Signals <-chan os.Signal
+
+	credentials proof // set by --token-file and --ca-file
 }
 
 // Run runs one command, args without the program's name, and returns its exit code.
@@ -48,7 +50,7 @@ func (m *Main) command() *cobra.Command {
 		m.statusCommand(), m.topCommand(), m.reloadCommand(), m.clockCommand(), m.uplinkCommand(),
 		m.produceCommand(), m.consumeCommand(), m.demoCommand(),
 	}
-	prove(asking...)
+	m.prove(asking...)
 	root.AddCommand(asking...)
 	root.AddCommand(m.serveCommand(), m.configCommand(), m.doctorCommand(), m.storeCommand(), m.tokenCommand(), m.versionCommand(), m.manCommand(root))
 	return root

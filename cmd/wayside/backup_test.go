@@ -88,7 +88,7 @@ func TestBackupGivenUpAtOnce(t *testing.T) {
 	defer broker.Close()
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	err := (&Main{}).backupRunning(ctx, broker.URL, admin.BackupRequest{To: "/b"})
+	err := (&Main{}).backupRunning(ctx, newAdminClient(broker.URL, proof{}), admin.BackupRequest{To: "/b"})
 	if got := strings.Join(asked, " "); got != "POST DELETE" || err == nil {
 		t.Errorf("the broker was asked %q, then %v", got, err)
 	}

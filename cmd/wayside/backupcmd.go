@@ -58,7 +58,7 @@ func (m *Main) storeBackup(c *cobra.Command, f *backupFlags, args []string) erro
 		if !filepath.IsAbs(f.to) {
 			return failed(exitUsage, "wrong usage", "--to "+f.to, "write an absolute path on the broker's machine")
 		}
-		return m.backupRunning(ctx, withScheme(f.admin), admin.BackupRequest{To: f.to, Rate: rate})
+		return m.backupRunning(ctx, newAdminClient(f.admin, m.credentials), admin.BackupRequest{To: f.to, Rate: rate})
 	}
 	target, err := filepath.Abs(f.to)
 	if err != nil {
@@ -75,13 +75,13 @@ func (m *Main) storeBackup(c *cobra.Command, f *backupFlags, args []string) erro
 	})
 	bar.end()
 	if err = errors.Join(err, i.Close()); err != nil {
-		return d.refuseBackup(target, err)
+		return backupError(&d, target, err)
 	}
 	fmt.Fprintf(m.Stdout, "%s: backup of %s, %s copied\n", target, d.path, roughSize(copied))
 	return nil
 }
 
-func (d *dataDir) refuseBackup(target string, err error) error {
+func backupError(d *dataDir, target string, err error) error {
 	switch {
 	case errors.Is(err, boltstore.ErrTarget):
 		return failed(exitFailed, "cannot back up the data directory", d.path, err.Error())

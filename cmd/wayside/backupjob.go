@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -89,58 +88,38 @@ func (k *backups) GiveUp() {
 const backupPoll = 500 * time.Millisecond
 
 // backupRunning has a running broker make a backup and waits for it. A signal gives it up.
-func (m *Main) backupRunning(ctx context.Context, url string, r admin.BackupRequest) error {
+func (m *Main) backupRunning(ctx context.Context, client *adminClient, r admin.BackupRequest) error {
 	request, err := json.Marshal(r)
 	if err != nil {
-		return failed(exitFailed, "cannot ask for a backup", url, err.Error())
+		return failed(exitFailed, "cannot ask for a backup", client.URL, err.Error())
 	}
 	// A signal does not cut this question off: whose backup it would give up is known behind the answer only.
-	s, err := askBackup(context.WithoutCancel(ctx), url, http.MethodPost, request)
+	s, err := client.Backup(context.WithoutCancel(ctx), http.MethodPost, request)
 	running := func() bool { return err == nil && s.State == admin.BackupRunning }
 	began, bar := running(), showProgress(m.Stderr, "backup")
 	for running() {
 		bar.set(s.Copied, s.Total)
 		pause(ctx, backupPoll)
-		s, err = askBackup(ctx, url, http.MethodGet, nil) // fails behind a signal
+		s, err = client.Backup(ctx, http.MethodGet, nil) // fails behind a signal
 	}
 	bar.end()
 	switch {
 	case began && err != nil && ctx.Err() != nil:
-		return giveUpBackup(ctx, url, r.To)
+		return giveUpBackup(ctx, client, r.To)
 	case err != nil:
 		return err
 	case s.State != admin.BackupDone || s.To != r.To:
 		return failed(exitFailed, "the broker made no backup", r.To, s.Error)
 	}
-	fmt.Fprintf(m.Stdout, "%s: backup of the broker at %s, %s copied\n", r.To, url, roughSize(s.Copied))
+	fmt.Fprintf(m.Stdout, "%s: backup of the broker at %s, %s copied\n", r.To, client.URL, roughSize(s.Copied))
 	return nil
 }
 
-func giveUpBackup(ctx context.Context, url, to string) error {
+func giveUpBackup(ctx context.Context, client *adminClient, to string) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), statusTimeout)
 	defer cancel()
-	if _, err := askBackup(ctx, url, http.MethodDelete, nil); err != nil {
+	if _, err := client.Backup(ctx, http.MethodDelete, nil); err != nil {
 		return err
 	}
 	return failed(exitFailed, "backup was given up", to, "stopped by a signal, the broker takes away what it had")
-}
-
-func askBackup(ctx context.Context, url, method string, body []byte) (s admin.BackupStatus, err error) {
-	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
-	defer cancel()
-	status, raw, err := askAdmin(ctx, url, method, admin.BackupPath, bytes.NewReader(body))
-	if err != nil {
-		return s, err
-	}
-	if status != http.StatusOK {
-		var refusal struct{ Reason string }
-		if json.Unmarshal(raw, &refusal) != nil || refusal.Reason == "" || status == http.StatusNotFound {
-			return s, noWayside(url, status)
-		}
-		return s, failed(exitFailed, "the broker makes no backup", url, refusal.Reason)
-	}
-	if err := json.Unmarshal(raw, &s); err != nil {
-		return s, failed(exitUnreachable, "no status of a Wayside", url, err.Error())
-	}
-	return s, nil
 }

@@ -39,7 +39,7 @@ func (f *clientFlags) add(c *cobra.Command) {
 
 // connect returns an official client. Whether somebody listens is asked first: the
 // client itself would try for a long time.
-func (f *clientFlags) connect(ctx context.Context, stderr io.Writer) (pulsar.Client, error) {
+func (f *clientFlags) connect(ctx context.Context, by proof, stderr io.Writer) (pulsar.Client, error) {
 	hosts, err := uplink.Hosts(f.url)
 	if err != nil {
 		return nil, failed(exitUsage, "wrong usage", "--url "+f.url, "write pulsar://HOST:PORT")
@@ -47,7 +47,7 @@ func (f *clientFlags) connect(ctx context.Context, stderr io.Writer) (pulsar.Cli
 	if err := reach(ctx, hosts...); err != nil {
 		return nil, failed(exitUnreachable, "no broker answers", f.url, fmt.Sprintf("%v; start one with wayside serve, or name another with --url", rootCause(err)))
 	}
-	hostURL, err := f.knock(ctx)
+	hostURL, err := f.knock(ctx, by)
 	if err != nil {
 		return nil, err
 	}
@@ -55,7 +55,6 @@ func (f *clientFlags) connect(ctx context.Context, stderr io.Writer) (pulsar.Cli
 	if f.verbose {
 		logger = slog.New(slog.NewTextHandler(stderr, nil))
 	}
-	by := proofIn(ctx)
 	var login pulsar.Authentication
 	if by.token != "" {
 		login = pulsar.NewAuthenticationTokenFromFile(by.token)
@@ -81,8 +80,7 @@ func (f *clientFlags) connect(ctx context.Context, stderr io.Writer) (pulsar.Cli
 
 // knock finds out at once, and in words, why the broker would not let the client in.
 // It returns the URL of a host that works.
-func (f *clientFlags) knock(ctx context.Context) (string, error) {
-	by := proofIn(ctx)
+func (f *clientFlags) knock(ctx context.Context, by proof) (string, error) {
 	if _, err := by.read(); err != nil {
 		return "", err
 	}

@@ -29,7 +29,7 @@ func (b *server) makeUplink() (err error) {
 		default:
 		}
 	}
-	o.Auth, b.secrets = b.cloudAuth(b.log)
+	o.Auth, b.secrets = cloudAuth(&b.Config, b.log)
 	if err := b.readFirst(b.secrets, "the uplink waits for a file, topics are served meanwhile"); err != nil {
 		return err
 	}

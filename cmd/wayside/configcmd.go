@@ -3,7 +3,6 @@ package main
 import (
 	"fmt"
 	"io"
-	"os"
 	"strconv"
 	"strings"
 
@@ -51,11 +50,8 @@ func (f *configFlags) load(c *cobra.Command, env func(string) (string, bool)) (s
 		return settings{}, failed(exitUsage, "wrong usage", "-c", "name a file, or leave -c away for the defaults")
 	}
 	s, err := loadConfig(f.file, overrides, env)
-	if _, configured := s.origins["storage.path"]; err == nil && !configured {
-		if dir := userDataDir(s.Storage.Path, os.Geteuid(), env); dir != "" {
-			s.Storage.Path, s.perUser = dir, true
-			s.origins["storage.path"] = place{source: "default for this user"}
-		}
+	if err == nil {
+		s.useUserDataDir(env)
 	}
 	return s, err
 }

@@ -116,7 +116,7 @@ func (m *Main) consume(ctx context.Context, topicText string, f *consumeFlags) e
 	}
 	ctx, cancel := m.untilSignal(ctx)
 	defer cancel()
-	client, err := f.connect(ctx, m.Stderr)
+	client, err := f.connect(ctx, m.credentials, m.Stderr)
 	if err != nil {
 		return err
 	}
@@ -147,7 +147,7 @@ const topicPollInterval = 500 * time.Millisecond
 func (m *Main) awaitTopic(ctx context.Context, f *consumeFlags, topic string) (waited bool) {
 	for strings.HasPrefix(topic, "persistent://") && ctx.Err() == nil {
 		attempt, cancel := context.WithTimeout(ctx, operationTimeout)
-		missing, err := uplink.TopicMissing(attempt, f.url, proofIn(ctx).auth(), topic)
+		missing, err := uplink.TopicMissing(attempt, f.url, m.credentials.auth(), topic)
 		cancel()
 		if !missing && (err == nil || !waited) { // a broker that restarts meanwhile is waited for
 			break

@@ -79,7 +79,7 @@ func (f *renewed) complaint() string {
 }
 
 // cloudAuth is how the uplink proves who it is, and whom it trusts, with the files for that.
-func (c *Config) cloudAuth(log *slog.Logger) (a uplink.Auth, files []*renewed) {
+func cloudAuth(c *Config, log *slog.Logger) (a uplink.Auth, files []*renewed) {
 	u := c.Uplink
 	from := func(key string, check func([]byte) error, names ...string) func() ([]byte, error) {
 		f := &renewed{key: key, names: names, check: check, log: log}

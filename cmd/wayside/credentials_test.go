@@ -117,7 +117,7 @@ func TestRenewedFiles(t *testing.T) {
 	name := filepath.Join(dir, "token")
 	var c Config
 	c.Uplink.TokenFile = name
-	auth, files := c.cloudAuth(slog.New(slog.NewTextHandler(&log, nil)))
+	auth, files := cloudAuth(&c, slog.New(slog.NewTextHandler(&log, nil)))
 	if _, err := auth.Token(); err == nil || err.Error() != name+": there is no such file" {
 		t.Errorf("%v", err)
 	}
@@ -164,7 +164,7 @@ func TestRenewedPair(t *testing.T) {
 	cert2, key2 := certified(t, "two")
 	var c Config
 	c.Uplink.CertFile, c.Uplink.KeyFile, c.Uplink.CAFile = filepath.Join(dir, "c"), filepath.Join(dir, "k"), filepath.Join(dir, "ca")
-	auth, files := c.cloudAuth(slog.New(slog.DiscardHandler))
+	auth, files := cloudAuth(&c, slog.New(slog.DiscardHandler))
 	for _, step := range []struct {
 		name            string
 		cert, key       []byte

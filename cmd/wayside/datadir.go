@@ -224,15 +224,14 @@ func locked(name string) bool {
 	return errors.Is(unix.Flock(int(f.Fd()), unix.LOCK_SH|unix.LOCK_NB), syscall.EWOULDBLOCK)
 }
 
-// refuseInUse is the answer to a second instance.
-func (d *dataDir) refuseInUse(cause error) error {
+// inUseError returns the error for a directory that another process has open. alternative
+// continues the advice "stop it" and may be empty.
+func (d *dataDir) inUseError(alternative string) error {
 	who := "another process has it"
 	if pid := d.holder(); pid != "" && pid != "0" {
 		who = "process " + pid + " has it"
 	}
-	f := failed(exitInUse, "data directory is in use", d.path, who+", stop it or name another directory with --data")
-	f.cause = cause
-	return f
+	return failed(exitInUse, "data directory is in use", d.path, who+", stop it"+alternative)
 }
 
 // holder returns the process that has a lock on a file of the directory, "" when

@@ -68,7 +68,7 @@ func (m *Main) demo(ctx context.Context, f *demoFlags) error {
 		ctx, cancel = context.WithTimeout(ctx, time.Duration(f.seconds)*time.Second)
 		defer cancel()
 	}
-	client, err := f.connect(ctx, m.Stderr)
+	client, err := f.connect(ctx, m.credentials, m.Stderr)
 	if err != nil {
 		return err
 	}

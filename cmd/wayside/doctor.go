@@ -34,12 +34,34 @@ type finding struct {
 	advice string // what to do, "" for nothing
 }
 
-// doctor collects findings on an installation. It changes nothing but for a file in the
-// data directory that it writes and removes.
+// doctorOptions configures a run of the checks.
+type doctorOptions struct {
+	// CloudAdmin is the URL of the cloud's admin API. If it is empty, the cloud's policies are
+	// reported as not verified.
+	CloudAdmin string
+	// CloudCredentials authenticate to CloudAdmin. Empty fields default to the uplink's files.
+	CloudCredentials proof
+}
+
+// doctor holds the state of one run.
 type doctor struct {
 	settings
-	log        func(finding)
-	cloudAdmin string // URL of the cloud's admin API, "" if it is not known
+	doctorOptions
+	log func(finding)
+}
+
+// runDoctor checks the installation that cfg describes and calls report for each finding, in
+// order. It returns an error only if ctx ends before all checks have run.
+func runDoctor(ctx context.Context, cfg settings, opts doctorOptions, report func(finding)) error {
+	d := &doctor{settings: cfg, doctorOptions: opts, log: report}
+	d.say(well, "configuration", "read from "+d.name(), "")
+	for _, check := range []func(context.Context){d.directory, d.store, d.limits, d.clock, d.ports, d.advertised, d.doorway, d.cloud, d.cloudPolicies} {
+		if ctx.Err() != nil {
+			return failed(exitFailed, "stopped", "doctor", "run it again")
+		}
+		check(ctx)
+	}
+	return nil
 }
 
 func (m *Main) doctorCommand() *cobra.Command {
@@ -54,7 +76,7 @@ func (m *Main) doctorCommand() *cobra.Command {
 	f.add(c)
 	c.Flags().BoolVar(&asJSON, "json", false, "print the findings as JSON")
 	c.Flags().StringVar(&cloudAdmin, "cloud-admin", "", "`URL` of the cloud's admin API, to verify retention, subscriptions and deduplication")
-	prove(c)
+	m.prove(c)
 	c.PersistentFlags().Lookup("token-file").Usage = "`FILE` with a token for --cloud-admin; the default is uplink.auth.token_file"
 	c.PersistentFlags().Lookup("ca-file").Usage = "`FILE` with the CA certificates for --cloud-admin; the default is uplink.tls.ca_file"
 	c.RunE = func(c *cobra.Command, _ []string) error {
@@ -64,7 +86,7 @@ func (m *Main) doctorCommand() *cobra.Command {
 		}
 		ctx, cancel := m.untilSignal(c.Context())
 		defer cancel()
-		return m.examine(ctx, &doctor{settings: s, cloudAdmin: cloudAdmin}, asJSON)
+		return m.examine(ctx, s, doctorOptions{CloudAdmin: cloudAdmin, CloudCredentials: m.credentials}, asJSON)
 	}
 	return c
 }
@@ -82,9 +104,9 @@ type reportFinding struct {
 	Advice  string `json:"advice,omitempty"`
 }
 
-func (m *Main) examine(ctx context.Context, d *doctor, asJSON bool) error {
+func (m *Main) examine(ctx context.Context, cfg settings, opts doctorOptions, asJSON bool) error {
 	bad, report := 0, doctorReport{}
-	d.log = func(f finding) {
+	err := runDoctor(ctx, cfg, opts, func(f finding) {
 		if f.grade == wrong {
 			bad++
 		}
@@ -96,13 +118,9 @@ func (m *Main) examine(ctx context.Context, d *doctor, asJSON bool) error {
 		if f.advice != "" {
 			fmt.Fprintf(m.Stdout, "%-5s %-16s -> %s\n", "", "", escape(f.advice))
 		}
-	}
-	d.say(well, "configuration", "read from "+d.name(), "")
-	for _, look := range []func(context.Context){d.directory, d.store, d.limits, d.clock, d.ports, d.advertised, d.doorway, d.cloud, d.cloudPolicies} {
-		if ctx.Err() != nil {
-			return failed(exitFailed, "stopped", "doctor", "run it again")
-		}
-		look(ctx)
+	})
+	if err != nil {
+		return err
 	}
 	if report.OK = bad == 0; asJSON {
 		if err := json.NewEncoder(m.Stdout).Encode(report); err != nil {
@@ -166,8 +184,7 @@ func (d *doctor) clock(context.Context) {
 }
 
 func (d *doctor) ports(context.Context) {
-	var none listeners
-	for _, p := range none.doors(&d.Config) {
+	for _, p := range d.doors() {
 		state, reach := " is free, ", ""
 		if l, err := bindOne(p.address, p.key, p.flag); err == nil {
 			reach = reachOf(l.Addr())

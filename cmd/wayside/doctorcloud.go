@@ -19,7 +19,7 @@ const soon = 30 * 24 * time.Hour
 
 // credentials looks at what proves who we are, before anything is dialled.
 func (d *doctor) credentials() uplink.Auth {
-	auth, files := d.cloudAuth(slog.New(slog.DiscardHandler))
+	auth, files := cloudAuth(&d.Config, slog.New(slog.DiscardHandler))
 	d.files(files, "put it in place: without it the uplink sends nothing")
 	if strings.HasPrefix(d.Uplink.URL, "pulsar://") && (auth.Token != nil || auth.Basic != nil || auth.OAuth2 != nil) {
 		d.say(worry, "credentials", "go to "+d.Uplink.URL+" for everybody on the way to read", "use pulsar+ssl://")

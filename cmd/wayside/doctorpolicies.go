@@ -32,12 +32,11 @@ func (d *doctor) cloudPolicies(ctx context.Context) {
 	if d.Uplink.URL == "" {
 		return
 	}
-	by := proofIn(ctx)
-	if strings.HasPrefix(d.cloudAdmin, "https://") || strings.HasPrefix(d.Uplink.URL, "pulsar://") { // never downgrade the uplink's token to plain text
+	by := &d.CloudCredentials
+	if strings.HasPrefix(d.CloudAdmin, "https://") || strings.HasPrefix(d.Uplink.URL, "pulsar://") { // never downgrade the uplink's token to plain text
 		by.token = cmp.Or(by.token, d.Uplink.TokenFile)
 	}
 	by.roots = cmp.Or(by.roots, d.Uplink.CAFile)
-	ctx = context.WithValue(ctx, proofKey{}, by)
 	o := uplinkOptions(&d.Config, d.Edge.ID)
 	for _, name := range o.Targets() {
 		i := strings.LastIndex(name, "/")
@@ -175,12 +174,12 @@ func (d *doctor) cloudDefaults(ctx context.Context) (defaults map[string]string,
 
 // cloudGet decodes a resource of the cloud's admin API into value. An empty response leaves value unchanged.
 func (d *doctor) cloudGet(ctx context.Context, path string, value any) error {
-	if d.cloudAdmin == "" {
+	if d.CloudAdmin == "" {
 		return errors.New("--cloud-admin URL is not given")
 	}
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
-	status, raw, err := askAdmin(ctx, withScheme(d.cloudAdmin), http.MethodGet, "/admin/v2/"+path, nil)
+	status, raw, err := newAdminClient(d.CloudAdmin, d.CloudCredentials).Do(ctx, http.MethodGet, "/admin/v2/"+path, nil)
 	switch {
 	case err != nil:
 		return errors.New(strings.NewReplacer("--admin", "--cloud-admin", "; is it running, and is this its listen.admin?", "").Replace(err.Error()))

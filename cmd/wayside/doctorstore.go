@@ -70,10 +70,10 @@ func (d *doctor) runningBroker(ctx context.Context) {
 		host = "127.0.0.1"
 	}
 	// The credentials on the command line are for the cloud, and /readyz needs none.
-	ctx, cancel := context.WithTimeout(context.WithValue(ctx, proofKey{}, proof{}), statusTimeout)
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 	var h admin.Health
-	_, raw, err := askAdmin(ctx, "http://"+net.JoinHostPort(host, port), http.MethodGet, "/readyz", nil)
+	_, raw, err := newAdminClient(net.JoinHostPort(host, port), proof{}).Do(ctx, http.MethodGet, "/readyz", nil)
 	if err != nil || json.Unmarshal(raw, &h) != nil || h.Problems == nil {
 		d.say(note, "store", "not verified: a running broker has it locked, and its health cannot be read at listen.admin", "run: wayside status")
 		return

@@ -84,9 +84,9 @@ var certificateEnd = &admin.Family{
 	Name: "wayside_certificate_expiry_timestamp_seconds", Help: "When the certificate that clients are shown ends, seconds since 1970.", Plain: true,
 }
 
-func (w *doorway) collector() admin.Collector {
+func (b *server) certificateCollector() admin.Collector {
 	return admin.Collector{Families: []*admin.Family{certificateEnd}, Collect: func(to *admin.Scrape) {
-		if c := w.shown(); c != nil {
+		if c := b.doorway.shown(); c != nil {
 			to.Put(certificateEnd, float64(c.NotAfter.Unix()))
 		}
 	}}
@@ -140,9 +140,8 @@ func (b *server) secure(l net.Listener) net.Listener { return auth.Secure(l, b.d
 
 // checkDoors sees to it that addresses differ, and that TLS has what it needs.
 func (s *settings) checkDoors(report func(path, format string, args ...any)) {
-	var none listeners
 	taken, byTLS := map[string]string{}, ""
-	for _, d := range none.doors(&s.Config) {
+	for _, d := range s.doors() {
 		if other := taken[d.address]; other != "" && !strings.HasSuffix(d.address, ":0") {
 			report(d.key, "%s is the address of %s too", d.address, other)
 		}

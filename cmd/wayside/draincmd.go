@@ -23,7 +23,7 @@ func (m *Main) uplinkDrainCommand() *cobra.Command {
 		Args:  onlyFlags,
 	}
 	timeout := c.Flags().String("timeout", "0", "fail after `DURATION`, such as 90s or 2h; 0 waits indefinitely")
-	return m.uplinkLeaf(c, func(ctx context.Context, f *uplinkFlags, _ []string) error {
+	return m.adminCommand(c, func(ctx context.Context, client *adminClient, _ []string) error {
 		limit, err := parseDuration(*timeout)
 		if err != nil {
 			return failed(exitUsage, "wrong usage", "--timeout", err.Error())
@@ -34,7 +34,7 @@ func (m *Main) uplinkDrainCommand() *cobra.Command {
 			defer cancel()
 		}
 		bar := showProgress(m.Stderr, "drain")
-		last, err := awaitDrain(ctx, withScheme(f.admin), bar)
+		last, err := awaitDrain(ctx, client, bar)
 		bar.end()
 		if err != nil {
 			return err
@@ -50,21 +50,21 @@ func (m *Main) uplinkDrainCommand() *cobra.Command {
 	})
 }
 
-func awaitDrain(ctx context.Context, url string, bar *progress) (*uplinkReport, error) {
+func awaitDrain(ctx context.Context, client *adminClient, bar *progress) (*uplinkReport, error) {
 	for most := int64(0); ; pause(ctx, drainPoll) {
 		var s admin.Status
 		var r uplinkReport
-		switch raw, err := fetchStatus(ctx, url); {
+		switch raw, err := client.Status(ctx); {
 		case errors.Is(ctx.Err(), context.DeadlineExceeded):
-			return nil, failed(exitFailed, "timed out before the backlog was forwarded", url, "see wayside status")
+			return nil, failed(exitFailed, "timed out before the backlog was forwarded", client.URL, "see wayside status")
 		case ctx.Err() != nil:
-			return nil, failed(exitFailed, "stopped waiting", url, "wayside status tells what still waits, and why")
+			return nil, failed(exitFailed, "stopped waiting", client.URL, "wayside status tells what still waits, and why")
 		case err != nil:
 			return nil, err
 		case json.Unmarshal(raw, &s) != nil || json.Unmarshal(s.Sections["uplink"], &r) != nil:
-			return nil, failed(exitUnreachable, "no status of a Wayside", url, "is this its listen.admin?")
+			return nil, failed(exitUnreachable, "no status of a Wayside", client.URL, "is this its listen.admin?")
 		case r.State == "off":
-			return nil, failed(exitFailed, "the broker has no uplink", url, "set uplink.url and uplink.routes")
+			return nil, failed(exitFailed, "the broker has no uplink", client.URL, "set uplink.url and uplink.routes")
 		case r.Backlog == 0 && r.Uncounted == 0:
 			return &r, nil
 		case r.Backlog == 0 && r.Uncounted == r.Deferred:

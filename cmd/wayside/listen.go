@@ -14,27 +14,33 @@ import (
 // taken leaves nothing behind. Each may be nil.
 type listeners struct{ pulsar, pulsarTLS, admin, adminTLS net.Listener }
 
-// door is an address at which clients are awaited, as it is configured.
+// door is a configured listener.
 type door struct {
 	address, key, flag string
 	tls                bool
-	bound              *net.Listener
 }
 
-// doors are those that are to be opened.
-func (l *listeners) doors(c *Config) []door {
+// doors returns the enabled listeners.
+func (c *Config) doors() []door {
 	all := []door{
-		{address: c.Listen.Pulsar, key: "listen.pulsar", flag: "--listen", bound: &l.pulsar},
-		{address: c.Listen.PulsarTLS, key: "listen.pulsar_tls", flag: "--set", tls: true, bound: &l.pulsarTLS},
-		{address: c.Listen.Admin, key: "listen.admin", flag: "--admin", bound: &l.admin},
-		{address: c.Listen.AdminTLS, key: "listen.admin_tls", flag: "--set", tls: true, bound: &l.adminTLS},
+		{address: c.Listen.Pulsar, key: "listen.pulsar", flag: "--listen"},
+		{address: c.Listen.PulsarTLS, key: "listen.pulsar_tls", flag: "--set", tls: true},
+		{address: c.Listen.Admin, key: "listen.admin", flag: "--admin"},
+		{address: c.Listen.AdminTLS, key: "listen.admin_tls", flag: "--set", tls: true},
 	}
 	return slices.DeleteFunc(all, func(d door) bool { return d.address == "" })
 }
 
+// byKey returns the field for the listener with the given configuration key.
+func (l *listeners) byKey(key string) *net.Listener {
+	return map[string]*net.Listener{
+		"listen.pulsar": &l.pulsar, "listen.pulsar_tls": &l.pulsarTLS, "listen.admin": &l.admin, "listen.admin_tls": &l.adminTLS,
+	}[key]
+}
+
 func bindPorts(s *settings) (l listeners, err error) {
-	for _, d := range l.doors(&s.Config) {
-		if *d.bound, err = bindOne(d.address, d.key, d.flag); err != nil {
+	for _, d := range s.doors() {
+		if *l.byKey(d.key), err = bindOne(d.address, d.key, d.flag); err != nil {
 			l.close()
 			return l, err
 		}
@@ -67,8 +73,8 @@ func (l *listeners) close() {
 
 // tell logs where clients are awaited, and whether from elsewhere too.
 func (l *listeners) tell(log *slog.Logger, c *Config) {
-	for _, d := range l.doors(c) {
-		at := (*d.bound).Addr()
+	for _, d := range c.doors() {
+		at := (*l.byKey(d.key)).Addr()
 		args := []any{"for", strings.TrimPrefix(d.key, "listen."), "address", at.String(), "reach", reachOf(at), "auth", d.auth(c, reachOf(at))}
 		if hint := d.remoteHint(c, reachOf(at)); hint != "" {
 			args = append(args, "hint", hint)

@@ -208,3 +208,15 @@ func (s *settings) origin(path string) place {
 	}
 	return place{source: "default"}
 }
+
+// useUserDataDir switches to the per-user data directory if storage.path is not set and this user
+// cannot use the system-wide default.
+func (s *settings) useUserDataDir(env func(string) (string, bool)) {
+	if _, configured := s.origins["storage.path"]; configured {
+		return
+	}
+	if dir := userDataDir(s.Storage.Path, os.Geteuid(), env); dir != "" {
+		s.Storage.Path, s.perUser = dir, true
+		s.origins["storage.path"] = place{source: "default for this user"}
+	}
+}

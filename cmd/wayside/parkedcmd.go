@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"net/http"
 	"net/url"
 	"slices"
 	"strconv"
@@ -53,11 +52,11 @@ func (m *Main) parkedListCommand() *cobra.Command {
 	c.Flags().IntVarP(&p.most, "count", "n", parkedListMost, "`NUMBER` of messages, at most "+strconv.Itoa(uplink.MaxParkedPage))
 	c.Flags().StringVar(&p.from, "from", "", "begin with this `ID`")
 	c.Flags().StringVar(&p.reason, "reason", "", "only those whose reason has this `TEXT`")
-	return m.uplinkLeaf(c, func(ctx context.Context, f *uplinkFlags, _ []string) error {
+	return m.adminCommand(c, func(ctx context.Context, client *adminClient, _ []string) error {
 		if p.most < 1 || p.most > uplink.MaxParkedPage {
 			return failed(exitUsage, "wrong usage", "-n "+strconv.Itoa(p.most), "write 1 to "+strconv.Itoa(uplink.MaxParkedPage))
 		}
-		page, err := f.parked(ctx, &p, "", p.from, p.most)
+		page, err := p.page(ctx, client, "", p.from, p.most)
 		if err != nil {
 			return err
 		}
@@ -89,15 +88,15 @@ func parkedRows(all []admin.ParkedMessage) [][]string {
 	return rows
 }
 
-// parked asks for a page.
-func (f *uplinkFlags) parked(ctx context.Context, p *parkedFlags, at, from string, most int) (page admin.ParkedPage, err error) {
+// page asks for a page.
+func (p *parkedFlags) page(ctx context.Context, client *adminClient, at, from string, most int) (page admin.ParkedPage, err error) {
 	v := url.Values{}
 	for name, value := range map[string]string{"topic": p.topic, "at": at, "from": from, "reason": p.reason, "n": strconv.Itoa(most)} {
 		if value != "" {
 			v.Set(name, value)
 		}
 	}
-	return page, f.ask(ctx, http.MethodGet, "parked?"+v.Encode(), nil, &page)
+	return page, client.GetUplink(ctx, "parked?"+v.Encode(), &page)
 }
 
 func (m *Main) parkedShowCommand() *cobra.Command {
@@ -108,9 +107,9 @@ func (m *Main) parkedShowCommand() *cobra.Command {
 		Args:  exactlyOne("ID"),
 	}
 	p.add(c)
-	return m.uplinkLeaf(c, func(ctx context.Context, f *uplinkFlags, args []string) error {
+	return m.adminCommand(c, func(ctx context.Context, client *adminClient, args []string) error {
 		var r admin.ParkedMessage
-		if err := f.ask(ctx, http.MethodGet, "parked/show?"+url.Values{"topic": {p.topic}, "id": args}.Encode(), nil, &r); err != nil {
+		if err := client.GetUplink(ctx, "parked/show?"+url.Values{"topic": {p.topic}, "id": args}.Encode(), &r); err != nil {
 			return err
 		}
 		m.showParked(&r)
@@ -147,11 +146,11 @@ func (m *Main) parkedRetryCommand() *cobra.Command {
 			"parked as it was (encrypted, in chunks, unreadable) cannot be sent again. --all ends where the cloud cannot be reached.",
 		Example: "  wayside uplink dlq retry 12:0 12:3\n  wayside uplink dlq retry --all --reason larger",
 	}
-	return m.parkedMany(c, func(ctx context.Context, f *uplinkFlags, topic string, ids []string) (done int, err error) {
+	return m.parkedMany(c, func(ctx context.Context, client *adminClient, topic string, ids []string) (done int, err error) {
 		var errs []error
 		for _, id := range ids {
 			var r admin.ParkedRetry
-			if err := f.post(ctx, "parked/retry", admin.UplinkRequest{Topic: topic, IDs: []string{id}}, &r); err != nil {
+			if err := client.PostUplink(ctx, "parked/retry", admin.UplinkRequest{Topic: topic, IDs: []string{id}}, &r); err != nil {
 				return done, errors.Join(append(errs, err, errNoMore)...)
 			}
 			if r.Reason != "" {
@@ -174,8 +173,8 @@ func (m *Main) parkedDropCommand() *cobra.Command {
 		Short:   "Give parked messages up for good",
 		Example: "  wayside uplink dlq drop 12:0\n  wayside uplink dlq drop --all --topic plant/line/wayside.parked",
 	}
-	return m.parkedMany(c, func(ctx context.Context, f *uplinkFlags, topic string, ids []string) (int, error) {
-		if err := f.post(ctx, "parked/drop", admin.UplinkRequest{Topic: topic, IDs: ids}, nil); err != nil {
+	return m.parkedMany(c, func(ctx context.Context, client *adminClient, topic string, ids []string) (int, error) {
+		if err := client.PostUplink(ctx, "parked/drop", admin.UplinkRequest{Topic: topic, IDs: ids}, nil); err != nil {
 			return 0, errors.Join(err, errNoMore)
 		}
 		return len(ids), nil
@@ -192,7 +191,7 @@ const parkedPage = 100
 const mostFailures = 10
 
 // parkedMany is a command on messages by id, or on all. do says how many are done.
-func (m *Main) parkedMany(c *cobra.Command, do func(ctx context.Context, f *uplinkFlags, topic string, ids []string) (int, error)) *cobra.Command {
+func (m *Main) parkedMany(c *cobra.Command, do func(ctx context.Context, client *adminClient, topic string, ids []string) (int, error)) *cobra.Command {
 	var p parkedFlags
 	p.add(c)
 	c.Flags().BoolVar(&p.all, "all", false, "all parked messages that there are now")
@@ -206,14 +205,14 @@ func (m *Main) parkedMany(c *cobra.Command, do func(ctx context.Context, f *upli
 		}
 		return nil
 	}
-	return m.uplinkLeaf(c, func(ctx context.Context, f *uplinkFlags, args []string) error {
+	return m.adminCommand(c, func(ctx context.Context, client *adminClient, args []string) error {
 		var errs []error
 		done, page := 0, admin.ParkedPage{}
 		for first := true; first || page.Next != ""; first = false {
 			groups := map[string][]string{p.topic: args} // ids by parking topic
 			if p.all {
 				var err error
-				if page, err = f.parked(ctx, &p, page.NextTopic, page.Next, parkedPage); err != nil {
+				if page, err = p.page(ctx, client, page.NextTopic, page.Next, parkedPage); err != nil {
 					errs = append(errs, err)
 					break
 				}
@@ -223,7 +222,7 @@ func (m *Main) parkedMany(c *cobra.Command, do func(ctx context.Context, f *upli
 					groups[r.Parking] = append(groups[r.Parking], r.ID)
 				}
 			}
-			n, err := eachGroup(groups, func(topic string, ids []string) (int, error) { return do(ctx, f, topic, ids) })
+			n, err := eachGroup(groups, func(topic string, ids []string) (int, error) { return do(ctx, client, topic, ids) })
 			done += n
 			if err != nil && (len(errs) < mostFailures || errors.Is(err, errNoMore)) {
 				errs = append(errs, err)

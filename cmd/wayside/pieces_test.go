@@ -177,7 +177,7 @@ func TestOwnAddresses(t *testing.T) {
 	}
 }
 
-func TestAdvertised(t *testing.T) {
+func TestAdvertisedAddressGetsAPort(t *testing.T) {
 	for text, want := range map[string]string{
 		"": "", "pump": "pump:7000", "pump:1": "pump:1", "pulsar://pump": "pulsar://pump", "::1": "[::1]:7000", "[::1]": "[::1]:7000", "[::1]:5": "[::1]:5",
 	} {

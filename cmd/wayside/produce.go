@@ -62,7 +62,7 @@ func (m *Main) produce(ctx context.Context, topicText string, f *produceFlags) e
 	}
 	ctx, cancel := m.untilSignal(ctx)
 	defer cancel()
-	client, err := f.connect(ctx, m.Stderr)
+	client, err := f.connect(ctx, m.credentials, m.Stderr)
 	if err != nil {
 		return err
 	}

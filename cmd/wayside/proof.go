@@ -1,7 +1,6 @@
 package main
 
 import (
-	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"os"
@@ -12,29 +11,19 @@ import (
 	"wayside/uplink"
 )
 
-// proof is how commands show a broker who they are, and whom they trust. It goes with the
-// context to where a broker is asked.
-type proof struct{ token, roots string } // files, "" for none
-
-type proofKey struct{}
-
-// prove gives commands that ask a broker their flags for that.
-func prove(commands ...*cobra.Command) {
-	for _, c := range commands {
-		var p proof
-		flags := c.PersistentFlags()
-		flags.StringVar(&p.token, "token-file", "", "`FILE` with the token that shows the broker who you are")
-		flags.StringVar(&p.roots, "ca-file", "", "`FILE` with the authorities that a broker with TLS is checked against; without it the system's")
-		c.PersistentPreRunE = func(c *cobra.Command, _ []string) error {
-			c.SetContext(context.WithValue(c.Context(), proofKey{}, p))
-			return nil
-		}
-	}
+// proof holds the files with which a command authenticates to a broker. Both are optional.
+type proof struct {
+	token string // contains a bearer token
+	roots string // contains the CA certificates in PEM; the default is the system's
 }
 
-func proofIn(ctx context.Context) proof {
-	p, _ := ctx.Value(proofKey{}).(proof)
-	return p
+// prove gives commands that ask a broker their flags for that.
+func (m *Main) prove(commands ...*cobra.Command) {
+	for _, c := range commands {
+		flags := c.PersistentFlags()
+		flags.StringVar(&m.credentials.token, "token-file", "", "`FILE` with the token that shows the broker who you are")
+		flags.StringVar(&m.credentials.roots, "ca-file", "", "`FILE` with the authorities that a broker with TLS is checked against; without it the system's")
+	}
 }
 
 // read returns the token, "" for none.

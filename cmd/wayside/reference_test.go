@@ -3,7 +3,6 @@ package main
 import (
 	"flag"
 	"fmt"
-	"log/slog"
 	"os"
 	"regexp"
 	"strings"
@@ -12,7 +11,6 @@ import (
 	"gopkg.in/yaml.v3"
 
 	"wayside/configs"
-	"wayside/uplink"
 )
 
 var update = flag.Bool("update", false, "write docs/configuration.md anew")
@@ -32,8 +30,8 @@ func TestReferenceIsUpToDate(t *testing.T) {
 		t.Fatal(err)
 	}
 	text, last := referenceHead, ""
-	for _, k := range configKeys() {
-		parts := strings.Split(k.path, ".")
+	for _, k := range Keys() {
+		parts := strings.Split(k.Path, ".")
 		if parts[0] != last {
 			text, last = text+"\n## "+parts[0]+"\n", parts[0]
 		}
@@ -47,15 +45,15 @@ func TestReferenceIsUpToDate(t *testing.T) {
 	}
 }
 
-func describeKey(k key[*Config], comment string) string {
-	defaults, facts := defaultConfig(), k.wants
-	if k.get != nil && k.get(&defaults) != "" {
-		facts += "; default `" + k.get(&defaults) + "`"
+func describeKey(k KeyInfo, comment string) string {
+	facts := k.Type
+	if k.Default != "" {
+		facts += "; default `" + k.Default + "`"
 	}
-	if (&server{uplink: &uplink.Uplink{}, level: new(slog.LevelVar)}).apply(k.path, &defaults) {
+	if k.Reloadable {
 		facts += "; *reloaded*"
 	}
 	comment = regexp.MustCompile(`(?m)^# ?`).ReplaceAllString(comment+"\n", "")
 	comment = regexp.MustCompile(`(?m)(^  .*\n)+`).ReplaceAllString(comment, "\n```text\n${0}```\n") // the members of a list
-	return fmt.Sprintf("\n**`%s`** (%s)\\\n%s", k.path, facts, comment)
+	return fmt.Sprintf("\n**`%s`** (%s)\\\n%s", k.Path, facts, comment)
 }

@@ -22,11 +22,8 @@ func (b *server) reload(s settings, err error) (admin.UplinkReload, error) {
 		}
 		return r, err
 	}
-	for _, path := range changedKeys(&b.Config, &s.Config) {
-		if !b.apply(path, &s.Config) {
-			r.Waiting = append(r.Waiting, path)
-		}
-	}
+	r.Waiting = b.Update(&s.Config)
+	b.level.Set(logLevel(b.Log.Level))
 	r.From = s.name()
 	b.log.Info("configuration reloaded", "from", r.From)
 	if len(r.Waiting) > 0 {
@@ -46,30 +43,64 @@ func (b *server) reloadUplink(from *Config) error {
 	return b.uplink.SetTariff(from.tariff()) // checked as it was read
 }
 
-// apply takes over one key and reports whether that was possible.
-func (b *server) apply(path string, from *Config) bool {
+// Update copies the reloadable keys of from into c. It returns the other keys that differ, which
+// take effect only after a restart; the result is never nil.
+func (c *Config) Update(from *Config) (needRestart []string) {
+	needRestart = []string{}
+	for _, path := range changedKeys(c, from) {
+		if !c.apply(path, from) {
+			needRestart = append(needRestart, path)
+		}
+	}
+	return needRestart
+}
+
+// apply copies one key and reports whether it is reloadable. Uplink keys are reloadable only
+// while the uplink is enabled.
+func (c *Config) apply(path string, from *Config) bool {
+	if strings.HasPrefix(path, "uplink.") && c.Uplink.URL == "" {
+		return false
+	}
 	switch path {
 	case "log.level":
-		b.Log.Level = from.Log.Level
-		b.level.Set(logLevel(from.Log.Level))
-		return true
+		c.Log.Level = from.Log.Level
 	case "uplink.rate_limit":
-		if b.uplink != nil {
-			b.Uplink.RateLimit = from.Uplink.RateLimit
-		}
-		return b.uplink != nil
-	case "uplink.data_cap.monthly", "uplink.data_cap.reset_day", "uplink.schedule":
-		if b.uplink != nil {
-			b.Uplink.Budget, b.Uplink.BudgetDay, b.Uplink.Hours = from.Uplink.Budget, from.Uplink.BudgetDay, from.Uplink.Hours
-		}
-		return b.uplink != nil
+		c.Uplink.RateLimit = from.Uplink.RateLimit
+	case "uplink.data_cap.monthly":
+		c.Uplink.Budget = from.Uplink.Budget
+	case "uplink.data_cap.reset_day":
+		c.Uplink.BudgetDay = from.Uplink.BudgetDay
+	case "uplink.schedule":
+		c.Uplink.Hours = from.Uplink.Hours
 	case "uplink.routes":
-		if b.uplink != nil {
-			b.Uplink.Routes = from.Uplink.Routes
-		}
-		return b.uplink != nil
+		c.Uplink.Routes = from.Uplink.Routes
+	default:
+		return false
 	}
-	return false
+	return true
+}
+
+// KeyInfo describes a configuration key for the generated reference.
+type KeyInfo struct {
+	Path       string // such as "storage.quota"
+	Type       string // accepted values, such as "true or false"
+	Default    string // as written in a file; empty if there is none
+	Reloadable bool   // applied by a reload, without a restart
+}
+
+// Keys returns all keys in the order of the default file.
+func Keys() []KeyInfo {
+	defaults, running := defaultConfig(), defaultConfig()
+	running.Uplink.URL = "pulsar://cloud"
+	var all []KeyInfo
+	for _, k := range configKeys() {
+		info := KeyInfo{Path: k.path, Type: k.wants, Reloadable: running.apply(k.path, &defaults)}
+		if k.get != nil {
+			info.Default = k.get(&defaults)
+		}
+		all = append(all, info)
+	}
+	return all
 }
 
 // changedKeys lists the keys in which two configurations differ.

@@ -73,7 +73,7 @@ func (b *server) claimData() (err error) {
 		return err
 	}
 	if b.data.exists && b.data.inUse() {
-		return b.data.refuseInUse(nil)
+		return b.data.inUseError(" or name another directory with --data")
 	}
 	return nil
 }
@@ -149,7 +149,7 @@ func (b *server) storeOptions() boltstore.Options {
 func (b *server) refuseStore(err error) error {
 	switch {
 	case errors.Is(err, boltstore.ErrLocked):
-		return b.data.refuseInUse(err)
+		return b.data.inUseError(" or name another directory with --data")
 	case errors.Is(err, boltstore.ErrFormat):
 		return failed(exitFailed, "data directory was written by another version", b.data.path, "use that version, or name another directory with --data")
 	case errors.Is(err, os.ErrPermission):
@@ -295,7 +295,7 @@ func (b *server) startAdmin(clients *pulsar.Server) error {
 	o.Uplink, o.Authenticator = &uplinkControl{b}, b.doorway.login
 	o.Health = b.health
 	o.Sections = map[string]func() any{"data": func() any { return b.reportData() }, "uplink": b.reportUplink}
-	o.Collectors = append(o.Collectors, b.doorway.collector(), b.dataCollector())
+	o.Collectors = append(o.Collectors, b.certificateCollector(), b.dataCollector())
 	if b.uplink != nil {
 		o.Collectors = append(o.Collectors, newUplinkMetrics(b.uplink.Status))
 	}

@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -17,30 +16,18 @@ import (
 	"wayside/edge/admin"
 )
 
-const (
-	statusTimeout = 10 * time.Second
-	// maxStatus bounds the answer in bytes: a hundred named topics take a tenth of it.
-	maxStatus = 4 << 20
-)
-
-type statusFlags struct {
-	admin  string
-	asJSON bool
-}
-
 func (m *Main) statusCommand() *cobra.Command {
-	f := &statusFlags{}
 	c := &cobra.Command{
 		Use:   "status",
 		Short: "Show health, topics, backlog, disk and uplink of a running broker",
 		Long:  "Exit status 0: healthy, 1: degraded, 3: not reachable.",
 		Args:  onlyFlags,
 	}
-	c.Flags().StringVar(&f.admin, "admin", "http://127.0.0.1:8080", "`URL` of the broker's admin listener")
-	c.Flags().BoolVar(&f.asJSON, "json", false, "print everything as JSON")
-	c.RunE = func(c *cobra.Command, _ []string) error { return m.status(c.Context(), f) }
+	asJSON := c.Flags().Bool("json", false, "print everything as JSON")
 	c.AddCommand(m.acknowledgeCommand())
-	return c
+	return m.adminCommand(c, func(ctx context.Context, client *adminClient, _ []string) error {
+		return m.status(ctx, client, *asJSON)
+	})
 }
 
 func (m *Main) acknowledgeCommand() *cobra.Command {
@@ -50,9 +37,9 @@ func (m *Main) acknowledgeCommand() *cobra.Command {
 		Long:  "Incidents degrade health until they are acknowledged, also across restarts. Ongoing problems and metric counters are not affected.",
 		Args:  onlyFlags,
 	}
-	return m.uplinkLeaf(c, func(ctx context.Context, f *uplinkFlags, _ []string) error {
+	return m.adminCommand(c, func(ctx context.Context, client *adminClient, _ []string) error {
 		var cleared edge.Problems
-		if err := f.request(ctx, http.MethodPost, admin.AcknowledgePath, nil, &cleared); err != nil {
+		if err := client.Call(ctx, http.MethodPost, admin.AcknowledgePath, nil, &cleared); err != nil {
 			return err
 		}
 		fmt.Fprintln(m.Stdout, count(len(cleared), "incident"), "acknowledged")
@@ -61,11 +48,9 @@ func (m *Main) acknowledgeCommand() *cobra.Command {
 	})
 }
 
-func (m *Main) status(ctx context.Context, f *statusFlags) error {
-	url := withScheme(f.admin)
-	ctx, cancel := m.untilSignal(ctx)
-	defer cancel()
-	raw, err := fetchStatus(ctx, url)
+func (m *Main) status(ctx context.Context, client *adminClient, asJSON bool) error {
+	url := client.URL
+	raw, err := client.Status(ctx)
 	if err != nil {
 		return err
 	}
@@ -74,7 +59,7 @@ func (m *Main) status(ctx context.Context, f *statusFlags) error {
 		return failed(exitUnreachable, "no status of a Wayside", url, err.Error())
 	}
 	w := screen{m.Stdout}
-	if f.asJSON {
+	if asJSON {
 		fmt.Fprintln(m.Stdout, strings.TrimSpace(string(raw)))
 		w.Writer = io.Discard
 	}
@@ -84,67 +69,6 @@ func (m *Main) status(ctx context.Context, f *statusFlags) error {
 		return failed(exitFailed, "broker is degraded", url, strings.Join(s.Reasons, "; "))
 	}
 	return nil
-}
-
-// withScheme completes HOST:PORT.
-func withScheme(url string) string {
-	if strings.Contains(url, "://") {
-		return url
-	}
-	return "http://" + url
-}
-
-func fetchStatus(ctx context.Context, url string) ([]byte, error) {
-	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
-	defer cancel()
-	status, raw, err := askAdmin(ctx, url, http.MethodGet, admin.StatusPath, nil)
-	if err == nil && status != http.StatusOK {
-		err = noWayside(url, status)
-	}
-	return raw, err
-}
-
-func noWayside(url string, status int) error {
-	return failed(exitUnreachable, "no Wayside answers", url, fmt.Sprintf("it said %d %s", status, http.StatusText(status)))
-}
-
-// askAdmin sends one request to an admin listener.
-func askAdmin(ctx context.Context, url, method, path string, body io.Reader) (status int, raw []byte, err error) {
-	request, err := http.NewRequestWithContext(ctx, method, url, body)
-	if err != nil || request.URL.Host == "" || !strings.HasPrefix(request.URL.Scheme, "http") {
-		return 0, nil, failed(exitUsage, "wrong usage", "--admin "+url, "write http://HOST:PORT")
-	}
-	path, query, _ := strings.Cut(path, "?")
-	request.URL.Path, request.URL.RawQuery = strings.TrimSuffix(request.URL.Path, "/")+path, query
-	by := proofIn(ctx)
-	token, err := by.read()
-	if err != nil {
-		return 0, nil, err
-	}
-	if token != "" {
-		request.Header.Set("Authorization", "Bearer "+token)
-	}
-	trust, err := by.trust()
-	if err != nil {
-		return 0, nil, err
-	}
-	transport := &http.Transport{DisableKeepAlives: true, TLSClientConfig: trust}
-	response, err := (&http.Client{Transport: transport}).Do(request)
-	if err != nil {
-		return 0, nil, failed(exitUnreachable, "broker not reachable", url, fmt.Sprintf("%v; is it running, and is this its listen.admin?", rootCause(err)))
-	}
-	defer response.Body.Close()
-	raw, err = io.ReadAll(io.LimitReader(response.Body, maxStatus+1))
-	if err == nil && len(raw) > maxStatus {
-		err = errors.New("the answer is too long")
-	}
-	if err != nil {
-		return 0, nil, failed(exitUnreachable, "no status of a Wayside", url, err.Error())
-	}
-	if response.StatusCode == http.StatusUnauthorized || response.StatusCode == http.StatusForbidden {
-		return 0, nil, failed(exitFailed, "not let in by the broker", url, fmt.Sprintf("it said %s; name a file with a superuser's token by --token-file", response.Status))
-	}
-	return response.StatusCode, raw, nil
 }
 
 // screen lays a status out for people.

@@ -25,7 +25,7 @@ func (m *Main) storeCommand() *cobra.Command {
 		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
 	backup := m.storeBackupCommand()
-	prove(backup)
+	m.prove(backup)
 	c.AddCommand(m.storeStatCommand(), m.storeCheckCommand(), m.storeSalvageCommand(), m.storeCompactCommand(), backup)
 	return c
 }
@@ -52,17 +52,9 @@ func stopped(path, running string) (dataDir, error) {
 	case !info.IsDir():
 		return d, failed(exitFailed, "data directory is a file", path, "name a directory")
 	case d.inUse():
-		return d, d.inUseBy(running)
+		return d, d.inUseError(running)
 	}
 	return d, nil
-}
-
-func (d *dataDir) inUseBy(running string) error {
-	who := "another process has it"
-	if pid := d.holder(); pid != "" && pid != "0" {
-		who = "process " + pid + " has it"
-	}
-	return failed(exitInUse, "data directory is in use", d.path, who+", stop it"+running)
 }
 
 // refuse says for people why a store's directory was not worked on.
@@ -70,7 +62,7 @@ func (d *dataDir) refuse(what string, err error) error {
 	code, advice := exitFailed, err.Error()
 	switch {
 	case errors.Is(err, boltstore.ErrLocked):
-		return d.inUseBy("")
+		return d.inUseError("")
 	case errors.Is(err, boltstore.ErrNoStore):
 		what, advice = "no data directory of a Wayside", "name the one that storage.path or --data has"
 	case errors.Is(err, boltstore.ErrFormat):
@@ -177,9 +169,9 @@ func newStoreReport(path string, s boltstore.Summary, n int) *storeReport {
 
 func (r *storeReport) show(w screen) {
 	w.line("data", "%s, format %d", r.Path, r.Format)
-	w.line("topics", "%s, %s", count(r.Topics, "topic"), entryCount(r.Entries))
+	w.line("topics", "%s, %s", count(r.Topics, "topic"), count(r.Entries, "entry"))
 	for _, t := range r.Largest {
-		w.line("", "%10s  %s, %s, %s not acknowledged, %s", roughSize(t.Bytes), t.Name, entryCount(t.Entries), roughSize(t.LiveBytes), count(t.Subscriptions, "subscription"))
+		w.line("", "%10s  %s, %s, %s not acknowledged, %s", roughSize(t.Bytes), t.Name, count(t.Entries, "entry"), roughSize(t.LiveBytes), count(t.Subscriptions, "subscription"))
 	}
 	if r.Left > 0 {
 		w.line("", "and %s more", count(r.Left, "topic"))
@@ -188,13 +180,6 @@ func (r *storeReport) show(w screen) {
 	for _, remark := range r.Remarks {
 		w.line("", "%s", remark)
 	}
-}
-
-func entryCount(n int64) string {
-	if n == 1 {
-		return "1 entry"
-	}
-	return fmt.Sprintf("%d entries", n)
 }
 
 func (m *Main) storeCheckCommand() *cobra.Command {
@@ -213,7 +198,7 @@ func (m *Main) storeCheckCommand() *cobra.Command {
 			if err = errors.Join(err, i.Close()); err != nil {
 				return d.refuse("cannot check the data directory", err)
 			}
-			read := fmt.Sprintf("%s, %s read", count(sum.Topics, "topic"), entryCount(sum.Entries))
+			read := fmt.Sprintf("%s, %s read", count(sum.Topics, "topic"), count(sum.Entries, "entry"))
 			if sum.Damaged > 0 {
 				return failed(exitFailed, "data directory is damaged", d.path, fmt.Sprintf("%s, %s", count(sum.Damaged, "finding"), read))
 			}
@@ -267,7 +252,7 @@ func tellSalvaged(w io.Writer, path string, out *boltstore.Salvaged) error {
 	} else if len(out.Remarks) == 0 {
 		what = "had nothing to repair"
 	}
-	fmt.Fprintf(w, "%s: %s, %s, %s\n", path, what, count(out.Checked.Topics, "topic"), entryCount(out.Checked.Entries))
+	fmt.Fprintf(w, "%s: %s, %s, %s\n", path, what, count(out.Checked.Topics, "topic"), count(out.Checked.Entries, "entry"))
 	return nil
 }
 

@@ -18,7 +18,7 @@ import (
 const topEvery = time.Second
 
 func (m *Main) topCommand() *cobra.Command {
-	f, screens := &statusFlags{}, 0
+	screens := 0
 	c := &cobra.Command{
 		Use:   "top",
 		Short: "Show rates, backlog, subscriptions, disk and uplink of a running broker, live",
@@ -26,23 +26,21 @@ func (m *Main) topCommand() *cobra.Command {
 			"printed every second.",
 		Args: onlyFlags,
 	}
-	c.Flags().StringVar(&f.admin, "admin", "http://127.0.0.1:8080", "`URL` of the broker's admin listener")
 	c.Flags().IntVarP(&screens, "count", "n", 0, "end after so many screens, 0 for never")
-	c.RunE = func(c *cobra.Command, _ []string) error {
+	return m.adminCommand(c, func(ctx context.Context, client *adminClient, _ []string) error {
 		if screens < 0 {
 			return misused(c, "-n", "a count is not negative, ")
 		}
-		return m.top(c.Context(), withScheme(f.admin), screens)
-	}
-	return c
+		return m.top(ctx, client, screens)
+	})
 }
 
 // top shows screens until somebody has seen enough. A broker that goes away is waited for, one
 // that was never there is an error.
-func (m *Main) top(ctx context.Context, url string, screens int) (err error) {
-	ctx, cancel := m.untilSignal(ctx)
+func (m *Main) top(ctx context.Context, client *adminClient, screens int) (err error) {
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	now, err := takeLook(ctx, url)
+	now, err := takeLook(ctx, client)
 	if err != nil {
 		return err
 	}
@@ -61,7 +59,7 @@ func (m *Main) top(ctx context.Context, url string, screens int) (err error) {
 			return nil
 		}
 		pause(ctx, topEvery)
-		next, err := takeLook(ctx, url)
+		next, err := takeLook(ctx, client)
 		switch {
 		case ctx.Err() != nil:
 			return nil
@@ -82,17 +80,17 @@ type look struct {
 	gone string // why there is no newer one
 }
 
-func takeLook(ctx context.Context, url string) (*look, error) {
-	raw, err := fetchStatus(ctx, url)
+func takeLook(ctx context.Context, client *adminClient) (*look, error) {
+	raw, err := client.Status(ctx)
 	if err != nil {
 		return nil, err
 	}
-	l := &look{url: url, at: time.Now()}
+	l := &look{url: client.URL, at: time.Now()}
 	if err = json.Unmarshal(raw, &l.s); err == nil && l.s.Sections["uplink"] != nil {
 		err = json.Unmarshal(l.s.Sections["uplink"], &l.up)
 	}
 	if err != nil {
-		return nil, failed(exitUnreachable, "no status of a Wayside", url, err.Error())
+		return nil, failed(exitUnreachable, "no status of a Wayside", client.URL, err.Error())
 	}
 	return l, nil
 }

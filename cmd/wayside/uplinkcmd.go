@@ -4,17 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
 	"wayside/edge/admin"
 )
-
-// uplinkTimeout is a little more than the broker works on a request.
-const uplinkTimeout = 35 * time.Second
 
 // uplinkCommand is the group of what controls a running uplink.
 func (m *Main) uplinkCommand() *cobra.Command {
@@ -29,14 +24,14 @@ func (m *Main) uplinkCommand() *cobra.Command {
 	return c
 }
 
-// uplinkLeaf makes a command of the group whose work ends at a signal.
-func (m *Main) uplinkLeaf(c *cobra.Command, run func(ctx context.Context, f *uplinkFlags, args []string) error) *cobra.Command {
-	f := &uplinkFlags{}
-	f.add(c)
+// adminCommand completes c as a command that calls the admin API of a running broker. It adds the
+// --admin flag, and cancels the context of run on SIGINT or SIGTERM.
+func (m *Main) adminCommand(c *cobra.Command, run func(ctx context.Context, client *adminClient, args []string) error) *cobra.Command {
+	url := c.Flags().String("admin", "http://127.0.0.1:8080", "`URL` of the broker's admin listener")
 	c.RunE = func(c *cobra.Command, args []string) error {
 		ctx, cancel := m.untilSignal(c.Context())
 		defer cancel()
-		return run(ctx, f, args)
+		return run(ctx, newAdminClient(*url, m.credentials), args)
 	}
 	return c
 }
@@ -74,12 +69,12 @@ func (m *Main) uplinkPauseCommand(what string) *cobra.Command {
 	if what == "resume" {
 		c.Short, c.Long = "End a pause, of one route or of all", "Without ROUTE every pause ends."
 	}
-	return m.uplinkLeaf(c, func(ctx context.Context, f *uplinkFlags, args []string) error {
+	return m.adminCommand(c, func(ctx context.Context, client *adminClient, args []string) error {
 		name, route := "all routes", ""
 		if len(args) == 1 && args[0] != "" {
 			route, name = args[0], "route "+args[0]
 		}
-		if err := f.post(ctx, what, admin.UplinkRequest{Route: route}, nil); err != nil {
+		if err := client.PostUplink(ctx, what, admin.UplinkRequest{Route: route}, nil); err != nil {
 			return err
 		}
 		fmt.Fprintf(m.Stdout, "%s: %sd\n", name, what)
@@ -96,7 +91,7 @@ func (m *Main) uplinkRateCommand() *cobra.Command {
 		Example: "  wayside uplink rate 64KiB\n  wayside uplink rate off",
 		Args:    exactlyOne("BYTES, or off"),
 	}
-	return m.uplinkLeaf(c, func(ctx context.Context, f *uplinkFlags, args []string) error {
+	return m.adminCommand(c, func(ctx context.Context, client *adminClient, args []string) error {
 		limit, err := int64(0), error(nil)
 		if args[0] != "off" {
 			if limit, err = parseSize(args[0]); err == nil && limit < 1 {
@@ -106,7 +101,7 @@ func (m *Main) uplinkRateCommand() *cobra.Command {
 				return failed(exitUsage, "wrong usage", args[0], err.Error())
 			}
 		}
-		if err := f.post(ctx, "rate", admin.UplinkRequest{Rate: &limit}, nil); err != nil {
+		if err := client.PostUplink(ctx, "rate", admin.UplinkRequest{Rate: &limit}, nil); err != nil {
 			return err
 		}
 		text := "no limit"
@@ -125,9 +120,9 @@ func (m *Main) reloadCommand() *cobra.Command {
 		Long:  "Every error is told, and then nothing changes. What changed and needs a restart is named.",
 		Args:  onlyFlags,
 	}
-	return m.uplinkLeaf(c, func(ctx context.Context, f *uplinkFlags, _ []string) error {
+	return m.adminCommand(c, func(ctx context.Context, client *adminClient, _ []string) error {
 		var r admin.UplinkReload
-		if err := f.post(ctx, "reload", admin.UplinkRequest{}, &r); err != nil {
+		if err := client.PostUplink(ctx, "reload", admin.UplinkRequest{}, &r); err != nil {
 			return err
 		}
 		fmt.Fprintf(m.Stdout, "%s: reloaded\n", r.From)
@@ -148,8 +143,8 @@ func (m *Main) clockTrustCommand() *cobra.Command {
 		Short: "Say that the clock is right, though the broker knows of a later time",
 		Args:  onlyFlags,
 	}
-	return m.uplinkLeaf(c, func(ctx context.Context, f *uplinkFlags, _ []string) error {
-		if err := f.post(ctx, "trust-clock", admin.UplinkRequest{}, nil); err != nil {
+	return m.adminCommand(c, func(ctx context.Context, client *adminClient, _ []string) error {
+		if err := client.PostUplink(ctx, "trust-clock", admin.UplinkRequest{}, nil); err != nil {
 			return err
 		}
 		fmt.Fprintln(m.Stdout, "the clock is believed")
@@ -164,9 +159,9 @@ func (m *Main) uplinkRoutesCommand() *cobra.Command {
 		Args:  onlyFlags,
 	}
 	c.AddCommand(m.routesDeleteCommand())
-	return m.uplinkLeaf(c, func(ctx context.Context, f *uplinkFlags, _ []string) error {
+	return m.adminCommand(c, func(ctx context.Context, client *adminClient, _ []string) error {
 		var r admin.UplinkRoutes
-		if err := f.ask(ctx, http.MethodGet, "routes", nil, &r); err != nil {
+		if err := client.GetUplink(ctx, "routes", &r); err != nil {
 			return err
 		}
 		table(m.Stdout, "", routeRows(r.Routes))
@@ -191,9 +186,9 @@ func (m *Main) routesDeleteCommand() *cobra.Command {
 			"can go on if it comes back. This removes its subscriptions. A route of that name then begins at the earliest message.",
 		Args: exactlyOne("ROUTE"),
 	}
-	return m.uplinkLeaf(c, func(ctx context.Context, f *uplinkFlags, args []string) error {
+	return m.adminCommand(c, func(ctx context.Context, client *adminClient, args []string) error {
 		var r admin.UplinkFormer
-		if err := f.post(ctx, "forget", admin.UplinkRequest{Route: args[0]}, &r); err != nil {
+		if err := client.PostUplink(ctx, "forget", admin.UplinkRequest{Route: args[0]}, &r); err != nil {
 			return err
 		}
 		fmt.Fprintf(m.Stdout, "route %s: forgotten, with %s (%s) in %s\n", r.Name, count(int(r.Messages), "message"), roughSize(r.Bytes), count(r.Topics, "topic"))

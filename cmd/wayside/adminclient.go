@@ -1,0 +1,158 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"time"
+
+	"wayside/edge/admin"
+)
+
+const (
+	// statusTimeout bounds a request that only reads state.
+	statusTimeout = 10 * time.Second
+	// uplinkTimeout bounds a control request. It is a little above the broker's own limit.
+	uplinkTimeout = 35 * time.Second
+	// maxStatus bounds a response in bytes. A status with a hundred topics takes a tenth of it.
+	maxStatus = 4 << 20
+)
+
+// adminClient sends requests to the admin API of a broker. Its errors are of type *exit.Error.
+type adminClient struct {
+	URL         string // base URL of the admin listener
+	credentials proof
+}
+
+// newAdminClient returns a client for the admin listener at url, which may be a bare HOST:PORT.
+func newAdminClient(url string, credentials proof) *adminClient {
+	if !strings.Contains(url, "://") {
+		url = "http://" + url
+	}
+	return &adminClient{URL: url, credentials: credentials}
+}
+
+// Do sends one request and returns the status code and the body. Statuses 401 and 403 are errors.
+func (c *adminClient) Do(ctx context.Context, method, path string, body io.Reader) (status int, raw []byte, err error) {
+	request, err := http.NewRequestWithContext(ctx, method, c.URL, body)
+	if err != nil || request.URL.Host == "" || !strings.HasPrefix(request.URL.Scheme, "http") {
+		return 0, nil, failed(exitUsage, "wrong usage", "--admin "+c.URL, "write http://HOST:PORT")
+	}
+	path, query, _ := strings.Cut(path, "?")
+	request.URL.Path, request.URL.RawQuery = strings.TrimSuffix(request.URL.Path, "/")+path, query
+	token, err := c.credentials.read()
+	if err != nil {
+		return 0, nil, err
+	}
+	if token != "" {
+		request.Header.Set("Authorization", "Bearer "+token)
+	}
+	trust, err := c.credentials.trust()
+	if err != nil {
+		return 0, nil, err
+	}
+	transport := &http.Transport{DisableKeepAlives: true, TLSClientConfig: trust}
+	response, err := (&http.Client{Transport: transport}).Do(request)
+	if err != nil {
+		return 0, nil, failed(exitUnreachable, "broker not reachable", c.URL, fmt.Sprintf("%v; is it running, and is this its listen.admin?", rootCause(err)))
+	}
+	defer response.Body.Close()
+	raw, err = io.ReadAll(io.LimitReader(response.Body, maxStatus+1))
+	if err == nil && len(raw) > maxStatus {
+		err = errors.New("the answer is too long")
+	}
+	if err != nil {
+		return 0, nil, failed(exitUnreachable, "no status of a Wayside", c.URL, err.Error())
+	}
+	if response.StatusCode == http.StatusUnauthorized || response.StatusCode == http.StatusForbidden {
+		return 0, nil, failed(exitFailed, "not let in by the broker", c.URL, fmt.Sprintf("it said %s; name a file with a superuser's token by --token-file", response.Status))
+	}
+	return response.StatusCode, raw, nil
+}
+
+// Status returns the broker's status document as JSON.
+func (c *adminClient) Status(ctx context.Context) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	defer cancel()
+	status, raw, err := c.Do(ctx, http.MethodGet, admin.StatusPath, nil)
+	if err == nil && status != http.StatusOK {
+		err = noWayside(c.URL, status)
+	}
+	return raw, err
+}
+
+// Call sends a control request and decodes the response into answer, unless answer is nil. If the
+// broker rejects the request, the error has one line for each line of its reason.
+func (c *adminClient) Call(ctx context.Context, method, path string, body []byte, answer any) error {
+	ctx, cancel := context.WithTimeout(ctx, uplinkTimeout)
+	defer cancel()
+	status, raw, err := c.Do(ctx, method, path, bytes.NewReader(body))
+	if err != nil {
+		return err
+	}
+	if status != http.StatusOK && status != http.StatusNoContent {
+		var refusal struct{ Reason string }
+		if json.Unmarshal(raw, &refusal) != nil || refusal.Reason == "" || status == http.StatusNotFound {
+			return noWayside(c.URL, status)
+		}
+		no := &fault{code: exitFailed}
+		if status == http.StatusUnprocessableEntity { // a configuration
+			no.code = exitUsage
+		}
+		for line := range strings.Lines(refusal.Reason) {
+			no.lines = append(no.lines, "refused by the broker: "+c.URL+": "+strings.TrimSpace(line))
+		}
+		return no
+	}
+	if answer == nil {
+		return nil
+	}
+	if err := json.Unmarshal(raw, answer); err != nil {
+		return failed(exitUnreachable, "no answer of a Wayside", c.URL, err.Error())
+	}
+	return nil
+}
+
+// Backup starts (POST), polls (GET) or cancels (DELETE) a backup and returns its status.
+func (c *adminClient) Backup(ctx context.Context, method string, body []byte) (s admin.BackupStatus, err error) {
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	defer cancel()
+	status, raw, err := c.Do(ctx, method, admin.BackupPath, bytes.NewReader(body))
+	if err != nil {
+		return s, err
+	}
+	if status != http.StatusOK {
+		var refusal struct{ Reason string }
+		if json.Unmarshal(raw, &refusal) != nil || refusal.Reason == "" || status == http.StatusNotFound {
+			return s, noWayside(c.URL, status)
+		}
+		return s, failed(exitFailed, "the broker makes no backup", c.URL, refusal.Reason)
+	}
+	if err := json.Unmarshal(raw, &s); err != nil {
+		return s, failed(exitUnreachable, "no status of a Wayside", c.URL, err.Error())
+	}
+	return s, nil
+}
+
+// GetUplink calls a GET endpoint of the uplink API. path is relative to that API.
+func (c *adminClient) GetUplink(ctx context.Context, path string, answer any) error {
+	return c.Call(ctx, http.MethodGet, admin.UplinkPath+"/"+path, nil, answer)
+}
+
+// PostUplink calls a POST endpoint of the uplink API with request as the JSON body.
+func (c *adminClient) PostUplink(ctx context.Context, path string, request, answer any) error {
+	body, err := json.Marshal(request)
+	if err != nil {
+		return failed(exitFailed, "cannot ask the broker", c.URL, err.Error())
+	}
+	return c.Call(ctx, http.MethodPost, admin.UplinkPath+"/"+path, body, answer)
+}
+
+func noWayside(url string, status int) error {
+	return failed(exitUnreachable, "no Wayside answers", url, fmt.Sprintf("it said %d %s", status, http.StatusText(status)))
+}
