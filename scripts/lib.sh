@@ -34,7 +34,6 @@ usage() {
 # debian_package COMMAND prints the name of the Debian package that provides a command.
 debian_package() {
   case $1 in
-    dpkg-deb) echo dpkg ;;
     gcc) echo build-essential ;;
     ip) echo iproute2 ;;
     java | javac) echo openjdk-17-jdk-headless ;;
@@ -65,7 +64,8 @@ need() {
 # go_tool NAME prints the pinned package path of a development tool that is kept out of go.mod.
 go_tool() {
   case $1 in
-    staticcheck) echo honnef.co/go/tools/cmd/staticcheck@v0.8.2 ;;
+    golangci-lint) echo github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0 ;;
+    nfpm) echo github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.48.0 ;;
     govulncheck) echo golang.org/x/vuln/cmd/govulncheck@v1.9.0 ;;
     nats-server) echo github.com/nats-io/nats-server/v2@v2.15.2 ;;
   esac

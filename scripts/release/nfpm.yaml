@@ -1,0 +1,34 @@
+# The Debian package, built by scripts/release/package. Sources are relative to its staging directory.
+name: wayside
+arch: ${ARCH}
+version: ${VERSION}
+version_schema: none
+section: net
+priority: optional
+maintainer: Wayside <wayside@localhost>
+description: |
+  store-and-forward message broker for edge devices
+  Wayside accepts messages from unmodified Apache Pulsar clients, syncs them to
+  disk before acknowledging them, and forwards them to a Pulsar cluster, through
+  outages and power cuts.
+depends: [systemd (>= 247), init-system-helpers]
+recommends: [ca-certificates]
+umask: 0o022
+deb:
+  compression: xz
+scripts:
+  postinstall: debian/postinst
+  preremove: debian/prerm
+  postremove: debian/postrm
+contents:
+  - {src: wayside, dst: /usr/bin/wayside}
+  - {src: configs/wayside.yaml, dst: /etc/wayside/wayside.yaml, type: config}
+  - {src: debian/wayside.service, dst: /usr/lib/systemd/system/wayside.service}
+  - {src: debian/sysusers.conf, dst: /usr/lib/sysusers.d/wayside.conf}
+  - {src: man/*.gz, dst: /usr/share/man/man1/}
+  - {src: completion.bash, dst: /usr/share/bash-completion/completions/wayside}
+  - {src: completion.zsh, dst: /usr/share/zsh/vendor-completions/_wayside}
+  - {src: completion.fish, dst: /usr/share/fish/vendor_completions.d/wayside.fish}
+  - {src: changelog.gz, dst: /usr/share/doc/wayside/changelog.gz}
+  - {src: configs/gateway.yaml, dst: /usr/share/doc/wayside/gateway.yaml}
+  - {src: THIRD_PARTY_NOTICES.txt, dst: /usr/share/doc/wayside/THIRD_PARTY_NOTICES.txt}
