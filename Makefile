@@ -1,7 +1,7 @@
 # Each target calls a script in scripts/. The header of each script documents its arguments and settings.
 
 .DEFAULT_GOAL := help
-.PHONY: run build test test-all nightly dist lint fuzz crash conformance differ dashboard bench gen cover help
+.PHONY: run build test test-all nightly dist lint fuzz crash conformance differential dashboard bench gen cover help
 
 run: ## start a broker and simulated sensors; needs only Go
 	@scripts/dev/playground
@@ -21,7 +21,7 @@ nightly: build ## run the full crash, uplink, differential, soak and fuzz tests 
 dist: ## build reproducible binaries, Debian packages and checksums for every platform
 	@scripts/release/dist
 
-lint: ## run gofmt, go vet, staticcheck and shellcheck
+lint: ## run golangci-lint and shellcheck
 	@scripts/ci/lint
 
 fuzz: ## run every fuzz target for FUZZTIME (10m)
@@ -33,7 +33,7 @@ crash: build ## kill the broker at random moments, ROUNDS (20) times; SEED=N rep
 conformance: build ## run the official Python, Java, Node.js and Go clients against the built broker
 	@scripts/e2e/clients/run
 
-differ: build ## compare the built broker with a real Pulsar, frame by frame
+differential: build ## compare the built broker with a real Pulsar, frame by frame
 	@scripts/e2e/differential/run
 
 dashboard: build ## test the dashboard in a headless browser; PICTURES=DIR keeps the screenshots
@@ -42,7 +42,7 @@ dashboard: build ## test the dashboard in a headless browser; PICTURES=DIR keeps
 bench: build ## compare publish rates with a null broker and NATS JetStream; see scripts/bench/run for more
 	@scripts/bench/run
 
-gen: ## regenerate the protobuf code and the configuration reference
+gen: ## regenerate the protobuf code and the reference pages
 	@scripts/dev/gen
 
 cover: ## report test coverage
