@@ -30,7 +30,7 @@ fuzz: ## run every fuzz target for FUZZTIME (10m)
 crash: build ## kill the broker at random moments, ROUNDS (20) times; SEED=N repeats a run
 	@scripts/e2e/crash/run $(or $(ROUNDS),20) $(SEED)
 
-conformance: build ## run the official Python, Java, Node.js and Go clients against the built broker
+conformance: build ## run the Python, Java, Node.js and Go clients against the built broker
 	@scripts/e2e/clients/run
 
 differential: build ## compare the built broker with a real Pulsar, frame by frame

@@ -16,8 +16,8 @@ public class Sensor {
         long count = args.length > 1 ? Long.parseLong(args[1]) : Long.MAX_VALUE;
         Random random = new Random();
         try (PulsarClient client = PulsarClient.builder().serviceUrl(url).build()) {
-            // Without a time-out a reading waits for a broker that restarts. With topics.deduplication the
-            // broker knows by the producer's name which readings it has already.
+            // Disable the send timeout so that sends survive a broker restart. With topics.deduplication,
+            // a fixed producer name lets the broker discard resent messages.
             Producer<byte[]> producer = client.newProducer().topic("temperature").producerName("boiler-java")
                     .sendTimeout(0, TimeUnit.SECONDS).create();
             for (long i = 0; i < count; i++) {

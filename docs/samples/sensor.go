@@ -17,7 +17,7 @@ import (
 )
 
 func main() {
-	url := flag.String("url", "pulsar://localhost:6650", "of the broker")
+	url := flag.String("url", "pulsar://localhost:6650", "broker URL")
 	count := flag.Int("n", -1, "readings; without end if below 0")
 	flag.Parse()
 	if err := sense(*url, *count); err != nil {
@@ -31,8 +31,8 @@ func sense(url string, count int) error {
 		return err
 	}
 	defer client.Close()
-	// Without a time-out a reading waits for a broker that restarts. With topics.deduplication the
-	// broker knows by the producer's name which readings it has already.
+	// Disable the send timeout so that sends survive a broker restart. With topics.deduplication,
+	// a fixed producer name lets the broker discard resent messages.
 	producer, err := client.CreateProducer(pulsar.ProducerOptions{Topic: "temperature", Name: "boiler-go", SendTimeout: -1})
 	if err != nil {
 		return err

@@ -16,8 +16,8 @@ count = int(sys.argv[2]) if len(sys.argv) > 2 else None
 
 client = pulsar.Client(url, logger=pulsar.ConsoleLogger(pulsar.LoggerLevel.Warn))
 try:
-    # Without a time-out a reading waits for a broker that restarts. With topics.deduplication the
-    # broker knows by the producer's name which readings it has already.
+    # Disable the send timeout so that sends survive a broker restart. With topics.deduplication,
+    # a fixed producer name lets the broker discard resent messages.
     producer = client.create_producer("temperature", producer_name="boiler-python", send_timeout_millis=0)
     for _ in itertools.islice(itertools.count(), count):
         reading = json.dumps({"celsius": round(random.gauss(60, 2), 1)})

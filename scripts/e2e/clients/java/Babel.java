@@ -9,11 +9,11 @@ import java.util.stream.Stream;
 import org.apache.pulsar.client.api.*;
 
 /**
- * What BabelQueue's Java transport does: jobs in JSON envelopes that properties tell of, on a Shared subscription where
- * what fails is negatively acknowledged, until the client itself moves it to .dlq.
+ * Tests the usage patterns of BabelQueue's Java transport: jobs in JSON envelopes on a Shared subscription, with
+ * negative acknowledgements for failed jobs and the client's dead letter policy.
  *
- * As a program of its own, Babel pulsar://HOST:PORT QUEUE, it is one worker to be ended from outside: it prints a line
- * when it begins a job and one when it has done it, and stays in a job that says so.
+ * <p>Run as "Babel pulsar://HOST:PORT QUEUE", it is a single worker for the test to kill. It prints a line when it
+ * starts and finishes each job, and blocks in job 6.
  */
 class Babel extends Broker {
     static final String JOB = "urn:babel:meter:read", NAME = "babelqueue";
@@ -22,16 +22,16 @@ class Babel extends Broker {
     Babel(String url, String admin) throws PulsarClientException { super(url, admin); }
 
     void addTo(Map<String, Conform.Body> checks) {
-        checks.put("BabelQueue: a job arrives as it was published, and its properties tell of it", this::envelope);
-        checks.put("BabelQueue: a failing job comes again, its redelivery count as attempts", this::failing);
-        checks.put("BabelQueue: the larger of bq-attempts and the redelivery count is told", this::larger);
-        checks.put("BabelQueue: a job published again with bq-attempts counted up, then in .dlq", this::republished);
-        checks.put("BabelQueue: after the last attempt the client moves a job to .dlq, whole", this::dead);
-        checks.put("BabelQueue: delayed jobs, none early, none of them in the way", this::delayed);
-        checks.put("BabelQueue: poison ends in .dlq as it came, and does not stop the rest", this::poison);
-        checks.put("BabelQueue: jobs that nobody knows, with somebody to tell and without", this::unknown);
-        checks.put("BabelQueue: two workers share a queue, each job once, and one alone goes on", this::two);
-        checks.put("BabelQueue: a worker closed, and one killed, in the middle of a job", this::restart);
+        checks.put("BabelQueue: a job arrives unchanged with its properties", this::envelope);
+        checks.put("BabelQueue: a failed job is redelivered with the redelivery count as attempts", this::failing);
+        checks.put("BabelQueue: attempts is the larger of bq-attempts and the redelivery count", this::larger);
+        checks.put("BabelQueue: a republished job increments bq-attempts and is then dead-lettered", this::republished);
+        checks.put("BabelQueue: the client dead-letters a job after the last attempt", this::dead);
+        checks.put("BabelQueue: delayed jobs are not early and do not block others", this::delayed);
+        checks.put("BabelQueue: poison messages are dead-lettered unchanged and do not block others", this::poison);
+        checks.put("BabelQueue: unknown jobs, with and without a fallback handler", this::unknown);
+        checks.put("BabelQueue: two workers process each job once, and one continues alone", this::two);
+        checks.put("BabelQueue: a job is redelivered after its worker is closed or killed", this::restart);
     }
 
     /** The fields of an envelope that the checks look at; data is a number. */
@@ -44,7 +44,7 @@ class Babel extends Broker {
             return new Envelope(job, "trace-" + data, data, UUID.randomUUID().toString(), queue, 0);
         }
 
-        /** The envelope of a body, or null if it is none. */
+        /** Parses a body, or returns null if it is not an envelope. */
         static Envelope of(String body) {
             Matcher m = BODY.matcher(body);
             if (!m.matches()) return null;
@@ -67,7 +67,7 @@ class Babel extends Broker {
 
     interface Handler { void handle(Envelope e) throws Exception; }
 
-    /** One consumer with its handlers, settling as BabelQueue does: acknowledged when done, negatively when not. */
+    /** A consumer with its handlers. Like BabelQueue, it acknowledges finished jobs and negatively acknowledges failed ones. */
     static class Worker {
         final Consumer<byte[]> consumer;
         final Map<String, Handler> handlers = new HashMap<>();
@@ -99,7 +99,7 @@ class Babel extends Broker {
         }
 
         void work(int count) throws PulsarClientException {
-            for (int i = 0; i < count; i++) same("message " + i + " of " + count, true, poll(10_000));
+            for (int i = 0; i < count; i++) assertEqual("message " + i + " of " + count, true, poll(10_000));
         }
 
         void run(BooleanSupplier on) {
@@ -117,8 +117,8 @@ class Babel extends Broker {
             .negativeAckRedeliveryDelay(NACK_MILLIS, TimeUnit.MILLISECONDS);
     }
 
-    /** Options of a worker whose messages the client moves to .dlq after so many redeliveries. */
-    ConsumerBuilder<byte[]> mortal(String queue, int redeliveries) {
+    /** Returns the options of a worker that dead-letters a message after the given number of redeliveries. */
+    ConsumerBuilder<byte[]> withDeadLetters(String queue, int redeliveries) {
         return options(client, queue).deadLetterPolicy(DeadLetterPolicy.builder().maxRedeliverCount(redeliveries)
             .deadLetterTopic(queue + ".dlq").initialSubscriptionName(NAME).build());
     }
@@ -137,20 +137,20 @@ class Babel extends Broker {
         return m.find() ? Long.parseLong(m.group(1)) : -1;
     }
 
-    void emptied(String queue) throws InterruptedException { settles("backlog of " + queue, 0, () -> backlogOf(queue)); }
+    void awaitEmpty(String queue) throws InterruptedException { awaitEqual("backlog of " + queue, 0, () -> backlogOf(queue)); }
 
     void envelope(String topic) throws Exception {
-        Consumer<byte[]> witness = consumer(topic, SubscriptionType.Exclusive).subscribe();
+        Consumer<byte[]> observer = consumer(topic, SubscriptionType.Exclusive).subscribe();
         List<Envelope> seen = new ArrayList<>();
         Worker w = new Worker(options(client, topic), seen::add);
         Envelope sent = send(producer(topic), Envelope.make(JOB, 1, topic), 0);
         w.work(1);
-        Message<byte[]> m = take(witness, 1, true).get(0);
-        same("properties", sent.properties(), m.getProperties());
-        same("body", sent, Envelope.of(text(m)));
-        same("what the handler had", List.of(sent), seen);
-        same("errors", List.of(), w.errors);
-        emptied(topic);
+        Message<byte[]> m = take(observer, 1, true).get(0);
+        assertEqual("properties", sent.properties(), m.getProperties());
+        assertEqual("body", sent, Envelope.of(text(m)));
+        assertEqual("handler input", List.of(sent), seen);
+        assertEqual("errors", List.of(), w.errors);
+        awaitEmpty(topic);
     }
 
     void failing(String topic) throws Exception {
@@ -162,10 +162,10 @@ class Babel extends Broker {
         Producer<byte[]> p = producer(topic);
         for (int n = 0; n < 3; n++) send(p, Envelope.make(JOB, n, topic), 0);
         w.work(6);
-        same("attempts", List.of("0:0", "1:0", "1:1", "1:2", "1:3", "2:0"), sorted(seen));
-        same("errors", List.of("not yet", "not yet", "not yet"), w.errors);
-        emptied(topic);
-        nothingMore(w.consumer, 2 * NACK_MILLIS);
+        assertEqual("attempts", List.of("0:0", "1:0", "1:1", "1:2", "1:3", "2:0"), sorted(seen));
+        assertEqual("errors", List.of("not yet", "not yet", "not yet"), w.errors);
+        awaitEmpty(topic);
+        assertNoMessage(w.consumer, 2 * NACK_MILLIS);
     }
 
     void larger(String topic) throws Exception {
@@ -176,12 +176,12 @@ class Babel extends Broker {
         });
         send(producer(topic), Envelope.make(JOB, 1, topic).with(2), 0);
         w.work(4);
-        same("attempts", List.of(2, 2, 2, 3), seen);
-        emptied(topic);
+        assertEqual("attempts", List.of(2, 2, 2, 3), seen);
+        awaitEmpty(topic);
     }
 
     void republished(String topic) throws Exception {
-        Consumer<byte[]> witness = consumer(topic, SubscriptionType.Exclusive).subscribe();
+        Consumer<byte[]> observer = consumer(topic, SubscriptionType.Exclusive).subscribe();
         Consumer<byte[]> letters = consumer(topic + ".dlq", SubscriptionType.Exclusive).subscribe();
         Producer<byte[]> p = producer(topic), dead = producer(topic + ".dlq");
         List<Integer> seen = new ArrayList<>();
@@ -191,19 +191,19 @@ class Babel extends Broker {
         });
         Envelope sent = send(p, Envelope.make(JOB, 1, topic), 0);
         w.work(3);
-        same("attempts", List.of(0, 1, 2), seen);
-        List<Message<byte[]>> all = take(witness, 3, true);
+        assertEqual("attempts", List.of(0, 1, 2), seen);
+        List<Message<byte[]>> all = take(observer, 3, true);
         all.addAll(take(letters, 1, true));
-        same("bodies", IntStream.range(0, 4).mapToObj(sent::with).toList(), all.stream().map(m -> Envelope.of(text(m))).toList());
-        same("properties", IntStream.range(0, 4).mapToObj(n -> sent.with(n).properties()).toList(),
+        assertEqual("bodies", IntStream.range(0, 4).mapToObj(sent::with).toList(), all.stream().map(m -> Envelope.of(text(m))).toList());
+        assertEqual("properties", IntStream.range(0, 4).mapToObj(n -> sent.with(n).properties()).toList(),
             all.stream().map(Message::getProperties).toList());
-        emptied(topic);
-        nothingMore(letters, 300);
+        awaitEmpty(topic);
+        assertNoMessage(letters, 300);
     }
 
     void dead(String topic) throws Exception {
         List<Integer> seen = new ArrayList<>();
-        Worker w = new Worker(mortal(topic, 2), e -> {
+        Worker w = new Worker(withDeadLetters(topic, 2), e -> {
             seen.add(e.attempts());
             throw new Exception("broken");
         });
@@ -211,17 +211,17 @@ class Babel extends Broker {
         Envelope sent = Envelope.make(JOB, 1, topic);
         MessageId id = p.newMessage().key("k").value(sent.body().getBytes(StandardCharsets.UTF_8)).properties(sent.properties()).send();
         w.work(3);
-        nothingMore(w.consumer, 2 * NACK_MILLIS);
-        same("attempts", List.of(0, 1, 2), seen);
-        emptied(topic);
-        Consumer<byte[]> letters = options(client, topic + ".dlq").subscribe(); // a subscription that the client has begun
+        assertNoMessage(w.consumer, 2 * NACK_MILLIS);
+        assertEqual("attempts", List.of(0, 1, 2), seen);
+        awaitEmpty(topic);
+        Consumer<byte[]> letters = options(client, topic + ".dlq").subscribe(); // the client has created this subscription
         Message<byte[]> m = take(letters, 1, true).get(0);
         Map<String, String> want = new TreeMap<>(sent.properties());
         want.putAll(Map.of("REAL_TOPIC", "persistent://public/default/" + topic, "REAL_SUBSCRIPTION", NAME,
-            "ORIGIN_MESSAGE_ID", id.toString(), "ORIGIN_MESSAGE_IDY_TIME", id.toString())); // both names are the client's
-        same("properties", want, new TreeMap<>(m.getProperties()));
-        same("body and key", Arrays.asList(sent, "k"), Arrays.asList(Envelope.of(text(m)), m.getKey()));
-        emptied(topic + ".dlq");
+            "ORIGIN_MESSAGE_ID", id.toString(), "ORIGIN_MESSAGE_IDY_TIME", id.toString())); // the client sets both names
+        assertEqual("properties", want, new TreeMap<>(m.getProperties()));
+        assertEqual("body and key", Arrays.asList(sent, "k"), Arrays.asList(Envelope.of(text(m)), m.getKey()));
+        awaitEmpty(topic + ".dlq");
     }
 
     void delayed(String topic) throws Exception {
@@ -238,17 +238,17 @@ class Babel extends Broker {
             sent.put(delay, System.currentTimeMillis());
             send(p, Envelope.make(JOB, delay, topic), delay);
         }
-        same("backlog before they are due", 3L, backlogOf(topic));
+        assertEqual("backlog before they are due", 3L, backlogOf(topic));
         w.work(4);
-        same("early", List.of(), early);
-        same("order, and what came again", List.of("0:0", "600:0", "2000:0", "600:1"), Stream.of(first, again).flatMap(List::stream).toList());
-        emptied(topic);
+        assertEqual("early", List.of(), early);
+        assertEqual("order and redeliveries", List.of("0:0", "600:0", "2000:0", "600:1"), Stream.of(first, again).flatMap(List::stream).toList());
+        awaitEmpty(topic);
     }
 
     void poison(String topic) throws Exception {
         Consumer<byte[]> letters = consumer(topic + ".dlq", SubscriptionType.Exclusive).subscribe();
         List<Integer> seen = new ArrayList<>();
-        Worker w = new Worker(mortal(topic, 1), e -> seen.add(e.data()));
+        Worker w = new Worker(withDeadLetters(topic, 1), e -> seen.add(e.data()));
         Producer<byte[]> p = producer(topic);
         List<byte[]> poison = List.of("not JSON".getBytes(), new byte[] {-1, -2, 0, '{'}, "{\"data\":{}}".getBytes(), new byte[0]);
         for (int n = 0; n < poison.size(); n++) {
@@ -256,32 +256,32 @@ class Babel extends Broker {
             p.newMessage().value(poison.get(n)).property("bq-job", JOB).send();
         }
         w.work(3 * poison.size());
-        same("jobs done", List.of(0, 1, 2, 3), seen);
-        same("errors", Collections.nCopies(2 * poison.size(), "no envelope"), w.errors);
+        assertEqual("jobs done", List.of(0, 1, 2, 3), seen);
+        assertEqual("errors", Collections.nCopies(2 * poison.size(), "no envelope"), w.errors);
         List<String> got = new ArrayList<>();
         for (Message<byte[]> m : take(letters, poison.size(), true)) got.add(Arrays.toString(m.getData()) + m.getProperty("bq-job"));
-        same("letters", sorted(poison.stream().map(b -> Arrays.toString(b) + JOB).toList()), sorted(got));
-        emptied(topic);
-        nothingMore(letters, 300);
+        assertEqual("letters", sorted(poison.stream().map(b -> Arrays.toString(b) + JOB).toList()), sorted(got));
+        awaitEmpty(topic);
+        assertNoMessage(letters, 300);
     }
 
     void unknown(String topic) throws Exception {
-        List<String> told = new ArrayList<>();
-        Worker w = new Worker(mortal(topic, 1), e -> told.add("known " + e.data()));
+        List<String> handled = new ArrayList<>();
+        Worker w = new Worker(withDeadLetters(topic, 1), e -> handled.add("known " + e.data()));
         Producer<byte[]> p = producer(topic);
         send(p, Envelope.make("urn:babel:meter:other", 1, topic), 0);
         send(p, Envelope.make(JOB, 2, topic), 0);
         w.work(3);
-        nothingMore(w.consumer, 2 * NACK_MILLIS);
-        same("errors", List.of("unknown urn:babel:meter:other", "unknown urn:babel:meter:other"), w.errors);
+        assertNoMessage(w.consumer, 2 * NACK_MILLIS);
+        assertEqual("errors", List.of("unknown urn:babel:meter:other", "unknown urn:babel:meter:other"), w.errors);
         Message<byte[]> letter = take(options(client, topic + ".dlq").subscribe(), 1, true).get(0);
-        same("in .dlq", "urn:babel:meter:other", letter.getProperty("bq-job"));
-        w.unknown = e -> told.add("unknown " + e.data());
+        assertEqual("in .dlq", "urn:babel:meter:other", letter.getProperty("bq-job"));
+        w.unknown = e -> handled.add("unknown " + e.data());
         send(p, Envelope.make("urn:babel:meter:other", 3, topic), 0);
         w.work(1);
-        same("told", List.of("known 2", "unknown 3"), told);
-        emptied(topic);
-        emptied(topic + ".dlq");
+        assertEqual("handled", List.of("known 2", "unknown 3"), handled);
+        awaitEmpty(topic);
+        awaitEmpty(topic + ".dlq");
     }
 
     void two(String topic) throws Exception {
@@ -301,20 +301,20 @@ class Babel extends Broker {
         Producer<byte[]> p = producer(topic);
         for (int n = 0; n < 40; n++) send(p, Envelope.make(JOB, n, topic), 0);
         threads.values().forEach(Thread::start);
-        settles("jobs done", 40, () -> (long) done.get("a").size() + done.get("b").size());
-        same("each once", IntStream.range(0, 40).boxed().toList(), done.values().stream().flatMap(Queue::stream).sorted().toList());
-        same("both had work", true, !done.get("a").isEmpty() && !done.get("b").isEmpty());
+        awaitEqual("jobs done", 40, () -> (long) done.get("a").size() + done.get("b").size());
+        assertEqual("each once", IntStream.range(0, 40).boxed().toList(), done.values().stream().flatMap(Queue::stream).sorted().toList());
+        assertEqual("both had work", true, !done.get("a").isEmpty() && !done.get("b").isEmpty());
         working.remove("a");
         threads.get("a").join(10_000);
-        clients.get("a").closeAsync(); // it takes its threads two seconds to end, which nobody needs to wait for
+        clients.get("a").closeAsync(); // closing takes two seconds
         done.get("b").clear();
         for (int n = 40; n < 50; n++) send(p, Envelope.make(JOB, n, topic), 0);
-        settles("jobs done by the other", 10, () -> (long) done.get("b").size());
-        same("each once, in order", IntStream.range(40, 50).boxed().toList(), List.copyOf(done.get("b")));
+        awaitEqual("jobs done by the other", 10, () -> (long) done.get("b").size());
+        assertEqual("each once, in order", IntStream.range(40, 50).boxed().toList(), List.copyOf(done.get("b")));
         working.remove("b");
         threads.get("b").join(10_000);
         clients.get("b").closeAsync();
-        emptied(topic);
+        awaitEmpty(topic);
     }
 
     void restart(String topic) throws Exception {
@@ -324,17 +324,17 @@ class Babel extends Broker {
         PulsarClient first = connect();
         Worker w = new Worker(options(first, topic), e -> seen.add(e.data() + ":" + e.attempts()));
         w.work(3);
-        same("taken, not done", 3, Envelope.of(text(take(w.consumer, 1, false).get(0))).data());
+        assertEqual("taken, not done", 3, Envelope.of(text(take(w.consumer, 1, false).get(0))).data());
         w.consumer.close();
         first.closeAsync();
-        same("of the killed one", List.of("done 3", "done 4", "done 5", "begin 6"), killed(topic));
+        assertEqual("of the killed one", List.of("done 3", "done 4", "done 5", "begin 6"), killed(topic));
         Worker last = new Worker(options(client, topic), e -> seen.add(e.data() + ":" + e.attempts()));
         last.work(4);
-        same("done by the first and the last, all at the first attempt", Stream.of(0, 1, 2, 6, 7, 8, 9).map(n -> n + ":0").toList(), seen);
-        emptied(topic);
+        assertEqual("done by the first and the last, all at the first attempt", Stream.of(0, 1, 2, 6, 7, 8, 9).map(n -> n + ":0").toList(), seen);
+        awaitEmpty(topic);
     }
 
-    /** What a worker in a process of its own has to say until it is killed in job 6, without the beginnings of the jobs that it did. */
+    /** Runs a worker process, kills it in job 6, and returns its "done" lines and the "begin" line of that job. */
     List<String> killed(String topic) throws Exception {
         Process worker = new ProcessBuilder(System.getProperty("java.home") + "/bin/java", "-Xmx128m", "-XX:TieredStopAtLevel=1", "-cp",
             System.getProperty("java.class.path"), "Babel", url, topic).redirectError(ProcessBuilder.Redirect.DISCARD).start();
@@ -343,7 +343,7 @@ class Babel extends Broker {
             for (String line; !lines.contains("begin 6") && (line = out.readLine()) != null; ) {
                 if (line.startsWith("done") || line.equals("begin 6")) lines.add(line);
             }
-            settles("backlog when what it has done is acknowledged", 4, () -> backlogOf(topic));
+            awaitEqual("backlog after the finished jobs are acknowledged", 4, () -> backlogOf(topic));
         } finally {
             worker.destroyForcibly().waitFor(10, TimeUnit.SECONDS);
         }

@@ -16,7 +16,7 @@ import java.util.regex.Pattern;
 import java.util.stream.IntStream;
 import org.apache.pulsar.client.api.*;
 
-/** One broker under test, with the few things that every check does with it. */
+/** The broker under test, with helpers for the checks. */
 class Broker {
     final String url, admin;
     final HttpClient http = HttpClient.newHttpClient();
@@ -32,18 +32,18 @@ class Broker {
         Unexpected(String what) { super(what); }
     }
 
-    static void same(String what, Object want, Object got) {
-        if (!Objects.equals(want, got)) throw new Unexpected(what + ": expected " + want + ", saw " + got);
+    static void assertEqual(String what, Object want, Object got) {
+        if (!Objects.equals(want, got)) throw new Unexpected(what + ": expected " + want + ", got " + got);
     }
 
-    static void refused(String what, Class<? extends Exception> error, Callable<?> call) {
+    static void assertRefused(String what, Class<? extends Exception> error, Callable<?> call) {
         try {
             call.call();
         } catch (Exception e) {
             if (error.isInstance(e)) return;
-            throw new Unexpected(what + ": expected " + error.getSimpleName() + ", saw " + e);
+            throw new Unexpected(what + ": expected " + error.getSimpleName() + ", got " + e);
         }
-        throw new Unexpected(what + ": expected a refusal, saw success");
+        throw new Unexpected(what + ": expected an error, got success");
     }
 
     PulsarClient connect() throws PulsarClientException {
@@ -83,23 +83,23 @@ class Broker {
         List<Message<byte[]>> out = new ArrayList<>();
         while (out.size() < count) {
             Message<byte[]> m = c.receive(30, TimeUnit.SECONDS);
-            if (m == null) throw new Unexpected("expected " + count + " messages, saw " + texts(out));
+            if (m == null) throw new Unexpected("expected " + count + " messages, got " + texts(out));
             if (ack) c.acknowledge(m);
             out.add(m);
         }
         return out;
     }
 
-    /** Receives until nothing has come for half a second. */
+    /** Receives until no message has arrived for half a second. */
     static List<Message<byte[]>> drain(Consumer<byte[]> c, boolean ack) throws Exception {
         List<Message<byte[]>> out = new ArrayList<>();
         for (Message<byte[]> m; (m = c.receive(500, TimeUnit.MILLISECONDS)) != null; out.add(m)) if (ack) c.acknowledge(m);
         return out;
     }
 
-    static void nothingMore(Consumer<byte[]> c, int millis) throws Exception {
+    static void assertNoMessage(Consumer<byte[]> c, int millis) throws Exception {
         Message<byte[]> m = c.receive(millis, TimeUnit.MILLISECONDS);
-        if (m != null) throw new Unexpected("expected no further message, saw " + text(m));
+        if (m != null) throw new Unexpected("expected no further message, got " + text(m));
     }
 
     static String text(Message<byte[]> m) { return new String(m.getData(), StandardCharsets.UTF_8); }
@@ -112,7 +112,7 @@ class Broker {
         return IntStream.range(from, to).mapToObj(i -> prefix + "-" + i).toList();
     }
 
-    /** The answer of the admin interface to one request, whatever its status. */
+    /** Sends an admin request and returns the response, whatever its status. */
     HttpResponse<String> call(String method, String path, String body) {
         URI at = URI.create(admin + path);
         HttpRequest request = HttpRequest.newBuilder(at).timeout(Duration.ofSeconds(10)).header("Content-Type", "application/json")
@@ -126,26 +126,26 @@ class Broker {
 
     HttpResponse<String> call(String method, String path) { return call(method, "/admin/v2/persistent/public/default/" + path, null); }
 
-    int ask(String method, String path, String body) { return call(method, path, body).statusCode(); }
+    int adminStatus(String method, String path, String body) { return call(method, path, body).statusCode(); }
 
-    void done(String method, String path, String body) {
-        same(method + " " + path, 204, ask(method, "/admin/v2/persistent/public/default/" + path, body));
+    void adminOK(String method, String path, String body) {
+        assertEqual(method + " " + path, 204, adminStatus(method, "/admin/v2/persistent/public/default/" + path, body));
     }
 
-    /** Makes a namespace with the policies, each a path below it and a body, and tells the beginning of its topics' names. */
+    /** Creates a namespace and returns its topic name prefix. Policies are pairs of a relative path and a request body. */
     String namespace(String name, String... policies) {
         String path = "/admin/v2/namespaces/public/" + name;
-        same("namespace " + name, 204, ask("PUT", path, null));
+        assertEqual("namespace " + name, 204, adminStatus("PUT", path, null));
         for (int i = 0; i < policies.length; i += 2) {
-            same("policy " + policies[i], 204, ask("POST", path + "/" + policies[i], policies[i + 1]));
+            assertEqual("policy " + policies[i], 204, adminStatus("POST", path + "/" + policies[i], policies[i + 1]));
         }
         return "persistent://public/" + name + "/";
     }
 
-    /** The topic's statistics as JSON text; each check looks for one thing in it. */
+    /** Returns the topic's statistics as JSON text. */
     String stats(String topic) {
         HttpResponse<String> answer = call("GET", topic + "/stats");
-        same("status of the statistics of " + topic, 200, answer.statusCode());
+        assertEqual("status of the statistics of " + topic, 200, answer.statusCode());
         return answer.body();
     }
 
@@ -154,10 +154,10 @@ class Broker {
         return m.find() ? Long.parseLong(m.group(1)) : -1;
     }
 
-    /** Waits for a figure that the broker brings up to date on its own time. */
-    static void settles(String what, long want, Supplier<Long> read) throws InterruptedException {
+    /** Polls a value that the broker updates asynchronously until it equals want. */
+    static void awaitEqual(String what, long want, Supplier<Long> read) throws InterruptedException {
         long end = System.nanoTime() + TimeUnit.SECONDS.toNanos(10), got;
         while ((got = read.get()) != want && System.nanoTime() < end) Thread.sleep(100);
-        same(what, want, got);
+        assertEqual(what, want, got);
     }
 }

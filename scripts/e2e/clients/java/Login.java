@@ -2,7 +2,7 @@ import java.util.concurrent.TimeUnit;
 import org.apache.pulsar.client.api.*;
 
 /**
- * The official Java client comes in by its certificate, and not without.
+ * Tests that the official Java client is accepted with a client certificate and rejected without one.
  *
  * <pre>java Login.java FOLDER TLS-HOST:PORT HTTPS-HOST:PORT</pre>
  *
@@ -12,11 +12,11 @@ public class Login {
     public static void main(String[] args) throws Exception {
         String certs = args[0] + "/certs/";
         for (String url : new String[] {"pulsar+ssl://" + args[1], "https://" + args[2]}) {
-            ClientBuilder nobody = PulsarClient.builder().serviceUrl(url).tlsTrustCertsFilePath(certs + "cacert.pem").enableTlsHostnameVerification(true);
-            meet(nobody.clone().authentication(AuthenticationFactory.TLS(certs + "client-cert.pem", certs + "client-key.pem")));
+            ClientBuilder anonymous = PulsarClient.builder().serviceUrl(url).tlsTrustCertsFilePath(certs + "cacert.pem").enableTlsHostnameVerification(true);
+            roundTrip(anonymous.clone().authentication(AuthenticationFactory.TLS(certs + "client-cert.pem", certs + "client-key.pem")));
             try {
-                meet(nobody.operationTimeout(5, TimeUnit.SECONDS));
-                throw new AssertionError("let in without a certificate at " + url);
+                roundTrip(anonymous.operationTimeout(5, TimeUnit.SECONDS));
+                throw new AssertionError("accepted without a certificate at " + url);
             } catch (PulsarClientException e) {
                 if (!e.getMessage().matches("(?s).*(not authorized|Forbidden).*")) {
                     throw e;
@@ -26,8 +26,8 @@ public class Login {
         System.out.println("java login: 4 passed, 0 failed");
     }
 
-    /** Has a message go there and back. */
-    static void meet(ClientBuilder how) throws PulsarClientException {
+    /** Publishes and consumes one message. */
+    static void roundTrip(ClientBuilder how) throws PulsarClientException {
         String topic = "persistent://private/auth/login-java";
         try (PulsarClient client = how.build()) {
             Consumer<byte[]> consumer = client.newConsumer().topic(topic).subscriptionName("s").subscribe();

@@ -2,29 +2,29 @@ import java.util.*;
 import java.util.concurrent.TimeUnit;
 import org.apache.pulsar.client.api.*;
 
-/** What the Java client does with readers, seeks into batches, table views and compacted topics. */
+/** Tests readers, seeks into batches, table views and compacted topics with the Java client. */
 class Reading extends Broker {
     Reading(String url, String admin) throws PulsarClientException { super(url, admin); }
 
     void addTo(Map<String, Conform.Body> checks) {
         checks.put("seek and start in the middle of a batch, inclusive or not", this::middleOfBatch);
-        checks.put("a reader knows whether there is more: on empty, batched and partitioned topics", this::more);
-        checks.put("a reader goes on where it was, and where it sought, when the topic was unloaded", this::keepsPlace);
-        checks.put("a topic is compacted by request: the last value of each key, none of those deleted", this::compacted);
-        checks.put("a table view has the last value of each key, and follows", this::table);
+        checks.put("hasMessageAvailable on empty, batched and partitioned topics", this::more);
+        checks.put("a reader keeps its position across an unload, also after a seek", this::keepsPosition);
+        checks.put("compaction keeps the last value of each key and removes deleted keys", this::compacted);
+        checks.put("a table view has the last value of each key and follows updates", this::table);
     }
 
     static List<String> rest(Reader<byte[]> r) throws Exception {
         List<String> out = new ArrayList<>();
         while (r.hasMessageAvailable()) {
             Message<byte[]> m = r.readNext(10, TimeUnit.SECONDS);
-            if (m == null) throw new Unexpected("expected a message, as it was announced, after " + out);
+            if (m == null) throw new Unexpected("hasMessageAvailable was true but no message arrived after " + out);
             out.add(text(m));
         }
         return out;
     }
 
-    /** Reads so many and no more. While it comes back to its topic, a reader cannot tell whether there is more. */
+    /** Reads exactly count messages. It avoids hasMessageAvailable, which is unreliable during a reconnect. */
     static List<String> read(Reader<byte[]> r, int count) throws Exception {
         List<String> out = new ArrayList<>();
         for (Message<byte[]> m; out.size() < count && (m = r.readNext(10, TimeUnit.SECONDS)) != null; ) out.add(text(m));
@@ -40,55 +40,55 @@ class Reading extends Broker {
         List<MessageId> ids = publishBatches(client.newProducer().topic(topic), numbered("m", 0, 20), 10);
         for (int i : new int[] {4, 9, 13}) {
             c.seek(ids.get(i));
-            same("sought " + i, numbered("m", i + 1, 20), texts(take(c, 19 - i, true)));
+            assertEqual("seek to " + i, numbered("m", i + 1, 20), texts(take(c, 19 - i, true)));
             inclusive.seek(ids.get(i));
-            same("sought " + i + ", inclusive", numbered("m", i, 20), texts(take(inclusive, 20 - i, true)));
-            try (Reader<byte[]> r = reader(topic, ids.get(i)).create()) { same("read from " + i, numbered("m", i + 1, 20), rest(r)); }
+            assertEqual("seek to " + i + ", inclusive", numbered("m", i, 20), texts(take(inclusive, 20 - i, true)));
+            try (Reader<byte[]> r = reader(topic, ids.get(i)).create()) { assertEqual("read from " + i, numbered("m", i + 1, 20), rest(r)); }
             try (Reader<byte[]> r = reader(topic, ids.get(i)).startMessageIdInclusive().create()) {
-                same("read from " + i + ", inclusive", numbered("m", i, 20), rest(r));
+                assertEqual("read from " + i + ", inclusive", numbered("m", i, 20), rest(r));
             }
         }
     }
 
     void more(String topic) throws Exception {
         try (Reader<byte[]> r = reader(topic, MessageId.earliest).create()) {
-            same("on an empty topic", false, r.hasMessageAvailable());
+            assertEqual("on an empty topic", false, r.hasMessageAvailable());
             publishBatches(client.newProducer().topic(topic), numbered("m", 0, 5), 5);
-            same("rest of a batch", numbered("m", 0, 5), rest(r));
+            assertEqual("rest of a batch", numbered("m", 0, 5), rest(r));
         }
-        try (Reader<byte[]> r = reader(topic, MessageId.latest).create()) { same("at the latest", List.of(), rest(r)); }
-        try (Reader<byte[]> r = reader(topic, MessageId.latest).startMessageIdInclusive().create()) { same("the latest, inclusive", List.of("m-4"), rest(r)); }
-        done("PUT", topic + "-p/partitions", "3");
+        try (Reader<byte[]> r = reader(topic, MessageId.latest).create()) { assertEqual("at the latest", List.of(), rest(r)); }
+        try (Reader<byte[]> r = reader(topic, MessageId.latest).startMessageIdInclusive().create()) { assertEqual("the latest, inclusive", List.of("m-4"), rest(r)); }
+        adminOK("PUT", topic + "-p/partitions", "3");
         try (Reader<byte[]> r = reader(topic + "-p", MessageId.earliest).create()) {
-            same("on empty partitions", false, r.hasMessageAvailable());
+            assertEqual("on empty partitions", false, r.hasMessageAvailable());
             for (int i = 0; i < 3; i++) publish(topic + "-p-partition-" + i, List.of("in " + i));
-            same("of all partitions", List.of("in 0", "in 1", "in 2"), sorted(rest(r)));
+            assertEqual("of all partitions", List.of("in 0", "in 1", "in 2"), sorted(rest(r)));
         }
     }
 
     void unload(String topic, Reader<byte[]> r) throws Exception {
-        done("PUT", topic + "/unload", null);
-        Thread.sleep(200); // the client is to notice that it was put out
-        settles("the reader is connected", 1, () -> r.isConnected() ? 1L : 0L);
+        adminOK("PUT", topic + "/unload", null);
+        Thread.sleep(200); // let the client notice the disconnect
+        awaitEqual("the reader is connected", 1, () -> r.isConnected() ? 1L : 0L);
     }
 
-    void keepsPlace(String topic) throws Exception {
+    void keepsPosition(String topic) throws Exception {
         List<MessageId> ids = publish(topic, numbered("m", 0, 5));
         Thread.sleep(20);
         long now = System.currentTimeMillis();
         Thread.sleep(20);
         publish(topic, numbered("m", 5, 10));
         try (Reader<byte[]> r = reader(topic, MessageId.earliest).create()) {
-            for (int i = 0; i < 3; i++) same("first ones", "m-" + i, text(r.readNext(10, TimeUnit.SECONDS)));
+            for (int i = 0; i < 3; i++) assertEqual("first ones", "m-" + i, text(r.readNext(10, TimeUnit.SECONDS)));
             unload(topic, r);
-            same("went on", numbered("m", 3, 10), read(r, 7));
+            assertEqual("resumed", numbered("m", 3, 10), read(r, 7));
             r.seek(ids.get(1));
             unload(topic, r);
-            same("went on where it sought", numbered("m", 2, 10), read(r, 8));
+            assertEqual("resumed at the seek position", numbered("m", 2, 10), read(r, 8));
             r.seek(now);
-            same("from a time", numbered("m", 5, 10), rest(r));
+            assertEqual("from a time", numbered("m", 5, 10), rest(r));
             r.seek(MessageId.latest);
-            same("from the latest", List.of(), rest(r));
+            assertEqual("from the latest", List.of(), rest(r));
         }
     }
 
@@ -107,15 +107,15 @@ class Reading extends Broker {
                 p.flush();
             }
         }
-        same("compaction", 204, call("PUT", topic + "/compaction").statusCode());
-        settles("compaction has succeeded", 1, () -> call("GET", topic + "/compaction").body().contains("SUCCESS") ? 1L : 0L);
+        assertEqual("compaction", 204, call("PUT", topic + "/compaction").statusCode());
+        awaitEqual("compaction has succeeded", 1, () -> call("GET", topic + "/compaction").body().contains("SUCCESS") ? 1L : 0L);
         List<String> want = List.of("m-9", "m-11", "m-9", "m-11", "again");
-        try (Reader<byte[]> r = reader(topic, MessageId.earliest).readCompacted(true).create()) { same("read compacted", want, rest(r)); }
+        try (Reader<byte[]> r = reader(topic, MessageId.earliest).readCompacted(true).create()) { assertEqual("read compacted", want, rest(r)); }
         Consumer<byte[]> c = consumer(topic, SubscriptionType.Exclusive).subscriptionName("compacted").readCompacted(true).subscribe();
-        same("consumed compacted", want, texts(take(c, 5, true)));
+        assertEqual("consumed compacted", want, texts(take(c, 5, true)));
         publish(topic, List.of("after"));
-        same("what came later", List.of("after"), texts(take(c, 1, true)));
-        same("all of it, for who wants all", 29, take(consumer(topic, SubscriptionType.Exclusive).subscribe(), 29, true).size());
+        assertEqual("later messages", List.of("after"), texts(take(c, 1, true)));
+        assertEqual("messages without readCompacted", 29, take(consumer(topic, SubscriptionType.Exclusive).subscribe(), 29, true).size());
     }
 
     void table(String topic) throws Exception {
@@ -123,14 +123,14 @@ class Reading extends Broker {
         for (int i = 0; i < 6; i++) p.newMessage().key("k" + i % 3).value(("m-" + i).getBytes()).send();
         p.newMessage().key("k1").value(null).send();
         try (TableView<byte[]> t = client.newTableView().topic(topic).create()) {
-            settles("keys", 2, () -> (long) t.size());
-            same("keys", Set.of("k0", "k2"), t.keySet());
-            same("value", "m-3", new String(t.get("k0")));
+            awaitEqual("keys", 2, () -> (long) t.size());
+            assertEqual("keys", Set.of("k0", "k2"), t.keySet());
+            assertEqual("value", "m-3", new String(t.get("k0")));
             p.newMessage().key("k2").value(null).send();
             p.newMessage().key("k3").value("more".getBytes()).send();
             p.newMessage().key("k0").value("new".getBytes()).send();
-            settles("new value", 1, () -> new String(t.get("k0")).equals("new") ? 1L : 0L);
-            same("keys later", Set.of("k0", "k3"), t.keySet());
+            awaitEqual("new value", 1, () -> new String(t.get("k0")).equals("new") ? 1L : 0L);
+            assertEqual("keys later", Set.of("k0", "k3"), t.keySet());
         }
     }
 }

@@ -3,27 +3,27 @@ import org.apache.pulsar.client.api.*;
 import org.apache.pulsar.client.api.schema.GenericRecord;
 import org.apache.pulsar.common.schema.*;
 
-/** What the Java client does with schemas. */
+/** Tests schemas with the Java client. */
 class Schemas extends Broker {
     Schemas(String url, String admin) throws PulsarClientException { super(url, admin); }
 
     public static class One { public String name; public int age; }
 
-    /** One, and more; in Java every field may be null, so that each reads the other. */
+    /** Adds a field to One. Java fields are nullable, so the two schemas are fully compatible. */
     public static class Two { public String name; public int age; public String town; }
 
     public static class Other { public String[] name; }
 
     void addTo(Map<String, Conform.Body> checks) {
-        checks.put("AVRO and JSON schemas evolve, and what does not fit is refused", this::evolve);
+        checks.put("AVRO and JSON schemas evolve, and incompatible ones are refused", this::evolve);
         checks.put("AUTO_CONSUME reads every version, AUTO_PRODUCE checks bytes", this::automatic);
-        checks.put("pairs of key and value, inline and separated", this::pairs);
+        checks.put("KeyValue schemas, inline and separated", this::pairs);
     }
 
     void evolve(String topic) throws Exception {
         evolve(topic + "-avro", Schema.AVRO(One.class), Schema.AVRO(Two.class), Schema.AVRO(Other.class));
         evolve(topic + "-json", Schema.JSON(One.class), Schema.JSON(Two.class), Schema.JSON(Other.class));
-        refused("AVRO where JSON is", PulsarClientException.IncompatibleSchemaException.class,
+        assertRefused("AVRO where JSON is", PulsarClientException.IncompatibleSchemaException.class,
             () -> client.newProducer(Schema.AVRO(One.class)).topic(topic + "-json").create());
     }
 
@@ -47,11 +47,11 @@ class Schemas extends Broker {
             got.add(m.getValue().name + m.getValue().age + m.getValue().town);
             versions.add(Integer.toString(m.getSchemaVersion()[7]));
         }
-        same("values", List.of("a1null", "b0t"), got);
-        same("versions", List.of("1", "0"), versions);
-        refused("a producer of another", PulsarClientException.IncompatibleSchemaException.class,
+        assertEqual("values", List.of("a1null", "b0t"), got);
+        assertEqual("versions", List.of("1", "0"), versions);
+        assertRefused("a producer with an incompatible schema", PulsarClientException.IncompatibleSchemaException.class,
             () -> client.newProducer(other).topic(topic).create());
-        refused("a consumer of another", PulsarClientException.IncompatibleSchemaException.class,
+        assertRefused("a consumer with an incompatible schema", PulsarClientException.IncompatibleSchemaException.class,
             () -> client.newConsumer(other).topic(topic).subscriptionName("other").subscribe());
     }
 
@@ -66,7 +66,7 @@ class Schemas extends Broker {
         try (Producer<Two> p = client.newProducer(Schema.AVRO(Two.class)).topic(topic).create()) { p.send(v); }
         try (Producer<byte[]> p = client.newProducer(Schema.AUTO_PRODUCE_BYTES()).topic(topic).create()) {
             p.send(Schema.AVRO(Two.class).encode(v));
-            refused("bytes that are no such value", SchemaSerializationException.class, () -> p.send(new byte[] {-1, -1, -1}));
+            assertRefused("bytes that do not match the schema", SchemaSerializationException.class, () -> p.send(new byte[] {-1, -1, -1}));
         }
         Consumer<GenericRecord> c = client.newConsumer(Schema.AUTO_CONSUME()).topic(topic).subscriptionName("sub")
             .subscriptionInitialPosition(SubscriptionInitialPosition.Earliest).subscribe();
@@ -75,7 +75,7 @@ class Schemas extends Broker {
             GenericRecord r = c.receive(15, java.util.concurrent.TimeUnit.SECONDS).getValue();
             got.add(r.getFields().size() + " " + (r.getFields().size() == 3 ? r.getField("town") : r.getField("name")));
         }
-        same("fields and values", List.of("2 a", "3 t", "3 t"), got);
+        assertEqual("fields and values", List.of("2 a", "3 t", "3 t"), got);
     }
 
     void pairs(String topic) throws Exception {
@@ -87,9 +87,9 @@ class Schemas extends Broker {
             v.name = "a";
             client.newProducer(schema).topic(name).create().send(new KeyValue<>("k", v));
             Message<KeyValue<String, One>> m = c.receive(15, java.util.concurrent.TimeUnit.SECONDS);
-            same("pair", "k a", m.getValue().getKey() + " " + m.getValue().getValue().name);
-            same("the message has a key", encoding == KeyValueEncodingType.SEPARATED, m.hasKey());
-            refused("another value", PulsarClientException.IncompatibleSchemaException.class,
+            assertEqual("pair", "k a", m.getValue().getKey() + " " + m.getValue().getValue().name);
+            assertEqual("the message has a key", encoding == KeyValueEncodingType.SEPARATED, m.hasKey());
+            assertRefused("another value", PulsarClientException.IncompatibleSchemaException.class,
                 () -> client.newProducer(Schema.KeyValue(Schema.STRING, Schema.JSON(Other.class), encoding)).topic(name).create());
         }
     }

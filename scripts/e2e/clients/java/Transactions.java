@@ -3,15 +3,15 @@ import java.util.concurrent.TimeUnit;
 import org.apache.pulsar.client.api.*;
 import org.apache.pulsar.client.api.transaction.Transaction;
 
-/** What the Java client does in transactions. */
+/** Tests transactions with the Java client. */
 class Transactions extends Broker {
     Transactions(String url, String admin) throws PulsarClientException { super(url, admin); }
 
     void addTo(Map<String, Conform.Body> checks) {
-        checks.put("a committed transaction is there as a whole, an aborted one not at all", this::published);
-        checks.put("acknowledgements of a transaction count when it is committed, and come back when it is aborted", this::acknowledged);
-        checks.put("two transactions cannot acknowledge one message; parts of a batch they can", this::conflicts);
-        checks.put("a transaction whose time is over is aborted", this::expired);
+        checks.put("committed messages are visible and aborted ones are not", this::published);
+        checks.put("transactional acknowledgements apply on commit and are undone on abort", this::acknowledged);
+        checks.put("two transactions can acknowledge one batch, but not one message", this::conflicts);
+        checks.put("a transaction is aborted at its timeout", this::expired);
     }
 
     static Transaction begin(PulsarClient c, int seconds) throws Exception {
@@ -53,28 +53,28 @@ class Transactions extends Broker {
                         py.newMessage(txn).value(("in " + commit + i).getBytes()).send();
                     }
                     px.newMessage().value("plain".getBytes()).send();
-                    same("while it is open", "nothing", text(cx.receive(300, TimeUnit.MILLISECONDS)));
-                    same("while it is open", "nothing", text(cy.receive(300, TimeUnit.MILLISECONDS)));
+                    assertEqual("while it is open", "nothing", text(cx.receive(300, TimeUnit.MILLISECONDS)));
+                    assertEqual("while it is open", "nothing", text(cy.receive(300, TimeUnit.MILLISECONDS)));
                     List<String> want = new ArrayList<>();
                     if (commit) {
                         txn.commit().get(15, TimeUnit.SECONDS);
                         want.addAll(List.of("in true0", "in true1", "in true2"));
-                        same("of the second topic", want, receive(cy, 3));
+                        assertEqual("of the second topic", want, receive(cy, 3));
                     } else {
                         txn.abort().get(15, TimeUnit.SECONDS);
                     }
                     want.add("plain");
-                    same("of the first topic", want, receive(cx, want.size()));
-                    same("more", "nothing", text(cy.receive(300, TimeUnit.MILLISECONDS)));
-                    refused("ended again", Exception.class, () -> txn.commit().get(15, TimeUnit.SECONDS));
+                    assertEqual("of the first topic", want, receive(cx, want.size()));
+                    assertEqual("more", "nothing", text(cy.receive(300, TimeUnit.MILLISECONDS)));
+                    assertRefused("ended again", Exception.class, () -> txn.commit().get(15, TimeUnit.SECONDS));
                 }
                 try (Reader<byte[]> r = c.newReader().topic(x).startMessageId(MessageId.earliest).create()) {
                     int n = 0;
                     while (r.hasMessageAvailable()) {
-                        same("aborted message read", false, text(r.readNext(15, TimeUnit.SECONDS)).startsWith("in false"));
+                        assertEqual("aborted message read", false, text(r.readNext(15, TimeUnit.SECONDS)).startsWith("in false"));
                         n++;
                     }
-                    same("messages read", 5, n);
+                    assertEqual("messages read", 5, n);
                 }
             }
         }
@@ -94,16 +94,16 @@ class Transactions extends Broker {
                 Transaction again = begin(c, 60);
                 for (String want : List.of("a", "b")) {
                     Message<byte[]> m = s.receive(15, TimeUnit.SECONDS);
-                    same("after the abort, " + type, want, text(m));
+                    assertEqual("after the abort, " + type, want, text(m));
                     s.acknowledgeAsync(m.getMessageId(), again).get(15, TimeUnit.SECONDS);
                 }
                 s.close();
                 s = sub(c, t, type);
-                same("while it is open, " + type, "nothing", text(s.receive(500, TimeUnit.MILLISECONDS)));
+                assertEqual("while it is open, " + type, "nothing", text(s.receive(500, TimeUnit.MILLISECONDS)));
                 again.commit().get(15, TimeUnit.SECONDS);
                 s.close();
                 s = sub(c, t, type);
-                same("after the commit, " + type, "nothing", text(s.receive(1500, TimeUnit.MILLISECONDS)));
+                assertEqual("after the commit, " + type, "nothing", text(s.receive(1500, TimeUnit.MILLISECONDS)));
             }
         }
     }
@@ -119,12 +119,12 @@ class Transactions extends Broker {
             Transaction x = begin(c, 60), y = begin(c, 60);
             s.acknowledgeAsync(ids.get(0), x).get(15, TimeUnit.SECONDS);
             s.acknowledgeAsync(ids.get(1), y).get(15, TimeUnit.SECONDS);
-            refused("a message of another transaction", Exception.class, () -> s.acknowledgeAsync(ids.get(0), y).get(15, TimeUnit.SECONDS));
+            assertRefused("a message of another transaction", Exception.class, () -> s.acknowledgeAsync(ids.get(0), y).get(15, TimeUnit.SECONDS));
             x.commit().get(15, TimeUnit.SECONDS);
             y.abort().get(15, TimeUnit.SECONDS);
             s.close();
             Consumer<byte[]> again = sub(c, topic, SubscriptionType.Shared);
-            same("what is left of the batch", List.of("m1", "m2", "m3"), receive(again, 3));
+            assertEqual("rest of the batch", List.of("m1", "m2", "m3"), receive(again, 3));
         }
     }
 
@@ -135,8 +135,8 @@ class Transactions extends Broker {
             Transaction txn = begin(c, 1);
             p.newMessage(txn).value("in".getBytes()).send();
             p.newMessage().value("plain".getBytes()).send();
-            same("when its time is over", "plain", text(s.receive(15, TimeUnit.SECONDS)));
-            refused("to commit it", Exception.class, () -> txn.commit().get(15, TimeUnit.SECONDS));
+            assertEqual("after the timeout", "plain", text(s.receive(15, TimeUnit.SECONDS)));
+            assertRefused("to commit it", Exception.class, () -> txn.commit().get(15, TimeUnit.SECONDS));
         }
     }
 }

@@ -1,15 +1,17 @@
-// Checks a broker with pulsar-flex, a Pulsar client in plain JavaScript that shares no code with the official ones:
+// Tests a broker with pulsar-flex, a JavaScript client that shares no code with the official ones:
 //
 //   node conform.js pulsar://HOST:PORT http://HOST:PORT
 //
-// Each check has topics of its own, prints one line and is given LIMIT milliseconds. The first that fails ends the
-// program with exit code 1, after a line that says what was expected and what was seen.
+// Each check uses its own topics and times out after LIMIT milliseconds. The first failure ends the program with exit
+// code 1.
 //
-// What this client lacks, and so is not checked with it: readers, seek, keys, compression, event time, null values,
-// dead letters, the initial position (it is never sent, so every subscription begins at the latest), and unsubscribe
-// (its method of that name closes the consumer and leaves the subscription). It acknowledges a message of a batch
-// without saying which one, which acknowledges the whole batch, after it runs dry it looks for new messages once a
-// second, and whether it comes back after its topic was unloaded is a matter of luck.
+// Limitations of this client:
+//   - It has no readers, seek, keys, compression, event time, null values or dead letters.
+//   - It never sends the initial position, so every subscription starts at the latest message.
+//   - unsubscribe only closes the consumer.
+//   - Acknowledging one message of a batch acknowledges the whole batch.
+//   - When its queue is empty, it polls once a second.
+//   - It does not reconnect reliably after a topic is unloaded.
 'use strict'
 const { Producer, Consumer, logLevel } = require('pulsar-flex')
 
@@ -25,18 +27,18 @@ function check(name, body) {
   checks.push({ name, body })
 }
 
-function same(what, want, got) {
+function assertEqual(what, want, got) {
   const [w, g] = [want, got].map((v) => JSON.stringify(v))
-  if (w !== g) throw new Unexpected(`${what}: expected ${w}, saw ${g}`)
+  if (w !== g) throw new Unexpected(`${what}: expected ${w}, got ${g}`)
 }
 
-async function refused(what, call) {
+async function assertRefused(what, call) {
   try {
     await call()
   } catch (e) {
     return
   }
-  throw new Unexpected(`${what}: expected a refusal, saw success`)
+  throw new Unexpected(`${what}: expected an error, got success`)
 }
 
 const sleep = (ms) => new Promise((done) => setTimeout(done, ms))
@@ -59,7 +61,7 @@ async function publish(topic, payloads) {
   await p.close()
 }
 
-// An Inbox is a consumer with what it has received and not yet taken.
+// An Inbox is a consumer with a queue of received messages.
 class Inbox {
   constructor(topic, subType = EXCLUSIVE, consumerName = 'c', receiveQueueSize = 1000, subscription = 'sub') {
     this.waiting = []
@@ -80,13 +82,13 @@ class Inbox {
 
   async take(count, ack = true) {
     for (const end = Date.now() + 30000; this.waiting.length < count && Date.now() < end; ) await sleep(20)
-    if (this.waiting.length < count) throw new Unexpected(`expected ${count} messages, saw ${JSON.stringify(texts(this.waiting))}`)
+    if (this.waiting.length < count) throw new Unexpected(`expected ${count} messages, got ${JSON.stringify(texts(this.waiting))}`)
     const out = this.waiting.splice(0, count)
     if (ack) for (const m of out) await m.ack()
     return out
   }
 
-  // What comes until nothing has come for longer than this client sleeps when it runs dry.
+  // Returns the messages that arrive until the queue has been empty for longer than the client's polling interval.
   async drain() {
     const out = []
     do {
@@ -96,8 +98,8 @@ class Inbox {
     return out
   }
 
-  async nothingMore() {
-    same('further messages', [], texts(await this.drain()))
+  async assertNoMessage() {
+    assertEqual('further messages', [], texts(await this.drain()))
   }
 
   close() {
@@ -105,25 +107,25 @@ class Inbox {
   }
 }
 
-// The status that the admin interface answers.
-async function ask(method, path, body) {
+// Sends an admin request and returns its status code.
+async function adminStatus(method, path, body) {
   const headers = { 'Content-Type': 'application/json' }
   return (await fetch(`${admin}/admin/v2/persistent/public/default/${path}`, { method, body, headers })).status
 }
 
 async function stats(topic) {
   const answer = await fetch(`${admin}/admin/v2/persistent/public/default/${topic}/stats`)
-  same('status of the statistics', 200, answer.status)
+  assertEqual('status of the statistics', 200, answer.status)
   return answer.json()
 }
 
-// Waits for a figure that the broker brings up to date on its own time.
+// Polls the backlog until it equals want.
 async function backlog(topic, want) {
   const read = async () => (await stats(topic)).subscriptions.sub.msgBacklog
   const end = Date.now() + 10000
   let got
   while ((got = await read()) !== want && Date.now() < end) await sleep(100)
-  same('backlog', want, got)
+  assertEqual('backlog', want, got)
 }
 
 check('publish, receive, acknowledge, with properties', async (topic) => {
@@ -132,13 +134,13 @@ check('publish, receive, acknowledge, with properties', async (topic) => {
   await p.sendMessage({ payload: 'first', properties: { unit: '°C', empty: '' } })
   await p.sendMessage({ payload: '', properties: {} })
   const [first, second] = await inbox.take(2)
-  same('payload', 'first', first.text)
-  same('properties', { unit: '°C', empty: '' }, first.properties)
-  same('redelivery count', 0, first.redeliveryCount)
-  same('empty payload', 0, second.bytes.length)
+  assertEqual('payload', 'first', first.text)
+  assertEqual('properties', { unit: '°C', empty: '' }, first.properties)
+  assertEqual('redelivery count', 0, first.redeliveryCount)
+  assertEqual('empty payload', 0, second.bytes.length)
   await backlog(topic, 0)
   await inbox.close()
-  await (await Inbox.open(topic)).nothingMore()
+  await (await Inbox.open(topic)).assertNoMessage()
 })
 
 check('batches keep order and properties, and are acknowledged whole', async (topic) => {
@@ -148,9 +150,9 @@ check('batches keep order and properties, and are acknowledged whole', async (to
     await p.sendBatch({ messages: numbered('m', b * 25, b * 25 + 25).map((payload, i) => ({ payload, properties: { n: `${i}` } })) })
   }
   const got = await inbox.take(100, false)
-  same('texts', numbered('m', 0, 100), texts(got))
-  same('properties', Array.from({ length: 100 }, (_, i) => `${i % 25}`), got.map((m) => m.properties.n))
-  same('entries', 4, new Set(got.map((m) => `${m.command.messageId.ledgerid}:${m.command.messageId.entryid}`)).size)
+  assertEqual('texts', numbered('m', 0, 100), texts(got))
+  assertEqual('properties', Array.from({ length: 100 }, (_, i) => `${i % 25}`), got.map((m) => m.properties.n))
+  assertEqual('entries', 4, new Set(got.map((m) => `${m.command.messageId.ledgerid}:${m.command.messageId.entryid}`)).size)
   for (const i of [0, 30, 60, 99]) await got[i].ack()
   await backlog(topic, 0)
 })
@@ -162,8 +164,8 @@ check('a large message arrives unchanged', async (topic) => {
   await p.sendMessage({ payload, properties: {} })
   await p.sendMessage({ payload: 'after', properties: {} })
   const got = await inbox.take(2)
-  same('unchanged', true, payload.equals(got[0].bytes))
-  same('next message', 'after', got[1].text)
+  assertEqual('unchanged', true, payload.equals(got[0].bytes))
+  assertEqual('next message', 'after', got[1].text)
 })
 
 check('cumulative acknowledgement', async (topic) => {
@@ -172,124 +174,124 @@ check('cumulative acknowledgement', async (topic) => {
   await (await inbox.take(10, false))[6].ack({ type: Consumer.ACK_TYPES.CUMULATIVE })
   await backlog(topic, 3)
   await inbox.close()
-  same('came again', numbered('m', 7, 10), texts(await (await Inbox.open(topic)).take(3)))
+  assertEqual('came again', numbered('m', 7, 10), texts(await (await Inbox.open(topic)).take(3)))
 })
 
-check('Shared: a negative acknowledgement brings redelivery with its count', async (topic) => {
+check('Shared: a negative acknowledgement redelivers with a redelivery count', async (topic) => {
   const inbox = await Inbox.open(topic, SHARED)
   await publish(topic, numbered('m', 0, 3))
   for (const m of await inbox.take(3, false)) await m.ack(m.text === 'm-1' ? { type: Consumer.ACK_TYPES.NEGATIVE } : {})
   for (const count of [1, 2]) {
     const [again] = await inbox.take(1, false)
-    same('redelivered', 'm-1', again.text)
-    same('redelivery count', count, again.redeliveryCount)
+    assertEqual('redelivered', 'm-1', again.text)
+    assertEqual('redelivery count', count, again.redeliveryCount)
     await again.ack(count === 1 ? { type: Consumer.ACK_TYPES.NEGATIVE } : {})
   }
-  await inbox.nothingMore()
+  await inbox.assertNoMessage()
   await backlog(topic, 0)
 })
 
-check('Exclusive: a negative acknowledgement brings all again that is open, in order', async (topic) => {
+check('Exclusive: a negative acknowledgement redelivers all unacknowledged messages in order', async (topic) => {
   const inbox = await Inbox.open(topic)
   await publish(topic, numbered('m', 0, 5))
   const got = await inbox.take(5, false)
   await got[0].ack()
   await got[2].ack({ type: Consumer.ACK_TYPES.NEGATIVE })
-  same('came again', numbered('m', 1, 5), texts(await inbox.take(4)))
+  assertEqual('came again', numbered('m', 1, 5), texts(await inbox.take(4)))
 })
 
 check('Exclusive: a second consumer is refused, until the first leaves', async (topic) => {
   const first = await Inbox.open(topic)
-  await refused('second consumer', () => Inbox.open(topic))
+  await assertRefused('second consumer', () => Inbox.open(topic))
   await first.close()
   await (await Inbox.open(topic)).close()
 })
 
-check('Shared: each message to one consumer, what one leaves goes to the other', async (topic) => {
+check('Shared: each message goes to one consumer and is redelivered if it leaves', async (topic) => {
   const [one, two] = [await Inbox.open(topic, SHARED, 'a', 10), await Inbox.open(topic, SHARED, 'b', 10)]
   await publish(topic, numbered('m', 0, 20))
   const [left, kept] = await Promise.all([one.drain(), two.drain()])
-  same('both have work', true, left.length > 0 && kept.length > 0)
-  same('together', numbered('m', 0, 20).sort(), texts([...left, ...kept]).sort())
+  assertEqual('both have work', true, left.length > 0 && kept.length > 0)
+  assertEqual('together', numbered('m', 0, 20).sort(), texts([...left, ...kept]).sort())
   for (const m of kept) await m.ack()
   await one.close()
-  same('what the first left', texts(left).sort(), texts(await two.take(left.length)).sort())
+  assertEqual('what the first left', texts(left).sort(), texts(await two.take(left.length)).sort())
 })
 
-check('Failover: one consumer has all, the other takes over in order', async (topic) => {
+check('Failover: one consumer is active, and the standby takes over in order', async (topic) => {
   const inboxes = [await Inbox.open(topic, FAILOVER, 'a'), await Inbox.open(topic, FAILOVER, 'b')]
-  await sleep(1200) // which of them is active is the broker's choice, and it may take a second over it
+  await sleep(1200) // the broker can take a second to choose the active consumer
   await publish(topic, numbered('m', 0, 10))
   const got = await Promise.all(inboxes.map((i) => i.drain()))
   const active = got[0].length ? 0 : 1
-  same('of the active and the other', [10, 0], [got[active].length, got[1 - active].length])
+  assertEqual('of the active and the other', [10, 0], [got[active].length, got[1 - active].length])
   for (const m of got[active].slice(0, 4)) await m.ack()
   await inboxes[active].close()
-  same('taken over', numbered('m', 4, 10), texts(await inboxes[1 - active].take(6)))
+  assertEqual('taken over', numbered('m', 4, 10), texts(await inboxes[1 - active].take(6)))
 })
 
-check('Key_Shared: messages without a key are shared out, in order at each consumer', async (topic) => {
+check('Key_Shared: messages without a key are distributed, in order for each consumer', async (topic) => {
   const inboxes = [await Inbox.open(topic, KEY_SHARED, 'a'), await Inbox.open(topic, KEY_SHARED, 'b')]
   await publish(topic, numbered('m', 0, 10))
   const got = await Promise.all(inboxes.map((i) => i.drain()))
-  same('together', numbered('m', 0, 10), got.flatMap(texts).sort())
-  for (const g of got) same('order', texts(g).sort(), texts(g))
+  assertEqual('together', numbered('m', 0, 10), got.flatMap(texts).sort())
+  for (const g of got) assertEqual('order', texts(g).sort(), texts(g))
 })
 
 check('producer with exclusive access: a second one is refused', async (topic) => {
   const first = await producer(topic, { producerAccessMode: Producer.ACCESS_MODES.EXCLUSIVE })
-  await refused('second producer', () => producer(topic))
+  await assertRefused('second producer', () => producer(topic))
   await first.close()
   await producer(topic)
 })
 
-check('two subscriptions have everything, each on its own', async (topic) => {
+check('two subscriptions receive all messages independently', async (topic) => {
   const inboxes = [await Inbox.open(topic), await Inbox.open(topic, SHARED, 'c', 1000, 'other')]
   await publish(topic, numbered('m', 0, 10))
-  for (const inbox of inboxes) same('texts', numbered('m', 0, 10), texts(await inbox.take(10, inbox === inboxes[0])))
+  for (const inbox of inboxes) assertEqual('texts', numbered('m', 0, 10), texts(await inbox.take(10, inbox === inboxes[0])))
   await backlog(topic, 0)
-  same('backlog of the one that keeps all', 10, (await stats(topic)).subscriptions.other.msgBacklog)
+  assertEqual('backlog of the one that keeps all', 10, (await stats(topic)).subscriptions.other.msgBacklog)
 })
 
-check('a small queue is filled again and again, and acknowledged by the client itself', async (topic) => {
+check('a small receiver queue is refilled, with automatic acknowledgement', async (topic) => {
   const inbox = new Inbox(topic, EXCLUSIVE, 'c', 4)
   await inbox.consumer.subscribe()
   await inbox.consumer.run({ autoAck: true, onMessage: async ({ message }) => { inbox.waiting.push({ text: message.toString() }) } })
   await publish(topic, numbered('m', 0, 30))
-  same('texts', numbered('m', 0, 30), texts(await inbox.take(30, false)))
+  assertEqual('texts', numbered('m', 0, 30), texts(await inbox.take(30, false)))
   await backlog(topic, 0)
 })
 
-check('a non-persistent topic gives what it can at once', async (topic) => {
+check('a non-persistent topic delivers only to connected consumers', async (topic) => {
   const name = `non-persistent://public/default/${topic}`
   const p = await producer(name)
-  await p.sendMessage({ payload: 'nobody', properties: {} })
+  await p.sendMessage({ payload: 'unreceived', properties: {} })
   const inbox = await Inbox.open(name)
-  await sleep(200) // that it may have messages is told on its own, without an answer
+  await sleep(200) // the broker does not acknowledge FLOW
   for (const payload of numbered('m', 0, 10)) await p.sendMessage({ payload, properties: {} })
-  same('texts', numbered('m', 0, 10), texts(await inbox.take(10)))
+  assertEqual('texts', numbered('m', 0, 10), texts(await inbox.take(10)))
 })
 
 check('one partition by its name', async (topic) => {
-  same('partitions', 204, await ask('PUT', `${topic}/partitions`, '2'))
+  assertEqual('partitions', 204, await adminStatus('PUT', `${topic}/partitions`, '2'))
   const inboxes = [await Inbox.open(`${topic}-partition-0`), await Inbox.open(`${topic}-partition-1`)]
   for (const i of [0, 1]) await publish(`${topic}-partition-${i}`, [`to ${i}`])
-  for (const i of [0, 1]) same('texts', [`to ${i}`], texts(await inboxes[i].take(1)))
+  for (const i of [0, 1]) assertEqual('texts', [`to ${i}`], texts(await inboxes[i].take(1)))
 })
 
-check('a terminated topic: no more is taken, the rest is read', async (topic) => {
+check('a terminated topic: publishes are refused, and the backlog is delivered', async (topic) => {
   const inbox = await Inbox.open(topic)
   await publish(topic, ['last'])
-  same('terminate', 200, await ask('POST', `${topic}/terminate`))
-  await refused('a further producer', () => producer(topic))
-  same('texts', ['last'], texts(await inbox.take(1)))
+  assertEqual('terminate', 200, await adminStatus('POST', `${topic}/terminate`))
+  await assertRefused('a further producer', () => producer(topic))
+  assertEqual('texts', ['last'], texts(await inbox.take(1)))
 })
 
-check('names of any characters', async (topic) => {
+check('topic names with special characters', async (topic) => {
   await Promise.all(['a b', '100%', 'ü-ß-漢', '#h;c', 'a+b', '%2F'].map(async (odd) => {
     const inbox = await Inbox.open(topic + odd)
     await publish(topic + odd, [odd])
-    same(`by the name ${odd}`, [odd], texts(await inbox.take(1)))
+    assertEqual(`by the name ${odd}`, [odd], texts(await inbox.take(1)))
   }))
 })
 
@@ -298,9 +300,9 @@ check('messages expired by request', async (topic) => {
   await publish(topic, numbered('old', 0, 3))
   await sleep(2100)
   await publish(topic, ['new'])
-  same('expiry', 204, await ask('POST', `${topic}/subscription/sub/expireMessages/2`))
+  assertEqual('expiry', 204, await adminStatus('POST', `${topic}/subscription/sub/expireMessages/2`))
   await backlog(topic, 1)
-  same('left', ['new'], texts(await (await Inbox.open(topic)).take(1)))
+  assertEqual('left', ['new'], texts(await (await Inbox.open(topic)).take(1)))
 })
 
 function fail(name, why) {
@@ -310,7 +312,7 @@ function fail(name, why) {
 
 async function main() {
   for (const [i, { name, body }] of checks.entries()) {
-    const late = setTimeout(() => fail(name, `expected an end within ${LIMIT / 1000} s, saw none`), LIMIT)
+    const late = setTimeout(() => fail(name, `timed out after ${LIMIT / 1000} s`), LIMIT)
     const begin = Date.now()
     await body(`${RUN}-${i}`).catch((e) => fail(name, e instanceof Unexpected ? e.message : e.stack || e.name))
     clearTimeout(late)

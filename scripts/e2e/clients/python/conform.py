@@ -1,10 +1,9 @@
-"""Checks a broker with the official Python client, whose core is the C++ client.
+"""Tests a broker with the official Python client, which wraps the C++ client.
 
-    python conform.py pulsar://HOST:PORT http://HOST:PORT [PART-OF-A-NAME]
+    python conform.py pulsar://HOST:PORT http://HOST:PORT [FILTER]
 
-With a part of a name only the checks with it in their names run. Each check has topics of its own, prints one line
-and is given LIMIT seconds. The first that fails ends the program with exit code 1, after a line that says what was
-expected and what was seen. The client's own log goes to the file named by CONFORM_LOG, else nowhere.
+FILTER selects the checks whose names contain it. Each check uses its own topics and times out after LIMIT seconds. The
+first failure ends the program with exit code 1. CONFORM_LOG names a file for the client's log.
 """
 import concurrent.futures
 import json
@@ -15,7 +14,7 @@ import time
 import urllib.request
 
 import babel
-import deeper
+import advanced
 import policies
 import pulsar
 import schemas
@@ -46,23 +45,23 @@ def check(name):
     return add
 
 
-def same(what, want, got):
+def assert_equal(what, want, got):
     if want != got:
-        raise Unexpected(f"{what}: expected {want!r}, saw {got!r}")
+        raise Unexpected(f"{what}: expected {want!r}, got {got!r}")
 
 
-def refused(what, call, *errors):
+def assert_refused(what, call, *errors):
     try:
         call()
     except errors:
         return
     except Exception as e:
-        raise Unexpected(f"{what}: expected {' or '.join(e.__name__ for e in errors)}, saw {type(e).__name__}: {e}")
-    raise Unexpected(f"{what}: expected a refusal, saw success")
+        raise Unexpected(f"{what}: expected {' or '.join(e.__name__ for e in errors)}, got {type(e).__name__}: {e}")
+    raise Unexpected(f"{what}: expected an error, got success")
 
 
 class Broker:
-    """One broker under test, with the few things that every check does with it."""
+    """The broker under test, with helpers for the checks."""
 
     def __init__(self, url, admin):
         self.url, self.admin = url, admin.rstrip("/")
@@ -95,7 +94,7 @@ class Broker:
             producer.send_async(text.encode(), receipt, **send(i))
         producer.flush()
         producer.close()
-        same("refused sends", [], refusals)
+        assert_equal("refused sends", [], refusals)
         return ids
 
     def stats(self, topic):
@@ -105,22 +104,22 @@ class Broker:
     def backlog(self, topic, name="sub"):
         return self.stats(topic)["subscriptions"][name]["msgBacklog"]
 
-    def settles(self, what, want, read, seconds=10):
-        """Waits for a figure that the broker brings up to date on its own time."""
+    def await_equal(self, what, want, read, seconds=10):
+        """Polls a value that the broker updates asynchronously until it equals want."""
         end = time.monotonic() + seconds
         while (got := read()) != want and time.monotonic() < end:
             time.sleep(0.1)
-        same(what, want, got)
+        assert_equal(what, want, got)
 
 
 def take(consumer, count, ack=True):
-    """Receives count messages; names how many came when they stop coming."""
+    """Receives count messages, or raises Unexpected on a timeout."""
     out = []
     for _ in range(count):
         try:
             message = consumer.receive(30_000)
         except pulsar.Timeout:
-            raise Unexpected(f"expected {count} messages, saw {len(out)}, the last: {out[-1].data()[:40] if out else None}")
+            raise Unexpected(f"expected {count} messages, got {len(out)}, the last: {out[-1].data()[:40] if out else None}")
         if ack:
             consumer.acknowledge(message)
         out.append(message)
@@ -128,7 +127,7 @@ def take(consumer, count, ack=True):
 
 
 def drain(consumer, ack=True):
-    """Receives until nothing has come for half a second."""
+    """Receives until no message has arrived for half a second."""
     out = []
     while True:
         try:
@@ -139,12 +138,12 @@ def drain(consumer, ack=True):
             consumer.acknowledge(out[-1])
 
 
-def nothing_more(consumer, millis=300):
+def assert_no_message(consumer, millis=300):
     try:
         message = consumer.receive(millis)
     except pulsar.Timeout:
         return
-    raise Unexpected(f"expected no further message, saw {message.data()[:40]!r}")
+    raise Unexpected(f"expected no further message, got {message.data()[:40]!r}")
 
 
 def texts(messages):
@@ -162,18 +161,18 @@ def plain(b, topic):
     producer.send(b"first", properties={"unit": "°C", "empty": ""}, partition_key="k1", event_timestamp=1_700_000_000_123)
     producer.send(b"")
     first, second = take(consumer, 2)
-    same("payload", b"first", first.data())
-    same("properties", {"unit": "°C", "empty": ""}, first.properties())
-    same("key", "k1", first.partition_key())
-    same("event time", 1_700_000_000_123, first.event_timestamp())
-    same("producer name", f"{topic}-producer", first.producer_name())
-    same("publish time is near", True, abs(first.publish_timestamp() / 1000 - time.time()) < 60)
-    same("redelivery count", 0, first.redelivery_count())
-    same("empty payload", b"", second.data())
-    same("ids rise", True, first.message_id() < second.message_id())
-    b.settles("backlog after acknowledging all", 0, lambda: b.backlog(topic))
+    assert_equal("payload", b"first", first.data())
+    assert_equal("properties", {"unit": "°C", "empty": ""}, first.properties())
+    assert_equal("key", "k1", first.partition_key())
+    assert_equal("event time", 1_700_000_000_123, first.event_timestamp())
+    assert_equal("producer name", f"{topic}-producer", first.producer_name())
+    assert_equal("publish time is near", True, abs(first.publish_timestamp() / 1000 - time.time()) < 60)
+    assert_equal("redelivery count", 0, first.redelivery_count())
+    assert_equal("empty payload", b"", second.data())
+    assert_equal("ids rise", True, first.message_id() < second.message_id())
+    b.await_equal("backlog after acknowledging all", 0, lambda: b.backlog(topic))
     consumer.close()
-    nothing_more(b.subscribe(topic))
+    assert_no_message(b.subscribe(topic))
 
 
 @check("batches keep order, keys and properties")
@@ -181,15 +180,15 @@ def batches(b, topic):
     consumer = b.subscribe(topic)
     ids = b.publish_batches(topic, numbered("m", 100), 25,
                             lambda i: {"partition_key": f"k{i % 3}", "properties": {"n": str(i)}})
-    same("entries of 100 messages in batches of 25", 4, len({(i.ledger_id(), i.entry_id()) for i in ids}))
+    assert_equal("entries of 100 messages in batches of 25", 4, len({(i.ledger_id(), i.entry_id()) for i in ids}))
     got = take(consumer, 100)
-    same("texts", numbered("m", 100), texts(got))
-    same("keys", [f"k{i % 3}" for i in range(100)], [m.partition_key() for m in got])
-    same("properties", [str(i) for i in range(100)], [m.properties()["n"] for m in got])
-    b.settles("backlog after acknowledging all", 0, lambda: b.backlog(topic))
+    assert_equal("texts", numbered("m", 100), texts(got))
+    assert_equal("keys", [f"k{i % 3}" for i in range(100)], [m.partition_key() for m in got])
+    assert_equal("properties", [str(i) for i in range(100)], [m.properties()["n"] for m in got])
+    b.await_equal("backlog after acknowledging all", 0, lambda: b.backlog(topic))
 
 
-@check("part of a batch acknowledged: the rest comes again, by batch index")
+@check("batch index acknowledgement redelivers only the rest of a batch")
 def batch_parts(b, topic):
     consumer = b.subscribe(topic, kind=ConsumerType.Shared, batch_index_ack_enabled=True)
     b.publish_batches(topic, numbered("m", 10), 10)
@@ -198,11 +197,11 @@ def batch_parts(b, topic):
             consumer.acknowledge(m)
     consumer.close()
     again = b.subscribe(topic, kind=ConsumerType.Shared, batch_index_ack_enabled=True)
-    same("came again", [f"m-{i}" for i in range(0, 10, 2)], texts(take(again, 5)))
-    nothing_more(again)
+    assert_equal("redelivered", [f"m-{i}" for i in range(0, 10, 2)], texts(take(again, 5)))
+    assert_no_message(again)
 
 
-@check("every compression, single and in batches")
+@check("every compression codec, with and without batching")
 def compression(b, topic):
     text = "temperature 21.5 °C; " * 50
     for name, kind in COMPRESSIONS.items():
@@ -212,20 +211,20 @@ def compression(b, topic):
         producer.send(text.encode())
         producer.close()
         b.publish_batches(own, [text] * 20, 10, compression_type=kind)
-        same(f"texts with {name}", [text] * 21, texts(take(consumer, 21)))
+        assert_equal(f"texts with {name}", [text] * 21, texts(take(consumer, 21)))
 
 
-@check("large messages pass, too large ones are refused by the client")
+@check("large messages are delivered, and the client rejects oversized ones")
 def large(b, topic):
     consumer = b.subscribe(topic)
     payload = os.urandom(1_000_000)
     producer = b.client.create_producer(topic)
     producer.send(payload)
-    refused("6 MB", lambda: producer.send(bytes(6_000_000)), pulsar.MessageTooBig)
+    assert_refused("6 MB", lambda: producer.send(bytes(6_000_000)), pulsar.MessageTooBig)
     producer.send(b"after")
     first, second = take(consumer, 2)
-    same("large payload arrives unchanged", True, first.data() == payload)
-    same("next message", b"after", second.data())
+    assert_equal("large payload arrives unchanged", True, first.data() == payload)
+    assert_equal("next message", b"after", second.data())
 
 
 @check("cumulative acknowledgement")
@@ -233,12 +232,12 @@ def cumulative(b, topic):
     consumer = b.subscribe(topic)
     b.publish(topic, numbered("m", 10))
     consumer.acknowledge_cumulative(take(consumer, 10, ack=False)[6])
-    b.settles("backlog", 3, lambda: b.backlog(topic))
+    b.await_equal("backlog", 3, lambda: b.backlog(topic))
     consumer.close()
-    same("came again", ["m-7", "m-8", "m-9"], texts(take(b.subscribe(topic), 3)))
+    assert_equal("redelivered", ["m-7", "m-8", "m-9"], texts(take(b.subscribe(topic), 3)))
 
 
-@check("a negative acknowledgement brings redelivery with its count")
+@check("a negative acknowledgement redelivers with a redelivery count")
 def nack(b, topic):
     consumer = b.subscribe(topic, kind=ConsumerType.Shared, negative_ack_redelivery_delay_ms=200)
     b.publish(topic, numbered("m", 3))
@@ -246,11 +245,11 @@ def nack(b, topic):
         consumer.negative_acknowledge(m) if m.data() == b"m-1" else consumer.acknowledge(m)
     for count in 1, 2:
         again = take(consumer, 1, ack=False)[0]
-        same("redelivered", b"m-1", again.data())
-        same("redelivery count", count, again.redelivery_count())
+        assert_equal("redelivered", b"m-1", again.data())
+        assert_equal("redelivery count", count, again.redelivery_count())
         consumer.negative_acknowledge(again) if count == 1 else consumer.acknowledge(again)
-    nothing_more(consumer, 600)
-    b.settles("backlog", 0, lambda: b.backlog(topic))
+    assert_no_message(consumer, 600)
+    b.await_equal("backlog", 0, lambda: b.backlog(topic))
 
 
 @check("redeliver unacknowledged messages, exclusive: from the oldest, in order")
@@ -259,10 +258,10 @@ def redeliver(b, topic):
     b.publish(topic, numbered("m", 5))
     consumer.acknowledge(take(consumer, 5, ack=False)[0])
     consumer.redeliver_unacknowledged_messages()
-    same("came again", [f"m-{i}" for i in range(1, 5)], texts(take(consumer, 4)))
+    assert_equal("redelivered", [f"m-{i}" for i in range(1, 5)], texts(take(consumer, 4)))
 
 
-@check("messages too often redelivered go to the dead letter topic")
+@check("messages are dead-lettered after the maximum redeliveries")
 def dead_letters(b, topic):
     policy = pulsar.ConsumerDeadLetterPolicy(max_redeliver_count=2, dead_letter_topic=f"{topic}-dead")
     letters = b.subscribe(f"{topic}-dead")
@@ -270,8 +269,8 @@ def dead_letters(b, topic):
     b.publish(topic, ["poison"])
     for _ in range(3):
         consumer.negative_acknowledge(take(consumer, 1, ack=False)[0])
-    nothing_more(consumer, 1000)
-    same("dead letter", ["poison"], texts(take(letters, 1)))
+    assert_no_message(consumer, 1000)
+    assert_equal("dead letter", ["poison"], texts(take(letters, 1)))
 
 
 @check("a reader reads to the end, and from an id, inclusive or not")
@@ -286,15 +285,15 @@ def reader(b, topic):
         r.close()
         return out
 
-    same("from the earliest", numbered("m", 20), read(MessageId.earliest))
-    same("after the fifth", numbered("m", 20)[5:], read(ids[4]))
-    same("from the fifth", numbered("m", 20)[4:], read(ids[4], start_message_id_inclusive=True))
+    assert_equal("from the earliest", numbered("m", 20), read(MessageId.earliest))
+    assert_equal("after the fifth", numbered("m", 20)[5:], read(ids[4]))
+    assert_equal("from the fifth", numbered("m", 20)[4:], read(ids[4], start_message_id_inclusive=True))
     latest = b.client.create_reader(topic, MessageId.latest)
-    same("at the latest, something there", False, latest.has_message_available())
+    assert_equal("message available at the latest position", False, latest.has_message_available())
     b.publish(topic, ["new"])
-    same("at the latest, new message", b"new", latest.read_next(10_000).data())
+    assert_equal("at the latest, new message", b"new", latest.read_next(10_000).data())
     latest.close()
-    same("subscriptions left", {}, b.stats(topic)["subscriptions"])
+    assert_equal("subscriptions left", {}, b.stats(topic)["subscriptions"])
 
 
 @check("seek to the earliest, the latest, an id and a time")
@@ -309,45 +308,45 @@ def seek(b, topic):
     every = numbered("old", 5) + numbered("new", 5)
     for what, place, want in [("earliest", MessageId.earliest, every), ("third id", ids[2], every[3:]), ("time", now, every[5:])]:
         consumer.seek(place)
-        same(f"after seeking to the {what}", want, texts(take(consumer, len(want))))
+        assert_equal(f"after seeking to the {what}", want, texts(take(consumer, len(want))))
     consumer.seek(MessageId.latest)
-    nothing_more(consumer)
+    assert_no_message(consumer)
     b.publish(topic, ["last"])
-    same("after seeking to the latest", ["last"], texts(take(consumer, 1)))
+    assert_equal("after seeking to the latest", ["last"], texts(take(consumer, 1)))
 
 
 @check("Exclusive: a second consumer is refused, until the first leaves")
 def exclusive(b, topic):
     first = b.subscribe(topic)
     other = b.connect()
-    refused("second consumer", lambda: other.subscribe(topic, "sub"), pulsar.ConsumerBusy)
+    assert_refused("second consumer", lambda: other.subscribe(topic, "sub"), pulsar.ConsumerBusy)
     first.close()
     other.subscribe(topic, "sub")
     other.close()
 
 
-@check("Shared: each message to one consumer, what one leaves goes to the other")
+@check("Shared: each message goes to one consumer and is redelivered if it leaves")
 def shared(b, topic):
     one = b.subscribe(topic, kind=ConsumerType.Shared, receiver_queue_size=10)
     two = b.subscribe(topic, kind=ConsumerType.Shared, receiver_queue_size=10)
     b.publish(topic, numbered("m", 20))
     left, kept = drain(one, ack=False), drain(two)
-    same("together", sorted(numbered("m", 20)), sorted(left + kept))
-    same("both have work", True, len(left) > 0 and len(kept) > 0)
+    assert_equal("together", sorted(numbered("m", 20)), sorted(left + kept))
+    assert_equal("both have work", True, len(left) > 0 and len(kept) > 0)
     one.close()
-    same("what the first left", sorted(left), sorted(texts(take(two, len(left)))))
+    assert_equal("redelivered from the first consumer", sorted(left), sorted(texts(take(two, len(left)))))
 
 
-@check("Failover: one consumer has all, the other takes over in order")
+@check("Failover: one consumer is active, and the standby takes over in order")
 def failover(b, topic):
     one, two = (b.subscribe(topic, kind=ConsumerType.Failover, consumer_name=n) for n in "ab")
-    time.sleep(1.2)  # which of them is active is the broker's choice, and it may take a second over it
+    time.sleep(1.2)  # the broker can take a second to choose the active consumer
     b.publish(topic, numbered("m", 10))
     got = drain(one, ack=False), drain(two, ack=False)
-    same("messages of the active and the other", [10, 0], sorted(map(len, got), reverse=True))
+    assert_equal("messages of the active and the other", [10, 0], sorted(map(len, got), reverse=True))
     active, standby = (one, two) if got[0] else (two, one)
     active.close()
-    same("taken over", numbered("m", 10), texts(take(standby, 10)))
+    assert_equal("taken over", numbered("m", 10), texts(take(standby, 10)))
 
 
 @check("Key_Shared: a key stays with one consumer, in order")
@@ -365,11 +364,11 @@ def key_shared(b, topic):
                 break
             consumer.acknowledge(m)
             key, number = m.partition_key(), int(m.data())
-            same(f"consumer of {key}", owner.setdefault(key, c), c)
-            same(f"order within {key}", True, last.get(key, -1) < number)
+            assert_equal(f"consumer of {key}", owner.setdefault(key, c), c)
+            assert_equal(f"order within {key}", True, last.get(key, -1) < number)
             last[key], got = number, got + 1
-    same("messages", 90, got)
-    same("consumers with work", 3, len(set(owner.values())))
+    assert_equal("messages", 90, got)
+    assert_equal("consumers with work", 3, len(set(owner.values())))
 
 
 @check("initial position latest, and unsubscribe")
@@ -377,43 +376,43 @@ def positions(b, topic):
     b.publish(topic, ["before"])
     consumer = b.subscribe(topic, initial_position=InitialPosition.Latest)
     b.publish(topic, ["after"])
-    same("from the latest", ["after"], texts(take(consumer, 1)))
+    assert_equal("from the latest", ["after"], texts(take(consumer, 1)))
     consumer.unsubscribe()
-    same("subscriptions left", {}, b.stats(topic)["subscriptions"])
+    assert_equal("subscriptions left", {}, b.stats(topic)["subscriptions"])
 
 
-@check("two producers of one name: the second is refused")
+@check("a second producer with the same name is refused")
 def producer_names(b, topic):
     b.client.create_producer(topic, producer_name="meter")
     other = b.connect()
-    refused("second producer", lambda: other.create_producer(topic, producer_name="meter"), pulsar.ProducerBusy)
+    assert_refused("second producer", lambda: other.create_producer(topic, producer_name="meter"), pulsar.ProducerBusy)
     other.close()
 
 
-@check("after the topic was unloaded, producer and consumer go on")
+@check("producer and consumer reconnect after an unload")
 def unload(b, topic):
     consumer = b.subscribe(topic)
     producer = b.client.create_producer(topic)
     producer.send(b"before")
     take(consumer, 1)
-    b.settles("backlog", 0, lambda: b.backlog(topic))
+    b.await_equal("backlog", 0, lambda: b.backlog(topic))
     call = urllib.request.Request(f"{b.admin}/admin/v2/persistent/public/default/{topic}/unload", method="PUT")
     with urllib.request.urlopen(call, timeout=10) as answer:
-        same("status of unload", 204, answer.status)
+        assert_equal("status of unload", 204, answer.status)
     producer.send(b"after")
-    same("came after", ["after"], texts(take(consumer, 1)))
+    assert_equal("after the unload", ["after"], texts(take(consumer, 1)))
 
 
 topics.add(check, sys.modules[__name__])
 schemas.add(check, sys.modules[__name__])
 babel.add(check, sys.modules[__name__])
-BESIDE = []
-deeper.add(lambda name: lambda body: BESIDE.append((name, body)), sys.modules[__name__])
-policies.add(lambda name: lambda body: BESIDE.append((name, body)), sys.modules[__name__])
+PARALLEL = []
+advanced.add(lambda name: lambda body: PARALLEL.append((name, body)), sys.modules[__name__])
+policies.add(lambda name: lambda body: PARALLEL.append((name, body)), sys.modules[__name__])
 
 
 def run(broker, name, body):
-    late = threading.Timer(LIMIT, lambda: (print(f"FAIL python: {name}: expected an end within {LIMIT} s, saw none", flush=True), os._exit(1)))
+    late = threading.Timer(LIMIT, lambda: (print(f"FAIL python: {name}: timed out after {LIMIT} s", flush=True), os._exit(1)))
     late.daemon = True
     late.start()
     begin = time.monotonic()
@@ -427,17 +426,17 @@ def run(broker, name, body):
 
 
 def main(url, admin, part=""):
-    """Runs one check after the other, and beside them those of BESIDE, which mostly wait, a few at a time."""
+    """Runs CHECKS sequentially, and concurrently with them PARALLEL, which mostly wait."""
     broker, other = Broker(url, admin), Broker(url, admin)
-    chosen, beside = ([(name, body) for name, body in some if part in name] for some in (CHECKS, BESIDE))
+    chosen, parallel = ([(name, body) for name, body in some if part in name] for some in (CHECKS, PARALLEL))
     with concurrent.futures.ThreadPoolExecutor(4) as pool:
-        for name, body in beside:
+        for name, body in parallel:
             pool.submit(run, other, name, body)
         for name, body in chosen:
             run(broker, name, body)
     broker.client.close()
     other.client.close()
-    print(f"python: {len(chosen) + len(beside)} passed, 0 failed")
+    print(f"python: {len(chosen) + len(parallel)} passed, 0 failed")
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Checks a broker that asks who everybody is with the official Python client.
+"""Tests authentication with the official Python client.
 
     python login.py FOLDER HOST:PORT TLS-HOST:PORT HTTPS-HOST:PORT
 
@@ -27,15 +27,15 @@ def main(given, plain, tls, https):
     passed = 0
     for url in f"pulsar+ssl://{tls}", f"https://{https}", f"pulsar://{plain}":
         for name, (login, may) in ways.items() if url != f"pulsar+ssl://{tls}" else {**ways, "a certificate": (certificate, True)}.items():
-            got = meets(url, login, f"{given}/certs/cacert.pem")
+            got = round_trip(url, login, f"{given}/certs/cacert.pem")
             if got is not may:
-                sys.exit(f"FAIL python login: {name}, {url}: expected {'to be let in' if may else 'a refusal'}, saw {got}")
+                sys.exit(f"FAIL python login: {name}, {url}: expected {'to be accepted' if may else 'a refusal'}, got {got}")
             passed += 1
     print(f"python login: {passed} passed, 0 failed")
 
 
-def meets(url, login, authorities):
-    """Whether a message goes there and back: True, False for a refusal, or another error."""
+def round_trip(url, login, authorities):
+    """Publishes and consumes a message. Returns True, False if the client is rejected, or the text of another error."""
     log = pulsar.FileLogger(pulsar.LoggerLevel.Info, os.environ.get("CONFORM_LOG", os.devnull))
     client = pulsar.Client(url, authentication=login, operation_timeout_seconds=3, tls_trust_certs_file_path=authorities,
                            tls_validate_hostname=True, logger=log)
@@ -45,7 +45,7 @@ def meets(url, login, authorities):
         consumer.acknowledge(consumer.receive(10_000))
         return True
     except (pulsar.AuthorizationError, pulsar.AuthenticationError, pulsar.ConnectError, pulsar.Timeout):
-        return False  # the client takes a refused login for a broken connection, and tries until its time is over
+        return False  # the client treats a rejection as a broken connection and retries until its timeout
     except Exception as e:
         return f"{type(e).__name__}: {e}"
     finally:

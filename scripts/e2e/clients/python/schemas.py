@@ -1,4 +1,4 @@
-"""What the C++ client does with schemas."""
+"""Tests schemas."""
 import pulsar
 from pulsar.schema import AvroSchema, BytesSchema, Integer, JsonSchema, Record, String, StringSchema
 
@@ -22,10 +22,10 @@ class Other(Record):
 
 
 def add(check, h):
-    """Adds the checks; h are the functions of conform.py that they share."""
-    same, refused = h.same, h.refused
+    """Registers the checks. h is the conform module, which has the shared helpers."""
+    assert_equal, assert_refused = h.assert_equal, h.assert_refused
 
-    @check("AVRO and JSON schemas evolve, and what does not fit is refused")
+    @check("AVRO and JSON schemas evolve, and incompatible ones are refused")
     def schemas_evolve(b, topic):
         for kind in JsonSchema, AvroSchema:
             name = f"{topic}-{kind.__name__}"
@@ -36,9 +36,9 @@ def add(check, h):
             for _ in range(2):
                 value = consumer.receive(timeout_millis=15000).value()
                 got.append((value.name, value.age, value.town))
-            same(f"values of {name}", [("a", 1, None), ("b", None, "t")], got)
-            refused("a producer of another", lambda: b.client.create_producer(name, schema=kind(Other)), pulsar.IncompatibleSchema)
-            refused("a consumer of another", lambda: b.subscribe(name, "other", schema=kind(Other)), pulsar.IncompatibleSchema)
+            assert_equal(f"values of {name}", [("a", 1, None), ("b", None, "t")], got)
+            assert_refused("a producer with an incompatible schema", lambda: b.client.create_producer(name, schema=kind(Other)), pulsar.IncompatibleSchema)
+            assert_refused("a consumer with an incompatible schema", lambda: b.subscribe(name, "other", schema=kind(Other)), pulsar.IncompatibleSchema)
 
     @check("strings and bytes")
     def schemas_plain(b, topic):
@@ -46,5 +46,5 @@ def add(check, h):
             name = f"{topic}-{type(schema).__name__}"
             consumer = b.subscribe(name, schema=schema)
             b.client.create_producer(name, schema=schema).send(value)
-            same(f"value of {name}", value, consumer.receive(timeout_millis=15000).value())
-        refused("JSON where strings are", lambda: b.client.create_producer(f"{topic}-StringSchema", schema=JsonSchema(One)), pulsar.IncompatibleSchema)
+            assert_equal(f"value of {name}", value, consumer.receive(timeout_millis=15000).value())
+        assert_refused("JSON where strings are", lambda: b.client.create_producer(f"{topic}-StringSchema", schema=JsonSchema(One)), pulsar.IncompatibleSchema)

@@ -19,20 +19,19 @@ import org.apache.pulsar.client.cli.PulsarClientTool;
 import org.jline.reader.impl.DefaultParser;
 
 /**
- * Gives the commands of a table to pulsar-admin and pulsar-client, each against a real Pulsar and against Wayside, and
- * compares what a person sees: output and exit code. The head of commands.txt tells how the table is written. All run in
- * one Java machine, since starting one takes longer than most commands; the entrance of pulsar-admin for that is open to
- * its own package only.
+ * Runs the pulsar-admin and pulsar-client commands in commands.txt against Pulsar and Wayside, and compares output and
+ * exit codes. All commands run in one JVM to save startup time. That needs a package-private entry point of
+ * pulsar-admin, hence this package.
  *
- * <p>Arguments: the folder of the table, HOST:PORT of broker and admin interface of the real one, the same of Wayside,
- * and a pattern: commands that it is found in are shown with all that the real one says.
+ * <p>Arguments: the directory of commands.txt, Pulsar's broker and admin addresses, Wayside's broker and admin
+ * addresses, and optionally a pattern. Pulsar's full output is printed for commands that match it.
  */
 public final class Commands {
-    private static final ByteArrayOutputStream SAID = new ByteArrayOutputStream();
+    private static final ByteArrayOutputStream OUTPUT = new ByteArrayOutputStream();
     private static final PrintStream SCREEN = System.out;
     private static final int SHOWN = 40; // lines of a difference
 
-    /** What differs from run to run, or is estimated by the real one, and what stands for it. */
+    /** Patterns for values that vary between runs or that Pulsar estimates, with their placeholders. */
     private static final String[][] VARIES = {
         {"(?m)^\\s+at .*\\R?", ""},
         {"\\b(localhost|127\\.0\\.0\\.1):\\d+", "HOST"},
@@ -48,7 +47,7 @@ public final class Commands {
     private final PulsarAdminTool admin;
     private final PulsarClientTool client;
     private final String broker;
-    private String ledger = "0"; // the last one that was told
+    private String ledger = "0"; // the last ledger ID seen
 
     private Commands(String broker, String web) throws Exception {
         Properties p = new Properties();
@@ -59,11 +58,11 @@ public final class Commands {
         client = new PulsarClientTool(p);
     }
 
-    /** Runs one command and returns what it says, and its exit code. */
+    /** Runs a command and returns its normalized output and exit code. */
     private String run(String line) throws Exception {
         List<String> words = new DefaultParser().parse(line.replace("$LEDGER", ledger), 0).words();
         String[] args = words.subList(1, words.size()).toArray(String[]::new);
-        SAID.reset();
+        OUTPUT.reset();
         int code = 0;
         switch (words.get(0)) {
             case "admin" -> code = admin.run(Stream.concat(Stream.of("--request-timeout", "10"), Arrays.stream(args))
@@ -74,15 +73,15 @@ public final class Commands {
         }
         System.out.flush();
         System.err.flush();
-        String said = SAID.toString();
-        Matcher m = Pattern.compile("\"ledgerId\" : (\\d+)").matcher(said);
+        String output = OUTPUT.toString();
+        Matcher m = Pattern.compile("\"ledgerId\" : (\\d+)").matcher(output);
         if (m.find()) {
             ledger = m.group(1);
         }
         for (String[] v : VARIES) {
-            said = said.replaceAll(v[0], v[1]);
+            output = output.replaceAll(v[0], v[1]);
         }
-        return said + "exit " + code;
+        return output + "exit " + code;
     }
 
     /** Begins a transaction, publishes a message in it, and leaves it open. */
@@ -94,14 +93,14 @@ public final class Commands {
         }
     }
 
-    /** A command, and in which way the two are known to differ in it. */
+    /** A command, with Wayside's exit code and the reason if the results are known to differ. */
     private record Row(String command, String code, String cause) {}
 
-    private static List<Row> rows(Path folder) throws Exception {
+    private static List<Row> rows(Path dir) throws Exception {
         List<Row> rows = new ArrayList<>();
-        for (String line : Files.readAllLines(folder.resolve("commands.txt"))) {
+        for (String line : Files.readAllLines(dir.resolve("commands.txt"))) {
             Matcher differs = Pattern.compile("\\s+differs, exit (\\d): (.+)").matcher(line);
-            Matcher policy = Pattern.compile("(policy|moot) (\\S+) (\\S+) (\\S+)(.*)").matcher(line.replace("$HERE", folder.toString()));
+            Matcher policy = Pattern.compile("(policy|unsupported) (\\S+) (\\S+) (\\S+)(.*)").matcher(line.replace("$HERE", dir.toString()));
             if (line.isBlank() || line.startsWith("#")) {
                 continue;
             }
@@ -109,23 +108,23 @@ public final class Commands {
                 rows.set(rows.size() - 1, new Row(rows.get(rows.size() - 1).command, differs.group(1), differs.group(2)));
             } else if (policy.matches()) {
                 String of = "admin " + policy.group(2) + " %s-" + policy.group(3) + " " + policy.group(4);
-                boolean moot = policy.group(1).equals("moot");
+                boolean unsupported = policy.group(1).equals("unsupported");
                 rows.add(new Row(of.formatted("get"), null, null));
-                rows.add(new Row(of.formatted("set") + policy.group(5), moot ? "1" : null, "a policy of what one broker does not have"));
-                if (!moot) {
+                rows.add(new Row(of.formatted("set") + policy.group(5), unsupported ? "1" : null, "the policy does not apply to a single broker"));
+                if (!unsupported) {
                     rows.add(new Row(of.formatted("get"), null, null));
                 }
                 rows.add(new Row(of.formatted("remove"), null, null));
                 rows.add(new Row(of.formatted("get"), null, null));
             } else {
-                rows.add(new Row(line.replace("$HERE", folder.toString()), null, null));
+                rows.add(new Row(line.replace("$HERE", dir.toString()), null, null));
             }
         }
         return rows;
     }
 
     public static void main(String[] args) throws Exception {
-        PrintStream all = new PrintStream(SAID, true);
+        PrintStream all = new PrintStream(OUTPUT, true);
         System.setOut(all);
         System.setErr(all);
         Commands pulsar = new Commands(args[1], args[2]);
@@ -139,9 +138,9 @@ public final class Commands {
             known += row.code != null ? 1 : 0;
             bad += right ? 0 : 1;
             if (!right) {
-                SCREEN.println(same ? "no difference any more, take its line out: " + row.command : "differs: " + row.command);
-                tell("pulsar", want, have);
-                tell("wayside", have, want);
+                SCREEN.println(same ? "no longer differs, remove its differs line: " + row.command : "differs: " + row.command);
+                printDifference("pulsar", want, have);
+                printDifference("wayside", have, want);
             } else if (args.length > 5 && Pattern.compile(args[5]).matcher(row.command).find()) {
                 SCREEN.println(row.command + "\n" + want);
             }
@@ -151,12 +150,12 @@ public final class Commands {
     }
 
     /** Lists have no order that means something, but for messages, which the tools number. */
-    private static List<String> sorted(String said) {
-        return said.lines().map(l -> l.replaceAll(",$", "")).sorted().toList();
+    private static List<String> sorted(String output) {
+        /** Sorts the lines, because list order is unspecified. Messages keep their order, since the tools number them. */
     }
 
-    private static void tell(String who, String said, String other) {
+    private static void printDifference(String broker, String output, String other) {
         List<String> known = other.lines().toList();
-        said.lines().filter(l -> !l.isBlank() && !known.contains(l)).limit(SHOWN).forEach(l -> SCREEN.println("  " + who + ": " + l));
+        output.lines().filter(l -> !l.isBlank() && !known.contains(l)).limit(SHOWN).forEach(l -> SCREEN.println("  " + broker + ": " + l));
     }
 }
