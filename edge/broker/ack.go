@@ -1,6 +1,9 @@
 package broker
 
-import "wayside/edge"
+import (
+	"wayside/edge"
+	"wayside/edge/internal/cursor"
+)
 
 // Ack acknowledges entries (protocol 3.9). Whoever holds them, of whatever consumer of
 // the subscription, is freed; what is acknowledged already or does not exist is
@@ -43,7 +46,7 @@ func (s *Subscription) ackPartsLocked(v *view, c *Consumer, parts []edge.AckID, 
 	if !cumulative {
 		for i := range parts {
 			p := parts[i].Position
-			rest := clampAckSet(v.spans, p, parts[i].AckSet)
+			rest := cursor.ClampAckSet(v.spans, p, parts[i].AckSet)
 			if full := s.ackExceedsLocked(v, p, rest); full != nil {
 				if refusal == nil {
 					refusal = s.topic.broker.memoryRefusal(full, "an acknowledgement")
@@ -60,7 +63,7 @@ func (s *Subscription) ackPartsLocked(v *view, c *Consumer, parts []edge.AckID, 
 		return false, nil
 	}
 	p := parts[0].Position
-	rest := clampAckSet(v.spans, p, parts[0].AckSet)
+	rest := cursor.ClampAckSet(v.spans, p, parts[0].AckSet)
 	if len(rest) > 0 {
 		if full := s.ackExceedsLocked(v, p, rest); full != nil {
 			return s.cursor.AckCumulative(v.spans, p.Before(), nil), s.topic.broker.memoryRefusal(full, "an acknowledgement")
@@ -124,7 +127,7 @@ func (c *Consumer) SaveAttachment(plan []byte, next uint64, upTo *edge.Position,
 	}
 	s.cursor.SetAttachment(plan)
 	s.brought = next
-	s.cursor.gaps = s.cursor.gaps.Brought(next)
+	s.cursor.Gaps.MarkForwarded(next)
 	v := s.boundsLocked()
 	acked := upTo != nil && s.cursor.AckCumulative(v.spans, edge.Min(*upTo, v.limit), nil)
 	s.changedLocked(done)

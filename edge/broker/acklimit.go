@@ -1,9 +1,8 @@
 package broker
 
 import (
-	"slices"
-
 	"wayside/edge"
+	"wayside/edge/internal/cursor"
 	"wayside/edge/memory"
 )
 
@@ -12,32 +11,15 @@ const (
 	freeAckBytes = 256
 	// largeAckBytes is the acknowledgement state from which a subscription must leave memory for
 	// new clients. Otherwise a few subscriptions could lock out the consumers that drain them.
-	largeAckBytes = 10_000 * ackRangeBytes
+	largeAckBytes = 10_000 * cursor.RangeBytes
 )
-
-// ackBytes estimates the memory of the cursor's state above the mark-delete position.
-func (c *Cursor) ackBytes() int64 {
-	return int64(c.individuallyAcked.Count()+c.counts.n)*ackRangeBytes + int64(c.rests.n)*ackSetBytes + 3*8*int64(c.restWords)
-}
-
-// grows reports whether acknowledging p adds a range or an ack set to the cursor.
-func (c *Cursor) grows(s edge.LedgerList, p edge.Position, rest []uint64) bool {
-	if !s.Contains(p) || c.Acked(p) || c.AckSet(p) != nil {
-		return false
-	}
-	if len(trimWords(rest)) > 0 {
-		return true
-	}
-	next, _ := s.After(c.mark)
-	return next != p && !c.individuallyAcked.Contains(p.Before()) && !c.individuallyAcked.Contains(p.Next())
-}
 
 // bytes estimates the memory of the acknowledgements in open transactions. a may be nil.
 func (a *txnAcks) bytes() int64 {
 	if a == nil || len(a.sets) == 0 {
 		return 0
 	}
-	return int64(len(a.sets))*txnBytes + int64(a.whole.Count()+len(a.slots))*txnAckBytes + int64(a.setParts)*txnAckPartBytes + int64(a.setWords)*txnAckWordBytes
+	return int64(len(a.sets))*txnBytes + int64(a.whole.NumRanges()+len(a.slots))*txnAckBytes + int64(a.setParts)*txnAckPartBytes + int64(a.setWords)*txnAckWordBytes
 }
 
 // Sizes of acknowledgements in a transaction, in bytes. Each is kept for the transaction, for
@@ -48,30 +30,10 @@ const (
 	txnAckWordBytes = 64
 )
 
-// clampAckSet shortens an ack set that is longer than the batch at p can be. The bits beyond
-// the batch are replaced by a single one, so an entry never counts as acknowledged because of
-// the shortening. rest is not modified.
-func clampAckSet(s edge.LedgerList, p edge.Position, rest []uint64) []uint64 {
-	if len(rest) <= 2 {
-		return rest
-	}
-	messages := int64(1)
-	if i := s.Search(p.Ledger); i < s.Len() {
-		span := s.At(i) // every other entry of the ledger has at least one message
-		messages = min(max(span.Messages-span.Entries()+1, 1), edge.MaxBatchMessages)
-	}
-	words := int(messages+63) / 64
-	if len(trimWords(rest)) <= words+1 {
-		return rest[:min(len(rest), words+1)]
-	}
-	return append(slices.Clone(rest[:words]), 1)
-}
-
 // ackMemoryFullLocked reports whether the cursor's ranges and ack sets must not grow by
 // further deliveries.
 func (s *Subscription) ackMemoryFullLocked() bool {
-	c := s.cursor
-	size := c.ackBytes() - int64(c.counts.n)*ackRangeBytes
+	size := s.cursor.AckBytes()
 	return size > freeAckBytes && s.topic.account.Exceeded(0) != nil || s.crowdsOutClientsLocked(3)
 }
 
@@ -79,7 +41,7 @@ func (s *Subscription) ackMemoryFullLocked() bool {
 // the memory for objects are free. Idle topics never take the last four.
 func (s *Subscription) crowdsOutClientsLocked(parts int64) bool {
 	used, limit := s.topic.broker.limiter.Objects().Usage()
-	return s.cursor.ackBytes() > largeAckBytes && limit-used < limit/32*parts
+	return s.cursor.MemoryBytes() > largeAckBytes && limit-used < limit/32*parts
 }
 
 // ackExceedsLocked returns the account whose margin has no room for an acknowledgement, or nil.
@@ -90,7 +52,7 @@ func (s *Subscription) ackExceedsLocked(v *view, p edge.Position, rest []uint64)
 	if full == nil && s.crowdsOutClientsLocked(2) {
 		full = s.topic.broker.limiter.Objects()
 	}
-	if full == nil || !s.cursor.grows(v.spans, p, rest) {
+	if full == nil || !s.cursor.AckGrowsState(v.spans, p, rest) {
 		return nil
 	}
 	if d, ok := s.dispatch.(*shared); ok && len(rest) == 0 {

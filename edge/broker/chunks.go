@@ -5,14 +5,15 @@ import (
 	"encoding/binary"
 
 	"wayside/edge"
+	"wayside/edge/internal/rangeset"
 )
 
 // chunkOwners keeps the chunks of a message with one consumer (protocol 3.7), and
 // remembers the chunks whose owner could not take them when they were read, so that
 // they hold nobody up. The zero value is empty; the subscription's lock guards it.
 type chunkOwners struct {
-	owners map[uint64]*Consumer // by chunkKey
-	parked map[*Consumer]*Set   // read, and waiting for their owner
+	owners map[uint64]*Consumer        // by chunkKey
+	parked map[*Consumer]*rangeset.Set // read, and waiting for their owner
 }
 
 // chunkKey hashes the id of a chunked message, whose length the client chooses.
@@ -42,11 +43,11 @@ func (o *chunkOwners) own(id uint64, c *Consumer) {
 // park keeps an entry for its owner.
 func (o *chunkOwners) park(c *Consumer, p edge.Position) {
 	if o.parked == nil {
-		o.parked = map[*Consumer]*Set{}
+		o.parked = map[*Consumer]*rangeset.Set{}
 	}
 	r := o.parked[c]
 	if r == nil {
-		r = &Set{}
+		r = &rangeset.Set{}
 		o.parked[c] = r
 	}
 	r.Add(p)
@@ -59,7 +60,7 @@ func (o *chunkOwners) unpark(c *Consumer, visit func(edge.Position)) {
 		return
 	}
 	delete(o.parked, c)
-	for p := range positions(r) {
+	for p := range rangeset.Positions(r) {
 		visit(p)
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 
 	"wayside/edge"
+	"wayside/edge/internal/cursor"
 )
 
 // CompactionSubscription is the subscription whose mark-delete says up to where a topic
@@ -126,7 +127,7 @@ func (t *Topic) loadCompacted() {
 		return
 	}
 	if s == nil {
-		s = newSubscription(t, CompactionSubscription, true, NewCursor(edge.CursorState{MarkDelete: state.Horizon}, t.ledger.Ledgers()))
+		s = newSubscription(t, CompactionSubscription, true, cursor.New(edge.CursorState{MarkDelete: state.Horizon}, t.ledger.Ledgers()))
 		t.subs[s.name] = s
 		t.setWakesLocked()
 	}

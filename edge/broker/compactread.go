@@ -78,8 +78,8 @@ func (s *Subscription) assignCompactedLocked(v *view, p *readPlan, b *edge.ReadR
 // holes stay below their bound; the rest is backlog until a cumulative acknowledgement.
 func (s *Subscription) passLocked(v *view, from, to edge.Position) {
 	const maxHoles = 5_000
-	if gap := (edge.Range{from, to.Before()}); !gap.Empty() && s.cursor.individuallyAcked.Count() < maxHoles && !s.ackMemoryFullLocked() {
-		s.cursor.Lost(v.spans, []edge.Range{gap})
+	if gap := (edge.Range{from, to.Before()}); !gap.Empty() && s.cursor.NumAckedRanges() < maxHoles && !s.ackMemoryFullLocked() {
+		s.cursor.AckLost(v.spans, []edge.Range{gap})
 		s.accountLocked()
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/internal/cursor"
 )
 
 // Consumer is one receiver of a subscription, with its permits and what it has not
@@ -126,7 +127,7 @@ func (t *Topic) findSubscription(o *edge.SubscribeOptions) (s *Subscription, mad
 		return nil, false, nil, err
 	}
 	if s = t.subs[o.Name]; s == nil {
-		if s, err = t.makeSubscriptionLocked(o, func(c *Cursor, l edge.LedgerList) { placeCursor(o, c, l) }); err != nil {
+		if s, err = t.makeSubscriptionLocked(o, func(c *cursor.Cursor, l edge.LedgerList) { placeCursor(o, c, l) }); err != nil {
 			return nil, false, nil, err
 		}
 		made = true

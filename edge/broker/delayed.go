@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"wayside/edge"
+	"wayside/edge/internal/rangeset"
 )
 
 // maxDelayed bounds the delayed entries of a subscription that are held one by one:
@@ -17,8 +18,8 @@ const maxDelayed = 10_000
 // it. Due times are ms since 1970. The zero value is empty; the subscription's lock
 // guards it.
 type DelayTracker struct {
-	byDue      blockList[delayedEntry]
-	byPosition blockList[delayedEntry]
+	byDue      rangeset.BlockList[delayedEntry]
+	byPosition rangeset.BlockList[delayedEntry]
 	noted      map[int64]int64 // ledger → earliest due time of an entry that is not held
 }
 
@@ -43,8 +44,8 @@ func (d *DelayTracker) addWithin(p edge.Position, due int64, limit int) (out edg
 	d.Remove(p)
 	e := delayedEntry{due, p}
 	if d.Len() >= limit {
-		_, at := d.byDue.before(blockPos{len(d.byDue.blocks), 0})
-		latest := *d.byDue.at(at)
+		_, at := d.byDue.Before(d.byDue.End())
+		latest := *d.byDue.At(at)
 		if latest.compareDue(e) <= 0 {
 			d.Note(p.Ledger, due)
 			return p, true
@@ -53,8 +54,8 @@ func (d *DelayTracker) addWithin(p edge.Position, due int64, limit int) (out edg
 		d.Note(latest.position.Ledger, latest.due)
 		out, full = latest.position, true
 	}
-	d.byDue.insert(d.dueAt(e), e)
-	d.byPosition.insert(d.positionAt(p), e)
+	d.byDue.Insert(d.dueAt(e), e)
+	d.byPosition.Insert(d.positionAt(p), e)
 	return out, full
 }
 
@@ -73,12 +74,12 @@ func (d *DelayTracker) Note(ledger, due int64) {
 // Remove takes an entry out, due or not, if it is held.
 func (d *DelayTracker) Remove(p edge.Position) {
 	at := d.positionAt(p)
-	e := d.byPosition.at(at)
+	e := d.byPosition.At(at)
 	if e == nil || e.position != p {
 		return
 	}
-	d.byDue.remove(d.dueAt(*e))
-	d.byPosition.remove(at)
+	d.byDue.Remove(d.dueAt(*e))
+	d.byPosition.Remove(at)
 }
 
 // Due takes out up to limit entries whose time has come, the soonest ones, and returns
@@ -86,7 +87,7 @@ func (d *DelayTracker) Remove(p edge.Position) {
 func (d *DelayTracker) Due(now int64, limit int) []edge.Position {
 	var out []edge.Position
 	for len(out) < limit {
-		e := d.byDue.at(blockPos{})
+		e := d.byDue.At(rangeset.Index{})
 		if e == nil || e.due > now {
 			break
 		}
@@ -100,7 +101,7 @@ func (d *DelayTracker) Due(now int64, limit int) []edge.Position {
 // Next is the time when Due or Refill has something to give, or false if nothing is
 // delayed.
 func (d *DelayTracker) Next() (due int64, ok bool) {
-	if e := d.byDue.at(blockPos{}); e != nil {
+	if e := d.byDue.At(rangeset.Index{}); e != nil {
 		due, ok = e.due, true
 	}
 	for _, noted := range d.noted {
@@ -117,7 +118,7 @@ func (d *DelayTracker) Next() (due int64, ok bool) {
 // Called again after the scan it may return more, at last none.
 func (d *DelayTracker) Refill() []int64 {
 	due, ok := d.Next()
-	if e := d.byDue.at(blockPos{}); !ok || e != nil && e.due == due {
+	if e := d.byDue.At(rangeset.Index{}); !ok || e != nil && e.due == due {
 		return nil
 	}
 	var out []int64
@@ -135,12 +136,12 @@ func (d *DelayTracker) Refill() []int64 {
 func (d *DelayTracker) Clear() { *d = DelayTracker{} }
 
 // Len is the number of entries that are held.
-func (d *DelayTracker) Len() int { return d.byDue.n }
+func (d *DelayTracker) Len() int { return d.byDue.Len() }
 
-func (d *DelayTracker) dueAt(e delayedEntry) blockPos {
-	return d.byDue.search(func(f *delayedEntry) bool { return f.compareDue(e) >= 0 })
+func (d *DelayTracker) dueAt(e delayedEntry) rangeset.Index {
+	return d.byDue.Search(func(f *delayedEntry) bool { return f.compareDue(e) >= 0 })
 }
 
-func (d *DelayTracker) positionAt(p edge.Position) blockPos {
-	return d.byPosition.search(func(f *delayedEntry) bool { return !f.position.Less(p) })
+func (d *DelayTracker) positionAt(p edge.Position) rangeset.Index {
+	return d.byPosition.Search(func(f *delayedEntry) bool { return !f.position.Less(p) })
 }

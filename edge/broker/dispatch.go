@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/internal/cursor"
 	"wayside/edge/memory"
 )
 
@@ -38,7 +39,7 @@ type dispatcher interface {
 	// taker picks who is to get a message that nobody keeps, nil if it cannot be taken.
 	taker(e *edge.Entry) *Consumer
 	// acked is told of an acknowledgement; by may be nil.
-	acked(p edge.Position, out AckResult, by *Consumer)
+	acked(p edge.Position, out cursor.AckResult, by *Consumer)
 	// skipTo lets everything up to p be forgotten: cumulative acks, seeks, lost ranges.
 	skipTo(p edge.Position)
 	// lost lets entries be forgotten that are gone or damaged.
@@ -249,7 +250,7 @@ func (s *Subscription) assignLocked(v *view, p *readPlan, b *edge.ReadResult, ge
 		e := &b.Entries[i]
 		switch {
 		case s.cursor.Acked(e.Position): // since it was planned
-			s.dispatch.acked(e.Position, AckResult{Entry: true}, nil)
+			s.dispatch.acked(e.Position, cursor.AckResult{Complete: true}, nil)
 			p.moved = true
 		case e.Meta.Marker != 0 || e.Meta.InTxn && s.topic.Aborted(e.Position, &e.Meta):
 			s.ackLocked(v, nil, e.Position, nil)
@@ -275,7 +276,7 @@ func (s *Subscription) loseLocked(v *view, lost []edge.Range) {
 	s.topic.broker.opts.Logger.Warn("entries are gone or damaged and are skipped",
 		"topic", s.topic.name.String(), "subscription", s.name, "first", lost[0].First.String(),
 		"last", lost[len(lost)-1].Last.String())
-	s.cursor.Lost(v.spans, lost)
+	s.cursor.AckLost(v.spans, lost)
 	for _, r := range lost {
 		s.dispatch.lost(r)
 	}
@@ -360,7 +361,7 @@ func unackedOf(e *edge.Entry, rest []uint64) int {
 	if rest == nil {
 		return int(e.Meta.Messages)
 	}
-	return min(ones(rest), int(e.Meta.Messages))
+	return min(cursor.AckSetLen(rest), int(e.Meta.Messages))
 }
 
 // tellEndLocked tells the consumers of a terminated topic, each once, that all is

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/internal/cursor"
 )
 
 // drop acknowledges everything up to a position, or the end as it is now, though nobody has
@@ -58,9 +59,9 @@ func (s *Subscription) missing(spans edge.LedgerList, upTo edge.Position) (g edg
 
 // turn says what a seek does to the gaps of a reserved subscription: forward it makes one,
 // and behind its place back there are none. Nobody reads meanwhile.
-func (s *Subscription) turn(spans edge.LedgerList, next edge.Position) func(*Cursor) {
+func (s *Subscription) turn(spans edge.LedgerList, next edge.Position) func(*cursor.Cursor) {
 	if !s.topic.reservation(s.name).TrackGaps {
-		return func(*Cursor) {}
+		return func(*cursor.Cursor) {}
 	}
 	end := uint64(spans.MessagesUpTo(spans.End()))
 	index := func(p edge.Position, ok bool) uint64 {
@@ -75,12 +76,12 @@ func (s *Subscription) turn(spans edge.LedgerList, next edge.Position) func(*Cur
 	was, some := s.cursor.FirstUnacked(spans)
 	s.mu.Unlock()
 	from, to := index(was, some), index(spans.AtOrAfter(next))
-	return func(c *Cursor) {
+	return func(c *cursor.Cursor) {
 		if to <= from {
-			c.gaps = c.gaps.Back(to)
+			c.Gaps.Rewind(to)
 			return
 		}
-		c.gaps = c.gaps.Add(edge.Gap{First: from, Last: to - 1, Bytes: spans.BytesBetween(mark, next.Before()), Why: edge.DropSeek})
+		c.Gaps.Add(edge.Gap{First: from, Last: to - 1, Bytes: spans.BytesBetween(mark, next.Before()), Why: edge.DropSeek})
 	}
 }
 
@@ -105,7 +106,7 @@ func (s *Subscription) damagedLocked(v *view, b *edge.ReadResult) {
 			from = e.LastIndex() + 1
 		}
 		if from < to {
-			s.cursor.gaps = s.cursor.gaps.Add(edge.Gap{First: from, Last: to - 1, Bytes: v.spans.BytesBetween(before, r.Last), Why: edge.DropDamage})
+			s.cursor.Gaps.Add(edge.Gap{First: from, Last: to - 1, Bytes: v.spans.BytesBetween(before, r.Last), Why: edge.DropDamage})
 		}
 	}
 }
@@ -127,20 +128,17 @@ func (t *Topic) indexes(spans edge.LedgerList, p edge.Position) (first, last uin
 // gapLocked notes a gap, without what its consumer has brought already.
 func (s *Subscription) gapLocked(g edge.Gap) {
 	if d, ok := s.dispatch.(*single); ok && d.active != nil {
-		g.Held = min(max(d.given, g.First), g.Last+1)
-		g.Cut(min(s.brought, g.Held))
-	}
-	if g.First > g.Last {
+		s.cursor.Gaps.AddInFlight(g, d.given, s.brought)
 		return
 	}
-	s.cursor.gaps = s.cursor.gaps.Add(g)
+	s.cursor.Gaps.Add(g)
 }
 
 // HasGaps reports whether there are any gaps.
 func (c *Consumer) HasGaps() bool {
 	c.sub.mu.Lock()
 	defer c.sub.mu.Unlock()
-	return len(c.sub.cursor.gaps) > 0
+	return len(c.sub.cursor.Gaps) > 0
 }
 
 // Gaps are the ranges of messages that the subscription will not bring, as far as that is
@@ -148,7 +146,7 @@ func (c *Consumer) HasGaps() bool {
 func (c *Consumer) Gaps() []edge.Gap {
 	c.sub.mu.Lock()
 	defer c.sub.mu.Unlock()
-	return c.sub.cursor.gaps.Ready()
+	return c.sub.cursor.Gaps.Report()
 }
 
 // AckGap drops a gap that Gaps has returned. done runs behind the commit.
@@ -156,7 +154,7 @@ func (c *Consumer) AckGap(g edge.Gap, done func(error)) {
 	s := c.sub
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.cursor.gaps = s.cursor.gaps.Settle(&g)
+	s.cursor.Gaps.Remove(g)
 	s.told[g.Why] += g.Messages()
 	s.changedLocked(done)
 }

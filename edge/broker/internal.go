@@ -4,6 +4,7 @@ import (
 	"strings"
 
 	"wayside/edge"
+	"wayside/edge/internal/cursor"
 )
 
 // internalTopic reports whether only the broker and administrators publish on a topic.
@@ -62,8 +63,8 @@ func checkProducerName(o *edge.ProducerOptions) error {
 
 // checkPropertyKeys rejects the subscription property in which cursors store their gaps.
 func checkPropertyKeys(properties map[string]string) error {
-	if _, ok := properties[edge.GapsProperty]; ok {
-		return edge.WithHint(edge.ErrBadRequest, "Subscription property %s is reserved for the broker: use another key", edge.GapsProperty)
+	if _, ok := properties[cursor.GapsProperty]; ok {
+		return edge.WithHint(edge.ErrBadRequest, "Subscription property %s is reserved for the broker: use another key", cursor.GapsProperty)
 	}
 	return nil
 }

@@ -2,9 +2,9 @@ package broker
 
 import (
 	"errors"
-	"iter"
 
 	"wayside/edge"
+	"wayside/edge/internal/rangeset"
 )
 
 // keyOrder keeps the order of each key on Key_Shared (protocol 3.8): a slot's entries
@@ -133,13 +133,13 @@ func (k *keyOrder) choose(p edge.Position, slot uint16, replay bool) *Consumer {
 }
 
 // pick returns up to n entries of the replay set that could go now. It begins a round.
-func (k *keyOrder) pick(replay *Set, n int) []edge.Range {
+func (k *keyOrder) pick(replay *rangeset.Set, n int) []edge.Range {
 	clear(k.stuck)
 	if k.idle {
 		return nil
 	}
 	var picked []edge.Range
-	for p := range positions(replay) {
+	for p := range rangeset.Positions(replay) {
 		if len(picked) >= n {
 			break
 		}
@@ -160,19 +160,6 @@ func (k *keyOrder) pick(replay *Set, n int) []edge.Range {
 	clear(k.stuck)
 	k.idle = picked == nil
 	return picked
-}
-
-// positions goes through a set in order.
-func positions(r *Set) iter.Seq[edge.Position] {
-	return func(yield func(edge.Position) bool) {
-		for run := range r.From(edge.Position{}) {
-			for e := run.First; e <= run.Last; e++ {
-				if !yield(edge.Position{run.Ledger, e}) {
-					return
-				}
-			}
-		}
-	}
 }
 
 func (k *keyOrder) clear() {

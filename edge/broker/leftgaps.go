@@ -37,10 +37,10 @@ func (t *Topic) dropReserved() {
 // kept does not keep the topic: it may be deleted to make room.
 func (b *Broker) leaveGaps(ctx context.Context, t *Topic) {
 	for _, s := range *t.wakes.Load() {
-		if len(s.cursor.gaps) == 0 {
+		if len(s.cursor.Gaps) == 0 {
 			continue
 		}
-		left := OrphanedGaps{t.name.String(), t.IncarnationID(), s.name, s.cursor.gaps}
+		left := OrphanedGaps{t.name.String(), t.IncarnationID(), s.name, s.cursor.Gaps.All()}
 		value, err := json.Marshal(left)
 		if err == nil {
 			var others []OrphanedGaps

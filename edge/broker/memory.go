@@ -23,8 +23,6 @@ const (
 	catalogEntryBytes = 500
 	txnBytes          = 1000
 	txnMemberBytes    = 250
-	ackRangeBytes     = 48 // in the cursor, and in the snapshot that the store saves
-	ackSetBytes       = 96 // the same for a partly acknowledged batch, without its words
 )
 
 // storedPropertiesBytes also counts the copies that the store makes to save the properties.
@@ -237,7 +235,7 @@ func (s *Subscription) accountLocked() {
 		return
 	}
 	before := s.memory.Bytes()
-	s.memory.Set(s.fixedMemory + s.cursor.ackBytes() + s.txns.bytes())
+	s.memory.Set(s.fixedMemory + s.cursor.MemoryBytes() + s.txns.bytes())
 	if s.memory.Bytes() > before {
 		s.topic.broker.requestReclaim()
 	}

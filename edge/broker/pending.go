@@ -2,6 +2,7 @@ package broker
 
 import (
 	"wayside/edge"
+	"wayside/edge/internal/cursor"
 	"wayside/edge/memory"
 )
 
@@ -87,17 +88,17 @@ func (d *shared) unblock() {
 	}
 }
 
-func (d *shared) acked(p edge.Position, out AckResult, by *Consumer) {
+func (d *shared) acked(p edge.Position, out cursor.AckResult, by *Consumer) {
 	h, held := d.pending[p]
 	switch {
-	case held && out.Entry:
+	case held && out.Complete:
 		d.release(p, h)
 	case held:
 		freed := out.FreedOf(int(h.messages))
 		h.messages -= int32(freed)
 		d.pending[p] = h
 		d.settle(h.c, freed)
-	case out.Entry:
+	case out.Complete:
 		d.unqueue(p)
 		d.chunks.drop(edge.Range{p, p})
 		d.delayed.Remove(p)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/internal/cursor"
 )
 
 // Seek moves the subscription (protocol 3.13). Those of its consumers that have to come
@@ -95,7 +96,7 @@ func (s *Subscription) reset(next edge.Position, rest []uint64, done func(error)
 		done(s.closed)
 		return
 	}
-	s.cursor.Reset(s.topic.ledger.Ledgers(), next, clampAckSet(spans, next, rest))
+	s.cursor.Reset(s.topic.ledger.Ledgers(), next, cursor.ClampAckSet(spans, next, rest))
 	turn(s.cursor)
 	s.below = s.topic.belowFor(next)
 	s.dispatch.clear()

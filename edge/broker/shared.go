@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/internal/rangeset"
 	"wayside/edge/memory"
 )
 
@@ -14,7 +15,7 @@ type shared struct {
 	s       *Subscription
 	read    edge.Position // the next new entry to read
 	pending map[edge.Position]pend
-	replay  Set // entries that came back or wait for their key's owner
+	replay  rangeset.Set // entries that came back or wait for their key's owner
 	delayed DelayTracker
 	slots   map[edge.Position]uint16 // of delayed entries, with keys only
 	keys    *keyOrder                // of Key_Shared, nil for Shared
@@ -132,7 +133,7 @@ func (d *shared) replayable(n int) []edge.Range {
 	if d.keys != nil {
 		return d.keys.pick(&d.replay, n)
 	}
-	return d.replay.Pick(n)
+	return d.replay.Head(n)
 }
 
 // whyNoneNew says why new entries have to wait, if they do.
@@ -208,7 +209,7 @@ func (d *shared) hand(v *view, c *Consumer, e *edge.Entry, g *memory.Lease) {
 	}
 	d.unacked += messages
 	c.unacked += messages
-	d.s.deliverLocked(v, c, e, rest, d.s.cursor.Count(e.Position), g)
+	d.s.deliverLocked(v, c, e, rest, d.s.cursor.RedeliveryCount(e.Position), g)
 	each, all := d.limits()
 	if each > 0 && c.unacked >= each {
 		c.blocked = true

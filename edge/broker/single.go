@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/internal/cursor"
 	"wayside/edge/memory"
 )
 
@@ -129,7 +130,7 @@ func (d *single) offer(v *view, p *readPlan, e *edge.Entry, g *memory.Lease) boo
 	return true
 }
 
-func (d *single) acked(edge.Position, AckResult, *Consumer) {}
+func (d *single) acked(edge.Position, cursor.AckResult, *Consumer) {}
 
 func (d *single) skipTo(edge.Position) {}
 

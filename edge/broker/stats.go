@@ -190,17 +190,17 @@ func (s *Subscription) stats(now time.Time, spans edge.LedgerList) edge.Subscrip
 		Type: s.kind, Typed: s.typed, Durable: s.durable && s.topic.name.IsPersistent(),
 		Backlog: s.cursor.Backlog(spans), BacklogBytes: s.cursor.BacklogBytes(spans),
 		MsgOut: s.counts.msgOut.Load(), BytesOut: s.counts.bytesOut.Load(), Redelivered: s.redelivers.Load(),
-		RateOut: r[2], ThroughputOut: r[3], MarkDelete: s.cursor.MarkDelete(), Holes: s.cursor.AckedRangeCount(),
+		RateOut: r[2], ThroughputOut: r[3], MarkDelete: s.cursor.MarkDelete(), Holes: s.cursor.AckedRanges(),
 		Properties: s.cursor.Properties(), LastAck: s.lastAck.Load(), LastFlow: s.lastFlow.Load(),
 		LastSent: s.lastSent.Load(), LastMove: s.lastMove.Load(),
 		OutOfOrder: s.outOfOrder, Sticky: s.sticky, Paused: s.pauseReasonLocked().String(), Dropped: s.counts.dropped.Load(), DropRate: r[4],
 		Expired: s.expired.Load(), LastExpire: s.lastExpired.Load(),
 	}
-	st.Missing, st.Gaps = s.told, len(s.cursor.gaps)
+	st.Missing, st.Gaps = s.told, len(s.cursor.Gaps)
 	if st.Gaps > 0 {
-		st.BehindGaps = s.cursor.gaps[st.Gaps-1].Last + 1
+		st.BehindGaps = s.cursor.Gaps[st.Gaps-1].Last + 1
 	}
-	s.cursor.gaps.Count(&st.Missing)
+	s.cursor.Gaps.Count(&st.Missing)
 	s.dispatch.fill(&st)
 	st.Consumers = slices.Grow(st.Consumers, len(s.consumers))
 	for _, c := range s.consumers {

@@ -10,11 +10,12 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/internal/cursor"
 )
 
 // makeSubscriptionLocked puts a new subscription into the topic, at the place that
 // start gives to its cursor, paused until its first state is durable. t.mu is held.
-func (t *Topic) makeSubscriptionLocked(o *edge.SubscribeOptions, start func(*Cursor, edge.LedgerList)) (*Subscription, error) {
+func (t *Topic) makeSubscriptionLocked(o *edge.SubscribeOptions, start func(*cursor.Cursor, edge.LedgerList)) (*Subscription, error) {
 	switch {
 	case o.Durable && !o.AutoSubscribe:
 		return nil, fmt.Errorf("%w: Subscription does not exist", edge.ErrSubscriptionNotFound)
@@ -27,7 +28,7 @@ func (t *Topic) makeSubscriptionLocked(o *edge.SubscribeOptions, start func(*Cur
 		}
 	}
 	spans := t.ledger.Ledgers()
-	c := NewCursor(edge.CursorState{MarkDelete: spans.End()}, spans)
+	c := cursor.New(edge.CursorState{MarkDelete: spans.End()}, spans)
 	c.SetProperties(o.Properties)
 	start(c, spans)
 	s := newSubscription(t, o.Name, o.Durable, c)
@@ -42,7 +43,7 @@ func (t *Topic) makeSubscriptionLocked(o *edge.SubscribeOptions, start func(*Cur
 // placeCursor places a new cursor, which stands at the end (protocol 3.12). Of one that is not
 // durable the start's own entry is delivered; no start, or one beyond the end, goes by the
 // initial position (watched on 4.0.7), but exactly one beyond the last entry is the end.
-func placeCursor(o *edge.SubscribeOptions, c *Cursor, s edge.LedgerList) {
+func placeCursor(o *edge.SubscribeOptions, c *cursor.Cursor, s edge.LedgerList) {
 	switch {
 	case !o.Durable && o.Start != nil && !s.End().Next().Less(*o.Start):
 		c.Reset(s, *o.Start, nil)
@@ -145,7 +146,7 @@ func (t *Topic) CreateSubscriptionWith(ctx context.Context, name string, at edge
 		defer t.mu.Unlock()
 		return fmt.Errorf("%w: Subscription already exists for topic", edge.ErrExists)
 	}
-	s, err := t.makeSubscriptionLocked(&o, func(c *Cursor, s edge.LedgerList) { c.Reset(s, at, nil) })
+	s, err := t.makeSubscriptionLocked(&o, func(c *cursor.Cursor, s edge.LedgerList) { c.Reset(s, at, nil) })
 	t.mu.Unlock()
 	if err != nil {
 		return err

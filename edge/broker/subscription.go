@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/internal/cursor"
 	"wayside/edge/memory"
 )
 
@@ -31,7 +32,7 @@ type Subscription struct {
 	mu          sync.Mutex
 	closed      error         // why nothing works any more
 	pause       chan struct{} // open while being created or sought; waiters look again when it closes
-	cursor      *Cursor
+	cursor      *cursor.Cursor
 	txns        *txnAcks // nil as long as no transaction has acknowledged anything
 	kind        edge.SubscriptionType
 	typed       bool // kind is meant: a consumer came since the load
@@ -70,7 +71,7 @@ type Subscription struct {
 // reader to come back (protocol 3.13).
 const keptSeek = time.Minute
 
-func newSubscription(t *Topic, name string, durable bool, c *Cursor) *Subscription {
+func newSubscription(t *Topic, name string, durable bool, c *cursor.Cursor) *Subscription {
 	s := &Subscription{topic: t, name: name, durable: durable, cursor: c, average: 1}
 	s.memory, s.fixedMemory = t.account.NewCharge(), subscriptionMemory(name, c.Properties())
 	s.save = s.snapshot
@@ -225,12 +226,12 @@ func (s *Subscription) leaveLocked(c *Consumer) {
 	s.dispatch.leave(c)
 	if len(s.consumers) == 0 {
 		s.left = time.Now()
-		s.cursor.gaps.Lost()
+		s.cursor.Gaps.AbandonInFlight()
 		s.brought = 0
 		s.dispatch.clear()
 		s.generation++
 		if s.kind.IsShared() && !s.topic.broker.stopping.Load() {
-			s.cursor.ClearCounts()
+			s.cursor.ClearRedeliveryCounts()
 			s.changedLocked(nil)
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/internal/cursor"
 	"wayside/edge/memory"
 )
 
@@ -106,7 +107,7 @@ func newTopic(b *Broker, name edge.TopicName, ledger edge.Log) (*Topic, error) {
 		return nil, fmt.Errorf("read cursors: %w", err)
 	}
 	for sub, state := range states {
-		t.subs[sub] = newSubscription(t, sub, true, NewCursor(state, ledger.Ledgers()))
+		t.subs[sub] = newSubscription(t, sub, true, cursor.New(state, ledger.Ledgers()))
 	}
 	t.setWakesLocked()
 	t.restoreTotals()

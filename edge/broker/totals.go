@@ -133,9 +133,9 @@ func (t *Topic) totals() TopicTotals {
 		one := SubscriptionTotals{MsgOut: s.counts.msgOut.Load(), BytesOut: s.counts.bytesOut.Load(), redelivered: s.redelivers.Load(), expired: s.expired.Load()}
 		s.mu.Lock()
 		one.Missing = s.told
-		gaps := slices.Clone(s.cursor.gaps)
+		gaps := slices.Clone(s.cursor.Gaps)
 		if s.closed != nil {
-			gaps.Lost() // the consumer can no longer deliver the messages that it held
+			gaps.AbandonInFlight() // the consumer can no longer deliver the messages that it held
 		}
 		gaps.Count(&one.Missing)
 		s.mu.Unlock()
@@ -163,7 +163,7 @@ func (t *Topic) restoreTotals() {
 		s.redelivers.Store(one.redelivered)
 		s.expired.Store(one.expired)
 		var pending [edge.NumDropReasons]int64 // still in the cursor, and counted from there
-		s.cursor.gaps.Count(&pending)
+		s.cursor.Gaps.Count(&pending)
 		for why := range s.told {
 			s.told[why] = max(one.Missing[why]-pending[why], 0)
 		}

@@ -7,6 +7,8 @@ import (
 	"slices"
 
 	"wayside/edge"
+	"wayside/edge/internal/cursor"
+	"wayside/edge/internal/rangeset"
 )
 
 // txnAcks is what open transactions have acknowledged on a subscription (protocol 2.12):
@@ -14,7 +16,7 @@ import (
 // two of them. It is a pure value; the subscription's lock guards it.
 type txnAcks struct {
 	sets               map[edge.TxnID]*txnAckSet
-	whole              Set                        // entries that are in a transaction as a whole
+	whole              rangeset.Set               // entries that are in a transaction as a whole
 	parts              map[edge.Position][]uint64 // of batches: the messages that are in none
 	words              int                        // of all parts
 	setParts, setWords int                        // in the parts and cumulative acknowledgements of all sets
@@ -23,7 +25,7 @@ type txnAcks struct {
 
 // txnAckSet is the part of one transaction.
 type txnAckSet struct {
-	whole Set
+	whole rangeset.Set
 	parts map[edge.Position][]uint64 // of batches: the messages that are not in it
 	upTo  *edge.AckID                // acknowledged cumulatively
 
@@ -45,7 +47,7 @@ func (a *txnAcks) set(id edge.TxnID) *txnAckSet {
 }
 
 // full reports whether the bound is reached.
-func (a *txnAcks) full() bool { return a.whole.Count()+len(a.parts)+a.words >= maxTxnAcks }
+func (a *txnAcks) full() bool { return a.whole.NumRanges()+len(a.parts)+a.words >= maxTxnAcks }
 
 // left narrows the rest of a batch, nil for all of an entry, to what is in no
 // transaction. none says that nothing of it is.
@@ -60,15 +62,15 @@ func (a *txnAcks) left(p edge.Position, rest []uint64) (left []uint64, none bool
 	if !ok {
 		return rest, false
 	}
-	left = intersect(rest, part)
+	left = cursor.IntersectAckSets(rest, part)
 	return left, len(left) == 0
 }
 
 // add takes an acknowledgement of an entry: of all of it, or of all but rest.
 func (a *txnAcks) add(id edge.TxnID, p edge.Position, rest []uint64) {
 	x := a.set(id)
-	if rest = trimWords(rest); len(rest) > 0 {
-		rest = intersect(x.parts[p], rest)
+	if rest = cursor.TrimAckSet(rest); len(rest) > 0 {
+		rest = cursor.IntersectAckSets(x.parts[p], rest)
 	}
 	a.count(x.parts[p], -1)
 	a.count(rest, 1)
@@ -83,7 +85,7 @@ func (a *txnAcks) add(id edge.TxnID, p edge.Position, rest []uint64) {
 		x.parts = map[edge.Position][]uint64{}
 	}
 	x.parts[p] = rest
-	a.setPart(p, intersect(a.parts[p], rest))
+	a.setPart(p, cursor.IntersectAckSets(a.parts[p], rest))
 }
 
 // count adds an ack set to the totals, or with sign -1 subtracts it.
@@ -144,7 +146,7 @@ func (a *txnAcks) take(id edge.TxnID) *txnAckSet {
 func (a *txnAcks) others(p edge.Position) (words []uint64) {
 	for _, x := range a.sets {
 		if part, ok := x.parts[p]; ok {
-			words = intersect(words, part)
+			words = cursor.IntersectAckSets(words, part)
 			if words == nil {
 				words = []uint64{}
 			}
@@ -157,8 +159,8 @@ func (a *txnAcks) others(p edge.Position) (words []uint64) {
 // acknowledged, or is in a transaction, be it the same. A client that does not say how
 // large the batch is tells all that it has acknowledged of it, in whatever transaction, as
 // the Go client does: of that only what is new counts.
-func (a *txnAcks) conflict(c *Cursor, id edge.TxnID, part *edge.AckID) error {
-	p, rest := part.Position, trimWords(part.AckSet)
+func (a *txnAcks) conflict(c *cursor.Cursor, id edge.TxnID, part *edge.AckID) error {
+	p, rest := part.Position, cursor.TrimAckSet(part.AckSet)
 	if c.Acked(p) || len(rest) > 0 && overlap(c.AckSet(p), rest, part.Size) {
 		return fmt.Errorf("%w: message %v is acknowledged already", edge.ErrTxnConflict, p)
 	}
@@ -229,7 +231,7 @@ func onlyNew(rest, left []uint64) []uint64 {
 
 // highest is the number of messages that a rest shows there to be.
 func highest(words []uint64) int {
-	words = trimWords(words)
+	words = cursor.TrimAckSet(words)
 	if len(words) == 0 {
 		return 0
 	}
@@ -238,7 +240,7 @@ func highest(words []uint64) int {
 
 // cumulativeConflict is conflict for an acknowledgement of everything up to a part: only
 // one transaction may have one, and it only grows.
-func (a *txnAcks) cumulativeConflict(c *Cursor, id edge.TxnID, part *edge.AckID) error {
+func (a *txnAcks) cumulativeConflict(c *cursor.Cursor, id edge.TxnID, part *edge.AckID) error {
 	p := part.Position
 	if !c.MarkDelete().Less(p) {
 		return fmt.Errorf("%w: position %v is acknowledged already", edge.ErrTxnConflict, p)
@@ -259,7 +261,7 @@ func acksLess(p, o *edge.AckID) bool {
 	if p.Position != o.Position {
 		return p.Position.Less(o.Position)
 	}
-	return len(p.AckSet) > 0 && (len(o.AckSet) == 0 || ones(o.AckSet) < ones(p.AckSet))
+	return len(p.AckSet) > 0 && (len(o.AckSet) == 0 || cursor.AckSetLen(o.AckSet) < cursor.AckSetLen(p.AckSet))
 }
 
 // txnAckValue is a txnAckSet as it is stored, in JSON, where later versions may add fields.
@@ -301,8 +303,8 @@ func (a *txnAcks) load(id edge.TxnID, key string, raw []byte) error {
 	x.key = key
 	for _, r := range v.Whole {
 		run := edge.EntryRange{r[0], r[1], r[2]}
-		x.whole.AddRun(run)
-		a.whole.AddRun(run)
+		x.whole.AddRange(run)
+		a.whole.AddRange(run)
 	}
 	for _, p := range v.Parts {
 		a.add(id, edge.Position{p.Ledger, p.Entry}, slices.Clone(p.AckSet))

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"wayside/edge"
+	"wayside/edge/internal/cursor"
 )
 
 func ackSpans(entries int64) edge.LedgerList {
@@ -15,7 +16,7 @@ func ackSpans(entries int64) edge.LedgerList {
 func TestTxnAckConflicts(t *testing.T) {
 	x, y := edge.TxnID{Least: 1}, edge.TxnID{Least: 2}
 	spans := ackSpans(20)
-	c := NewCursor(edge.CursorState{MarkDelete: spans.Start()}, spans)
+	c := cursor.New(edge.CursorState{MarkDelete: spans.Start()}, spans)
 	c.Ack(spans, edge.Position{1, 0}, nil)
 	c.Ack(spans, edge.Position{1, 7}, nil)
 	c.Ack(spans, edge.Position{1, 8}, []uint64{0b1110})
@@ -57,7 +58,7 @@ func TestTxnAckConflicts(t *testing.T) {
 func TestTxnCumulativeConflicts(t *testing.T) {
 	x, y := edge.TxnID{Least: 1}, edge.TxnID{Least: 2}
 	spans := ackSpans(20)
-	c := NewCursor(edge.CursorState{MarkDelete: edge.Position{1, 3}}, spans)
+	c := cursor.New(edge.CursorState{MarkDelete: edge.Position{1, 3}}, spans)
 	a := &txnAcks{}
 	a.set(x).upTo = &edge.AckID{Position: edge.Position{1, 9}, AckSet: []uint64{0b1100}}
 	for name, test := range map[string]struct {
@@ -88,7 +89,7 @@ func TestTxnAcksTwin(t *testing.T) {
 	spans := ackSpans(entries)
 	for seed := range uint64(200) {
 		rnd := rand.New(rand.NewPCG(seed, 3))
-		a, c := &txnAcks{}, NewCursor(edge.CursorState{MarkDelete: spans.Start()}, spans)
+		a, c := &txnAcks{}, cursor.New(edge.CursorState{MarkDelete: spans.Start()}, spans)
 		held, acked := map[message]edge.TxnID{}, map[message]bool{}
 		for range 80 {
 			id := edge.TxnID{Least: uint64(rnd.IntN(4))}

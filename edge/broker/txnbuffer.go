@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"wayside/edge"
+	"wayside/edge/internal/rangeset"
 )
 
 // txnBuffer is what a topic knows of the transactions that publish on it: up to where it
@@ -18,7 +19,7 @@ import (
 type txnBuffer struct {
 	open   map[edge.TxnID]*openTxn
 	lowest *openTxn // of the open ones, whose entries come first
-	runs   Set
+	runs   rangeset.Set
 	ids    map[edge.TxnID]edge.Range // first to last entry
 }
 
@@ -35,7 +36,7 @@ type openTxn struct {
 func (b *txnBuffer) full() bool { return len(b.open)+b.remembered() >= maxAborted }
 
 // remembered counts what is known of aborted ones.
-func (b *txnBuffer) remembered() int { return len(b.ids) + b.runs.Count() }
+func (b *txnBuffer) remembered() int { return len(b.ids) + b.runs.NumRanges() }
 
 // coming notes that an entry of a transaction was handed to the ledger, which ends at end
 // so far, with its newest user's entry.
@@ -123,7 +124,7 @@ func (b *txnBuffer) abort(id edge.TxnID) {
 	switch {
 	case x == nil || x.entries.Last.Ledger == 0:
 	case x.together:
-		b.runs.AddRun(edge.EntryRange{x.entries.First.Ledger, x.entries.First.Entry, x.entries.Last.Entry})
+		b.runs.AddRange(edge.EntryRange{x.entries.First.Ledger, x.entries.First.Entry, x.entries.Last.Entry})
 	default:
 		if b.ids == nil {
 			b.ids = map[edge.TxnID]edge.Range{}
@@ -236,7 +237,7 @@ func (b *txnBuffer) decode(text string) error {
 		if length <= 0 || last.Entry < first.Entry {
 			return errAborted
 		}
-		b.runs.AddRun(edge.EntryRange{first.Ledger, first.Entry, last.Entry})
+		b.runs.AddRange(edge.EntryRange{first.Ledger, first.Entry, last.Entry})
 	}
 	last = edge.Position{}
 	for len(r.b) > 0 && !r.bad {

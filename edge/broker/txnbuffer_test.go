@@ -163,7 +163,7 @@ func TestAbortedNeighboursAreOne(t *testing.T) {
 		at++
 		b.end(edge.TxnID{Least: i})
 	}
-	if n := b.runs.Count() + len(b.ids); n != 1 || b.full() {
+	if n := b.runs.NumRanges() + len(b.ids); n != 1 || b.full() {
 		t.Errorf("%d pieces, full: %t", n, b.full())
 	}
 	for i := range uint64(maxAborted) - 1 { // with a plain entry between its own
@@ -175,20 +175,20 @@ func TestAbortedNeighboursAreOne(t *testing.T) {
 		b.end(id)
 	}
 	if !b.full() {
-		t.Errorf("%d and %d pieces, not full", b.runs.Count(), len(b.ids))
+		t.Errorf("%d and %d pieces, not full", b.runs.NumRanges(), len(b.ids))
 	}
 	if n := len(b.encode()); n > edge.MaxProperties/2-1024 {
 		t.Errorf("%d bytes to keep", n)
 	}
 	b.trim(edge.Position{1, at})
-	if b.runs.Count()+len(b.ids) != 0 || b.full() {
+	if b.runs.NumRanges()+len(b.ids) != 0 || b.full() {
 		t.Error("what is trimmed is not forgotten")
 	}
 }
 
 func TestAbortedThatIsDamagedIsRefused(t *testing.T) {
 	whole := &txnBuffer{ids: map[edge.TxnID]edge.Range{{1, 2}: {edge.Position{3, 4}, edge.Position{5, 6}}}}
-	whole.runs.AddRun(edge.EntryRange{1, 2, 3})
+	whole.runs.AddRange(edge.EntryRange{1, 2, 3})
 	text := whole.encode()
 	for _, bad := range []string{"!", text[:len(text)-4], "AwAAAA==", "/////w=="} {
 		if err := new(txnBuffer).decode(bad); err == nil {

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"wayside/edge"
+	"wayside/edge/internal/cursor"
 )
 
 // leftLocked is the rest of an entry that may be delivered, nil for all of it: what is
@@ -24,14 +25,14 @@ func (s *Subscription) passesLocked(p edge.Position) bool {
 
 // ackedBesides corrects what a plain acknowledgement of a batch has freed by what is in
 // transactions; before is what was left until then.
-func (s *Subscription) ackedBesides(p edge.Position, before []uint64, out *AckResult) {
-	if before == nil || out.Entry {
+func (s *Subscription) ackedBesides(p edge.Position, before []uint64, out *cursor.AckResult) {
+	if before == nil || out.Complete {
 		return
 	}
 	after, none := s.leftLocked(p)
-	out.Left = ones(after)
-	out.Freed = ones(before) - out.Left
-	out.Entry = none
+	out.Remaining = cursor.AckSetLen(after)
+	out.Freed = cursor.AckSetLen(before) - out.Remaining
+	out.Complete = none
 }
 
 // AckIn acknowledges entries in a transaction: they count as acknowledged when it is
@@ -80,7 +81,7 @@ func (s *Subscription) joinTxnLocked(c *Consumer, id edge.TxnID, parts []edge.Ac
 	}
 	spans := s.topic.ledger.Ledgers()
 	for i := range parts {
-		parts[i].AckSet = clampAckSet(spans, parts[i].Position, parts[i].AckSet)
+		parts[i].AckSet = cursor.ClampAckSet(spans, parts[i].Position, parts[i].AckSet)
 		err := s.txns.conflict(s.cursor, id, &parts[i])
 		if cumulative {
 			err = s.txns.cumulativeConflict(s.cursor, id, &parts[i])
@@ -130,9 +131,9 @@ func (s *Subscription) holdLocked(c *Consumer, id edge.TxnID, part *edge.AckID, 
 	}
 	s.txns.add(id, p, rest)
 	after, none := s.leftLocked(p)
-	out := AckResult{Changed: true, Freed: -1, Left: ones(after), Entry: none}
+	out := cursor.AckResult{Changed: true, Freed: -1, Remaining: cursor.AckSetLen(after), Complete: none}
 	if before != nil {
-		out.Freed = ones(before) - out.Left
+		out.Freed = cursor.AckSetLen(before) - out.Remaining
 	}
 	s.dispatch.acked(p, out, c)
 }
@@ -186,7 +187,7 @@ func (s *Subscription) commitAcks(id edge.TxnID, done func(error)) {
 		}
 		for p, rest := range set.parts { // its holder was freed of them when they came
 			out := s.cursor.Ack(v.spans, p, rest)
-			if out.Entry {
+			if out.Complete {
 				s.dispatch.acked(p, out, nil)
 			}
 			changed = out.Changed || changed

@@ -1,4 +1,4 @@
-package broker
+package rangeset
 
 import "slices"
 
@@ -6,20 +6,26 @@ import "slices"
 // elements, 6 KiB of runs, and 200,000 elements make a table of some 800 blocks.
 const blockLen = 256
 
-// blockList is a sorted list in blocks. Finding costs two binary searches, a change
+// BlockList is a sorted list in blocks. Finding costs two binary searches, a change
 // moves one block's elements, appending at the end moves none. Where an element
 // belongs is the user's matter. The zero value is empty and holds no memory.
-type blockList[T any] struct {
+type BlockList[T any] struct {
 	blocks [][]T // none is empty
 	n      int
 }
 
-// blockPos names an element of an ordered list, or its end; any change makes it stale.
-type blockPos struct{ block, i int }
+// Index names an element of an ordered list, or its end; any change makes it stale.
+type Index struct{ block, i int }
 
-// search returns the place of the first element for which match holds. Once match
+// Len returns the number of elements.
+func (o *BlockList[T]) Len() int { return o.n }
+
+// End returns the index after the last element.
+func (o *BlockList[T]) End() Index { return Index{len(o.blocks), 0} }
+
+// Search returns the place of the first element for which match holds. Once match
 // holds, it must hold for all elements behind.
-func (o *blockList[T]) search(match func(*T) bool) blockPos {
+func (o *BlockList[T]) Search(match func(*T) bool) Index {
 	lo, hi := 0, len(o.blocks) // the first block whose last element matches
 	for lo < hi {
 		mid := int(uint(lo+hi) >> 1)
@@ -30,7 +36,7 @@ func (o *blockList[T]) search(match func(*T) bool) blockPos {
 		}
 	}
 	if lo == len(o.blocks) {
-		return blockPos{lo, 0}
+		return Index{lo, 0}
 	}
 	block := o.blocks[lo]
 	i, j := 0, len(block)-1
@@ -42,27 +48,27 @@ func (o *blockList[T]) search(match func(*T) bool) blockPos {
 			i = mid + 1
 		}
 	}
-	return blockPos{lo, i}
+	return Index{lo, i}
 }
 
-// at returns the element at a place, which stays in the list, or nil at the end.
-func (o *blockList[T]) at(p blockPos) *T {
+// At returns the element at a place, which stays in the list, or nil at the end.
+func (o *BlockList[T]) At(p Index) *T {
 	if p.block >= len(o.blocks) {
 		return nil
 	}
 	return &o.blocks[p.block][p.i]
 }
 
-// next is the place behind p, which must not be the end.
-func (o *blockList[T]) next(p blockPos) blockPos {
+// Next is the place behind p, which must not be the end.
+func (o *BlockList[T]) Next(p Index) Index {
 	if p.i+1 < len(o.blocks[p.block]) {
-		return blockPos{p.block, p.i + 1}
+		return Index{p.block, p.i + 1}
 	}
-	return blockPos{p.block + 1, 0}
+	return Index{p.block + 1, 0}
 }
 
-// before returns the element in front of p and its place, or nil if p is the first.
-func (o *blockList[T]) before(p blockPos) (*T, blockPos) {
+// Before returns the element in front of p and its place, or nil if p is the first.
+func (o *BlockList[T]) Before(p Index) (*T, Index) {
 	if p.i > 0 {
 		p.i--
 	} else {
@@ -72,11 +78,11 @@ func (o *blockList[T]) before(p blockPos) (*T, blockPos) {
 		p.block--
 		p.i = len(o.blocks[p.block]) - 1
 	}
-	return o.at(p), p
+	return o.At(p), p
 }
 
-// insert puts v in front of p.
-func (o *blockList[T]) insert(p blockPos, v T) {
+// Insert puts v in front of p.
+func (o *BlockList[T]) Insert(p Index, v T) {
 	o.n++
 	if p.block == len(o.blocks) {
 		if p.block == 0 || len(o.blocks[p.block-1]) >= blockLen {
@@ -93,7 +99,7 @@ func (o *blockList[T]) insert(p blockPos, v T) {
 }
 
 // split halves the block of p and returns where p is now.
-func (o *blockList[T]) split(p blockPos) blockPos {
+func (o *BlockList[T]) split(p Index) Index {
 	block := o.blocks[p.block]
 	half := len(block) / 2
 	upper := append(make([]T, 0, blockLen), block[half:]...)
@@ -101,20 +107,20 @@ func (o *blockList[T]) split(p blockPos) blockPos {
 	o.blocks[p.block] = block[:half]
 	o.blocks = slices.Insert(o.blocks, p.block+1, upper)
 	if p.i > half {
-		return blockPos{p.block + 1, p.i - half}
+		return Index{p.block + 1, p.i - half}
 	}
 	return p
 }
 
-// remove takes out the element at p.
-func (o *blockList[T]) remove(p blockPos) {
+// Remove takes out the element at p.
+func (o *BlockList[T]) Remove(p Index) {
 	o.n--
 	o.blocks[p.block] = slices.Delete(o.blocks[p.block], p.i, p.i+1)
-	o.tidy(p.block)
+	o.shrinkBlock(p.block)
 }
 
-// removeBefore takes out all elements in front of p.
-func (o *blockList[T]) removeBefore(p blockPos) {
+// RemoveBefore takes out all elements in front of p.
+func (o *BlockList[T]) RemoveBefore(p Index) {
 	for _, b := range o.blocks[:p.block] {
 		o.n -= len(b)
 	}
@@ -123,11 +129,11 @@ func (o *blockList[T]) removeBefore(p blockPos) {
 		o.n -= p.i
 		o.blocks[0] = slices.Delete(o.blocks[0], 0, p.i)
 	}
-	o.tidy(0)
+	o.shrinkBlock(0)
 }
 
-// tidy gives back the memory of a block that has shrunk.
-func (o *blockList[T]) tidy(b int) {
+// shrinkBlock gives back the memory of a block that has shrunk.
+func (o *BlockList[T]) shrinkBlock(b int) {
 	if o.n == 0 {
 		o.blocks = nil
 		return
@@ -145,8 +151,8 @@ func (o *blockList[T]) tidy(b int) {
 	}
 }
 
-// all copies the elements in order.
-func (o *blockList[T]) all() []T {
+// All copies the elements in order.
+func (o *BlockList[T]) All() []T {
 	if o.n == 0 {
 		return nil
 	}

@@ -1,4 +1,4 @@
-package broker
+package cursor
 
 import (
 	"math/rand/v2"
@@ -9,24 +9,25 @@ import (
 	"pgregory.net/rapid"
 
 	"wayside/edge"
+	"wayside/edge/internal/ledgertest"
 )
 
-// naive is a cursor that lists what is acknowledged.
-type naive struct {
+// modelCursor is a cursor that lists what is acknowledged.
+type modelCursor struct {
 	acked  map[edge.Position]bool
 	rests  map[edge.Position]uint64
 	counts map[edge.Position]uint32
 }
 
-func (n *naive) ack(p edge.Position) {
+func (n *modelCursor) ack(p edge.Position) {
 	n.acked[p] = true
 	delete(n.rests, p)
 	delete(n.counts, p)
 }
 
-func (n *naive) unacked(topic *paper, from edge.Position) []edge.Position {
+func (n *modelCursor) unacked(topic *ledgertest.Model, from edge.Position) []edge.Position {
 	var out []edge.Position
-	for _, p := range topic.stored {
+	for _, p := range topic.Stored {
 		if !p.Less(from) && !n.acked[p] {
 			out = append(out, p)
 		}
@@ -35,18 +36,18 @@ func (n *naive) unacked(topic *paper, from edge.Position) []edge.Position {
 }
 
 // ackPart takes the batches as of up to 64 messages, so that a rest is one word.
-func (n *naive) ackPart(p edge.Position, rest uint64) {
+func (n *modelCursor) ackPart(p edge.Position, ackSet uint64) {
 	if n.acked[p] {
 		return
 	}
 	if old, ok := n.rests[p]; ok {
-		rest &= old
+		ackSet &= old
 	}
-	if rest == 0 {
+	if ackSet == 0 {
 		n.ack(p)
 		return
 	}
-	n.rests[p] = rest
+	n.rests[p] = ackSet
 }
 
 // Against the naive cursor, with ledgers growing, rolling and vanishing below it:
@@ -56,24 +57,24 @@ func (n *naive) ackPart(p edge.Position, rest uint64) {
 //  3. the mark-delete never retreats but by a reset, never passes an unacknowledged
 //     entry, and the entry behind it is unacknowledged;
 //  4. what State gives makes the same cursor again.
-func TestCursorAgainstList(t *testing.T) {
+func TestCursorAgainstModel(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
-		topic := newPaper(1)
-		topic.append(rapid.IntRange(0, 20).Draw(r, "entries"))
-		c := NewCursor(edge.CursorState{MarkDelete: topic.spans.Start()}, topic.spans)
-		n := &naive{map[edge.Position]bool{}, map[edge.Position]uint64{}, map[edge.Position]uint32{}}
+		topic := ledgertest.NewModel(1)
+		topic.Append(rapid.IntRange(0, 20).Draw(r, "entries"))
+		c := New(edge.CursorState{MarkDelete: topic.Ledgers.Start()}, topic.Ledgers)
+		n := &modelCursor{map[edge.Position]bool{}, map[edge.Position]uint64{}, map[edge.Position]uint32{}}
 		mark := c.MarkDelete()
 		word := func(r *rapid.T) uint64 { return rapid.Uint64Range(0, 15).Draw(r, "rest") }
 		r.Repeat(map[string]func(*rapid.T){
 			"change ledgers": func(r *rapid.T) {
-				if topic.change(r) {
-					c.AdvanceToTrimmed(topic.spans)
+				if topic.Mutate(r) {
+					c.AdvanceToTrimmed(topic.Ledgers)
 				}
 			},
 			"ack": func(r *rapid.T) {
-				p := topic.anywhere(r)
-				was := n.acked[p] || !topic.spans.Contains(p)
-				if out := c.Ack(topic.spans, p, nil); out.Entry == was || out.Changed == was {
+				p := topic.DrawPosition(r)
+				was := n.acked[p] || !topic.Ledgers.Contains(p)
+				if out := c.Ack(topic.Ledgers, p, nil); out.Complete == was || out.Changed == was {
 					r.Fatalf("Ack(%v) = %+v", p, out)
 				}
 				if !was {
@@ -81,48 +82,48 @@ func TestCursorAgainstList(t *testing.T) {
 				}
 			},
 			"ack part": func(r *rapid.T) {
-				p, rest := topic.anywhere(r), word(r)
-				c.Ack(topic.spans, p, []uint64{rest})
-				if topic.spans.Contains(p) {
-					n.ackPart(p, rest)
+				p, ackSet := topic.DrawPosition(r), word(r)
+				c.Ack(topic.Ledgers, p, []uint64{ackSet})
+				if topic.Ledgers.Contains(p) {
+					n.ackPart(p, ackSet)
 				}
 			},
 			"ack up to": func(r *rapid.T) {
-				p := topic.anywhere(r)
-				c.AckCumulative(topic.spans, p, nil)
+				p := topic.DrawPosition(r)
+				c.AckCumulative(topic.Ledgers, p, nil)
 				n.ackUpTo(topic, p)
 			},
 			"ack up to part": func(r *rapid.T) {
-				p, rest := topic.anywhere(r), word(r)
-				c.AckCumulative(topic.spans, p, []uint64{rest})
+				p, ackSet := topic.DrawPosition(r), word(r)
+				c.AckCumulative(topic.Ledgers, p, []uint64{ackSet})
 				n.ackUpTo(topic, p.Before())
-				if topic.spans.Contains(p) {
-					n.ackPart(p, rest)
+				if topic.Ledgers.Contains(p) {
+					n.ackPart(p, ackSet)
 				} else {
 					n.ackUpTo(topic, p)
 				}
 			},
 			"reset": func(r *rapid.T) {
-				p := topic.anywhere(r)
-				c.Reset(topic.spans, p, nil)
-				*n = naive{map[edge.Position]bool{}, map[edge.Position]uint64{}, map[edge.Position]uint32{}}
+				p := topic.DrawPosition(r)
+				c.Reset(topic.Ledgers, p, nil)
+				*n = modelCursor{map[edge.Position]bool{}, map[edge.Position]uint64{}, map[edge.Position]uint32{}}
 				n.ackBelow(topic, p)
 				mark = c.MarkDelete()
 			},
 			"lost": func(r *rapid.T) {
-				lost := edge.Range{topic.anywhere(r), topic.anywhere(r)}
-				c.Lost(topic.spans, []edge.Range{lost})
-				for _, p := range topic.stored {
+				lost := edge.Range{topic.DrawPosition(r), topic.DrawPosition(r)}
+				c.AckLost(topic.Ledgers, []edge.Range{lost})
+				for _, p := range topic.Stored {
 					if lost.Contains(p) {
 						n.ack(p)
 					}
 				}
 			},
 			"raise": func(r *rapid.T) {
-				if len(topic.stored) == 0 {
+				if len(topic.Stored) == 0 {
 					return
 				}
-				p := rapid.SampledFrom(topic.stored).Draw(r, "position")
+				p := rapid.SampledFrom(topic.Stored).Draw(r, "position")
 				if got := c.IncRedeliveryCount(p); n.acked[p] && got != 0 || !n.acked[p] && got != n.counts[p]+1 {
 					r.Fatalf("Raise(%v) = %d of %d", p, got, n.counts[p])
 				}
@@ -132,7 +133,7 @@ func TestCursorAgainstList(t *testing.T) {
 			},
 			"restart": func(r *rapid.T) {
 				state := c.State()
-				c = NewCursor(state, topic.spans)
+				c = New(state, topic.Ledgers)
 				if again := c.State(); !reflect.DeepEqual(state, again) {
 					r.Fatalf("state %+v became %+v", state, again)
 				}
@@ -148,33 +149,33 @@ func TestCursorAgainstList(t *testing.T) {
 	})
 }
 
-func (n *naive) ackUpTo(topic *paper, p edge.Position) {
-	for _, q := range topic.stored {
+func (n *modelCursor) ackUpTo(topic *ledgertest.Model, p edge.Position) {
+	for _, q := range topic.Stored {
 		if !p.Less(q) {
 			n.ack(q)
 		}
 	}
 }
 
-func (n *naive) ackBelow(topic *paper, p edge.Position) {
-	for _, q := range topic.stored {
+func (n *modelCursor) ackBelow(topic *ledgertest.Model, p edge.Position) {
+	for _, q := range topic.Stored {
 		if q.Less(p) {
 			n.ack(q)
 		}
 	}
 }
 
-func checkCursor(r *rapid.T, topic *paper, c *Cursor, n *naive) {
-	s := topic.spans
-	for _, p := range topic.stored {
+func checkCursor(r *rapid.T, topic *ledgertest.Model, c *Cursor, n *modelCursor) {
+	s := topic.Ledgers
+	for _, p := range topic.Stored {
 		if c.Acked(p) != n.acked[p] {
 			r.Fatalf("Acked(%v) = %v", p, c.Acked(p))
 		}
-		if rest := c.AckSet(p); n.rests[p] == 0 && rest != nil || n.rests[p] != 0 && !slices.Equal(rest, []uint64{n.rests[p]}) {
-			r.Fatalf("Rest(%v) = %x, want %x", p, rest, n.rests[p])
+		if ackSet := c.AckSet(p); n.rests[p] == 0 && ackSet != nil || n.rests[p] != 0 && !slices.Equal(ackSet, []uint64{n.rests[p]}) {
+			r.Fatalf("Rest(%v) = %x, want %x", p, ackSet, n.rests[p])
 		}
-		if c.Count(p) != n.counts[p] {
-			r.Fatalf("Count(%v) = %d, want %d", p, c.Count(p), n.counts[p])
+		if c.RedeliveryCount(p) != n.counts[p] {
+			r.Fatalf("Count(%v) = %d, want %d", p, c.RedeliveryCount(p), n.counts[p])
 		}
 	}
 	unacked := n.unacked(topic, edge.Earliest)
@@ -195,21 +196,21 @@ func checkCursor(r *rapid.T, topic *paper, c *Cursor, n *naive) {
 }
 
 // checkUnacked lists the ranges' stored positions. Ranges are as long as can be.
-func checkUnacked(r *rapid.T, topic *paper, c *Cursor, n *naive) {
-	from := topic.anywhere(r)
+func checkUnacked(r *rapid.T, topic *ledgertest.Model, c *Cursor, n *modelCursor) {
+	from := topic.DrawPosition(r)
 	limit := rapid.IntRange(0, 6).Draw(r, "ranges")
-	ranges := c.Unacked(nil, topic.spans, from, limit)
+	ranges := c.Unacked(nil, topic.Ledgers, from, limit)
 	var got []edge.Position
 	for i, g := range ranges {
-		if !topic.spans.Contains(g.First) || !topic.spans.Contains(g.Last) {
+		if !topic.Ledgers.Contains(g.First) || !topic.Ledgers.Contains(g.Last) {
 			r.Fatalf("range %v does not end in stored entries", g)
 		}
 		if i > 0 {
-			if next, _ := topic.spans.After(ranges[i-1].Last); next == g.First {
+			if next, _ := topic.Ledgers.After(ranges[i-1].Last); next == g.First {
 				r.Fatalf("ranges %v and %v are one", ranges[i-1], g)
 			}
 		}
-		for _, p := range topic.stored {
+		for _, p := range topic.Stored {
 			if g.Contains(p) {
 				got = append(got, p)
 			}
@@ -225,9 +226,9 @@ func checkUnacked(r *rapid.T, topic *paper, c *Cursor, n *naive) {
 }
 
 func BenchmarkCursorAckInOrder(b *testing.B) {
-	s := paperOf(1).spans
+	s := ledgertest.ModelOf(1).Ledgers
 	s.Open.Last = int64(b.N)
-	c := NewCursor(edge.CursorState{MarkDelete: s.Start()}, s)
+	c := New(edge.CursorState{MarkDelete: s.Start()}, s)
 	for i := range int64(b.N) {
 		c.Ack(s, edge.Position{1, i}, nil)
 	}
@@ -237,9 +238,9 @@ func BenchmarkCursorAckInOrder(b *testing.B) {
 func BenchmarkCursorAckShuffled(b *testing.B) {
 	const window = 20_000
 	order := rand.New(rand.NewPCG(1, 2)).Perm(window)
-	s := paperOf(1).spans
+	s := ledgertest.ModelOf(1).Ledgers
 	s.Open.Last = int64(b.N) + window
-	c := NewCursor(edge.CursorState{MarkDelete: s.Start()}, s)
+	c := New(edge.CursorState{MarkDelete: s.Start()}, s)
 	for i := range b.N {
 		c.Ack(s, edge.Position{1, int64(i/window*window + order[i%window])}, nil)
 	}

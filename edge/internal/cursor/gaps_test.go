@@ -1,20 +1,22 @@
-package edge
+package cursor
 
 import (
 	"math/rand/v2"
 	"reflect"
 	"slices"
 	"testing"
+
+	"wayside/edge"
 )
 
 // Gaps against a set of indexes. Rules: what was dropped and not brought is in a gap, with the
 // reason that it had first; nothing else is, as long as there is room for all of them; they are
 // in order and apart; and they come back as they were.
-func TestGapsModel(t *testing.T) {
+func TestGapListAgainstModel(t *testing.T) {
 	for seed := range uint64(300) {
 		rng := rand.New(rand.NewPCG(seed, 3))
-		var l Gaps
-		why, held := map[uint64]DropReason{}, map[uint64]bool{}
+		var l GapList
+		why, held := map[uint64]edge.DropReason{}, map[uint64]bool{}
 		mark, given, full := uint64(0), uint64(0), false
 		for range 60 {
 			switch rng.IntN(6) {
@@ -29,38 +31,41 @@ func TestGapsModel(t *testing.T) {
 						delete(why, i)
 					}
 				}
-				l, mark = l.Brought(next), max(mark, next)
+				l.MarkForwarded(next)
+				mark = max(mark, next)
 			case 3: // it goes
-				l.Lost()
+				l.AbandonInFlight()
 				clear(held)
 				given = mark
 			case 4: // a message cannot be read, behind what was given
 				i := max(mark, given) + uint64(rng.IntN(5))
 				if _, known := why[i]; !known {
-					l, why[i] = l.Add(Gap{First: i, Last: i, Why: DropDamage}), DropDamage
+					l.Add(edge.Gap{First: i, Last: i, Why: edge.DropDamage})
+					why[i] = edge.DropDamage
 				}
 			case 5:
-				g := Gap{First: mark, Last: mark + uint64(rng.IntN(12)), Why: DropFull}
-				g.Held = min(max(given, g.First), g.Last+1)
+				g := edge.Gap{First: mark, Last: mark + uint64(rng.IntN(12)), Why: edge.DropFull}
+				inFlightEnd := min(max(given, g.First), g.Last+1)
 				for i := g.First; i <= g.Last; i++ {
 					if _, known := why[i]; !known {
-						why[i], held[i] = g.Why, i < g.Held
+						why[i], held[i] = g.Why, i < inFlightEnd
 					}
 				}
-				l, mark = l.Add(g), g.Last+1
+				l.AddInFlight(g, given, 0)
+				mark = g.Last + 1
 				given = max(given, mark)
 			}
 			if full = full || len(l) == maxGaps; len(l) > maxGaps {
 				t.Fatalf("seed %d: %d gaps", seed, len(l))
 			}
 		}
-		_, again := GapsWithin(l.Within(nil))
-		l.Lost()
-		l.Ready()
+		_, again := decodeGaps(l.encodeInto(nil))
+		l.AbandonInFlight()
+		l.Report()
 		if len(l) > 0 && !reflect.DeepEqual(l, again) {
 			t.Fatalf("seed %d: %+v came back as %+v", seed, l, again)
 		}
-		got := map[uint64]DropReason{}
+		got := map[uint64]edge.DropReason{}
 		for i, g := range l {
 			if i > 0 && g.First <= l[i-1].Last || g.First > g.Last {
 				t.Fatalf("seed %d: %+v", seed, l)
@@ -80,16 +85,18 @@ func TestGapsModel(t *testing.T) {
 	}
 }
 
-func TestGapsGoBackWithTheCursor(t *testing.T) {
-	l := Gaps{{First: 10, Last: 19, Bytes: 100}, {First: 30, Last: 39, Bytes: 100}}
-	for next, want := range map[uint64]Gaps{
-		5: {}, 10: {}, 15: {{First: 10, Last: 14, Bytes: 50}}, 20: {l[0]}, 30: {l[0]}, 40: l,
+func TestGapListRewindAndRemove(t *testing.T) {
+	l := GapList{{Gap: edge.Gap{First: 10, Last: 19, Bytes: 100}}, {Gap: edge.Gap{First: 30, Last: 39, Bytes: 100}}}
+	for next, want := range map[uint64]GapList{
+		5: {}, 10: {}, 15: {{Gap: edge.Gap{First: 10, Last: 14, Bytes: 50}}}, 20: {l[0]}, 30: {l[0]}, 40: l,
 	} {
-		if got := slices.Clone(l).Back(next); !slices.Equal(got, want) {
+		got := slices.Clone(l)
+		if got.Rewind(next); !slices.Equal(got, want) {
 			t.Errorf("back to %d: %+v", next, got)
 		}
 	}
-	if got := slices.Clone(l).Settle(&l[0]); !slices.Equal(got, l[1:]) {
+	got := slices.Clone(l)
+	if got.Remove(l[0].Gap); !slices.Equal(got, l[1:]) {
 		t.Errorf("after the first was told: %+v", got)
 	}
 }

@@ -1,4 +1,4 @@
-package broker
+package cursor
 
 import (
 	"reflect"
@@ -6,27 +6,28 @@ import (
 	"testing"
 
 	"wayside/edge"
+	"wayside/edge/internal/ledgertest"
 )
 
-func TestCursorAckMovesOverBorders(t *testing.T) {
-	s := paperOf(2, 2, 2).spans
-	c := NewCursor(edge.CursorState{MarkDelete: edge.Position{1, -1}}, s)
+func TestAckCrossesLedgerBoundaries(t *testing.T) {
+	s := ledgertest.ModelOf(2, 2, 2).Ledgers
+	c := New(edge.CursorState{MarkDelete: edge.Position{1, -1}}, s)
 	for _, step := range []struct {
 		p    edge.Position
 		want AckResult
 		mark edge.Position
 	}{
-		{edge.Position{1, 1}, AckResult{Entry: true, Changed: true, Freed: -1}, edge.Position{1, -1}},
+		{edge.Position{1, 1}, AckResult{Complete: true, Changed: true, Freed: -1}, edge.Position{1, -1}},
 		{edge.Position{1, 1}, AckResult{}, edge.Position{1, -1}},
-		{edge.Position{2, 0}, AckResult{Entry: true, Changed: true, Freed: -1}, edge.Position{1, -1}},
-		{edge.Position{1, 0}, AckResult{Entry: true, Changed: true, Moved: true, Freed: -1}, edge.Position{2, 0}},
+		{edge.Position{2, 0}, AckResult{Complete: true, Changed: true, Freed: -1}, edge.Position{1, -1}},
+		{edge.Position{1, 0}, AckResult{Complete: true, Changed: true, Moved: true, Freed: -1}, edge.Position{2, 0}},
 		{edge.Position{1, 0}, AckResult{}, edge.Position{2, 0}},
 		{edge.Position{2, -1}, AckResult{}, edge.Position{2, 0}},
 		{edge.Position{2, 2}, AckResult{}, edge.Position{2, 0}},
 		{edge.Position{9, 0}, AckResult{}, edge.Position{2, 0}},
 		{edge.Latest, AckResult{}, edge.Position{2, 0}},
 		{edge.Earliest, AckResult{}, edge.Position{2, 0}},
-		{edge.Position{2, 1}, AckResult{Entry: true, Changed: true, Moved: true, Freed: -1}, edge.Position{2, 1}},
+		{edge.Position{2, 1}, AckResult{Complete: true, Changed: true, Moved: true, Freed: -1}, edge.Position{2, 1}},
 	} {
 		if got := c.Ack(s, step.p, nil); got != step.want || c.MarkDelete() != step.mark {
 			t.Errorf("Ack(%v) = %+v and mark-delete %v, want %+v and %v", step.p, got, c.MarkDelete(), step.want, step.mark)
@@ -39,21 +40,21 @@ func TestCursorAckMovesOverBorders(t *testing.T) {
 
 // protocol 6.5: a batch of 10 with messages 0, 1 and 5 acknowledged has 0x3DC left, a
 // batch of 70 with only message 69 left has [0, 32].
-func TestCursorAckParts(t *testing.T) {
-	s := paperOf(3).spans
+func TestAckPartOfBatch(t *testing.T) {
+	s := ledgertest.ModelOf(3).Ledgers
 	p := edge.Position{1, 1}
-	c := NewCursor(edge.CursorState{MarkDelete: edge.Position{1, -1}}, s)
+	c := New(edge.CursorState{MarkDelete: edge.Position{1, -1}}, s)
 	for i, step := range []struct {
 		rest []uint64
 		want AckResult
 		left []uint64
 	}{
-		{[]uint64{0x3FE}, AckResult{Changed: true, Freed: -1, Left: 9}, []uint64{0x3FE}},
-		{[]uint64{0x3DD}, AckResult{Changed: true, Freed: 2, Left: 7}, []uint64{0x3DC}}, // it claims message 0 again
-		{[]uint64{0x3FF}, AckResult{Freed: 0, Left: 7}, []uint64{0x3DC}},
-		{[]uint64{0x3DC, 1}, AckResult{Freed: 0, Left: 7}, []uint64{0x3DC}},
-		{[]uint64{0x008, 0}, AckResult{Changed: true, Freed: 6, Left: 1}, []uint64{0x008}},
-		{[]uint64{0x3F7}, AckResult{Entry: true, Changed: true, Freed: 1}, nil},
+		{[]uint64{0x3FE}, AckResult{Changed: true, Freed: -1, Remaining: 9}, []uint64{0x3FE}},
+		{[]uint64{0x3DD}, AckResult{Changed: true, Freed: 2, Remaining: 7}, []uint64{0x3DC}}, // it claims message 0 again
+		{[]uint64{0x3FF}, AckResult{Freed: 0, Remaining: 7}, []uint64{0x3DC}},
+		{[]uint64{0x3DC, 1}, AckResult{Freed: 0, Remaining: 7}, []uint64{0x3DC}},
+		{[]uint64{0x008, 0}, AckResult{Changed: true, Freed: 6, Remaining: 1}, []uint64{0x008}},
+		{[]uint64{0x3F7}, AckResult{Complete: true, Changed: true, Freed: 1}, nil},
 		{[]uint64{0x3F7}, AckResult{}, nil},
 	} {
 		if got := c.Ack(s, p, step.rest); got != step.want || !slices.Equal(c.AckSet(p), step.left) {
@@ -71,12 +72,12 @@ func TestCursorAckParts(t *testing.T) {
 	if got := c.Ack(s, edge.Position{1, 2}, nil); got.FreedOf(70) != 1 || c.AckSet(edge.Position{1, 2}) != nil {
 		t.Errorf("the whole entry freed %d, rest %x", got.FreedOf(70), c.AckSet(edge.Position{1, 2}))
 	}
-	if got := c.Ack(s, edge.Position{1, 0}, []uint64{}); !got.Entry || got.FreedOf(10) != 10 || c.MarkDelete() != (edge.Position{1, 2}) {
+	if got := c.Ack(s, edge.Position{1, 0}, []uint64{}); !got.Complete || got.FreedOf(10) != 10 || c.MarkDelete() != (edge.Position{1, 2}) {
 		t.Errorf("an empty rest: %+v, mark-delete %v", got, c.MarkDelete())
 	}
 }
 
-func TestCursorAckUpTo(t *testing.T) {
+func TestAckCumulative(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		p       edge.Position
@@ -107,8 +108,8 @@ func TestCursorAckUpTo(t *testing.T) {
 		{"part of none", edge.Position{7, 0}, []uint64{12}, true, edge.Position{2, 9}, nil},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			s := paperOf(10, 10).spans
-			cursor := NewCursor(edge.CursorState{
+			s := ledgertest.ModelOf(10, 10).Ledgers
+			cursor := New(edge.CursorState{
 				MarkDelete:        edge.Position{1, 1},
 				IndividuallyAcked: []edge.EntryRange{{1, 5, 5}},
 				AckSets:           []edge.BatchAckSet{{edge.Position{1, 8}, []uint64{3}}},
@@ -144,8 +145,8 @@ func TestCursorReset(t *testing.T) {
 		{"with an empty rest", edge.Position{1, 3}, []uint64{0}, edge.Position{1, 2}, edge.Position{1, 3}, nil},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			s := paperOf(5, 5).spans
-			cursor := NewCursor(edge.CursorState{
+			s := ledgertest.ModelOf(5, 5).Ledgers
+			cursor := New(edge.CursorState{
 				MarkDelete:        edge.Position{1, 3},
 				IndividuallyAcked: []edge.EntryRange{{2, 1, 1}},
 				AckSets:           []edge.BatchAckSet{{edge.Position{2, 2}, []uint64{3}}},
@@ -168,15 +169,15 @@ func TestCursorReset(t *testing.T) {
 }
 
 // storage decision 14: what a state says of entries that are gone is dropped.
-func TestNewCursorFitsTheSpans(t *testing.T) {
-	topic := paperOf(5, 5, 5, 5)
-	topic.lose(2)
-	topic.lose(0)
-	rest := []uint64{3}
+func TestNewClampsStateToLedgers(t *testing.T) {
+	topic := ledgertest.ModelOf(5, 5, 5, 5)
+	topic.DropLedger(2)
+	topic.DropLedger(0)
+	ackSet := []uint64{3}
 	state := edge.CursorState{
 		MarkDelete:        edge.Position{1, 2},
 		IndividuallyAcked: []edge.EntryRange{{1, 4, 4}, {2, 0, 1}, {2, 3, 9}, {3, 1, 2}, {4, 2, 3}, {4, 7, 9}, {5, 0, 0}},
-		AckSets:           []edge.BatchAckSet{{edge.Position{1, 3}, rest}, {edge.Position{2, 1}, rest}, {edge.Position{2, 2}, rest}, {edge.Position{3, 0}, rest}, {edge.Position{4, 0}, []uint64{0}}, {edge.Position{9, 0}, rest}},
+		AckSets:           []edge.BatchAckSet{{edge.Position{1, 3}, ackSet}, {edge.Position{2, 1}, ackSet}, {edge.Position{2, 2}, ackSet}, {edge.Position{3, 0}, ackSet}, {edge.Position{4, 0}, []uint64{0}}, {edge.Position{9, 0}, ackSet}},
 		RedeliveryCounts:  []edge.RedeliveryCount{{edge.Position{1, 3}, 1}, {edge.Position{2, 2}, 2}, {edge.Position{3, 0}, 3}, {edge.Position{9, 0}, 4}},
 		Properties:        map[string]string{"a": "b"},
 		Attachment:        []byte("plan"),
@@ -184,28 +185,28 @@ func TestNewCursorFitsTheSpans(t *testing.T) {
 	want := edge.CursorState{
 		MarkDelete:        edge.Position{2, 1},
 		IndividuallyAcked: []edge.EntryRange{{2, 3, 4}, {4, 2, 3}},
-		AckSets:           []edge.BatchAckSet{{edge.Position{2, 2}, rest}},
+		AckSets:           []edge.BatchAckSet{{edge.Position{2, 2}, ackSet}},
 		RedeliveryCounts:  []edge.RedeliveryCount{{edge.Position{2, 2}, 2}},
 		Properties:        map[string]string{"a": "b"},
 		Attachment:        []byte("plan"),
 	}
-	if got := NewCursor(state, topic.spans).State(); !reflect.DeepEqual(got, want) {
+	if got := New(state, topic.Ledgers).State(); !reflect.DeepEqual(got, want) {
 		t.Errorf("state %+v, want %+v", got, want)
 	}
-	beyond := NewCursor(edge.CursorState{MarkDelete: edge.Position{8, 3}}, topic.spans)
-	if beyond.MarkDelete() != topic.spans.End() {
-		t.Errorf("mark-delete %v beyond the end %v", beyond.MarkDelete(), topic.spans.End())
+	beyond := New(edge.CursorState{MarkDelete: edge.Position{8, 3}}, topic.Ledgers)
+	if beyond.MarkDelete() != topic.Ledgers.End() {
+		t.Errorf("mark-delete %v beyond the end %v", beyond.MarkDelete(), topic.Ledgers.End())
 	}
-	topic.roll()
-	open := NewCursor(edge.CursorState{MarkDelete: edge.Position{5, -1}}, topic.spans)
+	topic.Roll()
+	open := New(edge.CursorState{MarkDelete: edge.Position{5, -1}}, topic.Ledgers)
 	if open.MarkDelete() != (edge.Position{5, -1}) {
 		t.Errorf("mark-delete %v moved back from the start of an empty ledger", open.MarkDelete())
 	}
 }
 
 func TestCursorStateIsACopy(t *testing.T) {
-	s := paperOf(10).spans
-	c := NewCursor(edge.CursorState{MarkDelete: edge.Position{1, -1}}, s)
+	s := ledgertest.ModelOf(10).Ledgers
+	c := New(edge.CursorState{MarkDelete: edge.Position{1, -1}}, s)
 	c.SetProperties(map[string]string{"k": "v"})
 	c.SetAttachment([]byte("one"))
 	c.Ack(s, edge.Position{1, 2}, nil)
@@ -234,15 +235,15 @@ func TestCursorStateIsACopy(t *testing.T) {
 	}
 }
 
-func TestCursorCounts(t *testing.T) {
-	s := paperOf(10).spans
-	c := NewCursor(edge.CursorState{MarkDelete: edge.Position{1, 1}, IndividuallyAcked: []edge.EntryRange{{1, 8, 8}}}, s)
+func TestRedeliveryCounts(t *testing.T) {
+	s := ledgertest.ModelOf(10).Ledgers
+	c := New(edge.CursorState{MarkDelete: edge.Position{1, 1}, IndividuallyAcked: []edge.EntryRange{{1, 8, 8}}}, s)
 	p := edge.Position{1, 5}
-	if c.Count(p) != 0 || c.IncRedeliveryCount(p) != 1 || c.IncRedeliveryCount(p) != 2 || c.Count(p) != 2 {
-		t.Errorf("count of %v is %d after two", p, c.Count(p))
+	if c.RedeliveryCount(p) != 0 || c.IncRedeliveryCount(p) != 1 || c.IncRedeliveryCount(p) != 2 || c.RedeliveryCount(p) != 2 {
+		t.Errorf("count of %v is %d after two", p, c.RedeliveryCount(p))
 	}
 	for _, acked := range []edge.Position{{1, 0}, {1, 1}, {1, 8}} {
-		if n := c.IncRedeliveryCount(acked); n != 0 || c.Count(acked) != 0 {
+		if n := c.IncRedeliveryCount(acked); n != 0 || c.RedeliveryCount(acked) != 0 {
 			t.Errorf("acknowledged %v was raised to %d", acked, n)
 		}
 	}
@@ -253,65 +254,65 @@ func TestCursorCounts(t *testing.T) {
 	if want := []edge.RedeliveryCount{{edge.Position{1, 6}, 1}}; !slices.Equal(c.State().RedeliveryCounts, want) {
 		t.Errorf("counts %v, want %v", c.State().RedeliveryCounts, want)
 	}
-	c.ClearCounts()
-	if c.Count(edge.Position{1, 6}) != 0 {
+	c.ClearRedeliveryCounts()
+	if c.RedeliveryCount(edge.Position{1, 6}) != 0 {
 		t.Error("counts are left")
 	}
 }
 
-func TestCursorLost(t *testing.T) {
-	topic := paperOf(5, 5, 5)
-	c := NewCursor(edge.CursorState{MarkDelete: edge.Position{1, 0}, AckSets: []edge.BatchAckSet{{edge.Position{2, 1}, []uint64{1}}}}, topic.spans)
+func TestAckLost(t *testing.T) {
+	topic := ledgertest.ModelOf(5, 5, 5)
+	c := New(edge.CursorState{MarkDelete: edge.Position{1, 0}, AckSets: []edge.BatchAckSet{{edge.Position{2, 1}, []uint64{1}}}}, topic.Ledgers)
 	c.IncRedeliveryCount(edge.Position{3, 0})
-	c.Lost(topic.spans, []edge.Range{{edge.Position{3, 0}, edge.Position{3, 1}}, {edge.Position{1, 3}, edge.Position{2, 2}}, {edge.Earliest, edge.Position{1, 0}}, {edge.Position{8, 0}, edge.Latest}})
+	c.AckLost(topic.Ledgers, []edge.Range{{edge.Position{3, 0}, edge.Position{3, 1}}, {edge.Position{1, 3}, edge.Position{2, 2}}, {edge.Earliest, edge.Position{1, 0}}, {edge.Position{8, 0}, edge.Latest}})
 	want := edge.CursorState{MarkDelete: edge.Position{1, 0}, IndividuallyAcked: []edge.EntryRange{{1, 3, 4}, {2, 0, 2}, {3, 0, 1}}}
 	if got := c.State(); !reflect.DeepEqual(got, want) {
 		t.Errorf("state %+v, want %+v", got, want)
 	}
-	c.Lost(topic.spans, []edge.Range{{edge.Earliest, edge.Position{1, 2}}})
+	c.AckLost(topic.Ledgers, []edge.Range{{edge.Earliest, edge.Position{1, 2}}})
 	if c.MarkDelete() != (edge.Position{2, 2}) {
 		t.Errorf("mark-delete %v, want 2:2", c.MarkDelete())
 	}
-	c.Lost(topic.spans, []edge.Range{{edge.Earliest, edge.Latest}})
-	if c.MarkDelete() != topic.spans.End() || c.Backlog(topic.spans) != 0 {
-		t.Errorf("with all lost, mark-delete %v and backlog %d", c.MarkDelete(), c.Backlog(topic.spans))
+	c.AckLost(topic.Ledgers, []edge.Range{{edge.Earliest, edge.Latest}})
+	if c.MarkDelete() != topic.Ledgers.End() || c.Backlog(topic.Ledgers) != 0 {
+		t.Errorf("with all lost, mark-delete %v and backlog %d", c.MarkDelete(), c.Backlog(topic.Ledgers))
 	}
 }
 
 // Questions may come between a loss and Follow.
-func TestCursorBeforeFollow(t *testing.T) {
-	topic := paperOf(5, 5, 5)
-	c := NewCursor(edge.CursorState{MarkDelete: edge.Position{1, 4}, IndividuallyAcked: []edge.EntryRange{{2, 2, 2}, {3, 0, 1}}}, topic.spans)
-	topic.lose(1)
+func TestCursorBeforeAdvanceToTrimmed(t *testing.T) {
+	topic := ledgertest.ModelOf(5, 5, 5)
+	c := New(edge.CursorState{MarkDelete: edge.Position{1, 4}, IndividuallyAcked: []edge.EntryRange{{2, 2, 2}, {3, 0, 1}}}, topic.Ledgers)
+	topic.DropLedger(1)
 	want := edge.Range{edge.Position{3, 2}, edge.Position{3, 4}}
 	for _, when := range []string{"before", "after"} {
-		if p, ok := c.FirstUnacked(topic.spans); p != want.First || !ok {
+		if p, ok := c.FirstUnacked(topic.Ledgers); p != want.First || !ok {
 			t.Errorf("%s Follow the first is %v, %v", when, p, ok)
 		}
-		if got := c.Unacked(nil, topic.spans, edge.Earliest, 9); !slices.Equal(got, []edge.Range{want}) {
+		if got := c.Unacked(nil, topic.Ledgers, edge.Earliest, 9); !slices.Equal(got, []edge.Range{want}) {
 			t.Errorf("%s Follow the ranges are %v", when, got)
 		}
-		c.AdvanceToTrimmed(topic.spans)
+		c.AdvanceToTrimmed(topic.Ledgers)
 	}
-	if c.MarkDelete() != (edge.Position{3, 1}) || c.Backlog(topic.spans) != 3 {
-		t.Errorf("mark-delete %v, backlog %d", c.MarkDelete(), c.Backlog(topic.spans))
+	if c.MarkDelete() != (edge.Position{3, 1}) || c.Backlog(topic.Ledgers) != 3 {
+		t.Errorf("mark-delete %v, backlog %d", c.MarkDelete(), c.Backlog(topic.Ledgers))
 	}
 }
 
 func TestCursorCountsTheWordsOfItsAckSets(t *testing.T) {
-	s := paperOf(10).spans
-	c := NewCursor(edge.CursorState{MarkDelete: edge.Position{1, -1}}, s)
+	s := ledgertest.ModelOf(10).Ledgers
+	c := New(edge.CursorState{MarkDelete: edge.Position{1, -1}}, s)
 	for i := range int64(4) {
 		c.Ack(s, edge.Position{1, i}, []uint64{1, 1, 1})
 	}
 	c.Ack(s, edge.Position{1, 3}, []uint64{1})   // shortens one
 	c.Ack(s, edge.Position{1, 2}, nil)           // removes one
 	c.AckCumulative(s, edge.Position{1, 0}, nil) // passes one
-	if c.restWords != 4 {
-		t.Errorf("counted %d words, want 4", c.restWords)
+	if c.ackSetWords != 4 {
+		t.Errorf("counted %d words, want 4", c.ackSetWords)
 	}
 	c.AckCumulative(s, edge.Position{1, 9}, nil)
-	if n := c.ackBytes(); n != 0 {
+	if n := c.MemoryBytes(); n != 0 {
 		t.Errorf("a cursor without backlog takes %d bytes, want 0", n)
 	}
 }

@@ -1,4 +1,4 @@
-package broker
+package edge_test
 
 import (
 	"math"
@@ -8,6 +8,7 @@ import (
 	"pgregory.net/rapid"
 
 	"wayside/edge"
+	"wayside/edge/internal/ledgertest"
 )
 
 func TestPositionSteps(t *testing.T) {
@@ -56,26 +57,26 @@ func TestRange(t *testing.T) {
 	}
 }
 
-func TestSpansEnds(t *testing.T) {
-	rolled := paperOf(3, 2)
-	rolled.roll()
-	trimmed := paperOf(3, 0)
-	trimmed.lose(0)
-	beheaded := paperOf(3, 2, 0)
-	beheaded.behead(0, 2)
+func TestLedgerListEnds(t *testing.T) {
+	rolled := ledgertest.ModelOf(3, 2)
+	rolled.Roll()
+	trimmed := ledgertest.ModelOf(3, 0)
+	trimmed.DropLedger(0)
+	beheaded := ledgertest.ModelOf(3, 2, 0)
+	beheaded.DropHead(0, 2)
 	for _, c := range []struct {
 		name       string
-		topic      *paper
+		topic      *ledgertest.Model
 		start, end edge.Position
 		any        bool
 	}{
-		{"never written", paperOf(0), edge.Position{1, -1}, edge.Position{1, -1}, false},
-		{"one ledger", paperOf(3), edge.Position{1, -1}, edge.Position{1, 2}, true},
+		{"never written", ledgertest.ModelOf(0), edge.Position{1, -1}, edge.Position{1, -1}, false},
+		{"one ledger", ledgertest.ModelOf(3), edge.Position{1, -1}, edge.Position{1, 2}, true},
 		{"rolled", rolled, edge.Position{1, -1}, edge.Position{2, 1}, true},
 		{"all trimmed", trimmed, edge.Position{2, -1}, edge.Position{2, -1}, false},
 		{"head lost", beheaded, edge.Position{1, 1}, edge.Position{2, 1}, true},
 	} {
-		s := c.topic.spans
+		s := c.topic.Ledgers
 		last, ok := s.Last()
 		if s.Start() != c.start || s.End() != c.end || last != c.end || ok != c.any {
 			t.Errorf("%s: start %v, end %v, last %v %v", c.name, s.Start(), s.End(), last, ok)
@@ -84,7 +85,7 @@ func TestSpansEnds(t *testing.T) {
 }
 
 func TestMarkBefore(t *testing.T) {
-	s := paperOf(3, 2).spans
+	s := ledgertest.ModelOf(3, 2).Ledgers
 	for p, want := range map[edge.Position]edge.Position{{1, 0}: {1, -1}, {1, 2}: {1, 1}, {2, 0}: {2, -1}} {
 		if got := s.MarkBefore(p); got != want {
 			t.Errorf("MarkBefore(%v) = %v, want %v", p, got, want)
@@ -93,19 +94,19 @@ func TestMarkBefore(t *testing.T) {
 }
 
 // Every question to Spans is answered as the plain list of positions would.
-func TestSpansAgainstList(t *testing.T) {
+func TestLedgerListAgainstModel(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
-		topic := newPaper(1)
+		topic := ledgertest.NewModel(1)
 		for range rapid.IntRange(0, 12).Draw(r, "changes") {
-			topic.change(r)
+			topic.Mutate(r)
 		}
-		s := topic.spans
+		s := topic.Ledgers
 		for range 20 {
-			checkSpansAt(r, topic, topic.anywhere(r))
+			checkLedgersAt(r, topic, topic.DrawPosition(r))
 		}
-		p, q := topic.anywhere(r), topic.anywhere(r)
+		p, q := topic.DrawPosition(r), topic.DrawPosition(r)
 		want := 0
-		for _, stored := range topic.stored {
+		for _, stored := range topic.Stored {
 			if p.Less(stored) && !q.Less(stored) {
 				want++
 			}
@@ -116,38 +117,38 @@ func TestSpansAgainstList(t *testing.T) {
 		if got := s.BytesBetween(p, q); got != 10*int64(want) {
 			r.Fatalf("BytesBetween(%v, %v) = %d, want %d", p, q, got, 10*want)
 		}
-		n := int64(len(topic.stored))
+		n := int64(len(topic.Stored))
 		if entries, messages, bytes := s.Totals(); entries != n || messages != n || bytes != 10*n {
 			r.Fatalf("Totals() = %d, %d, %d of %d", entries, messages, bytes, n)
 		}
 	})
 }
 
-func checkSpansAt(r *rapid.T, topic *paper, p edge.Position) {
-	s := topic.spans
-	i, found := slices.BinarySearchFunc(topic.stored, p, edge.Position.Compare)
+func checkLedgersAt(r *rapid.T, topic *ledgertest.Model, p edge.Position) {
+	s := topic.Ledgers
+	i, found := slices.BinarySearchFunc(topic.Stored, p, edge.Position.Compare)
 	if s.Contains(p) != found {
 		r.Fatalf("Contains(%v) = %v", p, !found)
 	}
-	if got, ok := s.AtOrAfter(p); ok != (i < len(topic.stored)) || ok && got != topic.stored[i] {
+	if got, ok := s.AtOrAfter(p); ok != (i < len(topic.Stored)) || ok && got != topic.Stored[i] {
 		r.Fatalf("AtOrAfter(%v) = %v, %v", p, got, ok)
 	}
 	after := i
 	if found {
 		after++
 	}
-	if got, ok := s.After(p); ok != (after < len(topic.stored)) || ok && got != topic.stored[after] {
+	if got, ok := s.After(p); ok != (after < len(topic.Stored)) || ok && got != topic.Stored[after] {
 		r.Fatalf("After(%v) = %v, %v", p, got, ok)
 	}
-	if got, ok := s.AtOrBefore(p); ok != (after > 0) || ok && got != topic.stored[after-1] {
+	if got, ok := s.AtOrBefore(p); ok != (after > 0) || ok && got != topic.Stored[after-1] {
 		r.Fatalf("AtOrBefore(%v) = %v, %v", p, got, ok)
 	}
 }
 
 // Counts since the topic's birth include what is gone.
-func TestSpansCountsUpTo(t *testing.T) {
-	topic := paperOf(4, 3, 2)
-	topic.lose(0)
+func TestLedgerListCountsUpTo(t *testing.T) {
+	topic := ledgertest.ModelOf(4, 3, 2)
+	topic.DropLedger(0)
 	for _, c := range []struct {
 		p       edge.Position
 		entries int64
@@ -160,10 +161,10 @@ func TestSpansCountsUpTo(t *testing.T) {
 		{edge.Position{3, 1}, 9},
 		{edge.Latest, 9},
 	} {
-		if got := topic.spans.EntriesUpTo(c.p); got != c.entries {
+		if got := topic.Ledgers.EntriesUpTo(c.p); got != c.entries {
 			t.Errorf("EntriesUpTo(%v) = %d, want %d", c.p, got, c.entries)
 		}
-		if got := topic.spans.BytesUpTo(c.p); got != 10*c.entries {
+		if got := topic.Ledgers.BytesUpTo(c.p); got != 10*c.entries {
 			t.Errorf("BytesUpTo(%v) = %d, want %d", c.p, got, 10*c.entries)
 		}
 	}

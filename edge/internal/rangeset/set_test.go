@@ -1,4 +1,4 @@
-package broker
+package rangeset
 
 import (
 	"maps"
@@ -11,27 +11,27 @@ import (
 	"wayside/edge"
 )
 
-// checkRuns compares a set with its naive twin and looks at its inner order.
-func checkRuns(t interface{ Fatalf(string, ...any) }, r *Set, want map[edge.Position]bool) {
+// checkSet compares a set with its naive twin and looks at its inner order.
+func checkSet(t interface{ Fatalf(string, ...any) }, r *Set, want map[edge.Position]bool) {
 	var got []edge.Position
 	var before *edge.EntryRange
-	for _, run := range r.All() {
-		if run.Len() == 0 {
-			t.Fatalf("empty run %v", run)
+	for _, rng := range r.All() {
+		if rng.Len() == 0 {
+			t.Fatalf("empty run %v", rng)
 		}
-		if before != nil && !before.End().Next().Less(run.Start()) {
-			t.Fatalf("run %v is not apart from %v", run, *before)
+		if before != nil && !before.End().Next().Less(rng.Start()) {
+			t.Fatalf("run %v is not apart from %v", rng, *before)
 		}
-		before = &run
-		for e := run.First; e <= run.Last; e++ {
-			got = append(got, edge.Position{run.Ledger, e})
+		before = &rng
+		for e := rng.First; e <= rng.Last; e++ {
+			got = append(got, edge.Position{rng.Ledger, e})
 		}
 	}
 	if wanted := slices.SortedFunc(maps.Keys(want), edge.Position.Compare); !slices.Equal(got, wanted) {
 		t.Fatalf("holds %v, want %v", got, wanted)
 	}
-	if r.Len() != int64(len(want)) || r.Count() != len(r.All()) {
-		t.Fatalf("Len %d, Count %d of %d in %d runs", r.Len(), r.Count(), len(want), len(r.All()))
+	if r.Len() != int64(len(want)) || r.NumRanges() != len(r.All()) {
+		t.Fatalf("Len %d, Count %d of %d in %d runs", r.Len(), r.NumRanges(), len(want), len(r.All()))
 	}
 	for i, b := range r.list.blocks {
 		if len(b) == 0 || len(b) > blockLen {
@@ -43,16 +43,16 @@ func checkRuns(t interface{ Fatalf(string, ...any) }, r *Set, want map[edge.Posi
 	}
 }
 
-func drawRun(r *rapid.T, entries int64) edge.EntryRange {
+func drawRange(r *rapid.T, entries int64) edge.EntryRange {
 	first := rapid.Int64Range(0, entries).Draw(r, "first")
 	return edge.EntryRange{rapid.Int64Range(1, 3).Draw(r, "ledger"), first, first + rapid.Int64Range(-1, entries/2).Draw(r, "more")}
 }
 
-func TestRunsAgainstMap(t *testing.T) {
+func TestSetAgainstMap(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
 		var runs Set
 		want := map[edge.Position]bool{}
-		position := func(r *rapid.T) edge.Position { return drawRun(r, 20).Start() }
+		position := func(r *rapid.T) edge.Position { return drawRange(r, 20).Start() }
 		removed := func(gone func(edge.Position) bool) {
 			maps.DeleteFunc(want, func(p edge.Position, _ bool) bool { return gone(p) })
 		}
@@ -65,10 +65,10 @@ func TestRunsAgainstMap(t *testing.T) {
 				}
 			},
 			"add run": func(r *rapid.T) {
-				run := drawRun(r, 20)
-				runs.AddRun(run)
-				for e := run.First; e <= run.Last; e++ {
-					want[edge.Position{run.Ledger, e}] = true
+				rng := drawRange(r, 20)
+				runs.AddRange(rng)
+				for e := rng.First; e <= rng.Last; e++ {
+					want[edge.Position{rng.Ledger, e}] = true
 				}
 			},
 			"remove": func(r *rapid.T) {
@@ -93,14 +93,14 @@ func TestRunsAgainstMap(t *testing.T) {
 				clear(want)
 			},
 			"": func(r *rapid.T) {
-				checkRuns(r, &runs, want)
-				checkQuestions(r, &runs, want, position(r))
+				checkSet(r, &runs, want)
+				checkQueries(r, &runs, want, position(r))
 			},
 		})
 	})
 }
 
-func checkQuestions(r *rapid.T, runs *Set, want map[edge.Position]bool, p edge.Position) {
+func checkQueries(r *rapid.T, runs *Set, want map[edge.Position]bool, p edge.Position) {
 	sorted := slices.SortedFunc(maps.Keys(want), edge.Position.Compare)
 	if runs.Contains(p) != want[p] {
 		r.Fatalf("Contains(%v) = %v", p, !want[p])
@@ -122,7 +122,7 @@ func checkQuestions(r *rapid.T, runs *Set, want map[edge.Position]bool, p edge.P
 	}
 	limit := rapid.IntRange(0, 12).Draw(r, "limit")
 	var picked []edge.Position
-	for _, g := range runs.Pick(limit) {
+	for _, g := range runs.Head(limit) {
 		for q := g.First; g.Contains(q); q = q.Next() {
 			picked = append(picked, q)
 		}
@@ -133,7 +133,7 @@ func checkQuestions(r *rapid.T, runs *Set, want map[edge.Position]bool, p edge.P
 }
 
 // With thousands of runs the blocks split, join and shrink.
-func TestRunsInManyBlocks(t *testing.T) {
+func TestSetWithManyBlocks(t *testing.T) {
 	rnd := rand.New(rand.NewPCG(1, 2))
 	var runs Set
 	want := map[edge.Position]bool{}
@@ -147,23 +147,23 @@ func TestRunsInManyBlocks(t *testing.T) {
 			more := rnd.IntN(10) < 7 // grow in even rounds, shrink in odd ones
 			steps[(round+map[bool]int{true: 0, false: 1}[more])%2]()
 		}
-		checkRuns(t, &runs, want)
+		checkSet(t, &runs, want)
 		if round == 6 && len(runs.list.blocks) < 4 {
-			t.Fatalf("%d runs in %d blocks: nothing was split", runs.Count(), len(runs.list.blocks))
+			t.Fatalf("%d runs in %d blocks: nothing was split", runs.NumRanges(), len(runs.list.blocks))
 		}
 		p := edge.Position{1, int64(round) * 100}
 		runs.RemoveUpTo(p)
 		maps.DeleteFunc(want, func(q edge.Position, _ bool) bool { return !p.Less(q) })
-		checkRuns(t, &runs, want)
+		checkSet(t, &runs, want)
 	}
 	for p := range want {
 		runs.Remove(p)
 	}
-	checkRuns(t, &runs, nil)
+	checkSet(t, &runs, nil)
 }
 
 // A set that was large once holds little memory afterwards.
-func TestRunsShrink(t *testing.T) {
+func TestSetFreesMemory(t *testing.T) {
 	var runs Set
 	const n = 100_000
 	for i := range int64(n) {
@@ -178,16 +178,16 @@ func TestRunsShrink(t *testing.T) {
 	for _, b := range runs.list.blocks {
 		room += cap(b)
 	}
-	if runs.Count() != n/1000 || room > 20*runs.Count() {
-		t.Fatalf("%d runs hold room for %d", runs.Count(), room)
+	if runs.NumRanges() != n/1000 || room > 20*runs.NumRanges() {
+		t.Fatalf("%d runs hold room for %d", runs.NumRanges(), room)
 	}
 }
 
-func BenchmarkRunsAppend(b *testing.B) {
+func BenchmarkSetAppend(b *testing.B) {
 	var runs Set
 	for i := range int64(b.N) {
 		runs.Add(edge.Position{1, 2 * i}) // a run of its own each
-		if runs.Count() == 200_000 {
+		if runs.NumRanges() == 200_000 {
 			runs.Clear()
 		}
 	}
@@ -195,20 +195,20 @@ func BenchmarkRunsAppend(b *testing.B) {
 
 // One op removes a member of a set of 200,000 in one run, in random order, so that
 // up to 67,000 runs stand between.
-func BenchmarkRunsRemoveRandom(b *testing.B) {
+func BenchmarkSetRemoveRandom(b *testing.B) {
 	const n = 200_000
 	order := rand.New(rand.NewPCG(1, 2)).Perm(n)
 	var runs Set
 	for i := range b.N {
 		if i%n == 0 {
 			runs.Clear()
-			runs.AddRun(edge.EntryRange{1, 0, n - 1})
+			runs.AddRange(edge.EntryRange{1, 0, n - 1})
 		}
 		runs.Remove(edge.Position{1, int64(order[i%n])})
 	}
 }
 
-func BenchmarkRunsAddRandom(b *testing.B) {
+func BenchmarkSetAddRandom(b *testing.B) {
 	const n = 200_000
 	order := rand.New(rand.NewPCG(1, 2)).Perm(n)
 	var runs Set
@@ -220,7 +220,7 @@ func BenchmarkRunsAddRandom(b *testing.B) {
 	}
 }
 
-func BenchmarkRunsContains(b *testing.B) {
+func BenchmarkSetContains(b *testing.B) {
 	var runs Set
 	const maxHoles = 10_000
 	for i := range int64(maxHoles) {

@@ -1,0 +1,211 @@
+package cursor
+
+import (
+	"encoding/json"
+	"maps"
+	"slices"
+
+	"wayside/edge"
+)
+
+// GapsProperty is the key under which a cursor stores its gaps in edge.CursorState.Properties.
+const GapsProperty = "wayside.gaps"
+
+// maxGaps bounds a GapList. Beyond it, a new gap is merged into a neighbor, which then also
+// covers the messages between them.
+const maxGaps = 16
+
+// GapList records the messages that a subscription dropped without delivering them, as ascending,
+// disjoint ranges of message indexes. The zero value is empty.
+type GapList []gap
+
+type gap struct {
+	edge.Gap
+	// inFlightEnd is the exclusive end of the messages that the consumer held when the gap was
+	// dropped. It may still forward them. There are none if inFlightEnd <= First.
+	inFlightEnd uint64
+	// reported is set once the consumer may have reported the gap, which must then not grow.
+	reported bool
+}
+
+// Add records a gap. Messages that are already recorded keep their reason.
+func (l *GapList) Add(g edge.Gap) { l.add(gap{Gap: g}) }
+
+// AddInFlight is like Add for a subscription whose consumer has received the messages below the
+// index delivered and has forwarded those below forwarded. Forwarded messages are not missing.
+func (l *GapList) AddInFlight(dropped edge.Gap, delivered, forwarded uint64) {
+	g := gap{Gap: dropped, inFlightEnd: min(max(delivered, dropped.First), dropped.Last+1)}
+	g.trimBefore(min(forwarded, g.inFlightEnd))
+	l.add(g)
+}
+
+func (l *GapList) add(g gap) {
+	if g.First > g.Last {
+		return
+	}
+	i := 0
+	for ; i < len(*l) && (*l)[i].First <= g.Last; i++ {
+		old := (*l)[i]
+		if g.First < old.First {
+			before := g
+			before.trimFrom(old.First)
+			n := len(*l)
+			*l = l.insert(i, before)
+			i += len(*l) - n
+		}
+		if g.trimBefore(old.Last + 1); g.First > g.Last {
+			return
+		}
+	}
+	*l = l.insert(i, g)
+}
+
+// insert puts g at index i, or merges it with a neighbor.
+func (l GapList) insert(i int, g gap) GapList {
+	switch {
+	case i > 0 && (l[i-1].canAbsorb(&g) || len(l) >= maxGaps):
+		l[i-1].Last = g.Last
+		l[i-1].Bytes += g.Bytes
+	case len(l) >= maxGaps:
+		l[0].First = g.First
+		l[0].Bytes += g.Bytes
+	default:
+		return slices.Insert(l, i, g)
+	}
+	return l
+}
+
+// canAbsorb reports whether next continues g with no forwarded message between them.
+func (g *gap) canAbsorb(next *gap) bool {
+	return !g.reported && g.Why == next.Why && g.Last+1 == next.First && next.inFlightEnd <= next.First
+}
+
+// trimBefore removes the messages below index. The gap may become empty.
+func (g *gap) trimBefore(index uint64) {
+	if index > g.First {
+		g.Bytes = g.bytesOf(g.Last + 1 - min(index, g.Last+1))
+		g.First = index
+	}
+}
+
+// trimFrom removes the messages from index on, which must lie inside the gap.
+func (g *gap) trimFrom(index uint64) {
+	g.Bytes = g.bytesOf(index - g.First)
+	g.Last, g.inFlightEnd, g.Unsure = index-1, min(g.inFlightEnd, index), min(g.Unsure, index)
+}
+
+// bytesOf estimates the size of n of the gap's messages.
+func (g *gap) bytesOf(n uint64) int64 {
+	return int64(float64(g.Bytes) * float64(n) / float64(g.Messages()))
+}
+
+// MarkForwarded records that the consumer is done with all messages below the index next, so
+// those that were in flight are not missing.
+func (l *GapList) MarkForwarded(next uint64) {
+	kept := (*l)[:0]
+	for _, g := range *l {
+		g.trimBefore(min(next, g.inFlightEnd))
+		if g.First <= g.Last {
+			kept = append(kept, g)
+		}
+	}
+	*l = kept
+}
+
+// AbandonInFlight records that the consumer has disconnected. It is no longer known whether it
+// forwarded the messages that were in flight.
+func (l GapList) AbandonInFlight() {
+	for i := range l {
+		if g := &l[i]; g.inFlightEnd > g.First {
+			g.Unsure = max(g.Unsure, g.inFlightEnd)
+		}
+		l[i].inFlightEnd = 0
+	}
+}
+
+// Rewind removes the messages from the index next on, because they will be read again.
+func (l *GapList) Rewind(next uint64) {
+	gaps, i := *l, 0
+	for i < len(gaps) && gaps[i].Last < next {
+		i++
+	}
+	if i < len(gaps) && gaps[i].First < next {
+		gaps[i].trimFrom(next)
+		i++
+	}
+	*l = gaps[:i]
+}
+
+// Report returns the gaps that have no messages in flight and stops them from growing.
+func (l GapList) Report() (gaps []edge.Gap) {
+	for i := range l {
+		if l[i].inFlightEnd <= l[i].First {
+			l[i].reported = true
+			gaps = append(gaps, l[i].Gap)
+		}
+	}
+	return gaps
+}
+
+// Remove deletes a gap that Report has returned.
+func (l *GapList) Remove(g edge.Gap) {
+	switch i := slices.IndexFunc(*l, func(old gap) bool { return old.First == g.First }); {
+	case i < 0:
+	case (*l)[i].Last > g.Last: // it has grown because the list was full
+		(*l)[i].trimBefore(g.Last + 1)
+	default:
+		*l = slices.Delete(*l, i, i+1)
+	}
+}
+
+// All returns a copy of all gaps.
+func (l GapList) All() []edge.Gap {
+	all := make([]edge.Gap, len(l))
+	for i := range l {
+		all[i] = l[i].Gap
+	}
+	return all
+}
+
+// Count adds the messages that are certainly missing to sums, by reason.
+func (l GapList) Count(sums *[edge.NumDropReasons]int64) {
+	for i := range l {
+		sums[l[i].Why] += int64(l[i].Last + 1 - max(l[i].First, l[i].inFlightEnd))
+	}
+}
+
+// encodeInto returns props with the gaps added. It does not modify props.
+func (l GapList) encodeInto(props map[string]string) map[string]string {
+	if len(l) == 0 {
+		return props
+	}
+	all := map[string]string{}
+	maps.Copy(all, props)
+	l = slices.Clone(l)
+	l.AbandonInFlight()        // the consumer is gone when this state is loaded
+	text, _ := json.Marshal(l) // numbers only, so it cannot fail
+	all[GapsProperty] = string(text)
+	return all
+}
+
+// decodeGaps is the inverse of encodeInto. Any of the gaps may have been reported already.
+func decodeGaps(props map[string]string) (map[string]string, GapList) {
+	text, ok := props[GapsProperty]
+	if !ok {
+		return props, nil
+	}
+	var l GapList
+	if json.Unmarshal([]byte(text), &l) != nil {
+		l = nil // set by a client; the store's checksums rule out corruption
+	}
+	l = slices.DeleteFunc(l, func(g gap) bool { return g.Last < g.First || g.Why < 0 || g.Why >= edge.NumDropReasons })
+	for i := range l {
+		l[i].reported = true
+	}
+	props = maps.Clone(props)
+	delete(props, GapsProperty)
+	if len(props) == 0 {
+		props = nil
+	}
+	return props, l
+}

@@ -1,0 +1,115 @@
+// Package ledgertest provides a naive model of a topic's ledgers for property tests.
+package ledgertest
+
+import (
+	"slices"
+
+	"pgregory.net/rapid"
+
+	"wayside/edge"
+)
+
+// Model is a topic's ledgers on paper: every stored position in a list, beside the
+// spans that a ledger would give for it.
+type Model struct {
+	Ledgers edge.LedgerList
+	Stored  []edge.Position
+}
+
+func NewModel(ledger int64) *Model {
+	return &Model{Ledgers: edge.LedgerList{Open: edge.LedgerInfo{Ledger: ledger, Last: -1}}}
+}
+
+// ModelOf has one ledger for each count, the last one open, ledger ids from 1.
+func ModelOf(counts ...int) *Model {
+	t := NewModel(1)
+	for i, n := range counts {
+		if i > 0 {
+			t.Roll()
+		}
+		t.Append(n)
+	}
+	return t
+}
+
+// Append adds n entries of one message and ten bytes each.
+func (t *Model) Append(n int) {
+	for range n {
+		t.Ledgers.Open.Last++
+		t.Stored = append(t.Stored, t.Ledgers.Open.End())
+	}
+	t.Ledgers.Open.Messages += int64(n)
+	t.Ledgers.Open.Bytes += 10 * int64(n)
+}
+
+func (t *Model) Roll() {
+	old := t.Ledgers.Open
+	t.Ledgers = edge.LedgerList{
+		Closed: append(slices.Clone(t.Ledgers.Closed), old),
+		Open: edge.LedgerInfo{
+			Ledger: old.Ledger + 1, Last: -1,
+			EntriesBefore:  old.EntriesBefore + old.Entries(),
+			MessagesBefore: old.MessagesBefore + old.Messages,
+			BytesBefore:    old.BytesBefore + old.Bytes,
+		},
+	}
+}
+
+// DropLedger takes the closed ledger i away, which is a trim when it is the first.
+func (t *Model) DropLedger(i int) {
+	gone := t.Ledgers.Closed[i].Ledger
+	t.Ledgers.Closed = slices.Delete(slices.Clone(t.Ledgers.Closed), i, i+1)
+	t.Stored = slices.DeleteFunc(slices.Clone(t.Stored), func(p edge.Position) bool { return p.Ledger == gone })
+}
+
+// DropHead takes the first n entries of the closed ledger i away.
+func (t *Model) DropHead(i, n int) {
+	t.Ledgers.Closed = slices.Clone(t.Ledgers.Closed)
+	span := &t.Ledgers.Closed[i]
+	n = min(n, int(span.Entries()))
+	span.First += int64(n)
+	span.EntriesBefore += int64(n)
+	span.MessagesBefore += int64(n)
+	span.BytesBefore += 10 * int64(n)
+	span.Messages -= int64(n)
+	span.Bytes -= 10 * int64(n)
+	t.Stored = slices.DeleteFunc(slices.Clone(t.Stored), func(p edge.Position) bool {
+		return p.Ledger == span.Ledger && p.Entry < span.First
+	})
+}
+
+// Mutate does something at random to the ledgers and reports whether any went away.
+func (t *Model) Mutate(r *rapid.T) (lost bool) {
+	closed := len(t.Ledgers.Closed)
+	switch kind := rapid.IntRange(0, 9).Draw(r, "change"); {
+	case kind < 5 || closed == 0 && kind > 6:
+		t.Append(rapid.IntRange(1, 8).Draw(r, "entries"))
+	case kind < 7:
+		t.Roll()
+	case kind == 7:
+		t.DropLedger(0)
+		return true
+	case kind == 8:
+		t.DropLedger(rapid.IntRange(0, closed-1).Draw(r, "ledger"))
+		return true
+	default:
+		t.DropHead(rapid.IntRange(0, closed-1).Draw(r, "ledger"), rapid.IntRange(1, 9).Draw(r, "head"))
+		return true
+	}
+	return false
+}
+
+// DrawPosition draws a position in, between, before or beyond the ledgers.
+func (t *Model) DrawPosition(r *rapid.T) edge.Position {
+	ends := []edge.Position{edge.Earliest, edge.Latest}
+	if len(t.Stored) > 0 && rapid.IntRange(0, 9).Draw(r, "stored") > 0 {
+		return rapid.SampledFrom(t.Stored).Draw(r, "position")
+	}
+	if rapid.IntRange(0, 9).Draw(r, "end") == 0 {
+		return rapid.SampledFrom(ends).Draw(r, "position")
+	}
+	return edge.Position{
+		Ledger: rapid.Int64Range(0, t.Ledgers.Open.Ledger+1).Draw(r, "ledger"),
+		Entry:  rapid.Int64Range(-1, 12).Draw(r, "entry"),
+	}
+}
