@@ -8,6 +8,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/memory"
+	"wayside/uplink/api"
 )
 
 // A route over more stored topics than fit defers the rest, and retains their messages until
@@ -34,7 +35,7 @@ func TestTopicsBeyondTheMemoryLimitWaitWithoutLoss(t *testing.T) {
 		t.Fatalf("forwarders take %d of %d bytes", used, limit)
 	}
 	reported := slices.ContainsFunc(st.Problems(), func(p edge.Problem) bool { return p.Code == "uplink_topics_deferred" })
-	if !reported || st.State != Waiting || st.Uncounted < st.Deferred {
+	if !reported || st.State != api.Waiting || st.Uncounted < st.Deferred {
 		t.Errorf("state %q, %d deferred, %d uncounted, problems %v", st.State, st.Deferred, st.Uncounted, st.Problems())
 	}
 

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"wayside/uplink/api"
 	"wayside/wire/pulsarpb"
 )
 
@@ -17,7 +18,7 @@ func TestSuccessEndsBackoffOfRefusedTopics(t *testing.T) {
 	})
 	for i := range topics {
 		r.publish(fmt.Sprint("in-", i), 0, 3)
-		r.status(fmt.Sprint("in-", i), inState(Refused))
+		r.status(fmt.Sprint("in-", i), inState(api.Refused))
 	}
 	r.cloud.set(func() { r.cloud.refuse = nil })
 	first := r.up.forwarders()[0] // as if its backoff had elapsed
@@ -32,8 +33,8 @@ func TestSuccessEndsBackoffOfRefusedTopics(t *testing.T) {
 func TestUnparsableTargetIsRefused(t *testing.T) {
 	r := newRig(t, nil)
 	r.publish("in-partition-north", 0, 1)
-	s := r.status("in-partition-north", func(s TopicStatus) bool { return s.State.trouble() })
-	if s.State != Refused || !strings.Contains(s.Reason, `"-partition-"`) {
+	s := r.status("in-partition-north", func(s TopicStatus) bool { return s.State.Failing() })
+	if s.State != api.Refused || !strings.Contains(s.Reason, `"-partition-"`) {
 		t.Errorf("state is %s: %s", s.State, s.Reason)
 	}
 }

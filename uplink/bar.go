@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"time"
+
+	"wayside/uplink/api"
 )
 
 // bar is why nothing goes over the link for a while, though it could: the hours or the
@@ -144,24 +146,13 @@ func (u *Uplink) rouseShort() {
 	}
 }
 
-// TariffStatus tells what went over the link, and what may.
-type TariffStatus struct {
-	Wire   int64     // bytes on the wire since the start of the program, both ways
-	Budget int64     // of a month, 0 for none
-	Spent  int64     // of it
-	Ends   time.Time // when the next month begins, zero without a budget
-	// Later is an estimate, in bytes as stored, of what waits and will not fit into this month.
-	Later int64
-	Hours string // in which the link may be used, "" for always
-}
-
 // usualPrice is what a stored byte takes on the wire, before that is known.
 const usualPrice = 1.1
 
-func (u *Uplink) tariffStatus(topics []TopicStatus) TariffStatus {
+func (u *Uplink) tariffStatus(topics []TopicStatus) api.DataCapStatus {
 	_ = u.account.meter.look() // told of by judge
 	t, spent := u.account.state()
-	s := TariffStatus{Wire: u.account.meter.shown(), Budget: t.Budget, Hours: t.Hours}
+	s := api.DataCapStatus{Wire: u.account.meter.shown(), Budget: t.Budget, Hours: t.Hours}
 	if t.Budget == 0 {
 		return s
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/uplink/api"
 	"wayside/wire/pulsarpb"
 )
 
@@ -28,13 +29,13 @@ func TestBudget(t *testing.T) {
 	for range 100 {
 		r.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, []byte(long))
 	}
-	s := r.status("in-a", func(s TopicStatus) bool { return s.State == Waiting && strings.Contains(s.Reason, "used up") })
+	s := r.status("in-a", func(s TopicStatus) bool { return s.State == api.Waiting && strings.Contains(s.Reason, "used up") })
 	if s.Sent < 55 || s.Sent > 70 || s.Reason != "the month's budget is used up: goes on 2027-01-01 00:00 UTC" {
 		t.Errorf("%+v", s)
 	}
 	r.cloud.until(t, "the end of all connections", func() bool { return len(r.cloud.peers) == 0 })
 	st := r.up.Status()
-	if st.State != Waiting || st.Reason != s.Reason || st.Tariff.Spent > 2<<20 || st.Tariff.Spent < 2<<20*97/100 {
+	if st.State != api.Waiting || st.Reason != s.Reason || st.Tariff.Spent > 2<<20 || st.Tariff.Spent < 2<<20*97/100 {
 		t.Errorf("%+v", st)
 	}
 	if wait := (100 - s.Sent) * 30_000; st.Tariff.Later < wait*9/10 || st.Tariff.Later > wait*11/10 {
@@ -54,7 +55,7 @@ func TestBudgetLargeMessage(t *testing.T) {
 	})
 	r.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, make([]byte, 1<<20))
 	r.status("in-a", func(s TopicStatus) bool {
-		return s.State == Waiting && strings.Contains(s.Reason, "next message does not fit")
+		return s.State == api.Waiting && strings.Contains(s.Reason, "next message does not fit")
 	})
 	r.publish("in-b", 0, 10)
 	r.expect("out-b", 10)
@@ -72,7 +73,7 @@ func TestHours(t *testing.T) {
 	clock, read := clockAt("2026-12-30 10:00")
 	r := newRig(t, func(o *Options) { o.Clock, o.Tariff = read, Tariff{Hours: "22:00-06:00"} })
 	r.publish("in-a", 0, 10)
-	s := r.status("in-a", func(s TopicStatus) bool { return s.State == Waiting && s.Backlog == 10 })
+	s := r.status("in-a", func(s TopicStatus) bool { return s.State == api.Waiting && s.Backlog == 10 })
 	if s.Reason != "the link may be used at 22:00-06:00: goes on 2026-12-30 22:00 UTC" {
 		t.Errorf("%+v", s)
 	}
@@ -86,5 +87,5 @@ func TestHours(t *testing.T) {
 	clock.Store(at("2026-12-31 06:00").Unix())
 	r.cloud.until(t, "the end of all connections", func() bool { return len(r.cloud.peers) == 0 })
 	r.publish("in-a", 10, 20)
-	r.status("in-a", func(s TopicStatus) bool { return s.State == Waiting && s.Backlog == 10 })
+	r.status("in-a", func(s TopicStatus) bool { return s.State == api.Waiting && s.Backlog == 10 })
 }

@@ -8,6 +8,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/memory"
+	"wayside/uplink/api"
 	"wayside/wire"
 )
 
@@ -181,7 +182,7 @@ func (f *forwarder) onChunksParked(e *event, now time.Time) {
 	c := e.chunks
 	if e.err != nil {
 		c.giving, c.until = false, now.Add(f.up.o.BackoffMax)
-		f.set(Waiting, "chunks of a message have to be parked, which fails: "+e.err.Error())
+		f.set(api.Waiting, "chunks of a message have to be parked, which fails: "+e.err.Error())
 		return
 	}
 	f.counts.parked.Add(int64(len(c.parts)))

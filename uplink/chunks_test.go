@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/uplink/api"
 	"wayside/wire/pulsarpb"
 )
 
@@ -92,7 +93,7 @@ func TestUnreadChunksAreNotMissing(t *testing.T) {
 		}
 	})
 	r.restart(o)
-	r.status("in-a", inState(BackingOff))
+	r.status("in-a", inState(api.BackingOff))
 	var before int
 	r.cloud.set(func() { before = attempts })
 	r.cloud.until(t, "retries that outlast ChunkWait", func() bool { return attempts >= before+3 })

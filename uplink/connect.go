@@ -5,6 +5,8 @@ import (
 	"errors"
 	"strings"
 	"time"
+
+	"wayside/uplink/api"
 )
 
 // do does one step. It returns false when the rest has to wait.
@@ -45,7 +47,7 @@ func (f *forwarder) connect(by identity, now time.Time) bool {
 		return false
 	}
 	if why := f.up.timeless(); why != "" {
-		f.wait(now, f.up.o.BackoffMax, Waiting, why)
+		f.wait(now, f.up.o.BackoffMax, api.Waiting, why)
 		return false
 	}
 	if !f.acquireSlot() {
@@ -58,7 +60,7 @@ func (f *forwarder) connect(by identity, now time.Time) bool {
 		return false
 	}
 	f.gateWake, f.opening = nil, true
-	f.set(Connecting, "")
+	f.set(api.Connecting, "")
 	before, known := f.earlier, f.spread.partitions()
 	config := f.configure()
 	pending := max(f.up.o.WindowMessages, f.line.widest())
@@ -121,7 +123,7 @@ func (f *forwarder) onOpened(e *event, now time.Time) {
 	f.par = f.lead(f.line.plan.next)
 	f.pace = now.Add(lingering) // until the window shows whether there is a backlog
 	f.recountAt = now.Add(f.up.o.Recount)
-	f.set(Connected, "")
+	f.set(api.Connected, "")
 	f.divert()
 	if s.lost.Load() {
 		f.fail(unreachable, "", now)
@@ -170,20 +172,20 @@ const busyPings = 6
 // openFailed tells the gate why a producer or consumer could not be created, and says what
 // that means for its topic: what most bounds the pause, 0 if the gate alone decides. What
 // the cloud itself says concerns this topic; all else concerns the link.
-func (l *link) openFailed(err error, since, now time.Time) (state State, reason string, most time.Duration) {
+func (l *link) openFailed(err error, since, now time.Time) (state api.State, reason string, most time.Duration) {
 	reason, denied := l.why(err, since)
 	name, _ := serverError(err.Error())
 	kind := classify(err)
 	switch {
 	case denied:
 		l.gate.failed(now, since, true, reason)
-		return Refused, reason, 0
+		return api.Refused, reason, 0
 	case kind == refused || kind == poison:
 		l.gate.left()
-		return Refused, reason, l.o.RefusedMax
+		return api.Refused, reason, l.o.RefusedMax
 	case name != "" || strings.Contains(err.Error(), "server error"):
 		l.gate.left()
-		return BackingOff, reason, l.o.BackoffMax
+		return api.BackingOff, reason, l.o.BackoffMax
 	}
 	if own := (*unwelcome)(nil); !errors.As(err, &own) { // knock has tried every host already
 		l.failOver(since)
@@ -195,12 +197,12 @@ func (l *link) openFailed(err error, since, now time.Time) (state State, reason 
 		l.doubted.Store(true)
 	}
 	l.gate.missed(now, since, reason)
-	return BackingOff, reason, 0
+	return api.BackingOff, reason, 0
 }
 
 // wait keeps the topic from trying for a pause that grows up to most; for 0 the gate
 // alone decides.
-func (f *forwarder) wait(now time.Time, most time.Duration, state State, reason string) {
+func (f *forwarder) wait(now time.Time, most time.Duration, state api.State, reason string) {
 	if most > 0 {
 		f.retryAt = now.Add(f.back.next(most))
 	}
@@ -239,9 +241,9 @@ func (f *forwarder) fail(kind trouble, reason string, now time.Time) {
 		reason = "the connection has ended"
 	}
 	most := f.up.o.BackoffMax
-	state := BackingOff
+	state := api.BackingOff
 	if kind == refused || kind == credentials {
-		most, state = f.up.o.RefusedMax, Refused
+		most, state = f.up.o.RefusedMax, api.Refused
 	}
 	if kind == unreachable && f.up.link.gate.quietSince(s.opened) {
 		f.up.link.gate.failed(now, s.opened, false, reason)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"wayside/edge/edgetest"
+	"wayside/uplink/api"
 	"wayside/wire/wiretest"
 )
 
@@ -85,7 +86,7 @@ func TestClientCertificate(t *testing.T) {
 func TestStrangerIsNotTrusted(t *testing.T) {
 	r := tlsRig(t, false, func(*Options, tls.Certificate, []byte) {})
 	r.publish("in-a", 0, 1)
-	s := r.status("in-a", inState(Refused))
+	s := r.status("in-a", inState(api.Refused))
 	if want := "TLS with " + r.cloud.l.Addr().String() + ": its certificate for 127.0.0.1 is from CN=stub, whom nobody here trusts: see uplink.tls.ca_file"; s.Reason != want {
 		t.Errorf("%+v", s)
 	}
@@ -101,7 +102,7 @@ func TestDeniedLogin(t *testing.T) {
 	r := newRig(t, func(o *Options) { o.Auth.Basic = basic("me", "wrong") })
 	r.cloud.set(func() { r.cloud.deny = "Failed to authenticate" })
 	r.publish("in-a", 0, 1)
-	s := r.status("in-a", inState(Refused))
+	s := r.status("in-a", inState(api.Refused))
 	if s.Reason != "the cloud does not accept the credentials (Failed to authenticate)" {
 		t.Errorf("%+v", s)
 	}
@@ -135,7 +136,7 @@ func TestUnreadableCredentials(t *testing.T) {
 				change(&o.Auth, &cert, roots)
 			})
 			r.publish("in-a", 0, 1)
-			if s := r.status("in-a", inState(Refused)); s.Reason != name+" cannot be used: /etc/x: there is no such file" {
+			if s := r.status("in-a", inState(api.Refused)); s.Reason != name+" cannot be used: /etc/x: there is no such file" {
 				t.Errorf("%+v", s)
 			}
 			there.Store(true)
@@ -167,13 +168,13 @@ func TestRenewedTrust(t *testing.T) {
 	shown.Store(&second)
 	r.cloud.cut()
 	r.publish("in-a", 1, 2)
-	r.status("in-a", inState(Refused))
+	r.status("in-a", inState(api.Refused))
 	trusted.Store(&secondPEM)
 	r.expect("out-a", 2)
 	trusted.Store(&firstPEM)
 	r.cloud.cut()
 	r.publish("in-a", 2, 3)
-	r.status("in-a", inState(Refused))
+	r.status("in-a", inState(api.Refused))
 	trusted.Store(&secondPEM)
 	r.expect("out-a", 3)
 }
@@ -183,7 +184,7 @@ func TestReloadTriesAgain(t *testing.T) {
 	r := newRig(t, func(o *Options) { o.BackoffMin, o.RefusedMax = time.Hour, time.Hour })
 	r.cloud.set(func() { r.cloud.deny = "expired" })
 	r.publish("in-a", 0, 1)
-	r.status("in-a", inState(Refused))
+	r.status("in-a", inState(api.Refused))
 	r.cloud.set(func() { r.cloud.deny = "" })
 	if err := r.up.Reload(r.up.o.Routes, 0); err != nil {
 		t.Fatal(err)

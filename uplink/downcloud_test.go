@@ -17,6 +17,7 @@ import (
 	"wayside/edge/broker"
 	"wayside/edge/edgetest"
 	"wayside/edge/memory"
+	"wayside/uplink/api"
 	"wayside/wire/wiretest"
 )
 
@@ -160,7 +161,7 @@ func downRig(t *testing.T, cloud *realPulsar, change func(*Options, *broker.Opti
 }
 
 // down waits until a downlink's status is as wanted.
-func (r *rig) down(is func(DownlinkStatus) bool) DownlinkStatus {
+func (r *rig) down(is func(api.DownlinkStatus) bool) api.DownlinkStatus {
 	r.t.Helper()
 	ctx := r.context()
 	for {
@@ -176,8 +177,8 @@ func (r *rig) down(is func(DownlinkStatus) bool) DownlinkStatus {
 	}
 }
 
-func received(n int64) func(DownlinkStatus) bool {
-	return func(s DownlinkStatus) bool { return s.Received == n }
+func received(n int64) func(api.DownlinkStatus) bool {
+	return func(s api.DownlinkStatus) bool { return s.Received == n }
 }
 
 func send(t *testing.T, c pulsar.Client, o pulsar.ProducerOptions, all ...*pulsar.ProducerMessage) {
@@ -222,7 +223,7 @@ func TestCloudDownlinkDoesNotLoop(t *testing.T) {
 		o.Downlinks = []Downlink{{From: above, To: "x", Start: StartEarliest}, {From: other, To: "y", Start: StartEarliest}}
 		o.Routes = []Route{{From: "x", To: other}, {From: "y", To: above, Provenance: ProvenanceNone}}
 	})
-	r.down(func(s DownlinkStatus) bool { return s.State == Connected })
+	r.down(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	send(t, c, pulsar.ProducerOptions{Topic: above}, &pulsar.ProducerMessage{Payload: []byte("from above")})
 	r.down(received(1))
 	r.publish("x", 0, 3)
@@ -243,7 +244,7 @@ func TestCloudDownlinkDoesNotLoop(t *testing.T) {
 	returned := int64(0)
 	for _, s := range st.Topics {
 		returned += s.Returned
-		if s.Backlog != 0 && s.State != Idle && s.State != Connected {
+		if s.Backlog != 0 && s.State != api.Idle && s.State != api.Connected {
 			t.Errorf("%+v", s)
 		}
 	}
@@ -262,11 +263,11 @@ func TestCloudDownlinkWaitsForRoom(t *testing.T) {
 	r := downRig(t, cloud, func(o *Options, _ *broker.Options) {
 		o.Downlinks = []Downlink{{From: topic, To: "landing", Start: StartEarliest}}
 	})
-	r.down(func(s DownlinkStatus) bool { return s.State == Connected })
+	r.down(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	boom := fmt.Errorf("disk: %w", edge.ErrStoreFull)
 	r.store.Fail(boom)
 	send(t, c, pulsar.ProducerOptions{Topic: topic}, &pulsar.ProducerMessage{Payload: []byte("1")}, &pulsar.ProducerMessage{Payload: []byte("2")})
-	s := r.down(func(s DownlinkStatus) bool { return s.State == Waiting })
+	s := r.down(func(s api.DownlinkStatus) bool { return s.State == api.Waiting })
 	if !strings.Contains(s.Reason, edge.ErrStoreFull.Error()) && !strings.Contains(s.Reason, edge.ErrQuotaHold.Error()) || s.Received != 0 {
 		t.Errorf("%+v", s)
 	}
@@ -284,7 +285,7 @@ func TestCloudDownlinkAcknowledgesWhatIsDurable(t *testing.T) {
 	r := downRig(t, cloud, func(o *Options, _ *broker.Options) {
 		o.Downlinks = []Downlink{{From: topic, To: "landing", Start: StartEarliest}}
 	})
-	r.down(func(s DownlinkStatus) bool { return s.State == Connected })
+	r.down(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	send(t, c, pulsar.ProducerOptions{Topic: topic}, &pulsar.ProducerMessage{Payload: []byte("first")})
 	r.down(received(1))
 	r.store.Hold()

@@ -16,6 +16,7 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 	"google.golang.org/protobuf/proto"
 
+	"wayside/uplink/api"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
@@ -80,7 +81,7 @@ func TestCloudDownlinkStoresEntriesUnchanged(t *testing.T) {
 	url, topic := directPulsar(t), fresh("fidelity")
 	c := (&realPulsar{url: url}).client(t)
 	r := downlinkRig(t, url, topic, nil)
-	r.down(func(s DownlinkStatus) bool { return s.State == Connected })
+	r.down(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	var total int64
 	produce := func(o pulsar.ProducerOptions, all ...*pulsar.ProducerMessage) {
 		o.Topic, o.BatchingMaxPublishDelay, o.SendTimeout = topic, time.Hour, -1
@@ -125,7 +126,7 @@ func TestCloudDownlinkStoresEntriesUnchanged(t *testing.T) {
 	const record = `{"type":"record","name":"r","fields":[{"name":"a","type":"int"}%s]}`
 	produce(pulsar.ProducerOptions{Schema: pulsar.NewJSONSchema(fmt.Sprintf(record, ""), nil)})
 	produce(pulsar.ProducerOptions{Schema: pulsar.NewJSONSchema(fmt.Sprintf(record, `,{"name":"b","type":"int","default":0}`), nil)}, &pulsar.ProducerMessage{Value: map[string]int{"a": 5}})
-	if s := r.down(func(s DownlinkStatus) bool { return s.Received+s.Parked == total }); s.Parked+s.WithoutSchema > 0 {
+	if s := r.down(func(s api.DownlinkStatus) bool { return s.Received+s.Parked == total }); s.Parked+s.WithoutSchema > 0 {
 		t.Fatalf("%+v", s)
 	}
 
@@ -155,7 +156,7 @@ func TestCloudDownlinkFollowsUnloadAndNewPartitions(t *testing.T) {
 	c := (&realPulsar{url: url}).client(t)
 	setPartitions(t, http.MethodPut, topic, 1)
 	r := downlinkRig(t, url, topic, func(o *Options) { o.Downlinks[0].Start, o.Recount = StartLatest, 200*time.Millisecond })
-	r.down(func(s DownlinkStatus) bool { return s.State == Connected })
+	r.down(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	put := func(partition int, payload string) {
 		send(t, c, pulsar.ProducerOptions{Topic: fmt.Sprint(topic, "-partition-", partition)}, &pulsar.ProducerMessage{Payload: []byte(payload)})
 	}
@@ -193,7 +194,7 @@ func TestCloudDownlinkAuthenticates(t *testing.T) {
 				o.EdgeID, o.Auth, o.BackoffMin, o.RefusedMax = role, auth, 200*time.Millisecond, time.Second
 				o.Auth.Roots = func() ([]byte, error) { return roots, nil }
 			})
-			if st := r.down(func(s DownlinkStatus) bool { return s.State == Refused }); !strings.Contains(st.Reason, "consuming from") {
+			if st := r.down(func(s api.DownlinkStatus) bool { return s.State == api.Refused }); !strings.Contains(st.Reason, "consuming from") {
 				t.Errorf("%+v", st)
 			}
 			cloudAdmin(t, http.MethodPost, "persistent/public/default/"+topic+"/permissions/"+role, `["consume"]`)

@@ -19,6 +19,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/uplink/api"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -54,7 +55,7 @@ func TestCloudDownlinkCarriesOver(t *testing.T) {
 	r := downRig(t, cloud, func(o *Options, _ *broker.Options) {
 		o.Downlinks = []Downlink{{From: topic, To: "landing", Start: StartEarliest}}
 	})
-	r.down(func(s DownlinkStatus) bool { return s.State == Connected })
+	r.down(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	at := time.UnixMilli(1_700_000_000_123)
 	before := time.Now().UnixMilli()
 	schema := pulsar.NewJSONSchema(`{"type":"record","name":"r","fields":[{"name":"a","type":"int"}]}`, nil)
@@ -91,12 +92,12 @@ func TestCloudDownlinkParks(t *testing.T) {
 		o.Downlinks = []Downlink{{From: topic, To: "landing", Start: StartEarliest}}
 		b.SchemaAutoUpdate = false
 	})
-	r.down(func(s DownlinkStatus) bool { return s.State == Connected })
+	r.down(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	send(t, c, pulsar.ProducerOptions{Topic: topic, DisableBatching: true}, &pulsar.ProducerMessage{Payload: []byte("1")})
 	send(t, c, pulsar.ProducerOptions{Topic: topic, Schema: pulsar.NewStringSchema(nil)}, &pulsar.ProducerMessage{Value: "2"})
 	send(t, c, pulsar.ProducerOptions{Topic: topic, Schema: pulsar.NewStringSchema(nil)}, &pulsar.ProducerMessage{Value: "3"})
-	s := r.down(func(s DownlinkStatus) bool { return s.Parked == 2 })
-	if s.Received != 1 || s.State != Connected {
+	s := r.down(func(s api.DownlinkStatus) bool { return s.Parked == 2 })
+	if s.Received != 1 || s.State != api.Connected {
 		t.Errorf("%+v", s)
 	}
 	all := r.entries("wayside.parked")
@@ -104,8 +105,8 @@ func TestCloudDownlinkParks(t *testing.T) {
 		t.Errorf("%v %q", meta, m.Payload)
 	}
 	// Sent again they go to the local topic once that takes their schema.
-	page := r.list(ParkedQuery{})
-	if len(page.Messages) != 2 || !page.Messages[0].Down || page.Messages[0].Whole != "" {
+	page := r.list(api.DeadLetterQuery{})
+	if len(page.Messages) != 2 || !page.Messages[0].Downlink || page.Messages[0].NotRetryable != "" {
 		t.Fatalf("%+v", page)
 	}
 	if _, _, err := r.up.RetryParked(r.context(), "", page.Messages[0].ID); err == nil || !strings.Contains(err.Error(), "its schema: ") {
@@ -115,7 +116,7 @@ func TestCloudDownlinkParks(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, m := range page.Messages {
-		if to, _, err := r.up.RetryParked(r.context(), m.Parking, m.ID); err != nil || to != mustName(t, "landing").String() {
+		if to, _, err := r.up.RetryParked(r.context(), m.DeadLetterTopic, m.ID); err != nil || to != mustName(t, "landing").String() {
 			t.Errorf("%q, %v", to, err)
 		}
 	}
@@ -126,7 +127,7 @@ func TestCloudDownlinkParks(t *testing.T) {
 			t.Errorf("%v %q", meta, m.Payload)
 		}
 	}
-	if left := r.list(ParkedQuery{}); len(left.Messages) != 0 {
+	if left := r.list(api.DeadLetterQuery{}); len(left.Messages) != 0 {
 		t.Errorf("left: %+v", left)
 	}
 	r.stop()
@@ -143,7 +144,7 @@ func TestCloudDownlinkChunksAndPartitions(t *testing.T) {
 		o.Downlinks = []Downlink{{From: topic, To: "landing"}}
 		o.MaxMessageSize = 10_000
 	})
-	r.down(func(s DownlinkStatus) bool { return s.State == Connected })
+	r.down(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	put := func(part, from, to int) {
 		var all []*pulsar.ProducerMessage
 		for i := from; i < to; i++ {

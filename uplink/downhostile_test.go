@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge/memory"
+	"wayside/uplink/api"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
@@ -83,13 +84,13 @@ func checkHostile(t *testing.T, r *rig, cases []hostileEntry, publish func(...[]
 		want = append(want, c.name)
 	}
 	n := int64(len(cases))
-	r.down(func(s DownlinkStatus) bool { return s.Received == n && s.Parked == n })
+	r.down(func(s api.DownlinkStatus) bool { return s.Received == n && s.Parked == n })
 	if got := r.storedPayloads("landing"); !slices.Equal(got, want) {
 		t.Errorf("stored %q, want %q", got, want)
 	}
-	listed := r.list(ParkedQuery{}).Messages
+	listed := r.list(api.DeadLetterQuery{}).Messages
 	for i, payload := range r.storedPayloads("wayside.parked") {
-		if c := cases[i]; payload != string(c.data) || !strings.Contains(listed[i].Reason, c.reason) || !listed[i].Down {
+		if c := cases[i]; payload != string(c.data) || !strings.Contains(listed[i].Reason, c.reason) || !listed[i].Downlink {
 			t.Errorf("%s: dead letter of %d bytes: %+v", c.name, len(payload), listed[i])
 		}
 	}
@@ -144,7 +145,7 @@ func rawProducer(t *testing.T, url, topic string) func(...[]byte) {
 func TestCloudDownlinkDeadLettersInvalidEntries(t *testing.T) {
 	url, topic := directPulsar(t), fresh("hostile")
 	r := downlinkRig(t, url, topic, nil)
-	r.down(func(s DownlinkStatus) bool { return s.State == Connected })
+	r.down(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	publish := rawProducer(t, url, topic)
 	cases := slices.DeleteFunc(hostileEntries(), func(c hostileEntry) bool { return c.scripted })
 	checkHostile(t, r, cases, publish)
@@ -165,8 +166,8 @@ func TestDownlinkDoesNotReadOversizedEntry(t *testing.T) {
 	f := startFeed(t)
 	f.publish(plainEntry(strings.Repeat("x", 6<<20)), plainEntry("next"))
 	r := downlinkRig(t, f.url(), "t", nil)
-	r.down(func(s DownlinkStatus) bool { return s.Received == 1 && s.Parked == 1 })
-	if m := r.list(ParkedQuery{}).Messages[0]; m.Size != 4096 || !strings.Contains(m.Reason, "only its first 4096 bytes") {
+	r.down(func(s api.DownlinkStatus) bool { return s.Received == 1 && s.Parked == 1 })
+	if m := r.list(api.DeadLetterQuery{}).Messages[0]; m.Size != 4096 || !strings.Contains(m.Reason, "only its first 4096 bytes") {
 		t.Errorf("dead letter: %+v", m)
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"wayside/edge/broker"
 	"wayside/edge/edgetest"
 	"wayside/edge/memory"
+	"wayside/uplink/api"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
@@ -91,7 +92,7 @@ func TestDownlinkDropsRedeliveredEntries(t *testing.T) {
 		return acks == 8
 	})
 	f.cut()
-	r.down(func(s DownlinkStatus) bool { return s.Duplicates == 7 })
+	r.down(func(s api.DownlinkStatus) bool { return s.Duplicates == 7 })
 	f.publish(chunkEntry("B", 1, 2, 2000, y[:500]), chunkEntry("A", 2, 3, 6, "A2"), chunkEntry("C", 1, 2, 4, "C1"))
 	r.down(received(10))
 	r.wantPayloads("landing", "plain", "b0", "b1", large, "s0", large, "s2", x+y[:500], "A0A1A2", "C0C1")
@@ -257,7 +258,7 @@ func TestDownlinkCreatesItsTopicsWhenMemoryIsFull(t *testing.T) {
 		o.Downlinks = []Downlink{{From: "t", To: "public/new/landing", Start: StartEarliest}}
 		r.restart(o)
 		f.publish(cloudEntry(&pulsarpb.MessageMetadata{MarkerType: proto.Int32(21)}, nil), plainEntry("valid"))
-		r.down(func(s DownlinkStatus) bool { return s.Received == 1 && s.Parked == 1 })
+		r.down(func(s api.DownlinkStatus) bool { return s.Received == 1 && s.Parked == 1 })
 		r.wantPayloads(target, "valid")
 	}
 }

@@ -3,38 +3,18 @@ package uplink
 import (
 	"log/slog"
 	"time"
+
+	"wayside/uplink/api"
 )
 
-// DownlinkStatus is a snapshot of one downlink.
-type DownlinkStatus struct {
-	From, To, Subscription string
-	State                  State
-	Since                  time.Time
-	Until                  time.Time // of the next try, zero unless it waits for a time
-	Reason                 string    // in plain words, "" when all is well
-	Received               int64     // messages stored since the process started
-	ReceivedBytes          int64     // as stored
-	Duplicates             int64     // redelivered messages that were already stored
-	Own                    int64     // messages skipped because this device's uplink had sent them
-	// Parked counts dead letters. An invalid entry counts once, whatever it claims to hold.
-	Parked int64
-	// ParkedReason is the reason of the latest dead letter, "" if there is none.
-	ParkedReason string
-	// WithoutSchema counts messages stored without a schema version because the cloud does
-	// not have the version that they name.
-	WithoutSchema int64
-	Reconnects    int64
-	LastReceived  time.Time // zero for none
-}
-
 // set notes a change of state.
-func (r *puller) set(state State, reason string, until time.Time) {
+func (r *puller) set(state api.State, reason string, until time.Time) {
 	r.mu.Lock()
 	old := r.report.State
 	if old != state {
-		r.report.Since = r.up.o.Clock()
+		r.report.Since = api.NewTime(r.up.o.Clock())
 	}
-	r.report.State, r.report.Reason, r.report.Until = state, reason, until
+	r.report.State, r.report.Reason, r.retryAt = state, reason, until
 	r.mu.Unlock()
 	r.up.noteTrouble(state, r.d.to, reason)
 	if state != old {
@@ -42,7 +22,7 @@ func (r *puller) set(state State, reason string, until time.Time) {
 	}
 }
 
-func (r *puller) count(change func(*DownlinkStatus)) {
+func (r *puller) count(change func(*api.DownlinkStatus)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	change(&r.report)
@@ -51,7 +31,7 @@ func (r *puller) count(change func(*DownlinkStatus)) {
 // record counts a local entry that is durable.
 func (r *puller) record(result *publishResult) {
 	n := int64(result.messages)
-	r.count(func(s *DownlinkStatus) {
+	r.count(func(s *api.DownlinkStatus) {
 		switch {
 		case result.duplicate:
 			s.Duplicates += n
@@ -61,7 +41,7 @@ func (r *puller) record(result *publishResult) {
 		default:
 			s.Received += n
 			s.ReceivedBytes += int64(result.bytes)
-			s.LastReceived = r.up.o.Clock()
+			s.LastReceived = api.NewTime(r.up.o.Clock())
 			if result.noSchema {
 				s.WithoutSchema += n
 			}
@@ -80,7 +60,7 @@ func (r *puller) record(result *publishResult) {
 
 // recordOwn counts messages that were skipped to prevent a loop.
 func (r *puller) recordOwn(messages int) {
-	r.count(func(s *DownlinkStatus) { s.Own += int64(messages) })
+	r.count(func(s *api.DownlinkStatus) { s.Own += int64(messages) })
 	if r.status().Own == int64(messages) {
 		r.up.o.Logger.Info("downlink skips messages that this device sent to the cloud", "from", r.d.from.String(), "to", r.d.to.String())
 	}
@@ -98,8 +78,10 @@ func (r *puller) logLimited(level slog.Level, message string, args ...any) {
 	r.up.o.Logger.With("from", r.d.from.String(), "to", r.d.to.String()).Log(r.up.run, level, message, args...)
 }
 
-func (r *puller) status() DownlinkStatus {
+func (r *puller) status() api.DownlinkStatus {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.report
+	s := r.report
+	s.RetrySeconds = secondsUntil(r.retryAt)
+	return s
 }

@@ -18,6 +18,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/memory"
+	"wayside/uplink/api"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -87,7 +88,7 @@ func (r *rig) hasProblem(code string) bool {
 // retryAll sends all dead letters again.
 func (r *rig) retryAll() {
 	r.t.Helper()
-	for _, m := range r.list(ParkedQuery{}).Messages {
+	for _, m := range r.list(api.DeadLetterQuery{}).Messages {
 		if _, _, err := r.up.RetryParked(r.context(), "", m.ID); err != nil {
 			r.t.Fatalf("retry of %q: %v", m.Reason, err)
 		}
@@ -225,7 +226,7 @@ func TestDeadLettersKeepTheirFieldsForRetry(t *testing.T) {
 	r.send("in-a", &pulsarpb.MessageMetadata{Properties: long, NullValue: new(true), ReplicateTo: []string{"eu"}}, nil)
 	r.send("in-a", &pulsarpb.MessageMetadata{Properties: long, EncryptionKeys: key}, []byte("ciphertext"))
 	r.status("in-a", func(s TopicStatus) bool { return s.Parked == 4 && s.Backlog == 0 })
-	letters := r.list(ParkedQuery{}).Messages
+	letters := r.list(api.DeadLetterQuery{}).Messages
 	if !strings.Contains(letters[0].Reason, "limits.memory") || letters[1].Size > 2000 || !r.hasProblem("uplink_dead_letters") {
 		t.Errorf("the dead letters are %+v", letters)
 	}
@@ -265,7 +266,7 @@ func TestRefusedSchemaDeadLettersItsMessages(t *testing.T) {
 		}
 		r.send("in-a", &pulsarpb.MessageMetadata{SchemaVersion: good}, []byte("1"))
 		r.expect("out-a", 2)
-		s, letters := r.settled("in-a"), r.list(ParkedQuery{}).Messages
+		s, letters := r.settled("in-a"), r.list(api.DeadLetterQuery{}).Messages
 		r.cloud.set(func() {
 			if s.Parked != 20 || !strings.Contains(letters[0].Reason, refusal) || asked > 3 {
 				t.Errorf("%d dead letters with the reason %q after %d requests", s.Parked, letters[0].Reason, asked)
@@ -329,14 +330,14 @@ func TestUnreadableSchemaHoldsMessageBack(t *testing.T) {
 	r.settled("in-a")
 	failing.Store(true)
 	r.send("in-a", &pulsarpb.MessageMetadata{SchemaVersion: version}, []byte("1"))
-	if s := r.status("in-a", func(s TopicStatus) bool { return s.State == Waiting || s.Sent == 2 }); !strings.Contains(s.Reason, "input/output error") {
+	if s := r.status("in-a", func(s TopicStatus) bool { return s.State == api.Waiting || s.Sent == 2 }); !strings.Contains(s.Reason, "input/output error") {
 		t.Errorf("status is %+v, want the read error", s)
 	}
 	failing.Store(false)
 	if r.expect("out-a", 2)[1].meta.SchemaVersion == nil {
 		t.Error("the message was forwarded without its schema")
 	}
-	r.status("in-a", inState(Connected))
+	r.status("in-a", inState(api.Connected))
 }
 
 func liveHeap() int64 {
@@ -396,10 +397,10 @@ func TestLargeEntriesAreDecompressedInTurn(t *testing.T) {
 	for i := range topics {
 		r.sendZstd(fmt.Sprint("in-", i), &pulsarpb.MessageMetadata{}, make([]byte, size))
 		if i == 0 {
-			r.status("in-0", inState(Refused))
+			r.status("in-0", inState(api.Refused))
 		}
 	}
-	r.status("in-1", inState(Refused))
+	r.status("in-1", inState(api.Refused))
 	if grown := liveHeap() - before; grown > 3*size {
 		t.Errorf("the heap grew by %d MiB", grown>>20)
 	}

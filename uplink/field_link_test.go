@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/uplink/api"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
 )
@@ -226,7 +227,7 @@ func TestFieldBR01ASilentCutInTheDrain(t *testing.T) {
 	r.cloud.frames(t, "out-a", 20)
 	setMode(t, p, wiretest.Blackhole)
 	p.SetRate(0)
-	r.status("in-a", inState(BackingOff))
+	r.status("in-a", inState(api.BackingOff))
 	r.cloud.cut() // which notices by its own PINGs
 	setMode(t, p, wiretest.Pass)
 	r.expect("out-a", 500)

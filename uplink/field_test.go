@@ -9,6 +9,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/inproc"
+	"wayside/uplink/api"
 	"wayside/wire/pulsarpb"
 )
 
@@ -39,7 +40,7 @@ func TestFieldPT07EachPartitionDrainsByItself(t *testing.T) {
 		r.expect(out(i), want)
 		r.settled(in(i))
 	}
-	if s := r.status(in(3), inState(Refused)); s.Backlog != 10 {
+	if s := r.status(in(3), inState(api.Refused)); s.Backlog != 10 {
 		t.Errorf("the one that is missing: %+v", s)
 	}
 	r.cloud.set(func() { r.cloud.refuse = nil })

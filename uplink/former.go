@@ -10,14 +10,8 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/uplink/api"
 )
-
-// FormerRoute is a route that is not configured any more, with what its cursors hold.
-type FormerRoute struct {
-	Name            string
-	Topics          int
-	Messages, Bytes int64
-}
 
 // routeKey is where the topics or patterns of a route are kept among the store's values,
 // by its name, one a line.
@@ -30,7 +24,7 @@ const maxFroms = 16
 // former knows all routes that there were since they were last forgotten.
 type former struct {
 	froms  map[string][]string // by name
-	found  []FormerRoute       // at the last look
+	found  []api.OrphanedRoute // at the last look
 	at     time.Time           // of the last look, zero to look again
 	asking bool
 }
@@ -82,7 +76,7 @@ func (u *Uplink) note() {
 
 // Former tells of routes that are no more, as they were at the last look, and has somebody
 // look again when that is long ago.
-func (u *Uplink) Former() []FormerRoute {
+func (u *Uplink) Former() []api.OrphanedRoute {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	names := u.formerLocked()
@@ -93,7 +87,7 @@ func (u *Uplink) Former() []FormerRoute {
 		u.former.asking = true
 		u.wg.Go(func() { u.survey(names) })
 	}
-	var all []FormerRoute
+	var all []api.OrphanedRoute
 	for _, r := range u.former.found {
 		if slices.Contains(names, r.Name) {
 			all = append(all, r)
@@ -116,7 +110,7 @@ func (u *Uplink) formerLocked() (names []string) {
 // survey looks what former routes hold. One that holds nothing is forgotten.
 func (u *Uplink) survey(names []string) {
 	at := time.Now()
-	var found []FormerRoute
+	var found []api.OrphanedRoute
 	for _, name := range names {
 		r, err := u.each(u.run, name, nil)
 		switch {
@@ -137,8 +131,8 @@ func (u *Uplink) survey(names []string) {
 }
 
 // each adds up what a route's cursors hold, and does something about each.
-func (u *Uplink) each(ctx context.Context, name string, do func(*broker.Topic, string) error) (FormerRoute, error) {
-	r := FormerRoute{Name: name}
+func (u *Uplink) each(ctx context.Context, name string, do func(*broker.Topic, string) error) (api.OrphanedRoute, error) {
+	r := api.OrphanedRoute{Name: name}
 	var patterns []pattern
 	u.mu.Lock()
 	froms := u.former.froms[name]
@@ -184,7 +178,7 @@ func (u *Uplink) each(ctx context.Context, name string, do func(*broker.Topic, s
 
 // Forget removes the cursors of a route that is no longer configured, and what else is
 // kept of it. It tells what they held.
-func (u *Uplink) Forget(ctx context.Context, name string) (r FormerRoute, err error) {
+func (u *Uplink) Forget(ctx context.Context, name string) (r api.OrphanedRoute, err error) {
 	err = u.attended(ctx, func(ctx context.Context) error {
 		u.mu.Lock()
 		_, known := u.former.froms[name]

@@ -3,6 +3,8 @@ package uplink
 import (
 	"errors"
 	"testing"
+
+	"wayside/uplink/api"
 )
 
 // A route that is taken out is told of with what it holds, over a restart too, until it is
@@ -16,7 +18,7 @@ func TestForget(t *testing.T) {
 	r.store = r.store.Reopen()
 	o.Values = r.store
 	r.start(o)
-	former := func(what string, is func([]FormerRoute) bool) {
+	former := func(what string, is func([]api.OrphanedRoute) bool) {
 		t.Helper()
 		r.cloud.until(t, what, func() bool { return is(r.up.Status().Former) })
 	}
@@ -47,7 +49,7 @@ func TestForget(t *testing.T) {
 	r.store = r.store.Reopen()
 	o.Routes, o.Values = nil, r.store
 	r.start(o)
-	former("what route a holds", func(all []FormerRoute) bool {
+	former("what route a holds", func(all []api.OrphanedRoute) bool {
 		return len(all) == 1 && all[0].Name == "a" && all[0].Topics == 2 && all[0].Messages == 7 && all[0].Bytes > 0
 	})
 	r.cloud.until(t, "the end of route b, which holds nothing", func() bool {
@@ -64,7 +66,7 @@ func TestForget(t *testing.T) {
 			t.Errorf("%s has %v", topic, subs)
 		}
 	}
-	former("nothing", func(all []FormerRoute) bool { return len(all) == 0 })
+	former("nothing", func(all []api.OrphanedRoute) bool { return len(all) == 0 })
 	if f, err := loadFormer(r.store); err != nil || len(f.froms) != 0 {
 		t.Errorf("kept: %v, %v", f.froms, err)
 	}

@@ -11,6 +11,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/memory"
+	"wayside/uplink/api"
 )
 
 // forwarder brings one topic to the cloud along one route. It has a goroutine only
@@ -250,7 +251,7 @@ func newForwarder(u *Uplink, r *route, key line, sp *spread, target, parkOn edge
 	f.parker.f = f
 	base, _ := name.Partition()
 	f.schemas = schemas{run: f.run, catalog: u.broker.Catalog(), base: base}
-	f.set(Idle, "")
+	f.set(api.Idle, "")
 	return f
 }
 

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/uplink/api"
 	"wayside/wire/pulsarpb"
 )
 
@@ -174,13 +175,13 @@ func TestForwardAcknowledged(t *testing.T) {
 		o.Routes[0].Forward, o.Routes[0].By = ForwardAcknowledged, "worker"
 	})
 	topic := r.topic("in-a")
-	if s := r.status("in-a", inState(Waiting)); !strings.Contains(s.Reason, "worker") {
+	if s := r.status("in-a", inState(api.Waiting)); !strings.Contains(s.Reason, "worker") {
 		t.Errorf("%+v", s)
 	}
 	if err := topic.CreateSubscription(r.context(), "worker", edge.Earliest); err != nil {
 		t.Fatal(err)
 	}
-	r.status("in-a", inState(Idle))
+	r.status("in-a", inState(api.Idle))
 	r.publish("in-a", 0, 10)
 	got := make(receiver, 100)
 	worker, err := topic.Subscribe(r.context(), edge.SubscribeOptions{Name: "worker", Durable: true, Epoch: -1}, got, localPeer)
@@ -269,7 +270,7 @@ func TestIdleTopicCostsNothing(t *testing.T) {
 		defer f.inbox.mu.Unlock()
 		return !f.inbox.running
 	})
-	if s := r.up.Status().Topics[0]; s.State != Idle {
+	if s := r.up.Status().Topics[0]; s.State != api.Idle {
 		t.Errorf("%+v", s)
 	}
 	r.publish("in-a", 3, 5)
@@ -358,7 +359,7 @@ func TestNothingLeavesUnsaved(t *testing.T) {
 	r.publish("in-a", 0, 300)
 	r.store.Fail(errors.New("the disk is gone"))
 	r.cloud.set(func() { r.cloud.refuse = nil })
-	s := r.status("in-a", inState(Waiting))
+	s := r.status("in-a", inState(api.Waiting))
 	if s.Reason != "the plan cannot be saved: the disk is gone" {
 		t.Errorf("%+v", s)
 	}
@@ -370,5 +371,5 @@ func TestNothingLeavesUnsaved(t *testing.T) {
 	r.store.Fail(nil)
 	r.expect("out-a", 300)
 	r.settled("in-a")
-	r.status("in-a", inState(Connected))
+	r.status("in-a", inState(api.Connected))
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"wayside/edge"
+	"wayside/uplink/api"
 )
 
 // Problems returns the health problems that s shows. Every counter of lost, duplicated or
@@ -37,7 +38,7 @@ func (s *Status) Problems() edge.Problems {
 	l.AddIncident("uplink_edge_id_conflict", edge.SeverityWarning, total.Rivals, "producer conflict",
 		"with another device that uses this edge.id, or with a restored copy of the data; give each device its own edge.id")
 	s.addMissing(&l)
-	var down DownlinkStatus
+	var down api.DownlinkStatus
 	for i := range s.Downlinks {
 		down.Parked += s.Downlinks[i].Parked
 		down.WithoutSchema += s.Downlinks[i].WithoutSchema
@@ -52,13 +53,13 @@ func (s *Status) Problems() edge.Problems {
 // ReasonCode classifies Reason as one of a fixed set of words, for use as a metric label.
 func (s *Status) ReasonCode() string {
 	switch s.State {
-	case BackingOff:
+	case api.BackingOff:
 		return "unreachable"
-	case Refused:
+	case api.Refused:
 		return "refused"
-	case Paused:
+	case api.Paused:
 		return "paused"
-	case Waiting:
+	case api.Waiting:
 		if s.restricted != "" || slices.ContainsFunc(s.Topics, func(t TopicStatus) bool { return t.overBudget }) {
 			return "restricted"
 		}
@@ -73,8 +74,8 @@ const maxReasons = 3
 // addConditions adds a problem for each distinct reason that keeps topics or downlinks from their
 // destination, and names the first topic that it affects.
 func (s *Status) addConditions(l *edge.Problems) {
-	reasons, restricted := map[State][]string{}, s.restricted
-	add := func(state State, topic, reason string) {
+	reasons, restricted := map[api.State][]string{}, s.restricted
+	add := func(state api.State, topic, reason string) {
 		known := slices.ContainsFunc(reasons[state], func(text string) bool { return strings.HasSuffix(withoutNumbers(text), withoutNumbers(reason)) })
 		if !known && len(reasons[state]) < maxReasons {
 			reasons[state] = append(reasons[state], topic+": "+reason)
@@ -91,21 +92,21 @@ func (s *Status) addConditions(l *edge.Problems) {
 		d := &s.Downlinks[i]
 		add(d.State, d.From, d.Reason)
 	}
-	for _, reason := range reasons[Refused] {
+	for _, reason := range reasons[api.Refused] {
 		l.Add("uplink_refused", edge.SeverityWarning, "uplink is refused: %s", reason)
 	}
-	for _, reason := range reasons[BackingOff] {
+	for _, reason := range reasons[api.BackingOff] {
 		l.Add("uplink_offline", edge.SeverityWarning, "uplink is offline, messages are kept on disk: %s", reason)
 	}
 	if restricted != "" {
 		l.Add("uplink_restricted", edge.SeverityInfo, "uplink is held back by uplink.schedule or uplink.data_cap.monthly: %s", restricted)
-		reasons[Waiting] = nil
+		reasons[api.Waiting] = nil
 	}
-	for _, reason := range reasons[Waiting] {
+	for _, reason := range reasons[api.Waiting] {
 		l.Add("uplink_stalled", edge.SeverityWarning, "uplink is stalled by a local problem: %s", reason)
 	}
 	for i := range s.Routes {
-		if r := &s.Routes[i]; r.Paused != nil {
+		if r := &s.Routes[i]; !r.PausedSince.IsZero() {
 			l.Add("uplink_paused", edge.SeverityInfo, "route %s is paused; resume it with wayside uplink resume", r.Name)
 		}
 	}

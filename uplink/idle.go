@@ -1,6 +1,10 @@
 package uplink
 
-import "time"
+import (
+	"time"
+
+	"wayside/uplink/api"
+)
 
 // quiet reports whether nothing is in the line and nothing under way.
 func (f *forwarder) quiet() bool {
@@ -30,13 +34,13 @@ func (f *forwarder) look(now time.Time) {
 	}
 	if f.session.bloated && f.line.window.unanswered == 0 {
 		f.endSession()
-		f.set(Idle, "")
+		f.set(api.Idle, "")
 		return
 	}
 	if f.quiet() && !now.Before(f.used.Add(f.up.o.IdleClose)) {
 		f.endSession()
 		f.parker.leave()
-		f.set(Idle, "")
+		f.set(api.Idle, "")
 	}
 }
 

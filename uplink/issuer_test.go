@@ -14,6 +14,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"wayside/uplink/api"
 )
 
 // tokens is an issuer for tests. It gives tokens that say whose they are and until when.
@@ -121,7 +123,7 @@ func TestOAuth2(t *testing.T) {
 	r.cloud.set(func() { r.cloud.deny = "expired" })
 	r.cloud.cut()
 	r.publish("in-a", n, n+1)
-	s := r.status("in-a", inState(Refused))
+	s := r.status("in-a", inState(api.Refused))
 	if !strings.Contains(s.Reason, "(expired): our token for device-") || !strings.Contains(s.Reason, "here it is") {
 		t.Errorf("%+v", s)
 	}
@@ -142,13 +144,13 @@ func TestIssuerTroubles(t *testing.T) {
 		o.Auth.OAuth2 = &OAuth2{Key: func() ([]byte, error) { return is.key("hunter2"), nil }}
 	})
 	r.publish("in-a", 0, 1)
-	if s := r.status("in-a", inState(BackingOff)); !strings.Contains(s.Reason, "the issuer "+is.URL) || !strings.Contains(s.Reason, "503") {
+	if s := r.status("in-a", inState(api.BackingOff)); !strings.Contains(s.Reason, "the issuer "+is.URL) || !strings.Contains(s.Reason, "503") {
 		t.Errorf("%+v", s)
 	}
 	is.set(func() {
 		is.down, is.refuse = false, `{"error": "invalid_client", "error_description": "hunter2 is not its secret"}`
 	})
-	if s := r.status("in-a", inState(Refused)); !strings.HasSuffix(s.Reason, "gives no token: 401 Unauthorized invalid_client *** is not its secret") {
+	if s := r.status("in-a", inState(api.Refused)); !strings.HasSuffix(s.Reason, "gives no token: 401 Unauthorized invalid_client *** is not its secret") {
 		t.Errorf("%+v", s)
 	}
 	is.set(func() { is.refuse = "" })

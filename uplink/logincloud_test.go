@@ -14,9 +14,9 @@ import (
 	"testing"
 	"time"
 
-	"wayside/edge/edgetest"
-
 	"wayside/edge/auth"
+	"wayside/edge/edgetest"
+	"wayside/uplink/api"
 )
 
 // secrets are what scripts/e2e/uplink/run has made for the cloud and this device.
@@ -93,7 +93,7 @@ func TestCloudLogin(t *testing.T) {
 			r.start(options(a))
 			defer r.stop()
 			r.publish("in-a", 0, 3)
-			if st := r.status("in-a", inState(Refused)); !strings.HasPrefix(st.Reason, "the cloud does not allow producing to this topic") {
+			if st := r.status("in-a", inState(api.Refused)); !strings.HasPrefix(st.Reason, "the cloud does not allow producing to this topic") {
 				t.Errorf("%+v", st)
 			}
 			grant(t, "public/default", role)

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/uplink/api"
 )
 
 // loop is the forwarder's goroutine. It ends when nothing is held and no producer is
@@ -118,7 +119,7 @@ func (f *forwarder) onAttached(e *event, now time.Time) {
 	if e.err == nil {
 		f.seated(e.consumer)
 		if !f.slot.suspended.Load() {
-			f.set(Idle, "") // until there is something to send
+			f.set(api.Idle, "") // until there is something to send
 		}
 		return
 	}
@@ -128,7 +129,7 @@ func (f *forwarder) onAttached(e *event, now time.Time) {
 		f.gone = true
 	}
 	if !errors.Is(e.err, edge.ErrUnloaded) && !errors.Is(e.err, edge.ErrClosing) {
-		f.set(Waiting, e.err.Error())
+		f.set(api.Waiting, e.err.Error())
 	}
 }
 
@@ -157,7 +158,7 @@ func (f *forwarder) onSaved(e *event, now time.Time) {
 		f.line.saved()
 	default:
 		f.saveAt = now.Add(saveRetry)
-		f.set(Waiting, "the plan cannot be saved: "+e.err.Error())
+		f.set(api.Waiting, "the plan cannot be saved: "+e.err.Error())
 	}
 }
 
@@ -169,7 +170,7 @@ func (f *forwarder) saveAgain(now time.Time) {
 	f.saveAt = time.Time{}
 	f.line.unsaved()
 	if f.session != nil {
-		f.set(Connected, "")
+		f.set(api.Connected, "")
 	}
 }
 
@@ -186,7 +187,7 @@ func (f *forwarder) onParked(e *event, now time.Time) {
 	}
 	f.line.unparked()
 	f.retryAt = now.Add(f.back.next(f.up.o.BackoffMax))
-	f.set(Waiting, "a message has to be parked, which fails: "+e.err.Error())
+	f.set(api.Waiting, "a message has to be parked, which fails: "+e.err.Error())
 }
 
 // sayParked counts a message that is set aside. Of many in a row the first in a minute

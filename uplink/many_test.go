@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"wayside/uplink/api"
 	"wayside/wire/pulsarpb"
 )
 
@@ -48,7 +49,7 @@ func TestFiveHundredTopics(t *testing.T) {
 	took, worked := time.Since(begin), busy()-worked
 	r.cloud.until(t, "all to rest", func() bool {
 		for _, f := range r.up.forwarders() {
-			if f.status().State != Idle {
+			if f.status().State != api.Idle {
 				return false
 			}
 		}

@@ -16,50 +16,16 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/uplink/api"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
 
-// ParkedQuery says which parked messages are looked for.
-type ParkedQuery struct {
-	Topic  string // parking topic, "" for all
-	At     string // parking topic to go on from, "" for the first
-	From   string // id to go on from, "" for the first; without At its topic is looked for
-	Most   int    // messages, at most MaxParkedPage
-	Reason string // part of the reason, "" for any
-}
-
-// ParkedMessage is one message that is set aside.
-type ParkedMessage struct {
-	ID      string // ledger:entry
-	Parking string // the topic that it lies on
-	Topic   string // where it is from: a local topic, or one of the cloud
-	Target  string // where it was to go
-	Index   string // in the topic it is from, "" for one of the cloud
-	Reason  string
-	Size    int // bytes of payload
-	At      time.Time
-	Down    bool   // it came from the cloud
-	Whole   string // why it cannot be sent again, "" if it can
-
-	Key        string
-	Properties map[string]string
-	Payload    []byte // its beginning
-}
-
-// ParkedPage is a part of a list. Next, on topic NextTopic, is where it goes on, "" at the
-// end.
-type ParkedPage struct {
-	Messages        []ParkedMessage
-	NextTopic, Next string
-}
-
 // Bounds of a page: messages, entries that are looked at for it, and bytes of these.
 const (
-	MaxParkedPage    = 1000
-	parkedLooks      = 5000
-	parkedBytes      = 32 << 20
-	MaxParkedExcerpt = 1024 // bytes of a payload that are shown
+	parkedLooks = 5000
+	parkedBytes = 32 << 20
+	maxExcerpt  = 1024 // bytes of a payload that are shown
 )
 
 // parkedEntry is what is parked, opened.
@@ -85,7 +51,8 @@ func (u *Uplink) parkingTopics() (all []edge.TopicName) {
 }
 
 // Parked lists what is set aside, a page at a time.
-func (u *Uplink) Parked(ctx context.Context, q ParkedQuery) (page ParkedPage, err error) {
+func (u *Uplink) Parked(ctx context.Context, q api.DeadLetterQuery) (page api.DeadLetterPage, err error) {
+	page.Messages = []api.DeadLetter{}
 	topics := u.parkingTopics()
 	at, from := edge.TopicName{}, edge.Position{}
 	if q.From != "" {
@@ -111,7 +78,7 @@ func (u *Uplink) Parked(ctx context.Context, q ParkedQuery) (page ParkedPage, er
 		}
 		at = t.Name()
 	}
-	l := lister{u: u, q: &q, page: &page, most: min(max(q.Most, 1), MaxParkedPage)}
+	l := lister{u: u, q: &q, page: &page, most: min(max(q.Limit, 1), api.MaxDeadLetterPage)}
 	for _, name := range topics {
 		if name.String() < at.String() {
 			continue
@@ -130,8 +97,8 @@ func (u *Uplink) Parked(ctx context.Context, q ParkedQuery) (page ParkedPage, er
 // lister makes one page.
 type lister struct {
 	u     *Uplink
-	q     *ParkedQuery
-	page  *ParkedPage
+	q     *api.DeadLetterQuery
+	page  *api.DeadLetterPage
 	most  int
 	looks int
 	bytes int
@@ -169,7 +136,6 @@ func (l *lister) topic(ctx context.Context, name edge.TopicName, from edge.Posit
 			l.looks++
 			l.bytes += len(e.payload) + perMessage
 			if m := e.message(); strings.Contains(m.Reason, l.q.Reason) {
-				m.Properties, m.Payload = nil, nil
 				l.page.Messages = append(l.page.Messages, m)
 			}
 		}
@@ -178,12 +144,15 @@ func (l *lister) topic(ctx context.Context, name edge.TopicName, from edge.Posit
 }
 
 // ParkedMessage shows one message. topic may be empty if the id is on one topic only.
-func (u *Uplink) ParkedMessage(ctx context.Context, topic, id string) (ParkedMessage, error) {
+func (u *Uplink) ParkedMessage(ctx context.Context, topic, id string) (api.DeadLetter, error) {
 	e, err := u.takeParked(ctx, topic, id)
 	if err != nil {
-		return ParkedMessage{}, err
+		return api.DeadLetter{}, err
 	}
-	return e.message(), nil
+	m, prefix := e.message(), e.payload[:min(len(e.payload), maxExcerpt)]
+	m.Key, m.Properties, m.Shown = e.meta.GetPartitionKey(), e.properties(true), len(prefix)
+	m.Payload, m.Hex = excerpt(prefix)
+	return m, nil
 }
 
 // takeParked finds and opens what is parked under an id.
@@ -326,11 +295,13 @@ func (e *parkedEntry) fixed() string {
 	return ""
 }
 
-func (e *parkedEntry) message() ParkedMessage {
-	return ParkedMessage{
-		ID: e.at.String(), Parking: e.topic.Name().String(), Topic: e.marks["topic"], Target: e.marks["target"], Index: e.marks["index"],
-		Reason: e.marks["reason"], Size: len(e.payload), At: time.UnixMilli(int64(e.meta.GetPublishTime())), Down: e.down(), Whole: e.fixed(),
-		Key: e.meta.GetPartitionKey(), Properties: e.properties(true), Payload: e.payload[:min(len(e.payload), MaxParkedExcerpt)],
+// message returns the fields that a listing shows.
+func (e *parkedEntry) message() api.DeadLetter {
+	published := time.UnixMilli(int64(e.meta.GetPublishTime()))
+	return api.DeadLetter{
+		ID: e.at.String(), DeadLetterTopic: e.topic.Name().String(), Topic: e.marks["topic"], Target: e.marks["target"], Index: e.marks["index"],
+		Reason: e.marks["reason"], Size: len(e.payload), Time: api.NewTime(published), AgeSeconds: max(0, time.Since(published).Seconds()),
+		Downlink: e.down(), NotRetryable: e.fixed(),
 	}
 }
 
@@ -345,13 +316,13 @@ func (e *parkedEntry) properties(all bool) map[string]string {
 	return own
 }
 
-// Excerpt shows the beginning of a payload, as text or else as hex digits.
-func Excerpt(b []byte) (text string, isHex bool) {
+// excerpt shows the beginning of a payload, as text or else as hex digits.
+func excerpt(b []byte) (text string, isHex bool) {
 	cut := b
 	for i := 0; i < utf8.UTFMax && len(cut) > 0 && !utf8.Valid(cut); i++ {
 		cut = cut[:len(cut)-1] // a character that was cut
 	}
-	if len(cut) == 0 && len(b) > 0 || !utf8.Valid(cut) || len(b) < MaxParkedExcerpt && len(cut) < len(b) {
+	if len(cut) == 0 && len(b) > 0 || !utf8.Valid(cut) || len(b) < maxExcerpt && len(cut) < len(b) {
 		return hex.EncodeToString(b), true
 	}
 	odd := func(r rune) bool { return !unicode.IsPrint(r) && r != '\n' && r != '\t' && r != '\r' }

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/uplink/api"
 	"wayside/wire/pulsarpb"
 )
 
@@ -32,10 +33,10 @@ func parkSome(t *testing.T, r *rig) (allow func()) {
 	return func() { r.cloud.set(func() { clear(bad) }) }
 }
 
-func (r *rig) list(q ParkedQuery) ParkedPage {
+func (r *rig) list(q api.DeadLetterQuery) api.DeadLetterPage {
 	r.t.Helper()
-	if q.Most == 0 {
-		q.Most = 100
+	if q.Limit == 0 {
+		q.Limit = 100
 	}
 	page, err := r.up.Parked(r.context(), q)
 	if err != nil {
@@ -44,7 +45,7 @@ func (r *rig) list(q ParkedQuery) ParkedPage {
 	return page
 }
 
-func idsOf(page ParkedPage) (ids []string) {
+func idsOf(page api.DeadLetterPage) (ids []string) {
 	for i := range page.Messages {
 		ids = append(ids, page.Messages[i].ID)
 	}
@@ -55,20 +56,20 @@ func idsOf(page ParkedPage) (ids []string) {
 func TestParkedList(t *testing.T) {
 	r := newRig(t, func(o *Options) { o.Routes[0].Park = "parked-{1}" })
 	parkSome(t, r)
-	all := r.list(ParkedQuery{})
+	all := r.list(api.DeadLetterQuery{})
 	if len(all.Messages) != 4 || all.Next != "" {
 		t.Fatalf("%+v", all)
 	}
 	m := all.Messages[1]
-	if m.Index != "5" || m.Parking != "persistent://public/default/parked-a" || m.Topic != "persistent://public/default/in-a" ||
-		m.Target != "persistent://public/default/out-a" || m.Reason != "the cloud refused a send with NotAllowedError: by script" || m.Size != 1 || m.Whole != "" || m.Down {
+	if m.Index != "5" || m.DeadLetterTopic != "persistent://public/default/parked-a" || m.Topic != "persistent://public/default/in-a" ||
+		m.Target != "persistent://public/default/out-a" || m.Reason != "the cloud refused a send with NotAllowedError: by script" || m.Size != 1 || m.NotRetryable != "" || m.Downlink {
 		t.Errorf("%+v", m)
 	}
-	if s := all.Messages[3]; !strings.Contains(s.Reason, "encrypted batch") || s.Whole != "it is encrypted end to end" || s.Size != 6 {
+	if s := all.Messages[3]; !strings.Contains(s.Reason, "encrypted batch") || s.NotRetryable != "it is encrypted end to end" || s.Size != 6 {
 		t.Errorf("%+v", s)
 	}
 	var paged []string
-	q := ParkedQuery{Most: 1}
+	q := api.DeadLetterQuery{Limit: 1}
 	for range 4 {
 		page := r.list(q)
 		paged = append(paged, idsOf(page)...)
@@ -77,14 +78,14 @@ func TestParkedList(t *testing.T) {
 	if !reflect.DeepEqual(paged, idsOf(all)) || q.From != "" {
 		t.Errorf("pages have %v, then %q", paged, q.From)
 	}
-	if got := r.list(ParkedQuery{From: paged[2]}); !reflect.DeepEqual(idsOf(got), paged[2:]) {
+	if got := r.list(api.DeadLetterQuery{From: paged[2]}); !reflect.DeepEqual(idsOf(got), paged[2:]) {
 		t.Errorf("from %s: %v", paged[2], idsOf(got))
 	}
-	if got := r.list(ParkedQuery{Reason: "encrypted", Topic: "parked-a"}); !reflect.DeepEqual(idsOf(got), paged[3:]) {
+	if got := r.list(api.DeadLetterQuery{Reason: "encrypted", Topic: "parked-a"}); !reflect.DeepEqual(idsOf(got), paged[3:]) {
 		t.Errorf("by reason: %v", idsOf(got))
 	}
 	shown, err := r.up.ParkedMessage(r.context(), "", paged[0])
-	if err != nil || string(shown.Payload) != "2" || shown.Key != "k2" || shown.Properties["wayside.parked.route"] != "in-any" {
+	if err != nil || shown.Payload != "2" || shown.Key != "k2" || shown.Properties["wayside.parked.route"] != "in-any" {
 		t.Errorf("%+v, %v", shown, err)
 	}
 	var no Refusal
@@ -100,7 +101,7 @@ func TestParkedList(t *testing.T) {
 func TestParkedRetry(t *testing.T) {
 	r := newRig(t, func(o *Options) { o.Routes[0].Provenance = ProvenanceID })
 	allow := parkSome(t, r)
-	ids := idsOf(r.list(ParkedQuery{}))
+	ids := idsOf(r.list(api.DeadLetterQuery{}))
 	retry := func(id string) (string, error) {
 		target, _, err := r.up.RetryParked(r.context(), "", id)
 		return target, err
@@ -137,19 +138,19 @@ func TestParkedRetry(t *testing.T) {
 	if frames[7].producer == last.producer {
 		t.Error("two have one producer name")
 	}
-	if got := idsOf(r.list(ParkedQuery{})); !reflect.DeepEqual(got, []string{ids[1], ids[3]}) {
+	if got := idsOf(r.list(api.DeadLetterQuery{})); !reflect.DeepEqual(got, []string{ids[1], ids[3]}) {
 		t.Errorf("left: %v of %v", got, ids)
 	}
 	if _, err := retry(ids[0]); err == nil || !strings.Contains(err.Error(), "no message "+ids[0]+" is parked") {
 		t.Errorf("once more: %v", err)
 	}
-	if err := r.up.DropParked(r.context(), "", []string{ids[1], "7777:1"}); err == nil || len(r.list(ParkedQuery{}).Messages) != 2 {
+	if err := r.up.DropParked(r.context(), "", []string{ids[1], "7777:1"}); err == nil || len(r.list(api.DeadLetterQuery{}).Messages) != 2 {
 		t.Errorf("one of two is unknown: %v", err)
 	}
 	if err := r.up.DropParked(r.context(), "", []string{ids[1], ids[3]}); err != nil {
 		t.Fatal(err)
 	}
-	if left := r.list(ParkedQuery{}); len(left.Messages) != 0 {
+	if left := r.list(api.DeadLetterQuery{}); len(left.Messages) != 0 {
 		t.Errorf("left: %+v", left)
 	}
 }
@@ -160,7 +161,7 @@ func TestParkedRetryUnanswered(t *testing.T) {
 	r := newRig(t, nil)
 	allow := parkSome(t, r)
 	allow()
-	ids := idsOf(r.list(ParkedQuery{}))
+	ids := idsOf(r.list(api.DeadLetterQuery{}))
 	r.cloud.set(func() {
 		r.cloud.judge = func(*stubSend) stubAnswer { return answerNothing }
 	})
@@ -168,7 +169,7 @@ func TestParkedRetryUnanswered(t *testing.T) {
 	if err == nil || !hopeless || !strings.Contains(err.Error(), "not answered in time") {
 		t.Errorf("%v, %v", hopeless, err)
 	}
-	if left := r.list(ParkedQuery{}); len(left.Messages) != 4 {
+	if left := r.list(api.DeadLetterQuery{}); len(left.Messages) != 4 {
 		t.Errorf("%d are left", len(left.Messages))
 	}
 	r.cloud.set(func() { r.cloud.judge = nil })
@@ -185,12 +186,12 @@ func TestParkedRetryUnanswered(t *testing.T) {
 }
 
 func TestExcerpt(t *testing.T) {
-	long := strings.Repeat("ä", MaxParkedExcerpt)
+	long := strings.Repeat("ä", maxExcerpt)
 	for text, want := range map[string]string{
-		"": "", "21.5 °C\n": "21.5 °C\n", "\x00\x01": "0001", "a\xff": "61ff", "\xc3": "c3", long[:MaxParkedExcerpt]: long[:MaxParkedExcerpt],
-		"a" + long[:MaxParkedExcerpt-1]: "a" + long[:MaxParkedExcerpt-2],
+		"": "", "21.5 °C\n": "21.5 °C\n", "\x00\x01": "0001", "a\xff": "61ff", "\xc3": "c3", long[:maxExcerpt]: long[:maxExcerpt],
+		"a" + long[:maxExcerpt-1]: "a" + long[:maxExcerpt-2],
 	} {
-		got, isHex := Excerpt([]byte(text))
+		got, isHex := excerpt([]byte(text))
 		if got != want || isHex != (want != "" && !strings.HasPrefix(text, want)) {
 			t.Errorf("%q is shown as %q, %v", text, got, isHex)
 		}

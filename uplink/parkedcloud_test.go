@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/uplink/api"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
 )
@@ -50,7 +51,7 @@ func TestCloudParked(t *testing.T) {
 	l.put("shaped", &pulsarpb.MessageMetadata{PartitionKey: proto.String("k"), EventTime: proto.Uint64(1234567890123), SchemaVersion: version,
 		Properties: []*pulsarpb.KeyValue{pair("unit", "C")}}, edge.EntryMetadata{Schema: version}, []byte(`{"a":"b"}`))
 	l.drained()
-	page := l.list(ParkedQuery{})
+	page := l.list(api.DeadLetterQuery{})
 	if len(page.Messages) != 2 {
 		t.Fatalf("parked: %+v", page)
 	}
@@ -99,7 +100,7 @@ func TestCloudParked(t *testing.T) {
 			pair("wayside.parked.index", fmt.Sprint(i)), pair("wayside.parked.reason", "by hand"), pair("wayside.parked.route", "plain"),
 		}}, edge.EntryMetadata{}, fmt.Append(nil, i))
 	}
-	ids := idsOf(l.list(ParkedQuery{Reason: "by hand"}))
+	ids := idsOf(l.list(api.DeadLetterQuery{Reason: "by hand"}))
 	if _, err := retry(ids[2]); err != nil {
 		t.Fatal(err)
 	}
@@ -123,8 +124,8 @@ func TestCloudParked(t *testing.T) {
 		t.Errorf("without a link: %v, %v", hopeless, err)
 	}
 	mode(wiretest.Pass)
-	if len(l.list(ParkedQuery{Reason: "by hand"}).Messages) != 1 {
-		t.Errorf("parked: %+v", l.list(ParkedQuery{}))
+	if len(l.list(api.DeadLetterQuery{Reason: "by hand"}).Messages) != 1 {
+		t.Errorf("parked: %+v", l.list(api.DeadLetterQuery{}))
 	}
 	end := time.Now().Add(time.Minute)
 	for err = errPass; err != nil && time.Now().Before(end); {
@@ -140,7 +141,7 @@ func TestCloudParked(t *testing.T) {
 	if text := strings.Join(got, " "); text != "0 1 2 9 7 8" {
 		t.Errorf("the cloud has %s", text)
 	}
-	if left := l.list(ParkedQuery{}); len(left.Messages) != 1 || left.Messages[0].ID != large.ID {
+	if left := l.list(api.DeadLetterQuery{}); len(left.Messages) != 1 || left.Messages[0].ID != large.ID {
 		t.Errorf("left: %+v", left)
 	}
 }

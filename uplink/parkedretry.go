@@ -14,6 +14,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/inproc"
+	"wayside/uplink/api"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -54,8 +55,8 @@ func (u *Uplink) RetryParked(ctx context.Context, topic, id string) (target stri
 
 // DropParked takes messages off the parking topic for good; at most MaxParkedPage.
 func (u *Uplink) DropParked(ctx context.Context, topic string, ids []string) error {
-	if len(ids) > MaxParkedPage {
-		return refuse("%d messages at once: %d are possible", len(ids), MaxParkedPage)
+	if len(ids) > api.MaxDeadLetterPage {
+		return refuse("%d messages at once: %d are possible", len(ids), api.MaxDeadLetterPage)
 	}
 	return u.attended(ctx, func(ctx context.Context) error {
 		found := map[*broker.Topic][]edge.Position{}

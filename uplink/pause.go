@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/uplink/api"
 )
 
 // Refusal is why what a person asked for is not done.
@@ -187,6 +188,6 @@ func (f *forwarder) rest() {
 	if f.session != nil && f.line.window.unanswered == 0 && !f.line.saving {
 		f.endSession()
 		f.parker.leave()
-		f.set(Idle, "")
+		f.set(api.Idle, "")
 	}
 }

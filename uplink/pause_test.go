@@ -4,6 +4,8 @@ import (
 	"errors"
 	"testing"
 	"time"
+
+	"wayside/uplink/api"
 )
 
 // What is paused waits with its producer closed, others go on; it is kept over a restart,
@@ -26,8 +28,8 @@ func TestPause(t *testing.T) {
 	r.publish("in-a", 5, 300)
 	r.publish("other-a", 0, 5)
 	r.expect("other-out-a", 5)
-	s := r.status("in-a", func(s TopicStatus) bool { return s.State == Paused && s.Backlog == 295 })
-	if s.Since.IsZero() || s.Reason != pausedReason || r.up.Status().Routes[0].Paused == nil || r.up.Status().Routes[1].Paused != nil {
+	s := r.status("in-a", func(s TopicStatus) bool { return s.State == api.Paused && s.Backlog == 295 })
+	if s.Since.IsZero() || s.Reason != pausedReason || r.up.Status().Routes[0].PausedSince.IsZero() || !r.up.Status().Routes[1].PausedSince.IsZero() {
 		t.Errorf("%+v", r.up.Status())
 	}
 	r.stop()
@@ -35,7 +37,7 @@ func TestPause(t *testing.T) {
 	o.Values = r.store
 	r.start(o)
 	again := r.status("in-a", func(s TopicStatus) bool { return s.Backlog == 295 })
-	if again.State != Paused || again.Since.Unix() != s.Since.Unix() {
+	if again.State != api.Paused || again.Since.Unix() != s.Since.Unix() {
 		t.Errorf("%+v, was %+v", again, s)
 	}
 	r.expect("out-a", 5)

@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"wayside/uplink/api"
 	"wayside/wire/pulsarpb"
 )
 
@@ -41,8 +42,9 @@ type puller struct {
 	wake chan struct{} // capacity one: results is not empty
 
 	mu      sync.Mutex
-	results []publishResult // guarded by mu
-	report  DownlinkStatus  // guarded by mu
+	results []publishResult    // guarded by mu
+	report  api.DownlinkStatus // guarded by mu
+	retryAt time.Time          // zero if no retry is scheduled
 }
 
 // pendingEntry is a cloud entry that is not yet acknowledged.
@@ -81,7 +83,7 @@ func newPuller(u *Uplink, d *downlink) *puller {
 		ration:  ration{limit: u.o.ReconnectsPerMinute, span: u.o.ReconnectSpan},
 		land:    landing{up: u, most: openProducers},
 		schemas: schemaMapper{up: u, from: d.from, to: d.to},
-		report:  DownlinkStatus{From: d.from.String(), To: d.to.String(), Subscription: d.Subscription, State: Connecting, Since: u.o.Clock()},
+		report:  api.DownlinkStatus{From: d.from.String(), To: d.to.String(), Subscription: d.Subscription, State: api.Connecting, Since: api.NewTime(u.o.Clock())},
 	}
 }
 
@@ -104,7 +106,7 @@ func (r *puller) run() {
 }
 
 // backOff reports why the puller waits and returns the delay, which grows up to most.
-func (r *puller) backOff(state State, reason string, most time.Duration) time.Duration {
+func (r *puller) backOff(state api.State, reason string, most time.Duration) time.Duration {
 	now := time.Now()
 	pause := max(r.back.next(most), r.ration.pause(now, r.up.o.BackoffMax))
 	r.set(state, reason, now.Add(pause))
@@ -116,21 +118,21 @@ func (r *puller) backOff(state State, reason string, most time.Duration) time.Du
 func (r *puller) open() (s *cloudSubscription, pause time.Duration, changed <-chan struct{}) {
 	link, turned := r.up.link, r.up.barTurns()
 	if b := link.bar.Load(); b != nil {
-		r.set(Waiting, b.reason, time.Time{})
+		r.set(api.Waiting, b.reason, time.Time{})
 		return nil, r.up.o.BackoffMax, turned
 	}
 	if err := r.land.probe(r.up.run, r.d); err != nil {
-		return nil, r.backOff(Waiting, "on "+r.d.to.String()+": "+err.Error(), r.up.o.BackoffMax), nil
+		return nil, r.backOff(api.Waiting, "on "+r.d.to.String()+": "+err.Error(), r.up.o.BackoffMax), nil
 	}
 	if why := r.up.timeless(); why != "" {
-		return nil, r.backOff(Waiting, why, r.up.o.BackoffMax), nil
+		return nil, r.backOff(api.Waiting, why, r.up.o.BackoffMax), nil
 	}
 	ok, pause, changed := link.gate.enter(time.Now())
 	if !ok {
 		if reason, refused, until := link.gate.trouble(); refused {
-			r.set(Refused, reason, until)
+			r.set(api.Refused, reason, until)
 		} else if reason != "" {
-			r.set(BackingOff, reason, until)
+			r.set(api.BackingOff, reason, until)
 		}
 		return nil, max(pause, time.Millisecond), changed
 	}
@@ -153,7 +155,7 @@ func (r *puller) open() (s *cloudSubscription, pause time.Duration, changed <-ch
 	link.gate.passed()
 	r.partitions = max(r.partitions, s.partitions)
 	r.land.most = openProducers + 2*s.partitions
-	r.set(Connected, "", time.Time{})
+	r.set(api.Connected, "", time.Time{})
 	return s, 0, nil
 }
 
@@ -178,9 +180,9 @@ func (r *puller) serve(s *cloudSubscription) time.Duration {
 	if err == nil || r.up.ending() {
 		return 0
 	}
-	r.count(func(s *DownlinkStatus) { s.Reconnects++ })
+	r.count(func(s *api.DownlinkStatus) { s.Reconnects++ })
 	if !isFromCloud(err) {
-		return r.backOff(Waiting, "on "+r.d.to.String()+": "+err.Error(), r.up.o.BackoffMax)
+		return r.backOff(api.Waiting, "on "+r.d.to.String()+": "+err.Error(), r.up.o.BackoffMax)
 	}
 	now, gate := time.Now(), r.up.link.gate
 	if now.Sub(opened) > r.up.o.ReconnectSpan {
@@ -190,7 +192,7 @@ func (r *puller) serve(s *cloudSubscription) time.Duration {
 		gate.failed(now, opened, false, err.Error())
 	}
 	r.ration.spend(now)
-	return r.backOff(BackingOff, err.Error(), r.up.o.BackoffMax)
+	return r.backOff(api.BackingOff, err.Error(), r.up.o.BackoffMax)
 }
 
 // connectionError is the failure of a connection to the cloud.

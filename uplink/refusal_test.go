@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/uplink/api"
 	"wayside/wire/pulsarpb"
 )
 
@@ -21,11 +22,11 @@ func TestRefusedTopicWaits(t *testing.T) {
 	r.publish("in-a", 0, 5)
 	r.publish("in-b", 0, 5)
 	r.expect("out-b", 5)
-	s := r.status("in-a", inState(Refused))
+	s := r.status("in-a", inState(api.Refused))
 	if s.Reason != "the cloud does not allow producing to this topic (by script)" || s.Backlog != 5 || s.OldestAge < 0 {
 		t.Errorf("%+v", s)
 	}
-	if all := r.up.Status(); all.State != Refused || all.Reason != s.Reason {
+	if all := r.up.Status(); all.State != api.Refused || all.Reason != s.Reason {
 		t.Errorf("%+v", all)
 	}
 	r.cloud.set(func() { r.cloud.refuse = nil })
@@ -46,7 +47,7 @@ func TestWhoWaitsForTheFirstTryIsNotIdle(t *testing.T) {
 		r.publish(topic, 0, 1)
 	}
 	for _, topic := range []string{"in-a", "in-b", "in-c"} {
-		r.status(topic, inState(Connecting))
+		r.status(topic, inState(api.Connecting))
 	}
 }
 

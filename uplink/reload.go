@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+
+	"wayside/uplink/api"
 )
 
 // Reload takes over other routes and another rate limit while running. All errors are
@@ -52,7 +54,7 @@ func (u *Uplink) Reload(routes []Route, rateLimit int64) error {
 func (u *Uplink) urgeRefused() (found bool) {
 	for _, f := range u.forwarders() {
 		f.mu.Lock()
-		refused := f.report.state == Refused
+		refused := f.report.state == api.Refused
 		f.mu.Unlock()
 		if refused {
 			f.urged.Store(true)

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"wayside/edge"
+	"wayside/uplink/api"
 	"wayside/wire/pulsarpb"
 )
 
@@ -196,7 +197,7 @@ func TestReloadWhileUnreachable(t *testing.T) {
 			t.Fatal(err)
 		}
 		if i%5 == 0 {
-			r.status("in-a", inState(BackingOff))
+			r.status("in-a", inState(api.BackingOff))
 		}
 	}
 	r.cloud.set(func() { r.cloud.refuse = nil })

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/uplink/api"
 	"wayside/wire/pulsarpb"
 )
 
@@ -24,14 +25,14 @@ func TestReturningMessagesAreLeftOut(t *testing.T) {
 	r.returning("in-b", 0) // nothing else: no producer is needed
 	r.returning("in-b", 1)
 	left := func(s TopicStatus) bool { return s.Returned == 2 && s.Backlog == 0 } // at first nobody has looked yet
-	if s := r.status("in-b", left); s.State != Idle {
+	if s := r.status("in-b", left); s.State != api.Idle {
 		t.Errorf("%+v", s)
 	}
 	r.publish("in-a", 0, 1)
 	r.returning("in-a", 99)
 	r.returning("in-a", 98)
 	r.publish("in-a", 1, 3)
-	if s := r.status("in-a", inState(Refused)); s.Backlog != 5 || s.Sent != 0 {
+	if s := r.status("in-a", inState(api.Refused)); s.Backlog != 5 || s.Sent != 0 {
 		t.Errorf("something is settled behind what was not sent: %+v", s)
 	}
 	r.cloud.set(func() { r.cloud.refuse = nil })

@@ -15,6 +15,7 @@ import (
 	"wayside/edge/edgetest"
 	"wayside/edge/inproc"
 	"wayside/edge/memory"
+	"wayside/uplink/api"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -241,7 +242,7 @@ func (r *rig) status(topic string, is func(TopicStatus) bool) TopicStatus {
 	return last
 }
 
-func inState(want State) func(TopicStatus) bool {
+func inState(want api.State) func(TopicStatus) bool {
 	return func(s TopicStatus) bool { return s.State == want }
 }
 

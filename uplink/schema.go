@@ -11,6 +11,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/uplink/api"
 )
 
 // pass is a schema object that names a schema and never encodes: payloads go as they
@@ -94,14 +95,14 @@ func (f *forwarder) readSchema(e *edge.Entry, header *entryHeader, now time.Time
 	if header.schema, err = f.schemas.find(e.Meta.Schema); err != nil {
 		f.schemas.unreadable, f.thirsty = true, now.Add(f.up.o.BackoffMin)
 		if f.run.Err() == nil {
-			f.set(Waiting, "failed to read the schema of the next message; retrying: "+err.Error())
+			f.set(api.Waiting, "failed to read the schema of the next message; retrying: "+err.Error())
 		}
 		return false
 	}
 	if f.schemas.unreadable {
 		f.schemas.unreadable = false
 		if f.session != nil {
-			f.set(Connected, "")
+			f.set(api.Connected, "")
 		}
 	}
 	return true

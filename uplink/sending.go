@@ -8,6 +8,7 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 
 	"wayside/edge"
+	"wayside/uplink/api"
 )
 
 // memoryRetry is when to look again for memory that others hold.
@@ -185,5 +186,5 @@ func (f *forwarder) rivalled(now time.Time, how string, more ...any) {
 	f.counts.conflicts.Add(1)
 	f.counts.rivals.Add(1)
 	f.line.contested(nextIndex(f.topic), rand.Uint64N(apart))
-	f.wait(now, f.up.o.BackoffMax, BackingOff, how+what)
+	f.wait(now, f.up.o.BackoffMax, api.BackingOff, how+what)
 }

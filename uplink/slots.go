@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"wayside/edge/memory"
+	"wayside/uplink/api"
 )
 
 // An open producer of the official client costs about 40 KiB, and a forwarder that
@@ -268,7 +269,7 @@ func (f *forwarder) resume(now time.Time) {
 		return
 	}
 	if why := f.up.timeless(); why != "" && !now.Before(f.retryAt) {
-		f.wait(now, f.up.o.BackoffMax, Waiting, why)
+		f.wait(now, f.up.o.BackoffMax, api.Waiting, why)
 		f.releaseSlot()
 	}
 	s.stopRetry()
@@ -303,10 +304,10 @@ func (f *forwarder) describeQueued(t *TopicStatus) {
 	}
 	switch reason, refused, until := f.up.link.gate.trouble(); {
 	case reason != "" && refused:
-		t.State, t.Reason, t.Until = Refused, reason, until
+		t.State, t.Reason, t.RetrySeconds = api.Refused, reason, secondsUntil(until)
 	case reason != "":
-		t.State, t.Reason, t.Until = BackingOff, reason, until
-	case !t.State.trouble():
-		t.State, t.Reason = Connecting, "waiting for its turn to open a producer"
+		t.State, t.Reason, t.RetrySeconds = api.BackingOff, reason, secondsUntil(until)
+	case !t.State.Failing():
+		t.State, t.Reason = api.Connecting, "waiting for its turn to open a producer"
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/memory"
+	"wayside/uplink/api"
 	"wayside/wire/pulsarpb"
 )
 
@@ -51,7 +52,7 @@ func TestTopicsShareFewProducers(t *testing.T) {
 		r.batch(fmt.Sprint("in-", i), 3, 250)
 	}
 	for i := range topics {
-		r.status(fmt.Sprint("in-", i), func(s TopicStatus) bool { return s.State == Refused && s.Backlog == 250 && s.OldestAge > 0 })
+		r.status(fmt.Sprint("in-", i), func(s TopicStatus) bool { return s.State == api.Refused && s.Backlog == 250 && s.OldestAge > 0 })
 	}
 	r.awaitFewActive()
 	r.cloud.set(func() { r.cloud.deny = "" })
@@ -86,7 +87,7 @@ func TestBlockedTopicsHoldNoProducer(t *testing.T) {
 	r.awaitFewActive()
 	for i := range topics {
 		r.publish(fmt.Sprint("in-refused-", i), 0, 3)
-		r.status(fmt.Sprint("in-refused-", i), inState(Refused))
+		r.status(fmt.Sprint("in-refused-", i), inState(api.Refused))
 	}
 	r.publish("in-healthy", 0, 3)
 	r.expect("out-healthy", 3)
@@ -111,7 +112,7 @@ func TestTopicsThatCannotConnectGiveUpTheirSlots(t *testing.T) {
 	r.cloud.set(func() { r.cloud.owners = owners })
 	for i := range fewProducers {
 		r.publish(fmt.Sprint("in-down-", i), 0, 3)
-		r.status(fmt.Sprint("in-down-", i), inState(BackingOff))
+		r.status(fmt.Sprint("in-down-", i), inState(api.BackingOff))
 	}
 	r.publish("in-healthy", 0, 3)
 	r.expect("out-healthy", 3)
@@ -126,7 +127,7 @@ func TestWaitingTopicsLeaveMemoryForReads(t *testing.T) {
 		r.put(fmt.Sprint("in-", i), &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, make([]byte, 300<<10))
 	}
 	for i := range topics {
-		r.status(fmt.Sprint("in-", i), inState(Refused))
+		r.status(fmt.Sprint("in-", i), inState(api.Refused))
 	}
 	r.cloud.until(t, "half of the memory for reads to be free", func() bool {
 		used, limit := r.broker.Memory().Usage(memory.PoolRead)

@@ -9,20 +9,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
-)
-
-// State is how a topic's way to the cloud stands.
-type State string
-
-// The states.
-const (
-	Idle       State = "idle"        // nothing to send
-	Connecting State = "connecting"  // a producer is being created, or is about to be once the link is known to work
-	Connected  State = "connected"   // sending
-	BackingOff State = "backing off" // the cloud cannot be reached; Until says when it is tried again
-	Refused    State = "refused"     // the cloud does not want this topic or us as things stand, or we do not trust it
-	Waiting    State = "waiting"     // something here is not ready
-	Paused     State = "paused"      // by a person; Since says since when
+	"wayside/uplink/api"
 )
 
 // counts are a topic's counters since the start of the program.
@@ -38,7 +25,7 @@ type counts struct {
 
 // report is what a forwarder says about itself.
 type report struct {
-	state               State
+	state               api.State
 	since               time.Time // wall clock
 	until               time.Time // when it is tried again, monotonic; zero if not by time
 	reason              string
@@ -66,21 +53,21 @@ type Status struct {
 	Cluster string
 	// State is the worst that any topic has to say, from connected and idle over backing
 	// off to refused, with its reason.
-	State  State
+	State  api.State
 	Reason string
 	Since  time.Time // that it is so, zero where no topic says it
 	// Last is the last thing that went wrong, also when all is well since.
 	Last   Trouble
 	Topics []TopicStatus // by route, then by topic
 	// Downlinks are in the order of Options.
-	Downlinks []DownlinkStatus
-	Routes    []RouteStatus // in the order of the configuration
-	Former    []FormerRoute // that hold something still
-	Untold    string        // why the cloud cannot be told which messages are missing, "" if it can
+	Downlinks []api.DownlinkStatus
+	Routes    []api.RouteStatus   // in the order of the configuration
+	Former    []api.OrphanedRoute // that hold something still
+	Untold    string              // why the cloud cannot be told which messages are missing, "" if it can
 	// RateLimit in force, in bytes per second over all topics, 0 for none.
 	RateLimit int64
 	Own       Proof // that was shown last
-	Tariff    TariffStatus
+	Tariff    api.DataCapStatus
 
 	restricted string // why the tariff keeps the link unused, "" if it does not
 }
@@ -93,83 +80,40 @@ type Trouble struct {
 }
 
 // noteTrouble keeps the last trouble of all topics.
-func (u *Uplink) noteTrouble(state State, topic edge.TopicName, reason string) {
-	if state.trouble() && reason != "" {
+func (u *Uplink) noteTrouble(state api.State, topic edge.TopicName, reason string) {
+	if state.Failing() && reason != "" {
 		u.last.Store(&Trouble{u.o.Clock(), topic.String(), reason})
 	}
 }
 
-// RouteStatus is a snapshot of a route.
-type RouteStatus struct {
-	Name         string
-	State        State // the worst of its topics
-	Reason       string
-	Topics       int
-	Backlog      int64 // messages that are not settled
-	BacklogBytes int64
-	Rate         float64 // bytes per second that were confirmed lately
-	RateLimit    int64   // bytes per second, 0 for none
-	Paused       *time.Time
-}
-
-// TopicStatus is a snapshot of one topic on one route.
+// TopicStatus is a snapshot of one topic on one route. It adds the details for metrics and health
+// checks to the fields that the admin API serves. Drain is set only by [Status.Report].
 type TopicStatus struct {
-	Route, Topic, Target string
-	State                State
-	Since                time.Time
-	Until                time.Time // of the next try, zero unless it waits for a time
-	Reason               string    // in plain words, "" when all is well
-	Backlog              int64     // messages that are not settled
-	BacklogBytes         int64     // estimate, as stored
-	OldestAge            time.Duration
-	Rate                 float64 // bytes per second that were confirmed lately, before compression
-	Sent                 int64   // messages confirmed since the start of the program
-	SentBytes            int64   // before compression
-	Handed               int64   // bytes handed to the client, repeats included
-	Duplicates           int64   // of them the cloud had already
-	Parked               int64   // messages set aside because the cloud will never take them
-	Returned             int64   // messages that had come down from the cloud and do not go up again
-	Reconnects           int64
-	// Refusals counts sends that the cloud answered with an error, since the process started.
-	Refusals int64
-	// Repeated counts messages that may be in the cloud twice or out of order: they were sent again
-	// because a read-back could not establish whether they had arrived. It survives restarts.
-	Repeated int64
-	// Reordered counts messages that the cloud stored after a later one, because it refused their
-	// first send. Each is in the cloud once. It survives restarts.
-	Reordered int64
-	// LocalOnly counts messages that were not forwarded because their producer disabled replication.
-	LocalOnly int64
-	// Altered counts messages that reached the cloud with at least one alteration, and AlteredBy
-	// counts them for each kind.
-	Altered   int64
-	AlteredBy [NumAlterations]int64
-	// Missing are messages that the cloud will never get, by reason: rules, people or damage have
-	// taken them. Gaps are ranges of them that it is to be told of still.
-	Missing [edge.NumDropReasons]int64
-	Gaps    int
-	// Strands is how many ways lead there side by side: one for each partition, and more with
-	// lanes live-first after an outage.
-	Strands int
-	// Conflicts counts how often the producer name was changed because another sender had used it.
-	Conflicts int64
-	// Rivals is how often that was because somebody else sends under this device's id.
-	Rivals int64
+	api.TopicStatus
 
+	// AlteredBy breaks Altered down by kind.
+	AlteredBy [NumAlterations]int64
+	// Missing counts the messages that will never reach the cloud, by reason.
+	Missing [edge.NumDropReasons]int64
+	// Gaps is the number of gap records that are not sent yet.
+	Gaps int
+	// Strands is the number of parallel shards: one for each partition, and more for a
+	// live-first route after an outage.
+	Strands int
 	// Queued reports that the topic waits for its turn to open a producer; see Options.MaxProducers.
 	Queued bool
 
 	newRepeated, newReordered int64 // since the process started
 
 	counted    bool // the backlog is known
-	overBudget bool // Waiting because of the monthly budget
+	overBudget bool // the state is Waiting because of the data cap
 }
 
 // set notes a change of state.
-func (f *forwarder) set(state State, reason string) {
+func (f *forwarder) set(state api.State, reason string) {
 	f.mu.Lock()
 	old := f.report
-	if state == Connecting && old.state != Idle {
+	if state == api.Connecting && old.state != api.Idle {
 		f.mu.Unlock()
 		return // of trouble more is known, and another producer of a connected topic is no news
 	}
@@ -178,7 +122,7 @@ func (f *forwarder) set(state State, reason string) {
 	}
 	f.report.state, f.report.reason = state, reason
 	f.report.until = time.Time{}
-	if state.trouble() {
+	if state.Failing() {
 		_, _, gated := f.up.link.gate.trouble()
 		f.report.until = later(f.retryAt, gated)
 	}
@@ -192,8 +136,8 @@ func (f *forwarder) set(state State, reason string) {
 }
 
 // stateChanged calls Options.OnStateChange if a topic or downlink has entered or left a failure state.
-func (u *Uplink) stateChanged(state, old State, attrs ...any) {
-	if !state.trouble() && !old.trouble() {
+func (u *Uplink) stateChanged(state, old api.State, attrs ...any) {
+	if !state.Failing() && !old.Failing() {
 		return
 	}
 	u.o.Logger.Debug("uplink state changed", append(attrs, "state", string(state))...)
@@ -202,18 +146,16 @@ func (u *Uplink) stateChanged(state, old State, attrs ...any) {
 	}
 }
 
-func (s State) trouble() bool { return s == BackingOff || s == Refused || s == Waiting }
-
 // setGated tells why a topic waits for the link.
 func (f *forwarder) setGated() {
 	reason, refused, until := f.up.link.gate.trouble()
 	if reason == "" { // another topic is the first to try
-		f.set(Connecting, "")
+		f.set(api.Connecting, "")
 		return
 	}
-	state := BackingOff
+	state := api.BackingOff
 	if refused {
-		state = Refused
+		state = api.Refused
 	}
 	f.set(state, reason)
 	f.mu.Lock()
@@ -244,15 +186,15 @@ func (f *forwarder) publish(now time.Time) {
 
 // Status tells how everything stands. It asks the core about each topic.
 func (u *Uplink) Status() Status {
-	st := Status{URL: u.o.URL, Cluster: u.o.Cluster, State: Idle, RateLimit: u.RateLimit(), Routes: u.routeStatus(), Former: u.Former(), Own: u.link.login.shown()}
+	st := Status{URL: u.o.URL, Cluster: u.o.Cluster, State: api.Idle, RateLimit: u.RateLimit(), Routes: u.routeStatus(), Former: u.Former(), Own: u.link.login.shown()}
 	st.Deleted = u.deleted.list()
 	barred := u.link.bar.Load()
 	if barred != nil {
-		st.State, st.Reason, st.Since = Waiting, barred.reason, barred.since
+		st.State, st.Reason, st.Since = api.Waiting, barred.reason, barred.since
 		st.restricted = barred.reason
 	}
 	if since := u.pausedSince(""); since != nil {
-		st.State, st.Reason, st.Since = Paused, pausedReason, *since
+		st.State, st.Reason, st.Since = api.Paused, pausedReason, *since
 	}
 	if last := u.last.Load(); last != nil {
 		st.Last = *last
@@ -264,26 +206,26 @@ func (u *Uplink) Status() Status {
 	for i := range st.Topics {
 		t := &st.Topics[i]
 		if since := u.pausedSince(t.Route); since != nil {
-			t.State, t.Since, t.Until, t.Reason = Paused, *since, time.Time{}, pausedReason
+			t.State, t.Since, t.RetrySeconds, t.Reason = api.Paused, api.NewTime(*since), 0, pausedReason
 		} else if barred != nil {
-			t.State, t.Since, t.Until, t.Reason = Waiting, barred.since, time.Time{}, barred.reason
+			t.State, t.Since, t.RetrySeconds, t.Reason = api.Waiting, api.NewTime(barred.since), 0, barred.reason
 		}
 		for i := range st.Routes {
-			st.Routes[i].add(t)
+			addToRoute(&st.Routes[i], t)
 		}
 		if gravity(t.State) > gravity(st.State) {
-			st.State, st.Reason, st.Since = t.State, t.Reason, t.Since
+			st.State, st.Reason, st.Since = t.State, t.Reason, t.Since.Time
 		}
 	}
 	for _, r := range u.pullers {
 		d := r.status()
 		st.Downlinks = append(st.Downlinks, d)
 		if gravity(d.State) > gravity(st.State) {
-			st.State, st.Reason, st.Since = d.State, d.Reason, d.Since
+			st.State, st.Reason, st.Since = d.State, d.Reason, d.Since.Time
 		}
 	}
-	if st.Deferred = int(u.deferred.Load()); st.Deferred > 0 && gravity(st.State) < gravity(Paused) {
-		st.State, st.Reason, st.Since = Waiting, deferredReason(st.Deferred), time.Time{}
+	if st.Deferred = int(u.deferred.Load()); st.Deferred > 0 && gravity(st.State) < gravity(api.Paused) {
+		st.State, st.Reason, st.Since = api.Waiting, deferredReason(st.Deferred), time.Time{}
 	}
 	slices.SortFunc(st.Topics, func(a, b TopicStatus) int {
 		return cmp.Or(strings.Compare(a.Route, b.Route), strings.Compare(a.Topic, b.Topic))
@@ -316,21 +258,22 @@ func (u *Uplink) pausedSince(route string) *time.Time {
 	return u.pauses.of(route)
 }
 
-func (u *Uplink) routeStatus() (all []RouteStatus) {
+func (u *Uplink) routeStatus() []api.RouteStatus {
+	all := []api.RouteStatus{}
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	for _, r := range u.table.Load().routes {
-		s := RouteStatus{Name: r.Name, State: Idle, RateLimit: r.RateLimit, Paused: u.pauses.of(r.Name)}
-		if s.Paused != nil {
-			s.State, s.Reason = Paused, pausedReason
+		s := api.RouteStatus{Name: r.Name, State: api.Idle, RateLimit: r.RateLimit}
+		if since := u.pauses.of(r.Name); since != nil {
+			s.State, s.Reason, s.PausedSince = api.Paused, pausedReason, api.NewTime(*since)
 		}
 		all = append(all, s)
 	}
 	return all
 }
 
-// add counts a topic that is the route's.
-func (r *RouteStatus) add(t *TopicStatus) {
+// addToRoute adds t to the totals of r if it is on that route.
+func addToRoute(r *api.RouteStatus, t *TopicStatus) {
 	if t.Route != r.Name {
 		return
 	}
@@ -343,8 +286,8 @@ func (r *RouteStatus) add(t *TopicStatus) {
 	}
 }
 
-func gravity(s State) int {
-	return slices.Index([]State{Idle, Connected, Connecting, Paused, Waiting, BackingOff, Refused}, s)
+func gravity(s api.State) int {
+	return slices.Index([]api.State{api.Idle, api.Connected, api.Connecting, api.Paused, api.Waiting, api.BackingOff, api.Refused}, s)
 }
 
 // topicStatus tells of each topic, all its strands in one.
@@ -382,7 +325,7 @@ func (t *TopicStatus) join(other *TopicStatus) {
 		t.Missing[why] = max(t.Missing[why], n)
 	}
 	if gravity(other.State) > gravity(t.State) {
-		t.State, t.Reason, t.Since, t.Until = other.State, other.Reason, other.Since, other.Until
+		t.State, t.Reason, t.Since, t.RetrySeconds = other.State, other.Reason, other.Since, other.RetrySeconds
 	}
 }
 
@@ -420,12 +363,15 @@ func (f *forwarder) status() TopicStatus {
 	}
 	c := f.counts
 	t := TopicStatus{
-		Route: f.route.Name, Topic: f.name.String(), Target: f.target.String(),
-		State: r.state, Since: r.since, Until: r.until, Reason: r.reason,
-		Backlog: backlog, BacklogBytes: backlogBytes, Strands: 1, Missing: sub.Missing, Gaps: sub.Gaps, counted: r.seat != nil,
-		Sent: c.sent.Load(), SentBytes: c.sentBytes.Load(), Handed: c.handed.Load(), Duplicates: c.duplicates.Load(),
-		Parked: c.parked.Load(), Returned: c.returned.Load(), Reconnects: c.reconnects.Load(), Conflicts: c.conflicts.Load(), Rivals: c.rivals.Load(),
-		Refusals: c.refusals.Load(), Repeated: int64(r.repeated), Reordered: int64(r.reordered),
+		TopicStatus: api.TopicStatus{
+			Route: f.route.Name, Topic: f.name.String(), Target: f.target.String(),
+			State: r.state, Since: api.NewTime(r.since), RetrySeconds: secondsUntil(r.until), Reason: r.reason,
+			Backlog: backlog, BacklogBytes: backlogBytes,
+			Sent: c.sent.Load(), SentBytes: c.sentBytes.Load(), Handed: c.handed.Load(), Duplicates: c.duplicates.Load(),
+			Parked: c.parked.Load(), Returned: c.returned.Load(), Reconnects: c.reconnects.Load(), Conflicts: c.conflicts.Load(), Rivals: c.rivals.Load(),
+			Refusals: c.refusals.Load(), Repeated: int64(r.repeated), Reordered: int64(r.reordered),
+		},
+		Strands: 1, Missing: sub.Missing, Gaps: sub.Gaps, counted: r.seat != nil,
 		newRepeated: c.repeated.Load(), newReordered: c.reordered.Load(),
 	}
 	t.LocalOnly, t.Altered = c.localOnly.Load(), c.altered.Load()
@@ -434,11 +380,11 @@ func (f *forwarder) status() TopicStatus {
 	}
 	f.describeQueued(&t)
 	if lack(f.short.Load()) == thisMonth {
-		t.State, t.Until, t.Reason = Waiting, time.Time{}, "the next message does not fit into what is left of the month's budget"
+		t.State, t.RetrySeconds, t.Reason = api.Waiting, 0, "the next message does not fit into what is left of the month's budget"
 		t.overBudget = true
 	}
 	if r.oldest > 0 {
-		t.OldestAge = max(0, f.up.o.Clock().Sub(time.UnixMilli(r.oldest)))
+		t.OldestAge = max(0, f.up.o.Clock().Sub(time.UnixMilli(r.oldest)).Seconds())
 	}
 	if time.Since(r.lastAt) < 5*time.Second {
 		t.Rate = r.rate

@@ -1,6 +1,10 @@
 package uplink
 
-import "time"
+import (
+	"time"
+
+	"wayside/uplink/api"
+)
 
 // retire stops a forwarder in order, and has the watch look whether its topic goes on by
 // another route.
@@ -73,7 +77,7 @@ func (f *forwarder) onHanded(e *event, now time.Time) {
 	f.handing, f.handed = false, e.err == nil
 	if e.err != nil {
 		f.saveAt = now.Add(saveRetry)
-		f.set(Waiting, "the plan cannot be saved: "+e.err.Error())
+		f.set(api.Waiting, "the plan cannot be saved: "+e.err.Error())
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/edgetest"
+	"wayside/uplink/api"
 	"wayside/wire/pulsarpb"
 )
 
@@ -45,7 +46,7 @@ func TestWithoutTimeEverythingWaits(t *testing.T) {
 	}
 	stamped(0)
 	stamped(true0.UnixMilli()) // the sensor has a clock of its own, and a right one
-	s := r.status("in-a", inState(Waiting))
+	s := r.status("in-a", inState(api.Waiting))
 	if !strings.HasPrefix(s.Reason, "waiting for time: clock is before 2032-05-18") {
 		t.Errorf("reason %q", s.Reason)
 	}
@@ -90,7 +91,7 @@ func TestASetClockTriesAgain(t *testing.T) {
 	r.start(o)
 	t.Cleanup(r.stop)
 	r.publish("in-a", 0, 1)
-	r.status("in-a", inState(Refused))
+	r.status("in-a", inState(api.Refused))
 	r.cloud.set(func() { r.cloud.deny = "" })
 	ahead.Store(int64(time.Hour))
 	r.expect("out-a", 1)

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"wayside/uplink"
+	"wayside/uplink/api"
 )
 
 // statusWithHost sends "METHOD PATH" as a browser does after DNS rebinding, and returns the status.
@@ -78,8 +79,8 @@ func TestMetricsCanRequireAuthentication(t *testing.T) {
 }
 
 func TestUplinkStateMetricHasFixedReasons(t *testing.T) {
-	for state, want := range map[uplink.State]string{
-		uplink.Connected: "none", uplink.BackingOff: "unreachable", uplink.Refused: "refused", uplink.Waiting: "local", uplink.Paused: "paused",
+	for state, want := range map[api.State]string{
+		api.Connected: "none", api.BackingOff: "unreachable", api.Refused: "refused", api.Waiting: "local", api.Paused: "paused",
 	} {
 		line := "wayside_uplink_state cluster=standalone reason=" + want + " remote_cluster=cloud state="
 		found := false

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"wayside/edge/admin"
+	"wayside/uplink/api"
 )
 
 const (
@@ -141,7 +142,7 @@ func (c *adminClient) Backup(ctx context.Context, method string, body []byte) (s
 
 // GetUplink calls a GET endpoint of the uplink API. path is relative to that API.
 func (c *adminClient) GetUplink(ctx context.Context, path string, answer any) error {
-	return c.Call(ctx, http.MethodGet, admin.UplinkPath+"/"+path, nil, answer)
+	return c.Call(ctx, http.MethodGet, api.Path+"/"+path, nil, answer)
 }
 
 // PostUplink calls a POST endpoint of the uplink API with request as the JSON body.
@@ -150,7 +151,7 @@ func (c *adminClient) PostUplink(ctx context.Context, path string, request, answ
 	if err != nil {
 		return failed(exitFailed, "cannot ask the broker", c.URL, err.Error())
 	}
-	return c.Call(ctx, http.MethodPost, admin.UplinkPath+"/"+path, body, answer)
+	return c.Call(ctx, http.MethodPost, api.Path+"/"+path, body, answer)
 }
 
 func noWayside(url string, status int) error {

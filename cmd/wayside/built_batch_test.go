@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/apache/pulsar-client-go/pulsar"
+
+	"wayside/uplink/api"
 )
 
 // Batches are as large as they are set. Those that were planned before a kill go as they were, also with a smaller
@@ -57,7 +59,7 @@ func TestBuiltBatchesAreSetAnewAfterKills(t *testing.T) {
 
 // drained reports whether nothing waits for the cloud.
 func (b *testBroker) drained() bool {
-	var r uplinkReport
+	var r api.Status
 	section(b.t, b, "uplink", &r)
 	return len(r.Topics) > 0 && r.Backlog == 0 && r.Uncounted == 0
 }

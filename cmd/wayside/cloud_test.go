@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"wayside/uplink/api"
 )
 
 // One broker forwards to another that plays the cloud: what was published before the
@@ -40,7 +42,7 @@ func TestUplink(t *testing.T) {
 
 func checkReport(t *testing.T, e *testBroker) {
 	t.Helper()
-	var r uplinkReport
+	var r api.Status
 	section(t, e, "uplink", &r)
 	if r.EdgeID != "pump-7" || r.Routes != 2 || len(r.Topics) != 2 || r.Sent < 4 || r.Parked != 0 {
 		t.Errorf("status says %+v", r)

@@ -4,6 +4,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/admin"
 	"wayside/uplink"
+	"wayside/uplink/api"
 )
 
 // uplinkMetrics are the uplink's figures under the names that Pulsar has for
@@ -44,15 +45,15 @@ var uplinkColumns = []struct {
 	{name: "pulsar_replication_throughput_out", help: "Bytes per second confirmed lately, before compression.",
 		value: func(t *uplink.TopicStatus) float64 { return t.Rate }},
 	{name: "pulsar_replication_connected_count", help: "Topics with an open producer in the cloud.",
-		value: func(t *uplink.TopicStatus) float64 { return truth(t.State == uplink.Connected) }},
+		value: func(t *uplink.TopicStatus) float64 { return truth(t.State == api.Connected) }},
 	{name: "pulsar_replication_disconnected_count", help: "Topics that something keeps from the cloud.",
 		value: func(t *uplink.TopicStatus) float64 {
-			return truth(t.State == uplink.BackingOff || t.State == uplink.Refused)
+			return truth(t.State == api.BackingOff || t.State == api.Refused)
 		}},
 	{name: "wayside_uplink_queued_topics", help: "Topics that wait for a producer because limits.memory allows no more.",
 		value: func(t *uplink.TopicStatus) float64 { return truth(t.Queued) }},
 	{name: "pulsar_replication_delay_in_seconds", help: "Age of the oldest message that is on its way.", oldest: true,
-		value: func(t *uplink.TopicStatus) float64 { return t.OldestAge.Seconds() }},
+		value: func(t *uplink.TopicStatus) float64 { return t.OldestAge }},
 	{name: "wayside_uplink_sent_total", help: "Messages confirmed by the cloud.", counts: true,
 		value: func(t *uplink.TopicStatus) float64 { return float64(t.Sent) }},
 	{name: "wayside_uplink_handed_bytes_total", help: "Bytes handed to the client, repeats included.", counts: true,

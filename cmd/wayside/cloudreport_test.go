@@ -14,30 +14,31 @@ import (
 	"wayside/edge"
 	"wayside/edge/admin"
 	"wayside/uplink"
+	"wayside/uplink/api"
 )
 
 // statusOf is an uplink with so many topics, half of them in another namespace. The last
 // one is refused, the one before it backs off.
 func statusOf(n int) uplink.Status {
-	st := uplink.Status{Cluster: "cloud", State: uplink.Refused, Reason: "no"}
+	st := uplink.Status{Cluster: "cloud", State: api.Refused, Reason: "no"}
 	for i := range n {
 		topic := fmt.Sprintf("persistent://public/%s/t%d", []string{"a", "b"}[i%2], i)
-		st.Topics = append(st.Topics, uplink.TopicStatus{
-			Route: "r", Topic: topic, State: uplink.Connected, Backlog: 2, BacklogBytes: int64(i), OldestAge: time.Duration(i) * time.Second, Sent: 3,
-		})
+		st.Topics = append(st.Topics, uplink.TopicStatus{TopicStatus: api.TopicStatus{
+			Route: "r", Topic: topic, State: api.Connected, Backlog: 2, BacklogBytes: int64(i), OldestAge: float64(i), Sent: 3,
+		}})
 	}
-	st.Topics[n-1].State, st.Topics[n-1].BacklogBytes = uplink.Refused, 0
-	st.Topics[n-2].State = uplink.BackingOff
+	st.Topics[n-1].State, st.Topics[n-1].BacklogBytes = api.Refused, 0
+	st.Topics[n-2].State = api.BackingOff
 	return st
 }
 
 // What is left out of a long list is never what is in trouble.
 func TestReportNamesTheWorst(t *testing.T) {
-	r := reportOf(statusOf(300), time.Now())
-	if len(r.Topics) != maxUplinkTopics || r.Left != 200 || r.Backlog != 600 || r.Sent != 900 {
-		t.Errorf("%d topics and %d more, backlog %d, sent %d", len(r.Topics), r.Left, r.Backlog, r.Sent)
+	r := new(statusOf(300)).Report(maxUplinkTopics)
+	if len(r.Topics) != maxUplinkTopics || r.Omitted != 200 || r.Backlog != 600 || r.Sent != 900 {
+		t.Errorf("%d topics and %d more, backlog %d, sent %d", len(r.Topics), r.Omitted, r.Backlog, r.Sent)
 	}
-	for i, want := range []string{"refused", "backing off", "connected"} {
+	for i, want := range []api.State{"refused", "backing off", "connected"} {
 		if r.Topics[i].State != want {
 			t.Errorf("topic %d is %s, want %s", i, r.Topics[i].State, want)
 		}
@@ -45,8 +46,8 @@ func TestReportNamesTheWorst(t *testing.T) {
 	if r.Topics[2].BacklogBytes != 297 || r.Topics[99].BacklogBytes != 200 {
 		t.Errorf("backlogs from %d to %d", r.Topics[2].BacklogBytes, r.Topics[99].BacklogBytes)
 	}
-	few := reportOf(statusOf(3), time.Now())
-	if len(few.Topics) != 3 || few.Left != 0 || few.Topics[0].Topic != "persistent://public/a/t0" {
+	few := new(statusOf(3)).Report(maxUplinkTopics)
+	if len(few.Topics) != 3 || few.Omitted != 0 || few.Topics[0].Topic != "persistent://public/a/t0" {
 		t.Errorf("of three: %+v", few)
 	}
 }
@@ -54,7 +55,7 @@ func TestReportNamesTheWorst(t *testing.T) {
 // What is missing is said with its reason, and whether the cloud knows.
 func TestReportOfWhatIsMissing(t *testing.T) {
 	st := statusOf(3)
-	if r := reportOf(st, time.Now()); r.Missing != nil {
+	if r := st.Report(maxUplinkTopics); r.Missing != nil {
 		t.Errorf("%+v", r.Missing)
 	}
 	st.Topics[0].Missing[edge.DropFull], st.Topics[1].Missing[edge.DropFull], st.Topics[1].Missing[edge.DropAge] = 3, 4, 1
@@ -68,7 +69,7 @@ func TestReportOfWhatIsMissing(t *testing.T) {
 	} {
 		st.Topics[1].Gaps, st.Untold = c.gaps, c.untold
 		var out strings.Builder
-		screen{&out}.missing(reportOf(st, time.Now()).Missing)
+		screen{&out}.missing(st.Report(maxUplinkTopics).Missing)
 		if !strings.HasSuffix(out.String(), c.want) {
 			t.Errorf("%q, want %q", out.String(), c.want)
 		}
@@ -136,20 +137,20 @@ func gathered(t *testing.T, st uplink.Status) map[string]bool {
 func TestUplinkOnTheScreen(t *testing.T) {
 	since := time.Date(2026, 12, 24, 10, 0, 0, 0, time.UTC)
 	st := statusOf(2)
-	st.State, st.Reason, st.Since, st.URL = uplink.Waiting, "the month's budget is used up", since, "pulsar://cloud"
-	st.Topics[0] = uplink.TopicStatus{
-		Topic: "t", Target: "u", State: uplink.Connected, Backlog: 10, BacklogBytes: 60 << 10, Rate: 1 << 10, OldestAge: 2 * time.Hour, Sent: 7, Duplicates: 3, Parked: 1,
-	}
+	st.State, st.Reason, st.Since, st.URL = api.Waiting, "the month's budget is used up", since, "pulsar://cloud"
+	st.Topics[0] = uplink.TopicStatus{TopicStatus: api.TopicStatus{
+		Topic: "t", Target: "u", State: api.Connected, Backlog: 10, BacklogBytes: 60 << 10, Rate: 1 << 10, OldestAge: 7200, Sent: 7, Duplicates: 3, Parked: 1,
+	}}
 	st.Topics[1].Reason = "no such namespace"
-	st.Tariff = uplink.TariffStatus{Budget: 100 << 20, Spent: 99 << 20, Ends: since.AddDate(0, 0, 8), Later: 5 << 20}
+	st.Tariff = api.DataCapStatus{Budget: 100 << 20, Spent: 99 << 20, Ends: since.AddDate(0, 0, 8), Later: 5 << 20}
 	show := func(wants ...string) {
 		t.Helper()
-		raw, err := json.Marshal(reportOf(st, since))
-		if err != nil {
+		var r api.Status
+		if err := json.Unmarshal(marshal(t, st.Report(maxUplinkTopics)), &r); err != nil {
 			t.Fatal(err)
 		}
 		var out bytes.Buffer
-		screen{&out}.uplink(raw)
+		screen{&out}.uplink(&r)
 		for _, want := range wants {
 			if !strings.Contains(out.String(), want) {
 				t.Errorf("lacks %q:\n%s", want, out.String())
@@ -161,6 +162,6 @@ func TestUplinkOnTheScreen(t *testing.T) {
 		"10 confirmed since the start, 3 more there already, 1 parked\n",
 		"99.0 MiB of the month's 100.0 MiB are used, the next begins on 2027-01-01; about 5.0 MiB of what waits are for that one\n",
 		"t -> u: connected, 10 messages waiting", "  no such namespace\n")
-	st.State, st.Reason, st.Last = uplink.Connected, "", uplink.Trouble{At: since, Topic: "t", Reason: "the cloud cannot be reached"}
+	st.State, st.Reason, st.Last = api.Connected, "", uplink.Trouble{At: since, Topic: "t", Reason: "the cloud cannot be reached"}
 	show("well again; last trouble at 2026-12-24T10:00:00Z, t: the cloud cannot be reached\n")
 }

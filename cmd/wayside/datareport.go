@@ -19,34 +19,19 @@ const (
 	paceAfter = 10 * time.Minute
 )
 
-// dataReport is what status says of the data directory.
-type dataReport struct {
-	EdgeID     string   `json:"edgeId"`
-	Path       string   `json:"path"`
-	FileSystem string   `json:"fileSystem"`
-	Free       int64    `json:"free"`
-	Volume     int64    `json:"volume"`                  // bytes of the whole file system
-	Written    int64    `json:"written,omitempty"`       // bytes written to its device since the machine's start, by all programs
-	UpSeconds  int64    `json:"machineSeconds"`          // since then
-	PerDay     int64    `json:"writtenPerDay,omitempty"` // at that pace, 0 if it is not known yet
-	Endurance  int64    `json:"endurance"`               // bytes that the device bears
-	Years      float64  `json:"flashYears,omitempty"`    // that a new one lasts at that pace
-	Warnings   []string `json:"warnings"`
-}
-
-func (b *server) reportData() dataReport {
+func (b *server) reportData() admin.DataDirStatus {
 	now := b.data
 	// What cannot be asked any more stays as it was at the start.
 	if err := now.statFileSystem(now.path); err != nil {
 		now = b.data
 	}
-	r := dataReport{EdgeID: b.edgeID, Path: now.path, FileSystem: now.fileSystem, Free: now.free, Volume: now.volume, Warnings: now.warnings()}
-	r.forecast(writtenTo(now.path), sinceBoot(), b.Storage.Endurance)
+	r := admin.DataDirStatus{EdgeID: b.edgeID, Path: now.path, FileSystem: now.fileSystem, Free: now.free, Volume: now.volume, Warnings: now.warnings()}
+	forecastWear(&r, writtenTo(now.path), sinceBoot(), b.Storage.Endurance)
 	return r
 }
 
-// forecast guesses the endurance where it is 0.
-func (r *dataReport) forecast(written int64, up time.Duration, endurance int64) {
+// forecastWear guesses the endurance where it is 0.
+func forecastWear(r *admin.DataDirStatus, written int64, up time.Duration, endurance int64) {
 	r.Written, r.UpSeconds, r.Endurance = written, int64(up.Seconds()), cmp.Or(endurance, r.Volume*cardWritings)
 	if written > 0 && up >= paceAfter {
 		perDay := float64(written) * 24 / up.Hours()
@@ -54,7 +39,7 @@ func (r *dataReport) forecast(written int64, up time.Duration, endurance int64) 
 	}
 }
 
-func (r *dataReport) flashLife() string {
+func flashLife(r *admin.DataDirStatus) string {
 	lasts := fmt.Sprintf("%.1f years", r.Years)
 	if r.Years >= 20 {
 		lasts = "over 20 years"

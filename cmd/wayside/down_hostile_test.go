@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"wayside/uplink/api"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
@@ -101,7 +102,7 @@ func TestBuiltDownlinkStaysWithinMemoryLimit(t *testing.T) {
 	publish(meta, batch)
 
 	p, peak := launch(t, t.TempDir(), downlinkFrom(cloud)...), 0.0
-	var r uplinkReport
+	var r api.Status
 	for deadline := time.Now().Add(5 * patience); len(r.Downlinks) == 0 || r.Downlinks[0].Received < 250_015; {
 		if time.Now().After(deadline) {
 			t.Fatalf("status: %+v", r.Downlinks)
@@ -110,7 +111,7 @@ func TestBuiltDownlinkStaysWithinMemoryLimit(t *testing.T) {
 			peak = max(peak, p.memory())
 			time.Sleep(2 * time.Millisecond)
 		}
-		var status struct{ Sections struct{ Uplink uplinkReport } }
+		var status struct{ Sections struct{ Uplink api.Status } }
 		if err := json.Unmarshal([]byte(command(t, "", "status", "--json", "--admin", p.admin).stdout), &status); err != nil {
 			t.Fatal(err)
 		}

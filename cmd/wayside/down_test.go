@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"wayside/uplink"
+	"wayside/uplink/api"
 )
 
 // One broker brings down what is published on another that plays the cloud, also what was
@@ -26,7 +26,7 @@ func TestDownlink(t *testing.T) {
 		t.Errorf("start line %v", line)
 	}
 	command(t, "", "consume", "pump-7-settings", "--url", e.url, "-s", "me", "--from", "earliest", "-n", "2").want(t, exitDone, "1\n2\n", "")
-	var r uplinkReport
+	var r api.Status
 	for late := time.Now().Add(patience); time.Now().Before(late); { // it is counted behind its receipt
 		if section(t, e, "uplink", &r); len(r.Downlinks) == 1 && r.Downlinks[0].Received == 2 {
 			break
@@ -87,7 +87,7 @@ func TestDownlinkConfig(t *testing.T) {
 
 func TestDownlinkMetrics(t *testing.T) {
 	st := statusOf(2)
-	st.Downlinks = []uplink.DownlinkStatus{{From: "persistent://a/b/c", To: "persistent://d/e/f", State: uplink.Connected, Received: 7}}
+	st.Downlinks = []api.DownlinkStatus{{From: "persistent://a/b/c", To: "persistent://d/e/f", State: api.Connected, Received: 7}}
 	all := gathered(t, st)
 	for _, want := range []string{
 		"wayside_downlink_received_total cluster=standalone from=persistent://a/b/c remote_cluster=cloud topic=persistent://d/e/f 7",

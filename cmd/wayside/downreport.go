@@ -5,44 +5,8 @@ import (
 
 	"wayside/edge/admin"
 	"wayside/uplink"
+	"wayside/uplink/api"
 )
-
-// downReport is what status says of a downlink.
-type downReport struct {
-	From          string  `json:"from"`
-	To            string  `json:"to"`
-	Subscription  string  `json:"subscription"`
-	State         string  `json:"state"`
-	Since         string  `json:"since,omitempty"` // RFC 3339
-	RetrySeconds  float64 `json:"retrySeconds,omitempty"`
-	Reason        string  `json:"reason,omitempty"`
-	Received      int64   `json:"received"` // messages stored here since the start
-	ReceivedBytes int64   `json:"receivedBytes"`
-	Duplicates    int64   `json:"duplicates"` // came again and were here already
-	Own           int64   `json:"own"`        // sent up by this edge, not taken down
-	Parked        int64   `json:"parked"`
-	ParkedReason  string  `json:"parkedReason,omitempty"` // of the latest dead letter
-	WithoutSchema int64   `json:"withoutSchema"`          // stored without a schema version that the cloud does not have
-	Reconnects    int64   `json:"reconnects"`
-	LastReceived  string  `json:"lastReceived,omitempty"` // RFC 3339
-}
-
-func downReports(all []uplink.DownlinkStatus, now time.Time) []downReport {
-	list := []downReport{}
-	for i := range all {
-		d := &all[i]
-		r := downReport{
-			From: d.From, To: d.To, Subscription: d.Subscription, State: string(d.State), Reason: d.Reason,
-			Received: d.Received, ReceivedBytes: d.ReceivedBytes, Duplicates: d.Duplicates, Own: d.Own, Parked: d.Parked, Reconnects: d.Reconnects,
-			ParkedReason: d.ParkedReason, WithoutSchema: d.WithoutSchema, Since: stamp(d.Since), LastReceived: stamp(d.LastReceived),
-		}
-		if left := d.Until.Sub(now); !d.Until.IsZero() && left > 0 {
-			r.RetrySeconds = left.Seconds()
-		}
-		list = append(list, r)
-	}
-	return list
-}
 
 func stamp(t time.Time) string {
 	if t.IsZero() {
@@ -51,8 +15,8 @@ func stamp(t time.Time) string {
 	return t.UTC().Format(time.RFC3339)
 }
 
-func (d *downReport) describe() string {
-	text := d.State + ", " + count(int(d.Received), "message") + " received since the start"
+func describeDownlink(d *api.DownlinkStatus) string {
+	text := string(d.State) + ", " + count(int(d.Received), "message") + " received since the start"
 	if d.RetrySeconds > 0 {
 		text += ", next try in " + seconds(d.RetrySeconds)
 	}
@@ -74,22 +38,22 @@ func (d *downReport) describe() string {
 // downFamily is one metric of downlinks.
 type downFamily struct {
 	*admin.Family
-	value func(*uplink.DownlinkStatus) float64
+	value func(*api.DownlinkStatus) float64
 }
 
 func downFamilies() []downFamily {
-	family := func(name, help string, counts bool, value func(*uplink.DownlinkStatus) float64) downFamily {
+	family := func(name, help string, counts bool, value func(*api.DownlinkStatus) float64) downFamily {
 		return downFamily{&admin.Family{Name: name, Help: help, Counts: counts, Labels: []string{"from", "remote_cluster", "topic"}}, value}
 	}
 	return []downFamily{
-		family("wayside_downlink_connected", "1 while the cloud topic is being read.", false, func(d *uplink.DownlinkStatus) float64 { return truth(d.State == uplink.Connected) }),
-		family("wayside_downlink_received_total", "Messages from the cloud stored here.", true, func(d *uplink.DownlinkStatus) float64 { return float64(d.Received) }),
-		family("wayside_downlink_received_bytes_total", "Bytes of them.", true, func(d *uplink.DownlinkStatus) float64 { return float64(d.ReceivedBytes) }),
-		family("wayside_downlink_duplicates_total", "Messages that came again and were here already.", true, func(d *uplink.DownlinkStatus) float64 { return float64(d.Duplicates) }),
-		family("wayside_downlink_own_total", "Messages that this edge had sent up, not taken down.", true, func(d *uplink.DownlinkStatus) float64 { return float64(d.Own) }),
-		family("wayside_downlink_dead_letters_total", "Cloud messages and invalid cloud entries that were dead-lettered.", true, func(d *uplink.DownlinkStatus) float64 { return float64(d.Parked) }),
-		family("wayside_downlink_without_schema_total", "Messages stored without their schema version, which the cloud does not have.", true, func(d *uplink.DownlinkStatus) float64 { return float64(d.WithoutSchema) }),
-		family("wayside_downlink_reconnects_total", "Consumers that ended and were opened again.", true, func(d *uplink.DownlinkStatus) float64 { return float64(d.Reconnects) }),
+		family("wayside_downlink_connected", "1 while the cloud topic is being read.", false, func(d *api.DownlinkStatus) float64 { return truth(d.State == api.Connected) }),
+		family("wayside_downlink_received_total", "Messages from the cloud stored here.", true, func(d *api.DownlinkStatus) float64 { return float64(d.Received) }),
+		family("wayside_downlink_received_bytes_total", "Bytes of them.", true, func(d *api.DownlinkStatus) float64 { return float64(d.ReceivedBytes) }),
+		family("wayside_downlink_duplicates_total", "Messages that came again and were here already.", true, func(d *api.DownlinkStatus) float64 { return float64(d.Duplicates) }),
+		family("wayside_downlink_own_total", "Messages that this edge had sent up, not taken down.", true, func(d *api.DownlinkStatus) float64 { return float64(d.Own) }),
+		family("wayside_downlink_dead_letters_total", "Cloud messages and invalid cloud entries that were dead-lettered.", true, func(d *api.DownlinkStatus) float64 { return float64(d.Parked) }),
+		family("wayside_downlink_without_schema_total", "Messages stored without their schema version, which the cloud does not have.", true, func(d *api.DownlinkStatus) float64 { return float64(d.WithoutSchema) }),
+		family("wayside_downlink_reconnects_total", "Consumers that ended and were opened again.", true, func(d *api.DownlinkStatus) float64 { return float64(d.Reconnects) }),
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"wayside/edge/admin"
+	"wayside/uplink/api"
 )
 
 // drainPoll is how often the broker is asked what still waits.
@@ -40,7 +41,7 @@ func (m *Main) uplinkDrainCommand() *cobra.Command {
 			return err
 		}
 		fmt.Fprintln(m.Stdout, "nothing waits for the cloud; wayside uplink dlq list shows what it would not take")
-		for _, text := range last.unmatched() {
+		for _, text := range unmatchedRoutes(last) {
 			fmt.Fprintln(m.Stdout, text)
 		}
 		for _, former := range last.Former {
@@ -50,26 +51,28 @@ func (m *Main) uplinkDrainCommand() *cobra.Command {
 	})
 }
 
-func awaitDrain(ctx context.Context, client *adminClient, bar *progress) (*uplinkReport, error) {
+func awaitDrain(ctx context.Context, client *adminClient, bar *progress) (*api.Status, error) {
 	for most := int64(0); ; pause(ctx, drainPoll) {
 		var s admin.Status
-		var r uplinkReport
-		switch raw, err := client.Status(ctx); {
+		raw, err := client.Status(ctx)
+		decodeErr := json.Unmarshal(raw, &s)
+		r := s.Sections.Uplink
+		switch {
 		case errors.Is(ctx.Err(), context.DeadlineExceeded):
 			return nil, failed(exitFailed, "timed out before the backlog was forwarded", client.URL, "see wayside status")
 		case ctx.Err() != nil:
 			return nil, failed(exitFailed, "stopped waiting", client.URL, "wayside status tells what still waits, and why")
 		case err != nil:
 			return nil, err
-		case json.Unmarshal(raw, &s) != nil || json.Unmarshal(s.Sections["uplink"], &r) != nil:
+		case decodeErr != nil || r == nil:
 			return nil, failed(exitUnreachable, "no status of a Wayside", client.URL, "is this its listen.admin?")
-		case r.State == "off":
+		case r.State == api.Off:
 			return nil, failed(exitFailed, "the broker has no uplink", client.URL, "set uplink.url and uplink.routes")
 		case r.Backlog == 0 && r.Uncounted == 0:
-			return &r, nil
+			return r, nil
 		case r.Backlog == 0 && r.Uncounted == r.Deferred:
 			return nil, failed(exitFailed, "limits.memory has no room to forward "+count(r.Deferred, "topic"), r.URL, "raise limits.memory, or narrow the routes")
-		case r.State == "refused":
+		case r.State == api.Refused:
 			return nil, failed(exitFailed, "uplink is refused", r.URL, r.Reason+"; see to that, then wayside reload")
 		}
 		outlook := r.Reason

@@ -18,6 +18,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge/admin"
+	"wayside/uplink/api"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
@@ -302,9 +303,9 @@ func TestCloudFidelityMatrix(t *testing.T) {
 			}
 		})
 	}
-	var r uplinkReport
+	var r api.Status
 	comes(t, "an empty backlog", func() bool {
-		var status struct{ Sections struct{ Uplink uplinkReport } }
+		var status struct{ Sections struct{ Uplink api.Status } }
 		b.ask("/admin/v2/wayside/status", &status)
 		r = status.Sections.Uplink
 		return r.Backlog == 0 && r.Uncounted == 0

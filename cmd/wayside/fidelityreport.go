@@ -6,26 +6,11 @@ import (
 	"slices"
 	"strings"
 
-	"wayside/uplink"
+	"wayside/uplink/api"
 )
 
-// addFidelity adds the messages of a topic that were not forwarded as published.
-func (r *uplinkReport) addFidelity(t *uplink.TopicStatus) {
-	r.LocalOnly += t.LocalOnly
-	r.Altered += t.Altered
-	for kind, n := range t.AlteredBy {
-		if n == 0 {
-			continue
-		}
-		if r.AlteredBy == nil {
-			r.AlteredBy = map[string]int64{}
-		}
-		r.AlteredBy[uplink.Alteration(kind).String()] += n
-	}
-}
-
-// fidelity prints the totals of addFidelity, if there are any.
-func (w screen) fidelity(r *uplinkReport) {
+// fidelity prints the numbers of messages that were not forwarded as published.
+func (w screen) fidelity(r *api.Status) {
 	if r.Altered > 0 {
 		var kinds []string
 		for _, kind := range slices.Sorted(maps.Keys(r.AlteredBy)) {

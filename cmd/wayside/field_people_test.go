@@ -9,6 +9,7 @@ import (
 
 	"github.com/apache/pulsar-client-go/pulsar"
 
+	"wayside/edge/admin"
 	"wayside/edge/edgetest"
 	"wayside/wire/wiretest"
 )
@@ -94,13 +95,13 @@ func TestFieldUX11AQuotaShowsItself(t *testing.T) {
 }
 
 func TestFlashLife(t *testing.T) {
-	r := dataReport{Volume: 32 << 30}
-	if r.forecast(1<<30, time.Minute, 0); r.PerDay != 0 {
+	r := admin.DataDirStatus{Volume: 32 << 30}
+	if forecastWear(&r, 1<<30, time.Minute, 0); r.PerDay != 0 {
 		t.Error("the writes of a machine's start are taken for its pace")
 	}
 	for endurance, want := range map[int64]string{0: "7.8 TiB lasts 5.5 years", 365 << 32: "1.4 TiB lasts 1.0 years", 100 << 40: "100.0 TiB lasts over 20 years"} {
-		if r.forecast(1<<30, 6*time.Hour, endurance); r.flashLife() != "4.0 GiB written a day by all programs: a card that bears "+want {
-			t.Error(r.flashLife())
+		if forecastWear(&r, 1<<30, 6*time.Hour, endurance); flashLife(&r) != "4.0 GiB written a day by all programs: a card that bears "+want {
+			t.Error(flashLife(&r))
 		}
 	}
 }

@@ -34,7 +34,7 @@ func (b *server) problems() edge.Problems {
 		l.Add("uplink_credentials", edge.SeverityWarning, "%s", text)
 	}
 	for _, f := range st.Former {
-		l.Add("uplink_route_removed", edge.SeverityInfo, "%s", formerText(formerReport(f)))
+		l.Add("uplink_route_removed", edge.SeverityInfo, "%s", formerText(f))
 	}
 	return l
 }

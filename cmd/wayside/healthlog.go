@@ -8,6 +8,7 @@ import (
 
 	"wayside/edge"
 	"wayside/uplink"
+	"wayside/uplink/api"
 )
 
 // outageCodes are the conditions in which the uplink does not forward.
@@ -69,7 +70,7 @@ func (c *conditionLog) trackOutage(ongoing bool, now time.Time) {
 	case c.outageStart.IsZero():
 		c.outageStart = now
 	// A paused or restarting uplink reports no outage either, but has not reached the cloud.
-	case !ongoing && (st.State == uplink.Connected || st.State == uplink.Idle && backlog == 0 && st.Uncounted == 0):
+	case !ongoing && (st.State == api.Connected || st.State == api.Idle && backlog == 0 && st.Uncounted == 0):
 		c.log.Info("uplink recovered", "duration", now.Sub(c.outageStart).Round(time.Second).String(), "backlog", backlog, "peak_backlog", c.peakBacklog)
 		c.outageStart, c.peakBacklog = time.Time{}, 0
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 
 	"wayside/edge/admin"
+	"wayside/uplink/api"
 )
 
 func TestLagsCountMessagesNotBatches(t *testing.T) {
@@ -26,7 +27,7 @@ func TestLagsCountMessagesNotBatches(t *testing.T) {
 	command(t, "", "consume", "t", "-s", "local", "-n", "103", "--url", b.url).want(t, exitDone, anything, "")
 	var s struct {
 		Topics   admin.TopicSummary
-		Sections struct{ Uplink uplinkReport }
+		Sections struct{ Uplink api.Status }
 	}
 	comes(t, "the uplink counts its backlog", func() bool {
 		b.ask(admin.StatusPath, &s)

@@ -3,22 +3,23 @@ package main
 import (
 	"wayside/edge/admin"
 	"wayside/uplink"
+	"wayside/uplink/api"
 )
 
 // linkColumns are the uplink's figures that no topic has: of the link that all share.
 var linkColumns = []struct {
 	name, help string
 	counts     bool
-	value      func(*uplink.TariffStatus) int64
+	value      func(*api.DataCapStatus) int64
 }{
 	{name: "wayside_uplink_wire_bytes_total", help: "Bytes on the wire to and from the cloud, IP headers and what was sent again included.", counts: true,
-		value: func(t *uplink.TariffStatus) int64 { return t.Wire }},
+		value: func(t *api.DataCapStatus) int64 { return t.Wire }},
 	{name: "wayside_uplink_data_cap_bytes", help: "Bytes that may go over the wire in a month, 0 for no bound.",
-		value: func(t *uplink.TariffStatus) int64 { return t.Budget }},
+		value: func(t *api.DataCapStatus) int64 { return t.Budget }},
 	{name: "wayside_uplink_data_cap_spent_bytes", help: "Bytes of the month's budget that are used.",
-		value: func(t *uplink.TariffStatus) int64 { return t.Spent }},
+		value: func(t *api.DataCapStatus) int64 { return t.Spent }},
 	{name: "wayside_uplink_data_cap_later_bytes", help: "Bytes that wait and will not fit into this month's budget, about.",
-		value: func(t *uplink.TariffStatus) int64 { return t.Later }},
+		value: func(t *api.DataCapStatus) int64 { return t.Later }},
 }
 
 // linkMetrics are the families of linkColumns, and the state, whose reason is a label.

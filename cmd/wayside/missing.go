@@ -7,41 +7,11 @@ import (
 	"wayside/edge"
 	"wayside/edge/admin"
 	"wayside/uplink"
+	"wayside/uplink/api"
 )
 
-// missingReport are messages that the cloud will never get.
-type missingReport struct {
-	Messages map[string]int64 `json:"messages"`         // by reason
-	Gaps     int              `json:"gaps"`             // ranges that the cloud is to be told of still
-	Untold   string           `json:"untold,omitempty"` // why it cannot be told
-}
-
-// missingIn adds up what is missing of all topics, nil for nothing.
-func missingIn(st *uplink.Status) *missingReport {
-	r := missingReport{Messages: map[string]int64{}, Untold: st.Untold}
-	for i := range st.Topics {
-		r.Gaps += st.Topics[i].Gaps
-		for why, n := range st.Topics[i].Missing {
-			if n > 0 {
-				r.Messages[edge.DropReason(why).String()] += n
-			}
-		}
-	}
-	for _, d := range st.Deleted {
-		for why, n := range d.Missing {
-			if n > 0 {
-				r.Messages[edge.DropReason(why).String()] += n
-			}
-		}
-	}
-	if len(r.Messages) == 0 {
-		return nil
-	}
-	return &r
-}
-
 // missing shows it, the reasons in their order.
-func (w screen) missing(r *missingReport) {
+func (w screen) missing(r *api.Losses) {
 	if r == nil {
 		return
 	}

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"wayside/edge/admin"
+	"wayside/uplink/api"
 )
 
 // The wrong steps of a newcomer are each answered by something that leads on.
@@ -46,7 +47,7 @@ func TestMisstepsInRoutes(t *testing.T) {
 	status.want(t, exitFailed, "matches no topic", anything)
 	// Each reload is a try, and each try makes the next pause longer: up to minutes.
 	comes(t, "a long pause", func() bool {
-		var s struct{ Sections struct{ Uplink uplinkReport } }
+		var s struct{ Sections struct{ Uplink api.Status } }
 		b.ask(admin.StatusPath, &s)
 		if s.Sections.Uplink.Topics[0].RetrySeconds > 2*patience.Seconds() {
 			return true

@@ -12,8 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"wayside/edge/admin"
-	"wayside/uplink"
+	"wayside/uplink/api"
 )
 
 // parkedFlags choose parked messages.
@@ -49,12 +48,12 @@ func (m *Main) parkedListCommand() *cobra.Command {
 		Args:  onlyFlags,
 	}
 	p.add(c)
-	c.Flags().IntVarP(&p.most, "count", "n", parkedListMost, "`NUMBER` of messages, at most "+strconv.Itoa(uplink.MaxParkedPage))
+	c.Flags().IntVarP(&p.most, "count", "n", parkedListMost, "`NUMBER` of messages, at most "+strconv.Itoa(api.MaxDeadLetterPage))
 	c.Flags().StringVar(&p.from, "from", "", "begin with this `ID`")
 	c.Flags().StringVar(&p.reason, "reason", "", "only those whose reason has this `TEXT`")
 	return m.adminCommand(c, func(ctx context.Context, client *adminClient, _ []string) error {
-		if p.most < 1 || p.most > uplink.MaxParkedPage {
-			return failed(exitUsage, "wrong usage", "-n "+strconv.Itoa(p.most), "write 1 to "+strconv.Itoa(uplink.MaxParkedPage))
+		if p.most < 1 || p.most > api.MaxDeadLetterPage {
+			return failed(exitUsage, "wrong usage", "-n "+strconv.Itoa(p.most), "write 1 to "+strconv.Itoa(api.MaxDeadLetterPage))
 		}
 		page, err := p.page(ctx, client, "", p.from, p.most)
 		if err != nil {
@@ -72,12 +71,12 @@ func (m *Main) parkedListCommand() *cobra.Command {
 	})
 }
 
-func parkedRows(all []admin.ParkedMessage) [][]string {
+func parkedRows(all []api.DeadLetter) [][]string {
 	rows := [][]string{{"ID", "TOPIC", "INDEX", "SIZE", "AGE", "REASON"}}
 	for i := range all {
 		r := &all[i]
 		topic, index := r.Topic, r.Index
-		if r.Down {
+		if r.Downlink {
 			topic = "cloud " + topic
 		}
 		if index == "" {
@@ -89,7 +88,7 @@ func parkedRows(all []admin.ParkedMessage) [][]string {
 }
 
 // page asks for a page.
-func (p *parkedFlags) page(ctx context.Context, client *adminClient, at, from string, most int) (page admin.ParkedPage, err error) {
+func (p *parkedFlags) page(ctx context.Context, client *adminClient, at, from string, most int) (page api.DeadLetterPage, err error) {
 	v := url.Values{}
 	for name, value := range map[string]string{"topic": p.topic, "at": at, "from": from, "reason": p.reason, "n": strconv.Itoa(most)} {
 		if value != "" {
@@ -108,7 +107,7 @@ func (m *Main) parkedShowCommand() *cobra.Command {
 	}
 	p.add(c)
 	return m.adminCommand(c, func(ctx context.Context, client *adminClient, args []string) error {
-		var r admin.ParkedMessage
+		var r api.DeadLetter
 		if err := client.GetUplink(ctx, "parked/show?"+url.Values{"topic": {p.topic}, "id": args}.Encode(), &r); err != nil {
 			return err
 		}
@@ -117,14 +116,14 @@ func (m *Main) parkedShowCommand() *cobra.Command {
 	})
 }
 
-func (m *Main) showParked(r *admin.ParkedMessage) {
-	rows := [][]string{{"id", r.ID}, {"on", r.Parking}, {"from", r.Topic}, {"to", r.Target}, {"index", r.Index}, {"key", r.Key},
-		{"reason", r.Reason}, {"since", r.ParkedAt}}
-	if r.Down {
+func (m *Main) showParked(r *api.DeadLetter) {
+	rows := [][]string{{"id", r.ID}, {"on", r.DeadLetterTopic}, {"from", r.Topic}, {"to", r.Target}, {"index", r.Index}, {"key", r.Key},
+		{"reason", r.Reason}, {"since", r.Time.String()}}
+	if r.Downlink {
 		rows = append(rows, []string{"way", "it came from the cloud, to a local topic"})
 	}
-	if r.Fixed != "" {
-		rows = append(rows, []string{"retry", "not possible: " + r.Fixed})
+	if r.NotRetryable != "" {
+		rows = append(rows, []string{"retry", "not possible: " + r.NotRetryable})
 	}
 	for _, name := range slices.Sorted(maps.Keys(r.Properties)) {
 		rows = append(rows, []string{"property", name + "=" + r.Properties[name]})
@@ -149,13 +148,13 @@ func (m *Main) parkedRetryCommand() *cobra.Command {
 	return m.parkedMany(c, func(ctx context.Context, client *adminClient, topic string, ids []string) (done int, err error) {
 		var errs []error
 		for _, id := range ids {
-			var r admin.ParkedRetry
-			if err := client.PostUplink(ctx, "parked/retry", admin.UplinkRequest{Topic: topic, IDs: []string{id}}, &r); err != nil {
+			var r api.RetryResult
+			if err := client.PostUplink(ctx, "parked/retry", api.Request{Topic: topic, IDs: []string{id}}, &r); err != nil {
 				return done, errors.Join(append(errs, err, errNoMore)...)
 			}
 			if r.Reason != "" {
 				errs = append(errs, failed(exitFailed, "not sent, it stays", id, r.Reason))
-				if r.Hopeless {
+				if r.LinkDown {
 					return done, errors.Join(append(errs, errNoMore)...)
 				}
 				continue
@@ -174,7 +173,7 @@ func (m *Main) parkedDropCommand() *cobra.Command {
 		Example: "  wayside uplink dlq drop 12:0\n  wayside uplink dlq drop --all --topic plant/line/wayside.parked",
 	}
 	return m.parkedMany(c, func(ctx context.Context, client *adminClient, topic string, ids []string) (int, error) {
-		if err := client.PostUplink(ctx, "parked/drop", admin.UplinkRequest{Topic: topic, IDs: ids}, nil); err != nil {
+		if err := client.PostUplink(ctx, "parked/drop", api.Request{Topic: topic, IDs: ids}, nil); err != nil {
 			return 0, errors.Join(err, errNoMore)
 		}
 		return len(ids), nil
@@ -207,7 +206,7 @@ func (m *Main) parkedMany(c *cobra.Command, do func(ctx context.Context, client 
 	}
 	return m.adminCommand(c, func(ctx context.Context, client *adminClient, args []string) error {
 		var errs []error
-		done, page := 0, admin.ParkedPage{}
+		done, page := 0, api.DeadLetterPage{}
 		for first := true; first || page.Next != ""; first = false {
 			groups := map[string][]string{p.topic: args} // ids by parking topic
 			if p.all {
@@ -219,7 +218,7 @@ func (m *Main) parkedMany(c *cobra.Command, do func(ctx context.Context, client 
 				groups = map[string][]string{}
 				for i := range page.Messages {
 					r := &page.Messages[i]
-					groups[r.Parking] = append(groups[r.Parking], r.ID)
+					groups[r.DeadLetterTopic] = append(groups[r.DeadLetterTopic], r.ID)
 				}
 			}
 			n, err := eachGroup(groups, func(topic string, ids []string) (int, error) { return do(ctx, client, topic, ids) })

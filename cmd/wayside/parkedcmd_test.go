@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"wayside/edge/admin"
+	"wayside/uplink/api"
 )
 
 // What is parked, as the uplink writes it, is listed, shown, sent again and dropped.
@@ -78,19 +78,19 @@ func TestRetryOfManyParked(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var answer any
 		switch r.URL.Path {
-		case admin.UplinkPath + "/parked":
-			page := admin.ParkedPage{Messages: []admin.ParkedMessage{{ID: "1:1", Parking: "b"}, {ID: "1:2", Parking: "a"}}, NextTopic: "b", Next: "1:3"}
+		case api.Path + "/parked":
+			page := api.DeadLetterPage{Messages: []api.DeadLetter{{ID: "1:1", DeadLetterTopic: "b"}, {ID: "1:2", DeadLetterTopic: "a"}}, NextTopic: "b", Next: "1:3"}
 			if r.URL.Query().Get("from") == "1:3" && r.URL.Query().Get("at") == "b" {
-				page = admin.ParkedPage{Messages: []admin.ParkedMessage{{ID: "1:3", Parking: "b"}, {ID: "1:4", Parking: "b"}}, NextTopic: "b", Next: "1:5"}
+				page = api.DeadLetterPage{Messages: []api.DeadLetter{{ID: "1:3", DeadLetterTopic: "b"}, {ID: "1:4", DeadLetterTopic: "b"}}, NextTopic: "b", Next: "1:5"}
 			}
 			answer = page
-		case admin.UplinkPath + "/parked/retry":
-			var q admin.UplinkRequest
+		case api.Path + "/parked/retry":
+			var q api.Request
 			if err := json.NewDecoder(r.Body).Decode(&q); err != nil {
 				t.Error(err)
 			}
 			asked += q.Topic + q.IDs[0] + " "
-			answer = map[string]admin.ParkedRetry{"1:1": {Target: "x"}, "1:2": {Reason: "too large"}, "1:3": {Reason: "no link", Hopeless: true}}[q.IDs[0]]
+			answer = map[string]api.RetryResult{"1:1": {Target: "x"}, "1:2": {Reason: "too large"}, "1:3": {Reason: "no link", LinkDown: true}}[q.IDs[0]]
 		}
 		w.Write(marshal(t, answer))
 	}))

@@ -15,14 +15,15 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/admin"
+	"wayside/uplink/api"
 )
 
 // A broker that is not well, or whose uplink the cloud refuses, is degraded: exit 1,
 // with the reasons.
 func TestStatusDegraded(t *testing.T) {
-	refused := uplinkReport{URL: "pulsar://cloud:6650", EdgeID: "pump-7", State: "refused", Reason: "the token is not accepted", Topics: []uplinkTopic{
+	refused := api.Status{URL: "pulsar://cloud:6650", EdgeID: "pump-7", State: "refused", Reason: "the token is not accepted", Topics: []api.TopicStatus{
 		{Topic: "persistent://a/b/c", Target: "persistent://a/b/d", State: "refused", Backlog: 3, OldestAge: 7200, Rate: 2048, BacklogBytes: 4096, Drain: 2, RetrySeconds: 12, Parked: 1},
-	}, Left: 4}
+	}, Omitted: 4}
 	degraded := func(reasons ...string) (s admin.Status) {
 		for _, r := range reasons {
 			s.Problems.Add("code", edge.SeverityWarning, "%s", r)
@@ -30,21 +31,21 @@ func TestStatusDegraded(t *testing.T) {
 		s.Reasons = reasons
 		return s
 	}
-	full := dataReport{Path: "/data", FileSystem: "tmpfs", Warnings: []string{"everything is lost"}}
+	full := admin.DataDirStatus{Path: "/data", FileSystem: "tmpfs", Warnings: []string{"everything is lost"}}
 	for _, c := range []struct {
 		status         admin.Status
-		uplink         uplinkReport
+		uplink         api.Status
 		stdout, stderr string
 	}{
-		{degraded("disk failed", "quota reached"), uplinkReport{State: "off"}, "health   DEGRADED\n         WARNING code: disk failed\n         WARNING code: quota reached\n", "disk failed; quota reached\n"},
+		{degraded("disk failed", "quota reached"), api.Status{State: "off"}, "health   DEGRADED\n         WARNING code: disk failed\n         WARNING code: quota reached\n", "disk failed; quota reached\n"},
 		{
 			degraded("uplink is refused: the token is not accepted"), refused,
 			"persistent://a/b/c -> persistent://a/b/d: refused, 3 messages waiting, the oldest for 2h0m0s, 2.0 KiB/s, done in 2s, next try in 12s, 1 message parked\n         and 4 topics more\n",
 			"uplink is refused: the token is not accepted\n",
 		},
-		{degraded("x"), uplinkReport{State: "off"}, "data     /data on tmpfs, 0 B free\n         WARNING: everything is lost\n", "x\n"},
+		{degraded("x"), api.Status{State: "off"}, "data     /data on tmpfs, 0 B free\n         WARNING: everything is lost\n", "x\n"},
 	} {
-		c.status.Sections = map[string]json.RawMessage{"uplink": marshal(t, c.uplink), "data": marshal(t, full)}
+		c.status.Sections = admin.Sections{Uplink: &c.uplink, Data: &full}
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if r.URL.Path != admin.StatusPath {
 				http.NotFound(w, r)

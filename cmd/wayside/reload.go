@@ -6,13 +6,13 @@ import (
 	"reflect"
 	"strings"
 
-	"wayside/edge/admin"
+	"wayside/uplink/api"
 )
 
 // reload applies what can be changed while running and says what needs a restart. A
 // configuration with errors changes nothing.
-func (b *server) reload(s settings, err error) (admin.UplinkReload, error) {
-	r := admin.UplinkReload{Waiting: []string{}}
+func (b *server) reload(s settings, err error) (api.ReloadResult, error) {
+	r := api.ReloadResult{Waiting: []string{}}
 	if err == nil {
 		err = b.reloadUplink(&s.Config)
 	}

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"wayside/edge/admin"
+	"wayside/uplink/api"
 )
 
 // The whole way in one process: publish, restart, consume what was acknowledged to the
@@ -246,7 +247,7 @@ func edgeIDOf(t *testing.T, dir string, args ...string) string {
 	t.Helper()
 	b := serve(t, dir, args...)
 	defer b.end()
-	var data dataReport
+	var data admin.DataDirStatus
 	section(t, b, "data", &data)
 	return data.EdgeID
 }
@@ -256,7 +257,7 @@ func section(t *testing.T, b *testBroker, name string, to any) {
 	t.Helper()
 	o := command(t, "", "status", "--json", "--admin", b.admin)
 	o.want(t, exitDone, anything, "")
-	var s admin.Status
+	var s struct{ Sections map[string]json.RawMessage }
 	if err := json.Unmarshal([]byte(o.stdout), &s); err != nil {
 		t.Fatal(err)
 	}
@@ -333,7 +334,7 @@ func TestReloadRoutes(t *testing.T) {
 	b.logged("configuration reloaded")
 	command(t, "", "produce", "b", "--url", b.url, "-m", "1").want(t, exitDone, "1 confirmed", "")
 	command(t, "", "consume", "arrived", "--url", cloud.url, "-s", "check", "--from", "earliest", "-n", "1").want(t, exitDone, "1\n", "")
-	var r uplinkReport
+	var r api.Status
 	if section(t, b, "uplink", &r); r.Routes != 2 {
 		t.Errorf("status says %+v", r)
 	}

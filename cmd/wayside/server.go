@@ -294,7 +294,7 @@ func (b *server) startAdmin(clients *pulsar.Server) error {
 	o.Backups = b.startBackups()
 	o.Uplink, o.Authenticator = &uplinkControl{b}, b.doorway.login
 	o.Health = b.health
-	o.Sections = map[string]func() any{"data": func() any { return b.reportData() }, "uplink": b.reportUplink}
+	o.Sections = func() admin.Sections { return admin.Sections{Data: new(b.reportData()), Uplink: b.reportUplink()} }
 	o.Collectors = append(o.Collectors, b.certificateCollector(), b.dataCollector())
 	if b.uplink != nil {
 		o.Collectors = append(o.Collectors, newUplinkMetrics(b.uplink.Status))

@@ -64,7 +64,7 @@ func (m *Main) status(ctx context.Context, client *adminClient, asJSON bool) err
 		w.Writer = io.Discard
 	}
 	w.show(url, &s)
-	w.uplink(s.Sections["uplink"])
+	w.uplink(s.Sections.Uplink)
 	if !s.Healthy {
 		return failed(exitFailed, "broker is degraded", url, strings.Join(s.Reasons, "; "))
 	}
@@ -118,12 +118,11 @@ func (w screen) show(url string, s *admin.Status) {
 	if n := s.Memory.EvictedProducerNames; n > 0 {
 		w.line("", "%s evicted from deduplication", count(int(n), "unused producer name"))
 	}
-	w.data(s.Sections["data"])
+	w.data(s.Sections.Data)
 }
 
-func (w screen) data(raw json.RawMessage) {
-	var d dataReport
-	if raw == nil || json.Unmarshal(raw, &d) != nil {
+func (w screen) data(d *admin.DataDirStatus) {
+	if d == nil {
 		return
 	}
 	w.line("data", "%s on %s, %s free", d.Path, d.FileSystem, roughSize(d.Free))
@@ -131,7 +130,7 @@ func (w screen) data(raw json.RawMessage) {
 		w.line("", "WARNING: %s", warning)
 	}
 	if d.PerDay > 0 {
-		w.line("flash", "%s", d.flashLife())
+		w.line("flash", "%s", flashLife(d))
 	}
 }
 

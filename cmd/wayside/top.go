@@ -76,7 +76,6 @@ type look struct {
 	url  string
 	at   time.Time
 	s    admin.Status
-	up   uplinkReport
 	gone string // why there is no newer one
 }
 
@@ -86,10 +85,7 @@ func takeLook(ctx context.Context, client *adminClient) (*look, error) {
 		return nil, err
 	}
 	l := &look{url: client.URL, at: time.Now()}
-	if err = json.Unmarshal(raw, &l.s); err == nil && l.s.Sections["uplink"] != nil {
-		err = json.Unmarshal(l.s.Sections["uplink"], &l.up)
-	}
-	if err != nil {
+	if err := json.Unmarshal(raw, &l.s); err != nil {
 		return nil, failed(exitUnreachable, "no status of a Wayside", client.URL, err.Error())
 	}
 	return l, nil
@@ -108,9 +104,9 @@ func (l *look) lines(before *look, width, height int) []string {
 	w.line("out", "%s", l.rate(before, func(t *admin.TopicSummary) (int64, int64) { return t.MessagesOut, t.BytesOut }))
 	w.clients(l.s.Topics)
 	w.disk(l.s.Disk)
-	if l.up.State != "" {
-		w.uplinkHead(&l.up)
-		for _, text := range tariffTexts(&l.up.Tariff) {
+	if up := l.s.Sections.Uplink; up != nil {
+		w.uplinkHead(up)
+		for _, text := range tariffTexts(&up.Tariff) {
 			w.line("", "%s", text)
 		}
 	}

@@ -8,7 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"wayside/edge/admin"
+	"wayside/uplink/api"
 )
 
 // uplinkCommand is the group of what controls a running uplink.
@@ -74,7 +74,7 @@ func (m *Main) uplinkPauseCommand(what string) *cobra.Command {
 		if len(args) == 1 && args[0] != "" {
 			route, name = args[0], "route "+args[0]
 		}
-		if err := client.PostUplink(ctx, what, admin.UplinkRequest{Route: route}, nil); err != nil {
+		if err := client.PostUplink(ctx, what, api.Request{Route: route}, nil); err != nil {
 			return err
 		}
 		fmt.Fprintf(m.Stdout, "%s: %sd\n", name, what)
@@ -101,7 +101,7 @@ func (m *Main) uplinkRateCommand() *cobra.Command {
 				return failed(exitUsage, "wrong usage", args[0], err.Error())
 			}
 		}
-		if err := client.PostUplink(ctx, "rate", admin.UplinkRequest{Rate: &limit}, nil); err != nil {
+		if err := client.PostUplink(ctx, "rate", api.Request{Rate: &limit}, nil); err != nil {
 			return err
 		}
 		text := "no limit"
@@ -121,8 +121,8 @@ func (m *Main) reloadCommand() *cobra.Command {
 		Args:  onlyFlags,
 	}
 	return m.adminCommand(c, func(ctx context.Context, client *adminClient, _ []string) error {
-		var r admin.UplinkReload
-		if err := client.PostUplink(ctx, "reload", admin.UplinkRequest{}, &r); err != nil {
+		var r api.ReloadResult
+		if err := client.PostUplink(ctx, "reload", api.Request{}, &r); err != nil {
 			return err
 		}
 		fmt.Fprintf(m.Stdout, "%s: reloaded\n", r.From)
@@ -144,7 +144,7 @@ func (m *Main) clockTrustCommand() *cobra.Command {
 		Args:  onlyFlags,
 	}
 	return m.adminCommand(c, func(ctx context.Context, client *adminClient, _ []string) error {
-		if err := client.PostUplink(ctx, "trust-clock", admin.UplinkRequest{}, nil); err != nil {
+		if err := client.PostUplink(ctx, "trust-clock", api.Request{}, nil); err != nil {
 			return err
 		}
 		fmt.Fprintln(m.Stdout, "the clock is believed")
@@ -160,7 +160,7 @@ func (m *Main) uplinkRoutesCommand() *cobra.Command {
 	}
 	c.AddCommand(m.routesDeleteCommand())
 	return m.adminCommand(c, func(ctx context.Context, client *adminClient, _ []string) error {
-		var r admin.UplinkRoutes
+		var r api.Routes
 		if err := client.GetUplink(ctx, "routes", &r); err != nil {
 			return err
 		}
@@ -187,8 +187,8 @@ func (m *Main) routesDeleteCommand() *cobra.Command {
 		Args: exactlyOne("ROUTE"),
 	}
 	return m.adminCommand(c, func(ctx context.Context, client *adminClient, args []string) error {
-		var r admin.UplinkFormer
-		if err := client.PostUplink(ctx, "forget", admin.UplinkRequest{Route: args[0]}, &r); err != nil {
+		var r api.OrphanedRoute
+		if err := client.PostUplink(ctx, "forget", api.Request{Route: args[0]}, &r); err != nil {
 			return err
 		}
 		fmt.Fprintf(m.Stdout, "route %s: forgotten, with %s (%s) in %s\n", r.Name, count(int(r.Messages), "message"), roughSize(r.Bytes), count(r.Topics, "topic"))

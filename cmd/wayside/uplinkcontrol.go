@@ -7,6 +7,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/admin"
 	"wayside/uplink"
+	"wayside/uplink/api"
 )
 
 // uplinkControl carries out what a person asks of the running uplink. It is admin.Uplink.
@@ -14,7 +15,7 @@ type uplinkControl struct{ b *server }
 
 // reloaded is what a reload did, or why it changed nothing.
 type reloaded struct {
-	done admin.UplinkReload
+	done api.ReloadResult
 	err  error
 }
 
@@ -39,23 +40,23 @@ func answered(err error) error {
 }
 
 // Routes implements admin.Uplink.
-func (k *uplinkControl) Routes() (r admin.UplinkRoutes, err error) {
+func (k *uplinkControl) Routes() (r api.Routes, err error) {
 	u, err := k.up()
 	if err != nil {
 		return r, err
 	}
 	st := u.Status()
-	return admin.UplinkRoutes{RateLimit: st.RateLimit, Tariff: tariffReport(&st.Tariff), Routes: routeReports(st.Routes), Former: formerReports(st.Former)}, nil
+	return api.Routes{RateLimit: st.RateLimit, Tariff: st.Tariff, Routes: st.Routes, Former: st.Former}, nil
 }
 
 // Forget implements admin.Uplink.
-func (k *uplinkControl) Forget(ctx context.Context, route string) (r admin.UplinkFormer, err error) {
+func (k *uplinkControl) Forget(ctx context.Context, route string) (r api.OrphanedRoute, err error) {
 	u, err := k.up()
 	if err != nil {
 		return r, err
 	}
 	f, err := u.Forget(ctx, route)
-	return formerReport(f), answered(err)
+	return f, answered(err)
 }
 
 // Pause implements admin.Uplink.
@@ -89,18 +90,18 @@ func (k *uplinkControl) SetRate(bytesPerSecond int64) error {
 
 // Reload implements admin.Uplink: the goroutine that has the configuration does it, as on
 // SIGHUP.
-func (k *uplinkControl) Reload(ctx context.Context) (admin.UplinkReload, error) {
+func (k *uplinkControl) Reload(ctx context.Context) (api.ReloadResult, error) {
 	answer := make(chan reloaded, 1)
 	select {
 	case k.b.reloads <- answer:
 	case <-k.b.leaving:
-		return admin.UplinkReload{}, admin.Refuse("the broker is stopping")
+		return api.ReloadResult{}, admin.Refuse("the broker is stopping")
 	case <-ctx.Done():
-		return admin.UplinkReload{}, ctx.Err()
+		return api.ReloadResult{}, ctx.Err()
 	}
 	r := <-answer
 	if r.err != nil {
-		r.done.Problems = linesOf(r.err)
+		return r.done, admin.Unprocessable(linesOf(r.err))
 	}
 	return r.done, nil
 }

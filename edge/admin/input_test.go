@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"wayside/edge/broker"
+	"wayside/uplink/api"
 )
 
 const (
@@ -22,9 +23,9 @@ func TestMisunderstoodBodiesAreRefused(t *testing.T) {
 	for _, c := range [][2]string{
 		{publish, `{"celsius":21.5}`}, {publish, `{}`}, {publish, `{"payload":null}`}, {publish, `{"key":"k"}`},
 		{publish, `{"payload":"x","properties":{"a":"b"}}`}, {publish, `{"payload":{"celsius":21.5}}`}, {publish, "{\"payload\":\"\xff\"}"},
-		{UplinkPath + "/pause", `{"name":"a"}`}, {UplinkPath + "/pause", `{"topic":"a"}`},
-		{UplinkPath + "/rate", `{"limit":5}`}, {UplinkPath + "/rate", `{"route":"a","rate":5}`}, {UplinkPath + "/rate", ``},
-		{UplinkPath + "/parked/drop", `{"id":"1:2"}`}, {BackupPath, `{"to":"/x","limit":5}`},
+		{api.Path + "/pause", `{"name":"a"}`}, {api.Path + "/pause", `{"topic":"a"}`},
+		{api.Path + "/rate", `{"limit":5}`}, {api.Path + "/rate", `{"route":"a","rate":5}`}, {api.Path + "/rate", ``},
+		{api.Path + "/parked/drop", `{"id":"1:2"}`}, {BackupPath, `{"to":"/x","limit":5}`},
 		{defaultNamespace + "/retention", `{"minutes":5,"size":5}`}, {someTopic + "/publishRate", `{"rate":5}`},
 		{someTopic + "/subscription/s/resetcursor", `{"ledger":1,"entry":2}`}, {someTopic + "/subscription/s/expireMessages", `{"seconds":5}`},
 	} {

@@ -64,14 +64,13 @@ type Options struct {
 
 	// Clients is the number of connected Pulsar clients now, nil if nobody counts.
 	Clients func() int
-	// Sections are further parts of the status by name, as values that encoding/json
-	// can write. They are called for every request, from any goroutine.
-	Sections map[string]func() any
+	// Sections supplies the optional parts of the status. It may be nil, and is called concurrently.
+	Sections func() Sections
 	// Health supplies the problems that decide health. If it is nil, the broker's own are used.
 	Health HealthSource
 	// Backups makes backups of the store; nil if there are none to be had.
 	Backups Backups
-	// Uplink is controlled under UplinkPath; nil if nobody carries that out.
+	// Uplink is controlled under api.Path; nil if nobody carries that out.
 	Uplink Uplink
 	// Collectors are further metrics. Their names begin with wayside_, or are Pulsar's.
 	Collectors []Collector

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"math"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -19,6 +20,7 @@ import (
 
 	"wayside/edge/broker"
 	"wayside/edge/listener"
+	"wayside/uplink/api"
 )
 
 // serve runs a server on a port of its own until the test ends, and returns its URL.
@@ -317,7 +319,7 @@ func TestWhatIsLogged(t *testing.T) {
 	log := &logged{}
 	server, _ := newServer(t, func(o *Options, _ *broker.Options) {
 		o.Logger = slog.New(log)
-		o.Sections = map[string]func() any{"odd": func() any { return func() {} }}
+		o.Sections = func() Sections { return Sections{Uplink: &api.Status{Rate: math.NaN()}} } // not encodable
 	})
 	ask(server, http.MethodGet, "/admin/v2/tenants", "", "")
 	ask(server, http.MethodGet, "/admin/v2/tenants/nobody", "", "")

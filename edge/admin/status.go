@@ -2,8 +2,6 @@ package admin
 
 import (
 	"cmp"
-	"encoding/json"
-	"fmt"
 	"net/http"
 	"runtime/metrics"
 	"slices"
@@ -12,6 +10,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/memory"
+	"wayside/uplink/api"
 )
 
 // StatusPath is where a Status is read with GET.
@@ -31,8 +30,28 @@ type Status struct {
 	Disk   DiskSummary  `json:"disk"`
 	Memory MemoryReport `json:"memory"`
 
-	// Sections are what other parts of the program add, by name: "uplink" if there is one.
-	Sections map[string]json.RawMessage `json:"sections,omitempty"`
+	Sections Sections `json:"sections,omitzero"`
+}
+
+// Sections are the parts of a Status that come from outside the broker core.
+type Sections struct {
+	Data   *DataDirStatus `json:"data,omitempty"`
+	Uplink *api.Status    `json:"uplink,omitempty"`
+}
+
+// DataDirStatus describes the data directory and the wear of its storage device. Sizes are in bytes.
+type DataDirStatus struct {
+	EdgeID     string   `json:"edgeId"`
+	Path       string   `json:"path"`
+	FileSystem string   `json:"fileSystem"`
+	Free       int64    `json:"free"`
+	Volume     int64    `json:"volume"`                  // size of the file system
+	Written    int64    `json:"written,omitempty"`       // to the device since boot, by all programs
+	UpSeconds  int64    `json:"machineSeconds"`          // time since boot
+	PerDay     int64    `json:"writtenPerDay,omitempty"` // average since boot; 0 if not known yet
+	Endurance  int64    `json:"endurance"`               // total writes that the device is rated for
+	Years      float64  `json:"flashYears,omitempty"`    // expected life of a new device at PerDay
+	Warnings   []string `json:"warnings"`
 }
 
 // TopicSummary tells of all topics, and of those with the largest backlog by name.
@@ -104,12 +123,11 @@ type ShareReport struct {
 }
 
 func (s *Server) statusRoutes() {
-	s.handle("GET "+StatusPath, func(*http.Request) (any, error) { return s.Status() })
+	s.handle("GET "+StatusPath, func(*http.Request) (any, error) { return s.Status(), nil })
 }
 
-// Status takes the snapshot that StatusPath answers. It fails when a section cannot be
-// written as JSON.
-func (s *Server) Status() (Status, error) {
+// Status takes the snapshot that StatusPath answers.
+func (s *Server) Status() Status {
 	stats := s.broker.Stats()
 	status := Status{
 		Version:       s.opts.Version,
@@ -123,17 +141,10 @@ func (s *Server) Status() (Status, error) {
 		Memory:        s.memoryReport(),
 	}
 	status.Memory.EvictedProducerNames = stats.EvictedProducerNames
-	for name, section := range s.opts.Sections {
-		raw, err := encode(section())
-		if err != nil {
-			return Status{}, fmt.Errorf("write section %s of the status: %w", name, err)
-		}
-		if status.Sections == nil {
-			status.Sections = map[string]json.RawMessage{}
-		}
-		status.Sections[name] = raw
+	if s.opts.Sections != nil {
+		status.Sections = s.opts.Sections()
 	}
-	return status, nil
+	return status
 }
 
 func (s *Server) topicSummary(stats broker.BrokerStats) TopicSummary {

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"math"
 	"net/http"
 	"strings"
 	"testing"
@@ -11,16 +12,14 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/uplink/api"
 )
 
 func TestStatus(t *testing.T) {
-	type uplink struct {
-		State string `json:"state"`
-	}
 	server, _ := newServer(t, func(o *Options, _ *broker.Options) {
 		o.Version, o.StatusTopics = "1.2.3", 2
 		o.Clock = func() time.Time { return time.Date(2026, 11, 30, 8, 0, 0, 0, time.UTC) }
-		o.Sections = map[string]func() any{"uplink": func() any { return uplink{"connected"} }}
+		o.Sections = func() Sections { return Sections{Uplink: &api.Status{State: api.Connected}} }
 	})
 	for i, name := range []string{"small", "large", "middle", "none"} {
 		topic := open(t, server, "persistent://public/default/"+name)
@@ -32,9 +31,8 @@ func TestStatus(t *testing.T) {
 	if err := json.Unmarshal(answerOf(t, server, StatusPath), &got); err != nil {
 		t.Fatal(err)
 	}
-	var section uplink
-	if err := json.Unmarshal(got.Sections["uplink"], &section); err != nil || section.State != "connected" {
-		t.Errorf("section is %s, %v", got.Sections["uplink"], err)
+	if up := got.Sections.Uplink; up == nil || up.State != api.Connected {
+		t.Errorf("uplink section = %+v, want state connected", up)
 	}
 	if got.Version != "1.2.3" || got.Time != "2026-11-30T08:00:00Z" || !got.Healthy || got.Reasons == nil || len(got.Reasons) != 0 {
 		t.Errorf("head is wrong: %+v", got)
@@ -63,7 +61,7 @@ func TestStatus(t *testing.T) {
 
 func TestStatusWithBadSection(t *testing.T) {
 	server, _ := newServer(t, func(o *Options, _ *broker.Options) {
-		o.Sections = map[string]func() any{"odd": func() any { return func() {} }}
+		o.Sections = func() Sections { return Sections{Uplink: &api.Status{Rate: math.NaN()}} } // not encodable
 	})
 	got := ask(server, http.MethodGet, StatusPath, "", "")
 	if got.Code != http.StatusInternalServerError || got.Body.String() != `{"reason":"Internal error: see the broker's log"}` {

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"wayside/edge/broker"
+	"wayside/uplink/api"
 )
 
 // fakeUplink notes what it is asked.
@@ -19,8 +20,8 @@ type fakeUplink struct {
 	wrong []string
 }
 
-func (f *fakeUplink) Routes() (UplinkRoutes, error) {
-	return UplinkRoutes{RateLimit: f.rate, Routes: []UplinkRoute{{Name: "a"}}}, nil
+func (f *fakeUplink) Routes() (api.Routes, error) {
+	return api.Routes{RateLimit: f.rate, Routes: []api.RouteStatus{{Name: "a"}}}, nil
 }
 
 func (f *fakeUplink) Pause(_ context.Context, route string) error {
@@ -35,24 +36,27 @@ func (f *fakeUplink) SetRate(rate int64) error {
 	return nil
 }
 
-func (f *fakeUplink) Reload(context.Context) (UplinkReload, error) {
+func (f *fakeUplink) Reload(context.Context) (api.ReloadResult, error) {
 	if f.rate == 7 {
-		return UplinkReload{}, errors.New("odd")
+		return api.ReloadResult{}, errors.New("odd")
 	}
-	return UplinkReload{From: "f", Waiting: []string{"k"}, Problems: f.wrong}, nil
+	if f.wrong != nil {
+		return api.ReloadResult{}, Unprocessable(f.wrong)
+	}
+	return api.ReloadResult{From: "f", Waiting: []string{"k"}}, nil
 }
 
-func (f *fakeUplink) Parked(_ context.Context, q ParkedQuery) (ParkedPage, error) {
+func (f *fakeUplink) Parked(_ context.Context, q api.DeadLetterQuery) (api.DeadLetterPage, error) {
 	f.asked += fmt.Sprintf("list %+v,", q)
-	return ParkedPage{Messages: []ParkedMessage{}, Next: "1:2"}, nil
+	return api.DeadLetterPage{Messages: []api.DeadLetter{}, Next: "1:2"}, nil
 }
 
-func (f *fakeUplink) ShowParked(_ context.Context, topic, id string) (ParkedMessage, error) {
-	return ParkedMessage{ID: id, Parking: topic}, nil
+func (f *fakeUplink) ShowParked(_ context.Context, topic, id string) (api.DeadLetter, error) {
+	return api.DeadLetter{ID: id, DeadLetterTopic: topic}, nil
 }
 
-func (f *fakeUplink) RetryParked(_ context.Context, _, id string) (ParkedRetry, error) {
-	return ParkedRetry{Reason: "no " + id}, nil
+func (f *fakeUplink) RetryParked(_ context.Context, _, id string) (api.RetryResult, error) {
+	return api.RetryResult{Reason: "no " + id}, nil
 }
 
 func (f *fakeUplink) DropParked(_ context.Context, topic string, ids []string) error {
@@ -60,8 +64,8 @@ func (f *fakeUplink) DropParked(_ context.Context, topic string, ids []string) e
 	return nil
 }
 
-func (f *fakeUplink) Forget(_ context.Context, route string) (UplinkFormer, error) {
-	return UplinkFormer{Name: route, Topics: 2}, nil
+func (f *fakeUplink) Forget(_ context.Context, route string) (api.OrphanedRoute, error) {
+	return api.OrphanedRoute{Name: route, Topics: 2}, nil
 }
 
 func TestUplink(t *testing.T) {
@@ -70,7 +74,7 @@ func TestUplink(t *testing.T) {
 	ask := func(method, path, body string, status int, want string) {
 		t.Helper()
 		w := httptest.NewRecorder()
-		s.ServeHTTP(w, httptest.NewRequest(method, UplinkPath+path, strings.NewReader(body)))
+		s.ServeHTTP(w, httptest.NewRequest(method, api.Path+path, strings.NewReader(body)))
 		if w.Code != status || !strings.Contains(w.Body.String(), want) {
 			t.Errorf("%s %s %s: %d %s", method, path, body, w.Code, w.Body)
 		}
@@ -95,7 +99,7 @@ func TestUplink(t *testing.T) {
 	ask("POST", "/parked/retry", `{"ids":["1:2"]}`, http.StatusOK, `{"reason":"no 1:2"}`)
 	ask("POST", "/parked/retry", `{}`, http.StatusPreconditionFailed, "One id")
 	ask("POST", "/parked/drop", `{"topic":"t","ids":["1:2","1:3"]}`, http.StatusNoContent, "")
-	if fake.asked != "pause a,pause ,list {Topic:t At: From:1:0 Most:5 Reason:a b},drop t[1:2 1:3]" {
+	if fake.asked != "pause a,pause ,list {Topic:t At: From:1:0 Limit:5 Reason:a b},drop t[1:2 1:3]" {
 		t.Errorf("asked: %s", fake.asked)
 	}
 }

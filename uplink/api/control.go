@@ -1,0 +1,27 @@
+package api
+
+// Path is the prefix of the uplink's endpoints on the admin listener. See docs/http-api.md.
+const Path = "/admin/v2/wayside/uplink"
+
+// Request is the body of every POST below Path. An endpoint rejects the fields that it does not use.
+type Request struct {
+	Route string `json:"route,omitempty"` // for pause and resume, "" means all routes
+	Rate  *int64 `json:"rate,omitempty"`  // 0 means no limit
+
+	Topic string   `json:"topic,omitempty"` // the dead letter topic; "" finds it by ID
+	IDs   []string `json:"ids,omitempty"`   // dead letter IDs
+}
+
+// Routes is the response that lists the routes.
+type Routes struct {
+	RateLimit int64           `json:"rateLimit"` // over all routes; 0 means no limit
+	Routes    []RouteStatus   `json:"routes"`
+	Former    []OrphanedRoute `json:"former,omitempty"`
+	Tariff    DataCapStatus   `json:"tariff"`
+}
+
+// ReloadResult is the response to a successful reload of the configuration.
+type ReloadResult struct {
+	From    string   `json:"from"`    // the name of the configuration
+	Waiting []string `json:"waiting"` // changed keys that take effect only after a restart
+}

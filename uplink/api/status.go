@@ -1,0 +1,184 @@
+package api
+
+import "time"
+
+// State is the state of a forwarded topic, a downlink, a route or the whole uplink.
+type State string
+
+// The states. A route or the uplink has the most severe state of its topics.
+const (
+	Off        State = "off"         // no uplink is configured
+	Idle       State = "idle"        // there is nothing to send
+	Connecting State = "connecting"  // a producer is being opened, or waits for the first connection attempt
+	Connected  State = "connected"   // messages are being transferred
+	BackingOff State = "backing off" // the cloud is unreachable and a retry is scheduled
+	Refused    State = "refused"     // the cloud rejects the topic or the credentials, or its certificate is not trusted
+	Waiting    State = "waiting"     // a local condition, such as the data cap, blocks sending
+	Paused     State = "paused"      // an operator has paused the route
+)
+
+// Failing reports whether s means that something other than an operator blocks the transfer.
+func (s State) Failing() bool { return s == BackingOff || s == Refused || s == Waiting }
+
+// Time is a time that is printed and encoded as RFC 3339 in UTC, in whole seconds.
+type Time struct{ time.Time }
+
+// NewTime converts t.
+func NewTime(t time.Time) Time { return Time{t} }
+
+// String formats t. It returns "" for the zero time.
+func (t Time) String() string {
+	if t.IsZero() {
+		return ""
+	}
+	return t.UTC().Format(time.RFC3339)
+}
+
+// MarshalJSON implements json.Marshaler.
+func (t Time) MarshalJSON() ([]byte, error) { return t.UTC().Truncate(time.Second).MarshalJSON() }
+
+// Status is the uplink section of the broker's status. Its counters are sums over all topics,
+// including those that Topics omits.
+type Status struct {
+	URL    string `json:"url"`
+	EdgeID string `json:"edgeId"`
+	State  State  `json:"state"`
+	Reason string `json:"reason,omitempty"` // explains State
+	Since  Time   `json:"since,omitzero"`   // when State was entered
+
+	// LastError is the most recent failure of any topic. It stays set after recovery.
+	LastError   string `json:"lastTrouble,omitempty"`
+	LastErrorAt Time   `json:"lastTroubleAt,omitzero"`
+
+	Routes       int              `json:"routes"`  // number of configured routes
+	Backlog      int64            `json:"backlog"` // messages that the cloud has not confirmed
+	BacklogBytes int64            `json:"backlogBytes"`
+	OldestAge    float64          `json:"oldestSeconds"`          // age of the oldest message in the backlog
+	Rate         float64          `json:"bytesPerSecond"`         // recently confirmed, before compression
+	Drain        float64          `json:"drainSeconds,omitempty"` // time to send the backlog at Rate
+	Sent         int64            `json:"sent"`
+	Duplicates   int64            `json:"duplicates"`
+	Parked       int64            `json:"parked"`
+	LocalOnly    int64            `json:"localOnly"`
+	Altered      int64            `json:"altered"`
+	AlteredBy    map[string]int64 `json:"alteredBy,omitempty"` // by kind; a message can have several
+
+	Topics    []TopicStatus    `json:"topics"`              // bounded; failing topics and large backlogs take precedence
+	Omitted   int              `json:"left"`                // number of topics that Topics omits
+	Uncounted int              `json:"uncounted,omitempty"` // topics whose backlog is not known yet
+	Deferred  int              `json:"deferred,omitempty"`  // uncounted topics that wait for memory
+	Downlinks []DownlinkStatus `json:"downlinks"`
+
+	RateLimit int64           `json:"rateLimit"` // over all routes; 0 means no limit
+	Tariff    DataCapStatus   `json:"tariff"`
+	ByRoute   []RouteStatus   `json:"byRoute"`
+	Missing   *Losses         `json:"missing,omitempty"` // nil if no message was lost
+	Former    []OrphanedRoute `json:"former,omitempty"`
+
+	// Credentials warns about credentials that cannot be loaded or expire soon.
+	Credentials []string `json:"credentials,omitempty"`
+}
+
+// TopicStatus describes one topic on one route.
+type TopicStatus struct {
+	Route        string  `json:"route"`
+	Topic        string  `json:"topic"`  // the local topic
+	Target       string  `json:"target"` // the cloud topic
+	State        State   `json:"state"`
+	Since        Time    `json:"since,omitzero"`         // when State was entered
+	RetrySeconds float64 `json:"retrySeconds,omitempty"` // time until the next retry
+	Reason       string  `json:"reason,omitempty"`       // explains State
+
+	Backlog      int64   `json:"backlog"`                // messages that the cloud has not confirmed
+	BacklogBytes int64   `json:"backlogBytes"`           // an estimate of their stored size
+	OldestAge    float64 `json:"oldestSeconds"`          // age of the oldest message in the backlog
+	Rate         float64 `json:"bytesPerSecond"`         // recently confirmed, before compression
+	Drain        float64 `json:"drainSeconds,omitempty"` // time to send the backlog at Rate
+
+	Sent       int64 `json:"sent"`        // messages that the cloud confirmed
+	SentBytes  int64 `json:"sentBytes"`   // their size before compression
+	Handed     int64 `json:"handedBytes"` // bytes passed to the client library, including resends
+	Duplicates int64 `json:"duplicates"`  // messages that the cloud already had
+	Parked     int64 `json:"parked"`      // messages moved to the dead letter topic
+	LocalOnly  int64 `json:"localOnly"`   // messages skipped because their producer disabled replication
+	Altered    int64 `json:"altered"`     // messages forwarded with at least one field changed
+	Returned   int64 `json:"returned"`    // messages skipped because they came from a downlink
+	Reconnects int64 `json:"reconnects"`  // producers opened in the cloud
+
+	// Conflicts counts changes of the producer name because another sender had used it.
+	Conflicts int64 `json:"conflicts"`
+	// Rivals counts the conflicts that were caused by another device with the same edge ID.
+	Rivals int64 `json:"rivals"`
+	// Repeated counts messages that may be in the cloud twice or out of order. They were resent
+	// because a read-back could not establish whether they had arrived. It survives restarts.
+	Repeated int64 `json:"repeated"`
+	// Reordered counts messages that the cloud stored after a later one, because it rejected
+	// their first send. Each is in the cloud once. It survives restarts.
+	Reordered int64 `json:"reordered"`
+	// Refusals counts sends that the cloud answered with an error.
+	Refusals int64 `json:"sendErrors"`
+}
+
+// DownlinkStatus describes one downlink.
+type DownlinkStatus struct {
+	From         string  `json:"from"` // the cloud topic
+	To           string  `json:"to"`   // the local topic
+	Subscription string  `json:"subscription"`
+	State        State   `json:"state"`
+	Since        Time    `json:"since,omitzero"`         // when State was entered
+	RetrySeconds float64 `json:"retrySeconds,omitempty"` // time until the next retry
+	Reason       string  `json:"reason,omitempty"`       // explains State
+
+	Received      int64 `json:"received"`      // messages stored locally
+	ReceivedBytes int64 `json:"receivedBytes"` // their stored size
+	Duplicates    int64 `json:"duplicates"`    // redelivered messages that were already stored
+	Own           int64 `json:"own"`           // messages skipped because this device had sent them
+	// Parked counts dead letters. An invalid entry counts once, whatever it claims to hold.
+	Parked int64 `json:"parked"`
+	// ParkedReason is the reason of the latest dead letter.
+	ParkedReason string `json:"parkedReason,omitempty"`
+	// WithoutSchema counts messages stored without a schema version, because the cloud does
+	// not have the version that they name.
+	WithoutSchema int64 `json:"withoutSchema"`
+	Reconnects    int64 `json:"reconnects"`
+	LastReceived  Time  `json:"lastReceived,omitzero"`
+}
+
+// RouteStatus describes one configured route.
+type RouteStatus struct {
+	Name         string  `json:"name"`
+	State        State   `json:"state"`
+	Reason       string  `json:"reason,omitempty"` // explains State
+	Topics       int     `json:"topics"`           // number of matching topics
+	Backlog      int64   `json:"backlog"`          // messages that the cloud has not confirmed
+	BacklogBytes int64   `json:"backlogBytes"`
+	Rate         float64 `json:"bytesPerSecond"`       // recently confirmed, before compression
+	RateLimit    int64   `json:"rateLimit"`            // 0 means no limit
+	PausedSince  Time    `json:"pausedSince,omitzero"` // zero if the route is not paused
+}
+
+// OrphanedRoute is a route that is no longer configured but whose cursors still hold a backlog.
+type OrphanedRoute struct {
+	Name     string `json:"name"`
+	Topics   int    `json:"topics"`
+	Messages int64  `json:"messages"`
+	Bytes    int64  `json:"bytes"`
+}
+
+// DataCapStatus describes the use of a metered link. Traffic is counted on the wire, in both
+// directions.
+type DataCapStatus struct {
+	Wire   int64     `json:"wireBytes"`          // traffic since the process started
+	Budget int64     `json:"budget"`             // the monthly cap; 0 means no cap
+	Spent  int64     `json:"spent"`              // traffic in the current month
+	Ends   time.Time `json:"monthEnds,omitzero"` // when the cap resets, in the device's time zone
+	Later  int64     `json:"laterBytes"`         // estimated stored size of the backlog that exceeds the cap
+	Hours  string    `json:"hours,omitempty"`    // the schedule; "" means always
+}
+
+// Losses counts the messages that will never reach the cloud.
+type Losses struct {
+	Messages map[string]int64 `json:"messages"`         // by reason
+	Gaps     int              `json:"gaps"`             // gap records that are not sent yet
+	Untold   string           `json:"untold,omitempty"` // why gap records cannot be sent
+}
