@@ -1,0 +1,208 @@
+package uplink
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"wayside/edge"
+	"wayside/edge/edgetest"
+	"wayside/uplink/api"
+	"wayside/wire"
+	"wayside/wire/pulsarpb"
+)
+
+// The tests in this file pin what the cloud sees. Their expected values are literals on purpose:
+// a changed producer name or sequence ID defeats deduplication after an upgrade, and consumers in
+// the cloud parse the properties and gap records.
+
+const goldenIncarnation = "00112233445566a0"
+
+// fixedIncarnation is a store whose topics all have the incarnation ID goldenIncarnation.
+type fixedIncarnation struct{ edge.Store }
+
+type fixedIncarnationLog struct{ edge.Log }
+
+func (s fixedIncarnation) OpenLog(name edge.TopicName, reserved []string) (edge.Log, error) {
+	l, err := s.Store.OpenLog(name, reserved)
+	if err != nil {
+		return nil, err
+	}
+	return fixedIncarnationLog{l}, nil
+}
+
+func (fixedIncarnationLog) IncarnationID() string { return goldenIncarnation }
+
+// newGoldenRig returns a paused uplink with one route and a fixed incarnation ID.
+func newGoldenRig(t *testing.T, edgeID string, rt Route) *rig {
+	r := &rig{t: t, cloud: startStub(t), store: edgetest.NewMemStore()}
+	r.disk = func(s edge.Store) edge.Store { return fixedIncarnation{s} }
+	o := testOptions(r.cloud.url(), rt)
+	o.EdgeID, o.BatchMessages, o.ReceiptTimeout, o.OperationTimeout = edgeID, 3, time.Minute, time.Minute
+	r.start(o)
+	t.Cleanup(r.stop)
+	if err := r.up.Pause(t.Context(), ""); err != nil {
+		t.Fatal(err)
+	}
+	return r
+}
+
+func (r *rig) resume() {
+	r.t.Helper()
+	if err := r.up.Resume(r.t.Context(), ""); err != nil {
+		r.t.Fatal(err)
+	}
+}
+
+// publishFixed publishes a message whose metadata does not depend on the clock.
+func (r *rig) publishFixed(topic, key, payload string, properties ...*pulsarpb.KeyValue) {
+	r.t.Helper()
+	meta := &pulsarpb.MessageMetadata{PartitionKey: &key, PublishTime: proto.Uint64(1_700_000_000_000), Properties: properties}
+	r.put(topic, meta, edge.EntryMetadata{}, []byte(payload))
+}
+
+// wantGolden compares cloud entries with one line for each entry and one for each message.
+func wantGolden(t *testing.T, frames []stubFrame, want string) {
+	t.Helper()
+	got := "\n"
+	for _, f := range frames {
+		got += fmt.Sprintf("producer=%s sequence=%d batch=%d\n", f.producer, f.meta.GetSequenceId(), f.meta.GetNumMessagesInBatch())
+		for _, m := range f.messages {
+			got += fmt.Sprintf("  sequence=%d key=%s event=%d payload=%s %v\n", m.sequence, m.key, m.event, m.payload, m.properties)
+		}
+	}
+	if got != want {
+		t.Errorf("the cloud has:%s\nwant:%s", got, want)
+	}
+}
+
+func TestGoldenProducerNames(t *testing.T) {
+	for _, c := range []struct {
+		edgeID, topic, route string
+		epoch                uint64
+		want                 string
+	}{
+		{"e", "persistent://a/b/c", "r", 0, "e:persistent://a/b/c:00112233445566a0:r.0"},
+		{"e", "persistent://a/b/c", "r/1.2", 7, "e:persistent://a/b/c:00112233445566a0:r/1.2.7"},
+		{"edge-1", "persistent://public/default/temperature", "any", 0, "edge-1:kE-sExJJbniqwBjFXN-62siHGtE"},
+		{"plant-north-assembly-line-03-gateway-a", "persistent://a/b/c", "r", 1, "plant-north-ass~FrQ2ExTW7SpcDU07:hyoOrl5s8tUqnUiJihi2ROZypEA"},
+	} {
+		if got := producerName(c.edgeID, c.topic, goldenIncarnation, c.route, c.epoch); got != c.want {
+			t.Errorf("producer name is %q, want %q", got, c.want)
+		}
+	}
+}
+
+func TestGoldenBatch(t *testing.T) {
+	r := newGoldenRig(t, "e", Route{Name: "r", From: "a", To: "out"})
+	var payload []byte
+	for i := range 3 {
+		var err error
+		single := &pulsarpb.SingleMessageMetadata{PartitionKey: proto.String("k"), SequenceId: proto.Uint64(uint64(70 + i))}
+		if payload, err = wire.AppendSingle(payload, single, fmt.Append(nil, i)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	meta := &pulsarpb.MessageMetadata{NumMessagesInBatch: proto.Int32(3), PublishTime: proto.Uint64(1_700_000_000_000)}
+	r.put("a", meta, edge.EntryMetadata{Messages: 3, Batch: true}, payload)
+	r.resume()
+	r.settled("a")
+	r.publishFixed("a", "k", "3")
+	wantGolden(t, r.cloud.frames(t, "out", 4), `
+producer=e:persistent://public/default/a:00112233445566a0:r.0 sequence=0 batch=3
+  sequence=0 key=k event=1700000000000 payload=0 map[wayside:00112233445566a0:0]
+  sequence=1 key=k event=1700000000000 payload=1 map[wayside:00112233445566a0:1]
+  sequence=2 key=k event=1700000000000 payload=2 map[wayside:00112233445566a0:2]
+producer=e:persistent://public/default/a:00112233445566a0:r.0 sequence=3 batch=1
+  sequence=3 key=k event=1700000000000 payload=3 map[wayside:00112233445566a0:3]
+`)
+}
+
+func TestGoldenProperties(t *testing.T) {
+	r := newGoldenRig(t, "edge-1", Route{From: "in-*", To: "out-{1}", Provenance: ProvenanceFull, Lanes: LanesLiveFirst})
+	r.publishFixed("in-a", "k", "0", pair("unit", "bar"), pair("wayside.edge", "forged"))
+	r.resume()
+	wantGolden(t, r.cloud.frames(t, "out-a", 1), `
+producer=edge-1:BKbOqHjesPxxdetnmeH5iInDczg sequence=0 batch=1
+  sequence=0 key=k event=1700000000000 payload=0 map[unit:bar wayside:00112233445566a0:0 wayside.altered:reserved-property wayside.edge:edge-1 wayside.entry:1:0 wayside.lane:0 wayside.original.wayside.edge:forged wayside.producer:sensor wayside.published:1700000000000 wayside.sequence:0 wayside.topic:persistent://public/default/in-a]
+`)
+}
+
+func TestGoldenPartitions(t *testing.T) {
+	r := newGoldenRig(t, "e", Route{Name: "r", From: "a", To: "out", Provenance: ProvenanceNone})
+	r.cloud.set(func() { r.cloud.partitions = 2 })
+	r.publishFixed("a", "b", "0")
+	r.publishFixed("a", "a", "1")
+	r.resume()
+	wantGolden(t, slices.Concat(r.cloud.frames(t, "out-partition-0", 1), r.cloud.frames(t, "out-partition-1", 1)), `
+producer=e:persistent://public/default/a:00112233445566a0:r.1 sequence=0 batch=1
+  sequence=0 key=b event=1700000000000 payload=0 map[]
+producer=e:persistent://public/default/a:00112233445566a0:r/0.1.0 sequence=1 batch=1
+  sequence=1 key=a event=1700000000000 payload=1 map[]
+`)
+}
+
+func TestGoldenGapRecord(t *testing.T) {
+	r := newGoldenRig(t, "e", Route{Name: "r", From: "a", To: "out"})
+	o := r.up.o
+	o.Clock = func() time.Time { return time.UnixMilli(1_800_000_000_000) }
+	r.restart(o)
+	if err := r.up.Pause(t.Context(), ""); err != nil {
+		t.Fatal(err)
+	}
+	for i := range 3 {
+		r.publishFixed("a", "k", fmt.Sprint(i))
+	}
+	if err := r.topic("a").SkipAll(t.Context(), "wayside.uplink.r"); err != nil {
+		t.Fatal(err)
+	}
+	r.resume()
+	wantGolden(t, r.cloud.frames(t, "wayside.gaps", 1), `
+producer=e:NPSQ_v-1nhfkx8v-TZIhowl73ck sequence=2 batch=1
+  sequence=2 key=persistent://public/default/a event=1800000000000 payload={"edge":"e","topic":"persistent://public/default/a","birth":"00112233445566a0","target":"persistent://public/default/out","from":0,"to":2,"messages":3,"bytes":93,"reason":"skipped"} map[]
+`)
+}
+
+func TestGoldenDeadLetterRetry(t *testing.T) {
+	r := newGoldenRig(t, "e", Route{Name: "r", From: "a", To: "out"})
+	r.cloud.set(func() { r.cloud.judge = func(*stubSend) stubAnswer { return answerLongDelay } })
+	r.publishFixed("a", "k", "0", pair("unit", "bar"))
+	r.resume()
+	r.status("a", func(s TopicStatus) bool { return s.Parked == 1 && s.Backlog == 0 })
+	r.cloud.set(func() { r.cloud.judge = nil })
+	if _, _, err := r.up.RetryParked(r.context(), "", idsOf(r.list(api.DeadLetterQuery{}))[0]); err != nil {
+		t.Fatal(err)
+	}
+	wantGolden(t, r.cloud.frames(t, "out", 1), `
+producer=e:cRJLyowqe0j0fhULiJPbdzDYFHY sequence=0 batch=1
+  sequence=0 key=k event=1700000000000 payload=0 map[unit:bar wayside:00112233445566a0:0]
+`)
+}
+
+func TestGoldenDownlinkNames(t *testing.T) {
+	f := startFeed(t)
+	f.publish(plainEntry("0"))
+	r := downlinkRig(t, f.url(), "t", nil)
+	r.down(received(1))
+	var q *pulsarpb.CommandSubscribe
+	for _, c := range f.seen(pulsarpb.BaseCommand_SUBSCRIBE) {
+		q = c.GetSubscribe()
+	}
+	got := fmt.Sprint(q.GetTopic(), " ", q.GetSubscription(), " ", q.GetSubType(), " ", q.GetConsumerName(), " ", q.GetDurable())
+	if want := "persistent://public/default/t wayside.edge-1 Exclusive wayside true"; got != want {
+		t.Errorf("subscribed with %q, want %q", got, want)
+	}
+}
+
+// The local topic recognizes a redelivered cloud entry by this producer name and sequence ID.
+func TestGoldenDownlinkProducerName(t *testing.T) {
+	id := origin{ledger: 7, entry: 9, publish: 1_700_000_000_000}
+	name := id.producer(lineOf("pulsar://cloud:6650", "persistent://public/default/t", "wayside.edge-1"))
+	got := fmt.Sprint(name, " ", id.sequence(2), " ", id.property("cloud", 2))
+	if want := "wayside.down:9jqxt6Qi4bvSErTE:7.78703 9437186 cloud:7:9:2"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
