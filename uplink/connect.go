@@ -120,7 +120,6 @@ func (f *forwarder) onOpened(e *event, now time.Time) {
 	}
 	f.open.Store(true)
 	f.seat.consumer.Wake()
-	f.par = f.lead(f.line.plan.next)
 	f.pace = now.Add(lingering) // until the window shows whether there is a backlog
 	f.recountAt = now.Add(f.up.o.Recount)
 	f.set(api.Connected, "")

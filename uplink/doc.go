@@ -105,7 +105,7 @@
 // One link is shared by all topics: one client, which is replaced when it has gone
 // silent; one gate, which lets a single topic try while the cloud cannot be
 // reached; one bound of what is on the way, within which they take turns (flight.go); and
-// one compressor (packer.go). They share the processor with local publishers, to whom a drain gives way (courtesy.go).
+// one compressor (packer.go).
 //
 // # Who is let in
 //

@@ -101,7 +101,6 @@ type forwarder struct {
 	lastSend  uint64    // and the last of all
 	queued    bool      // for its turn on the link, at the last decision
 	draining  bool      // it has had more than a trickle, and not sent all since
-	par       int64     // the lead up to which it does not give way to publishers
 	claimed   int64     // of the budget, for the send that is next
 	lack      lack      // of the budget, at the last decision
 

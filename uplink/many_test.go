@@ -6,6 +6,7 @@ import (
 	"runtime"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -42,11 +43,11 @@ func TestFiveHundredTopics(t *testing.T) {
 		r.publish(fmt.Sprint("in-", i), 0, each)
 	}
 	r.cloud.set(func() { r.cloud.deny = "" })
-	begin, worked := time.Now(), busy()
+	begin, worked := time.Now(), cpuTime()
 	for i := range topics {
 		r.expect(fmt.Sprint("out-", i), each)
 	}
-	took, worked := time.Since(begin), busy()-worked
+	took, worked := time.Since(begin), cpuTime()-worked
 	r.cloud.until(t, "all to rest", func() bool {
 		for _, f := range r.up.forwarders() {
 			if f.status().State != api.Idle {
@@ -123,4 +124,11 @@ func TestAnHourOfRefusals(t *testing.T) {
 	for reason := range reasons {
 		r.expect(fmt.Sprint("out-", reason, "-", 0), 20)
 	}
+}
+
+// cpuTime returns the CPU time that this process has used.
+func cpuTime() time.Duration {
+	var u syscall.Rusage
+	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &u) // fails only on bad arguments
+	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }

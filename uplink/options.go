@@ -40,7 +40,7 @@ type Options struct {
 	OnStateChange func()
 
 	// RateLimit is in bytes per second over all topics, measured before compression;
-	// 0 for none: then drains give way to local publishers. SetRateLimit changes it.
+	// 0 for none. SetRateLimit changes it.
 	RateLimit int64
 
 	// Tariff bounds what goes over the link, and when. SetTariff changes it.

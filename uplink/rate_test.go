@@ -95,10 +95,7 @@ func (s shape) backlog(t *testing.T, url, topic string, n int) *life {
 
 // drain lets n more messages go, and returns how many went in a second behind the first tenth.
 func (l *life) drain(n int) float64 {
-	before, c := l.reach(0), &l.up.courtesy
-	c.mu.Lock()
-	c.published, c.until = l.broker.Published(), time.Time{} // who has filled the store is gone, and nobody to give way to
-	c.mu.Unlock()
+	before := l.reach(0)
 	if err := l.up.Resume(l.t.Context(), ""); err != nil {
 		l.t.Fatal(err)
 	}

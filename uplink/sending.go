@@ -110,7 +110,7 @@ func (f *forwarder) send(s *step, now time.Time) bool {
 	}
 	f.used = now
 	f.counts.handed.Add(int64(bytes))
-	f.pace = now.Add(max(f.takePace(bytes, now), f.giveWay(w.items[w.sent-1].last, bytes, now)))
+	f.pace = now.Add(f.takePace(bytes, now))
 	return true
 }
 

@@ -28,7 +28,6 @@ type Uplink struct {
 	holding   atomic.Int64              // bytes that all forwarders have
 	fed       atomic.Pointer[forwarder] // the starved one that gets the rest of its batch in any case
 	limiter   *rate.Limiter
-	courtesy  courtesy
 	account   *account
 	last      atomic.Pointer[Trouble]
 	unpacker  wire.Unpacker
@@ -117,7 +116,6 @@ func New(o Options) (*Uplink, error) {
 	u.account.rouse = u.rouseShort
 	u.run, u.stop = context.WithCancel(context.Background())
 	u.limiter = rate.NewLimiter(rate.Inf, o.WindowBytes)
-	u.courtesy.limiter = rate.NewLimiter(rate.Inf, o.WindowBytes)
 	u.SetRateLimit(o.RateLimit)
 	u.limitLocked(t)
 	u.link = newLink(&u.o, u.wg)

@@ -28,8 +28,6 @@ func (c *counters) out(messages, bytes int64) {
 	c.bytesOut.Add(bytes)
 }
 
-// Published counts the messages that were stored since the start. It costs next to nothing.
-func (b *Broker) Published() int64 { return b.counts.msgIn.Load() }
 
 // rate remembers counts of about a minute ago, to say how fast they grow. It takes
 // memory only once somebody has asked.
