@@ -190,8 +190,7 @@ func (f *forwarder) enterStep(e *edge.Entry, items []item) {
 	f.seen = e.Index + uint64(f.decoding.messages.Message.Index) + 1
 	owner := f.decoding.held
 	if len(items) > 0 {
-		h := f.spare.take()
-		*h = held{
+		h := &held{
 			position: e.Position, through: f.before(e.Position.Before()), left: len(items),
 			publish: owner.publish, receive: owner.receive, mono: owner.mono, boot: owner.boot, producer: owner.producer,
 		}

@@ -54,8 +54,6 @@ type forwarder struct {
 	opened    []item          // room to open entries in
 	decoding  decoding
 	turn      oversizedTurn
-	spare     helds
-	parcels   *parcel        // that are free
 	through   edge.Position  // what upTo points to
 	begun     bool           // the first entry since attaching is in the line
 	upTo      *edge.Position // settled and not handed to the core yet

@@ -28,8 +28,6 @@ type link struct {
 	hosts []string     // of the service URL
 	host  atomic.Int32 // index of the preferred host: the last one that worked
 
-	parcels sync.Pool // of *parcel
-
 	proving sync.Mutex
 	knocked time.Time   // when that was last tried, guarded by proving
 	answer  error       // to that, guarded by proving

@@ -33,7 +33,7 @@ func (f *forwarder) loop() {
 		}
 		f.publish(now)
 		if f.quiet() { // the room that a backlog has needed is not kept
-			m, f.packed, f.spare, f.parcels = mail{}, nil, helds{}, nil
+			m, f.packed = mail{}, nil
 		}
 		gone := f.gone
 		if gone {
@@ -299,7 +299,6 @@ func (f *forwarder) settle() {
 		if it.held.left--; it.held.left == 0 {
 			f.through, f.upTo = it.held.through, &f.through
 			gone.take(it.held)
-			f.spare.keep(it.held)
 		}
 	})
 	f.drop(&gone)

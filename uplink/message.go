@@ -52,35 +52,10 @@ type held struct {
 	bytes     int64         // that it counts for in the window
 	left      int           // items in the line
 	apart     bool          // a chunk: it is held beside the line
-	next      *held         // among the spare ones
-}
-
-// helds are those of settled entries, for the next. They are used again in the order in which they came, which so stays
-// that of their places in memory: the processor fetches them ahead.
-type helds struct{ first, last *held }
-
-// take returns an empty one.
-func (s *helds) take() *held {
-	h := s.first
-	if h == nil {
-		return new(held)
-	}
-	s.first, h.next = h.next, nil
-	return h
-}
-
-func (s *helds) keep(h *held) {
-	*h = held{}
-	if s.first == nil {
-		s.first = h
-	} else {
-		s.last.next = h
-	}
-	s.last = h
 }
 
 func (f *forwarder) hold(d *edge.Delivery) *held {
-	h := f.spare.take()
+	h := new(held)
 	h.position, h.through, h.publish = d.Entry.Position, d.Entry.Position, d.Entry.Meta.PublishTime
 	h.grant, h.bytes = d.Lease, int64(len(d.Entry.Data))
 	h.receive, h.mono, h.boot = d.Entry.Meta.ReceiveTime, d.Entry.Meta.ReceiveMono, d.Entry.Meta.Boot
@@ -189,11 +164,11 @@ func (f *forwarder) fill(it *item, e *edge.Entry, s *wire.Single) {
 // outgoing is the message as the official client takes it. The sequence id is the
 // topic-wide index, the same after any restart.
 func (f *forwarder) outgoing(it *item) *parcel {
-	m, out := &it.msg, f.up.link.parcel(&f.parcels)
+	m, out := &it.msg, new(parcel)
 	out.sequence = int64(it.first)
 	out.ProducerMessage = pulsar.ProducerMessage{
 		Key: string(m.key), OrderingKey: string(m.ordering),
-		Properties: f.properties(it, out.labels), EventTime: time.UnixMilli(f.up.eventOf(it)),
+		Properties: f.properties(it), EventTime: time.UnixMilli(f.up.eventOf(it)),
 		SequenceID: &out.sequence, Schema: m.schema, ReplicationClusters: m.replicateTo,
 	}
 	out.Payload, out.ciphertext = m.clientPayload()
@@ -220,13 +195,14 @@ func (m *message) clientPayload() (payload []byte, encrypted *ciphertext) {
 // originProperty tells of a message which it is: the birth id of its topic, and its index.
 const originProperty = "wayside"
 
-// properties fills the empty map all with the producer's properties and those that the uplink adds.
+// properties returns the producer's properties and those that the uplink adds.
 // It completes the message's alterations.
-func (f *forwarder) properties(it *item, all map[string]string) map[string]string {
+func (f *forwarder) properties(it *item) map[string]string {
 	m := &it.msg
 	if len(m.properties) == 0 && m.altered == 0 && f.route.Provenance == ProvenanceNone {
 		return nil
 	}
+	all := map[string]string{}
 	for _, p := range m.properties {
 		all[string(p.Key)] = string(p.Value)
 	}

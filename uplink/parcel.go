@@ -6,37 +6,16 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 )
 
-// parcel is a message in the hands of the official client, with what its outcome is told by. One that has its
-// receipt is used again. After a failure the client may still look at it.
+// parcel is a message in the hands of the official client, with what its outcome is told by.
 type parcel struct {
 	pulsar.ProducerMessage
-	sequence   int64             // what SequenceID points to
-	labels     map[string]string // room for Properties
-	ciphertext *ciphertext       // replaces Payload; nil unless the message is encrypted or precompressed
+	sequence   int64       // what SequenceID points to
+	ciphertext *ciphertext // replaces Payload; nil unless the message is encrypted or precompressed
 
-	session  *session
-	index    uint64
-	size     int
-	price    int64
-	next     *parcel                                                // that is free too
-	callback func(pulsar.MessageID, *pulsar.ProducerMessage, error) // answered, bound once
-}
-
-// keptLabels is up to how many properties the room for them is kept.
-const keptLabels = 8
-
-// parcel returns an empty one. Those of a batch come back together: free has the rest of them.
-func (l *link) parcel(free **parcel) *parcel {
-	p := *free
-	if p == nil {
-		p, _ = l.parcels.Get().(*parcel)
-	}
-	if p == nil {
-		p = &parcel{labels: map[string]string{}}
-		p.callback = p.answered
-	}
-	*free, p.next = p.next, nil
-	return p
+	session *session
+	index   uint64
+	size    int
+	price   int64
 }
 
 // send hands a parcel over, which is not the caller's any more. It may wait for the client's memory, at most
@@ -49,7 +28,7 @@ func (s *session) send(ctx context.Context, index uint64, size, frames int, p *p
 		s.crypto.push(p.ciphertext)
 		p.ciphertext = nil
 	}
-	s.p.SendAsync(ctx, &p.ProducerMessage, p.callback)
+	s.p.SendAsync(ctx, &p.ProducerMessage, p.answered)
 }
 
 func (p *parcel) answered(id pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
@@ -63,13 +42,6 @@ func (p *parcel) answered(id pulsar.MessageID, _ *pulsar.ProducerMessage, err er
 	}
 	r := &s.receipt
 	r.bytes, r.price = r.bytes+int64(p.size), r.price+p.price
-	if len(p.Properties) <= keptLabels {
-		if p.Properties != nil { // else the labels are empty, and far away in memory
-			clear(p.labels)
-		}
-		p.ProducerMessage, p.session = pulsar.ProducerMessage{}, nil
-		p.next, r.free = r.free, p
-	}
 	if others := id.BatchSize() - 1; id.BatchIdx() < others && id.BatchIdx() >= 0 {
 		if r.before == nil {
 			r.before = make([]uint64, 0, others)
@@ -80,9 +52,6 @@ func (p *parcel) answered(id pulsar.MessageID, _ *pulsar.ProducerMessage, err er
 	e := event{session: s, what: sessionAnswer, index: p.index, before: r.before, at: placeOf(id)}
 	s.bytes.Add(-r.bytes)
 	s.settle(r.price)
-	if r.free != nil {
-		s.client.link.parcels.Put(r.free)
-	}
 	*r = receipt{}
 	s.post(e)
 }
@@ -91,5 +60,4 @@ func (p *parcel) answered(id pulsar.MessageID, _ *pulsar.ProducerMessage, err er
 type receipt struct {
 	before       []uint64 // indexes
 	bytes, price int64
-	free         *parcel
 }

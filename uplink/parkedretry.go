@@ -193,10 +193,9 @@ func (u *Uplink) sendAlone(ctx context.Context, by identity, how encoding, m *pa
 	if n := partitions(s.p); n > most {
 		return false, refuse("the cloud topic has %d partitions", n)
 	}
-	p := u.link.parcel(new(*parcel))
-	p.ProducerMessage, p.ciphertext = m.ProducerMessage, m.ciphertext
-	s.send(ctx, uint64(*m.SequenceID), size, 1, p)
-	if m.DeliverAt.IsZero() { // else it goes by itself
+	batched := m.DeliverAt.IsZero()
+	s.send(ctx, uint64(*m.SequenceID), size, 1, m)
+	if batched {
 		s.flush()
 	}
 	return u.awaitParked(ctx, began, size, events)

@@ -129,7 +129,7 @@ func decodable(data []byte) bool {
 // describe carries a single message's header over, with what it needs to be sent again.
 func (p *parker) describe(meta *pulsarpb.MessageMetadata, it *item) {
 	m := &it.msg
-	for key, value := range p.f.properties(it, map[string]string{}) { // as the cloud would have them
+	for key, value := range p.f.properties(it) { // as the cloud would have them
 		meta.Properties = append(meta.Properties, pair(key, value))
 	}
 	if len(m.key) > 0 {
