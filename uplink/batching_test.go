@@ -152,3 +152,35 @@ func TestBatchesOfAWideWindow(t *testing.T) {
 		}
 	}
 }
+
+// waitingPlanner has so many messages of 10 bytes, and may have four batches of ten on the way.
+func waitingPlanner(messages int) *planner {
+	p := &planner{set: sizes{count: 10, batchBytes: 100, hardBytes: 400, singles: 10, flying: 40, step: 40}, name: func(uint64) string { return "edge" }}
+	p.load(plan{last: place{1, 0}}, "edge", "cloud")
+	p.opened(identity{"edge", "cloud", 10}, noSequence, false)
+	p.largest = sendSize{10, 100, 10}
+	p.read(messages)
+	return p
+}
+
+// read adds so many messages to the line.
+func (p *planner) read(messages int) {
+	next := p.plan.next + uint64(len(p.window.items)-p.window.head)
+	for i := range uint64(messages) {
+		p.window.add(&item{first: next + i, last: next + i, size: 10})
+	}
+}
+
+// Pictures, each more than half a window, do not wait for each other's receipts.
+func TestLargeMessagesShareTheWay(t *testing.T) {
+	r := newRig(t, func(o *Options) { o.ReceiptTimeout = time.Minute })
+	r.padding = r.up.o.WindowBytes * 9 / 10
+	r.cloud.set(func() { r.cloud.judge = withholdFrom(1) })
+	for i := range 5 {
+		r.batch("in-a", i, i+1)
+	}
+	r.status("in-a", func(s TopicStatus) bool { return s.Handed-s.SentBytes > int64(r.up.o.WindowBytes) })
+	r.cloud.set(func() { r.cloud.judge = nil })
+	r.cloud.cut()
+	r.expect("out-a", 5)
+}

@@ -71,16 +71,13 @@ func (f *forwarder) unpack(now time.Time) (some bool) {
 // wantsMessages reports whether the window has room for more items.
 func (f *forwarder) wantsMessages() bool {
 	w, most := &f.line.window, f.up.o.WindowMessages
-	if f.ahead.Load() {
-		most *= 1 + windowsAhead
-	}
 	switch {
 	case w.empty(), f.line.starved && w.items[len(w.items)-1].last < f.line.wanted:
 		return true
 	case f.decoding.held != nil && (f.session == nil || !f.decoding.charged || len(w.items)-w.head >= most):
 		return false
 	}
-	return w.bytes < f.readBytes()
+	return w.bytes < f.windowBytes()
 }
 
 // beginEntry starts decoding an entry. It returns an item if the entry is forwarded or

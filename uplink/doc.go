@@ -11,8 +11,7 @@
 // index. The planner decides what leaves next and how; the session, one producer of
 // the official client, takes it; receipts come back to the inbox. What is settled
 // leaves the window at its head, moves the cursor, and makes room for more. What the
-// cloud will never take is parked on a local topic with its reason. A topic that drains alone
-// reads and plans ahead of what is on the way (ahead.go).
+// cloud will never take is parked on a local topic with its reason.
 //
 // # What makes it exactly once
 //

@@ -32,7 +32,6 @@ type forwarder struct {
 	full     atomic.Bool   // Room has said none: the core waits for a wake
 	open     atomic.Bool   // there is a producer: the window may fill
 	starved  atomic.Uint64 // behind the last index of a planned batch that waits for messages, whatever the window says; 0 for none
-	ahead    atomic.Bool   // more than a window is read
 	counts   *counts
 	limiter  *rate.Limiter // of the route
 	repace   atomic.Bool   // a limit has changed
@@ -57,7 +56,7 @@ type forwarder struct {
 	through   edge.Position  // what upTo points to
 	begun     bool           // the first entry since attaching is in the line
 	upTo      *edge.Position // settled and not handed to the core yet
-	flow      int            // permits to give back; negative, to keep
+	flow      int            // permits to give back
 	roomier   bool           // something has left since the core was last asked for more
 	schemas   schemas
 	parker    parker
@@ -147,12 +146,9 @@ func (f *forwarder) room() int {
 		return 0
 	}
 	used, limit := f.up.broker.Memory().Usage(memory.PoolUplink)
-	window, most := f.readBytes(), limit/2
-	if f.ahead.Load() {
-		most += limit / 4
-	}
-	if used > most { // the rest is for topics that have little on their way
-		window = min(f.windowBytes(), f.up.o.WindowBytes)
+	window := f.windowBytes()
+	if used > limit/2 { // the rest is for topics that have little on their way
+		window = min(window, f.up.o.WindowBytes)
 	}
 	free := limit - used
 	if free < limit/4 { // for those that have not even a batch, and would send singly
@@ -338,7 +334,6 @@ func (f *forwarder) unseated() {
 	}
 	f.take(nil)
 	f.unfeed()
-	f.ahead.Store(false)
 	f.upTo, f.flow, f.skipped, f.skipAt = nil, 0, 0, time.Time{}
 	f.saveAt, f.flushAt, f.thirsty = time.Time{}, time.Time{}, time.Time{}
 }
@@ -362,4 +357,10 @@ func (f *forwarder) leave(gone bool) {
 	if gone {
 		f.up.forget(f, true)
 	}
+}
+
+// count counts bytes that are delivered, or with a negative number settled.
+func (f *forwarder) count(bytes int64) {
+	f.holding.Add(bytes)
+	f.up.holding.Add(bytes)
 }

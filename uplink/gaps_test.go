@@ -142,7 +142,7 @@ func TestUntoldGapsHoldUpNobody(t *testing.T) {
 		}
 		r.cloud.judge = func(*stubSend) stubAnswer { return answerNothing }
 	})
-	n := (1+windowsAhead)*r.up.o.WindowMessages + 400 // more than the forwarder holds
+	n := r.up.o.WindowMessages + 400 // more than the forwarder holds
 	r.publish("in-a", 0, n)
 	r.cloud.frames(t, "out-a", 1)
 	if err := r.topic("in-a").SkipAll(t.Context(), "wayside.uplink.in-any"); err != nil {

@@ -317,10 +317,6 @@ func (f *forwarder) settle() {
 
 // ask has the core bring what there is room for. It comes behind the sends, from which reading would take the processor.
 func (f *forwarder) ask() {
-	f.roomier = f.decideAhead() || f.roomier
-	if f.stocked() {
-		return
-	}
 	if f.flow > 0 {
 		f.seat.consumer.Flow(f.flow)
 		f.flow = 0

@@ -49,7 +49,7 @@ type Options struct {
 	// to the cloud are found and counted. nil counts nothing, and allows no Tariff.Budget.
 	Descriptors func(visit func(fd int)) error
 
-	// Bounds of each topic's window: what is sent and not yet confirmed. Twice as much may be read ahead.
+	// Bounds of each topic's window: what is sent and not yet confirmed.
 	WindowMessages int
 	WindowBytes    int
 	// A batch has at most BatchMessages, and aims at BatchBytes before compression. One of unlike messages may have twice

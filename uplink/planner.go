@@ -228,7 +228,7 @@ func (p *planner) sendBatch(s *segment) step {
 	largest := p.largest.grown(p.window.unsent()[:n])
 	probe := largest != p.largest
 	if p.window.unanswered > 0 && (probe || p.window.unanswered+n > p.set.flying) || !p.pay(n, 1) {
-		return p.planAhead()
+		return p.drain()
 	}
 	p.largest = largest
 	short := n < p.session.count || p.thronged || probe
@@ -239,18 +239,6 @@ func (p *planner) sendBatch(s *segment) step {
 	}
 	p.family = cmp.Or(p.window.items[p.window.sent-1].family, p.family)
 	return step{do: doSend, n: n, batch: true, id: s.first, flush: short}
-}
-
-// planAhead uses the time in which a batch waits for room on the link: what is read behind it is planned and
-// synced meanwhile, once that is twice what is planned. So where three batches or more are read ahead no receipt is
-// followed by a wait for the disk, and one sync does for several.
-func (p *planner) planAhead() step {
-	last := &p.plan.open[len(p.plan.open)-1]
-	if !p.saving && last.batch && last.by == *p.session && last.by.producer == p.current() && last.by.target == p.plan.target &&
-		3*len(p.fresh()) >= 2*len(p.window.unsent()) && p.planBatches() {
-		return p.saveNow()
-	}
-	return p.drain()
 }
 
 // planBatches adds segments for what has none yet, and reports whether that was worth any.

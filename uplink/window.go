@@ -32,10 +32,9 @@ type item struct {
 type window struct {
 	items      []item
 	head, sent int
-	unanswered int  // of items[head:sent]
-	bytes      int  // of items[head:]
-	away       int  // bytes of items[head:sent]
-	roomy      bool // it has all of a drain: memory is spent so that items are moved once, not four times
+	unanswered int // of items[head:sent]
+	bytes      int // of items[head:]
+	away       int // bytes of items[head:sent]
 }
 
 func (w *window) add(it *item) {
@@ -51,9 +50,6 @@ func (w *window) makeRoom() {
 	w.items, w.sent, w.head = slices.Delete(w.items, 0, w.head), w.sent-w.head, 0
 	n := len(w.items)
 	more := n / 4
-	if w.roomy {
-		more = n
-	}
 	if n+more/2 >= cap(w.items) {
 		w.items = append(make([]item, 0, n+more+2), w.items...)
 	}
