@@ -2,6 +2,7 @@ package uplink
 
 import (
 	"bytes"
+	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/json"
@@ -13,6 +14,9 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"golang.org/x/oauth2"
+	"golang.org/x/oauth2/clientcredentials"
 )
 
 const (
@@ -93,31 +97,28 @@ func (i *issuer) ask(key *clientKey) (token string, life time.Duration, err erro
 	var place struct {
 		Endpoint string `json:"token_endpoint"`
 	}
-	if err := i.fetch(client, strings.TrimSuffix(at, "/")+"/.well-known/openid-configuration", nil, &place); err != nil {
-		return "", 0, err
+	discovery := strings.TrimSuffix(at, "/") + "/.well-known/openid-configuration"
+	if err := getJSON(client, discovery, &place); err != nil {
+		return "", 0, i.explain(discovery, err)
 	}
 	if place.Endpoint == "" || strings.HasPrefix(at, "https:") && !strings.HasPrefix(place.Endpoint, "https:") {
 		return "", 0, &unwelcome{fmt.Sprintf("the issuer %s names no safe place for tokens, but %q", at, place.Endpoint), true}
 	}
-	form := url.Values{"grant_type": {"client_credentials"}, "client_id": {key.ID}, "client_secret": {key.Secret}}
-	if scope := strings.TrimSpace(o.Scope + " " + key.Scope); scope != "" {
-		form.Set("scope", scope)
+	config := clientcredentials.Config{
+		ClientID: key.ID, ClientSecret: key.Secret, TokenURL: place.Endpoint,
+		Scopes: strings.Fields(o.Scope + " " + key.Scope), AuthStyle: oauth2.AuthStyleInParams,
 	}
 	if o.Audience != "" {
-		form.Set("audience", o.Audience)
+		config.EndpointParams = url.Values{"audience": {o.Audience}}
 	}
-	var issued struct {
-		Token string      `json:"access_token"`
-		Life  json.Number `json:"expires_in"` // s
+	issued, err := config.Token(context.WithValue(context.Background(), oauth2.HTTPClient, client))
+	if err != nil {
+		return "", 0, i.explain(place.Endpoint, err)
 	}
-	if err := i.fetch(client, place.Endpoint, form, &issued); err != nil {
-		return "", 0, err
+	if !issued.Expiry.IsZero() { // a token without an expiry is used only once
+		life = time.Until(issued.Expiry)
 	}
-	if issued.Token == "" {
-		return "", 0, &unwelcome{"the issuer " + at + " answers without a token", true}
-	}
-	seconds, _ := issued.Life.Int64() // without one it is good for this once
-	return issued.Token, time.Duration(min(seconds, 1<<31)) * time.Second, nil
+	return issued.AccessToken, life, nil
 }
 
 // client trusts the system's certificates, and those that are trusted for the cloud.
@@ -144,36 +145,31 @@ func (i *issuer) client() (*http.Client, error) {
 	return &http.Client{Transport: t, Timeout: i.o.OperationTimeout, CheckRedirect: follow}, nil
 }
 
-// fetch reads an answer in JSON, to a form if there is one.
-func (i *issuer) fetch(client *http.Client, at string, form url.Values, into any) error {
-	ask := func() (*http.Response, error) { return client.Get(at) }
-	if form != nil {
-		ask = func() (*http.Response, error) { return client.PostForm(at, form) }
-	}
-	r, err := ask()
+// getJSON decodes the response to a GET request. A status other than 200 is an *oauth2.RetrieveError.
+func getJSON(client *http.Client, address string, into any) error {
+	r, err := client.Get(address)
 	if err != nil {
-		var outer *url.Error
-		if errors.As(err, &outer) { // it repeats the address
-			err = outer.Err
-		}
-		if text := aboutTLS(err, "", i.o.Clock()); text != "" {
-			return &unwelcome{fmt.Sprintf("the issuer %s: %s", at, text), true}
-		}
-		return &unwelcome{fmt.Sprintf("the issuer %s cannot be reached: %v", at, err), false}
+		return err
 	}
 	defer r.Body.Close()
-	data, err := io.ReadAll(io.LimitReader(r.Body, maxIssued))
-	if err == nil && r.StatusCode == http.StatusOK {
-		err = json.Unmarshal(data, into)
-		if err == nil {
-			return nil
+	if r.StatusCode != http.StatusOK {
+		return &oauth2.RetrieveError{Response: r}
+	}
+	return json.NewDecoder(io.LimitReader(r.Body, maxIssued)).Decode(into)
+}
+
+// explain describes a failed request to the issuer, and decides whether the failure is permanent.
+func (i *issuer) explain(address string, err error) error {
+	if e, ok := errors.AsType[*url.Error](err); ok {
+		if text := aboutTLS(e.Err, "", i.o.Clock()); text != "" {
+			return &unwelcome{fmt.Sprintf("the issuer %s: %s", address, text), true}
 		}
+		return &unwelcome{fmt.Sprintf("the issuer %s cannot be reached: %v", address, e.Err), false}
 	}
-	var why struct {
-		Code string `json:"error"`
-		Text string `json:"error_description"`
+	text, permanent := firstLine(err.Error()), true
+	if e, ok := errors.AsType[*oauth2.RetrieveError](err); ok {
+		text = strings.TrimSpace(fmt.Sprintf("%s %s %s", e.Response.Status, e.ErrorCode, firstLine(e.ErrorDescription)))
+		permanent = e.Response.StatusCode < http.StatusInternalServerError
 	}
-	_ = json.Unmarshal(data, &why) // if it says no more than its status, that has to do
-	text := strings.TrimSpace(fmt.Sprintf("%s %s %s", r.Status, why.Code, firstLine(why.Text)))
-	return &unwelcome{fmt.Sprintf("the issuer %s gives no token: %s", at, i.g.hide(text)), r.StatusCode < http.StatusInternalServerError}
+	return &unwelcome{fmt.Sprintf("the issuer %s gives no token: %s", address, i.g.hide(text)), permanent}
 }

@@ -46,6 +46,7 @@ func (i *tokens) set(change func()) {
 func (i *tokens) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
+	w.Header().Set("Content-Type", "application/json")
 	switch {
 	case i.down:
 		w.WriteHeader(http.StatusServiceUnavailable)

@@ -28,7 +28,6 @@ func (c *counters) out(messages, bytes int64) {
 	c.bytesOut.Add(bytes)
 }
 
-
 // rate remembers counts of about a minute ago, to say how fast they grow. It takes
 // memory only once somebody has asked.
 type rate struct{ past atomic.Pointer[rateState] }
