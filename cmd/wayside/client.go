@@ -20,7 +20,7 @@ import (
 )
 
 const (
-	dialTimeout      = 5 * time.Second  // to find out whether a broker is there at all
+	dialTimeout      = 5 * time.Second  // to connect to a broker
 	operationTimeout = 15 * time.Second // to create a producer or a consumer
 	leaveTimeout     = 5 * time.Second  // to say goodbye after a signal
 	clientMemory     = 8 << 20          // bytes of messages on their way
@@ -112,7 +112,7 @@ func withAdvice(err error) string {
 func reach(ctx context.Context, hosts ...string) error {
 	var last error
 	for _, host := range hosts {
-		dialer := net.Dialer{Timeout: dialTimeout}
+		dialer := net.Dialer{Timeout: 5 * time.Second}
 		conn, err := dialer.DialContext(ctx, "tcp", host)
 		if err == nil {
 			return conn.Close()

@@ -38,7 +38,7 @@ func TestTheLidIsSetBehindCollections(t *testing.T) {
 
 // A small device pays no memory for speed, whatever it needs for its topics.
 func TestTheHeapGrowsWithWhatIsGiven(t *testing.T) {
-	for memory, want := range map[int64]int{minMemory: 50, 32 << 20: 50, 64 << 20: 50, 128 << 20: 128, 256 << 20: 384, maxMemory: 400} {
+	for memory, want := range map[int64]int{16 << 20: 50, 32 << 20: 50, 64 << 20: 50, 128 << 20: 128, 256 << 20: 384, 1 << 40: 400} {
 		if got := heapGrowth(memory); got != want {
 			t.Errorf("%s: by %d %%, want %d", formatSize(memory), got, want)
 		}
