@@ -11,6 +11,7 @@ import (
 	"github.com/golang-jwt/jwt/v5"
 	"google.golang.org/protobuf/proto"
 
+	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
@@ -38,7 +39,7 @@ type guarded struct {
 func guard(t *testing.T, args ...string) *guarded {
 	t.Helper()
 	dir := t.TempDir()
-	put(t, filepath.Join(dir, "secret"), testSecret)
+	cmdtest.Put(t, filepath.Join(dir, "secret"), testSecret)
 	g := &guarded{tokens: map[string]string{"none": ""}}
 	g.testBroker = serve(t, filepath.Join(dir, "data"), append([]string{"--set", "auth.enabled=true",
 		"--set", "auth.token.secret_key_file=" + filepath.Join(dir, "secret"), "--set", "auth.superuser_roles=[root]"}, args...)...)
@@ -76,7 +77,7 @@ func (g *guarded) as(role, request string) (status int, text string) {
 	if token := g.tokens[role]; token != "" {
 		r.Header.Set("Authorization", "Bearer "+token)
 	}
-	response, err := (&http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: patience}).Do(r)
+	response, err := (&http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: cmdtest.Patience}).Do(r)
 	if err != nil {
 		g.t.Fatal(err)
 	}
@@ -91,7 +92,7 @@ func (g *guarded) as(role, request string) (status int, text string) {
 // dial connects with a role's token, and returns what the broker says to that.
 func (g *guarded) dial(role string) (*wiretest.Peer, string) {
 	g.t.Helper()
-	p, err := wiretest.Dial(strings.TrimPrefix(g.url, "pulsar://"), patience)
+	p, err := wiretest.Dial(strings.TrimPrefix(g.url, "pulsar://"), cmdtest.Patience)
 	if err != nil {
 		g.t.Fatal(err)
 	}
@@ -320,7 +321,7 @@ func TestTrap85RightsTakenWhileConnected(t *testing.T) {
 // Grants are there again after a restart, and go with what they were for.
 func TestGrantsAreKept(t *testing.T) {
 	dir := t.TempDir()
-	put(t, filepath.Join(dir, "secret"), testSecret)
+	cmdtest.Put(t, filepath.Join(dir, "secret"), testSecret)
 	args := []string{"--set", "auth.enabled=true", "--set", "auth.token.secret_key_file=" + filepath.Join(dir, "secret"), "--set", "auth.superuser_roles=[root]"}
 	g := &guarded{tokens: map[string]string{"root": tokenFor(t, testSecret, "root", time.Now().Add(time.Hour))}}
 	const ns, topic = "/admin/v2/namespaces/public/default/permissions", "/admin/v2/persistent/public/default/t"

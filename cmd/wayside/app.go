@@ -6,6 +6,10 @@ import (
 	"os"
 
 	"github.com/spf13/cobra"
+
+	"wayside/cmd/wayside/internal/adminclient"
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/tty"
 )
 
 // Main is the program without its process: whoever starts it brings arguments,
@@ -19,17 +23,17 @@ type Main struct {
 	// once, and SIGHUP, which makes serve read its file again. May be nil.
 	Signals <-chan os.Signal
 
-	credentials proof // set by --token-file and --ca-file
+	credentials adminclient.Proof // set by --token-file and --ca-file
 }
 
 // Run runs one command, args without the program's name, and returns its exit code.
 // The end of ctx ends the command like a signal.
 func (m *Main) Run(ctx context.Context, args []string) int {
 	safe := *m
-	safe.Stdout, safe.Stderr = escapingWriter{m.Stdout}, escapingWriter{m.Stderr}
+	safe.Stdout, safe.Stderr = tty.EscapingWriter{W: m.Stdout}, tty.EscapingWriter{W: m.Stderr}
 	root := safe.command()
 	root.SetArgs(args)
-	return tell(safe.Stderr, root.ExecuteContext(ctx))
+	return exit.Tell(safe.Stderr, root.ExecuteContext(ctx))
 }
 
 func (m *Main) command() *cobra.Command {

@@ -9,6 +9,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"wayside/boltstore"
+	"wayside/cmd/wayside/internal/adminclient"
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/host"
+	"wayside/cmd/wayside/internal/tty"
+	"wayside/cmd/wayside/internal/units"
 	"wayside/edge/admin"
 )
 
@@ -45,9 +50,9 @@ func (m *Main) storeBackupCommand() *cobra.Command {
 }
 
 func (m *Main) storeBackup(c *cobra.Command, f *backupFlags, args []string) error {
-	rate, err := parseSize(f.rate)
+	rate, err := units.ParseSize(f.rate)
 	if err != nil {
-		return failed(exitUsage, "wrong usage", "--rate "+f.rate, err.Error())
+		return exit.Failed(exit.ExitUsage, "wrong usage", "--rate "+f.rate, err.Error())
 	}
 	if f.to == "" {
 		return misused(c, "no --to", "")
@@ -56,37 +61,37 @@ func (m *Main) storeBackup(c *cobra.Command, f *backupFlags, args []string) erro
 	defer cancel()
 	if f.admin != "" {
 		if !filepath.IsAbs(f.to) {
-			return failed(exitUsage, "wrong usage", "--to "+f.to, "write an absolute path on the broker's machine")
+			return exit.Failed(exit.ExitUsage, "wrong usage", "--to "+f.to, "write an absolute path on the broker's machine")
 		}
-		return m.backupRunning(ctx, newAdminClient(f.admin, m.credentials), admin.BackupRequest{To: f.to, Rate: rate})
+		return m.backupRunning(ctx, adminclient.NewAdminClient(f.admin, m.credentials), admin.BackupRequest{To: f.to, Rate: rate})
 	}
 	target, err := filepath.Abs(f.to)
 	if err != nil {
-		return failed(exitUsage, "wrong usage", "--to "+f.to, err.Error())
+		return exit.Failed(exit.ExitUsage, "wrong usage", "--to "+f.to, err.Error())
 	}
 	d, i, err := inspectStore(args[0], ", or have it make one with --admin URL")
 	if err != nil {
 		return err
 	}
-	copied, bar := int64(0), showProgress(m.Stderr, "backup")
+	copied, bar := int64(0), tty.ShowProgress(m.Stderr, "backup")
 	err = i.Backup(ctx, target, rate, func(done, total int64) {
 		copied = done
-		bar.set(done, total)
+		bar.Set(done, total)
 	})
-	bar.end()
+	bar.End()
 	if err = errors.Join(err, i.Close()); err != nil {
 		return backupError(&d, target, err)
 	}
-	fmt.Fprintf(m.Stdout, "%s: backup of %s, %s copied\n", target, d.path, roughSize(copied))
+	fmt.Fprintf(m.Stdout, "%s: backup of %s, %s copied\n", target, d.Path, units.RoughSize(copied))
 	return nil
 }
 
-func backupError(d *dataDir, target string, err error) error {
+func backupError(d *host.DataDir, target string, err error) error {
 	switch {
 	case errors.Is(err, boltstore.ErrTarget):
-		return failed(exitFailed, "cannot back up the data directory", d.path, err.Error())
+		return exit.Failed(exit.ExitFailed, "cannot back up the data directory", d.Path, err.Error())
 	case errors.Is(err, context.Canceled):
-		return failed(exitFailed, "backup was given up", target, "stopped by a signal, nothing of it is left")
+		return exit.Failed(exit.ExitFailed, "backup was given up", target, "stopped by a signal, nothing of it is left")
 	}
-	return d.refuse("cannot back up the data directory", err)
+	return d.Refuse("cannot back up the data directory", err)
 }

@@ -8,6 +8,10 @@ import (
 	"sync"
 	"time"
 
+	"wayside/cmd/wayside/internal/adminclient"
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/tty"
+	"wayside/cmd/wayside/internal/units"
 	"wayside/edge/admin"
 )
 
@@ -88,38 +92,38 @@ func (k *backups) GiveUp() {
 const backupPoll = 500 * time.Millisecond
 
 // backupRunning has a running broker make a backup and waits for it. A signal gives it up.
-func (m *Main) backupRunning(ctx context.Context, client *adminClient, r admin.BackupRequest) error {
+func (m *Main) backupRunning(ctx context.Context, client *adminclient.AdminClient, r admin.BackupRequest) error {
 	request, err := json.Marshal(r)
 	if err != nil {
-		return failed(exitFailed, "cannot ask for a backup", client.URL, err.Error())
+		return exit.Failed(exit.ExitFailed, "cannot ask for a backup", client.URL, err.Error())
 	}
 	// A signal does not cut this question off: whose backup it would give up is known behind the answer only.
 	s, err := client.Backup(context.WithoutCancel(ctx), http.MethodPost, request)
 	running := func() bool { return err == nil && s.State == admin.BackupRunning }
-	began, bar := running(), showProgress(m.Stderr, "backup")
+	began, bar := running(), tty.ShowProgress(m.Stderr, "backup")
 	for running() {
-		bar.set(s.Copied, s.Total)
+		bar.Set(s.Copied, s.Total)
 		pause(ctx, backupPoll)
 		s, err = client.Backup(ctx, http.MethodGet, nil) // fails behind a signal
 	}
-	bar.end()
+	bar.End()
 	switch {
 	case began && err != nil && ctx.Err() != nil:
 		return giveUpBackup(ctx, client, r.To)
 	case err != nil:
 		return err
 	case s.State != admin.BackupDone || s.To != r.To:
-		return failed(exitFailed, "the broker made no backup", r.To, s.Error)
+		return exit.Failed(exit.ExitFailed, "the broker made no backup", r.To, s.Error)
 	}
-	fmt.Fprintf(m.Stdout, "%s: backup of the broker at %s, %s copied\n", r.To, client.URL, roughSize(s.Copied))
+	fmt.Fprintf(m.Stdout, "%s: backup of the broker at %s, %s copied\n", r.To, client.URL, units.RoughSize(s.Copied))
 	return nil
 }
 
-func giveUpBackup(ctx context.Context, client *adminClient, to string) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), statusTimeout)
+func giveUpBackup(ctx context.Context, client *adminclient.AdminClient, to string) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), adminclient.StatusTimeout)
 	defer cancel()
 	if _, err := client.Backup(ctx, http.MethodDelete, nil); err != nil {
 		return err
 	}
-	return failed(exitFailed, "backup was given up", to, "stopped by a signal, the broker takes away what it had")
+	return exit.Failed(exit.ExitFailed, "backup was given up", to, "stopped by a signal, the broker takes away what it had")
 }

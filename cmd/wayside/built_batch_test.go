@@ -9,6 +9,7 @@ import (
 
 	"github.com/apache/pulsar-client-go/pulsar"
 
+	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/uplink/api"
 )
 
@@ -36,7 +37,7 @@ func TestBuiltBatchesAreSetAnewAfterKills(t *testing.T) {
 		b.signals <- syscall.SIGKILL
 		b.wait()
 		b = live(url, settings)
-		comes(t, "the drain", func() bool {
+		cmdtest.Comes(t, "the drain", func() bool {
 			return b.sum("wayside_uplink_sent_total") >= each || b.drained()
 		})
 	}
@@ -48,7 +49,7 @@ func TestBuiltBatchesAreSetAnewAfterKills(t *testing.T) {
 				t.Fatalf("message %d is %q", i, m.Payload()[990:])
 			}
 			_ = arrived.Ack(m.Message) // or a Shared subscription stops
-		case <-time.After(patience):
+		case <-time.After(cmdtest.Patience):
 			t.Fatalf("%d of %d messages came", i, len(want))
 		}
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/apache/pulsar-client-go/pulsar"
 
+	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/wire/wiretest"
 )
 
@@ -89,7 +90,7 @@ func (c largeBacklog) drain(t *testing.T) {
 	peak := p.watchMemory()
 	for done := 0.0; done < topics*messages; {
 		before := done
-		comes(t, fmt.Sprintf("%s exceeds %v", counter, before), func() bool {
+		cmdtest.Comes(t, fmt.Sprintf("%s exceeds %v", counter, before), func() bool {
 			time.Sleep(100 * time.Millisecond) // scrapes take memory too
 			done = 0
 			_, metrics := p.get("/metrics")

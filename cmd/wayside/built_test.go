@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"wayside/cmd/wayside/internal/exit"
 	"wayside/wire/wiretest"
 )
 
@@ -74,7 +75,7 @@ func launchAs(t *testing.T, cmd *exec.Cmd) *process {
 		cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 		if err := cmd.Start(); err != nil {
 			fmt.Fprintln(m.Stderr, err)
-			return exitFailed
+			return exit.ExitFailed
 		}
 		pid <- cmd.Process.Pid
 		defer context.AfterFunc(ctx, func() { _ = cmd.Process.Kill() })()

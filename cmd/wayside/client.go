@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"net"
 	"strings"
 	"time"
 
@@ -15,6 +14,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/spf13/cobra"
 
+	"wayside/cmd/wayside/internal/adminclient"
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/host"
 	"wayside/edge"
 	"wayside/uplink"
 )
@@ -39,13 +41,13 @@ func (f *clientFlags) add(c *cobra.Command) {
 
 // connect returns an official client. Whether somebody listens is asked first: the
 // client itself would try for a long time.
-func (f *clientFlags) connect(ctx context.Context, by proof, stderr io.Writer) (pulsar.Client, error) {
+func (f *clientFlags) connect(ctx context.Context, by adminclient.Proof, stderr io.Writer) (pulsar.Client, error) {
 	hosts, err := uplink.Hosts(f.url)
 	if err != nil {
-		return nil, failed(exitUsage, "wrong usage", "--url "+f.url, "write pulsar://HOST:PORT")
+		return nil, exit.Failed(exit.ExitUsage, "wrong usage", "--url "+f.url, "write pulsar://HOST:PORT")
 	}
-	if err := reach(ctx, hosts...); err != nil {
-		return nil, failed(exitUnreachable, "no broker answers", f.url, fmt.Sprintf("%v; start one with wayside serve, or name another with --url", rootCause(err)))
+	if err := host.Reach(ctx, hosts...); err != nil {
+		return nil, exit.Failed(exit.ExitUnreachable, "no broker answers", f.url, fmt.Sprintf("%v; start one with wayside serve, or name another with --url", exit.RootCause(err)))
 	}
 	hostURL, err := f.knock(ctx, by)
 	if err != nil {
@@ -56,14 +58,14 @@ func (f *clientFlags) connect(ctx context.Context, by proof, stderr io.Writer) (
 		logger = slog.New(slog.NewTextHandler(stderr, nil))
 	}
 	var login pulsar.Authentication
-	if by.token != "" {
-		login = pulsar.NewAuthenticationTokenFromFile(by.token)
+	if by.Token != "" {
+		login = pulsar.NewAuthenticationTokenFromFile(by.Token)
 	}
 	client, err := pulsar.NewClient(pulsar.ClientOptions{
 		URL:            hostURL,
 		Authentication: login,
 
-		TLSTrustCertsFilePath: by.roots, TLSValidateHostname: true,
+		TLSTrustCertsFilePath: by.Roots, TLSValidateHostname: true,
 
 		ConnectionTimeout: dialTimeout,
 		OperationTimeout:  operationTimeout,
@@ -73,23 +75,23 @@ func (f *clientFlags) connect(ctx context.Context, by proof, stderr io.Writer) (
 		Description:       "wayside",
 	})
 	if err != nil {
-		return nil, failed(exitFailed, "cannot use the broker", f.url, err.Error())
+		return nil, exit.Failed(exit.ExitFailed, "cannot use the broker", f.url, err.Error())
 	}
 	return client, nil
 }
 
 // knock finds out at once, and in words, why the broker would not let the client in.
 // It returns the URL of a host that works.
-func (f *clientFlags) knock(ctx context.Context, by proof) (string, error) {
-	if _, err := by.read(); err != nil {
+func (f *clientFlags) knock(ctx context.Context, by adminclient.Proof) (string, error) {
+	if _, err := by.Read(); err != nil {
 		return "", err
 	}
 	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
-	hostURL, err := uplink.Knock(ctx, f.url, by.auth())
+	hostURL, err := uplink.Knock(ctx, f.url, by.Auth())
 	if err != nil {
 		words := strings.NewReplacer("the cloud", "the broker", "in uplink.auth", "by --token-file", "uplink.tls.ca_file", "--ca-file")
-		return "", failed(exitFailed, "not let in", f.url, words.Replace(err.Error()))
+		return "", exit.Failed(exit.ExitFailed, "not let in", f.url, words.Replace(err.Error()))
 	}
 	return hostURL, nil
 }
@@ -108,37 +110,14 @@ func withAdvice(err error) string {
 	}
 }
 
-// reach dials the hosts of a URL in turn until one takes the connection.
-func reach(ctx context.Context, hosts ...string) error {
-	var last error
-	for _, host := range hosts {
-		dialer := net.Dialer{Timeout: 5 * time.Second}
-		conn, err := dialer.DialContext(ctx, "tcp", host)
-		if err == nil {
-			return conn.Close()
-		}
-		last = err
-	}
-	return last
-}
-
-// rootCause is what a network error says without its wrapping of addresses.
-func rootCause(err error) error {
-	var op *net.OpError
-	if errors.As(err, &op) && op.Err != nil {
-		return op.Err
-	}
-	return err
-}
-
 // topicArgument accepts a topic in any form that people write.
 func topicArgument(s string) (string, error) {
 	name, err := edge.ParseTopicName(s)
 	if err != nil && strings.Count(s, "/") == 2 {
-		return "", failed(exitUsage, "wrong topic", s, err.Error())
+		return "", exit.Failed(exit.ExitUsage, "wrong topic", s, err.Error())
 	}
 	if err != nil {
-		return "", failed(exitUsage, "wrong topic", s, "write temperature, tenant/namespace/topic or persistent://tenant/namespace/topic")
+		return "", exit.Failed(exit.ExitUsage, "wrong topic", s, "write temperature, tenant/namespace/topic or persistent://tenant/namespace/topic")
 	}
 	return name.String(), nil
 }

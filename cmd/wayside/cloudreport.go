@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"time"
 
+	"wayside/cmd/wayside/internal/creds"
+	"wayside/cmd/wayside/internal/units"
 	"wayside/uplink"
 	"wayside/uplink/api"
 )
@@ -26,11 +28,11 @@ func (b *server) reportUplink() *api.Status {
 // uplinkCredentialWarnings reports credentials that cannot be loaded or expire soon.
 func (b *server) uplinkCredentialWarnings(st *uplink.Status) (warnings []string) {
 	for _, f := range b.secrets {
-		if text := f.complaint(); text != "" {
+		if text := f.Complaint(); text != "" {
 			warnings = append(warnings, text)
 		}
 	}
-	if b.Uplink.ClientFile == "" && endsSoon(st.Own) { // OAuth2's tokens renew themselves
+	if b.Uplink.ClientFile == "" && creds.EndsSoon(st.Own) { // OAuth2's tokens renew themselves
 		warnings = append(warnings, fmt.Sprintf("%s is valid until %s: have it renewed", st.Own.What, st.Own.Until.UTC().Format(time.DateOnly)))
 	}
 	return warnings
@@ -58,7 +60,7 @@ func (w screen) uplink(r *api.Status) {
 		}
 	}
 	if r.Omitted > 0 {
-		w.line("", "and %s more", count(r.Omitted, "topic"))
+		w.line("", "and %s more", units.Count(r.Omitted, "topic"))
 	}
 	for i := range r.Downlinks {
 		d := &r.Downlinks[i]
@@ -95,26 +97,26 @@ func (w screen) uplinkHead(r *api.Status) {
 	for _, text := range r.Credentials {
 		w.line("", "%s", text)
 	}
-	w.line("", "%s waiting (%s)%s", count(int(r.Backlog), "message"), roughSize(r.BacklogBytes), pace(r.OldestAge, r.Rate, r.Drain))
+	w.line("", "%s waiting (%s)%s", units.Count(int(r.Backlog), "message"), units.RoughSize(r.BacklogBytes), pace(r.OldestAge, r.Rate, r.Drain))
 	w.line("", "%d confirmed since the start, %d more there already, %d parked", r.Sent, r.Duplicates, r.Parked)
 }
 
 func describeTopic(t *api.TopicStatus) string {
-	text := string(t.State) + ", " + count(int(t.Backlog), "message") + " waiting" + pace(t.OldestAge, t.Rate, t.Drain)
+	text := string(t.State) + ", " + units.Count(int(t.Backlog), "message") + " waiting" + pace(t.OldestAge, t.Rate, t.Drain)
 	if t.RetrySeconds > 0 {
-		text += ", next try in " + seconds(t.RetrySeconds)
+		text += ", next try in " + units.Seconds(t.RetrySeconds)
 	}
 	if t.Repeated > 0 {
-		text += ", " + count(int(t.Repeated), "message") + " at least once"
+		text += ", " + units.Count(int(t.Repeated), "message") + " at least once"
 	}
 	if t.Reordered > 0 {
-		text += ", " + count(int(t.Reordered), "message") + " out of order"
+		text += ", " + units.Count(int(t.Reordered), "message") + " out of order"
 	}
 	if t.Altered > 0 {
-		text += ", " + count(int(t.Altered), "message") + " altered"
+		text += ", " + units.Count(int(t.Altered), "message") + " altered"
 	}
 	if t.Parked > 0 {
-		text += ", " + count(int(t.Parked), "message") + " parked"
+		text += ", " + units.Count(int(t.Parked), "message") + " parked"
 	}
 	return text
 }
@@ -122,17 +124,13 @@ func describeTopic(t *api.TopicStatus) string {
 // pace tells of a backlog how old it is, at what rate it goes, and for how long still.
 func pace(oldest, rate, drain float64) (text string) {
 	if oldest > 0 {
-		text += ", the oldest for " + seconds(oldest)
+		text += ", the oldest for " + units.Seconds(oldest)
 	}
 	if rate > 0 {
-		text += ", " + roughSize(int64(rate)) + "/s"
+		text += ", " + units.RoughSize(int64(rate)) + "/s"
 	}
 	if drain >= 1 {
-		text += ", done in " + seconds(drain)
+		text += ", done in " + units.Seconds(drain)
 	}
 	return text
-}
-
-func seconds(s float64) string {
-	return (time.Duration(s * float64(time.Second))).Round(time.Second).String()
 }

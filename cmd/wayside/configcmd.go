@@ -3,12 +3,12 @@ package main
 import (
 	"fmt"
 	"io"
-	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
-	"gopkg.in/yaml.v3"
 
+	"wayside/cmd/wayside/internal/config"
+	"wayside/cmd/wayside/internal/exit"
 	"wayside/configs"
 )
 
@@ -29,29 +29,31 @@ func (f *configFlags) add(c *cobra.Command) {
 }
 
 // load reads the file named by -c and lays the flags over it, --set last.
-func (f *configFlags) load(c *cobra.Command, env func(string) (string, bool)) (settings, error) {
-	overrides := []override{}
-	for _, o := range []override{
-		{"data", "storage.path", f.data}, {"listen", "listen.pulsar", f.listen}, {"admin", "listen.admin", f.admin},
+func (f *configFlags) load(c *cobra.Command, env func(string) (string, bool)) (config.Settings, error) {
+	overrides := []config.Override{}
+	for _, o := range []config.Override{
+		{Flag: "data", Path: "storage.path", Value: f.data},
+		{Flag: "listen", Path: "listen.pulsar", Value: f.listen},
+		{Flag: "admin", Path: "listen.admin", Value: f.admin},
 	} {
-		if c.Flags().Changed(o.flag) {
-			o.flag = "--" + o.flag
+		if c.Flags().Changed(o.Flag) {
+			o.Flag = "--" + o.Flag
 			overrides = append(overrides, o)
 		}
 	}
 	for _, set := range f.sets {
 		path, value, ok := strings.Cut(set, "=")
 		if !ok {
-			return settings{}, failed(exitUsage, "wrong usage", "--set "+set, "write --set KEY=VALUE")
+			return config.Settings{}, exit.Failed(exit.ExitUsage, "wrong usage", "--set "+set, "write --set KEY=VALUE")
 		}
-		overrides = append(overrides, override{"--set", path, value})
+		overrides = append(overrides, config.Override{Flag: "--set", Path: path, Value: value})
 	}
 	if f.file == "" && c.Flags().Changed("config") {
-		return settings{}, failed(exitUsage, "wrong usage", "-c", "name a file, or leave -c away for the defaults")
+		return config.Settings{}, exit.Failed(exit.ExitUsage, "wrong usage", "-c", "name a file, or leave -c away for the defaults")
 	}
-	s, err := loadConfig(f.file, overrides, env)
+	s, err := config.LoadConfig(f.file, overrides, env)
 	if err == nil {
-		s.useUserDataDir(env)
+		s.UseUserDataDir(env)
 	}
 	return s, err
 }
@@ -78,7 +80,7 @@ func (m *Main) checkCommand() *cobra.Command {
 	c.RunE = func(c *cobra.Command, _ []string) error {
 		s, err := f.load(c, m.Env)
 		if err == nil {
-			fmt.Fprintf(c.OutOrStdout(), "%s: ok\n", s.name())
+			fmt.Fprintf(c.OutOrStdout(), "%s: ok\n", s.Name())
 		}
 		return err
 	}
@@ -92,106 +94,9 @@ func (m *Main) showCommand() *cobra.Command {
 	c.RunE = func(c *cobra.Command, _ []string) error {
 		s, err := f.load(c, m.Env)
 		if err == nil {
-			s.show(c.OutOrStdout())
+			s.Show(c.OutOrStdout())
 		}
 		return err
 	}
 	return c
-}
-
-// name is what people call the configuration.
-func (s *settings) name() string {
-	if s.file == "" {
-		return "built-in defaults"
-	}
-	return s.file
-}
-
-// show writes every key in effect as YAML, each with its origin behind it.
-func (s *settings) show(w io.Writer) {
-	group := ""
-	for _, k := range configKeys() {
-		indent := ""
-		for i, part := range strings.Split(k.path, ".") {
-			depth := strings.Join(strings.SplitN(k.path, ".", i+2)[:i+1], ".")
-			if depth != k.path && !strings.HasPrefix(group+".", depth+".") {
-				fmt.Fprintf(w, "%s%s:\n", indent, part)
-			}
-			if depth == k.path {
-				s.showKey(w, indent+part+":", k)
-			}
-			indent += "  "
-		}
-		group = k.path
-	}
-}
-
-func (s *settings) showKey(w io.Writer, name string, k key[*Config]) {
-	switch k.path {
-	case "namespaces":
-		s.showNamespaces(w, name)
-		return
-	case "uplink.routes":
-		showList(s, w, name, k.path, s.Uplink.Routes, routeKeys())
-		return
-	case "uplink.downlinks":
-		showList(s, w, name, k.path, s.Uplink.Downlinks, downlinkKeys())
-		return
-	}
-	value := plain(k.tags, k.get(&s.Config))
-	if k.secret && k.get(&s.Config) != "" {
-		value = `"***"`
-	}
-	showLine(w, name+" "+value, s.origin(k.path))
-}
-
-// showList shows a list of groups, one a line.
-func showList[T any](s *settings, w io.Writer, name, path string, list []T, keys []key[*T]) {
-	if len(list) == 0 {
-		showLine(w, name+" []", s.origin(path))
-		return
-	}
-	fmt.Fprintln(w, name)
-	indent := name[:len(name)-len(strings.TrimLeft(name, " "))]
-	for i := range list {
-		var members []string
-		for _, k := range keys {
-			if text := k.get(&list[i]); text != "" {
-				members = append(members, k.path+": "+plain(k.tags, text))
-			}
-		}
-		at := s.origin(fmt.Sprintf("%s[%d]", path, i))
-		showLine(w, fmt.Sprintf("%s  - {%s}", indent, strings.Join(members, ", ")), at)
-	}
-}
-
-func showLine(w io.Writer, text string, from place) {
-	if from.line > 0 {
-		fmt.Fprintf(w, "%-42s # %s:%d\n", text, from.source, from.line)
-		return
-	}
-	fmt.Fprintf(w, "%-42s # %s\n", text, from.source)
-}
-
-// plain writes a scalar as YAML would have it: texts that could be read as something
-// else are quoted.
-func plain(tags []string, text string) string {
-	if len(tags) > 1 || tags[0] != "!!str" || isPlainText(text) {
-		return text
-	}
-	return strconv.Quote(text)
-}
-
-// isPlainText reports whether YAML reads a text without quotes as that very text. It
-// knows fewer such texts than YAML does.
-func isPlainText(s string) bool {
-	if s == "" || strings.ContainsAny(s, "{}[],#\"'`\\ \n\t") || strings.HasSuffix(s, ":") {
-		return false
-	}
-	var n yaml.Node
-	if yaml.Unmarshal([]byte(s), &n) != nil || len(n.Content) != 1 {
-		return false
-	}
-	scalar := n.Content[0]
-	return scalar.Kind == yaml.ScalarNode && scalar.Tag == "!!str" && scalar.Value == s
 }

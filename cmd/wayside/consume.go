@@ -13,6 +13,8 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 	"github.com/spf13/cobra"
 
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/tty"
 	"wayside/uplink"
 )
 
@@ -63,13 +65,13 @@ func (f *consumeFlags) check(kindGiven bool) error {
 	_, kindOK := subscriptionKinds()[f.kind]
 	switch {
 	case !kindOK:
-		return failed(exitUsage, "wrong usage", "-t "+f.kind, "write exclusive, shared, failover or key_shared")
+		return exit.Failed(exit.ExitUsage, "wrong usage", "-t "+f.kind, "write exclusive, shared, failover or key_shared")
 	case kindGiven && f.subscription == "":
-		return failed(exitUsage, "wrong usage", "-t "+f.kind, "it goes with -s, the subscription's name")
+		return exit.Failed(exit.ExitUsage, "wrong usage", "-t "+f.kind, "it goes with -s, the subscription's name")
 	case f.from != "earliest" && f.from != "latest":
-		return failed(exitUsage, "wrong usage", "--from "+f.from, "write earliest or latest")
+		return exit.Failed(exit.ExitUsage, "wrong usage", "--from "+f.from, "write earliest or latest")
 	case f.count < 0:
-		return failed(exitUsage, "wrong usage", "-n", "write a number that is not negative")
+		return exit.Failed(exit.ExitUsage, "wrong usage", "-n", "write a number that is not negative")
 	}
 	return nil
 }
@@ -130,10 +132,10 @@ func (m *Main) consume(ctx context.Context, topicText string, f *consumeFlags) e
 	in, err := f.open(client, topic)
 	if err != nil {
 		leave(client.Close)
-		return failed(exitFailed, "cannot subscribe", topic, withAdvice(err))
+		return exit.Failed(exit.ExitFailed, "cannot subscribe", topic, withAdvice(err))
 	}
 	defer leave(in.close, client.Close)
-	if terminalOf(m.Stderr) >= 0 {
+	if tty.TerminalOf(m.Stderr) >= 0 {
 		fmt.Fprintf(m.Stderr, "reading %s; if nothing comes, wayside top shows which topics have messages\n", topic)
 	}
 	return f.receive(ctx, in, topic, m.Stdout)
@@ -147,13 +149,13 @@ const topicPollInterval = 500 * time.Millisecond
 func (m *Main) awaitTopic(ctx context.Context, f *consumeFlags, topic string) (waited bool) {
 	for strings.HasPrefix(topic, "persistent://") && ctx.Err() == nil {
 		attempt, cancel := context.WithTimeout(ctx, operationTimeout)
-		missing, err := uplink.TopicMissing(attempt, f.url, m.credentials.auth(), topic)
+		missing, err := uplink.TopicMissing(attempt, f.url, m.credentials.Auth(), topic)
 		cancel()
 		if !missing && (err == nil || !waited) { // a broker that restarts meanwhile is waited for
 			break
 		}
 		if !waited {
-			fmt.Fprintf(m.Stderr, "topic %s does not exist yet; waiting for it (Ctrl-C ends)\n", escape(topic))
+			fmt.Fprintf(m.Stderr, "topic %s does not exist yet; waiting for it (Ctrl-C ends)\n", tty.Escape(topic))
 		}
 		waited = true
 		pause(ctx, topicPollInterval)
@@ -169,13 +171,13 @@ func (f *consumeFlags) receive(ctx context.Context, in *inflow, topic string, w 
 			return nil
 		}
 		if err != nil {
-			return failed(exitFailed, "cannot receive", topic, err.Error())
+			return exit.Failed(exit.ExitFailed, "cannot receive", topic, err.Error())
 		}
 		if err := f.print(w, message); err != nil {
-			return failed(exitFailed, "cannot write", "standard output", err.Error())
+			return exit.Failed(exit.ExitFailed, "cannot write", "standard output", err.Error())
 		}
 		if err := in.done(message); err != nil {
-			return failed(exitFailed, "cannot acknowledge", topic, err.Error())
+			return exit.Failed(exit.ExitFailed, "cannot acknowledge", topic, err.Error())
 		}
 	}
 	return nil
@@ -197,8 +199,8 @@ type printed struct {
 
 func (f *consumeFlags) print(w io.Writer, message pulsar.Message) error {
 	if !f.asJSON {
-		if terminalOf(w) < 0 { // a pipe or file gets the exact bytes
-			w = unescaped(w)
+		if tty.TerminalOf(w) < 0 { // a pipe or file gets the exact bytes
+			w = tty.Unescaped(w)
 		}
 		_, err := fmt.Fprintf(w, "%s\n", message.Payload())
 		return err

@@ -3,11 +3,10 @@ package main
 import (
 	"cmp"
 	"fmt"
-	"os"
-	"path/filepath"
-	"strings"
 	"time"
 
+	"wayside/cmd/wayside/internal/host"
+	"wayside/cmd/wayside/internal/units"
 	"wayside/edge/admin"
 )
 
@@ -22,11 +21,11 @@ const (
 func (b *server) reportData() admin.DataDirStatus {
 	now := b.data
 	// What cannot be asked any more stays as it was at the start.
-	if err := now.statFileSystem(now.path); err != nil {
+	if err := now.StatFileSystem(now.Path); err != nil {
 		now = b.data
 	}
-	r := admin.DataDirStatus{EdgeID: b.edgeID, Path: now.path, FileSystem: now.fileSystem, Free: now.free, Volume: now.volume, Warnings: now.warnings()}
-	forecastWear(&r, writtenTo(now.path), sinceBoot(), b.Storage.Endurance)
+	r := admin.DataDirStatus{EdgeID: b.edgeID, Path: now.Path, FileSystem: now.FileSystem, Free: now.Free, Volume: now.Volume, Warnings: now.Warnings()}
+	forecastWear(&r, host.WrittenTo(now.Path), host.SinceBoot(), b.Storage.Endurance)
 	return r
 }
 
@@ -44,7 +43,7 @@ func flashLife(r *admin.DataDirStatus) string {
 	if r.Years >= 20 {
 		lasts = "over 20 years"
 	}
-	return fmt.Sprintf("%s written a day by all programs: a card that bears %s lasts %s", roughSize(r.PerDay), roughSize(r.Endurance), lasts)
+	return fmt.Sprintf("%s written a day by all programs: a card that bears %s lasts %s", units.RoughSize(r.PerDay), units.RoughSize(r.Endurance), lasts)
 }
 
 var (
@@ -62,40 +61,4 @@ func (b *server) dataCollector() admin.Collector {
 		to.Put(diskEndurance, float64(r.Endurance))
 		to.Put(diskWarnings, float64(len(r.Warnings)))
 	}}
-}
-
-// missingMount is a place at or above a path where the machine means to have a volume, and has
-// none; "" if there is no such place, or no way to tell.
-func missingMount(path string) string {
-	meant, _ := os.ReadFile("/etc/fstab")
-	mounted, err := os.ReadFile("/proc/self/mounts")
-	if err != nil {
-		return ""
-	}
-	return unmounted(path, string(meant), string(mounted))
-}
-
-// unmounted compares two tables in the form of fstab(5).
-func unmounted(path, meant, mounted string) string {
-	if want := mountAbove(path, meant); want != "" && mountAbove(want, mounted) != want {
-		if real, err := filepath.EvalSymlinks(want); err != nil || mountAbove(real, mounted) != real {
-			return want
-		}
-	}
-	return ""
-}
-
-// mountAbove is the nearest one, "" for the root.
-func mountAbove(path, table string) (nearest string) {
-	for line := range strings.Lines(table) {
-		fields := strings.Fields(line)
-		if len(fields) < 2 || fields[0][0] == '#' {
-			continue
-		}
-		at := strings.TrimRight(strings.ReplaceAll(fields[1], `\040`, " "), "/")
-		if strings.HasPrefix(path+"/", at+"/") && len(at) > len(nearest) {
-			nearest = at
-		}
-	}
-	return nearest
 }

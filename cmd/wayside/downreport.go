@@ -3,6 +3,7 @@ package main
 import (
 	"time"
 
+	"wayside/cmd/wayside/internal/units"
 	"wayside/edge/admin"
 	"wayside/uplink"
 	"wayside/uplink/api"
@@ -16,18 +17,18 @@ func stamp(t time.Time) string {
 }
 
 func describeDownlink(d *api.DownlinkStatus) string {
-	text := string(d.State) + ", " + count(int(d.Received), "message") + " received since the start"
+	text := string(d.State) + ", " + units.Count(int(d.Received), "message") + " received since the start"
 	if d.RetrySeconds > 0 {
-		text += ", next try in " + seconds(d.RetrySeconds)
+		text += ", next try in " + units.Seconds(d.RetrySeconds)
 	}
 	if d.Parked > 0 {
-		text += ", " + count(int(d.Parked), "message") + " dead-lettered (latest: " + d.ParkedReason + ")"
+		text += ", " + units.Count(int(d.Parked), "message") + " dead-lettered (latest: " + d.ParkedReason + ")"
 	}
 	if d.Own > 0 {
-		text += ", " + count(int(d.Own), "message") + " of this device skipped"
+		text += ", " + units.Count(int(d.Own), "message") + " of this device skipped"
 	}
 	if d.WithoutSchema > 0 {
-		text += ", " + count(int(d.WithoutSchema), "message") + " stored without a schema"
+		text += ", " + units.Count(int(d.WithoutSchema), "message") + " stored without a schema"
 	}
 	if d.Reason != "" {
 		text += ": " + d.Reason

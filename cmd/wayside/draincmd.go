@@ -9,6 +9,10 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"wayside/cmd/wayside/internal/adminclient"
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/tty"
+	"wayside/cmd/wayside/internal/units"
 	"wayside/edge/admin"
 	"wayside/uplink/api"
 )
@@ -24,19 +28,19 @@ func (m *Main) uplinkDrainCommand() *cobra.Command {
 		Args:  onlyFlags,
 	}
 	timeout := c.Flags().String("timeout", "0", "fail after `DURATION`, such as 90s or 2h; 0 waits indefinitely")
-	return m.adminCommand(c, func(ctx context.Context, client *adminClient, _ []string) error {
-		limit, err := parseDuration(*timeout)
+	return m.adminCommand(c, func(ctx context.Context, client *adminclient.AdminClient, _ []string) error {
+		limit, err := units.ParseDuration(*timeout)
 		if err != nil {
-			return failed(exitUsage, "wrong usage", "--timeout", err.Error())
+			return exit.Failed(exit.ExitUsage, "wrong usage", "--timeout", err.Error())
 		}
 		if limit > 0 {
 			var cancel context.CancelFunc
 			ctx, cancel = context.WithTimeout(ctx, limit)
 			defer cancel()
 		}
-		bar := showProgress(m.Stderr, "drain")
+		bar := tty.ShowProgress(m.Stderr, "drain")
 		last, err := awaitDrain(ctx, client, bar)
-		bar.end()
+		bar.End()
 		if err != nil {
 			return err
 		}
@@ -51,7 +55,7 @@ func (m *Main) uplinkDrainCommand() *cobra.Command {
 	})
 }
 
-func awaitDrain(ctx context.Context, client *adminClient, bar *progress) (*api.Status, error) {
+func awaitDrain(ctx context.Context, client *adminclient.AdminClient, bar *tty.Progress) (*api.Status, error) {
 	for most := int64(0); ; pause(ctx, drainPoll) {
 		var s admin.Status
 		raw, err := client.Status(ctx)
@@ -59,30 +63,30 @@ func awaitDrain(ctx context.Context, client *adminClient, bar *progress) (*api.S
 		r := s.Sections.Uplink
 		switch {
 		case errors.Is(ctx.Err(), context.DeadlineExceeded):
-			return nil, failed(exitFailed, "timed out before the backlog was forwarded", client.URL, "see wayside status")
+			return nil, exit.Failed(exit.ExitFailed, "timed out before the backlog was forwarded", client.URL, "see wayside status")
 		case ctx.Err() != nil:
-			return nil, failed(exitFailed, "stopped waiting", client.URL, "wayside status tells what still waits, and why")
+			return nil, exit.Failed(exit.ExitFailed, "stopped waiting", client.URL, "wayside status tells what still waits, and why")
 		case err != nil:
 			return nil, err
 		case decodeErr != nil || r == nil:
-			return nil, failed(exitUnreachable, "no status of a Wayside", client.URL, "is this its listen.admin?")
+			return nil, exit.Failed(exit.ExitUnreachable, "no status of a Wayside", client.URL, "is this its listen.admin?")
 		case r.State == api.Off:
-			return nil, failed(exitFailed, "the broker has no uplink", client.URL, "set uplink.url and uplink.routes")
+			return nil, exit.Failed(exit.ExitFailed, "the broker has no uplink", client.URL, "set uplink.url and uplink.routes")
 		case r.Backlog == 0 && r.Uncounted == 0:
 			return r, nil
 		case r.Backlog == 0 && r.Uncounted == r.Deferred:
-			return nil, failed(exitFailed, "limits.memory has no room to forward "+count(r.Deferred, "topic"), r.URL, "raise limits.memory, or narrow the routes")
+			return nil, exit.Failed(exit.ExitFailed, "limits.memory has no room to forward "+units.Count(r.Deferred, "topic"), r.URL, "raise limits.memory, or narrow the routes")
 		case r.State == api.Refused:
-			return nil, failed(exitFailed, "uplink is refused", r.URL, r.Reason+"; see to that, then wayside reload")
+			return nil, exit.Failed(exit.ExitFailed, "uplink is refused", r.URL, r.Reason+"; see to that, then wayside reload")
 		}
 		outlook := r.Reason
 		if r.Uncounted > 0 {
-			outlook = "and " + count(r.Uncounted, "topic") + " not counted yet; if that lasts, the log says why"
+			outlook = "and " + units.Count(r.Uncounted, "topic") + " not counted yet; if that lasts, the log says why"
 		} else if outlook == "" && r.Drain > 0 {
 			outlook = fmt.Sprint("about ", time.Duration(r.Drain+1)*time.Second)
 		}
 		most = max(most, r.BacklogBytes)
-		bar.set(most-r.BacklogBytes, most)
-		bar.say(fmt.Sprintf("%s left  %s", roughSize(r.BacklogBytes), outlook))
+		bar.Set(most-r.BacklogBytes, most)
+		bar.Say(fmt.Sprintf("%s left  %s", units.RoughSize(r.BacklogBytes), outlook))
 	}
 }

@@ -7,6 +7,8 @@ import (
 	"unicode"
 
 	"github.com/apache/pulsar-client-go/pulsar"
+
+	"wayside/cmd/wayside/internal/exit"
 )
 
 // hostile has an escape sequence, a bell, DEL, an 8-bit CSI, a right-to-left override and a forged line.
@@ -51,23 +53,10 @@ func TestUntrustedTextIsEscaped(t *testing.T) {
 		t.Errorf("escaping changed the JSON values: %q, %v", o.stdout, err)
 	}
 	// A pipe gets the payload unchanged.
-	command(t, "", "consume", topic, "--from", "earliest", "-n", "1", "--url", b.url).want(t, exitDone, hostile+"\n", "")
+	command(t, "", "consume", topic, "--from", "earliest", "-n", "1", "--url", b.url).want(t, exit.ExitDone, hostile+"\n", "")
 	consumer.Close()
 	c.Close()
 	b.end()
 	wantEscaped(t, "the log", b.stderr())
 	wantEscaped(t, "store stat", command(t, "", "store", "stat", dir).stdout)
-}
-
-func TestEscape(t *testing.T) {
-	for text, want := range map[string]string{
-		"21.5 °C 温度 \\n":      "21.5 °C 温度 \\n",
-		"a\x1b[0m\n\t":        `a\u001b[0m\u000a\u0009`,
-		"\x9b\xff\ufffd":      `\x9b\xff` + "\ufffd",
-		"\u2028\U000e0041tag": `\u2028\udb40\udc41tag`,
-	} {
-		if got := escape(text); got != want {
-			t.Errorf("escape(%q) = %q, want %q", text, got, want)
-		}
-	}
 }

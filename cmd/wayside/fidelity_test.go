@@ -17,6 +17,8 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 	"google.golang.org/protobuf/proto"
 
+	"wayside/cmd/wayside/internal/cmdtest"
+	"wayside/cmd/wayside/internal/exit"
 	"wayside/edge/admin"
 	"wayside/uplink/api"
 	"wayside/wire"
@@ -98,7 +100,7 @@ func (e endpoint) read(t *testing.T, topic string, partitions, n int, compacted 
 		}
 	}
 	dial := func() *wiretest.Peer {
-		p, err := wiretest.Dial(strings.TrimPrefix(e.url, "pulsar://"), patience)
+		p, err := wiretest.Dial(strings.TrimPrefix(e.url, "pulsar://"), cmdtest.Patience)
 		check(err)
 		_, err = p.Connect()
 		check(err)
@@ -304,7 +306,7 @@ func TestCloudFidelityMatrix(t *testing.T) {
 		})
 	}
 	var r api.Status
-	comes(t, "an empty backlog", func() bool {
+	cmdtest.Comes(t, "an empty backlog", func() bool {
 		var status struct{ Sections struct{ Uplink api.Status } }
 		b.ask("/admin/v2/wayside/status", &status)
 		r = status.Sections.Uplink
@@ -317,7 +319,7 @@ func TestCloudFidelityMatrix(t *testing.T) {
 		t.Errorf("metrics count %v altered and %v local messages, want %+v", altered, localOnly, totals)
 	}
 	b.wantHealth("uplink_dead_letters", "uplink_messages_altered")
-	command(t, "", "status", "--admin", b.admin).want(t, exitFailed, " binary-key", anything)
+	command(t, "", "status", "--admin", b.admin).want(t, exit.ExitFailed, " binary-key", anything)
 	b.logged("message could not be forwarded unchanged; it is marked with the property wayside.altered", "alteration", "binary-key")
 	t.Logf("%d topics, %d messages; uplink: %+v", len(cases), compared, totals)
 	b.end()
@@ -397,7 +399,7 @@ func (c *matrixCase) checkInspection(t *testing.T, b *testBroker, published []st
 			t.Errorf("the dashboard shows %+v", recent)
 		}
 		local.request(t, http.MethodPut, name+"/compaction", "")
-		comes(t, "compaction", func() bool {
+		cmdtest.Comes(t, "compaction", func() bool {
 			return strings.Contains(local.request(t, http.MethodGet, name+"/compaction", ""), "SUCCESS")
 		})
 	}
@@ -423,7 +425,7 @@ func TestCloudSchemaRefusalsDoNotStallTopic(t *testing.T) {
 		if enforced {
 			producerOf(t, clientOf(t, cloud.url), pulsar.ProducerOptions{Topic: topic, Schema: first}).Close()
 			cloud.request(t, http.MethodPost, topic+"/schemaValidationEnforced", "true")
-			comes(t, "schema enforcement", func() bool {
+			cmdtest.Comes(t, "schema enforcement", func() bool {
 				return cloud.request(t, http.MethodGet, topic+"/schemaValidationEnforced", "") == "true"
 			})
 		}
@@ -447,7 +449,7 @@ func TestCloudSchemaRefusalsDoNotStallTopic(t *testing.T) {
 	}
 	letters := command(t, "", "uplink", "dlq", "list", "--admin", b.admin)
 	for _, reason := range []string{"the cloud refuses its schema", "it has no schema"} {
-		letters.want(t, exitDone, reason, "")
+		letters.want(t, exit.ExitDone, reason, "")
 	}
 	b.wantHealth("uplink_dead_letters")
 	b.end()
@@ -490,7 +492,7 @@ func TestBuiltUplinkStaysWithinMemoryLimit(t *testing.T) {
 	}
 	peeks.Wait()
 	local.request(t, http.MethodPut, "commands/compaction", "")
-	comes(t, "compaction", func() bool {
+	cmdtest.Comes(t, "compaction", func() bool {
 		return strings.Contains(local.request(t, http.MethodGet, "commands/compaction", ""), "SUCCESS")
 	})
 	want := 30_000.0 // the short form does not wait for the end of the last batch
@@ -499,7 +501,7 @@ func TestBuiltUplinkStaysWithinMemoryLimit(t *testing.T) {
 	}
 	for sent := 0.0; sent < want || b.sum("wayside_uplink_dead_letters_total") < routes; {
 		before := sent
-		comes(t, "progress", func() bool {
+		cmdtest.Comes(t, "progress", func() bool {
 			time.Sleep(100 * time.Millisecond)
 			sent = b.sum("wayside_uplink_sent_total")
 			return sent > before || sent >= want

@@ -16,6 +16,8 @@ import (
 
 	"github.com/apache/pulsar-client-go/pulsar"
 	"github.com/apache/pulsar-client-go/pulsar/crypto"
+
+	"wayside/cmd/wayside/internal/cmdtest"
 )
 
 // The producers of the fidelity matrix. Each client runs once, on a script of tab-separated lines:
@@ -85,7 +87,7 @@ func writePublicKey(t *testing.T) string {
 
 // runScript publishes a script with one client.
 func runScript(t *testing.T, client, script, publicKey string) {
-	ctx, cancel := context.WithTimeout(t.Context(), 10*patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 10*cmdtest.Patience)
 	defer cancel()
 	var cmd *exec.Cmd
 	switch client {

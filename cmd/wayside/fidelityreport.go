@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"wayside/cmd/wayside/internal/units"
 	"wayside/uplink/api"
 )
 
@@ -16,9 +17,9 @@ func (w screen) fidelity(r *api.Status) {
 		for _, kind := range slices.Sorted(maps.Keys(r.AlteredBy)) {
 			kinds = append(kinds, fmt.Sprintf("%d %s", r.AlteredBy[kind], kind))
 		}
-		w.line("", "%s altered and marked with the property wayside.altered (%s)", count(int(r.Altered), "message"), strings.Join(kinds, ", "))
+		w.line("", "%s altered and marked with the property wayside.altered (%s)", units.Count(int(r.Altered), "message"), strings.Join(kinds, ", "))
 	}
 	if r.LocalOnly > 0 {
-		w.line("", "%s not forwarded because the producer disabled replication", count(int(r.LocalOnly), "message"))
+		w.line("", "%s not forwarded because the producer disabled replication", units.Count(int(r.LocalOnly), "message"))
 	}
 }

@@ -10,6 +10,8 @@ import (
 
 	"github.com/apache/pulsar-client-go/pulsar"
 
+	"wayside/cmd/wayside/internal/cmdtest"
+	"wayside/cmd/wayside/internal/units"
 	"wayside/edge/edgetest"
 )
 
@@ -39,17 +41,17 @@ func TestFieldDF01AFullDiskRefusesPublishersAndNobodyElse(t *testing.T) {
 		take(t, s, sent)
 		again := &pulsar.ProducerMessage{Payload: []byte(strings.Repeat("y", 10<<10))}
 		if !raced { // the official client's way to come back is a race of its own
-			comes(t, "the same producer goes on", func() bool { _, err := p.Send(t.Context(), again); return err == nil })
+			cmdtest.Comes(t, "the same producer goes on", func() bool { _, err := p.Send(t.Context(), again); return err == nil })
 			take(t, s, 1)
 		}
-		comes(t, "a producer is admitted", func() (ok bool) { p, err = c.CreateProducer(o); return err == nil })
+		cmdtest.Comes(t, "a producer is admitted", func() (ok bool) { p, err = c.CreateProducer(o); return err == nil })
 		for range 100 {
 			if _, err := p.Send(t.Context(), again); err != nil {
 				t.Fatal(err)
 			}
 		}
 		take(t, s, 100)
-		comes(t, "it is healthy", func() bool { status, _ := b.get("/readyz"); return status == http.StatusOK })
+		cmdtest.Comes(t, "it is healthy", func() bool { status, _ := b.get("/readyz"); return status == http.StatusOK })
 		if n := strings.Count(b.stderr(), "publishing failed"); n != 1 {
 			t.Errorf("that publishing failed is told %d times", n)
 		}
@@ -111,7 +113,7 @@ func TestFieldDF09AFullVolumeAtTheStart(t *testing.T) {
 			t.Errorf("health %d %s", status, why)
 		}
 		free()
-		comes(t, "a producer is admitted", func() (ok bool) {
+		cmdtest.Comes(t, "a producer is admitted", func() (ok bool) {
 			if p, err = c.CreateProducer(o); err != nil {
 				return false
 			}
@@ -119,7 +121,7 @@ func TestFieldDF09AFullVolumeAtTheStart(t *testing.T) {
 			_, err = p.Send(t.Context(), &pulsar.ProducerMessage{Payload: []byte("new")})
 			return err == nil
 		})
-		comes(t, "it is healthy", func() bool { status, _ := b.get("/readyz"); return status == http.StatusOK })
+		cmdtest.Comes(t, "it is healthy", func() bool { status, _ := b.get("/readyz"); return status == http.StatusOK })
 		c.Close()
 		after := killed(t, dir) // what was acknowledged meanwhile is durable
 		b.end()
@@ -137,7 +139,7 @@ func TestFieldDF09AFullVolumeAtTheStart(t *testing.T) {
 // small disk full of it.
 func TestWhatIsAcknowledgedLeavesASmallDiskRoom(t *testing.T) {
 	for _, size := range []int64{16 << 20, 32 << 20} {
-		t.Run(formatSize(size), func(t *testing.T) {
+		t.Run(units.FormatSize(size), func(t *testing.T) {
 			edgetest.OnSmallDisk(t, size, func(t *testing.T, dir string) {
 				b := serve(t, dir, "--set", "storage.when_full=fail")
 				c := b.official()

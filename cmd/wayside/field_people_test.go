@@ -9,6 +9,8 @@ import (
 
 	"github.com/apache/pulsar-client-go/pulsar"
 
+	"wayside/cmd/wayside/internal/cmdtest"
+	"wayside/cmd/wayside/internal/exit"
 	"wayside/edge/admin"
 	"wayside/edge/edgetest"
 	"wayside/wire/wiretest"
@@ -44,7 +46,7 @@ func TestFieldUX09TheWrongVolumeIsToldOf(t *testing.T) {
 		b := serve(t, dir)
 		defer b.end()
 		b.logged("data directory is on tmpfs: everything in it is lost at the next restart of the machine")
-		command(t, "", "status", "--admin", b.admin).want(t, exitDone, "WARNING: data directory is on tmpfs", "")
+		command(t, "", "status", "--admin", b.admin).want(t, exit.ExitDone, "WARNING: data directory is on tmpfs", "")
 		if err := os.Rename(dir, dir+".gone"); err != nil {
 			t.Fatal(err)
 		}
@@ -53,16 +55,6 @@ func TestFieldUX09TheWrongVolumeIsToldOf(t *testing.T) {
 			t.Error(got)
 		}
 	})
-}
-
-func TestFieldUX09AVolumeThatIsNotMounted(t *testing.T) {
-	const meant = "a / ext4\n#b /old ext4\nc /media/usb/ ext4 nofail\nd /my\\040disk ext4\ne /data ext4\nf none swap\n"
-	const mounted = "a / ext4\ne /data ext4\n"
-	for path, want := range map[string]string{"/var/w": "", "/old/w": "", "/media/usb/w": "/media/usb", "/media/usb2": "", "/my disk": "/my disk", "/data/w": ""} {
-		if got := unmounted(path, meant, mounted); got != want {
-			t.Errorf("%s: %q, want %q", path, got, want)
-		}
-	}
 }
 
 // UX-11: a quota seems not to be enforced, or is so without evidence.
@@ -79,7 +71,7 @@ func TestFieldUX11AQuotaShowsItself(t *testing.T) {
 			BacklogQuotaVerdict                                                       string
 			BacklogSize, OldestBacklogMessageAgeSeconds, BacklogQuotaNextCheckSeconds int64
 		}
-		comes(t, "the stats tell", func() bool {
+		cmdtest.Comes(t, "the stats tell", func() bool {
 			b.ask(topic+name+"/stats", &stats)
 			return stats.BacklogQuotaVerdict == name+" exceeded: producer_exception" && stats.OldestBacklogMessageAgeSeconds >= 1
 		})

@@ -15,6 +15,8 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 	pulsarlog "github.com/apache/pulsar-client-go/pulsar/log"
 	"github.com/prometheus/client_golang/prometheus"
+
+	"wayside/cmd/wayside/internal/cmdtest"
 )
 
 // Cases that people met with other brokers, by the numbers that they have among ours:
@@ -29,7 +31,7 @@ func (b *testBroker) official() pulsar.Client {
 func clientOf(t *testing.T, url string) pulsar.Client {
 	t.Helper()
 	c, err := pulsar.NewClient(pulsar.ClientOptions{
-		URL: url, OperationTimeout: patience, Logger: pulsarlog.DefaultNopLogger(), MetricsRegisterer: prometheus.NewRegistry(),
+		URL: url, OperationTimeout: cmdtest.Patience, Logger: pulsarlog.DefaultNopLogger(), MetricsRegisterer: prometheus.NewRegistry(),
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -77,7 +79,7 @@ func publish(t *testing.T, p pulsar.Producer, bodies ...string) (ids []pulsar.Me
 			if err != nil {
 				t.Fatal(err)
 			}
-		case <-time.After(patience):
+		case <-time.After(cmdtest.Patience):
 			t.Fatal("no receipt")
 		}
 	}
@@ -94,7 +96,7 @@ func take(t *testing.T, s pulsar.Consumer, n int) (bodies []string) {
 				t.Fatal(err)
 			}
 			bodies = append(bodies, string(m.Payload()))
-		case <-time.After(patience):
+		case <-time.After(cmdtest.Patience):
 			t.Fatalf("%d of %d messages came", len(bodies), n)
 		}
 	}
@@ -157,18 +159,6 @@ func (b *testBroker) errors() (lines []string) {
 	return lines
 }
 
-// comes waits until something holds.
-func comes(t *testing.T, what string, holds func() bool) {
-	t.Helper()
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
-	for end := time.Now().Add(patience); !holds(); <-tick.C {
-		if time.Now().After(end) {
-			t.Fatalf("never: %s", what)
-		}
-	}
-}
-
 // killed is a copy of a broker's directory, as kill -9 would leave it now.
 func killed(t *testing.T, dir string) string {
 	t.Helper()
@@ -217,7 +207,7 @@ func edit(t *testing.T, dir, match string, change func(b []byte) []byte) (change
 }
 
 func pulsarProducer(topic string) pulsar.ProducerOptions {
-	return pulsar.ProducerOptions{Topic: topic, SendTimeout: patience, DisableBlockIfQueueFull: false}
+	return pulsar.ProducerOptions{Topic: topic, SendTimeout: cmdtest.Patience, DisableBlockIfQueueFull: false}
 }
 
 // less reports whether an id lies before another.

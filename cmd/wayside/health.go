@@ -10,6 +10,8 @@ import (
 	"sync"
 	"time"
 
+	"wayside/cmd/wayside/internal/host"
+	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
 )
 
@@ -18,11 +20,11 @@ import (
 // uplink.Status.Problems, and all others here. docs/health.md lists the codes.
 func (b *server) problems() edge.Problems {
 	l := b.broker.Health()
-	l = append(l, b.data.problems()...)
+	l = append(l, b.data.Problems()...)
 	if clients := b.clients.Load(); clients != nil {
 		l = append(l, clients.Problems()...)
 	}
-	for _, text := range b.doorway.complaints() {
+	for _, text := range b.doorway.Complaints() {
 		l.Add("auth_credentials", edge.SeverityWarning, "%s", text)
 	}
 	if b.uplink == nil {
@@ -66,7 +68,7 @@ type incident struct {
 func (n *incident) problem() edge.Problem {
 	message := n.Message
 	if n.Unit != "" {
-		message = count(n.Count, n.Unit) + " " + message
+		message = units.Count(n.Count, n.Unit) + " " + message
 	}
 	return edge.Problem{Code: n.Code, Severity: n.Severity, Count: n.Count, Message: fmt.Sprintf("%s (as of %s)", message, stamp(n.Last))}
 }
@@ -106,7 +108,7 @@ func (b *server) startHealthMonitor() error {
 
 func (m *healthMonitor) load() {
 	var err error
-	if m.saved, err = keptValue(m.values, incidentsKey); err == nil && m.saved != "" {
+	if m.saved, err = host.KeptValue(m.values, incidentsKey); err == nil && m.saved != "" {
 		err = json.Unmarshal([]byte(m.saved), &m.incidents)
 	}
 	if err != nil {
@@ -218,7 +220,7 @@ func (m *healthMonitor) save() error {
 	if err != nil || string(value) == m.saved {
 		return err
 	}
-	if err := keepValue(m.values, incidentsKey, string(value)); err != nil {
+	if err := host.KeepValue(m.values, incidentsKey, string(value)); err != nil {
 		return fmt.Errorf("save incidents: %w", err)
 	}
 	m.saved = string(value)

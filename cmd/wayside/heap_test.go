@@ -4,6 +4,9 @@ import (
 	"runtime"
 	"runtime/debug"
 	"testing"
+
+	"wayside/cmd/wayside/internal/cmdtest"
+	"wayside/cmd/wayside/internal/units"
 )
 
 // The lid is low over a small heap, rises while it presses on one that needs more, and never above the setting.
@@ -30,7 +33,7 @@ func TestTheLidIsSetBehindCollections(t *testing.T) {
 	l.follow()
 	defer l.lift()
 	debug.SetMemoryLimit(1 << 40)
-	comes(t, "the lid", func() bool {
+	cmdtest.Comes(t, "the lid", func() bool {
 		runtime.GC()
 		return debug.SetMemoryLimit(-1) == 2<<30
 	})
@@ -40,7 +43,7 @@ func TestTheLidIsSetBehindCollections(t *testing.T) {
 func TestTheHeapGrowsWithWhatIsGiven(t *testing.T) {
 	for memory, want := range map[int64]int{16 << 20: 50, 32 << 20: 50, 64 << 20: 50, 128 << 20: 128, 256 << 20: 384, 1 << 40: 400} {
 		if got := heapGrowth(memory); got != want {
-			t.Errorf("%s: by %d %%, want %d", formatSize(memory), got, want)
+			t.Errorf("%s: by %d %%, want %d", units.FormatSize(memory), got, want)
 		}
 	}
 }

@@ -1,25 +1,19 @@
 package main
 
 import (
-	"context"
 	"crypto/rand"
 	"crypto/rsa"
 	"encoding/base64"
 	"fmt"
-	"io"
-	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"path/filepath"
 	"strings"
-	"sync/atomic"
 	"testing"
-	"testing/synctest"
-	"time"
 
 	"github.com/golang-jwt/jwt/v5"
 
-	"wayside/edge/edgetest"
+	"wayside/cmd/wayside/internal/cmdtest"
 )
 
 // An issuer's token comes in at both doors, by file and by URL, and after a start without the issuer.
@@ -30,7 +24,7 @@ func TestIssuersKeysOutliveTheLink(t *testing.T) {
 	issuer := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, set) }))
 	defer issuer.Close()
 	dir, file := t.TempDir(), filepath.Join(t.TempDir(), "keys")
-	put(t, file, []byte(set))
+	cmdtest.Put(t, file, []byte(set))
 	for _, life := range []struct {
 		from, logs, remark, answer string
 		status                     int
@@ -50,42 +44,4 @@ func TestIssuersKeysOutliveTheLink(t *testing.T) {
 		g.end()
 		issuer.Close()
 	}
-}
-
-// countingIssuer answers a good set so many times, and then nonsense.
-type countingIssuer struct{ asked, good atomic.Int64 }
-
-func (c *countingIssuer) RoundTrip(*http.Request) (*http.Response, error) {
-	text := `{"keys":[{"kty":"RSA","n":"q83v","e":"AQAB"}]}`
-	if c.asked.Add(1) > c.good.Load() {
-		text = "<html>a hotel's welcome page"
-	}
-	return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(strings.NewReader(text))}, nil
-}
-
-func TestIssuerIsAskedSeldom(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		store, issuer := edgetest.NewMemStore(), &countingIssuer{}
-		defer store.Close()
-		k := newIssuerKeys("https://issuer.example/keys", slog.New(slog.DiscardHandler))
-		k.transport = issuer
-		issuer.good.Store(15)
-		ctx, cancel := context.WithCancel(t.Context())
-		defer cancel()
-		go k.follow(ctx, store)
-		if time.Sleep(2*time.Hour + time.Minute); issuer.asked.Load() != 3 {
-			t.Errorf("asked %d times in two quiet hours", issuer.asked.Load())
-		}
-		for range 3600 {
-			k.missed()
-			time.Sleep(time.Second)
-		}
-		if issuer.asked.Load() != 15 {
-			t.Errorf("asked %d times in an hour of strange tokens", issuer.asked.Load()-3)
-		}
-		time.Sleep(time.Hour)
-		if set, _ := k.read(); !strings.Contains(string(set), "RSA") || k.complaint() == "" || issuer.asked.Load() > 15+25 {
-			t.Errorf("after an hour of nonsense: %s, %q, asked %d times", set, k.complaint(), issuer.asked.Load()-15)
-		}
-	})
 }

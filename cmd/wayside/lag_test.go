@@ -7,6 +7,8 @@ import (
 
 	"github.com/apache/pulsar-client-go/pulsar"
 
+	"wayside/cmd/wayside/internal/cmdtest"
+	"wayside/cmd/wayside/internal/exit"
 	"wayside/edge/admin"
 	"wayside/uplink/api"
 )
@@ -24,12 +26,12 @@ func TestLagsCountMessagesNotBatches(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	command(t, "", "consume", "t", "-s", "local", "-n", "103", "--url", b.url).want(t, exitDone, anything, "")
+	command(t, "", "consume", "t", "-s", "local", "-n", "103", "--url", b.url).want(t, exit.ExitDone, anything, "")
 	var s struct {
 		Topics   admin.TopicSummary
 		Sections struct{ Uplink api.Status }
 	}
-	comes(t, "the uplink counts its backlog", func() bool {
+	cmdtest.Comes(t, "the uplink counts its backlog", func() bool {
 		b.ask(admin.StatusPath, &s)
 		return s.Sections.Uplink.Backlog == 112
 	})

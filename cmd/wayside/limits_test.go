@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 
+	"wayside/cmd/wayside/internal/cmdtest"
+	"wayside/cmd/wayside/internal/exit"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
 )
@@ -19,7 +21,7 @@ func TestConnectionsOfOneAddress(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		p := wiretest.NewPeer(conn, patience)
+		p := wiretest.NewPeer(conn, cmdtest.Patience)
 		t.Cleanup(func() { _ = p.Close() })
 		if _, err := p.Connect(); err != nil {
 			return nil
@@ -32,7 +34,7 @@ func TestConnectionsOfOneAddress(t *testing.T) {
 	}
 	b.logged("too many connections, one more closed", "key", "limits.connections_per_address")
 	_ = first.Close()
-	comes(t, "its place is free", func() bool { return from(2) != nil })
+	cmdtest.Comes(t, "its place is free", func() bool { return from(2) != nil })
 }
 
 // Both doors count what a role makes.
@@ -71,7 +73,7 @@ func TestRefusedConnectionsDegradeHealth(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		p := wiretest.NewPeer(conn, patience)
+		p := wiretest.NewPeer(conn, cmdtest.Patience)
 		t.Cleanup(func() { _ = p.Close() })
 		_, err = p.Connect()
 		return p, err
@@ -112,7 +114,7 @@ func TestStatusIsReachableDespiteUnfinishedRequests(t *testing.T) {
 				defer conn.Close()
 				_, _ = conn.Write([]byte(request)) // the broker may have closed it
 			}
-			command(t, "", "status", "--admin", b.admin).want(t, exitDone, "health   healthy", anything)
+			command(t, "", "status", "--admin", b.admin).want(t, exit.ExitDone, "health   healthy", anything)
 		})
 	}
 }
@@ -124,8 +126,8 @@ func TestStatusDoesNotCountTheUplinkAsAConsumer(t *testing.T) {
 	c := b.official()
 	consumerOf(t, c, "a", "s")
 	publish(t, producerOf(t, c, pulsarProducer("a")), "x")
-	comes(t, "the uplink has forwarded the message", func() bool { return b.figure("wayside_uplink_sent_total") == 1 })
-	command(t, "", "status", "--admin", b.admin).want(t, exitDone, "1 producer, 1 consumer\n", anything)
+	cmdtest.Comes(t, "the uplink has forwarded the message", func() bool { return b.figure("wayside_uplink_sent_total") == 1 })
+	command(t, "", "status", "--admin", b.admin).want(t, exit.ExitDone, "1 producer, 1 consumer\n", anything)
 }
 
 func TestBacklogQuotaEvictionNamesTheQuota(t *testing.T) {
@@ -147,6 +149,6 @@ func TestBacklogQuotaEvictionNamesTheQuota(t *testing.T) {
 		publish(t, p, strings.Repeat("x", 1000))
 	}
 	b.wantHealth("backlog_dropped")
-	command(t, "", "status", "--admin", b.admin).want(t, exitFailed, "backlog quota", anything)
+	command(t, "", "status", "--admin", b.admin).want(t, exit.ExitFailed, "backlog quota", anything)
 	b.logged("backlog quota exceeded; dropped the oldest messages", "topic", "persistent://public/default/a")
 }

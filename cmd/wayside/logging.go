@@ -7,6 +7,8 @@ import (
 	"log/slog"
 	"os"
 	"syscall"
+
+	"wayside/cmd/wayside/internal/tty"
 )
 
 // newLogger writes in the configured format. Its level may be changed later.
@@ -25,7 +27,7 @@ func newLogger(w io.Writer, format string, level *slog.LevelVar, env func(string
 // itself. It names the file that it has given us: systemd.exec(5).
 func toJournal(w io.Writer, env func(string) (string, bool)) bool {
 	name, _ := env("JOURNAL_STREAM")
-	f, ok := unescaped(w).(*os.File)
+	f, ok := tty.Unescaped(w).(*os.File)
 	if name == "" || !ok {
 		return false
 	}

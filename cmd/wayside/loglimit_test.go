@@ -6,12 +6,14 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"wayside/cmd/wayside/internal/cmdtest"
 )
 
 func TestRepeatedWarningsAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out strings.Builder
-		log := newLogger(&out, "text", &slog.LevelVar{}, environment())
+		log := newLogger(&out, "text", &slog.LevelVar{}, cmdtest.Environment())
 		for i := range 1000 {
 			log.With("topic", i).Warn("flood")
 			log.Info("state")

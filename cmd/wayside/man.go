@@ -7,6 +7,8 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"wayside/cmd/wayside/internal/host"
 )
 
 // manCommand prints the whole manual as one page. It is written by hand because the
@@ -18,7 +20,7 @@ func (m *Main) manCommand(root *cobra.Command) *cobra.Command {
 		Args:  onlyFlags,
 		RunE: func(c *cobra.Command, _ []string) error {
 			w := c.OutOrStdout()
-			fmt.Fprintf(w, ".TH WAYSIDE 1 \"\" %s\n.SH NAME\nwayside \\- %s\n", roff(quoted("wayside "+thisBuild().version)), roff(root.Short))
+			fmt.Fprintf(w, ".TH WAYSIDE 1 \"\" %s\n.SH NAME\nwayside \\- %s\n", roff(quoted("wayside "+host.ThisBuild().Version)), roff(root.Short))
 			fmt.Fprint(w, ".SH SYNOPSIS\n.B wayside\n.I COMMAND\n[\\fIFLAG\\fR]...\n.SH COMMANDS\n")
 			manCommands(w, root)
 			manExit(w)

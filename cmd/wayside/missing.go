@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 
+	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
 	"wayside/edge/admin"
 	"wayside/uplink"
@@ -23,7 +24,7 @@ func (w screen) missing(r *api.Losses) {
 			parts = append(parts, fmt.Sprintf("%d %s", n, why))
 		}
 	}
-	text := count(int(sum), "message") + " will never arrive (" + strings.Join(parts, ", ") + ")"
+	text := units.Count(int(sum), "message") + " will never arrive (" + strings.Join(parts, ", ") + ")"
 	switch {
 	case r.Untold != "":
 		text += ", and the cloud cannot be told which: " + r.Untold

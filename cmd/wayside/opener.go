@@ -11,10 +11,6 @@ type opener struct {
 	limit    int // bytes that a batch may have uncompressed; what is larger is kept whole
 }
 
-// maxUncompressedSize returns the most bytes that the broker decompresses an entry to: a
-// quarter of limits.memory, which is also the largest allowed limits.message_size.
-func (c *Config) maxUncompressedSize() int { return int(min(c.Limits.Memory/4, 1<<30)) }
-
 // Keys implements edge.BatchCodec.
 func (o *opener) Keys(data []byte, visit func(edge.MessageKey)) error {
 	return o.unpacker.Keys(data, o.limit, func(k wire.Keyed) { visit(edge.MessageKey(k)) })

@@ -13,6 +13,9 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 	"github.com/spf13/cobra"
 	"golang.org/x/time/rate"
+
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/units"
 )
 
 // maxLine bounds a line of standard input, in bytes: the default limit of a message.
@@ -58,7 +61,7 @@ func (m *Main) produce(ctx context.Context, topicText string, f *produceFlags) e
 		return err
 	}
 	if f.count < 0 || f.rate < 0 {
-		return failed(exitUsage, "wrong usage", "-n and --rate", "write numbers that are not negative")
+		return exit.Failed(exit.ExitUsage, "wrong usage", "-n and --rate", "write numbers that are not negative")
 	}
 	ctx, cancel := m.untilSignal(ctx)
 	defer cancel()
@@ -69,7 +72,7 @@ func (m *Main) produce(ctx context.Context, topicText string, f *produceFlags) e
 	producer, err := client.CreateProducer(pulsar.ProducerOptions{Topic: topic})
 	if err != nil {
 		leave(client.Close)
-		return failed(exitFailed, "cannot publish", topic, withAdvice(err))
+		return exit.Failed(exit.ExitFailed, "cannot publish", topic, withAdvice(err))
 	}
 	defer leave(producer.Close, client.Close)
 	p := &publisher{producer: producer, key: f.key, properties: properties, limiter: limiter(f.rate)}
@@ -94,7 +97,7 @@ func refusalOf(client pulsar.Client, topic string) error {
 	select {
 	case err := <-result:
 		if err != nil && strings.Contains(err.Error(), "PersistenceError") {
-			return failed(exitFailed, "cannot publish", topic, err.Error())
+			return exit.Failed(exit.ExitFailed, "cannot publish", topic, err.Error())
 		}
 	default:
 	}
@@ -106,7 +109,7 @@ func parseProperties(list []string) (map[string]string, error) {
 	for _, s := range list {
 		name, value, ok := strings.Cut(s, "=")
 		if !ok || name == "" {
-			return nil, failed(exitUsage, "wrong usage", "-p "+s, "write -p NAME=VALUE")
+			return nil, exit.Failed(exit.ExitUsage, "wrong usage", "-p "+s, "write -p NAME=VALUE")
 		}
 		properties[name] = value
 	}
@@ -188,9 +191,9 @@ func readLines(ctx context.Context, r io.Reader) <-chan payload {
 
 func badInput(err error) error {
 	if errors.Is(err, bufio.ErrTooLong) {
-		return failed(exitFailed, "line too long", "standard input", "at most "+formatSize(maxLine))
+		return exit.Failed(exit.ExitFailed, "line too long", "standard input", "at most "+units.FormatSize(maxLine))
 	}
-	return failed(exitFailed, "cannot read", "standard input", reason(err))
+	return exit.Failed(exit.ExitFailed, "cannot read", "standard input", exit.Reason(err))
 }
 
 // publisher sends and counts receipts.
@@ -234,7 +237,7 @@ func (p *publisher) flush() error {
 	ctx, cancel := context.WithTimeout(context.Background(), operationTimeout)
 	defer cancel()
 	if err := p.producer.FlushWithCtx(ctx); err != nil {
-		return failed(exitFailed, "not everything is confirmed", p.producer.Topic(), withAdvice(err))
+		return exit.Failed(exit.ExitFailed, "not everything is confirmed", p.producer.Topic(), withAdvice(err))
 	}
 	return nil
 }
@@ -257,7 +260,7 @@ func (p *publisher) finish(w io.Writer, topic string, took time.Duration, err er
 	defer p.mu.Unlock()
 	fmt.Fprintf(w, "%d confirmed in %v\n", p.confirmed, took.Round(time.Millisecond))
 	if p.refused > 0 {
-		return failed(exitFailed, fmt.Sprintf("%d of %d messages not confirmed", p.refused, p.refused+p.confirmed), topic, withAdvice(p.failure))
+		return exit.Failed(exit.ExitFailed, fmt.Sprintf("%d of %d messages not confirmed", p.refused, p.refused+p.confirmed), topic, withAdvice(p.failure))
 	}
 	return err
 }

@@ -1,6 +1,10 @@
 package main
 
-import "testing"
+import (
+	"testing"
+
+	"wayside/cmd/wayside/internal/exit"
+)
 
 // The official client sends a nil payload as a null value, which compaction takes for a deletion.
 func TestProduceSendsEmptyLineAsEmptyValue(t *testing.T) {
@@ -8,7 +12,7 @@ func TestProduceSendsEmptyLineAsEmptyValue(t *testing.T) {
 	defer b.end()
 	reader := consumerOf(t, b.official(), "in", "check")
 	defer reader.Close()
-	command(t, "\n", "produce", "in", "--url", b.url).want(t, exitDone, "1 confirmed", "")
+	command(t, "\n", "produce", "in", "--url", b.url).want(t, exit.ExitDone, "1 confirmed", "")
 	m, err := reader.Receive(t.Context())
 	if err != nil {
 		t.Fatal(err)

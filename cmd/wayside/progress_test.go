@@ -4,36 +4,27 @@ import (
 	"context"
 	"strings"
 	"testing"
-	"time"
-)
 
-func TestProgressLine(t *testing.T) {
-	p := &progress{what: "backup"}
-	for want, total := range map[string]int64{
-		"backup [     #              ]        1s": 0, "backup [#####               ]  25 %  1s": 40, "backup [####################] 100 %  1s": 9,
-	} {
-		if p.set(10, total); p.line(time.Second) != want {
-			t.Errorf("got %q, want %q", p.line(time.Second), want)
-		}
-	}
-}
+	"wayside/cmd/wayside/internal/cmdtest"
+	"wayside/cmd/wayside/internal/exit"
+)
 
 // A drain shows on a terminal what waits and why, and ends when that has gone.
 func TestDrainOnATerminal(t *testing.T) {
 	cloud := serve(t, t.TempDir())
-	command(t, "", "uplink", "wait", "--admin", cloud.admin).want(t, exitFailed, "", "the broker has no uplink")
+	command(t, "", "uplink", "wait", "--admin", cloud.admin).want(t, exit.ExitFailed, "", "the broker has no uplink")
 	b := serve(t, t.TempDir(), sets("uplink.url="+cloud.url, "uplink.routes=[{from: t}]")...)
-	command(t, "", "uplink", "pause", "--admin", b.admin).want(t, exitDone, "paused", "")
-	command(t, "a\nb\nc\n", "produce", "t", "--url", b.url).want(t, exitDone, anything, anything)
-	command(t, "", "uplink", "wait", "--timeout", "100ms", "--admin", b.admin).want(t, exitFailed, "", "timed out")
+	command(t, "", "uplink", "pause", "--admin", b.admin).want(t, exit.ExitDone, "paused", "")
+	command(t, "a\nb\nc\n", "produce", "t", "--url", b.url).want(t, exit.ExitDone, anything, anything)
+	command(t, "", "uplink", "wait", "--timeout", "100ms", "--admin", b.admin).want(t, exit.ExitFailed, "", "timed out")
 	_, terminal, shown := openPty(t)
-	drain := startBy(t, environment(), func(ctx context.Context, m *Main) int {
+	drain := startBy(t, cmdtest.Environment(), func(ctx context.Context, m *Main) int {
 		m.Stderr = terminal
 		return m.Run(ctx, []string{"uplink", "wait", "--admin", b.admin})
 	})
-	comes(t, "the bar", func() bool { return strings.Contains(shown.text(), " B left  paused by hand") })
-	command(t, "", "uplink", "resume", "--admin", b.admin).want(t, exitDone, "resumed", "")
-	if code := drain.wait(); code != exitDone || cloud.figure("wayside_messages_in_total") != 3 {
+	cmdtest.Comes(t, "the bar", func() bool { return strings.Contains(shown.text(), " B left  paused by hand") })
+	command(t, "", "uplink", "resume", "--admin", b.admin).want(t, exit.ExitDone, "resumed", "")
+	if code := drain.wait(); code != exit.ExitDone || cloud.figure("wayside_messages_in_total") != 3 {
 		t.Errorf("exit %d with %v messages in the cloud", code, cloud.figure("wayside_messages_in_total"))
 	}
 }
@@ -43,11 +34,11 @@ func TestDrainWaitsForTopicsThatAreNotCounted(t *testing.T) {
 	dir := t.TempDir()
 	b := serve(t, dir)
 	b.answers("PUT /admin/v2/persistent/public/default/a/partitions 100", 204, "")
-	command(t, "last\n", "produce", "z", "--url", b.url).want(t, exitDone, anything, anything)
+	command(t, "last\n", "produce", "z", "--url", b.url).want(t, exit.ExitDone, anything, anything)
 	b.end()
 	cloud := serve(t, t.TempDir())
 	b = serve(t, dir, sets("uplink.url="+cloud.url, `uplink.routes=[{from: "*"}]`)...)
-	command(t, "", "uplink", "wait", "--admin", b.admin).want(t, exitDone, "nothing waits", "")
+	command(t, "", "uplink", "wait", "--admin", b.admin).want(t, exit.ExitDone, "nothing waits", "")
 	if n := cloud.figure("wayside_messages_in_total"); n != 1 {
 		t.Errorf("%v messages are in the cloud", n)
 	}

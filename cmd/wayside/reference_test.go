@@ -10,6 +10,8 @@ import (
 
 	"gopkg.in/yaml.v3"
 
+	"wayside/cmd/wayside/internal/cmdtest"
+	"wayside/cmd/wayside/internal/config"
 	"wayside/configs"
 )
 
@@ -30,22 +32,22 @@ func TestReferenceIsUpToDate(t *testing.T) {
 		t.Fatal(err)
 	}
 	text, last := referenceHead, ""
-	for _, k := range Keys() {
+	for _, k := range config.Keys() {
 		parts := strings.Split(k.Path, ".")
 		if parts[0] != last {
 			text, last = text+"\n## "+parts[0]+"\n", parts[0]
 		}
-		text += describeKey(k, commentOf(document.Content[0], parts))
+		text += describeKey(k, cmdtest.CommentOf(document.Content[0], parts))
 	}
 	if *update {
-		put(t, path, []byte(text))
+		cmdtest.Put(t, path, []byte(text))
 	}
 	if have, err := os.ReadFile(path); err != nil || string(have) != text {
 		t.Errorf("docs/configuration.md is not as the program has it: run make gen (%v)", err)
 	}
 }
 
-func describeKey(k KeyInfo, comment string) string {
+func describeKey(k config.KeyInfo, comment string) string {
 	facts := k.Type
 	if k.Default != "" {
 		facts += "; default `" + k.Default + "`"

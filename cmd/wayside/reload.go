@@ -1,30 +1,29 @@
 package main
 
 import (
-	"errors"
-	"fmt"
-	"reflect"
 	"strings"
 
+	"wayside/cmd/wayside/internal/config"
+	"wayside/cmd/wayside/internal/exit"
 	"wayside/uplink/api"
 )
 
 // reload applies what can be changed while running and says what needs a restart. A
 // configuration with errors changes nothing.
-func (b *server) reload(s settings, err error) (api.ReloadResult, error) {
+func (b *server) reload(s config.Settings, err error) (api.ReloadResult, error) {
 	r := api.ReloadResult{Waiting: []string{}}
 	if err == nil {
 		err = b.reloadUplink(&s.Config)
 	}
 	if err != nil {
-		for _, line := range linesOf(err) {
+		for _, line := range exit.LinesOf(err) {
 			b.log.Error("configuration not reloaded", "problem", line)
 		}
 		return r, err
 	}
 	r.Waiting = b.Update(&s.Config)
 	b.level.Set(logLevel(b.Log.Level))
-	r.From = s.name()
+	r.From = s.Name()
 	b.log.Info("configuration reloaded", "from", r.From)
 	if len(r.Waiting) > 0 {
 		b.log.Warn("changed, but takes effect only after a restart", "keys", strings.Join(r.Waiting, ", "))
@@ -33,100 +32,12 @@ func (b *server) reload(s settings, err error) (api.ReloadResult, error) {
 }
 
 // reloadUplink hands routes, rate limit and tariff over.
-func (b *server) reloadUplink(from *Config) error {
+func (b *server) reloadUplink(from *config.Config) error {
 	if b.uplink == nil {
 		return nil
 	}
-	if err := b.uplink.Reload(uplinkRoutes(from), from.Uplink.RateLimit); err != nil {
+	if err := b.uplink.Reload(config.UplinkRoutes(from), from.Uplink.RateLimit); err != nil {
 		return err
 	}
-	return b.uplink.SetTariff(from.tariff()) // checked as it was read
-}
-
-// Update copies the reloadable keys of from into c. It returns the other keys that differ, which
-// take effect only after a restart; the result is never nil.
-func (c *Config) Update(from *Config) (needRestart []string) {
-	needRestart = []string{}
-	for _, path := range changedKeys(c, from) {
-		if !c.apply(path, from) {
-			needRestart = append(needRestart, path)
-		}
-	}
-	return needRestart
-}
-
-// apply copies one key and reports whether it is reloadable. Uplink keys are reloadable only
-// while the uplink is enabled.
-func (c *Config) apply(path string, from *Config) bool {
-	if strings.HasPrefix(path, "uplink.") && c.Uplink.URL == "" {
-		return false
-	}
-	switch path {
-	case "log.level":
-		c.Log.Level = from.Log.Level
-	case "uplink.rate_limit":
-		c.Uplink.RateLimit = from.Uplink.RateLimit
-	case "uplink.data_cap.monthly":
-		c.Uplink.Budget = from.Uplink.Budget
-	case "uplink.data_cap.reset_day":
-		c.Uplink.BudgetDay = from.Uplink.BudgetDay
-	case "uplink.schedule":
-		c.Uplink.Hours = from.Uplink.Hours
-	case "uplink.routes":
-		c.Uplink.Routes = from.Uplink.Routes
-	default:
-		return false
-	}
-	return true
-}
-
-// KeyInfo describes a configuration key for the generated reference.
-type KeyInfo struct {
-	Path       string // such as "storage.quota"
-	Type       string // accepted values, such as "true or false"
-	Default    string // as written in a file; empty if there is none
-	Reloadable bool   // applied by a reload, without a restart
-}
-
-// Keys returns all keys in the order of the default file.
-func Keys() []KeyInfo {
-	defaults, running := defaultConfig(), defaultConfig()
-	running.Uplink.URL = "pulsar://cloud"
-	var all []KeyInfo
-	for _, k := range configKeys() {
-		info := KeyInfo{Path: k.path, Type: k.wants, Reloadable: running.apply(k.path, &defaults)}
-		if k.get != nil {
-			info.Default = k.get(&defaults)
-		}
-		all = append(all, info)
-	}
-	return all
-}
-
-// changedKeys lists the keys in which two configurations differ.
-func changedKeys(a, b *Config) []string {
-	var changed []string
-	for _, k := range configKeys() {
-		same := k.get == nil || k.get(a) == k.get(b)
-		switch k.path {
-		case "uplink.routes":
-			same = reflect.DeepEqual(a.Uplink.Routes, b.Uplink.Routes)
-		case "namespaces":
-			same = reflect.DeepEqual(a.Namespaces, b.Namespaces)
-		case "uplink.downlinks":
-			same = reflect.DeepEqual(a.Uplink.Downlinks, b.Uplink.Downlinks)
-		}
-		if !same {
-			changed = append(changed, k.path)
-		}
-	}
-	return changed
-}
-
-func linesOf(err error) []string {
-	var f *fault
-	if errors.As(err, &f) {
-		return f.lines
-	}
-	return []string{fmt.Sprint(err)}
+	return b.uplink.SetTariff(from.Tariff()) // checked as it was read
 }

@@ -5,13 +5,15 @@ import (
 	"strconv"
 	"time"
 
+	"wayside/cmd/wayside/internal/tty"
+	"wayside/cmd/wayside/internal/units"
 	"wayside/uplink/api"
 )
 
 // routes shows what is paused, and each route where there are several.
 func (w screen) routes(r *api.Status) {
 	if r.RateLimit > 0 {
-		w.line("", "at most %s/s over all routes", roughSize(r.RateLimit))
+		w.line("", "at most %s/s over all routes", units.RoughSize(r.RateLimit))
 	}
 	for _, text := range tariffTexts(&r.Tariff) {
 		w.line("", "%s", text)
@@ -20,7 +22,7 @@ func (w screen) routes(r *api.Status) {
 		w.line("", "%s", formerText(f))
 	}
 	if len(r.ByRoute) > 1 {
-		table(w, "         ", routeRows(r.ByRoute))
+		tty.Table(w, "         ", routeRows(r.ByRoute))
 		return
 	}
 	for i := range r.ByRoute {
@@ -36,14 +38,14 @@ func routeRows(all []api.RouteStatus) [][]string {
 		r := &all[i]
 		limit, paused := "-", "-"
 		if r.RateLimit > 0 {
-			limit = roughSize(r.RateLimit) + "/s"
+			limit = units.RoughSize(r.RateLimit) + "/s"
 		}
 		if !r.PausedSince.IsZero() {
 			paused = r.PausedSince.String()
 		}
 		rows = append(rows, []string{
-			r.Name, string(r.State), strconv.Itoa(r.Topics), strconv.FormatInt(r.Backlog, 10), roughSize(r.BacklogBytes),
-			roughSize(int64(r.Rate)) + "/s", limit, paused,
+			r.Name, string(r.State), strconv.Itoa(r.Topics), strconv.FormatInt(r.Backlog, 10), units.RoughSize(r.BacklogBytes),
+			units.RoughSize(int64(r.Rate)) + "/s", limit, paused,
 		})
 	}
 	return rows
@@ -53,9 +55,9 @@ func routeRows(all []api.RouteStatus) [][]string {
 func tariffTexts(t *api.DataCapStatus) (all []string) {
 	if t.Budget > 0 {
 		day := t.Ends.Format(time.DateOnly)
-		text := fmt.Sprintf("%s of the month's %s are used, the next begins on %s", roughSize(t.Spent), roughSize(t.Budget), day)
+		text := fmt.Sprintf("%s of the month's %s are used, the next begins on %s", units.RoughSize(t.Spent), units.RoughSize(t.Budget), day)
 		if t.Later > 0 {
-			text += fmt.Sprintf("; about %s of what waits are for that one", roughSize(t.Later))
+			text += fmt.Sprintf("; about %s of what waits are for that one", units.RoughSize(t.Later))
 		}
 		all = append(all, text)
 	}
@@ -68,5 +70,5 @@ func tariffTexts(t *api.DataCapStatus) (all []string) {
 // formerText says of a route that is no more what to do about it.
 func formerText(f api.OrphanedRoute) string {
 	return fmt.Sprintf("route %s is no longer configured and holds %s (%s) in %s: wayside uplink routes delete %s",
-		f.Name, count(int(f.Messages), "message"), roughSize(f.Bytes), count(f.Topics, "topic"), f.Name)
+		f.Name, units.Count(int(f.Messages), "message"), units.RoughSize(f.Bytes), units.Count(f.Topics, "topic"), f.Name)
 }

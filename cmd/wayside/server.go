@@ -11,6 +11,11 @@ import (
 	"sync/atomic"
 
 	"wayside/boltstore"
+	"wayside/cmd/wayside/internal/config"
+	"wayside/cmd/wayside/internal/creds"
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/host"
+	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
 	"wayside/edge/admin"
 	"wayside/edge/broker"
@@ -22,7 +27,7 @@ import (
 
 // server is a running broker: everything, wired together.
 type server struct {
-	settings
+	config.Settings
 	stack
 	log   *slog.Logger
 	level *slog.LevelVar
@@ -32,7 +37,7 @@ type server struct {
 	reloads chan chan reloaded // to the goroutine that has the configuration
 	leaving chan struct{}      // closed when that takes no more of them
 
-	data   dataDir
+	data   host.DataDir
 	ports  listeners
 	store  *boltstore.Store
 	broker *broker.Broker
@@ -44,8 +49,8 @@ type server struct {
 
 	uplinkChanged chan struct{} // wakes the health monitor; nil without an uplink
 
-	secrets []*renewed // that the uplink reads
-	doorway doorway
+	secrets []*creds.Renewed // that the uplink reads
+	doorway creds.Doorway
 	ready   bool // the start has succeeded: what it made stays
 }
 
@@ -53,9 +58,9 @@ type server struct {
 // on the stack. Ports are bound before the directory is made: a start that fails leaves
 // nothing behind.
 func (b *server) start() error {
-	build := thisBuild()
-	b.log.Info("starting", "version", build.version, "commit", build.commit, "go", build.goes, "platform", build.platform)
-	b.log.Info("configuration", "from", b.name())
+	build := host.ThisBuild()
+	b.log.Info("starting", "version", build.Version, "commit", build.Commit, "go", build.Goes, "platform", build.Platform)
+	b.log.Info("configuration", "from", b.Name())
 	for _, step := range []func() error{
 		b.claimData, b.claimPorts, b.readDoors, b.boundMemory, b.openStore, b.identify, b.followIssuer, b.makeUplink, b.openBroker,
 		b.startUplink, b.startHealthMonitor, b.startFrontEnds, b.reportReady,
@@ -69,17 +74,17 @@ func (b *server) start() error {
 }
 
 func (b *server) claimData() (err error) {
-	if b.data, err = b.dataDir(); err != nil {
+	if b.data, err = b.DataDir(); err != nil {
 		return err
 	}
-	if b.data.exists && b.data.inUse() {
-		return b.data.inUseError(" or name another directory with --data")
+	if b.data.Exists && b.data.InUse() {
+		return b.data.InUseError(" or name another directory with --data")
 	}
 	return nil
 }
 
 func (b *server) claimPorts() (err error) {
-	if b.ports, err = bindPorts(&b.settings); err != nil {
+	if b.ports, err = bindPorts(&b.Settings); err != nil {
 		return err
 	}
 	b.push("listeners", func(context.Context) error {
@@ -112,7 +117,7 @@ func (b *server) boundMemory() error {
 }
 
 func (b *server) openStore() error {
-	undo, err := b.data.make()
+	undo, err := b.data.Make()
 	if err != nil {
 		return err
 	}
@@ -126,17 +131,17 @@ func (b *server) openStore() error {
 		return b.refuseStore(err)
 	}
 	b.push("store", func(context.Context) error { return b.store.Close() })
-	b.data.opened, _ = os.Stat(b.data.path) // without it nothing is compared
+	b.data.Opened, _ = os.Stat(b.data.Path) // without it nothing is compared
 	b.tellData()
 	return nil
 }
 
 func (b *server) storeOptions() boltstore.Options {
 	o := boltstore.DefaultOptions()
-	o.Path, o.Logger, o.Medium = b.data.path, b.log, mediumOf(b.data.path)
-	o.Quota, o.FileLimit = b.Storage.Quota, b.fileLimit()
-	if b.data.volume > 0 { // reserves are parts of what there can be
-		o.FileLimit = min(o.FileLimit, b.data.volume)
+	o.Path, o.Logger, o.Medium = b.data.Path, b.log, host.MediumOf(b.data.Path)
+	o.Quota, o.FileLimit = b.Storage.Quota, b.FileLimit()
+	if b.data.Volume > 0 { // reserves are parts of what there can be
+		o.FileLimit = min(o.FileLimit, b.data.Volume)
 	}
 	o.CommitDelay = b.Storage.CommitDelay
 	// Acknowledged data goes by whole ledgers: quarters of what is to stay readable.
@@ -149,39 +154,39 @@ func (b *server) storeOptions() boltstore.Options {
 func (b *server) refuseStore(err error) error {
 	switch {
 	case errors.Is(err, boltstore.ErrLocked):
-		return b.data.inUseError(" or name another directory with --data")
+		return b.data.InUseError(" or name another directory with --data")
 	case errors.Is(err, boltstore.ErrFormat):
-		return failed(exitFailed, "data directory was written by another version", b.data.path, "use that version, or name another directory with --data")
+		return exit.Failed(exit.ExitFailed, "data directory was written by another version", b.data.Path, "use that version, or name another directory with --data")
 	case errors.Is(err, os.ErrPermission):
-		return failed(exitFailed, "cannot use the data directory", b.data.path, err.Error()+"; its files belong to somebody else, change their owner")
+		return exit.Failed(exit.ExitFailed, "cannot use the data directory", b.data.Path, err.Error()+"; its files belong to somebody else, change their owner")
 	}
-	return failed(exitFailed, "cannot open the data directory", b.data.path, err.Error())
+	return exit.Failed(exit.ExitFailed, "cannot open the data directory", b.data.Path, err.Error())
 }
 
 func (b *server) tellData() {
-	b.log.Info("data directory", "path", b.data.path, "file_system", b.data.fileSystem,
-		"free", roughSize(b.data.free), "quota", roughSize(b.Storage.Quota))
-	for _, w := range b.data.warnings() {
-		b.log.Warn(w, "path", b.data.path)
+	b.log.Info("data directory", "path", b.data.Path, "file_system", b.data.FileSystem,
+		"free", units.RoughSize(b.data.Free), "quota", units.RoughSize(b.Storage.Quota))
+	for _, w := range b.data.Warnings() {
+		b.log.Warn(w, "path", b.data.Path)
 	}
 }
 
 // identify finds the name of this device: the configured one, or the store's.
 func (b *server) identify() error {
-	id, err := identify(b.store, b.Edge.ID, b.store.Copied(), thisMachine(), machineName(b.log))
+	id, err := host.Identify(b.store, b.Edge.ID, b.store.Copied(), host.ThisMachine(), host.MachineName(b.log))
 	if err != nil {
-		return failed(exitFailed, "cannot use the data directory", b.data.path, err.Error())
+		return exit.Failed(exit.ExitFailed, "cannot use the data directory", b.data.Path, err.Error())
 	}
-	if b.edgeID = id.name; id.warning != "" {
-		b.data.copied = id.warning
-		b.log.Warn(id.warning, "path", b.data.path)
+	if b.edgeID = id.Name; id.Warning != "" {
+		b.data.Copied = id.Warning
+		b.log.Warn(id.Warning, "path", b.data.Path)
 	}
 	return nil
 }
 
 func (b *server) openBroker() (err error) {
 	if b.broker, err = broker.NewBroker(b.store, b.coreOptions()); err != nil {
-		return failed(exitFailed, "cannot read the data directory", b.data.path, err.Error())
+		return exit.Failed(exit.ExitFailed, "cannot read the data directory", b.data.Path, err.Error())
 	}
 	b.push("broker", b.broker.Close)
 	return nil
@@ -189,12 +194,12 @@ func (b *server) openBroker() (err error) {
 
 func (b *server) coreOptions() broker.Options {
 	o := broker.DefaultOptions()
-	o.Logger, o.Boot, o.SinceBoot = b.log, readBootID(b.log), sinceBoot
-	o.Synchronized, o.EarliestTime = synchronized, earliestTime()
+	o.Logger, o.Boot, o.SinceBoot = b.log, host.ReadBootID(b.log), host.SinceBoot
+	o.Synchronized, o.EarliestTime = host.Synchronized, host.EarliestTime()
 	o.Memory = memory.NewLimiter(b.Limits.Memory)
 	o.AutoCreate, o.AutoCreateNamespaces = b.Topics.AutoCreate, b.Topics.AutoCreateNamespaces
 	o.AutoPartitions = int(b.Topics.AutoPartitions)
-	o.Deduplication, o.Namespaces = b.Topics.Deduplication, b.fixedPolicies()
+	o.Deduplication, o.Namespaces = b.Topics.Deduplication, b.FixedPolicies()
 	o.Transactions, o.Marker = b.Topics.Transactions, pulsar.Marker
 	o.RelativeDelays = b.Topics.Delays == "relative"
 	o.MaxMessageSize = int(b.Limits.MessageSize)
@@ -203,7 +208,7 @@ func (b *server) coreOptions() broker.Options {
 		"hold": broker.FullHold, "fail": broker.FullFail, "drop-oldest": broker.FullDropOldest,
 	}[b.Storage.WhenFull]
 	o.KeepAcked = b.Storage.KeepAcked
-	o.MaxUncompressedSize = b.maxUncompressedSize()
+	o.MaxUncompressedSize = b.MaxUncompressedSize()
 	o.BatchCodec = &opener{limit: o.MaxUncompressedSize}
 	o.Authorize, o.SuperRoles = b.Auth.Enabled, b.Auth.Superusers
 	o.TopicsPerRole, o.SubscriptionsPerRole = int(b.Limits.RoleTopics), int(b.Limits.RoleSubscriptions)
@@ -231,7 +236,7 @@ func (b *server) startFrontEnds() error {
 func (b *server) startPulsar() (*pulsar.Server, error) {
 	server, err := pulsar.New(b.broker, b.clientOptions())
 	if err != nil {
-		return nil, failed(exitUsage, "wrong configuration", "listen.advertised", err.Error())
+		return nil, exit.Failed(exit.ExitUsage, "wrong configuration", "listen.advertised", err.Error())
 	}
 	var serving sync.WaitGroup
 	serve := func(l net.Listener) {
@@ -274,8 +279,8 @@ func (b *server) clientOptions() pulsar.Options {
 	o.MaxMessageSize = int(b.Limits.MessageSize)
 	o.Connections, o.ConnectionsPerHost = int(b.Limits.Connections), int(b.Limits.PerAddress)
 	o.Advertised, o.AdvertisedTLS = b.advertised()
-	o.Authenticator = b.doorway.login
-	o.ServerVersion = "Wayside " + thisBuild().version
+	o.Authenticator = b.doorway.Login
+	o.ServerVersion = "Wayside " + host.ThisBuild().Version
 	return o
 }
 
@@ -286,13 +291,13 @@ func (b *server) startAdmin(clients *pulsar.Server) error {
 	o := admin.DefaultOptions()
 	o.Listener, o.TLSListener, o.Secure = b.ports.admin, b.ports.adminTLS, b.secure
 	o.Broker, o.Logger = b.broker, b.log
-	o.Version, o.KeepMoot = thisBuild().version, b.Topics.KeepMoot
+	o.Version, o.KeepMoot = host.ThisBuild().Version, b.Topics.KeepMoot
 	o.PulsarPort, o.PulsarTLSPort = portOf(b.ports.pulsar), portOf(b.ports.pulsarTLS)
 	o.Advertised, o.AdvertisedTLS = b.advertised()
 	o.Clients = clients.Sessions
 	o.KnownHost, o.AuthenticateMetrics = b.knownHosts(), b.Auth.Metrics
 	o.Backups = b.startBackups()
-	o.Uplink, o.Authenticator = &uplinkControl{b}, b.doorway.login
+	o.Uplink, o.Authenticator = &uplinkControl{b}, b.doorway.Login
 	o.Health = b.health
 	o.Sections = func() admin.Sections { return admin.Sections{Data: new(b.reportData()), Uplink: b.reportUplink()} }
 	o.Collectors = append(o.Collectors, b.certificateCollector(), b.dataCollector())
@@ -301,7 +306,7 @@ func (b *server) startAdmin(clients *pulsar.Server) error {
 	}
 	server, err := admin.New(o)
 	if err != nil {
-		return failed(exitFailed, "cannot start admin", b.Listen.Admin, err.Error())
+		return exit.Failed(exit.ExitFailed, "cannot start admin", b.Listen.Admin, err.Error())
 	}
 	ended := make(chan struct{})
 	go func() {

@@ -12,6 +12,10 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"wayside/cmd/wayside/internal/adminclient"
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/tty"
+	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
 	"wayside/edge/admin"
 )
@@ -25,7 +29,7 @@ func (m *Main) statusCommand() *cobra.Command {
 	}
 	asJSON := c.Flags().Bool("json", false, "print everything as JSON")
 	c.AddCommand(m.acknowledgeCommand())
-	return m.adminCommand(c, func(ctx context.Context, client *adminClient, _ []string) error {
+	return m.adminCommand(c, func(ctx context.Context, client *adminclient.AdminClient, _ []string) error {
 		return m.status(ctx, client, *asJSON)
 	})
 }
@@ -37,18 +41,18 @@ func (m *Main) acknowledgeCommand() *cobra.Command {
 		Long:  "Incidents degrade health until they are acknowledged, also across restarts. Ongoing problems and metric counters are not affected.",
 		Args:  onlyFlags,
 	}
-	return m.adminCommand(c, func(ctx context.Context, client *adminClient, _ []string) error {
+	return m.adminCommand(c, func(ctx context.Context, client *adminclient.AdminClient, _ []string) error {
 		var cleared edge.Problems
 		if err := client.Call(ctx, http.MethodPost, admin.AcknowledgePath, nil, &cleared); err != nil {
 			return err
 		}
-		fmt.Fprintln(m.Stdout, count(len(cleared), "incident"), "acknowledged")
+		fmt.Fprintln(m.Stdout, units.Count(len(cleared), "incident"), "acknowledged")
 		screen{m.Stdout}.problems(cleared)
 		return nil
 	})
 }
 
-func (m *Main) status(ctx context.Context, client *adminClient, asJSON bool) error {
+func (m *Main) status(ctx context.Context, client *adminclient.AdminClient, asJSON bool) error {
 	url := client.URL
 	raw, err := client.Status(ctx)
 	if err != nil {
@@ -56,7 +60,7 @@ func (m *Main) status(ctx context.Context, client *adminClient, asJSON bool) err
 	}
 	var s admin.Status
 	if err := json.Unmarshal(raw, &s); err != nil {
-		return failed(exitUnreachable, "no status of a Wayside", url, err.Error())
+		return exit.Failed(exit.ExitUnreachable, "no status of a Wayside", url, err.Error())
 	}
 	w := screen{m.Stdout}
 	if asJSON {
@@ -66,7 +70,7 @@ func (m *Main) status(ctx context.Context, client *adminClient, asJSON bool) err
 	w.show(url, &s)
 	w.uplink(s.Sections.Uplink)
 	if !s.Healthy {
-		return failed(exitFailed, "broker is degraded", url, strings.Join(s.Reasons, "; "))
+		return exit.Failed(exit.ExitFailed, "broker is degraded", url, strings.Join(s.Reasons, "; "))
 	}
 	return nil
 }
@@ -75,7 +79,7 @@ func (m *Main) status(ctx context.Context, client *adminClient, asJSON bool) err
 type screen struct{ io.Writer }
 
 func (w screen) line(name, format string, args ...any) {
-	fmt.Fprintf(w, "%-9s%s\n", name, escape(fmt.Sprintf(format, args...)))
+	fmt.Fprintf(w, "%-9s%s\n", name, tty.Escape(fmt.Sprintf(format, args...)))
 }
 
 // head says who answers and whether all is well.
@@ -101,22 +105,22 @@ func (w screen) problems(problems edge.Problems) {
 func (w screen) clients(t admin.TopicSummary) {
 	clients := ""
 	if t.Clients >= 0 {
-		clients = count(t.Clients, "connection") + ", "
+		clients = units.Count(t.Clients, "connection") + ", "
 	}
-	w.line("clients", "%s%s, %s", clients, count(t.Producers, "producer"), count(t.Consumers, "consumer"))
+	w.line("clients", "%s%s, %s", clients, units.Count(t.Producers, "producer"), units.Count(t.Consumers, "consumer"))
 }
 
 func (w screen) show(url string, s *admin.Status) {
 	w.head(url, s)
 	t := s.Topics
-	w.line("topics", "%s, %d open, %s", count(t.Count, "topic"), t.Open, count(t.Subscriptions, "subscription"))
+	w.line("topics", "%s, %d open, %s", units.Count(t.Count, "topic"), t.Open, units.Count(t.Subscriptions, "subscription"))
 	w.clients(t)
 	w.line("rates", "%.1f messages a second in, %.1f out", t.RateIn, t.RateOut)
 	w.backlog(t)
 	w.disk(s.Disk)
-	w.line("memory", "%s heap, %s stacks", roughSize(int64(s.Memory.Heap)), roughSize(int64(s.Memory.Stacks)))
+	w.line("memory", "%s heap, %s stacks", units.RoughSize(int64(s.Memory.Heap)), units.RoughSize(int64(s.Memory.Stacks)))
 	if n := s.Memory.EvictedProducerNames; n > 0 {
-		w.line("", "%s evicted from deduplication", count(int(n), "unused producer name"))
+		w.line("", "%s evicted from deduplication", units.Count(int(n), "unused producer name"))
 	}
 	w.data(s.Sections.Data)
 }
@@ -125,7 +129,7 @@ func (w screen) data(d *admin.DataDirStatus) {
 	if d == nil {
 		return
 	}
-	w.line("data", "%s on %s, %s free", d.Path, d.FileSystem, roughSize(d.Free))
+	w.line("data", "%s on %s, %s free", d.Path, d.FileSystem, units.RoughSize(d.Free))
 	for _, warning := range d.Warnings {
 		w.line("", "WARNING: %s", warning)
 	}
@@ -135,33 +139,22 @@ func (w screen) data(d *admin.DataDirStatus) {
 }
 
 func (w screen) backlog(t admin.TopicSummary) {
-	w.line("backlog", "%s", roughSize(t.BacklogBytes))
+	w.line("backlog", "%s", units.RoughSize(t.BacklogBytes))
 	for _, topic := range t.Largest {
-		w.line("", "%10s  %s, %s", roughSize(topic.BacklogBytes), topic.Name, count(topic.Subscriptions, "subscription"))
+		w.line("", "%10s  %s, %s", units.RoughSize(topic.BacklogBytes), topic.Name, units.Count(topic.Subscriptions, "subscription"))
 	}
 	if t.Left > 0 {
-		w.line("", "and %s more", count(t.Left, "topic"))
+		w.line("", "and %s more", units.Count(t.Left, "topic"))
 	}
 }
 
 func (w screen) disk(d admin.DiskSummary) {
 	quota := ""
 	if d.Quota > 0 {
-		quota = fmt.Sprintf(" of %s quota (%.0f %%)", roughSize(d.Quota), 100*float64(d.LiveBytes)/float64(d.Quota))
+		quota = fmt.Sprintf(" of %s quota (%.0f %%)", units.RoughSize(d.Quota), 100*float64(d.LiveBytes)/float64(d.Quota))
 	}
-	w.line("disk", "%s not acknowledged%s, files take %s", roughSize(d.LiveBytes), quota, roughSize(d.FileBytes))
+	w.line("disk", "%s not acknowledged%s, files take %s", units.RoughSize(d.LiveBytes), quota, units.RoughSize(d.FileBytes))
 	for _, loss := range d.LostByTopic {
-		w.line("", "%s of %s lost to storage damage", count(loss.Messages, "message"), loss.Topic)
+		w.line("", "%s of %s lost to storage damage", units.Count(loss.Messages, "message"), loss.Topic)
 	}
-}
-
-// count writes "1 topic", "2 topics" and "2 entries".
-func count[N int | int64](n N, noun string) string {
-	if n == 1 {
-		return "1 " + noun
-	}
-	if stem, ok := strings.CutSuffix(noun, "ry"); ok {
-		noun = stem + "rie"
-	}
-	return fmt.Sprintf("%d %ss", n, noun)
 }

@@ -6,11 +6,14 @@ import (
 	"log/slog"
 	"os"
 	"slices"
-	"strings"
 	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"wayside/cmd/wayside/internal/cmdtest"
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/host"
 )
 
 // Steps are stopped in reverse order, each once, also behind one that fails.
@@ -43,7 +46,7 @@ func stopping(step func(context.Context) error, signals ...os.Signal) error {
 	for _, s := range signals {
 		sent <- s
 	}
-	b := &server{log: slog.New(slog.DiscardHandler), data: dataDir{path: "DIR"}}
+	b := &server{log: slog.New(slog.DiscardHandler), data: host.DataDir{Path: "DIR"}}
 	b.push("clients", step)
 	m := &Main{Signals: sent}
 	return m.stop(b)
@@ -56,7 +59,7 @@ func TestSecondSignalCuts(t *testing.T) {
 			<-ctx.Done()
 			return ctx.Err()
 		}, syscall.SIGHUP, syscall.SIGTERM)
-		wantFault(t, err, exitFailed, "was cut short: DIR: stop clients: context canceled; everything confirmed is on disk")
+		cmdtest.WantFault(t, err, exit.ExitFailed, "was cut short: DIR: stop clients: context canceled; everything confirmed is on disk")
 		if took := time.Since(begin); took != 0 {
 			t.Errorf("it took %v", took)
 		}
@@ -79,7 +82,7 @@ func TestStopDeadline(t *testing.T) {
 			<-stuck
 			return nil
 		})
-		wantFault(t, err, exitFailed, "was cut short: DIR: the disk does not answer; everything confirmed is on disk")
+		cmdtest.WantFault(t, err, exit.ExitFailed, "was cut short: DIR: the disk does not answer; everything confirmed is on disk")
 		if took := time.Since(begin); took != stopTimeout+cutGrace {
 			t.Errorf("a stuck step was waited for %v", took)
 		}
@@ -109,13 +112,4 @@ func TestStuckClientsLeaveTimeForTheRest(t *testing.T) {
 			t.Errorf("an error of another kind: %v", err)
 		}
 	})
-}
-
-// Both faults of a failed start that could not be undone are told.
-func TestTellJoined(t *testing.T) {
-	var b strings.Builder
-	code := tell(&b, errors.Join(failed(exitInUse, "a", "b", "c"), nil, failed(exitFailed, "d", "e", "f")))
-	if code != exitInUse || b.String() != "wayside: a: b: c\nwayside: d: e: f\n" {
-		t.Errorf("exit %d, %q", code, b.String())
-	}
 }

@@ -2,18 +2,20 @@ package main
 
 import (
 	"cmp"
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
-	"os"
 	"slices"
 
 	"github.com/spf13/cobra"
 
 	"wayside/boltstore"
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/host"
+	"wayside/cmd/wayside/internal/tty"
+	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
 )
 
@@ -41,55 +43,15 @@ func oneDirectory(c *cobra.Command, args []string) error {
 	return misused(c, fmt.Sprint(args[1:]), c.CommandPath()+" takes one DIR, ")
 }
 
-// stopped finds a directory that nobody has open. running says what serves where a broker
-// has.
-func stopped(path, running string) (dataDir, error) {
-	d := dataDir{path: path}
-	info, err := os.Stat(path)
-	switch {
-	case err != nil:
-		return d, failed(exitFailed, "cannot read the data directory", path, reason(err))
-	case !info.IsDir():
-		return d, failed(exitFailed, "data directory is a file", path, "name a directory")
-	case d.inUse():
-		return d, d.inUseError(running)
-	}
-	return d, nil
-}
-
-// refuse says for people why a store's directory was not worked on.
-func (d *dataDir) refuse(what string, err error) error {
-	code, advice := exitFailed, err.Error()
-	switch {
-	case errors.Is(err, boltstore.ErrLocked):
-		return d.inUseError("")
-	case errors.Is(err, boltstore.ErrNoStore):
-		what, advice = "no data directory of a Wayside", "name the one that storage.path or --data has"
-	case errors.Is(err, boltstore.ErrFormat):
-		what, advice = "data directory was written by another version", "use that version"
-	case errors.Is(err, os.ErrPermission):
-		advice += "; its files belong to somebody else, do this as that user"
-	case errors.Is(err, boltstore.ErrSalvage):
-		advice += "; run wayside store repair first"
-	case errors.Is(err, edge.ErrStoreFull):
-		advice += "; make room on its disk and run this again, nothing is lost"
-	case errors.Is(err, context.Canceled):
-		advice = "stopped by a signal, nothing is lost"
-	}
-	f := failed(code, what, d.path, advice)
-	f.cause = err
-	return f
-}
-
 // inspect reads a stopped directory.
-func inspectStore(path, running string) (dataDir, *boltstore.Inspection, error) {
-	d, err := stopped(path, running)
+func inspectStore(path, running string) (host.DataDir, *boltstore.Inspection, error) {
+	d, err := host.Stopped(path, running)
 	if err != nil {
 		return d, nil, err
 	}
 	i, err := boltstore.Inspect(path)
 	if err != nil {
-		return d, nil, d.refuse("cannot read the data directory", err)
+		return d, nil, d.Refuse("cannot read the data directory", err)
 	}
 	return d, i, nil
 }
@@ -130,15 +92,15 @@ func (m *Main) storeStatCommand() *cobra.Command {
 	c.Flags().IntVarP(&n, "topics", "n", 20, "topics named, those that take most first")
 	c.RunE = func(c *cobra.Command, args []string) error {
 		if n < 0 {
-			return failed(exitUsage, "wrong usage", fmt.Sprint("-n ", n), "not below 0")
+			return exit.Failed(exit.ExitUsage, "wrong usage", fmt.Sprint("-n ", n), "not below 0")
 		}
 		d, i, err := inspectStore(args[0], ", or ask it with wayside status")
 		if err != nil {
 			return err
 		}
-		r := newStoreReport(d.path, i.Summary(), n)
+		r := newStoreReport(d.Path, i.Summary(), n)
 		if err := i.Close(); err != nil {
-			return d.refuse("cannot read the data directory", err)
+			return d.Refuse("cannot read the data directory", err)
 		}
 		if asJSON {
 			e := json.NewEncoder(m.Stdout)
@@ -169,14 +131,14 @@ func newStoreReport(path string, s boltstore.Summary, n int) *storeReport {
 
 func (r *storeReport) show(w screen) {
 	w.line("data", "%s, format %d", r.Path, r.Format)
-	w.line("topics", "%s, %s", count(r.Topics, "topic"), count(r.Entries, "entry"))
+	w.line("topics", "%s, %s", units.Count(r.Topics, "topic"), units.Count(r.Entries, "entry"))
 	for _, t := range r.Largest {
-		w.line("", "%10s  %s, %s, %s not acknowledged, %s", roughSize(t.Bytes), t.Name, count(t.Entries, "entry"), roughSize(t.LiveBytes), count(t.Subscriptions, "subscription"))
+		w.line("", "%10s  %s, %s, %s not acknowledged, %s", units.RoughSize(t.Bytes), t.Name, units.Count(t.Entries, "entry"), units.RoughSize(t.LiveBytes), units.Count(t.Subscriptions, "subscription"))
 	}
 	if r.Left > 0 {
-		w.line("", "and %s more", count(r.Left, "topic"))
+		w.line("", "and %s more", units.Count(r.Left, "topic"))
 	}
-	w.line("disk", "%s not acknowledged, files take %s, of these the journal %s, %s", roughSize(r.LiveBytes), roughSize(r.FileBytes), roughSize(r.JournalBytes), count(r.Volumes, "volume"))
+	w.line("disk", "%s not acknowledged, files take %s, of these the journal %s, %s", units.RoughSize(r.LiveBytes), units.RoughSize(r.FileBytes), units.RoughSize(r.JournalBytes), units.Count(r.Volumes, "volume"))
 	for _, remark := range r.Remarks {
 		w.line("", "%s", remark)
 	}
@@ -194,15 +156,15 @@ func (m *Main) storeCheckCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			sum, err := i.Check(func(f boltstore.Finding) { fmt.Fprintln(m.Stdout, escape(f.String())) })
+			sum, err := i.Check(func(f boltstore.Finding) { fmt.Fprintln(m.Stdout, tty.Escape(f.String())) })
 			if err = errors.Join(err, i.Close()); err != nil {
-				return d.refuse("cannot check the data directory", err)
+				return d.Refuse("cannot check the data directory", err)
 			}
-			read := fmt.Sprintf("%s, %s read", count(sum.Topics, "topic"), count(sum.Entries, "entry"))
+			read := fmt.Sprintf("%s, %s read", units.Count(sum.Topics, "topic"), units.Count(sum.Entries, "entry"))
 			if sum.Damaged > 0 {
-				return failed(exitFailed, "data directory is damaged", d.path, fmt.Sprintf("%s, %s", count(sum.Damaged, "finding"), read))
+				return exit.Failed(exit.ExitFailed, "data directory is damaged", d.Path, fmt.Sprintf("%s, %s", units.Count(sum.Damaged, "finding"), read))
 			}
-			fmt.Fprintf(m.Stdout, "%s: sound, %s\n", d.path, read)
+			fmt.Fprintf(m.Stdout, "%s: sound, %s\n", d.Path, read)
 			return nil
 		},
 	}
@@ -216,20 +178,20 @@ func (m *Main) storeSalvageCommand() *cobra.Command {
 			"deleted. Says what was set aside and what is lost. A sound directory is left as it is. Exit status 0: what is left is whole.",
 		Args: oneDirectory,
 		RunE: func(c *cobra.Command, args []string) error {
-			d, err := stopped(args[0], "")
+			d, err := host.Stopped(args[0], "")
 			if err != nil {
 				return err
 			}
-			bar := showProgress(m.Stderr, "repair")
-			out, err := boltstore.Salvage(d.path, slog.New(slog.DiscardHandler), bar.set)
-			bar.end()
+			bar := tty.ShowProgress(m.Stderr, "repair")
+			out, err := boltstore.Salvage(d.Path, slog.New(slog.DiscardHandler), bar.Set)
+			bar.End()
 			for _, r := range out.Remarks {
-				fmt.Fprintln(m.Stdout, escape(r))
+				fmt.Fprintln(m.Stdout, tty.Escape(r))
 			}
 			if err != nil {
-				return d.refuse("cannot repair the data directory", err)
+				return d.Refuse("cannot repair the data directory", err)
 			}
-			return tellSalvaged(m.Stdout, d.path, &out)
+			return tellSalvaged(m.Stdout, d.Path, &out)
 		},
 	}
 }
@@ -244,7 +206,7 @@ func tellSalvaged(w io.Writer, path string, out *boltstore.Salvaged) error {
 		}
 	}
 	if broken > 0 {
-		return failed(exitFailed, "data directory is still damaged", path, count(broken, "finding")+" as told; restore it from a backup")
+		return exit.Failed(exit.ExitFailed, "data directory is still damaged", path, units.Count(broken, "finding")+" as told; restore it from a backup")
 	}
 	what := "is whole"
 	if len(out.Left) > 0 {
@@ -252,7 +214,7 @@ func tellSalvaged(w io.Writer, path string, out *boltstore.Salvaged) error {
 	} else if len(out.Remarks) == 0 {
 		what = "had nothing to repair"
 	}
-	fmt.Fprintf(w, "%s: %s, %s, %s\n", path, what, count(out.Checked.Topics, "topic"), count(out.Checked.Entries, "entry"))
+	fmt.Fprintf(w, "%s: %s, %s, %s\n", path, what, units.Count(out.Checked.Topics, "topic"), units.Count(out.Checked.Entries, "entry"))
 	return nil
 }
 
@@ -269,19 +231,19 @@ func (m *Main) storeCompactCommand() *cobra.Command {
 	}
 	c.Flags().BoolVar(&keep, "keep-acked", false, "keep what is acknowledged and not yet trimmed")
 	c.RunE = func(c *cobra.Command, args []string) error {
-		d, err := stopped(args[0], "")
+		d, err := host.Stopped(args[0], "")
 		if err != nil {
 			return err
 		}
 		ctx, cancel := m.untilSignal(c.Context())
 		defer cancel()
-		bar := showProgress(m.Stderr, "compact")
-		r, err := boltstore.Compact(ctx, d.path, keep, slog.New(slog.DiscardHandler), bar.set)
-		bar.end()
+		bar := tty.ShowProgress(m.Stderr, "compact")
+		r, err := boltstore.Compact(ctx, d.Path, keep, slog.New(slog.DiscardHandler), bar.Set)
+		bar.End()
 		if err != nil {
-			return d.refuse("cannot compact the data directory", err)
+			return d.Refuse("cannot compact the data directory", err)
 		}
-		fmt.Fprintf(m.Stdout, "%s: files took %s and take %s, %s not acknowledged\n", d.path, roughSize(r.Before), roughSize(r.After), roughSize(r.Live))
+		fmt.Fprintf(m.Stdout, "%s: files took %s and take %s, %s not acknowledged\n", d.Path, units.RoughSize(r.Before), units.RoughSize(r.After), units.RoughSize(r.Live))
 		return nil
 	}
 	return c

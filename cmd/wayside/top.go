@@ -11,6 +11,10 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"wayside/cmd/wayside/internal/adminclient"
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/tty"
+	"wayside/cmd/wayside/internal/units"
 	"wayside/edge/admin"
 )
 
@@ -27,7 +31,7 @@ func (m *Main) topCommand() *cobra.Command {
 		Args: onlyFlags,
 	}
 	c.Flags().IntVarP(&screens, "count", "n", 0, "end after so many screens, 0 for never")
-	return m.adminCommand(c, func(ctx context.Context, client *adminClient, _ []string) error {
+	return m.adminCommand(c, func(ctx context.Context, client *adminclient.AdminClient, _ []string) error {
 		if screens < 0 {
 			return misused(c, "-n", "a count is not negative, ")
 		}
@@ -37,23 +41,23 @@ func (m *Main) topCommand() *cobra.Command {
 
 // top shows screens until somebody has seen enough. A broker that goes away is waited for, one
 // that was never there is an error.
-func (m *Main) top(ctx context.Context, client *adminClient, screens int) (err error) {
+func (m *Main) top(ctx context.Context, client *adminclient.AdminClient, screens int) (err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	now, err := takeLook(ctx, client)
 	if err != nil {
 		return err
 	}
-	t, err := openTerminal(m.Stdin, m.Stdout, cancel)
+	t, err := tty.OpenTerminal(m.Stdin, m.Stdout, cancel)
 	if err != nil {
-		return failed(exitFailed, "cannot use the terminal", "standard input", err.Error())
+		return exit.Failed(exit.ExitFailed, "cannot use the terminal", "standard input", err.Error())
 	}
-	defer func() { err = errors.Join(err, t.close()) }()
+	defer func() { err = errors.Join(err, t.Close()) }()
 	var before *look
 	for n := 1; ; n++ {
-		width, height := t.size()
-		if err := t.show(now.lines(before, width, height)); err != nil {
-			return failed(exitFailed, "cannot write", "standard output", reason(err))
+		width, height := t.Size()
+		if err := t.Show(now.lines(before, width, height)); err != nil {
+			return exit.Failed(exit.ExitFailed, "cannot write", "standard output", exit.Reason(err))
 		}
 		if n == screens {
 			return nil
@@ -79,14 +83,14 @@ type look struct {
 	gone string // why there is no newer one
 }
 
-func takeLook(ctx context.Context, client *adminClient) (*look, error) {
+func takeLook(ctx context.Context, client *adminclient.AdminClient) (*look, error) {
 	raw, err := client.Status(ctx)
 	if err != nil {
 		return nil, err
 	}
 	l := &look{url: client.URL, at: time.Now()}
 	if err := json.Unmarshal(raw, &l.s); err != nil {
-		return nil, failed(exitUnreachable, "no status of a Wayside", client.URL, err.Error())
+		return nil, exit.Failed(exit.ExitUnreachable, "no status of a Wayside", client.URL, err.Error())
 	}
 	return l, nil
 }
@@ -110,16 +114,16 @@ func (l *look) lines(before *look, width, height int) []string {
 			w.line("", "%s", text)
 		}
 	}
-	w.line("backlog", "%s in %s", roughSize(l.s.Topics.BacklogBytes), count(len(l.s.Topics.Largest)+l.s.Topics.Left, "topic"))
+	w.line("backlog", "%s in %s", units.RoughSize(l.s.Topics.BacklogBytes), units.Count(len(l.s.Topics.Largest)+l.s.Topics.Left, "topic"))
 	if len(l.s.Topics.Lags) > 0 {
-		table(w, "", l.lagRows(before))
+		tty.Table(w, "", l.lagRows(before))
 	}
 	all := strings.Split(strings.TrimRight(out.String(), "\n"), "\n")
 	if height > 0 && len(all) > height {
 		all = all[:height]
 	}
 	for i := range all {
-		all[i] = fit(all[i], width)
+		all[i] = tty.Fit(all[i], width)
 	}
 	return all
 }
@@ -128,12 +132,12 @@ func (l *look) lines(before *look, width, height int) []string {
 func (l *look) rate(before *look, of func(*admin.TopicSummary) (messages, bytes int64)) string {
 	messages, bytes := of(&l.s.Topics)
 	if before == nil || l.at.Sub(before.at) <= 0 {
-		return fmt.Sprintf("%d messages since the start (%s)", messages, roughSize(bytes))
+		return fmt.Sprintf("%d messages since the start (%s)", messages, units.RoughSize(bytes))
 	}
 	seconds := l.at.Sub(before.at).Seconds()
 	m, b := of(&before.s.Topics)
 	// After a restart of the broker they begin anew.
-	return fmt.Sprintf("%.1f messages/s, %s/s", max(float64(messages-m), 0)/seconds, roughSize(int64(max(float64(bytes-b), 0)/seconds)))
+	return fmt.Sprintf("%.1f messages/s, %s/s", max(float64(messages-m), 0)/seconds, units.RoughSize(int64(max(float64(bytes-b), 0)/seconds)))
 }
 
 // longestName is what the table has room for before the topic's name.
@@ -153,18 +157,9 @@ func (l *look) lagRows(before *look) [][]string {
 			rate = fmt.Sprintf("%.1f", float64(s.MessagesOut-was)/l.at.Sub(before.at).Seconds())
 		}
 		rows = append(rows, []string{
-			fmt.Sprint(s.Backlog), roughSize(s.BacklogBytes), rate, fmt.Sprint(s.Consumers), fit(s.Subscription, longestName),
+			fmt.Sprint(s.Backlog), units.RoughSize(s.BacklogBytes), rate, fmt.Sprint(s.Consumers), tty.Fit(s.Subscription, longestName),
 			strings.TrimPrefix(strings.TrimPrefix(s.Topic, "persistent://"), "public/default/"),
 		})
 	}
 	return rows
-}
-
-// fit escapes a line and cuts it to width characters; 0 means no limit.
-func fit(line string, width int) string {
-	text := []rune(escape(line))
-	if width > 1 && len(text) > width {
-		text = append(text[:width-1], '~')
-	}
-	return string(text)
 }

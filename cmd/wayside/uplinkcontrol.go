@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	"wayside/cmd/wayside/internal/exit"
 	"wayside/edge"
 	"wayside/edge/admin"
 	"wayside/uplink"
@@ -101,7 +102,7 @@ func (k *uplinkControl) Reload(ctx context.Context) (api.ReloadResult, error) {
 	}
 	r := <-answer
 	if r.err != nil {
-		return r.done, admin.Unprocessable(linesOf(r.err))
+		return r.done, admin.Unprocessable(exit.LinesOf(r.err))
 	}
 	return r.done, nil
 }

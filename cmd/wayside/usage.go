@@ -4,6 +4,9 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+
+	"wayside/cmd/wayside/internal/config"
+	"wayside/cmd/wayside/internal/exit"
 )
 
 // group returns a command that only holds subcommands.
@@ -57,10 +60,10 @@ func oneCommand(c *cobra.Command, args []string) error {
 	todo := "see " + c.CommandPath() + " --help"
 	if renamed, ok := renamedCommands[group+args[0]]; ok {
 		todo = "did you mean wayside " + renamed + "?"
-	} else if meant := nearest(args[0], known); meant != "" {
+	} else if meant := config.Nearest(args[0], known); meant != "" {
 		todo = "did you mean " + c.CommandPath() + " " + meant + "?"
 	}
-	return failed(exitUsage, "unknown command", group+args[0], todo)
+	return exit.Failed(exit.ExitUsage, "unknown command", group+args[0], todo)
 }
 
 // badFlag reports a flag error. If an unknown command precedes the flag, it reports that instead.
@@ -72,5 +75,5 @@ func badFlag(c *cobra.Command, err error) error {
 }
 
 func misused(c *cobra.Command, what, why string) error {
-	return failed(exitUsage, "wrong usage", what, why+"see "+c.CommandPath()+" --help")
+	return exit.Failed(exit.ExitUsage, "wrong usage", what, why+"see "+c.CommandPath()+" --help")
 }

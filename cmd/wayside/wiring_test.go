@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"wayside/cmd/wayside/internal/cmdtest"
+	"wayside/cmd/wayside/internal/config"
 	"wayside/edge/broker"
 )
 
@@ -18,8 +20,8 @@ func TestSettingsReachTheirParts(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	b := &server{log: slog.New(slog.DiscardHandler), env: environment()}
-	b.ports.pulsar, b.data.path = l, "/data"
+	b := &server{log: slog.New(slog.DiscardHandler), env: cmdtest.Environment()}
+	b.ports.pulsar, b.data.Path = l, "/data"
 	b.Storage.Quota, b.Storage.FileLimit, b.Storage.KeepAcked, b.Storage.CommitDelay = 11, 12, 13, 14*time.Second
 	b.Storage.SegmentSize = 100_000
 	b.Limits.MessageSize, b.Limits.Memory, b.Limits.Connections = 21, 22<<20, 23
@@ -51,7 +53,7 @@ func TestSettingsReachTheirParts(t *testing.T) {
 	if clients.MaxMessageSize != 21 || clients.Connections != 23 || clients.Advertised != "edge.example:7" {
 		t.Errorf("clients: %+v", clients)
 	}
-	if up := uplinkOptions(&b.Config, "pump"); up.URL != "pulsar://cloud:1" || up.RateLimit != 41 || up.MaxMessageSize != 21 || up.EdgeID != "pump" {
+	if up := config.UplinkOptions(&b.Config, "pump"); up.URL != "pulsar://cloud:1" || up.RateLimit != 41 || up.MaxMessageSize != 21 || up.EdgeID != "pump" {
 		t.Errorf("uplink: %+v", up)
 	}
 }
@@ -60,7 +62,7 @@ func TestSettingsReachTheirParts(t *testing.T) {
 // before behind it.
 func TestMemoryLimitIsSet(t *testing.T) {
 	before := debug.SetMemoryLimit(-1)
-	b := &server{env: environment()}
+	b := &server{env: cmdtest.Environment()}
 	b.Limits.Memory = 100 << 20
 	if err := b.boundMemory(); err != nil {
 		t.Fatal(err)

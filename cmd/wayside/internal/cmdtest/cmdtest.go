@@ -1,0 +1,109 @@
+package cmdtest
+
+import (
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/pem"
+	"math/big"
+	"net"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"gopkg.in/yaml.v3"
+
+	"wayside/cmd/wayside/internal/exit"
+)
+
+// Environment is a set of variables for tests.
+func Environment(pairs ...string) func(string) (string, bool) {
+	return func(name string) (string, bool) {
+		for i := 0; i < len(pairs); i += 2 {
+			if pairs[i] == name {
+				return pairs[i+1], true
+			}
+		}
+		return "", false
+	}
+}
+
+// InDirectory makes a file f.yaml in a directory of its own and goes there, so that
+// messages name it shortly.
+func InDirectory(t *testing.T, text string) {
+	t.Helper()
+	t.Chdir(t.TempDir())
+	if err := os.WriteFile("f.yaml", []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// WantFault compares code and lines.
+func WantFault(t *testing.T, err error, code int, want string) {
+	t.Helper()
+	f, ok := err.(*exit.Fault)
+	if !ok {
+		t.Fatalf("error %v is no fault, want %q", err, want)
+	}
+	if got := strings.Join(f.Lines, "\n"); got != want || f.Code != code {
+		t.Errorf("exit %d:\n%s\nwant exit %d:\n%s", f.Code, got, code, want)
+	}
+}
+
+// CommentOf returns what stands above a key, "" if the key is not there.
+func CommentOf(n *yaml.Node, path []string) string {
+	for i := 0; i+1 < len(n.Content); i += 2 {
+		if n.Content[i].Value == path[0] {
+			if len(path) == 1 {
+				return n.Content[i].HeadComment
+			}
+			return CommentOf(n.Content[i+1], path[1:])
+		}
+	}
+	return ""
+}
+
+func Put(t *testing.T, name string, text []byte) {
+	t.Helper()
+	if err := os.WriteFile(name, text, 0o600); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// Certified makes a certificate and its key as PEM.
+func Certified(t *testing.T, subject string) (cert, key []byte) {
+	t.Helper()
+	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		t.Fatal(err)
+	}
+	template := &x509.Certificate{SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: subject}, NotAfter: time.Now().Add(time.Hour),
+		IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, IsCA: true, BasicConstraintsValid: true}
+	der, err := x509.CreateCertificate(rand.Reader, template, template, &private.PublicKey, private)
+	if err != nil {
+		t.Fatal(err)
+	}
+	secret, err := x509.MarshalPKCS8PrivateKey(private)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: secret})
+}
+
+// Comes waits until something holds.
+func Comes(t *testing.T, what string, holds func() bool) {
+	t.Helper()
+	tick := time.NewTicker(5 * time.Millisecond)
+	defer tick.Stop()
+	for end := time.Now().Add(Patience); !holds(); <-tick.C {
+		if time.Now().After(end) {
+			t.Fatalf("never: %s", what)
+		}
+	}
+}
+
+// Patience bounds every wait for something that should happen at once.
+const Patience = 60 * time.Second

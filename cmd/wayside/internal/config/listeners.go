@@ -1,0 +1,95 @@
+package config
+
+import (
+	"net"
+	"slices"
+	"strconv"
+	"strings"
+
+	"wayside/cmd/wayside/internal/host"
+)
+
+// door is a configured listener.
+type door struct {
+	Address, Key, Flag string
+	tls                bool
+}
+
+// Doors returns the enabled listeners.
+func (c *Config) Doors() []door {
+	all := []door{
+		{Address: c.Listen.Pulsar, Key: "listen.pulsar", Flag: "--listen"},
+		{Address: c.Listen.PulsarTLS, Key: "listen.pulsar_tls", Flag: "--set", tls: true},
+		{Address: c.Listen.Admin, Key: "listen.admin", Flag: "--admin"},
+		{Address: c.Listen.AdminTLS, Key: "listen.admin_tls", Flag: "--set", tls: true},
+	}
+	return slices.DeleteFunc(all, func(d door) bool { return d.Address == "" })
+}
+
+// RemoteHint says how to accept remote Pulsar clients if this listener is the only one and is on
+// loopback. Otherwise it returns "".
+func (d *door) RemoteHint(c *Config, reach string) string {
+	if d.Key != "listen.pulsar" || reach != host.ReachHere || c.Listen.PulsarTLS != "" {
+		return ""
+	}
+	return `to accept remote clients, set listen.pulsar to ":6650" (or pass --listen :6650) and set auth.enabled`
+}
+
+// Auth says whether those who come by a door are asked who they are.
+func (d *door) Auth(c *Config, reach string) string {
+	switch {
+	case c.Auth.Enabled:
+		return "on"
+	case d.tls && c.TLS.ClientCAFile != "":
+		return "by certificate, who has one may do everything"
+	case reach != host.ReachHere:
+		return "off, who gets here may do everything"
+	}
+	return "off"
+}
+
+// AdvertisedHost is listen.advertised without scheme and port.
+func AdvertisedHost(configured string) string {
+	host := strings.TrimSuffix(strings.TrimPrefix(configured, "pulsar://"), "/")
+	if name, _, err := net.SplitHostPort(host); err == nil {
+		return name
+	}
+	return strings.Trim(host, "[]")
+}
+
+// WithPort completes an advertised host without a port by the one that is listened on.
+func WithPort(advertised string, port int) string {
+	if advertised == "" || strings.Contains(advertised, "://") {
+		return advertised
+	}
+	if _, _, err := net.SplitHostPort(advertised); err == nil {
+		return advertised
+	}
+	return net.JoinHostPort(strings.Trim(advertised, "[]"), strconv.Itoa(port))
+}
+
+// ownAddresses are the host:port forms by which this broker may be named in a URL, as
+// far as the configuration and the machine's own interfaces tell.
+func ownAddresses(c *Config) (all []string) {
+	for _, address := range []string{c.Listen.Pulsar, c.Listen.PulsarTLS} {
+		hostName, port, err := net.SplitHostPort(address)
+		if err != nil {
+			continue
+		}
+		hosts := []string{hostName}
+		if ip := net.ParseIP(hostName); hostName == "" || ip != nil && (ip.IsUnspecified() || ip.IsLoopback()) {
+			hosts = append(hosts, "localhost", "127.0.0.1", "::1")
+		}
+		if ip := net.ParseIP(hostName); hostName == "" || ip != nil && ip.IsUnspecified() {
+			hosts = append(hosts, host.MachineAddresses()...)
+		}
+		for _, h := range hosts {
+			all = append(all, net.JoinHostPort(h, port))
+		}
+		if c.Listen.Advertised != "" {
+			number, _ := strconv.Atoi(port) // checked when the configuration was read
+			all = append(all, strings.TrimPrefix(WithPort(c.Listen.Advertised, number), "pulsar://"))
+		}
+	}
+	return all
+}

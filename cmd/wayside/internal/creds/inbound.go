@@ -1,0 +1,96 @@
+package creds
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"log/slog"
+	"time"
+
+	"wayside/cmd/wayside/internal/config"
+	"wayside/edge"
+	"wayside/edge/auth"
+	"wayside/edge/listener"
+)
+
+// Doorway is what clients and requests for admin pass: what TLS listeners show, and whom
+// they ask for a certificate.
+type Doorway struct {
+	TLS    auth.Door
+	Login  edge.Authenticator // nil: nobody is asked
+	Files  []*Renewed
+	Issuer *issuerKeys // nil without auth.token.jwks_url
+}
+
+// handshakeTimeout is for TLS with clients: a small machine with many at once takes seconds.
+const handshakeTimeout = 10 * time.Second
+
+// NewDoorway reads nothing yet.
+func NewDoorway(c *config.Config, log *slog.Logger) (w Doorway) {
+	from := func(key string, check func([]byte) error, names ...string) func() ([]byte, error) {
+		f := &Renewed{Key: key, Names: names, check: check, log: log}
+		w.Files = append(w.Files, f)
+		return f.Read
+	}
+	w.TLS = auth.Door{Clock: time.Now, Complaints: &listener.LogLimiter{Log: log}, Must: !c.Auth.Enabled, Timeout: handshakeTimeout}
+	if c.TLS.CertFile != "" {
+		w.TLS.Pair = from("tls.cert_file", checkPair, c.TLS.CertFile, c.TLS.KeyFile)
+	}
+	if c.TLS.ClientCAFile != "" {
+		w.TLS.Roots = from("tls.client_ca_file", checkRoots, c.TLS.ClientCAFile)
+	}
+	if !c.Auth.Enabled {
+		return w
+	}
+	m := auth.Methods{Anonymous: c.Auth.Anonymous, Audience: c.Auth.Audience, Issuer: c.Auth.Issuer, Roots: w.TLS.Roots, Clock: time.Now}
+	if c.Auth.SecretKeyFile != "" {
+		m.Secret = from("auth.token.secret_key_file", auth.CheckSecret, c.Auth.SecretKeyFile)
+	}
+	if c.Auth.PublicKeyFile != "" {
+		m.Public = from("auth.token.public_key_file", auth.CheckPublic, c.Auth.PublicKeyFile)
+	}
+	if c.Auth.KeySetFile != "" {
+		m.KeySet = from("auth.token.jwks_file", auth.CheckKeySet, c.Auth.KeySetFile)
+	}
+	if c.Auth.KeySetURL != "" {
+		w.Issuer = newIssuerKeys(c.Auth.KeySetURL, log)
+		m.KeySet, m.KeyMissed = w.Issuer.read, w.Issuer.missed
+	}
+	if c.Auth.PasswordFile != "" {
+		m.Passwords = from("auth.basic.htpasswd_file", auth.CheckPasswords, c.Auth.PasswordFile)
+	}
+	w.Login = auth.New(m)
+	return w
+}
+
+// Shown is the certificate that clients are shown, nil for none.
+func (w *Doorway) Shown() *x509.Certificate {
+	if w.TLS.Pair == nil {
+		return nil
+	}
+	pem, err := w.TLS.Pair()
+	if err != nil {
+		return nil // told already
+	}
+	pair, _ := tls.X509KeyPair(pem, pem) // as it was checked
+	return pair.Leaf
+}
+
+// Complaints are about files that cannot be used now, and a certificate whose time is not now.
+func (w *Doorway) Complaints() (all []string) {
+	if c := w.Shown(); c != nil {
+		if text := auth.Dates("the certificate that clients are shown, for "+auth.Holder(c)+",", c.NotBefore, c.NotAfter, time.Now()); text != "" {
+			all = append(all, text)
+		}
+	}
+	for _, f := range w.Files {
+		if text := f.Complaint(); text != "" {
+			all = append(all, text)
+		}
+	}
+	if w.Issuer != nil {
+		if text := w.Issuer.complaint(); text != "" {
+			all = append(all, text)
+		}
+	}
+	return all
+}

@@ -1,0 +1,67 @@
+package creds
+
+import (
+	"crypto/tls"
+	"log/slog"
+	"strings"
+	"time"
+
+	"wayside/cmd/wayside/internal/config"
+	"wayside/uplink"
+)
+
+// CloudAuth is how the uplink proves who it is, and whom it trusts, with the files for that.
+func CloudAuth(c *config.Config, log *slog.Logger) (a uplink.Auth, files []*Renewed) {
+	u := c.Uplink
+	from := func(key string, check func([]byte) error, names ...string) func() ([]byte, error) {
+		f := &Renewed{Key: key, Names: names, check: check, log: log}
+		files = append(files, f)
+		return f.Read
+	}
+	switch {
+	case u.Token != "":
+		a.Token = func() (string, error) { return u.Token, nil }
+	case u.TokenFile != "":
+		read := from("uplink.auth.token_file", checkSecret, u.TokenFile)
+		a.Token = func() (string, error) { return text(read()) }
+	case u.CertFile != "":
+		read := from("uplink.auth.tls", checkPair, u.CertFile, u.KeyFile)
+		a.Certificate = func() (*tls.Certificate, error) {
+			data, err := read()
+			if err != nil {
+				return nil, err
+			}
+			pair, err := tls.X509KeyPair(data, data)
+			return &pair, err
+		}
+	case u.User != "":
+		read := func() ([]byte, error) { return []byte(u.Password), nil }
+		if u.PasswordFile != "" {
+			read = from("uplink.auth.basic.password_file", checkSecret, u.PasswordFile)
+		}
+		a.Basic = func() (string, string, error) {
+			password, err := text(read())
+			return u.User, password, err
+		}
+	case u.ClientFile != "":
+		a.OAuth2 = &uplink.OAuth2{Issuer: u.Issuer, Audience: u.Audience, Scope: u.Scope, Key: from("uplink.auth.oauth2.key_file", checkClient, u.ClientFile)}
+	}
+	if u.CAFile != "" {
+		a.Roots = from("uplink.tls.ca_file", checkRoots, u.CAFile)
+	}
+	a.ServerName = u.ServerName
+	return a, files
+}
+
+// text is a secret without the line's end that editors add.
+func text(data []byte, err error) (string, error) { return strings.TrimSpace(string(data)), err }
+
+// soon is how long before its end a certificate or token is worth a word.
+const soon = 30 * 24 * time.Hour
+
+// EndsSoon reports whether a certificate or token ought to have been renewed: what lives for
+// days only is renewed later than what lives for years.
+func EndsSoon(p uplink.Proof) bool {
+	left := time.Until(p.Until)
+	return !p.Until.IsZero() && left < soon && (p.From.IsZero() || left < p.Until.Sub(p.From)/4)
+}

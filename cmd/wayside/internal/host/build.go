@@ -1,0 +1,48 @@
+package host
+
+import (
+	"fmt"
+	"runtime"
+	"runtime/debug"
+)
+
+// build is what the binary knows of its own making.
+type build struct {
+	Version  string
+	Commit   string
+	modified bool
+	Goes     string // Go's version
+	Platform string
+}
+
+// ThisBuild returns the build information that the go command stamped from Git. Test binaries
+// and builds outside a Git checkout have no version or commit.
+func ThisBuild() build {
+	b := build{Version: "unreleased", Commit: "unknown", Goes: runtime.Version(), Platform: runtime.GOOS + "/" + runtime.GOARCH}
+	info, ok := debug.ReadBuildInfo()
+	if !ok {
+		return b
+	}
+	if v := info.Main.Version; v != "" && v != "(devel)" {
+		b.Version = v
+	}
+	for _, s := range info.Settings {
+		switch s.Key {
+		case "vcs.revision":
+			b.Commit = s.Value
+		case "vcs.modified":
+			b.modified = s.Value == "true"
+		case "GOARM":
+			b.Platform += "v" + s.Value
+		}
+	}
+	return b
+}
+
+func (b build) String() string {
+	commit := b.Commit
+	if b.modified {
+		commit += " with changes"
+	}
+	return fmt.Sprintf("wayside %s, commit %s, %s, %s", b.Version, commit, b.Goes, b.Platform)
+}

@@ -1,0 +1,139 @@
+package host
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"wayside/cmd/wayside/internal/cmdtest"
+	"wayside/cmd/wayside/internal/exit"
+)
+
+func TestFileSystemName(t *testing.T) {
+	for _, c := range []struct {
+		magic    int64
+		name     string
+		volatile bool
+	}{
+		{unix.EXT4_SUPER_MAGIC, "ext4", false},
+		{unix.TMPFS_MAGIC, "tmpfs", true},
+		{unix.BTRFS_SUPER_MAGIC, "btrfs", false},
+		{unix.BTRFS_SUPER_MAGIC - 1<<32, "btrfs", false}, // sign-extended, as on 32-bit machines
+		{unix.OVERLAYFS_SUPER_MAGIC, "overlay", true},
+		{0x1234, "file system 0x1234", false},
+	} {
+		if name, volatile := fileSystemName(c.magic); name != c.name || volatile != c.volatile {
+			t.Errorf("0x%x is %q, volatile %v", c.magic, name, volatile)
+		}
+	}
+	d := DataDir{FileSystem: "tmpfs", Volatile: true, foreign: "1000"}
+	if w := d.Warnings(); len(w) != 2 || !strings.Contains(w[0], "tmpfs") || !strings.Contains(w[1], "1000") {
+		t.Errorf("warnings %q", w)
+	}
+}
+
+// The kernel's list of locks names the process that has one.
+func TestLockHolder(t *testing.T) {
+	d := DataDir{Path: t.TempDir(), Exists: true}
+	if d.InUse() || d.holder() != "" {
+		t.Error("an empty directory is in use")
+	}
+	f, err := os.Create(filepath.Join(d.Path, "lock"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if d.InUse() {
+		t.Error("in use without a lock")
+	}
+	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX); err != nil {
+		t.Fatal(err)
+	}
+	if !d.InUse() {
+		t.Error("not in use, with a lock")
+	}
+	info, err := f.Stat()
+	if err != nil {
+		t.Fatal(err)
+	}
+	st := info.Sys().(*syscall.Stat_t)
+	line := fmt.Sprintf("7: FLOCK  ADVISORY  WRITE 4321 %02x:%02x:%d 0 EOF\n", unix.Major(uint64(st.Dev)), unix.Minor(uint64(st.Dev)), st.Ino)
+	for text, want := range map[string]string{
+		line: "4321", "": "", "1: POSIX ADVISORY WRITE 1 00:00:1 0 EOF\n" + line: "4321", strings.Replace(line, "WRITE", "READ", 1): "", "1: FLOCK\n": "",
+	} {
+		if got := lockOwner(text, info); got != want {
+			t.Errorf("owner in %q is %q, want %q", text, got, want)
+		}
+	}
+	if err := f.Close(); err != nil {
+		t.Fatal(err)
+	}
+	if d.InUse() {
+		t.Error("in use after the lock has gone")
+	}
+}
+
+func TestFieldUX09AVolumeThatIsNotMounted(t *testing.T) {
+	const meant = "a / ext4\n#b /old ext4\nc /media/usb/ ext4 nofail\nd /my\\040disk ext4\ne /data ext4\nf none swap\n"
+	const mounted = "a / ext4\ne /data ext4\n"
+	for path, want := range map[string]string{"/var/w": "", "/old/w": "", "/media/usb/w": "/media/usb", "/media/usb2": "", "/my disk": "/my disk", "/data/w": ""} {
+		if got := unmounted(path, meant, mounted); got != want {
+			t.Errorf("%s: %q, want %q", path, got, want)
+		}
+	}
+}
+
+func TestOrdinaryUsersGetTheirOwnDataDirectory(t *testing.T) {
+	existing := t.TempDir()
+	missing, me := filepath.Join(existing, "wayside"), os.Geteuid()
+	for _, c := range []struct {
+		system string
+		uid    int
+		env    []string
+		want   string
+	}{
+		{missing, 1000, []string{"HOME", "/home/pi"}, "/home/pi/.local/share/wayside"},
+		{missing, 1000, []string{"HOME", "/home/pi", "XDG_DATA_HOME", "/data"}, "/data/wayside"},
+		{missing, 1000, []string{"HOME", "/home/pi", "XDG_DATA_HOME", "relative"}, "/home/pi/.local/share/wayside"},
+		{missing, 1000, []string{"HOME", missing}, ""}, // the service account, with its volume missing
+		{missing, 1000, nil, ""},
+		{missing, 0, []string{"HOME", "/root"}, ""},
+		{existing, me, []string{"HOME", "/home/pi"}, ""},
+	} {
+		if got := UserDataDir(c.system, c.uid, cmdtest.Environment(c.env...)); got != c.want {
+			t.Errorf("%+v: got %q", c, got)
+		}
+	}
+}
+
+// A directory of somebody else is refused with the owner named. Root may write
+// everywhere, so the texts are checked on what the system would answer.
+func TestDeniedDirectory(t *testing.T) {
+	dir := t.TempDir()
+	info, err := os.Stat(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := whyDenied(syscall.EROFS, dir, info, ""); !strings.Contains(got, "mounted read-only") {
+		t.Error(got)
+	}
+	want := fmt.Sprintf("%s belongs to user %d with mode -rwx", dir, os.Geteuid())
+	if got := whyDenied(syscall.EACCES, dir, info, ""); !strings.HasPrefix(got, want) || !strings.HasSuffix(got, ": change its mode, or name another directory with --data") {
+		t.Errorf("%q lacks %q", got, want)
+	}
+	if os.Geteuid() == 0 {
+		return
+	}
+	if err := os.Chmod(dir, 0o500); err != nil {
+		t.Fatal(err)
+	}
+	if info, err = os.Stat(dir); err != nil {
+		t.Fatal(err)
+	}
+	_, err = InspectDataDir(dir)
+	cmdtest.WantFault(t, err, exit.ExitFailed, "cannot write to the data directory: "+dir+": "+whyDenied(syscall.EACCES, dir, info, ""))
+}
