@@ -66,7 +66,7 @@ func loadAccount(m *meter, values edge.KV, t *tariff) (*account, error) {
 			n[i], _ = strconv.ParseInt(words[i], 10, 64)
 		}
 		a.month = monthly{int(n[0]), n[1]}
-		if len(words) >= len(n) && n[2] == int64(t.Day) { // else the last one was of other months
+		if len(words) >= len(n) && n[2] == int64(t.ResetDay) { // else the last one was of other months
 			a.last = monthly{int(n[3]), n[4]}
 		}
 		return false
@@ -80,11 +80,11 @@ func loadAccount(m *meter, values edge.KV, t *tariff) (*account, error) {
 
 // step is by how much the stored bound is raised: some thousand writes a month at most, and
 // never one for each batch.
-func (a *account) step() int64 { return max(a.tariff.Budget/1024, 64<<10) }
+func (a *account) step() int64 { return max(a.tariff.Monthly/1024, 64<<10) }
 
 // line is what is spent at most. The rest is for what nobody can foresee: what TCP sends
 // again, and the last words of connections.
-func (t *tariff) line() int64 { return t.Budget - t.Budget/100 }
+func (t *tariff) line() int64 { return t.Monthly - t.Monthly/100 }
 
 func (a *account) spentLocked() int64 { return a.month.spent + a.meter.most() - a.from }
 
@@ -92,7 +92,7 @@ func (a *account) spentLocked() int64 { return a.month.spent + a.meter.most() - 
 // counted. A refusal is final if there is not so much left in this month.
 func (a *account) claim(price int64) (granted, final bool) {
 	a.mu.Lock()
-	if a.tariff.Budget == 0 {
+	if a.tariff.Monthly == 0 {
 		a.claimed += price
 		a.mu.Unlock()
 		return true, false
@@ -143,7 +143,7 @@ func (a *account) noteLocked(bound int64) (save func()) {
 	}
 	a.saving = true
 	number := a.month.number
-	value := fmt.Sprintln(number, bound, a.tariff.Day, a.last.number, a.last.spent)
+	value := fmt.Sprintln(number, bound, a.tariff.ResetDay, a.last.number, a.last.spent)
 	return func() {
 		a.values.PutValue(accountKey, []byte(value), func(err error) {
 			a.mu.Lock()
@@ -192,7 +192,7 @@ func (a *account) state() (t *tariff, spent int64) {
 func (a *account) change(t *tariff) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if t.Day != a.tariff.Day {
+	if t.ResetDay != a.tariff.ResetDay {
 		a.last = monthly{}
 	}
 	a.tariff = t
@@ -203,8 +203,8 @@ func (a *account) close() {
 	_ = a.meter.look()
 	a.mu.Lock()
 	save := func() {}
-	if a.tariff.Budget > 0 && a.month.number > 0 {
-		save = a.noteLocked(min(a.spentLocked(), a.tariff.Budget))
+	if a.tariff.Monthly > 0 && a.month.number > 0 {
+		save = a.noteLocked(min(a.spentLocked(), a.tariff.Monthly))
 	}
 	a.mu.Unlock()
 	save()

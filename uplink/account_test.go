@@ -16,7 +16,7 @@ type purse struct {
 	waked chan struct{}
 }
 
-func openPurse(t *testing.T, store *edgetest.MemStore, tariff Tariff) *purse {
+func openPurse(t *testing.T, store *edgetest.MemStore, tariff DataCap) *purse {
 	t.Helper()
 	p, err := tariff.parse()
 	if err != nil {
@@ -63,7 +63,7 @@ func within3(t *testing.T, spent, budget int64) {
 // After a crash what may have been sent counts as sent. Each costs a part of a hundredth.
 func TestAccountCrash(t *testing.T) {
 	store := edgetest.NewMemStore()
-	tariff := Tariff{Budget: 100 << 20}
+	tariff := DataCap{Monthly: 100 << 20}
 	sum := int64(0)
 	for crash := range 10 {
 		p := openPurse(t, store, tariff)
@@ -84,9 +84,9 @@ func TestAccountCrash(t *testing.T) {
 	}
 	p := openPurse(t, store, tariff)
 	p.turn(at("2026-12-31 23:59"))
-	within3(t, sum+p.spend(10_000), tariff.Budget)
+	within3(t, sum+p.spend(10_000), tariff.Monthly)
 	p.turn(at("2027-01-01 00:00"))
-	within3(t, p.spend(10_000), tariff.Budget)
+	within3(t, p.spend(10_000), tariff.Monthly)
 	if err := store.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -96,14 +96,14 @@ func TestAccountCrash(t *testing.T) {
 func TestAccountClockAhead(t *testing.T) {
 	store := edgetest.NewMemStore()
 	defer store.Close()
-	p := openPurse(t, store, Tariff{Budget: 10 << 20})
+	p := openPurse(t, store, DataCap{Monthly: 10 << 20})
 	p.turn(at("2026-12-05 10:00"))
 	p.spend(10_000)
 	p.turn(at("2027-01-05 10:00"))
 	if granted, _ := p.claim(10_000); !granted {
 		<-p.waked
 	}
-	p = openPurse(t, store, Tariff{Budget: 10 << 20}) // what was in December outlives a restart
+	p = openPurse(t, store, DataCap{Monthly: 10 << 20}) // what was in December outlives a restart
 	p.turn(at("2026-12-05 12:00"))
 	if sum := p.spend(10_000); sum > 0 {
 		t.Errorf("%d bytes more in the first month", sum)
@@ -113,7 +113,7 @@ func TestAccountClockAhead(t *testing.T) {
 // What is on its way counts until the kernel has counted it, and once.
 func TestAccountExpects(t *testing.T) {
 	var none edge.KV
-	p, _ := Tariff{Budget: 10 << 20}.parse()
+	p, _ := DataCap{Monthly: 10 << 20}.parse()
 	a, err := loadAccount(newMeter(nil), none, p)
 	if err != nil {
 		t.Fatal(err)

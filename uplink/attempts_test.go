@@ -19,8 +19,8 @@ func TestRefusalsAreNotHammered(t *testing.T) {
 			var stranger atomic.Bool
 			_, others := selfSigned(t)
 			r := tlsRig(t, false, func(o *Options, _ tls.Certificate, roots []byte) {
-				o.BackoffMin, o.BackoffMax, o.RefusedMax = 10*time.Millisecond, 100*time.Millisecond, 3*time.Second
-				o.ReconnectsPerMinute, o.ReconnectSpan = 10, 600*time.Millisecond
+				o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax = 10*time.Millisecond, 100*time.Millisecond, 3*time.Second
+				o.ReconnectsPerMinute, o.ReconnectWindow = 10, 600*time.Millisecond
 				o.Auth.Token = func() (string, error) { return "t", nil }
 				o.Auth.Roots = func() ([]byte, error) {
 					if stranger.Load() {

@@ -12,7 +12,7 @@ import (
 
 func TestSuccessEndsBackoffOfRefusedTopics(t *testing.T) {
 	const topics = 10
-	r := newRig(t, func(o *Options) { o.BackoffMin, o.RefusedMax = 1000*time.Hour, 1000*time.Hour })
+	r := newRig(t, func(o *Options) { o.BackoffMin, o.RefusedBackoffMax = 1000*time.Hour, 1000*time.Hour })
 	r.cloud.set(func() {
 		r.cloud.refuse = func(string) (pulsarpb.ServerError, bool) { return pulsarpb.ServerError_AuthorizationError, true }
 	})

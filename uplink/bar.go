@@ -21,9 +21,9 @@ const (
 	eagerLook = 20 * time.Millisecond
 )
 
-// SetTariff changes Options.Tariff while running. What is wrong with it is told at once, and
+// SetDataCap changes Options.Tariff while running. What is wrong with it is told at once, and
 // then nothing changes.
-func (u *Uplink) SetTariff(t Tariff) error {
+func (u *Uplink) SetDataCap(t DataCap) error {
 	p, err := t.parse()
 	if err != nil {
 		return fmt.Errorf("uplink: %w", err)
@@ -72,10 +72,10 @@ func (u *Uplink) judge() time.Duration {
 	case len(t.spans) > 0 && !clock.Trusted:
 		why = "whether the link may be used at this hour is not known: " + clock.Reason
 	case !t.open(now):
-		why = fmt.Sprintf("the link may be used at %s: goes on %s", t.Hours, moment(t.opens(now)))
-	case t.Budget > 0 && err != nil:
+		why = fmt.Sprintf("the link may be used at %s: goes on %s", t.Schedule, moment(t.opens(now)))
+	case t.Monthly > 0 && err != nil:
 		why = "what goes over the link cannot be counted for its budget: " + err.Error()
-	case t.Budget > 0 && left <= 0:
+	case t.Monthly > 0 && left <= 0:
 		why = "the month's budget is used up: goes on " + moment(ends)
 	}
 	u.setBar(why)
@@ -86,7 +86,7 @@ func (u *Uplink) judge() time.Duration {
 	switch {
 	case why != "": // at some time of its own: a whole fleet may begin at that hour
 		return rand.N(u.o.BackoffMax) + time.Millisecond
-	case t.Budget == 0:
+	case t.Monthly == 0:
 		return calmLook
 	}
 	speed := float64(spent-u.judged.spent) / time.Since(u.judged.at).Seconds()
@@ -152,11 +152,11 @@ const usualPrice = 1.1
 func (u *Uplink) tariffStatus(topics []TopicStatus) api.DataCapStatus {
 	_ = u.account.meter.look() // told of by judge
 	t, spent := u.account.state()
-	s := api.DataCapStatus{Wire: u.account.meter.shown(), Budget: t.Budget, Hours: t.Hours}
-	if t.Budget == 0 {
+	s := api.DataCapStatus{Wire: u.account.meter.shown(), Budget: t.Monthly, Hours: t.Schedule}
+	if t.Monthly == 0 {
 		return s
 	}
-	s.Spent = min(spent, t.Budget)
+	s.Spent = min(spent, t.Monthly)
 	_, s.Ends = t.month(u.o.Clock())
 	var sent, waiting int64
 	for i := range topics {
@@ -164,7 +164,7 @@ func (u *Uplink) tariffStatus(topics []TopicStatus) api.DataCapStatus {
 		waiting += topics[i].BacklogBytes
 	}
 	price := usualPrice
-	if sent > MinBudget {
+	if sent > MinDataCap {
 		price = float64(s.Wire) / float64(sent)
 	}
 	s.Later = max(waiting-int64(float64(max(t.line()-spent, 0))/price), 0)

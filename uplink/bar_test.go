@@ -23,7 +23,7 @@ func clockAt(text string) (clock *atomic.Int64, read func() time.Time) {
 func TestBudget(t *testing.T) {
 	clock, read := clockAt("2026-12-30 10:00")
 	r := newRig(t, func(o *Options) {
-		o.Clock, o.Descriptors, o.Tariff = read, openFiles, Tariff{Budget: 2 << 20}
+		o.Clock, o.Descriptors, o.DataCap = read, openFiles, DataCap{Monthly: 2 << 20}
 	})
 	long := strings.Repeat("x", 30_000)
 	for range 100 {
@@ -35,11 +35,11 @@ func TestBudget(t *testing.T) {
 	}
 	r.cloud.until(t, "the end of all connections", func() bool { return len(r.cloud.peers) == 0 })
 	st := r.up.Status()
-	if st.State != api.Waiting || st.Reason != s.Reason || st.Tariff.Spent > 2<<20 || st.Tariff.Spent < 2<<20*97/100 {
+	if st.State != api.Waiting || st.Reason != s.Reason || st.DataCap.Spent > 2<<20 || st.DataCap.Spent < 2<<20*97/100 {
 		t.Errorf("%+v", st)
 	}
-	if wait := (100 - s.Sent) * 30_000; st.Tariff.Later < wait*9/10 || st.Tariff.Later > wait*11/10 {
-		t.Errorf("%d bytes are for the next month, %d messages", st.Tariff.Later, 100-s.Sent)
+	if wait := (100 - s.Sent) * 30_000; st.DataCap.Later < wait*9/10 || st.DataCap.Later > wait*11/10 {
+		t.Errorf("%d bytes are for the next month, %d messages", st.DataCap.Later, 100-s.Sent)
 	}
 	clock.Store(at("2027-01-01 00:01").Unix())
 	if s := r.settled("in-a"); s.Duplicates != 0 || s.Sent != 100 {
@@ -51,7 +51,7 @@ func TestBudget(t *testing.T) {
 func TestBudgetLargeMessage(t *testing.T) {
 	_, read := clockAt("2026-12-30 10:00")
 	r := newRig(t, func(o *Options) {
-		o.Clock, o.Descriptors, o.Tariff = read, openFiles, Tariff{Budget: 1 << 20}
+		o.Clock, o.Descriptors, o.DataCap = read, openFiles, DataCap{Monthly: 1 << 20}
 	})
 	r.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, make([]byte, 1<<20))
 	r.status("in-a", func(s TopicStatus) bool {
@@ -59,11 +59,11 @@ func TestBudgetLargeMessage(t *testing.T) {
 	})
 	r.publish("in-b", 0, 10)
 	r.expect("out-b", 10)
-	if err := r.up.SetTariff(Tariff{Budget: 5 << 20}); err != nil {
+	if err := r.up.SetDataCap(DataCap{Monthly: 5 << 20}); err != nil {
 		t.Fatal(err)
 	}
 	r.settled("in-a")
-	if err := r.up.SetTariff(Tariff{Budget: 5}); err == nil {
+	if err := r.up.SetDataCap(DataCap{Monthly: 5}); err == nil {
 		t.Error("a budget of 5 bytes is taken over")
 	}
 }
@@ -71,7 +71,7 @@ func TestBudgetLargeMessage(t *testing.T) {
 // Outside its hours the link is not touched.
 func TestHours(t *testing.T) {
 	clock, read := clockAt("2026-12-30 10:00")
-	r := newRig(t, func(o *Options) { o.Clock, o.Tariff = read, Tariff{Hours: "22:00-06:00"} })
+	r := newRig(t, func(o *Options) { o.Clock, o.DataCap = read, DataCap{Schedule: "22:00-06:00"} })
 	r.publish("in-a", 0, 10)
 	s := r.status("in-a", func(s TopicStatus) bool { return s.State == api.Waiting && s.Backlog == 10 })
 	if s.Reason != "the link may be used at 22:00-06:00: goes on 2026-12-30 22:00 UTC" {

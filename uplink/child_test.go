@@ -77,13 +77,13 @@ func (c *childConfig) options() Options {
 	}
 	o.ReceiptTimeout = 2 * time.Second
 	o.ConnectTimeout, o.OperationTimeout, o.KeepAlive = time.Second, 2*time.Second, 2*time.Second
-	o.BackoffMin, o.BackoffMax, o.RefusedMax = 50*time.Millisecond, 500*time.Millisecond, 2*time.Second
-	o.ReconnectSpan = 2 * time.Second
-	o.IdleClose, o.GapSpan = 2*time.Second, 300*time.Millisecond
+	o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax = 50*time.Millisecond, 500*time.Millisecond, 2*time.Second
+	o.ReconnectWindow = 2 * time.Second
+	o.IdleTimeout, o.GapInterval = 2*time.Second, 300*time.Millisecond
 	if c.Memory > 0 {
-		o.CloudMemory = c.Memory
+		o.DedupWindow = c.Memory
 	}
-	o.Clock, o.Descriptors, o.Tariff.Budget = c.now, openFiles, c.Budget
+	o.Clock, o.Descriptors, o.DataCap.Monthly = c.now, openFiles, c.Budget
 	return o
 }
 
@@ -105,13 +105,13 @@ func runChild(config string) error {
 	if err != nil {
 		return err
 	}
-	o.Values = store
+	o.Store = store
 	up, err := New(o)
 	if err != nil {
 		return err
 	}
 	bo := broker.DefaultOptions()
-	bo.Logger, bo.Deduplication, bo.AutoCreateNamespaces, bo.OnCreate, bo.Reserved = log, true, true, up.Reserved, up.Reservation
+	bo.Logger, bo.Deduplication, bo.AutoCreateNamespaces, bo.OnCreate, bo.Reserved = log, true, true, up.InitialSubscriptions, up.SystemSubscription
 	bo.Memory = memory.NewLimiter(32 << 20)
 	if c.Quota > 0 {
 		bo.WhenFull, bo.BacklogCheckInterval = broker.FullDropOldest, 50*time.Millisecond

@@ -60,7 +60,7 @@ func (f *forwarder) gather(h *held, e *edge.Entry, m *wire.Message, now time.Tim
 			return false, fmt.Sprintf("it is a chunk of a message that began while %d others were incomplete", maxChunked)
 		}
 		i = len(f.chunks)
-		f.chunks = append(f.chunks, &chunked{uuid: string(m.UUID), total: total, until: now.Add(f.up.o.ChunkWait)})
+		f.chunks = append(f.chunks, &chunked{uuid: string(m.UUID), total: total, until: now.Add(f.up.o.ChunkTimeout)})
 	}
 	if i < 0 {
 		return false, "a part of a message in chunks without those before it"
@@ -131,7 +131,7 @@ func (f *forwarder) chunksDue() (due time.Time) {
 // restMayBeUnread reports whether the missing chunks of c may have arrived in time and still be
 // unread. A forwarder stops reading while it cannot send, for example during an outage.
 func (f *forwarder) restMayBeUnread(c *chunked) bool {
-	return f.seen < nextIndex(f.topic) && f.arrived-c.parts[0].receive < f.up.o.ChunkWait.Milliseconds()
+	return f.seen < nextIndex(f.topic) && f.arrived-c.parts[0].receive < f.up.o.ChunkTimeout.Milliseconds()
 }
 
 // giveChunksUp parks the messages that stayed incomplete for too long, chunk by chunk, beside
@@ -142,7 +142,7 @@ func (f *forwarder) giveChunksUp(now time.Time) {
 			continue
 		}
 		if f.restMayBeUnread(c) {
-			c.until = now.Add(f.up.o.ChunkWait)
+			c.until = now.Add(f.up.o.ChunkTimeout)
 			continue
 		}
 		c.giving = true
@@ -155,7 +155,7 @@ func (f *forwarder) giveChunksUp(now time.Time) {
 		var entries [][]byte
 		var err error
 		for _, part := range c.parts {
-			it := part.whole(part.entry, fmt.Sprintf("a part of a message in chunks of which only %d came within %v", len(c.parts), f.up.o.ChunkWait))[0]
+			it := part.whole(part.entry, fmt.Sprintf("a part of a message in chunks of which only %d came within %v", len(c.parts), f.up.o.ChunkTimeout))[0]
 			data, problem := apart.entry(&it, name)
 			if problem != nil {
 				err = problem

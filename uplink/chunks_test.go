@@ -83,7 +83,7 @@ func TestUnreadChunksAreNotMissing(t *testing.T) {
 	r.publish("in-a", 0, 200)
 	r.chunk("in-a", "u", 1, 2, 8, "half")
 	o := r.up.o
-	o.ChunkWait = time.Millisecond // shorter than any backoff; the rig gives all entries the same arrival time
+	o.ChunkTimeout = time.Millisecond // shorter than any backoff; the rig gives all entries the same arrival time
 	r.crash()
 	attempts := 0
 	r.cloud.set(func() {
@@ -109,7 +109,7 @@ func TestUnreadChunksAreNotMissing(t *testing.T) {
 // A message whose end does not come is parked in time, and holds up nobody; so is at once what
 // is too large, or has no beginning.
 func TestChunksThatCannotGoAreParked(t *testing.T) {
-	r := newRig(t, func(o *Options) { o.ChunkWait = 300 * time.Millisecond })
+	r := newRig(t, func(o *Options) { o.ChunkTimeout = 300 * time.Millisecond })
 	r.chunk("in-a", "open", 0, 3, 9, "one")
 	r.chunk("in-a", "open", 1, 3, 9, "two")
 	r.chunk("in-a", "large", 0, 2, 1<<30, "much")

@@ -104,7 +104,7 @@ func newTrial(t *testing.T, cloud *realPulsar, e extent, fault bool) *trial {
 	for _, shape := range []string{plain, partitioned, liveFirst} {
 		route := Route{Name: shape, From: shape + "-*", To: "{edge}-" + stamp + "-" + shape + "-{1}"}
 		if shape == liveFirst {
-			route.Lanes = LanesLiveFirst
+			route.Order = OrderLiveFirst
 		}
 		if fault { // else what the cloud has is read back, and nothing is wrong
 			route.Provenance = ProvenanceNone

@@ -110,7 +110,7 @@ func (f *forwarder) onOpened(e *event, now time.Time) {
 	f.beginTurn(now)
 	f.watchdog.start(now)
 	away, known := f.up.broker.Since(f.line.plan.contact)
-	f.line.opened(s.by, s.highest, !known || away >= f.up.o.CloudMemory)
+	f.line.opened(s.by, s.highest, !known || away >= f.up.o.DedupWindow)
 	if f.line.nameTaken() {
 		f.conflict(uint64(s.highest), now)
 		return
@@ -121,7 +121,7 @@ func (f *forwarder) onOpened(e *event, now time.Time) {
 	f.open.Store(true)
 	f.seat.consumer.Wake()
 	f.pace = now.Add(lingering) // until the window shows whether there is a backlog
-	f.recountAt = now.Add(f.up.o.Recount)
+	f.recountAt = now.Add(f.up.o.PartitionCheckInterval)
 	f.set(api.Connected, "")
 	f.divert()
 	if s.lost.Load() {
@@ -181,7 +181,7 @@ func (l *link) openFailed(err error, since, now time.Time) (state api.State, rea
 		return api.Refused, reason, 0
 	case kind == refused || kind == poison:
 		l.gate.left()
-		return api.Refused, reason, l.o.RefusedMax
+		return api.Refused, reason, l.o.RefusedBackoffMax
 	case name != "" || strings.Contains(err.Error(), "server error"):
 		l.gate.left()
 		return api.BackingOff, reason, l.o.BackoffMax
@@ -242,7 +242,7 @@ func (f *forwarder) fail(kind trouble, reason string, now time.Time) {
 	most := f.up.o.BackoffMax
 	state := api.BackingOff
 	if kind == refused || kind == credentials {
-		most, state = f.up.o.RefusedMax, api.Refused
+		most, state = f.up.o.RefusedBackoffMax, api.Refused
 	}
 	if kind == unreachable && f.up.link.gate.quietSince(s.opened) {
 		f.up.link.gate.failed(now, s.opened, false, reason)

@@ -22,14 +22,14 @@ type login struct {
 	issuer        *issuer // for OAuth2
 
 	mu    sync.Mutex
-	given []string // the last secrets, guarded by mu
-	proof Proof    // the last one, guarded by mu
+	given []string       // the last secrets, guarded by mu
+	proof CredentialInfo // the last one, guarded by mu
 }
 
-// Proof is what the uplink has proved to the cloud with who it is, as far as that says it.
-type Proof struct {
-	What        string // whose certificate or token, "" if there is none or it does not say
-	From, Until time.Time
+// CredentialInfo is what the uplink has proved to the cloud with who it is, as far as that says it.
+type CredentialInfo struct {
+	Description         string // whose certificate or token, "" if there is none or it does not say
+	NotBefore, NotAfter time.Time
 }
 
 // mostGiven bounds the secrets that are remembered: a new token, the one before it, and
@@ -106,18 +106,18 @@ func (g *login) certificate(*tls.CertificateRequestInfo) (*tls.Certificate, erro
 		return nil, unreadable("our certificate", err)
 	}
 	if c := own.Leaf; c != nil {
-		g.show(Proof{"our certificate for " + door.Holder(c), c.NotBefore, c.NotAfter})
+		g.show(CredentialInfo{"our certificate for " + door.Holder(c), c.NotBefore, c.NotAfter})
 	}
 	return own, nil
 }
 
-func (g *login) show(p Proof) {
+func (g *login) show(p CredentialInfo) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.proof = p
 }
 
-func (g *login) shown() Proof {
+func (g *login) shown() CredentialInfo {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.proof
@@ -127,15 +127,15 @@ func (g *login) shown() Proof {
 // here or there, is found by the dates.
 func (g *login) refusal() string {
 	p, now := g.shown(), g.o.Clock()
-	switch text := door.Dates(p.What, p.From, p.Until, now); {
-	case p.What == "":
+	switch text := door.Dates(p.Description, p.NotBefore, p.NotAfter, now); {
+	case p.Description == "":
 		return ""
 	case text != "":
 		return ": " + text
-	case p.Until.IsZero():
-		return fmt.Sprintf(": %s has no end, and here it is %s", p.What, door.Minute(now))
+	case p.NotAfter.IsZero():
+		return fmt.Sprintf(": %s has no end, and here it is %s", p.Description, door.Minute(now))
 	}
-	return fmt.Sprintf(": %s is valid until %s, and here it is %s", p.What, door.Minute(p.Until), door.Minute(now))
+	return fmt.Sprintf(": %s is valid until %s, and here it is %s", p.Description, door.Minute(p.NotAfter), door.Minute(now))
 }
 
 func (g *login) remember(secret string) {

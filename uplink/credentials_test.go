@@ -181,7 +181,7 @@ func TestRenewedTrust(t *testing.T) {
 
 // Whoever has renewed what was refused need not wait for the end of a long pause.
 func TestReloadTriesAgain(t *testing.T) {
-	r := newRig(t, func(o *Options) { o.BackoffMin, o.RefusedMax = time.Hour, time.Hour })
+	r := newRig(t, func(o *Options) { o.BackoffMin, o.RefusedBackoffMax = time.Hour, time.Hour })
 	r.cloud.set(func() { r.cloud.deny = "expired" })
 	r.publish("in-a", 0, 1)
 	r.status("in-a", inState(api.Refused))

@@ -155,7 +155,7 @@ func TestCloudDownlinkFollowsUnloadAndNewPartitions(t *testing.T) {
 	url, topic := directPulsar(t), fresh("growing")
 	c := (&realPulsar{url: url}).client(t)
 	setPartitions(t, http.MethodPut, topic, 1)
-	r := downlinkRig(t, url, topic, func(o *Options) { o.Downlinks[0].Start, o.Recount = StartLatest, 200*time.Millisecond })
+	r := downlinkRig(t, url, topic, func(o *Options) { o.Downlinks[0].Start, o.PartitionCheckInterval = StartLatest, 200*time.Millisecond })
 	r.down(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	put := func(partition int, payload string) {
 		send(t, c, pulsar.ProducerOptions{Topic: fmt.Sprint(topic, "-partition-", partition)}, &pulsar.ProducerMessage{Payload: []byte(payload)})
@@ -191,7 +191,7 @@ func TestCloudDownlinkAuthenticates(t *testing.T) {
 	} {
 		t.Run(role, func(t *testing.T) {
 			r := downlinkRig(t, os.Getenv("WAYSIDE_PULSAR_TLS"), topic, func(o *Options) {
-				o.EdgeID, o.Auth, o.BackoffMin, o.RefusedMax = role, auth, 200*time.Millisecond, time.Second
+				o.EdgeID, o.Auth, o.BackoffMin, o.RefusedBackoffMax = role, auth, 200*time.Millisecond, time.Second
 				o.Auth.Roots = func() ([]byte, error) { return roots, nil }
 			})
 			if st := r.down(func(s api.DownlinkStatus) bool { return s.State == api.Refused }); !strings.Contains(st.Reason, "consuming from") {

@@ -109,14 +109,14 @@ func TestCloudDownlinkParks(t *testing.T) {
 	if len(page.Messages) != 2 || !page.Messages[0].Downlink || page.Messages[0].NotRetryable != "" {
 		t.Fatalf("%+v", page)
 	}
-	if _, _, err := r.up.RetryParked(r.context(), "", page.Messages[0].ID); err == nil || !strings.Contains(err.Error(), "its schema: ") {
+	if _, _, err := r.up.RetryDeadLetter(r.context(), "", page.Messages[0].ID); err == nil || !strings.Contains(err.Error(), "its schema: ") {
 		t.Errorf("refused again: %v", err)
 	}
 	if _, err := r.broker.PutSchema(r.context(), mustName(t, "landing"), edge.Schema{Name: "s", Type: int32(pulsar.STRING)}, true); err != nil {
 		t.Fatal(err)
 	}
 	for _, m := range page.Messages {
-		if to, _, err := r.up.RetryParked(r.context(), m.DeadLetterTopic, m.ID); err != nil || to != mustName(t, "landing").String() {
+		if to, _, err := r.up.RetryDeadLetter(r.context(), m.DeadLetterTopic, m.ID); err != nil || to != mustName(t, "landing").String() {
 			t.Errorf("%q, %v", to, err)
 		}
 	}

@@ -38,7 +38,7 @@ func (s *schemaMapper) reset() { s.cache = nil }
 
 // lookup maps a version. It blocks while it asks the cloud. A refusal is cached for
 // Options.BackoffMax, so that a changed schema policy takes effect. If the cloud answers with
-// errors for Options.RefusedMax, the version is refused so that other messages can pass.
+// errors for Options.RefusedBackoffMax, the version is refused so that other messages can pass.
 func (s *schemaMapper) lookup(version []byte) (mappedSchema, error) {
 	key := string(version)
 	if m, ok := s.cache[key]; ok && (m.refusal == "" || time.Since(m.fetched) < s.up.o.BackoffMax) {
@@ -49,7 +49,7 @@ func (s *schemaMapper) lookup(version []byte) (mappedSchema, error) {
 		if s.failing != key {
 			s.failing, s.failingSince = key, time.Now()
 		}
-		if time.Since(s.failingSince) >= s.up.o.RefusedMax {
+		if time.Since(s.failingSince) >= s.up.o.RefusedBackoffMax {
 			m.refusal, err = err.Error(), nil
 		}
 	} else if err == nil && s.failing == key {

@@ -89,7 +89,7 @@ func (r *rig) hasProblem(code string) bool {
 func (r *rig) retryAll() {
 	r.t.Helper()
 	for _, m := range r.list(api.DeadLetterQuery{}).Messages {
-		if _, _, err := r.up.RetryParked(r.context(), "", m.ID); err != nil {
+		if _, _, err := r.up.RetryDeadLetter(r.context(), "", m.ID); err != nil {
 			r.t.Fatalf("retry of %q: %v", m.Reason, err)
 		}
 	}

@@ -109,8 +109,8 @@ func TestFieldRC03HangingUpIsNotHammered(t *testing.T) {
 		t.Run(at, func(t *testing.T) {
 			t.Parallel()
 			r := newRig(t, func(o *Options) {
-				o.BackoffMin, o.BackoffMax, o.RefusedMax = 10*time.Millisecond, 100*time.Millisecond, 3*time.Second
-				o.ReconnectsPerMinute, o.ReconnectSpan = 10, 600*time.Millisecond
+				o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax = 10*time.Millisecond, 100*time.Millisecond, 3*time.Second
+				o.ReconnectsPerMinute, o.ReconnectWindow = 10, 600*time.Millisecond
 			})
 			r.cloud.set(func() {
 				if at == "producer" {

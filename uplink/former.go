@@ -63,9 +63,9 @@ func (u *Uplink) note() {
 		froms = append(slices.Clone(froms), r.From)
 		froms = froms[max(0, len(froms)-maxFroms):]
 		u.former.froms[r.Name] = froms
-		if u.o.Values != nil {
+		if u.o.Store != nil {
 			name := r.Name
-			u.o.Values.PutValue(routeKey+name, []byte(strings.Join(froms, "\n")), func(err error) {
+			u.o.Store.PutValue(routeKey+name, []byte(strings.Join(froms, "\n")), func(err error) {
 				if err != nil {
 					u.o.Logger.Warn("a route cannot be noted: once it is gone nobody tells what it holds", "route", name, "error", err)
 				}
@@ -74,9 +74,9 @@ func (u *Uplink) note() {
 	}
 }
 
-// Former tells of routes that are no more, as they were at the last look, and has somebody
+// OrphanedRoutes tells of routes that are no more, as they were at the last look, and has somebody
 // look again when that is long ago.
-func (u *Uplink) Former() []api.OrphanedRoute {
+func (u *Uplink) OrphanedRoutes() []api.OrphanedRoute {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	names := u.formerLocked()
@@ -176,9 +176,9 @@ func (u *Uplink) each(ctx context.Context, name string, do func(*broker.Topic, s
 	return r, nil
 }
 
-// Forget removes the cursors of a route that is no longer configured, and what else is
+// DeleteOrphanedRoute removes the cursors of a route that is no longer configured, and what else is
 // kept of it. It tells what they held.
-func (u *Uplink) Forget(ctx context.Context, name string) (r api.OrphanedRoute, err error) {
+func (u *Uplink) DeleteOrphanedRoute(ctx context.Context, name string) (r api.OrphanedRoute, err error) {
 	err = u.attended(ctx, func(ctx context.Context) error {
 		u.mu.Lock()
 		_, known := u.former.froms[name]

@@ -16,20 +16,20 @@ func TestForget(t *testing.T) {
 	r := newRig(t, func(given *Options) { given.Routes = []Route{a, b}; o = *given })
 	r.stop()
 	r.store = r.store.Reopen()
-	o.Values = r.store
+	o.Store = r.store
 	r.start(o)
 	former := func(what string, is func([]api.OrphanedRoute) bool) {
 		t.Helper()
-		r.cloud.until(t, what, func() bool { return is(r.up.Status().Former) })
+		r.cloud.until(t, what, func() bool { return is(r.up.Status().OrphanedRoutes) })
 	}
 	r.publish("in-a", 0, 5)
 	r.expect("out-a", 5)
 	r.settled("in-a")
-	var no Refusal
-	if _, err := r.up.Forget(r.context(), "a"); !errors.As(err, &no) || err.Error() != "route a is configured: take it out of uplink.routes and reload before" {
+	var no RequestError
+	if _, err := r.up.DeleteOrphanedRoute(r.context(), "a"); !errors.As(err, &no) || err.Error() != "route a is configured: take it out of uplink.routes and reload before" {
 		t.Errorf("%v", err)
 	}
-	if _, err := r.up.Forget(r.context(), "c"); !errors.As(err, &no) || err.Error() != "no former route c is known: there are none" {
+	if _, err := r.up.DeleteOrphanedRoute(r.context(), "c"); !errors.As(err, &no) || err.Error() != "no former route c is known: there are none" {
 		t.Errorf("%v", err)
 	}
 	a.From, a.To = "in-b", "out-b" // what it matched before counts too
@@ -47,7 +47,7 @@ func TestForget(t *testing.T) {
 	r.publish("in-b", 2, 6)
 	r.stop()
 	r.store = r.store.Reopen()
-	o.Routes, o.Values = nil, r.store
+	o.Routes, o.Store = nil, r.store
 	r.start(o)
 	former("what route a holds", func(all []api.OrphanedRoute) bool {
 		return len(all) == 1 && all[0].Name == "a" && all[0].Topics == 2 && all[0].Messages == 7 && all[0].Bytes > 0
@@ -57,7 +57,7 @@ func TestForget(t *testing.T) {
 		defer r.up.mu.Unlock()
 		return r.up.former.froms["b"] == nil
 	})
-	got, err := r.up.Forget(r.context(), "a")
+	got, err := r.up.DeleteOrphanedRoute(r.context(), "a")
 	if err != nil || got.Topics != 2 || got.Messages != 7 {
 		t.Errorf("%+v, %v", got, err)
 	}

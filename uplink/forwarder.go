@@ -239,7 +239,7 @@ func newForwarder(u *Uplink, r *route, key line, sp *spread, target, parkOn edge
 	f.run, f.cancel = context.WithCancel(u.run)
 	f.stop, f.cut = u.run.Done(), u.cut
 	f.back.min = u.o.BackoffMin
-	f.ration = ration{limit: u.o.ReconnectsPerMinute, span: u.o.ReconnectSpan}
+	f.ration = ration{limit: u.o.ReconnectsPerMinute, span: u.o.ReconnectWindow}
 	f.watchdog.timeout = u.o.ReceiptTimeout
 	f.parker.f = f
 	base, _ := name.Partition()
@@ -277,7 +277,7 @@ func (a *attachment) join() error {
 	}
 	a.consumer, err = t.Subscribe(f.run, edge.SubscribeOptions{
 		Name: f.subscription(), Type: edge.Exclusive, Durable: true, Consumer: "uplink",
-		Initial: edge.InitialEarliest, AutoSubscribe: true, Epoch: -1, Follow: f.route.By, Own: true,
+		Initial: edge.InitialEarliest, AutoSubscribe: true, Epoch: -1, Follow: f.route.Subscription, Own: true,
 	}, a, localPeer)
 	return err
 }

@@ -172,7 +172,7 @@ func TestForeignDuplicateIsNoReceipt(t *testing.T) {
 // What a subscription has not acknowledged waits.
 func TestForwardAcknowledged(t *testing.T) {
 	r := newRig(t, func(o *Options) {
-		o.Routes[0].Forward, o.Routes[0].By = ForwardAcknowledged, "worker"
+		o.Routes[0].Forward, o.Routes[0].Subscription = ForwardAcknowledged, "worker"
 	})
 	topic := r.topic("in-a")
 	if s := r.status("in-a", inState(api.Waiting)); !strings.Contains(s.Reason, "worker") {
@@ -260,7 +260,7 @@ func TestOlderTopics(t *testing.T) {
 
 // An idle topic closes its producer and keeps no goroutine; the next message wakes it.
 func TestIdleTopicCostsNothing(t *testing.T) {
-	r := newRig(t, func(o *Options) { o.IdleClose = 30 * time.Millisecond })
+	r := newRig(t, func(o *Options) { o.IdleTimeout = 30 * time.Millisecond })
 	r.publish("in-a", 0, 3)
 	r.expect("out-a", 3)
 	r.cloud.until(t, "the producer closed", func() bool { return len(r.cloud.names) == 0 })

@@ -36,7 +36,7 @@ type gapRecord struct {
 // gap stands in its topic's cursor until the receipt, and has a producer name of its own: told
 // twice because of a crash it is a duplicate.
 func (u *Uplink) tellGaps() {
-	look := time.NewTicker(u.o.GapSpan)
+	look := time.NewTicker(u.o.GapInterval)
 	defer look.Stop()
 	for {
 		select {

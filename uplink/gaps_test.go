@@ -150,7 +150,7 @@ func TestUntoldGapsHoldUpNobody(t *testing.T) {
 	}
 	r.cloud.set(func() { r.cloud.judge = nil })
 	r.publish("in-a", n, n+10)
-	r.cloud.until(t, "word of it", func() bool { return strings.Contains(r.up.Status().Untold, gapTopic+": ") })
+	r.cloud.until(t, "word of it", func() bool { return strings.Contains(r.up.Status().GapError, gapTopic+": ") })
 	r.cloud.set(func() { r.cloud.refuse = nil })
 	r.accounted("out-a", n+10)
 }

@@ -34,9 +34,9 @@ type gate struct {
 
 func newGate(o *Options) *gate {
 	return &gate{
-		most: o.BackoffMax, mostRefused: o.RefusedMax,
+		most: o.BackoffMax, mostRefused: o.RefusedBackoffMax,
 		back:    pauses{min: o.BackoffMin},
-		ration:  ration{limit: o.ReconnectsPerMinute, span: o.ReconnectSpan},
+		ration:  ration{limit: o.ReconnectsPerMinute, span: o.ReconnectWindow},
 		shut:    true, // the first topic tries for all
 		changed: make(chan struct{}),
 		early:   rate.NewLimiter(rate.Every(earlyEvery), earlyBurst),

@@ -122,7 +122,7 @@ producer=e:persistent://public/default/a:00112233445566a0:r.0 sequence=3 batch=1
 }
 
 func TestGoldenProperties(t *testing.T) {
-	r := newGoldenRig(t, "edge-1", Route{From: "in-*", To: "out-{1}", Provenance: ProvenanceFull, Lanes: LanesLiveFirst})
+	r := newGoldenRig(t, "edge-1", Route{From: "in-*", To: "out-{1}", Provenance: ProvenanceFull, Order: OrderLiveFirst})
 	r.publishFixed("in-a", "k", "0", pair("unit", "bar"), pair("wayside.edge", "forged"))
 	r.resume()
 	wantGolden(t, r.cloud.frames(t, "out-a", 1), `
@@ -173,7 +173,7 @@ func TestGoldenDeadLetterRetry(t *testing.T) {
 	r.resume()
 	r.status("a", func(s TopicStatus) bool { return s.Parked == 1 && s.Backlog == 0 })
 	r.cloud.set(func() { r.cloud.judge = nil })
-	if _, _, err := r.up.RetryParked(r.context(), "", idsOf(r.list(api.DeadLetterQuery{}))[0]); err != nil {
+	if _, _, err := r.up.RetryDeadLetter(r.context(), "", idsOf(r.list(api.DeadLetterQuery{}))[0]); err != nil {
 		t.Fatal(err)
 	}
 	wantGolden(t, r.cloud.frames(t, "out", 1), `

@@ -37,7 +37,7 @@ func (f *forwarder) look(now time.Time) {
 		f.set(api.Idle, "")
 		return
 	}
-	if f.quiet() && !now.Before(f.used.Add(f.up.o.IdleClose)) {
+	if f.quiet() && !now.Before(f.used.Add(f.up.o.IdleTimeout)) {
 		f.endSession()
 		f.parker.leave()
 		f.set(api.Idle, "")
@@ -88,7 +88,7 @@ func (f *forwarder) pause() time.Duration {
 	consider(due, !due.IsZero())
 	if f.session != nil {
 		consider(f.alarmAt(now), f.line.window.unanswered > 0 && !f.line.parking)
-		consider(f.used.Add(f.up.o.IdleClose), f.quiet())
+		consider(f.used.Add(f.up.o.IdleTimeout), f.quiet())
 	}
 	if next.IsZero() {
 		return 0

@@ -41,7 +41,7 @@ func (o *Options) Targets() (targets []string) {
 	if id == "" {
 		id = wildcard
 	}
-	t, _ := parseTable(id, o.URL, o.Self, o.Routes) // invalid routes are reported by New
+	t, _ := parseTable(id, o.URL, o.SelfAddresses, o.Routes) // invalid routes are reported by New
 	for _, r := range t.routes {
 		name, err := edge.ParseTopicName(strings.ReplaceAll(r.from.tenant+"/"+r.from.namespace+"/"+r.from.local, "*", wildcard))
 		if err == nil {

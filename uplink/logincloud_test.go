@@ -77,7 +77,7 @@ func TestCloudLogin(t *testing.T) {
 	is.token = func() string { return token(key, "by-issuer", hour) }
 	options := func(a Auth) Options {
 		o := testOptions(cloud, Route{From: "in-*", To: fresh("login")})
-		o.OperationTimeout, o.ReceiptTimeout, o.BackoffMin, o.RefusedMax = 10*time.Second, 10*time.Second, 100*time.Millisecond, time.Second
+		o.OperationTimeout, o.ReceiptTimeout, o.BackoffMin, o.RefusedBackoffMax = 10*time.Second, 10*time.Second, 100*time.Millisecond, time.Second
 		o.Auth = a
 		o.Auth.Roots = func() ([]byte, error) { return s.read("cloud.pem"), nil }
 		return o

@@ -32,7 +32,7 @@ func TestFiveHundredTopics(t *testing.T) {
 		topics = 50
 	}
 	r := newRig(t, func(o *Options) {
-		o.Routes, o.IdleClose = nil, 500*time.Millisecond
+		o.Routes, o.IdleTimeout = nil, 500*time.Millisecond
 		for i := range topics {
 			o.Routes = append(o.Routes, Route{From: fmt.Sprint("in-", i), To: fmt.Sprint("out-", i)})
 		}
@@ -86,7 +86,7 @@ func TestAnHourOfRefusals(t *testing.T) {
 	}
 	var said counter
 	r := newRig(t, func(o *Options) {
-		o.BackoffMin, o.BackoffMax, o.RefusedMax = time.Millisecond, 10*time.Millisecond, short
+		o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax = time.Millisecond, 10*time.Millisecond, short
 		o.Logger = slog.New(slog.NewTextHandler(&said, nil))
 	})
 	asked := map[string]int{}

@@ -209,7 +209,7 @@ func (f *forwarder) properties(it *item) map[string]string {
 	m.altered.addIf(len(all) < len(m.properties), AlteredDuplicateProperty)
 	if f.route.Provenance != ProvenanceNone {
 		m.setProperty(all, originProperty, f.birth+":"+strconv.FormatUint(it.first, 10))
-		if f.route.Lanes == LanesLiveFirst {
+		if f.route.Order == OrderLiveFirst {
 			m.setProperty(all, "wayside.lane", strconv.Itoa(f.strand.lane))
 		}
 	}

@@ -23,10 +23,10 @@ type Options struct {
 	// Listener is the name of the cloud's advertised listener to ask for, "" for its
 	// default.
 	Listener string
-	// Self are the host:port addresses under which this broker is reached, by which
+	// SelfAddresses are the host:port addresses under which this broker is reached, by which
 	// routes that lead back to it are told.
-	Self   []string
-	Routes []Route
+	SelfAddresses []string
+	Routes        []Route
 	// Downlinks are cloud topics that come down to local ones.
 	Downlinks []Downlink
 	Auth      Auth
@@ -43,8 +43,8 @@ type Options struct {
 	// 0 for none. SetRateLimit changes it.
 	RateLimit int64
 
-	// Tariff bounds what goes over the link, and when. SetTariff changes it.
-	Tariff Tariff
+	// DataCap bounds what goes over the link, and when. SetDataCap changes it.
+	DataCap DataCap
 	// Descriptors visits every open file descriptor of this process, by which its connections
 	// to the cloud are found and counted. nil counts nothing, and allows no Tariff.Budget.
 	Descriptors func(visit func(fd int)) error
@@ -71,30 +71,30 @@ type Options struct {
 	// connection.
 	KeepAlive time.Duration
 	// Pauses between tries are drawn from a bound that doubles from BackoffMin up to
-	// BackoffMax, or RefusedMax when the cloud answers and refuses.
-	BackoffMin, BackoffMax, RefusedMax time.Duration
-	// After ReconnectsPerMinute connections in ReconnectSpan, which is a minute except in tests, the
+	// BackoffMax, or RefusedBackoffMax when the cloud answers and refuses.
+	BackoffMin, BackoffMax, RefusedBackoffMax time.Duration
+	// After ReconnectsPerMinute connections in ReconnectWindow, which is a minute except in tests, the
 	// pauses are long at once: three quarters of what they may be, or more. 0 for no limit.
 	ReconnectsPerMinute int
-	ReconnectSpan       time.Duration
-	// Recount is after how long the partitions of a target that has some are counted again.
-	Recount time.Duration
-	// CloudMemory is how long the cloud remembers for certain what a producer that is away has
+	ReconnectWindow     time.Duration
+	// PartitionCheckInterval is after how long the partitions of a target that has some are counted again.
+	PartitionCheckInterval time.Duration
+	// DedupWindow is how long the cloud remembers for certain what a producer that is away has
 	// sent. After a longer absence the end of its topic is read back, if something was on its way.
-	CloudMemory time.Duration
-	// ChunkWait is how long the rest of a message in chunks is waited for.
-	ChunkWait time.Duration
-	// GapSpan is how often the cloud is told at most of messages that it will not get.
-	GapSpan time.Duration
-	// IdleClose is after how long without messages a topic closes its producer.
-	IdleClose time.Duration
+	DedupWindow time.Duration
+	// ChunkTimeout is how long the rest of a message in chunks is waited for.
+	ChunkTimeout time.Duration
+	// GapInterval is how often the cloud is told at most of messages that it will not get.
+	GapInterval time.Duration
+	// IdleTimeout is after how long without messages a topic closes its producer.
+	IdleTimeout time.Duration
 	// MaxProducers limits the producers that topics have open in the cloud, at least 1.
 	// When more topics have a backlog, each keeps its producer for ProducerTurn.
 	MaxProducers int
 	ProducerTurn time.Duration
 
-	// Values keep what a person has paused, and which routes there were; nil keeps nothing.
-	Values edge.KV
+	// Store keep what a person has paused, and which routes there were; nil keeps nothing.
+	Store edge.KV
 
 	// fault is set by tests that must be caught: no plan is kept.
 	fault bool
@@ -137,31 +137,31 @@ func (o *Options) downBytes() int    { return min(o.WindowBytes, usualBytes) }
 // DefaultOptions are the values of an installation that configures nothing.
 func DefaultOptions() Options {
 	return Options{
-		Cluster:             "cloud",
-		Logger:              slog.New(slog.DiscardHandler),
-		Clock:               time.Now,
-		WindowMessages:      usualMessages,
-		WindowBytes:         usualBytes,
-		BatchMessages:       100,
-		BatchBytes:          32 << 10,
-		MaxMessageSize:      5 << 20,
-		MaxUncompressedSize: 8 << 20,
-		ReceiptTimeout:      20 * time.Second,
-		ConnectTimeout:      5 * time.Second,
-		OperationTimeout:    10 * time.Second,
-		KeepAlive:           30 * time.Second,
-		BackoffMin:          time.Second,
-		BackoffMax:          7 * time.Second, // a cloud that is back is of use within ten, loading of the topic included
-		RefusedMax:          5 * time.Minute,
-		ReconnectsPerMinute: 10,
-		ReconnectSpan:       time.Minute,
-		Recount:             5 * time.Minute,
-		CloudMemory:         5 * time.Hour,
-		ChunkWait:           time.Minute,
-		GapSpan:             time.Minute,
-		IdleClose:           2 * time.Minute,
-		MaxProducers:        128,
-		ProducerTurn:        10 * time.Second,
+		Cluster:                "cloud",
+		Logger:                 slog.New(slog.DiscardHandler),
+		Clock:                  time.Now,
+		WindowMessages:         usualMessages,
+		WindowBytes:            usualBytes,
+		BatchMessages:          100,
+		BatchBytes:             32 << 10,
+		MaxMessageSize:         5 << 20,
+		MaxUncompressedSize:    8 << 20,
+		ReceiptTimeout:         20 * time.Second,
+		ConnectTimeout:         5 * time.Second,
+		OperationTimeout:       10 * time.Second,
+		KeepAlive:              30 * time.Second,
+		BackoffMin:             time.Second,
+		BackoffMax:             7 * time.Second, // a cloud that is back is of use within ten, loading of the topic included
+		RefusedBackoffMax:      5 * time.Minute,
+		ReconnectsPerMinute:    10,
+		ReconnectWindow:        time.Minute,
+		PartitionCheckInterval: 5 * time.Minute,
+		DedupWindow:            5 * time.Hour,
+		ChunkTimeout:           time.Minute,
+		GapInterval:            time.Minute,
+		IdleTimeout:            2 * time.Minute,
+		MaxProducers:           128,
+		ProducerTurn:           10 * time.Second,
 	}
 }
 
@@ -187,13 +187,13 @@ func (o *Options) check() error {
 	wrong(o.BatchMessages < 1 || o.BatchMessages > o.WindowMessages, "batch of %d messages in a window of %d", o.BatchMessages, o.WindowMessages)
 	wrong(o.BatchBytes < 1 || o.BatchBytes > o.WindowBytes, "batch of %d bytes in a window of %d", o.BatchBytes, o.WindowBytes)
 	for _, d := range []time.Duration{o.ReceiptTimeout, o.ConnectTimeout, o.OperationTimeout, o.KeepAlive,
-		o.BackoffMin, o.BackoffMax, o.RefusedMax, o.Recount, o.CloudMemory, o.ChunkWait, o.GapSpan, o.IdleClose, o.ProducerTurn} {
+		o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax, o.PartitionCheckInterval, o.DedupWindow, o.ChunkTimeout, o.GapInterval, o.IdleTimeout, o.ProducerTurn} {
 		wrong(d <= 0, "a time of %v", d)
 	}
-	if err := o.Tariff.Check(); err != nil {
+	if err := o.DataCap.Validate(); err != nil {
 		errs = append(errs, err)
 	}
-	wrong(o.Tariff.Budget > 0 && o.Descriptors == nil, "budget: nothing counts what goes over the link")
+	wrong(o.DataCap.Monthly > 0 && o.Descriptors == nil, "budget: nothing counts what goes over the link")
 	ways := 0
 	for _, set := range []bool{o.Auth.Token != nil, o.Auth.Basic != nil, o.Auth.OAuth2 != nil, o.Auth.Certificate != nil} {
 		if set {

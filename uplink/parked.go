@@ -50,8 +50,8 @@ func (u *Uplink) parkingTopics() (all []edge.TopicName) {
 	return all
 }
 
-// Parked lists what is set aside, a page at a time.
-func (u *Uplink) Parked(ctx context.Context, q api.DeadLetterQuery) (page api.DeadLetterPage, err error) {
+// DeadLetters lists what is set aside, a page at a time.
+func (u *Uplink) DeadLetters(ctx context.Context, q api.DeadLetterQuery) (page api.DeadLetterPage, err error) {
 	page.Messages = []api.DeadLetter{}
 	topics := u.parkingTopics()
 	at, from := edge.TopicName{}, edge.Position{}
@@ -143,8 +143,8 @@ func (l *lister) topic(ctx context.Context, name edge.TopicName, from edge.Posit
 	}
 }
 
-// ParkedMessage shows one message. topic may be empty if the id is on one topic only.
-func (u *Uplink) ParkedMessage(ctx context.Context, topic, id string) (api.DeadLetter, error) {
+// DeadLetter shows one message. topic may be empty if the id is on one topic only.
+func (u *Uplink) DeadLetter(ctx context.Context, topic, id string) (api.DeadLetter, error) {
 	e, err := u.takeParked(ctx, topic, id)
 	if err != nil {
 		return api.DeadLetter{}, err

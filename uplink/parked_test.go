@@ -38,7 +38,7 @@ func (r *rig) list(q api.DeadLetterQuery) api.DeadLetterPage {
 	if q.Limit == 0 {
 		q.Limit = 100
 	}
-	page, err := r.up.Parked(r.context(), q)
+	page, err := r.up.DeadLetters(r.context(), q)
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -54,7 +54,7 @@ func idsOf(page api.DeadLetterPage) (ids []string) {
 
 // What is parked is listed a page at a time, over all parking topics, and by reason.
 func TestParkedList(t *testing.T) {
-	r := newRig(t, func(o *Options) { o.Routes[0].Park = "parked-{1}" })
+	r := newRig(t, func(o *Options) { o.Routes[0].DeadLetterTopic = "parked-{1}" })
 	parkSome(t, r)
 	all := r.list(api.DeadLetterQuery{})
 	if len(all.Messages) != 4 || all.Next != "" {
@@ -84,13 +84,13 @@ func TestParkedList(t *testing.T) {
 	if got := r.list(api.DeadLetterQuery{Reason: "encrypted", Topic: "parked-a"}); !reflect.DeepEqual(idsOf(got), paged[3:]) {
 		t.Errorf("by reason: %v", idsOf(got))
 	}
-	shown, err := r.up.ParkedMessage(r.context(), "", paged[0])
+	shown, err := r.up.DeadLetter(r.context(), "", paged[0])
 	if err != nil || shown.Payload != "2" || shown.Key != "k2" || shown.Properties["wayside.parked.route"] != "in-any" {
 		t.Errorf("%+v, %v", shown, err)
 	}
-	var no Refusal
+	var no RequestError
 	for _, id := range []string{"x", "1", "-1:0", "999:0"} {
-		if _, err := r.up.ParkedMessage(r.context(), "", id); !errors.As(err, &no) {
+		if _, err := r.up.DeadLetter(r.context(), "", id); !errors.As(err, &no) {
 			t.Errorf("%s: %v", id, err)
 		}
 	}
@@ -103,7 +103,7 @@ func TestParkedRetry(t *testing.T) {
 	allow := parkSome(t, r)
 	ids := idsOf(r.list(api.DeadLetterQuery{}))
 	retry := func(id string) (string, error) {
-		target, _, err := r.up.RetryParked(r.context(), "", id)
+		target, _, err := r.up.RetryDeadLetter(r.context(), "", id)
 		return target, err
 	}
 	if _, err := retry(ids[0]); err == nil || err.Error() != "the cloud refused it with NotAllowedError: by script" {
@@ -144,10 +144,10 @@ func TestParkedRetry(t *testing.T) {
 	if _, err := retry(ids[0]); err == nil || !strings.Contains(err.Error(), "no message "+ids[0]+" is parked") {
 		t.Errorf("once more: %v", err)
 	}
-	if err := r.up.DropParked(r.context(), "", []string{ids[1], "7777:1"}); err == nil || len(r.list(api.DeadLetterQuery{}).Messages) != 2 {
+	if err := r.up.DropDeadLetters(r.context(), "", []string{ids[1], "7777:1"}); err == nil || len(r.list(api.DeadLetterQuery{}).Messages) != 2 {
 		t.Errorf("one of two is unknown: %v", err)
 	}
-	if err := r.up.DropParked(r.context(), "", []string{ids[1], ids[3]}); err != nil {
+	if err := r.up.DropDeadLetters(r.context(), "", []string{ids[1], ids[3]}); err != nil {
 		t.Fatal(err)
 	}
 	if left := r.list(api.DeadLetterQuery{}); len(left.Messages) != 0 {
@@ -165,7 +165,7 @@ func TestParkedRetryUnanswered(t *testing.T) {
 	r.cloud.set(func() {
 		r.cloud.judge = func(*stubSend) stubAnswer { return answerNothing }
 	})
-	_, hopeless, err := r.up.RetryParked(r.context(), "", ids[0])
+	_, hopeless, err := r.up.RetryDeadLetter(r.context(), "", ids[0])
 	if err == nil || !hopeless || !strings.Contains(err.Error(), "not answered in time") {
 		t.Errorf("%v, %v", hopeless, err)
 	}
@@ -173,14 +173,14 @@ func TestParkedRetryUnanswered(t *testing.T) {
 		t.Errorf("%d are left", len(left.Messages))
 	}
 	r.cloud.set(func() { r.cloud.judge = nil })
-	if _, _, err := r.up.RetryParked(r.context(), "", ids[0]); err != nil {
+	if _, _, err := r.up.RetryDeadLetter(r.context(), "", ids[0]); err != nil {
 		t.Error(err)
 	}
 	if got := texts(r.cloud.frames(t, "out-a", 8)); got != "0 1 3 4 6 8 9 2" {
 		t.Errorf("the cloud has %q", got)
 	}
 	r.cloud.stop()
-	if _, hopeless, err := r.up.RetryParked(r.context(), "", ids[1]); err == nil || !hopeless || !strings.Contains(err.Error(), "cannot be reached") {
+	if _, hopeless, err := r.up.RetryDeadLetter(r.context(), "", ids[1]); err == nil || !hopeless || !strings.Contains(err.Error(), "cannot be reached") {
 		t.Errorf("without a cloud: %v, %v", hopeless, err)
 	}
 }

@@ -61,7 +61,7 @@ func TestCloudParked(t *testing.T) {
 	}
 	t.Logf("%s: %s, %s: %s", large.ID, large.Reason, odd.ID, odd.Reason)
 	retry := func(id string) (bool, error) {
-		_, hopeless, err := l.up.RetryParked(l.context(), "", id)
+		_, hopeless, err := l.up.RetryDeadLetter(l.context(), "", id)
 		return hopeless, err
 	}
 	if _, err := retry(large.ID); err == nil || err.Error() != "larger than the cloud takes" {

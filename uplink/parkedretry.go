@@ -19,12 +19,12 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// RetryParked sends a parked message again to where it was to go, and takes it off the
+// RetryDeadLetter sends a parked message again to where it was to go, and takes it off the
 // parking topic when it has arrived. Each has a producer name of its own, made of its
 // place: under a shared one the cloud would drop a lower index behind a higher one without a word, and a
 // second try of one that had arrived is known as such. With an error it stays; hopeless
 // tells that others would fare no better now.
-func (u *Uplink) RetryParked(ctx context.Context, topic, id string) (target string, hopeless bool, err error) {
+func (u *Uplink) RetryDeadLetter(ctx context.Context, topic, id string) (target string, hopeless bool, err error) {
 	err = u.attended(ctx, func(ctx context.Context) error {
 		e, err := u.takeParked(ctx, topic, id)
 		if err != nil {
@@ -53,8 +53,8 @@ func (u *Uplink) RetryParked(ctx context.Context, topic, id string) (target stri
 	return target, hopeless, err
 }
 
-// DropParked takes messages off the parking topic for good; at most MaxParkedPage.
-func (u *Uplink) DropParked(ctx context.Context, topic string, ids []string) error {
+// DropDeadLetters takes messages off the parking topic for good; at most MaxParkedPage.
+func (u *Uplink) DropDeadLetters(ctx context.Context, topic string, ids []string) error {
 	if len(ids) > api.MaxDeadLetterPage {
 		return refuse("%d messages at once: %d are possible", len(ids), api.MaxDeadLetterPage)
 	}

@@ -24,7 +24,7 @@ func TestTopicNamesAreNotPatterns(t *testing.T) {
 // With backtracking, neither check would ever return.
 func TestPatternsWithManyStarsAreCheap(t *testing.T) {
 	stars := strings.Repeat("*a", 40)
-	routes := []Route{{From: stars + "b", To: "{topic}c", Park: "{topic}d"}}
+	routes := []Route{{From: stars + "b", To: "{topic}c", DeadLetterTopic: "{topic}d"}}
 	table, err := parseTable("e", "pulsar://self:6650", []string{"self:6650"}, routes)
 	if err != nil {
 		t.Fatal(err)

@@ -10,13 +10,13 @@ import (
 	"wayside/uplink/api"
 )
 
-// Refusal is why what a person asked for is not done.
-type Refusal string
+// RequestError is why what a person asked for is not done.
+type RequestError string
 
 // Error is the reason.
-func (r Refusal) Error() string { return string(r) }
+func (r RequestError) Error() string { return string(r) }
 
-func refuse(format string, args ...any) error { return Refusal(fmt.Sprintf(format, args...)) }
+func refuse(format string, args ...any) error { return RequestError(fmt.Sprintf(format, args...)) }
 
 // pauseSet tells since when routes are paused, wall clock; "" stands for all of them.
 type pauseSet map[string]time.Time
@@ -142,11 +142,11 @@ func orNone(names []string) string {
 
 // keep makes a value durable, or removes it.
 func (u *Uplink) keep(ctx context.Context, key string, value []byte) error {
-	if u.o.Values == nil {
+	if u.o.Store == nil {
 		return nil
 	}
 	done := make(chan error, 1)
-	u.o.Values.PutValue(key, value, func(err error) { done <- err })
+	u.o.Store.PutValue(key, value, func(err error) { done <- err })
 	select {
 	case err := <-done:
 		if err != nil {

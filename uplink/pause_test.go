@@ -17,7 +17,7 @@ func TestPause(t *testing.T) {
 	r := newRig(t, func(given *Options) { given.Routes = []Route{a, b}; o = *given })
 	r.stop()
 	r.store = r.store.Reopen()
-	o.Values = r.store
+	o.Store = r.store
 	r.start(o)
 	r.publish("in-a", 0, 5)
 	r.expect("out-a", 5)
@@ -34,7 +34,7 @@ func TestPause(t *testing.T) {
 	}
 	r.stop()
 	r.store = r.store.Reopen()
-	o.Values = r.store
+	o.Store = r.store
 	r.start(o)
 	again := r.status("in-a", func(s TopicStatus) bool { return s.Backlog == 295 })
 	if again.State != api.Paused || again.Since.Unix() != s.Since.Unix() {
@@ -49,7 +49,7 @@ func TestPause(t *testing.T) {
 	if err := r.up.Pause(r.context(), ""); err != nil {
 		t.Fatal(err)
 	}
-	var no Refusal
+	var no RequestError
 	if err := r.up.Resume(r.context(), "a"); !errors.As(err, &no) {
 		t.Errorf("one route is resumed while all are paused: %v", err)
 	}

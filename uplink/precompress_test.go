@@ -21,7 +21,7 @@ func TestLargeCompressedDeadLetterIsRetriedIntact(t *testing.T) {
 	o := r.up.o
 	o.ReceiptTimeout = DefaultOptions().ReceiptTimeout
 	r.restart(o) // the client learns the limit when it connects
-	if _, _, err := r.up.RetryParked(r.context(), "", idsOf(r.list(api.DeadLetterQuery{}))[0]); err != nil {
+	if _, _, err := r.up.RetryDeadLetter(r.context(), "", idsOf(r.list(api.DeadLetterQuery{}))[0]); err != nil {
 		t.Fatal(err)
 	}
 	frames := r.cloud.frames(t, "out-a", 1)

@@ -10,18 +10,18 @@ import (
 	"wayside/edge"
 )
 
-// Probed is what Probe has found out.
-type Probed struct {
-	Subject string    // of the cloud's certificate, "" without TLS
-	Expires time.Time // zero without TLS
-	Own     Proof
-	Topic   string // that was asked for last, "" if it did not come to that
+// ProbeResult is what Probe has found out.
+type ProbeResult struct {
+	Subject     string    // of the cloud's certificate, "" without TLS
+	Expires     time.Time // zero without TLS
+	Credentials CredentialInfo
+	Topic       string // that was asked for last, "" if it did not come to that
 }
 
 // Probe connects to the cloud as an Uplink of these Options would, and asks for a topic of
 // each route. It makes nothing there. An error says in plain words what fails.
-func Probe(ctx context.Context, o Options) (Probed, error) {
-	var seen Probed
+func Probe(ctx context.Context, o Options) (ProbeResult, error) {
+	var seen ProbeResult
 	if err := o.check(); err != nil {
 		return seen, fmt.Errorf("uplink: %w", err)
 	}
@@ -32,7 +32,7 @@ func Probe(ctx context.Context, o Options) (Probed, error) {
 	ctx, cancel := context.WithTimeout(ctx, o.OperationTimeout)
 	defer cancel()
 	conn, err := l.knock(ctx) // the client keeps certificates to itself
-	seen.Own = l.login.shown()
+	seen.Credentials = l.login.shown()
 	if err != nil {
 		return seen, err
 	}
@@ -58,11 +58,11 @@ func Probe(ctx context.Context, o Options) (Probed, error) {
 	return seen, nil
 }
 
-// Knock connects and authenticates to a broker, and returns the service URL of
+// Handshake connects and authenticates to a broker, and returns the service URL of
 // the first host in url that accepts. It blocks until then, or until every host has
 // failed or ctx ends. Its error gives the cause, where the official client would
 // report only a timeout.
-func Knock(ctx context.Context, url string, a Auth) (hostURL string, err error) {
+func Handshake(ctx context.Context, url string, a Auth) (hostURL string, err error) {
 	if _, err := Hosts(url); err != nil {
 		return "", err
 	}
@@ -81,7 +81,7 @@ func Knock(ctx context.Context, url string, a Auth) (hostURL string, err error) 
 // someTargets are a cloud topic of each route whose namespace is known, with "wayside" for a star;
 // without any, one that need not exist.
 func (o *Options) someTargets() (all []string) {
-	t, _ := parseTable(o.EdgeID, o.URL, o.Self, o.Routes) // those that are right
+	t, _ := parseTable(o.EdgeID, o.URL, o.SelfAddresses, o.Routes) // those that are right
 	for _, r := range t.routes {
 		sample := func(star string) (edge.TopicName, error) {
 			name, err := edge.ParseTopicName(strings.ReplaceAll(r.from.tenant+"/"+r.from.namespace+"/"+r.from.local, "*", star))

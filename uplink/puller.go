@@ -80,7 +80,7 @@ func newPuller(u *Uplink, d *downlink) *puller {
 	return &puller{
 		up: u, d: d, wake: make(chan struct{}, 1), corrupt: map[uint64]origin{}, lastLogged: map[string]time.Time{},
 		back:    pauses{min: u.o.BackoffMin},
-		ration:  ration{limit: u.o.ReconnectsPerMinute, span: u.o.ReconnectSpan},
+		ration:  ration{limit: u.o.ReconnectsPerMinute, span: u.o.ReconnectWindow},
 		land:    landing{up: u, most: openProducers},
 		schemas: schemaMapper{up: u, from: d.from, to: d.to},
 		report:  api.DownlinkStatus{From: d.from.String(), To: d.to.String(), Subscription: d.Subscription, State: api.Connecting, Since: api.NewTime(u.o.Clock())},
@@ -185,7 +185,7 @@ func (r *puller) serve(s *cloudSubscription) time.Duration {
 		return r.backOff(api.Waiting, "on "+r.d.to.String()+": "+err.Error(), r.up.o.BackoffMax)
 	}
 	now, gate := time.Now(), r.up.link.gate
-	if now.Sub(opened) > r.up.o.ReconnectSpan {
+	if now.Sub(opened) > r.up.o.ReconnectWindow {
 		r.back.reset()
 	}
 	if errors.As(err, new(connectionError)) && gate.quietSince(opened) {
@@ -224,7 +224,7 @@ func (r *puller) consume(s *cloudSubscription) error {
 			return err
 		}
 	}
-	recount := time.NewTicker(r.up.o.Recount)
+	recount := time.NewTicker(r.up.o.PartitionCheckInterval)
 	defer recount.Stop()
 	var resubscribe <-chan time.Time
 	for err == nil {

@@ -55,7 +55,7 @@ func TestWhoWaitsForTheFirstTryIsNotIdle(t *testing.T) {
 func TestHangingUpIsNotHammered(t *testing.T) {
 	r := newRig(t, func(o *Options) {
 		o.BackoffMin, o.BackoffMax = 10*time.Millisecond, 300*time.Millisecond
-		o.ReconnectsPerMinute, o.ReconnectSpan = 5, time.Second
+		o.ReconnectsPerMinute, o.ReconnectWindow = 5, time.Second
 	})
 	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_UnknownError) })
 	for i := range 5 {

@@ -15,8 +15,8 @@ import (
 // was planned; then it begins again with the new settings. One that is no more keeps its
 // cursors until Forget.
 func (u *Uplink) Reload(routes []Route, rateLimit int64) error {
-	t, err := parseTable(u.o.EdgeID, u.o.URL, u.o.Self, routes)
-	err = errors.Join(err, t.addDownlinks(u.o.Downlinks, leadsHome(u.o.URL, u.o.Self))) // which stay
+	t, err := parseTable(u.o.EdgeID, u.o.URL, u.o.SelfAddresses, routes)
+	err = errors.Join(err, t.addDownlinks(u.o.Downlinks, leadsHome(u.o.URL, u.o.SelfAddresses))) // which stay
 	if rateLimit < 0 {
 		err = errors.Join(err, fmt.Errorf("rate limit: %d is below zero", rateLimit))
 	}

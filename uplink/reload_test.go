@@ -44,12 +44,12 @@ func TestDifferenceOfRoutes(t *testing.T) {
 		{"target", []Route{with(a, func(r *Route) { r.To = "x" }), b}, nil, []string{"a"}, nil, false, true},
 		{"compression", []Route{a, with(b, func(r *Route) { r.Compression = CompressionLZ4 })}, nil, []string{"b"}, nil, true, false},
 		{"provenance", []Route{a, with(b, func(r *Route) { r.Provenance = ProvenanceFull })}, nil, []string{"b"}, nil, true, false},
-		{"by", []Route{a, with(b, func(r *Route) { r.Forward, r.By = ForwardAcknowledged, "s" })}, nil, []string{"b"}, nil, true, false},
-		{"park", []Route{a, with(b, func(r *Route) { r.Park = "p" })}, nil, []string{"b"}, nil, true, false},
+		{"by", []Route{a, with(b, func(r *Route) { r.Forward, r.Subscription = ForwardAcknowledged, "s" })}, nil, []string{"b"}, nil, true, false},
+		{"park", []Route{a, with(b, func(r *Route) { r.DeadLetterTopic = "p" })}, nil, []string{"b"}, nil, true, false},
 		{"keys", []Route{a, with(b, func(r *Route) { r.MixOrderingKeys = true })}, nil, []string{"b"}, nil, true, false},
 		{"a limit alone", []Route{with(a, func(r *Route) { r.RateLimit = 9 }), b}, nil, []string{"a"}, nil, true, true},
 		{"no longer the topic", []Route{with(a, func(r *Route) { r.From = "x-*" }), b}, nil, []string{"a"}, nil, false, true},
-		{"the topic is for parking now", []Route{a, with(b, func(r *Route) { r.Park = "a-1" })}, nil, []string{"b"}, nil, false, false},
+		{"the topic is for parking now", []Route{a, with(b, func(r *Route) { r.DeadLetterTopic = "a-1" })}, nil, []string{"b"}, nil, false, false},
 		{"none", nil, nil, nil, []string{"a", "b"}, false, false},
 	} {
 		after := tableOf(t, x.routes...)
@@ -126,7 +126,7 @@ func TestReload(t *testing.T) {
 	if b := r.topic("in-a").Stats().Subscriptions["wayside.uplink.in"].Backlog; b != 3 {
 		t.Errorf("%d wait on the cursor that was kept", b)
 	}
-	if names := r.up.Reserved(r.topic("other-b").Name()); len(names) != 1 || names[0] != "wayside.uplink.other" {
+	if names := r.up.InitialSubscriptions(r.topic("other-b").Name()); len(names) != 1 || names[0] != "wayside.uplink.other" {
 		t.Errorf("reserved: %v", names)
 	}
 	r.publish("same-a", 5, 6)

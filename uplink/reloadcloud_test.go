@@ -31,13 +31,13 @@ func beginLife(t *testing.T, dir string, o Options) *life {
 	if l.disk, err = boltstore.Open(so); err != nil {
 		t.Fatal(err)
 	}
-	o.Logger, o.Values = l.log, l.disk
+	o.Logger, o.Store = l.log, l.disk
 	if l.up, err = New(o); err != nil {
 		t.Fatal(err)
 	}
 	bo := broker.DefaultOptions()
 	bo.Memory = memory.NewLimiter(max(32<<20, 128*int64(o.WindowBytes))) // its share holds what is read
-	bo.OnCreate, bo.Reserved, bo.Logger = l.up.Reserved, l.up.Reservation, l.log
+	bo.OnCreate, bo.Reserved, bo.Logger = l.up.InitialSubscriptions, l.up.SystemSubscription, l.log
 	if l.broker, err = broker.NewBroker(l.disk, bo); err != nil {
 		t.Fatal(err)
 	}
@@ -143,7 +143,7 @@ func TestCloudReload(t *testing.T) {
 			{Name: "still", From: "still", To: targets[3]},
 		}
 		if i%4 == 3 {
-			all[1].Park = "elsewhere"
+			all[1].DeadLetterTopic = "elsewhere"
 		}
 		return all
 	}

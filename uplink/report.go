@@ -17,11 +17,11 @@ func (s *Status) Report(maxTopics int) *api.Status {
 		URL: s.URL, State: s.State, Reason: s.Reason, Since: api.NewTime(s.Since),
 		Routes: len(s.Routes), Uncounted: s.Uncounted, Deferred: s.Deferred,
 		Topics: []api.TopicStatus{}, Downlinks: append([]api.DownlinkStatus{}, s.Downlinks...),
-		RateLimit: s.RateLimit, Tariff: s.Tariff, ByRoute: s.Routes, Former: s.Former, Missing: s.losses(),
+		RateLimit: s.RateLimit, Tariff: s.DataCap, ByRoute: s.Routes, Former: s.OrphanedRoutes, Missing: s.losses(),
 		AlteredBy: map[string]int64{},
 	}
-	if !s.Last.At.IsZero() {
-		r.LastError, r.LastErrorAt = s.Last.Topic+": "+s.Last.Reason, api.NewTime(s.Last.At)
+	if !s.LastError.At.IsZero() {
+		r.LastError, r.LastErrorAt = s.LastError.Topic+": "+s.LastError.Reason, api.NewTime(s.LastError.At)
 	}
 	for i := range s.Topics {
 		t := s.Topics[i].TopicStatus
@@ -55,7 +55,7 @@ func (s *Status) Report(maxTopics int) *api.Status {
 
 // losses sums the lost messages of existing and deleted topics. It returns nil if there are none.
 func (s *Status) losses() *api.Losses {
-	l := &api.Losses{Messages: map[string]int64{}, Untold: s.Untold}
+	l := &api.Losses{Messages: map[string]int64{}, Untold: s.GapError}
 	add := func(missing [edge.NumDropReasons]int64) {
 		for reason, n := range missing {
 			if n > 0 {

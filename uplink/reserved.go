@@ -6,14 +6,16 @@ import (
 	"wayside/edge"
 )
 
-// Reserved names the subscriptions that are to be made together with a topic, so that
+// InitialSubscriptions names the subscriptions that are to be made together with a topic, so that
 // nothing that is published before the uplink looks is missed.
-func (u *Uplink) Reserved(name edge.TopicName) []string { return u.table.Load().reserved(name) }
+func (u *Uplink) InitialSubscriptions(name edge.TopicName) []string {
+	return u.table.Load().reserved(name)
+}
 
-// Reservation is ready for the broker's Options.Reserved: the broker's own rules keep away from
+// SystemSubscription is ready for the broker's Options.Reserved: the broker's own rules keep away from
 // what waits for the cloud, unless a route asks for its time to live, and from what is parked.
 // Without an uplink, nil, that holds for what an earlier one has left.
-func (u *Uplink) Reservation(topic edge.TopicName, subscription string) edge.SystemSubscription {
+func (u *Uplink) SystemSubscription(topic edge.TopicName, subscription string) edge.SystemSubscription {
 	if subscription == parkedSubscription {
 		return edge.SystemSubscription{Protected: true, Active: u != nil && u.table.Load().isParking(topic)}
 	}
@@ -27,7 +29,7 @@ func (u *Uplink) Reservation(topic edge.TopicName, subscription string) edge.Sys
 	}
 	name, _, _ = strings.Cut(name, "/") // of any strand
 	if r := u.table.Load().named(name); r != nil {
-		held.AllowExpiry, held.Active = r.Expire, true
+		held.AllowExpiry, held.Active = r.ApplyTTL, true
 	}
 	return held
 }

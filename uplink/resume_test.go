@@ -192,7 +192,7 @@ func TestPartitionsAreMirrored(t *testing.T) {
 
 // Many idle topics keep no goroutines, and one more message finds its way.
 func TestManyTopics(t *testing.T) {
-	r := newRig(t, func(o *Options) { o.IdleClose = 20 * time.Millisecond })
+	r := newRig(t, func(o *Options) { o.IdleTimeout = 20 * time.Millisecond })
 	const topics = 300
 	for i := range topics {
 		r.publish(fmt.Sprint("in-", i), 0, 1)

@@ -41,9 +41,9 @@ func testOptions(url string, routes ...Route) Options {
 	o := DefaultOptions()
 	o.URL, o.EdgeID, o.Routes = url, "edge-1", routes
 	o.ReceiptTimeout, o.OperationTimeout = 500*time.Millisecond, time.Second
-	o.BackoffMin, o.BackoffMax, o.RefusedMax = 5*time.Millisecond, 50*time.Millisecond, 50*time.Millisecond
+	o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax = 5*time.Millisecond, 50*time.Millisecond, 50*time.Millisecond
 	o.ReconnectsPerMinute = 0
-	o.IdleClose, o.GapSpan = time.Hour, 20*time.Millisecond
+	o.IdleTimeout, o.GapInterval = time.Hour, 20*time.Millisecond
 	return o
 }
 
@@ -67,7 +67,7 @@ func (r *rig) start(o Options) {
 		r.t.Fatal(err)
 	}
 	bo := broker.DefaultOptions()
-	bo.AutoCreateNamespaces, bo.OnCreate, bo.Reserved, bo.OnClock, bo.Logger = true, up.Reserved, up.Reservation, up.ClockMoved, o.Logger
+	bo.AutoCreateNamespaces, bo.OnCreate, bo.Reserved, bo.OnClock, bo.Logger = true, up.InitialSubscriptions, up.SystemSubscription, up.ClockChanged, o.Logger
 	if r.core != nil {
 		r.core(&bo)
 	}

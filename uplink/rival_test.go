@@ -125,7 +125,7 @@ func TestCloudTwin(t *testing.T) {
 	holdTopics(t, c, topic)
 	config := childConfig{URL: "pulsar://" + cloud.proxy.Addr(), Listener: edgeListener, Routes: []Route{{From: "in", To: topic}}}
 	o := config.options()
-	o.KeepAlive, o.IdleClose = 400*time.Millisecond, 100*time.Millisecond
+	o.KeepAlive, o.IdleTimeout = 400*time.Millisecond, 100*time.Millisecond
 	l := beginLife(t, filepath.Join(t.TempDir(), "data"), o)
 	l.publish("in", 0, 3)
 	l.drained()

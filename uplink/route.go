@@ -26,13 +26,13 @@ const (
 	CompressionZstd Compression = "zstd"
 )
 
-// Lanes says in which order a topic's messages go after an outage.
-type Lanes string
+// Order says in which order a topic's messages go after an outage.
+type Order string
 
 // The orders.
 const (
-	LanesFIFO      Lanes = "fifo"       // all in order
-	LanesLiveFirst Lanes = "live-first" // new ones at once, what waited behind them on a lane of its own; each lane in order
+	OrderFIFO      Order = "fifo"       // all in order
+	OrderLiveFirst Order = "live-first" // new ones at once, what waited behind them on a lane of its own; each lane in order
 )
 
 // Provenance says which properties are added to each message.
@@ -58,10 +58,10 @@ type Route struct {
 	// for what the stars captured. Default: {tenant}/{namespace}/{topic}.
 	To string
 	// Forward is stored by default; acknowledged wants By, a subscription.
-	Forward Forward
-	By      string
-	// Lanes is fifo by default.
-	Lanes Lanes
+	Forward      Forward
+	Subscription string
+	// Order is fifo by default.
+	Order Order
 	// Compression is none by default.
 	Compression Compression
 	// Provenance is id by default.
@@ -70,11 +70,11 @@ type Route struct {
 	// better for the link. Consumers of the cloud with a Key_Shared subscription then
 	// see a key's messages with whoever gets the batch.
 	MixOrderingKeys bool
-	// Park is the local topic for messages that the cloud will never take, written as
+	// DeadLetterTopic is the local topic for messages that the cloud will never take, written as
 	// To. Default: {tenant}/{namespace}/wayside.parked.
-	Park string
-	// Expire lets the local time to live, and quotas by age, drop what waits for the cloud.
-	Expire bool
+	DeadLetterTopic string
+	// ApplyTTL lets the local time to live, and quotas by age, drop what waits for the cloud.
+	ApplyTTL bool
 	// RateLimit is in bytes per second over all of the route's topics, measured before
 	// compression; 0 for none. That of the uplink holds besides.
 	RateLimit int64
@@ -115,11 +115,11 @@ func (r *route) setDefaults() {
 	}
 	set(&r.Name, strings.NewReplacer("/", ".", "*", "any").Replace(strings.TrimPrefix(r.From, edge.Persistent+"://")))
 	set(&r.To, defaultTo)
-	set(&r.Park, defaultPark)
+	set(&r.DeadLetterTopic, defaultPark)
 	set((*string)(&r.Forward), string(ForwardStored))
 	set((*string)(&r.Compression), string(CompressionNone))
 	set((*string)(&r.Provenance), string(ProvenanceID))
-	set((*string)(&r.Lanes), string(LanesFIFO))
+	set((*string)(&r.Order), string(OrderFIFO))
 }
 
 // maxRouteName keeps names of subscriptions within what the core takes.
@@ -140,7 +140,7 @@ func (r *route) parse() (err error) {
 	if r.to, err = parseTemplate(r.To, r.from.stars); err != nil {
 		return fmt.Errorf("to: %w", err)
 	}
-	if r.park, err = parseTemplate(r.Park, r.from.stars); err != nil {
+	if r.park, err = parseTemplate(r.DeadLetterTopic, r.from.stars); err != nil {
 		return fmt.Errorf("dead_letter_topic: %w", err)
 	}
 	return r.checkWords()
@@ -149,15 +149,15 @@ func (r *route) parse() (err error) {
 func (r *route) checkWords() error {
 	switch r.Forward {
 	case ForwardStored:
-		if r.By != "" {
+		if r.Subscription != "" {
 			return fmt.Errorf("subscription goes with forward: acknowledged only")
 		}
 	case ForwardAcknowledged:
-		if r.By == "" {
+		if r.Subscription == "" {
 			return fmt.Errorf("subscription is missing: the local one whose acknowledgements count")
 		}
-		if strings.HasPrefix(r.By, subscriptionPrefix) {
-			return fmt.Errorf("subscription: %s is an uplink's own subscription", r.By)
+		if strings.HasPrefix(r.Subscription, subscriptionPrefix) {
+			return fmt.Errorf("subscription: %s is an uplink's own subscription", r.Subscription)
 		}
 	default:
 		return fmt.Errorf("forward: %q is neither stored nor acknowledged", r.Forward)
@@ -167,8 +167,8 @@ func (r *route) checkWords() error {
 	default:
 		return fmt.Errorf("compression: %q is none of none, lz4, zstd", r.Compression)
 	}
-	if r.Lanes != LanesFIFO && r.Lanes != LanesLiveFirst {
-		return fmt.Errorf("order: %q is neither fifo nor live-first", r.Lanes)
+	if r.Order != OrderFIFO && r.Order != OrderLiveFirst {
+		return fmt.Errorf("order: %q is neither fifo nor live-first", r.Order)
 	}
 	switch r.Provenance {
 	case ProvenanceNone, ProvenanceID, ProvenanceFull:

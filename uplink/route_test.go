@@ -88,15 +88,15 @@ func TestRoutesAreChecked(t *testing.T) {
 		{"open brace", []Route{{From: "a", To: "b{topic"}}, []string{"{ without }"}},
 		{"closing brace", []Route{{From: "a", To: "b}"}}, []string{"} without {"}},
 		{"target of two parts", []Route{{From: "a", To: "b/{topic}"}}, []string{"to: "}},
-		{"by without need", []Route{{From: "a", By: "w"}}, []string{"subscription goes with forward: acknowledged only"}},
+		{"by without need", []Route{{From: "a", Subscription: "w"}}, []string{"subscription goes with forward: acknowledged only"}},
 		{"by missing", []Route{{From: "a", Forward: ForwardAcknowledged}}, []string{"subscription is missing"}},
-		{"by an uplink", []Route{{From: "a", Forward: ForwardAcknowledged, By: "wayside.uplink.x"}}, []string{"an uplink's own subscription"}},
+		{"by an uplink", []Route{{From: "a", Forward: ForwardAcknowledged, Subscription: "wayside.uplink.x"}}, []string{"an uplink's own subscription"}},
 		{"words", []Route{{From: "a", Forward: "x"}, {From: "b", Compression: "x"}, {From: "c", Provenance: "x"}},
 			[]string{"route a: forward:", "route b: compression:", "route c: provenance:"}},
 		{"two of a name", []Route{{From: "a"}, {From: "a", To: "b"}}, []string{"route a: there are two of this name"}},
 		{"loop", []Route{{From: "a", To: "b"}, {From: "b", To: "c"}}, []string{"route a: writes to this very broker, where route b forwards b: a loop"}},
 		{"loop by pattern", []Route{{From: "x/*/t", To: "x/{1}-copy/t"}}, []string{"a loop"}},
-		{"bad parking topic", []Route{{From: "a", Park: "{x}"}}, []string{"dead_letter_topic: "}},
+		{"bad parking topic", []Route{{From: "a", DeadLetterTopic: "{x}"}}, []string{"dead_letter_topic: "}},
 		{"slash in the name", []Route{{From: "a", Name: "a/b"}}, []string{"name: "}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -121,7 +121,7 @@ func TestNoLoopElsewhere(t *testing.T) {
 }
 
 func TestReserved(t *testing.T) {
-	table, err := parseTable("e", "pulsar://c:1", nil, []Route{{From: "*/*/*"}, {From: "sensors/*/t", Name: "second", Park: "sensors/{1}/aside"}})
+	table, err := parseTable("e", "pulsar://c:1", nil, []Route{{From: "*/*/*"}, {From: "sensors/*/t", Name: "second", DeadLetterTopic: "sensors/{1}/aside"}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -141,7 +141,7 @@ func TestReserved(t *testing.T) {
 }
 
 func TestReservations(t *testing.T) {
-	u, err := New(testOptions("pulsar://c:1", Route{From: "a-*", Name: "a"}, Route{From: "b-*", Name: "b", Expire: true}))
+	u, err := New(testOptions("pulsar://c:1", Route{From: "a-*", Name: "a"}, Route{From: "b-*", Name: "b", ApplyTTL: true}))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -160,7 +160,7 @@ func TestReservations(t *testing.T) {
 		{off, "wayside.uplink.b", edge.SystemSubscription{Protected: true, TrackGaps: true}},
 		{off, "archive", edge.SystemSubscription{}},
 	} {
-		if got := c.u.Reservation(mustName(t, "a-1"), c.subscription); got != c.want {
+		if got := c.u.SystemSubscription(mustName(t, "a-1"), c.subscription); got != c.want {
 			t.Errorf("%s: %+v, want %+v", c.subscription, got, c.want)
 		}
 	}
@@ -196,7 +196,7 @@ func TestOptionsAreChecked(t *testing.T) {
 		"rate":    {func(o *Options) { o.RateLimit = -1 }, "rate limit"},
 		"batch":   {func(o *Options) { o.BatchMessages = 5000 }, "batch of 5000 messages"},
 		"bytes":   {func(o *Options) { o.BatchBytes = 1 << 20 }, "batch of 1048576 bytes"},
-		"time":    {func(o *Options) { o.IdleClose = 0 }, "a time of 0s"},
+		"time":    {func(o *Options) { o.IdleTimeout = 0 }, "a time of 0s"},
 		"route":   {func(o *Options) { o.Routes = []Route{{From: ""}} }, "from is missing"},
 		"ways": {func(o *Options) {
 			o.Auth.Basic, o.Auth.OAuth2 = basic("a", "b"), &OAuth2{}

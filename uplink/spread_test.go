@@ -175,8 +175,8 @@ func (r *rig) expectPartitions(topic string, partitions, n int) {
 // withSpread has a store's values, so that ways survive.
 func withSpread(r *rig, change func(*Options)) func(*Options) {
 	return func(o *Options) {
-		o.Values = r.store
-		o.Recount = 30 * time.Millisecond
+		o.Store = r.store
+		o.PartitionCheckInterval = 30 * time.Millisecond
 		if change != nil {
 			change(o)
 		}
@@ -203,7 +203,7 @@ func TestPartitionedTarget(t *testing.T) {
 	r.cloud.set(func() { r.cloud.partitions = 3 })
 	r.keyed("in-a", 0, 200)
 	r.expectPartitions("out-a", 3, 200)
-	if s := r.settled("in-a"); s.Sent != 200 || s.Strands != 3 || s.Conflicts != 0 {
+	if s := r.settled("in-a"); s.Sent != 200 || s.Shards != 3 || s.Conflicts != 0 {
 		t.Errorf("%+v", s)
 	}
 	for i := range 3 {
@@ -216,7 +216,7 @@ func TestPartitionedTarget(t *testing.T) {
 	r.expectPartitions("out-a", 3, 500)
 	before := r.partitionsOfKeys(3)
 	r.cloud.set(func() { r.cloud.partitions = 5 })
-	r.status("in-a", func(s TopicStatus) bool { r.keyed("in-a", r.sum("in-a"), r.sum("in-a")+1); return s.Strands == 5 })
+	r.status("in-a", func(s TopicStatus) bool { r.keyed("in-a", r.sum("in-a"), r.sum("in-a")+1); return s.Shards == 5 })
 	n := r.sum("in-a")
 	r.keyed("in-a", n, n+200)
 	r.expectPartitions("out-a", 5, n+200)
@@ -255,14 +255,14 @@ func (r *rig) partitionsOfKeys(partitions int) map[string]int {
 func TestLiveFirst(t *testing.T) {
 	const waited = 900
 	r, options := newSpreadRig(t, func(o *Options) {
-		o.Routes[0].Lanes, o.WindowMessages, o.BatchMessages, o.WindowBytes = LanesLiveFirst, 100, 10, 16<<10
+		o.Routes[0].Order, o.WindowMessages, o.BatchMessages, o.WindowBytes = OrderLiveFirst, 100, 10, 16<<10
 		o.BatchBytes = 4 << 10
 	})
 	r.cloud.set(func() { r.cloud.deny = "not now" })
 	r.keyed("in-a", 0, waited)
 	r.up.SetRateLimit(60 << 10)
 	r.cloud.set(func() { r.cloud.deny = "" })
-	r.status("in-a", func(s TopicStatus) bool { return s.Strands == 2 })
+	r.status("in-a", func(s TopicStatus) bool { return s.Shards == 2 })
 	from := r.sum("in-a")
 	r.keyed("in-a", from, from+20)
 	r.stop() // amid the drain
@@ -299,7 +299,7 @@ func TestLiveFirst(t *testing.T) {
 	r.keyed("in-a", n+waited, n+waited+10)
 	r.cloud.frames(t, "out-a", n+waited+10)
 	r.settled("in-a")
-	r.status("in-a", func(s TopicStatus) bool { return s.Strands <= 2 })
+	r.status("in-a", func(s TopicStatus) bool { return s.Shards <= 2 })
 	if subs := len(r.topic("in-a").Stats().Subscriptions); subs > 2 {
 		t.Errorf("%d cursors", subs)
 	}

@@ -17,10 +17,10 @@ const spreadKey = "uplink/spread/"
 
 func loadSpreads(o *Options) (map[line]*spread, error) {
 	all := map[line]*spread{}
-	if o.Values == nil {
+	if o.Store == nil {
 		return all, nil
 	}
-	err := o.Values.ScanValues(spreadKey, func(key string, value []byte) bool {
+	err := o.Store.ScanValues(spreadKey, func(key string, value []byte) bool {
 		place, found := strings.CutPrefix(key, spreadKey)
 		if !found {
 			return false
@@ -196,7 +196,7 @@ func (s *spread) bury(u *Uplink, key line) {
 	stored := s.stored
 	s.stored = false
 	s.mu.Unlock()
-	if stored && u.o.Values != nil {
-		u.o.Values.PutValue(spreadKey+key.route+"/"+key.topic.String(), nil, func(error) {}) // else its birth tells
+	if stored && u.o.Store != nil {
+		u.o.Store.PutValue(spreadKey+key.route+"/"+key.topic.String(), nil, func(error) {}) // else its birth tells
 	}
 }

@@ -56,24 +56,24 @@ type Status struct {
 	State  api.State
 	Reason string
 	Since  time.Time // that it is so, zero where no topic says it
-	// Last is the last thing that went wrong, also when all is well since.
-	Last   Trouble
-	Topics []TopicStatus // by route, then by topic
+	// LastError is the last thing that went wrong, also when all is well since.
+	LastError LastError
+	Topics    []TopicStatus // by route, then by topic
 	// Downlinks are in the order of Options.
-	Downlinks []api.DownlinkStatus
-	Routes    []api.RouteStatus   // in the order of the configuration
-	Former    []api.OrphanedRoute // that hold something still
-	Untold    string              // why the cloud cannot be told which messages are missing, "" if it can
+	Downlinks      []api.DownlinkStatus
+	Routes         []api.RouteStatus   // in the order of the configuration
+	OrphanedRoutes []api.OrphanedRoute // that hold something still
+	GapError       string              // why the cloud cannot be told which messages are missing, "" if it can
 	// RateLimit in force, in bytes per second over all topics, 0 for none.
-	RateLimit int64
-	Own       Proof // that was shown last
-	Tariff    api.DataCapStatus
+	RateLimit   int64
+	Credentials CredentialInfo // that was shown last
+	DataCap     api.DataCapStatus
 
 	restricted string // why the tariff keeps the link unused, "" if it does not
 }
 
-// Trouble is what kept a topic from the cloud.
-type Trouble struct {
+// LastError is what kept a topic from the cloud.
+type LastError struct {
 	At     time.Time // zero for none since the start of the program
 	Topic  string
 	Reason string // in plain words
@@ -82,7 +82,7 @@ type Trouble struct {
 // noteTrouble keeps the last trouble of all topics.
 func (u *Uplink) noteTrouble(state api.State, topic edge.TopicName, reason string) {
 	if state.Failing() && reason != "" {
-		u.last.Store(&Trouble{u.o.Clock(), topic.String(), reason})
+		u.last.Store(&LastError{u.o.Clock(), topic.String(), reason})
 	}
 }
 
@@ -97,9 +97,9 @@ type TopicStatus struct {
 	Missing [edge.NumDropReasons]int64
 	// Gaps is the number of gap records that are not sent yet.
 	Gaps int
-	// Strands is the number of parallel shards: one for each partition, and more for a
+	// Shards is the number of parallel shards: one for each partition, and more for a
 	// live-first route after an outage.
-	Strands int
+	Shards int
 	// Queued reports that the topic waits for its turn to open a producer; see Options.MaxProducers.
 	Queued bool
 
@@ -186,7 +186,7 @@ func (f *forwarder) publish(now time.Time) {
 
 // Status tells how everything stands. It asks the core about each topic.
 func (u *Uplink) Status() Status {
-	st := Status{URL: u.o.URL, Cluster: u.o.Cluster, State: api.Idle, RateLimit: u.RateLimit(), Routes: u.routeStatus(), Former: u.Former(), Own: u.link.login.shown()}
+	st := Status{URL: u.o.URL, Cluster: u.o.Cluster, State: api.Idle, RateLimit: u.RateLimit(), Routes: u.routeStatus(), OrphanedRoutes: u.OrphanedRoutes(), Credentials: u.link.login.shown()}
 	st.Deleted = u.deleted.list()
 	barred := u.link.bar.Load()
 	if barred != nil {
@@ -197,10 +197,10 @@ func (u *Uplink) Status() Status {
 		st.State, st.Reason, st.Since = api.Paused, pausedReason, *since
 	}
 	if last := u.last.Load(); last != nil {
-		st.Last = *last
+		st.LastError = *last
 	}
 	u.mu.Lock()
-	st.Untold = u.untold
+	st.GapError = u.untold
 	u.mu.Unlock()
 	st.Topics = u.topicStatus()
 	for i := range st.Topics {
@@ -230,7 +230,7 @@ func (u *Uplink) Status() Status {
 	slices.SortFunc(st.Topics, func(a, b TopicStatus) int {
 		return cmp.Or(strings.Compare(a.Route, b.Route), strings.Compare(a.Topic, b.Topic))
 	})
-	st.Tariff, st.Uncounted = u.tariffStatus(st.Topics), u.uncounted(st.Topics)
+	st.DataCap, st.Uncounted = u.tariffStatus(st.Topics), u.uncounted(st.Topics)
 	return st
 }
 
@@ -314,7 +314,7 @@ func (t *TopicStatus) join(other *TopicStatus) {
 	t.BacklogBytes += other.BacklogBytes
 	t.OldestAge = max(t.OldestAge, other.OldestAge)
 	t.Rate = max(t.Rate, other.Rate)
-	t.Strands += other.Strands
+	t.Shards += other.Shards
 	t.Gaps += other.Gaps
 	t.Queued = t.Queued || other.Queued
 	t.overBudget = t.overBudget || other.overBudget
@@ -371,7 +371,7 @@ func (f *forwarder) status() TopicStatus {
 			Parked: c.parked.Load(), Returned: c.returned.Load(), Reconnects: c.reconnects.Load(), Conflicts: c.conflicts.Load(), Rivals: c.rivals.Load(),
 			Refusals: c.refusals.Load(), Repeated: int64(r.repeated), Reordered: int64(r.reordered),
 		},
-		Strands: 1, Missing: sub.Missing, Gaps: sub.Gaps, counted: r.seat != nil,
+		Shards: 1, Missing: sub.Missing, Gaps: sub.Gaps, counted: r.seat != nil,
 		newRepeated: c.repeated.Load(), newReordered: c.reordered.Load(),
 	}
 	t.LocalOnly, t.Altered = c.localOnly.Load(), c.altered.Load()

@@ -153,7 +153,7 @@ func (f *forwarder) siblings() (all []*forwarder) {
 // the route wants new messages first.
 func (f *forwarder) divert() {
 	w := f.spread.current()
-	if last := w.last(); f.route.Lanes != LanesLiveFirst || f.strand != (strand{lane: last.lane}) || f.topic == nil {
+	if last := w.last(); f.route.Order != OrderLiveFirst || f.strand != (strand{lane: last.lane}) || f.topic == nil {
 		return
 	}
 	if n := w.waiting(f.strand, f.line.plan.next, nextIndex(f.topic)); n < uint64(2*f.up.o.BatchMessages) {
@@ -281,7 +281,7 @@ func (f *forwarder) tellSkipped() bool {
 // windowBytes bounds what is sent and not confirmed. What waited leaves room on the link for
 // what comes.
 func (f *forwarder) windowBytes() int {
-	if f.route.Lanes == LanesLiveFirst && f.spread.current().last().lane != f.strand.lane {
+	if f.route.Order == OrderLiveFirst && f.spread.current().last().lane != f.strand.lane {
 		return f.up.o.WindowBytes / 4
 	}
 	return f.breadth.of(f.up.o.WindowBytes)
@@ -292,7 +292,7 @@ func (f *forwarder) recountSometimes(now time.Time) {
 	if f.session == nil || f.strand.partition > 0 || f.recountAt.IsZero() || now.Before(f.recountAt) || f.opening {
 		return
 	}
-	f.recountAt = now.Add(f.up.o.Recount)
+	f.recountAt = now.Add(f.up.o.PartitionCheckInterval)
 	known := f.spread.partitions()
 	if known == 0 {
 		f.recountAt = time.Time{}

@@ -79,7 +79,7 @@ func (t *table) keeps(r *route, name edge.TopicName) bool {
 	for _, now := range t.match(name) {
 		if now.Name == r.Name {
 			settings := now.Route
-			settings.RateLimit, settings.Expire = r.RateLimit, r.Expire
+			settings.RateLimit, settings.ApplyTTL = r.RateLimit, r.ApplyTTL
 			return settings == r.Route
 		}
 	}

@@ -7,26 +7,26 @@ import (
 	"time"
 )
 
-// Tariff says how much may go over the link, and when. Without Budget and Hours nothing is
+// DataCap says how much may go over the link, and when. Without Budget and Hours nothing is
 // bounded.
-type Tariff struct {
-	// Budget is for a month, in bytes as a provider counts them: both ways, whole IP packets,
-	// what TCP sent again too. 0 is none, else at least MinBudget.
-	Budget int64
-	// Day is the one of the month on which the budget begins anew, 1 to 31, or the last one
+type DataCap struct {
+	// Monthly is for a month, in bytes as a provider counts them: both ways, whole IP packets,
+	// what TCP sent again too. 0 is none, else at least MinDataCap.
+	Monthly int64
+	// ResetDay is the one of the month on which the budget begins anew, 1 to 31, or the last one
 	// of a shorter month. 0 is 1.
-	Day int
-	// Hours are the times of day in which the link may be used, in the zone of Options.Clock:
+	ResetDay int
+	// Schedule are the times of day in which the link may be used, in the zone of Options.Clock:
 	// "22:00-06:00", or several with commas. "" is always.
-	Hours string
+	Schedule string
 }
 
-// MinBudget is the smallest Budget: of less a good part would go for connecting.
-const MinBudget = 1 << 20
+// MinDataCap is the smallest Budget: of less a good part would go for connecting.
+const MinDataCap = 1 << 20
 
 // tariff is a Tariff that was checked.
 type tariff struct {
-	Tariff
+	DataCap
 	spans []span
 }
 
@@ -34,24 +34,24 @@ type tariff struct {
 // its beginning.
 type span struct{ from, to int }
 
-// Check says everything that is wrong with it.
-func (t Tariff) Check() error {
+// Validate says everything that is wrong with it.
+func (t DataCap) Validate() error {
 	_, err := t.parse()
 	return err
 }
 
-func (t Tariff) parse() (*tariff, error) {
-	p := &tariff{Tariff: t}
-	p.Day = max(t.Day, 1)
+func (t DataCap) parse() (*tariff, error) {
+	p := &tariff{DataCap: t}
+	p.ResetDay = max(t.ResetDay, 1)
 	var errs []error
-	if t.Budget != 0 && t.Budget < MinBudget {
-		errs = append(errs, fmt.Errorf("budget: %d bytes a month, at least %d are possible", t.Budget, MinBudget))
+	if t.Monthly != 0 && t.Monthly < MinDataCap {
+		errs = append(errs, fmt.Errorf("budget: %d bytes a month, at least %d are possible", t.Monthly, MinDataCap))
 	}
-	if t.Day < 0 || t.Day > 31 {
-		errs = append(errs, fmt.Errorf("budget day: %d is no day of a month", t.Day))
+	if t.ResetDay < 0 || t.ResetDay > 31 {
+		errs = append(errs, fmt.Errorf("budget day: %d is no day of a month", t.ResetDay))
 	}
-	for _, text := range strings.Split(t.Hours, ",") {
-		if text = strings.TrimSpace(text); text == "" && t.Hours == "" {
+	for _, text := range strings.Split(t.Schedule, ",") {
+		if text = strings.TrimSpace(text); text == "" && t.Schedule == "" {
 			break
 		}
 		from, to, _ := strings.Cut(text, "-")
@@ -81,7 +81,7 @@ func minutes(text string) (int, error) {
 }
 
 // bounds reports whether there is anything to look after.
-func (t *tariff) bounds() bool { return t.Budget > 0 || len(t.spans) > 0 }
+func (t *tariff) bounds() bool { return t.Monthly > 0 || len(t.spans) > 0 }
 
 // open reports whether the link may be used at a time of day.
 func (t *tariff) open(now time.Time) bool {
@@ -122,5 +122,5 @@ func (t *tariff) month(now time.Time) (number int, ends time.Time) {
 func (t *tariff) begins(number int, in *time.Location) time.Time {
 	year, month := number/12, time.Month(number%12+1)
 	last := time.Date(year, month+1, 0, 0, 0, 0, 0, in).Day()
-	return time.Date(year, month, min(t.Day, last), 0, 0, 0, 0, in)
+	return time.Date(year, month, min(t.ResetDay, last), 0, 0, 0, 0, in)
 }

@@ -15,7 +15,7 @@ func at(text string) time.Time {
 }
 
 func TestTariffHours(t *testing.T) {
-	p, err := Tariff{Hours: "22:00-06:30, 12:00-13:00,23:59-24:00"}.parse()
+	p, err := DataCap{Schedule: "22:00-06:30, 12:00-13:00,23:59-24:00"}.parse()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -36,7 +36,7 @@ func TestTariffHours(t *testing.T) {
 			t.Errorf("%s: open %v, opens %v", c.now, open, next)
 		}
 	}
-	if always, _ := (Tariff{}).parse(); !always.open(at("2027-01-01 00:00")) || always.bounds() {
+	if always, _ := (DataCap{}).parse(); !always.open(at("2027-01-01 00:00")) || always.bounds() {
 		t.Error("without hours the link is not open")
 	}
 }
@@ -53,7 +53,7 @@ func TestTariffMonth(t *testing.T) {
 		{31, "2027-02-28 00:00", "2027-03-31 00:00"},
 		{31, "2027-03-31 00:00", "2027-04-30 00:00"},
 	} {
-		p, err := Tariff{Budget: MinBudget, Day: c.day}.parse()
+		p, err := DataCap{Monthly: MinDataCap, ResetDay: c.day}.parse()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -65,7 +65,7 @@ func TestTariffMonth(t *testing.T) {
 }
 
 func TestTariffRefuses(t *testing.T) {
-	_, err := Tariff{Budget: 1000, Day: 32, Hours: "22-6, 08:00-08:00, 24:00-02:00,"}.parse()
+	_, err := DataCap{Monthly: 1000, ResetDay: 32, Schedule: "22-6, 08:00-08:00, 24:00-02:00,"}.parse()
 	for _, want := range []string{"1000 bytes a month", "32 is no day", `"22-6"`, `"08:00-08:00"`, `"24:00-02:00"`, `""`} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v lacks %s", err, want)

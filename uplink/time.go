@@ -20,9 +20,9 @@ func (u *Uplink) timeless() string {
 	return ""
 }
 
-// ClockMoved is ready for the broker's Options.OnClock: certificates and tokens that were refused by
+// ClockChanged is ready for the broker's Options.OnClock: certificates and tokens that were refused by
 // their dates may hold now, so somebody tries at once. Without an uplink, nil, nothing happens.
-func (u *Uplink) ClockMoved() {
+func (u *Uplink) ClockChanged() {
 	if u != nil {
 		u.link.gate.again()
 	}

@@ -86,7 +86,7 @@ func TestASetClockTriesAgain(t *testing.T) {
 		o.BacklogCheckInterval = time.Millisecond
 	}
 	o := testOptions(r.cloud.url(), Route{From: "in-*", To: "out-{1}", Provenance: ProvenanceNone})
-	o.BackoffMin, o.RefusedMax, o.Clock = time.Hour, time.Hour, now
+	o.BackoffMin, o.RefusedBackoffMax, o.Clock = time.Hour, time.Hour, now
 	r.cloud.set(func() { r.cloud.deny = "token has expired" })
 	r.start(o)
 	t.Cleanup(r.stop)

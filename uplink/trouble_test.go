@@ -106,7 +106,7 @@ func TestRation(t *testing.T) {
 func testGate() *gate {
 	o := testOptions("pulsar://c:1")
 	d := DefaultOptions()
-	o.BackoffMin, o.BackoffMax, o.RefusedMax, o.ReconnectsPerMinute = d.BackoffMin, d.BackoffMax, d.RefusedMax, d.ReconnectsPerMinute
+	o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax, o.ReconnectsPerMinute = d.BackoffMin, d.BackoffMax, d.RefusedBackoffMax, d.ReconnectsPerMinute
 	return newGate(&o)
 }
 

@@ -41,7 +41,7 @@ func aboutTLS(err error, own string, now time.Time) string {
 
 // readToken tells what a token says of itself, if it is a JWT. Who has signed it is the
 // cloud's business.
-func readToken(token string) (p Proof) {
+func readToken(token string) (p CredentialInfo) {
 	parts := strings.Split(token, ".")
 	if len(parts) != 3 {
 		return p
@@ -56,12 +56,12 @@ func readToken(token string) (p Proof) {
 	if err != nil || json.Unmarshal(data, &claims) != nil {
 		return p
 	}
-	p.What = "our token for " + claims.Subject
+	p.Description = "our token for " + claims.Subject
 	if from := max(claims.From, claims.Issued); from > 0 {
-		p.From = time.Unix(int64(from), 0)
+		p.NotBefore = time.Unix(int64(from), 0)
 	}
 	if claims.Until > 0 {
-		p.Until = time.Unix(int64(claims.Until), 0)
+		p.NotAfter = time.Unix(int64(claims.Until), 0)
 	}
 	return p
 }

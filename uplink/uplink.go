@@ -29,7 +29,7 @@ type Uplink struct {
 	fed       atomic.Pointer[forwarder] // the starved one that gets the rest of its batch in any case
 	limiter   *rate.Limiter
 	account   *account
-	last      atomic.Pointer[Trouble]
+	last      atomic.Pointer[LastError]
 	unpacker  wire.Unpacker
 	oversized oversizedQueue
 	broker    *broker.Broker // from Start on
@@ -85,8 +85,8 @@ func New(o Options) (*Uplink, error) {
 	if err := o.check(); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
-	t, err := parseTable(o.EdgeID, o.URL, o.Self, o.Routes)
-	if err = errors.Join(err, t.addDownlinks(o.Downlinks, leadsHome(o.URL, o.Self))); err != nil {
+	t, err := parseTable(o.EdgeID, o.URL, o.SelfAddresses, o.Routes)
+	if err = errors.Join(err, t.addDownlinks(o.Downlinks, leadsHome(o.URL, o.SelfAddresses))); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
 	u := &Uplink{o: o, cut: make(chan struct{}), lines: map[line]*forwarder{}, totals: map[line]*counts{}, limits: map[string]*rate.Limiter{},
@@ -96,19 +96,19 @@ func New(o Options) (*Uplink, error) {
 	u.retained = map[line]bool{}
 	u.slots.limit = o.MaxProducers
 	u.table.Store(t)
-	if u.pauses, err = loadPauses(o.Values); err != nil {
+	if u.pauses, err = loadPauses(o.Store); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
-	if u.former, err = loadFormer(o.Values); err != nil {
+	if u.former, err = loadFormer(o.Store); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
 	if u.spreads, err = loadSpreads(&u.o); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
 	meter := newMeter(o.Descriptors)
-	priced, err := o.Tariff.parse()
+	priced, err := o.DataCap.parse()
 	if err == nil {
-		u.account, err = loadAccount(meter, o.Values, priced)
+		u.account, err = loadAccount(meter, o.Store, priced)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)

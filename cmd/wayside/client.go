@@ -88,7 +88,7 @@ func (f *clientFlags) knock(ctx context.Context, by adminclient.Proof) (string, 
 	}
 	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
-	hostURL, err := uplink.Knock(ctx, f.url, by.Auth())
+	hostURL, err := uplink.Handshake(ctx, f.url, by.Auth())
 	if err != nil {
 		words := strings.NewReplacer("the cloud", "the broker", "in uplink.auth", "by --token-file", "uplink.tls.ca_file", "--ca-file")
 		return "", exit.Failed(exit.ExitFailed, "not let in", f.url, words.Replace(err.Error()))

@@ -30,7 +30,7 @@ func (b *server) makeUplink() (err error) {
 	if err := b.readFirst(b.secrets, "the uplink waits for a file, topics are served meanwhile"); err != nil {
 		return err
 	}
-	o.Values = b.store
+	o.Store = b.store
 	if b.uplink, err = uplink.New(o); err != nil {
 		return exit.Failed(exit.ExitUsage, "wrong configuration", "uplink", err.Error())
 	}
@@ -68,5 +68,5 @@ func (b *server) reserved() func(edge.TopicName) []string {
 	if b.uplink == nil {
 		return nil
 	}
-	return b.uplink.Reserved
+	return b.uplink.InitialSubscriptions
 }

@@ -32,8 +32,8 @@ func (b *server) uplinkCredentialWarnings(st *uplink.Status) (warnings []string)
 			warnings = append(warnings, text)
 		}
 	}
-	if b.Uplink.ClientFile == "" && creds.EndsSoon(st.Own) { // OAuth2's tokens renew themselves
-		warnings = append(warnings, fmt.Sprintf("%s is valid until %s: have it renewed", st.Own.What, st.Own.Until.UTC().Format(time.DateOnly)))
+	if b.Uplink.ClientFile == "" && creds.EndsSoon(st.Credentials) { // OAuth2's tokens renew themselves
+		warnings = append(warnings, fmt.Sprintf("%s is valid until %s: have it renewed", st.Credentials.Description, st.Credentials.NotAfter.UTC().Format(time.DateOnly)))
 	}
 	return warnings
 }

@@ -67,7 +67,7 @@ func TestReportOfWhatIsMissing(t *testing.T) {
 		{2, "", "(7 full, 1 expired): the cloud is still to be told which\n"},
 		{2, "no rights", "(7 full, 1 expired), and the cloud cannot be told which: no rights\n"},
 	} {
-		st.Topics[1].Gaps, st.Untold = c.gaps, c.untold
+		st.Topics[1].Gaps, st.GapError = c.gaps, c.untold
 		var out strings.Builder
 		screen{&out}.missing(st.Report(maxUplinkTopics).Missing)
 		if !strings.HasSuffix(out.String(), c.want) {
@@ -142,7 +142,7 @@ func TestUplinkOnTheScreen(t *testing.T) {
 		Topic: "t", Target: "u", State: api.Connected, Backlog: 10, BacklogBytes: 60 << 10, Rate: 1 << 10, OldestAge: 7200, Sent: 7, Duplicates: 3, Parked: 1,
 	}}
 	st.Topics[1].Reason = "no such namespace"
-	st.Tariff = api.DataCapStatus{Budget: 100 << 20, Spent: 99 << 20, Ends: since.AddDate(0, 0, 8), Later: 5 << 20}
+	st.DataCap = api.DataCapStatus{Budget: 100 << 20, Spent: 99 << 20, Ends: since.AddDate(0, 0, 8), Later: 5 << 20}
 	show := func(wants ...string) {
 		t.Helper()
 		var r api.Status
@@ -162,6 +162,6 @@ func TestUplinkOnTheScreen(t *testing.T) {
 		"10 confirmed since the start, 3 more there already, 1 parked\n",
 		"99.0 MiB of the month's 100.0 MiB are used, the next begins on 2027-01-01; about 5.0 MiB of what waits are for that one\n",
 		"t -> u: connected, 10 messages waiting", "  no such namespace\n")
-	st.State, st.Reason, st.Last = api.Connected, "", uplink.Trouble{At: since, Topic: "t", Reason: "the cloud cannot be reached"}
+	st.State, st.Reason, st.LastError = api.Connected, "", uplink.LastError{At: since, Topic: "t", Reason: "the cloud cannot be reached"}
 	show("well again; last trouble at 2026-12-24T10:00:00Z, t: the cloud cannot be reached\n")
 }

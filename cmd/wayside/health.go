@@ -35,7 +35,7 @@ func (b *server) problems() edge.Problems {
 	for _, text := range b.uplinkCredentialWarnings(&st) {
 		l.Add("uplink_credentials", edge.SeverityWarning, "%s", text)
 	}
-	for _, f := range st.Former {
+	for _, f := range st.OrphanedRoutes {
 		l.Add("uplink_route_removed", edge.SeverityInfo, "%s", formerText(f))
 	}
 	return l

@@ -44,7 +44,7 @@ func (m *linkMetrics) families() []*admin.Family {
 
 func (m *linkMetrics) collect(to *admin.Scrape, st *uplink.Status) {
 	for i, c := range linkColumns {
-		to.Put(m.figures[i], float64(c.value(&st.Tariff)), st.Cluster)
+		to.Put(m.figures[i], float64(c.value(&st.DataCap)), st.Cluster)
 	}
 	to.Put(m.deferred, float64(st.Deferred), st.Cluster)
 	to.Put(m.state, 1, st.ReasonCode(), st.Cluster, string(st.State))

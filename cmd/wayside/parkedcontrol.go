@@ -14,7 +14,7 @@ func (k *uplinkControl) Parked(ctx context.Context, q api.DeadLetterQuery) (page
 	if err != nil {
 		return page, err
 	}
-	page, err = u.Parked(ctx, q)
+	page, err = u.DeadLetters(ctx, q)
 	return page, answered(err)
 }
 
@@ -24,7 +24,7 @@ func (k *uplinkControl) ShowParked(ctx context.Context, topic, id string) (r api
 	if err != nil {
 		return r, err
 	}
-	r, err = u.ParkedMessage(ctx, topic, id)
+	r, err = u.DeadLetter(ctx, topic, id)
 	return r, answered(err)
 }
 
@@ -41,7 +41,7 @@ func (k *uplinkControl) RetryParked(ctx context.Context, topic, id string) (r ap
 	done := make(chan error, 1)
 	go func() {
 		var err error
-		result.Target, result.LinkDown, err = u.RetryParked(ctx, topic, id)
+		result.Target, result.LinkDown, err = u.RetryDeadLetter(ctx, topic, id)
 		done <- err
 	}()
 	select {
@@ -50,7 +50,7 @@ func (k *uplinkControl) RetryParked(ctx context.Context, topic, id string) (r ap
 	case <-k.b.leaving:
 		return api.RetryResult{LinkDown: true, Reason: "the broker is stopping; retry after the next start"}, nil
 	}
-	var no uplink.Refusal
+	var no uplink.RequestError
 	if errors.As(err, &no) {
 		r.Reason, err = string(no), nil
 	}
@@ -63,5 +63,5 @@ func (k *uplinkControl) DropParked(ctx context.Context, topic string, ids []stri
 	if err != nil {
 		return err
 	}
-	return answered(u.DropParked(ctx, topic, ids))
+	return answered(u.DropDeadLetters(ctx, topic, ids))
 }

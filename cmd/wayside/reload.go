@@ -39,5 +39,5 @@ func (b *server) reloadUplink(from *config.Config) error {
 	if err := b.uplink.Reload(config.UplinkRoutes(from), from.Uplink.RateLimit); err != nil {
 		return err
 	}
-	return b.uplink.SetTariff(from.Tariff()) // checked as it was read
+	return b.uplink.SetDataCap(from.Tariff()) // checked as it was read
 }

@@ -216,7 +216,7 @@ func (b *server) coreOptions() broker.Options {
 	o.SchemaStrategy, _ = edge.ParseSchemaStrategy(b.Schemas.Compatibility)
 	o.SchemaAutoUpdate, o.SchemaEnforced = b.Schemas.AutoUpdate, b.Schemas.Required
 	o.InternalTopic, o.OnDelete = b.uplink.InternalTopic, b.uplink.TopicDeleted
-	o.OnCreate, o.Reserved, o.OnClock = b.reserved(), b.uplink.Reservation, b.uplink.ClockMoved
+	o.OnCreate, o.Reserved, o.OnClock = b.reserved(), b.uplink.SystemSubscription, b.uplink.ClockChanged
 	return o
 }
 

@@ -30,7 +30,7 @@ func (k *uplinkControl) up() (*uplink.Uplink, error) {
 
 // answered gives an error of the uplink the form in which a person reads it.
 func answered(err error) error {
-	var no uplink.Refusal
+	var no uplink.RequestError
 	if errors.As(err, &no) {
 		return admin.Refuse(string(no))
 	}
@@ -47,7 +47,7 @@ func (k *uplinkControl) Routes() (r api.Routes, err error) {
 		return r, err
 	}
 	st := u.Status()
-	return api.Routes{RateLimit: st.RateLimit, Tariff: st.Tariff, Routes: st.Routes, Former: st.Former}, nil
+	return api.Routes{RateLimit: st.RateLimit, Tariff: st.DataCap, Routes: st.Routes, Former: st.OrphanedRoutes}, nil
 }
 
 // Forget implements admin.Uplink.
@@ -56,7 +56,7 @@ func (k *uplinkControl) Forget(ctx context.Context, route string) (r api.Orphane
 	if err != nil {
 		return r, err
 	}
-	f, err := u.Forget(ctx, route)
+	f, err := u.DeleteOrphanedRoute(ctx, route)
 	return f, answered(err)
 }
 

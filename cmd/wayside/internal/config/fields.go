@@ -159,7 +159,7 @@ func uplinkKeys() []key[*Config] {
 		bind("uplink.batch.size", sizeKind(minBatchSize, maxBatchSize, false), func(c *Config) *int64 { return &c.Uplink.BatchSize }),
 		bind("uplink.batch.in_flight", countKind(minInFlight, maxInFlight), func(c *Config) *int64 { return &c.Uplink.InFlight }),
 		bind("uplink.dedup_window", durationKind(time.Minute, maxCloudMemory), func(c *Config) *time.Duration { return &c.Uplink.Memory }),
-		bind("uplink.data_cap.monthly", sizeKind(uplink.MinBudget, maxDisk, true), func(c *Config) *int64 { return &c.Uplink.Budget }),
+		bind("uplink.data_cap.monthly", sizeKind(uplink.MinDataCap, maxDisk, true), func(c *Config) *int64 { return &c.Uplink.Budget }),
 		bind("uplink.data_cap.reset_day", countKind(1, 31), func(c *Config) *int64 { return &c.Uplink.BudgetDay }),
 		bind("uplink.schedule", textKind("times of day such as 22:00-06:00", checkHours), func(c *Config) *string { return &c.Uplink.Hours }),
 		{path: "uplink.routes", tags: []string{"!!seq"}, wants: "a list of routes", list: readRoutes},
@@ -192,7 +192,7 @@ func authKeys() []key[*Config] {
 	}
 }
 
-func checkHours(s string) error { return uplink.Tariff{Hours: s}.Check() }
+func checkHours(s string) error { return uplink.DataCap{Schedule: s}.Validate() }
 
 func required(s string) error {
 	if s == "" {

@@ -11,13 +11,13 @@ const memoryPerProducer = 256 << 10
 func UplinkOptions(c *Config, edgeID string) uplink.Options {
 	o := uplink.DefaultOptions()
 	o.URL, o.EdgeID = c.Uplink.URL, edgeID
-	o.RateLimit, o.CloudMemory = c.Uplink.RateLimit, c.Uplink.Memory
+	o.RateLimit, o.DedupWindow = c.Uplink.RateLimit, c.Uplink.Memory
 	o.BatchMessages, o.WindowMessages = int(c.Uplink.BatchCount), int(c.Uplink.BatchCount*c.Uplink.InFlight)
 	o.BatchBytes, o.WindowBytes = int(c.Uplink.BatchSize), int(c.Uplink.BatchSize*c.Uplink.InFlight)
-	o.Tariff, o.Descriptors = c.Tariff(), host.Descriptors
+	o.DataCap, o.Descriptors = c.Tariff(), host.Descriptors
 	o.MaxMessageSize, o.MaxUncompressedSize = int(c.Limits.MessageSize), c.MaxUncompressedSize()
 	o.MaxProducers = int(max(1, c.Limits.Memory/memoryPerProducer))
-	o.Self = ownAddresses(c)
+	o.SelfAddresses = ownAddresses(c)
 	o.Routes = UplinkRoutes(c)
 	for _, d := range c.Uplink.Downlinks {
 		o.Downlinks = append(o.Downlinks, uplink.Downlink{From: d.From, To: d.To, Subscription: d.Subscription, Start: uplink.Start(d.Start)})
@@ -25,8 +25,8 @@ func UplinkOptions(c *Config, edgeID string) uplink.Options {
 	return o
 }
 
-func (c *Config) Tariff() uplink.Tariff {
-	return uplink.Tariff{Budget: c.Uplink.Budget, Day: int(c.Uplink.BudgetDay), Hours: c.Uplink.Hours}
+func (c *Config) Tariff() uplink.DataCap {
+	return uplink.DataCap{Monthly: c.Uplink.Budget, ResetDay: int(c.Uplink.BudgetDay), Schedule: c.Uplink.Hours}
 }
 
 func UplinkRoutes(c *Config) (all []uplink.Route) {
@@ -38,8 +38,8 @@ func UplinkRoutes(c *Config) (all []uplink.Route) {
 
 func (r *Route) forUplink() uplink.Route {
 	return uplink.Route{
-		Name: r.Name, From: r.From, To: r.To, Forward: uplink.Forward(r.Forward), By: r.By,
-		Compression: uplink.Compression(r.Compression), Provenance: uplink.Provenance(r.Provenance), Park: r.Park, RateLimit: r.RateLimit, Expire: r.Expire,
-		Lanes: uplink.Lanes(r.Lanes), MixOrderingKeys: r.MixKeys,
+		Name: r.Name, From: r.From, To: r.To, Forward: uplink.Forward(r.Forward), Subscription: r.By,
+		Compression: uplink.Compression(r.Compression), Provenance: uplink.Provenance(r.Provenance), DeadLetterTopic: r.Park, RateLimit: r.RateLimit, ApplyTTL: r.Expire,
+		Order: uplink.Order(r.Lanes), MixOrderingKeys: r.MixKeys,
 	}
 }

@@ -183,7 +183,7 @@ func (s *Settings) checkRoutes(report func(path, format string, args ...any)) {
 	sound := true
 	for i := range o.Routes {
 		alone := o
-		alone.Routes, alone.Downlinks, alone.Self = o.Routes[i:i+1], nil, nil
+		alone.Routes, alone.Downlinks, alone.SelfAddresses = o.Routes[i:i+1], nil, nil
 		for _, text := range uplinkComplaints(alone) {
 			sound = false
 			report(fmt.Sprintf("uplink.routes[%d]", i), "%s", text)
@@ -191,7 +191,7 @@ func (s *Settings) checkRoutes(report func(path, format string, args ...any)) {
 	}
 	for i := range o.Downlinks {
 		alone := o
-		alone.Routes, alone.Downlinks, alone.Self = nil, o.Downlinks[i:i+1], nil
+		alone.Routes, alone.Downlinks, alone.SelfAddresses = nil, o.Downlinks[i:i+1], nil
 		for _, text := range uplinkComplaints(alone) {
 			sound = false
 			report(fmt.Sprintf("uplink.downlinks[%d]", i), "%s", text)

@@ -61,7 +61,7 @@ const soon = 30 * 24 * time.Hour
 
 // EndsSoon reports whether a certificate or token ought to have been renewed: what lives for
 // days only is renewed later than what lives for years.
-func EndsSoon(p uplink.Proof) bool {
-	left := time.Until(p.Until)
-	return !p.Until.IsZero() && left < soon && (p.From.IsZero() || left < p.Until.Sub(p.From)/4)
+func EndsSoon(p uplink.CredentialInfo) bool {
+	left := time.Until(p.NotAfter)
+	return !p.NotAfter.IsZero() && left < soon && (p.NotBefore.IsZero() || left < p.NotAfter.Sub(p.NotBefore)/4)
 }

@@ -43,7 +43,7 @@ func (d *doctor) doorway(ctx context.Context) {
 		}
 	}
 	if c := w.Shown(); c != nil {
-		d.ends("certificate", uplink.Proof{What: "this broker's certificate for " + auth.Holder(c), From: c.NotBefore, Until: c.NotAfter})
+		d.ends("certificate", uplink.CredentialInfo{Description: "this broker's certificate for " + auth.Holder(c), NotBefore: c.NotBefore, NotAfter: c.NotAfter})
 		d.certificateCovers(c)
 	}
 }
@@ -63,16 +63,16 @@ func (d *doctor) certificateCovers(c *x509.Certificate) {
 }
 
 // ends tells until when something is valid.
-func (d *doctor) ends(thing string, p uplink.Proof) {
-	dates := auth.Dates(p.What, p.From, p.Until, time.Now())
-	switch until := p.Until.UTC().Format(time.DateOnly); {
-	case p.Until.IsZero():
-		d.say(well, thing, p.What+" has no end", "")
+func (d *doctor) ends(thing string, p uplink.CredentialInfo) {
+	dates := auth.Dates(p.Description, p.NotBefore, p.NotAfter, time.Now())
+	switch until := p.NotAfter.UTC().Format(time.DateOnly); {
+	case p.NotAfter.IsZero():
+		d.say(well, thing, p.Description+" has no end", "")
 	case dates != "":
 		d.say(Wrong, thing, dates, "")
 	case creds.EndsSoon(p):
-		d.say(worry, thing, fmt.Sprintf("%s is valid until %s, %d days from now", p.What, until, int(time.Until(p.Until).Hours()/24)), "have it renewed")
+		d.say(worry, thing, fmt.Sprintf("%s is valid until %s, %d days from now", p.Description, until, int(time.Until(p.NotAfter).Hours()/24)), "have it renewed")
 	default:
-		d.say(well, thing, fmt.Sprintf("%s is valid until %s", p.What, until), "")
+		d.say(well, thing, fmt.Sprintf("%s is valid until %s", p.Description, until), "")
 	}
 }

@@ -77,10 +77,10 @@ func (d *doctor) connect(ctx context.Context, auth uplink.Auth) {
 	o.Auth = auth
 	seen, err := uplink.Probe(ctx, o)
 	if seen.Subject != "" {
-		d.ends("certificate", uplink.Proof{What: "the cloud's certificate for " + seen.Subject, Until: seen.Expires})
+		d.ends("certificate", uplink.CredentialInfo{Description: "the cloud's certificate for " + seen.Subject, NotAfter: seen.Expires})
 	}
-	if seen.Own.What != "" && auth.OAuth2 == nil { // whose tokens renew themselves
-		d.ends("credentials", seen.Own)
+	if seen.Credentials.Description != "" && auth.OAuth2 == nil { // whose tokens renew themselves
+		d.ends("credentials", seen.Credentials)
 	}
 	if err != nil {
 		advice := "check uplink.url, uplink.tls and uplink.auth"
