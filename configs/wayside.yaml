@@ -232,7 +232,7 @@ uplink:
   #   mix_ordering_keys  true lets messages of different ordering keys share a batch, better for the link. A Key_Shared
   #                subscription in the cloud then hands a key's messages to whoever gets the batch. Default: false
   #   dead_letter_topic  the local topic for messages that the cloud will never take, written like to.
-  #                Default: {tenant}/{namespace}/wayside.parked
+  #                Default: {tenant}/{namespace}/wayside.dlq
   #   apply_ttl    true lets the time to live of namespaces and topics drop what waits for the cloud too. Default: false
   #   rate_limit   bytes per second of all the route's topics together, beside the one above. 0, the default: no limit
   #   name         names the route's place in each topic: under another name it begins anew, at the earliest message.

@@ -100,8 +100,8 @@ func TestCloudDownlinkParks(t *testing.T) {
 	if s.Received != 1 || s.State != api.Connected {
 		t.Errorf("%+v", s)
 	}
-	all := r.entries("wayside.parked")
-	if m, meta := opened(t, &all[0]); string(m.Payload) != "2" || !strings.Contains(property(meta, "wayside.parked.reason"), "incompatible schema") {
+	all := r.entries("wayside.dlq")
+	if m, meta := opened(t, &all[0]); string(m.Payload) != "2" || !strings.Contains(property(meta, "wayside.dlq.reason"), "incompatible schema") {
 		t.Errorf("%v %q", meta, m.Payload)
 	}
 	// Sent again they go to the local topic once that takes their schema.
@@ -123,7 +123,7 @@ func TestCloudDownlinkParks(t *testing.T) {
 	landed := r.entries("landing")
 	for i, want := range []string{"1", "2", "3"} {
 		m, meta := opened(t, &landed[i])
-		if string(m.Payload) != want || (len(meta.SchemaVersion) == 8) != (i > 0) || property(meta, "wayside.parked.reason") != "" || property(meta, downProperty) == "" {
+		if string(m.Payload) != want || (len(meta.SchemaVersion) == 8) != (i > 0) || property(meta, "wayside.dlq.reason") != "" || property(meta, downProperty) == "" {
 			t.Errorf("%v %q", meta, m.Payload)
 		}
 	}

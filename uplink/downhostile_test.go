@@ -89,7 +89,7 @@ func checkHostile(t *testing.T, r *rig, cases []hostileEntry, publish func(...[]
 		t.Errorf("stored %q, want %q", got, want)
 	}
 	listed := r.list(api.DeadLetterQuery{}).Messages
-	for i, payload := range r.storedPayloads("wayside.parked") {
+	for i, payload := range r.storedPayloads("wayside.dlq") {
 		if c := cases[i]; payload != string(c.data) || !strings.Contains(listed[i].Reason, c.reason) || !listed[i].Downlink {
 			t.Errorf("%s: dead letter of %d bytes: %+v", c.name, len(payload), listed[i])
 		}

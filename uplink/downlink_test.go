@@ -244,7 +244,7 @@ func TestDownlinkDeadLettersMessageWithUnavailableSchema(t *testing.T) {
 	r := downlinkRig(t, f.url(), "t", nil)
 	r.eventually("all acknowledgements", f.allAcked)
 	r.wantPayloads("landing", "next")
-	r.wantPayloads("wayside.parked", "typed")
+	r.wantPayloads("wayside.dlq", "typed")
 }
 
 func TestDownlinkCreatesItsTopicsWhenMemoryIsFull(t *testing.T) {

@@ -85,7 +85,7 @@ func TestParkedList(t *testing.T) {
 		t.Errorf("by reason: %v", idsOf(got))
 	}
 	shown, err := r.up.DeadLetter(r.context(), "", paged[0])
-	if err != nil || shown.Payload != "2" || shown.Key != "k2" || shown.Properties["wayside.parked.route"] != "in-any" {
+	if err != nil || shown.Payload != "2" || shown.Key != "k2" || shown.Properties["wayside.dlq.route"] != "in-any" {
 		t.Errorf("%+v, %v", shown, err)
 	}
 	var no RequestError

@@ -95,9 +95,9 @@ func TestCloudParked(t *testing.T) {
 	// Three more, as the uplink parks them: the last one first, and the first one twice, as
 	// after a crash between its receipt and its acknowledgement here.
 	for _, i := range []int{7, 8, 9} {
-		l.put("wayside.parked", &pulsarpb.MessageMetadata{Properties: []*pulsarpb.KeyValue{
-			pair("wayside.parked.topic", "persistent://public/default/plain"), pair("wayside.parked.target", "persistent://public/default/"+target),
-			pair("wayside.parked.index", fmt.Sprint(i)), pair("wayside.parked.reason", "by hand"), pair("wayside.parked.route", "plain"),
+		l.put("wayside.dlq", &pulsarpb.MessageMetadata{Properties: []*pulsarpb.KeyValue{
+			pair("wayside.dlq.topic", "persistent://public/default/plain"), pair("wayside.dlq.target", "persistent://public/default/"+target),
+			pair("wayside.dlq.index", fmt.Sprint(i)), pair("wayside.dlq.reason", "by hand"), pair("wayside.dlq.route", "plain"),
 		}}, edge.EntryMetadata{}, fmt.Append(nil, i))
 	}
 	ids := idsOf(l.list(api.DeadLetterQuery{Reason: "by hand"}))

@@ -156,7 +156,7 @@ func (p *parker) describe(meta *pulsarpb.MessageMetadata, it *item) {
 }
 
 // parkedPrefix is of all properties that tell of a message why it is parked.
-const parkedPrefix = "wayside.parked."
+const parkedPrefix = "wayside.dlq."
 
 // reason tells where the message is from and why it is here.
 func (p *parker) reason(it *item) []*pulsarpb.KeyValue {

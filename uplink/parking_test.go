@@ -33,7 +33,7 @@ func (r *rig) crash() {
 func (r *rig) parked(n int) []wire.Message {
 	r.t.Helper()
 	got := make(receiver, 1000)
-	c, err := r.topic("wayside.parked").Subscribe(r.context(), edge.SubscribeOptions{Name: "look", Epoch: -1, Start: &edge.Earliest}, got, localPeer)
+	c, err := r.topic("wayside.dlq").Subscribe(r.context(), edge.SubscribeOptions{Name: "look", Epoch: -1, Start: &edge.Earliest}, got, localPeer)
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -58,7 +58,7 @@ func reasonOf(t *testing.T, m *wire.Message) string {
 		t.Fatal(err)
 	}
 	for _, p := range meta.Properties {
-		if p.GetKey() == "wayside.parked.reason" {
+		if p.GetKey() == "wayside.dlq.reason" {
 			return p.GetValue()
 		}
 	}
@@ -178,7 +178,7 @@ func TestParkingTwiceIsDropped(t *testing.T) {
 		t.Fatal(err)
 	}
 	r.status("in-a", func(s TopicStatus) bool { return s.Parked == 1 })
-	park, _ := edge.ParseTopicName("wayside.parked")
+	park, _ := edge.ParseTopicName("wayside.dlq")
 	for _, rec := range r.broker.Summaries() {
 		if rec.Name == park && rec.Entries != 1 {
 			t.Errorf("%d entries are parked", rec.Entries)

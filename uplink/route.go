@@ -71,7 +71,7 @@ type Route struct {
 	// see a key's messages with whoever gets the batch.
 	MixOrderingKeys bool
 	// DeadLetterTopic is the local topic for messages that the cloud will never take, written as
-	// To. Default: {tenant}/{namespace}/wayside.parked.
+	// To. Default: {tenant}/{namespace}/wayside.dlq.
 	DeadLetterTopic string
 	// ApplyTTL lets the local time to live, and quotas by age, drop what waits for the cloud.
 	ApplyTTL bool
@@ -82,9 +82,9 @@ type Route struct {
 
 const (
 	subscriptionPrefix = "wayside.uplink."
-	parkedSubscription = "wayside.parked"
+	parkedSubscription = "wayside.dlq"
 	defaultTo          = "{tenant}/{namespace}/{topic}"
-	defaultPark        = "{tenant}/{namespace}/wayside.parked"
+	defaultPark        = "{tenant}/{namespace}/wayside.dlq"
 )
 
 // route is a Route that was checked.

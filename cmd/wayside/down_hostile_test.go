@@ -79,7 +79,7 @@ func TestMalformedCloudEntryIsDeadLetteredAndReported(t *testing.T) {
 	b := serve(t, t.TempDir(), downlinkFrom(cloud)...)
 	command(t, "", "consume", "commands", "--url", b.url, "--from", "earliest", "-n", "2").want(t, exit.ExitDone, "\nnext\n", "")
 	b.wantHealth("downlink_dead_letters")
-	command(t, "", "consume", "wayside.parked", "--url", b.url, "--from", "earliest", "-n", "1", "--json").want(t, exit.ExitDone, "invalid entry", "")
+	command(t, "", "consume", "wayside.dlq", "--url", b.url, "--from", "earliest", "-n", "1", "--json").want(t, exit.ExitDone, "invalid entry", "")
 	command(t, "", "status", "--admin", b.admin).want(t, exit.ExitFailed, "1 message dead-lettered (latest: invalid entry", anything)
 	b.logged("downlink dead-lettered a cloud entry")
 	b.end()

@@ -57,7 +57,7 @@ func TestOnlyAdministratorsChangeInternalSubscriptions(t *testing.T) {
 	for range 20 {
 		g.expect("maker", "POST "+routedPath+`/wayside/messages {"payload":"x"}`, http.StatusOK)
 	}
-	for _, name := range []string{uplinkSubscription, uplinkSubscription + "%2F1.0", "wayside.parked", "__compaction"} {
+	for _, name := range []string{uplinkSubscription, uplinkSubscription + "%2F1.0", "wayside.dlq", "__compaction"} {
 		sub := routedPath + "/subscription/" + name
 		for _, request := range []string{
 			"POST " + sub + "/skip_all", "POST " + sub + "/skip/1", "POST " + sub + "/resetcursor/99999999999999",
@@ -92,7 +92,7 @@ func TestClientsCannotUseInternalObjects(t *testing.T) {
 	produce := func(topic, name, initial string) *pulsarpb.CommandProducer {
 		return &pulsarpb.CommandProducer{Topic: &topic, ProducerName: &name, InitialSubscriptionName: &initial, ProducerId: id(1), RequestId: id(1)}
 	}
-	const deadLetters, gaps = "plant/line/wayside.parked", "plant/line/wayside.gaps"
+	const deadLetters, gaps = "plant/line/wayside.dlq", "plant/line/wayside.gaps"
 	schema := &pulsarpb.Schema{Name: text("s"), Type: pulsarpb.Schema_String.Enum(), SchemaData: []byte{}}
 	forged := subscribe(routedTopic, "mine", true)
 	forged.SubscriptionProperties = []*pulsarpb.KeyValue{{Key: text("wayside.gaps"), Value: text(`[{"f":0,"l":9}]`)}}
@@ -111,7 +111,7 @@ func TestClientsCannotUseInternalObjects(t *testing.T) {
 		}
 		for _, command := range []proto.Message{
 			subscribe(routedTopic, uplinkSubscription+"/1.0", true), subscribe(routedTopic, "wayside.uplink.future", false),
-			subscribe(deadLetters, "wayside.parked", true), forged,
+			subscribe(deadLetters, "wayside.dlq", true), forged,
 			produce(routedTopic, "", "wayside.uplink.future"), produce(routedTopic, "wayside.down:abc:1.2", ""),
 			produce(deadLetters, "", ""), produce(gaps, "", ""),
 			&pulsarpb.CommandGetOrCreateSchema{RequestId: id(1), Topic: text(deadLetters), Schema: schema},
@@ -120,7 +120,7 @@ func TestClientsCannotUseInternalObjects(t *testing.T) {
 				t.Errorf("auth %t: %v: %s", g == secured, command, got)
 			}
 		}
-		if got := answer("root", subscribe(deadLetters, "wayside.parked", true)); !strings.Contains(got, "reserved") {
+		if got := answer("root", subscribe(deadLetters, "wayside.dlq", true)); !strings.Contains(got, "reserved") {
 			t.Errorf("a superuser's acknowledgements would leave no gap record: %s", got)
 		}
 		// Dead letters can be read with another subscription, which must not give the topic a schema or partitions.
@@ -130,7 +130,7 @@ func TestClientsCannotUseInternalObjects(t *testing.T) {
 		}
 		g.expect("root", "GET /admin/v2/schemas/"+deadLetters+"/schema", http.StatusNotFound)
 		g.expect("other", "POST /admin/v2/persistent/"+deadLetters+`/wayside/messages {"payload":"x"}`, http.StatusForbidden)
-		g.expect("root", "DELETE /admin/v2/persistent/"+deadLetters+"/subscription/wayside.parked", http.StatusPreconditionFailed)
+		g.expect("root", "DELETE /admin/v2/persistent/"+deadLetters+"/subscription/wayside.dlq", http.StatusPreconditionFailed)
 	}
 	secured.expect("other", "POST /admin/v2/schemas/"+deadLetters+`/schema {"type":"STRING","schema":""}`, http.StatusForbidden)
 	p, _ := secured.dial("other")

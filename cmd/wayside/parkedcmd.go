@@ -174,7 +174,7 @@ func (m *Main) parkedDropCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:     "drop ID... | --all",
 		Short:   "Give parked messages up for good",
-		Example: "  wayside uplink dlq drop 12:0\n  wayside uplink dlq drop --all --topic plant/line/wayside.parked",
+		Example: "  wayside uplink dlq drop 12:0\n  wayside uplink dlq drop --all --topic plant/line/wayside.dlq",
 	}
 	return m.parkedMany(c, func(ctx context.Context, client *adminclient.AdminClient, topic string, ids []string) (int, error) {
 		if err := client.PostUplink(ctx, "parked/drop", api.Request{Topic: topic, IDs: ids}, nil); err != nil {

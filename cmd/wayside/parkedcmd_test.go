@@ -23,15 +23,15 @@ func TestParked(t *testing.T) {
 	}
 	parked("list").want(t, exit.ExitDone, "nothing is parked\n", "")
 	park := func(text string, properties ...string) {
-		args := []string{"produce", "wayside.parked", "-m", text, "--url", b.url}
+		args := []string{"produce", "wayside.dlq", "-m", text, "--url", b.url}
 		for _, p := range properties {
 			args = append(args, "-p", p)
 		}
 		command(t, "", args...).want(t, exit.ExitDone, anything, anything)
 	}
-	park("too\nlarge", "wayside.parked.reason=larger than the cloud takes", "wayside.parked.topic=persistent://public/default/in-a",
-		"wayside.parked.target=persistent://public/default/in-a", "wayside.parked.index=7", "wayside.parked.route=a", "unit=C")
-	park("down", "wayside.parked.reason=no", "wayside.parked.topic=persistent://public/default/settings", "wayside.parked.target=persistent://public/default/local", "unit=C")
+	park("too\nlarge", "wayside.dlq.reason=larger than the cloud takes", "wayside.dlq.topic=persistent://public/default/in-a",
+		"wayside.dlq.target=persistent://public/default/in-a", "wayside.dlq.index=7", "wayside.dlq.route=a", "unit=C")
+	park("down", "wayside.dlq.reason=no", "wayside.dlq.topic=persistent://public/default/settings", "wayside.dlq.target=persistent://public/default/local", "unit=C")
 	park("odd")
 	o := parked("list", "-n", "2")
 	o.want(t, exit.ExitDone, "there are more: --from ", "")

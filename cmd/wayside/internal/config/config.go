@@ -149,7 +149,7 @@ func defaultDownlink() Downlink {
 func defaultRoute() Route {
 	return Route{
 		To: "{tenant}/{namespace}/{topic}", Forward: "stored", Compression: "none", Provenance: "id", Lanes: "fifo",
-		Park: "{tenant}/{namespace}/wayside.parked",
+		Park: "{tenant}/{namespace}/wayside.dlq",
 	}
 }
 

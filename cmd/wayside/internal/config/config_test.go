@@ -166,8 +166,8 @@ func TestConfigPrecedence(t *testing.T) {
 	want.Log.Level = "warn"
 	want.Uplink.URL, want.Uplink.Token = "pulsar://cloud:6650", "s3cret"
 	want.Uplink.Routes = []Route{
-		{From: "a", To: "x-{edge}", Forward: "stored", Compression: "none", Provenance: "id", Lanes: "fifo", Park: "{tenant}/{namespace}/wayside.parked"},
-		{From: "b", To: "y", Forward: "acknowledged", By: "archive", Compression: "zstd", Provenance: "id", Lanes: "fifo", Park: "{tenant}/{namespace}/wayside.parked"},
+		{From: "a", To: "x-{edge}", Forward: "stored", Compression: "none", Provenance: "id", Lanes: "fifo", Park: "{tenant}/{namespace}/wayside.dlq"},
+		{From: "b", To: "y", Forward: "acknowledged", By: "archive", Compression: "zstd", Provenance: "id", Lanes: "fifo", Park: "{tenant}/{namespace}/wayside.dlq"},
 	}
 	if !reflect.DeepEqual(s.Config, want) {
 		t.Errorf("got %+v\nwant %+v", s.Config, want)
