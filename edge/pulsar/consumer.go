@@ -45,7 +45,7 @@ func (c *consumer) WritableBytes() int { return c.s.out.room(c) }
 func (c *consumer) Deliver(d edge.Delivery) { c.s.out.deliver(c, d) }
 
 // Flush sees to it that what was delivered is written.
-func (c *consumer) Flush() { c.s.pen.dash() }
+func (c *consumer) Flush() { c.s.out.poke() }
 
 // ActiveChanged tells the client of a Failover subscription.
 func (c *consumer) ActiveChanged(active bool) {

@@ -32,8 +32,7 @@ func (s *session) handlePong(*pulsarpb.BaseCommand) error { return nil }
 // write is the goroutine that writes the outbox and keeps the connection alive.
 func (s *session) write() {
 	defer s.guard()
-	w := s.pen
-	defer w.quit()
+	w := newWriter(s)
 	var due atomic.Bool // one channel for all that wakes it: to wait on several costs half as much as a write
 	tick := time.AfterFunc(s.srv.opts.KeepAlive, func() { due.Store(true); s.out.poke() })
 	defer tick.Stop()

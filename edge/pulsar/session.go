@@ -38,7 +38,6 @@ type session struct {
 	src     source
 	slots   *slots
 	out     *outbox
-	pen     *writer
 	stage   atomic.Int32
 	known   func()        // leaves the lobby
 	held    atomic.Bool   // the reader waits for us, not for the client
@@ -84,7 +83,6 @@ func newSession(srv *Server, conn net.Conn) *session {
 	s.tls, _ = conn.(*tls.Conn)
 	s.ctx, s.cancel = context.WithCancelCause(srv.run)
 	s.out = newOutbox(srv, conn, s.slots)
-	s.pen = newWriter(s)
 	s.in = wire.NewReader(&s.src, preLogin)
 	s.in.SetBuffers(srv.readers)
 	return s
