@@ -1,16 +1,5 @@
 package pulsar
 
-// ACK, ACK_RESPONSE (protocol version 0 on; several ids since 12, answers since 17).
-//
-// Without ack_set an id stands for its whole entry, otherwise for the messages whose
-// bits are clear. With a request id it is answered when the acknowledgement is
-// durable; success is an answer without error and text. For an unknown consumer nothing
-// happens and nothing is answered. A validation_error says that the client could not
-// read the message and dropped it: it counts as acknowledged.
-//
-// Deviations: in a transaction that is not open, or in which the subscription takes no
-// part, it is NotAllowedError: the reference takes it, and keeps the message for ever.
-
 import (
 	"errors"
 	"slices"
@@ -20,6 +9,16 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
+// handleAck handles ACK (protocol version 0; multiple IDs since 12, ACK_RESPONSE since 17).
+//
+// An ID without ack_set acknowledges the whole entry; with it, the messages whose bits are clear.
+// If the command has a request ID, ACK_RESPONSE is sent once the acknowledgment is durable, and
+// success is a response without error and message. An ACK for an unknown consumer is ignored. A
+// validation_error means that the client discarded an unreadable message, which counts as
+// acknowledged.
+//
+// Deviations: an ACK in a transaction that is not open, or that does not include the subscription,
+// fails with NotAllowedError. Pulsar accepts it and never releases the message.
 func (s *session) handleAck(cmd []byte) error {
 	a := s.srv.acks.Get().(*acks)
 	defer s.srv.putAcks(a)
@@ -43,7 +42,7 @@ func (s *session) handleAck(cmd []byte) error {
 		}
 		return nil
 	}
-	if m.HasValidationError && m.ValidationError == pulsarpb.CommandAck_BatchDeSerializeError { // the Go client reports empty messages so
+	if m.HasValidationError && m.ValidationError == pulsarpb.CommandAck_BatchDeSerializeError { // the Go client reports empty messages this way
 		s.debug("consumer discarded a message that it could not read", c.operation(""), "err", m.ValidationError.String())
 	} else if m.HasValidationError {
 		s.srv.complaints.AboutObject(host(s.conn), "consumer discarded a message that it could not read", c.topic.String(),
@@ -62,8 +61,8 @@ func (s *session) handleAck(cmd []byte) error {
 	return nil
 }
 
-// acknowledged makes the answer to an ACK, nil if none is wanted. It runs on the
-// store's goroutine, or at once.
+// ackCallback returns the function that sends the ACK_RESPONSE, or nil if none was requested. The
+// function runs on the store's goroutine or on the caller's.
 func (s *session) acknowledged(c *consumer, m *wire.Ack) func(error) {
 	if !m.HasRequestID {
 		return nil
@@ -82,13 +81,13 @@ func (s *session) acknowledged(c *consumer, m *wire.Ack) func(error) {
 	}
 }
 
-// answerAck queues an ACK_RESPONSE, a failure if there is a text.
+// replyAck queues an ACK_RESPONSE. A non-empty text makes it a failure.
 func (s *session) answerAck(id, request uint64, code pulsarpb.ServerError, text string) {
 	var room [64]byte
 	s.out.frame(wire.AppendAckResponse(room[:0], id, request, code, text))
 }
 
-// words copies an ack_set, nil for none, since the core may keep it.
+// copyAckSet copies an ack_set, because the core may retain it. It returns nil for an empty set.
 func words(set []int64) []uint64 {
 	if len(set) == 0 {
 		return nil
@@ -100,13 +99,13 @@ func words(set []int64) []uint64 {
 	return w
 }
 
-// acks is room for one ACK, which sessions share: most of them are idle.
+// ackScratch is the space needed to decode one ACK. It is pooled because most sessions are idle.
 type acks struct {
 	cmd   wire.Ack
 	parts []edge.AckID
 }
 
-// putAcks keeps the room for the next, but for what a large command needed.
+// putAckScratch returns a to the pool, dropping slices that a large command has grown.
 func (s *Server) putAcks(a *acks) {
 	const kept = 256
 	a.cmd.Shrink()

@@ -89,9 +89,9 @@ func TestTrap38And39AClosedSocketFreesEverythingAtOnce(t *testing.T) {
 		c.hear("PRODUCER_SUCCESS *")
 		c.consuming("cut", "ex", exclusive, 2)
 		if round%2 == 0 {
-			c.Close() //nolint:errcheck // it is meant to end
+			c.Close()
 		} else {
-			c.Reset() //nolint:errcheck // as above
+			c.Reset()
 		}
 	}
 }
@@ -173,11 +173,11 @@ func inBubble(t *testing.T, test func(t *testing.T, r *rig, dial func() *client)
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)
 		p := newPipe()
-		go r.server.Serve(p) //nolint:errcheck // it ends with the server
+		go r.server.Serve(p)
 		test(t, r, func() *client {
 			a, b := net.Pipe()
 			p.conns <- b
-			t.Cleanup(func() { a.Close() }) //nolint:errcheck // as above
+			t.Cleanup(func() { a.Close() })
 			return &client{wiretest.NewPeer(a, time.Hour), t}
 		})
 	})
@@ -312,7 +312,7 @@ func TestPausesWithinAFrame(t *testing.T) {
 			if got := <-answer; (got == pulsarpb.BaseCommand_SEND_RECEIPT) != test.lives {
 				t.Errorf("%s: answered by %s", test.name, got)
 			}
-			c.Close() //nolint:errcheck // closed by the other side, often
+			c.Close()
 			synctest.Wait()
 			if used, _ := r.broker.Memory().Usage(memory.PoolPublish); used != 0 {
 				t.Errorf("%s: %d bytes are held", test.name, used)

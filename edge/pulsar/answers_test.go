@@ -40,7 +40,7 @@ func hoarding(t *testing.T, r *rig, dial func() *client, m proto.Message) (waiti
 		waiting += s.slots.weight.Load()
 	}
 	for _, c := range hoarders {
-		c.Close() //nolint:errcheck // it has done its work
+		c.Close()
 	}
 	return waiting
 }

@@ -7,37 +7,37 @@ import (
 )
 
 const (
-	// batchFrames and batchBytes are how much one write may carry.
+	// batchFrames and batchBytes limit the size of one write.
 	batchFrames = 128
 	batchBytes  = 256 << 10
-	// copied is the longest entry that is copied behind its head. Longer ones are
-	// written from where they are.
+	// maxCopiedEntry is the largest entry that is copied into the write buffer. Larger entries are
+	// written in place.
 	copied = 1 << 10
-	// headBytes is room for the head of a MESSAGE, ack_set apart.
+	// messageHeaderBytes is the maximum size of a MESSAGE frame without its entry and ack_set.
 	headBytes = 128
 )
 
-// longest is the longest entry, in bytes, that can be delivered.
+// maxEntrySize returns the size in bytes of the largest entry that can be delivered.
 func (s *Server) longest() int { return wire.MaxFrame(s.opts.MaxMessageSize) - headBytes }
 
-// maxWord is what a word of an ack_set takes on the wire at most.
+// maxAckSetWordBytes is the maximum encoded size of one ack_set word.
 const maxWord = 11
 
-// batch is what one write carries: answers first, then entries with their heads.
+// writeBatch is the content of one vectored write: control frames, then MESSAGE frames.
 type batch struct {
 	answers gathered
-	lent    []byte   // buf is the pool's
-	buf     []byte   // heads and short entries
-	cutAt   int      // what of buf is in vec
-	vec     [][]byte // what is still to be written
+	lent    []byte   // the pool's buffer behind buf, or nil
+	buf     []byte   // frame headers and small entries
+	cutAt   int      // length of the prefix of buf that is already in vec
+	vec     [][]byte // data not yet written
 	items   []item
-	starts  []int // where the frame of each item begins
-	size    int   // bytes in all
+	starts  []int // offset of each item's frame
+	size    int   // total bytes
 	written int
 	words   []int64
 	msg     wire.MessageHead
-	parts   int                       // of whole that are used
-	whole   [2*batchFrames + 2][]byte // backs vec
+	parts   int                       // number of used elements of vecArray
+	whole   [2*batchFrames + 2][]byte // backing array of vec
 }
 
 func (b *batch) makeRoom(pool *buffers) {
@@ -52,7 +52,7 @@ func (b *batch) full() bool {
 	return len(b.items) == batchFrames || b.size >= batchBytes || b.buf != nil && cap(b.buf)-len(b.buf) < headBytes
 }
 
-// add appends the frame of one entry.
+// add appends the MESSAGE frame for one delivery.
 func (b *batch) add(it item) {
 	data := it.d.Entry.Data
 	b.starts = append(b.starts, b.size)
@@ -68,7 +68,7 @@ func (b *batch) add(it item) {
 	b.vec = append(b.vec, data)
 }
 
-// cut moves what is in buf and not yet in vec there.
+// flushBuf appends the new part of buf to vec.
 func (b *batch) cut() {
 	if len(b.buf) > b.cutAt {
 		b.vec = append(b.vec, b.buf[b.cutAt:])
@@ -79,7 +79,7 @@ func (b *batch) cut() {
 func (b *batch) head(it *item) *wire.MessageHead {
 	d := &it.d
 	b.words = b.words[:0]
-	if len(d.Entry.Data)+maxWord*len(d.AckSet) <= it.to.s.srv.longest() { // otherwise the batch comes whole
+	if len(d.Entry.Data)+maxWord*len(d.AckSet) <= it.to.s.srv.longest() { // otherwise the whole batch is delivered
 		for _, w := range d.AckSet {
 			b.words = append(b.words, int64(w))
 		}
@@ -95,7 +95,7 @@ func (b *batch) head(it *item) *wire.MessageHead {
 	return &b.msg
 }
 
-// retire lets go of the items that are written.
+// releaseWritten releases the deliveries whose frames are completely written.
 func (b *batch) retire(o *outbox) {
 	done := 0
 	for done < len(b.items) && b.end(done) <= b.written {
@@ -111,7 +111,7 @@ func (b *batch) retire(o *outbox) {
 	b.starts = slices.Delete(b.starts, 0, done)
 }
 
-// end is where the frame of item i ends.
+// end returns the end offset of item i's frame.
 func (b *batch) end(i int) int {
 	if i+1 < len(b.starts) {
 		return b.starts[i+1]
@@ -119,15 +119,15 @@ func (b *batch) end(i int) int {
 	return b.size
 }
 
-// shorten takes out of the batch the items whose frames were not begun. What is left
-// to be written no longer needs the batch's buffer.
+// truncate removes and returns the deliveries whose frames have not been started. Afterwards the
+// unwritten data no longer refers to the batch's buffer.
 func (b *batch) shorten() []item {
 	keep := len(b.items)
 	for keep > 0 && b.starts[keep-1] >= b.written {
 		keep--
 	}
 	if keep == 0 && len(b.items) > 0 && b.starts[0] == b.written {
-		keep = 1 // something has to be in hand, to see whether the client takes it
+		keep = 1 // keep one frame to detect when the client reads again
 	}
 	end := b.size
 	if keep < len(b.items) {
@@ -143,7 +143,7 @@ func (b *batch) shorten() []item {
 		if left -= len(v); len(v) == 0 {
 			continue
 		}
-		if len(v) <= bufferSize { // of the lent buffer, or short enough
+		if len(v) <= bufferSize { // may be part of the pooled buffer
 			v = slices.Clone(v)
 		}
 		rest = append(rest, v)

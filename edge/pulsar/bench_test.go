@@ -35,11 +35,11 @@ func benchRig(b *testing.B) *rig {
 		b.Fatal(err)
 	}
 	r.addr = l.Addr().String()
-	go r.server.Serve(l) //nolint:errcheck // it ends with the server
+	go r.server.Serve(l)
 	b.Cleanup(func() {
-		r.server.Close(b.Context()) //nolint:errcheck // the process ends
-		r.broker.Close(b.Context()) //nolint:errcheck // as above
-		r.store.Close()             //nolint:errcheck // as above
+		r.server.Close(b.Context())
+		r.broker.Close(b.Context())
+		r.store.Close()
 	})
 	return r
 }
@@ -60,7 +60,7 @@ func (r *rig) wired(b *testing.B, topic string) (net.Conn, *bufio.Reader) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	b.Cleanup(func() { c.Close() }) //nolint:errcheck // the process ends
+	b.Cleanup(func() { c.Close() })
 	hello := append(frameOf(b, connectCmd(proto.Int32(21)), nil), frameOf(b, producerCmd(topic, 1, 1), nil)...)
 	if _, err := c.Write(hello); err != nil {
 		b.Fatal(err)
@@ -130,7 +130,7 @@ func BenchmarkDeliver(b *testing.B) {
 	frame := frameOf(b, &pulsarpb.CommandSend{ProducerId: num(1), SequenceId: num(1)}, entry)
 	go func() {
 		for range stored {
-			c.Write(frame) //nolint:errcheck // the reader sees it
+			c.Write(frame)
 		}
 	}()
 	for range stored {
@@ -198,7 +198,7 @@ func (r *rig) wiredBare(b *testing.B) (net.Conn, *bufio.Reader) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	b.Cleanup(func() { c.Close() }) //nolint:errcheck // the process ends
+	b.Cleanup(func() { c.Close() })
 	if _, err := c.Write(frameOf(b, connectCmd(proto.Int32(21)), nil)); err != nil {
 		b.Fatal(err)
 	}

@@ -2,12 +2,11 @@ package pulsar
 
 import "sync"
 
-// bufferSize is what the writer of one connection fills before it writes.
+// bufferSize is the size of a pooled read or write buffer.
 const bufferSize = 64 << 10
 
-// buffers lends write buffers to the connections that are writing at the moment, and
-// never has more than its count of them. One who finds none left makes do with a
-// small one of its own.
+// bufferPool shares a fixed number of write buffers among the connections that are currently
+// writing. Buffers are allocated on first use.
 type buffers struct {
 	mu     sync.Mutex
 	free   [][]byte
@@ -16,7 +15,8 @@ type buffers struct {
 
 func newBuffers(count int) *buffers { return &buffers{unmade: count} }
 
-// get returns an empty buffer of bufferSize, or nil when all are lent out.
+// get returns an empty buffer with capacity bufferSize, or nil if all are in use. The caller then
+// falls back to a small private buffer.
 func (b *buffers) get() []byte {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -32,7 +32,7 @@ func (b *buffers) get() []byte {
 	return make([]byte, 0, bufferSize)
 }
 
-// put takes a buffer back that get returned. Nobody uses it any more.
+// put returns a buffer obtained from get.
 func (b *buffers) put(buf []byte) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -2,25 +2,27 @@ package pulsar
 
 import "wayside/wire/pulsarpb"
 
-// command is what becomes of the commands of one type.
+// commandSpec describes how commands of one type are handled. Handlers run on the reader goroutine,
+// and an error from one closes the connection.
 type command struct {
-	// handle works on the reader's goroutine. An error ends the session.
+	// handle receives the decoded command.
 	handle func(s *session, c *pulsarpb.BaseCommand) error
-	// scan does so for the commands that come by the thousand. cmd is valid until it returns.
+	// scan is used instead of handle for high-volume commands, which are parsed without allocating.
+	// cmd is valid until scan returns.
 	scan     func(s *session, cmd []byte) error
-	payload  bool   // an entry follows: handled by handleSend
-	answered bool   // it holds a slot, which the handler gives back with the answer
-	early    bool   // allowed before the login
-	refusal  string // not handled: why the connection is closed
+	payload  bool   // followed by an entry; handled by handleSend
+	answered bool   // takes a reply slot, which the response releases
+	early    bool   // allowed before authentication
+	refusal  string // if not empty, why this command closes the connection
 }
 
-// Why connections are closed.
+// Reasons for rejecting a command type.
 const (
-	fromBroker  = "comes only from brokers"
+	fromBroker  = "is sent only by brokers"
 	unknownToUs = "is not a known command"
 )
 
-// commandFor is the table of all commands; doc.go says it in words.
+// commandFor returns how to handle commands of type t. It must match the table in doc.go.
 func commandFor(t pulsarpb.BaseCommand_Type) command {
 	switch t {
 	case pulsarpb.BaseCommand_CONNECT:
@@ -76,7 +78,6 @@ func commandFor(t pulsarpb.BaseCommand_Type) command {
 	return transaction(t)
 }
 
-// transaction is the part of transactions.
 func transaction(t pulsarpb.BaseCommand_Type) command {
 	switch t {
 	case pulsarpb.BaseCommand_TC_CLIENT_CONNECT_REQUEST:
@@ -93,7 +94,6 @@ func transaction(t pulsarpb.BaseCommand_Type) command {
 	return refused(t)
 }
 
-// refused has what no client gets done: with an answer, or by closing the connection.
 func refused(t pulsarpb.BaseCommand_Type) command {
 	switch t {
 	case pulsarpb.BaseCommand_END_TXN_ON_PARTITION, pulsarpb.BaseCommand_END_TXN_ON_SUBSCRIPTION:

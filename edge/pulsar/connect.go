@@ -1,17 +1,5 @@
 package pulsar
 
-// CONNECT (protocol version 0 on).
-//
-// The first command of a connection, answered by CONNECTED, or by ERROR with request
-// id 2^64-1 and the end of the connection. The version spoken is the lower of the two
-// sides'. proxy_to_broker_url is what clients send that were told to stay on the
-// address that they dialled; this broker plays both parts and ignores it. A second
-// CONNECT closes the connection.
-//
-// Deviations: of the feature flags, the one of replication is not told. What a client
-// sends while it is being authenticated is not read until that is decided, where the
-// reference closes the connection. There are no proxies that may speak for others.
-
 import (
 	"math"
 	"strings"
@@ -23,12 +11,22 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// noRequest is the request id of what is not the answer to a request.
+// noRequest is the request ID of commands that do not respond to a request.
 const noRequest = uint64(math.MaxUint64)
 
+// handleConnect handles CONNECT (protocol version 0), the first command of a connection.
+//
+// The response is CONNECTED with the lower of both protocol versions, or ERROR with request ID
+// 2^64-1, after which the connection is closed. A second CONNECT also closes it. Clients send
+// proxy_to_broker_url after a lookup with proxy_through_service_url; it is ignored because this
+// broker is both proxy and target.
+//
+// Deviations: the replication feature flag is not set. Commands sent during authentication are read
+// after it completes, whereas Pulsar closes the connection. Proxy roles (original_principal) are
+// not supported.
 func (s *session) handleConnect(c *pulsarpb.BaseCommand) error {
 	if s.stage.Load() != stageStart {
-		return breach("a second CONNECT")
+		return breach("duplicate CONNECT")
 	}
 	m := c.GetConnect()
 	s.client = m.GetClientVersion()
@@ -57,12 +55,12 @@ func (s *session) handleConnect(c *pulsarpb.BaseCommand) error {
 	return nil
 }
 
-// refuse tells that the client is not let in, in place of the answer that it expects.
+// rejectConnect sends ERROR instead of CONNECTED.
 func (s *session) refuse(code pulsarpb.ServerError, text string) {
 	s.out.reply(&pulsarpb.CommandError{RequestId: proto.Uint64(noRequest), Error: code.Enum(), Message: proto.String(text)})
 }
 
-// admit ends the handshake.
+// completeHandshake sends CONNECTED.
 func (s *session) admit() {
 	s.known()
 	s.debug("client connected", operation{})
@@ -77,5 +75,5 @@ func (s *session) admit() {
 			SupportsGetPartitionedMetadataWithoutAutoCreation: proto.Bool(true),
 		},
 	})
-	s.stage.Store(stageServing) // from now on there may be PINGs
+	s.stage.Store(stageServing) // enables keepalive PINGs
 }

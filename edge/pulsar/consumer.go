@@ -11,25 +11,33 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// consumer is a table entry, and the receiver of a core's consumer.
+// consumer is a client's consumer on one connection. It receives deliveries and events from the
+// core and forwards them to the client.
+//
+// Events become ACTIVE_CONSUMER_CHANGE (protocol version 12), REACHED_END_OF_TOPIC (9) and
+// CLOSE_CONSUMER (5). They never precede the SUCCESS of the SUBSCRIBE, and only the latest active
+// state is sent.
+//
+// Deviations: REACHED_END_OF_TOPIC is sent only to Java clients, because the Go and C++ clients
+// close the connection when they receive it.
 type consumer struct {
 	place
 	s         *session
-	core      *broker.Consumer // set before it is ready
-	partition int32            // of its topic, -1 for none
+	core      *broker.Consumer // set before the state becomes stateReady
+	partition int32            // -1 if the topic is not a partition
 	topic     edge.TopicName
-	name      string        // of its subscription
-	line      chan struct{} // of the reader: closed when its last request has ended; nil without one
+	name      string        // subscription name
+	line      chan struct{} // closed when the latest queued request ends, or nil; reader goroutine only
 
-	// guarded by the outbox's lock
-	dead    bool // nothing is delivered any more
-	starved bool // was told that there is no room
+	// Guarded by outbox.mu.
+	dead    bool // deliveries are dropped
+	starved bool // is in outbox.blocked
 	active  change
-	ended   bool // the end of the topic is to be told
-	closed  bool // that it was closed is to be told
+	ended   bool // REACHED_END_OF_TOPIC is pending
+	closed  bool // CLOSE_CONSUMER is pending
 }
 
-// change is an active state that its client does not know.
+// activeChange is a change of the Failover active state that has not been sent yet.
 type change int8
 
 const (
@@ -38,16 +46,16 @@ const (
 	becameInactive
 )
 
-// WritableBytes says how much may be delivered.
+// WritableBytes returns how many bytes of entries the connection can accept.
 func (c *consumer) WritableBytes() int { return c.s.out.room(c) }
 
-// Deliver queues an entry, which is not written before Flush.
+// Deliver queues an entry. Call Flush to have it written.
 func (c *consumer) Deliver(d edge.Delivery) { c.s.out.deliver(c, d) }
 
-// Flush sees to it that what was delivered is written.
+// Flush wakes the writer goroutine.
 func (c *consumer) Flush() { c.s.out.poke() }
 
-// ActiveChanged tells the client of a Failover subscription.
+// ActiveChanged notifies the client of a Failover consumer's new state.
 func (c *consumer) ActiveChanged(active bool) {
 	c.change(func() {
 		c.active = becameInactive
@@ -57,12 +65,12 @@ func (c *consumer) ActiveChanged(active bool) {
 	})
 }
 
-// EndReached tells the client that nothing will ever come any more.
+// EndReached notifies the client that it has reached the end of a terminated topic.
 func (c *consumer) EndReached() {
 	c.change(func() { c.ended = true })
 }
 
-// Closed tells the client that the broker has closed the consumer.
+// Closed notifies the client that the broker has closed the consumer.
 func (c *consumer) Closed(error) {
 	c.change(func() {
 		c.closed, c.dead = true, true
@@ -81,11 +89,10 @@ func (c *consumer) change(set func()) {
 	o.poke()
 }
 
-// pending reports whether there is something to tell. The outbox is locked.
 func (c *consumer) pending() bool { return c.closed || c.ended || c.active != unchanged }
 
-// endLocked marks the consumer as gone by the broker's will. One that its client is
-// closing needs no word of it.
+// closeByBrokerLocked marks the consumer as closed by the broker. If the client has closed it
+// already, no CLOSE_CONSUMER is sent.
 func (c *consumer) endLocked() {
 	c.goneAt = time.Now()
 	if !c.move(ready, gone) {
@@ -93,7 +100,8 @@ func (c *consumer) endLocked() {
 	}
 }
 
-// completeLocked makes the consumer known to be ready, unless it was cancelled.
+// completeLocked marks the consumer ready and returns the response to its SUBSCRIBE, or nil if that
+// was canceled.
 func (c *consumer) completeLocked(request uint64) proto.Message {
 	if !c.move(creating, ready) {
 		return nil
@@ -107,7 +115,6 @@ func (c *consumer) completeLocked(request uint64) proto.Message {
 	return &pulsarpb.CommandSuccess{RequestId: &request}
 }
 
-// frames says what the client has to be told. The outbox is locked.
 func (c *consumer) frames() (dst []byte) {
 	c.listed = false
 	if c.active != unchanged && !c.closed {
@@ -125,7 +132,7 @@ func (c *consumer) frames() (dst []byte) {
 	return dst
 }
 
-// stop lets nothing more of what is queued go out.
+// stop discards the consumer's queued deliveries and notifications.
 func (c *consumer) stop() {
 	o := c.s.out
 	o.mu.Lock()
@@ -134,8 +141,8 @@ func (c *consumer) stop() {
 	o.mu.Unlock()
 }
 
-// leave takes the consumer out of the core, for its client or as its connection ends.
-// It returns false if it had left.
+// close removes the consumer from the core, at the client's request or when the connection ends. It
+// returns false if the consumer was already closed.
 func (c *consumer) leave() bool {
 	if c.forget(creating) {
 		c.cancel()
@@ -149,20 +156,20 @@ func (c *consumer) leave() bool {
 	return true
 }
 
-// queue works on a request of the consumer, on a goroutine, behind its earlier ones.
+// enqueue runs work on a new goroutine after the consumer's earlier requests have ended.
 func (c *consumer) queue(work func(ctx context.Context)) error {
 	before, done := c.line, make(chan struct{})
 	c.line = done
 	return c.s.request(func(ctx context.Context) {
 		defer close(done)
 		if before != nil {
-			<-before // its context ends with this one's
+			<-before // shares ctx, so this cannot block after cancellation
 		}
 		work(ctx)
 	})
 }
 
-// consumer returns a consumer that is ready, for the commands that ignore all others.
+// find returns the consumer with the given ID and whether it is ready.
 func (s *session) consumer(id uint64) (*consumer, bool) {
 	c, ok := s.consumers.find(id)
 	if !ok || c.state.Load() == creating {

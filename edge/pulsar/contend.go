@@ -7,13 +7,13 @@ import (
 	"wayside/edge"
 )
 
-// maxTries bounds how often a topic that is unloaded again and again, or a seat that
-// passes from one dead client to the next, is asked for.
+// maxTries limits the attempts of acquireWithLivenessCheck, in case a topic is unloaded repeatedly
+// or one dead holder follows another.
 const maxTries = 16
 
-// contend tries to get a name or a seat. If it is taken, the holder is asked for a
-// sign of life; when it shows none it is removed, and the next try may win. A topic
-// that was unloaded meanwhile is asked for again.
+// acquireWithLivenessCheck calls try to acquire a producer name or exclusive access. If another
+// client holds it, that client is pinged; if it does not respond, it is disconnected and try is
+// called again. It also retries if the topic was unloaded meanwhile.
 func (s *session) contend(ctx context.Context, try func() error) (err error) {
 	for range maxTries {
 		if ctx.Err() != nil {

@@ -2,23 +2,23 @@ package pulsar
 
 import "wayside/edge/memory"
 
-// inlineBytes is what a connection has of its own for answers and pushed frames: a few
-// receipts. More are gathered in a buffer that is lent.
+// inlineBytes is the size of a connection's private control buffers, enough for a few receipts.
+// Beyond that, a pooled buffer is used.
 const inlineBytes = 256
 
-// control gathers frames without payload until they are written. One half can be
-// written while the other fills.
+// controlFrames buffers frames without payload (responses and notifications) until they are
+// written. It is double-buffered, so one half can be written while the other fills.
 type control struct {
 	pool   *buffers
 	buf    []byte
-	lent   bool // buf is the pool's
-	half   int  // which of own is filling
+	lent   bool // buf belongs to pool
+	half   int  // index of the inline buffer being filled
 	own    [2][inlineBytes]byte
-	frames int          // answers among them, each of which holds a slot
-	grant  memory.Lease // memory of the large ones among them
+	frames int          // number of responses; each holds a reply slot
+	grant  memory.Lease // memory reserved for large frames
 }
 
-// grow makes room for n bytes behind buf.
+// grow ensures that buf has capacity for n more bytes.
 func (c *control) grow(n int) {
 	if c.buf == nil {
 		c.buf = c.own[c.half][:0]
@@ -42,21 +42,21 @@ func (c *control) grow(n int) {
 	c.buf, c.lent = larger, lent
 }
 
-// add appends a frame.
 func (c *control) add(frame []byte) {
 	c.grow(len(frame))
 	c.buf = append(c.buf, frame...)
 }
 
-// gathered is what take returned.
+// controlBatch is the content taken from a controlFrames for one write.
 type gathered struct {
 	buf    []byte
 	lent   bool
 	frames int
-	grant  memory.Lease // whoever ends them releases it
+	grant  memory.Lease // released by the owner of the batch
 }
 
-// take empties c. What it returns goes back by release before the next take.
+// take removes and returns the buffered frames. The result must be passed to release before the
+// next take.
 func (c *control) take() gathered {
 	g := gathered{c.buf, c.lent, c.frames, c.grant}
 	c.buf, c.lent, c.frames, c.grant = nil, false, 0, memory.Lease{}
@@ -64,7 +64,7 @@ func (c *control) take() gathered {
 	return g
 }
 
-// release gives the bytes of g back, which nobody uses any more.
+// release returns the buffer of g to the pool.
 func (c *control) release(g gathered) {
 	if g.lent {
 		c.pool.put(g.buf)

@@ -7,8 +7,8 @@ import (
 	"wayside/edge/memory"
 )
 
-// entries has buffers for the entries of SENDs. One whose entry nobody has kept is used
-// for the next of about its size; the others, and those that are idle, go with the garbage.
+// entryPool recycles the buffers that SEND payloads are read into, by size class. A buffer is
+// returned only if the core did not retain the entry.
 type entries [classes]sync.Pool // of *entryBuffer
 
 type entryBuffer struct {
@@ -16,14 +16,14 @@ type entryBuffer struct {
 	data  []byte
 }
 
-// Buffers come in four sizes for each power of two, so that a fifth is wasted at most.
+// There are four size classes per power of two, which wastes at most 20%.
 const (
-	leastClass = 8  // power of two up to which all have the same size, bytes
-	mostClass  = 17 // from which each has its own
+	leastClass = 8  // log2 of the smallest buffer
+	mostClass  = 17 // log2 of the largest pooled buffer
 	classes    = 1 + 4*(mostClass-leastClass)
 )
 
-// get returns a buffer whose data has that many bytes, of whatever content.
+// get returns a buffer whose data has length size and undefined content.
 func (e *entries) get(size int) *entryBuffer {
 	class, room := classOf(size)
 	if class == classes {
@@ -38,14 +38,14 @@ func (e *entries) get(size int) *entryBuffer {
 	return b
 }
 
-// put takes a buffer back. Nobody reads it any more.
+// put returns a buffer that is no longer referenced.
 func (e *entries) put(b *entryBuffer) {
 	if b.class < classes {
 		e[b.class].Put(b)
 	}
 }
 
-// classOf is the class of a size and the bytes that its buffers have.
+// classOf returns the size class for size and the capacity of its buffers.
 func classOf(size int) (class, room int) {
 	power := bits.Len(uint(max(size-1, 0))) - 1 // size is in (1<<power, 2<<power]
 	if power < leastClass {

@@ -11,24 +11,22 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// fault is what clients are told of one error of the core.
+// errorMapping maps one error of the core to a protocol error code and message.
 type fault struct {
 	err  error
 	code pulsarpb.ServerError
 	text string
-	// details adds what the error says behind the sentinel's own words, which the core
-	// writes for clients. Where it is not set the text is all: what went wrong inside
-	// is for the log.
+	// details selects the text that follows the sentinel in the error's message, which the core
+	// writes for clients. Otherwise only text is sent, and internal details go to the log.
 	details bool
 }
 
-// faults is the one table from the core's errors to protocol codes (protocol 2.4). The
-// first that matches counts.
+// errorMappings returns the mappings for all errors of the core. The first match applies.
 func faults() []fault {
-	const storage = "The broker cannot store anything now"
+	const storage = "The broker cannot write to its storage"
 	return []fault{
 		{edge.ErrInvalidTopicName, pulsarpb.ServerError_InvalidTopicName, "Invalid topic name", true},
-		{edge.ErrBadRequest, pulsarpb.ServerError_MetadataError, "The request makes no sense", true},
+		{edge.ErrBadRequest, pulsarpb.ServerError_MetadataError, "Invalid request", true},
 		{edge.ErrNotAllowed, pulsarpb.ServerError_NotAllowedError, "Not allowed", true},
 		{edge.ErrNamespaceNotFound, pulsarpb.ServerError_TopicNotFound, "Namespace not found", false},
 		{edge.ErrTenantNotFound, pulsarpb.ServerError_TopicNotFound, "Namespace not found", false},
@@ -38,10 +36,10 @@ func faults() []fault {
 		{edge.ErrSchemaNotFound, pulsarpb.ServerError_TopicNotFound, "Topic not found or no-schema", true},
 		{edge.ErrMessageNotFound, pulsarpb.ServerError_MetadataError, "Message not found", false},
 		{edge.ErrNothingToExpire, pulsarpb.ServerError_MetadataError, "Nothing to expire", false},
-		{edge.ErrExists, pulsarpb.ServerError_NotAllowedError, "It exists already", true},
-		{edge.ErrNotEmpty, pulsarpb.ServerError_NotAllowedError, "It is not empty", true},
-		{edge.ErrTopicInUse, pulsarpb.ServerError_ConsumerBusy, "Others are connected", true},
-		{edge.ErrUnforwardedBacklog, pulsarpb.ServerError_NotAllowedError, "Messages wait there", true},
+		{edge.ErrExists, pulsarpb.ServerError_NotAllowedError, "Already exists", true},
+		{edge.ErrNotEmpty, pulsarpb.ServerError_NotAllowedError, "Not empty", true},
+		{edge.ErrTopicInUse, pulsarpb.ServerError_ConsumerBusy, "Topic has connected clients", true},
+		{edge.ErrUnforwardedBacklog, pulsarpb.ServerError_NotAllowedError, "Topic has a backlog that was not forwarded yet", true},
 		{edge.ErrConsumerBusy, pulsarpb.ServerError_ConsumerBusy, "Consumer is already connected", true},
 		{edge.ErrProducerBusy, pulsarpb.ServerError_ProducerBusy, "Producer is already connected", true},
 		{edge.ErrTypeMismatch, pulsarpb.ServerError_ConsumerBusy, "Subscription is of different type", true},
@@ -50,45 +48,45 @@ func faults() []fault {
 		{edge.ErrTerminated, pulsarpb.ServerError_TopicTerminatedError, "Topic was already terminated", false},
 		{edge.ErrQuotaHold, pulsarpb.ServerError_ProducerBlockedQuotaExceededError, "Cannot create producer on topic with backlog quota exceeded", false},
 		{edge.ErrQuotaFail, pulsarpb.ServerError_ProducerBlockedQuotaExceededException, "Cannot create producer on topic with backlog quota exceeded", false},
-		{edge.ErrLimit, pulsarpb.ServerError_NotAllowedError, "A limit is reached", true},
+		{edge.ErrLimit, pulsarpb.ServerError_NotAllowedError, "Limit reached", true},
 		{edge.ErrInvalidSchema, pulsarpb.ServerError_IncompatibleSchema, "Invalid schema", true},
 		{edge.ErrIncompatibleSchema, pulsarpb.ServerError_IncompatibleSchema, "Incompatible schema", true},
 		{edge.ErrUnauthorized, pulsarpb.ServerError_AuthorizationError, "Client is not authorized", true},
 		{edge.ErrUnloaded, pulsarpb.ServerError_ServiceNotReady, "Topic is temporarily unavailable", false},
 		{edge.ErrClosing, pulsarpb.ServerError_ServiceNotReady, "The broker is stopping", false},
-		{edge.ErrClosed, pulsarpb.ServerError_ServiceNotReady, "It was closed meanwhile", false},
+		{edge.ErrClosed, pulsarpb.ServerError_ServiceNotReady, "Already closed", false},
 		{edge.ErrTxnNotFound, pulsarpb.ServerError_TransactionNotFound, "The transaction was not found", true},
 		{edge.ErrTxnCoordinator, pulsarpb.ServerError_TransactionCoordinatorNotFound, "The transaction coordinator was not found", true},
-		{edge.ErrTxnStatus, pulsarpb.ServerError_InvalidTxnStatus, "The transaction has another status", true},
-		{edge.ErrTxnConflict, pulsarpb.ServerError_TransactionConflict, "It is acknowledged already, or in a transaction", true},
+		{edge.ErrTxnStatus, pulsarpb.ServerError_InvalidTxnStatus, "Invalid transaction status", true},
+		{edge.ErrTxnConflict, pulsarpb.ServerError_TransactionConflict, "Message is already acknowledged, or is pending in another transaction", true},
 		{edge.ErrStoreFull, pulsarpb.ServerError_PersistenceError, storage, false},
 		{edge.ErrLogFailed, pulsarpb.ServerError_PersistenceError, storage, false},
 		{edge.ErrStorage, pulsarpb.ServerError_PersistenceError, storage, false},
-		{edge.ErrCorrupt, pulsarpb.ServerError_PersistenceError, "Stored data is damaged", false},
-		{edge.ErrDuplicate, pulsarpb.ServerError_PersistenceError, "It is not known yet whether the message is a duplicate", false},
+		{edge.ErrCorrupt, pulsarpb.ServerError_PersistenceError, "Stored data is corrupt", false},
+		{edge.ErrDuplicate, pulsarpb.ServerError_PersistenceError, "Cannot determine yet whether the message is a duplicate", false},
 		{edge.ErrChecksum, pulsarpb.ServerError_ChecksumError, "Checksum failed on the broker", false},
-		{edge.ErrBadMessage, pulsarpb.ServerError_MetadataError, "The message's metadata cannot be used", true},
-		{context.Canceled, pulsarpb.ServerError_ServiceNotReady, "The request was given up", false},
-		{context.DeadlineExceeded, pulsarpb.ServerError_ServiceNotReady, "The request took too long", false},
+		{edge.ErrBadMessage, pulsarpb.ServerError_MetadataError, "Invalid message metadata", true},
+		{context.Canceled, pulsarpb.ServerError_ServiceNotReady, "The request was canceled", false},
+		{context.DeadlineExceeded, pulsarpb.ServerError_ServiceNotReady, "The request timed out", false},
 	}
 }
 
-// explain gives code and sentence for a client. known is false for an error that no
-// client should meet; it belongs into the log.
+// mapError returns the code and message to send to a client for err. known is false if err has no
+// mapping.
 func explain(err error) (code pulsarpb.ServerError, text string, known bool) {
 	for _, f := range faults() {
 		if errors.Is(err, f.err) {
 			return f.code, f.sentence(err), true
 		}
 	}
-	return pulsarpb.ServerError_UnknownError, "The broker failed", false
+	return pulsarpb.ServerError_UnknownError, "Internal broker error", false
 }
 
-// sentence is the plain text of a fault.
+// message returns the client's message for err.
 func (f *fault) sentence(err error) string {
 	var errno syscall.Errno
 	if f.code == pulsarpb.ServerError_PersistenceError && errors.As(err, &errno) {
-		return f.text + ": " + errno.Error() // the cause, without paths
+		return f.text + ": " + errno.Error() // the cause, without file paths
 	}
 	if !f.details {
 		return f.text
@@ -109,11 +107,11 @@ func (f *fault) sentence(err error) string {
 	return detail
 }
 
-// maxDetail is how much of a long text clients are told, in bytes: it may hold names of
-// their own, and a thousand of them may wait to be written.
+// maxDetail limits the bytes of an error message. Messages can contain names chosen by the client,
+// and up to Options.Replies of them can be queued.
 const maxDetail = 512
 
-// shortened cuts a text that is too long, between characters.
+// truncate shortens text to maxDetail bytes at a character boundary.
 func shortened(text string) string {
 	if len(text) <= maxDetail {
 		return text
@@ -125,8 +123,8 @@ func shortened(text string) string {
 	return text[:n] + "…"
 }
 
-// misleading reports whether a text holds the name of another error. The Go client
-// searches whole texts for these names (protocol 4, number 60).
+// misleading reports whether text contains the name of a different error code. The Go client
+// classifies errors by searching the whole message for these names.
 func misleading(code pulsarpb.ServerError, text string) bool {
 	for _, other := range []pulsarpb.ServerError{
 		pulsarpb.ServerError_TopicNotFound, pulsarpb.ServerError_TopicTerminatedError,
@@ -139,7 +137,7 @@ func misleading(code pulsarpb.ServerError, text string) bool {
 	return false
 }
 
-// breach is why a connection is closed: its client did what no client may do.
+// protocolError is a protocol violation by the client. It closes the connection.
 type breach string
 
 func (b breach) Error() string { return string(b) }

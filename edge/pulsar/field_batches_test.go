@@ -70,7 +70,7 @@ func TestFieldBI03ACumulativeAckWithinABatchLeavesItsRest(t *testing.T) {
 	r, c, l := batchRig(t)
 	again := func(consumer uint64, want ...string) {
 		t.Helper()
-		c.Reset() //nolint:errcheck // the client's connection breaks
+		c.Reset()
 		c = r.connect().consuming("bi", "s", exclusive, consumer)
 		c.say(flowCmd(consumer, 100))
 		for _, w := range want {
@@ -124,13 +124,13 @@ func TestFieldBI09WhatALostAckLeavesComesAgain(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { proxy.Close() }) //nolint:errcheck // nothing is left to lose
+	t.Cleanup(func() { proxy.Close() })
 	through := func() *client {
 		p, err := wiretest.Dial(proxy.Addr(), patientFor)
 		if err != nil {
 			t.Fatal(err)
 		}
-		t.Cleanup(func() { p.Close() }) //nolint:errcheck // reset by the link, often
+		t.Cleanup(func() { p.Close() })
 		c := &client{p, t}
 		if _, err := c.Connect(); err != nil {
 			t.Fatal(err)

@@ -1,19 +1,15 @@
 package pulsar
 
-// FLOW (protocol version 0 on).
-//
-// Adds permits, in messages. Nothing is answered. For an unknown consumer it is
-// ignored: the Go client sends one between the end of a seek and its new SUBSCRIBE. No
-// permits at all close the connection.
-//
-// Deviations: none.
-
 import (
 	"math"
 
 	"wayside/wire"
 )
 
+// handleFlow handles FLOW (protocol version 0), which adds permits, counted in messages.
+//
+// There is no response. An unknown consumer is ignored, because the Go client sends FLOW between a
+// seek and the following SUBSCRIBE. Zero permits close the connection.
 func (s *session) handleFlow(cmd []byte) error {
 	var m wire.Flow
 	if err := wire.ParseFlow(cmd, &m); err != nil {

@@ -39,17 +39,17 @@ func FuzzSession(f *testing.F) {
 		drained := make(chan struct{})
 		go func() {
 			defer close(drained)
-			io.Copy(io.Discard, a) //nolint:errcheck // until it is closed
+			io.Copy(io.Discard, a)
 		}()
-		a.SetWriteDeadline(time.Now().Add(10 * time.Second)) //nolint:errcheck // a pipe takes it
+		a.SetWriteDeadline(time.Now().Add(10 * time.Second))
 		login, err := wire.AppendCommand(nil, wire.Wrap(connectCmd(proto.Int32(21))))
 		if err != nil {
 			t.Fatal(err)
 		}
 		if _, err := a.Write(append(login, data...)); err == nil {
-			a.Write([]byte(wire.PingFrame)) //nolint:errcheck // closed meanwhile, perhaps
+			a.Write([]byte(wire.PingFrame))
 		}
-		a.Close() //nolint:errcheck // it is meant to end
+		a.Close()
 		select {
 		case <-ended:
 		case <-time.After(10 * time.Second):

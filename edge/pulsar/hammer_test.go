@@ -43,7 +43,7 @@ func TestHammer(t *testing.T) {
 			case <-stop:
 				return
 			case <-time.After(3 * time.Millisecond):
-				r.broker.Unload(t.Context(), topicName(t, "hammer0")) //nolint:errcheck // it may not be there yet
+				r.broker.Unload(t.Context(), topicName(t, "hammer0"))
 			}
 		}
 	})
@@ -122,7 +122,7 @@ func (v *visitor) read() {
 			return
 		}
 		if m.GetType() == pulsarpb.BaseCommand_PING && v.alive {
-			v.Send(&pulsarpb.CommandPong{}) //nolint:errcheck // it may be over
+			v.Send(&pulsarpb.CommandPong{})
 		}
 	}
 }

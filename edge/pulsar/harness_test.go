@@ -119,7 +119,7 @@ func (r *rig) stop() {
 	if err := r.broker.Close(ctx); err != nil {
 		r.t.Errorf("close broker: %v", err)
 	}
-	r.store.Close() //nolint:errcheck // closed twice by tests that stop early
+	r.store.Close()
 }
 
 func serve(t *testing.T, tweaks ...tweak) *rig { return newRig(t, tweaks...).listen() }
@@ -147,7 +147,7 @@ func (r *rig) dial() *client {
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	r.t.Cleanup(func() { p.Close() }) //nolint:errcheck // closed by the other side, often
+	r.t.Cleanup(func() { p.Close() })
 	return &client{p, r.t}
 }
 

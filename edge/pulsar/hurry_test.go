@@ -65,7 +65,7 @@ func TestSlowSendersGiveWay(t *testing.T) {
 			t.Errorf("others waited for %v", took)
 		}
 		for _, c := range slow {
-			c.Close() //nolint:errcheck // closed by the other side, often
+			c.Close()
 		}
 		time.Sleep(2 * time.Second) // the trickles end
 		synctest.Wait()
@@ -128,7 +128,7 @@ func TestSlowReadersGiveWay(t *testing.T) {
 				t.Error("nobody has given way")
 			}
 			for _, c := range append(all, p, other) {
-				c.Close() //nolint:errcheck // closed by the other side, often
+				c.Close()
 			}
 			time.Sleep(2 * time.Second) // the drips end
 			synctest.Wait()

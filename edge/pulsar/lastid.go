@@ -1,13 +1,5 @@
 package pulsar
 
-// GET_LAST_MESSAGE_ID (protocol version 12 on).
-//
-// Answers the last entry, -1:-1 on an empty topic, with its partition and with the index
-// of its last message if it is a batch (-1 otherwise), and the position up to which the
-// subscription has acknowledged everything.
-//
-// Deviations: none.
-
 import (
 	"google.golang.org/protobuf/proto"
 
@@ -15,6 +7,11 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
+// handleLastMessageID handles GET_LAST_MESSAGE_ID (protocol version 12).
+//
+// The response has the position of the last entry (-1:-1 for an empty topic), its partition, the
+// index of its last message if it is a batch (otherwise -1), and the subscription's mark-delete
+// position.
 func (s *session) handleLastID(d *pulsarpb.BaseCommand) error {
 	m := d.GetGetLastMessageId()
 	c, ok := s.consumer(m.GetConsumerId())

@@ -11,7 +11,7 @@ import (
 
 // operation identifies a client's request in the log.
 type operation struct {
-	name  string // what was asked for, such as "subscribe"; part of the log message, so never client input
+	name  string // such as "subscribe"; part of the log message, so never client input
 	topic string
 	// key and value name a further object, such as the subscription. Both may be empty.
 	key, value string
@@ -46,7 +46,7 @@ func (s *session) debug(message string, op operation, args ...any) {
 	}
 }
 
-// logRefusal logs a refused request: at WARN and rate limited, or at DEBUG if the refusal is a
+// logRefusal logs a refused request at WARN with rate limiting, or at DEBUG if the refusal is a
 // normal step of the protocol.
 func (s *session) logRefusal(op operation, code pulsarpb.ServerError, err error) {
 	message, cause := op.name+" refused", shortened(err.Error())
@@ -61,7 +61,7 @@ func (s *session) logRefusal(op operation, code pulsarpb.ServerError, err error)
 	s.srv.complaints.AboutObject(host(s.conn), message, object, append(s.logAttrs(op), "code", code.String(), "err", cause)...)
 }
 
-// routine reports whether err is transient and clients retry it without a person's help.
+// isTransient reports whether clients retry err automatically.
 func routine(err error) bool {
 	for _, transient := range []error{edge.ErrUnloaded, edge.ErrClosing, edge.ErrClosed, edge.ErrDuplicate, edge.ErrConsumerNotFound, context.Canceled} {
 		if errors.Is(err, transient) {

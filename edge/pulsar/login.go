@@ -11,18 +11,18 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// login is who a client has proved to be.
+// authState is the authentication state of a session.
 type login struct {
-	role      string                        // fixed from CONNECT on
-	now       atomic.Pointer[edge.Identity] // nil where nobody is asked
-	refreshes bool                          // it can be asked again
-	asked     atomic.Bool                   // and has not answered yet
+	role      string                        // fixed after CONNECT
+	now       atomic.Pointer[edge.Identity] // nil if authentication is disabled
+	refreshes bool                          // the client supports AUTH_CHALLENGE
+	asked     atomic.Bool                   // an AUTH_CHALLENGE is unanswered
 }
 
-// errExpired ends a session whose client has not proved itself anew.
-var errExpired = errors.New("what the client had shown of itself does not hold any more")
+// errCredentialsExpired ends a session whose client did not refresh its credentials.
+var errExpired = errors.New("credentials expired or were revoked")
 
-// identify finds the role of a client that connects.
+// authenticateConnect authenticates the credentials in CONNECT and sets the session's role.
 func (s *session) identify(m *pulsarpb.CommandConnect) error {
 	method := m.GetAuthMethodName()
 	if method == "" && m.AuthMethod != nil {
@@ -33,7 +33,7 @@ func (s *session) identify(m *pulsarpb.CommandConnect) error {
 		return s.unproved(err)
 	}
 	if m.GetOriginalPrincipal() != "" {
-		s.complain("client refused: it speaks for somebody else, as proxies do", nil)
+		s.complain("client refused: proxy authentication (original_principal) is not supported", nil)
 		s.refuse(pulsarpb.ServerError_AuthorizationError, "Invalid roles.")
 		return errRefused
 	}
@@ -53,14 +53,14 @@ func (s *session) authenticate(method string, data []byte) (edge.Identity, error
 	return s.srv.opts.Authenticator.Authenticate(ctx, c)
 }
 
-// unproved tells a client that it is not let in, and the log why.
+// rejectAuth logs err and sends AuthenticationError.
 func (s *session) unproved(err error) error {
 	s.complain("client refused: authentication failed", err)
 	s.refuse(pulsarpb.ServerError_AuthenticationError, "Failed to authenticate")
 	return errRefused
 }
 
-// oldAuthMethod names the methods that once were an enumeration.
+// legacyAuthMethod returns the name for a value of the deprecated auth_method field.
 func oldAuthMethod(m pulsarpb.AuthMethod) string {
 	switch m {
 	case pulsarpb.AuthMethod_AuthMethodYcaV1:
@@ -71,8 +71,14 @@ func oldAuthMethod(m pulsarpb.AuthMethod) string {
 	return "none"
 }
 
-// proved asks a client again whose proof does not hold any more, and says when it has had its
-// time.
+// checkCredentials runs once per keepalive interval. If the credentials have expired, or the keys
+// or passwords that verified them have changed, it sends AUTH_CHALLENGE (protocol version 14); the
+// session continues meanwhile. It returns errCredentialsExpired if the client does not support
+// challenges or has not answered the previous one.
+//
+// Deviations: Pulsar checks every 60 seconds, and only for expiry. Client certificates are verified
+// again without a challenge. An expired or no longer trusted certificate closes the connection,
+// because replacing it needs a new TLS handshake.
 func (s *session) proved() error {
 	l := s.login.now.Load()
 	if l == nil || s.srv.opts.Authenticator.Valid(*l) {
@@ -97,29 +103,31 @@ func (s *session) proved() error {
 	return nil
 }
 
+// handleAuthResponse handles AUTH_RESPONSE (protocol version 14). Valid credentials get no
+// response. Invalid or unsolicited ones get ERROR, and the connection is closed.
 func (s *session) handleAuthResponse(c *pulsarpb.BaseCommand) error {
 	m := c.GetAuthResponse().GetResponse()
 	switch {
 	case s.stage.Load() != stageServing:
-		return breach("AUTH_RESPONSE before login")
+		return breach("AUTH_RESPONSE before CONNECT")
 	case m == nil:
 		return breach("AUTH_RESPONSE without a response")
 	case !s.login.asked.Load():
-		return s.unproved(errors.New("AUTH_RESPONSE that nobody asked for"))
+		return s.unproved(errors.New("unsolicited AUTH_RESPONSE"))
 	}
 	method := s.login.now.Load().Method
 	if m.GetAuthMethodName() != method {
-		return s.unproved(fmt.Errorf("it came by %.64q, and answers by %.64q", method, m.GetAuthMethodName()))
+		return s.unproved(fmt.Errorf("connected with method %.64q but responded with %.64q", method, m.GetAuthMethodName()))
 	}
 	l, err := s.authenticate(method, m.GetAuthData())
 	switch {
 	case err != nil:
 		return s.unproved(err)
 	case l.Role != s.login.role:
-		return breach("AUTH_RESPONSE of another role")
+		return breach("AUTH_RESPONSE changes the role")
 	}
 	s.login.now.Store(&l)
 	s.login.asked.Store(false)
-	s.slots.give(1) // there is no answer
+	s.slots.give(1) // there is no response
 	return nil
 }

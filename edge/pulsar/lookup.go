@@ -13,8 +13,8 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// Addresses in lookup answers where the connection's own cannot be said in a URL, and
-// the ports of addresses that are configured without one.
+// Placeholder URLs for connections whose local address cannot be written as a URL, and default
+// ports for advertised addresses.
 const (
 	logicalURL    = "pulsar://wayside:6650"
 	logicalURLTLS = "pulsar+ssl://wayside:6651"
@@ -22,7 +22,7 @@ const (
 	portTLS       = "6651"
 )
 
-// advertise decides what lookups answer.
+// initAdvertised sets the URLs for lookup responses from the options.
 func (s *Server) advertise() (err error) {
 	s.proxied = s.opts.Advertised == "" && s.opts.AdvertisedTLS == ""
 	s.url, s.urlTLS = logicalURL, logicalURLTLS
@@ -37,14 +37,14 @@ func (s *Server) advertise() (err error) {
 	return err
 }
 
-// serviceURL makes scheme://host:port of what somebody configured.
+// serviceURL normalizes a configured address to scheme://host:port.
 func serviceURL(scheme, address, defaultPort string) (string, error) {
 	rest, given := address, ""
 	if before, after, ok := strings.Cut(address, "://"); ok {
 		given, rest = before, strings.TrimSuffix(after, "/")
 	}
 	if given != "" && given != scheme {
-		return "", fmt.Errorf("advertised address %q: its scheme has to be %s", address, scheme)
+		return "", fmt.Errorf("advertised address %q: scheme must be %s", address, scheme)
 	}
 	host, port, err := net.SplitHostPort(rest)
 	if err != nil {
@@ -52,11 +52,21 @@ func serviceURL(scheme, address, defaultPort string) (string, error) {
 	}
 	out := scheme + "://" + net.JoinHostPort(host, port)
 	if u, err := url.Parse(out); err != nil || u.Hostname() == "" || u.Path != "" {
-		return "", fmt.Errorf("advertised address %q: is not host:port", address)
+		return "", fmt.Errorf("advertised address %q: must be host or host:port", address)
 	}
 	return out, nil
 }
 
+// handleLookup handles LOOKUP (protocol version 0).
+//
+// The response is an authoritative Connect for every topic whose namespace exists. The topic need
+// not exist and is not created. If no address is advertised, the response has the connection's
+// local address and proxy_through_service_url. Official clients then keep using the address that
+// they dialed, which works behind NAT and port mappings. Clients that ignore the flag work only
+// without address translation.
+//
+// Deviations: advertised_listener_name is ignored, whereas Pulsar rejects unknown names. Failures
+// never use ServiceNotReady or TooManyRequests, on which clients close the connection.
 func (s *session) handleLookup(c *pulsarpb.BaseCommand) error {
 	m := c.GetLookupTopic()
 	if err := s.lookup(m.GetTopic()); err != nil {
@@ -83,7 +93,7 @@ func (s *session) handleLookup(c *pulsarpb.BaseCommand) error {
 	return nil
 }
 
-// addresses are those of the broker as this client should know them.
+// serviceURLs returns the broker's URLs for this client.
 func (s *session) addresses() (url, urlTLS string) {
 	url, urlTLS = s.srv.url, s.srv.urlTLS
 	at, ok := s.conn.LocalAddr().(*net.TCPAddr)
@@ -108,7 +118,7 @@ func (s *session) lookup(topic string) error {
 	return s.srv.broker.Lookup(name)
 }
 
-// explainLookup is explain for answers in which some codes close the connection.
+// mapLookupError is like mapError, but avoids the codes on which clients close the connection.
 func explainLookup(err error) (pulsarpb.ServerError, string) {
 	code, text, _ := explain(err)
 	if code == pulsarpb.ServerError_ServiceNotReady || code == pulsarpb.ServerError_TooManyRequests {

@@ -12,7 +12,7 @@ const (
 	connectionBytes = 13 << 10 // the session and the stacks of its two goroutines
 	tlsBytes        = 24 << 10 // record buffers, cipher state and larger stacks
 	producerBytes   = 1150     // with the rate history that a request for statistics adds
-	consumerBytes   = 1150     // likewise
+	consumerBytes   = 1150     // also with its rate history
 	watcherBytes    = 8 << 10
 	rangeBytes      = 48 // a Key_Shared hash range
 )
@@ -25,8 +25,8 @@ func objectBytes(base int64, metadata map[string]string, names ...string) int64 
 	return base + memory.PropertiesBytes(metadata)
 }
 
-// reserve charges an object of this connection to the memory limit. The client is not read
-// from while the broker makes room.
+// reserve charges an object of this connection to the memory limit. Reading is paused while the
+// broker frees memory.
 func (s *session) reserve(n int64, object string) (c memory.Charge, err error) {
 	err = s.wait(func() (err error) {
 		c, err = s.srv.broker.Reserve(n, object)
@@ -48,17 +48,18 @@ func commandBytes(size int) int {
 	return 2*size + min(size/2, maxCommandElements)*elementBytes
 }
 
-// requestBytes is the memory limit that allows one more request to run at a time, over all
+// requestBytes is how much of the memory limit is needed per concurrent request, over all
 // connections. A request has a goroutine with a stack of up to 16 KiB.
 const requestBytes = 128 << 10
 
-// loginMemory limits the bytes of the CONNECT commands that are being read.
+// preAuthMemory limits the total size of the large CONNECT commands being read.
 type loginMemory struct {
 	limit int64
 	used  atomic.Int64
 }
 
-// take takes n bytes, or gives them back if n is negative, which always succeeds.
+// add reserves n bytes and reports whether they were available. A negative n releases bytes and
+// always succeeds.
 func (m *loginMemory) take(n int64) bool {
 	if m.used.Add(n) > m.limit && n > 0 {
 		m.used.Add(-n)

@@ -8,67 +8,65 @@ import (
 	"wayside/wire"
 )
 
-// Options configure a Server. DefaultOptions fills in all of them.
+// Options configures a Server. Start from DefaultOptions.
 type Options struct {
-	// MaxMessageSize is told to clients in CONNECTED, in bytes. A frame may be 10 KiB
-	// larger (protocol 1.5).
+	// MaxMessageSize is the limit in bytes that CONNECTED announces. As in Pulsar, a frame may be
+	// 10 KiB larger.
 	MaxMessageSize int
-	// Connections is how many clients may be connected; one more is closed at once.
+	// Connections limits the number of connections. Further ones are closed immediately.
 	Connections int
-	// ConnectionsPerHost is the same for those from one address. This machine's own have
-	// the first limit alone.
+	// ConnectionsPerHost limits the connections from one remote address. Local clients are exempt.
 	ConnectionsPerHost int
-	// KeepAlive is the interval of our PINGs. A client that sent nothing in the whole
-	// interval after one is closed.
+	// KeepAlive is the interval between PINGs. A client that sends nothing for a whole interval
+	// after a PING is disconnected.
 	KeepAlive time.Duration
-	// HandshakeTimeout is how long after the accept a client may take to be logged in.
+	// HandshakeTimeout limits the time from accepting a connection to authenticating it.
 	HandshakeTimeout time.Duration
-	// FrameTimeout is how long a client may send nothing in the middle of a frame, for
-	// which memory was taken; the whole frame may take that and a second for each 64 KiB.
+	// FrameTimeout limits a pause in the middle of an incoming frame, which holds memory. The whole
+	// frame may take FrameTimeout plus one second per 64 KiB.
 	FrameTimeout time.Duration
-	// Hurry is how long a client may hold memory for a frame while others wait for
-	// memory; after that it has to bring or take 64 KiB a second.
+	// SlowClientGrace is how long a client may hold memory for a frame while others are waiting for
+	// memory. After that it must transfer at least 64 KiB per second.
 	Hurry time.Duration
-	// StallTimeout is how long a client may take nothing before what waits for it is
-	// given back to its subscriptions, to be delivered later or to others.
+	// StallTimeout is how long a write may make no progress before the queued entries are returned
+	// to their subscriptions for later delivery.
 	StallTimeout time.Duration
-	// WriteTimeout is how long it may take nothing before it is closed.
+	// WriteTimeout is how long a write may make no progress before the connection is closed.
 	WriteTimeout time.Duration
-	// LivenessTimeout is how long the holder of a name or seat may take for a sign of
-	// life when somebody else wants it.
+	// LivenessTimeout is how long a client has to respond to a PING when another client requests
+	// its producer name or exclusive access.
 	LivenessTimeout time.Duration
 
-	// Advertised is what LOOKUP answers: host, host:port or pulsar:// URL. Empty keeps
-	// each client on the address that it dialled. AdvertisedTLS is the same for
+	// Advertised is the address in LOOKUP responses: host, host:port or a pulsar:// URL. If it is
+	// empty, clients keep using the address that they dialed. AdvertisedTLS is the same for
 	// pulsar+ssl://.
 	Advertised, AdvertisedTLS string
-	// ServerVersion is what CONNECTED calls the broker; it must not be empty.
+	// ServerVersion is sent in CONNECTED. It must not be empty.
 	ServerVersion string
 
-	// Producers and Consumers are how many of each one connection may have.
+	// Producers and Consumers are limits per connection.
 	Producers, Consumers int
-	// Requests is how many requests of a connection may be worked on at once. More are
-	// not read from the socket until one is done.
+	// Requests limits a connection's concurrent blocking requests. Reading pauses at the limit.
 	Requests int
-	// Replies is how many answers a connection may be owed, receipts included. More
-	// requests are not read until some are written.
+	// Replies limits a connection's outstanding responses, including send receipts. Reading pauses
+	// at the limit.
 	Replies int
-	// DeliveryBytes is how much may wait for a client in the outbox, in bytes. Zero
-	// means an eighth of the budget's read share, between 64 KiB and 1 MiB.
+	// DeliveryBytes limits the bytes of entries queued for one connection. Zero selects an eighth
+	// of the read memory pool, at least 64 KiB and at most 1 MiB.
 	DeliveryBytes int
-	// Buffers is how many 64 KiB buffers all connections share for reading, and as
-	// many for writing. They are made when first wanted.
+	// Buffers is the number of 64 KiB read buffers, and also of write buffers, that all connections
+	// share. They are allocated on first use.
 	Buffers int
 
+	// Logger receives the server's log. It must not be nil.
 	Logger *slog.Logger
-	// Authenticator decides who may connect and as whom. Nil lets everybody in, without a
-	// role.
+	// Authenticator verifies credentials and assigns roles. If it is nil, all clients are accepted
+	// and have no role.
 	Authenticator edge.Authenticator
 }
 
-// DefaultOptions are the values of an installation that configures nothing. The
-// figures of time are those of the reference broker where it has them (protocol 2.1,
-// 2.2, 3.5).
+// DefaultOptions returns the default configuration. Timeouts match Pulsar's where it has an
+// equivalent.
 func DefaultOptions() Options {
 	return Options{
 		MaxMessageSize:     wire.DefaultMaxMessageSize,
@@ -92,35 +90,34 @@ func DefaultOptions() Options {
 }
 
 const (
-	// strangers is how many clients may be connected that are not logged in yet, but half of
-	// all connections at most.
+	// maxPreAuth limits unauthenticated connections. They are also limited to half of
+	// Options.Connections.
 	strangers = 128
-	// preLogin is the largest frame before a client is logged in: a CONNECT with a
-	// large token takes some KiB.
+	// maxPreAuthFrame is the largest frame before authentication. A CONNECT with a large token
+	// needs a few KiB.
 	preLogin = 64 << 10
-	// maxCommand is the longest command without payload, in bytes: an ACK of some
-	// ten thousand ids, or a large schema.
+	// maxCommand is the largest command without its payload, in bytes. It fits an ACK with tens of
+	// thousands of IDs, or a large schema.
 	maxCommand = 1 << 20
-	// maxSendCommand is the same for the few fields of a SEND.
+	// maxSendCommand is the same limit for SEND.
 	maxSendCommand = 4 << 10
-	// maxBatch is how many messages an entry may have. It bounds the bit sets that
-	// partly acknowledged batches cost.
+	// maxBatch limits the messages in an entry, and with it the size of ack sets.
 	maxBatch = edge.MaxBatchMessages
-	// maxName is how long names of producers, consumers and subscriptions may be.
-	// Dead letter producers of the Java client have the longest, of some topic names.
+	// maxName limits the names of producers, consumers and subscriptions, in bytes. The Java
+	// client's dead letter producer names contain several topic names.
 	maxName = 2 << 10
-	// maxMetadata bounds what a consumer says of itself (protocol 2.9), and
-	// maxProducerMetadata a producer, for which the reference has no bound.
+	// maxConsumerMetadata is Pulsar's limit for a consumer's metadata, in bytes. Pulsar has no
+	// limit for producers.
 	maxMetadata         = 1 << 10
 	maxProducerMetadata = 64 << 10
-	// entryOverhead is what a message takes in memory beside its bytes.
+	// entryOverhead is the memory that an entry needs in addition to its data.
 	entryOverhead = 512
-	// slowestRate is the rate in bytes a second below which a frame is given up. Frames
-	// that clients take have to keep to it only while others wait.
+	// minRate is the lowest transfer rate allowed within a frame, in bytes per second. For outgoing
+	// frames it applies only while others are waiting for memory.
 	slowestRate = 64 << 10
-	// latestProtocol is the newest protocol version that is spoken.
+	// latestProtocol is the highest supported protocol version.
 	latestProtocol = 21
-	// keepGone is how long ids that the broker closed are remembered: what clients
-	// had sent to them before they knew is ignored (protocol 2.8).
+	// closedIDRetention is how long IDs closed by the broker are remembered, so that commands
+	// already in flight for them are ignored.
 	keepGone = 30 * time.Second
 )

@@ -12,39 +12,40 @@ import (
 	"wayside/wire"
 )
 
-// outbox is what waits to be written to one client. Answers and pushed frames go
-// first, in the order in which they came; entries follow. So SUCCESS comes before the
-// MESSAGEs that it allows, CLOSE_CONSUMER before the SUCCESS of its SEEK, and a
-// CLOSE_* has nothing behind it (protocol 1.6).
+// outbox holds the frames waiting to be written to one client. Control frames (responses and
+// notifications) are written first, in order, and entries after them. As a result SUCCESS precedes
+// a consumer's first MESSAGE, CLOSE_CONSUMER precedes the SUCCESS of its SEEK, and nothing follows
+// a CLOSE_*.
 //
-// It is a leaf: whoever holds a lock of the core may call it. Answers are bounded by
-// slots, pushed frames by the session's tables, entries by the room that is told.
+// mu is a leaf lock, so the outbox may be called with locks of the core held. Responses are bounded
+// by reply slots, notifications by the number of producers and consumers, and entries by limit.
 type outbox struct {
 	conn  net.Conn
 	slots *slots
-	limit int64 // bytes of entries that may wait
+	limit int64 // maximum bytes of queued entries
 	wake  chan struct{}
-	free  atomic.Int64 // of limit; far below zero while nothing is welcome
+	free  atomic.Int64 // unused part of limit, minus pausedBias while stalled or closed
 
 	mu      sync.Mutex
 	control control
 	queue   queue
-	pushed  []pusher    // table entries with something to tell
-	starved []*consumer // who were told that there is no room
+	pushed  []pusher    // producers and consumers with pending notifications
+	starved []*consumer // consumers to wake when space is available
 	ping    bool
-	stalled bool // the client takes nothing
-	last    bool // when all is written, the connection is closed
-	ended   bool // nothing is written any more
+	stalled bool // the client is not reading
+	last    bool // close the connection once everything is written
+	ended   bool // further frames are dropped
 }
 
-// pusher is a table entry with something to tell its client.
+// notifier is a producer or consumer that can have notifications for its client. Both methods are
+// called with outbox.mu held.
 type pusher interface {
-	// pending reports whether there is, frames says all of it. The outbox is locked.
+	// hasNotifications reports whether takeNotifications would return any frames.
 	pending() bool
 	frames() []byte
 }
 
-// closed is taken off the room while nothing is welcome.
+// pausedBias is subtracted from outbox.free to stop deliveries without losing the count.
 const closed = int64(1) << 40
 
 func newOutbox(srv *Server, conn net.Conn, s *slots) *outbox {
@@ -55,7 +56,6 @@ func newOutbox(srv *Server, conn net.Conn, s *slots) *outbox {
 	return o
 }
 
-// poke wakes the writer.
 func (o *outbox) poke() {
 	select {
 	case o.wake <- struct{}{}:
@@ -63,19 +63,18 @@ func (o *outbox) poke() {
 	}
 }
 
-// reply queues the answer to a request, whose slot it holds until it is written.
+// reply queues a response. The request's reply slot is released when it has been written.
 func (o *outbox) reply(answer proto.Message) {
 	o.settle(func() proto.Message { return answer })
 }
 
-// settle queues the answer that build, called with the outbox locked, gives. Without
-// one the slot is free again, and false is returned.
+// replyFunc calls build with the outbox locked and queues the response that it returns. If that is
+// nil, replyFunc releases the reply slot and returns false.
 func (o *outbox) settle(build func() proto.Message) bool {
 	return o.settleLarge(build, memory.Lease{})
 }
 
-// replyLarge is reply for an answer for which memory was taken. It is released when
-// the answer is written.
+// replyLarge is like reply, and also releases lease when the response has been written.
 func (o *outbox) replyLarge(answer proto.Message, memory memory.Lease) {
 	o.settleLarge(func() proto.Message { return answer }, memory)
 }
@@ -105,14 +104,14 @@ func (o *outbox) tryReply(build func() proto.Message, memory memory.Lease) (agre
 	return true, true
 }
 
-// addLocked queues a frame without payload.
+// addLocked queues a control frame.
 func (o *outbox) addLocked(frame []byte) {
 	o.control.add(frame)
 	o.slots.weight.Add(int64(len(frame)))
 }
 
-// pushLarge queues a frame that answers nothing, for which memory was taken. Whoever
-// calls it looks first at how much waits.
+// notifyLarge queues a command that is not a response, and releases lease when it has been written.
+// The caller is responsible for bounding the number of such commands.
 func (o *outbox) pushLarge(m proto.Message, memory memory.Lease) {
 	o.mu.Lock()
 	ended := o.ended
@@ -127,16 +126,16 @@ func (o *outbox) pushLarge(m proto.Message, memory memory.Lease) {
 	o.poke()
 }
 
-// encode makes a frame of one of our own answers, in which all that is required is set.
+// encode returns the frame for a command. It panics if a required field is missing.
 func encode(answer proto.Message) []byte {
 	frame, err := wire.AppendCommand(nil, wire.Wrap(answer))
 	if err != nil {
-		panic(err) // a defect; the session's guard ends the connection
+		panic(err) // recovered by session.recoverPanic
 	}
 	return frame
 }
 
-// receipt queues a SEND_RECEIPT, like reply.
+// replyReceipt is like reply for a SEND_RECEIPT. It does not allocate.
 func (o *outbox) receipt(producer uint64, sequence, highest int64, at edge.Position) {
 	const longest = 80
 	o.mu.Lock()
@@ -154,7 +153,7 @@ func (o *outbox) receipt(producer uint64, sequence, highest int64, at edge.Posit
 	o.poke()
 }
 
-// frame queues a whole frame, like reply.
+// replyFrame is like reply for an encoded frame.
 func (o *outbox) frame(frame []byte) {
 	o.mu.Lock()
 	if o.ended {
@@ -169,7 +168,7 @@ func (o *outbox) frame(frame []byte) {
 	o.poke()
 }
 
-// askAlive queues a PING, unless one waits already.
+// sendPing queues a PING unless one is already queued.
 func (o *outbox) askAlive() {
 	o.mu.Lock()
 	o.ping = true
@@ -177,11 +176,11 @@ func (o *outbox) askAlive() {
 	o.poke()
 }
 
-// pushLocked lists a table entry that has something to tell. The caller holds o.mu,
-// sees to it that no entry is listed twice, and pokes.
+// notifyLocked schedules the notifications of p. The caller must not add p twice and must wake the
+// writer.
 func (o *outbox) pushLocked(p pusher) { o.pushed = append(o.pushed, p) }
 
-// flushLocked turns all that is pushed into frames.
+// flushLocked encodes the pending PING and notifications as control frames.
 func (o *outbox) flushLocked() {
 	if o.ping {
 		o.ping = false
@@ -192,13 +191,13 @@ func (o *outbox) flushLocked() {
 	}
 	clear(o.pushed)
 	o.pushed = o.pushed[:0]
-	if cap(o.pushed) > 64 { // after an unload of many topics
+	if cap(o.pushed) > 64 { // grown by unloading many topics
 		o.pushed = nil
 	}
 }
 
-// deliver queues an entry for a consumer. Its grant is released once it is written. The
-// writer is not woken.
+// deliver queues an entry for c without waking the writer. The entry's lease is released when it
+// has been written or dropped.
 func (o *outbox) deliver(c *consumer, d edge.Delivery) {
 	it := item{c, d}
 	o.mu.Lock()
@@ -212,8 +211,8 @@ func (o *outbox) deliver(c *consumer, d edge.Delivery) {
 	o.mu.Unlock()
 }
 
-// room is how many bytes of entries are welcome. A consumer that is told none is woken
-// when that has changed.
+// writableBytes returns how many bytes of entries may be queued. If that is zero, c is woken when
+// space becomes available.
 func (o *outbox) room(c *consumer) int {
 	if free := o.free.Load(); free > 0 {
 		return int(free)
@@ -228,8 +227,8 @@ func (o *outbox) room(c *consumer) int {
 	return int(max(free, 0))
 }
 
-// awakenLocked returns who is to be woken, once half of the room is free again: so
-// that they find enough of it to read for.
+// takeUnblockedLocked returns the consumers to wake. It waits until half of the limit is free, so
+// that their next read is reasonably large.
 func (o *outbox) awakenLocked() []*consumer {
 	if len(o.starved) == 0 || o.free.Load() < o.limit/2 {
 		return nil
@@ -242,7 +241,7 @@ func (o *outbox) awakenLocked() []*consumer {
 	return list
 }
 
-// finish lets the writer close the connection when all that waits is written.
+// closeWhenDrained makes the writer close the connection after writing everything queued.
 func (o *outbox) finish() {
 	o.mu.Lock()
 	o.last = true
@@ -250,8 +249,8 @@ func (o *outbox) finish() {
 	o.poke()
 }
 
-// end drops all that waits and whatever comes later. The core's consumers are closed
-// already, so entries need not be given back.
+// close drops all queued and future frames. The session's consumers are already closed, so entries
+// need not be returned to their subscriptions.
 func (o *outbox) end() {
 	o.mu.Lock()
 	if !o.ended {

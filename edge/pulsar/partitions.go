@@ -11,6 +11,17 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
+// handlePartitionedMetadata handles PARTITIONED_METADATA (protocol version 1;
+// metadata_auto_creation_enabled since 21).
+//
+// The response has the number of partitions, or 0 for a non-partitioned topic, including one that
+// would be created on first use. A topic that is auto-created as partitioned is created here. If
+// auto-creation is disabled by the request or by policy, a missing topic yields TopicNotFound with
+// an empty message. partitions is always set on success, and error and message on failure, because
+// the Java client reads them unconditionally.
+//
+// Deviations: the transaction coordinator's topic has one partition even if transactions are
+// disabled, so that clients get a clear error from TC_CLIENT_CONNECT_REQUEST.
 func (s *session) handlePartitions(c *pulsarpb.BaseCommand) error {
 	m := c.GetPartitionMetadata()
 	name, err := edge.ParseTopicName(m.GetTopic())
@@ -27,7 +38,8 @@ func (s *session) handlePartitions(c *pulsarpb.BaseCommand) error {
 	return nil
 }
 
-// findPartitions answers for a missing topic. It waits where one is to become partitioned.
+// resolvePartitions responds for a topic that does not exist. It blocks if it creates a partitioned
+// topic.
 func (s *session) findPartitions(ctx context.Context, m *pulsarpb.CommandPartitionedTopicMetadata, name edge.TopicName) {
 	n, err := s.srv.broker.Metadata(ctx, name, m.GetMetadataAutoCreationEnabled())
 	s.answerPartitions(m, n, err)

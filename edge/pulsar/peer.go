@@ -5,18 +5,19 @@ import (
 	"time"
 )
 
-// Address is the client's "ip:port".
+// Address returns the client's "ip:port".
 func (s *session) Address() string { return s.address }
 
-// Principal is the client's role.
+// Principal returns the client's role.
 func (s *session) Principal() string { return s.login.role }
 
-// Version is what the client calls itself.
+// Version returns the client library's name and version.
 func (s *session) Version() string { return s.client }
 
-// Alive asks the client for a sign of life with a PING. All who ask at the same time
-// share one. Without any the session is ended, and false comes back when nothing of it
-// is left in the core. A client that we do not read from counts as alive.
+// Alive sends a PING and reports whether the client sends anything within LivenessTimeout.
+// Concurrent callers share one PING. If the client is silent, Alive closes the session and returns
+// false once its producers and consumers are removed from the core. A client counts as alive while
+// reading from it is paused, or if ctx ends first.
 func (s *session) Alive(ctx context.Context) bool {
 	p, mine := newProbe(), true
 	for !s.src.probe.CompareAndSwap(nil, p) {
@@ -36,7 +37,7 @@ func (s *session) Alive(ctx context.Context) bool {
 	}
 }
 
-// judge waits for the sign of life that a probe asked for.
+// runProbe sends the PING for p and records the result.
 func (s *session) judge(p *probe) {
 	s.out.askAlive()
 	limit := time.NewTimer(s.srv.opts.LivenessTimeout)

@@ -1,15 +1,5 @@
 package pulsar
 
-// PING, PONG (protocol version 1 on).
-//
-// PING is answered by PONG at any time, before the login too. The broker sends its own
-// in a steady interval once the client is logged in (before, the Go and C++ clients
-// would take it for a failed login), and to ask for a sign of life. Everything that is
-// received counts as one, not only PONG. A client from which nothing came in a whole
-// interval after a PING is closed, except while the broker itself does not read from it.
-//
-// Deviations: none.
-
 import (
 	"errors"
 	"sync/atomic"
@@ -19,9 +9,16 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// errMute ends a session whose client shows no sign of life.
-var errMute = errors.New("client shows no sign of life")
+// errKeepaliveTimeout ends a session whose client does not respond to PING.
+var errMute = errors.New("client did not respond to PING")
 
+// handlePing responds to PING (protocol version 1) with PONG, even before CONNECT.
+//
+// The broker sends PING once per keepalive interval, but only after CONNECTED, because the Go and
+// C++ clients would treat an earlier one as a failed handshake. Any received data counts as a
+// response.
+//
+// Deviations: none.
 func (s *session) handlePing(*pulsarpb.BaseCommand) error {
 	s.out.frame([]byte(wire.PongFrame))
 	return nil
@@ -29,11 +26,11 @@ func (s *session) handlePing(*pulsarpb.BaseCommand) error {
 
 func (s *session) handlePong(*pulsarpb.BaseCommand) error { return nil }
 
-// write is the goroutine that writes the outbox and keeps the connection alive.
+// writeLoop is the writer goroutine. It writes the outbox and runs the periodic checks.
 func (s *session) write() {
 	defer s.guard()
 	w := newWriter(s)
-	var due atomic.Bool // one channel for all that wakes it: to wait on several costs half as much as a write
+	var due atomic.Bool // the timer shares the wake channel because a select costs half as much as a write
 	tick := time.AfterFunc(s.srv.opts.KeepAlive, func() { due.Store(true); s.out.poke() })
 	defer tick.Stop()
 	var life vital
@@ -61,17 +58,17 @@ func (s *session) write() {
 	}
 }
 
-// vital is what was last known of a client's life.
+// keepalive is the state of the periodic PING.
 type vital struct {
 	asked bool
-	heard uint64 // when it was asked
+	heard uint64 // connReader.reads when the last PING was sent
 }
 
-// alive asks for the next sign of life and reports whether there was one since the
-// last time it did.
+// checkKeepalive reports whether the client has sent anything since the last PING, or reading is
+// paused. If so, it sends the next PING.
 func (s *session) alive(v *vital) bool {
 	if s.stage.Load() != stageServing {
-		return true // the handshake's deadline rules
+		return true // HandshakeTimeout applies
 	}
 	heard := s.src.heard.Load()
 	if v.asked && v.heard == heard && !s.held.Load() {

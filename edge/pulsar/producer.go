@@ -16,28 +16,31 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// producer is a table entry, and the end of a core's producer.
+// producer is a client's producer on one connection. It receives events from the core.
+//
+// When the broker closes a producer, it sends CLOSE_PRODUCER (protocol version 5) with request ID
+// 2^64-1 after all pending responses. SENDs already in flight are ignored for closedIDRetention.
 type producer struct {
 	place
 	s       *session
 	topic   edge.TopicName
 	name    string           // as requested; empty if the broker chooses it
-	request uint64           // of its PRODUCER
-	core    *broker.Producer // set before it is ready
-	waits   atomic.Bool      // for exclusive access; sending is a breach until then
-	owed    *owed            // with those of the same id before
-	ending  atomic.Bool      // one of its sends was not answered: its end follows
+	request uint64           // request ID of the PRODUCER command
+	core    *broker.Producer // set before the state becomes stateReady
+	waits   atomic.Bool      // waiting for exclusive access; a SEND is a protocol error
+	owed    *owed            // shared with earlier producers of the same ID
+	ending  atomic.Bool      // a SEND was not answered, so CLOSE_PRODUCER will follow
 
-	// guarded by the outbox's lock
-	turn   bool   // it has become the exclusive one, which its client does not know
-	epoch  *int64 // topic epoch of an exclusive one
-	reason error  // why the broker closed it, until its client is told
+	// Guarded by outbox.mu.
+	turn   bool   // has gained exclusive access; the client's notification is pending
+	epoch  *int64 // topic epoch of an exclusive producer
+	reason error  // why the broker closed it; the client's notification is pending
 }
 
-// owed is the lowest sequence that was sent and not answered, since the broker had closed the
-// producer; below zero for none. It comes again first, and nothing may pass it: the Go client
-// can write what it sends for the old producer behind its request for the new one, where that
-// would be stored, and those before it pass for duplicates. A new connection has no such past.
+// firstUnanswered is the lowest sequence ID that got no response because the broker closed the
+// producer, or -1. The client must resend that message first. The Go client can write SENDs meant
+// for the old producer after its request for the new one; storing those would make the earlier
+// messages look like duplicates. A new connection starts without this state.
 type owed struct{ atomic.Int64 }
 
 func newOwed() *owed {
@@ -46,7 +49,7 @@ func newOwed() *owed {
 	return o
 }
 
-// note is told of a SEND that is not answered.
+// note records a SEND that gets no response.
 func (o *owed) note(sequence int64) {
 	for {
 		now := o.Load()
@@ -56,7 +59,7 @@ func (o *owed) note(sequence int64) {
 	}
 }
 
-// passes reports whether a SEND is in its turn.
+// inOrder reports whether a SEND does not overtake an unanswered one.
 func (o *owed) passes(sequence int64) bool {
 	first := o.Load()
 	if first < 0 {
@@ -65,12 +68,23 @@ func (o *owed) passes(sequence int64) bool {
 	return sequence <= first && o.CompareAndSwap(first, -1)
 }
 
-// producerKey tells the core which producer is the successor of which.
+// producerKey identifies a producer to the core across reconnects on the same connection.
 type producerKey struct {
 	s  *session
 	id uint64
 }
 
+// handleProducer handles PRODUCER (protocol version 0; access modes since 17, initial subscription
+// since 19).
+//
+// The response is PRODUCER_SUCCESS or ERROR. schema_version is always set, because clients read it
+// unconditionally. A producer that must wait for exclusive access gets producer_ready=false
+// immediately, and a second response with the same request ID when it gains access. Repeating an ID
+// yields ServiceNotReady during creation and the original response afterwards, whatever the other
+// fields say. CLOSE_PRODUCER cancels a pending request, which then gets no response.
+//
+// Deviations: a fenced producer gets CLOSE_PRODUCER, whereas Pulsar closes the connection on its
+// next SEND. An empty name is treated as no name. The base name of a partitioned topic is rejected.
 func (s *session) handleProducer(c *pulsarpb.BaseCommand) error {
 	m := c.GetProducer()
 	owed := newOwed()
@@ -109,7 +123,7 @@ func (s *session) handleProducer(c *pulsarpb.BaseCommand) error {
 		defer p.settled()
 		defer cancel()
 		if prior != nil {
-			<-prior // it ends soon: its context has ended
+			<-prior // already canceled, so it ends soon
 		}
 		if before != nil {
 			before.awaitAnswers(ctx)
@@ -118,8 +132,8 @@ func (s *session) handleProducer(c *pulsarpb.BaseCommand) error {
 	})
 }
 
-// awaitAnswers waits until all that was sent to a producer which is gone has had its turn in
-// the store: only then is it known what is owed.
+// awaitPendingSends waits until the store has processed all SENDs of a closed producer. Only then
+// is firstUnanswered final.
 func (p *producer) awaitAnswers(ctx context.Context) {
 	if p.core == nil {
 		return
@@ -132,7 +146,7 @@ func (p *producer) awaitAnswers(ctx context.Context) {
 	}
 }
 
-// producerOptions checks a request in itself.
+// producerOptions validates and authorizes a PRODUCER command.
 func (s *session) producerOptions(m *pulsarpb.CommandProducer) (edge.TopicName, edge.ProducerOptions, error) {
 	name, err := edge.ParseTopicName(m.GetTopic())
 	if err == nil {
@@ -156,7 +170,7 @@ func (s *session) producerOptions(m *pulsarpb.CommandProducer) (edge.TopicName, 
 		Encrypted:           m.GetEncrypted(),
 		PeerKey:             producerKey{s, m.GetProducerId()},
 	}
-	if m.TopicEpoch != nil && o.Access != edge.AccessShared { // the Go client sends it with shared ones too
+	if m.TopicEpoch != nil && o.Access != edge.AccessShared { // the Go client also sends it for shared producers
 		o.TopicEpoch, o.HasTopicEpoch = int64(m.GetTopicEpoch()), true
 	}
 	if len(o.Name) > maxName || len(o.InitialSubscription) > maxName {
@@ -169,7 +183,7 @@ func (s *session) producerOptions(m *pulsarpb.CommandProducer) (edge.TopicName, 
 	return name, o, err
 }
 
-// make asks the core for the producer and answers the request.
+// create adds the producer to its topic and responds to the request.
 func (p *producer) make(ctx context.Context, name edge.TopicName, o edge.ProducerOptions) {
 	s := p.s
 	b := s.srv.broker
@@ -207,7 +221,8 @@ func (p *producer) make(ctx context.Context, name edge.TopicName, o edge.Produce
 	}
 }
 
-// completeLocked makes the producer known to be ready, unless it was cancelled.
+// completeLocked marks the producer ready and returns the response to its request, or nil if that
+// was canceled.
 func (p *producer) completeLocked() proto.Message {
 	if !p.move(creating, ready) {
 		return nil
@@ -224,7 +239,7 @@ func (p *producer) completeLocked() proto.Message {
 	return p.success(p.request, !p.waits.Load())
 }
 
-// success is the answer to PRODUCER. The outbox is locked.
+// success returns the PRODUCER_SUCCESS response. The caller holds outbox.mu.
 func (p *producer) success(request uint64, ready bool) *pulsarpb.CommandProducerSuccess {
 	m := &pulsarpb.CommandProducerSuccess{
 		RequestId:      &request,
@@ -239,7 +254,7 @@ func (p *producer) success(request uint64, ready bool) *pulsarpb.CommandProducer
 	return m
 }
 
-// versionBytes is a schema version on the wire: 8 bytes, or none but present.
+// versionBytes encodes a schema version as 8 bytes, or as an empty non-nil slice if it is negative.
 func versionBytes(version int64) []byte {
 	if version < 0 {
 		return []byte{}
@@ -247,7 +262,7 @@ func versionBytes(version int64) []byte {
 	return binary.BigEndian.AppendUint64(nil, uint64(version))
 }
 
-// Ready tells the client that it is its turn.
+// Ready notifies the client that the producer has gained exclusive access.
 func (p *producer) Ready(epoch int64) {
 	o := p.s.out
 	o.mu.Lock()
@@ -257,7 +272,7 @@ func (p *producer) Ready(epoch int64) {
 	o.poke()
 }
 
-// Closed tells the client that the broker has closed the producer.
+// Closed notifies the client that the broker has closed the producer.
 func (p *producer) Closed(reason error) {
 	if errors.Is(reason, edge.ErrFenced) {
 		p.s.tell(p.operation("producer"), reason)
@@ -274,8 +289,8 @@ func (p *producer) Closed(reason error) {
 	o.poke()
 }
 
-// endLocked marks the producer as gone by the broker's will. One that its client is
-// closing needs no word of it.
+// closeByBrokerLocked marks the producer as closed by the broker. If the client is already closing
+// it, no CLOSE_PRODUCER is sent.
 func (p *producer) endLocked() {
 	p.goneAt = time.Now()
 	if p.move(ready, gone) {
@@ -283,10 +298,8 @@ func (p *producer) endLocked() {
 	}
 }
 
-// pending reports whether there is something to tell. The outbox is locked.
 func (p *producer) pending() bool { return p.turn || p.reason != nil }
 
-// frames says what the client has to be told. The outbox is locked.
 func (p *producer) frames() (dst []byte) {
 	p.listed = false
 	if p.turn {
@@ -296,7 +309,7 @@ func (p *producer) frames() (dst []byte) {
 	}
 	switch {
 	case p.reason == nil:
-	case p.waits.Load(): // its client knows of no producer yet
+	case p.waits.Load(): // the client is still waiting for the response to PRODUCER
 		code, text, _ := explain(p.reason)
 		dst = append(dst, encode(&pulsarpb.CommandError{RequestId: &p.request, Error: &code, Message: &text})...)
 	default:
@@ -306,13 +319,13 @@ func (p *producer) frames() (dst []byte) {
 	return dst
 }
 
-// leave takes the producer out of the core as its connection ends.
+// close removes the producer from the core when the connection ends.
 func (p *producer) leave() {
 	if p.forget(creating) {
 		p.cancel()
 		return
 	}
-	if p.forget(ready) || p.forget(closing) { // whose end may wait behind what a rate holds back
+	if p.forget(ready) || p.forget(closing) { // a pending close may be queued behind throttled sends
 		p.core.Close(nil)
 	}
 }

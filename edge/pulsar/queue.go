@@ -6,25 +6,26 @@ import (
 	"wayside/edge"
 )
 
-// item is a delivery that waits to be written.
+// delivery is an entry queued for a consumer.
 type item struct {
 	to *consumer
 	d  edge.Delivery
 }
 
-// cost is what an item counts against the bytes that may wait.
+// cost returns the bytes that the delivery counts against outbox.limit.
 func (i *item) cost() int64 { return int64(len(i.d.Entry.Data)) + entryOverhead }
 
-// queue is a first-in-first-out list of items in pieces, so that what a slow client
-// made it hold goes back piece by piece. The zero value needs pieces to be set.
+// deliveryQueue is a FIFO queue built from pooled chunks, so that it shrinks as a slow client
+// catches up. chunks must be set before use.
 type queue struct {
 	pieces     *sync.Pool
 	head, tail *piece
-	first      int // of head
-	next       int // of tail
+	first      int // read index in head
+	next       int // write index in tail
 }
 
-// piece is a part of a queue. A delivery is some hundred bytes.
+// queueChunk is a segment of a deliveryQueue. It is short because a delivery is a few hundred
+// bytes.
 type piece struct {
 	items [8]item
 	more  *piece
@@ -46,7 +47,7 @@ func (q *queue) push(it item) {
 	q.next++
 }
 
-// pop takes the oldest item out of a queue that is not empty.
+// pop removes the oldest delivery. The queue must not be empty.
 func (q *queue) pop() item {
 	p := q.head
 	it := p.items[q.first]

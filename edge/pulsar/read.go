@@ -11,10 +11,10 @@ import (
 	"wayside/wire"
 )
 
-// errLate ends a session whose login or frame did not come in time.
-var errLate = errors.New("client was too slow")
+// errReadTimeout ends a session whose handshake or current frame did not arrive in time.
+var errLate = errors.New("read timed out")
 
-// read takes frames until the connection ends, and says why it did.
+// run handles frames until the connection ends, and returns the reason.
 func (s *session) read() (err error) {
 	defer func() {
 		if p := recover(); p != nil {
@@ -39,16 +39,15 @@ func (s *session) read() (err error) {
 	}
 }
 
-// frame handles one frame.
 func (s *session) frame(h wire.Header) error {
 	c := commandFor(h.Type)
 	switch {
-	case c.refusal == unknownToUs: // its number is the client's choice, and no part of what is said but once
+	case c.refusal == unknownToUs: // keep the client's number out of the log message, which is the rate limiter's key
 		return fmt.Errorf("%s %s: %w", h.Type, c.refusal, wire.ErrMalformed)
 	case c.refusal != "":
 		return breach(fmt.Sprintf("%s %s", h.Type, c.refusal))
 	case s.stage.Load() != stageServing && !c.early:
-		return breach(fmt.Sprintf("%s before login", h.Type))
+		return breach(fmt.Sprintf("%s before CONNECT", h.Type))
 	case h.Command > maxCommand:
 		return fmt.Errorf("%s of %d bytes, limit %d: %w", h.Type, h.Command, maxCommand, wire.ErrTooLarge)
 	}
@@ -63,7 +62,7 @@ func (s *session) frame(h wire.Header) error {
 	cmd, err := s.command(h.Command)
 	switch {
 	case err != nil && c.answered:
-		s.slots.give(1) // nobody answers what did not come
+		s.slots.give(1) // no response will be sent
 	case err != nil:
 	case c.scan != nil:
 		err = c.scan(s, cmd)
@@ -75,7 +74,7 @@ func (s *session) frame(h wire.Header) error {
 	return err
 }
 
-// decoded handles a command that is read by the generated code.
+// decodeAndHandle decodes a command with the generated protobuf code and calls its handler.
 func (s *session) decoded(h wire.Header, cmd []byte, c command) error {
 	elements, err := wire.CountElements(cmd)
 	if err != nil {
@@ -91,13 +90,13 @@ func (s *session) decoded(h wire.Header, cmd []byte, c command) error {
 	if err != nil {
 		return err
 	}
-	if m.GetType() != h.Type { // said twice, in different ways
-		return fmt.Errorf("%s that is %s too: %w", h.Type, m.GetType(), wire.ErrMalformed)
+	if m.GetType() != h.Type { // the type field is repeated with different values
+		return fmt.Errorf("%s has a second type %s: %w", h.Type, m.GetType(), wire.ErrMalformed)
 	}
 	return c.handle(s, m)
 }
 
-// command reads the command of the frame in hand. It stays valid until the next one.
+// readCommand reads the command of the current frame. The result is valid until the next frame.
 func (s *session) command(size int) ([]byte, error) {
 	switch {
 	case size <= len(s.scratch):
@@ -113,16 +112,16 @@ func (s *session) command(size int) ([]byte, error) {
 	return buf, s.fill(buf)
 }
 
-// shortLogin is what each may send who is not logged in, in bytes. Longer logins, with
-// large tokens, share what there is for them.
+// smallPreAuthCommand is the size in bytes up to which an unauthenticated client's command is not
+// charged to preAuthMemory.
 const shortLogin = 4 << 10
 
-// slowly reads a command of somebody who is not logged in. Memory is made only for
-// what has come; the share of publishers is not touched.
+// readPreAuth reads a command from an unauthenticated client. The buffer grows only as data
+// arrives, and the publish memory pool is not used.
 func (s *session) slowly(size int) ([]byte, error) {
 	if size > shortLogin {
-		if !s.srv.logins.take(2 * int64(size)) { // twice, since it grows
-			return nil, breach("too many long logins at once")
+		if !s.srv.logins.take(2 * int64(size)) { // doubled because the buffer grows
+			return nil, breach("too many concurrent large CONNECT commands")
 		}
 		defer s.srv.logins.take(-2 * int64(size))
 	}
@@ -137,8 +136,8 @@ func (s *session) slowly(size int) ([]byte, error) {
 	return buf, nil
 }
 
-// fill reads bytes of the frame in hand. After the login they have to come in time;
-// before, the handshake's deadline holds.
+// fill reads len(buf) bytes of the current frame. FrameTimeout applies after authentication,
+// HandshakeTimeout before it.
 func (s *session) fill(buf []byte) error {
 	if s.stage.Load() != stageServing {
 		return s.in.ReadBody(buf)
@@ -148,8 +147,8 @@ func (s *session) fill(buf []byte) error {
 	return s.in.ReadBody(buf)
 }
 
-// takeMemory takes a grant for the frame in hand. While there is none, this client is
-// not read from: that is what holds it back.
+// acquireFrameMemory leases n bytes of publish memory for the current frame. Reading pauses until
+// they are available, which applies backpressure to the client.
 func (s *session) takeMemory(n int) error {
 	budget := s.srv.broker.Memory()
 	grant, ok := budget.TryAcquire(memory.PoolPublish, int64(n))
@@ -163,8 +162,8 @@ func (s *session) takeMemory(n int) error {
 	})
 }
 
-// takeRoom takes memory for an answer of so many bytes, of the share of what waits for
-// clients. While there is none, this client is not read from.
+// acquireReplyMemory leases n bytes of read memory for a large response. Reading pauses until they
+// are available.
 func (s *session) takeRoom(n int) (grant memory.Lease, err error) {
 	err = s.wait(func() (err error) {
 		grant, err = s.srv.broker.Memory().Acquire(s.ctx, memory.PoolRead, int64(n))
@@ -173,8 +172,8 @@ func (s *session) takeRoom(n int) (grant memory.Lease, err error) {
 	return grant, err
 }
 
-// takeSlot takes the slot of an answer. While there is none, this client is not read
-// from; nor is one that has gone, whatever it has sent before.
+// acquireSlot takes a reply slot. Reading pauses until one is free. It fails once the session has
+// ended, so that buffered commands are not processed.
 func (s *session) takeSlot() error {
 	if s.ctx.Err() != nil {
 		return context.Cause(s.ctx)

@@ -1,19 +1,17 @@
 package pulsar
 
-// REDELIVER_UNACKNOWLEDGED_MESSAGES (protocol version 2 on; consumer_epoch since 20).
-//
-// Shared and Key_Shared: the ids given, or all without any, as far as this consumer
-// holds them, are delivered again and their redelivery_count rises. Exclusive and
-// Failover: all that is unacknowledged is read anew, whatever the ids, and MESSAGEs
-// carry the epoch. Nothing is answered; an unknown consumer is ignored.
-//
-// Deviations: none.
-
 import (
 	"wayside/edge"
 	"wayside/wire"
 )
 
+// handleRedeliver handles REDELIVER_UNACKNOWLEDGED_MESSAGES (protocol version 2; consumer_epoch
+// since 20).
+//
+// On Shared and Key_Shared subscriptions, the listed messages that this consumer holds (all of them
+// if the list is empty) are redelivered with an incremented redelivery_count. On Exclusive and
+// Failover subscriptions, the list is ignored, all unacknowledged messages are redelivered, and
+// MESSAGE carries the new epoch. There is no response, and an unknown consumer is ignored.
 func (s *session) handleRedeliver(cmd []byte) error {
 	m := &s.again
 	if err := wire.ParseRedeliver(cmd, m); err != nil {
@@ -40,7 +38,7 @@ func (s *session) handleRedeliver(cmd []byte) error {
 	return nil
 }
 
-// shrinkRedeliver lets go of what a large command needed.
+// shrinkRedeliver drops slices that a large command has grown.
 func (s *session) shrinkRedeliver() {
 	const kept = 8
 	s.again.Shrink()

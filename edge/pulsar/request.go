@@ -10,36 +10,36 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// succeed answers a request by SUCCESS.
+// replySuccess responds to a request with SUCCESS.
 func (s *session) succeed(request uint64) {
 	s.out.reply(&pulsarpb.CommandSuccess{RequestId: &request})
 }
 
-// refuseRequest logs a refusal and answers the request with ERROR.
+// refuseRequest logs a refusal and responds with ERROR.
 func (s *session) refuseRequest(op operation, request uint64, code pulsarpb.ServerError, text string) {
 	s.logRefusal(op, code, errors.New(text))
 	s.replyError(request, code, text)
 }
 
-// replyError answers a request with ERROR.
+// replyError responds to a request with ERROR.
 func (s *session) replyError(request uint64, code pulsarpb.ServerError, text string) {
 	s.out.reply(&pulsarpb.CommandError{RequestId: &request, Error: &code, Message: &text})
 }
 
-// failRequest logs an error of the core and answers the request with ERROR.
+// failRequest logs an error of the core and responds with ERROR.
 func (s *session) failRequest(op operation, request uint64, err error) {
 	code, text := s.tell(op, err)
 	s.replyError(request, code, text)
 }
 
-// tell logs that op failed with err, and returns the code and text for the client.
+// reportError logs that op failed with err, and returns the code and message for the client.
 func (s *session) tell(op operation, err error) (pulsarpb.ServerError, string) {
 	code, text, _ := explain(err)
 	s.logRefusal(op, code, err)
 	return code, text
 }
 
-// properties makes a map of a list that is at most so many bytes long.
+// properties converts list to a map. It fails if the keys and values exceed limit bytes in total.
 func properties(list []*pulsarpb.KeyValue, most int) (map[string]string, error) {
 	if len(list) == 0 {
 		return nil, nil
@@ -56,12 +56,12 @@ func properties(list []*pulsarpb.KeyValue, most int) (map[string]string, error) 
 	return m, nil
 }
 
-// idData is a position on the wire.
+// messageID converts a position to its protocol form.
 func idData(p edge.Position) *pulsarpb.MessageIdData {
 	return &pulsarpb.MessageIdData{LedgerId: proto.Uint64(uint64(p.Ledger)), EntryId: proto.Uint64(uint64(p.Entry))}
 }
 
-// position is what a message id names.
+// position is the inverse of messageID.
 func position(m *pulsarpb.MessageIdData) edge.Position {
 	return edge.Position{Ledger: int64(m.GetLedgerId()), Entry: int64(m.GetEntryId())}
 }

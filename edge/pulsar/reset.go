@@ -1,13 +1,13 @@
 package pulsar
 
-// reset is a seek or an unsubscription that is being worked on. A SUBSCRIBE that was
-// sent behind it on the same connection waits for it.
+// pendingSeek is a seek or unsubscribe in progress. A later SUBSCRIBE to the same subscription on
+// the same connection waits for it.
 type reset struct {
 	by   *consumer
 	done <-chan struct{}
 }
 
-// noteReset remembers the request that a consumer has queued last.
+// addPendingSeek records the request that c queued last, and drops finished ones.
 func (s *session) noteReset(c *consumer) {
 	running := s.resets[:0]
 	for _, r := range s.resets {
@@ -21,7 +21,7 @@ func (s *session) noteReset(c *consumer) {
 	s.resets = append(running, reset{c, c.line})
 }
 
-// resetsOf returns what a new consumer has to wait for.
+// pendingSeeksOf returns the requests that the new consumer c must wait for.
 func (s *session) resetsOf(c *consumer) (running []<-chan struct{}) {
 	for _, r := range s.resets {
 		if r.by.topic == c.topic && r.by.name == c.name {

@@ -82,7 +82,7 @@ func TestPublishersGetTheirRate(t *testing.T) {
 func TestHeldBackSendsAreBounded(t *testing.T) {
 	for name, end := range map[string]func(r *rig, c *client){
 		"the client goes": func(r *rig, c *client) {
-			c.Close()              //nolint:errcheck // it is the end
+			c.Close()
 			r.only().fail(errMute) // who is not read from is found dead by a write
 			eventually(r.t, "its session ends", func() bool { return r.server.Sessions() == 0 })
 		},

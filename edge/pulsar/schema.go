@@ -16,13 +16,22 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
+// handleGetSchema handles GET_SCHEMA (protocol version 13).
+//
+// Versions are 8 bytes, big-endian. No version selects the latest, an empty one yields
+// IncompatibleSchema, and an unknown one TopicNotFound. The schema is named after its topic,
+// whatever name its client gave it. A deleted schema is a separate version of type None without
+// data, and earlier versions are no longer found.
+//
+// Deviations: Pulsar lets every client read and register schemas. Here reading needs permission to
+// look up the topic, and registering needs permission to produce.
 func (s *session) handleGetSchema(c *pulsarpb.BaseCommand) error {
 	m := c.GetGetSchema()
 	return s.request(func(ctx context.Context) { s.getSchema(ctx, m) })
 }
 
 func (s *session) getSchema(ctx context.Context, m *pulsarpb.CommandGetSchema) {
-	// The memory is taken before the schema is read: as a command, and as a frame.
+	// Reserve memory before reading the schema: once for the command and once for its frame.
 	memory, err := s.srv.broker.Memory().Acquire(ctx, memory.PoolRead, 2*edge.MaxSchemaBytes)
 	var found edge.Schema
 	var version int64
@@ -40,7 +49,7 @@ func (s *session) getSchema(ctx context.Context, m *pulsarpb.CommandGetSchema) {
 	}
 	s.out.replyLarge(&pulsarpb.CommandGetSchemaResponse{
 		RequestId: m.RequestId, SchemaVersion: versionBytes(version),
-		Schema: &pulsarpb.Schema{ // of a deleted one, nothing but the name is set
+		Schema: &pulsarpb.Schema{ // a deleted schema has only a name
 			Name:       &found.Name,
 			SchemaData: append([]byte{}, found.Data...),
 			Type:       pulsarpb.Schema_Type(found.Type).Enum(),
@@ -49,7 +58,7 @@ func (s *session) getSchema(ctx context.Context, m *pulsarpb.CommandGetSchema) {
 	}, memory)
 }
 
-// findSchema returns the schema that is asked for, named after its topic.
+// findSchema returns the requested schema, named after its topic.
 func (s *session) findSchema(ctx context.Context, m *pulsarpb.CommandGetSchema) (found edge.Schema, version int64, err error) {
 	name, err := edge.ParseTopicName(m.GetTopic())
 	if err == nil {
@@ -79,9 +88,9 @@ func (s *session) findSchema(ctx context.Context, m *pulsarpb.CommandGetSchema) 
 	return found, version, nil
 }
 
-// schemaBytes is about what a schema takes in a frame.
+// schemaBytes estimates the encoded size of a schema.
 func schemaBytes(s edge.Schema) int {
-	const beside = 64 // heads of the fields
+	const beside = 64 // field tags and lengths
 	n := len(s.Name) + len(s.Data) + beside
 	for k, v := range s.Properties {
 		n += len(k) + len(v) + beside
@@ -89,7 +98,7 @@ func schemaBytes(s edge.Schema) int {
 	return n
 }
 
-// versionOf reads a version, -1 for what is none.
+// versionOf decodes a schema version. It returns -1 if b is malformed.
 func versionOf(b []byte) int64 {
 	if len(b) != 8 {
 		return -1
@@ -105,6 +114,12 @@ func keyValues(m map[string]string) []*pulsarpb.KeyValue {
 	return list
 }
 
+// handleGetOrCreateSchema handles GET_OR_CREATE_SCHEMA (protocol version 15).
+//
+// Type None stores nothing and succeeds with an empty version, unless schema validation is
+// enforced. The Java client sends it before publishing to a retry or dead letter topic. In PRODUCER
+// and SUBSCRIBE, by contrast, Pulsar 4.0.7 treats None as an ordinary schema; the Go client sends
+// it for bytes and reads it back.
 func (s *session) handlePutSchema(c *pulsarpb.BaseCommand) error {
 	m := c.GetGetOrCreateSchema()
 	name, err := edge.ParseTopicName(m.GetTopic())
@@ -148,7 +163,7 @@ func (s *session) answerPutSchema(m *pulsarpb.CommandGetOrCreateSchema, version 
 	s.out.reply(answer)
 }
 
-// producerSchema is the schema that a producer brings, nil for none.
+// producerSchema converts a producer's schema. It returns nil if there is none.
 func producerSchema(m *pulsarpb.Schema, name edge.TopicName) (*edge.Schema, error) {
 	if m.GetType() == pulsarpb.Schema_AutoConsume {
 		return nil, fmt.Errorf("%w: Schema AUTO_CONSUME is a client-side schema type", edge.ErrIncompatibleSchema)
@@ -156,8 +171,8 @@ func producerSchema(m *pulsarpb.Schema, name edge.TopicName) (*edge.Schema, erro
 	return consumerSchema(m, name), nil
 }
 
-// consumerSchema is the schema that a consumer brings, nil for none and for one that
-// takes whatever comes.
+// consumerSchema converts a consumer's schema. It returns nil if there is none or it is
+// AUTO_CONSUME.
 func consumerSchema(m *pulsarpb.Schema, name edge.TopicName) *edge.Schema {
 	if m == nil || m.GetType() == pulsarpb.Schema_AutoConsume {
 		return nil

@@ -1,14 +1,5 @@
 package pulsar
 
-// SEEK (protocol version 0 on; by time since 13).
-//
-// The next entry is the one named, or the first published at the time or later. First
-// CLOSE_CONSUMER goes to those that have to come back, then the subscription moves,
-// then SUCCESS follows, though the consumer that asked may exist no longer. ack_set
-// names the messages of a batch that are still wanted; batch_index is ignored.
-//
-// Deviations: none.
-
 import (
 	"context"
 	"errors"
@@ -17,6 +8,14 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
+// handleSeek handles SEEK (protocol version 0; by time since 13).
+//
+// The next entry delivered is the given one, or the first published at or after the given time. The
+// affected consumers get CLOSE_CONSUMER, then the cursor moves, then SUCCESS is sent, even if the
+// requesting consumer no longer exists. ack_set selects the messages of a batch that are still
+// wanted; batch_index is ignored.
+//
+// Deviations: none.
 func (s *session) handleSeek(d *pulsarpb.BaseCommand) error {
 	m := d.GetSeek()
 	c, ok := s.consumer(m.GetConsumerId())

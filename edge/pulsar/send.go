@@ -14,11 +14,29 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// noTransactions is what the reference says to a SEND in a transaction.
+// txnDisabledMessage is Pulsar's response to a transactional SEND when transactions are disabled.
 const noTransactions = "Transaction buffer disable!"
 
-// handleSend handles a SEND with the entry behind it. The entry's buffer is made when
-// there is memory for it: that wait is what holds a publisher back.
+// handleSend handles SEND and the entry that follows it (protocol version 0; highest_sequence_id
+// since 14, chunks since 15). The entry's buffer is allocated only after memory has been leased for
+// it; that wait is the backpressure on publishers.
+//
+// The entry is stored unchanged, after verifying its checksum if it has one. Responses are in the
+// order of the SENDs. SEND_RECEIPT echoes the sequence IDs and always has a message ID, which is
+// -1:-1 for a duplicate. SEND_ERROR has the higher of the two sequence IDs. If the broker has
+// closed the producer, CLOSE_PRODUCER replaces all responses. The connection is closed if the
+// producer ID is unknown or was closed by the client, or if the SEND overtakes an unanswered one
+// (see firstUnanswered).
+//
+// Deviations:
+//   - Above a publish rate limit, Pulsar stops reading from the connection. Here throttled SENDs
+//     are queued, up to a memory limit, and other commands are still handled.
+//   - Unparsable metadata, and a batch that claims more messages than it can hold, yield
+//     MetadataError. Pulsar stores them.
+//   - An entry that fits in a SEND frame but not in a MESSAGE frame yields NotAllowedError. Pulsar
+//     stores it, and it disconnects every consumer.
+//   - A SEND in a transaction that is not open, or that does not include the topic, yields
+//     NotAllowedError. Pulsar stores it, and it blocks the topic forever.
 func (s *session) handleSend(h wire.Header) error {
 	if h.Command > maxSendCommand {
 		return fmt.Errorf("SEND of %d bytes without its payload, limit %d: %w", h.Command, maxSendCommand, wire.ErrTooLarge)
@@ -38,7 +56,7 @@ func (s *session) handleSend(h wire.Header) error {
 	}
 	m, buf, err := s.entry(h.Payload())
 	if err != nil {
-		s.slots.give(1) // nobody answers what did not come
+		s.slots.give(1) // no response will be sent
 		return err
 	}
 	done := p.answers(s.send.SequenceID, s.send.HighestSequenceID, buf)
@@ -51,8 +69,7 @@ func (s *session) handleSend(h wire.Header) error {
 	return nil
 }
 
-// takeRoomOf waits, without reading, while the topic's rate holds sends back and they take
-// all the memory that they may.
+// awaitThrottle pauses reading while the topic's throttled sends use their whole memory quota.
 func (s *session) takeRoomOf(p *producer) error {
 	if p.core.TryRoom() {
 		return nil
@@ -60,8 +77,8 @@ func (s *session) takeRoomOf(p *producer) error {
 	return s.wait(func() error { return p.core.Room(s.ctx) })
 }
 
-// awaitStore waits, without reading, while this connection has a third of the memory for publishes before the store.
-// That is more than it takes at once: the rest may as well wait at the client, and not ahead of other clients.
+// awaitStore pauses reading while this connection has a third of the publish memory queued for the
+// store. That is more than one commit takes, and queuing more would only delay other clients.
 func (s *session) awaitStore() error {
 	little := func() bool { return s.slots.coming.Load() < s.srv.ahead }
 	for !little() {
@@ -72,7 +89,7 @@ func (s *session) awaitStore() error {
 	return nil
 }
 
-// entry reads the entry of a SEND. On an error the session's end gives the loan back.
+// readEntry reads the entry of a SEND. On error, the lease is released when the session ends.
 func (s *session) entry(size int) (m edge.Message, buf *entryBuffer, err error) {
 	if err := s.takeMemory(size + entryOverhead); err != nil {
 		return m, nil, err
@@ -86,8 +103,7 @@ func (s *session) entry(size int) (m edge.Message, buf *entryBuffer, err error) 
 	return m, buf, nil
 }
 
-// sender reads the command of a SEND and returns its producer, nil if what it sends is
-// to be ignored.
+// readSend reads the SEND command and returns its producer, or nil if the SEND must be ignored.
 func (s *session) sender(size int) (*producer, error) {
 	cmd := s.scratch[:]
 	if size > len(cmd) {
@@ -102,10 +118,10 @@ func (s *session) sender(size int) (*producer, error) {
 	}
 	p, ok := s.producers.find(s.send.ProducerID)
 	if !ok {
-		return nil, breach("SEND to a producer that does not exist")
+		return nil, breach("SEND for an unknown producer")
 	}
 	if p.state.Load() == creating {
-		return nil, breach("SEND to a producer that is not ready")
+		return nil, breach("SEND for a producer that is not ready")
 	}
 	p.touch(s.out, p)
 	if p.state.Load() != ready {
@@ -113,18 +129,18 @@ func (s *session) sender(size int) (*producer, error) {
 		return nil, nil
 	}
 	if p.waits.Load() {
-		return nil, breach("SEND to a producer that waits for exclusive access")
+		return nil, breach("SEND for a producer that is waiting for exclusive access")
 	}
 	if !p.owed.passes(s.send.SequenceID) {
-		if p.ending.Load() { // what it owes is its own, and its client is about to be told
+		if p.ending.Load() { // the unanswered SEND is this producer's, and CLOSE_PRODUCER will follow
 			return nil, nil
 		}
-		return nil, breach("SEND before those that the broker has not answered")
+		return nil, breach("SEND overtakes an unanswered SEND")
 	}
 	return p, nil
 }
 
-// describe states the facts of a message, or says why it is refused.
+// fillMetadata validates the entry in m and sets m.Meta.
 func (s *session) describe(m *edge.Message) error {
 	w, err := wire.ParseMessage(m.Data)
 	switch {
@@ -153,14 +169,14 @@ func (s *session) describe(m *edge.Message) error {
 	return nil
 }
 
-// arrival is when a read came back, as facts tell it.
+// receiveTime caches the receive timestamp of one socket read.
 type arrival struct {
-	read       uint64 // which, as the source counts them; 0 for none
+	read       uint64 // connReader.reads at that time; 0 if unset
 	wall, mono int64
 	boot       uint64
 }
 
-// stamp states when an entry came. Those of one read have come together: the clocks are asked once.
+// stamp sets the receive time in f. Entries from the same socket read share one clock reading.
 func (s *session) stamp(f *edge.EntryMetadata) {
 	a := &s.arrived
 	if read := s.src.heard.Load(); read != a.read {
@@ -170,8 +186,8 @@ func (s *session) stamp(f *edge.EntryMetadata) {
 	f.ReceiveTime, f.ReceiveMono, f.Boot = a.wall, a.mono, a.boot
 }
 
-// describeTxn states the transaction of a message. The Go client names it in the command
-// alone; the reference then delivers what was aborted (watched on 4.0.7).
+// fillTxn sets the transaction in f. The Go client names it only in the command and not in the
+// metadata, which makes Pulsar 4.0.7 deliver aborted messages.
 func (s *session) describeTxn(f *edge.EntryMetadata, w *wire.Message) {
 	switch {
 	case s.send.HasTxn:
@@ -181,11 +197,11 @@ func (s *session) describeTxn(f *edge.EntryMetadata, w *wire.Message) {
 	}
 }
 
-// answers makes the answer to one SEND, whose entry came in buf. It runs on the store's
-// goroutine.
+// sendCallback returns the function that responds to one SEND, whose entry is in buf. The function
+// runs on the store's goroutine.
 func (p *producer) answers(sequence, highest int64, buf *entryBuffer) func(edge.Receipt, error) {
 	bytes := cap(buf.data)
-	if p.core.HasRate() { // what that holds back has a bound of its own, and is not to stop other topics
+	if p.core.HasRate() { // throttled sends have a separate limit and must not block other topics
 		bytes = 0
 	}
 	p.s.slots.coming.Add(int64(bytes))
@@ -224,14 +240,15 @@ func (p *producer) sendError(sequence int64, code pulsarpb.ServerError, text str
 	p.s.out.reply(&pulsarpb.CommandSendError{ProducerId: &p.id, SequenceId: proto.Uint64(uint64(sequence)), Error: &code, Message: &text})
 }
 
-// deviceFailed reports whether a write failed because the storage device does. Clients close the
-// connection on the SEND_ERROR that this causes, so it must not repeat: it is true only while
+// deviceFailed reports whether a write failed because the storage device is failing. Clients close
+// the connection on the resulting SEND_ERROR, so it must not repeat: the result is true only while
 // new producers are refused too.
 func (s *session) deviceFailed(err error) bool {
 	return errors.As(err, new(syscall.Errno)) && s.srv.broker.StorageFailure() != nil
 }
 
-// unanswered knows the errors behind which CLOSE_PRODUCER comes.
+// closesProducer reports whether the core closes the producer after err, so that CLOSE_PRODUCER
+// replaces the response.
 func unanswered(err error) bool {
 	for _, e := range []error{
 		edge.ErrClosed, edge.ErrUnloaded, edge.ErrTerminated, edge.ErrClosing, edge.ErrFenced,

@@ -16,54 +16,54 @@ import (
 	"wayside/wire"
 )
 
-// Server speaks the Pulsar protocol to clients on behalf of a Broker.
+// Server serves a Broker over the Pulsar binary protocol. It is safe for concurrent use.
 type Server struct {
 	broker *broker.Broker
 	opts   Options
 
-	url, urlTLS   string // what LOOKUP answers
-	proxied       bool   // clients stay on the address that they dialled
+	url, urlTLS   string // for LOOKUP responses
+	proxied       bool   // clients keep using the address that they dialed
 	deliveryBytes int64
-	ahead         int64 // bytes of entries that a connection may have before the store
+	ahead         int64 // per connection: bytes of entries queued for the store
 	readers       *wire.Buffers
 	writers       *buffers
 	entries       entries
-	pieces        sync.Pool // of queue
+	pieces        sync.Pool // of *queueChunk
 	batches       sync.Pool
 	acks          sync.Pool
-	listing       turn         // to list topics
+	listing       turn         // held while building a topic list, which can be large
 	connections   atomic.Int64 // len(sessions), readable without the lock
-	watching      atomic.Int64 // watchers of all sessions
+	watching      atomic.Int64 // topic list watchers of all sessions
 	logins        loginMemory
-	requests      chan struct{} // semaphore of the requests of all sessions
+	requests      chan struct{} // limits the concurrent requests of all sessions
 	complaints    listener.LogLimiter
-	lobby         *listener.Admission // of those who are not logged in
-	coordinating  atomic.Bool         // somebody has asked for the transaction coordinator
-	run           context.Context     // ends when connections are to be cut
+	lobby         *listener.Admission // limits unauthenticated connections
+	coordinating  atomic.Bool         // a client has sent TC_CLIENT_CONNECT_REQUEST
+	run           context.Context     // canceled to close all connections immediately
 	cut           context.CancelCauseFunc
 	wg            sync.WaitGroup // sessions
 
 	mu        sync.Mutex
 	listeners map[net.Listener]struct{}
 	sessions  map[*session]struct{}
-	hosts     map[string]int // how many of them each has
+	hosts     map[string]int // sessions per remote host
 	closing   bool
-	refused   refusedConnection // the latest
+	refused   refusedConnection // the most recent one
 }
 
-// refusedConnection records a connection that a limit has refused.
+// refusedConnection records a connection that was refused because of a limit.
 type refusedConnection struct {
 	at    time.Time // monotonic
 	host  string
-	key   string // of the limit's setting
+	key   string // configuration key of the limit
 	limit int
 }
 
-// ErrServerClosed is what Serve returns after Close.
+// ErrServerClosed is returned by Serve after Close.
 var ErrServerClosed = errors.New("server closed")
 
-// New makes a server for a broker, which stays its caller's. It fails on an address
-// that cannot be advertised.
+// New returns a server for the given broker, which the caller must close after the server. It fails
+// if an advertised address is invalid.
 func New(broker *broker.Broker, o Options) (*Server, error) {
 	s := &Server{
 		broker: broker, opts: o,
@@ -90,10 +90,10 @@ func New(broker *broker.Broker, o Options) (*Server, error) {
 	return s, s.advertise()
 }
 
-// Serve accepts clients on l until Close or until l fails, and closes l. It may be
-// called for several listeners, which may be those of TLS.
+// Serve accepts connections on l until Close is called or l fails, and then closes l. It may be
+// called concurrently for several plain or TLS listeners.
 func (s *Server) Serve(l net.Listener) error {
-	defer l.Close() //nolint:errcheck // it was only read from
+	defer l.Close()
 	if !s.watch(l) {
 		return ErrServerClosed
 	}
@@ -111,8 +111,8 @@ func (s *Server) Serve(l net.Listener) error {
 		if errors.Is(err, net.ErrClosed) {
 			return fmt.Errorf("accept: %w", err)
 		}
-		// Out of descriptors, most likely: others will be closed.
-		s.complaints.About("", "cannot accept connections", "error", err)
+		// Usually the process is out of file descriptors; retry with backoff.
+		s.complaints.About("", "failed to accept a connection", "err", err)
 		select {
 		case <-time.After(pause):
 			pause = min(2*pause, maxAcceptPause)
@@ -121,13 +121,13 @@ func (s *Server) Serve(l net.Listener) error {
 	}
 }
 
-// Pauses after a failed accept.
+// Backoff after a failed Accept.
 const (
 	acceptPause    = 5 * time.Millisecond
 	maxAcceptPause = time.Second
 )
 
-// watch notes a listener for Close.
+// addListener registers l for Close. It returns false if the server is already closing.
 func (s *Server) watch(l net.Listener) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -144,7 +144,7 @@ func (s *Server) stopping() bool {
 	return s.closing
 }
 
-// welcome starts the session of a new connection, or closes it if there are too many.
+// accept starts a session for conn, or closes conn if a limit is reached.
 func (s *Server) welcome(conn net.Conn) {
 	known := s.lobby.Enter(s.run, conn)
 	if known == nil {
@@ -159,9 +159,9 @@ func (s *Server) welcome(conn net.Conn) {
 	if key != "" || s.closing {
 		s.mu.Unlock()
 		known()
-		conn.Close() //nolint:errcheck // nobody is told
+		conn.Close()
 		if key != "" {
-			s.complaints.About(from, "too many connections, one more closed", "peer", conn.RemoteAddr(), "key", key, "limit", limit)
+			s.complaints.About(from, "connection refused: too many connections", "peer", conn.RemoteAddr(), "key", key, "limit", limit)
 		}
 		return
 	}
@@ -178,7 +178,8 @@ func (s *Server) welcome(conn net.Conn) {
 	s.mu.Unlock()
 }
 
-// reachedLocked names the limit that keeps a connection out, "" for none.
+// reachedLimitLocked returns the configuration key and value of the limit that excludes conn, or ""
+// if there is none.
 func (s *Server) reachedLocked(conn net.Conn) (key string, limit int) {
 	switch from := host(conn); {
 	case len(s.sessions) >= s.opts.Connections:
@@ -215,22 +216,22 @@ func (s *Server) Problems() (l edge.Problems) {
 	return l
 }
 
-// Sessions counts the connected clients.
+// Sessions returns the number of open connections.
 func (s *Server) Sessions() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return len(s.sessions)
 }
 
-// Close stops in order: no new clients, nothing more is read, what clients are owed is
-// answered and written, connections are closed. When ctx ends first the rest is cut.
-// It returns when all goroutines have ended, with ctx's error if they were cut.
+// Close shuts down gracefully: it stops accepting and reading, writes all outstanding responses and
+// closes the connections. If ctx ends first, it closes the remaining connections immediately and
+// returns ctx's error. In both cases it returns after all goroutines have exited.
 func (s *Server) Close(ctx context.Context) error {
 	s.broker.Stopping()
 	s.mu.Lock()
 	s.closing = true
 	for l := range s.listeners {
-		l.Close() //nolint:errcheck // it was only read from
+		l.Close()
 	}
 	for c := range s.sessions {
 		c.src.stop()

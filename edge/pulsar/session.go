@@ -21,46 +21,45 @@ import (
 // Stages of a session.
 const (
 	stageStart   int32 = iota
-	stageServing       // logged in
+	stageServing       // authenticated
 )
 
-// session is one client's connection. Its reader goroutine takes frames, looks into
-// the tables and hands over to the core what is done in memory; what may wait goes to
-// goroutines of the requests. Its writer goroutine empties the outbox, but for what is so
-// little that who has delivered it writes it at once (dash.go).
+// session is one client connection. The reader goroutine decodes frames and runs their handlers,
+// which start a request goroutine for anything that can block. The writer goroutine drains the
+// outbox.
 type session struct {
 	srv     *Server
 	conn    net.Conn
 	tls     *tls.Conn // nil on a plain connection
 	address string
-	ctx     context.Context // ends with the connection
+	ctx     context.Context // canceled when the connection ends
 	cancel  context.CancelCauseFunc
 	src     source
 	slots   *slots
 	out     *outbox
 	stage   atomic.Int32
-	known   func()        // leaves the lobby
-	held    atomic.Bool   // the reader waits for us, not for the client
-	removed chan struct{} // closed when its producers and consumers are out of the core
+	known   func()        // releases the pre-authentication slot
+	held    atomic.Bool   // reading is paused by the broker
+	removed chan struct{} // closed once the producers and consumers are removed from the core
 
 	requests sync.WaitGroup
-	open     chan struct{} // bounds the requests
+	open     chan struct{} // limits concurrent requests
 
-	// told by CONNECT, fixed from then on
+	// Set by CONNECT and constant afterwards.
 	client   string
 	protocol int32
 	java     bool
 	login    login
-	memory   memory.Charge // of the connection itself
+	memory   memory.Charge // for the connection itself
 
-	// of the reader alone
+	// Used only by the reader goroutine.
 	in        *wire.Reader
 	producers table[*producer]
 	consumers table[*consumer]
-	watches   map[uint64]*watch // by the client's ids; nil without any
-	resets    []reset           // seeks and unsubscriptions that are being worked on
-	loan      memory.Lease      // memory of the frame in hand
-	scratch   [512]byte         // the command in hand, if it is short
+	watches   map[uint64]*watch // by watcher ID; nil until first used
+	resets    []reset           // seeks and unsubscribes in progress
+	loan      memory.Lease      // memory for the current frame
+	scratch   [512]byte         // holds the current command if it is small
 	send      wire.Send
 	arrived   arrival
 	again     wire.Redeliver
@@ -88,11 +87,11 @@ func newSession(srv *Server, conn net.Conn) *session {
 	return s
 }
 
-// serve runs the session until its connection ends. It returns when all its
-// goroutines have ended and nothing of it is left in the core.
+// serve runs the session until the connection ends. It returns after the session's goroutines have
+// exited and its producers and consumers are removed from the core.
 func (s *session) serve() {
 	stop := context.AfterFunc(s.ctx, func() {
-		s.conn.Close() //nolint:errcheck // whoever waits on it is told
+		s.conn.Close()
 		s.out.poke()
 	})
 	defer stop()
@@ -115,11 +114,11 @@ func (s *session) serve() {
 	s.explain(context.Cause(s.ctx))
 }
 
-// errRefused ends a session whose client was told why it is not let in.
+// errRefused ends a session after ERROR has been queued in response to CONNECT or AUTH_RESPONSE.
 var errRefused = errors.New("refused")
 
-// windUp lets what the client is owed be answered and written. Consumers leave first,
-// so that nothing new is delivered.
+// drain waits until all outstanding responses are written. It closes the consumers first, so that
+// nothing more is delivered.
 func (s *session) windUp() {
 	for _, c := range s.consumers.all() {
 		c.leave()
@@ -128,11 +127,10 @@ func (s *session) windUp() {
 		return
 	}
 	s.out.finish()
-	<-s.ctx.Done() // the writer ends it
+	<-s.ctx.Done() // canceled by the writer
 }
 
-// leave takes all producers and consumers out of the core, and lets requests that make
-// some undo what they make.
+// closeAll removes all producers and consumers from the core and cancels those being created.
 func (s *session) leave() {
 	for _, c := range s.consumers.all() {
 		c.leave()
@@ -146,10 +144,10 @@ func (s *session) leave() {
 	s.producers.clear()
 }
 
-// fail ends the session. The first reason counts.
+// fail ends the session. Only the first reason is kept.
 func (s *session) fail(err error) { s.cancel(err) }
 
-// explain logs why the session ended, if there is something to tell.
+// logClose logs why the session ended.
 func (s *session) explain(err error) {
 	var bad breach
 	var foreign *wire.ForeignError
@@ -164,24 +162,24 @@ func (s *session) explain(err error) {
 		s.complain("connection closed: "+errLate.Error(), nil)
 	case errors.Is(err, errStuck), errors.Is(err, errMute), errors.Is(err, errHoarding), errors.Is(err, errExpired):
 		s.complain("connection closed: "+err.Error(), nil)
-	case errors.Is(err, errRefused), errors.Is(err, errPanic): // logged where it happened
+	case errors.Is(err, errRefused), errors.Is(err, errPanic): // already logged
 	case errors.Is(err, io.EOF):
-		s.debug("client left", operation{})
+		s.debug("client disconnected", operation{})
 	default:
-		s.debug("connection ended", operation{}, "error", err)
+		s.debug("connection closed", operation{}, "err", err)
 	}
 }
 
 func (s *session) complain(what string, err error) {
 	args := s.logAttrs(operation{})
 	if err != nil {
-		args = append(args, "error", err)
+		args = append(args, "err", err)
 	}
 	s.srv.complaints.About(host(s.conn), what, args...)
 }
 
-// request works on something that may wait on a goroutine of its own. It waits itself
-// while too many are at work. What the frame in hand holds of memory is held as long.
+// goRequest runs work on a new goroutine, which takes over the current frame's lease. Reading
+// pauses while too many requests are running.
 func (s *session) request(work func(ctx context.Context)) error {
 	return s.requestFor(s.ctx, work)
 }
@@ -209,7 +207,7 @@ func (s *session) requestFor(ctx context.Context, work func(ctx context.Context)
 	return nil
 }
 
-// acquire takes a slot of a semaphore. The client is not read from while there is none.
+// acquire acquires a semaphore. Reading pauses until that succeeds.
 func (s *session) acquire(slots chan struct{}) error {
 	select {
 	case slots <- struct{}{}:
@@ -219,22 +217,22 @@ func (s *session) acquire(slots chan struct{}) error {
 	}
 }
 
-// wait marks the reader as held back by us while something waits.
+// pause calls wait and marks reading as paused meanwhile, which suspends keepalive checks.
 func (s *session) wait(something func() error) error {
-	s.arrived = arrival{} // what is taken up behind a wait has come then
+	s.arrived = arrival{} // frames handled after a pause get a new receive time
 	s.held.Store(true)
 	defer s.held.Store(false)
 	return something()
 }
 
-// errPanic ends a session in which a defect of ours came to light.
-var errPanic = errors.New("defect")
+// errPanic ends a session after a recovered panic.
+var errPanic = errors.New("panic")
 
-// guard is the last wall: what panics costs one client its connection and shows as an
-// error in the log.
+// recoverPanic must be deferred by each of the session's goroutines. It logs a panic and closes
+// only this connection.
 func (s *session) guard() {
 	if p := recover(); p != nil {
-		s.srv.opts.Logger.Error("defect in the Pulsar front end, connection closed", "peer", s.address, "panic", fmt.Sprint(p), "stack", string(debug.Stack()))
+		s.srv.opts.Logger.Error("panic in the Pulsar front end; connection closed", "peer", s.address, "panic", fmt.Sprint(p), "stack", string(debug.Stack()))
 		s.fail(errPanic)
 	}
 }

@@ -5,38 +5,38 @@ import (
 	"sync/atomic"
 )
 
-// heavy is how many bytes of answers may wait to be written before no more requests are
-// read: receipts for some hundred messages. What they hold comes on top, at most one
-// large answer, for which memory is taken.
+// maxReplyBytes is how many bytes of responses may be queued before reading pauses; it fits a few
+// hundred receipts. One large response can exceed it, but that has a memory lease.
 const heavy = 32 << 10
 
-// heavyLimit is the bound that applies instead of heavy while many clients are connected, so
-// that all clients that do not read hold about 2 MiB together.
+// replyBytesLimit lowers maxReplyBytes while many clients are connected, so that clients that do
+// not read hold about 2 MiB in total.
 func heavyLimit(connections int64) int64 { return min(max((2<<20)/max(connections, 1), 2<<10), heavy) }
 
-// slots bound what a connection may be owed. One goroutine takes, any gives. A slot is
-// held until the answer has been written, so that answers never have to wait.
+// replySlots limits a connection's outstanding responses. The reader takes a slot before it reads a
+// request, and the slot is released when the response has been written, so queuing a response never
+// blocks. Only the reader may acquire; any goroutine may release.
 type slots struct {
-	connections *atomic.Int64 // of the server
+	connections *atomic.Int64 // the server's connection count
 	limit       int64
 	used        atomic.Int64
-	weight      atomic.Int64  // bytes of answers that wait to be written
-	coming      atomic.Int64  // bytes of entries that wait for their answers
-	wanted      atomic.Bool   // somebody waits
-	freed       chan struct{} // of capacity one
+	weight      atomic.Int64  // bytes of queued control frames
+	coming      atomic.Int64  // bytes of entries queued for the store
+	wanted      atomic.Bool   // the reader is in wait
+	freed       chan struct{} // capacity 1
 }
 
 func newSlots(limit int, connections *atomic.Int64) *slots {
 	return &slots{connections: connections, limit: int64(max(limit, 1)), freed: make(chan struct{}, 1)}
 }
 
-// isHeavy reports whether too many bytes of responses wait to be written.
+// congested reports whether too many bytes of responses are queued.
 func (s *slots) isHeavy() bool {
 	weight := s.weight.Load()
 	return weight > 0 && weight > heavyLimit(s.connections.Load())
 }
 
-// tryTake takes one if one is free, and not too much waits to be written.
+// tryAcquire takes a slot if one is free and the connection is not congested.
 func (s *slots) tryTake() bool {
 	if s.isHeavy() {
 		return false
@@ -48,7 +48,7 @@ func (s *slots) tryTake() bool {
 	return false
 }
 
-// take waits for one.
+// acquire blocks until it has taken a slot.
 func (s *slots) take(ctx context.Context) error {
 	for !s.tryTake() {
 		if err := s.wait(ctx, func() bool { return s.used.Load() < s.limit && !s.isHeavy() }); err != nil {
@@ -58,7 +58,7 @@ func (s *slots) take(ctx context.Context) error {
 	return nil
 }
 
-// drain waits until all are home.
+// drain blocks until all slots are released.
 func (s *slots) drain(ctx context.Context) error {
 	home := func() bool { return s.used.Load() <= 0 }
 	for !home() {
@@ -69,7 +69,7 @@ func (s *slots) drain(ctx context.Context) error {
 	return nil
 }
 
-// wait returns when enough is true, or may be: the caller looks again.
+// wait blocks until cond may have become true. The caller must check it again.
 func (s *slots) wait(ctx context.Context, enough func() bool) error {
 	s.wanted.Store(true)
 	defer s.wanted.Store(false)
@@ -84,10 +84,10 @@ func (s *slots) wait(ctx context.Context, enough func() bool) error {
 	}
 }
 
-// give returns n of them.
+// release releases n slots for which no response was queued.
 func (s *slots) give(n int) { s.written(n, 0) }
 
-// written returns n of them, whose answers had so many bytes.
+// written releases n slots whose responses had the given total size.
 func (s *slots) written(n, bytes int) {
 	if n == 0 && bytes == 0 {
 		return
@@ -97,7 +97,7 @@ func (s *slots) written(n, bytes int) {
 	s.wake()
 }
 
-// stored is told that an entry of so many bytes waits no longer.
+// stored records that the store has finished with an entry of the given size.
 func (s *slots) stored(bytes int) {
 	s.coming.Add(-int64(bytes))
 	s.wake()

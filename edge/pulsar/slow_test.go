@@ -38,7 +38,7 @@ func filled(t *testing.T, dial func() *client, topic string, n, size int) (login
 		p.publish(1, uint64(i), string(make([]byte, size)))
 		p.hear("SEND_RECEIPT *")
 	}
-	p.Close() //nolint:errcheck // it has done its work
+	p.Close()
 	return login
 }
 

@@ -9,34 +9,34 @@ import (
 	"time"
 )
 
-// source is the reading side of a connection. It notes signs of life and sees to it
-// that a frame for which memory was taken arrives in time.
+// connReader wraps the read side of a connection. It counts reads for liveness checks and enforces
+// deadlines within frames, which hold memory.
 type source struct {
 	conn  net.Conn
-	heard atomic.Uint64 // reads that brought something
+	heard atomic.Uint64 // number of reads that returned data
 	probe atomic.Pointer[probe]
 
-	crowded func() bool // whether others wait for the memory that frames take
+	crowded func() bool // reports whether others are waiting for publish memory
 
-	// of the reader alone
-	pause    time.Duration // how long nothing may come in the middle of a frame
-	hurry    time.Duration // how long it may be slower than the least rate when it is crowded
-	limit    time.Duration // the rest of the frame has to come within it; 0 between frames
-	begun    time.Time     // when it had to be waited for first; zero until then
-	last     time.Time     // when something came
-	got      int           // bytes since the last look at the clock
-	looked   time.Time     // when it was looked how fast it comes
-	seen     int           // bytes since then
-	deadline time.Time     // as set on the connection
+	// Used only by the reader goroutine.
+	pause    time.Duration // longest pause within a frame
+	hurry    time.Duration // Options.SlowClientGrace
+	limit    time.Duration // time allowed for the rest of the frame; 0 between frames
+	begun    time.Time     // first socket read for this frame; zero until then
+	last     time.Time     // last time data arrived
+	got      int           // bytes since the last call of updateDeadline
+	looked   time.Time     // start of the current rate measurement
+	seen     int           // bytes since windowStart
+	deadline time.Time     // read deadline set on conn
 
-	mu      sync.Mutex // for the order of changes to the connection's deadline
-	stopped bool       // no read shall wait any more
+	mu      sync.Mutex // serializes changes of the read deadline
+	stopped bool       // reads must not block any more
 }
 
-// errStopped ends a reader whose server is stopping.
+// errStopped ends the reader when the server shuts down.
 var errStopped = errors.New("server is stopping")
 
-// Read reads from the connection. Between frames it waits for as long as it takes.
+// Read implements io.Reader. Between frames it blocks without a deadline.
 func (r *source) Read(p []byte) (int, error) {
 	for {
 		if r.limit > 0 && !r.arm() {
@@ -54,7 +54,7 @@ func (r *source) Read(p []byte) (int, error) {
 		switch {
 		case r.halted():
 			return 0, errStopped
-		case r.limit > 0: // arm says whether it was long enough
+		case r.limit > 0: // updateDeadline decides whether the frame has timed out
 		case r.deadline.IsZero():
 			return 0, err
 		default:
@@ -63,10 +63,10 @@ func (r *source) Read(p []byte) (int, error) {
 	}
 }
 
-// arm gives the next bytes of a frame some time, or reports that it has had enough: the
-// pause without anything, its limit in all, or a while at less than the least rate when
-// others wait. Half of that while at least is set, so that most reads need no deadline of
-// their own; what is set stays behind when the frame is done.
+// updateDeadline sets the deadline for the next read within a frame. It returns false if the frame
+// has timed out: no data for idleTimeout, the total limit exceeded, or less than minRate for grace
+// while memory is contended. An existing deadline at least grace/2 away is kept, which saves a call
+// for most reads; it stays set after the frame.
 func (r *source) arm() bool {
 	now := time.Now()
 	if r.begun.IsZero() {
@@ -94,8 +94,8 @@ func (r *source) arm() bool {
 	return true
 }
 
-// hoards looks, every now and then, whether the frame comes too slowly while others wait
-// for what it holds.
+// tooSlowForContention measures the rate once per grace period, and reports whether it is below
+// minRate while others are waiting for memory.
 func (r *source) hoards(now time.Time) bool {
 	took := now.Sub(r.looked)
 	if took < r.hurry {
@@ -106,18 +106,18 @@ func (r *source) hoards(now time.Time) bool {
 	return slow && r.crowded()
 }
 
-// tooSlow reports whether so many bytes in a time are less than the least rate.
+// belowMinRate reports whether transferring bytes in elapsed is slower than minRate.
 func tooSlow(bytes int, took time.Duration) bool {
 	return time.Duration(bytes)*time.Second/slowestRate < took
 }
 
-// begin starts to limit how long reads may take, finish stops it.
+// beginFrame limits the total time of the reads until endFrame.
 func (r *source) begin(limit time.Duration) { r.limit, r.begun = limit, time.Time{} }
 
 func (r *source) finish() { r.limit = 0 }
 
-// until sets a deadline that holds whatever comes, for the handshake. The reader's
-// own begin ends it.
+// setFixedDeadline sets a deadline that incoming data does not extend, for the handshake. The zero
+// time clears it.
 func (r *source) until(t time.Time) {
 	r.set(t)
 	r.deadline = time.Time{}
@@ -127,18 +127,18 @@ func (r *source) set(t time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if !r.stopped {
-		r.conn.SetReadDeadline(t) //nolint:errcheck // fails on a closed connection only, which Read reports
+		r.conn.SetReadDeadline(t)
 		r.deadline = t
 	}
 }
 
-// stop lets the reader come back from a wait between frames and end. What was begun
-// may be finished if it has arrived.
+// stop interrupts a blocked Read and makes further socket reads fail with errStopped. Frames that
+// are already buffered can still be handled.
 func (r *source) stop() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.stopped = true
-	r.conn.SetReadDeadline(time.Unix(1, 0)) //nolint:errcheck // as above
+	r.conn.SetReadDeadline(time.Unix(1, 0))
 }
 
 func (r *source) halted() bool {
@@ -154,11 +154,11 @@ func (r *source) hear() {
 	}
 }
 
-// probe is one question for a sign of life.
+// livenessProbe is one liveness check, shared by concurrent callers of session.Alive.
 type probe struct {
 	once sync.Once
-	came chan struct{} // closed when something was received
-	done chan struct{} // closed when alive is known
+	came chan struct{} // closed when data is received
+	done chan struct{} // closed when alive is set
 	live bool
 }
 

@@ -5,8 +5,9 @@ import (
 	"wayside/edge/memory"
 )
 
-// standStill gives back to their subscriptions all entries whose frame was not begun,
-// and tells no room until the client takes bytes again. Only the frame in hand is held.
+// stall handles a client that has stopped reading. It returns all entries whose frames have not
+// been started to their subscriptions, keeping only the current frame, and pauses deliveries until
+// a write succeeds.
 func (w *writer) standStill(b *batch) {
 	o := w.out
 	b.retire(o)
@@ -21,8 +22,8 @@ func (w *writer) standStill(b *batch) {
 		o.control.pool.put(b.lent)
 		b.lent = nil
 	}
-	// What was decided on before the room was closed may come while the others go back.
-	// It goes as well, or it would overtake them.
+	// Deliveries dispatched before the pause can still arrive while the others are being returned.
+	// They must be returned too, or they would overtake them.
 	for back = o.withdraw(back); len(back) > 0; back = o.withdraw(nil) {
 		returned, dropped := sortByConsumer(o, back)
 		for _, g := range dropped {
@@ -34,8 +35,8 @@ func (w *writer) standStill(b *batch) {
 	}
 }
 
-// withdraw adds all that is in line to items that are not written either, and counts
-// their bytes as free.
+// withdraw empties the queue, appends its content to the unwritten deliveries in items, and frees
+// the space of all of them.
 func (o *outbox) withdraw(items []item) []item {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -50,7 +51,7 @@ func (o *outbox) withdraw(items []item) []item {
 	return items
 }
 
-// sortByConsumer divides items by who they are for.
+// groupByConsumer groups deliveries by consumer. For closed consumers it returns only the leases.
 func sortByConsumer(o *outbox, items []item) (returned map[*consumer][]edge.Delivery, dropped []memory.Lease) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -1,13 +1,5 @@
 package pulsar
 
-// CONSUMER_STATS (protocol version 8 on).
-//
-// Figures of one consumer, with every field set. An unknown one is ConsumerNotFound
-// inside the answer.
-//
-// Deviations: the reference closes the connection over an unknown consumer.
-// msgRateExpired is always 0.
-
 import (
 	"time"
 
@@ -17,6 +9,11 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
+// handleConsumerStats handles CONSUMER_STATS (protocol version 8). All fields of the response are
+// set.
+//
+// Deviations: an unknown consumer yields ConsumerNotFound in the response, whereas Pulsar closes
+// the connection. msgRateExpired is always 0.
 func (s *session) handleStats(d *pulsarpb.BaseCommand) error {
 	m := d.GetConsumerStats()
 	c, ok := s.consumer(m.GetConsumerId())
@@ -39,7 +36,7 @@ func statsAnswer(st edge.ConsumerStats) *pulsarpb.CommandConsumerStatsResponse {
 		MsgThroughputOut:             &st.ThroughputOut,
 		MsgRateRedeliver:             &st.RateRedeliver,
 		ConsumerName:                 &st.Name,
-		AvailablePermits:             proto.Uint64(uint64(st.Permits)), // below zero in two's complement
+		AvailablePermits:             proto.Uint64(uint64(st.Permits)), // two's complement if negative
 		UnackedMessages:              proto.Uint64(uint64(st.Unacked)),
 		BlockedConsumerOnUnackedMsgs: &st.Blocked,
 		Address:                      proto.String("/" + st.Address),

@@ -69,7 +69,7 @@ func TestCloseInTheMiddleOfAFrame(t *testing.T) {
 				}
 				synctest.Wait()
 				start := time.Now()
-				go r.server.Close(context.Background()) //nolint:errcheck // the rig's own Close tells
+				go r.server.Close(context.Background())
 				c.closed()
 				if took := time.Since(start); took != 0 {
 					t.Errorf("the end took %v", took)

@@ -15,6 +15,15 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
+// handleSubscribe handles SUBSCRIBE (protocol version 0; consumer_epoch since 20).
+//
+// The response is SUCCESS, before any MESSAGE, or ERROR. Repeating an ID yields ServiceNotReady
+// during creation and SUCCESS afterwards, whatever the other fields say. CLOSE_CONSUMER cancels a
+// pending request, which then gets no response. The request waits for a running seek on its
+// subscription.
+//
+// Deviations: the base name of a partitioned topic is rejected. replicate_subscription_state is
+// ignored.
 func (s *session) handleSubscribe(d *pulsarpb.BaseCommand) error {
 	m := d.GetSubscribe()
 	if c, ok := s.consumers.find(m.GetConsumerId()); ok {
@@ -57,7 +66,7 @@ func (s *session) handleSubscribe(d *pulsarpb.BaseCommand) error {
 	})
 }
 
-// await waits until all the channels that there are are closed.
+// awaitAll waits until all non-nil channels are closed or ctx ends.
 func await(ctx context.Context, all []<-chan struct{}) {
 	for _, done := range all {
 		if done != nil {
@@ -69,7 +78,7 @@ func await(ctx context.Context, all []<-chan struct{}) {
 	}
 }
 
-// make asks the core for the consumer and answers the request.
+// create subscribes the consumer and responds to the request.
 func (c *consumer) make(ctx context.Context, request uint64, o edge.SubscribeOptions, create bool) {
 	s := c.s
 	var core *broker.Consumer
@@ -100,7 +109,7 @@ func (c *consumer) make(ctx context.Context, request uint64, o edge.SubscribeOpt
 	}
 }
 
-// subscribeOptions checks a request in itself.
+// subscribeOptions validates and authorizes a SUBSCRIBE command.
 func (s *session) subscribeOptions(m *pulsarpb.CommandSubscribe) (edge.TopicName, edge.SubscribeOptions, error) {
 	o := edge.SubscribeOptions{
 		ID: m.GetConsumerId(), Name: m.GetSubscription(), Type: edge.SubscriptionType(m.GetSubType()),
@@ -138,7 +147,8 @@ func (s *session) subscribeOptions(m *pulsarpb.CommandSubscribe) (edge.TopicName
 	return name, o, nil
 }
 
-// checkNames refuses names with the reference's odd code for them.
+// checkNames validates the subscription and consumer names. Pulsar reports invalid subscription
+// names as ProducerBusy.
 func checkNames(o *edge.SubscribeOptions) error {
 	switch {
 	case o.Name == "":
@@ -151,13 +161,13 @@ func checkNames(o *edge.SubscribeOptions) error {
 	return nil
 }
 
-// rollback is a time in seconds, cut where it would overflow.
+// rollback converts seconds to a duration, clamped to avoid overflow.
 func rollback(seconds uint64) time.Duration {
 	const most = 100 * 365 * 24 * 3600
 	return time.Duration(min(seconds, most)) * time.Second
 }
 
-// keyShared sets how a Key_Shared consumer wants its keys.
+// setKeyShared copies the Key_Shared settings from m to o.
 func keyShared(o *edge.SubscribeOptions, m *pulsarpb.KeySharedMeta) {
 	if m == nil || o.Type != edge.KeyShared {
 		return

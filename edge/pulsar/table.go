@@ -13,48 +13,47 @@ import (
 	"wayside/edge/memory"
 )
 
-// States of a table entry. Whoever moves it on does so by one compare-and-set, so that
-// completion, closing from either side and the end of the connection cannot both win.
+// States of a handle. Every transition is a compare-and-swap, so exactly one of completion, a close
+// by either side and the end of the connection wins.
 const (
-	creating int32 = iota // its request is being worked on
+	creating int32 = iota // the request is in progress
 	ready
-	closing // its client closes it, what is owed is still being answered
+	closing // closed by the client; responses are outstanding
 	gone
 )
 
-// place is what the table entries of producers and consumers have in common. The
-// session's reader alone looks entries up; the rest may be done by anyone.
+// handle is the life cycle state common to producers and consumers. Only the reader goroutine looks
+// handles up; any goroutine may change their state.
 type place struct {
 	id    uint64
 	state atomic.Int32
-	// forgotten says that the id may be used as if it had never been. An entry that is
-	// gone and not forgotten was closed by the broker: what its client had sent before
-	// it knew is ignored.
+	// forgotten means that the ID is free for reuse. A handle that is closed but not forgotten was
+	// closed by the broker, and commands in flight for it are ignored.
 	forgotten atomic.Bool
-	memory    memory.Charge // released when it leaves its table, under the table's lock
-	remove    func()        // takes it out of its table; set by put
-	goneAt    time.Time     // set before the state is gone, unless forgotten
-	done      chan struct{} // closed when it has been made, or what was made of it undone
-	// settled closes done, cancel ends the request that makes it. Both go when it is made.
+	memory    memory.Charge // released on removal from the registry, under its lock
+	remove    func()        // removes the handle from its registry; set by put
+	goneAt    time.Time     // set before the state becomes stateClosed, unless forgotten
+	done      chan struct{} // closed when creation has completed or been rolled back
+	// markDone closes done, and cancel cancels the creation. Both are nil once it has succeeded.
 	settled func()
 	cancel  context.CancelFunc
-	// known says that the client knows of it: pushed frames may follow. It is set with
-	// the outbox locked.
+	// confirmed means that the client has registered the ID, so notifications may be sent. It is
+	// set with outbox.mu held.
 	known atomic.Bool
 
-	// guarded by the outbox's lock
-	told   bool        // its creation was answered
-	timer  *time.Timer // makes it known
-	listed bool        // among those with something to tell
+	// Guarded by outbox.mu.
+	told   bool        // the response to the creation is queued
+	timer  *time.Timer // sets confirmed after confirmDelay
+	listed bool        // is in outbox.notifiers
 }
 
-// getsKnown is how long after the answer to its creation a client surely knows of a
-// producer or consumer. The Go client does so only a moment after it has read the
-// answer, and loses what is pushed before: so that waits for the client's first
-// command about it, or for this long.
+// confirmDelay is how long a client may need to register a new producer or consumer. The Go client
+// does that shortly after reading the response, and drops earlier notifications. They are therefore
+// delayed until the client's first command for the ID, or for this long.
 const getsKnown = 200 * time.Millisecond
 
-// tellLocked lists an entry that has something to tell, as soon as its client knows of it.
+// notifyLocked schedules the notifications of n, the owner of the handle, as soon as the ID is
+// confirmed.
 func (p *place) tellLocked(o *outbox, who pusher) {
 	switch {
 	case !p.told || p.listed || !who.pending():
@@ -66,7 +65,7 @@ func (p *place) tellLocked(o *outbox, who pusher) {
 	}
 }
 
-// touch notes that the client knows of the entry.
+// confirm records that the client has registered the ID.
 func (p *place) touch(o *outbox, who pusher) {
 	if p.known.Load() {
 		return
@@ -79,7 +78,6 @@ func (p *place) touch(o *outbox, who pusher) {
 	o.poke()
 }
 
-// hush stops the entry's timer.
 func (p *place) hush(o *outbox) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -98,8 +96,8 @@ func (p *place) open(id uint64, cancel context.CancelFunc) {
 	p.settled = sync.OnceFunc(func() { close(done) })
 }
 
-// made ends the making of an entry that has become ready. Whoever else would use what
-// is dropped here has lost to that.
+// created finishes a successful creation. Clearing the functions is safe because their other users
+// have lost the transition from stateCreating.
 func (p *place) made() {
 	p.settled()
 	p.settled, p.cancel = nil, nil
@@ -107,7 +105,7 @@ func (p *place) made() {
 
 func (p *place) move(from, to int32) bool { return p.state.CompareAndSwap(from, to) }
 
-// forget moves an entry away for good. It returns false if somebody was quicker.
+// forget closes the handle and frees its ID. It returns false if the state was not from.
 func (p *place) forget(from int32) bool {
 	if !p.move(from, gone) {
 		return false
@@ -117,7 +115,7 @@ func (p *place) forget(from int32) bool {
 	return true
 }
 
-// retire takes the entry out of its table if it is forgotten and its request has ended.
+// removeIfDone removes the handle from its registry if it is forgotten and its creation has ended.
 func (p *place) retire() {
 	if p.forgotten.Load() && p.isSettled() {
 		p.remove()
@@ -133,25 +131,25 @@ func (p *place) isSettled() bool {
 	}
 }
 
-// stale reports whether the entry may be taken out of its table.
+// stale reports whether the handle may be removed from its registry.
 func (p *place) stale(now time.Time) bool {
 	return p.state.Load() == gone && (p.forgotten.Load() || now.Sub(p.goneAt) >= keepGone)
 }
 
-// placed is a table entry.
+// hasHandle is implemented by types that embed handle.
 type placed interface{ at() *place }
 
 func (p *place) at() *place { return p }
 
-// table holds the producers or the consumers of a connection by their ids. Only the
-// session's reader adds entries.
+// registry holds a connection's producers or consumers by ID. Only the reader goroutine adds
+// entries.
 type table[E placed] struct {
 	limit int
 
-	mu      sync.Mutex // leaf
+	mu      sync.Mutex // leaf lock
 	entries map[uint64]E
-	peak    int // for edge.ShrinkMap
-	sweepAt int // number of entries at which to look for stale ones
+	peak    int // for memory.ShrinkMap
+	sweepAt int // size at which checkLimit next removes stale entries
 }
 
 func (t *table[E]) get(id uint64) (e E, ok bool) {
@@ -168,14 +166,14 @@ func (t *table[E]) all() []E {
 	return slices.Collect(maps.Values(t.entries))
 }
 
-// find returns an entry that still counts.
+// find returns the entry for id unless it is stale.
 func (t *table[E]) find(id uint64) (e E, ok bool) {
 	e, ok = t.get(id)
 	return e, ok && (e.at().state.Load() != gone || !e.at().stale(time.Now()))
 }
 
-// prior is closed when the last entry of an id has been made or undone. It is nil if
-// there was none.
+// prior returns a channel that is closed when the creation of the current entry for id has ended,
+// or nil if there is no entry.
 func (t *table[E]) prior(id uint64) <-chan struct{} {
 	if e, ok := t.get(id); ok {
 		return e.at().done
@@ -183,7 +181,7 @@ func (t *table[E]) prior(id uint64) <-chan struct{} {
 	return nil
 }
 
-// admit says why there is no room for one entry more, after taking stale ones out.
+// checkLimit returns edge.ErrLimit if the registry is full after removing stale entries.
 func (t *table[E]) admit(what string) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -191,12 +189,12 @@ func (t *table[E]) admit(what string) error {
 		t.sweepLocked()
 	}
 	if len(t.entries) >= t.limit {
-		return fmt.Errorf("%w: one connection may have %d %s", edge.ErrLimit, t.limit, what)
+		return fmt.Errorf("%w: at most %d %s per connection", edge.ErrLimit, t.limit, what)
 	}
 	return nil
 }
 
-// sweep removes the entries that the broker closed more than keepGone ago.
+// sweep removes the entries that the broker closed more than closedIDRetention ago.
 func (t *table[E]) sweep() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -241,7 +239,7 @@ func (t *table[E]) removeLocked(p *place) {
 	}
 }
 
-// clear takes all out.
+// clear removes all entries.
 func (t *table[E]) clear() {
 	for _, e := range t.all() {
 		e.at().remove()

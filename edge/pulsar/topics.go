@@ -21,13 +21,22 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// maxPattern is the longest pattern, in characters, as in the reference.
+// maxPattern is Pulsar's limit for the length of a topics pattern, in characters.
 const maxPattern = 50
 
 // maxPatternCost limits patternCost. Counted repetition and Unicode classes can
 // expand 50 characters to megabytes of program that take seconds per name.
 const maxPatternCost = 256
 
+// handleGetTopics handles GET_TOPICS_OF_NAMESPACE (protocol version 13; pattern and hash since 20).
+//
+// The response lists full topic names, with each partition separately. An unknown namespace has no
+// topics. A pattern must match the whole name without scheme and partition suffix. If the request
+// has the current topics_hash, the response has changed=false and no names.
+//
+// Deviations: a pattern that Go's regexp package does not support is ignored, and the response has
+// filtered=false. An invalid namespace name yields MetadataError, whereas Pulsar closes the
+// connection.
 func (s *session) handleTopics(c *pulsarpb.BaseCommand) error {
 	m := c.GetGetTopicsOfNamespace()
 	if err := s.mayList("GetTopicsOfNamespace", m.GetNamespace()); err != nil {
@@ -35,7 +44,7 @@ func (s *session) handleTopics(c *pulsarpb.BaseCommand) error {
 		return nil
 	}
 	pattern, filtered := compilePattern(m.GetTopicsPattern())
-	// One list at a time: whoever waits holds none.
+	// Build one list at a time, so that waiting requests hold no memory.
 	if err := s.wait(func() error { return s.srv.listing.take(s.ctx) }); err != nil {
 		return err
 	}
@@ -56,7 +65,7 @@ func (s *session) handleTopics(c *pulsarpb.BaseCommand) error {
 	return nil
 }
 
-// mayList refuses what is not tenant/namespace, and who has no right there.
+// authorizeList validates a "tenant/namespace" name and checks that the client may list it.
 func (s *session) mayList(what, ns string) error {
 	tenant, namespace, ok := strings.Cut(ns, "/")
 	if !ok || !edge.ValidPart(tenant) || !edge.ValidPart(namespace) {
@@ -65,17 +74,19 @@ func (s *session) mayList(what, ns string) error {
 	return s.srv.broker.AllowNamespace(s.login.role, what, tenant, ns)
 }
 
-// takeList takes the memory for an answer with these names, twice: as names, and as a
-// frame. ErrLimit says that the frame would be so large that clients close the connection.
+// acquireListMemory leases memory for a response with these names, once for the strings and once
+// for the frame. It returns edge.ErrLimit if the frame would be so large that clients close the
+// connection.
 func (s *session) takeList(names []edge.TopicName) (memory.Lease, error) {
 	size := listBytes(names)
 	if size > s.srv.opts.MaxMessageSize {
-		return memory.Lease{}, fmt.Errorf("%w: the names of %d topics make more than %d bytes", edge.ErrLimit, len(names), s.srv.opts.MaxMessageSize)
+		return memory.Lease{}, fmt.Errorf("%w: the names of %d topics exceed %d bytes", edge.ErrLimit, len(names), s.srv.opts.MaxMessageSize)
 	}
 	return s.takeRoom(2 * size)
 }
 
-// unlisted answers what takeList refused; any other error ends the session.
+// failList responds to edge.ErrLimit from acquireListMemory. Other errors are returned and end the
+// session.
 func (s *session) unlisted(namespace string, request uint64, err error) error {
 	if !errors.Is(err, edge.ErrLimit) {
 		return err
@@ -84,9 +95,9 @@ func (s *session) unlisted(namespace string, request uint64, err error) error {
 	return nil
 }
 
-// listBytes is what a list of names takes in a frame, or a little more.
+// listBytes returns an upper estimate of the encoded size of names.
 func listBytes(names []edge.TopicName) int {
-	const beside = len("://") + len("//") + 4 // and the field's head
+	const beside = len("://") + len("//") + 4 // with the field's tag and length
 	size := 0
 	for _, n := range names {
 		size += len(n.Domain) + len(n.Tenant) + len(n.Namespace) + len(n.Local) + beside
@@ -94,8 +105,7 @@ func listBytes(names []edge.TopicName) int {
 	return size
 }
 
-// compilePattern makes a pattern for names without scheme. ok is false when all names
-// are to be listed.
+// compilePattern compiles a topics pattern. ok is false if the list must not be filtered.
 func compilePattern(pattern string) (re *regexp.Regexp, ok bool) {
 	if pattern == "" || utf8.RuneCountInString(pattern) > maxPattern {
 		return nil, false
@@ -104,7 +114,7 @@ func compilePattern(pattern string) (re *regexp.Regexp, ok bool) {
 	return re, err == nil
 }
 
-// wholeName compiles a pattern that a whole name has to match.
+// compileAnchored compiles a pattern that must match the whole name.
 func wholeName(pattern string) (*regexp.Regexp, error) {
 	parsed, err := syntax.Parse(pattern, syntax.Perl)
 	if err != nil {
@@ -133,17 +143,16 @@ func patternCost(re *syntax.Regexp) int {
 	return cost + 1
 }
 
-// withoutScheme is a pattern for names without scheme.
+// withoutScheme removes a leading "^" and the scheme from pattern.
 func withoutScheme(pattern string) string {
-	pattern = strings.TrimPrefix(pattern, "^") // the whole name has to match anyway
+	pattern = strings.TrimPrefix(pattern, "^") // compileAnchored anchors it again
 	if _, behind, scheme := strings.Cut(pattern, "://"); scheme {
 		return behind
 	}
 	return pattern
 }
 
-// listTopics picks the names of one mode that match, if there is a pattern. It takes
-// the list over.
+// filterTopics filters names in place by mode and, if it is not nil, by pattern.
 func listTopics(all []edge.TopicName, mode pulsarpb.CommandGetTopicsOfNamespace_Mode, pattern *regexp.Regexp) []edge.TopicName {
 	return slices.DeleteFunc(all, func(n edge.TopicName) bool {
 		if mode == pulsarpb.CommandGetTopicsOfNamespace_PERSISTENT && !n.IsPersistent() ||
@@ -155,7 +164,7 @@ func listTopics(all []edge.TopicName, mode pulsarpb.CommandGetTopicsOfNamespace_
 	})
 }
 
-// fullNames are the names as clients write them, made one at a time.
+// fullNames yields the full name of each topic.
 func fullNames(names []edge.TopicName) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		for _, n := range names {
@@ -166,22 +175,22 @@ func fullNames(names []edge.TopicName) iter.Seq[string] {
 	}
 }
 
-// topicsHash is the hash of sorted names.
+// topicsHash computes Pulsar's topics_hash of sorted names: the CRC-32C of the names joined by
+// commas, as little-endian hex.
 func topicsHash(names iter.Seq[string]) string {
 	sum := crc32.New(crc32.MakeTable(crc32.Castagnoli))
 	first := true
 	for n := range names {
 		if !first {
-			sum.Write([]byte{','}) //nolint:errcheck // a hash takes everything
+			sum.Write([]byte{','})
 		}
 		first = false
-		sum.Write([]byte(n)) //nolint:errcheck // as above
+		sum.Write([]byte(n))
 	}
 	return hex.EncodeToString(binary.LittleEndian.AppendUint32(nil, sum.Sum32()))
 }
 
-// turn is a lock for which one can wait as long as a context allows. It is made with a
-// capacity of one.
+// semaphore is a counting semaphore whose capacity is that of the channel.
 type turn chan struct{}
 
 func (t turn) take(ctx context.Context) error {

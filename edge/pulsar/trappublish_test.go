@@ -86,9 +86,9 @@ func TestTrap25And26And27And28CloseComesInPlaceOfSendErrors(t *testing.T) {
 	ctx, name := t.Context(), topicName(t, "t")
 	for what, happen := range map[string]func(r *rig, other *client){
 		"store fails": func(r *rig, _ *client) { r.store.Fail(errors.New("no space")) },
-		"terminated":  func(r *rig, _ *client) { r.meanwhile(func() { r.broker.Terminate(ctx, name) }) },    //nolint:errcheck // seen on the wire
-		"unloaded":    func(r *rig, _ *client) { r.meanwhile(func() { r.broker.Unload(ctx, name) }) },       //nolint:errcheck // as above
-		"deleted":     func(r *rig, _ *client) { r.meanwhile(func() { r.broker.Delete(ctx, name, true) }) }, //nolint:errcheck // as above
+		"terminated":  func(r *rig, _ *client) { r.meanwhile(func() { r.broker.Terminate(ctx, name) }) },
+		"unloaded":    func(r *rig, _ *client) { r.meanwhile(func() { r.broker.Unload(ctx, name) }) },
+		"deleted":     func(r *rig, _ *client) { r.meanwhile(func() { r.broker.Delete(ctx, name, true) }) },
 		"fenced": func(r *rig, other *client) {
 			m := producerCmd("t", 1, 1)
 			m.ProducerAccessMode = pulsarpb.ProducerAccessMode_ExclusiveWithFencing.Enum()

@@ -12,19 +12,21 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// Marker is the entry of a marker that ends a transaction's entries, as the reference
-// writes it. No client is ever given one.
+// Marker returns the entry data of a transaction commit or abort marker, in Pulsar's format.
+// Markers are never delivered to clients.
 func Marker(f *edge.EntryMetadata) []byte {
 	raw, err := wire.Build(&pulsarpb.MessageMetadata{
 		ProducerName: proto.String(""), SequenceId: proto.Uint64(0), PublishTime: proto.Uint64(uint64(f.PublishTime)),
 		MarkerType: &f.Marker, TxnidLeastBits: &f.Txn.Least, TxnidMostBits: &f.Txn.Most,
 	}, nil)
-	if err != nil { // of a few numbers
+	if err != nil { // not expected: all required fields are set
 		return nil
 	}
 	return raw
 }
 
+// refuseBrokerCommand rejects END_TXN_ON_PARTITION and END_TXN_ON_SUBSCRIPTION, which only brokers
+// send.
 func (s *session) refuseTransaction(c *pulsarpb.BaseCommand) error {
 	request := c.GetEndTxnOnSubscription().GetRequestId()
 	if c.GetType() == pulsarpb.BaseCommand_END_TXN_ON_PARTITION {
@@ -38,7 +40,7 @@ func (s *session) noTransactions(request uint64) {
 	s.refuseRequest(operation{name: "transaction request"}, request, pulsarpb.ServerError_NotAllowedError, "Transactions are not enabled.")
 }
 
-// transacts reports whether there are transactions, or answers the request.
+// checkEnabled reports whether transactions are enabled. If not, it responds to the request.
 func (s *session) transacts(request uint64) bool {
 	if s.srv.broker.Options().Transactions {
 		return true
@@ -47,7 +49,7 @@ func (s *session) transacts(request uint64) bool {
 	return false
 }
 
-// failure is what an answer tells of an error, nil without one.
+// errorFields returns the error and message fields of a response, or nils if err is nil.
 func (s *session) failure(id edge.TxnID, err error) (*pulsarpb.ServerError, *string) {
 	if err == nil {
 		return nil, nil
@@ -56,11 +58,11 @@ func (s *session) failure(id edge.TxnID, err error) (*pulsarpb.ServerError, *str
 	return &code, &text
 }
 
-// noCoordinator says that there is none of that id.
 func noCoordinator(id uint64) error {
 	return fmt.Errorf("%w: Transaction coordinator with id %d not found", edge.ErrTxnCoordinator, id)
 }
 
+// handleConnectCoordinator handles TC_CLIENT_CONNECT_REQUEST.
 func (s *session) handleCoordinator(c *pulsarpb.BaseCommand) error {
 	m := c.GetTcClientConnectRequest()
 	if !s.transacts(m.GetRequestId()) {
@@ -77,6 +79,8 @@ func (s *session) handleCoordinator(c *pulsarpb.BaseCommand) error {
 	return nil
 }
 
+// handleNewTxn handles NEW_TXN. As in Pulsar, it fails until some client has sent
+// TC_CLIENT_CONNECT_REQUEST since startup. Despite its name, txn_ttl_seconds is in milliseconds.
 func (s *session) handleNewTransaction(c *pulsarpb.BaseCommand) error {
 	m := c.GetNewTxn()
 	if !s.transacts(m.GetRequestId()) {
@@ -99,11 +103,11 @@ func (s *session) handleNewTransaction(c *pulsarpb.BaseCommand) error {
 	return nil
 }
 
-// longestTxn bounds a time to live before it is a duration, in ms: a century.
+// maxTxnTimeoutMillis is 100 years. It prevents overflow of time.Duration.
 const longestTxn = 100 * 365 * 24 * 60 * 60 * 1000
 
-// mayChange says why the client may not change a transaction, or have it publish on topics
-// or acknowledge on subscriptions. Names that are none are the coordinator's business.
+// authorize checks that the client may modify the transaction, produce to topics and consume from
+// subs. Invalid names are left for the coordinator to reject.
 func (s *session) mayChange(id edge.TxnID, topics []string, subs []broker.TxnSubscription) error {
 	b, role := s.srv.broker, s.login.role
 	err := b.Coordinator().Allow(role, id)
@@ -173,8 +177,8 @@ func (s *session) handleEndTransaction(c *pulsarpb.BaseCommand) error {
 		r.Error, r.Message = s.failure(id, err)
 		s.out.reply(r)
 	}
-	if m.TxnAction == nil { // the schema's default would commit
-		answer(fmt.Errorf("%w: END_TXN says neither commit nor abort", edge.ErrBadRequest))
+	if m.TxnAction == nil { // the protobuf default would be COMMIT
+		answer(fmt.Errorf("%w: END_TXN has no txn_action", edge.ErrBadRequest))
 		return nil
 	}
 	if err := s.mayChange(id, nil, nil); err != nil {

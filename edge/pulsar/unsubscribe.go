@@ -1,13 +1,5 @@
 package pulsar
 
-// UNSUBSCRIBE (protocol version 0 on; force since 19).
-//
-// Removes the subscription with its consumer, and is answered by SUCCESS; the consumer's
-// id is gone then. Without force it has to be the only consumer, otherwise MetadataError;
-// by force the others get CLOSE_CONSUMER.
-//
-// Deviations: none.
-
 import (
 	"context"
 	"errors"
@@ -16,6 +8,10 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
+// handleUnsubscribe handles UNSUBSCRIBE (protocol version 0; force since 19).
+//
+// It deletes the subscription, frees the consumer's ID and responds with SUCCESS. If there are
+// other consumers, it fails with MetadataError, or with force sends them CLOSE_CONSUMER.
 func (s *session) handleUnsubscribe(d *pulsarpb.BaseCommand) error {
 	m := d.GetUnsubscribe()
 	c, ok := s.consumer(m.GetConsumerId())
@@ -40,7 +36,7 @@ func (s *session) handleUnsubscribe(d *pulsarpb.BaseCommand) error {
 	return err
 }
 
-// missing is the error of a request to a consumer that is gone.
+// asConsumerNotFound maps the errors of a closed consumer to edge.ErrConsumerNotFound.
 func missing(err error) error {
 	if errors.Is(err, edge.ErrClosed) || errors.Is(err, edge.ErrUnloaded) {
 		return edge.ErrConsumerNotFound

@@ -17,15 +17,14 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// maxWatchers is how many watchers one connection may have, and allWatchers how many all
-// together: each costs a goroutine, and a client has one for each pattern. Clients that
-// get none poll.
+// Limits on topic list watchers, per connection and in total. Each costs a goroutine, and a client
+// uses one per pattern. Clients that are refused fall back to polling.
 const (
 	maxWatchers = 100
 	allWatchers = 1_000
 )
 
-// watch is one watcher of a client.
+// topicWatch is one topic list watcher of a client.
 type watch struct {
 	s       *session
 	id      uint64
@@ -35,6 +34,16 @@ type watch struct {
 	cancel  context.CancelFunc
 }
 
+// handleWatch handles WATCH_TOPIC_LIST (protocol version 20).
+//
+// The response lists the matching persistent topics as GET_TOPICS_OF_NAMESPACE does, or none if the
+// request has the current hash. WATCH_TOPIC_UPDATE then reports created and deleted topics.
+// Repeating an ID replaces the watcher.
+//
+// Deviations: rapid changes are merged into one update, which may follow the response to the
+// request that caused them. A slow watcher that has missed events gets all names as new and finds
+// deletions by polling. A pattern that Go's regexp package does not support yields NotAllowedError,
+// on which clients fall back to polling.
 func (s *session) handleWatch(c *pulsarpb.BaseCommand) error {
 	m := c.GetWatchTopicList()
 	pattern, err := s.watchable(m)
@@ -49,7 +58,7 @@ func (s *session) handleWatch(c *pulsarpb.BaseCommand) error {
 		return nil
 	}
 	defer charge.Release()
-	// One list at a time, as there.
+	// Build one list at a time; see handleGetTopics.
 	if err := s.wait(func() error { return s.srv.listing.take(s.ctx) }); err != nil {
 		return err
 	}
@@ -69,38 +78,38 @@ func (s *session) handleWatch(c *pulsarpb.BaseCommand) error {
 		RequestId: m.RequestId, WatcherId: m.WatcherId, Topic: slices.Collect(fullNames(names)), TopicsHash: &hash,
 	}, me)
 	s.startWatch(&watch{s: s, id: m.GetWatcherId(), pattern: pattern.String(), follow: follow, memory: charge})
-	charge = memory.Charge{} // the watcher has it now
+	charge = memory.Charge{} // now owned by the watcher
 	return nil
 }
 
 const unableToWatch = "Unable to create topic list watcher"
 
-// watchable checks a request in itself.
+// checkWatch validates and authorizes a WATCH_TOPIC_LIST command and compiles its pattern.
 func (s *session) watchable(m *pulsarpb.CommandWatchTopicList) (*regexp.Regexp, error) {
 	if err := s.mayList("watchTopicList", m.GetNamespace()); err != nil {
 		return nil, err
 	}
-	text := withoutScheme(m.GetTopicsPattern()) // which counts only in GET_TOPICS_OF_NAMESPACE (watched on 4.0.7)
+	text := withoutScheme(m.GetTopicsPattern()) // Pulsar 4.0.7 counts the scheme's length only in GET_TOPICS_OF_NAMESPACE
 	if utf8.RuneCountInString(text) > maxPattern {
 		return nil, fmt.Errorf("%w: %s: Pattern longer than maximum: %d", edge.ErrNotAllowed, unableToWatch, maxPattern)
 	}
 	pattern, err := wholeName(text)
 	if err != nil {
-		return nil, fmt.Errorf("%w: %s: this broker cannot watch that pattern", edge.ErrNotAllowed, unableToWatch)
+		return nil, fmt.Errorf("%w: %s: unsupported pattern", edge.ErrNotAllowed, unableToWatch)
 	}
 	if _, again := s.watches[m.GetWatcherId()]; !again && len(s.watches) >= maxWatchers {
-		return nil, fmt.Errorf("%w: %s: one connection may have %d", edge.ErrLimit, unableToWatch, maxWatchers)
+		return nil, fmt.Errorf("%w: %s: at most %d per connection", edge.ErrLimit, unableToWatch, maxWatchers)
 	}
 	if len(m.GetNamespace()) > maxName {
 		return nil, fmt.Errorf("%w: %s: the namespace is longer than %d bytes", edge.ErrNotAllowed, unableToWatch, maxName)
 	}
 	if s.srv.watching.Load() >= allWatchers {
-		return nil, fmt.Errorf("%w: %s: there are %d", edge.ErrLimit, unableToWatch, allWatchers)
+		return nil, fmt.Errorf("%w: %s: at most %d per broker", edge.ErrLimit, unableToWatch, allWatchers)
 	}
 	return pattern, nil
 }
 
-// startWatch puts a watcher in its place and lets it tell what changes.
+// startWatch registers w, replacing any watcher with the same ID, and starts its goroutine.
 func (s *session) startWatch(w *watch) {
 	s.stopWatch(w.id)
 	if s.watches == nil {
@@ -128,6 +137,7 @@ func (s *session) stopWatch(id uint64) {
 	}
 }
 
+// handleCloseWatch handles WATCH_TOPIC_LIST_CLOSE. It succeeds even for an unknown ID.
 func (s *session) handleCloseWatch(c *pulsarpb.BaseCommand) error {
 	m := c.GetWatchTopicListClose()
 	s.stopWatch(m.GetWatcherId())
@@ -135,11 +145,11 @@ func (s *session) handleCloseWatch(c *pulsarpb.BaseCommand) error {
 	return nil
 }
 
-// lag is how often a watcher looks whether its client has taken what it was told.
+// congestionPollInterval is how often a watcher checks whether a congested client has caught up.
 const lag = 100 * time.Millisecond
 
-// await returns when there is something to tell, and the client takes it; false when
-// the watcher has ended.
+// await blocks until there are events and the connection is not congested. It returns false if ctx
+// ends.
 func (w *watch) await(ctx context.Context) bool {
 	select {
 	case <-w.follow.Wake():
@@ -158,10 +168,10 @@ func (w *watch) await(ctx context.Context) bool {
 	return ctx.Err() == nil
 }
 
-// tell sends one UPDATE with all that has changed.
+// sendUpdate sends the pending changes, split into several commands if necessary.
 func (w *watch) tell(ctx context.Context) {
 	if w.s.srv.listing.take(ctx) != nil {
-		return // the watcher has ended
+		return // canceled
 	}
 	defer w.s.srv.listing.give()
 	changes, all, missed := w.follow.Events()
@@ -182,7 +192,7 @@ func (w *watch) tell(ctx context.Context) {
 		nowWent, went = cutList(went, most/2)
 		memory, err := w.s.srv.broker.Memory().Acquire(ctx, memory.PoolRead, int64(2*(listBytes(nowCame)+listBytes(nowWent))))
 		if err != nil {
-			return // as above
+			return // canceled
 		}
 		w.s.out.pushLarge(&pulsarpb.CommandWatchTopicUpdate{
 			WatcherId: &w.id, NewTopics: slices.Collect(fullNames(nowCame)),
@@ -191,7 +201,8 @@ func (w *watch) tell(ctx context.Context) {
 	}
 }
 
-// netChanges are the topics among the changes that match, each by the last thing that it did.
+// netChanges returns the matching topics that were created and deleted, according to the last event
+// for each.
 func netChanges(changes []broker.TopicEvent, pattern *regexp.Regexp) (came, went []edge.TopicName) {
 	last := make(map[edge.TopicName]bool, len(changes))
 	for _, c := range changes {
@@ -212,7 +223,8 @@ func netChanges(changes []broker.TopicEvent, pattern *regexp.Regexp) (came, went
 	return came, went
 }
 
-// cutList cuts off the names that take at most so many bytes in a frame, one at least.
+// cutList splits off a prefix of names that encodes to at most limit bytes but has at least one
+// name.
 func cutList(names []edge.TopicName, most int) (head, rest []edge.TopicName) {
 	size := 0
 	for i := range names {

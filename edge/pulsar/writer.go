@@ -11,33 +11,31 @@ import (
 	"wayside/edge/memory"
 )
 
-// writer writes one client's outbox: a goroutine of its own, and for little, whoever has
-// handed over deliveries. Who holds the pen writes.
+// writer writes a session's outbox to its connection. It is used only by the writer goroutine.
 type writer struct {
 	out      *outbox
 	patience patience
-	crowded  func() bool // whether others wait for the memory that batches hold
+	crowded  func() bool // reports whether others are waiting for read memory
 	batches  *sync.Pool
-	deadline time.Time // as set on the connection
+	deadline time.Time // write deadline set on the connection
 }
 
-// patience is how long a client may take nothing.
+// writeTimeouts limits how long a write may make no progress.
 type patience struct {
-	stall  time.Duration // before entries are given back
-	hurry  time.Duration // before it has to keep to the least rate when others wait
-	giveUp time.Duration // before the connection is closed
-	resume bool          // a write that timed out may be gone on with; not so over TLS
+	stall  time.Duration // until queued entries are returned
+	hurry  time.Duration // until minRate applies while memory is contended
+	giveUp time.Duration // until the connection is closed
+	resume bool          // a timed-out write can be continued; false for TLS
 }
 
-// errStuck closes a client that takes nothing, errHoarding one that takes too little
-// while others wait for the memory that this costs.
+// Errors that end the session of a slow client.
 var (
-	errStuck    = errors.New("client does not read")
-	errHoarding = errors.New("client reads too slowly while others wait for memory")
+	errStuck    = errors.New("client is not reading")
+	errHoarding = errors.New("client reads too slowly while others are waiting for memory")
 )
 
-// little is what a client may hold as slowly as it likes, in bytes: a page for each
-// connection is less than the share.
+// smallBatchBytes is the batch size up to which minRate does not apply. One page per connection
+// fits in the read memory pool.
 const little = 4 << 10
 
 func newWriter(s *session) *writer {
@@ -49,7 +47,7 @@ func newWriter(s *session) *writer {
 	}
 }
 
-// rounds writes until nothing waits.
+// flush writes until the outbox is empty.
 func (w *writer) rounds() error {
 	for {
 		b, done := w.gather()
@@ -70,11 +68,11 @@ func (w *writer) rounds() error {
 	}
 }
 
-// errFinished ends a writer that has written all there was to be.
-var errFinished = errors.New("finished")
+// errDrained ends the writer after outbox.closeWhenDrained.
+var errFinished = errors.New("outbox drained")
 
-// gather takes out of the outbox what the next write carries, nil for nothing. done
-// says that nothing comes any more.
+// nextBatch takes the content of the next write from the outbox, or returns nil if it is empty.
+// done reports that the connection should then be closed.
 func (w *writer) gather() (b *batch, done bool) {
 	b, dropped, done := w.collect()
 	for _, g := range dropped {
@@ -104,8 +102,8 @@ func (w *writer) collect() (b *batch, dropped []memory.Lease, done bool) {
 	return b, dropped, false
 }
 
-// loadLocked fills a batch with entries. Those of consumers that are closed are
-// dropped; their grants are returned.
+// loadLocked moves queued entries to b. It drops entries for closed consumers and returns their
+// leases.
 func (w *writer) loadLocked(b *batch) (dropped []memory.Lease) {
 	o := w.out
 	freed := int64(0)
@@ -125,8 +123,8 @@ func (w *writer) loadLocked(b *batch) (dropped []memory.Lease) {
 	return dropped
 }
 
-// write writes a batch. A client that takes nothing for a while costs the batch all
-// frames that were not begun; one that goes on so is an error.
+// write writes b. If the client stops reading, unstarted frames are removed from b after
+// StallTimeout, and write fails after WriteTimeout.
 func (w *writer) write(b *batch) error {
 	var begun, since time.Time
 	for {
@@ -158,7 +156,7 @@ func (w *writer) write(b *batch) error {
 	}
 }
 
-// once writes until all is written or an error comes, and shortens vec.
+// writeOnce writes until b is complete or an error occurs, and advances b.vec.
 func (w *writer) once(b *batch) (int, error) {
 	if len(b.vec) == 1 {
 		n, err := w.out.conn.Write(b.vec[0])
@@ -171,8 +169,8 @@ func (w *writer) once(b *batch) (int, error) {
 	return int(n), err
 }
 
-// arm gives the next write at least the time after which a client stands still. One
-// deadline serves several writes.
+// updateDeadline ensures that the write deadline is at least one timeout away, and returns the
+// current time. It sets twice the timeout, so that one deadline serves many writes.
 func (w *writer) arm() time.Time {
 	limit := w.patience.stall
 	if !w.patience.resume {
@@ -181,12 +179,12 @@ func (w *writer) arm() time.Time {
 	now := time.Now()
 	if w.deadline.Sub(now) < limit {
 		w.deadline = now.Add(2 * limit)
-		w.out.conn.SetWriteDeadline(w.deadline) //nolint:errcheck // fails on a closed connection only, which Write reports
+		w.out.conn.SetWriteDeadline(w.deadline)
 	}
 	return now
 }
 
-// settle ends a batch: what it held is free again. It returns who waits for room.
+// finish releases everything that b holds and returns the consumers to wake.
 func (w *writer) settle(b *batch, ok bool) []*consumer {
 	o := w.out
 	freed := int64(0)
@@ -214,7 +212,7 @@ func (w *writer) settle(b *batch, ok bool) []*consumer {
 	return wake
 }
 
-// recycle empties a batch for its next use.
+// recycle resets b and returns it to the pool.
 func (w *writer) recycle(b *batch) {
 	clear(b.items)
 	clear(b.whole[:b.parts])
