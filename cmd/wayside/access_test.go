@@ -39,7 +39,7 @@ type guarded struct {
 func guard(t *testing.T, args ...string) *guarded {
 	t.Helper()
 	dir := t.TempDir()
-	cmdtest.Put(t, filepath.Join(dir, "secret"), testSecret)
+	cmdtest.WriteFile(t, filepath.Join(dir, "secret"), testSecret)
 	g := &guarded{tokens: map[string]string{"none": ""}}
 	g.testBroker = serve(t, filepath.Join(dir, "data"), append([]string{"--set", "auth.enabled=true",
 		"--set", "auth.token.secret_key_file=" + filepath.Join(dir, "secret"), "--set", "auth.superuser_roles=[root]"}, args...)...)
@@ -77,7 +77,7 @@ func (g *guarded) as(role, request string) (status int, text string) {
 	if token := g.tokens[role]; token != "" {
 		r.Header.Set("Authorization", "Bearer "+token)
 	}
-	response, err := (&http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: cmdtest.Patience}).Do(r)
+	response, err := (&http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: cmdtest.Timeout}).Do(r)
 	if err != nil {
 		g.t.Fatal(err)
 	}
@@ -92,7 +92,7 @@ func (g *guarded) as(role, request string) (status int, text string) {
 // dial connects with a role's token, and returns what the broker says to that.
 func (g *guarded) dial(role string) (*wiretest.Peer, string) {
 	g.t.Helper()
-	p, err := wiretest.Dial(strings.TrimPrefix(g.url, "pulsar://"), cmdtest.Patience)
+	p, err := wiretest.Dial(strings.TrimPrefix(g.url, "pulsar://"), cmdtest.Timeout)
 	if err != nil {
 		g.t.Fatal(err)
 	}
@@ -321,7 +321,7 @@ func TestTrap85RightsTakenWhileConnected(t *testing.T) {
 // Grants are there again after a restart, and go with what they were for.
 func TestGrantsAreKept(t *testing.T) {
 	dir := t.TempDir()
-	cmdtest.Put(t, filepath.Join(dir, "secret"), testSecret)
+	cmdtest.WriteFile(t, filepath.Join(dir, "secret"), testSecret)
 	args := []string{"--set", "auth.enabled=true", "--set", "auth.token.secret_key_file=" + filepath.Join(dir, "secret"), "--set", "auth.superuser_roles=[root]"}
 	g := &guarded{tokens: map[string]string{"root": tokenFor(t, testSecret, "root", time.Now().Add(time.Hour))}}
 	const ns, topic = "/admin/v2/namespaces/public/default/permissions", "/admin/v2/persistent/public/default/t"

@@ -76,7 +76,7 @@ func TestMetricsCanRequireAuthentication(t *testing.T) {
 	g.expect("expired", "GET /metrics", http.StatusUnauthorized)
 	g.expect("other", "GET /metrics", http.StatusOK)
 	g.expect("none", "GET /healthz", http.StatusOK)
-	command(t, "", append([]string{"serve", "--data", t.TempDir()}, sets("auth.authenticate_metrics=true")...)...).want(t, exit.ExitUsage, "", "auth.enabled")
+	command(t, "", append([]string{"serve", "--data", t.TempDir()}, sets("auth.authenticate_metrics=true")...)...).want(t, exit.Usage, "", "auth.enabled")
 }
 
 func TestUplinkStateMetricHasFixedReasons(t *testing.T) {

@@ -23,7 +23,7 @@ type Main struct {
 	// once, and SIGHUP, which makes serve read its file again. May be nil.
 	Signals <-chan os.Signal
 
-	credentials adminclient.Proof // set by --token-file and --ca-file
+	credentials adminclient.Credentials // set by --token-file and --ca-file
 }
 
 // Run runs one command, args without the program's name, and returns its exit code.
@@ -33,7 +33,7 @@ func (m *Main) Run(ctx context.Context, args []string) int {
 	safe.Stdout, safe.Stderr = tty.EscapingWriter{W: m.Stdout}, tty.EscapingWriter{W: m.Stderr}
 	root := safe.command()
 	root.SetArgs(args)
-	return exit.Tell(safe.Stderr, root.ExecuteContext(ctx))
+	return exit.Print(safe.Stderr, root.ExecuteContext(ctx))
 }
 
 func (m *Main) command() *cobra.Command {

@@ -52,7 +52,7 @@ func (m *Main) storeBackupCommand() *cobra.Command {
 func (m *Main) storeBackup(c *cobra.Command, f *backupFlags, args []string) error {
 	rate, err := units.ParseSize(f.rate)
 	if err != nil {
-		return exit.Failed(exit.ExitUsage, "wrong usage", "--rate "+f.rate, err.Error())
+		return exit.New(exit.Usage, "wrong usage", "--rate "+f.rate, err.Error())
 	}
 	if f.to == "" {
 		return misused(c, "no --to", "")
@@ -61,37 +61,37 @@ func (m *Main) storeBackup(c *cobra.Command, f *backupFlags, args []string) erro
 	defer cancel()
 	if f.admin != "" {
 		if !filepath.IsAbs(f.to) {
-			return exit.Failed(exit.ExitUsage, "wrong usage", "--to "+f.to, "write an absolute path on the broker's machine")
+			return exit.New(exit.Usage, "wrong usage", "--to "+f.to, "write an absolute path on the broker's machine")
 		}
-		return m.backupRunning(ctx, adminclient.NewAdminClient(f.admin, m.credentials), admin.BackupRequest{To: f.to, Rate: rate})
+		return m.backupRunning(ctx, adminclient.New(f.admin, m.credentials), admin.BackupRequest{To: f.to, Rate: rate})
 	}
 	target, err := filepath.Abs(f.to)
 	if err != nil {
-		return exit.Failed(exit.ExitUsage, "wrong usage", "--to "+f.to, err.Error())
+		return exit.New(exit.Usage, "wrong usage", "--to "+f.to, err.Error())
 	}
 	d, i, err := inspectStore(args[0], ", or have it make one with --admin URL")
 	if err != nil {
 		return err
 	}
-	copied, bar := int64(0), tty.ShowProgress(m.Stderr, "backup")
+	copied, bar := int64(0), tty.StartProgress(m.Stderr, "backup")
 	err = i.Backup(ctx, target, rate, func(done, total int64) {
 		copied = done
 		bar.Set(done, total)
 	})
-	bar.End()
+	bar.Stop()
 	if err = errors.Join(err, i.Close()); err != nil {
 		return backupError(&d, target, err)
 	}
-	fmt.Fprintf(m.Stdout, "%s: backup of %s, %s copied\n", target, d.Path, units.RoughSize(copied))
+	fmt.Fprintf(m.Stdout, "%s: backup of %s, %s copied\n", target, d.Path, units.HumanBytes(copied))
 	return nil
 }
 
 func backupError(d *host.DataDir, target string, err error) error {
 	switch {
 	case errors.Is(err, boltstore.ErrTarget):
-		return exit.Failed(exit.ExitFailed, "cannot back up the data directory", d.Path, err.Error())
+		return exit.New(exit.Failure, "cannot back up the data directory", d.Path, err.Error())
 	case errors.Is(err, context.Canceled):
-		return exit.Failed(exit.ExitFailed, "backup was given up", target, "stopped by a signal, nothing of it is left")
+		return exit.New(exit.Failure, "backup was given up", target, "stopped by a signal, nothing of it is left")
 	}
-	return d.Refuse("cannot back up the data directory", err)
+	return d.StoreError("cannot back up the data directory", err)
 }

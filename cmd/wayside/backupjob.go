@@ -92,38 +92,38 @@ func (k *backups) GiveUp() {
 const backupPoll = 500 * time.Millisecond
 
 // backupRunning has a running broker make a backup and waits for it. A signal gives it up.
-func (m *Main) backupRunning(ctx context.Context, client *adminclient.AdminClient, r admin.BackupRequest) error {
+func (m *Main) backupRunning(ctx context.Context, client *adminclient.Client, r admin.BackupRequest) error {
 	request, err := json.Marshal(r)
 	if err != nil {
-		return exit.Failed(exit.ExitFailed, "cannot ask for a backup", client.URL, err.Error())
+		return exit.New(exit.Failure, "cannot ask for a backup", client.URL, err.Error())
 	}
 	// A signal does not cut this question off: whose backup it would give up is known behind the answer only.
 	s, err := client.Backup(context.WithoutCancel(ctx), http.MethodPost, request)
 	running := func() bool { return err == nil && s.State == admin.BackupRunning }
-	began, bar := running(), tty.ShowProgress(m.Stderr, "backup")
+	began, bar := running(), tty.StartProgress(m.Stderr, "backup")
 	for running() {
 		bar.Set(s.Copied, s.Total)
 		pause(ctx, backupPoll)
 		s, err = client.Backup(ctx, http.MethodGet, nil) // fails behind a signal
 	}
-	bar.End()
+	bar.Stop()
 	switch {
 	case began && err != nil && ctx.Err() != nil:
 		return giveUpBackup(ctx, client, r.To)
 	case err != nil:
 		return err
 	case s.State != admin.BackupDone || s.To != r.To:
-		return exit.Failed(exit.ExitFailed, "the broker made no backup", r.To, s.Error)
+		return exit.New(exit.Failure, "the broker made no backup", r.To, s.Error)
 	}
-	fmt.Fprintf(m.Stdout, "%s: backup of the broker at %s, %s copied\n", r.To, client.URL, units.RoughSize(s.Copied))
+	fmt.Fprintf(m.Stdout, "%s: backup of the broker at %s, %s copied\n", r.To, client.URL, units.HumanBytes(s.Copied))
 	return nil
 }
 
-func giveUpBackup(ctx context.Context, client *adminclient.AdminClient, to string) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), adminclient.StatusTimeout)
+func giveUpBackup(ctx context.Context, client *adminclient.Client, to string) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), adminclient.ReadTimeout)
 	defer cancel()
 	if _, err := client.Backup(ctx, http.MethodDelete, nil); err != nil {
 		return err
 	}
-	return exit.Failed(exit.ExitFailed, "backup was given up", to, "stopped by a signal, the broker takes away what it had")
+	return exit.New(exit.Failure, "backup was given up", to, "stopped by a signal, the broker takes away what it had")
 }

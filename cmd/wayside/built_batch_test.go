@@ -37,7 +37,7 @@ func TestBuiltBatchesAreSetAnewAfterKills(t *testing.T) {
 		b.signals <- syscall.SIGKILL
 		b.wait()
 		b = live(url, settings)
-		cmdtest.Comes(t, "the drain", func() bool {
+		cmdtest.Eventually(t, "the drain", func() bool {
 			return b.sum("wayside_uplink_sent_total") >= each || b.drained()
 		})
 	}
@@ -49,7 +49,7 @@ func TestBuiltBatchesAreSetAnewAfterKills(t *testing.T) {
 				t.Fatalf("message %d is %q", i, m.Payload()[990:])
 			}
 			_ = arrived.Ack(m.Message) // or a Shared subscription stops
-		case <-time.After(cmdtest.Patience):
+		case <-time.After(cmdtest.Timeout):
 			t.Fatalf("%d of %d messages came", i, len(want))
 		}
 	}

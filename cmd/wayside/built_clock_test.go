@@ -35,7 +35,7 @@ func TestBuiltFieldCK01SettingTheDateDropsNobody(t *testing.T) {
 	s, p := consumerOf(t, c, "t", "s"), producerOf(t, c, pulsarProducer("t"))
 	for i, ahead := range []time.Duration{6 * time.Hour, -6 * time.Hour, 56 * 365 * 24 * time.Hour} {
 		clock.set(ahead)
-		cmdtest.Comes(t, "the step is noticed", func() bool { return g.figure("wayside_clock_steps_total") > float64(i) })
+		cmdtest.Eventually(t, "the step is noticed", func() bool { return g.figure("wayside_clock_steps_total") > float64(i) })
 		publish(t, p, "meanwhile")
 		take(t, s, 1)
 	}
@@ -54,11 +54,11 @@ func TestBuiltFieldCK09AClockBehindIsNamed(t *testing.T) {
 	t.Parallel()
 	const tenDays = 240 * time.Hour
 	clock, dir, secret := newWallClock(t), t.TempDir(), filepath.Join(t.TempDir(), "secret")
-	cmdtest.Put(t, secret, testSecret)
+	cmdtest.WriteFile(t, secret, testSecret)
 	args := sets(looksOften, "auth.enabled=true", "auth.token.secret_key_file="+secret)
 	clock.set(tenDays)
 	first := clock.launch(dir, args...)
-	cmdtest.Comes(t, "the clock is trusted", func() bool { return first.figure("wayside_clock_trusted") == 1 })
+	cmdtest.Eventually(t, "the clock is trusted", func() bool { return first.figure("wayside_clock_trusted") == 1 })
 	awaitTimeSaved(t, first.testBroker, clock, tenDays)
 	first.end()
 	clock.set(0)
@@ -68,7 +68,7 @@ func TestBuiltFieldCK09AClockBehindIsNamed(t *testing.T) {
 	if why := fmt.Sprint(g.logged("client refused: authentication failed")); !strings.Contains(why, "the clock here is behind") {
 		t.Error(why)
 	}
-	if behind := g.figure("wayside_clock_behind_seconds"); !host.Synchronized() && behind < (tenDays-time.Hour).Seconds() { // else the kernel vouches for it
+	if behind := g.figure("wayside_clock_behind_seconds"); !host.ClockSynchronized() && behind < (tenDays-time.Hour).Seconds() { // else the kernel vouches for it
 		t.Errorf("%v s behind", behind)
 	}
 	clock.set(tenDays)
@@ -83,7 +83,7 @@ func TestBuiltFieldCK09AClockBehindIsNamed(t *testing.T) {
 func awaitTimeSaved(t *testing.T, b *testBroker, clock *wallClock, offset time.Duration) {
 	t.Helper()
 	clock.set(offset + 10*time.Second)
-	cmdtest.Comes(t, "the broker has checked its clock", func() bool { return b.figure("wayside_clock_steps_total") > 0 })
+	cmdtest.Eventually(t, "the broker has checked its clock", func() bool { return b.figure("wayside_clock_steps_total") > 0 })
 }
 
 // A first start in 1970 serves, says why nothing leaves, and sends with the right times once it has them.
@@ -96,15 +96,15 @@ func TestBuiltStartsWithoutAClock(t *testing.T) {
 	b.answers("PUT /admin/v2/persistent/public/default/timeless", 204, "")
 	b.answers(`POST /admin/v2/persistent/public/default/timeless/wayside/messages {"payload":"early"}`, 200, "")
 	published := time.Now()
-	cmdtest.Comes(t, "status says why", func() bool { _, text := b.get(admin.StatusPath); return strings.Contains(text, "waiting for time") })
+	cmdtest.Eventually(t, "status says why", func() bool { _, text := b.get(admin.StatusPath); return strings.Contains(text, "waiting for time") })
 	clock.set(0)
 	var m pulsar.ConsumerMessage
 	select {
 	case m = <-there.Chan():
-	case <-time.After(cmdtest.Patience):
+	case <-time.After(cmdtest.Timeout):
 		t.Fatal("nothing arrives")
 	}
-	if m.EventTime().Sub(published).Abs() > cmdtest.Patience {
+	if m.EventTime().Sub(published).Abs() > cmdtest.Timeout {
 		t.Errorf("published at %v, it tells %v", published, m.EventTime())
 	}
 }
@@ -122,15 +122,15 @@ func TestBuiltACorrectedClockIsTrusted(t *testing.T) {
 	clock.set(0)
 	b = clock.launch(dir, args...)
 	b.pour(1, 1)
-	if !host.Synchronized() {
-		command(t, "", "status", "--admin", b.admin).want(t, exit.ExitFailed, "wayside clock trust", anything)
+	if !host.ClockSynchronized() {
+		command(t, "", "status", "--admin", b.admin).want(t, exit.Failure, "wayside clock trust", anything)
 	}
-	command(t, "", "clock", "trust", "--admin", b.admin).want(t, exit.ExitDone, "believed", "")
-	cmdtest.Comes(t, "it is in the cloud", func() bool { return b.figure("wayside_uplink_sent_total") == 1 })
+	command(t, "", "clock", "trust", "--admin", b.admin).want(t, exit.OK, "believed", "")
+	cmdtest.Eventually(t, "it is in the cloud", func() bool { return b.figure("wayside_uplink_sent_total") == 1 })
 	b.end()
 	if b = clock.launch(dir, args...); b.figure("wayside_clock_trusted") != 1 {
 		t.Error("the next start doubts again")
 	}
 	clock.lose()
-	command(t, "", "clock", "trust", "--admin", b.admin).want(t, exit.ExitFailed, "", "clock is before")
+	command(t, "", "clock", "trust", "--admin", b.admin).want(t, exit.Failure, "", "clock is before")
 }

@@ -22,9 +22,9 @@ func idle(t *testing.T, mostMiB float64, args ...string) {
 	const mostBusy, page, noteEvery = 0.2, 4096, 10 * time.Minute
 	length, judged := measuring(t, 10*time.Second)
 	p := launch(t, t.TempDir(), args...)
-	command(t, "", "produce", "idle", "-m", "one", "--url", p.url).want(t, exit.ExitDone, anything, anything)
+	command(t, "", "produce", "idle", "-m", "one", "--url", p.url).want(t, exit.OK, anything, anything)
 	if len(args) > 0 {
-		cmdtest.Comes(t, "it is in the cloud", func() bool { return p.figure("wayside_uplink_sent_total") == 1 })
+		cmdtest.Eventually(t, "it is in the cloud", func() bool { return p.figure("wayside_uplink_sent_total") == 1 })
 	}
 	time.Sleep(min(length/2, 5*time.Minute)) // the message is filed, its topic let go
 	busy, written, syncs := p.figure("process_cpu_seconds_total"), p.counted("io", "write_bytes"), p.figure("wayside_store_syncs_total")

@@ -90,7 +90,7 @@ func (c largeBacklog) drain(t *testing.T) {
 	peak := p.watchMemory()
 	for done := 0.0; done < topics*messages; {
 		before := done
-		cmdtest.Comes(t, fmt.Sprintf("%s exceeds %v", counter, before), func() bool {
+		cmdtest.Eventually(t, fmt.Sprintf("%s exceeds %v", counter, before), func() bool {
 			time.Sleep(100 * time.Millisecond) // scrapes take memory too
 			done = 0
 			_, metrics := p.get("/metrics")

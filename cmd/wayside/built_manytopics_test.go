@@ -87,14 +87,14 @@ func forwardManyTopics(t *testing.T, state string, topics, messages, size int) {
 	begin := time.Now()
 	for sent := 0.0; sent < float64(topics*messages); {
 		before := sent
-		cmdtest.Comes(t, fmt.Sprintf("more than %v messages are sent", before), func() bool {
+		cmdtest.Eventually(t, fmt.Sprintf("more than %v messages are sent", before), func() bool {
 			time.Sleep(time.Second) // a scrape visits every topic
 			sent = p.figure("wayside_uplink_sent_total")
 			return sent > before
 		})
 	}
 	for i := range topics {
-		cmdtest.Comes(t, fmt.Sprint("the messages of topic ", i, " arrive"), func() bool {
+		cmdtest.Eventually(t, fmt.Sprint("the messages of topic ", i, " arrive"), func() bool {
 			_, stats := cloud.get(fmt.Sprintf("/admin/v2/persistent/public/up/in-%d/stats", i))
 			return strings.Contains(stats, fmt.Sprintf(`"msgInCounter":%d,`, messages))
 		})
@@ -159,7 +159,7 @@ func TestBuiltRouteOverTooManyStoredTopics(t *testing.T) {
 	defer p.end()
 	peak := p.watchMemory()
 	var deferred float64
-	cmdtest.Comes(t, "topics are deferred", func() bool {
+	cmdtest.Eventually(t, "topics are deferred", func() bool {
 		time.Sleep(time.Second) // a scrape visits every topic
 		deferred = p.figure("wayside_uplink_deferred_topics")
 		return deferred > 0

@@ -46,9 +46,9 @@ type flood struct {
 
 func startFlood(t *testing.T, args ...string) *flood {
 	dir := t.TempDir()
-	cert, key := cmdtest.Certified(t, "broker")
+	cert, key := cmdtest.SelfSignedCert(t, "broker")
 	pair := filepath.Join(dir, "pair")
-	cmdtest.Put(t, pair, slices.Concat(cert, key))
+	cmdtest.WriteFile(t, pair, slices.Concat(cert, key))
 	f := &flood{t: t, dir: filepath.Join(dir, "data")}
 	f.args = append(sets("listen.pulsar_tls=127.0.0.1:0", "tls.cert_file="+pair, "tls.key_file="+pair, "limits.connections=20000"), args...)
 	t.Cleanup(f.disconnect)
@@ -275,7 +275,7 @@ func TestBuiltMemoryLimit(t *testing.T) {
 
 func (f *flood) checkRecovery() {
 	f.disconnect()
-	cmdtest.Comes(f.t, "the connections are closed", func() bool { return f.figure("wayside_connections") == 0 })
+	cmdtest.Eventually(f.t, "the connections are closed", func() bool { return f.figure("wayside_connections") == 0 })
 	f.roundTrip("existing")
 	f.end()
 	f.unwatch()
@@ -603,7 +603,7 @@ func requestFloods() map[string]func(*flood) {
 			var last string
 			var unchanged int
 			var filled bool
-			cmdtest.Comes(f.t, "the unread responses stop growing", func() bool {
+			cmdtest.Eventually(f.t, "the unread responses stop growing", func() bool {
 				time.Sleep(20 * time.Millisecond)
 				_, metrics := f.get("/metrics")
 				used := readShare.FindStringSubmatch(metrics)[1]

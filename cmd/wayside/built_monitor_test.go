@@ -26,8 +26,8 @@ func TestBuiltPrometheus(t *testing.T) {
 	t.Parallel()
 	clock, dir := newWallClock(t), t.TempDir()
 	clock.lose()
-	cert, key := cmdtest.Certified(t, "broker")
-	cmdtest.Put(t, filepath.Join(dir, "pair"), append(cert, key...))
+	cert, key := cmdtest.SelfSignedCert(t, "broker")
+	cmdtest.WriteFile(t, filepath.Join(dir, "pair"), append(cert, key...))
 	cloud := launch(t, t.TempDir(), sets("limits.message_size=64KiB", "storage.quota=8MiB")...)
 	to := func(url, topic string, more ...string) *process {
 		return launch(t, t.TempDir(), sets(append(more, looksOften, "uplink.url="+url, "uplink.routes=[{from: t, to: "+topic+"}]")...)...)
@@ -106,8 +106,8 @@ func startPrometheus(t *testing.T, targets map[string]string) *monitor {
 	for target := range targets {
 		config += fmt.Sprintf("  - targets: [%q]\n", target)
 	}
-	cmdtest.Put(t, filepath.Join(dir, "prometheus.yml"), []byte(config))
-	cmdtest.Put(t, filepath.Join(dir, "alerts"), regexp.MustCompile(`(?m)^ +for: .*$`).ReplaceAll([]byte(shipped(t, "alerts.yaml")), nil))
+	cmdtest.WriteFile(t, filepath.Join(dir, "prometheus.yml"), []byte(config))
+	cmdtest.WriteFile(t, filepath.Join(dir, "alerts"), regexp.MustCompile(`(?m)^ +for: .*$`).ReplaceAll([]byte(shipped(t, "alerts.yaml")), nil))
 	l, err := net.Listen("tcp", "127.0.1.1:0") // an address at which nobody else takes the port meanwhile
 	if err != nil {
 		t.Fatal(err)
@@ -143,7 +143,7 @@ func (m *monitor) query(expression string) []json.RawMessage {
 
 func (m *monitor) awaits(expression string) {
 	m.t.Helper()
-	cmdtest.Comes(m.t, expression, func() bool { return len(m.query(expression)) > 0 })
+	cmdtest.Eventually(m.t, expression, func() bool { return len(m.query(expression)) > 0 })
 }
 
 func (m *monitor) awaitsBoard() {

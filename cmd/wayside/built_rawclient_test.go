@@ -42,7 +42,7 @@ func (c *pipelineClient) id() *uint64 {
 
 // queue buffers a command, with an entry if it is a SEND, until the next read.
 func (c *pipelineClient) queue(command proto.Message, entry []byte) {
-	_ = c.conn.SetDeadline(time.Now().Add(cmdtest.Patience)) // the next read reports a closed connection
+	_ = c.conn.SetDeadline(time.Now().Add(cmdtest.Timeout)) // the next read reports a closed connection
 	var err error
 	if c.out, err = wire.AppendPayloadCommand(c.out, wire.Wrap(command), entry); err != nil {
 		c.t.Error(err)

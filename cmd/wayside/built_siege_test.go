@@ -51,9 +51,9 @@ func TestBuiltSiege(t *testing.T) {
 	t.Parallel()
 	length, judged := measuring(t, 5*time.Second)
 	dir := t.TempDir()
-	cert, key := cmdtest.Certified(t, "broker")
+	cert, key := cmdtest.SelfSignedCert(t, "broker")
 	roots := filepath.Join(dir, "pair")
-	cmdtest.Put(t, roots, slices.Concat(cert, key))
+	cmdtest.WriteFile(t, roots, slices.Concat(cert, key))
 	b := launch(t, filepath.Join(dir, "data"), sets("listen.pulsar_tls=127.0.0.1:0", "listen.admin_tls=127.0.0.1:0", "tls.cert_file="+roots, "tls.key_file="+roots)...)
 	p := producerOf(t, b.official(), pulsar.ProducerOptions{Topic: "t", DisableBatching: true})
 	var ratios []float64
@@ -64,7 +64,7 @@ func TestBuiltSiege(t *testing.T) {
 		h.besiege(b, int(length.Seconds()*siegeRate))
 		war := slowest(t, p, length)
 		waited := b.newcomers(roots)
-		cmdtest.Comes(t, "all are gone", func() bool {
+		cmdtest.Eventually(t, "all are gone", func() bool {
 			return h.spent() && b.descriptors() <= descriptors+2 && b.figure("go_goroutines") <= goroutines+2
 		})
 		h.leave()
@@ -138,7 +138,7 @@ func (h *horde) besiege(b *process, n int) {
 				made()
 				continue
 			}
-			from := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, byte(2+i%siegeHosts))}, Timeout: cmdtest.Patience}
+			from := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, byte(2+i%siegeHosts))}, Timeout: cmdtest.Timeout}
 			conn, err := from.Dial("tcp", doors[i%len(doors)])
 			if err != nil {
 				h.t.Error(err)

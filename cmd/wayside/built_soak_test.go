@@ -62,7 +62,7 @@ func TestBuiltSoak(t *testing.T) {
 	}
 	sent := quiet()
 	for _, f := range []*follower{&s.cloud, &s.steady, &s.tardy} {
-		cmdtest.Comes(t, f.name+" has all", func() bool { return f.count.Load() == sent })
+		cmdtest.Eventually(t, f.name+" has all", func() bool { return f.count.Load() == sent })
 	}
 	t.Logf("%d messages, all at both consumers and in the cloud, in order; %v steps of the clock, %d lines of log",
 		sent, s.figure("wayside_clock_steps_total"), strings.Count(s.stderr(), "\n"))
@@ -167,7 +167,7 @@ func (s *soak) sense() (quiet func() int64) {
 	client := s.official()
 	var producers []pulsar.Producer
 	for i, topic := range soakTopicNames() {
-		producers = append(producers, producerOf(s.t, client, pulsar.ProducerOptions{Topic: topic, SendTimeout: cmdtest.Patience, DisableBatching: i > 0}))
+		producers = append(producers, producerOf(s.t, client, pulsar.ProducerOptions{Topic: topic, SendTimeout: cmdtest.Timeout, DisableBatching: i > 0}))
 	}
 	ctx, stop := context.WithCancel(s.t.Context())
 	var running sync.WaitGroup

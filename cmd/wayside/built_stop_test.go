@@ -52,8 +52,8 @@ func stopWhileStuck(t *testing.T, request pulsarpb.BaseCommand_Type) {
 	})
 	dir, args := t.TempDir(), sets("uplink.url=pulsar://"+link.Addr(), "uplink.routes=[{from: in}]")
 	p := launch(t, dir, args...)
-	command(t, "", "produce", "in", "-m", "one", "--url", p.url).want(t, exit.ExitDone, anything, anything)
-	cmdtest.Comes(t, "the request is sent", func() bool {
+	command(t, "", "produce", "in", "-m", "one", "--url", p.url).want(t, exit.OK, anything, anything)
+	cmdtest.Eventually(t, "the request is sent", func() bool {
 		return stuck.Load() || request == pulsarpb.BaseCommand_CLOSE_PRODUCER && p.figure("wayside_uplink_sent_total") == 1
 	})
 	begin := time.Now()
@@ -66,7 +66,7 @@ func stopWhileStuck(t *testing.T, request pulsarpb.BaseCommand_Type) {
 	link.Swallow(nil)
 	p = launch(t, dir, args...)
 	defer p.end()
-	command(t, "", "produce", "in", "-m", "two", "--url", p.url).want(t, exit.ExitDone, anything, anything)
+	command(t, "", "produce", "in", "-m", "two", "--url", p.url).want(t, exit.OK, anything, anything)
 	if got := strings.Join(take(t, reader, 2), " "); got != "one two" {
 		t.Errorf("the cloud has %q", got)
 	}

@@ -75,7 +75,7 @@ func launchAs(t *testing.T, cmd *exec.Cmd) *process {
 		cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 		if err := cmd.Start(); err != nil {
 			fmt.Fprintln(m.Stderr, err)
-			return exit.ExitFailed
+			return exit.Failure
 		}
 		pid <- cmd.Process.Pid
 		defer context.AfterFunc(ctx, func() { _ = cmd.Process.Kill() })()

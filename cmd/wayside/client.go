@@ -41,13 +41,13 @@ func (f *clientFlags) add(c *cobra.Command) {
 
 // connect returns an official client. Whether somebody listens is asked first: the
 // client itself would try for a long time.
-func (f *clientFlags) connect(ctx context.Context, by adminclient.Proof, stderr io.Writer) (pulsar.Client, error) {
+func (f *clientFlags) connect(ctx context.Context, by adminclient.Credentials, stderr io.Writer) (pulsar.Client, error) {
 	hosts, err := uplink.Hosts(f.url)
 	if err != nil {
-		return nil, exit.Failed(exit.ExitUsage, "wrong usage", "--url "+f.url, "write pulsar://HOST:PORT")
+		return nil, exit.New(exit.Usage, "wrong usage", "--url "+f.url, "write pulsar://HOST:PORT")
 	}
-	if err := host.Reach(ctx, hosts...); err != nil {
-		return nil, exit.Failed(exit.ExitUnreachable, "no broker answers", f.url, fmt.Sprintf("%v; start one with wayside serve, or name another with --url", exit.RootCause(err)))
+	if err := host.DialAny(ctx, hosts...); err != nil {
+		return nil, exit.New(exit.Unreachable, "no broker answers", f.url, fmt.Sprintf("%v; start one with wayside serve, or name another with --url", exit.NetCause(err)))
 	}
 	hostURL, err := f.knock(ctx, by)
 	if err != nil {
@@ -58,14 +58,14 @@ func (f *clientFlags) connect(ctx context.Context, by adminclient.Proof, stderr 
 		logger = slog.New(slog.NewTextHandler(stderr, nil))
 	}
 	var login pulsar.Authentication
-	if by.Token != "" {
-		login = pulsar.NewAuthenticationTokenFromFile(by.Token)
+	if by.TokenFile != "" {
+		login = pulsar.NewAuthenticationTokenFromFile(by.TokenFile)
 	}
 	client, err := pulsar.NewClient(pulsar.ClientOptions{
 		URL:            hostURL,
 		Authentication: login,
 
-		TLSTrustCertsFilePath: by.Roots, TLSValidateHostname: true,
+		TLSTrustCertsFilePath: by.CAFile, TLSValidateHostname: true,
 
 		ConnectionTimeout: dialTimeout,
 		OperationTimeout:  operationTimeout,
@@ -75,23 +75,23 @@ func (f *clientFlags) connect(ctx context.Context, by adminclient.Proof, stderr 
 		Description:       "wayside",
 	})
 	if err != nil {
-		return nil, exit.Failed(exit.ExitFailed, "cannot use the broker", f.url, err.Error())
+		return nil, exit.New(exit.Failure, "cannot use the broker", f.url, err.Error())
 	}
 	return client, nil
 }
 
 // knock finds out at once, and in words, why the broker would not let the client in.
 // It returns the URL of a host that works.
-func (f *clientFlags) knock(ctx context.Context, by adminclient.Proof) (string, error) {
-	if _, err := by.Read(); err != nil {
+func (f *clientFlags) knock(ctx context.Context, by adminclient.Credentials) (string, error) {
+	if _, err := by.ReadToken(); err != nil {
 		return "", err
 	}
 	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
-	hostURL, err := uplink.Handshake(ctx, f.url, by.Auth())
+	hostURL, err := uplink.Handshake(ctx, f.url, by.PulsarAuth())
 	if err != nil {
 		words := strings.NewReplacer("the cloud", "the broker", "in uplink.auth", "by --token-file", "uplink.tls.ca_file", "--ca-file")
-		return "", exit.Failed(exit.ExitFailed, "not let in", f.url, words.Replace(err.Error()))
+		return "", exit.New(exit.Failure, "not let in", f.url, words.Replace(err.Error()))
 	}
 	return hostURL, nil
 }
@@ -114,10 +114,10 @@ func withAdvice(err error) string {
 func topicArgument(s string) (string, error) {
 	name, err := edge.ParseTopicName(s)
 	if err != nil && strings.Count(s, "/") == 2 {
-		return "", exit.Failed(exit.ExitUsage, "wrong topic", s, err.Error())
+		return "", exit.New(exit.Usage, "wrong topic", s, err.Error())
 	}
 	if err != nil {
-		return "", exit.Failed(exit.ExitUsage, "wrong topic", s, "write temperature, tenant/namespace/topic or persistent://tenant/namespace/topic")
+		return "", exit.New(exit.Usage, "wrong topic", s, "write temperature, tenant/namespace/topic or persistent://tenant/namespace/topic")
 	}
 	return name.String(), nil
 }

@@ -26,13 +26,13 @@ func (b *server) makeUplink() (err error) {
 		default:
 		}
 	}
-	o.Auth, b.secrets = creds.CloudAuth(&b.Config, b.log)
+	o.Auth, b.secrets = creds.UplinkAuth(&b.Config, b.log)
 	if err := b.readFirst(b.secrets, "the uplink waits for a file, topics are served meanwhile"); err != nil {
 		return err
 	}
 	o.Store = b.store
 	if b.uplink, err = uplink.New(o); err != nil {
-		return exit.Failed(exit.ExitUsage, "wrong configuration", "uplink", err.Error())
+		return exit.New(exit.Usage, "wrong configuration", "uplink", err.Error())
 	}
 	return nil
 }

@@ -25,17 +25,17 @@ func TestUplink(t *testing.T) {
 	if line := e.logged("uplink"); line["target"] != "pulsar://"+address || line["routes"] != 2.0 || line["edge_id"] != "pump-7" {
 		t.Errorf("start line %v", line)
 	}
-	command(t, "1\n2\n3\n", "produce", "temperature", "--url", e.url, "-k", "sensor-1").want(t, exit.ExitDone, "3 confirmed", "")
+	command(t, "1\n2\n3\n", "produce", "temperature", "--url", e.url, "-k", "sensor-1").want(t, exit.OK, "3 confirmed", "")
 	for _, alarm := range []string{"fire", "smoke"} {
-		command(t, "", "produce", "alarms", "--url", e.url, "-m", alarm).want(t, exit.ExitDone, "1 confirmed", "")
+		command(t, "", "produce", "alarms", "--url", e.url, "-m", alarm).want(t, exit.OK, "1 confirmed", "")
 	}
-	command(t, "", "consume", "alarms", "--url", e.url, "-s", "panel", "--from", "earliest", "-n", "1").want(t, exit.ExitDone, "fire\n", "")
+	command(t, "", "consume", "alarms", "--url", e.url, "-s", "panel", "--from", "earliest", "-n", "1").want(t, exit.OK, "fire\n", "")
 
 	cloud = serve(t, filepath.Join(root, "cloud"), "--set", "topics.deduplication=true", "--listen", address)
-	command(t, "", "consume", "pump-7-temperature", "--url", cloud.url, "-s", "check", "--from", "earliest", "-n", "3").want(t, exit.ExitDone, "1\n2\n3\n", "")
-	command(t, "", "consume", "pump-7-alarms", "--url", cloud.url, "-s", "check", "--from", "earliest", "-n", "1").want(t, exit.ExitDone, "fire\n", "")
-	command(t, "", "consume", "alarms", "--url", e.url, "-s", "panel", "-n", "1").want(t, exit.ExitDone, "smoke\n", "")
-	command(t, "", "consume", "pump-7-alarms", "--url", cloud.url, "-s", "check", "-n", "1").want(t, exit.ExitDone, "smoke\n", "")
+	command(t, "", "consume", "pump-7-temperature", "--url", cloud.url, "-s", "check", "--from", "earliest", "-n", "3").want(t, exit.OK, "1\n2\n3\n", "")
+	command(t, "", "consume", "pump-7-alarms", "--url", cloud.url, "-s", "check", "--from", "earliest", "-n", "1").want(t, exit.OK, "fire\n", "")
+	command(t, "", "consume", "alarms", "--url", e.url, "-s", "panel", "-n", "1").want(t, exit.OK, "smoke\n", "")
+	command(t, "", "consume", "pump-7-alarms", "--url", cloud.url, "-s", "check", "-n", "1").want(t, exit.OK, "smoke\n", "")
 	checkReport(t, e)
 	e.end()
 	cloud.end()
@@ -49,7 +49,7 @@ func checkReport(t *testing.T, e *testBroker) {
 		t.Errorf("status says %+v", r)
 	}
 	o := command(t, "", "status", "--admin", e.admin)
-	o.want(t, exit.ExitDone, "persistent://public/default/temperature -> persistent://public/default/pump-7-temperature: ", "")
+	o.want(t, exit.OK, "persistent://public/default/temperature -> persistent://public/default/pump-7-temperature: ", "")
 	response, err := http.Get(e.admin + "/metrics")
 	if err != nil {
 		t.Fatal(err)

@@ -28,11 +28,11 @@ func (b *server) reportUplink() *api.Status {
 // uplinkCredentialWarnings reports credentials that cannot be loaded or expire soon.
 func (b *server) uplinkCredentialWarnings(st *uplink.Status) (warnings []string) {
 	for _, f := range b.secrets {
-		if text := f.Complaint(); text != "" {
+		if text := f.Warning(); text != "" {
 			warnings = append(warnings, text)
 		}
 	}
-	if b.Uplink.ClientFile == "" && creds.EndsSoon(st.Credentials) { // OAuth2's tokens renew themselves
+	if b.Uplink.ClientFile == "" && creds.ExpiresSoon(st.Credentials) { // OAuth2's tokens renew themselves
 		warnings = append(warnings, fmt.Sprintf("%s is valid until %s: have it renewed", st.Credentials.Description, st.Credentials.NotAfter.UTC().Format(time.DateOnly)))
 	}
 	return warnings
@@ -97,7 +97,7 @@ func (w screen) uplinkHead(r *api.Status) {
 	for _, text := range r.Credentials {
 		w.line("", "%s", text)
 	}
-	w.line("", "%s waiting (%s)%s", units.Count(int(r.Backlog), "message"), units.RoughSize(r.BacklogBytes), pace(r.OldestAge, r.Rate, r.Drain))
+	w.line("", "%s waiting (%s)%s", units.Count(int(r.Backlog), "message"), units.HumanBytes(r.BacklogBytes), pace(r.OldestAge, r.Rate, r.Drain))
 	w.line("", "%d confirmed since the start, %d more there already, %d parked", r.Sent, r.Duplicates, r.Parked)
 }
 
@@ -127,7 +127,7 @@ func pace(oldest, rate, drain float64) (text string) {
 		text += ", the oldest for " + units.Seconds(oldest)
 	}
 	if rate > 0 {
-		text += ", " + units.RoughSize(int64(rate)) + "/s"
+		text += ", " + units.HumanBytes(int64(rate)) + "/s"
 	}
 	if drain >= 1 {
 		text += ", done in " + units.Seconds(drain)

@@ -29,7 +29,7 @@ func (f *configFlags) add(c *cobra.Command) {
 }
 
 // load reads the file named by -c and lays the flags over it, --set last.
-func (f *configFlags) load(c *cobra.Command, env func(string) (string, bool)) (config.Settings, error) {
+func (f *configFlags) load(c *cobra.Command, env func(string) (string, bool)) (config.Loaded, error) {
 	overrides := []config.Override{}
 	for _, o := range []config.Override{
 		{Flag: "data", Path: "storage.path", Value: f.data},
@@ -44,14 +44,14 @@ func (f *configFlags) load(c *cobra.Command, env func(string) (string, bool)) (c
 	for _, set := range f.sets {
 		path, value, ok := strings.Cut(set, "=")
 		if !ok {
-			return config.Settings{}, exit.Failed(exit.ExitUsage, "wrong usage", "--set "+set, "write --set KEY=VALUE")
+			return config.Loaded{}, exit.New(exit.Usage, "wrong usage", "--set "+set, "write --set KEY=VALUE")
 		}
 		overrides = append(overrides, config.Override{Flag: "--set", Path: path, Value: value})
 	}
 	if f.file == "" && c.Flags().Changed("config") {
-		return config.Settings{}, exit.Failed(exit.ExitUsage, "wrong usage", "-c", "name a file, or leave -c away for the defaults")
+		return config.Loaded{}, exit.New(exit.Usage, "wrong usage", "-c", "name a file, or leave -c away for the defaults")
 	}
-	s, err := config.LoadConfig(f.file, overrides, env)
+	s, err := config.Load(f.file, overrides, env)
 	if err == nil {
 		s.UseUserDataDir(env)
 	}
@@ -80,7 +80,7 @@ func (m *Main) checkCommand() *cobra.Command {
 	c.RunE = func(c *cobra.Command, _ []string) error {
 		s, err := f.load(c, m.Env)
 		if err == nil {
-			fmt.Fprintf(c.OutOrStdout(), "%s: ok\n", s.Name())
+			fmt.Fprintf(c.OutOrStdout(), "%s: ok\n", s.Source())
 		}
 		return err
 	}
@@ -94,7 +94,7 @@ func (m *Main) showCommand() *cobra.Command {
 	c.RunE = func(c *cobra.Command, _ []string) error {
 		s, err := f.load(c, m.Env)
 		if err == nil {
-			s.Show(c.OutOrStdout())
+			s.Print(c.OutOrStdout())
 		}
 		return err
 	}

@@ -65,13 +65,13 @@ func (f *consumeFlags) check(kindGiven bool) error {
 	_, kindOK := subscriptionKinds()[f.kind]
 	switch {
 	case !kindOK:
-		return exit.Failed(exit.ExitUsage, "wrong usage", "-t "+f.kind, "write exclusive, shared, failover or key_shared")
+		return exit.New(exit.Usage, "wrong usage", "-t "+f.kind, "write exclusive, shared, failover or key_shared")
 	case kindGiven && f.subscription == "":
-		return exit.Failed(exit.ExitUsage, "wrong usage", "-t "+f.kind, "it goes with -s, the subscription's name")
+		return exit.New(exit.Usage, "wrong usage", "-t "+f.kind, "it goes with -s, the subscription's name")
 	case f.from != "earliest" && f.from != "latest":
-		return exit.Failed(exit.ExitUsage, "wrong usage", "--from "+f.from, "write earliest or latest")
+		return exit.New(exit.Usage, "wrong usage", "--from "+f.from, "write earliest or latest")
 	case f.count < 0:
-		return exit.Failed(exit.ExitUsage, "wrong usage", "-n", "write a number that is not negative")
+		return exit.New(exit.Usage, "wrong usage", "-n", "write a number that is not negative")
 	}
 	return nil
 }
@@ -132,10 +132,10 @@ func (m *Main) consume(ctx context.Context, topicText string, f *consumeFlags) e
 	in, err := f.open(client, topic)
 	if err != nil {
 		leave(client.Close)
-		return exit.Failed(exit.ExitFailed, "cannot subscribe", topic, withAdvice(err))
+		return exit.New(exit.Failure, "cannot subscribe", topic, withAdvice(err))
 	}
 	defer leave(in.close, client.Close)
-	if tty.TerminalOf(m.Stderr) >= 0 {
+	if tty.IsTerminal(m.Stderr) {
 		fmt.Fprintf(m.Stderr, "reading %s; if nothing comes, wayside top shows which topics have messages\n", topic)
 	}
 	return f.receive(ctx, in, topic, m.Stdout)
@@ -149,7 +149,7 @@ const topicPollInterval = 500 * time.Millisecond
 func (m *Main) awaitTopic(ctx context.Context, f *consumeFlags, topic string) (waited bool) {
 	for strings.HasPrefix(topic, "persistent://") && ctx.Err() == nil {
 		attempt, cancel := context.WithTimeout(ctx, operationTimeout)
-		missing, err := uplink.TopicMissing(attempt, f.url, m.credentials.Auth(), topic)
+		missing, err := uplink.TopicMissing(attempt, f.url, m.credentials.PulsarAuth(), topic)
 		cancel()
 		if !missing && (err == nil || !waited) { // a broker that restarts meanwhile is waited for
 			break
@@ -171,13 +171,13 @@ func (f *consumeFlags) receive(ctx context.Context, in *inflow, topic string, w 
 			return nil
 		}
 		if err != nil {
-			return exit.Failed(exit.ExitFailed, "cannot receive", topic, err.Error())
+			return exit.New(exit.Failure, "cannot receive", topic, err.Error())
 		}
 		if err := f.print(w, message); err != nil {
-			return exit.Failed(exit.ExitFailed, "cannot write", "standard output", err.Error())
+			return exit.New(exit.Failure, "cannot write", "standard output", err.Error())
 		}
 		if err := in.done(message); err != nil {
-			return exit.Failed(exit.ExitFailed, "cannot acknowledge", topic, err.Error())
+			return exit.New(exit.Failure, "cannot acknowledge", topic, err.Error())
 		}
 	}
 	return nil
@@ -199,7 +199,7 @@ type printed struct {
 
 func (f *consumeFlags) print(w io.Writer, message pulsar.Message) error {
 	if !f.asJSON {
-		if tty.TerminalOf(w) < 0 { // a pipe or file gets the exact bytes
+		if !tty.IsTerminal(w) { // a pipe or file gets the exact bytes
 			w = tty.Unescaped(w)
 		}
 		_, err := fmt.Fprintf(w, "%s\n", message.Payload())

@@ -25,7 +25,7 @@ func TestUplinkFiles(t *testing.T) {
 			args = append(args, "--set", key+"="+missing)
 		}
 		named := strings.TrimSuffix(keys[0], ".cert_file")
-		command(t, "", args...).want(t, exit.ExitUsage, "", "wayside: cannot use "+named+": "+missing+": there is no such file\n")
+		command(t, "", args...).want(t, exit.Usage, "", "wayside: cannot use "+named+": "+missing+": there is no such file\n")
 	}
 	if got := tree(t, root); got != "" {
 		t.Errorf("left behind:\n%s", got)
@@ -50,7 +50,7 @@ func TestServesWithoutCredentials(t *testing.T) {
 	shown := ""
 	status := func(code int, text string) {
 		t.Helper()
-		for end := time.Now().Add(cmdtest.Patience); ; {
+		for end := time.Now().Add(cmdtest.Timeout); ; {
 			o := command(t, "", "status", "--admin", e.admin)
 			if shown += o.stdout + o.stderr; o.code == code && strings.Contains(o.stdout, text) {
 				return
@@ -60,18 +60,18 @@ func TestServesWithoutCredentials(t *testing.T) {
 			}
 		}
 	}
-	command(t, "", "produce", "a", "--url", e.url, "-m", "1").want(t, exit.ExitDone, "1 confirmed", "")
-	status(exit.ExitFailed, "the credentials cannot be used: "+password+": there is no such file")
-	cmdtest.Put(t, password, []byte(secret))
-	command(t, "", "reload", "--admin", e.admin).want(t, exit.ExitDone, anything, "")
-	status(exit.ExitDone, "1 confirmed since the start")
-	cmdtest.Put(t, password, nil)
+	command(t, "", "produce", "a", "--url", e.url, "-m", "1").want(t, exit.OK, "1 confirmed", "")
+	status(exit.Failure, "the credentials cannot be used: "+password+": there is no such file")
+	cmdtest.WriteFile(t, password, []byte(secret))
+	command(t, "", "reload", "--admin", e.admin).want(t, exit.OK, anything, "")
+	status(exit.OK, "1 confirmed since the start")
+	cmdtest.WriteFile(t, password, nil)
 	cloud.end()
 	cloud = serve(t, filepath.Join(root, "cloud"), "--listen", strings.TrimPrefix(cloud.url, "pulsar://"))
-	command(t, "", "produce", "a", "--url", e.url, "-m", "2").want(t, exit.ExitDone, "1 confirmed", "")
+	command(t, "", "produce", "a", "--url", e.url, "-m", "2").want(t, exit.OK, "1 confirmed", "")
 	// An unusable credentials file degrades health even while the previous password still works.
-	status(exit.ExitFailed, "uplink.auth.basic.password_file: "+password+": is empty; what it held before stays in force")
-	status(exit.ExitFailed, "2 confirmed since the start")
+	status(exit.Failure, "uplink.auth.basic.password_file: "+password+": is empty; what it held before stays in force")
+	status(exit.Failure, "2 confirmed since the start")
 	raw := command(t, "", "status", "--json", "--admin", e.admin).stdout
 	if text := shown + raw + e.stderr(); strings.Contains(text, secret) {
 		t.Errorf("the password stands in\n%s", text)
@@ -83,12 +83,12 @@ func TestDoctorLooksAtCredentials(t *testing.T) {
 	root := t.TempDir()
 	token := filepath.Join(root, "token")
 	args := []string{"--data", filepath.Join(root, "data"), "--set", "uplink.url=pulsar://localhost:1", "--set", "uplink.routes=[{from: a, to: b}]", "--set", "uplink.auth.token_file=" + token}
-	wantLine(t, doctorOf(t, exit.ExitFailed, args...), "BAD", "credentials", "uplink.auth.token_file: "+token+": there is no such file")
-	cmdtest.Put(t, token, []byte("x"))
+	wantLine(t, doctorOf(t, exit.Failure, args...), "BAD", "credentials", "uplink.auth.token_file: "+token+": there is no such file")
+	cmdtest.WriteFile(t, token, []byte("x"))
 	if err := os.Chmod(token, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	text := doctorOf(t, exit.ExitFailed, args...)
+	text := doctorOf(t, exit.Failure, args...)
 	wantLine(t, text, "ok", "uplink.auth.token_file can be used")
 	wantLine(t, text, "warn", "can be read by everybody on this machine")
 	wantLine(t, text, "warn", "go to pulsar://localhost:1 for everybody on the way to read")

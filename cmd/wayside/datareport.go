@@ -24,8 +24,8 @@ func (b *server) reportData() admin.DataDirStatus {
 	if err := now.StatFileSystem(now.Path); err != nil {
 		now = b.data
 	}
-	r := admin.DataDirStatus{EdgeID: b.edgeID, Path: now.Path, FileSystem: now.FileSystem, Free: now.Free, Volume: now.Volume, Warnings: now.Warnings()}
-	forecastWear(&r, host.WrittenTo(now.Path), host.SinceBoot(), b.Storage.Endurance)
+	r := admin.DataDirStatus{EdgeID: b.edgeID, Path: now.Path, FileSystem: now.FileSystem, Free: now.Free, Volume: now.Capacity, Warnings: now.Warnings()}
+	forecastWear(&r, host.DeviceBytesWritten(now.Path), host.SinceBoot(), b.Storage.Endurance)
 	return r
 }
 
@@ -43,7 +43,7 @@ func flashLife(r *admin.DataDirStatus) string {
 	if r.Years >= 20 {
 		lasts = "over 20 years"
 	}
-	return fmt.Sprintf("%s written a day by all programs: a card that bears %s lasts %s", units.RoughSize(r.PerDay), units.RoughSize(r.Endurance), lasts)
+	return fmt.Sprintf("%s written a day by all programs: a card that bears %s lasts %s", units.HumanBytes(r.PerDay), units.HumanBytes(r.Endurance), lasts)
 }
 
 var (

@@ -62,7 +62,7 @@ func (m *Main) demoCommand() *cobra.Command {
 
 func (m *Main) demo(ctx context.Context, f *demoFlags) error {
 	if f.sensors < 1 || f.sensors > maxSensors || f.rate <= 0 || f.rate > 1000 || f.seconds < 0 {
-		return exit.Failed(exit.ExitUsage, "wrong usage", "--sensors, --rate", fmt.Sprintf("at most %d sensors and 1000 readings a second each", maxSensors))
+		return exit.New(exit.Usage, "wrong usage", "--sensors, --rate", fmt.Sprintf("at most %d sensors and 1000 readings a second each", maxSensors))
 	}
 	ctx, cancel := m.untilSignal(ctx)
 	defer cancel()
@@ -111,7 +111,7 @@ type reading struct {
 func (s *stage) play(ctx context.Context, f *demoFlags) (closers []func(), err error) {
 	consumer, err := s.client.Subscribe(s.audience())
 	if err != nil {
-		return nil, exit.Failed(exit.ExitFailed, "cannot subscribe", "temperature, humidity, vibration", err.Error())
+		return nil, exit.New(exit.Failure, "cannot subscribe", "temperature, humidity, vibration", err.Error())
 	}
 	closers = append(closers, consumer.Close)
 	producers, err := s.producers()
@@ -151,7 +151,7 @@ func (s *stage) producers() ([]pulsar.Producer, error) {
 	for _, q := range quantities() {
 		p, err := s.client.CreateProducer(pulsar.ProducerOptions{Topic: q.name})
 		if err != nil {
-			return made, exit.Failed(exit.ExitFailed, "cannot publish", q.name, err.Error())
+			return made, exit.New(exit.Failure, "cannot publish", q.name, err.Error())
 		}
 		made = append(made, p)
 	}

@@ -37,7 +37,7 @@ func (m *Main) doctorCommand() *cobra.Command {
 		}
 		ctx, cancel := m.untilSignal(c.Context())
 		defer cancel()
-		return m.examine(ctx, s, doctor.DoctorOptions{CloudAdmin: cloudAdmin, CloudCredentials: m.credentials}, asJSON)
+		return m.examine(ctx, s, doctor.Options{CloudAdmin: cloudAdmin, CloudCredentials: m.credentials}, asJSON)
 	}
 	return c
 }
@@ -55,17 +55,17 @@ type reportFinding struct {
 	Advice  string `json:"advice,omitempty"`
 }
 
-func (m *Main) examine(ctx context.Context, cfg config.Settings, opts doctor.DoctorOptions, asJSON bool) error {
+func (m *Main) examine(ctx context.Context, cfg config.Loaded, opts doctor.Options, asJSON bool) error {
 	bad, report := 0, doctorReport{}
-	err := doctor.RunDoctor(ctx, cfg, opts, func(f doctor.Finding) {
-		if f.Grade == doctor.Wrong {
+	err := doctor.Run(ctx, cfg, opts, func(f doctor.Finding) {
+		if f.Severity == doctor.Fail {
 			bad++
 		}
 		if asJSON {
-			report.Findings = append(report.Findings, reportFinding{strings.ToLower(string(f.Grade)), f.Thing, f.Text, f.Advice})
+			report.Findings = append(report.Findings, reportFinding{strings.ToLower(string(f.Severity)), f.Check, f.Message, f.Advice})
 			return
 		}
-		fmt.Fprintf(m.Stdout, "%-5s %-16s %s\n", f.Grade, f.Thing, tty.Escape(f.Text))
+		fmt.Fprintf(m.Stdout, "%-5s %-16s %s\n", f.Severity, f.Check, tty.Escape(f.Message))
 		if f.Advice != "" {
 			fmt.Fprintf(m.Stdout, "%-5s %-16s -> %s\n", "", "", tty.Escape(f.Advice))
 		}
@@ -75,11 +75,11 @@ func (m *Main) examine(ctx context.Context, cfg config.Settings, opts doctor.Doc
 	}
 	if report.OK = bad == 0; asJSON {
 		if err := json.NewEncoder(m.Stdout).Encode(report); err != nil {
-			return exit.Failed(exit.ExitFailed, "cannot write", "standard output", exit.Reason(err))
+			return exit.New(exit.Failure, "cannot write", "standard output", exit.OSReason(err))
 		}
 	}
 	if bad > 0 {
-		return exit.Failed(exit.ExitFailed, "something is wrong", units.Count(bad, "finding"), "see the lines marked BAD")
+		return exit.New(exit.Failure, "something is wrong", units.Count(bad, "finding"), "see the lines marked BAD")
 	}
 	return nil
 }

@@ -36,7 +36,7 @@ func wantLine(t *testing.T, text string, words ...string) {
 
 func TestDoctorFindsNothingWrong(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
-	text := doctorOf(t, exit.ExitDone, "--data", dir)
+	text := doctorOf(t, exit.OK, "--data", dir)
 	for _, thing := range []string{"data directory", "mount", "space", "sync", "recycling", "open files", "memory", "clock", "listen.pulsar", "listen.admin", "uplink"} {
 		wantLine(t, text, thing)
 	}
@@ -53,9 +53,9 @@ func TestDoctorBesideARunningBroker(t *testing.T) {
 	b := serve(t, dir)
 	defer b.end()
 	address := strings.TrimPrefix(b.url, "pulsar://")
-	wantLine(t, doctorOf(t, exit.ExitDone, "--data", dir, "--listen", address), "ok", "listen.pulsar", "a broker runs")
-	wantLine(t, doctorOf(t, exit.ExitFailed, "--data", filepath.Join(dir, "other"), "--listen", address), "BAD", "listen.pulsar", "port is taken")
-	wantLine(t, doctorOf(t, exit.ExitDone, "--data", dir, "--listen", ":0"), "warn", "all addresses", "without authentication")
+	wantLine(t, doctorOf(t, exit.OK, "--data", dir, "--listen", address), "ok", "listen.pulsar", "a broker runs")
+	wantLine(t, doctorOf(t, exit.Failure, "--data", filepath.Join(dir, "other"), "--listen", address), "BAD", "listen.pulsar", "port is taken")
+	wantLine(t, doctorOf(t, exit.OK, "--data", dir, "--listen", ":0"), "warn", "all addresses", "without authentication")
 
 	// As the cloud it is as good as any.
 	cloud := filepath.Join(dir, "cloud.yaml")
@@ -66,11 +66,11 @@ func TestDoctorBesideARunningBroker(t *testing.T) {
 		}
 	}
 	write(b.url)
-	wantLine(t, doctorOf(t, exit.ExitDone, "-c", cloud, "--data", filepath.Join(dir, "other")), "ok", "uplink", "lets us in", "public/default/up")
+	wantLine(t, doctorOf(t, exit.OK, "-c", cloud, "--data", filepath.Join(dir, "other")), "ok", "uplink", "lets us in", "public/default/up")
 	write("pulsar://localhost:1")
-	wantLine(t, doctorOf(t, exit.ExitFailed, "-c", cloud, "--data", filepath.Join(dir, "other")), "BAD", "uplink", "does not answer")
+	wantLine(t, doctorOf(t, exit.Failure, "-c", cloud, "--data", filepath.Join(dir, "other")), "BAD", "uplink", "does not answer")
 	write("pulsar://cloud.invalid:6650")
-	wantLine(t, doctorOf(t, exit.ExitFailed, "-c", cloud, "--data", filepath.Join(dir, "other")), "BAD", "cloud.invalid cannot be resolved")
+	wantLine(t, doctorOf(t, exit.Failure, "-c", cloud, "--data", filepath.Join(dir, "other")), "BAD", "cloud.invalid cannot be resolved")
 }
 
 // Who answers but does not speak the protocol, or not TLS, is told from nobody.
@@ -96,22 +96,22 @@ func TestDoctorMeetsAStranger(t *testing.T) {
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	wantLine(t, doctorOf(t, exit.ExitFailed, "-c", file, "--data", filepath.Join(dir, "d")), "BAD", "uplink", "TLS with "+l.Addr().String())
+	wantLine(t, doctorOf(t, exit.Failure, "-c", file, "--data", filepath.Join(dir, "d")), "BAD", "uplink", "TLS with "+l.Addr().String())
 }
 
 func TestDoctorOnBadDisks(t *testing.T) {
 	// Root passes the permission check on /proc, so only the trial write fails.
-	if text := doctorOf(t, exit.ExitFailed, "--data", "/proc/none"); unix.Access("/proc", unix.W_OK) == nil {
+	if text := doctorOf(t, exit.Failure, "--data", "/proc/none"); unix.Access("/proc", unix.W_OK) == nil {
 		wantLine(t, text, "BAD", "sync", "cannot be written")
 	} else {
 		wantLine(t, text, "BAD", "cannot make the data directory")
 	}
-	wantLine(t, doctorOf(t, exit.ExitFailed, "--data", filepath.Join(t.TempDir(), "no", "parent")), "BAD", "parent of the data directory is missing")
-	wantLine(t, doctorOf(t, exit.ExitDone, "--data", filepath.Join(t.TempDir(), "d"), "--set", "storage.quota=1000TiB"), "warn", "space", "may take")
+	wantLine(t, doctorOf(t, exit.Failure, "--data", filepath.Join(t.TempDir(), "no", "parent")), "BAD", "parent of the data directory is missing")
+	wantLine(t, doctorOf(t, exit.OK, "--data", filepath.Join(t.TempDir(), "d"), "--set", "storage.quota=1000TiB"), "warn", "space", "may take")
 	edgetest.OnSmallDisk(t, 1<<20, func(t *testing.T, dir string) {
-		text := doctorOf(t, exit.ExitFailed, "--data", dir)
+		text := doctorOf(t, exit.Failure, "--data", dir)
 		wantLine(t, text, "BAD", "tmpfs", "lost at the next restart")
 		edgetest.FillDisk(t, dir)
-		wantLine(t, doctorOf(t, exit.ExitFailed, "--data", dir), "BAD", "sync", "no space left")
+		wantLine(t, doctorOf(t, exit.Failure, "--data", dir), "BAD", "sync", "no space left")
 	})
 }

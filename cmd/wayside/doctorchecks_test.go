@@ -17,17 +17,17 @@ import (
 func TestDoctorFindsADamagedStore(t *testing.T) {
 	dir := t.TempDir()
 	b := serve(t, dir)
-	command(t, "", "produce", "a", "-m", "x", "--url", b.url).want(t, exit.ExitDone, anything, "")
+	command(t, "", "produce", "a", "-m", "x", "--url", b.url).want(t, exit.OK, anything, "")
 	b.end()
-	wantLine(t, doctorOf(t, exit.ExitDone, "--data", dir), "ok", "store", "1 topic")
+	wantLine(t, doctorOf(t, exit.OK, "--data", dir), "ok", "store", "1 topic")
 	edit(t, dir, "wayside-*.db", func(data []byte) []byte { return make([]byte, len(data)) })
-	wantLine(t, doctorOf(t, exit.ExitFailed, "--data", dir), "BAD", "store", "wayside-000001.db")
+	wantLine(t, doctorOf(t, exit.Failure, "--data", dir), "BAD", "store", "wayside-000001.db")
 
 	var report struct {
 		OK       bool
 		Findings []struct{ Level, Check, Message string }
 	}
-	if err := json.Unmarshal([]byte(doctorOf(t, exit.ExitFailed, "--data", dir, "--json")), &report); err != nil {
+	if err := json.Unmarshal([]byte(doctorOf(t, exit.Failure, "--data", dir, "--json")), &report); err != nil {
 		t.Fatal(err)
 	}
 	if report.OK || !slices.ContainsFunc(report.Findings, func(f struct{ Level, Check, Message string }) bool { return f.Level == "bad" && f.Check == "store" }) {
@@ -36,25 +36,25 @@ func TestDoctorFindsADamagedStore(t *testing.T) {
 
 	// A running broker has the store locked, and is asked instead.
 	b = serve(t, dir)
-	wantLine(t, doctorOf(t, exit.ExitFailed, "--data", dir, "--admin", strings.TrimPrefix(b.admin, "http://")), "BAD", "storage_damaged")
+	wantLine(t, doctorOf(t, exit.Failure, "--data", dir, "--admin", strings.TrimPrefix(b.admin, "http://")), "BAD", "storage_damaged")
 }
 
 func TestDoctorChecksTheAdvertisedHostAgainstTheCertificate(t *testing.T) {
 	dir := t.TempDir()
-	cert, key := cmdtest.Certified(t, "broker") // valid for 127.0.0.1
-	cmdtest.Put(t, filepath.Join(dir, "cert"), cert)
-	cmdtest.Put(t, filepath.Join(dir, "key"), key)
+	cert, key := cmdtest.SelfSignedCert(t, "broker") // valid for 127.0.0.1
+	cmdtest.WriteFile(t, filepath.Join(dir, "cert"), cert)
+	cmdtest.WriteFile(t, filepath.Join(dir, "key"), key)
 	args := append(sets("listen.pulsar_tls=127.0.0.1:0", "tls.cert_file="+filepath.Join(dir, "cert"), "tls.key_file="+filepath.Join(dir, "key")),
 		"--data", filepath.Join(dir, "data"), "--set")
-	wantLine(t, doctorOf(t, exit.ExitDone, append(args, "listen.advertised=127.0.0.1:7000")...), "ok", "certificate", "covers 127.0.0.1")
-	wantLine(t, doctorOf(t, exit.ExitFailed, append(args, "listen.advertised=localhost")...), "BAD", "certificate", "does not cover localhost")
+	wantLine(t, doctorOf(t, exit.OK, append(args, "listen.advertised=127.0.0.1:7000")...), "ok", "certificate", "covers 127.0.0.1")
+	wantLine(t, doctorOf(t, exit.Failure, append(args, "listen.advertised=localhost")...), "BAD", "certificate", "does not cover localhost")
 }
 
 func TestDoctorSaysWhichCloudPoliciesItCouldNotVerify(t *testing.T) {
 	cloud := serve(t, t.TempDir())
 	args := append(sets("uplink.url="+cloud.url, "uplink.routes=[{from: a}]"), "--data", t.TempDir())
 	for _, extra := range [][]string{nil, {"--cloud-admin", "http://" + unusedAddress(t)}} {
-		text := doctorOf(t, exit.ExitDone, append(extra, args...)...)
+		text := doctorOf(t, exit.OK, append(extra, args...)...)
 		wantLine(t, text, "warn", "retention", "not verified")
 		wantLine(t, text, "warn", "deduplication", "not verified")
 		wantLine(t, text, "pulsar-admin namespaces get-retention public/default")
@@ -84,22 +84,22 @@ func TestCloudDoctorChecksRetentionSubscriptionsAndDeduplication(t *testing.T) {
 			fmt.Sprintf(`uplink.routes=[{from: %q, to: "%s/{edge}-{topic}"}]`, from, ns)), "--data", t.TempDir(), "--cloud-admin", adminURL)...)
 	}
 	change("PUT", "namespaces/"+ns, "{}")
-	wantLine(t, doctor(exit.ExitFailed, "*"), "BAD", "retention", ns, "discards")
-	text := doctor(exit.ExitFailed, "a")
+	wantLine(t, doctor(exit.Failure, "*"), "BAD", "retention", ns, "discards")
+	text := doctor(exit.Failure, "a")
 	wantLine(t, text, "BAD", "retention", ns+"/pump-a", "discards")
 	wantLine(t, text, "ok", "deduplication") // the broker's default
 
 	change("POST", "namespaces/"+ns+"/deduplication", "false")
 	change("PUT", "persistent/"+ns+"/pump-a/subscription/s", "")
-	text = doctor(exit.ExitDone, "a")
+	text = doctor(exit.OK, "a")
 	wantLine(t, text, "ok", "retention", "subscription")
 	wantLine(t, text, "warn", "deduplication", "is off")
-	wantLine(t, doctor(exit.ExitDone, "*"), "warn", "retention", "new topic")
+	wantLine(t, doctor(exit.OK, "*"), "warn", "retention", "new topic")
 
 	change("PUT", "persistent/"+ns+"/pump-b/partitions", "2")
-	wantLine(t, doctor(exit.ExitFailed, "*"), "BAD", "retention", "pump-b", "discards")
-	wantLine(t, doctor(exit.ExitFailed, "b"), "BAD", "retention", "pump-b", "discards")
+	wantLine(t, doctor(exit.Failure, "*"), "BAD", "retention", "pump-b", "discards")
+	wantLine(t, doctor(exit.Failure, "b"), "BAD", "retention", "pump-b", "discards")
 
 	change("POST", "namespaces/"+ns+"/retention", `{"retentionTimeInMinutes":60,"retentionSizeInMB":10}`)
-	wantLine(t, doctor(exit.ExitDone, "*"), "ok", "retention", ns)
+	wantLine(t, doctor(exit.OK, "*"), "ok", "retention", ns)
 }

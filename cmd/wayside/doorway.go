@@ -19,7 +19,7 @@ var certificateEnd = &admin.Family{
 
 func (b *server) certificateCollector() admin.Collector {
 	return admin.Collector{Families: []*admin.Family{certificateEnd}, Collect: func(to *admin.Scrape) {
-		if c := b.doorway.Shown(); c != nil {
+		if c := b.doorway.Certificate(); c != nil {
 			to.Put(certificateEnd, float64(c.NotAfter.Unix()))
 		}
 	}}
@@ -28,7 +28,7 @@ func (b *server) certificateCollector() admin.Collector {
 // readDoors looks at the files. Where the data directory is there already, a start goes on
 // without them: who needs them is not let in until they are in place, all others are served.
 func (b *server) readDoors() error {
-	b.doorway = creds.NewDoorway(&b.Config, b.log)
+	b.doorway = creds.NewInbound(&b.Config, b.log)
 	if b.Auth.Enabled && len(b.Auth.Superusers) == 0 {
 		b.log.Warn("auth.superuser_roles names nobody: no role can grant rights or see the status")
 	}
@@ -36,11 +36,11 @@ func (b *server) readDoors() error {
 }
 
 // readFirst reads files for the first time. Only on a first start somebody is there to help.
-func (b *server) readFirst(files []*creds.Renewed, otherwise string) error {
+func (b *server) readFirst(files []*creds.ReloadingFile, otherwise string) error {
 	for _, f := range files {
 		if _, err := f.Read(); err != nil {
 			if !b.data.Exists {
-				return &exit.Fault{Code: exit.ExitUsage, Lines: []string{fmt.Sprintf("cannot use %s: %v", f.Key, err)}}
+				return &exit.Error{Code: exit.Usage, Lines: []string{fmt.Sprintf("cannot use %s: %v", f.Key, err)}}
 			}
 			b.log.Error(otherwise, "key", f.Key, "problem", err)
 		}
@@ -75,7 +75,7 @@ func (b *server) knownHosts() func(string) bool {
 		if slices.ContainsFunc(names, func(name string) bool { return strings.EqualFold(strings.TrimSuffix(name, "."), host) }) {
 			return true
 		}
-		certificate := b.doorway.Shown()
+		certificate := b.doorway.Certificate()
 		return certificate != nil && certificate.VerifyHostname(host) == nil
 	}
 }

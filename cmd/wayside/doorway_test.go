@@ -27,9 +27,9 @@ import (
 // serveTLS starts a broker with all four listeners, and its certificate in dir.
 func serveTLS(t *testing.T, dir string, args ...string) (b *testBroker, url, admin string) {
 	t.Helper()
-	cert, key := cmdtest.Certified(t, "broker")
-	cmdtest.Put(t, filepath.Join(dir, "cert"), cert)
-	cmdtest.Put(t, filepath.Join(dir, "key"), key)
+	cert, key := cmdtest.SelfSignedCert(t, "broker")
+	cmdtest.WriteFile(t, filepath.Join(dir, "cert"), cert)
+	cmdtest.WriteFile(t, filepath.Join(dir, "key"), key)
 	b = serve(t, filepath.Join(dir, "data"), append([]string{"--set", "listen.pulsar_tls=127.0.0.1:0", "--set", "listen.admin_tls=127.0.0.1:0",
 		"--set", "tls.cert_file=" + filepath.Join(dir, "cert"), "--set", "tls.key_file=" + filepath.Join(dir, "key")}, args...)...)
 	return b, "pulsar+ssl://" + b.logged("listening", "for", "pulsar_tls")["address"].(string), "https://" + b.logged("listening", "for", "admin_tls")["address"].(string)
@@ -38,7 +38,7 @@ func serveTLS(t *testing.T, dir string, args ...string) (b *testBroker, url, adm
 func securely(t *testing.T, url, roots string, change func(*pulsar.ClientOptions)) pulsar.Client {
 	t.Helper()
 	o := pulsar.ClientOptions{
-		URL: url, OperationTimeout: cmdtest.Patience, TLSTrustCertsFilePath: roots, TLSValidateHostname: true,
+		URL: url, OperationTimeout: cmdtest.Timeout, TLSTrustCertsFilePath: roots, TLSValidateHostname: true,
 		Logger: pulsarlog.DefaultNopLogger(), MetricsRegisterer: prometheus.NewRegistry(),
 	}
 	if change != nil {
@@ -69,10 +69,10 @@ func TestTLSBesidePlain(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	cmdtest.Put(t, filepath.Join(dir, "old"), old)
-	cert, key := cmdtest.Certified(t, "renewed")
-	cmdtest.Put(t, roots, cert)
-	cmdtest.Put(t, filepath.Join(dir, "key"), key)
+	cmdtest.WriteFile(t, filepath.Join(dir, "old"), old)
+	cert, key := cmdtest.SelfSignedCert(t, "renewed")
+	cmdtest.WriteFile(t, roots, cert)
+	cmdtest.WriteFile(t, filepath.Join(dir, "key"), key)
 	publish(t, producerOf(t, securely(t, url, roots, nil), pulsarProducer("meet")), "renewed")
 	publish(t, p, "still there")
 	end, err := strconv.ParseFloat(b.metric("wayside_certificate_expiry_timestamp_seconds"), 64)
@@ -126,7 +126,7 @@ func TestDoorWithoutFiles(t *testing.T) {
 	none := filepath.Join(dir, "none")
 	args := []string{"--set", "listen.pulsar_tls=127.0.0.1:0", "--set", "tls.cert_file=" + none, "--set", "tls.key_file=" + none}
 	command(t, "", append([]string{"serve", "--data", filepath.Join(dir, "data"), "--listen", "127.0.0.1:0", "--admin", "", "--set", "log.level=error"}, args...)...).
-		want(t, exit.ExitUsage, "", "wayside: cannot use tls.cert_file: "+none+": there is no such file\n")
+		want(t, exit.Usage, "", "wayside: cannot use tls.cert_file: "+none+": there is no such file\n")
 	if err := os.Mkdir(filepath.Join(dir, "data"), 0o700); err != nil {
 		t.Fatal(err)
 	}
@@ -140,11 +140,11 @@ func TestDoorWithoutFiles(t *testing.T) {
 // again drops who came by certificate or token. Here nobody notices it.
 func TestFieldTL09ReloadsDisturbNobody(t *testing.T) {
 	dir := t.TempDir()
-	device, key := cmdtest.Certified(t, "root")
-	cmdtest.Put(t, filepath.Join(dir, "device"), device)
-	cert, own := cmdtest.Certified(t, "broker")
-	cmdtest.Put(t, filepath.Join(dir, "cert"), cert)
-	cmdtest.Put(t, filepath.Join(dir, "key"), own)
+	device, key := cmdtest.SelfSignedCert(t, "root")
+	cmdtest.WriteFile(t, filepath.Join(dir, "device"), device)
+	cert, own := cmdtest.SelfSignedCert(t, "broker")
+	cmdtest.WriteFile(t, filepath.Join(dir, "cert"), cert)
+	cmdtest.WriteFile(t, filepath.Join(dir, "key"), own)
 	pair, err := tls.X509KeyPair(device, key)
 	if err != nil {
 		t.Fatal(err)
@@ -155,7 +155,7 @@ func TestFieldTL09ReloadsDisturbNobody(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	secure := wiretest.NewPeer(conn, cmdtest.Patience)
+	secure := wiretest.NewPeer(conn, cmdtest.Timeout)
 	t.Cleanup(func() { _ = secure.Close() })
 	hello := &pulsarpb.CommandConnect{ClientVersion: proto.String("x"), ProtocolVersion: proto.Int32(21), AuthMethodName: proto.String("tls")}
 	if got := g.tell(secure, hello); !strings.HasPrefix(got, "CONNECTED") {

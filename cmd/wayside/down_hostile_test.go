@@ -22,7 +22,7 @@ import (
 // rawPublisher returns a function that publishes unchecked entries on the topic "commands",
 // where a subscription retains them.
 func rawPublisher(t *testing.T, cloud *testBroker) func(*pulsarpb.MessageMetadata, []byte) {
-	p, err := wiretest.Dial(strings.TrimPrefix(cloud.url, "pulsar://"), cmdtest.Patience)
+	p, err := wiretest.Dial(strings.TrimPrefix(cloud.url, "pulsar://"), cmdtest.Timeout)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -77,10 +77,10 @@ func TestMalformedCloudEntryIsDeadLetteredAndReported(t *testing.T) {
 	publish(&pulsarpb.MessageMetadata{}, nil)
 	publish(&pulsarpb.MessageMetadata{}, []byte("next"))
 	b := serve(t, t.TempDir(), downlinkFrom(cloud)...)
-	command(t, "", "consume", "commands", "--url", b.url, "--from", "earliest", "-n", "2").want(t, exit.ExitDone, "\nnext\n", "")
+	command(t, "", "consume", "commands", "--url", b.url, "--from", "earliest", "-n", "2").want(t, exit.OK, "\nnext\n", "")
 	b.wantHealth("downlink_dead_letters")
-	command(t, "", "consume", "wayside.dlq", "--url", b.url, "--from", "earliest", "-n", "1", "--json").want(t, exit.ExitDone, "invalid entry", "")
-	command(t, "", "status", "--admin", b.admin).want(t, exit.ExitFailed, "1 message dead-lettered (latest: invalid entry", anything)
+	command(t, "", "consume", "wayside.dlq", "--url", b.url, "--from", "earliest", "-n", "1", "--json").want(t, exit.OK, "invalid entry", "")
+	command(t, "", "status", "--admin", b.admin).want(t, exit.Failure, "1 message dead-lettered (latest: invalid entry", anything)
 	b.logged("downlink dead-lettered a cloud entry")
 	b.end()
 }
@@ -105,7 +105,7 @@ func TestBuiltDownlinkStaysWithinMemoryLimit(t *testing.T) {
 
 	p, peak := launch(t, t.TempDir(), downlinkFrom(cloud)...), 0.0
 	var r api.Status
-	for deadline := time.Now().Add(5 * cmdtest.Patience); len(r.Downlinks) == 0 || r.Downlinks[0].Received < 250_015; {
+	for deadline := time.Now().Add(5 * cmdtest.Timeout); len(r.Downlinks) == 0 || r.Downlinks[0].Received < 250_015; {
 		if time.Now().After(deadline) {
 			t.Fatalf("status: %+v", r.Downlinks)
 		}

@@ -19,15 +19,15 @@ func TestDownlink(t *testing.T) {
 		return serve(t, filepath.Join(root, "edge"), "--set", "edge.id=pump-7", "--set", "uplink.url="+cloud.url,
 			"--set", "uplink.downlinks=[{from: settings, to: \"{edge}-{topic}\", start: earliest}]")
 	}
-	command(t, "1\n2\n", "produce", "settings", "--url", cloud.url).want(t, exit.ExitDone, "2 confirmed", "")
-	command(t, "", "consume", "settings", "--url", cloud.url, "-s", "keeper", "--from", "earliest", "-n", "1").want(t, exit.ExitDone, "1\n", "")
+	command(t, "1\n2\n", "produce", "settings", "--url", cloud.url).want(t, exit.OK, "2 confirmed", "")
+	command(t, "", "consume", "settings", "--url", cloud.url, "-s", "keeper", "--from", "earliest", "-n", "1").want(t, exit.OK, "1\n", "")
 	e := run()
 	if line := e.logged("uplink"); line["downlinks"] != 1.0 || line["routes"] != 0.0 {
 		t.Errorf("start line %v", line)
 	}
-	command(t, "", "consume", "pump-7-settings", "--url", e.url, "-s", "me", "--from", "earliest", "-n", "2").want(t, exit.ExitDone, "1\n2\n", "")
+	command(t, "", "consume", "pump-7-settings", "--url", e.url, "-s", "me", "--from", "earliest", "-n", "2").want(t, exit.OK, "1\n2\n", "")
 	var r api.Status
-	for late := time.Now().Add(cmdtest.Patience); time.Now().Before(late); { // it is counted behind its receipt
+	for late := time.Now().Add(cmdtest.Timeout); time.Now().Before(late); { // it is counted behind its receipt
 		if section(t, e, "uplink", &r); len(r.Downlinks) == 1 && r.Downlinks[0].Received == 2 {
 			break
 		}
@@ -35,11 +35,11 @@ func TestDownlink(t *testing.T) {
 	if len(r.Downlinks) != 1 || r.Downlinks[0].Received != 2 || r.Downlinks[0].State != "connected" || r.Downlinks[0].Subscription != "wayside.pump-7" || r.State != "connected" {
 		t.Errorf("status says %+v", r)
 	}
-	command(t, "", "status", "--admin", e.admin).want(t, exit.ExitDone, "persistent://public/default/pump-7-settings <- persistent://public/default/settings: connected, 2 messages received since the start", "")
+	command(t, "", "status", "--admin", e.admin).want(t, exit.OK, "persistent://public/default/pump-7-settings <- persistent://public/default/settings: connected, 2 messages received since the start", "")
 	e.end()
-	command(t, "3\n", "produce", "settings", "--url", cloud.url).want(t, exit.ExitDone, "1 confirmed", "")
+	command(t, "3\n", "produce", "settings", "--url", cloud.url).want(t, exit.OK, "1 confirmed", "")
 	e = run()
-	command(t, "", "consume", "pump-7-settings", "--url", e.url, "-s", "me", "-n", "1").want(t, exit.ExitDone, "3\n", "")
+	command(t, "", "consume", "pump-7-settings", "--url", e.url, "-s", "me", "-n", "1").want(t, exit.OK, "3\n", "")
 	e.end()
 	cloud.end()
 }

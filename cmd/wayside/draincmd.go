@@ -28,19 +28,19 @@ func (m *Main) uplinkDrainCommand() *cobra.Command {
 		Args:  onlyFlags,
 	}
 	timeout := c.Flags().String("timeout", "0", "fail after `DURATION`, such as 90s or 2h; 0 waits indefinitely")
-	return m.adminCommand(c, func(ctx context.Context, client *adminclient.AdminClient, _ []string) error {
+	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
 		limit, err := units.ParseDuration(*timeout)
 		if err != nil {
-			return exit.Failed(exit.ExitUsage, "wrong usage", "--timeout", err.Error())
+			return exit.New(exit.Usage, "wrong usage", "--timeout", err.Error())
 		}
 		if limit > 0 {
 			var cancel context.CancelFunc
 			ctx, cancel = context.WithTimeout(ctx, limit)
 			defer cancel()
 		}
-		bar := tty.ShowProgress(m.Stderr, "drain")
+		bar := tty.StartProgress(m.Stderr, "drain")
 		last, err := awaitDrain(ctx, client, bar)
-		bar.End()
+		bar.Stop()
 		if err != nil {
 			return err
 		}
@@ -55,7 +55,7 @@ func (m *Main) uplinkDrainCommand() *cobra.Command {
 	})
 }
 
-func awaitDrain(ctx context.Context, client *adminclient.AdminClient, bar *tty.Progress) (*api.Status, error) {
+func awaitDrain(ctx context.Context, client *adminclient.Client, bar *tty.Progress) (*api.Status, error) {
 	for most := int64(0); ; pause(ctx, drainPoll) {
 		var s admin.Status
 		raw, err := client.Status(ctx)
@@ -63,21 +63,21 @@ func awaitDrain(ctx context.Context, client *adminclient.AdminClient, bar *tty.P
 		r := s.Sections.Uplink
 		switch {
 		case errors.Is(ctx.Err(), context.DeadlineExceeded):
-			return nil, exit.Failed(exit.ExitFailed, "timed out before the backlog was forwarded", client.URL, "see wayside status")
+			return nil, exit.New(exit.Failure, "timed out before the backlog was forwarded", client.URL, "see wayside status")
 		case ctx.Err() != nil:
-			return nil, exit.Failed(exit.ExitFailed, "stopped waiting", client.URL, "wayside status tells what still waits, and why")
+			return nil, exit.New(exit.Failure, "stopped waiting", client.URL, "wayside status tells what still waits, and why")
 		case err != nil:
 			return nil, err
 		case decodeErr != nil || r == nil:
-			return nil, exit.Failed(exit.ExitUnreachable, "no status of a Wayside", client.URL, "is this its listen.admin?")
+			return nil, exit.New(exit.Unreachable, "no status of a Wayside", client.URL, "is this its listen.admin?")
 		case r.State == api.Off:
-			return nil, exit.Failed(exit.ExitFailed, "the broker has no uplink", client.URL, "set uplink.url and uplink.routes")
+			return nil, exit.New(exit.Failure, "the broker has no uplink", client.URL, "set uplink.url and uplink.routes")
 		case r.Backlog == 0 && r.Uncounted == 0:
 			return r, nil
 		case r.Backlog == 0 && r.Uncounted == r.Deferred:
-			return nil, exit.Failed(exit.ExitFailed, "limits.memory has no room to forward "+units.Count(r.Deferred, "topic"), r.URL, "raise limits.memory, or narrow the routes")
+			return nil, exit.New(exit.Failure, "limits.memory has no room to forward "+units.Count(r.Deferred, "topic"), r.URL, "raise limits.memory, or narrow the routes")
 		case r.State == api.Refused:
-			return nil, exit.Failed(exit.ExitFailed, "uplink is refused", r.URL, r.Reason+"; see to that, then wayside reload")
+			return nil, exit.New(exit.Failure, "uplink is refused", r.URL, r.Reason+"; see to that, then wayside reload")
 		}
 		outlook := r.Reason
 		if r.Uncounted > 0 {
@@ -87,6 +87,6 @@ func awaitDrain(ctx context.Context, client *adminclient.AdminClient, bar *tty.P
 		}
 		most = max(most, r.BacklogBytes)
 		bar.Set(most-r.BacklogBytes, most)
-		bar.Say(fmt.Sprintf("%s left  %s", units.RoughSize(r.BacklogBytes), outlook))
+		bar.SetStatus(fmt.Sprintf("%s left  %s", units.HumanBytes(r.BacklogBytes), outlook))
 	}
 }

@@ -83,7 +83,7 @@ func (s drainShape) inTurns(t *testing.T, url string, turns int) {
 	var ratios []float64
 	var theirs, ours float64 // seconds for a message, of all turns
 	for turn := range turns {
-		command(t, "", "uplink", "pause", "--admin", b.admin).want(t, exit.ExitDone, anything, anything)
+		command(t, "", "uplink", "pause", "--admin", b.admin).want(t, exit.OK, anything, anything)
 		s.send(t, here, s.producer("in", s.entry), n)
 		var took [2]float64
 		for k := range 2 {
@@ -140,7 +140,7 @@ func (s drainShape) send(t *testing.T, c pulsar.Client, o pulsar.ProducerOptions
 
 // timeDrain resumes the uplink and returns the same of the n messages that wait behind so many that have gone.
 func (b *testBroker) timeDrain(gone, n int) float64 {
-	command(b.t, "", "uplink", "resume", "--admin", b.admin).want(b.t, exit.ExitDone, anything, anything)
+	command(b.t, "", "uplink", "resume", "--admin", b.admin).want(b.t, exit.OK, anything, anything)
 	var began, ended time.Time
 	var first, last float64
 	tick := time.NewTicker(200 * time.Millisecond) // seldom: the bare client has nobody looking on

@@ -53,7 +53,7 @@ func TestUntrustedTextIsEscaped(t *testing.T) {
 		t.Errorf("escaping changed the JSON values: %q, %v", o.stdout, err)
 	}
 	// A pipe gets the payload unchanged.
-	command(t, "", "consume", topic, "--from", "earliest", "-n", "1", "--url", b.url).want(t, exit.ExitDone, hostile+"\n", "")
+	command(t, "", "consume", topic, "--from", "earliest", "-n", "1", "--url", b.url).want(t, exit.OK, hostile+"\n", "")
 	consumer.Close()
 	c.Close()
 	b.end()

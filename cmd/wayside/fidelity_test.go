@@ -100,7 +100,7 @@ func (e endpoint) read(t *testing.T, topic string, partitions, n int, compacted 
 		}
 	}
 	dial := func() *wiretest.Peer {
-		p, err := wiretest.Dial(strings.TrimPrefix(e.url, "pulsar://"), cmdtest.Patience)
+		p, err := wiretest.Dial(strings.TrimPrefix(e.url, "pulsar://"), cmdtest.Timeout)
 		check(err)
 		_, err = p.Connect()
 		check(err)
@@ -306,7 +306,7 @@ func TestCloudFidelityMatrix(t *testing.T) {
 		})
 	}
 	var r api.Status
-	cmdtest.Comes(t, "an empty backlog", func() bool {
+	cmdtest.Eventually(t, "an empty backlog", func() bool {
 		var status struct{ Sections struct{ Uplink api.Status } }
 		b.ask("/admin/v2/wayside/status", &status)
 		r = status.Sections.Uplink
@@ -319,7 +319,7 @@ func TestCloudFidelityMatrix(t *testing.T) {
 		t.Errorf("metrics count %v altered and %v local messages, want %+v", altered, localOnly, totals)
 	}
 	b.wantHealth("uplink_dead_letters", "uplink_messages_altered")
-	command(t, "", "status", "--admin", b.admin).want(t, exit.ExitFailed, " binary-key", anything)
+	command(t, "", "status", "--admin", b.admin).want(t, exit.Failure, " binary-key", anything)
 	b.logged("message could not be forwarded unchanged; it is marked with the property wayside.altered", "alteration", "binary-key")
 	t.Logf("%d topics, %d messages; uplink: %+v", len(cases), compared, totals)
 	b.end()
@@ -399,7 +399,7 @@ func (c *matrixCase) checkInspection(t *testing.T, b *testBroker, published []st
 			t.Errorf("the dashboard shows %+v", recent)
 		}
 		local.request(t, http.MethodPut, name+"/compaction", "")
-		cmdtest.Comes(t, "compaction", func() bool {
+		cmdtest.Eventually(t, "compaction", func() bool {
 			return strings.Contains(local.request(t, http.MethodGet, name+"/compaction", ""), "SUCCESS")
 		})
 	}
@@ -425,7 +425,7 @@ func TestCloudSchemaRefusalsDoNotStallTopic(t *testing.T) {
 		if enforced {
 			producerOf(t, clientOf(t, cloud.url), pulsar.ProducerOptions{Topic: topic, Schema: first}).Close()
 			cloud.request(t, http.MethodPost, topic+"/schemaValidationEnforced", "true")
-			cmdtest.Comes(t, "schema enforcement", func() bool {
+			cmdtest.Eventually(t, "schema enforcement", func() bool {
 				return cloud.request(t, http.MethodGet, topic+"/schemaValidationEnforced", "") == "true"
 			})
 		}
@@ -449,7 +449,7 @@ func TestCloudSchemaRefusalsDoNotStallTopic(t *testing.T) {
 	}
 	letters := command(t, "", "uplink", "dlq", "list", "--admin", b.admin)
 	for _, reason := range []string{"the cloud refuses its schema", "it has no schema"} {
-		letters.want(t, exit.ExitDone, reason, "")
+		letters.want(t, exit.OK, reason, "")
 	}
 	b.wantHealth("uplink_dead_letters")
 	b.end()
@@ -492,7 +492,7 @@ func TestBuiltUplinkStaysWithinMemoryLimit(t *testing.T) {
 	}
 	peeks.Wait()
 	local.request(t, http.MethodPut, "commands/compaction", "")
-	cmdtest.Comes(t, "compaction", func() bool {
+	cmdtest.Eventually(t, "compaction", func() bool {
 		return strings.Contains(local.request(t, http.MethodGet, "commands/compaction", ""), "SUCCESS")
 	})
 	want := 30_000.0 // the short form does not wait for the end of the last batch
@@ -501,7 +501,7 @@ func TestBuiltUplinkStaysWithinMemoryLimit(t *testing.T) {
 	}
 	for sent := 0.0; sent < want || b.sum("wayside_uplink_dead_letters_total") < routes; {
 		before := sent
-		cmdtest.Comes(t, "progress", func() bool {
+		cmdtest.Eventually(t, "progress", func() bool {
 			time.Sleep(100 * time.Millisecond)
 			sent = b.sum("wayside_uplink_sent_total")
 			return sent > before || sent >= want

@@ -87,7 +87,7 @@ func writePublicKey(t *testing.T) string {
 
 // runScript publishes a script with one client.
 func runScript(t *testing.T, client, script, publicKey string) {
-	ctx, cancel := context.WithTimeout(t.Context(), 10*cmdtest.Patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 10*cmdtest.Timeout)
 	defer cancel()
 	var cmd *exec.Cmd
 	switch client {

@@ -41,17 +41,17 @@ func TestFieldDF01AFullDiskRefusesPublishersAndNobodyElse(t *testing.T) {
 		take(t, s, sent)
 		again := &pulsar.ProducerMessage{Payload: []byte(strings.Repeat("y", 10<<10))}
 		if !raced { // the official client's way to come back is a race of its own
-			cmdtest.Comes(t, "the same producer goes on", func() bool { _, err := p.Send(t.Context(), again); return err == nil })
+			cmdtest.Eventually(t, "the same producer goes on", func() bool { _, err := p.Send(t.Context(), again); return err == nil })
 			take(t, s, 1)
 		}
-		cmdtest.Comes(t, "a producer is admitted", func() (ok bool) { p, err = c.CreateProducer(o); return err == nil })
+		cmdtest.Eventually(t, "a producer is admitted", func() (ok bool) { p, err = c.CreateProducer(o); return err == nil })
 		for range 100 {
 			if _, err := p.Send(t.Context(), again); err != nil {
 				t.Fatal(err)
 			}
 		}
 		take(t, s, 100)
-		cmdtest.Comes(t, "it is healthy", func() bool { status, _ := b.get("/readyz"); return status == http.StatusOK })
+		cmdtest.Eventually(t, "it is healthy", func() bool { status, _ := b.get("/readyz"); return status == http.StatusOK })
 		if n := strings.Count(b.stderr(), "publishing failed"); n != 1 {
 			t.Errorf("that publishing failed is told %d times", n)
 		}
@@ -113,7 +113,7 @@ func TestFieldDF09AFullVolumeAtTheStart(t *testing.T) {
 			t.Errorf("health %d %s", status, why)
 		}
 		free()
-		cmdtest.Comes(t, "a producer is admitted", func() (ok bool) {
+		cmdtest.Eventually(t, "a producer is admitted", func() (ok bool) {
 			if p, err = c.CreateProducer(o); err != nil {
 				return false
 			}
@@ -121,7 +121,7 @@ func TestFieldDF09AFullVolumeAtTheStart(t *testing.T) {
 			_, err = p.Send(t.Context(), &pulsar.ProducerMessage{Payload: []byte("new")})
 			return err == nil
 		})
-		cmdtest.Comes(t, "it is healthy", func() bool { status, _ := b.get("/readyz"); return status == http.StatusOK })
+		cmdtest.Eventually(t, "it is healthy", func() bool { status, _ := b.get("/readyz"); return status == http.StatusOK })
 		c.Close()
 		after := killed(t, dir) // what was acknowledged meanwhile is durable
 		b.end()

@@ -46,7 +46,7 @@ func TestFieldUX09TheWrongVolumeIsToldOf(t *testing.T) {
 		b := serve(t, dir)
 		defer b.end()
 		b.logged("data directory is on tmpfs: everything in it is lost at the next restart of the machine")
-		command(t, "", "status", "--admin", b.admin).want(t, exit.ExitDone, "WARNING: data directory is on tmpfs", "")
+		command(t, "", "status", "--admin", b.admin).want(t, exit.OK, "WARNING: data directory is on tmpfs", "")
 		if err := os.Rename(dir, dir+".gone"); err != nil {
 			t.Fatal(err)
 		}
@@ -71,7 +71,7 @@ func TestFieldUX11AQuotaShowsItself(t *testing.T) {
 			BacklogQuotaVerdict                                                       string
 			BacklogSize, OldestBacklogMessageAgeSeconds, BacklogQuotaNextCheckSeconds int64
 		}
-		cmdtest.Comes(t, "the stats tell", func() bool {
+		cmdtest.Eventually(t, "the stats tell", func() bool {
 			b.ask(topic+name+"/stats", &stats)
 			return stats.BacklogQuotaVerdict == name+" exceeded: producer_exception" && stats.OldestBacklogMessageAgeSeconds >= 1
 		})

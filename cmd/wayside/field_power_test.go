@@ -21,7 +21,7 @@ func TestFieldPL01ALostFileIsSetAsideAndToldOnce(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	b := serve(t, dir)
 	for _, topic := range []string{"a", "b"} {
-		command(t, "", "produce", topic, "-m", "before", "-n", "100", "--url", b.url).want(t, exit.ExitDone, "100 confirmed", "")
+		command(t, "", "produce", topic, "-m", "before", "-n", "100", "--url", b.url).want(t, exit.OK, "100 confirmed", "")
 	}
 	b.end()
 	for name, damage := range map[string]func([]byte) []byte{
@@ -54,8 +54,8 @@ func TestFieldPL01ALostFileIsSetAsideAndToldOnce(t *testing.T) {
 			if !ready.Ready || !strings.Contains(strings.Join(ready.Reasons, "\n"), filepath.Base(aside[0])) || b.metric("wayside_store_recovery_notes") == "0" {
 				t.Errorf("readyz %+v, metric %s", ready, b.metric("wayside_store_recovery_notes"))
 			}
-			command(t, "", "produce", "a", "-m", "after", "--url", b.url).want(t, exit.ExitDone, "1 confirmed", "")
-			command(t, "", "consume", "a", "-s", "new", "--from", "earliest", "-n", "1", "--url", b.url).want(t, exit.ExitDone, anything, "")
+			command(t, "", "produce", "a", "-m", "after", "--url", b.url).want(t, exit.OK, "1 confirmed", "")
+			command(t, "", "consume", "a", "-s", "new", "--from", "earliest", "-n", "1", "--url", b.url).want(t, exit.OK, anything, "")
 			b.end()
 			b = serve(t, dir)
 			if told := b.errors(); len(told) > 0 || b.metric("wayside_store_recovery_notes") != "0" {
@@ -83,7 +83,7 @@ func TestFieldPL05IDsOnlyGoUp(t *testing.T) {
 	last := ids[len(ids)-1]
 	take(t, s, 1000)
 	var stats struct{ StorageSize int64 }
-	cmdtest.Comes(t, "the topic is empty", func() bool {
+	cmdtest.Eventually(t, "the topic is empty", func() bool {
 		b.ask("/admin/v2/persistent/public/default/pl05/stats", &stats)
 		return stats.StorageSize == 0
 	})

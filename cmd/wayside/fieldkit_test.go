@@ -31,7 +31,7 @@ func (b *testBroker) official() pulsar.Client {
 func clientOf(t *testing.T, url string) pulsar.Client {
 	t.Helper()
 	c, err := pulsar.NewClient(pulsar.ClientOptions{
-		URL: url, OperationTimeout: cmdtest.Patience, Logger: pulsarlog.DefaultNopLogger(), MetricsRegisterer: prometheus.NewRegistry(),
+		URL: url, OperationTimeout: cmdtest.Timeout, Logger: pulsarlog.DefaultNopLogger(), MetricsRegisterer: prometheus.NewRegistry(),
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -79,7 +79,7 @@ func publish(t *testing.T, p pulsar.Producer, bodies ...string) (ids []pulsar.Me
 			if err != nil {
 				t.Fatal(err)
 			}
-		case <-time.After(cmdtest.Patience):
+		case <-time.After(cmdtest.Timeout):
 			t.Fatal("no receipt")
 		}
 	}
@@ -96,7 +96,7 @@ func take(t *testing.T, s pulsar.Consumer, n int) (bodies []string) {
 				t.Fatal(err)
 			}
 			bodies = append(bodies, string(m.Payload()))
-		case <-time.After(cmdtest.Patience):
+		case <-time.After(cmdtest.Timeout):
 			t.Fatalf("%d of %d messages came", len(bodies), n)
 		}
 	}
@@ -207,7 +207,7 @@ func edit(t *testing.T, dir, match string, change func(b []byte) []byte) (change
 }
 
 func pulsarProducer(topic string) pulsar.ProducerOptions {
-	return pulsar.ProducerOptions{Topic: topic, SendTimeout: cmdtest.Patience, DisableBlockIfQueueFull: false}
+	return pulsar.ProducerOptions{Topic: topic, SendTimeout: cmdtest.Timeout, DisableBlockIfQueueFull: false}
 }
 
 // less reports whether an id lies before another.

@@ -24,7 +24,7 @@ func (b *server) problems() edge.Problems {
 	if clients := b.clients.Load(); clients != nil {
 		l = append(l, clients.Problems()...)
 	}
-	for _, text := range b.doorway.Complaints() {
+	for _, text := range b.doorway.Warnings() {
 		l.Add("auth_credentials", edge.SeverityWarning, "%s", text)
 	}
 	if b.uplink == nil {
@@ -108,7 +108,7 @@ func (b *server) startHealthMonitor() error {
 
 func (m *healthMonitor) load() {
 	var err error
-	if m.saved, err = host.KeptValue(m.values, incidentsKey); err == nil && m.saved != "" {
+	if m.saved, err = host.LoadValue(m.values, incidentsKey); err == nil && m.saved != "" {
 		err = json.Unmarshal([]byte(m.saved), &m.incidents)
 	}
 	if err != nil {
@@ -220,7 +220,7 @@ func (m *healthMonitor) save() error {
 	if err != nil || string(value) == m.saved {
 		return err
 	}
-	if err := host.KeepValue(m.values, incidentsKey, string(value)); err != nil {
+	if err := host.StoreValue(m.values, incidentsKey, string(value)); err != nil {
 		return fmt.Errorf("save incidents: %w", err)
 	}
 	m.saved = string(value)

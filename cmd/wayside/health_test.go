@@ -33,18 +33,18 @@ func (v *verdict) codes() (codes []string) {
 func (b *testBroker) wantHealth(codes ...string) {
 	t := b.t
 	t.Helper()
-	healthy, e, word, gauge := true, exit.ExitDone, "health   healthy", "1"
+	healthy, e, word, gauge := true, exit.OK, "health   healthy", "1"
 	if len(codes) > 0 {
-		healthy, e, word, gauge = false, exit.ExitFailed, "health   DEGRADED", "0"
+		healthy, e, word, gauge = false, exit.Failure, "health   DEGRADED", "0"
 	}
 	var status, ready verdict
-	cmdtest.Comes(t, "health problems "+strings.Join(codes, ", "), func() bool {
+	cmdtest.Eventually(t, "health problems "+strings.Join(codes, ", "), func() bool {
 		status = verdict{}
 		o := command(t, "", "status", "--json", "--admin", b.admin)
 		if err := json.Unmarshal([]byte(o.stdout), &status); err != nil {
 			t.Fatal(err)
 		}
-		if status.Healthy != (o.code == exit.ExitDone) {
+		if status.Healthy != (o.code == exit.OK) {
 			t.Fatalf("status --json says healthy=%v and exits with %d", status.Healthy, o.code)
 		}
 		return status.Healthy == healthy && slices.Equal(status.codes(), codes)
@@ -52,7 +52,7 @@ func (b *testBroker) wantHealth(codes ...string) {
 	text := command(t, "", "status", "--admin", b.admin)
 	text.want(t, e, word, anything)
 	top := command(t, "", "top", "-n", "1", "--admin", b.admin)
-	top.want(t, exit.ExitDone, word, "")
+	top.want(t, exit.OK, word, "")
 	for _, code := range codes {
 		if !strings.Contains(text.stdout, code) || !strings.Contains(top.stdout, code) {
 			t.Errorf("%s is missing from status or top:\n%s\n%s", code, text.stdout, top.stdout)
@@ -87,11 +87,11 @@ func TestOfflineCloudDegradesHealthButNotReadiness(t *testing.T) {
 	b := serve(t, t.TempDir(), sets("uplink.url=pulsar://"+address, "uplink.routes=[{from: a}, {from: b}]")...)
 	b.wantHealth()
 	for _, topic := range []string{"a", "b"} {
-		command(t, "", "produce", topic, "-m", "x", "-n", "3", "--url", b.url).want(t, exit.ExitDone, anything, "")
+		command(t, "", "produce", topic, "-m", "x", "-n", "3", "--url", b.url).want(t, exit.OK, anything, "")
 	}
 	b.wantHealth("uplink_offline")
 	serve(t, t.TempDir(), "--listen", address)
-	cmdtest.Comes(t, "the backlog drains", func() bool {
+	cmdtest.Eventually(t, "the backlog drains", func() bool {
 		command(t, "", "reload", "--admin", b.admin)
 		return b.figure("wayside_uplink_sent_total") > 0
 	})
@@ -101,14 +101,14 @@ func TestOfflineCloudDegradesHealthButNotReadiness(t *testing.T) {
 func TestRefusedUplinkDegradesHealth(t *testing.T) {
 	cloud := serve(t, t.TempDir())
 	b := serve(t, t.TempDir(), sets("uplink.url="+cloud.url, `uplink.routes=[{from: a, to: "public/missing/{topic}"}]`)...)
-	command(t, "", "produce", "a", "-m", "x", "--url", b.url).want(t, exit.ExitDone, anything, "")
+	command(t, "", "produce", "a", "-m", "x", "--url", b.url).want(t, exit.OK, anything, "")
 	b.wantHealth("uplink_refused")
 }
 
 func TestLossDegradesHealthAcrossRestartsUntilAcknowledged(t *testing.T) {
 	dir := t.TempDir()
 	b := serve(t, dir)
-	command(t, "", "produce", "a", "-m", "x", "--url", b.url).want(t, exit.ExitDone, anything, "")
+	command(t, "", "produce", "a", "-m", "x", "--url", b.url).want(t, exit.OK, anything, "")
 	b.end()
 	edit(t, dir, "wayside-*.db", func(data []byte) []byte { return make([]byte, len(data)) })
 	for range 2 {
@@ -117,8 +117,8 @@ func TestLossDegradesHealthAcrossRestartsUntilAcknowledged(t *testing.T) {
 		b.end()
 	}
 	b = serve(t, dir)
-	command(t, "", "status", "--admin", b.admin).want(t, exit.ExitFailed, "wayside status acknowledge", anything)
-	command(t, "", "status", "acknowledge", "--admin", b.admin).want(t, exit.ExitDone, "storage_damaged", "")
+	command(t, "", "status", "--admin", b.admin).want(t, exit.Failure, "wayside status acknowledge", anything)
+	command(t, "", "status", "acknowledge", "--admin", b.admin).want(t, exit.OK, "storage_damaged", "")
 	b.wantHealth()
 	b.end()
 	serve(t, dir).wantHealth()
@@ -128,9 +128,9 @@ func TestEachNewDeadLetterDegradesHealth(t *testing.T) {
 	cloud := serve(t, t.TempDir(), sets("limits.message_size=64KiB")...)
 	b := serve(t, t.TempDir(), sets("uplink.url="+cloud.url, "uplink.routes=[{from: a}]")...)
 	for range 2 {
-		command(t, "", "produce", "a", "-m", strings.Repeat("x", 100<<10), "--url", b.url).want(t, exit.ExitDone, anything, "")
+		command(t, "", "produce", "a", "-m", strings.Repeat("x", 100<<10), "--url", b.url).want(t, exit.OK, anything, "")
 		b.wantHealth("uplink_dead_letters")
-		command(t, "", "status", "acknowledge", "--admin", b.admin).want(t, exit.ExitDone, "uplink_dead_letters: 1 message dead-lettered", "")
+		command(t, "", "status", "acknowledge", "--admin", b.admin).want(t, exit.OK, "uplink_dead_letters: 1 message dead-lettered", "")
 		b.wantHealth()
 	}
 }

@@ -33,7 +33,7 @@ func TestTheLidIsSetBehindCollections(t *testing.T) {
 	l.follow()
 	defer l.lift()
 	debug.SetMemoryLimit(1 << 40)
-	cmdtest.Comes(t, "the lid", func() bool {
+	cmdtest.Eventually(t, "the lid", func() bool {
 		runtime.GC()
 		return debug.SetMemoryLimit(-1) == 2<<30
 	})

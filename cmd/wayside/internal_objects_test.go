@@ -77,10 +77,10 @@ func TestOnlyAdministratorsChangeInternalSubscriptions(t *testing.T) {
 	g.expect("root", "DELETE /admin/v2/persistent/plant/line/empty/subscription/"+uplinkSubscription, http.StatusPreconditionFailed)
 	g.expect("root", "PUT "+routedPath+`/subscription/s/properties {"wayside.gaps":"[{\"f\":0,\"l\":9}]"}`, http.StatusBadRequest)
 
-	cmdtest.Comes(t, "the backlog is intact", func() bool { return g.metricSum("pulsar_replication_backlog", routedTopic) == 20 })
+	cmdtest.Eventually(t, "the backlog is intact", func() bool { return g.metricSum("pulsar_replication_backlog", routedTopic) == 20 })
 	g.expect("boss", "POST "+sub+"/skip_all", http.StatusNoContent)
 	// The uplink may already hold the first message, and then still delivers it.
-	cmdtest.Comes(t, "the skipped messages are recorded as a gap", func() bool { return g.metricSum("wayside_uplink_missing_total", `"skipped"`) >= 19 })
+	cmdtest.Eventually(t, "the skipped messages are recorded as a gap", func() bool { return g.metricSum("wayside_uplink_missing_total", `"skipped"`) >= 19 })
 }
 
 func TestClientsCannotUseInternalObjects(t *testing.T) {
@@ -149,8 +149,8 @@ func TestLossCounterSurvivesUnloadingAndDeletion(t *testing.T) {
 	g.expect("boss", "POST "+routedPath+"/subscription/"+uplinkSubscription+"/skip/10", http.StatusNoContent)
 	g.expect("boss", "PUT "+routedPath+"/unload", http.StatusNoContent)
 	missing := func(reason string) float64 { return g.metricSum("wayside_uplink_missing_total", reason) }
-	cmdtest.Comes(t, "the skipped messages are counted", func() bool { return missing(`"skipped"`) == 10 })
+	cmdtest.Eventually(t, "the skipped messages are counted", func() bool { return missing(`"skipped"`) == 10 })
 	g.expect("boss", "DELETE "+routedPath+"?force=true", http.StatusNoContent)
-	cmdtest.Comes(t, "the topic has left the uplink", func() bool { return g.metricSum("pulsar_replication_backlog", routedTopic) == 0 })
-	cmdtest.Comes(t, "all messages are counted once", func() bool { return missing(`"skipped"`) == 10 && missing(`"deleted"`) == 10 })
+	cmdtest.Eventually(t, "the topic has left the uplink", func() bool { return g.metricSum("pulsar_replication_backlog", routedTopic) == 0 })
+	cmdtest.Eventually(t, "all messages are counted once", func() bool { return missing(`"skipped"`) == 10 && missing(`"deleted"`) == 10 })
 }

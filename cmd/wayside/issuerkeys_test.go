@@ -24,7 +24,7 @@ func TestIssuersKeysOutliveTheLink(t *testing.T) {
 	issuer := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, set) }))
 	defer issuer.Close()
 	dir, file := t.TempDir(), filepath.Join(t.TempDir(), "keys")
-	cmdtest.Put(t, file, []byte(set))
+	cmdtest.WriteFile(t, file, []byte(set))
 	for _, life := range []struct {
 		from, logs, remark, answer string
 		status                     int

@@ -26,12 +26,12 @@ func TestLagsCountMessagesNotBatches(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	command(t, "", "consume", "t", "-s", "local", "-n", "103", "--url", b.url).want(t, exit.ExitDone, anything, "")
+	command(t, "", "consume", "t", "-s", "local", "-n", "103", "--url", b.url).want(t, exit.OK, anything, "")
 	var s struct {
 		Topics   admin.TopicSummary
 		Sections struct{ Uplink api.Status }
 	}
-	cmdtest.Comes(t, "the uplink counts its backlog", func() bool {
+	cmdtest.Eventually(t, "the uplink counts its backlog", func() bool {
 		b.ask(admin.StatusPath, &s)
 		return s.Sections.Uplink.Backlog == 112
 	})

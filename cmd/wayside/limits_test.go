@@ -21,7 +21,7 @@ func TestConnectionsOfOneAddress(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		p := wiretest.NewPeer(conn, cmdtest.Patience)
+		p := wiretest.NewPeer(conn, cmdtest.Timeout)
 		t.Cleanup(func() { _ = p.Close() })
 		if _, err := p.Connect(); err != nil {
 			return nil
@@ -34,7 +34,7 @@ func TestConnectionsOfOneAddress(t *testing.T) {
 	}
 	b.logged("too many connections, one more closed", "key", "limits.connections_per_address")
 	_ = first.Close()
-	cmdtest.Comes(t, "its place is free", func() bool { return from(2) != nil })
+	cmdtest.Eventually(t, "its place is free", func() bool { return from(2) != nil })
 }
 
 // Both doors count what a role makes.
@@ -73,7 +73,7 @@ func TestRefusedConnectionsDegradeHealth(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		p := wiretest.NewPeer(conn, cmdtest.Patience)
+		p := wiretest.NewPeer(conn, cmdtest.Timeout)
 		t.Cleanup(func() { _ = p.Close() })
 		_, err = p.Connect()
 		return p, err
@@ -114,7 +114,7 @@ func TestStatusIsReachableDespiteUnfinishedRequests(t *testing.T) {
 				defer conn.Close()
 				_, _ = conn.Write([]byte(request)) // the broker may have closed it
 			}
-			command(t, "", "status", "--admin", b.admin).want(t, exit.ExitDone, "health   healthy", anything)
+			command(t, "", "status", "--admin", b.admin).want(t, exit.OK, "health   healthy", anything)
 		})
 	}
 }
@@ -126,8 +126,8 @@ func TestStatusDoesNotCountTheUplinkAsAConsumer(t *testing.T) {
 	c := b.official()
 	consumerOf(t, c, "a", "s")
 	publish(t, producerOf(t, c, pulsarProducer("a")), "x")
-	cmdtest.Comes(t, "the uplink has forwarded the message", func() bool { return b.figure("wayside_uplink_sent_total") == 1 })
-	command(t, "", "status", "--admin", b.admin).want(t, exit.ExitDone, "1 producer, 1 consumer\n", anything)
+	cmdtest.Eventually(t, "the uplink has forwarded the message", func() bool { return b.figure("wayside_uplink_sent_total") == 1 })
+	command(t, "", "status", "--admin", b.admin).want(t, exit.OK, "1 producer, 1 consumer\n", anything)
 }
 
 func TestBacklogQuotaEvictionNamesTheQuota(t *testing.T) {
@@ -149,6 +149,6 @@ func TestBacklogQuotaEvictionNamesTheQuota(t *testing.T) {
 		publish(t, p, strings.Repeat("x", 1000))
 	}
 	b.wantHealth("backlog_dropped")
-	command(t, "", "status", "--admin", b.admin).want(t, exit.ExitFailed, "backlog quota", anything)
+	command(t, "", "status", "--admin", b.admin).want(t, exit.Failure, "backlog quota", anything)
 	b.logged("backlog quota exceeded; dropped the oldest messages", "topic", "persistent://public/default/a")
 }

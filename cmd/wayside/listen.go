@@ -20,9 +20,9 @@ func (l *listeners) byKey(key string) *net.Listener {
 	}[key]
 }
 
-func bindPorts(s *config.Settings) (l listeners, err error) {
-	for _, d := range s.Doors() {
-		if *l.byKey(d.Key), err = host.BindOne(d.Address, d.Key, d.Flag); err != nil {
+func bindPorts(s *config.Loaded) (l listeners, err error) {
+	for _, d := range s.Listeners() {
+		if *l.byKey(d.Key), err = host.Listen(d.Address, d.Key, d.Flag); err != nil {
 			l.close()
 			return l, err
 		}
@@ -40,10 +40,10 @@ func (l *listeners) close() {
 
 // tell logs where clients are awaited, and whether from elsewhere too.
 func (l *listeners) tell(log *slog.Logger, c *config.Config) {
-	for _, d := range c.Doors() {
+	for _, d := range c.Listeners() {
 		at := (*l.byKey(d.Key)).Addr()
-		args := []any{"for", strings.TrimPrefix(d.Key, "listen."), "address", at.String(), "reach", host.ReachOf(at), "auth", d.Auth(c, host.ReachOf(at))}
-		if hint := d.RemoteHint(c, host.ReachOf(at)); hint != "" {
+		args := []any{"for", strings.TrimPrefix(d.Key, "listen."), "address", at.String(), "reach", host.Scope(at), "auth", d.Auth(c, host.Scope(at))}
+		if hint := d.RemoteHint(c, host.Scope(at)); hint != "" {
 			args = append(args, "hint", hint)
 		}
 		log.Info("listening", args...)

@@ -90,11 +90,11 @@ func TestOutageIsLoggedOnceAndSoIsRecovery(t *testing.T) {
 	address := unusedAddress(t)
 	b := serve(t, t.TempDir(), sets("uplink.url=pulsar://"+address, "uplink.routes=[{from: t-*}]")...)
 	for _, topic := range []string{"t-1", "t-2", "t-3"} {
-		command(t, "", "produce", topic, "-m", "x", "-n", "2", "--url", b.url).want(t, exit.ExitDone, anything, "")
+		command(t, "", "produce", topic, "-m", "x", "-n", "2", "--url", b.url).want(t, exit.OK, anything, "")
 	}
-	cmdtest.Comes(t, "a warning", func() bool { return len(b.logLines("WARN", address)) > 0 })
+	cmdtest.Eventually(t, "a warning", func() bool { return len(b.logLines("WARN", address)) > 0 })
 	serve(t, t.TempDir(), "--listen", address)
-	cmdtest.Comes(t, "the recovery is logged", func() bool {
+	cmdtest.Eventually(t, "the recovery is logged", func() bool {
 		command(t, "", "reload", "--admin", b.admin)
 		return len(b.logLines("INFO", "uplink recovered")) > 0
 	})

@@ -13,7 +13,7 @@ import (
 func TestRepeatedWarningsAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out strings.Builder
-		log := newLogger(&out, "text", &slog.LevelVar{}, cmdtest.Environment())
+		log := newLogger(&out, "text", &slog.LevelVar{}, cmdtest.Env())
 		for i := range 1000 {
 			log.With("topic", i).Warn("flood")
 			log.Info("state")

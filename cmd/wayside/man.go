@@ -20,7 +20,7 @@ func (m *Main) manCommand(root *cobra.Command) *cobra.Command {
 		Args:  onlyFlags,
 		RunE: func(c *cobra.Command, _ []string) error {
 			w := c.OutOrStdout()
-			fmt.Fprintf(w, ".TH WAYSIDE 1 \"\" %s\n.SH NAME\nwayside \\- %s\n", roff(quoted("wayside "+host.ThisBuild().Version)), roff(root.Short))
+			fmt.Fprintf(w, ".TH WAYSIDE 1 \"\" %s\n.SH NAME\nwayside \\- %s\n", roff(quoted("wayside "+host.ReadBuild().Version)), roff(root.Short))
 			fmt.Fprint(w, ".SH SYNOPSIS\n.B wayside\n.I COMMAND\n[\\fIFLAG\\fR]...\n.SH COMMANDS\n")
 			manCommands(w, root)
 			manExit(w)

@@ -18,13 +18,13 @@ func TestServiceURLWithDeadHosts(t *testing.T) {
 	url := "pulsar://127.0.0.1:1,[::1]:1," + strings.TrimPrefix(cloud.url, "pulsar://")
 	args := sets("uplink.url="+url, "uplink.routes=[{from: in}]")
 
-	report := doctorOf(t, exit.ExitDone, append(args, "--data", filepath.Join(t.TempDir(), "d"), "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0")...)
+	report := doctorOf(t, exit.OK, append(args, "--data", filepath.Join(t.TempDir(), "d"), "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0")...)
 	wantLine(t, report, "warn", "uplink", "127.0.0.1:1 does not answer")
 
-	command(t, "", "produce", "in", "-m", "direct", "--url", url).want(t, exit.ExitDone, anything, anything)
+	command(t, "", "produce", "in", "-m", "direct", "--url", url).want(t, exit.OK, anything, anything)
 	b := serve(t, t.TempDir(), args...)
 	defer b.end()
-	command(t, "", "produce", "in", "-m", "forwarded", "--url", b.url).want(t, exit.ExitDone, anything, anything)
+	command(t, "", "produce", "in", "-m", "forwarded", "--url", b.url).want(t, exit.OK, anything, anything)
 	if got := strings.Join(take(t, reader, 2), " "); got != "direct forwarded" {
 		t.Errorf("the cloud has %q", got)
 	}

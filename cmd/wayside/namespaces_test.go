@@ -11,7 +11,7 @@ import (
 // What the file says of a namespace holds and is the file's; the rest is the store's.
 func TestNamespacesOfTheFile(t *testing.T) {
 	const ns = " /admin/v2/namespaces/plant/line"
-	cmdtest.InDirectory(t, "namespaces:\n  plant/line: {ttl: 1h, retention: 90s, quota: 1KiB, when_full: fail}\n  plant/bare:\n")
+	cmdtest.ChdirWithConfig(t, "namespaces:\n  plant/line: {ttl: 1h, retention: 90s, quota: 1KiB, when_full: fail}\n  plant/bare:\n")
 	b := serve(t, "data", "-c", "f.yaml")
 	b.answers("GET /admin/v2/namespaces/plant", 200, `["plant/bare","plant/line"]`)
 	b.answers("GET"+ns+"/retention", 200, `{"retentionTimeInMinutes":2,"retentionSizeInMB":-1}`)
@@ -35,9 +35,9 @@ func TestNamespacesOfTheFile(t *testing.T) {
 	b.end()
 	serve(t, "data").answers("GET"+ns+"/messageTTL", 200, "77") // it lay under the file's
 
-	cmdtest.Put(t, "shown.yaml", []byte(command(t, "", "config", "show", "-c", "f.yaml").stdout))
-	written, _ := config.LoadConfig("f.yaml", nil, cmdtest.Environment())
-	if shown, err := config.LoadConfig("shown.yaml", nil, cmdtest.Environment()); err != nil || !reflect.DeepEqual(shown.Namespaces, written.Namespaces) {
+	cmdtest.WriteFile(t, "shown.yaml", []byte(command(t, "", "config", "show", "-c", "f.yaml").stdout))
+	written, _ := config.Load("f.yaml", nil, cmdtest.Env())
+	if shown, err := config.Load("shown.yaml", nil, cmdtest.Env()); err != nil || !reflect.DeepEqual(shown.Namespaces, written.Namespaces) {
 		t.Errorf("shown as %+v, %v", shown.Namespaces, err)
 	}
 }

@@ -55,7 +55,7 @@ func TestOutageBacklog(t *testing.T) {
 		for left := 1.0; left > 0; left = b.sum("pulsar_replication_backlog") {
 			sent := b.sum("wayside_uplink_sent_total")
 			time.Sleep(time.Second)
-			cmdtest.Comes(t, "it goes on", func() bool { return b.sum("wayside_uplink_sent_total") > min(sent, float64(each*backlogRoutes-1)) })
+			cmdtest.Eventually(t, "it goes on", func() bool { return b.sum("wayside_uplink_sent_total") > min(sent, float64(each*backlogRoutes-1)) })
 		}
 	})
 	if sent := b.sum("wayside_uplink_sent_total"); sent != float64(each*backlogRoutes) {
@@ -148,9 +148,9 @@ func (b *testBroker) linkReturns(link *wiretest.Proxy) {
 			b.t.Fatalf("ip: %v: %s", err, out)
 		}
 	}
-	cmdtest.Comes(b.t, "a connection", func() bool { return link.Counts(wiretest.Pass).Accepted > 0 })
+	cmdtest.Eventually(b.t, "a connection", func() bool { return link.Counts(wiretest.Pass).Accepted > 0 })
 	found := time.Now()
-	cmdtest.Comes(b.t, "receipts on all routes", func() bool { return slices.Min(b.series("wayside_uplink_sent_total")) > 0 })
+	cmdtest.Eventually(b.t, "receipts on all routes", func() bool { return slices.Min(b.series("wayside_uplink_sent_total")) > 0 })
 	b.t.Logf("the link is found after %v, and %v later all routes have receipts", found.Sub(back).Round(time.Millisecond), time.Since(found).Round(time.Millisecond))
 }
 
@@ -160,7 +160,7 @@ func (b *testBroker) besideTheDrain(sensor, bystander pulsar.Producer) {
 	const turns, length = 10, 4 * time.Second
 	var without, with [2][]float64 // of all turns: a single one has too few for a hundredth
 	measure := func(verb string, ms *[2][]float64) {
-		command(b.t, "", "uplink", verb, "--admin", b.admin).want(b.t, exit.ExitDone, anything, anything)
+		command(b.t, "", "uplink", verb, "--admin", b.admin).want(b.t, exit.OK, anything, anything)
 		slowest(b.t, sensor, length/8) // what is on the way arrives
 		for end := time.Now().Add(length); time.Now().Before(end); {
 			for i, p := range []pulsar.Producer{sensor, bystander} {

@@ -22,10 +22,10 @@ import (
 func TestOutageRefusals(t *testing.T) {
 	cloud, secure := provided(t, "WAYSIDE_PULSAR"), provided(t, "WAYSIDE_PULSAR_TLS")
 	resolver, roots := knowNoNames(t), filepath.Join(t.TempDir(), "roots")
-	stranger, _ := cmdtest.Certified(t, "stranger")
+	stranger, _ := cmdtest.SelfSignedCert(t, "stranger")
 	token := filepath.Join(t.TempDir(), "token")
-	cmdtest.Put(t, roots, stranger)
-	cmdtest.Put(t, token, []byte("no.such.token"))
+	cmdtest.WriteFile(t, roots, stranger)
+	cmdtest.WriteFile(t, token, []byte("no.such.token"))
 	for name, r := range map[string]refusedFor{
 		"credentials": {"credentials", 1, sets("uplink.url="+cloud, "uplink.auth.token_file="+token)},
 		"authority":   {"certificate", 1, sets("uplink.url="+secure, "uplink.tls.ca_file="+roots)},
@@ -97,7 +97,7 @@ func (p *process) traceConnects() (count func() int) {
 		p.t.Fatal(err)
 	}
 	p.t.Cleanup(func() { _ = tracer.Wait() }) // it is killed
-	cmdtest.Comes(p.t, "it is traced", func() bool { return p.counted("status", "TracerPid") != 0 })
+	cmdtest.Eventually(p.t, "it is traced", func() bool { return p.counted("status", "TracerPid") != 0 })
 	return func() int {
 		text, err := os.ReadFile(file)
 		if err != nil {
@@ -127,6 +127,6 @@ func knowNoNames(t *testing.T) string {
 	})
 	t.Cleanup(func() { server.Close(); running.Wait() })
 	file := filepath.Join(t.TempDir(), "resolv.conf")
-	cmdtest.Put(t, file, []byte("nameserver "+address+"\nsearch .\n"))
+	cmdtest.WriteFile(t, file, []byte("nameserver "+address+"\nsearch .\n"))
 	return file
 }

@@ -55,9 +55,9 @@ func (m *Main) parkedListCommand() *cobra.Command {
 	c.Flags().IntVarP(&p.most, "count", "n", parkedListMost, "`NUMBER` of messages, at most "+strconv.Itoa(api.MaxDeadLetterPage))
 	c.Flags().StringVar(&p.from, "from", "", "begin with this `ID`")
 	c.Flags().StringVar(&p.reason, "reason", "", "only those whose reason has this `TEXT`")
-	return m.adminCommand(c, func(ctx context.Context, client *adminclient.AdminClient, _ []string) error {
+	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
 		if p.most < 1 || p.most > api.MaxDeadLetterPage {
-			return exit.Failed(exit.ExitUsage, "wrong usage", "-n "+strconv.Itoa(p.most), "write 1 to "+strconv.Itoa(api.MaxDeadLetterPage))
+			return exit.New(exit.Usage, "wrong usage", "-n "+strconv.Itoa(p.most), "write 1 to "+strconv.Itoa(api.MaxDeadLetterPage))
 		}
 		page, err := p.page(ctx, client, "", p.from, p.most)
 		if err != nil {
@@ -86,13 +86,13 @@ func parkedRows(all []api.DeadLetter) [][]string {
 		if index == "" {
 			index = "-"
 		}
-		rows = append(rows, []string{r.ID, topic, index, units.RoughSize(int64(r.Size)), units.Seconds(r.AgeSeconds), r.Reason})
+		rows = append(rows, []string{r.ID, topic, index, units.HumanBytes(int64(r.Size)), units.Seconds(r.AgeSeconds), r.Reason})
 	}
 	return rows
 }
 
 // page asks for a page.
-func (p *parkedFlags) page(ctx context.Context, client *adminclient.AdminClient, at, from string, most int) (page api.DeadLetterPage, err error) {
+func (p *parkedFlags) page(ctx context.Context, client *adminclient.Client, at, from string, most int) (page api.DeadLetterPage, err error) {
 	v := url.Values{}
 	for name, value := range map[string]string{"topic": p.topic, "at": at, "from": from, "reason": p.reason, "n": strconv.Itoa(most)} {
 		if value != "" {
@@ -110,7 +110,7 @@ func (m *Main) parkedShowCommand() *cobra.Command {
 		Args:  exactlyOne("ID"),
 	}
 	p.add(c)
-	return m.adminCommand(c, func(ctx context.Context, client *adminclient.AdminClient, args []string) error {
+	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
 		var r api.DeadLetter
 		if err := client.GetUplink(ctx, "parked/show?"+url.Values{"topic": {p.topic}, "id": args}.Encode(), &r); err != nil {
 			return err
@@ -149,7 +149,7 @@ func (m *Main) parkedRetryCommand() *cobra.Command {
 			"parked as it was (encrypted, in chunks, unreadable) cannot be sent again. --all ends where the cloud cannot be reached.",
 		Example: "  wayside uplink dlq retry 12:0 12:3\n  wayside uplink dlq retry --all --reason larger",
 	}
-	return m.parkedMany(c, func(ctx context.Context, client *adminclient.AdminClient, topic string, ids []string) (done int, err error) {
+	return m.parkedMany(c, func(ctx context.Context, client *adminclient.Client, topic string, ids []string) (done int, err error) {
 		var errs []error
 		for _, id := range ids {
 			var r api.RetryResult
@@ -157,7 +157,7 @@ func (m *Main) parkedRetryCommand() *cobra.Command {
 				return done, errors.Join(append(errs, err, errNoMore)...)
 			}
 			if r.Reason != "" {
-				errs = append(errs, exit.Failed(exit.ExitFailed, "not sent, it stays", id, r.Reason))
+				errs = append(errs, exit.New(exit.Failure, "not sent, it stays", id, r.Reason))
 				if r.LinkDown {
 					return done, errors.Join(append(errs, errNoMore)...)
 				}
@@ -176,7 +176,7 @@ func (m *Main) parkedDropCommand() *cobra.Command {
 		Short:   "Give parked messages up for good",
 		Example: "  wayside uplink dlq drop 12:0\n  wayside uplink dlq drop --all --topic plant/line/wayside.dlq",
 	}
-	return m.parkedMany(c, func(ctx context.Context, client *adminclient.AdminClient, topic string, ids []string) (int, error) {
+	return m.parkedMany(c, func(ctx context.Context, client *adminclient.Client, topic string, ids []string) (int, error) {
 		if err := client.PostUplink(ctx, "parked/drop", api.Request{Topic: topic, IDs: ids}, nil); err != nil {
 			return 0, errors.Join(err, errNoMore)
 		}
@@ -194,7 +194,7 @@ const parkedPage = 100
 const mostFailures = 10
 
 // parkedMany is a command on messages by id, or on all. do says how many are done.
-func (m *Main) parkedMany(c *cobra.Command, do func(ctx context.Context, client *adminclient.AdminClient, topic string, ids []string) (int, error)) *cobra.Command {
+func (m *Main) parkedMany(c *cobra.Command, do func(ctx context.Context, client *adminclient.Client, topic string, ids []string) (int, error)) *cobra.Command {
 	var p parkedFlags
 	p.add(c)
 	c.Flags().BoolVar(&p.all, "all", false, "all parked messages that there are now")
@@ -208,7 +208,7 @@ func (m *Main) parkedMany(c *cobra.Command, do func(ctx context.Context, client 
 		}
 		return nil
 	}
-	return m.adminCommand(c, func(ctx context.Context, client *adminclient.AdminClient, args []string) error {
+	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
 		var errs []error
 		done, page := 0, api.DeadLetterPage{}
 		for first := true; first || page.Next != ""; first = false {

@@ -47,9 +47,9 @@ func TestStatusDegraded(t *testing.T) {
 			}
 			w.Write(marshal(t, c.status))
 		}))
-		command(t, "", "status", "--admin", server.URL).want(t, exit.ExitFailed, c.stdout, "wayside: broker is degraded: "+server.URL+": "+c.stderr)
-		command(t, "", "status", "--json", "--admin", server.URL).want(t, exit.ExitFailed, string(marshal(t, c.status))+"\n", c.stderr)
-		command(t, "", "status", "--admin", server.URL+"/elsewhere").want(t, exit.ExitUnreachable, "", "no Wayside answers: "+server.URL+"/elsewhere: it said 404 Not Found")
+		command(t, "", "status", "--admin", server.URL).want(t, exit.Failure, c.stdout, "wayside: broker is degraded: "+server.URL+": "+c.stderr)
+		command(t, "", "status", "--json", "--admin", server.URL).want(t, exit.Failure, string(marshal(t, c.status))+"\n", c.stderr)
+		command(t, "", "status", "--admin", server.URL+"/elsewhere").want(t, exit.Unreachable, "", "no Wayside answers: "+server.URL+"/elsewhere: it said 404 Not Found")
 		server.Close()
 	}
 }

@@ -61,7 +61,7 @@ func (m *Main) produce(ctx context.Context, topicText string, f *produceFlags) e
 		return err
 	}
 	if f.count < 0 || f.rate < 0 {
-		return exit.Failed(exit.ExitUsage, "wrong usage", "-n and --rate", "write numbers that are not negative")
+		return exit.New(exit.Usage, "wrong usage", "-n and --rate", "write numbers that are not negative")
 	}
 	ctx, cancel := m.untilSignal(ctx)
 	defer cancel()
@@ -72,7 +72,7 @@ func (m *Main) produce(ctx context.Context, topicText string, f *produceFlags) e
 	producer, err := client.CreateProducer(pulsar.ProducerOptions{Topic: topic})
 	if err != nil {
 		leave(client.Close)
-		return exit.Failed(exit.ExitFailed, "cannot publish", topic, withAdvice(err))
+		return exit.New(exit.Failure, "cannot publish", topic, withAdvice(err))
 	}
 	defer leave(producer.Close, client.Close)
 	p := &publisher{producer: producer, key: f.key, properties: properties, limiter: limiter(f.rate)}
@@ -97,7 +97,7 @@ func refusalOf(client pulsar.Client, topic string) error {
 	select {
 	case err := <-result:
 		if err != nil && strings.Contains(err.Error(), "PersistenceError") {
-			return exit.Failed(exit.ExitFailed, "cannot publish", topic, err.Error())
+			return exit.New(exit.Failure, "cannot publish", topic, err.Error())
 		}
 	default:
 	}
@@ -109,7 +109,7 @@ func parseProperties(list []string) (map[string]string, error) {
 	for _, s := range list {
 		name, value, ok := strings.Cut(s, "=")
 		if !ok || name == "" {
-			return nil, exit.Failed(exit.ExitUsage, "wrong usage", "-p "+s, "write -p NAME=VALUE")
+			return nil, exit.New(exit.Usage, "wrong usage", "-p "+s, "write -p NAME=VALUE")
 		}
 		properties[name] = value
 	}
@@ -191,9 +191,9 @@ func readLines(ctx context.Context, r io.Reader) <-chan payload {
 
 func badInput(err error) error {
 	if errors.Is(err, bufio.ErrTooLong) {
-		return exit.Failed(exit.ExitFailed, "line too long", "standard input", "at most "+units.FormatSize(maxLine))
+		return exit.New(exit.Failure, "line too long", "standard input", "at most "+units.FormatSize(maxLine))
 	}
-	return exit.Failed(exit.ExitFailed, "cannot read", "standard input", exit.Reason(err))
+	return exit.New(exit.Failure, "cannot read", "standard input", exit.OSReason(err))
 }
 
 // publisher sends and counts receipts.
@@ -237,7 +237,7 @@ func (p *publisher) flush() error {
 	ctx, cancel := context.WithTimeout(context.Background(), operationTimeout)
 	defer cancel()
 	if err := p.producer.FlushWithCtx(ctx); err != nil {
-		return exit.Failed(exit.ExitFailed, "not everything is confirmed", p.producer.Topic(), withAdvice(err))
+		return exit.New(exit.Failure, "not everything is confirmed", p.producer.Topic(), withAdvice(err))
 	}
 	return nil
 }
@@ -260,7 +260,7 @@ func (p *publisher) finish(w io.Writer, topic string, took time.Duration, err er
 	defer p.mu.Unlock()
 	fmt.Fprintf(w, "%d confirmed in %v\n", p.confirmed, took.Round(time.Millisecond))
 	if p.refused > 0 {
-		return exit.Failed(exit.ExitFailed, fmt.Sprintf("%d of %d messages not confirmed", p.refused, p.refused+p.confirmed), topic, withAdvice(p.failure))
+		return exit.New(exit.Failure, fmt.Sprintf("%d of %d messages not confirmed", p.refused, p.refused+p.confirmed), topic, withAdvice(p.failure))
 	}
 	return err
 }

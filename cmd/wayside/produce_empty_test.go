@@ -12,7 +12,7 @@ func TestProduceSendsEmptyLineAsEmptyValue(t *testing.T) {
 	defer b.end()
 	reader := consumerOf(t, b.official(), "in", "check")
 	defer reader.Close()
-	command(t, "\n", "produce", "in", "--url", b.url).want(t, exit.ExitDone, "1 confirmed", "")
+	command(t, "\n", "produce", "in", "--url", b.url).want(t, exit.OK, "1 confirmed", "")
 	m, err := reader.Receive(t.Context())
 	if err != nil {
 		t.Fatal(err)

@@ -6,7 +6,7 @@ import "github.com/spf13/cobra"
 func (m *Main) prove(commands ...*cobra.Command) {
 	for _, c := range commands {
 		flags := c.PersistentFlags()
-		flags.StringVar(&m.credentials.Token, "token-file", "", "`FILE` with the token that shows the broker who you are")
-		flags.StringVar(&m.credentials.Roots, "ca-file", "", "`FILE` with the authorities that a broker with TLS is checked against; without it the system's")
+		flags.StringVar(&m.credentials.TokenFile, "token-file", "", "`FILE` with the token that shows the broker who you are")
+		flags.StringVar(&m.credentials.CAFile, "ca-file", "", "`FILE` with the authorities that a broker with TLS is checked against; without it the system's")
 	}
 }

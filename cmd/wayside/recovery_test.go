@@ -19,7 +19,7 @@ func TestDamagedPageCostsOnlyItsTopicAndIsReported(t *testing.T) {
 	b := serve(t, dir, settings...)
 	for i := range topics {
 		body := fmt.Sprintf("topic %d %01000d", i, 0)
-		command(t, "", "produce", fmt.Sprint("t", i), "-m", body, "-n", fmt.Sprint(perTopic), "--url", b.url).want(t, exit.ExitDone, anything, anything)
+		command(t, "", "produce", fmt.Sprint("t", i), "-m", body, "-n", fmt.Sprint(perTopic), "--url", b.url).want(t, exit.OK, anything, anything)
 	}
 	b.end()
 	edit(t, dir, "wayside-*.db", func(data []byte) []byte {
@@ -47,7 +47,7 @@ func TestDamagedPageCostsOnlyItsTopicAndIsReported(t *testing.T) {
 		if i == 0 {
 			want -= lost
 		}
-		command(t, "", "produce", topic, "-m", "end", "--url", b.url).want(t, exit.ExitDone, anything, anything)
+		command(t, "", "produce", topic, "-m", "end", "--url", b.url).want(t, exit.OK, anything, anything)
 		out := command(t, "", "consume", topic, "--from", "earliest", "-n", fmt.Sprint(want+1), "--url", b.url).stdout
 		if got := strings.Count(out, "topic "); got != want || !strings.Contains(out, "end") {
 			t.Errorf("%s has %d messages, want %d", topic, got, want)

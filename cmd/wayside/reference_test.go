@@ -37,10 +37,10 @@ func TestReferenceIsUpToDate(t *testing.T) {
 		if parts[0] != last {
 			text, last = text+"\n## "+parts[0]+"\n", parts[0]
 		}
-		text += describeKey(k, cmdtest.CommentOf(document.Content[0], parts))
+		text += describeKey(k, cmdtest.YAMLComment(document.Content[0], parts))
 	}
 	if *update {
-		cmdtest.Put(t, path, []byte(text))
+		cmdtest.WriteFile(t, path, []byte(text))
 	}
 	if have, err := os.ReadFile(path); err != nil || string(have) != text {
 		t.Errorf("docs/configuration.md is not as the program has it: run make gen (%v)", err)

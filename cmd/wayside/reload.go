@@ -10,20 +10,20 @@ import (
 
 // reload applies what can be changed while running and says what needs a restart. A
 // configuration with errors changes nothing.
-func (b *server) reload(s config.Settings, err error) (api.ReloadResult, error) {
+func (b *server) reload(s config.Loaded, err error) (api.ReloadResult, error) {
 	r := api.ReloadResult{Waiting: []string{}}
 	if err == nil {
 		err = b.reloadUplink(&s.Config)
 	}
 	if err != nil {
-		for _, line := range exit.LinesOf(err) {
+		for _, line := range exit.Lines(err) {
 			b.log.Error("configuration not reloaded", "problem", line)
 		}
 		return r, err
 	}
 	r.Waiting = b.Update(&s.Config)
 	b.level.Set(logLevel(b.Log.Level))
-	r.From = s.Name()
+	r.From = s.Source()
 	b.log.Info("configuration reloaded", "from", r.From)
 	if len(r.Waiting) > 0 {
 		b.log.Warn("changed, but takes effect only after a restart", "keys", strings.Join(r.Waiting, ", "))
@@ -39,5 +39,5 @@ func (b *server) reloadUplink(from *config.Config) error {
 	if err := b.uplink.Reload(config.UplinkRoutes(from), from.Uplink.RateLimit); err != nil {
 		return err
 	}
-	return b.uplink.SetDataCap(from.Tariff()) // checked as it was read
+	return b.uplink.SetDataCap(from.DataCap()) // checked as it was read
 }

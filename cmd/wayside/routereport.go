@@ -13,7 +13,7 @@ import (
 // routes shows what is paused, and each route where there are several.
 func (w screen) routes(r *api.Status) {
 	if r.RateLimit > 0 {
-		w.line("", "at most %s/s over all routes", units.RoughSize(r.RateLimit))
+		w.line("", "at most %s/s over all routes", units.HumanBytes(r.RateLimit))
 	}
 	for _, text := range tariffTexts(&r.Tariff) {
 		w.line("", "%s", text)
@@ -38,14 +38,14 @@ func routeRows(all []api.RouteStatus) [][]string {
 		r := &all[i]
 		limit, paused := "-", "-"
 		if r.RateLimit > 0 {
-			limit = units.RoughSize(r.RateLimit) + "/s"
+			limit = units.HumanBytes(r.RateLimit) + "/s"
 		}
 		if !r.PausedSince.IsZero() {
 			paused = r.PausedSince.String()
 		}
 		rows = append(rows, []string{
-			r.Name, string(r.State), strconv.Itoa(r.Topics), strconv.FormatInt(r.Backlog, 10), units.RoughSize(r.BacklogBytes),
-			units.RoughSize(int64(r.Rate)) + "/s", limit, paused,
+			r.Name, string(r.State), strconv.Itoa(r.Topics), strconv.FormatInt(r.Backlog, 10), units.HumanBytes(r.BacklogBytes),
+			units.HumanBytes(int64(r.Rate)) + "/s", limit, paused,
 		})
 	}
 	return rows
@@ -55,9 +55,9 @@ func routeRows(all []api.RouteStatus) [][]string {
 func tariffTexts(t *api.DataCapStatus) (all []string) {
 	if t.Budget > 0 {
 		day := t.Ends.Format(time.DateOnly)
-		text := fmt.Sprintf("%s of the month's %s are used, the next begins on %s", units.RoughSize(t.Spent), units.RoughSize(t.Budget), day)
+		text := fmt.Sprintf("%s of the month's %s are used, the next begins on %s", units.HumanBytes(t.Spent), units.HumanBytes(t.Budget), day)
 		if t.Later > 0 {
-			text += fmt.Sprintf("; about %s of what waits are for that one", units.RoughSize(t.Later))
+			text += fmt.Sprintf("; about %s of what waits are for that one", units.HumanBytes(t.Later))
 		}
 		all = append(all, text)
 	}
@@ -70,5 +70,5 @@ func tariffTexts(t *api.DataCapStatus) (all []string) {
 // formerText says of a route that is no more what to do about it.
 func formerText(f api.OrphanedRoute) string {
 	return fmt.Sprintf("route %s is no longer configured and holds %s (%s) in %s: wayside uplink routes delete %s",
-		f.Name, units.Count(int(f.Messages), "message"), units.RoughSize(f.Bytes), units.Count(f.Topics, "topic"), f.Name)
+		f.Name, units.Count(int(f.Messages), "message"), units.HumanBytes(f.Bytes), units.Count(f.Topics, "topic"), f.Name)
 }

@@ -40,12 +40,12 @@ type outcome struct {
 // command runs a command to its end.
 func command(t *testing.T, stdin string, args ...string) outcome {
 	t.Helper()
-	return commandIn(t, cmdtest.Environment(), stdin, args...)
+	return commandIn(t, cmdtest.Env(), stdin, args...)
 }
 
 func commandIn(t *testing.T, env func(string) (string, bool), stdin string, args ...string) outcome {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), cmdtest.Patience)
+	ctx, cancel := context.WithTimeout(t.Context(), cmdtest.Timeout)
 	defer cancel()
 	var stdout, stderr bytes.Buffer
 	m := &Main{Stdin: strings.NewReader(stdin), Stdout: &stdout, Stderr: &stderr, Env: env}
@@ -144,7 +144,7 @@ func (b *background) collect(r io.Reader) {
 // until waits for a condition on lines and output, both locked.
 func (b *background) until(what string, holds func() bool) {
 	b.t.Helper()
-	timer := time.AfterFunc(cmdtest.Patience, func() {
+	timer := time.AfterFunc(cmdtest.Timeout, func() {
 		b.mu.Lock()
 		b.closed = true
 		b.moved.Broadcast()
@@ -184,7 +184,7 @@ func (b *background) wait() int {
 	b.t.Helper()
 	select {
 	case <-b.ended:
-	case <-time.After(cmdtest.Patience):
+	case <-time.After(cmdtest.Timeout):
 		b.t.Error("the command does not end")
 	}
 	return b.code
@@ -207,7 +207,7 @@ type testBroker struct {
 // ready.
 func serve(t *testing.T, dir string, args ...string) *testBroker {
 	t.Helper()
-	return start(t, cmdtest.Environment(), serving(dir, args...)...).ready()
+	return start(t, cmdtest.Env(), serving(dir, args...)...).ready()
 }
 
 // serving are the arguments of such a broker.
@@ -232,7 +232,7 @@ func (b *background) address(of string) string {
 func (b *testBroker) end() {
 	b.t.Helper()
 	b.signals <- syscall.SIGTERM
-	if code := b.wait(); code != exit.ExitDone {
+	if code := b.wait(); code != exit.OK {
 		b.t.Errorf("exit %d after SIGTERM:\n%s", code, b.stderr())
 	}
 }

@@ -43,16 +43,16 @@ func TestSecretsAreToldNowhere(t *testing.T) {
 	defer issuer.Close()
 	dir := t.TempDir()
 	file := func(name, text string) string {
-		cmdtest.Put(t, filepath.Join(dir, name), []byte(text))
+		cmdtest.WriteFile(t, filepath.Join(dir, name), []byte(text))
 		return filepath.Join(dir, name)
 	}
-	cert, key := cmdtest.Certified(t, "broker")
+	cert, key := cmdtest.SelfSignedCert(t, "broker")
 	secret, password := strings.Repeat(planted, 4), "pump:"+planted
 	root := tokenFor(t, []byte(secret), "root", time.Now().Add(time.Hour))
 	doors := []string{"log.level=debug", "auth.enabled=true", "auth.superuser_roles=[root]", "auth.token.secret_key_file=" + file("secret", secret),
 		"auth.basic.htpasswd_file=" + file("users", "pump:{SHA}"+planted), "listen.admin_tls=127.0.0.1:0",
 		"tls.cert_file=" + file("cert", string(cert)), "tls.key_file=" + file("key", string(key))}
-	cloud, env := serve(t, t.TempDir(), sets(doors...)...), cmdtest.Environment("SECRET", planted)
+	cloud, env := serve(t, t.TempDir(), sets(doors...)...), cmdtest.Env("SECRET", planted)
 	for _, way := range [][]string{
 		{"uplink.auth.token=${SECRET}"}, {"uplink.auth.token_file=" + file("token", root+planted)},
 		{"uplink.auth.basic.user=pump", "uplink.auth.basic.password=${SECRET}"},
@@ -61,12 +61,12 @@ func TestSecretsAreToldNowhere(t *testing.T) {
 		args := serving(t.TempDir(), sets(append(append(way, doors...), "uplink.url="+cloud.url, "uplink.routes=[{from: t}]")...)...)
 		g := &guarded{start(t, env, args...).ready(), map[string]string{"root": root, "wrong": root + planted}}
 		said := fmt.Sprintln(command(t, "", "produce", "t", "-m", "x", "--url", g.url, "--token-file", file("root", root)))
-		cmdtest.Comes(t, "the cloud refuses", func() bool {
+		cmdtest.Eventually(t, "the cloud refuses", func() bool {
 			_, status := g.as("root", "GET "+admin.StatusPath)
 			return strings.Contains(status, `"state":"refused"`)
 		})
 		for method, data := range map[string]string{"token": root + planted, "basic": password, "other": planted} {
-			p, err := wiretest.Dial(g.address("pulsar"), cmdtest.Patience)
+			p, err := wiretest.Dial(g.address("pulsar"), cmdtest.Timeout)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -90,9 +90,9 @@ func TestSecretsInTheWrongPlaceAreNotRepeated(t *testing.T) {
 		"uplink: {auth: {token: x%s}}", "uplink: {auth: {basic: {password: %s}}}", `uplink: {url: "pulsar://me:%s%%@cloud"}`,
 		`uplink: {url: "me:%s@cloud"}`, `auth: {token: {jwks_url: "https://me:%s@issuer"}}`,
 	} {
-		cmdtest.InDirectory(t, fmt.Sprintf(text, planted))
+		cmdtest.ChdirWithConfig(t, fmt.Sprintf(text, planted))
 		got := command(t, "", "config", "check", "-c", "f.yaml")
-		got.want(t, exit.ExitUsage, "", "f.yaml:1:")
+		got.want(t, exit.Usage, "", "f.yaml:1:")
 		noSecretIn(t, got.stderr)
 	}
 }

@@ -34,20 +34,20 @@ func (m *Main) serveCommand() *cobra.Command {
 	}
 	f.add(c)
 	c.RunE = func(c *cobra.Command, _ []string) error {
-		load := func() (config.Settings, error) { return f.load(c, m.Env) }
+		load := func() (config.Loaded, error) { return f.load(c, m.Env) }
 		return m.serve(c.Context(), load)
 	}
 	return c
 }
 
-func (m *Main) serve(ctx context.Context, load func() (config.Settings, error)) error {
+func (m *Main) serve(ctx context.Context, load func() (config.Loaded, error)) error {
 	s, err := load()
 	if err != nil {
 		return err
 	}
 	level := &slog.LevelVar{}
 	level.Set(logLevel(s.Log.Level))
-	b := &server{Settings: s, log: newLogger(m.Stderr, s.Log.Format, level, m.Env), level: level, env: m.Env, died: make(chan error, 3),
+	b := &server{Loaded: s, log: newLogger(m.Stderr, s.Log.Format, level, m.Env), level: level, env: m.Env, died: make(chan error, 3),
 		reloads: make(chan chan reloaded), leaving: make(chan struct{})}
 	if err := b.start(); err != nil {
 		return errors.Join(err, b.abandon())
@@ -57,14 +57,14 @@ func (m *Main) serve(ctx context.Context, load func() (config.Settings, error)) 
 }
 
 // attend runs the broker until something ends it.
-func (m *Main) attend(ctx context.Context, b *server, load func() (config.Settings, error)) error {
+func (m *Main) attend(ctx context.Context, b *server, load func() (config.Loaded, error)) error {
 	err := m.heed(ctx, b, load)
 	close(b.leaving)
 	return errors.Join(err, m.stop(b))
 }
 
 // heed waits for what ends the broker, and reloads meanwhile when asked to.
-func (m *Main) heed(ctx context.Context, b *server, load func() (config.Settings, error)) error {
+func (m *Main) heed(ctx context.Context, b *server, load func() (config.Loaded, error)) error {
 	for {
 		select {
 		case s := <-m.Signals:
@@ -82,7 +82,7 @@ func (m *Main) heed(ctx context.Context, b *server, load func() (config.Settings
 			return nil
 		case err := <-b.died:
 			b.log.Error("stopping, a listener failed", "err", err)
-			return exit.Failed(exit.ExitFailed, "a listener failed", "the broker has stopped", err.Error())
+			return exit.New(exit.Failure, "a listener failed", "the broker has stopped", err.Error())
 		}
 	}
 }
@@ -99,7 +99,7 @@ func (m *Main) stop(b *server) error {
 		select {
 		case err := <-done:
 			if err != nil {
-				return exit.Failed(exit.ExitFailed, "did not stop cleanly", b.data.Path, err.Error())
+				return exit.New(exit.Failure, "did not stop cleanly", b.data.Path, err.Error())
 			}
 			b.log.Info("stopped", "took", time.Since(begin).Round(time.Millisecond))
 			return nil
@@ -120,9 +120,9 @@ func waitAfterCut(done <-chan error, path string) error {
 		if err == nil {
 			return nil
 		}
-		return exit.Failed(exit.ExitFailed, "was cut short", path, fmt.Sprintf("%v; everything confirmed is on disk", err))
+		return exit.New(exit.Failure, "was cut short", path, fmt.Sprintf("%v; everything confirmed is on disk", err))
 	case <-time.After(cutGrace):
-		return exit.Failed(exit.ExitFailed, "was cut short", path, "the disk does not answer; everything confirmed is on disk")
+		return exit.New(exit.Failure, "was cut short", path, "the disk does not answer; everything confirmed is on disk")
 	}
 }
 
@@ -131,7 +131,7 @@ func (b *server) abandon() error {
 	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
 	defer cancel()
 	if err := b.stop(ctx); err != nil {
-		return exit.Failed(exit.ExitFailed, "could not undo the start", b.Storage.Path, err.Error())
+		return exit.New(exit.Failure, "could not undo the start", b.Storage.Path, err.Error())
 	}
 	return nil
 }

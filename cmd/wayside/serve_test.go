@@ -23,19 +23,19 @@ func TestServeProduceConsume(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	b := serve(t, dir)
 	command(t, "", "consume", "temperature", "--url", b.url, "-s", "display", "-n", "0", "--from", "elsewhere").
-		want(t, exit.ExitUsage, "", "wayside: wrong usage: --from elsewhere: write earliest or latest")
-	command(t, "21.5\n21.7\n", "produce", "temperature", "--url", b.url, "-k", "sensor-1", "-p", "unit=C").want(t, exit.ExitDone, "2 confirmed", "")
-	command(t, "", "produce", "public/default/temperature", "--url", b.url, "-m", "a", "-m", "b", "-n", "3").want(t, exit.ExitDone, "3 confirmed", "")
+		want(t, exit.Usage, "", "wayside: wrong usage: --from elsewhere: write earliest or latest")
+	command(t, "21.5\n21.7\n", "produce", "temperature", "--url", b.url, "-k", "sensor-1", "-p", "unit=C").want(t, exit.OK, "2 confirmed", "")
+	command(t, "", "produce", "public/default/temperature", "--url", b.url, "-m", "a", "-m", "b", "-n", "3").want(t, exit.OK, "3 confirmed", "")
 	b.end()
 
 	b = serve(t, dir)
 	o := command(t, "", "consume", "temperature", "--url", b.url, "-s", "display", "--from", "earliest", "-n", "2", "--json")
-	o.want(t, exit.ExitDone, anything, "")
+	o.want(t, exit.OK, anything, "")
 	checkMessages(t, o.stdout, "21.5", "21.7")
 	b.end()
 
 	b = serve(t, dir)
-	command(t, "", "consume", "temperature", "--url", b.url, "-s", "display", "-t", "shared", "-n", "3").want(t, exit.ExitDone, "a\nb\na\n", "")
+	command(t, "", "consume", "temperature", "--url", b.url, "-s", "display", "-t", "shared", "-n", "3").want(t, exit.OK, "a\nb\na\n", "")
 	b.end()
 }
 
@@ -93,17 +93,17 @@ func TestSecondInstance(t *testing.T) {
 	}
 	before := tree(t, dir)
 	o := command(t, "", "serve", "--data", dir, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--set", "log.level=error")
-	o.want(t, exit.ExitInUse, "", "wayside: data directory is in use: "+dir+": process ")
+	o.want(t, exit.InUse, "", "wayside: data directory is in use: "+dir+": process ")
 	if !strings.Contains(o.stderr, fmt.Sprintf("process %d has it", os.Getpid())) {
 		t.Errorf("it does not say which process: %s", o.stderr)
 	}
 	// The same ports too, as with the same file: the directory is what it names.
 	command(t, "", "serve", "--data", dir, "--listen", strings.TrimPrefix(b.url, "pulsar://"), "--set", "log.level=error").
-		want(t, exit.ExitInUse, "", "data directory is in use")
+		want(t, exit.InUse, "", "data directory is in use")
 	if after := tree(t, dir); after != before {
 		t.Errorf("the second instance changed the directory:\n%s\nwas\n%s", after, before)
 	}
-	command(t, "", "status", "--admin", b.admin).want(t, exit.ExitDone, "healthy", "")
+	command(t, "", "status", "--admin", b.admin).want(t, exit.OK, "healthy", "")
 }
 
 // tree lists a directory with sizes.
@@ -134,7 +134,7 @@ func TestTakenPort(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	for _, args := range [][]string{{"--listen", taken, "--admin", "127.0.0.1:0"}, {"--listen", "127.0.0.1:0", "--admin", taken}} {
 		o := command(t, "", append([]string{"serve", "--data", dir, "--set", "log.level=error"}, args...)...)
-		o.want(t, exit.ExitFailed, "", "wayside: port is taken: "+taken+": another program listens there, stop it or set listen.")
+		o.want(t, exit.Failure, "", "wayside: port is taken: "+taken+": another program listens there, stop it or set listen.")
 		if strings.Count(o.stderr, "\n") != 1 {
 			t.Errorf("more than one line: %s", o.stderr)
 		}
@@ -158,7 +158,7 @@ func TestBadDataDirectory(t *testing.T) {
 		{"/sys/kernel", "wayside: cannot "},
 	} {
 		o := command(t, "", "serve", "--data", c.dir, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--set", "log.level=error")
-		o.want(t, exit.ExitFailed, "", c.want)
+		o.want(t, exit.Failure, "", c.want)
 	}
 	if got := tree(t, root); strings.Count(got, "\n") != 1 {
 		t.Errorf("something was made:\n%s", got)
@@ -171,7 +171,7 @@ func TestFailedStartLeavesNothing(t *testing.T) {
 	dir := filepath.Join(root, "data")
 	o := command(t, "", "serve", "--data", dir, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--set", "log.level=error",
 		"--set", "uplink.url=pulsar+ssl://cloud:6651", "--set", "uplink.routes=[{from: a, to: b}]", "--set", "uplink.tls.ca_file="+filepath.Join(root, "none.pem"))
-	o.want(t, exit.ExitUsage, "", "wayside: cannot use uplink.tls.ca_file: "+filepath.Join(root, "none.pem")+": there is no such file")
+	o.want(t, exit.Usage, "", "wayside: cannot use uplink.tls.ca_file: "+filepath.Join(root, "none.pem")+": there is no such file")
 	if got := tree(t, root); got != "" {
 		t.Errorf("left behind:\n%s", got)
 	}
@@ -186,7 +186,7 @@ func TestBadConfigurationTouchesNothing(t *testing.T) {
 	dir := filepath.Join(root, "data")
 	for _, name := range []string{"serve", "config check"} {
 		args := append(strings.Fields(name), "-c", file, "--data", dir)
-		command(t, "", args...).want(t, exit.ExitUsage, "",
+		command(t, "", args...).want(t, exit.Usage, "",
 			"wayside: "+file+":2:3: storage.qouta: unknown key, did you mean storage.quota?\nwayside: "+file+":4:10: log.level: \"loud\" is not one of debug, info, warn, error\n")
 	}
 	if _, err := os.Stat(dir); !os.IsNotExist(err) {
@@ -229,7 +229,7 @@ func edgeIDOf(t *testing.T, dir string, args ...string) string {
 func section(t *testing.T, b *testBroker, name string, to any) {
 	t.Helper()
 	o := command(t, "", "status", "--json", "--admin", b.admin)
-	o.want(t, exit.ExitDone, anything, "")
+	o.want(t, exit.OK, anything, "")
 	var s struct{ Sections map[string]json.RawMessage }
 	if err := json.Unmarshal([]byte(o.stdout), &s); err != nil {
 		t.Fatal(err)
@@ -244,13 +244,13 @@ func TestStop(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	b := serve(t, dir)
 	b.signals <- syscall.SIGINT
-	if code := b.wait(); code != exit.ExitDone {
+	if code := b.wait(); code != exit.OK {
 		t.Errorf("exit %d after SIGINT", code)
 	}
 	b.logged("stopped")
 	b = serve(t, dir)
 	b.cancel()
-	if code := b.wait(); code != exit.ExitDone {
+	if code := b.wait(); code != exit.OK {
 		t.Errorf("exit %d after the end of the context", code)
 	}
 }
@@ -305,8 +305,8 @@ func TestReloadRoutes(t *testing.T) {
 		t.Errorf("%v", line)
 	}
 	b.logged("configuration reloaded")
-	command(t, "", "produce", "b", "--url", b.url, "-m", "1").want(t, exit.ExitDone, "1 confirmed", "")
-	command(t, "", "consume", "arrived", "--url", cloud.url, "-s", "check", "--from", "earliest", "-n", "1").want(t, exit.ExitDone, "1\n", "")
+	command(t, "", "produce", "b", "--url", b.url, "-m", "1").want(t, exit.OK, "1 confirmed", "")
+	command(t, "", "consume", "arrived", "--url", cloud.url, "-s", "check", "--from", "earliest", "-n", "1").want(t, exit.OK, "1\n", "")
 	var r api.Status
 	if section(t, b, "uplink", &r); r.Routes != 2 {
 		t.Errorf("status says %+v", r)
@@ -320,11 +320,11 @@ func TestReloadRoutes(t *testing.T) {
 
 func TestStatus(t *testing.T) {
 	b := serve(t, filepath.Join(t.TempDir(), "data"))
-	command(t, "", "produce", "temperature", "--url", b.url, "-m", "1").want(t, exit.ExitDone, "1 confirmed", "")
+	command(t, "", "produce", "temperature", "--url", b.url, "-m", "1").want(t, exit.OK, "1 confirmed", "")
 	for _, text := range []string{"health   healthy", "topics   1 topic", "of 1.0 GiB quota", "uplink   off"} {
-		command(t, "", "status", "--admin", b.admin).want(t, exit.ExitDone, text, "")
+		command(t, "", "status", "--admin", b.admin).want(t, exit.OK, text, "")
 	}
 	b.end()
-	command(t, "", "status", "--admin", b.admin).want(t, exit.ExitUnreachable, "", "wayside: broker not reachable: "+b.admin+": connect: connection refused")
-	command(t, "", "status", "--admin", "http://").want(t, exit.ExitUsage, "", "write http://HOST:PORT")
+	command(t, "", "status", "--admin", b.admin).want(t, exit.Unreachable, "", "wayside: broker not reachable: "+b.admin+": connect: connection refused")
+	command(t, "", "status", "--admin", "http://").want(t, exit.Usage, "", "write http://HOST:PORT")
 }

@@ -27,7 +27,7 @@ import (
 
 // server is a running broker: everything, wired together.
 type server struct {
-	config.Settings
+	config.Loaded
 	stack
 	log   *slog.Logger
 	level *slog.LevelVar
@@ -49,8 +49,8 @@ type server struct {
 
 	uplinkChanged chan struct{} // wakes the health monitor; nil without an uplink
 
-	secrets []*creds.Renewed // that the uplink reads
-	doorway creds.Doorway
+	secrets []*creds.ReloadingFile // that the uplink reads
+	doorway creds.Inbound
 	ready   bool // the start has succeeded: what it made stays
 }
 
@@ -58,9 +58,9 @@ type server struct {
 // on the stack. Ports are bound before the directory is made: a start that fails leaves
 // nothing behind.
 func (b *server) start() error {
-	build := host.ThisBuild()
-	b.log.Info("starting", "version", build.Version, "commit", build.Commit, "go", build.Goes, "platform", build.Platform)
-	b.log.Info("configuration", "from", b.Name())
+	build := host.ReadBuild()
+	b.log.Info("starting", "version", build.Version, "commit", build.Commit, "go", build.GoVersion, "platform", build.Platform)
+	b.log.Info("configuration", "from", b.Source())
 	for _, step := range []func() error{
 		b.claimData, b.claimPorts, b.readDoors, b.boundMemory, b.openStore, b.identify, b.followIssuer, b.makeUplink, b.openBroker,
 		b.startUplink, b.startHealthMonitor, b.startFrontEnds, b.reportReady,
@@ -84,7 +84,7 @@ func (b *server) claimData() (err error) {
 }
 
 func (b *server) claimPorts() (err error) {
-	if b.ports, err = bindPorts(&b.Settings); err != nil {
+	if b.ports, err = bindPorts(&b.Loaded); err != nil {
 		return err
 	}
 	b.push("listeners", func(context.Context) error {
@@ -117,7 +117,7 @@ func (b *server) boundMemory() error {
 }
 
 func (b *server) openStore() error {
-	undo, err := b.data.Make()
+	undo, err := b.data.Create()
 	if err != nil {
 		return err
 	}
@@ -138,10 +138,10 @@ func (b *server) openStore() error {
 
 func (b *server) storeOptions() boltstore.Options {
 	o := boltstore.DefaultOptions()
-	o.Path, o.Logger, o.Medium = b.data.Path, b.log, host.MediumOf(b.data.Path)
+	o.Path, o.Logger, o.Medium = b.data.Path, b.log, host.DeviceSerial(b.data.Path)
 	o.Quota, o.FileLimit = b.Storage.Quota, b.FileLimit()
-	if b.data.Volume > 0 { // reserves are parts of what there can be
-		o.FileLimit = min(o.FileLimit, b.data.Volume)
+	if b.data.Capacity > 0 { // reserves are parts of what there can be
+		o.FileLimit = min(o.FileLimit, b.data.Capacity)
 	}
 	o.CommitDelay = b.Storage.CommitDelay
 	// Acknowledged data goes by whole ledgers: quarters of what is to stay readable.
@@ -156,16 +156,16 @@ func (b *server) refuseStore(err error) error {
 	case errors.Is(err, boltstore.ErrLocked):
 		return b.data.InUseError(" or name another directory with --data")
 	case errors.Is(err, boltstore.ErrFormat):
-		return exit.Failed(exit.ExitFailed, "data directory was written by another version", b.data.Path, "use that version, or name another directory with --data")
+		return exit.New(exit.Failure, "data directory was written by another version", b.data.Path, "use that version, or name another directory with --data")
 	case errors.Is(err, os.ErrPermission):
-		return exit.Failed(exit.ExitFailed, "cannot use the data directory", b.data.Path, err.Error()+"; its files belong to somebody else, change their owner")
+		return exit.New(exit.Failure, "cannot use the data directory", b.data.Path, err.Error()+"; its files belong to somebody else, change their owner")
 	}
-	return exit.Failed(exit.ExitFailed, "cannot open the data directory", b.data.Path, err.Error())
+	return exit.New(exit.Failure, "cannot open the data directory", b.data.Path, err.Error())
 }
 
 func (b *server) tellData() {
 	b.log.Info("data directory", "path", b.data.Path, "file_system", b.data.FileSystem,
-		"free", units.RoughSize(b.data.Free), "quota", units.RoughSize(b.Storage.Quota))
+		"free", units.HumanBytes(b.data.Free), "quota", units.HumanBytes(b.Storage.Quota))
 	for _, w := range b.data.Warnings() {
 		b.log.Warn(w, "path", b.data.Path)
 	}
@@ -173,12 +173,12 @@ func (b *server) tellData() {
 
 // identify finds the name of this device: the configured one, or the store's.
 func (b *server) identify() error {
-	id, err := host.Identify(b.store, b.Edge.ID, b.store.Copied(), host.ThisMachine(), host.MachineName(b.log))
+	id, err := host.ResolveEdgeID(b.store, b.Edge.ID, b.store.Copied(), host.ThisMachine(), host.Hostname(b.log))
 	if err != nil {
-		return exit.Failed(exit.ExitFailed, "cannot use the data directory", b.data.Path, err.Error())
+		return exit.New(exit.Failure, "cannot use the data directory", b.data.Path, err.Error())
 	}
 	if b.edgeID = id.Name; id.Warning != "" {
-		b.data.Copied = id.Warning
+		b.data.CloneWarning = id.Warning
 		b.log.Warn(id.Warning, "path", b.data.Path)
 	}
 	return nil
@@ -186,7 +186,7 @@ func (b *server) identify() error {
 
 func (b *server) openBroker() (err error) {
 	if b.broker, err = broker.NewBroker(b.store, b.coreOptions()); err != nil {
-		return exit.Failed(exit.ExitFailed, "cannot read the data directory", b.data.Path, err.Error())
+		return exit.New(exit.Failure, "cannot read the data directory", b.data.Path, err.Error())
 	}
 	b.push("broker", b.broker.Close)
 	return nil
@@ -194,12 +194,12 @@ func (b *server) openBroker() (err error) {
 
 func (b *server) coreOptions() broker.Options {
 	o := broker.DefaultOptions()
-	o.Logger, o.Boot, o.SinceBoot = b.log, host.ReadBootID(b.log), host.SinceBoot
-	o.Synchronized, o.EarliestTime = host.Synchronized, host.EarliestTime()
+	o.Logger, o.Boot, o.SinceBoot = b.log, host.BootID(b.log), host.SinceBoot
+	o.Synchronized, o.EarliestTime = host.ClockSynchronized, host.EarliestTime()
 	o.Memory = memory.NewLimiter(b.Limits.Memory)
 	o.AutoCreate, o.AutoCreateNamespaces = b.Topics.AutoCreate, b.Topics.AutoCreateNamespaces
 	o.AutoPartitions = int(b.Topics.AutoPartitions)
-	o.Deduplication, o.Namespaces = b.Topics.Deduplication, b.FixedPolicies()
+	o.Deduplication, o.Namespaces = b.Topics.Deduplication, b.StaticPolicies()
 	o.Transactions, o.Marker = b.Topics.Transactions, pulsar.Marker
 	o.RelativeDelays = b.Topics.Delays == "relative"
 	o.MaxMessageSize = int(b.Limits.MessageSize)
@@ -236,7 +236,7 @@ func (b *server) startFrontEnds() error {
 func (b *server) startPulsar() (*pulsar.Server, error) {
 	server, err := pulsar.New(b.broker, b.clientOptions())
 	if err != nil {
-		return nil, exit.Failed(exit.ExitUsage, "wrong configuration", "listen.advertised", err.Error())
+		return nil, exit.New(exit.Usage, "wrong configuration", "listen.advertised", err.Error())
 	}
 	var serving sync.WaitGroup
 	serve := func(l net.Listener) {
@@ -279,8 +279,8 @@ func (b *server) clientOptions() pulsar.Options {
 	o.MaxMessageSize = int(b.Limits.MessageSize)
 	o.Connections, o.ConnectionsPerHost = int(b.Limits.Connections), int(b.Limits.PerAddress)
 	o.Advertised, o.AdvertisedTLS = b.advertised()
-	o.Authenticator = b.doorway.Login
-	o.ServerVersion = "Wayside " + host.ThisBuild().Version
+	o.Authenticator = b.doorway.Authenticator
+	o.ServerVersion = "Wayside " + host.ReadBuild().Version
 	return o
 }
 
@@ -291,13 +291,13 @@ func (b *server) startAdmin(clients *pulsar.Server) error {
 	o := admin.DefaultOptions()
 	o.Listener, o.TLSListener, o.Secure = b.ports.admin, b.ports.adminTLS, b.secure
 	o.Broker, o.Logger = b.broker, b.log
-	o.Version, o.KeepMoot = host.ThisBuild().Version, b.Topics.KeepMoot
+	o.Version, o.KeepMoot = host.ReadBuild().Version, b.Topics.KeepMoot
 	o.PulsarPort, o.PulsarTLSPort = portOf(b.ports.pulsar), portOf(b.ports.pulsarTLS)
 	o.Advertised, o.AdvertisedTLS = b.advertised()
 	o.Clients = clients.Sessions
 	o.KnownHost, o.AuthenticateMetrics = b.knownHosts(), b.Auth.Metrics
 	o.Backups = b.startBackups()
-	o.Uplink, o.Authenticator = &uplinkControl{b}, b.doorway.Login
+	o.Uplink, o.Authenticator = &uplinkControl{b}, b.doorway.Authenticator
 	o.Health = b.health
 	o.Sections = func() admin.Sections { return admin.Sections{Data: new(b.reportData()), Uplink: b.reportUplink()} }
 	o.Collectors = append(o.Collectors, b.certificateCollector(), b.dataCollector())
@@ -306,7 +306,7 @@ func (b *server) startAdmin(clients *pulsar.Server) error {
 	}
 	server, err := admin.New(o)
 	if err != nil {
-		return exit.Failed(exit.ExitFailed, "cannot start admin", b.Listen.Admin, err.Error())
+		return exit.New(exit.Failure, "cannot start admin", b.Listen.Admin, err.Error())
 	}
 	ended := make(chan struct{})
 	go func() {

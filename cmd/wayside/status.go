@@ -29,7 +29,7 @@ func (m *Main) statusCommand() *cobra.Command {
 	}
 	asJSON := c.Flags().Bool("json", false, "print everything as JSON")
 	c.AddCommand(m.acknowledgeCommand())
-	return m.adminCommand(c, func(ctx context.Context, client *adminclient.AdminClient, _ []string) error {
+	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
 		return m.status(ctx, client, *asJSON)
 	})
 }
@@ -41,7 +41,7 @@ func (m *Main) acknowledgeCommand() *cobra.Command {
 		Long:  "Incidents degrade health until they are acknowledged, also across restarts. Ongoing problems and metric counters are not affected.",
 		Args:  onlyFlags,
 	}
-	return m.adminCommand(c, func(ctx context.Context, client *adminclient.AdminClient, _ []string) error {
+	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
 		var cleared edge.Problems
 		if err := client.Call(ctx, http.MethodPost, admin.AcknowledgePath, nil, &cleared); err != nil {
 			return err
@@ -52,7 +52,7 @@ func (m *Main) acknowledgeCommand() *cobra.Command {
 	})
 }
 
-func (m *Main) status(ctx context.Context, client *adminclient.AdminClient, asJSON bool) error {
+func (m *Main) status(ctx context.Context, client *adminclient.Client, asJSON bool) error {
 	url := client.URL
 	raw, err := client.Status(ctx)
 	if err != nil {
@@ -60,7 +60,7 @@ func (m *Main) status(ctx context.Context, client *adminclient.AdminClient, asJS
 	}
 	var s admin.Status
 	if err := json.Unmarshal(raw, &s); err != nil {
-		return exit.Failed(exit.ExitUnreachable, "no status of a Wayside", url, err.Error())
+		return exit.New(exit.Unreachable, "no status of a Wayside", url, err.Error())
 	}
 	w := screen{m.Stdout}
 	if asJSON {
@@ -70,7 +70,7 @@ func (m *Main) status(ctx context.Context, client *adminclient.AdminClient, asJS
 	w.show(url, &s)
 	w.uplink(s.Sections.Uplink)
 	if !s.Healthy {
-		return exit.Failed(exit.ExitFailed, "broker is degraded", url, strings.Join(s.Reasons, "; "))
+		return exit.New(exit.Failure, "broker is degraded", url, strings.Join(s.Reasons, "; "))
 	}
 	return nil
 }
@@ -118,7 +118,7 @@ func (w screen) show(url string, s *admin.Status) {
 	w.line("rates", "%.1f messages a second in, %.1f out", t.RateIn, t.RateOut)
 	w.backlog(t)
 	w.disk(s.Disk)
-	w.line("memory", "%s heap, %s stacks", units.RoughSize(int64(s.Memory.Heap)), units.RoughSize(int64(s.Memory.Stacks)))
+	w.line("memory", "%s heap, %s stacks", units.HumanBytes(int64(s.Memory.Heap)), units.HumanBytes(int64(s.Memory.Stacks)))
 	if n := s.Memory.EvictedProducerNames; n > 0 {
 		w.line("", "%s evicted from deduplication", units.Count(int(n), "unused producer name"))
 	}
@@ -129,7 +129,7 @@ func (w screen) data(d *admin.DataDirStatus) {
 	if d == nil {
 		return
 	}
-	w.line("data", "%s on %s, %s free", d.Path, d.FileSystem, units.RoughSize(d.Free))
+	w.line("data", "%s on %s, %s free", d.Path, d.FileSystem, units.HumanBytes(d.Free))
 	for _, warning := range d.Warnings {
 		w.line("", "WARNING: %s", warning)
 	}
@@ -139,9 +139,9 @@ func (w screen) data(d *admin.DataDirStatus) {
 }
 
 func (w screen) backlog(t admin.TopicSummary) {
-	w.line("backlog", "%s", units.RoughSize(t.BacklogBytes))
+	w.line("backlog", "%s", units.HumanBytes(t.BacklogBytes))
 	for _, topic := range t.Largest {
-		w.line("", "%10s  %s, %s", units.RoughSize(topic.BacklogBytes), topic.Name, units.Count(topic.Subscriptions, "subscription"))
+		w.line("", "%10s  %s, %s", units.HumanBytes(topic.BacklogBytes), topic.Name, units.Count(topic.Subscriptions, "subscription"))
 	}
 	if t.Left > 0 {
 		w.line("", "and %s more", units.Count(t.Left, "topic"))
@@ -151,9 +151,9 @@ func (w screen) backlog(t admin.TopicSummary) {
 func (w screen) disk(d admin.DiskSummary) {
 	quota := ""
 	if d.Quota > 0 {
-		quota = fmt.Sprintf(" of %s quota (%.0f %%)", units.RoughSize(d.Quota), 100*float64(d.LiveBytes)/float64(d.Quota))
+		quota = fmt.Sprintf(" of %s quota (%.0f %%)", units.HumanBytes(d.Quota), 100*float64(d.LiveBytes)/float64(d.Quota))
 	}
-	w.line("disk", "%s not acknowledged%s, files take %s", units.RoughSize(d.LiveBytes), quota, units.RoughSize(d.FileBytes))
+	w.line("disk", "%s not acknowledged%s, files take %s", units.HumanBytes(d.LiveBytes), quota, units.HumanBytes(d.FileBytes))
 	for _, loss := range d.LostByTopic {
 		w.line("", "%s of %s lost to storage damage", units.Count(loss.Messages, "message"), loss.Topic)
 	}

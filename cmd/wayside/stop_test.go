@@ -59,7 +59,7 @@ func TestSecondSignalCuts(t *testing.T) {
 			<-ctx.Done()
 			return ctx.Err()
 		}, syscall.SIGHUP, syscall.SIGTERM)
-		cmdtest.WantFault(t, err, exit.ExitFailed, "was cut short: DIR: stop clients: context canceled; everything confirmed is on disk")
+		cmdtest.WantExitError(t, err, exit.Failure, "was cut short: DIR: stop clients: context canceled; everything confirmed is on disk")
 		if took := time.Since(begin); took != 0 {
 			t.Errorf("it took %v", took)
 		}
@@ -82,7 +82,7 @@ func TestStopDeadline(t *testing.T) {
 			<-stuck
 			return nil
 		})
-		cmdtest.WantFault(t, err, exit.ExitFailed, "was cut short: DIR: the disk does not answer; everything confirmed is on disk")
+		cmdtest.WantExitError(t, err, exit.Failure, "was cut short: DIR: the disk does not answer; everything confirmed is on disk")
 		if took := time.Since(begin); took != stopTimeout+cutGrace {
 			t.Errorf("a stuck step was waited for %v", took)
 		}

@@ -45,13 +45,13 @@ func oneDirectory(c *cobra.Command, args []string) error {
 
 // inspect reads a stopped directory.
 func inspectStore(path, running string) (host.DataDir, *boltstore.Inspection, error) {
-	d, err := host.Stopped(path, running)
+	d, err := host.UnusedDataDir(path, running)
 	if err != nil {
 		return d, nil, err
 	}
 	i, err := boltstore.Inspect(path)
 	if err != nil {
-		return d, nil, d.Refuse("cannot read the data directory", err)
+		return d, nil, d.StoreError("cannot read the data directory", err)
 	}
 	return d, i, nil
 }
@@ -92,7 +92,7 @@ func (m *Main) storeStatCommand() *cobra.Command {
 	c.Flags().IntVarP(&n, "topics", "n", 20, "topics named, those that take most first")
 	c.RunE = func(c *cobra.Command, args []string) error {
 		if n < 0 {
-			return exit.Failed(exit.ExitUsage, "wrong usage", fmt.Sprint("-n ", n), "not below 0")
+			return exit.New(exit.Usage, "wrong usage", fmt.Sprint("-n ", n), "not below 0")
 		}
 		d, i, err := inspectStore(args[0], ", or ask it with wayside status")
 		if err != nil {
@@ -100,7 +100,7 @@ func (m *Main) storeStatCommand() *cobra.Command {
 		}
 		r := newStoreReport(d.Path, i.Summary(), n)
 		if err := i.Close(); err != nil {
-			return d.Refuse("cannot read the data directory", err)
+			return d.StoreError("cannot read the data directory", err)
 		}
 		if asJSON {
 			e := json.NewEncoder(m.Stdout)
@@ -133,12 +133,12 @@ func (r *storeReport) show(w screen) {
 	w.line("data", "%s, format %d", r.Path, r.Format)
 	w.line("topics", "%s, %s", units.Count(r.Topics, "topic"), units.Count(r.Entries, "entry"))
 	for _, t := range r.Largest {
-		w.line("", "%10s  %s, %s, %s not acknowledged, %s", units.RoughSize(t.Bytes), t.Name, units.Count(t.Entries, "entry"), units.RoughSize(t.LiveBytes), units.Count(t.Subscriptions, "subscription"))
+		w.line("", "%10s  %s, %s, %s not acknowledged, %s", units.HumanBytes(t.Bytes), t.Name, units.Count(t.Entries, "entry"), units.HumanBytes(t.LiveBytes), units.Count(t.Subscriptions, "subscription"))
 	}
 	if r.Left > 0 {
 		w.line("", "and %s more", units.Count(r.Left, "topic"))
 	}
-	w.line("disk", "%s not acknowledged, files take %s, of these the journal %s, %s", units.RoughSize(r.LiveBytes), units.RoughSize(r.FileBytes), units.RoughSize(r.JournalBytes), units.Count(r.Volumes, "volume"))
+	w.line("disk", "%s not acknowledged, files take %s, of these the journal %s, %s", units.HumanBytes(r.LiveBytes), units.HumanBytes(r.FileBytes), units.HumanBytes(r.JournalBytes), units.Count(r.Volumes, "volume"))
 	for _, remark := range r.Remarks {
 		w.line("", "%s", remark)
 	}
@@ -158,11 +158,11 @@ func (m *Main) storeCheckCommand() *cobra.Command {
 			}
 			sum, err := i.Check(func(f boltstore.Finding) { fmt.Fprintln(m.Stdout, tty.Escape(f.String())) })
 			if err = errors.Join(err, i.Close()); err != nil {
-				return d.Refuse("cannot check the data directory", err)
+				return d.StoreError("cannot check the data directory", err)
 			}
 			read := fmt.Sprintf("%s, %s read", units.Count(sum.Topics, "topic"), units.Count(sum.Entries, "entry"))
 			if sum.Damaged > 0 {
-				return exit.Failed(exit.ExitFailed, "data directory is damaged", d.Path, fmt.Sprintf("%s, %s", units.Count(sum.Damaged, "finding"), read))
+				return exit.New(exit.Failure, "data directory is damaged", d.Path, fmt.Sprintf("%s, %s", units.Count(sum.Damaged, "finding"), read))
 			}
 			fmt.Fprintf(m.Stdout, "%s: sound, %s\n", d.Path, read)
 			return nil
@@ -178,18 +178,18 @@ func (m *Main) storeSalvageCommand() *cobra.Command {
 			"deleted. Says what was set aside and what is lost. A sound directory is left as it is. Exit status 0: what is left is whole.",
 		Args: oneDirectory,
 		RunE: func(c *cobra.Command, args []string) error {
-			d, err := host.Stopped(args[0], "")
+			d, err := host.UnusedDataDir(args[0], "")
 			if err != nil {
 				return err
 			}
-			bar := tty.ShowProgress(m.Stderr, "repair")
+			bar := tty.StartProgress(m.Stderr, "repair")
 			out, err := boltstore.Salvage(d.Path, slog.New(slog.DiscardHandler), bar.Set)
-			bar.End()
+			bar.Stop()
 			for _, r := range out.Remarks {
 				fmt.Fprintln(m.Stdout, tty.Escape(r))
 			}
 			if err != nil {
-				return d.Refuse("cannot repair the data directory", err)
+				return d.StoreError("cannot repair the data directory", err)
 			}
 			return tellSalvaged(m.Stdout, d.Path, &out)
 		},
@@ -206,7 +206,7 @@ func tellSalvaged(w io.Writer, path string, out *boltstore.Salvaged) error {
 		}
 	}
 	if broken > 0 {
-		return exit.Failed(exit.ExitFailed, "data directory is still damaged", path, units.Count(broken, "finding")+" as told; restore it from a backup")
+		return exit.New(exit.Failure, "data directory is still damaged", path, units.Count(broken, "finding")+" as told; restore it from a backup")
 	}
 	what := "is whole"
 	if len(out.Left) > 0 {
@@ -231,19 +231,19 @@ func (m *Main) storeCompactCommand() *cobra.Command {
 	}
 	c.Flags().BoolVar(&keep, "keep-acked", false, "keep what is acknowledged and not yet trimmed")
 	c.RunE = func(c *cobra.Command, args []string) error {
-		d, err := host.Stopped(args[0], "")
+		d, err := host.UnusedDataDir(args[0], "")
 		if err != nil {
 			return err
 		}
 		ctx, cancel := m.untilSignal(c.Context())
 		defer cancel()
-		bar := tty.ShowProgress(m.Stderr, "compact")
+		bar := tty.StartProgress(m.Stderr, "compact")
 		r, err := boltstore.Compact(ctx, d.Path, keep, slog.New(slog.DiscardHandler), bar.Set)
-		bar.End()
+		bar.Stop()
 		if err != nil {
-			return d.Refuse("cannot compact the data directory", err)
+			return d.StoreError("cannot compact the data directory", err)
 		}
-		fmt.Fprintf(m.Stdout, "%s: files took %s and take %s, %s not acknowledged\n", d.Path, units.RoughSize(r.Before), units.RoughSize(r.After), units.RoughSize(r.Live))
+		fmt.Fprintf(m.Stdout, "%s: files took %s and take %s, %s not acknowledged\n", d.Path, units.HumanBytes(r.Before), units.HumanBytes(r.After), units.HumanBytes(r.Live))
 		return nil
 	}
 	return c

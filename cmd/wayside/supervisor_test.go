@@ -55,14 +55,14 @@ func TestServiceManager(t *testing.T) {
 	m := newManager(t, "40000")
 	b := start(t, m.lookup, "serve", "--data", filepath.Join(t.TempDir(), "data"), "--listen", "127.0.0.1:0", "--admin", "", "--set", "log.format=json")
 	for _, want := range []string{"READY=1", "WATCHDOG=1", "WATCHDOG=1"} {
-		if got := m.hears(cmdtest.Patience); got != want {
+		if got := m.hears(cmdtest.Timeout); got != want {
 			t.Fatalf("heard %q, want %s\n%s", got, want, b.stderr())
 		}
 	}
 	b.signals <- syscall.SIGTERM
 	b.wait()
 	got := ""
-	for got = m.hears(cmdtest.Patience); got == "WATCHDOG=1"; got = m.hears(cmdtest.Patience) {
+	for got = m.hears(cmdtest.Timeout); got == "WATCHDOG=1"; got = m.hears(cmdtest.Timeout) {
 	}
 	if got != "STOPPING=1" {
 		t.Errorf("heard %q at the end", got)
@@ -81,7 +81,7 @@ func TestWatchdogStarves(t *testing.T) {
 		v.watch(t.Context(), func(done func(error)) { pulses <- done })
 	}()
 	(<-pulses)(nil)
-	if got := m.hears(cmdtest.Patience); got != "WATCHDOG=1" {
+	if got := m.hears(cmdtest.Timeout); got != "WATCHDOG=1" {
 		t.Fatalf("heard %q", got)
 	}
 	(<-pulses)(edge.ErrStorage)
@@ -90,7 +90,7 @@ func TestWatchdogStarves(t *testing.T) {
 		t.Errorf("heard %q of a store that hangs", got)
 	}
 	hangs(nil)
-	if got := m.hears(cmdtest.Patience); got != "WATCHDOG=1" {
+	if got := m.hears(cmdtest.Timeout); got != "WATCHDOG=1" {
 		t.Errorf("heard %q of one that gets on again", got)
 	}
 	go func() {

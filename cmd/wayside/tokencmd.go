@@ -64,7 +64,7 @@ func (m *Main) tokenCreateCommand() *cobra.Command {
 		if expires != "" {
 			d, err := units.ParseDuration(expires)
 			if err != nil || d <= 0 {
-				return exit.Failed(exit.ExitUsage, "wrong usage", "--expires "+expires, "write a duration such as 36h or 365d")
+				return exit.New(exit.Usage, "wrong usage", "--expires "+expires, "write a duration such as 36h or 365d")
 			}
 			until = time.Now().Add(d)
 		}
@@ -74,7 +74,7 @@ func (m *Main) tokenCreateCommand() *cobra.Command {
 		}
 		token, err := auth.Sign(secret, args[0], until)
 		if err != nil {
-			return exit.Failed(exit.ExitUsage, "cannot make a token", key, err.Error())
+			return exit.New(exit.Usage, "cannot make a token", key, err.Error())
 		}
 		fmt.Fprintln(m.Stdout, token)
 		return nil
@@ -103,7 +103,7 @@ func (m *Main) tokenVerifyCommand() *cobra.Command {
 		}
 		login, err := auth.New(auth.Verifying(secret, time.Now)).Authenticate(c.Context(), edge.Credentials{Method: "token", Data: token})
 		if err != nil {
-			return exit.Failed(exit.ExitFailed, "a broker with this key would refuse it", args[0], err.Error())
+			return exit.New(exit.Failure, "a broker with this key would refuse it", args[0], err.Error())
 		}
 		until := "for ever"
 		if !login.Expires.IsZero() {
@@ -125,20 +125,20 @@ func oneFile(c *cobra.Command, args []string) error {
 // readKey reads a small file, or standard input for "-".
 func (m *Main) readKey(name, flag string) ([]byte, error) {
 	if name == "" {
-		return nil, exit.Failed(exit.ExitUsage, "wrong usage", "no "+flag, "name the file")
+		return nil, exit.New(exit.Usage, "wrong usage", "no "+flag, "name the file")
 	}
 	in := m.Stdin
 	if name != "-" {
 		f, err := os.Open(name)
 		if err != nil {
-			return nil, exit.Failed(exit.ExitUsage, "cannot read", name, exit.Reason(err))
+			return nil, exit.New(exit.Usage, "cannot read", name, exit.OSReason(err))
 		}
 		defer f.Close()
 		in = f
 	}
 	data, err := io.ReadAll(io.LimitReader(in, maxKeyFile))
 	if err != nil {
-		return nil, exit.Failed(exit.ExitUsage, "cannot read", name, exit.Reason(err))
+		return nil, exit.New(exit.Usage, "cannot read", name, exit.OSReason(err))
 	}
 	return data, nil
 }
@@ -146,14 +146,14 @@ func (m *Main) readKey(name, flag string) ([]byte, error) {
 func writeKey(name string, data []byte) error {
 	f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if errors.Is(err, fs.ErrExist) {
-		return exit.Failed(exit.ExitFailed, "file is there already", name, "tokens may have been made with it: name another one, or take it away")
+		return exit.New(exit.Failure, "file is there already", name, "tokens may have been made with it: name another one, or take it away")
 	}
 	if err == nil {
 		_, err = f.Write(data)
 		err = errors.Join(err, f.Sync(), f.Close())
 	}
 	if err != nil {
-		return exit.Failed(exit.ExitFailed, "cannot write", name, exit.Reason(err))
+		return exit.New(exit.Failure, "cannot write", name, exit.OSReason(err))
 	}
 	return nil
 }

@@ -31,7 +31,7 @@ func (m *Main) topCommand() *cobra.Command {
 		Args: onlyFlags,
 	}
 	c.Flags().IntVarP(&screens, "count", "n", 0, "end after so many screens, 0 for never")
-	return m.adminCommand(c, func(ctx context.Context, client *adminclient.AdminClient, _ []string) error {
+	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
 		if screens < 0 {
 			return misused(c, "-n", "a count is not negative, ")
 		}
@@ -41,23 +41,23 @@ func (m *Main) topCommand() *cobra.Command {
 
 // top shows screens until somebody has seen enough. A broker that goes away is waited for, one
 // that was never there is an error.
-func (m *Main) top(ctx context.Context, client *adminclient.AdminClient, screens int) (err error) {
+func (m *Main) top(ctx context.Context, client *adminclient.Client, screens int) (err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	now, err := takeLook(ctx, client)
 	if err != nil {
 		return err
 	}
-	t, err := tty.OpenTerminal(m.Stdin, m.Stdout, cancel)
+	t, err := tty.OpenScreen(m.Stdin, m.Stdout, cancel)
 	if err != nil {
-		return exit.Failed(exit.ExitFailed, "cannot use the terminal", "standard input", err.Error())
+		return exit.New(exit.Failure, "cannot use the terminal", "standard input", err.Error())
 	}
 	defer func() { err = errors.Join(err, t.Close()) }()
 	var before *look
 	for n := 1; ; n++ {
 		width, height := t.Size()
-		if err := t.Show(now.lines(before, width, height)); err != nil {
-			return exit.Failed(exit.ExitFailed, "cannot write", "standard output", exit.Reason(err))
+		if err := t.Draw(now.lines(before, width, height)); err != nil {
+			return exit.New(exit.Failure, "cannot write", "standard output", exit.OSReason(err))
 		}
 		if n == screens {
 			return nil
@@ -83,14 +83,14 @@ type look struct {
 	gone string // why there is no newer one
 }
 
-func takeLook(ctx context.Context, client *adminclient.AdminClient) (*look, error) {
+func takeLook(ctx context.Context, client *adminclient.Client) (*look, error) {
 	raw, err := client.Status(ctx)
 	if err != nil {
 		return nil, err
 	}
 	l := &look{url: client.URL, at: time.Now()}
 	if err := json.Unmarshal(raw, &l.s); err != nil {
-		return nil, exit.Failed(exit.ExitUnreachable, "no status of a Wayside", client.URL, err.Error())
+		return nil, exit.New(exit.Unreachable, "no status of a Wayside", client.URL, err.Error())
 	}
 	return l, nil
 }
@@ -114,7 +114,7 @@ func (l *look) lines(before *look, width, height int) []string {
 			w.line("", "%s", text)
 		}
 	}
-	w.line("backlog", "%s in %s", units.RoughSize(l.s.Topics.BacklogBytes), units.Count(len(l.s.Topics.Largest)+l.s.Topics.Left, "topic"))
+	w.line("backlog", "%s in %s", units.HumanBytes(l.s.Topics.BacklogBytes), units.Count(len(l.s.Topics.Largest)+l.s.Topics.Left, "topic"))
 	if len(l.s.Topics.Lags) > 0 {
 		tty.Table(w, "", l.lagRows(before))
 	}
@@ -123,7 +123,7 @@ func (l *look) lines(before *look, width, height int) []string {
 		all = all[:height]
 	}
 	for i := range all {
-		all[i] = tty.Fit(all[i], width)
+		all[i] = tty.Truncate(all[i], width)
 	}
 	return all
 }
@@ -132,12 +132,12 @@ func (l *look) lines(before *look, width, height int) []string {
 func (l *look) rate(before *look, of func(*admin.TopicSummary) (messages, bytes int64)) string {
 	messages, bytes := of(&l.s.Topics)
 	if before == nil || l.at.Sub(before.at) <= 0 {
-		return fmt.Sprintf("%d messages since the start (%s)", messages, units.RoughSize(bytes))
+		return fmt.Sprintf("%d messages since the start (%s)", messages, units.HumanBytes(bytes))
 	}
 	seconds := l.at.Sub(before.at).Seconds()
 	m, b := of(&before.s.Topics)
 	// After a restart of the broker they begin anew.
-	return fmt.Sprintf("%.1f messages/s, %s/s", max(float64(messages-m), 0)/seconds, units.RoughSize(int64(max(float64(bytes-b), 0)/seconds)))
+	return fmt.Sprintf("%.1f messages/s, %s/s", max(float64(messages-m), 0)/seconds, units.HumanBytes(int64(max(float64(bytes-b), 0)/seconds)))
 }
 
 // longestName is what the table has room for before the topic's name.
@@ -157,7 +157,7 @@ func (l *look) lagRows(before *look) [][]string {
 			rate = fmt.Sprintf("%.1f", float64(s.MessagesOut-was)/l.at.Sub(before.at).Seconds())
 		}
 		rows = append(rows, []string{
-			fmt.Sprint(s.Backlog), units.RoughSize(s.BacklogBytes), rate, fmt.Sprint(s.Consumers), tty.Fit(s.Subscription, longestName),
+			fmt.Sprint(s.Backlog), units.HumanBytes(s.BacklogBytes), rate, fmt.Sprint(s.Consumers), tty.Truncate(s.Subscription, longestName),
 			strings.TrimPrefix(strings.TrimPrefix(s.Topic, "persistent://"), "public/default/"),
 		})
 	}

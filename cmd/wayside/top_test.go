@@ -20,16 +20,16 @@ import (
 func TestTopInAPipe(t *testing.T) {
 	b := serve(t, filepath.Join(t.TempDir(), "data"))
 	lagging(t, b, "a", "late")
-	command(t, "", "produce", "a", "-m", "x", "-n", "5", "--url", b.url).want(t, exit.ExitDone, anything, anything)
+	command(t, "", "produce", "a", "-m", "x", "-n", "5", "--url", b.url).want(t, exit.OK, anything, anything)
 	o := command(t, "", "top", "-n", "2", "--admin", b.admin)
-	o.want(t, exit.ExitDone, "in       5 messages since the start (", "")
-	o.want(t, exit.ExitDone, "in       0.0 messages/s, 0 B/s\n", "")
-	o.want(t, exit.ExitDone, "uplink   off\n", "")
+	o.want(t, exit.OK, "in       5 messages since the start (", "")
+	o.want(t, exit.OK, "in       0.0 messages/s, 0 B/s\n", "")
+	o.want(t, exit.OK, "uplink   off\n", "")
 	if screens := strings.Split(o.stdout, "\n\n"); len(screens) != 3 || strings.Contains(o.stdout, "\x1b") {
 		t.Errorf("%d screens: %q", len(screens)-1, o.stdout)
 	}
 	b.end()
-	command(t, "", "top", "--admin", b.admin).want(t, exit.ExitUnreachable, "", "broker not reachable")
+	command(t, "", "top", "--admin", b.admin).want(t, exit.Unreachable, "", "broker not reachable")
 }
 
 // lagging makes a topic with a subscription that nobody reads.
@@ -176,7 +176,7 @@ func TestTopOnATerminal(t *testing.T) {
 	for i := range 30 {
 		topic := fmt.Sprint("a-topic-of-a-very-long-name-that-does-not-fit-into-eighty-columns-", i)
 		lagging(t, b, topic, "sub%1B%5B2J")
-		command(t, "", "produce", topic, "-m", "x", "--url", b.url).want(t, exit.ExitDone, anything, anything)
+		command(t, "", "produce", topic, "-m", "x", "--url", b.url).want(t, exit.OK, anything, anything)
 	}
 	keys, terminal, shown := openPty(t)
 	before, err := unix.IoctlGetTermios(int(terminal.Fd()), unix.TCGETS)
@@ -185,12 +185,12 @@ func TestTopOnATerminal(t *testing.T) {
 	}
 	done := make(chan int, 1)
 	go func() {
-		m := &Main{Stdin: terminal, Stdout: terminal, Stderr: terminal, Env: cmdtest.Environment()}
+		m := &Main{Stdin: terminal, Stdout: terminal, Stderr: terminal, Env: cmdtest.Env()}
 		done <- m.Run(t.Context(), []string{"top", "--admin", b.admin})
 	}()
 	until := func(what string) {
 		t.Helper()
-		for end := time.Now().Add(cmdtest.Patience); !strings.Contains(shown.text(), what); time.Sleep(10 * time.Millisecond) {
+		for end := time.Now().Add(cmdtest.Timeout); !strings.Contains(shown.text(), what); time.Sleep(10 * time.Millisecond) {
 			if time.Now().After(end) {
 				t.Fatalf("no %q:\n%s", what, shown.text())
 			}
@@ -213,7 +213,7 @@ func TestTopOnATerminal(t *testing.T) {
 	if _, err := keys.WriteString("xq"); err != nil {
 		t.Fatal(err)
 	}
-	if code := <-done; code != exit.ExitDone {
+	if code := <-done; code != exit.OK {
 		t.Errorf("exit %d", code)
 	}
 	after, err := unix.IoctlGetTermios(int(terminal.Fd()), unix.TCGETS)

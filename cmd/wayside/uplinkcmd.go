@@ -30,12 +30,12 @@ func (m *Main) uplinkCommand() *cobra.Command {
 
 // adminCommand completes c as a command that calls the admin API of a running broker. It adds the
 // --admin flag, and cancels the context of run on SIGINT or SIGTERM.
-func (m *Main) adminCommand(c *cobra.Command, run func(ctx context.Context, client *adminclient.AdminClient, args []string) error) *cobra.Command {
+func (m *Main) adminCommand(c *cobra.Command, run func(ctx context.Context, client *adminclient.Client, args []string) error) *cobra.Command {
 	url := c.Flags().String("admin", "http://127.0.0.1:8080", "`URL` of the broker's admin listener")
 	c.RunE = func(c *cobra.Command, args []string) error {
 		ctx, cancel := m.untilSignal(c.Context())
 		defer cancel()
-		return run(ctx, adminclient.NewAdminClient(*url, m.credentials), args)
+		return run(ctx, adminclient.New(*url, m.credentials), args)
 	}
 	return c
 }
@@ -73,7 +73,7 @@ func (m *Main) uplinkPauseCommand(what string) *cobra.Command {
 	if what == "resume" {
 		c.Short, c.Long = "End a pause, of one route or of all", "Without ROUTE every pause ends."
 	}
-	return m.adminCommand(c, func(ctx context.Context, client *adminclient.AdminClient, args []string) error {
+	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
 		name, route := "all routes", ""
 		if len(args) == 1 && args[0] != "" {
 			route, name = args[0], "route "+args[0]
@@ -95,14 +95,14 @@ func (m *Main) uplinkRateCommand() *cobra.Command {
 		Example: "  wayside uplink rate 64KiB\n  wayside uplink rate off",
 		Args:    exactlyOne("BYTES, or off"),
 	}
-	return m.adminCommand(c, func(ctx context.Context, client *adminclient.AdminClient, args []string) error {
+	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
 		limit, err := int64(0), error(nil)
 		if args[0] != "off" {
 			if limit, err = units.ParseSize(args[0]); err == nil && limit < 1 {
 				err = errors.New("write off for no limit")
 			}
 			if err != nil {
-				return exit.Failed(exit.ExitUsage, "wrong usage", args[0], err.Error())
+				return exit.New(exit.Usage, "wrong usage", args[0], err.Error())
 			}
 		}
 		if err := client.PostUplink(ctx, "rate", api.Request{Rate: &limit}, nil); err != nil {
@@ -110,7 +110,7 @@ func (m *Main) uplinkRateCommand() *cobra.Command {
 		}
 		text := "no limit"
 		if limit > 0 {
-			text = "at most " + units.RoughSize(limit) + "/s"
+			text = "at most " + units.HumanBytes(limit) + "/s"
 		}
 		fmt.Fprintf(m.Stdout, "all routes: %s, until the next reload or restart\n", text)
 		return nil
@@ -124,7 +124,7 @@ func (m *Main) reloadCommand() *cobra.Command {
 		Long:  "Every error is told, and then nothing changes. What changed and needs a restart is named.",
 		Args:  onlyFlags,
 	}
-	return m.adminCommand(c, func(ctx context.Context, client *adminclient.AdminClient, _ []string) error {
+	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
 		var r api.ReloadResult
 		if err := client.PostUplink(ctx, "reload", api.Request{}, &r); err != nil {
 			return err
@@ -147,7 +147,7 @@ func (m *Main) clockTrustCommand() *cobra.Command {
 		Short: "Say that the clock is right, though the broker knows of a later time",
 		Args:  onlyFlags,
 	}
-	return m.adminCommand(c, func(ctx context.Context, client *adminclient.AdminClient, _ []string) error {
+	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
 		if err := client.PostUplink(ctx, "trust-clock", api.Request{}, nil); err != nil {
 			return err
 		}
@@ -163,7 +163,7 @@ func (m *Main) uplinkRoutesCommand() *cobra.Command {
 		Args:  onlyFlags,
 	}
 	c.AddCommand(m.routesDeleteCommand())
-	return m.adminCommand(c, func(ctx context.Context, client *adminclient.AdminClient, _ []string) error {
+	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
 		var r api.Routes
 		if err := client.GetUplink(ctx, "routes", &r); err != nil {
 			return err
@@ -173,7 +173,7 @@ func (m *Main) uplinkRoutesCommand() *cobra.Command {
 			fmt.Fprintln(m.Stdout, formerText(former))
 		}
 		if r.RateLimit > 0 {
-			fmt.Fprintf(m.Stdout, "all routes together: at most %s/s\n", units.RoughSize(r.RateLimit))
+			fmt.Fprintf(m.Stdout, "all routes together: at most %s/s\n", units.HumanBytes(r.RateLimit))
 		}
 		for _, line := range tariffTexts(&r.Tariff) {
 			fmt.Fprintln(m.Stdout, line)
@@ -190,12 +190,12 @@ func (m *Main) routesDeleteCommand() *cobra.Command {
 			"can go on if it comes back. This removes its subscriptions. A route of that name then begins at the earliest message.",
 		Args: exactlyOne("ROUTE"),
 	}
-	return m.adminCommand(c, func(ctx context.Context, client *adminclient.AdminClient, args []string) error {
+	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
 		var r api.OrphanedRoute
 		if err := client.PostUplink(ctx, "forget", api.Request{Route: args[0]}, &r); err != nil {
 			return err
 		}
-		fmt.Fprintf(m.Stdout, "route %s: forgotten, with %s (%s) in %s\n", r.Name, units.Count(int(r.Messages), "message"), units.RoughSize(r.Bytes), units.Count(r.Topics, "topic"))
+		fmt.Fprintf(m.Stdout, "route %s: forgotten, with %s (%s) in %s\n", r.Name, units.Count(int(r.Messages), "message"), units.HumanBytes(r.Bytes), units.Count(r.Topics, "topic"))
 		return nil
 	})
 }

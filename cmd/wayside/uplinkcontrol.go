@@ -102,7 +102,7 @@ func (k *uplinkControl) Reload(ctx context.Context) (api.ReloadResult, error) {
 	}
 	r := <-answer
 	if r.err != nil {
-		return r.done, admin.Unprocessable(exit.LinesOf(r.err))
+		return r.done, admin.Unprocessable(exit.Lines(r.err))
 	}
 	return r.done, nil
 }

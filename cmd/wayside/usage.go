@@ -60,10 +60,10 @@ func oneCommand(c *cobra.Command, args []string) error {
 	todo := "see " + c.CommandPath() + " --help"
 	if renamed, ok := renamedCommands[group+args[0]]; ok {
 		todo = "did you mean wayside " + renamed + "?"
-	} else if meant := config.Nearest(args[0], known); meant != "" {
+	} else if meant := config.Suggest(args[0], known); meant != "" {
 		todo = "did you mean " + c.CommandPath() + " " + meant + "?"
 	}
-	return exit.Failed(exit.ExitUsage, "unknown command", group+args[0], todo)
+	return exit.New(exit.Usage, "unknown command", group+args[0], todo)
 }
 
 // badFlag reports a flag error. If an unknown command precedes the flag, it reports that instead.
@@ -75,5 +75,5 @@ func badFlag(c *cobra.Command, err error) error {
 }
 
 func misused(c *cobra.Command, what, why string) error {
-	return exit.Failed(exit.ExitUsage, "wrong usage", what, why+"see "+c.CommandPath()+" --help")
+	return exit.New(exit.Usage, "wrong usage", what, why+"see "+c.CommandPath()+" --help")
 }

@@ -14,7 +14,7 @@ func (m *Main) versionCommand() *cobra.Command {
 		Short: "Print version, commit, Go version and platform",
 		Args:  onlyFlags,
 		RunE: func(c *cobra.Command, _ []string) error {
-			_, err := fmt.Fprintln(c.OutOrStdout(), host.ThisBuild())
+			_, err := fmt.Fprintln(c.OutOrStdout(), host.ReadBuild())
 			return err
 		},
 	}

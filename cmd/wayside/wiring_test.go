@@ -20,7 +20,7 @@ func TestSettingsReachTheirParts(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	b := &server{log: slog.New(slog.DiscardHandler), env: cmdtest.Environment()}
+	b := &server{log: slog.New(slog.DiscardHandler), env: cmdtest.Env()}
 	b.ports.pulsar, b.data.Path = l, "/data"
 	b.Storage.Quota, b.Storage.FileLimit, b.Storage.KeepAcked, b.Storage.CommitDelay = 11, 12, 13, 14*time.Second
 	b.Storage.SegmentSize = 100_000
@@ -62,7 +62,7 @@ func TestSettingsReachTheirParts(t *testing.T) {
 // before behind it.
 func TestMemoryLimitIsSet(t *testing.T) {
 	before := debug.SetMemoryLimit(-1)
-	b := &server{env: cmdtest.Environment()}
+	b := &server{env: cmdtest.Env()}
 	b.Limits.Memory = 100 << 20
 	if err := b.boundMemory(); err != nil {
 		t.Fatal(err)

@@ -10,51 +10,51 @@ import (
 	"wayside/uplink"
 )
 
-// Proof holds the files with which a command authenticates to a broker. Both are optional.
-type Proof struct {
-	Token string // contains a bearer token
-	Roots string // contains the CA certificates in PEM; the default is the system's
+// Credentials holds the files with which a command authenticates to a broker. Both are optional.
+type Credentials struct {
+	TokenFile string // contains a bearer token
+	CAFile    string // contains the CA certificates in PEM; the default is the system's
 }
 
-// Read returns the token, "" for none.
-func (p Proof) Read() (string, error) {
-	if p.Token == "" {
+// ReadToken returns the token, "" for none.
+func (p Credentials) ReadToken() (string, error) {
+	if p.TokenFile == "" {
 		return "", nil
 	}
-	token, err := os.ReadFile(p.Token)
+	token, err := os.ReadFile(p.TokenFile)
 	if err != nil {
-		return "", exit.Failed(exit.ExitUsage, "cannot read the token", p.Token, exit.Reason(err))
+		return "", exit.New(exit.Usage, "cannot read the token", p.TokenFile, exit.OSReason(err))
 	}
 	text := strings.TrimSpace(string(token))
 	if strings.ContainsFunc(text, func(r rune) bool { return r <= ' ' || r > '~' }) { // and is not to be sent anywhere
-		return "", exit.Failed(exit.ExitUsage, "no token", p.Token, "if that is the key, wayside token create makes one with it")
+		return "", exit.New(exit.Usage, "no token", p.TokenFile, "if that is the key, wayside token create makes one with it")
 	}
 	return text, nil
 }
 
-// trust is whom to believe, nil for the system's authorities.
-func (p Proof) trust() (*tls.Config, error) {
-	if p.Roots == "" {
+// tlsConfig is whom to believe, nil for the system's authorities.
+func (p Credentials) tlsConfig() (*tls.Config, error) {
+	if p.CAFile == "" {
 		return nil, nil
 	}
-	pem, err := os.ReadFile(p.Roots)
+	pem, err := os.ReadFile(p.CAFile)
 	if err != nil {
-		return nil, exit.Failed(exit.ExitUsage, "cannot read the authorities", p.Roots, exit.Reason(err))
+		return nil, exit.New(exit.Usage, "cannot read the authorities", p.CAFile, exit.OSReason(err))
 	}
 	pool := x509.NewCertPool()
 	if !pool.AppendCertsFromPEM(pem) {
-		return nil, exit.Failed(exit.ExitUsage, "no certificate", p.Roots, "name a file with authorities in PEM")
+		return nil, exit.New(exit.Usage, "no certificate", p.CAFile, "name a file with authorities in PEM")
 	}
 	return &tls.Config{RootCAs: pool}, nil
 }
 
-// Auth returns the same credentials for the binary protocol.
-func (p Proof) Auth() (a uplink.Auth) {
-	if token, _ := p.Read(); token != "" { // callers report an unreadable file
-		a.Token = p.Read
+// PulsarAuth returns the same credentials for the binary protocol.
+func (p Credentials) PulsarAuth() (a uplink.Auth) {
+	if token, _ := p.ReadToken(); token != "" { // callers report an unreadable file
+		a.Token = p.ReadToken
 	}
-	if p.Roots != "" {
-		a.Roots = func() ([]byte, error) { return os.ReadFile(p.Roots) }
+	if p.CAFile != "" {
+		a.Roots = func() ([]byte, error) { return os.ReadFile(p.CAFile) }
 	}
 	return a
 }

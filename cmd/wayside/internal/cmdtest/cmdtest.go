@@ -19,8 +19,8 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 )
 
-// Environment is a set of variables for tests.
-func Environment(pairs ...string) func(string) (string, bool) {
+// Env is a set of variables for tests.
+func Env(pairs ...string) func(string) (string, bool) {
 	return func(name string) (string, bool) {
 		for i := 0; i < len(pairs); i += 2 {
 			if pairs[i] == name {
@@ -31,9 +31,9 @@ func Environment(pairs ...string) func(string) (string, bool) {
 	}
 }
 
-// InDirectory makes a file f.yaml in a directory of its own and goes there, so that
+// ChdirWithConfig makes a file f.yaml in a directory of its own and goes there, so that
 // messages name it shortly.
-func InDirectory(t *testing.T, text string) {
+func ChdirWithConfig(t *testing.T, text string) {
 	t.Helper()
 	t.Chdir(t.TempDir())
 	if err := os.WriteFile("f.yaml", []byte(text), 0o600); err != nil {
@@ -41,10 +41,10 @@ func InDirectory(t *testing.T, text string) {
 	}
 }
 
-// WantFault compares code and lines.
-func WantFault(t *testing.T, err error, code int, want string) {
+// WantExitError compares code and lines.
+func WantExitError(t *testing.T, err error, code int, want string) {
 	t.Helper()
-	f, ok := err.(*exit.Fault)
+	f, ok := err.(*exit.Error)
 	if !ok {
 		t.Fatalf("error %v is no fault, want %q", err, want)
 	}
@@ -53,28 +53,28 @@ func WantFault(t *testing.T, err error, code int, want string) {
 	}
 }
 
-// CommentOf returns what stands above a key, "" if the key is not there.
-func CommentOf(n *yaml.Node, path []string) string {
+// YAMLComment returns what stands above a key, "" if the key is not there.
+func YAMLComment(n *yaml.Node, path []string) string {
 	for i := 0; i+1 < len(n.Content); i += 2 {
 		if n.Content[i].Value == path[0] {
 			if len(path) == 1 {
 				return n.Content[i].HeadComment
 			}
-			return CommentOf(n.Content[i+1], path[1:])
+			return YAMLComment(n.Content[i+1], path[1:])
 		}
 	}
 	return ""
 }
 
-func Put(t *testing.T, name string, text []byte) {
+func WriteFile(t *testing.T, name string, text []byte) {
 	t.Helper()
 	if err := os.WriteFile(name, text, 0o600); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// Certified makes a certificate and its key as PEM.
-func Certified(t *testing.T, subject string) (cert, key []byte) {
+// SelfSignedCert makes a certificate and its key as PEM.
+func SelfSignedCert(t *testing.T, subject string) (cert, key []byte) {
 	t.Helper()
 	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -93,17 +93,17 @@ func Certified(t *testing.T, subject string) (cert, key []byte) {
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: secret})
 }
 
-// Comes waits until something holds.
-func Comes(t *testing.T, what string, holds func() bool) {
+// Eventually waits until something holds.
+func Eventually(t *testing.T, what string, holds func() bool) {
 	t.Helper()
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
-	for end := time.Now().Add(Patience); !holds(); <-tick.C {
+	for end := time.Now().Add(Timeout); !holds(); <-tick.C {
 		if time.Now().After(end) {
 			t.Fatalf("never: %s", what)
 		}
 	}
 }
 
-// Patience bounds every wait for something that should happen at once.
-const Patience = 60 * time.Second
+// Timeout bounds every wait for something that should happen at once.
+const Timeout = 60 * time.Second

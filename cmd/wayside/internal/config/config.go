@@ -90,18 +90,18 @@ type Config struct {
 
 // Route is one entry of uplink.routes.
 type Route struct {
-	Name        string // "": made of From by the uplink
-	From        string
-	To          string
-	Forward     string // stored or acknowledged
-	By          string // subscription, with acknowledged only
-	Compression string
-	Provenance  string
-	Lanes       string // fifo or live-first
-	MixKeys     bool
-	Park        string
-	Expire      bool
-	RateLimit   int64 // bytes per second, 0 for none
+	Name            string // "": made of From by the uplink
+	From            string
+	To              string
+	Forward         string // stored or acknowledged
+	Subscription    string // subscription, with acknowledged only
+	Compression     string
+	Provenance      string
+	Order           string // fifo or live-first
+	MixOrderingKeys bool
+	DeadLetterTopic string
+	ApplyTTL        bool
+	RateLimit       int64 // bytes per second, 0 for none
 }
 
 // Downlink is one entry of uplink.downlinks.
@@ -112,9 +112,9 @@ type Downlink struct {
 	Start        string // earliest or latest
 }
 
-// DefaultConfig is what holds where neither file nor flag say otherwise. The same
+// Default is what holds where neither file nor flag say otherwise. The same
 // values stand in configs/wayside.yaml; a test compares them.
-func DefaultConfig() Config {
+func Default() Config {
 	var c Config
 	c.Storage.Path = "/var/lib/wayside"
 	c.Storage.Quota = 1 << 30
@@ -148,8 +148,8 @@ func defaultDownlink() Downlink {
 
 func defaultRoute() Route {
 	return Route{
-		To: "{tenant}/{namespace}/{topic}", Forward: "stored", Compression: "none", Provenance: "id", Lanes: "fifo",
-		Park: "{tenant}/{namespace}/wayside.dlq",
+		To: "{tenant}/{namespace}/{topic}", Forward: "stored", Compression: "none", Provenance: "id", Order: "fifo",
+		DeadLetterTopic: "{tenant}/{namespace}/wayside.dlq",
 	}
 }
 

@@ -15,7 +15,7 @@ import (
 )
 
 // UX-01: one misspelt option, no start, nothing in the log.
-func TestConfigErrors(t *testing.T) {
+func TestLoadReportsErrorsWithPositions(t *testing.T) {
 	for _, c := range []struct{ name, text, want string }{
 		{"unknown key", "storage:\n  qouta: 1GiB\n", "f.yaml:2:3: storage.qouta: unknown key, did you mean storage.quota?"},
 		{"unknown group", "storrage:\n  quota: 1GiB\n", "f.yaml:1:1: storrage: unknown key, did you mean storage?"},
@@ -111,16 +111,16 @@ func TestConfigErrors(t *testing.T) {
 		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			cmdtest.InDirectory(t, c.text)
-			_, err := LoadConfig("f.yaml", nil, cmdtest.Environment("TOKEN", "s3cret"))
-			cmdtest.WantFault(t, err, exit.ExitUsage, c.want)
+			cmdtest.ChdirWithConfig(t, c.text)
+			_, err := Load("f.yaml", nil, cmdtest.Env("TOKEN", "s3cret"))
+			cmdtest.WantExitError(t, err, exit.Usage, c.want)
 		})
 	}
 }
 
 // UX-03: the file is not read, and the broker runs on without it.
-func TestConfigFileErrors(t *testing.T) {
-	cmdtest.InDirectory(t, "# nothing but a comment\n")
+func TestLoadRejectsUnusableFiles(t *testing.T) {
+	cmdtest.ChdirWithConfig(t, "# nothing but a comment\n")
 	if err := os.Mkdir("folder", 0o700); err != nil {
 		t.Fatal(err)
 	}
@@ -133,8 +133,8 @@ func TestConfigFileErrors(t *testing.T) {
 		"folder":    "cannot read the configuration: folder: is a directory",
 		"huge.yaml": "configuration file is too large: huge.yaml: at most 1MiB",
 	} {
-		_, err := LoadConfig(name, nil, cmdtest.Environment())
-		cmdtest.WantFault(t, err, exit.ExitUsage, want)
+		_, err := Load(name, nil, cmdtest.Env())
+		cmdtest.WantExitError(t, err, exit.Usage, want)
 	}
 }
 
@@ -148,26 +148,26 @@ func TestOverrideErrors(t *testing.T) {
 		{"--set", "uplink.routes", "[{form: a}]", "--set: uplink.routes[0].form: unknown key, did you mean uplink.routes[0].from?"},
 		{"--set", "uplink.auth.token", "abc", "--set: uplink.auth.token: is a secret, write ${NAME} and put it into the environment, or use a file"},
 	} {
-		_, err := LoadConfig("", []Override{{c.flag, c.path, c.value}}, cmdtest.Environment())
-		cmdtest.WantFault(t, err, exit.ExitUsage, c.want)
+		_, err := Load("", []Override{{c.flag, c.path, c.value}}, cmdtest.Env())
+		cmdtest.WantExitError(t, err, exit.Usage, c.want)
 	}
 }
 
 // Flags beat the file, the file beats the defaults, and each value knows its origin.
 func TestConfigPrecedence(t *testing.T) {
-	cmdtest.InDirectory(t, "storage:\n  quota: 2GiB\n  keep_acked: 0\nlog:\n  level: warn\nuplink:\n  url: pulsar://cloud:6650\n  auth: {token: \"${TOKEN}\"}\n"+
+	cmdtest.ChdirWithConfig(t, "storage:\n  quota: 2GiB\n  keep_acked: 0\nlog:\n  level: warn\nuplink:\n  url: pulsar://cloud:6650\n  auth: {token: \"${TOKEN}\"}\n"+
 		"  routes:\n    - {from: a, to: \"x-{edge}\"}\n    - {from: b, to: y, forward: acknowledged, subscription: archive, compression: zstd}\n")
-	s, err := LoadConfig("f.yaml", []Override{{"--set", "storage.quota", "3GiB"}, {"--data", "storage.path", "12"}}, cmdtest.Environment("TOKEN", "s3cret"))
+	s, err := Load("f.yaml", []Override{{"--set", "storage.quota", "3GiB"}, {"--data", "storage.path", "12"}}, cmdtest.Env("TOKEN", "s3cret"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := DefaultConfig()
+	want := Default()
 	want.Storage.Quota, want.Storage.KeepAcked, want.Storage.Path = 3<<30, 0, "12"
 	want.Log.Level = "warn"
 	want.Uplink.URL, want.Uplink.Token = "pulsar://cloud:6650", "s3cret"
 	want.Uplink.Routes = []Route{
-		{From: "a", To: "x-{edge}", Forward: "stored", Compression: "none", Provenance: "id", Lanes: "fifo", Park: "{tenant}/{namespace}/wayside.dlq"},
-		{From: "b", To: "y", Forward: "acknowledged", By: "archive", Compression: "zstd", Provenance: "id", Lanes: "fifo", Park: "{tenant}/{namespace}/wayside.dlq"},
+		{From: "a", To: "x-{edge}", Forward: "stored", Compression: "none", Provenance: "id", Order: "fifo", DeadLetterTopic: "{tenant}/{namespace}/wayside.dlq"},
+		{From: "b", To: "y", Forward: "acknowledged", Subscription: "archive", Compression: "zstd", Provenance: "id", Order: "fifo", DeadLetterTopic: "{tenant}/{namespace}/wayside.dlq"},
 	}
 	if !reflect.DeepEqual(s.Config, want) {
 		t.Errorf("got %+v\nwant %+v", s.Config, want)
@@ -182,9 +182,9 @@ func TestConfigPrecedence(t *testing.T) {
 }
 
 // An explicit empty URL switches the uplink off and keeps its routes.
-func TestUplinkAtRest(t *testing.T) {
-	cmdtest.InDirectory(t, "uplink:\n  url: pulsar://cloud:6650\n  routes: [{from: a, to: b}]\n")
-	s, err := LoadConfig("f.yaml", []Override{{"--set", "uplink.url", ""}}, cmdtest.Environment())
+func TestEmptyUplinkURLKeepsRoutes(t *testing.T) {
+	cmdtest.ChdirWithConfig(t, "uplink:\n  url: pulsar://cloud:6650\n  routes: [{from: a, to: b}]\n")
+	s, err := Load("f.yaml", []Override{{"--set", "uplink.url", ""}}, cmdtest.Env())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -194,13 +194,13 @@ func TestUplinkAtRest(t *testing.T) {
 }
 
 // The embedded file states every key, in order, with a comment, and with the default's value.
-func TestDefaultFileIsTheDefaults(t *testing.T) {
-	cmdtest.InDirectory(t, configs.Default())
-	s, err := LoadConfig("f.yaml", nil, cmdtest.Environment())
+func TestDefaultFileMatchesDefaults(t *testing.T) {
+	cmdtest.ChdirWithConfig(t, configs.Default())
+	s, err := Load("f.yaml", nil, cmdtest.Env())
 	if err != nil {
 		t.Fatal(err)
 	}
-	if want := DefaultConfig(); s.Edge != want.Edge || s.Storage != want.Storage || !reflect.DeepEqual(s.Listen, want.Listen) || s.Limits != want.Limits ||
+	if want := Default(); s.Edge != want.Edge || s.Storage != want.Storage || !reflect.DeepEqual(s.Listen, want.Listen) || s.Limits != want.Limits ||
 		s.Topics != want.Topics || s.Log != want.Log || len(s.Uplink.Routes)+len(s.Uplink.Downlinks) != 0 || s.Uplink.URL != "" {
 		t.Errorf("the file says %+v\ndefaults are %+v", s.Config, want)
 	}
@@ -208,15 +208,15 @@ func TestDefaultFileIsTheDefaults(t *testing.T) {
 	if err := yaml.Unmarshal([]byte(configs.Default()), &document); err != nil {
 		t.Fatal(err)
 	}
-	for _, k := range configKeys() {
-		comment := cmdtest.CommentOf(document.Content[0], strings.Split(k.path, "."))
+	for _, k := range allFields() {
+		comment := cmdtest.YAMLComment(document.Content[0], strings.Split(k.path, "."))
 		if comment == "" {
 			t.Errorf("%s has no comment in configs/wayside.yaml", k.path)
 		}
 		if k.get != nil {
 			continue
 		}
-		members := map[string][]string{"uplink.routes": pathsOf(routeKeys()), "uplink.downlinks": pathsOf(downlinkKeys()), "namespaces": pathsOf(namespaceKeys())}
+		members := map[string][]string{"uplink.routes": pathsOf(routeFields()), "uplink.downlinks": pathsOf(downlinkFields()), "namespaces": pathsOf(namespaceFields())}
 		for _, member := range members[k.path] {
 			if !strings.Contains(comment, "  "+member+" ") {
 				t.Errorf("the comment of %s does not explain %s", k.path, member)
@@ -225,28 +225,28 @@ func TestDefaultFileIsTheDefaults(t *testing.T) {
 	}
 }
 
-func pathsOf[T any](keys []key[T]) (paths []string) {
+func pathsOf[T any](keys []field[T]) (paths []string) {
 	for _, k := range keys {
 		paths = append(paths, k.path)
 	}
 	return paths
 }
 
-func TestSamples(t *testing.T) {
+func TestShippedConfigsLoad(t *testing.T) {
 	for _, name := range []string{"wayside", "playground", "gateway", "conformance"} {
-		if _, err := LoadConfig(filepath.Join("..", "..", "configs", name+".yaml"), nil, cmdtest.Environment()); err != nil {
-			t.Errorf("%s: %v", name, err.(*exit.Fault).Lines)
+		if _, err := Load(filepath.Join("..", "..", "configs", name+".yaml"), nil, cmdtest.Env()); err != nil {
+			t.Errorf("%s: %v", name, err.(*exit.Error).Lines)
 		}
 	}
 }
 
-func TestNearest(t *testing.T) {
+func TestSuggest(t *testing.T) {
 	known := []string{"quota", "path", "when_full", "commit_delay"}
 	for name, want := range map[string]string{
 		"quota": "quota", "Quota": "quota", "qouta": "quota", "quotas": "quota", "pth": "path", "whenfull": "when_full", "commit-delay": "commit_delay",
 		"x": "", "": "", "everything": "",
 	} {
-		if got := Nearest(name, known); got != want {
+		if got := Suggest(name, known); got != want {
 			t.Errorf("nearest(%q) = %q, want %q", name, got, want)
 		}
 	}
@@ -258,17 +258,17 @@ func TestFormerKeysSuggestTheirNewNames(t *testing.T) {
 		if !strings.Contains(old, ".") {
 			prefix, o = "uplink.routes[0].", Override{"--set", "uplink.routes", "[{" + old + ": x}]"}
 		}
-		_, err := LoadConfig("", []Override{o}, cmdtest.Environment())
-		cmdtest.WantFault(t, err, exit.ExitUsage, "--set: "+prefix+old+": unknown key, did you mean "+prefix+current+"?")
+		_, err := Load("", []Override{o}, cmdtest.Env())
+		cmdtest.WantExitError(t, err, exit.Usage, "--set: "+prefix+old+": unknown key, did you mean "+prefix+current+"?")
 	}
 }
 
 // Downlinks are read as strictly as routes, with the place of each mistake.
 func TestDownlinkConfig(t *testing.T) {
-	cmdtest.InDirectory(t, "edge: {id: e1}\nuplink:\n  url: pulsar://cloud:6650\n  downlinks:\n    - {from: a}\n    - {from: x/y/b, to: \"n/s/{edge}-{topic}\", subscription: mine, start: earliest}\n")
-	s, err := LoadConfig("f.yaml", nil, cmdtest.Environment())
+	cmdtest.ChdirWithConfig(t, "edge: {id: e1}\nuplink:\n  url: pulsar://cloud:6650\n  downlinks:\n    - {from: a}\n    - {from: x/y/b, to: \"n/s/{edge}-{topic}\", subscription: mine, start: earliest}\n")
+	s, err := Load("f.yaml", nil, cmdtest.Env())
 	if err != nil {
-		t.Fatal(err.(*exit.Fault).Lines)
+		t.Fatal(err.(*exit.Error).Lines)
 	}
 	want := []Downlink{
 		{From: "a", To: "{tenant}/{namespace}/{topic}", Subscription: "wayside.{edge}", Start: "latest"},
@@ -290,27 +290,27 @@ func TestDownlinkConfig(t *testing.T) {
 		"{from: a, start: now}":  "uplink.downlinks[0].start:",
 		"{from: a}, {from: a}":   "uplink.downlinks: downlink a: there are two",
 	} {
-		_, err := LoadConfig("", []Override{{"--set", "uplink.url", "pulsar://c:1"}, {"--set", "uplink.downlinks", "[" + text + "]"}}, cmdtest.Environment())
-		f, ok := err.(*exit.Fault)
+		_, err := Load("", []Override{{"--set", "uplink.url", "pulsar://c:1"}, {"--set", "uplink.downlinks", "[" + text + "]"}}, cmdtest.Env())
+		f, ok := err.(*exit.Error)
 		if !ok || !strings.Contains(strings.Join(f.Lines, "\n"), wrong) {
 			t.Errorf("%s: %v", text, err)
 		}
 	}
-	_, err = LoadConfig("", []Override{{"--set", "uplink.downlinks", "[{from: a}]"}}, cmdtest.Environment())
-	cmdtest.WantFault(t, err, exit.ExitUsage, "--set: uplink.downlinks: come from nowhere, set uplink.url (\"\" keeps them at rest)")
-	_, err = LoadConfig("", []Override{{"--set", "uplink.url", "pulsar://c:1"}, {"--set", "uplink.routes", "[{from: \"*\"}]"}, {"--set", "uplink.downlinks", "[{from: a}]"}}, cmdtest.Environment())
-	if f, ok := err.(*exit.Fault); !ok || !strings.Contains(strings.Join(f.Lines, "\n"), "a loop") {
+	_, err = Load("", []Override{{"--set", "uplink.downlinks", "[{from: a}]"}}, cmdtest.Env())
+	cmdtest.WantExitError(t, err, exit.Usage, "--set: uplink.downlinks: come from nowhere, set uplink.url (\"\" keeps them at rest)")
+	_, err = Load("", []Override{{"--set", "uplink.url", "pulsar://c:1"}, {"--set", "uplink.routes", "[{from: \"*\"}]"}, {"--set", "uplink.downlinks", "[{from: a}]"}}, cmdtest.Env())
+	if f, ok := err.(*exit.Error); !ok || !strings.Contains(strings.Join(f.Lines, "\n"), "a loop") {
 		t.Errorf("both ways: %v", err)
 	}
 }
 
-func TestOwnAddresses(t *testing.T) {
+func TestSelfAddresses(t *testing.T) {
 	var c Config
 	for listen, want := range map[string]string{
 		"127.0.0.1:6650": "localhost:6650", ":7000": "127.0.0.1:7000", "0.0.0.0:6650": "localhost:6650", "10.1.2.3:6650": "10.1.2.3:6650",
 	} {
 		c.Listen.Pulsar, c.Listen.Advertised = listen, "broker.plant"
-		got := " " + strings.Join(ownAddresses(&c), " ") + " "
+		got := " " + strings.Join(selfAddresses(&c), " ") + " "
 		port := listen[strings.LastIndex(listen, ":"):]
 		for _, each := range []string{want, "broker.plant" + port} {
 			if !strings.Contains(got, " "+each+" ") {

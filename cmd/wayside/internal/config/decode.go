@@ -9,57 +9,57 @@ import (
 	"gopkg.in/yaml.v3"
 )
 
-// place is where a value was written: a line of a file, or a flag.
-type place struct {
+// Position is where a value was written: a line of a file, or a flag.
+type Position struct {
 	source string
 	line   int // from 1; 0 for a flag
 	column int
 }
 
-func (p place) String() string {
+func (p Position) String() string {
 	if p.line == 0 {
 		return p.source
 	}
 	return fmt.Sprintf("%s:%d:%d", p.source, p.line, p.column)
 }
 
-// problem is one thing wrong with the configuration.
-type problem struct {
-	at   place
-	path string
-	text string
+// FieldError is one thing wrong with the configuration.
+type FieldError struct {
+	pos     Position
+	path    string
+	message string
 }
 
-func (p problem) String() string {
+func (p FieldError) String() string {
 	if p.path == "" {
-		return fmt.Sprintf("%v: %s", p.at, p.text)
+		return fmt.Sprintf("%v: %s", p.pos, p.message)
 	}
-	return fmt.Sprintf("%v: %s: %s", p.at, p.path, p.text)
+	return fmt.Sprintf("%v: %s: %s", p.pos, p.path, p.message)
 }
 
-// reader overlays a configuration with what a document says. It goes on after a
+// decoder overlays a configuration with what a document says. It goes on after a
 // problem, so that all of them are told in one go.
-type reader struct {
-	source   string
-	env      func(string) (string, bool)
-	origins  map[string]place // of every value that was set, by path
-	problems []problem
+type decoder struct {
+	source  string
+	env     func(string) (string, bool)
+	origins map[string]Position // of every value that was set, by path
+	errs    []FieldError
 }
 
-func (r *reader) report(n *yaml.Node, path, format string, args ...any) {
-	r.problems = append(r.problems, problem{r.place(n), path, fmt.Sprintf(format, args...)})
+func (r *decoder) report(n *yaml.Node, path, format string, args ...any) {
+	r.errs = append(r.errs, FieldError{r.position(n), path, fmt.Sprintf(format, args...)})
 }
 
-func (r *reader) place(n *yaml.Node) place {
+func (r *decoder) position(n *yaml.Node) Position {
 	if n.Line == 0 {
-		return place{source: r.source}
+		return Position{source: r.source}
 	}
-	return place{r.source, n.Line, n.Column}
+	return Position{r.source, n.Line, n.Column}
 }
 
 // readGroup reads a mapping whose members are keys, or groups of keys, of a T.
 // An empty group says nothing.
-func readGroup[T any](r *reader, to T, n *yaml.Node, prefix, group string, keys []key[T]) {
+func readGroup[T any](r *decoder, to T, n *yaml.Node, prefix, group string, keys []field[T]) {
 	if n.Kind == yaml.ScalarNode && n.Tag == "!!null" {
 		return
 	}
@@ -80,8 +80,8 @@ func readGroup[T any](r *reader, to T, n *yaml.Node, prefix, group string, keys 
 	}
 }
 
-func readMember[T any](r *reader, to T, name, value *yaml.Node, prefix, path string, keys []key[T]) {
-	at := slices.IndexFunc(keys, func(k key[T]) bool { return k.path == path })
+func readMember[T any](r *decoder, to T, name, value *yaml.Node, prefix, path string, keys []field[T]) {
+	at := slices.IndexFunc(keys, func(k field[T]) bool { return k.path == path })
 	switch {
 	case value.Kind == yaml.AliasNode || value.Anchor != "":
 		r.report(value, prefix+path, "has an anchor or alias, write the value out")
@@ -90,26 +90,26 @@ func readMember[T any](r *reader, to T, name, value *yaml.Node, prefix, path str
 	case isGroup(keys, path):
 		readGroup(r, to, value, prefix, path, keys)
 	default:
-		r.report(name, prefix+path, "unknown key%s", hint(keys, prefix, path))
+		r.report(name, prefix+path, "unknown key%s", suggestKey(keys, prefix, path))
 	}
 }
 
 // readKey checks the written type before the text, so that `id: 12` is told from `id: "12"`.
-func readKey[T any](r *reader, to T, n *yaml.Node, path string, k key[T]) {
+func readKey[T any](r *decoder, to T, n *yaml.Node, path string, k field[T]) {
 	switch {
 	case n.Kind == yaml.ScalarNode && n.Tag == "!!null":
-		r.report(n, path, "has no value, remove the line or write one: wants %s", k.wants)
+		r.report(n, path, "has no value, remove the line or write one: wants %s", k.expected)
 		return
 	case !slices.Contains(k.tags, n.Tag) && k.secret: // a password of digits is not to be repeated
-		r.report(n, path, "is a secret, wants %s", k.wants)
+		r.report(n, path, "is a secret, wants %s", k.expected)
 		return
 	case !slices.Contains(k.tags, n.Tag):
-		r.report(n, path, "wants %s, has %s", k.wants, describe(n))
+		r.report(n, path, "wants %s, has %s", k.expected, describe(n))
 		return
 	}
-	r.origins[path] = r.place(n)
-	if k.list != nil {
-		k.list(r, to, n, path)
+	r.origins[path] = r.position(n)
+	if k.decodeList != nil {
+		k.decodeList(r, to, n, path)
 		return
 	}
 	text, err := r.expand(n.Value, k.secret)
@@ -121,12 +121,12 @@ func readKey[T any](r *reader, to T, n *yaml.Node, path string, k key[T]) {
 	}
 }
 
-var reference = regexp.MustCompile(`^\$\{([A-Za-z_][A-Za-z0-9_]*)\}$`)
+var envReference = regexp.MustCompile(`^\$\{([A-Za-z_][A-Za-z0-9_]*)\}$`)
 
 // expand takes ${NAME} from the environment, for a secret and for nothing else. A
 // secret that is written out is refused: files and command lines are read by many.
-func (r *reader) expand(text string, secret bool) (string, error) {
-	match := reference.FindStringSubmatch(text)
+func (r *decoder) expand(text string, secret bool) (string, error) {
+	match := envReference.FindStringSubmatch(text)
 	switch {
 	case !secret && match != nil:
 		return "", fmt.Errorf("%s: only secrets are taken from the environment", text)
@@ -143,22 +143,22 @@ func (r *reader) expand(text string, secret bool) (string, error) {
 }
 
 // readRoutes reads the list of routes. Each starts from the defaults.
-func readRoutes(r *reader, to *Config, n *yaml.Node, path string) {
+func readRoutes(r *decoder, to *Config, n *yaml.Node, path string) {
 	to.Uplink.Routes = nil
 	for i, item := range n.Content {
 		route, prefix := defaultRoute(), fmt.Sprintf("%s[%d]", path, i)
-		before := len(r.problems)
-		readGroup(r, &route, item, prefix+".", "", routeKeys())
-		if len(r.problems) == before {
+		before := len(r.errs)
+		readGroup(r, &route, item, prefix+".", "", routeFields())
+		if len(r.errs) == before {
 			r.checkRoute(item, prefix, route)
 		}
-		r.origins[prefix] = r.place(item)
+		r.origins[prefix] = r.position(item)
 		to.Uplink.Routes = append(to.Uplink.Routes, route)
 	}
 }
 
 // readRoles reads a list of names.
-func readRoles(r *reader, to *Config, n *yaml.Node, path string) {
+func readRoles(r *decoder, to *Config, n *yaml.Node, path string) {
 	to.Auth.Superusers = nil
 	for i, item := range n.Content {
 		if item.Tag != "!!str" || item.Value == "" {
@@ -169,7 +169,7 @@ func readRoles(r *reader, to *Config, n *yaml.Node, path string) {
 }
 
 // readAdminHosts reads listen.admin_hosts.
-func readAdminHosts(r *reader, to *Config, n *yaml.Node, path string) {
+func readAdminHosts(r *decoder, to *Config, n *yaml.Node, path string) {
 	to.Listen.AdminHosts = nil
 	for i, item := range n.Content {
 		if item.Tag != "!!str" || item.Value == "" || checkHost(item.Value) != nil || strings.Contains(item.Value, "*") {
@@ -180,27 +180,27 @@ func readAdminHosts(r *reader, to *Config, n *yaml.Node, path string) {
 }
 
 // readDownlinks reads the list of downlinks in the same way.
-func readDownlinks(r *reader, to *Config, n *yaml.Node, path string) {
+func readDownlinks(r *decoder, to *Config, n *yaml.Node, path string) {
 	to.Uplink.Downlinks = nil
 	for i, item := range n.Content {
 		d, prefix := defaultDownlink(), fmt.Sprintf("%s[%d]", path, i)
-		before := len(r.problems)
-		readGroup(r, &d, item, prefix+".", "", downlinkKeys())
-		if len(r.problems) == before && d.From == "" {
+		before := len(r.errs)
+		readGroup(r, &d, item, prefix+".", "", downlinkFields())
+		if len(r.errs) == before && d.From == "" {
 			r.report(item, prefix, "lacks from, the topic of the cloud that is to come down")
 		}
-		r.origins[prefix] = r.place(item)
+		r.origins[prefix] = r.position(item)
 		to.Uplink.Downlinks = append(to.Uplink.Downlinks, d)
 	}
 }
 
-func (r *reader) checkRoute(n *yaml.Node, path string, route Route) {
+func (r *decoder) checkRoute(n *yaml.Node, path string, route Route) {
 	switch {
 	case route.From == "":
 		r.report(n, path, "lacks from, the topic or pattern to forward")
-	case route.Forward == "acknowledged" && route.By == "":
+	case route.Forward == "acknowledged" && route.Subscription == "":
 		r.report(n, path, "lacks subscription, the local one whose acknowledgements are meant")
-	case route.Forward != "acknowledged" && route.By != "":
+	case route.Forward != "acknowledged" && route.Subscription != "":
 		r.report(n, path+".subscription", "goes with forward: acknowledged only")
 	}
 }
@@ -212,8 +212,8 @@ func join(group, name string) string {
 	return group + "." + name
 }
 
-func isGroup[T any](keys []key[T], path string) bool {
-	return slices.ContainsFunc(keys, func(k key[T]) bool { return strings.HasPrefix(k.path, path+".") })
+func isGroup[T any](keys []field[T], path string) bool {
+	return slices.ContainsFunc(keys, func(k field[T]) bool { return strings.HasPrefix(k.path, path+".") })
 }
 
 // renamedKeys maps former key names, which are rejected, to the names to suggest.
@@ -235,39 +235,39 @@ var renamedKeys = map[string]string{
 	"park":   "dead_letter_topic",
 }
 
-// hint names the known key that is meant: one beside it that looks alike, one of
+// suggestKey names the known key that is meant: one beside it that looks alike, one of
 // the same name in another group, or any that looks alike.
-func hint[T any](keys []key[T], prefix, path string) string {
+func suggestKey[T any](keys []field[T], prefix, path string) string {
 	group, name := "", path
 	if i := strings.LastIndex(path, "."); i >= 0 {
 		group, name = path[:i+1], path[i+1:]
 	}
-	var beside, all []string
+	var siblings, all []string
 	for _, k := range keys {
 		all = append(all, k.path)
 		if rest, ok := strings.CutPrefix(k.path, group); ok {
 			member, _, _ := strings.Cut(rest, ".")
-			beside = append(beside, member)
+			siblings = append(siblings, member)
 		}
 	}
-	meant := ""
+	suggestion := ""
 	if renamed := renamedKeys[path]; slices.Contains(all, renamed) {
-		meant = renamed
-	} else if near := Nearest(name, beside); near != "" {
-		meant = group + near
+		suggestion = renamed
+	} else if near := Suggest(name, siblings); near != "" {
+		suggestion = group + near
 	}
 	for _, p := range all {
-		if meant == "" && strings.HasSuffix(p, "."+name) {
-			meant = p
+		if suggestion == "" && strings.HasSuffix(p, "."+name) {
+			suggestion = p
 		}
 	}
-	if meant == "" {
-		meant = Nearest(path, all)
+	if suggestion == "" {
+		suggestion = Suggest(path, all)
 	}
-	if meant == "" {
+	if suggestion == "" {
 		return ""
 	}
-	return ", did you mean " + prefix + meant + "?"
+	return ", did you mean " + prefix + suggestion + "?"
 }
 
 // describe names what a node is, in words of people.

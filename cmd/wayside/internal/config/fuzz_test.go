@@ -8,10 +8,10 @@ import (
 
 // FuzzConfig reads any text as a configuration: it is taken, or each problem has a text and a place.
 func FuzzConfig(f *testing.F) {
-	defaults := DefaultConfig()
-	for _, k := range configKeys() {
+	defaults := Default()
+	for _, k := range allFields() {
 		if k.get != nil {
-			f.Add(k.path + ": " + plain(k.tags, k.get(&defaults)))
+			f.Add(k.path + ": " + yamlScalar(k.tags, k.get(&defaults)))
 		}
 	}
 	f.Add("uplink:\n  url: pulsar+ssl://a:1,b:2\n  routes:\n  - {from: a/*/c*, to: \"{edge}-{1}\", forward: acknowledged, subscription: s}\n")
@@ -20,14 +20,14 @@ func FuzzConfig(f *testing.F) {
 	f.Add("auth: {enabled: true, token: {jwks_url: \"https://a/k\", audience: e}}")
 	f.Add("a: &x [*x]\n\tb: !!seq |\n c\n---\n")
 	f.Fuzz(func(t *testing.T, text string) {
-		s := Settings{Config: DefaultConfig(), origins: map[string]place{}}
-		r := &reader{source: "f.yaml", env: cmdtest.Environment("T", "secret"), origins: s.origins}
-		if r.readText(&s.Config, []byte(text)) == nil && len(r.problems) == 0 {
-			r.problems = s.check()
-			s.FixedPolicies()
+		s := Loaded{Config: Default(), origins: map[string]Position{}}
+		r := &decoder{source: "f.yaml", env: cmdtest.Env("T", "secret"), origins: s.origins}
+		if r.readText(&s.Config, []byte(text)) == nil && len(r.errs) == 0 {
+			r.errs = s.validate()
+			s.StaticPolicies()
 		}
-		for _, p := range r.problems {
-			if p.text == "" || p.at.source == "" {
+		for _, p := range r.errs {
+			if p.message == "" || p.pos.source == "" {
 				t.Errorf("%q", p)
 			}
 		}

@@ -15,8 +15,8 @@ type door struct {
 	tls                bool
 }
 
-// Doors returns the enabled listeners.
-func (c *Config) Doors() []door {
+// Listeners returns the enabled listeners.
+func (c *Config) Listeners() []door {
 	all := []door{
 		{Address: c.Listen.Pulsar, Key: "listen.pulsar", Flag: "--listen"},
 		{Address: c.Listen.PulsarTLS, Key: "listen.pulsar_tls", Flag: "--set", tls: true},
@@ -29,7 +29,7 @@ func (c *Config) Doors() []door {
 // RemoteHint says how to accept remote Pulsar clients if this listener is the only one and is on
 // loopback. Otherwise it returns "".
 func (d *door) RemoteHint(c *Config, reach string) string {
-	if d.Key != "listen.pulsar" || reach != host.ReachHere || c.Listen.PulsarTLS != "" {
+	if d.Key != "listen.pulsar" || reach != host.ScopeLocal || c.Listen.PulsarTLS != "" {
 		return ""
 	}
 	return `to accept remote clients, set listen.pulsar to ":6650" (or pass --listen :6650) and set auth.enabled`
@@ -42,7 +42,7 @@ func (d *door) Auth(c *Config, reach string) string {
 		return "on"
 	case d.tls && c.TLS.ClientCAFile != "":
 		return "by certificate, who has one may do everything"
-	case reach != host.ReachHere:
+	case reach != host.ScopeLocal:
 		return "off, who gets here may do everything"
 	}
 	return "off"
@@ -68,9 +68,9 @@ func WithPort(advertised string, port int) string {
 	return net.JoinHostPort(strings.Trim(advertised, "[]"), strconv.Itoa(port))
 }
 
-// ownAddresses are the host:port forms by which this broker may be named in a URL, as
+// selfAddresses are the host:port forms by which this broker may be named in a URL, as
 // far as the configuration and the machine's own interfaces tell.
-func ownAddresses(c *Config) (all []string) {
+func selfAddresses(c *Config) (all []string) {
 	for _, address := range []string{c.Listen.Pulsar, c.Listen.PulsarTLS} {
 		hostName, port, err := net.SplitHostPort(address)
 		if err != nil {
@@ -81,7 +81,7 @@ func ownAddresses(c *Config) (all []string) {
 			hosts = append(hosts, "localhost", "127.0.0.1", "::1")
 		}
 		if ip := net.ParseIP(hostName); hostName == "" || ip != nil && ip.IsUnspecified() {
-			hosts = append(hosts, host.MachineAddresses()...)
+			hosts = append(hosts, host.Addresses()...)
 		}
 		for _, h := range hosts {
 			all = append(all, net.JoinHostPort(h, port))

@@ -21,85 +21,85 @@ const maxAge = 50 * 365 * 24 * time.Hour
 // Namespace is one member of namespaces.
 type Namespace struct {
 	Name                 string   // tenant/namespace
-	Said                 []string // keys that the file has; the others are the store's
+	ExplicitKeys         []string // keys that the file has; the others are the store's
 	TTL, Retention       time.Duration
 	RetentionSize, Quota int64
 	WhenFull             string // "": as storage.when_full
 	Deduplication        bool
 }
 
-func namespaceKeys() []key[*Namespace] {
-	return []key[*Namespace]{
-		bind("ttl", durationKind(0, maxAge), func(n *Namespace) *time.Duration { return &n.TTL }),
-		bind("retention", durationKind(time.Minute, maxAge), func(n *Namespace) *time.Duration { return &n.Retention }),
-		bind("retention_size", sizeKind(1<<20, maxDisk, false), func(n *Namespace) *int64 { return &n.RetentionSize }),
-		bind("quota", sizeKind(1<<10, maxDisk, false), func(n *Namespace) *int64 { return &n.Quota }),
-		bind("when_full", choiceKind("hold", "fail", "drop-oldest"), func(n *Namespace) *string { return &n.WhenFull }),
-		bind("deduplication", boolKind(), func(n *Namespace) *bool { return &n.Deduplication }),
+func namespaceFields() []field[*Namespace] {
+	return []field[*Namespace]{
+		bind("ttl", durationType(0, maxAge), func(n *Namespace) *time.Duration { return &n.TTL }),
+		bind("retention", durationType(time.Minute, maxAge), func(n *Namespace) *time.Duration { return &n.Retention }),
+		bind("retention_size", sizeType(1<<20, maxDisk, false), func(n *Namespace) *int64 { return &n.RetentionSize }),
+		bind("quota", sizeType(1<<10, maxDisk, false), func(n *Namespace) *int64 { return &n.Quota }),
+		bind("when_full", enumType("hold", "fail", "drop-oldest"), func(n *Namespace) *string { return &n.WhenFull }),
+		bind("deduplication", boolType(), func(n *Namespace) *bool { return &n.Deduplication }),
 	}
 }
 
-func readNamespaces(r *reader, to *Config, n *yaml.Node, path string) {
+func readNamespaces(r *decoder, to *Config, n *yaml.Node, path string) {
 	to.Namespaces = nil
 	seen := map[string]bool{}
 	for i := 0; i+1 < len(n.Content); i += 2 {
 		name, group := n.Content[i], n.Content[i+1]
 		ns, prefix := Namespace{Name: name.Value}, join(path, name.Value)
-		readGroup(r, &ns, group, prefix+".", "", namespaceKeys())
+		readGroup(r, &ns, group, prefix+".", "", namespaceFields())
 		for k := 0; k < len(group.Content); k += 2 {
-			ns.Said = append(ns.Said, group.Content[k].Value)
+			ns.ExplicitKeys = append(ns.ExplicitKeys, group.Content[k].Value)
 		}
-		slices.Sort(ns.Said)
+		slices.Sort(ns.ExplicitKeys)
 		switch tenant, local, _ := strings.Cut(ns.Name, "/"); {
 		case !edge.ValidPart(tenant) || !edge.ValidPart(local):
 			r.report(name, prefix, "is not TENANT/NAMESPACE, of letters, digits and '_-=:.'")
 		case seen[ns.Name]:
 			r.report(name, prefix, "is repeated")
-		case ns.says("when_full") && !ns.says("quota"):
+		case ns.isSet("when_full") && !ns.isSet("quota"):
 			r.report(name, prefix+".when_full", "wants quota beside it")
 		}
-		seen[ns.Name], r.origins[prefix] = true, r.place(name)
+		seen[ns.Name], r.origins[prefix] = true, r.position(name)
 		to.Namespaces = append(to.Namespaces, ns)
 	}
 }
 
-func (n *Namespace) says(key string) bool { return slices.Contains(n.Said, key) }
+func (n *Namespace) isSet(key string) bool { return slices.Contains(n.ExplicitKeys, key) }
 
-func (s *Settings) showNamespaces(w io.Writer, name string) {
+func (s *Loaded) printNamespaces(w io.Writer, name string) {
 	if len(s.Namespaces) == 0 {
-		showLine(w, name+" {}", s.origin("namespaces"))
+		printLine(w, name+" {}", s.origin("namespaces"))
 		return
 	}
 	fmt.Fprintln(w, name)
 	for _, ns := range s.Namespaces {
 		var members []string
-		for _, k := range namespaceKeys() {
-			if ns.says(k.path) {
+		for _, k := range namespaceFields() {
+			if ns.isSet(k.path) {
 				members = append(members, k.path+": "+k.get(&ns))
 			}
 		}
-		showLine(w, "  "+strconv.Quote(ns.Name)+": {"+strings.Join(members, ", ")+"}", s.origin(join("namespaces", ns.Name)))
+		printLine(w, "  "+strconv.Quote(ns.Name)+": {"+strings.Join(members, ", ")+"}", s.origin(join("namespaces", ns.Name)))
 	}
 }
 
-// FixedPolicies are the namespaces as the core takes them. Its units are coarser: nothing goes
+// StaticPolicies are the namespaces as the core takes them. Its units are coarser: nothing goes
 // earlier than the file says.
-func (c *Config) FixedPolicies() map[string]*broker.Policies {
+func (c *Config) StaticPolicies() map[string]*broker.Policies {
 	whole := func(n, unit int64) int64 { return (n + unit - 1) / unit }
 	policy := map[string]string{"hold": broker.QuotaHold, "fail": broker.QuotaFail, "drop-oldest": broker.QuotaEvict}
 	all := map[string]*broker.Policies{}
 	for _, ns := range c.Namespaces {
 		p := &broker.Policies{}
-		if ns.says("ttl") {
+		if ns.isSet("ttl") {
 			p.TTL = new(whole(int64(ns.TTL), int64(time.Second)))
 		}
-		if ns.says("retention") || ns.says("retention_size") {
+		if ns.isSet("retention") || ns.isSet("retention_size") {
 			p.Retention = &broker.Retention{Minutes: cmp.Or(whole(int64(ns.Retention), int64(time.Minute)), -1), MiB: cmp.Or(whole(ns.RetentionSize, 1<<20), -1)}
 		}
-		if ns.says("quota") {
+		if ns.isSet("quota") {
 			p.BacklogSize = &broker.BacklogQuota{Size: ns.Quota, Time: -1, Policy: policy[cmp.Or(ns.WhenFull, c.Storage.WhenFull)]}
 		}
-		if ns.says("deduplication") {
+		if ns.isSet("deduplication") {
 			p.Deduplication = &ns.Deduplication
 		}
 		all[ns.Name] = p

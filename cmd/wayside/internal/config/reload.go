@@ -52,11 +52,11 @@ type KeyInfo struct {
 
 // Keys returns all keys in the order of the default file.
 func Keys() []KeyInfo {
-	defaults, running := DefaultConfig(), DefaultConfig()
+	defaults, running := Default(), Default()
 	running.Uplink.URL = "pulsar://cloud"
 	var all []KeyInfo
-	for _, k := range configKeys() {
-		info := KeyInfo{Path: k.path, Type: k.wants, Reloadable: running.apply(k.path, &defaults)}
+	for _, k := range allFields() {
+		info := KeyInfo{Path: k.path, Type: k.expected, Reloadable: running.apply(k.path, &defaults)}
 		if k.get != nil {
 			info.Default = k.get(&defaults)
 		}
@@ -68,7 +68,7 @@ func Keys() []KeyInfo {
 // changedKeys lists the keys in which two configurations differ.
 func changedKeys(a, b *Config) []string {
 	var changed []string
-	for _, k := range configKeys() {
+	for _, k := range allFields() {
 		same := k.get == nil || k.get(a) == k.get(b)
 		switch k.path {
 		case "uplink.routes":

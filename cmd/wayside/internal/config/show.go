@@ -9,10 +9,10 @@ import (
 	"gopkg.in/yaml.v3"
 )
 
-// Show writes every key in effect as YAML, each with its origin behind it.
-func (s *Settings) Show(w io.Writer) {
+// Print writes every key in effect as YAML, each with its origin behind it.
+func (s *Loaded) Print(w io.Writer) {
 	group := ""
-	for _, k := range configKeys() {
+	for _, k := range allFields() {
 		indent := ""
 		for i, part := range strings.Split(k.path, ".") {
 			depth := strings.Join(strings.SplitN(k.path, ".", i+2)[:i+1], ".")
@@ -20,7 +20,7 @@ func (s *Settings) Show(w io.Writer) {
 				fmt.Fprintf(w, "%s%s:\n", indent, part)
 			}
 			if depth == k.path {
-				s.showKey(w, indent+part+":", k)
+				s.printField(w, indent+part+":", k)
 			}
 			indent += "  "
 		}
@@ -28,29 +28,29 @@ func (s *Settings) Show(w io.Writer) {
 	}
 }
 
-func (s *Settings) showKey(w io.Writer, name string, k key[*Config]) {
+func (s *Loaded) printField(w io.Writer, name string, k field[*Config]) {
 	switch k.path {
 	case "namespaces":
-		s.showNamespaces(w, name)
+		s.printNamespaces(w, name)
 		return
 	case "uplink.routes":
-		showList(s, w, name, k.path, s.Uplink.Routes, routeKeys())
+		printList(s, w, name, k.path, s.Uplink.Routes, routeFields())
 		return
 	case "uplink.downlinks":
-		showList(s, w, name, k.path, s.Uplink.Downlinks, downlinkKeys())
+		printList(s, w, name, k.path, s.Uplink.Downlinks, downlinkFields())
 		return
 	}
-	value := plain(k.tags, k.get(&s.Config))
+	value := yamlScalar(k.tags, k.get(&s.Config))
 	if k.secret && k.get(&s.Config) != "" {
 		value = `"***"`
 	}
-	showLine(w, name+" "+value, s.origin(k.path))
+	printLine(w, name+" "+value, s.origin(k.path))
 }
 
-// showList shows a list of groups, one a line.
-func showList[T any](s *Settings, w io.Writer, name, path string, list []T, keys []key[*T]) {
+// printList shows a list of groups, one a line.
+func printList[T any](s *Loaded, w io.Writer, name, path string, list []T, keys []field[*T]) {
 	if len(list) == 0 {
-		showLine(w, name+" []", s.origin(path))
+		printLine(w, name+" []", s.origin(path))
 		return
 	}
 	fmt.Fprintln(w, name)
@@ -59,15 +59,15 @@ func showList[T any](s *Settings, w io.Writer, name, path string, list []T, keys
 		var members []string
 		for _, k := range keys {
 			if text := k.get(&list[i]); text != "" {
-				members = append(members, k.path+": "+plain(k.tags, text))
+				members = append(members, k.path+": "+yamlScalar(k.tags, text))
 			}
 		}
 		at := s.origin(fmt.Sprintf("%s[%d]", path, i))
-		showLine(w, fmt.Sprintf("%s  - {%s}", indent, strings.Join(members, ", ")), at)
+		printLine(w, fmt.Sprintf("%s  - {%s}", indent, strings.Join(members, ", ")), at)
 	}
 }
 
-func showLine(w io.Writer, text string, from place) {
+func printLine(w io.Writer, text string, from Position) {
 	if from.line > 0 {
 		fmt.Fprintf(w, "%-42s # %s:%d\n", text, from.source, from.line)
 		return
@@ -75,18 +75,18 @@ func showLine(w io.Writer, text string, from place) {
 	fmt.Fprintf(w, "%-42s # %s\n", text, from.source)
 }
 
-// plain writes a scalar as YAML would have it: texts that could be read as something
+// yamlScalar writes a scalar as YAML would have it: texts that could be read as something
 // else are quoted.
-func plain(tags []string, text string) string {
-	if len(tags) > 1 || tags[0] != "!!str" || isPlainText(text) {
+func yamlScalar(tags []string, text string) string {
+	if len(tags) > 1 || tags[0] != "!!str" || isPlainScalar(text) {
 		return text
 	}
 	return strconv.Quote(text)
 }
 
-// isPlainText reports whether YAML reads a text without quotes as that very text. It
+// isPlainScalar reports whether YAML reads a text without quotes as that very text. It
 // knows fewer such texts than YAML does.
-func isPlainText(s string) bool {
+func isPlainScalar(s string) bool {
 	if s == "" || strings.ContainsAny(s, "{}[],#\"'`\\ \n\t") || strings.HasSuffix(s, ":") {
 		return false
 	}

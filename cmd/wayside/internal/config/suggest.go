@@ -2,21 +2,21 @@ package config
 
 import "strings"
 
-// Nearest returns the known name that looks most like the given one, or "" when
+// Suggest returns the known name that looks most like the given one, or "" when
 // none does. One slip in three letters is forgiven.
-func Nearest(name string, known []string) string {
-	best, least := "", len(name)/3+1
+func Suggest(name string, known []string) string {
+	best, minimum := "", len(name)/3+1
 	for _, k := range known {
-		if d := distance(strings.ToLower(name), strings.ToLower(k)); d <= least && (best == "" || d < least) {
-			best, least = k, d
+		if d := editDistance(strings.ToLower(name), strings.ToLower(k)); d <= minimum && (best == "" || d < minimum) {
+			best, minimum = k, d
 		}
 	}
 	return best
 }
 
-// distance counts the letters to insert, drop, replace or swap with their
+// editDistance counts the letters to insert, drop, replace or swap with their
 // neighbour to turn a into b.
-func distance(a, b string) int {
+func editDistance(a, b string) int {
 	before, last, row := make([]int, len(b)+1), make([]int, len(b)+1), make([]int, len(b)+1)
 	for j := range last {
 		last[j] = j

@@ -14,10 +14,10 @@ func UplinkOptions(c *Config, edgeID string) uplink.Options {
 	o.RateLimit, o.DedupWindow = c.Uplink.RateLimit, c.Uplink.Memory
 	o.BatchMessages, o.WindowMessages = int(c.Uplink.BatchCount), int(c.Uplink.BatchCount*c.Uplink.InFlight)
 	o.BatchBytes, o.WindowBytes = int(c.Uplink.BatchSize), int(c.Uplink.BatchSize*c.Uplink.InFlight)
-	o.DataCap, o.Descriptors = c.Tariff(), host.Descriptors
+	o.DataCap, o.Descriptors = c.DataCap(), host.VisitDescriptors
 	o.MaxMessageSize, o.MaxUncompressedSize = int(c.Limits.MessageSize), c.MaxUncompressedSize()
 	o.MaxProducers = int(max(1, c.Limits.Memory/memoryPerProducer))
-	o.SelfAddresses = ownAddresses(c)
+	o.SelfAddresses = selfAddresses(c)
 	o.Routes = UplinkRoutes(c)
 	for _, d := range c.Uplink.Downlinks {
 		o.Downlinks = append(o.Downlinks, uplink.Downlink{From: d.From, To: d.To, Subscription: d.Subscription, Start: uplink.Start(d.Start)})
@@ -25,21 +25,21 @@ func UplinkOptions(c *Config, edgeID string) uplink.Options {
 	return o
 }
 
-func (c *Config) Tariff() uplink.DataCap {
+func (c *Config) DataCap() uplink.DataCap {
 	return uplink.DataCap{Monthly: c.Uplink.Budget, ResetDay: int(c.Uplink.BudgetDay), Schedule: c.Uplink.Hours}
 }
 
 func UplinkRoutes(c *Config) (all []uplink.Route) {
 	for _, r := range c.Uplink.Routes {
-		all = append(all, r.forUplink())
+		all = append(all, r.toUplink())
 	}
 	return all
 }
 
-func (r *Route) forUplink() uplink.Route {
+func (r *Route) toUplink() uplink.Route {
 	return uplink.Route{
-		Name: r.Name, From: r.From, To: r.To, Forward: uplink.Forward(r.Forward), Subscription: r.By,
-		Compression: uplink.Compression(r.Compression), Provenance: uplink.Provenance(r.Provenance), DeadLetterTopic: r.Park, RateLimit: r.RateLimit, ApplyTTL: r.Expire,
-		Order: uplink.Order(r.Lanes), MixOrderingKeys: r.MixKeys,
+		Name: r.Name, From: r.From, To: r.To, Forward: uplink.Forward(r.Forward), Subscription: r.Subscription,
+		Compression: uplink.Compression(r.Compression), Provenance: uplink.Provenance(r.Provenance), DeadLetterTopic: r.DeadLetterTopic, RateLimit: r.RateLimit, ApplyTTL: r.ApplyTTL,
+		Order: uplink.Order(r.Order), MixOrderingKeys: r.MixOrderingKeys,
 	}
 }

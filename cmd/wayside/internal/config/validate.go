@@ -9,11 +9,11 @@ import (
 	"wayside/uplink"
 )
 
-// check looks at what only several values together tell.
-func (s *Settings) check() []problem {
-	var found []problem
+// validate looks at what only several values together tell.
+func (s *Loaded) validate() []FieldError {
+	var found []FieldError
 	report := func(path, format string, args ...any) {
-		found = append(found, problem{s.origin(path), path, fmt.Sprintf(format, args...)})
+		found = append(found, FieldError{s.origin(path), path, fmt.Sprintf(format, args...)})
 	}
 	if s.Storage.FileLimit != 0 && s.Storage.FileLimit < s.Storage.Quota {
 		report("storage.file_limit", "%s is less than storage.quota, %s", units.FormatSize(s.Storage.FileLimit), units.FormatSize(s.Storage.Quota))
@@ -21,16 +21,16 @@ func (s *Settings) check() []problem {
 	if s.Limits.MessageSize > s.Limits.Memory/4 {
 		report("limits.message_size", "%s is more than a quarter of limits.memory, %s", units.FormatSize(s.Limits.MessageSize), units.FormatSize(s.Limits.Memory))
 	}
-	if least := s.Uplink.InFlight * max(s.Uplink.BatchSize*memoryPerByte, s.Uplink.BatchCount*memoryPerMessage); least > s.Limits.Memory {
-		report("limits.memory", "%s is too little for uplink.batch, which needs %dMiB", units.FormatSize(s.Limits.Memory), (least-1)>>20+1)
+	if minimum := s.Uplink.InFlight * max(s.Uplink.BatchSize*memoryPerByte, s.Uplink.BatchCount*memoryPerMessage); minimum > s.Limits.Memory {
+		report("limits.memory", "%s is too little for uplink.batch, which needs %dMiB", units.FormatSize(s.Limits.Memory), (minimum-1)>>20+1)
 	}
-	s.checkDoors(report)
+	s.checkListeners(report)
 	s.checkAuth(report)
 	s.checkUplink(report)
 	return found
 }
 
-func (s *Settings) checkUplink(report func(path, format string, args ...any)) {
+func (s *Loaded) checkUplink(report func(path, format string, args ...any)) {
 	u := s.Uplink
 	_, urlGiven := s.origins["uplink.url"]
 	switch {
@@ -44,13 +44,13 @@ func (s *Settings) checkUplink(report func(path, format string, args ...any)) {
 	if len(u.Routes)+len(u.Downlinks) > 0 {
 		s.checkRoutes(report)
 	}
-	s.checkCloudAuth(report)
+	s.checkUplinkAuth(report)
 }
 
-// checkDoors sees to it that addresses differ, and that TLS has what it needs.
-func (s *Settings) checkDoors(report func(path, format string, args ...any)) {
+// checkListeners sees to it that addresses differ, and that TLS has what it needs.
+func (s *Loaded) checkListeners(report func(path, format string, args ...any)) {
 	taken, byTLS := map[string]string{}, ""
-	for _, d := range s.Doors() {
+	for _, d := range s.Listeners() {
 		if other := taken[d.Address]; other != "" && !strings.HasSuffix(d.Address, ":0") {
 			report(d.Key, "%s is the address of %s too", d.Address, other)
 		}
@@ -77,7 +77,7 @@ func (s *Settings) checkDoors(report func(path, format string, args ...any)) {
 }
 
 // checkAuth sees to it that clients can come in, and that nobody only seems to be kept out.
-func (s *Settings) checkAuth(report func(path, format string, args ...any)) {
+func (s *Loaded) checkAuth(report func(path, format string, args ...any)) {
 	a := &s.Auth
 	if a.Enabled && a.Anonymous+a.SecretKeyFile+a.PublicKeyFile+a.KeySetFile+a.KeySetURL+a.PasswordFile+s.TLS.ClientCAFile == "" {
 		report("auth.enabled", "lets nobody in: set auth.token, auth.basic, tls.client_ca_file or auth.anonymous_role")
@@ -85,8 +85,8 @@ func (s *Settings) checkAuth(report func(path, format string, args ...any)) {
 	if a.Metrics && !a.Enabled {
 		report("auth.authenticate_metrics", "requires auth.enabled: true")
 	}
-	s.checkKeySet(report)
-	if _, said := s.origins["auth.enabled"]; said {
+	s.checkJWKS(report)
+	if _, isSet := s.origins["auth.enabled"]; isSet {
 		return
 	}
 	for _, f := range []struct{ path, value string }{
@@ -100,7 +100,7 @@ func (s *Settings) checkAuth(report func(path, format string, args ...any)) {
 	}
 }
 
-func (s *Settings) checkKeySet(report func(path, format string, args ...any)) {
+func (s *Loaded) checkJWKS(report func(path, format string, args ...any)) {
 	const useless = "has no use without auth.token.jwks_file or auth.token.jwks_url"
 	switch a := &s.Auth; {
 	case a.KeySetFile != "" && a.KeySetURL != "":
@@ -116,9 +116,9 @@ func (s *Settings) checkKeySet(report func(path, format string, args ...any)) {
 	}
 }
 
-// ways are the groups of keys by which the uplink can prove who it is, each with the key
+// uplinkAuthMethods are the groups of keys by which the uplink can prove who it is, each with the key
 // that it cannot do without.
-var ways = []struct{ group, must string }{
+var uplinkAuthMethods = []struct{ group, must string }{
 	{"uplink.auth.token_file", "uplink.auth.token_file"},
 	{"uplink.auth.token", "uplink.auth.token"},
 	{"uplink.auth.tls.", "uplink.auth.tls.cert_file"},
@@ -126,18 +126,18 @@ var ways = []struct{ group, must string }{
 	{"uplink.auth.oauth2.", "uplink.auth.oauth2.key_file"},
 }
 
-// checkCloudAuth sees to it that there is one way, and that nothing of it is missing.
-func (s *Settings) checkCloudAuth(report func(path, format string, args ...any)) {
+// checkUplinkAuth sees to it that there is one way, and that nothing of it is missing.
+func (s *Loaded) checkUplinkAuth(report func(path, format string, args ...any)) {
 	set := map[string]bool{}
 	var order []string
-	for _, k := range uplinkKeys() {
-		if k.list == nil && k.get(&s.Config) != "" {
+	for _, k := range uplinkFields() {
+		if k.decodeList == nil && k.get(&s.Config) != "" {
 			set[k.path] = true
 			order = append(order, k.path)
 		}
 	}
 	before := ""
-	for _, way := range ways {
+	for _, way := range uplinkAuthMethods {
 		for _, path := range order {
 			if path != way.group && !(strings.HasSuffix(way.group, ".") && strings.HasPrefix(path, way.group)) {
 				continue
@@ -172,7 +172,7 @@ func (s *Settings) checkCloudAuth(report func(path, format string, args ...any))
 
 // checkRoutes has the uplink itself look at the routes and downlinks: each alone, so that the place
 // of a mistake is known, then all together for names and loops.
-func (s *Settings) checkRoutes(report func(path, format string, args ...any)) {
+func (s *Loaded) checkRoutes(report func(path, format string, args ...any)) {
 	o := UplinkOptions(&s.Config, "edge")
 	if s.Edge.ID != "" {
 		o.EdgeID = s.Edge.ID
@@ -180,27 +180,27 @@ func (s *Settings) checkRoutes(report func(path, format string, args ...any)) {
 	if o.URL == "" {
 		o.URL = "pulsar://localhost:1" // at rest: the routes are looked at all the same
 	}
-	sound := true
+	valid := true
 	for i := range o.Routes {
-		alone := o
-		alone.Routes, alone.Downlinks, alone.SelfAddresses = o.Routes[i:i+1], nil, nil
-		for _, text := range uplinkComplaints(alone) {
-			sound = false
+		single := o
+		single.Routes, single.Downlinks, single.SelfAddresses = o.Routes[i:i+1], nil, nil
+		for _, text := range uplinkErrors(single) {
+			valid = false
 			report(fmt.Sprintf("uplink.routes[%d]", i), "%s", text)
 		}
 	}
 	for i := range o.Downlinks {
-		alone := o
-		alone.Routes, alone.Downlinks, alone.SelfAddresses = nil, o.Downlinks[i:i+1], nil
-		for _, text := range uplinkComplaints(alone) {
-			sound = false
+		single := o
+		single.Routes, single.Downlinks, single.SelfAddresses = nil, o.Downlinks[i:i+1], nil
+		for _, text := range uplinkErrors(single) {
+			valid = false
 			report(fmt.Sprintf("uplink.downlinks[%d]", i), "%s", text)
 		}
 	}
-	if !sound {
+	if !valid {
 		return
 	}
-	for _, text := range uplinkComplaints(o) {
+	for _, text := range uplinkErrors(o) {
 		path := "uplink.routes"
 		if strings.HasPrefix(text, "downlink ") {
 			path = "uplink.downlinks"
@@ -209,8 +209,8 @@ func (s *Settings) checkRoutes(report func(path, format string, args ...any)) {
 	}
 }
 
-// uplinkComplaints are the texts of everything that is wrong with the options.
-func uplinkComplaints(o uplink.Options) []string {
+// uplinkErrors are the texts of everything that is wrong with the options.
+func uplinkErrors(o uplink.Options) []string {
 	_, err := uplink.New(o)
 	if err == nil {
 		return nil

@@ -14,90 +14,90 @@ import (
 	"wayside/uplink"
 )
 
-// kind is a type of value: how it is written in YAML, read from text and written back.
-type kind[T any] struct {
-	tags   []string // YAML types that it may be written as
-	wants  string   // for messages: "wants …"
-	parse  func(string) (T, error)
-	format func(T) string
+// valueType is a type of value: how it is written in YAML, read from text and written back.
+type valueType[T any] struct {
+	tags     []string // YAML types that it may be written as
+	expected string   // for messages: "wants …"
+	parse    func(string) (T, error)
+	format   func(T) string
 }
 
-func textKind(wants string, check func(string) error) kind[string] {
+func stringType(expected string, check func(string) error) valueType[string] {
 	parse := func(s string) (string, error) { return s, check(s) }
-	return kind[string]{[]string{"!!str"}, wants, parse, func(s string) string { return s }}
+	return valueType[string]{[]string{"!!str"}, expected, parse, func(s string) string { return s }}
 }
 
-func choiceKind(choices ...string) kind[string] {
-	wants := "one of " + strings.Join(choices, ", ")
-	return textKind(wants, func(s string) error {
+func enumType(choices ...string) valueType[string] {
+	expected := "one of " + strings.Join(choices, ", ")
+	return stringType(expected, func(s string) error {
 		for _, c := range choices {
 			if s == c {
 				return nil
 			}
 		}
-		if near := Nearest(s, choices); near != "" {
+		if near := Suggest(s, choices); near != "" {
 			return fmt.Errorf("%q is not known, did you mean %s?", s, near)
 		}
-		return fmt.Errorf("%q is not %s", s, wants)
+		return fmt.Errorf("%q is not %s", s, expected)
 	})
 }
 
-func boolKind() kind[bool] {
+func boolType() valueType[bool] {
 	parse := func(s string) (bool, error) {
 		if s != "true" && s != "false" {
 			return false, fmt.Errorf("%q is neither true nor false", s)
 		}
 		return s == "true", nil
 	}
-	return kind[bool]{[]string{"!!bool"}, "true or false", parse, strconv.FormatBool}
+	return valueType[bool]{[]string{"!!bool"}, "true or false", parse, strconv.FormatBool}
 }
 
-// countKind is a whole number within bounds.
-func countKind(least, most int64) kind[int64] {
+// intType is a whole number within bounds.
+func intType(minimum, maximum int64) valueType[int64] {
 	parse := func(s string) (int64, error) {
 		n, err := strconv.ParseInt(s, 10, 64)
 		if err != nil {
 			return 0, fmt.Errorf("%q is not a whole number", s)
 		}
-		return n, within(n, least, most, func(n int64) string { return strconv.FormatInt(n, 10) })
+		return n, checkRange(n, minimum, maximum, func(n int64) string { return strconv.FormatInt(n, 10) })
 	}
-	return kind[int64]{[]string{"!!int"}, "a whole number", parse, func(n int64) string { return strconv.FormatInt(n, 10) }}
+	return valueType[int64]{[]string{"!!int"}, "a whole number", parse, func(n int64) string { return strconv.FormatInt(n, 10) }}
 }
 
-// sizeKind is a number of bytes within bounds; orZero admits 0 below them.
-func sizeKind(least, most int64, orZero bool) kind[int64] {
+// sizeType is a number of bytes within bounds; orZero admits 0 below them.
+func sizeType(minimum, maximum int64, orZero bool) valueType[int64] {
 	parse := func(s string) (int64, error) {
 		n, err := units.ParseSize(s)
 		if err != nil || n == 0 && orZero {
 			return n, err
 		}
-		return n, within(n, least, most, units.FormatSize)
+		return n, checkRange(n, minimum, maximum, units.FormatSize)
 	}
-	return kind[int64]{[]string{"!!str", "!!int"}, "a size such as 512KiB, 32MiB or 2GB", parse, units.FormatSize}
+	return valueType[int64]{[]string{"!!str", "!!int"}, "a size such as 512KiB, 32MiB or 2GB", parse, units.FormatSize}
 }
 
-func durationKind(least, most time.Duration) kind[time.Duration] {
+func durationType(minimum, maximum time.Duration) valueType[time.Duration] {
 	parse := func(s string) (time.Duration, error) {
 		d, err := units.ParseDuration(s)
 		if err != nil {
 			return 0, err
 		}
-		return d, within(d, least, most, units.FormatDuration)
+		return d, checkRange(d, minimum, maximum, units.FormatDuration)
 	}
-	return kind[time.Duration]{[]string{"!!str", "!!int"}, "a duration such as 500ms, 90s, 36h or 7d", parse, units.FormatDuration}
+	return valueType[time.Duration]{[]string{"!!str", "!!int"}, "a duration such as 500ms, 90s, 36h or 7d", parse, units.FormatDuration}
 }
 
-func within[N int64 | time.Duration](n, least, most N, format func(N) string) error {
+func checkRange[N int64 | time.Duration](n, minimum, maximum N, format func(N) string) error {
 	switch {
-	case n < least:
-		return fmt.Errorf("%s is too small, at least %s", format(n), format(least))
-	case n > most:
-		return fmt.Errorf("%s is too large, at most %s", format(n), format(most))
+	case n < minimum:
+		return fmt.Errorf("%s is too small, at least %s", format(n), format(minimum))
+	case n > maximum:
+		return fmt.Errorf("%s is too large, at most %s", format(n), format(maximum))
 	}
 	return nil
 }
 
-func anyText(string) error { return nil }
+func anyString(string) error { return nil }
 
 func checkPath(s string) error {
 	if s == "" {
@@ -199,8 +199,8 @@ func checkNoUserInfo(s string) error {
 	return nil
 }
 
-// checkKeySetURL admits http on this machine alone: who can change the keys can be anybody.
-func checkKeySetURL(s string) error {
+// checkJWKSURL admits http on this machine alone: who can change the keys can be anybody.
+func checkJWKSURL(s string) error {
 	if err := checkIssuer(s); err != nil || s == "" {
 		return err
 	}

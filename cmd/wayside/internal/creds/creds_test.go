@@ -21,24 +21,24 @@ import (
 
 // What is renewed is taken without a restart; what is torn or missing leaves in force what
 // was there before, and is told once.
-func TestRenewedFiles(t *testing.T) {
+func TestReloadingFileKeepsLastGoodContent(t *testing.T) {
 	dir := t.TempDir()
 	var log bytes.Buffer
 	name := filepath.Join(dir, "token")
 	var c config.Config
 	c.Uplink.TokenFile = name
-	auth, files := CloudAuth(&c, slog.New(slog.NewTextHandler(&log, nil)))
+	auth, files := UplinkAuth(&c, slog.New(slog.NewTextHandler(&log, nil)))
 	if _, err := auth.Token(); err == nil || err.Error() != name+": there is no such file" {
 		t.Errorf("%v", err)
 	}
 	for _, step := range []struct{ text, want, complaint string }{
 		{"first\n", "first", ""}, {"second", "second", ""}, {"", "second", "is empty"}, {"", "second", "is empty"}, {"third\r\n", "third", ""},
 	} {
-		cmdtest.Put(t, name, []byte(step.text))
+		cmdtest.WriteFile(t, name, []byte(step.text))
 		if got, err := auth.Token(); err != nil || got != step.want {
 			t.Errorf("after %q: token %q, %v", step.text, got, err)
 		}
-		if got := files[0].Complaint(); !strings.Contains(got, step.complaint) || step.complaint == "" && got != "" {
+		if got := files[0].Warning(); !strings.Contains(got, step.complaint) || step.complaint == "" && got != "" {
 			t.Errorf("after %q: %q", step.text, got)
 		}
 	}
@@ -48,13 +48,13 @@ func TestRenewedFiles(t *testing.T) {
 }
 
 // Certificate and key are two files, replaced one after the other.
-func TestRenewedPair(t *testing.T) {
+func TestKeyPairIsReplacedOnlyWhenItMatches(t *testing.T) {
 	dir := t.TempDir()
-	cert1, key1 := cmdtest.Certified(t, "one")
-	cert2, key2 := cmdtest.Certified(t, "two")
+	cert1, key1 := cmdtest.SelfSignedCert(t, "one")
+	cert2, key2 := cmdtest.SelfSignedCert(t, "two")
 	var c config.Config
 	c.Uplink.CertFile, c.Uplink.KeyFile, c.Uplink.CAFile = filepath.Join(dir, "c"), filepath.Join(dir, "k"), filepath.Join(dir, "ca")
-	auth, files := CloudAuth(&c, slog.New(slog.DiscardHandler))
+	auth, files := UplinkAuth(&c, slog.New(slog.DiscardHandler))
 	for _, step := range []struct {
 		name            string
 		cert, key       []byte
@@ -67,31 +67,31 @@ func TestRenewedPair(t *testing.T) {
 		{"torn key", cert1, key1[:100], "two", "ends in the middle"},
 		{"empty", nil, nil, "two", "failed to find any PEM data"},
 	} {
-		cmdtest.Put(t, c.Uplink.CertFile, step.cert)
-		cmdtest.Put(t, c.Uplink.KeyFile, step.key)
+		cmdtest.WriteFile(t, c.Uplink.CertFile, step.cert)
+		cmdtest.WriteFile(t, c.Uplink.KeyFile, step.key)
 		pair, err := auth.Certificate()
 		if err != nil || pair.Leaf.Subject.CommonName != step.want {
 			t.Errorf("%s: %v, %v", step.name, pair.Leaf.Subject, err)
 		}
-		if got := files[0].Complaint(); !strings.Contains(got, step.complaint) || step.complaint == "" && got != "" {
+		if got := files[0].Warning(); !strings.Contains(got, step.complaint) || step.complaint == "" && got != "" {
 			t.Errorf("%s: %q", step.name, got)
 		}
 	}
 	all := slices.Concat(cert1, cert2)
 	for _, text := range [][]byte{all, all[:len(all)-100], key1, nil} {
-		cmdtest.Put(t, c.Uplink.CAFile, text)
+		cmdtest.WriteFile(t, c.Uplink.CAFile, text)
 		if trusted, err := auth.Roots(); err != nil || !bytes.HasPrefix(trusted, all) {
 			t.Errorf("with %d of %d bytes: %v, trusts %s", len(text), len(all), err, trusted)
 		}
 	}
 }
 
-func TestKeyFile(t *testing.T) {
+func TestCheckOAuth2KeyFile(t *testing.T) {
 	for text, good := range map[string]bool{
 		`{"type": "client_credentials", "client_id": "a", "client_secret": "b"}`: true,
 		`{"client_id": "a"}`: false, `{"client_id": "a", "client_se`: false, "": false,
 	} {
-		if err := checkClient([]byte(text)); (err == nil) != good {
+		if err := checkOAuth2KeyFile([]byte(text)); (err == nil) != good {
 			t.Errorf("%s: %v", text, err)
 		}
 	}
@@ -108,29 +108,29 @@ func (c *countingIssuer) RoundTrip(*http.Request) (*http.Response, error) {
 	return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(strings.NewReader(text))}, nil
 }
 
-func TestIssuerIsAskedSeldom(t *testing.T) {
+func TestJWKSFetchesAreRateLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store, issuer := edgetest.NewMemStore(), &countingIssuer{}
 		defer store.Close()
-		k := newIssuerKeys("https://issuer.example/keys", slog.New(slog.DiscardHandler))
+		k := newJWKSCache("https://issuer.example/keys", slog.New(slog.DiscardHandler))
 		k.transport = issuer
 		issuer.good.Store(15)
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
-		go k.Follow(ctx, store)
+		go k.Run(ctx, store)
 		if time.Sleep(2*time.Hour + time.Minute); issuer.asked.Load() != 3 {
 			t.Errorf("asked %d times in two quiet hours", issuer.asked.Load())
 		}
 		for range 3600 {
-			k.missed()
+			k.requestRefresh()
 			time.Sleep(time.Second)
 		}
 		if issuer.asked.Load() != 15 {
 			t.Errorf("asked %d times in an hour of strange tokens", issuer.asked.Load()-3)
 		}
 		time.Sleep(time.Hour)
-		if set, _ := k.read(); !strings.Contains(string(set), "RSA") || k.complaint() == "" || issuer.asked.Load() > 15+25 {
-			t.Errorf("after an hour of nonsense: %s, %q, asked %d times", set, k.complaint(), issuer.asked.Load()-15)
+		if set, _ := k.read(); !strings.Contains(string(set), "RSA") || k.warning() == "" || issuer.asked.Load() > 15+25 {
+			t.Errorf("after an hour of nonsense: %s, %q, asked %d times", set, k.warning(), issuer.asked.Load()-15)
 		}
 	})
 }

@@ -15,28 +15,28 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 )
 
-// Renewed is a file that may be replaced while the broker runs, or two that belong together.
+// ReloadingFile is a file that may be replaced while the broker runs, or two that belong together.
 // It is read for each connection to the cloud, and each of a client that it is about. Whoever replaces it may be half done then, or
 // may lose power: what is missing, torn or does not match leaves in force what was read before.
-type Renewed struct {
+type ReloadingFile struct {
 	Key   string // in the configuration
-	Names []string
+	Paths []string
 	check func(data []byte) error
 	log   *slog.Logger
 
-	mu      sync.Mutex
-	good    []byte // what was read last, nil for nothing yet
-	problem string // with what is there now, "" for none
+	mu        sync.Mutex
+	lastGood  []byte // what was read last, nil for nothing yet
+	lastError string // with what is there now, "" for none
 }
 
 // Read returns the last good content. An error names the file.
-func (f *Renewed) Read() ([]byte, error) {
+func (f *ReloadingFile) Read() ([]byte, error) {
 	var data []byte
 	var err error
-	for _, name := range f.Names {
+	for _, name := range f.Paths {
 		part, bad := os.ReadFile(name)
 		if bad != nil {
-			err = fmt.Errorf("%s: %s", name, exit.Reason(bad))
+			err = fmt.Errorf("%s: %s", name, exit.OSReason(bad))
 			break
 		}
 		if data != nil { // behind the last there is nothing: a key may be any bytes
@@ -46,36 +46,36 @@ func (f *Renewed) Read() ([]byte, error) {
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if err == nil && !bytes.Equal(data, f.good) {
+	if err == nil && !bytes.Equal(data, f.lastGood) {
 		if err = f.check(data); err != nil {
-			err = fmt.Errorf("%s: %w", strings.Join(f.Names, " and "), err)
+			err = fmt.Errorf("%s: %w", strings.Join(f.Paths, " and "), err)
 		}
 	}
 	switch {
 	case err == nil:
-		if f.good != nil && !bytes.Equal(data, f.good) {
-			f.log.Info("a renewed file is taken", "key", f.Key, "file", f.Names[0])
+		if f.lastGood != nil && !bytes.Equal(data, f.lastGood) {
+			f.log.Info("a renewed file is taken", "key", f.Key, "file", f.Paths[0])
 		}
-		if f.problem = ""; !bytes.Equal(data, f.good) {
-			f.good = data
+		if f.lastError = ""; !bytes.Equal(data, f.lastGood) {
+			f.lastGood = data
 		}
-	case f.good == nil:
+	case f.lastGood == nil:
 		return nil, err
-	case f.problem != err.Error():
-		f.problem = err.Error()
-		f.log.Warn("a renewed file cannot be used, what it held before stays in force", "key", f.Key, "problem", f.problem)
+	case f.lastError != err.Error():
+		f.lastError = err.Error()
+		f.log.Warn("a renewed file cannot be used, what it held before stays in force", "key", f.Key, "problem", f.lastError)
 	}
-	return f.good, nil
+	return f.lastGood, nil
 }
 
-// Complaint says what is wrong with the file that is there now, "" for nothing.
-func (f *Renewed) Complaint() string {
+// Warning says what is wrong with the file that is there now, "" for nothing.
+func (f *ReloadingFile) Warning() string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.problem == "" {
+	if f.lastError == "" {
 		return ""
 	}
-	return f.Key + ": " + f.problem + "; what it held before stays in force"
+	return f.Key + ": " + f.lastError + "; what it held before stays in force"
 }
 
 func checkSecret(data []byte) error {
@@ -85,24 +85,24 @@ func checkSecret(data []byte) error {
 	return nil
 }
 
-// checkWhole finds a file of certificates that was not written to its end.
-func checkWhole(data []byte) error {
+// checkCompletePEM finds a file of certificates that was not written to its end.
+func checkCompletePEM(data []byte) error {
 	if bytes.Count(data, []byte("-----BEGIN ")) != bytes.Count(data, []byte("-----END ")) {
 		return errors.New("ends in the middle of a certificate or key")
 	}
 	return nil
 }
 
-func checkPair(data []byte) error {
-	if err := checkWhole(data); err != nil {
+func checkKeyPair(data []byte) error {
+	if err := checkCompletePEM(data); err != nil {
 		return err
 	}
 	_, err := tls.X509KeyPair(data, data)
 	return err
 }
 
-func checkRoots(data []byte) error {
-	if err := checkWhole(data); err != nil {
+func checkCABundle(data []byte) error {
+	if err := checkCompletePEM(data); err != nil {
 		return err
 	}
 	if !x509.NewCertPool().AppendCertsFromPEM(data) {
@@ -111,7 +111,7 @@ func checkRoots(data []byte) error {
 	return nil
 }
 
-func checkClient(data []byte) error {
+func checkOAuth2KeyFile(data []byte) error {
 	var key struct {
 		ID     string `json:"client_id"`
 		Secret string `json:"client_secret"`

@@ -12,31 +12,31 @@ import (
 	"wayside/edge/listener"
 )
 
-// Doorway is what clients and requests for admin pass: what TLS listeners show, and whom
+// Inbound is what clients and requests for admin pass: what TLS listeners show, and whom
 // they ask for a certificate.
-type Doorway struct {
-	TLS    auth.Door
-	Login  edge.Authenticator // nil: nobody is asked
-	Files  []*Renewed
-	Issuer *issuerKeys // nil without auth.token.jwks_url
+type Inbound struct {
+	TLS           auth.Door
+	Authenticator edge.Authenticator // nil: nobody is asked
+	Files         []*ReloadingFile
+	JWKS          *JWKSCache // nil without auth.token.jwks_url
 }
 
 // handshakeTimeout is for TLS with clients: a small machine with many at once takes seconds.
 const handshakeTimeout = 10 * time.Second
 
-// NewDoorway reads nothing yet.
-func NewDoorway(c *config.Config, log *slog.Logger) (w Doorway) {
+// NewInbound reads nothing yet.
+func NewInbound(c *config.Config, log *slog.Logger) (w Inbound) {
 	from := func(key string, check func([]byte) error, names ...string) func() ([]byte, error) {
-		f := &Renewed{Key: key, Names: names, check: check, log: log}
+		f := &ReloadingFile{Key: key, Paths: names, check: check, log: log}
 		w.Files = append(w.Files, f)
 		return f.Read
 	}
 	w.TLS = auth.Door{Clock: time.Now, Complaints: &listener.LogLimiter{Log: log}, Must: !c.Auth.Enabled, Timeout: handshakeTimeout}
 	if c.TLS.CertFile != "" {
-		w.TLS.Pair = from("tls.cert_file", checkPair, c.TLS.CertFile, c.TLS.KeyFile)
+		w.TLS.Pair = from("tls.cert_file", checkKeyPair, c.TLS.CertFile, c.TLS.KeyFile)
 	}
 	if c.TLS.ClientCAFile != "" {
-		w.TLS.Roots = from("tls.client_ca_file", checkRoots, c.TLS.ClientCAFile)
+		w.TLS.Roots = from("tls.client_ca_file", checkCABundle, c.TLS.ClientCAFile)
 	}
 	if !c.Auth.Enabled {
 		return w
@@ -52,18 +52,18 @@ func NewDoorway(c *config.Config, log *slog.Logger) (w Doorway) {
 		m.KeySet = from("auth.token.jwks_file", auth.CheckKeySet, c.Auth.KeySetFile)
 	}
 	if c.Auth.KeySetURL != "" {
-		w.Issuer = newIssuerKeys(c.Auth.KeySetURL, log)
-		m.KeySet, m.KeyMissed = w.Issuer.read, w.Issuer.missed
+		w.JWKS = newJWKSCache(c.Auth.KeySetURL, log)
+		m.KeySet, m.KeyMissed = w.JWKS.read, w.JWKS.requestRefresh
 	}
 	if c.Auth.PasswordFile != "" {
 		m.Passwords = from("auth.basic.htpasswd_file", auth.CheckPasswords, c.Auth.PasswordFile)
 	}
-	w.Login = auth.New(m)
+	w.Authenticator = auth.New(m)
 	return w
 }
 
-// Shown is the certificate that clients are shown, nil for none.
-func (w *Doorway) Shown() *x509.Certificate {
+// Certificate is the certificate that clients are shown, nil for none.
+func (w *Inbound) Certificate() *x509.Certificate {
 	if w.TLS.Pair == nil {
 		return nil
 	}
@@ -75,20 +75,20 @@ func (w *Doorway) Shown() *x509.Certificate {
 	return pair.Leaf
 }
 
-// Complaints are about files that cannot be used now, and a certificate whose time is not now.
-func (w *Doorway) Complaints() (all []string) {
-	if c := w.Shown(); c != nil {
+// Warnings are about files that cannot be used now, and a certificate whose time is not now.
+func (w *Inbound) Warnings() (all []string) {
+	if c := w.Certificate(); c != nil {
 		if text := auth.Dates("the certificate that clients are shown, for "+auth.Holder(c)+",", c.NotBefore, c.NotAfter, time.Now()); text != "" {
 			all = append(all, text)
 		}
 	}
 	for _, f := range w.Files {
-		if text := f.Complaint(); text != "" {
+		if text := f.Warning(); text != "" {
 			all = append(all, text)
 		}
 	}
-	if w.Issuer != nil {
-		if text := w.Issuer.complaint(); text != "" {
+	if w.JWKS != nil {
+		if text := w.JWKS.warning(); text != "" {
 			all = append(all, text)
 		}
 	}

@@ -17,63 +17,63 @@ import (
 )
 
 const (
-	// keyIssuerKeys is the store's value with the URL, a line break and the set.
-	keyIssuerKeys = "auth/key-set"
-	maxKeySet     = 64 << 10 // bytes
-	// keysEvery is how soon a key that the issuer has withdrawn stops counting.
-	keysEvery = time.Hour
-	// keysRest lies between two fetches at least: anybody can show a token of an unknown key,
-	// and the link may be metered. Pauses after failures grow to it from keysRetry.
-	keysRest    = 5 * time.Minute
-	keysRetry   = time.Second
-	keysTimeout = 30 * time.Second
+	// jwksStoreKey is the store's value with the URL, a line break and the set.
+	jwksStoreKey = "auth/key-set"
+	maxJWKSSize  = 64 << 10 // bytes
+	// jwksRefreshInterval is how soon a key that the issuer has withdrawn stops counting.
+	jwksRefreshInterval = time.Hour
+	// jwksMinFetchInterval lies between two fetches at least: anybody can show a token of an unknown key,
+	// and the link may be metered. Pauses after failures grow to it from jwksInitialBackoff.
+	jwksMinFetchInterval = 5 * time.Minute
+	jwksInitialBackoff   = time.Second
+	jwksFetchTimeout     = 30 * time.Second
 )
 
-// issuerKeys is the key set at auth.token.jwks_url. No client waits for it to be fetched,
+// JWKSCache is the key set at auth.token.jwks_url. No client waits for it to be fetched,
 // and the last good one is kept in the store, so that clients come in after a start without a link.
-type issuerKeys struct {
+type JWKSCache struct {
 	url       string
 	log       *slog.Logger
 	transport http.RoundTripper
-	wanted    chan struct{} // a token was signed with another key
+	refresh   chan struct{} // a token was signed with another key
 
-	mu      sync.Mutex
-	good    []byte // nil for none yet
-	problem string // of the last fetch, "" for none
+	mu        sync.Mutex
+	lastGood  []byte // nil for none yet
+	lastError string // of the last fetch, "" for none
 }
 
-func newIssuerKeys(url string, log *slog.Logger) *issuerKeys {
-	return &issuerKeys{url: url, log: log, wanted: make(chan struct{}, 1),
+func newJWKSCache(url string, log *slog.Logger) *JWKSCache {
+	return &JWKSCache{url: url, log: log, refresh: make(chan struct{}, 1),
 		transport: &http.Transport{Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true}}
 }
 
-func (k *issuerKeys) read() ([]byte, error) {
+func (k *JWKSCache) read() ([]byte, error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if k.good == nil {
+	if k.lastGood == nil {
 		return nil, errors.New("the keys at auth.token.jwks_url have not been fetched yet")
 	}
-	return k.good, nil
+	return k.lastGood, nil
 }
 
-func (k *issuerKeys) missed() {
+func (k *JWKSCache) requestRefresh() {
 	select {
-	case k.wanted <- struct{}{}:
+	case k.refresh <- struct{}{}:
 	default:
 	}
 }
 
-func (k *issuerKeys) complaint() string {
+func (k *JWKSCache) warning() string {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	return k.problem
+	return k.lastError
 }
 
-// Recall takes what an earlier life has fetched from the same URL. Nobody reads yet.
-func (k *issuerKeys) Recall(kept edge.KV) {
-	err := kept.ScanValues(keyIssuerKeys, func(_ string, value []byte) bool {
+// Load takes what an earlier life has fetched from the same URL. Nobody reads yet.
+func (k *JWKSCache) Load(store edge.KV) {
+	err := store.ScanValues(jwksStoreKey, func(_ string, value []byte) bool {
 		if set, same := bytes.CutPrefix(value, []byte(k.url+"\n")); same {
-			k.good = bytes.Clone(set)
+			k.lastGood = bytes.Clone(set)
 		}
 		return false
 	})
@@ -82,7 +82,7 @@ func (k *issuerKeys) Recall(kept edge.KV) {
 	}
 }
 
-func (k *issuerKeys) Follow(ctx context.Context, kept edge.KV) {
+func (k *JWKSCache) Run(ctx context.Context, store edge.KV) {
 	pause := func(d time.Duration, or <-chan struct{}) {
 		select {
 		case <-time.After(d):
@@ -90,27 +90,27 @@ func (k *issuerKeys) Follow(ctx context.Context, kept edge.KV) {
 		case <-ctx.Done():
 		}
 	}
-	for retry := keysRetry; ; {
+	for retry := jwksInitialBackoff; ; {
 		set, err := k.Fetch(ctx)
 		switch {
 		case ctx.Err() != nil:
 			return
 		case err != nil:
-			k.fail(err)
+			k.recordFailure(err)
 			pause(retry, nil)
-			retry = min(2*retry, keysRest)
+			retry = min(2*retry, jwksMinFetchInterval)
 		default:
-			k.take(set, kept)
-			retry = keysRetry
-			pause(keysRest, nil)
-			pause(keysEvery-keysRest, k.wanted)
+			k.update(set, store)
+			retry = jwksInitialBackoff
+			pause(jwksMinFetchInterval, nil)
+			pause(jwksRefreshInterval-jwksMinFetchInterval, k.refresh)
 		}
 	}
 }
 
 // Fetch follows no redirection: that could lead away from TLS.
-func (k *issuerKeys) Fetch(ctx context.Context) ([]byte, error) {
-	ctx, cancel := context.WithTimeout(ctx, keysTimeout)
+func (k *JWKSCache) Fetch(ctx context.Context) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, jwksFetchTimeout)
 	defer cancel()
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, k.url, nil)
 	if err != nil {
@@ -121,40 +121,40 @@ func (k *issuerKeys) Fetch(ctx context.Context) ([]byte, error) {
 		return nil, err
 	}
 	defer answer.Body.Close()
-	set, err := io.ReadAll(io.LimitReader(answer.Body, maxKeySet+1))
+	set, err := io.ReadAll(io.LimitReader(answer.Body, maxJWKSSize+1))
 	switch {
 	case err != nil:
 		return nil, err
 	case answer.StatusCode != http.StatusOK:
 		return nil, fmt.Errorf("answers %d %s", answer.StatusCode, http.StatusText(answer.StatusCode))
-	case len(set) > maxKeySet:
-		return nil, fmt.Errorf("answers more than %s", units.FormatSize(maxKeySet))
+	case len(set) > maxJWKSSize:
+		return nil, fmt.Errorf("answers more than %s", units.FormatSize(maxJWKSSize))
 	}
 	return set, auth.CheckKeySet(set)
 }
 
-func (k *issuerKeys) fail(err error) {
+func (k *JWKSCache) recordFailure(err error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	first, meanwhile := k.problem == "", "the keys that were fetched before stay in force"
-	if k.good == nil {
+	first, meanwhile := k.lastError == "", "the keys that were fetched before stay in force"
+	if k.lastGood == nil {
 		meanwhile = "the issuer's tokens are refused until it answers"
 	}
-	k.problem = fmt.Sprintf("auth.token.jwks_url: %v; %s", err, meanwhile)
+	k.lastError = fmt.Sprintf("auth.token.jwks_url: %v; %s", err, meanwhile)
 	if first {
-		k.log.Warn("the issuer's keys cannot be fetched", "problem", k.problem)
+		k.log.Warn("the issuer's keys cannot be fetched", "problem", k.lastError)
 	}
 }
 
-func (k *issuerKeys) take(set []byte, kept edge.KV) {
+func (k *JWKSCache) update(set []byte, store edge.KV) {
 	k.mu.Lock()
-	same := bytes.Equal(set, k.good)
-	k.good, k.problem = set, ""
+	same := bytes.Equal(set, k.lastGood)
+	k.lastGood, k.lastError = set, ""
 	k.mu.Unlock()
 	if same {
 		return
 	}
-	kept.PutValue(keyIssuerKeys, append([]byte(k.url+"\n"), set...), func(err error) {
+	store.PutValue(jwksStoreKey, append([]byte(k.url+"\n"), set...), func(err error) {
 		if err != nil {
 			k.log.Warn("the issuer's keys cannot be kept for the next start", "error", err)
 		}

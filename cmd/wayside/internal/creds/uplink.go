@@ -10,11 +10,11 @@ import (
 	"wayside/uplink"
 )
 
-// CloudAuth is how the uplink proves who it is, and whom it trusts, with the files for that.
-func CloudAuth(c *config.Config, log *slog.Logger) (a uplink.Auth, files []*Renewed) {
+// UplinkAuth is how the uplink proves who it is, and whom it trusts, with the files for that.
+func UplinkAuth(c *config.Config, log *slog.Logger) (a uplink.Auth, files []*ReloadingFile) {
 	u := c.Uplink
 	from := func(key string, check func([]byte) error, names ...string) func() ([]byte, error) {
-		f := &Renewed{Key: key, Names: names, check: check, log: log}
+		f := &ReloadingFile{Key: key, Paths: names, check: check, log: log}
 		files = append(files, f)
 		return f.Read
 	}
@@ -23,9 +23,9 @@ func CloudAuth(c *config.Config, log *slog.Logger) (a uplink.Auth, files []*Rene
 		a.Token = func() (string, error) { return u.Token, nil }
 	case u.TokenFile != "":
 		read := from("uplink.auth.token_file", checkSecret, u.TokenFile)
-		a.Token = func() (string, error) { return text(read()) }
+		a.Token = func() (string, error) { return trimSecret(read()) }
 	case u.CertFile != "":
-		read := from("uplink.auth.tls", checkPair, u.CertFile, u.KeyFile)
+		read := from("uplink.auth.tls", checkKeyPair, u.CertFile, u.KeyFile)
 		a.Certificate = func() (*tls.Certificate, error) {
 			data, err := read()
 			if err != nil {
@@ -40,28 +40,28 @@ func CloudAuth(c *config.Config, log *slog.Logger) (a uplink.Auth, files []*Rene
 			read = from("uplink.auth.basic.password_file", checkSecret, u.PasswordFile)
 		}
 		a.Basic = func() (string, string, error) {
-			password, err := text(read())
+			password, err := trimSecret(read())
 			return u.User, password, err
 		}
 	case u.ClientFile != "":
-		a.OAuth2 = &uplink.OAuth2{Issuer: u.Issuer, Audience: u.Audience, Scope: u.Scope, Key: from("uplink.auth.oauth2.key_file", checkClient, u.ClientFile)}
+		a.OAuth2 = &uplink.OAuth2{Issuer: u.Issuer, Audience: u.Audience, Scope: u.Scope, Key: from("uplink.auth.oauth2.key_file", checkOAuth2KeyFile, u.ClientFile)}
 	}
 	if u.CAFile != "" {
-		a.Roots = from("uplink.tls.ca_file", checkRoots, u.CAFile)
+		a.Roots = from("uplink.tls.ca_file", checkCABundle, u.CAFile)
 	}
 	a.ServerName = u.ServerName
 	return a, files
 }
 
-// text is a secret without the line's end that editors add.
-func text(data []byte, err error) (string, error) { return strings.TrimSpace(string(data)), err }
+// trimSecret is a secret without the line's end that editors add.
+func trimSecret(data []byte, err error) (string, error) { return strings.TrimSpace(string(data)), err }
 
-// soon is how long before its end a certificate or token is worth a word.
-const soon = 30 * 24 * time.Hour
+// expiryWarning is how long before its end a certificate or token is worth a word.
+const expiryWarning = 30 * 24 * time.Hour
 
-// EndsSoon reports whether a certificate or token ought to have been renewed: what lives for
+// ExpiresSoon reports whether a certificate or token ought to have been renewed: what lives for
 // days only is renewed later than what lives for years.
-func EndsSoon(p uplink.CredentialInfo) bool {
+func ExpiresSoon(p uplink.CredentialInfo) bool {
 	left := time.Until(p.NotAfter)
-	return !p.NotAfter.IsZero() && left < soon && (p.NotBefore.IsZero() || left < p.NotAfter.Sub(p.NotBefore)/4)
+	return !p.NotAfter.IsZero() && left < expiryWarning && (p.NotBefore.IsZero() || left < p.NotAfter.Sub(p.NotBefore)/4)
 }

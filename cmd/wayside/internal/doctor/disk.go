@@ -18,36 +18,36 @@ import (
 	"wayside/cmd/wayside/internal/units"
 )
 
-// directory looks at where the store is, or will be.
-func (d *doctor) directory(ctx context.Context) {
+// checkDataDir looks at where the store is, or will be.
+func (d *doctor) checkDataDir(ctx context.Context) {
 	dir, err := d.DataDir()
 	if err != nil {
-		d.say(Wrong, "data directory", err.Error(), "")
+		d.report(Fail, "data directory", err.Error(), "")
 		return
 	}
 	at := dir.Path
 	if !dir.Exists {
 		at = filepath.Dir(dir.Path)
 	}
-	d.say(well, "data directory", fmt.Sprintf("%s on %s", dir.Path, dir.FileSystem), "")
+	d.report(OK, "data directory", fmt.Sprintf("%s on %s", dir.Path, dir.FileSystem), "")
 	for _, w := range dir.Warnings() {
-		d.say(Wrong, "data directory", w, "name another with storage.path")
+		d.report(Fail, "data directory", w, "name another with storage.path")
 	}
-	d.mount(at, &dir)
-	d.room(&dir)
-	d.speed(ctx, at, &dir)
+	d.checkMount(at, &dir)
+	d.checkSpace(&dir)
+	d.checkSyncLatency(ctx, at, &dir)
 }
 
-// unfit are file systems that do not keep what a store relies on: rights, atomic renames,
+// isUnsafeFileSystem are file systems that do not keep what a store relies on: rights, atomic renames,
 // or syncs that reach the disk.
-func unfit(name string) bool {
+func isUnsafeFileSystem(name string) bool {
 	return slices.Contains([]string{"vfat", "nfs", "fuse", "9p"}, name)
 }
 
-// mount looks at how the file system is mounted.
-func (d *doctor) mount(at string, dir *host.DataDir) {
-	if unfit(dir.FileSystem) {
-		d.say(worry, "file system", dir.FileSystem+" does not promise that what was synced is there after a power cut", "use ext4 or f2fs")
+// checkMount looks at how the file system is mounted.
+func (d *doctor) checkMount(at string, dir *host.DataDir) {
+	if isUnsafeFileSystem(dir.FileSystem) {
+		d.report(Warn, "file system", dir.FileSystem+" does not promise that what was synced is there after a power cut", "use ext4 or f2fs")
 	}
 	text, err := os.ReadFile("/proc/self/mountinfo")
 	var st unix.Stat_t
@@ -55,17 +55,17 @@ func (d *doctor) mount(at string, dir *host.DataDir) {
 		err = unix.Stat(at, &st)
 	}
 	if err != nil {
-		d.say(note, "mount", "cannot be looked at: "+err.Error(), "")
+		d.report(Note, "mount", "cannot be looked at: "+err.Error(), "")
 		return
 	}
 	options := mountOptions(string(text), fmt.Sprintf("%d:%d", unix.Major(uint64(st.Dev)), unix.Minor(uint64(st.Dev))))
 	switch {
 	case slices.Contains(options, "ro"):
-		d.say(Wrong, "mount", "read-only", "mount it writable; if the kernel did that after an error, the card is failing")
+		d.report(Fail, "mount", "read-only", "mount it writable; if the kernel did that after an error, the card is failing")
 	case slices.Contains(options, "nobarrier") || slices.Contains(options, "barrier=0"):
-		d.say(Wrong, "mount", "without barriers: a power cut loses what was confirmed", "mount it without nobarrier")
+		d.report(Fail, "mount", "without barriers: a power cut loses what was confirmed", "mount it without nobarrier")
 	default:
-		d.say(well, "mount", strings.Join(options, ","), "")
+		d.report(OK, "mount", strings.Join(options, ","), "")
 	}
 }
 
@@ -93,88 +93,88 @@ func directorySize(path string) (size int64) {
 	return size
 }
 
-// room sets what is free against what the store may take.
-func (d *doctor) room(dir *host.DataDir) {
+// checkSpace sets what is free against what the store may take.
+func (d *doctor) checkSpace(dir *host.DataDir) {
 	limit := d.FileLimit()
 	taken := directorySize(dir.Path)
-	text := fmt.Sprintf("%s free of %s; the store has %s and may take %s", units.RoughSize(dir.Free), units.RoughSize(dir.Volume), units.RoughSize(taken), units.RoughSize(limit))
+	text := fmt.Sprintf("%s free of %s; the store has %s and may take %s", units.HumanBytes(dir.Free), units.HumanBytes(dir.Capacity), units.HumanBytes(taken), units.HumanBytes(limit))
 	switch {
 	case dir.Free+taken < d.Storage.Quota:
-		d.say(worry, "space", text, "lower storage.quota to what is there, or make room: publishers wait when the disk is full")
+		d.report(Warn, "space", text, "lower storage.quota to what is there, or make room: publishers wait when the disk is full")
 	case dir.Free+taken < limit:
-		d.say(note, "space", text, "set storage.file_limit to what is there")
+		d.report(Note, "space", text, "set storage.file_limit to what is there")
 	default:
-		d.say(well, "space", text, "")
+		d.report(OK, "space", text, "")
 	}
 }
 
 // Bounds of what a sync takes.
 const (
-	slowSync   = 100 * time.Millisecond // slower is no pleasure
-	noSync     = 15 * time.Microsecond  // faster is none: nothing of flash or disk is
-	trialSyncs = 64
-	trialPage  = 4096
+	slowSync         = 100 * time.Millisecond // slower is no pleasure
+	minPlausibleSync = 15 * time.Microsecond  // faster is none: nothing of flash or disk is
+	probeSyncs       = 64
+	probePageSize    = 4096
 )
 
-// speed writes as the journal does: over a file that was written through, each page
+// checkSyncLatency writes as the journal does: over a file that was written through, each page
 // synced; and as an appending log would, for the difference.
-func (d *doctor) speed(ctx context.Context, at string, dir *host.DataDir) {
-	over, err := trial(ctx, at, true)
-	var atEnd []time.Duration
+func (d *doctor) checkSyncLatency(ctx context.Context, at string, dir *host.DataDir) {
+	overwrite, err := measureSyncs(ctx, at, true)
+	var appends []time.Duration
 	if err == nil {
-		atEnd, err = trial(ctx, at, false)
+		appends, err = measureSyncs(ctx, at, false)
 	}
 	if err != nil {
-		d.say(Wrong, "sync", "a file cannot be written and synced in "+at+": "+exit.RootCause(err).Error(), "see whether the disk is full or failing")
+		d.report(Fail, "sync", "a file cannot be written and synced in "+at+": "+exit.NetCause(err).Error(), "see whether the disk is full or failing")
 		return
 	}
-	half, worst := over[len(over)/2], over[len(over)-1]
-	text := fmt.Sprintf("a page in %v, %v at worst", half.Round(time.Microsecond), worst.Round(time.Microsecond))
+	median, worst := overwrite[len(overwrite)/2], overwrite[len(overwrite)-1]
+	text := fmt.Sprintf("a page in %v, %v at worst", median.Round(time.Microsecond), worst.Round(time.Microsecond))
 	switch {
-	case half < noSync && !dir.Volatile:
-		d.say(worry, "sync", text+": no disk is so fast, what is confirmed may not be on it", "see whether the device or its virtual machine honours flushes")
+	case median < minPlausibleSync && !dir.Volatile:
+		d.report(Warn, "sync", text+": no disk is so fast, what is confirmed may not be on it", "see whether the device or its virtual machine honours flushes")
 	case worst > slowSync:
-		d.say(worry, "sync", text, "publishers wait as long; a better card helps, or storage.commit_delay for its life")
+		d.report(Warn, "sync", text, "publishers wait as long; a better card helps, or storage.commit_delay for its life")
 	default:
-		d.say(well, "sync", text, "")
+		d.report(OK, "sync", text, "")
 	}
-	if appended := atEnd[len(atEnd)/2]; half*11/10 < appended {
-		d.say(well, "recycling", fmt.Sprintf("pays here: a new page at a file's end takes %v", appended.Round(time.Microsecond)), "")
+	if appended := appends[len(appends)/2]; median*11/10 < appended {
+		d.report(OK, "recycling", fmt.Sprintf("pays here: a new page at a file's end takes %v", appended.Round(time.Microsecond)), "")
 	} else {
-		d.say(note, "recycling", fmt.Sprintf("does not pay here: a new page at a file's end takes %v; all works the same", appended.Round(time.Microsecond)), "")
+		d.report(Note, "recycling", fmt.Sprintf("does not pay here: a new page at a file's end takes %v; all works the same", appended.Round(time.Microsecond)), "")
 	}
 }
 
-// trial measures syncs, the shortest first.
-func trial(ctx context.Context, at string, over bool) (took []time.Duration, err error) {
+// measureSyncs measures syncs, the shortest first.
+func measureSyncs(ctx context.Context, at string, overwrite bool) (latencies []time.Duration, err error) {
 	f, err := os.CreateTemp(at, ".wayside-doctor-")
 	if err != nil {
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, f.Close(), os.Remove(f.Name())) }()
-	if over {
-		if _, err := f.WriteAt(make([]byte, trialSyncs*trialPage), 0); err != nil {
+	if overwrite {
+		if _, err := f.WriteAt(make([]byte, probeSyncs*probePageSize), 0); err != nil {
 			return nil, err
 		}
 	}
 	if err := f.Sync(); err != nil {
 		return nil, err
 	}
-	page := make([]byte, trialPage)
+	page := make([]byte, probePageSize)
 	page[0] = 1
-	for i := range int64(trialSyncs) {
+	for i := range int64(probeSyncs) {
 		if ctx.Err() != nil {
 			return nil, ctx.Err()
 		}
-		began := time.Now()
-		if _, err := f.WriteAt(page, i*trialPage); err != nil {
+		start := time.Now()
+		if _, err := f.WriteAt(page, i*probePageSize); err != nil {
 			return nil, err
 		}
 		if err := syscall.Fdatasync(int(f.Fd())); err != nil {
 			return nil, err
 		}
-		took = append(took, time.Since(began))
+		latencies = append(latencies, time.Since(start))
 	}
-	slices.Sort(took)
-	return took, nil
+	slices.Sort(latencies)
+	return latencies, nil
 }

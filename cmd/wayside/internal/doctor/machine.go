@@ -17,16 +17,16 @@ import (
 	"wayside/cmd/wayside/internal/units"
 )
 
-// limits are the machine's and the process's own.
-func (d *doctor) limits(context.Context) {
+// checkLimits are the machine's and the process's own.
+func (d *doctor) checkLimits(context.Context) {
 	const spare = 100 // files of the store, listeners, the uplink's connections
 	var files unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &files); err == nil {
 		if need := uint64(d.Limits.Connections) + spare; files.Cur < need {
-			d.say(Wrong, "open files", fmt.Sprintf("%d may be open, %d clients and the store want %d", files.Cur, d.Limits.Connections, need),
+			d.report(Fail, "open files", fmt.Sprintf("%d may be open, %d clients and the store want %d", files.Cur, d.Limits.Connections, need),
 				"raise LimitNOFILE of the service, or lower limits.connections")
 		} else {
-			d.say(well, "open files", fmt.Sprintf("%d may be open", files.Cur), "")
+			d.report(OK, "open files", fmt.Sprintf("%d may be open", files.Cur), "")
 		}
 	}
 	free := memoryAvailable()
@@ -34,10 +34,10 @@ func (d *doctor) limits(context.Context) {
 		return
 	}
 	if free < d.Limits.Memory {
-		d.say(worry, "memory", fmt.Sprintf("%s is available, limits.memory is %s", units.RoughSize(free), units.RoughSize(d.Limits.Memory)), "lower limits.memory, or stop something else")
+		d.report(Warn, "memory", fmt.Sprintf("%s is available, limits.memory is %s", units.HumanBytes(free), units.HumanBytes(d.Limits.Memory)), "lower limits.memory, or stop something else")
 		return
 	}
-	d.say(well, "memory", fmt.Sprintf("%s is available, limits.memory is %s", units.RoughSize(free), units.RoughSize(d.Limits.Memory)), "")
+	d.report(OK, "memory", fmt.Sprintf("%s is available, limits.memory is %s", units.HumanBytes(free), units.HumanBytes(d.Limits.Memory)), "")
 }
 
 // memoryAvailable is what the kernel would give to programs, 0 if it does not tell.
@@ -52,41 +52,41 @@ func memoryAvailable() (bytes int64) {
 	return bytes << 10
 }
 
-func (d *doctor) clock(context.Context) {
+func (d *doctor) checkClock(context.Context) {
 	now := time.Now()
-	told := now.UTC().Format(time.RFC3339)
+	timestamp := now.UTC().Format(time.RFC3339)
 	switch {
 	case now.Before(host.EarliestTime()):
-		d.say(Wrong, "clock", told+" has passed long ago: no certificate of the cloud is valid then, and messages get wrong stamps", "set it, or have a time service set it")
-	case !host.Synchronized():
-		d.say(note, "clock", told+", kept right by nobody that the kernel knows of", "run a time service where there is a network (systemd-timesyncd, chrony)")
+		d.report(Fail, "clock", timestamp+" has passed long ago: no certificate of the cloud is valid then, and messages get wrong stamps", "set it, or have a time service set it")
+	case !host.ClockSynchronized():
+		d.report(Note, "clock", timestamp+", kept right by nobody that the kernel knows of", "run a time service where there is a network (systemd-timesyncd, chrony)")
 	default:
-		d.say(well, "clock", told+", synchronized", "")
+		d.report(OK, "clock", timestamp+", synchronized", "")
 	}
 }
 
-func (d *doctor) ports(context.Context) {
-	for _, p := range d.Doors() {
+func (d *doctor) checkPorts(context.Context) {
+	for _, p := range d.Listeners() {
 		state, reach := " is free, ", ""
-		if l, err := host.BindOne(p.Address, p.Key, p.Flag); err == nil {
-			reach = host.ReachOf(l.Addr())
+		if l, err := host.Listen(p.Address, p.Key, p.Flag); err == nil {
+			reach = host.Scope(l.Addr())
 			_ = l.Close() // nobody has connected that would be told
 		} else if at, bad := net.ResolveTCPAddr("tcp", p.Address); bad == nil && d.brokerRuns() {
-			state, reach = " is in use, as is the data directory: a broker runs; ", host.ReachOf(at)
+			state, reach = " is in use, as is the data directory: a broker runs; ", host.Scope(at)
 		} else {
-			d.say(Wrong, p.Key, err.Error(), "")
+			d.report(Fail, p.Key, err.Error(), "")
 			continue
 		}
 		if asked := p.Auth(&d.Config, reach); strings.HasPrefix(asked, "off,") {
-			d.say(worry, p.Key, p.Address+state+"open to "+reach+" without authentication", "set auth.enabled, restrict access with a firewall, or listen on 127.0.0.1")
+			d.report(Warn, p.Key, p.Address+state+"open to "+reach+" without authentication", "set auth.enabled, restrict access with a firewall, or listen on 127.0.0.1")
 			continue
 		}
-		d.say(well, p.Key, p.Address+state+reach, p.RemoteHint(&d.Config, reach))
+		d.report(OK, p.Key, p.Address+state+reach, p.RemoteHint(&d.Config, reach))
 	}
 }
 
-// advertised looks where clients are sent.
-func (d *doctor) advertised(ctx context.Context) {
+// checkAdvertised looks where clients are sent.
+func (d *doctor) checkAdvertised(ctx context.Context) {
 	const key, advice = "advertised", "correct listen.advertised, or leave it empty: then clients stay on the address that they dialled"
 	if d.Listen.Advertised == "" {
 		return
@@ -94,17 +94,17 @@ func (d *doctor) advertised(ctx context.Context) {
 	hostName := config.AdvertisedHost(d.Listen.Advertised)
 	found, err := net.DefaultResolver.LookupHost(ctx, hostName)
 	if err != nil {
-		d.say(Wrong, key, fmt.Sprintf("clients are sent to %s, which cannot be resolved here: %v", hostName, exit.RootCause(err)), advice)
+		d.report(Fail, key, fmt.Sprintf("clients are sent to %s, which cannot be resolved here: %v", hostName, exit.NetCause(err)), advice)
 		return
 	}
 	for _, address := range found {
 		if l, err := net.Listen("tcp", net.JoinHostPort(address, "0")); err == nil {
-			d.say(well, key, "clients are sent to "+hostName+", which is here: "+host.ReachOf(l.Addr()), "")
+			d.report(OK, key, "clients are sent to "+hostName+", which is here: "+host.Scope(l.Addr()), "")
 			_ = l.Close() // nobody has connected that would be told
 			return
 		}
 	}
-	d.say(worry, key, "clients are sent to "+hostName+", which is not this machine: that is right only if it forwards to here", advice)
+	d.report(Warn, key, "clients are sent to "+hostName+", which is not this machine: that is right only if it forwards to here", advice)
 }
 
 // brokerRuns reports whether a broker has the data directory open.

@@ -29,27 +29,27 @@ func (t cloudTarget) String() string { return t.namespace + "/" + t.topic }
 
 func (t cloudTarget) wildcard() bool { return strings.Contains(t.topic, "*") }
 
-// cloudPolicies checks that the cloud keeps what the routes send, and keeps it once. Pulsar's
+// checkCloudPolicies checks that the cloud keeps what the routes send, and keeps it once. Pulsar's
 // binary protocol reveals neither, so this takes the cloud's admin API.
-func (d *doctor) cloudPolicies(ctx context.Context) {
+func (d *doctor) checkCloudPolicies(ctx context.Context) {
 	if d.Uplink.URL == "" {
 		return
 	}
 	by := &d.CloudCredentials
 	if strings.HasPrefix(d.CloudAdmin, "https://") || strings.HasPrefix(d.Uplink.URL, "pulsar://") { // never downgrade the uplink's token to plain text
-		by.Token = cmp.Or(by.Token, d.Uplink.TokenFile)
+		by.TokenFile = cmp.Or(by.TokenFile, d.Uplink.TokenFile)
 	}
-	by.Roots = cmp.Or(by.Roots, d.Uplink.CAFile)
+	by.CAFile = cmp.Or(by.CAFile, d.Uplink.CAFile)
 	o := config.UplinkOptions(&d.Config, d.Edge.ID)
 	for _, name := range o.Targets() {
 		i := strings.LastIndex(name, "/")
 		t := cloudTarget{name[:i], name[i+1:]}
 		if err := d.checkRetention(ctx, t); err != nil {
-			d.say(worry, "retention", fmt.Sprintf("%s: not verified (%v); without retention or a subscription the cloud discards what it receives", t, err),
+			d.report(Warn, "retention", fmt.Sprintf("%s: not verified (%v); without retention or a subscription the cloud discards what it receives", t, err),
 				fmt.Sprintf("run: pulsar-admin namespaces get-retention %s; pulsar-admin topics subscriptions %s", t.namespace, t.example()))
 		}
 		if err := d.checkDeduplication(ctx, t); err != nil {
-			d.say(worry, "deduplication", fmt.Sprintf("%s: not verified (%v); without deduplication messages can arrive twice", t, err),
+			d.report(Warn, "deduplication", fmt.Sprintf("%s: not verified (%v); without deduplication messages can arrive twice", t, err),
 				"run: pulsar-admin namespaces get-deduplication "+t.namespace)
 		}
 	}
@@ -72,12 +72,12 @@ func (d *doctor) checkRetention(ctx context.Context, t cloudTarget) error {
 		return err
 	}
 	if policy != nil && policy.RetentionTimeInMinutes != 0 && policy.RetentionSizeInMB != 0 {
-		d.say(well, check, t.String()+" has a retention policy", "")
+		d.report(OK, check, t.String()+" has a retention policy", "")
 		return nil
 	}
 	defaults, defaultsErr := d.cloudDefaults(ctx)
 	if policy == nil && defaultsErr == nil && cmp.Or(defaults["defaultRetentionTimeInMinutes"], "0") != "0" && cmp.Or(defaults["defaultRetentionSizeInMB"], "0") != "0" {
-		d.say(well, check, t.String()+" has the cloud's default retention", "")
+		d.report(OK, check, t.String()+" has the cloud's default retention", "")
 		return nil
 	}
 	unsubscribed, err := d.unsubscribedTopic(ctx, t)
@@ -85,13 +85,13 @@ func (d *doctor) checkRetention(ctx context.Context, t cloudTarget) error {
 	case err != nil:
 		return err
 	case unsubscribed != "" && policy == nil && defaultsErr != nil:
-		d.say(worry, check, unsubscribed+" has no subscription and no retention policy: the cloud discards its messages unless it has a default retention, which was not verified", advice)
+		d.report(Warn, check, unsubscribed+" has no subscription and no retention policy: the cloud discards its messages unless it has a default retention, which was not verified", advice)
 	case unsubscribed != "":
-		d.say(Wrong, check, unsubscribed+" has neither retention nor a subscription: the cloud discards its messages", advice)
+		d.report(Fail, check, unsubscribed+" has neither retention nor a subscription: the cloud discards its messages", advice)
 	case t.wildcard():
-		d.say(worry, check, t.String()+" has no retention: existing topics have subscriptions, but the cloud would discard the messages of a new topic", advice)
+		d.report(Warn, check, t.String()+" has no retention: existing topics have subscriptions, but the cloud would discard the messages of a new topic", advice)
 	default:
-		d.say(well, check, t.String()+" has a subscription", "")
+		d.report(OK, check, t.String()+" has a subscription", "")
 	}
 	return nil
 }
@@ -144,9 +144,9 @@ func (d *doctor) checkDeduplication(ctx context.Context, t cloudTarget) error {
 		enabled = new(defaults["brokerDeduplicationEnabled"] == "true")
 	}
 	if *enabled {
-		d.say(well, "deduplication", t.String()+": deduplication is on", "")
+		d.report(OK, "deduplication", t.String()+": deduplication is on", "")
 	} else {
-		d.say(worry, "deduplication", t.String()+": deduplication is off, so messages can arrive twice",
+		d.report(Warn, "deduplication", t.String()+": deduplication is off, so messages can arrive twice",
 			"run: pulsar-admin namespaces set-deduplication "+t.namespace+" --enable")
 	}
 	return nil
@@ -180,9 +180,9 @@ func (d *doctor) cloudGet(ctx context.Context, path string, value any) error {
 	if d.CloudAdmin == "" {
 		return errors.New("--cloud-admin URL is not given")
 	}
-	ctx, cancel := context.WithTimeout(ctx, adminclient.StatusTimeout)
+	ctx, cancel := context.WithTimeout(ctx, adminclient.ReadTimeout)
 	defer cancel()
-	status, raw, err := adminclient.NewAdminClient(d.CloudAdmin, d.CloudCredentials).Do(ctx, http.MethodGet, "/admin/v2/"+path, nil)
+	status, raw, err := adminclient.New(d.CloudAdmin, d.CloudCredentials).Do(ctx, http.MethodGet, "/admin/v2/"+path, nil)
 	switch {
 	case err != nil:
 		return errors.New(strings.NewReplacer("--admin", "--cloud-admin", "; is it running, and is this its listen.admin?", "").Replace(err.Error()))

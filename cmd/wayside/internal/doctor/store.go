@@ -23,9 +23,9 @@ const maxStoreFindings = 10
 // start meanwhile.
 const maxVerifiedStore = 512 << 20
 
-// store verifies the data of a stopped broker as wayside store check does, or asks a running
+// checkStore verifies the data of a stopped broker as wayside store check does, or asks a running
 // broker for its health.
-func (d *doctor) store(ctx context.Context) {
+func (d *doctor) checkStore(ctx context.Context) {
 	dir, err := host.InspectDataDir(d.Storage.Path)
 	if err != nil || !dir.Exists { // reported by directory
 		return
@@ -35,62 +35,62 @@ func (d *doctor) store(ctx context.Context) {
 	case errors.Is(err, boltstore.ErrNoStore):
 		return
 	case errors.Is(err, boltstore.ErrLocked):
-		d.runningBroker(ctx)
+		d.checkRunningBroker(ctx)
 		return
 	case err != nil:
-		d.say(Wrong, "store", dir.Refuse("cannot read the data directory", err).Error(), "")
+		d.report(Fail, "store", dir.StoreError("cannot read the data directory", err).Error(), "")
 		return
 	}
 	if size := directorySize(dir.Path); size > maxVerifiedStore {
 		for _, f := range i.Mendable() {
-			d.say(Wrong, "store", f.What+": "+f.To, f.Do)
+			d.report(Fail, "store", f.What+": "+f.To, f.Do)
 		}
 		_ = i.Close() // nothing was written
-		d.say(note, "store", "only the metadata of "+units.RoughSize(size)+" was verified", "to verify every message, run: wayside store check "+dir.Path)
+		d.report(Note, "store", "only the metadata of "+units.HumanBytes(size)+" was verified", "to verify every message, run: wayside store check "+dir.Path)
 		return
 	}
 	shown := 0
 	sum, err := i.Check(func(f boltstore.Finding) {
 		if !f.Note && shown < maxStoreFindings {
 			shown++
-			d.say(Wrong, "store", f.What+": "+f.To, f.Do)
+			d.report(Fail, "store", f.What+": "+f.To, f.Do)
 		}
 	})
 	switch err = errors.Join(err, i.Close()); {
 	case err != nil:
-		d.say(Wrong, "store", dir.Refuse("cannot check the data directory", err).Error(), "")
+		d.report(Fail, "store", dir.StoreError("cannot check the data directory", err).Error(), "")
 	case sum.Damaged > shown:
-		d.say(Wrong, "store", units.Count(sum.Damaged-shown, "more finding"), "run: wayside store check "+dir.Path)
+		d.report(Fail, "store", units.Count(sum.Damaged-shown, "more finding"), "run: wayside store check "+dir.Path)
 	case sum.Damaged == 0:
-		d.say(well, "store", fmt.Sprintf("%s and %s verified", units.Count(sum.Topics, "topic"), units.Count(sum.Entries, "entry")), "")
+		d.report(OK, "store", fmt.Sprintf("%s and %s verified", units.Count(sum.Topics, "topic"), units.Count(sum.Entries, "entry")), "")
 	}
 }
 
-// runningBroker reports the health problems of the broker that has the store locked.
-func (d *doctor) runningBroker(ctx context.Context) {
+// checkRunningBroker reports the health problems of the broker that has the store locked.
+func (d *doctor) checkRunningBroker(ctx context.Context) {
 	host, port, _ := net.SplitHostPort(d.Listen.Admin)
 	if ip := net.ParseIP(host); host == "" || ip.IsUnspecified() {
 		host = "127.0.0.1"
 	}
 	// The credentials on the command line are for the cloud, and /readyz needs none.
-	ctx, cancel := context.WithTimeout(ctx, adminclient.StatusTimeout)
+	ctx, cancel := context.WithTimeout(ctx, adminclient.ReadTimeout)
 	defer cancel()
 	var h admin.Health
-	_, raw, err := adminclient.NewAdminClient(net.JoinHostPort(host, port), adminclient.Proof{}).Do(ctx, http.MethodGet, "/readyz", nil)
+	_, raw, err := adminclient.New(net.JoinHostPort(host, port), adminclient.Credentials{}).Do(ctx, http.MethodGet, "/readyz", nil)
 	if err != nil || json.Unmarshal(raw, &h) != nil || h.Problems == nil {
-		d.say(note, "store", "not verified: a running broker has it locked, and its health cannot be read at listen.admin", "run: wayside status")
+		d.report(Note, "store", "not verified: a running broker has it locked, and its health cannot be read at listen.admin", "run: wayside status")
 		return
 	}
 	if h.Healthy {
-		d.say(well, "health", "the running broker is healthy; its store can be verified only while it is stopped", "")
+		d.report(OK, "health", "the running broker is healthy; its store can be verified only while it is stopped", "")
 	}
 	for _, p := range h.Problems {
 		switch p.Severity {
 		case edge.SeverityInfo:
 		case edge.SeverityWarning:
-			d.say(worry, "health", p.Code+": "+p.Message, "run: wayside status")
+			d.report(Warn, "health", p.Code+": "+p.Message, "run: wayside status")
 		default:
-			d.say(Wrong, "health", p.Code+": "+p.Message, "run: wayside status")
+			d.report(Fail, "health", p.Code+": "+p.Message, "run: wayside status")
 		}
 	}
 }

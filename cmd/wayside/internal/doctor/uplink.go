@@ -16,71 +16,71 @@ import (
 	"wayside/uplink"
 )
 
-// cloud tries the way that the uplink will go, step by step.
-func (d *doctor) cloud(ctx context.Context) {
+// checkUplink tries the way that the uplink will go, step by step.
+func (d *doctor) checkUplink(ctx context.Context) {
 	if d.Uplink.URL == "" {
-		d.say(well, "uplink", "off", "")
+		d.report(OK, "uplink", "off", "")
 		return
 	}
 	hosts, err := uplink.Hosts(d.Uplink.URL)
 	if err != nil {
-		d.say(Wrong, "uplink", err.Error(), "")
+		d.report(Fail, "uplink", err.Error(), "")
 		return
 	}
-	auth, reached := d.credentials(), false
-	unreachable := Wrong
+	auth, reached := d.checkUplinkCredentials(), false
+	unreachable := Fail
 	if len(hosts) > 1 {
-		unreachable = worry // the uplink needs only one of them
+		unreachable = Warn // the uplink needs only one of them
 	}
 	for _, host := range hosts {
-		reached = d.host(ctx, host, unreachable) || reached
+		reached = d.checkHost(ctx, host, unreachable) || reached
 	}
 	if reached {
-		d.connect(ctx, auth)
+		d.checkConnection(ctx, auth)
 	} else if len(hosts) > 1 {
-		d.say(Wrong, "uplink", "no host of uplink.url answers", "check names, ports, firewall and link")
+		d.report(Fail, "uplink", "no host of uplink.url answers", "check names, ports, firewall and link")
 	}
 }
 
-// host resolves and dials one host:port of the cloud, and reports a failure with the given grade.
-func (d *doctor) host(ctx context.Context, hostName string, failure grade) bool {
+// checkHost resolves and dials one host:port of the cloud, and reports a failure with the given grade.
+func (d *doctor) checkHost(ctx context.Context, hostName string, failure Severity) bool {
 	name, _, _ := net.SplitHostPort(hostName) // uplink.Hosts has validated it
-	began := time.Now()
+	start := time.Now()
 	addresses, err := net.DefaultResolver.LookupHost(ctx, name)
 	if err != nil {
-		d.say(failure, "name", fmt.Sprintf("%s cannot be resolved: %v", name, exit.RootCause(err)), "check the name in uplink.url, the link and /etc/resolv.conf")
+		d.report(failure, "name", fmt.Sprintf("%s cannot be resolved: %v", name, exit.NetCause(err)), "check the name in uplink.url, the link and /etc/resolv.conf")
 		return false
 	}
-	d.say(well, "name", fmt.Sprintf("%s is %s, found in %v", name, strings.Join(addresses, ", "), time.Since(began).Round(time.Millisecond)), "")
-	began = time.Now()
-	if err := host.Reach(ctx, hostName); err != nil {
-		d.say(failure, "uplink", fmt.Sprintf("%s does not answer: %v", hostName, exit.RootCause(err)), "check port, firewall and link")
+	d.report(OK, "name", fmt.Sprintf("%s is %s, found in %v", name, strings.Join(addresses, ", "), time.Since(start).Round(time.Millisecond)), "")
+	start = time.Now()
+	if err := host.DialAny(ctx, hostName); err != nil {
+		d.report(failure, "uplink", fmt.Sprintf("%s does not answer: %v", hostName, exit.NetCause(err)), "check port, firewall and link")
 		return false
 	}
-	d.say(well, "uplink", fmt.Sprintf("%s answers in %v", hostName, time.Since(began).Round(time.Millisecond)), "")
+	d.report(OK, "uplink", fmt.Sprintf("%s answers in %v", hostName, time.Since(start).Round(time.Millisecond)), "")
 	return true
 }
 
-// credentials looks at what proves who we are, before anything is dialled.
-func (d *doctor) credentials() uplink.Auth {
-	auth, files := creds.CloudAuth(&d.Config, slog.New(slog.DiscardHandler))
-	d.files(files, "put it in place: without it the uplink sends nothing")
+// checkUplinkCredentials looks at what proves who we are, before anything is dialled.
+func (d *doctor) checkUplinkCredentials() uplink.Auth {
+	auth, files := creds.UplinkAuth(&d.Config, slog.New(slog.DiscardHandler))
+	d.checkFiles(files, "put it in place: without it the uplink sends nothing")
 	if strings.HasPrefix(d.Uplink.URL, "pulsar://") && (auth.Token != nil || auth.Basic != nil || auth.OAuth2 != nil) {
-		d.say(worry, "credentials", "go to "+d.Uplink.URL+" for everybody on the way to read", "use pulsar+ssl://")
+		d.report(Warn, "credentials", "go to "+d.Uplink.URL+" for everybody on the way to read", "use pulsar+ssl://")
 	}
 	return auth
 }
 
-// connect goes all the way: TLS, who we are, and a question about a topic.
-func (d *doctor) connect(ctx context.Context, auth uplink.Auth) {
+// checkConnection goes all the way: TLS, who we are, and a question about a topic.
+func (d *doctor) checkConnection(ctx context.Context, auth uplink.Auth) {
 	o := config.UplinkOptions(&d.Config, cmp.Or(d.Edge.ID, "doctor"))
 	o.Auth = auth
 	seen, err := uplink.Probe(ctx, o)
 	if seen.Subject != "" {
-		d.ends("certificate", uplink.CredentialInfo{Description: "the cloud's certificate for " + seen.Subject, NotAfter: seen.Expires})
+		d.checkExpiry("certificate", uplink.CredentialInfo{Description: "the cloud's certificate for " + seen.Subject, NotAfter: seen.Expires})
 	}
 	if seen.Credentials.Description != "" && auth.OAuth2 == nil { // whose tokens renew themselves
-		d.ends("credentials", seen.Credentials)
+		d.checkExpiry("credentials", seen.Credentials)
 	}
 	if err != nil {
 		advice := "check uplink.url, uplink.tls and uplink.auth"
@@ -90,8 +90,8 @@ func (d *doctor) connect(ctx context.Context, auth uplink.Auth) {
 		if time.Now().Before(host.EarliestTime()) {
 			advice = "set the clock first: by it no certificate is valid"
 		}
-		d.say(Wrong, "uplink", err.Error(), advice)
+		d.report(Fail, "uplink", err.Error(), advice)
 		return
 	}
-	d.say(well, "uplink", "the cloud lets us in, and knows "+seen.Topic, "")
+	d.report(OK, "uplink", "the cloud lets us in, and knows "+seen.Topic, "")
 }

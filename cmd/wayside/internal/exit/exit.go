@@ -14,66 +14,66 @@ import (
 
 // Exit codes of every command.
 const (
-	ExitDone        = 0
-	ExitFailed      = 1 // status: degraded
-	ExitUsage       = 2 // wrong usage or configuration
-	ExitUnreachable = 3 // no broker answers
-	ExitInUse       = 4 // another process has the data directory
+	OK          = 0
+	Failure     = 1 // status: degraded
+	Usage       = 2 // wrong usage or configuration
+	Unreachable = 3 // no broker answers
+	InUse       = 4 // another process has the data directory
 )
 
-// Fault is an error for people, with the exit code that it means.
-type Fault struct {
+// Error is an error for people, with the exit code that it means.
+type Error struct {
 	Code  int
 	Lines []string // each "what happened: to which thing: what to do"
 	Cause error    // for errors.Is, may be nil
 }
 
-func (f *Fault) Error() string { return f.Lines[0] }
+func (e *Error) Error() string { return e.Lines[0] }
 
-func (f *Fault) Unwrap() error { return f.Cause }
+func (e *Error) Unwrap() error { return e.Cause }
 
-// Failed is a fault of one line.
-func Failed(code int, what, thing, todo string) *Fault {
-	return &Fault{Code: code, Lines: []string{fmt.Sprintf("%s: %s: %s", what, thing, todo)}}
+// New is a fault of one line.
+func New(code int, what, thing, todo string) *Error {
+	return &Error{Code: code, Lines: []string{fmt.Sprintf("%s: %s: %s", what, thing, todo)}}
 }
 
-// Tell writes an error to people and returns the exit code it stands for, the first one
+// Print writes an error to people and returns the exit code it stands for, the first one
 // of several. Errors that are no fault come from the command line's parser.
-func Tell(w io.Writer, err error) int {
+func Print(w io.Writer, err error) int {
 	if err == nil {
-		return ExitDone
+		return OK
 	}
-	faults := faultsIn(err)
-	if len(faults) == 0 {
-		faults = []*Fault{Failed(ExitUsage, "wrong usage", err.Error(), "see wayside --help")}
+	errs := errorsIn(err)
+	if len(errs) == 0 {
+		errs = []*Error{New(Usage, "wrong usage", err.Error(), "see wayside --help")}
 	}
-	for _, f := range faults {
-		for _, line := range f.Lines {
+	for _, e := range errs {
+		for _, line := range e.Lines {
 			fmt.Fprintln(w, "wayside:", tty.Escape(line))
 		}
 	}
-	return faults[0].Code
+	return errs[0].Code
 }
 
-// faultsIn takes joined errors apart.
-func faultsIn(err error) []*Fault {
+// errorsIn takes joined errors apart.
+func errorsIn(err error) []*Error {
 	if joined, ok := err.(interface{ Unwrap() []error }); ok {
-		var all []*Fault
+		var all []*Error
 		for _, e := range joined.Unwrap() {
-			all = append(all, faultsIn(e)...)
+			all = append(all, errorsIn(e)...)
 		}
 		return all
 	}
-	var f *Fault
-	if errors.As(err, &f) {
-		return []*Fault{f}
+	var e *Error
+	if errors.As(err, &e) {
+		return []*Error{e}
 	}
 	return nil
 }
 
-// Reason cuts an error of the operating system down to what it says, without the
+// OSReason cuts an error of the operating system down to what it says, without the
 // call and the path, which the message has already.
-func Reason(err error) string {
+func OSReason(err error) string {
 	var errno syscall.Errno
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -88,8 +88,8 @@ func Reason(err error) string {
 	return err.Error()
 }
 
-// RootCause is what a network error says without its wrapping of addresses.
-func RootCause(err error) error {
+// NetCause is what a network error says without its wrapping of addresses.
+func NetCause(err error) error {
 	var op *net.OpError
 	if errors.As(err, &op) && op.Err != nil {
 		return op.Err
@@ -97,10 +97,10 @@ func RootCause(err error) error {
 	return err
 }
 
-func LinesOf(err error) []string {
-	var f *Fault
-	if errors.As(err, &f) {
-		return f.Lines
+func Lines(err error) []string {
+	var e *Error
+	if errors.As(err, &e) {
+		return e.Lines
 	}
 	return []string{fmt.Sprint(err)}
 }

@@ -6,19 +6,19 @@ import (
 	"runtime/debug"
 )
 
-// build is what the binary knows of its own making.
-type build struct {
-	Version  string
-	Commit   string
-	modified bool
-	Goes     string // Go's version
-	Platform string
+// Build is what the binary knows of its own making.
+type Build struct {
+	Version   string
+	Commit    string
+	modified  bool
+	GoVersion string // Go's version
+	Platform  string
 }
 
-// ThisBuild returns the build information that the go command stamped from Git. Test binaries
+// ReadBuild returns the build information that the go command stamped from Git. Test binaries
 // and builds outside a Git checkout have no version or commit.
-func ThisBuild() build {
-	b := build{Version: "unreleased", Commit: "unknown", Goes: runtime.Version(), Platform: runtime.GOOS + "/" + runtime.GOARCH}
+func ReadBuild() Build {
+	b := Build{Version: "unreleased", Commit: "unknown", GoVersion: runtime.Version(), Platform: runtime.GOOS + "/" + runtime.GOARCH}
 	info, ok := debug.ReadBuildInfo()
 	if !ok {
 		return b
@@ -39,10 +39,10 @@ func ThisBuild() build {
 	return b
 }
 
-func (b build) String() string {
+func (b Build) String() string {
 	commit := b.Commit
 	if b.modified {
 		commit += " with changes"
 	}
-	return fmt.Sprintf("wayside %s, commit %s, %s, %s", b.Version, commit, b.Goes, b.Platform)
+	return fmt.Sprintf("wayside %s, commit %s, %s, %s", b.Version, commit, b.GoVersion, b.Platform)
 }

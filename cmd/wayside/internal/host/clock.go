@@ -18,9 +18,9 @@ func SinceBoot() time.Duration {
 	return time.Duration(ts.Nano())
 }
 
-// Synchronized reports whether the kernel holds the clock for right, which is so after a
+// ClockSynchronized reports whether the kernel holds the clock for right, which is so after a
 // time service has told it.
-func Synchronized() bool {
+func ClockSynchronized() bool {
 	var x unix.Timex
 	state, err := unix.Adjtimex(&x)
 	return err == nil && state != unix.TIME_ERROR && x.Status&unix.STA_UNSYNC == 0

@@ -21,16 +21,16 @@ import (
 
 // DataDir is a directory that was found usable. Nothing in it has been touched.
 type DataDir struct {
-	Path       string // absolute
-	Exists     bool
-	FileSystem string
-	Free       int64       // bytes that this process may use
-	Volume     int64       // bytes of the whole file system
-	Volatile   bool        // gone after a reboot
-	foreign    string      // its owner, if that is somebody else
-	unmounted  string      // a place above it that lacks its volume, "" for none
-	Opened     fs.FileInfo // what the store was opened in, nil before that
-	Copied     string      // what to do about it as a copy, "" for nothing
+	Path         string // absolute
+	Exists       bool
+	FileSystem   string
+	Free         int64       // bytes that this process may use
+	Capacity     int64       // bytes of the whole file system
+	Volatile     bool        // gone after a reboot
+	foreignOwner string      // its owner, if that is somebody else
+	unmounted    string      // a place above it that lacks its volume, "" for none
+	Opened       fs.FileInfo // what the store was opened in, nil before that
+	CloneWarning string      // what to do about it as a copy, "" for nothing
 }
 
 // UserDataDir returns the data directory of an ordinary user who cannot use the system-wide one,
@@ -55,7 +55,7 @@ func UserDataDir(system string, uid int, env func(string) (string, bool)) string
 func InspectDataDir(path string) (DataDir, error) {
 	full, err := filepath.Abs(path)
 	if err != nil {
-		return DataDir{}, exit.Failed(exit.ExitFailed, "cannot use the data directory", path, err.Error())
+		return DataDir{}, exit.New(exit.Failure, "cannot use the data directory", path, err.Error())
 	}
 	d := DataDir{Path: full, unmounted: missingMount(full)}
 	info, err := os.Stat(full)
@@ -63,15 +63,15 @@ func InspectDataDir(path string) (DataDir, error) {
 	case errors.Is(err, fs.ErrNotExist):
 		return d, d.inspectParent()
 	case err != nil:
-		return d, exit.Failed(exit.ExitFailed, "cannot use the data directory", full, exit.Reason(err))
+		return d, exit.New(exit.Failure, "cannot use the data directory", full, exit.OSReason(err))
 	case !info.IsDir():
-		return d, exit.Failed(exit.ExitFailed, "data directory is a file", full, "name a directory with --data or storage.path")
+		return d, exit.New(exit.Failure, "data directory is a file", full, "name a directory with --data or storage.path")
 	}
 	d.Exists = true
 	if err := unix.Access(full, unix.R_OK|unix.W_OK|unix.X_OK); err != nil {
-		return d, exit.Failed(exit.ExitFailed, "cannot write to the data directory", full, whyDenied(err, full, info, "run wayside as that user"))
+		return d, exit.New(exit.Failure, "cannot write to the data directory", full, permissionAdvice(err, full, info, "run wayside as that user"))
 	}
-	d.foreign = foreignOwner(info)
+	d.foreignOwner = foreignOwner(info)
 	return d, d.StatFileSystem(full)
 }
 
@@ -81,21 +81,21 @@ func (d *DataDir) inspectParent() error {
 	info, err := os.Stat(parent)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return exit.Failed(exit.ExitFailed, "parent of the data directory is missing", parent, "make it, or mount what belongs there")
+		return exit.New(exit.Failure, "parent of the data directory is missing", parent, "make it, or mount what belongs there")
 	case err != nil:
-		return exit.Failed(exit.ExitFailed, "cannot use the data directory", d.Path, exit.Reason(err))
+		return exit.New(exit.Failure, "cannot use the data directory", d.Path, exit.OSReason(err))
 	case !info.IsDir():
-		return exit.Failed(exit.ExitFailed, "parent of the data directory is a file", parent, "name another directory with --data or storage.path")
+		return exit.New(exit.Failure, "parent of the data directory is a file", parent, "name another directory with --data or storage.path")
 	}
 	if err := unix.Access(parent, unix.W_OK|unix.X_OK); err != nil {
-		return exit.Failed(exit.ExitFailed, "cannot make the data directory", d.Path, whyDenied(err, parent, info, "create "+d.Path+" as root and give it to this user"))
+		return exit.New(exit.Failure, "cannot make the data directory", d.Path, permissionAdvice(err, parent, info, "create "+d.Path+" as root and give it to this user"))
 	}
 	return d.StatFileSystem(parent)
 }
 
-// whyDenied says what to do about a refusal of the file system at a directory. advice applies if
+// permissionAdvice says what to do about a refusal of the file system at a directory. advice applies if
 // another user owns it.
-func whyDenied(err error, directory string, info fs.FileInfo, advice string) string {
+func permissionAdvice(err error, directory string, info fs.FileInfo, advice string) string {
 	if errors.Is(err, syscall.EROFS) {
 		return "the file system is mounted read-only, mount it writable"
 	}
@@ -126,10 +126,10 @@ func foreignOwner(info fs.FileInfo) string {
 func (d *DataDir) StatFileSystem(at string) error {
 	var st unix.Statfs_t
 	if err := unix.Statfs(at, &st); err != nil {
-		return exit.Failed(exit.ExitFailed, "cannot use the data directory", d.Path, exit.Reason(err))
+		return exit.New(exit.Failure, "cannot use the data directory", d.Path, exit.OSReason(err))
 	}
 	d.Free = int64(st.Bavail) * int64(st.Bsize)
-	d.Volume = int64(st.Blocks) * int64(st.Bsize)
+	d.Capacity = int64(st.Blocks) * int64(st.Bsize)
 	d.FileSystem, d.Volatile = fileSystemName(int64(st.Type))
 	return nil
 }
@@ -175,23 +175,23 @@ func (d *DataDir) Problems() (l edge.Problems) {
 	if now, _ := os.Stat(d.Path); d.Opened != nil && !os.SameFile(d.Opened, now) {
 		l.Add(misplaced, edge.SeverityWarning, "data directory was moved, deleted or unmounted: the next start will not find what is written now; put it back")
 	}
-	if d.foreign != "" {
-		l.Add(risk, edge.SeverityInfo, "data directory belongs to user %s, who will not be able to use the files made now", d.foreign)
+	if d.foreignOwner != "" {
+		l.Add(risk, edge.SeverityInfo, "data directory belongs to user %s, who will not be able to use the files made now", d.foreignOwner)
 	}
-	if d.Copied != "" {
-		l.Add(risk, edge.SeverityInfo, "%s", d.Copied)
+	if d.CloneWarning != "" {
+		l.Add(risk, edge.SeverityInfo, "%s", d.CloneWarning)
 	}
 	return l
 }
 
-// Make creates the directory if need be. undo removes what it made, with all that has
+// Create creates the directory if need be. undo removes what it made, with all that has
 // come into it: it is for a start that fails before anybody could publish.
-func (d *DataDir) Make() (undo func() error, err error) {
+func (d *DataDir) Create() (undo func() error, err error) {
 	if d.Exists {
 		return func() error { return nil }, nil
 	}
 	if err := os.Mkdir(d.Path, 0o750); err != nil {
-		return nil, exit.Failed(exit.ExitFailed, "cannot make the data directory", d.Path, exit.Reason(err))
+		return nil, exit.New(exit.Failure, "cannot make the data directory", d.Path, exit.OSReason(err))
 	}
 	return func() error { return os.RemoveAll(d.Path) }, nil
 }
@@ -221,15 +221,15 @@ func locked(name string) bool {
 // continues the advice "stop it" and may be empty.
 func (d *DataDir) InUseError(alternative string) error {
 	who := "another process has it"
-	if pid := d.holder(); pid != "" && pid != "0" {
+	if pid := d.lockHolder(); pid != "" && pid != "0" {
 		who = "process " + pid + " has it"
 	}
-	return exit.Failed(exit.ExitInUse, "data directory is in use", d.Path, who+", stop it"+alternative)
+	return exit.New(exit.InUse, "data directory is in use", d.Path, who+", stop it"+alternative)
 }
 
-// holder returns the process that has a lock on a file of the directory, "" when
+// lockHolder returns the process that has a lock on a file of the directory, "" when
 // nobody has. Processes of other namespaces show as 0.
-func (d *DataDir) holder() string {
+func (d *DataDir) lockHolder() string {
 	entries, err := os.ReadDir(d.Path)
 	if err != nil {
 		return ""
@@ -268,25 +268,25 @@ func lockOwner(locks string, info fs.FileInfo) string {
 	return ""
 }
 
-// Stopped finds a directory that nobody has open. running says what serves where a broker
+// UnusedDataDir finds a directory that nobody has open. running says what serves where a broker
 // has.
-func Stopped(path, running string) (DataDir, error) {
+func UnusedDataDir(path, alternative string) (DataDir, error) {
 	d := DataDir{Path: path}
 	info, err := os.Stat(path)
 	switch {
 	case err != nil:
-		return d, exit.Failed(exit.ExitFailed, "cannot read the data directory", path, exit.Reason(err))
+		return d, exit.New(exit.Failure, "cannot read the data directory", path, exit.OSReason(err))
 	case !info.IsDir():
-		return d, exit.Failed(exit.ExitFailed, "data directory is a file", path, "name a directory")
+		return d, exit.New(exit.Failure, "data directory is a file", path, "name a directory")
 	case d.InUse():
-		return d, d.InUseError(running)
+		return d, d.InUseError(alternative)
 	}
 	return d, nil
 }
 
-// Refuse says for people why a store's directory was not worked on.
-func (d *DataDir) Refuse(what string, err error) error {
-	code, advice := exit.ExitFailed, err.Error()
+// StoreError says for people why a store's directory was not worked on.
+func (d *DataDir) StoreError(what string, err error) error {
+	code, advice := exit.Failure, err.Error()
 	switch {
 	case errors.Is(err, boltstore.ErrLocked):
 		return d.InUseError("")
@@ -303,7 +303,7 @@ func (d *DataDir) Refuse(what string, err error) error {
 	case errors.Is(err, context.Canceled):
 		advice = "stopped by a signal, nothing is lost"
 	}
-	f := exit.Failed(code, what, d.Path, advice)
+	f := exit.New(code, what, d.Path, advice)
 	f.Cause = err
 	return f
 }

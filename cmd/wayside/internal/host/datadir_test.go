@@ -31,7 +31,7 @@ func TestFileSystemName(t *testing.T) {
 			t.Errorf("0x%x is %q, volatile %v", c.magic, name, volatile)
 		}
 	}
-	d := DataDir{FileSystem: "tmpfs", Volatile: true, foreign: "1000"}
+	d := DataDir{FileSystem: "tmpfs", Volatile: true, foreignOwner: "1000"}
 	if w := d.Warnings(); len(w) != 2 || !strings.Contains(w[0], "tmpfs") || !strings.Contains(w[1], "1000") {
 		t.Errorf("warnings %q", w)
 	}
@@ -40,7 +40,7 @@ func TestFileSystemName(t *testing.T) {
 // The kernel's list of locks names the process that has one.
 func TestLockHolder(t *testing.T) {
 	d := DataDir{Path: t.TempDir(), Exists: true}
-	if d.InUse() || d.holder() != "" {
+	if d.InUse() || d.lockHolder() != "" {
 		t.Error("an empty directory is in use")
 	}
 	f, err := os.Create(filepath.Join(d.Path, "lock"))
@@ -77,11 +77,11 @@ func TestLockHolder(t *testing.T) {
 	}
 }
 
-func TestFieldUX09AVolumeThatIsNotMounted(t *testing.T) {
-	const meant = "a / ext4\n#b /old ext4\nc /media/usb/ ext4 nofail\nd /my\\040disk ext4\ne /data ext4\nf none swap\n"
+func TestUnmountedVolumeIsDetected(t *testing.T) {
+	const fstab = "a / ext4\n#b /old ext4\nc /media/usb/ ext4 nofail\nd /my\\040disk ext4\ne /data ext4\nf none swap\n"
 	const mounted = "a / ext4\ne /data ext4\n"
 	for path, want := range map[string]string{"/var/w": "", "/old/w": "", "/media/usb/w": "/media/usb", "/media/usb2": "", "/my disk": "/my disk", "/data/w": ""} {
-		if got := unmounted(path, meant, mounted); got != want {
+		if got := findUnmounted(path, fstab, mounted); got != want {
 			t.Errorf("%s: %q, want %q", path, got, want)
 		}
 	}
@@ -104,7 +104,7 @@ func TestOrdinaryUsersGetTheirOwnDataDirectory(t *testing.T) {
 		{missing, 0, []string{"HOME", "/root"}, ""},
 		{existing, me, []string{"HOME", "/home/pi"}, ""},
 	} {
-		if got := UserDataDir(c.system, c.uid, cmdtest.Environment(c.env...)); got != c.want {
+		if got := UserDataDir(c.system, c.uid, cmdtest.Env(c.env...)); got != c.want {
 			t.Errorf("%+v: got %q", c, got)
 		}
 	}
@@ -118,11 +118,11 @@ func TestDeniedDirectory(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := whyDenied(syscall.EROFS, dir, info, ""); !strings.Contains(got, "mounted read-only") {
+	if got := permissionAdvice(syscall.EROFS, dir, info, ""); !strings.Contains(got, "mounted read-only") {
 		t.Error(got)
 	}
 	want := fmt.Sprintf("%s belongs to user %d with mode -rwx", dir, os.Geteuid())
-	if got := whyDenied(syscall.EACCES, dir, info, ""); !strings.HasPrefix(got, want) || !strings.HasSuffix(got, ": change its mode, or name another directory with --data") {
+	if got := permissionAdvice(syscall.EACCES, dir, info, ""); !strings.HasPrefix(got, want) || !strings.HasSuffix(got, ": change its mode, or name another directory with --data") {
 		t.Errorf("%q lacks %q", got, want)
 	}
 	if os.Geteuid() == 0 {
@@ -135,5 +135,5 @@ func TestDeniedDirectory(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err = InspectDataDir(dir)
-	cmdtest.WantFault(t, err, exit.ExitFailed, "cannot write to the data directory: "+dir+": "+whyDenied(syscall.EACCES, dir, info, ""))
+	cmdtest.WantExitError(t, err, exit.Failure, "cannot write to the data directory: "+dir+": "+permissionAdvice(syscall.EACCES, dir, info, ""))
 }

@@ -15,65 +15,65 @@ import (
 // edgeIDKey is where the store keeps the edge id that was made at its first start.
 const edgeIDKey = "cmd/edge-id"
 
-// maxMachineName keeps a long machine name from filling producer names, in bytes.
-const maxMachineName = 48
+// maxHostnameLen keeps a long machine name from filling producer names, in bytes.
+const maxHostnameLen = 48
 
 // machineKey is where the store keeps on which machine it was started last.
 const machineKey = "cmd/machine"
 
-// edgeID is the name of this device, with what is to be said about it.
-type edgeID struct{ Name, Warning string }
+// EdgeID is the name of this device, with what is to be said about it.
+type EdgeID struct{ Name, Warning string }
 
-// Identify returns the configured id, or the one that the store has kept since its first start.
+// ResolveEdgeID returns the configured id, or the one that the store has kept since its first start.
 // In a new store it puts one: the machine's name, and random digits because a flashed fleet
 // shares its machine name. So it does in a copy that is started on another machine, for the
 // original may run on. A card that was put into another machine is no copy.
-func Identify(values edge.KV, configured string, copied bool, here machine, name string) (edgeID, error) {
-	kept, err := KeptValue(values, edgeIDKey)
+func ResolveEdgeID(values edge.KV, configured string, copied bool, current Machine, name string) (EdgeID, error) {
+	stored, err := LoadValue(values, edgeIDKey)
 	if err != nil {
-		return edgeID{}, fmt.Errorf("read the edge id: %w", err)
+		return EdgeID{}, fmt.Errorf("read the edge id: %w", err)
 	}
-	there, err := KeptValue(values, machineKey)
+	previous, err := LoadValue(values, machineKey)
 	if err != nil {
-		return edgeID{}, fmt.Errorf("read the machine's id: %w", err)
+		return EdgeID{}, fmt.Errorf("read the machine's id: %w", err)
 	}
-	cloned := copied && here.differs(there)
-	id := edgeID{Name: configured}
+	cloned := copied && current.differs(previous)
+	id := EdgeID{Name: configured}
 	switch {
 	case configured != "" && cloned:
 		id.Warning = "data directory is a copy from another machine: if that runs on, give one of the two another edge.id than " + configured
 	case configured != "":
-	case kept != "" && !cloned:
-		id.Name = kept
+	case stored != "" && !cloned:
+		id.Name = stored
 	default:
 		id.Name = newEdgeID(name)
-		if kept != "" {
-			id.Warning = fmt.Sprintf("data directory is a copy from another machine: this device is %s now; if that is gone, and this one takes its place, set edge.id to %s", id.Name, kept)
+		if stored != "" {
+			id.Warning = fmt.Sprintf("data directory is a copy from another machine: this device is %s now; if that is gone, and this one takes its place, set edge.id to %s", id.Name, stored)
 		}
-		if err := KeepValue(values, edgeIDKey, id.Name); err != nil {
-			return edgeID{}, fmt.Errorf("keep the edge id: %w", err)
+		if err := StoreValue(values, edgeIDKey, id.Name); err != nil {
+			return EdgeID{}, fmt.Errorf("keep the edge id: %w", err)
 		}
 	}
-	if text := here.text(); text != there && here != (machine{}) {
-		if err := KeepValue(values, machineKey, text); err != nil {
-			return edgeID{}, fmt.Errorf("keep the machine's id: %w", err)
+	if text := current.encode(); text != previous && current != (Machine{}) {
+		if err := StoreValue(values, machineKey, text); err != nil {
+			return EdgeID{}, fmt.Errorf("keep the machine's id: %w", err)
 		}
 	}
 	return id, nil
 }
 
-// KeptValue is "" where there is none.
-func KeptValue(values edge.KV, key string) (kept string, err error) {
+// LoadValue is "" where there is none.
+func LoadValue(values edge.KV, key string) (stored string, err error) {
 	err = values.ScanValues(key, func(found string, value []byte) bool {
 		if found == key {
-			kept = string(value)
+			stored = string(value)
 		}
 		return false
 	})
-	return kept, err
+	return stored, err
 }
 
-func KeepValue(values edge.KV, key, value string) error {
+func StoreValue(values edge.KV, key, value string) error {
 	done := make(chan error, 1)
 	values.PutValue(key, []byte(value), func(err error) { done <- err })
 	return <-done
@@ -87,8 +87,8 @@ func newEdgeID(machine string) string {
 		return '-'
 	}
 	name := strings.Map(fitting, machine)
-	if len(name) > maxMachineName {
-		name = name[:maxMachineName]
+	if len(name) > maxHostnameLen {
+		name = name[:maxHostnameLen]
 	}
 	if name == "" {
 		name = "edge"
@@ -98,7 +98,7 @@ func newEdgeID(machine string) string {
 	return name + "-" + hex.EncodeToString(digits[:])
 }
 
-func MachineName(log *slog.Logger) string {
+func Hostname(log *slog.Logger) string {
 	name, err := os.Hostname()
 	if err != nil {
 		log.Warn("machine has no name", "err", err)
@@ -106,9 +106,9 @@ func MachineName(log *slog.Logger) string {
 	return name
 }
 
-// bootID is a number that differs from one start of the machine to the next: half of
+// parseBootID is a number that differs from one start of the machine to the next: half of
 // the kernel's random id. It is 0 where the kernel gives none.
-func bootID(text string) uint64 {
+func parseBootID(text string) uint64 {
 	digits := strings.ReplaceAll(strings.TrimSpace(text), "-", "")
 	if len(digits) < 16 {
 		return 0
@@ -120,10 +120,10 @@ func bootID(text string) uint64 {
 	return n
 }
 
-func ReadBootID(log *slog.Logger) uint64 {
+func BootID(log *slog.Logger) uint64 {
 	text, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil {
 		log.Warn("machine has no boot id, time stamps cannot be mended later", "err", err)
 	}
-	return bootID(string(text))
+	return parseBootID(string(text))
 }

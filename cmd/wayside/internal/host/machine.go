@@ -10,29 +10,29 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// machine tells one from another, as far as it gives itself away; "" is not known.
-type machine struct {
-	board  string // serial number, which no image of a card takes along
-	system string // id that the operating system was given when it was installed
+// Machine tells one from another, as far as it gives itself away; "" is not known.
+type Machine struct {
+	boardSerial string // serial number, which no image of a card takes along
+	machineID   string // id that the operating system was given when it was installed
 }
 
-func ThisMachine() machine {
-	return machine{
-		board:  firstWord("/sys/firmware/devicetree/base/serial-number", "/sys/class/dmi/id/product_uuid"),
-		system: firstWord("/etc/machine-id", "/var/lib/dbus/machine-id"),
+func ThisMachine() Machine {
+	return Machine{
+		boardSerial: firstWord("/sys/firmware/devicetree/base/serial-number", "/sys/class/dmi/id/product_uuid"),
+		machineID:   firstWord("/etc/machine-id", "/var/lib/dbus/machine-id"),
 	}
 }
 
-func (m machine) text() string { return m.board + "\n" + m.system }
+func (m Machine) encode() string { return m.boardSerial + "\n" + m.machineID }
 
 // differs reports whether another one was noted. A board is the better witness: where only the
 // system is a new one, the same device was installed anew.
-func (m machine) differs(noted string) bool {
-	board, system, _ := strings.Cut(noted, "\n")
-	if board != "" && m.board != "" {
-		return board != m.board
+func (m Machine) differs(stored string) bool {
+	board, system, _ := strings.Cut(stored, "\n")
+	if board != "" && m.boardSerial != "" {
+		return board != m.boardSerial
 	}
-	return system != "" && m.system != "" && system != m.system
+	return system != "" && m.machineID != "" && system != m.machineID
 }
 
 // firstWord reads the first of some files that says something.
@@ -46,9 +46,9 @@ func firstWord(files ...string) string {
 	return ""
 }
 
-// MediumOf is the number of the memory card or drive that a directory is on, "" if it has none.
-func MediumOf(path string) string {
-	device := deviceUnder(path)
+// DeviceSerial is the number of the memory card or drive that a directory is on, "" if it has none.
+func DeviceSerial(path string) string {
+	device := sysfsDevice(path)
 	if device == "" {
 		return ""
 	}
@@ -56,9 +56,9 @@ func MediumOf(path string) string {
 	return firstWord(device+"/device/cid", disk+"/device/cid", device+"/device/serial", disk+"/device/serial")
 }
 
-// deviceUnder is the folder in which the system tells of the device that holds a path, "" where
+// sysfsDevice is the folder in which the system tells of the device that holds a path, "" where
 // it does not.
-func deviceUnder(path string) string {
+func sysfsDevice(path string) string {
 	var st unix.Stat_t
 	if unix.Stat(path, &st) != nil {
 		return ""
@@ -71,11 +71,11 @@ func deviceUnder(path string) string {
 	return device
 }
 
-// WrittenTo is how many bytes the device under a path was told to write since the machine's start,
+// DeviceBytesWritten is how many bytes the device under a path was told to write since the machine's start,
 // by whatever program; 0 if nobody counts.
-func WrittenTo(path string) int64 {
+func DeviceBytesWritten(path string) int64 {
 	const sectors, sector = 6, 512 // the seventh figure, in units of so many bytes whatever the device has
-	text, err := os.ReadFile(deviceUnder(path) + "/stat")
+	text, err := os.ReadFile(sysfsDevice(path) + "/stat")
 	if figures := strings.Fields(string(text)); err == nil && len(figures) > sectors {
 		n, _ := strconv.ParseInt(figures[sectors], 10, 64)
 		return n * sector
@@ -83,8 +83,8 @@ func WrittenTo(path string) int64 {
 	return 0
 }
 
-// Descriptors calls visit for each open file descriptor of this process.
-func Descriptors(visit func(fd int)) error {
+// VisitDescriptors calls visit for each open file descriptor of this process.
+func VisitDescriptors(visit func(fd int)) error {
 	entries, err := os.ReadDir("/proc/self/fd")
 	for _, e := range entries {
 		if fd, err := strconv.Atoi(e.Name()); err == nil {

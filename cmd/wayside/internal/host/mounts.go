@@ -9,26 +9,26 @@ import (
 // missingMount is a place at or above a path where the machine means to have a volume, and has
 // none; "" if there is no such place, or no way to tell.
 func missingMount(path string) string {
-	meant, _ := os.ReadFile("/etc/fstab")
+	fstab, _ := os.ReadFile("/etc/fstab")
 	mounted, err := os.ReadFile("/proc/self/mounts")
 	if err != nil {
 		return ""
 	}
-	return unmounted(path, string(meant), string(mounted))
+	return findUnmounted(path, string(fstab), string(mounted))
 }
 
-// unmounted compares two tables in the form of fstab(5).
-func unmounted(path, meant, mounted string) string {
-	if want := mountAbove(path, meant); want != "" && mountAbove(want, mounted) != want {
-		if real, err := filepath.EvalSymlinks(want); err != nil || mountAbove(real, mounted) != real {
+// findUnmounted compares two tables in the form of fstab(5).
+func findUnmounted(path, fstab, mounted string) string {
+	if want := mountPointOf(path, fstab); want != "" && mountPointOf(want, mounted) != want {
+		if real, err := filepath.EvalSymlinks(want); err != nil || mountPointOf(real, mounted) != real {
 			return want
 		}
 	}
 	return ""
 }
 
-// mountAbove is the nearest one, "" for the root.
-func mountAbove(path, table string) (nearest string) {
+// mountPointOf is the nearest one, "" for the root.
+func mountPointOf(path, table string) (nearest string) {
 	for line := range strings.Lines(table) {
 		fields := strings.Fields(line)
 		if len(fields) < 2 || fields[0][0] == '#' {

@@ -12,37 +12,37 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 )
 
-func BindOne(address, key, flag string) (net.Listener, error) {
+func Listen(address, key, flag string) (net.Listener, error) {
 	l, err := net.Listen("tcp", address)
 	switch {
 	case err == nil:
 		return l, nil
 	case errors.Is(err, syscall.EADDRINUSE):
-		return nil, exit.Failed(exit.ExitFailed, "port is taken", address, fmt.Sprintf("another program listens there, stop it or set %s with %s", key, flag))
+		return nil, exit.New(exit.Failure, "port is taken", address, fmt.Sprintf("another program listens there, stop it or set %s with %s", key, flag))
 	case errors.Is(err, syscall.EACCES):
-		return nil, exit.Failed(exit.ExitFailed, "may not listen", address, "ports under 1024 need the right to, set "+key+" with "+flag)
+		return nil, exit.New(exit.Failure, "may not listen", address, "ports under 1024 need the right to, set "+key+" with "+flag)
 	case errors.Is(err, syscall.EADDRNOTAVAIL):
-		return nil, exit.Failed(exit.ExitFailed, "no such address on this machine", address, "set "+key+" with "+flag)
+		return nil, exit.New(exit.Failure, "no such address on this machine", address, "set "+key+" with "+flag)
 	}
-	return nil, exit.Failed(exit.ExitFailed, "cannot listen", address, fmt.Sprintf("%v, set %s with %s", exit.RootCause(err), key, flag))
+	return nil, exit.New(exit.Failure, "cannot listen", address, fmt.Sprintf("%v, set %s with %s", exit.NetCause(err), key, flag))
 }
 
-// ReachHere is the reach of a listener on loopback.
-const ReachHere = "this machine only"
+// ScopeLocal is the reach of a listener on loopback.
+const ScopeLocal = "this machine only"
 
-func ReachOf(a net.Addr) string {
+func Scope(a net.Addr) string {
 	tcp, ok := a.(*net.TCPAddr)
 	switch {
 	case ok && tcp.IP.IsLoopback():
-		return ReachHere
+		return ScopeLocal
 	case ok && (tcp.IP == nil || tcp.IP.IsUnspecified()):
 		return "all addresses"
 	}
 	return "one address"
 }
 
-// Reach dials the hosts of a URL in turn until one takes the connection.
-func Reach(ctx context.Context, hosts ...string) error {
+// DialAny dials the hosts of a URL in turn until one takes the connection.
+func DialAny(ctx context.Context, hosts ...string) error {
 	var last error
 	for _, host := range hosts {
 		dialer := net.Dialer{Timeout: 5 * time.Second}
@@ -55,9 +55,9 @@ func Reach(ctx context.Context, hosts ...string) error {
 	return last
 }
 
-// MachineAddresses are the machine's name and the addresses of its interfaces; what
+// Addresses are the machine's name and the addresses of its interfaces; what
 // cannot be asked is left out, for it only sharpens a warning.
-func MachineAddresses() []string {
+func Addresses() []string {
 	var hosts []string
 	if name, err := os.Hostname(); err == nil {
 		hosts = append(hosts, name)

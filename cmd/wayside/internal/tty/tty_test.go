@@ -19,7 +19,7 @@ func TestEscape(t *testing.T) {
 }
 
 func TestProgressLine(t *testing.T) {
-	p := &Progress{what: "backup"}
+	p := &Progress{label: "backup"}
 	for want, total := range map[string]int64{
 		"backup [     #              ]        1s": 0, "backup [#####               ]  25 %  1s": 40, "backup [####################] 100 %  1s": 9,
 	} {

@@ -37,7 +37,7 @@ func ParseSize(s string) (int64, error) {
 	}
 	u, ok := findUnit(sizeUnits(), name)
 	if number == "" || !ok {
-		return 0, badQuantity(s, number, name, sizeUnits(), "a size such as 512KiB, 32MiB or 2GB")
+		return 0, quantityError(s, number, name, sizeUnits(), "a size such as 512KiB, 32MiB or 2GB")
 	}
 	return scale(number, u.size)
 }
@@ -45,17 +45,17 @@ func ParseSize(s string) (int64, error) {
 // ParseDuration reads "500ms", "90s", "36h", "7d", or several of these in a row; a
 // bare 0 needs no unit.
 func ParseDuration(s string) (time.Duration, error) {
-	const wanted = "a duration such as 500ms, 90s, 36h or 7d"
+	const expected = "a duration such as 500ms, 90s, 36h or 7d"
 	if s == "0" {
 		return 0, nil
 	}
 	var sum int64
 	for rest := s; ; {
 		number, tail := splitQuantity(rest)
-		name := tail[:letters(tail)]
+		name := tail[:unitNameLen(tail)]
 		u, ok := findUnit(durationUnits(), name)
 		if number == "" || !ok {
-			return 0, badQuantity(s, number, name, durationUnits(), wanted)
+			return 0, quantityError(s, number, name, durationUnits(), expected)
 		}
 		n, err := scale(number, u.size)
 		if err != nil || sum > math.MaxInt64-n {
@@ -77,7 +77,7 @@ func splitQuantity(s string) (number, rest string) {
 	return s[:i], strings.TrimPrefix(s[i:], " ")
 }
 
-func letters(s string) int {
+func unitNameLen(s string) int {
 	n := strings.IndexFunc(s, func(r rune) bool { return r >= '0' && r <= '9' })
 	if n < 0 {
 		return len(s)
@@ -112,24 +112,24 @@ func scale(number string, by int64) (int64, error) {
 	return int64(f * float64(by)), nil
 }
 
-// badQuantity says what is wrong with s and, when only the unit's case is off, which
+// quantityError says what is wrong with s and, when only the unit's case is off, which
 // units may be meant.
-func badQuantity(s, number, name string, units []unit, wanted string) error {
+func quantityError(s, number, name string, units []unit, expected string) error {
 	if number == "" || name == "" {
-		return fmt.Errorf("%q is not %s", s, wanted)
+		return fmt.Errorf("%q is not %s", s, expected)
 	}
-	var meant []string
+	var candidates []string
 	for _, u := range units {
 		full, short := strings.ToLower(u.name), strings.ToLower(strings.Replace(u.name, "i", "", 1))
 		given := strings.ToLower(name)
 		if u.name != "kB" && (strings.HasPrefix(full, given) || strings.HasPrefix(short, given)) {
-			meant = append(meant, u.name)
+			candidates = append(candidates, u.name)
 		}
 	}
-	if len(meant) == 0 {
-		return fmt.Errorf("%q is not %s", s, wanted)
+	if len(candidates) == 0 {
+		return fmt.Errorf("%q is not %s", s, expected)
 	}
-	return fmt.Errorf("%q has no known unit, did you mean %s?", s, strings.Join(meant, " or "))
+	return fmt.Errorf("%q has no known unit, did you mean %s?", s, strings.Join(candidates, " or "))
 }
 
 // FormatSize writes bytes in the largest unit that divides them, binary units first.
@@ -160,8 +160,8 @@ func FormatDuration(d time.Duration) string {
 	return d.String()
 }
 
-// RoughSize writes bytes for people, with one digit behind the point.
-func RoughSize(n int64) string {
+// HumanBytes writes bytes for people, with one digit behind the point.
+func HumanBytes(n int64) string {
 	value, names := float64(n), []string{"B", "KiB", "MiB", "GiB", "TiB"}
 	i := 0
 	for value >= 1024 && i < len(names)-1 {

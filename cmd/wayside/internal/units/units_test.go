@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-func TestUnits(t *testing.T) {
+func TestParseSizeAndDuration(t *testing.T) {
 	for text, want := range map[string]int64{
 		"0": 0, "17": 17, "512B": 512, "512KiB": 512 << 10, "1.5GiB": 3 << 29, "2MB": 2e6, "2kB": 2000, "2KB": 2000, "3 TiB": 3 << 40, "8191PiB": -1,
 		"": -1, "1.2.3MB": -1, "9223372036854775807": 1<<63 - 1, "9223372036854775808": -1, "8388608TiB": -1, "0x10": -1, "1e3": -1, "∞": -1,
@@ -33,7 +33,7 @@ func TestUnits(t *testing.T) {
 }
 
 // What is written for people reads back as the same value.
-func TestUnitsReadBack(t *testing.T) {
+func TestFormatRoundTrips(t *testing.T) {
 	for _, n := range []int64{0, 1, 999, 1000, 1024, 1500, 5 << 20, 1 << 30, 2e9, 1<<40 + 1} {
 		if got, err := ParseSize(FormatSize(n)); err != nil || got != n {
 			t.Errorf("%d is written %q and read %d, %v", n, FormatSize(n), got, err)
