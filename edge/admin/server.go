@@ -38,6 +38,7 @@ type Server struct {
 	origins    http.CrossOriginProtection
 	cancel     context.CancelFunc // ends the work on all requests
 	inspecting chan struct{}      // semaphore: one request at a time reads and decompresses entries
+	patterns   []string           // of the routes that handle has registered
 }
 
 // New makes a server; nothing is served before Serve. It fails when the metrics handed
@@ -226,6 +227,7 @@ type handler func(r *http.Request) (any, error)
 
 // handle registers a route.
 func (s *Server) handle(pattern string, h handler) {
+	s.patterns = append(s.patterns, pattern)
 	s.mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
 		ctx, cancel := context.WithTimeout(r.Context(), s.opts.RequestTimeout)
 		defer cancel()
