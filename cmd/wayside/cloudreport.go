@@ -32,7 +32,7 @@ func (b *server) uplinkCredentialWarnings(st *uplink.Status) (warnings []string)
 			warnings = append(warnings, text)
 		}
 	}
-	if b.Uplink.ClientFile == "" && creds.ExpiresSoon(st.Credentials) { // OAuth2's tokens renew themselves
+	if b.Uplink.OAuth2KeyFile == "" && creds.ExpiresSoon(st.Credentials) { // OAuth2's tokens renew themselves
 		warnings = append(warnings, fmt.Sprintf("%s is valid until %s: have it renewed", st.Credentials.Description, st.Credentials.NotAfter.UTC().Format(time.DateOnly)))
 	}
 	return warnings

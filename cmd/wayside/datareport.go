@@ -25,7 +25,7 @@ func (b *server) reportData() admin.DataDirStatus {
 		now = b.data
 	}
 	r := admin.DataDirStatus{EdgeID: b.edgeID, Path: now.Path, FileSystem: now.FileSystem, Free: now.Free, Volume: now.Capacity, Warnings: now.Warnings()}
-	forecastWear(&r, host.DeviceBytesWritten(now.Path), host.SinceBoot(), b.Storage.Endurance)
+	forecastWear(&r, host.DeviceBytesWritten(now.Path), host.SinceBoot(), b.Storage.FlashTBW)
 	return r
 }
 

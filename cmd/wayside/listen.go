@@ -42,7 +42,7 @@ func (l *listeners) close() {
 func (l *listeners) tell(log *slog.Logger, c *config.Config) {
 	for _, d := range c.Listeners() {
 		at := (*l.byKey(d.Key)).Addr()
-		args := []any{"for", strings.TrimPrefix(d.Key, "listen."), "address", at.String(), "reach", host.Scope(at), "auth", d.Auth(c, host.Scope(at))}
+		args := []any{"for", strings.TrimPrefix(d.Key, "listen."), "address", at.String(), "reach", host.Scope(at), "auth", d.AuthMode(c, host.Scope(at))}
 		if hint := d.RemoteHint(c, host.Scope(at)); hint != "" {
 			args = append(args, "hint", hint)
 		}

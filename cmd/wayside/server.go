@@ -201,7 +201,7 @@ func (b *server) coreOptions() broker.Options {
 	o.AutoPartitions = int(b.Topics.AutoPartitions)
 	o.Deduplication, o.Namespaces = b.Topics.Deduplication, b.StaticPolicies()
 	o.Transactions, o.Marker = b.Topics.Transactions, pulsar.Marker
-	o.RelativeDelays = b.Topics.Delays == "relative"
+	o.RelativeDelays = b.Topics.DelayedDelivery == "relative"
 	o.MaxMessageSize = int(b.Limits.MessageSize)
 	o.BacklogCheckInterval = b.Topics.BacklogCheckInterval
 	o.WhenFull = map[string]broker.FullPolicy{
@@ -291,7 +291,7 @@ func (b *server) startAdmin(clients *pulsar.Server) error {
 	o := admin.DefaultOptions()
 	o.Listener, o.TLSListener, o.Secure = b.ports.admin, b.ports.adminTLS, b.secure
 	o.Broker, o.Logger = b.broker, b.log
-	o.Version, o.KeepMoot = host.ReadBuild().Version, b.Topics.KeepMoot
+	o.Version, o.KeepMoot = host.ReadBuild().Version, b.Topics.IgnoreUnsupportedPolicies
 	o.PulsarPort, o.PulsarTLSPort = portOf(b.ports.pulsar), portOf(b.ports.pulsarTLS)
 	o.Advertised, o.AdvertisedTLS = b.advertised()
 	o.Clients = clients.Sessions

@@ -19,7 +19,7 @@ type Config struct {
 		KeepAcked   int64
 		WhenFull    string // hold, fail or drop-oldest
 		CommitDelay time.Duration
-		Endurance   int64 // 0: guessed from the volume's size
+		FlashTBW    int64 // 0: guessed from the volume's size
 		SegmentSize int64 // 0: by the journal's size
 	}
 	Listen struct {
@@ -34,7 +34,7 @@ type Config struct {
 		Enabled                                    bool
 		Anonymous                                  string // role, "": none
 		SecretKeyFile, PublicKeyFile, PasswordFile string
-		KeySetFile, KeySetURL, Audience, Issuer    string
+		JWKSFile, JWKSURL, Audience, Issuer        string
 		Superusers                                 []string // roles
 		Metrics                                    bool     // /metrics requires credentials
 	}
@@ -46,14 +46,14 @@ type Config struct {
 		RoleTopics, RoleSubscriptions int64
 	}
 	Topics struct {
-		AutoCreate           bool
-		AutoPartitions       int64
-		AutoCreateNamespaces bool
-		BacklogCheckInterval time.Duration
-		Deduplication        bool
-		Transactions         bool
-		Delays               string // absolute or relative
-		KeepMoot             bool
+		AutoCreate                bool
+		AutoPartitions            int64
+		AutoCreateNamespaces      bool
+		BacklogCheckInterval      time.Duration
+		Deduplication             bool
+		Transactions              bool
+		DelayedDelivery           string // absolute or relative
+		IgnoreUnsupportedPolicies bool
 	}
 	Namespaces []Namespace
 	Schemas    struct {
@@ -64,23 +64,23 @@ type Config struct {
 	Uplink struct {
 		URL string // "": no uplink
 		// One way to prove who we are: a token, a certificate, a password or OAuth2's client credentials.
-		Token, TokenFile                    string
-		CertFile, KeyFile                   string
-		User, Password, PasswordFile        string
-		Issuer, Audience, Scope, ClientFile string
+		Token, TokenFile                       string
+		CertFile, KeyFile                      string
+		User, Password, PasswordFile           string
+		Issuer, Audience, Scope, OAuth2KeyFile string
 
-		CAFile     string
-		ServerName string
-		RateLimit  int64         // bytes per second, 0 for none
-		Memory     time.Duration // of the cloud
-		BatchCount int64         // messages at most
-		BatchSize  int64         // bytes that a batch aims at
-		InFlight   int64         // batches of a window
-		Budget     int64         // bytes a month, 0 for none
-		BudgetDay  int64         // of the month, on which it begins anew
-		Hours      string        // "": always
-		Routes     []Route
-		Downlinks  []Downlink
+		CAFile      string
+		ServerName  string
+		RateLimit   int64         // bytes per second, 0 for none
+		DedupWindow time.Duration // of the cloud
+		BatchCount  int64         // messages at most
+		BatchSize   int64         // bytes that a batch aims at
+		InFlight    int64         // batches of a window
+		MonthlyCap  int64         // bytes a month, 0 for none
+		CapResetDay int64         // of the month, on which it begins anew
+		Schedule    string        // "": always
+		Routes      []Route
+		Downlinks   []Downlink
 	}
 	Log struct {
 		Level  string
@@ -131,12 +131,12 @@ func Default() Config {
 	c.Topics.AutoCreate = true
 	c.Topics.BacklogCheckInterval = 5 * time.Second
 	c.Topics.Transactions = true
-	c.Topics.Delays = "absolute"
+	c.Topics.DelayedDelivery = "absolute"
 	c.Schemas.Compatibility = edge.Full.String()
 	c.Schemas.AutoUpdate = true
-	c.Uplink.Memory = 5 * time.Hour
+	c.Uplink.DedupWindow = 5 * time.Hour
 	c.Uplink.BatchCount, c.Uplink.BatchSize, c.Uplink.InFlight = 100, 32<<10, 6
-	c.Uplink.BudgetDay = 1
+	c.Uplink.CapResetDay = 1
 	c.Log.Level = "info"
 	c.Log.Format = "text"
 	return c

@@ -94,7 +94,7 @@ func storageFields() []field[*Config] {
 		bind("storage.when_full", enumType("hold", "fail", "drop-oldest"), func(c *Config) *string { return &c.Storage.WhenFull }),
 		bind("storage.commit_delay", durationType(0, maxCommitDelay), func(c *Config) *time.Duration { return &c.Storage.CommitDelay }),
 		bind("storage.segment_size", sizeType(minSegment, maxSegment, true), func(c *Config) *int64 { return &c.Storage.SegmentSize }),
-		bind("storage.flash_tbw", sizeType(1<<30, maxFlashTBW, true), func(c *Config) *int64 { return &c.Storage.Endurance }),
+		bind("storage.flash_tbw", sizeType(1<<30, maxFlashTBW, true), func(c *Config) *int64 { return &c.Storage.FlashTBW }),
 	}
 }
 
@@ -115,8 +115,8 @@ func brokerFields() []field[*Config] {
 		bind("auth.anonymous_role", stringType("a name", anyString), func(c *Config) *string { return &c.Auth.Anonymous }),
 		fileField("auth.token.secret_key_file", func(c *Config) *string { return &c.Auth.SecretKeyFile }),
 		fileField("auth.token.public_key_file", func(c *Config) *string { return &c.Auth.PublicKeyFile }),
-		fileField("auth.token.jwks_file", func(c *Config) *string { return &c.Auth.KeySetFile }),
-		bind("auth.token.jwks_url", stringType("an https:// URL", checkJWKSURL), func(c *Config) *string { return &c.Auth.KeySetURL }),
+		fileField("auth.token.jwks_file", func(c *Config) *string { return &c.Auth.JWKSFile }),
+		bind("auth.token.jwks_url", stringType("an https:// URL", checkJWKSURL), func(c *Config) *string { return &c.Auth.JWKSURL }),
 		bind("auth.token.audience", stringType("a name", anyString), func(c *Config) *string { return &c.Auth.Audience }),
 		bind("auth.token.issuer", stringType("a name", anyString), func(c *Config) *string { return &c.Auth.Issuer }),
 		fileField("auth.basic.htpasswd_file", func(c *Config) *string { return &c.Auth.PasswordFile }),
@@ -134,8 +134,8 @@ func brokerFields() []field[*Config] {
 		bind("topics.backlog_check_interval", durationType(minBacklogCheck, maxBacklogCheck), func(c *Config) *time.Duration { return &c.Topics.BacklogCheckInterval }),
 		bind("topics.deduplication", boolType(), func(c *Config) *bool { return &c.Topics.Deduplication }),
 		bind("topics.transactions", boolType(), func(c *Config) *bool { return &c.Topics.Transactions }),
-		bind("topics.delayed_delivery", enumType("absolute", "relative"), func(c *Config) *string { return &c.Topics.Delays }),
-		bind("topics.ignore_unsupported_policies", boolType(), func(c *Config) *bool { return &c.Topics.KeepMoot }),
+		bind("topics.delayed_delivery", enumType("absolute", "relative"), func(c *Config) *string { return &c.Topics.DelayedDelivery }),
+		bind("topics.ignore_unsupported_policies", boolType(), func(c *Config) *bool { return &c.Topics.IgnoreUnsupportedPolicies }),
 		{path: "namespaces", tags: []string{"!!map"}, expected: "a group for each TENANT/NAMESPACE", decodeList: readNamespaces},
 	}
 }
@@ -158,10 +158,10 @@ func uplinkFields() []field[*Config] {
 		bind("uplink.batch.messages", intType(minBatchCount, maxBatchCount), func(c *Config) *int64 { return &c.Uplink.BatchCount }),
 		bind("uplink.batch.size", sizeType(minBatchSize, maxBatchSize, false), func(c *Config) *int64 { return &c.Uplink.BatchSize }),
 		bind("uplink.batch.in_flight", intType(minInFlight, maxInFlight), func(c *Config) *int64 { return &c.Uplink.InFlight }),
-		bind("uplink.dedup_window", durationType(time.Minute, maxDedupWindow), func(c *Config) *time.Duration { return &c.Uplink.Memory }),
-		bind("uplink.data_cap.monthly", sizeType(uplink.MinDataCap, maxDisk, true), func(c *Config) *int64 { return &c.Uplink.Budget }),
-		bind("uplink.data_cap.reset_day", intType(1, 31), func(c *Config) *int64 { return &c.Uplink.BudgetDay }),
-		bind("uplink.schedule", stringType("times of day such as 22:00-06:00", checkSchedule), func(c *Config) *string { return &c.Uplink.Hours }),
+		bind("uplink.dedup_window", durationType(time.Minute, maxDedupWindow), func(c *Config) *time.Duration { return &c.Uplink.DedupWindow }),
+		bind("uplink.data_cap.monthly", sizeType(uplink.MinDataCap, maxDisk, true), func(c *Config) *int64 { return &c.Uplink.MonthlyCap }),
+		bind("uplink.data_cap.reset_day", intType(1, 31), func(c *Config) *int64 { return &c.Uplink.CapResetDay }),
+		bind("uplink.schedule", stringType("times of day such as 22:00-06:00", checkSchedule), func(c *Config) *string { return &c.Uplink.Schedule }),
 		{path: "uplink.routes", tags: []string{"!!seq"}, expected: "a list of routes", decodeList: readRoutes},
 		{path: "uplink.downlinks", tags: []string{"!!seq"}, expected: "a list of downlinks", decodeList: readDownlinks},
 	})
@@ -188,7 +188,7 @@ func uplinkAuthFields() []field[*Config] {
 		bind("uplink.auth.oauth2.issuer", stringType("an https:// URL", checkIssuer), func(c *Config) *string { return &c.Uplink.Issuer }),
 		name("uplink.auth.oauth2.audience", func(c *Config) *string { return &c.Uplink.Audience }),
 		name("uplink.auth.oauth2.scope", func(c *Config) *string { return &c.Uplink.Scope }),
-		fileField("uplink.auth.oauth2.key_file", func(c *Config) *string { return &c.Uplink.ClientFile }),
+		fileField("uplink.auth.oauth2.key_file", func(c *Config) *string { return &c.Uplink.OAuth2KeyFile }),
 	}
 }
 

@@ -9,38 +9,38 @@ import (
 	"wayside/cmd/wayside/internal/host"
 )
 
-// door is a configured listener.
-type door struct {
+// ListenerSpec is a configured listener.
+type ListenerSpec struct {
 	Address, Key, Flag string
-	tls                bool
+	TLS                bool
 }
 
 // Listeners returns the enabled listeners.
-func (c *Config) Listeners() []door {
-	all := []door{
+func (c *Config) Listeners() []ListenerSpec {
+	all := []ListenerSpec{
 		{Address: c.Listen.Pulsar, Key: "listen.pulsar", Flag: "--listen"},
-		{Address: c.Listen.PulsarTLS, Key: "listen.pulsar_tls", Flag: "--set", tls: true},
+		{Address: c.Listen.PulsarTLS, Key: "listen.pulsar_tls", Flag: "--set", TLS: true},
 		{Address: c.Listen.Admin, Key: "listen.admin", Flag: "--admin"},
-		{Address: c.Listen.AdminTLS, Key: "listen.admin_tls", Flag: "--set", tls: true},
+		{Address: c.Listen.AdminTLS, Key: "listen.admin_tls", Flag: "--set", TLS: true},
 	}
-	return slices.DeleteFunc(all, func(d door) bool { return d.Address == "" })
+	return slices.DeleteFunc(all, func(d ListenerSpec) bool { return d.Address == "" })
 }
 
 // RemoteHint says how to accept remote Pulsar clients if this listener is the only one and is on
 // loopback. Otherwise it returns "".
-func (d *door) RemoteHint(c *Config, reach string) string {
+func (d *ListenerSpec) RemoteHint(c *Config, reach string) string {
 	if d.Key != "listen.pulsar" || reach != host.ScopeLocal || c.Listen.PulsarTLS != "" {
 		return ""
 	}
 	return `to accept remote clients, set listen.pulsar to ":6650" (or pass --listen :6650) and set auth.enabled`
 }
 
-// Auth says whether those who come by a door are asked who they are.
-func (d *door) Auth(c *Config, reach string) string {
+// AuthMode says whether those who come by a door are asked who they are.
+func (d *ListenerSpec) AuthMode(c *Config, reach string) string {
 	switch {
 	case c.Auth.Enabled:
 		return "on"
-	case d.tls && c.TLS.ClientCAFile != "":
+	case d.TLS && c.TLS.ClientCAFile != "":
 		return "by certificate, who has one may do everything"
 	case reach != host.ScopeLocal:
 		return "off, who gets here may do everything"

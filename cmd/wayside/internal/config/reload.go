@@ -29,11 +29,11 @@ func (c *Config) apply(path string, from *Config) bool {
 	case "uplink.rate_limit":
 		c.Uplink.RateLimit = from.Uplink.RateLimit
 	case "uplink.data_cap.monthly":
-		c.Uplink.Budget = from.Uplink.Budget
+		c.Uplink.MonthlyCap = from.Uplink.MonthlyCap
 	case "uplink.data_cap.reset_day":
-		c.Uplink.BudgetDay = from.Uplink.BudgetDay
+		c.Uplink.CapResetDay = from.Uplink.CapResetDay
 	case "uplink.schedule":
-		c.Uplink.Hours = from.Uplink.Hours
+		c.Uplink.Schedule = from.Uplink.Schedule
 	case "uplink.routes":
 		c.Uplink.Routes = from.Uplink.Routes
 	default:

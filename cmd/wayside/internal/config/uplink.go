@@ -11,7 +11,7 @@ const memoryPerProducer = 256 << 10
 func UplinkOptions(c *Config, edgeID string) uplink.Options {
 	o := uplink.DefaultOptions()
 	o.URL, o.EdgeID = c.Uplink.URL, edgeID
-	o.RateLimit, o.DedupWindow = c.Uplink.RateLimit, c.Uplink.Memory
+	o.RateLimit, o.DedupWindow = c.Uplink.RateLimit, c.Uplink.DedupWindow
 	o.BatchMessages, o.WindowMessages = int(c.Uplink.BatchCount), int(c.Uplink.BatchCount*c.Uplink.InFlight)
 	o.BatchBytes, o.WindowBytes = int(c.Uplink.BatchSize), int(c.Uplink.BatchSize*c.Uplink.InFlight)
 	o.DataCap, o.Descriptors = c.DataCap(), host.VisitDescriptors
@@ -26,7 +26,7 @@ func UplinkOptions(c *Config, edgeID string) uplink.Options {
 }
 
 func (c *Config) DataCap() uplink.DataCap {
-	return uplink.DataCap{Monthly: c.Uplink.Budget, ResetDay: int(c.Uplink.BudgetDay), Schedule: c.Uplink.Hours}
+	return uplink.DataCap{Monthly: c.Uplink.MonthlyCap, ResetDay: int(c.Uplink.CapResetDay), Schedule: c.Uplink.Schedule}
 }
 
 func UplinkRoutes(c *Config) (all []uplink.Route) {

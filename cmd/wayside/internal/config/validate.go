@@ -55,7 +55,7 @@ func (s *Loaded) checkListeners(report func(path, format string, args ...any)) {
 			report(d.Key, "%s is the address of %s too", d.Address, other)
 		}
 		taken[d.Address] = d.Key
-		if d.tls {
+		if d.TLS {
 			byTLS = d.Key
 		}
 	}
@@ -79,7 +79,7 @@ func (s *Loaded) checkListeners(report func(path, format string, args ...any)) {
 // checkAuth sees to it that clients can come in, and that nobody only seems to be kept out.
 func (s *Loaded) checkAuth(report func(path, format string, args ...any)) {
 	a := &s.Auth
-	if a.Enabled && a.Anonymous+a.SecretKeyFile+a.PublicKeyFile+a.KeySetFile+a.KeySetURL+a.PasswordFile+s.TLS.ClientCAFile == "" {
+	if a.Enabled && a.Anonymous+a.SecretKeyFile+a.PublicKeyFile+a.JWKSFile+a.JWKSURL+a.PasswordFile+s.TLS.ClientCAFile == "" {
 		report("auth.enabled", "lets nobody in: set auth.token, auth.basic, tls.client_ca_file or auth.anonymous_role")
 	}
 	if a.Metrics && !a.Enabled {
@@ -91,7 +91,7 @@ func (s *Loaded) checkAuth(report func(path, format string, args ...any)) {
 	}
 	for _, f := range []struct{ path, value string }{
 		{"auth.anonymous_role", a.Anonymous}, {"auth.token.secret_key_file", a.SecretKeyFile}, {"auth.token.public_key_file", a.PublicKeyFile},
-		{"auth.token.jwks_file", a.KeySetFile}, {"auth.token.jwks_url", a.KeySetURL},
+		{"auth.token.jwks_file", a.JWKSFile}, {"auth.token.jwks_url", a.JWKSURL},
 		{"auth.basic.htpasswd_file", a.PasswordFile}, {"auth.superuser_roles", strings.Join(a.Superusers, ",")},
 	} {
 		if f.value != "" {
@@ -103,9 +103,9 @@ func (s *Loaded) checkAuth(report func(path, format string, args ...any)) {
 func (s *Loaded) checkJWKS(report func(path, format string, args ...any)) {
 	const useless = "has no use without auth.token.jwks_file or auth.token.jwks_url"
 	switch a := &s.Auth; {
-	case a.KeySetFile != "" && a.KeySetURL != "":
+	case a.JWKSFile != "" && a.JWKSURL != "":
 		report("auth.token.jwks_url", "and auth.token.jwks_file are both set, keep one")
-	case a.KeySetFile+a.KeySetURL != "":
+	case a.JWKSFile+a.JWKSURL != "":
 		if a.Audience == "" {
 			report("auth.token.audience", "is needed with a key set, or tokens that are meant for other services would count here")
 		}

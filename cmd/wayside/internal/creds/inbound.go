@@ -48,11 +48,11 @@ func NewInbound(c *config.Config, log *slog.Logger) (w Inbound) {
 	if c.Auth.PublicKeyFile != "" {
 		m.Public = from("auth.token.public_key_file", auth.CheckPublic, c.Auth.PublicKeyFile)
 	}
-	if c.Auth.KeySetFile != "" {
-		m.KeySet = from("auth.token.jwks_file", auth.CheckKeySet, c.Auth.KeySetFile)
+	if c.Auth.JWKSFile != "" {
+		m.KeySet = from("auth.token.jwks_file", auth.CheckKeySet, c.Auth.JWKSFile)
 	}
-	if c.Auth.KeySetURL != "" {
-		w.JWKS = newJWKSCache(c.Auth.KeySetURL, log)
+	if c.Auth.JWKSURL != "" {
+		w.JWKS = newJWKSCache(c.Auth.JWKSURL, log)
 		m.KeySet, m.KeyMissed = w.JWKS.read, w.JWKS.requestRefresh
 	}
 	if c.Auth.PasswordFile != "" {

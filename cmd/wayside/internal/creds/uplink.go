@@ -43,8 +43,8 @@ func UplinkAuth(c *config.Config, log *slog.Logger) (a uplink.Auth, files []*Rel
 			password, err := trimSecret(read())
 			return u.User, password, err
 		}
-	case u.ClientFile != "":
-		a.OAuth2 = &uplink.OAuth2{Issuer: u.Issuer, Audience: u.Audience, Scope: u.Scope, Key: from("uplink.auth.oauth2.key_file", checkOAuth2KeyFile, u.ClientFile)}
+	case u.OAuth2KeyFile != "":
+		a.OAuth2 = &uplink.OAuth2{Issuer: u.Issuer, Audience: u.Audience, Scope: u.Scope, Key: from("uplink.auth.oauth2.key_file", checkOAuth2KeyFile, u.OAuth2KeyFile)}
 	}
 	if u.CAFile != "" {
 		a.Roots = from("uplink.tls.ca_file", checkCABundle, u.CAFile)

@@ -77,7 +77,7 @@ func (d *doctor) checkPorts(context.Context) {
 			d.report(Fail, p.Key, err.Error(), "")
 			continue
 		}
-		if asked := p.Auth(&d.Config, reach); strings.HasPrefix(asked, "off,") {
+		if asked := p.AuthMode(&d.Config, reach); strings.HasPrefix(asked, "off,") {
 			d.report(Warn, p.Key, p.Address+state+"open to "+reach+" without authentication", "set auth.enabled, restrict access with a firewall, or listen on 127.0.0.1")
 			continue
 		}

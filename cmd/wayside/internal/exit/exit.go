@@ -33,8 +33,8 @@ func (e *Error) Error() string { return e.Lines[0] }
 func (e *Error) Unwrap() error { return e.Cause }
 
 // New is a fault of one line.
-func New(code int, what, thing, todo string) *Error {
-	return &Error{Code: code, Lines: []string{fmt.Sprintf("%s: %s: %s", what, thing, todo)}}
+func New(code int, summary, subject, advice string) *Error {
+	return &Error{Code: code, Lines: []string{fmt.Sprintf("%s: %s: %s", summary, subject, advice)}}
 }
 
 // Print writes an error to people and returns the exit code it stands for, the first one

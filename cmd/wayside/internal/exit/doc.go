@@ -1,0 +1,9 @@
+// Package exit defines the exit codes of the wayside command and the errors that carry them.
+//
+// A user-facing failure is an [Error]. Each of its lines has the form "summary: subject: advice":
+//
+//	wayside: port is taken: :6650: another program listens there, stop it or set listen.pulsar
+//
+// Commands return such errors, possibly combined with [errors.Join]. [Print] writes them and
+// returns the exit code of the first.
+package exit
