@@ -234,7 +234,7 @@ func pathsOf[T any](keys []field[T]) (paths []string) {
 
 func TestShippedConfigsLoad(t *testing.T) {
 	for _, name := range []string{"wayside", "playground", "gateway", "conformance"} {
-		if _, err := Load(filepath.Join("..", "..", "configs", name+".yaml"), nil, cmdtest.Env()); err != nil {
+		if _, err := Load(filepath.Join("..", "..", "..", "..", "configs", name+".yaml"), nil, cmdtest.Env()); err != nil {
 			t.Errorf("%s: %v", name, err.(*exit.Error).Lines)
 		}
 	}
