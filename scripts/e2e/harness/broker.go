@@ -1,0 +1,185 @@
+package harness
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"os"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+)
+
+// Broker is a Process that belongs to a test. Its methods fail the test instead of returning errors.
+type Broker struct {
+	*Process
+	t testing.TB
+}
+
+// StartBroker starts the binary under test on a data directory. It is killed when the test ends.
+func StartBroker(t testing.TB, dir string, args ...string) *Broker {
+	t.Helper()
+	return StartBrokerWith(t, Config{Command: []string{Env(t, "WAYSIDE_BINARY")}, Dir: dir, Args: args})
+}
+
+// StartBrokerWith is like StartBroker, with a complete configuration.
+func StartBrokerWith(t testing.TB, c Config) *Broker {
+	t.Helper()
+	p, err := Start(c)
+	Must(t, err)
+	t.Cleanup(p.Kill)
+	return &Broker{p, t}
+}
+
+// Stop sends SIGTERM and checks that the broker exits with status 0.
+func (b *Broker) Stop() {
+	b.t.Helper()
+	if err := b.Shutdown(syscall.SIGTERM); err != nil {
+		b.t.Error(err)
+	}
+}
+
+// WaitLog waits for a log line that contains all fragments, and returns it.
+func (b *Broker) WaitLog(fragments ...string) (line string) {
+	b.t.Helper()
+	Eventually(b.t, fmt.Sprintf("a log line with %q", fragments), func() bool {
+		line = FindLine(b.Log(), fragments...)
+		return line != ""
+	})
+	return line
+}
+
+// LogLines returns the number of lines that the broker has logged.
+func (b *Broker) LogLines() int { return strings.Count(b.Log(), "\n") }
+
+// Series returns the values of all series of a metric.
+func (b *Broker) Series(name string) (values []float64) {
+	b.t.Helper()
+	for line := range strings.Lines(b.Request(b.t, http.MethodGet, "/metrics", "")) {
+		if strings.HasPrefix(line, name+"{") || strings.HasPrefix(line, name+" ") {
+			value, err := strconv.ParseFloat(strings.TrimSpace(line[strings.LastIndexByte(line, ' '):]), 64)
+			Must(b.t, err)
+			values = append(values, value)
+		}
+	}
+	return values
+}
+
+// Metric returns the value of the first series of a metric, which must exist.
+func (b *Broker) Metric(name string) float64 {
+	b.t.Helper()
+	values := b.Series(name)
+	if len(values) == 0 {
+		b.t.Fatalf("metric %s is missing", name)
+	}
+	return values[0]
+}
+
+// MetricSum returns the sum of all series of a metric, or 0 if there are none.
+func (b *Broker) MetricSum(name string) (sum float64) {
+	b.t.Helper()
+	for _, value := range b.Series(name) {
+		sum += value
+	}
+	return sum
+}
+
+// UplinkStatus is the part of the status report that the tests inspect.
+type UplinkStatus struct {
+	State, Reason                                string
+	Backlog, Uncounted                           int64
+	Sent, Duplicates, Parked, LocalOnly, Altered int64
+	Topics                                       []TopicStatus
+	Downlinks                                    []struct{ Received, Parked int64 }
+}
+
+// TopicStatus holds the uplink's counters for one topic.
+type TopicStatus struct{ Backlog, Repeated, Reordered int64 }
+
+// Drained reports whether the uplink has counted all its topics and none has a backlog.
+func (s UplinkStatus) Drained() bool { return len(s.Topics) > 0 && s.Backlog == 0 && s.Uncounted == 0 }
+
+// StatusPath is the admin endpoint of the status report.
+const StatusPath = "/admin/v2/wayside/status"
+
+// FetchUplinkStatus requests the status report and returns its uplink section.
+func (p *Process) FetchUplinkStatus() (UplinkStatus, error) {
+	var status struct{ Sections struct{ Uplink UplinkStatus } }
+	_, body, err := p.Do(http.MethodGet, StatusPath, "")
+	if err == nil {
+		err = json.Unmarshal([]byte(body), &status)
+	}
+	return status.Sections.Uplink, err
+}
+
+// UplinkStatus is like FetchUplinkStatus, but fails the test on errors.
+func (b *Broker) UplinkStatus() UplinkStatus {
+	b.t.Helper()
+	status, err := b.FetchUplinkStatus()
+	Must(b.t, err)
+	return status
+}
+
+func (p *Process) readProc(file, field string) (value float64, err error) {
+	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/%s", p.PID, file))
+	if err != nil {
+		return 0, err
+	}
+	_, rest, _ := strings.Cut(string(text), "\n"+field+":")
+	_, err = fmt.Sscan(rest, &value)
+	return value, err
+}
+
+// ProcValue returns a numeric field of a file in /proc/PID, such as "write_bytes" of "io".
+func (b *Broker) ProcValue(file, field string) float64 {
+	b.t.Helper()
+	value, err := b.readProc(file, field)
+	if err != nil {
+		b.t.Fatalf("read %s from /proc/%d/%s: %v; log:\n%s", field, b.PID, file, err, b.logTail())
+	}
+	return value
+}
+
+// MemoryMiB returns the broker's resident anonymous memory.
+func (b *Broker) MemoryMiB() float64 { return b.ProcValue("status", "RssAnon") / 1024 }
+
+// WatchMemory samples MemoryMiB until the broker exits. The returned function reports the peak so far.
+func (b *Broker) WatchMemory() (peakMiB func() float64) {
+	var mu sync.Mutex
+	var peak float64
+	go func() {
+		for {
+			kib, _ := b.readProc("status", "RssAnon") // 0 once the process has exited
+			mu.Lock()
+			peak = max(peak, kib/1024)
+			mu.Unlock()
+			select {
+			case <-b.exited:
+				return
+			case <-time.After(5 * time.Millisecond):
+			}
+		}
+	}()
+	return func() float64 {
+		mu.Lock()
+		defer mu.Unlock()
+		return peak
+	}
+}
+
+// Descriptors returns the number of files and sockets that the broker has open.
+func (b *Broker) Descriptors() int {
+	b.t.Helper()
+	open, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", b.PID))
+	Must(b.t, err)
+	return len(open)
+}
+
+// FastLink returns the settings that docs/uplink.md recommends for a link that is faster than the CPU.
+func FastLink(batchMessages, batchKiB, inFlight int) []string {
+	return []string{"limits.memory=256MiB", fmt.Sprint("uplink.batch.messages=", batchMessages),
+		fmt.Sprintf("uplink.batch.size=%dKiB", batchKiB), fmt.Sprint("uplink.batch.in_flight=", inFlight)}
+}

@@ -1,0 +1,62 @@
+package harness
+
+import (
+	"context"
+	"os/exec"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// Exit codes of the wayside command.
+const (
+	ExitOK     = 0
+	ExitFailed = 1
+)
+
+// Any matches all output in Result.Want.
+const Any = "*"
+
+// Result is the outcome of a wayside command.
+type Result struct {
+	Code           int
+	Stdout, Stderr string
+}
+
+// Run runs the binary under test in an empty environment and waits for it to exit.
+func Run(t testing.TB, args ...string) Result {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), Timeout)
+	defer cancel()
+	var stdout, stderr strings.Builder
+	cmd := exec.CommandContext(ctx, Env(t, "WAYSIDE_BINARY"), args...)
+	cmd.Env, cmd.Stdout, cmd.Stderr = []string{}, &stdout, &stderr
+	if err := cmd.Run(); cmd.ProcessState == nil || ctx.Err() != nil {
+		t.Fatalf("wayside %s did not complete: %v", strings.Join(args, " "), err)
+	}
+	return Result{cmd.ProcessState.ExitCode(), stdout.String(), stderr.String()}
+}
+
+// Want checks the exit code and that each output stream contains the given text. An empty text
+// requires the stream to be empty.
+func (r Result) Want(t testing.TB, code int, stdout, stderr string) {
+	t.Helper()
+	if r.Code != code {
+		t.Errorf("exit code = %d, want %d; output:\n%s%s", r.Code, code, r.Stdout, r.Stderr)
+	}
+	for _, s := range []struct{ name, got, want string }{{"stdout", r.Stdout, stdout}, {"stderr", r.Stderr, stderr}} {
+		if s.want != Any && (s.want == "" && s.got != "" || !strings.Contains(s.got, s.want)) {
+			t.Errorf("%s = %q, want %q", s.name, s.got, s.want)
+		}
+	}
+}
+
+// FindLine returns the first line of text that contains all fragments, or "" if there is none.
+func FindLine(text string, fragments ...string) string {
+	for line := range strings.Lines(text) {
+		if !slices.ContainsFunc(fragments, func(f string) bool { return !strings.Contains(line, f) }) {
+			return line
+		}
+	}
+	return ""
+}

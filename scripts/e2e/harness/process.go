@@ -1,0 +1,157 @@
+package harness
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"slices"
+	"sync"
+	"syscall"
+	"time"
+)
+
+// Config describes how to start a broker.
+type Config struct {
+	Command []string // the binary, optionally preceded by a wrapper that executes it
+	Env     []string // added to the environment
+	Dir     string   // the data directory
+	Args    []string // more arguments of "wayside serve"
+
+	// The listen addresses as host:port. Empty selects a free loopback port.
+	Addr, AdminAddr string
+}
+
+// Set returns the flags that override the given "key=value" settings.
+func Set(settings ...string) (args []string) {
+	for _, setting := range settings {
+		args = append(args, "--set", setting)
+	}
+	return args
+}
+
+// Process is a running "wayside serve". The kernel kills it if the caller's process dies.
+type Process struct {
+	Endpoint
+	Config Config // with the addresses filled in; pass it to Start for a restart on the same ports
+	PID    int
+
+	cmd    *exec.Cmd
+	output syncBuffer
+	exited chan struct{}
+	err    error // the result of cmd.Wait, valid after exited is closed
+}
+
+// Start starts a broker and waits until it is ready. The broker logs in JSON.
+func Start(c Config) (*Process, error) {
+	for _, addr := range []*string{&c.Addr, &c.AdminAddr} {
+		if *addr == "" {
+			*addr = FreeAddr()
+		}
+	}
+	p := &Process{Endpoint: Endpoint{"pulsar://" + c.Addr, "http://" + c.AdminAddr}, Config: c, exited: make(chan struct{})}
+	serve := []string{"serve", "--data", c.Dir, "--listen", c.Addr, "--admin", c.AdminAddr, "--set", "log.format=json"}
+	p.cmd = exec.Command(c.Command[0], slices.Concat(c.Command[1:], serve, c.Args)...)
+	p.cmd.Env = append(os.Environ(), c.Env...)
+	p.cmd.Stdout, p.cmd.Stderr = &p.output, &p.output
+	p.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	if err := p.cmd.Start(); err != nil {
+		return nil, fmt.Errorf("start broker: %w", err)
+	}
+	p.PID = p.cmd.Process.Pid
+	go func() {
+		p.err = p.cmd.Wait()
+		close(p.exited)
+	}()
+	if err := p.waitReady(); err != nil {
+		p.Kill()
+		return nil, fmt.Errorf("%w; log:\n%s", err, p.logTail())
+	}
+	return p, nil
+}
+
+func (p *Process) waitReady() error {
+	for deadline := time.Now().Add(Timeout); time.Now().Before(deadline); {
+		if status, _, err := p.Do(http.MethodGet, "/readyz", ""); err == nil && status == http.StatusOK {
+			return nil
+		}
+		select {
+		case <-p.exited:
+			return fmt.Errorf("broker exited during startup (%v)", p.cmd.ProcessState)
+		case <-time.After(10 * time.Millisecond):
+		}
+	}
+	return fmt.Errorf("broker is not ready after %v", Timeout)
+}
+
+// Signal sends a signal to the broker.
+func (p *Process) Signal(s os.Signal) error { return p.cmd.Process.Signal(s) }
+
+// Kill sends SIGKILL and waits for the broker to exit. It does nothing if the broker has exited.
+func (p *Process) Kill() {
+	_ = p.cmd.Process.Kill()
+	<-p.exited
+}
+
+// Shutdown sends a signal and waits for the broker to exit. It returns an error unless the broker
+// exits with status 0 within Timeout.
+func (p *Process) Shutdown(s os.Signal) error {
+	kill := time.AfterFunc(Timeout, p.Kill)
+	defer kill.Stop()
+	err := p.Signal(s)
+	<-p.exited
+	if err = errors.Join(err, p.err); err != nil {
+		return fmt.Errorf("stop broker: %w; log:\n%s", err, p.logTail())
+	}
+	return nil
+}
+
+// Log returns everything that the broker has printed so far.
+func (p *Process) Log() string { return p.output.String() }
+
+func (p *Process) logTail() string {
+	log := p.Log()
+	return log[max(0, len(log)-8<<10):]
+}
+
+// syncBuffer is a buffer that is safe for concurrent use.
+type syncBuffer struct {
+	mu  sync.Mutex
+	buf bytes.Buffer
+}
+
+func (b *syncBuffer) Write(p []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.buf.Write(p)
+}
+
+func (b *syncBuffer) String() string {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.buf.String()
+}
+
+// issuedPorts holds the ports that FreeAddr has returned, which may not be bound yet.
+var issuedPorts sync.Map
+
+// FreeAddr returns an unused loopback address that it has not returned before. The port is below the
+// ephemeral range, so no outgoing connection takes it while a broker restarts, and above the range
+// that the shell scripts use. FreeAddr panics if it finds none.
+func FreeAddr() string {
+	for range 1000 {
+		port := 15000 + rand.IntN(15000)
+		if _, issued := issuedPorts.LoadOrStore(port, true); issued {
+			continue
+		}
+		if l, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", port)); err == nil {
+			defer l.Close()
+			return l.Addr().String()
+		}
+	}
+	panic("harness: no free port between 15000 and 30000")
+}
