@@ -203,16 +203,19 @@ ready_or_dead() { ! alive "$BROKER_PID" || answers "http://$ADMIN/readyz"; }
 new_seed() { echo $((RANDOM * 32768 + RANDOM)); }
 
 # run_tests PREFIX TIMEOUT DIR... runs the Go tests in and below the directories whose names start with PREFIX, a
-# regular expression. It fails if there are none. TEST_FLAGS holds more arguments for go test.
+# regular expression, including those behind the build tag "integration". The directories may belong to different
+# modules, and run one after the other. It fails if there are no such tests. TEST_FLAGS holds more arguments for go test.
 run_tests() {
-  local prefix=$1 limit=$2 d found=()
+  local prefix=$1 limit=$2 dir packages ran='' status=0
   shift 2
   need go
-  for d in "$@"; do
-    [ ! -d "$ROOT/$d" ] || mapfile -t -O ${#found[@]} found < <(cd "$ROOT" &&
-      grep -rlE --include='*_test.go' "^func $prefix" "./$d" | xargs -r -n1 dirname | sort -u)
+  for dir in "$@"; do
+    mapfile -t packages < <(cd "$ROOT/$dir" && grep -rlE --include='*_test.go' "^func $prefix" . | xargs -r -n1 dirname | sort -u)
+    [ ${#packages[@]} -gt 0 ] || continue
+    ran=1
+    # shellcheck disable=SC2086
+    go test -C "$ROOT/$dir" -tags integration -count=1 -timeout "$limit" -run "^($prefix)" ${TEST_FLAGS:-} "${packages[@]}" || status=1
   done
-  [ ${#found[@]} -gt 0 ] || die "no test starts with $prefix in $*"
-  # shellcheck disable=SC2086
-  (cd "$ROOT" && go test -count=1 -timeout "$limit" -run "^($prefix)" ${TEST_FLAGS:-} "${found[@]}") || return 1
+  [ -n "$ran" ] || die "no test starts with $prefix in $*"
+  return $status
 }

@@ -77,3 +77,18 @@ func (p *realPulsar) restart(how string) error {
 	}
 	return nil
 }
+
+// waysToCloud are those that scripts/e2e/uplink/run has made, apart from each other.
+func waysToCloud() []string { return strings.Fields(os.Getenv("WAYSIDE_PULSAR_SITES")) }
+
+// startWay puts a proxy into one of them that knows frames.
+func startWay(t *testing.T, way string, watch func(wiretest.Direction, []byte)) *wiretest.Proxy {
+	t.Helper()
+	target, listen, _ := strings.Cut(way, "=")
+	p, err := wiretest.StartProxy(wiretest.ProxyOptions{Target: target, Listen: listen, Mute: true, Watch: watch})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { p.Close() })
+	return p
+}

@@ -3,23 +3,16 @@ package uplink
 import (
 	"context"
 	"crypto/rand"
-	"encoding/json"
 	"fmt"
-	"maps"
 	"net/http"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
 	"wayside/edge"
-	"wayside/wire"
 	"wayside/wire/pulsarpb"
-	"wayside/wire/wiretest"
 )
 
 // The cloud refuses one send and stores those after it. It also denies reading, so the uplink
@@ -159,136 +152,4 @@ func TestCloudRestoredBackupDoesNotResendWhatTheOriginalSent(t *testing.T) {
 			}
 		})
 	}
-}
-
-// The built broker loses nothing when the cloud refuses sends with any error code, with or without
-// the error arriving, among link cuts and kills. Status counts every duplicate and reordering.
-func TestCloudRefusalsLoseNothing(t *testing.T) {
-	findPulsar(t)
-	faults, limit := int64(32), 4*time.Minute
-	if os.Getenv("WAYSIDE_RUN") == "full" {
-		faults, limit = 1000, time.Hour
-	}
-	ctx, cancel := context.WithTimeout(t.Context(), limit)
-	defer cancel()
-	var left, lost, doubled, late, repeated, reordered, arrived atomic.Int64
-	left.Store(faults)
-	var running sync.WaitGroup
-	for i, s := range sites(t) {
-		s.route = []string{"mix_ordering_keys: true", "compression: zstd, mix_ordering_keys: true, provenance: none", "", "mix_ordering_keys: true"}[i%4]
-		s.configure(s.args[0])
-		if i%4 == 3 {
-			setPartitions(t, http.MethodPut, s.name, 3)
-		}
-		if err := s.begin(ctx, 100*time.Millisecond); err != nil {
-			t.Fatal(err)
-		}
-		running.Go(func() {
-			for left.Add(-1) >= 0 {
-				if err := s.refuseOne(ctx); err != nil {
-					t.Error(err)
-					break
-				}
-			}
-			got, counted, err := s.drainAndCompare(ctx)
-			switch {
-			case err != nil:
-				t.Error(err)
-			case got.lost+got.changed > 0, int64(got.doubled) > counted.Repeated,
-				int64(got.disordered) < counted.Reordered, int64(got.disordered) > counted.Reordered+counted.Repeated:
-				t.Errorf("%s: %v; status has %+v", s.name, &got, counted)
-			}
-			arrived.Add(int64(got.arrived))
-			lost.Add(int64(got.lost))
-			doubled.Add(int64(got.doubled))
-			late.Add(int64(got.disordered))
-			repeated.Add(counted.Repeated)
-			reordered.Add(counted.Reordered)
-		})
-	}
-	running.Wait()
-	t.Logf("%d refusals, %d messages arrived: %d lost, %d duplicated (status: %d), %d out of order (status: %d)",
-		faults, arrived.Load(), lost.Load(), doubled.Load(), repeated.Load(), late.Load(), reordered.Load())
-	if late.Load()+lost.Load() == 0 {
-		t.Error("no send overtook a refused one: the faults are too weak")
-	}
-}
-
-// refuseOne has one of the next sends refused in a random way, and may add a cut or a kill.
-func (s *site) refuseOne(ctx context.Context) error {
-	codes := slices.Sorted(maps.Keys(pulsarpb.ServerError_name))
-	r := &wiretest.Refusal{
-		Code: pulsarpb.ServerError(codes[s.rng.IntN(len(codes))]), Message: "injected",
-		Corrupt: s.rng.IntN(5) == 0, LoseReply: s.rng.IntN(2) == 0,
-	}
-	skip, refused := s.rng.IntN(12), make(chan struct{})
-	s.proxy.RefuseSends(func(wire.Send) *wiretest.Refusal {
-		if skip--; skip != -1 {
-			return nil
-		}
-		close(refused)
-		return r
-	})
-	select {
-	case <-refused:
-	case <-ctx.Done():
-		return fmt.Errorf("%s: no send came: %w", s.name, ctx.Err())
-	}
-	time.Sleep(time.Duration(s.rng.IntN(300)) * time.Millisecond)
-	kill := s.rng.IntN(3) == 0
-	if kill {
-		if err := s.end(os.Kill); err != nil {
-			return err
-		}
-	}
-	if r.LoseReply || s.rng.IntN(4) == 0 {
-		s.proxy.ResetAll()
-	}
-	if kill {
-		return s.revive(ctx)
-	}
-	return nil
-}
-
-// irregularities are the counters of a topic in the broker's status.
-type irregularities struct{ Backlog, Repeated, Reordered int64 }
-
-// drainAndCompare stops the sensor, waits for an empty backlog, and compares the cloud topic with
-// what was published.
-func (s *site) drainAndCompare(ctx context.Context) (tally, irregularities, error) {
-	n, err := s.stopSensor(ctx)
-	if err != nil {
-		return tally{}, irregularities{}, err
-	}
-	var counted irregularities
-	defer http.DefaultClient.CloseIdleConnections()
-	err = retry(ctx, func() error {
-		reply, err := http.Get("http://" + s.admin + "/admin/v2/wayside/status")
-		if err != nil {
-			return err
-		}
-		defer reply.Body.Close()
-		var status struct {
-			Sections struct {
-				Uplink struct {
-					Uncounted int
-					Topics    []irregularities
-				}
-			}
-		}
-		if err := json.NewDecoder(reply.Body).Decode(&status); err != nil {
-			return err
-		}
-		u := status.Sections.Uplink
-		if len(u.Topics) != 1 || u.Uncounted > 0 || u.Topics[0].Backlog > 0 {
-			return fmt.Errorf("%s is not drained: %+v", s.name, u)
-		}
-		counted = u.Topics[0]
-		return nil
-	})
-	if err != nil {
-		return tally{}, counted, err
-	}
-	got, err := s.compareSent(ctx, n)
-	return got, counted, err
 }

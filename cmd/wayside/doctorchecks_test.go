@@ -2,13 +2,10 @@ package main
 
 import (
 	"encoding/json"
-	"fmt"
-	"net/http"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/exit"
@@ -60,46 +57,4 @@ func TestDoctorSaysWhichCloudPoliciesItCouldNotVerify(t *testing.T) {
 		wantLine(t, text, "pulsar-admin namespaces get-retention public/default")
 		wantLine(t, text, "pulsar-admin namespaces get-deduplication public/default")
 	}
-}
-
-func TestCloudDoctorChecksRetentionSubscriptionsAndDeduplication(t *testing.T) {
-	url, adminURL := provided(t, "WAYSIDE_PULSAR"), provided(t, "WAYSIDE_PULSAR_ADMIN")
-	change := func(method, path, body string) {
-		t.Helper()
-		r, _ := http.NewRequestWithContext(t.Context(), method, adminURL+"/admin/v2/"+path, strings.NewReader(body))
-		r.Header.Set("Content-Type", "application/json")
-		r.Close = true
-		response, err := http.DefaultClient.Do(r)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if response.Body.Close(); response.StatusCode != http.StatusNoContent {
-			t.Fatalf("%s %s: %s", method, path, response.Status)
-		}
-	}
-	ns := fmt.Sprint("public/doctor-", time.Now().UnixNano())
-	doctor := func(code int, from string) string {
-		t.Helper()
-		return doctorOf(t, code, append(sets("edge.id=pump", "uplink.url="+url,
-			fmt.Sprintf(`uplink.routes=[{from: %q, to: "%s/{edge}-{topic}"}]`, from, ns)), "--data", t.TempDir(), "--cloud-admin", adminURL)...)
-	}
-	change("PUT", "namespaces/"+ns, "{}")
-	wantLine(t, doctor(exit.Failure, "*"), "BAD", "retention", ns, "discards")
-	text := doctor(exit.Failure, "a")
-	wantLine(t, text, "BAD", "retention", ns+"/pump-a", "discards")
-	wantLine(t, text, "ok", "deduplication") // the broker's default
-
-	change("POST", "namespaces/"+ns+"/deduplication", "false")
-	change("PUT", "persistent/"+ns+"/pump-a/subscription/s", "")
-	text = doctor(exit.OK, "a")
-	wantLine(t, text, "ok", "retention", "subscription")
-	wantLine(t, text, "warn", "deduplication", "is off")
-	wantLine(t, doctor(exit.OK, "*"), "warn", "retention", "new topic")
-
-	change("PUT", "persistent/"+ns+"/pump-b/partitions", "2")
-	wantLine(t, doctor(exit.Failure, "*"), "BAD", "retention", "pump-b", "discards")
-	wantLine(t, doctor(exit.Failure, "b"), "BAD", "retention", "pump-b", "discards")
-
-	change("POST", "namespaces/"+ns+"/retention", `{"retentionTimeInMinutes":60,"retentionSizeInMB":10}`)
-	wantLine(t, doctor(exit.OK, "*"), "ok", "retention", ns)
 }

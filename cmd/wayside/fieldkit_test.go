@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -233,3 +234,15 @@ func (b *testBroker) answers(request string, status int, part string) {
 		b.t.Errorf("%s: %d %s, want %d %s", request, got, text, status, part)
 	}
 }
+
+// figure is metric as a number.
+func (b *testBroker) figure(name string) float64 {
+	b.t.Helper()
+	n, err := strconv.ParseFloat(b.metric(name), 64)
+	if err != nil {
+		b.t.Fatal(err)
+	}
+	return n
+}
+
+const looksOften = "topics.backlog_check_interval=100ms"

@@ -4,6 +4,7 @@
 # reserve_pulsar DIR chooses free ports for an instance with its data in DIR, and exports the variables that describe it
 # to scripts/dev/pulsar and to the tests (see doc.go).
 reserve_pulsar() {
+  PULSAR_RESERVED=1
   export PULSAR_HOME=$1 WAYSIDE_PULSAR_RUN=$ROOT/scripts/dev/pulsar
   next_port && export PULSAR_PORT=$PORT WAYSIDE_PULSAR=pulsar://127.0.0.1:$PORT
   next_port && export PULSAR_ADMIN=$PORT WAYSIDE_PULSAR_ADMIN=http://127.0.0.1:$PORT
@@ -27,4 +28,4 @@ start_pulsar() {
 }
 
 # stop_pulsar kills the instance, if this script reserved one.
-stop_pulsar() { [ -z "${WAYSIDE_PULSAR_RUN:-}" ] || "$WAYSIDE_PULSAR_RUN" kill || true; }
+stop_pulsar() { [ -z "${PULSAR_RESERVED:-}" ] || "$WAYSIDE_PULSAR_RUN" kill || true; }

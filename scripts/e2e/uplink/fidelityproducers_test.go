@@ -1,4 +1,4 @@
-package main
+package uplink
 
 import (
 	"context"
@@ -17,7 +17,7 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 	"github.com/apache/pulsar-client-go/pulsar/crypto"
 
-	"wayside/cmd/wayside/internal/cmdtest"
+	"wayside/scripts/e2e/harness"
 )
 
 // The producers of the fidelity matrix. Each client runs once, on a script of tab-separated lines:
@@ -71,13 +71,9 @@ func writeScript(script *strings.Builder, client, url, topic, schema string) (me
 // writePublicKey returns the file of a new RSA public key.
 func writePublicKey(t *testing.T) string {
 	key, err := rsa.GenerateKey(rand.Reader, 2048)
-	if err != nil {
-		t.Fatal(err)
-	}
+	harness.Must(t, err)
 	der, err := x509.MarshalPKIXPublicKey(&key.PublicKey)
-	if err != nil {
-		t.Fatal(err)
-	}
+	harness.Must(t, err)
 	file := filepath.Join(t.TempDir(), "public.pem")
 	if err := os.WriteFile(file, pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: der}), 0o600); err != nil {
 		t.Fatal(err)
@@ -87,15 +83,15 @@ func writePublicKey(t *testing.T) string {
 
 // runScript publishes a script with one client.
 func runScript(t *testing.T, client, script, publicKey string) {
-	ctx, cancel := context.WithTimeout(t.Context(), 10*cmdtest.Timeout)
+	ctx, cancel := context.WithTimeout(t.Context(), 10*harness.Timeout)
 	defer cancel()
 	var cmd *exec.Cmd
 	switch client {
 	case "java":
 		cmd = exec.CommandContext(ctx, "java", "-Dfile.encoding=UTF-8", "-Xmx256m", "-XX:TieredStopAtLevel=1",
-			"-cp", filepath.Join(provided(t, "WAYSIDE_JAVA_CLIENT"), "jars", "*"), "testdata/fidelity/Produce.java", publicKey)
+			"-cp", filepath.Join(harness.Env(t, "WAYSIDE_JAVA_CLIENT"), "jars", "*"), "testdata/fidelity/Produce.java", publicKey)
 	case "python":
-		cmd = exec.CommandContext(ctx, filepath.Join(provided(t, "WAYSIDE_PYTHON_CLIENT"), "venv/bin/python"), "testdata/fidelity/produce.py", publicKey)
+		cmd = exec.CommandContext(ctx, filepath.Join(harness.Env(t, "WAYSIDE_PYTHON_CLIENT"), "venv/bin/python"), "testdata/fidelity/produce.py", publicKey)
 	default:
 		runGoScript(ctx, t, script, publicKey)
 		return
@@ -126,7 +122,7 @@ func runGoScript(ctx context.Context, t *testing.T, script, publicKey string) {
 		switch f := strings.Split(strings.TrimSuffix(line, "\n"), "\t"); f[0] {
 		case "open":
 			if clients[f[1]] == nil {
-				clients[f[1]] = clientOf(t, f[1])
+				clients[f[1]] = harness.NewClient(t, f[1])
 			}
 			o := pulsar.ProducerOptions{Topic: f[2], DisableBatching: f[4] == "false", BatchingMaxPublishDelay: 10 * time.Second, SendTimeout: -1}
 			o.CompressionType = map[string]pulsar.CompressionType{"LZ4": pulsar.LZ4, "ZLIB": pulsar.ZLib, "ZSTD": pulsar.ZSTD, "SNAPPY": pulsar.SNAPPY}[f[3]]
@@ -138,7 +134,7 @@ func runGoScript(ctx context.Context, t *testing.T, script, publicKey string) {
 			case "encrypted":
 				o.Encryption = &pulsar.ProducerEncryptionInfo{KeyReader: crypto.NewFileKeyReader(publicKey, publicKey), Keys: []string{"key"}}
 			}
-			producer = producerOf(t, clients[f[1]], o)
+			producer = harness.NewProducer(t, clients[f[1]], o)
 		case "send":
 			m := &pulsar.ProducerMessage{Properties: map[string]string{"id": f[1], "ü": ""}, Key: f[2], OrderingKey: f[3], DisableReplication: f[5] == "local"}
 			if f[4] != "null" {
@@ -153,13 +149,9 @@ func runGoScript(ctx context.Context, t *testing.T, script, publicKey string) {
 			pending++
 			producer.SendAsync(ctx, m, func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) { results <- err })
 		default:
-			if err := producer.FlushWithCtx(ctx); err != nil {
-				t.Fatal(err)
-			}
+			harness.Must(t, producer.FlushWithCtx(ctx))
 			for ; pending > 0; pending-- {
-				if err := <-results; err != nil {
-					t.Fatal(err)
-				}
+				harness.Must(t, <-results)
 			}
 			producer.Close()
 		}

@@ -1,12 +1,10 @@
-package main
+package uplink
 
 import (
 	"fmt"
 	"hash/crc32"
-	"io"
 	"maps"
 	"net/http"
-	"os"
 	"reflect"
 	"slices"
 	"strings"
@@ -17,10 +15,7 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 	"google.golang.org/protobuf/proto"
 
-	"wayside/cmd/wayside/internal/cmdtest"
-	"wayside/cmd/wayside/internal/exit"
-	"wayside/edge/admin"
-	"wayside/uplink/api"
+	"wayside/scripts/e2e/harness"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
@@ -45,38 +40,14 @@ type storedMessage struct {
 	header    *pulsarpb.MessageMetadata // of its entry
 }
 
-// endpoint is a broker, Wayside or Pulsar.
-type endpoint struct{ url, admin string }
-
-// request sends a request to the admin API for a topic and returns the body of the response.
-func (e endpoint) request(t *testing.T, method, path, body string) string {
-	t.Helper()
-	q, err := http.NewRequest(method, e.admin+"/admin/v2/persistent/public/default/"+path, strings.NewReader(body))
-	if err != nil {
-		t.Fatal(err)
-	}
-	q.Header.Set("Content-Type", "application/json")
-	q.Close = true
-	response, err := http.DefaultClient.Do(q)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer response.Body.Close()
-	text, _ := io.ReadAll(response.Body)
-	if response.StatusCode/100 != 2 {
-		t.Fatalf("%s %s: %s %s", method, path, response.Status, text)
-	}
-	return string(text)
-}
-
-// create makes a topic with a subscription that retains its messages.
-func (e endpoint) create(t *testing.T, topic string, partitions int) {
+// createTopic makes a topic with a subscription that retains its messages.
+func createTopic(t *testing.T, e harness.Endpoint, topic string, partitions int) {
 	if partitions == 0 {
-		e.request(t, http.MethodPut, topic, "")
+		e.TopicRequest(t, http.MethodPut, topic, "")
 	} else {
-		e.request(t, http.MethodPut, topic+"/partitions", fmt.Sprint(partitions))
+		e.TopicRequest(t, http.MethodPut, topic+"/partitions", fmt.Sprint(partitions))
 	}
-	e.request(t, http.MethodPut, topic+"/subscription/keeper", "")
+	e.TopicRequest(t, http.MethodPut, topic+"/subscription/keeper", "")
 }
 
 func partitionNames(topic string, partitions int) (names []string) {
@@ -89,18 +60,18 @@ func partitionNames(topic string, partitions int) (names []string) {
 	return names
 }
 
-// read returns the first n messages of a topic. It uses no client library, which would hide fields.
-func (e endpoint) read(t *testing.T, topic string, partitions, n int, compacted bool) (messages []storedMessage) {
+// readTopic returns the first n messages of a topic. It uses no client library, which would hide fields.
+func readTopic(t *testing.T, e harness.Endpoint, topic string, partitions, n int, compacted bool) (messages []storedMessage) {
 	t.Helper()
 	const prefix = "persistent://public/default/"
 	check := func(err error) {
 		t.Helper()
 		if err != nil {
-			t.Fatalf("reading %s from %s, %d messages missing: %v", topic, e.url, n, err)
+			t.Fatalf("reading %s from %s, %d messages missing: %v", topic, e.URL, n, err)
 		}
 	}
 	dial := func() *wiretest.Peer {
-		p, err := wiretest.Dial(strings.TrimPrefix(e.url, "pulsar://"), cmdtest.Timeout)
+		p, err := wiretest.Dial(e.Addr(), harness.Timeout)
 		check(err)
 		_, err = p.Connect()
 		check(err)
@@ -232,7 +203,7 @@ func matrixCases() (cases []*matrixCase) {
 				continue
 			}
 			for i, layout := range [][2]int{{0, 0}, {0, 2}, {3, 0}, {2, 3}, {2, 2}} {
-				if os.Getenv("WAYSIDE_RUN") != "full" && i != turn%5 {
+				if !harness.Full() && i != turn%5 {
 					continue
 				}
 				for _, up := range []bool{true, false} {
@@ -250,11 +221,12 @@ func matrixCases() (cases []*matrixCase) {
 // Messages of the Go, Java and Python clients are equal on the other side field by field, in both
 // directions, except as the guide documents.
 func TestCloudFidelityMatrix(t *testing.T) {
-	cloud := endpoint{provided(t, "WAYSIDE_PULSAR"), provided(t, "WAYSIDE_PULSAR_ADMIN")}
+	t.Parallel()
+	cloud := harness.FindPulsar(t).Endpoint
 	cases, dir := matrixCases(), t.TempDir()
-	b := launch(t, dir)
-	local := endpoint{b.url, b.admin}
-	sides := func(c *matrixCase) (source, target endpoint) {
+	b := harness.StartBroker(t, dir)
+	local := b.Endpoint
+	sides := func(c *matrixCase) (source, target harness.Endpoint) {
 		if c.up {
 			return local, cloud
 		}
@@ -263,17 +235,17 @@ func TestCloudFidelityMatrix(t *testing.T) {
 	var routes, downlinks []string
 	for _, c := range cases {
 		source, target := sides(c)
-		source.create(t, c.topic, c.from)
-		target.create(t, c.topic, c.to)
+		createTopic(t, source, c.topic, c.from)
+		createTopic(t, target, c.topic, c.to)
 		if c.up {
 			routes = append(routes, fmt.Sprintf("{from: %s, compression: %s}", c.topic, []string{"none", "lz4", "zstd"}[len(routes)%3]))
 		} else {
 			downlinks = append(downlinks, fmt.Sprintf("{from: %s, start: earliest}", c.topic))
 		}
 	}
-	b.end()
-	b = launch(t, dir, sets("uplink.url="+cloud.url, "uplink.routes=["+strings.Join(routes, ",")+"]", "uplink.downlinks=["+strings.Join(downlinks, ",")+"]")...)
-	local = endpoint{b.url, b.admin}
+	b.Stop()
+	b = harness.StartBroker(t, dir, harness.Set("uplink.url="+cloud.URL, "uplink.routes=["+strings.Join(routes, ",")+"]", "uplink.downlinks=["+strings.Join(downlinks, ",")+"]")...)
+	local = b.Endpoint
 
 	publicKey := writePublicKey(t)
 	var producers sync.WaitGroup
@@ -281,7 +253,7 @@ func TestCloudFidelityMatrix(t *testing.T) {
 		var script strings.Builder
 		for _, c := range cases {
 			if source, _ := sides(c); c.client == client {
-				c.messages = writeScript(&script, client, source.url, c.topic, c.schema)
+				c.messages = writeScript(&script, client, source.URL, c.topic, c.schema)
 			}
 		}
 		producers.Go(func() {
@@ -297,32 +269,30 @@ func TestCloudFidelityMatrix(t *testing.T) {
 	for _, c := range cases {
 		t.Run(c.topic[:strings.LastIndex(c.topic, "-")], func(t *testing.T) {
 			source, target := sides(c)
-			published := source.read(t, c.topic, c.from, c.messages, false)
+			published := readTopic(t, source, c.topic, c.from, c.messages, false)
 			c.checkCoverage(t, published)
 			c.compare(t, published, target, &totals)
 			if compared += c.messages; c.up && c.schema == "bytes" {
-				c.checkInspection(t, b.testBroker, published)
+				c.checkInspection(t, b, published)
 			}
 		})
 	}
-	var r api.Status
-	cmdtest.Eventually(t, "an empty backlog", func() bool {
-		var status struct{ Sections struct{ Uplink api.Status } }
-		b.ask("/admin/v2/wayside/status", &status)
-		r = status.Sections.Uplink
+	var r harness.UplinkStatus
+	harness.Eventually(t, "an empty backlog", func() bool {
+		r = b.UplinkStatus()
 		return r.Backlog == 0 && r.Uncounted == 0
 	})
 	if got := (fidelityTotals{r.Sent + r.Duplicates, r.Altered, r.LocalOnly, r.Parked}); got != totals {
 		t.Errorf("status counts %+v, want %+v", got, totals)
 	}
-	if altered, localOnly := b.sum("wayside_uplink_altered_total"), b.sum("wayside_uplink_local_only_total"); int64(altered) != totals.altered || int64(localOnly) != totals.localOnly {
+	if altered, localOnly := b.MetricSum("wayside_uplink_altered_total"), b.MetricSum("wayside_uplink_local_only_total"); int64(altered) != totals.altered || int64(localOnly) != totals.localOnly {
 		t.Errorf("metrics count %v altered and %v local messages, want %+v", altered, localOnly, totals)
 	}
-	b.wantHealth("uplink_dead_letters", "uplink_messages_altered")
-	command(t, "", "status", "--admin", b.admin).want(t, exit.Failure, " binary-key", anything)
-	b.logged("message could not be forwarded unchanged; it is marked with the property wayside.altered", "alteration", "binary-key")
+	wantDegraded(t, b, "uplink_dead_letters", "uplink_messages_altered")
+	harness.Run(t, "status", "--admin", b.AdminURL).Want(t, harness.ExitFailed, " binary-key", harness.Any)
+	b.WaitLog("message could not be forwarded unchanged; it is marked with the property wayside.altered", "alteration", "binary-key")
 	t.Logf("%d topics, %d messages; uplink: %+v", len(cases), compared, totals)
-	b.end()
+	b.Stop()
 }
 
 // checkCoverage verifies that the client published the formats that the case is meant to cover.
@@ -339,7 +309,7 @@ func (c *matrixCase) checkCoverage(t *testing.T, published []storedMessage) {
 }
 
 // compare verifies that the target has the published messages once, unchanged, and in order.
-func (c *matrixCase) compare(t *testing.T, published []storedMessage, target endpoint, totals *fidelityTotals) {
+func (c *matrixCase) compare(t *testing.T, published []storedMessage, target harness.Endpoint, totals *fidelityTotals) {
 	want, position, n := map[string]storedMessage{}, map[string]int{}, c.messages
 	if c.up {
 		n = 0
@@ -355,7 +325,7 @@ func (c *matrixCase) compare(t *testing.T, published []storedMessage, target end
 		want[m.id], position[m.id] = m, i
 	}
 	last := map[[2]int]int{}
-	for _, got := range target.read(t, c.topic, c.to, n, false) {
+	for _, got := range readTopic(t, target, c.topic, c.to, n, false) {
 		m, ok := want[got.id]
 		if delete(want, got.id); !ok {
 			t.Errorf("message %s is a duplicate or should not have arrived", got.id)
@@ -378,8 +348,8 @@ func (c *matrixCase) compare(t *testing.T, published []storedMessage, target end
 }
 
 // checkInspection verifies that peek, the dashboard and compaction can decode the published entries.
-func (c *matrixCase) checkInspection(t *testing.T, b *testBroker, published []storedMessage) {
-	local, names := endpoint{b.url, b.admin}, partitionNames(c.topic, c.from)
+func (c *matrixCase) checkInspection(t *testing.T, b *harness.Broker, published []storedMessage) {
+	local, names := b.Endpoint, partitionNames(c.topic, c.from)
 	entries, latest := map[int]map[*pulsarpb.MessageMetadata]bool{}, map[string]storedMessage{}
 	for _, m := range published {
 		if entries[m.partition] == nil {
@@ -391,19 +361,16 @@ func (c *matrixCase) checkInspection(t *testing.T, b *testBroker, published []st
 	}
 	for i, name := range names {
 		for n := range len(entries[i]) {
-			local.request(t, http.MethodGet, fmt.Sprint(name, "/subscription/keeper/position/", n+1), "")
+			local.TopicRequest(t, http.MethodGet, fmt.Sprint(name, "/subscription/keeper/position/", n+1), "")
 		}
-		var recent []admin.RecentMessage
-		b.ask("/admin/v2/persistent/public/default/"+name+"/wayside/messages", &recent)
-		if len(recent) == 0 || slices.ContainsFunc(recent, func(m admin.RecentMessage) bool { return m.Problem != "" }) {
+		var recent []struct{ Problem string }
+		b.GetJSON(t, "/admin/v2/persistent/public/default/"+name+"/wayside/messages", &recent)
+		if len(recent) == 0 || slices.ContainsFunc(recent, func(m struct{ Problem string }) bool { return m.Problem != "" }) {
 			t.Errorf("the dashboard shows %+v", recent)
 		}
-		local.request(t, http.MethodPut, name+"/compaction", "")
-		cmdtest.Eventually(t, "compaction", func() bool {
-			return strings.Contains(local.request(t, http.MethodGet, name+"/compaction", ""), "SUCCESS")
-		})
+		local.Compact(t, name)
 	}
-	for _, got := range local.read(t, c.topic, c.from, len(latest), true) {
+	for _, got := range readTopic(t, local, c.topic, c.from, len(latest), true) {
 		if want := latest[fmt.Sprint(got.partition, got.Key)]; !reflect.DeepEqual(got.messageFields, want.messageFields) {
 			t.Errorf("compaction kept %+v, want %+v", got.messageFields, want.messageFields)
 		}
@@ -413,23 +380,24 @@ func (c *matrixCase) checkInspection(t *testing.T, b *testBroker, published []st
 // The real Pulsar's refusals of a schema dead-letter its messages, and a topic that enforces schemas
 // accepts the others.
 func TestCloudSchemaRefusalsDoNotStallTopic(t *testing.T) {
-	cloud := endpoint{provided(t, "WAYSIDE_PULSAR"), provided(t, "WAYSIDE_PULSAR_ADMIN")}
+	t.Parallel()
+	cloud := harness.FindPulsar(t).Endpoint
 	record := func(fields string) pulsar.Schema {
 		return declaredAvro(`{"type":"record","name":"R","fields":[{"name":"a","type":"int"}` + fields + `]}`)
 	}
 	first := record("")
-	b := launch(t, t.TempDir(), sets("uplink.url="+cloud.url, "schemas.compatibility=ALWAYS_COMPATIBLE", "uplink.routes=[{from: 'schemas-*'}]")...)
+	b := harness.StartBroker(t, t.TempDir(), harness.Set("uplink.url="+cloud.URL, "schemas.compatibility=ALWAYS_COMPATIBLE", "uplink.routes=[{from: 'schemas-*'}]")...)
 	for i, enforced := range []bool{false, true} {
 		topic := fmt.Sprint("schemas-", time.Now().UnixNano())
-		cloud.create(t, topic, 0)
+		createTopic(t, cloud, topic, 0)
 		if enforced {
-			producerOf(t, clientOf(t, cloud.url), pulsar.ProducerOptions{Topic: topic, Schema: first}).Close()
-			cloud.request(t, http.MethodPost, topic+"/schemaValidationEnforced", "true")
-			cmdtest.Eventually(t, "schema enforcement", func() bool {
-				return cloud.request(t, http.MethodGet, topic+"/schemaValidationEnforced", "") == "true"
+			harness.NewProducer(t, harness.NewClient(t, cloud.URL), pulsar.ProducerOptions{Topic: topic, Schema: first}).Close()
+			cloud.TopicRequest(t, http.MethodPost, topic+"/schemaValidationEnforced", "true")
+			harness.Eventually(t, "schema enforcement", func() bool {
+				return cloud.TopicRequest(t, http.MethodGet, topic+"/schemaValidationEnforced", "") == "true"
 			})
 		}
-		p := producerOf(t, b.official(), pulsar.ProducerOptions{Topic: topic})
+		p := harness.NewProducer(t, b.Client(), pulsar.ProducerOptions{Topic: topic})
 		invalid := record(`,{"name":"b","type":["long","null"],"default":null}`)
 		for n, schema := range []pulsar.Schema{first, invalid, record(`,{"name":"b","type":"int"}`), nil, first} {
 			// The local broker refuses an invalid default itself, as Pulsar does.
@@ -440,76 +408,44 @@ func TestCloudSchemaRefusalsDoNotStallTopic(t *testing.T) {
 		p.Close()
 		want := [][]string{{"0", "3", "4"}, {"0", "4"}}[i]
 		var got []string
-		for _, m := range cloud.read(t, topic, 0, len(want), false) {
+		for _, m := range readTopic(t, cloud, topic, 0, len(want), false) {
 			got = append(got, m.Payload)
 		}
 		if !slices.Equal(got, want) {
 			t.Errorf("enforced = %v: the cloud has %q, want %q", enforced, got, want)
 		}
 	}
-	letters := command(t, "", "uplink", "dlq", "list", "--admin", b.admin)
+	letters := harness.Run(t, "uplink", "dlq", "list", "--admin", b.AdminURL)
 	for _, reason := range []string{"the cloud refuses its schema", "it has no schema"} {
-		letters.want(t, exit.OK, reason, "")
+		letters.Want(t, harness.ExitOK, reason, "")
 	}
-	b.wantHealth("uplink_dead_letters")
-	b.end()
+	wantDegraded(t, b, "uplink_dead_letters")
+	b.Stop()
 }
 
-// Compressed entries that expand to the limit do not take the uplink, peek, the dashboard and
-// compaction past limits.memory plus 25%.
-func TestBuiltUplinkStaysWithinMemoryLimit(t *testing.T) {
-	provided(t, "WAYSIDE_BINARY")
-	const routes, batched, large = 3, 250_000, 6
-	cloud := serve(t, t.TempDir(), sets("limits.memory=256MiB")...)
-	b := launch(t, t.TempDir(), sets("uplink.url="+cloud.url,
-		"uplink.routes=[{name: a, from: commands, to: a}, {name: b, from: commands, to: b, compression: lz4}, {name: c, from: commands, to: c, compression: zstd}]")...)
-	peak, publish, local := b.watchMemory(), rawPublisher(t, b.testBroker), endpoint{b.url, b.admin}
-	batch := func(key *string, payload []byte, n int) {
-		single, _ := wire.AppendSingle(nil, &pulsarpb.SingleMessageMetadata{PartitionKey: key}, payload) // it fails only above 2 GiB
-		meta, compressed := zlibRepeat(single, n)
-		meta.NumMessagesInBatch = proto.Int32(int32(n))
-		publish(meta, compressed)
-	}
-	zeros := make([]byte, 1<<20)
-	batch(new("key"), zeros[:80<<10], 100)
-	publish(zlibRepeat(zeros, 256))
-	for range large {
-		publish(zlibRepeat(zeros, 8))
-	}
-	batch(nil, []byte("x"), batched)
-	var peeks sync.WaitGroup
-	for range 4 {
-		peeks.Go(func() {
-			for _, path := range []string{"/examinemessage?messagePosition=2", "/wayside/messages"} {
-				if response, err := http.Get(b.admin + "/admin/v2/persistent/public/default/commands" + path); err != nil || response.StatusCode != http.StatusOK {
-					t.Errorf("%s: %v, %v", path, response, err)
-				} else {
-					_, _ = io.Copy(io.Discard, response.Body)
-					response.Body.Close()
-				}
+// wantDegraded waits until the broker reports exactly the given problem codes, which must be sorted.
+func wantDegraded(t *testing.T, b *harness.Broker, codes ...string) {
+	t.Helper()
+	harness.Eventually(t, "health problems "+strings.Join(codes, ", "), func() bool {
+		var health struct {
+			Healthy  bool
+			Problems []struct{ Code, Severity string }
+		}
+		b.GetJSON(t, "/readyz", &health)
+		var got []string
+		for _, p := range health.Problems {
+			if p.Severity != "info" {
+				got = append(got, p.Code)
 			}
-		})
-	}
-	peeks.Wait()
-	local.request(t, http.MethodPut, "commands/compaction", "")
-	cmdtest.Eventually(t, "compaction", func() bool {
-		return strings.Contains(local.request(t, http.MethodGet, "commands/compaction", ""), "SUCCESS")
+		}
+		slices.Sort(got)
+		return !health.Healthy && slices.Equal(got, codes)
 	})
-	want := 30_000.0 // the short form does not wait for the end of the last batch
-	if os.Getenv("WAYSIDE_RUN") == "full" {
-		want = routes * (100 + large + batched)
+	for _, code := range codes {
+		harness.Run(t, "status", "--admin", b.AdminURL).Want(t, harness.ExitFailed, code, harness.Any)
+		harness.Run(t, "top", "-n", "1", "--admin", b.AdminURL).Want(t, harness.ExitOK, code, "")
 	}
-	for sent := 0.0; sent < want || b.sum("wayside_uplink_dead_letters_total") < routes; {
-		before := sent
-		cmdtest.Eventually(t, "progress", func() bool {
-			time.Sleep(100 * time.Millisecond)
-			sent = b.sum("wayside_uplink_sent_total")
-			return sent > before || sent >= want
-		})
+	if got := b.Metric("wayside_healthy"); got != 0 {
+		t.Errorf("wayside_healthy = %v, want 0", got)
 	}
-	t.Logf("peak anonymous memory: %.1f MiB", peak())
-	if parked := b.sum("wayside_uplink_dead_letters_total"); peak() > 40 || parked != routes {
-		t.Errorf("peak of %.1f MiB and %v dead letters, want at most 40 and %d", peak(), parked, routes)
-	}
-	b.end()
 }

@@ -1,8 +1,8 @@
-package main
+package soak
 
 import (
 	"fmt"
-	"os"
+	"net/http"
 	"strings"
 	"sync"
 	"testing"
@@ -10,14 +10,13 @@ import (
 
 	"github.com/apache/pulsar-client-go/pulsar"
 
-	"wayside/cmd/wayside/internal/cmdtest"
+	"wayside/scripts/e2e/harness"
 	"wayside/wire/wiretest"
 )
 
 // One wildcard route forwards many topics within limits.memory, whether the
 // cloud is reachable, offline at first, or refuses every topic at first.
 func TestBuiltManyRoutedTopics(t *testing.T) {
-	provided(t, "WAYSIDE_BINARY")
 	for i, c := range []struct {
 		state                  string
 		topics, messages, size int
@@ -28,7 +27,7 @@ func TestBuiltManyRoutedTopics(t *testing.T) {
 		{"offline", 400, 1000, 20},
 		{"offline", 400, 1, 100_000},
 	} {
-		if i == 0 || os.Getenv("WAYSIDE_RUN") == "full" {
+		if i == 0 || harness.Full() {
 			t.Run(fmt.Sprint(c), func(t *testing.T) { forwardManyTopics(t, c.state, c.topics, c.messages, c.size) })
 		}
 	}
@@ -37,25 +36,23 @@ func TestBuiltManyRoutedTopics(t *testing.T) {
 // forwardManyTopics publishes messages of size bytes to each topic while the cloud is in the given state.
 func forwardManyTopics(t *testing.T, state string, topics, messages, size int) {
 	const limitMiB = 32
-	cloud := serve(t, t.TempDir(), sets("limits.memory=1GiB", "topics.auto_create_namespaces=false")...)
-	link := proxyBefore(t, cloud)
+	cloud := harness.StartBroker(t, t.TempDir(), harness.Set("limits.memory=1GiB", "topics.auto_create_namespaces=false")...)
+	link := cloud.Proxy()
 	setMode := func(m wiretest.Mode) {
-		if err := link.SetMode(m); err != nil {
-			t.Fatal(err)
-		}
+		harness.Must(t, link.SetMode(m))
 	}
-	const createNamespace = "PUT /admin/v2/namespaces/public/up"
+	const createNamespace = "/admin/v2/namespaces/public/up"
 	if state != "refusing" {
-		cloud.answers(createNamespace, 204, "")
+		cloud.Request(t, "PUT", createNamespace, "")
 	}
 	if state == "offline" {
 		setMode(wiretest.Reset)
 	}
-	p := launch(t, t.TempDir(), sets("uplink.url=pulsar://"+link.Addr(), `uplink.routes=[{from: "in-*", to: "public/up/{topic}"}]`)...)
-	defer p.end()
-	peak := p.watchMemory()
+	p := harness.StartBroker(t, t.TempDir(), harness.Set("uplink.url=pulsar://"+link.Addr(), `uplink.routes=[{from: "in-*", to: "public/up/{topic}"}]`)...)
+	defer p.Stop()
+	peak := p.WatchMemory()
 
-	client, payload := p.official(), make([]byte, size)
+	client, payload := p.Client(), make([]byte, size)
 	var publishers sync.WaitGroup
 	const workers = 10
 	for w := range workers {
@@ -77,25 +74,25 @@ func forwardManyTopics(t *testing.T, state string, topics, messages, size int) {
 		})
 	}
 	publishers.Wait()
-	command(t, "", "status", "--admin", p.admin) // lists every topic
-	t.Logf("published: %.1f MiB", p.memory())
+	harness.Run(t, "status", "--admin", p.AdminURL) // lists every topic
+	t.Logf("published: %.1f MiB", p.MemoryMiB())
 	setMode(wiretest.Pass)
 	if state == "refusing" {
-		cloud.answers(createNamespace, 204, "")
+		cloud.Request(t, "PUT", createNamespace, "")
 	}
 
 	begin := time.Now()
 	for sent := 0.0; sent < float64(topics*messages); {
 		before := sent
-		cmdtest.Eventually(t, fmt.Sprintf("more than %v messages are sent", before), func() bool {
+		harness.Eventually(t, fmt.Sprintf("more than %v messages are sent", before), func() bool {
 			time.Sleep(time.Second) // a scrape visits every topic
-			sent = p.figure("wayside_uplink_sent_total")
+			sent = p.Metric("wayside_uplink_sent_total")
 			return sent > before
 		})
 	}
 	for i := range topics {
-		cmdtest.Eventually(t, fmt.Sprint("the messages of topic ", i, " arrive"), func() bool {
-			_, stats := cloud.get(fmt.Sprintf("/admin/v2/persistent/public/up/in-%d/stats", i))
+		harness.Eventually(t, fmt.Sprint("the messages of topic ", i, " arrive"), func() bool {
+			_, stats, _ := cloud.Do("GET", fmt.Sprintf("/admin/v2/persistent/public/up/in-%d/stats", i), "") // 404 until the topic exists
 			return strings.Contains(stats, fmt.Sprintf(`"msgInCounter":%d,`, messages))
 		})
 	}
@@ -106,65 +103,39 @@ func forwardManyTopics(t *testing.T, state string, topics, messages, size int) {
 	}
 }
 
-// watchMemory samples the process's anonymous memory until the returned function
-// is called, which returns the peak in MiB.
-func (p *process) watchMemory() (peak func() float64) {
-	stop, result := make(chan struct{}), make(chan float64)
-	go func() {
-		tick := time.NewTicker(20 * time.Millisecond)
-		defer tick.Stop()
-		most := 0.0
-		for {
-			select {
-			case <-tick.C:
-				status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.pid)) // empty once the process has ended
-				_, rest, _ := strings.Cut(string(status), "RssAnon:")
-				var kib float64
-				_, _ = fmt.Sscan(rest, &kib)
-				most = max(most, kib/1024)
-			case <-stop:
-				result <- most
-				return
-			}
-		}
-	}()
-	peak = sync.OnceValue(func() float64 { close(stop); return <-result })
-	p.t.Cleanup(func() { peak() })
-	return peak
-}
-
 // A route that is added over more stored topics than fit leaves the process within limits.memory.
 func TestBuiltRouteOverTooManyStoredTopics(t *testing.T) {
-	provided(t, "WAYSIDE_BINARY")
 	const limitMiB, workers = 32, 10
 	topics := 4000
-	if os.Getenv("WAYSIDE_RUN") == "full" {
+	if harness.Full() {
 		topics = 7500 // nearly all that the metadata share holds
 	}
 	dir := t.TempDir()
-	p := launch(t, dir)
+	p := harness.StartBroker(t, dir)
 	var creators sync.WaitGroup
 	for w := range workers {
 		creators.Go(func() {
 			for i := w; i < topics; i += workers {
-				p.answers(fmt.Sprint("PUT /admin/v2/persistent/public/default/in-", i), 204, "")
+				if status, body, err := p.Do("PUT", fmt.Sprint("/admin/v2/persistent/public/default/in-", i), ""); status != http.StatusNoContent {
+					t.Errorf("create topic %d: status %d, error %v: %s", i, status, err, body)
+				}
 			}
 		})
 	}
 	creators.Wait()
-	p.end()
+	p.Stop()
 
-	cloud := serve(t, t.TempDir())
-	p = launch(t, dir, sets("uplink.url="+cloud.url, `uplink.routes=[{from: "in-*", to: "out-{1}"}]`)...)
-	defer p.end()
-	peak := p.watchMemory()
+	cloud := harness.StartBroker(t, t.TempDir())
+	p = harness.StartBroker(t, dir, harness.Set("uplink.url="+cloud.URL, `uplink.routes=[{from: "in-*", to: "out-{1}"}]`)...)
+	defer p.Stop()
+	peak := p.WatchMemory()
 	var deferred float64
-	cmdtest.Eventually(t, "topics are deferred", func() bool {
+	harness.Eventually(t, "topics are deferred", func() bool {
 		time.Sleep(time.Second) // a scrape visits every topic
-		deferred = p.figure("wayside_uplink_deferred_topics")
+		deferred = p.Metric("wayside_uplink_deferred_topics")
 		return deferred > 0
 	})
-	command(t, "", "status", "--admin", p.admin)
+	harness.Run(t, "status", "--admin", p.AdminURL)
 	most := peak()
 	t.Logf("%v of %d topics are deferred; peak anonymous memory %.1f MiB", deferred, topics, most)
 	if most > 1.25*limitMiB {

@@ -1,18 +1,17 @@
-package main
+package soak
 
 import (
 	"testing"
 	"time"
 
-	"wayside/cmd/wayside/internal/cmdtest"
-	"wayside/cmd/wayside/internal/exit"
+	"wayside/scripts/e2e/harness"
 )
 
 // A broker on its defaults that has carried a message and has nothing more to do takes next to
 // nothing, and writes no more than the time, one page in ten minutes.
 func TestBuiltIdle(t *testing.T) {
 	t.Parallel()
-	cloud := provided(t, "WAYSIDE_PULSAR")
+	cloud := harness.FindPulsar(t).URL
 	t.Run("alone", func(t *testing.T) { idle(t, 8) })
 	t.Run("uplink", func(t *testing.T) { idle(t, 14, "--set", "uplink.url="+cloud, "--set", "uplink.routes=[{from: idle}]") })
 }
@@ -20,22 +19,22 @@ func TestBuiltIdle(t *testing.T) {
 func idle(t *testing.T, mostMiB float64, args ...string) {
 	t.Parallel()
 	const mostBusy, page, noteEvery = 0.2, 4096, 10 * time.Minute
-	length, judged := measuring(t, 10*time.Second)
-	p := launch(t, t.TempDir(), args...)
-	command(t, "", "produce", "idle", "-m", "one", "--url", p.url).want(t, exit.OK, anything, anything)
+	length, judged := harness.Duration(t, 10*time.Second)
+	p := harness.StartBroker(t, t.TempDir(), args...)
+	harness.Run(t, "produce", "idle", "-m", "one", "--url", p.URL).Want(t, harness.ExitOK, harness.Any, harness.Any)
 	if len(args) > 0 {
-		cmdtest.Eventually(t, "it is in the cloud", func() bool { return p.figure("wayside_uplink_sent_total") == 1 })
+		harness.Eventually(t, "it is in the cloud", func() bool { return p.Metric("wayside_uplink_sent_total") == 1 })
 	}
 	time.Sleep(min(length/2, 5*time.Minute)) // the message is filed, its topic let go
-	busy, written, syncs := p.figure("process_cpu_seconds_total"), p.counted("io", "write_bytes"), p.figure("wayside_store_syncs_total")
+	busy, written, syncs := p.Metric("process_cpu_seconds_total"), p.ProcValue("io", "write_bytes"), p.Metric("wayside_store_syncs_total")
 	var memory float64
 	for end := time.Now().Add(length); time.Now().Before(end); time.Sleep(time.Second) {
-		memory = max(memory, p.memory())
+		memory = max(memory, p.MemoryMiB())
 	}
-	percent := 100 * (p.figure("process_cpu_seconds_total") - busy) / length.Seconds()
-	pages := (p.counted("io", "write_bytes") - written) / page
+	percent := 100 * (p.Metric("process_cpu_seconds_total") - busy) / length.Seconds()
+	pages := (p.ProcValue("io", "write_bytes") - written) / page
 	t.Logf("in %v: at most %.1f MiB of anonymous memory, %.3f %% of a core, %v pages written, %v syncs",
-		length, memory, percent, pages, p.figure("wayside_store_syncs_total")-syncs)
+		length, memory, percent, pages, p.Metric("wayside_store_syncs_total")-syncs)
 	mostPages := float64((length + noteEvery - 1) / noteEvery)
 	if memory > mostMiB || judged && (percent > mostBusy || pages > mostPages) {
 		t.Errorf("want at most %v MiB, %v %% and %v pages", mostMiB, mostBusy, mostPages)

@@ -1,12 +1,9 @@
-package main
+package soak
 
 import (
 	"bytes"
 	"context"
 	"net"
-	"path/filepath"
-	"slices"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -14,7 +11,7 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 	"golang.org/x/sys/unix"
 
-	"wayside/cmd/wayside/internal/cmdtest"
+	"wayside/scripts/e2e/harness"
 	"wayside/wire"
 )
 
@@ -47,57 +44,45 @@ func mischiefs() []mischief {
 
 // Hostile connections at all four listeners hold up neither a publisher nor newcomers, cost
 // bounded memory, descriptors and log, and are all closed by the broker.
-func TestBuiltSiege(t *testing.T) {
+func TestBuiltConnectionFlood(t *testing.T) {
 	t.Parallel()
-	length, judged := measuring(t, 5*time.Second)
-	dir := t.TempDir()
-	cert, key := cmdtest.SelfSignedCert(t, "broker")
-	roots := filepath.Join(dir, "pair")
-	cmdtest.WriteFile(t, roots, slices.Concat(cert, key))
-	b := launch(t, filepath.Join(dir, "data"), sets("listen.pulsar_tls=127.0.0.1:0", "listen.admin_tls=127.0.0.1:0", "tls.cert_file="+roots, "tls.key_file="+roots)...)
-	p := producerOf(t, b.official(), pulsar.ProducerOptions{Topic: "t", DisableBatching: true})
+	length, judged := harness.Duration(t, 5*time.Second)
+	roots, tlsAddr, adminTLSAddr := harness.CertificateFile(t), harness.FreeAddr(), harness.FreeAddr()
+	b := harness.StartBroker(t, t.TempDir(), harness.Set("listen.pulsar_tls="+tlsAddr, "listen.admin_tls="+adminTLSAddr, "tls.cert_file="+roots, "tls.key_file="+roots)...)
+	p := harness.NewProducer(t, b.Client(), pulsar.ProducerOptions{Topic: "t", DisableBatching: true})
 	var ratios []float64
 	for turn := 0; turn == 0 || judged && turn < 3; turn++ {
-		peace := slowest(t, p, length)
-		descriptors, goroutines := b.descriptors(), b.figure("go_goroutines")
+		peace := harness.PublishP99(t, p, length)
+		descriptors, goroutines := b.Descriptors(), b.Metric("go_goroutines")
 		h := &horde{t: t}
-		h.besiege(b, int(length.Seconds()*siegeRate))
-		war := slowest(t, p, length)
-		waited := b.newcomers(roots)
-		cmdtest.Eventually(t, "all are gone", func() bool {
-			return h.spent() && b.descriptors() <= descriptors+2 && b.figure("go_goroutines") <= goroutines+2
+		h.besiege(b, []string{b.Addr(), tlsAddr, b.Config.AdminAddr, adminTLSAddr}, int(length.Seconds()*siegeRate))
+		war := harness.PublishP99(t, p, length)
+		waited := newcomers(t, roots, b.AdminURL, "https://"+adminTLSAddr)
+		harness.Eventually(t, "all are gone", func() bool {
+			return h.spent() && b.Descriptors() <= descriptors+2 && b.Metric("go_goroutines") <= goroutines+2
 		})
 		h.leave()
 		t.Logf("%d connections: p99 %v without, %v with; at most %.1f MiB and %d descriptors more; newcomers served in %v; %d lines of log",
-			len(h.all), peace, war, h.memory, h.descriptors-descriptors, waited, strings.Count(b.stderr(), "\n"))
-		if h.memory > siegeMiB || h.descriptors-descriptors > siegeDescriptors || strings.Count(b.stderr(), "\n") > 200*(turn+1) {
+			len(h.all), peace, war, h.memory, h.descriptors-descriptors, waited, b.LogLines())
+		if h.memory > siegeMiB || h.descriptors-descriptors > siegeDescriptors || b.LogLines() > 200*(turn+1) {
 			t.Error("that is too much")
 		}
 		ratios = append(ratios, float64(war)/float64(peace))
 	}
-	if t.Logf("p99 with by without: %.2f", ratios); judged && median(ratios) > 2 {
+	if t.Logf("p99 with by without: %.2f", ratios); judged && harness.Median(ratios) > 2 {
 		t.Error("want 2 at most")
 	}
 }
 
-// slowest publishes up to 200 messages a second, and tells the 99th percentile of their times.
-func slowest(t *testing.T, p pulsar.Producer, length time.Duration) time.Duration {
-	var took []time.Duration
-	for end := time.Now().Add(length); time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
-		began := time.Now()
-		publish(t, p, "21.5")
-		took = append(took, time.Since(began))
-	}
-	slices.Sort(took)
-	return took[len(took)*99/100].Round(time.Microsecond)
-}
-
 // newcomers come by all four listeners, one after the other.
-func (p *process) newcomers(roots string) time.Duration {
+func newcomers(t *testing.T, roots string, urls ...string) time.Duration {
 	began := time.Now()
-	for _, url := range []string{p.admin, "https://" + p.address("admin_tls")} { // whose lookups lead to the other two
-		c := securely(p.t, url, roots, nil)
-		publish(p.t, producerOf(p.t, c, pulsarProducer("t")), "new here")
+	for _, url := range urls { // whose lookups lead to the other two
+		o := harness.ClientOptions(url)
+		o.TLSTrustCertsFilePath, o.TLSValidateHostname = roots, true
+		c, err := pulsar.NewClient(o)
+		harness.Must(t, err)
+		harness.Publish(t, harness.NewProducer(t, c, pulsar.ProducerOptions{Topic: "t", SendTimeout: harness.Timeout}), "new here")
 		c.Close()
 	}
 	return time.Since(began).Round(time.Millisecond)
@@ -115,12 +100,12 @@ type horde struct {
 }
 
 // besiege begins to make n connections; spent tells when all are made.
-func (h *horde) besiege(b *process, n int) {
+func (h *horde) besiege(b *harness.Broker, doors []string, n int) {
 	var files unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &files); err != nil || files.Cur < uint64(n)+500 {
 		h.t.Fatalf("%d connections want more than %d open files: raise ulimit -Hn", n, files.Cur)
 	}
-	doors, ways := []string{b.address("pulsar"), b.address("pulsar_tls"), b.address("admin"), b.address("admin_tls")}, mischiefs()
+	ways := mischiefs()
 	ctx, cancel := context.WithCancel(h.t.Context())
 	making, made := context.WithCancel(ctx)
 	var running sync.WaitGroup
@@ -132,13 +117,13 @@ func (h *horde) besiege(b *process, n int) {
 				h.send(old, ways[old%len(ways)].then)
 			}
 			if i%(siegeRate/10) == 0 {
-				h.memory, h.descriptors = max(h.memory, b.memory()), max(h.descriptors, b.descriptors())
+				h.memory, h.descriptors = max(h.memory, b.MemoryMiB()), max(h.descriptors, b.Descriptors())
 			}
 			if i >= n {
 				made()
 				continue
 			}
-			from := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, byte(2+i%siegeHosts))}, Timeout: cmdtest.Timeout}
+			from := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, byte(2+i%siegeHosts))}, Timeout: harness.Timeout}
 			conn, err := from.Dial("tcp", doors[i%len(doors)])
 			if err != nil {
 				h.t.Error(err)

@@ -1,4 +1,4 @@
-package main
+package soak
 
 import (
 	"context"
@@ -9,16 +9,16 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
 	"github.com/apache/pulsar-client-go/pulsar"
 
-	"wayside/cmd/wayside/internal/cmdtest"
+	"wayside/scripts/e2e/harness"
 	"wayside/wire/wiretest"
 )
 
@@ -35,9 +35,10 @@ const (
 
 // soak is a device under steady load, and all that happens to it.
 type soak struct {
-	*process
+	*harness.Broker
+	t           *testing.T
 	rng         *rand.Rand
-	clock       *wallClock
+	clock       *harness.FakeClock
 	link        *wiretest.Proxy
 	dir, config string
 	cuts        []wiretest.Mode
@@ -51,7 +52,7 @@ type soak struct {
 // descriptors, goroutines or files grow after the first quarter.
 func TestBuiltSoak(t *testing.T) {
 	t.Parallel()
-	whole, judged := measuring(t, 30*time.Second)
+	whole, judged := harness.Duration(t, 30*time.Second)
 	s := startSoak(t)
 	quiet := s.sense()
 	var rounds []usage
@@ -62,41 +63,35 @@ func TestBuiltSoak(t *testing.T) {
 	}
 	sent := quiet()
 	for _, f := range []*follower{&s.cloud, &s.steady, &s.tardy} {
-		cmdtest.Eventually(t, f.name+" has all", func() bool { return f.count.Load() == sent })
+		harness.Eventually(t, f.name+" has all", func() bool { return f.count.Load() == sent })
 	}
 	t.Logf("%d messages, all at both consumers and in the cloud, in order; %v steps of the clock, %d lines of log",
-		sent, s.figure("wayside_clock_steps_total"), strings.Count(s.stderr(), "\n"))
+		sent, s.Metric("wayside_clock_steps_total"), s.LogLines())
 	if judged {
 		judgeGrowth(t, rounds[len(rounds)/4:])
 	}
 }
 
 func startSoak(t *testing.T) *soak {
-	seed, err := strconv.ParseUint(provided(t, "WAYSIDE_SEED"), 10, 64)
-	if err != nil {
-		t.Fatal(err)
-	}
-	s := &soak{rng: rand.New(rand.NewPCG(seed, 0)), clock: newWallClock(t), dir: t.TempDir(), config: filepath.Join(t.TempDir(), "config"),
+	s := &soak{t: t, rng: rand.New(rand.NewPCG(harness.Seed(t), 0)), clock: harness.NewFakeClock(t), dir: t.TempDir(), config: filepath.Join(t.TempDir(), "config"),
 		cloud: follower{name: "cloud", once: true}, steady: follower{name: "steady", once: true}, tardy: follower{name: "tardy"}}
-	s.link = wayToCloud(t)
+	s.link = harness.FindPulsar(t).Listeners[0].Proxy(t, wiretest.ProxyOptions{Raw: true})
 	s.configure(t, "none")
-	s.process = s.clock.launch(s.dir, "-c", s.config)
-	s.cloud.follow(t, provided(t, "WAYSIDE_PULSAR"))
-	s.steady.follow(t, s.url)
-	s.leave = s.tardy.follow(t, s.url)
+	s.Broker = s.clock.StartBroker(s.dir, "-c", s.config)
+	s.cloud.follow(t, harness.FindPulsar(t).URL)
+	s.steady.follow(t, s.URL)
+	s.leave = s.tardy.follow(t, s.URL)
 	return s
 }
 
 func (s *soak) configure(t *testing.T, compression string) {
 	text := fmt.Sprintf("uplink:\n  url: pulsar://%s\n  routes: [{from: soak-*, compression: %s}]\n", s.link.Addr(), compression)
-	if err := os.WriteFile(s.config, []byte(text), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	harness.Must(t, os.WriteFile(s.config, []byte(text), 0o600))
 }
 
 func (s *soak) reload(compression string) {
 	s.configure(s.t, compression)
-	s.signals <- hangup
+	harness.Must(s.t, s.Signal(syscall.SIGHUP))
 }
 
 // cut has the link fail in the next way; each comes once before any comes again.
@@ -114,9 +109,7 @@ func (s *soak) cut() {
 }
 
 func (s *soak) setLink(m wiretest.Mode) {
-	if err := s.link.SetMode(m); err != nil {
-		s.t.Fatal(err)
-	}
+	harness.Must(s.t, s.link.SetMode(m))
 }
 
 // events are those of a round, by step. The clock is moved far in every third round only, so
@@ -129,17 +122,17 @@ func (s *soak) events(round int) map[int]func() {
 		15: func() { s.setLink(wiretest.Pass) },
 		20: func() { s.leave() },
 		35: func() { s.reload("no such thing") },
-		40: func() { s.clock.set(30 * time.Second) },
-		44: func() { s.clock.set(-20 * time.Second) },
-		52: func() { s.clock.set(0) },
-		60: func() { s.tardy.pause.Store(0); s.leave = s.tardy.follow(s.t, s.url) },
+		40: func() { s.clock.Set(30 * time.Second) },
+		44: func() { s.clock.Set(-20 * time.Second) },
+		52: func() { s.clock.Set(0) },
+		60: func() { s.tardy.pause.Store(0); s.leave = s.tardy.follow(s.t, s.URL) },
 		70: func() { s.link.ResetAll() },
 		80: func() { s.reload("none") },
 	}
 	if round%3 == 0 {
-		events[40] = func() { s.clock.set(6 * time.Hour) }
-		events[48] = func() { s.clock.set(-6 * time.Hour) }
-		events[50] = s.clock.lose
+		events[40] = func() { s.clock.Set(6 * time.Hour) }
+		events[48] = func() { s.clock.Set(-6 * time.Hour) }
+		events[50] = s.clock.SetToEpoch
 	}
 	return events
 }
@@ -152,22 +145,22 @@ func (s *soak) play(round int, length time.Duration) usage {
 	var open, goroutines []float64
 	for step := range soakSteps {
 		<-tick.C
-		memory, files = memory+s.memory()/soakSteps, max(files, mebibytesIn(s.dir))
-		open, goroutines = append(open, float64(s.descriptors())), append(goroutines, s.figure("go_goroutines"))
+		memory, files = memory+s.MemoryMiB()/soakSteps, max(files, mebibytesIn(s.dir))
+		open, goroutines = append(open, float64(s.Descriptors())), append(goroutines, s.Metric("go_goroutines"))
 		if happen := events[step]; happen != nil {
 			happen()
 		}
 	}
 	const calm = soakSteps * 85 / 100 // from here on everybody is connected
-	return usage{memory, median(open[calm:]), median(goroutines[calm:]), files}
+	return usage{memory, harness.Median(open[calm:]), harness.Median(goroutines[calm:]), files}
 }
 
 // sense publishes numbered messages until quiet is called, which tells how many were confirmed.
 func (s *soak) sense() (quiet func() int64) {
-	client := s.official()
+	client := s.Client()
 	var producers []pulsar.Producer
 	for i, topic := range soakTopicNames() {
-		producers = append(producers, producerOf(s.t, client, pulsar.ProducerOptions{Topic: topic, SendTimeout: cmdtest.Timeout, DisableBatching: i > 0}))
+		producers = append(producers, harness.NewProducer(s.t, client, pulsar.ProducerOptions{Topic: topic, SendTimeout: harness.Timeout, DisableBatching: i > 0}))
 	}
 	ctx, stop := context.WithCancel(s.t.Context())
 	var running sync.WaitGroup
@@ -217,11 +210,9 @@ type follower struct {
 
 // follow consumes, on a connection of its own, until leave is called or the test ends.
 func (f *follower) follow(t *testing.T, url string) (leave func()) {
-	client := clientOf(t, url)
+	client := harness.NewClient(t, url)
 	c, err := client.Subscribe(pulsar.ConsumerOptions{Topics: soakTopicNames(), SubscriptionName: f.name})
-	if err != nil {
-		t.Fatal(err)
-	}
+	harness.Must(t, err)
 	ctx, stop := context.WithCancel(t.Context())
 	var running sync.WaitGroup
 	running.Go(func() {
@@ -307,8 +298,6 @@ func TestSoakNotices(t *testing.T) {
 		t.Error("a double or a hole is not noticed")
 	}
 }
-
-func median(of []float64) float64 { return slices.Sorted(slices.Values(of))[len(of)/2] }
 
 // mebibytesIn is the size of a directory's files, without those that go while it is read.
 func mebibytesIn(dir string) (sum float64) {

@@ -1,9 +1,8 @@
-package main
+package uplink
 
 import (
 	"fmt"
 	"os"
-	"os/exec"
 	"slices"
 	"strconv"
 	"testing"
@@ -11,7 +10,7 @@ import (
 
 	"github.com/apache/pulsar-client-go/pulsar"
 
-	"wayside/cmd/wayside/internal/exit"
+	"wayside/scripts/e2e/harness"
 	"wayside/wire/wiretest"
 )
 
@@ -25,20 +24,14 @@ type drainShape struct {
 	settings []string // by which the program sends so
 }
 
-// fastLink are settings for a link that is faster than the processor (docs/uplink.md).
-func fastLink(messages, kib, inFlight int) []string {
-	return []string{"limits.memory=256MiB", fmt.Sprint("uplink.batch.messages=", messages),
-		fmt.Sprintf("uplink.batch.size=%dKiB", kib), fmt.Sprint("uplink.batch.in_flight=", inFlight)}
-}
-
 // TestDrainRateBesideTheClient holds what the program drains against what the bare official client sends in the same shape.
 // It judges nothing. scripts/e2e/uplink/run rate runs it.
 func TestDrainRateBesideTheClient(t *testing.T) {
-	url, turns := provided(t, "WAYSIDE_PULSAR"), 6
+	server, turns := harness.FindPulsar(t), 6
 	if n, err := strconv.Atoi(os.Getenv("WAYSIDE_REPS")); err == nil {
 		turns = 2 * n
 	}
-	small, large := fastLink(100, 128, 20), fastLink(500, 512, 6)
+	small, large := harness.FastLink(100, 128, 20), harness.FastLink(500, 512, 6)
 	for _, s := range []drainShape{
 		{"singles", 1, 3000, false, 1, large},
 		{"100", 100, 2000, false, 1, small},
@@ -51,21 +44,15 @@ func TestDrainRateBesideTheClient(t *testing.T) {
 		{"default-batches", 30, 600, false, 1, nil},
 		{"default-zstd", 30, 600, true, 1, nil},
 	} {
-		t.Run(s.name, func(t *testing.T) { s.inTurns(t, url, turns) })
+		t.Run(s.name, func(t *testing.T) { s.inTurns(t, server, turns) })
 	}
 }
 
 // inTurns lets the two take turns, so that whatever else the machine does meets both. Each comes as often as the other
 // behind the filling of the store: on a virtual machine that leaves the cloud with memory which has to be fetched from the host.
 // A turn lasts for several seconds: in its first the program's heap grows anew, which a long drain has but once.
-func (s drainShape) inTurns(t *testing.T, url string, turns int) {
-	for _, verb := range []string{"kill", "start"} { // an empty cloud: it keeps gigabytes of each shape
-		cmd := exec.Command(provided(t, "WAYSIDE_PULSAR_RUN"), verb)
-		cmd.Env = append(os.Environ(), "PULSAR_KEEP=")
-		if out, err := cmd.CombinedOutput(); err != nil {
-			t.Fatalf("%s of the cloud: %v: %s", verb, err, out)
-		}
-	}
+func (s drainShape) inTurns(t *testing.T, server *harness.Pulsar, turns int) {
+	harness.Must(t, server.Reset()) // each shape leaves gigabytes behind
 	n, compression, bare := 900_000, "none", s.producer("bare-"+s.name, s.batch)
 	if s.batch == 1 {
 		n = 300_000
@@ -73,31 +60,31 @@ func (s drainShape) inTurns(t *testing.T, url string, turns int) {
 	if s.zstd {
 		compression, bare.CompressionType = "zstd", pulsar.ZSTD
 	}
-	b := launch(t, t.TempDir(), sets(append(s.settings, "storage.quota=4GiB", "uplink.url="+url,
+	b := harness.StartBroker(t, t.TempDir(), harness.Set(append(s.settings, "storage.quota=4GiB", "uplink.url="+server.URL,
 		fmt.Sprintf("uplink.routes=[{from: in, to: drained-%s, provenance: none, compression: %s}]", s.name, compression))...)...)
-	cloud, here := clientOf(t, url), b.official()
+	cloud, here := harness.NewClient(t, server.URL), b.Client()
 	for _, topic := range []string{bare.Topic, "drained-" + s.name} { // the cloud has as much to keep of both
-		consumerOf(t, cloud, topic, "held").Close()
+		harness.NewConsumer(t, cloud, topic, "held").Close()
 	}
 	s.send(t, cloud, s.producer("warm-"+s.name, s.batch), n) // Java gets faster for a while
 	var ratios []float64
 	var theirs, ours float64 // seconds for a message, of all turns
 	for turn := range turns {
-		command(t, "", "uplink", "pause", "--admin", b.admin).want(t, exit.OK, anything, anything)
+		harness.Run(t, "uplink", "pause", "--admin", b.AdminURL).Want(t, harness.ExitOK, harness.Any, harness.Any)
 		s.send(t, here, s.producer("in", s.entry), n)
 		var took [2]float64
 		for k := range 2 {
 			if k == turn%2 {
 				took[0] = s.send(t, cloud, bare, n)
 			} else {
-				took[1] = b.timeDrain(turn*n, n)
+				took[1] = timeDrain(t, b, turn*n, n)
 			}
 		}
 		ratios, theirs, ours = append(ratios, took[0]/took[1]), theirs+took[0], ours+took[1]
 	}
 	slices.Sort(ratios)
 	t.Logf("%-16s %6.0f msg/s beside %6.0f: %.2f over %d turns, median %.2f (%.2f to %.2f); anonymous memory %.0f MiB at the end", s.name,
-		float64(turns)/ours, float64(turns)/theirs, theirs/ours, turns, (ratios[turns/2-1]+ratios[turns/2])/2, ratios[0], ratios[turns-1], b.memory())
+		float64(turns)/ours, float64(turns)/theirs, theirs/ours, turns, (ratios[turns/2-1]+ratios[turns/2])/2, ratios[0], ratios[turns-1], b.MemoryMiB())
 }
 
 // producer is one that makes batches of so many.
@@ -110,7 +97,7 @@ func (s drainShape) producer(topic string, batch int) pulsar.ProducerOptions {
 
 // send returns the seconds that one of n messages took, behind the first tenth.
 func (s drainShape) send(t *testing.T, c pulsar.Client, o pulsar.ProducerOptions, n int) float64 {
-	p, payloads, keys := producerOf(t, c, o), wiretest.Readings(), []string{""}
+	p, payloads, keys := harness.NewProducer(t, c, o), wiretest.Readings(), []string{""}
 	defer p.Close()
 	if s.batch == 1 { // messages of different ordering keys share no batch, so that the uplink sends a backlog singly
 		keys = []string{"a", "b"}
@@ -131,27 +118,25 @@ func (s drainShape) send(t *testing.T, c pulsar.Client, o pulsar.ProducerOptions
 	for i := range n {
 		p.SendAsync(t.Context(), &pulsar.ProducerMessage{Payload: payloads[i%len(payloads)], OrderingKey: keys[i%len(keys)]}, answered)
 	}
-	if err := p.FlushWithCtx(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	harness.Must(t, p.FlushWithCtx(t.Context()))
 	<-all
 	return time.Since(began).Seconds() / float64(n-n/10)
 }
 
 // timeDrain resumes the uplink and returns the same of the n messages that wait behind so many that have gone.
-func (b *testBroker) timeDrain(gone, n int) float64 {
-	command(b.t, "", "uplink", "resume", "--admin", b.admin).want(b.t, exit.OK, anything, anything)
+func timeDrain(t *testing.T, b *harness.Broker, gone, n int) float64 {
+	harness.Run(t, "uplink", "resume", "--admin", b.AdminURL).Want(t, harness.ExitOK, harness.Any, harness.Any)
 	var began, ended time.Time
 	var first, last float64
 	tick := time.NewTicker(200 * time.Millisecond) // seldom: the bare client has nobody looking on
 	defer tick.Stop()
 	for late := time.Now().Add(2 * time.Minute); (<-tick.C).Before(late); {
-		sent := b.sum("wayside_uplink_sent_total") - float64(gone)
+		sent := b.MetricSum("wayside_uplink_sent_total") - float64(gone)
 		switch {
 		case sent >= float64(n) && last > first:
 			return ended.Sub(began).Seconds() / (last - first)
 		case sent >= float64(n):
-			b.t.Fatalf("%d messages are too few to be timed on this machine", n)
+			t.Fatalf("%d messages are too few to be timed on this machine", n)
 		case sent < float64(n/10):
 		case began.IsZero():
 			began, first = time.Now(), sent
@@ -159,6 +144,6 @@ func (b *testBroker) timeDrain(gone, n int) float64 {
 			ended, last = time.Now(), sent
 		}
 	}
-	b.t.Fatal("the drain does not end")
+	t.Fatal("the drain does not end")
 	return 0
 }

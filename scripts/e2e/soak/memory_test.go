@@ -1,25 +1,20 @@
-package main
+package soak
 
 import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"io"
 	"net"
-	"net/http"
-	"os"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
 	"google.golang.org/protobuf/proto"
 
-	"wayside/cmd/wayside/internal/cmdtest"
+	"wayside/scripts/e2e/harness"
 	pb "wayside/wire/pulsarpb"
 )
 
@@ -35,54 +30,33 @@ const (
 
 // flood is a broker under test, with its clients and its peak memory.
 type flood struct {
-	*process
+	*harness.Broker
 	t       *testing.T
 	dir     string
 	args    []string
-	peakKiB atomic.Int64
-	unwatch func()
+	tlsAddr string
+	peakMiB func() float64 // of the current process
 	conns   []net.Conn
 }
 
 func startFlood(t *testing.T, args ...string) *flood {
-	dir := t.TempDir()
-	cert, key := cmdtest.SelfSignedCert(t, "broker")
-	pair := filepath.Join(dir, "pair")
-	cmdtest.WriteFile(t, pair, slices.Concat(cert, key))
-	f := &flood{t: t, dir: filepath.Join(dir, "data")}
-	f.args = append(sets("listen.pulsar_tls=127.0.0.1:0", "tls.cert_file="+pair, "tls.key_file="+pair, "limits.connections=20000"), args...)
+	pair := harness.CertificateFile(t)
+	f := &flood{t: t, dir: t.TempDir(), tlsAddr: harness.FreeAddr()}
+	f.args = append(harness.Set("listen.pulsar_tls="+f.tlsAddr, "tls.cert_file="+pair, "tls.key_file="+pair, "limits.connections=20000"), args...)
 	t.Cleanup(f.disconnect)
-	f.launch()
+	f.start()
 	return f
 }
 
-// launch starts the broker and samples its anonymous memory until unwatch is called.
-func (f *flood) launch() {
-	f.process = launch(f.t, f.dir, f.args...)
-	status, stop := fmt.Sprintf("/proc/%d/status", f.pid), make(chan struct{})
-	var sampler sync.WaitGroup
-	sampler.Go(func() {
-		for {
-			text, _ := os.ReadFile(status) // empty after the process has exited
-			_, rest, _ := strings.Cut(string(text), "RssAnon:")
-			var kib int64
-			if _, err := fmt.Sscan(rest, &kib); err == nil {
-				f.peakKiB.Store(max(f.peakKiB.Load(), kib))
-			}
-			select {
-			case <-stop:
-				return
-			case <-time.After(5 * time.Millisecond):
-			}
-		}
-	})
-	f.unwatch = sync.OnceFunc(func() { close(stop); sampler.Wait() })
-	f.t.Cleanup(f.unwatch)
+// start starts the broker and samples its anonymous memory.
+func (f *flood) start() {
+	f.Broker = harness.StartBroker(f.t, f.dir, f.args...)
+	f.peakMiB = f.WatchMemory()
 }
 
 func (f *flood) checkMemory(when string) {
 	f.t.Helper()
-	if peak := float64(f.peakKiB.Load()) / 1024; peak > anonymousLimitMiB {
+	if peak := f.peakMiB(); peak > anonymousLimitMiB {
 		f.t.Fatalf("%s: anonymous memory reached %.1f MiB, want at most %v", when, peak, anonymousLimitMiB)
 	}
 }
@@ -91,13 +65,11 @@ func (f *flood) dial(secure bool) (*pipelineClient, error) {
 	var conn net.Conn
 	var err error
 	if secure {
-		conn, err = tls.Dial("tcp", f.address("pulsar_tls"), &tls.Config{InsecureSkipVerify: true}) //nolint:gosec // loopback
+		conn, err = tls.Dial("tcp", f.tlsAddr, &tls.Config{InsecureSkipVerify: true}) //nolint:gosec // loopback
 	} else {
-		conn, err = net.Dial("tcp", strings.TrimPrefix(f.url, "pulsar://"))
+		conn, err = net.Dial("tcp", f.Addr())
 	}
-	if err != nil {
-		f.t.Fatal(err)
-	}
+	harness.Must(f.t, err)
 	f.conns = append(f.conns, conn)
 	return newPipelineClient(f.t, conn)
 }
@@ -105,9 +77,7 @@ func (f *flood) dial(secure bool) (*pipelineClient, error) {
 func (f *flood) client() *pipelineClient {
 	f.t.Helper()
 	c, err := f.dial(false)
-	if err != nil {
-		f.t.Fatal(err)
-	}
+	harness.Must(f.t, err)
 	return c
 }
 
@@ -120,19 +90,9 @@ func (f *flood) disconnect() {
 
 // request calls the admin API. The error is the body of a response that is not 2xx.
 func (f *flood) request(method, path, body string) error {
-	r, err := http.NewRequest(method, f.admin+path, strings.NewReader(body))
-	if err != nil {
-		return err
-	}
-	r.Close = true
-	response, err := http.DefaultClient.Do(r)
-	if err != nil {
-		return err
-	}
-	defer response.Body.Close()
-	text, err := io.ReadAll(response.Body)
-	if err == nil && response.StatusCode/100 != 2 {
-		err = fmt.Errorf("%s: %s", response.Status, text)
+	status, text, err := f.Do(method, path, body)
+	if err == nil && status/100 != 2 {
+		err = fmt.Errorf("status %d: %s", status, text)
 	}
 	return err
 }
@@ -250,23 +210,20 @@ func jsonObject(members int) string {
 // on the same data, and accepts new objects after the old ones are deleted. Floods named
 // full/... are slow variants of others.
 func TestBuiltMemoryLimit(t *testing.T) {
-	provided(t, "WAYSIDE_BINARY")
 	for _, floods := range []map[string]func(*flood){clientFloods(), subscriptionFloods(), requestFloods(), adminFloods()} {
 		for name, run := range floods {
 			t.Run(name, func(t *testing.T) {
-				if strings.HasPrefix(name, "full/") && os.Getenv("WAYSIDE_RUN") != "full" {
+				if strings.HasPrefix(name, "full/") && !harness.Full() {
 					t.Skip("runs with WAYSIDE_RUN=full")
 				}
-				f := startFlood(t, sets("topics.deduplication=true")...)
-				if err := f.request("PUT", "/admin/v2/namespaces/"+floodNamespace, ""); err != nil {
-					t.Fatal(err)
-				}
+				f := startFlood(t, harness.Set("topics.deduplication=true")...)
+				harness.Must(t, f.request("PUT", "/admin/v2/namespaces/"+floodNamespace, ""))
 				f.client().must(&pb.CommandProducer{Topic: proto.String(floodTopic), ProducerId: proto.Uint64(0), RequestId: proto.Uint64(0)})
 				f.roundTrip("existing")
 				run(f)
 				f.monitor()
 				f.checkMemory("at the limit")
-				t.Logf("peak %.1f MiB", float64(f.peakKiB.Load())/1024)
+				t.Logf("peak %.1f MiB", f.peakMiB())
 				f.checkRecovery()
 			})
 		}
@@ -275,24 +232,21 @@ func TestBuiltMemoryLimit(t *testing.T) {
 
 func (f *flood) checkRecovery() {
 	f.disconnect()
-	cmdtest.Eventually(f.t, "the connections are closed", func() bool { return f.figure("wayside_connections") == 0 })
+	harness.Eventually(f.t, "the connections are closed", func() bool { return f.Metric("wayside_connections") == 0 })
 	f.roundTrip("existing")
-	f.end()
-	f.unwatch()
+	f.Stop()
 	f.checkMemory("until the stop")
 
-	f.launch()
+	f.start()
 	f.monitor()
 	f.roundTrip("existing")
 	f.checkMemory("after a restart")
 
 	// Deleting thousands of topics takes a commit each; a few make room for a new one.
 	var topics []string
-	f.ask("/admin/v2/persistent/"+floodNamespace, &topics)
+	f.GetJSON(f.t, "/admin/v2/persistent/"+floodNamespace, &topics)
 	for _, topic := range topics[:min(len(topics), 16)] {
-		if err := f.request("DELETE", "/admin/v2/"+strings.Replace(topic, ":/", "", 1)+"?force=true", ""); err != nil {
-			f.t.Fatal(err)
-		}
+		harness.Must(f.t, f.request("DELETE", "/admin/v2/"+strings.Replace(topic, ":/", "", 1)+"?force=true", ""))
 	}
 	for i := range 4 {
 		_ = f.request("DELETE", numbered("/admin/v2/namespaces/public/n", i), "") // only some floods create these
@@ -392,9 +346,7 @@ func clientFloods() map[string]func(*flood) {
 				_, err := publishers[i].responses(len(sizes))
 				return err
 			})
-			if err != nil {
-				f.t.Fatal(err)
-			}
+			harness.Must(f.t, err)
 		},
 		"full/largest messages at the limit":     largestMessages(0, 0),
 		"full/mixed message sizes at two thirds": largestMessages(10_000, 200),
@@ -458,9 +410,7 @@ func largestMessages(idleProducers, small int) func(*flood) {
 				}
 				return err
 			})
-			if err != nil {
-				f.t.Fatal(err)
-			}
+			harness.Must(f.t, err)
 		}
 		run(rounds/3, 0, 2)   // publishers build a backlog,
 		run(rounds/3*2, 0, 1) // which all consumers then read at once
@@ -594,18 +544,16 @@ func requestFloods() map[string]func(*flood) {
 				for range 200 {
 					c.queue(&pb.CommandGetSchema{RequestId: c.id(), Topic: proto.String(floodTopic)}, nil)
 				}
-				if err := c.flush(); err != nil {
-					f.t.Fatal(err)
-				}
+				harness.Must(f.t, c.flush())
 			}
 			// The responses fill the sockets and then the broker's buffers, until nothing moves.
 			readShare := regexp.MustCompile(`wayside_memory_share_used_bytes\{.*share="read".*\} (\S+)`)
 			var last string
 			var unchanged int
 			var filled bool
-			cmdtest.Eventually(f.t, "the unread responses stop growing", func() bool {
+			harness.Eventually(f.t, "the unread responses stop growing", func() bool {
 				time.Sleep(20 * time.Millisecond)
-				_, metrics := f.get("/metrics")
+				metrics := f.Request(f.t, "GET", "/metrics", "")
 				used := readShare.FindStringSubmatch(metrics)[1]
 				if unchanged++; used != last {
 					last, unchanged = used, 0
@@ -682,7 +630,6 @@ func roleList(n int) string {
 
 // Every second message is delayed by an hour. The others are all delivered and acknowledged.
 func TestBuiltMemoryOfDelayedMessages(t *testing.T) {
-	provided(t, "WAYSIDE_BINARY")
 	const immediate, window = 15_000, 1000
 	f := startFlood(t)
 	c, delayed := f.client(), false
@@ -702,7 +649,6 @@ func TestBuiltMemoryOfDelayedMessages(t *testing.T) {
 // The default limits.memory is enough for 1,000 devices, each with its own connection, topic
 // and producer, while 1,500 more topics are created.
 func TestBuiltMemoryOfOrdinaryUse(t *testing.T) {
-	provided(t, "WAYSIDE_BINARY")
 	f := startFlood(t)
 	var c *pipelineClient
 	for i := range 1000 {
@@ -714,13 +660,11 @@ func TestBuiltMemoryOfOrdinaryUse(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	before := f.memory()
+	before := f.MemoryMiB()
 	for round := range 1500/64 + 1 {
 		err := transientProducers(c, func(i int) *pb.CommandProducer { return c.producerCommand(numbered("sensor-", round*64+i)) })
-		if err != nil {
-			t.Fatal(err)
-		}
+		harness.Must(t, err)
 	}
-	t.Logf("%.1f MiB with 1,000 devices, peak %.1f MiB", before, float64(f.peakKiB.Load())/1024)
+	t.Logf("%.1f MiB with 1,000 devices, peak %.1f MiB", before, f.peakMiB())
 	f.checkMemory("in ordinary use")
 }

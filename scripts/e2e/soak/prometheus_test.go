@@ -1,9 +1,8 @@
-package main
+package soak
 
 import (
 	"encoding/json"
 	"fmt"
-	"net"
 	"net/http"
 	"net/url"
 	"os"
@@ -16,7 +15,7 @@ import (
 
 	"github.com/apache/pulsar-client-go/pulsar"
 
-	"wayside/cmd/wayside/internal/cmdtest"
+	"wayside/scripts/e2e/harness"
 )
 
 // A real Prometheus takes the rules of configs/ and scrapes brokers that are well and in trouble:
@@ -24,41 +23,38 @@ import (
 // board has an answer.
 func TestBuiltPrometheus(t *testing.T) {
 	t.Parallel()
-	clock, dir := newWallClock(t), t.TempDir()
-	clock.lose()
-	cert, key := cmdtest.SelfSignedCert(t, "broker")
-	cmdtest.WriteFile(t, filepath.Join(dir, "pair"), append(cert, key...))
-	cloud := launch(t, t.TempDir(), sets("limits.message_size=64KiB", "storage.quota=8MiB")...)
-	to := func(url, topic string, more ...string) *process {
-		return launch(t, t.TempDir(), sets(append(more, looksOften, "uplink.url="+url, "uplink.routes=[{from: t, to: "+topic+"}]")...)...)
+	clock, dir := harness.NewFakeClock(t), t.TempDir()
+	clock.SetToEpoch()
+	pair := harness.CertificateFile(t)
+	cloud := harness.StartBroker(t, t.TempDir(), harness.Set("limits.message_size=64KiB", "storage.quota=8MiB")...)
+	to := func(url, topic string, more ...string) *harness.Broker {
+		return harness.StartBroker(t, t.TempDir(), harness.Set(append(more, looksOften, "uplink.url="+url, "uplink.routes=[{from: t, to: "+topic+"}]")...)...)
 	}
-	well := to(cloud.url, "well", "storage.quota=8MiB", "uplink.data_cap.monthly=1GB", "storage.flash_tbw=60000TB")
+	well := to(cloud.URL, "well", "storage.quota=8MiB", "uplink.data_cap.monthly=1GB", "storage.flash_tbw=60000TB")
 	full := to("pulsar://127.0.0.1:1", "t", "storage.quota=1MiB", "storage.when_full=fail")
-	refused := to(cloud.url, "no/such/t", "storage.quota=1MiB", "storage.when_full=drop-oldest")
-	metered := to(cloud.url, "metered", "uplink.data_cap.monthly=4MiB")
-	odd := clock.launch(filepath.Join(dir, "data"), sets("storage.quota=100TiB", "storage.file_limit=100TiB", "storage.flash_tbw=1GiB",
-		"listen.pulsar_tls=127.0.0.1:0", "tls.cert_file="+filepath.Join(dir, "pair"), "tls.key_file="+filepath.Join(dir, "pair"))...)
-	if err := os.Rename(filepath.Join(dir, "data"), filepath.Join(dir, "moved")); err != nil {
-		t.Fatal(err)
-	}
+	refused := to(cloud.URL, "no/such/t", "storage.quota=1MiB", "storage.when_full=drop-oldest")
+	metered := to(cloud.URL, "metered", "uplink.data_cap.monthly=4MiB")
+	odd := clock.StartBroker(filepath.Join(dir, "data"), harness.Set("storage.quota=100TiB", "storage.file_limit=100TiB", "storage.flash_tbw=1GiB",
+		"listen.pulsar_tls=127.0.0.1:0", "tls.cert_file="+pair, "tls.key_file="+pair)...)
+	harness.Must(t, os.Rename(filepath.Join(dir, "data"), filepath.Join(dir, "moved")))
 	troubles := map[string]string{
-		"127.0.0.1:1": "Down", well.address("admin"): "", full.address("admin"): "RefusesPublishers QuotaNearlyUsed UplinkDown",
-		refused.address("admin"): "UplinkRefused MessagesLost Degraded", metered.address("admin"): "BudgetNearlyUsed MessagesParked",
-		odd.address("admin"): "DiskSmallerThanQuota DataAtRisk CardWearsOut ClockWrong CertificateEnds",
+		"127.0.0.1:1": "Down", well.Config.AdminAddr: "", full.Config.AdminAddr: "RefusesPublishers QuotaNearlyUsed UplinkDown",
+		refused.Config.AdminAddr: "UplinkRefused MessagesLost Degraded", metered.Config.AdminAddr: "BudgetNearlyUsed MessagesParked",
+		odd.Config.AdminAddr: "DiskSmallerThanQuota DataAtRisk CardWearsOut ClockWrong CertificateEnds",
 	}
 	p := startPrometheus(t, troubles)
-	well.pour(1, 10)
-	metered.pour(1, 10)
-	full.pour(1, 1<<20)
-	refused.pour(200, 10<<10)
-	p.awaits(fmt.Sprintf(`wayside_uplink_dead_letters_total{instance=%q}`, metered.address("admin")))
-	metered.pour(1, 100<<10)
-	metered.pour(500, 10<<10)
+	pour(t, well, 1, 10)
+	pour(t, metered, 1, 10)
+	pour(t, full, 1, 1<<20)
+	pour(t, refused, 200, 10<<10)
+	p.awaits(fmt.Sprintf(`wayside_uplink_dead_letters_total{instance=%q}`, metered.Config.AdminAddr))
+	pour(t, metered, 1, 100<<10)
+	pour(t, metered, 500, 10<<10)
 
 	tried := 0
 	for instance, alerts := range troubles {
 		for alert := range strings.FieldsSeq(alerts) {
-			if tried++; alert != "CardWearsOut" || odd.figure(diskWritten.Name) > 0 { // not every file system has a device that counts
+			if tried++; alert != "CardWearsOut" || odd.Metric("wayside_disk_written_bytes_total") > 0 { // not every file system has a device that counts
 				p.awaits(fmt.Sprintf(`ALERTS{alertname="Wayside%s",alertstate="firing",instance=%q}`, alert, instance))
 			}
 		}
@@ -67,27 +63,25 @@ func TestBuiltPrometheus(t *testing.T) {
 		t.Errorf("%d of %d alerts were tried", tried, all)
 	}
 	const volatile = ` unless on (instance) wayside_disk_warnings > 0` // as the folders of tests may be
-	if got := p.query(fmt.Sprintf(`ALERTS{instance=%q}`, well.address("admin")) + volatile); len(got) > 0 {
+	if got := p.query(fmt.Sprintf(`ALERTS{instance=%q}`, well.Config.AdminAddr) + volatile); len(got) > 0 {
 		t.Errorf("all is well, and yet %s", got)
 	}
 	p.awaitsBoard()
 }
 
 // pour publishes messages of a size to the topic t.
-func (b *testBroker) pour(n, size int) {
-	p := producerOf(b.t, b.official(), pulsar.ProducerOptions{Topic: "t", DisableBatching: true})
+func pour(t *testing.T, b *harness.Broker, n, size int) {
+	p := harness.NewProducer(t, b.Client(), pulsar.ProducerOptions{Topic: "t", DisableBatching: true})
 	defer p.Close()
 	for range n {
-		publish(b.t, p, strings.Repeat("x", size))
+		harness.Publish(t, p, strings.Repeat("x", size))
 	}
 }
 
 // shipped is a file of configs/.
 func shipped(t *testing.T, name string) string {
-	text, err := os.ReadFile(filepath.Join("..", "..", "configs", name))
-	if err != nil {
-		t.Fatal(err)
-	}
+	text, err := os.ReadFile(filepath.Join("..", "..", "..", "configs", name))
+	harness.Must(t, err)
 	return string(text)
 }
 
@@ -98,7 +92,7 @@ type monitor struct {
 
 // startPrometheus scrapes the keys of targets. Its alerts do not wait.
 func startPrometheus(t *testing.T, targets map[string]string) *monitor {
-	if out, err := exec.Command("promtool", "check", "rules", "../../configs/alerts.yaml").CombinedOutput(); err != nil {
+	if out, err := exec.Command("promtool", "check", "rules", "../../../configs/alerts.yaml").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 	dir := t.TempDir()
@@ -106,22 +100,17 @@ func startPrometheus(t *testing.T, targets map[string]string) *monitor {
 	for target := range targets {
 		config += fmt.Sprintf("  - targets: [%q]\n", target)
 	}
-	cmdtest.WriteFile(t, filepath.Join(dir, "prometheus.yml"), []byte(config))
-	cmdtest.WriteFile(t, filepath.Join(dir, "alerts"), regexp.MustCompile(`(?m)^ +for: .*$`).ReplaceAll([]byte(shipped(t, "alerts.yaml")), nil))
-	l, err := net.Listen("tcp", "127.0.1.1:0") // an address at which nobody else takes the port meanwhile
-	if err != nil {
-		t.Fatal(err)
-	}
-	_ = l.Close()
+	harness.Must(t, os.WriteFile(filepath.Join(dir, "prometheus.yml"), []byte(config), 0o600))
+	rules := regexp.MustCompile(`(?m)^ +for: .*$`).ReplaceAllString(shipped(t, "alerts.yaml"), "")
+	harness.Must(t, os.WriteFile(filepath.Join(dir, "alerts"), []byte(rules), 0o600))
+	addr := harness.FreeAddr()
 	cmd := exec.CommandContext(t.Context(), "prometheus", "--config.file=prometheus.yml", "--storage.tsdb.path=data", "--log.level=error",
-		"--web.listen-address="+l.Addr().String())
+		"--web.listen-address="+addr)
 	cmd.Dir, cmd.Stderr, cmd.SysProcAttr = dir, t.Output(), &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
+	harness.Must(t, cmd.Start())
 	t.Cleanup(func() { _ = cmd.Wait() }) // it is killed
 	t.Cleanup(http.DefaultClient.CloseIdleConnections)
-	return &monitor{t, l.Addr().String()}
+	return &monitor{t, addr}
 }
 
 // query has no result while Prometheus starts.
@@ -143,7 +132,7 @@ func (m *monitor) query(expression string) []json.RawMessage {
 
 func (m *monitor) awaits(expression string) {
 	m.t.Helper()
-	cmdtest.Eventually(m.t, expression, func() bool { return len(m.query(expression)) > 0 })
+	harness.Eventually(m.t, expression, func() bool { return len(m.query(expression)) > 0 })
 }
 
 func (m *monitor) awaitsBoard() {

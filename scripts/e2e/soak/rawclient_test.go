@@ -1,4 +1,4 @@
-package main
+package soak
 
 import (
 	"bufio"
@@ -12,7 +12,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"wayside/cmd/wayside/internal/cmdtest"
+	"wayside/scripts/e2e/harness"
 	"wayside/wire"
 	pb "wayside/wire/pulsarpb"
 )
@@ -42,7 +42,7 @@ func (c *pipelineClient) id() *uint64 {
 
 // queue buffers a command, with an entry if it is a SEND, until the next read.
 func (c *pipelineClient) queue(command proto.Message, entry []byte) {
-	_ = c.conn.SetDeadline(time.Now().Add(cmdtest.Timeout)) // the next read reports a closed connection
+	_ = c.conn.SetDeadline(time.Now().Add(harness.Timeout)) // the next read reports a closed connection
 	var err error
 	if c.out, err = wire.AppendPayloadCommand(c.out, wire.Wrap(command), entry); err != nil {
 		c.t.Error(err)

@@ -4,13 +4,13 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"wayside/scripts/e2e/harness"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
@@ -24,7 +24,7 @@ type storm struct {
 }
 
 func stormOf() storm {
-	if os.Getenv("WAYSIDE_RUN") == "full" {
+	if harness.Full() {
 		return storm{kills: 500, restarts: 55, shown: 200, silent: 25, limit: time.Hour}
 	}
 	return storm{kills: 12, shown: 1, silent: 1, limit: 3 * time.Minute} // TestCloud restarts Pulsar
@@ -69,7 +69,7 @@ func (s *site) cut(m wiretest.Mode, reset bool) (time.Duration, error) {
 		s.proxy.ResetAll()
 	}
 	time.Sleep(time.Duration(s.rng.IntN(3000)) * time.Millisecond)
-	if err := retry(s.t.Context(), func() error { return s.proxy.SetMode(wiretest.Pass) }); err != nil {
+	if err := harness.Retry(s.t.Context(), func() error { return s.proxy.SetMode(wiretest.Pass) }); err != nil {
 		return 0, err
 	}
 	return s.resumes(anyReceipt, 2*time.Minute)
@@ -113,7 +113,7 @@ func (s *site) lose(kind pulsarpb.BaseCommand_Type) (time.Duration, error) {
 // The program as it is shipped brings everything to the cloud once and in order, whatever is killed
 // and however the link fails, and goes on soon.
 func TestCloudStorm(t *testing.T) {
-	cloud, e := findPulsar(t), stormOf()
+	cloud, e := harness.FindPulsar(t), stormOf()
 	t.Run("cuts", func(t *testing.T) {
 		var deck []failure
 		for _, w := range failures() {
@@ -124,7 +124,7 @@ func TestCloudStorm(t *testing.T) {
 			deck = append(deck, slices.Repeat([]failure{w}, n)...)
 		}
 		delays := delays{t: t, all: map[string][]time.Duration{}}
-		weather(t, e.limit, 100*time.Millisecond, len(deck), func(_ context.Context, s *site, i int) error {
+		weather(t, e.limit, 100*time.Millisecond, len(deck), func(s *site, i int) error {
 			w := deck[i]
 			took, err := w.happen(s)
 			if err == nil {
@@ -135,13 +135,11 @@ func TestCloudStorm(t *testing.T) {
 		delays.tell()
 	})
 	t.Run("kills", func(t *testing.T) {
-		weather(t, e.limit, 50*time.Millisecond, e.kills, func(ctx context.Context, s *site, _ int) error {
+		weather(t, e.limit, 50*time.Millisecond, e.kills, func(s *site, _ int) error {
 			s.proxy.SetRate(20 << 10) // less than comes: there is always a backlog
 			time.Sleep(time.Duration(s.rng.IntN(3000)) * time.Millisecond)
-			if err := s.end(os.Kill); err != nil {
-				return err
-			}
-			return s.revive(ctx)
+			s.broker.Kill()
+			return s.revive()
 		})
 	})
 	t.Run("restarts", func(t *testing.T) {
@@ -155,9 +153,7 @@ func TestCloudStorm(t *testing.T) {
 			if i%11 == 10 {
 				how = "stop"
 			}
-			if err := cloud.restart(how); err != nil {
-				t.Fatal(err)
-			}
+			harness.Must(t, cloud.Restart(how))
 			var resumed sync.WaitGroup
 			var stuck atomic.Bool
 			for _, s := range all.sites {
@@ -181,7 +177,7 @@ func TestCloudStorm(t *testing.T) {
 
 // weather has n events come to the sites, each to the next one that is free, in an order drawn
 // from the seed, and looks at the end what the cloud has.
-func weather(t *testing.T, limit, pause time.Duration, n int, event func(context.Context, *site, int) error) {
+func weather(t *testing.T, limit, pause time.Duration, n int, event func(*site, int) error) {
 	all := begin(t, limit, pause)
 	order := make(chan int, n)
 	for _, i := range all.sites[0].rng.Perm(n) {
@@ -192,7 +188,7 @@ func weather(t *testing.T, limit, pause time.Duration, n int, event func(context
 	for _, s := range all.sites {
 		over.Go(func() {
 			for i := range order {
-				if err := event(all.ctx, s, i); err != nil {
+				if err := event(s, i); err != nil {
 					t.Error(err)
 					return
 				}
@@ -216,9 +212,7 @@ func begin(t *testing.T, limit, pause time.Duration) *fleet {
 	t.Cleanup(cancel)
 	f := &fleet{t, ctx, sites(t)}
 	for _, s := range f.sites {
-		if err := s.begin(ctx, pause); err != nil {
-			t.Fatal(err)
-		}
+		harness.Must(t, s.begin(ctx, pause))
 	}
 	return f
 }

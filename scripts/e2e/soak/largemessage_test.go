@@ -1,24 +1,20 @@
-package main
+package soak
 
 import (
 	"bytes"
 	"crypto/rand"
 	"fmt"
-	"os"
-	"strconv"
-	"strings"
 	"testing"
 	"time"
 
 	"github.com/apache/pulsar-client-go/pulsar"
 
-	"wayside/cmd/wayside/internal/cmdtest"
+	"wayside/scripts/e2e/harness"
 	"wayside/wire/wiretest"
 )
 
 // A backlog of large messages on several topics is forwarded or dead-lettered within limits.memory.
 func TestBuiltLargeBacklogDrainsWithinMemory(t *testing.T) {
-	provided(t, "WAYSIDE_BINARY")
 	for i, c := range []largeBacklog{
 		{"zstd refused", pulsar.ZSTD, false, true},
 		{"zstd accepted", pulsar.ZSTD, false, false},
@@ -29,7 +25,7 @@ func TestBuiltLargeBacklogDrainsWithinMemory(t *testing.T) {
 		{"plain refused", pulsar.NoCompression, false, true},
 		{"plain accepted", pulsar.NoCompression, false, false},
 	} {
-		if i == 0 || os.Getenv("WAYSIDE_RUN") == "full" {
+		if i == 0 || harness.Full() {
 			t.Run(c.name, c.drain)
 		}
 	}
@@ -48,31 +44,27 @@ func (c largeBacklog) drain(t *testing.T) {
 	if c.refused {
 		cloudLimit, counter = "1MiB", "wayside_uplink_dead_letters_total"
 	}
-	cloud := serve(t, t.TempDir(), sets("limits.memory=1GiB", "limits.message_size="+cloudLimit)...)
-	link := proxyBefore(t, cloud)
-	if err := link.SetMode(wiretest.Reset); err != nil {
-		t.Fatal(err)
-	}
+	cloud := harness.StartBroker(t, t.TempDir(), harness.Set("limits.memory=1GiB", "limits.message_size="+cloudLimit)...)
+	link := cloud.Proxy()
+	harness.Must(t, link.SetMode(wiretest.Reset))
 	var consumer pulsar.Consumer
 	if !c.refused {
 		var err error
-		if consumer, err = cloud.official().Subscribe(pulsar.ConsumerOptions{Topic: "out-0", SubscriptionName: "check"}); err != nil {
+		if consumer, err = cloud.Client().Subscribe(pulsar.ConsumerOptions{Topic: "out-0", SubscriptionName: "check"}); err != nil {
 			t.Fatal(err)
 		}
 		defer consumer.Close()
 	}
 
-	dir, settings := t.TempDir(), sets("uplink.url=pulsar://"+link.Addr(), `uplink.routes=[{from: "in-*", to: "out-{1}"}]`)
-	p := launch(t, dir, settings...)
-	client, payload := p.official(), make([]byte, 4_500_000)
+	dir, settings := t.TempDir(), harness.Set("uplink.url=pulsar://"+link.Addr(), `uplink.routes=[{from: "in-*", to: "out-{1}"}]`)
+	p := harness.StartBroker(t, dir, settings...)
+	client, payload := p.Client(), make([]byte, 4_500_000)
 	_, _ = rand.Read(payload) // it never fails
 	for i := range topics {
 		producer, err := client.CreateProducer(pulsar.ProducerOptions{
 			Topic: fmt.Sprint("in-", i), CompressionType: c.codec, DisableBatching: !c.batched, BatchingMaxSize: 5 << 20,
 		})
-		if err != nil {
-			t.Fatal(err)
-		}
+		harness.Must(t, err)
 		for range messages {
 			if _, err := producer.Send(t.Context(), &pulsar.ProducerMessage{Key: "k", Payload: payload}); err != nil {
 				t.Fatal(err)
@@ -80,26 +72,17 @@ func (c largeBacklog) drain(t *testing.T) {
 		}
 		producer.Close()
 	}
-	p.end()
+	p.Stop()
 
-	if err := link.SetMode(wiretest.Pass); err != nil {
-		t.Fatal(err)
-	}
-	p = launch(t, dir, settings...)
-	defer p.end()
-	peak := p.watchMemory()
+	harness.Must(t, link.SetMode(wiretest.Pass))
+	p = harness.StartBroker(t, dir, settings...)
+	defer p.Stop()
+	peak := p.WatchMemory()
 	for done := 0.0; done < topics*messages; {
 		before := done
-		cmdtest.Eventually(t, fmt.Sprintf("%s exceeds %v", counter, before), func() bool {
+		harness.Eventually(t, fmt.Sprintf("%s exceeds %v", counter, before), func() bool {
 			time.Sleep(100 * time.Millisecond) // scrapes take memory too
-			done = 0
-			_, metrics := p.get("/metrics")
-			for line := range strings.Lines(metrics) {
-				if strings.HasPrefix(line, counter+"{") {
-					n, _ := strconv.ParseFloat(strings.TrimSpace(line[strings.LastIndex(line, " "):]), 64)
-					done += n
-				}
-			}
+			done = p.MetricSum(counter)
 			return done > before
 		})
 	}

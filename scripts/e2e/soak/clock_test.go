@@ -1,0 +1,168 @@
+package soak
+
+import (
+	"bytes"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/apache/pulsar-client-go/pulsar"
+	"github.com/golang-jwt/jwt/v5"
+	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/proto"
+
+	"wayside/scripts/e2e/harness"
+	"wayside/wire"
+	"wayside/wire/pulsarpb"
+	"wayside/wire/wiretest"
+)
+
+// CK-01: setting the date kicks all clients for their silence. These stay idle through a round of
+// the broker's PINGs, 56 years after they last spoke.
+func TestBuiltFieldCK01SettingTheDateDropsNobody(t *testing.T) {
+	t.Parallel()
+	clock := harness.NewFakeClock(t)
+	b := clock.StartBroker(t.TempDir(), harness.Set(looksOften)...)
+	var idle []*wiretest.Peer
+	for range 5 {
+		p, _ := connect(t, b, "")
+		idle = append(idle, p)
+	}
+	c := b.Client()
+	s, p := harness.NewConsumer(t, c, "t", "s"), harness.NewProducer(t, c, pulsar.ProducerOptions{Topic: "t", SendTimeout: harness.Timeout})
+	for i, ahead := range []time.Duration{6 * time.Hour, -6 * time.Hour, 56 * 365 * 24 * time.Hour} {
+		clock.Set(ahead)
+		harness.Eventually(t, "the step is noticed", func() bool { return b.Metric("wayside_clock_steps_total") > float64(i) })
+		harness.Publish(t, p, "meanwhile")
+		harness.Receive(t, s, 1)
+	}
+	for _, p := range idle {
+		if got, err := p.Next(); err != nil || got.GetType() != pulsarpb.BaseCommand_PING {
+			t.Fatalf("an idle client gets %v, %v", got, err)
+		}
+		if got := exchange(t, p, &pulsarpb.CommandPing{}); !strings.HasPrefix(got, "PONG") {
+			t.Error(got)
+		}
+	}
+}
+
+// CK-09: a clock that is ten days behind passes for sane, and tokens are judged by it.
+func TestBuiltFieldCK09AClockBehindIsNamed(t *testing.T) {
+	t.Parallel()
+	const tenDays = 240 * time.Hour
+	clock, dir, secret := harness.NewFakeClock(t), t.TempDir(), bytes.Repeat([]byte("s"), 32)
+	args := harness.Set(looksOften, "auth.enabled=true", "auth.token.secret_key_file="+harness.TempFile(t, secret))
+	clock.Set(tenDays)
+	first := clock.StartBroker(dir, args...)
+	harness.Eventually(t, "the clock is trusted", func() bool { return first.Metric("wayside_clock_trusted") == 1 })
+	awaitTimeSaved(t, first, clock, tenDays)
+	first.Stop()
+	clock.Set(0)
+	token, _ := jwt.NewWithClaims(jwt.SigningMethodHS256, jwt.MapClaims{"sub": "pump", "nbf": time.Now().Add(tenDays - time.Minute).Unix()}).SignedString(secret)
+	b := clock.StartBroker(dir, args...)
+	connect(t, b, token)
+	if why := b.WaitLog("client refused: authentication failed"); !strings.Contains(why, "the clock here is behind") {
+		t.Error(why)
+	}
+	if behind := b.Metric("wayside_clock_behind_seconds"); !synchronized() && behind < (tenDays-time.Hour).Seconds() { // else the kernel vouches for it
+		t.Errorf("%v s behind", behind)
+	}
+	clock.Set(tenDays)
+	if _, answer := connect(t, b, token); !strings.HasPrefix(answer, "CONNECTED") {
+		t.Error(answer)
+	}
+}
+
+// awaitTimeSaved waits until b has checked its clock, which is set to offset. The first check
+// queues the time for saving, and a clean stop commits it. A step that is too small to make the
+// clock untrusted makes the check visible.
+func awaitTimeSaved(t *testing.T, b *harness.Broker, clock *harness.FakeClock, offset time.Duration) {
+	t.Helper()
+	clock.Set(offset + 10*time.Second)
+	harness.Eventually(t, "the broker has checked its clock", func() bool { return b.Metric("wayside_clock_steps_total") > 0 })
+}
+
+// A first start in 1970 serves, says why nothing leaves, and sends with the right times once it has them.
+func TestBuiltStartsWithoutAClock(t *testing.T) {
+	t.Parallel()
+	cloud, clock := harness.FindPulsar(t).URL, harness.NewFakeClock(t)
+	there := harness.NewConsumer(t, harness.NewClient(t, cloud), "timeless", "s")
+	clock.SetToEpoch()
+	b := clock.StartBroker(t.TempDir(), harness.Set(looksOften, "uplink.url="+cloud, "uplink.routes=[{from: timeless}]")...)
+	b.TopicRequest(t, "PUT", "timeless", "")
+	b.TopicRequest(t, "POST", "timeless/wayside/messages", `{"payload":"early"}`)
+	published := time.Now()
+	harness.Eventually(t, "status says why", func() bool { return strings.Contains(b.Request(t, "GET", harness.StatusPath, ""), "waiting for time") })
+	clock.Set(0)
+	var m pulsar.ConsumerMessage
+	select {
+	case m = <-there.Chan():
+	case <-time.After(harness.Timeout):
+		t.Fatal("nothing arrives")
+	}
+	if m.EventTime().Sub(published).Abs() > harness.Timeout {
+		t.Errorf("published at %v, it tells %v", published, m.EventTime())
+	}
+}
+
+// A clock that was ahead and is corrected while the broker is stopped can be vouched for, for good.
+func TestBuiltACorrectedClockIsTrusted(t *testing.T) {
+	t.Parallel()
+	const years = 10 * 365 * 24 * time.Hour
+	clock, dir := harness.NewFakeClock(t), t.TempDir()
+	args := harness.Set(looksOften, "uplink.url="+harness.FindPulsar(t).URL, "uplink.routes=[{from: t, to: corrected}]")
+	clock.Set(years)
+	b := clock.StartBroker(dir, args...)
+	awaitTimeSaved(t, b, clock, years)
+	b.Stop()
+	clock.Set(0)
+	b = clock.StartBroker(dir, args...)
+	pour(t, b, 1, 1)
+	if !synchronized() {
+		harness.Run(t, "status", "--admin", b.AdminURL).Want(t, harness.ExitFailed, "wayside clock trust", harness.Any)
+	}
+	harness.Run(t, "clock", "trust", "--admin", b.AdminURL).Want(t, harness.ExitOK, "believed", "")
+	harness.Eventually(t, "it is in the cloud", func() bool { return b.Metric("wayside_uplink_sent_total") == 1 })
+	b.Stop()
+	if b = clock.StartBroker(dir, args...); b.Metric("wayside_clock_trusted") != 1 {
+		t.Error("the next start doubts again")
+	}
+	clock.SetToEpoch()
+	harness.Run(t, "clock", "trust", "--admin", b.AdminURL).Want(t, harness.ExitFailed, "", "clock is before")
+}
+
+// frequentChecks makes the broker check its clock and its backlogs ten times per second.
+const looksOften = "topics.backlog_check_interval=100ms"
+
+// connect opens a raw connection and returns the response to CONNECT. An empty token sends no credentials.
+func connect(t *testing.T, b *harness.Broker, token string) (*wiretest.Peer, string) {
+	t.Helper()
+	p, err := wiretest.Dial(b.Addr(), harness.Timeout)
+	harness.Must(t, err)
+	t.Cleanup(func() { p.Close() })
+	command := &pulsarpb.CommandConnect{ClientVersion: new("test"), ProtocolVersion: new(int32(21))}
+	if token != "" {
+		command.AuthMethodName, command.AuthData = new("token"), []byte(token)
+	}
+	return p, exchange(t, p, command)
+}
+
+// exchange sends a command and returns the next command other than PING, as text.
+func exchange(t *testing.T, p *wiretest.Peer, command proto.Message) string {
+	t.Helper()
+	harness.Must(t, p.Send(command))
+	for {
+		response, err := p.Next()
+		harness.Must(t, err)
+		if response.GetType() != pulsarpb.BaseCommand_PING {
+			return wire.Dump(response.Frame)
+		}
+	}
+}
+
+// synchronized reports whether the kernel considers its clock synchronized, in which case the broker trusts it.
+func synchronized() bool {
+	var timex unix.Timex
+	state, err := unix.Adjtimex(&timex)
+	return err == nil && state != unix.TIME_ERROR && timex.Status&unix.STA_UNSYNC == 0
+}

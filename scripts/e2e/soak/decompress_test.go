@@ -1,0 +1,147 @@
+package soak
+
+import (
+	"bytes"
+	"compress/zlib"
+	"io"
+	"math/rand/v2"
+	"net/http"
+	"sync"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"wayside/scripts/e2e/harness"
+	"wayside/wire"
+	"wayside/wire/pulsarpb"
+	"wayside/wire/wiretest"
+)
+
+// rawPublisher returns a function that publishes unchecked entries on the topic "commands",
+// where a subscription retains them.
+func rawPublisher(t *testing.T, cloud *harness.Broker) func(*pulsarpb.MessageMetadata, []byte) {
+	p, err := wiretest.Dial(cloud.Addr(), harness.Timeout)
+	harness.Must(t, err)
+	t.Cleanup(func() { p.Close() })
+	exchange := func(cmd proto.Message, entry []byte, want pulsarpb.BaseCommand_Type) {
+		harness.Must(t, p.SendEntry(cmd, entry))
+		if _, err := p.Expect(want); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if _, err := p.Connect(); err != nil {
+		t.Fatal(err)
+	}
+	id, sequence := proto.Uint64(1), uint64(0)
+	exchange(&pulsarpb.CommandProducer{
+		Topic: proto.String("persistent://public/default/commands"), ProducerId: id, RequestId: id, InitialSubscriptionName: proto.String("keeper"),
+	}, nil, pulsarpb.BaseCommand_PRODUCER_SUCCESS)
+	return func(meta *pulsarpb.MessageMetadata, payload []byte) {
+		sequence++
+		meta.ProducerName, meta.SequenceId, meta.PublishTime = proto.String("app"), &sequence, proto.Uint64(1_700_000_000_000)
+		entry, err := wire.Build(meta, payload)
+		harness.Must(t, err)
+		exchange(&pulsarpb.CommandSend{ProducerId: id, SequenceId: &sequence}, entry, pulsarpb.BaseCommand_SEND_RECEIPT)
+	}
+}
+
+// zlibRepeat compresses n copies of block and returns the metadata that describes the result.
+func zlibRepeat(block []byte, n int) (*pulsarpb.MessageMetadata, []byte) {
+	var out bytes.Buffer
+	w := zlib.NewWriter(&out)
+	for range n {
+		_, _ = w.Write(block) // a bytes.Buffer does not fail
+	}
+	_ = w.Close()
+	return &pulsarpb.MessageMetadata{Compression: pulsarpb.CompressionType_ZLIB.Enum(), UncompressedSize: proto.Uint32(uint32(n * len(block)))}, out.Bytes()
+}
+
+// The built broker stays within limits.memory plus 25% on the most expensive cloud entries.
+func TestBuiltDownlinkStaysWithinMemoryLimit(t *testing.T) {
+	cloud := harness.StartBroker(t, t.TempDir(), harness.Set("limits.memory=256MiB")...)
+	publish := rawPublisher(t, cloud)
+	zeros, noise := make([]byte, 1<<20), make([]byte, 5<<20-1024)
+	_, _ = rand.NewChaCha8([32]byte{}).Read(noise) // it never fails
+	publish(zlibRepeat(zeros, 256))
+	for range 5 {
+		publish(zlibRepeat(zeros, 6))
+		publish(&pulsarpb.MessageMetadata{}, noise)
+		publish(&pulsarpb.MessageMetadata{}, noise)
+	}
+	single, _ := wire.AppendSingle(nil, &pulsarpb.SingleMessageMetadata{}, []byte("x")) // it fails only above 2 GiB
+	meta, batch := zlibRepeat(single, 250_000)
+	meta.NumMessagesInBatch = proto.Int32(250_000)
+	publish(meta, batch)
+
+	p := harness.StartBroker(t, t.TempDir(), harness.Set("edge.id=pump-7", "uplink.url="+cloud.URL, "uplink.downlinks=[{from: commands, start: earliest}]")...)
+	peak := p.WatchMemory()
+	var r harness.UplinkStatus
+	for deadline := time.Now().Add(5 * harness.Timeout); len(r.Downlinks) == 0 || r.Downlinks[0].Received < 250_015; {
+		if time.Now().After(deadline) {
+			t.Fatalf("status: %+v", r.Downlinks)
+		}
+		time.Sleep(100 * time.Millisecond)
+		r = p.UplinkStatus()
+	}
+	t.Logf("peak anonymous memory: %.1f MiB", peak())
+	if peak() > 40 || r.Downlinks[0].Parked != 1 {
+		t.Errorf("peak of %.1f MiB, want at most 40; status: %+v", peak(), r.Downlinks[0])
+	}
+	p.Stop()
+}
+
+// Compressed entries that expand to the limit do not take the uplink, peek, the dashboard and
+// compaction past limits.memory plus 25%.
+func TestBuiltUplinkStaysWithinMemoryLimit(t *testing.T) {
+	const routes, batched, large = 3, 250_000, 6
+	cloud := harness.StartBroker(t, t.TempDir(), harness.Set("limits.memory=256MiB")...)
+	b := harness.StartBroker(t, t.TempDir(), harness.Set("uplink.url="+cloud.URL,
+		"uplink.routes=[{name: a, from: commands, to: a}, {name: b, from: commands, to: b, compression: lz4}, {name: c, from: commands, to: c, compression: zstd}]")...)
+	peak, publish := b.WatchMemory(), rawPublisher(t, b)
+	batch := func(key *string, payload []byte, n int) {
+		single, _ := wire.AppendSingle(nil, &pulsarpb.SingleMessageMetadata{PartitionKey: key}, payload) // it fails only above 2 GiB
+		meta, compressed := zlibRepeat(single, n)
+		meta.NumMessagesInBatch = proto.Int32(int32(n))
+		publish(meta, compressed)
+	}
+	zeros := make([]byte, 1<<20)
+	batch(new("key"), zeros[:80<<10], 100)
+	publish(zlibRepeat(zeros, 256))
+	for range large {
+		publish(zlibRepeat(zeros, 8))
+	}
+	batch(nil, []byte("x"), batched)
+	var peeks sync.WaitGroup
+	for range 4 {
+		peeks.Go(func() {
+			for _, path := range []string{"/examinemessage?messagePosition=2", "/wayside/messages"} {
+				if response, err := http.Get(b.AdminURL + "/admin/v2/persistent/public/default/commands" + path); err != nil || response.StatusCode != http.StatusOK {
+					t.Errorf("%s: %v, %v", path, response, err)
+				} else {
+					_, _ = io.Copy(io.Discard, response.Body)
+					response.Body.Close()
+				}
+			}
+		})
+	}
+	peeks.Wait()
+	b.Compact(t, "commands")
+	want := 30_000.0 // the short form does not wait for the end of the last batch
+	if harness.Full() {
+		want = routes * (100 + large + batched)
+	}
+	for sent := 0.0; sent < want || b.MetricSum("wayside_uplink_dead_letters_total") < routes; {
+		before := sent
+		harness.Eventually(t, "progress", func() bool {
+			time.Sleep(100 * time.Millisecond)
+			sent = b.MetricSum("wayside_uplink_sent_total")
+			return sent > before || sent >= want
+		})
+	}
+	t.Logf("peak anonymous memory: %.1f MiB", peak())
+	if parked := b.MetricSum("wayside_uplink_dead_letters_total"); peak() > 40 || parked != routes {
+		t.Errorf("peak of %.1f MiB and %v dead letters, want at most 40 and %d", peak(), parked, routes)
+	}
+	b.Stop()
+}

@@ -1,0 +1,129 @@
+package uplink
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"net/http"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"wayside/scripts/e2e/harness"
+	"wayside/wire"
+	"wayside/wire/pulsarpb"
+	"wayside/wire/wiretest"
+)
+
+// The built broker loses nothing when the cloud refuses sends with any error code, with or without
+// the error arriving, among link cuts and kills. Status counts every duplicate and reordering.
+func TestCloudRefusalsLoseNothing(t *testing.T) {
+	t.Parallel()
+	cloud := harness.FindPulsar(t)
+	faults, limit := int64(32), 4*time.Minute
+	if harness.Full() {
+		faults, limit = 1000, time.Hour
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), limit)
+	defer cancel()
+	var left, lost, doubled, late, repeated, reordered, arrived atomic.Int64
+	left.Store(faults)
+	var running sync.WaitGroup
+	for i, s := range sites(t) {
+		s.setRoute([]string{"mix_ordering_keys: true", "compression: zstd, mix_ordering_keys: true, provenance: none", "", "mix_ordering_keys: true"}[i%4])
+		if i%4 == 3 {
+			cloud.TopicRequest(t, http.MethodPut, s.name+"/partitions", "3")
+		}
+		harness.Must(t, s.begin(ctx, 100*time.Millisecond))
+		running.Go(func() {
+			for left.Add(-1) >= 0 {
+				if err := s.refuseOne(ctx); err != nil {
+					t.Error(err)
+					break
+				}
+			}
+			got, counted, err := s.drainAndCompare(ctx)
+			switch {
+			case err != nil:
+				t.Error(err)
+			case got.lost+got.changed > 0, int64(got.doubled) > counted.Repeated,
+				int64(got.disordered) < counted.Reordered, int64(got.disordered) > counted.Reordered+counted.Repeated:
+				t.Errorf("%s: %v; status has %+v", s.name, &got, counted)
+			}
+			arrived.Add(int64(got.arrived))
+			lost.Add(int64(got.lost))
+			doubled.Add(int64(got.doubled))
+			late.Add(int64(got.disordered))
+			repeated.Add(counted.Repeated)
+			reordered.Add(counted.Reordered)
+		})
+	}
+	running.Wait()
+	t.Logf("%d refusals, %d messages arrived: %d lost, %d duplicated (status: %d), %d out of order (status: %d)",
+		faults, arrived.Load(), lost.Load(), doubled.Load(), repeated.Load(), late.Load(), reordered.Load())
+	if late.Load()+lost.Load() == 0 {
+		t.Error("no send overtook a refused one: the faults are too weak")
+	}
+}
+
+// refuseOne has one of the next sends refused in a random way, and may add a cut or a kill.
+func (s *site) refuseOne(ctx context.Context) error {
+	codes := slices.Sorted(maps.Keys(pulsarpb.ServerError_name))
+	r := &wiretest.Refusal{
+		Code: pulsarpb.ServerError(codes[s.rng.IntN(len(codes))]), Message: "injected",
+		Corrupt: s.rng.IntN(5) == 0, LoseReply: s.rng.IntN(2) == 0,
+	}
+	skip, refused := s.rng.IntN(12), make(chan struct{})
+	s.proxy.RefuseSends(func(wire.Send) *wiretest.Refusal {
+		if skip--; skip != -1 {
+			return nil
+		}
+		close(refused)
+		return r
+	})
+	select {
+	case <-refused:
+	case <-ctx.Done():
+		return fmt.Errorf("%s: no send came: %w", s.name, ctx.Err())
+	}
+	time.Sleep(time.Duration(s.rng.IntN(300)) * time.Millisecond)
+	kill := s.rng.IntN(3) == 0
+	if kill {
+		s.broker.Kill()
+	}
+	if r.LoseReply || s.rng.IntN(4) == 0 {
+		s.proxy.ResetAll()
+	}
+	if kill {
+		return s.revive()
+	}
+	return nil
+}
+
+// drainAndCompare stops the sensor, waits for an empty backlog, and compares the cloud topic with
+// what was published.
+func (s *site) drainAndCompare(ctx context.Context) (tally, harness.TopicStatus, error) {
+	n, err := s.stopSensor(ctx)
+	if err != nil {
+		return tally{}, harness.TopicStatus{}, err
+	}
+	var counted harness.TopicStatus
+	err = harness.Retry(ctx, func() error {
+		u, err := s.broker.FetchUplinkStatus()
+		if err != nil {
+			return err
+		}
+		if len(u.Topics) != 1 || u.Uncounted > 0 || u.Topics[0].Backlog > 0 {
+			return fmt.Errorf("%s is not drained: %+v", s.name, u)
+		}
+		counted = u.Topics[0]
+		return nil
+	})
+	if err != nil {
+		return tally{}, counted, err
+	}
+	got, err := s.compareSent(ctx, n)
+	return got, counted, err
+}
