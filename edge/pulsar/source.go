@@ -127,7 +127,7 @@ func (r *source) set(t time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if !r.stopped {
-		r.conn.SetReadDeadline(t)
+		_ = r.conn.SetReadDeadline(t)
 		r.deadline = t
 	}
 }
@@ -138,7 +138,7 @@ func (r *source) stop() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.stopped = true
-	r.conn.SetReadDeadline(time.Unix(1, 0))
+	_ = r.conn.SetReadDeadline(time.Unix(1, 0))
 }
 
 func (r *source) halted() bool {

@@ -179,7 +179,7 @@ func (w *writer) arm() time.Time {
 	now := time.Now()
 	if w.deadline.Sub(now) < limit {
 		w.deadline = now.Add(2 * limit)
-		w.out.conn.SetWriteDeadline(w.deadline)
+		_ = w.out.conn.SetWriteDeadline(w.deadline)
 	}
 	return now
 }
