@@ -20,8 +20,8 @@ import (
 // Deviations: an ACK in a transaction that is not open, or that does not include the subscription,
 // fails with NotAllowedError. Pulsar accepts it and never releases the message.
 func (s *session) handleAck(cmd []byte) error {
-	a := s.srv.acks.Get().(*acks)
-	defer s.srv.putAcks(a)
+	a := s.srv.ackScratch.Get().(*ackScratch)
+	defer s.srv.putAckScratch(a)
 	m := &a.cmd
 	if err := wire.ParseAck(cmd, m); err != nil {
 		return err
@@ -31,64 +31,64 @@ func (s *session) handleAck(cmd []byte) error {
 		return nil
 	}
 	if m.HasRequestID {
-		if err := s.takeSlot(); err != nil {
+		if err := s.acquireSlot(); err != nil {
 			return err
 		}
 	}
 	if m.HasTxn && !s.srv.broker.Options().Transactions {
 		s.logRefusal(c.operation("acknowledgement"), pulsarpb.ServerError_NotAllowedError, errors.New("transactions are disabled"))
 		if m.HasRequestID {
-			s.answerAck(c.id, m.RequestID, pulsarpb.ServerError_NotAllowedError, "Server don't support transaction ack!")
+			s.replyAck(c.id, m.RequestID, pulsarpb.ServerError_NotAllowedError, "Server don't support transaction ack!")
 		}
 		return nil
 	}
 	if m.HasValidationError && m.ValidationError == pulsarpb.CommandAck_BatchDeSerializeError { // the Go client reports empty messages this way
 		s.debug("consumer discarded a message that it could not read", c.operation(""), "err", m.ValidationError.String())
 	} else if m.HasValidationError {
-		s.srv.complaints.AboutObject(host(s.conn), "consumer discarded a message that it could not read", c.topic.String(),
+		s.srv.logLimiter.AboutObject(remoteHost(s.conn), "consumer discarded a message that it could not read", c.topic.String(),
 			append(s.logAttrs(c.operation("")), "err", m.ValidationError.String())...)
 	}
-	a.parts = slices.Grow(a.parts[:0], len(m.IDs))
+	a.ids = slices.Grow(a.ids[:0], len(m.IDs))
 	for i := range m.IDs {
 		id := &m.IDs[i]
-		a.parts = append(a.parts, edge.AckID{Position: edge.Position{Ledger: id.Ledger, Entry: id.Entry}, AckSet: words(id.AckSet), Size: int(id.BatchSize)})
+		a.ids = append(a.ids, edge.AckID{Position: edge.Position{Ledger: id.Ledger, Entry: id.Entry}, AckSet: copyAckSet(id.AckSet), Size: int(id.BatchSize)})
 	}
 	if m.HasTxn {
-		c.core.AckIn(edge.TxnID{Most: m.TxnMost, Least: m.TxnLeast}, a.parts, m.Cumulative, s.acknowledged(c, m))
+		c.core.AckIn(edge.TxnID{Most: m.TxnMost, Least: m.TxnLeast}, a.ids, m.Cumulative, s.ackCallback(c, m))
 		return nil
 	}
-	c.core.Ack(a.parts, m.Cumulative, s.acknowledged(c, m))
+	c.core.Ack(a.ids, m.Cumulative, s.ackCallback(c, m))
 	return nil
 }
 
 // ackCallback returns the function that sends the ACK_RESPONSE, or nil if none was requested. The
 // function runs on the store's goroutine or on the caller's.
-func (s *session) acknowledged(c *consumer, m *wire.Ack) func(error) {
+func (s *session) ackCallback(c *consumer, m *wire.Ack) func(error) {
 	if !m.HasRequestID {
 		return nil
 	}
 	id, request := c.id, m.RequestID
 	return func(err error) {
 		if err == nil {
-			s.answerAck(id, request, 0, "")
+			s.replyAck(id, request, 0, "")
 			return
 		}
-		code, text := s.tell(c.operation("acknowledgement"), err)
+		code, text := s.reportError(c.operation("acknowledgement"), err)
 		if !errors.Is(err, edge.ErrNotAllowed) && !errors.Is(err, edge.ErrTxnConflict) {
 			code = pulsarpb.ServerError_UnknownError
 		}
-		s.answerAck(id, request, code, text)
+		s.replyAck(id, request, code, text)
 	}
 }
 
 // replyAck queues an ACK_RESPONSE. A non-empty text makes it a failure.
-func (s *session) answerAck(id, request uint64, code pulsarpb.ServerError, text string) {
-	var room [64]byte
-	s.out.frame(wire.AppendAckResponse(room[:0], id, request, code, text))
+func (s *session) replyAck(id, request uint64, code pulsarpb.ServerError, text string) {
+	var buf [64]byte
+	s.out.replyFrame(wire.AppendAckResponse(buf[:0], id, request, code, text))
 }
 
 // copyAckSet copies an ack_set, because the core may retain it. It returns nil for an empty set.
-func words(set []int64) []uint64 {
+func copyAckSet(set []int64) []uint64 {
 	if len(set) == 0 {
 		return nil
 	}
@@ -100,17 +100,17 @@ func words(set []int64) []uint64 {
 }
 
 // ackScratch is the space needed to decode one ACK. It is pooled because most sessions are idle.
-type acks struct {
-	cmd   wire.Ack
-	parts []edge.AckID
+type ackScratch struct {
+	cmd wire.Ack
+	ids []edge.AckID
 }
 
 // putAckScratch returns a to the pool, dropping slices that a large command has grown.
-func (s *Server) putAcks(a *acks) {
-	const kept = 256
+func (s *Server) putAckScratch(a *ackScratch) {
+	const maxRetained = 256
 	a.cmd.Shrink()
-	if clear(a.parts); cap(a.parts) > kept {
-		a.parts = nil
+	if clear(a.ids); cap(a.ids) > maxRetained {
+		a.ids = nil
 	}
-	s.acks.Put(a)
+	s.ackScratch.Put(a)
 }

@@ -37,7 +37,7 @@ func hoarding(t *testing.T, r *rig, dial func() *client, m proto.Message) (waiti
 	}
 	synctest.Wait()
 	for s := range r.server.sessions {
-		waiting += s.slots.weight.Load()
+		waiting += s.slots.queuedBytes.Load()
 	}
 	for _, c := range hoarders {
 		c.Close()
@@ -53,9 +53,9 @@ func TestAnswersThatNobodyReadsAreBounded(t *testing.T) {
 		m    proto.Message
 		most int64
 	}{
-		"texts":   {&pulsarpb.CommandGetTopicsOfNamespace{RequestId: num(1), Namespace: proto.String(strings.Repeat("\n", 500_000))}, 3 * (heavy + 2<<10)},
+		"texts":   {&pulsarpb.CommandGetTopicsOfNamespace{RequestId: num(1), Namespace: proto.String(strings.Repeat("\n", 500_000))}, 3 * (maxReplyBytes + 2<<10)},
 		"schemas": {&pulsarpb.CommandGetSchema{RequestId: num(1), Topic: proto.String("hoard")}, 3 * 2 * (schema + 1<<10)},
-		"topics":  {&pulsarpb.CommandGetTopicsOfNamespace{RequestId: num(1), Namespace: proto.String("public/default")}, 3 * 2 * (heavy + 50*2048)},
+		"topics":  {&pulsarpb.CommandGetTopicsOfNamespace{RequestId: num(1), Namespace: proto.String("public/default")}, 3 * 2 * (maxReplyBytes + 50*2048)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T, r *rig, dial func() *client) {
@@ -73,7 +73,7 @@ func TestAnswersThatNobodyReadsAreBounded(t *testing.T) {
 					c.say(producerCmd(fmt.Sprintf("%02d%s", i, strings.Repeat("x", 1990)), uint64(10+i), 3))
 					c.hear("PRODUCER_SUCCESS *")
 				}
-				if waiting := hoarding(t, r, dial, test.m); waiting > test.most || waiting < heavy {
+				if waiting := hoarding(t, r, dial, test.m); waiting > test.most || waiting < maxReplyBytes {
 					t.Errorf("%d bytes of answers wait, want %d at most", waiting, test.most)
 				}
 				synctest.Wait()
@@ -100,12 +100,12 @@ func TestListThatNoClientCouldReadIsRefused(t *testing.T) {
 
 func TestLongTextsAreShortened(t *testing.T) {
 	for _, text := range []string{strings.Repeat("a", maxDetail+1), strings.Repeat("ä", maxDetail), "a" + strings.Repeat("ä", maxDetail)} {
-		got := shortened(text)
+		got := truncate(text)
 		if len(got) > maxDetail+len("…") || len(got) < maxDetail || !strings.HasPrefix(text, strings.TrimSuffix(got, "…")) {
 			t.Errorf("%q became %q", text, got)
 		}
 	}
-	if got := shortened("short"); got != "short" {
+	if got := truncate("short"); got != "short" {
 		t.Errorf("short became %q", got)
 	}
 }

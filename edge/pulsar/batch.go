@@ -12,91 +12,91 @@ const (
 	batchBytes  = 256 << 10
 	// maxCopiedEntry is the largest entry that is copied into the write buffer. Larger entries are
 	// written in place.
-	copied = 1 << 10
+	maxCopiedEntry = 1 << 10
 	// messageHeaderBytes is the maximum size of a MESSAGE frame without its entry and ack_set.
-	headBytes = 128
+	messageHeaderBytes = 128
 )
 
 // maxEntrySize returns the size in bytes of the largest entry that can be delivered.
-func (s *Server) longest() int { return wire.MaxFrame(s.opts.MaxMessageSize) - headBytes }
+func (s *Server) maxEntrySize() int { return wire.MaxFrame(s.opts.MaxMessageSize) - messageHeaderBytes }
 
 // maxAckSetWordBytes is the maximum encoded size of one ack_set word.
-const maxWord = 11
+const maxAckSetWordBytes = 11
 
 // writeBatch is the content of one vectored write: control frames, then MESSAGE frames.
-type batch struct {
-	answers gathered
-	lent    []byte   // the pool's buffer behind buf, or nil
-	buf     []byte   // frame headers and small entries
-	cutAt   int      // length of the prefix of buf that is already in vec
-	vec     [][]byte // data not yet written
-	items   []item
-	starts  []int // offset of each item's frame
-	size    int   // total bytes
-	written int
-	words   []int64
-	msg     wire.MessageHead
-	parts   int                       // number of used elements of vecArray
-	whole   [2*batchFrames + 2][]byte // backing array of vec
+type writeBatch struct {
+	control  controlBatch
+	pooled   []byte   // the pool's buffer behind buf, or nil
+	buf      []byte   // frame headers and small entries
+	flushed  int      // length of the prefix of buf that is already in vec
+	vec      [][]byte // data not yet written
+	items    []delivery
+	starts   []int // offset of each item's frame
+	size     int   // total bytes
+	written  int
+	ackSet   []int64
+	msg      wire.MessageHead
+	vecUsed  int                       // number of used elements of vecArray
+	vecArray [2*batchFrames + 2][]byte // backing array of vec
 }
 
-func (b *batch) makeRoom(pool *buffers) {
-	if b.lent = pool.get(); b.lent != nil {
-		b.buf = b.lent
+func (b *writeBatch) allocBuffer(pool *bufferPool) {
+	if b.pooled = pool.get(); b.pooled != nil {
+		b.buf = b.pooled
 		return
 	}
-	b.buf = make([]byte, 0, 8*headBytes)
+	b.buf = make([]byte, 0, 8*messageHeaderBytes)
 }
 
-func (b *batch) full() bool {
-	return len(b.items) == batchFrames || b.size >= batchBytes || b.buf != nil && cap(b.buf)-len(b.buf) < headBytes
+func (b *writeBatch) full() bool {
+	return len(b.items) == batchFrames || b.size >= batchBytes || b.buf != nil && cap(b.buf)-len(b.buf) < messageHeaderBytes
 }
 
 // add appends the MESSAGE frame for one delivery.
-func (b *batch) add(it item) {
+func (b *writeBatch) add(it delivery) {
 	data := it.d.Entry.Data
 	b.starts = append(b.starts, b.size)
 	b.items = append(b.items, it)
 	before := len(b.buf)
-	b.buf = wire.AppendMessage(b.buf, b.head(&it), len(data))
+	b.buf = wire.AppendMessage(b.buf, b.command(&it), len(data))
 	b.size += len(b.buf) - before + len(data)
-	if len(data) <= copied && cap(b.buf)-len(b.buf) >= len(data) {
+	if len(data) <= maxCopiedEntry && cap(b.buf)-len(b.buf) >= len(data) {
 		b.buf = append(b.buf, data...)
 		return
 	}
-	b.cut()
+	b.flushBuf()
 	b.vec = append(b.vec, data)
 }
 
 // flushBuf appends the new part of buf to vec.
-func (b *batch) cut() {
-	if len(b.buf) > b.cutAt {
-		b.vec = append(b.vec, b.buf[b.cutAt:])
-		b.cutAt = len(b.buf)
+func (b *writeBatch) flushBuf() {
+	if len(b.buf) > b.flushed {
+		b.vec = append(b.vec, b.buf[b.flushed:])
+		b.flushed = len(b.buf)
 	}
 }
 
-func (b *batch) head(it *item) *wire.MessageHead {
+func (b *writeBatch) command(it *delivery) *wire.MessageHead {
 	d := &it.d
-	b.words = b.words[:0]
-	if len(d.Entry.Data)+maxWord*len(d.AckSet) <= it.to.s.srv.longest() { // otherwise the whole batch is delivered
+	b.ackSet = b.ackSet[:0]
+	if len(d.Entry.Data)+maxAckSetWordBytes*len(d.AckSet) <= it.consumer.s.srv.maxEntrySize() { // otherwise the whole batch is delivered
 		for _, w := range d.AckSet {
-			b.words = append(b.words, int64(w))
+			b.ackSet = append(b.ackSet, int64(w))
 		}
 	}
 	b.msg = wire.MessageHead{
-		ConsumerID: it.to.id,
+		ConsumerID: it.consumer.id,
 		Ledger:     d.Entry.Position.Ledger, Entry: d.Entry.Position.Entry,
-		Partition:       it.to.partition,
+		Partition:       it.consumer.partition,
 		RedeliveryCount: d.Redelivered,
-		AckSet:          b.words,
+		AckSet:          b.ackSet,
 		ConsumerEpoch:   d.Epoch, HasEpoch: d.Epoch >= 0,
 	}
 	return &b.msg
 }
 
 // releaseWritten releases the deliveries whose frames are completely written.
-func (b *batch) retire(o *outbox) {
+func (b *writeBatch) releaseWritten(o *outbox) {
 	done := 0
 	for done < len(b.items) && b.end(done) <= b.written {
 		done++
@@ -112,7 +112,7 @@ func (b *batch) retire(o *outbox) {
 }
 
 // end returns the end offset of item i's frame.
-func (b *batch) end(i int) int {
+func (b *writeBatch) end(i int) int {
 	if i+1 < len(b.starts) {
 		return b.starts[i+1]
 	}
@@ -121,7 +121,7 @@ func (b *batch) end(i int) int {
 
 // truncate removes and returns the deliveries whose frames have not been started. Afterwards the
 // unwritten data no longer refers to the batch's buffer.
-func (b *batch) shorten() []item {
+func (b *writeBatch) truncate() []delivery {
 	keep := len(b.items)
 	for keep > 0 && b.starts[keep-1] >= b.written {
 		keep--
@@ -133,7 +133,7 @@ func (b *batch) shorten() []item {
 	if keep < len(b.items) {
 		end = b.starts[keep]
 	}
-	back := slices.Clone(b.items[keep:])
+	removed := slices.Clone(b.items[keep:])
 	clear(b.items[keep:])
 	b.items, b.starts, b.size = b.items[:keep], b.starts[:keep], end
 	left := end - b.written
@@ -149,5 +149,5 @@ func (b *batch) shorten() []item {
 		rest = append(rest, v)
 	}
 	b.vec = rest
-	return back
+	return removed
 }

@@ -9,8 +9,8 @@ import "wayside/wire/pulsarpb"
 func (s *session) handleCloseConsumer(d *pulsarpb.BaseCommand) error {
 	m := d.GetCloseConsumer()
 	if c, ok := s.consumers.find(m.GetConsumerId()); ok {
-		c.leave()
+		c.close()
 	}
-	s.succeed(m.GetRequestId())
+	s.replySuccess(m.GetRequestId())
 	return nil
 }

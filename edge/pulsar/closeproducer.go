@@ -10,15 +10,15 @@ func (s *session) handleCloseProducer(c *pulsarpb.BaseCommand) error {
 	m := c.GetCloseProducer()
 	p, ok := s.producers.find(m.GetProducerId())
 	switch {
-	case ok && p.forget(creating):
+	case ok && p.forget(stateCreating):
 		p.cancel()
-	case ok && p.move(ready, closing):
+	case ok && p.transition(stateReady, stateClosing):
 		p.core.Close(func() {
-			p.forget(closing)
-			s.succeed(m.GetRequestId())
+			p.forget(stateClosing)
+			s.replySuccess(m.GetRequestId())
 		})
 		return nil
 	}
-	s.succeed(m.GetRequestId())
+	s.replySuccess(m.GetRequestId())
 	return nil
 }

@@ -18,11 +18,11 @@ func TestNoCommandIsForgotten(t *testing.T) {
 	table := commandTable(t)
 	for number, name := range pulsarpb.BaseCommand_Type_name {
 		c := commandFor(pulsarpb.BaseCommand_Type(number))
-		handled := c.handle != nil || c.scan != nil || c.payload
+		handled := c.handle != nil || c.scan != nil || c.hasPayload
 		if handled == (c.refusal != "") {
 			t.Errorf("%s: handled %t, refusal %q", name, handled, c.refusal)
 		}
-		if c.refusal == unknownToUs {
+		if c.refusal == refusalUnknown {
 			t.Errorf("%s is not in commandFor", name)
 		}
 		line, ok := table[name]
@@ -84,7 +84,7 @@ func TestHandlersStateTheirFacts(t *testing.T) {
 // The table from errors to codes has every error of the core.
 func TestErrorTableIsComplete(t *testing.T) {
 	text := map[string]bool{}
-	for _, f := range faults() {
+	for _, f := range errorMappings() {
 		text[f.err.Error()] = true
 	}
 	for name, message := range sentinels(t) {

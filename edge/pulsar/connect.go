@@ -26,7 +26,7 @@ const noRequest = uint64(math.MaxUint64)
 // not supported.
 func (s *session) handleConnect(c *pulsarpb.BaseCommand) error {
 	if s.stage.Load() != stageStart {
-		return breach("duplicate CONNECT")
+		return protocolError("duplicate CONNECT")
 	}
 	m := c.GetConnect()
 	s.client = m.GetClientVersion()
@@ -36,7 +36,7 @@ func (s *session) handleConnect(c *pulsarpb.BaseCommand) error {
 	s.protocol = min(max(m.GetProtocolVersion(), 0), latestProtocol)
 	s.java = strings.HasPrefix(s.client, "Pulsar-Java")
 	if s.srv.opts.Authenticator != nil {
-		if err := s.identify(m); err != nil {
+		if err := s.authenticateConnect(m); err != nil {
 			return err
 		}
 	}
@@ -46,25 +46,25 @@ func (s *session) handleConnect(c *pulsarpb.BaseCommand) error {
 	}
 	var err error
 	if s.memory, err = s.reserve(size, "a connection"); err != nil {
-		s.complain("client refused: not enough memory", err)
-		_, text, _ := explain(err)
-		s.refuse(pulsarpb.ServerError_ServiceNotReady, text)
+		s.warn("client refused: not enough memory", err)
+		_, text, _ := mapError(err)
+		s.rejectConnect(pulsarpb.ServerError_ServiceNotReady, text)
 		return errRefused
 	}
-	s.admit()
+	s.completeHandshake()
 	return nil
 }
 
 // rejectConnect sends ERROR instead of CONNECTED.
-func (s *session) refuse(code pulsarpb.ServerError, text string) {
+func (s *session) rejectConnect(code pulsarpb.ServerError, text string) {
 	s.out.reply(&pulsarpb.CommandError{RequestId: proto.Uint64(noRequest), Error: code.Enum(), Message: proto.String(text)})
 }
 
 // completeHandshake sends CONNECTED.
-func (s *session) admit() {
-	s.known()
+func (s *session) completeHandshake() {
+	s.releaseAdmission()
 	s.debug("client connected", operation{})
-	s.src.until(time.Time{})
+	s.src.setFixedDeadline(time.Time{})
 	s.in.SetLimit(wire.MaxFrame(s.srv.opts.MaxMessageSize))
 	s.out.reply(&pulsarpb.CommandConnected{
 		ServerVersion:   proto.String(s.srv.opts.ServerVersion),

@@ -21,43 +21,43 @@ import (
 // Deviations: REACHED_END_OF_TOPIC is sent only to Java clients, because the Go and C++ clients
 // close the connection when they receive it.
 type consumer struct {
-	place
-	s         *session
-	core      *broker.Consumer // set before the state becomes stateReady
-	partition int32            // -1 if the topic is not a partition
-	topic     edge.TopicName
-	name      string        // subscription name
-	line      chan struct{} // closed when the latest queued request ends, or nil; reader goroutine only
+	handle
+	s           *session
+	core        *broker.Consumer // set before the state becomes stateReady
+	partition   int32            // -1 if the topic is not a partition
+	topic       edge.TopicName
+	name        string        // subscription name
+	lastRequest chan struct{} // closed when the latest queued request ends, or nil; reader goroutine only
 
 	// Guarded by outbox.mu.
-	dead    bool // deliveries are dropped
-	starved bool // is in outbox.blocked
-	active  change
-	ended   bool // REACHED_END_OF_TOPIC is pending
-	closed  bool // CLOSE_CONSUMER is pending
+	stopped      bool // deliveries are dropped
+	blocked      bool // is in outbox.blocked
+	active       activeChange
+	notifyEnd    bool // REACHED_END_OF_TOPIC is pending
+	notifyClosed bool // CLOSE_CONSUMER is pending
 }
 
 // activeChange is a change of the Failover active state that has not been sent yet.
-type change int8
+type activeChange int8
 
 const (
-	unchanged change = iota
+	unchanged activeChange = iota
 	becameActive
 	becameInactive
 )
 
 // WritableBytes returns how many bytes of entries the connection can accept.
-func (c *consumer) WritableBytes() int { return c.s.out.room(c) }
+func (c *consumer) WritableBytes() int { return c.s.out.writableBytes(c) }
 
 // Deliver queues an entry. Call Flush to have it written.
 func (c *consumer) Deliver(d edge.Delivery) { c.s.out.deliver(c, d) }
 
 // Flush wakes the writer goroutine.
-func (c *consumer) Flush() { c.s.out.poke() }
+func (c *consumer) Flush() { c.s.out.wake() }
 
 // ActiveChanged notifies the client of a Failover consumer's new state.
 func (c *consumer) ActiveChanged(active bool) {
-	c.change(func() {
+	c.notify(func() {
 		c.active = becameInactive
 		if active {
 			c.active = becameActive
@@ -67,68 +67,70 @@ func (c *consumer) ActiveChanged(active bool) {
 
 // EndReached notifies the client that it has reached the end of a terminated topic.
 func (c *consumer) EndReached() {
-	c.change(func() { c.ended = true })
+	c.notify(func() { c.notifyEnd = true })
 }
 
 // Closed notifies the client that the broker has closed the consumer.
 func (c *consumer) Closed(error) {
-	c.change(func() {
-		c.closed, c.dead = true, true
-		if c.told {
-			c.endLocked()
+	c.notify(func() {
+		c.notifyClosed, c.stopped = true, true
+		if c.responded {
+			c.closeByBrokerLocked()
 		}
 	})
 }
 
-func (c *consumer) change(set func()) {
+func (c *consumer) notify(set func()) {
 	o := c.s.out
 	o.mu.Lock()
 	set()
-	c.tellLocked(o, c)
+	c.notifyLocked(o, c)
 	o.mu.Unlock()
-	o.poke()
+	o.wake()
 }
 
-func (c *consumer) pending() bool { return c.closed || c.ended || c.active != unchanged }
+func (c *consumer) hasNotifications() bool {
+	return c.notifyClosed || c.notifyEnd || c.active != unchanged
+}
 
 // closeByBrokerLocked marks the consumer as closed by the broker. If the client has closed it
 // already, no CLOSE_CONSUMER is sent.
-func (c *consumer) endLocked() {
-	c.goneAt = time.Now()
-	if !c.move(ready, gone) {
-		c.closed = false
+func (c *consumer) closeByBrokerLocked() {
+	c.closedAt = time.Now()
+	if !c.transition(stateReady, stateClosed) {
+		c.notifyClosed = false
 	}
 }
 
 // completeLocked marks the consumer ready and returns the response to its SUBSCRIBE, or nil if that
 // was canceled.
 func (c *consumer) completeLocked(request uint64) proto.Message {
-	if !c.move(creating, ready) {
+	if !c.transition(stateCreating, stateReady) {
 		return nil
 	}
-	c.told = true
-	c.made()
-	if c.closed {
-		c.endLocked()
+	c.responded = true
+	c.created()
+	if c.notifyClosed {
+		c.closeByBrokerLocked()
 	}
-	c.tellLocked(c.s.out, c)
+	c.notifyLocked(c.s.out, c)
 	return &pulsarpb.CommandSuccess{RequestId: &request}
 }
 
-func (c *consumer) frames() (dst []byte) {
-	c.listed = false
-	if c.active != unchanged && !c.closed {
+func (c *consumer) takeNotifications() (dst []byte) {
+	c.notifying = false
+	if c.active != unchanged && !c.notifyClosed {
 		dst = append(dst, encode(&pulsarpb.CommandActiveConsumerChange{
 			ConsumerId: &c.id, IsActive: proto.Bool(c.active == becameActive),
 		})...)
 	}
-	if c.ended && c.s.java {
+	if c.notifyEnd && c.s.java {
 		dst = append(dst, encode(&pulsarpb.CommandReachedEndOfTopic{ConsumerId: &c.id})...)
 	}
-	if c.closed {
+	if c.notifyClosed {
 		dst = append(dst, encode(&pulsarpb.CommandCloseConsumer{ConsumerId: &c.id, RequestId: proto.Uint64(noRequest)})...)
 	}
-	c.active, c.ended, c.closed = unchanged, false, false
+	c.active, c.notifyEnd, c.notifyClosed = unchanged, false, false
 	return dst
 }
 
@@ -136,19 +138,19 @@ func (c *consumer) frames() (dst []byte) {
 func (c *consumer) stop() {
 	o := c.s.out
 	o.mu.Lock()
-	c.dead, c.closed, c.ended, c.active = true, false, false, unchanged
-	c.hushLocked()
+	c.stopped, c.notifyClosed, c.notifyEnd, c.active = true, false, false, unchanged
+	c.stopTimerLocked()
 	o.mu.Unlock()
 }
 
 // close removes the consumer from the core, at the client's request or when the connection ends. It
 // returns false if the consumer was already closed.
-func (c *consumer) leave() bool {
-	if c.forget(creating) {
+func (c *consumer) close() bool {
+	if c.forget(stateCreating) {
 		c.cancel()
 		return true
 	}
-	if !c.forget(ready) {
+	if !c.forget(stateReady) {
 		return false
 	}
 	c.core.Close()
@@ -157,10 +159,10 @@ func (c *consumer) leave() bool {
 }
 
 // enqueue runs work on a new goroutine after the consumer's earlier requests have ended.
-func (c *consumer) queue(work func(ctx context.Context)) error {
-	before, done := c.line, make(chan struct{})
-	c.line = done
-	return c.s.request(func(ctx context.Context) {
+func (c *consumer) enqueue(work func(ctx context.Context)) error {
+	before, done := c.lastRequest, make(chan struct{})
+	c.lastRequest = done
+	return c.s.goRequest(func(ctx context.Context) {
 		defer close(done)
 		if before != nil {
 			<-before // shares ctx, so this cannot block after cancellation
@@ -172,9 +174,9 @@ func (c *consumer) queue(work func(ctx context.Context)) error {
 // find returns the consumer with the given ID and whether it is ready.
 func (s *session) consumer(id uint64) (*consumer, bool) {
 	c, ok := s.consumers.find(id)
-	if !ok || c.state.Load() == creating {
+	if !ok || c.state.Load() == stateCreating {
 		return nil, false
 	}
-	c.touch(s.out, c)
-	return c, c.state.Load() == ready
+	c.confirm(s.out, c)
+	return c, c.state.Load() == stateReady
 }

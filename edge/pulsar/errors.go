@@ -12,7 +12,7 @@ import (
 )
 
 // errorMapping maps one error of the core to a protocol error code and message.
-type fault struct {
+type errorMapping struct {
 	err  error
 	code pulsarpb.ServerError
 	text string
@@ -22,9 +22,9 @@ type fault struct {
 }
 
 // errorMappings returns the mappings for all errors of the core. The first match applies.
-func faults() []fault {
+func errorMappings() []errorMapping {
 	const storage = "The broker cannot write to its storage"
-	return []fault{
+	return []errorMapping{
 		{edge.ErrInvalidTopicName, pulsarpb.ServerError_InvalidTopicName, "Invalid topic name", true},
 		{edge.ErrBadRequest, pulsarpb.ServerError_MetadataError, "Invalid request", true},
 		{edge.ErrNotAllowed, pulsarpb.ServerError_NotAllowedError, "Not allowed", true},
@@ -73,17 +73,17 @@ func faults() []fault {
 
 // mapError returns the code and message to send to a client for err. known is false if err has no
 // mapping.
-func explain(err error) (code pulsarpb.ServerError, text string, known bool) {
-	for _, f := range faults() {
+func mapError(err error) (code pulsarpb.ServerError, text string, known bool) {
+	for _, f := range errorMappings() {
 		if errors.Is(err, f.err) {
-			return f.code, f.sentence(err), true
+			return f.code, f.message(err), true
 		}
 	}
 	return pulsarpb.ServerError_UnknownError, "Internal broker error", false
 }
 
 // message returns the client's message for err.
-func (f *fault) sentence(err error) string {
+func (f *errorMapping) message(err error) string {
 	var errno syscall.Errno
 	if f.code == pulsarpb.ServerError_PersistenceError && errors.As(err, &errno) {
 		return f.text + ": " + errno.Error() // the cause, without file paths
@@ -95,8 +95,8 @@ func (f *fault) sentence(err error) string {
 	detail := ""
 	if errors.As(err, &busy) {
 		detail = busy.Resource
-	} else if _, behind, ok := strings.Cut(err.Error(), f.err.Error()+": "); ok {
-		detail = shortened(behind)
+	} else if _, after, ok := strings.Cut(err.Error(), f.err.Error()+": "); ok {
+		detail = truncate(after)
 	}
 	switch {
 	case detail == "" || misleading(f.code, detail):
@@ -112,7 +112,7 @@ func (f *fault) sentence(err error) string {
 const maxDetail = 512
 
 // truncate shortens text to maxDetail bytes at a character boundary.
-func shortened(text string) string {
+func truncate(text string) string {
 	if len(text) <= maxDetail {
 		return text
 	}
@@ -138,6 +138,6 @@ func misleading(code pulsarpb.ServerError, text string) bool {
 }
 
 // protocolError is a protocol violation by the client. It closes the connection.
-type breach string
+type protocolError string
 
-func (b breach) Error() string { return string(b) }
+func (b protocolError) Error() string { return string(b) }

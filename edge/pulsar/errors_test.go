@@ -29,7 +29,7 @@ func TestExplain(t *testing.T) {
 		{fmt.Errorf("%w: Topic not found TopicTerminatedError", edge.ErrTopicNotFound), pulsarpb.ServerError_TopicNotFound, "Topic not found"},
 		{fmt.Errorf("%w: subscription ProducerFenced", edge.ErrNotAllowed), pulsarpb.ServerError_NotAllowedError, "Not allowed"},
 	} {
-		code, text, known := explain(test.err)
+		code, text, known := mapError(test.err)
 		if code != test.code || text != test.text || known != (code != pulsarpb.ServerError_UnknownError) {
 			t.Errorf("explain(%v) = %s, %q, %t; want %s, %q", test.err, code, text, known, test.code, test.text)
 		}
@@ -37,7 +37,7 @@ func TestExplain(t *testing.T) {
 }
 
 func TestFixedTextsNameNoOtherError(t *testing.T) {
-	for _, f := range faults() {
+	for _, f := range errorMappings() {
 		if misleading(f.code, f.text) {
 			t.Errorf("%q names another error", f.text)
 		}
@@ -48,8 +48,8 @@ func TestFixedTextsNameNoOtherError(t *testing.T) {
 }
 
 func TestLookupsNeverCostTheConnection(t *testing.T) {
-	for _, f := range faults() {
-		code, text := explainLookup(f.err)
+	for _, f := range errorMappings() {
+		code, text := mapLookupError(f.err)
 		if code == pulsarpb.ServerError_ServiceNotReady || code == pulsarpb.ServerError_TooManyRequests || text == "" {
 			t.Errorf("%v in a lookup: %s %q", f.err, code, text)
 		}

@@ -88,8 +88,8 @@ func TestFieldES05NewcomersConnectWhileTheDiskIsBusy(t *testing.T) {
 		if st := r.broker.Stats(); st.Producers != clients {
 			t.Errorf("%d producers", st.Producers)
 		}
-		if took := time.Since(begin); took > 2*time.Second {
-			t.Errorf("a newcomer waited %s", took)
+		if elapsed := time.Since(begin); elapsed > 2*time.Second {
+			t.Errorf("a newcomer waited %s", elapsed)
 		}
 	}
 	r.store.Release()

@@ -16,7 +16,7 @@ func (s *session) handleFlow(cmd []byte) error {
 		return err
 	}
 	if m.Permits == 0 {
-		return breach("FLOW without permits")
+		return protocolError("FLOW without permits")
 	}
 	if c, ok := s.consumer(m.ConsumerID); ok {
 		c.core.Flow(int(min(m.Permits, math.MaxInt32)))

@@ -72,7 +72,7 @@ func FuzzSession(f *testing.F) {
 // it is told nothing but that it is refused, and what was taken for it is given back.
 func FuzzHandshake(f *testing.F) {
 	seeds(f)
-	for _, token := range []string{oneToken, "wrong", strings.Repeat("long", shortLogin/3)} {
+	for _, token := range []string{oneToken, "wrong", strings.Repeat("long", smallPreAuthCommand/3)} {
 		connect := connectCmd(proto.Int32(21))
 		connect.AuthMethodName, connect.AuthData = new("token"), []byte(token)
 		frame, err := wire.AppendCommand(nil, wire.Wrap(connect))
@@ -91,7 +91,7 @@ func FuzzHandshake(f *testing.F) {
 		if lines := r.log.with("defect"); len(lines) > 0 {
 			t.Fatal(lines[0])
 		}
-		if n := r.server.logins.used.Load(); n != 0 {
+		if n := r.server.preAuthMemory.used.Load(); n != 0 {
 			t.Fatalf("%d bytes for logins are not given back", n)
 		}
 		if bytes.Contains(data, []byte(oneToken)) {

@@ -61,8 +61,8 @@ func TestSlowSendersGiveWay(t *testing.T) {
 		start := time.Now()
 		other.publish(1, 0, "m")
 		other.hear("SEND_RECEIPT *")
-		if took := time.Since(start); took > soonEnough {
-			t.Errorf("others waited for %v", took)
+		if elapsed := time.Since(start); elapsed > soonEnough {
+			t.Errorf("others waited for %v", elapsed)
 		}
 		for _, c := range slow {
 			c.Close()
@@ -120,8 +120,8 @@ func TestSlowReadersGiveWay(t *testing.T) {
 			start := time.Now()
 			p.publish(1, 0, "m")
 			other.hearEntries(1, 0, 0)
-			if took := time.Since(start); took > soonEnough {
-				t.Errorf("others waited for %v", took)
+			if elapsed := time.Since(start); elapsed > soonEnough {
+				t.Errorf("others waited for %v", elapsed)
 			}
 			time.Sleep(soonEnough)
 			if lines := r.log.with("reads too slowly"); len(lines) == 0 {

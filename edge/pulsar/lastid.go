@@ -12,7 +12,7 @@ import (
 // The response has the position of the last entry (-1:-1 for an empty topic), its partition, the
 // index of its last message if it is a batch (otherwise -1), and the subscription's mark-delete
 // position.
-func (s *session) handleLastID(d *pulsarpb.BaseCommand) error {
+func (s *session) handleLastMessageID(d *pulsarpb.BaseCommand) error {
 	m := d.GetGetLastMessageId()
 	c, ok := s.consumer(m.GetConsumerId())
 	if !ok {
@@ -20,14 +20,14 @@ func (s *session) handleLastID(d *pulsarpb.BaseCommand) error {
 		return nil
 	}
 	id := c.core.LastID()
-	last := idData(id.Last)
+	last := messageID(id.Last)
 	last.Partition, last.BatchIndex = &c.partition, proto.Int32(-1)
 	if id.Batch {
 		last.BatchIndex = proto.Int32(id.Messages - 1)
 	}
 	answer := &pulsarpb.CommandGetLastMessageIdResponse{LastMessageId: last, RequestId: m.RequestId}
 	if id.MarkDelete.Ledger >= 0 {
-		answer.ConsumerMarkDeletePosition = idData(id.MarkDelete)
+		answer.ConsumerMarkDeletePosition = messageID(id.MarkDelete)
 	}
 	s.out.reply(answer)
 	return nil

@@ -31,9 +31,9 @@ func (p *producer) operation(name string) operation {
 // logAttrs returns the client's identity and the objects of op as slog arguments.
 func (s *session) logAttrs(op operation) []any {
 	args := []any{"peer", s.address}
-	for _, pair := range [][2]string{{"client", s.client}, {"role", s.login.role}, {"topic", op.topic}, {op.key, op.value}} {
+	for _, pair := range [][2]string{{"client", s.client}, {"role", s.auth.role}, {"topic", op.topic}, {op.key, op.value}} {
 		if pair[1] != "" {
-			args = append(args, pair[0], shortened(pair[1]))
+			args = append(args, pair[0], truncate(pair[1]))
 		}
 	}
 	return args
@@ -49,20 +49,20 @@ func (s *session) debug(message string, op operation, args ...any) {
 // logRefusal logs a refused request at WARN with rate limiting, or at DEBUG if the refusal is a
 // normal step of the protocol.
 func (s *session) logRefusal(op operation, code pulsarpb.ServerError, err error) {
-	message, cause := op.name+" refused", shortened(err.Error())
-	if routine(err) || op.probe && (errors.Is(err, edge.ErrTopicNotFound) || errors.Is(err, edge.ErrSchemaNotFound)) {
+	message, cause := op.name+" refused", truncate(err.Error())
+	if isTransient(err) || op.probe && (errors.Is(err, edge.ErrTopicNotFound) || errors.Is(err, edge.ErrSchemaNotFound)) {
 		s.debug(message, op, "code", code.String(), "err", cause)
 		return
 	}
-	object := s.login.role + "\x00" + op.topic + "\x00" + code.String()
+	object := s.auth.role + "\x00" + op.topic + "\x00" + code.String()
 	if op.key != "producer" { // many clients choose a new producer name for each attempt
 		object += op.value
 	}
-	s.srv.complaints.AboutObject(host(s.conn), message, object, append(s.logAttrs(op), "code", code.String(), "err", cause)...)
+	s.srv.logLimiter.AboutObject(remoteHost(s.conn), message, object, append(s.logAttrs(op), "code", code.String(), "err", cause)...)
 }
 
 // isTransient reports whether clients retry err automatically.
-func routine(err error) bool {
+func isTransient(err error) bool {
 	for _, transient := range []error{edge.ErrUnloaded, edge.ErrClosing, edge.ErrClosed, edge.ErrDuplicate, edge.ErrConsumerNotFound, context.Canceled} {
 		if errors.Is(err, transient) {
 			return true

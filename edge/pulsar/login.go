@@ -12,33 +12,33 @@ import (
 )
 
 // authState is the authentication state of a session.
-type login struct {
-	role      string                        // fixed after CONNECT
-	now       atomic.Pointer[edge.Identity] // nil if authentication is disabled
-	refreshes bool                          // the client supports AUTH_CHALLENGE
-	asked     atomic.Bool                   // an AUTH_CHALLENGE is unanswered
+type authState struct {
+	role       string                        // fixed after CONNECT
+	identity   atomic.Pointer[edge.Identity] // nil if authentication is disabled
+	canRefresh bool                          // the client supports AUTH_CHALLENGE
+	challenged atomic.Bool                   // an AUTH_CHALLENGE is unanswered
 }
 
 // errCredentialsExpired ends a session whose client did not refresh its credentials.
-var errExpired = errors.New("credentials expired or were revoked")
+var errCredentialsExpired = errors.New("credentials expired or were revoked")
 
 // authenticateConnect authenticates the credentials in CONNECT and sets the session's role.
-func (s *session) identify(m *pulsarpb.CommandConnect) error {
+func (s *session) authenticateConnect(m *pulsarpb.CommandConnect) error {
 	method := m.GetAuthMethodName()
 	if method == "" && m.AuthMethod != nil {
-		method = oldAuthMethod(m.GetAuthMethod())
+		method = legacyAuthMethod(m.GetAuthMethod())
 	}
 	l, err := s.authenticate(method, m.GetAuthData())
 	if err != nil {
-		return s.unproved(err)
+		return s.rejectAuth(err)
 	}
 	if m.GetOriginalPrincipal() != "" {
-		s.complain("client refused: proxy authentication (original_principal) is not supported", nil)
-		s.refuse(pulsarpb.ServerError_AuthorizationError, "Invalid roles.")
+		s.warn("client refused: proxy authentication (original_principal) is not supported", nil)
+		s.rejectConnect(pulsarpb.ServerError_AuthorizationError, "Invalid roles.")
 		return errRefused
 	}
-	s.login.role, s.login.refreshes = l.Role, m.GetFeatureFlags().GetSupportsAuthRefresh()
-	s.login.now.Store(&l)
+	s.auth.role, s.auth.canRefresh = l.Role, m.GetFeatureFlags().GetSupportsAuthRefresh()
+	s.auth.identity.Store(&l)
 	return nil
 }
 
@@ -54,14 +54,14 @@ func (s *session) authenticate(method string, data []byte) (edge.Identity, error
 }
 
 // rejectAuth logs err and sends AuthenticationError.
-func (s *session) unproved(err error) error {
-	s.complain("client refused: authentication failed", err)
-	s.refuse(pulsarpb.ServerError_AuthenticationError, "Failed to authenticate")
+func (s *session) rejectAuth(err error) error {
+	s.warn("client refused: authentication failed", err)
+	s.rejectConnect(pulsarpb.ServerError_AuthenticationError, "Failed to authenticate")
 	return errRefused
 }
 
 // legacyAuthMethod returns the name for a value of the deprecated auth_method field.
-func oldAuthMethod(m pulsarpb.AuthMethod) string {
+func legacyAuthMethod(m pulsarpb.AuthMethod) string {
 	switch m {
 	case pulsarpb.AuthMethod_AuthMethodYcaV1:
 		return "ycav1"
@@ -79,23 +79,23 @@ func oldAuthMethod(m pulsarpb.AuthMethod) string {
 // Deviations: Pulsar checks every 60 seconds, and only for expiry. Client certificates are verified
 // again without a challenge. An expired or no longer trusted certificate closes the connection,
 // because replacing it needs a new TLS handshake.
-func (s *session) proved() error {
-	l := s.login.now.Load()
+func (s *session) checkCredentials() error {
+	l := s.auth.identity.Load()
 	if l == nil || s.srv.opts.Authenticator.Valid(*l) {
 		return nil
 	}
 	if l.Method == "tls" {
-		again, err := s.authenticate(l.Method, nil)
+		renewed, err := s.authenticate(l.Method, nil)
 		if err != nil {
-			return fmt.Errorf("%w: %w", errExpired, err)
+			return fmt.Errorf("%w: %w", errCredentialsExpired, err)
 		}
-		s.login.now.Store(&again)
+		s.auth.identity.Store(&renewed)
 		return nil
 	}
-	if !s.login.refreshes || s.login.asked.Swap(true) {
-		return errExpired
+	if !s.auth.canRefresh || s.auth.challenged.Swap(true) {
+		return errCredentialsExpired
 	}
-	s.out.pushLarge(&pulsarpb.CommandAuthChallenge{
+	s.out.notifyLarge(&pulsarpb.CommandAuthChallenge{
 		ServerVersion:   &s.srv.opts.ServerVersion,
 		Challenge:       &pulsarpb.AuthData{AuthMethodName: &l.Method, AuthData: []byte("PulsarAuthRefresh")},
 		ProtocolVersion: &s.protocol,
@@ -109,25 +109,25 @@ func (s *session) handleAuthResponse(c *pulsarpb.BaseCommand) error {
 	m := c.GetAuthResponse().GetResponse()
 	switch {
 	case s.stage.Load() != stageServing:
-		return breach("AUTH_RESPONSE before CONNECT")
+		return protocolError("AUTH_RESPONSE before CONNECT")
 	case m == nil:
-		return breach("AUTH_RESPONSE without a response")
-	case !s.login.asked.Load():
-		return s.unproved(errors.New("unsolicited AUTH_RESPONSE"))
+		return protocolError("AUTH_RESPONSE without a response")
+	case !s.auth.challenged.Load():
+		return s.rejectAuth(errors.New("unsolicited AUTH_RESPONSE"))
 	}
-	method := s.login.now.Load().Method
+	method := s.auth.identity.Load().Method
 	if m.GetAuthMethodName() != method {
-		return s.unproved(fmt.Errorf("connected with method %.64q but responded with %.64q", method, m.GetAuthMethodName()))
+		return s.rejectAuth(fmt.Errorf("connected with method %.64q but responded with %.64q", method, m.GetAuthMethodName()))
 	}
 	l, err := s.authenticate(method, m.GetAuthData())
 	switch {
 	case err != nil:
-		return s.unproved(err)
-	case l.Role != s.login.role:
-		return breach("AUTH_RESPONSE changes the role")
+		return s.rejectAuth(err)
+	case l.Role != s.auth.role:
+		return protocolError("AUTH_RESPONSE changes the role")
 	}
-	s.login.now.Store(&l)
-	s.login.asked.Store(false)
-	s.slots.give(1) // there is no response
+	s.auth.identity.Store(&l)
+	s.auth.challenged.Store(false)
+	s.slots.release(1) // there is no response
 	return nil
 }

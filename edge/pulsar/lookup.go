@@ -16,23 +16,23 @@ import (
 // Placeholder URLs for connections whose local address cannot be written as a URL, and default
 // ports for advertised addresses.
 const (
-	logicalURL    = "pulsar://wayside:6650"
-	logicalURLTLS = "pulsar+ssl://wayside:6651"
-	port          = "6650"
-	portTLS       = "6651"
+	placeholderURL    = "pulsar://wayside:6650"
+	placeholderURLTLS = "pulsar+ssl://wayside:6651"
+	standardPort      = "6650"
+	standardPortTLS   = "6651"
 )
 
 // initAdvertised sets the URLs for lookup responses from the options.
-func (s *Server) advertise() (err error) {
+func (s *Server) initAdvertised() (err error) {
 	s.proxied = s.opts.Advertised == "" && s.opts.AdvertisedTLS == ""
-	s.url, s.urlTLS = logicalURL, logicalURLTLS
+	s.url, s.urlTLS = placeholderURL, placeholderURLTLS
 	if s.opts.Advertised != "" {
-		if s.url, err = serviceURL("pulsar", s.opts.Advertised, port); err != nil {
+		if s.url, err = serviceURL("pulsar", s.opts.Advertised, standardPort); err != nil {
 			return err
 		}
 	}
 	if s.opts.AdvertisedTLS != "" {
-		s.urlTLS, err = serviceURL("pulsar+ssl", s.opts.AdvertisedTLS, portTLS)
+		s.urlTLS, err = serviceURL("pulsar+ssl", s.opts.AdvertisedTLS, standardPortTLS)
 	}
 	return err
 }
@@ -70,7 +70,7 @@ func serviceURL(scheme, address, defaultPort string) (string, error) {
 func (s *session) handleLookup(c *pulsarpb.BaseCommand) error {
 	m := c.GetLookupTopic()
 	if err := s.lookup(m.GetTopic()); err != nil {
-		code, text := explainLookup(err)
+		code, text := mapLookupError(err)
 		s.logRefusal(operation{name: "lookup", topic: m.GetTopic()}, code, err)
 		s.out.reply(&pulsarpb.CommandLookupTopicResponse{
 			RequestId: m.RequestId,
@@ -79,7 +79,7 @@ func (s *session) handleLookup(c *pulsarpb.BaseCommand) error {
 		})
 		return nil
 	}
-	url, urlTLS := s.addresses()
+	url, urlTLS := s.serviceURLs()
 	answer := &pulsarpb.CommandLookupTopicResponse{
 		BrokerServiceUrl: &url,
 		Response:         pulsarpb.CommandLookupTopicResponse_Connect.Enum(),
@@ -94,7 +94,7 @@ func (s *session) handleLookup(c *pulsarpb.BaseCommand) error {
 }
 
 // serviceURLs returns the broker's URLs for this client.
-func (s *session) addresses() (url, urlTLS string) {
+func (s *session) serviceURLs() (url, urlTLS string) {
 	url, urlTLS = s.srv.url, s.srv.urlTLS
 	at, ok := s.conn.LocalAddr().(*net.TCPAddr)
 	switch {
@@ -110,7 +110,7 @@ func (s *session) addresses() (url, urlTLS string) {
 func (s *session) lookup(topic string) error {
 	name, err := edge.ParseTopicName(topic)
 	if err == nil {
-		err = s.srv.broker.Allow(s.login.role, "Lookup", name, broker.Produce, broker.Consume)
+		err = s.srv.broker.Allow(s.auth.role, "Lookup", name, broker.Produce, broker.Consume)
 	}
 	if err != nil {
 		return err
@@ -119,8 +119,8 @@ func (s *session) lookup(topic string) error {
 }
 
 // mapLookupError is like mapError, but avoids the codes on which clients close the connection.
-func explainLookup(err error) (pulsarpb.ServerError, string) {
-	code, text, _ := explain(err)
+func mapLookupError(err error) (pulsarpb.ServerError, string) {
+	code, text, _ := mapError(err)
 	if code == pulsarpb.ServerError_ServiceNotReady || code == pulsarpb.ServerError_TooManyRequests {
 		code = pulsarpb.ServerError_MetadataError
 	}

@@ -28,7 +28,7 @@ func objectBytes(base int64, metadata map[string]string, names ...string) int64 
 // reserve charges an object of this connection to the memory limit. Reading is paused while the
 // broker frees memory.
 func (s *session) reserve(n int64, object string) (c memory.Charge, err error) {
-	err = s.wait(func() (err error) {
+	err = s.pause(func() (err error) {
 		c, err = s.srv.broker.Reserve(n, object)
 		return err
 	})
@@ -53,14 +53,14 @@ func commandBytes(size int) int {
 const requestBytes = 128 << 10
 
 // preAuthMemory limits the total size of the large CONNECT commands being read.
-type loginMemory struct {
+type preAuthMemory struct {
 	limit int64
 	used  atomic.Int64
 }
 
 // add reserves n bytes and reports whether they were available. A negative n releases bytes and
 // always succeeds.
-func (m *loginMemory) take(n int64) bool {
+func (m *preAuthMemory) add(n int64) bool {
 	if m.used.Add(n) > m.limit && n > 0 {
 		m.used.Add(-n)
 		return false

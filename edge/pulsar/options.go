@@ -27,7 +27,7 @@ type Options struct {
 	FrameTimeout time.Duration
 	// SlowClientGrace is how long a client may hold memory for a frame while others are waiting for
 	// memory. After that it must transfer at least 64 KiB per second.
-	Hurry time.Duration
+	SlowClientGrace time.Duration
 	// StallTimeout is how long a write may make no progress before the queued entries are returned
 	// to their subscriptions for later delivery.
 	StallTimeout time.Duration
@@ -75,7 +75,7 @@ func DefaultOptions() Options {
 		KeepAlive:          30 * time.Second,
 		HandshakeTimeout:   30 * time.Second,
 		FrameTimeout:       10 * time.Second,
-		Hurry:              2 * time.Second,
+		SlowClientGrace:    2 * time.Second,
 		StallTimeout:       time.Second,
 		WriteTimeout:       30 * time.Second,
 		LivenessTimeout:    5 * time.Second,
@@ -92,10 +92,10 @@ func DefaultOptions() Options {
 const (
 	// maxPreAuth limits unauthenticated connections. They are also limited to half of
 	// Options.Connections.
-	strangers = 128
+	maxPreAuth = 128
 	// maxPreAuthFrame is the largest frame before authentication. A CONNECT with a large token
 	// needs a few KiB.
-	preLogin = 64 << 10
+	maxPreAuthFrame = 64 << 10
 	// maxCommand is the largest command without its payload, in bytes. It fits an ACK with tens of
 	// thousands of IDs, or a large schema.
 	maxCommand = 1 << 20
@@ -108,16 +108,16 @@ const (
 	maxName = 2 << 10
 	// maxConsumerMetadata is Pulsar's limit for a consumer's metadata, in bytes. Pulsar has no
 	// limit for producers.
-	maxMetadata         = 1 << 10
+	maxConsumerMetadata = 1 << 10
 	maxProducerMetadata = 64 << 10
 	// entryOverhead is the memory that an entry needs in addition to its data.
 	entryOverhead = 512
 	// minRate is the lowest transfer rate allowed within a frame, in bytes per second. For outgoing
 	// frames it applies only while others are waiting for memory.
-	slowestRate = 64 << 10
+	minRate = 64 << 10
 	// latestProtocol is the highest supported protocol version.
 	latestProtocol = 21
 	// closedIDRetention is how long IDs closed by the broker are remembered, so that commands
 	// already in flight for them are ignored.
-	keepGone = 30 * time.Second
+	closedIDRetention = 30 * time.Second
 )

@@ -22,32 +22,32 @@ import (
 //
 // Deviations: the transaction coordinator's topic has one partition even if transactions are
 // disabled, so that clients get a clear error from TC_CLIENT_CONNECT_REQUEST.
-func (s *session) handlePartitions(c *pulsarpb.BaseCommand) error {
+func (s *session) handlePartitionedMetadata(c *pulsarpb.BaseCommand) error {
 	m := c.GetPartitionMetadata()
 	name, err := edge.ParseTopicName(m.GetTopic())
-	switch n, known, bad := s.partitionsKnown(name, err); {
+	switch n, known, bad := s.knownPartitions(name, err); {
 	case bad != nil:
-		s.answerPartitions(m, 0, bad)
+		s.replyPartitions(m, 0, bad)
 	case known:
-		s.answerPartitions(m, n, nil)
+		s.replyPartitions(m, n, nil)
 	case s.srv.broker.AutoPartitions(name) == 0:
-		s.findPartitions(s.ctx, m, name)
+		s.resolvePartitions(s.ctx, m, name)
 	default:
-		return s.request(func(ctx context.Context) { s.findPartitions(ctx, m, name) })
+		return s.goRequest(func(ctx context.Context) { s.resolvePartitions(ctx, m, name) })
 	}
 	return nil
 }
 
 // resolvePartitions responds for a topic that does not exist. It blocks if it creates a partitioned
 // topic.
-func (s *session) findPartitions(ctx context.Context, m *pulsarpb.CommandPartitionedTopicMetadata, name edge.TopicName) {
+func (s *session) resolvePartitions(ctx context.Context, m *pulsarpb.CommandPartitionedTopicMetadata, name edge.TopicName) {
 	n, err := s.srv.broker.Metadata(ctx, name, m.GetMetadataAutoCreationEnabled())
-	s.answerPartitions(m, n, err)
+	s.replyPartitions(m, n, err)
 }
 
-func (s *session) partitionsKnown(name edge.TopicName, err error) (int, bool, error) {
+func (s *session) knownPartitions(name edge.TopicName, err error) (int, bool, error) {
 	if err == nil {
-		err = s.srv.broker.Allow(s.login.role, "Get Partition Metadata", name, broker.Produce, broker.Consume)
+		err = s.srv.broker.Allow(s.auth.role, "Get Partition Metadata", name, broker.Produce, broker.Consume)
 	}
 	if err != nil {
 		return 0, false, err
@@ -55,9 +55,9 @@ func (s *session) partitionsKnown(name edge.TopicName, err error) (int, bool, er
 	return s.srv.broker.Known(name)
 }
 
-func (s *session) answerPartitions(m *pulsarpb.CommandPartitionedTopicMetadata, n int, err error) {
+func (s *session) replyPartitions(m *pulsarpb.CommandPartitionedTopicMetadata, n int, err error) {
 	if err != nil {
-		code, text := explainLookup(err)
+		code, text := mapLookupError(err)
 		s.logRefusal(operation{name: "partition lookup", topic: m.GetTopic(), probe: !m.GetMetadataAutoCreationEnabled()}, code, err)
 		if errors.Is(err, edge.ErrTopicNotFound) || errors.Is(err, edge.ErrNamespaceNotFound) && !m.GetMetadataAutoCreationEnabled() {
 			text = ""

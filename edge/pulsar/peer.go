@@ -9,7 +9,7 @@ import (
 func (s *session) Address() string { return s.address }
 
 // Principal returns the client's role.
-func (s *session) Principal() string { return s.login.role }
+func (s *session) Principal() string { return s.auth.role }
 
 // Version returns the client library's name and version.
 func (s *session) Version() string { return s.client }
@@ -19,38 +19,38 @@ func (s *session) Version() string { return s.client }
 // false once its producers and consumers are removed from the core. A client counts as alive while
 // reading from it is paused, or if ctx ends first.
 func (s *session) Alive(ctx context.Context) bool {
-	p, mine := newProbe(), true
+	p, started := newLivenessProbe(), true
 	for !s.src.probe.CompareAndSwap(nil, p) {
 		if other := s.src.probe.Load(); other != nil {
-			p, mine = other, false
+			p, started = other, false
 			break
 		}
 	}
-	if mine {
-		s.srv.wg.Go(func() { s.judge(p) })
+	if started {
+		s.srv.wg.Go(func() { s.runProbe(p) })
 	}
 	select {
 	case <-p.done:
-		return p.live
+		return p.alive
 	case <-ctx.Done():
 		return true
 	}
 }
 
 // runProbe sends the PING for p and records the result.
-func (s *session) judge(p *probe) {
-	s.out.askAlive()
+func (s *session) runProbe(p *livenessProbe) {
+	s.out.sendPing()
 	limit := time.NewTimer(s.srv.opts.LivenessTimeout)
 	defer limit.Stop()
 	select {
-	case <-p.came:
-		p.live = true
+	case <-p.received:
+		p.alive = true
 	case <-limit.C:
-		p.live = s.held.Load()
+		p.alive = s.paused.Load()
 	case <-s.ctx.Done():
 	}
-	if !p.live {
-		s.fail(errMute)
+	if !p.alive {
+		s.fail(errKeepaliveTimeout)
 		<-s.removed
 	}
 	s.src.probe.Store(nil)

@@ -10,7 +10,7 @@ import (
 )
 
 // errKeepaliveTimeout ends a session whose client does not respond to PING.
-var errMute = errors.New("client did not respond to PING")
+var errKeepaliveTimeout = errors.New("client did not respond to PING")
 
 // handlePing responds to PING (protocol version 1) with PONG, even before CONNECT.
 //
@@ -20,30 +20,30 @@ var errMute = errors.New("client did not respond to PING")
 //
 // Deviations: none.
 func (s *session) handlePing(*pulsarpb.BaseCommand) error {
-	s.out.frame([]byte(wire.PongFrame))
+	s.out.replyFrame([]byte(wire.PongFrame))
 	return nil
 }
 
 func (s *session) handlePong(*pulsarpb.BaseCommand) error { return nil }
 
 // writeLoop is the writer goroutine. It writes the outbox and runs the periodic checks.
-func (s *session) write() {
-	defer s.guard()
+func (s *session) writeLoop() {
+	defer s.recoverPanic()
 	w := newWriter(s)
 	var due atomic.Bool // the timer shares the wake channel because a select costs half as much as a write
-	tick := time.AfterFunc(s.srv.opts.KeepAlive, func() { due.Store(true); s.out.poke() })
+	tick := time.AfterFunc(s.srv.opts.KeepAlive, func() { due.Store(true); s.out.wake() })
 	defer tick.Stop()
-	var life vital
-	for range s.out.wake {
+	var ka keepalive
+	for range s.out.wakeup {
 		if s.ctx.Err() != nil {
 			return
 		}
 		if due.Swap(false) {
-			if !s.alive(&life) {
-				s.fail(errMute)
+			if !s.checkKeepalive(&ka) {
+				s.fail(errKeepaliveTimeout)
 				return
 			}
-			if err := s.proved(); err != nil {
+			if err := s.checkCredentials(); err != nil {
 				s.fail(err)
 				return
 			}
@@ -51,7 +51,7 @@ func (s *session) write() {
 			s.consumers.sweep()
 			tick.Reset(s.srv.opts.KeepAlive)
 		}
-		if err := w.rounds(); err != nil {
+		if err := w.flush(); err != nil {
 			s.fail(err)
 			return
 		}
@@ -59,22 +59,22 @@ func (s *session) write() {
 }
 
 // keepalive is the state of the periodic PING.
-type vital struct {
-	asked bool
-	heard uint64 // connReader.reads when the last PING was sent
+type keepalive struct {
+	pinged bool
+	reads  uint64 // connReader.reads when the last PING was sent
 }
 
 // checkKeepalive reports whether the client has sent anything since the last PING, or reading is
 // paused. If so, it sends the next PING.
-func (s *session) alive(v *vital) bool {
+func (s *session) checkKeepalive(ka *keepalive) bool {
 	if s.stage.Load() != stageServing {
 		return true // HandshakeTimeout applies
 	}
-	heard := s.src.heard.Load()
-	if v.asked && v.heard == heard && !s.held.Load() {
+	reads := s.src.reads.Load()
+	if ka.pinged && ka.reads == reads && !s.paused.Load() {
 		return false
 	}
-	v.asked, v.heard = true, heard
-	s.out.askAlive()
+	ka.pinged, ka.reads = true, reads
+	s.out.sendPing()
 	return true
 }

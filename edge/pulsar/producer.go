@@ -21,46 +21,46 @@ import (
 // When the broker closes a producer, it sends CLOSE_PRODUCER (protocol version 5) with request ID
 // 2^64-1 after all pending responses. SENDs already in flight are ignored for closedIDRetention.
 type producer struct {
-	place
-	s       *session
-	topic   edge.TopicName
-	name    string           // as requested; empty if the broker chooses it
-	request uint64           // request ID of the PRODUCER command
-	core    *broker.Producer // set before the state becomes stateReady
-	waits   atomic.Bool      // waiting for exclusive access; a SEND is a protocol error
-	owed    *owed            // shared with earlier producers of the same ID
-	ending  atomic.Bool      // a SEND was not answered, so CLOSE_PRODUCER will follow
+	handle
+	s          *session
+	topic      edge.TopicName
+	name       string           // as requested; empty if the broker chooses it
+	request    uint64           // request ID of the PRODUCER command
+	core       *broker.Producer // set before the state becomes stateReady
+	waiting    atomic.Bool      // waiting for exclusive access; a SEND is a protocol error
+	unanswered *firstUnanswered // shared with earlier producers of the same ID
+	closing    atomic.Bool      // a SEND was not answered, so CLOSE_PRODUCER will follow
 
 	// Guarded by outbox.mu.
-	turn   bool   // has gained exclusive access; the client's notification is pending
-	epoch  *int64 // topic epoch of an exclusive producer
-	reason error  // why the broker closed it; the client's notification is pending
+	notifyReady bool   // has gained exclusive access; the client's notification is pending
+	epoch       *int64 // topic epoch of an exclusive producer
+	closeReason error  // why the broker closed it; the client's notification is pending
 }
 
 // firstUnanswered is the lowest sequence ID that got no response because the broker closed the
 // producer, or -1. The client must resend that message first. The Go client can write SENDs meant
 // for the old producer after its request for the new one; storing those would make the earlier
 // messages look like duplicates. A new connection starts without this state.
-type owed struct{ atomic.Int64 }
+type firstUnanswered struct{ atomic.Int64 }
 
-func newOwed() *owed {
-	o := &owed{}
+func newFirstUnanswered() *firstUnanswered {
+	o := &firstUnanswered{}
 	o.Store(-1)
 	return o
 }
 
 // note records a SEND that gets no response.
-func (o *owed) note(sequence int64) {
+func (o *firstUnanswered) note(sequence int64) {
 	for {
-		now := o.Load()
-		if now >= 0 && now <= sequence || o.CompareAndSwap(now, sequence) {
+		current := o.Load()
+		if current >= 0 && current <= sequence || o.CompareAndSwap(current, sequence) {
 			return
 		}
 	}
 }
 
 // inOrder reports whether a SEND does not overtake an unanswered one.
-func (o *owed) passes(sequence int64) bool {
+func (o *firstUnanswered) inOrder(sequence int64) bool {
 	first := o.Load()
 	if first < 0 {
 		return true
@@ -87,54 +87,54 @@ type producerKey struct {
 // next SEND. An empty name is treated as no name. The base name of a partitioned topic is rejected.
 func (s *session) handleProducer(c *pulsarpb.BaseCommand) error {
 	m := c.GetProducer()
-	owed := newOwed()
-	var before *producer
+	unanswered := newFirstUnanswered()
+	var previous *producer
 	if p, ok := s.producers.find(m.GetProducerId()); ok {
-		before, owed = p, p.owed
+		previous, unanswered = p, p.unanswered
 		switch p.state.Load() {
-		case creating, closing:
+		case stateCreating, stateClosing:
 			s.replyError(m.GetRequestId(), pulsarpb.ServerError_ServiceNotReady, "Producer is already present on the connection")
 			return nil
-		case ready:
-			s.out.settle(func() proto.Message { return p.success(m.GetRequestId(), !p.waits.Load()) })
+		case stateReady:
+			s.out.replyFunc(func() proto.Message { return p.success(m.GetRequestId(), !p.waiting.Load()) })
 			return nil
 		}
 	}
 	name, o, err := s.producerOptions(m)
 	if err == nil {
-		err = s.producers.admit("producers")
+		err = s.producers.checkLimit("producers")
 	}
-	var memory memory.Charge
+	var charge memory.Charge
 	if err == nil {
-		memory, err = s.reserve(objectBytes(producerBytes, o.Metadata, o.Name, o.InitialSubscription), "a producer")
+		charge, err = s.reserve(objectBytes(producerBytes, o.Metadata, o.Name, o.InitialSubscription), "a producer")
 	}
 	if err != nil {
 		s.failRequest(operation{name: "producer", topic: m.GetTopic(), key: "producer", value: m.GetProducerName()}, m.GetRequestId(), err)
 		return nil
 	}
-	p := &producer{s: s, topic: name, name: o.Name, request: m.GetRequestId(), owed: owed}
+	p := &producer{s: s, topic: name, name: o.Name, request: m.GetRequestId(), unanswered: unanswered}
 	ctx, cancel := context.WithCancel(s.ctx)
 	prior := s.producers.prior(m.GetProducerId())
-	p.open(m.GetProducerId(), cancel)
-	p.memory = memory
+	p.init(m.GetProducerId(), cancel)
+	p.memory = charge
 	s.producers.put(p)
-	return s.requestFor(ctx, func(ctx context.Context) {
-		defer p.retire()
-		defer p.settled()
+	return s.goRequestContext(ctx, func(ctx context.Context) {
+		defer p.removeIfDone()
+		defer p.markDone()
 		defer cancel()
 		if prior != nil {
 			<-prior // already canceled, so it ends soon
 		}
-		if before != nil {
-			before.awaitAnswers(ctx)
+		if previous != nil {
+			previous.awaitPendingSends(ctx)
 		}
-		p.make(ctx, name, o)
+		p.create(ctx, name, o)
 	})
 }
 
 // awaitPendingSends waits until the store has processed all SENDs of a closed producer. Only then
 // is firstUnanswered final.
-func (p *producer) awaitAnswers(ctx context.Context) {
+func (p *producer) awaitPendingSends(ctx context.Context) {
 	if p.core == nil {
 		return
 	}
@@ -150,13 +150,13 @@ func (p *producer) awaitAnswers(ctx context.Context) {
 func (s *session) producerOptions(m *pulsarpb.CommandProducer) (edge.TopicName, edge.ProducerOptions, error) {
 	name, err := edge.ParseTopicName(m.GetTopic())
 	if err == nil {
-		err = s.srv.broker.AllowProduce(s.login.role, "Produce", name)
+		err = s.srv.broker.AllowProduce(s.auth.role, "Produce", name)
 	}
 	if initial := m.GetInitialSubscriptionName(); err == nil && initial != "" {
-		if s.srv.broker.AllowSubscribe(s.login.role, name, initial) != nil {
+		if s.srv.broker.AllowSubscribe(s.auth.role, name, initial) != nil {
 			err = fmt.Errorf("%w: Client is not authorized to Produce", edge.ErrUnauthorized)
 		} else {
-			err = s.srv.broker.AllowConsume(s.login.role, name, initial)
+			err = s.srv.broker.AllowConsume(s.auth.role, name, initial)
 		}
 	}
 	if err != nil {
@@ -184,11 +184,11 @@ func (s *session) producerOptions(m *pulsarpb.CommandProducer) (edge.TopicName, 
 }
 
 // create adds the producer to its topic and responds to the request.
-func (p *producer) make(ctx context.Context, name edge.TopicName, o edge.ProducerOptions) {
+func (p *producer) create(ctx context.Context, name edge.TopicName, o edge.ProducerOptions) {
 	s := p.s
 	b := s.srv.broker
 	var core *broker.Producer
-	err := s.contend(ctx, func() error {
+	err := s.acquireWithLivenessCheck(ctx, func() error {
 		if err := b.StorageFailure(); err != nil {
 			return err
 		}
@@ -200,18 +200,18 @@ func (p *producer) make(ctx context.Context, name edge.TopicName, o edge.Produce
 		return err
 	})
 	if err != nil {
-		if p.forget(creating) {
+		if p.forget(stateCreating) {
 			s.failRequest(p.operation("producer"), p.request, err)
 		} else {
-			s.slots.give(1)
+			s.slots.release(1)
 		}
 		return
 	}
 	p.core = core
 	s.debug("producer created", operation{topic: name.String(), key: "producer", value: core.Name()})
 	epoch, exclusive := core.TopicEpoch()
-	p.waits.Store(!core.Ready())
-	if !s.out.settle(func() proto.Message {
+	p.waiting.Store(!core.Ready())
+	if !s.out.replyFunc(func() proto.Message {
 		if exclusive {
 			p.epoch = &epoch
 		}
@@ -224,19 +224,19 @@ func (p *producer) make(ctx context.Context, name edge.TopicName, o edge.Produce
 // completeLocked marks the producer ready and returns the response to its request, or nil if that
 // was canceled.
 func (p *producer) completeLocked() proto.Message {
-	if !p.move(creating, ready) {
+	if !p.transition(stateCreating, stateReady) {
 		return nil
 	}
-	p.told = true
-	p.made()
-	if p.turn {
-		p.turn = false
-		p.waits.Store(false)
+	p.responded = true
+	p.created()
+	if p.notifyReady {
+		p.notifyReady = false
+		p.waiting.Store(false)
 	}
-	if p.reason != nil {
-		p.endLocked()
+	if p.closeReason != nil {
+		p.closeByBrokerLocked()
 	}
-	return p.success(p.request, !p.waits.Load())
+	return p.success(p.request, !p.waiting.Load())
 }
 
 // success returns the PRODUCER_SUCCESS response. The caller holds outbox.mu.
@@ -266,66 +266,66 @@ func versionBytes(version int64) []byte {
 func (p *producer) Ready(epoch int64) {
 	o := p.s.out
 	o.mu.Lock()
-	p.turn, p.epoch = true, &epoch
-	p.tellLocked(p.s.out, p)
+	p.notifyReady, p.epoch = true, &epoch
+	p.notifyLocked(p.s.out, p)
 	o.mu.Unlock()
-	o.poke()
+	o.wake()
 }
 
 // Closed notifies the client that the broker has closed the producer.
 func (p *producer) Closed(reason error) {
 	if errors.Is(reason, edge.ErrFenced) {
-		p.s.tell(p.operation("producer"), reason)
+		p.s.reportError(p.operation("producer"), reason)
 	} else { // logged by the core, or when the client reconnects
 		p.s.debug("producer closed by the broker", p.operation(""), "err", reason)
 	}
 	o := p.s.out
 	o.mu.Lock()
-	p.reason = reason
-	if p.told {
-		p.endLocked()
+	p.closeReason = reason
+	if p.responded {
+		p.closeByBrokerLocked()
 	}
 	o.mu.Unlock()
-	o.poke()
+	o.wake()
 }
 
 // closeByBrokerLocked marks the producer as closed by the broker. If the client is already closing
 // it, no CLOSE_PRODUCER is sent.
-func (p *producer) endLocked() {
-	p.goneAt = time.Now()
-	if p.move(ready, gone) {
-		p.tellLocked(p.s.out, p)
+func (p *producer) closeByBrokerLocked() {
+	p.closedAt = time.Now()
+	if p.transition(stateReady, stateClosed) {
+		p.notifyLocked(p.s.out, p)
 	}
 }
 
-func (p *producer) pending() bool { return p.turn || p.reason != nil }
+func (p *producer) hasNotifications() bool { return p.notifyReady || p.closeReason != nil }
 
-func (p *producer) frames() (dst []byte) {
-	p.listed = false
-	if p.turn {
-		p.turn = false
-		p.waits.Store(false)
+func (p *producer) takeNotifications() (dst []byte) {
+	p.notifying = false
+	if p.notifyReady {
+		p.notifyReady = false
+		p.waiting.Store(false)
 		dst = append(dst, encode(p.success(p.request, true))...)
 	}
 	switch {
-	case p.reason == nil:
-	case p.waits.Load(): // the client is still waiting for the response to PRODUCER
-		code, text, _ := explain(p.reason)
+	case p.closeReason == nil:
+	case p.waiting.Load(): // the client is still waiting for the response to PRODUCER
+		code, text, _ := mapError(p.closeReason)
 		dst = append(dst, encode(&pulsarpb.CommandError{RequestId: &p.request, Error: &code, Message: &text})...)
 	default:
 		dst = append(dst, encode(&pulsarpb.CommandCloseProducer{ProducerId: &p.id, RequestId: proto.Uint64(noRequest)})...)
 	}
-	p.reason = nil
+	p.closeReason = nil
 	return dst
 }
 
 // close removes the producer from the core when the connection ends.
-func (p *producer) leave() {
-	if p.forget(creating) {
+func (p *producer) close() {
+	if p.forget(stateCreating) {
 		p.cancel()
 		return
 	}
-	if p.forget(ready) || p.forget(closing) { // a pending close may be queued behind throttled sends
+	if p.forget(stateReady) || p.forget(stateClosing) { // a pending close may be queued behind throttled sends
 		p.core.Close(nil)
 	}
 }

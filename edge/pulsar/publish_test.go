@@ -57,7 +57,7 @@ func TestTrap53And54EntriesPassUnchanged(t *testing.T) {
 	r := serve(t)
 	c := r.connect().producing("bytes").consuming("bytes", "s", exclusive, 1)
 	c.say(flowCmd(1, 100))
-	for i, size := range []int{0, 1, copied - 100, copied, 3 * copied, 1 << 20} {
+	for i, size := range []int{0, 1, maxCopiedEntry - 100, maxCopiedEntry, 3 * maxCopiedEntry, 1 << 20} {
 		meta := &pulsarpb.MessageMetadata{ProducerName: proto.String("p"), SequenceId: num(uint64(i)), PublishTime: num(1), PartitionKey: proto.String("k")}
 		meta.ProtoReflect().SetUnknown([]byte{0xc2, 0x0c, 3, 'n', 'e', 'w'}) // field 200
 		data, err := wire.Build(meta, make([]byte, size))
@@ -265,7 +265,7 @@ func TestSlotsHoldTheReader(t *testing.T) {
 	for i := range 20 {
 		c.publish(1, uint64(i), "m")
 	}
-	eventually(t, "the reader waits for a slot", func() bool { return r.only().held.Load() })
+	eventually(t, "the reader waits for a slot", func() bool { return r.only().paused.Load() })
 	if used := r.only().slots.used.Load(); used != 4 {
 		t.Errorf("%d slots in use, want 4", used)
 	}
@@ -288,7 +288,7 @@ func TestMemoryHoldsTheReader(t *testing.T) {
 			c.publish(1, uint64(i), string(make([]byte, 64<<10)))
 		}
 	}()
-	eventually(t, "the reader waits for memory", func() bool { return r.only().held.Load() })
+	eventually(t, "the reader waits for memory", func() bool { return r.only().paused.Load() })
 	if used, _ := r.broker.Memory().Usage(memory.PoolPublish); used > limit {
 		t.Errorf("%d bytes taken of %d", used, limit)
 	}
@@ -309,14 +309,14 @@ func TestWhatACloseAnswersIsNotAnsweredTwice(t *testing.T) {
 	for _, err := range []error{
 		edge.ErrClosed, fmt.Errorf("%w: disk", edge.ErrStorage), edge.ErrLogFailed, edge.ErrStoreFull, edge.ErrTerminated, edge.ErrQuotaHold,
 	} {
-		if !s.slots.tryTake() {
+		if !s.slots.tryAcquire() {
 			t.Fatal("no slot")
 		}
-		p.answers(7, 0, s.srv.entries.get(1))(edge.Receipt{}, err)
+		p.sendCallback(7, 0, s.srv.entryBuffers.get(1))(edge.Receipt{}, err)
 		c.sync()
 	}
-	s.slots.tryTake()
-	p.answers(7, 9, s.srv.entries.get(1))(edge.Receipt{}, edge.ErrUnauthorized)
+	s.slots.tryAcquire()
+	p.sendCallback(7, 9, s.srv.entryBuffers.get(1))(edge.Receipt{}, edge.ErrUnauthorized)
 	c.hear(`SEND_ERROR {producer_id:1 sequence_id:9 error:AuthorizationError message:"Client is not authorized"}`)
 	c.sync()
 	eventually(t, "all slots are home", func() bool { return s.slots.used.Load() == 0 })

@@ -25,7 +25,7 @@ func TestPushedFramesWaitUntilTheClientKnows(t *testing.T) {
 		c.consuming("known", "b", failover, 2)
 		c.sync()
 		c.hear("ACTIVE_CONSUMER_CHANGE {consumer_id:2 is_active:true}")
-		if waited := time.Since(start); waited != getsKnown {
+		if waited := time.Since(start); waited != confirmDelay {
 			t.Errorf("without a command it came after %v", waited)
 		}
 
@@ -49,7 +49,7 @@ func TestPushedChangesAreMerged(t *testing.T) {
 	s := r.only()
 	entry := s.consumers.entries[1]
 	s.out.mu.Lock()
-	entry.known.Store(true)
+	entry.confirmed.Store(true)
 	s.out.mu.Unlock()
 	s.out.mu.Lock()
 	for i := range 5 {
@@ -57,11 +57,11 @@ func TestPushedChangesAreMerged(t *testing.T) {
 		if i%2 == 0 {
 			entry.active = becameActive
 		}
-		entry.tellLocked(s.out, entry)
+		entry.notifyLocked(s.out, entry)
 	}
-	entry.ended = true
+	entry.notifyEnd = true
 	s.out.mu.Unlock()
-	s.out.poke()
+	s.out.wake()
 	c.hear("ACTIVE_CONSUMER_CHANGE {consumer_id:1 is_active:true}")
 	c.sync()
 }

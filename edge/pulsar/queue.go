@@ -7,39 +7,39 @@ import (
 )
 
 // delivery is an entry queued for a consumer.
-type item struct {
-	to *consumer
-	d  edge.Delivery
+type delivery struct {
+	consumer *consumer
+	d        edge.Delivery
 }
 
 // cost returns the bytes that the delivery counts against outbox.limit.
-func (i *item) cost() int64 { return int64(len(i.d.Entry.Data)) + entryOverhead }
+func (i *delivery) cost() int64 { return int64(len(i.d.Entry.Data)) + entryOverhead }
 
 // deliveryQueue is a FIFO queue built from pooled chunks, so that it shrinks as a slow client
 // catches up. chunks must be set before use.
-type queue struct {
-	pieces     *sync.Pool
-	head, tail *piece
+type deliveryQueue struct {
+	chunks     *sync.Pool
+	head, tail *queueChunk
 	first      int // read index in head
 	next       int // write index in tail
 }
 
 // queueChunk is a segment of a deliveryQueue. It is short because a delivery is a few hundred
 // bytes.
-type piece struct {
-	items [8]item
-	more  *piece
+type queueChunk struct {
+	items [8]delivery
+	next  *queueChunk
 }
 
-func (q *queue) empty() bool { return q.head == nil }
+func (q *deliveryQueue) empty() bool { return q.head == nil }
 
-func (q *queue) push(it item) {
+func (q *deliveryQueue) push(it delivery) {
 	if q.tail == nil || q.next == len(q.tail.items) {
-		p := q.pieces.Get().(*piece)
+		p := q.chunks.Get().(*queueChunk)
 		if q.tail == nil {
 			q.head, q.first = p, 0
 		} else {
-			q.tail.more = p
+			q.tail.next = p
 		}
 		q.tail, q.next = p, 0
 	}
@@ -48,18 +48,18 @@ func (q *queue) push(it item) {
 }
 
 // pop removes the oldest delivery. The queue must not be empty.
-func (q *queue) pop() item {
+func (q *deliveryQueue) pop() delivery {
 	p := q.head
 	it := p.items[q.first]
-	p.items[q.first] = item{}
+	p.items[q.first] = delivery{}
 	q.first++
 	if last := p == q.tail; last && q.first == q.next || q.first == len(p.items) {
-		q.head, q.first = p.more, 0
+		q.head, q.first = p.next, 0
 		if last {
 			q.tail = nil
 		}
-		p.more = nil
-		q.pieces.Put(p)
+		p.next = nil
+		q.chunks.Put(p)
 	}
 	return it
 }

@@ -13,7 +13,7 @@ import (
 // Failover subscriptions, the list is ignored, all unacknowledged messages are redelivered, and
 // MESSAGE carries the new epoch. There is no response, and an unknown consumer is ignored.
 func (s *session) handleRedeliver(cmd []byte) error {
-	m := &s.again
+	m := &s.redeliver
 	if err := wire.ParseRedeliver(cmd, m); err != nil {
 		return err
 	}
@@ -40,9 +40,9 @@ func (s *session) handleRedeliver(cmd []byte) error {
 
 // shrinkRedeliver drops slices that a large command has grown.
 func (s *session) shrinkRedeliver() {
-	const kept = 8
-	s.again.Shrink()
-	if cap(s.positions) > kept {
+	const maxRetained = 8
+	s.redeliver.Shrink()
+	if cap(s.positions) > maxRetained {
 		s.positions = nil
 	}
 }

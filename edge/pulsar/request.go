@@ -11,7 +11,7 @@ import (
 )
 
 // replySuccess responds to a request with SUCCESS.
-func (s *session) succeed(request uint64) {
+func (s *session) replySuccess(request uint64) {
 	s.out.reply(&pulsarpb.CommandSuccess{RequestId: &request})
 }
 
@@ -28,19 +28,19 @@ func (s *session) replyError(request uint64, code pulsarpb.ServerError, text str
 
 // failRequest logs an error of the core and responds with ERROR.
 func (s *session) failRequest(op operation, request uint64, err error) {
-	code, text := s.tell(op, err)
+	code, text := s.reportError(op, err)
 	s.replyError(request, code, text)
 }
 
 // reportError logs that op failed with err, and returns the code and message for the client.
-func (s *session) tell(op operation, err error) (pulsarpb.ServerError, string) {
-	code, text, _ := explain(err)
+func (s *session) reportError(op operation, err error) (pulsarpb.ServerError, string) {
+	code, text, _ := mapError(err)
 	s.logRefusal(op, code, err)
 	return code, text
 }
 
 // properties converts list to a map. It fails if the keys and values exceed limit bytes in total.
-func properties(list []*pulsarpb.KeyValue, most int) (map[string]string, error) {
+func properties(list []*pulsarpb.KeyValue, limit int) (map[string]string, error) {
 	if len(list) == 0 {
 		return nil, nil
 	}
@@ -50,14 +50,14 @@ func properties(list []*pulsarpb.KeyValue, most int) (map[string]string, error) 
 		size += len(p.GetKey()) + len(p.GetValue())
 		m[p.GetKey()] = p.GetValue()
 	}
-	if size > most {
-		return nil, fmt.Errorf("%w: metadata has a max size of %d bytes", edge.ErrBadRequest, most)
+	if size > limit {
+		return nil, fmt.Errorf("%w: metadata has a max size of %d bytes", edge.ErrBadRequest, limit)
 	}
 	return m, nil
 }
 
 // messageID converts a position to its protocol form.
-func idData(p edge.Position) *pulsarpb.MessageIdData {
+func messageID(p edge.Position) *pulsarpb.MessageIdData {
 	return &pulsarpb.MessageIdData{LedgerId: proto.Uint64(uint64(p.Ledger)), EntryId: proto.Uint64(uint64(p.Entry))}
 }
 

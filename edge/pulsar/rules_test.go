@@ -72,8 +72,8 @@ func TestPublishersGetTheirRate(t *testing.T) {
 	for i := range 100 {
 		c.hear(receiptOf(i))
 	}
-	if took := time.Since(begun); took < 950*time.Millisecond || took > 3*time.Second {
-		t.Errorf("100 messages took %v at 50 a second", took)
+	if elapsed := time.Since(begun); elapsed < 950*time.Millisecond || elapsed > 3*time.Second {
+		t.Errorf("100 messages took %v at 50 a second", elapsed)
 	}
 }
 
@@ -83,7 +83,7 @@ func TestHeldBackSendsAreBounded(t *testing.T) {
 	for name, end := range map[string]func(r *rig, c *client){
 		"the client goes": func(r *rig, c *client) {
 			c.Close()
-			r.only().fail(errMute) // who is not read from is found dead by a write
+			r.only().fail(errKeepaliveTimeout) // who is not read from is found dead by a write
 			eventually(r.t, "its session ends", func() bool { return r.server.Sessions() == 0 })
 		},
 		"the topic is closed": func(r *rig, c *client) {
@@ -116,7 +116,7 @@ func TestHeldBackSendsAreBounded(t *testing.T) {
 			}
 			c.hear(receiptOf(0))
 			s := r.only()
-			eventually(t, "the reader waits", s.held.Load)
+			eventually(t, "the reader waits", s.paused.Load)
 			end(r, c)
 			if used, _ := r.broker.Memory().Usage(memory.PoolPublish); used != 0 {
 				t.Errorf("%d bytes are held", used)

@@ -27,23 +27,23 @@ import (
 // look up the topic, and registering needs permission to produce.
 func (s *session) handleGetSchema(c *pulsarpb.BaseCommand) error {
 	m := c.GetGetSchema()
-	return s.request(func(ctx context.Context) { s.getSchema(ctx, m) })
+	return s.goRequest(func(ctx context.Context) { s.getSchema(ctx, m) })
 }
 
 func (s *session) getSchema(ctx context.Context, m *pulsarpb.CommandGetSchema) {
 	// Reserve memory before reading the schema: once for the command and once for its frame.
-	memory, err := s.srv.broker.Memory().Acquire(ctx, memory.PoolRead, 2*edge.MaxSchemaBytes)
+	lease, err := s.srv.broker.Memory().Acquire(ctx, memory.PoolRead, 2*edge.MaxSchemaBytes)
 	var found edge.Schema
 	var version int64
 	if err == nil {
 		found, version, err = s.findSchema(ctx, m)
 	}
-	needed := memory.Split(int64(2 * schemaBytes(found)))
-	memory.Release()
-	memory = needed
+	needed := lease.Split(int64(2 * schemaBytes(found)))
+	lease.Release()
+	lease = needed
 	if err != nil {
-		memory.Release()
-		code, text := s.tell(operation{name: "schema request", topic: m.GetTopic(), probe: true}, err)
+		lease.Release()
+		code, text := s.reportError(operation{name: "schema request", topic: m.GetTopic(), probe: true}, err)
 		s.out.reply(&pulsarpb.CommandGetSchemaResponse{RequestId: m.RequestId, ErrorCode: &code, ErrorMessage: &text})
 		return
 	}
@@ -55,29 +55,29 @@ func (s *session) getSchema(ctx context.Context, m *pulsarpb.CommandGetSchema) {
 			Type:       pulsarpb.Schema_Type(found.Type).Enum(),
 			Properties: keyValues(found.Properties),
 		},
-	}, memory)
+	}, lease)
 }
 
 // findSchema returns the requested schema, named after its topic.
 func (s *session) findSchema(ctx context.Context, m *pulsarpb.CommandGetSchema) (found edge.Schema, version int64, err error) {
 	name, err := edge.ParseTopicName(m.GetTopic())
 	if err == nil {
-		err = s.srv.broker.Allow(s.login.role, "GetSchema", name, broker.Produce, broker.Consume)
+		err = s.srv.broker.Allow(s.auth.role, "GetSchema", name, broker.Produce, broker.Consume)
 	}
 	if err != nil {
 		return found, 0, err
 	}
-	asked := int64(-1)
+	requested := int64(-1)
 	if m.SchemaVersion != nil {
 		if len(m.SchemaVersion) == 0 {
 			return found, 0, fmt.Errorf("%w: Empty schema version", edge.ErrIncompatibleSchema)
 		}
-		if asked = versionOf(m.SchemaVersion); asked < 0 {
+		if requested = versionOf(m.SchemaVersion); requested < 0 {
 			return found, 0, fmt.Errorf("%w: Topic not found or no-schema %s", edge.ErrSchemaNotFound, name)
 		}
 	}
 	base, _ := name.Partition()
-	found, version, err = s.srv.broker.Catalog().LiveSchema(ctx, base, asked)
+	found, version, err = s.srv.broker.Catalog().LiveSchema(ctx, base, requested)
 	switch {
 	case errors.Is(err, edge.ErrSchemaNotFound):
 		return found, 0, fmt.Errorf("%w: Topic not found or no-schema %s", edge.ErrSchemaNotFound, name)
@@ -90,10 +90,10 @@ func (s *session) findSchema(ctx context.Context, m *pulsarpb.CommandGetSchema) 
 
 // schemaBytes estimates the encoded size of a schema.
 func schemaBytes(s edge.Schema) int {
-	const beside = 64 // field tags and lengths
-	n := len(s.Name) + len(s.Data) + beside
+	const overhead = 64 // field tags and lengths
+	n := len(s.Name) + len(s.Data) + overhead
 	for k, v := range s.Properties {
-		n += len(k) + len(v) + beside
+		n += len(k) + len(v) + overhead
 	}
 	return n
 }
@@ -120,23 +120,23 @@ func keyValues(m map[string]string) []*pulsarpb.KeyValue {
 // enforced. The Java client sends it before publishing to a retry or dead letter topic. In PRODUCER
 // and SUBSCRIBE, by contrast, Pulsar 4.0.7 treats None as an ordinary schema; the Go client sends
 // it for bytes and reads it back.
-func (s *session) handlePutSchema(c *pulsarpb.BaseCommand) error {
+func (s *session) handleGetOrCreateSchema(c *pulsarpb.BaseCommand) error {
 	m := c.GetGetOrCreateSchema()
 	name, err := edge.ParseTopicName(m.GetTopic())
 	if err == nil {
-		err = s.srv.broker.AllowProduce(s.login.role, "GetOrCreateSchema", name)
+		err = s.srv.broker.AllowProduce(s.auth.role, "GetOrCreateSchema", name)
 	}
 	if err != nil {
-		s.answerPutSchema(m, -1, err)
+		s.replyGetOrCreateSchema(m, -1, err)
 		return nil
 	}
-	return s.request(func(ctx context.Context) {
-		version, err := s.putSchema(ctx, name, m.GetSchema())
-		s.answerPutSchema(m, version, err)
+	return s.goRequest(func(ctx context.Context) {
+		version, err := s.getOrCreateSchema(ctx, name, m.GetSchema())
+		s.replyGetOrCreateSchema(m, version, err)
 	})
 }
 
-func (s *session) putSchema(ctx context.Context, name edge.TopicName, m *pulsarpb.Schema) (int64, error) {
+func (s *session) getOrCreateSchema(ctx context.Context, name edge.TopicName, m *pulsarpb.Schema) (int64, error) {
 	base, _ := name.Partition()
 	_, partitioned := s.srv.broker.Partitions(base)
 	if !partitioned && !s.srv.broker.Exists(name) {
@@ -152,10 +152,10 @@ func (s *session) putSchema(ctx context.Context, name edge.TopicName, m *pulsarp
 	return s.srv.broker.ProducerSchema(ctx, base, schema)
 }
 
-func (s *session) answerPutSchema(m *pulsarpb.CommandGetOrCreateSchema, version int64, err error) {
+func (s *session) replyGetOrCreateSchema(m *pulsarpb.CommandGetOrCreateSchema, version int64, err error) {
 	answer := &pulsarpb.CommandGetOrCreateSchemaResponse{RequestId: m.RequestId}
 	if err != nil {
-		code, text := s.tell(operation{name: "schema", topic: m.GetTopic()}, err)
+		code, text := s.reportError(operation{name: "schema", topic: m.GetTopic()}, err)
 		answer.ErrorCode, answer.ErrorMessage = &code, &text
 	} else {
 		answer.SchemaVersion = versionBytes(version)

@@ -27,25 +27,25 @@ func (s *session) handleSeek(d *pulsarpb.BaseCommand) error {
 	switch {
 	case m.MessageId != nil:
 		to.Position = position(m.GetMessageId())
-		to.AckSet = words(m.GetMessageId().GetAckSet())
+		to.AckSet = copyAckSet(m.GetMessageId().GetAckSet())
 	case m.MessagePublishTime != nil:
 		to.ByTime, to.Time = true, int64(m.GetMessagePublishTime())
 	default:
 		s.refuseRequest(c.operation("seek"), m.GetRequestId(), pulsarpb.ServerError_MetadataError, "Message id and message publish time were not present")
 		return nil
 	}
-	err := c.queue(func(ctx context.Context) {
-		err := missing(c.core.Seek(ctx, to))
+	err := c.enqueue(func(ctx context.Context) {
+		err := asConsumerNotFound(c.core.Seek(ctx, to))
 		switch {
 		case err == nil:
-			s.succeed(m.GetRequestId())
+			s.replySuccess(m.GetRequestId())
 		case errors.Is(err, edge.ErrConsumerNotFound):
 			s.failRequest(c.operation("seek"), m.GetRequestId(), err)
 		default:
-			_, text := s.tell(c.operation("seek"), err)
+			_, text := s.reportError(c.operation("seek"), err)
 			s.replyError(m.GetRequestId(), pulsarpb.ServerError_UnknownError, text)
 		}
 	})
-	s.noteReset(c)
+	s.addPendingSeek(c)
 	return err
 }

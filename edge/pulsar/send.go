@@ -15,7 +15,7 @@ import (
 )
 
 // txnDisabledMessage is Pulsar's response to a transactional SEND when transactions are disabled.
-const noTransactions = "Transaction buffer disable!"
+const txnDisabledMessage = "Transaction buffer disable!"
 
 // handleSend handles SEND and the entry that follows it (protocol version 0; highest_sequence_id
 // since 14, chunks since 15). The entry's buffer is allocated only after memory has been leased for
@@ -41,26 +41,26 @@ func (s *session) handleSend(h wire.Header) error {
 	if h.Command > maxSendCommand {
 		return fmt.Errorf("SEND of %d bytes without its payload, limit %d: %w", h.Command, maxSendCommand, wire.ErrTooLarge)
 	}
-	p, err := s.sender(h.Command)
+	p, err := s.readSend(h.Command)
 	if err != nil || p == nil {
 		return err // the reader skips the entry
 	}
-	if err := s.takeRoomOf(p); err != nil {
+	if err := s.awaitThrottle(p); err != nil {
 		return err
 	}
 	if err := s.awaitStore(); err != nil {
 		return err
 	}
-	if err := s.takeSlot(); err != nil {
+	if err := s.acquireSlot(); err != nil {
 		return err
 	}
-	m, buf, err := s.entry(h.Payload())
+	m, buf, err := s.readEntry(h.Payload())
 	if err != nil {
-		s.slots.give(1) // no response will be sent
+		s.slots.release(1) // no response will be sent
 		return err
 	}
-	done := p.answers(s.send.SequenceID, s.send.HighestSequenceID, buf)
-	if err := s.describe(&m); err != nil {
+	done := p.sendCallback(s.send.SequenceID, s.send.HighestSequenceID, buf)
+	if err := s.fillMetadata(&m); err != nil {
 		p.core.Refuse(m, err, done)
 		return nil
 	}
@@ -70,19 +70,19 @@ func (s *session) handleSend(h wire.Header) error {
 }
 
 // awaitThrottle pauses reading while the topic's throttled sends use their whole memory quota.
-func (s *session) takeRoomOf(p *producer) error {
+func (s *session) awaitThrottle(p *producer) error {
 	if p.core.TryRoom() {
 		return nil
 	}
-	return s.wait(func() error { return p.core.Room(s.ctx) })
+	return s.pause(func() error { return p.core.Room(s.ctx) })
 }
 
 // awaitStore pauses reading while this connection has a third of the publish memory queued for the
 // store. That is more than one commit takes, and queuing more would only delay other clients.
 func (s *session) awaitStore() error {
-	little := func() bool { return s.slots.coming.Load() < s.srv.ahead }
-	for !little() {
-		if err := s.wait(func() error { return s.slots.wait(s.ctx, little) }); err != nil {
+	belowLimit := func() bool { return s.slots.storeBytes.Load() < s.srv.maxStoreBytes }
+	for !belowLimit() {
+		if err := s.pause(func() error { return s.slots.wait(s.ctx, belowLimit) }); err != nil {
 			return err
 		}
 	}
@@ -90,21 +90,21 @@ func (s *session) awaitStore() error {
 }
 
 // readEntry reads the entry of a SEND. On error, the lease is released when the session ends.
-func (s *session) entry(size int) (m edge.Message, buf *entryBuffer, err error) {
-	if err := s.takeMemory(size + entryOverhead); err != nil {
+func (s *session) readEntry(size int) (m edge.Message, buf *entryBuffer, err error) {
+	if err := s.acquireFrameMemory(size + entryOverhead); err != nil {
 		return m, nil, err
 	}
-	buf = s.srv.entries.get(size)
+	buf = s.srv.entryBuffers.get(size)
 	m.Data = buf.data
 	if err := s.fill(m.Data); err != nil {
 		return m, nil, err
 	}
-	m.Lease, s.loan = s.loan, memory.Lease{}
+	m.Lease, s.lease = s.lease, memory.Lease{}
 	return m, buf, nil
 }
 
 // readSend reads the SEND command and returns its producer, or nil if the SEND must be ignored.
-func (s *session) sender(size int) (*producer, error) {
+func (s *session) readSend(size int) (*producer, error) {
 	cmd := s.scratch[:]
 	if size > len(cmd) {
 		cmd = make([]byte, size)
@@ -118,30 +118,30 @@ func (s *session) sender(size int) (*producer, error) {
 	}
 	p, ok := s.producers.find(s.send.ProducerID)
 	if !ok {
-		return nil, breach("SEND for an unknown producer")
+		return nil, protocolError("SEND for an unknown producer")
 	}
-	if p.state.Load() == creating {
-		return nil, breach("SEND for a producer that is not ready")
+	if p.state.Load() == stateCreating {
+		return nil, protocolError("SEND for a producer that is not ready")
 	}
-	p.touch(s.out, p)
-	if p.state.Load() != ready {
-		p.owed.note(s.send.SequenceID)
+	p.confirm(s.out, p)
+	if p.state.Load() != stateReady {
+		p.unanswered.note(s.send.SequenceID)
 		return nil, nil
 	}
-	if p.waits.Load() {
-		return nil, breach("SEND for a producer that is waiting for exclusive access")
+	if p.waiting.Load() {
+		return nil, protocolError("SEND for a producer that is waiting for exclusive access")
 	}
-	if !p.owed.passes(s.send.SequenceID) {
-		if p.ending.Load() { // the unanswered SEND is this producer's, and CLOSE_PRODUCER will follow
+	if !p.unanswered.inOrder(s.send.SequenceID) {
+		if p.closing.Load() { // the unanswered SEND is this producer's, and CLOSE_PRODUCER will follow
 			return nil, nil
 		}
-		return nil, breach("SEND overtakes an unanswered SEND")
+		return nil, protocolError("SEND overtakes an unanswered SEND")
 	}
 	return p, nil
 }
 
 // fillMetadata validates the entry in m and sets m.Meta.
-func (s *session) describe(m *edge.Message) error {
+func (s *session) fillMetadata(m *edge.Message) error {
 	w, err := wire.ParseMessage(m.Data)
 	switch {
 	case errors.Is(err, wire.ErrChecksum):
@@ -151,8 +151,8 @@ func (s *session) describe(m *edge.Message) error {
 	case s.send.HasMessageID:
 		return fmt.Errorf("%w: Only shadow topic supports sending messages with messageId", edge.ErrNotAllowed)
 	case (s.send.HasTxn || w.HasTxn) && !s.srv.broker.Options().Transactions:
-		return fmt.Errorf("%w: %s", edge.ErrNotAllowed, noTransactions)
-	case len(m.Data) > s.srv.longest():
+		return fmt.Errorf("%w: %s", edge.ErrNotAllowed, txnDisabledMessage)
+	case len(m.Data) > s.srv.maxEntrySize():
 		return fmt.Errorf("%w: Exceed maximum message size", edge.ErrNotAllowed)
 	case w.Check(maxBatch) != nil:
 		return fmt.Errorf("%w: The batch cannot hold as many messages as it claims", edge.ErrBadMessage)
@@ -164,13 +164,13 @@ func (s *session) describe(m *edge.Message) error {
 	if w.HasMarker {
 		f.Marker = w.Marker
 	}
-	s.describeTxn(f, &w)
+	s.fillTxn(f, &w)
 	s.stamp(f)
 	return nil
 }
 
 // receiveTime caches the receive timestamp of one socket read.
-type arrival struct {
+type receiveTime struct {
 	read       uint64 // connReader.reads at that time; 0 if unset
 	wall, mono int64
 	boot       uint64
@@ -178,17 +178,17 @@ type arrival struct {
 
 // stamp sets the receive time in f. Entries from the same socket read share one clock reading.
 func (s *session) stamp(f *edge.EntryMetadata) {
-	a := &s.arrived
-	if read := s.src.heard.Load(); read != a.read {
+	a := &s.received
+	if read := s.src.reads.Load(); read != a.read {
 		s.srv.broker.Stamp(f)
-		*a = arrival{read, f.ReceiveTime, f.ReceiveMono, f.Boot}
+		*a = receiveTime{read, f.ReceiveTime, f.ReceiveMono, f.Boot}
 	}
 	f.ReceiveTime, f.ReceiveMono, f.Boot = a.wall, a.mono, a.boot
 }
 
 // fillTxn sets the transaction in f. The Go client names it only in the command and not in the
 // metadata, which makes Pulsar 4.0.7 deliver aborted messages.
-func (s *session) describeTxn(f *edge.EntryMetadata, w *wire.Message) {
+func (s *session) fillTxn(f *edge.EntryMetadata, w *wire.Message) {
 	switch {
 	case s.send.HasTxn:
 		f.InTxn, f.Txn = true, edge.TxnID{Most: s.send.TxnMost, Least: s.send.TxnLeast}
@@ -199,38 +199,38 @@ func (s *session) describeTxn(f *edge.EntryMetadata, w *wire.Message) {
 
 // sendCallback returns the function that responds to one SEND, whose entry is in buf. The function
 // runs on the store's goroutine.
-func (p *producer) answers(sequence, highest int64, buf *entryBuffer) func(edge.Receipt, error) {
+func (p *producer) sendCallback(sequence, highest int64, buf *entryBuffer) func(edge.Receipt, error) {
 	bytes := cap(buf.data)
 	if p.core.HasRate() { // throttled sends have a separate limit and must not block other topics
 		bytes = 0
 	}
-	p.s.slots.coming.Add(int64(bytes))
+	p.s.slots.storeBytes.Add(int64(bytes))
 	return func(r edge.Receipt, err error) {
 		p.s.slots.stored(bytes)
 		if err == nil && !r.Kept {
-			p.s.srv.entries.put(buf)
+			p.s.srv.entryBuffers.put(buf)
 		}
 		out := p.s.out
 		switch {
-		case err == nil && p.state.Load() != gone:
+		case err == nil && p.state.Load() != stateClosed:
 			at := r.Position
 			if r.Duplicate {
 				at = edge.Earliest // -1:-1
 			}
-			out.receipt(p.id, sequence, highest, at)
-		case err == nil || p.state.Load() == gone || unanswered(err):
+			out.replyReceipt(p.id, sequence, highest, at)
+		case err == nil || p.state.Load() == stateClosed || closesProducer(err):
 			if err != nil {
-				first := !p.ending.Swap(true)
-				p.owed.note(sequence)
-				if first && p.state.Load() != gone && p.s.deviceFailed(err) {
-					code, text, _ := explain(err) // the core has logged it
+				first := !p.closing.Swap(true)
+				p.unanswered.note(sequence)
+				if first && p.state.Load() != stateClosed && p.s.deviceFailed(err) {
+					code, text, _ := mapError(err) // the core has logged it
 					p.sendError(max(sequence, highest), code, text)
 					return
 				}
 			}
-			out.slots.give(1)
+			out.slots.release(1)
 		default:
-			code, text := p.s.tell(p.operation("message"), err)
+			code, text := p.s.reportError(p.operation("message"), err)
 			p.sendError(max(sequence, highest), code, text)
 		}
 	}
@@ -249,7 +249,7 @@ func (s *session) deviceFailed(err error) bool {
 
 // closesProducer reports whether the core closes the producer after err, so that CLOSE_PRODUCER
 // replaces the response.
-func unanswered(err error) bool {
+func closesProducer(err error) bool {
 	for _, e := range []error{
 		edge.ErrClosed, edge.ErrUnloaded, edge.ErrTerminated, edge.ErrClosing, edge.ErrFenced,
 		edge.ErrStorage, edge.ErrStoreFull, edge.ErrLogFailed, edge.ErrQuotaHold, edge.ErrQuotaFail,

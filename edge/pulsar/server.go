@@ -21,27 +21,27 @@ type Server struct {
 	broker *broker.Broker
 	opts   Options
 
-	url, urlTLS   string // for LOOKUP responses
-	proxied       bool   // clients keep using the address that they dialed
-	deliveryBytes int64
-	ahead         int64 // per connection: bytes of entries queued for the store
-	readers       *wire.Buffers
-	writers       *buffers
-	entries       entries
-	pieces        sync.Pool // of *queueChunk
-	batches       sync.Pool
-	acks          sync.Pool
-	listing       turn         // held while building a topic list, which can be large
-	connections   atomic.Int64 // len(sessions), readable without the lock
-	watching      atomic.Int64 // topic list watchers of all sessions
-	logins        loginMemory
-	requests      chan struct{} // limits the concurrent requests of all sessions
-	complaints    listener.LogLimiter
-	lobby         *listener.Admission // limits unauthenticated connections
-	coordinating  atomic.Bool         // a client has sent TC_CLIENT_CONNECT_REQUEST
-	run           context.Context     // canceled to close all connections immediately
-	cut           context.CancelCauseFunc
-	wg            sync.WaitGroup // sessions
+	url, urlTLS          string // for LOOKUP responses
+	proxied              bool   // clients keep using the address that they dialed
+	deliveryBytes        int64
+	maxStoreBytes        int64 // per connection: bytes of entries queued for the store
+	readBuffers          *wire.Buffers
+	writeBuffers         *bufferPool
+	entryBuffers         entryPool
+	queueChunks          sync.Pool // of *queueChunk
+	batches              sync.Pool
+	ackScratch           sync.Pool
+	listLock             semaphore    // held while building a topic list, which can be large
+	connections          atomic.Int64 // len(sessions), readable without the lock
+	watchers             atomic.Int64 // topic list watchers of all sessions
+	preAuthMemory        preAuthMemory
+	requests             chan struct{} // limits the concurrent requests of all sessions
+	logLimiter           listener.LogLimiter
+	admission            *listener.Admission // limits unauthenticated connections
+	coordinatorConnected atomic.Bool         // a client has sent TC_CLIENT_CONNECT_REQUEST
+	ctx                  context.Context     // canceled to close all connections immediately
+	cancel               context.CancelCauseFunc
+	wg                   sync.WaitGroup // sessions
 
 	mu        sync.Mutex
 	listeners map[net.Listener]struct{}
@@ -67,42 +67,42 @@ var ErrServerClosed = errors.New("server closed")
 func New(broker *broker.Broker, o Options) (*Server, error) {
 	s := &Server{
 		broker: broker, opts: o,
-		readers:   wire.NewBuffers(o.Buffers, bufferSize),
-		writers:   newBuffers(o.Buffers),
-		pieces:    sync.Pool{New: func() any { return new(piece) }},
-		batches:   sync.Pool{New: func() any { return new(batch) }},
-		acks:      sync.Pool{New: func() any { return new(acks) }},
-		listing:   make(turn, 1),
-		listeners: map[net.Listener]struct{}{}, sessions: map[*session]struct{}{}, hosts: map[string]int{},
+		readBuffers:  wire.NewBuffers(o.Buffers, bufferSize),
+		writeBuffers: newBufferPool(o.Buffers),
+		queueChunks:  sync.Pool{New: func() any { return new(queueChunk) }},
+		batches:      sync.Pool{New: func() any { return new(writeBatch) }},
+		ackScratch:   sync.Pool{New: func() any { return new(ackScratch) }},
+		listLock:     make(semaphore, 1),
+		listeners:    map[net.Listener]struct{}{}, sessions: map[*session]struct{}{}, hosts: map[string]int{},
 	}
-	s.complaints.Log = o.Logger
-	s.lobby = listener.NewAdmission(min(strangers, o.Connections/2), &s.complaints)
-	s.run, s.cut = context.WithCancelCause(context.Background())
+	s.logLimiter.Log = o.Logger
+	s.admission = listener.NewAdmission(min(maxPreAuth, o.Connections/2), &s.logLimiter)
+	s.ctx, s.cancel = context.WithCancelCause(context.Background())
 	s.deliveryBytes = int64(o.DeliveryBytes)
 	if s.deliveryBytes <= 0 {
 		_, limit := broker.Memory().Usage(memory.PoolRead)
 		s.deliveryBytes = min(max(limit/8, 64<<10), 1<<20)
 	}
-	_, publishes := broker.Memory().Usage(memory.PoolPublish)
-	s.ahead = max(publishes/3, 1)
+	_, publishLimit := broker.Memory().Usage(memory.PoolPublish)
+	s.maxStoreBytes = max(publishLimit/3, 1)
 	s.requests = make(chan struct{}, max(broker.Memory().Limit()/requestBytes, 2*int64(o.Requests), 1))
-	s.logins.limit = max(s.deliveryBytes, 1<<20)
-	return s, s.advertise()
+	s.preAuthMemory.limit = max(s.deliveryBytes, 1<<20)
+	return s, s.initAdvertised()
 }
 
 // Serve accepts connections on l until Close is called or l fails, and then closes l. It may be
 // called concurrently for several plain or TLS listeners.
 func (s *Server) Serve(l net.Listener) error {
 	defer l.Close()
-	if !s.watch(l) {
+	if !s.addListener(l) {
 		return ErrServerClosed
 	}
-	pause := acceptPause
+	backoff := minAcceptBackoff
 	for {
 		conn, err := l.Accept()
 		if err == nil {
-			pause = acceptPause
-			s.welcome(conn)
+			backoff = minAcceptBackoff
+			s.accept(conn)
 			continue
 		}
 		if s.stopping() {
@@ -112,23 +112,23 @@ func (s *Server) Serve(l net.Listener) error {
 			return fmt.Errorf("accept: %w", err)
 		}
 		// Usually the process is out of file descriptors; retry with backoff.
-		s.complaints.About("", "failed to accept a connection", "err", err)
+		s.logLimiter.About("", "failed to accept a connection", "err", err)
 		select {
-		case <-time.After(pause):
-			pause = min(2*pause, maxAcceptPause)
-		case <-s.run.Done():
+		case <-time.After(backoff):
+			backoff = min(2*backoff, maxAcceptBackoff)
+		case <-s.ctx.Done():
 		}
 	}
 }
 
 // Backoff after a failed Accept.
 const (
-	acceptPause    = 5 * time.Millisecond
-	maxAcceptPause = time.Second
+	minAcceptBackoff = 5 * time.Millisecond
+	maxAcceptBackoff = time.Second
 )
 
 // addListener registers l for Close. It returns false if the server is already closing.
-func (s *Server) watch(l net.Listener) bool {
+func (s *Server) addListener(l net.Listener) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closing {
@@ -145,43 +145,43 @@ func (s *Server) stopping() bool {
 }
 
 // accept starts a session for conn, or closes conn if a limit is reached.
-func (s *Server) welcome(conn net.Conn) {
-	known := s.lobby.Enter(s.run, conn)
-	if known == nil {
+func (s *Server) accept(conn net.Conn) {
+	release := s.admission.Enter(s.ctx, conn)
+	if release == nil {
 		return
 	}
-	from := host(conn)
+	from := remoteHost(conn)
 	s.mu.Lock()
-	key, limit := s.reachedLocked(conn)
+	key, limit := s.reachedLimitLocked(conn)
 	if key != "" {
 		s.refused = refusedConnection{time.Now(), from, key, limit}
 	}
 	if key != "" || s.closing {
 		s.mu.Unlock()
-		known()
+		release()
 		conn.Close()
 		if key != "" {
-			s.complaints.About(from, "connection refused: too many connections", "peer", conn.RemoteAddr(), "key", key, "limit", limit)
+			s.logLimiter.About(from, "connection refused: too many connections", "peer", conn.RemoteAddr(), "key", key, "limit", limit)
 		}
 		return
 	}
 	c := newSession(s, conn)
-	c.known = known
+	c.releaseAdmission = release
 	s.sessions[c] = struct{}{}
 	s.connections.Add(1)
 	s.hosts[from]++
 	s.wg.Go(func() {
 		c.serve()
-		s.forget(c, from)
-		known()
+		s.removeSession(c, from)
+		release()
 	})
 	s.mu.Unlock()
 }
 
 // reachedLimitLocked returns the configuration key and value of the limit that excludes conn, or ""
 // if there is none.
-func (s *Server) reachedLocked(conn net.Conn) (key string, limit int) {
-	switch from := host(conn); {
+func (s *Server) reachedLimitLocked(conn net.Conn) (key string, limit int) {
+	switch from := remoteHost(conn); {
 	case len(s.sessions) >= s.opts.Connections:
 		return "limits.connections", s.opts.Connections
 	case s.hosts[from] >= s.opts.ConnectionsPerHost && from != listener.HostOf(conn.LocalAddr()):
@@ -190,7 +190,7 @@ func (s *Server) reachedLocked(conn net.Conn) (key string, limit int) {
 	return "", 0
 }
 
-func (s *Server) forget(c *session, from string) {
+func (s *Server) removeSession(c *session, from string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.sessions, c)
@@ -242,15 +242,15 @@ func (s *Server) Close(ctx context.Context) error {
 		s.wg.Wait()
 		close(ended)
 	}()
-	defer s.cut(ErrServerClosed)
+	defer s.cancel(ErrServerClosed)
 	select {
 	case <-ended:
 		return nil
 	case <-ctx.Done():
 	}
-	s.cut(ErrServerClosed)
+	s.cancel(ErrServerClosed)
 	<-ended
 	return fmt.Errorf("close clients: %w", ctx.Err())
 }
 
-func host(conn net.Conn) string { return listener.HostOf(conn.RemoteAddr()) }
+func remoteHost(conn net.Conn) string { return listener.HostOf(conn.RemoteAddr()) }

@@ -142,7 +142,7 @@ func TestSlowClientDelaysNobody(t *testing.T) {
 // Over TCP, where one write takes several entries at once.
 func TestDeliveryIsBoundedAndComplete(t *testing.T) {
 	const most = 1500
-	for _, size := range []int{10, copied - 100, 2 * copied, 100 << 10} {
+	for _, size := range []int{10, maxCopiedEntry - 100, 2 * maxCopiedEntry, 100 << 10} {
 		t.Run(fmt.Sprint(size), func(t *testing.T) {
 			n := min(most, 8<<20/(size+1))
 			r := serve(t, func(o *Options, _ *broker.Options) { o.DeliveryBytes = 64 << 10 })

@@ -8,24 +8,24 @@ import (
 // stall handles a client that has stopped reading. It returns all entries whose frames have not
 // been started to their subscriptions, keeping only the current frame, and pauses deliveries until
 // a write succeeds.
-func (w *writer) standStill(b *batch) {
+func (w *writer) stall(b *writeBatch) {
 	o := w.out
-	b.retire(o)
-	back := b.shorten()
+	b.releaseWritten(o)
+	unwritten := b.truncate()
 	o.mu.Lock()
 	if !o.stalled {
 		o.stalled = true
-		o.free.Add(-closed)
+		o.free.Add(-pausedBias)
 	}
 	o.mu.Unlock()
-	if b.lent != nil {
-		o.control.pool.put(b.lent)
-		b.lent = nil
+	if b.pooled != nil {
+		o.control.pool.put(b.pooled)
+		b.pooled = nil
 	}
 	// Deliveries dispatched before the pause can still arrive while the others are being returned.
 	// They must be returned too, or they would overtake them.
-	for back = o.withdraw(back); len(back) > 0; back = o.withdraw(nil) {
-		returned, dropped := sortByConsumer(o, back)
+	for unwritten = o.withdraw(unwritten); len(unwritten) > 0; unwritten = o.withdraw(nil) {
+		returned, dropped := groupByConsumer(o, unwritten)
 		for _, g := range dropped {
 			g.Release()
 		}
@@ -37,7 +37,7 @@ func (w *writer) standStill(b *batch) {
 
 // withdraw empties the queue, appends its content to the unwritten deliveries in items, and frees
 // the space of all of them.
-func (o *outbox) withdraw(items []item) []item {
+func (o *outbox) withdraw(items []delivery) []delivery {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for !o.queue.empty() {
@@ -52,16 +52,16 @@ func (o *outbox) withdraw(items []item) []item {
 }
 
 // groupByConsumer groups deliveries by consumer. For closed consumers it returns only the leases.
-func sortByConsumer(o *outbox, items []item) (returned map[*consumer][]edge.Delivery, dropped []memory.Lease) {
+func groupByConsumer(o *outbox, items []delivery) (returned map[*consumer][]edge.Delivery, dropped []memory.Lease) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	returned = map[*consumer][]edge.Delivery{}
 	for _, it := range items {
-		if it.to.dead {
+		if it.consumer.stopped {
 			dropped = append(dropped, it.d.Lease)
 			continue
 		}
-		returned[it.to] = append(returned[it.to], it.d)
+		returned[it.consumer] = append(returned[it.consumer], it.d)
 	}
 	return returned, dropped
 }

@@ -14,7 +14,7 @@ import (
 //
 // Deviations: an unknown consumer yields ConsumerNotFound in the response, whereas Pulsar closes
 // the connection. msgRateExpired is always 0.
-func (s *session) handleStats(d *pulsarpb.BaseCommand) error {
+func (s *session) handleConsumerStats(d *pulsarpb.BaseCommand) error {
 	m := d.GetConsumerStats()
 	c, ok := s.consumer(m.GetConsumerId())
 	if !ok {
@@ -24,13 +24,13 @@ func (s *session) handleStats(d *pulsarpb.BaseCommand) error {
 		})
 		return nil
 	}
-	answer := statsAnswer(c.core.Stats())
+	answer := statsResponse(c.core.Stats())
 	answer.RequestId = m.RequestId
 	s.out.reply(answer)
 	return nil
 }
 
-func statsAnswer(st edge.ConsumerStats) *pulsarpb.CommandConsumerStatsResponse {
+func statsResponse(st edge.ConsumerStats) *pulsarpb.CommandConsumerStatsResponse {
 	return &pulsarpb.CommandConsumerStatsResponse{
 		MsgRateOut:                   &st.RateOut,
 		MsgThroughputOut:             &st.ThroughputOut,

@@ -71,8 +71,8 @@ func TestCloseInTheMiddleOfAFrame(t *testing.T) {
 				start := time.Now()
 				go r.server.Close(context.Background())
 				c.closed()
-				if took := time.Since(start); took != 0 {
-					t.Errorf("the end took %v", took)
+				if elapsed := time.Since(start); elapsed != 0 {
+					t.Errorf("the end took %v", elapsed)
 				}
 			})
 		})
@@ -135,7 +135,7 @@ func TestIdleSessionHoldsLittle(t *testing.T) {
 	s := r.only()
 	s.out.mu.Lock()
 	defer s.out.mu.Unlock()
-	if s.out.control.lent || !s.out.queue.empty() || cap(s.out.pushed) > 64 {
+	if s.out.control.pooled || !s.out.queue.empty() || cap(s.out.notifiers) > 64 {
 		t.Error("an idle outbox holds buffers")
 	}
 	if used, _ := r.broker.Memory().Usage(memory.PoolPublish); used != 0 {

@@ -28,22 +28,22 @@ func (s *session) handleSubscribe(d *pulsarpb.BaseCommand) error {
 	m := d.GetSubscribe()
 	if c, ok := s.consumers.find(m.GetConsumerId()); ok {
 		switch c.state.Load() {
-		case creating:
+		case stateCreating:
 			s.replyError(m.GetRequestId(), pulsarpb.ServerError_ServiceNotReady, "Consumer is already present on the connection")
 			return nil
-		case ready:
-			s.succeed(m.GetRequestId())
+		case stateReady:
+			s.replySuccess(m.GetRequestId())
 			return nil
 		}
 	}
 	name, o, err := s.subscribeOptions(m)
 	if err == nil {
-		err = s.consumers.admit("consumers")
+		err = s.consumers.checkLimit("consumers")
 	}
-	var memory memory.Charge
+	var charge memory.Charge
 	if err == nil {
 		size := objectBytes(consumerBytes, o.Metadata, o.Name, o.Consumer, m.GetTopic()) + int64(len(o.Ranges))*rangeBytes
-		memory, err = s.reserve(size, "a consumer")
+		charge, err = s.reserve(size, "a consumer")
 	}
 	if err != nil {
 		s.failRequest(operation{name: "subscription", topic: m.GetTopic(), key: "subscription", value: m.GetSubscription()}, m.GetRequestId(), err)
@@ -52,22 +52,22 @@ func (s *session) handleSubscribe(d *pulsarpb.BaseCommand) error {
 	_, partition := name.Partition()
 	c := &consumer{s: s, partition: int32(partition), topic: name, name: o.Name}
 	ctx, cancel := context.WithCancel(s.ctx)
-	before := append(s.resetsOf(c), s.consumers.prior(m.GetConsumerId()))
-	c.open(m.GetConsumerId(), cancel)
-	c.memory = memory
+	before := append(s.pendingSeeksOf(c), s.consumers.prior(m.GetConsumerId()))
+	c.init(m.GetConsumerId(), cancel)
+	c.memory = charge
 	s.consumers.put(c)
 	create := m.GetForceTopicCreation() && s.srv.broker.AutoCreates(name)
-	return s.requestFor(ctx, func(ctx context.Context) {
-		defer c.retire()
-		defer c.settled()
+	return s.goRequestContext(ctx, func(ctx context.Context) {
+		defer c.removeIfDone()
+		defer c.markDone()
 		defer cancel()
-		await(ctx, before)
-		c.make(ctx, m.GetRequestId(), o, create)
+		awaitAll(ctx, before)
+		c.create(ctx, m.GetRequestId(), o, create)
 	})
 }
 
 // awaitAll waits until all non-nil channels are closed or ctx ends.
-func await(ctx context.Context, all []<-chan struct{}) {
+func awaitAll(ctx context.Context, all []<-chan struct{}) {
 	for _, done := range all {
 		if done != nil {
 			select {
@@ -79,10 +79,10 @@ func await(ctx context.Context, all []<-chan struct{}) {
 }
 
 // create subscribes the consumer and responds to the request.
-func (c *consumer) make(ctx context.Context, request uint64, o edge.SubscribeOptions, create bool) {
+func (c *consumer) create(ctx context.Context, request uint64, o edge.SubscribeOptions, create bool) {
 	s := c.s
 	var core *broker.Consumer
-	err := s.contend(ctx, func() error {
+	err := s.acquireWithLivenessCheck(ctx, func() error {
 		topic, err := s.srv.broker.Open(ctx, c.topic, create)
 		if err != nil {
 			return err
@@ -95,16 +95,16 @@ func (c *consumer) make(ctx context.Context, request uint64, o edge.SubscribeOpt
 		err = fmt.Errorf("%w: Topic %s does not exist", edge.ErrTopicNotFound, c.topic)
 	}
 	if err != nil {
-		if c.forget(creating) {
+		if c.forget(stateCreating) {
 			s.failRequest(c.operation("subscription"), request, err)
 		} else {
-			s.slots.give(1)
+			s.slots.release(1)
 		}
 		return
 	}
 	c.core = core
 	s.debug("consumer subscribed", c.operation(""), "consumer", o.Consumer, "type", o.Type.String())
-	if !s.out.settle(func() proto.Message { return c.completeLocked(request) }) {
+	if !s.out.replyFunc(func() proto.Message { return c.completeLocked(request) }) {
 		core.Close()
 	}
 }
@@ -120,7 +120,7 @@ func (s *session) subscribeOptions(m *pulsarpb.CommandSubscribe) (edge.TopicName
 	}
 	name, err := edge.ParseTopicName(m.GetTopic())
 	if err == nil {
-		err = s.srv.broker.AllowConsume(s.login.role, name, o.Name)
+		err = s.srv.broker.AllowConsume(s.auth.role, name, o.Name)
 	}
 	if err != nil {
 		return name, o, err
@@ -135,8 +135,8 @@ func (s *session) subscribeOptions(m *pulsarpb.CommandSubscribe) (edge.TopicName
 		at := position(m.GetStartMessageId())
 		o.Start = &at
 	}
-	keyShared(&o, m.GetKeySharedMeta())
-	if o.Metadata, err = properties(m.GetMetadata(), maxMetadata); err != nil {
+	setKeyShared(&o, m.GetKeySharedMeta())
+	if o.Metadata, err = properties(m.GetMetadata(), maxConsumerMetadata); err != nil {
 		return name, o, err
 	}
 	if o.Properties, err = properties(m.GetSubscriptionProperties(), maxProducerMetadata); err != nil {
@@ -163,12 +163,12 @@ func checkNames(o *edge.SubscribeOptions) error {
 
 // rollback converts seconds to a duration, clamped to avoid overflow.
 func rollback(seconds uint64) time.Duration {
-	const most = 100 * 365 * 24 * 3600
-	return time.Duration(min(seconds, most)) * time.Second
+	const maxSeconds = 100 * 365 * 24 * 3600
+	return time.Duration(min(seconds, maxSeconds)) * time.Second
 }
 
 // setKeyShared copies the Key_Shared settings from m to o.
-func keyShared(o *edge.SubscribeOptions, m *pulsarpb.KeySharedMeta) {
+func setKeyShared(o *edge.SubscribeOptions, m *pulsarpb.KeySharedMeta) {
 	if m == nil || o.Type != edge.KeyShared {
 		return
 	}

@@ -16,15 +16,15 @@ import (
 // States of a handle. Every transition is a compare-and-swap, so exactly one of completion, a close
 // by either side and the end of the connection wins.
 const (
-	creating int32 = iota // the request is in progress
-	ready
-	closing // closed by the client; responses are outstanding
-	gone
+	stateCreating int32 = iota // the request is in progress
+	stateReady
+	stateClosing // closed by the client; responses are outstanding
+	stateClosed
 )
 
 // handle is the life cycle state common to producers and consumers. Only the reader goroutine looks
 // handles up; any goroutine may change their state.
-type place struct {
+type handle struct {
 	id    uint64
 	state atomic.Int32
 	// forgotten means that the ID is free for reuse. A handle that is closed but not forgotten was
@@ -32,97 +32,97 @@ type place struct {
 	forgotten atomic.Bool
 	memory    memory.Charge // released on removal from the registry, under its lock
 	remove    func()        // removes the handle from its registry; set by put
-	goneAt    time.Time     // set before the state becomes stateClosed, unless forgotten
+	closedAt  time.Time     // set before the state becomes stateClosed, unless forgotten
 	done      chan struct{} // closed when creation has completed or been rolled back
 	// markDone closes done, and cancel cancels the creation. Both are nil once it has succeeded.
-	settled func()
-	cancel  context.CancelFunc
+	markDone func()
+	cancel   context.CancelFunc
 	// confirmed means that the client has registered the ID, so notifications may be sent. It is
 	// set with outbox.mu held.
-	known atomic.Bool
+	confirmed atomic.Bool
 
 	// Guarded by outbox.mu.
-	told   bool        // the response to the creation is queued
-	timer  *time.Timer // sets confirmed after confirmDelay
-	listed bool        // is in outbox.notifiers
+	responded bool        // the response to the creation is queued
+	timer     *time.Timer // sets confirmed after confirmDelay
+	notifying bool        // is in outbox.notifiers
 }
 
 // confirmDelay is how long a client may need to register a new producer or consumer. The Go client
 // does that shortly after reading the response, and drops earlier notifications. They are therefore
 // delayed until the client's first command for the ID, or for this long.
-const getsKnown = 200 * time.Millisecond
+const confirmDelay = 200 * time.Millisecond
 
 // notifyLocked schedules the notifications of n, the owner of the handle, as soon as the ID is
 // confirmed.
-func (p *place) tellLocked(o *outbox, who pusher) {
+func (p *handle) notifyLocked(o *outbox, n notifier) {
 	switch {
-	case !p.told || p.listed || !who.pending():
-	case p.known.Load():
-		p.listed = true
-		o.pushLocked(who)
+	case !p.responded || p.notifying || !n.hasNotifications():
+	case p.confirmed.Load():
+		p.notifying = true
+		o.notifyLocked(n)
 	case p.timer == nil:
-		p.timer = time.AfterFunc(getsKnown, func() { p.touch(o, who) })
+		p.timer = time.AfterFunc(confirmDelay, func() { p.confirm(o, n) })
 	}
 }
 
 // confirm records that the client has registered the ID.
-func (p *place) touch(o *outbox, who pusher) {
-	if p.known.Load() {
+func (p *handle) confirm(o *outbox, n notifier) {
+	if p.confirmed.Load() {
 		return
 	}
 	o.mu.Lock()
-	p.known.Store(true)
-	p.hushLocked()
-	p.tellLocked(o, who)
+	p.confirmed.Store(true)
+	p.stopTimerLocked()
+	p.notifyLocked(o, n)
 	o.mu.Unlock()
-	o.poke()
+	o.wake()
 }
 
-func (p *place) hush(o *outbox) {
+func (p *handle) stopTimer(o *outbox) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	p.hushLocked()
+	p.stopTimerLocked()
 }
 
-func (p *place) hushLocked() {
+func (p *handle) stopTimerLocked() {
 	if p.timer != nil {
 		p.timer.Stop()
 	}
 }
 
-func (p *place) open(id uint64, cancel context.CancelFunc) {
+func (p *handle) init(id uint64, cancel context.CancelFunc) {
 	done := make(chan struct{})
 	p.id, p.cancel, p.done = id, cancel, done
-	p.settled = sync.OnceFunc(func() { close(done) })
+	p.markDone = sync.OnceFunc(func() { close(done) })
 }
 
 // created finishes a successful creation. Clearing the functions is safe because their other users
 // have lost the transition from stateCreating.
-func (p *place) made() {
-	p.settled()
-	p.settled, p.cancel = nil, nil
+func (p *handle) created() {
+	p.markDone()
+	p.markDone, p.cancel = nil, nil
 }
 
-func (p *place) move(from, to int32) bool { return p.state.CompareAndSwap(from, to) }
+func (p *handle) transition(from, to int32) bool { return p.state.CompareAndSwap(from, to) }
 
 // forget closes the handle and frees its ID. It returns false if the state was not from.
-func (p *place) forget(from int32) bool {
-	if !p.move(from, gone) {
+func (p *handle) forget(from int32) bool {
+	if !p.transition(from, stateClosed) {
 		return false
 	}
 	p.forgotten.Store(true)
-	p.retire()
+	p.removeIfDone()
 	return true
 }
 
 // removeIfDone removes the handle from its registry if it is forgotten and its creation has ended.
-func (p *place) retire() {
-	if p.forgotten.Load() && p.isSettled() {
+func (p *handle) removeIfDone() {
+	if p.forgotten.Load() && p.isDone() {
 		p.remove()
 	}
 }
 
-func (p *place) isSettled() bool {
+func (p *handle) isDone() bool {
 	select {
 	case <-p.done:
 		return true
@@ -132,18 +132,18 @@ func (p *place) isSettled() bool {
 }
 
 // stale reports whether the handle may be removed from its registry.
-func (p *place) stale(now time.Time) bool {
-	return p.state.Load() == gone && (p.forgotten.Load() || now.Sub(p.goneAt) >= keepGone)
+func (p *handle) stale(now time.Time) bool {
+	return p.state.Load() == stateClosed && (p.forgotten.Load() || now.Sub(p.closedAt) >= closedIDRetention)
 }
 
 // hasHandle is implemented by types that embed handle.
-type placed interface{ at() *place }
+type hasHandle interface{ base() *handle }
 
-func (p *place) at() *place { return p }
+func (p *handle) base() *handle { return p }
 
 // registry holds a connection's producers or consumers by ID. Only the reader goroutine adds
 // entries.
-type table[E placed] struct {
+type registry[E hasHandle] struct {
 	limit int
 
 	mu      sync.Mutex // leaf lock
@@ -152,7 +152,7 @@ type table[E placed] struct {
 	sweepAt int // size at which checkLimit next removes stale entries
 }
 
-func (t *table[E]) get(id uint64) (e E, ok bool) {
+func (t *registry[E]) get(id uint64) (e E, ok bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	e, ok = t.entries[id]
@@ -160,51 +160,51 @@ func (t *table[E]) get(id uint64) (e E, ok bool) {
 }
 
 // all returns a copy of the entries.
-func (t *table[E]) all() []E {
+func (t *registry[E]) all() []E {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return slices.Collect(maps.Values(t.entries))
 }
 
 // find returns the entry for id unless it is stale.
-func (t *table[E]) find(id uint64) (e E, ok bool) {
+func (t *registry[E]) find(id uint64) (e E, ok bool) {
 	e, ok = t.get(id)
-	return e, ok && (e.at().state.Load() != gone || !e.at().stale(time.Now()))
+	return e, ok && (e.base().state.Load() != stateClosed || !e.base().stale(time.Now()))
 }
 
 // prior returns a channel that is closed when the creation of the current entry for id has ended,
 // or nil if there is no entry.
-func (t *table[E]) prior(id uint64) <-chan struct{} {
+func (t *registry[E]) prior(id uint64) <-chan struct{} {
 	if e, ok := t.get(id); ok {
-		return e.at().done
+		return e.base().done
 	}
 	return nil
 }
 
 // checkLimit returns edge.ErrLimit if the registry is full after removing stale entries.
-func (t *table[E]) admit(what string) error {
+func (t *registry[E]) checkLimit(kind string) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if len(t.entries) >= min(t.sweepAt, t.limit) {
 		t.sweepLocked()
 	}
 	if len(t.entries) >= t.limit {
-		return fmt.Errorf("%w: at most %d %s per connection", edge.ErrLimit, t.limit, what)
+		return fmt.Errorf("%w: at most %d %s per connection", edge.ErrLimit, t.limit, kind)
 	}
 	return nil
 }
 
 // sweep removes the entries that the broker closed more than closedIDRetention ago.
-func (t *table[E]) sweep() {
+func (t *registry[E]) sweep() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.sweepLocked()
 }
 
-func (t *table[E]) sweepLocked() {
+func (t *registry[E]) sweepLocked() {
 	now := time.Now()
 	for _, e := range t.entries {
-		if p := e.at(); p.isSettled() && p.stale(now) {
+		if p := e.base(); p.isDone() && p.stale(now) {
 			t.removeLocked(p)
 		}
 	}
@@ -212,8 +212,8 @@ func (t *table[E]) sweepLocked() {
 }
 
 // put adds or replaces an entry.
-func (t *table[E]) put(e E) {
-	p := e.at()
+func (t *registry[E]) put(e E) {
+	p := e.base()
 	p.remove = func() {
 		t.mu.Lock()
 		defer t.mu.Unlock()
@@ -222,7 +222,7 @@ func (t *table[E]) put(e E) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if old, ok := t.entries[p.id]; ok {
-		t.removeLocked(old.at())
+		t.removeLocked(old.base())
 	}
 	if t.entries == nil {
 		t.entries = map[uint64]E{}
@@ -231,8 +231,8 @@ func (t *table[E]) put(e E) {
 }
 
 // removeLocked removes p and releases its memory, unless another entry has replaced it.
-func (t *table[E]) removeLocked(p *place) {
-	if e, ok := t.entries[p.id]; ok && e.at() == p {
+func (t *registry[E]) removeLocked(p *handle) {
+	if e, ok := t.entries[p.id]; ok && e.base() == p {
 		p.memory.Release()
 		delete(t.entries, p.id)
 		t.entries = memory.ShrinkMap(t.entries, &t.peak)
@@ -240,8 +240,8 @@ func (t *table[E]) removeLocked(p *place) {
 }
 
 // clear removes all entries.
-func (t *table[E]) clear() {
+func (t *registry[E]) clear() {
 	for _, e := range t.all() {
-		e.at().remove()
+		e.base().remove()
 	}
 }

@@ -62,16 +62,16 @@ func TestCommandWithTooManyElementsClosesTheConnection(t *testing.T) {
 // Those who are logging in hold little memory, however many they are.
 func TestLongLoginsShareTheirMemory(t *testing.T) {
 	r := serve(t)
-	login, err := wire.AppendCommand(nil, wire.Wrap(&pulsarpb.CommandConnect{ClientVersion: proto.String("x"), AuthData: make([]byte, preLogin-100)}))
+	login, err := wire.AppendCommand(nil, wire.Wrap(&pulsarpb.CommandConnect{ClientVersion: proto.String("x"), AuthData: make([]byte, maxPreAuthFrame-100)}))
 	if err != nil {
 		t.Fatal(err)
 	}
-	many := int(r.server.logins.limit / (2 * preLogin))
+	many := int(r.server.preAuthMemory.limit / (2 * maxPreAuthFrame))
 	for i := range many {
 		if err := r.dial().SendFrame(login[:len(login)-1]); err != nil {
 			t.Fatal(err)
 		}
-		eventually(t, "it has begun", func() bool { return r.server.logins.used.Load() >= int64(i+1)*2*(preLogin-200) })
+		eventually(t, "it has begun", func() bool { return r.server.preAuthMemory.used.Load() >= int64(i+1)*2*(maxPreAuthFrame-200) })
 	}
 	for range 3 {
 		c := r.dial()
@@ -87,7 +87,7 @@ func TestLongLoginsShareTheirMemory(t *testing.T) {
 	for s := range r.all() {
 		s.fail(edge.ErrClosing)
 	}
-	eventually(t, "their memory is free", func() bool { return r.server.logins.used.Load() == 0 })
+	eventually(t, "their memory is free", func() bool { return r.server.preAuthMemory.used.Load() == 0 })
 }
 
 // all lists the sessions there are.

@@ -37,57 +37,57 @@ const maxPatternCost = 256
 // Deviations: a pattern that Go's regexp package does not support is ignored, and the response has
 // filtered=false. An invalid namespace name yields MetadataError, whereas Pulsar closes the
 // connection.
-func (s *session) handleTopics(c *pulsarpb.BaseCommand) error {
+func (s *session) handleGetTopics(c *pulsarpb.BaseCommand) error {
 	m := c.GetGetTopicsOfNamespace()
-	if err := s.mayList("GetTopicsOfNamespace", m.GetNamespace()); err != nil {
+	if err := s.authorizeList("GetTopicsOfNamespace", m.GetNamespace()); err != nil {
 		s.failRequest(operation{name: "topic list", key: "namespace", value: m.GetNamespace()}, m.GetRequestId(), err)
 		return nil
 	}
 	pattern, filtered := compilePattern(m.GetTopicsPattern())
 	// Build one list at a time, so that waiting requests hold no memory.
-	if err := s.wait(func() error { return s.srv.listing.take(s.ctx) }); err != nil {
+	if err := s.pause(func() error { return s.srv.listLock.acquire(s.ctx) }); err != nil {
 		return err
 	}
-	defer s.srv.listing.give()
-	names := listTopics(s.srv.broker.Names(m.GetNamespace()), m.GetMode(), pattern)
+	defer s.srv.listLock.release()
+	names := filterTopics(s.srv.broker.Names(m.GetNamespace()), m.GetMode(), pattern)
 	hash := topicsHash(fullNames(names))
 	changed := m.TopicsHash == nil || m.GetTopicsHash() != hash
 	if !changed {
 		names = nil
 	}
-	memory, err := s.takeList(names)
+	lease, err := s.acquireListMemory(names)
 	if err != nil {
-		return s.unlisted(m.GetNamespace(), m.GetRequestId(), err)
+		return s.failList(m.GetNamespace(), m.GetRequestId(), err)
 	}
 	s.out.replyLarge(&pulsarpb.CommandGetTopicsOfNamespaceResponse{
 		RequestId: m.RequestId, Topics: slices.Collect(fullNames(names)), Filtered: &filtered, TopicsHash: &hash, Changed: proto.Bool(changed),
-	}, memory)
+	}, lease)
 	return nil
 }
 
 // authorizeList validates a "tenant/namespace" name and checks that the client may list it.
-func (s *session) mayList(what, ns string) error {
+func (s *session) authorizeList(action, ns string) error {
 	tenant, namespace, ok := strings.Cut(ns, "/")
 	if !ok || !edge.ValidPart(tenant) || !edge.ValidPart(namespace) {
 		return fmt.Errorf("%w: Invalid namespace %.*q", edge.ErrBadRequest, maxDetail, ns)
 	}
-	return s.srv.broker.AllowNamespace(s.login.role, what, tenant, ns)
+	return s.srv.broker.AllowNamespace(s.auth.role, action, tenant, ns)
 }
 
 // acquireListMemory leases memory for a response with these names, once for the strings and once
 // for the frame. It returns edge.ErrLimit if the frame would be so large that clients close the
 // connection.
-func (s *session) takeList(names []edge.TopicName) (memory.Lease, error) {
+func (s *session) acquireListMemory(names []edge.TopicName) (memory.Lease, error) {
 	size := listBytes(names)
 	if size > s.srv.opts.MaxMessageSize {
 		return memory.Lease{}, fmt.Errorf("%w: the names of %d topics exceed %d bytes", edge.ErrLimit, len(names), s.srv.opts.MaxMessageSize)
 	}
-	return s.takeRoom(2 * size)
+	return s.acquireReplyMemory(2 * size)
 }
 
 // failList responds to edge.ErrLimit from acquireListMemory. Other errors are returned and end the
 // session.
-func (s *session) unlisted(namespace string, request uint64, err error) error {
+func (s *session) failList(namespace string, request uint64, err error) error {
 	if !errors.Is(err, edge.ErrLimit) {
 		return err
 	}
@@ -97,10 +97,10 @@ func (s *session) unlisted(namespace string, request uint64, err error) error {
 
 // listBytes returns an upper estimate of the encoded size of names.
 func listBytes(names []edge.TopicName) int {
-	const beside = len("://") + len("//") + 4 // with the field's tag and length
+	const overhead = len("://") + len("//") + 4 // with the field's tag and length
 	size := 0
 	for _, n := range names {
-		size += len(n.Domain) + len(n.Tenant) + len(n.Namespace) + len(n.Local) + beside
+		size += len(n.Domain) + len(n.Tenant) + len(n.Namespace) + len(n.Local) + overhead
 	}
 	return size
 }
@@ -110,12 +110,12 @@ func compilePattern(pattern string) (re *regexp.Regexp, ok bool) {
 	if pattern == "" || utf8.RuneCountInString(pattern) > maxPattern {
 		return nil, false
 	}
-	re, err := wholeName(withoutScheme(pattern))
+	re, err := compileAnchored(withoutScheme(pattern))
 	return re, err == nil
 }
 
 // compileAnchored compiles a pattern that must match the whole name.
-func wholeName(pattern string) (*regexp.Regexp, error) {
+func compileAnchored(pattern string) (*regexp.Regexp, error) {
 	parsed, err := syntax.Parse(pattern, syntax.Perl)
 	if err != nil {
 		return nil, err
@@ -146,14 +146,14 @@ func patternCost(re *syntax.Regexp) int {
 // withoutScheme removes a leading "^" and the scheme from pattern.
 func withoutScheme(pattern string) string {
 	pattern = strings.TrimPrefix(pattern, "^") // compileAnchored anchors it again
-	if _, behind, scheme := strings.Cut(pattern, "://"); scheme {
-		return behind
+	if _, after, scheme := strings.Cut(pattern, "://"); scheme {
+		return after
 	}
 	return pattern
 }
 
 // filterTopics filters names in place by mode and, if it is not nil, by pattern.
-func listTopics(all []edge.TopicName, mode pulsarpb.CommandGetTopicsOfNamespace_Mode, pattern *regexp.Regexp) []edge.TopicName {
+func filterTopics(all []edge.TopicName, mode pulsarpb.CommandGetTopicsOfNamespace_Mode, pattern *regexp.Regexp) []edge.TopicName {
 	return slices.DeleteFunc(all, func(n edge.TopicName) bool {
 		if mode == pulsarpb.CommandGetTopicsOfNamespace_PERSISTENT && !n.IsPersistent() ||
 			mode == pulsarpb.CommandGetTopicsOfNamespace_NON_PERSISTENT && n.IsPersistent() {
@@ -191,9 +191,9 @@ func topicsHash(names iter.Seq[string]) string {
 }
 
 // semaphore is a counting semaphore whose capacity is that of the channel.
-type turn chan struct{}
+type semaphore chan struct{}
 
-func (t turn) take(ctx context.Context) error {
+func (t semaphore) acquire(ctx context.Context) error {
 	select {
 	case t <- struct{}{}:
 		return nil
@@ -202,4 +202,4 @@ func (t turn) take(ctx context.Context) error {
 	}
 }
 
-func (t turn) give() { <-t }
+func (t semaphore) release() { <-t }

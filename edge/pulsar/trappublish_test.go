@@ -248,7 +248,7 @@ func TestTrap60NoTextHoldsTheNameOfAnotherError(t *testing.T) {
 		c.say(closeProducerCmd(1, 3))
 		c.hear("SUCCESS *")
 	}
-	for _, f := range faults() {
+	for _, f := range errorMappings() {
 		if misleading(f.code, f.text) {
 			t.Errorf("%q names another error", f.text)
 		}

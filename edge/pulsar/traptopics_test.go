@@ -50,8 +50,8 @@ func TestTrap4And5LookupsHaveResponseAndText(t *testing.T) {
 
 func TestTrap6And7NoLookupCostsTheConnection(t *testing.T) {
 	costly := map[pulsarpb.ServerError]bool{pulsarpb.ServerError_ServiceNotReady: true, pulsarpb.ServerError_TooManyRequests: true}
-	for _, f := range faults() {
-		if code, _ := explainLookup(f.err); costly[code] {
+	for _, f := range errorMappings() {
+		if code, _ := mapLookupError(f.err); costly[code] {
 			t.Errorf("%v is answered by %v", f.err, code)
 		}
 	}
@@ -149,7 +149,7 @@ func TestTrap78AnchoredPatternsWithSchemeMatch(t *testing.T) {
 		"^public/default/.*$": true, "^persistent://public/default/q$": false,
 	} {
 		re, ok := compilePattern(pattern)
-		if names := listTopics([]edge.TopicName{topicOfPublic("p-partition-1")}, pulsarpb.CommandGetTopicsOfNamespace_ALL, re); !ok || (len(names) == 1) != want {
+		if names := filterTopics([]edge.TopicName{topicOfPublic("p-partition-1")}, pulsarpb.CommandGetTopicsOfNamespace_ALL, re); !ok || (len(names) == 1) != want {
 			t.Errorf("%s matches: %v", pattern, names)
 		}
 	}

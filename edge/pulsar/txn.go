@@ -27,53 +27,53 @@ func Marker(f *edge.EntryMetadata) []byte {
 
 // refuseBrokerCommand rejects END_TXN_ON_PARTITION and END_TXN_ON_SUBSCRIPTION, which only brokers
 // send.
-func (s *session) refuseTransaction(c *pulsarpb.BaseCommand) error {
+func (s *session) refuseBrokerCommand(c *pulsarpb.BaseCommand) error {
 	request := c.GetEndTxnOnSubscription().GetRequestId()
 	if c.GetType() == pulsarpb.BaseCommand_END_TXN_ON_PARTITION {
 		request = c.GetEndTxnOnPartition().GetRequestId()
 	}
-	s.noTransactions(request)
+	s.refuseDisabled(request)
 	return nil
 }
 
-func (s *session) noTransactions(request uint64) {
+func (s *session) refuseDisabled(request uint64) {
 	s.refuseRequest(operation{name: "transaction request"}, request, pulsarpb.ServerError_NotAllowedError, "Transactions are not enabled.")
 }
 
 // checkEnabled reports whether transactions are enabled. If not, it responds to the request.
-func (s *session) transacts(request uint64) bool {
+func (s *session) checkEnabled(request uint64) bool {
 	if s.srv.broker.Options().Transactions {
 		return true
 	}
-	s.noTransactions(request)
+	s.refuseDisabled(request)
 	return false
 }
 
 // errorFields returns the error and message fields of a response, or nils if err is nil.
-func (s *session) failure(id edge.TxnID, err error) (*pulsarpb.ServerError, *string) {
+func (s *session) errorFields(id edge.TxnID, err error) (*pulsarpb.ServerError, *string) {
 	if err == nil {
 		return nil, nil
 	}
-	code, text := s.tell(operation{name: "transaction request", key: "transaction", value: fmt.Sprint(id)}, err)
+	code, text := s.reportError(operation{name: "transaction request", key: "transaction", value: fmt.Sprint(id)}, err)
 	return &code, &text
 }
 
-func noCoordinator(id uint64) error {
+func errNoCoordinator(id uint64) error {
 	return fmt.Errorf("%w: Transaction coordinator with id %d not found", edge.ErrTxnCoordinator, id)
 }
 
 // handleConnectCoordinator handles TC_CLIENT_CONNECT_REQUEST.
-func (s *session) handleCoordinator(c *pulsarpb.BaseCommand) error {
+func (s *session) handleConnectCoordinator(c *pulsarpb.BaseCommand) error {
 	m := c.GetTcClientConnectRequest()
-	if !s.transacts(m.GetRequestId()) {
+	if !s.checkEnabled(m.GetRequestId()) {
 		return nil
 	}
 	answer := &pulsarpb.CommandTcClientConnectResponse{RequestId: m.RequestId}
 	if id := m.GetTcId(); id != 0 {
-		_, text := s.tell(operation{name: "transaction request"}, noCoordinator(id))
+		_, text := s.reportError(operation{name: "transaction request"}, errNoCoordinator(id))
 		answer.Error, answer.Message = pulsarpb.ServerError_ServiceNotReady.Enum(), &text
 	} else {
-		s.srv.coordinating.Store(true)
+		s.srv.coordinatorConnected.Store(true)
 	}
 	s.out.reply(answer)
 	return nil
@@ -81,35 +81,35 @@ func (s *session) handleCoordinator(c *pulsarpb.BaseCommand) error {
 
 // handleNewTxn handles NEW_TXN. As in Pulsar, it fails until some client has sent
 // TC_CLIENT_CONNECT_REQUEST since startup. Despite its name, txn_ttl_seconds is in milliseconds.
-func (s *session) handleNewTransaction(c *pulsarpb.BaseCommand) error {
+func (s *session) handleNewTxn(c *pulsarpb.BaseCommand) error {
 	m := c.GetNewTxn()
-	if !s.transacts(m.GetRequestId()) {
+	if !s.checkEnabled(m.GetRequestId()) {
 		return nil
 	}
 	most := m.GetTcId()
 	answer := func(id edge.TxnID, err error) {
 		r := &pulsarpb.CommandNewTxnResponse{RequestId: m.RequestId, TxnidMostBits: &most}
-		if r.Error, r.Message = s.failure(id, err); err == nil {
+		if r.Error, r.Message = s.errorFields(id, err); err == nil {
 			r.TxnidLeastBits = &id.Least
 		}
 		s.out.reply(r)
 	}
-	if most != 0 || !s.srv.coordinating.Load() {
-		answer(edge.TxnID{}, noCoordinator(most))
+	if most != 0 || !s.srv.coordinatorConnected.Load() {
+		answer(edge.TxnID{}, errNoCoordinator(most))
 		return nil
 	}
-	ttl := time.Duration(min(m.GetTxnTtlSeconds(), longestTxn)) * time.Millisecond
-	s.srv.broker.Coordinator().Begin(s.login.role, ttl, answer)
+	ttl := time.Duration(min(m.GetTxnTtlSeconds(), maxTxnTimeoutMillis)) * time.Millisecond
+	s.srv.broker.Coordinator().Begin(s.auth.role, ttl, answer)
 	return nil
 }
 
 // maxTxnTimeoutMillis is 100 years. It prevents overflow of time.Duration.
-const longestTxn = 100 * 365 * 24 * 60 * 60 * 1000
+const maxTxnTimeoutMillis = 100 * 365 * 24 * 60 * 60 * 1000
 
 // authorize checks that the client may modify the transaction, produce to topics and consume from
 // subs. Invalid names are left for the coordinator to reject.
-func (s *session) mayChange(id edge.TxnID, topics []string, subs []broker.TxnSubscription) error {
-	b, role := s.srv.broker, s.login.role
+func (s *session) authorize(id edge.TxnID, topics []string, subs []broker.TxnSubscription) error {
+	b, role := s.srv.broker, s.auth.role
 	err := b.Coordinator().Allow(role, id)
 	for i := 0; err == nil && i < len(topics); i++ {
 		if name, bad := edge.ParseTopicName(topics[i]); bad == nil {
@@ -126,16 +126,16 @@ func (s *session) mayChange(id edge.TxnID, topics []string, subs []broker.TxnSub
 
 func (s *session) handleAddPartitions(c *pulsarpb.BaseCommand) error {
 	m := c.GetAddPartitionToTxn()
-	if !s.transacts(m.GetRequestId()) {
+	if !s.checkEnabled(m.GetRequestId()) {
 		return nil
 	}
 	id := edge.TxnID{Most: m.GetTxnidMostBits(), Least: m.GetTxnidLeastBits()}
 	answer := func(err error) {
 		r := &pulsarpb.CommandAddPartitionToTxnResponse{RequestId: m.RequestId, TxnidMostBits: &id.Most, TxnidLeastBits: &id.Least}
-		r.Error, r.Message = s.failure(id, err)
+		r.Error, r.Message = s.errorFields(id, err)
 		s.out.reply(r)
 	}
-	if err := s.mayChange(id, m.GetPartitions(), nil); err != nil {
+	if err := s.authorize(id, m.GetPartitions(), nil); err != nil {
 		answer(err)
 		return nil
 	}
@@ -145,7 +145,7 @@ func (s *session) handleAddPartitions(c *pulsarpb.BaseCommand) error {
 
 func (s *session) handleAddSubscriptions(c *pulsarpb.BaseCommand) error {
 	m := c.GetAddSubscriptionToTxn()
-	if !s.transacts(m.GetRequestId()) {
+	if !s.checkEnabled(m.GetRequestId()) {
 		return nil
 	}
 	id := edge.TxnID{Most: m.GetTxnidMostBits(), Least: m.GetTxnidLeastBits()}
@@ -155,10 +155,10 @@ func (s *session) handleAddSubscriptions(c *pulsarpb.BaseCommand) error {
 	}
 	answer := func(err error) {
 		r := &pulsarpb.CommandAddSubscriptionToTxnResponse{RequestId: m.RequestId, TxnidMostBits: &id.Most, TxnidLeastBits: &id.Least}
-		r.Error, r.Message = s.failure(id, err)
+		r.Error, r.Message = s.errorFields(id, err)
 		s.out.reply(r)
 	}
-	if err := s.mayChange(id, nil, subs); err != nil {
+	if err := s.authorize(id, nil, subs); err != nil {
 		answer(err)
 		return nil
 	}
@@ -166,22 +166,22 @@ func (s *session) handleAddSubscriptions(c *pulsarpb.BaseCommand) error {
 	return nil
 }
 
-func (s *session) handleEndTransaction(c *pulsarpb.BaseCommand) error {
+func (s *session) handleEndTxn(c *pulsarpb.BaseCommand) error {
 	m := c.GetEndTxn()
-	if !s.transacts(m.GetRequestId()) {
+	if !s.checkEnabled(m.GetRequestId()) {
 		return nil
 	}
 	id := edge.TxnID{Most: m.GetTxnidMostBits(), Least: m.GetTxnidLeastBits()}
 	answer := func(err error) {
 		r := &pulsarpb.CommandEndTxnResponse{RequestId: m.RequestId, TxnidMostBits: &id.Most, TxnidLeastBits: &id.Least}
-		r.Error, r.Message = s.failure(id, err)
+		r.Error, r.Message = s.errorFields(id, err)
 		s.out.reply(r)
 	}
 	if m.TxnAction == nil { // the protobuf default would be COMMIT
 		answer(fmt.Errorf("%w: END_TXN has no txn_action", edge.ErrBadRequest))
 		return nil
 	}
-	if err := s.mayChange(id, nil, nil); err != nil {
+	if err := s.authorize(id, nil, nil); err != nil {
 		answer(err)
 		return nil
 	}

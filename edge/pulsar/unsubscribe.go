@@ -19,25 +19,25 @@ func (s *session) handleUnsubscribe(d *pulsarpb.BaseCommand) error {
 		s.failRequest(operation{name: "unsubscribe"}, m.GetRequestId(), edge.ErrConsumerNotFound)
 		return nil
 	}
-	err := c.queue(func(ctx context.Context) {
+	err := c.enqueue(func(ctx context.Context) {
 		err := c.core.Unsubscribe(ctx, m.GetForce())
 		switch {
 		case err == nil:
 			c.stop()
-			c.forget(ready)
-			s.succeed(m.GetRequestId())
+			c.forget(stateReady)
+			s.replySuccess(m.GetRequestId())
 		case errors.Is(err, edge.ErrTopicInUse):
 			s.refuseRequest(c.operation("unsubscribe"), m.GetRequestId(), pulsarpb.ServerError_MetadataError, "Unconnected or shared consumer attempting to unsubscribe")
 		default:
-			s.failRequest(c.operation("unsubscribe"), m.GetRequestId(), missing(err))
+			s.failRequest(c.operation("unsubscribe"), m.GetRequestId(), asConsumerNotFound(err))
 		}
 	})
-	s.noteReset(c)
+	s.addPendingSeek(c)
 	return err
 }
 
 // asConsumerNotFound maps the errors of a closed consumer to edge.ErrConsumerNotFound.
-func missing(err error) error {
+func asConsumerNotFound(err error) error {
 	if errors.Is(err, edge.ErrClosed) || errors.Is(err, edge.ErrUnloaded) {
 		return edge.ErrConsumerNotFound
 	}

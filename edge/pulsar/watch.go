@@ -20,16 +20,16 @@ import (
 // Limits on topic list watchers, per connection and in total. Each costs a goroutine, and a client
 // uses one per pattern. Clients that are refused fall back to polling.
 const (
-	maxWatchers = 100
-	allWatchers = 1_000
+	maxWatchersPerConnection = 100
+	maxWatchersPerBroker     = 1_000
 )
 
 // topicWatch is one topic list watcher of a client.
-type watch struct {
+type topicWatch struct {
 	s       *session
 	id      uint64
 	pattern string // compiled for each update, because the program is far larger
-	follow  *broker.TopicWatcher
+	watcher *broker.TopicWatcher
 	memory  memory.Charge
 	cancel  context.CancelFunc
 }
@@ -46,38 +46,38 @@ type watch struct {
 // on which clients fall back to polling.
 func (s *session) handleWatch(c *pulsarpb.BaseCommand) error {
 	m := c.GetWatchTopicList()
-	pattern, err := s.watchable(m)
+	pattern, err := s.checkWatch(m)
 	if err != nil {
 		s.failRequest(operation{name: "topic list", key: "namespace", value: m.GetNamespace()}, m.GetRequestId(), err)
 		return nil
 	}
 	charge, err := s.reserve(watcherBytes, "a watcher")
 	if err != nil {
-		_, text, _ := explain(err)
+		_, text, _ := mapError(err)
 		s.failRequest(operation{name: "topic list", key: "namespace", value: m.GetNamespace()}, m.GetRequestId(), fmt.Errorf("%w: %s: %s", edge.ErrLimit, unableToWatch, text))
 		return nil
 	}
 	defer charge.Release()
 	// Build one list at a time; see handleGetTopics.
-	if err := s.wait(func() error { return s.srv.listing.take(s.ctx) }); err != nil {
+	if err := s.pause(func() error { return s.srv.listLock.acquire(s.ctx) }); err != nil {
 		return err
 	}
-	defer s.srv.listing.give()
-	all, follow := s.srv.broker.Follow(m.GetNamespace())
-	names := listTopics(all, pulsarpb.CommandGetTopicsOfNamespace_PERSISTENT, pattern)
+	defer s.srv.listLock.release()
+	all, watcher := s.srv.broker.Follow(m.GetNamespace())
+	names := filterTopics(all, pulsarpb.CommandGetTopicsOfNamespace_PERSISTENT, pattern)
 	hash := topicsHash(fullNames(names))
 	if m.GetTopicsHash() == hash {
 		names = nil
 	}
-	me, err := s.takeList(names)
+	lease, err := s.acquireListMemory(names)
 	if err != nil {
-		follow.Stop()
-		return s.unlisted(m.GetNamespace(), m.GetRequestId(), err)
+		watcher.Stop()
+		return s.failList(m.GetNamespace(), m.GetRequestId(), err)
 	}
 	s.out.replyLarge(&pulsarpb.CommandWatchTopicListSuccess{
 		RequestId: m.RequestId, WatcherId: m.WatcherId, Topic: slices.Collect(fullNames(names)), TopicsHash: &hash,
-	}, me)
-	s.startWatch(&watch{s: s, id: m.GetWatcherId(), pattern: pattern.String(), follow: follow, memory: charge})
+	}, lease)
+	s.startWatch(&topicWatch{s: s, id: m.GetWatcherId(), pattern: pattern.String(), watcher: watcher, memory: charge})
 	charge = memory.Charge{} // now owned by the watcher
 	return nil
 }
@@ -85,47 +85,47 @@ func (s *session) handleWatch(c *pulsarpb.BaseCommand) error {
 const unableToWatch = "Unable to create topic list watcher"
 
 // checkWatch validates and authorizes a WATCH_TOPIC_LIST command and compiles its pattern.
-func (s *session) watchable(m *pulsarpb.CommandWatchTopicList) (*regexp.Regexp, error) {
-	if err := s.mayList("watchTopicList", m.GetNamespace()); err != nil {
+func (s *session) checkWatch(m *pulsarpb.CommandWatchTopicList) (*regexp.Regexp, error) {
+	if err := s.authorizeList("watchTopicList", m.GetNamespace()); err != nil {
 		return nil, err
 	}
 	text := withoutScheme(m.GetTopicsPattern()) // Pulsar 4.0.7 counts the scheme's length only in GET_TOPICS_OF_NAMESPACE
 	if utf8.RuneCountInString(text) > maxPattern {
 		return nil, fmt.Errorf("%w: %s: Pattern longer than maximum: %d", edge.ErrNotAllowed, unableToWatch, maxPattern)
 	}
-	pattern, err := wholeName(text)
+	pattern, err := compileAnchored(text)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %s: unsupported pattern", edge.ErrNotAllowed, unableToWatch)
 	}
-	if _, again := s.watches[m.GetWatcherId()]; !again && len(s.watches) >= maxWatchers {
-		return nil, fmt.Errorf("%w: %s: at most %d per connection", edge.ErrLimit, unableToWatch, maxWatchers)
+	if _, replaces := s.watches[m.GetWatcherId()]; !replaces && len(s.watches) >= maxWatchersPerConnection {
+		return nil, fmt.Errorf("%w: %s: at most %d per connection", edge.ErrLimit, unableToWatch, maxWatchersPerConnection)
 	}
 	if len(m.GetNamespace()) > maxName {
 		return nil, fmt.Errorf("%w: %s: the namespace is longer than %d bytes", edge.ErrNotAllowed, unableToWatch, maxName)
 	}
-	if s.srv.watching.Load() >= allWatchers {
-		return nil, fmt.Errorf("%w: %s: at most %d per broker", edge.ErrLimit, unableToWatch, allWatchers)
+	if s.srv.watchers.Load() >= maxWatchersPerBroker {
+		return nil, fmt.Errorf("%w: %s: at most %d per broker", edge.ErrLimit, unableToWatch, maxWatchersPerBroker)
 	}
 	return pattern, nil
 }
 
 // startWatch registers w, replacing any watcher with the same ID, and starts its goroutine.
-func (s *session) startWatch(w *watch) {
+func (s *session) startWatch(w *topicWatch) {
 	s.stopWatch(w.id)
 	if s.watches == nil {
-		s.watches = map[uint64]*watch{}
+		s.watches = map[uint64]*topicWatch{}
 	}
 	s.watches[w.id] = w
 	var ctx context.Context
 	ctx, w.cancel = context.WithCancel(s.ctx)
-	s.srv.watching.Add(1)
+	s.srv.watchers.Add(1)
 	s.requests.Go(func() {
-		defer s.guard()
-		defer s.srv.watching.Add(-1)
-		defer w.follow.Stop()
+		defer s.recoverPanic()
+		defer s.srv.watchers.Add(-1)
+		defer w.watcher.Stop()
 		defer w.memory.Release()
 		for w.await(ctx) {
-			w.tell(ctx)
+			w.sendUpdate(ctx)
 		}
 	})
 }
@@ -141,23 +141,23 @@ func (s *session) stopWatch(id uint64) {
 func (s *session) handleCloseWatch(c *pulsarpb.BaseCommand) error {
 	m := c.GetWatchTopicListClose()
 	s.stopWatch(m.GetWatcherId())
-	s.succeed(m.GetRequestId())
+	s.replySuccess(m.GetRequestId())
 	return nil
 }
 
 // congestionPollInterval is how often a watcher checks whether a congested client has caught up.
-const lag = 100 * time.Millisecond
+const congestionPollInterval = 100 * time.Millisecond
 
 // await blocks until there are events and the connection is not congested. It returns false if ctx
 // ends.
-func (w *watch) await(ctx context.Context) bool {
+func (w *topicWatch) await(ctx context.Context) bool {
 	select {
-	case <-w.follow.Wake():
+	case <-w.watcher.Wake():
 	case <-ctx.Done():
 		return false
 	}
-	for w.s.slots.isHeavy() {
-		timer := time.NewTimer(lag)
+	for w.s.slots.congested() {
+		timer := time.NewTimer(congestionPollInterval)
 		select {
 		case <-timer.C:
 		case <-ctx.Done():
@@ -169,67 +169,67 @@ func (w *watch) await(ctx context.Context) bool {
 }
 
 // sendUpdate sends the pending changes, split into several commands if necessary.
-func (w *watch) tell(ctx context.Context) {
-	if w.s.srv.listing.take(ctx) != nil {
+func (w *topicWatch) sendUpdate(ctx context.Context) {
+	if w.s.srv.listLock.acquire(ctx) != nil {
 		return // canceled
 	}
-	defer w.s.srv.listing.give()
-	changes, all, missed := w.follow.Events()
+	defer w.s.srv.listLock.release()
+	changes, all, missed := w.watcher.Events()
 	pattern := regexp.MustCompile(w.pattern) // handleWatch has compiled it before
-	came, went := netChanges(changes, pattern)
-	if len(came)+len(went) == 0 && !missed {
+	created, deleted := netChanges(changes, pattern)
+	if len(created)+len(deleted) == 0 && !missed {
 		return
 	}
-	names := listTopics(all, pulsarpb.CommandGetTopicsOfNamespace_PERSISTENT, pattern)
+	names := filterTopics(all, pulsarpb.CommandGetTopicsOfNamespace_PERSISTENT, pattern)
 	hash := topicsHash(fullNames(names))
 	if missed {
-		came, went = names, nil
+		created, deleted = names, nil
 	}
-	most := w.s.srv.opts.MaxMessageSize
-	for len(came)+len(went) > 0 {
-		var nowCame, nowWent []edge.TopicName
-		nowCame, came = cutList(came, most/2)
-		nowWent, went = cutList(went, most/2)
-		memory, err := w.s.srv.broker.Memory().Acquire(ctx, memory.PoolRead, int64(2*(listBytes(nowCame)+listBytes(nowWent))))
+	limit := w.s.srv.opts.MaxMessageSize
+	for len(created)+len(deleted) > 0 {
+		var createdPart, deletedPart []edge.TopicName
+		createdPart, created = cutList(created, limit/2)
+		deletedPart, deleted = cutList(deleted, limit/2)
+		lease, err := w.s.srv.broker.Memory().Acquire(ctx, memory.PoolRead, int64(2*(listBytes(createdPart)+listBytes(deletedPart))))
 		if err != nil {
 			return // canceled
 		}
-		w.s.out.pushLarge(&pulsarpb.CommandWatchTopicUpdate{
-			WatcherId: &w.id, NewTopics: slices.Collect(fullNames(nowCame)),
-			DeletedTopics: slices.Collect(fullNames(nowWent)), TopicsHash: proto.String(hash),
-		}, memory)
+		w.s.out.notifyLarge(&pulsarpb.CommandWatchTopicUpdate{
+			WatcherId: &w.id, NewTopics: slices.Collect(fullNames(createdPart)),
+			DeletedTopics: slices.Collect(fullNames(deletedPart)), TopicsHash: proto.String(hash),
+		}, lease)
 	}
 }
 
 // netChanges returns the matching topics that were created and deleted, according to the last event
 // for each.
-func netChanges(changes []broker.TopicEvent, pattern *regexp.Regexp) (came, went []edge.TopicName) {
+func netChanges(changes []broker.TopicEvent, pattern *regexp.Regexp) (created, deleted []edge.TopicName) {
 	last := make(map[edge.TopicName]bool, len(changes))
 	for _, c := range changes {
 		last[c.Name] = c.Exists
 	}
 	for name, exists := range last {
 		if exists {
-			came = append(came, name)
+			created = append(created, name)
 		} else {
-			went = append(went, name)
+			deleted = append(deleted, name)
 		}
 	}
 	const mode = pulsarpb.CommandGetTopicsOfNamespace_PERSISTENT
-	came, went = listTopics(came, mode, pattern), listTopics(went, mode, pattern)
-	for _, list := range [][]edge.TopicName{came, went} {
+	created, deleted = filterTopics(created, mode, pattern), filterTopics(deleted, mode, pattern)
+	for _, list := range [][]edge.TopicName{created, deleted} {
 		slices.SortFunc(list, func(a, b edge.TopicName) int { return cmp.Compare(a.String(), b.String()) })
 	}
-	return came, went
+	return created, deleted
 }
 
 // cutList splits off a prefix of names that encodes to at most limit bytes but has at least one
 // name.
-func cutList(names []edge.TopicName, most int) (head, rest []edge.TopicName) {
+func cutList(names []edge.TopicName, limit int) (head, rest []edge.TopicName) {
 	size := 0
 	for i := range names {
 		size += listBytes(names[i : i+1])
-		if size > most && i > 0 {
+		if size > limit && i > 0 {
 			return names[:i], names[i:]
 		}
 	}

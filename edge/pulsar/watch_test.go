@@ -83,18 +83,18 @@ func TestWatchersThatAreRefused(t *testing.T) {
 	odd.Namespace = proto.String("public")
 	c.say(odd)
 	c.hear(`ERROR {request_id:3 error:MetadataError *`)
-	for id := range uint64(maxWatchers) {
+	for id := range uint64(maxWatchersPerConnection) {
 		c.say(watchCmd(id+10, id, ".*"))
 		c.hear("WATCH_TOPIC_LIST_SUCCESS *")
 	}
-	c.say(watchCmd(4, maxWatchers, ".*"))
+	c.say(watchCmd(4, maxWatchersPerConnection, ".*"))
 	c.hear(`ERROR {request_id:4 error:NotAllowedError *`)
 	c.say(watchCmd(5, 0, ".*")) // in an old one's place
 	c.hear("WATCH_TOPIC_LIST_SUCCESS *")
-	r.server.watching.Add(allWatchers)
+	r.server.watchers.Add(maxWatchersPerBroker)
 	c.say(watchCmd(6, 0, ".*"))
 	c.hear(`ERROR {request_id:6 error:NotAllowedError message:"Unable to create topic list watcher: there are 1000"}`)
-	r.server.watching.Add(-allWatchers)
+	r.server.watchers.Add(-maxWatchersPerBroker)
 }
 
 // Counted repetition and Unicode classes let a short pattern compile to
@@ -125,7 +125,7 @@ func TestAWatcherThatMissedSomeIsToldAll(t *testing.T) {
 	}
 	c.say(watchCmd(1, 1, "public/lists/t.*"))
 	c.hear("WATCH_TOPIC_LIST_SUCCESS *")
-	if err := r.server.listing.take(ctx); err != nil { // it waits for its turn while they go
+	if err := r.server.listLock.acquire(ctx); err != nil { // it waits for its turn while they go
 		t.Fatal(err)
 	}
 	for i := range many {
@@ -136,7 +136,7 @@ func TestAWatcherThatMissedSomeIsToldAll(t *testing.T) {
 	if err := r.broker.CreateTopic(ctx, listed("t9999")); err != nil {
 		t.Fatal(err)
 	}
-	r.server.listing.give()
+	r.server.listLock.release()
 	c.hear(`WATCH_TOPIC_UPDATE {watcher_id:1 new_topics:"persistent://public/lists/t9999" topics_hash:*`)
 }
 
