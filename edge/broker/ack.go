@@ -23,7 +23,7 @@ func (c *Consumer) Ack(parts []edge.AckID, cumulative bool, done func(error)) {
 	}
 	v := s.boundsLocked()
 	changed := s.ackBelowLocked(&v, parts, cumulative)
-	acked, refusal := s.ackPartsLocked(&v, c, parts, cumulative)
+	acked, refusal := s.ackPartsLocked(&v, parts, cumulative)
 	changed = changed || acked
 	switch {
 	case refusal != nil && done != nil:
@@ -42,7 +42,7 @@ func (c *Consumer) Ack(parts []edge.AckID, cumulative bool, done func(error)) {
 }
 
 // ackPartsLocked applies all parts that fit into memory. refusal is set if one does not.
-func (s *Subscription) ackPartsLocked(v *view, c *Consumer, parts []edge.AckID, cumulative bool) (changed bool, refusal error) {
+func (s *Subscription) ackPartsLocked(v *view, parts []edge.AckID, cumulative bool) (changed bool, refusal error) {
 	if !cumulative {
 		for i := range parts {
 			p := parts[i].Position
@@ -53,7 +53,7 @@ func (s *Subscription) ackPartsLocked(v *view, c *Consumer, parts []edge.AckID, 
 				}
 				continue
 			}
-			changed = s.ackLocked(v, c, p, rest) || changed
+			changed = s.ackLocked(v, p, rest) || changed
 			s.accountLocked()
 		}
 		return changed, refusal
@@ -73,7 +73,7 @@ func (s *Subscription) ackPartsLocked(v *view, c *Consumer, parts []edge.AckID, 
 }
 
 // ackLocked acknowledges one entry, or all of it but rest.
-func (s *Subscription) ackLocked(v *view, c *Consumer, p edge.Position, rest []uint64) bool {
+func (s *Subscription) ackLocked(v *view, p edge.Position, rest []uint64) bool {
 	if v.limit.Less(p) {
 		return false
 	}
@@ -87,7 +87,7 @@ func (s *Subscription) ackLocked(v *view, c *Consumer, p edge.Position, rest []u
 		s.ackedBesides(p, before, &out)
 	}
 	if changed {
-		s.dispatch.acked(p, out, c)
+		s.dispatch.acked(p, out)
 	}
 	return changed
 }

@@ -55,10 +55,8 @@ func (s *Subscription) ackExceedsLocked(v *view, p edge.Position, rest []uint64)
 	if full == nil || !s.cursor.AckGrowsState(v.spans, p, rest) {
 		return nil
 	}
-	if d, ok := s.dispatch.(*shared); ok && len(rest) == 0 {
-		if _, pending := d.pending[p]; pending {
-			return nil
-		}
+	if d, ok := s.dispatch.(*shared); ok && len(rest) == 0 && d.IsPending(p) {
+		return nil
 	}
 	return full
 }

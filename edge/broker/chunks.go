@@ -12,8 +12,8 @@ import (
 // remembers the chunks whose owner could not take them when they were read, so that
 // they hold nobody up. The zero value is empty; the subscription's lock guards it.
 type chunkOwners struct {
-	owners map[uint64]*Consumer        // by chunkKey
-	parked map[*Consumer]*rangeset.Set // read, and waiting for their owner
+	owners map[uint64]*FlowState        // by chunkKey
+	parked map[*FlowState]*rangeset.Set // read, and waiting for their owner
 }
 
 // chunkKey hashes the id of a chunked message, whose length the client chooses.
@@ -27,9 +27,9 @@ const maxChunkOwners = 1_000
 
 // own makes a consumer the owner. At the bound some message loses its own: one whose
 // last chunk never came, most likely.
-func (o *chunkOwners) own(id uint64, c *Consumer) {
+func (o *chunkOwners) own(id uint64, c *FlowState) {
 	if o.owners == nil {
-		o.owners = map[uint64]*Consumer{}
+		o.owners = map[uint64]*FlowState{}
 	}
 	for other := range o.owners {
 		if len(o.owners) < maxChunkOwners {
@@ -41,9 +41,9 @@ func (o *chunkOwners) own(id uint64, c *Consumer) {
 }
 
 // park keeps an entry for its owner.
-func (o *chunkOwners) park(c *Consumer, p edge.Position) {
+func (o *chunkOwners) park(c *FlowState, p edge.Position) {
 	if o.parked == nil {
-		o.parked = map[*Consumer]*rangeset.Set{}
+		o.parked = map[*FlowState]*rangeset.Set{}
 	}
 	r := o.parked[c]
 	if r == nil {
@@ -54,7 +54,7 @@ func (o *chunkOwners) park(c *Consumer, p edge.Position) {
 }
 
 // unpark takes out what waits for an owner.
-func (o *chunkOwners) unpark(c *Consumer, visit func(edge.Position)) {
+func (o *chunkOwners) unpark(c *FlowState, visit func(edge.Position)) {
 	r := o.parked[c]
 	if r == nil {
 		return
@@ -66,7 +66,7 @@ func (o *chunkOwners) unpark(c *Consumer, visit func(edge.Position)) {
 }
 
 // leave forgets a consumer as owner.
-func (o *chunkOwners) leave(c *Consumer) {
+func (o *chunkOwners) leave(c *FlowState) {
 	for id, owner := range o.owners {
 		if owner == c {
 			delete(o.owners, id)

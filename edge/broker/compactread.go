@@ -1,7 +1,6 @@
 package broker
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -20,21 +19,8 @@ import (
 // by the next redelivery (watched). And its readers find what only the compacted form
 // still holds with their very first read alone; here it is read anew as all else.
 
-// compactedFor is the compacted form that a consumer reads from a position on, nil if
-// there is none or it reads the topic.
-func (s *Subscription) compactedFor(c *Consumer, from edge.Position) *compacted {
-	if !c.opts.ReadCompacted {
-		return nil
-	}
-	form := s.topic.compacted.Load()
-	if form == nil || form.state.Horizon.Less(from) {
-		return nil
-	}
-	return form
-}
-
 // bring reads what is planned from where it stands.
-func (s *Subscription) bring(p *readPlan) (b edge.ReadResult, err error) {
+func (s *Subscription) bring(p *plannedRead) (b edge.ReadResult, err error) {
 	if p.form == nil {
 		return s.topic.ledger.Read(p.ranges, p.entries, p.bytes())
 	}
@@ -42,13 +28,8 @@ func (s *Subscription) bring(p *readPlan) (b edge.ReadResult, err error) {
 	return b, err
 }
 
-// superseded reports whether a read failed because its compacted form has gone.
-func (p *readPlan) superseded(err error) bool {
-	return p.form != nil && (errors.Is(err, edge.ErrClosed) || errors.Is(err, errCompactedGone))
-}
-
 // assignCompactedLocked hands out a batch from a compacted form.
-func (s *Subscription) assignCompactedLocked(v *view, p *readPlan, b *edge.ReadResult, g *memory.Lease) bool {
+func (s *Subscription) assignCompactedLocked(v *view, p *plannedRead, b *edge.ReadResult, g *memory.Lease) bool {
 	d, ok := s.dispatch.(*single)
 	if !ok {
 		return true
@@ -56,19 +37,21 @@ func (s *Subscription) assignCompactedLocked(v *view, p *readPlan, b *edge.ReadR
 	defer s.changedLocked(nil)
 	for i := range b.Entries {
 		e := &b.Entries[i]
-		s.passLocked(v, d.read, e.Position)
+		s.passLocked(v, d.ReadPosition(), e.Position)
 		switch {
 		case s.ackedCompactedLocked(v, e.Position):
-			d.read, p.moved = e.Position.Next(), true
-		case !s.dispatch.offer(v, p, e, g):
+			d.Skip(&p.readPlan, e.Position)
+		case !d.offer(v, &p.readPlan, e, g):
 			return p.moved
 		case s.below != nil:
 			s.below.delivered(e.Position)
 		}
 	}
 	next := b.Passed.Next()
-	s.passLocked(v, d.read, next)
-	d.read = edge.Max(d.read, next)
+	s.passLocked(v, d.ReadPosition(), next)
+	if d.ReadPosition().Less(next) {
+		d.Skip(&p.readPlan, b.Passed)
+	}
 	s.endBelowLocked(v)
 	return true
 }
@@ -222,17 +205,9 @@ func (s *Subscription) endBelowLocked(v *view) {
 // readLocked is the next position to be read; kinds that share have none here.
 func (s *Subscription) readLocked() edge.Position {
 	if d, ok := s.dispatch.(*single); ok {
-		return d.read
+		return d.ReadPosition()
 	}
 	return edge.Earliest
-}
-
-// restartLocked is where reading begins anew.
-func (s *Subscription) restartLocked() edge.Position {
-	if s.below != nil {
-		return s.below.mark.Next()
-	}
-	return s.cursor.MarkDelete()
 }
 
 // compactedLastLocked corrects the last id for who reads the compacted form: it is the

@@ -13,24 +13,17 @@ import (
 // Consumer is one receiver of a subscription, with its permits and what it has not
 // acknowledged yet.
 type Consumer struct {
-	sub    *Subscription
-	opts   edge.SubscribeOptions
-	recv   edge.Receiver
-	peer   edge.Peer
-	since  time.Time
-	joined uint64 // order of joining
-	ring   ringPlace
+	sub   *Subscription
+	opts  edge.SubscribeOptions
+	recv  edge.Receiver
+	peer  edge.Peer
+	since time.Time
 
 	// guarded by sub.mu
-	permits int   // messages welcome; below zero after a batch that was larger
-	aside   int   // permits that came while blocked
-	unacked int   // messages delivered and not acknowledged, kinds that share
-	blocked bool  // at the unacked limit
-	short   bool  // was not ready for an entry with a key
-	told    bool  // has been told whether it is the active one
-	ended   bool  // has been told of the topic's end
-	gone    bool  // has left
-	epoch   int64 // consumer epoch, −1 if it has none
+	flow  *FlowState
+	ended bool  // has been told of the topic's end
+	gone  bool  // has left
+	epoch int64 // consumer epoch, −1 if it has none
 
 	msgOut, bytesOut, redelivered atomic.Int64
 	lastAck, lastSent, lastFlow   atomic.Int64 // ms since 1970
@@ -57,8 +50,9 @@ func (t *Topic) Subscribe(ctx context.Context, o edge.SubscribeOptions, r edge.R
 	}
 	c := &Consumer{
 		opts: o, recv: r, peer: peer, epoch: o.Epoch,
-		since: t.broker.opts.Clock(), joined: t.broker.joins.Add(1),
+		since: t.broker.opts.Clock(),
 	}
+	c.flow = NewFlowState(&c.opts, peer, t.broker.joins.Add(1), consumerSink{c})
 	for {
 		wait, err := t.trySubscribe(ctx, c)
 		switch {
@@ -198,24 +192,14 @@ func (c *Consumer) Flow(permits int) {
 		s.mu.Unlock()
 		return
 	}
-	had := c.permits
-	if c.blocked {
-		c.aside = addPermits(c.aside, permits)
-	} else {
-		c.permits = addPermits(c.permits, permits)
-	}
-	now, blocked := c.permits, c.blocked && s.paused == edge.NotPaused // the next plan notes the pause
+	resumed := c.flow.AddPermits(permits)
+	blocked := c.flow.Blocked() && s.paused == edge.NotPaused // the next plan notes the pause
 	s.mu.Unlock()
 	s.noteTime(&c.lastFlow, &s.lastFlow)
-	if had <= 0 && now > 0 || blocked { // or else nothing waits for permits
+	if resumed || blocked { // or else nothing waits for permits
 		s.wake()
 	}
 }
-
-// maxPermits bounds the permits of a consumer, so that a client cannot make them wrap.
-const maxPermits = 1 << 30
-
-func addPermits(have, more int) int { return min(have+min(more, maxPermits), maxPermits) }
 
 func (s *Subscription) noteTime(of ...*atomic.Int64) {
 	now := s.topic.broker.opts.Clock().UnixMilli()
@@ -245,19 +229,4 @@ func (t *Topic) touch() {
 	t.mu.Lock()
 	t.used = time.Now()
 	t.mu.Unlock()
-}
-
-// ready reports whether the consumer can be given an entry now. sub.mu is held.
-func (c *Consumer) ready() bool {
-	if c.permits <= 0 || c.blocked || c.gone {
-		return false
-	}
-	return c.recv.WritableBytes() > 0
-}
-
-// take counts a delivery of so many messages against the consumer.
-func (c *Consumer) take(messages, bytes int) {
-	c.permits -= messages
-	c.msgOut.Add(int64(messages))
-	c.bytesOut.Add(int64(bytes))
 }

@@ -14,7 +14,7 @@ import (
 // takeDue moves delayed entries whose time has come to those that are served first.
 func (d *shared) takeDue(v *view) {
 	for _, p := range d.delayed.Due(v.ripe, readEntries) {
-		if !d.s.cursor.Acked(p) {
+		if !d.cursor.Acked(p) {
 			d.requeue(p, d.slots[p])
 		}
 		delete(d.slots, p)
@@ -38,7 +38,7 @@ const minDelayed = 16
 // scan. They grow only into the first half of the share, because they may stay for days and
 // must not keep other messages from being delivered.
 func (d *shared) delayedLimit() int {
-	used, limit := d.s.topic.broker.limiter.Usage(memory.PoolSubscription)
+	used, limit := d.limiter.Usage(memory.PoolSubscription)
 	if held := d.delayed.Len(); used > limit/2 || d.grow(1) < 1 {
 		return min(max(held, minDelayed), maxDelayed)
 	}
@@ -60,25 +60,10 @@ func (d *shared) nextDue(v *view) time.Time {
 
 // found takes a delayed entry in again that a scan came upon.
 func (d *shared) found(p edge.Position, f *edge.EntryMetadata) {
-	if _, held := d.pending[p]; held || d.replay.Contains(p) || !p.Less(d.read) || d.s.cursor.Acked(p) {
+	if _, held := d.pending[p]; held || d.replay.Contains(p) || !p.Less(d.read) || d.cursor.Acked(p) {
 		return
 	}
 	d.delay(p, f.KeyHash, f.DeliverAt)
-}
-
-// scanDelayed finds the delayed entries of ledgers anew, of which too many were
-// delayed to keep them all in memory. Those that are due by now are among them.
-func (s *Subscription) scanDelayed(ledgers []int64) bool {
-	for _, l := range ledgers {
-		all := edge.Range{edge.Position{l, 0}, edge.Position{l, math.MaxInt64}}
-		err := s.reading(func() error { return s.topic.ledger.Scan(all, s.foundDelayed) })
-		if err != nil {
-			s.noteDelayed(ledgers)
-			s.readFailed(err)
-			return false
-		}
-	}
-	return true
 }
 
 // dueAt is when an entry may be delivered, 0 for at once. With arrival its delay counts from
@@ -91,28 +76,9 @@ func dueAt(f *edge.EntryMetadata, arrival func(*edge.EntryMetadata) int64) int64
 	return arrival(&own) + min(f.DeliverAt-f.PublishTime, math.MaxInt64/2)
 }
 
-// foundDelayed takes in what a scan comes upon.
-func (s *Subscription) foundDelayed(p edge.Position, f edge.EntryMetadata) bool {
-	if f.DeliverAt == 0 {
-		return true
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	d, ok := s.dispatch.(*shared)
-	if ok {
-		f.DeliverAt = dueAt(&f, s.topic.broker.arrival)
-		d.found(p, &f)
-	}
-	return ok && s.closed == nil
-}
-
-// noteDelayed lets ledgers be scanned again that could not be.
-func (s *Subscription) noteDelayed(ledgers []int64) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if d, ok := s.dispatch.(*shared); ok {
-		for _, l := range ledgers {
-			d.delayed.Note(l, s.topic.broker.opts.Clock().UnixMilli())
-		}
+// Rescan requests another scan of ledgers from a plan that could not be scanned. now is in Unix milliseconds.
+func (d *shared) Rescan(ledgers []int64, now int64) {
+	for _, l := range ledgers {
+		d.delayed.Note(l, now)
 	}
 }

@@ -27,7 +27,7 @@ func (s *Subscription) drop(upTo edge.Position, why edge.DropReason, done func(e
 	before, mark := s.cursor.Backlog(spans), s.cursor.MarkDelete()
 	if s.cursor.AckCumulative(spans, upTo, nil) {
 		dropped = before - s.cursor.Backlog(spans)
-		s.dispatch.skipTo(upTo)
+		s.dispatch.Drop(edge.Range{Last: upTo})
 		if tells {
 			gap.Bytes, gap.Why = spans.BytesBetween(mark, upTo), why
 			s.gapLocked(gap)
@@ -94,8 +94,8 @@ func (s *Subscription) damagedLocked(v *view, b *edge.ReadResult) {
 	for _, r := range b.Lost {
 		before := r.First.Before()
 		from, to := uint64(v.spans.MessagesUpTo(before)), uint64(v.spans.MessagesUpTo(r.Last))
-		if d, ok := s.dispatch.(*single); ok && d.given > 0 {
-			from = d.given
+		if d, ok := s.dispatch.(*single); ok && d.DeliveredEnd() > 0 {
+			from = d.DeliveredEnd()
 		}
 		for i := range b.Entries {
 			e := &b.Entries[i]
@@ -127,8 +127,8 @@ func (t *Topic) indexes(spans edge.LedgerList, p edge.Position) (first, last uin
 
 // gapLocked notes a gap, without what its consumer has brought already.
 func (s *Subscription) gapLocked(g edge.Gap) {
-	if d, ok := s.dispatch.(*single); ok && d.active != nil {
-		s.cursor.Gaps.AddInFlight(g, d.given, s.brought)
+	if d, ok := s.dispatch.(*single); ok && d.Active() != nil {
+		s.cursor.Gaps.AddInFlight(g, d.DeliveredEnd(), s.brought)
 		return
 	}
 	s.cursor.Gaps.Add(g)

@@ -2,6 +2,7 @@ package broker
 
 import (
 	"errors"
+	"math"
 	"time"
 
 	"wayside/edge"
@@ -11,7 +12,7 @@ import (
 // What dispatch reads, and with what memory.
 
 // fetch brings what is planned: the newest entries from memory, all else from the ledger.
-func (s *Subscription) fetch(v *view, p *readPlan) (edge.ReadResult, memory.Lease, error) {
+func (s *Subscription) fetch(v *view, p *plannedRead) (edge.ReadResult, memory.Lease, error) {
 	b := s.topic.broker
 	var entries []edge.Entry
 	var bytes int64
@@ -37,7 +38,7 @@ func (s *Subscription) expected(v *view, from edge.Position) int64 {
 // that overdraws the share at once, so that further readers wait. Concurrent reads can each
 // overdraw it by an entry, so they take turns while objects leave no room for that, and
 // once large entries are known to exist. A read that expects one has reserved its memory.
-func (s *Subscription) read(p *readPlan, bytes int64) (batch edge.ReadResult, grant memory.Lease, err error) {
+func (s *Subscription) read(p *plannedRead, bytes int64) (batch edge.ReadResult, grant memory.Lease, err error) {
 	b := s.topic.broker
 	err = s.reading(func() error {
 		if b.limiter.UnderPressure(memory.PoolRead) || b.largeEntries.Load() && !b.limiter.IsLarge(memory.PoolRead, bytes) {
@@ -94,4 +95,43 @@ func (s *Subscription) readFailed(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.wakeAtLocked(time.Now().Add(readRetry), time.Now())
+}
+
+// scanDelayed finds the delayed entries of ledgers anew, of which too many were
+// delayed to keep them all in memory. Those that are due by now are among them.
+func (s *Subscription) scanDelayed(ledgers []int64) bool {
+	for _, l := range ledgers {
+		all := edge.Range{edge.Position{l, 0}, edge.Position{l, math.MaxInt64}}
+		err := s.reading(func() error { return s.topic.ledger.Scan(all, s.foundDelayed) })
+		if err != nil {
+			s.noteDelayed(ledgers)
+			s.readFailed(err)
+			return false
+		}
+	}
+	return true
+}
+
+// foundDelayed takes in what a scan comes upon.
+func (s *Subscription) foundDelayed(p edge.Position, f edge.EntryMetadata) bool {
+	if f.DeliverAt == 0 {
+		return true
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	d, ok := s.dispatch.(*shared)
+	if ok {
+		f.DeliverAt = dueAt(&f, s.topic.broker.arrival)
+		d.found(p, &f)
+	}
+	return ok && s.closed == nil
+}
+
+// noteDelayed lets ledgers be scanned again that could not be.
+func (s *Subscription) noteDelayed(ledgers []int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if d, ok := s.dispatch.(*shared); ok {
+		d.Rescan(ledgers, s.topic.broker.opts.Clock().UnixMilli())
+	}
 }

@@ -10,7 +10,7 @@ import (
 // keyOrder keeps the order of each key on Key_Shared (protocol 3.8): a slot's entries
 // go to its owner, one consumer at a time, and none overtakes an earlier one of its slot.
 type keyOrder struct {
-	owners     slotOwners[*Consumer]
+	owners     slotOwners[*FlowState]
 	sticky     bool
 	outOfOrder bool
 	waiting    map[edge.Position]uint16 // entries of the replay set
@@ -22,7 +22,7 @@ type keyOrder struct {
 }
 
 type holding struct {
-	c       *Consumer
+	c       *FlowState
 	entries int
 }
 
@@ -34,20 +34,20 @@ func newKeyOrder(sticky, outOfOrder bool) *keyOrder {
 	}
 }
 
-func (k *keyOrder) join(c *Consumer) error {
+func (k *keyOrder) join(c *FlowState) error {
 	k.idle = false
 	if !k.sticky {
 		return k.owners.split(c)
 	}
 	err := k.owners.stick(c, c.opts.Ranges)
-	var conflict *slotConflict[*Consumer]
+	var conflict *slotConflict[*FlowState]
 	if errors.As(err, &conflict) {
 		return &edge.InUseError{edge.ErrHashRangeConflict, "Range conflict with consumer " + conflict.holder.opts.Consumer, conflict.holder.peer}
 	}
 	return err
 }
 
-func (k *keyOrder) leave(c *Consumer) {
+func (k *keyOrder) leave(c *FlowState) {
 	k.owners.remove(c)
 	k.idle = false
 }
@@ -80,7 +80,7 @@ func (k *keyOrder) unwaitIn(r edge.Range) {
 }
 
 // hold and free count what the owner of a slot has not acknowledged.
-func (k *keyOrder) hold(slot uint16, c *Consumer) {
+func (k *keyOrder) hold(slot uint16, c *FlowState) {
 	h := k.held[slot]
 	h.c = c
 	h.entries++
@@ -100,7 +100,7 @@ func (k *keyOrder) free(slot uint16) {
 }
 
 // taker is the consumer that may have an entry of the slot now, nil if none.
-func (k *keyOrder) taker(slot uint16) *Consumer {
+func (k *keyOrder) taker(slot uint16) *FlowState {
 	c, ok := k.owners.owner(slot)
 	if !ok {
 		return nil
@@ -116,7 +116,7 @@ func (k *keyOrder) taker(slot uint16) *Consumer {
 }
 
 // choose is taker for one entry, which may not overtake another of its slot.
-func (k *keyOrder) choose(p edge.Position, slot uint16, replay bool) *Consumer {
+func (k *keyOrder) choose(p edge.Position, slot uint16, replay bool) *FlowState {
 	if !k.outOfOrder {
 		if _, ok := k.stuck[slot]; ok {
 			return nil

@@ -1,6 +1,8 @@
 package broker
 
 import (
+	"slices"
+
 	"wayside/edge"
 	"wayside/edge/memory"
 )
@@ -84,20 +86,23 @@ func (t *Topic) pass(e *edge.Entry) {
 
 // pass gives a message to the consumer whose it is, or drops it and returns false.
 func (s *Subscription) pass(e *edge.Entry) bool {
-	c := s.passTo(e)
-	if c == nil {
+	receiver := s.passTo(e)
+	if receiver == nil {
 		s.counts.dropped.Add(int64(e.Meta.Messages))
 		return false
 	}
-	c.recv.Flush()
+	receiver.Flush()
 	return true
 }
 
 // passTo delivers it and returns to whom, nil for nobody.
-func (s *Subscription) passTo(e *edge.Entry) *Consumer {
+func (s *Subscription) passTo(e *edge.Entry) edge.Receiver {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	c := s.takerLocked(e)
+	if s.closed != nil || s.pause != nil || len(s.consumers) == 0 {
+		return nil
+	}
+	c := s.dispatch.taker(e)
 	if c == nil {
 		return nil
 	}
@@ -106,35 +111,9 @@ func (s *Subscription) passTo(e *edge.Entry) *Consumer {
 		return nil
 	}
 	v := view{wall: s.topic.broker.opts.Clock().UnixMilli()}
-	s.deliverLocked(&v, c, e, nil, 0, &grant)
-	s.unflushed = s.unflushed[:0] // the caller flushes
+	c.Sink().Deliver(&v, e, nil, 0, &grant)
+	receiver := s.unflushed[0] // the caller flushes it
+	s.unflushed = slices.Delete(s.unflushed, 0, 1)
 	grant.Release()
-	return c
-}
-
-func (s *Subscription) takerLocked(e *edge.Entry) *Consumer {
-	if s.closed != nil || s.pause != nil || len(s.consumers) == 0 {
-		return nil
-	}
-	return s.dispatch.taker(e)
-}
-
-func (d *single) taker(*edge.Entry) *Consumer {
-	if d.active == nil || !d.active.ready() {
-		return nil
-	}
-	return d.active
-}
-
-// taker goes round message by message (watched on 4.0.7), or by the key's slot.
-func (d *shared) taker(e *edge.Entry) *Consumer {
-	if d.keys == nil {
-		d.left = 0
-		return d.chooseInTurn(int(e.Meta.Messages))
-	}
-	c, ok := d.keys.owners.owner(e.Meta.KeyHash)
-	if !ok || !c.ready() {
-		return nil
-	}
-	return c
+	return receiver
 }

@@ -75,7 +75,7 @@ func (p *pace) took(messages, bytes int64) {
 
 // pacedLocked lowers what is to be read to what the rates of the topic and of its
 // subscriptions leave. It reports whether anything is left.
-func (s *Subscription) pacedLocked(v *view, p *readPlan) bool {
+func (s *Subscription) pacedLocked(v *view, p *plannedRead) bool {
 	rules := s.topic.policies.Load()
 	own := s.rateBy(rules)
 	if !rules.DispatchRate.limits() && !own.limits() {
@@ -94,7 +94,7 @@ func (s *Subscription) pacedLocked(v *view, p *readPlan) bool {
 			p.deaf, p.wakeAt = true, until
 			return false
 		}
-		p.entries = min(p.entries, s.wanted(int(min(n, readEntries))))
+		p.entries = min(p.entries, v.EntriesFor(int(min(n, readEntries))))
 	}
 	return true
 }

@@ -15,7 +15,7 @@ func (d *shared) requeue(p edge.Position, slot uint16) {
 	if d.replay.Add(p) && d.keys != nil {
 		d.keys.wait(p, slot)
 		d.keys.idle = false
-		d.s.generation++
+		d.host.InvalidateRead()
 	}
 }
 
@@ -36,59 +36,28 @@ func (d *shared) release(p edge.Position, h pend) {
 }
 
 // settle lowers the counts of what is unacknowledged.
-func (d *shared) settle(c *Consumer, messages int) {
+func (d *shared) settle(c *FlowState, messages int) {
 	d.unacked -= messages
 	c.unacked -= messages
-	if each, _ := d.limits(); c.blocked && c.unacked <= each/2 {
+	if each, _ := d.host.UnackedLimits(); c.blocked && c.unacked <= each/2 {
 		d.open(c)
 	}
 }
 
-// limits are how many messages each consumer, and all together, may hold; 0 is no limit.
-func (d *shared) limits() (each, all int) {
-	if !d.s.durable {
-		return 0, 0
-	}
-	o, p := &d.s.topic.broker.opts, d.s.topic.policies.Load()
-	return unackedLimit(p.UnackedPerConsumer, o.UnackedPerConsumer), unackedLimit(p.UnackedPerSubscription, o.UnackedPerSubscription)
-}
-
-// adopt obeys the limits that hold now.
-func (s *Subscription) adopt() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	d, ok := s.dispatch.(*shared)
-	if !ok {
-		return
-	}
-	each, all := d.limits()
-	for _, c := range s.consumers {
-		switch over := each > 0 && c.unacked >= each; {
-		case over:
-			c.blocked = true
-		case c.blocked:
-			d.open(c)
-		}
-	}
-	was := d.blocked
-	d.blocked = all > 0 && d.unacked >= all
-	d.opened = d.opened || was && !d.blocked
-}
-
 // open lets a blocked consumer go on with the permits that came meanwhile.
-func (d *shared) open(c *Consumer) {
+func (d *shared) open(c *FlowState) {
 	c.blocked, d.opened = false, true
 	c.permits = addPermits(c.permits, c.aside)
 	c.aside = 0
 }
 
 func (d *shared) unblock() {
-	if _, all := d.limits(); d.blocked && d.unacked < max(all/2, 1) {
+	if _, all := d.host.UnackedLimits(); d.blocked && d.unacked < max(all/2, 1) {
 		d.blocked, d.opened = false, true
 	}
 }
 
-func (d *shared) acked(p edge.Position, out cursor.AckResult, by *Consumer) {
+func (d *shared) acked(p edge.Position, out cursor.AckResult) {
 	h, held := d.pending[p]
 	switch {
 	case held && out.Complete:
@@ -108,21 +77,7 @@ func (d *shared) acked(p edge.Position, out cursor.AckResult, by *Consumer) {
 	d.unblock()
 }
 
-func (d *shared) skipTo(p edge.Position) {
-	for at, h := range d.pending {
-		if !p.Less(at) {
-			d.release(at, h)
-		}
-	}
-	d.replay.RemoveUpTo(p)
-	d.chunks.drop(edge.Range{edge.Position{}, p})
-	if d.keys != nil {
-		d.keys.unwaitIn(edge.Range{edge.Position{}, p})
-	}
-	d.unblock()
-}
-
-func (d *shared) lost(r edge.Range) {
+func (d *shared) Drop(r edge.Range) {
 	for p, h := range d.pending {
 		if r.Contains(p) {
 			d.release(p, h)
@@ -150,13 +105,15 @@ func (d *shared) clear() {
 		d.keys.clear()
 	}
 	d.unacked, d.blocked = 0, false
-	d.read = d.s.cursor.MarkDelete()
+	d.read = d.cursor.MarkDelete()
 	d.memory.Release()
 	d.memory, d.reserve = memory.Lease{}, 0
 	d.shrinkMaps()
 }
 
-func (d *shared) leave(c *Consumer) {
+func (d *shared) RemoveConsumer(c *FlowState) {
+	d.deleteConsumer(c)
+	d.left = 0
 	for p, h := range d.pending {
 		if h.c == c {
 			d.release(p, h)
@@ -183,7 +140,7 @@ func (d *shared) outstanding() int { return len(d.pending) + int(d.replay.Len())
 func (d *shared) grow(more int) int {
 	kept := d.kept()
 	for kept+more > d.reserve {
-		g, ok := d.s.topic.broker.limiter.TryAcquire(memory.PoolSubscription, pendStep*pendBytes)
+		g, ok := d.limiter.TryAcquire(memory.PoolSubscription, pendStep*pendBytes)
 		if !ok {
 			break
 		}
@@ -213,4 +170,88 @@ func (d *shared) shrinkMaps() {
 	if k := d.keys; k != nil {
 		k.waiting, k.perSlot, k.held, k.stuck = memory.CompactMap(k.waiting), memory.CompactMap(k.perSlot), memory.CompactMap(k.held), memory.CompactMap(k.stuck)
 	}
+}
+
+// Redeliver takes entries from a consumer that wants them delivered again.
+func (d *shared) Redeliver(c *FlowState, ids []edge.Position) bool {
+	if ids == nil {
+		for p, h := range d.pending {
+			if h.c == c {
+				ids = append(ids, p)
+			}
+		}
+	}
+	any := false
+	for _, p := range ids {
+		h, ok := d.pending[p]
+		if !ok || h.c != c {
+			continue
+		}
+		d.release(p, h)
+		d.cursor.IncRedeliveryCount(p)
+		d.requeue(p, h.slot)
+		any = true
+	}
+	if any && c.blocked {
+		d.open(c)
+	}
+	d.unblock()
+	return any
+}
+
+// comeBack lets an entry be delivered again that a transaction had acknowledged. What was
+// not read yet comes by itself.
+func (d *shared) comeBack(p edge.Position, keyHash uint16) {
+	if d.cursor.Acked(p) || !p.Less(d.read) || len(d.consumers) == 0 {
+		return
+	}
+	if h, ok := d.pending[p]; ok {
+		d.release(p, h)
+	}
+	d.cursor.IncRedeliveryCount(p)
+	d.requeue(p, keyHash)
+}
+
+// Return implements dispatcher.
+func (d *shared) Return(c *FlowState, p edge.Position) {
+	if h, ok := d.pending[p]; ok && h.c == c {
+		d.release(p, h)
+		d.requeue(p, h.slot)
+		d.unblock()
+	}
+}
+
+// IsPending reports whether a consumer has received the entry and not acknowledged it.
+func (d *shared) IsPending(p edge.Position) bool {
+	_, ok := d.pending[p]
+	return ok
+}
+
+// KeyHash returns the key hash of an entry that is pending or queued for redelivery. ok is false
+// for other entries and for Shared subscriptions.
+func (d *shared) KeyHash(p edge.Position) (hash uint16, ok bool) {
+	if d.keys == nil {
+		return 0, false
+	}
+	if h, ok := d.pending[p]; ok {
+		return h.slot, true
+	}
+	hash, ok = d.keys.waiting[p]
+	return hash, ok
+}
+
+// ApplyLimits blocks and unblocks consumers after Host.UnackedLimits has changed.
+func (d *shared) ApplyLimits() {
+	each, all := d.host.UnackedLimits()
+	for _, c := range d.consumers {
+		switch over := each > 0 && c.unacked >= each; {
+		case over:
+			c.blocked = true
+		case c.blocked:
+			d.open(c)
+		}
+	}
+	was := d.blocked
+	d.blocked = all > 0 && d.unacked >= all
+	d.opened = d.opened || was && !d.blocked
 }

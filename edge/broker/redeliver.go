@@ -13,46 +13,12 @@ func (c *Consumer) Redeliver(ids []edge.Position, epoch int64) {
 		s.mu.Unlock()
 		return
 	}
-	switch d := s.dispatch.(type) {
-	case *shared:
-		if d.giveUp(c, ids) {
-			s.changedLocked(nil)
-		}
-	case *single:
-		c.epoch = max(c.epoch, epoch)
-		if d.active == c {
-			d.rewind()
-		}
+	c.epoch = max(c.epoch, epoch)
+	if s.dispatch.Redeliver(c.flow, ids) {
+		s.changedLocked(nil)
 	}
 	s.mu.Unlock()
 	s.wake()
-}
-
-// giveUp takes entries from a consumer that wants them delivered again.
-func (d *shared) giveUp(c *Consumer, ids []edge.Position) bool {
-	if ids == nil {
-		for p, h := range d.pending {
-			if h.c == c {
-				ids = append(ids, p)
-			}
-		}
-	}
-	any := false
-	for _, p := range ids {
-		h, ok := d.pending[p]
-		if !ok || h.c != c {
-			continue
-		}
-		d.release(p, h)
-		d.s.cursor.IncRedeliveryCount(p)
-		d.requeue(p, h.slot)
-		any = true
-	}
-	if any && c.blocked {
-		d.open(c)
-	}
-	d.unblock()
-	return any
 }
 
 // Return returns deliveries that never reached the client. Permits are restored and
@@ -80,17 +46,5 @@ func (s *Subscription) backLocked(c *Consumer, d *edge.Delivery) {
 		s.counts.dropped.Add(int64(d.Entry.Meta.Messages))
 		s.topic.counts.dropped.Add(int64(d.Entry.Meta.Messages))
 	}
-	switch f := s.dispatch.(type) {
-	case *shared:
-		p := d.Entry.Position
-		if h, ok := f.pending[p]; ok && h.c == c {
-			f.release(p, h)
-			f.requeue(p, h.slot)
-			f.unblock()
-		}
-	case *single:
-		if f.active == c {
-			f.back(d.Entry.Position)
-		}
-	}
+	s.dispatch.Return(c.flow, d.Entry.Position)
 }

@@ -52,15 +52,10 @@ func (s *Subscription) seek(ctx context.Context, to edge.SeekTarget, by *Consume
 	return nil
 }
 
-// seekersLocked are the consumers that a seek sends away.
+// seekersLocked returns the consumers that a seek disconnects: all but Failover standbys.
 func (s *Subscription) seekersLocked() []*Consumer {
-	if d, ok := s.dispatch.(*single); ok {
-		if d.active == nil {
-			return nil
-		}
-		return []*Consumer{d.active}
-	}
-	return slices.Clone(s.consumers)
+	d, ok := s.dispatch.(*single)
+	return slices.DeleteFunc(slices.Clone(s.consumers), func(c *Consumer) bool { return ok && c.flow != d.Active() })
 }
 
 // target finds the position of a seek by time, for who reads the compacted form also

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/internal/cursor"
 	"wayside/edge/internal/rangeset"
 	"wayside/edge/memory"
 )
@@ -12,7 +13,9 @@ import (
 // shared dispatches entries one by one to several consumers: Shared and Key_Shared.
 // It knows who holds what, and serves what comes back before anything new.
 type shared struct {
-	s       *Subscription
+	dispatcherBase
+	limiter *memory.Limiter
+
 	read    edge.Position // the next new entry to read
 	pending map[edge.Position]pend
 	replay  rangeset.Set // entries that came back or wait for their key's owner
@@ -31,7 +34,7 @@ type shared struct {
 
 // pend is an entry that a consumer holds.
 type pend struct {
-	c        *Consumer
+	c        *FlowState
 	messages int32 // unacknowledged ones
 	slot     uint16
 }
@@ -46,25 +49,50 @@ const (
 	pendStep      = 64     // entries that the budget is asked for at once
 )
 
-func newShared(s *Subscription) *shared {
-	d := &shared{s: s, pending: map[edge.Position]pend{}, read: s.cursor.MarkDelete(), turn: -1}
-	if s.kind == edge.KeyShared {
-		d.keys = newKeyOrder(s.sticky, s.outOfOrder)
+// newShared returns a dispatcher for the Shared or Key_Shared subscription that o describes.
+// It takes the memory for its per-entry state from limiter.
+func newShared(host Host, c *cursor.Cursor, limiter *memory.Limiter, o *edge.SubscribeOptions) *shared {
+	d := &shared{
+		dispatcherBase: dispatcherBase{host: host, cursor: c},
+		limiter:        limiter, pending: map[edge.Position]pend{}, read: c.MarkDelete(), turn: -1,
+	}
+	if o.Type == edge.KeyShared {
+		d.keys = newKeyOrder(o.Sticky, o.OutOfOrder)
 		d.slots = map[edge.Position]uint16{}
 	}
 	return d
 }
 
-func (d *shared) join(c *Consumer) error {
+// AddConsumer implements dispatcher. It ends the current round-robin turn, so a new consumer is
+// next if only those before it have been served, as in Pulsar 4.0.7.
+func (d *shared) AddConsumer(c *FlowState) error {
+	if d.keys != nil {
+		if err := d.keys.join(c); err != nil {
+			return err
+		}
+	}
+	d.insertConsumer(c)
+	d.left = 0
+	return nil
+}
+
+// Skip implements dispatcher.
+func (d *shared) Skip(p *readPlan, pos edge.Position) {
+	p.moved = true
+	if p.replay {
+		d.unqueue(pos)
+	} else {
+		d.read = pos.Next()
+	}
+}
+
+// HashRanges returns the hash ranges that c owns, or nil unless the subscription is Key_Shared.
+func (d *shared) HashRanges(c *FlowState) []edge.HashRange {
 	if d.keys == nil {
 		return nil
 	}
-	return d.keys.join(c)
+	return d.keys.owners.ranges(c)
 }
-
-// seated ends a turn. The next one is of whoever stands behind the last place served: of
-// a newcomer, if only those before it were served (watched on 4.0.7).
-func (d *shared) seated(*Subscription) { d.left = 0 }
 
 func (d *shared) freed() bool {
 	was := d.opened
@@ -79,7 +107,7 @@ func (d *shared) plan(v *view) readPlan {
 	d.shrink()
 	d.left = 0 // every read begins with the next consumer, as in the reference
 	permits, blocked := 0, false
-	for _, c := range d.s.consumers {
+	for _, c := range d.consumers {
 		if c.ready() {
 			permits = addPermits(permits, c.permits)
 			d.welcome(c)
@@ -90,18 +118,18 @@ func (d *shared) plan(v *view) readPlan {
 	d.takeDue(v)
 	p := readPlan{scan: d.delayed.Refill(), wakeAt: d.nextDue(v), deaf: permits == 0}
 	if permits == 0 && blocked {
-		d.s.paused = edge.PausedConsumerUnacked
+		p.Paused = edge.PausedConsumerUnacked
 	}
 	if permits == 0 || len(p.scan) > 0 {
 		return p
 	}
-	p.entries = d.s.wanted(permits)
+	p.entries = v.EntriesFor(permits)
 	if p.ranges = d.replayable(p.entries); len(p.ranges) > 0 {
 		p.replay = true
 		return p
 	}
-	if d.s.paused = d.whyNoneNew(v); d.s.paused == edge.NotPaused {
-		p.ranges = d.s.unreadLocked(v, d.read)
+	if p.Paused = d.whyNoneNew(v); p.Paused == edge.NotPaused {
+		p.ranges = d.unread(v, d.read)
 	}
 	if len(p.ranges) > 0 {
 		d.fit(&p)
@@ -115,12 +143,12 @@ const memoryRetry = time.Second
 // fit lowers the number of entries to what there is memory for.
 func (d *shared) fit(p *readPlan) {
 	if p.entries = min(p.entries, max(d.grow(p.entries), minWindow-d.outstanding())); p.entries <= 0 {
-		d.s.paused = edge.PausedPendingMemory
+		p.Paused = edge.PausedPendingMemory
 	}
 }
 
 // welcome lets what waited for a consumer be tried again, which is ready now.
-func (d *shared) welcome(c *Consumer) {
+func (d *shared) welcome(c *FlowState) {
 	if c.short {
 		c.short = false
 		d.keys.idle = false
@@ -142,9 +170,9 @@ func (d *shared) whyNoneNew(v *view) edge.PauseReason {
 	switch {
 	case d.blocked:
 		return edge.PausedSubscriptionUnacked
-	case d.s.fullLocked(v, d.read):
+	case d.pausedByAckMemory(v, d.read):
 		return edge.PausedAckMemory
-	case waiting >= lookAhead || waiting >= lookAheadEach*len(d.s.consumers):
+	case waiting >= lookAhead || waiting >= lookAheadEach*len(d.consumers):
 		return edge.PausedReplayLimit
 	}
 	return edge.NotPaused
@@ -179,7 +207,7 @@ func (d *shared) offer(v *view, p *readPlan, e *edge.Entry, g *memory.Lease) boo
 
 // postpone keeps an entry that nobody can take now. Shared waits with it in its place,
 // unless it is a chunk that waits for its owner; with keys it goes on behind it.
-func (d *shared) postpone(p *readPlan, e *edge.Entry, owner *Consumer) bool {
+func (d *shared) postpone(p *readPlan, e *edge.Entry, owner *FlowState) bool {
 	switch {
 	case owner != nil:
 		d.unqueue(e.Position)
@@ -200,8 +228,8 @@ func (d *shared) postpone(p *readPlan, e *edge.Entry, owner *Consumer) bool {
 }
 
 // hand gives an entry to a consumer and remembers that it holds it.
-func (d *shared) hand(v *view, c *Consumer, e *edge.Entry, g *memory.Lease) {
-	rest, _ := d.s.leftLocked(e.Position)
+func (d *shared) hand(v *view, c *FlowState, e *edge.Entry, g *memory.Lease) {
+	rest := d.host.AckSet(e.Position)
 	messages := unackedOf(e, rest)
 	d.pending[e.Position] = pend{c, int32(messages), e.Meta.KeyHash}
 	if d.keys != nil {
@@ -209,29 +237,20 @@ func (d *shared) hand(v *view, c *Consumer, e *edge.Entry, g *memory.Lease) {
 	}
 	d.unacked += messages
 	c.unacked += messages
-	d.s.deliverLocked(v, c, e, rest, d.s.cursor.RedeliveryCount(e.Position), g)
-	each, all := d.limits()
+	c.sink.Deliver(v, e, rest, d.cursor.RedeliveryCount(e.Position), g)
+	each, all := d.host.UnackedLimits()
 	if each > 0 && c.unacked >= each {
 		c.blocked = true
-		d.tellLimit(c)
+		c.sink.Blocked()
 	}
 	if all > 0 && d.unacked >= all {
 		d.blocked = true
 	}
 }
 
-// tellLimit logs, at most once a minute, which consumer is blocked. Other consumers may
-// keep the subscription from being paused.
-func (d *shared) tellLimit(c *Consumer) {
-	if _, tell := d.s.pauseLog.again(time.Now()); tell {
-		d.s.topic.broker.opts.Logger.Warn("delivery is paused: "+edge.PausedConsumerUnacked.String(), "topic", d.s.topic.name.String(), "subscription", d.s.name,
-			"reason", edge.PausedConsumerUnacked.Label(), "consumer", c.opts.Consumer, "peer", c.peer.Address(), "unacknowledged", c.unacked)
-	}
-}
-
 // choose picks the consumer for an entry, nil if it has to wait: for owner, if that is
 // not nil.
-func (d *shared) choose(e *edge.Entry, replay bool) (c, owner *Consumer) {
+func (d *shared) choose(e *edge.Entry, replay bool) (c, owner *FlowState) {
 	switch {
 	case d.keys != nil:
 		return d.keys.choose(e.Position, e.Meta.KeyHash, replay), nil
@@ -242,7 +261,7 @@ func (d *shared) choose(e *edge.Entry, replay bool) (c, owner *Consumer) {
 }
 
 // chooseForChunk keeps the chunks of a message together with one consumer.
-func (d *shared) chooseForChunk(chunk *edge.Chunk) (c, owner *Consumer) {
+func (d *shared) chooseForChunk(chunk *edge.Chunk) (c, owner *FlowState) {
 	id := chunkKey(chunk.UUID)
 	c, ok := d.chunks.owners[id]
 	switch {
@@ -262,9 +281,9 @@ func (d *shared) chooseForChunk(chunk *edge.Chunk) (c, owner *Consumer) {
 
 // chooseInTurn goes round the consumers of the best priority that has one ready. The
 // turn is charged with so many messages.
-func (d *shared) chooseInTurn(messages int) *Consumer {
-	list := d.s.consumers
-	first := slices.IndexFunc(list, (*Consumer).ready)
+func (d *shared) chooseInTurn(messages int) *FlowState {
+	list := d.consumers
+	first := slices.IndexFunc(list, (*FlowState).ready)
 	if first < 0 {
 		return nil
 	}
@@ -285,4 +304,22 @@ func (d *shared) chooseInTurn(messages int) *Consumer {
 		}
 	}
 	return nil
+}
+
+// taker goes round message by message (watched on 4.0.7), or by the key's slot.
+func (d *shared) taker(e *edge.Entry) *FlowState {
+	if d.keys == nil {
+		d.left = 0
+		return d.chooseInTurn(int(e.Meta.Messages))
+	}
+	c, ok := d.keys.owners.owner(e.Meta.KeyHash)
+	if !ok || !c.ready() {
+		return nil
+	}
+	return c
+}
+
+func (d *shared) fill(st *edge.SubscriptionStats) {
+	st.Read, st.Unacked, st.Blocked = d.read, int64(d.unacked), d.blocked
+	st.Replay, st.Delayed = d.replay.Len(), int64(d.delayed.Len())
 }

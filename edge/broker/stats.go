@@ -218,25 +218,13 @@ func (c *Consumer) statsLocked(now time.Time, backlog int64) edge.ConsumerStats 
 	r := c.rate.per(now, [5]int64{c.msgOut.Load(), c.bytesOut.Load(), c.redelivered.Load()})
 	st := edge.ConsumerStats{
 		ID: c.opts.ID, Name: c.opts.Consumer, Address: c.peer.Address(), Version: c.peer.Version(), Connected: c.since,
-		Metadata: c.opts.Metadata, Kind: c.opts.Type, Permits: int64(c.permits), Unacked: int64(c.unacked), Blocked: c.blocked,
+		Metadata: c.opts.Metadata, Kind: c.opts.Type, Permits: int64(c.flow.Permits()), Unacked: int64(c.flow.Unacked()), Blocked: c.flow.Blocked(),
 		MsgOut: c.msgOut.Load(), BytesOut: c.bytesOut.Load(), Redelivered: c.redelivered.Load(),
 		RateOut: r[0], ThroughputOut: r[1], RateRedeliver: r[2],
 		LastAck: c.lastAck.Load(), LastSent: c.lastSent.Load(), LastFlow: c.lastFlow.Load(), Backlog: backlog,
 	}
-	if d, ok := c.sub.dispatch.(*shared); ok && d.keys != nil {
-		st.Ranges = d.keys.owners.ranges(c)
+	if d, ok := c.sub.dispatch.(*shared); ok {
+		st.Ranges = d.HashRanges(c.flow)
 	}
 	return st
-}
-
-func (d *single) fill(st *edge.SubscriptionStats) {
-	st.Read = d.read
-	if d.active != nil {
-		st.Active = d.active.opts.Consumer
-	}
-}
-
-func (d *shared) fill(st *edge.SubscriptionStats) {
-	st.Read, st.Unacked, st.Blocked = d.read, int64(d.unacked), d.blocked
-	st.Replay, st.Delayed = d.replay.Len(), int64(d.delayed.Len())
 }

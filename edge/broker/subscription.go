@@ -75,7 +75,7 @@ func newSubscription(t *Topic, name string, durable bool, c *cursor.Cursor) *Sub
 	s := &Subscription{topic: t, name: name, durable: durable, cursor: c, average: 1}
 	s.memory, s.fixedMemory = t.account.NewCharge(), subscriptionMemory(name, c.Properties())
 	s.save = s.snapshot
-	s.dispatch = newSingle(s)
+	s.dispatch = dispatchHost{s}.newSingleActive()
 	s.noteMarkLocked()
 	return s
 }
@@ -186,17 +186,11 @@ func (s *Subscription) joinLocked(c *Consumer) error {
 	if len(s.consumers) == 0 {
 		s.formLocked(&c.opts)
 	}
-	if err := s.dispatch.join(c); err != nil {
+	if err := s.dispatch.AddConsumer(c.flow); err != nil {
 		return err
 	}
-	i, _ := slices.BinarySearchFunc(s.consumers, c, func(a, b *Consumer) int {
-		if a.opts.Priority != b.opts.Priority {
-			return a.opts.Priority - b.opts.Priority
-		}
-		return int(int64(a.joined) - int64(b.joined))
-	})
+	i, _ := slices.BinarySearchFunc(s.consumers, c, func(a, b *Consumer) int { return a.flow.Compare(b.flow) })
 	s.consumers = slices.Insert(s.consumers, i, c)
-	s.dispatch.seated(s)
 	s.keptUntil = time.Time{}
 	return nil
 }
@@ -207,9 +201,9 @@ func (s *Subscription) formLocked(o *edge.SubscribeOptions) {
 	s.kind, s.typed, s.sticky, s.outOfOrder = o.Type, true, o.Sticky, o.OutOfOrder
 	s.dispatch.clear()
 	if o.Type.IsShared() {
-		s.dispatch = newShared(s)
+		s.dispatch = newShared(dispatchHost{s}, s.cursor, s.topic.broker.limiter, o)
 	} else {
-		s.dispatch = newSingle(s)
+		s.dispatch = dispatchHost{s}.newSingleActive()
 	}
 	s.generation++
 }
@@ -223,7 +217,7 @@ func (s *Subscription) leaveLocked(c *Consumer) {
 	}
 	c.gone = true
 	s.consumers = slices.Delete(s.consumers, i, i+1)
-	s.dispatch.leave(c)
+	s.dispatch.RemoveConsumer(c.flow)
 	if len(s.consumers) == 0 {
 		s.left = time.Now()
 		s.cursor.Gaps.AbandonInFlight()
@@ -235,7 +229,6 @@ func (s *Subscription) leaveLocked(c *Consumer) {
 			s.changedLocked(nil)
 		}
 	}
-	s.dispatch.seated(s)
 }
 
 // letGo removes all consumers with a reason and refuses everything from now on.
@@ -254,7 +247,7 @@ func (s *Subscription) letGoLocked(reason error, but *Consumer) {
 	s.dispatch.clear()
 	all := s.consumers
 	s.consumers = nil
-	s.dispatch = newSingle(s)
+	s.dispatch = dispatchHost{s}.newSingleActive()
 	for _, c := range all {
 		c.gone = true
 		if c != but {

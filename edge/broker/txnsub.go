@@ -54,7 +54,7 @@ func (c *Consumer) AckIn(id edge.TxnID, parts []edge.AckID, cumulative bool, don
 		return
 	}
 	for i := range parts {
-		s.holdLocked(c, id, &parts[i], cumulative)
+		s.holdLocked(id, &parts[i], cumulative)
 	}
 	s.accountLocked()
 	set.waiting = append(set.waiting, done)
@@ -108,7 +108,7 @@ func (s *Subscription) joinTxnLocked(c *Consumer, id edge.TxnID, parts []edge.Ac
 }
 
 // holdLocked takes one part into a transaction.
-func (s *Subscription) holdLocked(c *Consumer, id edge.TxnID, part *edge.AckID, cumulative bool) {
+func (s *Subscription) holdLocked(id edge.TxnID, part *edge.AckID, cumulative bool) {
 	v := s.boundsLocked()
 	p := part.Position
 	if cumulative {
@@ -123,7 +123,9 @@ func (s *Subscription) holdLocked(c *Consumer, id edge.TxnID, part *edge.AckID, 
 	}
 	before, _ := s.leftLocked(p)
 	if d, ok := s.dispatch.(*shared); ok {
-		d.noteSlot(p)
+		if hash, ok := d.KeyHash(p); ok {
+			s.txns.setSlot(p, hash)
+		}
 	}
 	rest := part.AckSet
 	if part.Size == 0 && len(rest) > 0 {
@@ -135,7 +137,7 @@ func (s *Subscription) holdLocked(c *Consumer, id edge.TxnID, part *edge.AckID, 
 	if before != nil {
 		out.Freed = cursor.AckSetLen(before) - out.Remaining
 	}
-	s.dispatch.acked(p, out, c)
+	s.dispatch.acked(p, out)
 }
 
 // writeAcksLocked makes durable what a transaction holds. Acknowledgements that come
@@ -182,13 +184,13 @@ func (s *Subscription) commitAcks(id edge.TxnID, done func(error)) {
 	if set := s.txns.take(id); set != nil {
 		for run := range set.whole.From(edge.Position{}) {
 			for p := run.Start(); !run.End().Less(p); p = p.Next() {
-				changed = s.ackLocked(&v, nil, p, nil) || changed
+				changed = s.ackLocked(&v, p, nil) || changed
 			}
 		}
 		for p, rest := range set.parts { // its holder was freed of them when they came
 			out := s.cursor.Ack(v.spans, p, rest)
 			if out.Complete {
-				s.dispatch.acked(p, out, nil)
+				s.dispatch.acked(p, out)
 			}
 			changed = out.Changed || changed
 		}
@@ -220,15 +222,15 @@ func (s *Subscription) abortAcks(id edge.TxnID, done func(error)) {
 	case *shared:
 		for run := range set.whole.From(edge.Position{}) {
 			for p := run.Start(); !run.End().Less(p); p = p.Next() {
-				d.comeBack(p)
+				d.comeBack(p, s.txns.slots[p])
 			}
 		}
 		for p := range set.parts {
-			d.comeBack(p)
+			d.comeBack(p, s.txns.slots[p])
 		}
 		d.unblock()
 	case *single:
-		if d.active != nil && set.upTo == nil {
+		if d.Active() != nil && set.upTo == nil {
 			d.rewind()
 		}
 	}
@@ -237,44 +239,6 @@ func (s *Subscription) abortAcks(id edge.TxnID, done func(error)) {
 	s.mu.Unlock()
 	done(nil)
 	s.wake()
-}
-
-// comeBack lets an entry be delivered again that a transaction had acknowledged. What was
-// not read yet comes by itself.
-func (d *shared) comeBack(p edge.Position) {
-	if d.s.cursor.Acked(p) || !p.Less(d.read) || len(d.s.consumers) == 0 {
-		return
-	}
-	if h, ok := d.pending[p]; ok {
-		d.release(p, h)
-	}
-	d.s.cursor.IncRedeliveryCount(p)
-	d.requeue(p, d.s.txns.slots[p])
-}
-
-func (d *shared) pass(e *edge.Entry, replay bool) {
-	if d.keys != nil {
-		d.s.txns.setSlot(e.Position, e.Meta.KeyHash)
-	}
-	if replay {
-		d.unqueue(e.Position)
-	} else {
-		d.read = e.Position.Next()
-	}
-}
-
-func (d *single) pass(e *edge.Entry, _ bool) { d.read = e.Position.Next() }
-
-// noteSlot keeps the slot of an entry that is about to be in a transaction.
-func (d *shared) noteSlot(p edge.Position) {
-	if d.keys == nil {
-		return
-	}
-	if h, ok := d.pending[p]; ok {
-		d.s.txns.setSlot(p, h.slot)
-	} else if slot, ok := d.keys.waiting[p]; ok {
-		d.s.txns.setSlot(p, slot)
-	}
 }
 
 func (a *txnAcks) setSlot(p edge.Position, slot uint16) {
