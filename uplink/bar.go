@@ -152,7 +152,7 @@ const usualPrice = 1.1
 func (u *Uplink) tariffStatus(topics []TopicStatus) api.DataCapStatus {
 	_ = u.account.meter.look() // told of by judge
 	t, spent := u.account.state()
-	s := api.DataCapStatus{Wire: u.account.meter.shown(), Budget: t.Monthly, Hours: t.Schedule}
+	s := api.DataCapStatus{Wire: u.account.meter.shown(), Monthly: t.Monthly, Schedule: t.Schedule}
 	if t.Monthly == 0 {
 		return s
 	}

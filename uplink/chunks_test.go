@@ -41,7 +41,7 @@ func TestChunksArePutTogether(t *testing.T) {
 	if m := frames[1].messages[0]; m.key != "k" {
 		t.Errorf("%+v", m)
 	}
-	if s := r.settled("in-a"); s.Parked != 0 {
+	if s := r.settled("in-a"); s.DeadLetters != 0 {
 		t.Errorf("%+v", s)
 	}
 }
@@ -98,8 +98,8 @@ func TestUnreadChunksAreNotMissing(t *testing.T) {
 	r.cloud.set(func() { before = attempts })
 	r.cloud.until(t, "retries that outlast ChunkWait", func() bool { return attempts >= before+3 })
 	r.cloud.set(func() { r.cloud.refuse = nil })
-	if s := r.settled("in-a"); s.Parked != 0 {
-		t.Fatalf("%d chunks were dead-lettered", s.Parked)
+	if s := r.settled("in-a"); s.DeadLetters != 0 {
+		t.Fatalf("%d chunks were dead-lettered", s.DeadLetters)
 	}
 	if got := texts(r.cloud.frames(t, "out-a", 201)); got != count(0, 200)+" halfhalf" {
 		t.Errorf("the cloud has %q", got)
@@ -126,7 +126,7 @@ func TestChunksThatCannotGoAreParked(t *testing.T) {
 	if reasons["open"] != 2 || reasons["large"] != 1 || reasons["end"] != 1 {
 		t.Errorf("%v", reasons)
 	}
-	if s := r.settled("in-a"); s.Parked != 4 {
+	if s := r.settled("in-a"); s.DeadLetters != 4 {
 		t.Errorf("%+v", s)
 	}
 	r.publish("in-a", 3, 4)

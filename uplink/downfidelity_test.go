@@ -126,7 +126,7 @@ func TestCloudDownlinkStoresEntriesUnchanged(t *testing.T) {
 	const record = `{"type":"record","name":"r","fields":[{"name":"a","type":"int"}%s]}`
 	produce(pulsar.ProducerOptions{Schema: pulsar.NewJSONSchema(fmt.Sprintf(record, ""), nil)})
 	produce(pulsar.ProducerOptions{Schema: pulsar.NewJSONSchema(fmt.Sprintf(record, `,{"name":"b","type":"int","default":0}`), nil)}, &pulsar.ProducerMessage{Value: map[string]int{"a": 5}})
-	if s := r.down(func(s api.DownlinkStatus) bool { return s.Received+s.Parked == total }); s.Parked+s.WithoutSchema > 0 {
+	if s := r.down(func(s api.DownlinkStatus) bool { return s.Received+s.DeadLetters == total }); s.DeadLetters+s.WithoutSchema > 0 {
 		t.Fatalf("%+v", s)
 	}
 

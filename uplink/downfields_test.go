@@ -96,7 +96,7 @@ func TestCloudDownlinkParks(t *testing.T) {
 	send(t, c, pulsar.ProducerOptions{Topic: topic, DisableBatching: true}, &pulsar.ProducerMessage{Payload: []byte("1")})
 	send(t, c, pulsar.ProducerOptions{Topic: topic, Schema: pulsar.NewStringSchema(nil)}, &pulsar.ProducerMessage{Value: "2"})
 	send(t, c, pulsar.ProducerOptions{Topic: topic, Schema: pulsar.NewStringSchema(nil)}, &pulsar.ProducerMessage{Value: "3"})
-	s := r.down(func(s api.DownlinkStatus) bool { return s.Parked == 2 })
+	s := r.down(func(s api.DownlinkStatus) bool { return s.DeadLetters == 2 })
 	if s.Received != 1 || s.State != api.Connected {
 		t.Errorf("%+v", s)
 	}

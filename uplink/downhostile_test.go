@@ -84,7 +84,7 @@ func checkHostile(t *testing.T, r *rig, cases []hostileEntry, publish func(...[]
 		want = append(want, c.name)
 	}
 	n := int64(len(cases))
-	r.down(func(s api.DownlinkStatus) bool { return s.Received == n && s.Parked == n })
+	r.down(func(s api.DownlinkStatus) bool { return s.Received == n && s.DeadLetters == n })
 	if got := r.storedPayloads("landing"); !slices.Equal(got, want) {
 		t.Errorf("stored %q, want %q", got, want)
 	}
@@ -166,7 +166,7 @@ func TestDownlinkDoesNotReadOversizedEntry(t *testing.T) {
 	f := startFeed(t)
 	f.publish(plainEntry(strings.Repeat("x", 6<<20)), plainEntry("next"))
 	r := downlinkRig(t, f.url(), "t", nil)
-	r.down(func(s api.DownlinkStatus) bool { return s.Received == 1 && s.Parked == 1 })
+	r.down(func(s api.DownlinkStatus) bool { return s.Received == 1 && s.DeadLetters == 1 })
 	if m := r.list(api.DeadLetterQuery{}).Messages[0]; m.Size != 4096 || !strings.Contains(m.Reason, "only its first 4096 bytes") {
 		t.Errorf("dead letter: %+v", m)
 	}

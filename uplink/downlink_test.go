@@ -258,7 +258,7 @@ func TestDownlinkCreatesItsTopicsWhenMemoryIsFull(t *testing.T) {
 		o.Downlinks = []Downlink{{From: "t", To: "public/new/landing", Start: StartEarliest}}
 		r.restart(o)
 		f.publish(cloudEntry(&pulsarpb.MessageMetadata{MarkerType: proto.Int32(21)}, nil), plainEntry("valid"))
-		r.down(func(s api.DownlinkStatus) bool { return s.Received == 1 && s.Parked == 1 })
+		r.down(func(s api.DownlinkStatus) bool { return s.Received == 1 && s.DeadLetters == 1 })
 		r.wantPayloads(target, "valid")
 	}
 }

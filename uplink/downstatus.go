@@ -36,8 +36,8 @@ func (r *puller) record(result *publishResult) {
 		case result.duplicate:
 			s.Duplicates += n
 		case result.deadLetter != "":
-			s.Parked += n
-			s.ParkedReason = result.deadLetter
+			s.DeadLetters += n
+			s.DeadLetterReason = result.deadLetter
 		default:
 			s.Received += n
 			s.ReceivedBytes += int64(result.bytes)
@@ -51,7 +51,7 @@ func (r *puller) record(result *publishResult) {
 	case result.duplicate || n == 0:
 	case result.deadLetter != "":
 		r.logLimited(slog.LevelError, "downlink dead-lettered a cloud entry", "entry", result.entry.origin.String(),
-			"reason", result.deadLetter, "dead_letter_topic", r.d.park.String(), "total", r.status().Parked)
+			"reason", result.deadLetter, "dead_letter_topic", r.d.park.String(), "total", r.status().DeadLetters)
 	case result.noSchema:
 		r.logLimited(slog.LevelWarn, "downlink stored a message without its schema version, which the cloud does not have",
 			"entry", result.entry.origin.String(), "total", r.status().WithoutSchema)

@@ -160,7 +160,7 @@ func TestMessageWithReplicationDisabledStaysLocal(t *testing.T) {
 	if got := r.expect("out-a", 2)[1].meta.ReplicateTo; !slices.Equal(got, []string{"eu"}) {
 		t.Errorf("replicate_to is %q, want eu", got)
 	}
-	if s := r.settled("in-a"); s.LocalOnly != 3 || s.Parked != 0 {
+	if s := r.settled("in-a"); s.LocalOnly != 3 || s.DeadLetters != 0 {
 		t.Errorf("status is %+v, want 3 local messages", s)
 	}
 }
@@ -180,7 +180,7 @@ func TestEncryptedMessagesAreForwardedAsStored(t *testing.T) {
 		sent = append(sent, meta)
 	}
 	r.publish("in-a", 0, 1)
-	if s := r.settled("in-a"); s.Parked != 0 {
+	if s := r.settled("in-a"); s.DeadLetters != 0 {
 		t.Fatalf("status is %+v", s)
 	}
 	frames := r.cloud.frames(t, "out-a", 5)
@@ -207,7 +207,7 @@ func TestLargeCompressedMessageIsForwardedCompressed(t *testing.T) {
 	r.sendZstd("in-a", &pulsarpb.MessageMetadata{}, large)
 	r.sendZstd("in-a", &pulsarpb.MessageMetadata{SchemaVersion: r.addSchema("in-a", 1, "")}, large[:2<<20])
 	r.publish("in-a", 0, 1)
-	if s := r.settled("in-a"); s.Parked != 0 || s.AlteredBy[AlteredSchemaVersion] != 1 {
+	if s := r.settled("in-a"); s.DeadLetters != 0 || s.AlteredBy[AlteredSchemaVersion] != 1 {
 		t.Fatalf("status is %+v", s)
 	}
 	frames := r.cloud.frames(t, "out-a", 3)
@@ -225,7 +225,7 @@ func TestDeadLettersKeepTheirFieldsForRetry(t *testing.T) {
 	r.sendZstd("in-a", &pulsarpb.MessageMetadata{Properties: long}, make([]byte, 1<<20))
 	r.send("in-a", &pulsarpb.MessageMetadata{Properties: long, NullValue: new(true), ReplicateTo: []string{"eu"}}, nil)
 	r.send("in-a", &pulsarpb.MessageMetadata{Properties: long, EncryptionKeys: key}, []byte("ciphertext"))
-	r.status("in-a", func(s TopicStatus) bool { return s.Parked == 4 && s.Backlog == 0 })
+	r.status("in-a", func(s TopicStatus) bool { return s.DeadLetters == 4 && s.Backlog == 0 })
 	letters := r.list(api.DeadLetterQuery{}).Messages
 	if !strings.Contains(letters[0].Reason, "limits.memory") || letters[1].Size > 2000 || !r.hasProblem("uplink_dead_letters") {
 		t.Errorf("the dead letters are %+v", letters)
@@ -268,8 +268,8 @@ func TestRefusedSchemaDeadLettersItsMessages(t *testing.T) {
 		r.expect("out-a", 2)
 		s, letters := r.settled("in-a"), r.list(api.DeadLetterQuery{}).Messages
 		r.cloud.set(func() {
-			if s.Parked != 20 || !strings.Contains(letters[0].Reason, refusal) || asked > 3 {
-				t.Errorf("%d dead letters with the reason %q after %d requests", s.Parked, letters[0].Reason, asked)
+			if s.DeadLetters != 20 || !strings.Contains(letters[0].Reason, refusal) || asked > 3 {
+				t.Errorf("%d dead letters with the reason %q after %d requests", s.DeadLetters, letters[0].Reason, asked)
 			}
 		})
 	}
@@ -287,7 +287,7 @@ func TestSchemaStorageFailureInTheCloudIsRetried(t *testing.T) {
 		}
 	})
 	r.send("in-a", &pulsarpb.MessageMetadata{SchemaVersion: r.addSchema("in-a", 4, "good")}, []byte("0"))
-	if s := r.settled("in-a"); s.Parked != 0 {
+	if s := r.settled("in-a"); s.DeadLetters != 0 {
 		t.Fatalf("status is %+v", s)
 	}
 	r.expect("out-a", 1)

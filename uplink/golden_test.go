@@ -171,7 +171,7 @@ func TestGoldenDeadLetterRetry(t *testing.T) {
 	r.cloud.set(func() { r.cloud.judge = func(*stubSend) stubAnswer { return answerLongDelay } })
 	r.publishFixed("a", "k", "0", pair("unit", "bar"))
 	r.resume()
-	r.status("a", func(s TopicStatus) bool { return s.Parked == 1 && s.Backlog == 0 })
+	r.status("a", func(s TopicStatus) bool { return s.DeadLetters == 1 && s.Backlog == 0 })
 	r.cloud.set(func() { r.cloud.judge = nil })
 	if _, _, err := r.up.RetryDeadLetter(r.context(), "", idsOf(r.list(api.DeadLetterQuery{}))[0]); err != nil {
 		t.Fatal(err)

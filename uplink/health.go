@@ -21,13 +21,13 @@ func (s *Status) Problems() edge.Problems {
 	var total TopicStatus
 	for i := range s.Topics {
 		t := &s.Topics[i]
-		total.Parked += t.Parked
+		total.DeadLetters += t.DeadLetters
 		total.Altered += t.Altered
 		total.newRepeated += t.newRepeated
 		total.newReordered += t.newReordered
 		total.Rivals += t.Rivals
 	}
-	l.AddIncident("uplink_dead_letters", edge.SeverityError, total.Parked, "message",
+	l.AddIncident("uplink_dead_letters", edge.SeverityError, total.DeadLetters, "message",
 		"dead-lettered instead of forwarded; see wayside uplink dlq list")
 	l.AddIncident("uplink_messages_altered", edge.SeverityWarning, total.Altered, "message",
 		"forwarded with a field changed, such as a binary key; the property wayside.altered and wayside status say which")
@@ -40,10 +40,10 @@ func (s *Status) Problems() edge.Problems {
 	s.addMissing(&l)
 	var down api.DownlinkStatus
 	for i := range s.Downlinks {
-		down.Parked += s.Downlinks[i].Parked
+		down.DeadLetters += s.Downlinks[i].DeadLetters
 		down.WithoutSchema += s.Downlinks[i].WithoutSchema
 	}
-	l.AddIncident("downlink_dead_letters", edge.SeverityError, down.Parked, "cloud message",
+	l.AddIncident("downlink_dead_letters", edge.SeverityError, down.DeadLetters, "cloud message",
 		"dead-lettered instead of stored; see wayside uplink dlq list")
 	l.AddIncident("downlink_schema_missing", edge.SeverityWarning, down.WithoutSchema, "cloud message",
 		"stored without a schema version, because the cloud does not have the one that the producer named")

@@ -29,7 +29,7 @@ func parkSome(t *testing.T, r *rig) (allow func()) {
 	key := &pulsarpb.EncryptionKeys{Key: proto.String("k"), Value: []byte("v")}
 	r.put("in-a", &pulsarpb.MessageMetadata{EncryptionKeys: []*pulsarpb.EncryptionKeys{key}, NumMessagesInBatch: proto.Int32(1), Compression: pulsarpb.CompressionType_LZ4.Enum()},
 		edge.EntryMetadata{Encrypted: true, Batch: true}, []byte("sealed"))
-	r.status("in-a", func(s TopicStatus) bool { return s.Parked == 4 && s.Backlog == 0 })
+	r.status("in-a", func(s TopicStatus) bool { return s.DeadLetters == 4 && s.Backlog == 0 })
 	return func() { r.cloud.set(func() { clear(bad) }) }
 }
 

@@ -81,7 +81,7 @@ func TestTooLargeIsParked(t *testing.T) {
 	if got := texts(frames); got != count(0, 4)+" "+count(5, 30) {
 		t.Errorf("the cloud has %q", got)
 	}
-	if s := r.settled("in-a"); s.Parked != 1 {
+	if s := r.settled("in-a"); s.DeadLetters != 1 {
 		t.Errorf("%+v", s)
 	}
 	m := r.parked(1)[0]
@@ -104,7 +104,7 @@ func TestSealedAndBrokenAreParked(t *testing.T) {
 	if last := frames[1].meta.GetSequenceId(); last != 5 {
 		t.Errorf("sequence %d behind an entry of one and one of three", last)
 	}
-	if s := r.settled("in-a"); s.Parked != 2 {
+	if s := r.settled("in-a"); s.DeadLetters != 2 {
 		t.Errorf("%+v", s)
 	}
 	all := r.parked(2)
@@ -133,7 +133,7 @@ func TestBatchFoundTooLargeLate(t *testing.T) {
 	}
 	r.cloud.set(func() { r.cloud.refuse = nil })
 	s := r.settled("in-a")
-	if s.Repeated != 0 || s.Parked != 0 {
+	if s.Repeated != 0 || s.DeadLetters != 0 {
 		t.Errorf("%+v", s)
 	}
 	if got := strings.Fields(texts(r.cloud.frames(t, "out-a", 100))); strings.Join(got, " ") != count(0, 100) {
@@ -170,14 +170,14 @@ func TestParkingTwiceIsDropped(t *testing.T) {
 	key := &pulsarpb.EncryptionKeys{Key: proto.String("k"), Value: []byte("v")}
 	r.put("in-a", &pulsarpb.MessageMetadata{EncryptionKeys: []*pulsarpb.EncryptionKeys{key}, NumMessagesInBatch: proto.Int32(1), Compression: pulsarpb.CompressionType_LZ4.Enum()},
 		edge.EntryMetadata{Encrypted: true, Batch: true}, []byte("sealed"))
-	r.status("in-a", func(s TopicStatus) bool { return s.Parked == 1 })
+	r.status("in-a", func(s TopicStatus) bool { return s.DeadLetters == 1 })
 	o := r.up.o
 	name := "wayside.uplink.in-any"
 	r.restart(o)
 	if err := r.topic("in-a").ResetSubscription(r.context(), name, edge.SeekTarget{Position: edge.Earliest}); err != nil {
 		t.Fatal(err)
 	}
-	r.status("in-a", func(s TopicStatus) bool { return s.Parked == 1 })
+	r.status("in-a", func(s TopicStatus) bool { return s.DeadLetters == 1 })
 	park, _ := edge.ParseTopicName("wayside.dlq")
 	for _, rec := range r.broker.Summaries() {
 		if rec.Name == park && rec.Entries != 1 {

@@ -15,7 +15,7 @@ func TestLargeCompressedDeadLetterIsRetriedIntact(t *testing.T) {
 	payload := make([]byte, 2*precompressAbove)
 	_, _ = rand.Read(payload) // it never fails
 	r.sendZstd("in-a", &pulsarpb.MessageMetadata{PartitionKey: new("k")}, payload)
-	r.status("in-a", func(s TopicStatus) bool { return s.Parked == 1 && s.Backlog == 0 })
+	r.status("in-a", func(s TopicStatus) bool { return s.DeadLetters == 1 && s.Backlog == 0 })
 
 	r.cloud.set(func() { r.cloud.largest = 5 << 20 })
 	o := r.up.o

@@ -52,7 +52,7 @@ func TestExcessiveDelayIsDeadLetteredAtOnce(t *testing.T) {
 	r := newRig(t, nil)
 	r.cloud.set(func() { r.cloud.judge = func(*stubSend) stubAnswer { return answerLongDelay } })
 	r.publish("in-a", 0, 1)
-	if s := r.status("in-a", func(s TopicStatus) bool { return s.Parked == 1 }); s.Reconnects != 0 {
+	if s := r.status("in-a", func(s TopicStatus) bool { return s.DeadLetters == 1 }); s.Reconnects != 0 {
 		t.Errorf("dead-lettered after %d reconnects", s.Reconnects)
 	}
 }
@@ -62,7 +62,7 @@ func TestDisallowedSendDoesNotHoldBackOtherTopics(t *testing.T) {
 	r := newRig(t, nil)
 	r.cloud.set(func() { r.cloud.judge = func(*stubSend) stubAnswer { return answerRefusal } })
 	r.publish("in-a", 0, 1)
-	r.status("in-a", func(s TopicStatus) bool { return s.Parked == 1 })
+	r.status("in-a", func(s TopicStatus) bool { return s.DeadLetters == 1 })
 	gate := r.up.link.gate
 	gate.mu.Lock()
 	defer gate.mu.Unlock()
@@ -109,7 +109,7 @@ func TestCloudTopicSizeLimitDeadLettersOnlyTheLargeMessage(t *testing.T) {
 				t.Errorf("the cloud has %s", got)
 			}
 			// Without a reconnect there was no backoff and no receipt timeout to wait for.
-			if s := l.up.Status().Topics[0]; s.Parked != 1 || s.Reconnects+s.Repeated+s.Reordered > 0 {
+			if s := l.up.Status().Topics[0]; s.DeadLetters != 1 || s.Reconnects+s.Repeated+s.Reordered > 0 {
 				t.Errorf("%+v", s)
 			}
 			l.end()

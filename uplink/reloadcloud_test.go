@@ -240,6 +240,6 @@ func TestCloudReload(t *testing.T) {
 		}
 	}
 	for _, s := range l.up.Status().Topics {
-		t.Logf("%s: %d sent, %d duplicates, %d conflicts, %d parked", s.Topic, s.Sent, s.Duplicates, s.Conflicts, s.Parked)
+		t.Logf("%s: %d sent, %d duplicates, %d conflicts, %d parked", s.Topic, s.Sent, s.Duplicates, s.Conflicts, s.DeadLetters)
 	}
 }

@@ -17,7 +17,7 @@ func (s *Status) Report(maxTopics int) *api.Status {
 		URL: s.URL, State: s.State, Reason: s.Reason, Since: api.NewTime(s.Since),
 		Routes: len(s.Routes), Uncounted: s.Uncounted, Deferred: s.Deferred,
 		Topics: []api.TopicStatus{}, Downlinks: append([]api.DownlinkStatus{}, s.Downlinks...),
-		RateLimit: s.RateLimit, Tariff: s.DataCap, ByRoute: s.Routes, Former: s.OrphanedRoutes, Missing: s.losses(),
+		RateLimit: s.RateLimit, DataCap: s.DataCap, ByRoute: s.Routes, OrphanedRoutes: s.OrphanedRoutes, Missing: s.losses(),
 		AlteredBy: map[string]int64{},
 	}
 	if !s.LastError.At.IsZero() {
@@ -33,7 +33,7 @@ func (s *Status) Report(maxTopics int) *api.Status {
 		r.Rate += t.Rate
 		r.Sent += t.Sent
 		r.Duplicates += t.Duplicates
-		r.Parked += t.Parked
+		r.DeadLetters += t.DeadLetters
 		r.LocalOnly += t.LocalOnly
 		r.Altered += t.Altered
 		for kind, n := range s.Topics[i].AlteredBy {

@@ -76,7 +76,7 @@ func TestOnlyCommittedMessagesGo(t *testing.T) {
 		}
 		r.expect("out-a", n)
 	}
-	if s := r.settled("in-a"); s.Parked != 0 {
+	if s := r.settled("in-a"); s.DeadLetters != 0 {
 		t.Errorf("%+v", s)
 	}
 }

@@ -45,7 +45,7 @@ func checkReport(t *testing.T, e *testBroker) {
 	t.Helper()
 	var r api.Status
 	section(t, e, "uplink", &r)
-	if r.EdgeID != "pump-7" || r.Routes != 2 || len(r.Topics) != 2 || r.Sent < 4 || r.Parked != 0 {
+	if r.EdgeID != "pump-7" || r.Routes != 2 || len(r.Topics) != 2 || r.Sent < 4 || r.DeadLetters != 0 {
 		t.Errorf("status says %+v", r)
 	}
 	o := command(t, "", "status", "--admin", e.admin)

@@ -61,7 +61,7 @@ var uplinkColumns = []struct {
 	{name: "wayside_uplink_duplicates_total", help: "Messages that the cloud had already.", counts: true,
 		value: func(t *uplink.TopicStatus) float64 { return float64(t.Duplicates) }},
 	{name: "wayside_uplink_dead_letters_total", help: "Messages that the cloud will never take.", counts: true,
-		value: func(t *uplink.TopicStatus) float64 { return float64(t.Parked) }},
+		value: func(t *uplink.TopicStatus) float64 { return float64(t.DeadLetters) }},
 	{name: "wayside_uplink_altered_total", help: "Messages forwarded with a field changed and marked with the property wayside.altered.", counts: true,
 		value: func(t *uplink.TopicStatus) float64 { return float64(t.Altered) }},
 	{name: "wayside_uplink_local_only_total", help: "Messages not forwarded because their producer disabled replication.", counts: true,

@@ -98,7 +98,7 @@ func (w screen) uplinkHead(r *api.Status) {
 		w.line("", "%s", text)
 	}
 	w.line("", "%s waiting (%s)%s", units.Count(int(r.Backlog), "message"), units.HumanBytes(r.BacklogBytes), pace(r.OldestAge, r.Rate, r.Drain))
-	w.line("", "%d confirmed since the start, %d more there already, %d parked", r.Sent, r.Duplicates, r.Parked)
+	w.line("", "%d confirmed since the start, %d more there already, %d parked", r.Sent, r.Duplicates, r.DeadLetters)
 }
 
 func describeTopic(t *api.TopicStatus) string {
@@ -115,8 +115,8 @@ func describeTopic(t *api.TopicStatus) string {
 	if t.Altered > 0 {
 		text += ", " + units.Count(int(t.Altered), "message") + " altered"
 	}
-	if t.Parked > 0 {
-		text += ", " + units.Count(int(t.Parked), "message") + " parked"
+	if t.DeadLetters > 0 {
+		text += ", " + units.Count(int(t.DeadLetters), "message") + " parked"
 	}
 	return text
 }

@@ -21,8 +21,8 @@ func describeDownlink(d *api.DownlinkStatus) string {
 	if d.RetrySeconds > 0 {
 		text += ", next try in " + units.Seconds(d.RetrySeconds)
 	}
-	if d.Parked > 0 {
-		text += ", " + units.Count(int(d.Parked), "message") + " dead-lettered (latest: " + d.ParkedReason + ")"
+	if d.DeadLetters > 0 {
+		text += ", " + units.Count(int(d.DeadLetters), "message") + " dead-lettered (latest: " + d.DeadLetterReason + ")"
 	}
 	if d.Own > 0 {
 		text += ", " + units.Count(int(d.Own), "message") + " of this device skipped"
@@ -52,7 +52,7 @@ func downFamilies() []downFamily {
 		family("wayside_downlink_received_bytes_total", "Bytes of them.", true, func(d *api.DownlinkStatus) float64 { return float64(d.ReceivedBytes) }),
 		family("wayside_downlink_duplicates_total", "Messages that came again and were here already.", true, func(d *api.DownlinkStatus) float64 { return float64(d.Duplicates) }),
 		family("wayside_downlink_own_total", "Messages that this edge had sent up, not taken down.", true, func(d *api.DownlinkStatus) float64 { return float64(d.Own) }),
-		family("wayside_downlink_dead_letters_total", "Cloud messages and invalid cloud entries that were dead-lettered.", true, func(d *api.DownlinkStatus) float64 { return float64(d.Parked) }),
+		family("wayside_downlink_dead_letters_total", "Cloud messages and invalid cloud entries that were dead-lettered.", true, func(d *api.DownlinkStatus) float64 { return float64(d.DeadLetters) }),
 		family("wayside_downlink_without_schema_total", "Messages stored without their schema version, which the cloud does not have.", true, func(d *api.DownlinkStatus) float64 { return float64(d.WithoutSchema) }),
 		family("wayside_downlink_reconnects_total", "Consumers that ended and were opened again.", true, func(d *api.DownlinkStatus) float64 { return float64(d.Reconnects) }),
 	}

@@ -48,7 +48,7 @@ func (m *Main) uplinkDrainCommand() *cobra.Command {
 		for _, text := range unmatchedRoutes(last) {
 			fmt.Fprintln(m.Stdout, text)
 		}
-		for _, former := range last.Former {
+		for _, former := range last.OrphanedRoutes {
 			fmt.Fprintln(m.Stdout, formerText(former))
 		}
 		return nil

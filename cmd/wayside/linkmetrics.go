@@ -15,7 +15,7 @@ var linkColumns = []struct {
 	{name: "wayside_uplink_wire_bytes_total", help: "Bytes on the wire to and from the cloud, IP headers and what was sent again included.", counts: true,
 		value: func(t *api.DataCapStatus) int64 { return t.Wire }},
 	{name: "wayside_uplink_data_cap_bytes", help: "Bytes that may go over the wire in a month, 0 for no bound.",
-		value: func(t *api.DataCapStatus) int64 { return t.Budget }},
+		value: func(t *api.DataCapStatus) int64 { return t.Monthly }},
 	{name: "wayside_uplink_data_cap_spent_bytes", help: "Bytes of the month's budget that are used.",
 		value: func(t *api.DataCapStatus) int64 { return t.Spent }},
 	{name: "wayside_uplink_data_cap_later_bytes", help: "Bytes that wait and will not fit into this month's budget, about.",

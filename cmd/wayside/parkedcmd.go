@@ -99,7 +99,7 @@ func (p *parkedFlags) page(ctx context.Context, client *adminclient.Client, at, 
 			v.Set(name, value)
 		}
 	}
-	return page, client.GetUplink(ctx, "parked?"+v.Encode(), &page)
+	return page, client.GetUplink(ctx, "dlq?"+v.Encode(), &page)
 }
 
 func (m *Main) parkedShowCommand() *cobra.Command {
@@ -112,7 +112,7 @@ func (m *Main) parkedShowCommand() *cobra.Command {
 	p.add(c)
 	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
 		var r api.DeadLetter
-		if err := client.GetUplink(ctx, "parked/show?"+url.Values{"topic": {p.topic}, "id": args}.Encode(), &r); err != nil {
+		if err := client.GetUplink(ctx, "dlq/show?"+url.Values{"topic": {p.topic}, "id": args}.Encode(), &r); err != nil {
 			return err
 		}
 		m.showParked(&r)
@@ -153,7 +153,7 @@ func (m *Main) parkedRetryCommand() *cobra.Command {
 		var errs []error
 		for _, id := range ids {
 			var r api.RetryResult
-			if err := client.PostUplink(ctx, "parked/retry", api.Request{Topic: topic, IDs: []string{id}}, &r); err != nil {
+			if err := client.PostUplink(ctx, "dlq/retry", api.Request{Topic: topic, IDs: []string{id}}, &r); err != nil {
 				return done, errors.Join(append(errs, err, errNoMore)...)
 			}
 			if r.Reason != "" {
@@ -177,7 +177,7 @@ func (m *Main) parkedDropCommand() *cobra.Command {
 		Example: "  wayside uplink dlq drop 12:0\n  wayside uplink dlq drop --all --topic plant/line/wayside.dlq",
 	}
 	return m.parkedMany(c, func(ctx context.Context, client *adminclient.Client, topic string, ids []string) (int, error) {
-		if err := client.PostUplink(ctx, "parked/drop", api.Request{Topic: topic, IDs: ids}, nil); err != nil {
+		if err := client.PostUplink(ctx, "dlq/drop", api.Request{Topic: topic, IDs: ids}, nil); err != nil {
 			return 0, errors.Join(err, errNoMore)
 		}
 		return len(ids), nil

@@ -79,13 +79,13 @@ func TestRetryOfManyParked(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var answer any
 		switch r.URL.Path {
-		case api.Path + "/parked":
+		case api.Path + "/dlq":
 			page := api.DeadLetterPage{Messages: []api.DeadLetter{{ID: "1:1", DeadLetterTopic: "b"}, {ID: "1:2", DeadLetterTopic: "a"}}, NextTopic: "b", Next: "1:3"}
 			if r.URL.Query().Get("from") == "1:3" && r.URL.Query().Get("at") == "b" {
 				page = api.DeadLetterPage{Messages: []api.DeadLetter{{ID: "1:3", DeadLetterTopic: "b"}, {ID: "1:4", DeadLetterTopic: "b"}}, NextTopic: "b", Next: "1:5"}
 			}
 			answer = page
-		case api.Path + "/parked/retry":
+		case api.Path + "/dlq/retry":
 			var q api.Request
 			if err := json.NewDecoder(r.Body).Decode(&q); err != nil {
 				t.Error(err)

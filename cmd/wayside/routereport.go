@@ -15,10 +15,10 @@ func (w screen) routes(r *api.Status) {
 	if r.RateLimit > 0 {
 		w.line("", "at most %s/s over all routes", units.HumanBytes(r.RateLimit))
 	}
-	for _, text := range tariffTexts(&r.Tariff) {
+	for _, text := range tariffTexts(&r.DataCap) {
 		w.line("", "%s", text)
 	}
-	for _, f := range r.Former {
+	for _, f := range r.OrphanedRoutes {
 		w.line("", "%s", formerText(f))
 	}
 	if len(r.ByRoute) > 1 {
@@ -53,16 +53,16 @@ func routeRows(all []api.RouteStatus) [][]string {
 
 // tariffTexts say what bounds the use of the link, a line each.
 func tariffTexts(t *api.DataCapStatus) (all []string) {
-	if t.Budget > 0 {
+	if t.Monthly > 0 {
 		day := t.Ends.Format(time.DateOnly)
-		text := fmt.Sprintf("%s of the month's %s are used, the next begins on %s", units.HumanBytes(t.Spent), units.HumanBytes(t.Budget), day)
+		text := fmt.Sprintf("%s of the month's %s are used, the next begins on %s", units.HumanBytes(t.Spent), units.HumanBytes(t.Monthly), day)
 		if t.Later > 0 {
 			text += fmt.Sprintf("; about %s of what waits are for that one", units.HumanBytes(t.Later))
 		}
 		all = append(all, text)
 	}
-	if t.Hours != "" {
-		all = append(all, "the link is used at "+t.Hours)
+	if t.Schedule != "" {
+		all = append(all, "the link is used at "+t.Schedule)
 	}
 	return all
 }

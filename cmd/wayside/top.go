@@ -110,7 +110,7 @@ func (l *look) lines(before *look, width, height int) []string {
 	w.disk(l.s.Disk)
 	if up := l.s.Sections.Uplink; up != nil {
 		w.uplinkHead(up)
-		for _, text := range tariffTexts(&up.Tariff) {
+		for _, text := range tariffTexts(&up.DataCap) {
 			w.line("", "%s", text)
 		}
 	}

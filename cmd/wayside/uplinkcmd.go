@@ -169,13 +169,13 @@ func (m *Main) uplinkRoutesCommand() *cobra.Command {
 			return err
 		}
 		tty.Table(m.Stdout, "", routeRows(r.Routes))
-		for _, former := range r.Former {
+		for _, former := range r.OrphanedRoutes {
 			fmt.Fprintln(m.Stdout, formerText(former))
 		}
 		if r.RateLimit > 0 {
 			fmt.Fprintf(m.Stdout, "all routes together: at most %s/s\n", units.HumanBytes(r.RateLimit))
 		}
-		for _, line := range tariffTexts(&r.Tariff) {
+		for _, line := range tariffTexts(&r.DataCap) {
 			fmt.Fprintln(m.Stdout, line)
 		}
 		return nil
@@ -192,7 +192,7 @@ func (m *Main) routesDeleteCommand() *cobra.Command {
 	}
 	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
 		var r api.OrphanedRoute
-		if err := client.PostUplink(ctx, "forget", api.Request{Route: args[0]}, &r); err != nil {
+		if err := client.PostUplink(ctx, "routes/delete", api.Request{Route: args[0]}, &r); err != nil {
 			return err
 		}
 		fmt.Fprintf(m.Stdout, "route %s: forgotten, with %s (%s) in %s\n", r.Name, units.Count(int(r.Messages), "message"), units.HumanBytes(r.Bytes), units.Count(r.Topics, "topic"))

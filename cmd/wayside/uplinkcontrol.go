@@ -47,7 +47,7 @@ func (k *uplinkControl) Routes() (r api.Routes, err error) {
 		return r, err
 	}
 	st := u.Status()
-	return api.Routes{RateLimit: st.RateLimit, Tariff: st.DataCap, Routes: st.Routes, Former: st.OrphanedRoutes}, nil
+	return api.Routes{RateLimit: st.RateLimit, DataCap: st.DataCap, Routes: st.Routes, OrphanedRoutes: st.OrphanedRoutes}, nil
 }
 
 // Forget implements admin.Uplink.

@@ -25,7 +25,7 @@ func TestMisunderstoodBodiesAreRefused(t *testing.T) {
 		{publish, `{"payload":"x","properties":{"a":"b"}}`}, {publish, `{"payload":{"celsius":21.5}}`}, {publish, "{\"payload\":\"\xff\"}"},
 		{api.Path + "/pause", `{"name":"a"}`}, {api.Path + "/pause", `{"topic":"a"}`},
 		{api.Path + "/rate", `{"limit":5}`}, {api.Path + "/rate", `{"route":"a","rate":5}`}, {api.Path + "/rate", ``},
-		{api.Path + "/parked/drop", `{"id":"1:2"}`}, {BackupPath, `{"to":"/x","limit":5}`},
+		{api.Path + "/dlq/drop", `{"id":"1:2"}`}, {BackupPath, `{"to":"/x","limit":5}`},
 		{defaultNamespace + "/retention", `{"minutes":5,"size":5}`}, {someTopic + "/publishRate", `{"rate":5}`},
 		{someTopic + "/subscription/s/resetcursor", `{"ledger":1,"entry":2}`}, {someTopic + "/subscription/s/expireMessages", `{"seconds":5}`},
 	} {

@@ -17,7 +17,7 @@ type Parking interface {
 }
 
 func (s *Server) parkedRoutes(p Parking) {
-	s.handle("GET "+api.Path+"/parked", func(r *http.Request) (any, error) {
+	s.handle("GET "+api.Path+"/dlq", func(r *http.Request) (any, error) {
 		v := r.URL.Query()
 		q := api.DeadLetterQuery{Topic: v.Get("topic"), At: v.Get("at"), From: v.Get("from"), Reason: v.Get("reason")}
 		var err error
@@ -26,16 +26,16 @@ func (s *Server) parkedRoutes(p Parking) {
 		}
 		return p.Parked(r.Context(), q)
 	})
-	s.handle("GET "+api.Path+"/parked/show", func(r *http.Request) (any, error) {
+	s.handle("GET "+api.Path+"/dlq/show", func(r *http.Request) (any, error) {
 		return p.ShowParked(r.Context(), r.URL.Query().Get("topic"), r.URL.Query().Get("id"))
 	})
-	s.uplinkPost("parked/retry", func(ctx context.Context, r *api.Request) (any, error) {
+	s.uplinkPost("dlq/retry", func(ctx context.Context, r *api.Request) (any, error) {
 		if len(r.IDs) != 1 {
 			return nil, refuse(http.StatusPreconditionFailed, "One id in \"ids\" is expected")
 		}
 		return p.RetryParked(ctx, r.Topic, r.IDs[0])
 	}, "topic", "ids")
-	s.uplinkPost("parked/drop", func(ctx context.Context, r *api.Request) (any, error) {
+	s.uplinkPost("dlq/drop", func(ctx context.Context, r *api.Request) (any, error) {
 		return nil, p.DropParked(ctx, r.Topic, r.IDs)
 	}, "topic", "ids")
 }

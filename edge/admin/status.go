@@ -49,7 +49,7 @@ type DataDirStatus struct {
 	Written    int64    `json:"written,omitempty"`       // to the device since boot, by all programs
 	UpSeconds  int64    `json:"machineSeconds"`          // time since boot
 	PerDay     int64    `json:"writtenPerDay,omitempty"` // average since boot; 0 if not known yet
-	Endurance  int64    `json:"endurance"`               // total writes that the device is rated for
+	Endurance  int64    `json:"flashTbw"`                // total writes that the device is rated for
 	Years      float64  `json:"flashYears,omitempty"`    // expected life of a new device at PerDay
 	Warnings   []string `json:"warnings"`
 }

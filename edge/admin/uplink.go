@@ -43,7 +43,7 @@ func (s *Server) uplinkRoutes() {
 	s.uplinkPost("reload", func(ctx context.Context, _ *api.Request) (any, error) {
 		return u.Reload(ctx)
 	})
-	s.uplinkPost("forget", func(ctx context.Context, r *api.Request) (any, error) { return u.Forget(ctx, r.Route) }, "route")
+	s.uplinkPost("routes/delete", func(ctx context.Context, r *api.Request) (any, error) { return u.Forget(ctx, r.Route) }, "route")
 	s.uplinkPost("trust-clock", func(context.Context, *api.Request) (any, error) {
 		if r := s.broker.TrustClock(); !r.Trusted {
 			return nil, Refuse(r.Reason)

@@ -14,10 +14,10 @@ type Request struct {
 
 // Routes is the response that lists the routes.
 type Routes struct {
-	RateLimit int64           `json:"rateLimit"` // over all routes; 0 means no limit
-	Routes    []RouteStatus   `json:"routes"`
-	Former    []OrphanedRoute `json:"former,omitempty"`
-	Tariff    DataCapStatus   `json:"tariff"`
+	RateLimit      int64           `json:"rateLimit"` // over all routes; 0 means no limit
+	Routes         []RouteStatus   `json:"routes"`
+	OrphanedRoutes []OrphanedRoute `json:"orphanedRoutes,omitempty"`
+	DataCap        DataCapStatus   `json:"dataCap"`
 }
 
 // ReloadResult is the response to a successful reload of the configuration.

@@ -24,16 +24,16 @@ type DeadLetterPage struct {
 // DeadLetter is a message that could not be forwarded to the cloud, or stored by a downlink.
 type DeadLetter struct {
 	ID              string  `json:"id"`              // "ledger:entry" on DeadLetterTopic
-	DeadLetterTopic string  `json:"parking"`         // the local topic that holds it
+	DeadLetterTopic string  `json:"deadLetterTopic"` // the local topic that holds it
 	Topic           string  `json:"topic"`           // the source topic
 	Target          string  `json:"target"`          // the destination topic
 	Index           string  `json:"index,omitempty"` // its index in a local source topic
 	Reason          string  `json:"reason"`
-	Size            int     `json:"size"`     // of the payload
-	Time            Time    `json:"parkedAt"` // when it was dead-lettered; for a downlink, its publish time
+	Size            int     `json:"size"`           // of the payload
+	Time            Time    `json:"deadLetteredAt"` // when it was dead-lettered; for a downlink, its publish time
 	AgeSeconds      float64 `json:"ageSeconds"`
-	Downlink        bool    `json:"down"`            // the source topic is in the cloud
-	NotRetryable    string  `json:"fixed,omitempty"` // why it cannot be retried
+	Downlink        bool    `json:"down"`                   // the source topic is in the cloud
+	NotRetryable    string  `json:"notRetryable,omitempty"` // why it cannot be retried
 
 	// A listing omits the following fields.
 
@@ -48,5 +48,5 @@ type DeadLetter struct {
 type RetryResult struct {
 	Target   string `json:"target,omitempty"`
 	Reason   string `json:"reason,omitempty"`   // why the retry failed; "" on success
-	LinkDown bool   `json:"hopeless,omitempty"` // further retries would fail too
+	LinkDown bool   `json:"linkDown,omitempty"` // further retries would fail too
 }

@@ -47,8 +47,8 @@ type Status struct {
 	Since  Time   `json:"since,omitzero"`   // when State was entered
 
 	// LastError is the most recent failure of any topic. It stays set after recovery.
-	LastError   string `json:"lastTrouble,omitempty"`
-	LastErrorAt Time   `json:"lastTroubleAt,omitzero"`
+	LastError   string `json:"lastError,omitempty"`
+	LastErrorAt Time   `json:"lastErrorAt,omitzero"`
 
 	Routes       int              `json:"routes"`  // number of configured routes
 	Backlog      int64            `json:"backlog"` // messages that the cloud has not confirmed
@@ -58,7 +58,7 @@ type Status struct {
 	Drain        float64          `json:"drainSeconds,omitempty"` // time to send the backlog at Rate
 	Sent         int64            `json:"sent"`
 	Duplicates   int64            `json:"duplicates"`
-	Parked       int64            `json:"parked"`
+	DeadLetters  int64            `json:"deadLetters"`
 	LocalOnly    int64            `json:"localOnly"`
 	Altered      int64            `json:"altered"`
 	AlteredBy    map[string]int64 `json:"alteredBy,omitempty"` // by kind; a message can have several
@@ -69,11 +69,11 @@ type Status struct {
 	Deferred  int              `json:"deferred,omitempty"`  // uncounted topics that wait for memory
 	Downlinks []DownlinkStatus `json:"downlinks"`
 
-	RateLimit int64           `json:"rateLimit"` // over all routes; 0 means no limit
-	Tariff    DataCapStatus   `json:"tariff"`
-	ByRoute   []RouteStatus   `json:"byRoute"`
-	Missing   *Losses         `json:"missing,omitempty"` // nil if no message was lost
-	Former    []OrphanedRoute `json:"former,omitempty"`
+	RateLimit      int64           `json:"rateLimit"` // over all routes; 0 means no limit
+	DataCap        DataCapStatus   `json:"dataCap"`
+	ByRoute        []RouteStatus   `json:"byRoute"`
+	Missing        *Losses         `json:"missing,omitempty"` // nil if no message was lost
+	OrphanedRoutes []OrphanedRoute `json:"orphanedRoutes,omitempty"`
 
 	// Credentials warns about credentials that cannot be loaded or expire soon.
 	Credentials []string `json:"credentials,omitempty"`
@@ -95,15 +95,15 @@ type TopicStatus struct {
 	Rate         float64 `json:"bytesPerSecond"`         // recently confirmed, before compression
 	Drain        float64 `json:"drainSeconds,omitempty"` // time to send the backlog at Rate
 
-	Sent       int64 `json:"sent"`        // messages that the cloud confirmed
-	SentBytes  int64 `json:"sentBytes"`   // their size before compression
-	Handed     int64 `json:"handedBytes"` // bytes passed to the client library, including resends
-	Duplicates int64 `json:"duplicates"`  // messages that the cloud already had
-	Parked     int64 `json:"parked"`      // messages moved to the dead letter topic
-	LocalOnly  int64 `json:"localOnly"`   // messages skipped because their producer disabled replication
-	Altered    int64 `json:"altered"`     // messages forwarded with at least one field changed
-	Returned   int64 `json:"returned"`    // messages skipped because they came from a downlink
-	Reconnects int64 `json:"reconnects"`  // producers opened in the cloud
+	Sent        int64 `json:"sent"`        // messages that the cloud confirmed
+	SentBytes   int64 `json:"sentBytes"`   // their size before compression
+	Handed      int64 `json:"handedBytes"` // bytes passed to the client library, including resends
+	Duplicates  int64 `json:"duplicates"`  // messages that the cloud already had
+	DeadLetters int64 `json:"deadLetters"` // messages moved to the dead letter topic
+	LocalOnly   int64 `json:"localOnly"`   // messages skipped because their producer disabled replication
+	Altered     int64 `json:"altered"`     // messages forwarded with at least one field changed
+	Returned    int64 `json:"returned"`    // messages skipped because they came from a downlink
+	Reconnects  int64 `json:"reconnects"`  // producers opened in the cloud
 
 	// Conflicts counts changes of the producer name because another sender had used it.
 	Conflicts int64 `json:"conflicts"`
@@ -133,10 +133,10 @@ type DownlinkStatus struct {
 	ReceivedBytes int64 `json:"receivedBytes"` // their stored size
 	Duplicates    int64 `json:"duplicates"`    // redelivered messages that were already stored
 	Own           int64 `json:"own"`           // messages skipped because this device had sent them
-	// Parked counts dead letters. An invalid entry counts once, whatever it claims to hold.
-	Parked int64 `json:"parked"`
-	// ParkedReason is the reason of the latest dead letter.
-	ParkedReason string `json:"parkedReason,omitempty"`
+	// DeadLetters counts dead letters. An invalid entry counts once, whatever it claims to hold.
+	DeadLetters int64 `json:"deadLetters"`
+	// DeadLetterReason is the reason of the latest dead letter.
+	DeadLetterReason string `json:"deadLetterReason,omitempty"`
 	// WithoutSchema counts messages stored without a schema version, because the cloud does
 	// not have the version that they name.
 	WithoutSchema int64 `json:"withoutSchema"`
@@ -168,12 +168,12 @@ type OrphanedRoute struct {
 // DataCapStatus describes the use of a metered link. Traffic is counted on the wire, in both
 // directions.
 type DataCapStatus struct {
-	Wire   int64     `json:"wireBytes"`          // traffic since the process started
-	Budget int64     `json:"budget"`             // the monthly cap; 0 means no cap
-	Spent  int64     `json:"spent"`              // traffic in the current month
-	Ends   time.Time `json:"monthEnds,omitzero"` // when the cap resets, in the device's time zone
-	Later  int64     `json:"laterBytes"`         // estimated stored size of the backlog that exceeds the cap
-	Hours  string    `json:"hours,omitempty"`    // the schedule; "" means always
+	Wire     int64     `json:"wireBytes"`          // traffic since the process started
+	Monthly  int64     `json:"monthly"`            // the monthly cap; 0 means no cap
+	Spent    int64     `json:"spent"`              // traffic in the current month
+	Ends     time.Time `json:"monthEnds,omitzero"` // when the cap resets, in the device's time zone
+	Later    int64     `json:"laterBytes"`         // estimated stored size of the backlog that exceeds the cap
+	Schedule string    `json:"schedule,omitempty"` // the schedule; "" means always
 }
 
 // Losses counts the messages that will never reach the cloud.

@@ -41,7 +41,7 @@ function uplink(up) {
   if (up.state === 'off') {
     return section('uplink', 'Uplink', h('p', { class: 'quiet' }, 'Off: messages stay here. “uplink” in the configuration brings them to a cloud.'))
   }
-  const { tariff } = up
+  const { dataCap } = up
   return section('uplink', 'Uplink',
     h('p', { class: 'name' },
       h('strong', null, states[up.state] ?? up.state), up.since && ` since ${clock(up.since)}`, h('span', { class: 'quiet' }, ` to ${up.url}`)),
@@ -53,11 +53,11 @@ function uplink(up) {
       up.backlog === 0 ? ['All sent in', '–']
         : up.drainSeconds ? ['All sent in', `about ${duration(up.drainSeconds)}`]
           : ['All sent in', 'not known', 'nothing goes out now'],
-      tariff.budget > 0 && [
-        'Data this month', size(tariff.spent), `of ${size(tariff.budget)}, until ${day(tariff.monthEnds)}`,
-        bar('Data used this month', tariff.spent, tariff.budget),
+      dataCap.monthly > 0 && [
+        'Data this month', size(dataCap.spent), `of ${size(dataCap.monthly)}, until ${day(dataCap.monthEnds)}`,
+        bar('Data used this month', dataCap.spent, dataCap.monthly),
       ],
-      tariff.hours && ['Used at', tariff.hours],
+      dataCap.schedule && ['Used at', dataCap.schedule],
     ),
     up.byRoute.length > 1 && table('Routes', ['Route', 'State', '#Waiting', '#Size'],
       up.byRoute.map((r) => [r.name, states[r.state] ?? r.state, number(r.backlog), size(r.backlogBytes)])))
@@ -158,7 +158,7 @@ function disk({ disk: d, sections }) {
       ['Files', size(d.fileBytes), d.fileLimit > 0 && `of ${size(d.fileLimit)}`],
       data && ['Free', size(data.free), `on ${data.fileSystem}`],
       pace && ['Written a day', size(pace), 'by all programs'],
-      pace && ['A flash card lasts', years >= 20 ? 'over 20 years' : years < 1 ? 'under a year' : `about ${count(years, 'year')}`, `at this pace, if it bears ${size(data.endurance)}`],
+      pace && ['A flash card lasts', years >= 20 ? 'over 20 years' : years < 1 ? 'under a year' : `about ${count(years, 'year')}`, `at this pace, if it bears ${size(data.flashTbw)}`],
     ))
 }
 

@@ -89,11 +89,11 @@ func (b *Broker) MetricSum(name string) (sum float64) {
 
 // UplinkStatus is the part of the status report that the tests inspect.
 type UplinkStatus struct {
-	State, Reason                                string
-	Backlog, Uncounted                           int64
-	Sent, Duplicates, Parked, LocalOnly, Altered int64
-	Topics                                       []TopicStatus
-	Downlinks                                    []struct{ Received, Parked int64 }
+	State, Reason                                     string
+	Backlog, Uncounted                                int64
+	Sent, Duplicates, DeadLetters, LocalOnly, Altered int64
+	Topics                                            []TopicStatus
+	Downlinks                                         []struct{ Received, DeadLetters int64 }
 }
 
 // TopicStatus holds the uplink's counters for one topic.

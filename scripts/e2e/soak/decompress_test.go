@@ -85,7 +85,7 @@ func TestBuiltDownlinkStaysWithinMemoryLimit(t *testing.T) {
 		r = p.UplinkStatus()
 	}
 	t.Logf("peak anonymous memory: %.1f MiB", peak())
-	if peak() > 40 || r.Downlinks[0].Parked != 1 {
+	if peak() > 40 || r.Downlinks[0].DeadLetters != 1 {
 		t.Errorf("peak of %.1f MiB, want at most 40; status: %+v", peak(), r.Downlinks[0])
 	}
 	p.Stop()

@@ -282,7 +282,7 @@ func TestCloudFidelityMatrix(t *testing.T) {
 		r = b.UplinkStatus()
 		return r.Backlog == 0 && r.Uncounted == 0
 	})
-	if got := (fidelityTotals{r.Sent + r.Duplicates, r.Altered, r.LocalOnly, r.Parked}); got != totals {
+	if got := (fidelityTotals{r.Sent + r.Duplicates, r.Altered, r.LocalOnly, r.DeadLetters}); got != totals {
 		t.Errorf("status counts %+v, want %+v", got, totals)
 	}
 	if altered, localOnly := b.MetricSum("wayside_uplink_altered_total"), b.MetricSum("wayside_uplink_local_only_total"); int64(altered) != totals.altered || int64(localOnly) != totals.localOnly {
