@@ -42,11 +42,11 @@ func (c *Consumer) Ack(parts []edge.AckID, cumulative bool, done func(error)) {
 }
 
 // ackPartsLocked applies all parts that fit into memory. refusal is set if one does not.
-func (s *Subscription) ackPartsLocked(v *view, parts []edge.AckID, cumulative bool) (changed bool, refusal error) {
+func (s *Subscription) ackPartsLocked(v *Bounds, parts []edge.AckID, cumulative bool) (changed bool, refusal error) {
 	if !cumulative {
 		for i := range parts {
 			p := parts[i].Position
-			rest := cursor.ClampAckSet(v.spans, p, parts[i].AckSet)
+			rest := cursor.ClampAckSet(v.Ledgers, p, parts[i].AckSet)
 			if full := s.ackExceedsLocked(v, p, rest); full != nil {
 				if refusal == nil {
 					refusal = s.topic.broker.memoryRefusal(full, "an acknowledgement")
@@ -59,49 +59,49 @@ func (s *Subscription) ackPartsLocked(v *view, parts []edge.AckID, cumulative bo
 		return changed, refusal
 	}
 	// A position that nobody was given would acknowledge what nobody has seen.
-	if len(parts) != 1 || s.kind.IsShared() || v.limit.Less(parts[0].Position) {
+	if len(parts) != 1 || s.kind.IsShared() || v.Limit.Less(parts[0].Position) {
 		return false, nil
 	}
 	p := parts[0].Position
-	rest := cursor.ClampAckSet(v.spans, p, parts[0].AckSet)
+	rest := cursor.ClampAckSet(v.Ledgers, p, parts[0].AckSet)
 	if len(rest) > 0 {
 		if full := s.ackExceedsLocked(v, p, rest); full != nil {
-			return s.cursor.AckCumulative(v.spans, p.Before(), nil), s.topic.broker.memoryRefusal(full, "an acknowledgement")
+			return s.cursor.AckCumulative(v.Ledgers, p.Before(), nil), s.topic.broker.memoryRefusal(full, "an acknowledgement")
 		}
 	}
-	return s.cursor.AckCumulative(v.spans, p, rest), nil
+	return s.cursor.AckCumulative(v.Ledgers, p, rest), nil
 }
 
 // ackLocked acknowledges one entry, or all of it but rest.
-func (s *Subscription) ackLocked(v *view, p edge.Position, rest []uint64) bool {
-	if v.limit.Less(p) {
+func (s *Subscription) ackLocked(v *Bounds, p edge.Position, rest []uint64) bool {
+	if v.Limit.Less(p) {
 		return false
 	}
 	var before []uint64
 	if s.txns != nil {
 		before, _ = s.leftLocked(p)
 	}
-	out := s.cursor.Ack(v.spans, p, rest)
+	out := s.cursor.Ack(v.Ledgers, p, rest)
 	changed := out.Changed
 	if s.txns != nil && changed {
 		s.ackedBesides(p, before, &out)
 	}
 	if changed {
-		s.dispatch.acked(p, out)
+		s.dispatcher.Acked(p, out)
 	}
 	return changed
 }
 
 // afterAckLocked does what a moved cursor asks for. It reports whether dispatch may
 // go on where it had to wait.
-func (s *Subscription) afterAckLocked(v *view, changed bool) bool {
+func (s *Subscription) afterAckLocked(v *Bounds, changed bool) bool {
 	if !changed {
 		return false
 	}
 	if s.topic.terminatedNow.Load() {
 		s.tellEndLocked(v)
 	}
-	return s.paused.EndsWithAck() || s.dispatch.freed()
+	return s.paused.EndsWithAck() || s.dispatcher.Unblocked()
 }
 
 // Attachment is the small state that an uplink keeps with its cursor; nil at first.
@@ -129,7 +129,7 @@ func (c *Consumer) SaveAttachment(plan []byte, next uint64, upTo *edge.Position,
 	s.brought = next
 	s.cursor.Gaps.MarkForwarded(next)
 	v := s.boundsLocked()
-	acked := upTo != nil && s.cursor.AckCumulative(v.spans, edge.Min(*upTo, v.limit), nil)
+	acked := upTo != nil && s.cursor.AckCumulative(v.Ledgers, edge.Min(*upTo, v.Limit), nil)
 	s.changedLocked(done)
 	again := s.afterAckLocked(&v, acked)
 	s.mu.Unlock()

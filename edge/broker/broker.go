@@ -21,7 +21,7 @@ type Broker struct {
 	store     edge.Store
 	limiter   *memory.Limiter
 	times     *timekeeper
-	arrival   func(*edge.EntryMetadata) int64 // see dueAt
+	arrival   func(*edge.EntryMetadata) int64 // see DueTime
 	catalog   *Catalog
 	makers    *makers
 	txns      *Coordinator

@@ -12,8 +12,8 @@ import (
 // remembers the chunks whose owner could not take them when they were read, so that
 // they hold nobody up. The zero value is empty; the subscription's lock guards it.
 type chunkOwners struct {
-	owners map[uint64]*FlowState        // by chunkKey
-	parked map[*FlowState]*rangeset.Set // read, and waiting for their owner
+	owners   map[uint64]*FlowState        // by chunkKey
+	deferred map[*FlowState]*rangeset.Set // read, and waiting for their owner
 }
 
 // chunkKey hashes the id of a chunked message, whose length the client chooses.
@@ -25,9 +25,9 @@ func chunkKey(id string) uint64 {
 // maxChunkOwners bounds the chunked messages that are under way (protocol 3.7).
 const maxChunkOwners = 1_000
 
-// own makes a consumer the owner. At the bound some message loses its own: one whose
+// assign makes a consumer the owner. At the bound some message loses its own: one whose
 // last chunk never came, most likely.
-func (o *chunkOwners) own(id uint64, c *FlowState) {
+func (o *chunkOwners) assign(id uint64, c *FlowState) {
 	if o.owners == nil {
 		o.owners = map[uint64]*FlowState{}
 	}
@@ -40,33 +40,33 @@ func (o *chunkOwners) own(id uint64, c *FlowState) {
 	o.owners[id] = c
 }
 
-// park keeps an entry for its owner.
-func (o *chunkOwners) park(c *FlowState, p edge.Position) {
-	if o.parked == nil {
-		o.parked = map[*FlowState]*rangeset.Set{}
+// deferEntry keeps an entry for its owner.
+func (o *chunkOwners) deferEntry(c *FlowState, p edge.Position) {
+	if o.deferred == nil {
+		o.deferred = map[*FlowState]*rangeset.Set{}
 	}
-	r := o.parked[c]
+	r := o.deferred[c]
 	if r == nil {
 		r = &rangeset.Set{}
-		o.parked[c] = r
+		o.deferred[c] = r
 	}
 	r.Add(p)
 }
 
-// unpark takes out what waits for an owner.
-func (o *chunkOwners) unpark(c *FlowState, visit func(edge.Position)) {
-	r := o.parked[c]
+// takeDeferred takes out what waits for an owner.
+func (o *chunkOwners) takeDeferred(c *FlowState, visit func(edge.Position)) {
+	r := o.deferred[c]
 	if r == nil {
 		return
 	}
-	delete(o.parked, c)
+	delete(o.deferred, c)
 	for p := range rangeset.Positions(r) {
 		visit(p)
 	}
 }
 
-// leave forgets a consumer as owner.
-func (o *chunkOwners) leave(c *FlowState) {
+// removeConsumer forgets a consumer as owner.
+func (o *chunkOwners) removeConsumer(c *FlowState) {
 	for id, owner := range o.owners {
 		if owner == c {
 			delete(o.owners, id)
@@ -76,17 +76,17 @@ func (o *chunkOwners) leave(c *FlowState) {
 
 // drop forgets entries that wait for their owner.
 func (o *chunkOwners) drop(gone edge.Range) {
-	for c, r := range o.parked {
+	for c, r := range o.deferred {
 		if r.RemoveRange(gone); r.Len() == 0 {
-			delete(o.parked, c)
+			delete(o.deferred, c)
 		}
 	}
 }
 
-// waiting is the number of entries that wait for their owner.
-func (o *chunkOwners) waiting() int {
+// numDeferred is the number of entries that wait for their owner.
+func (o *chunkOwners) numDeferred() int {
 	n := int64(0)
-	for _, r := range o.parked {
+	for _, r := range o.deferred {
 		n += r.Len()
 	}
 	return int(n)

@@ -22,15 +22,15 @@ import (
 // bring reads what is planned from where it stands.
 func (s *Subscription) bring(p *plannedRead) (b edge.ReadResult, err error) {
 	if p.form == nil {
-		return s.topic.ledger.Read(p.ranges, p.entries, p.bytes())
+		return s.topic.ledger.Read(p.Ranges, p.MaxEntries, p.MaxBytes())
 	}
-	b.Entries, b.Passed, err = p.form.read(p.ranges[0].First, &s.place, p.entries, readBytes)
+	b.Entries, b.Passed, err = p.form.read(p.Ranges[0].First, &s.place, p.MaxEntries, MaxReadBytes)
 	return b, err
 }
 
 // assignCompactedLocked hands out a batch from a compacted form.
-func (s *Subscription) assignCompactedLocked(v *view, p *plannedRead, b *edge.ReadResult, g *memory.Lease) bool {
-	d, ok := s.dispatch.(*single)
+func (s *Subscription) assignCompactedLocked(v *Bounds, p *plannedRead, b *edge.ReadResult, g *memory.Lease) bool {
+	d, ok := s.dispatcher.(*SingleActive)
 	if !ok {
 		return true
 	}
@@ -40,9 +40,9 @@ func (s *Subscription) assignCompactedLocked(v *view, p *plannedRead, b *edge.Re
 		s.passLocked(v, d.ReadPosition(), e.Position)
 		switch {
 		case s.ackedCompactedLocked(v, e.Position):
-			d.Skip(&p.readPlan, e.Position)
-		case !d.offer(v, &p.readPlan, e, g):
-			return p.moved
+			d.Skip(&p.Plan, e.Position)
+		case !d.Offer(v, &p.Plan, e, g):
+			return p.Progressed
 		case s.below != nil:
 			s.below.delivered(e.Position)
 		}
@@ -50,7 +50,7 @@ func (s *Subscription) assignCompactedLocked(v *view, p *plannedRead, b *edge.Re
 	next := b.Passed.Next()
 	s.passLocked(v, d.ReadPosition(), next)
 	if d.ReadPosition().Less(next) {
-		d.Skip(&p.readPlan, b.Passed)
+		d.Skip(&p.Plan, b.Passed)
 	}
 	s.endBelowLocked(v)
 	return true
@@ -59,17 +59,17 @@ func (s *Subscription) assignCompactedLocked(v *view, p *plannedRead, b *edge.Re
 // passLocked lets what is stored from one position up to before another count as
 // acknowledged: it is compacted away. Where nobody acknowledges what lies between, the
 // holes stay below their bound; the rest is backlog until a cumulative acknowledgement.
-func (s *Subscription) passLocked(v *view, from, to edge.Position) {
+func (s *Subscription) passLocked(v *Bounds, from, to edge.Position) {
 	const maxHoles = 5_000
 	if gap := (edge.Range{from, to.Before()}); !gap.Empty() && s.cursor.NumAckedRanges() < maxHoles && !s.ackMemoryFullLocked() {
-		s.cursor.AckLost(v.spans, []edge.Range{gap})
+		s.cursor.AckLost(v.Ledgers, []edge.Range{gap})
 		s.accountLocked()
 	}
 }
 
 // ackedCompactedLocked reports whether an entry of the compacted form is acknowledged.
-func (s *Subscription) ackedCompactedLocked(v *view, p edge.Position) bool {
-	if s.below != nil && !v.spans.Start().Less(p) {
+func (s *Subscription) ackedCompactedLocked(v *Bounds, p edge.Position) bool {
+	if s.below != nil && !v.Ledgers.Start().Less(p) {
 		return s.below.acked(p)
 	}
 	return s.cursor.Acked(p)
@@ -180,13 +180,13 @@ func (b *below) ack(p edge.Position, cumulative bool) {
 
 // ackBelowLocked takes acknowledgements of what only the compacted form still holds, and
 // reports whether there were some.
-func (s *Subscription) ackBelowLocked(v *view, parts []edge.AckID, cumulative bool) (any bool) {
+func (s *Subscription) ackBelowLocked(v *Bounds, parts []edge.AckID, cumulative bool) (any bool) {
 	if s.below == nil {
 		return false
 	}
 	for i := range parts {
 		p := parts[i].Position
-		if p.Ledger >= 0 && (cumulative || !v.spans.Start().Less(p) && parts[i].AckSet == nil) {
+		if p.Ledger >= 0 && (cumulative || !v.Ledgers.Start().Less(p) && parts[i].AckSet == nil) {
 			s.below.ack(p, cumulative)
 			any = true
 		}
@@ -196,15 +196,15 @@ func (s *Subscription) ackBelowLocked(v *view, parts []edge.AckID, cumulative bo
 }
 
 // endBelowLocked forgets what is known of them once nothing more is to come.
-func (s *Subscription) endBelowLocked(v *view) {
-	if b := s.below; b != nil && !b.loses && len(b.out) == 0 && v.spans.Start().Less(s.readLocked()) {
+func (s *Subscription) endBelowLocked(v *Bounds) {
+	if b := s.below; b != nil && !b.loses && len(b.out) == 0 && v.Ledgers.Start().Less(s.readLocked()) {
 		s.below = nil
 	}
 }
 
 // readLocked is the next position to be read; kinds that share have none here.
 func (s *Subscription) readLocked() edge.Position {
-	if d, ok := s.dispatch.(*single); ok {
+	if d, ok := s.dispatcher.(*SingleActive); ok {
 		return d.ReadPosition()
 	}
 	return edge.Earliest

@@ -41,6 +41,9 @@ type compacting struct {
 // voided is the newest message of a key that a null value has voided.
 const voided = ^uint64(0)
 
+// maxOpenChunked bounds the incomplete chunked messages that a compaction tracks.
+const maxOpenChunked = 1_000
+
 // chunkedBit tells the identities of chunked messages from ordinals.
 const chunkedBit = 1 << 63
 
@@ -103,11 +106,11 @@ func (r *compacting) round(target edge.Position) (more bool, err error) {
 func (r *compacting) each(l edge.Log, all edge.Range, visit func(*edge.Entry) (bool, error)) (last edge.Position, err error) {
 	last = all.First.Before()
 	for !all.Empty() {
-		grant, err := r.t.broker.limiter.Acquire(r.ctx, memory.PoolRead, readBytes)
+		grant, err := r.t.broker.limiter.Acquire(r.ctx, memory.PoolRead, MaxReadBytes)
 		if err != nil {
 			return last, err
 		}
-		b, err := l.Read([]edge.Range{all}, readEntries, readBytes)
+		b, err := l.Read([]edge.Range{all}, MaxReadEntries, MaxReadBytes)
 		if err != nil {
 			grant.Release()
 			return last, fmt.Errorf("read for compaction: %w", err)
@@ -166,7 +169,7 @@ func (r *compacting) noteChunk(f *edge.EntryMetadata) {
 	case !f.Chunk.IsChunk():
 	case f.Chunk.Last():
 		delete(r.open, r.chunked(f))
-	case len(r.open) < maxChunkOwners:
+	case len(r.open) < maxOpenChunked:
 		r.open[r.chunked(f)] = struct{}{}
 	}
 }

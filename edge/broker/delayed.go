@@ -20,7 +20,7 @@ const maxDelayed = 10_000
 type DelayTracker struct {
 	byDue      rangeset.BlockList[delayedEntry]
 	byPosition rangeset.BlockList[delayedEntry]
-	noted      map[int64]int64 // ledger → earliest due time of an entry that is not held
+	overflow   map[int64]int64 // ledger → earliest due time of an entry that is not held
 }
 
 type delayedEntry struct {
@@ -47,38 +47,38 @@ func (d *DelayTracker) addWithin(p edge.Position, due int64, limit int) (out edg
 		_, at := d.byDue.Before(d.byDue.End())
 		latest := *d.byDue.At(at)
 		if latest.compareDue(e) <= 0 {
-			d.Note(p.Ledger, due)
+			d.AddOverflow(p.Ledger, due)
 			return p, true
 		}
 		d.Remove(latest.position)
-		d.Note(latest.position.Ledger, latest.due)
+		d.AddOverflow(latest.position.Ledger, latest.due)
 		out, full = latest.position, true
 	}
-	d.byDue.Insert(d.dueAt(e), e)
-	d.byPosition.Insert(d.positionAt(p), e)
+	d.byDue.Insert(d.dueIndex(e), e)
+	d.byPosition.Insert(d.positionIndex(p), e)
 	return out, full
 }
 
-// Note says that some entry of the ledger is due then and is not held: for a ledger
+// AddOverflow says that some entry of the ledger is due then and is not held: for a ledger
 // that Refill has given and that could not be scanned.
-func (d *DelayTracker) Note(ledger, due int64) {
-	if old, ok := d.noted[ledger]; ok && old <= due {
+func (d *DelayTracker) AddOverflow(ledger, due int64) {
+	if old, ok := d.overflow[ledger]; ok && old <= due {
 		return
 	}
-	if d.noted == nil {
-		d.noted = make(map[int64]int64)
+	if d.overflow == nil {
+		d.overflow = make(map[int64]int64)
 	}
-	d.noted[ledger] = due
+	d.overflow[ledger] = due
 }
 
 // Remove takes an entry out, due or not, if it is held.
 func (d *DelayTracker) Remove(p edge.Position) {
-	at := d.positionAt(p)
+	at := d.positionIndex(p)
 	e := d.byPosition.At(at)
 	if e == nil || e.position != p {
 		return
 	}
-	d.byDue.Remove(d.dueAt(*e))
+	d.byDue.Remove(d.dueIndex(*e))
 	d.byPosition.Remove(at)
 }
 
@@ -104,7 +104,7 @@ func (d *DelayTracker) Next() (due int64, ok bool) {
 	if e := d.byDue.At(rangeset.Index{}); e != nil {
 		due, ok = e.due, true
 	}
-	for _, noted := range d.noted {
+	for _, noted := range d.overflow {
 		if !ok || noted < due {
 			due, ok = noted, true
 		}
@@ -112,20 +112,20 @@ func (d *DelayTracker) Next() (due int64, ok bool) {
 	return due, ok
 }
 
-// Refill returns, ascending, the ledgers with noted entries that are due before all
+// LedgersToScan returns, ascending, the ledgers with noted entries that are due before all
 // that are held, and forgets what it knew of them. Of such a ledger every entry that
 // still waits for its time has to be added again; those that are held do not mind.
 // Called again after the scan it may return more, at last none.
-func (d *DelayTracker) Refill() []int64 {
+func (d *DelayTracker) LedgersToScan() []int64 {
 	due, ok := d.Next()
 	if e := d.byDue.At(rangeset.Index{}); !ok || e != nil && e.due == due {
 		return nil
 	}
 	var out []int64
-	for ledger, next := range d.noted {
+	for ledger, next := range d.overflow {
 		if next == due {
 			out = append(out, ledger)
-			delete(d.noted, ledger)
+			delete(d.overflow, ledger)
 		}
 	}
 	slices.Sort(out)
@@ -138,10 +138,10 @@ func (d *DelayTracker) Clear() { *d = DelayTracker{} }
 // Len is the number of entries that are held.
 func (d *DelayTracker) Len() int { return d.byDue.Len() }
 
-func (d *DelayTracker) dueAt(e delayedEntry) rangeset.Index {
+func (d *DelayTracker) dueIndex(e delayedEntry) rangeset.Index {
 	return d.byDue.Search(func(f *delayedEntry) bool { return f.compareDue(e) >= 0 })
 }
 
-func (d *DelayTracker) positionAt(p edge.Position) rangeset.Index {
+func (d *DelayTracker) positionIndex(p edge.Position) rangeset.Index {
 	return d.byPosition.Search(func(f *delayedEntry) bool { return !f.position.Less(p) })
 }

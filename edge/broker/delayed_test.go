@@ -9,9 +9,9 @@ import (
 	"wayside/edge"
 )
 
-func TestDelayedInPositionOrder(t *testing.T) {
+func TestDelayTrackerReturnsPositionOrder(t *testing.T) {
 	var d DelayTracker
-	if _, ok := d.Next(); ok || d.Due(99, 9) != nil || d.Refill() != nil {
+	if _, ok := d.Next(); ok || d.Due(99, 9) != nil || d.LedgersToScan() != nil {
 		t.Error("nothing is delayed")
 	}
 	for p, due := range map[edge.Position]int64{{1, 4}: 30, {1, 1}: 50, {2, 0}: 10, {1, 7}: 20, {1, 9}: 20} {
@@ -33,14 +33,14 @@ func TestDelayedInPositionOrder(t *testing.T) {
 		t.Errorf("the others: %v, want %v", got, want)
 	}
 	d.Add(edge.Position{1, 1}, 5)
-	d.Note(3, 6)
+	d.AddOverflow(3, 6)
 	d.Clear()
 	if _, ok := d.Next(); ok || d.Len() != 0 {
 		t.Error("something is left after Clear")
 	}
 }
 
-func TestDelayedNotes(t *testing.T) {
+func TestDelayTrackerOverflow(t *testing.T) {
 	var d DelayTracker
 	for i := range int64(maxDelayed) {
 		d.Add(edge.Position{1, i}, 1000+i)
@@ -53,28 +53,28 @@ func TestDelayedNotes(t *testing.T) {
 	if due, _ := d.Next(); due != 10 {
 		t.Errorf("next %d, want 10", due)
 	}
-	if got := d.Refill(); got != nil {
+	if got := d.LedgersToScan(); got != nil {
 		t.Errorf("refill of %v while sooner ones are held", got)
 	}
 	d.Due(1000+maxDelayed-2, maxDelayed) // all that are held
 	if due, _ := d.Next(); due != 1000+maxDelayed-1 || d.Len() != 0 {
 		t.Errorf("next %d with %d held", due, d.Len())
 	}
-	if got := d.Refill(); !slices.Equal(got, []int64{1}) {
+	if got := d.LedgersToScan(); !slices.Equal(got, []int64{1}) {
 		t.Errorf("refill of %v, want ledger 1", got)
 	}
-	d.Note(1, 20_000) // could not be scanned
-	if got := d.Refill(); !slices.Equal(got, []int64{1}) {
+	d.AddOverflow(1, 20_000) // could not be scanned
+	if got := d.LedgersToScan(); !slices.Equal(got, []int64{1}) {
 		t.Errorf("refill of %v, want ledger 1 again", got)
 	}
 	d.Add(edge.Position{1, maxDelayed - 1}, 1000+maxDelayed-1)
-	if got := d.Refill(); got != nil {
+	if got := d.LedgersToScan(); got != nil {
 		t.Errorf("refill of %v while a sooner one is held", got)
 	}
 }
 
 // Entries that are all due at once do not make Refill ask for ever.
-func TestDelayedSameDue(t *testing.T) {
+func TestDelayTrackerEqualDueTimes(t *testing.T) {
 	var d DelayTracker
 	waiting := map[edge.Position]int64{}
 	for i := range int64(2*maxDelayed + 5) {
@@ -94,9 +94,9 @@ func TestDelayedSameDue(t *testing.T) {
 func drain(t *testing.T, d *DelayTracker, waiting map[edge.Position]int64, now int64) {
 	for rounds := 0; ; rounds++ {
 		if rounds > 10_000 {
-			t.Fatalf("no end: %d held, notes %v", d.Len(), d.noted)
+			t.Fatalf("no end: %d held, notes %v", d.Len(), d.overflow)
 		}
-		scanned := d.Refill()
+		scanned := d.LedgersToScan()
 		for _, ledger := range scanned {
 			for p, due := range waiting {
 				if p.Ledger == ledger {
@@ -119,7 +119,7 @@ func drain(t *testing.T, d *DelayTracker, waiting map[edge.Position]int64, now i
 }
 
 // However many are delayed, at any time exactly those come whose time has come.
-func TestDelayedAgainstMap(t *testing.T) {
+func TestDelayTrackerAgainstMap(t *testing.T) {
 	for seed := range uint64(4) {
 		rnd := rand.New(rand.NewPCG(seed, 1))
 		var d DelayTracker

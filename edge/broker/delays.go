@@ -11,23 +11,23 @@ import (
 // How a subscription that shares deals with delayed entries (protocol 3.17). Which they
 // are is Delayed's matter.
 
-// takeDue moves delayed entries whose time has come to those that are served first.
-func (d *shared) takeDue(v *view) {
-	for _, p := range d.delayed.Due(v.ripe, readEntries) {
+// queueDue moves delayed entries whose time has come to those that are served first.
+func (d *Shared) queueDue(v *Bounds) {
+	for _, p := range d.delayed.Due(v.DueMillis, MaxReadEntries) {
 		if !d.cursor.Acked(p) {
-			d.requeue(p, d.slots[p])
+			d.requeue(p, d.delayedHashes[p])
 		}
-		delete(d.slots, p)
+		delete(d.delayedHashes, p)
 	}
 }
 
 // delay keeps an entry until its time.
-func (d *shared) delay(p edge.Position, slot uint16, due int64) {
+func (d *Shared) delay(p edge.Position, slot uint16, due int64) {
 	if d.keys != nil {
-		d.slots[p] = slot
+		d.delayedHashes[p] = slot
 	}
 	if out, full := d.delayed.addWithin(p, due, d.delayedLimit()); full {
-		delete(d.slots, out)
+		delete(d.delayedHashes, out)
 	}
 }
 
@@ -37,38 +37,38 @@ const minDelayed = 16
 // delayedLimit is how many delayed entries may be held now; the others are found again by a
 // scan. They grow only into the first half of the share, because they may stay for days and
 // must not keep other messages from being delivered.
-func (d *shared) delayedLimit() int {
+func (d *Shared) delayedLimit() int {
 	used, limit := d.limiter.Usage(memory.PoolSubscription)
-	if held := d.delayed.Len(); used > limit/2 || d.grow(1) < 1 {
+	if held := d.delayed.Len(); used > limit/2 || d.reserveMemory(1) < 1 {
 		return min(max(held, minDelayed), maxDelayed)
 	}
 	return maxDelayed
 }
 
-// longestWait is after how long dispatch looks for delayed entries at the latest.
-const longestWait = time.Minute
+// maxDelayWait is after how long dispatch looks for delayed entries at the latest.
+const maxDelayWait = time.Minute
 
 // nextDue is when the next delayed entry wants to go.
-func (d *shared) nextDue(v *view) time.Time {
+func (d *Shared) nextDue(v *Bounds) time.Time {
 	due, ok := d.delayed.Next()
 	if !ok {
 		return time.Time{}
 	}
-	wait := min(max(due-v.ripe, 1), longestWait.Milliseconds()) // the wall clock may be set, too
-	return v.now.Add(time.Duration(wait) * time.Millisecond)
+	wait := min(max(due-v.DueMillis, 1), maxDelayWait.Milliseconds()) // the wall clock may be set, too
+	return v.Now.Add(time.Duration(wait) * time.Millisecond)
 }
 
-// found takes a delayed entry in again that a scan came upon.
-func (d *shared) found(p edge.Position, f *edge.EntryMetadata) {
-	if _, held := d.pending[p]; held || d.replay.Contains(p) || !p.Less(d.read) || d.cursor.Acked(p) {
+// RestoreDelayed takes a delayed entry in again that a scan came upon.
+func (d *Shared) RestoreDelayed(p edge.Position, f *edge.EntryMetadata) {
+	if _, held := d.pending[p]; held || d.redeliveries.Contains(p) || !p.Less(d.readPos) || d.cursor.Acked(p) {
 		return
 	}
 	d.delay(p, f.KeyHash, f.DeliverAt)
 }
 
-// dueAt is when an entry may be delivered, 0 for at once. With arrival its delay counts from
+// DueTime is when an entry may be delivered, 0 for at once. With arrival its delay counts from
 // when that says it came.
-func dueAt(f *edge.EntryMetadata, arrival func(*edge.EntryMetadata) int64) int64 {
+func DueTime(f *edge.EntryMetadata, arrival func(*edge.EntryMetadata) int64) int64 {
 	if arrival == nil || f.DeliverAt == 0 || f.PublishTime == 0 {
 		return f.DeliverAt
 	}
@@ -77,8 +77,8 @@ func dueAt(f *edge.EntryMetadata, arrival func(*edge.EntryMetadata) int64) int64
 }
 
 // Rescan requests another scan of ledgers from a plan that could not be scanned. now is in Unix milliseconds.
-func (d *shared) Rescan(ledgers []int64, now int64) {
+func (d *Shared) Rescan(ledgers []int64, now int64) {
 	for _, l := range ledgers {
-		d.delayed.Note(l, now)
+		d.delayed.AddOverflow(l, now)
 	}
 }

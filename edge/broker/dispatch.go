@@ -13,9 +13,12 @@ import (
 
 // plannedRead is a dispatcher's plan together with the compacted ledger that it refers to.
 type plannedRead struct {
-	readPlan
+	Plan
 	form *compacted // nil to read the topic
 }
+
+// memoryRetry is when to look again for memory that other subscriptions hold.
+const memoryRetry = time.Second
 
 // readRetry is the pause after a read that failed.
 const readRetry = time.Second
@@ -76,14 +79,14 @@ func (l *readLoop) stopAndWait() {
 func (s *Subscription) step() bool {
 	var p plannedRead
 	s.mu.Lock()
-	s.deaf.Store(false) // first, so that an append after viewLocked wakes the loop
+	s.ignoreAppends.Store(false) // first, so that an append after viewLocked wakes the loop
 	v := s.viewLocked()
 	ok := s.planLocked(&v, &p)
-	s.deaf.Store(p.deaf)
+	s.ignoreAppends.Store(p.IgnoreAppends)
 	generation := s.generation
 	s.mu.Unlock()
-	if len(p.scan) > 0 {
-		return s.scanDelayed(p.scan)
+	if len(p.ScanLedgers) > 0 {
+		return s.scanDelayed(p.ScanLedgers)
 	}
 	if !ok {
 		return false
@@ -109,31 +112,31 @@ func (s *Subscription) step() bool {
 	return more
 }
 
-func (s *Subscription) viewLocked() view {
+func (s *Subscription) viewLocked() Bounds {
 	v := s.boundsLocked()
-	v.MessagesPerEntry = s.average
-	v.now, v.wall = time.Now(), s.topic.broker.opts.Clock().UnixMilli()
-	v.ripe, v.arrival = v.wall-1, s.topic.broker.arrival // clients round down: the millisecond has to be over
+	v.MessagesPerEntry = s.messagesPerEntry
+	v.Now, v.WallMillis = time.Now(), s.topic.broker.opts.Clock().UnixMilli()
+	v.DueMillis, v.ReceivedAt = v.WallMillis-1, s.topic.broker.arrival // clients round down: the millisecond has to be over
 	if !s.topic.policies.Load().delays() {
-		v.ripe = math.MaxInt64
+		v.DueMillis = math.MaxInt64
 	}
 	return v
 }
 
 // boundsLocked is a view without the time.
-func (s *Subscription) boundsLocked() view {
-	v := view{spans: s.topic.ledger.Ledgers()}
-	v.limit = s.topic.readable(v.spans)
+func (s *Subscription) boundsLocked() Bounds {
+	v := Bounds{Ledgers: s.topic.ledger.Ledgers()}
+	v.Limit = s.topic.readable(v.Ledgers)
 	if s.follow != nil {
-		v.limit = edge.Min(v.limit, *s.follow.marked.Load())
+		v.Limit = edge.Min(v.Limit, *s.follow.marked.Load())
 	}
 	return v
 }
 
 // planLocked says what to read now, and arms the timer.
-func (s *Subscription) planLocked(v *view, p *plannedRead) bool {
+func (s *Subscription) planLocked(v *Bounds, p *plannedRead) bool {
 	if s.closed != nil || s.pause != nil || len(s.consumers) == 0 {
-		p.deaf = true
+		p.IgnoreAppends = true
 		return false
 	}
 	previous := s.paused
@@ -142,21 +145,21 @@ func (s *Subscription) planLocked(v *view, p *plannedRead) bool {
 	if form != nil {
 		v.CompactionHorizon = &form.state.Horizon
 	}
-	if p.readPlan = s.dispatch.plan(v); p.Compacted {
+	if p.Plan = s.dispatcher.Plan(v); p.Compacted {
 		p.form = form
 	}
 	s.paused = p.Paused
-	wants := len(p.ranges) > 0 && p.entries > 0 && s.pacedLocked(v, p)
-	if s.paused == edge.NotPaused && len(p.ranges) == 0 && p.entries > 0 && s.heldByTransactionLocked(v) {
+	wants := len(p.Ranges) > 0 && p.MaxEntries > 0 && s.pacedLocked(v, p)
+	if s.paused == edge.NotPaused && len(p.Ranges) == 0 && p.MaxEntries > 0 && s.heldByTransactionLocked(v) {
 		s.paused = edge.PausedTransaction
 	}
 	if s.paused == edge.PausedPendingMemory || s.paused == edge.PausedAckMemory { // others may free it
-		if at := v.now.Add(memoryRetry); p.wakeAt.IsZero() || at.Before(p.wakeAt) {
-			p.wakeAt = at
+		if at := v.Now.Add(memoryRetry); p.WakeAt.IsZero() || at.Before(p.WakeAt) {
+			p.WakeAt = at
 		}
 	}
-	s.notePauseLocked(previous, v.now)
-	s.wakeAtLocked(p.wakeAt, v.now)
+	s.notePauseLocked(previous, v.Now)
+	s.wakeAtLocked(p.WakeAt, v.Now)
 	return wants
 }
 
@@ -174,7 +177,7 @@ func (s *Subscription) wakeAtLocked(at, now time.Time) {
 
 // assignLocked hands a batch out. A batch that was read before a seek or a rewind is
 // dropped: what it holds is read again.
-func (s *Subscription) assignLocked(v *view, p *plannedRead, b *edge.ReadResult, generation uint64, g *memory.Lease) bool {
+func (s *Subscription) assignLocked(v *Bounds, p *plannedRead, b *edge.ReadResult, generation uint64, g *memory.Lease) bool {
 	if s.closed != nil || s.pause != nil {
 		return false
 	}
@@ -187,43 +190,43 @@ func (s *Subscription) assignLocked(v *view, p *plannedRead, b *edge.ReadResult,
 	if len(b.Lost) > 0 {
 		s.damagedLocked(v, b)
 		s.loseLocked(v, b.Lost)
-		p.moved = true
+		p.Progressed = true
 	}
 	for i := range b.Entries {
 		e := &b.Entries[i]
 		switch {
 		case s.cursor.Acked(e.Position): // since it was planned
-			s.dispatch.acked(e.Position, cursor.AckResult{Complete: true})
-			p.moved = true
+			s.dispatcher.Acked(e.Position, cursor.AckResult{Complete: true})
+			p.Progressed = true
 		case e.Meta.Marker != 0 || e.Meta.InTxn && s.topic.Aborted(e.Position, &e.Meta):
 			s.ackLocked(v, e.Position, nil)
 			s.changedLocked(nil)
-			p.moved = true
+			p.Progressed = true
 		case s.passesLocked(e.Position):
 			if s.kind == edge.KeyShared {
 				s.txns.setSlot(e.Position, e.Meta.KeyHash)
 			}
-			s.dispatch.Skip(&p.readPlan, e.Position)
+			s.dispatcher.Skip(&p.Plan, e.Position)
 		default:
-			s.average += (float64(e.Meta.Messages) - s.average) / 16
-			if !s.dispatch.offer(v, &p.readPlan, e, g) {
-				return p.moved
+			s.messagesPerEntry += (float64(e.Meta.Messages) - s.messagesPerEntry) / 16
+			if !s.dispatcher.Offer(v, &p.Plan, e, g) {
+				return p.Progressed
 			}
 		}
 	}
-	return p.moved // without progress the next wake tells when to look again
+	return p.Progressed // without progress the next wake tells when to look again
 }
 
 // loseLocked lets ranges that are gone or damaged count as acknowledged.
-func (s *Subscription) loseLocked(v *view, lost []edge.Range) {
+func (s *Subscription) loseLocked(v *Bounds, lost []edge.Range) {
 	s.topic.counts.lost.Add(int64(len(lost)))
 	s.topic.broker.counts.lost.Add(int64(len(lost)))
 	s.topic.broker.opts.Logger.Warn("entries are gone or damaged and are skipped",
 		"topic", s.topic.name.String(), "subscription", s.name, "first", lost[0].First.String(),
 		"last", lost[len(lost)-1].Last.String())
-	s.cursor.AckLost(v.spans, lost)
+	s.cursor.AckLost(v.Ledgers, lost)
 	for _, r := range lost {
-		s.dispatch.Drop(r)
+		s.dispatcher.Drop(r)
 	}
 	s.changedLocked(nil)
 }
@@ -254,8 +257,8 @@ func (c *Consumer) deliveredEpoch() int64 {
 
 // tellEndLocked tells the consumers of a terminated topic, each once, that all is
 // acknowledged.
-func (s *Subscription) tellEndLocked(v *view) {
-	if !s.topic.terminatedNow.Load() || s.cursor.Backlog(v.spans) > 0 {
+func (s *Subscription) tellEndLocked(v *Bounds) {
+	if !s.topic.terminatedNow.Load() || s.cursor.Backlog(v.Ledgers) > 0 {
 		return
 	}
 	for _, c := range s.consumers {

@@ -13,31 +13,31 @@ import (
 // Limits of one read. ReadBytes is about what a slow link can be given at once. A single larger
 // entry is still read, alone.
 const (
-	readEntries = 100
-	readBytes   = 128 << 10
-	readRanges  = 32
+	MaxReadEntries = 100
+	MaxReadBytes   = 128 << 10
+	maxReadRanges  = 32
 )
 
-// A dispatcher decides which entries of a subscription to read and which consumer receives each.
+// A Dispatcher decides which entries of a subscription to read and which consumer receives each.
 // The implementations are single and shared. The caller holds the subscription's lock.
-type dispatcher interface {
+type Dispatcher interface {
 	// AddConsumer adds a consumer. It fails only for Key_Shared, if no hash range can be assigned.
 	AddConsumer(c *FlowState) error
 	// RemoveConsumer removes a consumer and makes its unacknowledged entries available to the others.
 	RemoveConsumer(c *FlowState)
 
-	// plan returns what to read next.
-	plan(v *view) readPlan
-	// offer delivers, or sets aside, an entry that was read for p. The memory of a delivery is split
+	// Plan returns what to read next.
+	Plan(v *Bounds) Plan
+	// Offer delivers, or sets aside, an entry that was read for p. The memory of a delivery is split
 	// off lease. It returns false if the rest of the read must be discarded.
-	offer(v *view, p *readPlan, e *edge.Entry, lease *memory.Lease) bool
+	Offer(v *Bounds, p *Plan, e *edge.Entry, lease *memory.Lease) bool
 	// Skip moves past an entry that was read for p without delivering it.
-	Skip(p *readPlan, pos edge.Position)
-	// taker picks the consumer for an entry of a non-persistent topic, or nil if none can take it.
-	taker(e *edge.Entry) *FlowState
+	Skip(p *Plan, pos edge.Position)
+	// SelectConsumer picks the consumer for an entry of a non-persistent topic, or nil if none can take it.
+	SelectConsumer(e *edge.Entry) *FlowState
 
-	// acked records an acknowledgement that the cursor or a transaction has accepted.
-	acked(p edge.Position, result cursor.AckResult)
+	// Acked records an acknowledgement that the cursor or a transaction has accepted.
+	Acked(p edge.Position, result cursor.AckResult)
 	// Drop forgets the entries in r, which were skipped, have expired or cannot be read.
 	Drop(r edge.Range)
 	// Redeliver handles a consumer's request to deliver the given entries again, or all of its
@@ -45,14 +45,14 @@ type dispatcher interface {
 	Redeliver(c *FlowState, ids []edge.Position) (cursorChanged bool)
 	// Return takes back a delivery that never reached the client. Its redelivery count stays.
 	Return(c *FlowState, p edge.Position)
-	// clear forgets all deliveries, so that reading restarts at the first unacknowledged entry.
-	clear()
-	// freed reports whether acknowledgements since the last call have lifted a limit, so that
+	// Reset forgets all deliveries, so that reading restarts at the first unacknowledged entry.
+	Reset()
+	// Unblocked reports whether acknowledgements since the last call have lifted a limit, so that
 	// it is worth planning again.
-	freed() bool
+	Unblocked() bool
 
-	// fill sets the dispatcher's fields of st.
-	fill(st *edge.SubscriptionStats)
+	// FillStats sets the dispatcher's fields of st.
+	FillStats(st *edge.SubscriptionStats)
 }
 
 // Host is the subscription that owns a dispatcher. Its methods are called with the subscription's
@@ -74,49 +74,49 @@ type Host interface {
 	WakeAt(t time.Time)
 }
 
-// view is the state of the topic and the clock on which a decision is based.
-type view struct {
-	now  time.Time
-	wall int64 // Unix milliseconds
-	ripe int64 // delayed entries that are due at or before this Unix millisecond may be delivered
-	// arrival returns when the broker received an entry, if delays count from then. It may be nil.
-	arrival func(*edge.EntryMetadata) int64
-	spans   edge.LedgerList
-	limit   edge.Position // the last position that may be read
+// Bounds is the state of the topic and the clock on which a decision is based.
+type Bounds struct {
+	Now        time.Time
+	WallMillis int64 // Unix milliseconds
+	DueMillis  int64 // delayed entries that are due at or before this Unix millisecond may be delivered
+	// ReceivedAt returns when the broker received an entry, if delays count from then. It may be nil.
+	ReceivedAt func(*edge.EntryMetadata) int64
+	Ledgers    edge.LedgerList
+	Limit      edge.Position // the last position that may be read
 	// CompactionHorizon is the last position that the compacted ledger covers, or nil without one.
 	CompactionHorizon *edge.Position
 	MessagesPerEntry  float64 // moving average
 }
 
 // EntriesFor returns how many entries to read for the given number of permits.
-func (v *view) EntriesFor(permits int) int {
+func (v *Bounds) EntriesFor(permits int) int {
 	n := math.Ceil(float64(permits) / max(v.MessagesPerEntry, 1))
-	return int(min(max(n, 1), readEntries))
+	return int(min(max(n, 1), MaxReadEntries))
 }
 
-// readPlan describes the next read. There is nothing to read unless it has ranges and entries.
-type readPlan struct {
-	ranges    []edge.Range
-	entries   int
-	room      int     // bytes that the consumer can take, 0 if unknown
-	replay    bool    // the ranges are redeliveries
-	Compacted bool    // read from the compacted ledger
-	scan      []int64 // ledgers to scan for delayed entries before anything is read
+// Plan describes the next read. There is nothing to read unless it has ranges and entries.
+type Plan struct {
+	Ranges        []edge.Range
+	MaxEntries    int
+	writableBytes int     // bytes that the consumer can take, 0 if unknown
+	redelivery    bool    // the ranges are redeliveries
+	Compacted     bool    // read from the compacted ledger
+	ScanLedgers   []int64 // ledgers to scan for delayed entries before anything is read
 
-	Paused edge.PauseReason // why no new entries are read
-	deaf   bool             // no consumer could take a new entry, so appends need not wake the subscription
-	wakeAt time.Time        // when to plan again at the latest; zero for never
+	Paused        edge.PauseReason // why no new entries are read
+	IgnoreAppends bool             // no consumer could take a new entry, so appends need not wake the subscription
+	WakeAt        time.Time        // when to plan again at the latest; zero for never
 
-	// moved is set by Offer and Skip if planning again would give a different result.
-	moved bool
+	// Progressed is set by Offer and Skip if planning again would give a different result.
+	Progressed bool
 }
 
-// bytes returns the size at which the read should stop.
-func (p *readPlan) bytes() int {
-	if p.room > 0 {
-		return min(p.room, readBytes)
+// MaxBytes returns the size at which the read should stop.
+func (p *Plan) MaxBytes() int {
+	if p.writableBytes > 0 {
+		return min(p.writableBytes, MaxReadBytes)
 	}
-	return readBytes
+	return MaxReadBytes
 }
 
 // dispatcherBase is what both dispatchers have in common.
@@ -136,16 +136,16 @@ func (d *dispatcherBase) deleteConsumer(c *FlowState) {
 }
 
 // unread returns the unacknowledged ranges between from and the read limit.
-func (d *dispatcherBase) unread(v *view, from edge.Position) []edge.Range {
-	if v.limit.Less(from) {
+func (d *dispatcherBase) unread(v *Bounds, from edge.Position) []edge.Range {
+	if v.Limit.Less(from) {
 		return nil
 	}
-	ranges := d.cursor.Unacked(nil, v.spans, from, readRanges)
+	ranges := d.cursor.Unacked(nil, v.Ledgers, from, maxReadRanges)
 	for i := range ranges {
-		if v.limit.Less(ranges[i].First) {
+		if v.Limit.Less(ranges[i].First) {
 			return ranges[:i]
 		}
-		ranges[i].Last = edge.Min(ranges[i].Last, v.limit)
+		ranges[i].Last = edge.Min(ranges[i].Last, v.Limit)
 	}
 	return ranges
 }
@@ -153,16 +153,16 @@ func (d *dispatcherBase) unread(v *view, from edge.Position) []edge.Range {
 // pausedByAckMemory reports whether new entries must wait because acknowledged ranges have used up
 // their memory. Entries that fill the first hole still pass, one read at a time: the next read is
 // allowed once all of the previous one is acknowledged.
-func (d *dispatcherBase) pausedByAckMemory(v *view, read edge.Position) bool {
+func (d *dispatcherBase) pausedByAckMemory(v *Bounds, read edge.Position) bool {
 	if !d.host.AckMemoryFull() {
 		return false
 	}
-	p, ok := d.cursor.FirstUnacked(v.spans)
+	p, ok := d.cursor.FirstUnacked(v.Ledgers)
 	return !ok || p.Less(read)
 }
 
-// unackedOf is the number of messages of an entry that are not acknowledged.
-func unackedOf(e *edge.Entry, rest []uint64) int {
+// UnackedMessages is the number of messages of an entry that are not acknowledged.
+func UnackedMessages(e *edge.Entry, rest []uint64) int {
 	if rest == nil {
 		return int(e.Meta.Messages)
 	}

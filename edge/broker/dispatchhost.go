@@ -10,9 +10,9 @@ import (
 // dispatchHost adapts a subscription to its dispatcher. s.mu is held in all methods.
 type dispatchHost struct{ s *Subscription }
 
-func (h dispatchHost) newSingleActive() dispatcher {
+func (h dispatchHost) newSingleActive() Dispatcher {
 	s := h.s
-	return newSingle(h, s.cursor, FailoverConfig{Topic: s.topic.name, Delay: s.topic.broker.opts.FailoverDelay})
+	return NewSingleActive(h, s.cursor, FailoverConfig{Topic: s.topic.name, Delay: s.topic.broker.opts.FailoverDelay})
 }
 
 func (h dispatchHost) AckSet(p edge.Position) []uint64 {
@@ -46,12 +46,12 @@ type consumerSink struct{ c *Consumer }
 func (k consumerSink) WritableBytes() int        { return k.c.recv.WritableBytes() }
 func (k consumerSink) ActiveChanged(active bool) { k.c.recv.ActiveChanged(active) }
 
-func (k consumerSink) Deliver(v *view, e *edge.Entry, rest []uint64, count uint32, g *memory.Lease) {
+func (k consumerSink) Deliver(v *Bounds, e *edge.Entry, rest []uint64, count uint32, g *memory.Lease) {
 	c, s := k.c, k.c.sub
-	s.countLocked(c, unackedOf(e, rest), len(e.Data), count > 0)
-	s.chargeLocked(unackedOf(e, rest), len(e.Data))
-	c.lastSent.Store(v.wall)
-	s.lastSent.Store(v.wall)
+	s.countLocked(c, UnackedMessages(e, rest), len(e.Data), count > 0)
+	s.chargeLocked(UnackedMessages(e, rest), len(e.Data))
+	c.lastSent.Store(v.WallMillis)
+	s.lastSent.Store(v.WallMillis)
 	size := int64(len(e.Data))
 	if !c.opts.Own { // small entries take more in a client's queue than their data
 		size = max(size, queuedEntryBytes)
@@ -79,7 +79,7 @@ func (k consumerSink) Blocked() {
 func (s *Subscription) adopt() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if d, ok := s.dispatch.(*shared); ok {
+	if d, ok := s.dispatcher.(*Shared); ok {
 		d.ApplyLimits()
 	}
 }

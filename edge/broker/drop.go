@@ -27,7 +27,7 @@ func (s *Subscription) drop(upTo edge.Position, why edge.DropReason, done func(e
 	before, mark := s.cursor.Backlog(spans), s.cursor.MarkDelete()
 	if s.cursor.AckCumulative(spans, upTo, nil) {
 		dropped = before - s.cursor.Backlog(spans)
-		s.dispatch.Drop(edge.Range{Last: upTo})
+		s.dispatcher.Drop(edge.Range{Last: upTo})
 		if tells {
 			gap.Bytes, gap.Why = spans.BytesBetween(mark, upTo), why
 			s.gapLocked(gap)
@@ -87,14 +87,14 @@ func (s *Subscription) turn(spans edge.LedgerList, next edge.Position) func(*cur
 
 // damagedLocked notes what a reserved subscription cannot read: what lies between the messages
 // that were read before and behind.
-func (s *Subscription) damagedLocked(v *view, b *edge.ReadResult) {
+func (s *Subscription) damagedLocked(v *Bounds, b *edge.ReadResult) {
 	if !s.topic.reservation(s.name).TrackGaps {
 		return
 	}
 	for _, r := range b.Lost {
 		before := r.First.Before()
-		from, to := uint64(v.spans.MessagesUpTo(before)), uint64(v.spans.MessagesUpTo(r.Last))
-		if d, ok := s.dispatch.(*single); ok && d.DeliveredEnd() > 0 {
+		from, to := uint64(v.Ledgers.MessagesUpTo(before)), uint64(v.Ledgers.MessagesUpTo(r.Last))
+		if d, ok := s.dispatcher.(*SingleActive); ok && d.DeliveredEnd() > 0 {
 			from = d.DeliveredEnd()
 		}
 		for i := range b.Entries {
@@ -106,7 +106,7 @@ func (s *Subscription) damagedLocked(v *view, b *edge.ReadResult) {
 			from = e.LastIndex() + 1
 		}
 		if from < to {
-			s.cursor.Gaps.Add(edge.Gap{First: from, Last: to - 1, Bytes: v.spans.BytesBetween(before, r.Last), Why: edge.DropDamage})
+			s.cursor.Gaps.Add(edge.Gap{First: from, Last: to - 1, Bytes: v.Ledgers.BytesBetween(before, r.Last), Why: edge.DropDamage})
 		}
 	}
 }
@@ -127,7 +127,7 @@ func (t *Topic) indexes(spans edge.LedgerList, p edge.Position) (first, last uin
 
 // gapLocked notes a gap, without what its consumer has brought already.
 func (s *Subscription) gapLocked(g edge.Gap) {
-	if d, ok := s.dispatch.(*single); ok && d.Active() != nil {
+	if d, ok := s.dispatcher.(*SingleActive); ok && d.Active() != nil {
 		s.cursor.Gaps.AddInFlight(g, d.DeliveredEnd(), s.brought)
 		return
 	}

@@ -13,17 +13,17 @@ import (
 // broker that takes over or hands back a topic chooses the same consumer.
 const ringPoints = 100
 
-// seat is a consumer that may become the active one of a Failover subscription.
-type seat struct {
-	priority int    // lower is better
-	name     string // the consumer's
-	joined   uint64 // order of joining
-	ring     *ringPlace
+// candidate is a consumer that may become the active one of a Failover subscription.
+type candidate struct {
+	priority  int    // lower is better
+	name      string // the consumer's
+	joinOrder uint64 // order of joining
+	ring      *ringDistance
 }
 
-// ringPlace remembers how far a consumer stands from its topic on the ring, since every
+// ringDistance remembers how far a consumer stands from its topic on the ring, since every
 // joining and leaving asks for that of all. It is the consumer's.
-type ringPlace struct {
+type ringDistance struct {
 	known    bool
 	distance uint32
 }
@@ -33,7 +33,7 @@ type ringPlace struct {
 // it is the one whose rank by name is the partition's index, modulo their number;
 // partition is −1 for other topics, there a hash ring decides. current is the index
 // of the active seat or −1: it keeps the role against a namesake.
-func chooseActive(topic string, partition int, seats []seat, current int) int {
+func chooseActive(topic string, partition int, seats []candidate, current int) int {
 	var best []int // indexes of the candidates
 	for i, s := range seats {
 		if len(best) > 0 && s.priority > seats[best[0]].priority {
@@ -48,24 +48,24 @@ func chooseActive(topic string, partition int, seats []seat, current int) int {
 	case len(best) == 0:
 		return -1
 	case partition < 0:
-		return onRing(topic, seats, best, current)
+		return chooseByHashRing(topic, seats, best, current)
 	}
 	slices.SortFunc(best, func(i, j int) int {
-		return cmp.Or(cmp.Compare(seats[i].name, seats[j].name), cmp.Compare(seats[i].joined, seats[j].joined))
+		return cmp.Or(cmp.Compare(seats[i].name, seats[j].name), cmp.Compare(seats[i].joinOrder, seats[j].joinOrder))
 	})
 	return best[partition%len(best)]
 }
 
-// onRing returns the candidate that owns the first point at the topic's hash or
+// chooseByHashRing returns the candidate that owns the first point at the topic's hash or
 // behind, going round; of those with the same point the current one or the last to
 // have joined.
-func onRing(topic string, seats []seat, candidates []int, current int) int {
+func chooseByHashRing(topic string, seats []candidate, candidates []int, current int) int {
 	target := ringHash([]byte(topic))
 	chosen, nearest := -1, uint32(0)
 	for _, i := range candidates {
 		distance := seats[i].distance(target)
 		tie := chosen >= 0 && distance == nearest && chosen != current &&
-			(i == current || seats[i].joined > seats[chosen].joined)
+			(i == current || seats[i].joinOrder > seats[chosen].joinOrder)
 		if chosen < 0 || distance < nearest || tie {
 			chosen, nearest = i, distance
 		}
@@ -74,7 +74,7 @@ func onRing(topic string, seats []seat, candidates []int, current int) int {
 }
 
 // distance is how far the first point of the seat's lies behind the target, going round.
-func (s *seat) distance(target uint32) uint32 {
+func (s *candidate) distance(target uint32) uint32 {
 	if s.ring != nil && s.ring.known {
 		return s.ring.distance
 	}
@@ -85,7 +85,7 @@ func (s *seat) distance(target uint32) uint32 {
 		distance = min(distance, (point-target)&0x7fffffff)
 	}
 	if s.ring != nil {
-		*s.ring = ringPlace{true, distance}
+		*s.ring = ringDistance{true, distance}
 	}
 	return distance
 }

@@ -9,7 +9,7 @@ import (
 )
 
 // protocol 6.5: slots before the zero rule, and whole hashes where given.
-func TestMurmur3(t *testing.T) {
+func TestRingHash(t *testing.T) {
 	for _, c := range []struct {
 		key  string
 		hash uint32
@@ -28,7 +28,7 @@ func TestMurmur3(t *testing.T) {
 }
 
 // What Pulsar 4.0.7 chose, watched on the wire (raw, Go and Java clients).
-func TestChooseActiveAsWatched(t *testing.T) {
+func TestChooseActiveMatchesPulsar(t *testing.T) {
 	raw, goClient := "persistent://public/default/failover-plain", "persistent://public/default/go-failover"
 	for _, c := range []struct {
 		topic     string
@@ -53,9 +53,9 @@ func TestChooseActiveAsWatched(t *testing.T) {
 		{"t-partition-1", 1, []string{"one", "two"}, "two"},
 		{"t-partition-7", 7, []string{"c", "a", "b"}, "b"},
 	} {
-		var seats []seat
+		var seats []candidate
 		for i, name := range c.names {
-			s := seat{name: name, joined: uint64(i)}
+			s := candidate{name: name, joinOrder: uint64(i)}
 			if name == "P" {
 				s.priority = 1
 			}
@@ -67,11 +67,11 @@ func TestChooseActiveAsWatched(t *testing.T) {
 	}
 }
 
-func TestChooseActiveAmongNamesakes(t *testing.T) {
+func TestChooseActiveWithEqualNames(t *testing.T) {
 	if got := chooseActive("t", -1, nil, -1); got != -1 {
 		t.Errorf("of nobody: %d", got)
 	}
-	twins := []seat{{name: "same", joined: 5}, {name: "same", joined: 3}, {name: "same", joined: 4}}
+	twins := []candidate{{name: "same", joinOrder: 5}, {name: "same", joinOrder: 3}, {name: "same", joinOrder: 4}}
 	for current, want := range map[int]int{-1: 0, 0: 0, 1: 1, 2: 2} {
 		if got := chooseActive("t", -1, twins, current); got != want {
 			t.Errorf("with %d active: %d, want %d", current, got, want)
@@ -88,13 +88,13 @@ func TestChooseActiveAmongNamesakes(t *testing.T) {
 // nobody's leaving but its own takes the role away on a plain topic.
 func TestChooseActiveIsStable(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
-		var seats []seat
+		var seats []candidate
 		for i := range rapid.IntRange(2, 8).Draw(r, "seats") {
-			seats = append(seats, seat{
-				priority: rapid.IntRange(0, 2).Draw(r, "priority"),
-				name:     rapid.StringMatching(`[a-c]{1,3}`).Draw(r, "name") + string(rune('0'+i)),
-				joined:   uint64(i),
-				ring:     &ringPlace{},
+			seats = append(seats, candidate{
+				priority:  rapid.IntRange(0, 2).Draw(r, "priority"),
+				name:      rapid.StringMatching(`[a-c]{1,3}`).Draw(r, "name") + string(rune('0'+i)),
+				joinOrder: uint64(i),
+				ring:      &ringDistance{},
 			})
 		}
 		partition := rapid.IntRange(-1, 5).Draw(r, "partition")
@@ -120,12 +120,12 @@ func TestChooseActiveIsStable(t *testing.T) {
 }
 
 // Joining and leaving ask all seats where they stand; that is worked out once for each.
-func TestPlacesOnTheRingAreRemembered(t *testing.T) {
-	var seats, fresh []seat
+func TestRingDistanceIsCached(t *testing.T) {
+	var seats, fresh []candidate
 	for i := range 100 {
-		s := seat{name: strings.Repeat("n", 2000) + strconv.Itoa(i), joined: uint64(i)}
+		s := candidate{name: strings.Repeat("n", 2000) + strconv.Itoa(i), joinOrder: uint64(i)}
 		fresh = append(fresh, s)
-		s.ring = &ringPlace{}
+		s.ring = &ringDistance{}
 		seats = append(seats, s)
 	}
 	if got, want := chooseActive("t", -1, seats, -1), chooseActive("t", -1, fresh, -1); got != want {

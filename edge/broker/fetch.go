@@ -12,16 +12,16 @@ import (
 // What dispatch reads, and with what memory.
 
 // fetch brings what is planned: the newest entries from memory, all else from the ledger.
-func (s *Subscription) fetch(v *view, p *plannedRead) (edge.ReadResult, memory.Lease, error) {
+func (s *Subscription) fetch(v *Bounds, p *plannedRead) (edge.ReadResult, memory.Lease, error) {
 	b := s.topic.broker
 	var entries []edge.Entry
 	var bytes int64
 	ok := false
 	if p.form == nil {
-		entries, bytes, ok = b.tails.read(s.topic, p.ranges, p.entries, readBytes)
+		entries, bytes, ok = b.tails.read(s.topic, p.Ranges, p.MaxEntries, MaxReadBytes)
 	}
 	if !ok {
-		return s.read(p, s.expected(v, p.ranges[0].First))
+		return s.read(p, s.expected(v, p.Ranges[0].First))
 	}
 	grant, err := b.limiter.Acquire(b.run, memory.PoolRead, bytes)
 	return edge.ReadResult{Entries: entries}, grant, err
@@ -29,9 +29,9 @@ func (s *Subscription) fetch(v *view, p *plannedRead) (edge.ReadResult, memory.L
 
 // expected is about how many bytes a read from a position brings: where entries are
 // large one alone is more than is asked for.
-func (s *Subscription) expected(v *view, from edge.Position) int64 {
-	one := v.spans.BytesBetween(from.Before(), from) // the average of its ledger
-	return min(max(one, readBytes), int64(max(s.topic.broker.opts.MaxMessageSize, readBytes)))
+func (s *Subscription) expected(v *Bounds, from edge.Position) int64 {
+	one := v.Ledgers.BytesBetween(from.Before(), from) // the average of its ledger
+	return min(max(one, MaxReadBytes), int64(max(s.topic.broker.opts.MaxMessageSize, MaxReadBytes)))
 }
 
 // read asks the ledger, with memory for what it is expected to bring. What came beyond
@@ -119,10 +119,10 @@ func (s *Subscription) foundDelayed(p edge.Position, f edge.EntryMetadata) bool 
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	d, ok := s.dispatch.(*shared)
+	d, ok := s.dispatcher.(*Shared)
 	if ok {
-		f.DeliverAt = dueAt(&f, s.topic.broker.arrival)
-		d.found(p, &f)
+		f.DeliverAt = DueTime(&f, s.topic.broker.arrival)
+		d.RestoreDelayed(p, &f)
 	}
 	return ok && s.closed == nil
 }
@@ -131,7 +131,7 @@ func (s *Subscription) foundDelayed(p edge.Position, f edge.EntryMetadata) bool 
 func (s *Subscription) noteDelayed(ledgers []int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if d, ok := s.dispatch.(*shared); ok {
+	if d, ok := s.dispatcher.(*Shared); ok {
 		d.Rescan(ledgers, s.topic.broker.opts.Clock().UnixMilli())
 	}
 }

@@ -20,42 +20,42 @@ type Sink interface {
 	ActiveChanged(active bool)
 	// Deliver sends an entry. ackSet selects the messages of a batch, nil meaning all. The memory
 	// of the delivery is split off lease.
-	Deliver(v *view, e *edge.Entry, ackSet []uint64, redeliveryCount uint32, lease *memory.Lease)
+	Deliver(v *Bounds, e *edge.Entry, ackSet []uint64, redeliveryCount uint32, lease *memory.Lease)
 	// Blocked is called when the consumer reaches its limit of unacknowledged messages.
 	Blocked()
 }
 
 // FlowState is the flow control state of one consumer. The subscription's lock guards it.
 type FlowState struct {
-	opts   *edge.SubscribeOptions
-	peer   edge.Peer
-	sink   Sink
-	joined uint64
-	ring   ringPlace
+	opts      *edge.SubscribeOptions
+	peer      edge.Peer
+	sink      Sink
+	joinOrder uint64
+	ring      ringDistance
 
-	permits int  // in messages; negative after a batch that exceeded them
-	aside   int  // added to permits when the consumer is unblocked
-	unacked int  // messages, counted for Shared and Key_Shared only
-	blocked bool // at the limit of unacknowledged messages
-	short   bool // was not ready when an entry with one of its keys was offered
-	told    bool // knows whether it is the active consumer
+	permits             int  // in messages; negative after a batch that exceeded them
+	permitsWhileBlocked int  // added to permits when the consumer is unblocked
+	unacked             int  // messages, counted for Shared and Key_Shared only
+	blocked             bool // at the limit of unacknowledged messages
+	missedEntry         bool // was not ready when an entry with one of its keys was offered
+	roleNotified        bool // knows whether it is the active consumer
 }
 
 // NewFlowState returns a consumer without permits. joinOrder must be higher for a consumer that
 // subscribed later. opts is retained.
 func NewFlowState(opts *edge.SubscribeOptions, peer edge.Peer, joinOrder uint64, sink Sink) *FlowState {
-	return &FlowState{opts: opts, peer: peer, joined: joinOrder, sink: sink}
+	return &FlowState{opts: opts, peer: peer, joinOrder: joinOrder, sink: sink}
 }
 
 // Compare orders consumers by priority level, then by when they subscribed.
 func (c *FlowState) Compare(o *FlowState) int {
-	return cmp.Or(cmp.Compare(c.opts.Priority, o.opts.Priority), cmp.Compare(c.joined, o.joined))
+	return cmp.Or(cmp.Compare(c.opts.Priority, o.opts.Priority), cmp.Compare(c.joinOrder, o.joinOrder))
 }
 
 // AddPermits lets the consumer receive n more messages. It reports whether that ends a lack of permits.
 func (c *FlowState) AddPermits(n int) (resumed bool) {
 	if c.blocked {
-		c.aside = addPermits(c.aside, n)
+		c.permitsWhileBlocked = addPermits(c.permitsWhileBlocked, n)
 		return false
 	}
 	had := c.permits

@@ -9,48 +9,48 @@ import (
 	"wayside/edge"
 )
 
-// keySlots is the number of hash slots of Key_Shared (protocol 3.8).
-const keySlots = 65536
+// hashRangeSize is the number of hash slots of Key_Shared (protocol 3.8).
+const hashRangeSize = 65536
 
-// slotOwners tells which consumer owns which of Key_Shared's slots. Consumers either
+// hashRangeSelector tells which consumer owns which of Key_Shared's slots. Consumers either
 // all split or all stick; a consumer that is in already must not come again. The
 // zero value has no owners. The subscription's lock guards it.
-type slotOwners[C comparable] struct {
+type hashRangeSelector[C comparable] struct {
 	sticky bool
-	owned  []ownedSlots[C] // ascending, apart from each other; after a split without gaps
+	owned  []ownedRange[C] // ascending, apart from each other; after a split without gaps
 }
 
-type ownedSlots[C comparable] struct {
+type ownedRange[C comparable] struct {
 	edge.HashRange
 	owner C
 }
 
-// slotError is a refused wish for slots, in the reference's own sentence.
-type slotError string
+// rangeError is a refused wish for slots, in the reference's own sentence.
+type rangeError string
 
 // Error is that sentence.
-func (e slotError) Error() string { return string(e) }
+func (e rangeError) Error() string { return string(e) }
 
 // Unwrap gives the sentinel.
-func (e slotError) Unwrap() error { return edge.ErrHashRangeConflict }
+func (e rangeError) Unwrap() error { return edge.ErrHashRangeConflict }
 
-// slotConflict says who owns slots that another consumer wants for itself.
-type slotConflict[C comparable] struct{ holder C }
+// rangeConflict says who owns slots that another consumer wants for itself.
+type rangeConflict[C comparable] struct{ holder C }
 
 // Error is the reference's sentence, with the consumer as it prints itself.
-func (e *slotConflict[C]) Error() string {
+func (e *rangeConflict[C]) Error() string {
 	return fmt.Sprintf("Range conflict with consumer %v", e.holder)
 }
 
 // Unwrap gives the sentinel.
-func (e *slotConflict[C]) Unwrap() error { return edge.ErrHashRangeConflict }
+func (e *rangeConflict[C]) Unwrap() error { return edge.ErrHashRangeConflict }
 
-// split gives c the lower half of the biggest range, of equal ones the lowest
+// addAutoSplit gives c the lower half of the biggest range, of equal ones the lowest
 // (AUTO_SPLIT by range halving). It fails with ErrHashRangeConflict if none can be halved.
-func (o *slotOwners[C]) split(c C) error {
+func (o *hashRangeSelector[C]) addAutoSplit(c C) error {
 	o.sticky = false
 	if len(o.owned) == 0 {
-		o.owned = []ownedSlots[C]{{edge.HashRange{0, keySlots}, c}}
+		o.owned = []ownedRange[C]{{edge.HashRange{0, hashRangeSize}, c}}
 		return nil
 	}
 	biggest, size, lower := 0, 0, 0
@@ -62,34 +62,34 @@ func (o *slotOwners[C]) split(c C) error {
 		lower = r.Last
 	}
 	if size <= 1 {
-		return slotError("No range is left to be split.")
+		return rangeError("No range is left to be split.")
 	}
 	r := &o.owned[biggest]
-	half := ownedSlots[C]{edge.HashRange{r.First, r.Last - size/2}, c}
+	half := ownedRange[C]{edge.HashRange{r.First, r.Last - size/2}, c}
 	r.First = half.Last + 1
 	o.owned = slices.Insert(o.owned, biggest, half)
 	return nil
 }
 
-// stick gives c exactly the ranges that it asks for (STICKY), or nothing. The error
-// wraps ErrHashRangeConflict; it is a slotConflict if another consumer owns some of them.
-func (o *slotOwners[C]) stick(c C, ranges []edge.HashRange) error {
+// addSticky gives c exactly the ranges that it asks for (STICKY), or nothing. The error
+// wraps ErrHashRangeConflict; it is a rangeConflict if another consumer owns some of them.
+func (o *hashRangeSelector[C]) addSticky(c C, ranges []edge.HashRange) error {
 	if len(ranges) == 0 {
-		return slotError("Ranges for KeyShared policy must not be empty.")
+		return rangeError("Ranges for KeyShared policy must not be empty.")
 	}
 	for _, r := range ranges {
 		if r.First > r.Last {
-			return slotError(fmt.Sprintf("Fixed hash range start > end for range: [%d,%d]", r.First, r.Last))
+			return rangeError(fmt.Sprintf("Fixed hash range start > end for range: [%d,%d]", r.First, r.Last))
 		}
 		if i := o.search(r.First); i < len(o.owned) && o.owned[i].First <= r.Last {
-			return &slotConflict[C]{o.owned[i].owner}
+			return &rangeConflict[C]{o.owned[i].owner}
 		}
 	}
 	o.sticky = true
 	for _, r := range union(ranges) {
-		o.owned = append(o.owned, ownedSlots[C]{r, c})
+		o.owned = append(o.owned, ownedRange[C]{r, c})
 	}
-	slices.SortFunc(o.owned, func(a, b ownedSlots[C]) int { return cmp.Compare(a.First, b.First) })
+	slices.SortFunc(o.owned, func(a, b ownedRange[C]) int { return cmp.Compare(a.First, b.First) })
 	return nil
 }
 
@@ -100,7 +100,7 @@ func union(ranges []edge.HashRange) []edge.HashRange {
 	slices.SortFunc(sorted, func(a, b edge.HashRange) int { return cmp.Compare(a.First, b.First) })
 	out := sorted[:0]
 	for _, r := range sorted {
-		r.First, r.Last = max(r.First, 0), min(r.Last, keySlots)
+		r.First, r.Last = max(r.First, 0), min(r.Last, hashRangeSize)
 		switch n := len(out); {
 		case r.First > r.Last:
 		case n > 0 && r.First <= out[n-1].Last:
@@ -114,7 +114,7 @@ func union(ranges []edge.HashRange) []edge.HashRange {
 
 // remove takes c out. After a split the next higher neighbour takes its range over,
 // or of the highest range the next lower one; ranges that were asked for stay free.
-func (o *slotOwners[C]) remove(c C) {
+func (o *hashRangeSelector[C]) remove(c C) {
 	kept := o.owned[:0]
 	first := 0
 	for _, r := range o.owned {
@@ -129,12 +129,12 @@ func (o *slotOwners[C]) remove(c C) {
 	clear(o.owned[len(kept):])
 	o.owned = kept
 	if n := len(kept); n > 0 && !o.sticky {
-		kept[n-1].Last = keySlots
+		kept[n-1].Last = hashRangeSize
 	}
 }
 
 // owner returns the consumer that owns a slot, or false if nobody does.
-func (o *slotOwners[C]) owner(slot uint16) (C, bool) {
+func (o *hashRangeSelector[C]) owner(slot uint16) (C, bool) {
 	i := o.search(int(slot))
 	if i == len(o.owned) || o.owned[i].First > int(slot) {
 		var none C
@@ -144,12 +144,12 @@ func (o *slotOwners[C]) owner(slot uint16) (C, bool) {
 }
 
 // search returns the index of the first range that ends at the slot or behind.
-func (o *slotOwners[C]) search(slot int) int {
+func (o *hashRangeSelector[C]) search(slot int) int {
 	return sort.Search(len(o.owned), func(i int) bool { return o.owned[i].Last >= slot })
 }
 
 // ranges returns what c owns, ascending.
-func (o *slotOwners[C]) ranges(c C) []edge.HashRange {
+func (o *hashRangeSelector[C]) ranges(c C) []edge.HashRange {
 	var out []edge.HashRange
 	for _, r := range o.owned {
 		if r.owner == c {

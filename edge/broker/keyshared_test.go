@@ -12,8 +12,8 @@ import (
 )
 
 // protocol 6.5: halving with three joins, then the first one leaves.
-func TestSplitByHalving(t *testing.T) {
-	var o slotOwners[string]
+func TestAutoSplitHalvesLargestRange(t *testing.T) {
+	var o hashRangeSelector[string]
 	check := func(when string, want map[string]edge.HashRange) {
 		t.Helper()
 		for c, r := range want {
@@ -31,7 +31,7 @@ func TestSplitByHalving(t *testing.T) {
 		}
 	}
 	join := func(c string) {
-		if err := o.split(c); err != nil {
+		if err := o.addAutoSplit(c); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -53,10 +53,10 @@ func TestSplitByHalving(t *testing.T) {
 	check("at last", nil)
 }
 
-// halves is the rule word for word: a map from upper bound to consumer.
-type halves map[int]int
+// splitModel is the rule word for word: a map from upper bound to consumer.
+type splitModel map[int]int
 
-func (h halves) uppers() []int {
+func (h splitModel) uppers() []int {
 	var out []int
 	for u := range h {
 		out = append(out, u)
@@ -65,7 +65,7 @@ func (h halves) uppers() []int {
 	return out
 }
 
-func (h halves) join(c int) {
+func (h splitModel) join(c int) {
 	if len(h) == 0 {
 		h[65536] = c
 		return
@@ -80,7 +80,7 @@ func (h halves) join(c int) {
 	h[at-size/2] = c
 }
 
-func (h halves) leave(c int) {
+func (h splitModel) leave(c int) {
 	uppers := h.uppers()
 	for i, u := range uppers {
 		if h[u] != c {
@@ -94,10 +94,10 @@ func (h halves) leave(c int) {
 	}
 }
 
-func TestSplitAgainstMap(t *testing.T) {
+func TestAutoSplitAgainstModel(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
-		var o slotOwners[int]
-		h := halves{}
+		var o hashRangeSelector[int]
+		h := splitModel{}
 		var in []int
 		for i := range rapid.IntRange(1, 60).Draw(r, "steps") {
 			if len(in) > 0 && rapid.IntRange(0, 2).Draw(r, "leave") == 0 {
@@ -106,7 +106,7 @@ func TestSplitAgainstMap(t *testing.T) {
 				h.leave(in[k])
 				in = slices.Delete(in, k, k+1)
 			} else {
-				if err := o.split(i); err != nil {
+				if err := o.addAutoSplit(i); err != nil {
 					r.Fatal(err)
 				}
 				h.join(i)
@@ -129,16 +129,16 @@ func TestSplitAgainstMap(t *testing.T) {
 	})
 }
 
-func TestSplitEnds(t *testing.T) {
-	var o slotOwners[int]
-	for slot := range keySlots + 1 {
-		o.owned = append(o.owned, ownedSlots[int]{edge.HashRange{slot, slot}, slot})
+func TestAutoSplitRunsOutOfRanges(t *testing.T) {
+	var o hashRangeSelector[int]
+	for slot := range hashRangeSize + 1 {
+		o.owned = append(o.owned, ownedRange[int]{edge.HashRange{slot, slot}, slot})
 	}
-	if err := o.split(-1); !errors.Is(err, edge.ErrHashRangeConflict) {
+	if err := o.addAutoSplit(-1); !errors.Is(err, edge.ErrHashRangeConflict) {
 		t.Errorf("ranges of one slot were split: %v", err)
 	}
 	o.remove(7)
-	if err := o.split(-1); err != nil {
+	if err := o.addAutoSplit(-1); err != nil {
 		t.Errorf("a range of two slots: %v", err)
 	}
 	if got := o.ranges(-1); !slices.Equal(got, []edge.HashRange{{7, 7}}) {
@@ -146,8 +146,8 @@ func TestSplitEnds(t *testing.T) {
 	}
 }
 
-func TestStick(t *testing.T) {
-	var o slotOwners[string]
+func TestStickyRanges(t *testing.T) {
+	var o hashRangeSelector[string]
 	for _, step := range []struct {
 		consumer string
 		ranges   []edge.HashRange
@@ -165,7 +165,7 @@ func TestStick(t *testing.T) {
 		{"C", []edge.HashRange{{60000, 70000}}, "", ""},
 		{"D", []edge.HashRange{{-5, -1}, {101, 101}}, "", ""},
 	} {
-		err := o.stick(step.consumer, step.ranges)
+		err := o.addSticky(step.consumer, step.ranges)
 		if step.text == "" {
 			if err != nil {
 				t.Errorf("%s wants %v: %v", step.consumer, step.ranges, err)
@@ -175,7 +175,7 @@ func TestStick(t *testing.T) {
 		if !errors.Is(err, edge.ErrHashRangeConflict) || err.Error() != step.text {
 			t.Errorf("%s wants %v: %v, want %q", step.consumer, step.ranges, err, step.text)
 		}
-		var conflict *slotConflict[string]
+		var conflict *rangeConflict[string]
 		if errors.As(err, &conflict) != (step.holder != "") || conflict != nil && conflict.holder != step.holder {
 			t.Errorf("%s wants %v: conflict %v", step.consumer, step.ranges, conflict)
 		}
@@ -200,20 +200,20 @@ func TestStick(t *testing.T) {
 	}
 	o.remove("A")
 	owners("BB---BB-D--CC")
-	if err := o.stick("E", []edge.HashRange{{10, 30}}); err != nil {
+	if err := o.addSticky("E", []edge.HashRange{{10, 30}}); err != nil {
 		t.Errorf("a freed range: %v", err)
 	}
 	owners("BBEEEBB-D--CC")
 }
 
 // However many ranges a consumer names, what is kept fits the slots.
-func TestStickIsBounded(t *testing.T) {
-	var o slotOwners[int]
+func TestStickyRangesAreBounded(t *testing.T) {
+	var o hashRangeSelector[int]
 	var many []edge.HashRange
 	for i := range 300_000 {
 		many = append(many, edge.HashRange{i % 70_000, i%70_000 + i%2})
 	}
-	if err := o.stick(1, many); err != nil || len(o.owned) > keySlots {
+	if err := o.addSticky(1, many); err != nil || len(o.owned) > hashRangeSize {
 		t.Errorf("%d ranges kept, %v", len(o.owned), err)
 	}
 }

@@ -102,7 +102,7 @@ func (s *Subscription) passTo(e *edge.Entry) edge.Receiver {
 	if s.closed != nil || s.pause != nil || len(s.consumers) == 0 {
 		return nil
 	}
-	c := s.dispatch.taker(e)
+	c := s.dispatcher.SelectConsumer(e)
 	if c == nil {
 		return nil
 	}
@@ -110,7 +110,7 @@ func (s *Subscription) passTo(e *edge.Entry) edge.Receiver {
 	if !ok {
 		return nil
 	}
-	v := view{wall: s.topic.broker.opts.Clock().UnixMilli()}
+	v := Bounds{WallMillis: s.topic.broker.opts.Clock().UnixMilli()}
 	c.Sink().Deliver(&v, e, nil, 0, &grant)
 	receiver := s.unflushed[0] // the caller flushes it
 	s.unflushed = slices.Delete(s.unflushed, 0, 1)

@@ -75,7 +75,7 @@ func (p *pace) took(messages, bytes int64) {
 
 // pacedLocked lowers what is to be read to what the rates of the topic and of its
 // subscriptions leave. It reports whether anything is left.
-func (s *Subscription) pacedLocked(v *view, p *plannedRead) bool {
+func (s *Subscription) pacedLocked(v *Bounds, p *plannedRead) bool {
 	rules := s.topic.policies.Load()
 	own := s.rateBy(rules)
 	if !rules.DispatchRate.limits() && !own.limits() {
@@ -88,13 +88,13 @@ func (s *Subscription) pacedLocked(v *view, p *plannedRead) bool {
 		if !x.rate.limits() {
 			continue
 		}
-		n, until := x.of.left(x.rate.beside(&s.topic.counts, v.now), v.now)
+		n, until := x.of.left(x.rate.beside(&s.topic.counts, v.Now), v.Now)
 		if n == 0 {
 			s.paused = edge.PausedDispatchRate
-			p.deaf, p.wakeAt = true, until
+			p.IgnoreAppends, p.WakeAt = true, until
 			return false
 		}
-		p.entries = min(p.entries, v.EntriesFor(int(min(n, readEntries))))
+		p.MaxEntries = min(p.MaxEntries, v.EntriesFor(int(min(n, MaxReadEntries))))
 	}
 	return true
 }

@@ -53,14 +53,14 @@ func (s *Subscription) pauseReasonLocked() edge.PauseReason {
 }
 
 // heldByTransactionLocked reports whether an open transaction hides stored entries.
-func (s *Subscription) heldByTransactionLocked(v *view) bool {
+func (s *Subscription) heldByTransactionLocked(v *Bounds) bool {
 	x := s.topic.txns.Load()
 	if x == nil {
 		return false
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	return x.buf.limit(v.spans.End()).Less(v.spans.End())
+	return x.buf.limit(v.Ledgers.End()).Less(v.Ledgers.End())
 }
 
 // pausedSubscriptions counts the subscriptions that are paused now, by reason.

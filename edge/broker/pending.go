@@ -11,172 +11,174 @@ import (
 
 // requeue puts an entry among those that are served first. With keys it makes a
 // running read stale, or later entries of its key would overtake it.
-func (d *shared) requeue(p edge.Position, slot uint16) {
-	if d.replay.Add(p) && d.keys != nil {
-		d.keys.wait(p, slot)
-		d.keys.idle = false
+func (d *Shared) requeue(p edge.Position, slot uint16) {
+	if d.redeliveries.Add(p) && d.keys != nil {
+		d.keys.addQueued(p, slot)
+		d.keys.allBlocked = false
 		d.host.InvalidateRead()
 	}
 }
 
-// unqueue takes an entry out of them.
-func (d *shared) unqueue(p edge.Position) {
-	if d.replay.Remove(p) && d.keys != nil {
-		d.keys.unwait(p)
+// dequeue takes an entry out of them.
+func (d *Shared) dequeue(p edge.Position) {
+	if d.redeliveries.Remove(p) && d.keys != nil {
+		d.keys.removeQueued(p)
 	}
 }
 
-// release forgets that a consumer holds an entry.
-func (d *shared) release(p edge.Position, h pend) {
+// removePending forgets that a consumer holds an entry.
+func (d *Shared) removePending(p edge.Position, h pendingAck) {
 	delete(d.pending, p)
-	d.settle(h.c, int(h.messages))
+	d.reduceUnacked(h.consumer, int(h.messages))
 	if d.keys != nil {
-		d.keys.free(h.slot)
+		d.keys.removePending(h.keyHash)
 	}
 }
 
-// settle lowers the counts of what is unacknowledged.
-func (d *shared) settle(c *FlowState, messages int) {
+// reduceUnacked lowers the counts of what is unacknowledged.
+func (d *Shared) reduceUnacked(c *FlowState, messages int) {
 	d.unacked -= messages
 	c.unacked -= messages
 	if each, _ := d.host.UnackedLimits(); c.blocked && c.unacked <= each/2 {
-		d.open(c)
+		d.unblockConsumer(c)
 	}
 }
 
-// open lets a blocked consumer go on with the permits that came meanwhile.
-func (d *shared) open(c *FlowState) {
-	c.blocked, d.opened = false, true
-	c.permits = addPermits(c.permits, c.aside)
-	c.aside = 0
+// unblockConsumer lets a blocked consumer go on with the permits that came meanwhile.
+func (d *Shared) unblockConsumer(c *FlowState) {
+	c.blocked, d.unblocked = false, true
+	c.permits = addPermits(c.permits, c.permitsWhileBlocked)
+	c.permitsWhileBlocked = 0
 }
 
-func (d *shared) unblock() {
+func (d *Shared) UpdateBlocked() {
 	if _, all := d.host.UnackedLimits(); d.blocked && d.unacked < max(all/2, 1) {
-		d.blocked, d.opened = false, true
+		d.blocked, d.unblocked = false, true
 	}
 }
 
-func (d *shared) acked(p edge.Position, out cursor.AckResult) {
+func (d *Shared) Acked(p edge.Position, out cursor.AckResult) {
 	h, held := d.pending[p]
 	switch {
 	case held && out.Complete:
-		d.release(p, h)
+		d.removePending(p, h)
 	case held:
 		freed := out.FreedOf(int(h.messages))
 		h.messages -= int32(freed)
 		d.pending[p] = h
-		d.settle(h.c, freed)
+		d.reduceUnacked(h.consumer, freed)
 	case out.Complete:
-		d.unqueue(p)
+		d.dequeue(p)
 		d.chunks.drop(edge.Range{p, p})
 		d.delayed.Remove(p)
-		delete(d.slots, p)
+		delete(d.delayedHashes, p)
 	}
-	d.shrink()
-	d.unblock()
+	d.releaseMemory()
+	d.UpdateBlocked()
 }
 
-func (d *shared) Drop(r edge.Range) {
+func (d *Shared) Drop(r edge.Range) {
 	for p, h := range d.pending {
 		if r.Contains(p) {
-			d.release(p, h)
+			d.removePending(p, h)
 		}
 	}
-	d.replay.RemoveRange(r)
+	d.redeliveries.RemoveRange(r)
 	d.chunks.drop(r)
 	if d.keys != nil {
-		d.keys.unwaitIn(r)
+		d.keys.removeQueuedRange(r)
 	}
-	d.unblock()
+	d.UpdateBlocked()
 }
 
-// clear forgets all deliveries; only without consumers, or when they are told to
+// Reset forgets all deliveries; only without consumers, or when they are told to
 // come back.
-func (d *shared) clear() {
+func (d *Shared) Reset() {
 	for p, h := range d.pending {
-		d.release(p, h)
+		d.removePending(p, h)
 	}
-	d.replay.Clear()
+	d.redeliveries.Clear()
 	d.delayed.Clear()
-	clear(d.slots)
+	clear(d.delayedHashes)
 	d.chunks = chunkOwners{}
 	if d.keys != nil {
 		d.keys.clear()
 	}
 	d.unacked, d.blocked = 0, false
-	d.read = d.cursor.MarkDelete()
-	d.memory.Release()
-	d.memory, d.reserve = memory.Lease{}, 0
+	d.readPos = d.cursor.MarkDelete()
+	d.lease.Release()
+	d.lease, d.reserved = memory.Lease{}, 0
 	d.shrinkMaps()
 }
 
-func (d *shared) RemoveConsumer(c *FlowState) {
+func (d *Shared) RemoveConsumer(c *FlowState) {
 	d.deleteConsumer(c)
-	d.left = 0
+	d.turnRemaining = 0
 	for p, h := range d.pending {
-		if h.c == c {
-			d.release(p, h)
-			d.requeue(p, h.slot)
+		if h.consumer == c {
+			d.removePending(p, h)
+			d.requeue(p, h.keyHash)
 		}
 	}
-	d.chunks.leave(c)
-	d.chunks.unpark(c, func(p edge.Position) { d.requeue(p, 0) })
+	d.chunks.removeConsumer(c)
+	d.chunks.takeDeferred(c, func(p edge.Position) { d.requeue(p, 0) })
 	if d.keys != nil {
-		d.keys.leave(c)
+		d.keys.removeConsumer(c)
 	}
-	d.unblock()
+	d.UpdateBlocked()
 }
 
-// kept is how many entries are remembered one by one.
-func (d *shared) kept() int {
-	return d.outstanding() + d.delayed.Len() + len(d.slots) + len(d.chunks.owners)
+// tracked is how many entries are remembered one by one.
+func (d *Shared) tracked() int {
+	return d.outstanding() + d.delayed.Len() + len(d.delayedHashes) + len(d.chunks.owners)
 }
 
 // outstanding counts the entries that were read, are due, and are not acknowledged.
-func (d *shared) outstanding() int { return len(d.pending) + int(d.replay.Len()) + d.chunks.waiting() }
+func (d *Shared) outstanding() int {
+	return len(d.pending) + int(d.redeliveries.Len()) + d.chunks.numDeferred()
+}
 
-// grow reserves memory for so many more entries, and returns for how many there is.
-func (d *shared) grow(more int) int {
-	kept := d.kept()
-	for kept+more > d.reserve {
-		g, ok := d.limiter.TryAcquire(memory.PoolSubscription, pendStep*pendBytes)
+// reserveMemory reserves memory for so many more entries, and returns for how many there is.
+func (d *Shared) reserveMemory(more int) int {
+	kept := d.tracked()
+	for kept+more > d.reserved {
+		g, ok := d.limiter.TryAcquire(memory.PoolSubscription, reserveStep*pendingAckBytes)
 		if !ok {
 			break
 		}
-		d.memory.Join(g)
-		d.reserve += pendStep
+		d.lease.Join(g)
+		d.reserved += reserveStep
 	}
-	return d.reserve - kept
+	return d.reserved - kept
 }
 
-// shrink gives memory back once half of it is not needed any more; with nothing kept all of it.
+// releaseMemory gives memory back once half of it is not needed any more; with nothing kept all of it.
 // Until then the maps keep their size, and stay charged.
-func (d *shared) shrink() {
+func (d *Shared) releaseMemory() {
 	need := 0
-	if kept := d.kept(); kept > 0 {
-		need = (kept/pendStep + 2) * pendStep
+	if kept := d.tracked(); kept > 0 {
+		need = (kept/reserveStep + 2) * reserveStep
 	}
-	if d.reserve > 2*need {
-		d.memory.Split(int64((d.reserve - need) * pendBytes)).Release()
-		d.reserve = need
+	if d.reserved > 2*need {
+		d.lease.Split(int64((d.reserved - need) * pendingAckBytes)).Release()
+		d.reserved = need
 		d.shrinkMaps()
 	}
 }
 
 // shrinkMaps frees the buckets of deleted entries, which Go maps keep.
-func (d *shared) shrinkMaps() {
-	d.pending, d.slots, d.chunks.owners = memory.CompactMap(d.pending), memory.CompactMap(d.slots), memory.CompactMap(d.chunks.owners)
+func (d *Shared) shrinkMaps() {
+	d.pending, d.delayedHashes, d.chunks.owners = memory.CompactMap(d.pending), memory.CompactMap(d.delayedHashes), memory.CompactMap(d.chunks.owners)
 	if k := d.keys; k != nil {
-		k.waiting, k.perSlot, k.held, k.stuck = memory.CompactMap(k.waiting), memory.CompactMap(k.perSlot), memory.CompactMap(k.held), memory.CompactMap(k.stuck)
+		k.queued, k.queuedPerHash, k.owners, k.blockedHashes = memory.CompactMap(k.queued), memory.CompactMap(k.queuedPerHash), memory.CompactMap(k.owners), memory.CompactMap(k.blockedHashes)
 	}
 }
 
 // Redeliver takes entries from a consumer that wants them delivered again.
-func (d *shared) Redeliver(c *FlowState, ids []edge.Position) bool {
+func (d *Shared) Redeliver(c *FlowState, ids []edge.Position) bool {
 	if ids == nil {
 		for p, h := range d.pending {
-			if h.c == c {
+			if h.consumer == c {
 				ids = append(ids, p)
 			}
 		}
@@ -184,74 +186,74 @@ func (d *shared) Redeliver(c *FlowState, ids []edge.Position) bool {
 	any := false
 	for _, p := range ids {
 		h, ok := d.pending[p]
-		if !ok || h.c != c {
+		if !ok || h.consumer != c {
 			continue
 		}
-		d.release(p, h)
+		d.removePending(p, h)
 		d.cursor.IncRedeliveryCount(p)
-		d.requeue(p, h.slot)
+		d.requeue(p, h.keyHash)
 		any = true
 	}
 	if any && c.blocked {
-		d.open(c)
+		d.unblockConsumer(c)
 	}
-	d.unblock()
+	d.UpdateBlocked()
 	return any
 }
 
-// comeBack lets an entry be delivered again that a transaction had acknowledged. What was
+// RedeliverAborted lets an entry be delivered again that a transaction had acknowledged. What was
 // not read yet comes by itself.
-func (d *shared) comeBack(p edge.Position, keyHash uint16) {
-	if d.cursor.Acked(p) || !p.Less(d.read) || len(d.consumers) == 0 {
+func (d *Shared) RedeliverAborted(p edge.Position, keyHash uint16) {
+	if d.cursor.Acked(p) || !p.Less(d.readPos) || len(d.consumers) == 0 {
 		return
 	}
 	if h, ok := d.pending[p]; ok {
-		d.release(p, h)
+		d.removePending(p, h)
 	}
 	d.cursor.IncRedeliveryCount(p)
 	d.requeue(p, keyHash)
 }
 
 // Return implements dispatcher.
-func (d *shared) Return(c *FlowState, p edge.Position) {
-	if h, ok := d.pending[p]; ok && h.c == c {
-		d.release(p, h)
-		d.requeue(p, h.slot)
-		d.unblock()
+func (d *Shared) Return(c *FlowState, p edge.Position) {
+	if h, ok := d.pending[p]; ok && h.consumer == c {
+		d.removePending(p, h)
+		d.requeue(p, h.keyHash)
+		d.UpdateBlocked()
 	}
 }
 
 // IsPending reports whether a consumer has received the entry and not acknowledged it.
-func (d *shared) IsPending(p edge.Position) bool {
+func (d *Shared) IsPending(p edge.Position) bool {
 	_, ok := d.pending[p]
 	return ok
 }
 
 // KeyHash returns the key hash of an entry that is pending or queued for redelivery. ok is false
 // for other entries and for Shared subscriptions.
-func (d *shared) KeyHash(p edge.Position) (hash uint16, ok bool) {
+func (d *Shared) KeyHash(p edge.Position) (hash uint16, ok bool) {
 	if d.keys == nil {
 		return 0, false
 	}
 	if h, ok := d.pending[p]; ok {
-		return h.slot, true
+		return h.keyHash, true
 	}
-	hash, ok = d.keys.waiting[p]
+	hash, ok = d.keys.queued[p]
 	return hash, ok
 }
 
 // ApplyLimits blocks and unblocks consumers after Host.UnackedLimits has changed.
-func (d *shared) ApplyLimits() {
+func (d *Shared) ApplyLimits() {
 	each, all := d.host.UnackedLimits()
 	for _, c := range d.consumers {
 		switch over := each > 0 && c.unacked >= each; {
 		case over:
 			c.blocked = true
 		case c.blocked:
-			d.open(c)
+			d.unblockConsumer(c)
 		}
 	}
 	was := d.blocked
 	d.blocked = all > 0 && d.unacked >= all
-	d.opened = d.opened || was && !d.blocked
+	d.unblocked = d.unblocked || was && !d.blocked
 }

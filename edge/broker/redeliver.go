@@ -14,7 +14,7 @@ func (c *Consumer) Redeliver(ids []edge.Position, epoch int64) {
 		return
 	}
 	c.epoch = max(c.epoch, epoch)
-	if s.dispatch.Redeliver(c.flow, ids) {
+	if s.dispatcher.Redeliver(c.flow, ids) {
 		s.changedLocked(nil)
 	}
 	s.mu.Unlock()
@@ -41,10 +41,10 @@ func (c *Consumer) Return(ds []edge.Delivery) {
 }
 
 func (s *Subscription) backLocked(c *Consumer, d *edge.Delivery) {
-	s.countLocked(c, -unackedOf(&d.Entry, d.AckSet), -len(d.Entry.Data), d.Redelivered > 0)
+	s.countLocked(c, -UnackedMessages(&d.Entry, d.AckSet), -len(d.Entry.Data), d.Redelivered > 0)
 	if !s.topic.name.IsPersistent() { // nobody has it any more
 		s.counts.dropped.Add(int64(d.Entry.Meta.Messages))
 		s.topic.counts.dropped.Add(int64(d.Entry.Meta.Messages))
 	}
-	s.dispatch.Return(c.flow, d.Entry.Position)
+	s.dispatcher.Return(c.flow, d.Entry.Position)
 }

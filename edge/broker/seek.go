@@ -54,7 +54,7 @@ func (s *Subscription) seek(ctx context.Context, to edge.SeekTarget, by *Consume
 
 // seekersLocked returns the consumers that a seek disconnects: all but Failover standbys.
 func (s *Subscription) seekersLocked() []*Consumer {
-	d, ok := s.dispatch.(*single)
+	d, ok := s.dispatcher.(*SingleActive)
 	return slices.DeleteFunc(slices.Clone(s.consumers), func(c *Consumer) bool { return ok && c.flow != d.Active() })
 }
 
@@ -94,7 +94,7 @@ func (s *Subscription) reset(next edge.Position, rest []uint64, done func(error)
 	s.cursor.Reset(s.topic.ledger.Ledgers(), next, cursor.ClampAckSet(spans, next, rest))
 	turn(s.cursor)
 	s.below = s.topic.belowFor(next)
-	s.dispatch.clear()
+	s.dispatcher.Reset()
 	s.generation++
 	for _, c := range s.consumers {
 		c.ended = false

@@ -8,18 +8,18 @@ import (
 	"wayside/edge/memory"
 )
 
-// single dispatches to one consumer at a time: Exclusive, and Failover, of which
+// SingleActive dispatches to one consumer at a time: Exclusive, and Failover, of which
 // Exclusive is the case with one seat. It keeps no pending entries: redelivery is
 // reading anew, and the order is the topic's.
-type single struct {
+type SingleActive struct {
 	dispatcherBase
 	failover FailoverConfig
 
-	read     edge.Position // the next entry to read
-	given    uint64        // index behind what the active one was given, 0 for nothing yet
-	active   *FlowState
-	next     *FlowState // takes over at switchAt
-	switchAt time.Time
+	readPos      edge.Position // the next entry to read
+	deliveredEnd uint64        // index behind what the active one was given, 0 for nothing yet
+	active       *FlowState
+	successor    *FlowState // takes over at switchAt
+	switchAt     time.Time
 }
 
 // FailoverConfig is what a single needs to choose among Failover consumers.
@@ -28,70 +28,70 @@ type FailoverConfig struct {
 	Delay time.Duration // before a connected active consumer is replaced
 }
 
-// newSingle returns a dispatcher for an Exclusive or Failover subscription.
-func newSingle(host Host, c *cursor.Cursor, failover FailoverConfig) *single {
-	return &single{dispatcherBase: dispatcherBase{host: host, cursor: c}, failover: failover}
+// NewSingleActive returns a dispatcher for an Exclusive or Failover subscription.
+func NewSingleActive(host Host, c *cursor.Cursor, failover FailoverConfig) *SingleActive {
+	return &SingleActive{dispatcherBase: dispatcherBase{host: host, cursor: c}, failover: failover}
 }
 
 // AddConsumer implements dispatcher.
-func (d *single) AddConsumer(c *FlowState) error {
+func (d *SingleActive) AddConsumer(c *FlowState) error {
 	d.insertConsumer(c)
-	d.seated()
+	d.electActive()
 	return nil
 }
 
-func (d *single) RemoveConsumer(c *FlowState) {
+func (d *SingleActive) RemoveConsumer(c *FlowState) {
 	d.deleteConsumer(c)
 	if d.active == c {
 		d.active = nil
 	}
-	if d.next == c {
-		d.next = nil
+	if d.successor == c {
+		d.successor = nil
 	}
-	d.seated()
+	d.electActive()
 }
 
-// seated chooses the active consumer anew. A living one is replaced after the
+// electActive chooses the active consumer anew. A living one is replaced after the
 // failover delay, so that what it is just acknowledging does not come twice; a seat
 // that is empty is filled at once (4.0.7 waits for the delay there too), unless a seek
 // has emptied it: who was sent away comes back, and a standby would be given for
 // nothing what is then read anew. It waits for the delay (4.0.7: until somebody joins).
 //
 // A newcomer that will take over is told when it does, not that it is not active yet.
-func (d *single) seated() {
-	best := d.choose()
+func (d *SingleActive) electActive() {
+	best := d.preferredConsumer()
 	switch {
 	case best == nil:
-		d.active, d.next = nil, nil
+		d.active, d.successor = nil, nil
 	case d.active == nil && !d.host.Seeking():
-		d.next = nil
+		d.successor = nil
 		d.activate(best)
 	case best == d.active:
-		d.next = nil
-	case best != d.next:
-		d.next = best
+		d.successor = nil
+	case best != d.successor:
+		d.successor = best
 		d.switchAt = time.Now().Add(d.failover.Delay)
 		d.host.WakeAt(d.switchAt)
 	}
 	for _, c := range d.consumers {
-		if c.opts.Type == edge.Failover && !c.told && c != d.next {
-			c.told = true
+		if c.opts.Type == edge.Failover && !c.roleNotified && c != d.successor {
+			c.roleNotified = true
 			c.sink.ActiveChanged(c == d.active)
 		}
 	}
 }
 
-func (d *single) choose() *FlowState {
+func (d *SingleActive) preferredConsumer() *FlowState {
 	if len(d.consumers) == 0 {
 		return nil
 	}
 	if d.consumers[0].opts.Type == edge.Exclusive {
 		return d.consumers[0]
 	}
-	seats := make([]seat, len(d.consumers))
+	seats := make([]candidate, len(d.consumers))
 	current := -1
 	for i, c := range d.consumers {
-		seats[i] = seat{c.opts.Priority, c.opts.Consumer, c.joined, &c.ring}
+		seats[i] = candidate{c.opts.Priority, c.opts.Consumer, c.joinOrder, &c.ring}
 		if c == d.active {
 			current = i
 		}
@@ -105,103 +105,103 @@ func (d *single) choose() *FlowState {
 }
 
 // activate gives a consumer the turn and tells all of the subscription.
-func (d *single) activate(c *FlowState) {
-	d.active, d.next = c, nil
-	d.rewind()
+func (d *SingleActive) activate(c *FlowState) {
+	d.active, d.successor = c, nil
+	d.Rewind()
 	for _, o := range d.consumers {
 		if o.opts.Type == edge.Failover {
-			o.told = true
+			o.roleNotified = true
 			o.sink.ActiveChanged(o == c)
 		}
 	}
 }
 
-func (d *single) plan(v *view) readPlan {
-	if d.next != nil {
-		if v.now.Before(d.switchAt) {
-			return readPlan{wakeAt: d.switchAt, deaf: true}
+func (d *SingleActive) Plan(v *Bounds) Plan {
+	if d.successor != nil {
+		if v.Now.Before(d.switchAt) {
+			return Plan{WakeAt: d.switchAt, IgnoreAppends: true}
 		}
-		d.activate(d.next)
+		d.activate(d.successor)
 	}
 	c := d.active
 	if c == nil || !c.ready() {
-		return readPlan{deaf: true}
+		return Plan{IgnoreAppends: true}
 	}
-	if h := v.CompactionHorizon; h != nil && c.opts.ReadCompacted && !h.Less(d.read) {
-		return readPlan{Compacted: true, ranges: []edge.Range{{d.read, *h}}, entries: v.EntriesFor(c.permits)}
+	if h := v.CompactionHorizon; h != nil && c.opts.ReadCompacted && !h.Less(d.readPos) {
+		return Plan{Compacted: true, Ranges: []edge.Range{{d.readPos, *h}}, MaxEntries: v.EntriesFor(c.permits)}
 	}
-	if d.pausedByAckMemory(v, d.read) {
-		return readPlan{Paused: edge.PausedAckMemory}
+	if d.pausedByAckMemory(v, d.readPos) {
+		return Plan{Paused: edge.PausedAckMemory}
 	}
-	return readPlan{ranges: d.unread(v, d.read), entries: v.EntriesFor(c.permits), room: c.sink.WritableBytes()}
+	return Plan{Ranges: d.unread(v, d.readPos), MaxEntries: v.EntriesFor(c.permits), writableBytes: c.sink.WritableBytes()}
 }
 
-func (d *single) offer(v *view, p *readPlan, e *edge.Entry, g *memory.Lease) bool {
+func (d *SingleActive) Offer(v *Bounds, p *Plan, e *edge.Entry, g *memory.Lease) bool {
 	c := d.active
 	if c == nil || !c.ready() {
 		return false
 	}
-	p.moved, d.read, d.given = true, e.Position.Next(), e.LastIndex()+1
+	p.Progressed, d.readPos, d.deliveredEnd = true, e.Position.Next(), e.LastIndex()+1
 	rest := d.host.AckSet(e.Position)
 	c.sink.Deliver(v, e, rest, 0, g)
 	return true
 }
 
-func (d *single) acked(edge.Position, cursor.AckResult) {}
+func (d *SingleActive) Acked(edge.Position, cursor.AckResult) {}
 
-func (d *single) freed() bool { return false }
+func (d *SingleActive) Unblocked() bool { return false }
 
-// rewind reads from the first unacknowledged entry again. What a running read brings
+// Rewind reads from the first unacknowledged entry again. What a running read brings
 // is stale from now on.
-func (d *single) rewind() {
-	d.clear()
+func (d *SingleActive) Rewind() {
+	d.Reset()
 	d.host.InvalidateRead()
 }
 
-func (d *single) clear() { d.read, d.given = d.host.RewindPosition(), 0 }
+func (d *SingleActive) Reset() { d.readPos, d.deliveredEnd = d.host.RewindPosition(), 0 }
 
 // Return implements dispatcher. Reading continues at p.
-func (d *single) Return(c *FlowState, p edge.Position) {
-	if c == d.active && p.Less(d.read) {
-		d.read, d.given = p, 0
+func (d *SingleActive) Return(c *FlowState, p edge.Position) {
+	if c == d.active && p.Less(d.readPos) {
+		d.readPos, d.deliveredEnd = p, 0
 		d.host.InvalidateRead()
 	}
 }
 
-func (d *single) taker(*edge.Entry) *FlowState {
+func (d *SingleActive) SelectConsumer(*edge.Entry) *FlowState {
 	if d.active == nil || !d.active.ready() {
 		return nil
 	}
 	return d.active
 }
 
-func (d *single) fill(st *edge.SubscriptionStats) {
-	st.Read = d.read
+func (d *SingleActive) FillStats(st *edge.SubscriptionStats) {
+	st.Read = d.readPos
 	if d.active != nil {
 		st.Active = d.active.opts.Consumer
 	}
 }
 
 // Skip implements dispatcher.
-func (d *single) Skip(p *readPlan, pos edge.Position) { p.moved, d.read = true, pos.Next() }
+func (d *SingleActive) Skip(p *Plan, pos edge.Position) { p.Progressed, d.readPos = true, pos.Next() }
 
 // Drop implements dispatcher. It does nothing, because reads skip acknowledged entries.
-func (d *single) Drop(edge.Range) {}
+func (d *SingleActive) Drop(edge.Range) {}
 
 // Redeliver implements dispatcher. It ignores the positions and rewinds, which preserves the order.
-func (d *single) Redeliver(c *FlowState, _ []edge.Position) (cursorChanged bool) {
+func (d *SingleActive) Redeliver(c *FlowState, _ []edge.Position) (cursorChanged bool) {
 	if c == d.active {
-		d.rewind()
+		d.Rewind()
 	}
 	return false
 }
 
 // Active returns the active consumer, or nil.
-func (d *single) Active() *FlowState { return d.active }
+func (d *SingleActive) Active() *FlowState { return d.active }
 
 // ReadPosition returns the position of the next read.
-func (d *single) ReadPosition() edge.Position { return d.read }
+func (d *SingleActive) ReadPosition() edge.Position { return d.readPos }
 
 // DeliveredEnd returns the index after the last message that the active consumer has received,
 // or 0 if it has received none since the last rewind.
-func (d *single) DeliveredEnd() uint64 { return d.given }
+func (d *SingleActive) DeliveredEnd() uint64 { return d.deliveredEnd }

@@ -198,7 +198,7 @@ func (s *Subscription) stats(now time.Time, spans edge.LedgerList) edge.Subscrip
 		st.BehindGaps = s.cursor.Gaps[st.Gaps-1].Last + 1
 	}
 	s.cursor.Gaps.Count(&st.Missing)
-	s.dispatch.fill(&st)
+	s.dispatcher.FillStats(&st)
 	st.Consumers = slices.Grow(st.Consumers, len(s.consumers))
 	for _, c := range s.consumers {
 		st.Consumers = append(st.Consumers, c.statsLocked(now, st.Backlog))
@@ -223,7 +223,7 @@ func (c *Consumer) statsLocked(now time.Time, backlog int64) edge.ConsumerStats 
 		RateOut: r[0], ThroughputOut: r[1], RateRedeliver: r[2],
 		LastAck: c.lastAck.Load(), LastSent: c.lastSent.Load(), LastFlow: c.lastFlow.Load(), Backlog: backlog,
 	}
-	if d, ok := c.sub.dispatch.(*shared); ok {
+	if d, ok := c.sub.dispatcher.(*Shared); ok {
 		st.Ranges = d.HashRanges(c.flow)
 	}
 	return st

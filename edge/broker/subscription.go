@@ -22,47 +22,47 @@ type Subscription struct {
 	// marked is the mark-delete for those who follow it without the lock.
 	marked atomic.Pointer[edge.Position]
 	// followers read only up to marked; replaced as a whole under the topic's lock.
-	followers atomic.Pointer[[]*Subscription]
-	dropped   atomic.Bool // no longer the topic's: nobody may begin to follow it
-	loop      readLoop
-	deaf      atomic.Bool // new entries change nothing until something else wakes it
-	save      func() edge.CursorState
-	place     compactedPlace // where reading goes on; owned by the read loop
+	followers     atomic.Pointer[[]*Subscription]
+	dropped       atomic.Bool // no longer the topic's: nobody may begin to follow it
+	loop          readLoop
+	ignoreAppends atomic.Bool // new entries change nothing until something else wakes it
+	save          func() edge.CursorState
+	place         compactedPlace // where reading goes on; owned by the read loop
 
-	mu          sync.Mutex
-	closed      error         // why nothing works any more
-	pause       chan struct{} // open while being created or sought; waiters look again when it closes
-	cursor      *cursor.Cursor
-	txns        *txnAcks // nil as long as no transaction has acknowledged anything
-	kind        edge.SubscriptionType
-	typed       bool // kind is meant: a consumer came since the load
-	sticky      bool
-	outOfOrder  bool
-	consumers   []*Consumer // by priority, then as they came
-	dispatch    dispatcher
-	unflushed   []edge.Receiver // got a delivery in the current step
-	generation  uint64          // raised by everything that makes a running read stale
-	timer       *time.Timer
-	pace        *pace                      // nil until a rate is looked at
-	follow      *Subscription              // only up to its mark-delete, nil for all
-	brought     uint64                     // the consumer is done with every message below this index
-	told        [edge.NumDropReasons]int64 // messages of gaps that somebody has told of
-	memory      memory.Charge
-	fixedMemory int64            // see subscriptionMemory
-	paused      edge.PauseReason // as of the last plan
-	pauseLogged bool
-	pausedSince time.Time
-	pauseLog    quietly
-	left        time.Time // when its last consumer left, zero if none came since the load
-	keptUntil   time.Time // of a sought non-durable position without consumers
-	average     float64   // messages per entry, to read what permits allow
-	below       *below    // among what only the compacted form holds, nil if it is past that
-	lastMove    atomic.Int64
-	lastAck     atomic.Int64
-	lastFlow    atomic.Int64
-	lastSent    atomic.Int64
-	redelivers  atomic.Int64
-	expired     atomic.Int64 // entries
+	mu               sync.Mutex
+	closed           error         // why nothing works any more
+	pause            chan struct{} // open while being created or sought; waiters look again when it closes
+	cursor           *cursor.Cursor
+	txns             *txnAcks // nil as long as no transaction has acknowledged anything
+	kind             edge.SubscriptionType
+	typed            bool // kind is meant: a consumer came since the load
+	sticky           bool
+	outOfOrder       bool
+	consumers        []*Consumer // by priority, then as they came
+	dispatcher       Dispatcher
+	unflushed        []edge.Receiver // got a delivery in the current step
+	generation       uint64          // raised by everything that makes a running read stale
+	timer            *time.Timer
+	pace             *pace                      // nil until a rate is looked at
+	follow           *Subscription              // only up to its mark-delete, nil for all
+	brought          uint64                     // the consumer is done with every message below this index
+	told             [edge.NumDropReasons]int64 // messages of gaps that somebody has told of
+	memory           memory.Charge
+	fixedMemory      int64            // see subscriptionMemory
+	paused           edge.PauseReason // as of the last plan
+	pauseLogged      bool
+	pausedSince      time.Time
+	pauseLog         quietly
+	left             time.Time // when its last consumer left, zero if none came since the load
+	keptUntil        time.Time // of a sought non-durable position without consumers
+	messagesPerEntry float64   // messages per entry, to read what permits allow
+	below            *below    // among what only the compacted form holds, nil if it is past that
+	lastMove         atomic.Int64
+	lastAck          atomic.Int64
+	lastFlow         atomic.Int64
+	lastSent         atomic.Int64
+	redelivers       atomic.Int64
+	expired          atomic.Int64 // entries
 	// lastExpired is when some did, ms since 1970.
 	lastExpired atomic.Int64
 }
@@ -72,10 +72,10 @@ type Subscription struct {
 const keptSeek = time.Minute
 
 func newSubscription(t *Topic, name string, durable bool, c *cursor.Cursor) *Subscription {
-	s := &Subscription{topic: t, name: name, durable: durable, cursor: c, average: 1}
+	s := &Subscription{topic: t, name: name, durable: durable, cursor: c, messagesPerEntry: 1}
 	s.memory, s.fixedMemory = t.account.NewCharge(), subscriptionMemory(name, c.Properties())
 	s.save = s.snapshot
-	s.dispatch = dispatchHost{s}.newSingleActive()
+	s.dispatcher = dispatchHost{s}.newSingleActive()
 	s.noteMarkLocked()
 	return s
 }
@@ -186,7 +186,7 @@ func (s *Subscription) joinLocked(c *Consumer) error {
 	if len(s.consumers) == 0 {
 		s.formLocked(&c.opts)
 	}
-	if err := s.dispatch.AddConsumer(c.flow); err != nil {
+	if err := s.dispatcher.AddConsumer(c.flow); err != nil {
 		return err
 	}
 	i, _ := slices.BinarySearchFunc(s.consumers, c, func(a, b *Consumer) int { return a.flow.Compare(b.flow) })
@@ -199,11 +199,11 @@ func (s *Subscription) joinLocked(c *Consumer) error {
 // that is unacknowledged is read anew.
 func (s *Subscription) formLocked(o *edge.SubscribeOptions) {
 	s.kind, s.typed, s.sticky, s.outOfOrder = o.Type, true, o.Sticky, o.OutOfOrder
-	s.dispatch.clear()
+	s.dispatcher.Reset()
 	if o.Type.IsShared() {
-		s.dispatch = newShared(dispatchHost{s}, s.cursor, s.topic.broker.limiter, o)
+		s.dispatcher = NewShared(dispatchHost{s}, s.cursor, s.topic.broker.limiter, o)
 	} else {
-		s.dispatch = dispatchHost{s}.newSingleActive()
+		s.dispatcher = dispatchHost{s}.newSingleActive()
 	}
 	s.generation++
 }
@@ -217,12 +217,12 @@ func (s *Subscription) leaveLocked(c *Consumer) {
 	}
 	c.gone = true
 	s.consumers = slices.Delete(s.consumers, i, i+1)
-	s.dispatch.RemoveConsumer(c.flow)
+	s.dispatcher.RemoveConsumer(c.flow)
 	if len(s.consumers) == 0 {
 		s.left = time.Now()
 		s.cursor.Gaps.AbandonInFlight()
 		s.brought = 0
-		s.dispatch.clear()
+		s.dispatcher.Reset()
 		s.generation++
 		if s.kind.IsShared() && !s.topic.broker.stopping.Load() {
 			s.cursor.ClearRedeliveryCounts()
@@ -244,10 +244,10 @@ func (s *Subscription) letGoLocked(reason error, but *Consumer) {
 	s.closed = reason
 	s.accountLocked()
 	s.generation++
-	s.dispatch.clear()
+	s.dispatcher.Reset()
 	all := s.consumers
 	s.consumers = nil
-	s.dispatch = dispatchHost{s}.newSingleActive()
+	s.dispatcher = dispatchHost{s}.newSingleActive()
 	for _, c := range all {
 		c.gone = true
 		if c != but {

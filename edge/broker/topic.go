@@ -193,13 +193,13 @@ func (t *Topic) appended(e *edge.Entry) (kept bool) {
 	t.broker.grown(int64(len(e.Data)))
 	t.broker.noteEntrySize(len(e.Data))
 	list := *t.wakes.Load()
-	if slices.ContainsFunc(list, func(s *Subscription) bool { return !s.deaf.Load() }) {
+	if slices.ContainsFunc(list, func(s *Subscription) bool { return !s.ignoreAppends.Load() }) {
 		t.broker.tails.keep(t, e)
 		kept = true
 	}
 	t.arrive(e.Position)
 	for _, s := range list {
-		if !s.deaf.Load() {
+		if !s.ignoreAppends.Load() {
 			s.wake()
 		}
 	}

@@ -61,7 +61,7 @@ func (c *Consumer) AckIn(id edge.TxnID, parts []edge.AckID, cumulative bool, don
 	if !set.writing {
 		s.writeAcksLocked(id, set)
 	}
-	again := s.dispatch.freed()
+	again := s.dispatcher.Unblocked()
 	s.mu.Unlock()
 	if again {
 		s.wake()
@@ -112,17 +112,17 @@ func (s *Subscription) holdLocked(id edge.TxnID, part *edge.AckID, cumulative bo
 	v := s.boundsLocked()
 	p := part.Position
 	if cumulative {
-		s.txns.setUpTo(s.txns.set(id), &edge.AckID{Position: edge.Min(p, v.limit), AckSet: slices.Clone(part.AckSet)})
+		s.txns.setUpTo(s.txns.set(id), &edge.AckID{Position: edge.Min(p, v.Limit), AckSet: slices.Clone(part.AckSet)})
 		return
 	}
-	if v.limit.Less(p) || !v.spans.Contains(p) {
+	if v.Limit.Less(p) || !v.Ledgers.Contains(p) {
 		return
 	}
 	if s.txns.conflict(s.cursor, id, part) != nil {
 		return // a part of the same command
 	}
 	before, _ := s.leftLocked(p)
-	if d, ok := s.dispatch.(*shared); ok {
+	if d, ok := s.dispatcher.(*Shared); ok {
 		if hash, ok := d.KeyHash(p); ok {
 			s.txns.setSlot(p, hash)
 		}
@@ -137,7 +137,7 @@ func (s *Subscription) holdLocked(id edge.TxnID, part *edge.AckID, cumulative bo
 	if before != nil {
 		out.Freed = cursor.AckSetLen(before) - out.Remaining
 	}
-	s.dispatch.acked(p, out)
+	s.dispatcher.Acked(p, out)
 }
 
 // writeAcksLocked makes durable what a transaction holds. Acknowledgements that come
@@ -188,14 +188,14 @@ func (s *Subscription) commitAcks(id edge.TxnID, done func(error)) {
 			}
 		}
 		for p, rest := range set.parts { // its holder was freed of them when they came
-			out := s.cursor.Ack(v.spans, p, rest)
+			out := s.cursor.Ack(v.Ledgers, p, rest)
 			if out.Complete {
-				s.dispatch.acked(p, out)
+				s.dispatcher.Acked(p, out)
 			}
 			changed = out.Changed || changed
 		}
 		if up := set.upTo; up != nil {
-			changed = s.cursor.AckCumulative(v.spans, edge.Min(up.Position, v.limit), up.AckSet) || changed
+			changed = s.cursor.AckCumulative(v.Ledgers, edge.Min(up.Position, v.Limit), up.AckSet) || changed
 		}
 		s.txns.dropSlots(set)
 	}
@@ -218,20 +218,20 @@ func (s *Subscription) abortAcks(id edge.TxnID, done func(error)) {
 		done(nil)
 		return
 	}
-	switch d := s.dispatch.(type) {
-	case *shared:
+	switch d := s.dispatcher.(type) {
+	case *Shared:
 		for run := range set.whole.From(edge.Position{}) {
 			for p := run.Start(); !run.End().Less(p); p = p.Next() {
-				d.comeBack(p, s.txns.slots[p])
+				d.RedeliverAborted(p, s.txns.slots[p])
 			}
 		}
 		for p := range set.parts {
-			d.comeBack(p, s.txns.slots[p])
+			d.RedeliverAborted(p, s.txns.slots[p])
 		}
-		d.unblock()
-	case *single:
+		d.UpdateBlocked()
+	case *SingleActive:
 		if d.Active() != nil && set.upTo == nil {
-			d.rewind()
+			d.Rewind()
 		}
 	}
 	s.txns.dropSlots(set)
