@@ -5,6 +5,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/catalog"
 )
 
 // winBack does all that a running store does for want of space, within a limit.
@@ -67,12 +68,12 @@ func TestCompactLeavesWhatRetentionKeeps(t *testing.T) {
 	kept, wanted := wasteful(t, o, 4<<20)
 	for _, minutes := range []int64{-1, 0} {
 		s := mustOpen(t, o)
-		b, err := broker.NewBroker(s, broker.DefaultOptions())
+		b, err := broker.New(s, broker.DefaultOptions())
 		if err != nil {
 			t.Fatal(err)
 		}
-		must(t, b.ChangePolicies(t.Context(), "public/default", func(p *broker.Policies) error {
-			p.Retention = &broker.Retention{Minutes: minutes, MiB: -1}
+		must(t, b.ChangePolicies(t.Context(), "public/default", func(p *catalog.Policies) error {
+			p.Retention = &catalog.Retention{Minutes: minutes, MiB: -1}
 			return nil
 		}))
 		must(t, b.Close(t.Context()))
@@ -92,10 +93,10 @@ func TestCompactLeavesWhatRetentionKeeps(t *testing.T) {
 func TestCompactLeavesWhatTheConfigurationKeeps(t *testing.T) {
 	o := testOptions(t)
 	kept, wanted := wasteful(t, o, 4<<20)
-	for _, retention := range []*broker.Retention{{Minutes: -1, MiB: -1}, nil} {
+	for _, retention := range []*catalog.Retention{{Minutes: -1, MiB: -1}, nil} {
 		s, configured := mustOpen(t, o), broker.DefaultOptions()
-		configured.Namespaces = map[string]*broker.Policies{"public/default": {Retention: retention}}
-		b, err := broker.NewBroker(s, configured)
+		configured.Namespaces = map[string]*catalog.Policies{"public/default": {Retention: retention}}
+		b, err := broker.New(s, configured)
 		must(t, err)
 		must(t, b.Close(t.Context()))
 		must(t, s.Close())

@@ -9,7 +9,7 @@ import (
 
 	"wayside/boltstore/journal"
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/catalog"
 )
 
 // ErrSalvage says that a directory is damaged in a way that has to be salvaged first.
@@ -48,7 +48,7 @@ func Compact(ctx context.Context, dir string, keepAcked bool, logger *slog.Logge
 	s.medium.alone = true
 	files := len(s.volumes)
 	if !keepAcked && len(s.loss.values) == 0 { // a corrupt value may be a retention policy
-		s.retains, err = broker.Retained(s)
+		s.retains, err = catalog.LoadRetention(s)
 	}
 	if err == nil {
 		err = s.squeeze(ctx, tell)

@@ -140,3 +140,7 @@ func (r PauseReason) EndsWithAck() bool {
 
 // MaxBatchMessages is the largest number of messages in an entry.
 const MaxBatchMessages = 1 << 18
+
+// CompactionSubscription is the subscription whose mark-delete says up to where a topic
+// is compacted, as on a real Pulsar. It keeps what is not compacted yet.
+const CompactionSubscription = "__compaction"

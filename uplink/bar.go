@@ -58,7 +58,7 @@ func (u *Uplink) watchTariff() {
 
 // judge looks whether the link may be used, and returns when to look again, 0 for never.
 func (u *Uplink) judge() time.Duration {
-	now, clock := u.o.Clock(), u.broker.Clock()
+	now, clock := u.o.Clock(), u.broker.Clock().Status()
 	if clock.Trusted {
 		u.account.turn(now)
 	}

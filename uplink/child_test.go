@@ -116,7 +116,7 @@ func runChild(config string) error {
 	if c.Quota > 0 {
 		bo.WhenFull, bo.BacklogCheckInterval = broker.FullDropOldest, 50*time.Millisecond
 	}
-	broker, err := broker.NewBroker(store, bo)
+	broker, err := broker.New(store, bo)
 	if err != nil {
 		return err
 	}

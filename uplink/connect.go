@@ -109,14 +109,14 @@ func (f *forwarder) onOpened(e *event, now time.Time) {
 	f.session, f.used, f.busy = s, now, time.Time{}
 	f.beginTurn(now)
 	f.watchdog.start(now)
-	away, known := f.up.broker.Since(f.line.plan.contact)
+	away, known := f.up.broker.Clock().Since(f.line.plan.contact)
 	f.line.opened(s.by, s.highest, !known || away >= f.up.o.DedupWindow)
 	if f.line.nameTaken() {
 		f.conflict(uint64(s.highest), now)
 		return
 	}
 	if !f.line.recovery.needed {
-		f.line.plan.contact = f.up.broker.Now()
+		f.line.plan.contact = f.up.broker.Clock().Now()
 	}
 	f.open.Store(true)
 	f.seat.consumer.Wake()

@@ -150,7 +150,7 @@ func downRig(t *testing.T, cloud *realPulsar, change func(*Options, *broker.Opti
 		t.Fatal(err)
 	}
 	bo.OnCreate, bo.Reserved, bo.Logger = up.InitialSubscriptions, up.SystemSubscription, o.Logger
-	if r.broker, err = broker.NewBroker(r.store, bo); err != nil {
+	if r.broker, err = broker.New(r.store, bo); err != nil {
 		t.Fatal(err)
 	}
 	r.edgeID = o.EdgeID

@@ -146,7 +146,7 @@ func TestCloudDownlinkStoresEntriesUnchanged(t *testing.T) {
 			t.Errorf("entry %d: %v with %d bytes, want %v with %d bytes", i, got, len(m.Payload), want, len(original.Payload))
 		}
 	}
-	if s, _, err := r.broker.Catalog().Schema(r.context(), mustName(t, "landing"), 0); err != nil || typed != 1 || !strings.Contains(string(s.Data), `"name":"b"`) {
+	if s, _, err := r.broker.Schemas().Get(r.context(), mustName(t, "landing"), 0); err != nil || typed != 1 || !strings.Contains(string(s.Data), `"name":"b"`) {
 		t.Errorf("%d entries have a schema; local version 0 is %s, %v", typed, s.Data, err)
 	}
 }

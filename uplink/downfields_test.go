@@ -77,7 +77,7 @@ func TestCloudDownlinkCarriesOver(t *testing.T) {
 		t.Errorf("%v %q", meta, m.Payload)
 	}
 	m, meta = opened(t, &all[2])
-	s, _, err := r.broker.Catalog().Schema(r.context(), mustName(t, "landing"), 0)
+	s, _, err := r.broker.Schemas().Get(r.context(), mustName(t, "landing"), 0)
 	if err != nil || s.Type != int32(pulsar.JSON) || !strings.Contains(string(s.Data), `"name":"a"`) || string(meta.GetSchemaVersion()) != "\x00\x00\x00\x00\x00\x00\x00\x00" || r.storedPayloads("landing")[2] != `{"a":5}` {
 		t.Errorf("schema %+v, %v; %v %q", s, err, meta, m.Payload)
 	}
@@ -112,7 +112,7 @@ func TestCloudDownlinkParks(t *testing.T) {
 	if _, _, err := r.up.RetryDeadLetter(r.context(), "", page.Messages[0].ID); err == nil || !strings.Contains(err.Error(), "its schema: ") {
 		t.Errorf("refused again: %v", err)
 	}
-	if _, err := r.broker.PutSchema(r.context(), mustName(t, "landing"), edge.Schema{Name: "s", Type: int32(pulsar.STRING)}, true); err != nil {
+	if _, err := r.broker.Schemas().Register(r.context(), mustName(t, "landing"), edge.Schema{Name: "s", Type: int32(pulsar.STRING)}, true); err != nil {
 		t.Fatal(err)
 	}
 	for _, m := range page.Messages {

@@ -83,7 +83,7 @@ func (s *schemaMapper) fetch(version []byte) (mappedSchema, error) {
 		m.missing = true
 		return m, nil
 	}
-	local, err := s.up.broker.PutSchema(s.up.run, s.to, *schema, false)
+	local, err := s.up.broker.Schemas().Register(s.up.run, s.to, *schema, false)
 	switch {
 	case errors.Is(err, edge.ErrIncompatibleSchema), errors.Is(err, edge.ErrInvalidSchema), errors.Is(err, edge.ErrLimit), errors.Is(err, edge.ErrBadRequest):
 		m.refusal = fmt.Sprintf("its schema: %.500s", err)

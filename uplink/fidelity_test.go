@@ -46,7 +46,7 @@ func (r *rig) sendZstd(topic string, meta *pulsarpb.MessageMetadata, payload []b
 // addSchema adds a version to the schema of a topic and returns it as clients encode it.
 func (r *rig) addSchema(topic string, typ int32, definition string) []byte {
 	r.t.Helper()
-	version, err := r.broker.PutSchema(r.context(), r.topic(topic).Name(), edge.Schema{Type: typ, Data: []byte(definition)}, true)
+	version, err := r.broker.Schemas().Register(r.context(), r.topic(topic).Name(), edge.Schema{Type: typ, Data: []byte(definition)}, true)
 	if err != nil {
 		r.t.Fatal(err)
 	}

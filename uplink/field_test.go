@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/catalog"
 	"wayside/edge/inproc"
 	"wayside/uplink/api"
 	"wayside/wire/pulsarpb"
@@ -54,8 +54,8 @@ func TestFieldDF07ABridgedTopicTakesMoreAsItDrains(t *testing.T) {
 	r := newRig(t, func(o *Options) { o.RateLimit = 200 << 10 })
 	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
 	const most, n = 400_000, 900
-	err := r.broker.ChangePolicies(t.Context(), "public/default", func(p *broker.Policies) error {
-		p.BacklogSize = &broker.BacklogQuota{Size: most, Policy: broker.QuotaFail}
+	err := r.broker.ChangePolicies(t.Context(), "public/default", func(p *catalog.Policies) error {
+		p.BacklogSize = &catalog.BacklogQuota{Size: most, Policy: catalog.QuotaFail}
 		return nil
 	})
 	if err != nil {

@@ -243,7 +243,7 @@ func newForwarder(u *Uplink, r *route, key line, sp *spread, target, parkOn edge
 	f.watchdog.timeout = u.o.ReceiptTimeout
 	f.parker.f = f
 	base, _ := name.Partition()
-	f.schemas = schemas{run: f.run, catalog: u.broker.Catalog(), base: base}
+	f.schemas = schemas{run: f.run, registry: u.broker.Schemas(), base: base}
 	f.set(api.Idle, "")
 	return f
 }

@@ -10,6 +10,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/catalog"
 	"wayside/edge/edgetest"
 	"wayside/wire/pulsarpb"
 )
@@ -76,8 +77,8 @@ func TestTheCloudIsToldWhatGaveWay(t *testing.T) {
 	r.start(testOptions(r.cloud.url(), Route{From: "in-*", To: "out-{1}", Provenance: ProvenanceNone}))
 	t.Cleanup(r.stop)
 	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
-	err := r.broker.ChangePolicies(t.Context(), "public/default", func(p *broker.Policies) error {
-		p.BacklogSize = &broker.BacklogQuota{Size: 20_000, Policy: broker.QuotaEvict}
+	err := r.broker.ChangePolicies(t.Context(), "public/default", func(p *catalog.Policies) error {
+		p.BacklogSize = &catalog.BacklogQuota{Size: 20_000, Policy: catalog.QuotaEvict}
 		return nil
 	})
 	if err != nil {

@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/catalog"
 	"wayside/edge/inproc"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
@@ -72,7 +72,7 @@ func (in *ingestion) run() (err error) {
 		r.recordOwn(int(m.NumMessages))
 		return nil
 	}
-	if in.partitions, err = u.broker.Metadata(broker.ForBrokerTopic(u.run), r.d.to, true); err != nil {
+	if in.partitions, err = u.broker.Metadata(catalog.WithSystemTopic(u.run), r.d.to, true); err != nil {
 		return err
 	}
 	partition, mixed, err := in.inspect(&m)

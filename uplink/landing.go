@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/catalog"
 	"wayside/edge/inproc"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
@@ -36,7 +36,7 @@ const openProducers = 16
 // probe returns an error if the target topic of d does not accept a producer now.
 func (l *landing) probe(ctx context.Context, d *downlink) error {
 	to := d.to
-	n, err := l.up.broker.Metadata(broker.ForBrokerTopic(ctx), to, true)
+	n, err := l.up.broker.Metadata(catalog.WithSystemTopic(ctx), to, true)
 	if err != nil {
 		return err
 	}
@@ -55,7 +55,7 @@ func (l *landing) producer(ctx context.Context, at landed) (*inproc.Producer, er
 		p.used = l.turn
 		return p.Producer, nil
 	}
-	p, err := l.up.openLocalProducer(broker.ForBrokerTopic(ctx), at.topic, at.name)
+	p, err := l.up.openLocalProducer(catalog.WithSystemTopic(ctx), at.topic, at.name)
 	if err != nil {
 		return nil, err
 	}

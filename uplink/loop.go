@@ -70,7 +70,7 @@ func (f *forwarder) progress(now time.Time) {
 	}
 	f.watchdog.progress(now, f.fresh)
 	f.fresh, f.used = 0, now
-	f.line.plan.contact = f.up.broker.Now()
+	f.line.plan.contact = f.up.broker.Clock().Now()
 	f.unfeed()
 	f.back.reset()
 	f.noteSuccess()

@@ -43,7 +43,7 @@ func TestCloudParked(t *testing.T) {
 	l := beginLife(t, filepath.Join(t.TempDir(), "data"), o)
 	l.publish("plain", 0, 3)
 	l.put("plain", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, bytes.Repeat([]byte("x"), 2<<20))
-	at, err := l.broker.PutSchema(l.context(), l.topic("shaped").Name(), edge.Schema{Name: "s", Type: 2, Data: fmt.Appendf(nil, person, "string")}, true)
+	at, err := l.broker.Schemas().Register(l.context(), l.topic("shaped").Name(), edge.Schema{Name: "s", Type: 2, Data: fmt.Appendf(nil, person, "string")}, true)
 	if err != nil {
 		t.Fatal(err)
 	}

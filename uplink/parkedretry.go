@@ -281,7 +281,7 @@ func (u *Uplink) outgoingParked(ctx context.Context, e *parkedEntry) (out *parce
 		}
 		raw, _ := hex.DecodeString(version) // of the wrong length if it is none
 		base, _ := source.Partition()
-		s := schemas{run: ctx, catalog: u.broker.Catalog(), base: base}
+		s := schemas{run: ctx, registry: u.broker.Schemas(), base: base}
 		made, err := s.look(raw)
 		if err != nil {
 			return nil, how, refuse("its schema cannot be found any more: %v", err)

@@ -9,7 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/catalog"
 	"wayside/edge/inproc"
 	"wayside/edge/memory"
 	"wayside/wire"
@@ -50,7 +50,7 @@ func (p *parker) park(it *item) {
 // publish writes the entry to the dead letter topic and waits until it is durable.
 func (p *parker) publish(ctx context.Context, name string, data []byte) (err error) {
 	if p.producer == nil {
-		if p.producer, err = p.f.up.openLocalProducer(broker.ForBrokerTopic(ctx), p.f.parkOn, name); err != nil {
+		if p.producer, err = p.f.up.openLocalProducer(catalog.WithSystemTopic(ctx), p.f.parkOn, name); err != nil {
 			return err
 		}
 	}

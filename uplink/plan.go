@@ -1,6 +1,6 @@
 package uplink
 
-import "wayside/edge/broker"
+import "wayside/edge/clock"
 
 // identity is who sends and where to: what must not change when a send goes again.
 type identity struct {
@@ -34,13 +34,13 @@ type plan struct {
 	next   uint64 // every index below is settled: in the cloud, or parked
 	open   []segment
 
-	until   uint64           // a read-back found messages below this index that are not settled; 0 for none
-	since   uint64           // while until is set: the oldest epoch under which they were sent
-	rival   bool             // while until is set: another device or copy may have sent these indexes
-	vague   uint64           // indexes below are sent again although they may be in the cloud
-	birth   string           // the topic's birth ID when nothing was last in doubt
-	contact broker.Timestamp // when the cloud last knew the producer for certain
-	last    place            // a confirmed message that precedes all unsettled ones in the cloud topic
+	until   uint64          // a read-back found messages below this index that are not settled; 0 for none
+	since   uint64          // while until is set: the oldest epoch under which they were sent
+	rival   bool            // while until is set: another device or copy may have sent these indexes
+	vague   uint64          // indexes below are sent again although they may be in the cloud
+	birth   string          // the topic's birth ID when nothing was last in doubt
+	contact clock.Timestamp // when the cloud last knew the producer for certain
+	last    place           // a confirmed message that precedes all unsettled ones in the cloud topic
 
 	// Counts of settled messages. They are saved with next, so a crash loses or repeats none.
 	reordered, repeated uint64

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"wayside/edge/broker"
+	"wayside/edge/clock"
 )
 
 // samplePast is what the sample's encoding has behind its segments.
@@ -23,7 +23,7 @@ func samplePlan() plan {
 			{first: 140, last: 150, batch: true, by: a},
 			{first: 151, last: 2000, by: b},
 		},
-		until: 90, rival: true, birth: "b", contact: broker.Timestamp{Wall: 1_700_000_000_000, Up: 86_400_000, Boot: 1 << 63}, last: place{2, 7},
+		until: 90, rival: true, birth: "b", contact: clock.Timestamp{Wall: 1_700_000_000_000, Up: 86_400_000, Boot: 1 << 63}, last: place{2, 7},
 	}
 }
 
@@ -45,7 +45,7 @@ func TestPlanSurvives(t *testing.T) {
 	}
 	old := samplePlan()
 	b := append([]byte{planFirst}, old.encode()[1:]...)
-	old.until, old.rival, old.birth, old.contact, old.last = 0, false, "", broker.Timestamp{}, place{}
+	old.until, old.rival, old.birth, old.contact, old.last = 0, false, "", clock.Timestamp{}, place{}
 	got, err := decodePlan(seal(b[:len(b)-4-len(samplePast)-4]))
 	if want := readBack(old); err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("of the first form: %v:\n%+v\n%+v", err, got, want)

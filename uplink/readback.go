@@ -229,7 +229,7 @@ func (f *forwarder) learn(a *finding, now time.Time) {
 	log := f.up.o.Logger.With("topic", f.name.String(), "route", f.route.Name,
 		"from", f.line.plan.next, "to", f.line.doubtEnd()-1, "found", len(a.there))
 	f.line.found(a.there, a.why == "")
-	f.line.plan.contact = f.up.broker.Now()
+	f.line.plan.contact = f.up.broker.Clock().Now()
 	if a.why == "" {
 		log.Info("read back the cloud topic; resending only the unconfirmed messages that are missing")
 		return

@@ -75,7 +75,7 @@ func (r *rig) start(o Options) {
 	if r.disk != nil {
 		disk = r.disk(disk)
 	}
-	if r.broker, err = broker.NewBroker(disk, bo); err != nil {
+	if r.broker, err = broker.New(disk, bo); err != nil {
 		r.t.Fatal(err)
 	}
 	r.up = up

@@ -10,7 +10,7 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/schema"
 	"wayside/uplink/api"
 )
 
@@ -43,10 +43,10 @@ func (s *pass) GetSchemaInfo() *pulsar.SchemaInfo { return s.info }
 // client keeps a hash in each object, so there is one for each version. At most as
 // many are kept as a topic has versions.
 type schemas struct {
-	run     context.Context // of the uplink
-	catalog *broker.Catalog
-	base    edge.TopicName
-	known   map[string]schemaOf
+	run      context.Context // of the uplink
+	registry *schema.Registry
+	base     edge.TopicName
+	known    map[string]schemaOf
 
 	required   bool // the cloud topic refuses producers without a schema
 	unreadable bool // the last lookup failed
@@ -84,7 +84,7 @@ func (s *schemas) find(version []byte) (schemaOf, error) {
 
 // topicHasSchema reports whether the local topic is known to have a schema.
 func (s *schemas) topicHasSchema() bool {
-	latest, _, err := s.catalog.Schema(s.run, s.base, -1)
+	latest, _, err := s.registry.Get(s.run, s.base, -1)
 	return err == nil && !latest.Deleted
 }
 
@@ -113,7 +113,7 @@ func (s *schemas) look(version []byte) (schemaOf, error) {
 	if len(version) != schemaVersionBytes || version[0]&0x80 != 0 {
 		return schemaOf{}, edge.ErrSchemaNotFound
 	}
-	stored, _, err := s.catalog.Schema(s.run, s.base, int64(binary.BigEndian.Uint64(version)))
+	stored, _, err := s.registry.Get(s.run, s.base, int64(binary.BigEndian.Uint64(version)))
 	if err != nil {
 		return schemaOf{}, err
 	}

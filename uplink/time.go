@@ -14,7 +14,7 @@ func (u *Uplink) timeless() string {
 	if b := u.link.bar.Load(); b != nil {
 		return b.reason
 	}
-	if r := u.broker.Clock(); r.Lost {
+	if r := u.broker.Clock().Status(); r.Lost {
 		return "waiting for time: " + r.Reason
 	}
 	return ""
@@ -39,7 +39,7 @@ func (u *Uplink) published(h *held) int64 {
 		return h.publish
 	}
 	f := edge.EntryMetadata{ReceiveTime: h.receive, ReceiveMono: h.mono, Boot: h.boot}
-	return h.publish + u.broker.ReceivedAt(&f) - h.receive
+	return h.publish + u.broker.Clock().ReceivedAt(&f) - h.receive
 }
 
 // eventOf is a message's event time, or that of its publishing if it has none.

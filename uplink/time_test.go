@@ -37,7 +37,7 @@ func TestWithoutTimeEverythingWaits(t *testing.T) {
 	n := 0
 	stamped := func(publish int64) {
 		var f edge.EntryMetadata
-		r.broker.Stamp(&f)
+		r.broker.Clock().Stamp(&f)
 		if publish == 0 {
 			publish = f.ReceiveTime
 		}

@@ -129,7 +129,7 @@ func New(o Options) (*Uplink, error) {
 // Start begins to forward from a broker, which stays its caller's.
 func (u *Uplink) Start(b *broker.Broker) {
 	u.broker, u.slots.memory = b, b.Memory().Forwarding()
-	u.link.gate.powered(time.Duration(b.Now().Up)*time.Millisecond, time.Now())
+	u.link.gate.powered(time.Duration(b.Clock().Now().Up)*time.Millisecond, time.Now())
 	u.note()
 	if err := u.account.meter.start(); err != nil {
 		u.o.Logger.Warn("what connections send at their end is estimated for the budget, the kernel does not tell", "error", err)

@@ -38,7 +38,7 @@ var layers = []struct {
 	{"edge/memory", nil},
 	{"edge/edgetest/...", core},
 	{"edge/...", slices.Concat(core, []string{"edge/internal/...", "edge/schema/..."})},
-	{"boltstore/...", []string{"edge", "edge/broker", "edge/memory", "edge/listener", "boltstore/..."}},
+	{"boltstore/...", []string{"edge", "edge/catalog", "edge/memory", "edge/listener", "boltstore/..."}},
 	{"wire/...", []string{"wire/..."}},
 }
 

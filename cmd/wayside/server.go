@@ -21,7 +21,6 @@ import (
 	"wayside/edge/broker"
 	"wayside/edge/memory"
 	"wayside/edge/pulsar"
-	"wayside/edge/schema"
 	"wayside/uplink"
 )
 
@@ -185,7 +184,7 @@ func (b *server) identify() error {
 }
 
 func (b *server) openBroker() (err error) {
-	if b.broker, err = broker.NewBroker(b.store, b.coreOptions()); err != nil {
+	if b.broker, err = broker.New(b.store, b.coreOptions()); err != nil {
 		return exit.New(exit.Failure, "cannot read the data directory", b.data.Path, err.Error())
 	}
 	b.push("broker", b.broker.Close)
@@ -212,7 +211,6 @@ func (b *server) coreOptions() broker.Options {
 	o.BatchCodec = &opener{limit: o.MaxUncompressedSize}
 	o.Authorize, o.SuperRoles = b.Auth.Enabled, b.Auth.Superusers
 	o.TopicsPerRole, o.SubscriptionsPerRole = int(b.Limits.RoleTopics), int(b.Limits.RoleSubscriptions)
-	o.SchemaChecker = schema.Checker{}
 	o.SchemaStrategy, _ = edge.ParseSchemaStrategy(b.Schemas.Compatibility)
 	o.SchemaAutoUpdate, o.SchemaEnforced = b.Schemas.AutoUpdate, b.Schemas.Required
 	o.InternalTopic, o.OnDelete = b.uplink.InternalTopic, b.uplink.TopicDeleted

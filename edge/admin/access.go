@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/catalog"
 )
 
 // Who may use which route (protocol 5.1, captures curl-auth). A route that nothing is said
@@ -113,9 +113,9 @@ func shown(r *http.Request) edge.Credentials {
 func (s *Server) allow(role string, r *http.Request, pattern string) error {
 	method, path, _ := strings.Cut(pattern, " ")
 	tenant, namespace := r.PathValue("tenant"), r.PathValue("namespace")
-	governs := s.broker.IsTenantAdmin(role, tenant)
+	governs := s.broker.Authorizer().IsTenantAdmin(role, tenant)
 	switch {
-	case s.broker.IsSuperuser(role):
+	case s.broker.Authorizer().IsSuperuser(role):
 		return nil
 	case r.PathValue("least") != "": // a transaction, which is its owner's
 		id, err := transactionOf(r)
@@ -137,7 +137,7 @@ func (s *Server) allow(role string, r *http.Request, pattern string) error {
 	case r.PathValue("topic") != "":
 		return s.allowTopic(role, r, method, path)
 	case method == http.MethodGet && (strings.HasSuffix(path, "/{namespace}/topics") || !strings.HasPrefix(path, "/admin/v2/namespaces/")): // lists of topics
-		return s.broker.AllowNamespace(role, "", tenant, tenant+"/"+namespace)
+		return s.broker.Authorizer().AllowNamespace(role, "", tenant, tenant+"/"+namespace)
 	}
 	return edge.ErrUnauthorized
 }
@@ -160,20 +160,20 @@ func (s *Server) allowTopic(role string, r *http.Request, method, path string) e
 	schemas := strings.HasPrefix(path, "/admin/v2/schemas/")
 	switch {
 	case strings.HasPrefix(path, "/lookup/"), slices.Contains(told, word) && (method == http.MethodGet || word == "version"):
-		return s.broker.Allow(role, "", name, broker.Produce, broker.Consume)
+		return s.broker.Authorizer().Allow(role, "", name, catalog.Produce, catalog.Consume)
 	case schemas && method == http.MethodPost:
 		if _, known, _ := s.broker.Known(name); !known && word == "schema" { // it would take room that no limit of the role counts
 			return edge.ErrUnauthorized
 		}
-		return s.broker.AllowProduce(role, "", name)
+		return s.broker.Authorizer().AllowProduce(role, "", name)
 	case word == "subscription" && method != http.MethodGet && !strings.HasSuffix(path, "/analyzeBacklog"):
-		return s.broker.AllowManage(role, name, r.PathValue("subscription"))
+		return s.broker.Authorizer().AllowManage(role, name, r.PathValue("subscription"))
 	case word == "subscription":
-		return s.broker.AllowSubscribe(role, name, r.PathValue("subscription"))
+		return s.broker.Authorizer().AllowSubscribe(role, name, r.PathValue("subscription"))
 	case word == "wayside" && method == http.MethodPost:
-		return s.broker.AllowProduce(role, "", name)
+		return s.broker.Authorizer().AllowProduce(role, "", name)
 	case slices.Contains(consumed, word):
-		return s.broker.Allow(role, "", name, broker.Consume)
+		return s.broker.Authorizer().Allow(role, "", name, catalog.Consume)
 	}
 	return edge.ErrUnauthorized
 }

@@ -4,7 +4,7 @@ import (
 	"net/http"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/catalog"
 )
 
 // AccessPath tells who asks, with GET. ?topic= names a topic in full, and adds what may be
@@ -22,17 +22,17 @@ type Access struct {
 
 func (s *Server) access(r *http.Request) (any, error) {
 	role := roleOf(r)
-	a := Access{Asked: s.broker.Options().Authorize, Role: role, Super: s.broker.IsSuperuser(role)}
+	a := Access{Asked: s.broker.Options().Authorize, Role: role, Super: s.broker.Authorizer().IsSuperuser(role)}
 	if topic := r.URL.Query().Get("topic"); topic != "" {
 		name, err := edge.ParseTopicName(topic)
 		if err != nil {
 			return nil, err
 		}
-		a.Produce = s.broker.AllowProduce(role, "", name) == nil
-		a.Consume = s.broker.Allow(role, "", name, broker.Consume) == nil
+		a.Produce = s.broker.Authorizer().AllowProduce(role, "", name) == nil
+		a.Consume = s.broker.Authorizer().Allow(role, "", name, catalog.Consume) == nil
 	}
 	return a, nil
 }
 
 // roleOf is the role that was let in, "" where nobody is asked for one.
-func roleOf(r *http.Request) string { return broker.RoleOf(r.Context()) }
+func roleOf(r *http.Request) string { return catalog.RoleFrom(r.Context()) }

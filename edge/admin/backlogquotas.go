@@ -5,7 +5,7 @@ import (
 	"net/http"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/catalog"
 )
 
 // The two kinds of backlog quotas.
@@ -32,13 +32,13 @@ func (s *Server) backlogRoutes() {
 			if err != nil {
 				return nil, err
 			}
-			return nil, s.changeQuota(q, func(change func(*broker.Policies) error) error { return s.changeRules(q, name, change) })
+			return nil, s.changeQuota(q, func(change func(*catalog.Policies) error) error { return s.changeRules(q, name, change) })
 		})
 	}
 	s.handleTopic(edge.Persistent, "GET", "/backlogQuotaMap", s.topicQuotas)
 	for _, verb := range []string{"POST", "DELETE"} {
 		s.handleTopic(edge.Persistent, verb, "/backlogQuota", func(q *http.Request, name edge.TopicName) (any, error) {
-			return nil, s.changeQuota(q, func(change func(*broker.Policies) error) error { return s.changeTopicRule(q, name, change) })
+			return nil, s.changeQuota(q, func(change func(*catalog.Policies) error) error { return s.changeTopicRule(q, name, change) })
 		})
 	}
 }
@@ -51,9 +51,9 @@ type quota struct {
 	Policy string `json:"policy"`
 }
 
-func quotas(p *broker.Policies) map[string]quota {
+func quotas(p *catalog.Policies) map[string]quota {
 	m := map[string]quota{}
-	for kind, q := range map[string]*broker.BacklogQuota{quotaOfSize: p.BacklogSize, quotaOfAge: p.BacklogAge} {
+	for kind, q := range map[string]*catalog.BacklogQuota{quotaOfSize: p.BacklogSize, quotaOfAge: p.BacklogAge} {
 		if q != nil {
 			m[kind] = quota{q.Size, q.Size, q.Time, q.Policy}
 		}
@@ -70,9 +70,9 @@ func (s *Server) topicQuotas(q *http.Request, name edge.TopicName) (any, error) 
 	}
 	m := map[string]quota{}
 	for _, kind := range []string{quotaOfSize, quotaOfAge} {
-		m[kind] = quota{-1, -1, -1, broker.QuotaHold}
+		m[kind] = quota{-1, -1, -1, catalog.QuotaHold}
 	}
-	for kind, own := range quotas(s.broker.Effective(name)) {
+	for kind, own := range quotas(s.broker.Catalog().Effective(name)) {
 		m[kind] = own
 	}
 	return m, nil
@@ -80,13 +80,13 @@ func (s *Server) topicQuotas(q *http.Request, name edge.TopicName) (any, error) 
 
 // changeQuota sets or removes the quota that a request names, by a function that changes
 // the rules in question.
-func (s *Server) changeQuota(q *http.Request, by func(func(*broker.Policies) error) error) error {
+func (s *Server) changeQuota(q *http.Request, by func(func(*catalog.Policies) error) error) error {
 	field, err := quotaField(q.URL.Query().Get("backlogQuotaType"))
 	if err != nil {
 		return err
 	}
 	if q.Method == http.MethodDelete {
-		return by(func(p *broker.Policies) error { *field(p) = nil; return nil })
+		return by(func(p *catalog.Policies) error { *field(p) = nil; return nil })
 	}
 	data, err := value(q, rule{})
 	if err != nil {
@@ -96,22 +96,22 @@ func (s *Server) changeQuota(q *http.Request, by func(func(*broker.Policies) err
 	if err != nil {
 		return err
 	}
-	return by(func(p *broker.Policies) error { *field(p) = wanted; return nil })
+	return by(func(p *catalog.Policies) error { *field(p) = wanted; return nil })
 }
 
-func quotaField(kind string) (func(*broker.Policies) **broker.BacklogQuota, error) {
+func quotaField(kind string) (func(*catalog.Policies) **catalog.BacklogQuota, error) {
 	switch kind {
 	case "", quotaOfSize:
-		return func(p *broker.Policies) **broker.BacklogQuota { return &p.BacklogSize }, nil
+		return func(p *catalog.Policies) **catalog.BacklogQuota { return &p.BacklogSize }, nil
 	case quotaOfAge:
-		return func(p *broker.Policies) **broker.BacklogQuota { return &p.BacklogAge }, nil
+		return func(p *catalog.Policies) **catalog.BacklogQuota { return &p.BacklogAge }, nil
 	default:
 		return nil, refuse(http.StatusNotFound, "There is no backlog quota type %q", kind)
 	}
 }
 
 // quotaOf reads one.
-func quotaOf(data []byte) (*broker.BacklogQuota, error) {
+func quotaOf(data []byte) (*catalog.BacklogQuota, error) {
 	var in struct {
 		Limit, LimitSize, LimitTime *int64
 		Policy                      string
@@ -120,11 +120,11 @@ func quotaOf(data []byte) (*broker.BacklogQuota, error) {
 		return nil, refuse(http.StatusBadRequest, "Body is not what is expected here: %s", complaint(err))
 	}
 	switch in.Policy {
-	case broker.QuotaHold, broker.QuotaFail, broker.QuotaEvict:
+	case catalog.QuotaHold, catalog.QuotaFail, catalog.QuotaEvict:
 	default:
-		return nil, refuse(http.StatusBadRequest, "Backlog quota needs a policy: %s, %s or %s", broker.QuotaHold, broker.QuotaFail, broker.QuotaEvict)
+		return nil, refuse(http.StatusBadRequest, "Backlog quota needs a policy: %s, %s or %s", catalog.QuotaHold, catalog.QuotaFail, catalog.QuotaEvict)
 	}
-	out := &broker.BacklogQuota{Policy: in.Policy}
+	out := &catalog.BacklogQuota{Policy: in.Policy}
 	for _, v := range []*int64{in.Limit, in.LimitSize} { // the newer name counts
 		if v != nil && (out.Size == 0 || *v != 0) {
 			out.Size = *v

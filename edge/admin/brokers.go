@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strconv"
 
-	"wayside/edge/broker"
+	"wayside/edge/catalog"
 )
 
 // pulsarVersion is the Pulsar whose API this is, for tools that compare versions.
@@ -47,7 +47,7 @@ func (s *Server) leaderBroker(r *http.Request) (any, error) {
 
 func (s *Server) runtimeConfiguration(*http.Request) (any, error) {
 	o := s.broker.Options()
-	rule := s.broker.Catalog().Policies(broker.WholeBroker).AutoSubscriptions
+	rule := s.broker.Catalog().Policies(catalog.BrokerScope).AutoSubscriptions
 	return map[string]string{
 		autoSubscriptions:                   strconv.FormatBool(rule == nil || rule.Allow),
 		"clusterName":                       s.opts.Cluster,
@@ -71,7 +71,7 @@ const (
 func (s *Server) changedSettings(*http.Request) (any, error) {
 	all := map[string]any{}
 	for _, name := range []string{autoSubscriptions, unshedNamespaces} {
-		if value := noted(s.broker.Catalog().Policies(broker.WholeBroker), name); value != nil {
+		if value := noted(s.broker.Catalog().Policies(catalog.BrokerScope), name); value != nil {
 			all[name] = value
 		}
 	}
@@ -85,7 +85,7 @@ func (s *Server) changeSetting(r *http.Request) (any, error) {
 		return nil, refuse(http.StatusPreconditionFailed, "Can't update non-dynamic configuration")
 	}
 	value := r.PathValue("value")
-	return empty{}, s.broker.ChangePolicies(r.Context(), broker.WholeBroker, func(p *broker.Policies) error {
+	return empty{}, s.broker.ChangePolicies(r.Context(), catalog.BrokerScope, func(p *catalog.Policies) error {
 		switch allow, err := strconv.ParseBool(value); {
 		case value == "":
 			if name == autoSubscriptions {
@@ -95,7 +95,7 @@ func (s *Server) changeSetting(r *http.Request) (any, error) {
 			return nil
 		case name == unshedNamespaces:
 		case err == nil:
-			p.AutoSubscriptions = &broker.AutoSubscriptions{Allow: allow}
+			p.AutoSubscriptions = &catalog.AutoSubscriptions{Allow: allow}
 		case s.opts.KeepMoot:
 			s.log.Warn("a value is kept that has no effect", "setting", autoSubscriptions)
 		default:

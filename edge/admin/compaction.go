@@ -36,7 +36,7 @@ func (s *Server) compact(r *http.Request, name edge.TopicName) (any, error) {
 }
 
 func (s *Server) compactionStatus(r *http.Request, name edge.TopicName) (any, error) {
-	if _, ok := s.broker.Partitions(name); ok {
+	if _, ok := s.broker.Catalog().Partitions(name); ok {
 		return nil, edge.ErrTopicNotFound
 	}
 	var answer longRunning

@@ -62,7 +62,7 @@ func notIssued(err error, by string, name edge.TopicName, subscription string) e
 }
 
 func (s *Server) expireUpTo(r *http.Request, name edge.TopicName, subscription string) (any, error) {
-	if _, ok := s.broker.Partitions(name); ok {
+	if _, ok := s.broker.Catalog().Partitions(name); ok {
 		return nil, refuse(http.StatusMethodNotAllowed, "Expire message at position is not supported for partitioned-topic")
 	}
 	var at place
@@ -92,7 +92,7 @@ func (s *Server) expireAll(r *http.Request, name edge.TopicName) (any, error) {
 		var refused error
 		err := s.withTopic(r.Context(), n, func(t *broker.Topic) error {
 			for _, sub := range t.Subscriptions() {
-				if t.ExemptFromTTL(sub) || sub == broker.CompactionSubscription || s.broker.AllowManage(roleOf(r), n, sub) != nil {
+				if t.ExemptFromTTL(sub) || sub == edge.CompactionSubscription || s.broker.Authorizer().AllowManage(roleOf(r), n, sub) != nil {
 					continue
 				}
 				err := t.Expire(r.Context(), sub, seconds)
@@ -112,7 +112,7 @@ func (s *Server) expireAll(r *http.Request, name edge.TopicName) (any, error) {
 }
 
 func (s *Server) skip(r *http.Request, name edge.TopicName, subscription string) (any, error) {
-	if _, ok := s.broker.Partitions(name); ok {
+	if _, ok := s.broker.Catalog().Partitions(name); ok {
 		return nil, refuse(http.StatusMethodNotAllowed, "Skip messages on a partitioned topic is not allowed")
 	}
 	n, err := strconv.ParseInt(r.PathValue("n"), 10, 32)

@@ -116,7 +116,7 @@ func newFuzzed(f *testing.F) fuzzed {
 // begin puts a new broker in; end closes it.
 func (s fuzzed) begin(t *testing.T) (end func()) {
 	store := edgetest.NewMemStore()
-	broker, err := broker.NewBroker(store, broker.DefaultOptions())
+	broker, err := broker.New(store, broker.DefaultOptions())
 	if err != nil {
 		t.Fatal(err)
 	}

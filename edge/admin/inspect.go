@@ -20,7 +20,7 @@ func (s *Server) inspectRoutes(domain string) {
 // messageAt is the first message that was published at a time or later. Past the end it is
 // the one to come.
 func (s *Server) messageAt(r *http.Request, name edge.TopicName) (any, error) {
-	if _, ok := s.broker.Partitions(name); ok {
+	if _, ok := s.broker.Catalog().Partitions(name); ok {
 		return nil, refuse(http.StatusMethodNotAllowed,
 			"Get message ID by timestamp on a partitioned topic is not allowed, please try do it on specific topic partition")
 	}
@@ -39,7 +39,7 @@ func (s *Server) messageAt(r *http.Request, name edge.TopicName) (any, error) {
 
 // backlogSize is how many bytes are stored behind a message.
 func (s *Server) backlogSize(r *http.Request, name edge.TopicName) (any, error) {
-	if _, ok := s.broker.Partitions(name); ok {
+	if _, ok := s.broker.Catalog().Partitions(name); ok {
 		return nil, refuse(http.StatusMethodNotAllowed, "calculate backlog size is not allowed for partitioned-topic")
 	}
 	at := place{position: edge.Earliest}
@@ -56,7 +56,7 @@ func (s *Server) backlogSize(r *http.Request, name edge.TopicName) (any, error) 
 }
 
 func (s *Server) analyze(r *http.Request, name edge.TopicName, subscription string) (any, error) {
-	if _, ok := s.broker.Partitions(name); ok {
+	if _, ok := s.broker.Catalog().Partitions(name); ok {
 		return nil, refuse(http.StatusMethodNotAllowed, "Analyze backlog on a partitioned topic is not allowed")
 	}
 	var b broker.Backlog

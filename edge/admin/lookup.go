@@ -11,7 +11,7 @@ import (
 	"strings"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/catalog"
 )
 
 // lookupRoutes: GET /lookup/v2/topic/{domain}/{tenant}/{namespace}/{topic} is asked by
@@ -80,7 +80,7 @@ func (s *Server) bundleOf(r *http.Request, domain string) (any, error) {
 // CRC-32 of its name.
 func (s *Server) bundle(name edge.TopicName) (string, error) {
 	stored, _ := s.broker.Catalog().NamespaceData(name.NamespaceName())
-	p, err := s.policiesOf(stored, &broker.Policies{})
+	p, err := s.policiesOf(stored, &catalog.Policies{})
 	if err != nil {
 		return "", err
 	}

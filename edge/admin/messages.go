@@ -28,7 +28,7 @@ func (s *Server) messageRoutes(domain string) {
 }
 
 func (s *Server) peek(r *http.Request, name edge.TopicName, subscription string) (any, error) {
-	if _, ok := s.broker.Partitions(name); ok {
+	if _, ok := s.broker.Catalog().Partitions(name); ok {
 		return nil, refuse(http.StatusMethodNotAllowed, "Peek messages on a partitioned topic is not allowed")
 	}
 	n, err := strconv.ParseInt(r.PathValue("n"), 10, 32)
@@ -61,7 +61,7 @@ func (s *Server) messageByID(r *http.Request, name edge.TopicName) (any, error) 
 // examine counts from the end unless initialPosition=earliest; what is beyond the other
 // end is the entry there.
 func (s *Server) examine(r *http.Request, name edge.TopicName) (any, error) {
-	if _, ok := s.broker.Partitions(name); ok {
+	if _, ok := s.broker.Catalog().Partitions(name); ok {
 		return nil, refuse(http.StatusMethodNotAllowed,
 			"Examine messages on a partitioned topic is not allowed, please try examine message on specific topic partition")
 	}

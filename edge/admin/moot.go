@@ -6,7 +6,7 @@ import (
 	"maps"
 	"net/http"
 
-	"wayside/edge/broker"
+	"wayside/edge/catalog"
 )
 
 // mootPolicy is the policy of something that this broker does not have. A value that asks for
@@ -70,8 +70,8 @@ func (s *Server) mootRule(m *mootPolicy) rule {
 	r := rule{
 		namespace: m.namespace, topic: m.topic, member: m.member, verb: http.MethodPost, namespaceVerb: http.MethodPost,
 		bare: http.StatusOK, bodiless: true, blank: m.blank, usual: m.usual, plain: m.bareText,
-		get: func(p *broker.Policies) any { return noted(p, name) },
-		set: func(p *broker.Policies, data []byte) error {
+		get: func(p *catalog.Policies) any { return noted(p, name) },
+		set: func(p *catalog.Policies, data []byte) error {
 			switch {
 			case m.holds != nil && m.holds(data):
 			case m.placing && s.opts.KeepMoot:
@@ -84,7 +84,7 @@ func (s *Server) mootRule(m *mootPolicy) rule {
 			note(p, name, data)
 			return nil
 		},
-		unset: func(p *broker.Policies) { note(p, name, nil) },
+		unset: func(p *catalog.Policies) { note(p, name, nil) },
 	}
 	if m.put {
 		r.namespaceVerb = http.MethodPut
@@ -95,7 +95,7 @@ func (s *Server) mootRule(m *mootPolicy) rule {
 // ownCluster is a list of clusters, in which there can be only this one.
 func (s *Server) ownCluster(m *mootPolicy) rule {
 	r := s.mootRule(m)
-	r.set = func(p *broker.Policies, data []byte) error {
+	r.set = func(p *catalog.Policies, data []byte) error {
 		var clusters []string
 		if json.Unmarshal(data, &clusters) != nil {
 			return refuse(http.StatusBadRequest, "A list of clusters is expected")
@@ -112,7 +112,7 @@ func (s *Server) ownCluster(m *mootPolicy) rule {
 }
 
 // noted is the JSON that is told back under a name, nil for none.
-func noted(p *broker.Policies, name string) any {
+func noted(p *catalog.Policies, name string) any {
 	if p.Noted == nil || (*p.Noted)[name] == "" {
 		return nil
 	}
@@ -120,7 +120,7 @@ func noted(p *broker.Policies, name string) any {
 }
 
 // note sets it, or takes it away without data.
-func note(p *broker.Policies, name string, data []byte) {
+func note(p *catalog.Policies, name string, data []byte) {
 	all := map[string]string{}
 	if p.Noted != nil {
 		maps.Copy(all, *p.Noted)

@@ -9,6 +9,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/catalog"
 )
 
 // namespaceRoutes: lists, creation, deletion, policies as read, topics of a namespace,
@@ -73,7 +74,7 @@ func (s *Server) namespaceBundles(r *http.Request) (any, error) {
 		return nil, err
 	}
 	raw, _ := s.broker.Catalog().NamespaceData(ns)
-	p, err := s.policiesOf(raw, &broker.Policies{})
+	p, err := s.policiesOf(raw, &catalog.Policies{})
 	return p.Bundles, err
 }
 
@@ -90,7 +91,7 @@ func (s *Server) putNamespace(r *http.Request) (any, error) {
 		if err := s.broker.Catalog().CreateNamespace(ctx, ns, raw); err != nil {
 			return reworded(err, edge.ErrExists, "Namespace already exists")
 		}
-		return s.changeRules(r.WithContext(ctx), ns, func(p *broker.Policies) error { *p = *rules; return nil })
+		return s.changeRules(r.WithContext(ctx), ns, func(p *catalog.Policies) error { *p = *rules; return nil })
 	})
 }
 

@@ -34,7 +34,7 @@ func (s *Server) metadataOf(name edge.TopicName, n int) (partitionMetadata, erro
 	m := partitionMetadata{Partitions: n}
 	var err error
 	if n > 0 {
-		m.Properties, err = s.broker.PartitionProperties(name)
+		m.Properties, err = s.broker.Catalog().PartitionProperties(name)
 	}
 	return m, err
 }
@@ -44,7 +44,7 @@ func (s *Server) listPartitioned(r *http.Request, domain string) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	return namesIn(s.broker.PartitionedTopics(ns), domain), nil
+	return namesIn(s.broker.Catalog().PartitionedTopics(ns), domain), nil
 }
 
 func (s *Server) getPartitions(r *http.Request, name edge.TopicName) (any, error) {
@@ -93,7 +93,7 @@ func (s *Server) createPartitions(r *http.Request, name edge.TopicName) (any, er
 		return nil, refuse(http.StatusNotAcceptable, "Number of partitions %d is too large", count.n)
 	}
 	if err == nil && len(count.properties) > 0 {
-		err = s.broker.ChangePartitionProperties(r.Context(), name, func(have map[string]string) { maps.Copy(have, count.properties) })
+		err = s.broker.Catalog().ChangePartitionProperties(r.Context(), name, func(have map[string]string) { maps.Copy(have, count.properties) })
 	}
 	return nil, reworded(err, edge.ErrExists, "This topic already exists")
 }
@@ -103,7 +103,7 @@ func (s *Server) updatePartitions(r *http.Request, name edge.TopicName) (any, er
 	if _, err := body(r, &count); err != nil {
 		return nil, err
 	}
-	have, ok := s.broker.Partitions(name)
+	have, ok := s.broker.Catalog().Partitions(name)
 	switch {
 	case !ok:
 		return nil, refuse(http.StatusConflict, "Topic %s is not the partitioned topic.", name)
@@ -119,7 +119,7 @@ func (s *Server) updatePartitions(r *http.Request, name edge.TopicName) (any, er
 }
 
 func (s *Server) deletePartitions(r *http.Request, name edge.TopicName) (any, error) {
-	if _, ok := s.broker.Partitions(name); !ok {
+	if _, ok := s.broker.Catalog().Partitions(name); !ok {
 		if s.broker.Exists(name) {
 			return nil, refuse(http.StatusConflict,
 				"%s is a non-partitioned topic. Instead of calling delete-partitioned-topic please call delete.", name)
@@ -139,7 +139,7 @@ func (s *Server) deletePartitions(r *http.Request, name edge.TopicName) (any, er
 
 // createMissed makes partitions anew that were deleted one by one.
 func (s *Server) createMissed(r *http.Request, name edge.TopicName) (any, error) {
-	n, ok := s.broker.Partitions(name)
+	n, ok := s.broker.Catalog().Partitions(name)
 	if !ok {
 		return nil, refuse(http.StatusNotFound, "Topic %s not found", name)
 	}

@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/catalog"
 )
 
 // permissionRoutes: what roles may do in a namespace, on a topic and with a subscription
@@ -34,16 +34,16 @@ func (s *Server) permissionRoutes() {
 }
 
 // actions are Pulsar's words for rights. All but the first two are kept and mean nothing here.
-var actions = []broker.Action{broker.Produce, broker.Consume, "functions", "sources", "sinks", "packages"}
+var actions = []catalog.Action{catalog.Produce, catalog.Consume, "functions", "sources", "sinks", "packages"}
 
-func permissionsOf(p *broker.Policies) broker.Permissions {
+func permissionsOf(p *catalog.Policies) catalog.Permissions {
 	if p.Permissions == nil {
-		return broker.Permissions{}
+		return catalog.Permissions{}
 	}
 	return *p.Permissions
 }
 
-func subscriptionRoles(p *broker.Policies) map[string][]string {
+func subscriptionRoles(p *catalog.Policies) map[string][]string {
 	if p.SubscriptionRoles == nil {
 		return map[string][]string{}
 	}
@@ -67,15 +67,15 @@ func (s *Server) grantTopic(r *http.Request, name edge.TopicName) (any, error) {
 
 // grant sets, or takes, what a role may do with a namespace or topic.
 func (s *Server) grant(r *http.Request, of string) error {
-	var rights []broker.Action
+	var rights []catalog.Action
 	if r.Method == http.MethodPost {
 		present, err := body(r, &rights)
 		if err != nil || !present {
 			return refuse(http.StatusBadRequest, `The body has to be a list such as ["produce","consume"]`)
 		}
 	}
-	rights = slices.DeleteFunc(list(rights), func(a broker.Action) bool { return !slices.Contains(actions, a) })
-	return s.broker.ChangePolicies(r.Context(), of, func(p *broker.Policies) error {
+	rights = slices.DeleteFunc(list(rights), func(a catalog.Action) bool { return !slices.Contains(actions, a) })
+	return s.broker.ChangePolicies(r.Context(), of, func(p *catalog.Policies) error {
 		p.Permissions = with(p.Permissions, r.PathValue("role"), rights, r.Method == http.MethodDelete)
 		return nil
 	})
@@ -116,7 +116,7 @@ func (s *Server) grantSubscription(r *http.Request) (any, error) {
 			return nil, refuse(http.StatusBadRequest, "The body has to be a list of roles")
 		}
 	}
-	return nil, s.broker.ChangePolicies(r.Context(), ns, func(p *broker.Policies) error {
+	return nil, s.broker.ChangePolicies(r.Context(), ns, func(p *catalog.Policies) error {
 		if r.Method == http.MethodDelete {
 			roles = slices.DeleteFunc(slices.Clone(subscriptionRoles(p)[sub]), func(role string) bool { return role == r.PathValue("role") })
 		}
@@ -129,7 +129,7 @@ func (s *Server) topicPermissions(_ *http.Request, name edge.TopicName) (any, er
 	if err := s.ruled(name); err != nil {
 		return nil, err
 	}
-	all := broker.Permissions{}
+	all := catalog.Permissions{}
 	for _, of := range []string{name.NamespaceName(), name.String()} {
 		for role, rights := range permissionsOf(s.broker.Catalog().Policies(of)) {
 			for _, a := range rights {
@@ -149,7 +149,7 @@ func (s *Server) authPoliciesOf(ns string) authPolicies {
 }
 
 // grantsIn takes over what a namespace is created with.
-func grantsIn(auth *authPolicies, rules *broker.Policies) error {
+func grantsIn(auth *authPolicies, rules *catalog.Policies) error {
 	if len(auth.Destination) > 0 {
 		return refuse(http.StatusPreconditionFailed, "Permissions on topics cannot be set before there are any")
 	}

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strconv"
 
-	"wayside/edge/broker"
+	"wayside/edge/catalog"
 )
 
 // maxBundles bounds the number that a namespace may be created with: its answers list
@@ -50,30 +50,30 @@ type policies struct {
 
 // set are the rules that have no unset value in the object.
 type set struct {
-	Retention                *broker.Retention         `json:"retention_policies,omitempty"`
-	TTL                      *int64                    `json:"message_ttl_in_seconds,omitempty"`
-	Deduplication            *bool                     `json:"deduplicationEnabled,omitempty"`
-	Producers                *int64                    `json:"max_producers_per_topic,omitempty"`
-	Consumers                *int64                    `json:"max_consumers_per_topic,omitempty"`
-	ConsumersPerSubscription *int64                    `json:"max_consumers_per_subscription,omitempty"`
-	Subscriptions            *int64                    `json:"max_subscriptions_per_topic,omitempty"`
-	UnackedPerConsumer       *int64                    `json:"max_unacked_messages_per_consumer,omitempty"`
-	UnackedPerSubscription   *int64                    `json:"max_unacked_messages_per_subscription,omitempty"`
-	DelayedDelivery          *broker.DelayedDelivery   `json:"delayed_delivery_policies,omitempty"`
-	Topics                   *int64                    `json:"max_topics_per_namespace,omitempty"`
-	AutoTopics               *broker.AutoTopics        `json:"autoTopicCreationOverride,omitempty"`
-	AutoSubscriptions        *broker.AutoSubscriptions `json:"autoSubscriptionCreationOverride,omitempty"`
-	InactiveTopics           *broker.InactiveTopics    `json:"inactive_topic_policies,omitempty"`
-	SubscriptionExpiry       *int64                    `json:"subscription_expiration_time_minutes,omitempty"`
-	Persistence              any                       `json:"persistence,omitempty"`
-	SnapshotInterval         any                       `json:"deduplicationSnapshotIntervalSeconds,omitempty"`
+	Retention                *catalog.Retention         `json:"retention_policies,omitempty"`
+	TTL                      *int64                     `json:"message_ttl_in_seconds,omitempty"`
+	Deduplication            *bool                      `json:"deduplicationEnabled,omitempty"`
+	Producers                *int64                     `json:"max_producers_per_topic,omitempty"`
+	Consumers                *int64                     `json:"max_consumers_per_topic,omitempty"`
+	ConsumersPerSubscription *int64                     `json:"max_consumers_per_subscription,omitempty"`
+	Subscriptions            *int64                     `json:"max_subscriptions_per_topic,omitempty"`
+	UnackedPerConsumer       *int64                     `json:"max_unacked_messages_per_consumer,omitempty"`
+	UnackedPerSubscription   *int64                     `json:"max_unacked_messages_per_subscription,omitempty"`
+	DelayedDelivery          *catalog.DelayedDelivery   `json:"delayed_delivery_policies,omitempty"`
+	Topics                   *int64                     `json:"max_topics_per_namespace,omitempty"`
+	AutoTopics               *catalog.AutoTopics        `json:"autoTopicCreationOverride,omitempty"`
+	AutoSubscriptions        *catalog.AutoSubscriptions `json:"autoSubscriptionCreationOverride,omitempty"`
+	InactiveTopics           *catalog.InactiveTopics    `json:"inactive_topic_policies,omitempty"`
+	SubscriptionExpiry       *int64                     `json:"subscription_expiration_time_minutes,omitempty"`
+	Persistence              any                        `json:"persistence,omitempty"`
+	SnapshotInterval         any                        `json:"deduplicationSnapshotIntervalSeconds,omitempty"`
 }
 
 // authPolicies are the grants (permissions.go).
 type authPolicies struct {
-	Namespace    broker.Permissions            `json:"namespace_auth"`
-	Destination  map[string]broker.Permissions `json:"destination_auth"`
-	Subscription map[string][]string           `json:"subscription_auth_roles"`
+	Namespace    catalog.Permissions            `json:"namespace_auth"`
+	Destination  map[string]catalog.Permissions `json:"destination_auth"`
+	Subscription map[string][]string            `json:"subscription_auth_roles"`
 }
 
 type bundles struct {
@@ -110,8 +110,8 @@ var enforced = []string{
 // nothing, and the rules among it. Members that are null or at their default count as
 // absent (clients send all of them); any other that cannot be enforced is refused rather
 // than forgotten.
-func (s *Server) policiesIn(r *http.Request) ([]byte, *broker.Policies, error) {
-	rules := &broker.Policies{}
+func (s *Server) policiesIn(r *http.Request) ([]byte, *catalog.Policies, error) {
+	rules := &catalog.Policies{}
 	var members map[string]json.RawMessage
 	present, err := body(r, &members)
 	if err != nil || !present {
@@ -130,7 +130,7 @@ func (s *Server) policiesIn(r *http.Request) ([]byte, *broker.Policies, error) {
 }
 
 // rulesIn picks the rules out of the members of a policies object.
-func (s *Server) rulesIn(members map[string]json.RawMessage, rules *broker.Policies) error {
+func (s *Server) rulesIn(members map[string]json.RawMessage, rules *catalog.Policies) error {
 	for _, r := range s.rules() {
 		data := members[r.member]
 		if r.byCluster && data != nil {
@@ -200,7 +200,7 @@ func (s *Server) keep(tenant string, members map[string]json.RawMessage) ([]byte
 }
 
 // policiesOf is the object that describes a namespace with what was stored for it.
-func (s *Server) policiesOf(stored []byte, rules *broker.Policies) (policies, error) {
+func (s *Server) policiesOf(stored []byte, rules *catalog.Policies) (policies, error) {
 	var k kept
 	if err := json.Unmarshal(stored, &k); err != nil {
 		return policies{}, fmt.Errorf("read stored policies: %w", err)

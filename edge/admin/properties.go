@@ -106,7 +106,7 @@ func (s *Server) changeNamespaceProperties(r *http.Request, change func(map[stri
 		return k.Properties, err
 	}
 	err = s.broker.RunDetached(r.Context(), func(ctx context.Context) error {
-		return s.broker.Catalog().ChangeNamespaceData(ctx, ns, func(stored []byte) ([]byte, error) {
+		return s.broker.Catalog().UpdateNamespaceData(ctx, ns, func(stored []byte) ([]byte, error) {
 			if err := read(stored); err != nil {
 				return nil, err
 			}
@@ -151,8 +151,8 @@ func propertiesIn(r *http.Request) (map[string]string, error) {
 }
 
 func (s *Server) getProperties(r *http.Request, name edge.TopicName) (any, error) {
-	if _, ok := s.broker.Partitions(name); ok {
-		properties, err := s.broker.PartitionProperties(name)
+	if _, ok := s.broker.Catalog().Partitions(name); ok {
+		properties, err := s.broker.Catalog().PartitionProperties(name)
 		if properties == nil && err == nil {
 			return empty{}, nil
 		}
@@ -180,8 +180,8 @@ func (s *Server) deleteProperty(r *http.Request, name edge.TopicName) (any, erro
 }
 
 func (s *Server) changeProperties(r *http.Request, name edge.TopicName, change func(map[string]string)) error {
-	if _, ok := s.broker.Partitions(name); ok {
-		return s.broker.ChangePartitionProperties(r.Context(), name, change)
+	if _, ok := s.broker.Catalog().Partitions(name); ok {
+		return s.broker.Catalog().ChangePartitionProperties(r.Context(), name, change)
 	}
 	return s.withTopic(r.Context(), name, func(t *broker.Topic) error {
 		return t.ChangeProperties(r.Context(), change)

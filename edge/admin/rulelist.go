@@ -6,51 +6,51 @@ import (
 	"slices"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/catalog"
 )
 
 // rules are those that this broker obeys, and the moot ones.
 func (s *Server) rules() []rule {
 	return append(s.mootRules(),
-		ruleOf("retention", "retention", "retention_policies", func(p *broker.Policies) **broker.Retention { return &p.Retention }, retention, broker.Retention{}),
-		ruleOf("messageTTL", "messageTTL", "message_ttl_in_seconds", func(p *broker.Policies) **int64 { return &p.TTL }, timeToLive, 0),
-		ruleOf("compactionThreshold", "compactionThreshold", "compaction_threshold", func(p *broker.Policies) **int64 { return &p.CompactionThreshold }, compactionThreshold, 0).putOnNamespaces(),
-		ruleOf("deduplication", "deduplicationEnabled", "deduplicationEnabled", func(p *broker.Policies) **bool { return &p.Deduplication }, anything, s.broker.Options().Deduplication),
-		atMost("maxProducersPerTopic", "maxProducers", "max_producers_per_topic", func(p *broker.Policies) **int64 { return &p.Producers }),
-		atMost("maxConsumersPerTopic", "maxConsumers", "max_consumers_per_topic", func(p *broker.Policies) **int64 { return &p.Consumers }),
+		ruleOf("retention", "retention", "retention_policies", func(p *catalog.Policies) **catalog.Retention { return &p.Retention }, retention, catalog.Retention{}),
+		ruleOf("messageTTL", "messageTTL", "message_ttl_in_seconds", func(p *catalog.Policies) **int64 { return &p.TTL }, timeToLive, 0),
+		ruleOf("compactionThreshold", "compactionThreshold", "compaction_threshold", func(p *catalog.Policies) **int64 { return &p.CompactionThreshold }, compactionThreshold, 0).putOnNamespaces(),
+		ruleOf("deduplication", "deduplicationEnabled", "deduplicationEnabled", func(p *catalog.Policies) **bool { return &p.Deduplication }, anything, s.broker.Options().Deduplication),
+		atMost("maxProducersPerTopic", "maxProducers", "max_producers_per_topic", func(p *catalog.Policies) **int64 { return &p.Producers }),
+		atMost("maxConsumersPerTopic", "maxConsumers", "max_consumers_per_topic", func(p *catalog.Policies) **int64 { return &p.Consumers }),
 		atMost("maxConsumersPerSubscription", "maxConsumersPerSubscription", "max_consumers_per_subscription",
-			func(p *broker.Policies) **int64 { return &p.ConsumersPerSubscription }).answering(http.StatusNoContent),
+			func(p *catalog.Policies) **int64 { return &p.ConsumersPerSubscription }).answering(http.StatusNoContent),
 		atMost("maxSubscriptionsPerTopic", "maxSubscriptionsPerTopic", "max_subscriptions_per_topic",
-			func(p *broker.Policies) **int64 { return &p.Subscriptions }).answering(http.StatusNoContent),
+			func(p *catalog.Policies) **int64 { return &p.Subscriptions }).answering(http.StatusNoContent),
 		atMost("maxUnackedMessagesPerConsumer", "maxUnackedMessagesOnConsumer", "max_unacked_messages_per_consumer",
-			func(p *broker.Policies) **int64 { return &p.UnackedPerConsumer }).or(s.broker.Options().UnackedPerConsumer),
+			func(p *catalog.Policies) **int64 { return &p.UnackedPerConsumer }).or(s.broker.Options().UnackedPerConsumer),
 		atMost("maxUnackedMessagesPerSubscription", "maxUnackedMessagesOnSubscription", "max_unacked_messages_per_subscription",
-			func(p *broker.Policies) **int64 { return &p.UnackedPerSubscription }).or(s.broker.Options().UnackedPerSubscription),
-		atMost("maxTopicsPerNamespace", "", "max_topics_per_namespace", func(p *broker.Policies) **int64 { return &p.Topics }),
-		ruleOf("dispatchRate", "dispatchRate", "topicDispatchRate", func(p *broker.Policies) **broker.DispatchRate { return &p.DispatchRate }, dispatchRate, broker.DispatchRate{Period: 1}).byClusters(),
+			func(p *catalog.Policies) **int64 { return &p.UnackedPerSubscription }).or(s.broker.Options().UnackedPerSubscription),
+		atMost("maxTopicsPerNamespace", "", "max_topics_per_namespace", func(p *catalog.Policies) **int64 { return &p.Topics }),
+		ruleOf("dispatchRate", "dispatchRate", "topicDispatchRate", func(p *catalog.Policies) **catalog.DispatchRate { return &p.DispatchRate }, dispatchRate, catalog.DispatchRate{Period: 1}).byClusters(),
 		ruleOf("subscriptionDispatchRate", "subscriptionDispatchRate", "subscriptionDispatchRate",
-			func(p *broker.Policies) **broker.DispatchRate { return &p.SubscriptionRate }, dispatchRate, broker.DispatchRate{Period: 1}).byClusters(),
+			func(p *catalog.Policies) **catalog.DispatchRate { return &p.SubscriptionRate }, dispatchRate, catalog.DispatchRate{Period: 1}).byClusters(),
 		ruleOf("replicatorDispatchRate", "replicatorDispatchRate", "replicatorDispatchRate",
-			func(p *broker.Policies) **broker.DispatchRate { return &p.ReplicatorRate }, dispatchRate, broker.DispatchRate{Period: 1}).byClusters().orNothing(),
+			func(p *catalog.Policies) **catalog.DispatchRate { return &p.ReplicatorRate }, dispatchRate, catalog.DispatchRate{Period: 1}).byClusters().orNothing(),
 		ruleOf("subscribeRate", "subscribeRate", "clusterSubscribeRate",
-			func(p *broker.Policies) **broker.SubscribeRate { return &p.SubscribeRate }, subscribeRate, broker.SubscribeRate{Period: 30}).byClusters().orNothing(),
-		ruleOf("publishRate", "publishRate", "publishMaxMessageRate", func(p *broker.Policies) **broker.PublishRate { return &p.PublishRate }, anything, nil).byClusters().answering(http.StatusNoContent).orNothing(),
+			func(p *catalog.Policies) **catalog.SubscribeRate { return &p.SubscribeRate }, subscribeRate, catalog.SubscribeRate{Period: 30}).byClusters().orNothing(),
+		ruleOf("publishRate", "publishRate", "publishMaxMessageRate", func(p *catalog.Policies) **catalog.PublishRate { return &p.PublishRate }, anything, nil).byClusters().answering(http.StatusNoContent).orNothing(),
 		ruleOf("subscriptionTypesEnabled", "subscriptionTypesEnabled", "subscription_types_enabled",
-			func(p *broker.Policies) **[]string { return &p.SubscriptionTypes }, subscriptionTypes, nil).showing([]string{}),
-		ruleOf("", "maxMessageSize", "", func(p *broker.Policies) **int64 { return &p.MessageSize }, s.messageSize, nil).answering(http.StatusNoContent),
-		ruleOf("encryptionRequired", "", "encryption_required", func(p *broker.Policies) **bool { return &p.EncryptionRequired }, anything, nil).showing(false).forGood(),
+			func(p *catalog.Policies) **[]string { return &p.SubscriptionTypes }, subscriptionTypes, nil).showing([]string{}),
+		ruleOf("", "maxMessageSize", "", func(p *catalog.Policies) **int64 { return &p.MessageSize }, s.messageSize, nil).answering(http.StatusNoContent),
+		ruleOf("encryptionRequired", "", "encryption_required", func(p *catalog.Policies) **bool { return &p.EncryptionRequired }, anything, nil).showing(false).forGood(),
 		ruleOf("delayedDelivery", "delayedDelivery", "delayed_delivery_policies",
-			func(p *broker.Policies) **broker.DelayedDelivery { return &p.DelayedDelivery }, anything, broker.DelayedDelivery{Tick: 1000, Active: true}).orNothing(),
-		ruleOf("autoTopicCreation", "", "autoTopicCreationOverride", func(p *broker.Policies) **broker.AutoTopics { return &p.AutoTopics }, autoTopics, nil),
+			func(p *catalog.Policies) **catalog.DelayedDelivery { return &p.DelayedDelivery }, anything, catalog.DelayedDelivery{Tick: 1000, Active: true}).orNothing(),
+		ruleOf("autoTopicCreation", "", "autoTopicCreationOverride", func(p *catalog.Policies) **catalog.AutoTopics { return &p.AutoTopics }, autoTopics, nil),
 		ruleOf("autoSubscriptionCreation", "autoSubscriptionCreation", "autoSubscriptionCreationOverride",
-			func(p *broker.Policies) **broker.AutoSubscriptions { return &p.AutoSubscriptions }, anything, broker.AutoSubscriptions{Allow: true}),
+			func(p *catalog.Policies) **catalog.AutoSubscriptions { return &p.AutoSubscriptions }, anything, catalog.AutoSubscriptions{Allow: true}),
 		ruleOf("inactiveTopicPolicies", "inactiveTopicPolicies", "inactive_topic_policies",
-			func(p *broker.Policies) **broker.InactiveTopics { return &p.InactiveTopics }, inactiveTopics, broker.InactiveTopics{Mode: broker.InactiveUnsubscribed, Seconds: 60}),
-		ruleOf("subscriptionExpirationTime", "", "subscription_expiration_time_minutes", func(p *broker.Policies) **int64 { return &p.SubscriptionExpiry }, subscriptionExpiry, nil),
+			func(p *catalog.Policies) **catalog.InactiveTopics { return &p.InactiveTopics }, inactiveTopics, catalog.InactiveTopics{Mode: catalog.InactiveUnsubscribed, Seconds: 60}),
+		ruleOf("subscriptionExpirationTime", "", "subscription_expiration_time_minutes", func(p *catalog.Policies) **int64 { return &p.SubscriptionExpiry }, subscriptionExpiry, nil),
 	)
 }
 
-func retention(r *broker.Retention) error {
+func retention(r *catalog.Retention) error {
 	switch {
 	case r.Minutes < -1 || r.MiB < -1:
 		return refuse(http.StatusBadRequest, "Invalid retention policy: time limit and size limit must be >= -1")
@@ -60,10 +60,10 @@ func retention(r *broker.Retention) error {
 	return nil
 }
 
-func inactiveTopics(p *broker.InactiveTopics) error {
+func inactiveTopics(p *catalog.InactiveTopics) error {
 	switch {
-	case p.Mode != broker.InactiveUnsubscribed && p.Mode != broker.InactiveCaughtUp:
-		return refuse(http.StatusBadRequest, "inactiveTopicDeleteMode has to be %s or %s", broker.InactiveUnsubscribed, broker.InactiveCaughtUp)
+	case p.Mode != catalog.InactiveUnsubscribed && p.Mode != catalog.InactiveCaughtUp:
+		return refuse(http.StatusBadRequest, "inactiveTopicDeleteMode has to be %s or %s", catalog.InactiveUnsubscribed, catalog.InactiveCaughtUp)
 	case p.Seconds < 1:
 		return refuse(http.StatusPreconditionFailed, "maxInactiveDurationSeconds must be 1 or more")
 	}
@@ -91,12 +91,12 @@ func timeToLive(seconds *int64) error {
 	return nil
 }
 
-func dispatchRate(r *broker.DispatchRate) error {
+func dispatchRate(r *catalog.DispatchRate) error {
 	r.Period = min(max(r.Period, 1), math.MaxInt32) // as a duration it must not overflow
 	return nil
 }
 
-func subscribeRate(r *broker.SubscribeRate) error {
+func subscribeRate(r *catalog.SubscribeRate) error {
 	r.Period = max(r.Period, 1)
 	return nil
 }
@@ -124,12 +124,12 @@ func (s *Server) messageSize(n *int64) error {
 // maxAutoPartitions is the reference's own bound.
 const maxAutoPartitions = 1024
 
-func autoTopics(a *broker.AutoTopics) error {
+func autoTopics(a *catalog.AutoTopics) error {
 	const invalid = "Invalid configuration for autoTopicCreationOverride. the detail is "
 	switch {
-	case a.Type != "" && a.Type != broker.AutoPartitioned && a.Type != broker.AutoPlain:
+	case a.Type != "" && a.Type != catalog.AutoPartitioned && a.Type != catalog.AutoPlain:
 		return refuse(http.StatusPreconditionFailed, invalid+"Unknown topic type [%s]", a.Type)
-	case a.Type == broker.AutoPartitioned && a.Partitions == 0:
+	case a.Type == catalog.AutoPartitioned && a.Partitions == 0:
 		return refuse(http.StatusPreconditionFailed, invalid+"[defaultNumPartitions] cannot be null when the type is partitioned.")
 	case a.Partitions < 0:
 		return refuse(http.StatusPreconditionFailed, invalid+"[defaultNumPartitions] cannot be less than 1 for partition type.")

@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/catalog"
 )
 
 // rule is one policy that can be set for namespaces or topics (protocol 5.2, captures
@@ -22,9 +22,9 @@ type rule struct {
 	verb             string // that sets it
 	namespaceVerb    string // that sets it for a namespace
 	bare             int    // what GET answers for an unset one of a topic: 200 or 204, both without a body
-	get              func(*broker.Policies) any
-	set              func(*broker.Policies, []byte) error
-	unset            func(*broker.Policies)
+	get              func(*catalog.Policies) any
+	set              func(*catalog.Policies, []byte) error
+	unset            func(*catalog.Policies)
 	usual            any  // what holds where nothing is set, nil for nothing to tell
 	blank            any  // what GET answers for an unset one, nil for no body
 	bodiless         bool // set without a body it is unset
@@ -33,16 +33,16 @@ type rule struct {
 }
 
 // ruleOf makes a rule of one field. check says why a value is refused.
-func ruleOf[T any](namespace, topic, member string, field func(*broker.Policies) **T, check func(*T) error, usual any) rule {
+func ruleOf[T any](namespace, topic, member string, field func(*catalog.Policies) **T, check func(*T) error, usual any) rule {
 	return rule{
 		namespace: namespace, topic: topic, member: member, verb: http.MethodPost, namespaceVerb: http.MethodPost, bare: http.StatusOK, usual: usual,
-		get: func(p *broker.Policies) any {
+		get: func(p *catalog.Policies) any {
 			if v := *field(p); v != nil {
 				return v
 			}
 			return nil
 		},
-		set: func(p *broker.Policies, data []byte) error {
+		set: func(p *catalog.Policies, data []byte) error {
 			value := new(T)
 			if err := unmarshalKnown(data, value); err != nil {
 				return refuse(http.StatusBadRequest, "Body is not what is expected here: %s", complaint(err))
@@ -53,7 +53,7 @@ func ruleOf[T any](namespace, topic, member string, field func(*broker.Policies)
 			*field(p) = value
 			return nil
 		},
-		unset: func(p *broker.Policies) { *field(p) = nil },
+		unset: func(p *catalog.Policies) { *field(p) = nil },
 	}
 }
 
@@ -103,7 +103,7 @@ func (r rule) byClusters() rule {
 func anything[T any](*T) error { return nil }
 
 // atMost is a rule about how many there may be: 0, no limit, and what is above.
-func atMost(namespace, topic, member string, field func(*broker.Policies) **int64) rule {
+func atMost(namespace, topic, member string, field func(*catalog.Policies) **int64) rule {
 	return ruleOf(namespace, topic, member, field, func(n *int64) error {
 		if *n < 0 {
 			return refuse(http.StatusPreconditionFailed, "%s must be 0 or more", cmp.Or(topic, namespace))
@@ -137,8 +137,8 @@ func (s *Server) ruleRoutes() {
 
 // dropRules unsets all of a topic's own, but leaves who may do what.
 func (s *Server) dropRules(q *http.Request, name edge.TopicName) (any, error) {
-	return nil, s.changeTopicRule(q, name, func(p *broker.Policies) error {
-		*p = broker.Policies{Permissions: p.Permissions, SubscriptionRoles: p.SubscriptionRoles}
+	return nil, s.changeTopicRule(q, name, func(p *catalog.Policies) error {
+		*p = catalog.Policies{Permissions: p.Permissions, SubscriptionRoles: p.SubscriptionRoles}
 		return nil
 	})
 }
@@ -220,11 +220,11 @@ func (s *Server) setNamespaceRule(q *http.Request, r rule) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	return nil, s.changeRules(q, ns, func(p *broker.Policies) error { return r.change(p, data) })
+	return nil, s.changeRules(q, ns, func(p *catalog.Policies) error { return r.change(p, data) })
 }
 
 // change sets it, or unsets it without data.
-func (r rule) change(p *broker.Policies, data []byte) error {
+func (r rule) change(p *catalog.Policies, data []byte) error {
 	if data == nil || string(bytes.Join(bytes.Fields(data), nil)) == "[]" { // an empty list says nothing
 		r.unset(p)
 		return nil
@@ -237,13 +237,13 @@ func (s *Server) dropNamespaceRule(q *http.Request, r rule) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	return nil, s.changeRules(q, ns, func(p *broker.Policies) error { r.unset(p); return nil })
+	return nil, s.changeRules(q, ns, func(p *catalog.Policies) error { r.unset(p); return nil })
 }
 
 // changeRules changes what is set for a namespace or topic, and refuses what makes no
 // sense together.
-func (s *Server) changeRules(q *http.Request, of string, change func(*broker.Policies) error) error {
-	return s.broker.ChangePolicies(q.Context(), of, func(p *broker.Policies) error {
+func (s *Server) changeRules(q *http.Request, of string, change func(*catalog.Policies) error) error {
+	return s.broker.ChangePolicies(q.Context(), of, func(p *catalog.Policies) error {
 		before := *p
 		if err := change(p); err != nil {
 			return err
@@ -265,10 +265,10 @@ func (s *Server) topicRule(domain string, r rule) {
 		if err != nil {
 			return nil, err
 		}
-		return nil, s.changeTopicRule(q, name, func(p *broker.Policies) error { return r.change(p, data) })
+		return nil, s.changeTopicRule(q, name, func(p *catalog.Policies) error { return r.change(p, data) })
 	})
 	s.handleTopic(domain, "DELETE", "/"+r.topic, func(q *http.Request, name edge.TopicName) (any, error) {
-		return nil, s.changeTopicRule(q, name, func(p *broker.Policies) error { r.unset(p); return nil })
+		return nil, s.changeTopicRule(q, name, func(p *catalog.Policies) error { r.unset(p); return nil })
 	})
 }
 
@@ -285,10 +285,10 @@ func topicValue(q *http.Request, r rule) ([]byte, error) {
 
 // ruled is the base name of a topic that exists and may have rules of its own.
 func (s *Server) ruled(name edge.TopicName) error {
-	_, partitioned := s.broker.Partitions(name)
+	_, partitioned := s.broker.Catalog().Partitions(name)
 	base, index := name.Partition()
 	if index >= 0 {
-		if _, ok := s.broker.Partitions(base); ok {
+		if _, ok := s.broker.Catalog().Partitions(base); ok {
 			return refuse(http.StatusPreconditionFailed, "Not allowed to set/get topic policy for a partition")
 		}
 	}
@@ -304,7 +304,7 @@ func (s *Server) getTopicRule(q *http.Request, name edge.TopicName, r rule) (any
 	}
 	rules := s.broker.Catalog().Policies(name.String())
 	if switchOn(q, "applied") {
-		rules = s.broker.Effective(name)
+		rules = s.broker.Catalog().Effective(name)
 	}
 	v := r.get(rules)
 	switch {
@@ -320,7 +320,7 @@ func (s *Server) getTopicRule(q *http.Request, name edge.TopicName, r rule) (any
 	return empty{}, nil
 }
 
-func (s *Server) changeTopicRule(q *http.Request, name edge.TopicName, change func(*broker.Policies) error) error {
+func (s *Server) changeTopicRule(q *http.Request, name edge.TopicName, change func(*catalog.Policies) error) error {
 	if err := s.ruled(name); err != nil {
 		return err
 	}

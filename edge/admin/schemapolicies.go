@@ -5,7 +5,8 @@ import (
 	"net/http"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/catalog"
+	"wayside/edge/schema"
 )
 
 // schemaPolicyRoutes: which schemas may follow which, and who may bring them (protocol 5.2,
@@ -14,15 +15,15 @@ import (
 // UNDEFINED, as in Pulsar.
 func (s *Server) schemaPolicyRoutes() {
 	const ns = " /admin/v2/namespaces/{tenant}/{namespace}/"
-	strategy := func(p *broker.Policies) **string { return &p.SchemaStrategy }
-	older := func(p *broker.Policies) **string { return &p.SchemaAutoUpdateStrategy }
+	strategy := func(p *catalog.Policies) **string { return &p.SchemaStrategy }
+	older := func(p *catalog.Policies) **string { return &p.SchemaAutoUpdateStrategy }
 	s.handle("GET"+ns+"schemaCompatibilityStrategy", namespacePolicy(s, strategy, edge.StrategyUndefined.String()))
 	s.handle("PUT"+ns+"schemaCompatibilityStrategy", setNamespacePolicy(s, strategy, knownStrategy))
 	s.handle("GET"+ns+"schemaAutoUpdateCompatibilityStrategy", namespacePolicy(s, older, nil))
 	s.handle("PUT"+ns+"schemaAutoUpdateCompatibilityStrategy", setNamespacePolicy(s, older, knownAutoUpdate))
-	for name, field := range map[string]func(*broker.Policies) **bool{
-		"schemaValidationEnforced": func(p *broker.Policies) **bool { return &p.SchemaEnforced },
-		"isAllowAutoUpdateSchema":  func(p *broker.Policies) **bool { return &p.SchemaAutoUpdate },
+	for name, field := range map[string]func(*catalog.Policies) **bool{
+		"schemaValidationEnforced": func(p *catalog.Policies) **bool { return &p.SchemaEnforced },
+		"isAllowAutoUpdateSchema":  func(p *catalog.Policies) **bool { return &p.SchemaAutoUpdate },
 	} {
 		usual := name == "isAllowAutoUpdateSchema" && s.broker.Options().SchemaAutoUpdate
 		s.handle("GET"+ns+name, namespacePolicy(s, field, usual))
@@ -38,7 +39,7 @@ func (s *Server) schemaPolicyRoutes() {
 }
 
 // namespacePolicy answers a policy of a namespace, or what stands for none.
-func namespacePolicy[T any](s *Server, field func(*broker.Policies) **T, usual any) handler {
+func namespacePolicy[T any](s *Server, field func(*catalog.Policies) **T, usual any) handler {
 	return func(r *http.Request) (any, error) {
 		ns, err := s.existing(r)
 		if err != nil {
@@ -52,7 +53,7 @@ func namespacePolicy[T any](s *Server, field func(*broker.Policies) **T, usual a
 }
 
 // setNamespacePolicy keeps what clean makes of a value, nil for nothing.
-func setNamespacePolicy[T any](s *Server, field func(*broker.Policies) **T, clean func(*T) *T) handler {
+func setNamespacePolicy[T any](s *Server, field func(*catalog.Policies) **T, clean func(*T) *T) handler {
 	return func(r *http.Request) (any, error) {
 		ns, err := s.existing(r)
 		if err != nil {
@@ -62,7 +63,7 @@ func setNamespacePolicy[T any](s *Server, field func(*broker.Policies) **T, clea
 		if err != nil {
 			return nil, err
 		}
-		return nil, s.broker.ChangePolicies(r.Context(), ns, func(p *broker.Policies) error {
+		return nil, s.broker.ChangePolicies(r.Context(), ns, func(p *catalog.Policies) error {
 			*field(p) = value
 			return nil
 		})
@@ -93,7 +94,7 @@ func knownStrategy(name *string) *string {
 }
 
 func knownAutoUpdate(name *string) *string {
-	if !broker.KnownAutoUpdate(*name) {
+	if !schema.KnownAutoUpdate(*name) {
 		return nil
 	}
 	return name
@@ -101,7 +102,7 @@ func knownAutoUpdate(name *string) *string {
 
 // schemaTopicExists refuses topics that there are not.
 func (s *Server) schemaTopicExists(name edge.TopicName) error {
-	if _, ok := s.broker.Partitions(name); !ok && !s.broker.Exists(name) {
+	if _, ok := s.broker.Catalog().Partitions(name); !ok && !s.broker.Exists(name) {
 		return edge.ErrTopicNotFound
 	}
 	return nil
@@ -112,7 +113,7 @@ func (s *Server) topicStrategy(r *http.Request, name edge.TopicName) (any, error
 		return nil, err
 	}
 	if switchOn(r, "applied") {
-		return s.broker.SchemaPolicy(name).Strategy.String(), nil
+		return s.broker.Schemas().Policy(name).Strategy.String(), nil
 	}
 	base, _ := name.Partition()
 	if own := s.broker.Catalog().Policies(base.String()).SchemaStrategy; own != nil {
@@ -121,12 +122,12 @@ func (s *Server) topicStrategy(r *http.Request, name edge.TopicName) (any, error
 	return empty{}, nil
 }
 
-func (s *Server) changeSchemaPolicy(r *http.Request, name edge.TopicName, change func(*broker.Policies)) error {
+func (s *Server) changeSchemaPolicy(r *http.Request, name edge.TopicName, change func(*catalog.Policies)) error {
 	if err := s.schemaTopicExists(name); err != nil {
 		return err
 	}
 	base, _ := name.Partition()
-	return s.broker.ChangePolicies(r.Context(), base.String(), func(p *broker.Policies) error {
+	return s.broker.ChangePolicies(r.Context(), base.String(), func(p *catalog.Policies) error {
 		change(p)
 		return nil
 	})
@@ -137,18 +138,18 @@ func (s *Server) setTopicStrategy(r *http.Request, name edge.TopicName) (any, er
 	if err != nil {
 		return nil, err
 	}
-	return nil, s.changeSchemaPolicy(r, name, func(p *broker.Policies) { p.SchemaStrategy = value })
+	return nil, s.changeSchemaPolicy(r, name, func(p *catalog.Policies) { p.SchemaStrategy = value })
 }
 
 func (s *Server) dropTopicStrategy(r *http.Request, name edge.TopicName) (any, error) {
-	return nil, s.changeSchemaPolicy(r, name, func(p *broker.Policies) { p.SchemaStrategy = nil })
+	return nil, s.changeSchemaPolicy(r, name, func(p *catalog.Policies) { p.SchemaStrategy = nil })
 }
 
 func (s *Server) topicEnforced(r *http.Request, name edge.TopicName) (any, error) {
 	if err := s.schemaTopicExists(name); err != nil {
 		return nil, err
 	}
-	own := s.broker.Effective(name).SchemaEnforced
+	own := s.broker.Catalog().Effective(name).SchemaEnforced
 	return own != nil && *own, nil
 }
 
@@ -157,11 +158,11 @@ func (s *Server) setTopicEnforced(r *http.Request, name edge.TopicName) (any, er
 	if err != nil {
 		return nil, err
 	}
-	return nil, s.changeSchemaPolicy(r, name, func(p *broker.Policies) { p.SchemaEnforced = value })
+	return nil, s.changeSchemaPolicy(r, name, func(p *catalog.Policies) { p.SchemaEnforced = value })
 }
 
 // schemaPoliciesIn picks the policies out of the members of a namespace's object.
-func schemaPoliciesIn(members map[string]json.RawMessage, p *broker.Policies) error {
+func schemaPoliciesIn(members map[string]json.RawMessage, p *catalog.Policies) error {
 	var in struct {
 		Strategy   *string `json:"schema_compatibility_strategy"`
 		Older      *string `json:"schema_auto_update_compatibility_strategy"`
@@ -189,7 +190,7 @@ func schemaPoliciesIn(members map[string]json.RawMessage, p *broker.Policies) er
 }
 
 // showSchemaPolicies sets the members that tell of schemas.
-func showSchemaPolicies(object *policies, p *broker.Policies, autoUpdate bool) {
+func showSchemaPolicies(object *policies, p *catalog.Policies, autoUpdate bool) {
 	object.SchemaCompatibility, object.SchemaAutoUpdate = edge.StrategyUndefined.String(), p.SchemaAutoUpdateStrategy
 	if p.SchemaStrategy != nil {
 		object.SchemaCompatibility = *p.SchemaStrategy

@@ -71,7 +71,7 @@ func (s *Server) getSchema(r *http.Request) (any, error) {
 			return nil, edge.ErrSchemaNotFound
 		}
 	}
-	schema, version, err := s.broker.Catalog().LiveSchema(r.Context(), name, version)
+	schema, version, err := s.broker.Schemas().GetLive(r.Context(), name, version)
 	if err == nil && schema.Deleted {
 		err = edge.ErrSchemaNotFound
 	}
@@ -87,7 +87,7 @@ func (s *Server) listSchemas(r *http.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	live, first, err := s.broker.Catalog().SchemaHistory(r.Context(), name)
+	live, first, err := s.broker.Schemas().History(r.Context(), name)
 	if err != nil {
 		return nil, err
 	}
@@ -112,7 +112,7 @@ func (s *Server) schemaMetadata(r *http.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	_, last, err := s.broker.Catalog().Schema(r.Context(), name, -1)
+	_, last, err := s.broker.Schemas().Get(r.Context(), name, -1)
 	switch {
 	case errors.Is(err, edge.ErrSchemaNotFound):
 		return empty{}, nil
@@ -181,7 +181,7 @@ func (s *Server) postSchema(r *http.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	v, err := s.broker.PutSchema(r.Context(), name, schema, true)
+	v, err := s.broker.Schemas().Register(r.Context(), name, schema, true)
 	if err != nil {
 		return nil, ofSchema(err)
 	}
@@ -198,9 +198,9 @@ func (s *Server) deleteSchema(r *http.Request) (any, error) {
 		return nil, err
 	}
 	if switchOn(r, "force") {
-		return version{-1}, s.broker.Catalog().ForgetSchemas(r.Context(), name)
+		return version{-1}, s.broker.Schemas().Purge(r.Context(), name)
 	}
-	v, err := s.broker.Catalog().DeleteSchema(r.Context(), name)
+	v, err := s.broker.Schemas().Delete(r.Context(), name)
 	if err != nil {
 		return nil, err
 	}
@@ -217,7 +217,7 @@ func (s *Server) schemaVersion(r *http.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	v, err := s.broker.SchemaVersion(r.Context(), name, &schema)
+	v, err := s.broker.Schemas().Version(r.Context(), name, &schema)
 	return version{v}, err
 }
 
@@ -230,7 +230,7 @@ func (s *Server) schemaCompatibility(r *http.Request) (any, error) {
 	}
 	schema, err := schemaIn(r, name)
 	if err == nil {
-		err = s.broker.MayPutSchema(r.Context(), name, &schema)
+		err = s.broker.Schemas().CheckUpload(r.Context(), name, &schema)
 	}
 	if err != nil && !errors.Is(err, edge.ErrIncompatibleSchema) {
 		return nil, ofSchema(err)
@@ -238,7 +238,7 @@ func (s *Server) schemaCompatibility(r *http.Request) (any, error) {
 	return withStatus{http.StatusAccepted, struct {
 		Strategy   string `json:"schemaCompatibilityStrategy"`
 		Compatible bool   `json:"compatibility"`
-	}{s.broker.SchemaPolicy(name).Strategy.String(), err == nil}}, nil
+	}{s.broker.Schemas().Policy(name).Strategy.String(), err == nil}}, nil
 }
 
 // ofSchema tells what the core found wrong with a schema.

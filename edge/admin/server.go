@@ -14,6 +14,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/catalog"
 	"wayside/edge/listener"
 )
 
@@ -240,13 +241,13 @@ func (s *Server) handle(pattern string, h handler) {
 		}
 		if err == nil {
 			defer leave()
-			value, err = h(r.WithContext(broker.WithRole(ctx, role)))
+			value, err = h(r.WithContext(catalog.WithRole(ctx, role)))
 		}
 		if err == nil {
 			err = write(w, value)
 		}
 		if err != nil {
-			s.answer(w, r.WithContext(broker.WithRole(ctx, role)), err)
+			s.answer(w, r.WithContext(catalog.WithRole(ctx, role)), err)
 			return
 		}
 		s.note(r, role)

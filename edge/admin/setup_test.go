@@ -9,7 +9,6 @@ import (
 
 	"wayside/edge/broker"
 	"wayside/edge/edgetest"
-	"wayside/edge/schema"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -21,11 +20,10 @@ func newServer(t testing.TB, change ...func(*Options, *broker.Options)) (*Server
 	store := edgetest.NewMemStore()
 	o, eo := DefaultOptions(), broker.DefaultOptions()
 	o.KnownHost = func(string) bool { return true }
-	eo.SchemaChecker = schema.Checker{}
 	for _, c := range change {
 		c(&o, &eo)
 	}
-	broker, err := broker.NewBroker(store, eo)
+	broker, err := broker.New(store, eo)
 	if err != nil {
 		t.Fatal(err)
 	}

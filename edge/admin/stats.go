@@ -99,7 +99,7 @@ func (s *Server) findEarliest(r *http.Request, name edge.TopicName, view *topicS
 
 // topicStats asks the broker; the base name of a partitioned topic has none of its own.
 func (s *Server) topicStats(r *http.Request, name edge.TopicName) (edge.TopicStats, error) {
-	if _, ok := s.broker.Partitions(name); ok {
+	if _, ok := s.broker.Catalog().Partitions(name); ok {
 		return edge.TopicStats{}, edge.ErrTopicNotFound
 	}
 	if !s.broker.Catalog().HasNamespace(name.NamespaceName()) {
@@ -162,7 +162,7 @@ func (s *Server) partitioned(name edge.TopicName) (int, error) {
 	if !s.broker.Catalog().HasNamespace(name.NamespaceName()) {
 		return 0, edge.ErrNamespaceNotFound
 	}
-	n, ok := s.broker.Partitions(name)
+	n, ok := s.broker.Catalog().Partitions(name)
 	if !ok {
 		return 0, refuse(http.StatusNotFound, "Partitioned Topic %s not found", name)
 	}

@@ -107,7 +107,7 @@ func (p place) next() edge.Position {
 }
 
 func (s *Server) createSubscription(r *http.Request, name edge.TopicName, subscription string) (any, error) {
-	if err := s.broker.AllowConsume(roleOf(r), name, subscription); err != nil {
+	if err := s.broker.Authorizer().AllowConsume(roleOf(r), name, subscription); err != nil {
 		return nil, err
 	}
 	at := place{position: edge.Latest}
@@ -134,7 +134,7 @@ func (s *Server) createSubscription(r *http.Request, name edge.TopicName, subscr
 }
 
 func (s *Server) deleteSubscription(r *http.Request, name edge.TopicName, subscription string) (any, error) {
-	_, partitioned := s.broker.Partitions(name)
+	_, partitioned := s.broker.Catalog().Partitions(name)
 	deleted := false
 	for _, n := range s.each(name) {
 		err := s.withTopic(r.Context(), n, func(t *broker.Topic) error {
@@ -162,7 +162,7 @@ func (s *Server) resetToTime(r *http.Request, name edge.TopicName, subscription 
 }
 
 func (s *Server) resetToID(r *http.Request, name edge.TopicName, subscription string) (any, error) {
-	if _, ok := s.broker.Partitions(name); ok {
+	if _, ok := s.broker.Catalog().Partitions(name); ok {
 		return nil, refuse(http.StatusMethodNotAllowed, "Reset-cursor at position is not allowed for partitioned-topic")
 	}
 	var to place

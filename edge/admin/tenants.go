@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/catalog"
 )
 
 // tenantRoutes: GET lists and reads, PUT creates, POST changes, DELETE removes
@@ -64,13 +64,13 @@ func (s *Server) postTenant(r *http.Request) (any, error) {
 }
 
 // tenantIn reads the body, which has to allow this cluster and no other.
-func (s *Server) tenantIn(r *http.Request) (broker.Tenant, error) {
+func (s *Server) tenantIn(r *http.Request) (catalog.Tenant, error) {
 	var t tenantData
 	present, err := body(r, &t)
 	why := ""
 	switch {
 	case err != nil:
-		return broker.Tenant{}, err
+		return catalog.Tenant{}, err
 	case !present:
 		why = "TenantInfo is null"
 	case t.AllowedClusters == nil:
@@ -81,9 +81,9 @@ func (s *Server) tenantIn(r *http.Request) (broker.Tenant, error) {
 		why = "Clusters do not exist"
 	}
 	if why != "" {
-		return broker.Tenant{}, refuse(http.StatusPreconditionFailed, "%s", why)
+		return catalog.Tenant{}, refuse(http.StatusPreconditionFailed, "%s", why)
 	}
-	return broker.Tenant{AdminRoles: list(t.AdminRoles), AllowedClusters: t.AllowedClusters}, nil
+	return catalog.Tenant{AdminRoles: list(t.AdminRoles), AllowedClusters: t.AllowedClusters}, nil
 }
 
 func (s *Server) deleteTenant(r *http.Request) (any, error) {

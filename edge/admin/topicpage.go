@@ -9,6 +9,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/catalog"
 )
 
 // TopicPagePath is where a TopicPage is read with GET. search is a part of the name, sort one of
@@ -83,7 +84,7 @@ func (s *Server) topicRows(role, search string) ([]TopicRow, map[edge.TopicName]
 	rows, open := []TopicRow{}, map[edge.TopicName]*broker.Topic{}
 	add := func(record edge.TopicSummary) {
 		name := record.Name.String()
-		if !strings.Contains(strings.ToLower(name), search) || s.broker.Allow(role, "", record.Name, broker.Produce, broker.Consume) != nil {
+		if !strings.Contains(strings.ToLower(name), search) || s.broker.Authorizer().Allow(role, "", record.Name, catalog.Produce, catalog.Consume) != nil {
 			return
 		}
 		known, f := reportOf(record), figuresOf(&record)

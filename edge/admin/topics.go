@@ -112,7 +112,7 @@ func (s *Server) promised(name edge.TopicName) error {
 	if index < 0 {
 		return nil
 	}
-	n, ok := s.broker.Partitions(base)
+	n, ok := s.broker.Catalog().Partitions(base)
 	switch {
 	case !ok:
 		return refuse(http.StatusPreconditionFailed,
@@ -125,7 +125,7 @@ func (s *Server) promised(name edge.TopicName) error {
 }
 
 func (s *Server) deleteTopic(r *http.Request, name edge.TopicName) (any, error) {
-	if _, ok := s.broker.Partitions(name); ok {
+	if _, ok := s.broker.Catalog().Partitions(name); ok {
 		return nil, refuse(http.StatusConflict,
 			"%s is a partitioned topic, instead of calling delete topic, please call delete-partitioned-topic.", name)
 	}
@@ -154,7 +154,7 @@ func (s *Server) clients(ctx context.Context, name edge.TopicName) int {
 
 // each lists what a name stands for: its partitions, or the topic itself.
 func (s *Server) each(name edge.TopicName) []edge.TopicName {
-	n, ok := s.broker.Partitions(name)
+	n, ok := s.broker.Catalog().Partitions(name)
 	if !ok {
 		return []edge.TopicName{name}
 	}
@@ -168,7 +168,7 @@ func (s *Server) each(name edge.TopicName) []edge.TopicName {
 // unloadTopic sends all clients of a topic away; they come back at once. A partition
 // that was deleted on its own is passed over.
 func (s *Server) unloadTopic(r *http.Request, name edge.TopicName) (any, error) {
-	_, partitioned := s.broker.Partitions(name)
+	_, partitioned := s.broker.Catalog().Partitions(name)
 	for _, n := range s.each(name) {
 		err := s.broker.Unload(r.Context(), n)
 		if err != nil && !(partitioned && errors.Is(err, edge.ErrTopicNotFound)) {
@@ -182,7 +182,7 @@ func (s *Server) terminateTopic(r *http.Request, name edge.TopicName) (any, erro
 	if !name.IsPersistent() {
 		return nil, refuse(http.StatusNotAcceptable, "Need to provide a persistent topic name")
 	}
-	if _, ok := s.broker.Partitions(name); ok {
+	if _, ok := s.broker.Catalog().Partitions(name); ok {
 		return nil, refuse(http.StatusMethodNotAllowed, "Termination of a partitioned topic is not allowed")
 	}
 	last, err := s.broker.Terminate(r.Context(), name)
@@ -193,7 +193,7 @@ func (s *Server) terminateTopic(r *http.Request, name edge.TopicName) (any, erro
 }
 
 func (s *Server) terminatePartitions(r *http.Request, name edge.TopicName) (any, error) {
-	n, ok := s.broker.Partitions(name)
+	n, ok := s.broker.Catalog().Partitions(name)
 	if !ok {
 		return nil, refuse(http.StatusMethodNotAllowed,
 			"Termination of a non-partitioned topic is not allowed using partitioned-terminate, please use terminate commands")

@@ -8,6 +8,8 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/catalog"
+	"wayside/edge/txn"
 )
 
 const transactionRoute = "GET /admin/v3/transactions/transactionMetadata/{most}/{least}"
@@ -35,7 +37,7 @@ func (s *Server) transactionRoutes() {
 	s.handle("GET"+root+"pendingAckStats"+topic+"/{subscription}", s.ofTransactions(func(t *broker.Topic, sub string) any {
 		n := 0
 		for _, info := range s.broker.Coordinator().All() {
-			if slices.Contains(info.Subscriptions, broker.TxnSubscription{Topic: t.Name().String(), Subscription: sub}) {
+			if slices.Contains(info.Subscriptions, txn.Member{Topic: t.Name().String(), Subscription: sub}) {
 				n++
 			}
 		}
@@ -152,7 +154,7 @@ func (s *Server) transaction(r *http.Request) (any, error) {
 	}
 	hidden := func(topic string) bool {
 		name, err := edge.ParseTopicName(topic)
-		return err != nil || s.broker.Allow(broker.RoleOf(r.Context()), "", name, broker.Produce, broker.Consume) != nil
+		return err != nil || s.broker.Authorizer().Allow(catalog.RoleFrom(r.Context()), "", name, catalog.Produce, catalog.Consume) != nil
 	}
 	state := stateOf(&info)
 	maps.DeleteFunc(state.Produced, func(topic string, _ struct{}) bool { return hidden(topic) })
@@ -160,7 +162,7 @@ func (s *Server) transaction(r *http.Request) (any, error) {
 	return state, nil
 }
 
-func stateOf(info *broker.TxnInfo) transactionState {
+func stateOf(info *txn.Info) transactionState {
 	state := transactionState{
 		ID: info.ID.String(), Status: info.State.String(), Opened: info.Opened.UnixMilli(), Timeout: info.Timeout.Milliseconds(),
 		Produced: map[string]struct{}{}, Acked: map[string]map[string]struct{}{},

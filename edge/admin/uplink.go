@@ -45,7 +45,7 @@ func (s *Server) uplinkRoutes() {
 	})
 	s.uplinkPost("routes/delete", func(ctx context.Context, r *api.Request) (any, error) { return u.Forget(ctx, r.Route) }, "route")
 	s.uplinkPost("trust-clock", func(context.Context, *api.Request) (any, error) {
-		if r := s.broker.TrustClock(); !r.Trusted {
+		if r := s.broker.Clock().Trust(); !r.Trusted {
 			return nil, Refuse(r.Reason)
 		}
 		return nil, nil

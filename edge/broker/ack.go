@@ -49,7 +49,7 @@ func (s *Subscription) ackPartsLocked(v *Bounds, parts []edge.AckID, cumulative 
 			rest := cursor.ClampAckSet(v.Ledgers, p, parts[i].AckSet)
 			if full := s.ackExceedsLocked(v, p, rest); full != nil {
 				if refusal == nil {
-					refusal = s.topic.broker.memoryRefusal(full, "an acknowledgement")
+					refusal = s.topic.broker.pressure.Refuse(full, "an acknowledgement")
 				}
 				continue
 			}
@@ -66,7 +66,7 @@ func (s *Subscription) ackPartsLocked(v *Bounds, parts []edge.AckID, cumulative 
 	rest := cursor.ClampAckSet(v.Ledgers, p, parts[0].AckSet)
 	if len(rest) > 0 {
 		if full := s.ackExceedsLocked(v, p, rest); full != nil {
-			return s.cursor.AckCumulative(v.Ledgers, p.Before(), nil), s.topic.broker.memoryRefusal(full, "an acknowledgement")
+			return s.cursor.AckCumulative(v.Ledgers, p.Before(), nil), s.topic.broker.pressure.Refuse(full, "an acknowledgement")
 		}
 	}
 	return s.cursor.AckCumulative(v.Ledgers, p, rest), nil
@@ -111,7 +111,7 @@ func (c *Consumer) Attachment() []byte {
 	return c.sub.cursor.Attachment()
 }
 
-// SaveAttachment replaces that state and, with upTo, acknowledges everything up to there, in
+// SaveAttachment replaces that state and, with Cumulative, acknowledges everything up to there, in
 // one durable write. Every message below the index next is done with, also of what was
 // dropped meanwhile. done runs behind it; without done it is written within the store's save
 // interval.

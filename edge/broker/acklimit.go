@@ -4,6 +4,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/internal/cursor"
 	"wayside/edge/memory"
+	"wayside/edge/txn"
 )
 
 const (
@@ -12,22 +13,6 @@ const (
 	// largeAckBytes is the acknowledgement state from which a subscription must leave memory for
 	// new clients. Otherwise a few subscriptions could lock out the consumers that drain them.
 	largeAckBytes = 10_000 * cursor.RangeBytes
-)
-
-// bytes estimates the memory of the acknowledgements in open transactions. a may be nil.
-func (a *txnAcks) bytes() int64 {
-	if a == nil || len(a.sets) == 0 {
-		return 0
-	}
-	return int64(len(a.sets))*txnBytes + int64(a.whole.NumRanges()+len(a.slots))*txnAckBytes + int64(a.setParts)*txnAckPartBytes + int64(a.setWords)*txnAckWordBytes
-}
-
-// Sizes of acknowledgements in a transaction, in bytes. Each is kept for the transaction, for
-// the subscription, and as JSON while it is saved.
-const (
-	txnAckBytes     = 150
-	txnAckPartBytes = 400
-	txnAckWordBytes = 64
 )
 
 // ackMemoryFullLocked reports whether the cursor's ranges and ack sets must not grow by
@@ -63,15 +48,8 @@ func (s *Subscription) ackExceedsLocked(v *Bounds, p edge.Position, rest []uint6
 
 // checkTxnAcksLocked refuses acknowledgements in a transaction that may not fit into memory.
 func (s *Subscription) checkTxnAcksLocked(parts []edge.AckID) error {
-	n := int64(txnBytes)
-	for i := range parts {
-		if words := len(parts[i].AckSet); words > 0 {
-			n += txnAckPartBytes + int64(words)*txnAckWordBytes
-		} else {
-			n += txnAckBytes
-		}
-	}
-	return s.topic.broker.memoryRefusal(s.topic.account.ExceededWithGrace(n), "acknowledgements in a transaction")
+	n := txn.AcksBytes(parts)
+	return s.topic.broker.pressure.Refuse(s.topic.account.ExceededWithGrace(n), "acknowledgements in a transaction")
 }
 
 // disconnectAfterRefusedAckLocked closes a consumer whose client cannot be told that its

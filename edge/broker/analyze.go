@@ -6,6 +6,7 @@ import (
 	"maps"
 
 	"wayside/edge"
+	"wayside/edge/internal/async"
 )
 
 // maxAnalyzed bounds the entries that one look at a backlog reads, as on 4.0.7.
@@ -91,12 +92,12 @@ func (t *Topic) SetSubscriptionProperties(ctx context.Context, name string, prop
 		return err
 	}
 	properties = maps.Clone(properties)
-	return wait(ctx, func(done func(error)) {
+	return async.Wait(ctx, func(done func(error)) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		size := subscriptionMemory(s.name, properties)
 		if growth := size - s.fixedMemory; growth > 0 {
-			if err := t.broker.memoryRefusal(t.account.Exceeded(growth), "subscription properties"); err != nil {
+			if err := t.broker.pressure.Refuse(t.account.Exceeded(growth), "subscription properties"); err != nil {
 				done(err)
 				return
 			}

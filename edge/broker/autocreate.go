@@ -7,11 +7,12 @@ import (
 	"strings"
 
 	"wayside/edge"
+	"wayside/edge/catalog"
 )
 
 // AutoCreates reports whether a missing topic comes into being when a client names it.
 func (b *Broker) AutoCreates(name edge.TopicName) bool {
-	if rule := b.catalog.effective(name).AutoTopics; rule != nil {
+	if rule := b.catalog.Effective(name).AutoTopics; rule != nil {
 		return rule.Allow
 	}
 	return b.opts.AutoCreate
@@ -21,13 +22,13 @@ func (b *Broker) AutoCreates(name edge.TopicName) bool {
 // partitions, and the topics that clients make for messages to retry or give up, stay
 // plain (protocol 2.6).
 func (b *Broker) AutoPartitions(name edge.TopicName) int {
-	if _, i := name.Partition(); i >= 0 || strings.HasSuffix(name.Local, "-DLQ") || strings.HasSuffix(name.Local, "-RETRY") || b.internalTopic(name) {
+	if _, i := name.Partition(); i >= 0 || strings.HasSuffix(name.Local, "-DLQ") || strings.HasSuffix(name.Local, "-RETRY") || b.auth.IsInternalTopic(name) {
 		return 0
 	}
 	n := b.opts.AutoPartitions
-	if rule := b.catalog.effective(name).AutoTopics; rule != nil && rule.Type != "" {
+	if rule := b.catalog.Effective(name).AutoTopics; rule != nil && rule.Type != "" {
 		n = 0
-		if rule.Type == AutoPartitioned {
+		if rule.Type == catalog.AutoPartitioned {
 			n = int(rule.Partitions)
 		}
 	}
@@ -61,14 +62,14 @@ func (b *Broker) Known(name edge.TopicName) (partitions int, known bool, err err
 	if name.IsCoordinator() {
 		return 1, true, nil
 	}
-	if n, ok := b.catalog.partitions(name); ok {
+	if n, ok := b.catalog.Partitions(name); ok {
 		return n, true, nil
 	}
 	if b.Exists(name) {
 		return 0, true, nil
 	}
 	if base, i := name.Partition(); i >= 0 {
-		if n, ok := b.catalog.partitions(base); ok {
+		if n, ok := b.catalog.Partitions(base); ok {
 			if i >= n {
 				return 0, false, edge.ErrTopicNotFound
 			}
@@ -78,7 +79,7 @@ func (b *Broker) Known(name edge.TopicName) (partitions int, known bool, err err
 	return 0, false, b.namespaceFor(name)
 }
 
-// roomLocked says why a namespace takes no more topics.
+// checkLocked says why a namespace takes no more topics.
 func (b *Broker) roomLocked(name edge.TopicName, more int) error {
 	most := b.catalog.Policies(name.NamespaceName()).Topics
 	if most == nil || *most <= 0 {

@@ -57,7 +57,7 @@ func (t *Topic) sampleEntry(ctx context.Context, p edge.Position) (edge.Entry, b
 		return edge.Entry{}, false
 	}
 	var e edge.Entry
-	err := b.see(ctx, func(context.Context) (err error) {
+	err := b.tasks.RunDetached(ctx, func(context.Context) (err error) {
 		defer func() { <-b.sampling }()
 		e, err = t.Entry(ctx, p)
 		return err

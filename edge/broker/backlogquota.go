@@ -6,24 +6,8 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/catalog"
 )
-
-// Backlog quotas of topics and namespaces (protocol 3.11). The store's own quota stands
-// in housekeeper.go. Until a round of housekeeping sees that a quota is exceeded
-// producers go on; a new one is looked at when it comes. What is evicted by age is what
-// is too old, where the reference drops whole closed ledgers only.
-
-// quotas are the limits in bytes and seconds, −1 for none.
-func (p *Policies) quotas() (size, seconds int64) {
-	size, seconds = -1, -1
-	if p.BacklogSize != nil && p.BacklogSize.Size >= 0 {
-		size = p.BacklogSize.Size
-	}
-	if p.BacklogAge != nil && p.BacklogAge.Time > 0 {
-		seconds = p.BacklogAge.Time
-	}
-	return size, seconds
-}
 
 // slowestDurable is the mark-delete of the slowest durable one, the end without any.
 func slowestDurable(subs []*Subscription, spans edge.LedgerList) edge.Position {
@@ -38,7 +22,7 @@ func slowestDurable(subs []*Subscription, spans edge.LedgerList) edge.Position {
 
 // overSize is how many bytes of backlog there are beyond nine tenths of the topic's
 // quota; false if the quota is kept.
-func (t *Topic) overSize(q *BacklogQuota) (excess int64, over bool) {
+func (t *Topic) overSize(q *catalog.BacklogQuota) (excess int64, over bool) {
 	if q == nil || q.Size < 0 {
 		return 0, false
 	}
@@ -53,7 +37,7 @@ func (t *Topic) backlogBytes() int64 {
 }
 
 // overAge reports whether the oldest entry that is not acknowledged is too old. It reads.
-func (t *Topic) overAge(q *BacklogQuota) (over bool, err error) {
+func (t *Topic) overAge(q *catalog.BacklogQuota) (over bool, err error) {
 	if q == nil || q.Time <= 0 {
 		return false, nil
 	}
@@ -68,9 +52,9 @@ func (t *Topic) backlogAge() (ms int64, err error) {
 	if !ok {
 		return 0, nil
 	}
-	now := t.broker.times.moment()
+	now := t.broker.clock.Snapshot()
 	err = t.ledger.Scan(edge.Range{p, p}, func(_ edge.Position, f edge.EntryMetadata) bool {
-		ms = now.age(&f)
+		ms = now.Age(&f)
 		return false
 	})
 	return ms, err
@@ -87,31 +71,20 @@ type QuotaReport struct {
 func (t *Topic) Quota() (QuotaReport, error) {
 	age, err := t.backlogAge()
 	rules, every := t.policies.Load(), t.broker.opts.BacklogCheckInterval
-	r := QuotaReport{milliseconds(age), "kept", every - time.Since(t.broker.housekept)%every}
+	r := QuotaReport{time.Duration(age) * time.Millisecond, "kept", every - time.Since(t.broker.housekept)%every}
 	if _, over := t.overSize(rules.BacklogSize); over {
 		r.Verdict = "destination_storage exceeded: " + rules.BacklogSize.Policy
-	} else if _, seconds := rules.quotas(); seconds > 0 && age > seconds*1000 {
+	} else if _, seconds := rules.BacklogLimits(); seconds > 0 && age > seconds*1000 {
 		r.Verdict = "message_age exceeded: " + rules.BacklogAge.Policy
 	}
 	return r, err
-}
-
-// refusal is what producers are told by the quota's policy, nil if they are not.
-func (q *BacklogQuota) refusal() error {
-	switch q.Policy {
-	case QuotaHold:
-		return edge.ErrQuotaHold
-	case QuotaFail:
-		return edge.ErrQuotaFail
-	}
-	return nil
 }
 
 // backlogRefusal says why the topic admits no producer now, nil if it does. It may read.
 func (t *Topic) backlogRefusal() error {
 	rules := t.policies.Load()
 	if _, over := t.overSize(rules.BacklogSize); over {
-		if err := rules.BacklogSize.refusal(); err != nil {
+		if err := rules.BacklogSize.Err(); err != nil {
 			return err
 		}
 	}
@@ -120,7 +93,7 @@ func (t *Topic) backlogRefusal() error {
 	case err != nil:
 		return fmt.Errorf("%w: age of the backlog: %w", edge.ErrStorage, err)
 	case over:
-		return rules.BacklogAge.refusal()
+		return rules.BacklogAge.Err()
 	}
 	return nil
 }
@@ -133,12 +106,12 @@ func (t *Topic) enforceBacklog() {
 		t.quotaBlocked.Store(false)
 		return
 	}
-	if q := rules.BacklogSize; q != nil && q.Policy == QuotaEvict {
+	if q := rules.BacklogSize; q != nil && q.Policy == catalog.QuotaEvict {
 		if excess, over := t.overSize(q); over {
 			t.dropOldest(excess, "backlog quota exceeded; dropped the oldest messages")
 		}
 	}
-	if q := rules.BacklogAge; q != nil && q.Policy == QuotaEvict && q.Time > 0 {
+	if q := rules.BacklogAge; q != nil && q.Policy == catalog.QuotaEvict && q.Time > 0 {
 		t.dropOlder(q.Time * 1000)
 	}
 	err := t.backlogRefusal()
@@ -169,7 +142,7 @@ func (b *Broker) quotaBlockedTopics() (count int, first string) {
 // it lies in front of the first entry that is not.
 func (t *Topic) dropOlder(ms int64) {
 	spans := t.ledger.Ledgers()
-	now := t.broker.times.moment()
+	now := t.broker.clock.Snapshot()
 	subs := t.ageing()
 	upTo, ok := t.olderThan(spans, slowestDurable(subs, spans), &now, ms)
 	if !ok {

@@ -18,7 +18,7 @@ import (
 func benchBroker(b testing.TB, store edge.Store) *broker.Broker {
 	o := broker.DefaultOptions()
 	o.Memory = memory.NewLimiter(256 << 20)
-	broker, err := broker.NewBroker(store, o)
+	broker, err := broker.New(store, o)
 	if err != nil {
 		b.Fatal(err)
 	}

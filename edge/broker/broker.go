@@ -5,13 +5,20 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/catalog"
+	"wayside/edge/clock"
+	"wayside/edge/internal/async"
+	"wayside/edge/internal/pressure"
 	"wayside/edge/listener"
 	"wayside/edge/memory"
+	"wayside/edge/schema"
+	"wayside/edge/txn"
 )
 
 // Broker holds the topics by name, open or not. It opens and unloads them, lets
@@ -20,23 +27,25 @@ type Broker struct {
 	opts      Options
 	store     edge.Store
 	limiter   *memory.Limiter
-	times     *timekeeper
+	pressure  *pressure.Monitor
+	clock     *clock.Monitor
+	auth      *catalog.Authorizer
+	schemas   *schema.Registry
 	arrival   func(*edge.EntryMetadata) int64 // see DueTime
-	catalog   *Catalog
-	makers    *makers
-	txns      *Coordinator
+	catalog   *catalog.Catalog
+	roleQuota *catalog.RoleQuota
+	txns      *txn.Coordinator
 	tails     *tails
 	compactor compactor
 	reads     chan struct{} // semaphore of dispatchers' disk reads
 	sampling  chan struct{} // semaphore of disk reads for statistics
 	run       context.Context
-	stop      context.CancelFunc
-	wg        sync.WaitGroup // housekeeper, and what goes on without its caller
-	housekept time.Time      // since when the housekeeper goes its rounds
-	born      int64          // boot counter of this store, in generated producer names
-	stopping  atomic.Bool    // its front ends are about to close
-	names     atomic.Int64   // number of generated producer names
-	joins     atomic.Uint64  // order in which consumers joined
+	tasks     *async.Group
+	housekept time.Time     // since when the housekeeper goes its rounds
+	born      int64         // boot counter of this store, in generated producer names
+	stopping  atomic.Bool   // its front ends are about to close
+	names     atomic.Int64  // number of generated producer names
+	joins     atomic.Uint64 // order in which consumers joined
 	counts    counters
 	archive   totalsArchive
 	// readMu serializes reads while memory is tight; see Subscription.read.
@@ -57,17 +66,14 @@ type Broker struct {
 	aged  map[edge.TopicName]edge.Position
 	alone map[edge.TopicName]*lonely // topics under a policy of inactive.go. The housekeeper's alone.
 
-	loadMu         sync.Mutex    // lets one stored topic at a time be read before it is charged
-	reclaimMu      sync.Mutex    // serializes reclaim
-	reclaimFailed  time.Time     // when reclaim last ran out of idle topics; guarded by reclaimMu
-	reclaimDue     chan struct{} // capacity one
-	started        time.Time     // monotonic
-	evictedNames   atomic.Int64  // see BrokerStats.EvictedProducerNames
-	memoryRefusals atomic.Int64
-	lastRefusal    atomic.Pointer[refusalRecord] // the latest of memoryRefusals
-	refusedAcks    listener.LogLimiter
-	droppedNames   listener.LogLimiter
-	pauses         [edge.PauseReasons]atomic.Int64
+	loadMu        sync.Mutex   // lets one stored topic at a time be read before it is charged
+	reclaimMu     sync.Mutex   // serializes reclaim
+	reclaimFailed time.Time    // when reclaim last ran out of idle topics; guarded by reclaimMu
+	started       time.Time    // monotonic
+	evictedNames  atomic.Int64 // see BrokerStats.EvictedProducerNames
+	refusedAcks   listener.LogLimiter
+	droppedNames  listener.LogLimiter
+	pauses        [edge.PauseReasons]atomic.Int64
 
 	mu       sync.Mutex
 	known    map[edge.TopicName]struct{} // that exist in the store
@@ -77,87 +83,122 @@ type Broker struct {
 	closed   bool
 }
 
-// NewBroker reads catalog and topic records and starts the housekeeper. The store
+// New reads catalog and topic records and starts the housekeeper. The store
 // stays its caller's, who closes it after the broker.
-func NewBroker(store edge.Store, o Options) (*Broker, error) {
+func New(store edge.Store, o Options) (*Broker, error) {
 	if o.Memory == nil {
 		o.Memory = memory.NewLimiter(32 << 20)
 	}
-	if o.SinceBoot == nil {
-		began := o.Clock()
-		o.SinceBoot = func() time.Duration { return o.Clock().Sub(began) }
-	}
-	run, stop := context.WithCancel(context.Background())
+	tasks := async.NewGroup()
 	b := &Broker{
 		opts: o, store: store, limiter: o.Memory, tails: newTails(o.Memory),
 		reads: make(chan struct{}, max(o.ConcurrentReads, 1)), trimDue: make(chan struct{}, 1), quotaDue: make(chan struct{}, 1),
-		run: run, stop: stop, started: time.Now(), reclaimDue: make(chan struct{}, 1), refusedAcks: listener.LogLimiter{Log: o.Logger},
+		run: tasks.Context(), tasks: tasks, pressure: pressure.NewMonitor(o.Memory), started: time.Now(), refusedAcks: listener.LogLimiter{Log: o.Logger},
 		droppedNames: listener.LogLimiter{Log: o.Logger},
 		sampling:     make(chan struct{}, 1),
 		known:        map[edge.TopicName]struct{}{},
 		open:         map[edge.TopicName]*slot{},
 		watchers:     map[*watcher]struct{}{}, aged: map[edge.TopicName]edge.Position{},
 	}
-	if o.RelativeDelays {
-		b.arrival = b.ReceivedAt
-	}
 	_, publish := b.limiter.Usage(memory.PoolPublish)
 	b.holding.limit = publish / 4
-	unsaved, err := b.replaceDamagedValues()
-	if err != nil {
-		stop()
+	if err := b.loadMetadata(); err != nil {
+		_ = tasks.Close(context.Background()) // nothing runs yet
 		return nil, err
 	}
-	if b.catalog, err = loadCatalog(store, unsaved, o.Clock); err != nil {
-		stop()
-		return nil, fmt.Errorf("read catalog: %w", err)
-	}
-	b.catalog.chargeTo(b)
-	if err := b.catalog.fix(run, o.Namespaces); err != nil { // a full disk keeps nobody from reading
-		o.Logger.Error("the namespaces of the configuration cannot be stored; the next start tries again", "error", err)
-	}
-	if b.times, err = loadTimekeeper(store, &b.opts); err != nil {
-		stop()
-		return nil, fmt.Errorf("read the times noted: %w", err)
-	}
-	if b.born, err = b.catalog.countBoot(run); errors.Is(err, edge.ErrStoreFull) {
-		b.born = o.Clock().UnixMilli() // a full disk keeps nobody from reading, and the names differ still
-	} else if err != nil {
-		stop()
-		return nil, fmt.Errorf("note start: %w", err)
-	}
-	store.Retain(b.retains)
-	for _, r := range store.Summaries() {
-		if !r.Name.IsCompactedLog() {
-			b.known[r.Name] = struct{}{}
-			b.limiter.Metadata().Add(recordBytes(r.Name))
-		}
-	}
-	if b.makers, err = loadMakers(b); err != nil {
-		stop()
-		return nil, fmt.Errorf("read which role has made what: %w", err)
-	}
-	b.dropOrphans()
-	if err = b.reclaimGaps(); err != nil {
-		stop()
-		return nil, fmt.Errorf("read what deleted topics have left: %w", err)
-	}
-	if b.txns, err = loadCoordinator(b, unsaved); err != nil {
-		stop()
-		return nil, fmt.Errorf("read transactions: %w", err)
-	}
-	b.txns.resume()
+	b.txns.Resume()
 	b.housekept = time.Now()
 	b.allow()
-	b.wg.Go(b.keepHouse)
+	b.tasks.Go(b.keepHouse)
 	return b, nil
 }
 
+// loadMetadata reads everything but the topics' logs from the store.
+func (b *Broker) loadMetadata() error {
+	o := &b.opts
+	values, err := b.replaceDamagedValues()
+	if err != nil {
+		return err
+	}
+	if b.catalog, err = catalog.Load(values, b.pressure); err != nil {
+		return fmt.Errorf("read catalog: %w", err)
+	}
+	if err := b.catalog.ApplyStatic(b.run, o.Namespaces); err != nil { // a full disk keeps nobody from reading
+		o.Logger.Error("the namespaces of the configuration cannot be stored; the next start tries again", "error", err)
+	}
+	b.auth = catalog.NewAuthorizer(b.catalog, catalog.AuthorizerConfig{
+		Enabled: o.Authorize, Superusers: o.SuperRoles, InternalTopic: o.InternalTopic, SystemSubscription: o.Reserved,
+	})
+	b.schemas = schema.NewRegistry(schema.Config{
+		Store: b.store, Catalog: b.catalog, Checker: o.SchemaChecker, Now: o.Clock,
+		Defaults: schema.Policy{Strategy: o.SchemaStrategy, AutoUpdate: o.SchemaAutoUpdate, Enforced: o.SchemaEnforced},
+	})
+	b.clock, err = clock.Load(b.store, clock.Config{
+		Now: o.Clock, Logger: o.Logger, Boot: o.Boot, SinceBoot: o.SinceBoot,
+		Synchronized: o.Synchronized, EarliestTime: o.EarliestTime, OnStep: o.OnClock,
+	})
+	if err != nil {
+		return fmt.Errorf("read the times noted: %w", err)
+	}
+	if o.RelativeDelays {
+		b.arrival = b.clock.ReceivedAt
+	}
+	if b.born, err = b.countStart(); errors.Is(err, edge.ErrStoreFull) {
+		b.born = o.Clock().UnixMilli() // a full disk keeps nobody from reading, and the names differ still
+	} else if err != nil {
+		return fmt.Errorf("note start: %w", err)
+	}
+	b.store.Retain(b.retains)
+	for _, r := range b.Summaries() {
+		b.known[r.Name] = struct{}{}
+		b.limiter.Metadata().Add(recordBytes(r.Name))
+	}
+	limits := catalog.RoleLimits{Topics: o.TopicsPerRole, Subscriptions: o.SubscriptionsPerRole}
+	if b.roleQuota, err = catalog.LoadRoleQuota(b.auth, limits, b.Exists); err != nil {
+		return fmt.Errorf("read which role has made what: %w", err)
+	}
+	b.dropOrphans()
+	if err = b.reclaimGaps(); err != nil {
+		return fmt.Errorf("read what deleted topics have left: %w", err)
+	}
+	st := b.store.Stats()
+	b.txns, err = txn.Load(txn.Config{
+		Enabled: o.Transactions, Store: values, StoreDamaged: len(st.RecoveryNotes)+len(st.Damage.Values) > 0,
+		Topics: txnParticipants{b}, IsSuperuser: b.auth.IsSuperuser, Pressure: b.pressure, Tasks: b.tasks, Now: o.Clock, Logger: o.Logger,
+	})
+	if err != nil {
+		return fmt.Errorf("read transactions: %w", err)
+	}
+	return nil
+}
+
+// countStart increments the stored count of broker starts and returns its previous value.
+func (b *Broker) countStart() (n int64, err error) {
+	const key = "catalog/boots"
+	err = b.store.ScanValues(key, func(_ string, value []byte) bool {
+		n, _ = strconv.ParseInt(string(value), 10, 64)
+		return false
+	})
+	if err != nil {
+		return 0, err
+	}
+	return n, async.Wait(b.run, func(done func(error)) { b.store.PutValue(key, strconv.AppendInt(nil, n+1, 10), done) })
+}
+
+// Authorizer decides what roles may do.
+func (b *Broker) Authorizer() *catalog.Authorizer { return b.auth }
+
+// Schemas returns the schema registry.
+func (b *Broker) Schemas() *schema.Registry { return b.schemas }
+
+// Clock returns the monitor of the machine's clocks.
+func (b *Broker) Clock() *clock.Monitor { return b.clock }
+
 // Catalog is what exists besides messages.
-func (b *Broker) Catalog() *Catalog { return b.catalog }
+func (b *Broker) Catalog() *catalog.Catalog { return b.catalog }
 
 // Coordinator is who transactions begin and end with.
-func (b *Broker) Coordinator() *Coordinator { return b.txns }
+func (b *Broker) Coordinator() *txn.Coordinator { return b.txns }
 
 // Memory is the memory that everybody shares.
 func (b *Broker) Memory() *memory.Limiter { return b.limiter }
@@ -214,14 +255,9 @@ func (b *Broker) Close(ctx context.Context) error {
 	}
 	b.closed = true
 	b.mu.Unlock()
-	b.txns.stop()
-	b.stop()
-	ended := make(chan struct{})
-	go func() { b.wg.Wait(); close(ended) }()
-	select {
-	case <-ended:
-	case <-ctx.Done():
-		return ctx.Err()
+	b.txns.Stop()
+	if err := b.tasks.Close(ctx); err != nil {
+		return err
 	}
 	var errs []error
 	for _, name := range b.places() {
@@ -240,47 +276,7 @@ func (b *Broker) Close(ctx context.Context) error {
 // early. Close waits for work. Callers with a deadline use it for changes of the Catalog,
 // which wait for their commit regardless of their context.
 func (b *Broker) RunDetached(ctx context.Context, work func(context.Context) error) error {
-	return b.see(ctx, work)
-}
-
-// see brings work to its end, however long its caller waits.
-func (b *Broker) see(ctx context.Context, work func(context.Context) error) error {
-	done := make(chan error, 1)
-	b.mu.Lock()
-	if b.closed {
-		b.mu.Unlock()
-		return edge.ErrClosing
-	}
-	b.wg.Go(func() { done <- work(context.WithoutCancel(ctx)) })
-	b.mu.Unlock()
-	select {
-	case err := <-done:
-		return err
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
-
-// spawn works on something that ends with the broker's run. It returns false if that is over.
-func (b *Broker) spawn(work func()) bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if !b.closed {
-		b.wg.Go(work)
-	}
-	return !b.closed
-}
-
-// wait starts something that answers by a done function, and waits for the answer.
-func wait(ctx context.Context, start func(done func(error))) error {
-	ch := make(chan error, 1)
-	start(func(err error) { ch <- err })
-	select {
-	case err := <-ch:
-		return err
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+	return b.tasks.RunDetached(ctx, work)
 }
 
 // producerName makes up a name that was never given before, in any run of this store.

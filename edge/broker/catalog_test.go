@@ -9,6 +9,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/catalog"
 )
 
 // wants fails unless the error is, or wraps, the wanted one.
@@ -22,7 +23,7 @@ func wants(t *testing.T, what string, err, want error) {
 func TestTheCatalogOutlivesARestart(t *testing.T) {
 	k := newKit(t, nil)
 	ctx := t.Context()
-	tenant := broker.Tenant{AdminRoles: []string{"boss"}, AllowedClusters: []string{"standalone"}}
+	tenant := catalog.Tenant{AdminRoles: []string{"boss"}, AllowedClusters: []string{"standalone"}}
 	avro := edge.Schema{Name: "r", Type: 4, Data: []byte("{}"), Properties: map[string]string{"k": "v"}}
 	check := func(step string) {
 		t.Helper()
@@ -39,16 +40,16 @@ func TestTheCatalogOutlivesARestart(t *testing.T) {
 		if got, ok := c.NamespaceData("acme/a"); !ok || string(got) != `{"x":1}` {
 			t.Errorf("%s: policies %s", step, got)
 		}
-		if n, ok := k.broker.Partitions(k.name("acme/a/parts")); !ok || n != 3 {
+		if n, ok := k.broker.Catalog().Partitions(k.name("acme/a/parts")); !ok || n != 3 {
 			t.Errorf("%s: %d partitions", step, n)
 		}
-		if got, version, err := c.Schema(ctx, k.name("acme/a/parts-partition-1"), -1); err != nil || version != 0 || string(got.Data) != "{}" {
+		if got, version, err := k.broker.Schemas().Get(ctx, k.name("acme/a/parts-partition-1"), -1); err != nil || version != 0 || string(got.Data) != "{}" {
 			t.Errorf("%s: schema %+v, version %d, %v", step, got, version, err)
 		}
 		if got := k.broker.Names("acme/a"); len(got) != 3 || got[2] != k.name("acme/a/parts-partition-2") {
 			t.Errorf("%s: topics %v", step, got)
 		}
-		if got := k.broker.PartitionedTopics("acme/a"); !slices.Equal(got, []edge.TopicName{k.name("acme/a/parts")}) {
+		if got := k.broker.Catalog().PartitionedTopics("acme/a"); !slices.Equal(got, []edge.TopicName{k.name("acme/a/parts")}) {
 			t.Errorf("%s: partitioned topics %v", step, got)
 		}
 	}
@@ -63,7 +64,7 @@ func TestTheCatalogOutlivesARestart(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if v, err := k.broker.PutSchema(ctx, k.name("acme/a/parts"), avro, false); v != 0 || err != nil {
+	if v, err := k.broker.Schemas().Register(ctx, k.name("acme/a/parts"), avro, false); v != 0 || err != nil {
 		t.Fatal(v, err)
 	}
 	check("before")
@@ -80,7 +81,7 @@ func TestTheCatalogOutlivesARestart(t *testing.T) {
 func TestWhatTheCatalogRefuses(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.AutoCreate = false })
 	ctx, c := t.Context(), k.broker.Catalog()
-	wants(t, "a tenant's name", c.PutTenant(ctx, "a/b", broker.Tenant{}), edge.ErrInvalidTopicName)
+	wants(t, "a tenant's name", c.PutTenant(ctx, "a/b", catalog.Tenant{}), edge.ErrInvalidTopicName)
 	wants(t, "a namespace's name", c.CreateNamespace(ctx, "public", nil), edge.ErrInvalidTopicName)
 	wants(t, "a namespace without tenant", c.CreateNamespace(ctx, "nobody/a", nil), edge.ErrTenantNotFound)
 	wants(t, "a namespace that is there", c.CreateNamespace(ctx, "public/default", nil), edge.ErrExists)
@@ -125,8 +126,8 @@ func TestWhatTheCatalogRefuses(t *testing.T) {
 	if err := k.broker.DeleteNamespace(ctx, "public/default", true); err != nil {
 		t.Fatal(err)
 	}
-	if len(k.broker.Names("")) != 0 || len(k.broker.PartitionedTopics("public/default")) != 0 || clients.reason() == nil {
-		t.Errorf("left are %v, %v; the client was told %v", k.broker.Names(""), k.broker.PartitionedTopics("public/default"), clients.reason())
+	if len(k.broker.Names("")) != 0 || len(k.broker.Catalog().PartitionedTopics("public/default")) != 0 || clients.reason() == nil {
+		t.Errorf("left are %v, %v; the client was told %v", k.broker.Names(""), k.broker.Catalog().PartitionedTopics("public/default"), clients.reason())
 	}
 	if err := c.DeleteTenant(ctx, "public"); err != nil {
 		t.Fatal(err)

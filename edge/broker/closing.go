@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"wayside/edge"
+	"wayside/edge/internal/async"
 )
 
 // Unload closes a topic: its clients are told ErrUnloaded and come back. It may wait.
@@ -13,7 +14,7 @@ func (b *Broker) Unload(ctx context.Context, name edge.TopicName) error {
 	if !b.Exists(name) {
 		return fmt.Errorf("%w: %s", edge.ErrTopicNotFound, name)
 	}
-	return b.see(ctx, func(ctx context.Context) error {
+	return b.tasks.RunDetached(ctx, func(ctx context.Context) error {
 		s, err := b.take(ctx, name, false)
 		if err != nil || s == nil {
 			return err
@@ -29,7 +30,7 @@ func (b *Broker) Delete(ctx context.Context, name edge.TopicName, force bool) er
 	if !b.Exists(name) {
 		return fmt.Errorf("%w: %s", edge.ErrTopicNotFound, name)
 	}
-	return b.see(ctx, func(ctx context.Context) error { return b.remove(ctx, name, force) })
+	return b.tasks.RunDetached(ctx, func(ctx context.Context) error { return b.remove(ctx, name, force) })
 }
 
 func (b *Broker) remove(ctx context.Context, name edge.TopicName, force bool) error {
@@ -101,7 +102,7 @@ func (b *Broker) removeSealed(ctx context.Context, name edge.TopicName, s *slot)
 		b.leaveGaps(ctx, s.topic)
 	}
 	if name.IsPersistent() {
-		if err := wait(ctx, func(done func(error)) { b.store.DeleteLog(name, done) }); err != nil {
+		if err := async.Wait(ctx, func(done func(error)) { b.store.DeleteLog(name, done) }); err != nil {
 			return fmt.Errorf("delete topic %s: %w", name, err)
 		}
 		b.deleteCompacted(name)
@@ -114,7 +115,7 @@ func (b *Broker) removeSealed(ctx context.Context, name edge.TopicName, s *slot)
 	b.noteLocked(name, false)
 	b.mu.Unlock()
 	if base, i := name.Partition(); i < 0 {
-		return b.catalog.forget(ctx, base)
+		return b.forgetTopic(ctx, base)
 	}
 	return nil
 }
@@ -122,7 +123,7 @@ func (b *Broker) removeSealed(ctx context.Context, name edge.TopicName, s *slot)
 // Terminate ends a topic: nothing more can be published. It returns the last entry's
 // position, entry −1 on an empty topic. It may wait.
 func (b *Broker) Terminate(ctx context.Context, name edge.TopicName) (last edge.Position, err error) {
-	err = b.see(ctx, func(ctx context.Context) error {
+	err = b.tasks.RunDetached(ctx, func(ctx context.Context) error {
 		for {
 			t, err := b.Open(ctx, name, false)
 			if err != nil {
@@ -144,7 +145,7 @@ func (b *Broker) CreateTopic(ctx context.Context, name edge.TopicName) error {
 	if err := b.namespaceFor(name); err != nil {
 		return err
 	}
-	if _, ok := b.catalog.partitions(name); ok || b.Exists(name) {
+	if _, ok := b.catalog.Partitions(name); ok || b.Exists(name) {
 		return fmt.Errorf("%w: %s", edge.ErrExists, name)
 	}
 	_, err := b.Open(ctx, name, true)
@@ -164,14 +165,14 @@ func (b *Broker) DeleteNamespace(ctx context.Context, ns string, force bool) err
 	if !b.catalog.HasNamespace(ns) {
 		return fmt.Errorf("%w: %s", edge.ErrNamespaceNotFound, ns)
 	}
-	if b.catalog.fixed[ns] != nil {
+	if b.catalog.IsStatic(ns) {
 		return edge.WithHint(edge.ErrNotAllowed, "Namespace %s is named in the configuration file: take it out there first", ns)
 	}
 	names := b.Names(ns)
 	if len(names) > 0 && !force {
 		return fmt.Errorf("%w: namespace %s has %d topics", edge.ErrNotEmpty, ns, len(names))
 	}
-	for _, base := range b.PartitionedTopics(ns) {
+	for _, base := range b.Catalog().PartitionedTopics(ns) {
 		if err := b.DeletePartitions(ctx, base, force); err != nil && !errors.Is(err, edge.ErrTopicNotFound) {
 			return err
 		}
@@ -184,8 +185,17 @@ func (b *Broker) DeleteNamespace(ctx context.Context, ns string, force bool) err
 			return err
 		}
 	}
-	if err := b.catalog.forgetPolicies(ctx, ns); err != nil {
+	if err := b.catalog.DeletePolicies(ctx, ns); err != nil {
 		return err
 	}
-	return b.catalog.deleteNamespace(ctx, ns)
+	return b.catalog.DeleteNamespace(ctx, ns)
+}
+
+// forgetTopic deletes the policies and schemas of a deleted topic, so that a new topic of the same
+// name starts without them.
+func (b *Broker) forgetTopic(ctx context.Context, base edge.TopicName) error {
+	if err := b.catalog.DeletePolicies(ctx, base.String()); err != nil {
+		return err
+	}
+	return b.schemas.Purge(ctx, base)
 }

@@ -147,14 +147,14 @@ func (t *Topic) compactIfDue(now time.Time) {
 		return
 	}
 	t.mu.Lock()
-	s, w := t.subs[CompactionSubscription], t.compaction
+	s, w := t.subs[edge.CompactionSubscription], t.compaction
 	waits := t.closed != nil || w != nil && (w.Running || now.Before(w.retryAt))
 	t.mu.Unlock()
 	if waits {
 		return
 	}
 	if s == nil {
-		if err := t.ensureSubscription(t.broker.run, CompactionSubscription); err != nil && !errors.Is(err, edge.ErrUnloaded) {
+		if err := t.ensureSubscription(t.broker.run, edge.CompactionSubscription); err != nil && !errors.Is(err, edge.ErrUnloaded) {
 			t.broker.opts.Logger.Warn("a topic cannot be prepared for compaction", "topic", t.name.String(), "error", err)
 		}
 		return // the next round sees to it

@@ -133,8 +133,8 @@ func TestCompactionKeepsTheNewestOfEachKey(t *testing.T) {
 			if got := k.readAll(topic, o); !slices.Equal(got, tc.in) {
 				t.Errorf("the topic itself holds %q", got)
 			}
-			if got := topic.Stats().Subscriptions[broker.CompactionSubscription]; got.MarkDelete != at[len(at)-1] {
-				t.Errorf("%s stands at %v", broker.CompactionSubscription, got.MarkDelete)
+			if got := topic.Stats().Subscriptions[edge.CompactionSubscription]; got.MarkDelete != at[len(at)-1] {
+				t.Errorf("%s stands at %v", edge.CompactionSubscription, got.MarkDelete)
 			}
 		})
 	}

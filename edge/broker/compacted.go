@@ -11,12 +11,9 @@ import (
 	"sync/atomic"
 
 	"wayside/edge"
+	"wayside/edge/internal/async"
 	"wayside/edge/internal/cursor"
 )
-
-// CompactionSubscription is the subscription whose mark-delete says up to where a topic
-// is compacted, as on a real Pulsar. It keeps what is not compacted yet.
-const CompactionSubscription = "__compaction"
 
 // compacted is a topic's compacted form: of everything up to its horizon the newest
 // message of each key, as copies in a ledger of their own, which know where they come
@@ -94,7 +91,7 @@ func (t *Topic) loadCompacted() {
 		s.loadBelow()
 	}
 	state := compactedState{Side: -1}
-	s := t.subs[CompactionSubscription]
+	s := t.subs[edge.CompactionSubscription]
 	if s != nil {
 		if planned, ok := decodeCompacted(s.cursor.Attachment()); ok {
 			state = planned
@@ -127,7 +124,7 @@ func (t *Topic) loadCompacted() {
 		return
 	}
 	if s == nil {
-		s = newSubscription(t, CompactionSubscription, true, cursor.New(edge.CursorState{MarkDelete: state.Horizon}, t.ledger.Ledgers()))
+		s = newSubscription(t, edge.CompactionSubscription, true, cursor.New(edge.CursorState{MarkDelete: state.Horizon}, t.ledger.Ledgers()))
 		t.subs[s.name] = s
 		t.setWakesLocked()
 	}
@@ -144,7 +141,7 @@ func (b *Broker) readCompactedState(name edge.TopicName) (state compactedState, 
 	}
 	raw, err := l.Properties()
 	state, complete = decodeCompacted(raw)
-	return state, complete, errors.Join(err, wait(b.run, l.Close))
+	return state, complete, errors.Join(err, async.Wait(b.run, l.Close))
 }
 
 // deleteCompacted deletes what a topic that is gone had of it.

@@ -6,6 +6,7 @@ import (
 	"sync"
 
 	"wayside/edge"
+	"wayside/edge/internal/async"
 	"wayside/edge/memory"
 )
 
@@ -36,7 +37,7 @@ func (r *compacting) newForm(old *compacted, horizon edge.Position) (*formWriter
 		return nil, err
 	}
 	store := r.t.broker.store
-	err := wait(r.ctx, func(done func(error)) { store.DeleteLog(w.name, done) })
+	err := async.Wait(r.ctx, func(done func(error)) { store.DeleteLog(w.name, done) })
 	if err == nil {
 		w.ledger, err = store.OpenLog(w.name, []string{keptAll})
 	}

@@ -11,6 +11,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/catalog"
 )
 
 func TestOldCompactedFormsGo(t *testing.T) {
@@ -36,7 +37,7 @@ func TestOldCompactedFormsGo(t *testing.T) {
 	if names := k.broker.Names(""); len(names) != 1 {
 		t.Errorf("topics %v", names)
 	}
-	if err := topic.DeleteSubscription(t.Context(), broker.CompactionSubscription, false); err != nil {
+	if err := topic.DeleteSubscription(t.Context(), edge.CompactionSubscription, false); err != nil {
 		t.Fatal(err)
 	}
 	eventually(t, "the form goes with its subscription", func() bool { return hidden() == 0 })
@@ -79,7 +80,7 @@ func TestCompactionByThreshold(t *testing.T) {
 	k := newKit(t, compacting)
 	topic := k.topic("threshold")
 	set := func(bytes int64) {
-		err := k.broker.ChangePolicies(t.Context(), topic.Name().String(), func(p *broker.Policies) error {
+		err := k.broker.ChangePolicies(t.Context(), topic.Name().String(), func(p *catalog.Policies) error {
 			p.CompactionThreshold = &bytes
 			return nil
 		})
@@ -90,7 +91,7 @@ func TestCompactionByThreshold(t *testing.T) {
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	set(20)
 	k.broker.Sweep(0)
-	if subs := topic.Subscriptions(); !slices.Equal(subs, []string{broker.CompactionSubscription}) {
+	if subs := topic.Subscriptions(); !slices.Equal(subs, []string{edge.CompactionSubscription}) {
 		t.Fatalf("what is not compacted is held by %v", subs)
 	}
 	k.put(p, "a=1", "a=2", "a=3")

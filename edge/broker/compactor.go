@@ -17,7 +17,7 @@ type compactor struct {
 func (c *compactor) add(b *Broker, t *Topic) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !c.busy && !b.spawn(func() { c.work(b) }) {
+	if !c.busy && !b.tasks.Go(func() { c.work(b) }) {
 		return false
 	}
 	c.busy = true

@@ -6,6 +6,7 @@ import (
 	"hash/maphash"
 
 	"wayside/edge"
+	"wayside/edge/internal/async"
 	"wayside/edge/memory"
 )
 
@@ -49,11 +50,11 @@ const chunkedBit = 1 << 63
 
 // all compacts up to the present end.
 func (r *compacting) all() error {
-	if err := r.t.ensureSubscription(r.ctx, CompactionSubscription); err != nil {
+	if err := r.t.ensureSubscription(r.ctx, edge.CompactionSubscription); err != nil {
 		return err
 	}
 	var err error
-	if r.sub, err = r.t.subscription(r.ctx, CompactionSubscription); err != nil {
+	if r.sub, err = r.t.subscription(r.ctx, edge.CompactionSubscription); err != nil {
 		return err
 	}
 	grant, err := r.t.broker.limiter.Acquire(r.ctx, memory.PoolSubscription, tableBytes)
@@ -238,7 +239,7 @@ func (r *compacting) write(old *compacted, dirty edge.Range) error {
 // commit switches the topic to the ledger of w, or discards it if writing has failed with err.
 func (r *compacting) commit(w *formWriter, err error) error {
 	if err = w.settle(err); err == nil {
-		err = wait(r.ctx, func(done func(error)) { w.ledger.SetProperties(w.state.encode(), done) })
+		err = async.Wait(r.ctx, func(done func(error)) { w.ledger.SetProperties(w.state.encode(), done) })
 	}
 	if err != nil {
 		w.discard()

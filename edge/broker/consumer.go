@@ -37,7 +37,7 @@ func (t *Topic) Subscribe(ctx context.Context, o edge.SubscribeOptions, r edge.R
 	if err := t.checkSubscribe(ctx, &o); err != nil {
 		return nil, err
 	}
-	if err := t.policies.Load().enables(t.name, &o); err != nil {
+	if err := t.policies.Load().CheckSubscriptionType(t.name, &o); err != nil {
 		return nil, err
 	}
 	if err := t.countSubscribing(&o, peer); err != nil {
@@ -84,10 +84,13 @@ func (t *Topic) checkSubscribe(ctx context.Context, o *edge.SubscribeOptions) er
 	case o.Type == edge.KeyShared && o.Sticky && len(o.Ranges) == 0:
 		return fmt.Errorf("%w: Ranges for KeyShared policy must not be empty", edge.ErrHashRangeConflict)
 	}
-	if err := checkPropertyKeys(o.Properties); err != nil || t.broker.internalTopic(t.name) {
+	if err := checkPropertyKeys(o.Properties); err != nil || t.broker.auth.IsInternalTopic(t.name) {
 		return err // a consumer must not give an internal topic a schema
 	}
-	return t.consumerSchema(ctx, o.Schema)
+	if o.Schema == nil {
+		return nil
+	}
+	return t.broker.schemas.CheckConsumer(ctx, t.name, o.Schema, t.inUse())
 }
 
 // trySubscribe joins, or returns a channel that closes when another try is worthwhile.
@@ -229,4 +232,32 @@ func (t *Topic) touch() {
 	t.mu.Lock()
 	t.used = time.Now()
 	t.mu.Unlock()
+}
+
+// inUse reports whether there are producers, entries, or consumers that do not take
+// whatever schema there is.
+func (t *Topic) inUse() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if entries, _, _ := t.ledger.Ledgers().Totals(); entries > 0 || len(t.producers)+len(t.queue) > 0 {
+		return true
+	}
+	for _, s := range t.subs {
+		if s.hasTypedConsumer() {
+			return true
+		}
+	}
+	return false
+}
+
+// hasTypedConsumer reports whether some consumer does not take whatever schema there is.
+func (s *Subscription) hasTypedConsumer() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, c := range s.consumers {
+		if !c.opts.AnySchema {
+			return true
+		}
+	}
+	return false
 }

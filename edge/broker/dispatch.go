@@ -117,7 +117,7 @@ func (s *Subscription) viewLocked() Bounds {
 	v.MessagesPerEntry = s.messagesPerEntry
 	v.Now, v.WallMillis = time.Now(), s.topic.broker.opts.Clock().UnixMilli()
 	v.DueMillis, v.ReceivedAt = v.WallMillis-1, s.topic.broker.arrival // clients round down: the millisecond has to be over
-	if !s.topic.policies.Load().delays() {
+	if !s.topic.policies.Load().DelaysDelivery() {
 		v.DueMillis = math.MaxInt64
 	}
 	return v
@@ -204,7 +204,7 @@ func (s *Subscription) assignLocked(v *Bounds, p *plannedRead, b *edge.ReadResul
 			p.Progressed = true
 		case s.passesLocked(e.Position):
 			if s.kind == edge.KeyShared {
-				s.txns.setSlot(e.Position, e.Meta.KeyHash)
+				s.txns.SetKeyHash(e.Position, e.Meta.KeyHash)
 			}
 			s.dispatcher.Skip(&p.Plan, e.Position)
 		default:

@@ -7,6 +7,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/catalog"
 )
 
 func tells(o *broker.Options) {
@@ -67,7 +68,7 @@ func TestWhatIsDroppedLeavesAGap(t *testing.T) {
 	}
 	skipped := edge.Gap{First: last + 1, Last: last + 6, Why: edge.DropSkip}
 	now.pass(time.Hour)
-	k.rule(topic.Name().String(), func(p *broker.Policies) { p.TTL = new(int64(60)) })
+	k.rule(topic.Name().String(), func(p *catalog.Policies) { p.TTL = new(int64(60)) })
 	k.publishAll(p, messages(5, func(i int, m *edge.Message) { threes(i, m); m.Meta.ReceiveTime = now.time().UnixMilli() })...)
 	k.broker.Sweep(0)
 	old := edge.Gap{First: last + 7, Last: 59, Why: edge.DropAge}

@@ -6,6 +6,7 @@ import (
 	"math"
 
 	"wayside/edge"
+	"wayside/edge/internal/async"
 )
 
 // fewEntries is the backlog below which a wish to let messages expire is refused where
@@ -24,7 +25,7 @@ func (t *Topic) Expire(ctx context.Context, name string, seconds int64) error {
 	spans := t.ledger.Ledgers()
 	upTo, some := edge.Position{}, false
 	if seconds != 0 {
-		now := t.broker.times.moment()
+		now := t.broker.clock.Snapshot()
 		upTo, some = t.olderThan(spans, mark, &now, min(seconds, math.MaxInt64/1000)*1000)
 	}
 	return s.expireUpTo(ctx, upTo, some, backlog, connected)
@@ -94,7 +95,7 @@ func (t *Topic) SkipAll(ctx context.Context, name string) error {
 // skipUpTo does so with all up to a position, or the end, and returns how many entries
 // that were. Consumers stay, and are not told.
 func (s *Subscription) skipUpTo(ctx context.Context, p edge.Position) (skipped int64, err error) {
-	err = wait(ctx, func(done func(error)) { skipped = s.drop(p, edge.DropSkip, done) })
+	err = async.Wait(ctx, func(done func(error)) { skipped = s.drop(p, edge.DropSkip, done) })
 	s.logDiscarded(ctx, skipped)
 	return skipped, err
 }

@@ -8,6 +8,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/catalog"
 )
 
 // machine has a clock that jumps, and a time since its start that does not.
@@ -42,7 +43,7 @@ type clockCase struct {
 
 func newClockCase(t *testing.T, m *machine) *clockCase {
 	c := &clockCase{t, newKit(t, m.options), m}
-	c.k.rule(own, func(p *broker.Policies) { p.TTL = new(int64(3600)) })
+	c.k.rule(own, func(p *catalog.Policies) { p.TTL = new(int64(3600)) })
 	c.k.subscribe(c.k.topic("ck"), subscription("s", edge.Shared))
 	return c
 }
@@ -50,7 +51,7 @@ func newClockCase(t *testing.T, m *machine) *clockCase {
 func (c *clockCase) publish(n int) {
 	c.t.Helper()
 	p, _ := c.k.producer(c.k.topic("ck"), edge.ProducerOptions{})
-	c.k.publishAll(p, messages(n, func(_ int, m *edge.Message) { c.k.broker.Stamp(&m.Meta) })...)
+	c.k.publishAll(p, messages(n, func(_ int, m *edge.Message) { c.k.broker.Clock().Stamp(&m.Meta) })...)
 	p.Close(nil)
 }
 
@@ -91,7 +92,7 @@ func TestTheClockMayJumpWhileMessagesWait(t *testing.T) {
 			c.left("after the step back", 2)
 			c.m.pass(30 * time.Minute)
 			c.left("an hour after the last came", 0)
-			r := c.k.broker.Clock()
+			r := c.k.broker.Clock().Status()
 			if r.Steps != 2 || r.LastStep.Round(time.Second) != -by {
 				t.Errorf("steps: %d, the last by %v", r.Steps, r.LastStep)
 			}
@@ -103,7 +104,7 @@ func TestTheClockMayJumpWhileMessagesWait(t *testing.T) {
 func TestTheTimeBecomesKnownLater(t *testing.T) {
 	c := newClockCase(t, &machine{boot: 1, wall: time.Unix(100, 0)})
 	c.publish(3)
-	if r := c.k.broker.Clock(); r.Trusted || r.Reason == "" {
+	if r := c.k.broker.Clock().Status(); r.Trusted || r.Reason == "" {
 		t.Errorf("in 1970: %+v", r)
 	}
 	c.m.pass(30 * time.Minute)
@@ -111,18 +112,18 @@ func TestTheTimeBecomesKnownLater(t *testing.T) {
 	c.m.step(aDay.Sub(time.Unix(100, 0)))
 	c.left("as the time is known", 3)
 	at := c.k.broker.Options().Clock()
-	if r := c.k.broker.Clock(); !r.Trusted {
+	if r := c.k.broker.Clock().Status(); !r.Trusted {
 		t.Errorf("synchronized: %+v", r)
 	}
 	f := edge.EntryMetadata{ReceiveTime: 100_000, ReceiveMono: 1000, Boot: 1}
-	if got := time.UnixMilli(c.k.broker.ReceivedAt(&f)); at.Sub(got) != 30*time.Minute {
+	if got := time.UnixMilli(c.k.broker.Clock().ReceivedAt(&f)); at.Sub(got) != 30*time.Minute {
 		t.Errorf("the stamp is mended to %v, it is %v", got, at)
 	}
 
 	// Off for ten minutes, and in 1970 again.
 	c.reboot(&machine{boot: 2, wall: time.Unix(100, 0)})
 	c.left("without time", 3)
-	if got := time.UnixMilli(c.k.broker.ReceivedAt(&f)); at.Sub(got) != 30*time.Minute {
+	if got := time.UnixMilli(c.k.broker.Clock().ReceivedAt(&f)); at.Sub(got) != 30*time.Minute {
 		t.Errorf("a start later the stamp is mended to %v, it was %v", got, at)
 	}
 	c.m.step(at.Add(10*time.Minute).Sub(time.Unix(100, 0)) - time.Minute)
@@ -144,7 +145,7 @@ func TestFieldCK09AClockBehindTheLastTimeKnown(t *testing.T) {
 	last := c.k.broker.Options().Clock()
 
 	c.reboot(&machine{boot: 2, wall: last.AddDate(0, 0, -10)})
-	r := c.k.broker.Clock()
+	r := c.k.broker.Clock().Status()
 	if r.Trusted || r.Behind.Round(time.Hour) != 240*time.Hour {
 		t.Errorf("ten days behind: %+v", r)
 	}
@@ -154,7 +155,7 @@ func TestFieldCK09AClockBehindTheLastTimeKnown(t *testing.T) {
 	c.m.synced = true
 	c.m.step(10*24*time.Hour - 50*time.Minute + 61*time.Minute) // off for so long
 	c.left("at the true time, the first are older than an hour", 2)
-	if r := c.k.broker.Clock(); !r.Trusted || r.Steps != 1 || r.Behind != 0 {
+	if r := c.k.broker.Clock().Status(); !r.Trusted || r.Steps != 1 || r.Behind != 0 {
 		t.Errorf("true again: %+v", r)
 	}
 	c.m.pass(11 * time.Minute)
@@ -172,17 +173,17 @@ func TestTheFutureIsForgottenAgain(t *testing.T) {
 	}
 	c.m.step(-1000 * 24 * time.Hour)
 	c.left("back", 0)
-	if r := c.k.broker.Clock(); r.Trusted || r.Behind == 0 {
+	if r := c.k.broker.Clock().Status(); r.Trusted || r.Behind == 0 {
 		t.Errorf("just back: %+v", r)
 	}
 	c.m.pass(11 * time.Minute)
 	c.left("later", 0)
-	if r := c.k.broker.Clock(); !r.Trusted || r.Behind != 0 {
+	if r := c.k.broker.Clock().Status(); !r.Trusted || r.Behind != 0 {
 		t.Errorf("calm since: %+v", r)
 	}
 	c.saved()
 	c.reboot(&machine{boot: 2, wall: aDay.Add(time.Hour)})
-	if r := c.k.broker.Clock(); !r.Trusted {
+	if r := c.k.broker.Clock().Status(); !r.Trusted {
 		t.Errorf("a start later: %+v", r)
 	}
 }

@@ -9,6 +9,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/catalog"
 )
 
 // Cases that people met with other brokers, by the numbers that they have among ours.
@@ -30,7 +31,7 @@ func TestPT01ANameIsPartitionedOrNotNeverBoth(t *testing.T) {
 		if err := recv(t, asked); err != nil {
 			t.Fatal(err)
 		}
-		_, partitioned := k.broker.Partitions(name)
+		_, partitioned := k.broker.Catalog().Partitions(name)
 		if exists := k.broker.Exists(name); exists == partitioned || exists != (errPlain == nil) {
 			t.Fatalf("%s: plain %t (%v), partitioned %t (%v)", name, exists, errPlain, partitioned, errSplit)
 		}
@@ -121,13 +122,13 @@ func TestDD01DeduplicationIsSwitchedUnderItsProducers(t *testing.T) {
 	if first, second := same(), same(); first || second {
 		t.Fatal("dropped while nobody asked for it")
 	}
-	k.rule(own, func(p *broker.Policies) { p.Deduplication = new(true) })
+	k.rule(own, func(p *catalog.Policies) { p.Deduplication = new(true) })
 	if first, second := same(), same(); first || !second {
 		t.Error("not dropped once it is on")
 	}
-	k.rule(topic.Name().String(), func(p *broker.Policies) { p.Deduplication = new(false) })
+	k.rule(topic.Name().String(), func(p *catalog.Policies) { p.Deduplication = new(false) })
 	if first, second := same(), same(); first || second {
 		t.Error("dropped though the topic has it off")
 	}
-	k.rule(own, func(p *broker.Policies) { *p = broker.Policies{} })
+	k.rule(own, func(p *catalog.Policies) { *p = catalog.Policies{} })
 }

@@ -7,6 +7,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/catalog"
 	"wayside/edge/memory"
 )
 
@@ -15,12 +16,12 @@ import (
 
 // DF-05: a backlog quota fired, consumers drained everything, and producers stay blocked.
 func TestFieldDF05AnEmptyBacklogBlocksNobody(t *testing.T) {
-	for name, rule := range map[string]func(*broker.Policies){
-		"size": func(p *broker.Policies) {
-			p.BacklogSize = &broker.BacklogQuota{Size: 1_000, Time: -1, Policy: broker.QuotaHold}
+	for name, rule := range map[string]func(*catalog.Policies){
+		"size": func(p *catalog.Policies) {
+			p.BacklogSize = &catalog.BacklogQuota{Size: 1_000, Time: -1, Policy: catalog.QuotaHold}
 		},
-		"age": func(p *broker.Policies) {
-			p.BacklogAge = &broker.BacklogQuota{Time: 10, Policy: broker.QuotaHold}
+		"age": func(p *catalog.Policies) {
+			p.BacklogAge = &catalog.BacklogQuota{Time: 10, Policy: catalog.QuotaHold}
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -138,7 +139,7 @@ func TestFieldCK03ExpiryGoesByTheBrokersTime(t *testing.T) {
 	now := &wall{}
 	k := newKit(t, func(o *broker.Options) { o.Clock, o.KeepAcked = now.time, 0 })
 	topic := k.topic("ck03")
-	k.rule(topic.Name().String(), func(p *broker.Policies) { p.TTL = new(int64(5)) })
+	k.rule(topic.Name().String(), func(p *catalog.Policies) { p.TTL = new(int64(5)) })
 	k.subscribe(topic, subscription("s", edge.Shared))
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	ahead := func(_ int, m *edge.Message) {
@@ -169,7 +170,7 @@ func TestFieldCK07ARestartGivesNoMessageMoreTime(t *testing.T) {
 	clock := func(o *broker.Options) { o.Clock = now.time }
 	k := newKit(t, clock)
 	topic := k.topic("ck07")
-	k.rule(topic.Name().String(), func(p *broker.Policies) { p.TTL = new(int64(60)) })
+	k.rule(topic.Name().String(), func(p *catalog.Policies) { p.TTL = new(int64(60)) })
 	k.subscribe(topic, subscription("s", edge.Shared))
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	k.publishAll(p, messages(10, func(_ int, m *edge.Message) { m.Meta.ReceiveTime = now.time().UnixMilli() })...)

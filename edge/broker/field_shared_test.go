@@ -12,6 +12,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/catalog"
 )
 
 // Cases that people met with other brokers, by the numbers that they have among ours:
@@ -160,7 +161,7 @@ func TestFieldSH07TheUnackedLimitIsTold(t *testing.T) {
 // reads again.
 func TestFieldSH09DispatchGoesOnAfterMuchComingAndGoing(t *testing.T) {
 	k := newKit(t, nil)
-	k.rule(own, func(p *broker.Policies) { p.TTL = new(int64(5)) })
+	k.rule(own, func(p *catalog.Policies) { p.TTL = new(int64(5)) })
 	topic := k.topic("sh09")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	var clients sync.WaitGroup

@@ -33,7 +33,7 @@ func (b *Broker) Health() edge.Problems {
 	if b.shortage.lasts() {
 		l.Add("disk_full", edge.SeverityCritical, "publishing is refused: no room on the disk or within storage.file_limit; free disk space or raise the limit")
 	}
-	if problem := b.memoryProblem(); problem != "" {
+	if problem := b.pressure.Problem(); problem != "" {
 		l.Add("memory_full", edge.SeverityWarning, "%s", problem)
 	}
 	paused := b.pausedSubscriptions()
@@ -42,7 +42,7 @@ func (b *Broker) Health() edge.Problems {
 			l.Add("delivery_paused", edge.SeverityWarning, "delivery is paused on %d subscription(s): %v", paused[reason], reason)
 		}
 	}
-	if clock := b.Clock(); clock.Lost {
+	if clock := b.clock.Status(); clock.Lost {
 		l.Add("clock_wrong", edge.SeverityWarning, "the system clock is wrong: %s", clock.Reason)
 	} else if !clock.Trusted {
 		l.Add("clock_untrusted", edge.SeverityInfo, "the system clock is not trusted yet: %s", clock.Reason)

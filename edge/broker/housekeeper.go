@@ -21,7 +21,7 @@ func (b *Broker) keepHouse() {
 			return
 		case <-tick.C:
 			b.sweep(time.Now())
-		case <-b.reclaimDue:
+		case <-b.pressure.ReclaimRequests():
 			b.reclaim(0, nil)
 		case <-b.quotaDue:
 			b.enforceQuota()
@@ -35,7 +35,7 @@ func (b *Broker) keepHouse() {
 
 // sweep is one round of housekeeping.
 func (b *Broker) sweep(now time.Time) {
-	b.times.look()
+	b.clock.Check()
 	b.tails.age()
 	open := b.openTopics()
 	b.enforceQuota()
@@ -62,7 +62,7 @@ func (b *Broker) sweep(now time.Time) {
 	b.trimOldest(open, excess)
 	b.reclaim(0, nil)
 	for _, t := range open {
-		if b.underPressure(0) {
+		if b.pressure.High(0) {
 			t.forgetGeneratedNames()
 		}
 	}
@@ -92,7 +92,7 @@ func (b *Broker) excess() (excess int64, full bool) {
 	var kept, retained, live int64
 	for _, r := range b.store.Summaries() {
 		live += r.BacklogBytes
-		if b.catalog.retains(r.Name) {
+		if b.catalog.Retains(r.Name) {
 			retained += r.Bytes - r.BacklogBytes
 		} else {
 			kept += r.Bytes - r.BacklogBytes
@@ -123,7 +123,7 @@ func (b *Broker) openQuiet(excess int64) {
 		name := quiet[i].Name
 		if t, err := b.Open(b.run, name, false); err != nil {
 			b.opts.Logger.Warn("a quiet topic cannot be opened for trimming", "topic", name.String(), "error", err)
-		} else if excess > 0 && b.underPressure(0) { // it would be unloaded before the next round
+		} else if excess > 0 && b.pressure.High(0) { // it would be unloaded before the next round
 			b.trimOldest([]*Topic{t}, excess)
 			excess -= acked(&quiet[i])
 		}

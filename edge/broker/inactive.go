@@ -24,7 +24,7 @@ type lonely struct {
 func (b *Broker) dropInactive(now time.Time) {
 	before := b.alone
 	b.alone = nil
-	if !b.catalog.someRules() {
+	if !b.catalog.HasPolicies() {
 		return
 	}
 	b.alone = map[edge.TopicName]*lonely{}
@@ -34,9 +34,9 @@ func (b *Broker) dropInactive(now time.Time) {
 	}
 	opened := 0
 	for _, r := range b.Summaries() {
-		rules := b.catalog.effective(r.Name)
+		rules := b.catalog.Effective(r.Name)
 		expires := rules.SubscriptionExpiry != nil && *rules.SubscriptionExpiry > 0 && r.Subscriptions > 0
-		if !expires && !rules.InactiveTopics.applies(&r) {
+		if !expires && !rules.InactiveTopics.Applies(&r) {
 			continue
 		}
 		l, t := before[r.Name], open[r.Name]
@@ -47,7 +47,7 @@ func (b *Broker) dropInactive(now time.Time) {
 		if t != nil {
 			l.look(t, now)
 		}
-		if p := rules.InactiveTopics; p.applies(&r) && now.Sub(l.topic) >= time.Duration(p.Seconds)*time.Second && !rules.Retention.covers(now.Sub(l.topic)) {
+		if p := rules.InactiveTopics; p.Applies(&r) && now.Sub(l.topic) >= time.Duration(p.Seconds)*time.Second && !rules.Retention.Covers(now.Sub(l.topic)) {
 			b.gone(b.Delete(b.run, r.Name, false), "topic", r.Name, "")
 			continue
 		}
@@ -67,11 +67,6 @@ func (b *Broker) dropInactive(now time.Time) {
 	}
 }
 
-// applies reports whether a topic goes when it has no clients.
-func (p *InactiveTopics) applies(r *edge.TopicSummary) bool {
-	return p != nil && p.Delete && (r.Subscriptions == 0 || p.Mode == InactiveCaughtUp && r.BacklogBytes == 0)
-}
-
 // look notes who is alone on an open topic.
 func (l *lonely) look(t *Topic, now time.Time) {
 	if used, idle := t.idle(); !idle {
@@ -82,7 +77,7 @@ func (l *lonely) look(t *Topic, now time.Time) {
 	before := l.subs
 	l.subs = map[string]time.Time{}
 	for _, s := range *t.wakes.Load() {
-		if !s.durable || s.name == CompactionSubscription || t.Reserved(s.name) {
+		if !s.durable || s.name == edge.CompactionSubscription || t.Reserved(s.name) {
 			continue
 		}
 		s.mu.Lock()

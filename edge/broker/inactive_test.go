@@ -6,13 +6,13 @@ import (
 	"time"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/catalog"
 )
 
 func TestInactiveTopicsGoByTheirPolicy(t *testing.T) {
 	k := newKit(t, nil)
-	k.rule("public/default", func(p *broker.Policies) {
-		p.InactiveTopics = &broker.InactiveTopics{Mode: broker.InactiveUnsubscribed, Seconds: 60, Delete: true}
+	k.rule("public/default", func(p *catalog.Policies) {
+		p.InactiveTopics = &catalog.InactiveTopics{Mode: catalog.InactiveUnsubscribed, Seconds: 60, Delete: true}
 	})
 	used := k.topic("used")
 	k.producer(used, edge.ProducerOptions{})
@@ -38,8 +38,8 @@ func TestInactiveTopicsGoByTheirPolicy(t *testing.T) {
 	stay("before the time", "empty", "subscribed", "used")
 	k.broker.Sweep(70 * time.Second)
 	stay("after it", "subscribed", "used")
-	k.rule("public/default", func(p *broker.Policies) {
-		p.InactiveTopics = &broker.InactiveTopics{Mode: broker.InactiveCaughtUp, Seconds: 60, Delete: true}
+	k.rule("public/default", func(p *catalog.Policies) {
+		p.InactiveTopics = &catalog.InactiveTopics{Mode: catalog.InactiveCaughtUp, Seconds: 60, Delete: true}
 	})
 	k.broker.Sweep(80 * time.Second)
 	k.broker.Sweep(200 * time.Second)
@@ -48,7 +48,7 @@ func TestInactiveTopicsGoByTheirPolicy(t *testing.T) {
 
 func TestSubscriptionsWithoutConsumersExpire(t *testing.T) {
 	k := newKit(t, nil)
-	k.rule("public/default", func(p *broker.Policies) { p.SubscriptionExpiry = new(int64(10)) })
+	k.rule("public/default", func(p *catalog.Policies) { p.SubscriptionExpiry = new(int64(10)) })
 	topic := k.topic("t")
 	for _, name := range []string{"left", "held"} {
 		if err := topic.CreateSubscription(t.Context(), name, edge.Earliest); err != nil {
@@ -69,7 +69,7 @@ func TestSubscriptionsWithoutConsumersExpire(t *testing.T) {
 
 func TestSubscriptionsOfClosedTopicsExpire(t *testing.T) {
 	k := newKit(t, nil)
-	k.rule("public/default", func(p *broker.Policies) { p.SubscriptionExpiry = new(int64(10)) })
+	k.rule("public/default", func(p *catalog.Policies) { p.SubscriptionExpiry = new(int64(10)) })
 	if err := k.topic("t").CreateSubscription(t.Context(), "s", edge.Earliest); err != nil {
 		t.Fatal(err)
 	}

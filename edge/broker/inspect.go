@@ -13,5 +13,5 @@ func (t *Topic) LastID() edge.LastID {
 	if !ok {
 		return edge.LastID{Last: t.ledger.Ledgers().End()}
 	}
-	return edge.LastID{Last: last.position, Messages: last.messages, Batch: last.batch}
+	return edge.LastID{Last: last.Position, Messages: last.Messages, Batch: last.Batch}
 }

@@ -8,12 +8,13 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/catalog"
 )
 
 func TestClientsCannotCrowdOutInternalSubscriptions(t *testing.T) {
 	k := newKit(t, reserve)
 	topic := k.topic("full")
-	k.rule(topic.Name().String(), func(p *broker.Policies) { p.Subscriptions, p.Consumers = new(int64(1)), new(int64(1)) })
+	k.rule(topic.Name().String(), func(p *catalog.Policies) { p.Subscriptions, p.Consumers = new(int64(1)), new(int64(1)) })
 	k.subscribe(topic, subscription("client", edge.Exclusive))
 	o := subscription("up", edge.Exclusive)
 	o.Own = true

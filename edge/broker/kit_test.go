@@ -53,7 +53,7 @@ func (k *kit) start(change func(*broker.Options)) {
 		o.Memory = memory.NewLimiter(32 << 20)
 	}
 	var err error
-	if k.broker, err = broker.NewBroker(hookedStore{k.store, k.hooks}, o); err != nil {
+	if k.broker, err = broker.New(hookedStore{k.store, k.hooks}, o); err != nil {
 		k.Fatal(err)
 	}
 }

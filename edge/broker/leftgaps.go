@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"wayside/edge"
+	"wayside/edge/internal/async"
 )
 
 // OrphanedGaps are the gaps of a reserved subscription whose topic was deleted. They stay among the
@@ -49,7 +50,7 @@ func (b *Broker) leaveGaps(ctx context.Context, t *Topic) {
 			}
 		}
 		if err == nil {
-			err = wait(ctx, func(done func(error)) { b.store.PutValue(left.key(), value, done) })
+			err = async.Wait(ctx, func(done func(error)) { b.store.PutValue(left.key(), value, done) })
 		}
 		if err != nil {
 			b.opts.Logger.Error("the cloud will not be told what is missing of a deleted topic", "topic", left.Topic,

@@ -6,6 +6,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/catalog"
 )
 
 // A role makes so many topics and subscriptions, by whatever way and over restarts; what is
@@ -15,7 +16,7 @@ func TestARoleMakesSoMuch(t *testing.T) {
 		o.Authorize, o.SuperRoles, o.TopicsPerRole, o.SubscriptionsPerRole = true, []string{"root"}, 3, 1
 	}
 	k := newKit(t, few)
-	pump := broker.WithRole(t.Context(), "pump")
+	pump := catalog.WithRole(t.Context(), "pump")
 	want := func(want, got error) {
 		t.Helper()
 		if !errors.Is(got, want) {
@@ -33,8 +34,8 @@ func TestARoleMakesSoMuch(t *testing.T) {
 		want(edge.ErrLimit, k.topic("theirs").CreateSubscription(pump, "s", edge.Earliest))
 		k.restart(few)
 	}
-	want(nil, k.broker.CreateTopic(broker.WithRole(pump, "valve"), k.name("valve")))
-	want(nil, k.broker.CreatePartitions(broker.WithRole(pump, "root"), k.name("wide"), 4))
+	want(nil, k.broker.CreateTopic(catalog.WithRole(pump, "valve"), k.name("valve")))
+	want(nil, k.broker.CreatePartitions(catalog.WithRole(pump, "root"), k.name("wide"), 4))
 
 	want(nil, k.broker.Delete(pump, k.name("a"), true))
 	want(nil, k.broker.CreateTopic(pump, k.name("b")))

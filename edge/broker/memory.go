@@ -3,7 +3,6 @@ package broker
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"math"
 	"slices"
 	"sync"
@@ -20,9 +19,6 @@ const (
 	topicBytes        = 1800
 	subscriptionBytes = 1600 // with the largest dispatcher
 	sequenceBytes     = 160
-	catalogEntryBytes = 500
-	txnBytes          = 1000
-	txnMemberBytes    = 250
 )
 
 // storedPropertiesBytes also counts the copies that the store makes to save the properties.
@@ -42,7 +38,7 @@ func (b *Broker) Reserve(n int64, object string) (memory.Charge, error) {
 	c.Set(n) // before the check, so that concurrent callers see each other
 	if !b.limiter.FitsClients(0, 0) {
 		c.Release()
-		return c, b.memoryRefusal(b.limiter.Objects(), object)
+		return c, b.pressure.Refuse(b.limiter.Objects(), object)
 	}
 	return c, nil
 }
@@ -58,7 +54,7 @@ func (t *Topic) isPinned() bool { return t.broker.limiter.IsPinned(t.account) }
 func (b *Broker) ChargeForwarding(n int64) memory.Charge {
 	c := b.limiter.Forwarding().NewCharge()
 	c.Set(n)
-	b.requestReclaim()
+	b.pressure.RequestReclaim()
 	return c
 }
 
@@ -69,45 +65,7 @@ func (b *Broker) roomForRouted(name edge.TopicName) error {
 	if full == nil || b.opts.OnCreate == nil || len(b.opts.OnCreate(name)) == 0 {
 		return nil
 	}
-	return b.memoryRefusal(full, "a new topic with an uplink route")
-}
-
-// memoryRefusal counts and returns the error for an object that does not fit into the
-// account full. It returns nil if full is nil.
-func (b *Broker) memoryRefusal(full *memory.Account, object string) error {
-	if full == nil {
-		return nil
-	}
-	b.memoryRefusals.Add(1)
-	b.requestReclaim()
-	reason := fmt.Sprintf("%s: %s may use %d KiB of limits.memory; close or delete some, or raise limits.memory",
-		object, full.Purpose(), full.Limit()>>10)
-	b.lastRefusal.Store(&refusalRecord{time.Now(), reason})
-	return edge.WithHint(edge.ErrLimit, "Not enough memory for %s", reason)
-}
-
-// refusalRecord describes a refusal for lack of memory.
-type refusalRecord struct {
-	at     time.Time
-	reason string
-}
-
-// refusalLasts is how long a refusal degrades health. The official clients retry at least once a minute.
-const refusalLasts = time.Minute
-
-// memoryProblem returns the message of the health problem memory_full, or "" if there is none.
-// Usage alone does not show every refusal: an object can be larger than what is free, and a
-// topic that was loaded for a refused client is unloaded again.
-func (b *Broker) memoryProblem() string {
-	for _, a := range []*memory.Account{b.limiter.Objects(), b.limiter.Pinned(), b.limiter.Metadata(), b.limiter.Forwarding()} {
-		if used, limit := a.Usage(); used > limit-limit/32 {
-			return fmt.Sprintf("%s have used up their %d KiB of limits.memory, so new ones are refused; close or delete some, or raise limits.memory", a.Purpose(), limit>>10)
-		}
-	}
-	if r := b.lastRefusal.Load(); r != nil && time.Since(r.at) < refusalLasts {
-		return "within the last minute there was not enough memory for " + r.reason
-	}
-	return ""
+	return b.pressure.Refuse(full, "a new topic with an uplink route")
 }
 
 // admitClient refuses a new client of t while clients exceed their memory, so that loading
@@ -122,25 +80,7 @@ func (t *Topic) admitClient(n int64, object string) error {
 	if t.broker.limiter.FitsClients(0, own) {
 		return nil
 	}
-	return t.broker.memoryRefusal(t.broker.limiter.Objects(), object)
-}
-
-// underPressure reports whether idle topics must be unloaded before n more bytes are charged.
-// The last eighth of the limit is kept free of them for callers that cannot wait. Metadata
-// counts twice, because housekeeping and listings copy it.
-func (b *Broker) underPressure(n int64) bool {
-	used, limit := b.limiter.Objects().Usage()
-	return used+n+b.limiter.Metadata().Used() > limit-limit/8
-}
-
-// requestReclaim makes the housekeeper call reclaim if necessary. It does not block.
-func (b *Broker) requestReclaim() {
-	if b.underPressure(0) {
-		select {
-		case b.reclaimDue <- struct{}{}:
-		default:
-		}
-	}
+	return t.broker.pressure.Refuse(t.broker.limiter.Objects(), object)
 }
 
 const (
@@ -153,13 +93,13 @@ const (
 // reclaim unloads idle topics other than keep, least recently opened first, until n more
 // bytes cause no pressure or none is left. It waits for the store; no lock may be held.
 func (b *Broker) reclaim(n int64, keep *Topic) {
-	if !b.underPressure(n) {
+	if !b.pressure.High(n) {
 		return
 	}
 	b.reclaimMu.Lock()
 	defer b.reclaimMu.Unlock()
 	// While busy topics alone cause the pressure, scan again only before a refusal or after a pause.
-	if !b.underPressure(n) || time.Since(b.reclaimFailed) < reclaimPause && b.limiter.FitsClients(n, 0) {
+	if !b.pressure.High(n) || time.Since(b.reclaimFailed) < reclaimPause && b.limiter.FitsClients(n, 0) {
 		return
 	}
 	idle := slices.DeleteFunc(b.openTopics(), func(t *Topic) bool {
@@ -167,7 +107,7 @@ func (b *Broker) reclaim(n int64, keep *Topic) {
 		return !idle || t == keep || t.awaitsClient()
 	})
 	slices.SortFunc(idle, func(x, y *Topic) int { return cmp.Compare(x.lastOpened.Load(), y.lastOpened.Load()) })
-	for len(idle) > 0 && b.underPressure(n) {
+	for len(idle) > 0 && b.pressure.High(n) {
 		var unloading sync.WaitGroup
 		for count, freed := 0, int64(0); len(idle) > 0 && count < reclaimBatch && freed < b.limiter.Objects().Limit()/32; count++ {
 			t := idle[0]
@@ -176,7 +116,7 @@ func (b *Broker) reclaim(n int64, keep *Topic) {
 		}
 		unloading.Wait()
 	}
-	if b.underPressure(n) {
+	if b.pressure.High(n) {
 		b.reclaimFailed = time.Now()
 	}
 }
@@ -235,9 +175,9 @@ func (s *Subscription) accountLocked() {
 		return
 	}
 	before := s.memory.Bytes()
-	s.memory.Set(s.fixedMemory + s.cursor.MemoryBytes() + s.txns.bytes())
+	s.memory.Set(s.fixedMemory + s.cursor.MemoryBytes() + s.txns.Bytes())
 	if s.memory.Bytes() > before {
-		s.topic.broker.requestReclaim()
+		s.topic.broker.pressure.RequestReclaim()
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/catalog"
 	"wayside/edge/memory"
 )
 
@@ -145,9 +146,9 @@ func TestEveryPauseIsLoggedAndCounted(t *testing.T) {
 		return c, in
 	}
 	shared := subscription("s", edge.Shared)
-	withPolicies := func(p broker.Policies) func(*kit, *broker.Topic) {
+	withPolicies := func(p catalog.Policies) func(*kit, *broker.Topic) {
 		return func(k *kit, topic *broker.Topic) {
-			if err := k.broker.ChangePolicies(k.Context(), "public/default", func(set *broker.Policies) error { *set = p; return nil }); err != nil {
+			if err := k.broker.ChangePolicies(k.Context(), "public/default", func(set *catalog.Policies) error { *set = p; return nil }); err != nil {
 				k.Fatal(err)
 			}
 			consume(k, topic, shared, messages(20, nil))
@@ -155,9 +156,9 @@ func TestEveryPauseIsLoggedAndCounted(t *testing.T) {
 	}
 	ten := int64(10)
 	for reason, cause := range map[edge.PauseReason]func(*kit, *broker.Topic){
-		edge.PausedConsumerUnacked:     withPolicies(broker.Policies{UnackedPerConsumer: &ten}),
-		edge.PausedSubscriptionUnacked: withPolicies(broker.Policies{UnackedPerSubscription: &ten}),
-		edge.PausedDispatchRate:        withPolicies(broker.Policies{DispatchRate: &broker.DispatchRate{Messages: 1, Period: 3600}}),
+		edge.PausedConsumerUnacked:     withPolicies(catalog.Policies{UnackedPerConsumer: &ten}),
+		edge.PausedSubscriptionUnacked: withPolicies(catalog.Policies{UnackedPerSubscription: &ten}),
+		edge.PausedDispatchRate:        withPolicies(catalog.Policies{DispatchRate: &catalog.DispatchRate{Messages: 1, Period: 3600}}),
 		edge.PausedPendingMemory:       func(k *kit, topic *broker.Topic) { consume(k, topic, shared, messages(5_000, nil)) },
 		edge.PausedAckMemory: func(k *kit, topic *broker.Topic) {
 			c, in := consume(k, topic, subscription("s", edge.Exclusive), messages(21_000, nil))

@@ -7,14 +7,14 @@ import (
 	"time"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/catalog"
 )
 
 func TestTypesOfSubscriptionsThatAreNotEnabled(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("t")
 	old, _ := k.subscribe(topic, subscription("old", edge.Exclusive))
-	k.rule(own, func(p *broker.Policies) { p.SubscriptionTypes = &[]string{"Failover", "Key_Shared"} })
+	k.rule(own, func(p *catalog.Policies) { p.SubscriptionTypes = &[]string{"Failover", "Key_Shared"} })
 	base := topic.Name().String()
 	for _, x := range []struct {
 		topical *[]string
@@ -23,7 +23,7 @@ func TestTypesOfSubscriptionsThatAreNotEnabled(t *testing.T) {
 		{nil, map[edge.SubscriptionType]bool{edge.Exclusive: true, edge.Shared: true, edge.Failover: false, edge.KeyShared: false}},
 		{&[]string{"Shared"}, map[edge.SubscriptionType]bool{edge.Exclusive: true, edge.Shared: false, edge.Failover: true, edge.KeyShared: true}},
 	} {
-		k.rule(base, func(p *broker.Policies) { p.SubscriptionTypes = x.topical })
+		k.rule(base, func(p *catalog.Policies) { p.SubscriptionTypes = x.topical })
 		for kind, refused := range x.refused {
 			o := subscription("of "+kind.String(), kind)
 			c, err := topic.Subscribe(t.Context(), o, &inbox{room: -1}, &peer{})
@@ -53,30 +53,30 @@ func TestMessagesThatRulesRefuse(t *testing.T) {
 	const now = 1_000_000
 	yes := new(true)
 	for name, x := range map[string]struct {
-		rules broker.Policies
+		rules catalog.Policies
 		m     func(*edge.Message)
 		want  error
 		text  string
 	}{
-		"plain where all is encrypted": {broker.Policies{EncryptionRequired: yes}, nil, edge.ErrBadMessage, "Messages must be encrypted"},
-		"encrypted":                    {broker.Policies{EncryptionRequired: yes}, func(m *edge.Message) { m.Meta.Encrypted = true }, nil, ""},
-		"plain where it may be":        {broker.Policies{EncryptionRequired: new(false)}, nil, nil, ""},
-		"of the largest size":          {broker.Policies{MessageSize: new(int64(10))}, nil, nil, ""},
-		"larger":                       {broker.Policies{MessageSize: new(int64(9))}, nil, edge.ErrNotAllowed, "Exceed maximum message size"},
-		"a large chunk":                {broker.Policies{MessageSize: new(int64(9))}, func(m *edge.Message) { m.Meta.Chunk = edge.Chunk{UUID: "u", Total: 2} }, nil, ""},
-		"larger without a limit":       {broker.Policies{MessageSize: new(int64(0))}, nil, nil, ""},
-		"delayed as long as it may be": {broker.Policies{DelayedDelivery: &broker.DelayedDelivery{Active: true, Most: 500}}, func(m *edge.Message) { m.Meta.DeliverAt = now + 500 }, nil, ""},
-		"delayed longer": {broker.Policies{DelayedDelivery: &broker.DelayedDelivery{Active: true, Most: 500}}, func(m *edge.Message) { m.Meta.DeliverAt = now + 501 },
+		"plain where all is encrypted": {catalog.Policies{EncryptionRequired: yes}, nil, edge.ErrBadMessage, "Messages must be encrypted"},
+		"encrypted":                    {catalog.Policies{EncryptionRequired: yes}, func(m *edge.Message) { m.Meta.Encrypted = true }, nil, ""},
+		"plain where it may be":        {catalog.Policies{EncryptionRequired: new(false)}, nil, nil, ""},
+		"of the largest size":          {catalog.Policies{MessageSize: new(int64(10))}, nil, nil, ""},
+		"larger":                       {catalog.Policies{MessageSize: new(int64(9))}, nil, edge.ErrNotAllowed, "Exceed maximum message size"},
+		"a large chunk":                {catalog.Policies{MessageSize: new(int64(9))}, func(m *edge.Message) { m.Meta.Chunk = edge.Chunk{UUID: "u", Total: 2} }, nil, ""},
+		"larger without a limit":       {catalog.Policies{MessageSize: new(int64(0))}, nil, nil, ""},
+		"delayed as long as it may be": {catalog.Policies{DelayedDelivery: &catalog.DelayedDelivery{Active: true, MaxDelay: 500}}, func(m *edge.Message) { m.Meta.DeliverAt = now + 500 }, nil, ""},
+		"delayed longer": {catalog.Policies{DelayedDelivery: &catalog.DelayedDelivery{Active: true, MaxDelay: 500}}, func(m *edge.Message) { m.Meta.DeliverAt = now + 501 },
 			edge.ErrNotAllowed, "Exceeds max allowed delivery delay of 500 milliseconds"},
-		"delayed where nothing is": {broker.Policies{DelayedDelivery: &broker.DelayedDelivery{Most: 500}}, func(m *edge.Message) { m.Meta.DeliverAt = now + 501 }, nil, ""},
+		"delayed where nothing is": {catalog.Policies{DelayedDelivery: &catalog.DelayedDelivery{MaxDelay: 500}}, func(m *edge.Message) { m.Meta.DeliverAt = now + 501 }, nil, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			k := newKit(t, nil)
 			topic := k.topic("t")
 			p, e := k.producer(topic, edge.ProducerOptions{Encrypted: true})
 			bound, _ := k.producer(topic, edge.ProducerOptions{Own: true, Encrypted: true})
-			k.rule(own, func(p *broker.Policies) { p.EncryptionRequired = x.rules.EncryptionRequired })
-			k.rule(topic.Name().String(), func(p *broker.Policies) {
+			k.rule(own, func(p *catalog.Policies) { p.EncryptionRequired = x.rules.EncryptionRequired })
+			k.rule(topic.Name().String(), func(p *catalog.Policies) {
 				p.MessageSize, p.DelayedDelivery = x.rules.MessageSize, x.rules.DelayedDelivery
 			})
 			m := message("ten bytes.")
@@ -102,7 +102,7 @@ func TestProducersThatDoNotEncrypt(t *testing.T) {
 	topic := k.topic("t")
 	_, open := k.producer(topic, edge.ProducerOptions{})
 	_, closed := k.producer(topic, edge.ProducerOptions{Encrypted: true})
-	k.rule(own, func(p *broker.Policies) { p.EncryptionRequired = new(true) })
+	k.rule(own, func(p *catalog.Policies) { p.EncryptionRequired = new(true) })
 	eventually(t, "one that does not is let go", func() bool { return open.reason() != nil })
 	wants(t, "one that does not", open.reason(), edge.ErrBadRequest)
 	if closed.reason() != nil {
@@ -113,7 +113,7 @@ func TestProducersThatDoNotEncrypt(t *testing.T) {
 	if !strings.HasSuffix(err.Error(), ": Encryption is required in "+topic.Name().String()) {
 		t.Errorf("a client is told %q", err)
 	}
-	k.rule(own, func(p *broker.Policies) { p.EncryptionRequired = nil })
+	k.rule(own, func(p *catalog.Policies) { p.EncryptionRequired = nil })
 	k.producer(topic, edge.ProducerOptions{})
 }
 
@@ -141,14 +141,14 @@ func TestDelayedMessagesWhereDelaysAreOff(t *testing.T) {
 		}
 		publish(3)
 		comes(0, "with a delay")
-		k.rule(topic.Name().String(), func(p *broker.Policies) { p.DelayedDelivery = &broker.DelayedDelivery{} })
+		k.rule(topic.Name().String(), func(p *catalog.Policies) { p.DelayedDelivery = &catalog.DelayedDelivery{} })
 		comes(3, "when delays were switched off")
 		publish(2)
 		comes(5, "without delays")
-		k.rule(topic.Name().String(), func(p *broker.Policies) { p.DelayedDelivery = &broker.DelayedDelivery{Active: true} })
+		k.rule(topic.Name().String(), func(p *catalog.Policies) { p.DelayedDelivery = &catalog.DelayedDelivery{Active: true} })
 		publish(2)
 		comes(5, "with delays again")
-		k.rule(topic.Name().String(), func(p *broker.Policies) { p.DelayedDelivery = nil })
+		k.rule(topic.Name().String(), func(p *catalog.Policies) { p.DelayedDelivery = nil })
 		comes(5, "by the broker's own rule")
 		k.stop()
 	})
@@ -159,11 +159,11 @@ func TestPropertiesOfPartitionedTopics(t *testing.T) {
 	ctx := t.Context()
 	a, longer := k.name("a"), k.name("ab")
 	note := func(of edge.TopicName, key, value string) error {
-		return k.broker.ChangePartitionProperties(ctx, of, func(p map[string]string) { p[key] = value })
+		return k.broker.Catalog().ChangePartitionProperties(ctx, of, func(p map[string]string) { p[key] = value })
 	}
 	has := func(of edge.TopicName, want int, when string) {
 		t.Helper()
-		if p, err := k.broker.PartitionProperties(of); len(p) != want || err != nil {
+		if p, err := k.broker.Catalog().PartitionProperties(of); len(p) != want || err != nil {
 			t.Errorf("%s has %v %s: %v", of, p, when, err)
 		}
 	}

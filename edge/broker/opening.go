@@ -7,6 +7,8 @@ import (
 	"slices"
 
 	"wayside/edge"
+	"wayside/edge/catalog"
+	"wayside/edge/internal/async"
 	"wayside/edge/memory"
 )
 
@@ -20,16 +22,6 @@ type slot struct {
 	going   bool // guarded by Broker.mu: closing or being deleted
 	gone    chan struct{}
 }
-
-type brokerTopicKey struct{}
-
-// ForBrokerTopic marks a context with which the broker creates a topic that it needs itself,
-// such as a dead-letter topic. Open and Metadata do not refuse such a topic for lack of memory.
-func ForBrokerTopic(ctx context.Context) context.Context {
-	return context.WithValue(ctx, brokerTopicKey{}, true)
-}
-
-func isForBrokerTopic(ctx context.Context) bool { return ctx.Value(brokerTopicKey{}) != nil }
 
 // Open returns a topic, ready for producers and consumers. A missing one is created if
 // create is set, which front ends set by Options.AutoCreate and by what the client asks.
@@ -95,13 +87,13 @@ func (b *Broker) mayCreateLocked(name edge.TopicName, create bool) error {
 	}
 	base, index := name.Partition()
 	promised := false
-	if n, ok := b.catalog.partitions(base); ok && index >= 0 {
+	if n, ok := b.catalog.Partitions(base); ok && index >= 0 {
 		if index >= n {
 			return fmt.Errorf("%w: Topic not found %s", edge.ErrTopicNotFound, name)
 		}
 		create, promised = true, true // a partition that metadata promises comes into being on demand
 	}
-	if _, ok := b.catalog.partitions(name); ok {
+	if _, ok := b.catalog.Partitions(name); ok {
 		return fmt.Errorf("%w: %s is partitioned: name one of its partitions", edge.ErrNotAllowed, name)
 	}
 	if !create {
@@ -142,7 +134,7 @@ func (b *Broker) fill(ctx context.Context, name edge.TopicName, s *slot) {
 	if s.err != nil {
 		delete(b.open, name)
 	} else {
-		s.topic.policies.Store(b.catalog.effective(name)) // here, so that no change of them passes it by
+		s.topic.policies.Store(b.catalog.Effective(name)) // here, so that no change of them passes it by
 		s.topic.adoptPublishRate()
 		b.noteLocked(name, true)
 	}
@@ -152,24 +144,24 @@ func (b *Broker) fill(ctx context.Context, name edge.TopicName, s *slot) {
 // create makes a topic for the context's role, and charges its memory to record.
 func (b *Broker) create(ctx context.Context, name edge.TopicName, record *memory.Charge) (*Topic, error) {
 	b.reclaim(recordBytes(name)+topicBytes, nil)
-	if !isForBrokerTopic(ctx) {
+	if !catalog.IsSystemTopic(ctx) {
 		if err := b.roomForRouted(name); err != nil {
 			return nil, err
 		}
-		if err := b.memoryRefusal(record.TrySet(recordBytes(name)), "a new topic"); err != nil {
+		if err := b.pressure.Refuse(record.TrySet(recordBytes(name)), "a new topic"); err != nil {
 			return nil, err
 		}
 	}
-	if err := b.makers.claim(ctx, made{topic: name}); err != nil {
+	if err := b.roleQuota.Acquire(ctx, catalog.Resource{Topic: name}); err != nil {
 		return nil, err
 	}
 	run := b.run
-	if isForBrokerTopic(ctx) {
-		run = ForBrokerTopic(run)
+	if catalog.IsSystemTopic(ctx) {
+		run = catalog.WithSystemTopic(run)
 	}
 	t, err := b.load(run, name, false)
 	if err != nil {
-		b.makers.release(made{topic: name})
+		b.roleQuota.Release(catalog.Resource{Topic: name})
 		return nil, err
 	}
 	t.noteCreation()
@@ -179,7 +171,7 @@ func (b *Broker) create(ctx context.Context, name edge.TopicName, record *memory
 // load opens a topic's ledger and all its cursors.
 func (b *Broker) load(ctx context.Context, name edge.TopicName, existed bool) (*Topic, error) {
 	if !existed && b.opts.AutoCreateNamespaces {
-		if err := b.catalog.ensureNamespace(ctx, name.Tenant, name.NamespaceName()); err != nil {
+		if err := b.catalog.EnsureNamespace(ctx, name.Tenant, name.NamespaceName()); err != nil {
 			return nil, fmt.Errorf("create namespace of %s: %w", name, err)
 		}
 	}
@@ -201,7 +193,7 @@ func (b *Broker) load(ctx context.Context, name edge.TopicName, existed bool) (*
 	}
 	t, err := newTopic(b, name, ledger)
 	if err != nil {
-		_ = wait(context.Background(), ledger.Close) // the next one to open it comes behind
+		_ = async.Wait(context.Background(), ledger.Close) // the next one to open it comes behind
 		return nil, fmt.Errorf("open topic %s: %w: %w", name, edge.ErrStorage, err)
 	}
 	if len(reserved) > 0 { // the uplink is about to subscribe

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/catalog"
 	"wayside/edge/memory"
 )
 
@@ -47,7 +48,7 @@ type Options struct {
 
 	// Namespaces, by tenant/namespace, are there from the start and cannot be deleted. Of their
 	// policies TTL, Retention, BacklogSize and Deduplication count; those that are set cannot be changed.
-	Namespaces map[string]*Policies
+	Namespaces map[string]*catalog.Policies
 
 	// Authorize has roles do only what they may: those of SuperRoles everything, the others
 	// what is granted to them.

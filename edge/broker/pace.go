@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/catalog"
 )
 
 // pace holds deliveries back to a rate (protocol 3.11): so many in a period at once, then
@@ -18,11 +19,8 @@ type pace struct {
 	bytes    int64
 }
 
-// limits reports whether the rate bounds anything.
-func (r *DispatchRate) limits() bool { return r != nil && (r.Messages > 0 || r.Bytes > 0) }
-
-// beside is the rate that holds now: what is relative to the publish rate comes on top of it.
-func (r *DispatchRate) beside(published *counters, now time.Time) *DispatchRate {
+// absoluteRate is the rate that holds now: what is relative to the publish rate comes on top of it.
+func absoluteRate(r *catalog.DispatchRate, published *counters, now time.Time) *catalog.DispatchRate {
 	if !r.Relative {
 		return r
 	}
@@ -37,7 +35,7 @@ func (r *DispatchRate) beside(published *counters, now time.Time) *DispatchRate 
 }
 
 // left is how many messages may go now; at 0, until when to wait.
-func (p *pace) left(r *DispatchRate, now time.Time) (messages int64, until time.Time) {
+func (p *pace) left(r *catalog.DispatchRate, now time.Time) (messages int64, until time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	period := time.Duration(r.Period) * time.Second
@@ -78,17 +76,17 @@ func (p *pace) took(messages, bytes int64) {
 func (s *Subscription) pacedLocked(v *Bounds, p *plannedRead) bool {
 	rules := s.topic.policies.Load()
 	own := s.rateBy(rules)
-	if !rules.DispatchRate.limits() && !own.limits() {
+	if !rules.DispatchRate.Enabled() && !own.Enabled() {
 		return true
 	}
 	for _, x := range []struct {
-		rate *DispatchRate
+		rate *catalog.DispatchRate
 		of   *pace
 	}{{rules.DispatchRate, s.topic.pacing()}, {own, s.pacingLocked()}} {
-		if !x.rate.limits() {
+		if !x.rate.Enabled() {
 			continue
 		}
-		n, until := x.of.left(x.rate.beside(&s.topic.counts, v.Now), v.Now)
+		n, until := x.of.left(absoluteRate(x.rate, &s.topic.counts, v.Now), v.Now)
 		if n == 0 {
 			s.paused = edge.PausedDispatchRate
 			p.IgnoreAppends, p.WakeAt = true, until
@@ -100,7 +98,7 @@ func (s *Subscription) pacedLocked(v *Bounds, p *plannedRead) bool {
 }
 
 // rateBy is the rate of this subscription alone.
-func (s *Subscription) rateBy(rules *Policies) *DispatchRate {
+func (s *Subscription) rateBy(rules *catalog.Policies) *catalog.DispatchRate {
 	if rules.ReplicatorRate != nil && s.topic.reservation(s.name).TrackGaps {
 		return rules.ReplicatorRate
 	}
@@ -110,10 +108,10 @@ func (s *Subscription) rateBy(rules *Policies) *DispatchRate {
 // chargeLocked counts a delivery against the rates.
 func (s *Subscription) chargeLocked(messages, bytes int) {
 	rules := s.topic.policies.Load()
-	if rules.DispatchRate.limits() {
+	if rules.DispatchRate.Enabled() {
 		s.topic.pacing().took(int64(messages), int64(bytes))
 	}
-	if s.rateBy(rules).limits() {
+	if s.rateBy(rules).Enabled() {
 		s.pacingLocked().took(int64(messages), int64(bytes))
 	}
 }

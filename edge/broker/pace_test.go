@@ -3,16 +3,18 @@ package broker
 import (
 	"testing"
 	"time"
+
+	"wayside/edge/catalog"
 )
 
 func TestPace(t *testing.T) {
 	start := time.Now()
 	at := func(d time.Duration) time.Time { return start.Add(d) }
-	five := &DispatchRate{Messages: 5, Period: 1}
-	kilo := &DispatchRate{Messages: -1, Bytes: 1000, Period: 2}
+	five := &catalog.DispatchRate{Messages: 5, Period: 1}
+	kilo := &catalog.DispatchRate{Messages: -1, Bytes: 1000, Period: 2}
 	for _, x := range []struct {
 		name            string
-		rate            *DispatchRate
+		rate            *catalog.DispatchRate
 		messages, bytes int64 // taken at once
 		later           time.Duration
 		left            int64
@@ -45,12 +47,12 @@ func TestARelativeRateComesOnTopOfWhatIsPublished(t *testing.T) {
 	published.msgIn.Add(6000)
 	published.bytesIn.Add(60_000)
 	now := start.Add(time.Minute)
-	r := &DispatchRate{Messages: 5, Bytes: 1000, Period: 2}
-	if have := *r.beside(&published, now); have != *r {
+	r := &catalog.DispatchRate{Messages: 5, Bytes: 1000, Period: 2}
+	if have := *absoluteRate(r, &published, now); have != *r {
 		t.Errorf("a rate of its own became %+v", have)
 	}
 	r.Relative = true
-	if have := r.beside(&published, now); have.Messages != 205 || have.Bytes != 3000 {
+	if have := absoluteRate(r, &published, now); have.Messages != 205 || have.Bytes != 3000 {
 		t.Errorf("with 100 messages and 1000 bytes a second it is %+v", have)
 	}
 }

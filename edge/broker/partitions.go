@@ -5,55 +5,20 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strconv"
 
 	"wayside/edge"
+	"wayside/edge/catalog"
 )
-
-// partitions returns the partition count of a base name, or false.
-func (c *Catalog) partitions(base edge.TopicName) (int, bool) {
-	c.mu.RLock()
-	defer c.mu.RUnlock()
-	n, ok := c.parts[base]
-	return n, ok
-}
-
-func (c *Catalog) setPartitions(ctx context.Context, base edge.TopicName, n int) error {
-	return c.put(ctx, keyParts+base.String(), strconv.AppendInt(nil, int64(n), 10), func() { c.parts[base] = n })
-}
-
-// Partitions returns the partition count of a topic, or false if it has none.
-func (b *Broker) Partitions(base edge.TopicName) (int, bool) { return b.catalog.partitions(base) }
-
-// PartitionedTopics lists the base names in a namespace, sorted.
-func (b *Broker) PartitionedTopics(namespace string) []edge.TopicName {
-	c := b.catalog
-	c.mu.RLock()
-	defer c.mu.RUnlock()
-	var names []edge.TopicName
-	for n := range c.parts {
-		if n.NamespaceName() == namespace {
-			names = append(names, n)
-		}
-	}
-	return sortedNames(names)
-}
 
 // CreatePartitions makes a partitioned topic with all its partitions. It may wait.
 func (b *Broker) CreatePartitions(ctx context.Context, base edge.TopicName, n int) error {
-	if n < 1 || n > maxPartitions {
-		return fmt.Errorf("%w: number of partitions has to be from 1 to %d", edge.ErrBadRequest, maxPartitions)
-	}
-	if _, i := base.Partition(); i >= 0 {
-		return fmt.Errorf("%w: %s names a partition", edge.ErrInvalidTopicName, base)
-	}
-	if len(keyParts)+len(base.String()) > edge.MaxValueKey {
-		return fmt.Errorf("%w: a name of %d bytes is too long for a partitioned topic", edge.ErrInvalidTopicName, len(base.String()))
+	if err := catalog.CheckPartitioned(base, n); err != nil {
+		return err
 	}
 	if err := b.namespaceFor(base); err != nil {
 		return err
 	}
-	if err := cmp.Or(b.makers.room(ctx, n), b.roomForPartitions(ctx, base, n)); err != nil {
+	if err := cmp.Or(b.roleQuota.CheckTopics(ctx, n), b.roomForPartitions(ctx, base, n)); err != nil {
 		return err
 	}
 	b.mu.Lock()
@@ -71,10 +36,10 @@ func (b *Broker) CreatePartitions(ctx context.Context, base edge.TopicName, n in
 // roomForPartitions refuses n new partitions that would not all fit into memory.
 func (b *Broker) roomForPartitions(ctx context.Context, base edge.TopicName, n int) error {
 	used, limit := b.limiter.Metadata().Usage() // loaded topics do not count: they can be unloaded
-	if n == 0 || isForBrokerTopic(ctx) || used+int64(n)*recordBytes(base.WithPartition(n)) <= limit {
+	if n == 0 || catalog.IsSystemTopic(ctx) || used+int64(n)*recordBytes(base.WithPartition(n)) <= limit {
 		return nil
 	}
-	return b.memoryRefusal(b.limiter.Metadata(), fmt.Sprintf("%d partitions", n))
+	return b.pressure.Refuse(b.limiter.Metadata(), fmt.Sprintf("%d partitions", n))
 }
 
 // declare notes a partition count for a name that nothing has. Meanwhile nobody can
@@ -89,19 +54,10 @@ func (b *Broker) declare(ctx context.Context, base edge.TopicName, n int) error 
 		return fmt.Errorf("%w: %s", edge.ErrExists, base)
 	}
 	defer b.release(base, s)
-	c := b.catalog
-	c.change.Lock()
-	defer c.change.Unlock()
-	if _, ok := c.partitions(base); ok || b.Exists(base) {
+	if b.Exists(base) {
 		return fmt.Errorf("%w: %s", edge.ErrExists, base)
 	}
-	c.mu.RLock()
-	count := len(c.parts)
-	c.mu.RUnlock()
-	if count >= maxPartitioned {
-		return fmt.Errorf("%w: %d partitioned topics exist", edge.ErrLimit, count)
-	}
-	return c.setPartitions(ctx, base, n)
+	return b.catalog.AddPartitioned(ctx, base, n)
 }
 
 // createPartitions opens, and thereby creates, partitions from … n−1.
@@ -118,21 +74,10 @@ func (b *Broker) createPartitions(ctx context.Context, base edge.TopicName, from
 // partitions get the subscriptions of the first one, at the earliest message, so that
 // nothing published before a consumer notices is missed. It may wait.
 func (b *Broker) UpdatePartitions(ctx context.Context, base edge.TopicName, n int) error {
-	c := b.catalog
-	c.change.Lock()
-	have, ok := c.partitions(base)
-	var err error
-	switch {
-	case !ok:
-		err = fmt.Errorf("%w: Topic %s is not the partitioned topic", edge.ErrNotAllowed, base)
-	case n < have:
-		err = fmt.Errorf("%w: Desired partitions %d can't be less than the current partitions %d", edge.ErrBadRequest, n, have)
-	case n > maxPartitions:
-		err = fmt.Errorf("%w: at most %d partitions", edge.ErrBadRequest, maxPartitions)
-	default:
-		err = cmp.Or(b.makers.room(ctx, n-have), b.roomForPartitions(ctx, base, n-have))
+	have, err := b.catalog.CheckGrowth(base, n)
+	if err == nil {
+		err = cmp.Or(b.roleQuota.CheckTopics(ctx, n-have), b.roomForPartitions(ctx, base, n-have))
 	}
-	c.change.Unlock()
 	if err != nil {
 		return err
 	}
@@ -140,14 +85,7 @@ func (b *Broker) UpdatePartitions(ctx context.Context, base edge.TopicName, n in
 	if err != nil {
 		return err
 	}
-	c.change.Lock()
-	if now, _ := c.partitions(base); n < now {
-		err = fmt.Errorf("%w: Desired partitions %d can't be less than the current partitions %d", edge.ErrBadRequest, n, now)
-	} else {
-		err = c.setPartitions(ctx, base, n)
-	}
-	c.change.Unlock()
-	if err != nil {
+	if err := b.catalog.GrowPartitioned(ctx, base, n); err != nil {
 		return err
 	}
 	for i := have; i < n; i++ {
@@ -176,7 +114,7 @@ func (b *Broker) createWith(ctx context.Context, name edge.TopicName, subs []str
 		return err
 	}
 	for _, s := range subs { // they are not of whoever adds partitions, and no limit of that role may leave one out
-		if err := t.ensureSubscription(WithRole(ctx, ""), s); err != nil {
+		if err := t.ensureSubscription(catalog.WithRole(ctx, ""), s); err != nil {
 			return err
 		}
 	}
@@ -185,11 +123,11 @@ func (b *Broker) createWith(ctx context.Context, name edge.TopicName, subs []str
 
 // DeletePartitions removes a partitioned topic. It may wait.
 func (b *Broker) DeletePartitions(ctx context.Context, base edge.TopicName, force bool) error {
-	n, ok := b.catalog.partitions(base)
+	n, ok := b.catalog.Partitions(base)
 	if !ok {
 		return fmt.Errorf("%w: Partitioned Topic %s not found", edge.ErrTopicNotFound, base)
 	}
-	return b.see(ctx, func(ctx context.Context) error { return b.removePartitions(ctx, base, n, force) })
+	return b.tasks.RunDetached(ctx, func(ctx context.Context) error { return b.removePartitions(ctx, base, n, force) })
 }
 
 func (b *Broker) removePartitions(ctx context.Context, base edge.TopicName, n int, force bool) error {
@@ -201,12 +139,7 @@ func (b *Broker) removePartitions(ctx context.Context, base edge.TopicName, n in
 	if err != nil {
 		return err
 	}
-	b.catalog.change.Lock()
-	err = b.forgetPartitionProperties(ctx, base)
-	if err == nil {
-		err = b.catalog.put(ctx, keyParts+base.String(), nil, func() { delete(b.catalog.parts, base) })
-	}
-	b.catalog.change.Unlock()
+	err = b.catalog.DeletePartitioned(ctx, base)
 	for i, s := range slots {
 		if err == nil {
 			err = b.removeSealed(ctx, names[i], s)
@@ -217,5 +150,5 @@ func (b *Broker) removePartitions(ctx context.Context, base edge.TopicName, n in
 	if err != nil {
 		return err
 	}
-	return b.catalog.forget(ctx, base)
+	return b.forgetTopic(ctx, base)
 }

@@ -60,7 +60,7 @@ func (s *Subscription) heldByTransactionLocked(v *Bounds) bool {
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	return x.buf.limit(v.Ledgers.End()).Less(v.Ledgers.End())
+	return x.buf.ReadLimit(v.Ledgers.End()).Less(v.Ledgers.End())
 }
 
 // pausedSubscriptions counts the subscriptions that are paused now, by reason.

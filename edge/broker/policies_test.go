@@ -12,12 +12,13 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/catalog"
 )
 
 // rule changes the rules of a namespace or topic.
-func (k *kit) rule(of string, change func(*broker.Policies)) {
+func (k *kit) rule(of string, change func(*catalog.Policies)) {
 	k.Helper()
-	if err := k.broker.ChangePolicies(k.Context(), of, func(p *broker.Policies) error { change(p); return nil }); err != nil {
+	if err := k.broker.ChangePolicies(k.Context(), of, func(p *catalog.Policies) error { change(p); return nil }); err != nil {
 		k.Fatal(err)
 	}
 }
@@ -37,9 +38,9 @@ func TestRulesOfATopicGoBeforeThoseOfItsNamespace(t *testing.T) {
 	if err := k.broker.CreatePartitions(t.Context(), k.name("p"), 2); err != nil {
 		t.Fatal(err)
 	}
-	k.rule(own, func(p *broker.Policies) { p.Producers = new(int64(1)) })
-	k.rule(k.name("two").String(), func(p *broker.Policies) { p.Producers = new(int64(2)) })
-	k.rule(k.name("p").String(), func(p *broker.Policies) { p.Producers = new(int64(3)) })
+	k.rule(own, func(p *catalog.Policies) { p.Producers = new(int64(1)) })
+	k.rule(k.name("two").String(), func(p *catalog.Policies) { p.Producers = new(int64(2)) })
+	k.rule(k.name("p").String(), func(p *catalog.Policies) { p.Producers = new(int64(3)) })
 	for n, topic := range map[int]*broker.Topic{1: one, 2: two, 3: k.topic("p-partition-1")} {
 		for range n {
 			k.producer(topic, edge.ProducerOptions{})
@@ -51,12 +52,12 @@ func TestRulesOfATopicGoBeforeThoseOfItsNamespace(t *testing.T) {
 	k.producer(k.topic("one"), edge.ProducerOptions{})
 	_, err := k.topic("one").AddProducer(t.Context(), edge.ProducerOptions{}, &end{}, &peer{})
 	wants(t, "after a restart", err, edge.ErrProducerBusy)
-	k.rule(own, func(p *broker.Policies) { *p = broker.Policies{} })
+	k.rule(own, func(p *catalog.Policies) { *p = catalog.Policies{} })
 	k.producer(k.topic("one"), edge.ProducerOptions{})
 	if err := k.broker.Delete(t.Context(), k.name("two"), true); err != nil {
 		t.Fatal(err)
 	}
-	if p := k.broker.Effective(k.name("two")); p.Producers != nil {
+	if p := k.broker.Catalog().Effective(k.name("two")); p.Producers != nil {
 		t.Error("the rules of a topic outlive it")
 	}
 }
@@ -64,7 +65,7 @@ func TestRulesOfATopicGoBeforeThoseOfItsNamespace(t *testing.T) {
 func TestCountsThatRulesAllow(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("t")
-	k.rule(own, func(p *broker.Policies) {
+	k.rule(own, func(p *catalog.Policies) {
 		p.Consumers, p.ConsumersPerSubscription, p.Subscriptions = new(int64(3)), new(int64(2)), new(int64(2))
 	})
 	for range 2 {
@@ -77,9 +78,9 @@ func TestCountsThatRulesAllow(t *testing.T) {
 	wants(t, "a third of one subscription", try("a"), edge.ErrConsumerBusy)
 	k.subscribe(topic, subscription("b", edge.Shared))
 	wants(t, "a fourth", try("b"), edge.ErrConsumerBusy)
-	k.rule(own, func(p *broker.Policies) { p.Consumers = nil })
+	k.rule(own, func(p *catalog.Policies) { p.Consumers = nil })
 	wants(t, "a third subscription", try("c"), edge.ErrNotAllowed)
-	k.rule(own, func(p *broker.Policies) { p.Subscriptions, p.AutoSubscriptions = nil, &broker.AutoSubscriptions{} })
+	k.rule(own, func(p *catalog.Policies) { p.Subscriptions, p.AutoSubscriptions = nil, &catalog.AutoSubscriptions{} })
 	if topic.AutoSubscribes() {
 		t.Error("subscriptions come into being that may not")
 	}
@@ -92,8 +93,8 @@ func TestHealthReportsTopicWhoseBacklogQuotaRefusesProducers(t *testing.T) {
 	for _, remedy := range []string{"acknowledge", "remove the quota"} {
 		k := newKit(t, nil)
 		topic := k.topic("over")
-		k.rule(own, func(p *broker.Policies) {
-			p.BacklogSize = &broker.BacklogQuota{Size: 1_000, Time: -1, Policy: broker.QuotaHold}
+		k.rule(own, func(p *catalog.Policies) {
+			p.BacklogSize = &catalog.BacklogQuota{Size: 1_000, Time: -1, Policy: catalog.QuotaHold}
 		})
 		c, in := k.subscribe(topic, subscription("s", edge.Exclusive))
 		c.Flow(100)
@@ -106,7 +107,7 @@ func TestHealthReportsTopicWhoseBacklogQuotaRefusesProducers(t *testing.T) {
 		if in.await(t, 10); remedy == "acknowledge" {
 			k.ack(c, in.from(0)...)
 		} else {
-			k.rule(own, func(p *broker.Policies) { p.BacklogSize = nil })
+			k.rule(own, func(p *catalog.Policies) { p.BacklogSize = nil })
 		}
 		k.broker.Sweep(0)
 		if got := k.problem("backlog_quota_exceeded"); got != "" {
@@ -116,10 +117,12 @@ func TestHealthReportsTopicWhoseBacklogQuotaRefusesProducers(t *testing.T) {
 }
 
 func TestABacklogQuotaStopsItsTopicAlone(t *testing.T) {
-	for policy, want := range map[string]error{broker.QuotaHold: edge.ErrQuotaHold, broker.QuotaFail: edge.ErrQuotaFail} {
+	for policy, want := range map[string]error{catalog.QuotaHold: edge.ErrQuotaHold, catalog.QuotaFail: edge.ErrQuotaFail} {
 		k := newKit(t, nil)
 		topic, other := k.topic("over"), k.topic("other")
-		k.rule(own, func(p *broker.Policies) { p.BacklogSize = &broker.BacklogQuota{Size: 1_000, Time: -1, Policy: policy} })
+		k.rule(own, func(p *catalog.Policies) {
+			p.BacklogSize = &catalog.BacklogQuota{Size: 1_000, Time: -1, Policy: policy}
+		})
 		c, in := k.subscribe(topic, subscription("s", edge.Exclusive))
 		c.Flow(100)
 		p, pe := k.producer(topic, edge.ProducerOptions{})
@@ -146,7 +149,9 @@ func TestABacklogQuotaStopsItsTopicAlone(t *testing.T) {
 func TestABacklogQuotaDropsTheOldest(t *testing.T) {
 	k := newKit(t, nil)
 	topic := k.topic("over")
-	k.rule(own, func(p *broker.Policies) { p.BacklogSize = &broker.BacklogQuota{Size: 2_000, Policy: broker.QuotaEvict} })
+	k.rule(own, func(p *catalog.Policies) {
+		p.BacklogSize = &catalog.BacklogQuota{Size: 2_000, Policy: catalog.QuotaEvict}
+	})
 	c, in := k.subscribe(topic, subscription("s", edge.Exclusive))
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	at := k.publishAll(p, messages(30, hundredBytes)...)
@@ -169,7 +174,7 @@ func TestABacklogThatIsTooOld(t *testing.T) {
 	k.publishAll(p, messages(3, received)...)
 	now.pass(time.Minute)
 	k.publishAll(p, messages(2, received)...)
-	k.rule(own, func(p *broker.Policies) { p.BacklogAge = &broker.BacklogQuota{Time: 90, Policy: broker.QuotaFail} })
+	k.rule(own, func(p *catalog.Policies) { p.BacklogAge = &catalog.BacklogQuota{Time: 90, Policy: catalog.QuotaFail} })
 	k.broker.Sweep(0)
 	if err := pe.reason(); err != nil {
 		t.Fatalf("at one minute: %v", err)
@@ -177,7 +182,7 @@ func TestABacklogThatIsTooOld(t *testing.T) {
 	now.pass(time.Minute)
 	k.broker.Sweep(0)
 	eventually(t, "the producer is closed at two minutes", func() bool { return errors.Is(pe.reason(), edge.ErrQuotaFail) })
-	k.rule(own, func(p *broker.Policies) { p.BacklogAge = &broker.BacklogQuota{Time: 90, Policy: broker.QuotaEvict} })
+	k.rule(own, func(p *catalog.Policies) { p.BacklogAge = &catalog.BacklogQuota{Time: 90, Policy: catalog.QuotaEvict} })
 	k.broker.Sweep(0)
 	if n := topic.Stats().Subscriptions["s"].Backlog; n != 2 {
 		t.Errorf("%d entries are left", n)
@@ -197,7 +202,7 @@ func TestMessagesExpire(t *testing.T) {
 	in.await(t, 1)
 	now.pass(time.Minute)
 	k.publishAll(p, messages(1, received)...)
-	k.rule(topic.Name().String(), func(p *broker.Policies) { p.TTL = new(int64(60)) })
+	k.rule(topic.Name().String(), func(p *catalog.Policies) { p.TTL = new(int64(60)) })
 	k.broker.Sweep(0)
 	if n := topic.Stats().Subscriptions["s"].Backlog; n != 4 {
 		t.Fatalf("%d entries are left at exactly a minute", n)
@@ -220,7 +225,7 @@ func TestMessagesExpire(t *testing.T) {
 func TestMessagesOfQuietTopicsExpire(t *testing.T) {
 	now := &wall{}
 	k := newKit(t, func(o *broker.Options) { o.Clock = now.time })
-	k.rule(own, func(p *broker.Policies) { p.TTL = new(int64(60)) })
+	k.rule(own, func(p *catalog.Policies) { p.TTL = new(int64(60)) })
 	topic := k.topic("quiet")
 	c, _ := k.subscribe(topic, subscription("s", edge.Shared))
 	p, _ := k.producer(topic, edge.ProducerOptions{})
@@ -251,7 +256,7 @@ func TestRetentionKeepsWhatIsAcknowledged(t *testing.T) {
 		m.Meta.ReceiveTime, m.Meta.PublishTime = now.time().UnixMilli(), now.time().UnixMilli()
 	})...)
 	in.await(t, 4_500)
-	k.rule(own, func(p *broker.Policies) { p.Retention = &broker.Retention{Minutes: 10, MiB: -1} })
+	k.rule(own, func(p *catalog.Policies) { p.Retention = &catalog.Retention{Minutes: 10, MiB: -1} })
 	k.ack(c, in.from(0)...)
 	start := topic.Ledgers().Start()
 	now.pass(9 * time.Minute)
@@ -278,7 +283,7 @@ func TestTheStoreIsToldWhatRetentionKeeps(t *testing.T) {
 		}
 	}
 	look("without rules", false, false, false)
-	always := func(p *broker.Policies) { p.Retention = &broker.Retention{Minutes: -1, MiB: -1} }
+	always := func(p *catalog.Policies) { p.Retention = &catalog.Retention{Minutes: -1, MiB: -1} }
 	k.rule(own.String(), always)
 	k.rule("public/wide", always)
 	look("with rules", true, true, false)
@@ -297,7 +302,7 @@ func TestRetentionGivesWayWhenTheStoreIsFull(t *testing.T) {
 	c.Flow(5_000)
 	k.publishAll(p, messages(4_500, hundredBytes)...)
 	in.await(t, 4_500)
-	k.rule(own, func(p *broker.Policies) { p.Retention = &broker.Retention{Minutes: -1, MiB: -1} })
+	k.rule(own, func(p *catalog.Policies) { p.Retention = &catalog.Retention{Minutes: -1, MiB: -1} })
 	k.ack(c, in.from(0)...)
 	k.broker.Sweep(time.Hour)
 	barrier(t, k, topic)
@@ -323,13 +328,13 @@ func TestWhatComesIntoBeingByItself(t *testing.T) {
 	if n, err := ask("a", false); n != 2 || err != nil || !k.broker.Exists(k.name("a-partition-1")) {
 		t.Errorf("then it has %d: %v", n, err)
 	}
-	for rule, want := range map[broker.AutoTopics]int{
-		{Allow: true}:                         2,
-		{Allow: true, Type: broker.AutoPlain}: 0,
-		{Allow: true, Type: broker.AutoPartitioned, Partitions: 5}:  5,
-		{Allow: false, Type: broker.AutoPartitioned, Partitions: 5}: -1,
+	for rule, want := range map[catalog.AutoTopics]int{
+		{Allow: true}:                          2,
+		{Allow: true, Type: catalog.AutoPlain}: 0,
+		{Allow: true, Type: catalog.AutoPartitioned, Partitions: 5}:  5,
+		{Allow: false, Type: catalog.AutoPartitioned, Partitions: 5}: -1,
 	} {
-		k.rule(own, func(p *broker.Policies) { p.AutoTopics = &rule })
+		k.rule(own, func(p *catalog.Policies) { p.AutoTopics = &rule })
 		name := fmt.Sprint("by", want)
 		n, err := ask(name, true)
 		if want < 0 {
@@ -344,7 +349,7 @@ func TestWhatComesIntoBeingByItself(t *testing.T) {
 
 func TestANamespaceTakesSoManyTopics(t *testing.T) {
 	k := newKit(t, nil)
-	k.rule(own, func(p *broker.Policies) { p.Topics = new(int64(3)) })
+	k.rule(own, func(p *catalog.Policies) { p.Topics = new(int64(3)) })
 	k.topic("a")
 	wants(t, "three partitions", k.broker.CreatePartitions(t.Context(), k.name("p"), 3), edge.ErrLimit)
 	if err := k.broker.CreatePartitions(t.Context(), k.name("p"), 2); err != nil {
@@ -359,9 +364,9 @@ func TestDispatchKeepsToItsRate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := newKit(t, nil)
 		topic := k.topic("paced")
-		k.rule(own, func(p *broker.Policies) {
-			p.DispatchRate = &broker.DispatchRate{Messages: 8, Period: 2}
-			p.SubscriptionRate = &broker.DispatchRate{Messages: 5, Period: 1}
+		k.rule(own, func(p *catalog.Policies) {
+			p.DispatchRate = &catalog.DispatchRate{Messages: 8, Period: 2}
+			p.SubscriptionRate = &catalog.DispatchRate{Messages: 5, Period: 1}
 		})
 		p, _ := k.producer(topic, edge.ProducerOptions{})
 		k.publishAll(p, messages(20, nil)...)
@@ -375,7 +380,7 @@ func TestDispatchKeepsToItsRate(t *testing.T) {
 			time.Sleep(time.Second)
 			synctest.Wait()
 		}
-		k.rule(own, func(p *broker.Policies) { p.DispatchRate, p.SubscriptionRate = nil, nil })
+		k.rule(own, func(p *catalog.Policies) { p.DispatchRate, p.SubscriptionRate = nil, nil })
 		synctest.Wait()
 		if n := in.count(); n != 20 {
 			t.Errorf("%d came without a rate", n)
@@ -386,14 +391,14 @@ func TestDispatchKeepsToItsRate(t *testing.T) {
 
 // The limits of what is unacknowledged are those of the rules as soon as they change.
 func TestUnackedLimitsThatRulesSet(t *testing.T) {
-	for name, rule := range map[string]func(p *broker.Policies, n *int64){
-		"each": func(p *broker.Policies, n *int64) { p.UnackedPerConsumer = n },
-		"all":  func(p *broker.Policies, n *int64) { p.UnackedPerSubscription = n },
+	for name, rule := range map[string]func(p *catalog.Policies, n *int64){
+		"each": func(p *catalog.Policies, n *int64) { p.UnackedPerConsumer = n },
+		"all":  func(p *catalog.Policies, n *int64) { p.UnackedPerSubscription = n },
 	} {
 		t.Run(name, func(t *testing.T) {
 			k := newKit(t, nil)
 			topic := k.topic("t")
-			limit := func(n *int64) { k.rule(own, func(p *broker.Policies) { rule(p, n) }) }
+			limit := func(n *int64) { k.rule(own, func(p *catalog.Policies) { rule(p, n) }) }
 			limit(new(int64(4)))
 			p, _ := k.producer(topic, edge.ProducerOptions{})
 			k.publishAll(p, messages(30, nil)...)

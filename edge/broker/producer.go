@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/catalog"
 )
 
 // Producer is the right of a client to publish on a topic.
@@ -43,7 +44,7 @@ func (p *Producer) Name() string { return p.name }
 // LastSequence is the highest sequence known of the name, −1 without deduplication.
 func (p *Producer) LastSequence() int64 { return p.last }
 
-// SchemaVersion is the version of the producer's schema, −1 without one.
+// Version is the version of the producer's schema, −1 without one.
 func (p *Producer) SchemaVersion() int64 { return p.schema }
 
 // TopicEpoch returns the epoch that an exclusive producer holds, or that a shared one
@@ -87,7 +88,7 @@ func (t *Topic) AddProducer(ctx context.Context, o edge.ProducerOptions, end edg
 	err := t.openLocked()
 	t.mu.Unlock()
 	if err == nil {
-		err = t.policies.Load().admits(t.name, &o)
+		err = t.policies.Load().CheckProducer(t.name, &o)
 	}
 	if err == nil {
 		err = t.prepareProducer(ctx, p)
@@ -108,7 +109,7 @@ func (t *Topic) openLocked() error {
 		return t.closed
 	case t.state.Terminated:
 		return fmt.Errorf("%w: %s", edge.ErrTerminated, t.name)
-	case len(t.producers)+len(t.queue) >= lower(t.policies.Load().Producers, t.broker.opts.ProducersPerTopic):
+	case len(t.producers)+len(t.queue) >= catalog.EffectiveLimit(t.policies.Load().Producers, t.broker.opts.ProducersPerTopic):
 		return fmt.Errorf("%w: Topic '%s' reached max producers limit", edge.ErrProducerBusy, t.name)
 	}
 	return nil
@@ -117,7 +118,7 @@ func (t *Topic) openLocked() error {
 // prepareProducer stores what has to exist before the producer does.
 func (t *Topic) prepareProducer(ctx context.Context, p *Producer) error {
 	var err error
-	if p.schema, err = t.broker.ProducerSchema(ctx, t.name, p.opts.Schema); err != nil {
+	if p.schema, err = t.broker.schemas.RegisterProducer(ctx, t.name, p.opts.Schema); err != nil {
 		return err
 	}
 	p.opts.Schema = nil // not needed any more, and not charged
@@ -143,7 +144,7 @@ func (t *Topic) admitProducer(ctx context.Context, p *Producer) error {
 	t.mu.Lock()
 	err := t.openLocked()
 	if err == nil {
-		err = t.policies.Load().admits(t.name, &p.opts) // they may be others by now
+		err = t.policies.Load().CheckProducer(t.name, &p.opts) // they may be others by now
 	}
 	if err == nil {
 		err = t.mayProduce(p)
@@ -271,7 +272,7 @@ func (p *Producer) barredLocked(m *edge.Message) error {
 		return edge.ErrClosed
 	}
 	if !p.opts.Own {
-		if err := t.policies.Load().takes(m); err != nil {
+		if err := t.policies.Load().CheckMessage(m); err != nil {
 			return err
 		}
 	}

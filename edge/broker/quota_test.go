@@ -165,7 +165,7 @@ func TestPartitionsAndPlainTopicsDoNotMeet(t *testing.T) {
 	if err := recv(t, split); !errors.Is(err, edge.ErrExists) {
 		t.Fatalf("partitions beside a plain topic: %v", err)
 	}
-	if _, ok := k.broker.Partitions(k.name("x")); ok {
+	if _, ok := k.broker.Catalog().Partitions(k.name("x")); ok {
 		t.Fatal("the plain topic is partitioned")
 	}
 }
@@ -189,7 +189,7 @@ func TestPartitionsNeverBecomeFewer(t *testing.T) {
 		}
 		_ = recv(t, less)
 		k.hooks.open.Store(nil)
-		if n, _ := k.broker.Partitions(base); n != 9 {
+		if n, _ := k.broker.Catalog().Partitions(base); n != 9 {
 			t.Fatalf("%s has %d partitions", name, n)
 		}
 	}

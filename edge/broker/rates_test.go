@@ -8,13 +8,14 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/catalog"
 )
 
 func TestSubscribeRate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := newKit(t, nil)
 		topic := k.topic("t")
-		k.rule("public/default", func(p *broker.Policies) { p.SubscribeRate = &broker.SubscribeRate{Times: 2, Period: 30} })
+		k.rule("public/default", func(p *catalog.Policies) { p.SubscribeRate = &catalog.SubscribeRate{Times: 2, Period: 30} })
 		eager, other := subscription("s", edge.Shared), subscription("s", edge.Shared)
 		other.Consumer = "other"
 		for range 2 {
@@ -37,7 +38,7 @@ func TestReplicatorRateHoldsTheUplinkAlone(t *testing.T) {
 			}
 		})
 		topic := k.topic("t")
-		k.rule("public/default", func(p *broker.Policies) { p.ReplicatorRate = &broker.DispatchRate{Messages: 3, Period: 10} })
+		k.rule("public/default", func(p *catalog.Policies) { p.ReplicatorRate = &catalog.DispatchRate{Messages: 3, Period: 10} })
 		up, cloud := k.subscribe(topic, subscription("up", edge.Exclusive))
 		client, here := k.subscribe(topic, subscription("client", edge.Exclusive))
 		p, _ := k.producer(topic, edge.ProducerOptions{})
@@ -65,7 +66,7 @@ func TestFieldCK05DelaysOfSensorsWithWrongClocks(t *testing.T) {
 			p, _ := k.producer(k.topic("t"), edge.ProducerOptions{})
 			m, began := message("later"), time.Now()
 			m.Meta.PublishTime, m.Meta.DeliverAt = began.Add(c.clock).UnixMilli(), began.Add(c.clock+delay).UnixMilli()
-			k.broker.Stamp(&m.Meta)
+			k.broker.Clock().Stamp(&m.Meta)
 			k.publishAll(p, m)
 			for in.count() == 0 && time.Since(began) < time.Hour {
 				time.Sleep(100 * time.Millisecond)

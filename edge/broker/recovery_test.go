@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/catalog"
 )
 
 // newBoltKit starts a broker that can compact on the real store.
@@ -118,7 +118,7 @@ var features = map[string]func(k *kit) (verify func()){
 			k.publish(p, numbers(i, 1)...)
 		}
 		return func() {
-			if n, _ := k.broker.Partitions(base); n != 3 {
+			if n, _ := k.broker.Catalog().Partitions(base); n != 3 {
 				k.Errorf("%d partitions, want 3", n)
 			}
 			for i := range 3 {
@@ -200,7 +200,7 @@ func TestShutdownDuringCompactionSwitch(t *testing.T) {
 // TestCorruptPolicyRetainsEverything corrupts both copies of a retention policy.
 func TestCorruptPolicyRetainsEverything(t *testing.T) {
 	k := newBoltKit(t)
-	k.rule(own, func(p *broker.Policies) { p.Retention = &broker.Retention{Minutes: 60, MiB: -1} })
+	k.rule(own, func(p *catalog.Policies) { p.Retention = &catalog.Retention{Minutes: 60, MiB: -1} })
 	p, _ := k.producer(k.topic("retained"), edge.ProducerOptions{})
 	k.publish(p, "one")
 	k.corrupt("*.db", "retentionTimeInMinutes")
@@ -215,9 +215,9 @@ func TestCorruptPolicyRetainsEverything(t *testing.T) {
 
 func TestInactiveTopicIsKeptForItsRetentionTime(t *testing.T) {
 	k := newKit(t, nil)
-	k.rule(own, func(p *broker.Policies) {
-		p.Retention = &broker.Retention{Minutes: 60, MiB: -1}
-		p.InactiveTopics = &broker.InactiveTopics{Mode: broker.InactiveUnsubscribed, Seconds: 2, Delete: true}
+	k.rule(own, func(p *catalog.Policies) {
+		p.Retention = &catalog.Retention{Minutes: 60, MiB: -1}
+		p.InactiveTopics = &catalog.InactiveTopics{Mode: catalog.InactiveUnsubscribed, Seconds: 2, Delete: true}
 	})
 	p, _ := k.producer(k.topic("t"), edge.ProducerOptions{})
 	k.publish(p, numbers(0, 10)...)
@@ -252,7 +252,7 @@ func TestDeleteWithoutForceSparesLatePublishes(t *testing.T) {
 	if err := recv(t, deleted); !errors.Is(err, edge.ErrTopicInUse) {
 		t.Errorf("delete: %v, want ErrTopicInUse", err)
 	}
-	if n, _ := k.broker.Partitions(base); n != 2 || len(k.broker.Names(own)) != 2 {
+	if n, _ := k.broker.Catalog().Partitions(base); n != 2 || len(k.broker.Names(own)) != 2 {
 		t.Fatalf("%d partitions and topics %v are left", n, k.broker.Names(own))
 	}
 	k.publish(p, "later")
@@ -279,7 +279,7 @@ func TestPolicyChangeOutlivesItsCaller(t *testing.T) {
 	topic := k.topic("t")
 	k.store.Hold()
 	ctx, cancel := context.WithCancel(t.Context())
-	err := k.broker.ChangePolicies(ctx, own, func(p *broker.Policies) error {
+	err := k.broker.ChangePolicies(ctx, own, func(p *catalog.Policies) error {
 		p.Deduplication = new(true)
 		cancel()
 		return nil
@@ -290,7 +290,7 @@ func TestPolicyChangeOutlivesItsCaller(t *testing.T) {
 	second := make(chan error, 1)
 	var started atomic.Bool
 	go func() {
-		second <- k.broker.ChangePolicies(t.Context(), own, func(p *broker.Policies) error {
+		second <- k.broker.ChangePolicies(t.Context(), own, func(p *catalog.Policies) error {
 			p.TTL = new(int64(60))
 			started.Store(true)
 			return nil
@@ -301,8 +301,8 @@ func TestPolicyChangeOutlivesItsCaller(t *testing.T) {
 	})
 	k.store.Release()
 	k.must(recv(t, second))
-	if !topic.Stats().Deduplication || k.broker.Effective(topic.Name()).TTL == nil {
-		t.Errorf("a change is not in force: %+v", k.broker.Effective(topic.Name()))
+	if !topic.Stats().Deduplication || k.broker.Catalog().Effective(topic.Name()).TTL == nil {
+		t.Errorf("a change is not in force: %+v", k.broker.Catalog().Effective(topic.Name()))
 	}
 }
 
@@ -338,7 +338,7 @@ func TestCorruptValuesAreReplacedOnAFullDisk(t *testing.T) {
 	k.store.Fail(edge.ErrStoreFull)
 	k.start(nil)
 	k.store.Fail(nil)
-	if n, _ := k.broker.Partitions(k.name("parts")); n != 3 || !k.hooks.keeps(k.name("txn")) {
+	if n, _ := k.broker.Catalog().Partitions(k.name("parts")); n != 3 || !k.hooks.keeps(k.name("txn")) {
 		t.Errorf("%d partitions, messages retained: %v; want 3 and true", n, k.hooks.keeps(k.name("txn")))
 	}
 	topic := k.topic("txn")

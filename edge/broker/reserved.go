@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"wayside/edge"
+	"wayside/edge/catalog"
 )
 
 // reservation asks whoever may have reserved it.
@@ -68,7 +69,7 @@ func (s *Subscription) removable(force bool) error {
 func (s *Subscription) logDiscarded(ctx context.Context, entries int64) {
 	if entries > 0 && s.topic.Reserved(s.name) {
 		s.topic.broker.opts.Logger.Error("administrator discarded undelivered messages",
-			"topic", s.topic.name.String(), "subscription", s.name, "entries", entries, "role", RoleOf(ctx))
+			"topic", s.topic.name.String(), "subscription", s.name, "entries", entries, "role", catalog.RoleFrom(ctx))
 	}
 }
 

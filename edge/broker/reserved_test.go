@@ -8,6 +8,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/catalog"
 )
 
 // reserve has subscriptions "up…" treated as reserved ones, those that end in "!" with
@@ -20,10 +21,10 @@ func reserve(o *broker.Options) {
 
 // Nothing becomes too old for who brings messages to the cloud, however long the link is down.
 func TestRulesByAgeLeaveReservedSubscriptionsAlone(t *testing.T) {
-	for name, rule := range map[string]func(*broker.Policies){
-		"ttl":   func(p *broker.Policies) { p.TTL = new(int64(60)) },
-		"evict": func(p *broker.Policies) { p.BacklogAge = &broker.BacklogQuota{Time: 60, Policy: broker.QuotaEvict} },
-		"hold":  func(p *broker.Policies) { p.BacklogAge = &broker.BacklogQuota{Time: 60, Policy: broker.QuotaHold} },
+	for name, rule := range map[string]func(*catalog.Policies){
+		"ttl":   func(p *catalog.Policies) { p.TTL = new(int64(60)) },
+		"evict": func(p *catalog.Policies) { p.BacklogAge = &catalog.BacklogQuota{Time: 60, Policy: catalog.QuotaEvict} },
+		"hold":  func(p *catalog.Policies) { p.BacklogAge = &catalog.BacklogQuota{Time: 60, Policy: catalog.QuotaHold} },
 	} {
 		t.Run(name, func(t *testing.T) {
 			now := &wall{}
@@ -61,7 +62,7 @@ func TestRulesByAgeLeaveReservedSubscriptionsAlone(t *testing.T) {
 func TestQuietTopicsThatWaitAreOpenedOnce(t *testing.T) {
 	now := &wall{}
 	k := newKit(t, func(o *broker.Options) { o.Clock = now.time; reserve(o) })
-	k.rule(own, func(p *broker.Policies) { p.TTL = new(int64(60)) })
+	k.rule(own, func(p *catalog.Policies) { p.TTL = new(int64(60)) })
 	topic := k.topic("waits")
 	c, _ := k.subscribe(topic, subscription("up", edge.Exclusive))
 	p, _ := k.producer(topic, edge.ProducerOptions{})

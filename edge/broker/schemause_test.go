@@ -8,6 +8,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/catalog"
 	"wayside/edge/schema"
 )
 
@@ -21,7 +22,6 @@ func avro(text string) *edge.Schema { return &edge.Schema{Type: 4, Data: []byte(
 
 func newSchemaKit(t *testing.T, change func(*broker.Options)) *kit {
 	return newKit(t, func(o *broker.Options) {
-		o.SchemaChecker = schema.Checker{}
 		if change != nil {
 			change(o)
 		}
@@ -77,9 +77,9 @@ func TestWhoSetsATopicsSchema(t *testing.T) {
 func TestSchemaPolicies(t *testing.T) {
 	k := newSchemaKit(t, nil)
 	yes, no, never, older := true, false, edge.AlwaysIncompatible.String(), "Forward"
-	set := func(of string, change func(*broker.Policies)) {
+	set := func(of string, change func(*catalog.Policies)) {
 		t.Helper()
-		if err := k.broker.ChangePolicies(k.Context(), of, func(p *broker.Policies) error { change(p); return nil }); err != nil {
+		if err := k.broker.ChangePolicies(k.Context(), of, func(p *catalog.Policies) error { change(p); return nil }); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -87,7 +87,7 @@ func TestSchemaPolicies(t *testing.T) {
 	if v, err := k.tryProducer(topic, avro(schemaA)); v != 0 || err != nil {
 		t.Fatal(v, err)
 	}
-	set("public/default", func(p *broker.Policies) { p.SchemaEnforced, p.SchemaAutoUpdate = &yes, &no })
+	set("public/default", func(p *catalog.Policies) { p.SchemaEnforced, p.SchemaAutoUpdate = &yes, &no })
 	_, err := k.tryProducer(topic, nil)
 	wants(t, "none where one has to be", err, edge.ErrIncompatibleSchema)
 	if _, err := k.tryProducer(k.topic("bare"), nil); err != nil {
@@ -95,29 +95,31 @@ func TestSchemaPolicies(t *testing.T) {
 	}
 	_, err = k.tryProducer(topic, avro(schemaAB))
 	wants(t, "a new one without automatic updates", err, edge.ErrIncompatibleSchema)
-	if v, err := k.broker.PutSchema(k.Context(), topic.Name(), *avro(schemaAB), true); v != 1 || err != nil {
+	if v, err := k.broker.Schemas().Register(k.Context(), topic.Name(), *avro(schemaAB), true); v != 1 || err != nil {
 		t.Errorf("an administrator's: %d, %v", v, err)
 	}
 	if v, err := k.tryProducer(topic, avro(schemaAB)); v != 1 || err != nil {
 		t.Errorf("one that is there: %d, %v", v, err)
 	}
-	set("public/default", func(p *broker.Policies) { *p = broker.Policies{SchemaStrategy: &never} })
-	if got := k.broker.SchemaPolicy(topic.Name()); got != (broker.SchemaPolicy{Strategy: edge.AlwaysIncompatible, AutoUpdate: true}) {
+	set("public/default", func(p *catalog.Policies) { *p = catalog.Policies{SchemaStrategy: &never} })
+	if got := k.broker.Schemas().Policy(topic.Name()); got != (schema.Policy{Strategy: edge.AlwaysIncompatible, AutoUpdate: true}) {
 		t.Errorf("of the namespace: %+v", got)
 	}
-	set("public/default", func(p *broker.Policies) { *p = broker.Policies{SchemaAutoUpdateStrategy: &older} })
-	if got := k.broker.SchemaPolicy(topic.Name()).Strategy; got != edge.Forward {
+	set("public/default", func(p *catalog.Policies) { *p = catalog.Policies{SchemaAutoUpdateStrategy: &older} })
+	if got := k.broker.Schemas().Policy(topic.Name()).Strategy; got != edge.Forward {
 		t.Errorf("of the namespace by its older name: %v", got)
 	}
-	set(topic.Name().String(), func(p *broker.Policies) { p.SchemaStrategy = &never })
-	if got := k.broker.SchemaPolicy(topic.Name()).Strategy; got != edge.AlwaysIncompatible {
+	set(topic.Name().String(), func(p *catalog.Policies) { p.SchemaStrategy = &never })
+	if got := k.broker.Schemas().Policy(topic.Name()).Strategy; got != edge.AlwaysIncompatible {
 		t.Errorf("of the topic: %v", got)
 	}
 }
 
 func TestSchemasAreBounded(t *testing.T) {
 	k := newSchemaKit(t, func(o *broker.Options) { o.SchemaStrategy = edge.AlwaysCompatible })
-	put := func(s edge.Schema) (int64, error) { return k.broker.PutSchema(k.Context(), k.name("t"), s, false) }
+	put := func(s edge.Schema) (int64, error) {
+		return k.broker.Schemas().Register(k.Context(), k.name("t"), s, false)
+	}
 	_, err := put(edge.Schema{Type: 0, Data: make([]byte, 1<<20)})
 	wants(t, "a large one", err, edge.ErrInvalidSchema)
 	_, err = put(edge.Schema{Type: 0, Properties: map[string]string{"k": string(make([]byte, 1<<20))}})
@@ -130,12 +132,12 @@ func TestSchemasAreBounded(t *testing.T) {
 	_, err = put(edge.Schema{Type: 0, Data: []byte("one more")})
 	wants(t, "a version too many", err, edge.ErrLimit)
 	for i := range 3 {
-		if _, err = k.broker.PutSchema(k.Context(), k.name("u"), edge.Schema{Type: 0, Data: append(make([]byte, 120<<10), byte(i))}, false); err != nil {
+		if _, err = k.broker.Schemas().Register(k.Context(), k.name("u"), edge.Schema{Type: 0, Data: append(make([]byte, 120<<10), byte(i))}, false); err != nil {
 			break
 		}
 	}
 	if err == nil {
-		_, err = k.broker.PutSchema(k.Context(), k.name("u"), edge.Schema{Type: 0, Data: make([]byte, 120<<10)}, false)
+		_, err = k.broker.Schemas().Register(k.Context(), k.name("u"), edge.Schema{Type: 0, Data: make([]byte, 120<<10)}, false)
 	}
 	wants(t, "too much of one topic", err, edge.ErrLimit)
 }
@@ -149,7 +151,7 @@ func TestSchemasBroughtAtOnce(t *testing.T) {
 		all.Go(func() {
 			s := avro([]string{schemaA, schemaAB}[i%2])
 			var err error
-			if versions[i], err = k.broker.PutSchema(context.Background(), k.name("t"), *s, false); err != nil {
+			if versions[i], err = k.broker.Schemas().Register(context.Background(), k.name("t"), *s, false); err != nil {
 				t.Error(err)
 			}
 		})
@@ -164,19 +166,19 @@ func TestSchemasBroughtAtOnce(t *testing.T) {
 
 func TestWhatWasBeforeADeletion(t *testing.T) {
 	k := newSchemaKit(t, nil)
-	topic, c := k.topic("t"), k.broker.Catalog()
+	topic, c := k.topic("t"), k.broker.Schemas()
 	if _, err := k.tryProducer(topic, avro(schemaA)); err != nil {
 		t.Fatal(err)
 	}
-	if v, err := c.DeleteSchema(k.Context(), topic.Name()); v != 1 || err != nil {
+	if v, err := c.Delete(k.Context(), topic.Name()); v != 1 || err != nil {
 		t.Fatal(v, err)
 	}
-	if s, at, err := c.LiveSchema(k.Context(), topic.Name(), -1); err != nil || at != 1 || !s.Deleted {
+	if s, at, err := c.GetLive(k.Context(), topic.Name(), -1); err != nil || at != 1 || !s.Deleted {
 		t.Errorf("the latest is %+v, %d, %v", s, at, err)
 	}
-	_, _, err := c.LiveSchema(k.Context(), topic.Name(), 0)
+	_, _, err := c.GetLive(k.Context(), topic.Name(), 0)
 	wants(t, "the one before", err, edge.ErrSchemaNotFound)
-	if s, _, err := c.Schema(k.Context(), topic.Name(), 0); err != nil || string(s.Data) != schemaA {
+	if s, _, err := c.Get(k.Context(), topic.Name(), 0); err != nil || string(s.Data) != schemaA {
 		t.Errorf("the one before, for those who may: %v", err)
 	}
 	if v, err := k.tryProducer(topic, avro(schemaS)); v != 2 || err != nil {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/internal/async"
 	"wayside/edge/internal/cursor"
 )
 
@@ -42,7 +43,7 @@ func (s *Subscription) seek(ctx context.Context, to edge.SeekTarget, by *Consume
 
 	next, err := s.target(to, by != nil && by.opts.ReadCompacted)
 	if err == nil {
-		err = wait(ctx, func(done func(error)) { s.reset(next, to.AckSet, done) })
+		err = async.Wait(ctx, func(done func(error)) { s.reset(next, to.AckSet, done) })
 	}
 	s.goOn()
 	s.wake()
@@ -112,7 +113,7 @@ func (c *Consumer) LastID() edge.LastID {
 	defer s.mu.Unlock()
 	id := edge.LastID{Last: edge.Earliest, MarkDelete: s.cursor.MarkDelete()}
 	if last, ok := s.topic.lastStored(); ok {
-		id.Last, id.Messages, id.Batch = last.position, last.messages, last.batch
+		id.Last, id.Messages, id.Batch = last.Position, last.Messages, last.Batch
 	}
 	if c.opts.ReadCompacted {
 		s.compactedLastLocked(&id)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/clock"
 )
 
 // counters count what passes, since their owner was made.
@@ -82,7 +83,7 @@ type BrokerStats struct {
 	Paused                                            [edge.PauseReasons]int   // subscriptions whose delivery is paused now
 	Pauses                                            [edge.PauseReasons]int64 // pauses that have begun since the start
 	Store                                             edge.StoreStats
-	Clock                                             ClockReport
+	Clock                                             clock.Status
 }
 
 // Stats is a snapshot of the broker.
@@ -117,12 +118,12 @@ func (b *Broker) Stats() BrokerStats {
 	r := c.rates(time.Now())
 	st.RateIn, st.ThroughputIn, st.RateOut, st.ThroughputOut = r[0], r[1], r[2], r[3]
 	st.EvictedProducerNames = b.evictedNames.Load()
-	st.MemoryRefusals, st.Paused = b.memoryRefusals.Load(), b.pausedSubscriptions()
+	st.MemoryRefusals, st.Paused = b.pressure.Refusals(), b.pausedSubscriptions()
 	for reason := range st.Pauses {
 		st.Pauses[reason] = b.pauses[reason].Load()
 	}
 	st.Store = b.store.Stats()
-	st.Clock = b.Clock()
+	st.Clock = b.clock.Status()
 	return st
 }
 
@@ -141,7 +142,7 @@ func (t *Topic) Stats() edge.TopicStats {
 	}
 	st.Entries, _, st.StorageSize = spans.Totals()
 	st.Transactions, st.Committed, st.Aborted = t.txnCounts()
-	st.QuotaSize, st.QuotaTime = t.policies.Load().quotas()
+	st.QuotaSize, st.QuotaTime = t.policies.Load().BacklogLimits()
 	st.Compaction = t.Compaction()
 	if form := t.compacted.Load(); form != nil {
 		st.CompactedEntries, st.CompactedBytes = form.state.Entries, form.bytes()

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/catalog"
+	"wayside/edge/internal/async"
 	"wayside/edge/internal/cursor"
 )
 
@@ -19,11 +21,11 @@ func (t *Topic) makeSubscriptionLocked(o *edge.SubscribeOptions, start func(*cur
 	switch {
 	case o.Durable && !o.AutoSubscribe:
 		return nil, fmt.Errorf("%w: Subscription does not exist", edge.ErrSubscriptionNotFound)
-	case !t.Reserved(o.Name) && len(t.subs) >= lower(t.policies.Load().Subscriptions, t.broker.opts.SubscriptionsPerTopic):
+	case !t.Reserved(o.Name) && len(t.subs) >= catalog.EffectiveLimit(t.policies.Load().Subscriptions, t.broker.opts.SubscriptionsPerTopic):
 		return nil, fmt.Errorf("%w: Exceed the maximum number of subscriptions of the topic: %s", edge.ErrNotAllowed, t.name)
 	}
 	if !o.Own {
-		if err := t.broker.memoryRefusal(t.account.Exceeded(subscriptionMemory(o.Name, o.Properties)), "a subscription"); err != nil {
+		if err := t.broker.pressure.Refuse(t.account.Exceeded(subscriptionMemory(o.Name, o.Properties)), "a subscription"); err != nil {
 			return nil, err
 		}
 	}
@@ -57,14 +59,14 @@ func placeCursor(o *edge.SubscribeOptions, c *cursor.Cursor, s edge.LedgerList) 
 func (s *Subscription) firstSave(ctx context.Context, o *edge.SubscribeOptions) error {
 	var refused error
 	if s.durable {
-		refused = s.topic.broker.makers.claim(ctx, made{s.topic.name, s.name})
+		refused = s.topic.broker.roleQuota.Acquire(ctx, catalog.Resource{s.topic.name, s.name})
 	}
 	err := refused
 	if err == nil && o.Rollback > 0 {
 		err = s.rollBack(o.Rollback)
 	}
 	if err == nil && s.durable {
-		err = wait(ctx, func(done func(error)) { s.topic.ledger.SaveCursor(s.name, s.save, done) })
+		err = async.Wait(ctx, func(done func(error)) { s.topic.ledger.SaveCursor(s.name, s.save, done) })
 	}
 	s.mu.Lock()
 	closed := s.closed
@@ -156,7 +158,7 @@ func (t *Topic) CreateSubscriptionWith(ctx context.Context, name string, at edge
 
 // AutoSubscribes reports whether clients may make durable subscriptions by subscribing.
 func (t *Topic) AutoSubscribes() bool {
-	rule := cmp.Or(t.policies.Load().AutoSubscriptions, t.broker.catalog.Policies(WholeBroker).AutoSubscriptions)
+	rule := cmp.Or(t.policies.Load().AutoSubscriptions, t.broker.catalog.Policies(catalog.BrokerScope).AutoSubscriptions)
 	return rule == nil || rule.Allow
 }
 

@@ -9,12 +9,6 @@ import (
 	"wayside/edge"
 )
 
-// SubscribeRate bounds how often one consumer may subscribe to a topic in a period; ≤ 0 is no limit.
-type SubscribeRate struct {
-	Times  int64 `json:"subscribeThrottlingRatePerConsumer"`
-	Period int64 `json:"ratePeriodInSecond"` // seconds, ≥ 1
-}
-
 // maxSubscribers is how many consumers of a topic are counted in a period; further ones pass.
 const maxSubscribers = 1024
 

@@ -8,8 +8,10 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/catalog"
 	"wayside/edge/internal/cursor"
 	"wayside/edge/memory"
+	"wayside/edge/txn"
 )
 
 // Subscription is a named reader of a topic. What it decides stands in dispatch.go,
@@ -33,7 +35,7 @@ type Subscription struct {
 	closed           error         // why nothing works any more
 	pause            chan struct{} // open while being created or sought; waiters look again when it closes
 	cursor           *cursor.Cursor
-	txns             *txnAcks // nil as long as no transaction has acknowledged anything
+	txns             *txn.PendingAcks // nil as long as no transaction has acknowledged anything
 	kind             edge.SubscriptionType
 	typed            bool // kind is meant: a consumer came since the load
 	sticky           bool
@@ -175,7 +177,7 @@ func (s *Subscription) mayJoinLocked(o *edge.SubscribeOptions) error {
 		return &edge.InUseError{edge.ErrConsumerBusy, "Exclusive consumer is already connected", s.consumers[0].peer}
 	case o.Type == edge.KeyShared && (s.sticky != o.Sticky || s.outOfOrder != o.OutOfOrder):
 		return fmt.Errorf("%w: Subscription is of different type: another key-shared mode", edge.ErrTypeMismatch)
-	case len(s.consumers) >= lower(s.topic.policies.Load().ConsumersPerSubscription, s.topic.broker.opts.ConsumersPerSubscription):
+	case len(s.consumers) >= catalog.EffectiveLimit(s.topic.policies.Load().ConsumersPerSubscription, s.topic.broker.opts.ConsumersPerSubscription):
 		return fmt.Errorf("%w: Subscription reached max consumers limit", edge.ErrConsumerBusy)
 	}
 	return nil

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/catalog"
 )
 
 // throttle holds sends back that come faster than a topic's publish rate (protocol 3.11):
@@ -16,7 +17,7 @@ import (
 // What is held is bounded by holdRoom. The topic's lock guards all but count.
 type throttle struct {
 	t        *Topic
-	rate     PublishRate
+	rate     catalog.PublishRate
 	at       time.Time // when the next two were looked at
 	messages float64   // that may go now
 	bytes    float64
@@ -43,10 +44,7 @@ const (
 	heldOverhead = 512
 )
 
-// limits reports whether the rate bounds anything.
-func (r *PublishRate) limits() bool { return r != nil && (r.Messages > 0 || r.Bytes > 0) }
-
-func newThrottle(t *Topic, r PublishRate, now time.Time) *throttle {
+func newThrottle(t *Topic, r catalog.PublishRate, now time.Time) *throttle {
 	return &throttle{t: t, rate: r, at: now, messages: float64(r.Messages), bytes: float64(r.Bytes)}
 }
 
@@ -219,10 +217,10 @@ func (t *Topic) adoptPublishRate() {
 	defer t.mu.Unlock()
 	h, rate := t.throttle.Load(), t.policies.Load().PublishRate
 	switch {
-	case h == nil && rate.limits():
+	case h == nil && rate.Enabled():
 		t.throttle.Store(newThrottle(t, *rate, time.Now()))
-	case h == nil || rate.limits() && h.rate == *rate:
-	case rate.limits():
+	case h == nil || rate.Enabled() && h.rate == *rate:
+	case rate.Enabled():
 		was := h.rate
 		h.refill(time.Now())
 		h.rate = *rate

@@ -11,6 +11,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/catalog"
 	"wayside/edge/memory"
 )
 
@@ -20,7 +21,7 @@ type throttled struct {
 	topic *broker.Topic
 }
 
-func throttling(t *testing.T, rate broker.PublishRate, story func(k throttled)) {
+func throttling(t *testing.T, rate catalog.PublishRate, story func(k throttled)) {
 	synctest.Test(t, func(t *testing.T) {
 		// The real store delays commits to batch them, which would blur the exact counts.
 		k := throttled{kit: newKitOn(t, newMemStore(), nil)}
@@ -31,9 +32,9 @@ func throttling(t *testing.T, rate broker.PublishRate, story func(k throttled)) 
 	})
 }
 
-func (k throttled) set(r *broker.PublishRate) {
+func (k throttled) set(r *catalog.PublishRate) {
 	k.Helper()
-	k.rule(own, func(p *broker.Policies) { p.PublishRate = r })
+	k.rule(own, func(p *catalog.Policies) { p.PublishRate = r })
 	synctest.Wait()
 }
 
@@ -87,20 +88,20 @@ func pass(d time.Duration) { time.Sleep(d); synctest.Wait() }
 func TestPublishersAreHeldToTheirRate(t *testing.T) {
 	for _, x := range []struct {
 		name  string
-		rate  broker.PublishRate
+		rate  catalog.PublishRate
 		body  string
 		after map[time.Duration]int64 // stored by then, of 500 at once
 	}{
-		{"messages", broker.PublishRate{Messages: 20, Bytes: -1}, "m",
+		{"messages", catalog.PublishRate{Messages: 20, Bytes: -1}, "m",
 			map[time.Duration]int64{0: 20, time.Second: 40, 10 * time.Second: 220}},
-		{"bytes", broker.PublishRate{Messages: 0, Bytes: 1000}, strings.Repeat("b", 100),
+		{"bytes", catalog.PublishRate{Messages: 0, Bytes: 1000}, strings.Repeat("b", 100),
 			map[time.Duration]int64{0: 10, time.Second: 20, 10 * time.Second: 110}},
-		{"both", broker.PublishRate{Messages: 20, Bytes: 1000}, strings.Repeat("b", 100),
+		{"both", catalog.PublishRate{Messages: 20, Bytes: 1000}, strings.Repeat("b", 100),
 			map[time.Duration]int64{0: 10, 10 * time.Second: 110}},
-		{"larger than a second's worth", broker.PublishRate{Bytes: 100}, strings.Repeat("b", 500),
+		{"larger than a second's worth", catalog.PublishRate{Bytes: 100}, strings.Repeat("b", 500),
 			map[time.Duration]int64{0: 1, 3900 * time.Millisecond: 1, 4100 * time.Millisecond: 2, 10 * time.Second: 3}},
-		{"many", broker.PublishRate{Messages: 400}, "m", map[time.Duration]int64{0: 400, 125 * time.Millisecond: 450, time.Second: 500}},
-		{"none", broker.PublishRate{Messages: -1, Bytes: 0}, "m", map[time.Duration]int64{0: 500}},
+		{"many", catalog.PublishRate{Messages: 400}, "m", map[time.Duration]int64{0: 400, 125 * time.Millisecond: 450, time.Second: 500}},
+		{"none", catalog.PublishRate{Messages: -1, Bytes: 0}, "m", map[time.Duration]int64{0: 500}},
 	} {
 		for when, want := range x.after {
 			t.Run(fmt.Sprint(x.name, " after ", when), func(t *testing.T) {
@@ -119,7 +120,7 @@ func TestPublishersAreHeldToTheirRate(t *testing.T) {
 }
 
 func TestAFreeSecondIsNotSavedUp(t *testing.T) {
-	throttling(t, broker.PublishRate{Messages: 10}, func(k throttled) {
+	throttling(t, catalog.PublishRate{Messages: 10}, func(k throttled) {
 		pass(90 * time.Second)
 		p, _ := k.producer(k.topic, edge.ProducerOptions{})
 		a := &answers{}
@@ -133,7 +134,7 @@ func TestAFreeSecondIsNotSavedUp(t *testing.T) {
 
 // The rate is the topic's: producers share it in the order of their sends.
 func TestProducersShareTheRate(t *testing.T) {
-	throttling(t, broker.PublishRate{Messages: 10}, func(k throttled) {
+	throttling(t, catalog.PublishRate{Messages: 10}, func(k throttled) {
 		p, _ := k.producer(k.topic, edge.ProducerOptions{})
 		q, _ := k.producer(k.topic, edge.ProducerOptions{})
 		a, b := &answers{}, &answers{}
@@ -149,17 +150,17 @@ func TestProducersShareTheRate(t *testing.T) {
 
 func TestARateThatChangesHoldsAtOnce(t *testing.T) {
 	for name, x := range map[string]struct {
-		rate           *broker.PublishRate
+		rate           *catalog.PublishRate
 		now, afterward int64
 	}{
 		"removed":  {nil, 100, 100},
-		"set to 0": {&broker.PublishRate{}, 100, 100},
-		"raised":   {&broker.PublishRate{Messages: 50}, 10, 60},
-		"lowered":  {&broker.PublishRate{Messages: 5}, 10, 15},
-		"of bytes": {&broker.PublishRate{Bytes: 20}, 30, 50},
+		"set to 0": {&catalog.PublishRate{}, 100, 100},
+		"raised":   {&catalog.PublishRate{Messages: 50}, 10, 60},
+		"lowered":  {&catalog.PublishRate{Messages: 5}, 10, 15},
+		"of bytes": {&catalog.PublishRate{Bytes: 20}, 30, 50},
 	} {
 		t.Run(name, func(t *testing.T) {
-			throttling(t, broker.PublishRate{Messages: 10}, func(k throttled) {
+			throttling(t, catalog.PublishRate{Messages: 10}, func(k throttled) {
 				p, _ := k.producer(k.topic, edge.ProducerOptions{})
 				a := &answers{}
 				k.send(p, a, 1, 100, "m")
@@ -206,7 +207,7 @@ func TestWhatIsHeldBackWhenSomethingEnds(t *testing.T) {
 		}, 10, 20, edge.ErrFenced},
 	} {
 		t.Run(name, func(t *testing.T) {
-			throttling(t, broker.PublishRate{Messages: 10}, func(k throttled) {
+			throttling(t, catalog.PublishRate{Messages: 10}, func(k throttled) {
 				p, e := k.producer(k.topic, edge.ProducerOptions{Name: "it"})
 				a := &answers{}
 				k.send(p, a, 1, 30, "m")
@@ -225,7 +226,7 @@ func TestWhatIsHeldBackWhenSomethingEnds(t *testing.T) {
 
 // A client that closes is answered behind its sends, and so is one that was refused.
 func TestOthersWaitBehindWhatIsHeldBack(t *testing.T) {
-	throttling(t, broker.PublishRate{Messages: 10}, func(k throttled) {
+	throttling(t, catalog.PublishRate{Messages: 10}, func(k throttled) {
 		p, _ := k.producer(k.topic, edge.ProducerOptions{Name: "it"})
 		a := &answers{}
 		k.send(p, a, 1, 15, "m")
@@ -257,7 +258,7 @@ func TestOthersWaitBehindWhatIsHeldBack(t *testing.T) {
 
 // What is held back leaves most of the publish memory to others.
 func TestWhatIsHeldBackIsBounded(t *testing.T) {
-	throttling(t, broker.PublishRate{Messages: 1}, func(k throttled) {
+	throttling(t, catalog.PublishRate{Messages: 1}, func(k throttled) {
 		p, _ := k.producer(k.topic, edge.ProducerOptions{})
 		if err := k.broker.Catalog().CreateNamespace(k.Context(), "public/other", nil); err != nil {
 			k.Fatal(err)

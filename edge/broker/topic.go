@@ -10,8 +10,11 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/catalog"
+	"wayside/edge/internal/async"
 	"wayside/edge/internal/cursor"
 	"wayside/edge/memory"
+	"wayside/edge/txn"
 )
 
 // Topic is one ledger with its producers, its subscriptions and the sequences by
@@ -27,19 +30,19 @@ type Topic struct {
 	account    *memory.Account // of the topic and its subscriptions
 	lastOpened atomic.Int64    // nanoseconds after Broker.started
 
-	policies  atomic.Pointer[Policies]  // the rules that hold; never nil
-	pace      atomic.Pointer[pace]      // nil until a rate is looked at
-	throttle  atomic.Pointer[throttle]  // nil without a publish rate; set with mu held
-	compacted atomic.Pointer[compacted] // nil without a compacted form
-	txns      atomic.Pointer[topicTxns] // nil without transactions; set with mu held
+	policies  atomic.Pointer[catalog.Policies] // the rules that hold; never nil
+	pace      atomic.Pointer[pace]             // nil until a rate is looked at
+	throttle  atomic.Pointer[throttle]         // nil without a publish rate; set with mu held
+	compacted atomic.Pointer[compacted]        // nil without a compacted form
+	txns      atomic.Pointer[topicTxns]        // nil without transactions; set with mu held
 
 	adoptMu sync.Mutex // serializes adopt, so that older policies never overwrite newer ones
 
 	// wakes are the subscriptions to wake after an append: the values of subs.
 	wakes     atomic.Pointer[[]*Subscription]
-	lastMu    sync.Mutex // leaf, guards the next three
-	published int64      // when the newest entry was, by its publisher's clock, ms since 1970
-	last      lastEntry  // the newest durable one
+	lastMu    sync.Mutex    // leaf, guards the next three
+	published int64         // when the newest entry was, by its publisher's clock, ms since 1970
+	last      txn.EntryInfo // the newest durable one
 	// arrived is where readers stop: what is durable beyond it is about to be told, and
 	// can then be had from the tail.
 	arrived edge.Position
@@ -72,13 +75,6 @@ type Topic struct {
 	compaction     *compactionWork // nil until it is asked for
 	subscribed     *subscribings   // nil without a subscribe rate
 	retiring       *compacted      // the newest of the forms that are on their way out
-}
-
-// lastEntry is what GET_LAST_MESSAGE_ID needs to know of it, ledger 0 if there is none.
-type lastEntry struct {
-	position edge.Position
-	messages int32
-	batch    bool
 }
 
 func newTopic(b *Broker, name edge.TopicName, ledger edge.Log) (*Topic, error) {
@@ -120,14 +116,14 @@ func newTopic(b *Broker, name edge.TopicName, ledger edge.Log) (*Topic, error) {
 	for _, s := range t.subs {
 		s.accountLocked()
 	}
-	b.requestReclaim()
+	b.pressure.RequestReclaim()
 	return t, nil
 }
 
 func (t *Topic) noteLast(p edge.Position, f *edge.EntryMetadata) {
 	if f.Marker == 0 {
 		t.lastMu.Lock()
-		t.last, t.published = lastEntry{p, f.Messages, f.Batch}, f.PublishTime
+		t.last, t.published = txn.EntryInfo{p, f.Messages, f.Batch}, f.PublishTime
 		t.lastMu.Unlock()
 	}
 }
@@ -140,7 +136,7 @@ func (t *Topic) arrive(p edge.Position) {
 }
 
 // newestEntry is the newest one that a user published, be it in an open transaction.
-func (t *Topic) newestEntry() lastEntry {
+func (t *Topic) newestEntry() txn.EntryInfo {
 	t.lastMu.Lock()
 	defer t.lastMu.Unlock()
 	return t.last
@@ -148,16 +144,16 @@ func (t *Topic) newestEntry() lastEntry {
 
 // lastStored is the newest durable entry that a user published, false if there is none
 // or it is trimmed away.
-func (t *Topic) lastStored() (lastEntry, bool) {
+func (t *Topic) lastStored() (txn.EntryInfo, bool) {
 	last := t.newestEntry()
 	if x := t.txns.Load(); x != nil {
 		x.mu.Lock()
-		if held, ok := x.buf.last(); ok {
+		if held, ok := x.buf.LastVisible(); ok {
 			last = held
 		}
 		x.mu.Unlock()
 	}
-	return last, t.ledger.Ledgers().Contains(last.position)
+	return last, t.ledger.Ledgers().Contains(last.Position)
 }
 
 // Name is the topic's full name.
@@ -276,9 +272,9 @@ func (t *Topic) close(ctx context.Context, reason error) error {
 	for _, s := range subs {
 		s.loop.stopAndWait()
 	}
-	err := errors.Join(stopped, wait(ctx, t.ledger.Close))
+	err := errors.Join(stopped, async.Wait(ctx, t.ledger.Close))
 	if form := t.compacted.Load(); form != nil {
-		err = errors.Join(err, wait(ctx, form.close))
+		err = errors.Join(err, async.Wait(ctx, form.close))
 	}
 	t.broker.tails.forget(t)
 	t.broker.archive.save(t)
@@ -307,7 +303,7 @@ func (t *Topic) terminate(ctx context.Context) (edge.Position, error) {
 		t.mu.Unlock()
 		return edge.Position{}, err
 	}
-	err := wait(ctx, t.ledger.Barrier) // behind all that was admitted
+	err := async.Wait(ctx, t.ledger.Barrier) // behind all that was admitted
 	t.terminatedNow.Store(true)
 	for _, s := range *t.wakes.Load() {
 		s.wake()

@@ -37,7 +37,7 @@ func (t *Topic) ChangeProperties(ctx context.Context, change func(map[string]str
 		return fmt.Errorf("%w: properties of topic %s take %d bytes, at most %d", edge.ErrLimit, t.name, size, maxTopicProperties)
 	}
 	growth := storedPropertiesBytes(next) - storedPropertiesBytes(t.state.Properties)
-	if err := t.broker.memoryRefusal(t.memory.TrySet(t.memory.Bytes()+growth), "topic properties"); err != nil {
+	if err := t.broker.pressure.Refuse(t.memory.TrySet(t.memory.Bytes()+growth), "topic properties"); err != nil {
 		t.mu.Unlock()
 		return err
 	}

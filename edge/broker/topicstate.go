@@ -7,6 +7,7 @@ import (
 	"fmt"
 
 	"wayside/edge"
+	"wayside/edge/internal/async"
 )
 
 // topicState is the topic's own small state, kept as JSON in its properties, where
@@ -16,7 +17,7 @@ type topicState struct {
 	Terminated bool              `json:"terminated,omitempty"`
 	Epoch      int64             `json:"epoch,omitempty"` // of exclusive producers, counted from 1 here: wire epoch + 1
 	Properties map[string]string `json:"properties,omitempty"`
-	Txns       *txnFacts         `json:"txns,omitempty"` // nil without aborted transactions; replaced as a whole
+	Txns       *bufferSnapshot   `json:"txns,omitempty"` // nil without aborted transactions; replaced as a whole
 }
 
 // encode never fails: the type has nothing that JSON cannot say.
@@ -53,7 +54,7 @@ func (t *Topic) noteCreation() {
 
 // saveState makes the state durable. t.mu is not held; the newest state is written.
 func (t *Topic) saveState(ctx context.Context) error {
-	err := wait(ctx, func(done func(error)) {
+	err := async.Wait(ctx, func(done func(error)) {
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		t.ledger.SetProperties(t.state.encode(), done)

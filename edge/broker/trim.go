@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"wayside/edge"
+	"wayside/edge/internal/async"
 )
 
 // spareLedger is one whose entries are all acknowledged.
@@ -24,18 +25,10 @@ type spareLedger struct {
 func (b *Broker) grown(bytes int64) {
 	due := max(b.opts.KeepAcked/8, 1<<20)
 	if n := b.untrimmed.Add(bytes); n >= due && n-bytes < due {
-		nudge(b.trimDue)
+		async.Signal(b.trimDue)
 	}
 	if b.allowance.Add(-bytes) <= 0 {
-		nudge(b.quotaDue)
-	}
-}
-
-// nudge wakes who waits on a channel of capacity one.
-func nudge(due chan<- struct{}) {
-	select {
-	case due <- struct{}{}:
-	default:
+		async.Signal(b.quotaDue)
 	}
 }
 
@@ -71,7 +64,7 @@ func (b *Broker) trimOldest(topics []*Topic, excess int64) {
 
 // appendSpare adds the topic's ledgers that nobody needs, in order.
 func (t *Topic) appendSpare(list []spareLedger) []spareLedger {
-	if t.policies.Load().Retention.keeps() {
+	if t.policies.Load().Retention.Enabled() {
 		return list
 	}
 	spans := t.ledger.Ledgers()
@@ -90,7 +83,7 @@ func (t *Topic) appendSpare(list []spareLedger) []spareLedger {
 
 // trimRetained lets ledgers go that retention keeps no longer.
 func (t *Topic) trimRetained(full bool) {
-	if !t.policies.Load().Retention.keeps() {
+	if !t.policies.Load().Retention.Enabled() {
 		return
 	}
 	if spans := t.ledger.Ledgers(); len(spans.Closed) > 0 {
@@ -101,11 +94,11 @@ func (t *Topic) trimRetained(full bool) {
 // TrimNow lets go at once what nobody needs and retention does not keep, with all also what
 // it keeps, of the ledger that is still written too, without waiting until space is needed.
 func (t *Topic) TrimNow(ctx context.Context, all bool) error {
-	if err := wait(ctx, t.ledger.Roll); err != nil {
+	if err := async.Wait(ctx, t.ledger.Roll); err != nil {
 		return fmt.Errorf("close the ledger of %s: %w", t.name, err)
 	}
 	upTo := t.spare(t.ledger.Ledgers(), all)
-	err := wait(ctx, func(done func(error)) {
+	err := async.Wait(ctx, func(done func(error)) {
 		t.ledger.Trim(upTo.Next(), func(err error) {
 			t.trimmed(err)
 			done(err)

@@ -5,6 +5,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/catalog"
 	"wayside/edge/edgetest"
 )
 
@@ -112,7 +113,7 @@ func TestTrimmedByRequest(t *testing.T) {
 	if n := entries(); n != 0 {
 		t.Fatalf("%d entries are there that nobody wants", n)
 	}
-	k.rule(topic.Name().String(), func(p *broker.Policies) { p.Retention = &broker.Retention{Minutes: -1, MiB: -1} })
+	k.rule(topic.Name().String(), func(p *catalog.Policies) { p.Retention = &catalog.Retention{Minutes: -1, MiB: -1} })
 	k.publishAll(p, messages(5, nil)...)
 	in.await(t, 15)
 	for _, d := range in.all()[10:] {

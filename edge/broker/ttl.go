@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"wayside/edge"
+	"wayside/edge/clock"
 )
 
 // Time to live (protocol 3.11): what was received longer ago counts as acknowledged on
@@ -17,9 +18,9 @@ func (t *Topic) expire() {
 		return
 	}
 	spans := t.ledger.Ledgers()
-	now := t.broker.times.moment()
+	now := t.broker.clock.Snapshot()
 	subs := slices.DeleteFunc(t.ageing(), func(s *Subscription) bool {
-		return s.name == CompactionSubscription // what expires may still be a key's newest
+		return s.name == edge.CompactionSubscription // what expires may still be a key's newest
 	})
 	upTo, ok := t.olderThan(spans, slowestOf(subs, spans), &now, *ttl*1000)
 	if !ok {
@@ -28,19 +29,19 @@ func (t *Topic) expire() {
 	for _, s := range subs {
 		if n := s.drop(upTo, edge.DropAge, nil); n > 0 {
 			s.expired.Add(n)
-			s.lastExpired.Store(now.wall)
+			s.lastExpired.Store(now.Wall)
 		}
 	}
 }
 
 // olderThan is the last of the entries behind a position that are older than so many ms,
 // up to the first that is not; false if there is none. It reads.
-func (t *Topic) olderThan(spans edge.LedgerList, after edge.Position, now *moment, ms int64) (last edge.Position, ok bool) {
+func (t *Topic) olderThan(spans edge.LedgerList, after edge.Position, now *clock.Snapshot, ms int64) (last edge.Position, ok bool) {
 	if after == spans.End() {
 		return edge.Position{}, false
 	}
 	err := t.ledger.Scan(edge.Range{after.Next(), spans.End()}, func(p edge.Position, f edge.EntryMetadata) bool {
-		if now.age(&f) <= ms {
+		if now.Age(&f) <= ms {
 			return false
 		}
 		last, ok = p, true
@@ -56,7 +57,7 @@ func (t *Topic) olderThan(spans edge.LedgerList, after edge.Position, now *momen
 // openExpired opens some of the topics that nobody uses and in which all has expired:
 // the next round drops it.
 func (b *Broker) openExpired() {
-	if !b.catalog.someRules() {
+	if !b.catalog.HasPolicies() {
 		return
 	}
 	now := b.opts.Clock().UnixMilli()
@@ -69,7 +70,7 @@ func (b *Broker) openExpired() {
 		if left == 0 || b.aged[r.Name] == r.End || b.isOpen(r.Name) {
 			continue
 		}
-		ttl := b.catalog.effective(r.Name).TTL
+		ttl := b.catalog.Effective(r.Name).TTL
 		if ttl == nil || *ttl <= 0 || r.LastAppend >= now-*ttl*1000 {
 			continue
 		}
@@ -77,7 +78,7 @@ func (b *Broker) openExpired() {
 		b.aged[r.Name] = r.End
 		if t, err := b.Open(b.run, r.Name, false); err != nil {
 			b.opts.Logger.Warn("a quiet topic cannot be opened to let its messages expire", "topic", r.Name.String(), "error", err)
-		} else if b.underPressure(0) { // it would be unloaded before the next round
+		} else if b.pressure.High(0) { // it would be unloaded before the next round
 			t.expire()
 		}
 	}
@@ -87,11 +88,4 @@ func (b *Broker) isOpen(name edge.TopicName) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.open[name] != nil
-}
-
-// someRules reports whether any namespace or topic has rules of its own.
-func (c *Catalog) someRules() bool {
-	c.mu.RLock()
-	defer c.mu.RUnlock()
-	return len(c.policies) > 0
 }

@@ -95,7 +95,7 @@ func (r *twinRun) note(format string, args ...any) {
 func (r *twinRun) start() {
 	var err error
 	r.opts.Memory = memory.NewLimiter(32 << 20)
-	r.broker, err = broker.NewBroker(slowStore{r.store, &r.slow}, r.opts)
+	r.broker, err = broker.New(slowStore{r.store, &r.slow}, r.opts)
 	r.must(err)
 	r.topic, err = r.broker.Open(r.t.Context(), twinTopic, true)
 	r.must(err)

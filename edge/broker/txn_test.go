@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/txn"
 )
 
 // Nobody reads past the first entry of an open transaction, whatever is behind it; the
@@ -93,7 +93,7 @@ func TestAcksOfACommit(t *testing.T) {
 		c, in := k.subscribe(top, subscription("s", kind))
 		c.Flow(100)
 		in.await(t, 3)
-		x := k.begin(time.Minute, nil, broker.TxnSubscription{Topic: "t", Subscription: "s"})
+		x := k.begin(time.Minute, nil, txn.Member{Topic: "t", Subscription: "s"})
 		k.mustAckIn(c, x, at[0], at[2])
 		if err := recv(t, ackIn(c, x, false, at[1], at[0])); !errors.Is(err, edge.ErrTxnConflict) {
 			t.Errorf("%v: %v", kind, err)
@@ -128,7 +128,7 @@ func TestAcksOfAnAbort(t *testing.T) {
 			c, in := k.subscribe(top, subscription("s", kind))
 			c.Flow(100)
 			in.await(t, 3)
-			x := k.begin(time.Minute, nil, broker.TxnSubscription{Topic: "t", Subscription: "s"})
+			x := k.begin(time.Minute, nil, txn.Member{Topic: "t", Subscription: "s"})
 			k.mustAckIn(c, x, at[1])
 			name := fmt.Sprintf("%v, %s", kind, again)
 			want := []string{"a", "b", "c"}
@@ -175,7 +175,7 @@ func TestCumulativeAbortIsSilent(t *testing.T) {
 	c, in := k.subscribe(top, subscription("s", edge.Exclusive))
 	c.Flow(100)
 	in.await(t, 3)
-	x := k.begin(time.Minute, nil, broker.TxnSubscription{Topic: "t", Subscription: "s"})
+	x := k.begin(time.Minute, nil, txn.Member{Topic: "t", Subscription: "s"})
 	if err := recv(t, ackIn(c, x, true, at[1])); err != nil {
 		t.Fatal(err)
 	}
@@ -198,7 +198,7 @@ func TestBatchInTransactions(t *testing.T) {
 	c, in := k.subscribe(top, subscription("s", edge.Shared))
 	c.Flow(100)
 	in.await(t, 1)
-	sub := broker.TxnSubscription{Topic: "t", Subscription: "s"}
+	sub := txn.Member{Topic: "t", Subscription: "s"}
 	x, y := k.begin(time.Minute, nil, sub), k.begin(time.Minute, nil, sub)
 	part := func(id edge.TxnID, rest uint64) error {
 		done := make(chan error, 1)
@@ -247,7 +247,7 @@ func TestCumulativeInTransaction(t *testing.T) {
 		c, in := k.subscribe(top, subscription("s", edge.Exclusive))
 		c.Flow(100)
 		in.await(t, 3)
-		x := k.begin(time.Minute, nil, broker.TxnSubscription{Topic: "t", Subscription: "s"})
+		x := k.begin(time.Minute, nil, txn.Member{Topic: "t", Subscription: "s"})
 		if err := recv(t, ackIn(c, x, true, at[1])); err != nil {
 			t.Fatal(err)
 		}

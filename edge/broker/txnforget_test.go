@@ -6,6 +6,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/txn"
 )
 
 // A topic takes transactions however many were aborted, as long as it is consumed: what is only kept
@@ -31,7 +32,7 @@ func TestAbortedTransactionsAreForgottenOnceConsumed(t *testing.T) {
 				t.Fatalf("%q has come", got)
 			}
 		}
-		x := k.begin(time.Minute, nil, broker.TxnSubscription{Topic: "t", Subscription: "s"})
+		x := k.begin(time.Minute, nil, txn.Member{Topic: "t", Subscription: "s"})
 		if err := recv(t, ackIn(c, x, true, last)); err != nil {
 			t.Fatal(err)
 		}

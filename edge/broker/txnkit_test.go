@@ -6,10 +6,11 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/txn"
 )
 
 // begin opens a transaction that takes part on topics, and on subscriptions "TOPIC SUB".
-func (k *kit) begin(ttl time.Duration, topics []string, subs ...broker.TxnSubscription) edge.TxnID {
+func (k *kit) begin(ttl time.Duration, topics []string, subs ...txn.Member) edge.TxnID {
 	k.Helper()
 	type begun struct {
 		id  edge.TxnID

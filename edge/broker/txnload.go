@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"wayside/edge"
+	"wayside/edge/txn"
 )
 
 // loadTxns finds out, when a topic is loaded, what transactions have done on it. The
@@ -14,65 +15,48 @@ func (t *Topic) loadTxns() error {
 		return nil
 	}
 	if f := t.state.Txns; f != nil && f.Aborted != "" {
-		if err := t.useTxnsLocked().buf.decode(f.Aborted); err != nil {
+		if err := t.useTxnsLocked().buf.Decode(f.Aborted); err != nil {
 			return fmt.Errorf("read topic state: %w", err)
 		}
 	}
-	parts := t.broker.txns.on(t.name)
+	parts := t.broker.txns.PartsOf(t.name)
 	var from edge.Position
-	open := map[edge.TxnID]*openTxn{}
+	open := map[edge.TxnID]bool{}
 	for i := range parts {
-		if p := &parts[i]; p.published {
-			if len(open) == 0 || p.after.Less(from) {
-				from = p.after
+		if p := &parts[i]; p.Published {
+			if len(open) == 0 || p.After.Less(from) {
+				from = p.After
 			}
-			open[p.id] = &openTxn{}
+			open[p.ID] = true
 		}
 	}
 	if len(open) == 0 {
 		return nil
 	}
 	err := t.ledger.Scan(edge.Range{from.Next(), t.ledger.Ledgers().End()}, func(p edge.Position, f edge.EntryMetadata) bool {
-		if x := open[f.Txn]; x != nil && f.InTxn && f.Marker == 0 {
-			x.add(p, lastEntry{})
+		if open[f.Txn] && f.InTxn && f.Marker == 0 {
+			t.useTxnsLocked().buf.Restore(f.Txn, p)
 		}
 		return true
 	})
 	if err != nil {
 		return fmt.Errorf("look for open transactions: %w", err)
 	}
-	return t.holdOpen(open)
-}
-
-// holdOpen lets open transactions, whose entries are found, hold back what is behind.
-func (t *Topic) holdOpen(open map[edge.TxnID]*openTxn) error {
-	for id, x := range open {
-		if x.entries.Last.Ledger == 0 {
-			continue
-		}
-		var err error
-		if x.before, err = t.newest(x.after); err != nil {
-			return err
-		}
-		b := &t.useTxnsLocked().buf
-		if b.open == nil {
-			b.open = map[edge.TxnID]*openTxn{}
-		}
-		b.open[id] = x
-		b.find()
+	if x := t.txns.Load(); x != nil {
+		return x.buf.FinishRestore(t.newest)
 	}
 	return nil
 }
 
 // loadAcks gives the subscriptions back what open transactions have acknowledged.
 func (t *Topic) loadAcks() error {
-	for _, part := range t.broker.txns.on(t.name) {
-		for _, acks := range part.acks {
-			s := t.subs[acks.name]
+	for _, part := range t.broker.txns.PartsOf(t.name) {
+		for _, acks := range part.Acks {
+			s := t.subs[acks.Subscription]
 			if s == nil {
 				continue
 			}
-			raw, err := t.broker.txns.value(acks.key)
+			raw, err := t.broker.txns.ReadAcks(acks.Key)
 			if err != nil {
 				return err
 			}
@@ -80,9 +64,9 @@ func (t *Topic) loadAcks() error {
 				continue
 			}
 			if s.txns == nil {
-				s.txns = &txnAcks{}
+				s.txns = &txn.PendingAcks{}
 			}
-			if err := s.txns.load(part.id, acks.key, raw); err != nil {
+			if err := s.txns.Load(part.ID, acks.Key, raw); err != nil {
 				return err
 			}
 		}
@@ -93,7 +77,7 @@ func (t *Topic) loadAcks() error {
 // loadLast finds the newest entry that a user published.
 func (t *Topic) loadLast() error {
 	last, err := t.newest(t.ledger.Ledgers().End())
-	if err == nil && last.position.Ledger != 0 {
+	if err == nil && last.Position.Ledger != 0 {
 		t.last = last
 	}
 	return err
@@ -105,18 +89,18 @@ const newestPiece = 64
 
 // newest finds the newest entry up to a position that a user published and nobody has
 // aborted, ledger 0 if there is none. It reads.
-func (t *Topic) newest(upTo edge.Position) (last lastEntry, err error) {
+func (t *Topic) newest(upTo edge.Position) (last txn.EntryInfo, err error) {
 	spans, piece := t.ledger.Ledgers(), int64(1)
-	for p, ok := spans.AtOrBefore(upTo); ok && last.position.Ledger == 0; piece = newestPiece {
+	for p, ok := spans.AtOrBefore(upTo); ok && last.Position.Ledger == 0; piece = newestPiece {
 		from := edge.Position{p.Ledger, max(p.Entry-piece+1, 0)}
 		err := t.ledger.Scan(edge.Range{from, p}, func(p edge.Position, f edge.EntryMetadata) bool {
 			if f.Marker == 0 && !t.Aborted(p, &f) {
-				last = lastEntry{p, f.Messages, f.Batch}
+				last = txn.EntryInfo{p, f.Messages, f.Batch}
 			}
 			return true
 		})
 		if err != nil {
-			return lastEntry{}, fmt.Errorf("look for the newest entry: %w", err)
+			return txn.EntryInfo{}, fmt.Errorf("look for the newest entry: %w", err)
 		}
 		p, ok = spans.AtOrBefore(edge.Position{from.Ledger, from.Entry - 1})
 	}
@@ -128,9 +112,9 @@ func (t *Topic) mendLast() error {
 	x := t.txns.Load()
 	seen := map[edge.Position]bool{{}: true}
 	for {
-		newest := t.newestEntry().position
+		newest := t.newestEntry().Position
 		x.mu.Lock()
-		wrong, ok := x.buf.wrong(newest, seen)
+		wrong, ok := x.buf.FindStaleLast(newest, seen)
 		x.mu.Unlock()
 		if !ok {
 			return nil
@@ -141,14 +125,10 @@ func (t *Topic) mendLast() error {
 			return err
 		}
 		x.mu.Lock()
-		for _, o := range x.buf.open {
-			if o.before.position == wrong {
-				o.before = right
-			}
-		}
+		x.buf.ReplaceLast(wrong, right)
 		x.mu.Unlock()
 		t.lastMu.Lock()
-		if t.last.position == wrong {
+		if t.last.Position == wrong {
 			t.last = right
 		}
 		t.lastMu.Unlock()

@@ -6,12 +6,13 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/internal/cursor"
+	"wayside/edge/txn"
 )
 
 // leftLocked is the rest of an entry that may be delivered, nil for all of it: what is
 // neither acknowledged nor in a transaction. none says that it is in some as a whole.
 func (s *Subscription) leftLocked(p edge.Position) (rest []uint64, none bool) {
-	return s.txns.left(p, s.cursor.AckSet(p))
+	return s.txns.Unacked(p, s.cursor.AckSet(p))
 }
 
 // passesLocked reports whether an entry is in transactions as a whole.
@@ -57,8 +58,8 @@ func (c *Consumer) AckIn(id edge.TxnID, parts []edge.AckID, cumulative bool, don
 		s.holdLocked(id, &parts[i], cumulative)
 	}
 	s.accountLocked()
-	set.waiting = append(set.waiting, done)
-	if !set.writing {
+	set.Waiters = append(set.Waiters, done)
+	if !set.Writing {
 		s.writeAcksLocked(id, set)
 	}
 	again := s.dispatcher.Unblocked()
@@ -70,7 +71,7 @@ func (c *Consumer) AckIn(id edge.TxnID, parts []edge.AckID, cumulative bool, don
 
 // joinTxnLocked returns the transaction's part in the subscription, nil if there is
 // nothing to add to it, or why nothing may be.
-func (s *Subscription) joinTxnLocked(c *Consumer, id edge.TxnID, parts []edge.AckID, cumulative bool) (*txnAckSet, error) {
+func (s *Subscription) joinTxnLocked(c *Consumer, id edge.TxnID, parts []edge.AckID, cumulative bool) (*txn.AckSet, error) {
 	switch {
 	case s.closed != nil || s.pause != nil || c.gone:
 		return nil, edge.ErrClosed
@@ -82,15 +83,15 @@ func (s *Subscription) joinTxnLocked(c *Consumer, id edge.TxnID, parts []edge.Ac
 	spans := s.topic.ledger.Ledgers()
 	for i := range parts {
 		parts[i].AckSet = cursor.ClampAckSet(spans, parts[i].Position, parts[i].AckSet)
-		err := s.txns.conflict(s.cursor, id, &parts[i])
+		err := s.txns.CheckAck(s.cursor, id, &parts[i])
 		if cumulative {
-			err = s.txns.cumulativeConflict(s.cursor, id, &parts[i])
+			err = s.txns.CheckCumulativeAck(s.cursor, id, &parts[i])
 		}
 		if err != nil {
 			return nil, err
 		}
 	}
-	key, err := s.topic.broker.txns.mayAck(id, s.topic.name, s.name)
+	key, err := s.topic.broker.txns.CheckAck(id, s.topic.name, s.name)
 	if err == nil {
 		err = s.checkTxnAcksLocked(parts)
 	}
@@ -98,12 +99,12 @@ func (s *Subscription) joinTxnLocked(c *Consumer, id edge.TxnID, parts []edge.Ac
 	case err != nil:
 		return nil, err
 	case s.txns == nil:
-		s.txns = &txnAcks{}
-	case s.txns.full():
+		s.txns = &txn.PendingAcks{}
+	case s.txns.Full():
 		return nil, fmt.Errorf("%w: too much is acknowledged in open transactions", edge.ErrNotAllowed)
 	}
-	set := s.txns.set(id)
-	set.key = key
+	set := s.txns.Of(id)
+	set.Key = key
 	return set, nil
 }
 
@@ -112,26 +113,26 @@ func (s *Subscription) holdLocked(id edge.TxnID, part *edge.AckID, cumulative bo
 	v := s.boundsLocked()
 	p := part.Position
 	if cumulative {
-		s.txns.setUpTo(s.txns.set(id), &edge.AckID{Position: edge.Min(p, v.Limit), AckSet: slices.Clone(part.AckSet)})
+		s.txns.SetCumulative(s.txns.Of(id), &edge.AckID{Position: edge.Min(p, v.Limit), AckSet: slices.Clone(part.AckSet)})
 		return
 	}
 	if v.Limit.Less(p) || !v.Ledgers.Contains(p) {
 		return
 	}
-	if s.txns.conflict(s.cursor, id, part) != nil {
+	if s.txns.CheckAck(s.cursor, id, part) != nil {
 		return // a part of the same command
 	}
 	before, _ := s.leftLocked(p)
 	if d, ok := s.dispatcher.(*Shared); ok {
 		if hash, ok := d.KeyHash(p); ok {
-			s.txns.setSlot(p, hash)
+			s.txns.SetKeyHash(p, hash)
 		}
 	}
 	rest := part.AckSet
 	if part.Size == 0 && len(rest) > 0 {
-		rest = onlyNew(rest, before)
+		rest = txn.Narrow(rest, before)
 	}
-	s.txns.add(id, p, rest)
+	s.txns.Add(id, p, rest)
 	after, none := s.leftLocked(p)
 	out := cursor.AckResult{Changed: true, Freed: -1, Remaining: cursor.AckSetLen(after), Complete: none}
 	if before != nil {
@@ -142,22 +143,22 @@ func (s *Subscription) holdLocked(id edge.TxnID, part *edge.AckID, cumulative bo
 
 // writeAcksLocked makes durable what a transaction holds. Acknowledgements that come
 // meanwhile go with the next write.
-func (s *Subscription) writeAcksLocked(id edge.TxnID, set *txnAckSet) {
-	dones := set.waiting
-	set.waiting, set.writing = nil, true
-	s.topic.broker.store.PutValue(set.key, set.encode(), func(err error) {
+func (s *Subscription) writeAcksLocked(id edge.TxnID, set *txn.AckSet) {
+	dones := set.Waiters
+	set.Waiters, set.Writing = nil, true
+	s.topic.broker.store.PutValue(set.Key, set.Encode(), func(err error) {
 		if err != nil {
 			err = fmt.Errorf("%w: %w", edge.ErrStorage, err)
 		}
 		s.mu.Lock()
-		set.writing = false
+		set.Writing = false
 		switch {
-		case len(set.waiting) == 0:
-		case s.txns.sets[id] == set:
+		case len(set.Waiters) == 0:
+		case s.txns.Holds(id, set):
 			s.writeAcksLocked(id, set)
 		default: // it has ended, with them
-			dones = append(dones, set.waiting...)
-			set.waiting = nil
+			dones = append(dones, set.Waiters...)
+			set.Waiters = nil
 		}
 		s.mu.Unlock()
 		for _, done := range dones {
@@ -181,23 +182,23 @@ func (s *Subscription) commitAcks(id edge.TxnID, done func(error)) {
 	}
 	v := s.boundsLocked()
 	changed := false
-	if set := s.txns.take(id); set != nil {
-		for run := range set.whole.From(edge.Position{}) {
+	if set := s.txns.Remove(id); set != nil {
+		for run := range set.Whole.From(edge.Position{}) {
 			for p := run.Start(); !run.End().Less(p); p = p.Next() {
 				changed = s.ackLocked(&v, p, nil) || changed
 			}
 		}
-		for p, rest := range set.parts { // its holder was freed of them when they came
+		for p, rest := range set.Batches { // its holder was freed of them when they came
 			out := s.cursor.Ack(v.Ledgers, p, rest)
 			if out.Complete {
 				s.dispatcher.Acked(p, out)
 			}
 			changed = out.Changed || changed
 		}
-		if up := set.upTo; up != nil {
+		if up := set.Cumulative; up != nil {
 			changed = s.cursor.AckCumulative(v.Ledgers, edge.Min(up.Position, v.Limit), up.AckSet) || changed
 		}
-		s.txns.dropSlots(set)
+		s.txns.DropKeyHashes(set)
 	}
 	s.changedLocked(done)
 	again := s.afterAckLocked(&v, changed)
@@ -212,7 +213,7 @@ func (s *Subscription) commitAcks(id edge.TxnID, done func(error)) {
 // nothing comes until the client asks, as its library has it do (all watched on 4.0.7).
 func (s *Subscription) abortAcks(id edge.TxnID, done func(error)) {
 	s.mu.Lock()
-	set := s.txns.take(id)
+	set := s.txns.Remove(id)
 	if set == nil || s.closed != nil {
 		s.mu.Unlock()
 		done(nil)
@@ -220,42 +221,23 @@ func (s *Subscription) abortAcks(id edge.TxnID, done func(error)) {
 	}
 	switch d := s.dispatcher.(type) {
 	case *Shared:
-		for run := range set.whole.From(edge.Position{}) {
+		for run := range set.Whole.From(edge.Position{}) {
 			for p := run.Start(); !run.End().Less(p); p = p.Next() {
-				d.RedeliverAborted(p, s.txns.slots[p])
+				d.RedeliverAborted(p, s.txns.KeyHash(p))
 			}
 		}
-		for p := range set.parts {
-			d.RedeliverAborted(p, s.txns.slots[p])
+		for p := range set.Batches {
+			d.RedeliverAborted(p, s.txns.KeyHash(p))
 		}
 		d.UpdateBlocked()
 	case *SingleActive:
-		if d.Active() != nil && set.upTo == nil {
+		if d.Active() != nil && set.Cumulative == nil {
 			d.Rewind()
 		}
 	}
-	s.txns.dropSlots(set)
+	s.txns.DropKeyHashes(set)
 	s.changedLocked(nil)
 	s.mu.Unlock()
 	done(nil)
 	s.wake()
-}
-
-func (a *txnAcks) setSlot(p edge.Position, slot uint16) {
-	if a.slots == nil {
-		a.slots = map[edge.Position]uint16{}
-	}
-	a.slots[p] = slot
-}
-
-// dropSlots forgets the slots of what a transaction held and no other one holds.
-func (a *txnAcks) dropSlots(set *txnAckSet) {
-	for p := range a.slots {
-		if _, ok := a.parts[p]; !ok && !a.whole.Contains(p) {
-			delete(a.slots, p)
-		}
-	}
-	if len(a.slots) == 0 {
-		a.slots = nil
-	}
 }

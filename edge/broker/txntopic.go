@@ -7,16 +7,18 @@ import (
 	"sync"
 
 	"wayside/edge"
+	"wayside/edge/internal/async"
+	"wayside/edge/txn"
 )
 
 // topicTxns is a topic's part in transactions, made when it has the first.
 type topicTxns struct {
 	mu  sync.Mutex // leaf
-	buf txnBuffer
+	buf txn.Buffer
 }
 
-// txnFacts are what a topic keeps of them in its own state.
-type txnFacts struct {
+// bufferSnapshot are what a topic keeps of them in its own state.
+type bufferSnapshot struct {
 	Aborted string `json:"aborted,omitempty"`
 }
 
@@ -32,7 +34,7 @@ func (t *Topic) readable(s edge.LedgerList) edge.Position {
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	return x.buf.limit(end)
+	return x.buf.ReadLimit(end)
 }
 
 // Readable is the last position that readers may reach.
@@ -47,7 +49,7 @@ func (t *Topic) Aborted(p edge.Position, f *edge.EntryMetadata) bool {
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	return x.buf.aborted(p, f)
+	return x.buf.IsAborted(p, f)
 }
 
 // txnCounts counts the transactions that are open here, and those that have ended.
@@ -58,7 +60,7 @@ func (t *Topic) txnCounts() (open, committed, aborted int64) {
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	return int64(len(x.buf.open)), t.committed.Load(), t.aborted.Load()
+	return int64(x.buf.OpenCount()), t.committed.Load(), t.aborted.Load()
 }
 
 // useTxnsLocked is the topic's part in transactions, made if need be. t.mu is held, or
@@ -77,13 +79,13 @@ func (t *Topic) barsTxnLocked(id edge.TxnID) error {
 	if !t.name.IsPersistent() {
 		return fmt.Errorf("%w: a non-persistent topic takes no part in transactions", edge.ErrNotAllowed)
 	}
-	if err := t.broker.txns.mayPublish(id, t.name); err != nil {
+	if err := t.broker.txns.CheckPublish(id, t.name); err != nil {
 		return err
 	}
 	x := t.useTxnsLocked()
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	if x.buf.open[id] == nil && x.buf.full() {
+	if !x.buf.Admits(id) {
 		return fmt.Errorf("%w: topic %s remembers too many aborted transactions until what they published is consumed and not retained", edge.ErrNotAllowed, t.name)
 	}
 	return nil
@@ -98,8 +100,8 @@ func (t *Topic) trimAborted() {
 	}
 	spans := t.ledger.Ledgers()
 	x.mu.Lock()
-	x.buf.trim(spans.Start())
-	crowded := x.buf.remembered() >= maxAborted/2
+	x.buf.Trim(spans.Start())
+	crowded := x.buf.Crowded()
 	x.mu.Unlock()
 	switch {
 	case !crowded:
@@ -116,7 +118,7 @@ func (t *Topic) txnComingLocked(id edge.TxnID) {
 	x := t.useTxnsLocked()
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	x.buf.coming(id, end, last)
+	x.buf.BeginAppend(id, end, last)
 }
 
 // txnCame runs on the store's goroutine when an entry of a transaction is durable.
@@ -124,14 +126,14 @@ func (t *Topic) txnCame(e *edge.Entry) {
 	last, x := t.newestEntry(), t.txns.Load()
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	x.buf.came(e.Meta.Txn, e.Position, last)
+	x.buf.Appended(e.Meta.Txn, e.Position, last)
 }
 
 // txnFailed runs on the store's goroutine when one could not be stored.
 func (t *Topic) txnFailed(id edge.TxnID) {
 	x := t.txns.Load()
 	x.mu.Lock()
-	x.buf.failed(id)
+	x.buf.AppendFailed(id)
 	x.mu.Unlock()
 	t.wakeAll()
 }
@@ -144,21 +146,21 @@ func (t *Topic) wakeAll() {
 
 // endTxn ends the topic's part in a transaction that is decided. It may wait.
 // ErrUnloaded says that the topic has to be opened anew for it.
-func (t *Topic) endTxn(ctx context.Context, part *txnPart) error {
-	if part.published {
+func (t *Topic) endTxn(ctx context.Context, part *txn.Part) error {
+	if part.Published {
 		var err error
-		if part.commit {
-			err = t.commitEntries(ctx, part.id)
+		if part.Commit {
+			err = t.commitEntries(ctx, part.ID)
 		} else {
-			err = t.abortEntries(ctx, part.id)
+			err = t.abortEntries(ctx, part.ID)
 		}
 		if err != nil {
 			return err
 		}
 		t.wakeAll()
 	}
-	for i := range part.acks {
-		err := wait(ctx, func(done func(error)) { t.endAcks(part, part.acks[i].name, done) })
+	for i := range part.Acks {
+		err := async.Wait(ctx, func(done func(error)) { t.endAcks(part, part.Acks[i].Subscription, done) })
 		if err != nil {
 			return err
 		}
@@ -168,32 +170,32 @@ func (t *Topic) endTxn(ctx context.Context, part *txnPart) error {
 	if t.closed != nil { // another one may have been loaded that knows nothing of this
 		return t.closed
 	}
-	t.broker.txns.finished(part.id, t.name)
+	t.broker.txns.MarkEnded(part.ID, t.name)
 	return nil
 }
 
-func (t *Topic) endAcks(part *txnPart, name string, done func(error)) {
+func (t *Topic) endAcks(part *txn.Part, name string, done func(error)) {
 	t.mu.Lock()
 	s := t.subs[name]
 	t.mu.Unlock()
 	switch {
 	case s == nil:
 		done(nil)
-	case part.commit:
-		s.commitAcks(part.id, done)
+	case part.Commit:
+		s.commitAcks(part.ID, done)
 	default:
-		s.abortAcks(part.id, done)
+		s.abortAcks(part.ID, done)
 	}
 }
 
 // commitEntries lets what a transaction published be read.
 func (t *Topic) commitEntries(ctx context.Context, id edge.TxnID) error {
-	if err := wait(ctx, func(done func(error)) { t.mark(id, markerCommit, done) }); err != nil {
+	if err := async.Wait(ctx, func(done func(error)) { t.mark(id, txn.MarkerCommit, done) }); err != nil {
 		return err
 	}
 	if x := t.txns.Load(); x != nil {
 		x.mu.Lock()
-		x.buf.end(id)
+		x.buf.End(id)
 		t.committed.Add(1)
 		x.mu.Unlock()
 	}
@@ -202,14 +204,14 @@ func (t *Topic) commitEntries(ctx context.Context, id edge.TxnID) error {
 
 // abortEntries lets what a transaction published never be read.
 func (t *Topic) abortEntries(ctx context.Context, id edge.TxnID) error {
-	err := wait(ctx, t.ledger.Barrier) // behind all that was admitted
+	err := async.Wait(ctx, t.ledger.Barrier) // behind all that was admitted
 	if errors.Is(err, edge.ErrClosing) || ctx.Err() != nil {
 		return err
 	}
-	if err := wait(ctx, func(done func(error)) { t.saveAborted(id, done) }); err != nil {
+	if err := async.Wait(ctx, func(done func(error)) { t.saveAborted(id, done) }); err != nil {
 		return err
 	}
-	if err := wait(ctx, func(done func(error)) { t.mark(id, markerAbort, done) }); err != nil {
+	if err := async.Wait(ctx, func(done func(error)) { t.mark(id, txn.MarkerAbort, done) }); err != nil {
 		return err
 	}
 	if err := t.mendLast(); err != nil {
@@ -217,7 +219,7 @@ func (t *Topic) abortEntries(ctx context.Context, id edge.TxnID) error {
 	}
 	x := t.txns.Load()
 	x.mu.Lock()
-	x.buf.end(id)
+	x.buf.End(id)
 	t.aborted.Add(1)
 	x.mu.Unlock()
 	return nil
@@ -233,9 +235,9 @@ func (t *Topic) saveAborted(id edge.TxnID, done func(error)) {
 	}
 	x := t.useTxnsLocked()
 	x.mu.Lock()
-	x.buf.trim(t.ledger.Ledgers().Start())
-	x.buf.abort(id)
-	t.state.Txns = &txnFacts{Aborted: x.buf.encode()}
+	x.buf.Trim(t.ledger.Ledgers().Start())
+	x.buf.Abort(id)
+	t.state.Txns = &bufferSnapshot{Aborted: x.buf.Encode()}
 	x.mu.Unlock()
 	t.ledger.SetProperties(t.state.encode(), done)
 }
@@ -257,9 +259,9 @@ func (t *Topic) mark(id edge.TxnID, marker int32, done func(error)) {
 	t.ledger.Append(t.marker(id, marker), func(e edge.Entry, err error) {
 		switch {
 		case err == nil:
-			if x := t.txns.Load(); x != nil && marker == markerAbort {
+			if x := t.txns.Load(); x != nil && marker == txn.MarkerAbort {
 				x.mu.Lock()
-				x.buf.marked(e.Position)
+				x.buf.AbortMarkerStored(e.Position)
 				x.mu.Unlock()
 			}
 			t.appended(&e)
@@ -276,7 +278,7 @@ func (t *Topic) mark(id edge.TxnID, marker int32, done func(error)) {
 func (t *Topic) marker(id edge.TxnID, marker int32) edge.Message {
 	o := &t.broker.opts
 	m := edge.Message{Meta: edge.EntryMetadata{Messages: 1, Marker: marker, Txn: id, InTxn: true}}
-	t.broker.Stamp(&m.Meta)
+	t.broker.clock.Stamp(&m.Meta)
 	m.Meta.PublishTime = m.Meta.ReceiveTime
 	if o.Marker != nil {
 		m.Data = o.Marker(&m.Meta)

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/catalog"
+	"wayside/edge/internal/async"
 	"wayside/edge/memory"
 )
 
@@ -44,11 +46,11 @@ func (c *Consumer) Unsubscribe(ctx context.Context, force bool) error {
 // remove deletes a subscription. by, if not nil, is the one consumer that may be
 // connected without force; it is not told.
 func (t *Topic) remove(ctx context.Context, s *Subscription, by *Consumer, force bool) error {
-	err := wait(ctx, func(done func(error)) { t.removeNow(s, by, force, done) })
+	err := async.Wait(ctx, func(done func(error)) { t.removeNow(s, by, force, done) })
 	if err != nil {
 		return fmt.Errorf("delete subscription %s: %w", s.name, err)
 	}
-	if s.name == CompactionSubscription {
+	if s.name == edge.CompactionSubscription {
 		t.dropCompacted()
 	}
 	return nil
@@ -100,7 +102,7 @@ func (s *Subscription) mayRemoveLocked(by *Consumer, force bool) error {
 	return nil
 }
 
-// dropLocked takes a subscription that is closed out of the topic, which still waits
+// removeLocked takes a subscription that is closed out of the topic, which still waits
 // for its dispatch goroutine. Whoever follows it has to look for another one. t.mu is held.
 func (t *Topic) dropLocked(s *Subscription) {
 	if t.subs[s.name] != s {
@@ -108,7 +110,7 @@ func (t *Topic) dropLocked(s *Subscription) {
 	}
 	delete(t.subs, s.name)
 	t.subs = memory.ShrinkMap(t.subs, &t.peaks.subs)
-	t.broker.makers.release(made{t.name, s.name})
+	t.broker.roleQuota.Release(catalog.Resource{t.name, s.name})
 	t.setWakesLocked()
 	t.ending = slices.DeleteFunc(append(t.ending, s), func(s *Subscription) bool { return s.loop.stop() })
 	s.dropped.Store(true)

@@ -2,6 +2,7 @@ package broker
 
 import (
 	"wayside/edge"
+	"wayside/edge/catalog"
 	"wayside/edge/memory"
 )
 
@@ -94,7 +95,7 @@ func (b *Broker) noteLocked(name edge.TopicName, exists bool) {
 	} else {
 		b.limiter.Metadata().Add(-recordBytes(name))
 		delete(b.known, name)
-		b.makers.release(made{topic: name})
+		b.roleQuota.Release(catalog.Resource{Topic: name})
 	}
 	for w := range b.watchers {
 		if w.note(name, exists) {

@@ -86,7 +86,7 @@ func (p *Producer) NewMessage(data []byte) (edge.Message, error) {
 	}
 	m := edge.Message{Meta: EntryMetadata(&parsed), Data: data}
 	m.Meta.Producer = p.Name()
-	p.broker.Stamp(&m.Meta)
+	p.broker.Clock().Stamp(&m.Meta)
 	return m, nil
 }
 

@@ -24,7 +24,7 @@ func benchRig(b *testing.B) *rig {
 	bo, so := broker.DefaultOptions(), DefaultOptions()
 	bo.Memory = memory.NewLimiter(64 << 20)
 	var err error
-	if r.broker, err = broker.NewBroker(r.store, bo); err != nil {
+	if r.broker, err = broker.New(r.store, bo); err != nil {
 		b.Fatal(err)
 	}
 	if r.server, err = New(r.broker, so); err != nil {

@@ -152,7 +152,7 @@ func fuzzRig(f *testing.F) *rig {
 	so.MaxMessageSize = 64 << 10
 	so.LivenessTimeout = time.Millisecond
 	var err error
-	if r.broker, err = broker.NewBroker(r.store, bo); err != nil {
+	if r.broker, err = broker.New(r.store, bo); err != nil {
 		f.Fatal(err)
 	}
 	if r.server, err = New(r.broker, so); err != nil {

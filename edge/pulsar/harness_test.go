@@ -19,7 +19,6 @@ import (
 	"wayside/edge/broker"
 	"wayside/edge/edgetest"
 	"wayside/edge/memory"
-	"wayside/edge/schema"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
@@ -70,7 +69,6 @@ func newRig(t *testing.T, tweaks ...tweak) *rig {
 	t.Cleanup(func() { goleak.VerifyNone(t, leaks) })
 	r := &rig{t: t, store: edgetest.NewMemStore(), log: &logged{}}
 	bo, so := broker.DefaultOptions(), DefaultOptions()
-	bo.SchemaChecker = schema.Checker{}
 	bo.FailoverDelay = time.Millisecond
 	bo.Memory = memory.NewLimiter(32 << 20)
 	so.Logger = slog.New(slog.NewTextHandler(r.log, nil))
@@ -79,7 +77,7 @@ func newRig(t *testing.T, tweaks ...tweak) *rig {
 		tweak(&so, &bo)
 	}
 	var err error
-	if r.broker, err = broker.NewBroker(r.store, bo); err != nil {
+	if r.broker, err = broker.New(r.store, bo); err != nil {
 		t.Fatal(err)
 	}
 	if r.server, err = New(r.broker, so); err != nil {

@@ -9,7 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/catalog"
 	"wayside/wire/pulsarpb"
 )
 
@@ -110,7 +110,7 @@ func (s *session) serviceURLs() (url, urlTLS string) {
 func (s *session) lookup(topic string) error {
 	name, err := edge.ParseTopicName(topic)
 	if err == nil {
-		err = s.srv.broker.Allow(s.auth.role, "Lookup", name, broker.Produce, broker.Consume)
+		err = s.srv.broker.Authorizer().Allow(s.auth.role, "Lookup", name, catalog.Produce, catalog.Consume)
 	}
 	if err != nil {
 		return err

@@ -7,7 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/catalog"
 	"wayside/wire/pulsarpb"
 )
 
@@ -47,7 +47,7 @@ func (s *session) resolvePartitions(ctx context.Context, m *pulsarpb.CommandPart
 
 func (s *session) knownPartitions(name edge.TopicName, err error) (int, bool, error) {
 	if err == nil {
-		err = s.srv.broker.Allow(s.auth.role, "Get Partition Metadata", name, broker.Produce, broker.Consume)
+		err = s.srv.broker.Authorizer().Allow(s.auth.role, "Get Partition Metadata", name, catalog.Produce, catalog.Consume)
 	}
 	if err != nil {
 		return 0, false, err

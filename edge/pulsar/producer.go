@@ -150,13 +150,13 @@ func (p *producer) awaitPendingSends(ctx context.Context) {
 func (s *session) producerOptions(m *pulsarpb.CommandProducer) (edge.TopicName, edge.ProducerOptions, error) {
 	name, err := edge.ParseTopicName(m.GetTopic())
 	if err == nil {
-		err = s.srv.broker.AllowProduce(s.auth.role, "Produce", name)
+		err = s.srv.broker.Authorizer().AllowProduce(s.auth.role, "Produce", name)
 	}
 	if initial := m.GetInitialSubscriptionName(); err == nil && initial != "" {
-		if s.srv.broker.AllowSubscribe(s.auth.role, name, initial) != nil {
+		if s.srv.broker.Authorizer().AllowSubscribe(s.auth.role, name, initial) != nil {
 			err = fmt.Errorf("%w: Client is not authorized to Produce", edge.ErrUnauthorized)
 		} else {
-			err = s.srv.broker.AllowConsume(s.auth.role, name, initial)
+			err = s.srv.broker.Authorizer().AllowConsume(s.auth.role, name, initial)
 		}
 	}
 	if err != nil {

@@ -10,26 +10,27 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge/broker"
+	"wayside/edge/catalog"
 	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
 
 // rule sets policies of a topic, or of its namespace for "".
-func (r *rig) rule(topic string, change func(*broker.Policies)) {
+func (r *rig) rule(topic string, change func(*catalog.Policies)) {
 	r.t.Helper()
 	of := "public/default"
 	if topic != "" {
 		of = public + topic
 	}
-	if err := r.broker.ChangePolicies(r.t.Context(), of, func(p *broker.Policies) error { change(p); return nil }); err != nil {
+	if err := r.broker.ChangePolicies(r.t.Context(), of, func(p *catalog.Policies) error { change(p); return nil }); err != nil {
 		r.t.Fatal(err)
 	}
 }
 
-func (r *rig) publishRate(topic string, rate *broker.PublishRate) {
+func (r *rig) publishRate(topic string, rate *catalog.PublishRate) {
 	r.t.Helper()
-	r.rule(topic, func(p *broker.Policies) { p.PublishRate = rate })
+	r.rule(topic, func(p *catalog.Policies) { p.PublishRate = rate })
 }
 
 func receiptOf(sequence int) string {
@@ -43,7 +44,7 @@ func TestTrap82PublishersAreHeldBackAlone(t *testing.T) {
 	c := r.connect().producing("slow").consuming("slow", "s", shared, 1)
 	c.say(producerCmd("free", 2, 2))
 	c.hear("PRODUCER_SUCCESS {request_id:2 *")
-	r.publishRate("slow", &broker.PublishRate{Messages: 2})
+	r.publishRate("slow", &catalog.PublishRate{Messages: 2})
 	for i := range 6 {
 		c.publish(1, uint64(i), "m")
 	}
@@ -56,7 +57,7 @@ func TestTrap82PublishersAreHeldBackAlone(t *testing.T) {
 	c.hear("SEND_RECEIPT {producer_id:2 *")
 	c.say(closeProducerCmd(1, 9))
 	c.sync()
-	r.publishRate("slow", &broker.PublishRate{})
+	r.publishRate("slow", &catalog.PublishRate{})
 	c.hear(receiptOf(2), receiptOf(3), receiptOf(4), receiptOf(5),
 		"SEND_ERROR {producer_id:1 sequence_id:6 error:ChecksumError *", "SUCCESS {request_id:9}")
 }
@@ -64,7 +65,7 @@ func TestTrap82PublishersAreHeldBackAlone(t *testing.T) {
 func TestPublishersGetTheirRate(t *testing.T) {
 	r := serve(t)
 	c := r.connect().producing("slow")
-	r.publishRate("slow", &broker.PublishRate{Messages: 50})
+	r.publishRate("slow", &catalog.PublishRate{Messages: 50})
 	begun := time.Now()
 	for i := range 100 {
 		c.publish(1, uint64(i), "m")
@@ -110,7 +111,7 @@ func TestHeldBackSendsAreBounded(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			r := serve(t, func(o *Options, _ *broker.Options) { o.Replies = 4 })
 			c := r.connect().producing("slow")
-			r.publishRate("slow", &broker.PublishRate{Bytes: 1})
+			r.publishRate("slow", &catalog.PublishRate{Bytes: 1})
 			for i := range 21 {
 				c.publish(1, uint64(i), "m")
 			}
@@ -131,7 +132,7 @@ func TestHeldBackSendsLeaveMemory(t *testing.T) {
 	r := serve(t, func(_ *Options, o *broker.Options) { o.Memory = memory.NewLimiter(8 << 20) })
 	_, limit := r.broker.Memory().Usage(memory.PoolPublish)
 	c, free := r.connect().producing("slow"), r.connect().producing("free")
-	r.publishRate("slow", &broker.PublishRate{Messages: 1})
+	r.publishRate("slow", &catalog.PublishRate{Messages: 1})
 	body := bytes.Repeat([]byte("m"), 100<<10)
 	sent := make(chan error, 1)
 	go func() {
@@ -162,7 +163,7 @@ func TestHeldBackSendsLeaveMemory(t *testing.T) {
 func TestEncryptionThatIsRequired(t *testing.T) {
 	r := serve(t)
 	c := r.connect().producing("e")
-	r.rule("", func(p *broker.Policies) { p.EncryptionRequired = new(true) })
+	r.rule("", func(p *catalog.Policies) { p.EncryptionRequired = new(true) })
 	c.hear("CLOSE_PRODUCER {producer_id:1 request_id:18446744073709551615}")
 	c.say(producerCmd("e", 2, 2))
 	c.hear(`ERROR {request_id:2 error:MetadataError message:"Encryption is required in ` + public + `e"}`)
@@ -187,10 +188,10 @@ func TestEncryptionThatIsRequired(t *testing.T) {
 func TestWhatPoliciesRefuse(t *testing.T) {
 	r := serve(t)
 	c := r.connect().producing("m")
-	r.rule("m", func(p *broker.Policies) {
+	r.rule("m", func(p *catalog.Policies) {
 		p.SubscriptionTypes = &[]string{"Shared"}
 		p.MessageSize = new(int64(100))
-		p.DelayedDelivery = &broker.DelayedDelivery{Active: true, Most: 5000}
+		p.DelayedDelivery = &catalog.DelayedDelivery{Active: true, MaxDelay: 5000}
 	})
 	c.say(subscribeCmd("m", "s", exclusive, 1, 11))
 	c.hear(`ERROR {request_id:11 error:NotAllowedError message:"Topic[{` + public + `m}] doesn't support Exclusive sub type!"}`)

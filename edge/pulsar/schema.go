@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/catalog"
 	"wayside/edge/memory"
 	"wayside/wire/pulsarpb"
 )
@@ -62,7 +62,7 @@ func (s *session) getSchema(ctx context.Context, m *pulsarpb.CommandGetSchema) {
 func (s *session) findSchema(ctx context.Context, m *pulsarpb.CommandGetSchema) (found edge.Schema, version int64, err error) {
 	name, err := edge.ParseTopicName(m.GetTopic())
 	if err == nil {
-		err = s.srv.broker.Allow(s.auth.role, "GetSchema", name, broker.Produce, broker.Consume)
+		err = s.srv.broker.Authorizer().Allow(s.auth.role, "GetSchema", name, catalog.Produce, catalog.Consume)
 	}
 	if err != nil {
 		return found, 0, err
@@ -77,7 +77,7 @@ func (s *session) findSchema(ctx context.Context, m *pulsarpb.CommandGetSchema) 
 		}
 	}
 	base, _ := name.Partition()
-	found, version, err = s.srv.broker.Catalog().LiveSchema(ctx, base, requested)
+	found, version, err = s.srv.broker.Schemas().GetLive(ctx, base, requested)
 	switch {
 	case errors.Is(err, edge.ErrSchemaNotFound):
 		return found, 0, fmt.Errorf("%w: Topic not found or no-schema %s", edge.ErrSchemaNotFound, name)
@@ -124,7 +124,7 @@ func (s *session) handleGetOrCreateSchema(c *pulsarpb.BaseCommand) error {
 	m := c.GetGetOrCreateSchema()
 	name, err := edge.ParseTopicName(m.GetTopic())
 	if err == nil {
-		err = s.srv.broker.AllowProduce(s.auth.role, "GetOrCreateSchema", name)
+		err = s.srv.broker.Authorizer().AllowProduce(s.auth.role, "GetOrCreateSchema", name)
 	}
 	if err != nil {
 		s.replyGetOrCreateSchema(m, -1, err)
@@ -138,7 +138,7 @@ func (s *session) handleGetOrCreateSchema(c *pulsarpb.BaseCommand) error {
 
 func (s *session) getOrCreateSchema(ctx context.Context, name edge.TopicName, m *pulsarpb.Schema) (int64, error) {
 	base, _ := name.Partition()
-	_, partitioned := s.srv.broker.Partitions(base)
+	_, partitioned := s.srv.broker.Catalog().Partitions(base)
 	if !partitioned && !s.srv.broker.Exists(name) {
 		return -1, fmt.Errorf("%w: Topic not found %s", edge.ErrTopicNotFound, name)
 	}
@@ -149,7 +149,7 @@ func (s *session) getOrCreateSchema(ctx context.Context, name edge.TopicName, m 
 	if m.GetType() == pulsarpb.Schema_None {
 		schema = nil
 	}
-	return s.srv.broker.ProducerSchema(ctx, base, schema)
+	return s.srv.broker.Schemas().RegisterProducer(ctx, base, schema)
 }
 
 func (s *session) replyGetOrCreateSchema(m *pulsarpb.CommandGetOrCreateSchema, version int64, err error) {

@@ -57,7 +57,7 @@ func TestSchemas(t *testing.T) {
 	c.say(s)
 	c.hear("SUCCESS {request_id:4}")
 
-	if _, err := r.broker.Catalog().DeleteSchema(t.Context(), topicName(t, "schemas")); err != nil {
+	if _, err := r.broker.Schemas().Delete(t.Context(), topicName(t, "schemas")); err != nil {
 		t.Fatal(err)
 	}
 	get(nil, `schema {name:"public/default/schemas" schema_data:"" type:None} schema_version:"\x00\x00\x00\x00\x00\x00\x00\x01"`)

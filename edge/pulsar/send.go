@@ -180,7 +180,7 @@ type receiveTime struct {
 func (s *session) stamp(f *edge.EntryMetadata) {
 	a := &s.received
 	if read := s.src.reads.Load(); read != a.read {
-		s.srv.broker.Stamp(f)
+		s.srv.broker.Clock().Stamp(f)
 		*a = receiveTime{read, f.ReceiveTime, f.ReceiveMono, f.Boot}
 	}
 	f.ReceiveTime, f.ReceiveMono, f.Boot = a.wall, a.mono, a.boot

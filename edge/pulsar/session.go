@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/catalog"
 	"wayside/edge/memory"
 	"wayside/wire"
 )
@@ -185,7 +185,7 @@ func (s *session) goRequest(work func(ctx context.Context)) error {
 }
 
 func (s *session) goRequestContext(ctx context.Context, work func(ctx context.Context)) error {
-	ctx = broker.WithRole(ctx, s.auth.role)
+	ctx = catalog.WithRole(ctx, s.auth.role)
 	if err := s.acquire(s.requestSlots); err != nil {
 		return err
 	}

@@ -120,7 +120,7 @@ func (s *session) subscribeOptions(m *pulsarpb.CommandSubscribe) (edge.TopicName
 	}
 	name, err := edge.ParseTopicName(m.GetTopic())
 	if err == nil {
-		err = s.srv.broker.AllowConsume(s.auth.role, name, o.Name)
+		err = s.srv.broker.Authorizer().AllowConsume(s.auth.role, name, o.Name)
 	}
 	if err != nil {
 		return name, o, err

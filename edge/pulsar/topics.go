@@ -71,7 +71,7 @@ func (s *session) authorizeList(action, ns string) error {
 	if !ok || !edge.ValidPart(tenant) || !edge.ValidPart(namespace) {
 		return fmt.Errorf("%w: Invalid namespace %.*q", edge.ErrBadRequest, maxDetail, ns)
 	}
-	return s.srv.broker.AllowNamespace(s.auth.role, action, tenant, ns)
+	return s.srv.broker.Authorizer().AllowNamespace(s.auth.role, action, tenant, ns)
 }
 
 // acquireListMemory leases memory for a response with these names, once for the strings and once

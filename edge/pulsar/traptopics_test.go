@@ -125,7 +125,7 @@ func TestTrap67And68NeitherQuestionsNorLookupsCreateTopics(t *testing.T) {
 	topic := proto.String(public + "phantom")
 	c.answered(&pulsarpb.CommandPartitionedTopicMetadata{Topic: topic, RequestId: num(1), MetadataAutoCreationEnabled: proto.Bool(false)})
 	c.answered(&pulsarpb.CommandLookupTopic{Topic: topic, RequestId: num(2)})
-	if names := r.broker.Names(""); len(names) > 0 || len(r.broker.PartitionedTopics("public/default")) > 0 {
+	if names := r.broker.Names(""); len(names) > 0 || len(r.broker.Catalog().PartitionedTopics("public/default")) > 0 {
 		t.Errorf("there are %v", names)
 	}
 }

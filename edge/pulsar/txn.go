@@ -7,7 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/txn"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -108,17 +108,17 @@ const maxTxnTimeoutMillis = 100 * 365 * 24 * 60 * 60 * 1000
 
 // authorize checks that the client may modify the transaction, produce to topics and consume from
 // subs. Invalid names are left for the coordinator to reject.
-func (s *session) authorize(id edge.TxnID, topics []string, subs []broker.TxnSubscription) error {
+func (s *session) authorize(id edge.TxnID, topics []string, subs []txn.Member) error {
 	b, role := s.srv.broker, s.auth.role
 	err := b.Coordinator().Allow(role, id)
 	for i := 0; err == nil && i < len(topics); i++ {
 		if name, bad := edge.ParseTopicName(topics[i]); bad == nil {
-			err = b.AllowProduce(role, "Produce", name)
+			err = b.Authorizer().AllowProduce(role, "Produce", name)
 		}
 	}
 	for i := 0; err == nil && i < len(subs); i++ {
 		if name, bad := edge.ParseTopicName(subs[i].Topic); bad == nil {
-			err = b.AllowConsume(role, name, subs[i].Subscription)
+			err = b.Authorizer().AllowConsume(role, name, subs[i].Subscription)
 		}
 	}
 	return err
@@ -149,9 +149,9 @@ func (s *session) handleAddSubscriptions(c *pulsarpb.BaseCommand) error {
 		return nil
 	}
 	id := edge.TxnID{Most: m.GetTxnidMostBits(), Least: m.GetTxnidLeastBits()}
-	subs := make([]broker.TxnSubscription, 0, len(m.GetSubscription()))
+	subs := make([]txn.Member, 0, len(m.GetSubscription()))
 	for _, sub := range m.GetSubscription() {
-		subs = append(subs, broker.TxnSubscription{Topic: sub.GetTopic(), Subscription: sub.GetSubscription()})
+		subs = append(subs, txn.Member{Topic: sub.GetTopic(), Subscription: sub.GetSubscription()})
 	}
 	answer := func(err error) {
 		r := &pulsarpb.CommandAddSubscriptionToTxnResponse{RequestId: m.RequestId, TxnidMostBits: &id.Most, TxnidLeastBits: &id.Least}

@@ -12,7 +12,7 @@ import (
 	"gopkg.in/yaml.v3"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/catalog"
 )
 
 // maxAge bounds times to live and retention; Pulsar's tools hold such seconds in 32 bits.
@@ -84,20 +84,20 @@ func (s *Loaded) printNamespaces(w io.Writer, name string) {
 
 // StaticPolicies are the namespaces as the core takes them. Its units are coarser: nothing goes
 // earlier than the file says.
-func (c *Config) StaticPolicies() map[string]*broker.Policies {
+func (c *Config) StaticPolicies() map[string]*catalog.Policies {
 	whole := func(n, unit int64) int64 { return (n + unit - 1) / unit }
-	policy := map[string]string{"hold": broker.QuotaHold, "fail": broker.QuotaFail, "drop-oldest": broker.QuotaEvict}
-	all := map[string]*broker.Policies{}
+	policy := map[string]string{"hold": catalog.QuotaHold, "fail": catalog.QuotaFail, "drop-oldest": catalog.QuotaEvict}
+	all := map[string]*catalog.Policies{}
 	for _, ns := range c.Namespaces {
-		p := &broker.Policies{}
+		p := &catalog.Policies{}
 		if ns.isSet("ttl") {
 			p.TTL = new(whole(int64(ns.TTL), int64(time.Second)))
 		}
 		if ns.isSet("retention") || ns.isSet("retention_size") {
-			p.Retention = &broker.Retention{Minutes: cmp.Or(whole(int64(ns.Retention), int64(time.Minute)), -1), MiB: cmp.Or(whole(ns.RetentionSize, 1<<20), -1)}
+			p.Retention = &catalog.Retention{Minutes: cmp.Or(whole(int64(ns.Retention), int64(time.Minute)), -1), MiB: cmp.Or(whole(ns.RetentionSize, 1<<20), -1)}
 		}
 		if ns.isSet("quota") {
-			p.BacklogSize = &broker.BacklogQuota{Size: ns.Quota, Time: -1, Policy: policy[cmp.Or(ns.WhenFull, c.Storage.WhenFull)]}
+			p.BacklogSize = &catalog.BacklogQuota{Size: ns.Quota, Time: -1, Policy: policy[cmp.Or(ns.WhenFull, c.Storage.WhenFull)]}
 		}
 		if ns.isSet("deduplication") {
 			p.Deduplication = &ns.Deduplication

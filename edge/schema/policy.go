@@ -1,4 +1,4 @@
-package broker
+package schema
 
 import (
 	"cmp"
@@ -6,8 +6,8 @@ import (
 	"wayside/edge"
 )
 
-// SchemaPolicy is how a topic's schemas are looked after.
-type SchemaPolicy struct {
+// Policy is how a topic's schemas are looked after.
+type Policy struct {
 	Strategy   edge.SchemaStrategy // never StrategyUndefined
 	AutoUpdate bool                // producers and consumers may bring new schemas
 	Enforced   bool                // producers without a schema are refused where there is one
@@ -31,17 +31,17 @@ func KnownAutoUpdate(name string) bool {
 	return ok
 }
 
-// SchemaPolicy merges what topic, namespace and broker say. A broker that enforces does
+// Policy merges what topic, namespace and broker say. A broker that enforces does
 // so everywhere (watched on 4.0.7).
-func (b *Broker) SchemaPolicy(name edge.TopicName) SchemaPolicy {
-	own := SchemaPolicy{b.opts.SchemaStrategy, b.opts.SchemaAutoUpdate, b.opts.SchemaEnforced}
-	p := b.Effective(name)
+func (r *Registry) Policy(name edge.TopicName) Policy {
+	own := r.cfg.Defaults
+	p := r.cfg.Catalog.Effective(name)
 	if p.SchemaStrategy != nil {
 		own.Strategy, _ = edge.ParseSchemaStrategy(*p.SchemaStrategy)
 	} else if p.SchemaAutoUpdateStrategy != nil {
 		own.Strategy = autoUpdateStrategies[*p.SchemaAutoUpdateStrategy]
 	}
-	own.Strategy = cmp.Or(own.Strategy, b.opts.SchemaStrategy, edge.Full)
+	own.Strategy = cmp.Or(own.Strategy, r.cfg.Defaults.Strategy, edge.Full)
 	if p.SchemaAutoUpdate != nil {
 		own.AutoUpdate = *p.SchemaAutoUpdate
 	}

@@ -1,4 +1,4 @@
-package broker
+package clock
 
 import (
 	"testing"
@@ -13,14 +13,14 @@ const (
 
 // What a message's age is, however the clocks were when it came in.
 func TestAgesGoByTheMachinesOwnTime(t *testing.T) {
-	now := moment{
-		wall: today, up: 7_200_000, boot: 9, floor: today - 1000*day, believed: true,
-		earlier: []bootStart{{boot: 7, began: today - 10*day}, {boot: 8, began: today - 5*day}},
+	now := Snapshot{
+		Wall: today, uptime: 7_200_000, boot: 9, floor: today - 1000*day, trusted: true,
+		boots: []bootRecord{{boot: 7, time: today - 10*day}, {boot: 8, time: today - 5*day}},
 	}
 	lost := now
-	lost.believed = false
+	lost.trusted = false
 	for name, c := range map[string]struct {
-		at   moment
+		at   Snapshot
 		f    edge.EntryMetadata
 		want int64
 	}{
@@ -38,7 +38,7 @@ func TestAgesGoByTheMachinesOwnTime(t *testing.T) {
 		"a machine without ids, clock was at zero": {now, edge.EntryMetadata{ReceiveTime: 5}, 0},
 		"a stamp of this start from later":         {now, edge.EntryMetadata{Boot: 9, ReceiveMono: 9_000_000, ReceiveTime: today}, 0},
 	} {
-		if got := c.at.age(&c.f); got != c.want {
+		if got := c.at.Age(&c.f); got != c.want {
 			t.Errorf("%s: %d ms, want %d", name, got, c.want)
 		}
 	}

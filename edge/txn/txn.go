@@ -1,4 +1,4 @@
-package broker
+package txn
 
 import (
 	"fmt"
@@ -8,36 +8,36 @@ import (
 	"wayside/edge"
 )
 
-// TxnState is how far a transaction has come.
-type TxnState int
+// State is how far a transaction has come.
+type State int
 
 // A transaction that has ended is forgotten, so the last two states pass quickly.
 const (
-	TxnOpen       TxnState = iota
-	TxnCommitting          // decided and durable: it will be committed, whatever happens
-	TxnAborting
+	Open       State = iota
+	Committing       // decided and durable: it will be committed, whatever happens
+	Aborting
 )
 
 // String is the name that Pulsar's admin interface shows.
-func (s TxnState) String() string { return [...]string{"OPEN", "COMMITTING", "ABORTING"}[s] }
+func (s State) String() string { return [...]string{"OPEN", "COMMITTING", "ABORTING"}[s] }
 
 // Types of the markers that end a transaction's entries on a topic.
 const (
-	markerCommit = 21
-	markerAbort  = 22
+	MarkerCommit = 21
+	MarkerAbort  = 22
 )
 
-// TxnSubscription names a subscription that a transaction acknowledges on.
-type TxnSubscription struct{ Topic, Subscription string }
+// Member names a subscription that a transaction acknowledges on.
+type Member struct{ Topic, Subscription string }
 
-// TxnInfo is what is told of a transaction that has not ended.
-type TxnInfo struct {
+// Info is what is told of a transaction that has not ended.
+type Info struct {
 	ID            edge.TxnID
-	State         TxnState
+	State         State
 	Opened        time.Time     // of this run of the broker, if it is older
 	Timeout       time.Duration // after which it is aborted
 	Topics        []string      // as the client named them
-	Subscriptions []TxnSubscription
+	Subscriptions []Member
 }
 
 // Bounds of transactions. All that is open is in memory and on disk until it ends, and
@@ -45,12 +45,12 @@ type TxnInfo struct {
 const (
 	// maxTxns bounds the open ones; the Go client has at most 1,000 requests under way.
 	maxTxns = 2_000
-	// maxTxnParts bounds the topics and subscriptions of one transaction, whose record is
+	// maxParticipants bounds the topics and subscriptions of one transaction, whose record is
 	// written anew with each.
-	maxTxnParts = 1_000
-	// maxTxnText bounds the names that one record holds, in bytes, maxTxnTexts those of all.
-	maxTxnText  = 256 << 10
-	maxTxnTexts = 4 << 20
+	maxParticipants = 1_000
+	// maxNameBytes bounds the names that one record holds, in bytes, maxTotalNameBytes those of all.
+	maxNameBytes      = 256 << 10
+	maxTotalNameBytes = 4 << 20
 	// maxTxnAcks bounds, in pieces, what transactions hold acknowledged on a subscription:
 	// a run of entries, a part of a batch or 64 of its messages. Each piece takes at most
 	// 60 bytes in the value that keeps them over a restart.
@@ -59,8 +59,8 @@ const (
 	// holds their entries, together with the open ones: what it keeps of itself stays
 	// below 32 KiB. Neighbours count as one.
 	maxAborted = 1_000
-	// maxTxnTime bounds a time to live: what is longer is as good as this.
-	maxTxnTime = 10 * 365 * 24 * time.Hour
+	// maxTimeout bounds a time to live: what is longer is as good as this.
+	maxTimeout = 10 * 365 * 24 * time.Hour
 )
 
 // Keys of transactions among the store's values.
@@ -71,8 +71,14 @@ const (
 	keyTxnAcks = "txn/acks/" // what is acknowledged, by id and place of the subscription in its record
 )
 
-func txnKey(id edge.TxnID) string { return fmt.Sprintf("%s%016x", keyTxnOpen, id.Least) }
+func recordKey(id edge.TxnID) string { return fmt.Sprintf("%s%016x", keyTxnOpen, id.Least) }
 
-func txnAcksKey(id edge.TxnID, place int) string {
+func acksKey(id edge.TxnID, place int) string {
 	return fmt.Sprintf("%s%016x/", keyTxnAcks, id.Least) + strconv.Itoa(place)
 }
+
+// Estimated memory of a transaction and of each participant, in bytes, without their strings.
+const (
+	txnBytes       = 1000
+	txnMemberBytes = 250
+)

@@ -1,4 +1,4 @@
-package broker
+package txn
 
 import (
 	"errors"
@@ -20,11 +20,11 @@ func TestTxnAckConflicts(t *testing.T) {
 	c.Ack(spans, edge.Position{1, 0}, nil)
 	c.Ack(spans, edge.Position{1, 7}, nil)
 	c.Ack(spans, edge.Position{1, 8}, []uint64{0b1110})
-	a := &txnAcks{}
-	a.add(x, edge.Position{1, 1}, nil)
-	a.add(x, edge.Position{1, 2}, []uint64{0b1110})
-	a.add(y, edge.Position{1, 3}, []uint64{0b1011})
-	a.add(x, edge.Position{1, 3}, []uint64{0b0111})
+	a := &PendingAcks{}
+	a.Add(x, edge.Position{1, 1}, nil)
+	a.Add(x, edge.Position{1, 2}, []uint64{0b1110})
+	a.Add(y, edge.Position{1, 3}, []uint64{0b1011})
+	a.Add(x, edge.Position{1, 3}, []uint64{0b0111})
 	for name, test := range map[string]struct {
 		id   edge.TxnID
 		part edge.AckID
@@ -49,7 +49,7 @@ func TestTxnAckConflicts(t *testing.T) {
 		"that of another one":         {y, edge.AckID{Position: edge.Position{1, 2}}, false},
 		"that of two":                 {x, edge.AckID{Position: edge.Position{1, 3}}, false},
 	} {
-		if err := a.conflict(c, test.id, &test.part); (err == nil) != test.ok || err != nil && !errors.Is(err, edge.ErrTxnConflict) {
+		if err := a.CheckAck(c, test.id, &test.part); (err == nil) != test.ok || err != nil && !errors.Is(err, edge.ErrTxnConflict) {
 			t.Errorf("%s: %v, want ok: %t", name, err, test.ok)
 		}
 	}
@@ -59,8 +59,8 @@ func TestTxnCumulativeConflicts(t *testing.T) {
 	x, y := edge.TxnID{Least: 1}, edge.TxnID{Least: 2}
 	spans := ackSpans(20)
 	c := cursor.New(edge.CursorState{MarkDelete: edge.Position{1, 3}}, spans)
-	a := &txnAcks{}
-	a.set(x).upTo = &edge.AckID{Position: edge.Position{1, 9}, AckSet: []uint64{0b1100}}
+	a := &PendingAcks{}
+	a.Of(x).Cumulative = &edge.AckID{Position: edge.Position{1, 9}, AckSet: []uint64{0b1100}}
 	for name, test := range map[string]struct {
 		id   edge.TxnID
 		part edge.AckID
@@ -75,7 +75,7 @@ func TestTxnCumulativeConflicts(t *testing.T) {
 		"in another one":       {y, edge.AckID{Position: edge.Position{1, 10}}, false},
 		"less, in another one": {y, edge.AckID{Position: edge.Position{1, 5}}, false},
 	} {
-		if err := a.cumulativeConflict(c, test.id, &test.part); (err == nil) != test.ok {
+		if err := a.CheckCumulativeAck(c, test.id, &test.part); (err == nil) != test.ok {
 			t.Errorf("%s: %v, want ok: %t", name, err, test.ok)
 		}
 	}
@@ -89,20 +89,20 @@ func TestTxnAcksTwin(t *testing.T) {
 	spans := ackSpans(entries)
 	for seed := range uint64(200) {
 		rnd := rand.New(rand.NewPCG(seed, 3))
-		a, c := &txnAcks{}, cursor.New(edge.CursorState{MarkDelete: spans.Start()}, spans)
+		a, c := &PendingAcks{}, cursor.New(edge.CursorState{MarkDelete: spans.Start()}, spans)
 		held, acked := map[message]edge.TxnID{}, map[message]bool{}
 		for range 80 {
 			id := edge.TxnID{Least: uint64(rnd.IntN(4))}
 			p := edge.Position{1, rnd.Int64N(entries)}
 			if rnd.IntN(8) == 0 { // one ends
-				set, commit := a.take(id), rnd.IntN(2) == 0
+				set, commit := a.Remove(id), rnd.IntN(2) == 0
 				if set != nil && commit {
-					for run := range set.whole.From(edge.Position{}) {
+					for run := range set.Whole.From(edge.Position{}) {
 						for p := run.Start(); !run.End().Less(p); p = p.Next() {
 							c.Ack(spans, p, nil)
 						}
 					}
-					for p, rest := range set.parts {
+					for p, rest := range set.Batches {
 						c.Ack(spans, p, rest)
 					}
 				}
@@ -132,27 +132,27 @@ func TestTxnAcksTwin(t *testing.T) {
 				_, h := held[m]
 				free = free && !h && (!acked[m] || whole && !c.Acked(p))
 			}
-			if err := a.conflict(c, id, &part); (err == nil) != free && len(of) > 0 {
+			if err := a.CheckAck(c, id, &part); (err == nil) != free && len(of) > 0 {
 				t.Fatalf("seed %d: %v, want free: %t", seed, err, free)
 			}
 			if !free {
 				continue
 			}
-			a.add(id, p, part.AckSet)
+			a.Add(id, p, part.AckSet)
 			for _, m := range of {
 				held[m] = id
 			}
 			if rnd.IntN(10) == 0 {
-				again := &txnAcks{}
+				again := &PendingAcks{}
 				for id, x := range a.sets {
-					if err := again.load(id, x.key, x.encode()); err != nil {
+					if err := again.Load(id, x.Key, x.Encode()); err != nil {
 						t.Fatal(err)
 					}
 				}
 				a = again
 			}
 			for e := range int64(entries) {
-				left, none := a.left(edge.Position{1, e}, c.AckSet(edge.Position{1, e}))
+				left, none := a.Unacked(edge.Position{1, e}, c.AckSet(edge.Position{1, e}))
 				some := false
 				for i := range size {
 					_, h := held[message{int(e), i}]
@@ -181,7 +181,7 @@ func TestOnlyNewMessagesOfABatchCount(t *testing.T) {
 		"left is shorter":   {[]uint64{^uint64(0), 0b10}, []uint64{^uint64(1)}, []uint64{^uint64(0), 0b11}},
 		"the last one left": {[]uint64{0b1000}, []uint64{0b1100}, []uint64{0b1011}},
 	} {
-		got := onlyNew(test.rest, test.left)
+		got := Narrow(test.rest, test.left)
 		if len(got) != len(test.want) || word(got, 0) != word(test.want, 0) || word(got, 1) != word(test.want, 1) {
 			t.Errorf("%s: %b, want %b", name, got, test.want)
 		}

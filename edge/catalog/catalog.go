@@ -1,40 +1,40 @@
-package broker
+package catalog
 
 import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
-	"time"
 
 	"wayside/edge"
+	"wayside/edge/internal/async"
+	"wayside/edge/internal/pressure"
 )
 
 // Catalog is what exists besides messages: tenants, namespaces, partition counts,
 // schemas. All but the schemas is in memory, and each change is durable before it is
 // answered.
 type Catalog struct {
-	values   edge.KV
-	looking  chan struct{} // semaphore of those who look at schemas
-	clock    func() time.Time
-	fixed    map[string]*Policies // of the configuration, by namespace; not changed
+	store    edge.KV
+	static   map[string]*Policies // of the configuration, by namespace; not changed
 	shadowed map[string]*Policies // what was stored for these at the start
 
-	change sync.Mutex // one change at a time, held over its commit
+	writeMu sync.Mutex // one change at a time, held over its commit
 
-	broker *Broker // whose memory entries are charged to; nil until chargeTo
+	pressure *pressure.Monitor // limits changes; nil while loading
 
-	mu         sync.RWMutex     // leaf
-	sizes      map[string]int64 // see entryBytes
-	tenants    map[string]Tenant
-	namespaces map[string][]byte
-	parts      map[edge.TopicName]int
-	policies   map[string]*Policies // by namespace, or by a topic's base name
+	mu              sync.RWMutex     // leaf
+	sizes           map[string]int64 // see entryBytes
+	tenants         map[string]Tenant
+	namespaces      map[string][]byte
+	partitionCounts map[edge.TopicName]int
+	policies        map[string]*Policies // by namespace, or by a topic's base name
 }
 
 // Tenant is the top of a topic's name.
@@ -45,31 +45,29 @@ type Tenant struct {
 
 // Bounds of the catalog; each entry is held in memory.
 const (
-	maxTenants     = 1_000
-	maxNamespaces  = 10_000
-	maxPartitioned = 10_000
-	maxPartitions  = 1_024
-	maxPolicies    = 64 << 10 // bytes of a namespace's policies
+	maxTenants       = 1_000
+	maxNamespaces    = 10_000
+	maxPartitioned   = 10_000
+	maxPartitions    = 1_024
+	maxNamespaceData = 64 << 10 // bytes of a namespace's policies
 )
 
 // Keys of the catalog among the store's values.
 const (
-	keyBoots     = "catalog/boots"
-	keyTenant    = "catalog/tenant/"
-	keyNamespace = "catalog/namespace/"
-	keyParts     = "catalog/partitions/"
-	keySchema    = "catalog/schema/"
+	keyTenant     = "catalog/tenant/"
+	keyNamespace  = "catalog/namespace/"
+	keyPartitions = "catalog/partitions/"
 )
 
-// loadCatalog reads everything, and makes public/default in a new store.
-func loadCatalog(values edge.KV, unsaved replacements, clock func() time.Time) (*Catalog, error) {
+// Load reads everything, and makes public/default in a new store.
+func Load(store edge.KV, mem *pressure.Monitor) (*Catalog, error) {
 	c := &Catalog{
-		values: values, clock: clock, looking: make(chan struct{}, 1),
+		store:   store,
 		tenants: map[string]Tenant{}, namespaces: map[string][]byte{},
-		sizes: map[string]int64{}, parts: map[edge.TopicName]int{}, policies: map[string]*Policies{},
+		sizes: map[string]int64{}, partitionCounts: map[edge.TopicName]int{}, policies: map[string]*Policies{},
 	}
 	var bad error
-	err := unsaved.scan(values, "catalog/", func(key string, value []byte) bool {
+	err := store.ScanValues("catalog/", func(key string, value []byte) bool {
 		bad = c.load(key, value)
 		return bad == nil
 	})
@@ -80,7 +78,11 @@ func loadCatalog(values edge.KV, unsaved replacements, clock func() time.Time) (
 		return nil, err
 	}
 	if len(c.tenants) == 0 {
-		err = c.ensureNamespace(context.Background(), "public", "public/default")
+		err = c.EnsureNamespace(context.Background(), "public", "public/default")
+	}
+	c.pressure = mem
+	for _, size := range c.sizes {
+		mem.Limiter().Metadata().Add(size)
 	}
 	return c, err
 }
@@ -88,18 +90,19 @@ func loadCatalog(values edge.KV, unsaved replacements, clock func() time.Time) (
 // entryBytes estimates the memory of a catalog value. It is 0 for a deleted value and for
 // those that are read on demand.
 func entryBytes(key string, value []byte) int64 {
+	const overhead = 500
 	var decoded int
 	switch {
 	case value == nil:
 		return 0
 	case strings.HasPrefix(key, keyTenant), strings.HasPrefix(key, keyPolicies):
 		decoded = len(value) + 32*bytes.Count(value, []byte(",")) + 64*bytes.Count(value, []byte(":"))
-	case strings.HasPrefix(key, keyNamespace), strings.HasPrefix(key, keyParts):
+	case strings.HasPrefix(key, keyNamespace), strings.HasPrefix(key, keyPartitions):
 		decoded = len(value)
 	default:
 		return 0
 	}
-	return int64(catalogEntryBytes + 2*len(key) + decoded)
+	return int64(overhead + 2*len(key) + decoded)
 }
 
 // resizeLocked records the size of a value and returns by how much it has grown.
@@ -109,14 +112,6 @@ func (c *Catalog) resizeLocked(key string, size int64) int64 {
 		delete(c.sizes, key)
 	}
 	return growth
-}
-
-// chargeTo charges the loaded values to b, and limits all later changes by its memory.
-func (c *Catalog) chargeTo(b *Broker) {
-	c.broker = b
-	for _, size := range c.sizes {
-		b.limiter.Metadata().Add(size)
-	}
 }
 
 func (c *Catalog) load(key string, value []byte) error {
@@ -129,10 +124,10 @@ func (c *Catalog) load(key string, value []byte) error {
 		c.tenants[key[len(keyTenant):]] = t
 	case strings.HasPrefix(key, keyNamespace):
 		c.namespaces[key[len(keyNamespace):]] = slices.Clone(value)
-	case strings.HasPrefix(key, keyParts):
+	case strings.HasPrefix(key, keyPartitions):
 		var name edge.TopicName
-		if name, err = edge.ParseTopicName(key[len(keyParts):]); err == nil {
-			c.parts[name], err = strconv.Atoi(string(value))
+		if name, err = edge.ParseTopicName(key[len(keyPartitions):]); err == nil {
+			c.partitionCounts[name], err = strconv.Atoi(string(value))
 		}
 	case strings.HasPrefix(key, keyPolicies):
 		err = c.loadPolicies(key[len(keyPolicies):], value)
@@ -150,19 +145,19 @@ func (c *Catalog) put(ctx context.Context, key string, value []byte, apply func(
 	c.mu.RLock()
 	growth := size - c.sizes[key]
 	c.mu.RUnlock()
-	if b := c.broker; b != nil && growth > 0 && !isForBrokerTopic(ctx) {
-		if err := b.memoryRefusal(b.limiter.Metadata().Exceeded(growth), "a tenant, namespace, policy or partitioned topic"); err != nil {
+	if c.pressure != nil && growth > 0 && !IsSystemTopic(ctx) {
+		if err := c.pressure.Refuse(c.pressure.Limiter().Metadata().Exceeded(growth), "a tenant, namespace, policy or partitioned topic"); err != nil {
 			return err
 		}
 	}
-	err := wait(ctx, func(done func(error)) {
-		c.values.PutValue(key, value, func(err error) {
+	err := async.Wait(ctx, func(done func(error)) {
+		c.store.PutValue(key, value, func(err error) {
 			if err == nil {
 				c.mu.Lock()
 				apply()
-				if growth := c.resizeLocked(key, size); c.broker != nil {
-					c.broker.limiter.Metadata().Add(growth)
-					c.broker.requestReclaim()
+				if growth := c.resizeLocked(key, size); c.pressure != nil {
+					c.pressure.Limiter().Metadata().Add(growth)
+					c.pressure.RequestReclaim()
 				}
 				c.mu.Unlock()
 			}
@@ -173,22 +168,6 @@ func (c *Catalog) put(ctx context.Context, key string, value []byte, apply func(
 		return fmt.Errorf("%w: save %s: %w", edge.ErrStorage, key, err)
 	}
 	return nil
-}
-
-// countBoot counts the starts of this store, for names that are never made twice.
-func (c *Catalog) countBoot(ctx context.Context) (int64, error) {
-	n := int64(0)
-	err := c.values.ScanValues(keyBoots, func(_ string, value []byte) bool {
-		n, _ = strconv.ParseInt(string(value), 10, 64)
-		return false
-	})
-	if err != nil {
-		return 0, err
-	}
-	err = wait(ctx, func(done func(error)) {
-		c.values.PutValue(keyBoots, strconv.AppendInt(nil, n+1, 10), done)
-	})
-	return n, err
 }
 
 // Tenants lists the names, sorted.
@@ -211,8 +190,8 @@ func (c *Catalog) PutTenant(ctx context.Context, name string, t Tenant) error {
 	if !edge.ValidPart(name) {
 		return fmt.Errorf("%w: tenant %q", edge.ErrInvalidTopicName, name)
 	}
-	c.change.Lock()
-	defer c.change.Unlock()
+	c.writeMu.Lock()
+	defer c.writeMu.Unlock()
 	if _, ok := c.Tenant(name); !ok && len(c.Tenants()) >= maxTenants {
 		return fmt.Errorf("%w: %d tenants exist", edge.ErrLimit, maxTenants)
 	}
@@ -225,8 +204,8 @@ func (c *Catalog) PutTenant(ctx context.Context, name string, t Tenant) error {
 
 // DeleteTenant removes a tenant without namespaces. It may wait.
 func (c *Catalog) DeleteTenant(ctx context.Context, name string) error {
-	c.change.Lock()
-	defer c.change.Unlock()
+	c.writeMu.Lock()
+	defer c.writeMu.Unlock()
 	if _, ok := c.Tenant(name); !ok {
 		return fmt.Errorf("%w: %s", edge.ErrTenantNotFound, name)
 	}
@@ -272,11 +251,11 @@ func (c *Catalog) CreateNamespace(ctx context.Context, ns string, policies []byt
 	if !ok || !edge.ValidPart(tenant) || !edge.ValidPart(local) {
 		return fmt.Errorf("%w: namespace %q", edge.ErrInvalidTopicName, ns)
 	}
-	if len(policies) > maxPolicies {
+	if len(policies) > maxNamespaceData {
 		return fmt.Errorf("%w: policies of %d bytes", edge.ErrLimit, len(policies))
 	}
-	c.change.Lock()
-	defer c.change.Unlock()
+	c.writeMu.Lock()
+	defer c.writeMu.Unlock()
 	if _, ok := c.Tenant(tenant); !ok {
 		return fmt.Errorf("%w: %s", edge.ErrTenantNotFound, tenant)
 	}
@@ -295,11 +274,11 @@ func (c *Catalog) CreateNamespace(ctx context.Context, ns string, policies []byt
 	return c.put(ctx, keyNamespace+ns, policies, func() { c.namespaces[ns] = policies })
 }
 
-// ChangeNamespaceData lets change replace what a namespace was created with. It may wait.
+// UpdateNamespaceData lets change replace what a namespace was created with. It may wait.
 // What change refuses is returned and nothing changes.
-func (c *Catalog) ChangeNamespaceData(ctx context.Context, ns string, change func([]byte) ([]byte, error)) error {
-	c.change.Lock()
-	defer c.change.Unlock()
+func (c *Catalog) UpdateNamespaceData(ctx context.Context, ns string, change func([]byte) ([]byte, error)) error {
+	c.writeMu.Lock()
+	defer c.writeMu.Unlock()
 	have, ok := c.NamespaceData(ns)
 	if !ok {
 		return fmt.Errorf("%w: %s", edge.ErrNamespaceNotFound, ns)
@@ -314,14 +293,14 @@ func (c *Catalog) ChangeNamespaceData(ctx context.Context, ns string, change fun
 	return c.put(ctx, keyNamespace+ns, next, func() { c.namespaces[ns] = next })
 }
 
-func (c *Catalog) deleteNamespace(ctx context.Context, ns string) error {
-	c.change.Lock()
-	defer c.change.Unlock()
+func (c *Catalog) DeleteNamespace(ctx context.Context, ns string) error {
+	c.writeMu.Lock()
+	defer c.writeMu.Unlock()
 	return c.put(ctx, keyNamespace+ns, nil, func() { delete(c.namespaces, ns) })
 }
 
-// ensureNamespace makes a namespace, and its tenant, where they are missing.
-func (c *Catalog) ensureNamespace(ctx context.Context, tenant, ns string) error {
+// EnsureNamespace makes a namespace, and its tenant, where they are missing.
+func (c *Catalog) EnsureNamespace(ctx context.Context, tenant, ns string) error {
 	if c.HasNamespace(ns) {
 		return nil
 	}
@@ -335,3 +314,56 @@ func (c *Catalog) ensureNamespace(ctx context.Context, tenant, ns string) error 
 	}
 	return nil
 }
+
+// ReplaceCorrupt returns the value that replaces a corrupt one without losing or exposing messages,
+// and describes its effect. The value is nil if the key is to be deleted. topics lists the stored topics.
+func ReplaceCorrupt(key string, topics func() []edge.TopicSummary) (value []byte, action string) {
+	switch {
+	case strings.HasPrefix(key, keyPolicies):
+		value, _ = json.Marshal(Policies{ // cannot fail
+			Retention: &Retention{Minutes: -1, MiB: -1}, TTL: new(int64(0)),
+			InactiveTopics: &InactiveTopics{Mode: InactiveUnsubscribed, Seconds: 1},
+		})
+		return value, "all messages are retained until you set the policies again"
+	case strings.HasPrefix(key, keyTenant), strings.HasPrefix(key, keyNamespace):
+		return []byte("{}"), "recreated with default settings"
+	case strings.HasPrefix(key, keyPartitions):
+		n := 0
+		for _, r := range topics() {
+			if base, i := r.Name.Partition(); i >= 0 && keyPartitions+base.String() == key {
+				n = max(n, i+1)
+				value = strconv.AppendInt(nil, int64(n), 10)
+			}
+		}
+		return value, "partition count derived from the existing partitions"
+	}
+	return nil, "deleted"
+}
+
+// LoadRetention reads from a store's values of which topics a policy keeps what is acknowledged.
+// It is for work on a store that no broker has.
+func LoadRetention(values edge.KV) (func(edge.TopicName) bool, error) {
+	c := &Catalog{policies: map[string]*Policies{}, sizes: map[string]int64{}}
+	var bad error
+	err := values.ScanValues(keyPolicies, func(key string, value []byte) bool {
+		bad = c.load(key, value)
+		return bad == nil
+	})
+	fixed, unread := readStaticRetention(values)
+	return c.Retains, errors.Join(err, bad, unread, json.Unmarshal(fixed, &c.policies))
+}
+
+// Retains reports whether something acknowledged is kept of a topic.
+func (c *Catalog) Retains(name edge.TopicName) bool {
+	return c.HasPolicies() && c.Effective(name).Retention.Enabled()
+}
+
+type systemTopicKey struct{}
+
+// WithSystemTopic marks a context with which the broker creates a topic that it needs itself,
+// such as a dead-letter topic. Open and Metadata do not refuse such a topic for lack of memory.
+func WithSystemTopic(ctx context.Context) context.Context {
+	return context.WithValue(ctx, systemTopicKey{}, true)
+}
+
+func IsSystemTopic(ctx context.Context) bool { return ctx.Value(systemTopicKey{}) != nil }

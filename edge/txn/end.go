@@ -1,7 +1,6 @@
-package broker
+package txn
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"sync"
@@ -23,51 +22,51 @@ func (c *Coordinator) end(id edge.TxnID, commit bool, done func(error)) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	x, err := c.findLocked(id)
-	want := TxnAborting
+	want := Aborting
 	if commit {
-		want = TxnCommitting
+		want = Committing
 	}
 	switch {
 	case err != nil:
 		return err
 	case x.state == want:
-		x.waiting = append(x.waiting, done)
+		x.endWaiters = append(x.endWaiters, done)
 		return nil
-	case x.state != TxnOpen:
+	case x.state != Open:
 		return fmt.Errorf("%w: transaction %v is %v", edge.ErrTxnStatus, id, x.state)
 	}
 	x.timer.Stop()
 	x.state, x.record.State = want, want // from here on nothing more takes part
-	x.waiting = append(x.waiting, done)
+	x.endWaiters = append(x.endWaiters, done)
 	if len(x.members) == 0 {
-		c.store.PutValue(txnKey(x.id), nil, func(err error) { c.decided(x, err) })
+		c.cfg.Store.PutValue(recordKey(x.id), nil, func(err error) { c.onDecisionSaved(x, err) })
 	} else {
-		joining := x.joining // this write has their members too, and must be the last
-		x.joining = nil
-		c.putLocked(x, func(err error) {
+		joining := x.pendingJoins // this write has their members too, and must be the last
+		x.pendingJoins = nil
+		c.saveLocked(x, func(err error) {
 			for _, done := range joining {
 				done(err)
 			}
-			c.decided(x, err)
+			c.onDecisionSaved(x, err)
 		})
 	}
 	return nil
 }
 
-// decided runs on the store's goroutine when the decision is durable, or could not be
+// onDecisionSaved runs on the store's goroutine when the decision is durable, or could not be
 // made so: then the transaction is open again.
-func (c *Coordinator) decided(x *txn, err error) {
-	if err == nil && c.b.spawn(func() { c.finish(x) }) {
+func (c *Coordinator) onDecisionSaved(x *transaction, err error) {
+	if err == nil && c.cfg.Tasks.Go(func() { c.finish(x) }) {
 		return
 	}
 	if err == nil {
 		err = edge.ErrClosing
 	}
 	c.mu.Lock()
-	waiting := x.waiting
-	x.waiting = nil
+	waiting := x.endWaiters
+	x.endWaiters = nil
 	if !errors.Is(err, edge.ErrClosing) && !c.closed {
-		x.state, x.record.State = TxnOpen, TxnOpen
+		x.state, x.record.State = Open, Open
 		c.armLocked(x, time.Duration(x.record.Timeout)*time.Millisecond)
 	}
 	c.mu.Unlock()
@@ -76,14 +75,14 @@ func (c *Coordinator) decided(x *txn, err error) {
 	}
 }
 
-// finishers bounds the topics that end their part at once.
-const finishers = 8
+// maxConcurrentEnds bounds the topics that end their part at once.
+const maxConcurrentEnds = 8
 
 // finish ends a decided transaction on all its topics, however often that has to be
 // tried, and then forgets it.
-func (c *Coordinator) finish(x *txn) {
+func (c *Coordinator) finish(x *transaction) {
 	c.mu.Lock()
-	topics := map[edge.TopicName]txnPart{}
+	topics := map[edge.TopicName]Part{}
 	for who := range x.members {
 		if name, err := edge.ParseTopicName(who.Topic); err == nil && !x.ended[name] {
 			topics[name] = x.part(who.Topic)
@@ -91,7 +90,7 @@ func (c *Coordinator) finish(x *txn) {
 	}
 	c.mu.Unlock()
 	var wg sync.WaitGroup
-	turns := make(chan struct{}, finishers)
+	turns := make(chan struct{}, maxConcurrentEnds)
 	for name, part := range topics {
 		turns <- struct{}{}
 		wg.Go(func() {
@@ -101,15 +100,15 @@ func (c *Coordinator) finish(x *txn) {
 	}
 	wg.Wait()
 	err := error(nil)
-	if c.b.run.Err() != nil {
+	if c.cfg.Tasks.Context().Err() != nil {
 		err = edge.ErrClosing
 	}
 	c.mu.Lock()
-	waiting := x.waiting
-	x.waiting = nil
+	waiting := x.endWaiters
+	x.endWaiters = nil
 	if err == nil {
-		c.dropLocked(x)
-		c.eraseLocked(x)
+		c.removeLocked(x)
+		c.deleteRecordsLocked(x)
 	}
 	c.mu.Unlock()
 	for _, done := range waiting {
@@ -117,61 +116,49 @@ func (c *Coordinator) finish(x *txn) {
 	}
 }
 
-func (c *Coordinator) dropLocked(x *txn) {
+func (c *Coordinator) removeLocked(x *transaction) {
 	if c.open[x.id.Least] == x {
 		delete(c.open, x.id.Least)
-		c.texts -= x.text
+		c.nameBytes -= x.nameBytes
 		x.memory.Release()
 	}
 }
 
-// forget lets go a transaction whose beginning could not be stored.
-func (c *Coordinator) forget(x *txn) {
+// discard lets go a transaction whose beginning could not be stored.
+func (c *Coordinator) discard(x *transaction) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	x.timer.Stop()
-	c.dropLocked(x)
+	c.removeLocked(x)
 }
 
 // finishRetry is the pause before a topic's part is tried again.
 const finishRetry = time.Second
 
 // finishOn ends a topic's part. It comes back when that is done or the broker stops.
-func (c *Coordinator) finishOn(name edge.TopicName, part *txnPart) {
+func (c *Coordinator) finishOn(name edge.TopicName, part *Part) {
 	for said := false; ; {
-		err := c.tryFinish(c.b.run, name, part)
+		err := c.cfg.Topics.EndTxn(c.cfg.Tasks.Context(), name, part)
 		switch {
-		case err == nil || c.b.run.Err() != nil:
+		case err == nil || c.cfg.Tasks.Context().Err() != nil:
 			return
 		case errors.Is(err, edge.ErrUnloaded):
 			continue // it waits for the topic to be loaded anew
 		case !said:
 			said = true
-			c.b.opts.Logger.Error("a transaction cannot be ended on a topic, trying again",
-				"transaction", part.id.String(), "topic", name.String(), "error", err)
+			c.cfg.Logger.Error("a transaction cannot be ended on a topic, trying again",
+				"transaction", part.ID.String(), "topic", name.String(), "error", err)
 		}
 		select {
 		case <-time.After(finishRetry):
-		case <-c.b.run.Done():
+		case <-c.cfg.Tasks.Context().Done():
 			return
 		}
 	}
 }
 
-func (c *Coordinator) tryFinish(ctx context.Context, name edge.TopicName, part *txnPart) error {
-	t, err := c.b.Open(ctx, name, false)
-	switch {
-	case err == nil:
-		return t.endTxn(ctx, part)
-	case errors.Is(err, edge.ErrStorage), errors.Is(err, edge.ErrClosing), ctx.Err() != nil:
-		return err
-	}
-	c.finished(part.id, name) // no such topic: it takes no part any more
-	return nil
-}
-
-// finished notes that a topic has ended its part.
-func (c *Coordinator) finished(id edge.TxnID, name edge.TopicName) {
+// MarkEnded notes that a topic has ended its part.
+func (c *Coordinator) MarkEnded(id edge.TxnID, name edge.TopicName) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if x := c.open[id.Least]; x != nil {
@@ -179,20 +166,20 @@ func (c *Coordinator) finished(id edge.TxnID, name edge.TopicName) {
 	}
 }
 
-// resume brings to their end, after a start, the transactions that were decided.
-func (c *Coordinator) resume() {
+// Resume brings to their end, after a start, the transactions that were decided.
+func (c *Coordinator) Resume() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, x := range c.open {
-		if x.state != TxnOpen {
-			c.b.wg.Go(func() { c.finish(x) })
+		if x.state != Open {
+			c.cfg.Tasks.Go(func() { c.finish(x) })
 		}
 	}
 }
 
-// stop lets no transaction change any more. What is open or decided goes on with the
+// Stop lets no transaction change any more. What is open or decided goes on with the
 // next start.
-func (c *Coordinator) stop() {
+func (c *Coordinator) Stop() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.closed = true

@@ -1,4 +1,4 @@
-package broker
+package txn
 
 import (
 	"math/rand/v2"
@@ -14,7 +14,7 @@ type bufferEntry struct {
 	facts edge.EntryMetadata
 }
 
-// bufferTwin says the same as a txnBuffer by looking through everything.
+// bufferTwin says the same as a Buffer by looking through everything.
 type bufferTwin struct {
 	entries []bufferEntry
 	begun   map[edge.TxnID]edge.Position // end of the topic when the first entry came along
@@ -29,10 +29,10 @@ func (w *bufferTwin) end() edge.Position {
 	return end
 }
 
-func (w *bufferTwin) last(upTo edge.Position) (last lastEntry) {
+func (w *bufferTwin) last(upTo edge.Position) (last EntryInfo) {
 	for _, e := range w.entries {
 		if !upTo.Less(e.at) && e.facts.Marker == 0 {
-			last.position = e.at
+			last.Position = e.at
 		}
 	}
 	return last
@@ -58,7 +58,7 @@ func (w *bufferTwin) limit() edge.Position {
 func TestTxnBufferTwin(t *testing.T) {
 	for seed := range uint64(300) {
 		rnd := rand.New(rand.NewPCG(seed, 7))
-		b, w := &txnBuffer{}, &bufferTwin{begun: map[edge.TxnID]edge.Position{}, aborted: map[edge.TxnID]bool{}}
+		b, w := &Buffer{}, &bufferTwin{begun: map[edge.TxnID]edge.Position{}, aborted: map[edge.TxnID]bool{}}
 		next, ledger, entry := uint64(0), int64(1), int64(-1)
 		flying := map[edge.TxnID]int{}
 		place := func(f edge.EntryMetadata) edge.Position {
@@ -82,25 +82,25 @@ func TestTxnBufferTwin(t *testing.T) {
 			case op < 4 || len(ids) == 0: // a transaction publishes for the first time
 				id := edge.TxnID{Most: next % 2, Least: next}
 				next++
-				b.coming(id, w.end(), w.last(w.end()))
+				b.BeginAppend(id, w.end(), w.last(w.end()))
 				w.begun[id] = w.end()
 				flying[id]++
 			case op < 7: // an entry comes
 				id := ids[rnd.IntN(len(ids))]
 				if flying[id] == 0 || rnd.IntN(3) == 0 {
-					b.coming(id, w.end(), w.last(w.end()))
+					b.BeginAppend(id, w.end(), w.last(w.end()))
 					flying[id]++
 				}
 				flying[id]--
 				last := w.last(w.end())
-				b.came(id, place(edge.EntryMetadata{InTxn: true, Txn: id}), last)
+				b.Appended(id, place(edge.EntryMetadata{InTxn: true, Txn: id}), last)
 			case op == 7: // or fails
 				id := ids[rnd.IntN(len(ids))]
 				if flying[id] == 0 {
 					continue
 				}
 				flying[id]--
-				b.failed(id)
+				b.AppendFailed(id)
 				some := slices.ContainsFunc(w.entries, func(e bufferEntry) bool { return e.facts.InTxn && e.facts.Txn == id })
 				if flying[id] == 0 && !some {
 					delete(w.begun, id)
@@ -111,36 +111,36 @@ func TestTxnBufferTwin(t *testing.T) {
 					continue
 				}
 				if rnd.IntN(2) == 0 {
-					b.abort(id)
+					b.Abort(id)
 					w.aborted[id] = true
-					b.marked(place(edge.EntryMetadata{InTxn: true, Txn: id, Marker: markerAbort}))
+					b.AbortMarkerStored(place(edge.EntryMetadata{InTxn: true, Txn: id, Marker: MarkerAbort}))
 				}
-				b.end(id)
+				b.End(id)
 				delete(w.begun, id)
 			}
 			if rnd.IntN(20) == 0 { // a restart keeps what is aborted
-				again := &txnBuffer{}
-				if err := again.decode(b.encode()); err != nil {
+				again := &Buffer{}
+				if err := again.Decode(b.Encode()); err != nil {
 					t.Fatalf("seed %d: %v", seed, err)
 				}
-				b.runs, b.ids = again.runs, again.ids
+				b.abortedRanges, b.abortedIDs = again.abortedRanges, again.abortedIDs
 			}
 			w.check(t, seed, b)
 		}
 	}
 }
 
-func (w *bufferTwin) check(t *testing.T, seed uint64, b *txnBuffer) {
+func (w *bufferTwin) check(t *testing.T, seed uint64, b *Buffer) {
 	t.Helper()
-	if got, want := b.limit(w.end()), w.limit(); got != want {
+	if got, want := b.ReadLimit(w.end()), w.limit(); got != want {
 		t.Fatalf("seed %d: may be read up to %v, want %v", seed, got, want)
 	}
-	if got, ok := b.last(); ok && got.position != w.last(w.limit()).position {
-		t.Fatalf("seed %d: newest entry %v, want %v", seed, got.position, w.last(w.limit()).position)
+	if got, ok := b.LastVisible(); ok && got.Position != w.last(w.limit()).Position {
+		t.Fatalf("seed %d: newest entry %v, want %v", seed, got.Position, w.last(w.limit()).Position)
 	}
 	for _, e := range w.entries {
 		want := e.facts.InTxn && e.facts.Marker == 0 && w.aborted[e.facts.Txn]
-		if got := b.aborted(e.at, &e.facts); got != want && e.facts.Marker == 0 {
+		if got := b.IsAborted(e.at, &e.facts); got != want && e.facts.Marker == 0 {
 			t.Fatalf("seed %d: entry %v is aborted: %t, want %t", seed, e.at, got, want)
 		}
 	}
@@ -148,22 +148,22 @@ func (w *bufferTwin) check(t *testing.T, seed uint64, b *txnBuffer) {
 
 // One aborted transaction after the other takes the room of one; others take one each.
 func TestAbortedNeighboursAreOne(t *testing.T) {
-	b := &txnBuffer{}
+	b := &Buffer{}
 	at := int64(0)
 	entry := func(id edge.TxnID) {
-		b.coming(id, edge.Position{1, at - 1}, lastEntry{})
-		b.came(id, edge.Position{1, at}, lastEntry{})
+		b.BeginAppend(id, edge.Position{1, at - 1}, EntryInfo{})
+		b.Appended(id, edge.Position{1, at}, EntryInfo{})
 		at++
 	}
 	for i := range uint64(2000) {
 		entry(edge.TxnID{Least: i})
 		entry(edge.TxnID{Least: i})
-		b.abort(edge.TxnID{Least: i})
-		b.marked(edge.Position{1, at})
+		b.Abort(edge.TxnID{Least: i})
+		b.AbortMarkerStored(edge.Position{1, at})
 		at++
-		b.end(edge.TxnID{Least: i})
+		b.End(edge.TxnID{Least: i})
 	}
-	if n := b.runs.NumRanges() + len(b.ids); n != 1 || b.full() {
+	if n := b.abortedRanges.NumRanges() + len(b.abortedIDs); n != 1 || b.full() {
 		t.Errorf("%d pieces, full: %t", n, b.full())
 	}
 	for i := range uint64(maxAborted) - 1 { // with a plain entry between its own
@@ -171,31 +171,31 @@ func TestAbortedNeighboursAreOne(t *testing.T) {
 		entry(id)
 		at++
 		entry(id)
-		b.abort(id)
-		b.end(id)
+		b.Abort(id)
+		b.End(id)
 	}
 	if !b.full() {
-		t.Errorf("%d and %d pieces, not full", b.runs.NumRanges(), len(b.ids))
+		t.Errorf("%d and %d pieces, not full", b.abortedRanges.NumRanges(), len(b.abortedIDs))
 	}
-	if n := len(b.encode()); n > edge.MaxProperties/2-1024 {
+	if n := len(b.Encode()); n > edge.MaxProperties/2-1024 {
 		t.Errorf("%d bytes to keep", n)
 	}
-	b.trim(edge.Position{1, at})
-	if b.runs.NumRanges()+len(b.ids) != 0 || b.full() {
+	b.Trim(edge.Position{1, at})
+	if b.abortedRanges.NumRanges()+len(b.abortedIDs) != 0 || b.full() {
 		t.Error("what is trimmed is not forgotten")
 	}
 }
 
 func TestAbortedThatIsDamagedIsRefused(t *testing.T) {
-	whole := &txnBuffer{ids: map[edge.TxnID]edge.Range{{1, 2}: {edge.Position{3, 4}, edge.Position{5, 6}}}}
-	whole.runs.AddRange(edge.EntryRange{1, 2, 3})
-	text := whole.encode()
+	whole := &Buffer{abortedIDs: map[edge.TxnID]edge.Range{{1, 2}: {edge.Position{3, 4}, edge.Position{5, 6}}}}
+	whole.abortedRanges.AddRange(edge.EntryRange{1, 2, 3})
+	text := whole.Encode()
 	for _, bad := range []string{"!", text[:len(text)-4], "AwAAAA==", "/////w=="} {
-		if err := new(txnBuffer).decode(bad); err == nil {
+		if err := new(Buffer).Decode(bad); err == nil {
 			t.Errorf("%q is taken", bad)
 		}
 	}
-	if err := new(txnBuffer).decode(text); err != nil {
+	if err := new(Buffer).Decode(text); err != nil {
 		t.Error(err)
 	}
 }

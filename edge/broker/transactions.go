@@ -1,0 +1,52 @@
+package broker
+
+import (
+	"context"
+	"errors"
+
+	"wayside/edge"
+	"wayside/edge/txn"
+)
+
+// txnParticipants gives the transaction coordinator access to the broker's topics.
+type txnParticipants struct{ b *Broker }
+
+// LastPosition implements txn.Participants.
+func (p txnParticipants) LastPosition(name edge.TopicName) edge.Position {
+	b := p.b
+	b.mu.Lock()
+	s := b.open[name]
+	_, known := b.known[name]
+	b.mu.Unlock()
+	if s != nil {
+		select {
+		case <-s.ready:
+			if s.topic != nil {
+				return s.topic.ledger.Ledgers().End()
+			}
+		default:
+		}
+	}
+	if !known {
+		return edge.Position{}
+	}
+	for _, r := range b.store.Summaries() {
+		if r.Name == name {
+			return r.End
+		}
+	}
+	return edge.Position{}
+}
+
+// EndTxn implements txn.Participants.
+func (p txnParticipants) EndTxn(ctx context.Context, name edge.TopicName, part *txn.Part) error {
+	t, err := p.b.Open(ctx, name, false)
+	switch {
+	case err == nil:
+		return t.endTxn(ctx, part)
+	case errors.Is(err, edge.ErrStorage), errors.Is(err, edge.ErrClosing), ctx.Err() != nil:
+		return err
+	}
+	p.b.txns.MarkEnded(part.ID, name) // no such topic: it takes no part any more
+	return nil
+}

@@ -1,0 +1,169 @@
+package catalog
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"wayside/edge"
+)
+
+// Action is something that a role may be allowed to do with topics. Who has one of the two
+// may look topics up too (protocol 2.3).
+type Action string
+
+// Permissions are the rights of roles on a namespace or topic. A value that is in use is not
+// changed any more.
+type Permissions map[string][]Action
+
+// The rights, as Pulsar names them.
+const (
+	Produce Action = "produce"
+	Consume Action = "consume"
+)
+
+// AuthorizerConfig configures an Authorizer. Its functions must not block: locks may be held.
+type AuthorizerConfig struct {
+	// Enabled turns authorization on. Without it every role is a superuser.
+	Enabled    bool
+	Superusers []string
+	// InternalTopic reports whether a topic holds the broker's own records. Nil means none does.
+	InternalTopic func(edge.TopicName) bool
+	// SystemSubscription describes the broker's own subscriptions. Nil means that there are none.
+	SystemSubscription func(topic edge.TopicName, subscription string) edge.SystemSubscription
+}
+
+// Authorizer decides what a role may do, from the tenants and permissions in a Catalog. It is safe
+// for concurrent use and never blocks.
+//
+// The broker owns some subscriptions and topics. A client that changed them could discard messages
+// or forge records, so the permissions Produce and Consume do not extend to them.
+type Authorizer struct {
+	catalog *Catalog
+	cfg     AuthorizerConfig
+}
+
+// NewAuthorizer returns an authorizer that follows the changes of c.
+func NewAuthorizer(c *Catalog, cfg AuthorizerConfig) *Authorizer { return &Authorizer{c, cfg} }
+
+// Enabled reports whether authorization is on.
+func (a *Authorizer) Enabled() bool { return a.cfg.Enabled }
+
+// IsSuperuser reports whether a role may do everything. So may all without authorization, and the
+// broker itself, whose role is "".
+func (a *Authorizer) IsSuperuser(role string) bool {
+	return !a.cfg.Enabled || role == "" || slices.Contains(a.cfg.Superusers, role)
+}
+
+// IsTenantAdmin reports whether a role may do everything in a tenant.
+func (a *Authorizer) IsTenantAdmin(role, tenant string) bool {
+	if a.IsSuperuser(role) {
+		return true
+	}
+	t, _ := a.catalog.Tenant(tenant)
+	return slices.Contains(t.AdminRoles, role)
+}
+
+// Allow says why a role may not do something, what, that one of the rights on a topic is
+// enough for. It looks at memory only.
+func (a *Authorizer) Allow(role, what string, name edge.TopicName, actions ...Action) error {
+	base, _ := name.Partition()
+	if a.IsTenantAdmin(role, name.Tenant) || name.IsCoordinator() || a.catalog.isGranted(name.NamespaceName(), role, actions) || a.catalog.isGranted(base.String(), role, actions) {
+		return nil
+	}
+	return a.denial(name.Tenant, what)
+}
+
+// AllowNamespace is Allow for what concerns all topics of a tenant/namespace: a right on a
+// single one is not enough.
+func (a *Authorizer) AllowNamespace(role, what, tenant, ns string) error {
+	if a.IsTenantAdmin(role, tenant) || a.catalog.isGranted(ns, role, []Action{Produce, Consume}) {
+		return nil
+	}
+	return a.denial(tenant, what)
+}
+
+// denial is the error for a role that lacks a permission. As on Pulsar, an unknown tenant is
+// reported to every role as not found.
+func (a *Authorizer) denial(tenant, what string) error {
+	if _, ok := a.catalog.Tenant(tenant); !ok {
+		return fmt.Errorf("%w: tenant %s does not exist", edge.ErrNamespaceNotFound, tenant)
+	}
+	return fmt.Errorf("%w: Client is not authorized to %s", edge.ErrUnauthorized, what)
+}
+
+// AllowSubscribe is Allow for a consumer. A subscription that has roles of its own is theirs.
+func (a *Authorizer) AllowSubscribe(role string, name edge.TopicName, subscription string) error {
+	own := a.catalog.Policies(name.NamespaceName()).SubscriptionRoles
+	if own != nil && !a.IsTenantAdmin(role, name.Tenant) {
+		if roles := (*own)[subscription]; len(roles) > 0 && !slices.Contains(roles, role) {
+			return fmt.Errorf("%w: Client is not authorized to subscribe", edge.ErrUnauthorized)
+		}
+	}
+	return a.Allow(role, "subscribe", name, Consume)
+}
+
+// AllowProduce returns an error wrapping ErrUnauthorized if role may not publish on a topic
+// or change its schema; action names the request in the error. An internal topic requires
+// an authenticated administrator. It does not block.
+func (a *Authorizer) AllowProduce(role, action string, name edge.TopicName) error {
+	if err := a.Allow(role, action, name, Produce); err != nil {
+		return err
+	}
+	if a.IsInternalTopic(name) && !(a.cfg.Enabled && a.IsTenantAdmin(role, name.Tenant)) {
+		return edge.WithHint(edge.ErrUnauthorized, "Topic %s is reserved for the broker's own records: publish to another topic", name)
+	}
+	return nil
+}
+
+// AllowManage returns an error wrapping ErrUnauthorized if role may not skip, reset, expire,
+// annotate or delete a subscription. The broker's own subscriptions require a superuser or
+// an administrator of the tenant. It does not block.
+func (a *Authorizer) AllowManage(role string, name edge.TopicName, subscription string) error {
+	if err := a.AllowSubscribe(role, name, subscription); err != nil {
+		return err
+	}
+	if (subscription == edge.CompactionSubscription || a.isProtected(name, subscription)) && !a.IsTenantAdmin(role, name.Tenant) {
+		return edge.WithHint(edge.ErrUnauthorized, "Subscription %s is reserved for the broker: only an administrator can change it", subscription)
+	}
+	return nil
+}
+
+// AllowConsume returns an error wrapping ErrUnauthorized if role may not create, consume or
+// acknowledge on a subscription. No role may on one that Options.Reserved holds, because
+// acknowledgements leave no gap record. It does not block.
+func (a *Authorizer) AllowConsume(role string, name edge.TopicName, subscription string) error {
+	if a.isProtected(name, subscription) {
+		return edge.WithHint(edge.ErrUnauthorized, "Subscription name %s is reserved for the broker: use another name", subscription)
+	}
+	return a.AllowManage(role, name, subscription)
+}
+
+// IsInternalTopic reports whether only the broker and administrators publish on a topic.
+func (a *Authorizer) IsInternalTopic(name edge.TopicName) bool {
+	return a.cfg.InternalTopic != nil && a.cfg.InternalTopic(name)
+}
+
+// isProtected reports whether a subscription is reserved through Options.Reserved.
+func (a *Authorizer) isProtected(name edge.TopicName, subscription string) bool {
+	return a.cfg.SystemSubscription != nil && a.cfg.SystemSubscription(name, subscription).Protected
+}
+
+// isGranted reports whether a role has one of the rights by what is set for a namespace or topic.
+func (c *Catalog) isGranted(of, role string, any []Action) bool {
+	set := c.Policies(of).Permissions
+	return set != nil && slices.ContainsFunc((*set)[role], func(r Action) bool { return slices.Contains(any, r) })
+}
+
+// TopicPermissions are the grants on single topics of a namespace, by their full names.
+func (c *Catalog) TopicPermissions(ns string) map[string]Permissions {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	all := map[string]Permissions{}
+	for of, p := range c.policies {
+		if name, err := edge.ParseTopicName(of); p.Permissions != nil && strings.Contains(of, "://") && err == nil && name.NamespaceName() == ns {
+			all[of] = *p.Permissions
+		}
+	}
+	return all
+}

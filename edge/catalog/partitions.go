@@ -1,0 +1,170 @@
+package catalog
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strconv"
+
+	"wayside/edge"
+)
+
+// Partitions returns the partition count of a base name, or false.
+func (c *Catalog) Partitions(base edge.TopicName) (int, bool) {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	n, ok := c.partitionCounts[base]
+	return n, ok
+}
+
+// PartitionedTopics lists the base names in a namespace, sorted.
+func (c *Catalog) PartitionedTopics(namespace string) []edge.TopicName {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	var names []edge.TopicName
+	for n := range c.partitionCounts {
+		if n.NamespaceName() == namespace {
+			names = append(names, n)
+		}
+	}
+	slices.SortFunc(names, edge.TopicName.Compare)
+	return names
+}
+
+// keyPartitionProperties is followed by the base name of a partitioned topic.
+const keyPartitionProperties = "catalog/properties/"
+
+// maxPartitionProperties is the size limit of the properties as JSON, the same as for a plain topic.
+const maxPartitionProperties = edge.MaxProperties / 2
+
+// PartitionProperties are what administrators noted with a partitioned topic, nil where
+// nothing ever was. They are in the store and not in memory.
+func (c *Catalog) PartitionProperties(base edge.TopicName) (properties map[string]string, err error) {
+	key := keyPartitionProperties + base.String()
+	var bad error
+	err = c.store.ScanValues(key, func(found string, value []byte) bool {
+		if found == key { // else a longer name: this one has nothing
+			bad = json.Unmarshal(value, &properties)
+		}
+		return false
+	})
+	if err == nil {
+		err = bad
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%w: read properties of %s: %w", edge.ErrStorage, base, err)
+	}
+	return properties, nil
+}
+
+// ChangePartitionProperties lets change edit the properties of a partitioned topic and
+// makes them durable. It may wait. ErrLimit if they become too large; then nothing changes.
+func (c *Catalog) ChangePartitionProperties(ctx context.Context, base edge.TopicName, change func(map[string]string)) error {
+	c.writeMu.Lock()
+	defer c.writeMu.Unlock()
+	if _, ok := c.Partitions(base); !ok {
+		return fmt.Errorf("%w: Partitioned Topic %s not found", edge.ErrTopicNotFound, base)
+	}
+	next, err := c.PartitionProperties(base)
+	if err != nil {
+		return err
+	}
+	if next == nil {
+		next = map[string]string{}
+	}
+	change(next)
+	raw, err := json.Marshal(next)
+	if err != nil {
+		return fmt.Errorf("write properties of %s: %w", base, err)
+	}
+	if len(raw) > maxPartitionProperties {
+		return fmt.Errorf("%w: properties of topic %s take %d bytes, at most %d", edge.ErrLimit, base, len(raw), maxPartitionProperties)
+	}
+	return c.put(ctx, keyPartitionProperties+base.String(), raw, func() {})
+}
+
+// deletePartitionProperties drops them, before their topic goes: the next of its name
+// begins without. c.change is held.
+func (c *Catalog) deletePartitionProperties(ctx context.Context, base edge.TopicName) error {
+	if have, err := c.PartitionProperties(base); err == nil && have == nil {
+		return nil
+	}
+	return c.put(ctx, keyPartitionProperties+base.String(), nil, func() {})
+}
+
+// AddPartitioned records a new partitioned topic with n partitions. The caller must make sure that
+// no plain topic has the name. It blocks until the record is durable.
+func (c *Catalog) AddPartitioned(ctx context.Context, base edge.TopicName, n int) error {
+	c.writeMu.Lock()
+	defer c.writeMu.Unlock()
+	if _, ok := c.Partitions(base); ok {
+		return fmt.Errorf("%w: %s", edge.ErrExists, base)
+	}
+	c.mu.RLock()
+	count := len(c.partitionCounts)
+	c.mu.RUnlock()
+	if count >= maxPartitioned {
+		return fmt.Errorf("%w: %d partitioned topics exist", edge.ErrLimit, count)
+	}
+	return c.setPartitions(ctx, base, n)
+}
+
+// CheckPartitioned returns an error if base cannot name a new topic with n partitions.
+func CheckPartitioned(base edge.TopicName, n int) error {
+	if n < 1 || n > maxPartitions {
+		return fmt.Errorf("%w: number of partitions has to be from 1 to %d", edge.ErrBadRequest, maxPartitions)
+	}
+	if _, i := base.Partition(); i >= 0 {
+		return fmt.Errorf("%w: %s names a partition", edge.ErrInvalidTopicName, base)
+	}
+	if len(keyPartitions)+len(base.String()) > edge.MaxValueKey {
+		return fmt.Errorf("%w: a name of %d bytes is too long for a partitioned topic", edge.ErrInvalidTopicName, len(base.String()))
+	}
+	return nil
+}
+
+// GrowPartitioned raises the partition count of a topic to n. It blocks until that is durable.
+func (c *Catalog) GrowPartitioned(ctx context.Context, base edge.TopicName, n int) error {
+	c.writeMu.Lock()
+	defer c.writeMu.Unlock()
+	if have, _ := c.Partitions(base); n < have {
+		return errFewerPartitions(n, have)
+	}
+	return c.setPartitions(ctx, base, n)
+}
+
+// CheckGrowth returns the partition count of a topic, or an error if it cannot be raised to n.
+func (c *Catalog) CheckGrowth(base edge.TopicName, n int) (have int, err error) {
+	c.writeMu.Lock() // waits for a change that is being committed
+	defer c.writeMu.Unlock()
+	have, ok := c.Partitions(base)
+	switch {
+	case !ok:
+		return 0, fmt.Errorf("%w: Topic %s is not the partitioned topic", edge.ErrNotAllowed, base)
+	case n < have:
+		return 0, errFewerPartitions(n, have)
+	case n > maxPartitions:
+		return 0, fmt.Errorf("%w: at most %d partitions", edge.ErrBadRequest, maxPartitions)
+	}
+	return have, nil
+}
+
+func errFewerPartitions(n, have int) error {
+	return fmt.Errorf("%w: Desired partitions %d can't be less than the current partitions %d", edge.ErrBadRequest, n, have)
+}
+
+func (c *Catalog) setPartitions(ctx context.Context, base edge.TopicName, n int) error {
+	return c.put(ctx, keyPartitions+base.String(), strconv.AppendInt(nil, int64(n), 10), func() { c.partitionCounts[base] = n })
+}
+
+// DeletePartitioned removes the partition count and the properties of a topic. It blocks until that
+// is durable.
+func (c *Catalog) DeletePartitioned(ctx context.Context, base edge.TopicName) error {
+	c.writeMu.Lock()
+	defer c.writeMu.Unlock()
+	if err := c.deletePartitionProperties(ctx, base); err != nil {
+		return err
+	}
+	return c.put(ctx, keyPartitions+base.String(), nil, func() { delete(c.partitionCounts, base) })
+}

@@ -1,0 +1,165 @@
+package catalog
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"sync"
+
+	"wayside/edge"
+)
+
+// keyOwner is followed by a hash of what was made: names may be longer than keys.
+const keyOwner = "made/"
+
+type roleKey struct{}
+
+// WithRole says for whom the broker is asked with this context. Topics and durable
+// subscriptions that come into being by it count against Options.TopicsPerRole and
+// SubscriptionsPerRole.
+func WithRole(ctx context.Context, role string) context.Context {
+	return context.WithValue(ctx, roleKey{}, role)
+}
+
+// RoleFrom is what WithRole has said, or "", the broker itself.
+func RoleFrom(ctx context.Context) string {
+	role, _ := ctx.Value(roleKey{}).(string)
+	return role
+}
+
+// Resource is a topic, or with a name one of its durable subscriptions.
+type Resource struct {
+	Topic        edge.TopicName
+	Subscription string
+}
+
+func (m Resource) key() string {
+	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q", m.Topic.String(), m.Subscription))
+	return fmt.Sprintf("%s%x", keyOwner, sum[:16])
+}
+
+// quotaKey names one of a role's two counts.
+type quotaKey struct {
+	role          string
+	subscriptions bool
+}
+
+// RoleQuota remembers which role has made what, for as long as that exists, so that one device gone
+// wrong cannot use up what all may have. Nothing is noted of superusers, nor without authorization.
+type RoleQuota struct {
+	auth   *Authorizer
+	limits RoleLimits
+
+	mu     sync.Mutex // only the store's queue is locked under it
+	owners map[Resource]string
+	counts map[quotaKey]int
+}
+
+// RoleLimits are the numbers of topics and of durable subscriptions that one role may own.
+type RoleLimits struct{ Topics, Subscriptions int }
+
+// LoadRoleQuota reads the owners of topics and subscriptions from the store of auth's catalog. It
+// deletes the records of topics for which exists returns false.
+func LoadRoleQuota(auth *Authorizer, limits RoleLimits, exists func(edge.TopicName) bool) (*RoleQuota, error) {
+	q := &RoleQuota{auth: auth, limits: limits, owners: map[Resource]string{}, counts: map[quotaKey]int{}}
+	var stale []string
+	err := auth.catalog.store.ScanValues(keyOwner, func(key string, value []byte) bool {
+		var role, topic string
+		var what Resource
+		_, err := fmt.Sscanf(string(value), "%q %q %q", &role, &topic, &what.Subscription)
+		if err == nil {
+			what.Topic, err = edge.ParseTopicName(topic)
+		}
+		if err == nil && exists(what.Topic) {
+			q.addLocked(what, role)
+		} else {
+			stale = append(stale, key)
+		}
+		return true
+	})
+	for _, key := range stale {
+		q.save(key, nil)
+	}
+	return q, err
+}
+
+// save is not waited for: what a failing disk loses of it makes a count wrong by one.
+func (q *RoleQuota) save(key string, value []byte) {
+	q.auth.catalog.store.PutValue(key, value, func(error) {})
+}
+
+// CheckTopics says why the context's role may not make so many more topics.
+func (q *RoleQuota) CheckTopics(ctx context.Context, topics int) error {
+	role := RoleFrom(ctx)
+	if q.auth.IsSuperuser(role) {
+		return nil
+	}
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.checkLocked(quotaKey{role: role}, topics)
+}
+
+func (q *RoleQuota) checkLocked(a quotaKey, more int) error {
+	most, of := q.limits.Topics, "topics"
+	if a.subscriptions {
+		most, of = q.limits.Subscriptions, "subscriptions"
+	}
+	if q.counts[a]+more > most {
+		return edge.WithHint(edge.ErrLimit, "Role %s has made %d of the %d %s that it may: delete some, or raise limits.%[4]s_per_role", a.role, q.counts[a], most, of)
+	}
+	return nil
+}
+
+// Acquire counts what is about to be made for the context's role, or says why it may not be.
+func (q *RoleQuota) Acquire(ctx context.Context, what Resource) error {
+	role := RoleFrom(ctx)
+	if q.auth.IsSuperuser(role) {
+		return nil
+	}
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.removeLocked(what) // left by a crash
+	if err := q.checkLocked(quotaKey{role, what.Subscription != ""}, 1); err != nil {
+		return err
+	}
+	q.addLocked(what, role)
+	if what.Topic.IsPersistent() {
+		q.save(what.key(), fmt.Appendf(nil, "%q %q %q", role, what.Topic.String(), what.Subscription))
+	}
+	return nil
+}
+
+func (q *RoleQuota) addLocked(what Resource, role string) {
+	q.owners[what] = role
+	q.counts[quotaKey{role, what.Subscription != ""}]++
+}
+
+// Release gives back what is gone, with a topic its subscriptions.
+func (q *RoleQuota) Release(what Resource) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if what.Subscription != "" {
+		q.removeLocked(what)
+		return
+	}
+	for each := range q.owners {
+		if each.Topic == what.Topic {
+			q.removeLocked(each)
+		}
+	}
+}
+
+func (q *RoleQuota) removeLocked(what Resource) {
+	role, ok := q.owners[what]
+	if !ok {
+		return
+	}
+	delete(q.owners, what)
+	a := quotaKey{role, what.Subscription != ""}
+	if q.counts[a]--; q.counts[a] == 0 {
+		delete(q.counts, a)
+	}
+	if what.Topic.IsPersistent() {
+		q.save(what.key(), nil)
+	}
+}

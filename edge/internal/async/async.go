@@ -1,0 +1,86 @@
+// Package async has the concurrency helpers that the packages of the core share.
+package async
+
+import (
+	"context"
+	"sync"
+
+	"wayside/edge"
+)
+
+// Wait calls start and blocks until start's done callback runs or ctx ends. It adapts the store's
+// asynchronous methods to callers that may block.
+func Wait(ctx context.Context, start func(done func(error))) error {
+	ch := make(chan error, 1)
+	start(func(err error) { ch <- err })
+	select {
+	case err := <-ch:
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// Signal wakes the receiver of a channel of capacity one. It never blocks; signals coalesce.
+func Signal(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
+// Group tracks the background goroutines of a broker, so that closing the broker can wait for them.
+type Group struct {
+	ctx    context.Context
+	cancel context.CancelFunc
+	wg     sync.WaitGroup
+
+	mu     sync.Mutex // leaf
+	closed bool
+}
+
+// NewGroup returns an empty group. The caller must close it.
+func NewGroup() *Group {
+	g := &Group{}
+	g.ctx, g.cancel = context.WithCancel(context.Background())
+	return g
+}
+
+// Context returns a context that Close cancels.
+func (g *Group) Context() context.Context { return g.ctx }
+
+// Go runs fn in a new goroutine. If the group is closed, it returns false and does not run fn.
+func (g *Group) Go(fn func()) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if !g.closed {
+		g.wg.Go(fn)
+	}
+	return !g.closed
+}
+
+// RunDetached runs fn to completion even if ctx is canceled, in which case it returns ctx.Err()
+// early. It returns edge.ErrClosing if the group is closed.
+func (g *Group) RunDetached(ctx context.Context, fn func(context.Context) error) error {
+	done := make(chan error, 1)
+	if !g.Go(func() { done <- fn(context.WithoutCancel(ctx)) }) {
+		return edge.ErrClosing
+	}
+	select {
+	case err := <-done:
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// Close cancels the group's context and waits until its goroutines have returned or ctx ends.
+func (g *Group) Close(ctx context.Context) error {
+	g.mu.Lock()
+	g.closed = true
+	g.mu.Unlock()
+	g.cancel()
+	return Wait(ctx, func(done func(error)) {
+		go func() { g.wg.Wait(); done(nil) }()
+	})
+}

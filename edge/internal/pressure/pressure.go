@@ -1,0 +1,88 @@
+// Package pressure decides when the memory for objects is too low, and reports the objects that
+// were rejected for lack of it.
+package pressure
+
+import (
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/internal/async"
+	"wayside/edge/memory"
+)
+
+// Monitor watches the accounts of a memory.Limiter. It is safe for concurrent use and never blocks.
+type Monitor struct {
+	limiter     *memory.Limiter
+	reclaim     chan struct{} // capacity one
+	refusals    atomic.Int64
+	lastRefusal atomic.Pointer[refusalRecord]
+}
+
+// NewMonitor returns a monitor for l.
+func NewMonitor(l *memory.Limiter) *Monitor {
+	return &Monitor{limiter: l, reclaim: make(chan struct{}, 1)}
+}
+
+// Limiter returns the limiter that m watches.
+func (m *Monitor) Limiter() *memory.Limiter { return m.limiter }
+
+// RequestReclaim signals ReclaimRequests if the pressure is high. Call it after charging memory.
+func (m *Monitor) RequestReclaim() {
+	if m.High(0) {
+		async.Signal(m.reclaim)
+	}
+}
+
+// ReclaimRequests returns the channel on which the broker is asked to unload idle topics.
+func (m *Monitor) ReclaimRequests() <-chan struct{} { return m.reclaim }
+
+// Refusals returns the number of errors that Refuse has returned.
+func (m *Monitor) Refusals() int64 { return m.refusals.Load() }
+
+// Refuse counts and returns the error for an object that does not fit into the
+// account full. It returns nil if full is nil.
+func (m *Monitor) Refuse(full *memory.Account, object string) error {
+	if full == nil {
+		return nil
+	}
+	m.refusals.Add(1)
+	m.RequestReclaim()
+	reason := fmt.Sprintf("%s: %s may use %d KiB of limits.memory; close or delete some, or raise limits.memory",
+		object, full.Purpose(), full.Limit()>>10)
+	m.lastRefusal.Store(&refusalRecord{time.Now(), reason})
+	return edge.WithHint(edge.ErrLimit, "Not enough memory for %s", reason)
+}
+
+// refusalRecord describes a refusal for lack of memory.
+type refusalRecord struct {
+	at     time.Time
+	reason string
+}
+
+// refusalLasts is how long a refusal degrades health. The official clients retry at least once a minute.
+const refusalLasts = time.Minute
+
+// Problem returns the message of the health problem memory_full, or "" if there is none.
+// Usage alone does not show every refusal: an object can be larger than what is free, and a
+// topic that was loaded for a refused client is unloaded again.
+func (m *Monitor) Problem() string {
+	for _, a := range []*memory.Account{m.limiter.Objects(), m.limiter.Pinned(), m.limiter.Metadata(), m.limiter.Forwarding()} {
+		if used, limit := a.Usage(); used > limit-limit/32 {
+			return fmt.Sprintf("%s have used up their %d KiB of limits.memory, so new ones are refused; close or delete some, or raise limits.memory", a.Purpose(), limit>>10)
+		}
+	}
+	if r := m.lastRefusal.Load(); r != nil && time.Since(r.at) < refusalLasts {
+		return "within the last minute there was not enough memory for " + r.reason
+	}
+	return ""
+}
+
+// High reports whether idle topics must be unloaded before n more bytes are charged.
+// The last eighth of the limit is kept free of them for callers that cannot wait. Metadata
+// counts twice, because housekeeping and listings copy it.
+func (m *Monitor) High(n int64) bool {
+	used, limit := m.limiter.Objects().Usage()
+	return used+n+m.limiter.Metadata().Used() > limit-limit/8
+}

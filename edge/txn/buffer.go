@@ -1,0 +1,337 @@
+package txn
+
+import (
+	"encoding/base64"
+	"encoding/binary"
+	"errors"
+	"maps"
+	"slices"
+
+	"wayside/edge"
+	"wayside/edge/internal/rangeset"
+)
+
+// EntryInfo is what GET_LAST_MESSAGE_ID needs to know of it, ledger 0 if there is none.
+type EntryInfo struct {
+	Position edge.Position
+	Messages int32
+	Batch    bool
+}
+
+// Buffer is what a topic knows of the transactions that publish on it: up to where it
+// may be read, and which of its entries were aborted. It is a pure value.
+//
+// What is aborted is remembered as a run of positions where the transaction's entries lie
+// together, the marker behind them included, so that one aborted transaction after the
+// other is one run; or else by the transaction's id.
+type Buffer struct {
+	open          map[edge.TxnID]*openTxn
+	oldest        *openTxn // of the open ones, whose entries come first
+	abortedRanges rangeset.Set
+	abortedIDs    map[edge.TxnID]edge.Range // first to last entry
+}
+
+// openTxn is a transaction that has published, or is about to.
+type openTxn struct {
+	after      edge.Position // it lets everything up to here be read
+	before     EntryInfo     // the newest entry of a user up to there
+	entries    edge.Range    // its first and last entry; ledger 0: none yet
+	contiguous bool          // nothing lies between these two but its own
+	inFlight   int           // handed to the ledger and not answered
+}
+
+// full reports whether one transaction more would be too many.
+func (b *Buffer) full() bool { return len(b.open)+b.AbortedCount() >= maxAborted }
+
+// AbortedCount counts what is known of aborted ones.
+func (b *Buffer) AbortedCount() int { return len(b.abortedIDs) + b.abortedRanges.NumRanges() }
+
+// BeginAppend notes that an entry of a transaction was handed to the ledger, which ends at end
+// so far, with its newest user's entry.
+func (b *Buffer) BeginAppend(id edge.TxnID, end edge.Position, last EntryInfo) {
+	x := b.open[id]
+	if x == nil {
+		if b.open == nil {
+			b.open = map[edge.TxnID]*openTxn{}
+		}
+		x = &openTxn{after: end, before: last}
+		b.open[id] = x
+		if b.oldest == nil { // else it has begun earlier
+			b.oldest = x
+		}
+	}
+	x.inFlight++
+}
+
+// Appended notes that an entry is stored at p, behind the user's entry last.
+func (b *Buffer) Appended(id edge.TxnID, p edge.Position, last EntryInfo) {
+	x := b.open[id]
+	if x == nil {
+		return
+	}
+	x.inFlight--
+	x.add(p, last)
+	b.updateOldest()
+}
+
+func (x *openTxn) add(p edge.Position, last EntryInfo) {
+	if x.entries.Last.Ledger == 0 {
+		x.after, x.before, x.entries.First, x.contiguous = p.Before(), last, p, true
+	} else if x.entries.Last.Next() != p {
+		x.contiguous = false
+	}
+	x.entries.Last = p
+}
+
+// AppendFailed notes that an entry was not stored.
+func (b *Buffer) AppendFailed(id edge.TxnID) {
+	x := b.open[id]
+	if x == nil {
+		return
+	}
+	x.inFlight--
+	if x.inFlight == 0 && x.entries.Last.Ledger == 0 {
+		b.End(id)
+	}
+}
+
+// End lets go what a transaction held back.
+func (b *Buffer) End(id edge.TxnID) {
+	delete(b.open, id)
+	b.updateOldest()
+}
+
+func (b *Buffer) updateOldest() {
+	b.oldest = nil
+	for _, x := range b.open {
+		if b.oldest == nil || x.after.Less(b.oldest.after) {
+			b.oldest = x
+		}
+	}
+}
+
+// ReadLimit is the last position that may be read of a topic that ends at end.
+func (b *Buffer) ReadLimit(end edge.Position) edge.Position {
+	if b.oldest == nil {
+		return end
+	}
+	return edge.Min(end, b.oldest.after)
+}
+
+// LastVisible is the newest user's entry that may be read, false if nothing is held back.
+func (b *Buffer) LastVisible() (EntryInfo, bool) {
+	if b.oldest == nil {
+		return EntryInfo{}, false
+	}
+	return b.oldest.before, true
+}
+
+// Abort notes that the entries of a transaction are never to be read. It stays open.
+func (b *Buffer) Abort(id edge.TxnID) {
+	x := b.open[id]
+	switch {
+	case x == nil || x.entries.Last.Ledger == 0:
+	case x.contiguous:
+		b.abortedRanges.AddRange(edge.EntryRange{x.entries.First.Ledger, x.entries.First.Entry, x.entries.Last.Entry})
+	default:
+		if b.abortedIDs == nil {
+			b.abortedIDs = map[edge.TxnID]edge.Range{}
+		}
+		b.abortedIDs[id] = x.entries
+	}
+}
+
+// AbortMarkerStored notes the place of the marker behind an aborted transaction.
+func (b *Buffer) AbortMarkerStored(p edge.Position) {
+	if b.abortedRanges.Contains(p.Before()) {
+		b.abortedRanges.Add(p)
+	}
+}
+
+// IsAborted reports whether an entry is never to be read.
+func (b *Buffer) IsAborted(p edge.Position, f *edge.EntryMetadata) bool {
+	if b.abortedRanges.Contains(p) {
+		return true
+	}
+	_, ok := b.abortedIDs[f.Txn]
+	return ok && f.InTxn
+}
+
+// FindStaleLast returns a position that is taken for a newest entry's, the topic's or one in front
+// of an open transaction, and may be aborted; none that was seen.
+func (b *Buffer) FindStaleLast(last edge.Position, seen map[edge.Position]bool) (edge.Position, bool) {
+	if !seen[last] && b.mayBeAborted(last) {
+		return last, true
+	}
+	for _, x := range b.open {
+		if p := x.before.Position; !seen[p] && b.mayBeAborted(p) {
+			return p, true
+		}
+	}
+	return edge.Position{}, false
+}
+
+func (b *Buffer) mayBeAborted(p edge.Position) bool {
+	if b.abortedRanges.Contains(p) {
+		return true
+	}
+	for _, r := range b.abortedIDs {
+		if r.Contains(p) {
+			return true
+		}
+	}
+	return false
+}
+
+// Trim forgets what lies before the topic's start.
+func (b *Buffer) Trim(start edge.Position) {
+	b.abortedRanges.RemoveUpTo(start)
+	for id, r := range b.abortedIDs {
+		if !start.Less(r.Last) {
+			delete(b.abortedIDs, id)
+		}
+	}
+}
+
+// Encode writes what is aborted, as text.
+func (b *Buffer) Encode() string {
+	runs := b.abortedRanges.All()
+	v := binary.AppendUvarint(nil, uint64(len(runs)))
+	var last edge.Position
+	for _, r := range runs {
+		v = appendDelta(v, last, r.Start())
+		v = binary.AppendUvarint(v, uint64(r.Len()))
+		last = r.End()
+	}
+	ids := make([]edge.TxnID, 0, len(b.abortedIDs))
+	for id := range b.abortedIDs {
+		ids = append(ids, id)
+	}
+	slices.SortFunc(ids, func(x, y edge.TxnID) int { return b.abortedIDs[x].First.Compare(b.abortedIDs[y].First) })
+	last = edge.Position{}
+	for _, id := range ids {
+		v = binary.AppendUvarint(v, id.Most)
+		v = binary.AppendUvarint(v, id.Least)
+		v = appendDelta(v, last, b.abortedIDs[id].First)
+		v = appendDelta(v, b.abortedIDs[id].First, b.abortedIDs[id].Last)
+		last = b.abortedIDs[id].First
+	}
+	return base64.StdEncoding.EncodeToString(v)
+}
+
+// appendDelta writes a position by what it is behind another one.
+func appendDelta(v []byte, from, to edge.Position) []byte {
+	v = binary.AppendVarint(v, to.Ledger-from.Ledger)
+	if to.Ledger == from.Ledger {
+		return binary.AppendVarint(v, to.Entry-from.Entry)
+	}
+	return binary.AppendVarint(v, to.Entry)
+}
+
+var errCorruptAborted = errors.New("aborted transactions cannot be read")
+
+// Decode reads what encode wrote.
+func (b *Buffer) Decode(text string) error {
+	raw, err := base64.StdEncoding.DecodeString(text)
+	if err != nil {
+		return errCorruptAborted
+	}
+	r := deltaReader{b: raw}
+	var last edge.Position
+	for n := r.uvarint(); n > 0 && !r.bad; n-- {
+		first := r.position(last)
+		length := int64(r.uvarint())
+		last = edge.Position{first.Ledger, first.Entry + length - 1}
+		if length <= 0 || last.Entry < first.Entry {
+			return errCorruptAborted
+		}
+		b.abortedRanges.AddRange(edge.EntryRange{first.Ledger, first.Entry, last.Entry})
+	}
+	last = edge.Position{}
+	for len(r.b) > 0 && !r.bad {
+		id := edge.TxnID{r.uvarint(), r.uvarint()}
+		first := r.position(last)
+		if b.abortedIDs == nil {
+			b.abortedIDs = map[edge.TxnID]edge.Range{}
+		}
+		b.abortedIDs[id] = edge.Range{first, r.position(first)}
+		last = first
+	}
+	if r.bad {
+		return errCorruptAborted
+	}
+	return nil
+}
+
+// deltaReader reads what appendDelta wrote.
+type deltaReader struct {
+	b   []byte
+	bad bool
+}
+
+func (r *deltaReader) uvarint() uint64 {
+	v, n := binary.Uvarint(r.b)
+	r.b = r.b[max(n, 0):]
+	r.bad = r.bad || n <= 0
+	return v
+}
+
+func (r *deltaReader) varint() int64 {
+	v, n := binary.Varint(r.b)
+	r.b = r.b[max(n, 0):]
+	r.bad = r.bad || n <= 0
+	return v
+}
+
+func (r *deltaReader) position(from edge.Position) edge.Position {
+	ledger, entry := from.Ledger+r.varint(), r.varint()
+	if ledger == from.Ledger {
+		entry += from.Entry
+	}
+	return edge.Position{ledger, entry}
+}
+
+// Admits reports whether the buffer has room for an entry of the transaction.
+func (b *Buffer) Admits(id edge.TxnID) bool { return b.open[id] != nil || !b.full() }
+
+// Crowded reports whether aborted transactions take half of the buffer's capacity or more.
+func (b *Buffer) Crowded() bool { return b.AbortedCount() >= maxAborted/2 }
+
+// OpenCount returns the number of open transactions.
+func (b *Buffer) OpenCount() int { return len(b.open) }
+
+// OpenIDs returns the open transactions in no particular order.
+func (b *Buffer) OpenIDs() []edge.TxnID { return slices.Collect(maps.Keys(b.open)) }
+
+// Restore records an entry of an open transaction that a scan of the log has found. Entries must
+// be restored in order, followed by one call of FinishRestore.
+func (b *Buffer) Restore(id edge.TxnID, p edge.Position) {
+	if b.open == nil {
+		b.open = map[edge.TxnID]*openTxn{}
+	}
+	if b.open[id] == nil {
+		b.open[id] = &openTxn{}
+	}
+	b.open[id].add(p, EntryInfo{})
+}
+
+// FinishRestore makes the restored transactions hold back readers. lastUpTo must return the last
+// visible entry at or before a position.
+func (b *Buffer) FinishRestore(lastUpTo func(edge.Position) (EntryInfo, error)) (err error) {
+	for _, x := range b.open {
+		if x.before, err = lastUpTo(x.after); err != nil {
+			return err
+		}
+	}
+	b.updateOldest()
+	return nil
+}
+
+// ReplaceLast corrects the last visible entry of the open transactions that had the one at stale.
+func (b *Buffer) ReplaceLast(stale edge.Position, e EntryInfo) {
+	for _, x := range b.open {
+		if x.before.Position == stale {
+			x.before = e
+		}
+	}
+}

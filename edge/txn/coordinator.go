@@ -1,0 +1,369 @@
+package txn
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/internal/async"
+	"wayside/edge/internal/pressure"
+	"wayside/edge/memory"
+)
+
+// Participants is the coordinator's view of the topics.
+type Participants interface {
+	// LastPosition returns the position of a topic's last entry, or the zero position if it is not
+	// known. It does not block.
+	LastPosition(topic edge.TopicName) edge.Position
+	// EndTxn commits or aborts a topic's part of a transaction and then calls Coordinator.MarkEnded.
+	// It may block. After an error it is called again.
+	EndTxn(ctx context.Context, topic edge.TopicName, part *Part) error
+}
+
+// Config holds the dependencies of a Coordinator.
+type Config struct {
+	// Enabled allows new transactions. Those that are already stored are ended in either case.
+	Enabled bool
+	Store   edge.KV
+	// StoreDamaged reports that values may have been lost since the last run.
+	StoreDamaged bool
+	Topics       Participants
+	// IsSuperuser reports whether a role may change the transactions of other roles.
+	IsSuperuser func(role string) bool
+	Pressure    *pressure.Monitor
+	Tasks       *async.Group // runs the goroutines that end transactions
+	Now         func() time.Time
+	Logger      *slog.Logger
+}
+
+// Coordinator begins and ends transactions (protocol 2.12), with the id 0 among
+// coordinators. What it decides is durable before it is done: a record of each
+// transaction, with all that takes part, stands in the store until it has ended
+// everywhere. Its methods never wait; done runs when the change is durable or has failed.
+type Coordinator struct {
+	cfg Config
+
+	mu        sync.Mutex // leaf; held while records are handed to the store, for their order
+	open      map[uint64]*transaction
+	next      uint64 // id of the next one
+	leased    uint64 // ids below are given away, whatever happens
+	nameBytes int    // bytes of names in all records
+	closed    bool
+}
+
+// transaction is a transaction that has not ended.
+type transaction struct {
+	id           edge.TxnID
+	record       record
+	state        State
+	members      map[Member]int          // who takes part, with its place in the record; a topic has Subscription ""
+	ended        map[edge.TopicName]bool // topics that have ended their part
+	nameBytes    int
+	memory       memory.Charge
+	saving       bool          // a record with new members is being written
+	pendingJoins []func(error) // wait for the next such write
+	opened       time.Time
+	timer        *time.Timer
+	endWaiters   []func(error) // for its end
+}
+
+// Begin opens a transaction of a role that is aborted when so much time has passed.
+func (c *Coordinator) Begin(role string, timeout time.Duration, done func(edge.TxnID, error)) {
+	if err := c.begin(role, timeout, done); err != nil {
+		done(edge.TxnID{}, err)
+	}
+}
+
+func (c *Coordinator) begin(role string, timeout time.Duration, done func(edge.TxnID, error)) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if err := c.checkBeginLocked(); err != nil {
+		return err
+	}
+	if timeout < 0 || timeout > maxTimeout {
+		timeout = maxTimeout
+	}
+	x := &transaction{id: edge.TxnID{Least: c.next}, record: record{Timeout: timeout.Milliseconds(), Owner: role}}
+	x.memory = c.cfg.Pressure.Limiter().Metadata().NewCharge()
+	if err := c.cfg.Pressure.Refuse(x.memory.TrySet(x.bytes(0, 0)), "a transaction"); err != nil {
+		return err
+	}
+	c.next++
+	c.leaseLocked()
+	c.addLocked(x)
+	c.saveLocked(x, func(err error) {
+		if err != nil {
+			c.discard(x)
+		}
+		done(x.id, err)
+	})
+	return nil
+}
+
+// disabledMessage is what the reference says where transactions are switched off.
+const disabledMessage = "Transactions are not enabled."
+
+func (c *Coordinator) checkBeginLocked() error {
+	switch {
+	case c.closed:
+		return edge.ErrClosing
+	case !c.cfg.Enabled:
+		return fmt.Errorf("%w: %s", edge.ErrNotAllowed, disabledMessage)
+	case len(c.open) >= maxTxns:
+		return fmt.Errorf("%w: %d transactions are open", edge.ErrLimit, len(c.open))
+	}
+	return nil
+}
+
+// addLocked takes a transaction in and lets its time run.
+func (c *Coordinator) addLocked(x *transaction) {
+	x.opened, x.members, x.ended = c.cfg.Now(), map[Member]int{}, map[edge.TopicName]bool{}
+	c.open[x.id.Least] = x
+	if x.state == Open {
+		c.armLocked(x, time.Duration(x.record.Timeout)*time.Millisecond)
+	}
+}
+
+func (c *Coordinator) armLocked(x *transaction, after time.Duration) {
+	x.timer = time.AfterFunc(after, func() { c.expire(x) })
+}
+
+// expireRetry is when the end of a transaction whose time is over is tried again.
+const expireRetry = time.Second
+
+// expire aborts a transaction whose time is over.
+func (c *Coordinator) expire(x *transaction) {
+	c.End(x.id, false, func(err error) {
+		if err == nil {
+			return
+		}
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		if x.state == Open && c.open[x.id.Least] == x && !c.closed {
+			c.armLocked(x, expireRetry)
+		}
+	})
+}
+
+// findLocked returns a transaction that is open or ending.
+func (c *Coordinator) findLocked(id edge.TxnID) (*transaction, error) {
+	switch x := c.open[id.Least]; {
+	case c.closed:
+		return nil, edge.ErrClosing
+	case id.Most != 0:
+		return nil, fmt.Errorf("%w: Transaction coordinator with id %d not found", edge.ErrTxnCoordinator, id.Most)
+	case x == nil:
+		return nil, fmt.Errorf("%w: The transaction with this txdID `%v`not found ", edge.ErrTxnNotFound, id)
+	default:
+		return x, nil
+	}
+}
+
+func (c *Coordinator) findOpenLocked(id edge.TxnID) (*transaction, error) {
+	x, err := c.findLocked(id)
+	if err == nil && x.state != Open {
+		return nil, fmt.Errorf("%w: transaction %v is %v", edge.ErrTxnStatus, id, x.state)
+	}
+	return x, err
+}
+
+// Allow says why a role may not change a transaction: its ids can be guessed. One that is not
+// there is for whoever asks next to find.
+func (c *Coordinator) Allow(role string, id edge.TxnID) error {
+	c.mu.Lock()
+	x, err := c.findLocked(id)
+	c.mu.Unlock()
+	if err != nil || x.record.Owner == role || c.cfg.IsSuperuser(role) {
+		return nil
+	}
+	return fmt.Errorf("%w: Client is not authorized to change transaction %v", edge.ErrUnauthorized, id)
+}
+
+// AddTopics lets a transaction publish on topics, which are named as clients name them.
+func (c *Coordinator) AddTopics(id edge.TxnID, topics []string, done func(error)) {
+	adds := make([]participant, len(topics))
+	for i, t := range topics {
+		adds[i].Member = Member{Topic: t}
+	}
+	c.join(id, adds, done)
+}
+
+// AddSubscriptions lets a transaction acknowledge on subscriptions.
+func (c *Coordinator) AddSubscriptions(id edge.TxnID, subs []Member, done func(error)) {
+	adds := make([]participant, len(subs))
+	for i, s := range subs {
+		adds[i].Member = s
+	}
+	c.join(id, adds, done)
+}
+
+func (c *Coordinator) join(id edge.TxnID, adds []participant, done func(error)) {
+	if err := c.add(id, adds, done); err != nil {
+		done(err)
+	}
+}
+
+// participant is a topic or a subscription that is about to take part.
+type participant struct {
+	Member
+	name edge.TopicName
+	end  edge.Position // where the topic ends now
+}
+
+func (c *Coordinator) add(id edge.TxnID, adds []participant, done func(error)) error {
+	for i := range adds {
+		var err error
+		if adds[i].name, err = edge.ParseTopicName(adds[i].Topic); err != nil {
+			return err
+		}
+		if adds[i].Subscription == "" {
+			adds[i].end = c.cfg.Topics.LastPosition(adds[i].name)
+		}
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	x, err := c.findOpenLocked(id)
+	if err == nil {
+		err = c.addMembersLocked(x, adds)
+	}
+	if err == nil {
+		if x.pendingJoins = append(x.pendingJoins, done); !x.saving {
+			c.saveMembersLocked(x)
+		}
+	}
+	return err
+}
+
+// saveMembersLocked writes the record of x. Members that join meanwhile share the next write,
+// so that pipelined requests do not each queue a copy of the record.
+func (c *Coordinator) saveMembersLocked(x *transaction) {
+	waiting := x.pendingJoins
+	x.pendingJoins, x.saving = nil, true
+	c.saveLocked(x, func(err error) {
+		c.mu.Lock()
+		if x.saving = false; len(x.pendingJoins) > 0 {
+			c.saveMembersLocked(x)
+		}
+		c.mu.Unlock()
+		for _, done := range waiting {
+			done(err)
+		}
+	})
+}
+
+// bytes estimates the memory of x with more members, whose names have text bytes.
+func (x *transaction) bytes(members, text int) int64 {
+	return int64(txnBytes + len(x.record.Owner) + (len(x.members)+members)*txnMemberBytes + 4*(x.nameBytes+text))
+}
+
+// addMembersLocked notes who takes part, or says why that is too much.
+func (c *Coordinator) addMembersLocked(x *transaction, adds []participant) error {
+	text := 0
+	for _, a := range adds {
+		text += len(a.Topic) + len(a.Subscription)
+	}
+	if len(x.members)+len(adds) > maxParticipants || x.nameBytes+text > maxNameBytes || c.nameBytes+text > maxTotalNameBytes {
+		return fmt.Errorf("%w: too many topics and subscriptions take part in transactions", edge.ErrLimit)
+	}
+	if err := c.cfg.Pressure.Refuse(x.memory.TrySet(x.bytes(len(adds), text)), "a transaction's topics"); err != nil {
+		return err
+	}
+	defer func() { x.memory.Set(x.bytes(0, 0)) }() // some may be members already
+	for _, a := range adds {
+		if !x.addMember(a.Member, a.name) {
+			continue
+		}
+		c.nameBytes += len(a.Topic) + len(a.Subscription)
+		if a.Subscription == "" {
+			x.record.Topics = append(x.record.Topics, topicRecord{Name: a.Topic, Ledger: a.end.Ledger, Entry: a.end.Entry})
+		} else {
+			x.record.Subscriptions = append(x.record.Subscriptions, a.Member)
+		}
+	}
+	return nil
+}
+
+// addMember notes a member whose place in the record is the next one. It returns false if it is
+// one already.
+func (x *transaction) addMember(who Member, name edge.TopicName) bool {
+	member := Member{name.String(), who.Subscription}
+	if _, ok := x.members[member]; ok {
+		return false
+	}
+	place := len(x.record.Topics)
+	if who.Subscription != "" {
+		place = len(x.record.Subscriptions)
+	}
+	x.members[member] = place
+	x.nameBytes += len(who.Topic) + len(who.Subscription)
+	return true
+}
+
+// CheckPublish says why a transaction may not publish on a topic. The topic is locked, so
+// that what is let through stands in front of the transaction's end.
+func (c *Coordinator) CheckPublish(id edge.TxnID, topic edge.TopicName) error {
+	_, err := c.member(id, Member{Topic: topic.String()})
+	return err
+}
+
+// CheckAck returns the key under which what a transaction acknowledges on a subscription is
+// stored, or says why it may not. The subscription is locked.
+func (c *Coordinator) CheckAck(id edge.TxnID, topic edge.TopicName, sub string) (key string, err error) {
+	place, err := c.member(id, Member{topic.String(), sub})
+	return acksKey(id, place), err
+}
+
+func (c *Coordinator) member(id edge.TxnID, who Member) (place int, err error) {
+	if !c.cfg.Enabled {
+		return 0, fmt.Errorf("%w: %s", edge.ErrNotAllowed, disabledMessage)
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	x, err := c.findOpenLocked(id)
+	if err != nil {
+		return 0, fmt.Errorf("%w: Transaction %v has been ended or never was. Please use a new transaction", edge.ErrNotAllowed, id)
+	}
+	place, ok := x.members[who]
+	if !ok {
+		return 0, fmt.Errorf("%w: %s takes no part in transaction %v", edge.ErrNotAllowed, who.Topic, id)
+	}
+	return place, nil
+}
+
+// Info tells of a transaction that has not ended.
+func (c *Coordinator) Info(id edge.TxnID) (Info, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	x, err := c.findLocked(id)
+	if err != nil {
+		return Info{}, err
+	}
+	return x.info(), nil
+}
+
+// All tells of all transactions that have not ended, in no order.
+func (c *Coordinator) All() []Info {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	all := make([]Info, 0, len(c.open))
+	for _, x := range c.open {
+		all = append(all, x.info())
+	}
+	return all
+}
+
+// info is what is told of it. The coordinator is locked.
+func (x *transaction) info() Info {
+	info := Info{
+		ID: x.id, State: x.state, Opened: x.opened, Timeout: time.Duration(x.record.Timeout) * time.Millisecond,
+		Subscriptions: slices.Clone(x.record.Subscriptions),
+	}
+	for _, t := range x.record.Topics {
+		info.Topics = append(info.Topics, t.Name)
+	}
+	return info
+}

@@ -1,0 +1,220 @@
+package txn
+
+import (
+	"encoding/json"
+	"fmt"
+	"strconv"
+	"strings"
+
+	"wayside/edge"
+)
+
+// record is a transaction as it is stored, in JSON, where later versions may add fields.
+type record struct {
+	Timeout       int64         `json:"timeout"` // ms
+	Owner         string        `json:"owner,omitempty"`
+	State         State         `json:"state,omitempty"`
+	Topics        []topicRecord `json:"topics,omitempty"`
+	Subscriptions []Member      `json:"subscriptions,omitempty"` // only added to: their place is part of a key
+}
+
+// topicRecord is a topic that is published on, and where it ended before that.
+type topicRecord struct {
+	Name   string `json:"name"`
+	Ledger int64  `json:"l"`
+	Entry  int64  `json:"e"`
+}
+
+// Part is a topic's part in a transaction.
+type Part struct {
+	ID        edge.TxnID
+	Commit    bool
+	Published bool
+	After     edge.Position // nothing was published up to there
+	Acks      []AckParticipant
+}
+
+// AckParticipant is a subscription that the transaction acknowledges on.
+type AckParticipant struct{ Subscription, Key string }
+
+// leaseStep is how many ids are set aside at once.
+const leaseStep = 1_000
+
+// leaseLocked sees that no id is given twice, not after a crash either: what is set aside
+// becomes durable in front of the record that uses it.
+func (c *Coordinator) leaseLocked() {
+	if c.next <= c.leased {
+		return
+	}
+	c.leased = c.next + leaseStep
+	c.cfg.Store.PutValue(keyTxnNext, strconv.AppendUint(nil, c.leased, 10), func(error) {})
+}
+
+// saveLocked hands a transaction's record to the store.
+func (c *Coordinator) saveLocked(x *transaction, done func(error)) {
+	raw, _ := json.Marshal(x.record) // has nothing that JSON cannot say
+	c.cfg.Store.PutValue(recordKey(x.id), raw, func(err error) {
+		if err != nil {
+			err = fmt.Errorf("%w: save transaction %v: %w", edge.ErrStorage, x.id, err)
+		}
+		done(err)
+	})
+}
+
+// deleteRecordsLocked takes back all that is stored of a transaction.
+func (c *Coordinator) deleteRecordsLocked(x *transaction) {
+	for i := range x.record.Subscriptions {
+		c.cfg.Store.PutValue(acksKey(x.id, i), nil, func(error) {})
+	}
+	c.cfg.Store.PutValue(recordKey(x.id), nil, func(error) {})
+}
+
+// ReadAcks reads one of the store's values, nil if it is not there.
+func (c *Coordinator) ReadAcks(key string) (raw []byte, err error) {
+	err = c.cfg.Store.ScanValues(key, func(k string, v []byte) bool {
+		if k == key {
+			raw = v
+		}
+		return false
+	})
+	return raw, err
+}
+
+// Load reads all transactions that had not ended. One that was open goes on,
+// with all its time before it.
+func Load(cfg Config) (*Coordinator, error) {
+	c := &Coordinator{cfg: cfg, open: map[uint64]*transaction{}}
+	acks := map[string]bool{}
+	var bad error
+	err := cfg.Store.ScanValues(keyTxn, func(key string, value []byte) bool {
+		switch {
+		case key == keyTxnNext:
+			n, _ := strconv.ParseUint(string(value), 10, 64)
+			c.next = max(c.next, n)
+		case strings.HasPrefix(key, keyTxnOpen):
+			bad = c.load(key[len(keyTxnOpen):], value)
+		case strings.HasPrefix(key, keyTxnAcks):
+			acks[key] = true
+		}
+		return bad == nil
+	})
+	if err == nil {
+		err = bad
+	}
+	if err != nil {
+		return nil, err
+	}
+	for _, x := range c.open {
+		for i := range x.record.Subscriptions {
+			delete(acks, acksKey(x.id, i))
+		}
+	}
+	for key := range acks { // of transactions that have ended
+		c.cfg.Store.PutValue(key, nil, func(error) {})
+	}
+	if cfg.StoreDamaged {
+		// The lease may be lost. A reused ID could be on a topic's list of aborted transactions.
+		c.next = max(c.next, uint64(max(c.cfg.Now().UnixMicro(), 0)))
+	}
+	c.leased = c.next
+	return c, nil
+}
+
+func (c *Coordinator) load(id string, value []byte) error {
+	least, err := strconv.ParseUint(id, 16, 64)
+	x := &transaction{id: edge.TxnID{Least: least}}
+	if err == nil {
+		err = json.Unmarshal(value, &x.record)
+	}
+	if err != nil {
+		return fmt.Errorf("transaction %s: %w", id, err)
+	}
+	x.state = min(max(x.record.State, Open), Aborting)
+	c.next = max(c.next, least+1)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.addLocked(x)
+	x.restoreMembers()
+	c.nameBytes += x.nameBytes
+	x.memory = c.cfg.Pressure.Limiter().Metadata().NewCharge()
+	x.memory.Set(x.bytes(0, 0))
+	return nil
+}
+
+// restoreMembers finds out from the record who takes part.
+func (x *transaction) restoreMembers() {
+	for i, t := range x.record.Topics {
+		x.addMemberAt(Member{Topic: t.Name}, i)
+	}
+	for i, s := range x.record.Subscriptions {
+		x.addMemberAt(s, i)
+	}
+}
+
+func (x *transaction) addMemberAt(who Member, place int) {
+	x.nameBytes += len(who.Topic) + len(who.Subscription)
+	if name, err := edge.ParseTopicName(who.Topic); err == nil {
+		x.members[Member{name.String(), who.Subscription}] = place
+	}
+}
+
+// PartsOf lists the parts of a topic in transactions that it has not ended yet.
+func (c *Coordinator) PartsOf(topic edge.TopicName) (parts []Part) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.open) == 0 {
+		return nil
+	}
+	full := topic.String()
+	for _, x := range c.open {
+		if p := x.part(full); !x.ended[topic] && (p.Published || len(p.Acks) > 0) {
+			parts = append(parts, p)
+		}
+	}
+	return parts
+}
+
+// part is a topic's part in the transaction.
+func (x *transaction) part(topic string) Part {
+	p := Part{ID: x.id, Commit: x.state == Committing}
+	for who, place := range x.members {
+		switch {
+		case who.Topic != topic:
+		case who.Subscription == "":
+			t := x.record.Topics[place]
+			p.Published, p.After = true, edge.Position{t.Ledger, t.Entry}
+		default:
+			p.Acks = append(p.Acks, AckParticipant{who.Subscription, acksKey(x.id, place)})
+		}
+	}
+	return p
+}
+
+// ParseRecordKey returns the ID of the transaction whose record is stored under key, if there is one.
+func ParseRecordKey(key string) (edge.TxnID, bool) {
+	hex, ok := strings.CutPrefix(key, keyTxnOpen)
+	least, err := strconv.ParseUint(hex, 16, 64)
+	return edge.TxnID{Least: least}, ok && err == nil
+}
+
+// RebuildRecord returns a replacement for the corrupt record of a transaction. Without a record, its
+// entries would be delivered as if it had committed. scan must visit all entries, topic by topic.
+func RebuildRecord(id edge.TxnID, scan func(visit func(edge.TopicName, edge.Position, *edge.EntryMetadata)) error) ([]byte, error) {
+	r := record{State: Aborting}
+	var last edge.TopicName
+	err := scan(func(topic edge.TopicName, p edge.Position, m *edge.EntryMetadata) {
+		if !m.InTxn || m.Txn != id {
+			return
+		}
+		if topic != last {
+			last, r.Topics = topic, append(r.Topics, topicRecord{topic.String(), p.Ledger, p.Entry - 1})
+		}
+		if m.Marker == MarkerCommit {
+			r.State = Committing
+		}
+	})
+	if err != nil {
+		return nil, err
+	}
+	return json.Marshal(r)
+}

@@ -1,0 +1,370 @@
+package txn
+
+import (
+	"encoding/json"
+	"fmt"
+	"math/bits"
+	"slices"
+
+	"wayside/edge"
+	"wayside/edge/internal/cursor"
+	"wayside/edge/internal/rangeset"
+)
+
+// PendingAcks is what open transactions have acknowledged on a subscription (protocol 2.12):
+// it is neither delivered nor counted as acknowledged until they end. No message is in
+// two of them. It is a pure value; the subscription's lock guards it.
+type PendingAcks struct {
+	sets               map[edge.TxnID]*AckSet
+	whole              rangeset.Set               // entries that are in a transaction as a whole
+	batches            map[edge.Position][]uint64 // of batches: the messages that are in none
+	words              int                        // of all parts
+	setParts, setWords int                        // in the parts and cumulative acknowledgements of all sets
+	keyHashes          map[edge.Position]uint16   // of entries with keys, on Key_Shared
+}
+
+// AckSet is the part of one transaction.
+type AckSet struct {
+	Whole      rangeset.Set
+	Batches    map[edge.Position][]uint64 // of batches: the messages that are not in it
+	Cumulative *edge.AckID                // acknowledged cumulatively
+
+	Key     string // under which it is stored
+	Writing bool
+	Waiters []func(error) // for the next write
+}
+
+func (a *PendingAcks) Of(id edge.TxnID) *AckSet {
+	x := a.sets[id]
+	if x == nil {
+		if a.sets == nil {
+			a.sets = map[edge.TxnID]*AckSet{}
+		}
+		x = &AckSet{}
+		a.sets[id] = x
+	}
+	return x
+}
+
+// Full reports whether the bound is reached.
+func (a *PendingAcks) Full() bool { return a.whole.NumRanges()+len(a.batches)+a.words >= maxTxnAcks }
+
+// Unacked narrows the rest of a batch, nil for all of an entry, to what is in no
+// transaction. none says that nothing of it is.
+func (a *PendingAcks) Unacked(p edge.Position, rest []uint64) (left []uint64, none bool) {
+	if a == nil {
+		return rest, false
+	}
+	if a.whole.Contains(p) {
+		return nil, true
+	}
+	part, ok := a.batches[p]
+	if !ok {
+		return rest, false
+	}
+	left = cursor.IntersectAckSets(rest, part)
+	return left, len(left) == 0
+}
+
+// Add takes an acknowledgement of an entry: of all of it, or of all but rest.
+func (a *PendingAcks) Add(id edge.TxnID, p edge.Position, rest []uint64) {
+	x := a.Of(id)
+	if rest = cursor.TrimAckSet(rest); len(rest) > 0 {
+		rest = cursor.IntersectAckSets(x.Batches[p], rest)
+	}
+	a.count(x.Batches[p], -1)
+	a.count(rest, 1)
+	if len(rest) == 0 {
+		delete(x.Batches, p)
+		x.Whole.Add(p)
+		a.whole.Add(p)
+		a.setPart(p, nil)
+		return
+	}
+	if x.Batches == nil {
+		x.Batches = map[edge.Position][]uint64{}
+	}
+	x.Batches[p] = rest
+	a.setPart(p, cursor.IntersectAckSets(a.batches[p], rest))
+}
+
+// count adds an ack set to the totals, or with sign -1 subtracts it.
+func (a *PendingAcks) count(words []uint64, sign int) {
+	if len(words) > 0 {
+		a.setParts += sign
+		a.setWords += sign * len(words)
+	}
+}
+
+// SetCumulative replaces a transaction's cumulative acknowledgement.
+func (a *PendingAcks) SetCumulative(x *AckSet, upTo *edge.AckID) {
+	if x.Cumulative != nil {
+		a.count(x.Cumulative.AckSet, -1)
+	}
+	x.Cumulative = upTo
+	a.count(upTo.AckSet, 1)
+}
+
+// setPart keeps what is in no transaction; nil: nothing is known of the entry.
+func (a *PendingAcks) setPart(p edge.Position, words []uint64) {
+	a.words -= len(a.batches[p])
+	if words == nil {
+		delete(a.batches, p)
+		return
+	}
+	if a.batches == nil {
+		a.batches = map[edge.Position][]uint64{}
+	}
+	a.batches[p] = words
+	a.words += len(words)
+}
+
+// Remove removes what a transaction holds, nil if that is nothing.
+func (a *PendingAcks) Remove(id edge.TxnID) *AckSet {
+	if a == nil || a.sets[id] == nil {
+		return nil
+	}
+	x := a.sets[id]
+	delete(a.sets, id)
+	for run := range x.Whole.From(edge.Position{}) {
+		a.whole.RemoveRange(run.Range())
+	}
+	for p, rest := range x.Batches {
+		a.count(rest, -1)
+		a.setPart(p, a.mergeBatches(p))
+	}
+	if x.Cumulative != nil {
+		a.count(x.Cumulative.AckSet, -1)
+	}
+	if len(a.sets) == 0 {
+		a.sets, a.batches = nil, nil // frees their buckets
+	}
+	return x
+}
+
+// mergeBatches is what the transactions that are left leave of a batch.
+func (a *PendingAcks) mergeBatches(p edge.Position) (words []uint64) {
+	for _, x := range a.sets {
+		if part, ok := x.Batches[p]; ok {
+			words = cursor.IntersectAckSets(words, part)
+			if words == nil {
+				words = []uint64{}
+			}
+		}
+	}
+	return words
+}
+
+// CheckAck says why a transaction may not acknowledge a part: a message of it is
+// acknowledged, or is in a transaction, be it the same. A client that does not say how
+// large the batch is tells all that it has acknowledged of it, in whatever transaction, as
+// the Go client does: of that only what is new counts.
+func (a *PendingAcks) CheckAck(c *cursor.Cursor, id edge.TxnID, part *edge.AckID) error {
+	p, rest := part.Position, cursor.TrimAckSet(part.AckSet)
+	if c.Acked(p) || len(rest) > 0 && overlap(c.AckSet(p), rest, part.Size) {
+		return fmt.Errorf("%w: message %v is acknowledged already", edge.ErrTxnConflict, p)
+	}
+	if a == nil {
+		return nil
+	}
+	held, ok := a.batches[p]
+	switch {
+	case a.whole.Contains(p):
+	case ok && len(rest) > 0 && overlap(held, rest, part.Size):
+	case ok && len(rest) == 0 && (part.Size > 0 || !a.heldOnlyBy(id, p)):
+	default:
+		return nil
+	}
+	return fmt.Errorf("%w: message %v is in pending ack status", edge.ErrTxnConflict, p)
+}
+
+// heldOnlyBy reports whether all that is held of a batch is in one transaction.
+func (a *PendingAcks) heldOnlyBy(id edge.TxnID, p edge.Position) bool {
+	for other, x := range a.sets {
+		if _, ok := x.Batches[p]; ok && other != id {
+			return false
+		}
+	}
+	return true
+}
+
+// overlap reports whether two rests of a batch, the first nil for all of it, leave out
+// the same message. Of a batch of unknown size, 0, that is not known.
+func overlap(old, rest []uint64, size int) bool {
+	if old == nil {
+		return false
+	}
+	for i := range (size + 63) / 64 {
+		out := ^word(old, i) &^ word(rest, i)
+		if n := size - 64*i; n < 64 {
+			out &= 1<<n - 1
+		}
+		if out != 0 {
+			return true
+		}
+	}
+	return false
+}
+
+func word(words []uint64, i int) uint64 {
+	if i < len(words) {
+		return words[i]
+	}
+	return 0
+}
+
+// Narrow narrows an acknowledgement, which leaves rest, to the messages in left.
+func Narrow(rest, left []uint64) []uint64 {
+	if left == nil {
+		return rest
+	}
+	last := max(bitLen(rest), bitLen(left))
+	out := make([]uint64, (last+63)/64)
+	for i := range out {
+		out[i] = word(rest, i) | ^word(left, i)
+		if n := last - 64*i; n < 64 {
+			out[i] &= 1<<n - 1
+		}
+	}
+	return out
+}
+
+// bitLen is the number of messages that a rest shows there to be.
+func bitLen(words []uint64) int {
+	words = cursor.TrimAckSet(words)
+	if len(words) == 0 {
+		return 0
+	}
+	return 64*(len(words)-1) + bits.Len64(words[len(words)-1])
+}
+
+// CheckCumulativeAck is conflict for an acknowledgement of everything up to a part: only
+// one transaction may have one, and it only grows.
+func (a *PendingAcks) CheckCumulativeAck(c *cursor.Cursor, id edge.TxnID, part *edge.AckID) error {
+	p := part.Position
+	if !c.MarkDelete().Less(p) {
+		return fmt.Errorf("%w: position %v is acknowledged already", edge.ErrTxnConflict, p)
+	}
+	if a == nil {
+		return nil
+	}
+	for other, x := range a.sets {
+		if x.Cumulative != nil && (other != id || !acksLess(x.Cumulative, part)) {
+			return fmt.Errorf("%w: position %v is within range of position %v", edge.ErrTxnConflict, p, x.Cumulative.Position)
+		}
+	}
+	return nil
+}
+
+// acksLess reports whether a cumulative acknowledgement takes in less than another one.
+func acksLess(p, o *edge.AckID) bool {
+	if p.Position != o.Position {
+		return p.Position.Less(o.Position)
+	}
+	return len(p.AckSet) > 0 && (len(o.AckSet) == 0 || cursor.AckSetLen(o.AckSet) < cursor.AckSetLen(p.AckSet))
+}
+
+// ackRecord is a AckSet as it is stored, in JSON, where later versions may add fields.
+type ackRecord struct {
+	Whole [][3]int64       `json:"whole,omitempty"` // ledger, first entry, last entry
+	Parts []batchAckRecord `json:"parts,omitempty"`
+	UpTo  *batchAckRecord  `json:"upTo,omitempty"`
+}
+
+type batchAckRecord struct {
+	Ledger int64    `json:"l"`
+	Entry  int64    `json:"e"`
+	AckSet []uint64 `json:"r,omitempty"`
+}
+
+// Encode never fails: the type has nothing that JSON cannot say.
+func (x *AckSet) Encode() []byte {
+	var v ackRecord
+	for run := range x.Whole.From(edge.Position{}) {
+		v.Whole = append(v.Whole, [3]int64{run.Ledger, run.First, run.Last})
+	}
+	for p, rest := range x.Batches {
+		v.Parts = append(v.Parts, batchAckRecord{p.Ledger, p.Entry, rest})
+	}
+	if x.Cumulative != nil {
+		v.UpTo = &batchAckRecord{x.Cumulative.Position.Ledger, x.Cumulative.Position.Entry, x.Cumulative.AckSet}
+	}
+	raw, _ := json.Marshal(v)
+	return raw
+}
+
+// Load takes what encode wrote.
+func (a *PendingAcks) Load(id edge.TxnID, key string, raw []byte) error {
+	var v ackRecord
+	if err := json.Unmarshal(raw, &v); err != nil {
+		return fmt.Errorf("acknowledgements of transaction %v: %w", id, err)
+	}
+	x := a.Of(id)
+	x.Key = key
+	for _, r := range v.Whole {
+		run := edge.EntryRange{r[0], r[1], r[2]}
+		x.Whole.AddRange(run)
+		a.whole.AddRange(run)
+	}
+	for _, p := range v.Parts {
+		a.Add(id, edge.Position{p.Ledger, p.Entry}, slices.Clone(p.AckSet))
+	}
+	if v.UpTo != nil {
+		a.SetCumulative(x, &edge.AckID{Position: edge.Position{v.UpTo.Ledger, v.UpTo.Entry}, AckSet: v.UpTo.AckSet})
+	}
+	return nil
+}
+
+// Holds reports whether set is still the state of the transaction id.
+func (a *PendingAcks) Holds(id edge.TxnID, set *AckSet) bool { return a.sets[id] == set }
+
+// KeyHash returns the hash that SetKeyHash has recorded for an entry, or 0.
+func (a *PendingAcks) KeyHash(p edge.Position) uint16 { return a.keyHashes[p] }
+
+// AcksBytes estimates the memory that acks would take in a transaction.
+func AcksBytes(acks []edge.AckID) int64 {
+	n := int64(txnBytes)
+	for i := range acks {
+		if words := len(acks[i].AckSet); words > 0 {
+			n += txnAckPartBytes + int64(words)*txnAckWordBytes
+		} else {
+			n += txnAckBytes
+		}
+	}
+	return n
+}
+
+// Bytes estimates the memory of the acknowledgements in open transactions. a may be nil.
+func (a *PendingAcks) Bytes() int64 {
+	if a == nil || len(a.sets) == 0 {
+		return 0
+	}
+	return int64(len(a.sets))*txnBytes + int64(a.whole.NumRanges()+len(a.keyHashes))*txnAckBytes + int64(a.setParts)*txnAckPartBytes + int64(a.setWords)*txnAckWordBytes
+}
+
+// Sizes of acknowledgements in a transaction, in bytes. Each is kept for the transaction, for
+// the subscription, and as JSON while it is saved.
+const (
+	txnAckBytes     = 150
+	txnAckPartBytes = 400
+	txnAckWordBytes = 64
+)
+
+func (a *PendingAcks) SetKeyHash(p edge.Position, slot uint16) {
+	if a.keyHashes == nil {
+		a.keyHashes = map[edge.Position]uint16{}
+	}
+	a.keyHashes[p] = slot
+}
+
+// DropKeyHashes forgets the slots of what a transaction held and no other one holds.
+func (a *PendingAcks) DropKeyHashes(set *AckSet) {
+	for p := range a.keyHashes {
+		if _, ok := a.batches[p]; !ok && !a.whole.Contains(p) {
+			delete(a.keyHashes, p)
+		}
+	}
+	if len(a.keyHashes) == 0 {
+		a.keyHashes = nil
+	}
+}
