@@ -4,6 +4,7 @@ import (
 	"context"
 	"io"
 	"os"
+	"syscall"
 
 	"github.com/spf13/cobra"
 
@@ -67,7 +68,7 @@ func (m *Main) untilSignal(ctx context.Context) (context.Context, context.Cancel
 		for {
 			select {
 			case s := <-m.Signals:
-				if s != hangup {
+				if s != syscall.SIGHUP {
 					cancel()
 					return
 				}

@@ -37,7 +37,7 @@ func (m *Main) storeBackupCommand() *cobra.Command {
 			"  wayside store backup --admin http://127.0.0.1:8080 --to /media/usb/wayside-monday --rate 2MiB",
 		Args: func(c *cobra.Command, args []string) error {
 			if f.admin == "" {
-				return oneDirectory(c, args)
+				return exactlyOne("DIR")(c, args)
 			}
 			return onlyFlags(c, args)
 		},

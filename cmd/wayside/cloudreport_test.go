@@ -55,7 +55,7 @@ func TestReportNamesTheWorst(t *testing.T) {
 // What is missing is said with its reason, and whether the cloud knows.
 func TestReportOfWhatIsMissing(t *testing.T) {
 	st := statusOf(3)
-	if r := st.Report(maxUplinkTopics); r.Missing != nil {
+	if r := st.Report(100); r.Missing != nil {
 		t.Errorf("%+v", r.Missing)
 	}
 	st.Topics[0].Missing[edge.DropFull], st.Topics[1].Missing[edge.DropFull], st.Topics[1].Missing[edge.DropAge] = 3, 4, 1
@@ -69,11 +69,16 @@ func TestReportOfWhatIsMissing(t *testing.T) {
 	} {
 		st.Topics[1].Gaps, st.GapError = c.gaps, c.untold
 		var out strings.Builder
-		screen{&out}.missing(st.Report(maxUplinkTopics).Missing)
+		screen{&out}.missing(st.Report(100).Missing)
 		if !strings.HasSuffix(out.String(), c.want) {
 			t.Errorf("%q, want %q", out.String(), c.want)
 		}
 	}
+}
+
+func TestLostMessagesMetric(t *testing.T) {
+	st := statusOf(3)
+	st.Topics[0].Missing[edge.DropFull], st.Topics[1].Missing[edge.DropFull] = 3, 4
 	if !gathered(t, st)["wayside_uplink_missing_total cluster=standalone namespace=public/b reason=full remote_cluster=cloud route=r 4"] {
 		t.Error("no metric of it")
 	}
@@ -146,7 +151,7 @@ func TestUplinkOnTheScreen(t *testing.T) {
 	show := func(wants ...string) {
 		t.Helper()
 		var r api.Status
-		if err := json.Unmarshal(marshal(t, st.Report(maxUplinkTopics)), &r); err != nil {
+		if err := json.Unmarshal(marshal(t, st.Report(100)), &r); err != nil {
 			t.Fatal(err)
 		}
 		var out bytes.Buffer

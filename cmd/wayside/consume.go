@@ -35,7 +35,7 @@ func (m *Main) consumeCommand() *cobra.Command {
 		Long: "With -s the subscription is durable: what it has not acknowledged waits for it. Without -s a reader is used, which " +
 			"creates nothing and waits if the topic does not exist yet. On a terminal, control characters in payloads are escaped.",
 		Example: "  wayside consume temperature\n  wayside consume temperature -s display --from earliest -n 10 --json",
-		Args:    oneTopic,
+		Args:    exactlyOne("TOPIC"),
 	}
 	f.add(c)
 	flags := c.Flags()

@@ -1,20 +1,11 @@
 package main
 
 import (
-	"time"
-
 	"wayside/cmd/wayside/internal/units"
 	"wayside/edge/admin"
 	"wayside/uplink"
 	"wayside/uplink/api"
 )
-
-func stamp(t time.Time) string {
-	if t.IsZero() {
-		return ""
-	}
-	return t.UTC().Format(time.RFC3339)
-}
 
 func describeDownlink(d *api.DownlinkStatus) string {
 	text := string(d.State) + ", " + units.Count(int(d.Received), "message") + " received since the start"

@@ -11,6 +11,7 @@ import (
 
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/units"
 	"wayside/edge/admin"
 	"wayside/edge/edgetest"
 	"wayside/wire/wiretest"
@@ -51,7 +52,7 @@ func TestFieldUX09TheWrongVolumeIsToldOf(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer os.Rename(dir+".gone", dir) //nolint:errcheck // the stop tells
-		if got := command(t, "", "status", "--admin", b.admin); !strings.Contains(got.stdout, "WARNING: data directory was moved") || b.figure(diskWarnings.Name) != 2 {
+		if got := command(t, "", "status", "--admin", b.admin); !strings.Contains(got.stdout, "WARNING: data directory was moved") || b.figure("wayside_disk_warnings") != 2 {
 			t.Error(got)
 		}
 	})
@@ -86,14 +87,24 @@ func TestFieldUX11AQuotaShowsItself(t *testing.T) {
 	}
 }
 
-func TestFlashLife(t *testing.T) {
+func TestFlashWearForecast(t *testing.T) {
 	r := admin.DataDirStatus{Volume: 32 << 30}
 	if forecastWear(&r, 1<<30, time.Minute, 0); r.PerDay != 0 {
-		t.Error("the writes of a machine's start are taken for its pace")
+		t.Error("got a forecast from the writes during boot, want none")
 	}
-	for endurance, want := range map[int64]string{0: "7.8 TiB lasts 5.5 years", 365 << 32: "1.4 TiB lasts 1.0 years", 100 << 40: "100.0 TiB lasts over 20 years"} {
-		if forecastWear(&r, 1<<30, 6*time.Hour, endurance); flashLife(&r) != "4.0 GiB written a day by all programs: a card that bears "+want {
-			t.Error(flashLife(&r))
+	for tbw, want := range map[int64]string{0: "7.8 TiB, 5.5 years", 365 << 32: "1.4 TiB, 1.0 years", 100 << 40: "100.0 TiB, 70.1 years"} {
+		forecastWear(&r, 1<<30, 6*time.Hour, tbw)
+		if got := fmt.Sprintf("%s, %.1f years", units.HumanBytes(r.Endurance), r.Years); got != want || r.PerDay != 4<<30 {
+			t.Errorf("got %s at %d bytes a day, want %s at 4 GiB", got, r.PerDay, want)
+		}
+	}
+}
+
+func TestFlashLifeText(t *testing.T) {
+	for years, want := range map[float64]string{5.48: "5.5 years", 70.1: "over 20 years"} {
+		want = "4.0 GiB written a day by all programs: a card that bears 1.0 TiB lasts " + want
+		if got := flashLife(&admin.DataDirStatus{PerDay: 4 << 30, Endurance: 1 << 40, Years: years}); got != want {
+			t.Errorf("got %q, want %q", got, want)
 		}
 	}
 }

@@ -70,7 +70,7 @@ func (n *incident) problem() edge.Problem {
 	if n.Unit != "" {
 		message = units.Count(n.Count, n.Unit) + " " + message
 	}
-	return edge.Problem{Code: n.Code, Severity: n.Severity, Count: n.Count, Message: fmt.Sprintf("%s (as of %s)", message, stamp(n.Last))}
+	return edge.Problem{Code: n.Code, Severity: n.Severity, Count: n.Count, Message: fmt.Sprintf("%s (as of %s)", message, n.Last.UTC().Format(time.RFC3339))}
 }
 
 // healthMonitor turns the counters of incidents, which start at zero in every process, into
@@ -136,7 +136,10 @@ func (m *healthMonitor) run(ctx context.Context, changed <-chan struct{}, condit
 		if stopping {
 			return
 		}
-		pause(ctx, minCheckInterval)
+		select {
+		case <-time.After(minCheckInterval):
+		case <-ctx.Done():
+		}
 		select {
 		case <-ticker.C:
 			save = true

@@ -7,11 +7,9 @@ import (
 	"syscall"
 )
 
-const hangup = syscall.SIGHUP
-
 func main() {
 	signals := make(chan os.Signal, 2)
-	signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM, hangup)
+	signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
 	m := &Main{Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr, Env: os.LookupEnv, Signals: signals}
 	os.Exit(m.Run(context.Background(), os.Args[1:]))
 }

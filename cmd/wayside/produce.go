@@ -38,7 +38,7 @@ func (m *Main) produceCommand() *cobra.Command {
 		Long: "Each line, or each -m, becomes a message. With -n the texts are gone through again and again " +
 			"until COUNT messages are sent; of standard input at most COUNT lines are read.",
 		Example: "  wayside produce temperature -m 21.5\n  sensor | wayside produce plant/line-1/vibration -k motor-7",
-		Args:    oneTopic,
+		Args:    exactlyOne("TOPIC"),
 	}
 	f.add(c)
 	flags := c.Flags()

@@ -4,7 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
+	"os"
+	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -35,40 +38,51 @@ func (m *Main) serveCommand() *cobra.Command {
 	f.add(c)
 	c.RunE = func(c *cobra.Command, _ []string) error {
 		load := func() (config.Loaded, error) { return f.load(c, m.Env) }
-		return m.serve(c.Context(), load)
+		return Run(c.Context(), Options{Load: load, Log: m.Stderr, Env: m.Env, Signals: m.Signals})
 	}
 	return c
 }
 
-func (m *Main) serve(ctx context.Context, load func() (config.Loaded, error)) error {
-	s, err := load()
+// Options connects a daemon to its process.
+type Options struct {
+	// Load reads the configuration. It is called at the start and for every reload.
+	Load func() (config.Loaded, error)
+	// Log receives the log lines.
+	Log io.Writer
+	// Env looks up an environment variable, like os.LookupEnv.
+	Env func(string) (string, bool)
+	// Signals delivers SIGINT, SIGTERM and SIGHUP. It may be nil.
+	Signals <-chan os.Signal
+}
+
+// Run starts a broker and blocks until it has stopped. The broker stops when ctx ends, on SIGINT
+// or SIGTERM, or when a listener fails. Errors are of type *exit.Error, possibly joined.
+func Run(ctx context.Context, opts Options) error {
+	cfg, err := opts.Load()
 	if err != nil {
 		return err
 	}
 	level := &slog.LevelVar{}
-	level.Set(logLevel(s.Log.Level))
-	b := &server{Loaded: s, log: newLogger(m.Stderr, s.Log.Format, level, m.Env), level: level, env: m.Env, died: make(chan error, 3),
-		reloads: make(chan chan reloaded), leaving: make(chan struct{})}
+	level.Set(logLevel(cfg.Log.Level))
+	b := &server{
+		Loaded: cfg, log: newLogger(opts.Log, cfg.Log.Format, level, opts.Env), level: level, env: opts.Env,
+		died: make(chan error, 3), reloads: make(chan chan reloaded), leaving: make(chan struct{}),
+	}
 	if err := b.start(); err != nil {
 		return errors.Join(err, b.abandon())
 	}
 	b.log.Info("ready")
-	return m.attend(ctx, b, load)
-}
-
-// attend runs the broker until something ends it.
-func (m *Main) attend(ctx context.Context, b *server, load func() (config.Loaded, error)) error {
-	err := m.heed(ctx, b, load)
+	err = b.heed(ctx, opts.Signals, opts.Load)
 	close(b.leaving)
-	return errors.Join(err, m.stop(b))
+	return errors.Join(err, b.shutdown(opts.Signals))
 }
 
 // heed waits for what ends the broker, and reloads meanwhile when asked to.
-func (m *Main) heed(ctx context.Context, b *server, load func() (config.Loaded, error)) error {
+func (b *server) heed(ctx context.Context, signals <-chan os.Signal, load func() (config.Loaded, error)) error {
 	for {
 		select {
-		case s := <-m.Signals:
-			if s == hangup {
+		case s := <-signals:
+			if s == syscall.SIGHUP {
 				_, _ = b.reload(load()) // it has logged what is wrong
 				continue
 			}
@@ -87,9 +101,9 @@ func (m *Main) heed(ctx context.Context, b *server, load func() (config.Loaded, 
 	}
 }
 
-// stop ends the broker in order. A second signal, or the deadline, cuts what has not
+// shutdown ends the broker in order. A second signal, or the deadline, cuts what has not
 // ended: nothing that was confirmed is lost by it.
-func (m *Main) stop(b *server) error {
+func (b *server) shutdown(signals <-chan os.Signal) error {
 	begin := time.Now()
 	ctx, cut := context.WithTimeout(context.Background(), stopTimeout)
 	defer cut()
@@ -103,8 +117,8 @@ func (m *Main) stop(b *server) error {
 			}
 			b.log.Info("stopped", "took", time.Since(begin).Round(time.Millisecond))
 			return nil
-		case s := <-m.Signals:
-			if s != hangup {
+		case s := <-signals:
+			if s != syscall.SIGHUP {
 				b.log.Warn("cut short by a second signal", "signal", s.String())
 				cut()
 			}

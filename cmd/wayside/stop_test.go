@@ -48,8 +48,7 @@ func stopping(step func(context.Context) error, signals ...os.Signal) error {
 	}
 	b := &server{log: slog.New(slog.DiscardHandler), data: host.DataDir{Path: "DIR"}}
 	b.push("clients", step)
-	m := &Main{Signals: sent}
-	return m.stop(b)
+	return b.shutdown(sent)
 }
 
 func TestSecondSignalCuts(t *testing.T) {

@@ -32,17 +32,6 @@ func (m *Main) storeCommand() *cobra.Command {
 	return c
 }
 
-// oneDirectory is for commands that take a data directory.
-func oneDirectory(c *cobra.Command, args []string) error {
-	switch len(args) {
-	case 0:
-		return misused(c, "no DIR", "")
-	case 1:
-		return nil
-	}
-	return misused(c, fmt.Sprint(args[1:]), c.CommandPath()+" takes one DIR, ")
-}
-
 // inspect reads a stopped directory.
 func inspectStore(path, running string) (host.DataDir, *boltstore.Inspection, error) {
 	d, err := host.UnusedDataDir(path, running)
@@ -86,7 +75,7 @@ func (m *Main) storeStatCommand() *cobra.Command {
 		Use:   "stat DIR",
 		Short: "Show what the data directory of a stopped broker holds",
 		Long:  "Changes nothing. A running broker is asked with wayside status.",
-		Args:  oneDirectory,
+		Args:  exactlyOne("DIR"),
 	}
 	c.Flags().BoolVar(&asJSON, "json", false, "print everything as JSON")
 	c.Flags().IntVarP(&n, "topics", "n", 20, "topics named, those that take most first")
@@ -150,7 +139,7 @@ func (m *Main) storeCheckCommand() *cobra.Command {
 		Short: "Verify everything in the data directory of a stopped broker",
 		Long: "Changes nothing. Reads every page, entry, cursor and frame, and prints a line for each finding: what is damaged, " +
 			"which topic, ledger and entries, and what to do. Exit status 0: sound, 1: damaged, 4: in use.",
-		Args: oneDirectory,
+		Args: exactlyOne("DIR"),
 		RunE: func(c *cobra.Command, args []string) error {
 			d, i, err := inspectStore(args[0], "")
 			if err != nil {
@@ -176,7 +165,7 @@ func (m *Main) storeSalvageCommand() *cobra.Command {
 		Short: "Do with a damaged data directory what a start would do",
 		Long: "Sets aside under a dated name what cannot be served, keeps what can be read of it, and replays the journal. Nothing is " +
 			"deleted. Says what was set aside and what is lost. A sound directory is left as it is. Exit status 0: what is left is whole.",
-		Args: oneDirectory,
+		Args: exactlyOne("DIR"),
 		RunE: func(c *cobra.Command, args []string) error {
 			d, err := host.UnusedDataDir(args[0], "")
 			if err != nil {
@@ -227,7 +216,7 @@ func (m *Main) storeCompactCommand() *cobra.Command {
 			"moment, by a power cut too. What all subscriptions of a topic have acknowledged goes, even where a reader may want it, " +
 			"unless a retention policy keeps it; --keep-acked leaves all of it. Topics without a subscription stay as they are. Needs as much free space as the " +
 			"largest file holds of what is needed.",
-		Args: oneDirectory,
+		Args: exactlyOne("DIR"),
 	}
 	c.Flags().BoolVar(&keep, "keep-acked", false, "keep what is acknowledged and not yet trimmed")
 	c.RunE = func(c *cobra.Command, args []string) error {

@@ -39,7 +39,7 @@ func (m *Main) tokenKeysCommand() *cobra.Command {
 		Long: "The secret is written to FILE, which must not be there yet. A broker that shall check tokens and not be able to make\n" +
 			"any takes the public one of a pair, from openssl or Pulsar's own tools.",
 		Example: "  wayside token keygen /etc/wayside/token.key",
-		Args:    oneFile,
+		Args:    exactlyOne("FILE"),
 		RunE:    func(_ *cobra.Command, args []string) error { return writeKey(args[0], auth.NewSecret()) },
 	}
 }
@@ -50,12 +50,7 @@ func (m *Main) tokenCreateCommand() *cobra.Command {
 		Use:     "create ROLE",
 		Short:   "Print a token for a role",
 		Example: "  wayside token create pump-7 --key /etc/wayside/token.key --expires 365d > pump-7.token",
-		Args: func(c *cobra.Command, args []string) error {
-			if len(args) != 1 {
-				return misused(c, fmt.Sprint(args), c.CommandPath()+" takes one ROLE, ")
-			}
-			return nil
-		},
+		Args:    exactlyOne("ROLE"),
 	}
 	c.Flags().StringVar(&key, "key", "", "`FILE` with the secret or private key that signs it")
 	c.Flags().StringVar(&expires, "expires", "", "how long it holds, such as 36h or 365d; without it for ever")
@@ -89,7 +84,7 @@ func (m *Main) tokenVerifyCommand() *cobra.Command {
 		Short:   "Tell the role of a token and until when it holds; exit 1 if a broker would refuse it",
 		Long:    "FILE holds the token; - reads it from standard input.",
 		Example: "  wayside token verify pump-7.token --key /etc/wayside/token.key",
-		Args:    oneFile,
+		Args:    exactlyOne("FILE"),
 	}
 	c.Flags().StringVar(&key, "key", "", "`FILE` with the secret or the public key")
 	c.RunE = func(c *cobra.Command, args []string) error {
@@ -113,13 +108,6 @@ func (m *Main) tokenVerifyCommand() *cobra.Command {
 		return nil
 	}
 	return c
-}
-
-func oneFile(c *cobra.Command, args []string) error {
-	if len(args) != 1 {
-		return misused(c, fmt.Sprint(args), c.CommandPath()+" takes one FILE, ")
-	}
-	return nil
 }
 
 // readKey reads a small file, or standard input for "-".

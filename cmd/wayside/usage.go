@@ -24,17 +24,6 @@ func onlyFlags(c *cobra.Command, args []string) error {
 	return misused(c, strings.Join(args, " "), c.CommandPath()+" takes flags only, ")
 }
 
-// oneTopic is for commands that take a topic.
-func oneTopic(c *cobra.Command, args []string) error {
-	switch len(args) {
-	case 0:
-		return misused(c, "no TOPIC", "")
-	case 1:
-		return nil
-	}
-	return misused(c, strings.Join(args, " "), c.CommandPath()+" takes one TOPIC, ")
-}
-
 // renamedCommands maps former command names, which are rejected, to the names to suggest.
 var renamedCommands = map[string]string{
 	"store salvage":      "store repair",
