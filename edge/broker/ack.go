@@ -3,6 +3,7 @@ package broker
 import (
 	"wayside/edge"
 	"wayside/edge/internal/cursor"
+	"wayside/edge/internal/dispatch"
 )
 
 // Ack acknowledges entries (protocol 3.9). Whoever holds them, of whatever consumer of
@@ -42,7 +43,7 @@ func (c *Consumer) Ack(parts []edge.AckID, cumulative bool, done func(error)) {
 }
 
 // ackPartsLocked applies all parts that fit into memory. refusal is set if one does not.
-func (s *Subscription) ackPartsLocked(v *Bounds, parts []edge.AckID, cumulative bool) (changed bool, refusal error) {
+func (s *Subscription) ackPartsLocked(v *dispatch.Bounds, parts []edge.AckID, cumulative bool) (changed bool, refusal error) {
 	if !cumulative {
 		for i := range parts {
 			p := parts[i].Position
@@ -73,7 +74,7 @@ func (s *Subscription) ackPartsLocked(v *Bounds, parts []edge.AckID, cumulative 
 }
 
 // ackLocked acknowledges one entry, or all of it but rest.
-func (s *Subscription) ackLocked(v *Bounds, p edge.Position, rest []uint64) bool {
+func (s *Subscription) ackLocked(v *dispatch.Bounds, p edge.Position, rest []uint64) bool {
 	if v.Limit.Less(p) {
 		return false
 	}
@@ -94,7 +95,7 @@ func (s *Subscription) ackLocked(v *Bounds, p edge.Position, rest []uint64) bool
 
 // afterAckLocked does what a moved cursor asks for. It reports whether dispatch may
 // go on where it had to wait.
-func (s *Subscription) afterAckLocked(v *Bounds, changed bool) bool {
+func (s *Subscription) afterAckLocked(v *dispatch.Bounds, changed bool) bool {
 	if !changed {
 		return false
 	}

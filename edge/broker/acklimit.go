@@ -3,6 +3,7 @@ package broker
 import (
 	"wayside/edge"
 	"wayside/edge/internal/cursor"
+	"wayside/edge/internal/dispatch"
 	"wayside/edge/memory"
 	"wayside/edge/txn"
 )
@@ -32,7 +33,7 @@ func (s *Subscription) crowdsOutClientsLocked(parts int64) bool {
 // ackExceedsLocked returns the account whose margin has no room for an acknowledgement, or nil.
 // A pending entry of a Shared subscription can always be acknowledged as a whole, because
 // that frees as much as it takes.
-func (s *Subscription) ackExceedsLocked(v *Bounds, p edge.Position, rest []uint64) *memory.Account {
+func (s *Subscription) ackExceedsLocked(v *dispatch.Bounds, p edge.Position, rest []uint64) *memory.Account {
 	full := s.topic.account.ExceededWithGrace(8 * int64(len(rest)))
 	if full == nil && s.crowdsOutClientsLocked(2) {
 		full = s.topic.broker.limiter.Objects()
@@ -40,7 +41,7 @@ func (s *Subscription) ackExceedsLocked(v *Bounds, p edge.Position, rest []uint6
 	if full == nil || !s.cursor.AckGrowsState(v.Ledgers, p, rest) {
 		return nil
 	}
-	if d, ok := s.dispatcher.(*Shared); ok && len(rest) == 0 && d.IsPending(p) {
+	if d, ok := s.dispatcher.(*dispatch.Shared); ok && len(rest) == 0 && d.IsPending(p) {
 		return nil
 	}
 	return full

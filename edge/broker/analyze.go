@@ -7,6 +7,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/internal/async"
+	"wayside/edge/internal/dispatch"
 )
 
 // maxAnalyzed bounds the entries that one look at a backlog reads, as on 4.0.7.
@@ -27,7 +28,7 @@ func (t *Topic) Analyze(ctx context.Context, name string) (b Backlog, err error)
 	}
 	for from := (edge.Position{}); ; from = b.Last.Next() {
 		s.mu.Lock()
-		ranges := s.cursor.Unacked(nil, t.ledger.Ledgers(), from, maxReadRanges)
+		ranges := s.cursor.Unacked(nil, t.ledger.Ledgers(), from, dispatch.MaxReadRanges)
 		s.mu.Unlock()
 		if len(ranges) == 0 {
 			return b, ctx.Err()

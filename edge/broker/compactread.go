@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"wayside/edge"
+	"wayside/edge/internal/dispatch"
 	"wayside/edge/memory"
 )
 
@@ -24,13 +25,13 @@ func (s *Subscription) bring(p *plannedRead) (b edge.ReadResult, err error) {
 	if p.form == nil {
 		return s.topic.ledger.Read(p.Ranges, p.MaxEntries, p.MaxBytes())
 	}
-	b.Entries, b.Passed, err = p.form.read(p.Ranges[0].First, &s.place, p.MaxEntries, MaxReadBytes)
+	b.Entries, b.Passed, err = p.form.read(p.Ranges[0].First, &s.place, p.MaxEntries, dispatch.MaxReadBytes)
 	return b, err
 }
 
 // assignCompactedLocked hands out a batch from a compacted form.
-func (s *Subscription) assignCompactedLocked(v *Bounds, p *plannedRead, b *edge.ReadResult, g *memory.Lease) bool {
-	d, ok := s.dispatcher.(*SingleActive)
+func (s *Subscription) assignCompactedLocked(v *dispatch.Bounds, p *plannedRead, b *edge.ReadResult, g *memory.Lease) bool {
+	d, ok := s.dispatcher.(*dispatch.SingleActive)
 	if !ok {
 		return true
 	}
@@ -59,7 +60,7 @@ func (s *Subscription) assignCompactedLocked(v *Bounds, p *plannedRead, b *edge.
 // passLocked lets what is stored from one position up to before another count as
 // acknowledged: it is compacted away. Where nobody acknowledges what lies between, the
 // holes stay below their bound; the rest is backlog until a cumulative acknowledgement.
-func (s *Subscription) passLocked(v *Bounds, from, to edge.Position) {
+func (s *Subscription) passLocked(v *dispatch.Bounds, from, to edge.Position) {
 	const maxHoles = 5_000
 	if gap := (edge.Range{from, to.Before()}); !gap.Empty() && s.cursor.NumAckedRanges() < maxHoles && !s.ackMemoryFullLocked() {
 		s.cursor.AckLost(v.Ledgers, []edge.Range{gap})
@@ -68,7 +69,7 @@ func (s *Subscription) passLocked(v *Bounds, from, to edge.Position) {
 }
 
 // ackedCompactedLocked reports whether an entry of the compacted form is acknowledged.
-func (s *Subscription) ackedCompactedLocked(v *Bounds, p edge.Position) bool {
+func (s *Subscription) ackedCompactedLocked(v *dispatch.Bounds, p edge.Position) bool {
 	if s.below != nil && !v.Ledgers.Start().Less(p) {
 		return s.below.acked(p)
 	}
@@ -180,7 +181,7 @@ func (b *below) ack(p edge.Position, cumulative bool) {
 
 // ackBelowLocked takes acknowledgements of what only the compacted form still holds, and
 // reports whether there were some.
-func (s *Subscription) ackBelowLocked(v *Bounds, parts []edge.AckID, cumulative bool) (any bool) {
+func (s *Subscription) ackBelowLocked(v *dispatch.Bounds, parts []edge.AckID, cumulative bool) (any bool) {
 	if s.below == nil {
 		return false
 	}
@@ -196,7 +197,7 @@ func (s *Subscription) ackBelowLocked(v *Bounds, parts []edge.AckID, cumulative 
 }
 
 // endBelowLocked forgets what is known of them once nothing more is to come.
-func (s *Subscription) endBelowLocked(v *Bounds) {
+func (s *Subscription) endBelowLocked(v *dispatch.Bounds) {
 	if b := s.below; b != nil && !b.loses && len(b.out) == 0 && v.Ledgers.Start().Less(s.readLocked()) {
 		s.below = nil
 	}
@@ -204,7 +205,7 @@ func (s *Subscription) endBelowLocked(v *Bounds) {
 
 // readLocked is the next position to be read; kinds that share have none here.
 func (s *Subscription) readLocked() edge.Position {
-	if d, ok := s.dispatcher.(*SingleActive); ok {
+	if d, ok := s.dispatcher.(*dispatch.SingleActive); ok {
 		return d.ReadPosition()
 	}
 	return edge.Earliest

@@ -7,6 +7,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/internal/async"
+	"wayside/edge/internal/dispatch"
 	"wayside/edge/memory"
 )
 
@@ -107,11 +108,11 @@ func (r *compacting) round(target edge.Position) (more bool, err error) {
 func (r *compacting) each(l edge.Log, all edge.Range, visit func(*edge.Entry) (bool, error)) (last edge.Position, err error) {
 	last = all.First.Before()
 	for !all.Empty() {
-		grant, err := r.t.broker.limiter.Acquire(r.ctx, memory.PoolRead, MaxReadBytes)
+		grant, err := r.t.broker.limiter.Acquire(r.ctx, memory.PoolRead, dispatch.MaxReadBytes)
 		if err != nil {
 			return last, err
 		}
-		b, err := l.Read([]edge.Range{all}, MaxReadEntries, MaxReadBytes)
+		b, err := l.Read([]edge.Range{all}, dispatch.MaxReadEntries, dispatch.MaxReadBytes)
 		if err != nil {
 			grant.Release()
 			return last, fmt.Errorf("read for compaction: %w", err)

@@ -8,6 +8,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/internal/cursor"
+	"wayside/edge/internal/dispatch"
 )
 
 // Consumer is one receiver of a subscription, with its permits and what it has not
@@ -20,7 +21,7 @@ type Consumer struct {
 	since time.Time
 
 	// guarded by sub.mu
-	flow  *FlowState
+	flow  *dispatch.Consumer
 	ended bool  // has been told of the topic's end
 	gone  bool  // has left
 	epoch int64 // consumer epoch, −1 if it has none
@@ -52,7 +53,7 @@ func (t *Topic) Subscribe(ctx context.Context, o edge.SubscribeOptions, r edge.R
 		opts: o, recv: r, peer: peer, epoch: o.Epoch,
 		since: t.broker.opts.Clock(),
 	}
-	c.flow = NewFlowState(&c.opts, peer, t.broker.joins.Add(1), consumerSink{c})
+	c.flow = dispatch.NewConsumer(&c.opts, peer, t.broker.joins.Add(1), consumerSink{c})
 	for {
 		wait, err := t.trySubscribe(ctx, c)
 		switch {

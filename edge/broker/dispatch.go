@@ -8,12 +8,13 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/internal/cursor"
+	"wayside/edge/internal/dispatch"
 	"wayside/edge/memory"
 )
 
 // plannedRead is a dispatcher's plan together with the compacted ledger that it refers to.
 type plannedRead struct {
-	Plan
+	dispatch.Plan
 	form *compacted // nil to read the topic
 }
 
@@ -112,7 +113,7 @@ func (s *Subscription) step() bool {
 	return more
 }
 
-func (s *Subscription) viewLocked() Bounds {
+func (s *Subscription) viewLocked() dispatch.Bounds {
 	v := s.boundsLocked()
 	v.MessagesPerEntry = s.messagesPerEntry
 	v.Now, v.WallMillis = time.Now(), s.topic.broker.opts.Clock().UnixMilli()
@@ -124,8 +125,8 @@ func (s *Subscription) viewLocked() Bounds {
 }
 
 // boundsLocked is a view without the time.
-func (s *Subscription) boundsLocked() Bounds {
-	v := Bounds{Ledgers: s.topic.ledger.Ledgers()}
+func (s *Subscription) boundsLocked() dispatch.Bounds {
+	v := dispatch.Bounds{Ledgers: s.topic.ledger.Ledgers()}
 	v.Limit = s.topic.readable(v.Ledgers)
 	if s.follow != nil {
 		v.Limit = edge.Min(v.Limit, *s.follow.marked.Load())
@@ -134,7 +135,7 @@ func (s *Subscription) boundsLocked() Bounds {
 }
 
 // planLocked says what to read now, and arms the timer.
-func (s *Subscription) planLocked(v *Bounds, p *plannedRead) bool {
+func (s *Subscription) planLocked(v *dispatch.Bounds, p *plannedRead) bool {
 	if s.closed != nil || s.pause != nil || len(s.consumers) == 0 {
 		p.IgnoreAppends = true
 		return false
@@ -177,7 +178,7 @@ func (s *Subscription) wakeAtLocked(at, now time.Time) {
 
 // assignLocked hands a batch out. A batch that was read before a seek or a rewind is
 // dropped: what it holds is read again.
-func (s *Subscription) assignLocked(v *Bounds, p *plannedRead, b *edge.ReadResult, generation uint64, g *memory.Lease) bool {
+func (s *Subscription) assignLocked(v *dispatch.Bounds, p *plannedRead, b *edge.ReadResult, generation uint64, g *memory.Lease) bool {
 	if s.closed != nil || s.pause != nil {
 		return false
 	}
@@ -218,7 +219,7 @@ func (s *Subscription) assignLocked(v *Bounds, p *plannedRead, b *edge.ReadResul
 }
 
 // loseLocked lets ranges that are gone or damaged count as acknowledged.
-func (s *Subscription) loseLocked(v *Bounds, lost []edge.Range) {
+func (s *Subscription) loseLocked(v *dispatch.Bounds, lost []edge.Range) {
 	s.topic.counts.lost.Add(int64(len(lost)))
 	s.topic.broker.counts.lost.Add(int64(len(lost)))
 	s.topic.broker.opts.Logger.Warn("entries are gone or damaged and are skipped",
@@ -257,7 +258,7 @@ func (c *Consumer) deliveredEpoch() int64 {
 
 // tellEndLocked tells the consumers of a terminated topic, each once, that all is
 // acknowledged.
-func (s *Subscription) tellEndLocked(v *Bounds) {
+func (s *Subscription) tellEndLocked(v *dispatch.Bounds) {
 	if !s.topic.terminatedNow.Load() || s.cursor.Backlog(v.Ledgers) > 0 {
 		return
 	}

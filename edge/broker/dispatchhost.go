@@ -4,15 +4,16 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/internal/dispatch"
 	"wayside/edge/memory"
 )
 
 // dispatchHost adapts a subscription to its dispatcher. s.mu is held in all methods.
 type dispatchHost struct{ s *Subscription }
 
-func (h dispatchHost) newSingleActive() Dispatcher {
+func (h dispatchHost) newSingleActive() dispatch.Dispatcher {
 	s := h.s
-	return NewSingleActive(h, s.cursor, FailoverConfig{Topic: s.topic.name, Delay: s.topic.broker.opts.FailoverDelay})
+	return dispatch.NewSingleActive(h, s.cursor, dispatch.FailoverConfig{Topic: s.topic.name, Delay: s.topic.broker.opts.FailoverDelay})
 }
 
 func (h dispatchHost) AckSet(p edge.Position) []uint64 {
@@ -36,20 +37,24 @@ func (h dispatchHost) RewindPosition() edge.Position {
 }
 
 func (h dispatchHost) AckMemoryFull() bool { return h.s.ackMemoryFullLocked() }
-func (h dispatchHost) Seeking() bool       { return h.s.pause != nil }
-func (h dispatchHost) InvalidateRead()     { h.s.generation++ }
-func (h dispatchHost) WakeAt(t time.Time)  { h.s.wakeAtLocked(t, time.Now()) }
+
+func (h dispatchHost) Seeking() bool { return h.s.pause != nil }
+
+func (h dispatchHost) InvalidateRead() { h.s.generation++ }
+
+func (h dispatchHost) WakeAt(t time.Time) { h.s.wakeAtLocked(t, time.Now()) }
 
 // consumerSink adapts a consumer to the dispatcher. The subscription's lock is held in all methods.
 type consumerSink struct{ c *Consumer }
 
-func (k consumerSink) WritableBytes() int        { return k.c.recv.WritableBytes() }
+func (k consumerSink) WritableBytes() int { return k.c.recv.WritableBytes() }
+
 func (k consumerSink) ActiveChanged(active bool) { k.c.recv.ActiveChanged(active) }
 
-func (k consumerSink) Deliver(v *Bounds, e *edge.Entry, rest []uint64, count uint32, g *memory.Lease) {
+func (k consumerSink) Deliver(v *dispatch.Bounds, e *edge.Entry, rest []uint64, count uint32, g *memory.Lease) {
 	c, s := k.c, k.c.sub
-	s.countLocked(c, UnackedMessages(e, rest), len(e.Data), count > 0)
-	s.chargeLocked(UnackedMessages(e, rest), len(e.Data))
+	s.countLocked(c, dispatch.UnackedMessages(e, rest), len(e.Data), count > 0)
+	s.chargeLocked(dispatch.UnackedMessages(e, rest), len(e.Data))
 	c.lastSent.Store(v.WallMillis)
 	s.lastSent.Store(v.WallMillis)
 	size := int64(len(e.Data))
@@ -79,7 +84,7 @@ func (k consumerSink) Blocked() {
 func (s *Subscription) adopt() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if d, ok := s.dispatcher.(*Shared); ok {
+	if d, ok := s.dispatcher.(*dispatch.Shared); ok {
 		d.ApplyLimits()
 	}
 }

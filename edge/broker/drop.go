@@ -6,6 +6,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/internal/cursor"
+	"wayside/edge/internal/dispatch"
 )
 
 // drop acknowledges everything up to a position, or the end as it is now, though nobody has
@@ -87,14 +88,14 @@ func (s *Subscription) turn(spans edge.LedgerList, next edge.Position) func(*cur
 
 // damagedLocked notes what a reserved subscription cannot read: what lies between the messages
 // that were read before and behind.
-func (s *Subscription) damagedLocked(v *Bounds, b *edge.ReadResult) {
+func (s *Subscription) damagedLocked(v *dispatch.Bounds, b *edge.ReadResult) {
 	if !s.topic.reservation(s.name).TrackGaps {
 		return
 	}
 	for _, r := range b.Lost {
 		before := r.First.Before()
 		from, to := uint64(v.Ledgers.MessagesUpTo(before)), uint64(v.Ledgers.MessagesUpTo(r.Last))
-		if d, ok := s.dispatcher.(*SingleActive); ok && d.DeliveredEnd() > 0 {
+		if d, ok := s.dispatcher.(*dispatch.SingleActive); ok && d.DeliveredEnd() > 0 {
 			from = d.DeliveredEnd()
 		}
 		for i := range b.Entries {
@@ -127,7 +128,7 @@ func (t *Topic) indexes(spans edge.LedgerList, p edge.Position) (first, last uin
 
 // gapLocked notes a gap, without what its consumer has brought already.
 func (s *Subscription) gapLocked(g edge.Gap) {
-	if d, ok := s.dispatcher.(*SingleActive); ok && d.Active() != nil {
+	if d, ok := s.dispatcher.(*dispatch.SingleActive); ok && d.Active() != nil {
 		s.cursor.Gaps.AddInFlight(g, d.DeliveredEnd(), s.brought)
 		return
 	}

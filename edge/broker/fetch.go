@@ -6,19 +6,20 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/internal/dispatch"
 	"wayside/edge/memory"
 )
 
 // What dispatch reads, and with what memory.
 
 // fetch brings what is planned: the newest entries from memory, all else from the ledger.
-func (s *Subscription) fetch(v *Bounds, p *plannedRead) (edge.ReadResult, memory.Lease, error) {
+func (s *Subscription) fetch(v *dispatch.Bounds, p *plannedRead) (edge.ReadResult, memory.Lease, error) {
 	b := s.topic.broker
 	var entries []edge.Entry
 	var bytes int64
 	ok := false
 	if p.form == nil {
-		entries, bytes, ok = b.tails.read(s.topic, p.Ranges, p.MaxEntries, MaxReadBytes)
+		entries, bytes, ok = b.tails.read(s.topic, p.Ranges, p.MaxEntries, dispatch.MaxReadBytes)
 	}
 	if !ok {
 		return s.read(p, s.expected(v, p.Ranges[0].First))
@@ -29,9 +30,9 @@ func (s *Subscription) fetch(v *Bounds, p *plannedRead) (edge.ReadResult, memory
 
 // expected is about how many bytes a read from a position brings: where entries are
 // large one alone is more than is asked for.
-func (s *Subscription) expected(v *Bounds, from edge.Position) int64 {
+func (s *Subscription) expected(v *dispatch.Bounds, from edge.Position) int64 {
 	one := v.Ledgers.BytesBetween(from.Before(), from) // the average of its ledger
-	return min(max(one, MaxReadBytes), int64(max(s.topic.broker.opts.MaxMessageSize, MaxReadBytes)))
+	return min(max(one, dispatch.MaxReadBytes), int64(max(s.topic.broker.opts.MaxMessageSize, dispatch.MaxReadBytes)))
 }
 
 // read asks the ledger, with memory for what it is expected to bring. What came beyond
@@ -119,9 +120,9 @@ func (s *Subscription) foundDelayed(p edge.Position, f edge.EntryMetadata) bool 
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	d, ok := s.dispatcher.(*Shared)
+	d, ok := s.dispatcher.(*dispatch.Shared)
 	if ok {
-		f.DeliverAt = DueTime(&f, s.topic.broker.arrival)
+		f.DeliverAt = dispatch.DueTime(&f, s.topic.broker.arrival)
 		d.RestoreDelayed(p, &f)
 	}
 	return ok && s.closed == nil
@@ -131,7 +132,7 @@ func (s *Subscription) foundDelayed(p edge.Position, f edge.EntryMetadata) bool 
 func (s *Subscription) noteDelayed(ledgers []int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if d, ok := s.dispatcher.(*Shared); ok {
+	if d, ok := s.dispatcher.(*dispatch.Shared); ok {
 		d.Rescan(ledgers, s.topic.broker.opts.Clock().UnixMilli())
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"wayside/edge"
+	"wayside/edge/internal/dispatch"
 	"wayside/edge/memory"
 )
 
@@ -110,7 +111,7 @@ func (s *Subscription) passTo(e *edge.Entry) edge.Receiver {
 	if !ok {
 		return nil
 	}
-	v := Bounds{WallMillis: s.topic.broker.opts.Clock().UnixMilli()}
+	v := dispatch.Bounds{WallMillis: s.topic.broker.opts.Clock().UnixMilli()}
 	c.Sink().Deliver(&v, e, nil, 0, &grant)
 	receiver := s.unflushed[0] // the caller flushes it
 	s.unflushed = slices.Delete(s.unflushed, 0, 1)

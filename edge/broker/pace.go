@@ -7,6 +7,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/catalog"
+	"wayside/edge/internal/dispatch"
 )
 
 // pace holds deliveries back to a rate (protocol 3.11): so many in a period at once, then
@@ -73,7 +74,7 @@ func (p *pace) took(messages, bytes int64) {
 
 // pacedLocked lowers what is to be read to what the rates of the topic and of its
 // subscriptions leave. It reports whether anything is left.
-func (s *Subscription) pacedLocked(v *Bounds, p *plannedRead) bool {
+func (s *Subscription) pacedLocked(v *dispatch.Bounds, p *plannedRead) bool {
 	rules := s.topic.policies.Load()
 	own := s.rateBy(rules)
 	if !rules.DispatchRate.Enabled() && !own.Enabled() {
@@ -92,7 +93,7 @@ func (s *Subscription) pacedLocked(v *Bounds, p *plannedRead) bool {
 			p.IgnoreAppends, p.WakeAt = true, until
 			return false
 		}
-		p.MaxEntries = min(p.MaxEntries, v.EntriesFor(int(min(n, MaxReadEntries))))
+		p.MaxEntries = min(p.MaxEntries, v.EntriesFor(int(min(n, dispatch.MaxReadEntries))))
 	}
 	return true
 }

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/internal/dispatch"
 )
 
 // transactionPatience is how long a transaction may hold back delivery before that is logged.
@@ -53,7 +54,7 @@ func (s *Subscription) pauseReasonLocked() edge.PauseReason {
 }
 
 // heldByTransactionLocked reports whether an open transaction hides stored entries.
-func (s *Subscription) heldByTransactionLocked(v *Bounds) bool {
+func (s *Subscription) heldByTransactionLocked(v *dispatch.Bounds) bool {
 	x := s.topic.txns.Load()
 	if x == nil {
 		return false

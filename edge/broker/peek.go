@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"wayside/edge"
+	"wayside/edge/internal/dispatch"
 	"wayside/edge/memory"
 )
 
@@ -14,12 +15,12 @@ func (t *Topic) Entry(ctx context.Context, p edge.Position) (edge.Entry, error) 
 	if !t.ledger.Ledgers().Contains(p) {
 		return edge.Entry{}, fmt.Errorf("%w: %v of topic %s", edge.ErrMessageNotFound, p, t.name)
 	}
-	grant, err := t.broker.limiter.Acquire(ctx, memory.PoolRead, MaxReadBytes)
+	grant, err := t.broker.limiter.Acquire(ctx, memory.PoolRead, dispatch.MaxReadBytes)
 	if err != nil {
 		return edge.Entry{}, err
 	}
 	defer grant.Release()
-	batch, err := t.ledger.Read([]edge.Range{{p, p}}, 1, MaxReadBytes)
+	batch, err := t.ledger.Read([]edge.Range{{p, p}}, 1, dispatch.MaxReadBytes)
 	if err != nil {
 		return edge.Entry{}, fmt.Errorf("%w: read %v of topic %s: %w", edge.ErrStorage, p, t.name, err)
 	}
@@ -53,7 +54,7 @@ func (s *Subscription) unackedAt(n int) (edge.Position, bool) {
 	spans := s.topic.ledger.Ledgers()
 	from, left := s.cursor.MarkDelete(), int64(n)
 	for {
-		ranges := s.cursor.Unacked(nil, spans, from, maxReadRanges)
+		ranges := s.cursor.Unacked(nil, spans, from, dispatch.MaxReadRanges)
 		if len(ranges) == 0 {
 			return edge.Position{}, false
 		}
@@ -80,7 +81,7 @@ func (t *Topic) Unacked(ctx context.Context, name string, from edge.Position, mo
 	var all []edge.Position
 	spans := t.ledger.Ledgers()
 	for len(all) < most {
-		ranges := s.cursor.Unacked(nil, spans, from, maxReadRanges)
+		ranges := s.cursor.Unacked(nil, spans, from, dispatch.MaxReadRanges)
 		if len(ranges) == 0 {
 			break
 		}

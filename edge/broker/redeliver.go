@@ -1,6 +1,9 @@
 package broker
 
-import "wayside/edge"
+import (
+	"wayside/edge"
+	"wayside/edge/internal/dispatch"
+)
 
 // Redeliver gives entries back for another delivery (protocol 3.9). On kinds that
 // share these are the given ones, or all for nil, as far as this consumer holds them,
@@ -41,7 +44,7 @@ func (c *Consumer) Return(ds []edge.Delivery) {
 }
 
 func (s *Subscription) backLocked(c *Consumer, d *edge.Delivery) {
-	s.countLocked(c, -UnackedMessages(&d.Entry, d.AckSet), -len(d.Entry.Data), d.Redelivered > 0)
+	s.countLocked(c, -dispatch.UnackedMessages(&d.Entry, d.AckSet), -len(d.Entry.Data), d.Redelivered > 0)
 	if !s.topic.name.IsPersistent() { // nobody has it any more
 		s.counts.dropped.Add(int64(d.Entry.Meta.Messages))
 		s.topic.counts.dropped.Add(int64(d.Entry.Meta.Messages))

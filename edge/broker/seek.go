@@ -9,6 +9,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/internal/async"
 	"wayside/edge/internal/cursor"
+	"wayside/edge/internal/dispatch"
 )
 
 // Seek moves the subscription (protocol 3.13). Those of its consumers that have to come
@@ -55,7 +56,7 @@ func (s *Subscription) seek(ctx context.Context, to edge.SeekTarget, by *Consume
 
 // seekersLocked returns the consumers that a seek disconnects: all but Failover standbys.
 func (s *Subscription) seekersLocked() []*Consumer {
-	d, ok := s.dispatcher.(*SingleActive)
+	d, ok := s.dispatcher.(*dispatch.SingleActive)
 	return slices.DeleteFunc(slices.Clone(s.consumers), func(c *Consumer) bool { return ok && c.flow != d.Active() })
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/clock"
+	"wayside/edge/internal/dispatch"
 )
 
 // counters count what passes, since their owner was made.
@@ -224,7 +225,7 @@ func (c *Consumer) statsLocked(now time.Time, backlog int64) edge.ConsumerStats 
 		RateOut: r[0], ThroughputOut: r[1], RateRedeliver: r[2],
 		LastAck: c.lastAck.Load(), LastSent: c.lastSent.Load(), LastFlow: c.lastFlow.Load(), Backlog: backlog,
 	}
-	if d, ok := c.sub.dispatcher.(*Shared); ok {
+	if d, ok := c.sub.dispatcher.(*dispatch.Shared); ok {
 		st.Ranges = d.HashRanges(c.flow)
 	}
 	return st

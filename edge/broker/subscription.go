@@ -10,6 +10,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/catalog"
 	"wayside/edge/internal/cursor"
+	"wayside/edge/internal/dispatch"
 	"wayside/edge/memory"
 	"wayside/edge/txn"
 )
@@ -41,7 +42,7 @@ type Subscription struct {
 	sticky           bool
 	outOfOrder       bool
 	consumers        []*Consumer // by priority, then as they came
-	dispatcher       Dispatcher
+	dispatcher       dispatch.Dispatcher
 	unflushed        []edge.Receiver // got a delivery in the current step
 	generation       uint64          // raised by everything that makes a running read stale
 	timer            *time.Timer
@@ -203,7 +204,7 @@ func (s *Subscription) formLocked(o *edge.SubscribeOptions) {
 	s.kind, s.typed, s.sticky, s.outOfOrder = o.Type, true, o.Sticky, o.OutOfOrder
 	s.dispatcher.Reset()
 	if o.Type.IsShared() {
-		s.dispatcher = NewShared(dispatchHost{s}, s.cursor, s.topic.broker.limiter, o)
+		s.dispatcher = dispatch.NewShared(dispatchHost{s}, s.cursor, s.topic.broker.limiter, o)
 	} else {
 		s.dispatcher = dispatchHost{s}.newSingleActive()
 	}

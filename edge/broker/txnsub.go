@@ -6,6 +6,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/internal/cursor"
+	"wayside/edge/internal/dispatch"
 	"wayside/edge/txn"
 )
 
@@ -123,7 +124,7 @@ func (s *Subscription) holdLocked(id edge.TxnID, part *edge.AckID, cumulative bo
 		return // a part of the same command
 	}
 	before, _ := s.leftLocked(p)
-	if d, ok := s.dispatcher.(*Shared); ok {
+	if d, ok := s.dispatcher.(*dispatch.Shared); ok {
 		if hash, ok := d.KeyHash(p); ok {
 			s.txns.SetKeyHash(p, hash)
 		}
@@ -220,7 +221,7 @@ func (s *Subscription) abortAcks(id edge.TxnID, done func(error)) {
 		return
 	}
 	switch d := s.dispatcher.(type) {
-	case *Shared:
+	case *dispatch.Shared:
 		for run := range set.Whole.From(edge.Position{}) {
 			for p := run.Start(); !run.End().Less(p); p = p.Next() {
 				d.RedeliverAborted(p, s.txns.KeyHash(p))
@@ -230,7 +231,7 @@ func (s *Subscription) abortAcks(id edge.TxnID, done func(error)) {
 			d.RedeliverAborted(p, s.txns.KeyHash(p))
 		}
 		d.UpdateBlocked()
-	case *SingleActive:
+	case *dispatch.SingleActive:
 		if d.Active() != nil && set.Cumulative == nil {
 			d.Rewind()
 		}

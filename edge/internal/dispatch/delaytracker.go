@@ -1,4 +1,4 @@
-package broker
+package dispatch
 
 import (
 	"cmp"
@@ -12,12 +12,12 @@ import (
 // in two lists they take half a megabyte.
 const maxDelayed = 10_000
 
-// DelayTracker keeps entries that are not to be delivered before their time (protocol
+// delayTracker keeps entries that are not to be delivered before their time (protocol
 // 3.17): the soonest maxDelayed ones themselves, of the others the earliest due time
 // per ledger. Those come back by a scan of the ledger's facts, when Refill asks for
 // it. Due times are ms since 1970. The zero value is empty; the subscription's lock
 // guards it.
-type DelayTracker struct {
+type delayTracker struct {
 	byDue      rangeset.BlockList[delayedEntry]
 	byPosition rangeset.BlockList[delayedEntry]
 	overflow   map[int64]int64 // ledger → earliest due time of an entry that is not held
@@ -35,12 +35,12 @@ func (e *delayedEntry) compareDue(f delayedEntry) int {
 // Add puts an entry in that is due at the given time; one that is held already gets
 // the new time. If there are too many, full is true and out is not held any more, or
 // was not taken.
-func (d *DelayTracker) Add(p edge.Position, due int64) (out edge.Position, full bool) {
+func (d *delayTracker) Add(p edge.Position, due int64) (out edge.Position, full bool) {
 	return d.addWithin(p, due, maxDelayed)
 }
 
 // addWithin is Add with another bound, which must be positive.
-func (d *DelayTracker) addWithin(p edge.Position, due int64, limit int) (out edge.Position, full bool) {
+func (d *delayTracker) addWithin(p edge.Position, due int64, limit int) (out edge.Position, full bool) {
 	d.Remove(p)
 	e := delayedEntry{due, p}
 	if d.Len() >= limit {
@@ -61,7 +61,7 @@ func (d *DelayTracker) addWithin(p edge.Position, due int64, limit int) (out edg
 
 // AddOverflow says that some entry of the ledger is due then and is not held: for a ledger
 // that Refill has given and that could not be scanned.
-func (d *DelayTracker) AddOverflow(ledger, due int64) {
+func (d *delayTracker) AddOverflow(ledger, due int64) {
 	if old, ok := d.overflow[ledger]; ok && old <= due {
 		return
 	}
@@ -72,7 +72,7 @@ func (d *DelayTracker) AddOverflow(ledger, due int64) {
 }
 
 // Remove takes an entry out, due or not, if it is held.
-func (d *DelayTracker) Remove(p edge.Position) {
+func (d *delayTracker) Remove(p edge.Position) {
 	at := d.positionIndex(p)
 	e := d.byPosition.At(at)
 	if e == nil || e.position != p {
@@ -84,7 +84,7 @@ func (d *DelayTracker) Remove(p edge.Position) {
 
 // Due takes out up to limit entries whose time has come, the soonest ones, and returns
 // their positions in ascending order.
-func (d *DelayTracker) Due(now int64, limit int) []edge.Position {
+func (d *delayTracker) Due(now int64, limit int) []edge.Position {
 	var out []edge.Position
 	for len(out) < limit {
 		e := d.byDue.At(rangeset.Index{})
@@ -100,7 +100,7 @@ func (d *DelayTracker) Due(now int64, limit int) []edge.Position {
 
 // Next is the time when Due or Refill has something to give, or false if nothing is
 // delayed.
-func (d *DelayTracker) Next() (due int64, ok bool) {
+func (d *delayTracker) Next() (due int64, ok bool) {
 	if e := d.byDue.At(rangeset.Index{}); e != nil {
 		due, ok = e.due, true
 	}
@@ -116,7 +116,7 @@ func (d *DelayTracker) Next() (due int64, ok bool) {
 // that are held, and forgets what it knew of them. Of such a ledger every entry that
 // still waits for its time has to be added again; those that are held do not mind.
 // Called again after the scan it may return more, at last none.
-func (d *DelayTracker) LedgersToScan() []int64 {
+func (d *delayTracker) LedgersToScan() []int64 {
 	due, ok := d.Next()
 	if e := d.byDue.At(rangeset.Index{}); !ok || e != nil && e.due == due {
 		return nil
@@ -133,15 +133,15 @@ func (d *DelayTracker) LedgersToScan() []int64 {
 }
 
 // Clear forgets everything.
-func (d *DelayTracker) Clear() { *d = DelayTracker{} }
+func (d *delayTracker) Clear() { *d = delayTracker{} }
 
 // Len is the number of entries that are held.
-func (d *DelayTracker) Len() int { return d.byDue.Len() }
+func (d *delayTracker) Len() int { return d.byDue.Len() }
 
-func (d *DelayTracker) dueIndex(e delayedEntry) rangeset.Index {
+func (d *delayTracker) dueIndex(e delayedEntry) rangeset.Index {
 	return d.byDue.Search(func(f *delayedEntry) bool { return f.compareDue(e) >= 0 })
 }
 
-func (d *DelayTracker) positionIndex(p edge.Position) rangeset.Index {
+func (d *delayTracker) positionIndex(p edge.Position) rangeset.Index {
 	return d.byPosition.Search(func(f *delayedEntry) bool { return !f.position.Less(p) })
 }

@@ -1,4 +1,4 @@
-package broker
+package dispatch
 
 import (
 	"errors"
@@ -10,7 +10,7 @@ import (
 // keySharedState keeps the order of each key on Key_Shared (protocol 3.8): a slot's entries
 // go to its owner, one consumer at a time, and none overtakes an earlier one of its slot.
 type keySharedState struct {
-	selector      hashRangeSelector[*FlowState]
+	selector      hashRangeSelector[*Consumer]
 	sticky        bool
 	outOfOrder    bool
 	queued        map[edge.Position]uint16 // entries of the replay set
@@ -22,7 +22,7 @@ type keySharedState struct {
 }
 
 type hashOwner struct {
-	consumer *FlowState
+	consumer *Consumer
 	entries  int
 }
 
@@ -34,40 +34,40 @@ func newKeySharedState(sticky, outOfOrder bool) *keySharedState {
 	}
 }
 
-func (k *keySharedState) addConsumer(c *FlowState) error {
+func (k *keySharedState) addConsumer(c *Consumer) error {
 	k.allBlocked = false
 	if !k.sticky {
 		return k.selector.addAutoSplit(c)
 	}
 	err := k.selector.addSticky(c, c.opts.Ranges)
-	var conflict *rangeConflict[*FlowState]
+	var conflict *rangeConflict[*Consumer]
 	if errors.As(err, &conflict) {
 		return &edge.InUseError{edge.ErrHashRangeConflict, "Range conflict with consumer " + conflict.holder.opts.Consumer, conflict.holder.peer}
 	}
 	return err
 }
 
-func (k *keySharedState) removeConsumer(c *FlowState) {
+func (k *keySharedState) removeConsumer(c *Consumer) {
 	k.selector.remove(c)
 	k.allBlocked = false
 }
 
 // addQueued notes that an entry of the replay set has a slot.
-func (k *keySharedState) addQueued(p edge.Position, slot uint16) {
+func (k *keySharedState) addQueued(p edge.Position, keyHash uint16) {
 	if _, ok := k.queued[p]; !ok {
-		k.queued[p] = slot
-		k.queuedPerHash[slot]++
+		k.queued[p] = keyHash
+		k.queuedPerHash[keyHash]++
 	}
 }
 
 func (k *keySharedState) removeQueued(p edge.Position) {
-	slot, ok := k.queued[p]
+	keyHash, ok := k.queued[p]
 	if !ok {
 		return
 	}
 	delete(k.queued, p)
-	if k.queuedPerHash[slot]--; k.queuedPerHash[slot] == 0 {
-		delete(k.queuedPerHash, slot)
+	if k.queuedPerHash[keyHash]--; k.queuedPerHash[keyHash] == 0 {
+		delete(k.queuedPerHash, keyHash)
 	}
 }
 
@@ -80,28 +80,28 @@ func (k *keySharedState) removeQueuedRange(r edge.Range) {
 }
 
 // addPending and free count what the owner of a slot has not acknowledged.
-func (k *keySharedState) addPending(slot uint16, c *FlowState) {
-	h := k.owners[slot]
+func (k *keySharedState) addPending(keyHash uint16, c *Consumer) {
+	h := k.owners[keyHash]
 	h.consumer = c
 	h.entries++
-	k.owners[slot] = h
+	k.owners[keyHash] = h
 }
 
-func (k *keySharedState) removePending(slot uint16) {
-	h := k.owners[slot]
+func (k *keySharedState) removePending(keyHash uint16) {
+	h := k.owners[keyHash]
 	if h.entries--; h.entries <= 0 {
-		delete(k.owners, slot)
-		if k.queuedPerHash[slot] > 0 {
+		delete(k.owners, keyHash)
+		if k.queuedPerHash[keyHash] > 0 {
 			k.allBlocked, k.unblocked = false, true
 		}
 		return
 	}
-	k.owners[slot] = h
+	k.owners[keyHash] = h
 }
 
 // readyConsumer is the consumer that may have an entry of the slot now, nil if none.
-func (k *keySharedState) readyConsumer(slot uint16) *FlowState {
-	c, ok := k.selector.owner(slot)
+func (k *keySharedState) readyConsumer(keyHash uint16) *Consumer {
+	c, ok := k.selector.owner(keyHash)
 	if !ok {
 		return nil
 	}
@@ -109,46 +109,46 @@ func (k *keySharedState) readyConsumer(slot uint16) *FlowState {
 		c.missedEntry = true
 		return nil
 	}
-	if h, ok := k.owners[slot]; ok && h.consumer != c && !k.outOfOrder {
+	if h, ok := k.owners[keyHash]; ok && h.consumer != c && !k.outOfOrder {
 		return nil
 	}
 	return c
 }
 
 // choose is taker for one entry, which may not overtake another of its slot.
-func (k *keySharedState) choose(p edge.Position, slot uint16, replay bool) *FlowState {
+func (k *keySharedState) choose(p edge.Position, keyHash uint16, redelivery bool) *Consumer {
 	if !k.outOfOrder {
-		if _, ok := k.blockedHashes[slot]; ok {
+		if _, ok := k.blockedHashes[keyHash]; ok {
 			return nil
 		}
-		if !replay && k.queuedPerHash[slot] > 0 {
+		if !redelivery && k.queuedPerHash[keyHash] > 0 {
 			return nil
 		}
 	}
-	c := k.readyConsumer(slot)
+	c := k.readyConsumer(keyHash)
 	if c == nil {
-		k.blockedHashes[slot] = struct{}{}
+		k.blockedHashes[keyHash] = struct{}{}
 	}
 	return c
 }
 
 // nextRedeliveries returns up to n entries of the replay set that could go now. It begins a round.
-func (k *keySharedState) nextRedeliveries(replay *rangeset.Set, n int) []edge.Range {
+func (k *keySharedState) nextRedeliveries(queue *rangeset.Set, n int) []edge.Range {
 	clear(k.blockedHashes)
 	if k.allBlocked {
 		return nil
 	}
 	var picked []edge.Range
-	for p := range rangeset.Positions(replay) {
+	for p := range rangeset.Positions(queue) {
 		if len(picked) >= n {
 			break
 		}
-		slot := k.queued[p]
-		if _, ok := k.blockedHashes[slot]; ok {
+		keyHash := k.queued[p]
+		if _, ok := k.blockedHashes[keyHash]; ok {
 			continue
 		}
-		if k.readyConsumer(slot) == nil {
-			k.blockedHashes[slot] = struct{}{}
+		if k.readyConsumer(keyHash) == nil {
+			k.blockedHashes[keyHash] = struct{}{}
 			continue
 		}
 		if last := len(picked) - 1; last >= 0 && picked[last].Last.Next() == p {

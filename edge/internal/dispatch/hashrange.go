@@ -1,4 +1,4 @@
-package broker
+package dispatch
 
 import (
 	"cmp"
@@ -134,9 +134,9 @@ func (o *hashRangeSelector[C]) remove(c C) {
 }
 
 // owner returns the consumer that owns a slot, or false if nobody does.
-func (o *hashRangeSelector[C]) owner(slot uint16) (C, bool) {
-	i := o.search(int(slot))
-	if i == len(o.owned) || o.owned[i].First > int(slot) {
+func (o *hashRangeSelector[C]) owner(keyHash uint16) (C, bool) {
+	i := o.search(int(keyHash))
+	if i == len(o.owned) || o.owned[i].First > int(keyHash) {
 		var none C
 		return none, false
 	}
@@ -144,8 +144,8 @@ func (o *hashRangeSelector[C]) owner(slot uint16) (C, bool) {
 }
 
 // search returns the index of the first range that ends at the slot or behind.
-func (o *hashRangeSelector[C]) search(slot int) int {
-	return sort.Search(len(o.owned), func(i int) bool { return o.owned[i].Last >= slot })
+func (o *hashRangeSelector[C]) search(keyHash int) int {
+	return sort.Search(len(o.owned), func(i int) bool { return o.owned[i].Last >= keyHash })
 }
 
 // ranges returns what c owns, ascending.

@@ -1,4 +1,4 @@
-package broker
+package dispatch
 
 import (
 	"time"
@@ -12,13 +12,13 @@ import (
 // Exclusive is the case with one seat. It keeps no pending entries: redelivery is
 // reading anew, and the order is the topic's.
 type SingleActive struct {
-	dispatcherBase
+	base
 	failover FailoverConfig
 
 	readPos      edge.Position // the next entry to read
 	deliveredEnd uint64        // index behind what the active one was given, 0 for nothing yet
-	active       *FlowState
-	successor    *FlowState // takes over at switchAt
+	active       *Consumer
+	successor    *Consumer // takes over at switchAt
 	switchAt     time.Time
 }
 
@@ -30,17 +30,17 @@ type FailoverConfig struct {
 
 // NewSingleActive returns a dispatcher for an Exclusive or Failover subscription.
 func NewSingleActive(host Host, c *cursor.Cursor, failover FailoverConfig) *SingleActive {
-	return &SingleActive{dispatcherBase: dispatcherBase{host: host, cursor: c}, failover: failover}
+	return &SingleActive{base: base{host: host, cursor: c}, failover: failover}
 }
 
 // AddConsumer implements dispatcher.
-func (d *SingleActive) AddConsumer(c *FlowState) error {
+func (d *SingleActive) AddConsumer(c *Consumer) error {
 	d.insertConsumer(c)
 	d.electActive()
 	return nil
 }
 
-func (d *SingleActive) RemoveConsumer(c *FlowState) {
+func (d *SingleActive) RemoveConsumer(c *Consumer) {
 	d.deleteConsumer(c)
 	if d.active == c {
 		d.active = nil
@@ -81,23 +81,23 @@ func (d *SingleActive) electActive() {
 	}
 }
 
-func (d *SingleActive) preferredConsumer() *FlowState {
+func (d *SingleActive) preferredConsumer() *Consumer {
 	if len(d.consumers) == 0 {
 		return nil
 	}
 	if d.consumers[0].opts.Type == edge.Exclusive {
 		return d.consumers[0]
 	}
-	seats := make([]candidate, len(d.consumers))
+	candidates := make([]candidate, len(d.consumers))
 	current := -1
 	for i, c := range d.consumers {
-		seats[i] = candidate{c.opts.Priority, c.opts.Consumer, c.joinOrder, &c.ring}
+		candidates[i] = candidate{c.opts.Priority, c.opts.Consumer, c.joinOrder, &c.ring}
 		if c == d.active {
 			current = i
 		}
 	}
 	_, partition := d.failover.Topic.Partition()
-	i := chooseActive(d.failover.Topic.String(), partition, seats, current)
+	i := chooseActive(d.failover.Topic.String(), partition, candidates, current)
 	if i < 0 {
 		return nil
 	}
@@ -105,7 +105,7 @@ func (d *SingleActive) preferredConsumer() *FlowState {
 }
 
 // activate gives a consumer the turn and tells all of the subscription.
-func (d *SingleActive) activate(c *FlowState) {
+func (d *SingleActive) activate(c *Consumer) {
 	d.active, d.successor = c, nil
 	d.Rewind()
 	for _, o := range d.consumers {
@@ -136,14 +136,14 @@ func (d *SingleActive) Plan(v *Bounds) Plan {
 	return Plan{Ranges: d.unread(v, d.readPos), MaxEntries: v.EntriesFor(c.permits), writableBytes: c.sink.WritableBytes()}
 }
 
-func (d *SingleActive) Offer(v *Bounds, p *Plan, e *edge.Entry, g *memory.Lease) bool {
+func (d *SingleActive) Offer(v *Bounds, p *Plan, e *edge.Entry, lease *memory.Lease) bool {
 	c := d.active
 	if c == nil || !c.ready() {
 		return false
 	}
 	p.Progressed, d.readPos, d.deliveredEnd = true, e.Position.Next(), e.LastIndex()+1
-	rest := d.host.AckSet(e.Position)
-	c.sink.Deliver(v, e, rest, 0, g)
+	ackSet := d.host.AckSet(e.Position)
+	c.sink.Deliver(v, e, ackSet, 0, lease)
 	return true
 }
 
@@ -161,14 +161,14 @@ func (d *SingleActive) Rewind() {
 func (d *SingleActive) Reset() { d.readPos, d.deliveredEnd = d.host.RewindPosition(), 0 }
 
 // Return implements dispatcher. Reading continues at p.
-func (d *SingleActive) Return(c *FlowState, p edge.Position) {
+func (d *SingleActive) Return(c *Consumer, p edge.Position) {
 	if c == d.active && p.Less(d.readPos) {
 		d.readPos, d.deliveredEnd = p, 0
 		d.host.InvalidateRead()
 	}
 }
 
-func (d *SingleActive) SelectConsumer(*edge.Entry) *FlowState {
+func (d *SingleActive) SelectConsumer(*edge.Entry) *Consumer {
 	if d.active == nil || !d.active.ready() {
 		return nil
 	}
@@ -189,7 +189,7 @@ func (d *SingleActive) Skip(p *Plan, pos edge.Position) { p.Progressed, d.readPo
 func (d *SingleActive) Drop(edge.Range) {}
 
 // Redeliver implements dispatcher. It ignores the positions and rewinds, which preserves the order.
-func (d *SingleActive) Redeliver(c *FlowState, _ []edge.Position) (cursorChanged bool) {
+func (d *SingleActive) Redeliver(c *Consumer, _ []edge.Position) (cursorChanged bool) {
 	if c == d.active {
 		d.Rewind()
 	}
@@ -197,7 +197,7 @@ func (d *SingleActive) Redeliver(c *FlowState, _ []edge.Position) (cursorChanged
 }
 
 // Active returns the active consumer, or nil.
-func (d *SingleActive) Active() *FlowState { return d.active }
+func (d *SingleActive) Active() *Consumer { return d.active }
 
 // ReadPosition returns the position of the next read.
 func (d *SingleActive) ReadPosition() edge.Position { return d.readPos }

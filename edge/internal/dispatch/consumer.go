@@ -1,4 +1,4 @@
-package broker
+package dispatch
 
 import (
 	"cmp"
@@ -25,8 +25,8 @@ type Sink interface {
 	Blocked()
 }
 
-// FlowState is the flow control state of one consumer. The subscription's lock guards it.
-type FlowState struct {
+// Consumer is the flow control state of one consumer. The subscription's lock guards it.
+type Consumer struct {
 	opts      *edge.SubscribeOptions
 	peer      edge.Peer
 	sink      Sink
@@ -41,19 +41,19 @@ type FlowState struct {
 	roleNotified        bool // knows whether it is the active consumer
 }
 
-// NewFlowState returns a consumer without permits. joinOrder must be higher for a consumer that
+// NewConsumer returns a consumer without permits. joinOrder must be higher for a consumer that
 // subscribed later. opts is retained.
-func NewFlowState(opts *edge.SubscribeOptions, peer edge.Peer, joinOrder uint64, sink Sink) *FlowState {
-	return &FlowState{opts: opts, peer: peer, joinOrder: joinOrder, sink: sink}
+func NewConsumer(opts *edge.SubscribeOptions, peer edge.Peer, joinOrder uint64, sink Sink) *Consumer {
+	return &Consumer{opts: opts, peer: peer, joinOrder: joinOrder, sink: sink}
 }
 
 // Compare orders consumers by priority level, then by when they subscribed.
-func (c *FlowState) Compare(o *FlowState) int {
+func (c *Consumer) Compare(o *Consumer) int {
 	return cmp.Or(cmp.Compare(c.opts.Priority, o.opts.Priority), cmp.Compare(c.joinOrder, o.joinOrder))
 }
 
 // AddPermits lets the consumer receive n more messages. It reports whether that ends a lack of permits.
-func (c *FlowState) AddPermits(n int) (resumed bool) {
+func (c *Consumer) AddPermits(n int) (resumed bool) {
 	if c.blocked {
 		c.permitsWhileBlocked = addPermits(c.permitsWhileBlocked, n)
 		return false
@@ -64,19 +64,19 @@ func (c *FlowState) AddPermits(n int) (resumed bool) {
 }
 
 // UsePermits subtracts the messages of a delivery, or with a negative n restores them.
-func (c *FlowState) UsePermits(n int) { c.permits -= n }
+func (c *Consumer) UsePermits(n int) { c.permits -= n }
 
 // Permits returns how many more messages the consumer accepts. It may be negative.
-func (c *FlowState) Permits() int { return c.permits }
+func (c *Consumer) Permits() int { return c.permits }
 
 // Unacked returns the number of unacknowledged messages. It is 0 for Exclusive and Failover.
-func (c *FlowState) Unacked() int { return c.unacked }
+func (c *Consumer) Unacked() int { return c.unacked }
 
 // Blocked reports whether the consumer is at its limit of unacknowledged messages.
-func (c *FlowState) Blocked() bool { return c.blocked }
+func (c *Consumer) Blocked() bool { return c.blocked }
 
 // Sink returns the sink that was passed to the constructor.
-func (c *FlowState) Sink() Sink { return c.sink }
+func (c *Consumer) Sink() Sink { return c.sink }
 
 // ready reports whether the consumer can take an entry now.
-func (c *FlowState) ready() bool { return c.permits > 0 && !c.blocked && c.sink.WritableBytes() > 0 }
+func (c *Consumer) ready() bool { return c.permits > 0 && !c.blocked && c.sink.WritableBytes() > 0 }

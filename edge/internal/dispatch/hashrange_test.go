@@ -1,4 +1,4 @@
-package broker
+package dispatch
 
 import (
 	"errors"
@@ -20,9 +20,9 @@ func TestAutoSplitHalvesLargestRange(t *testing.T) {
 			if got := o.ranges(c); !slices.Equal(got, []edge.HashRange{r}) {
 				t.Errorf("%s %s owns %v, want %v", when, c, got, r)
 			}
-			for _, slot := range []int{r.First, (r.First + r.Last) / 2, min(r.Last, 65535)} {
-				if got, ok := o.owner(uint16(slot)); got != c || !ok {
-					t.Errorf("%s slot %d is %s's, want %s's", when, slot, got, c)
+			for _, keyHash := range []int{r.First, (r.First + r.Last) / 2, min(r.Last, 65535)} {
+				if got, ok := o.owner(uint16(keyHash)); got != c || !ok {
+					t.Errorf("%s slot %d is %s's, want %s's", when, keyHash, got, c)
 				}
 			}
 		}
@@ -112,13 +112,13 @@ func TestAutoSplitAgainstModel(t *testing.T) {
 				h.join(i)
 				in = append(in, i)
 			}
-			slot := rapid.Uint16().Draw(r, "slot")
+			keyHash := rapid.Uint16().Draw(r, "slot")
 			for _, u := range h.uppers() {
-				if int(slot) > u {
+				if int(keyHash) > u {
 					continue
 				}
-				if got, ok := o.owner(slot); got != h[u] || !ok {
-					r.Fatalf("slot %d is %d's, want %d's: %v", slot, got, h[u], o.owned)
+				if got, ok := o.owner(keyHash); got != h[u] || !ok {
+					r.Fatalf("slot %d is %d's, want %d's: %v", keyHash, got, h[u], o.owned)
 				}
 				break
 			}
@@ -131,8 +131,8 @@ func TestAutoSplitAgainstModel(t *testing.T) {
 
 func TestAutoSplitRunsOutOfRanges(t *testing.T) {
 	var o hashRangeSelector[int]
-	for slot := range hashRangeSize + 1 {
-		o.owned = append(o.owned, ownedRange[int]{edge.HashRange{slot, slot}, slot})
+	for keyHash := range hashRangeSize + 1 {
+		o.owned = append(o.owned, ownedRange[int]{edge.HashRange{keyHash, keyHash}, keyHash})
 	}
 	if err := o.addAutoSplit(-1); !errors.Is(err, edge.ErrHashRangeConflict) {
 		t.Errorf("ranges of one slot were split: %v", err)
@@ -183,8 +183,8 @@ func TestStickyRanges(t *testing.T) {
 	owners := func(want string) {
 		t.Helper()
 		got := ""
-		for _, slot := range []uint16{0, 9, 10, 20, 30, 31, 99, 100, 101, 102, 59999, 60000, 65535} {
-			c, ok := o.owner(slot)
+		for _, keyHash := range []uint16{0, 9, 10, 20, 30, 31, 99, 100, 101, 102, 59999, 60000, 65535} {
+			c, ok := o.owner(keyHash)
 			if !ok {
 				c = "-"
 			}

@@ -1,4 +1,4 @@
-package broker
+package dispatch
 
 import (
 	"crypto/sha256"
@@ -12,8 +12,8 @@ import (
 // remembers the chunks whose owner could not take them when they were read, so that
 // they hold nobody up. The zero value is empty; the subscription's lock guards it.
 type chunkOwners struct {
-	owners   map[uint64]*FlowState        // by chunkKey
-	deferred map[*FlowState]*rangeset.Set // read, and waiting for their owner
+	owners   map[uint64]*Consumer        // by chunkKey
+	deferred map[*Consumer]*rangeset.Set // read, and waiting for their owner
 }
 
 // chunkKey hashes the id of a chunked message, whose length the client chooses.
@@ -27,9 +27,9 @@ const maxChunkOwners = 1_000
 
 // assign makes a consumer the owner. At the bound some message loses its own: one whose
 // last chunk never came, most likely.
-func (o *chunkOwners) assign(id uint64, c *FlowState) {
+func (o *chunkOwners) assign(id uint64, c *Consumer) {
 	if o.owners == nil {
-		o.owners = map[uint64]*FlowState{}
+		o.owners = map[uint64]*Consumer{}
 	}
 	for other := range o.owners {
 		if len(o.owners) < maxChunkOwners {
@@ -41,9 +41,9 @@ func (o *chunkOwners) assign(id uint64, c *FlowState) {
 }
 
 // deferEntry keeps an entry for its owner.
-func (o *chunkOwners) deferEntry(c *FlowState, p edge.Position) {
+func (o *chunkOwners) deferEntry(c *Consumer, p edge.Position) {
 	if o.deferred == nil {
-		o.deferred = map[*FlowState]*rangeset.Set{}
+		o.deferred = map[*Consumer]*rangeset.Set{}
 	}
 	r := o.deferred[c]
 	if r == nil {
@@ -54,7 +54,7 @@ func (o *chunkOwners) deferEntry(c *FlowState, p edge.Position) {
 }
 
 // takeDeferred takes out what waits for an owner.
-func (o *chunkOwners) takeDeferred(c *FlowState, visit func(edge.Position)) {
+func (o *chunkOwners) takeDeferred(c *Consumer, visit func(edge.Position)) {
 	r := o.deferred[c]
 	if r == nil {
 		return
@@ -66,7 +66,7 @@ func (o *chunkOwners) takeDeferred(c *FlowState, visit func(edge.Position)) {
 }
 
 // removeConsumer forgets a consumer as owner.
-func (o *chunkOwners) removeConsumer(c *FlowState) {
+func (o *chunkOwners) removeConsumer(c *Consumer) {
 	for id, owner := range o.owners {
 		if owner == c {
 			delete(o.owners, id)

@@ -1,4 +1,4 @@
-package broker
+package dispatch
 
 import (
 	"math"
@@ -22,9 +22,9 @@ func (d *Shared) queueDue(v *Bounds) {
 }
 
 // delay keeps an entry until its time.
-func (d *Shared) delay(p edge.Position, slot uint16, due int64) {
+func (d *Shared) delay(p edge.Position, keyHash uint16, due int64) {
 	if d.keys != nil {
-		d.delayedHashes[p] = slot
+		d.delayedHashes[p] = keyHash
 	}
 	if out, full := d.delayed.addWithin(p, due, d.delayedLimit()); full {
 		delete(d.delayedHashes, out)
@@ -59,21 +59,21 @@ func (d *Shared) nextDue(v *Bounds) time.Time {
 }
 
 // RestoreDelayed takes a delayed entry in again that a scan came upon.
-func (d *Shared) RestoreDelayed(p edge.Position, f *edge.EntryMetadata) {
+func (d *Shared) RestoreDelayed(p edge.Position, meta *edge.EntryMetadata) {
 	if _, held := d.pending[p]; held || d.redeliveries.Contains(p) || !p.Less(d.readPos) || d.cursor.Acked(p) {
 		return
 	}
-	d.delay(p, f.KeyHash, f.DeliverAt)
+	d.delay(p, meta.KeyHash, meta.DeliverAt)
 }
 
 // DueTime is when an entry may be delivered, 0 for at once. With arrival its delay counts from
 // when that says it came.
-func DueTime(f *edge.EntryMetadata, arrival func(*edge.EntryMetadata) int64) int64 {
-	if arrival == nil || f.DeliverAt == 0 || f.PublishTime == 0 {
-		return f.DeliverAt
+func DueTime(meta *edge.EntryMetadata, arrival func(*edge.EntryMetadata) int64) int64 {
+	if arrival == nil || meta.DeliverAt == 0 || meta.PublishTime == 0 {
+		return meta.DeliverAt
 	}
-	own := *f // else the facts of every entry would be memory of their own
-	return arrival(&own) + min(f.DeliverAt-f.PublishTime, math.MaxInt64/2)
+	own := *meta // else the facts of every entry would be memory of their own
+	return arrival(&own) + min(meta.DeliverAt-meta.PublishTime, math.MaxInt64/2)
 }
 
 // Rescan requests another scan of ledgers from a plan that could not be scanned. now is in Unix milliseconds.

@@ -1,4 +1,4 @@
-package broker
+package dispatch
 
 import (
 	"slices"
@@ -12,13 +12,13 @@ import (
 // Shared dispatches entries one by one to several consumers: Shared and Key_Shared.
 // It knows who holds what, and serves what comes back before anything new.
 type Shared struct {
-	dispatcherBase
+	base
 	limiter *memory.Limiter
 
 	readPos       edge.Position // the next new entry to read
 	pending       map[edge.Position]pendingAck
 	redeliveries  rangeset.Set // entries that came back or wait for their key's owner
-	delayed       DelayTracker
+	delayed       delayTracker
 	delayedHashes map[edge.Position]uint16 // of delayed entries, with keys only
 	keys          *keySharedState          // of Key_Shared, nil for Shared
 	chunks        chunkOwners
@@ -33,7 +33,7 @@ type Shared struct {
 
 // pendingAck is an entry that a consumer holds.
 type pendingAck struct {
-	consumer *FlowState
+	consumer *Consumer
 	messages int32 // unacknowledged ones
 	keyHash  uint16
 }
@@ -52,8 +52,8 @@ const (
 // It takes the memory for its per-entry state from limiter.
 func NewShared(host Host, c *cursor.Cursor, limiter *memory.Limiter, o *edge.SubscribeOptions) *Shared {
 	d := &Shared{
-		dispatcherBase: dispatcherBase{host: host, cursor: c},
-		limiter:        limiter, pending: map[edge.Position]pendingAck{}, readPos: c.MarkDelete(), turn: -1,
+		base:    base{host: host, cursor: c},
+		limiter: limiter, pending: map[edge.Position]pendingAck{}, readPos: c.MarkDelete(), turn: -1,
 	}
 	if o.Type == edge.KeyShared {
 		d.keys = newKeySharedState(o.Sticky, o.OutOfOrder)
@@ -64,7 +64,7 @@ func NewShared(host Host, c *cursor.Cursor, limiter *memory.Limiter, o *edge.Sub
 
 // AddConsumer implements dispatcher. It ends the current round-robin turn, so a new consumer is
 // next if only those before it have been served, as in Pulsar 4.0.7.
-func (d *Shared) AddConsumer(c *FlowState) error {
+func (d *Shared) AddConsumer(c *Consumer) error {
 	if d.keys != nil {
 		if err := d.keys.addConsumer(c); err != nil {
 			return err
@@ -86,7 +86,7 @@ func (d *Shared) Skip(p *Plan, pos edge.Position) {
 }
 
 // HashRanges returns the hash ranges that c owns, or nil unless the subscription is Key_Shared.
-func (d *Shared) HashRanges(c *FlowState) []edge.HashRange {
+func (d *Shared) HashRanges(c *Consumer) []edge.HashRange {
 	if d.keys == nil {
 		return nil
 	}
@@ -144,7 +144,7 @@ func (d *Shared) limitToMemory(p *Plan) {
 }
 
 // resume lets what waited for a consumer be tried again, which is ready now.
-func (d *Shared) resume(c *FlowState) {
+func (d *Shared) resume(c *Consumer) {
 	if c.missedEntry {
 		c.missedEntry = false
 		d.keys.allBlocked = false
@@ -174,7 +174,7 @@ func (d *Shared) pauseReason(v *Bounds) edge.PauseReason {
 	return edge.NotPaused
 }
 
-func (d *Shared) Offer(v *Bounds, p *Plan, e *edge.Entry, g *memory.Lease) bool {
+func (d *Shared) Offer(v *Bounds, p *Plan, e *edge.Entry, lease *memory.Lease) bool {
 	at := e.Position
 	if p.redelivery && !d.redeliveries.Contains(at) {
 		return true // acknowledged or taken meanwhile
@@ -197,13 +197,13 @@ func (d *Shared) Offer(v *Bounds, p *Plan, e *edge.Entry, g *memory.Lease) bool 
 	} else {
 		d.readPos = at.Next()
 	}
-	d.deliver(v, c, e, g)
+	d.deliver(v, c, e, lease)
 	return true
 }
 
 // setAside keeps an entry that nobody can take now. Shared waits with it in its place,
 // unless it is a chunk that waits for its owner; with keys it goes on behind it.
-func (d *Shared) setAside(p *Plan, e *edge.Entry, owner *FlowState) bool {
+func (d *Shared) setAside(p *Plan, e *edge.Entry, owner *Consumer) bool {
 	switch {
 	case owner != nil:
 		d.dequeue(e.Position)
@@ -224,32 +224,32 @@ func (d *Shared) setAside(p *Plan, e *edge.Entry, owner *FlowState) bool {
 }
 
 // deliver gives an entry to a consumer and remembers that it holds it.
-func (d *Shared) deliver(v *Bounds, c *FlowState, e *edge.Entry, g *memory.Lease) {
-	rest := d.host.AckSet(e.Position)
-	messages := UnackedMessages(e, rest)
+func (d *Shared) deliver(v *Bounds, c *Consumer, e *edge.Entry, lease *memory.Lease) {
+	ackSet := d.host.AckSet(e.Position)
+	messages := UnackedMessages(e, ackSet)
 	d.pending[e.Position] = pendingAck{c, int32(messages), e.Meta.KeyHash}
 	if d.keys != nil {
 		d.keys.addPending(e.Meta.KeyHash, c)
 	}
 	d.unacked += messages
 	c.unacked += messages
-	c.sink.Deliver(v, e, rest, d.cursor.RedeliveryCount(e.Position), g)
-	each, all := d.host.UnackedLimits()
-	if each > 0 && c.unacked >= each {
+	c.sink.Deliver(v, e, ackSet, d.cursor.RedeliveryCount(e.Position), lease)
+	perConsumer, perSubscription := d.host.UnackedLimits()
+	if perConsumer > 0 && c.unacked >= perConsumer {
 		c.blocked = true
 		c.sink.Blocked()
 	}
-	if all > 0 && d.unacked >= all {
+	if perSubscription > 0 && d.unacked >= perSubscription {
 		d.blocked = true
 	}
 }
 
 // choose picks the consumer for an entry, nil if it has to wait: for owner, if that is
 // not nil.
-func (d *Shared) choose(e *edge.Entry, replay bool) (c, owner *FlowState) {
+func (d *Shared) choose(e *edge.Entry, redelivery bool) (c, owner *Consumer) {
 	switch {
 	case d.keys != nil:
-		return d.keys.choose(e.Position, e.Meta.KeyHash, replay), nil
+		return d.keys.choose(e.Position, e.Meta.KeyHash, redelivery), nil
 	case e.Meta.Chunk.IsChunk():
 		return d.chooseForChunk(&e.Meta.Chunk)
 	}
@@ -257,7 +257,7 @@ func (d *Shared) choose(e *edge.Entry, replay bool) (c, owner *FlowState) {
 }
 
 // chooseForChunk keeps the chunks of a message together with one consumer.
-func (d *Shared) chooseForChunk(chunk *edge.Chunk) (c, owner *FlowState) {
+func (d *Shared) chooseForChunk(chunk *edge.Chunk) (c, owner *Consumer) {
 	id := chunkKey(chunk.UUID)
 	c, ok := d.chunks.owners[id]
 	switch {
@@ -277,9 +277,9 @@ func (d *Shared) chooseForChunk(chunk *edge.Chunk) (c, owner *FlowState) {
 
 // chooseRoundRobin goes round the consumers of the best priority that has one ready. The
 // turn is charged with so many messages.
-func (d *Shared) chooseRoundRobin(messages int) *FlowState {
+func (d *Shared) chooseRoundRobin(messages int) *Consumer {
 	list := d.consumers
-	first := slices.IndexFunc(list, (*FlowState).ready)
+	first := slices.IndexFunc(list, (*Consumer).ready)
 	if first < 0 {
 		return nil
 	}
@@ -303,7 +303,7 @@ func (d *Shared) chooseRoundRobin(messages int) *FlowState {
 }
 
 // SelectConsumer goes round message by message (watched on 4.0.7), or by the key's slot.
-func (d *Shared) SelectConsumer(e *edge.Entry) *FlowState {
+func (d *Shared) SelectConsumer(e *edge.Entry) *Consumer {
 	if d.keys == nil {
 		d.turnRemaining = 0
 		return d.chooseRoundRobin(int(e.Meta.Messages))

@@ -1,4 +1,4 @@
-package broker
+package dispatch
 
 import (
 	"math"
@@ -15,16 +15,16 @@ import (
 const (
 	MaxReadEntries = 100
 	MaxReadBytes   = 128 << 10
-	maxReadRanges  = 32
+	MaxReadRanges  = 32
 )
 
 // A Dispatcher decides which entries of a subscription to read and which consumer receives each.
 // The implementations are single and shared. The caller holds the subscription's lock.
 type Dispatcher interface {
 	// AddConsumer adds a consumer. It fails only for Key_Shared, if no hash range can be assigned.
-	AddConsumer(c *FlowState) error
+	AddConsumer(c *Consumer) error
 	// RemoveConsumer removes a consumer and makes its unacknowledged entries available to the others.
-	RemoveConsumer(c *FlowState)
+	RemoveConsumer(c *Consumer)
 
 	// Plan returns what to read next.
 	Plan(v *Bounds) Plan
@@ -34,7 +34,7 @@ type Dispatcher interface {
 	// Skip moves past an entry that was read for p without delivering it.
 	Skip(p *Plan, pos edge.Position)
 	// SelectConsumer picks the consumer for an entry of a non-persistent topic, or nil if none can take it.
-	SelectConsumer(e *edge.Entry) *FlowState
+	SelectConsumer(e *edge.Entry) *Consumer
 
 	// Acked records an acknowledgement that the cursor or a transaction has accepted.
 	Acked(p edge.Position, result cursor.AckResult)
@@ -42,9 +42,9 @@ type Dispatcher interface {
 	Drop(r edge.Range)
 	// Redeliver handles a consumer's request to deliver the given entries again, or all of its
 	// entries if ids is nil. It reports whether redelivery counts in the cursor have changed.
-	Redeliver(c *FlowState, ids []edge.Position) (cursorChanged bool)
+	Redeliver(c *Consumer, ids []edge.Position) (cursorChanged bool)
 	// Return takes back a delivery that never reached the client. Its redelivery count stays.
-	Return(c *FlowState, p edge.Position)
+	Return(c *Consumer, p edge.Position)
 	// Reset forgets all deliveries, so that reading restarts at the first unacknowledged entry.
 	Reset()
 	// Unblocked reports whether acknowledgements since the last call have lifted a limit, so that
@@ -119,28 +119,28 @@ func (p *Plan) MaxBytes() int {
 	return MaxReadBytes
 }
 
-// dispatcherBase is what both dispatchers have in common.
-type dispatcherBase struct {
+// base is what both dispatchers have in common.
+type base struct {
 	host      Host
 	cursor    *cursor.Cursor
-	consumers []*FlowState // sorted by Compare
+	consumers []*Consumer // sorted by Compare
 }
 
-func (d *dispatcherBase) insertConsumer(c *FlowState) {
-	i, _ := slices.BinarySearchFunc(d.consumers, c, (*FlowState).Compare)
+func (d *base) insertConsumer(c *Consumer) {
+	i, _ := slices.BinarySearchFunc(d.consumers, c, (*Consumer).Compare)
 	d.consumers = slices.Insert(d.consumers, i, c)
 }
 
-func (d *dispatcherBase) deleteConsumer(c *FlowState) {
-	d.consumers = slices.DeleteFunc(d.consumers, func(o *FlowState) bool { return o == c })
+func (d *base) deleteConsumer(c *Consumer) {
+	d.consumers = slices.DeleteFunc(d.consumers, func(o *Consumer) bool { return o == c })
 }
 
 // unread returns the unacknowledged ranges between from and the read limit.
-func (d *dispatcherBase) unread(v *Bounds, from edge.Position) []edge.Range {
+func (d *base) unread(v *Bounds, from edge.Position) []edge.Range {
 	if v.Limit.Less(from) {
 		return nil
 	}
-	ranges := d.cursor.Unacked(nil, v.Ledgers, from, maxReadRanges)
+	ranges := d.cursor.Unacked(nil, v.Ledgers, from, MaxReadRanges)
 	for i := range ranges {
 		if v.Limit.Less(ranges[i].First) {
 			return ranges[:i]
@@ -153,7 +153,7 @@ func (d *dispatcherBase) unread(v *Bounds, from edge.Position) []edge.Range {
 // pausedByAckMemory reports whether new entries must wait because acknowledged ranges have used up
 // their memory. Entries that fill the first hole still pass, one read at a time: the next read is
 // allowed once all of the previous one is acknowledged.
-func (d *dispatcherBase) pausedByAckMemory(v *Bounds, read edge.Position) bool {
+func (d *base) pausedByAckMemory(v *Bounds, read edge.Position) bool {
 	if !d.host.AckMemoryFull() {
 		return false
 	}
@@ -162,9 +162,9 @@ func (d *dispatcherBase) pausedByAckMemory(v *Bounds, read edge.Position) bool {
 }
 
 // UnackedMessages is the number of messages of an entry that are not acknowledged.
-func UnackedMessages(e *edge.Entry, rest []uint64) int {
-	if rest == nil {
+func UnackedMessages(e *edge.Entry, ackSet []uint64) int {
+	if ackSet == nil {
 		return int(e.Meta.Messages)
 	}
-	return min(cursor.AckSetLen(rest), int(e.Meta.Messages))
+	return min(cursor.AckSetLen(ackSet), int(e.Meta.Messages))
 }

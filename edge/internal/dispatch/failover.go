@@ -1,4 +1,4 @@
-package broker
+package dispatch
 
 import (
 	"cmp"
@@ -33,13 +33,13 @@ type ringDistance struct {
 // it is the one whose rank by name is the partition's index, modulo their number;
 // partition is −1 for other topics, there a hash ring decides. current is the index
 // of the active seat or −1: it keeps the role against a namesake.
-func chooseActive(topic string, partition int, seats []candidate, current int) int {
+func chooseActive(topic string, partition int, candidates []candidate, current int) int {
 	var best []int // indexes of the candidates
-	for i, s := range seats {
-		if len(best) > 0 && s.priority > seats[best[0]].priority {
+	for i, s := range candidates {
+		if len(best) > 0 && s.priority > candidates[best[0]].priority {
 			continue
 		}
-		if len(best) > 0 && s.priority < seats[best[0]].priority {
+		if len(best) > 0 && s.priority < candidates[best[0]].priority {
 			best = best[:0]
 		}
 		best = append(best, i)
@@ -48,10 +48,10 @@ func chooseActive(topic string, partition int, seats []candidate, current int) i
 	case len(best) == 0:
 		return -1
 	case partition < 0:
-		return chooseByHashRing(topic, seats, best, current)
+		return chooseByHashRing(topic, candidates, best, current)
 	}
 	slices.SortFunc(best, func(i, j int) int {
-		return cmp.Or(cmp.Compare(seats[i].name, seats[j].name), cmp.Compare(seats[i].joinOrder, seats[j].joinOrder))
+		return cmp.Or(cmp.Compare(candidates[i].name, candidates[j].name), cmp.Compare(candidates[i].joinOrder, candidates[j].joinOrder))
 	})
 	return best[partition%len(best)]
 }

@@ -1,4 +1,4 @@
-package broker
+package dispatch
 
 import (
 	"strconv"
@@ -53,16 +53,16 @@ func TestChooseActiveMatchesPulsar(t *testing.T) {
 		{"t-partition-1", 1, []string{"one", "two"}, "two"},
 		{"t-partition-7", 7, []string{"c", "a", "b"}, "b"},
 	} {
-		var seats []candidate
+		var candidates []candidate
 		for i, name := range c.names {
 			s := candidate{name: name, joinOrder: uint64(i)}
 			if name == "P" {
 				s.priority = 1
 			}
-			seats = append(seats, s)
+			candidates = append(candidates, s)
 		}
-		if got := chooseActive(c.topic, c.partition, seats, -1); seats[got].name != c.want {
-			t.Errorf("%s of %v: %s, want %s", c.topic, c.names, seats[got].name, c.want)
+		if got := chooseActive(c.topic, c.partition, candidates, -1); candidates[got].name != c.want {
+			t.Errorf("%s of %v: %s, want %s", c.topic, c.names, candidates[got].name, c.want)
 		}
 	}
 }
@@ -88,9 +88,9 @@ func TestChooseActiveWithEqualNames(t *testing.T) {
 // nobody's leaving but its own takes the role away on a plain topic.
 func TestChooseActiveIsStable(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
-		var seats []candidate
+		var candidates []candidate
 		for i := range rapid.IntRange(2, 8).Draw(r, "seats") {
-			seats = append(seats, candidate{
+			candidates = append(candidates, candidate{
 				priority:  rapid.IntRange(0, 2).Draw(r, "priority"),
 				name:      rapid.StringMatching(`[a-c]{1,3}`).Draw(r, "name") + string(rune('0'+i)),
 				joinOrder: uint64(i),
@@ -98,43 +98,43 @@ func TestChooseActiveIsStable(t *testing.T) {
 			})
 		}
 		partition := rapid.IntRange(-1, 5).Draw(r, "partition")
-		chosen := chooseActive("topic", partition, seats, -1)
-		for _, s := range seats {
-			if s.priority < seats[chosen].priority {
-				r.Fatalf("%v chosen of %v", seats[chosen], seats)
+		chosen := chooseActive("topic", partition, candidates, -1)
+		for _, s := range candidates {
+			if s.priority < candidates[chosen].priority {
+				r.Fatalf("%v chosen of %v", candidates[chosen], candidates)
 			}
 		}
-		order := rapid.Permutation(seats).Draw(r, "order")
-		if again := chooseActive("topic", partition, order, -1); order[again] != seats[chosen] {
-			r.Fatalf("%v, in another order %v", seats[chosen], order[again])
+		order := rapid.Permutation(candidates).Draw(r, "order")
+		if again := chooseActive("topic", partition, order, -1); order[again] != candidates[chosen] {
+			r.Fatalf("%v, in another order %v", candidates[chosen], order[again])
 		}
 		leaver := rapid.IntRange(0, len(order)-1).Draw(r, "leaver")
-		if partition >= 0 || order[leaver] == seats[chosen] {
+		if partition >= 0 || order[leaver] == candidates[chosen] {
 			return
 		}
-		rest := append(order[:leaver:leaver], order[leaver+1:]...)
-		if again := chooseActive("topic", -1, rest, -1); rest[again] != seats[chosen] {
-			r.Fatalf("%v, after another left %v", seats[chosen], rest[again])
+		ackSet := append(order[:leaver:leaver], order[leaver+1:]...)
+		if again := chooseActive("topic", -1, ackSet, -1); ackSet[again] != candidates[chosen] {
+			r.Fatalf("%v, after another left %v", candidates[chosen], ackSet[again])
 		}
 	})
 }
 
 // Joining and leaving ask all seats where they stand; that is worked out once for each.
 func TestRingDistanceIsCached(t *testing.T) {
-	var seats, fresh []candidate
+	var candidates, fresh []candidate
 	for i := range 100 {
 		s := candidate{name: strings.Repeat("n", 2000) + strconv.Itoa(i), joinOrder: uint64(i)}
 		fresh = append(fresh, s)
 		s.ring = &ringDistance{}
-		seats = append(seats, s)
+		candidates = append(candidates, s)
 	}
-	if got, want := chooseActive("t", -1, seats, -1), chooseActive("t", -1, fresh, -1); got != want {
+	if got, want := chooseActive("t", -1, candidates, -1), chooseActive("t", -1, fresh, -1); got != want {
 		t.Errorf("%d is chosen, want %d", got, want)
 	}
-	if n := testing.AllocsPerRun(10, func() { chooseActive("t", -1, seats, -1) }); n > 20 {
+	if n := testing.AllocsPerRun(10, func() { chooseActive("t", -1, candidates, -1) }); n > 20 {
 		t.Errorf("choosing again takes %v allocations", n)
 	}
-	if got, want := chooseActive("t", -1, seats, -1), chooseActive("t", -1, fresh, -1); got != want {
+	if got, want := chooseActive("t", -1, candidates, -1), chooseActive("t", -1, fresh, -1); got != want {
 		t.Errorf("%d is chosen the second time, want %d", got, want)
 	}
 }

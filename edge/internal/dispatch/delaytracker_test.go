@@ -1,4 +1,4 @@
-package broker
+package dispatch
 
 import (
 	"maps"
@@ -10,7 +10,7 @@ import (
 )
 
 func TestDelayTrackerReturnsPositionOrder(t *testing.T) {
-	var d DelayTracker
+	var d delayTracker
 	if _, ok := d.Next(); ok || d.Due(99, 9) != nil || d.LedgersToScan() != nil {
 		t.Error("nothing is delayed")
 	}
@@ -41,7 +41,7 @@ func TestDelayTrackerReturnsPositionOrder(t *testing.T) {
 }
 
 func TestDelayTrackerOverflow(t *testing.T) {
-	var d DelayTracker
+	var d delayTracker
 	for i := range int64(maxDelayed) {
 		d.Add(edge.Position{1, i}, 1000+i)
 	}
@@ -75,7 +75,7 @@ func TestDelayTrackerOverflow(t *testing.T) {
 
 // Entries that are all due at once do not make Refill ask for ever.
 func TestDelayTrackerEqualDueTimes(t *testing.T) {
-	var d DelayTracker
+	var d delayTracker
 	waiting := map[edge.Position]int64{}
 	for i := range int64(2*maxDelayed + 5) {
 		waiting[edge.Position{1, i}] = 7
@@ -91,7 +91,7 @@ func TestDelayTrackerEqualDueTimes(t *testing.T) {
 
 // drain takes what is due, scanning ledgers when asked, and fails on anything early,
 // unknown or endless.
-func drain(t *testing.T, d *DelayTracker, waiting map[edge.Position]int64, now int64) {
+func drain(t *testing.T, d *delayTracker, waiting map[edge.Position]int64, now int64) {
 	for rounds := 0; ; rounds++ {
 		if rounds > 10_000 {
 			t.Fatalf("no end: %d held, notes %v", d.Len(), d.overflow)
@@ -122,7 +122,7 @@ func drain(t *testing.T, d *DelayTracker, waiting map[edge.Position]int64, now i
 func TestDelayTrackerAgainstMap(t *testing.T) {
 	for seed := range uint64(4) {
 		rnd := rand.New(rand.NewPCG(seed, 1))
-		var d DelayTracker
+		var d delayTracker
 		waiting := map[edge.Position]int64{}
 		var now, next int64
 		for range 5 {

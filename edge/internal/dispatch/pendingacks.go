@@ -1,4 +1,4 @@
-package broker
+package dispatch
 
 import (
 	"wayside/edge"
@@ -11,9 +11,9 @@ import (
 
 // requeue puts an entry among those that are served first. With keys it makes a
 // running read stale, or later entries of its key would overtake it.
-func (d *Shared) requeue(p edge.Position, slot uint16) {
+func (d *Shared) requeue(p edge.Position, keyHash uint16) {
 	if d.redeliveries.Add(p) && d.keys != nil {
-		d.keys.addQueued(p, slot)
+		d.keys.addQueued(p, keyHash)
 		d.keys.allBlocked = false
 		d.host.InvalidateRead()
 	}
@@ -36,23 +36,23 @@ func (d *Shared) removePending(p edge.Position, h pendingAck) {
 }
 
 // reduceUnacked lowers the counts of what is unacknowledged.
-func (d *Shared) reduceUnacked(c *FlowState, messages int) {
+func (d *Shared) reduceUnacked(c *Consumer, messages int) {
 	d.unacked -= messages
 	c.unacked -= messages
-	if each, _ := d.host.UnackedLimits(); c.blocked && c.unacked <= each/2 {
+	if perConsumer, _ := d.host.UnackedLimits(); c.blocked && c.unacked <= perConsumer/2 {
 		d.unblockConsumer(c)
 	}
 }
 
 // unblockConsumer lets a blocked consumer go on with the permits that came meanwhile.
-func (d *Shared) unblockConsumer(c *FlowState) {
+func (d *Shared) unblockConsumer(c *Consumer) {
 	c.blocked, d.unblocked = false, true
 	c.permits = addPermits(c.permits, c.permitsWhileBlocked)
 	c.permitsWhileBlocked = 0
 }
 
 func (d *Shared) UpdateBlocked() {
-	if _, all := d.host.UnackedLimits(); d.blocked && d.unacked < max(all/2, 1) {
+	if _, perSubscription := d.host.UnackedLimits(); d.blocked && d.unacked < max(perSubscription/2, 1) {
 		d.blocked, d.unblocked = false, true
 	}
 }
@@ -111,7 +111,7 @@ func (d *Shared) Reset() {
 	d.shrinkMaps()
 }
 
-func (d *Shared) RemoveConsumer(c *FlowState) {
+func (d *Shared) RemoveConsumer(c *Consumer) {
 	d.deleteConsumer(c)
 	d.turnRemaining = 0
 	for p, h := range d.pending {
@@ -142,11 +142,11 @@ func (d *Shared) outstanding() int {
 func (d *Shared) reserveMemory(more int) int {
 	kept := d.tracked()
 	for kept+more > d.reserved {
-		g, ok := d.limiter.TryAcquire(memory.PoolSubscription, reserveStep*pendingAckBytes)
+		lease, ok := d.limiter.TryAcquire(memory.PoolSubscription, reserveStep*pendingAckBytes)
 		if !ok {
 			break
 		}
-		d.lease.Join(g)
+		d.lease.Join(lease)
 		d.reserved += reserveStep
 	}
 	return d.reserved - kept
@@ -175,7 +175,7 @@ func (d *Shared) shrinkMaps() {
 }
 
 // Redeliver takes entries from a consumer that wants them delivered again.
-func (d *Shared) Redeliver(c *FlowState, ids []edge.Position) bool {
+func (d *Shared) Redeliver(c *Consumer, ids []edge.Position) bool {
 	if ids == nil {
 		for p, h := range d.pending {
 			if h.consumer == c {
@@ -183,7 +183,7 @@ func (d *Shared) Redeliver(c *FlowState, ids []edge.Position) bool {
 			}
 		}
 	}
-	any := false
+	changed := false
 	for _, p := range ids {
 		h, ok := d.pending[p]
 		if !ok || h.consumer != c {
@@ -192,13 +192,13 @@ func (d *Shared) Redeliver(c *FlowState, ids []edge.Position) bool {
 		d.removePending(p, h)
 		d.cursor.IncRedeliveryCount(p)
 		d.requeue(p, h.keyHash)
-		any = true
+		changed = true
 	}
-	if any && c.blocked {
+	if changed && c.blocked {
 		d.unblockConsumer(c)
 	}
 	d.UpdateBlocked()
-	return any
+	return changed
 }
 
 // RedeliverAborted lets an entry be delivered again that a transaction had acknowledged. What was
@@ -215,7 +215,7 @@ func (d *Shared) RedeliverAborted(p edge.Position, keyHash uint16) {
 }
 
 // Return implements dispatcher.
-func (d *Shared) Return(c *FlowState, p edge.Position) {
+func (d *Shared) Return(c *Consumer, p edge.Position) {
 	if h, ok := d.pending[p]; ok && h.consumer == c {
 		d.removePending(p, h)
 		d.requeue(p, h.keyHash)
@@ -244,9 +244,9 @@ func (d *Shared) KeyHash(p edge.Position) (hash uint16, ok bool) {
 
 // ApplyLimits blocks and unblocks consumers after Host.UnackedLimits has changed.
 func (d *Shared) ApplyLimits() {
-	each, all := d.host.UnackedLimits()
+	perConsumer, perSubscription := d.host.UnackedLimits()
 	for _, c := range d.consumers {
-		switch over := each > 0 && c.unacked >= each; {
+		switch over := perConsumer > 0 && c.unacked >= perConsumer; {
 		case over:
 			c.blocked = true
 		case c.blocked:
@@ -254,6 +254,6 @@ func (d *Shared) ApplyLimits() {
 		}
 	}
 	was := d.blocked
-	d.blocked = all > 0 && d.unacked >= all
+	d.blocked = perSubscription > 0 && d.unacked >= perSubscription
 	d.unblocked = d.unblocked || was && !d.blocked
 }
