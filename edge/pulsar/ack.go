@@ -19,34 +19,34 @@ import (
 //
 // Deviations: an ACK in a transaction that is not open, or that does not include the subscription,
 // fails with NotAllowedError. Pulsar accepts it and never releases the message.
-func (s *session) handleAck(cmd []byte) error {
-	a := s.srv.ackScratch.Get().(*ackScratch)
-	defer s.srv.putAckScratch(a)
+func (h *consumerHandler) handleAck(cmd []byte) error {
+	a := h.s.srv.ackScratch.Get().(*ackScratch)
+	defer h.s.srv.putAckScratch(a)
 	m := &a.cmd
 	if err := wire.ParseAck(cmd, m); err != nil {
 		return err
 	}
-	c, ok := s.consumer(m.ConsumerID)
+	c, ok := h.find(m.ConsumerID)
 	if !ok {
 		return nil
 	}
 	if m.HasRequestID {
-		if err := s.acquireSlot(); err != nil {
+		if err := h.s.reader.acquireReplySlot(); err != nil {
 			return err
 		}
 	}
-	if m.HasTxn && !s.srv.broker.Options().Transactions {
-		s.logRefusal(c.operation("acknowledgement"), pulsarpb.ServerError_NotAllowedError, errors.New("transactions are disabled"))
+	if m.HasTxn && !h.s.srv.broker.Options().Transactions {
+		h.s.logRefusal(c.operation("acknowledgement"), pulsarpb.ServerError_NotAllowedError, errors.New("transactions are disabled"))
 		if m.HasRequestID {
-			s.replyAck(c.id, m.RequestID, pulsarpb.ServerError_NotAllowedError, "Server don't support transaction ack!")
+			h.replyAck(c.id, m.RequestID, pulsarpb.ServerError_NotAllowedError, "Server don't support transaction ack!")
 		}
 		return nil
 	}
 	if m.HasValidationError && m.ValidationError == pulsarpb.CommandAck_BatchDeSerializeError { // the Go client reports empty messages this way
-		s.debug("consumer discarded a message that it could not read", c.operation(""), "err", m.ValidationError.String())
+		h.s.debug("consumer discarded a message that it could not read", c.operation(""), "err", m.ValidationError.String())
 	} else if m.HasValidationError {
-		s.srv.logLimiter.AboutObject(remoteHost(s.conn), "consumer discarded a message that it could not read", c.topic.String(),
-			append(s.logAttrs(c.operation("")), "err", m.ValidationError.String())...)
+		h.s.srv.logLimiter.AboutObject(remoteHost(h.s.conn), "consumer discarded a message that it could not read", c.topic.String(),
+			append(h.s.logAttrs(c.operation("")), "err", m.ValidationError.String())...)
 	}
 	a.ids = slices.Grow(a.ids[:0], len(m.IDs))
 	for i := range m.IDs {
@@ -54,37 +54,37 @@ func (s *session) handleAck(cmd []byte) error {
 		a.ids = append(a.ids, edge.AckID{Position: edge.Position{Ledger: id.Ledger, Entry: id.Entry}, AckSet: copyAckSet(id.AckSet), Size: int(id.BatchSize)})
 	}
 	if m.HasTxn {
-		c.core.AckIn(edge.TxnID{Most: m.TxnMost, Least: m.TxnLeast}, a.ids, m.Cumulative, s.ackCallback(c, m))
+		c.core.AckIn(edge.TxnID{Most: m.TxnMost, Least: m.TxnLeast}, a.ids, m.Cumulative, h.ackCallback(c, m))
 		return nil
 	}
-	c.core.Ack(a.ids, m.Cumulative, s.ackCallback(c, m))
+	c.core.Ack(a.ids, m.Cumulative, h.ackCallback(c, m))
 	return nil
 }
 
 // ackCallback returns the function that sends the ACK_RESPONSE, or nil if none was requested. The
 // function runs on the store's goroutine or on the caller's.
-func (s *session) ackCallback(c *consumer, m *wire.Ack) func(error) {
+func (h *consumerHandler) ackCallback(c *consumer, m *wire.Ack) func(error) {
 	if !m.HasRequestID {
 		return nil
 	}
 	id, request := c.id, m.RequestID
 	return func(err error) {
 		if err == nil {
-			s.replyAck(id, request, 0, "")
+			h.replyAck(id, request, 0, "")
 			return
 		}
-		code, text := s.reportError(c.operation("acknowledgement"), err)
+		code, text := h.s.reportError(c.operation("acknowledgement"), err)
 		if !errors.Is(err, edge.ErrNotAllowed) && !errors.Is(err, edge.ErrTxnConflict) {
 			code = pulsarpb.ServerError_UnknownError
 		}
-		s.replyAck(id, request, code, text)
+		h.replyAck(id, request, code, text)
 	}
 }
 
 // replyAck queues an ACK_RESPONSE. A non-empty text makes it a failure.
-func (s *session) replyAck(id, request uint64, code pulsarpb.ServerError, text string) {
+func (h *consumerHandler) replyAck(id, request uint64, code pulsarpb.ServerError, text string) {
 	var buf [64]byte
-	s.out.replyFrame(wire.AppendAckResponse(buf[:0], id, request, code, text))
+	h.s.out.replyFrame(wire.AppendAckResponse(buf[:0], id, request, code, text))
 }
 
 // copyAckSet copies an ack_set, because the core may retain it. It returns nil for an empty set.

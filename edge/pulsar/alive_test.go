@@ -110,7 +110,7 @@ func TestHeldClientCountsAsAlive(t *testing.T) {
 	for i := range 5 {
 		c.publish(1, uint64(i), "m")
 	}
-	eventually(t, "the reader is held", func() bool { return holder.paused.Load() })
+	eventually(t, "the reader is held", func() bool { return holder.reader.paused.Load() })
 	d := r.connect()
 	d.say(m)
 	d.hear("ERROR {request_id:1 error:ProducerBusy *")
@@ -133,7 +133,7 @@ func TestOneClientDoesNotFillTheLine(t *testing.T) {
 			c.publish(1, i, string(make([]byte, 100_000)))
 		}
 	})
-	eventually(t, "the reader is held", func() bool { return r.only().paused.Load() })
+	eventually(t, "the reader is held", func() bool { return r.only().reader.paused.Load() })
 	if used, limit := r.broker.Memory().Usage(memory.PoolPublish); used > limit/2 {
 		t.Errorf("it has %d of %d bytes", used, limit)
 	}

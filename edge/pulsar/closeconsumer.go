@@ -6,11 +6,11 @@ import "wayside/wire/pulsarpb"
 //
 // The response is SUCCESS, even for an unknown ID, and no MESSAGE follows it. If the consumer is
 // still being created, the SUBSCRIBE is canceled.
-func (s *session) handleCloseConsumer(d *pulsarpb.BaseCommand) error {
+func (h *consumerHandler) handleCloseConsumer(d *pulsarpb.BaseCommand) error {
 	m := d.GetCloseConsumer()
-	if c, ok := s.consumers.find(m.GetConsumerId()); ok {
+	if c, ok := h.consumers.find(m.GetConsumerId()); ok {
 		c.close()
 	}
-	s.replySuccess(m.GetRequestId())
+	h.s.replySuccess(m.GetRequestId())
 	return nil
 }

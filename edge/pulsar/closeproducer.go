@@ -6,19 +6,19 @@ import "wayside/wire/pulsarpb"
 //
 // The response is SUCCESS, even for an unknown ID, and follows the responses to all of the
 // producer's SENDs. If the producer is still being created, the PRODUCER request is canceled.
-func (s *session) handleCloseProducer(c *pulsarpb.BaseCommand) error {
+func (h *producerHandler) handleCloseProducer(c *pulsarpb.BaseCommand) error {
 	m := c.GetCloseProducer()
-	p, ok := s.producers.find(m.GetProducerId())
+	p, ok := h.producers.find(m.GetProducerId())
 	switch {
 	case ok && p.forget(stateCreating):
 		p.cancel()
 	case ok && p.transition(stateReady, stateClosing):
 		p.core.Close(func() {
 			p.forget(stateClosing)
-			s.replySuccess(m.GetRequestId())
+			h.s.replySuccess(m.GetRequestId())
 		})
 		return nil
 	}
-	s.replySuccess(m.GetRequestId())
+	h.s.replySuccess(m.GetRequestId())
 	return nil
 }

@@ -6,10 +6,10 @@ import "wayside/wire/pulsarpb"
 // and an error from one closes the connection.
 type commandSpec struct {
 	// handle receives the decoded command.
-	handle func(s *session, c *pulsarpb.BaseCommand) error
+	handle func(c *pulsarpb.BaseCommand) error
 	// scan is used instead of handle for high-volume commands, which are parsed without allocating.
 	// cmd is valid until scan returns.
-	scan        func(s *session, cmd []byte) error
+	scan        func(h *consumerHandler, cmd []byte) error
 	hasPayload  bool   // followed by an entry; handled by handleSend
 	hasResponse bool   // takes a reply slot, which the response releases
 	preAuth     bool   // allowed before authentication
@@ -23,81 +23,69 @@ const (
 )
 
 // commandFor returns how to handle commands of type t. It must match the table in doc.go.
-func commandFor(t pulsarpb.BaseCommand_Type) commandSpec {
+func (s *session) commandFor(t pulsarpb.BaseCommand_Type) commandSpec {
 	switch t {
 	case pulsarpb.BaseCommand_CONNECT:
-		return commandSpec{handle: (*session).handleConnect, hasResponse: true, preAuth: true}
+		return commandSpec{handle: s.handleConnect, hasResponse: true, preAuth: true}
 	case pulsarpb.BaseCommand_AUTH_RESPONSE:
-		return commandSpec{handle: (*session).handleAuthResponse, hasResponse: true, preAuth: true}
+		return commandSpec{handle: s.handleAuthResponse, hasResponse: true, preAuth: true}
 	case pulsarpb.BaseCommand_PING:
-		return commandSpec{handle: (*session).handlePing, hasResponse: true, preAuth: true}
+		return commandSpec{handle: s.handlePing, hasResponse: true, preAuth: true}
 	case pulsarpb.BaseCommand_PONG:
-		return commandSpec{handle: (*session).handlePong, preAuth: true}
+		return commandSpec{handle: s.handlePong, preAuth: true}
 
 	case pulsarpb.BaseCommand_LOOKUP:
-		return commandSpec{handle: (*session).handleLookup, hasResponse: true}
+		return commandSpec{handle: s.handleLookup, hasResponse: true}
 	case pulsarpb.BaseCommand_PARTITIONED_METADATA:
-		return commandSpec{handle: (*session).handlePartitionedMetadata, hasResponse: true}
+		return commandSpec{handle: s.handlePartitionedMetadata, hasResponse: true}
 	case pulsarpb.BaseCommand_GET_TOPICS_OF_NAMESPACE:
-		return commandSpec{handle: (*session).handleGetTopics, hasResponse: true}
+		return commandSpec{handle: s.topicListCmds.handleGetTopics, hasResponse: true}
 	case pulsarpb.BaseCommand_WATCH_TOPIC_LIST:
-		return commandSpec{handle: (*session).handleWatch, hasResponse: true}
+		return commandSpec{handle: s.topicListCmds.handleWatch, hasResponse: true}
 	case pulsarpb.BaseCommand_WATCH_TOPIC_LIST_CLOSE:
-		return commandSpec{handle: (*session).handleCloseWatch, hasResponse: true}
+		return commandSpec{handle: s.topicListCmds.handleCloseWatch, hasResponse: true}
 	case pulsarpb.BaseCommand_GET_SCHEMA:
-		return commandSpec{handle: (*session).handleGetSchema, hasResponse: true}
+		return commandSpec{handle: s.handleGetSchema, hasResponse: true}
 	case pulsarpb.BaseCommand_GET_OR_CREATE_SCHEMA:
-		return commandSpec{handle: (*session).handleGetOrCreateSchema, hasResponse: true}
+		return commandSpec{handle: s.handleGetOrCreateSchema, hasResponse: true}
 
 	case pulsarpb.BaseCommand_PRODUCER:
-		return commandSpec{handle: (*session).handleProducer, hasResponse: true}
+		return commandSpec{handle: s.producerCmds.handleProducer, hasResponse: true}
 	case pulsarpb.BaseCommand_SEND:
 		return commandSpec{hasPayload: true}
 	case pulsarpb.BaseCommand_CLOSE_PRODUCER:
-		return commandSpec{handle: (*session).handleCloseProducer, hasResponse: true}
+		return commandSpec{handle: s.producerCmds.handleCloseProducer, hasResponse: true}
 
 	case pulsarpb.BaseCommand_SUBSCRIBE:
-		return commandSpec{handle: (*session).handleSubscribe, hasResponse: true}
+		return commandSpec{handle: s.consumerCmds.handleSubscribe, hasResponse: true}
 	case pulsarpb.BaseCommand_FLOW:
-		return commandSpec{scan: (*session).handleFlow}
+		return commandSpec{scan: (*consumerHandler).handleFlow}
 	case pulsarpb.BaseCommand_ACK:
-		return commandSpec{scan: (*session).handleAck}
+		return commandSpec{scan: (*consumerHandler).handleAck}
 	case pulsarpb.BaseCommand_REDELIVER_UNACKNOWLEDGED_MESSAGES:
-		return commandSpec{scan: (*session).handleRedeliver}
+		return commandSpec{scan: (*consumerHandler).handleRedeliver}
 	case pulsarpb.BaseCommand_UNSUBSCRIBE:
-		return commandSpec{handle: (*session).handleUnsubscribe, hasResponse: true}
+		return commandSpec{handle: s.consumerCmds.handleUnsubscribe, hasResponse: true}
 	case pulsarpb.BaseCommand_CLOSE_CONSUMER:
-		return commandSpec{handle: (*session).handleCloseConsumer, hasResponse: true}
+		return commandSpec{handle: s.consumerCmds.handleCloseConsumer, hasResponse: true}
 	case pulsarpb.BaseCommand_SEEK:
-		return commandSpec{handle: (*session).handleSeek, hasResponse: true}
+		return commandSpec{handle: s.consumerCmds.handleSeek, hasResponse: true}
 	case pulsarpb.BaseCommand_GET_LAST_MESSAGE_ID:
-		return commandSpec{handle: (*session).handleLastMessageID, hasResponse: true}
+		return commandSpec{handle: s.consumerCmds.handleLastMessageID, hasResponse: true}
 	case pulsarpb.BaseCommand_CONSUMER_STATS:
-		return commandSpec{handle: (*session).handleConsumerStats, hasResponse: true}
-	}
-	return transaction(t)
-}
-
-func transaction(t pulsarpb.BaseCommand_Type) commandSpec {
-	switch t {
+		return commandSpec{handle: s.consumerCmds.handleConsumerStats, hasResponse: true}
 	case pulsarpb.BaseCommand_TC_CLIENT_CONNECT_REQUEST:
-		return commandSpec{handle: (*session).handleConnectCoordinator, hasResponse: true}
+		return commandSpec{handle: s.txnCmds.handleConnectCoordinator, hasResponse: true}
 	case pulsarpb.BaseCommand_NEW_TXN:
-		return commandSpec{handle: (*session).handleNewTxn, hasResponse: true}
+		return commandSpec{handle: s.txnCmds.handleNewTxn, hasResponse: true}
 	case pulsarpb.BaseCommand_ADD_PARTITION_TO_TXN:
-		return commandSpec{handle: (*session).handleAddPartitions, hasResponse: true}
+		return commandSpec{handle: s.txnCmds.handleAddPartitions, hasResponse: true}
 	case pulsarpb.BaseCommand_ADD_SUBSCRIPTION_TO_TXN:
-		return commandSpec{handle: (*session).handleAddSubscriptions, hasResponse: true}
+		return commandSpec{handle: s.txnCmds.handleAddSubscriptions, hasResponse: true}
 	case pulsarpb.BaseCommand_END_TXN:
-		return commandSpec{handle: (*session).handleEndTxn, hasResponse: true}
-	}
-	return refused(t)
-}
-
-func refused(t pulsarpb.BaseCommand_Type) commandSpec {
-	switch t {
+		return commandSpec{handle: s.txnCmds.handleEndTxn, hasResponse: true}
 	case pulsarpb.BaseCommand_END_TXN_ON_PARTITION, pulsarpb.BaseCommand_END_TXN_ON_SUBSCRIPTION:
-		return commandSpec{handle: (*session).refuseBrokerCommand, hasResponse: true}
+		return commandSpec{handle: s.txnCmds.refuseBrokerCommand, hasResponse: true}
 
 	case pulsarpb.BaseCommand_CONNECTED, pulsarpb.BaseCommand_SEND_RECEIPT, pulsarpb.BaseCommand_SEND_ERROR,
 		pulsarpb.BaseCommand_MESSAGE, pulsarpb.BaseCommand_SUCCESS, pulsarpb.BaseCommand_ERROR,

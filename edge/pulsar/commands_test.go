@@ -17,7 +17,7 @@ import (
 func TestNoCommandIsForgotten(t *testing.T) {
 	table := commandTable(t)
 	for number, name := range pulsarpb.BaseCommand_Type_name {
-		c := commandFor(pulsarpb.BaseCommand_Type(number))
+		c := new(session).commandFor(pulsarpb.BaseCommand_Type(number))
 		handled := c.handle != nil || c.scan != nil || c.hasPayload
 		if handled == (c.refusal != "") {
 			t.Errorf("%s: handled %t, refusal %q", name, handled, c.refusal)
@@ -73,9 +73,9 @@ func TestHandlersStateTheirFacts(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		text := string(raw)
-		if regexp.MustCompile(`(?m)^func \(s \*session\) (handle|refuse[TW])\w+\(`).MatchString(text) &&
-			(!strings.Contains(text, "// Deviations: ") || !strings.Contains(text, "protocol version ")) {
+		text := strings.ReplaceAll(string(raw), "\n//", "")
+		if regexp.MustCompile(`(?m)^func \(\w+ \*(session|\w+Handler)\) handle\w+\(`).MatchString(text) &&
+			(!strings.Contains(text, "Deviations: ") || !strings.Contains(text, "protocol version ")) {
 			t.Errorf("%s has a handler and does not say since when and where it deviates", f.Name())
 		}
 	}

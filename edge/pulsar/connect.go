@@ -45,7 +45,7 @@ func (s *session) handleConnect(c *pulsarpb.BaseCommand) error {
 		size += tlsBytes
 	}
 	var err error
-	if s.memory, err = s.reserve(size, "a connection"); err != nil {
+	if s.memory, err = s.reader.reserve(size, "a connection"); err != nil {
 		s.warn("client refused: not enough memory", err)
 		_, text, _ := mapError(err)
 		s.rejectConnect(pulsarpb.ServerError_ServiceNotReady, text)
@@ -64,8 +64,8 @@ func (s *session) rejectConnect(code pulsarpb.ServerError, text string) {
 func (s *session) completeHandshake() {
 	s.releaseAdmission()
 	s.debug("client connected", operation{})
-	s.src.setFixedDeadline(time.Time{})
-	s.in.SetLimit(wire.MaxFrame(s.srv.opts.MaxMessageSize))
+	s.reader.src.setFixedDeadline(time.Time{})
+	s.reader.in.SetLimit(wire.MaxFrame(s.srv.opts.MaxMessageSize))
 	s.out.reply(&pulsarpb.CommandConnected{
 		ServerVersion:   proto.String(s.srv.opts.ServerVersion),
 		ProtocolVersion: proto.Int32(s.protocol),

@@ -8,8 +8,21 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
+
+// consumerHandler handles the commands that concern a session's consumers. Its state belongs to
+// the reader goroutine, except that the registry has a lock.
+type consumerHandler struct {
+	s            *session
+	consumers    registry[*consumer]
+	pendingSeeks []pendingSeek
+
+	// Reused by handleRedeliver.
+	redeliver wire.Redeliver
+	positions []edge.Position
+}
 
 // consumer is a client's consumer on one connection. It receives deliveries and events from the
 // core and forwards them to the client.
@@ -172,11 +185,11 @@ func (c *consumer) enqueue(work func(ctx context.Context)) error {
 }
 
 // find returns the consumer with the given ID and whether it is ready.
-func (s *session) consumer(id uint64) (*consumer, bool) {
-	c, ok := s.consumers.find(id)
+func (h *consumerHandler) find(id uint64) (*consumer, bool) {
+	c, ok := h.consumers.find(id)
 	if !ok || c.state.Load() == stateCreating {
 		return nil, false
 	}
-	c.confirm(s.out, c)
+	c.confirm(h.s.out, c)
 	return c, c.state.Load() == stateReady
 }

@@ -1,91 +1,101 @@
-// Package pulsar is the front end for the Pulsar binary protocol, versions up to 21:
-// unmodified official clients talk to it. It holds connections and the ids that clients
-// gave to their producers and consumers; everything else is the core's.
+// Package pulsar is the front end for the Pulsar binary protocol, up to protocol version 21.
+// Official Pulsar clients connect to it unmodified. It owns the connections and the IDs that
+// clients assign to their producers and consumers; all other state is in the broker (the "core").
+// The protocol is described at https://pulsar.apache.org/docs/next/developing-binary-protocol/.
 //
-// The way through: [Server.Serve] accepts and starts a session, which has two
-// goroutines. Its reader takes frames (read.go), finds the command's handler
-// (commands.go) and the producer or consumer it names (table.go), and calls the core. A
-// message's buffer is made when the budget has granted its memory; waiting for that is
-// what holds a publisher back. What may wait for disk, commit or another client runs on
-// a goroutine of the request (session.go); handlers stand in a file of their own each.
-// The other goroutine writes the outbox (outbox.go, writer.go), or who has delivered, if
-// that is little and the socket takes it at once (dash.go): answers first, which
-// are bounded by the slots that their requests took before they were read, then
-// entries, which are bounded by the room told to the core. errors.go is the one table
-// from the core's errors to what clients are told.
+// # Sessions
 //
-// # Rules that hold everywhere
+// [Server.Serve] starts a session for each connection. A session has two goroutines:
 //
-//   - The core is called with none of our locks held. It calls us with its own held, and
-//     then we touch the outbox only.
-//   - A table entry goes from creating to ready to closing to gone, by compare-and-set.
-//     Whoever makes something and finds its entry gone undoes it.
-//   - What a client may not do closes its connection, is logged once with its address,
-//     and disturbs nobody else.
-//   - Everything that grows has a bound: frames, commands, names, tables, requests at
-//     work, answers owed, entries that wait.
+//   - The reader decodes frames and calls the command's handler. Handlers call the core directly
+//     for work in memory, and start a request goroutine for anything that can wait for storage
+//     or for another client.
+//   - The writer drains the session's outbox: first responses and notifications, then entries.
+//     It also sends keepalive PINGs and checks whether credentials have expired.
+//
+// # Flow control
+//
+// Incoming traffic is limited by pausing the reader, which fills the TCP window. Before it reads a
+// request, the reader takes a reply slot and, for a message or a large command, a memory lease.
+// Queuing a response therefore never blocks.
+//
+// Outgoing entries are limited by the outbox's free space, which the core checks before it reads
+// from storage. If a client stops reading, its queued entries go back to their subscriptions. A
+// client that is too slow while others are waiting for memory is disconnected.
+//
+// # Invariants
+//
+//   - This package holds none of its locks when it calls the core. The core holds its own locks
+//     when it calls back, and those callbacks only touch the outbox.
+//   - Producers and consumers change state by compare-and-swap. A request that finds its
+//     object closed after creating it in the core rolls the creation back.
+//   - A protocol violation closes that connection only, and is logged with rate limiting.
+//   - Frames, commands, names, producers, consumers, running requests, outstanding responses and
+//     queued entries are all bounded.
 //
 // # Commands
 //
-// C is sent by clients, B by brokers. "closes" means that a client which sends it loses
-// its connection, without an answer.
+// Each handler's comment gives the command's behavior, the protocol version that introduced it,
+// and any deviations from Apache Pulsar. In the table, C marks commands sent by clients and B
+// commands sent by brokers. "closes" means that a client that sends the command is disconnected
+// without a response.
 //
-//	CONNECT                            C   connect.go: CONNECTED, or ERROR and closes
-//	CONNECTED                          B   connect.go; closes
-//	SUBSCRIBE                          C   subscribe.go: SUCCESS
-//	PRODUCER                           C   producer.go: PRODUCER_SUCCESS
-//	SEND                               C   send.go: SEND_RECEIPT or SEND_ERROR
-//	SEND_RECEIPT                       B   send.go; closes
-//	SEND_ERROR                         B   send.go; closes
+//	CONNECT                            C   handle_connect.go: CONNECTED, or ERROR and closes
+//	CONNECTED                          B   handle_connect.go; closes
+//	SUBSCRIBE                          C   handle_subscribe.go: SUCCESS
+//	PRODUCER                           C   handle_producer.go: PRODUCER_SUCCESS
+//	SEND                               C   handle_send.go: SEND_RECEIPT or SEND_ERROR
+//	SEND_RECEIPT                       B   handle_send.go; closes
+//	SEND_ERROR                         B   handle_send.go; closes
 //	MESSAGE                            B   writer.go; closes
-//	ACK                                C   ack.go: ACK_RESPONSE, if wanted
-//	FLOW                               C   flow.go: no answer
-//	UNSUBSCRIBE                        C   unsubscribe.go: SUCCESS
-//	SUCCESS                            B   request.go; closes
-//	ERROR                              B   request.go; closes
-//	CLOSE_PRODUCER                     CB  closeproducer.go: SUCCESS
-//	CLOSE_CONSUMER                     CB  closeconsumer.go: SUCCESS
-//	PRODUCER_SUCCESS                   B   producer.go; closes
-//	PING                               CB  ping.go: PONG
-//	PONG                               CB  ping.go: a sign of life
-//	REDELIVER_UNACKNOWLEDGED_MESSAGES  C   redeliver.go: no answer
-//	PARTITIONED_METADATA               C   partitions.go: PARTITIONED_METADATA_RESPONSE
-//	PARTITIONED_METADATA_RESPONSE      B   partitions.go; closes
-//	LOOKUP                             C   lookup.go: LOOKUP_RESPONSE
-//	LOOKUP_RESPONSE                    B   lookup.go; closes
-//	CONSUMER_STATS                     C   stats.go: CONSUMER_STATS_RESPONSE
-//	CONSUMER_STATS_RESPONSE            B   stats.go; closes
-//	REACHED_END_OF_TOPIC               B   consumer.go, to Java clients only; closes
-//	SEEK                               C   seek.go: SUCCESS
-//	GET_LAST_MESSAGE_ID                C   lastid.go: GET_LAST_MESSAGE_ID_RESPONSE
-//	GET_LAST_MESSAGE_ID_RESPONSE       B   lastid.go; closes
-//	ACTIVE_CONSUMER_CHANGE             B   consumer.go; closes
-//	GET_TOPICS_OF_NAMESPACE            C   topics.go: GET_TOPICS_OF_NAMESPACE_RESPONSE
-//	GET_TOPICS_OF_NAMESPACE_RESPONSE   B   topics.go; closes
-//	GET_SCHEMA                         C   schema.go: GET_SCHEMA_RESPONSE
-//	GET_SCHEMA_RESPONSE                B   schema.go; closes
-//	AUTH_CHALLENGE                     B   login.go; closes
-//	AUTH_RESPONSE                      C   login.go: no answer, or ERROR and closes
-//	ACK_RESPONSE                       B   ack.go; closes
-//	GET_OR_CREATE_SCHEMA               C   schema.go: GET_OR_CREATE_SCHEMA_RESPONSE
-//	GET_OR_CREATE_SCHEMA_RESPONSE      B   schema.go; closes
-//	NEW_TXN                            C   txn.go: NEW_TXN_RESPONSE
-//	NEW_TXN_RESPONSE                   B   txn.go; closes
-//	ADD_PARTITION_TO_TXN               C   txn.go: ADD_PARTITION_TO_TXN_RESPONSE
-//	ADD_PARTITION_TO_TXN_RESPONSE      B   txn.go; closes
-//	ADD_SUBSCRIPTION_TO_TXN            C   txn.go: ADD_SUBSCRIPTION_TO_TXN_RESPONSE
-//	ADD_SUBSCRIPTION_TO_TXN_RESPONSE   B   txn.go; closes
-//	END_TXN                            C   txn.go: END_TXN_RESPONSE
-//	END_TXN_RESPONSE                   B   txn.go; closes
-//	END_TXN_ON_PARTITION               B   txn.go: refused, ERROR NotAllowedError
+//	ACK                                C   handle_ack.go: ACK_RESPONSE, if requested
+//	FLOW                               C   handle_consumer.go: no response
+//	UNSUBSCRIBE                        C   handle_subscribe.go: SUCCESS
+//	SUCCESS                            B   reply.go; closes
+//	ERROR                              B   reply.go; closes
+//	CLOSE_PRODUCER                     CB  handle_producer.go: SUCCESS
+//	CLOSE_CONSUMER                     CB  handle_subscribe.go: SUCCESS
+//	PRODUCER_SUCCESS                   B   handle_producer.go; closes
+//	PING                               CB  handle_ping.go: PONG
+//	PONG                               CB  handle_ping.go: no response
+//	REDELIVER_UNACKNOWLEDGED_MESSAGES  C   handle_ack.go: no response
+//	PARTITIONED_METADATA               C   handle_lookup.go: PARTITIONED_METADATA_RESPONSE
+//	PARTITIONED_METADATA_RESPONSE      B   handle_lookup.go; closes
+//	LOOKUP                             C   handle_lookup.go: LOOKUP_RESPONSE
+//	LOOKUP_RESPONSE                    B   handle_lookup.go; closes
+//	CONSUMER_STATS                     C   handle_consumer.go: CONSUMER_STATS_RESPONSE
+//	CONSUMER_STATS_RESPONSE            B   handle_consumer.go; closes
+//	REACHED_END_OF_TOPIC               B   handle_consumer.go, to Java clients only; closes
+//	SEEK                               C   handle_seek.go: SUCCESS
+//	GET_LAST_MESSAGE_ID                C   handle_consumer.go: GET_LAST_MESSAGE_ID_RESPONSE
+//	GET_LAST_MESSAGE_ID_RESPONSE       B   handle_consumer.go; closes
+//	ACTIVE_CONSUMER_CHANGE             B   handle_consumer.go; closes
+//	GET_TOPICS_OF_NAMESPACE            C   handle_topics.go: GET_TOPICS_OF_NAMESPACE_RESPONSE
+//	GET_TOPICS_OF_NAMESPACE_RESPONSE   B   handle_topics.go; closes
+//	GET_SCHEMA                         C   handle_schema.go: GET_SCHEMA_RESPONSE
+//	GET_SCHEMA_RESPONSE                B   handle_schema.go; closes
+//	AUTH_CHALLENGE                     B   handle_connect.go; closes
+//	AUTH_RESPONSE                      C   handle_connect.go: no response, or ERROR and closes
+//	ACK_RESPONSE                       B   handle_ack.go; closes
+//	GET_OR_CREATE_SCHEMA               C   handle_schema.go: GET_OR_CREATE_SCHEMA_RESPONSE
+//	GET_OR_CREATE_SCHEMA_RESPONSE      B   handle_schema.go; closes
+//	NEW_TXN                            C   handle_txn.go: NEW_TXN_RESPONSE
+//	NEW_TXN_RESPONSE                   B   handle_txn.go; closes
+//	ADD_PARTITION_TO_TXN               C   handle_txn.go: ADD_PARTITION_TO_TXN_RESPONSE
+//	ADD_PARTITION_TO_TXN_RESPONSE      B   handle_txn.go; closes
+//	ADD_SUBSCRIPTION_TO_TXN            C   handle_txn.go: ADD_SUBSCRIPTION_TO_TXN_RESPONSE
+//	ADD_SUBSCRIPTION_TO_TXN_RESPONSE   B   handle_txn.go; closes
+//	END_TXN                            C   handle_txn.go: END_TXN_RESPONSE
+//	END_TXN_RESPONSE                   B   handle_txn.go; closes
+//	END_TXN_ON_PARTITION               B   handle_txn.go: ERROR with NotAllowedError
 //	END_TXN_ON_PARTITION_RESPONSE      B   not sent; closes
-//	END_TXN_ON_SUBSCRIPTION            B   txn.go: refused, ERROR NotAllowedError
+//	END_TXN_ON_SUBSCRIPTION            B   handle_txn.go: ERROR with NotAllowedError
 //	END_TXN_ON_SUBSCRIPTION_RESPONSE   B   not sent; closes
-//	TC_CLIENT_CONNECT_REQUEST          C   txn.go: TC_CLIENT_CONNECT_RESPONSE
-//	TC_CLIENT_CONNECT_RESPONSE         B   txn.go; closes
-//	WATCH_TOPIC_LIST                   C   watch.go: WATCH_TOPIC_LIST_SUCCESS
-//	WATCH_TOPIC_LIST_SUCCESS           B   watch.go; closes
-//	WATCH_TOPIC_UPDATE                 B   watch.go; closes
-//	WATCH_TOPIC_LIST_CLOSE             C   watch.go: SUCCESS
+//	TC_CLIENT_CONNECT_REQUEST          C   handle_txn.go: TC_CLIENT_CONNECT_RESPONSE
+//	TC_CLIENT_CONNECT_RESPONSE         B   handle_txn.go; closes
+//	WATCH_TOPIC_LIST                   C   handle_topics.go: WATCH_TOPIC_LIST_SUCCESS
+//	WATCH_TOPIC_LIST_SUCCESS           B   handle_topics.go; closes
+//	WATCH_TOPIC_UPDATE                 B   handle_topics.go; closes
+//	WATCH_TOPIC_LIST_CLOSE             C   handle_topics.go: SUCCESS
 //	TOPIC_MIGRATED                     B   not sent; closes
 package pulsar

@@ -10,7 +10,7 @@ import (
 //
 // There is no response. An unknown consumer is ignored, because the Go client sends FLOW between a
 // seek and the following SUBSCRIBE. Zero permits close the connection.
-func (s *session) handleFlow(cmd []byte) error {
+func (h *consumerHandler) handleFlow(cmd []byte) error {
 	var m wire.Flow
 	if err := wire.ParseFlow(cmd, &m); err != nil {
 		return err
@@ -18,7 +18,7 @@ func (s *session) handleFlow(cmd []byte) error {
 	if m.Permits == 0 {
 		return protocolError("FLOW without permits")
 	}
-	if c, ok := s.consumer(m.ConsumerID); ok {
+	if c, ok := h.find(m.ConsumerID); ok {
 		c.core.Flow(int(min(m.Permits, math.MaxInt32)))
 	}
 	return nil

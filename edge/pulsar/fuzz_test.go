@@ -59,8 +59,8 @@ func FuzzSession(f *testing.F) {
 		if lines := r.log.with("defect"); len(lines) > 0 {
 			t.Fatal(lines[0])
 		}
-		if n := s.slots.used.Load(); len(s.producers.entries)+len(s.consumers.entries) > 0 || n < 0 {
-			t.Fatalf("left: %d producers, %d consumers, %d slots", len(s.producers.entries), len(s.consumers.entries), n)
+		if n := s.slots.used.Load(); len(s.producerCmds.producers.entries)+len(s.consumerCmds.consumers.entries) > 0 || n < 0 {
+			t.Fatalf("left: %d producers, %d consumers, %d slots", len(s.producerCmds.producers.entries), len(s.consumerCmds.consumers.entries), n)
 		}
 		if st := r.broker.Stats(); st.Producers > 0 || st.Consumers > 0 {
 			t.Fatalf("left in the core: %d producers, %d consumers", st.Producers, st.Consumers)

@@ -12,11 +12,11 @@ import (
 // The response has the position of the last entry (-1:-1 for an empty topic), its partition, the
 // index of its last message if it is a batch (otherwise -1), and the subscription's mark-delete
 // position.
-func (s *session) handleLastMessageID(d *pulsarpb.BaseCommand) error {
+func (h *consumerHandler) handleLastMessageID(d *pulsarpb.BaseCommand) error {
 	m := d.GetGetLastMessageId()
-	c, ok := s.consumer(m.GetConsumerId())
+	c, ok := h.find(m.GetConsumerId())
 	if !ok {
-		s.failRequest(operation{name: "last message ID request"}, m.GetRequestId(), edge.ErrConsumerNotFound)
+		h.s.failRequest(operation{name: "last message ID request"}, m.GetRequestId(), edge.ErrConsumerNotFound)
 		return nil
 	}
 	id := c.core.LastID()
@@ -29,6 +29,6 @@ func (s *session) handleLastMessageID(d *pulsarpb.BaseCommand) error {
 	if id.MarkDelete.Ledger >= 0 {
 		answer.ConsumerMarkDeletePosition = messageID(id.MarkDelete)
 	}
-	s.out.reply(answer)
+	h.s.out.reply(answer)
 	return nil
 }

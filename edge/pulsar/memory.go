@@ -27,9 +27,9 @@ func objectBytes(base int64, metadata map[string]string, names ...string) int64 
 
 // reserve charges an object of this connection to the memory limit. Reading is paused while the
 // broker frees memory.
-func (s *session) reserve(n int64, object string) (c memory.Charge, err error) {
-	err = s.pause(func() (err error) {
-		c, err = s.srv.broker.Reserve(n, object)
+func (r *frameReader) reserve(n int64, object string) (c memory.Charge, err error) {
+	err = r.pause(func() (err error) {
+		c, err = r.s.srv.broker.Reserve(n, object)
 		return err
 	})
 	return c, err

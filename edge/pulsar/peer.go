@@ -20,8 +20,8 @@ func (s *session) Version() string { return s.client }
 // reading from it is paused, or if ctx ends first.
 func (s *session) Alive(ctx context.Context) bool {
 	p, started := newLivenessProbe(), true
-	for !s.src.probe.CompareAndSwap(nil, p) {
-		if other := s.src.probe.Load(); other != nil {
+	for !s.reader.src.probe.CompareAndSwap(nil, p) {
+		if other := s.reader.src.probe.Load(); other != nil {
 			p, started = other, false
 			break
 		}
@@ -46,13 +46,13 @@ func (s *session) runProbe(p *livenessProbe) {
 	case <-p.received:
 		p.alive = true
 	case <-limit.C:
-		p.alive = s.paused.Load()
+		p.alive = s.reader.paused.Load()
 	case <-s.ctx.Done():
 	}
 	if !p.alive {
 		s.fail(errKeepaliveTimeout)
 		<-s.removed
 	}
-	s.src.probe.Store(nil)
+	s.reader.src.probe.Store(nil)
 	close(p.done)
 }

@@ -47,8 +47,8 @@ func (s *session) writeLoop() {
 				s.fail(err)
 				return
 			}
-			s.producers.sweep()
-			s.consumers.sweep()
+			s.producerCmds.producers.sweep()
+			s.consumerCmds.consumers.sweep()
 			tick.Reset(s.srv.opts.KeepAlive)
 		}
 		if err := w.flush(); err != nil {
@@ -70,8 +70,8 @@ func (s *session) checkKeepalive(ka *keepalive) bool {
 	if s.stage.Load() != stageServing {
 		return true // HandshakeTimeout applies
 	}
-	reads := s.src.reads.Load()
-	if ka.pinged && ka.reads == reads && !s.paused.Load() {
+	reads := s.reader.src.reads.Load()
+	if ka.pinged && ka.reads == reads && !s.reader.paused.Load() {
 		return false
 	}
 	ka.pinged, ka.reads = true, reads

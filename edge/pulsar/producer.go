@@ -13,8 +13,18 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/memory"
+	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
+
+// producerHandler handles the commands that concern a session's producers. Its state belongs to
+// the reader goroutine, except that the registry has a lock.
+type producerHandler struct {
+	s         *session
+	producers registry[*producer]
+	send      wire.Send // the current SEND
+	received  receiveTime
+}
 
 // producer is a client's producer on one connection. It receives events from the core.
 //
@@ -85,40 +95,40 @@ type producerKey struct {
 //
 // Deviations: a fenced producer gets CLOSE_PRODUCER, whereas Pulsar closes the connection on its
 // next SEND. An empty name is treated as no name. The base name of a partitioned topic is rejected.
-func (s *session) handleProducer(c *pulsarpb.BaseCommand) error {
+func (h *producerHandler) handleProducer(c *pulsarpb.BaseCommand) error {
 	m := c.GetProducer()
 	unanswered := newFirstUnanswered()
 	var previous *producer
-	if p, ok := s.producers.find(m.GetProducerId()); ok {
+	if p, ok := h.producers.find(m.GetProducerId()); ok {
 		previous, unanswered = p, p.unanswered
 		switch p.state.Load() {
 		case stateCreating, stateClosing:
-			s.replyError(m.GetRequestId(), pulsarpb.ServerError_ServiceNotReady, "Producer is already present on the connection")
+			h.s.replyError(m.GetRequestId(), pulsarpb.ServerError_ServiceNotReady, "Producer is already present on the connection")
 			return nil
 		case stateReady:
-			s.out.replyFunc(func() proto.Message { return p.success(m.GetRequestId(), !p.waiting.Load()) })
+			h.s.out.replyFunc(func() proto.Message { return p.success(m.GetRequestId(), !p.waiting.Load()) })
 			return nil
 		}
 	}
-	name, o, err := s.producerOptions(m)
+	name, o, err := h.producerOptions(m)
 	if err == nil {
-		err = s.producers.checkLimit("producers")
+		err = h.producers.checkLimit("producers")
 	}
 	var charge memory.Charge
 	if err == nil {
-		charge, err = s.reserve(objectBytes(producerBytes, o.Metadata, o.Name, o.InitialSubscription), "a producer")
+		charge, err = h.s.reader.reserve(objectBytes(producerBytes, o.Metadata, o.Name, o.InitialSubscription), "a producer")
 	}
 	if err != nil {
-		s.failRequest(operation{name: "producer", topic: m.GetTopic(), key: "producer", value: m.GetProducerName()}, m.GetRequestId(), err)
+		h.s.failRequest(operation{name: "producer", topic: m.GetTopic(), key: "producer", value: m.GetProducerName()}, m.GetRequestId(), err)
 		return nil
 	}
-	p := &producer{s: s, topic: name, name: o.Name, request: m.GetRequestId(), unanswered: unanswered}
-	ctx, cancel := context.WithCancel(s.ctx)
-	prior := s.producers.prior(m.GetProducerId())
+	p := &producer{s: h.s, topic: name, name: o.Name, request: m.GetRequestId(), unanswered: unanswered}
+	ctx, cancel := context.WithCancel(h.s.ctx)
+	prior := h.producers.prior(m.GetProducerId())
 	p.init(m.GetProducerId(), cancel)
 	p.memory = charge
-	s.producers.put(p)
-	return s.goRequestContext(ctx, func(ctx context.Context) {
+	h.producers.put(p)
+	return h.s.goRequestContext(ctx, func(ctx context.Context) {
 		defer p.removeIfDone()
 		defer p.markDone()
 		defer cancel()
@@ -147,16 +157,16 @@ func (p *producer) awaitPendingSends(ctx context.Context) {
 }
 
 // producerOptions validates and authorizes a PRODUCER command.
-func (s *session) producerOptions(m *pulsarpb.CommandProducer) (edge.TopicName, edge.ProducerOptions, error) {
+func (h *producerHandler) producerOptions(m *pulsarpb.CommandProducer) (edge.TopicName, edge.ProducerOptions, error) {
 	name, err := edge.ParseTopicName(m.GetTopic())
 	if err == nil {
-		err = s.srv.broker.Authorizer().AllowProduce(s.auth.role, "Produce", name)
+		err = h.s.srv.broker.Authorizer().AllowProduce(h.s.auth.role, "Produce", name)
 	}
 	if initial := m.GetInitialSubscriptionName(); err == nil && initial != "" {
-		if s.srv.broker.Authorizer().AllowSubscribe(s.auth.role, name, initial) != nil {
+		if h.s.srv.broker.Authorizer().AllowSubscribe(h.s.auth.role, name, initial) != nil {
 			err = fmt.Errorf("%w: Client is not authorized to Produce", edge.ErrUnauthorized)
 		} else {
-			err = s.srv.broker.Authorizer().AllowConsume(s.auth.role, name, initial)
+			err = h.s.srv.broker.Authorizer().AllowConsume(h.s.auth.role, name, initial)
 		}
 	}
 	if err != nil {
@@ -168,7 +178,7 @@ func (s *session) producerOptions(m *pulsarpb.CommandProducer) (edge.TopicName, 
 		Access:              edge.AccessMode(m.GetProducerAccessMode()),
 		InitialSubscription: m.GetInitialSubscriptionName(),
 		Encrypted:           m.GetEncrypted(),
-		PeerKey:             producerKey{s, m.GetProducerId()},
+		PeerKey:             producerKey{h.s, m.GetProducerId()},
 	}
 	if m.TopicEpoch != nil && o.Access != edge.AccessShared { // the Go client also sends it for shared producers
 		o.TopicEpoch, o.HasTopicEpoch = int64(m.GetTopicEpoch()), true

@@ -265,7 +265,7 @@ func TestSlotsHoldTheReader(t *testing.T) {
 	for i := range 20 {
 		c.publish(1, uint64(i), "m")
 	}
-	eventually(t, "the reader waits for a slot", func() bool { return r.only().paused.Load() })
+	eventually(t, "the reader waits for a slot", func() bool { return r.only().reader.paused.Load() })
 	if used := r.only().slots.used.Load(); used != 4 {
 		t.Errorf("%d slots in use, want 4", used)
 	}
@@ -288,7 +288,7 @@ func TestMemoryHoldsTheReader(t *testing.T) {
 			c.publish(1, uint64(i), string(make([]byte, 64<<10)))
 		}
 	}()
-	eventually(t, "the reader waits for memory", func() bool { return r.only().paused.Load() })
+	eventually(t, "the reader waits for memory", func() bool { return r.only().reader.paused.Load() })
 	if used, _ := r.broker.Memory().Usage(memory.PoolPublish); used > limit {
 		t.Errorf("%d bytes taken of %d", used, limit)
 	}
@@ -305,7 +305,7 @@ func TestWhatACloseAnswersIsNotAnsweredTwice(t *testing.T) {
 	c := r.connect().producing("unanswered")
 	c.sync()
 	s := r.only()
-	p := s.producers.entries[1]
+	p := s.producerCmds.producers.entries[1]
 	for _, err := range []error{
 		edge.ErrClosed, fmt.Errorf("%w: disk", edge.ErrStorage), edge.ErrLogFailed, edge.ErrStoreFull, edge.ErrTerminated, edge.ErrQuotaHold,
 	} {

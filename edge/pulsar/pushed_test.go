@@ -47,7 +47,7 @@ func TestPushedChangesAreMerged(t *testing.T) {
 	c := r.connect().consuming("merged", "s", shared, 1)
 	c.sync()
 	s := r.only()
-	entry := s.consumers.entries[1]
+	entry := s.consumerCmds.consumers.entries[1]
 	s.out.mu.Lock()
 	entry.confirmed.Store(true)
 	s.out.mu.Unlock()

@@ -12,13 +12,13 @@ import (
 // if the list is empty) are redelivered with an incremented redelivery_count. On Exclusive and
 // Failover subscriptions, the list is ignored, all unacknowledged messages are redelivered, and
 // MESSAGE carries the new epoch. There is no response, and an unknown consumer is ignored.
-func (s *session) handleRedeliver(cmd []byte) error {
-	m := &s.redeliver
+func (h *consumerHandler) handleRedeliver(cmd []byte) error {
+	m := &h.redeliver
 	if err := wire.ParseRedeliver(cmd, m); err != nil {
 		return err
 	}
-	defer s.shrinkRedeliver()
-	c, ok := s.consumer(m.ConsumerID)
+	defer h.shrinkRedeliver()
+	c, ok := h.find(m.ConsumerID)
 	if !ok {
 		return nil
 	}
@@ -30,19 +30,19 @@ func (s *session) handleRedeliver(cmd []byte) error {
 		c.core.Redeliver(nil, epoch)
 		return nil
 	}
-	s.positions = s.positions[:0]
+	h.positions = h.positions[:0]
 	for i := range m.IDs {
-		s.positions = append(s.positions, edge.Position{Ledger: m.IDs[i].Ledger, Entry: m.IDs[i].Entry})
+		h.positions = append(h.positions, edge.Position{Ledger: m.IDs[i].Ledger, Entry: m.IDs[i].Entry})
 	}
-	c.core.Redeliver(s.positions, epoch)
+	c.core.Redeliver(h.positions, epoch)
 	return nil
 }
 
 // shrinkRedeliver drops slices that a large command has grown.
-func (s *session) shrinkRedeliver() {
+func (h *consumerHandler) shrinkRedeliver() {
 	const maxRetained = 8
-	s.redeliver.Shrink()
-	if cap(s.positions) > maxRetained {
-		s.positions = nil
+	h.redeliver.Shrink()
+	if cap(h.positions) > maxRetained {
+		h.positions = nil
 	}
 }

@@ -8,22 +8,22 @@ type pendingSeek struct {
 }
 
 // addPendingSeek records the request that c queued last, and drops finished ones.
-func (s *session) addPendingSeek(c *consumer) {
-	running := s.pendingSeeks[:0]
-	for _, r := range s.pendingSeeks {
+func (h *consumerHandler) addPendingSeek(c *consumer) {
+	running := h.pendingSeeks[:0]
+	for _, r := range h.pendingSeeks {
 		select {
 		case <-r.done:
 		default:
 			running = append(running, r)
 		}
 	}
-	clear(s.pendingSeeks[len(running):])
-	s.pendingSeeks = append(running, pendingSeek{c, c.lastRequest})
+	clear(h.pendingSeeks[len(running):])
+	h.pendingSeeks = append(running, pendingSeek{c, c.lastRequest})
 }
 
 // pendingSeeksOf returns the requests that the new consumer c must wait for.
-func (s *session) pendingSeeksOf(c *consumer) (running []<-chan struct{}) {
-	for _, r := range s.pendingSeeks {
+func (h *consumerHandler) pendingSeeksOf(c *consumer) (running []<-chan struct{}) {
+	for _, r := range h.pendingSeeks {
 		if r.consumer.topic == c.topic && r.consumer.name == c.name {
 			running = append(running, r.done)
 		}

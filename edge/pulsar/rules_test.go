@@ -117,7 +117,7 @@ func TestHeldBackSendsAreBounded(t *testing.T) {
 			}
 			c.hear(receiptOf(0))
 			s := r.only()
-			eventually(t, "the reader waits", s.paused.Load)
+			eventually(t, "the reader waits", s.reader.paused.Load)
 			end(r, c)
 			if used, _ := r.broker.Memory().Usage(memory.PoolPublish); used != 0 {
 				t.Errorf("%d bytes are held", used)

@@ -16,11 +16,11 @@ import (
 // wanted; batch_index is ignored.
 //
 // Deviations: none.
-func (s *session) handleSeek(d *pulsarpb.BaseCommand) error {
+func (h *consumerHandler) handleSeek(d *pulsarpb.BaseCommand) error {
 	m := d.GetSeek()
-	c, ok := s.consumer(m.GetConsumerId())
+	c, ok := h.find(m.GetConsumerId())
 	if !ok {
-		s.failRequest(operation{name: "seek"}, m.GetRequestId(), edge.ErrConsumerNotFound)
+		h.s.failRequest(operation{name: "seek"}, m.GetRequestId(), edge.ErrConsumerNotFound)
 		return nil
 	}
 	var to edge.SeekTarget
@@ -31,21 +31,21 @@ func (s *session) handleSeek(d *pulsarpb.BaseCommand) error {
 	case m.MessagePublishTime != nil:
 		to.ByTime, to.Time = true, int64(m.GetMessagePublishTime())
 	default:
-		s.refuseRequest(c.operation("seek"), m.GetRequestId(), pulsarpb.ServerError_MetadataError, "Message id and message publish time were not present")
+		h.s.refuseRequest(c.operation("seek"), m.GetRequestId(), pulsarpb.ServerError_MetadataError, "Message id and message publish time were not present")
 		return nil
 	}
 	err := c.enqueue(func(ctx context.Context) {
 		err := asConsumerNotFound(c.core.Seek(ctx, to))
 		switch {
 		case err == nil:
-			s.replySuccess(m.GetRequestId())
+			h.s.replySuccess(m.GetRequestId())
 		case errors.Is(err, edge.ErrConsumerNotFound):
-			s.failRequest(c.operation("seek"), m.GetRequestId(), err)
+			h.s.failRequest(c.operation("seek"), m.GetRequestId(), err)
 		default:
-			_, text := s.reportError(c.operation("seek"), err)
-			s.replyError(m.GetRequestId(), pulsarpb.ServerError_UnknownError, text)
+			_, text := h.s.reportError(c.operation("seek"), err)
+			h.s.replyError(m.GetRequestId(), pulsarpb.ServerError_UnknownError, text)
 		}
 	})
-	s.addPendingSeek(c)
+	h.addPendingSeek(c)
 	return err
 }

@@ -37,30 +37,30 @@ const txnDisabledMessage = "Transaction buffer disable!"
 //     stores it, and it disconnects every consumer.
 //   - A SEND in a transaction that is not open, or that does not include the topic, yields
 //     NotAllowedError. Pulsar stores it, and it blocks the topic forever.
-func (s *session) handleSend(h wire.Header) error {
-	if h.Command > maxSendCommand {
-		return fmt.Errorf("SEND of %d bytes without its payload, limit %d: %w", h.Command, maxSendCommand, wire.ErrTooLarge)
+func (h *producerHandler) handleSend(header wire.Header) error {
+	if header.Command > maxSendCommand {
+		return fmt.Errorf("SEND of %d bytes without its payload, limit %d: %w", header.Command, maxSendCommand, wire.ErrTooLarge)
 	}
-	p, err := s.readSend(h.Command)
+	p, err := h.readSend(header.Command)
 	if err != nil || p == nil {
 		return err // the reader skips the entry
 	}
-	if err := s.awaitThrottle(p); err != nil {
+	if err := h.awaitThrottle(p); err != nil {
 		return err
 	}
-	if err := s.awaitStore(); err != nil {
+	if err := h.awaitStore(); err != nil {
 		return err
 	}
-	if err := s.acquireSlot(); err != nil {
+	if err := h.s.reader.acquireReplySlot(); err != nil {
 		return err
 	}
-	m, buf, err := s.readEntry(h.Payload())
+	m, buf, err := h.readEntry(header.Payload())
 	if err != nil {
-		s.slots.release(1) // no response will be sent
+		h.s.slots.release(1) // no response will be sent
 		return err
 	}
-	done := p.sendCallback(s.send.SequenceID, s.send.HighestSequenceID, buf)
-	if err := s.fillMetadata(&m); err != nil {
+	done := p.sendCallback(h.send.SequenceID, h.send.HighestSequenceID, buf)
+	if err := h.fillMetadata(&m); err != nil {
 		p.core.Refuse(m, err, done)
 		return nil
 	}
@@ -70,19 +70,19 @@ func (s *session) handleSend(h wire.Header) error {
 }
 
 // awaitThrottle pauses reading while the topic's throttled sends use their whole memory quota.
-func (s *session) awaitThrottle(p *producer) error {
+func (h *producerHandler) awaitThrottle(p *producer) error {
 	if p.core.TryRoom() {
 		return nil
 	}
-	return s.pause(func() error { return p.core.Room(s.ctx) })
+	return h.s.reader.pause(func() error { return p.core.Room(h.s.ctx) })
 }
 
 // awaitStore pauses reading while this connection has a third of the publish memory queued for the
 // store. That is more than one commit takes, and queuing more would only delay other clients.
-func (s *session) awaitStore() error {
-	belowLimit := func() bool { return s.slots.storeBytes.Load() < s.srv.maxStoreBytes }
+func (h *producerHandler) awaitStore() error {
+	belowLimit := func() bool { return h.s.slots.storeBytes.Load() < h.s.srv.maxStoreBytes }
 	for !belowLimit() {
-		if err := s.pause(func() error { return s.slots.wait(s.ctx, belowLimit) }); err != nil {
+		if err := h.s.reader.pause(func() error { return h.s.slots.wait(h.s.ctx, belowLimit) }); err != nil {
 			return err
 		}
 	}
@@ -90,48 +90,48 @@ func (s *session) awaitStore() error {
 }
 
 // readEntry reads the entry of a SEND. On error, the lease is released when the session ends.
-func (s *session) readEntry(size int) (m edge.Message, buf *entryBuffer, err error) {
-	if err := s.acquireFrameMemory(size + entryOverhead); err != nil {
+func (h *producerHandler) readEntry(size int) (m edge.Message, buf *entryBuffer, err error) {
+	if err := h.s.reader.acquireFrameMemory(size + entryOverhead); err != nil {
 		return m, nil, err
 	}
-	buf = s.srv.entryBuffers.get(size)
+	buf = h.s.srv.entryBuffers.get(size)
 	m.Data = buf.data
-	if err := s.fill(m.Data); err != nil {
+	if err := h.s.reader.fill(m.Data); err != nil {
 		return m, nil, err
 	}
-	m.Lease, s.lease = s.lease, memory.Lease{}
+	m.Lease, h.s.reader.lease = h.s.reader.lease, memory.Lease{}
 	return m, buf, nil
 }
 
 // readSend reads the SEND command and returns its producer, or nil if the SEND must be ignored.
-func (s *session) readSend(size int) (*producer, error) {
-	cmd := s.scratch[:]
+func (h *producerHandler) readSend(size int) (*producer, error) {
+	cmd := h.s.reader.scratch[:]
 	if size > len(cmd) {
 		cmd = make([]byte, size)
 	}
 	cmd = cmd[:size]
-	if err := s.fill(cmd); err != nil {
+	if err := h.s.reader.fill(cmd); err != nil {
 		return nil, err
 	}
-	if err := wire.ParseSend(cmd, &s.send); err != nil {
+	if err := wire.ParseSend(cmd, &h.send); err != nil {
 		return nil, err
 	}
-	p, ok := s.producers.find(s.send.ProducerID)
+	p, ok := h.producers.find(h.send.ProducerID)
 	if !ok {
 		return nil, protocolError("SEND for an unknown producer")
 	}
 	if p.state.Load() == stateCreating {
 		return nil, protocolError("SEND for a producer that is not ready")
 	}
-	p.confirm(s.out, p)
+	p.confirm(h.s.out, p)
 	if p.state.Load() != stateReady {
-		p.unanswered.note(s.send.SequenceID)
+		p.unanswered.note(h.send.SequenceID)
 		return nil, nil
 	}
 	if p.waiting.Load() {
 		return nil, protocolError("SEND for a producer that is waiting for exclusive access")
 	}
-	if !p.unanswered.inOrder(s.send.SequenceID) {
+	if !p.unanswered.inOrder(h.send.SequenceID) {
 		if p.closing.Load() { // the unanswered SEND is this producer's, and CLOSE_PRODUCER will follow
 			return nil, nil
 		}
@@ -141,31 +141,31 @@ func (s *session) readSend(size int) (*producer, error) {
 }
 
 // fillMetadata validates the entry in m and sets m.Meta.
-func (s *session) fillMetadata(m *edge.Message) error {
+func (h *producerHandler) fillMetadata(m *edge.Message) error {
 	w, err := wire.ParseMessage(m.Data)
 	switch {
 	case errors.Is(err, wire.ErrChecksum):
 		return edge.ErrChecksum
 	case err != nil:
 		return fmt.Errorf("%w: Metadata cannot be read", edge.ErrBadMessage)
-	case s.send.HasMessageID:
+	case h.send.HasMessageID:
 		return fmt.Errorf("%w: Only shadow topic supports sending messages with messageId", edge.ErrNotAllowed)
-	case (s.send.HasTxn || w.HasTxn) && !s.srv.broker.Options().Transactions:
+	case (h.send.HasTxn || w.HasTxn) && !h.s.srv.broker.Options().Transactions:
 		return fmt.Errorf("%w: %s", edge.ErrNotAllowed, txnDisabledMessage)
-	case len(m.Data) > s.srv.maxEntrySize():
+	case len(m.Data) > h.s.srv.maxEntrySize():
 		return fmt.Errorf("%w: Exceed maximum message size", edge.ErrNotAllowed)
 	case w.Check(maxBatch) != nil:
 		return fmt.Errorf("%w: The batch cannot hold as many messages as it claims", edge.ErrBadMessage)
 	}
 	m.Meta = inproc.EntryMetadata(&w)
 	f := &m.Meta
-	f.SequenceID = s.send.SequenceID
-	f.HighestSequenceID = max(f.SequenceID, s.send.HighestSequenceID)
+	f.SequenceID = h.send.SequenceID
+	f.HighestSequenceID = max(f.SequenceID, h.send.HighestSequenceID)
 	if w.HasMarker {
 		f.Marker = w.Marker
 	}
-	s.fillTxn(f, &w)
-	s.stamp(f)
+	h.fillTxn(f, &w)
+	h.stamp(f)
 	return nil
 }
 
@@ -177,10 +177,10 @@ type receiveTime struct {
 }
 
 // stamp sets the receive time in f. Entries from the same socket read share one clock reading.
-func (s *session) stamp(f *edge.EntryMetadata) {
-	a := &s.received
-	if read := s.src.reads.Load(); read != a.read {
-		s.srv.broker.Clock().Stamp(f)
+func (h *producerHandler) stamp(f *edge.EntryMetadata) {
+	a := &h.received
+	if read := h.s.reader.src.reads.Load(); read != a.read {
+		h.s.srv.broker.Clock().Stamp(f)
 		*a = receiveTime{read, f.ReceiveTime, f.ReceiveMono, f.Boot}
 	}
 	f.ReceiveTime, f.ReceiveMono, f.Boot = a.wall, a.mono, a.boot
@@ -188,10 +188,10 @@ func (s *session) stamp(f *edge.EntryMetadata) {
 
 // fillTxn sets the transaction in f. The Go client names it only in the command and not in the
 // metadata, which makes Pulsar 4.0.7 deliver aborted messages.
-func (s *session) fillTxn(f *edge.EntryMetadata, w *wire.Message) {
+func (h *producerHandler) fillTxn(f *edge.EntryMetadata, w *wire.Message) {
 	switch {
-	case s.send.HasTxn:
-		f.InTxn, f.Txn = true, edge.TxnID{Most: s.send.TxnMost, Least: s.send.TxnLeast}
+	case h.send.HasTxn:
+		f.InTxn, f.Txn = true, edge.TxnID{Most: h.send.TxnMost, Least: h.send.TxnLeast}
 	case w.HasTxn && !w.HasMarker:
 		f.InTxn, f.Txn = true, edge.TxnID{Most: w.TxnMost, Least: w.TxnLeast}
 	}
@@ -222,7 +222,7 @@ func (p *producer) sendCallback(sequence, highest int64, buf *entryBuffer) func(
 			if err != nil {
 				first := !p.closing.Swap(true)
 				p.unanswered.note(sequence)
-				if first && p.state.Load() != stateClosed && p.s.deviceFailed(err) {
+				if first && p.state.Load() != stateClosed && p.s.producerCmds.deviceFailed(err) {
 					code, text, _ := mapError(err) // the core has logged it
 					p.sendError(max(sequence, highest), code, text)
 					return
@@ -243,8 +243,8 @@ func (p *producer) sendError(sequence int64, code pulsarpb.ServerError, text str
 // deviceFailed reports whether a write failed because the storage device is failing. Clients close
 // the connection on the resulting SEND_ERROR, so it must not repeat: the result is true only while
 // new producers are refused too.
-func (s *session) deviceFailed(err error) bool {
-	return errors.As(err, new(syscall.Errno)) && s.srv.broker.StorageFailure() != nil
+func (h *producerHandler) deviceFailed(err error) bool {
+	return errors.As(err, new(syscall.Errno)) && h.s.srv.broker.StorageFailure() != nil
 }
 
 // closesProducer reports whether the core closes the producer after err, so that CLOSE_PRODUCER

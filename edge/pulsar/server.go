@@ -234,7 +234,7 @@ func (s *Server) Close(ctx context.Context) error {
 		l.Close()
 	}
 	for c := range s.sessions {
-		c.src.stop()
+		c.reader.src.stop()
 	}
 	s.mu.Unlock()
 	ended := make(chan struct{})

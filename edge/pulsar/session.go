@@ -12,7 +12,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"wayside/edge"
 	"wayside/edge/catalog"
 	"wayside/edge/memory"
 	"wayside/wire"
@@ -34,12 +33,10 @@ type session struct {
 	address          string
 	ctx              context.Context // canceled when the connection ends
 	cancel           context.CancelCauseFunc
-	src              connReader
 	slots            *replySlots
 	out              *outbox
 	stage            atomic.Int32
 	releaseAdmission func()        // releases the pre-authentication slot
-	paused           atomic.Bool   // reading is paused by the broker
 	removed          chan struct{} // closed once the producers and consumers are removed from the core
 
 	requests     sync.WaitGroup
@@ -52,38 +49,30 @@ type session struct {
 	auth     authState
 	memory   memory.Charge // for the connection itself
 
-	// Used only by the reader goroutine.
-	in           *wire.Reader
-	producers    registry[*producer]
-	consumers    registry[*consumer]
-	watches      map[uint64]*topicWatch // by watcher ID; nil until first used
-	pendingSeeks []pendingSeek          // seeks and unsubscribes in progress
-	lease        memory.Lease           // memory for the current frame
-	scratch      [512]byte              // holds the current command if it is small
-	send         wire.Send
-	received     receiveTime
-	redeliver    wire.Redeliver
-	positions    []edge.Position
+	reader frameReader
+
+	// Handlers for groups of commands, with the state that belongs to each.
+	producerCmds  producerHandler
+	consumerCmds  consumerHandler
+	topicListCmds topicListHandler
+	txnCmds       txnHandler
 }
 
 func newSession(srv *Server, conn net.Conn) *session {
 	s := &session{
 		srv: srv, conn: conn, address: conn.RemoteAddr().String(), releaseAdmission: func() {},
-		src: connReader{
-			conn: conn, idleTimeout: srv.opts.FrameTimeout, grace: srv.opts.SlowClientGrace,
-			contended: func() bool { return srv.broker.Memory().Contended(memory.PoolPublish) },
-		},
 		slots:        newReplySlots(srv.opts.Replies, &srv.connections),
 		removed:      make(chan struct{}),
 		requestSlots: make(chan struct{}, max(srv.opts.Requests, 1)),
-		producers:    registry[*producer]{limit: srv.opts.Producers},
-		consumers:    registry[*consumer]{limit: srv.opts.Consumers},
 	}
 	s.tls, _ = conn.(*tls.Conn)
 	s.ctx, s.cancel = context.WithCancelCause(srv.ctx)
 	s.out = newOutbox(srv, conn, s.slots)
-	s.in = wire.NewReader(&s.src, maxPreAuthFrame)
-	s.in.SetBuffers(srv.readBuffers)
+	s.reader.init(s)
+	s.producerCmds = producerHandler{s: s, producers: registry[*producer]{limit: srv.opts.Producers}}
+	s.consumerCmds = consumerHandler{s: s, consumers: registry[*consumer]{limit: srv.opts.Consumers}}
+	s.topicListCmds = topicListHandler{s: s}
+	s.txnCmds = txnHandler{s: s}
 	return s
 }
 
@@ -97,14 +86,14 @@ func (s *session) serve() {
 	defer stop()
 	var writing sync.WaitGroup
 	writing.Go(s.writeLoop)
-	s.src.setFixedDeadline(time.Now().Add(s.srv.opts.HandshakeTimeout))
-	err := s.read()
+	s.reader.src.setFixedDeadline(time.Now().Add(s.srv.opts.HandshakeTimeout))
+	err := s.reader.run()
 	if errors.Is(err, errStopped) || errors.Is(err, errRefused) {
 		s.drain()
 	}
 	s.cancel(err)
-	s.in.Release()
-	s.lease.Release()
+	s.reader.in.Release()
+	s.reader.lease.Release()
 	s.closeAll()
 	s.out.close()
 	close(s.removed)
@@ -120,7 +109,7 @@ var errRefused = errors.New("refused")
 // drain waits until all outstanding responses are written. It closes the consumers first, so that
 // nothing more is delivered.
 func (s *session) drain() {
-	for _, c := range s.consumers.all() {
+	for _, c := range s.consumerCmds.consumers.all() {
 		c.close()
 	}
 	if err := s.slots.drain(s.ctx); err != nil {
@@ -132,16 +121,16 @@ func (s *session) drain() {
 
 // closeAll removes all producers and consumers from the core and cancels those being created.
 func (s *session) closeAll() {
-	for _, c := range s.consumers.all() {
+	for _, c := range s.consumerCmds.consumers.all() {
 		c.close()
 		c.stopTimer(s.out)
 	}
-	for _, p := range s.producers.all() {
+	for _, p := range s.producerCmds.producers.all() {
 		p.close()
 		p.stopTimer(s.out)
 	}
-	s.consumers.clear()
-	s.producers.clear()
+	s.consumerCmds.consumers.clear()
+	s.producerCmds.producers.clear()
 }
 
 // fail ends the session. Only the first reason is kept.
@@ -186,15 +175,15 @@ func (s *session) goRequest(work func(ctx context.Context)) error {
 
 func (s *session) goRequestContext(ctx context.Context, work func(ctx context.Context)) error {
 	ctx = catalog.WithRole(ctx, s.auth.role)
-	if err := s.acquire(s.requestSlots); err != nil {
+	if err := s.reader.acquire(s.requestSlots); err != nil {
 		return err
 	}
-	if err := s.acquire(s.srv.requests); err != nil {
+	if err := s.reader.acquire(s.srv.requests); err != nil {
 		<-s.requestSlots
 		return err
 	}
-	lease := s.lease
-	s.lease = memory.Lease{}
+	lease := s.reader.lease
+	s.reader.lease = memory.Lease{}
 	s.requests.Go(func() {
 		defer func() {
 			lease.Release()
@@ -208,20 +197,20 @@ func (s *session) goRequestContext(ctx context.Context, work func(ctx context.Co
 }
 
 // acquire acquires a semaphore. Reading pauses until that succeeds.
-func (s *session) acquire(sem chan struct{}) error {
+func (r *frameReader) acquire(sem chan struct{}) error {
 	select {
 	case sem <- struct{}{}:
 		return nil
 	default:
-		return s.pause(func() error { return semaphore(sem).acquire(s.ctx) })
+		return r.pause(func() error { return semaphore(sem).acquire(r.s.ctx) })
 	}
 }
 
 // pause calls wait and marks reading as paused meanwhile, which suspends keepalive checks.
-func (s *session) pause(wait func() error) error {
-	s.received = receiveTime{} // frames handled after a pause get a new receive time
-	s.paused.Store(true)
-	defer s.paused.Store(false)
+func (r *frameReader) pause(wait func() error) error {
+	r.s.producerCmds.received = receiveTime{} // frames handled after a pause get a new receive time
+	r.paused.Store(true)
+	defer r.paused.Store(false)
 	return wait()
 }
 

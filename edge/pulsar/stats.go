@@ -14,11 +14,11 @@ import (
 //
 // Deviations: an unknown consumer yields ConsumerNotFound in the response, whereas Pulsar closes
 // the connection. msgRateExpired is always 0.
-func (s *session) handleConsumerStats(d *pulsarpb.BaseCommand) error {
+func (h *consumerHandler) handleConsumerStats(d *pulsarpb.BaseCommand) error {
 	m := d.GetConsumerStats()
-	c, ok := s.consumer(m.GetConsumerId())
+	c, ok := h.find(m.GetConsumerId())
 	if !ok {
-		s.out.reply(&pulsarpb.CommandConsumerStatsResponse{
+		h.s.out.reply(&pulsarpb.CommandConsumerStatsResponse{
 			RequestId: m.RequestId,
 			ErrorCode: pulsarpb.ServerError_ConsumerNotFound.Enum(), ErrorMessage: proto.String("Consumer not found"),
 		})
@@ -26,7 +26,7 @@ func (s *session) handleConsumerStats(d *pulsarpb.BaseCommand) error {
 	}
 	answer := statsResponse(c.core.Stats())
 	answer.RequestId = m.RequestId
-	s.out.reply(answer)
+	h.s.out.reply(answer)
 	return nil
 }
 

@@ -24,40 +24,40 @@ import (
 //
 // Deviations: the base name of a partitioned topic is rejected. replicate_subscription_state is
 // ignored.
-func (s *session) handleSubscribe(d *pulsarpb.BaseCommand) error {
+func (h *consumerHandler) handleSubscribe(d *pulsarpb.BaseCommand) error {
 	m := d.GetSubscribe()
-	if c, ok := s.consumers.find(m.GetConsumerId()); ok {
+	if c, ok := h.consumers.find(m.GetConsumerId()); ok {
 		switch c.state.Load() {
 		case stateCreating:
-			s.replyError(m.GetRequestId(), pulsarpb.ServerError_ServiceNotReady, "Consumer is already present on the connection")
+			h.s.replyError(m.GetRequestId(), pulsarpb.ServerError_ServiceNotReady, "Consumer is already present on the connection")
 			return nil
 		case stateReady:
-			s.replySuccess(m.GetRequestId())
+			h.s.replySuccess(m.GetRequestId())
 			return nil
 		}
 	}
-	name, o, err := s.subscribeOptions(m)
+	name, o, err := h.subscribeOptions(m)
 	if err == nil {
-		err = s.consumers.checkLimit("consumers")
+		err = h.consumers.checkLimit("consumers")
 	}
 	var charge memory.Charge
 	if err == nil {
 		size := objectBytes(consumerBytes, o.Metadata, o.Name, o.Consumer, m.GetTopic()) + int64(len(o.Ranges))*rangeBytes
-		charge, err = s.reserve(size, "a consumer")
+		charge, err = h.s.reader.reserve(size, "a consumer")
 	}
 	if err != nil {
-		s.failRequest(operation{name: "subscription", topic: m.GetTopic(), key: "subscription", value: m.GetSubscription()}, m.GetRequestId(), err)
+		h.s.failRequest(operation{name: "subscription", topic: m.GetTopic(), key: "subscription", value: m.GetSubscription()}, m.GetRequestId(), err)
 		return nil
 	}
 	_, partition := name.Partition()
-	c := &consumer{s: s, partition: int32(partition), topic: name, name: o.Name}
-	ctx, cancel := context.WithCancel(s.ctx)
-	before := append(s.pendingSeeksOf(c), s.consumers.prior(m.GetConsumerId()))
+	c := &consumer{s: h.s, partition: int32(partition), topic: name, name: o.Name}
+	ctx, cancel := context.WithCancel(h.s.ctx)
+	before := append(h.pendingSeeksOf(c), h.consumers.prior(m.GetConsumerId()))
 	c.init(m.GetConsumerId(), cancel)
 	c.memory = charge
-	s.consumers.put(c)
-	create := m.GetForceTopicCreation() && s.srv.broker.AutoCreates(name)
-	return s.goRequestContext(ctx, func(ctx context.Context) {
+	h.consumers.put(c)
+	create := m.GetForceTopicCreation() && h.s.srv.broker.AutoCreates(name)
+	return h.s.goRequestContext(ctx, func(ctx context.Context) {
 		defer c.removeIfDone()
 		defer c.markDone()
 		defer cancel()
@@ -110,7 +110,7 @@ func (c *consumer) create(ctx context.Context, request uint64, o edge.SubscribeO
 }
 
 // subscribeOptions validates and authorizes a SUBSCRIBE command.
-func (s *session) subscribeOptions(m *pulsarpb.CommandSubscribe) (edge.TopicName, edge.SubscribeOptions, error) {
+func (h *consumerHandler) subscribeOptions(m *pulsarpb.CommandSubscribe) (edge.TopicName, edge.SubscribeOptions, error) {
 	o := edge.SubscribeOptions{
 		ID: m.GetConsumerId(), Name: m.GetSubscription(), Type: edge.SubscriptionType(m.GetSubType()),
 		Durable: m.GetDurable(), Consumer: m.GetConsumerName(), Priority: int(m.GetPriorityLevel()),
@@ -120,7 +120,7 @@ func (s *session) subscribeOptions(m *pulsarpb.CommandSubscribe) (edge.TopicName
 	}
 	name, err := edge.ParseTopicName(m.GetTopic())
 	if err == nil {
-		err = s.srv.broker.Authorizer().AllowConsume(s.auth.role, name, o.Name)
+		err = h.s.srv.broker.Authorizer().AllowConsume(h.s.auth.role, name, o.Name)
 	}
 	if err != nil {
 		return name, o, err

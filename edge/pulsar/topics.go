@@ -21,6 +21,13 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
+// topicListHandler handles the commands that list and watch a namespace's topics. Its state
+// belongs to the reader goroutine.
+type topicListHandler struct {
+	s       *session
+	watches map[uint64]*topicWatch // by watcher ID; nil until first used
+}
+
 // maxPattern is Pulsar's limit for the length of a topics pattern, in characters.
 const maxPattern = 50
 
@@ -37,61 +44,61 @@ const maxPatternCost = 256
 // Deviations: a pattern that Go's regexp package does not support is ignored, and the response has
 // filtered=false. An invalid namespace name yields MetadataError, whereas Pulsar closes the
 // connection.
-func (s *session) handleGetTopics(c *pulsarpb.BaseCommand) error {
+func (h *topicListHandler) handleGetTopics(c *pulsarpb.BaseCommand) error {
 	m := c.GetGetTopicsOfNamespace()
-	if err := s.authorizeList("GetTopicsOfNamespace", m.GetNamespace()); err != nil {
-		s.failRequest(operation{name: "topic list", key: "namespace", value: m.GetNamespace()}, m.GetRequestId(), err)
+	if err := h.authorizeList("GetTopicsOfNamespace", m.GetNamespace()); err != nil {
+		h.s.failRequest(operation{name: "topic list", key: "namespace", value: m.GetNamespace()}, m.GetRequestId(), err)
 		return nil
 	}
 	pattern, filtered := compilePattern(m.GetTopicsPattern())
 	// Build one list at a time, so that waiting requests hold no memory.
-	if err := s.pause(func() error { return s.srv.listLock.acquire(s.ctx) }); err != nil {
+	if err := h.s.reader.pause(func() error { return h.s.srv.listLock.acquire(h.s.ctx) }); err != nil {
 		return err
 	}
-	defer s.srv.listLock.release()
-	names := filterTopics(s.srv.broker.Names(m.GetNamespace()), m.GetMode(), pattern)
+	defer h.s.srv.listLock.release()
+	names := filterTopics(h.s.srv.broker.Names(m.GetNamespace()), m.GetMode(), pattern)
 	hash := topicsHash(fullNames(names))
 	changed := m.TopicsHash == nil || m.GetTopicsHash() != hash
 	if !changed {
 		names = nil
 	}
-	lease, err := s.acquireListMemory(names)
+	lease, err := h.acquireListMemory(names)
 	if err != nil {
-		return s.failList(m.GetNamespace(), m.GetRequestId(), err)
+		return h.failList(m.GetNamespace(), m.GetRequestId(), err)
 	}
-	s.out.replyLarge(&pulsarpb.CommandGetTopicsOfNamespaceResponse{
+	h.s.out.replyLarge(&pulsarpb.CommandGetTopicsOfNamespaceResponse{
 		RequestId: m.RequestId, Topics: slices.Collect(fullNames(names)), Filtered: &filtered, TopicsHash: &hash, Changed: proto.Bool(changed),
 	}, lease)
 	return nil
 }
 
 // authorizeList validates a "tenant/namespace" name and checks that the client may list it.
-func (s *session) authorizeList(action, ns string) error {
+func (h *topicListHandler) authorizeList(action, ns string) error {
 	tenant, namespace, ok := strings.Cut(ns, "/")
 	if !ok || !edge.ValidPart(tenant) || !edge.ValidPart(namespace) {
 		return fmt.Errorf("%w: Invalid namespace %.*q", edge.ErrBadRequest, maxDetail, ns)
 	}
-	return s.srv.broker.Authorizer().AllowNamespace(s.auth.role, action, tenant, ns)
+	return h.s.srv.broker.Authorizer().AllowNamespace(h.s.auth.role, action, tenant, ns)
 }
 
 // acquireListMemory leases memory for a response with these names, once for the strings and once
 // for the frame. It returns edge.ErrLimit if the frame would be so large that clients close the
 // connection.
-func (s *session) acquireListMemory(names []edge.TopicName) (memory.Lease, error) {
+func (h *topicListHandler) acquireListMemory(names []edge.TopicName) (memory.Lease, error) {
 	size := listBytes(names)
-	if size > s.srv.opts.MaxMessageSize {
-		return memory.Lease{}, fmt.Errorf("%w: the names of %d topics exceed %d bytes", edge.ErrLimit, len(names), s.srv.opts.MaxMessageSize)
+	if size > h.s.srv.opts.MaxMessageSize {
+		return memory.Lease{}, fmt.Errorf("%w: the names of %d topics exceed %d bytes", edge.ErrLimit, len(names), h.s.srv.opts.MaxMessageSize)
 	}
-	return s.acquireReplyMemory(2 * size)
+	return h.s.reader.acquireReplyMemory(2 * size)
 }
 
 // failList responds to edge.ErrLimit from acquireListMemory. Other errors are returned and end the
 // session.
-func (s *session) failList(namespace string, request uint64, err error) error {
+func (h *topicListHandler) failList(namespace string, request uint64, err error) error {
 	if !errors.Is(err, edge.ErrLimit) {
 		return err
 	}
-	s.failRequest(operation{name: "topic list", key: "namespace", value: namespace}, request, err)
+	h.s.failRequest(operation{name: "topic list", key: "namespace", value: namespace}, request, err)
 	return nil
 }
 

@@ -12,6 +12,18 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
+// txnHandler handles the transaction commands (protocol version 19) for the only coordinator,
+// whose ID is 0. Every response, including a failure, has both halves of the transaction ID,
+// because the Java client routes responses by it. Failures are reported in the response's error
+// fields. If transactions are disabled, every request gets ERROR with NotAllowedError.
+//
+// Deviations: ADD_PARTITION_TO_TXN and ADD_SUBSCRIPTION_TO_TXN reject invalid names, whereas Pulsar
+// fails in END_TXN and keeps the transaction forever. They also need permission for the topics and
+// subscriptions that they add.
+type txnHandler struct {
+	s *session
+}
+
 // Marker returns the entry data of a transaction commit or abort marker, in Pulsar's format.
 // Markers are never delivered to clients.
 func Marker(f *edge.EntryMetadata) []byte {
@@ -27,34 +39,34 @@ func Marker(f *edge.EntryMetadata) []byte {
 
 // refuseBrokerCommand rejects END_TXN_ON_PARTITION and END_TXN_ON_SUBSCRIPTION, which only brokers
 // send.
-func (s *session) refuseBrokerCommand(c *pulsarpb.BaseCommand) error {
+func (h *txnHandler) refuseBrokerCommand(c *pulsarpb.BaseCommand) error {
 	request := c.GetEndTxnOnSubscription().GetRequestId()
 	if c.GetType() == pulsarpb.BaseCommand_END_TXN_ON_PARTITION {
 		request = c.GetEndTxnOnPartition().GetRequestId()
 	}
-	s.refuseDisabled(request)
+	h.refuseDisabled(request)
 	return nil
 }
 
-func (s *session) refuseDisabled(request uint64) {
-	s.refuseRequest(operation{name: "transaction request"}, request, pulsarpb.ServerError_NotAllowedError, "Transactions are not enabled.")
+func (h *txnHandler) refuseDisabled(request uint64) {
+	h.s.refuseRequest(operation{name: "transaction request"}, request, pulsarpb.ServerError_NotAllowedError, "Transactions are not enabled.")
 }
 
 // checkEnabled reports whether transactions are enabled. If not, it responds to the request.
-func (s *session) checkEnabled(request uint64) bool {
-	if s.srv.broker.Options().Transactions {
+func (h *txnHandler) checkEnabled(request uint64) bool {
+	if h.s.srv.broker.Options().Transactions {
 		return true
 	}
-	s.refuseDisabled(request)
+	h.refuseDisabled(request)
 	return false
 }
 
 // errorFields returns the error and message fields of a response, or nils if err is nil.
-func (s *session) errorFields(id edge.TxnID, err error) (*pulsarpb.ServerError, *string) {
+func (h *txnHandler) errorFields(id edge.TxnID, err error) (*pulsarpb.ServerError, *string) {
 	if err == nil {
 		return nil, nil
 	}
-	code, text := s.reportError(operation{name: "transaction request", key: "transaction", value: fmt.Sprint(id)}, err)
+	code, text := h.s.reportError(operation{name: "transaction request", key: "transaction", value: fmt.Sprint(id)}, err)
 	return &code, &text
 }
 
@@ -63,43 +75,43 @@ func errNoCoordinator(id uint64) error {
 }
 
 // handleConnectCoordinator handles TC_CLIENT_CONNECT_REQUEST.
-func (s *session) handleConnectCoordinator(c *pulsarpb.BaseCommand) error {
+func (h *txnHandler) handleConnectCoordinator(c *pulsarpb.BaseCommand) error {
 	m := c.GetTcClientConnectRequest()
-	if !s.checkEnabled(m.GetRequestId()) {
+	if !h.checkEnabled(m.GetRequestId()) {
 		return nil
 	}
 	answer := &pulsarpb.CommandTcClientConnectResponse{RequestId: m.RequestId}
 	if id := m.GetTcId(); id != 0 {
-		_, text := s.reportError(operation{name: "transaction request"}, errNoCoordinator(id))
+		_, text := h.s.reportError(operation{name: "transaction request"}, errNoCoordinator(id))
 		answer.Error, answer.Message = pulsarpb.ServerError_ServiceNotReady.Enum(), &text
 	} else {
-		s.srv.coordinatorConnected.Store(true)
+		h.s.srv.coordinatorConnected.Store(true)
 	}
-	s.out.reply(answer)
+	h.s.out.reply(answer)
 	return nil
 }
 
 // handleNewTxn handles NEW_TXN. As in Pulsar, it fails until some client has sent
 // TC_CLIENT_CONNECT_REQUEST since startup. Despite its name, txn_ttl_seconds is in milliseconds.
-func (s *session) handleNewTxn(c *pulsarpb.BaseCommand) error {
+func (h *txnHandler) handleNewTxn(c *pulsarpb.BaseCommand) error {
 	m := c.GetNewTxn()
-	if !s.checkEnabled(m.GetRequestId()) {
+	if !h.checkEnabled(m.GetRequestId()) {
 		return nil
 	}
 	most := m.GetTcId()
 	answer := func(id edge.TxnID, err error) {
 		r := &pulsarpb.CommandNewTxnResponse{RequestId: m.RequestId, TxnidMostBits: &most}
-		if r.Error, r.Message = s.errorFields(id, err); err == nil {
+		if r.Error, r.Message = h.errorFields(id, err); err == nil {
 			r.TxnidLeastBits = &id.Least
 		}
-		s.out.reply(r)
+		h.s.out.reply(r)
 	}
-	if most != 0 || !s.srv.coordinatorConnected.Load() {
+	if most != 0 || !h.s.srv.coordinatorConnected.Load() {
 		answer(edge.TxnID{}, errNoCoordinator(most))
 		return nil
 	}
 	ttl := time.Duration(min(m.GetTxnTtlSeconds(), maxTxnTimeoutMillis)) * time.Millisecond
-	s.srv.broker.Coordinator().Begin(s.auth.role, ttl, answer)
+	h.s.srv.broker.Coordinator().Begin(h.s.auth.role, ttl, answer)
 	return nil
 }
 
@@ -108,8 +120,8 @@ const maxTxnTimeoutMillis = 100 * 365 * 24 * 60 * 60 * 1000
 
 // authorize checks that the client may modify the transaction, produce to topics and consume from
 // subs. Invalid names are left for the coordinator to reject.
-func (s *session) authorize(id edge.TxnID, topics []string, subs []txn.Member) error {
-	b, role := s.srv.broker, s.auth.role
+func (h *txnHandler) authorize(id edge.TxnID, topics []string, subs []txn.Member) error {
+	b, role := h.s.srv.broker, h.s.auth.role
 	err := b.Coordinator().Allow(role, id)
 	for i := 0; err == nil && i < len(topics); i++ {
 		if name, bad := edge.ParseTopicName(topics[i]); bad == nil {
@@ -124,28 +136,28 @@ func (s *session) authorize(id edge.TxnID, topics []string, subs []txn.Member) e
 	return err
 }
 
-func (s *session) handleAddPartitions(c *pulsarpb.BaseCommand) error {
+func (h *txnHandler) handleAddPartitions(c *pulsarpb.BaseCommand) error {
 	m := c.GetAddPartitionToTxn()
-	if !s.checkEnabled(m.GetRequestId()) {
+	if !h.checkEnabled(m.GetRequestId()) {
 		return nil
 	}
 	id := edge.TxnID{Most: m.GetTxnidMostBits(), Least: m.GetTxnidLeastBits()}
 	answer := func(err error) {
 		r := &pulsarpb.CommandAddPartitionToTxnResponse{RequestId: m.RequestId, TxnidMostBits: &id.Most, TxnidLeastBits: &id.Least}
-		r.Error, r.Message = s.errorFields(id, err)
-		s.out.reply(r)
+		r.Error, r.Message = h.errorFields(id, err)
+		h.s.out.reply(r)
 	}
-	if err := s.authorize(id, m.GetPartitions(), nil); err != nil {
+	if err := h.authorize(id, m.GetPartitions(), nil); err != nil {
 		answer(err)
 		return nil
 	}
-	s.srv.broker.Coordinator().AddTopics(id, m.GetPartitions(), answer)
+	h.s.srv.broker.Coordinator().AddTopics(id, m.GetPartitions(), answer)
 	return nil
 }
 
-func (s *session) handleAddSubscriptions(c *pulsarpb.BaseCommand) error {
+func (h *txnHandler) handleAddSubscriptions(c *pulsarpb.BaseCommand) error {
 	m := c.GetAddSubscriptionToTxn()
-	if !s.checkEnabled(m.GetRequestId()) {
+	if !h.checkEnabled(m.GetRequestId()) {
 		return nil
 	}
 	id := edge.TxnID{Most: m.GetTxnidMostBits(), Least: m.GetTxnidLeastBits()}
@@ -155,36 +167,36 @@ func (s *session) handleAddSubscriptions(c *pulsarpb.BaseCommand) error {
 	}
 	answer := func(err error) {
 		r := &pulsarpb.CommandAddSubscriptionToTxnResponse{RequestId: m.RequestId, TxnidMostBits: &id.Most, TxnidLeastBits: &id.Least}
-		r.Error, r.Message = s.errorFields(id, err)
-		s.out.reply(r)
+		r.Error, r.Message = h.errorFields(id, err)
+		h.s.out.reply(r)
 	}
-	if err := s.authorize(id, nil, subs); err != nil {
+	if err := h.authorize(id, nil, subs); err != nil {
 		answer(err)
 		return nil
 	}
-	s.srv.broker.Coordinator().AddSubscriptions(id, subs, answer)
+	h.s.srv.broker.Coordinator().AddSubscriptions(id, subs, answer)
 	return nil
 }
 
-func (s *session) handleEndTxn(c *pulsarpb.BaseCommand) error {
+func (h *txnHandler) handleEndTxn(c *pulsarpb.BaseCommand) error {
 	m := c.GetEndTxn()
-	if !s.checkEnabled(m.GetRequestId()) {
+	if !h.checkEnabled(m.GetRequestId()) {
 		return nil
 	}
 	id := edge.TxnID{Most: m.GetTxnidMostBits(), Least: m.GetTxnidLeastBits()}
 	answer := func(err error) {
 		r := &pulsarpb.CommandEndTxnResponse{RequestId: m.RequestId, TxnidMostBits: &id.Most, TxnidLeastBits: &id.Least}
-		r.Error, r.Message = s.errorFields(id, err)
-		s.out.reply(r)
+		r.Error, r.Message = h.errorFields(id, err)
+		h.s.out.reply(r)
 	}
 	if m.TxnAction == nil { // the protobuf default would be COMMIT
 		answer(fmt.Errorf("%w: END_TXN has no txn_action", edge.ErrBadRequest))
 		return nil
 	}
-	if err := s.authorize(id, nil, nil); err != nil {
+	if err := h.authorize(id, nil, nil); err != nil {
 		answer(err)
 		return nil
 	}
-	s.srv.broker.Coordinator().End(id, m.GetTxnAction() == pulsarpb.TxnAction_COMMIT, answer)
+	h.s.srv.broker.Coordinator().End(id, m.GetTxnAction() == pulsarpb.TxnAction_COMMIT, answer)
 	return nil
 }

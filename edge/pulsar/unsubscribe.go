@@ -12,11 +12,11 @@ import (
 //
 // It deletes the subscription, frees the consumer's ID and responds with SUCCESS. If there are
 // other consumers, it fails with MetadataError, or with force sends them CLOSE_CONSUMER.
-func (s *session) handleUnsubscribe(d *pulsarpb.BaseCommand) error {
+func (h *consumerHandler) handleUnsubscribe(d *pulsarpb.BaseCommand) error {
 	m := d.GetUnsubscribe()
-	c, ok := s.consumer(m.GetConsumerId())
+	c, ok := h.find(m.GetConsumerId())
 	if !ok {
-		s.failRequest(operation{name: "unsubscribe"}, m.GetRequestId(), edge.ErrConsumerNotFound)
+		h.s.failRequest(operation{name: "unsubscribe"}, m.GetRequestId(), edge.ErrConsumerNotFound)
 		return nil
 	}
 	err := c.enqueue(func(ctx context.Context) {
@@ -25,14 +25,14 @@ func (s *session) handleUnsubscribe(d *pulsarpb.BaseCommand) error {
 		case err == nil:
 			c.stop()
 			c.forget(stateReady)
-			s.replySuccess(m.GetRequestId())
+			h.s.replySuccess(m.GetRequestId())
 		case errors.Is(err, edge.ErrTopicInUse):
-			s.refuseRequest(c.operation("unsubscribe"), m.GetRequestId(), pulsarpb.ServerError_MetadataError, "Unconnected or shared consumer attempting to unsubscribe")
+			h.s.refuseRequest(c.operation("unsubscribe"), m.GetRequestId(), pulsarpb.ServerError_MetadataError, "Unconnected or shared consumer attempting to unsubscribe")
 		default:
-			s.failRequest(c.operation("unsubscribe"), m.GetRequestId(), asConsumerNotFound(err))
+			h.s.failRequest(c.operation("unsubscribe"), m.GetRequestId(), asConsumerNotFound(err))
 		}
 	})
-	s.addPendingSeek(c)
+	h.addPendingSeek(c)
 	return err
 }
 

@@ -44,40 +44,40 @@ type topicWatch struct {
 // request that caused them. A slow watcher that has missed events gets all names as new and finds
 // deletions by polling. A pattern that Go's regexp package does not support yields NotAllowedError,
 // on which clients fall back to polling.
-func (s *session) handleWatch(c *pulsarpb.BaseCommand) error {
+func (h *topicListHandler) handleWatch(c *pulsarpb.BaseCommand) error {
 	m := c.GetWatchTopicList()
-	pattern, err := s.checkWatch(m)
+	pattern, err := h.checkWatch(m)
 	if err != nil {
-		s.failRequest(operation{name: "topic list", key: "namespace", value: m.GetNamespace()}, m.GetRequestId(), err)
+		h.s.failRequest(operation{name: "topic list", key: "namespace", value: m.GetNamespace()}, m.GetRequestId(), err)
 		return nil
 	}
-	charge, err := s.reserve(watcherBytes, "a watcher")
+	charge, err := h.s.reader.reserve(watcherBytes, "a watcher")
 	if err != nil {
 		_, text, _ := mapError(err)
-		s.failRequest(operation{name: "topic list", key: "namespace", value: m.GetNamespace()}, m.GetRequestId(), fmt.Errorf("%w: %s: %s", edge.ErrLimit, unableToWatch, text))
+		h.s.failRequest(operation{name: "topic list", key: "namespace", value: m.GetNamespace()}, m.GetRequestId(), fmt.Errorf("%w: %s: %s", edge.ErrLimit, unableToWatch, text))
 		return nil
 	}
 	defer charge.Release()
 	// Build one list at a time; see handleGetTopics.
-	if err := s.pause(func() error { return s.srv.listLock.acquire(s.ctx) }); err != nil {
+	if err := h.s.reader.pause(func() error { return h.s.srv.listLock.acquire(h.s.ctx) }); err != nil {
 		return err
 	}
-	defer s.srv.listLock.release()
-	all, watcher := s.srv.broker.Follow(m.GetNamespace())
+	defer h.s.srv.listLock.release()
+	all, watcher := h.s.srv.broker.Follow(m.GetNamespace())
 	names := filterTopics(all, pulsarpb.CommandGetTopicsOfNamespace_PERSISTENT, pattern)
 	hash := topicsHash(fullNames(names))
 	if m.GetTopicsHash() == hash {
 		names = nil
 	}
-	lease, err := s.acquireListMemory(names)
+	lease, err := h.acquireListMemory(names)
 	if err != nil {
 		watcher.Stop()
-		return s.failList(m.GetNamespace(), m.GetRequestId(), err)
+		return h.failList(m.GetNamespace(), m.GetRequestId(), err)
 	}
-	s.out.replyLarge(&pulsarpb.CommandWatchTopicListSuccess{
+	h.s.out.replyLarge(&pulsarpb.CommandWatchTopicListSuccess{
 		RequestId: m.RequestId, WatcherId: m.WatcherId, Topic: slices.Collect(fullNames(names)), TopicsHash: &hash,
 	}, lease)
-	s.startWatch(&topicWatch{s: s, id: m.GetWatcherId(), pattern: pattern.String(), watcher: watcher, memory: charge})
+	h.startWatch(&topicWatch{s: h.s, id: m.GetWatcherId(), pattern: pattern.String(), watcher: watcher, memory: charge})
 	charge = memory.Charge{} // now owned by the watcher
 	return nil
 }
@@ -85,8 +85,8 @@ func (s *session) handleWatch(c *pulsarpb.BaseCommand) error {
 const unableToWatch = "Unable to create topic list watcher"
 
 // checkWatch validates and authorizes a WATCH_TOPIC_LIST command and compiles its pattern.
-func (s *session) checkWatch(m *pulsarpb.CommandWatchTopicList) (*regexp.Regexp, error) {
-	if err := s.authorizeList("watchTopicList", m.GetNamespace()); err != nil {
+func (h *topicListHandler) checkWatch(m *pulsarpb.CommandWatchTopicList) (*regexp.Regexp, error) {
+	if err := h.authorizeList("watchTopicList", m.GetNamespace()); err != nil {
 		return nil, err
 	}
 	text := withoutScheme(m.GetTopicsPattern()) // Pulsar 4.0.7 counts the scheme's length only in GET_TOPICS_OF_NAMESPACE
@@ -97,31 +97,31 @@ func (s *session) checkWatch(m *pulsarpb.CommandWatchTopicList) (*regexp.Regexp,
 	if err != nil {
 		return nil, fmt.Errorf("%w: %s: unsupported pattern", edge.ErrNotAllowed, unableToWatch)
 	}
-	if _, replaces := s.watches[m.GetWatcherId()]; !replaces && len(s.watches) >= maxWatchersPerConnection {
+	if _, replaces := h.watches[m.GetWatcherId()]; !replaces && len(h.watches) >= maxWatchersPerConnection {
 		return nil, fmt.Errorf("%w: %s: at most %d per connection", edge.ErrLimit, unableToWatch, maxWatchersPerConnection)
 	}
 	if len(m.GetNamespace()) > maxName {
 		return nil, fmt.Errorf("%w: %s: the namespace is longer than %d bytes", edge.ErrNotAllowed, unableToWatch, maxName)
 	}
-	if s.srv.watchers.Load() >= maxWatchersPerBroker {
+	if h.s.srv.watchers.Load() >= maxWatchersPerBroker {
 		return nil, fmt.Errorf("%w: %s: at most %d per broker", edge.ErrLimit, unableToWatch, maxWatchersPerBroker)
 	}
 	return pattern, nil
 }
 
 // startWatch registers w, replacing any watcher with the same ID, and starts its goroutine.
-func (s *session) startWatch(w *topicWatch) {
-	s.stopWatch(w.id)
-	if s.watches == nil {
-		s.watches = map[uint64]*topicWatch{}
+func (h *topicListHandler) startWatch(w *topicWatch) {
+	h.stopWatch(w.id)
+	if h.watches == nil {
+		h.watches = map[uint64]*topicWatch{}
 	}
-	s.watches[w.id] = w
+	h.watches[w.id] = w
 	var ctx context.Context
-	ctx, w.cancel = context.WithCancel(s.ctx)
-	s.srv.watchers.Add(1)
-	s.requests.Go(func() {
-		defer s.recoverPanic()
-		defer s.srv.watchers.Add(-1)
+	ctx, w.cancel = context.WithCancel(h.s.ctx)
+	h.s.srv.watchers.Add(1)
+	h.s.requests.Go(func() {
+		defer h.s.recoverPanic()
+		defer h.s.srv.watchers.Add(-1)
 		defer w.watcher.Stop()
 		defer w.memory.Release()
 		for w.await(ctx) {
@@ -130,18 +130,18 @@ func (s *session) startWatch(w *topicWatch) {
 	})
 }
 
-func (s *session) stopWatch(id uint64) {
-	if w := s.watches[id]; w != nil {
+func (h *topicListHandler) stopWatch(id uint64) {
+	if w := h.watches[id]; w != nil {
 		w.cancel()
-		delete(s.watches, id)
+		delete(h.watches, id)
 	}
 }
 
 // handleCloseWatch handles WATCH_TOPIC_LIST_CLOSE. It succeeds even for an unknown ID.
-func (s *session) handleCloseWatch(c *pulsarpb.BaseCommand) error {
+func (h *topicListHandler) handleCloseWatch(c *pulsarpb.BaseCommand) error {
 	m := c.GetWatchTopicListClose()
-	s.stopWatch(m.GetWatcherId())
-	s.replySuccess(m.GetRequestId())
+	h.stopWatch(m.GetWatcherId())
+	h.s.replySuccess(m.GetRequestId())
 	return nil
 }
 
