@@ -1,6 +1,7 @@
 package pulsar
 
 import (
+	"context"
 	"sync/atomic"
 
 	"wayside/edge/memory"
@@ -23,16 +24,6 @@ func objectBytes(base int64, metadata map[string]string, names ...string) int64 
 		base += int64(len(name))
 	}
 	return base + memory.PropertiesBytes(metadata)
-}
-
-// reserve charges an object of this connection to the memory limit. Reading is paused while the
-// broker frees memory.
-func (r *frameReader) reserve(n int64, object string) (c memory.Charge, err error) {
-	err = r.pause(func() (err error) {
-		c, err = r.s.srv.broker.Reserve(n, object)
-		return err
-	})
-	return c, err
 }
 
 const (
@@ -67,3 +58,17 @@ func (m *preAuthMemory) add(n int64) bool {
 	}
 	return true
 }
+
+// semaphore is a counting semaphore whose capacity is that of the channel.
+type semaphore chan struct{}
+
+func (t semaphore) acquire(ctx context.Context) error {
+	select {
+	case t <- struct{}{}:
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
+func (t semaphore) release() { <-t }

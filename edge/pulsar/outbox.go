@@ -271,3 +271,130 @@ func (o *outbox) close() {
 		g.Release()
 	}
 }
+
+// inlineBytes is the size of a connection's private control buffers, enough for a few receipts.
+// Beyond that, a pooled buffer is used.
+const inlineBytes = 256
+
+// controlFrames buffers frames without payload (responses and notifications) until they are
+// written. It is double-buffered, so one half can be written while the other fills.
+type controlFrames struct {
+	pool      *bufferPool
+	buf       []byte
+	pooled    bool // buf belongs to pool
+	half      int  // index of the inline buffer being filled
+	inline    [2][inlineBytes]byte
+	responses int          // number of responses; each holds a reply slot
+	lease     memory.Lease // memory reserved for large frames
+}
+
+// grow ensures that buf has capacity for n more bytes.
+func (c *controlFrames) grow(n int) {
+	if c.buf == nil {
+		c.buf = c.inline[c.half][:0]
+	}
+	if cap(c.buf)-len(c.buf) >= n {
+		return
+	}
+	var larger []byte
+	pooled := false
+	if len(c.buf)+n <= bufferSize && !c.pooled {
+		larger = c.pool.get()
+		pooled = larger != nil
+	}
+	if larger == nil {
+		larger = make([]byte, 0, max(2*len(c.buf), len(c.buf)+n))
+	}
+	larger = append(larger, c.buf...)
+	if c.pooled {
+		c.pool.put(c.buf)
+	}
+	c.buf, c.pooled = larger, pooled
+}
+
+func (c *controlFrames) add(frame []byte) {
+	c.grow(len(frame))
+	c.buf = append(c.buf, frame...)
+}
+
+// controlBatch is the content taken from a controlFrames for one write.
+type controlBatch struct {
+	buf       []byte
+	pooled    bool
+	responses int
+	lease     memory.Lease // released by the owner of the batch
+}
+
+// take removes and returns the buffered frames. The result must be passed to release before the
+// next take.
+func (c *controlFrames) take() controlBatch {
+	g := controlBatch{c.buf, c.pooled, c.responses, c.lease}
+	c.buf, c.pooled, c.responses, c.lease = nil, false, 0, memory.Lease{}
+	c.half = 1 - c.half
+	return g
+}
+
+// release returns the buffer of g to the pool.
+func (c *controlFrames) release(g controlBatch) {
+	if g.pooled {
+		c.pool.put(g.buf)
+	}
+}
+
+// delivery is an entry queued for a consumer.
+type delivery struct {
+	consumer *consumer
+	d        edge.Delivery
+}
+
+// cost returns the bytes that the delivery counts against outbox.limit.
+func (i *delivery) cost() int64 { return int64(len(i.d.Entry.Data)) + entryOverhead }
+
+// deliveryQueue is a FIFO queue built from pooled chunks, so that it shrinks as a slow client
+// catches up. chunks must be set before use.
+type deliveryQueue struct {
+	chunks     *sync.Pool
+	head, tail *queueChunk
+	first      int // read index in head
+	next       int // write index in tail
+}
+
+// queueChunk is a segment of a deliveryQueue. It is short because a delivery is a few hundred
+// bytes.
+type queueChunk struct {
+	items [8]delivery
+	next  *queueChunk
+}
+
+func (q *deliveryQueue) empty() bool { return q.head == nil }
+
+func (q *deliveryQueue) push(it delivery) {
+	if q.tail == nil || q.next == len(q.tail.items) {
+		p := q.chunks.Get().(*queueChunk)
+		if q.tail == nil {
+			q.head, q.first = p, 0
+		} else {
+			q.tail.next = p
+		}
+		q.tail, q.next = p, 0
+	}
+	q.tail.items[q.next] = it
+	q.next++
+}
+
+// pop removes the oldest delivery. The queue must not be empty.
+func (q *deliveryQueue) pop() delivery {
+	p := q.head
+	it := p.items[q.first]
+	p.items[q.first] = delivery{}
+	q.first++
+	if last := p == q.tail; last && q.first == q.next || q.first == len(p.items) {
+		q.head, q.first = p.next, 0
+		if last {
+			q.tail = nil
+		}
+		p.next = nil
+		q.chunks.Put(p)
+	}
+	return it
+}

@@ -196,24 +196,6 @@ func (s *session) goRequestContext(ctx context.Context, work func(ctx context.Co
 	return nil
 }
 
-// acquire acquires a semaphore. Reading pauses until that succeeds.
-func (r *frameReader) acquire(sem chan struct{}) error {
-	select {
-	case sem <- struct{}{}:
-		return nil
-	default:
-		return r.pause(func() error { return semaphore(sem).acquire(r.s.ctx) })
-	}
-}
-
-// pause calls wait and marks reading as paused meanwhile, which suspends keepalive checks.
-func (r *frameReader) pause(wait func() error) error {
-	r.s.producerCmds.received = receiveTime{} // frames handled after a pause get a new receive time
-	r.paused.Store(true)
-	defer r.paused.Store(false)
-	return wait()
-}
-
 // errPanic ends a session after a recovered panic.
 var errPanic = errors.New("panic")
 
@@ -223,5 +205,37 @@ func (s *session) recoverPanic() {
 	if p := recover(); p != nil {
 		s.srv.opts.Logger.Error("panic in the Pulsar front end; connection closed", "peer", s.address, "panic", fmt.Sprint(p), "stack", string(debug.Stack()))
 		s.fail(errPanic)
+	}
+}
+
+// writeLoop is the writer goroutine. It writes the outbox and runs the periodic checks.
+func (s *session) writeLoop() {
+	defer s.recoverPanic()
+	w := newWriter(s)
+	var due atomic.Bool // the timer shares the wake channel because a select costs half as much as a write
+	tick := time.AfterFunc(s.srv.opts.KeepAlive, func() { due.Store(true); s.out.wake() })
+	defer tick.Stop()
+	var ka keepalive
+	for range s.out.wakeup {
+		if s.ctx.Err() != nil {
+			return
+		}
+		if due.Swap(false) {
+			if !s.checkKeepalive(&ka) {
+				s.fail(errKeepaliveTimeout)
+				return
+			}
+			if err := s.checkCredentials(); err != nil {
+				s.fail(err)
+				return
+			}
+			s.producerCmds.producers.sweep()
+			s.consumerCmds.consumers.sweep()
+			tick.Reset(s.srv.opts.KeepAlive)
+		}
+		if err := w.flush(); err != nil {
+			s.fail(err)
+			return
+		}
 	}
 }

@@ -2,6 +2,7 @@ package pulsar
 
 import (
 	"context"
+	"math"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -192,4 +193,87 @@ func (h *consumerHandler) find(id uint64) (*consumer, bool) {
 	}
 	c.confirm(h.s.out, c)
 	return c, c.state.Load() == stateReady
+}
+
+// handleFlow handles FLOW (protocol version 0), which adds permits, counted in messages.
+//
+// There is no response. An unknown consumer is ignored, because the Go client sends FLOW between a
+// seek and the following SUBSCRIBE. Zero permits close the connection.
+func (h *consumerHandler) handleFlow(cmd []byte) error {
+	var m wire.Flow
+	if err := wire.ParseFlow(cmd, &m); err != nil {
+		return err
+	}
+	if m.Permits == 0 {
+		return protocolError("FLOW without permits")
+	}
+	if c, ok := h.find(m.ConsumerID); ok {
+		c.core.Flow(int(min(m.Permits, math.MaxInt32)))
+	}
+	return nil
+}
+
+// handleConsumerStats handles CONSUMER_STATS (protocol version 8). All fields of the response are
+// set.
+//
+// Deviations: an unknown consumer yields ConsumerNotFound in the response, whereas Pulsar closes
+// the connection. msgRateExpired is always 0.
+func (h *consumerHandler) handleConsumerStats(d *pulsarpb.BaseCommand) error {
+	m := d.GetConsumerStats()
+	c, ok := h.find(m.GetConsumerId())
+	if !ok {
+		h.s.out.reply(&pulsarpb.CommandConsumerStatsResponse{
+			RequestId: m.RequestId,
+			ErrorCode: pulsarpb.ServerError_ConsumerNotFound.Enum(), ErrorMessage: proto.String("Consumer not found"),
+		})
+		return nil
+	}
+	answer := statsResponse(c.core.Stats())
+	answer.RequestId = m.RequestId
+	h.s.out.reply(answer)
+	return nil
+}
+
+func statsResponse(st edge.ConsumerStats) *pulsarpb.CommandConsumerStatsResponse {
+	return &pulsarpb.CommandConsumerStatsResponse{
+		MsgRateOut:                   &st.RateOut,
+		MsgThroughputOut:             &st.ThroughputOut,
+		MsgRateRedeliver:             &st.RateRedeliver,
+		ConsumerName:                 &st.Name,
+		AvailablePermits:             proto.Uint64(uint64(st.Permits)), // two's complement if negative
+		UnackedMessages:              proto.Uint64(uint64(st.Unacked)),
+		BlockedConsumerOnUnackedMsgs: &st.Blocked,
+		Address:                      proto.String("/" + st.Address),
+		ConnectedSince:               proto.String(st.Connected.UTC().Format(time.RFC3339Nano)),
+		Type:                         proto.String(st.Kind.String()),
+		MsgRateExpired:               proto.Float64(0),
+		MsgBacklog:                   proto.Uint64(uint64(st.Backlog)),
+		MessageAckRate:               proto.Float64(0),
+	}
+}
+
+// handleLastMessageID handles GET_LAST_MESSAGE_ID (protocol version 12).
+//
+// The response has the position of the last entry (-1:-1 for an empty topic), its partition, the
+// index of its last message if it is a batch (otherwise -1), and the subscription's mark-delete
+// position.
+func (h *consumerHandler) handleLastMessageID(d *pulsarpb.BaseCommand) error {
+	m := d.GetGetLastMessageId()
+	c, ok := h.find(m.GetConsumerId())
+	if !ok {
+		h.s.failRequest(operation{name: "last message ID request"}, m.GetRequestId(), edge.ErrConsumerNotFound)
+		return nil
+	}
+	id := c.core.LastID()
+	last := messageID(id.Last)
+	last.Partition, last.BatchIndex = &c.partition, proto.Int32(-1)
+	if id.Batch {
+		last.BatchIndex = proto.Int32(id.Messages - 1)
+	}
+	answer := &pulsarpb.CommandGetLastMessageIdResponse{LastMessageId: last, RequestId: m.RequestId}
+	if id.MarkDelete.Ledger >= 0 {
+		answer.ConsumerMarkDeletePosition = messageID(id.MarkDelete)
+	}
+	h.s.out.reply(answer)
+	return nil
 }

@@ -181,3 +181,52 @@ func setKeyShared(o *edge.SubscribeOptions, m *pulsarpb.KeySharedMeta) {
 		o.Ranges = append(o.Ranges, edge.HashRange{First: int(r.GetStart()), Last: int(r.GetEnd())})
 	}
 }
+
+// handleUnsubscribe handles UNSUBSCRIBE (protocol version 0; force since 19).
+//
+// It deletes the subscription, frees the consumer's ID and responds with SUCCESS. If there are
+// other consumers, it fails with MetadataError, or with force sends them CLOSE_CONSUMER.
+func (h *consumerHandler) handleUnsubscribe(d *pulsarpb.BaseCommand) error {
+	m := d.GetUnsubscribe()
+	c, ok := h.find(m.GetConsumerId())
+	if !ok {
+		h.s.failRequest(operation{name: "unsubscribe"}, m.GetRequestId(), edge.ErrConsumerNotFound)
+		return nil
+	}
+	err := c.enqueue(func(ctx context.Context) {
+		err := c.core.Unsubscribe(ctx, m.GetForce())
+		switch {
+		case err == nil:
+			c.stop()
+			c.forget(stateReady)
+			h.s.replySuccess(m.GetRequestId())
+		case errors.Is(err, edge.ErrTopicInUse):
+			h.s.refuseRequest(c.operation("unsubscribe"), m.GetRequestId(), pulsarpb.ServerError_MetadataError, "Unconnected or shared consumer attempting to unsubscribe")
+		default:
+			h.s.failRequest(c.operation("unsubscribe"), m.GetRequestId(), asConsumerNotFound(err))
+		}
+	})
+	h.addPendingSeek(c)
+	return err
+}
+
+// asConsumerNotFound maps the errors of a closed consumer to edge.ErrConsumerNotFound.
+func asConsumerNotFound(err error) error {
+	if errors.Is(err, edge.ErrClosed) || errors.Is(err, edge.ErrUnloaded) {
+		return edge.ErrConsumerNotFound
+	}
+	return err
+}
+
+// handleCloseConsumer handles CLOSE_CONSUMER (protocol version 0).
+//
+// The response is SUCCESS, even for an unknown ID, and no MESSAGE follows it. If the consumer is
+// still being created, the SUBSCRIBE is canceled.
+func (h *consumerHandler) handleCloseConsumer(d *pulsarpb.BaseCommand) error {
+	m := d.GetCloseConsumer()
+	if c, ok := h.consumers.find(m.GetConsumerId()); ok {
+		c.close()
+	}
+	h.s.replySuccess(m.GetRequestId())
+	return nil
+}

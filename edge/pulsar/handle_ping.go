@@ -1,0 +1,127 @@
+package pulsar
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"wayside/edge"
+	"wayside/wire"
+	"wayside/wire/pulsarpb"
+)
+
+// errKeepaliveTimeout ends a session whose client does not respond to PING.
+var errKeepaliveTimeout = errors.New("client did not respond to PING")
+
+// handlePing responds to PING (protocol version 1) with PONG, even before CONNECT.
+//
+// The broker sends PING once per keepalive interval, but only after CONNECTED, because the Go and
+// C++ clients would treat an earlier one as a failed handshake. Any received data counts as a
+// response.
+//
+// Deviations: none.
+func (s *session) handlePing(*pulsarpb.BaseCommand) error {
+	s.out.replyFrame([]byte(wire.PongFrame))
+	return nil
+}
+
+func (s *session) handlePong(*pulsarpb.BaseCommand) error { return nil }
+
+// keepalive is the state of the periodic PING.
+type keepalive struct {
+	pinged bool
+	reads  uint64 // connReader.reads when the last PING was sent
+}
+
+// checkKeepalive reports whether the client has sent anything since the last PING, or reading is
+// paused. If so, it sends the next PING.
+func (s *session) checkKeepalive(ka *keepalive) bool {
+	if s.stage.Load() != stageServing {
+		return true // HandshakeTimeout applies
+	}
+	reads := s.reader.src.reads.Load()
+	if ka.pinged && ka.reads == reads && !s.reader.paused.Load() {
+		return false
+	}
+	ka.pinged, ka.reads = true, reads
+	s.out.sendPing()
+	return true
+}
+
+// Address returns the client's "ip:port".
+func (s *session) Address() string { return s.address }
+
+// Principal returns the client's role.
+func (s *session) Principal() string { return s.auth.role }
+
+// Version returns the client library's name and version.
+func (s *session) Version() string { return s.client }
+
+// Alive sends a PING and reports whether the client sends anything within LivenessTimeout.
+// Concurrent callers share one PING. If the client is silent, Alive closes the session and returns
+// false once its producers and consumers are removed from the core. A client counts as alive while
+// reading from it is paused, or if ctx ends first.
+func (s *session) Alive(ctx context.Context) bool {
+	p, started := newLivenessProbe(), true
+	for !s.reader.src.probe.CompareAndSwap(nil, p) {
+		if other := s.reader.src.probe.Load(); other != nil {
+			p, started = other, false
+			break
+		}
+	}
+	if started {
+		s.srv.wg.Go(func() { s.runProbe(p) })
+	}
+	select {
+	case <-p.done:
+		return p.alive
+	case <-ctx.Done():
+		return true
+	}
+}
+
+// runProbe sends the PING for p and records the result.
+func (s *session) runProbe(p *livenessProbe) {
+	s.out.sendPing()
+	limit := time.NewTimer(s.srv.opts.LivenessTimeout)
+	defer limit.Stop()
+	select {
+	case <-p.received:
+		p.alive = true
+	case <-limit.C:
+		p.alive = s.reader.paused.Load()
+	case <-s.ctx.Done():
+	}
+	if !p.alive {
+		s.fail(errKeepaliveTimeout)
+		<-s.removed
+	}
+	s.reader.src.probe.Store(nil)
+	close(p.done)
+}
+
+// maxTries limits the attempts of acquireWithLivenessCheck, in case a topic is unloaded repeatedly
+// or one dead holder follows another.
+const maxTries = 16
+
+// acquireWithLivenessCheck calls try to acquire a producer name or exclusive access. If another
+// client holds it, that client is pinged; if it does not respond, it is disconnected and try is
+// called again. It also retries if the topic was unloaded meanwhile.
+func (s *session) acquireWithLivenessCheck(ctx context.Context, try func() error) (err error) {
+	for range maxTries {
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		err = try()
+		var inUse *edge.InUseError
+		switch {
+		case errors.As(err, &inUse):
+			if inUse.Holder == nil || inUse.Holder.Alive(ctx) {
+				return err
+			}
+		case !errors.Is(err, edge.ErrUnloaded):
+			return err
+		}
+	}
+	return err
+}
