@@ -1,0 +1,113 @@
+package cli
+
+import (
+	"context"
+	"io"
+	"os"
+	"syscall"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"wayside/cmd/wayside/internal/adminclient"
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/tty"
+)
+
+// Main is the program without its process: whoever starts it brings arguments,
+// streams, environment and signals. Several may run in one process.
+type Main struct {
+	Stdin  io.Reader
+	Stdout io.Writer
+	Stderr io.Writer
+	Env    func(string) (string, bool)
+	// Signals brings SIGINT and SIGTERM, which end a command, a second one at
+	// once, and SIGHUP, which makes serve read its file again. May be nil.
+	Signals <-chan os.Signal
+
+	credentials adminclient.Credentials // set by --token-file and --ca-file
+}
+
+// Run runs one command, args without the program's name, and returns its exit code.
+// The end of ctx ends the command like a signal.
+func (m *Main) Run(ctx context.Context, args []string) int {
+	safe := *m
+	safe.Stdout, safe.Stderr = tty.EscapingWriter{W: m.Stdout}, tty.EscapingWriter{W: m.Stderr}
+	root := safe.command()
+	root.SetArgs(args)
+	return exit.Print(safe.Stderr, root.ExecuteContext(ctx))
+}
+
+func (m *Main) command() *cobra.Command {
+	root := &cobra.Command{
+		Use:   "wayside",
+		Short: "A lean edge broker that speaks Pulsar and forwards topics to the cloud",
+		Args:  oneCommand,
+		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
+
+		SilenceErrors: true,
+		SilenceUsage:  true,
+	}
+	root.SetIn(m.Stdin)
+	root.SetOut(m.Stdout)
+	root.SetErr(m.Stderr)
+	root.SetFlagErrorFunc(badFlag)
+	asking := []*cobra.Command{
+		m.statusCommand(), m.topCommand(), m.reloadCommand(), m.clockCommand(), m.uplinkCommand(),
+		m.produceCommand(), m.consumeCommand(), m.demoCommand(),
+	}
+	m.prove(asking...)
+	root.AddCommand(asking...)
+	root.AddCommand(m.serveCommand(), m.configCommand(), m.doctorCommand(), m.storeCommand(), m.tokenCommand(), m.versionCommand(), m.manCommand(root))
+	return root
+}
+
+// untilSignal ends the context at the first SIGINT or SIGTERM. stop has to be called.
+func (m *Main) untilSignal(ctx context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(ctx)
+	go func() {
+		for {
+			select {
+			case s := <-m.Signals:
+				if s != syscall.SIGHUP {
+					cancel()
+					return
+				}
+			case <-ctx.Done():
+				return
+			}
+		}
+	}()
+	return ctx, cancel
+}
+
+// prove gives commands that ask a broker their flags for that.
+func (m *Main) prove(commands ...*cobra.Command) {
+	for _, c := range commands {
+		flags := c.PersistentFlags()
+		flags.StringVar(&m.credentials.TokenFile, "token-file", "", "`FILE` with the token that shows the broker who you are")
+		flags.StringVar(&m.credentials.CAFile, "ca-file", "", "`FILE` with the authorities that a broker with TLS is checked against; without it the system's")
+	}
+}
+
+// adminCommand completes c as a command that calls the admin API of a running broker. It adds the
+// --admin flag, and cancels the context of run on SIGINT or SIGTERM.
+func (m *Main) adminCommand(c *cobra.Command, run func(ctx context.Context, client *adminclient.Client, args []string) error) *cobra.Command {
+	url := c.Flags().String("admin", "http://127.0.0.1:8080", "`URL` of the broker's admin listener")
+	c.RunE = func(c *cobra.Command, args []string) error {
+		ctx, cancel := m.untilSignal(c.Context())
+		defer cancel()
+		return run(ctx, adminclient.New(*url, m.credentials), args)
+	}
+	return c
+}
+
+// pause waits, or returns early with the context.
+func pause(ctx context.Context, d time.Duration) {
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-ctx.Done():
+	case <-timer.C:
+	}
+}

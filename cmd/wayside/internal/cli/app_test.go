@@ -1,0 +1,116 @@
+package cli
+
+import (
+	"encoding/json"
+	"strings"
+	"testing"
+	"unicode"
+
+	"github.com/apache/pulsar-client-go/pulsar"
+
+	"wayside/cmd/wayside/internal/exit"
+)
+
+func TestUsageErrors(t *testing.T) {
+	for _, c := range []struct {
+		args string
+		code int
+		want string
+	}{
+		{"prodcue x", exit.Usage, `wayside: unknown command: prodcue: did you mean wayside produce?`},
+		{"subscribe x", exit.Usage, `wayside: unknown command: subscribe: see wayside --help`},
+		{"config chek", exit.Usage, `wayside: unknown command: config chek: did you mean wayside config check?`},
+		{"serve --lisen :1", exit.Usage, "wayside: wrong usage: unknown flag: --lisen: see wayside serve --help"},
+		{"serve extra", exit.Usage, "wayside: wrong usage: extra: wayside serve takes flags only, see wayside serve --help"},
+		{"serve -c", exit.Usage, "wayside: wrong usage: flag needs an argument: 'c' in -c: see wayside serve --help"},
+		{"serve --config=", exit.Usage, "wayside: wrong usage: -c: name a file"},
+		{"serve -c none.yaml", exit.Usage, "wayside: cannot open the configuration: none.yaml: there is no such file"},
+		{"serve --set storage.quota", exit.Usage, "wayside: wrong usage: --set storage.quota: write --set KEY=VALUE"},
+		{"serve --set storage.quota=10mb", exit.Usage, `wayside: --set: storage.quota: "10mb" has no known unit, did you mean MB or MiB?`},
+		{"produce", exit.Usage, "wayside: wrong usage: no TOPIC: see wayside produce --help"},
+		{"consume a b", exit.Usage, "wayside: wrong usage: a b: wayside consume takes one TOPIC, see wayside consume --help"},
+		{"produce a/b -m x", exit.Usage, "wayside: wrong topic: a/b: write temperature, tenant/namespace/topic"},
+		{"produce t/n!/a -m x", exit.Usage, "wayside: wrong topic: t/n!/a: invalid topic name"},
+		{"produce x -p a", exit.Usage, "wayside: wrong usage: -p a: write -p NAME=VALUE"},
+		{"produce x -n -1", exit.Usage, "wayside: wrong usage: -n and --rate"},
+		{"produce x --url localhost:6650", exit.Usage, "wayside: wrong usage: --url localhost:6650: write pulsar://HOST:PORT"},
+		{"consume x -s y -t queue", exit.Usage, "wayside: wrong usage: -t queue: write exclusive"},
+		{"consume x -t shared", exit.Usage, "wayside: wrong usage: -t shared: it goes with -s"},
+		{"consume x -n -1", exit.Usage, "wayside: wrong usage: -n"},
+		{"demo --sensors 0", exit.Usage, "wayside: wrong usage: --sensors, --rate"},
+	} {
+		command(t, "", strings.Fields(c.args)...).want(t, c.code, "", c.want)
+	}
+}
+
+func TestVersionManCompletion(t *testing.T) {
+	command(t, "", "version").want(t, exit.OK, "wayside ", "")
+	o := command(t, "", "man")
+	o.want(t, exit.OK, ".TH WAYSIDE 1", "")
+	for _, text := range []string{"serve", "config default", "status", "produce TOPIC", "consume TOPIC", "demo", "uplink pause [ROUTE]", "uplink routes", "version", "completion SHELL", `\-\-set`, ".SH EXIT STATUS"} {
+		if !strings.Contains(o.stdout, text) {
+			t.Errorf("the manual lacks %q", text)
+		}
+	}
+	command(t, "", "completion", "bash").want(t, exit.OK, "bash completion", "")
+	command(t, "").want(t, exit.OK, "Usage:", "")
+}
+
+func TestFormerCommandsSuggestTheirNewNames(t *testing.T) {
+	for old, current := range renamedCommands {
+		for _, rest := range []string{"", " x", " --admin localhost:1"} {
+			command(t, "", strings.Fields(old+rest)...).want(t, exit.Usage, "", "unknown command: "+old+": did you mean wayside "+current+"?")
+		}
+		command(t, "", strings.Fields(current+" --help")...).want(t, exit.OK, "Usage:\n  wayside "+current+" ", "")
+	}
+}
+
+// hostile has an escape sequence, a bell, DEL, an 8-bit CSI, a right-to-left override and a forged line.
+const hostile = "\x1b[2J\a\x7f\u009b31m\u202e\r\nforged"
+
+func wantEscaped(t *testing.T, what, text string) {
+	t.Helper()
+	if i := strings.IndexFunc(text, func(r rune) bool { return r != '\n' && !unicode.IsGraphic(r) }); i >= 0 {
+		t.Errorf("%s has a raw control character: %q", what, text[i:min(i+40, len(text))])
+	}
+	if strings.Contains(text, "\nforged") {
+		t.Errorf("%s has a forged line:\n%s", what, text)
+	}
+	if !strings.Contains(text, "[2J") {
+		t.Errorf("%s does not show the name:\n%s", what, text)
+	}
+}
+
+func TestUntrustedTextIsEscaped(t *testing.T) {
+	dir, topic := t.TempDir(), "t"+hostile
+	b := serve(t, dir, sets("log.level=debug", "uplink.url=pulsar://"+unusedAddress(t), `uplink.routes=[{from: "*"}]`)...)
+	c := b.official()
+	consumer := consumerOf(t, c, topic, "s"+hostile)
+	p := producerOf(t, c, pulsar.ProducerOptions{Topic: topic, Name: "p" + hostile})
+	if _, err := p.Send(t.Context(), &pulsar.ProducerMessage{Payload: []byte(hostile), Properties: map[string]string{hostile: hostile}}); err != nil {
+		t.Fatal(err)
+	}
+	b.wantHealth("uplink_offline")
+	for _, args := range [][]string{
+		{"status", "--admin", b.admin},
+		{"status", "--json", "--admin", b.admin},
+		{"top", "-n", "1", "--admin", b.admin},
+		{"consume", topic, "-s", "s" + hostile, "--url", b.url}, // refused: the subscription is exclusive
+		{"consume", topic, "--from", "earliest", "-n", "1", "--json", "--url", b.url},
+	} {
+		o := command(t, "", args...)
+		wantEscaped(t, strings.Join(args[:2], " "), o.stdout+o.stderr)
+	}
+	var m printed
+	o := command(t, "", "consume", topic, "--from", "earliest", "-n", "1", "--json", "--url", b.url)
+	if err := json.Unmarshal([]byte(o.stdout), &m); err != nil || *m.Payload != hostile || m.Properties[hostile] != hostile {
+		t.Errorf("escaping changed the JSON values: %q, %v", o.stdout, err)
+	}
+	// A pipe gets the payload unchanged.
+	command(t, "", "consume", topic, "--from", "earliest", "-n", "1", "--url", b.url).want(t, exit.OK, hostile+"\n", "")
+	consumer.Close()
+	c.Close()
+	b.end()
+	wantEscaped(t, "the log", b.stderr())
+	wantEscaped(t, "store stat", command(t, "", "store", "stat", dir).stdout)
+}

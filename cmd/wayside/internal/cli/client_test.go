@@ -1,0 +1,173 @@
+package cli
+
+import (
+	"encoding/json"
+	"fmt"
+	"net"
+	"net/http"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"wayside/cmd/wayside/internal/cmdtest"
+	"wayside/cmd/wayside/internal/exit"
+)
+
+// Nobody listens at a port that was free a moment ago.
+func TestUnreachable(t *testing.T) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	url := "pulsar://" + l.Addr().String()
+	l.Close()
+	for _, args := range [][]string{{"produce", "x", "-m", "y"}, {"consume", "x"}, {"demo"}} {
+		command(t, "", append(args, "--url", url)...).
+			want(t, exit.Unreachable, "", "wayside: no broker answers: "+url+": connect: connection refused; start one with wayside serve")
+	}
+}
+
+// A consumer in the background sees what the demo's sensors say, and a signal ends both.
+func TestDemo(t *testing.T) {
+	b := serve(t, t.TempDir())
+	d := start(t, cmdtest.Env(), "demo", "--url", b.url, "--sensors", "6", "--rate", "50")
+	d.until("a line of the demo", func() bool { return strings.Contains(d.stdout.String(), "seen by a consumer") })
+	d.signals <- syscall.SIGINT
+	if code := d.wait(); code != exit.OK {
+		t.Errorf("exit %d: %s", code, d.stderr())
+	}
+	var published, confirmed, seen int
+	lines := strings.Split(strings.TrimSpace(d.stdout.String()), "\n")
+	if _, err := scan(lines[len(lines)-1], &published, &confirmed, &seen); err != nil {
+		t.Fatal(err)
+	}
+	if published == 0 || confirmed != published || seen == 0 {
+		t.Errorf("%d published, %d confirmed, %d seen", published, confirmed, seen)
+	}
+}
+
+func scan(line string, published, confirmed, seen *int) (int, error) {
+	return fmt.Sscanf(line, "%d published, %d confirmed, %d seen", published, confirmed, seen)
+}
+
+// The whole way in one process: publish, restart, consume what was acknowledged to the
+// publisher, acknowledge, restart, nothing comes again.
+func TestServeProduceConsume(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "data")
+	b := serve(t, dir)
+	command(t, "", "consume", "temperature", "--url", b.url, "-s", "display", "-n", "0", "--from", "elsewhere").
+		want(t, exit.Usage, "", "wayside: wrong usage: --from elsewhere: write earliest or latest")
+	command(t, "21.5\n21.7\n", "produce", "temperature", "--url", b.url, "-k", "sensor-1", "-p", "unit=C").want(t, exit.OK, "2 confirmed", "")
+	command(t, "", "produce", "public/default/temperature", "--url", b.url, "-m", "a", "-m", "b", "-n", "3").want(t, exit.OK, "3 confirmed", "")
+	b.end()
+
+	b = serve(t, dir)
+	o := command(t, "", "consume", "temperature", "--url", b.url, "-s", "display", "--from", "earliest", "-n", "2", "--json")
+	o.want(t, exit.OK, anything, "")
+	checkMessages(t, o.stdout, "21.5", "21.7")
+	b.end()
+
+	b = serve(t, dir)
+	command(t, "", "consume", "temperature", "--url", b.url, "-s", "display", "-t", "shared", "-n", "3").want(t, exit.OK, "a\nb\na\n", "")
+	b.end()
+}
+
+func checkMessages(t *testing.T, lines string, payloads ...string) {
+	t.Helper()
+	got := strings.Split(strings.TrimSpace(lines), "\n")
+	if len(got) != len(payloads) {
+		t.Fatalf("%d messages, want %d:\n%s", len(got), len(payloads), lines)
+	}
+	for i, line := range got {
+		var m printed
+		if err := json.Unmarshal([]byte(line), &m); err != nil {
+			t.Fatal(err)
+		}
+		if m.Payload == nil || *m.Payload != payloads[i] || m.Key != "sensor-1" || m.Properties["unit"] != "C" || m.Topic != "persistent://public/default/temperature" {
+			t.Errorf("message %d is %s", i, line)
+		}
+	}
+}
+
+// The official client sends a nil payload as a null value, which compaction takes for a deletion.
+func TestProduceSendsEmptyLineAsEmptyValue(t *testing.T) {
+	b := serve(t, t.TempDir())
+	defer b.end()
+	reader := consumerOf(t, b.official(), "in", "check")
+	defer reader.Close()
+	command(t, "\n", "produce", "in", "--url", b.url).want(t, exit.OK, "1 confirmed", "")
+	m, err := reader.Receive(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	if m.IsNullValue() {
+		t.Error("the empty line arrived as a null value")
+	}
+}
+
+func TestConsumeWaitsForAMissingTopicAndCreatesNothing(t *testing.T) {
+	for _, partitions := range []string{"0", "2"} {
+		b := serve(t, t.TempDir(), sets("topics.auto_partitions="+partitions)...)
+		c := start(t, cmdtest.Env(), "consume", "temprature", "-n", "1", "--url", b.url)
+		cmdtest.Eventually(t, "consume starts", func() bool { return c.stderr() != "" || b.metric("pulsar_broker_consumers_count") != "0" })
+		if code, topics := b.get("/admin/v2/persistent/public/default"); code != http.StatusOK || topics != "[]" {
+			t.Fatalf("reading created topics: %d %s", code, topics)
+		}
+		if !strings.Contains(c.stderr(), "persistent://public/default/temprature does not exist yet") {
+			t.Errorf("consume says %q", c.stderr())
+		}
+		command(t, "", "produce", "temprature", "-m", "first", "--url", b.url).want(t, exit.OK, anything, "")
+		if code := c.wait(); code != exit.OK || c.stdout.String() != "first\n" {
+			t.Errorf("exit %d, output %q, want the first message", code, c.stdout.String())
+		}
+	}
+}
+
+// The wrong steps of a newcomer are each answered by something that leads on.
+
+func TestMisstepsOfAClient(t *testing.T) {
+	g, dir := guard(t), t.TempDir()
+	g.tokens["key"] = "\x01\xfe"
+	for _, c := range []struct {
+		url, role, topic string
+		code             int
+		want             string
+	}{
+		{g.url, "none", "t", exit.Failure, "none are set by --token-file"},
+		{g.url, "wrong", "t", exit.Failure, "the broker does not accept the credentials"},
+		{g.url, "key", "t", exit.Usage, "wayside token create"},
+		{g.url, "other", "t", exit.Failure, "/permissions/ROLE"},
+		{g.url, "root", "public/defualt/t", exit.Failure, "does its namespace exist?"},
+		{"pulsar+ssl://" + g.address("pulsar"), "root", "t", exit.Failure, "its port for pulsar+ssl://?"},
+		{"pulsar://" + g.address("admin"), "root", "t", exit.Failure, "its port for pulsar://?"},
+	} {
+		cmdtest.WriteFile(t, filepath.Join(dir, c.role), []byte(g.tokens[c.role]))
+		for _, verb := range []string{"produce", "consume"} {
+			command(t, "", verb, c.topic, "--url", c.url, "--token-file", filepath.Join(dir, c.role)).want(t, c.code, "", c.want)
+		}
+	}
+	command(t, "", "status", "--admin", g.url).want(t, exit.Usage, "", "write http://")
+}
+
+// The uplink, doctor and the client commands all use the one host of a service
+// URL that works.
+func TestServiceURLWithDeadHosts(t *testing.T) {
+	cloud := serve(t, t.TempDir())
+	defer cloud.end()
+	reader := consumerOf(t, cloud.official(), "in", "check")
+	defer reader.Close()
+	url := "pulsar://127.0.0.1:1,[::1]:1," + strings.TrimPrefix(cloud.url, "pulsar://")
+	args := sets("uplink.url="+url, "uplink.routes=[{from: in}]")
+
+	report := doctorOf(t, exit.OK, append(args, "--data", filepath.Join(t.TempDir(), "d"), "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0")...)
+	wantLine(t, report, "warn", "uplink", "127.0.0.1:1 does not answer")
+
+	command(t, "", "produce", "in", "-m", "direct", "--url", url).want(t, exit.OK, anything, anything)
+	b := serve(t, t.TempDir(), args...)
+	defer b.end()
+	command(t, "", "produce", "in", "-m", "forwarded", "--url", b.url).want(t, exit.OK, anything, anything)
+	if got := strings.Join(take(t, reader, 2), " "); got != "direct forwarded" {
+		t.Errorf("the cloud has %q", got)
+	}
+}

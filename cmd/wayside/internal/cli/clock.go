@@ -1,0 +1,30 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"wayside/cmd/wayside/internal/adminclient"
+	"wayside/uplink/api"
+)
+
+func (m *Main) clockCommand() *cobra.Command {
+	return group("clock", "Manage the clock state of a running broker", m.clockTrustCommand())
+}
+
+func (m *Main) clockTrustCommand() *cobra.Command {
+	c := &cobra.Command{
+		Use:   "trust",
+		Short: "Say that the clock is right, though the broker knows of a later time",
+		Args:  onlyFlags,
+	}
+	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
+		if err := client.PostUplink(ctx, "trust-clock", api.Request{}, nil); err != nil {
+			return err
+		}
+		fmt.Fprintln(m.Stdout, "the clock is believed")
+		return nil
+	})
+}

@@ -1,0 +1,102 @@
+package cli
+
+import (
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"wayside/cmd/wayside/internal/config"
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/configs"
+)
+
+// configFlags are the flags of every command that reads the configuration.
+type configFlags struct {
+	file                string
+	data, listen, admin string
+	sets                []string
+}
+
+func (f *configFlags) add(c *cobra.Command) {
+	flags := c.Flags()
+	flags.StringVarP(&f.file, "config", "c", "", "configuration `FILE`; without it the defaults hold")
+	flags.StringVar(&f.data, "data", "", "data `DIR`ectory (storage.path)")
+	flags.StringVar(&f.listen, "listen", "", "`ADDR`ess for Pulsar clients (listen.pulsar)")
+	flags.StringVar(&f.admin, "admin", "", "`ADDR`ess of admin and metrics (listen.admin)")
+	flags.StringArrayVar(&f.sets, "set", nil, "set any key, as `KEY=VALUE`; may be repeated")
+}
+
+// load reads the file named by -c and lays the flags over it, --set last.
+func (f *configFlags) load(c *cobra.Command, env func(string) (string, bool)) (config.Loaded, error) {
+	overrides := []config.Override{}
+	for _, o := range []config.Override{
+		{Flag: "data", Path: "storage.path", Value: f.data},
+		{Flag: "listen", Path: "listen.pulsar", Value: f.listen},
+		{Flag: "admin", Path: "listen.admin", Value: f.admin},
+	} {
+		if c.Flags().Changed(o.Flag) {
+			o.Flag = "--" + o.Flag
+			overrides = append(overrides, o)
+		}
+	}
+	for _, set := range f.sets {
+		path, value, ok := strings.Cut(set, "=")
+		if !ok {
+			return config.Loaded{}, exit.New(exit.Usage, "wrong usage", "--set "+set, "write --set KEY=VALUE")
+		}
+		overrides = append(overrides, config.Override{Flag: "--set", Path: path, Value: value})
+	}
+	if f.file == "" && c.Flags().Changed("config") {
+		return config.Loaded{}, exit.New(exit.Usage, "wrong usage", "-c", "name a file, or leave -c away for the defaults")
+	}
+	s, err := config.Load(f.file, overrides, env)
+	if err == nil {
+		s.UseUserDataDir(env)
+	}
+	return s, err
+}
+
+func (m *Main) configCommand() *cobra.Command {
+	c := &cobra.Command{Use: "config", Short: "Print, check or explain the configuration", Args: oneCommand}
+	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
+	c.AddCommand(&cobra.Command{
+		Use:   "default",
+		Short: "Print the default file: every key, its default and what it does",
+		Args:  onlyFlags,
+		RunE: func(c *cobra.Command, _ []string) error {
+			_, err := io.WriteString(c.OutOrStdout(), configs.Default())
+			return err
+		},
+	}, m.checkCommand(), m.showCommand())
+	return c
+}
+
+func (m *Main) checkCommand() *cobra.Command {
+	var f configFlags
+	c := &cobra.Command{Use: "check", Short: "Check a configuration; all errors in one go, exit 2", Args: onlyFlags}
+	f.add(c)
+	c.RunE = func(c *cobra.Command, _ []string) error {
+		s, err := f.load(c, m.Env)
+		if err == nil {
+			fmt.Fprintf(c.OutOrStdout(), "%s: ok\n", s.Source())
+		}
+		return err
+	}
+	return c
+}
+
+func (m *Main) showCommand() *cobra.Command {
+	var f configFlags
+	c := &cobra.Command{Use: "show", Short: "Show the values in effect and where each comes from, secrets masked", Args: onlyFlags}
+	f.add(c)
+	c.RunE = func(c *cobra.Command, _ []string) error {
+		s, err := f.load(c, m.Env)
+		if err == nil {
+			s.Print(c.OutOrStdout())
+		}
+		return err
+	}
+	return c
+}

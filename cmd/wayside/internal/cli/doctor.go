@@ -1,0 +1,85 @@
+package cli
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"wayside/cmd/wayside/internal/config"
+	"wayside/cmd/wayside/internal/doctor"
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/tty"
+	"wayside/cmd/wayside/internal/units"
+)
+
+func (m *Main) doctorCommand() *cobra.Command {
+	f, asJSON, cloudAdmin := &configFlags{}, false, ""
+	c := &cobra.Command{
+		Use:   "doctor",
+		Short: "Check what breaks in the field before it breaks",
+		Long: "Checks the configuration, the file system and how fast it syncs, space, the stored data, clock, ports, limits and the way to\n" +
+			"the cloud, beside a running broker too. Exit status 0: nothing is wrong, 1: something is, 2: the configuration is.",
+		Args: onlyFlags,
+	}
+	f.add(c)
+	c.Flags().BoolVar(&asJSON, "json", false, "print the findings as JSON")
+	c.Flags().StringVar(&cloudAdmin, "cloud-admin", "", "`URL` of the cloud's admin API, to verify retention, subscriptions and deduplication")
+	m.prove(c)
+	c.PersistentFlags().Lookup("token-file").Usage = "`FILE` with a token for --cloud-admin; the default is uplink.auth.token_file"
+	c.PersistentFlags().Lookup("ca-file").Usage = "`FILE` with the CA certificates for --cloud-admin; the default is uplink.tls.ca_file"
+	c.RunE = func(c *cobra.Command, _ []string) error {
+		s, err := f.load(c, m.Env)
+		if err != nil {
+			return err
+		}
+		ctx, cancel := m.untilSignal(c.Context())
+		defer cancel()
+		return m.examine(ctx, s, doctor.Options{CloudAdmin: cloudAdmin, CloudCredentials: m.credentials}, asJSON)
+	}
+	return c
+}
+
+// doctorReport is the output of doctor --json.
+type doctorReport struct {
+	OK       bool            `json:"ok"` // no finding is bad
+	Findings []reportFinding `json:"findings"`
+}
+
+type reportFinding struct {
+	Level   string `json:"level"` // ok, note, warn or bad
+	Check   string `json:"check"`
+	Message string `json:"message"`
+	Advice  string `json:"advice,omitempty"`
+}
+
+func (m *Main) examine(ctx context.Context, cfg config.Loaded, opts doctor.Options, asJSON bool) error {
+	bad, report := 0, doctorReport{}
+	err := doctor.Run(ctx, cfg, opts, func(f doctor.Finding) {
+		if f.Severity == doctor.Fail {
+			bad++
+		}
+		if asJSON {
+			report.Findings = append(report.Findings, reportFinding{strings.ToLower(string(f.Severity)), f.Check, f.Message, f.Advice})
+			return
+		}
+		fmt.Fprintf(m.Stdout, "%-5s %-16s %s\n", f.Severity, f.Check, tty.Escape(f.Message))
+		if f.Advice != "" {
+			fmt.Fprintf(m.Stdout, "%-5s %-16s -> %s\n", "", "", tty.Escape(f.Advice))
+		}
+	})
+	if err != nil {
+		return err
+	}
+	if report.OK = bad == 0; asJSON {
+		if err := json.NewEncoder(m.Stdout).Encode(report); err != nil {
+			return exit.New(exit.Failure, "cannot write", "standard output", exit.OSReason(err))
+		}
+	}
+	if bad > 0 {
+		return exit.New(exit.Failure, "something is wrong", units.Count(bad, "finding"), "see the lines marked BAD")
+	}
+	return nil
+}

@@ -1,0 +1,525 @@
+package cli
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/apache/pulsar-client-go/pulsar"
+	pulsarlog "github.com/apache/pulsar-client-go/pulsar/log"
+	"github.com/prometheus/client_golang/prometheus"
+	"go.uber.org/goleak"
+
+	"wayside/cmd/wayside/internal/cmdtest"
+	"wayside/cmd/wayside/internal/exit"
+)
+
+// The official client leaves goroutines behind: a producer's looks at its timer again when
+// the send timeout is over, half a minute after it was closed; a consumer's that was closed
+// when it had just been connected waits for ever to say so.
+func TestMain(m *testing.M) {
+	const client = "github.com/apache/pulsar-client-go/pulsar."
+	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction(client+"(*partitionProducer).failTimeoutMessages"),
+		goleak.IgnoreTopFunction(client+"(*partitionConsumer).grabConn.func1"))
+}
+
+// anything is right.
+const anything = "*"
+
+// outcome is what a command left behind.
+type outcome struct {
+	code           int
+	stdout, stderr string
+}
+
+// command runs a command to its end.
+func command(t *testing.T, stdin string, args ...string) outcome {
+	t.Helper()
+	return commandIn(t, cmdtest.Env(), stdin, args...)
+}
+
+func commandIn(t *testing.T, env func(string) (string, bool), stdin string, args ...string) outcome {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), cmdtest.Timeout)
+	defer cancel()
+	var stdout, stderr bytes.Buffer
+	m := &Main{Stdin: strings.NewReader(stdin), Stdout: &stdout, Stderr: &stderr, Env: env}
+	code := m.Run(ctx, args)
+	if ctx.Err() != nil {
+		t.Errorf("wayside %s did not end", strings.Join(args, " "))
+	}
+	return outcome{code, stdout.String(), stderr.String()}
+}
+
+// want fails the test unless the command ended so; texts are looked for, "" admits none
+// and anything admits all.
+func (o outcome) want(t *testing.T, code int, stdout, stderr string) {
+	t.Helper()
+	if o.code != code {
+		t.Errorf("exit %d, want %d", o.code, code)
+	}
+	for _, c := range []struct{ name, got, want string }{{"stdout", o.stdout, stdout}, {"stderr", o.stderr, stderr}} {
+		if c.want == anything {
+			continue
+		}
+		if c.want == "" && c.got != "" || !strings.Contains(c.got, c.want) {
+			t.Errorf("%s is %q, want %q", c.name, c.got, c.want)
+		}
+	}
+}
+
+// background is a command under way. Its standard error is a stream of JSON log lines,
+// followed by errors for people.
+type background struct {
+	t       *testing.T
+	signals chan os.Signal
+	cancel  context.CancelFunc
+	ended   chan struct{}
+	code    int
+
+	mu     sync.Mutex
+	moved  *sync.Cond
+	lines  []string
+	closed bool
+	stdout bytes.Buffer
+}
+
+// start runs a command in the background; the test's end stops it.
+func start(t *testing.T, env func(string) (string, bool), args ...string) *background {
+	t.Helper()
+	return startBy(t, env, func(ctx context.Context, m *Main) int { return m.Run(ctx, args) })
+}
+
+// startBy is start of anything that takes a program's streams and signals.
+func startBy(t *testing.T, env func(string) (string, bool), run func(context.Context, *Main) int) *background {
+	t.Helper()
+	ctx, cancel := context.WithCancel(context.Background())
+	b := &background{t: t, signals: make(chan os.Signal, 2), cancel: cancel, ended: make(chan struct{})}
+	b.moved = sync.NewCond(&b.mu)
+	r, w := io.Pipe()
+	var reading sync.WaitGroup
+	reading.Go(func() { b.collect(r) })
+	m := &Main{Stdin: strings.NewReader(""), Stdout: lockedWriter{b}, Stderr: w, Env: env, Signals: b.signals}
+	go func() {
+		defer close(b.ended)
+		b.code = run(ctx, m)
+		_ = w.Close()
+		reading.Wait()
+	}()
+	t.Cleanup(func() {
+		cancel()
+		b.wait()
+	})
+	return b
+}
+
+type lockedWriter struct{ b *background }
+
+func (w lockedWriter) Write(p []byte) (int, error) {
+	w.b.mu.Lock()
+	defer w.b.mu.Unlock()
+	w.b.moved.Broadcast()
+	return w.b.stdout.Write(p)
+}
+
+func (b *background) collect(r io.Reader) {
+	scanner := bufio.NewScanner(r)
+	for scanner.Scan() {
+		b.mu.Lock()
+		b.lines = append(b.lines, scanner.Text())
+		b.moved.Broadcast()
+		b.mu.Unlock()
+	}
+	b.mu.Lock()
+	b.closed = true
+	b.moved.Broadcast()
+	b.mu.Unlock()
+}
+
+// until waits for a condition on lines and output, both locked.
+func (b *background) until(what string, holds func() bool) {
+	b.t.Helper()
+	timer := time.AfterFunc(cmdtest.Timeout, func() {
+		b.mu.Lock()
+		b.closed = true
+		b.moved.Broadcast()
+		b.mu.Unlock()
+	})
+	defer timer.Stop()
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for !holds() {
+		if b.closed {
+			b.t.Fatalf("%s has not come; standard error:\n%s\nstandard output:\n%s", what, strings.Join(b.lines, "\n"), b.stdout.String())
+		}
+		b.moved.Wait()
+	}
+}
+
+// logged waits for a log line with that message and returns it.
+func (b *background) logged(message string, pairs ...string) map[string]any {
+	b.t.Helper()
+	var found map[string]any
+	b.until(message, func() bool {
+		for _, line := range b.lines {
+			var l map[string]any
+			if json.Unmarshal([]byte(line), &l) != nil || l["msg"] != message {
+				continue
+			}
+			if len(pairs) == 0 || l[pairs[0]] == pairs[1] {
+				found = l
+			}
+		}
+		return found != nil
+	})
+	return found
+}
+
+func (b *background) wait() int {
+	b.t.Helper()
+	select {
+	case <-b.ended:
+	case <-time.After(cmdtest.Timeout):
+		b.t.Error("the command does not end")
+	}
+	return b.code
+}
+
+func (b *background) stderr() string {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return strings.Join(b.lines, "\n")
+}
+
+// testBroker is a wayside serve in the background.
+type testBroker struct {
+	*background
+	url   string // of its Pulsar listener
+	admin string // of its admin listener
+}
+
+// serve starts a broker on free ports of the loopback interface and waits until it is
+// ready.
+func serve(t *testing.T, dir string, args ...string) *testBroker {
+	t.Helper()
+	return start(t, cmdtest.Env(), serving(dir, args...)...).ready()
+}
+
+// serving are the arguments of such a broker.
+func serving(dir string, args ...string) []string {
+	return append([]string{"serve", "--data", dir, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--set", "log.format=json"}, args...)
+}
+
+// ready waits until what was started serves.
+func (b *background) ready() *testBroker {
+	b.t.Helper()
+	b.logged("ready")
+	return &testBroker{b, "pulsar://" + b.address("pulsar"), "http://" + b.address("admin")}
+}
+
+// address is where a listener is, by its name in the log.
+func (b *background) address(of string) string {
+	b.t.Helper()
+	return b.logged("listening", "for", of)["address"].(string)
+}
+
+// end stops it with SIGTERM.
+func (b *testBroker) end() {
+	b.t.Helper()
+	b.signals <- syscall.SIGTERM
+	if code := b.wait(); code != exit.OK {
+		b.t.Errorf("exit %d after SIGTERM:\n%s", code, b.stderr())
+	}
+}
+
+// Cases that people met with other brokers, by the numbers that they have among ours:
+// what they share, a whole broker under the official client.
+
+// official connects the official client.
+func (b *testBroker) official() pulsar.Client {
+	b.t.Helper()
+	return clientOf(b.t, b.url)
+}
+
+func clientOf(t *testing.T, url string) pulsar.Client {
+	t.Helper()
+	c, err := pulsar.NewClient(pulsar.ClientOptions{
+		URL: url, OperationTimeout: cmdtest.Timeout, Logger: pulsarlog.DefaultNopLogger(), MetricsRegisterer: prometheus.NewRegistry(),
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(c.Close)
+	return c
+}
+
+func producerOf(t *testing.T, c pulsar.Client, o pulsar.ProducerOptions) pulsar.Producer {
+	t.Helper()
+	p, err := c.CreateProducer(o)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return p
+}
+
+// consumerOf makes a Shared consumer that begins at the earliest message.
+func consumerOf(t *testing.T, c pulsar.Client, topic, name string) pulsar.Consumer {
+	t.Helper()
+	s, err := c.Subscribe(pulsar.ConsumerOptions{
+		Topic: topic, SubscriptionName: name, Type: pulsar.Shared, AckWithResponse: true,
+		SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest,
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return s
+}
+
+// publish sends messages and waits for all receipts.
+func publish(t *testing.T, p pulsar.Producer, bodies ...string) (ids []pulsar.MessageID) {
+	t.Helper()
+	ids = make([]pulsar.MessageID, len(bodies))
+	done := make(chan error, len(bodies))
+	for i, body := range bodies {
+		p.SendAsync(t.Context(), &pulsar.ProducerMessage{Payload: []byte(body)}, func(id pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
+			ids[i] = id
+			done <- err
+		})
+	}
+	for range bodies {
+		select {
+		case err := <-done:
+			if err != nil {
+				t.Fatal(err)
+			}
+		case <-time.After(cmdtest.Timeout):
+			t.Fatal("no receipt")
+		}
+	}
+	return ids
+}
+
+// take receives and acknowledges so many messages.
+func take(t *testing.T, s pulsar.Consumer, n int) (bodies []string) {
+	t.Helper()
+	for range n {
+		select {
+		case m := <-s.Chan():
+			if err := s.Ack(m.Message); err != nil {
+				t.Fatal(err)
+			}
+			bodies = append(bodies, string(m.Payload()))
+		case <-time.After(cmdtest.Timeout):
+			t.Fatalf("%d of %d messages came", len(bodies), n)
+		}
+	}
+	return bodies
+}
+
+// bodies are so many different texts.
+func bodies(prefix string, n int) (list []string) {
+	for i := range n {
+		list = append(list, fmt.Sprintf("%s-%04d.", prefix, i))
+	}
+	return list
+}
+
+// get asks the admin listener.
+func (b *testBroker) get(path string) (status int, body string) {
+	b.t.Helper()
+	defer http.DefaultClient.CloseIdleConnections()
+	response, err := http.Get(b.admin + path)
+	if err != nil {
+		b.t.Fatal(err)
+	}
+	defer response.Body.Close()
+	raw, err := io.ReadAll(response.Body)
+	if err != nil {
+		b.t.Fatal(err)
+	}
+	return response.StatusCode, string(raw)
+}
+
+// ask is get of something in JSON.
+func (b *testBroker) ask(path string, to any) {
+	b.t.Helper()
+	status, body := b.get(path)
+	if err := json.Unmarshal([]byte(body), to); err != nil {
+		b.t.Fatalf("%s: %d %s: %v", path, status, body, err)
+	}
+}
+
+// metric is the value of a metric of the whole broker.
+func (b *testBroker) metric(name string) string {
+	b.t.Helper()
+	_, text := b.get("/metrics")
+	for line := range strings.Lines(text) {
+		if found, value, _ := strings.Cut(line, " "); found == name || strings.HasPrefix(found, name+"{") {
+			return strings.TrimSpace(value)
+		}
+	}
+	b.t.Fatalf("no metric %s", name)
+	return ""
+}
+
+// errors are the error lines of the log.
+func (b *testBroker) errors() (lines []string) {
+	for line := range strings.Lines(b.stderr()) {
+		if strings.Contains(line, `"level":"ERROR"`) {
+			lines = append(lines, line)
+		}
+	}
+	return lines
+}
+
+// killed is a copy of a broker's directory, as kill -9 would leave it now.
+func killed(t *testing.T, dir string) string {
+	t.Helper()
+	to := t.TempDir()
+	names, err := os.ReadDir(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, e := range names {
+		b, err := os.ReadFile(filepath.Join(dir, e.Name()))
+		if os.IsNotExist(err) {
+			continue // segments are made under another name
+		}
+		if err == nil {
+			err = os.WriteFile(filepath.Join(to, e.Name()), b, 0o600)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	return to
+}
+
+// edit changes the files of a stopped broker that match and returns how many it changed.
+func edit(t *testing.T, dir, match string, change func(b []byte) []byte) (changed int) {
+	t.Helper()
+	paths, err := filepath.Glob(filepath.Join(dir, match))
+	if err != nil || len(paths) == 0 {
+		t.Fatalf("no %s in %s: %v", match, dir, err)
+	}
+	for _, path := range paths {
+		was, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		is := change(bytes.Clone(was))
+		if bytes.Equal(was, is) {
+			continue
+		}
+		changed++
+		if err := os.WriteFile(path, is, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return changed
+}
+
+func pulsarProducer(topic string) pulsar.ProducerOptions {
+	return pulsar.ProducerOptions{Topic: topic, SendTimeout: cmdtest.Timeout, DisableBlockIfQueueFull: false}
+}
+
+// less reports whether an id lies before another.
+func less(a, b pulsar.MessageID) bool {
+	if a.LedgerID() != b.LedgerID() {
+		return a.LedgerID() < b.LedgerID()
+	}
+	return a.EntryID() < b.EntryID()
+}
+
+// sets are flags for KEY=VALUE.
+func sets(pairs ...string) (args []string) {
+	for _, pair := range pairs {
+		args = append(args, "--set", pair)
+	}
+	return args
+}
+
+// answers fails the test unless "METHOD PATH BODY" is answered with the status and a part of the text.
+func (b *testBroker) answers(request string, status int, part string) {
+	b.t.Helper()
+	if got, text := (&guarded{testBroker: b}).as("", request); got != status || !strings.Contains(text, part) {
+		b.t.Errorf("%s: %d %s, want %d %s", request, got, text, status, part)
+	}
+}
+
+// figure is metric as a number.
+func (b *testBroker) figure(name string) float64 {
+	b.t.Helper()
+	n, err := strconv.ParseFloat(b.metric(name), 64)
+	if err != nil {
+		b.t.Fatal(err)
+	}
+	return n
+}
+
+const looksOften = "topics.backlog_check_interval=100ms"
+
+// unusedAddress returns a loopback address on which nothing listens.
+func unusedAddress(t *testing.T) string {
+	t.Helper()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	return l.Addr().String()
+}
+
+func marshal(t *testing.T, v any) []byte {
+	t.Helper()
+	data, err := json.Marshal(v)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return data
+}
+
+// tree lists a directory with sizes.
+func tree(t *testing.T, dir string) string {
+	t.Helper()
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var b strings.Builder
+	for _, e := range entries {
+		info, err := e.Info()
+		if err != nil {
+			t.Fatal(err)
+		}
+		fmt.Fprintln(&b, e.Name(), info.Size(), info.ModTime().UnixNano())
+	}
+	return b.String()
+}
+
+// section reads a part of the status.
+func section(t *testing.T, b *testBroker, name string, to any) {
+	t.Helper()
+	o := command(t, "", "status", "--json", "--admin", b.admin)
+	o.want(t, exit.OK, anything, "")
+	var s struct{ Sections map[string]json.RawMessage }
+	if err := json.Unmarshal([]byte(o.stdout), &s); err != nil {
+		t.Fatal(err)
+	}
+	if err := json.Unmarshal(s.Sections[name], to); err != nil {
+		t.Fatalf("section %s: %v", name, err)
+	}
+}

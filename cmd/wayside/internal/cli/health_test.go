@@ -1,0 +1,124 @@
+package cli
+
+import (
+	"encoding/json"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+
+	"wayside/cmd/wayside/internal/cmdtest"
+	"wayside/cmd/wayside/internal/exit"
+)
+
+// verdict is the part of the status and of /readyz that describes health.
+type verdict struct {
+	Healthy  bool
+	Problems []struct{ Code, Severity, Message string }
+}
+
+func (v *verdict) codes() (codes []string) {
+	for _, p := range v.Problems {
+		if p.Severity != "info" {
+			codes = append(codes, p.Code)
+		}
+	}
+	slices.Sort(codes)
+	return codes
+}
+
+// wantHealth waits until the broker is degraded by exactly the given problem codes (sorted;
+// none means healthy), then checks that every view agrees. The broker must stay live and ready.
+func (b *testBroker) wantHealth(codes ...string) {
+	t := b.t
+	t.Helper()
+	healthy, e, word, gauge := true, exit.OK, "health   healthy", "1"
+	if len(codes) > 0 {
+		healthy, e, word, gauge = false, exit.Failure, "health   DEGRADED", "0"
+	}
+	var status, ready verdict
+	cmdtest.Eventually(t, "health problems "+strings.Join(codes, ", "), func() bool {
+		status = verdict{}
+		o := command(t, "", "status", "--json", "--admin", b.admin)
+		if err := json.Unmarshal([]byte(o.stdout), &status); err != nil {
+			t.Fatal(err)
+		}
+		if status.Healthy != (o.code == exit.OK) {
+			t.Fatalf("status --json says healthy=%v and exits with %d", status.Healthy, o.code)
+		}
+		return status.Healthy == healthy && slices.Equal(status.codes(), codes)
+	})
+	text := command(t, "", "status", "--admin", b.admin)
+	text.want(t, e, word, anything)
+	top := command(t, "", "top", "-n", "1", "--admin", b.admin)
+	top.want(t, exit.OK, word, "")
+	for _, code := range codes {
+		if !strings.Contains(text.stdout, code) || !strings.Contains(top.stdout, code) {
+			t.Errorf("%s is missing from status or top:\n%s\n%s", code, text.stdout, top.stdout)
+		}
+	}
+	if got := b.metric("wayside_healthy"); got != gauge {
+		t.Errorf("wayside_healthy is %s, want %s", got, gauge)
+	}
+	if b.ask("/readyz", &ready); ready.Healthy != healthy || !slices.Equal(ready.codes(), codes) {
+		t.Errorf("/readyz says %+v, want problems %q", ready, codes)
+	}
+	for _, path := range []string{"/healthz", "/readyz", "/admin/v2/brokers/health"} {
+		if code, body := b.get(path); code != http.StatusOK {
+			t.Errorf("%s: %d %s, want 200", path, code, body)
+		}
+	}
+}
+
+func TestOfflineCloudDegradesHealthButNotReadiness(t *testing.T) {
+	address := unusedAddress(t)
+	b := serve(t, t.TempDir(), sets("uplink.url=pulsar://"+address, "uplink.routes=[{from: a}, {from: b}]")...)
+	b.wantHealth()
+	for _, topic := range []string{"a", "b"} {
+		command(t, "", "produce", topic, "-m", "x", "-n", "3", "--url", b.url).want(t, exit.OK, anything, "")
+	}
+	b.wantHealth("uplink_offline")
+	serve(t, t.TempDir(), "--listen", address)
+	cmdtest.Eventually(t, "the backlog drains", func() bool {
+		command(t, "", "reload", "--admin", b.admin)
+		return b.figure("wayside_uplink_sent_total") > 0
+	})
+	b.wantHealth()
+}
+
+func TestRefusedUplinkDegradesHealth(t *testing.T) {
+	cloud := serve(t, t.TempDir())
+	b := serve(t, t.TempDir(), sets("uplink.url="+cloud.url, `uplink.routes=[{from: a, to: "public/missing/{topic}"}]`)...)
+	command(t, "", "produce", "a", "-m", "x", "--url", b.url).want(t, exit.OK, anything, "")
+	b.wantHealth("uplink_refused")
+}
+
+func TestLossDegradesHealthAcrossRestartsUntilAcknowledged(t *testing.T) {
+	dir := t.TempDir()
+	b := serve(t, dir)
+	command(t, "", "produce", "a", "-m", "x", "--url", b.url).want(t, exit.OK, anything, "")
+	b.end()
+	edit(t, dir, "wayside-*.db", func(data []byte) []byte { return make([]byte, len(data)) })
+	for range 2 {
+		b = serve(t, dir)
+		b.wantHealth("messages_lost_uncounted", "storage_damaged")
+		b.end()
+	}
+	b = serve(t, dir)
+	command(t, "", "status", "--admin", b.admin).want(t, exit.Failure, "wayside status acknowledge", anything)
+	command(t, "", "status", "acknowledge", "--admin", b.admin).want(t, exit.OK, "storage_damaged", "")
+	b.wantHealth()
+	b.end()
+	serve(t, dir).wantHealth()
+}
+
+func TestEachNewDeadLetterDegradesHealth(t *testing.T) {
+	cloud := serve(t, t.TempDir(), sets("limits.message_size=64KiB")...)
+	b := serve(t, t.TempDir(), sets("uplink.url="+cloud.url, "uplink.routes=[{from: a}]")...)
+	for range 2 {
+		command(t, "", "produce", "a", "-m", strings.Repeat("x", 100<<10), "--url", b.url).want(t, exit.OK, anything, "")
+		b.wantHealth("uplink_dead_letters")
+		command(t, "", "status", "acknowledge", "--admin", b.admin).want(t, exit.OK, "uplink_dead_letters: 1 message dead-lettered", "")
+		b.wantHealth()
+	}
+}

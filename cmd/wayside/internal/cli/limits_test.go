@@ -1,0 +1,240 @@
+package cli
+
+import (
+	"fmt"
+	"net"
+	"net/http"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/apache/pulsar-client-go/pulsar"
+
+	"wayside/cmd/wayside/internal/cmdtest"
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/edge/admin"
+	"wayside/wire/pulsarpb"
+	"wayside/wire/wiretest"
+)
+
+func TestConnectionsOfOneAddress(t *testing.T) {
+	b := serve(t, t.TempDir(), sets("limits.connections_per_address=1")...)
+	from := func(host byte) *wiretest.Peer {
+		conn, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, host)}}).Dial("tcp", b.address("pulsar"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		p := wiretest.NewPeer(conn, cmdtest.Timeout)
+		t.Cleanup(func() { _ = p.Close() })
+		if _, err := p.Connect(); err != nil {
+			return nil
+		}
+		return p
+	}
+	first := from(2)
+	if first == nil || from(2) != nil || from(3) == nil || from(1) == nil || from(1) == nil {
+		t.Fatal("want one of each other host, and any of this machine")
+	}
+	b.logged("too many connections, one more closed", "key", "limits.connections_per_address")
+	_ = first.Close()
+	cmdtest.Eventually(t, "its place is free", func() bool { return from(2) != nil })
+}
+
+// Both doors count what a role makes.
+func TestWhatARoleMakesIsBounded(t *testing.T) {
+	g := guard(t, sets("limits.topics_per_role=1", "limits.subscriptions_per_role=1")...)
+	p, _ := g.dial("boss")
+	for i, step := range []struct{ topic, subscription, want string }{
+		{"a", "", "PRODUCER_SUCCESS"}, {"b", "", "limits.topics_per_role"}, {"b", "s", "limits.topics_per_role"},
+		{"a", "s", "SUCCESS"}, {"a", "other", "limits.subscriptions_per_role"}, {"t", "s", "SUCCESS"},
+	} {
+		id, topic, got := new(uint64(i)), new("persistent://plant/line/"+step.topic), ""
+		if step.subscription == "" {
+			got = g.tell(p, &pulsarpb.CommandProducer{Topic: topic, ProducerId: id, RequestId: id})
+		} else {
+			got = g.tell(p, &pulsarpb.CommandSubscribe{Topic: topic, Subscription: &step.subscription, SubType: pulsarpb.CommandSubscribe_Shared.Enum(), ConsumerId: id, RequestId: id})
+		}
+		if !strings.Contains(got, step.want) {
+			t.Errorf("%+v: %s", step, got)
+		}
+	}
+	if status, _ := g.as("maker", `POST /admin/v2/schemas/plant/line/none/schema {"type":"STRING","schema":""}`); status != 403 {
+		t.Errorf("a producer's schema for a topic that is not there: %d", status)
+	}
+	for _, what := range []string{"b", "b/partitions 2", "a/subscription/other"} {
+		if got := fmt.Sprint(g.as("boss", "PUT /admin/v2/persistent/plant/line/"+what)); got[0] != '4' || !strings.Contains(got, "_per_role") {
+			t.Errorf("%s: %s", what, got)
+		}
+	}
+}
+
+func TestRefusedConnectionsDegradeHealth(t *testing.T) {
+	t.Parallel()
+	b := serve(t, t.TempDir(), sets("limits.connections=2")...)
+	connect := func() (*wiretest.Peer, error) {
+		conn, err := net.Dial("tcp", b.address("pulsar"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		p := wiretest.NewPeer(conn, cmdtest.Timeout)
+		t.Cleanup(func() { _ = p.Close() })
+		_, err = p.Connect()
+		return p, err
+	}
+	first, err1 := connect()
+	if _, err2 := connect(); err1 != nil || err2 != nil {
+		t.Fatal(err1, err2)
+	}
+	b.wantHealth()
+	if _, err := connect(); err == nil {
+		t.Fatal("a third connection was accepted")
+	}
+	b.wantHealth("connections_refused")
+	_ = first.Close()
+	b.wantHealth()
+}
+
+func TestStatusIsReachableDespiteUnfinishedRequests(t *testing.T) {
+	t.Parallel()
+	for name, request := range map[string]string{
+		"silent":  "",
+		"header":  "GET /healthz HTTP/1.1\r\nHost: localhost\r\n",
+		"body":    "PUT /admin/v2/tenants/x HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: 9\r\n\r\n{",
+		"no body": "GET /admin/v2/wayside/status HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\n",
+		"second":  "GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\nGET /",
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			if name != "header" && name != "body" && os.Getenv("WAYSIDE_RUN") != "full" {
+				t.Skip("needs WAYSIDE_RUN=full")
+			}
+			b := serve(t, t.TempDir())
+			for range 120 { // above the limit of 64, and within the smallest usual listen backlog
+				conn, err := net.Dial("tcp", b.address("admin"))
+				if err != nil {
+					t.Fatal(err)
+				}
+				defer conn.Close()
+				_, _ = conn.Write([]byte(request)) // the broker may have closed it
+			}
+			command(t, "", "status", "--admin", b.admin).want(t, exit.OK, "health   healthy", anything)
+		})
+	}
+}
+
+func TestBacklogQuotaEvictionNamesTheQuota(t *testing.T) {
+	t.Parallel()
+	b := serve(t, t.TempDir(), sets(looksOften)...)
+	request, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+b.address("admin")+"/admin/v2/namespaces/public/default/backlogQuota",
+		strings.NewReader(`{"limitSize":2000,"policy":"consumer_backlog_eviction"}`))
+	request.Header.Set("Content-Type", "application/json")
+	request.Close = true
+	response, err := http.DefaultClient.Do(request)
+	if err != nil || response.StatusCode != http.StatusNoContent {
+		t.Fatal(response, err)
+	}
+	_ = response.Body.Close()
+	c := b.official()
+	consumerOf(t, c, "a", "s")
+	p := producerOf(t, c, pulsarProducer("a"))
+	for range 5 {
+		publish(t, p, strings.Repeat("x", 1000))
+	}
+	b.wantHealth("backlog_dropped")
+	command(t, "", "status", "--admin", b.admin).want(t, exit.Failure, "backlog quota", anything)
+	b.logged("backlog quota exceeded; dropped the oldest messages", "topic", "persistent://public/default/a")
+}
+
+// MG-03: one subscriber is away for long, memory grows and the one that is there slows to a
+// crawl.
+func TestFieldMG03OneThatIsAwayCostsTheOthersNothing(t *testing.T) {
+	const rounds, each = 30, 1000
+	b := serve(t, t.TempDir())
+	c := b.official()
+	subscribe := func(name string) pulsar.Consumer {
+		s, err := c.Subscribe(pulsar.ConsumerOptions{Topic: "mg03", SubscriptionName: name})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return s
+	}
+	subscribe("away").Close()
+	here := subscribe("here")
+	p := producerOf(t, c, pulsarProducer("mg03"))
+	padding := strings.Repeat("x", 1000)
+	var took []time.Duration
+	for round := range rounds {
+		want := bodies(fmt.Sprintf("%s%02d", padding, round), each)
+		began := time.Now()
+		publish(t, p, want...)
+		if got := take(t, here, each); !slices.Equal(got, want) {
+			t.Fatalf("round %d: not what was published, or not in order", round)
+		}
+		took = append(took, time.Since(began))
+		b.within()
+	}
+	first, last := slices.Min(took[:rounds/3]), slices.Min(took[rounds*2/3:])
+	t.Logf("the fastest %d messages took %v at the beginning, %v at the end", each, first, last)
+	if last > 3*first {
+		t.Errorf("the one that is there slows down: %d messages took %v, and %v at the end", each, first, last)
+	}
+	var stats struct {
+		Subscriptions map[string]struct{ MsgBacklog int }
+	}
+	b.ask("/admin/v2/persistent/public/default/mg03/stats", &stats)
+	if n := stats.Subscriptions["away"].MsgBacklog; n < rounds {
+		t.Errorf("%d entries wait for the one that is away", n)
+	}
+	away := subscribe("away")
+	for round := range rounds {
+		if got := take(t, away, each); !slices.Equal(got, bodies(fmt.Sprintf("%s%02d", padding, round), each)) {
+			t.Fatalf("round %d: not what was published, or not in order", round)
+		}
+	}
+	b.within()
+	c.Close()
+	b.end()
+}
+
+// within fails if a share of memory is larger than it may be.
+func (b *testBroker) within() {
+	b.t.Helper()
+	var st admin.Status
+	b.ask(admin.StatusPath, &st)
+	for _, s := range st.Memory.Shares {
+		if s.Used > s.Limit {
+			b.t.Errorf("%s: %d bytes are taken of %d", s.Name, s.Used, s.Limit)
+		}
+	}
+}
+
+// UX-11: a quota seems not to be enforced, or is so without evidence.
+func TestFieldUX11AQuotaShowsItself(t *testing.T) {
+	const topic = "/admin/v2/persistent/public/default/"
+	b := serve(t, t.TempDir(), sets("topics.backlog_check_interval=1h")...)
+	c := b.official()
+	for name, quota := range map[string]string{"destination_storage": `"limitSize":1000`, "message_age": `"limitTime":1`} {
+		s := consumerOf(t, c, name, "s")
+		b.answers(fmt.Sprintf(`POST %s%s/backlogQuota?backlogQuotaType=%[2]s {%s,"policy":"producer_exception"}`, topic, name, quota), 204, "")
+		b.answers("GET "+topic+name+"/stats", 200, `"backlogQuotaVerdict":"kept"`)
+		publish(t, producerOf(t, c, pulsarProducer(name)), strings.Repeat("x", 1000))
+		var stats struct {
+			BacklogQuotaVerdict                                                       string
+			BacklogSize, OldestBacklogMessageAgeSeconds, BacklogQuotaNextCheckSeconds int64
+		}
+		cmdtest.Eventually(t, "the stats tell", func() bool {
+			b.ask(topic+name+"/stats", &stats)
+			return stats.BacklogQuotaVerdict == name+" exceeded: producer_exception" && stats.OldestBacklogMessageAgeSeconds >= 1
+		})
+		if next := stats.BacklogQuotaNextCheckSeconds; stats.BacklogSize < 1000 || next < 3400 || next >= 3600 {
+			t.Errorf("%+v", stats)
+		}
+		if _, err := c.CreateProducer(pulsar.ProducerOptions{Topic: name}); err == nil || !strings.Contains(err.Error(), "Quota") {
+			t.Errorf("a new producer: %v", err)
+		}
+		take(t, s, 1)
+		producerOf(t, c, pulsarProducer(name))
+	}
+}

@@ -1,0 +1,108 @@
+package cli
+
+import (
+	"encoding/json"
+	"fmt"
+	"strings"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	"wayside/cmd/wayside/internal/cmdtest"
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/wire/pulsarpb"
+)
+
+// logLines returns the log lines of a level that contain all the given texts.
+func (b *background) logLines(level string, texts ...string) (found []map[string]any) {
+lines:
+	for line := range strings.Lines(b.stderr()) {
+		var l map[string]any
+		if json.Unmarshal([]byte(line), &l) != nil || l["level"] != level {
+			continue
+		}
+		for _, text := range texts {
+			if !strings.Contains(line, text) {
+				continue lines
+			}
+		}
+		found = append(found, l)
+	}
+	return found
+}
+
+func TestRefusalsAreLoggedOnceWithIdentityObjectAndCause(t *testing.T) {
+	g := guard(t, sets("log.level=debug")...)
+	const topic = "persistent://public/default/t"
+	root, _ := g.dial("root")
+	other, _ := g.dial("other")
+	id := uint64(0)
+	next := func() *uint64 { id++; return proto.Uint64(id) }
+	subscribe := func(kind pulsarpb.CommandSubscribe_SubType) proto.Message {
+		return &pulsarpb.CommandSubscribe{Topic: proto.String(topic), Subscription: proto.String("only-one"), SubType: &kind, ConsumerId: next(), RequestId: next()}
+	}
+	produce := func(topic string) proto.Message {
+		return &pulsarpb.CommandProducer{Topic: &topic, ProducerName: proto.String("meter"), ProducerId: next(), RequestId: next()}
+	}
+	g.tell(root, subscribe(pulsarpb.CommandSubscribe_Shared))
+	g.tell(root, &pulsarpb.CommandProducer{Topic: proto.String(topic), ProducerAccessMode: pulsarpb.ProducerAccessMode_Exclusive.Enum(), ProducerId: next(), RequestId: next()})
+	for range 3 {
+		g.tell(root, subscribe(pulsarpb.CommandSubscribe_Exclusive))
+		g.tell(root, produce(topic))
+		g.tell(other, produce(topic))
+		g.tell(other, produce(topic+"-second"))
+		g.tell(root, &pulsarpb.CommandLookupTopic{Topic: proto.String("persistent://public/nowhere/t"), RequestId: next()})
+		g.tell(root, &pulsarpb.CommandPartitionedTopicMetadata{Topic: proto.String("persistent://public/elsewhere/t"), RequestId: next()})
+		g.as("other", "DELETE /admin/v2/persistent/public/default/t")
+		g.as("wrong", "GET /admin/v2/tenants")
+		g.as("root", "DELETE /admin/v2/namespaces/public/default")
+	}
+	for i := range 200 {
+		g.tell(other, &pulsarpb.CommandLookupTopic{Topic: proto.String(fmt.Sprint("persistent://public/default/flood-", i)), RequestId: next()})
+	}
+	g.end()
+	for _, want := range [][]string{
+		{`"role":"root"`, topic, "only-one", "ConsumerBusy"},
+		{`"role":"root"`, topic, "meter", "ProducerBusy"},
+		{`"role":"other"`, topic + `"`, "not authorized"},
+		{`"role":"other"`, topic + "-second", "not authorized"},
+		{`"role":"root"`, "public/nowhere/t", "namespace not found"},
+		{`"role":"root"`, "public/elsewhere/t", "namespace not found"},
+		{`"role":"other"`, "DELETE", "/persistent/public/default/t", "403"},
+		{"/admin/v2/tenants", "authentication failed"},
+		{`"role":"root"`, "DELETE", "/namespaces/public/default", "409"},
+	} {
+		if got := g.logLines("WARN", append(want, "127.0.0.1:")...); len(got) != 1 {
+			t.Errorf("%d warnings with %q, want 1", len(got), want)
+		}
+	}
+	if n := len(g.logLines("WARN", "flood-")); n == 0 || n > 10 {
+		t.Errorf("%d warnings for 200 refused lookups, want 1 to 10", n)
+	}
+	for _, message := range []string{"client connected", "producer created", "consumer subscribed"} {
+		if len(g.logLines("DEBUG", message, `"role":"root"`)) != 1 {
+			t.Errorf("want one DEBUG line %q", message)
+		}
+	}
+}
+
+func TestOutageIsLoggedOnceAndSoIsRecovery(t *testing.T) {
+	address := unusedAddress(t)
+	b := serve(t, t.TempDir(), sets("uplink.url=pulsar://"+address, "uplink.routes=[{from: t-*}]")...)
+	for _, topic := range []string{"t-1", "t-2", "t-3"} {
+		command(t, "", "produce", topic, "-m", "x", "-n", "2", "--url", b.url).want(t, exit.OK, anything, "")
+	}
+	cmdtest.Eventually(t, "a warning", func() bool { return len(b.logLines("WARN", address)) > 0 })
+	serve(t, t.TempDir(), "--listen", address)
+	cmdtest.Eventually(t, "the recovery is logged", func() bool {
+		command(t, "", "reload", "--admin", b.admin)
+		return len(b.logLines("INFO", "uplink recovered")) > 0
+	})
+	b.end()
+	if warnings := b.logLines("WARN", address); len(warnings) != 1 {
+		t.Errorf("warnings: %v, want one", warnings)
+	}
+	if l := b.logLines("INFO", "uplink recovered"); len(l) != 1 || l[0]["duration"] == nil || l[0]["backlog"] == nil || l[0]["peak_backlog"] == 0.0 {
+		t.Errorf("recovery lines: %v, want one with duration and backlog", l)
+	}
+}

@@ -1,0 +1,156 @@
+package cli
+
+import (
+	"net/http"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	"wayside/cmd/wayside/internal/cmdtest"
+	"wayside/wire/pulsarpb"
+)
+
+const (
+	routedTopic        = "persistent://plant/line/t"
+	routedPath         = "/admin/v2/persistent/plant/line/t"
+	uplinkSubscription = "wayside.uplink.r"
+)
+
+// offlineRoute configures a route for all of plant/line to a cloud that is unreachable.
+func offlineRoute() []string {
+	return sets("uplink.url=pulsar://127.0.0.1:1", `uplink.routes=[{name: r, from: "plant/line/*", apply_ttl: true}]`)
+}
+
+func (g *guarded) expect(role, request string, want int) string {
+	g.t.Helper()
+	status, text := g.as(role, request)
+	if status != want {
+		g.t.Errorf("%s as %s: %d %s, want %d", request, role, status, text, want)
+	}
+	return text
+}
+
+// metricSum adds up the series of a metric that contain part.
+func (g *guarded) metricSum(name, part string) (sum float64) {
+	g.t.Helper()
+	for line := range strings.Lines(g.expect("root", "GET /metrics", http.StatusOK)) {
+		if strings.HasPrefix(line, name+"{") && strings.Contains(line, part) {
+			n, err := strconv.ParseFloat(strings.TrimSpace(line[strings.LastIndex(line, " "):]), 64)
+			if err != nil {
+				g.t.Fatal(err)
+			}
+			sum += n
+		}
+	}
+	return sum
+}
+
+func TestOnlyAdministratorsChangeInternalSubscriptions(t *testing.T) {
+	t.Parallel()
+	g := guard(t, offlineRoute()...)
+	const sub = routedPath + "/subscription/" + uplinkSubscription
+	g.expect("root", "PUT /admin/v2/persistent/plant/line/empty", http.StatusNoContent)
+	g.expect("root", "POST /admin/v2/wayside/uplink/pause {}", http.StatusNoContent)
+	for range 20 {
+		g.expect("maker", "POST "+routedPath+`/wayside/messages {"payload":"x"}`, http.StatusOK)
+	}
+	for _, name := range []string{uplinkSubscription, uplinkSubscription + "%2F1.0", "wayside.dlq", "__compaction"} {
+		sub := routedPath + "/subscription/" + name
+		for _, request := range []string{
+			"POST " + sub + "/skip_all", "POST " + sub + "/skip/1", "POST " + sub + "/resetcursor/99999999999999",
+			"POST " + sub + `/resetcursor "latest"`, "POST " + sub + "/expireMessages/-1", "POST " + sub + `/expireMessages "latest"`,
+			"PUT " + sub + `/properties {"a":"b"}`, "PUT " + sub, "DELETE " + sub + "?force=true",
+			"POST /admin/v2/namespaces/plant/line/clearBacklog/" + name, "POST /admin/v2/namespaces/plant/line/unsubscribe/" + name,
+		} {
+			g.expect("taker", request, http.StatusForbidden)
+		}
+	}
+	g.expect("taker", "DELETE "+routedPath+"/truncate", http.StatusForbidden)
+	g.expect("taker", "POST "+routedPath+"/all_subscription/expireMessages/-1", http.StatusNoContent)
+	g.expect("taker", "GET "+sub+"/position/1", http.StatusOK)
+
+	// These would lose messages without a gap record, so not even a superuser may.
+	g.expect("root", "PUT "+routedPath+"/subscription/wayside.uplink.future", http.StatusForbidden)
+	g.expect("root", "DELETE /admin/v2/persistent/plant/line/empty/subscription/"+uplinkSubscription, http.StatusPreconditionFailed)
+	g.expect("root", "PUT "+routedPath+`/subscription/s/properties {"wayside.gaps":"[{\"f\":0,\"l\":9}]"}`, http.StatusBadRequest)
+
+	cmdtest.Eventually(t, "the backlog is intact", func() bool { return g.metricSum("pulsar_replication_backlog", routedTopic) == 20 })
+	g.expect("boss", "POST "+sub+"/skip_all", http.StatusNoContent)
+	// The uplink may already hold the first message, and then still delivers it.
+	cmdtest.Eventually(t, "the skipped messages are recorded as a gap", func() bool { return g.metricSum("wayside_uplink_missing_total", `"skipped"`) >= 19 })
+}
+
+func TestClientsCannotUseInternalObjects(t *testing.T) {
+	t.Parallel()
+	id, text := proto.Uint64, proto.String
+	subscribe := func(topic, name string, durable bool) *pulsarpb.CommandSubscribe {
+		return &pulsarpb.CommandSubscribe{Topic: &topic, Subscription: &name, Durable: &durable, SubType: pulsarpb.CommandSubscribe_Shared.Enum(), ConsumerId: id(1), RequestId: id(1)}
+	}
+	produce := func(topic, name, initial string) *pulsarpb.CommandProducer {
+		return &pulsarpb.CommandProducer{Topic: &topic, ProducerName: &name, InitialSubscriptionName: &initial, ProducerId: id(1), RequestId: id(1)}
+	}
+	const deadLetters, gaps = "plant/line/wayside.dlq", "plant/line/wayside.gaps"
+	schema := &pulsarpb.Schema{Name: text("s"), Type: pulsarpb.Schema_String.Enum(), SchemaData: []byte{}}
+	forged := subscribe(routedTopic, "mine", true)
+	forged.SubscriptionProperties = []*pulsarpb.KeyValue{{Key: text("wayside.gaps"), Value: text(`[{"f":0,"l":9}]`)}}
+	reader := subscribe(deadLetters, "audit", true)
+	reader.Schema = schema
+
+	secured := guard(t, offlineRoute()...)
+	secured.expect("root", `POST /admin/v2/namespaces/plant/line/permissions/other ["produce","consume"]`, http.StatusNoContent)
+	open := &guarded{testBroker: serve(t, filepath.Join(t.TempDir(), "data"), append(offlineRoute(), sets("topics.auto_create_namespaces=true", "topics.auto_partitions=2")...)...)}
+	t.Cleanup(open.end)
+	for _, g := range []*guarded{secured, open} {
+		answer := func(role string, command proto.Message) string {
+			p, _ := g.dial(role)
+			defer p.Close()
+			return g.tell(p, command)
+		}
+		for _, command := range []proto.Message{
+			subscribe(routedTopic, uplinkSubscription+"/1.0", true), subscribe(routedTopic, "wayside.uplink.future", false),
+			subscribe(deadLetters, "wayside.dlq", true), forged,
+			produce(routedTopic, "", "wayside.uplink.future"), produce(routedTopic, "wayside.down:abc:1.2", ""),
+			produce(deadLetters, "", ""), produce(gaps, "", ""),
+			&pulsarpb.CommandGetOrCreateSchema{RequestId: id(1), Topic: text(deadLetters), Schema: schema},
+		} {
+			if got := answer("other", command); !strings.Contains(got, "reserved") {
+				t.Errorf("auth %t: %v: %s", g == secured, command, got)
+			}
+		}
+		if got := answer("root", subscribe(deadLetters, "wayside.dlq", true)); !strings.Contains(got, "reserved") {
+			t.Errorf("a superuser's acknowledgements would leave no gap record: %s", got)
+		}
+		// Dead letters can be read with another subscription, which must not give the topic a schema or partitions.
+		answer("other", &pulsarpb.CommandPartitionedTopicMetadata{Topic: text(deadLetters), RequestId: id(1)})
+		if got := answer("other", reader); !strings.HasPrefix(got, "SUCCESS") {
+			t.Error(got)
+		}
+		g.expect("root", "GET /admin/v2/schemas/"+deadLetters+"/schema", http.StatusNotFound)
+		g.expect("other", "POST /admin/v2/persistent/"+deadLetters+`/wayside/messages {"payload":"x"}`, http.StatusForbidden)
+		g.expect("root", "DELETE /admin/v2/persistent/"+deadLetters+"/subscription/wayside.dlq", http.StatusPreconditionFailed)
+	}
+	secured.expect("other", "POST /admin/v2/schemas/"+deadLetters+`/schema {"type":"STRING","schema":""}`, http.StatusForbidden)
+	p, _ := secured.dial("other")
+	if got := secured.tell(p, subscribe(routedTopic, "__compaction", true)); !strings.Contains(got, "reserved") {
+		t.Error(got)
+	}
+}
+
+func TestLossCounterSurvivesUnloadingAndDeletion(t *testing.T) {
+	t.Parallel()
+	g := guard(t, offlineRoute()...)
+	g.expect("root", "POST /admin/v2/wayside/uplink/pause {}", http.StatusNoContent)
+	for range 20 {
+		g.expect("maker", "POST "+routedPath+`/wayside/messages {"payload":"x"}`, http.StatusOK)
+	}
+	g.expect("boss", "POST "+routedPath+"/subscription/"+uplinkSubscription+"/skip/10", http.StatusNoContent)
+	g.expect("boss", "PUT "+routedPath+"/unload", http.StatusNoContent)
+	missing := func(reason string) float64 { return g.metricSum("wayside_uplink_missing_total", reason) }
+	cmdtest.Eventually(t, "the skipped messages are counted", func() bool { return missing(`"skipped"`) == 10 })
+	g.expect("boss", "DELETE "+routedPath+"?force=true", http.StatusNoContent)
+	cmdtest.Eventually(t, "the topic has left the uplink", func() bool { return g.metricSum("pulsar_replication_backlog", routedTopic) == 0 })
+	cmdtest.Eventually(t, "all messages are counted once", func() bool { return missing(`"skipped"`) == 10 && missing(`"deleted"`) == 10 })
+}

@@ -1,0 +1,26 @@
+package cli
+
+import (
+	"github.com/spf13/cobra"
+
+	"wayside/cmd/wayside/internal/config"
+	"wayside/cmd/wayside/internal/daemon"
+)
+
+func (m *Main) serveCommand() *cobra.Command {
+	var f configFlags
+	c := &cobra.Command{
+		Use:   "serve",
+		Short: "Run the broker",
+		Long: "Flags beat the file, the file beats the defaults. SIGTERM and SIGINT stop it cleanly, a second one at once; " +
+			"SIGHUP reads the file again and applies what can be changed while running.",
+		Example: "  wayside serve\n  wayside serve -c /etc/wayside/wayside.yaml --set storage.quota=2GiB",
+		Args:    onlyFlags,
+	}
+	f.add(c)
+	c.RunE = func(c *cobra.Command, _ []string) error {
+		load := func() (config.Loaded, error) { return f.load(c, m.Env) }
+		return daemon.Run(c.Context(), daemon.Options{Load: load, Log: m.Stderr, Env: m.Env, Signals: m.Signals})
+	}
+	return c
+}

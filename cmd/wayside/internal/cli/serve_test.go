@@ -1,0 +1,282 @@
+package cli
+
+import (
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"wayside/cmd/wayside/internal/cmdtest"
+	"wayside/cmd/wayside/internal/config"
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/edge/admin"
+	"wayside/uplink/api"
+)
+
+// What the broker says at its start, a line each. UX-03: nobody knows that it is for this machine only.
+func TestStartLines(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "data")
+	b := serve(t, dir)
+	for message, attributes := range map[string][]string{
+		"starting":       {"version", "commit", "go", "platform"},
+		"configuration":  {"from"},
+		"data directory": {"path", "file_system", "free", "quota"},
+		"listening":      {"for", "address", "reach", "auth"},
+		"uplink":         {"state"},
+	} {
+		line := b.logged(message)
+		for _, a := range attributes {
+			if line[a] == nil || line[a] == "" {
+				t.Errorf("line %q has no %s: %v", message, a, line)
+			}
+		}
+	}
+	if got := b.logged("listening", "for", "admin")["reach"]; got != "this machine only" {
+		t.Errorf("loopback reaches %v", got)
+	}
+}
+
+// UX-07: a second instance on the same data directory hangs without a word.
+func TestSecondInstance(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "data")
+	b := serve(t, dir)
+	second := filepath.Join(dir, "journal-000002.seg") // made beside, once it serves
+	for end := time.Now().Add(30 * time.Second); ; runtime.Gosched() {
+		if _, err := os.Stat(second); err == nil {
+			break
+		} else if time.Now().After(end) {
+			t.Fatalf("%v in\n%s", err, tree(t, dir))
+		}
+	}
+	before := tree(t, dir)
+	o := command(t, "", "serve", "--data", dir, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--set", "log.level=error")
+	o.want(t, exit.InUse, "", "wayside: data directory is in use: "+dir+": process ")
+	if !strings.Contains(o.stderr, fmt.Sprintf("process %d has it", os.Getpid())) {
+		t.Errorf("it does not say which process: %s", o.stderr)
+	}
+	// The same ports too, as with the same file: the directory is what it names.
+	command(t, "", "serve", "--data", dir, "--listen", strings.TrimPrefix(b.url, "pulsar://"), "--set", "log.level=error").
+		want(t, exit.InUse, "", "data directory is in use")
+	if after := tree(t, dir); after != before {
+		t.Errorf("the second instance changed the directory:\n%s\nwas\n%s", after, before)
+	}
+	command(t, "", "status", "--admin", b.admin).want(t, exit.OK, "healthy", "")
+}
+
+func TestTakenPort(t *testing.T) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	taken := l.Addr().String()
+	dir := filepath.Join(t.TempDir(), "data")
+	for _, args := range [][]string{{"--listen", taken, "--admin", "127.0.0.1:0"}, {"--listen", "127.0.0.1:0", "--admin", taken}} {
+		o := command(t, "", append([]string{"serve", "--data", dir, "--set", "log.level=error"}, args...)...)
+		o.want(t, exit.Failure, "", "wayside: port is taken: "+taken+": another program listens there, stop it or set listen.")
+		if strings.Count(o.stderr, "\n") != 1 {
+			t.Errorf("more than one line: %s", o.stderr)
+		}
+	}
+	if _, err := os.Stat(dir); !os.IsNotExist(err) {
+		t.Errorf("the data directory was made: %v", err)
+	}
+}
+
+func TestBadDataDirectory(t *testing.T) {
+	root := t.TempDir()
+	file := filepath.Join(root, "file")
+	if err := os.WriteFile(file, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct{ dir, want string }{
+		{filepath.Join(root, "missing", "data"), "wayside: parent of the data directory is missing: " + filepath.Join(root, "missing") + ": make it, or mount what belongs there\n"},
+		{file, "wayside: data directory is a file: " + file + ": name a directory with --data or storage.path\n"},
+		{filepath.Join(file, "data"), "wayside: cannot use the data directory: " + filepath.Join(file, "data") + ": not a directory\n"},
+		{"/proc/wayside", "wayside: cannot make the data directory: /proc/wayside: "},
+		{"/sys/kernel", "wayside: cannot "},
+	} {
+		o := command(t, "", "serve", "--data", c.dir, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--set", "log.level=error")
+		o.want(t, exit.Failure, "", c.want)
+	}
+	if got := tree(t, root); strings.Count(got, "\n") != 1 {
+		t.Errorf("something was made:\n%s", got)
+	}
+}
+
+// A start that fails behind the making of the directory takes it away again.
+func TestFailedStartLeavesNothing(t *testing.T) {
+	root := t.TempDir()
+	dir := filepath.Join(root, "data")
+	o := command(t, "", "serve", "--data", dir, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--set", "log.level=error",
+		"--set", "uplink.url=pulsar+ssl://cloud:6651", "--set", "uplink.routes=[{from: a, to: b}]", "--set", "uplink.tls.ca_file="+filepath.Join(root, "none.pem"))
+	o.want(t, exit.Usage, "", "wayside: cannot use uplink.tls.ca_file: "+filepath.Join(root, "none.pem")+": there is no such file")
+	if got := tree(t, root); got != "" {
+		t.Errorf("left behind:\n%s", got)
+	}
+}
+
+func TestBadConfigurationTouchesNothing(t *testing.T) {
+	root := t.TempDir()
+	file := filepath.Join(root, "f.yaml")
+	if err := os.WriteFile(file, []byte("storage:\n  qouta: 1GiB\nlog:\n  level: loud\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	dir := filepath.Join(root, "data")
+	for _, name := range []string{"serve", "config check"} {
+		args := append(strings.Fields(name), "-c", file, "--data", dir)
+		command(t, "", args...).want(t, exit.Usage, "",
+			"wayside: "+file+":2:3: storage.qouta: unknown key, did you mean storage.quota?\nwayside: "+file+":4:10: log.level: \"loud\" is not one of debug, info, warn, error\n")
+	}
+	if _, err := os.Stat(dir); !os.IsNotExist(err) {
+		t.Errorf("the data directory was made: %v", err)
+	}
+}
+
+// The edge id is made once and stays with the store; a configured one wins.
+func TestEdgeIDIsFrozen(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "data")
+	first := edgeIDOf(t, dir)
+	machine, err := os.Hostname()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if !strings.HasPrefix(first, machine+"-") || len(first) != len(machine)+9 {
+		t.Errorf("edge id %q of machine %q", first, machine)
+	}
+	if again := edgeIDOf(t, dir); again != first {
+		t.Errorf("edge id %q after a restart, was %q", again, first)
+	}
+	if got := edgeIDOf(t, dir, "--set", "edge.id=pump-7"); got != "pump-7" {
+		t.Errorf("edge id %q, configured is pump-7", got)
+	}
+	if other := edgeIDOf(t, filepath.Join(t.TempDir(), "data")); other == first {
+		t.Errorf("two devices are called %q", first)
+	}
+}
+
+func edgeIDOf(t *testing.T, dir string, args ...string) string {
+	t.Helper()
+	b := serve(t, dir, args...)
+	defer b.end()
+	var data admin.DataDirStatus
+	section(t, b, "data", &data)
+	return data.EdgeID
+}
+
+// SIGINT ends it like SIGTERM, and so does the end of the context.
+func TestStop(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "data")
+	b := serve(t, dir)
+	b.signals <- syscall.SIGINT
+	if code := b.wait(); code != exit.OK {
+		t.Errorf("exit %d after SIGINT", code)
+	}
+	b.logged("stopped")
+	b = serve(t, dir)
+	b.cancel()
+	if code := b.wait(); code != exit.OK {
+		t.Errorf("exit %d after the end of the context", code)
+	}
+}
+
+// SIGHUP reads the file again: what can be changed is, what cannot is named, and a file
+// with errors changes nothing.
+func TestReload(t *testing.T) {
+	root := t.TempDir()
+	file := filepath.Join(root, "f.yaml")
+	write := func(text string) {
+		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	write("limits: {connections: 10}\n")
+	b := serve(t, filepath.Join(root, "data"), "-c", file)
+	write("limits: {conections: 10}\n")
+	b.signals <- syscall.SIGHUP
+	if p := b.logged("configuration not reloaded")["problem"]; p != file+":1:10: limits.conections: unknown key, did you mean limits.connections?" {
+		t.Errorf("problem %v", p)
+	}
+	write("limits: {connections: 20}\nlog: {level: debug}\n")
+	b.signals <- syscall.SIGHUP
+	b.logged("configuration reloaded")
+	if keys := b.logged("changed, but takes effect only after a restart")["keys"]; keys != "limits.connections" {
+		t.Errorf("waiting for a restart: %v", keys)
+	}
+	b.end()
+}
+
+// Routes are taken over by SIGHUP: a wrong set changes nothing, and a new one forwards.
+func TestReloadRoutes(t *testing.T) {
+	root := t.TempDir()
+	file := filepath.Join(root, "f.yaml")
+	cloud := serve(t, filepath.Join(root, "cloud"), "--set", "topics.deduplication=true")
+	write := func(routes string) {
+		text := "uplink: {url: \"" + cloud.url + "\", routes: [" + routes + "]}\n"
+		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	write("{name: a, from: a}")
+	b := serve(t, filepath.Join(root, "data"), "-c", file)
+	write("{name: a, from: a}, {name: a, from: b}")
+	b.signals <- syscall.SIGHUP
+	if p := b.logged("configuration not reloaded")["problem"]; !strings.Contains(fmt.Sprint(p), "route a: there are two of this name") {
+		t.Errorf("problem %v", p)
+	}
+	write("{name: a, from: a, rate_limit: 2KiB}, {name: b, from: b, to: arrived}")
+	b.signals <- syscall.SIGHUP
+	if line := b.logged("uplink routes reloaded"); fmt.Sprint(line["added"], line["changed"], line["removed"]) != "[b] [a] <nil>" {
+		t.Errorf("%v", line)
+	}
+	b.logged("configuration reloaded")
+	command(t, "", "produce", "b", "--url", b.url, "-m", "1").want(t, exit.OK, "1 confirmed", "")
+	command(t, "", "consume", "arrived", "--url", cloud.url, "-s", "check", "--from", "earliest", "-n", "1").want(t, exit.OK, "1\n", "")
+	var r api.Status
+	if section(t, b, "uplink", &r); r.Routes != 2 {
+		t.Errorf("status says %+v", r)
+	}
+	b.end()
+	if strings.Contains(b.stderr(), "only after a restart") {
+		t.Error("routes want a restart")
+	}
+	cloud.end()
+}
+
+func TestListensOnLoopbackByDefault(t *testing.T) {
+	for _, address := range []string{config.Default().Listen.Pulsar, config.Default().Listen.Admin} {
+		if !strings.HasPrefix(address, "127.0.0.1:") {
+			t.Errorf("default address %q is not on loopback", address)
+		}
+	}
+	const hint = `listen.pulsar to ":6650"`
+	b := serve(t, t.TempDir())
+	if got, _ := b.logged("listening", "for", "pulsar")["hint"].(string); !strings.Contains(got, hint) {
+		t.Errorf("the start line does not say how to accept remote clients: %q", got)
+	}
+	wantLine(t, doctorOf(t, exit.OK, "--data", t.TempDir()), hint, "auth.enabled")
+}
+
+// The service manager hears of the broker's life, and of its end.
+func TestServiceManager(t *testing.T) {
+	m := cmdtest.NewManager(t, "40000")
+	b := start(t, m.Lookup, "serve", "--data", filepath.Join(t.TempDir(), "data"), "--listen", "127.0.0.1:0", "--admin", "", "--set", "log.format=json")
+	for _, want := range []string{"READY=1", "WATCHDOG=1", "WATCHDOG=1"} {
+		if got := m.Hears(cmdtest.Timeout); got != want {
+			t.Fatalf("heard %q, want %s\n%s", got, want, b.stderr())
+		}
+	}
+	b.signals <- syscall.SIGTERM
+	b.wait()
+	got := ""
+	for got = m.Hears(cmdtest.Timeout); got == "WATCHDOG=1"; got = m.Hears(cmdtest.Timeout) {
+	}
+	if got != "STOPPING=1" {
+		t.Errorf("heard %q at the end", got)
+	}
+}

@@ -1,0 +1,60 @@
+package cli
+
+import (
+	"crypto/x509"
+	"encoding/pem"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"wayside/cmd/wayside/internal/cmdtest"
+	"wayside/cmd/wayside/internal/exit"
+)
+
+// What keys makes, create signs with, verify takes and a broker lets in.
+func TestTokenCommands(t *testing.T) {
+	dir := t.TempDir()
+	secret, private := filepath.Join(dir, "secret"), filepath.Join(dir, "private")
+	command(t, "", "token", "keygen", secret).want(t, exit.OK, "", "")
+	command(t, "", "token", "keygen", secret).want(t, exit.Failure, "", "wayside: file is there already: "+secret+": tokens may have been made with it: name another one, or take it away\n")
+	if info, err := os.Stat(secret); err != nil || info.Mode().Perm() != 0o600 || info.Size() != 32 {
+		t.Errorf("%v, %v", info, err)
+	}
+	cert, key := cmdtest.SelfSignedCert(t, "pair")
+	cmdtest.WriteFile(t, private, key)
+	block, _ := pem.Decode(cert)
+	parsed, err := x509.ParseCertificate(block.Bytes)
+	if err != nil {
+		t.Fatal(err)
+	}
+	cmdtest.WriteFile(t, private+".pub", parsed.RawSubjectPublicKeyInfo)
+	b := serve(t, filepath.Join(dir, "data"), "--set", "auth.enabled=true", "--set", "auth.token.secret_key_file="+secret,
+		"--set", "auth.token.public_key_file="+private+".pub", "--set", "auth.superuser_roles=[ops]")
+	defer b.end()
+	for signs, checks := range map[string]string{secret: secret, private: private + ".pub"} {
+		o := command(t, "", "token", "create", "ops", "--key", signs, "--expires", "2h")
+		if o.code != exit.OK {
+			t.Fatal(o)
+		}
+		token, file := o.stdout, filepath.Join(dir, "token")
+		cmdtest.WriteFile(t, file, []byte(token))
+		if o := command(t, "", "token", "verify", file, "--key", checks); o.code != exit.OK || !strings.HasPrefix(o.stdout, "role ops, until 2") {
+			t.Errorf("by %s: %+v", checks, o)
+		}
+		if o := command(t, "", "status", "--admin", b.admin, "--token-file", file); o.code != exit.OK {
+			t.Errorf("status: %+v", o)
+		}
+		command(t, "", "produce", "a", "-m", "x", "--url", b.url, "--token-file", file).want(t, exit.OK, "1 confirmed", "")
+		other := map[string]string{secret: private + ".pub", private: secret}[signs]
+		if o := command(t, token, "token", "verify", "-", "--key", other); o.code != exit.Failure || strings.Contains(o.stderr, strings.TrimSpace(token)) {
+			t.Errorf("by another key: %+v", o)
+		}
+	}
+	if o := command(t, "", "status", "--admin", b.admin); o.code != exit.Failure || !strings.Contains(o.stderr, "--token-file") {
+		t.Errorf("without a token: %+v", o)
+	}
+	if o := command(t, "", "token", "create", "ops", "--key", private+".pub"); o.code != exit.Usage || !strings.Contains(o.stderr, "the private one is needed") {
+		t.Errorf("by the public key: %+v", o)
+	}
+}

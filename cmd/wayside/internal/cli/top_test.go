@@ -1,0 +1,227 @@
+package cli
+
+import (
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"wayside/cmd/wayside/internal/cmdtest"
+	"wayside/cmd/wayside/internal/exit"
+)
+
+// Where there is no terminal a screen follows the other, without escapes.
+func TestTopInAPipe(t *testing.T) {
+	b := serve(t, filepath.Join(t.TempDir(), "data"))
+	lagging(t, b, "a", "late")
+	command(t, "", "produce", "a", "-m", "x", "-n", "5", "--url", b.url).want(t, exit.OK, anything, anything)
+	o := command(t, "", "top", "-n", "2", "--admin", b.admin)
+	o.want(t, exit.OK, "in       5 messages since the start (", "")
+	o.want(t, exit.OK, "in       0.0 messages/s, 0 B/s\n", "")
+	o.want(t, exit.OK, "uplink   off\n", "")
+	if screens := strings.Split(o.stdout, "\n\n"); len(screens) != 3 || strings.Contains(o.stdout, "\x1b") {
+		t.Errorf("%d screens: %q", len(screens)-1, o.stdout)
+	}
+	b.end()
+	command(t, "", "top", "--admin", b.admin).want(t, exit.Unreachable, "", "broker not reachable")
+}
+
+// lagging makes a topic with a subscription that nobody reads.
+func lagging(t *testing.T, b *testBroker, topic, subscription string) {
+	t.Helper()
+	path := "/admin/v2/persistent/public/default/" + topic
+	for _, p := range []string{path, path + "/subscription/" + subscription} {
+		request, err := http.NewRequest(http.MethodPut, b.admin+p, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		response, err := (&http.Client{Transport: &http.Transport{DisableKeepAlives: true}}).Do(request)
+		if err != nil {
+			t.Fatal(err)
+		}
+		response.Body.Close()
+		if response.StatusCode != http.StatusNoContent {
+			t.Fatalf("%s: %s", p, response.Status)
+		}
+	}
+}
+
+// glass is what stands on a terminal after what was written to it.
+type glass struct {
+	mu            sync.Mutex
+	width, height int
+	rows          [][]rune
+	row, column   int
+	bad           string
+	bytes         int
+}
+
+func (g *glass) write(text string) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.bytes += len(text)
+	for len(text) > 0 {
+		if rest, ok := strings.CutPrefix(text, "\x1b["); ok {
+			i := strings.IndexFunc(rest, func(r rune) bool { return r >= '@' && r <= '~' })
+			if i < 0 {
+				g.bad = "half a sequence" // each write is whole
+				return
+			}
+			g.obey(rest[:i], rest[i])
+			text = rest[i+1:]
+			continue
+		}
+		r := []rune(text)[0]
+		text = text[len(string(r)):]
+		switch {
+		case r == '\r':
+			g.column = 0
+		case r == '\n':
+			g.row++
+		case g.column >= g.width || g.row >= g.height:
+			g.bad = fmt.Sprintf("%q at line %d, column %d", r, g.row+1, g.column+1)
+		default:
+			g.rows[g.row][g.column] = r
+			g.column++
+		}
+	}
+}
+
+func (g *glass) obey(what string, verb byte) {
+	switch {
+	case verb == 'J':
+		g.rows = make([][]rune, g.height)
+		for i := range g.rows {
+			g.rows[i] = []rune(strings.Repeat(" ", g.width))
+		}
+	case verb == 'K':
+		copy(g.rows[g.row][g.column:], []rune(strings.Repeat(" ", g.width)))
+	case verb == 'H':
+		fmt.Sscanf(what, "%d;%d", &g.row, &g.column)
+		g.row, g.column = g.row-1, g.column-1
+	case what != "?25" || verb != 'l' && verb != 'h':
+		g.bad = "unknown " + what + string(verb)
+	}
+}
+
+func (g *glass) text() string {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	all := ""
+	for _, r := range g.rows {
+		all += strings.TrimRight(string(r), " ") + "\n"
+	}
+	return all
+}
+
+// openPty makes a terminal of 80 columns and 24 lines; what is written to it is shown on a glass.
+func openPty(t *testing.T) (keys, terminal *os.File, shown *glass) {
+	t.Helper()
+	keys, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	fd := int(keys.Fd())
+	if err := unix.IoctlSetPointerInt(fd, unix.TIOCSPTLCK, 0); err != nil {
+		t.Fatal(err)
+	}
+	n, err := unix.IoctlGetInt(fd, unix.TIOCGPTN)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if terminal, err = os.OpenFile(fmt.Sprint("/dev/pts/", n), os.O_RDWR|unix.O_NOCTTY, 0); err != nil {
+		t.Fatal(err)
+	}
+	shown = &glass{width: 80, height: 24}
+	shown.obey("2", 'J')
+	gone := make(chan struct{})
+	go func() {
+		defer close(gone)
+		b := make([]byte, 1<<16)
+		text := ""
+		for {
+			n, err := keys.Read(b)
+			if err != nil {
+				return
+			}
+			text += string(b[:n])
+			// What may be half a sequence waits for its end.
+			if i := strings.LastIndex(text, "\x1b"); i >= 0 && !strings.ContainsAny(text[i:], "HJKlh") {
+				shown.write(text[:i])
+				text = text[i:]
+				continue
+			}
+			shown.write(text)
+			text = ""
+		}
+	}()
+	t.Cleanup(func() {
+		terminal.Close()
+		<-gone
+		keys.Close()
+	})
+	return keys, terminal, shown
+}
+
+// On a terminal the screen stays in its place and within 80x24, only changes are sent, and q
+// ends it with the terminal as it was.
+func TestTopOnATerminal(t *testing.T) {
+	b := serve(t, filepath.Join(t.TempDir(), "data"))
+	for i := range 30 {
+		topic := fmt.Sprint("a-topic-of-a-very-long-name-that-does-not-fit-into-eighty-columns-", i)
+		lagging(t, b, topic, "sub%1B%5B2J")
+		command(t, "", "produce", topic, "-m", "x", "--url", b.url).want(t, exit.OK, anything, anything)
+	}
+	keys, terminal, shown := openPty(t)
+	before, err := unix.IoctlGetTermios(int(terminal.Fd()), unix.TCGETS)
+	if err != nil {
+		t.Fatal(err)
+	}
+	done := make(chan int, 1)
+	go func() {
+		m := &Main{Stdin: terminal, Stdout: terminal, Stderr: terminal, Env: cmdtest.Env()}
+		done <- m.Run(t.Context(), []string{"top", "--admin", b.admin})
+	}()
+	until := func(what string) {
+		t.Helper()
+		for end := time.Now().Add(cmdtest.Timeout); !strings.Contains(shown.text(), what); time.Sleep(10 * time.Millisecond) {
+			if time.Now().After(end) {
+				t.Fatalf("no %q:\n%s", what, shown.text())
+			}
+		}
+	}
+	until("in       30 messages since the start")
+	shown.mu.Lock()
+	first := shown.bytes
+	shown.mu.Unlock()
+	until("in       0.0 messages/s")
+	until("SUBSCRIPTION")
+	shown.mu.Lock()
+	if more := shown.bytes - first; more > first/2 {
+		t.Errorf("%d bytes for the first screen, then %d", first, more)
+	}
+	shown.mu.Unlock()
+	b.end()
+	until("NOT REACHABLE, last seen ")
+	until("broker not reachable: " + b.admin + ": ")
+	if _, err := keys.WriteString("xq"); err != nil {
+		t.Fatal(err)
+	}
+	if code := <-done; code != exit.OK {
+		t.Errorf("exit %d", code)
+	}
+	after, err := unix.IoctlGetTermios(int(terminal.Fd()), unix.TCGETS)
+	if err != nil || *after != *before {
+		t.Errorf("the terminal was %+v, is %+v, %v", *before, *after, err)
+	}
+	if shown.bad != "" {
+		t.Error(shown.bad)
+	}
+	t.Logf("\n%s", shown.text())
+}

@@ -1,0 +1,204 @@
+package cli
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"wayside/cmd/wayside/internal/adminclient"
+	"wayside/cmd/wayside/internal/daemon"
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/tty"
+	"wayside/cmd/wayside/internal/units"
+	"wayside/edge/admin"
+	"wayside/uplink/api"
+)
+
+// uplinkCommand is the group of what controls a running uplink.
+func (m *Main) uplinkCommand() *cobra.Command {
+	c := &cobra.Command{
+		Use:   "uplink",
+		Short: "Control the uplink of a running broker",
+		Args:  oneCommand,
+		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
+	}
+	c.AddCommand(m.uplinkPauseCommand("pause"), m.uplinkPauseCommand("resume"), m.uplinkRateCommand(), m.uplinkRoutesCommand(),
+		m.uplinkDrainCommand(), m.parkedCommand())
+	return c
+}
+
+func (m *Main) uplinkPauseCommand(what string) *cobra.Command {
+	c := &cobra.Command{
+		Use:   what + " [ROUTE]",
+		Short: "Stop sending, on one route or on all",
+		Long:  "What is in flight is waited for, the rest is kept and waits, over a restart too, until wayside uplink resume.",
+		Args:  atMost(1, "ROUTE"),
+	}
+	if what == "resume" {
+		c.Short, c.Long = "End a pause, of one route or of all", "Without ROUTE every pause ends."
+	}
+	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
+		name, route := "all routes", ""
+		if len(args) == 1 && args[0] != "" {
+			route, name = args[0], "route "+args[0]
+		}
+		if err := client.PostUplink(ctx, what, api.Request{Route: route}, nil); err != nil {
+			return err
+		}
+		fmt.Fprintf(m.Stdout, "%s: %sd\n", name, what)
+		return nil
+	})
+}
+
+func (m *Main) uplinkRateCommand() *cobra.Command {
+	c := &cobra.Command{
+		Use:   "rate BYTES|off",
+		Short: "Limit what all routes together send in a second",
+		Long: "It holds until the next reload or restart, which put uplink.rate_limit in force again. BYTES are counted before " +
+			"compression and may have a unit: 64KiB, 1MB.",
+		Example: "  wayside uplink rate 64KiB\n  wayside uplink rate off",
+		Args:    exactlyOne("BYTES, or off"),
+	}
+	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
+		limit, err := int64(0), error(nil)
+		if args[0] != "off" {
+			if limit, err = units.ParseSize(args[0]); err == nil && limit < 1 {
+				err = errors.New("write off for no limit")
+			}
+			if err != nil {
+				return exit.New(exit.Usage, "wrong usage", args[0], err.Error())
+			}
+		}
+		if err := client.PostUplink(ctx, "rate", api.Request{Rate: &limit}, nil); err != nil {
+			return err
+		}
+		text := "no limit"
+		if limit > 0 {
+			text = "at most " + units.HumanBytes(limit) + "/s"
+		}
+		fmt.Fprintf(m.Stdout, "all routes: %s, until the next reload or restart\n", text)
+		return nil
+	})
+}
+
+func (m *Main) uplinkRoutesCommand() *cobra.Command {
+	c := &cobra.Command{
+		Use:   "routes",
+		Short: "Show each route with its backlog, rate, limit and pause",
+		Args:  onlyFlags,
+	}
+	c.AddCommand(m.routesDeleteCommand())
+	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
+		var r api.Routes
+		if err := client.GetUplink(ctx, "routes", &r); err != nil {
+			return err
+		}
+		tty.Table(m.Stdout, "", routeRows(r.Routes))
+		for _, former := range r.OrphanedRoutes {
+			fmt.Fprintln(m.Stdout, daemon.FormerText(former))
+		}
+		if r.RateLimit > 0 {
+			fmt.Fprintf(m.Stdout, "all routes together: at most %s/s\n", units.HumanBytes(r.RateLimit))
+		}
+		for _, line := range tariffTexts(&r.DataCap) {
+			fmt.Fprintln(m.Stdout, line)
+		}
+		return nil
+	})
+}
+
+func (m *Main) routesDeleteCommand() *cobra.Command {
+	c := &cobra.Command{
+		Use:   "delete ROUTE",
+		Short: "Give up what a route that is no longer configured has not sent",
+		Long: "A route that is taken out of the configuration keeps its place in each topic, and with it what it has not sent, so that it " +
+			"can go on if it comes back. This removes its subscriptions. A route of that name then begins at the earliest message.",
+		Args: exactlyOne("ROUTE"),
+	}
+	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
+		var r api.OrphanedRoute
+		if err := client.PostUplink(ctx, "routes/delete", api.Request{Route: args[0]}, &r); err != nil {
+			return err
+		}
+		fmt.Fprintf(m.Stdout, "route %s: forgotten, with %s (%s) in %s\n", r.Name, units.Count(int(r.Messages), "message"), units.HumanBytes(r.Bytes), units.Count(r.Topics, "topic"))
+		return nil
+	})
+}
+
+// drainPoll is how often the broker is asked what still waits.
+const drainPoll = 500 * time.Millisecond
+
+func (m *Main) uplinkDrainCommand() *cobra.Command {
+	c := &cobra.Command{
+		Use:   "wait",
+		Short: "Wait until nothing waits for the cloud, and show how far that is",
+		Long:  "Changes nothing. For before a device is switched off or its card is changed: stop its publishers first.",
+		Args:  onlyFlags,
+	}
+	timeout := c.Flags().String("timeout", "0", "fail after `DURATION`, such as 90s or 2h; 0 waits indefinitely")
+	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
+		limit, err := units.ParseDuration(*timeout)
+		if err != nil {
+			return exit.New(exit.Usage, "wrong usage", "--timeout", err.Error())
+		}
+		if limit > 0 {
+			var cancel context.CancelFunc
+			ctx, cancel = context.WithTimeout(ctx, limit)
+			defer cancel()
+		}
+		bar := tty.StartProgress(m.Stderr, "drain")
+		last, err := awaitDrain(ctx, client, bar)
+		bar.Stop()
+		if err != nil {
+			return err
+		}
+		fmt.Fprintln(m.Stdout, "nothing waits for the cloud; wayside uplink dlq list shows what it would not take")
+		for _, text := range unmatchedRoutes(last) {
+			fmt.Fprintln(m.Stdout, text)
+		}
+		for _, former := range last.OrphanedRoutes {
+			fmt.Fprintln(m.Stdout, daemon.FormerText(former))
+		}
+		return nil
+	})
+}
+
+func awaitDrain(ctx context.Context, client *adminclient.Client, bar *tty.Progress) (*api.Status, error) {
+	for most := int64(0); ; pause(ctx, drainPoll) {
+		var s admin.Status
+		raw, err := client.Status(ctx)
+		decodeErr := json.Unmarshal(raw, &s)
+		r := s.Sections.Uplink
+		switch {
+		case errors.Is(ctx.Err(), context.DeadlineExceeded):
+			return nil, exit.New(exit.Failure, "timed out before the backlog was forwarded", client.URL, "see wayside status")
+		case ctx.Err() != nil:
+			return nil, exit.New(exit.Failure, "stopped waiting", client.URL, "wayside status tells what still waits, and why")
+		case err != nil:
+			return nil, err
+		case decodeErr != nil || r == nil:
+			return nil, exit.New(exit.Unreachable, "no status of a Wayside", client.URL, "is this its listen.admin?")
+		case r.State == api.Off:
+			return nil, exit.New(exit.Failure, "the broker has no uplink", client.URL, "set uplink.url and uplink.routes")
+		case r.Backlog == 0 && r.Uncounted == 0:
+			return r, nil
+		case r.Backlog == 0 && r.Uncounted == r.Deferred:
+			return nil, exit.New(exit.Failure, "limits.memory has no room to forward "+units.Count(r.Deferred, "topic"), r.URL, "raise limits.memory, or narrow the routes")
+		case r.State == api.Refused:
+			return nil, exit.New(exit.Failure, "uplink is refused", r.URL, r.Reason+"; see to that, then wayside reload")
+		}
+		outlook := r.Reason
+		if r.Uncounted > 0 {
+			outlook = "and " + units.Count(r.Uncounted, "topic") + " not counted yet; if that lasts, the log says why"
+		} else if outlook == "" && r.Drain > 0 {
+			outlook = fmt.Sprint("about ", time.Duration(r.Drain+1)*time.Second)
+		}
+		most = max(most, r.BacklogBytes)
+		bar.Set(most-r.BacklogBytes, most)
+		bar.SetStatus(fmt.Sprintf("%s left  %s", units.HumanBytes(r.BacklogBytes), outlook))
+	}
+}

@@ -1,0 +1,253 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"wayside/cmd/wayside/internal/adminclient"
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/cmd/wayside/internal/tty"
+	"wayside/cmd/wayside/internal/units"
+	"wayside/uplink/api"
+)
+
+// parkedFlags choose parked messages.
+type parkedFlags struct {
+	topic, from, reason string
+	most                int
+	all                 bool
+}
+
+func (m *Main) parkedCommand() *cobra.Command {
+	c := &cobra.Command{
+		Use:   "dlq",
+		Short: "Look after what the uplink has set aside",
+		Args:  oneCommand,
+		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
+	}
+	c.AddCommand(m.parkedListCommand(), m.parkedShowCommand(), m.parkedRetryCommand(), m.parkedDropCommand())
+	return c
+}
+
+func (f *parkedFlags) add(c *cobra.Command) {
+	c.Flags().StringVar(&f.topic, "topic", "", "only of this parking `TOPIC`; all by default")
+}
+
+// parkedListMost is how many messages a list has by default.
+const parkedListMost = 20
+
+func (m *Main) parkedListCommand() *cobra.Command {
+	var p parkedFlags
+	c := &cobra.Command{
+		Use:   "list",
+		Short: "List parked messages, the oldest first",
+		Args:  onlyFlags,
+	}
+	p.add(c)
+	c.Flags().IntVarP(&p.most, "count", "n", parkedListMost, "`NUMBER` of messages, at most "+strconv.Itoa(api.MaxDeadLetterPage))
+	c.Flags().StringVar(&p.from, "from", "", "begin with this `ID`")
+	c.Flags().StringVar(&p.reason, "reason", "", "only those whose reason has this `TEXT`")
+	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
+		if p.most < 1 || p.most > api.MaxDeadLetterPage {
+			return exit.New(exit.Usage, "wrong usage", "-n "+strconv.Itoa(p.most), "write 1 to "+strconv.Itoa(api.MaxDeadLetterPage))
+		}
+		page, err := p.page(ctx, client, "", p.from, p.most)
+		if err != nil {
+			return err
+		}
+		if len(page.Messages) > 0 {
+			tty.Table(m.Stdout, "", parkedRows(page.Messages))
+		} else if page.Next == "" {
+			fmt.Fprintln(m.Stdout, "nothing is parked")
+		}
+		if page.Next != "" {
+			fmt.Fprintf(m.Stdout, "there are more: --from %s\n", page.Next)
+		}
+		return nil
+	})
+}
+
+func parkedRows(all []api.DeadLetter) [][]string {
+	rows := [][]string{{"ID", "TOPIC", "INDEX", "SIZE", "AGE", "REASON"}}
+	for i := range all {
+		r := &all[i]
+		topic, index := r.Topic, r.Index
+		if r.Downlink {
+			topic = "cloud " + topic
+		}
+		if index == "" {
+			index = "-"
+		}
+		rows = append(rows, []string{r.ID, topic, index, units.HumanBytes(int64(r.Size)), units.Seconds(r.AgeSeconds), r.Reason})
+	}
+	return rows
+}
+
+// page asks for a page.
+func (p *parkedFlags) page(ctx context.Context, client *adminclient.Client, at, from string, most int) (page api.DeadLetterPage, err error) {
+	v := url.Values{}
+	for name, value := range map[string]string{"topic": p.topic, "at": at, "from": from, "reason": p.reason, "n": strconv.Itoa(most)} {
+		if value != "" {
+			v.Set(name, value)
+		}
+	}
+	return page, client.GetUplink(ctx, "dlq?"+v.Encode(), &page)
+}
+
+func (m *Main) parkedShowCommand() *cobra.Command {
+	var p parkedFlags
+	c := &cobra.Command{
+		Use:   "show ID",
+		Short: "Show a parked message with its properties and the beginning of its payload",
+		Args:  exactlyOne("ID"),
+	}
+	p.add(c)
+	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
+		var r api.DeadLetter
+		if err := client.GetUplink(ctx, "dlq/show?"+url.Values{"topic": {p.topic}, "id": args}.Encode(), &r); err != nil {
+			return err
+		}
+		m.showParked(&r)
+		return nil
+	})
+}
+
+func (m *Main) showParked(r *api.DeadLetter) {
+	rows := [][]string{{"id", r.ID}, {"on", r.DeadLetterTopic}, {"from", r.Topic}, {"to", r.Target}, {"index", r.Index}, {"key", r.Key},
+		{"reason", r.Reason}, {"since", r.Time.String()}}
+	if r.Downlink {
+		rows = append(rows, []string{"way", "it came from the cloud, to a local topic"})
+	}
+	if r.NotRetryable != "" {
+		rows = append(rows, []string{"retry", "not possible: " + r.NotRetryable})
+	}
+	for _, name := range slices.Sorted(maps.Keys(r.Properties)) {
+		rows = append(rows, []string{"property", name + "=" + r.Properties[name]})
+	}
+	kind := "text"
+	if r.Hex {
+		kind = "hex"
+	}
+	rows = append(rows, []string{"payload", fmt.Sprintf("%d bytes, %d of them as %s:", r.Size, r.Shown, kind)})
+	tty.Table(m.Stdout, "", rows)
+	fmt.Fprintln(m.Stdout, r.Payload)
+}
+
+func (m *Main) parkedRetryCommand() *cobra.Command {
+	c := &cobra.Command{
+		Use:   "retry ID... | --all",
+		Short: "Send parked messages again to where they were to go",
+		Long: "Each is taken off the parking topic when it has arrived. One that is refused again stays, with the reason told. What was " +
+			"parked as it was (encrypted, in chunks, unreadable) cannot be sent again. --all ends where the cloud cannot be reached.",
+		Example: "  wayside uplink dlq retry 12:0 12:3\n  wayside uplink dlq retry --all --reason larger",
+	}
+	return m.parkedMany(c, func(ctx context.Context, client *adminclient.Client, topic string, ids []string) (done int, err error) {
+		var errs []error
+		for _, id := range ids {
+			var r api.RetryResult
+			if err := client.PostUplink(ctx, "dlq/retry", api.Request{Topic: topic, IDs: []string{id}}, &r); err != nil {
+				return done, errors.Join(append(errs, err, errNoMore)...)
+			}
+			if r.Reason != "" {
+				errs = append(errs, exit.New(exit.Failure, "not sent, it stays", id, r.Reason))
+				if r.LinkDown {
+					return done, errors.Join(append(errs, errNoMore)...)
+				}
+				continue
+			}
+			done++
+			fmt.Fprintf(m.Stdout, "%s: sent to %s\n", id, tty.Escape(r.Target))
+		}
+		return done, errors.Join(errs...)
+	})
+}
+
+func (m *Main) parkedDropCommand() *cobra.Command {
+	c := &cobra.Command{
+		Use:     "drop ID... | --all",
+		Short:   "Give parked messages up for good",
+		Example: "  wayside uplink dlq drop 12:0\n  wayside uplink dlq drop --all --topic plant/line/wayside.dlq",
+	}
+	return m.parkedMany(c, func(ctx context.Context, client *adminclient.Client, topic string, ids []string) (int, error) {
+		if err := client.PostUplink(ctx, "dlq/drop", api.Request{Topic: topic, IDs: ids}, nil); err != nil {
+			return 0, errors.Join(err, errNoMore)
+		}
+		return len(ids), nil
+	})
+}
+
+// errNoMore says that what follows would fail alike. It is nothing to tell.
+var errNoMore = errors.New("no more of them")
+
+// parkedPage is how many messages of --all are asked for, and dropped, at once.
+const parkedPage = 100
+
+// mostFailures bounds the pages of which all that failed is told.
+const mostFailures = 10
+
+// parkedMany is a command on messages by id, or on all. do says how many are done.
+func (m *Main) parkedMany(c *cobra.Command, do func(ctx context.Context, client *adminclient.Client, topic string, ids []string) (int, error)) *cobra.Command {
+	var p parkedFlags
+	p.add(c)
+	c.Flags().BoolVar(&p.all, "all", false, "all parked messages that there are now")
+	c.Flags().StringVar(&p.reason, "reason", "", "with --all only those whose reason has this `TEXT`")
+	c.Args = func(c *cobra.Command, args []string) error {
+		switch {
+		case len(args) == 0 && !p.all:
+			return misused(c, "no ID", "name some, or write --all: ")
+		case len(args) > 0 && (p.all || p.reason != ""):
+			return misused(c, strings.Join(args, " "), "--all and --reason do not go with an ID, ")
+		}
+		return nil
+	}
+	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
+		var errs []error
+		done, page := 0, api.DeadLetterPage{}
+		for first := true; first || page.Next != ""; first = false {
+			groups := map[string][]string{p.topic: args} // ids by parking topic
+			if p.all {
+				var err error
+				if page, err = p.page(ctx, client, page.NextTopic, page.Next, parkedPage); err != nil {
+					errs = append(errs, err)
+					break
+				}
+				groups = map[string][]string{}
+				for i := range page.Messages {
+					r := &page.Messages[i]
+					groups[r.DeadLetterTopic] = append(groups[r.DeadLetterTopic], r.ID)
+				}
+			}
+			n, err := eachGroup(groups, func(topic string, ids []string) (int, error) { return do(ctx, client, topic, ids) })
+			done += n
+			if err != nil && (len(errs) < mostFailures || errors.Is(err, errNoMore)) {
+				errs = append(errs, err)
+			}
+			if errors.Is(err, errNoMore) {
+				break
+			}
+		}
+		fmt.Fprintf(m.Stdout, "%s: done\n", units.Count(done, "message"))
+		return errors.Join(errs...)
+	})
+}
+
+// eachGroup goes through groups in the order of their names.
+func eachGroup(groups map[string][]string, do func(string, []string) (int, error)) (done int, err error) {
+	for _, name := range slices.Sorted(maps.Keys(groups)) {
+		n, failure := do(name, groups[name])
+		done += n
+		err = errors.Join(err, failure)
+		if errors.Is(failure, errNoMore) {
+			break
+		}
+	}
+	return done, err
+}

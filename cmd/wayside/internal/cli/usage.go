@@ -1,0 +1,91 @@
+package cli
+
+import (
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"wayside/cmd/wayside/internal/config"
+	"wayside/cmd/wayside/internal/exit"
+)
+
+// group returns a command that only holds subcommands.
+func group(name, short string, commands ...*cobra.Command) *cobra.Command {
+	c := &cobra.Command{Use: name, Short: short, Args: oneCommand, RunE: func(c *cobra.Command, _ []string) error { return c.Help() }}
+	c.AddCommand(commands...)
+	return c
+}
+
+// onlyFlags is for commands that take nothing beside flags.
+func onlyFlags(c *cobra.Command, args []string) error {
+	if len(args) == 0 {
+		return nil
+	}
+	return misused(c, strings.Join(args, " "), c.CommandPath()+" takes flags only, ")
+}
+
+// renamedCommands maps former command names, which are rejected, to the names to suggest.
+var renamedCommands = map[string]string{
+	"store salvage":      "store repair",
+	"token keys":         "token keygen",
+	"uplink drain":       "uplink wait",
+	"uplink forget":      "uplink routes delete",
+	"uplink parked":      "uplink dlq",
+	"uplink reload":      "reload",
+	"uplink trust-clock": "clock trust",
+}
+
+// oneCommand is for commands that are nothing but groups of others. What cobra finds no
+// command for comes here.
+func oneCommand(c *cobra.Command, args []string) error {
+	if len(args) == 0 {
+		return nil
+	}
+	var known []string
+	for _, each := range c.Commands() {
+		known = append(known, each.Name())
+	}
+	_, group, _ := strings.Cut(c.CommandPath()+" ", " ")
+	todo := "see " + c.CommandPath() + " --help"
+	if renamed, ok := renamedCommands[group+args[0]]; ok {
+		todo = "did you mean wayside " + renamed + "?"
+	} else if meant := config.Suggest(args[0], known); meant != "" {
+		todo = "did you mean " + c.CommandPath() + " " + meant + "?"
+	}
+	return exit.New(exit.Usage, "unknown command", group+args[0], todo)
+}
+
+// badFlag reports a flag error. If an unknown command precedes the flag, it reports that instead.
+func badFlag(c *cobra.Command, err error) error {
+	if args := c.Flags().Args(); c.HasSubCommands() && len(args) > 0 {
+		return oneCommand(c, args)
+	}
+	return misused(c, err.Error(), "")
+}
+
+func misused(c *cobra.Command, what, why string) error {
+	return exit.New(exit.Usage, "wrong usage", what, why+"see "+c.CommandPath()+" --help")
+}
+
+// atMost is for commands that take up to so many things.
+func atMost(n int, what string) cobra.PositionalArgs {
+	return func(c *cobra.Command, args []string) error {
+		if len(args) <= n {
+			return nil
+		}
+		return misused(c, strings.Join(args, " "), c.CommandPath()+" takes one "+what+" at most, ")
+	}
+}
+
+// exactlyOne is for commands that take one thing.
+func exactlyOne(what string) cobra.PositionalArgs {
+	return func(c *cobra.Command, args []string) error {
+		if len(args) == 1 && args[0] != "" {
+			return nil
+		}
+		if len(args) == 0 {
+			return misused(c, "no "+what, "")
+		}
+		return misused(c, strings.Join(args, " "), c.CommandPath()+" takes one "+what+", ")
+	}
+}

@@ -1,0 +1,64 @@
+package cmdtest
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"wayside/uplink"
+	"wayside/uplink/api"
+)
+
+// manager plays the service manager's end of sd_notify.
+type manager struct {
+	t    *testing.T
+	conn *net.UnixConn
+	env  map[string]string
+}
+
+func NewManager(t *testing.T, patience string) *manager {
+	t.Helper()
+	name := filepath.Join(t.TempDir(), "notify")
+	conn, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: name, Net: "unixgram"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = conn.Close() })
+	return &manager{t, conn, map[string]string{"NOTIFY_SOCKET": name, "WATCHDOG_USEC": patience}}
+}
+
+func (m *manager) Lookup(name string) (string, bool) {
+	value, ok := m.env[name]
+	return value, ok
+}
+
+// Hears returns the next message, "" if none comes within the time.
+func (m *manager) Hears(within time.Duration) string {
+	m.t.Helper()
+	_ = m.conn.SetReadDeadline(time.Now().Add(within))
+	b := make([]byte, 100)
+	n, err := m.conn.Read(b)
+	if err != nil && !errors.Is(err, os.ErrDeadlineExceeded) {
+		m.t.Fatal(err)
+	}
+	return string(b[:n])
+}
+
+// StatusOf is an uplink with so many topics, half of them in another namespace. The last
+// one is refused, the one before it backs off.
+func StatusOf(n int) uplink.Status {
+	st := uplink.Status{Cluster: "cloud", State: api.Refused, Reason: "no"}
+	for i := range n {
+		topic := fmt.Sprintf("persistent://public/%s/t%d", []string{"a", "b"}[i%2], i)
+		st.Topics = append(st.Topics, uplink.TopicStatus{TopicStatus: api.TopicStatus{
+			Route: "r", Topic: topic, State: api.Connected, Backlog: 2, BacklogBytes: int64(i), OldestAge: float64(i), Sent: 3,
+		}})
+	}
+	st.Topics[n-1].State, st.Topics[n-1].BacklogBytes = api.Refused, 0
+	st.Topics[n-2].State = api.BackingOff
+	return st
+}

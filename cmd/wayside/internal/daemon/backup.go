@@ -1,0 +1,82 @@
+package daemon
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"wayside/edge/admin"
+)
+
+// backups makes those of the running broker, one at a time. It is admin.Backups.
+type backups struct {
+	b   *server
+	ctx context.Context // ends with the broker
+	wg  sync.WaitGroup
+
+	mu     sync.Mutex // guards what follows
+	status admin.BackupStatus
+	cancel context.CancelFunc // of the one under way
+}
+
+func (b *server) startBackups() *backups {
+	ctx, cancel := context.WithCancel(context.Background())
+	k := &backups{b: b, ctx: ctx, status: admin.BackupStatus{State: admin.BackupNone}}
+	b.push("backup", func(context.Context) error {
+		cancel()
+		k.wg.Wait()
+		return nil
+	})
+	return k
+}
+
+// Start implements admin.Backups.
+func (k *backups) Start(r admin.BackupRequest) bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.status.State == admin.BackupRunning || k.ctx.Err() != nil {
+		return false
+	}
+	ctx, cancel := context.WithCancel(k.ctx)
+	k.cancel = cancel
+	k.status = admin.BackupStatus{State: admin.BackupRunning, To: r.To}
+	k.wg.Go(func() {
+		defer cancel()
+		k.run(ctx, r)
+	})
+	return true
+}
+
+func (k *backups) run(ctx context.Context, r admin.BackupRequest) {
+	began := time.Now()
+	err := k.b.store.Backup(ctx, r.To, r.Rate, func(done, total int64) {
+		k.mu.Lock()
+		defer k.mu.Unlock()
+		k.status.Copied, k.status.Total = done, total
+	})
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if err != nil {
+		k.status.State, k.status.Error = admin.BackupFailed, err.Error()
+		k.b.log.Warn("backup failed, nothing of it is left", "to", r.To, "err", err)
+		return
+	}
+	k.status.State = admin.BackupDone
+	k.b.log.Info("backup made", "to", r.To, "bytes", k.status.Copied, "took", time.Since(began).Round(time.Millisecond))
+}
+
+// Status implements admin.Backups.
+func (k *backups) Status() admin.BackupStatus {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.status
+}
+
+// GiveUp implements admin.Backups.
+func (k *backups) GiveUp() {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.cancel != nil {
+		k.cancel()
+	}
+}

@@ -1,0 +1,79 @@
+package daemon
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"wayside/cmd/wayside/internal/creds"
+	"wayside/cmd/wayside/internal/exit"
+	"wayside/edge/admin"
+	"wayside/uplink"
+)
+
+var certificateEnd = &admin.Family{
+	Name: "wayside_certificate_expiry_timestamp_seconds", Help: "When the certificate that clients are shown ends, seconds since 1970.", Plain: true,
+}
+
+func (b *server) certificateCollector() admin.Collector {
+	return admin.Collector{Families: []*admin.Family{certificateEnd}, Collect: func(to *admin.Scrape) {
+		if c := b.doorway.Certificate(); c != nil {
+			to.Put(certificateEnd, float64(c.NotAfter.Unix()))
+		}
+	}}
+}
+
+// readDoors looks at the files. Where the data directory is there already, a start goes on
+// without them: who needs them is not let in until they are in place, all others are served.
+func (b *server) readDoors() error {
+	b.doorway = creds.NewInbound(&b.Config, b.log)
+	if b.Auth.Enabled && len(b.Auth.Superusers) == 0 {
+		b.log.Warn("auth.superuser_roles names nobody: no role can grant rights or see the status")
+	}
+	return b.readFirst(b.doorway.Files, "clients that need this file are not let in, others are")
+}
+
+// readFirst reads files for the first time. Only on a first start somebody is there to help.
+func (b *server) readFirst(files []*creds.ReloadingFile, otherwise string) error {
+	for _, f := range files {
+		if _, err := f.Read(); err != nil {
+			if !b.data.Exists {
+				return &exit.Error{Code: exit.Usage, Lines: []string{fmt.Sprintf("cannot use %s: %v", f.Key, err)}}
+			}
+			b.log.Error(otherwise, "key", f.Key, "problem", err)
+		}
+	}
+	return nil
+}
+
+// followIssuer keeps the set fresh while the broker runs.
+func (b *server) followIssuer() error {
+	k := b.doorway.JWKS
+	if k == nil {
+		return nil
+	}
+	k.Load(b.store)
+	ctx, cancel := context.WithCancel(context.Background())
+	var following sync.WaitGroup
+	following.Go(func() { k.Run(ctx, b.store) })
+	b.push("key set", func(context.Context) error {
+		cancel()
+		following.Wait()
+		return nil
+	})
+	return nil
+}
+
+// uplinkCredentialWarnings reports credentials that cannot be loaded or expire soon.
+func (b *server) uplinkCredentialWarnings(st *uplink.Status) (warnings []string) {
+	for _, f := range b.secrets {
+		if text := f.Warning(); text != "" {
+			warnings = append(warnings, text)
+		}
+	}
+	if b.Uplink.OAuth2KeyFile == "" && creds.ExpiresSoon(st.Credentials) { // OAuth2's tokens renew themselves
+		warnings = append(warnings, fmt.Sprintf("%s is valid until %s: have it renewed", st.Credentials.Description, st.Credentials.NotAfter.UTC().Format(time.DateOnly)))
+	}
+	return warnings
+}

@@ -1,0 +1,54 @@
+package daemon
+
+import (
+	"cmp"
+	"time"
+
+	"wayside/cmd/wayside/internal/host"
+	"wayside/edge/admin"
+)
+
+const (
+	// cardWritings is how often a cheap card can be written whole: 1,000 cycles of its cells, of
+	// which it makes four out of one. scripts/bench/wear reckons the same.
+	cardWritings = 250
+	// paceAfter is how long the machine has to be up before what it has written says anything.
+	paceAfter = 10 * time.Minute
+)
+
+func (b *server) reportData() admin.DataDirStatus {
+	now := b.data
+	// What cannot be asked any more stays as it was at the start.
+	if err := now.StatFileSystem(now.Path); err != nil {
+		now = b.data
+	}
+	r := admin.DataDirStatus{EdgeID: b.edgeID, Path: now.Path, FileSystem: now.FileSystem, Free: now.Free, Volume: now.Capacity, Warnings: now.Warnings()}
+	forecastWear(&r, host.DeviceBytesWritten(now.Path), host.SinceBoot(), b.Storage.FlashTBW)
+	return r
+}
+
+// forecastWear guesses the endurance where it is 0.
+func forecastWear(r *admin.DataDirStatus, written int64, up time.Duration, endurance int64) {
+	r.Written, r.UpSeconds, r.Endurance = written, int64(up.Seconds()), cmp.Or(endurance, r.Volume*cardWritings)
+	if written > 0 && up >= paceAfter {
+		perDay := float64(written) * 24 / up.Hours()
+		r.PerDay, r.Years = int64(perDay), float64(r.Endurance)/perDay/365
+	}
+}
+
+var (
+	diskFree      = &admin.Family{Name: "wayside_disk_free_bytes", Help: "Room on the data directory's file system."}
+	diskWritten   = &admin.Family{Name: "wayside_disk_written_bytes_total", Help: "Written to its device by all programs.", Counts: true}
+	diskEndurance = &admin.Family{Name: "wayside_disk_flash_tbw_bytes", Help: "What that device bears in its life."}
+	diskWarnings  = &admin.Family{Name: "wayside_disk_warnings", Help: "Things about the data directory that may lose data; status names them."}
+)
+
+func (b *server) dataCollector() admin.Collector {
+	return admin.Collector{Families: []*admin.Family{diskFree, diskWritten, diskEndurance, diskWarnings}, Collect: func(to *admin.Scrape) {
+		r := b.reportData()
+		to.Put(diskFree, float64(r.Free))
+		to.Put(diskWritten, float64(r.Written))
+		to.Put(diskEndurance, float64(r.Endurance))
+		to.Put(diskWarnings, float64(len(r.Warnings)))
+	}}
+}

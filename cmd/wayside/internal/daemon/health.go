@@ -1,0 +1,310 @@
+package daemon
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"wayside/cmd/wayside/internal/host"
+	"wayside/cmd/wayside/internal/units"
+	"wayside/edge"
+	"wayside/uplink"
+	"wayside/uplink/api"
+)
+
+// problems collects the health problems of every part of the process. Problems of the broker
+// and the store are added in edge.Broker.Health, those of the uplink and the downlinks in
+// uplink.Status.Problems, and all others here. docs/health.md lists the codes.
+func (b *server) problems() edge.Problems {
+	l := b.broker.Health()
+	l = append(l, b.data.Problems()...)
+	if clients := b.clients.Load(); clients != nil {
+		l = append(l, clients.Problems()...)
+	}
+	for _, text := range b.doorway.Warnings() {
+		l.Add("auth_credentials", edge.SeverityWarning, "%s", text)
+	}
+	if b.uplink == nil {
+		return l
+	}
+	st := b.uplink.Status()
+	l = append(l, st.Problems()...)
+	for _, text := range b.uplinkCredentialWarnings(&st) {
+		l.Add("uplink_credentials", edge.SeverityWarning, "%s", text)
+	}
+	for _, f := range st.OrphanedRoutes {
+		l.Add("uplink_route_removed", edge.SeverityInfo, "%s", FormerText(f))
+	}
+	return l
+}
+
+const (
+	// incidentsKey is the store value that holds the unacknowledged incidents.
+	incidentsKey = "cmd/incidents"
+	// incidentSaveInterval bounds how long a new incident is only in memory, and how often the
+	// store is written because of incidents.
+	incidentSaveInterval = 15 * time.Second
+	// minCheckInterval bounds the monitor's work while many topics change state.
+	minCheckInterval = 500 * time.Millisecond
+	// maxProblemMessage is the length in bytes at which a problem's message is truncated.
+	maxProblemMessage = 1024
+)
+
+// incident is an unacknowledged incident as it is stored.
+type incident struct {
+	Code     string        `json:"code"`
+	Severity edge.Severity `json:"severity"`
+	Message  string        `json:"message"` // of the latest occurrence
+	Unit     string        `json:"unit,omitempty"`
+	Count    int64         `json:"count"`
+	Last     time.Time     `json:"last"` // when the count was last seen to grow
+
+	durable bool // not stored, because the source reports it again after a restart
+}
+
+func (n *incident) problem() edge.Problem {
+	message := n.Message
+	if n.Unit != "" {
+		message = units.Count(n.Count, n.Unit) + " " + message
+	}
+	return edge.Problem{Code: n.Code, Severity: n.Severity, Count: n.Count, Message: fmt.Sprintf("%s (as of %s)", message, n.Last.UTC().Format(time.RFC3339))}
+}
+
+// healthMonitor turns the counters of incidents, which start at zero in every process, into
+// problems that last until they are acknowledged, also across restarts. It implements
+// admin.HealthSource.
+type healthMonitor struct {
+	collect func() edge.Problems
+	values  edge.KV
+	now     func() time.Time
+	log     *slog.Logger
+
+	saveMu sync.Mutex // serializes writes to the store, and guards saved
+	saved  string     // the stored value
+
+	mu        sync.Mutex       // held during collect, so that counters are seen in order
+	counters  map[string]int64 // by code, as last collected
+	incidents []incident
+}
+
+// startHealthMonitor loads the stored incidents and saves new ones until the server stops.
+func (b *server) startHealthMonitor() error {
+	m := &healthMonitor{collect: b.problems, values: b.store, now: time.Now, log: b.log}
+	m.load()
+	b.health = m
+	ctx, cancel := context.WithCancel(context.Background())
+	var running sync.WaitGroup
+	running.Go(func() { m.run(ctx, b.uplinkChanged, &conditionLog{log: b.log, uplink: b.uplink}) })
+	b.push("health monitor", func(context.Context) error {
+		cancel()
+		running.Wait()
+		return nil
+	})
+	return nil
+}
+
+func (m *healthMonitor) load() {
+	var err error
+	if m.saved, err = host.LoadValue(m.values, incidentsKey); err == nil && m.saved != "" {
+		err = json.Unmarshal([]byte(m.saved), &m.incidents)
+	}
+	if err != nil {
+		m.log.Warn("failed to read the unacknowledged incidents of earlier runs", "err", err)
+	}
+	for i := range m.incidents {
+		m.log.Warn("unacknowledged incident from an earlier run; clear it with wayside status acknowledge",
+			"code", m.incidents[i].Code, "problem", m.incidents[i].problem().Message)
+	}
+}
+
+// run checks health at once, periodically, after a signal on changed, and when ctx ends. Each check
+// logs the conditions that have changed; all but those caused by a signal also save the incidents.
+func (m *healthMonitor) run(ctx context.Context, changed <-chan struct{}, conditions *conditionLog) {
+	ticker := time.NewTicker(incidentSaveInterval)
+	defer ticker.Stop()
+	for save := true; ; {
+		stopping := ctx.Err() != nil
+		conditions.update(m.Problems(), m.now())
+		if save || stopping {
+			if err := m.save(); err != nil { // the store logs its own failure
+				m.log.Debug("failed to save incidents; retrying", "err", err)
+			}
+		}
+		if stopping {
+			return
+		}
+		select {
+		case <-time.After(minCheckInterval):
+		case <-ctx.Done():
+		}
+		select {
+		case <-ticker.C:
+			save = true
+		case <-changed:
+			save = false
+		case <-ctx.Done():
+		}
+	}
+}
+
+// Problems implements admin.HealthSource.
+func (m *healthMonitor) Problems() edge.Problems {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	problems := m.updateLocked()
+	for i := range m.incidents {
+		problems = append(problems, m.incidents[i].problem())
+	}
+	return problems
+}
+
+// updateLocked adds the growth of each counter to its incident, and returns the conditions.
+func (m *healthMonitor) updateLocked() (conditions edge.Problems) {
+	counters := map[string]int64{}
+	for _, p := range m.collect() {
+		p.Message = singleLine(p.Message)
+		if p.Count == 0 {
+			conditions = append(conditions, p)
+			continue
+		}
+		counters[p.Code] = p.Count
+		growth := p.Count - m.counters[p.Code]
+		if growth <= 0 { // a sum over topics shrinks when one is deleted
+			continue
+		}
+		i := slices.IndexFunc(m.incidents, func(n incident) bool { return n.Code == p.Code })
+		if i < 0 {
+			i, m.incidents = len(m.incidents), append(m.incidents, incident{})
+		}
+		m.incidents[i] = incident{p.Code, p.Severity, p.Message, p.Unit, m.incidents[i].Count + growth, m.now(), p.Durable}
+	}
+	m.counters = counters
+	return conditions
+}
+
+// singleLine joins the lines of a message and truncates it to maxProblemMessage.
+func singleLine(message string) string {
+	if len(message) > maxProblemMessage {
+		message = strings.ToValidUTF8(message[:maxProblemMessage], "") + "..."
+	}
+	return strings.ReplaceAll(message, "\n", "; ")
+}
+
+// Acknowledge implements admin.HealthSource.
+func (m *healthMonitor) Acknowledge(context.Context) (cleared edge.Problems, err error) {
+	m.mu.Lock()
+	m.updateLocked()
+	for i := range m.incidents {
+		cleared = append(cleared, m.incidents[i].problem())
+	}
+	m.incidents = nil
+	m.mu.Unlock()
+	for _, p := range cleared {
+		m.log.Info("incident acknowledged", "code", p.Code, "problem", p.Message)
+	}
+	return cleared, m.save()
+}
+
+// save writes the incidents to the store if they have changed, and waits for the commit.
+func (m *healthMonitor) save() error {
+	m.saveMu.Lock()
+	defer m.saveMu.Unlock()
+	m.mu.Lock()
+	incidents := slices.DeleteFunc(slices.Clone(m.incidents), func(n incident) bool { return n.durable })
+	m.mu.Unlock()
+	var value []byte
+	var err error
+	if len(incidents) > 0 {
+		value, err = json.Marshal(incidents)
+	}
+	if err != nil || string(value) == m.saved {
+		return err
+	}
+	if err := host.StoreValue(m.values, incidentsKey, string(value)); err != nil {
+		return fmt.Errorf("save incidents: %w", err)
+	}
+	m.saved = string(value)
+	return nil
+}
+
+// outageCodes are the conditions in which the uplink does not forward.
+var outageCodes = []string{"uplink_offline", "uplink_refused", "uplink_stalled"}
+
+// monitoredCodes are the conditions that conditionLog logs. All others are logged where they arise.
+var monitoredCodes = slices.Concat(outageCodes, []string{"quota_exceeded", "data_dir_misplaced"})
+
+// maxLoggedCauses bounds the warnings for one uninterrupted condition whose cause keeps changing.
+const maxLoggedCauses = 8
+
+// conditionLog logs when health conditions begin and end. It is used by one goroutine.
+type conditionLog struct {
+	log    *slog.Logger
+	uplink *uplink.Uplink // nil if there is none
+
+	causes      map[string][]string // by code of a current condition: the causes logged so far
+	outageStart time.Time           // zero while the uplink works
+	peakBacklog int64               // messages, during the outage
+}
+
+// update compares problems with those of the previous call.
+func (c *conditionLog) update(problems edge.Problems, now time.Time) {
+	causes, outage := map[string][]string{}, false
+	for _, p := range problems {
+		if !slices.Contains(monitoredCodes, p.Code) {
+			continue
+		}
+		outage = outage || slices.Contains(outageCodes, p.Code)
+		if causes[p.Code] == nil {
+			causes[p.Code] = c.causes[p.Code]
+		}
+		cause := causeOf(p.Message)
+		if logged := causes[p.Code]; len(logged) < maxLoggedCauses && !slices.Contains(logged, cause) {
+			causes[p.Code] = append(logged, cause)
+			c.log.Warn("health degraded", "code", p.Code, "problem", p.Message)
+		}
+	}
+	for code := range c.causes {
+		if causes[code] == nil && !slices.Contains(outageCodes, code) {
+			c.log.Info("health problem resolved", "code", code)
+		}
+	}
+	c.causes = causes
+	if outage || !c.outageStart.IsZero() {
+		c.trackOutage(outage, now)
+	}
+}
+
+// trackOutage follows the uplink's backlog during an outage and logs its end.
+func (c *conditionLog) trackOutage(ongoing bool, now time.Time) {
+	st := c.uplink.Status()
+	var backlog int64
+	for i := range st.Routes {
+		backlog += st.Routes[i].Backlog
+	}
+	c.peakBacklog = max(c.peakBacklog, backlog)
+	switch {
+	case c.outageStart.IsZero():
+		c.outageStart = now
+	// A paused or restarting uplink reports no outage either, but has not reached the cloud.
+	case !ongoing && (st.State == api.Connected || st.State == api.Idle && backlog == 0 && st.Uncounted == 0):
+		c.log.Info("uplink recovered", "duration", now.Sub(c.outageStart).Round(time.Second).String(), "backlog", backlog, "peak_backlog", c.peakBacklog)
+		c.outageStart, c.peakBacklog = time.Time{}, 0
+	}
+}
+
+// causeOf removes from a problem's message what changes while its cause does not: the topic that
+// serves as an example, and sizes, ports and durations.
+func causeOf(message string) string {
+	words := slices.DeleteFunc(strings.Fields(message), func(word string) bool { return strings.HasPrefix(word, edge.Persistent+"://") })
+	return strings.Map(func(r rune) rune {
+		if '0' <= r && r <= '9' {
+			return -1
+		}
+		return r
+	}, strings.Join(words, " "))
+}

@@ -1,0 +1,96 @@
+package daemon
+
+import (
+	"log/slog"
+	"net"
+	"slices"
+	"strings"
+
+	"wayside/cmd/wayside/internal/config"
+	"wayside/cmd/wayside/internal/host"
+	"wayside/edge/auth"
+)
+
+// listeners are bound before the data directory is touched, so that a port that is
+// taken leaves nothing behind. Each may be nil.
+type listeners struct{ pulsar, pulsarTLS, admin, adminTLS net.Listener }
+
+// byKey returns the field for the listener with the given configuration key.
+func (l *listeners) byKey(key string) *net.Listener {
+	return map[string]*net.Listener{
+		"listen.pulsar": &l.pulsar, "listen.pulsar_tls": &l.pulsarTLS, "listen.admin": &l.admin, "listen.admin_tls": &l.adminTLS,
+	}[key]
+}
+
+func bindPorts(s *config.Loaded) (l listeners, err error) {
+	for _, d := range s.Listeners() {
+		if *l.byKey(d.Key), err = host.Listen(d.Address, d.Key, d.Flag); err != nil {
+			l.close()
+			return l, err
+		}
+	}
+	return l, nil
+}
+
+func (l *listeners) close() {
+	for _, each := range []net.Listener{l.pulsar, l.pulsarTLS, l.admin, l.adminTLS} {
+		if each != nil {
+			_ = each.Close() // nobody has connected that would be told
+		}
+	}
+}
+
+// tell logs where clients are awaited, and whether from elsewhere too.
+func (l *listeners) tell(log *slog.Logger, c *config.Config) {
+	for _, d := range c.Listeners() {
+		at := (*l.byKey(d.Key)).Addr()
+		args := []any{"for", strings.TrimPrefix(d.Key, "listen."), "address", at.String(), "reach", host.Scope(at), "auth", d.AuthMode(c, host.Scope(at))}
+		if hint := d.RemoteHint(c, host.Scope(at)); hint != "" {
+			args = append(args, "hint", hint)
+		}
+		log.Info("listening", args...)
+	}
+}
+
+// portOf is the port of a listener, 0 for none.
+func portOf(l net.Listener) int {
+	if l == nil {
+		return 0
+	}
+	if tcp, ok := l.Addr().(*net.TCPAddr); ok {
+		return tcp.Port
+	}
+	return 0
+}
+
+// secure makes a listener speak TLS.
+func (b *server) secure(l net.Listener) net.Listener { return auth.Secure(l, b.doorway.TLS) }
+
+// advertised are the addresses that clients are told, "" for the one that each has dialled.
+// For those with TLS it is the same host, with the port that is listened on.
+func (b *server) advertised() (plain, tls string) {
+	configured := b.Listen.Advertised
+	if configured == "" {
+		return "", ""
+	}
+	if b.ports.pulsarTLS != nil {
+		tls = "pulsar+ssl://" + config.WithPort(config.AdvertisedHost(configured), portOf(b.ports.pulsarTLS))
+	}
+	return config.WithPort(configured, portOf(b.ports.pulsar)), tls
+}
+
+// knownHosts returns a function that reports whether a DNS name is configured for this broker:
+// in listen, or in the current TLS certificate.
+func (b *server) knownHosts() func(string) bool {
+	names := slices.Clone(b.Listen.AdminHosts)
+	for _, address := range []string{b.Listen.Advertised, b.Listen.Admin, b.Listen.AdminTLS} {
+		names = append(names, config.AdvertisedHost(address))
+	}
+	return func(host string) bool {
+		if slices.ContainsFunc(names, func(name string) bool { return strings.EqualFold(strings.TrimSuffix(name, "."), host) }) {
+			return true
+		}
+		certificate := b.doorway.Certificate()
+		return certificate != nil && certificate.VerifyHostname(host) == nil
+	}
+}

@@ -1,0 +1,144 @@
+package daemon
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"hash/maphash"
+	"io"
+	"log/slog"
+	"os"
+	"sync"
+	"syscall"
+	"time"
+
+	"wayside/cmd/wayside/internal/tty"
+)
+
+// newLogger writes in the configured format. Its level may be changed later.
+func newLogger(w io.Writer, format string, level *slog.LevelVar, env func(string) (string, bool)) *slog.Logger {
+	options := &slog.HandlerOptions{Level: level}
+	switch {
+	case format == "json":
+		return slog.New(newLimitedHandler(slog.NewJSONHandler(w, options)))
+	case toJournal(w, env):
+		w, options.ReplaceAttr = journalWriter{w}, withoutTime
+	}
+	return slog.New(newLimitedHandler(slog.NewTextHandler(w, options)))
+}
+
+// toJournal reports whether the system's journal reads what is written, which notes the time by
+// itself. It names the file that it has given us: systemd.exec(5).
+func toJournal(w io.Writer, env func(string) (string, bool)) bool {
+	name, _ := env("JOURNAL_STREAM")
+	f, ok := tty.Unescaped(w).(*os.File)
+	if name == "" || !ok {
+		return false
+	}
+	var st syscall.Stat_t
+	return syscall.Fstat(int(f.Fd()), &st) == nil && name == journalName(&st)
+}
+
+// journalName is what the journal calls a file.
+func journalName(st *syscall.Stat_t) string { return fmt.Sprintf("%d:%d", st.Dev, st.Ino) }
+
+func withoutTime(groups []string, a slog.Attr) slog.Attr {
+	if len(groups) == 0 && a.Key == slog.TimeKey {
+		return slog.Attr{}
+	}
+	return a
+}
+
+// journalWriter puts a line's level where the journal looks for it, so that journalctl -p finds it:
+// sd-daemon(3).
+type journalWriter struct{ w io.Writer }
+
+func (j journalWriter) Write(line []byte) (int, error) {
+	level, rest, _ := bytes.Cut(line, []byte(" "))
+	priority := map[string]string{"level=DEBUG": "<7>", "level=INFO": "<6>", "level=WARN": "<4>", "level=ERROR": "<3>"}[string(level)]
+	if _, err := j.w.Write(append([]byte(priority), rest...)); err != nil {
+		return 0, err
+	}
+	return len(line), nil
+}
+
+// logLevel knows the names that log.level admits.
+func logLevel(name string) slog.Level {
+	return map[string]slog.Level{
+		"debug": slog.LevelDebug, "info": slog.LevelInfo, "warn": slog.LevelWarn, "error": slog.LevelError,
+	}[name]
+}
+
+const (
+	// logBurst is the number of warnings or errors with the same message that are written per logWindow.
+	logBurst  = 100
+	logWindow = time.Minute
+	// logBuckets bounds the limiter's memory. Messages that hash to one bucket share its limit.
+	logBuckets = 1024
+)
+
+// limitedHandler bounds how often each warning or error message is written, whatever its
+// attributes, so that a failure that repeats for every message or topic cannot flood the journal.
+// The next line that is written reports the number of suppressed ones.
+type limitedHandler struct {
+	slog.Handler
+	limiter *logLimiter
+}
+
+type logLimiter struct {
+	seed    maphash.Seed
+	mu      sync.Mutex
+	buckets map[uint64]logBucket
+}
+
+type logBucket struct {
+	start               time.Time // of the current window
+	written, suppressed int
+}
+
+func newLimitedHandler(h slog.Handler) slog.Handler {
+	return limitedHandler{h, &logLimiter{seed: maphash.MakeSeed(), buckets: map[uint64]logBucket{}}}
+}
+
+// Handle implements slog.Handler.
+func (h limitedHandler) Handle(ctx context.Context, r slog.Record) error {
+	if r.Level >= slog.LevelWarn {
+		suppressed, ok := h.limiter.allow(r.Message, r.Time)
+		if !ok {
+			return nil
+		}
+		if suppressed > 0 {
+			r = r.Clone()
+			r.Add("suppressed", suppressed)
+		}
+	}
+	return h.Handler.Handle(ctx, r)
+}
+
+// WithAttrs implements slog.Handler.
+func (h limitedHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return limitedHandler{h.Handler.WithAttrs(attrs), h.limiter}
+}
+
+// WithGroup implements slog.Handler.
+func (h limitedHandler) WithGroup(name string) slog.Handler {
+	return limitedHandler{h.Handler.WithGroup(name), h.limiter}
+}
+
+// allow reports whether a line may be written now, and how many were suppressed before it.
+func (l *logLimiter) allow(message string, now time.Time) (suppressed int, ok bool) {
+	key := maphash.String(l.seed, message) % logBuckets
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	b := l.buckets[key]
+	if now.Sub(b.start) >= logWindow {
+		suppressed, b = b.suppressed, logBucket{start: now}
+	}
+	if ok = b.written < logBurst; ok {
+		b.written++
+	} else {
+		b.suppressed++
+	}
+	l.buckets[key] = b
+	return suppressed, ok
+}

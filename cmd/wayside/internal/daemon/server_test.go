@@ -1,0 +1,95 @@
+package daemon
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"net"
+	"runtime/debug"
+	"testing"
+	"time"
+
+	"wayside/cmd/wayside/internal/cmdtest"
+	"wayside/cmd/wayside/internal/config"
+	"wayside/cmd/wayside/internal/units"
+	"wayside/edge/admin"
+	"wayside/edge/broker"
+)
+
+// Every setting reaches the part that it is for.
+func TestSettingsReachTheirParts(t *testing.T) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	b := &server{log: slog.New(slog.DiscardHandler), env: cmdtest.Env()}
+	b.ports.pulsar, b.data.Path = l, "/data"
+	b.Storage.Quota, b.Storage.FileLimit, b.Storage.KeepAcked, b.Storage.CommitDelay = 11, 12, 13, 14*time.Second
+	b.Storage.SegmentSize = 100_000
+	b.Limits.MessageSize, b.Limits.Memory, b.Limits.Connections = 21, 22<<20, 23
+	b.Topics.Deduplication, b.Topics.BacklogCheckInterval = true, 31*time.Second
+	b.Listen.Advertised = "edge.example:7"
+	b.Uplink.URL, b.Uplink.RateLimit = "pulsar://cloud:1", 41
+
+	store := b.storeOptions()
+	if store.Path != "/data" || store.Quota != 11 || store.FileLimit != 12 || store.CommitDelay != 14*time.Second || store.JournalSegment != 98_304 {
+		t.Errorf("store: %+v", store)
+	}
+	core := b.coreOptions()
+	if core.KeepAcked != 13 || core.MaxMessageSize != 21 || !core.Deduplication || core.BacklogCheckInterval != 31*time.Second ||
+		core.AutoCreate || core.AutoCreateNamespaces {
+		t.Errorf("core: %+v", core)
+	}
+	for name, want := range map[string]broker.FullPolicy{"hold": broker.FullHold, "fail": broker.FullFail, "drop-oldest": broker.FullDropOldest} {
+		if b.Storage.WhenFull = name; b.coreOptions().WhenFull != want {
+			t.Errorf("when_full %s becomes %v", name, b.coreOptions().WhenFull)
+		}
+	}
+	if b.Topics.Transactions = true; core.Transactions || !b.coreOptions().Transactions || core.Marker == nil {
+		t.Error("transactions are mixed up")
+	}
+	if b.Topics.AutoCreate = true; !b.coreOptions().AutoCreate || b.coreOptions().AutoCreateNamespaces {
+		t.Error("auto_create is mixed up")
+	}
+	clients := b.clientOptions()
+	if clients.MaxMessageSize != 21 || clients.Connections != 23 || clients.Advertised != "edge.example:7" {
+		t.Errorf("clients: %+v", clients)
+	}
+	if up := config.UplinkOptions(&b.Config, "pump"); up.URL != "pulsar://cloud:1" || up.RateLimit != 41 || up.MaxMessageSize != 21 || up.EdgeID != "pump" {
+		t.Errorf("uplink: %+v", up)
+	}
+}
+
+// The runtime's limit is within that of the settings while the broker runs, and what it was
+// before behind it.
+func TestMemoryLimitIsSet(t *testing.T) {
+	before := debug.SetMemoryLimit(-1)
+	b := &server{env: cmdtest.Env()}
+	b.Limits.Memory = 100 << 20
+	if err := b.boundMemory(); err != nil {
+		t.Fatal(err)
+	}
+	if got := debug.SetMemoryLimit(-1); got > 100<<20 || got < 64<<20 {
+		t.Errorf("limit %d", got)
+	}
+	if err := b.stop(context.Background()); err != nil {
+		t.Fatal(err)
+	}
+	if got := debug.SetMemoryLimit(-1); got != before {
+		t.Errorf("limit %d after the stop, was %d", got, before)
+	}
+}
+
+func TestFlashWearForecast(t *testing.T) {
+	r := admin.DataDirStatus{Volume: 32 << 30}
+	if forecastWear(&r, 1<<30, time.Minute, 0); r.PerDay != 0 {
+		t.Error("got a forecast from the writes during boot, want none")
+	}
+	for tbw, want := range map[int64]string{0: "7.8 TiB, 5.5 years", 365 << 32: "1.4 TiB, 1.0 years", 100 << 40: "100.0 TiB, 70.1 years"} {
+		forecastWear(&r, 1<<30, 6*time.Hour, tbw)
+		if got := fmt.Sprintf("%s, %.1f years", units.HumanBytes(r.Endurance), r.Years); got != want || r.PerDay != 4<<30 {
+			t.Errorf("got %s at %d bytes a day, want %s at 4 GiB", got, r.PerDay, want)
+		}
+	}
+}
