@@ -14,9 +14,9 @@ import (
 	"wayside/cmd/wayside/internal/tty"
 )
 
-// Main is the program without its process: whoever starts it brings arguments,
+// App is the program without its process: whoever starts it brings arguments,
 // streams, environment and signals. Several may run in one process.
-type Main struct {
+type App struct {
 	Stdin  io.Reader
 	Stdout io.Writer
 	Stderr io.Writer
@@ -30,19 +30,19 @@ type Main struct {
 
 // Run runs one command, args without the program's name, and returns its exit code.
 // The end of ctx ends the command like a signal.
-func (m *Main) Run(ctx context.Context, args []string) int {
+func (m *App) Run(ctx context.Context, args []string) int {
 	safe := *m
 	safe.Stdout, safe.Stderr = tty.EscapingWriter{W: m.Stdout}, tty.EscapingWriter{W: m.Stderr}
-	root := safe.command()
+	root := safe.rootCommand()
 	root.SetArgs(args)
 	return exit.Print(safe.Stderr, root.ExecuteContext(ctx))
 }
 
-func (m *Main) command() *cobra.Command {
+func (m *App) rootCommand() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "wayside",
 		Short: "A lean edge broker that speaks Pulsar and forwards topics to the cloud",
-		Args:  oneCommand,
+		Args:  unknownCommand,
 		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
 
 		SilenceErrors: true,
@@ -51,19 +51,19 @@ func (m *Main) command() *cobra.Command {
 	root.SetIn(m.Stdin)
 	root.SetOut(m.Stdout)
 	root.SetErr(m.Stderr)
-	root.SetFlagErrorFunc(badFlag)
-	asking := []*cobra.Command{
+	root.SetFlagErrorFunc(flagError)
+	clientCommands := []*cobra.Command{
 		m.statusCommand(), m.topCommand(), m.reloadCommand(), m.clockCommand(), m.uplinkCommand(),
 		m.produceCommand(), m.consumeCommand(), m.demoCommand(),
 	}
-	m.prove(asking...)
-	root.AddCommand(asking...)
+	m.addAuthFlags(clientCommands...)
+	root.AddCommand(clientCommands...)
 	root.AddCommand(m.serveCommand(), m.configCommand(), m.doctorCommand(), m.storeCommand(), m.tokenCommand(), m.versionCommand(), m.manCommand(root))
 	return root
 }
 
-// untilSignal ends the context at the first SIGINT or SIGTERM. stop has to be called.
-func (m *Main) untilSignal(ctx context.Context) (context.Context, context.CancelFunc) {
+// signalContext ends the context at the first SIGINT or SIGTERM. stop has to be called.
+func (m *App) signalContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	go func() {
 		for {
@@ -81,8 +81,8 @@ func (m *Main) untilSignal(ctx context.Context) (context.Context, context.Cancel
 	return ctx, cancel
 }
 
-// prove gives commands that ask a broker their flags for that.
-func (m *Main) prove(commands ...*cobra.Command) {
+// addAuthFlags gives commands that ask a broker their flags for that.
+func (m *App) addAuthFlags(commands ...*cobra.Command) {
 	for _, c := range commands {
 		flags := c.PersistentFlags()
 		flags.StringVar(&m.credentials.TokenFile, "token-file", "", "`FILE` with the token that shows the broker who you are")
@@ -92,18 +92,18 @@ func (m *Main) prove(commands ...*cobra.Command) {
 
 // adminCommand completes c as a command that calls the admin API of a running broker. It adds the
 // --admin flag, and cancels the context of run on SIGINT or SIGTERM.
-func (m *Main) adminCommand(c *cobra.Command, run func(ctx context.Context, client *adminclient.Client, args []string) error) *cobra.Command {
+func (m *App) adminCommand(c *cobra.Command, run func(ctx context.Context, client *adminclient.Client, args []string) error) *cobra.Command {
 	url := c.Flags().String("admin", "http://127.0.0.1:8080", "`URL` of the broker's admin listener")
 	c.RunE = func(c *cobra.Command, args []string) error {
-		ctx, cancel := m.untilSignal(c.Context())
+		ctx, cancel := m.signalContext(c.Context())
 		defer cancel()
 		return run(ctx, adminclient.New(*url, m.credentials), args)
 	}
 	return c
 }
 
-// pause waits, or returns early with the context.
-func pause(ctx context.Context, d time.Duration) {
+// sleep waits, or returns early with the context.
+func sleep(ctx context.Context, d time.Duration) {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
 	select {

@@ -39,29 +39,29 @@ func TestUsageErrors(t *testing.T) {
 		{"consume x -n -1", exit.Usage, "wayside: wrong usage: -n"},
 		{"demo --sensors 0", exit.Usage, "wayside: wrong usage: --sensors, --rate"},
 	} {
-		command(t, "", strings.Fields(c.args)...).want(t, c.code, "", c.want)
+		run(t, "", strings.Fields(c.args)...).want(t, c.code, "", c.want)
 	}
 }
 
 func TestVersionManCompletion(t *testing.T) {
-	command(t, "", "version").want(t, exit.OK, "wayside ", "")
-	o := command(t, "", "man")
+	run(t, "", "version").want(t, exit.OK, "wayside ", "")
+	o := run(t, "", "man")
 	o.want(t, exit.OK, ".TH WAYSIDE 1", "")
 	for _, text := range []string{"serve", "config default", "status", "produce TOPIC", "consume TOPIC", "demo", "uplink pause [ROUTE]", "uplink routes", "version", "completion SHELL", `\-\-set`, ".SH EXIT STATUS"} {
 		if !strings.Contains(o.stdout, text) {
 			t.Errorf("the manual lacks %q", text)
 		}
 	}
-	command(t, "", "completion", "bash").want(t, exit.OK, "bash completion", "")
-	command(t, "").want(t, exit.OK, "Usage:", "")
+	run(t, "", "completion", "bash").want(t, exit.OK, "bash completion", "")
+	run(t, "").want(t, exit.OK, "Usage:", "")
 }
 
 func TestFormerCommandsSuggestTheirNewNames(t *testing.T) {
 	for old, current := range renamedCommands {
 		for _, rest := range []string{"", " x", " --admin localhost:1"} {
-			command(t, "", strings.Fields(old+rest)...).want(t, exit.Usage, "", "unknown command: "+old+": did you mean wayside "+current+"?")
+			run(t, "", strings.Fields(old+rest)...).want(t, exit.Usage, "", "unknown command: "+old+": did you mean wayside "+current+"?")
 		}
-		command(t, "", strings.Fields(current+" --help")...).want(t, exit.OK, "Usage:\n  wayside "+current+" ", "")
+		run(t, "", strings.Fields(current+" --help")...).want(t, exit.OK, "Usage:\n  wayside "+current+" ", "")
 	}
 }
 
@@ -83,10 +83,10 @@ func wantEscaped(t *testing.T, what, text string) {
 
 func TestUntrustedTextIsEscaped(t *testing.T) {
 	dir, topic := t.TempDir(), "t"+hostile
-	b := serve(t, dir, sets("log.level=debug", "uplink.url=pulsar://"+unusedAddress(t), `uplink.routes=[{from: "*"}]`)...)
-	c := b.official()
-	consumer := consumerOf(t, c, topic, "s"+hostile)
-	p := producerOf(t, c, pulsar.ProducerOptions{Topic: topic, Name: "p" + hostile})
+	b := serve(t, dir, setFlags("log.level=debug", "uplink.url=pulsar://"+unusedAddress(t), `uplink.routes=[{from: "*"}]`)...)
+	c := b.client()
+	consumer := newConsumer(t, c, topic, "s"+hostile)
+	p := newProducer(t, c, pulsar.ProducerOptions{Topic: topic, Name: "p" + hostile})
 	if _, err := p.Send(t.Context(), &pulsar.ProducerMessage{Payload: []byte(hostile), Properties: map[string]string{hostile: hostile}}); err != nil {
 		t.Fatal(err)
 	}
@@ -98,19 +98,19 @@ func TestUntrustedTextIsEscaped(t *testing.T) {
 		{"consume", topic, "-s", "s" + hostile, "--url", b.url}, // refused: the subscription is exclusive
 		{"consume", topic, "--from", "earliest", "-n", "1", "--json", "--url", b.url},
 	} {
-		o := command(t, "", args...)
+		o := run(t, "", args...)
 		wantEscaped(t, strings.Join(args[:2], " "), o.stdout+o.stderr)
 	}
-	var m printed
-	o := command(t, "", "consume", topic, "--from", "earliest", "-n", "1", "--json", "--url", b.url)
+	var m jsonMessage
+	o := run(t, "", "consume", topic, "--from", "earliest", "-n", "1", "--json", "--url", b.url)
 	if err := json.Unmarshal([]byte(o.stdout), &m); err != nil || *m.Payload != hostile || m.Properties[hostile] != hostile {
 		t.Errorf("escaping changed the JSON values: %q, %v", o.stdout, err)
 	}
 	// A pipe gets the payload unchanged.
-	command(t, "", "consume", topic, "--from", "earliest", "-n", "1", "--url", b.url).want(t, exit.OK, hostile+"\n", "")
+	run(t, "", "consume", topic, "--from", "earliest", "-n", "1", "--url", b.url).want(t, exit.OK, hostile+"\n", "")
 	consumer.Close()
 	c.Close()
-	b.end()
+	b.stop()
 	wantEscaped(t, "the log", b.stderr())
-	wantEscaped(t, "store stat", command(t, "", "store", "stat", dir).stdout)
+	wantEscaped(t, "store stat", run(t, "", "store", "stat", dir).stdout)
 }

@@ -32,21 +32,21 @@ func tokenFor(t *testing.T, secret []byte, role string, until time.Time) string 
 	return text
 }
 
-// guarded is a broker that asks who everybody is. The roles may, in plant/line: maker
+// authBroker is a broker that asks who everybody is. The roles may, in plant/line: maker
 // produce, taker consume, boss everything as the tenant's; root is the superuser.
-type guarded struct {
+type authBroker struct {
 	*testBroker
 	tokens map[string]string // "" for none
 }
 
-func guard(t *testing.T, args ...string) *guarded {
+func serveWithAuth(t *testing.T, args ...string) *authBroker {
 	t.Helper()
 	dir := t.TempDir()
 	cmdtest.WriteFile(t, filepath.Join(dir, "secret"), testSecret)
-	g := &guarded{tokens: map[string]string{"none": ""}}
+	g := &authBroker{tokens: map[string]string{"none": ""}}
 	g.testBroker = serve(t, filepath.Join(dir, "data"), append([]string{"--set", "auth.enabled=true",
 		"--set", "auth.token.secret_key_file=" + filepath.Join(dir, "secret"), "--set", "auth.superuser_roles=[root]"}, args...)...)
-	t.Cleanup(g.end)
+	t.Cleanup(g.stop)
 	hour := time.Now().Add(time.Hour)
 	for _, role := range []string{"maker", "taker", "boss", "root", "other"} {
 		g.tokens[role] = tokenFor(t, testSecret, role, hour)
@@ -59,15 +59,15 @@ func guard(t *testing.T, args ...string) *guarded {
 		"PUT /admin/v2/persistent/plant/line/t", `POST /admin/v2/schemas/plant/line/t/schema {"type":"STRING","schema":"","properties":{}}`,
 		"PUT /admin/v2/persistent/plant/line/t/subscription/s",
 	} {
-		if status, text := g.as("root", step); status >= 300 {
+		if status, text := g.request("root", step); status >= 300 {
 			t.Fatalf("%s: %d %s", step, status, text)
 		}
 	}
 	return g
 }
 
-// as sends "METHOD PATH BODY" with a role's token.
-func (g *guarded) as(role, request string) (status int, text string) {
+// request sends "METHOD PATH BODY" with a role's token.
+func (g *authBroker) request(role, request string) (status int, text string) {
 	g.t.Helper()
 	parts := append(strings.SplitN(request, " ", 3), "")
 	r, err := http.NewRequest(parts[0], g.admin+parts[1], strings.NewReader(parts[2]))
@@ -93,7 +93,7 @@ func (g *guarded) as(role, request string) (status int, text string) {
 }
 
 // dial connects with a role's token, and returns what the broker says to that.
-func (g *guarded) dial(role string) (*wiretest.Peer, string) {
+func (g *authBroker) dial(role string) (*wiretest.Peer, string) {
 	g.t.Helper()
 	p, err := wiretest.Dial(strings.TrimPrefix(g.url, "pulsar://"), cmdtest.Timeout)
 	if err != nil {
@@ -104,11 +104,11 @@ func (g *guarded) dial(role string) (*wiretest.Peer, string) {
 	if token := g.tokens[role]; token != "" {
 		m.AuthMethodName, m.AuthData = proto.String("token"), []byte(token)
 	}
-	return p, g.tell(p, m)
+	return p, g.roundTrip(p, m)
 }
 
-// tell sends a command and returns the answer as wire.Dump writes it.
-func (g *guarded) tell(p *wiretest.Peer, m proto.Message) string {
+// roundTrip sends a command and returns the answer as wire.Dump writes it.
+func (g *authBroker) roundTrip(p *wiretest.Peer, m proto.Message) string {
 	g.t.Helper()
 	if err := p.Send(m); err != nil {
 		g.t.Fatal(err)
@@ -124,13 +124,13 @@ func (g *guarded) tell(p *wiretest.Peer, m proto.Message) string {
 	}
 }
 
-// columns are the roles of the two tables below: "+" may, "-" may not, "!" does not even come in.
-var columns = []string{"none", "wrong", "expired", "other", "maker", "taker", "boss", "root"}
+// roles are the roles of the two tables below: "+" may, "-" may not, "!" does not even come in.
+var roles = []string{"none", "wrong", "expired", "other", "maker", "taker", "boss", "root"}
 
 // Each role does everything by the binary protocol. What is refused is refused alone: the
 // connection goes on.
-func TestWhoMayDoWhatByPulsar(t *testing.T) {
-	g := guard(t)
+func TestPulsarPermissionsByRole(t *testing.T) {
+	g := serveWithAuth(t)
 	const topic = "persistent://plant/line/t"
 	id := func(n uint64) *uint64 { return &n }
 	subscribe := func(name string) *pulsarpb.CommandSubscribe {
@@ -157,11 +157,11 @@ func TestWhoMayDoWhatByPulsar(t *testing.T) {
 		{"read a schema", "!!!-++++", &pulsarpb.CommandGetSchema{RequestId: id(7), Topic: proto.String(topic)}},
 		{"bring a schema", "!!!-+-++", &pulsarpb.CommandGetOrCreateSchema{RequestId: id(7), Topic: proto.String(topic), Schema: text}},
 	} {
-		for i, role := range columns {
+		for i, role := range roles {
 			p, hello := g.dial(role)
 			got := byte('!')
 			if strings.HasPrefix(hello, "CONNECTED") {
-				answer := g.tell(p, action.command)
+				answer := g.roundTrip(p, action.command)
 				got = '+'
 				if strings.Contains(answer, "rror:") || strings.Contains(answer, "error_code:") {
 					got = '-'
@@ -170,7 +170,7 @@ func TestWhoMayDoWhatByPulsar(t *testing.T) {
 				if missing := strings.Contains(action.name, "missing") && (role == "boss" || role == "root"); got == '-' && denied == missing {
 					t.Errorf("%s as %s: %s", action.name, role, answer)
 				}
-				if answer := g.tell(p, &pulsarpb.CommandPing{}); !strings.HasPrefix(answer, "PONG") {
+				if answer := g.roundTrip(p, &pulsarpb.CommandPing{}); !strings.HasPrefix(answer, "PONG") {
 					t.Errorf("%s as %s: the connection is gone, %s", action.name, role, answer)
 				}
 			} else if !strings.Contains(hello, "AuthenticationError") {
@@ -185,8 +185,8 @@ func TestWhoMayDoWhatByPulsar(t *testing.T) {
 }
 
 // Each role does everything over HTTP.
-func TestWhoMayDoWhatByHTTP(t *testing.T) {
-	g := guard(t)
+func TestHTTPPermissionsByRole(t *testing.T) {
+	g := serveWithAuth(t)
 	const topic = "/admin/v2/persistent/plant/line/t"
 	for _, action := range []struct{ request, may string }{
 		{"GET /healthz", "++++++++"},
@@ -238,8 +238,8 @@ func TestWhoMayDoWhatByHTTP(t *testing.T) {
 		{"DELETE /admin/v2/schemas/plant/line/t/schema", "!!!---++"},
 		{"DELETE " + topic, "!!!---++"},
 	} {
-		for i, role := range columns {
-			status, text := g.as(role, action.request)
+		for i, role := range roles {
+			status, text := g.request(role, action.request)
 			got := byte('+') // whatever else it says: it was carried out, or found wanting
 			switch status {
 			case http.StatusUnauthorized:
@@ -259,12 +259,12 @@ func TestWhoMayDoWhatByHTTP(t *testing.T) {
 // Rights that are taken close exactly what lost them, right behind the HTTP answer; the
 // connection stays, and what is still allowed goes on (captures raw-auth-revoke).
 // TL-07; users and authorities that go are in TestLoginsHoldAsLongAsTheirBasis.
-func TestTrap85RightsTakenWhileConnected(t *testing.T) {
-	g := guard(t)
+func TestRevokedPermissionsCloseProducersAndConsumers(t *testing.T) {
+	g := serveWithAuth(t)
 	const ns, topic = "/admin/v2/namespaces/plant/line", "persistent://plant/line/t"
 	ask := func(request string) {
 		t.Helper()
-		if status, text := g.as("root", request); status != http.StatusNoContent {
+		if status, text := g.request("root", request); status != http.StatusNoContent {
 			t.Fatalf("%s: %d %s", request, status, text)
 		}
 	}
@@ -273,10 +273,10 @@ func TestTrap85RightsTakenWhileConnected(t *testing.T) {
 	n := uint64(0)
 	request := func() *uint64 { n++; return &n }
 	produce := func(id uint64) string {
-		return g.tell(p, &pulsarpb.CommandProducer{Topic: proto.String(topic), ProducerId: &id, RequestId: request()})
+		return g.roundTrip(p, &pulsarpb.CommandProducer{Topic: proto.String(topic), ProducerId: &id, RequestId: request()})
 	}
 	subscribe := func(id uint64, name string) string {
-		return g.tell(p, &pulsarpb.CommandSubscribe{Topic: proto.String(topic), Subscription: &name, SubType: pulsarpb.CommandSubscribe_Shared.Enum(), ConsumerId: &id, RequestId: request()})
+		return g.roundTrip(p, &pulsarpb.CommandSubscribe{Topic: proto.String(topic), Subscription: &name, SubType: pulsarpb.CommandSubscribe_Shared.Enum(), ConsumerId: &id, RequestId: request()})
 	}
 	want := func(got, text string) {
 		t.Helper()
@@ -309,7 +309,7 @@ func TestTrap85RightsTakenWhileConnected(t *testing.T) {
 
 	ask(`POST /admin/v2/persistent/plant/line/t/permissions/other ["produce"]`) // of its own
 	ask("DELETE " + ns + "/permissions/other")
-	want(g.tell(p, &pulsarpb.CommandPing{}), "PONG") // nothing was closed
+	want(g.roundTrip(p, &pulsarpb.CommandPing{}), "PONG") // nothing was closed
 	ask("DELETE /admin/v2/persistent/plant/line/t/permissions/other")
 	next("CLOSE_PRODUCER {producer_id:1 ")
 	want(produce(2), "ERROR {request_id:6 error:AuthorizationError")
@@ -318,15 +318,15 @@ func TestTrap85RightsTakenWhileConnected(t *testing.T) {
 	want(produce(3), "PRODUCER_SUCCESS")
 	ask(`POST /admin/v2/tenants/plant {"adminRoles":["boss"],"allowedClusters":["standalone"]}`)
 	next("CLOSE_PRODUCER {producer_id:3 ")
-	want(g.tell(p, &pulsarpb.CommandPing{}), "PONG")
+	want(g.roundTrip(p, &pulsarpb.CommandPing{}), "PONG")
 }
 
 // Grants are there again after a restart, and go with what they were for.
-func TestGrantsAreKept(t *testing.T) {
+func TestPermissionsSurviveRestart(t *testing.T) {
 	dir := t.TempDir()
 	cmdtest.WriteFile(t, filepath.Join(dir, "secret"), testSecret)
 	args := []string{"--set", "auth.enabled=true", "--set", "auth.token.secret_key_file=" + filepath.Join(dir, "secret"), "--set", "auth.superuser_roles=[root]"}
-	g := &guarded{tokens: map[string]string{"root": tokenFor(t, testSecret, "root", time.Now().Add(time.Hour))}}
+	g := &authBroker{tokens: map[string]string{"root": tokenFor(t, testSecret, "root", time.Now().Add(time.Hour))}}
 	const ns, topic = "/admin/v2/namespaces/public/default/permissions", "/admin/v2/persistent/public/default/t"
 	for _, run := range [][][2]string{
 		{
@@ -340,24 +340,24 @@ func TestGrantsAreKept(t *testing.T) {
 	} {
 		g.testBroker = serve(t, filepath.Join(dir, "data"), args...)
 		for _, step := range run {
-			if status, text := g.as("root", step[0]); status >= 300 || text != step[1] {
+			if status, text := g.request("root", step[0]); status >= 300 || text != step[1] {
 				t.Errorf("%s: %d %s, want %s", step[0], status, text, step[1])
 			}
 		}
-		g.end()
+		g.stop()
 	}
 }
 
 // A transaction is its owner's: others may neither add to it nor end it, though its id is
 // easily guessed, and it reaches no further than the owner may.
-func TestTransactionsAreTheirOwners(t *testing.T) {
-	g := guard(t)
+func TestOnlyTheOwnerUsesATransaction(t *testing.T) {
+	g := serveWithAuth(t)
 	id := func(n uint64) *uint64 { return &n }
 	maker, _ := g.dial("maker")
-	if got := g.tell(maker, &pulsarpb.CommandTcClientConnectRequest{RequestId: id(1), TcId: id(0)}); strings.Contains(got, "error") {
+	if got := g.roundTrip(maker, &pulsarpb.CommandTcClientConnectRequest{RequestId: id(1), TcId: id(0)}); strings.Contains(got, "error") {
 		t.Fatal(got)
 	}
-	if got := g.tell(maker, &pulsarpb.CommandNewTxn{RequestId: id(2), TxnTtlSeconds: id(60_000), TcId: id(0)}); strings.Contains(got, "error") {
+	if got := g.roundTrip(maker, &pulsarpb.CommandNewTxn{RequestId: id(2), TxnTtlSeconds: id(60_000), TcId: id(0)}); strings.Contains(got, "error") {
 		t.Fatal(got)
 	}
 	add := func(topic string) proto.Message {
@@ -375,7 +375,7 @@ func TestTransactionsAreTheirOwners(t *testing.T) {
 		{"maker", add("public/default/t"), false}, {"maker", subscribed, false}, {"maker", add("plant/line/t"), true}, {"maker", end, true},
 	} {
 		p, _ := g.dial(step.role)
-		if got := g.tell(p, step.command); strings.Contains(got, "AuthorizationError") == step.may || step.may && strings.Contains(got, "error") {
+		if got := g.roundTrip(p, step.command); strings.Contains(got, "AuthorizationError") == step.may || step.may && strings.Contains(got, "error") {
 			t.Errorf("%s: %s", step.role, got)
 		}
 		_ = p.Close()
@@ -385,7 +385,7 @@ func TestTransactionsAreTheirOwners(t *testing.T) {
 // Every role can read a transaction's metadata, as on Pulsar, but sees only the topics on
 // which it has a permission. Only the owner and superusers can abort it.
 func TestTransactionMetadataShowsOnlyPermittedTopics(t *testing.T) {
-	g := guard(t)
+	g := serveWithAuth(t)
 	id := proto.Uint64
 	root, _ := g.dial("root")
 	for _, command := range []proto.Message{
@@ -396,27 +396,27 @@ func TestTransactionMetadataShowsOnlyPermittedTopics(t *testing.T) {
 		&pulsarpb.CommandAddSubscriptionToTxn{RequestId: id(5), TxnidMostBits: id(0), TxnidLeastBits: id(0),
 			Subscription: []*pulsarpb.Subscription{{Topic: proto.String("plant/line/t"), Subscription: proto.String("s")}}},
 	} {
-		if got := g.tell(root, command); strings.Contains(got, "error") {
+		if got := g.roundTrip(root, command); strings.Contains(got, "error") {
 			t.Fatal(got)
 		}
 	}
 	for role, want := range map[string][2]int{"root": {2, 1}, "boss": {2, 0}, "taker": {2, 0}, "other": {0, 0}} {
-		status, text := g.as(role, "GET /admin/v3/transactions/transactionMetadata/0/0")
+		status, text := g.request(role, "GET /admin/v3/transactions/transactionMetadata/0/0")
 		if got := [2]int{strings.Count(text, "plant/line/t"), strings.Count(text, "secret")}; status != http.StatusOK || got != want {
 			t.Errorf("%s: %d %s, want the two topics named %v times", role, status, text, want)
 		}
 	}
-	if status, _ := g.as("none", "GET /admin/v3/transactions/transactionMetadata/0/0"); status != http.StatusUnauthorized {
+	if status, _ := g.request("none", "GET /admin/v3/transactions/transactionMetadata/0/0"); status != http.StatusUnauthorized {
 		t.Errorf("without credentials: %d", status)
 	}
-	if status, _ := g.as("boss", "POST /admin/v3/transactions/abortTransaction/0/0"); status != http.StatusForbidden {
+	if status, _ := g.request("boss", "POST /admin/v3/transactions/abortTransaction/0/0"); status != http.StatusForbidden {
 		t.Errorf("abort by another role: %d", status)
 	}
 }
 
 func TestUnknownTenantIsNotFoundForEveryRole(t *testing.T) {
 	t.Parallel()
-	g := guard(t)
+	g := serveWithAuth(t)
 	id, topic := proto.Uint64(1), proto.String("persistent://nobody/line/t")
 	for _, role := range []string{"other", "maker", "boss", "root"} {
 		p, _ := g.dial(role)
@@ -426,7 +426,7 @@ func TestUnknownTenantIsNotFoundForEveryRole(t *testing.T) {
 			&pulsarpb.CommandProducer{Topic: topic, ProducerId: id, RequestId: id},
 			&pulsarpb.CommandSubscribe{Topic: topic, Subscription: proto.String("s"), SubType: pulsarpb.CommandSubscribe_Shared.Enum(), ConsumerId: id, RequestId: id},
 		} {
-			if got := g.tell(p, command); !strings.Contains(got, "TopicNotFound") {
+			if got := g.roundTrip(p, command); !strings.Contains(got, "TopicNotFound") {
 				t.Errorf("%s: %s", role, got)
 			}
 		}
@@ -440,8 +440,8 @@ func TestUnknownTenantIsNotFoundForEveryRole(t *testing.T) {
 }
 
 // The dashboard offers a role what it may do, and lists the topics that it has a right on.
-func TestDashboardOffersWhatARoleMay(t *testing.T) {
-	g := guard(t)
+func TestDashboardReflectsRolePermissions(t *testing.T) {
+	g := serveWithAuth(t)
 	for role, want := range map[string]struct {
 		topics int
 		access admin.Access
@@ -454,12 +454,12 @@ func TestDashboardOffersWhatARoleMay(t *testing.T) {
 	} {
 		want.access.Asked, want.access.Role = true, role
 		var page admin.TopicPage
-		status, text := g.as(role, "GET "+admin.TopicPagePath)
+		status, text := g.request(role, "GET "+admin.TopicPagePath)
 		if err := json.Unmarshal([]byte(text), &page); err != nil || status != 200 || page.Total != want.topics || len(page.Topics) != want.topics {
 			t.Errorf("%s sees %s, want %d topics", role, text, want.topics)
 		}
 		var access admin.Access
-		status, text = g.as(role, "GET "+admin.AccessPath+"?topic=persistent://plant/line/t")
+		status, text = g.request(role, "GET "+admin.AccessPath+"?topic=persistent://plant/line/t")
 		if err := json.Unmarshal([]byte(text), &access); err != nil || status != 200 || access != want.access {
 			t.Errorf("%s may %s, want %+v", role, text, want.access)
 		}
@@ -467,7 +467,7 @@ func TestDashboardOffersWhatARoleMay(t *testing.T) {
 }
 
 // statusWithHost sends "METHOD PATH" as a browser does after DNS rebinding, and returns the status.
-func (g *guarded) statusWithHost(role, host, request string) int {
+func (g *authBroker) statusWithHost(role, host, request string) int {
 	g.t.Helper()
 	method, path, _ := strings.Cut(request, " ")
 	r, err := http.NewRequest(method, g.admin+path, nil)
@@ -490,8 +490,8 @@ func (g *guarded) statusWithHost(role, host, request string) int {
 
 func TestForeignHostIsRefusedWithoutAuthentication(t *testing.T) {
 	t.Parallel()
-	g := &guarded{serve(t, filepath.Join(t.TempDir(), "data"), sets("listen.advertised=edge.example:6650")...), map[string]string{"any": "ignored"}}
-	t.Cleanup(g.end)
+	g := &authBroker{serve(t, filepath.Join(t.TempDir(), "data"), setFlags("listen.advertised=edge.example:6650")...), map[string]string{"any": "ignored"}}
+	t.Cleanup(g.stop)
 	for _, host := range []string{"evil.example:8080", "localhost.evil.example", "127.0.0.1.evil.example", "edge.example.evil.example", "2130706433"} {
 		for _, request := range []string{"GET /", "GET /metrics", "GET /readyz", "GET /admin/v2/tenants", "PUT /admin/v2/persistent/public/default/t", "POST /admin/v2/wayside/backup"} {
 			if status := g.statusWithHost("any", host, request); status != http.StatusForbidden {
@@ -508,7 +508,7 @@ func TestForeignHostIsRefusedWithoutAuthentication(t *testing.T) {
 
 func TestForeignHostGetsNoAnonymousRole(t *testing.T) {
 	t.Parallel()
-	g := guard(t, sets("auth.anonymous_role=root", "listen.admin_hosts=[pump.example]")...)
+	g := serveWithAuth(t, setFlags("auth.anonymous_role=root", "listen.admin_hosts=[pump.example]")...)
 	for _, c := range []struct {
 		role, host string
 		want       int
@@ -526,10 +526,10 @@ func TestForeignHostGetsNoAnonymousRole(t *testing.T) {
 
 func TestMetricsCanRequireAuthentication(t *testing.T) {
 	t.Parallel()
-	g := guard(t, sets("auth.authenticate_metrics=true", "auth.anonymous_role=guest")...)
+	g := serveWithAuth(t, setFlags("auth.authenticate_metrics=true", "auth.anonymous_role=guest")...)
 	g.expect("none", "GET /metrics", http.StatusUnauthorized)
 	g.expect("expired", "GET /metrics", http.StatusUnauthorized)
 	g.expect("other", "GET /metrics", http.StatusOK)
 	g.expect("none", "GET /healthz", http.StatusOK)
-	command(t, "", append([]string{"serve", "--data", t.TempDir()}, sets("auth.authenticate_metrics=true")...)...).want(t, exit.Usage, "", "auth.enabled")
+	run(t, "", append([]string{"serve", "--data", t.TempDir()}, setFlags("auth.authenticate_metrics=true")...)...).want(t, exit.Usage, "", "auth.enabled")
 }

@@ -22,10 +22,10 @@ import (
 )
 
 const (
-	dialTimeout      = 5 * time.Second  // to connect to a broker
-	operationTimeout = 15 * time.Second // to create a producer or a consumer
-	leaveTimeout     = 5 * time.Second  // to say goodbye after a signal
-	clientMemory     = 8 << 20          // bytes of messages on their way
+	dialTimeout       = 5 * time.Second  // to connect to a broker
+	operationTimeout  = 15 * time.Second // to create a producer or a consumer
+	closeTimeout      = 5 * time.Second  // to say goodbye after a signal
+	clientMemoryLimit = 8 << 20          // bytes of messages on their way
 )
 
 // clientFlags are the flags of every command that is a client of a broker.
@@ -41,7 +41,7 @@ func (f *clientFlags) add(c *cobra.Command) {
 
 // connect returns an official client. Whether somebody listens is asked first: the
 // client itself would try for a long time.
-func (f *clientFlags) connect(ctx context.Context, by adminclient.Credentials, stderr io.Writer) (pulsar.Client, error) {
+func (f *clientFlags) connect(ctx context.Context, credentials adminclient.Credentials, stderr io.Writer) (pulsar.Client, error) {
 	hosts, err := uplink.Hosts(f.url)
 	if err != nil {
 		return nil, exit.New(exit.Usage, "wrong usage", "--url "+f.url, "write pulsar://HOST:PORT")
@@ -49,7 +49,7 @@ func (f *clientFlags) connect(ctx context.Context, by adminclient.Credentials, s
 	if err := host.DialAny(ctx, hosts...); err != nil {
 		return nil, exit.New(exit.Unreachable, "no broker answers", f.url, fmt.Sprintf("%v; start one with wayside serve, or name another with --url", exit.NetCause(err)))
 	}
-	hostURL, err := f.knock(ctx, by)
+	hostURL, err := f.handshake(ctx, credentials)
 	if err != nil {
 		return nil, err
 	}
@@ -58,18 +58,18 @@ func (f *clientFlags) connect(ctx context.Context, by adminclient.Credentials, s
 		logger = slog.New(slog.NewTextHandler(stderr, nil))
 	}
 	var login pulsar.Authentication
-	if by.TokenFile != "" {
-		login = pulsar.NewAuthenticationTokenFromFile(by.TokenFile)
+	if credentials.TokenFile != "" {
+		login = pulsar.NewAuthenticationTokenFromFile(credentials.TokenFile)
 	}
 	client, err := pulsar.NewClient(pulsar.ClientOptions{
 		URL:            hostURL,
 		Authentication: login,
 
-		TLSTrustCertsFilePath: by.CAFile, TLSValidateHostname: true,
+		TLSTrustCertsFilePath: credentials.CAFile, TLSValidateHostname: true,
 
 		ConnectionTimeout: dialTimeout,
 		OperationTimeout:  operationTimeout,
-		MemoryLimitBytes:  clientMemory,
+		MemoryLimitBytes:  clientMemoryLimit,
 		Logger:            pulsarlog.NewLoggerWithSlog(logger),
 		MetricsRegisterer: prometheus.NewRegistry(),
 		Description:       "wayside",
@@ -80,15 +80,15 @@ func (f *clientFlags) connect(ctx context.Context, by adminclient.Credentials, s
 	return client, nil
 }
 
-// knock finds out at once, and in words, why the broker would not let the client in.
+// handshake finds out at once, and in words, why the broker would not let the client in.
 // It returns the URL of a host that works.
-func (f *clientFlags) knock(ctx context.Context, by adminclient.Credentials) (string, error) {
-	if _, err := by.ReadToken(); err != nil {
+func (f *clientFlags) handshake(ctx context.Context, credentials adminclient.Credentials) (string, error) {
+	if _, err := credentials.ReadToken(); err != nil {
 		return "", err
 	}
 	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
-	hostURL, err := uplink.Handshake(ctx, f.url, by.PulsarAuth())
+	hostURL, err := uplink.Handshake(ctx, f.url, credentials.PulsarAuth())
 	if err != nil {
 		words := strings.NewReplacer("the cloud", "the broker", "in uplink.auth", "by --token-file", "uplink.tls.ca_file", "--ca-file")
 		return "", exit.New(exit.Failure, "not let in", f.url, words.Replace(err.Error()))
@@ -110,8 +110,8 @@ func withAdvice(err error) string {
 	}
 }
 
-// topicArgument accepts a topic in any form that people write.
-func topicArgument(s string) (string, error) {
+// parseTopic accepts a topic in any form that people write.
+func parseTopic(s string) (string, error) {
 	name, err := edge.ParseTopicName(s)
 	if err != nil && strings.Count(s, "/") == 2 {
 		return "", exit.New(exit.Usage, "wrong topic", s, err.Error())
@@ -122,12 +122,12 @@ func topicArgument(s string) (string, error) {
 	return name.String(), nil
 }
 
-// lingering ends leaveTimeout after ctx does. Sends get it, so that a signal does not take
+// withGracePeriod ends closeTimeout after ctx does. Sends get it, so that a signal does not take
 // back what is on its way.
-func lingering(ctx context.Context) (context.Context, context.CancelFunc) {
+func withGracePeriod(ctx context.Context) (context.Context, context.CancelFunc) {
 	late, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, func() {
-		timer := time.AfterFunc(leaveTimeout, cancel)
+		timer := time.AfterFunc(closeTimeout, cancel)
 		context.AfterFunc(late, func() { timer.Stop() })
 	})
 	return late, func() {
@@ -136,9 +136,9 @@ func lingering(ctx context.Context) (context.Context, context.CancelFunc) {
 	}
 }
 
-// leave closes something of the client's, which may wait for a broker that is gone,
+// closeWithTimeout closes something of the client's, which may wait for a broker that is gone,
 // and does not wait for ever.
-func leave(closers ...func()) {
+func closeWithTimeout(closers ...func()) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -148,6 +148,6 @@ func leave(closers ...func()) {
 	}()
 	select {
 	case <-done:
-	case <-time.After(leaveTimeout):
+	case <-time.After(closeTimeout):
 	}
 }

@@ -23,7 +23,7 @@ func TestUnreachable(t *testing.T) {
 	url := "pulsar://" + l.Addr().String()
 	l.Close()
 	for _, args := range [][]string{{"produce", "x", "-m", "y"}, {"consume", "x"}, {"demo"}} {
-		command(t, "", append(args, "--url", url)...).
+		run(t, "", append(args, "--url", url)...).
 			want(t, exit.Unreachable, "", "wayside: no broker answers: "+url+": connect: connection refused; start one with wayside serve")
 	}
 }
@@ -32,7 +32,7 @@ func TestUnreachable(t *testing.T) {
 func TestDemo(t *testing.T) {
 	b := serve(t, t.TempDir())
 	d := start(t, cmdtest.Env(), "demo", "--url", b.url, "--sensors", "6", "--rate", "50")
-	d.until("a line of the demo", func() bool { return strings.Contains(d.stdout.String(), "seen by a consumer") })
+	d.waitFor("a line of the demo", func() bool { return strings.Contains(d.stdout.String(), "seen by a consumer") })
 	d.signals <- syscall.SIGINT
 	if code := d.wait(); code != exit.OK {
 		t.Errorf("exit %d: %s", code, d.stderr())
@@ -56,21 +56,21 @@ func scan(line string, published, confirmed, seen *int) (int, error) {
 func TestServeProduceConsume(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	b := serve(t, dir)
-	command(t, "", "consume", "temperature", "--url", b.url, "-s", "display", "-n", "0", "--from", "elsewhere").
+	run(t, "", "consume", "temperature", "--url", b.url, "-s", "display", "-n", "0", "--from", "elsewhere").
 		want(t, exit.Usage, "", "wayside: wrong usage: --from elsewhere: write earliest or latest")
-	command(t, "21.5\n21.7\n", "produce", "temperature", "--url", b.url, "-k", "sensor-1", "-p", "unit=C").want(t, exit.OK, "2 confirmed", "")
-	command(t, "", "produce", "public/default/temperature", "--url", b.url, "-m", "a", "-m", "b", "-n", "3").want(t, exit.OK, "3 confirmed", "")
-	b.end()
+	run(t, "21.5\n21.7\n", "produce", "temperature", "--url", b.url, "-k", "sensor-1", "-p", "unit=C").want(t, exit.OK, "2 confirmed", "")
+	run(t, "", "produce", "public/default/temperature", "--url", b.url, "-m", "a", "-m", "b", "-n", "3").want(t, exit.OK, "3 confirmed", "")
+	b.stop()
 
 	b = serve(t, dir)
-	o := command(t, "", "consume", "temperature", "--url", b.url, "-s", "display", "--from", "earliest", "-n", "2", "--json")
+	o := run(t, "", "consume", "temperature", "--url", b.url, "-s", "display", "--from", "earliest", "-n", "2", "--json")
 	o.want(t, exit.OK, anything, "")
 	checkMessages(t, o.stdout, "21.5", "21.7")
-	b.end()
+	b.stop()
 
 	b = serve(t, dir)
-	command(t, "", "consume", "temperature", "--url", b.url, "-s", "display", "-t", "shared", "-n", "3").want(t, exit.OK, "a\nb\na\n", "")
-	b.end()
+	run(t, "", "consume", "temperature", "--url", b.url, "-s", "display", "-t", "shared", "-n", "3").want(t, exit.OK, "a\nb\na\n", "")
+	b.stop()
 }
 
 func checkMessages(t *testing.T, lines string, payloads ...string) {
@@ -80,7 +80,7 @@ func checkMessages(t *testing.T, lines string, payloads ...string) {
 		t.Fatalf("%d messages, want %d:\n%s", len(got), len(payloads), lines)
 	}
 	for i, line := range got {
-		var m printed
+		var m jsonMessage
 		if err := json.Unmarshal([]byte(line), &m); err != nil {
 			t.Fatal(err)
 		}
@@ -93,10 +93,10 @@ func checkMessages(t *testing.T, lines string, payloads ...string) {
 // The official client sends a nil payload as a null value, which compaction takes for a deletion.
 func TestProduceSendsEmptyLineAsEmptyValue(t *testing.T) {
 	b := serve(t, t.TempDir())
-	defer b.end()
-	reader := consumerOf(t, b.official(), "in", "check")
+	defer b.stop()
+	reader := newConsumer(t, b.client(), "in", "check")
 	defer reader.Close()
-	command(t, "\n", "produce", "in", "--url", b.url).want(t, exit.OK, "1 confirmed", "")
+	run(t, "\n", "produce", "in", "--url", b.url).want(t, exit.OK, "1 confirmed", "")
 	m, err := reader.Receive(t.Context())
 	if err != nil {
 		t.Fatal(err)
@@ -108,7 +108,7 @@ func TestProduceSendsEmptyLineAsEmptyValue(t *testing.T) {
 
 func TestConsumeWaitsForAMissingTopicAndCreatesNothing(t *testing.T) {
 	for _, partitions := range []string{"0", "2"} {
-		b := serve(t, t.TempDir(), sets("topics.auto_partitions="+partitions)...)
+		b := serve(t, t.TempDir(), setFlags("topics.auto_partitions="+partitions)...)
 		c := start(t, cmdtest.Env(), "consume", "temprature", "-n", "1", "--url", b.url)
 		cmdtest.Eventually(t, "consume starts", func() bool { return c.stderr() != "" || b.metric("pulsar_broker_consumers_count") != "0" })
 		if code, topics := b.get("/admin/v2/persistent/public/default"); code != http.StatusOK || topics != "[]" {
@@ -117,7 +117,7 @@ func TestConsumeWaitsForAMissingTopicAndCreatesNothing(t *testing.T) {
 		if !strings.Contains(c.stderr(), "persistent://public/default/temprature does not exist yet") {
 			t.Errorf("consume says %q", c.stderr())
 		}
-		command(t, "", "produce", "temprature", "-m", "first", "--url", b.url).want(t, exit.OK, anything, "")
+		run(t, "", "produce", "temprature", "-m", "first", "--url", b.url).want(t, exit.OK, anything, "")
 		if code := c.wait(); code != exit.OK || c.stdout.String() != "first\n" {
 			t.Errorf("exit %d, output %q, want the first message", code, c.stdout.String())
 		}
@@ -126,8 +126,8 @@ func TestConsumeWaitsForAMissingTopicAndCreatesNothing(t *testing.T) {
 
 // The wrong steps of a newcomer are each answered by something that leads on.
 
-func TestMisstepsOfAClient(t *testing.T) {
-	g, dir := guard(t), t.TempDir()
+func TestClientErrorsIncludeAdvice(t *testing.T) {
+	g, dir := serveWithAuth(t), t.TempDir()
 	g.tokens["key"] = "\x01\xfe"
 	for _, c := range []struct {
 		url, role, topic string
@@ -144,30 +144,30 @@ func TestMisstepsOfAClient(t *testing.T) {
 	} {
 		cmdtest.WriteFile(t, filepath.Join(dir, c.role), []byte(g.tokens[c.role]))
 		for _, verb := range []string{"produce", "consume"} {
-			command(t, "", verb, c.topic, "--url", c.url, "--token-file", filepath.Join(dir, c.role)).want(t, c.code, "", c.want)
+			run(t, "", verb, c.topic, "--url", c.url, "--token-file", filepath.Join(dir, c.role)).want(t, c.code, "", c.want)
 		}
 	}
-	command(t, "", "status", "--admin", g.url).want(t, exit.Usage, "", "write http://")
+	run(t, "", "status", "--admin", g.url).want(t, exit.Usage, "", "write http://")
 }
 
 // The uplink, doctor and the client commands all use the one host of a service
 // URL that works.
 func TestServiceURLWithDeadHosts(t *testing.T) {
 	cloud := serve(t, t.TempDir())
-	defer cloud.end()
-	reader := consumerOf(t, cloud.official(), "in", "check")
+	defer cloud.stop()
+	reader := newConsumer(t, cloud.client(), "in", "check")
 	defer reader.Close()
 	url := "pulsar://127.0.0.1:1,[::1]:1," + strings.TrimPrefix(cloud.url, "pulsar://")
-	args := sets("uplink.url="+url, "uplink.routes=[{from: in}]")
+	args := setFlags("uplink.url="+url, "uplink.routes=[{from: in}]")
 
-	report := doctorOf(t, exit.OK, append(args, "--data", filepath.Join(t.TempDir(), "d"), "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0")...)
+	report := runDoctor(t, exit.OK, append(args, "--data", filepath.Join(t.TempDir(), "d"), "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0")...)
 	wantLine(t, report, "warn", "uplink", "127.0.0.1:1 does not answer")
 
-	command(t, "", "produce", "in", "-m", "direct", "--url", url).want(t, exit.OK, anything, anything)
+	run(t, "", "produce", "in", "-m", "direct", "--url", url).want(t, exit.OK, anything, anything)
 	b := serve(t, t.TempDir(), args...)
-	defer b.end()
-	command(t, "", "produce", "in", "-m", "forwarded", "--url", b.url).want(t, exit.OK, anything, anything)
-	if got := strings.Join(take(t, reader, 2), " "); got != "direct forwarded" {
+	defer b.stop()
+	run(t, "", "produce", "in", "-m", "forwarded", "--url", b.url).want(t, exit.OK, anything, anything)
+	if got := strings.Join(receive(t, reader, 2), " "); got != "direct forwarded" {
 		t.Errorf("the cloud has %q", got)
 	}
 }

@@ -10,15 +10,15 @@ import (
 	"wayside/uplink/api"
 )
 
-func (m *Main) clockCommand() *cobra.Command {
+func (m *App) clockCommand() *cobra.Command {
 	return group("clock", "Manage the clock state of a running broker", m.clockTrustCommand())
 }
 
-func (m *Main) clockTrustCommand() *cobra.Command {
+func (m *App) clockTrustCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "trust",
 		Short: "Say that the clock is right, though the broker knows of a later time",
-		Args:  onlyFlags,
+		Args:  noArgs,
 	}
 	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
 		if err := client.PostUplink(ctx, "trust-clock", api.Request{}, nil); err != nil {

@@ -58,24 +58,24 @@ func (f *configFlags) load(c *cobra.Command, env func(string) (string, bool)) (c
 	return s, err
 }
 
-func (m *Main) configCommand() *cobra.Command {
-	c := &cobra.Command{Use: "config", Short: "Print, check or explain the configuration", Args: oneCommand}
+func (m *App) configCommand() *cobra.Command {
+	c := &cobra.Command{Use: "config", Short: "Print, check or explain the configuration", Args: unknownCommand}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
 	c.AddCommand(&cobra.Command{
 		Use:   "default",
 		Short: "Print the default file: every key, its default and what it does",
-		Args:  onlyFlags,
+		Args:  noArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			_, err := io.WriteString(c.OutOrStdout(), configs.Default())
 			return err
 		},
-	}, m.checkCommand(), m.showCommand())
+	}, m.configCheckCommand(), m.configShowCommand())
 	return c
 }
 
-func (m *Main) checkCommand() *cobra.Command {
+func (m *App) configCheckCommand() *cobra.Command {
 	var f configFlags
-	c := &cobra.Command{Use: "check", Short: "Check a configuration; all errors in one go, exit 2", Args: onlyFlags}
+	c := &cobra.Command{Use: "check", Short: "Check a configuration; all errors in one go, exit 2", Args: noArgs}
 	f.add(c)
 	c.RunE = func(c *cobra.Command, _ []string) error {
 		s, err := f.load(c, m.Env)
@@ -87,9 +87,9 @@ func (m *Main) checkCommand() *cobra.Command {
 	return c
 }
 
-func (m *Main) showCommand() *cobra.Command {
+func (m *App) configShowCommand() *cobra.Command {
 	var f configFlags
-	c := &cobra.Command{Use: "show", Short: "Show the values in effect and where each comes from, secrets masked", Args: onlyFlags}
+	c := &cobra.Command{Use: "show", Short: "Show the values in effect and where each comes from, secrets masked", Args: noArgs}
 	f.add(c)
 	c.RunE = func(c *cobra.Command, _ []string) error {
 		s, err := f.load(c, m.Env)

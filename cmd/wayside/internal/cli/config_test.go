@@ -12,12 +12,12 @@ import (
 )
 
 func TestConfigCommands(t *testing.T) {
-	command(t, "", "config", "check").want(t, exit.OK, "built-in defaults: ok\n", "")
-	if o := command(t, "", "config", "default"); o.stdout != configs.Default() || o.code != exit.OK {
+	run(t, "", "config", "check").want(t, exit.OK, "built-in defaults: ok\n", "")
+	if o := run(t, "", "config", "default"); o.stdout != configs.Default() || o.code != exit.OK {
 		t.Errorf("exit %d, %q", o.code, o.stdout)
 	}
 	cmdtest.ChdirWithConfig(t, "storage: {quota: 2GiB}\nuplink:\n  url: pulsar+ssl://cloud:6651\n  auth: {token: \"${TOKEN}\"}\n  routes:\n    - {from: \"a/b/*\", to: \"{edge}\", compression: lz4}\n")
-	o := commandIn(t, cmdtest.Env("TOKEN", "s3cret"), "", "config", "show", "-c", "f.yaml", "--listen", ":7000")
+	o := runWithEnv(t, cmdtest.Env("TOKEN", "s3cret"), "", "config", "show", "-c", "f.yaml", "--listen", ":7000")
 	o.want(t, exit.OK, anything, "")
 	for _, line := range []string{
 		"storage:\n",
@@ -38,10 +38,10 @@ func TestConfigCommands(t *testing.T) {
 
 // What config show prints is a configuration, the same one.
 func TestShownConfigReadsBack(t *testing.T) {
-	shown := command(t, "", "config", "show", "--set", "uplink.url=pulsar://c:1", "--set", "uplink.routes=[{from: 'x*', to: 'y-{1}'}]").stdout
+	shown := run(t, "", "config", "show", "--set", "uplink.url=pulsar://c:1", "--set", "uplink.routes=[{from: 'x*', to: 'y-{1}'}]").stdout
 	cmdtest.ChdirWithConfig(t, shown)
-	command(t, "", "config", "check", "-c", "f.yaml").want(t, exit.OK, "f.yaml: ok\n", "")
-	again := command(t, "", "config", "show", "-c", "f.yaml").stdout
+	run(t, "", "config", "check", "-c", "f.yaml").want(t, exit.OK, "f.yaml: ok\n", "")
+	again := run(t, "", "config", "show", "-c", "f.yaml").stdout
 	strip := func(s string) string {
 		var lines []string
 		for line := range strings.Lines(s) {
@@ -56,33 +56,33 @@ func TestShownConfigReadsBack(t *testing.T) {
 }
 
 // What the file says of a namespace holds and is the file's; the rest is the store's.
-func TestNamespacesOfTheFile(t *testing.T) {
+func TestConfiguredNamespacePoliciesAreReadOnly(t *testing.T) {
 	const ns = " /admin/v2/namespaces/plant/line"
 	cmdtest.ChdirWithConfig(t, "namespaces:\n  plant/line: {ttl: 1h, retention: 90s, quota: 1KiB, when_full: fail}\n  plant/bare:\n")
 	b := serve(t, "data", "-c", "f.yaml")
-	b.answers("GET /admin/v2/namespaces/plant", 200, `["plant/bare","plant/line"]`)
-	b.answers("GET"+ns+"/retention", 200, `{"retentionTimeInMinutes":2,"retentionSizeInMB":-1}`)
-	b.answers("GET"+ns+"/backlogQuotaMap", 200, "producer_exception")
-	b.answers("POST"+ns+"/messageTTL 60", 405, "The ttl of plant/line is set in the configuration file")
-	b.answers("DELETE"+ns+"/retention", 405, "configuration file")
-	b.answers("DELETE /admin/v2/namespaces/plant/bare", 405, "configuration file")
-	b.answers("POST"+ns+"/messageTTL 3600", 204, "")
-	b.answers("POST"+ns+"/deduplication true", 204, "")
-	b.answers("GET"+ns+"/messageTTL", 200, "3600")
-	b.end()
+	b.wantResponse("GET /admin/v2/namespaces/plant", 200, `["plant/bare","plant/line"]`)
+	b.wantResponse("GET"+ns+"/retention", 200, `{"retentionTimeInMinutes":2,"retentionSizeInMB":-1}`)
+	b.wantResponse("GET"+ns+"/backlogQuotaMap", 200, "producer_exception")
+	b.wantResponse("POST"+ns+"/messageTTL 60", 405, "The ttl of plant/line is set in the configuration file")
+	b.wantResponse("DELETE"+ns+"/retention", 405, "configuration file")
+	b.wantResponse("DELETE /admin/v2/namespaces/plant/bare", 405, "configuration file")
+	b.wantResponse("POST"+ns+"/messageTTL 3600", 204, "")
+	b.wantResponse("POST"+ns+"/deduplication true", 204, "")
+	b.wantResponse("GET"+ns+"/messageTTL", 200, "3600")
+	b.stop()
 	b = serve(t, "data")
-	b.answers("GET"+ns+"/deduplication", 200, "true")
+	b.wantResponse("GET"+ns+"/deduplication", 200, "true")
 	if _, ttl := b.get(ns[1:] + "/messageTTL"); ttl != "" {
 		t.Errorf("a time to live of %s outlives its line in the file", ttl)
 	}
-	b.answers("POST"+ns+"/messageTTL 77", 204, "")
-	b.end()
+	b.wantResponse("POST"+ns+"/messageTTL 77", 204, "")
+	b.stop()
 	b = serve(t, "data", "-c", "f.yaml")
-	b.answers("DELETE"+ns+"/deduplication", 204, "")
-	b.end()
-	serve(t, "data").answers("GET"+ns+"/messageTTL", 200, "77") // it lay under the file's
+	b.wantResponse("DELETE"+ns+"/deduplication", 204, "")
+	b.stop()
+	serve(t, "data").wantResponse("GET"+ns+"/messageTTL", 200, "77") // it lay under the file's
 
-	cmdtest.WriteFile(t, "shown.yaml", []byte(command(t, "", "config", "show", "-c", "f.yaml").stdout))
+	cmdtest.WriteFile(t, "shown.yaml", []byte(run(t, "", "config", "show", "-c", "f.yaml").stdout))
 	written, _ := config.Load("f.yaml", nil, cmdtest.Env())
 	if shown, err := config.Load("shown.yaml", nil, cmdtest.Env()); err != nil || !reflect.DeepEqual(shown.Namespaces, written.Namespaces) {
 		t.Errorf("shown as %+v, %v", shown.Namespaces, err)

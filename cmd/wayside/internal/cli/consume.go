@@ -20,14 +20,14 @@ import (
 
 type consumeFlags struct {
 	clientFlags
-	subscription string
-	kind         string
-	count        int
-	from         string
-	asJSON       bool
+	subscription     string
+	subscriptionType string
+	count            int
+	from             string
+	asJSON           bool
 }
 
-func (m *Main) consumeCommand() *cobra.Command {
+func (m *App) consumeCommand() *cobra.Command {
 	f := &consumeFlags{}
 	c := &cobra.Command{
 		Use:   "consume TOPIC",
@@ -40,7 +40,7 @@ func (m *Main) consumeCommand() *cobra.Command {
 	f.add(c)
 	flags := c.Flags()
 	flags.StringVarP(&f.subscription, "subscription", "s", "", "durable subscription `NAME`")
-	flags.StringVarP(&f.kind, "type", "t", "exclusive", "`TYPE` of the subscription: exclusive, shared, failover or key_shared")
+	flags.StringVarP(&f.subscriptionType, "type", "t", "exclusive", "`TYPE` of the subscription: exclusive, shared, failover or key_shared")
 	flags.IntVarP(&f.count, "count", "n", 0, "end after `COUNT` messages")
 	flags.StringVar(&f.from, "from", "latest", "where a reader or a new subscription begins: earliest or latest")
 	flags.BoolVar(&f.asJSON, "json", false, "print each message with everything it has, as a line of JSON")
@@ -53,21 +53,21 @@ func (m *Main) consumeCommand() *cobra.Command {
 	return c
 }
 
-// inflow is where messages come from: a durable subscription, or a reader, which leaves
+// source is where messages come from: a durable subscription, or a reader, which leaves
 // nothing behind.
-type inflow struct {
+type source struct {
 	next  func(context.Context) (pulsar.Message, error)
-	done  func(pulsar.Message) error
+	ack   func(pulsar.Message) error
 	close func()
 }
 
 func (f *consumeFlags) check(kindGiven bool) error {
-	_, kindOK := subscriptionKinds()[f.kind]
+	_, kindOK := subscriptionTypes()[f.subscriptionType]
 	switch {
 	case !kindOK:
-		return exit.New(exit.Usage, "wrong usage", "-t "+f.kind, "write exclusive, shared, failover or key_shared")
+		return exit.New(exit.Usage, "wrong usage", "-t "+f.subscriptionType, "write exclusive, shared, failover or key_shared")
 	case kindGiven && f.subscription == "":
-		return exit.New(exit.Usage, "wrong usage", "-t "+f.kind, "it goes with -s, the subscription's name")
+		return exit.New(exit.Usage, "wrong usage", "-t "+f.subscriptionType, "it goes with -s, the subscription's name")
 	case f.from != "earliest" && f.from != "latest":
 		return exit.New(exit.Usage, "wrong usage", "--from "+f.from, "write earliest or latest")
 	case f.count < 0:
@@ -76,18 +76,18 @@ func (f *consumeFlags) check(kindGiven bool) error {
 	return nil
 }
 
-func subscriptionKinds() map[string]pulsar.SubscriptionType {
+func subscriptionTypes() map[string]pulsar.SubscriptionType {
 	return map[string]pulsar.SubscriptionType{
 		"exclusive": pulsar.Exclusive, "shared": pulsar.Shared, "failover": pulsar.Failover, "key_shared": pulsar.KeyShared,
 	}
 }
 
-func (f *consumeFlags) open(client pulsar.Client, topic string) (*inflow, error) {
+func (f *consumeFlags) open(client pulsar.Client, topic string) (*source, error) {
 	if f.subscription == "" {
 		return f.openReader(client, topic)
 	}
 	o := pulsar.ConsumerOptions{
-		Topic: topic, SubscriptionName: f.subscription, Type: subscriptionKinds()[f.kind], EnableBatchIndexAcknowledgment: true,
+		Topic: topic, SubscriptionName: f.subscription, Type: subscriptionTypes()[f.subscriptionType], EnableBatchIndexAcknowledgment: true,
 	}
 	if f.from == "earliest" {
 		o.SubscriptionInitialPosition = pulsar.SubscriptionPositionEarliest
@@ -96,10 +96,10 @@ func (f *consumeFlags) open(client pulsar.Client, topic string) (*inflow, error)
 	if err != nil {
 		return nil, err
 	}
-	return &inflow{consumer.Receive, consumer.Ack, consumer.Close}, nil
+	return &source{consumer.Receive, consumer.Ack, consumer.Close}, nil
 }
 
-func (f *consumeFlags) openReader(client pulsar.Client, topic string) (*inflow, error) {
+func (f *consumeFlags) openReader(client pulsar.Client, topic string) (*source, error) {
 	o := pulsar.ReaderOptions{Topic: topic, StartMessageID: pulsar.LatestMessageID(), SubscriptionRolePrefix: "wayside-consume"}
 	if f.from == "earliest" {
 		o.StartMessageID = pulsar.EarliestMessageID()
@@ -108,15 +108,15 @@ func (f *consumeFlags) openReader(client pulsar.Client, topic string) (*inflow, 
 	if err != nil {
 		return nil, err
 	}
-	return &inflow{reader.Next, func(pulsar.Message) error { return nil }, reader.Close}, nil
+	return &source{reader.Next, func(pulsar.Message) error { return nil }, reader.Close}, nil
 }
 
-func (m *Main) consume(ctx context.Context, topicText string, f *consumeFlags) error {
-	topic, err := topicArgument(topicText)
+func (m *App) consume(ctx context.Context, topicArg string, f *consumeFlags) error {
+	topic, err := parseTopic(topicArg)
 	if err != nil {
 		return err
 	}
-	ctx, cancel := m.untilSignal(ctx)
+	ctx, cancel := m.signalContext(ctx)
 	defer cancel()
 	client, err := f.connect(ctx, m.credentials, m.Stderr)
 	if err != nil {
@@ -126,15 +126,15 @@ func (m *Main) consume(ctx context.Context, topicText string, f *consumeFlags) e
 		f.from = "earliest" // every message was published after the command started
 	}
 	if ctx.Err() != nil {
-		leave(client.Close)
+		closeWithTimeout(client.Close)
 		return nil
 	}
 	in, err := f.open(client, topic)
 	if err != nil {
-		leave(client.Close)
+		closeWithTimeout(client.Close)
 		return exit.New(exit.Failure, "cannot subscribe", topic, withAdvice(err))
 	}
-	defer leave(in.close, client.Close)
+	defer closeWithTimeout(in.close, client.Close)
 	if tty.IsTerminal(m.Stderr) {
 		fmt.Fprintf(m.Stderr, "reading %s; if nothing comes, wayside top shows which topics have messages\n", topic)
 	}
@@ -146,7 +146,7 @@ const topicPollInterval = 500 * time.Millisecond
 
 // awaitTopic blocks while a persistent topic does not exist, because a reader would create it.
 // It reports whether it had to wait. Refusals are left for the reader to report.
-func (m *Main) awaitTopic(ctx context.Context, f *consumeFlags, topic string) (waited bool) {
+func (m *App) awaitTopic(ctx context.Context, f *consumeFlags, topic string) (waited bool) {
 	for strings.HasPrefix(topic, "persistent://") && ctx.Err() == nil {
 		attempt, cancel := context.WithTimeout(ctx, operationTimeout)
 		missing, err := uplink.TopicMissing(attempt, f.url, m.credentials.PulsarAuth(), topic)
@@ -158,13 +158,13 @@ func (m *Main) awaitTopic(ctx context.Context, f *consumeFlags, topic string) (w
 			fmt.Fprintf(m.Stderr, "topic %s does not exist yet; waiting for it (Ctrl-C ends)\n", tty.Escape(topic))
 		}
 		waited = true
-		pause(ctx, topicPollInterval)
+		sleep(ctx, topicPollInterval)
 	}
 	return waited
 }
 
 // receive prints, then acknowledges: what could not be printed comes again.
-func (f *consumeFlags) receive(ctx context.Context, in *inflow, topic string, w io.Writer) error {
+func (f *consumeFlags) receive(ctx context.Context, in *source, topic string, w io.Writer) error {
 	for n := 0; f.count == 0 || n < f.count; n++ {
 		message, err := in.next(ctx)
 		if errors.Is(err, context.Canceled) {
@@ -176,15 +176,15 @@ func (f *consumeFlags) receive(ctx context.Context, in *inflow, topic string, w 
 		if err := f.print(w, message); err != nil {
 			return exit.New(exit.Failure, "cannot write", "standard output", err.Error())
 		}
-		if err := in.done(message); err != nil {
+		if err := in.ack(message); err != nil {
 			return exit.New(exit.Failure, "cannot acknowledge", topic, err.Error())
 		}
 	}
 	return nil
 }
 
-// printed is a message as --json shows it. A payload that is no text goes into Base64.
-type printed struct {
+// jsonMessage is a message as --json shows it. A payload that is no text goes into Base64.
+type jsonMessage struct {
 	ID          string            `json:"id"`
 	Topic       string            `json:"topic"`
 	Key         string            `json:"key,omitempty"`
@@ -206,7 +206,7 @@ func (f *consumeFlags) print(w io.Writer, message pulsar.Message) error {
 		return err
 	}
 	id := message.ID()
-	p := printed{
+	p := jsonMessage{
 		ID: fmt.Sprintf("%d:%d", id.LedgerID(), id.EntryID()), Topic: message.Topic(), Key: message.Key(), Properties: message.Properties(),
 		Published: message.PublishTime().UTC().Format(time.RFC3339Nano), Producer: message.ProducerName(), Redelivered: message.RedeliveryCount(),
 	}

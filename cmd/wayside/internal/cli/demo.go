@@ -28,29 +28,29 @@ type demoFlags struct {
 	seconds int
 }
 
-// quantity is what a kind of sensor measures; the topic has its name.
-type quantity struct {
-	name, unit   string
-	mean, swing  float64
-	noise, clock float64 // clock: seconds of one swing
+// sensorKind is what a kind of sensor measures; the topic has its name.
+type sensorKind struct {
+	name, unit      string
+	mean, amplitude float64
+	noise, period   float64 // clock: seconds of one swing
 }
 
-func quantities() []quantity {
-	return []quantity{
-		{name: "temperature", unit: "°C", mean: 21, swing: 4, noise: 0.1, clock: 60},
-		{name: "humidity", unit: "%", mean: 55, swing: 10, noise: 0.5, clock: 90},
-		{name: "vibration", unit: "mm/s", mean: 2.8, swing: 0.6, noise: 0.4, clock: 20},
+func sensorKinds() []sensorKind {
+	return []sensorKind{
+		{name: "temperature", unit: "°C", mean: 21, amplitude: 4, noise: 0.1, period: 60},
+		{name: "humidity", unit: "%", mean: 55, amplitude: 10, noise: 0.5, period: 90},
+		{name: "vibration", unit: "mm/s", mean: 2.8, amplitude: 0.6, noise: 0.4, period: 20},
 	}
 }
 
-func (m *Main) demoCommand() *cobra.Command {
+func (m *App) demoCommand() *cobra.Command {
 	f := &demoFlags{}
 	c := &cobra.Command{
 		Use:   "demo",
 		Short: "Play sensors on a running broker, so that data moves",
 		Long: "The sensors publish JSON readings to the topics temperature, humidity and vibration in public/default, each with " +
 			"its name as key. A consumer of the same topics shows what arrives. It goes on until it is interrupted.",
-		Args: onlyFlags,
+		Args: noArgs,
 	}
 	f.add(c)
 	c.Flags().IntVar(&f.sensors, "sensors", 12, "number `N` of sensors")
@@ -60,11 +60,11 @@ func (m *Main) demoCommand() *cobra.Command {
 	return c
 }
 
-func (m *Main) demo(ctx context.Context, f *demoFlags) error {
+func (m *App) demo(ctx context.Context, f *demoFlags) error {
 	if f.sensors < 1 || f.sensors > maxSensors || f.rate <= 0 || f.rate > 1000 || f.seconds < 0 {
 		return exit.New(exit.Usage, "wrong usage", "--sensors, --rate", fmt.Sprintf("at most %d sensors and 1000 readings a second each", maxSensors))
 	}
-	ctx, cancel := m.untilSignal(ctx)
+	ctx, cancel := m.signalContext(ctx)
 	defer cancel()
 	if f.seconds > 0 {
 		ctx, cancel = context.WithTimeout(ctx, time.Duration(f.seconds)*time.Second)
@@ -74,24 +74,24 @@ func (m *Main) demo(ctx context.Context, f *demoFlags) error {
 	if err != nil {
 		return err
 	}
-	s := &stage{client: client, out: m.Stdout}
-	closers, err := s.play(ctx, f)
-	leave(append(closers, client.Close)...)
+	s := &demoRun{client: client, out: m.Stdout}
+	closers, err := s.run(ctx, f)
+	closeWithTimeout(append(closers, client.Close)...)
 	if err == nil {
-		fmt.Fprintf(m.Stdout, "%d published, %d confirmed, %d seen\n", s.published.Load(), s.confirmed.Load(), s.arrived.Load())
+		fmt.Fprintf(m.Stdout, "%d published, %d confirmed, %d seen\n", s.published.Load(), s.confirmed.Load(), s.received.Load())
 	}
 	return err
 }
 
-// stage is a demo under way.
-type stage struct {
+// demoRun is a demo under way.
+type demoRun struct {
 	client pulsar.Client
 	out    io.Writer
 
 	published atomic.Int64
 	confirmed atomic.Int64
-	arrived   atomic.Int64
-	delay     atomic.Int64 // of the last arrival since its reading, ns
+	received  atomic.Int64
+	latency   atomic.Int64 // of the last arrival since its reading, ns
 
 	mu      sync.Mutex
 	failure error // the last one of a publish since the last line
@@ -106,38 +106,38 @@ type reading struct {
 	Time   string  `json:"time"`
 }
 
-// play goes on until the context ends. What it has opened is to be closed in the order
+// run goes on until the context ends. What it has opened is to be closed in the order
 // that it returns, also after an error.
-func (s *stage) play(ctx context.Context, f *demoFlags) (closers []func(), err error) {
-	consumer, err := s.client.Subscribe(s.audience())
+func (s *demoRun) run(ctx context.Context, f *demoFlags) (closers []func(), err error) {
+	consumer, err := s.client.Subscribe(s.consumerOptions())
 	if err != nil {
 		return nil, exit.New(exit.Failure, "cannot subscribe", "temperature, humidity, vibration", err.Error())
 	}
 	closers = append(closers, consumer.Close)
 	producers, err := s.producers()
 	for _, p := range producers {
-		closers = append(closers, func() { flushBriefly(p) }, p.Close)
+		closers = append(closers, func() { flushWithTimeout(p) }, p.Close)
 	}
 	if err != nil {
 		return closers, err
 	}
 	fmt.Fprintf(s.out, "%d sensors publish %g readings a second each to temperature, humidity and vibration; Ctrl-C ends\n", f.sensors, f.rate)
-	sending, cancel := lingering(ctx)
+	sending, cancel := withGracePeriod(ctx)
 	closers = append(closers, cancel)
 	var group sync.WaitGroup
 	for i := range f.sensors {
-		group.Go(func() { s.sense(ctx, sending, i, producers[i%len(producers)], f.rate) })
+		group.Go(func() { s.runSensor(ctx, sending, i, producers[i%len(producers)], f.rate) })
 	}
-	group.Go(func() { s.watch(ctx, consumer) })
-	group.Go(func() { s.tellEverySecond(ctx) })
+	group.Go(func() { s.consume(ctx, consumer) })
+	group.Go(func() { s.printStats(ctx) })
 	group.Wait()
 	return closers, nil
 }
 
-// audience is a subscription that leaves nothing behind.
-func (s *stage) audience() pulsar.ConsumerOptions {
+// consumerOptions is a subscription that leaves nothing behind.
+func (s *demoRun) consumerOptions() pulsar.ConsumerOptions {
 	var topics []string
-	for _, q := range quantities() {
+	for _, q := range sensorKinds() {
 		topics = append(topics, q.name)
 	}
 	return pulsar.ConsumerOptions{
@@ -146,9 +146,9 @@ func (s *stage) audience() pulsar.ConsumerOptions {
 	}
 }
 
-func (s *stage) producers() ([]pulsar.Producer, error) {
+func (s *demoRun) producers() ([]pulsar.Producer, error) {
 	var made []pulsar.Producer
-	for _, q := range quantities() {
+	for _, q := range sensorKinds() {
 		p, err := s.client.CreateProducer(pulsar.ProducerOptions{Topic: q.name})
 		if err != nil {
 			return made, exit.New(exit.Failure, "cannot publish", q.name, err.Error())
@@ -158,17 +158,17 @@ func (s *stage) producers() ([]pulsar.Producer, error) {
 	return made, nil
 }
 
-// sense is the life of one sensor, which ends with ctx; sending is for what it has sent.
+// runSensor is the life of one sensor, which ends with ctx; sending is for what it has sent.
 // Sensors start apart, like real ones.
-func (s *stage) sense(ctx, sending context.Context, i int, p pulsar.Producer, perSecond float64) {
-	q := quantities()[i%len(quantities())]
+func (s *demoRun) runSensor(ctx, sending context.Context, i int, p pulsar.Producer, perSecond float64) {
+	q := sensorKinds()[i%len(sensorKinds())]
 	name := fmt.Sprintf("sensor-%02d", i+1)
-	limiter := limiter(perSecond)
-	pause(ctx, time.Duration(rand.Float64()/perSecond*float64(time.Second)))
+	limiter := newRateLimiter(perSecond)
+	sleep(ctx, time.Duration(rand.Float64()/perSecond*float64(time.Second)))
 	for n := 1; limiter.Wait(ctx) == nil; n++ {
 		now := time.Now()
-		phase := 2*math.Pi*float64(now.UnixMilli())/1000/q.clock + float64(i)
-		value := q.mean + q.swing*math.Sin(phase) + q.noise*rand.NormFloat64()
+		phase := 2*math.Pi*float64(now.UnixMilli())/1000/q.period + float64(i)
+		value := q.mean + q.amplitude*math.Sin(phase) + q.noise*rand.NormFloat64()
 		payload, err := json.Marshal(reading{name, n, math.Round(value*100) / 100, q.unit, now.UTC().Format(time.RFC3339Nano)})
 		if err != nil {
 			s.fail(err)
@@ -185,7 +185,7 @@ func (s *stage) sense(ctx, sending context.Context, i int, p pulsar.Producer, pe
 	}
 }
 
-func (s *stage) fail(err error) {
+func (s *demoRun) fail(err error) {
 	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return
 	}
@@ -194,21 +194,21 @@ func (s *stage) fail(err error) {
 	s.failure = err
 }
 
-func (s *stage) watch(ctx context.Context, consumer pulsar.Consumer) {
+func (s *demoRun) consume(ctx context.Context, consumer pulsar.Consumer) {
 	for {
 		message, err := consumer.Receive(ctx)
 		if err != nil {
 			return
 		}
-		s.arrived.Add(1)
-		s.delay.Store(int64(time.Since(message.EventTime())))
+		s.received.Add(1)
+		s.latency.Store(int64(time.Since(message.EventTime())))
 		if err := consumer.Ack(message); err != nil {
 			s.fail(err)
 		}
 	}
 }
 
-func (s *stage) tellEverySecond(ctx context.Context) {
+func (s *demoRun) printStats(ctx context.Context) {
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
 	for before := int64(0); ; {
@@ -218,14 +218,14 @@ func (s *stage) tellEverySecond(ctx context.Context) {
 		case now := <-ticker.C:
 			published := s.published.Load()
 			fmt.Fprintf(s.out, "%s  %d/s published, %d in all, %d confirmed, %d seen by a consumer %v after the reading%s\n",
-				now.Format(time.TimeOnly), published-before, published, s.confirmed.Load(), s.arrived.Load(),
-				time.Duration(s.delay.Load()).Round(100*time.Microsecond), s.lastFailure())
+				now.Format(time.TimeOnly), published-before, published, s.confirmed.Load(), s.received.Load(),
+				time.Duration(s.latency.Load()).Round(100*time.Microsecond), s.lastFailure())
 			before = published
 		}
 	}
 }
 
-func (s *stage) lastFailure() string {
+func (s *demoRun) lastFailure() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.failure == nil {
@@ -236,8 +236,8 @@ func (s *stage) lastFailure() string {
 	return text
 }
 
-func flushBriefly(p pulsar.Producer) {
-	ctx, cancel := context.WithTimeout(context.Background(), leaveTimeout)
+func flushWithTimeout(p pulsar.Producer) {
+	ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
 	defer cancel()
 	// What is not confirmed by now is counted as such in the last line.
 	_ = p.FlushWithCtx(ctx)

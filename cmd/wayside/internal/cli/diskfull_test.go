@@ -18,33 +18,33 @@ import (
 )
 
 // DF-01: the store hits "no space", and every client's connection is torn down in a loop.
-func TestFieldDF01AFullDiskRefusesPublishersAndNobodyElse(t *testing.T) {
+func TestFullDiskRejectsOnlyProducers(t *testing.T) {
 	edgetest.OnSmallDisk(t, 32<<20, func(t *testing.T, dir string) {
 		b := serve(t, dir, "--set", "topics.backlog_check_interval=100ms", "--set", "storage.when_full=fail")
-		c := b.official()
+		c := b.client()
 		s, err := c.Subscribe(pulsar.ConsumerOptions{Topic: "df01", SubscriptionName: "s", ReceiverQueueSize: 10, AckWithResponse: true})
 		if err != nil {
 			t.Fatal(err)
 		}
-		o := pulsarProducer("df01")
+		o := producerOptions("df01")
 		o.DisableBatching, o.SendTimeout = true, 20*time.Second
-		p := producerOf(t, c, o)
-		sent, err := untilRefused(t, p)
+		p := newProducer(t, c, o)
+		sent, err := publishUntilRejected(t, p)
 		if !errors.Is(err, pulsar.ErrProducerBlockedQuotaExceeded) {
 			t.Errorf("refused with %v", err)
 		}
-		if raced {
+		if raceEnabled {
 			p.Close()
 		}
 		t.Logf("refused after %d of 10 KiB: %v", sent, err)
 		if status, why := b.get("/readyz"); status != http.StatusServiceUnavailable || !strings.Contains(why, "no room") {
 			t.Errorf("health %d %s", status, why)
 		}
-		take(t, s, sent)
+		receive(t, s, sent)
 		again := &pulsar.ProducerMessage{Payload: []byte(strings.Repeat("y", 10<<10))}
-		if !raced { // the official client's way to come back is a race of its own
+		if !raceEnabled { // the official client's way to come back is a race of its own
 			cmdtest.Eventually(t, "the same producer goes on", func() bool { _, err := p.Send(t.Context(), again); return err == nil })
-			take(t, s, 1)
+			receive(t, s, 1)
 		}
 		cmdtest.Eventually(t, "a producer is admitted", func() (ok bool) { p, err = c.CreateProducer(o); return err == nil })
 		for range 100 {
@@ -52,18 +52,18 @@ func TestFieldDF01AFullDiskRefusesPublishersAndNobodyElse(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		take(t, s, 100)
+		receive(t, s, 100)
 		cmdtest.Eventually(t, "it is healthy", func() bool { status, _ := b.get("/readyz"); return status == http.StatusOK })
 		if n := strings.Count(b.stderr(), "publishing failed"); n != 1 {
 			t.Errorf("that publishing failed is told %d times", n)
 		}
 		c.Close()
-		b.end()
+		b.stop()
 	})
 }
 
-// untilRefused sends 10 KiB at a time and returns how many went, and the error of the next.
-func untilRefused(t *testing.T, p pulsar.Producer) (sent int, err error) {
+// publishUntilRejected sends 10 KiB at a time and returns how many went, and the error of the next.
+func publishUntilRejected(t *testing.T, p pulsar.Producer) (sent int, err error) {
 	t.Helper()
 	body := []byte(strings.Repeat("x", 10<<10))
 	for ; sent < 10_000; sent++ {
@@ -77,23 +77,23 @@ func untilRefused(t *testing.T, p pulsar.Producer) (sent int, err error) {
 
 // DF-09: a volume that is full at the start is a crash loop, and after the fix what was
 // stored is removed.
-func TestFieldDF09AFullVolumeAtTheStart(t *testing.T) {
+func TestStartsOnAFullDisk(t *testing.T) {
 	edgetest.OnSmallDisk(t, 32<<20, func(t *testing.T, dir string) {
 		b := serve(t, dir)
-		c := b.official()
-		o := pulsarProducer("df09")
+		c := b.client()
+		o := producerOptions("df09")
 		o.DisableBatching = true
-		s := consumerOf(t, c, "df09", "s")
-		publish(t, producerOf(t, c, o), bodies("stored", 200)...)
+		s := newConsumer(t, c, "df09", "s")
+		publish(t, newProducer(t, c, o), bodies("stored", 200)...)
 		s.Close()
 		c.Close()
-		b.end()
+		b.stop()
 		free := edgetest.FillDisk(t, dir)
 		for again := range 2 {
 			b = serve(t, dir, "--set", "storage.when_full=fail", "--set", "topics.backlog_check_interval=100ms")
-			c = b.official()
-			s = consumerOf(t, c, "df09", "s")
-			if got := take(t, s, 50); !slices.Equal(got, bodies("stored", 200)[50*again:50*(again+1)]) {
+			c = b.client()
+			s = newConsumer(t, c, "df09", "s")
+			if got := receive(t, s, 50); !slices.Equal(got, bodies("stored", 200)[50*again:50*(again+1)]) {
 				t.Errorf("%q came", got)
 			}
 			if status, body := b.get("/admin/v2/persistent/public/default/df09/stats"); status != http.StatusOK {
@@ -102,11 +102,11 @@ func TestFieldDF09AFullVolumeAtTheStart(t *testing.T) {
 			s.Close()
 			if again == 0 {
 				c.Close()
-				b.end()
+				b.stop()
 			}
 		}
-		p := producerOf(t, c, o)
-		_, err := untilRefused(t, p)
+		p := newProducer(t, c, o)
+		_, err := publishUntilRejected(t, p)
 		if !errors.Is(err, pulsar.ErrProducerBlockedQuotaExceeded) {
 			t.Errorf("refused with %v", err)
 		}
@@ -125,39 +125,39 @@ func TestFieldDF09AFullVolumeAtTheStart(t *testing.T) {
 		})
 		cmdtest.Eventually(t, "it is healthy", func() bool { status, _ := b.get("/readyz"); return status == http.StatusOK })
 		c.Close()
-		after := killed(t, dir) // what was acknowledged meanwhile is durable
-		b.end()
+		after := crashImage(t, dir) // what was acknowledged meanwhile is durable
+		b.stop()
 		b = serve(t, after)
-		c = b.official()
-		if got := take(t, consumerOf(t, c, "df09", "s"), 100); !slices.Equal(got, bodies("stored", 200)[100:]) {
+		c = b.client()
+		if got := receive(t, newConsumer(t, c, "df09", "s"), 100); !slices.Equal(got, bodies("stored", 200)[100:]) {
 			t.Errorf("%q came", got)
 		}
 		c.Close()
-		b.end()
+		b.stop()
 	})
 }
 
 // What is acknowledged is kept as long as there is room, and so no publisher ever finds a
 // small disk full of it.
-func TestWhatIsAcknowledgedLeavesASmallDiskRoom(t *testing.T) {
+func TestAcknowledgedDataDoesNotFillASmallDisk(t *testing.T) {
 	for _, size := range []int64{16 << 20, 32 << 20} {
 		t.Run(units.FormatSize(size), func(t *testing.T) {
 			edgetest.OnSmallDisk(t, size, func(t *testing.T, dir string) {
 				b := serve(t, dir, "--set", "storage.when_full=fail")
-				c := b.official()
-				s := consumerOf(t, c, "kept", "s")
-				p, alone := producerOf(t, c, pulsarProducer("kept")), producerOf(t, c, pulsarProducer("nobody-subscribes"))
+				c := b.client()
+				s := newConsumer(t, c, "kept", "s")
+				p, alone := newProducer(t, c, producerOptions("kept")), newProducer(t, c, producerOptions("nobody-subscribes"))
 				some := slices.Repeat([]string{strings.Repeat("x", 10<<10)}, 20)
 				for sent := int64(0); sent < 2*size; sent += 2 * 20 * 10 << 10 {
 					publish(t, p, some...)
 					publish(t, alone, some...)
-					take(t, s, 20)
+					receive(t, s, 20)
 				}
 				if n := strings.Count(b.stderr(), "publishing failed"); n > 0 {
 					t.Errorf("publishing has failed:\n%s", b.stderr())
 				}
 				c.Close()
-				b.end()
+				b.stop()
 			})
 		})
 	}
@@ -165,17 +165,17 @@ func TestWhatIsAcknowledgedLeavesASmallDiskRoom(t *testing.T) {
 
 // UX-09: the data path is not the mounted volume, and nobody knows before a reboot wipes all.
 // What is fatal at the start is in TestBadDataDirectory and TestDeniedDirectory.
-func TestFieldUX09TheWrongVolumeIsToldOf(t *testing.T) {
+func TestVolatileOrMovedDataDirIsReported(t *testing.T) {
 	edgetest.OnSmallDisk(t, 32<<20, func(t *testing.T, dir string) {
 		b := serve(t, dir)
-		defer b.end()
-		b.logged("data directory is on tmpfs: everything in it is lost at the next restart of the machine")
-		command(t, "", "status", "--admin", b.admin).want(t, exit.OK, "WARNING: data directory is on tmpfs", "")
+		defer b.stop()
+		b.waitLog("data directory is on tmpfs: everything in it is lost at the next restart of the machine")
+		run(t, "", "status", "--admin", b.admin).want(t, exit.OK, "WARNING: data directory is on tmpfs", "")
 		if err := os.Rename(dir, dir+".gone"); err != nil {
 			t.Fatal(err)
 		}
 		defer os.Rename(dir+".gone", dir) //nolint:errcheck // the stop tells
-		if got := command(t, "", "status", "--admin", b.admin); !strings.Contains(got.stdout, "WARNING: data directory was moved") || b.figure("wayside_disk_warnings") != 2 {
+		if got := run(t, "", "status", "--admin", b.admin); !strings.Contains(got.stdout, "WARNING: data directory was moved") || b.metricValue("wayside_disk_warnings") != 2 {
 			t.Error(got)
 		}
 	})

@@ -15,19 +15,19 @@ import (
 	"wayside/cmd/wayside/internal/units"
 )
 
-func (m *Main) doctorCommand() *cobra.Command {
+func (m *App) doctorCommand() *cobra.Command {
 	f, asJSON, cloudAdmin := &configFlags{}, false, ""
 	c := &cobra.Command{
 		Use:   "doctor",
 		Short: "Check what breaks in the field before it breaks",
 		Long: "Checks the configuration, the file system and how fast it syncs, space, the stored data, clock, ports, limits and the way to\n" +
 			"the cloud, beside a running broker too. Exit status 0: nothing is wrong, 1: something is, 2: the configuration is.",
-		Args: onlyFlags,
+		Args: noArgs,
 	}
 	f.add(c)
 	c.Flags().BoolVar(&asJSON, "json", false, "print the findings as JSON")
 	c.Flags().StringVar(&cloudAdmin, "cloud-admin", "", "`URL` of the cloud's admin API, to verify retention, subscriptions and deduplication")
-	m.prove(c)
+	m.addAuthFlags(c)
 	c.PersistentFlags().Lookup("token-file").Usage = "`FILE` with a token for --cloud-admin; the default is uplink.auth.token_file"
 	c.PersistentFlags().Lookup("ca-file").Usage = "`FILE` with the CA certificates for --cloud-admin; the default is uplink.tls.ca_file"
 	c.RunE = func(c *cobra.Command, _ []string) error {
@@ -35,9 +35,9 @@ func (m *Main) doctorCommand() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		ctx, cancel := m.untilSignal(c.Context())
+		ctx, cancel := m.signalContext(c.Context())
 		defer cancel()
-		return m.examine(ctx, s, doctor.Options{CloudAdmin: cloudAdmin, CloudCredentials: m.credentials}, asJSON)
+		return m.doctor(ctx, s, doctor.Options{CloudAdmin: cloudAdmin, CloudCredentials: m.credentials}, asJSON)
 	}
 	return c
 }
@@ -55,7 +55,7 @@ type reportFinding struct {
 	Advice  string `json:"advice,omitempty"`
 }
 
-func (m *Main) examine(ctx context.Context, cfg config.Loaded, opts doctor.Options, asJSON bool) error {
+func (m *App) doctor(ctx context.Context, cfg config.Loaded, opts doctor.Options, asJSON bool) error {
 	bad, report := 0, doctorReport{}
 	err := doctor.Run(ctx, cfg, opts, func(f doctor.Finding) {
 		if f.Severity == doctor.Fail {

@@ -16,11 +16,11 @@ import (
 	"wayside/edge/edgetest"
 )
 
-// doctorOf examines a new installation with ports that are free, and returns the line of
+// runDoctor examines a new installation with ports that are free, and returns the line of
 // each thing, advice included.
-func doctorOf(t *testing.T, code int, args ...string) string {
+func runDoctor(t *testing.T, code int, args ...string) string {
 	t.Helper()
-	o := command(t, "", append([]string{"doctor", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0"}, args...)...)
+	o := run(t, "", append([]string{"doctor", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0"}, args...)...)
 	if o.code != code {
 		t.Errorf("exit %d, want %d: %s%s", o.code, code, o.stdout, o.stderr)
 	}
@@ -38,7 +38,7 @@ func wantLine(t *testing.T, text string, words ...string) {
 
 func TestDoctorFindsNothingWrong(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
-	text := doctorOf(t, exit.OK, "--data", dir)
+	text := runDoctor(t, exit.OK, "--data", dir)
 	for _, thing := range []string{"data directory", "mount", "space", "sync", "recycling", "open files", "memory", "clock", "listen.pulsar", "listen.admin", "uplink"} {
 		wantLine(t, text, thing)
 	}
@@ -50,14 +50,14 @@ func TestDoctorFindsNothingWrong(t *testing.T) {
 	}
 }
 
-func TestDoctorBesideARunningBroker(t *testing.T) {
+func TestDoctorWithARunningBroker(t *testing.T) {
 	dir := t.TempDir()
 	b := serve(t, dir)
-	defer b.end()
+	defer b.stop()
 	address := strings.TrimPrefix(b.url, "pulsar://")
-	wantLine(t, doctorOf(t, exit.OK, "--data", dir, "--listen", address), "ok", "listen.pulsar", "a broker runs")
-	wantLine(t, doctorOf(t, exit.Failure, "--data", filepath.Join(dir, "other"), "--listen", address), "BAD", "listen.pulsar", "port is taken")
-	wantLine(t, doctorOf(t, exit.OK, "--data", dir, "--listen", ":0"), "warn", "all addresses", "without authentication")
+	wantLine(t, runDoctor(t, exit.OK, "--data", dir, "--listen", address), "ok", "listen.pulsar", "a broker runs")
+	wantLine(t, runDoctor(t, exit.Failure, "--data", filepath.Join(dir, "other"), "--listen", address), "BAD", "listen.pulsar", "port is taken")
+	wantLine(t, runDoctor(t, exit.OK, "--data", dir, "--listen", ":0"), "warn", "all addresses", "without authentication")
 
 	// As the cloud it is as good as any.
 	cloud := filepath.Join(dir, "cloud.yaml")
@@ -68,15 +68,15 @@ func TestDoctorBesideARunningBroker(t *testing.T) {
 		}
 	}
 	write(b.url)
-	wantLine(t, doctorOf(t, exit.OK, "-c", cloud, "--data", filepath.Join(dir, "other")), "ok", "uplink", "lets us in", "public/default/up")
+	wantLine(t, runDoctor(t, exit.OK, "-c", cloud, "--data", filepath.Join(dir, "other")), "ok", "uplink", "lets us in", "public/default/up")
 	write("pulsar://localhost:1")
-	wantLine(t, doctorOf(t, exit.Failure, "-c", cloud, "--data", filepath.Join(dir, "other")), "BAD", "uplink", "does not answer")
+	wantLine(t, runDoctor(t, exit.Failure, "-c", cloud, "--data", filepath.Join(dir, "other")), "BAD", "uplink", "does not answer")
 	write("pulsar://cloud.invalid:6650")
-	wantLine(t, doctorOf(t, exit.Failure, "-c", cloud, "--data", filepath.Join(dir, "other")), "BAD", "cloud.invalid cannot be resolved")
+	wantLine(t, runDoctor(t, exit.Failure, "-c", cloud, "--data", filepath.Join(dir, "other")), "BAD", "cloud.invalid cannot be resolved")
 }
 
 // Who answers but does not speak the protocol, or not TLS, is told from nobody.
-func TestDoctorMeetsAStranger(t *testing.T) {
+func TestDoctorDetectsAWrongProtocol(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -98,40 +98,40 @@ func TestDoctorMeetsAStranger(t *testing.T) {
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	wantLine(t, doctorOf(t, exit.Failure, "-c", file, "--data", filepath.Join(dir, "d")), "BAD", "uplink", "TLS with "+l.Addr().String())
+	wantLine(t, runDoctor(t, exit.Failure, "-c", file, "--data", filepath.Join(dir, "d")), "BAD", "uplink", "TLS with "+l.Addr().String())
 }
 
 func TestDoctorOnBadDisks(t *testing.T) {
 	// Root passes the permission check on /proc, so only the trial write fails.
-	if text := doctorOf(t, exit.Failure, "--data", "/proc/none"); unix.Access("/proc", unix.W_OK) == nil {
+	if text := runDoctor(t, exit.Failure, "--data", "/proc/none"); unix.Access("/proc", unix.W_OK) == nil {
 		wantLine(t, text, "BAD", "sync", "cannot be written")
 	} else {
 		wantLine(t, text, "BAD", "cannot make the data directory")
 	}
-	wantLine(t, doctorOf(t, exit.Failure, "--data", filepath.Join(t.TempDir(), "no", "parent")), "BAD", "parent of the data directory is missing")
-	wantLine(t, doctorOf(t, exit.OK, "--data", filepath.Join(t.TempDir(), "d"), "--set", "storage.quota=1000TiB"), "warn", "space", "may take")
+	wantLine(t, runDoctor(t, exit.Failure, "--data", filepath.Join(t.TempDir(), "no", "parent")), "BAD", "parent of the data directory is missing")
+	wantLine(t, runDoctor(t, exit.OK, "--data", filepath.Join(t.TempDir(), "d"), "--set", "storage.quota=1000TiB"), "warn", "space", "may take")
 	edgetest.OnSmallDisk(t, 1<<20, func(t *testing.T, dir string) {
-		text := doctorOf(t, exit.Failure, "--data", dir)
+		text := runDoctor(t, exit.Failure, "--data", dir)
 		wantLine(t, text, "BAD", "tmpfs", "lost at the next restart")
 		edgetest.FillDisk(t, dir)
-		wantLine(t, doctorOf(t, exit.Failure, "--data", dir), "BAD", "sync", "no space left")
+		wantLine(t, runDoctor(t, exit.Failure, "--data", dir), "BAD", "sync", "no space left")
 	})
 }
 
 func TestDoctorFindsADamagedStore(t *testing.T) {
 	dir := t.TempDir()
 	b := serve(t, dir)
-	command(t, "", "produce", "a", "-m", "x", "--url", b.url).want(t, exit.OK, anything, "")
-	b.end()
-	wantLine(t, doctorOf(t, exit.OK, "--data", dir), "ok", "store", "1 topic")
-	edit(t, dir, "wayside-*.db", func(data []byte) []byte { return make([]byte, len(data)) })
-	wantLine(t, doctorOf(t, exit.Failure, "--data", dir), "BAD", "store", "wayside-000001.db")
+	run(t, "", "produce", "a", "-m", "x", "--url", b.url).want(t, exit.OK, anything, "")
+	b.stop()
+	wantLine(t, runDoctor(t, exit.OK, "--data", dir), "ok", "store", "1 topic")
+	editFiles(t, dir, "wayside-*.db", func(data []byte) []byte { return make([]byte, len(data)) })
+	wantLine(t, runDoctor(t, exit.Failure, "--data", dir), "BAD", "store", "wayside-000001.db")
 
 	var report struct {
 		OK       bool
 		Findings []struct{ Level, Check, Message string }
 	}
-	if err := json.Unmarshal([]byte(doctorOf(t, exit.Failure, "--data", dir, "--json")), &report); err != nil {
+	if err := json.Unmarshal([]byte(runDoctor(t, exit.Failure, "--data", dir, "--json")), &report); err != nil {
 		t.Fatal(err)
 	}
 	if report.OK || !slices.ContainsFunc(report.Findings, func(f struct{ Level, Check, Message string }) bool { return f.Level == "bad" && f.Check == "store" }) {
@@ -140,7 +140,7 @@ func TestDoctorFindsADamagedStore(t *testing.T) {
 
 	// A running broker has the store locked, and is asked instead.
 	b = serve(t, dir)
-	wantLine(t, doctorOf(t, exit.Failure, "--data", dir, "--admin", strings.TrimPrefix(b.admin, "http://")), "BAD", "storage_damaged")
+	wantLine(t, runDoctor(t, exit.Failure, "--data", dir, "--admin", strings.TrimPrefix(b.admin, "http://")), "BAD", "storage_damaged")
 }
 
 func TestDoctorChecksTheAdvertisedHostAgainstTheCertificate(t *testing.T) {
@@ -148,17 +148,17 @@ func TestDoctorChecksTheAdvertisedHostAgainstTheCertificate(t *testing.T) {
 	cert, key := cmdtest.SelfSignedCert(t, "broker") // valid for 127.0.0.1
 	cmdtest.WriteFile(t, filepath.Join(dir, "cert"), cert)
 	cmdtest.WriteFile(t, filepath.Join(dir, "key"), key)
-	args := append(sets("listen.pulsar_tls=127.0.0.1:0", "tls.cert_file="+filepath.Join(dir, "cert"), "tls.key_file="+filepath.Join(dir, "key")),
+	args := append(setFlags("listen.pulsar_tls=127.0.0.1:0", "tls.cert_file="+filepath.Join(dir, "cert"), "tls.key_file="+filepath.Join(dir, "key")),
 		"--data", filepath.Join(dir, "data"), "--set")
-	wantLine(t, doctorOf(t, exit.OK, append(args, "listen.advertised=127.0.0.1:7000")...), "ok", "certificate", "covers 127.0.0.1")
-	wantLine(t, doctorOf(t, exit.Failure, append(args, "listen.advertised=localhost")...), "BAD", "certificate", "does not cover localhost")
+	wantLine(t, runDoctor(t, exit.OK, append(args, "listen.advertised=127.0.0.1:7000")...), "ok", "certificate", "covers 127.0.0.1")
+	wantLine(t, runDoctor(t, exit.Failure, append(args, "listen.advertised=localhost")...), "BAD", "certificate", "does not cover localhost")
 }
 
 func TestDoctorSaysWhichCloudPoliciesItCouldNotVerify(t *testing.T) {
 	cloud := serve(t, t.TempDir())
-	args := append(sets("uplink.url="+cloud.url, "uplink.routes=[{from: a}]"), "--data", t.TempDir())
+	args := append(setFlags("uplink.url="+cloud.url, "uplink.routes=[{from: a}]"), "--data", t.TempDir())
 	for _, extra := range [][]string{nil, {"--cloud-admin", "http://" + unusedAddress(t)}} {
-		text := doctorOf(t, exit.OK, append(extra, args...)...)
+		text := runDoctor(t, exit.OK, append(extra, args...)...)
 		wantLine(t, text, "warn", "retention", "not verified")
 		wantLine(t, text, "warn", "deduplication", "not verified")
 		wantLine(t, text, "pulsar-admin namespaces get-retention public/default")
@@ -167,16 +167,16 @@ func TestDoctorSaysWhichCloudPoliciesItCouldNotVerify(t *testing.T) {
 }
 
 // The doctor looks at the files before he dials.
-func TestDoctorLooksAtCredentials(t *testing.T) {
+func TestDoctorChecksCredentialFiles(t *testing.T) {
 	root := t.TempDir()
 	token := filepath.Join(root, "token")
 	args := []string{"--data", filepath.Join(root, "data"), "--set", "uplink.url=pulsar://localhost:1", "--set", "uplink.routes=[{from: a, to: b}]", "--set", "uplink.auth.token_file=" + token}
-	wantLine(t, doctorOf(t, exit.Failure, args...), "BAD", "credentials", "uplink.auth.token_file: "+token+": there is no such file")
+	wantLine(t, runDoctor(t, exit.Failure, args...), "BAD", "credentials", "uplink.auth.token_file: "+token+": there is no such file")
 	cmdtest.WriteFile(t, token, []byte("x"))
 	if err := os.Chmod(token, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	text := doctorOf(t, exit.Failure, args...)
+	text := runDoctor(t, exit.Failure, args...)
 	wantLine(t, text, "ok", "uplink.auth.token_file can be used")
 	wantLine(t, text, "warn", "can be read by everybody on this machine")
 	wantLine(t, text, "warn", "go to pulsar://localhost:1 for everybody on the way to read")

@@ -21,33 +21,33 @@ import (
 func TestDownlink(t *testing.T) {
 	root := t.TempDir()
 	cloud := serve(t, filepath.Join(root, "cloud"))
-	run := func() *testBroker {
+	ru := func() *testBroker {
 		return serve(t, filepath.Join(root, "edge"), "--set", "edge.id=pump-7", "--set", "uplink.url="+cloud.url,
 			"--set", "uplink.downlinks=[{from: settings, to: \"{edge}-{topic}\", start: earliest}]")
 	}
-	command(t, "1\n2\n", "produce", "settings", "--url", cloud.url).want(t, exit.OK, "2 confirmed", "")
-	command(t, "", "consume", "settings", "--url", cloud.url, "-s", "keeper", "--from", "earliest", "-n", "1").want(t, exit.OK, "1\n", "")
-	e := run()
-	if line := e.logged("uplink"); line["downlinks"] != 1.0 || line["routes"] != 0.0 {
+	run(t, "1\n2\n", "produce", "settings", "--url", cloud.url).want(t, exit.OK, "2 confirmed", "")
+	run(t, "", "consume", "settings", "--url", cloud.url, "-s", "keeper", "--from", "earliest", "-n", "1").want(t, exit.OK, "1\n", "")
+	e := ru()
+	if line := e.waitLog("uplink"); line["downlinks"] != 1.0 || line["routes"] != 0.0 {
 		t.Errorf("start line %v", line)
 	}
-	command(t, "", "consume", "pump-7-settings", "--url", e.url, "-s", "me", "--from", "earliest", "-n", "2").want(t, exit.OK, "1\n2\n", "")
+	run(t, "", "consume", "pump-7-settings", "--url", e.url, "-s", "me", "--from", "earliest", "-n", "2").want(t, exit.OK, "1\n2\n", "")
 	var r api.Status
 	for late := time.Now().Add(cmdtest.Timeout); time.Now().Before(late); { // it is counted behind its receipt
-		if section(t, e, "uplink", &r); len(r.Downlinks) == 1 && r.Downlinks[0].Received == 2 {
+		if statusSection(t, e, "uplink", &r); len(r.Downlinks) == 1 && r.Downlinks[0].Received == 2 {
 			break
 		}
 	}
 	if len(r.Downlinks) != 1 || r.Downlinks[0].Received != 2 || r.Downlinks[0].State != "connected" || r.Downlinks[0].Subscription != "wayside.pump-7" || r.State != "connected" {
 		t.Errorf("status says %+v", r)
 	}
-	command(t, "", "status", "--admin", e.admin).want(t, exit.OK, "persistent://public/default/pump-7-settings <- persistent://public/default/settings: connected, 2 messages received since the start", "")
-	e.end()
-	command(t, "3\n", "produce", "settings", "--url", cloud.url).want(t, exit.OK, "1 confirmed", "")
-	e = run()
-	command(t, "", "consume", "pump-7-settings", "--url", e.url, "-s", "me", "-n", "1").want(t, exit.OK, "3\n", "")
-	e.end()
-	cloud.end()
+	run(t, "", "status", "--admin", e.admin).want(t, exit.OK, "persistent://public/default/pump-7-settings <- persistent://public/default/settings: connected, 2 messages received since the start", "")
+	e.stop()
+	run(t, "3\n", "produce", "settings", "--url", cloud.url).want(t, exit.OK, "1 confirmed", "")
+	e = ru()
+	run(t, "", "consume", "pump-7-settings", "--url", e.url, "-s", "me", "-n", "1").want(t, exit.OK, "3\n", "")
+	e.stop()
+	cloud.stop()
 }
 
 // rawPublisher returns a function that publishes unchecked entries on the topic "commands",
@@ -85,7 +85,7 @@ func rawPublisher(t *testing.T, cloud *testBroker) func(*pulsarpb.MessageMetadat
 }
 
 func downlinkFrom(cloud *testBroker) []string {
-	return sets("edge.id=pump-7", "uplink.url="+cloud.url, "uplink.downlinks=[{from: commands, start: earliest}]")
+	return setFlags("edge.id=pump-7", "uplink.url="+cloud.url, "uplink.downlinks=[{from: commands, start: earliest}]")
 }
 
 // An entry that crashes the official client is dead-lettered and reported, and both the target
@@ -97,10 +97,10 @@ func TestMalformedCloudEntryIsDeadLetteredAndReported(t *testing.T) {
 	publish(&pulsarpb.MessageMetadata{}, nil)
 	publish(&pulsarpb.MessageMetadata{}, []byte("next"))
 	b := serve(t, t.TempDir(), downlinkFrom(cloud)...)
-	command(t, "", "consume", "commands", "--url", b.url, "--from", "earliest", "-n", "2").want(t, exit.OK, "\nnext\n", "")
+	run(t, "", "consume", "commands", "--url", b.url, "--from", "earliest", "-n", "2").want(t, exit.OK, "\nnext\n", "")
 	b.wantHealth("downlink_dead_letters")
-	command(t, "", "consume", "wayside.dlq", "--url", b.url, "--from", "earliest", "-n", "1", "--json").want(t, exit.OK, "invalid entry", "")
-	command(t, "", "status", "--admin", b.admin).want(t, exit.Failure, "1 message dead-lettered (latest: invalid entry", anything)
-	b.logged("downlink dead-lettered a cloud entry")
-	b.end()
+	run(t, "", "consume", "wayside.dlq", "--url", b.url, "--from", "earliest", "-n", "1", "--json").want(t, exit.OK, "invalid entry", "")
+	run(t, "", "status", "--admin", b.admin).want(t, exit.Failure, "1 message dead-lettered (latest: invalid entry", anything)
+	b.waitLog("downlink dead-lettered a cloud entry")
+	b.stop()
 }

@@ -39,34 +39,34 @@ func TestMain(m *testing.M) {
 // anything is right.
 const anything = "*"
 
-// outcome is what a command left behind.
-type outcome struct {
+// result is what a command left behind.
+type result struct {
 	code           int
 	stdout, stderr string
 }
 
-// command runs a command to its end.
-func command(t *testing.T, stdin string, args ...string) outcome {
+// run runs a command to its end.
+func run(t *testing.T, stdin string, args ...string) result {
 	t.Helper()
-	return commandIn(t, cmdtest.Env(), stdin, args...)
+	return runWithEnv(t, cmdtest.Env(), stdin, args...)
 }
 
-func commandIn(t *testing.T, env func(string) (string, bool), stdin string, args ...string) outcome {
+func runWithEnv(t *testing.T, env func(string) (string, bool), stdin string, args ...string) result {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), cmdtest.Timeout)
 	defer cancel()
 	var stdout, stderr bytes.Buffer
-	m := &Main{Stdin: strings.NewReader(stdin), Stdout: &stdout, Stderr: &stderr, Env: env}
+	m := &App{Stdin: strings.NewReader(stdin), Stdout: &stdout, Stderr: &stderr, Env: env}
 	code := m.Run(ctx, args)
 	if ctx.Err() != nil {
 		t.Errorf("wayside %s did not end", strings.Join(args, " "))
 	}
-	return outcome{code, stdout.String(), stderr.String()}
+	return result{code, stdout.String(), stderr.String()}
 }
 
 // want fails the test unless the command ended so; texts are looked for, "" admits none
 // and anything admits all.
-func (o outcome) want(t *testing.T, code int, stdout, stderr string) {
+func (o result) want(t *testing.T, code int, stdout, stderr string) {
 	t.Helper()
 	if o.code != code {
 		t.Errorf("exit %d, want %d", o.code, code)
@@ -81,38 +81,38 @@ func (o outcome) want(t *testing.T, code int, stdout, stderr string) {
 	}
 }
 
-// background is a command under way. Its standard error is a stream of JSON log lines,
+// process is a command under way. Its standard error is a stream of JSON log lines,
 // followed by errors for people.
-type background struct {
+type process struct {
 	t       *testing.T
 	signals chan os.Signal
 	cancel  context.CancelFunc
 	ended   chan struct{}
 	code    int
 
-	mu     sync.Mutex
-	moved  *sync.Cond
-	lines  []string
-	closed bool
-	stdout bytes.Buffer
+	mu      sync.Mutex
+	changed *sync.Cond
+	lines   []string
+	closed  bool
+	stdout  bytes.Buffer
 }
 
 // start runs a command in the background; the test's end stops it.
-func start(t *testing.T, env func(string) (string, bool), args ...string) *background {
+func start(t *testing.T, env func(string) (string, bool), args ...string) *process {
 	t.Helper()
-	return startBy(t, env, func(ctx context.Context, m *Main) int { return m.Run(ctx, args) })
+	return startFunc(t, env, func(ctx context.Context, m *App) int { return m.Run(ctx, args) })
 }
 
-// startBy is start of anything that takes a program's streams and signals.
-func startBy(t *testing.T, env func(string) (string, bool), run func(context.Context, *Main) int) *background {
+// startFunc is start of anything that takes a program's streams and signals.
+func startFunc(t *testing.T, env func(string) (string, bool), run func(context.Context, *App) int) *process {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
-	b := &background{t: t, signals: make(chan os.Signal, 2), cancel: cancel, ended: make(chan struct{})}
-	b.moved = sync.NewCond(&b.mu)
+	b := &process{t: t, signals: make(chan os.Signal, 2), cancel: cancel, ended: make(chan struct{})}
+	b.changed = sync.NewCond(&b.mu)
 	r, w := io.Pipe()
 	var reading sync.WaitGroup
 	reading.Go(func() { b.collect(r) })
-	m := &Main{Stdin: strings.NewReader(""), Stdout: lockedWriter{b}, Stderr: w, Env: env, Signals: b.signals}
+	m := &App{Stdin: strings.NewReader(""), Stdout: lockedWriter{b}, Stderr: w, Env: env, Signals: b.signals}
 	go func() {
 		defer close(b.ended)
 		b.code = run(ctx, m)
@@ -126,54 +126,54 @@ func startBy(t *testing.T, env func(string) (string, bool), run func(context.Con
 	return b
 }
 
-type lockedWriter struct{ b *background }
+type lockedWriter struct{ b *process }
 
 func (w lockedWriter) Write(p []byte) (int, error) {
 	w.b.mu.Lock()
 	defer w.b.mu.Unlock()
-	w.b.moved.Broadcast()
+	w.b.changed.Broadcast()
 	return w.b.stdout.Write(p)
 }
 
-func (b *background) collect(r io.Reader) {
+func (b *process) collect(r io.Reader) {
 	scanner := bufio.NewScanner(r)
 	for scanner.Scan() {
 		b.mu.Lock()
 		b.lines = append(b.lines, scanner.Text())
-		b.moved.Broadcast()
+		b.changed.Broadcast()
 		b.mu.Unlock()
 	}
 	b.mu.Lock()
 	b.closed = true
-	b.moved.Broadcast()
+	b.changed.Broadcast()
 	b.mu.Unlock()
 }
 
-// until waits for a condition on lines and output, both locked.
-func (b *background) until(what string, holds func() bool) {
+// waitFor waits for a condition on lines and output, both locked.
+func (b *process) waitFor(what string, condition func() bool) {
 	b.t.Helper()
 	timer := time.AfterFunc(cmdtest.Timeout, func() {
 		b.mu.Lock()
 		b.closed = true
-		b.moved.Broadcast()
+		b.changed.Broadcast()
 		b.mu.Unlock()
 	})
 	defer timer.Stop()
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	for !holds() {
+	for !condition() {
 		if b.closed {
 			b.t.Fatalf("%s has not come; standard error:\n%s\nstandard output:\n%s", what, strings.Join(b.lines, "\n"), b.stdout.String())
 		}
-		b.moved.Wait()
+		b.changed.Wait()
 	}
 }
 
-// logged waits for a log line with that message and returns it.
-func (b *background) logged(message string, pairs ...string) map[string]any {
+// waitLog waits for a log line with that message and returns it.
+func (b *process) waitLog(message string, pairs ...string) map[string]any {
 	b.t.Helper()
 	var found map[string]any
-	b.until(message, func() bool {
+	b.waitFor(message, func() bool {
 		for _, line := range b.lines {
 			var l map[string]any
 			if json.Unmarshal([]byte(line), &l) != nil || l["msg"] != message {
@@ -188,7 +188,7 @@ func (b *background) logged(message string, pairs ...string) map[string]any {
 	return found
 }
 
-func (b *background) wait() int {
+func (b *process) wait() int {
 	b.t.Helper()
 	select {
 	case <-b.ended:
@@ -198,7 +198,7 @@ func (b *background) wait() int {
 	return b.code
 }
 
-func (b *background) stderr() string {
+func (b *process) stderr() string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return strings.Join(b.lines, "\n")
@@ -206,7 +206,7 @@ func (b *background) stderr() string {
 
 // testBroker is a wayside serve in the background.
 type testBroker struct {
-	*background
+	*process
 	url   string // of its Pulsar listener
 	admin string // of its admin listener
 }
@@ -215,29 +215,29 @@ type testBroker struct {
 // ready.
 func serve(t *testing.T, dir string, args ...string) *testBroker {
 	t.Helper()
-	return start(t, cmdtest.Env(), serving(dir, args...)...).ready()
+	return start(t, cmdtest.Env(), serveArgs(dir, args...)...).ready()
 }
 
-// serving are the arguments of such a broker.
-func serving(dir string, args ...string) []string {
+// serveArgs are the arguments of such a broker.
+func serveArgs(dir string, args ...string) []string {
 	return append([]string{"serve", "--data", dir, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--set", "log.format=json"}, args...)
 }
 
 // ready waits until what was started serves.
-func (b *background) ready() *testBroker {
+func (b *process) ready() *testBroker {
 	b.t.Helper()
-	b.logged("ready")
+	b.waitLog("ready")
 	return &testBroker{b, "pulsar://" + b.address("pulsar"), "http://" + b.address("admin")}
 }
 
 // address is where a listener is, by its name in the log.
-func (b *background) address(of string) string {
+func (b *process) address(of string) string {
 	b.t.Helper()
-	return b.logged("listening", "for", of)["address"].(string)
+	return b.waitLog("listening", "for", of)["address"].(string)
 }
 
-// end stops it with SIGTERM.
-func (b *testBroker) end() {
+// stop stops it with SIGTERM.
+func (b *testBroker) stop() {
 	b.t.Helper()
 	b.signals <- syscall.SIGTERM
 	if code := b.wait(); code != exit.OK {
@@ -248,13 +248,13 @@ func (b *testBroker) end() {
 // Cases that people met with other brokers, by the numbers that they have among ours:
 // what they share, a whole broker under the official client.
 
-// official connects the official client.
-func (b *testBroker) official() pulsar.Client {
+// client connects the official client.
+func (b *testBroker) client() pulsar.Client {
 	b.t.Helper()
-	return clientOf(b.t, b.url)
+	return newClient(b.t, b.url)
 }
 
-func clientOf(t *testing.T, url string) pulsar.Client {
+func newClient(t *testing.T, url string) pulsar.Client {
 	t.Helper()
 	c, err := pulsar.NewClient(pulsar.ClientOptions{
 		URL: url, OperationTimeout: cmdtest.Timeout, Logger: pulsarlog.DefaultNopLogger(), MetricsRegisterer: prometheus.NewRegistry(),
@@ -266,7 +266,7 @@ func clientOf(t *testing.T, url string) pulsar.Client {
 	return c
 }
 
-func producerOf(t *testing.T, c pulsar.Client, o pulsar.ProducerOptions) pulsar.Producer {
+func newProducer(t *testing.T, c pulsar.Client, o pulsar.ProducerOptions) pulsar.Producer {
 	t.Helper()
 	p, err := c.CreateProducer(o)
 	if err != nil {
@@ -275,8 +275,8 @@ func producerOf(t *testing.T, c pulsar.Client, o pulsar.ProducerOptions) pulsar.
 	return p
 }
 
-// consumerOf makes a Shared consumer that begins at the earliest message.
-func consumerOf(t *testing.T, c pulsar.Client, topic, name string) pulsar.Consumer {
+// newConsumer makes a Shared consumer that begins at the earliest message.
+func newConsumer(t *testing.T, c pulsar.Client, topic, name string) pulsar.Consumer {
 	t.Helper()
 	s, err := c.Subscribe(pulsar.ConsumerOptions{
 		Topic: topic, SubscriptionName: name, Type: pulsar.Shared, AckWithResponse: true,
@@ -312,8 +312,8 @@ func publish(t *testing.T, p pulsar.Producer, bodies ...string) (ids []pulsar.Me
 	return ids
 }
 
-// take receives and acknowledges so many messages.
-func take(t *testing.T, s pulsar.Consumer, n int) (bodies []string) {
+// receive receives and acknowledges so many messages.
+func receive(t *testing.T, s pulsar.Consumer, n int) (bodies []string) {
 	t.Helper()
 	for range n {
 		select {
@@ -353,8 +353,8 @@ func (b *testBroker) get(path string) (status int, body string) {
 	return response.StatusCode, string(raw)
 }
 
-// ask is get of something in JSON.
-func (b *testBroker) ask(path string, to any) {
+// getJSON is get of something in JSON.
+func (b *testBroker) getJSON(path string, to any) {
 	b.t.Helper()
 	status, body := b.get(path)
 	if err := json.Unmarshal([]byte(body), to); err != nil {
@@ -375,8 +375,8 @@ func (b *testBroker) metric(name string) string {
 	return ""
 }
 
-// errors are the error lines of the log.
-func (b *testBroker) errors() (lines []string) {
+// errorLines are the error lines of the log.
+func (b *testBroker) errorLines() (lines []string) {
 	for line := range strings.Lines(b.stderr()) {
 		if strings.Contains(line, `"level":"ERROR"`) {
 			lines = append(lines, line)
@@ -385,8 +385,8 @@ func (b *testBroker) errors() (lines []string) {
 	return lines
 }
 
-// killed is a copy of a broker's directory, as kill -9 would leave it now.
-func killed(t *testing.T, dir string) string {
+// crashImage is a copy of a broker's directory, as kill -9 would leave it now.
+func crashImage(t *testing.T, dir string) string {
 	t.Helper()
 	to := t.TempDir()
 	names, err := os.ReadDir(dir)
@@ -408,8 +408,8 @@ func killed(t *testing.T, dir string) string {
 	return to
 }
 
-// edit changes the files of a stopped broker that match and returns how many it changed.
-func edit(t *testing.T, dir, match string, change func(b []byte) []byte) (changed int) {
+// editFiles changes the files of a stopped broker that match and returns how many it changed.
+func editFiles(t *testing.T, dir, match string, change func(b []byte) []byte) (changed int) {
 	t.Helper()
 	paths, err := filepath.Glob(filepath.Join(dir, match))
 	if err != nil || len(paths) == 0 {
@@ -432,36 +432,36 @@ func edit(t *testing.T, dir, match string, change func(b []byte) []byte) (change
 	return changed
 }
 
-func pulsarProducer(topic string) pulsar.ProducerOptions {
+func producerOptions(topic string) pulsar.ProducerOptions {
 	return pulsar.ProducerOptions{Topic: topic, SendTimeout: cmdtest.Timeout, DisableBlockIfQueueFull: false}
 }
 
-// less reports whether an id lies before another.
-func less(a, b pulsar.MessageID) bool {
+// idLess reports whether an id lies before another.
+func idLess(a, b pulsar.MessageID) bool {
 	if a.LedgerID() != b.LedgerID() {
 		return a.LedgerID() < b.LedgerID()
 	}
 	return a.EntryID() < b.EntryID()
 }
 
-// sets are flags for KEY=VALUE.
-func sets(pairs ...string) (args []string) {
+// setFlags are flags for KEY=VALUE.
+func setFlags(pairs ...string) (args []string) {
 	for _, pair := range pairs {
 		args = append(args, "--set", pair)
 	}
 	return args
 }
 
-// answers fails the test unless "METHOD PATH BODY" is answered with the status and a part of the text.
-func (b *testBroker) answers(request string, status int, part string) {
+// wantResponse fails the test unless "METHOD PATH BODY" is answered with the status and a part of the text.
+func (b *testBroker) wantResponse(request string, status int, part string) {
 	b.t.Helper()
-	if got, text := (&guarded{testBroker: b}).as("", request); got != status || !strings.Contains(text, part) {
+	if got, text := (&authBroker{testBroker: b}).request("", request); got != status || !strings.Contains(text, part) {
 		b.t.Errorf("%s: %d %s, want %d %s", request, got, text, status, part)
 	}
 }
 
-// figure is metric as a number.
-func (b *testBroker) figure(name string) float64 {
+// metricValue is metric as a number.
+func (b *testBroker) metricValue(name string) float64 {
 	b.t.Helper()
 	n, err := strconv.ParseFloat(b.metric(name), 64)
 	if err != nil {
@@ -470,7 +470,7 @@ func (b *testBroker) figure(name string) float64 {
 	return n
 }
 
-const looksOften = "topics.backlog_check_interval=100ms"
+const fastMaintenance = "topics.backlog_check_interval=100ms"
 
 // unusedAddress returns a loopback address on which nothing listens.
 func unusedAddress(t *testing.T) string {
@@ -492,8 +492,8 @@ func marshal(t *testing.T, v any) []byte {
 	return data
 }
 
-// tree lists a directory with sizes.
-func tree(t *testing.T, dir string) string {
+// listDir lists a directory with sizes.
+func listDir(t *testing.T, dir string) string {
 	t.Helper()
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -510,10 +510,10 @@ func tree(t *testing.T, dir string) string {
 	return b.String()
 }
 
-// section reads a part of the status.
-func section(t *testing.T, b *testBroker, name string, to any) {
+// statusSection reads a part of the status.
+func statusSection(t *testing.T, b *testBroker, name string, to any) {
 	t.Helper()
-	o := command(t, "", "status", "--json", "--admin", b.admin)
+	o := run(t, "", "status", "--json", "--admin", b.admin)
 	o.want(t, exit.OK, anything, "")
 	var s struct{ Sections map[string]json.RawMessage }
 	if err := json.Unmarshal([]byte(o.stdout), &s); err != nil {

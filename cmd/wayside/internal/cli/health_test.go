@@ -11,13 +11,13 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 )
 
-// verdict is the part of the status and of /readyz that describes health.
-type verdict struct {
+// healthReport is the part of the status and of /readyz that describes health.
+type healthReport struct {
 	Healthy  bool
 	Problems []struct{ Code, Severity, Message string }
 }
 
-func (v *verdict) codes() (codes []string) {
+func (v *healthReport) codes() (codes []string) {
 	for _, p := range v.Problems {
 		if p.Severity != "info" {
 			codes = append(codes, p.Code)
@@ -36,10 +36,10 @@ func (b *testBroker) wantHealth(codes ...string) {
 	if len(codes) > 0 {
 		healthy, e, word, gauge = false, exit.Failure, "health   DEGRADED", "0"
 	}
-	var status, ready verdict
+	var status, ready healthReport
 	cmdtest.Eventually(t, "health problems "+strings.Join(codes, ", "), func() bool {
-		status = verdict{}
-		o := command(t, "", "status", "--json", "--admin", b.admin)
+		status = healthReport{}
+		o := run(t, "", "status", "--json", "--admin", b.admin)
 		if err := json.Unmarshal([]byte(o.stdout), &status); err != nil {
 			t.Fatal(err)
 		}
@@ -48,9 +48,9 @@ func (b *testBroker) wantHealth(codes ...string) {
 		}
 		return status.Healthy == healthy && slices.Equal(status.codes(), codes)
 	})
-	text := command(t, "", "status", "--admin", b.admin)
+	text := run(t, "", "status", "--admin", b.admin)
 	text.want(t, e, word, anything)
-	top := command(t, "", "top", "-n", "1", "--admin", b.admin)
+	top := run(t, "", "top", "-n", "1", "--admin", b.admin)
 	top.want(t, exit.OK, word, "")
 	for _, code := range codes {
 		if !strings.Contains(text.stdout, code) || !strings.Contains(top.stdout, code) {
@@ -60,7 +60,7 @@ func (b *testBroker) wantHealth(codes ...string) {
 	if got := b.metric("wayside_healthy"); got != gauge {
 		t.Errorf("wayside_healthy is %s, want %s", got, gauge)
 	}
-	if b.ask("/readyz", &ready); ready.Healthy != healthy || !slices.Equal(ready.codes(), codes) {
+	if b.getJSON("/readyz", &ready); ready.Healthy != healthy || !slices.Equal(ready.codes(), codes) {
 		t.Errorf("/readyz says %+v, want problems %q", ready, codes)
 	}
 	for _, path := range []string{"/healthz", "/readyz", "/admin/v2/brokers/health"} {
@@ -72,53 +72,53 @@ func (b *testBroker) wantHealth(codes ...string) {
 
 func TestOfflineCloudDegradesHealthButNotReadiness(t *testing.T) {
 	address := unusedAddress(t)
-	b := serve(t, t.TempDir(), sets("uplink.url=pulsar://"+address, "uplink.routes=[{from: a}, {from: b}]")...)
+	b := serve(t, t.TempDir(), setFlags("uplink.url=pulsar://"+address, "uplink.routes=[{from: a}, {from: b}]")...)
 	b.wantHealth()
 	for _, topic := range []string{"a", "b"} {
-		command(t, "", "produce", topic, "-m", "x", "-n", "3", "--url", b.url).want(t, exit.OK, anything, "")
+		run(t, "", "produce", topic, "-m", "x", "-n", "3", "--url", b.url).want(t, exit.OK, anything, "")
 	}
 	b.wantHealth("uplink_offline")
 	serve(t, t.TempDir(), "--listen", address)
 	cmdtest.Eventually(t, "the backlog drains", func() bool {
-		command(t, "", "reload", "--admin", b.admin)
-		return b.figure("wayside_uplink_sent_total") > 0
+		run(t, "", "reload", "--admin", b.admin)
+		return b.metricValue("wayside_uplink_sent_total") > 0
 	})
 	b.wantHealth()
 }
 
 func TestRefusedUplinkDegradesHealth(t *testing.T) {
 	cloud := serve(t, t.TempDir())
-	b := serve(t, t.TempDir(), sets("uplink.url="+cloud.url, `uplink.routes=[{from: a, to: "public/missing/{topic}"}]`)...)
-	command(t, "", "produce", "a", "-m", "x", "--url", b.url).want(t, exit.OK, anything, "")
+	b := serve(t, t.TempDir(), setFlags("uplink.url="+cloud.url, `uplink.routes=[{from: a, to: "public/missing/{topic}"}]`)...)
+	run(t, "", "produce", "a", "-m", "x", "--url", b.url).want(t, exit.OK, anything, "")
 	b.wantHealth("uplink_refused")
 }
 
 func TestLossDegradesHealthAcrossRestartsUntilAcknowledged(t *testing.T) {
 	dir := t.TempDir()
 	b := serve(t, dir)
-	command(t, "", "produce", "a", "-m", "x", "--url", b.url).want(t, exit.OK, anything, "")
-	b.end()
-	edit(t, dir, "wayside-*.db", func(data []byte) []byte { return make([]byte, len(data)) })
+	run(t, "", "produce", "a", "-m", "x", "--url", b.url).want(t, exit.OK, anything, "")
+	b.stop()
+	editFiles(t, dir, "wayside-*.db", func(data []byte) []byte { return make([]byte, len(data)) })
 	for range 2 {
 		b = serve(t, dir)
 		b.wantHealth("messages_lost_uncounted", "storage_damaged")
-		b.end()
+		b.stop()
 	}
 	b = serve(t, dir)
-	command(t, "", "status", "--admin", b.admin).want(t, exit.Failure, "wayside status acknowledge", anything)
-	command(t, "", "status", "acknowledge", "--admin", b.admin).want(t, exit.OK, "storage_damaged", "")
+	run(t, "", "status", "--admin", b.admin).want(t, exit.Failure, "wayside status acknowledge", anything)
+	run(t, "", "status", "acknowledge", "--admin", b.admin).want(t, exit.OK, "storage_damaged", "")
 	b.wantHealth()
-	b.end()
+	b.stop()
 	serve(t, dir).wantHealth()
 }
 
 func TestEachNewDeadLetterDegradesHealth(t *testing.T) {
-	cloud := serve(t, t.TempDir(), sets("limits.message_size=64KiB")...)
-	b := serve(t, t.TempDir(), sets("uplink.url="+cloud.url, "uplink.routes=[{from: a}]")...)
+	cloud := serve(t, t.TempDir(), setFlags("limits.message_size=64KiB")...)
+	b := serve(t, t.TempDir(), setFlags("uplink.url="+cloud.url, "uplink.routes=[{from: a}]")...)
 	for range 2 {
-		command(t, "", "produce", "a", "-m", strings.Repeat("x", 100<<10), "--url", b.url).want(t, exit.OK, anything, "")
+		run(t, "", "produce", "a", "-m", strings.Repeat("x", 100<<10), "--url", b.url).want(t, exit.OK, anything, "")
 		b.wantHealth("uplink_dead_letters")
-		command(t, "", "status", "acknowledge", "--admin", b.admin).want(t, exit.OK, "uplink_dead_letters: 1 message dead-lettered", "")
+		run(t, "", "status", "acknowledge", "--admin", b.admin).want(t, exit.OK, "uplink_dead_letters: 1 message dead-lettered", "")
 		b.wantHealth()
 	}
 }

@@ -19,8 +19,8 @@ import (
 	"wayside/wire/wiretest"
 )
 
-func TestConnectionsOfOneAddress(t *testing.T) {
-	b := serve(t, t.TempDir(), sets("limits.connections_per_address=1")...)
+func TestConnectionLimitPerAddress(t *testing.T) {
+	b := serve(t, t.TempDir(), setFlags("limits.connections_per_address=1")...)
 	from := func(host byte) *wiretest.Peer {
 		conn, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, host)}}).Dial("tcp", b.address("pulsar"))
 		if err != nil {
@@ -37,14 +37,14 @@ func TestConnectionsOfOneAddress(t *testing.T) {
 	if first == nil || from(2) != nil || from(3) == nil || from(1) == nil || from(1) == nil {
 		t.Fatal("want one of each other host, and any of this machine")
 	}
-	b.logged("too many connections, one more closed", "key", "limits.connections_per_address")
+	b.waitLog("too many connections, one more closed", "key", "limits.connections_per_address")
 	_ = first.Close()
 	cmdtest.Eventually(t, "its place is free", func() bool { return from(2) != nil })
 }
 
 // Both doors count what a role makes.
-func TestWhatARoleMakesIsBounded(t *testing.T) {
-	g := guard(t, sets("limits.topics_per_role=1", "limits.subscriptions_per_role=1")...)
+func TestTopicAndSubscriptionLimitsPerRole(t *testing.T) {
+	g := serveWithAuth(t, setFlags("limits.topics_per_role=1", "limits.subscriptions_per_role=1")...)
 	p, _ := g.dial("boss")
 	for i, step := range []struct{ topic, subscription, want string }{
 		{"a", "", "PRODUCER_SUCCESS"}, {"b", "", "limits.topics_per_role"}, {"b", "s", "limits.topics_per_role"},
@@ -52,19 +52,19 @@ func TestWhatARoleMakesIsBounded(t *testing.T) {
 	} {
 		id, topic, got := new(uint64(i)), new("persistent://plant/line/"+step.topic), ""
 		if step.subscription == "" {
-			got = g.tell(p, &pulsarpb.CommandProducer{Topic: topic, ProducerId: id, RequestId: id})
+			got = g.roundTrip(p, &pulsarpb.CommandProducer{Topic: topic, ProducerId: id, RequestId: id})
 		} else {
-			got = g.tell(p, &pulsarpb.CommandSubscribe{Topic: topic, Subscription: &step.subscription, SubType: pulsarpb.CommandSubscribe_Shared.Enum(), ConsumerId: id, RequestId: id})
+			got = g.roundTrip(p, &pulsarpb.CommandSubscribe{Topic: topic, Subscription: &step.subscription, SubType: pulsarpb.CommandSubscribe_Shared.Enum(), ConsumerId: id, RequestId: id})
 		}
 		if !strings.Contains(got, step.want) {
 			t.Errorf("%+v: %s", step, got)
 		}
 	}
-	if status, _ := g.as("maker", `POST /admin/v2/schemas/plant/line/none/schema {"type":"STRING","schema":""}`); status != 403 {
+	if status, _ := g.request("maker", `POST /admin/v2/schemas/plant/line/none/schema {"type":"STRING","schema":""}`); status != 403 {
 		t.Errorf("a producer's schema for a topic that is not there: %d", status)
 	}
 	for _, what := range []string{"b", "b/partitions 2", "a/subscription/other"} {
-		if got := fmt.Sprint(g.as("boss", "PUT /admin/v2/persistent/plant/line/"+what)); got[0] != '4' || !strings.Contains(got, "_per_role") {
+		if got := fmt.Sprint(g.request("boss", "PUT /admin/v2/persistent/plant/line/"+what)); got[0] != '4' || !strings.Contains(got, "_per_role") {
 			t.Errorf("%s: %s", what, got)
 		}
 	}
@@ -72,7 +72,7 @@ func TestWhatARoleMakesIsBounded(t *testing.T) {
 
 func TestRefusedConnectionsDegradeHealth(t *testing.T) {
 	t.Parallel()
-	b := serve(t, t.TempDir(), sets("limits.connections=2")...)
+	b := serve(t, t.TempDir(), setFlags("limits.connections=2")...)
 	connect := func() (*wiretest.Peer, error) {
 		conn, err := net.Dial("tcp", b.address("pulsar"))
 		if err != nil {
@@ -119,14 +119,14 @@ func TestStatusIsReachableDespiteUnfinishedRequests(t *testing.T) {
 				defer conn.Close()
 				_, _ = conn.Write([]byte(request)) // the broker may have closed it
 			}
-			command(t, "", "status", "--admin", b.admin).want(t, exit.OK, "health   healthy", anything)
+			run(t, "", "status", "--admin", b.admin).want(t, exit.OK, "health   healthy", anything)
 		})
 	}
 }
 
 func TestBacklogQuotaEvictionNamesTheQuota(t *testing.T) {
 	t.Parallel()
-	b := serve(t, t.TempDir(), sets(looksOften)...)
+	b := serve(t, t.TempDir(), setFlags(fastMaintenance)...)
 	request, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+b.address("admin")+"/admin/v2/namespaces/public/default/backlogQuota",
 		strings.NewReader(`{"limitSize":2000,"policy":"consumer_backlog_eviction"}`))
 	request.Header.Set("Content-Type", "application/json")
@@ -136,23 +136,23 @@ func TestBacklogQuotaEvictionNamesTheQuota(t *testing.T) {
 		t.Fatal(response, err)
 	}
 	_ = response.Body.Close()
-	c := b.official()
-	consumerOf(t, c, "a", "s")
-	p := producerOf(t, c, pulsarProducer("a"))
+	c := b.client()
+	newConsumer(t, c, "a", "s")
+	p := newProducer(t, c, producerOptions("a"))
 	for range 5 {
 		publish(t, p, strings.Repeat("x", 1000))
 	}
 	b.wantHealth("backlog_dropped")
-	command(t, "", "status", "--admin", b.admin).want(t, exit.Failure, "backlog quota", anything)
-	b.logged("backlog quota exceeded; dropped the oldest messages", "topic", "persistent://public/default/a")
+	run(t, "", "status", "--admin", b.admin).want(t, exit.Failure, "backlog quota", anything)
+	b.waitLog("backlog quota exceeded; dropped the oldest messages", "topic", "persistent://public/default/a")
 }
 
 // MG-03: one subscriber is away for long, memory grows and the one that is there slows to a
 // crawl.
-func TestFieldMG03OneThatIsAwayCostsTheOthersNothing(t *testing.T) {
+func TestOfflineSubscriptionDoesNotSlowOthers(t *testing.T) {
 	const rounds, each = 30, 1000
 	b := serve(t, t.TempDir())
-	c := b.official()
+	c := b.client()
 	subscribe := func(name string) pulsar.Consumer {
 		s, err := c.Subscribe(pulsar.ConsumerOptions{Topic: "mg03", SubscriptionName: name})
 		if err != nil {
@@ -162,18 +162,18 @@ func TestFieldMG03OneThatIsAwayCostsTheOthersNothing(t *testing.T) {
 	}
 	subscribe("away").Close()
 	here := subscribe("here")
-	p := producerOf(t, c, pulsarProducer("mg03"))
+	p := newProducer(t, c, producerOptions("mg03"))
 	padding := strings.Repeat("x", 1000)
 	var took []time.Duration
 	for round := range rounds {
 		want := bodies(fmt.Sprintf("%s%02d", padding, round), each)
-		began := time.Now()
+		start := time.Now()
 		publish(t, p, want...)
-		if got := take(t, here, each); !slices.Equal(got, want) {
+		if got := receive(t, here, each); !slices.Equal(got, want) {
 			t.Fatalf("round %d: not what was published, or not in order", round)
 		}
-		took = append(took, time.Since(began))
-		b.within()
+		took = append(took, time.Since(start))
+		b.wantPoolsWithinLimits()
 	}
 	first, last := slices.Min(took[:rounds/3]), slices.Min(took[rounds*2/3:])
 	t.Logf("the fastest %d messages took %v at the beginning, %v at the end", each, first, last)
@@ -183,26 +183,26 @@ func TestFieldMG03OneThatIsAwayCostsTheOthersNothing(t *testing.T) {
 	var stats struct {
 		Subscriptions map[string]struct{ MsgBacklog int }
 	}
-	b.ask("/admin/v2/persistent/public/default/mg03/stats", &stats)
+	b.getJSON("/admin/v2/persistent/public/default/mg03/stats", &stats)
 	if n := stats.Subscriptions["away"].MsgBacklog; n < rounds {
 		t.Errorf("%d entries wait for the one that is away", n)
 	}
 	away := subscribe("away")
 	for round := range rounds {
-		if got := take(t, away, each); !slices.Equal(got, bodies(fmt.Sprintf("%s%02d", padding, round), each)) {
+		if got := receive(t, away, each); !slices.Equal(got, bodies(fmt.Sprintf("%s%02d", padding, round), each)) {
 			t.Fatalf("round %d: not what was published, or not in order", round)
 		}
 	}
-	b.within()
+	b.wantPoolsWithinLimits()
 	c.Close()
-	b.end()
+	b.stop()
 }
 
-// within fails if a share of memory is larger than it may be.
-func (b *testBroker) within() {
+// wantPoolsWithinLimits fails if a share of memory is larger than it may be.
+func (b *testBroker) wantPoolsWithinLimits() {
 	b.t.Helper()
 	var st admin.Status
-	b.ask(admin.StatusPath, &st)
+	b.getJSON(admin.StatusPath, &st)
 	for _, s := range st.Memory.Shares {
 		if s.Used > s.Limit {
 			b.t.Errorf("%s: %d bytes are taken of %d", s.Name, s.Used, s.Limit)
@@ -211,21 +211,21 @@ func (b *testBroker) within() {
 }
 
 // UX-11: a quota seems not to be enforced, or is so without evidence.
-func TestFieldUX11AQuotaShowsItself(t *testing.T) {
+func TestStatsReportAnExceededQuota(t *testing.T) {
 	const topic = "/admin/v2/persistent/public/default/"
-	b := serve(t, t.TempDir(), sets("topics.backlog_check_interval=1h")...)
-	c := b.official()
+	b := serve(t, t.TempDir(), setFlags("topics.backlog_check_interval=1h")...)
+	c := b.client()
 	for name, quota := range map[string]string{"destination_storage": `"limitSize":1000`, "message_age": `"limitTime":1`} {
-		s := consumerOf(t, c, name, "s")
-		b.answers(fmt.Sprintf(`POST %s%s/backlogQuota?backlogQuotaType=%[2]s {%s,"policy":"producer_exception"}`, topic, name, quota), 204, "")
-		b.answers("GET "+topic+name+"/stats", 200, `"backlogQuotaVerdict":"kept"`)
-		publish(t, producerOf(t, c, pulsarProducer(name)), strings.Repeat("x", 1000))
+		s := newConsumer(t, c, name, "s")
+		b.wantResponse(fmt.Sprintf(`POST %s%s/backlogQuota?backlogQuotaType=%[2]s {%s,"policy":"producer_exception"}`, topic, name, quota), 204, "")
+		b.wantResponse("GET "+topic+name+"/stats", 200, `"backlogQuotaVerdict":"kept"`)
+		publish(t, newProducer(t, c, producerOptions(name)), strings.Repeat("x", 1000))
 		var stats struct {
 			BacklogQuotaVerdict                                                       string
 			BacklogSize, OldestBacklogMessageAgeSeconds, BacklogQuotaNextCheckSeconds int64
 		}
 		cmdtest.Eventually(t, "the stats tell", func() bool {
-			b.ask(topic+name+"/stats", &stats)
+			b.getJSON(topic+name+"/stats", &stats)
 			return stats.BacklogQuotaVerdict == name+" exceeded: producer_exception" && stats.OldestBacklogMessageAgeSeconds >= 1
 		})
 		if next := stats.BacklogQuotaNextCheckSeconds; stats.BacklogSize < 1000 || next < 3400 || next >= 3600 {
@@ -234,7 +234,7 @@ func TestFieldUX11AQuotaShowsItself(t *testing.T) {
 		if _, err := c.CreateProducer(pulsar.ProducerOptions{Topic: name}); err == nil || !strings.Contains(err.Error(), "Quota") {
 			t.Errorf("a new producer: %v", err)
 		}
-		take(t, s, 1)
-		producerOf(t, c, pulsarProducer(name))
+		receive(t, s, 1)
+		newProducer(t, c, producerOptions(name))
 	}
 }

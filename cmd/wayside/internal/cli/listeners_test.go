@@ -32,10 +32,10 @@ func serveTLS(t *testing.T, dir string, args ...string) (b *testBroker, url, adm
 	cmdtest.WriteFile(t, filepath.Join(dir, "key"), key)
 	b = serve(t, filepath.Join(dir, "data"), append([]string{"--set", "listen.pulsar_tls=127.0.0.1:0", "--set", "listen.admin_tls=127.0.0.1:0",
 		"--set", "tls.cert_file=" + filepath.Join(dir, "cert"), "--set", "tls.key_file=" + filepath.Join(dir, "key")}, args...)...)
-	return b, "pulsar+ssl://" + b.logged("listening", "for", "pulsar_tls")["address"].(string), "https://" + b.logged("listening", "for", "admin_tls")["address"].(string)
+	return b, "pulsar+ssl://" + b.waitLog("listening", "for", "pulsar_tls")["address"].(string), "https://" + b.waitLog("listening", "for", "admin_tls")["address"].(string)
 }
 
-func securely(t *testing.T, url, roots string, change func(*pulsar.ClientOptions)) pulsar.Client {
+func newTLSClient(t *testing.T, url, roots string, change func(*pulsar.ClientOptions)) pulsar.Client {
 	t.Helper()
 	o := pulsar.ClientOptions{
 		URL: url, OperationTimeout: cmdtest.Timeout, TLSTrustCertsFilePath: roots, TLSValidateHostname: true,
@@ -55,15 +55,15 @@ func securely(t *testing.T, url, roots string, change func(*pulsar.ClientOptions
 // Plain clients and those with TLS meet on the same topics, whichever way they look for them;
 // a renewed certificate counts for the next client and cuts nobody off (TL-01; pairs that are
 // broken are in TestRenewedPair).
-func TestTLSBesidePlain(t *testing.T) {
+func TestTLSAndPlainClientsShareTopics(t *testing.T) {
 	dir := t.TempDir()
 	roots := filepath.Join(dir, "cert")
 	b, url, admin := serveTLS(t, dir)
-	t.Cleanup(b.end) // behind the clients
-	s := consumerOf(t, b.official(), "meet", "s")
-	p := producerOf(t, securely(t, url, roots, nil), pulsarProducer("meet"))
+	t.Cleanup(b.stop) // behind the clients
+	s := newConsumer(t, b.client(), "meet", "s")
+	p := newProducer(t, newTLSClient(t, url, roots, nil), producerOptions("meet"))
 	publish(t, p, "by TLS")
-	publish(t, producerOf(t, securely(t, admin, roots, nil), pulsarProducer("meet")), "found by https")
+	publish(t, newProducer(t, newTLSClient(t, admin, roots, nil), producerOptions("meet")), "found by https")
 
 	old, err := os.ReadFile(roots)
 	if err != nil {
@@ -73,19 +73,19 @@ func TestTLSBesidePlain(t *testing.T) {
 	cert, key := cmdtest.SelfSignedCert(t, "renewed")
 	cmdtest.WriteFile(t, roots, cert)
 	cmdtest.WriteFile(t, filepath.Join(dir, "key"), key)
-	publish(t, producerOf(t, securely(t, url, roots, nil), pulsarProducer("meet")), "renewed")
+	publish(t, newProducer(t, newTLSClient(t, url, roots, nil), producerOptions("meet")), "renewed")
 	publish(t, p, "still there")
 	end, err := strconv.ParseFloat(b.metric("wayside_certificate_expiry_timestamp_seconds"), 64)
 	if left := time.Until(time.Unix(int64(end), 0)); err != nil || left < 55*time.Minute || left > time.Hour {
 		t.Errorf("the certificate ends in %v, %v", left, err)
 	}
-	if got := strings.Join(take(t, s, 4), ","); got != "by TLS,found by https,renewed,still there" {
+	if got := strings.Join(receive(t, s, 4), ","); got != "by TLS,found by https,renewed,still there" {
 		t.Errorf("got %s", got)
 	}
 }
 
 // Lookups over HTTP tell both addresses, with an advertised host too.
-func TestLookupTellsBothAddresses(t *testing.T) {
+func TestLookupReturnsPlainAndTLSAddresses(t *testing.T) {
 	for _, advertised := range []string{"", "edge.example", "pulsar://edge.example:16650"} {
 		dir := t.TempDir()
 		b, url, admin := serveTLS(t, dir, "--set", "listen.advertised="+advertised)
@@ -116,29 +116,29 @@ func TestLookupTellsBothAddresses(t *testing.T) {
 				t.Errorf("advertised %q, asked %s: %+v, %v", advertised, from, got, err)
 			}
 		}
-		b.end()
+		b.stop()
 	}
 }
 
 // A first start names a file that is no good; a later one serves who does not need it.
-func TestDoorWithoutFiles(t *testing.T) {
+func TestMissingCertificateFailsOnlyTheFirstStart(t *testing.T) {
 	dir := t.TempDir()
 	none := filepath.Join(dir, "none")
 	args := []string{"--set", "listen.pulsar_tls=127.0.0.1:0", "--set", "tls.cert_file=" + none, "--set", "tls.key_file=" + none}
-	command(t, "", append([]string{"serve", "--data", filepath.Join(dir, "data"), "--listen", "127.0.0.1:0", "--admin", "", "--set", "log.level=error"}, args...)...).
+	run(t, "", append([]string{"serve", "--data", filepath.Join(dir, "data"), "--listen", "127.0.0.1:0", "--admin", "", "--set", "log.level=error"}, args...)...).
 		want(t, exit.Usage, "", "wayside: cannot use tls.cert_file: "+none+": there is no such file\n")
 	if err := os.Mkdir(filepath.Join(dir, "data"), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	b := serve(t, filepath.Join(dir, "data"), args...)
-	t.Cleanup(b.end)
-	b.logged("clients that need this file are not let in, others are", "key", "tls.cert_file")
-	publish(t, producerOf(t, b.official(), pulsarProducer("a")), "served")
+	t.Cleanup(b.stop)
+	b.waitLog("clients that need this file are not let in, others are", "key", "tls.cert_file")
+	publish(t, newProducer(t, b.client(), producerOptions("a")), "served")
 }
 
 // TL-09 of the cases that people met with other brokers: a signal to read the configuration
 // again drops who came by certificate or token. Here nobody notices it.
-func TestFieldTL09ReloadsDisturbNobody(t *testing.T) {
+func TestReloadKeepsAuthenticatedConnections(t *testing.T) {
 	dir := t.TempDir()
 	device, key := cmdtest.SelfSignedCert(t, "root")
 	cmdtest.WriteFile(t, filepath.Join(dir, "device"), device)
@@ -149,28 +149,28 @@ func TestFieldTL09ReloadsDisturbNobody(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	g := guard(t, "--set", "listen.pulsar_tls=127.0.0.1:0", "--set", "tls.client_ca_file="+filepath.Join(dir, "device"),
+	g := serveWithAuth(t, "--set", "listen.pulsar_tls=127.0.0.1:0", "--set", "tls.client_ca_file="+filepath.Join(dir, "device"),
 		"--set", "tls.cert_file="+filepath.Join(dir, "cert"), "--set", "tls.key_file="+filepath.Join(dir, "key"))
-	conn, err := tls.Dial("tcp", g.logged("listening", "for", "pulsar_tls")["address"].(string), &tls.Config{Certificates: []tls.Certificate{pair}, InsecureSkipVerify: true})
+	conn, err := tls.Dial("tcp", g.waitLog("listening", "for", "pulsar_tls")["address"].(string), &tls.Config{Certificates: []tls.Certificate{pair}, InsecureSkipVerify: true})
 	if err != nil {
 		t.Fatal(err)
 	}
 	secure := wiretest.NewPeer(conn, cmdtest.Timeout)
 	t.Cleanup(func() { _ = secure.Close() })
 	hello := &pulsarpb.CommandConnect{ClientVersion: proto.String("x"), ProtocolVersion: proto.Int32(21), AuthMethodName: proto.String("tls")}
-	if got := g.tell(secure, hello); !strings.HasPrefix(got, "CONNECTED") {
+	if got := g.roundTrip(secure, hello); !strings.HasPrefix(got, "CONNECTED") {
 		t.Fatal(got)
 	}
 	plain, _ := g.dial("maker")
 	for range 20 {
 		g.signals <- syscall.SIGHUP
 		for _, p := range []*wiretest.Peer{secure, plain} {
-			if got := g.tell(p, &pulsarpb.CommandPing{}); !strings.HasPrefix(got, "PONG") {
+			if got := g.roundTrip(p, &pulsarpb.CommandPing{}); !strings.HasPrefix(got, "PONG") {
 				t.Fatal(got)
 			}
 		}
 	}
-	g.logged("configuration reloaded")
+	g.waitLog("configuration reloaded")
 }
 
 // What is advertised is told over HTTP as it was written, a host alone with the port that
@@ -183,15 +183,15 @@ func TestAdvertisedOverHTTP(t *testing.T) {
 		if want == "" {
 			want = strings.TrimPrefix(advertised, "pulsar://")
 		}
-		if got := lookedUp(t, b.admin); got != "pulsar://"+want {
+		if got := lookupOverHTTP(t, b.admin); got != "pulsar://"+want {
 			t.Errorf("advertised %q is told as %q, want pulsar://%s", advertised, got, want)
 		}
-		b.end()
+		b.stop()
 	}
 }
 
-// lookedUp asks for a topic as clients with an http:// service URL do.
-func lookedUp(t *testing.T, admin string) string {
+// lookupOverHTTP asks for a topic as clients with an http:// service URL do.
+func lookupOverHTTP(t *testing.T, admin string) string {
 	t.Helper()
 	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
 	response, err := client.Get(admin + "/lookup/v2/topic/persistent/public/default/x")
@@ -207,22 +207,22 @@ func lookedUp(t *testing.T, admin string) string {
 }
 
 // UX-05: a client reaches the broker, and is then sent to a name that it cannot resolve.
-func TestFieldUX05ClientsStayBehindAForwardedPort(t *testing.T) {
-	b := serve(t, t.TempDir(), sets("topics.auto_partitions=3")...)
+func TestClientsWorkThroughAForwardedPort(t *testing.T) {
+	b := serve(t, t.TempDir(), setFlags("topics.auto_partitions=3")...)
 	forward, err := wiretest.StartProxy(wiretest.ProxyOptions{Target: b.address("pulsar"), Raw: true})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { forward.Close() })
-	c := clientOf(t, "pulsar://"+forward.Addr())
-	s := consumerOf(t, c, "t", "s")
-	publish(t, producerOf(t, c, pulsarProducer("t")), bodies("m", 9)...)
-	take(t, s, 9)
-	if all := b.figure("wayside_connections"); all != float64(forward.Open()) {
+	c := newClient(t, "pulsar://"+forward.Addr())
+	s := newConsumer(t, c, "t", "s")
+	publish(t, newProducer(t, c, producerOptions("t")), bodies("m", 9)...)
+	receive(t, s, 9)
+	if all := b.metricValue("wayside_connections"); all != float64(forward.Open()) {
 		t.Errorf("%d of %v connections go through the forwarded port", forward.Open(), all)
 	}
 	for advertised, want := range map[string]string{"192.0.2.1": "which is not this machine", "no..name": "cannot be resolved", "pulsar://127.0.0.1:1": "which is here"} {
-		got := command(t, "", append([]string{"doctor"}, serving(t.TempDir(), sets("listen.advertised="+advertised)...)[1:]...)...)
+		got := run(t, "", append([]string{"doctor"}, serveArgs(t.TempDir(), setFlags("listen.advertised="+advertised)...)[1:]...)...)
 		if !strings.Contains(got.stdout, want) {
 			t.Errorf("%s: want %q in %s", advertised, want, got.stdout)
 		}
@@ -231,7 +231,7 @@ func TestFieldUX05ClientsStayBehindAForwardedPort(t *testing.T) {
 
 // RC-07: the connection of a producer with a fixed name dies without a word. It gets its name back long before the
 // broker's own PINGs would have shown that, and what it had sent meanwhile is stored. A living one keeps its name.
-func TestFieldRC07AHalfOpenConnectionLosesTheName(t *testing.T) {
+func TestHalfOpenConnectionReleasesProducerName(t *testing.T) {
 	t.Parallel()
 	b := serve(t, t.TempDir())
 	link, err := wiretest.StartProxy(wiretest.ProxyOptions{Target: strings.TrimPrefix(b.url, "pulsar://"), Raw: true})
@@ -246,7 +246,7 @@ func TestFieldRC07AHalfOpenConnectionLosesTheName(t *testing.T) {
 	}
 	defer far.Close()
 	named := pulsar.ProducerOptions{Topic: "t", Name: "sensor", DisableBatching: true, SendTimeout: 45 * time.Second}
-	p := producerOf(t, far, named)
+	p := newProducer(t, far, named)
 	publish(t, p, "before")
 	if err := link.SetMode(wiretest.Blackhole); err != nil {
 		t.Fatal(err)
@@ -263,7 +263,7 @@ func TestFieldRC07AHalfOpenConnectionLosesTheName(t *testing.T) {
 	if n := link.Counts(wiretest.Pass).Accepted; n < 2 {
 		t.Errorf("%d connections", n)
 	}
-	if _, err := b.official().CreateProducer(named); err == nil || !strings.Contains(err.Error(), "ProducerBusy") {
+	if _, err := b.client().CreateProducer(named); err == nil || !strings.Contains(err.Error(), "ProducerBusy") {
 		t.Errorf("a second of that name: %v", err)
 	}
 }

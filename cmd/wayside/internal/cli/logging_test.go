@@ -14,7 +14,7 @@ import (
 )
 
 // logLines returns the log lines of a level that contain all the given texts.
-func (b *background) logLines(level string, texts ...string) (found []map[string]any) {
+func (b *process) logLines(level string, texts ...string) (found []map[string]any) {
 lines:
 	for line := range strings.Lines(b.stderr()) {
 		var l map[string]any
@@ -32,7 +32,7 @@ lines:
 }
 
 func TestRefusalsAreLoggedOnceWithIdentityObjectAndCause(t *testing.T) {
-	g := guard(t, sets("log.level=debug")...)
+	g := serveWithAuth(t, setFlags("log.level=debug")...)
 	const topic = "persistent://public/default/t"
 	root, _ := g.dial("root")
 	other, _ := g.dial("other")
@@ -44,23 +44,23 @@ func TestRefusalsAreLoggedOnceWithIdentityObjectAndCause(t *testing.T) {
 	produce := func(topic string) proto.Message {
 		return &pulsarpb.CommandProducer{Topic: &topic, ProducerName: proto.String("meter"), ProducerId: next(), RequestId: next()}
 	}
-	g.tell(root, subscribe(pulsarpb.CommandSubscribe_Shared))
-	g.tell(root, &pulsarpb.CommandProducer{Topic: proto.String(topic), ProducerAccessMode: pulsarpb.ProducerAccessMode_Exclusive.Enum(), ProducerId: next(), RequestId: next()})
+	g.roundTrip(root, subscribe(pulsarpb.CommandSubscribe_Shared))
+	g.roundTrip(root, &pulsarpb.CommandProducer{Topic: proto.String(topic), ProducerAccessMode: pulsarpb.ProducerAccessMode_Exclusive.Enum(), ProducerId: next(), RequestId: next()})
 	for range 3 {
-		g.tell(root, subscribe(pulsarpb.CommandSubscribe_Exclusive))
-		g.tell(root, produce(topic))
-		g.tell(other, produce(topic))
-		g.tell(other, produce(topic+"-second"))
-		g.tell(root, &pulsarpb.CommandLookupTopic{Topic: proto.String("persistent://public/nowhere/t"), RequestId: next()})
-		g.tell(root, &pulsarpb.CommandPartitionedTopicMetadata{Topic: proto.String("persistent://public/elsewhere/t"), RequestId: next()})
-		g.as("other", "DELETE /admin/v2/persistent/public/default/t")
-		g.as("wrong", "GET /admin/v2/tenants")
-		g.as("root", "DELETE /admin/v2/namespaces/public/default")
+		g.roundTrip(root, subscribe(pulsarpb.CommandSubscribe_Exclusive))
+		g.roundTrip(root, produce(topic))
+		g.roundTrip(other, produce(topic))
+		g.roundTrip(other, produce(topic+"-second"))
+		g.roundTrip(root, &pulsarpb.CommandLookupTopic{Topic: proto.String("persistent://public/nowhere/t"), RequestId: next()})
+		g.roundTrip(root, &pulsarpb.CommandPartitionedTopicMetadata{Topic: proto.String("persistent://public/elsewhere/t"), RequestId: next()})
+		g.request("other", "DELETE /admin/v2/persistent/public/default/t")
+		g.request("wrong", "GET /admin/v2/tenants")
+		g.request("root", "DELETE /admin/v2/namespaces/public/default")
 	}
 	for i := range 200 {
-		g.tell(other, &pulsarpb.CommandLookupTopic{Topic: proto.String(fmt.Sprint("persistent://public/default/flood-", i)), RequestId: next()})
+		g.roundTrip(other, &pulsarpb.CommandLookupTopic{Topic: proto.String(fmt.Sprint("persistent://public/default/flood-", i)), RequestId: next()})
 	}
-	g.end()
+	g.stop()
 	for _, want := range [][]string{
 		{`"role":"root"`, topic, "only-one", "ConsumerBusy"},
 		{`"role":"root"`, topic, "meter", "ProducerBusy"},
@@ -88,17 +88,17 @@ func TestRefusalsAreLoggedOnceWithIdentityObjectAndCause(t *testing.T) {
 
 func TestOutageIsLoggedOnceAndSoIsRecovery(t *testing.T) {
 	address := unusedAddress(t)
-	b := serve(t, t.TempDir(), sets("uplink.url=pulsar://"+address, "uplink.routes=[{from: t-*}]")...)
+	b := serve(t, t.TempDir(), setFlags("uplink.url=pulsar://"+address, "uplink.routes=[{from: t-*}]")...)
 	for _, topic := range []string{"t-1", "t-2", "t-3"} {
-		command(t, "", "produce", topic, "-m", "x", "-n", "2", "--url", b.url).want(t, exit.OK, anything, "")
+		run(t, "", "produce", topic, "-m", "x", "-n", "2", "--url", b.url).want(t, exit.OK, anything, "")
 	}
 	cmdtest.Eventually(t, "a warning", func() bool { return len(b.logLines("WARN", address)) > 0 })
 	serve(t, t.TempDir(), "--listen", address)
 	cmdtest.Eventually(t, "the recovery is logged", func() bool {
-		command(t, "", "reload", "--admin", b.admin)
+		run(t, "", "reload", "--admin", b.admin)
 		return len(b.logLines("INFO", "uplink recovered")) > 0
 	})
-	b.end()
+	b.stop()
 	if warnings := b.logLines("WARN", address); len(warnings) != 1 {
 		t.Errorf("warnings: %v, want one", warnings)
 	}

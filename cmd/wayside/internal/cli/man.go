@@ -13,11 +13,11 @@ import (
 
 // manCommand prints the whole manual as one page. It is written by hand because the
 // generator that comes with the command library would add a Markdown parser to the binary.
-func (m *Main) manCommand(root *cobra.Command) *cobra.Command {
+func (m *App) manCommand(root *cobra.Command) *cobra.Command {
 	return &cobra.Command{
 		Use:   "man",
 		Short: "Print the manual page, for man(1): wayside man | man -l -",
-		Args:  onlyFlags,
+		Args:  noArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			w := c.OutOrStdout()
 			fmt.Fprintf(w, ".TH WAYSIDE 1 \"\" %s\n.SH NAME\nwayside \\- %s\n", roff(quoted("wayside "+host.ReadBuild().Version)), roff(root.Short))

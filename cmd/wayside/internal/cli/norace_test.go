@@ -2,4 +2,4 @@
 
 package cli
 
-const raced = false
+const raceEnabled = false

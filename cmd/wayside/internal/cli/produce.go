@@ -30,7 +30,7 @@ type produceFlags struct {
 	rate       float64
 }
 
-func (m *Main) produceCommand() *cobra.Command {
+func (m *App) produceCommand() *cobra.Command {
 	f := &produceFlags{}
 	c := &cobra.Command{
 		Use:   "produce TOPIC",
@@ -51,8 +51,8 @@ func (m *Main) produceCommand() *cobra.Command {
 	return c
 }
 
-func (m *Main) produce(ctx context.Context, topicText string, f *produceFlags) error {
-	topic, err := topicArgument(topicText)
+func (m *App) produce(ctx context.Context, topicArg string, f *produceFlags) error {
+	topic, err := parseTopic(topicArg)
 	if err != nil {
 		return err
 	}
@@ -63,7 +63,7 @@ func (m *Main) produce(ctx context.Context, topicText string, f *produceFlags) e
 	if f.count < 0 || f.rate < 0 {
 		return exit.New(exit.Usage, "wrong usage", "-n and --rate", "write numbers that are not negative")
 	}
-	ctx, cancel := m.untilSignal(ctx)
+	ctx, cancel := m.signalContext(ctx)
 	defer cancel()
 	client, err := f.connect(ctx, m.credentials, m.Stderr)
 	if err != nil {
@@ -71,24 +71,24 @@ func (m *Main) produce(ctx context.Context, topicText string, f *produceFlags) e
 	}
 	producer, err := client.CreateProducer(pulsar.ProducerOptions{Topic: topic})
 	if err != nil {
-		leave(client.Close)
+		closeWithTimeout(client.Close)
 		return exit.New(exit.Failure, "cannot publish", topic, withAdvice(err))
 	}
-	defer leave(producer.Close, client.Close)
-	p := &publisher{producer: producer, key: f.key, properties: properties, limiter: limiter(f.rate)}
-	begin := time.Now()
-	err = p.publishAll(ctx, f.source(ctx, m.Stdin))
-	if err = p.finish(m.Stdout, topic, time.Since(begin), err); err != nil && ctx.Err() == nil {
-		err = errors.Join(err, refusalOf(client, topic))
+	defer closeWithTimeout(producer.Close, client.Close)
+	p := &publisher{producer: producer, key: f.key, properties: properties, limiter: newRateLimiter(f.rate)}
+	start := time.Now()
+	err = p.publishAll(ctx, f.payloads(ctx, m.Stdin))
+	if err = p.finish(m.Stdout, topic, time.Since(start), err); err != nil && ctx.Err() == nil {
+		err = errors.Join(err, persistenceError(client, topic))
 	}
 	return err
 }
 
-// refusalOf returns the error with which the broker refuses a new producer because it cannot store
+// persistenceError returns the error with which the broker refuses a new producer because it cannot store
 // messages, or nil. The client hides that error while it reconnects, and reports only a timeout.
-func refusalOf(client pulsar.Client, topic string) error {
+func persistenceError(client pulsar.Client, topic string) error {
 	result := make(chan error, 1)
-	leave(func() {
+	closeWithTimeout(func() {
 		producer, err := client.CreateProducer(pulsar.ProducerOptions{Topic: topic})
 		if result <- err; err == nil {
 			producer.Close()
@@ -116,27 +116,27 @@ func parseProperties(list []string) (map[string]string, error) {
 	return properties, nil
 }
 
-// limiter lets perSecond messages pass, 0 for all of them.
-func limiter(perSecond float64) *rate.Limiter {
+// newRateLimiter lets perSecond messages pass, 0 for all of them.
+func newRateLimiter(perSecond float64) *rate.Limiter {
 	if perSecond == 0 {
 		return rate.NewLimiter(rate.Inf, 0)
 	}
 	return rate.NewLimiter(rate.Limit(perSecond), 1)
 }
 
-// payload is one thing to publish, or why there is none.
-type payload struct {
+// inputLine is one thing to publish, or why there is none.
+type inputLine struct {
 	data []byte
 	err  error
 }
 
-// source returns a function that gives the next payload, or io.EOF at the end of all
+// payloads returns a function that gives the next payload, or io.EOF at the end of all
 // or of the context.
-func (f *produceFlags) source(ctx context.Context, stdin io.Reader) func() ([]byte, error) {
+func (f *produceFlags) payloads(ctx context.Context, stdin io.Reader) func() ([]byte, error) {
 	given, limit := 0, f.count
 	next := func() ([]byte, error) { return []byte(f.texts[given%len(f.texts)]), ctx.Err() }
 	if len(f.texts) == 0 {
-		next = nextOf(ctx, readLines(ctx, stdin))
+		next = nextLine(ctx, readLines(ctx, stdin))
 	} else if limit == 0 {
 		limit = len(f.texts)
 	}
@@ -150,7 +150,7 @@ func (f *produceFlags) source(ctx context.Context, stdin io.Reader) func() ([]by
 	}
 }
 
-func nextOf(ctx context.Context, lines <-chan payload) func() ([]byte, error) {
+func nextLine(ctx context.Context, lines <-chan inputLine) func() ([]byte, error) {
 	return func() ([]byte, error) {
 		select {
 		case p, more := <-lines:
@@ -166,22 +166,22 @@ func nextOf(ctx context.Context, lines <-chan payload) func() ([]byte, error) {
 
 // readLines reads ahead by one line. Its goroutine ends with the input or, as a read
 // cannot be broken off, at the first line behind the end of the context.
-func readLines(ctx context.Context, r io.Reader) <-chan payload {
-	lines := make(chan payload)
+func readLines(ctx context.Context, r io.Reader) <-chan inputLine {
+	lines := make(chan inputLine)
 	go func() {
 		defer close(lines)
 		scanner := bufio.NewScanner(r)
 		scanner.Buffer(nil, maxLine)
 		for scanner.Scan() {
 			select {
-			case lines <- payload{data: append([]byte{}, scanner.Bytes()...)}: // nil would be a null value
+			case lines <- inputLine{data: append([]byte{}, scanner.Bytes()...)}: // nil would be a null value
 			case <-ctx.Done():
 				return
 			}
 		}
 		if err := scanner.Err(); err != nil {
 			select {
-			case lines <- payload{err: badInput(err)}:
+			case lines <- inputLine{err: inputError(err)}:
 			case <-ctx.Done():
 			}
 		}
@@ -189,7 +189,7 @@ func readLines(ctx context.Context, r io.Reader) <-chan payload {
 	return lines
 }
 
-func badInput(err error) error {
+func inputError(err error) error {
 	if errors.Is(err, bufio.ErrTooLong) {
 		return exit.New(exit.Failure, "line too long", "standard input", "at most "+units.FormatSize(maxLine))
 	}
@@ -205,13 +205,13 @@ type publisher struct {
 
 	mu        sync.Mutex
 	confirmed int
-	refused   int
+	failed    int
 	failure   error // the first one
 }
 
 // publishAll sends until next ends or the context does, and waits for the receipts.
 func (p *publisher) publishAll(ctx context.Context, next func() ([]byte, error)) error {
-	sending, cancel := lingering(ctx)
+	sending, cancel := withGracePeriod(ctx)
 	defer cancel()
 	for {
 		data, err := next()
@@ -219,14 +219,14 @@ func (p *publisher) publishAll(ctx context.Context, next func() ([]byte, error))
 			err = io.EOF
 		}
 		if err != nil {
-			return errors.Join(withoutEnd(err), p.flush())
+			return errors.Join(ignoreEOF(err), p.flush())
 		}
 		p.producer.SendAsync(sending, &pulsar.ProducerMessage{Payload: data, Key: p.key, Properties: p.properties},
 			func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) { p.count(err) })
 	}
 }
 
-func withoutEnd(err error) error {
+func ignoreEOF(err error) error {
 	if errors.Is(err, io.EOF) || errors.Is(err, context.Canceled) {
 		return nil
 	}
@@ -249,7 +249,7 @@ func (p *publisher) count(err error) {
 		p.confirmed++
 		return
 	}
-	p.refused++
+	p.failed++
 	if p.failure == nil {
 		p.failure = err
 	}
@@ -259,8 +259,8 @@ func (p *publisher) finish(w io.Writer, topic string, took time.Duration, err er
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	fmt.Fprintf(w, "%d confirmed in %v\n", p.confirmed, took.Round(time.Millisecond))
-	if p.refused > 0 {
-		return exit.New(exit.Failure, fmt.Sprintf("%d of %d messages not confirmed", p.refused, p.refused+p.confirmed), topic, withAdvice(p.failure))
+	if p.failed > 0 {
+		return exit.New(exit.Failure, fmt.Sprintf("%d of %d messages not confirmed", p.failed, p.failed+p.confirmed), topic, withAdvice(p.failure))
 	}
 	return err
 }

@@ -19,96 +19,96 @@ import (
 
 // PL-01: after outages the whole store file reads as zero bytes and the broker refuses to
 // start, again and again.
-func TestFieldPL01ALostFileIsSetAsideAndToldOnce(t *testing.T) {
+func TestCorruptDataFileIsQuarantinedAndLoggedOnce(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	b := serve(t, dir)
 	for _, topic := range []string{"a", "b"} {
-		command(t, "", "produce", topic, "-m", "before", "-n", "100", "--url", b.url).want(t, exit.OK, "100 confirmed", "")
+		run(t, "", "produce", topic, "-m", "before", "-n", "100", "--url", b.url).want(t, exit.OK, "100 confirmed", "")
 	}
-	b.end()
+	b.stop()
 	for name, damage := range map[string]func([]byte) []byte{
 		"zeros": func(b []byte) []byte { return make([]byte, len(b)) },
 		"empty": func([]byte) []byte { return nil },
 		"half":  func(b []byte) []byte { return b[:len(bytes.TrimRight(b, "\x00"))/8192*4096] }, // of what is written
 	} {
 		t.Run(name, func(t *testing.T) {
-			dir := killed(t, dir)
-			edit(t, dir, "wayside-*.db", damage)
+			dir := crashImage(t, dir)
+			editFiles(t, dir, "wayside-*.db", damage)
 			damaged, _ := os.ReadFile(filepath.Join(dir, "wayside-000001.db"))
-			begin := time.Now()
+			start := time.Now()
 			b := serve(t, dir)
-			if took := time.Since(begin); took > 5*time.Second {
+			if took := time.Since(start); took > 5*time.Second {
 				t.Errorf("ready after %s", took)
 			}
 			aside, err := filepath.Glob(filepath.Join(dir, "wayside-000001.damaged-*.db"))
 			if err != nil || len(aside) != 1 {
-				t.Fatalf("set aside: %q in\n%s", aside, tree(t, dir))
+				t.Fatalf("set aside: %q in\n%s", aside, listDir(t, dir))
 			}
 			if kept, err := os.ReadFile(aside[0]); err != nil || !bytes.Equal(kept, damaged) {
 				t.Errorf("%d of %d bytes were kept: %v", len(kept), len(damaged), err)
 			}
-			told := b.errors()
+			told := b.errorLines()
 			if len(told) != 1 || !strings.Contains(told[0], filepath.Base(aside[0])) || !strings.Contains(told[0], "lost") && !strings.Contains(told[0], "starts empty") {
 				t.Errorf("it says %q", told)
 			}
 			var ready admin.Health
-			b.ask("/readyz", &ready)
+			b.getJSON("/readyz", &ready)
 			if !ready.Ready || !strings.Contains(strings.Join(ready.Reasons, "\n"), filepath.Base(aside[0])) || b.metric("wayside_store_recovery_notes") == "0" {
 				t.Errorf("readyz %+v, metric %s", ready, b.metric("wayside_store_recovery_notes"))
 			}
-			command(t, "", "produce", "a", "-m", "after", "--url", b.url).want(t, exit.OK, "1 confirmed", "")
-			command(t, "", "consume", "a", "-s", "new", "--from", "earliest", "-n", "1", "--url", b.url).want(t, exit.OK, anything, "")
-			b.end()
+			run(t, "", "produce", "a", "-m", "after", "--url", b.url).want(t, exit.OK, "1 confirmed", "")
+			run(t, "", "consume", "a", "-s", "new", "--from", "earliest", "-n", "1", "--url", b.url).want(t, exit.OK, anything, "")
+			b.stop()
 			b = serve(t, dir)
-			if told := b.errors(); len(told) > 0 || b.metric("wayside_store_recovery_notes") != "0" {
+			if told := b.errorLines(); len(told) > 0 || b.metric("wayside_store_recovery_notes") != "0" {
 				t.Errorf("again it says %q", told)
 			}
 			if again, err := filepath.Glob(filepath.Join(dir, "*damaged*")); err != nil || !slices.Equal(again, aside) {
 				t.Errorf("set aside now: %q", again)
 			}
-			b.end()
+			b.stop()
 		})
 	}
 }
 
 // PL-05: after an abrupt stop ids begin anew, and consumers that remember higher ones get
 // nothing more.
-func TestFieldPL05IDsOnlyGoUp(t *testing.T) {
+func TestMessageIDsIncreaseAcrossCrashes(t *testing.T) {
 	const topic = "persistent://public/default/pl05"
 	dir := filepath.Join(t.TempDir(), "data")
 	quick := []string{"--set", "storage.keep_acked=0", "--set", "topics.backlog_check_interval=100ms"}
 	b := serve(t, dir, quick...)
-	c := b.official()
-	s := consumerOf(t, c, topic, "s")
-	p := producerOf(t, c, pulsarProducer(topic))
+	c := b.client()
+	s := newConsumer(t, c, topic, "s")
+	p := newProducer(t, c, producerOptions(topic))
 	ids := publish(t, p, bodies("first", 1000)...)
 	last := ids[len(ids)-1]
-	take(t, s, 1000)
+	receive(t, s, 1000)
 	var stats struct{ StorageSize int64 }
 	cmdtest.Eventually(t, "the topic is empty", func() bool {
-		b.ask("/admin/v2/persistent/public/default/pl05/stats", &stats)
+		b.getJSON("/admin/v2/persistent/public/default/pl05/stats", &stats)
 		return stats.StorageSize == 0
 	})
-	cut, torn := killed(t, dir), killed(t, dir)
+	cut, torn := crashImage(t, dir), crashImage(t, dir)
 	// The last commit is what stands behind the last that is not zero.
-	edit(t, torn, "journal-*.seg", func(b []byte) []byte {
+	editFiles(t, torn, "journal-*.seg", func(b []byte) []byte {
 		if end := len(bytes.TrimRight(b, "\x00")); end > 4096 {
 			clear(b[max(4096, end-20):end])
 		}
 		return b
 	})
 	c.Close()
-	b.end()
+	b.stop()
 	for name, dir := range map[string]string{"killed": cut, "torn": torn, "stopped": dir} {
 		t.Run(name, func(t *testing.T) {
 			b := serve(t, dir, quick...)
-			c := b.official()
-			s := consumerOf(t, c, topic, "s")
-			next := publish(t, producerOf(t, c, pulsarProducer(topic)), bodies("second", 10)...)
-			if !less(last, next[0]) {
+			c := b.client()
+			s := newConsumer(t, c, topic, "s")
+			next := publish(t, newProducer(t, c, producerOptions(topic)), bodies("second", 10)...)
+			if !idLess(last, next[0]) {
 				t.Errorf("%v after %v", next[0], last)
 			}
-			if got := take(t, s, 10); !slices.Equal(got, bodies("second", 10)) {
+			if got := receive(t, s, 10); !slices.Equal(got, bodies("second", 10)) {
 				t.Errorf("%q came", got)
 			}
 			c.Close()
@@ -122,36 +122,36 @@ func TestFieldPL05IDsOnlyGoUp(t *testing.T) {
 			}
 			response.Body.Close() //nolint:errcheck // there is none
 			http.DefaultClient.CloseIdleConnections()
-			again := killed(t, dir)
-			b.end()
+			again := crashImage(t, dir)
+			b.stop()
 			b = serve(t, again, quick...)
-			c = b.official()
-			if third := publish(t, producerOf(t, c, pulsarProducer(topic)), "third"); !less(next[9], third[0]) {
+			c = b.client()
+			if third := publish(t, newProducer(t, c, producerOptions(topic)), "third"); !idLess(next[9], third[0]) {
 				t.Errorf("made again: %v after %v", third[0], next[9])
 			}
 			c.Close()
-			b.end()
+			b.stop()
 		})
 	}
 }
 
 // PL-07: one bad record stops the whole process from starting, or the process is "up" but
 // moves no data.
-func TestFieldPL07OneBadRecordCostsItselfAlone(t *testing.T) {
+func TestCorruptRecordLosesOnlyItself(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	b := serve(t, dir)
-	c := b.official()
+	c := b.client()
 	topics := []string{"one", "two", "three"}
 	for _, topic := range topics {
-		s := consumerOf(t, c, topic, "s")
-		o := pulsarProducer(topic)
+		s := newConsumer(t, c, topic, "s")
+		o := producerOptions(topic)
 		o.DisableBatching = true // records of their own
-		publish(t, producerOf(t, c, o), bodies(topic, 100)...)
+		publish(t, newProducer(t, c, o), bodies(topic, 100)...)
 		s.Close()
 	}
 	c.Close()
-	b.end()
-	flipped := edit(t, dir, "*", func(b []byte) []byte {
+	b.stop()
+	flipped := editFiles(t, dir, "*", func(b []byte) []byte {
 		for at := 0; ; {
 			i := bytes.Index(b[at:], []byte("two-0017."))
 			if i < 0 {
@@ -172,15 +172,15 @@ func TestFieldPL07OneBadRecordCostsItselfAlone(t *testing.T) {
 		}
 	}
 	healthy("at the start")
-	c = b.official()
+	c = b.client()
 	for _, topic := range topics {
-		s := consumerOf(t, c, topic, "s")
-		publish(t, producerOf(t, c, pulsarProducer(topic)), topic+" new")
+		s := newConsumer(t, c, topic, "s")
+		publish(t, newProducer(t, c, producerOptions(topic)), topic+" new")
 		want := append(bodies(topic, 100), topic+" new")
 		if topic == "two" {
 			want = slices.Delete(want, 17, 18)
 		}
-		if got := take(t, s, len(want)); !slices.Equal(got, want) {
+		if got := receive(t, s, len(want)); !slices.Equal(got, want) {
 			t.Errorf("%s: %d came: %q", topic, len(got), got)
 		}
 		healthy(topic)
@@ -189,21 +189,21 @@ func TestFieldPL07OneBadRecordCostsItselfAlone(t *testing.T) {
 		t.Errorf("%s ranges are lost", n)
 	}
 	c.Close()
-	b.end()
+	b.stop()
 }
 
 // TestDamagedPageCostsOnlyItsTopicAndIsReported fills one page of the main file with 0xFF while
 // the topics lie partly in that file and partly in the journal.
 func TestDamagedPageCostsOnlyItsTopicAndIsReported(t *testing.T) {
 	const topics, perTopic = 4, 700
-	dir, settings := t.TempDir(), sets("storage.quota=4MiB")
+	dir, settings := t.TempDir(), setFlags("storage.quota=4MiB")
 	b := serve(t, dir, settings...)
 	for i := range topics {
 		body := fmt.Sprintf("topic %d %01000d", i, 0)
-		command(t, "", "produce", fmt.Sprint("t", i), "-m", body, "-n", fmt.Sprint(perTopic), "--url", b.url).want(t, exit.OK, anything, anything)
+		run(t, "", "produce", fmt.Sprint("t", i), "-m", body, "-n", fmt.Sprint(perTopic), "--url", b.url).want(t, exit.OK, anything, anything)
 	}
-	b.end()
-	edit(t, dir, "wayside-*.db", func(data []byte) []byte {
+	b.stop()
+	editFiles(t, dir, "wayside-*.db", func(data []byte) []byte {
 		const page = 4096
 		at := bytes.Index(data, []byte("topic 0 ")) / page * page
 		copy(data[at:], bytes.Repeat([]byte{0xFF}, page))
@@ -212,7 +212,7 @@ func TestDamagedPageCostsOnlyItsTopicAndIsReported(t *testing.T) {
 
 	b = serve(t, dir, settings...)
 	var status admin.Status
-	if err := json.Unmarshal([]byte(command(t, "", "status", "--json", "--admin", b.admin).stdout), &status); err != nil {
+	if err := json.Unmarshal([]byte(run(t, "", "status", "--json", "--admin", b.admin).stdout), &status); err != nil {
 		t.Fatal(err)
 	}
 	lost := int(status.Disk.LostMessages)
@@ -228,8 +228,8 @@ func TestDamagedPageCostsOnlyItsTopicAndIsReported(t *testing.T) {
 		if i == 0 {
 			want -= lost
 		}
-		command(t, "", "produce", topic, "-m", "end", "--url", b.url).want(t, exit.OK, anything, anything)
-		out := command(t, "", "consume", topic, "--from", "earliest", "-n", fmt.Sprint(want+1), "--url", b.url).stdout
+		run(t, "", "produce", topic, "-m", "end", "--url", b.url).want(t, exit.OK, anything, anything)
+		out := run(t, "", "consume", topic, "--from", "earliest", "-n", fmt.Sprint(want+1), "--url", b.url).stdout
 		if got := strings.Count(out, "topic "); got != want || !strings.Contains(out, "end") {
 			t.Errorf("%s has %d messages, want %d", topic, got, want)
 		}

@@ -11,12 +11,12 @@ import (
 	"wayside/uplink/api"
 )
 
-func (m *Main) reloadCommand() *cobra.Command {
+func (m *App) reloadCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "reload",
 		Short: "Read the configuration again, as SIGHUP does",
 		Long:  "Every error is told, and then nothing changes. What changed and needs a restart is named.",
-		Args:  onlyFlags,
+		Args:  noArgs,
 	}
 	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
 		var r api.ReloadResult

@@ -21,12 +21,12 @@ const (
 
 // offlineRoute configures a route for all of plant/line to a cloud that is unreachable.
 func offlineRoute() []string {
-	return sets("uplink.url=pulsar://127.0.0.1:1", `uplink.routes=[{name: r, from: "plant/line/*", apply_ttl: true}]`)
+	return setFlags("uplink.url=pulsar://127.0.0.1:1", `uplink.routes=[{name: r, from: "plant/line/*", apply_ttl: true}]`)
 }
 
-func (g *guarded) expect(role, request string, want int) string {
+func (g *authBroker) expect(role, request string, want int) string {
 	g.t.Helper()
-	status, text := g.as(role, request)
+	status, text := g.request(role, request)
 	if status != want {
 		g.t.Errorf("%s as %s: %d %s, want %d", request, role, status, text, want)
 	}
@@ -34,7 +34,7 @@ func (g *guarded) expect(role, request string, want int) string {
 }
 
 // metricSum adds up the series of a metric that contain part.
-func (g *guarded) metricSum(name, part string) (sum float64) {
+func (g *authBroker) metricSum(name, part string) (sum float64) {
 	g.t.Helper()
 	for line := range strings.Lines(g.expect("root", "GET /metrics", http.StatusOK)) {
 		if strings.HasPrefix(line, name+"{") && strings.Contains(line, part) {
@@ -50,7 +50,7 @@ func (g *guarded) metricSum(name, part string) (sum float64) {
 
 func TestOnlyAdministratorsChangeInternalSubscriptions(t *testing.T) {
 	t.Parallel()
-	g := guard(t, offlineRoute()...)
+	g := serveWithAuth(t, offlineRoute()...)
 	const sub = routedPath + "/subscription/" + uplinkSubscription
 	g.expect("root", "PUT /admin/v2/persistent/plant/line/empty", http.StatusNoContent)
 	g.expect("root", "POST /admin/v2/wayside/uplink/pause {}", http.StatusNoContent)
@@ -99,15 +99,15 @@ func TestClientsCannotUseInternalObjects(t *testing.T) {
 	reader := subscribe(deadLetters, "audit", true)
 	reader.Schema = schema
 
-	secured := guard(t, offlineRoute()...)
+	secured := serveWithAuth(t, offlineRoute()...)
 	secured.expect("root", `POST /admin/v2/namespaces/plant/line/permissions/other ["produce","consume"]`, http.StatusNoContent)
-	open := &guarded{testBroker: serve(t, filepath.Join(t.TempDir(), "data"), append(offlineRoute(), sets("topics.auto_create_namespaces=true", "topics.auto_partitions=2")...)...)}
-	t.Cleanup(open.end)
-	for _, g := range []*guarded{secured, open} {
+	open := &authBroker{testBroker: serve(t, filepath.Join(t.TempDir(), "data"), append(offlineRoute(), setFlags("topics.auto_create_namespaces=true", "topics.auto_partitions=2")...)...)}
+	t.Cleanup(open.stop)
+	for _, g := range []*authBroker{secured, open} {
 		answer := func(role string, command proto.Message) string {
 			p, _ := g.dial(role)
 			defer p.Close()
-			return g.tell(p, command)
+			return g.roundTrip(p, command)
 		}
 		for _, command := range []proto.Message{
 			subscribe(routedTopic, uplinkSubscription+"/1.0", true), subscribe(routedTopic, "wayside.uplink.future", false),
@@ -134,14 +134,14 @@ func TestClientsCannotUseInternalObjects(t *testing.T) {
 	}
 	secured.expect("other", "POST /admin/v2/schemas/"+deadLetters+`/schema {"type":"STRING","schema":""}`, http.StatusForbidden)
 	p, _ := secured.dial("other")
-	if got := secured.tell(p, subscribe(routedTopic, "__compaction", true)); !strings.Contains(got, "reserved") {
+	if got := secured.roundTrip(p, subscribe(routedTopic, "__compaction", true)); !strings.Contains(got, "reserved") {
 		t.Error(got)
 	}
 }
 
 func TestLossCounterSurvivesUnloadingAndDeletion(t *testing.T) {
 	t.Parallel()
-	g := guard(t, offlineRoute()...)
+	g := serveWithAuth(t, offlineRoute()...)
 	g.expect("root", "POST /admin/v2/wayside/uplink/pause {}", http.StatusNoContent)
 	for range 20 {
 		g.expect("maker", "POST "+routedPath+`/wayside/messages {"payload":"x"}`, http.StatusOK)

@@ -7,7 +7,7 @@ import (
 	"wayside/cmd/wayside/internal/daemon"
 )
 
-func (m *Main) serveCommand() *cobra.Command {
+func (m *App) serveCommand() *cobra.Command {
 	var f configFlags
 	c := &cobra.Command{
 		Use:   "serve",
@@ -15,7 +15,7 @@ func (m *Main) serveCommand() *cobra.Command {
 		Long: "Flags beat the file, the file beats the defaults. SIGTERM and SIGINT stop it cleanly, a second one at once; " +
 			"SIGHUP reads the file again and applies what can be changed while running.",
 		Example: "  wayside serve\n  wayside serve -c /etc/wayside/wayside.yaml --set storage.quota=2GiB",
-		Args:    onlyFlags,
+		Args:    noArgs,
 	}
 	f.add(c)
 	c.RunE = func(c *cobra.Command, _ []string) error {

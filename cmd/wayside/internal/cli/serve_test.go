@@ -19,7 +19,7 @@ import (
 )
 
 // What the broker says at its start, a line each. UX-03: nobody knows that it is for this machine only.
-func TestStartLines(t *testing.T) {
+func TestStartupLogLines(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	b := serve(t, dir)
 	for message, attributes := range map[string][]string{
@@ -29,14 +29,14 @@ func TestStartLines(t *testing.T) {
 		"listening":      {"for", "address", "reach", "auth"},
 		"uplink":         {"state"},
 	} {
-		line := b.logged(message)
+		line := b.waitLog(message)
 		for _, a := range attributes {
 			if line[a] == nil || line[a] == "" {
 				t.Errorf("line %q has no %s: %v", message, a, line)
 			}
 		}
 	}
-	if got := b.logged("listening", "for", "admin")["reach"]; got != "this machine only" {
+	if got := b.waitLog("listening", "for", "admin")["reach"]; got != "this machine only" {
 		t.Errorf("loopback reaches %v", got)
 	}
 }
@@ -50,22 +50,22 @@ func TestSecondInstance(t *testing.T) {
 		if _, err := os.Stat(second); err == nil {
 			break
 		} else if time.Now().After(end) {
-			t.Fatalf("%v in\n%s", err, tree(t, dir))
+			t.Fatalf("%v in\n%s", err, listDir(t, dir))
 		}
 	}
-	before := tree(t, dir)
-	o := command(t, "", "serve", "--data", dir, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--set", "log.level=error")
+	before := listDir(t, dir)
+	o := run(t, "", "serve", "--data", dir, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--set", "log.level=error")
 	o.want(t, exit.InUse, "", "wayside: data directory is in use: "+dir+": process ")
 	if !strings.Contains(o.stderr, fmt.Sprintf("process %d has it", os.Getpid())) {
 		t.Errorf("it does not say which process: %s", o.stderr)
 	}
 	// The same ports too, as with the same file: the directory is what it names.
-	command(t, "", "serve", "--data", dir, "--listen", strings.TrimPrefix(b.url, "pulsar://"), "--set", "log.level=error").
+	run(t, "", "serve", "--data", dir, "--listen", strings.TrimPrefix(b.url, "pulsar://"), "--set", "log.level=error").
 		want(t, exit.InUse, "", "data directory is in use")
-	if after := tree(t, dir); after != before {
+	if after := listDir(t, dir); after != before {
 		t.Errorf("the second instance changed the directory:\n%s\nwas\n%s", after, before)
 	}
-	command(t, "", "status", "--admin", b.admin).want(t, exit.OK, "healthy", "")
+	run(t, "", "status", "--admin", b.admin).want(t, exit.OK, "healthy", "")
 }
 
 func TestTakenPort(t *testing.T) {
@@ -77,7 +77,7 @@ func TestTakenPort(t *testing.T) {
 	taken := l.Addr().String()
 	dir := filepath.Join(t.TempDir(), "data")
 	for _, args := range [][]string{{"--listen", taken, "--admin", "127.0.0.1:0"}, {"--listen", "127.0.0.1:0", "--admin", taken}} {
-		o := command(t, "", append([]string{"serve", "--data", dir, "--set", "log.level=error"}, args...)...)
+		o := run(t, "", append([]string{"serve", "--data", dir, "--set", "log.level=error"}, args...)...)
 		o.want(t, exit.Failure, "", "wayside: port is taken: "+taken+": another program listens there, stop it or set listen.")
 		if strings.Count(o.stderr, "\n") != 1 {
 			t.Errorf("more than one line: %s", o.stderr)
@@ -101,10 +101,10 @@ func TestBadDataDirectory(t *testing.T) {
 		{"/proc/wayside", "wayside: cannot make the data directory: /proc/wayside: "},
 		{"/sys/kernel", "wayside: cannot "},
 	} {
-		o := command(t, "", "serve", "--data", c.dir, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--set", "log.level=error")
+		o := run(t, "", "serve", "--data", c.dir, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--set", "log.level=error")
 		o.want(t, exit.Failure, "", c.want)
 	}
-	if got := tree(t, root); strings.Count(got, "\n") != 1 {
+	if got := listDir(t, root); strings.Count(got, "\n") != 1 {
 		t.Errorf("something was made:\n%s", got)
 	}
 }
@@ -113,10 +113,10 @@ func TestBadDataDirectory(t *testing.T) {
 func TestFailedStartLeavesNothing(t *testing.T) {
 	root := t.TempDir()
 	dir := filepath.Join(root, "data")
-	o := command(t, "", "serve", "--data", dir, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--set", "log.level=error",
+	o := run(t, "", "serve", "--data", dir, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--set", "log.level=error",
 		"--set", "uplink.url=pulsar+ssl://cloud:6651", "--set", "uplink.routes=[{from: a, to: b}]", "--set", "uplink.tls.ca_file="+filepath.Join(root, "none.pem"))
 	o.want(t, exit.Usage, "", "wayside: cannot use uplink.tls.ca_file: "+filepath.Join(root, "none.pem")+": there is no such file")
-	if got := tree(t, root); got != "" {
+	if got := listDir(t, root); got != "" {
 		t.Errorf("left behind:\n%s", got)
 	}
 }
@@ -130,7 +130,7 @@ func TestBadConfigurationTouchesNothing(t *testing.T) {
 	dir := filepath.Join(root, "data")
 	for _, name := range []string{"serve", "config check"} {
 		args := append(strings.Fields(name), "-c", file, "--data", dir)
-		command(t, "", args...).want(t, exit.Usage, "",
+		run(t, "", args...).want(t, exit.Usage, "",
 			"wayside: "+file+":2:3: storage.qouta: unknown key, did you mean storage.quota?\nwayside: "+file+":4:10: log.level: \"loud\" is not one of debug, info, warn, error\n")
 	}
 	if _, err := os.Stat(dir); !os.IsNotExist(err) {
@@ -139,7 +139,7 @@ func TestBadConfigurationTouchesNothing(t *testing.T) {
 }
 
 // The edge id is made once and stays with the store; a configured one wins.
-func TestEdgeIDIsFrozen(t *testing.T) {
+func TestEdgeIDIsPersistent(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	first := edgeIDOf(t, dir)
 	machine, err := os.Hostname()
@@ -163,9 +163,9 @@ func TestEdgeIDIsFrozen(t *testing.T) {
 func edgeIDOf(t *testing.T, dir string, args ...string) string {
 	t.Helper()
 	b := serve(t, dir, args...)
-	defer b.end()
+	defer b.stop()
 	var data admin.DataDirStatus
-	section(t, b, "data", &data)
+	statusSection(t, b, "data", &data)
 	return data.EdgeID
 }
 
@@ -177,7 +177,7 @@ func TestStop(t *testing.T) {
 	if code := b.wait(); code != exit.OK {
 		t.Errorf("exit %d after SIGINT", code)
 	}
-	b.logged("stopped")
+	b.waitLog("stopped")
 	b = serve(t, dir)
 	b.cancel()
 	if code := b.wait(); code != exit.OK {
@@ -199,16 +199,16 @@ func TestReload(t *testing.T) {
 	b := serve(t, filepath.Join(root, "data"), "-c", file)
 	write("limits: {conections: 10}\n")
 	b.signals <- syscall.SIGHUP
-	if p := b.logged("configuration not reloaded")["problem"]; p != file+":1:10: limits.conections: unknown key, did you mean limits.connections?" {
+	if p := b.waitLog("configuration not reloaded")["problem"]; p != file+":1:10: limits.conections: unknown key, did you mean limits.connections?" {
 		t.Errorf("problem %v", p)
 	}
 	write("limits: {connections: 20}\nlog: {level: debug}\n")
 	b.signals <- syscall.SIGHUP
-	b.logged("configuration reloaded")
-	if keys := b.logged("changed, but takes effect only after a restart")["keys"]; keys != "limits.connections" {
+	b.waitLog("configuration reloaded")
+	if keys := b.waitLog("changed, but takes effect only after a restart")["keys"]; keys != "limits.connections" {
 		t.Errorf("waiting for a restart: %v", keys)
 	}
-	b.end()
+	b.stop()
 }
 
 // Routes are taken over by SIGHUP: a wrong set changes nothing, and a new one forwards.
@@ -226,26 +226,26 @@ func TestReloadRoutes(t *testing.T) {
 	b := serve(t, filepath.Join(root, "data"), "-c", file)
 	write("{name: a, from: a}, {name: a, from: b}")
 	b.signals <- syscall.SIGHUP
-	if p := b.logged("configuration not reloaded")["problem"]; !strings.Contains(fmt.Sprint(p), "route a: there are two of this name") {
+	if p := b.waitLog("configuration not reloaded")["problem"]; !strings.Contains(fmt.Sprint(p), "route a: there are two of this name") {
 		t.Errorf("problem %v", p)
 	}
 	write("{name: a, from: a, rate_limit: 2KiB}, {name: b, from: b, to: arrived}")
 	b.signals <- syscall.SIGHUP
-	if line := b.logged("uplink routes reloaded"); fmt.Sprint(line["added"], line["changed"], line["removed"]) != "[b] [a] <nil>" {
+	if line := b.waitLog("uplink routes reloaded"); fmt.Sprint(line["added"], line["changed"], line["removed"]) != "[b] [a] <nil>" {
 		t.Errorf("%v", line)
 	}
-	b.logged("configuration reloaded")
-	command(t, "", "produce", "b", "--url", b.url, "-m", "1").want(t, exit.OK, "1 confirmed", "")
-	command(t, "", "consume", "arrived", "--url", cloud.url, "-s", "check", "--from", "earliest", "-n", "1").want(t, exit.OK, "1\n", "")
+	b.waitLog("configuration reloaded")
+	run(t, "", "produce", "b", "--url", b.url, "-m", "1").want(t, exit.OK, "1 confirmed", "")
+	run(t, "", "consume", "arrived", "--url", cloud.url, "-s", "check", "--from", "earliest", "-n", "1").want(t, exit.OK, "1\n", "")
 	var r api.Status
-	if section(t, b, "uplink", &r); r.Routes != 2 {
+	if statusSection(t, b, "uplink", &r); r.Routes != 2 {
 		t.Errorf("status says %+v", r)
 	}
-	b.end()
+	b.stop()
 	if strings.Contains(b.stderr(), "only after a restart") {
 		t.Error("routes want a restart")
 	}
-	cloud.end()
+	cloud.stop()
 }
 
 func TestListensOnLoopbackByDefault(t *testing.T) {
@@ -256,25 +256,25 @@ func TestListensOnLoopbackByDefault(t *testing.T) {
 	}
 	const hint = `listen.pulsar to ":6650"`
 	b := serve(t, t.TempDir())
-	if got, _ := b.logged("listening", "for", "pulsar")["hint"].(string); !strings.Contains(got, hint) {
+	if got, _ := b.waitLog("listening", "for", "pulsar")["hint"].(string); !strings.Contains(got, hint) {
 		t.Errorf("the start line does not say how to accept remote clients: %q", got)
 	}
-	wantLine(t, doctorOf(t, exit.OK, "--data", t.TempDir()), hint, "auth.enabled")
+	wantLine(t, runDoctor(t, exit.OK, "--data", t.TempDir()), hint, "auth.enabled")
 }
 
 // The service manager hears of the broker's life, and of its end.
-func TestServiceManager(t *testing.T) {
-	m := cmdtest.NewManager(t, "40000")
-	b := start(t, m.Lookup, "serve", "--data", filepath.Join(t.TempDir(), "data"), "--listen", "127.0.0.1:0", "--admin", "", "--set", "log.format=json")
+func TestSystemdNotifications(t *testing.T) {
+	m := cmdtest.ListenNotifySocket(t, "40000")
+	b := start(t, m.Env, "serve", "--data", filepath.Join(t.TempDir(), "data"), "--listen", "127.0.0.1:0", "--admin", "", "--set", "log.format=json")
 	for _, want := range []string{"READY=1", "WATCHDOG=1", "WATCHDOG=1"} {
-		if got := m.Hears(cmdtest.Timeout); got != want {
+		if got := m.Receive(cmdtest.Timeout); got != want {
 			t.Fatalf("heard %q, want %s\n%s", got, want, b.stderr())
 		}
 	}
 	b.signals <- syscall.SIGTERM
 	b.wait()
 	got := ""
-	for got = m.Hears(cmdtest.Timeout); got == "WATCHDOG=1"; got = m.Hears(cmdtest.Timeout) {
+	for got = m.Receive(cmdtest.Timeout); got == "WATCHDOG=1"; got = m.Receive(cmdtest.Timeout) {
 	}
 	if got != "STOPPING=1" {
 		t.Errorf("heard %q at the end", got)

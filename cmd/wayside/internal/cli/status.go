@@ -20,12 +20,12 @@ import (
 	"wayside/edge/admin"
 )
 
-func (m *Main) statusCommand() *cobra.Command {
+func (m *App) statusCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "status",
 		Short: "Show health, topics, backlog, disk and uplink of a running broker",
 		Long:  "Exit status 0: healthy, 1: degraded, 3: not reachable.",
-		Args:  onlyFlags,
+		Args:  noArgs,
 	}
 	asJSON := c.Flags().Bool("json", false, "print everything as JSON")
 	c.AddCommand(m.acknowledgeCommand())
@@ -34,12 +34,12 @@ func (m *Main) statusCommand() *cobra.Command {
 	})
 }
 
-func (m *Main) acknowledgeCommand() *cobra.Command {
+func (m *App) acknowledgeCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "acknowledge",
 		Short: "Clear past incidents, such as lost messages, from the broker's health",
 		Long:  "Incidents degrade health until they are acknowledged, also across restarts. Ongoing problems and metric counters are not affected.",
-		Args:  onlyFlags,
+		Args:  noArgs,
 	}
 	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
 		var cleared edge.Problems
@@ -47,12 +47,12 @@ func (m *Main) acknowledgeCommand() *cobra.Command {
 			return err
 		}
 		fmt.Fprintln(m.Stdout, units.Count(len(cleared), "incident"), "acknowledged")
-		screen{m.Stdout}.problems(cleared)
+		printer{m.Stdout}.problems(cleared)
 		return nil
 	})
 }
 
-func (m *Main) status(ctx context.Context, client *adminclient.Client, asJSON bool) error {
+func (m *App) status(ctx context.Context, client *adminclient.Client, asJSON bool) error {
 	url := client.URL
 	raw, err := client.Status(ctx)
 	if err != nil {
@@ -62,12 +62,12 @@ func (m *Main) status(ctx context.Context, client *adminclient.Client, asJSON bo
 	if err := json.Unmarshal(raw, &s); err != nil {
 		return exit.New(exit.Unreachable, "no status of a Wayside", url, err.Error())
 	}
-	w := screen{m.Stdout}
+	w := printer{m.Stdout}
 	if asJSON {
 		fmt.Fprintln(m.Stdout, strings.TrimSpace(string(raw)))
 		w.Writer = io.Discard
 	}
-	w.show(url, &s)
+	w.status(url, &s)
 	w.uplink(s.Sections.Uplink)
 	if !s.Healthy {
 		return exit.New(exit.Failure, "broker is degraded", url, strings.Join(s.Reasons, "; "))
@@ -75,15 +75,15 @@ func (m *Main) status(ctx context.Context, client *adminclient.Client, asJSON bo
 	return nil
 }
 
-// screen lays a status out for people.
-type screen struct{ io.Writer }
+// printer lays a status out for people.
+type printer struct{ io.Writer }
 
-func (w screen) line(name, format string, args ...any) {
+func (w printer) line(name, format string, args ...any) {
 	fmt.Fprintf(w, "%-9s%s\n", name, tty.Escape(fmt.Sprintf(format, args...)))
 }
 
-// head says who answers and whether all is well.
-func (w screen) head(url string, s *admin.Status) {
+// header says who answers and whether all is well.
+func (w printer) header(url string, s *admin.Status) {
 	w.line("wayside", "%s at %s, up %v", s.Version, url, time.Duration(s.UptimeSeconds)*time.Second)
 	if s.Healthy {
 		w.line("health", "healthy")
@@ -96,13 +96,13 @@ func (w screen) head(url string, s *admin.Status) {
 	}
 }
 
-func (w screen) problems(problems edge.Problems) {
+func (w printer) problems(problems edge.Problems) {
 	for _, p := range problems {
 		w.line("", "%s %s: %s", strings.ToUpper(string(p.Severity)), p.Code, p.Message)
 	}
 }
 
-func (w screen) clients(t admin.TopicSummary) {
+func (w printer) clients(t admin.TopicSummary) {
 	clients := ""
 	if t.Clients >= 0 {
 		clients = units.Count(t.Clients, "connection") + ", "
@@ -110,8 +110,8 @@ func (w screen) clients(t admin.TopicSummary) {
 	w.line("clients", "%s%s, %s", clients, units.Count(t.Producers, "producer"), units.Count(t.Consumers, "consumer"))
 }
 
-func (w screen) show(url string, s *admin.Status) {
-	w.head(url, s)
+func (w printer) status(url string, s *admin.Status) {
+	w.header(url, s)
 	t := s.Topics
 	w.line("topics", "%s, %d open, %s", units.Count(t.Count, "topic"), t.Open, units.Count(t.Subscriptions, "subscription"))
 	w.clients(t)
@@ -122,10 +122,10 @@ func (w screen) show(url string, s *admin.Status) {
 	if n := s.Memory.EvictedProducerNames; n > 0 {
 		w.line("", "%s evicted from deduplication", units.Count(int(n), "unused producer name"))
 	}
-	w.data(s.Sections.Data)
+	w.dataDir(s.Sections.Data)
 }
 
-func (w screen) data(d *admin.DataDirStatus) {
+func (w printer) dataDir(d *admin.DataDirStatus) {
 	if d == nil {
 		return
 	}
@@ -134,11 +134,11 @@ func (w screen) data(d *admin.DataDirStatus) {
 		w.line("", "WARNING: %s", warning)
 	}
 	if d.PerDay > 0 {
-		w.line("flash", "%s", flashLife(d))
+		w.line("flash", "%s", describeFlashLife(d))
 	}
 }
 
-func (w screen) backlog(t admin.TopicSummary) {
+func (w printer) backlog(t admin.TopicSummary) {
 	w.line("backlog", "%s", units.HumanBytes(t.BacklogBytes))
 	for _, topic := range t.Largest {
 		w.line("", "%10s  %s, %s", units.HumanBytes(topic.BacklogBytes), topic.Name, units.Count(topic.Subscriptions, "subscription"))
@@ -148,7 +148,7 @@ func (w screen) backlog(t admin.TopicSummary) {
 	}
 }
 
-func (w screen) disk(d admin.DiskSummary) {
+func (w printer) disk(d admin.DiskSummary) {
 	quota := ""
 	if d.Quota > 0 {
 		quota = fmt.Sprintf(" of %s quota (%.0f %%)", units.HumanBytes(d.Quota), 100*float64(d.LiveBytes)/float64(d.Quota))
@@ -159,7 +159,7 @@ func (w screen) disk(d admin.DiskSummary) {
 	}
 }
 
-func flashLife(r *admin.DataDirStatus) string {
+func describeFlashLife(r *admin.DataDirStatus) string {
 	lasts := fmt.Sprintf("%.1f years", r.Years)
 	if r.Years >= 20 {
 		lasts = "over 20 years"

@@ -22,13 +22,13 @@ import (
 
 func TestStatus(t *testing.T) {
 	b := serve(t, filepath.Join(t.TempDir(), "data"))
-	command(t, "", "produce", "temperature", "--url", b.url, "-m", "1").want(t, exit.OK, "1 confirmed", "")
+	run(t, "", "produce", "temperature", "--url", b.url, "-m", "1").want(t, exit.OK, "1 confirmed", "")
 	for _, text := range []string{"health   healthy", "topics   1 topic", "of 1.0 GiB quota", "uplink   off"} {
-		command(t, "", "status", "--admin", b.admin).want(t, exit.OK, text, "")
+		run(t, "", "status", "--admin", b.admin).want(t, exit.OK, text, "")
 	}
-	b.end()
-	command(t, "", "status", "--admin", b.admin).want(t, exit.Unreachable, "", "wayside: broker not reachable: "+b.admin+": connect: connection refused")
-	command(t, "", "status", "--admin", "http://").want(t, exit.Usage, "", "write http://HOST:PORT")
+	b.stop()
+	run(t, "", "status", "--admin", b.admin).want(t, exit.Unreachable, "", "wayside: broker not reachable: "+b.admin+": connect: connection refused")
+	run(t, "", "status", "--admin", "http://").want(t, exit.Usage, "", "write http://HOST:PORT")
 }
 
 // A broker that is not well, or whose uplink the cloud refuses, is degraded: exit 1,
@@ -66,16 +66,16 @@ func TestStatusDegraded(t *testing.T) {
 			}
 			w.Write(marshal(t, c.status))
 		}))
-		command(t, "", "status", "--admin", server.URL).want(t, exit.Failure, c.stdout, "wayside: broker is degraded: "+server.URL+": "+c.stderr)
-		command(t, "", "status", "--json", "--admin", server.URL).want(t, exit.Failure, string(marshal(t, c.status))+"\n", c.stderr)
-		command(t, "", "status", "--admin", server.URL+"/elsewhere").want(t, exit.Unreachable, "", "no Wayside answers: "+server.URL+"/elsewhere: it said 404 Not Found")
+		run(t, "", "status", "--admin", server.URL).want(t, exit.Failure, c.stdout, "wayside: broker is degraded: "+server.URL+": "+c.stderr)
+		run(t, "", "status", "--json", "--admin", server.URL).want(t, exit.Failure, string(marshal(t, c.status))+"\n", c.stderr)
+		run(t, "", "status", "--admin", server.URL+"/elsewhere").want(t, exit.Unreachable, "", "no Wayside answers: "+server.URL+"/elsewhere: it said 404 Not Found")
 		server.Close()
 	}
 }
 
 // What is missing is said with its reason, and whether the cloud knows.
-func TestReportOfWhatIsMissing(t *testing.T) {
-	st := cmdtest.StatusOf(3)
+func TestStatusPrintsLostMessages(t *testing.T) {
+	st := cmdtest.UplinkStatus(3)
 	if r := st.Report(100); r.Missing != nil {
 		t.Errorf("%+v", r.Missing)
 	}
@@ -90,7 +90,7 @@ func TestReportOfWhatIsMissing(t *testing.T) {
 	} {
 		st.Topics[1].Gaps, st.GapError = c.gaps, c.untold
 		var out strings.Builder
-		screen{&out}.missing(st.Report(100).Missing)
+		printer{&out}.lost(st.Report(100).Missing)
 		if !strings.HasSuffix(out.String(), c.want) {
 			t.Errorf("%q, want %q", out.String(), c.want)
 		}
@@ -98,9 +98,9 @@ func TestReportOfWhatIsMissing(t *testing.T) {
 }
 
 // What a person wants to know of the uplink stands on the screen, in words.
-func TestUplinkOnTheScreen(t *testing.T) {
+func TestStatusPrintsUplink(t *testing.T) {
 	since := time.Date(2026, 12, 24, 10, 0, 0, 0, time.UTC)
-	st := cmdtest.StatusOf(2)
+	st := cmdtest.UplinkStatus(2)
 	st.State, st.Reason, st.Since, st.URL = api.Waiting, "the month's budget is used up", since, "pulsar://cloud"
 	st.Topics[0] = uplink.TopicStatus{TopicStatus: api.TopicStatus{
 		Topic: "t", Target: "u", State: api.Connected, Backlog: 10, BacklogBytes: 60 << 10, Rate: 1 << 10, OldestAge: 7200, Sent: 7, Duplicates: 3, DeadLetters: 1,
@@ -114,7 +114,7 @@ func TestUplinkOnTheScreen(t *testing.T) {
 			t.Fatal(err)
 		}
 		var out bytes.Buffer
-		screen{&out}.uplink(&r)
+		printer{&out}.uplink(&r)
 		for _, want := range wants {
 			if !strings.Contains(out.String(), want) {
 				t.Errorf("lacks %q:\n%s", want, out.String())
@@ -131,10 +131,10 @@ func TestUplinkOnTheScreen(t *testing.T) {
 }
 
 func TestLagsCountMessagesNotBatches(t *testing.T) {
-	b := serve(t, t.TempDir(), sets("uplink.url=pulsar://"+unusedAddress(t), "uplink.routes=[{from: t}]")...)
-	c := b.official()
-	consumerOf(t, c, "t", "local").Close()
-	p := producerOf(t, c, pulsar.ProducerOptions{Topic: "t", BatchingMaxPublishDelay: time.Hour})
+	b := serve(t, t.TempDir(), setFlags("uplink.url=pulsar://"+unusedAddress(t), "uplink.routes=[{from: t}]")...)
+	c := b.client()
+	newConsumer(t, c, "t", "local").Close()
+	p := newProducer(t, c, pulsar.ProducerOptions{Topic: "t", BatchingMaxPublishDelay: time.Hour})
 	for _, size := range []int{100, 10, 1, 1} {
 		for range size {
 			p.SendAsync(t.Context(), &pulsar.ProducerMessage{Payload: []byte("x")}, func(pulsar.MessageID, *pulsar.ProducerMessage, error) {})
@@ -143,13 +143,13 @@ func TestLagsCountMessagesNotBatches(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	command(t, "", "consume", "t", "-s", "local", "-n", "103", "--url", b.url).want(t, exit.OK, anything, "")
+	run(t, "", "consume", "t", "-s", "local", "-n", "103", "--url", b.url).want(t, exit.OK, anything, "")
 	var s struct {
 		Topics   admin.TopicSummary
 		Sections struct{ Uplink api.Status }
 	}
 	cmdtest.Eventually(t, "the uplink counts its backlog", func() bool {
-		b.ask(admin.StatusPath, &s)
+		b.getJSON(admin.StatusPath, &s)
 		return s.Sections.Uplink.Backlog == 112
 	})
 	if len(s.Topics.Lags) != 2 {
@@ -158,7 +158,7 @@ func TestLagsCountMessagesNotBatches(t *testing.T) {
 	var page struct {
 		Subscriptions map[string]struct{ MsgBacklog int64 }
 	}
-	b.ask("/admin/v2/persistent/public/default/t/stats?waysideCountMessages=true", &page)
+	b.getJSON("/admin/v2/persistent/public/default/t/stats?waysideCountMessages=true", &page)
 	for _, lag := range s.Topics.Lags {
 		want := int64(9)
 		if strings.HasPrefix(lag.Subscription, "wayside.uplink") {
@@ -173,7 +173,7 @@ func TestLagsCountMessagesNotBatches(t *testing.T) {
 func TestFlashLifeText(t *testing.T) {
 	for years, want := range map[float64]string{5.48: "5.5 years", 70.1: "over 20 years"} {
 		want = "4.0 GiB written a day by all programs: a card that bears 1.0 TiB lasts " + want
-		if got := flashLife(&admin.DataDirStatus{PerDay: 4 << 30, Endurance: 1 << 40, Years: years}); got != want {
+		if got := describeFlashLife(&admin.DataDirStatus{PerDay: 4 << 30, Endurance: 1 << 40, Years: years}); got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}
@@ -182,10 +182,10 @@ func TestFlashLifeText(t *testing.T) {
 func TestStatusDoesNotCountTheUplinkAsAConsumer(t *testing.T) {
 	t.Parallel()
 	cloud := serve(t, t.TempDir())
-	b := serve(t, t.TempDir(), sets("uplink.url="+cloud.url, "uplink.routes=[{from: a}]")...)
-	c := b.official()
-	consumerOf(t, c, "a", "s")
-	publish(t, producerOf(t, c, pulsarProducer("a")), "x")
-	cmdtest.Eventually(t, "the uplink has forwarded the message", func() bool { return b.figure("wayside_uplink_sent_total") == 1 })
-	command(t, "", "status", "--admin", b.admin).want(t, exit.OK, "1 producer, 1 consumer\n", anything)
+	b := serve(t, t.TempDir(), setFlags("uplink.url="+cloud.url, "uplink.routes=[{from: a}]")...)
+	c := b.client()
+	newConsumer(t, c, "a", "s")
+	publish(t, newProducer(t, c, producerOptions("a")), "x")
+	cmdtest.Eventually(t, "the uplink has forwarded the message", func() bool { return b.metricValue("wayside_uplink_sent_total") == 1 })
+	run(t, "", "status", "--admin", b.admin).want(t, exit.OK, "1 producer, 1 consumer\n", anything)
 }

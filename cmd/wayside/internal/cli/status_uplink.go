@@ -16,16 +16,16 @@ import (
 )
 
 // uplink lays the uplink's section of a status out.
-func (w screen) uplink(r *api.Status) {
+func (w printer) uplink(r *api.Status) {
 	if r == nil {
 		return
 	}
-	w.uplinkHead(r)
+	w.uplinkSummary(r)
 	if r.State == api.Off {
 		return
 	}
-	w.missing(r.Missing)
-	w.fidelity(r)
+	w.lost(r.Missing)
+	w.altered(r)
 	w.routes(r)
 	for _, text := range unmatchedRoutes(r) {
 		w.line("", "%s", text)
@@ -55,8 +55,8 @@ func unmatchedRoutes(r *api.Status) (texts []string) {
 	return texts
 }
 
-// uplinkHead tells how the uplink as a whole stands.
-func (w screen) uplinkHead(r *api.Status) {
+// uplinkSummary tells how the uplink as a whole stands.
+func (w printer) uplinkSummary(r *api.Status) {
 	if r.State == api.Off {
 		w.line("uplink", "off")
 		return
@@ -74,12 +74,12 @@ func (w screen) uplinkHead(r *api.Status) {
 	for _, text := range r.Credentials {
 		w.line("", "%s", text)
 	}
-	w.line("", "%s waiting (%s)%s", units.Count(int(r.Backlog), "message"), units.HumanBytes(r.BacklogBytes), pace(r.OldestAge, r.Rate, r.Drain))
+	w.line("", "%s waiting (%s)%s", units.Count(int(r.Backlog), "message"), units.HumanBytes(r.BacklogBytes), describeDrain(r.OldestAge, r.Rate, r.Drain))
 	w.line("", "%d confirmed since the start, %d more there already, %d parked", r.Sent, r.Duplicates, r.DeadLetters)
 }
 
 func describeTopic(t *api.TopicStatus) string {
-	text := string(t.State) + ", " + units.Count(int(t.Backlog), "message") + " waiting" + pace(t.OldestAge, t.Rate, t.Drain)
+	text := string(t.State) + ", " + units.Count(int(t.Backlog), "message") + " waiting" + describeDrain(t.OldestAge, t.Rate, t.Drain)
 	if t.RetrySeconds > 0 {
 		text += ", next try in " + units.Seconds(t.RetrySeconds)
 	}
@@ -98,8 +98,8 @@ func describeTopic(t *api.TopicStatus) string {
 	return text
 }
 
-// pace tells of a backlog how old it is, at what rate it goes, and for how long still.
-func pace(oldest, rate, drain float64) (text string) {
+// describeDrain tells of a backlog how old it is, at what rate it goes, and for how long still.
+func describeDrain(oldest, rate, drain float64) (text string) {
 	if oldest > 0 {
 		text += ", the oldest for " + units.Seconds(oldest)
 	}
@@ -113,15 +113,15 @@ func pace(oldest, rate, drain float64) (text string) {
 }
 
 // routes shows what is paused, and each route where there are several.
-func (w screen) routes(r *api.Status) {
+func (w printer) routes(r *api.Status) {
 	if r.RateLimit > 0 {
 		w.line("", "at most %s/s over all routes", units.HumanBytes(r.RateLimit))
 	}
-	for _, text := range tariffTexts(&r.DataCap) {
+	for _, text := range describeDataCap(&r.DataCap) {
 		w.line("", "%s", text)
 	}
 	for _, f := range r.OrphanedRoutes {
-		w.line("", "%s", daemon.FormerText(f))
+		w.line("", "%s", daemon.DescribeOrphanedRoute(f))
 	}
 	if len(r.ByRoute) > 1 {
 		tty.Table(w, "         ", routeRows(r.ByRoute))
@@ -153,8 +153,8 @@ func routeRows(all []api.RouteStatus) [][]string {
 	return rows
 }
 
-// tariffTexts say what bounds the use of the link, a line each.
-func tariffTexts(t *api.DataCapStatus) (all []string) {
+// describeDataCap say what bounds the use of the link, a line each.
+func describeDataCap(t *api.DataCapStatus) (all []string) {
 	if t.Monthly > 0 {
 		day := t.Ends.Format(time.DateOnly)
 		text := fmt.Sprintf("%s of the month's %s are used, the next begins on %s", units.HumanBytes(t.Spent), units.HumanBytes(t.Monthly), day)
@@ -169,8 +169,8 @@ func tariffTexts(t *api.DataCapStatus) (all []string) {
 	return all
 }
 
-// missing shows it, the reasons in their order.
-func (w screen) missing(r *api.Losses) {
+// lost shows it, the reasons in their order.
+func (w printer) lost(r *api.Losses) {
 	if r == nil {
 		return
 	}
@@ -192,8 +192,8 @@ func (w screen) missing(r *api.Losses) {
 	w.line("", "%s", text)
 }
 
-// fidelity prints the numbers of messages that were not forwarded as published.
-func (w screen) fidelity(r *api.Status) {
+// altered prints the numbers of messages that were not forwarded as published.
+func (w printer) altered(r *api.Status) {
 	if r.Altered > 0 {
 		var kinds []string
 		for _, kind := range slices.Sorted(maps.Keys(r.AlteredBy)) {

@@ -19,16 +19,16 @@ import (
 	"wayside/edge"
 )
 
-func (m *Main) storeCommand() *cobra.Command {
+func (m *App) storeCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "store",
 		Short: "Look at, check, mend, compact and back up a data directory",
-		Args:  oneCommand,
+		Args:  unknownCommand,
 		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
 	backup := m.storeBackupCommand()
-	m.prove(backup)
-	c.AddCommand(m.storeStatCommand(), m.storeCheckCommand(), m.storeSalvageCommand(), m.storeCompactCommand(), backup)
+	m.addAuthFlags(backup)
+	c.AddCommand(m.storeStatCommand(), m.storeCheckCommand(), m.storeRepairCommand(), m.storeCompactCommand(), backup)
 	return c
 }
 
@@ -68,7 +68,7 @@ type storeTopicReport struct {
 	Subscriptions int    `json:"subscriptions"`
 }
 
-func (m *Main) storeStatCommand() *cobra.Command {
+func (m *App) storeStatCommand() *cobra.Command {
 	var asJSON bool
 	var n int
 	c := &cobra.Command{
@@ -96,7 +96,7 @@ func (m *Main) storeStatCommand() *cobra.Command {
 			e.SetEscapeHTML(false)
 			return e.Encode(r)
 		}
-		r.show(screen{m.Stdout})
+		r.print(printer{m.Stdout})
 		return nil
 	}
 	return c
@@ -118,7 +118,7 @@ func newStoreReport(path string, s boltstore.Summary, n int) *storeReport {
 	return r
 }
 
-func (r *storeReport) show(w screen) {
+func (r *storeReport) print(w printer) {
 	w.line("data", "%s, format %d", r.Path, r.Format)
 	w.line("topics", "%s, %s", units.Count(r.Topics, "topic"), units.Count(r.Entries, "entry"))
 	for _, t := range r.Largest {
@@ -133,7 +133,7 @@ func (r *storeReport) show(w screen) {
 	}
 }
 
-func (m *Main) storeCheckCommand() *cobra.Command {
+func (m *App) storeCheckCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "check DIR",
 		Short: "Verify everything in the data directory of a stopped broker",
@@ -159,7 +159,7 @@ func (m *Main) storeCheckCommand() *cobra.Command {
 	}
 }
 
-func (m *Main) storeSalvageCommand() *cobra.Command {
+func (m *App) storeRepairCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "repair DIR",
 		Short: "Do with a damaged data directory what a start would do",
@@ -180,13 +180,13 @@ func (m *Main) storeSalvageCommand() *cobra.Command {
 			if err != nil {
 				return d.StoreError("cannot repair the data directory", err)
 			}
-			return tellSalvaged(m.Stdout, d.Path, &out)
+			return printRepairResult(m.Stdout, d.Path, &out)
 		},
 	}
 }
 
-// tellSalvaged says what is left. What is lost and cannot be mended is no reason to fail.
-func tellSalvaged(w io.Writer, path string, out *boltstore.Salvaged) error {
+// printRepairResult says what is left. What is lost and cannot be mended is no reason to fail.
+func printRepairResult(w io.Writer, path string, out *boltstore.Salvaged) error {
 	broken := 0
 	for _, f := range out.Left {
 		fmt.Fprintln(w, "lost:", f)
@@ -207,7 +207,7 @@ func tellSalvaged(w io.Writer, path string, out *boltstore.Salvaged) error {
 	return nil
 }
 
-func (m *Main) storeCompactCommand() *cobra.Command {
+func (m *App) storeCompactCommand() *cobra.Command {
 	var keep bool
 	c := &cobra.Command{
 		Use:   "compact DIR",
@@ -224,7 +224,7 @@ func (m *Main) storeCompactCommand() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		ctx, cancel := m.untilSignal(c.Context())
+		ctx, cancel := m.signalContext(c.Context())
 		defer cancel()
 		bar := tty.StartProgress(m.Stderr, "compact")
 		r, err := boltstore.Compact(ctx, d.Path, keep, slog.New(slog.DiscardHandler), bar.Set)

@@ -26,7 +26,7 @@ type backupFlags struct {
 	admin string
 }
 
-func (m *Main) storeBackupCommand() *cobra.Command {
+func (m *App) storeBackupCommand() *cobra.Command {
 	f := &backupFlags{}
 	c := &cobra.Command{
 		Use:   "backup [DIR] --to TARGET",
@@ -42,7 +42,7 @@ func (m *Main) storeBackupCommand() *cobra.Command {
 			if f.admin == "" {
 				return exactlyOne("DIR")(c, args)
 			}
-			return onlyFlags(c, args)
+			return noArgs(c, args)
 		},
 	}
 	c.Flags().StringVar(&f.to, "to", "", "`DIRECTORY` that the backup becomes")
@@ -52,21 +52,21 @@ func (m *Main) storeBackupCommand() *cobra.Command {
 	return c
 }
 
-func (m *Main) storeBackup(c *cobra.Command, f *backupFlags, args []string) error {
+func (m *App) storeBackup(c *cobra.Command, f *backupFlags, args []string) error {
 	rate, err := units.ParseSize(f.rate)
 	if err != nil {
 		return exit.New(exit.Usage, "wrong usage", "--rate "+f.rate, err.Error())
 	}
 	if f.to == "" {
-		return misused(c, "no --to", "")
+		return usageError(c, "no --to", "")
 	}
-	ctx, cancel := m.untilSignal(c.Context())
+	ctx, cancel := m.signalContext(c.Context())
 	defer cancel()
 	if f.admin != "" {
 		if !filepath.IsAbs(f.to) {
 			return exit.New(exit.Usage, "wrong usage", "--to "+f.to, "write an absolute path on the broker's machine")
 		}
-		return m.backupRunning(ctx, adminclient.New(f.admin, m.credentials), admin.BackupRequest{To: f.to, Rate: rate})
+		return m.backupOnline(ctx, adminclient.New(f.admin, m.credentials), admin.BackupRequest{To: f.to, Rate: rate})
 	}
 	target, err := filepath.Abs(f.to)
 	if err != nil {
@@ -99,11 +99,11 @@ func backupError(d *host.DataDir, target string, err error) error {
 	return d.StoreError("cannot back up the data directory", err)
 }
 
-// backupPoll is how often the command asks how far a running broker is.
-const backupPoll = 500 * time.Millisecond
+// backupPollInterval is how often the command asks how far a running broker is.
+const backupPollInterval = 500 * time.Millisecond
 
-// backupRunning has a running broker make a backup and waits for it. A signal gives it up.
-func (m *Main) backupRunning(ctx context.Context, client *adminclient.Client, r admin.BackupRequest) error {
+// backupOnline has a running broker make a backup and waits for it. A signal gives it up.
+func (m *App) backupOnline(ctx context.Context, client *adminclient.Client, r admin.BackupRequest) error {
 	request, err := json.Marshal(r)
 	if err != nil {
 		return exit.New(exit.Failure, "cannot ask for a backup", client.URL, err.Error())
@@ -111,16 +111,16 @@ func (m *Main) backupRunning(ctx context.Context, client *adminclient.Client, r 
 	// A signal does not cut this question off: whose backup it would give up is known behind the answer only.
 	s, err := client.Backup(context.WithoutCancel(ctx), http.MethodPost, request)
 	running := func() bool { return err == nil && s.State == admin.BackupRunning }
-	began, bar := running(), tty.StartProgress(m.Stderr, "backup")
+	start, bar := running(), tty.StartProgress(m.Stderr, "backup")
 	for running() {
 		bar.Set(s.Copied, s.Total)
-		pause(ctx, backupPoll)
+		sleep(ctx, backupPollInterval)
 		s, err = client.Backup(ctx, http.MethodGet, nil) // fails behind a signal
 	}
 	bar.Stop()
 	switch {
-	case began && err != nil && ctx.Err() != nil:
-		return giveUpBackup(ctx, client, r.To)
+	case start && err != nil && ctx.Err() != nil:
+		return cancelBackup(ctx, client, r.To)
 	case err != nil:
 		return err
 	case s.State != admin.BackupDone || s.To != r.To:
@@ -130,7 +130,7 @@ func (m *Main) backupRunning(ctx context.Context, client *adminclient.Client, r 
 	return nil
 }
 
-func giveUpBackup(ctx context.Context, client *adminclient.Client, to string) error {
+func cancelBackup(ctx context.Context, client *adminclient.Client, to string) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), adminclient.ReadTimeout)
 	defer cancel()
 	if _, err := client.Backup(ctx, http.MethodDelete, nil); err != nil {

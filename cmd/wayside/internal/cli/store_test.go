@@ -19,61 +19,61 @@ import (
 	"wayside/edge/admin"
 )
 
-// filled is the data directory of a stopped broker with some messages.
-func filled(t *testing.T) string {
+// populatedDataDir is the data directory of a stopped broker with some messages.
+func populatedDataDir(t *testing.T) string {
 	t.Helper()
 	dir := filepath.Join(t.TempDir(), "data")
 	b := serve(t, dir)
 
-	command(t, "", "produce", "pump", "-m", "one", "-m", "two", "-m", "three of them", "--url", b.url).want(t, exit.OK, anything, anything)
-	b.end()
+	run(t, "", "produce", "pump", "-m", "one", "-m", "two", "-m", "three of them", "--url", b.url).want(t, exit.OK, anything, anything)
+	b.stop()
 	return dir
 }
 
 // In use, or nothing at all: every command says so at once.
-func TestStoreRefuses(t *testing.T) {
+func TestStoreCommandsRejectUnusableDirectories(t *testing.T) {
 	dir, nothing := filepath.Join(t.TempDir(), "data"), t.TempDir()
 	b := serve(t, dir)
-	defer b.end()
+	defer b.stop()
 	for _, name := range []string{"stat", "check", "repair", "compact", "backup"} {
 		args := []string{"store", name, dir}
 		if name == "backup" {
 			args = append(args, "--to", filepath.Join(nothing, "b"))
 		}
-		command(t, "", args...).want(t, exit.InUse, "", "wayside: data directory is in use: "+dir+": process ")
+		run(t, "", args...).want(t, exit.InUse, "", "wayside: data directory is in use: "+dir+": process ")
 		args[2] = nothing
-		command(t, "", args...).want(t, exit.Failure, "", "wayside: no data directory of a Wayside: "+nothing+": name the one")
+		run(t, "", args...).want(t, exit.Failure, "", "wayside: no data directory of a Wayside: "+nothing+": name the one")
 		args[2] = filepath.Join(nothing, "none")
-		command(t, "", args...).want(t, exit.Failure, "", "wayside: cannot read the data directory: "+args[2]+": there is no such file")
+		run(t, "", args...).want(t, exit.Failure, "", "wayside: cannot read the data directory: "+args[2]+": there is no such file")
 	}
 	if names, err := os.ReadDir(nothing); err != nil || len(names) > 0 {
 		t.Errorf("%v was left behind", names)
 	}
 	for _, args := range []string{"store chek x", "store stat", "store check a b", "store stat x -n -1", "store backup x", "store backup x --to y --rate 1mb"} {
-		command(t, "", strings.Fields(args)...).want(t, exit.Usage, "", "wayside: ")
+		run(t, "", strings.Fields(args)...).want(t, exit.Usage, "", "wayside: ")
 	}
 }
 
 func TestStoreStatCheckCompact(t *testing.T) {
-	dir := filled(t)
-	command(t, "", "store", "stat", dir).want(t, exit.OK, "persistent://public/default/pump, ", "")
+	dir := populatedDataDir(t)
+	run(t, "", "store", "stat", dir).want(t, exit.OK, "persistent://public/default/pump, ", "")
 	var r storeReport
-	o := command(t, "", "store", "stat", dir, "--json", "-n", "1")
+	o := run(t, "", "store", "stat", dir, "--json", "-n", "1")
 	if err := json.Unmarshal([]byte(o.stdout), &r); err != nil || r.Entries == 0 || r.Topics != 1 || len(r.Largest) != 1 || r.JournalBytes == 0 || r.Format == 0 || len(r.Remarks) > 0 {
 		t.Errorf("%v: %s", err, o.stdout)
 	}
-	command(t, "", "store", "check", dir).want(t, exit.OK, dir+": sound, 1 topic, ", "")
-	command(t, "", "store", "repair", dir).want(t, exit.OK, dir+": had nothing to repair, 1 topic, ", "")
-	command(t, "", "store", "compact", dir).want(t, exit.OK, dir+": files took ", "")
-	command(t, "", "store", "check", dir).want(t, exit.OK, "sound, 1 topic, ", "")
+	run(t, "", "store", "check", dir).want(t, exit.OK, dir+": sound, 1 topic, ", "")
+	run(t, "", "store", "repair", dir).want(t, exit.OK, dir+": had nothing to repair, 1 topic, ", "")
+	run(t, "", "store", "compact", dir).want(t, exit.OK, dir+": files took ", "")
+	run(t, "", "store", "check", dir).want(t, exit.OK, "sound, 1 topic, ", "")
 	b := serve(t, dir)
-	command(t, "", "consume", "pump", "--from", "earliest", "-n", "3", "--url", b.url).want(t, exit.OK, "three of them", anything)
-	b.end()
+	run(t, "", "consume", "pump", "--from", "earliest", "-n", "3", "--url", b.url).want(t, exit.OK, "three of them", anything)
+	b.stop()
 }
 
 // A main file without its beginning is found, set aside, and the rest is whole.
 func TestStoreDamaged(t *testing.T) {
-	dir := filled(t)
+	dir := populatedDataDir(t)
 	paths, err := filepath.Glob(filepath.Join(dir, "wayside-*.db"))
 	if err != nil || len(paths) != 1 {
 		t.Fatal(paths, err)
@@ -86,55 +86,55 @@ func TestStoreDamaged(t *testing.T) {
 	if err := os.WriteFile(paths[0], raw, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	o := command(t, "", "store", "check", dir)
+	o := run(t, "", "store", "check", dir)
 	o.want(t, exit.Failure, "the main file cannot be served: wayside-000001.db", "wayside: data directory is damaged: "+dir)
 	if after, err := os.ReadFile(paths[0]); err != nil || !bytes.Equal(raw, after) {
 		t.Error("checking has changed the file")
 	}
 	for _, args := range [][]string{{"compact", dir}, {"backup", dir, "--to", filepath.Join(t.TempDir(), "b")}} {
-		command(t, "", append([]string{"store"}, args...)...).want(t, exit.Failure, "", "run wayside store repair first")
+		run(t, "", append([]string{"store"}, args...)...).want(t, exit.Failure, "", "run wayside store repair first")
 	}
-	command(t, "", "store", "repair", dir).want(t, exit.OK, "is set aside as wayside-000001.damaged-", "")
-	command(t, "", "store", "check", dir).want(t, exit.OK, "a damaged file was set aside: wayside-000001.damaged-", "")
+	run(t, "", "store", "repair", dir).want(t, exit.OK, "is set aside as wayside-000001.damaged-", "")
+	run(t, "", "store", "check", dir).want(t, exit.OK, "a damaged file was set aside: wayside-000001.damaged-", "")
 	b := serve(t, dir)
-	b.end()
+	b.stop()
 }
 
 func TestStoreBackup(t *testing.T) {
-	dir, target := filled(t), filepath.Join(t.TempDir(), "copy")
-	command(t, "", "store", "backup", dir, "--to", target).want(t, exit.OK, target+": backup of "+dir, "")
-	command(t, "", "store", "backup", dir, "--to", target).want(t, exit.Failure, "", "it is not empty")
-	command(t, "", "store", "backup", dir, "--to", filepath.Join(dir, "x")).want(t, exit.Failure, "", "it lies in the data directory")
-	command(t, "", "store", "check", target).want(t, exit.OK, "sound, 1 topic, ", "")
+	dir, target := populatedDataDir(t), filepath.Join(t.TempDir(), "copy")
+	run(t, "", "store", "backup", dir, "--to", target).want(t, exit.OK, target+": backup of "+dir, "")
+	run(t, "", "store", "backup", dir, "--to", target).want(t, exit.Failure, "", "it is not empty")
+	run(t, "", "store", "backup", dir, "--to", filepath.Join(dir, "x")).want(t, exit.Failure, "", "it lies in the data directory")
+	run(t, "", "store", "check", target).want(t, exit.OK, "sound, 1 topic, ", "")
 	a, b := serve(t, dir), serve(t, target)
 	for _, broker := range []*testBroker{a, b} {
-		command(t, "", "consume", "pump", "--from", "earliest", "-n", "3", "--url", broker.url).want(t, exit.OK, "three of them", anything)
+		run(t, "", "consume", "pump", "--from", "earliest", "-n", "3", "--url", broker.url).want(t, exit.OK, "three of them", anything)
 	}
-	a.end()
-	b.end()
+	a.stop()
+	b.stop()
 }
 
 // A running broker makes a backup of what it holds, on which another one serves.
 func TestBackupOfARunningBroker(t *testing.T) {
 	b := serve(t, filepath.Join(t.TempDir(), "data"))
-	command(t, "", "produce", "pump", "-m", "one", "--url", b.url).want(t, exit.OK, anything, anything)
+	run(t, "", "produce", "pump", "-m", "one", "--url", b.url).want(t, exit.OK, anything, anything)
 	dir := t.TempDir()
 	target := filepath.Join(dir, "b")
 	backup := []string{"store", "backup", "--admin", b.admin, "--to"}
-	command(t, "", append(backup, target)...).want(t, exit.OK, target+": backup of the broker at "+b.admin, "")
-	command(t, "", append(backup, target)...).want(t, exit.Failure, "", "it is not empty")
-	command(t, "", append(backup, "b")...).want(t, exit.Usage, "", "write an absolute path")
-	command(t, "", append(backup, target, "x")...).want(t, exit.Usage, "", "takes flags only")
-	command(t, "", "store", "check", target).want(t, exit.OK, "sound, 1 topic, ", "")
-	command(t, "", "produce", "pump", "-m", "two", "--url", b.url).want(t, exit.OK, anything, anything)
+	run(t, "", append(backup, target)...).want(t, exit.OK, target+": backup of the broker at "+b.admin, "")
+	run(t, "", append(backup, target)...).want(t, exit.Failure, "", "it is not empty")
+	run(t, "", append(backup, "b")...).want(t, exit.Usage, "", "write an absolute path")
+	run(t, "", append(backup, target, "x")...).want(t, exit.Usage, "", "takes flags only")
+	run(t, "", "store", "check", target).want(t, exit.OK, "sound, 1 topic, ", "")
+	run(t, "", "produce", "pump", "-m", "two", "--url", b.url).want(t, exit.OK, anything, anything)
 
 	other := serve(t, target)
-	o := command(t, "", "consume", "pump", "--from", "earliest", "-n", "1", "--url", other.url)
+	o := run(t, "", "consume", "pump", "--from", "earliest", "-n", "1", "--url", other.url)
 	o.want(t, exit.OK, "one", anything)
 	if strings.Contains(o.stdout, "two") {
 		t.Error("the backup has what came later")
 	}
-	other.end()
+	other.stop()
 
 	slow := start(t, cmdtest.Env(), append(backup, filepath.Join(dir, "slow"), "--rate", "1")...)
 	status := func() (s admin.BackupStatus) {
@@ -157,7 +157,7 @@ func TestBackupOfARunningBroker(t *testing.T) {
 		}
 	}
 	until(true)
-	command(t, "", append(backup, filepath.Join(dir, "c"))...).want(t, exit.Failure, "", "Another backup is under way")
+	run(t, "", append(backup, filepath.Join(dir, "c"))...).want(t, exit.Failure, "", "Another backup is under way")
 	slow.signals <- syscall.SIGTERM
 	if code := slow.wait(); code != exit.Failure || !strings.Contains(slow.stderr(), "backup was given up") {
 		t.Errorf("exit %d: %s", code, slow.stderr())
@@ -170,15 +170,15 @@ func TestBackupOfARunningBroker(t *testing.T) {
 	// One that is under way does not keep the broker from its stop.
 	_ = start(t, cmdtest.Env(), append(backup, filepath.Join(dir, "late"), "--rate", "1")...)
 	until(true)
-	b.end()
+	b.stop()
 	if names, err := os.ReadDir(dir); err != nil || len(names) != 1 {
 		t.Errorf("%v is left, %v", names, err)
 	}
-	command(t, "", append(backup, target)...).want(t, exit.Unreachable, "", "broker not reachable")
+	run(t, "", append(backup, target)...).want(t, exit.Unreachable, "", "broker not reachable")
 }
 
 // A signal that comes while the broker is asked for a backup gives it up too.
-func TestBackupGivenUpAtOnce(t *testing.T) {
+func TestEarlySignalCancelsBackup(t *testing.T) {
 	var asked []string
 	broker := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		asked = append(asked, r.Method)
@@ -187,7 +187,7 @@ func TestBackupGivenUpAtOnce(t *testing.T) {
 	defer broker.Close()
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	err := (&Main{}).backupRunning(ctx, adminclient.New(broker.URL, adminclient.Credentials{}), admin.BackupRequest{To: "/b"})
+	err := (&App{}).backupOnline(ctx, adminclient.New(broker.URL, adminclient.Credentials{}), admin.BackupRequest{To: "/b"})
 	if got := strings.Join(asked, " "); got != "POST DELETE" || err == nil {
 		t.Errorf("the broker was asked %q, then %v", got, err)
 	}

@@ -20,19 +20,19 @@ import (
 // maxKeyFile bounds what is read of a key or token, in bytes.
 const maxKeyFile = 64 << 10
 
-func (m *Main) tokenCommand() *cobra.Command {
+func (m *App) tokenCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "token",
 		Short: "Make and check the tokens by which clients show who they are",
 		Long:  "Keys and tokens are those of any Pulsar: what is made here is taken there, and the reverse.",
-		Args:  oneCommand,
+		Args:  unknownCommand,
 		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
-	c.AddCommand(m.tokenKeysCommand(), m.tokenCreateCommand(), m.tokenVerifyCommand())
+	c.AddCommand(m.tokenKeygenCommand(), m.tokenCreateCommand(), m.tokenVerifyCommand())
 	return c
 }
 
-func (m *Main) tokenKeysCommand() *cobra.Command {
+func (m *App) tokenKeygenCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "keygen FILE",
 		Short: "Make a secret that signs tokens, for auth.token.secret_key_file",
@@ -44,7 +44,7 @@ func (m *Main) tokenKeysCommand() *cobra.Command {
 	}
 }
 
-func (m *Main) tokenCreateCommand() *cobra.Command {
+func (m *App) tokenCreateCommand() *cobra.Command {
 	key, expires := "", ""
 	c := &cobra.Command{
 		Use:     "create ROLE",
@@ -77,7 +77,7 @@ func (m *Main) tokenCreateCommand() *cobra.Command {
 	return c
 }
 
-func (m *Main) tokenVerifyCommand() *cobra.Command {
+func (m *App) tokenVerifyCommand() *cobra.Command {
 	key := ""
 	c := &cobra.Command{
 		Use:     "verify FILE",
@@ -111,7 +111,7 @@ func (m *Main) tokenVerifyCommand() *cobra.Command {
 }
 
 // readKey reads a small file, or standard input for "-".
-func (m *Main) readKey(name, flag string) ([]byte, error) {
+func (m *App) readKey(name, flag string) ([]byte, error) {
 	if name == "" {
 		return nil, exit.New(exit.Usage, "wrong usage", "no "+flag, "name the file")
 	}

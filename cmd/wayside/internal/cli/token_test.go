@@ -16,8 +16,8 @@ import (
 func TestTokenCommands(t *testing.T) {
 	dir := t.TempDir()
 	secret, private := filepath.Join(dir, "secret"), filepath.Join(dir, "private")
-	command(t, "", "token", "keygen", secret).want(t, exit.OK, "", "")
-	command(t, "", "token", "keygen", secret).want(t, exit.Failure, "", "wayside: file is there already: "+secret+": tokens may have been made with it: name another one, or take it away\n")
+	run(t, "", "token", "keygen", secret).want(t, exit.OK, "", "")
+	run(t, "", "token", "keygen", secret).want(t, exit.Failure, "", "wayside: file is there already: "+secret+": tokens may have been made with it: name another one, or take it away\n")
 	if info, err := os.Stat(secret); err != nil || info.Mode().Perm() != 0o600 || info.Size() != 32 {
 		t.Errorf("%v, %v", info, err)
 	}
@@ -31,30 +31,30 @@ func TestTokenCommands(t *testing.T) {
 	cmdtest.WriteFile(t, private+".pub", parsed.RawSubjectPublicKeyInfo)
 	b := serve(t, filepath.Join(dir, "data"), "--set", "auth.enabled=true", "--set", "auth.token.secret_key_file="+secret,
 		"--set", "auth.token.public_key_file="+private+".pub", "--set", "auth.superuser_roles=[ops]")
-	defer b.end()
+	defer b.stop()
 	for signs, checks := range map[string]string{secret: secret, private: private + ".pub"} {
-		o := command(t, "", "token", "create", "ops", "--key", signs, "--expires", "2h")
+		o := run(t, "", "token", "create", "ops", "--key", signs, "--expires", "2h")
 		if o.code != exit.OK {
 			t.Fatal(o)
 		}
 		token, file := o.stdout, filepath.Join(dir, "token")
 		cmdtest.WriteFile(t, file, []byte(token))
-		if o := command(t, "", "token", "verify", file, "--key", checks); o.code != exit.OK || !strings.HasPrefix(o.stdout, "role ops, until 2") {
+		if o := run(t, "", "token", "verify", file, "--key", checks); o.code != exit.OK || !strings.HasPrefix(o.stdout, "role ops, until 2") {
 			t.Errorf("by %s: %+v", checks, o)
 		}
-		if o := command(t, "", "status", "--admin", b.admin, "--token-file", file); o.code != exit.OK {
+		if o := run(t, "", "status", "--admin", b.admin, "--token-file", file); o.code != exit.OK {
 			t.Errorf("status: %+v", o)
 		}
-		command(t, "", "produce", "a", "-m", "x", "--url", b.url, "--token-file", file).want(t, exit.OK, "1 confirmed", "")
+		run(t, "", "produce", "a", "-m", "x", "--url", b.url, "--token-file", file).want(t, exit.OK, "1 confirmed", "")
 		other := map[string]string{secret: private + ".pub", private: secret}[signs]
-		if o := command(t, token, "token", "verify", "-", "--key", other); o.code != exit.Failure || strings.Contains(o.stderr, strings.TrimSpace(token)) {
+		if o := run(t, token, "token", "verify", "-", "--key", other); o.code != exit.Failure || strings.Contains(o.stderr, strings.TrimSpace(token)) {
 			t.Errorf("by another key: %+v", o)
 		}
 	}
-	if o := command(t, "", "status", "--admin", b.admin); o.code != exit.Failure || !strings.Contains(o.stderr, "--token-file") {
+	if o := run(t, "", "status", "--admin", b.admin); o.code != exit.Failure || !strings.Contains(o.stderr, "--token-file") {
 		t.Errorf("without a token: %+v", o)
 	}
-	if o := command(t, "", "token", "create", "ops", "--key", private+".pub"); o.code != exit.Usage || !strings.Contains(o.stderr, "the private one is needed") {
+	if o := run(t, "", "token", "create", "ops", "--key", private+".pub"); o.code != exit.Usage || !strings.Contains(o.stderr, "the private one is needed") {
 		t.Errorf("by the public key: %+v", o)
 	}
 }

@@ -19,21 +19,21 @@ import (
 // Where there is no terminal a screen follows the other, without escapes.
 func TestTopInAPipe(t *testing.T) {
 	b := serve(t, filepath.Join(t.TempDir(), "data"))
-	lagging(t, b, "a", "late")
-	command(t, "", "produce", "a", "-m", "x", "-n", "5", "--url", b.url).want(t, exit.OK, anything, anything)
-	o := command(t, "", "top", "-n", "2", "--admin", b.admin)
+	createSubscription(t, b, "a", "late")
+	run(t, "", "produce", "a", "-m", "x", "-n", "5", "--url", b.url).want(t, exit.OK, anything, anything)
+	o := run(t, "", "top", "-n", "2", "--admin", b.admin)
 	o.want(t, exit.OK, "in       5 messages since the start (", "")
 	o.want(t, exit.OK, "in       0.0 messages/s, 0 B/s\n", "")
 	o.want(t, exit.OK, "uplink   off\n", "")
-	if screens := strings.Split(o.stdout, "\n\n"); len(screens) != 3 || strings.Contains(o.stdout, "\x1b") {
-		t.Errorf("%d screens: %q", len(screens)-1, o.stdout)
+	if frames := strings.Split(o.stdout, "\n\n"); len(frames) != 3 || strings.Contains(o.stdout, "\x1b") {
+		t.Errorf("%d screens: %q", len(frames)-1, o.stdout)
 	}
-	b.end()
-	command(t, "", "top", "--admin", b.admin).want(t, exit.Unreachable, "", "broker not reachable")
+	b.stop()
+	run(t, "", "top", "--admin", b.admin).want(t, exit.Unreachable, "", "broker not reachable")
 }
 
-// lagging makes a topic with a subscription that nobody reads.
-func lagging(t *testing.T, b *testBroker, topic, subscription string) {
+// createSubscription makes a topic with a subscription that nobody reads.
+func createSubscription(t *testing.T, b *testBroker, topic, subscription string) {
 	t.Helper()
 	path := "/admin/v2/persistent/public/default/" + topic
 	for _, p := range []string{path, path + "/subscription/" + subscription} {
@@ -52,8 +52,8 @@ func lagging(t *testing.T, b *testBroker, topic, subscription string) {
 	}
 }
 
-// glass is what stands on a terminal after what was written to it.
-type glass struct {
+// virtualTerminal is what stands on a terminal after what was written to it.
+type virtualTerminal struct {
 	mu            sync.Mutex
 	width, height int
 	rows          [][]rune
@@ -62,7 +62,7 @@ type glass struct {
 	bytes         int
 }
 
-func (g *glass) write(text string) {
+func (g *virtualTerminal) write(text string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.bytes += len(text)
@@ -73,7 +73,7 @@ func (g *glass) write(text string) {
 				g.bad = "half a sequence" // each write is whole
 				return
 			}
-			g.obey(rest[:i], rest[i])
+			g.applyCSI(rest[:i], rest[i])
 			text = rest[i+1:]
 			continue
 		}
@@ -93,7 +93,7 @@ func (g *glass) write(text string) {
 	}
 }
 
-func (g *glass) obey(what string, verb byte) {
+func (g *virtualTerminal) applyCSI(what string, verb byte) {
 	switch {
 	case verb == 'J':
 		g.rows = make([][]rune, g.height)
@@ -110,7 +110,7 @@ func (g *glass) obey(what string, verb byte) {
 	}
 }
 
-func (g *glass) text() string {
+func (g *virtualTerminal) text() string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	all := ""
@@ -121,7 +121,7 @@ func (g *glass) text() string {
 }
 
 // openPty makes a terminal of 80 columns and 24 lines; what is written to it is shown on a glass.
-func openPty(t *testing.T) (keys, terminal *os.File, shown *glass) {
+func openPty(t *testing.T) (keys, terminal *os.File, shown *virtualTerminal) {
 	t.Helper()
 	keys, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
 	if err != nil {
@@ -138,8 +138,8 @@ func openPty(t *testing.T) (keys, terminal *os.File, shown *glass) {
 	if terminal, err = os.OpenFile(fmt.Sprint("/dev/pts/", n), os.O_RDWR|unix.O_NOCTTY, 0); err != nil {
 		t.Fatal(err)
 	}
-	shown = &glass{width: 80, height: 24}
-	shown.obey("2", 'J')
+	shown = &virtualTerminal{width: 80, height: 24}
+	shown.applyCSI("2", 'J')
 	gone := make(chan struct{})
 	go func() {
 		defer close(gone)
@@ -175,8 +175,8 @@ func TestTopOnATerminal(t *testing.T) {
 	b := serve(t, filepath.Join(t.TempDir(), "data"))
 	for i := range 30 {
 		topic := fmt.Sprint("a-topic-of-a-very-long-name-that-does-not-fit-into-eighty-columns-", i)
-		lagging(t, b, topic, "sub%1B%5B2J")
-		command(t, "", "produce", topic, "-m", "x", "--url", b.url).want(t, exit.OK, anything, anything)
+		createSubscription(t, b, topic, "sub%1B%5B2J")
+		run(t, "", "produce", topic, "-m", "x", "--url", b.url).want(t, exit.OK, anything, anything)
 	}
 	keys, terminal, shown := openPty(t)
 	before, err := unix.IoctlGetTermios(int(terminal.Fd()), unix.TCGETS)
@@ -185,7 +185,7 @@ func TestTopOnATerminal(t *testing.T) {
 	}
 	done := make(chan int, 1)
 	go func() {
-		m := &Main{Stdin: terminal, Stdout: terminal, Stderr: terminal, Env: cmdtest.Env()}
+		m := &App{Stdin: terminal, Stdout: terminal, Stderr: terminal, Env: cmdtest.Env()}
 		done <- m.Run(t.Context(), []string{"top", "--admin", b.admin})
 	}()
 	until := func(what string) {
@@ -207,7 +207,7 @@ func TestTopOnATerminal(t *testing.T) {
 		t.Errorf("%d bytes for the first screen, then %d", first, more)
 	}
 	shown.mu.Unlock()
-	b.end()
+	b.stop()
 	until("NOT REACHABLE, last seen ")
 	until("broker not reachable: " + b.admin + ": ")
 	if _, err := keys.WriteString("xq"); err != nil {

@@ -19,19 +19,19 @@ import (
 )
 
 // uplinkCommand is the group of what controls a running uplink.
-func (m *Main) uplinkCommand() *cobra.Command {
+func (m *App) uplinkCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "uplink",
 		Short: "Control the uplink of a running broker",
-		Args:  oneCommand,
+		Args:  unknownCommand,
 		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
 	c.AddCommand(m.uplinkPauseCommand("pause"), m.uplinkPauseCommand("resume"), m.uplinkRateCommand(), m.uplinkRoutesCommand(),
-		m.uplinkDrainCommand(), m.parkedCommand())
+		m.uplinkWaitCommand(), m.dlqCommand())
 	return c
 }
 
-func (m *Main) uplinkPauseCommand(what string) *cobra.Command {
+func (m *App) uplinkPauseCommand(what string) *cobra.Command {
 	c := &cobra.Command{
 		Use:   what + " [ROUTE]",
 		Short: "Stop sending, on one route or on all",
@@ -54,7 +54,7 @@ func (m *Main) uplinkPauseCommand(what string) *cobra.Command {
 	})
 }
 
-func (m *Main) uplinkRateCommand() *cobra.Command {
+func (m *App) uplinkRateCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "rate BYTES|off",
 		Short: "Limit what all routes together send in a second",
@@ -85,11 +85,11 @@ func (m *Main) uplinkRateCommand() *cobra.Command {
 	})
 }
 
-func (m *Main) uplinkRoutesCommand() *cobra.Command {
+func (m *App) uplinkRoutesCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "routes",
 		Short: "Show each route with its backlog, rate, limit and pause",
-		Args:  onlyFlags,
+		Args:  noArgs,
 	}
 	c.AddCommand(m.routesDeleteCommand())
 	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
@@ -98,20 +98,20 @@ func (m *Main) uplinkRoutesCommand() *cobra.Command {
 			return err
 		}
 		tty.Table(m.Stdout, "", routeRows(r.Routes))
-		for _, former := range r.OrphanedRoutes {
-			fmt.Fprintln(m.Stdout, daemon.FormerText(former))
+		for _, orphaned := range r.OrphanedRoutes {
+			fmt.Fprintln(m.Stdout, daemon.DescribeOrphanedRoute(orphaned))
 		}
 		if r.RateLimit > 0 {
 			fmt.Fprintf(m.Stdout, "all routes together: at most %s/s\n", units.HumanBytes(r.RateLimit))
 		}
-		for _, line := range tariffTexts(&r.DataCap) {
+		for _, line := range describeDataCap(&r.DataCap) {
 			fmt.Fprintln(m.Stdout, line)
 		}
 		return nil
 	})
 }
 
-func (m *Main) routesDeleteCommand() *cobra.Command {
+func (m *App) routesDeleteCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "delete ROUTE",
 		Short: "Give up what a route that is no longer configured has not sent",
@@ -129,15 +129,15 @@ func (m *Main) routesDeleteCommand() *cobra.Command {
 	})
 }
 
-// drainPoll is how often the broker is asked what still waits.
-const drainPoll = 500 * time.Millisecond
+// drainPollInterval is how often the broker is asked what still waits.
+const drainPollInterval = 500 * time.Millisecond
 
-func (m *Main) uplinkDrainCommand() *cobra.Command {
+func (m *App) uplinkWaitCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "wait",
 		Short: "Wait until nothing waits for the cloud, and show how far that is",
 		Long:  "Changes nothing. For before a device is switched off or its card is changed: stop its publishers first.",
-		Args:  onlyFlags,
+		Args:  noArgs,
 	}
 	timeout := c.Flags().String("timeout", "0", "fail after `DURATION`, such as 90s or 2h; 0 waits indefinitely")
 	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
@@ -160,15 +160,15 @@ func (m *Main) uplinkDrainCommand() *cobra.Command {
 		for _, text := range unmatchedRoutes(last) {
 			fmt.Fprintln(m.Stdout, text)
 		}
-		for _, former := range last.OrphanedRoutes {
-			fmt.Fprintln(m.Stdout, daemon.FormerText(former))
+		for _, orphaned := range last.OrphanedRoutes {
+			fmt.Fprintln(m.Stdout, daemon.DescribeOrphanedRoute(orphaned))
 		}
 		return nil
 	})
 }
 
 func awaitDrain(ctx context.Context, client *adminclient.Client, bar *tty.Progress) (*api.Status, error) {
-	for most := int64(0); ; pause(ctx, drainPoll) {
+	for limit := int64(0); ; sleep(ctx, drainPollInterval) {
 		var s admin.Status
 		raw, err := client.Status(ctx)
 		decodeErr := json.Unmarshal(raw, &s)
@@ -191,14 +191,14 @@ func awaitDrain(ctx context.Context, client *adminclient.Client, bar *tty.Progre
 		case r.State == api.Refused:
 			return nil, exit.New(exit.Failure, "uplink is refused", r.URL, r.Reason+"; see to that, then wayside reload")
 		}
-		outlook := r.Reason
+		detail := r.Reason
 		if r.Uncounted > 0 {
-			outlook = "and " + units.Count(r.Uncounted, "topic") + " not counted yet; if that lasts, the log says why"
-		} else if outlook == "" && r.Drain > 0 {
-			outlook = fmt.Sprint("about ", time.Duration(r.Drain+1)*time.Second)
+			detail = "and " + units.Count(r.Uncounted, "topic") + " not counted yet; if that lasts, the log says why"
+		} else if detail == "" && r.Drain > 0 {
+			detail = fmt.Sprint("about ", time.Duration(r.Drain+1)*time.Second)
 		}
-		most = max(most, r.BacklogBytes)
-		bar.Set(most-r.BacklogBytes, most)
-		bar.SetStatus(fmt.Sprintf("%s left  %s", units.HumanBytes(r.BacklogBytes), outlook))
+		limit = max(limit, r.BacklogBytes)
+		bar.Set(limit-r.BacklogBytes, limit)
+		bar.SetStatus(fmt.Sprintf("%s left  %s", units.HumanBytes(r.BacklogBytes), detail))
 	}
 }

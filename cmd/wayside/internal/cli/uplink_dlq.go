@@ -19,52 +19,52 @@ import (
 	"wayside/uplink/api"
 )
 
-// parkedFlags choose parked messages.
-type parkedFlags struct {
+// dlqFlags choose parked messages.
+type dlqFlags struct {
 	topic, from, reason string
-	most                int
+	limit               int
 	all                 bool
 }
 
-func (m *Main) parkedCommand() *cobra.Command {
+func (m *App) dlqCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "dlq",
 		Short: "Look after what the uplink has set aside",
-		Args:  oneCommand,
+		Args:  unknownCommand,
 		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
-	c.AddCommand(m.parkedListCommand(), m.parkedShowCommand(), m.parkedRetryCommand(), m.parkedDropCommand())
+	c.AddCommand(m.dlqListCommand(), m.dlqShowCommand(), m.dlqRetryCommand(), m.dlqDropCommand())
 	return c
 }
 
-func (f *parkedFlags) add(c *cobra.Command) {
+func (f *dlqFlags) add(c *cobra.Command) {
 	c.Flags().StringVar(&f.topic, "topic", "", "only of this parking `TOPIC`; all by default")
 }
 
-// parkedListMost is how many messages a list has by default.
-const parkedListMost = 20
+// defaultDLQListSize is how many messages a list has by default.
+const defaultDLQListSize = 20
 
-func (m *Main) parkedListCommand() *cobra.Command {
-	var p parkedFlags
+func (m *App) dlqListCommand() *cobra.Command {
+	var p dlqFlags
 	c := &cobra.Command{
 		Use:   "list",
 		Short: "List parked messages, the oldest first",
-		Args:  onlyFlags,
+		Args:  noArgs,
 	}
 	p.add(c)
-	c.Flags().IntVarP(&p.most, "count", "n", parkedListMost, "`NUMBER` of messages, at most "+strconv.Itoa(api.MaxDeadLetterPage))
+	c.Flags().IntVarP(&p.limit, "count", "n", defaultDLQListSize, "`NUMBER` of messages, at most "+strconv.Itoa(api.MaxDeadLetterPage))
 	c.Flags().StringVar(&p.from, "from", "", "begin with this `ID`")
 	c.Flags().StringVar(&p.reason, "reason", "", "only those whose reason has this `TEXT`")
 	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
-		if p.most < 1 || p.most > api.MaxDeadLetterPage {
-			return exit.New(exit.Usage, "wrong usage", "-n "+strconv.Itoa(p.most), "write 1 to "+strconv.Itoa(api.MaxDeadLetterPage))
+		if p.limit < 1 || p.limit > api.MaxDeadLetterPage {
+			return exit.New(exit.Usage, "wrong usage", "-n "+strconv.Itoa(p.limit), "write 1 to "+strconv.Itoa(api.MaxDeadLetterPage))
 		}
-		page, err := p.page(ctx, client, "", p.from, p.most)
+		page, err := p.page(ctx, client, "", p.from, p.limit)
 		if err != nil {
 			return err
 		}
 		if len(page.Messages) > 0 {
-			tty.Table(m.Stdout, "", parkedRows(page.Messages))
+			tty.Table(m.Stdout, "", deadLetterRows(page.Messages))
 		} else if page.Next == "" {
 			fmt.Fprintln(m.Stdout, "nothing is parked")
 		}
@@ -75,7 +75,7 @@ func (m *Main) parkedListCommand() *cobra.Command {
 	})
 }
 
-func parkedRows(all []api.DeadLetter) [][]string {
+func deadLetterRows(all []api.DeadLetter) [][]string {
 	rows := [][]string{{"ID", "TOPIC", "INDEX", "SIZE", "AGE", "REASON"}}
 	for i := range all {
 		r := &all[i]
@@ -92,9 +92,9 @@ func parkedRows(all []api.DeadLetter) [][]string {
 }
 
 // page asks for a page.
-func (p *parkedFlags) page(ctx context.Context, client *adminclient.Client, at, from string, most int) (page api.DeadLetterPage, err error) {
+func (p *dlqFlags) page(ctx context.Context, client *adminclient.Client, at, from string, limit int) (page api.DeadLetterPage, err error) {
 	v := url.Values{}
-	for name, value := range map[string]string{"topic": p.topic, "at": at, "from": from, "reason": p.reason, "n": strconv.Itoa(most)} {
+	for name, value := range map[string]string{"topic": p.topic, "at": at, "from": from, "reason": p.reason, "n": strconv.Itoa(limit)} {
 		if value != "" {
 			v.Set(name, value)
 		}
@@ -102,8 +102,8 @@ func (p *parkedFlags) page(ctx context.Context, client *adminclient.Client, at, 
 	return page, client.GetUplink(ctx, "dlq?"+v.Encode(), &page)
 }
 
-func (m *Main) parkedShowCommand() *cobra.Command {
-	var p parkedFlags
+func (m *App) dlqShowCommand() *cobra.Command {
+	var p dlqFlags
 	c := &cobra.Command{
 		Use:   "show ID",
 		Short: "Show a parked message with its properties and the beginning of its payload",
@@ -115,12 +115,12 @@ func (m *Main) parkedShowCommand() *cobra.Command {
 		if err := client.GetUplink(ctx, "dlq/show?"+url.Values{"topic": {p.topic}, "id": args}.Encode(), &r); err != nil {
 			return err
 		}
-		m.showParked(&r)
+		m.printDeadLetter(&r)
 		return nil
 	})
 }
 
-func (m *Main) showParked(r *api.DeadLetter) {
+func (m *App) printDeadLetter(r *api.DeadLetter) {
 	rows := [][]string{{"id", r.ID}, {"on", r.DeadLetterTopic}, {"from", r.Topic}, {"to", r.Target}, {"index", r.Index}, {"key", r.Key},
 		{"reason", r.Reason}, {"since", r.Time.String()}}
 	if r.Downlink {
@@ -141,7 +141,7 @@ func (m *Main) showParked(r *api.DeadLetter) {
 	fmt.Fprintln(m.Stdout, r.Payload)
 }
 
-func (m *Main) parkedRetryCommand() *cobra.Command {
+func (m *App) dlqRetryCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "retry ID... | --all",
 		Short: "Send parked messages again to where they were to go",
@@ -149,17 +149,17 @@ func (m *Main) parkedRetryCommand() *cobra.Command {
 			"parked as it was (encrypted, in chunks, unreadable) cannot be sent again. --all ends where the cloud cannot be reached.",
 		Example: "  wayside uplink dlq retry 12:0 12:3\n  wayside uplink dlq retry --all --reason larger",
 	}
-	return m.parkedMany(c, func(ctx context.Context, client *adminclient.Client, topic string, ids []string) (done int, err error) {
+	return m.dlqBatchCommand(c, func(ctx context.Context, client *adminclient.Client, topic string, ids []string) (done int, err error) {
 		var errs []error
 		for _, id := range ids {
 			var r api.RetryResult
 			if err := client.PostUplink(ctx, "dlq/retry", api.Request{Topic: topic, IDs: []string{id}}, &r); err != nil {
-				return done, errors.Join(append(errs, err, errNoMore)...)
+				return done, errors.Join(append(errs, err, errAbort)...)
 			}
 			if r.Reason != "" {
 				errs = append(errs, exit.New(exit.Failure, "not sent, it stays", id, r.Reason))
 				if r.LinkDown {
-					return done, errors.Join(append(errs, errNoMore)...)
+					return done, errors.Join(append(errs, errAbort)...)
 				}
 				continue
 			}
@@ -170,41 +170,41 @@ func (m *Main) parkedRetryCommand() *cobra.Command {
 	})
 }
 
-func (m *Main) parkedDropCommand() *cobra.Command {
+func (m *App) dlqDropCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:     "drop ID... | --all",
 		Short:   "Give parked messages up for good",
 		Example: "  wayside uplink dlq drop 12:0\n  wayside uplink dlq drop --all --topic plant/line/wayside.dlq",
 	}
-	return m.parkedMany(c, func(ctx context.Context, client *adminclient.Client, topic string, ids []string) (int, error) {
+	return m.dlqBatchCommand(c, func(ctx context.Context, client *adminclient.Client, topic string, ids []string) (int, error) {
 		if err := client.PostUplink(ctx, "dlq/drop", api.Request{Topic: topic, IDs: ids}, nil); err != nil {
-			return 0, errors.Join(err, errNoMore)
+			return 0, errors.Join(err, errAbort)
 		}
 		return len(ids), nil
 	})
 }
 
-// errNoMore says that what follows would fail alike. It is nothing to tell.
-var errNoMore = errors.New("no more of them")
+// errAbort says that what follows would fail alike. It is nothing to tell.
+var errAbort = errors.New("no more of them")
 
-// parkedPage is how many messages of --all are asked for, and dropped, at once.
-const parkedPage = 100
+// dlqPageSize is how many messages of --all are asked for, and dropped, at once.
+const dlqPageSize = 100
 
-// mostFailures bounds the pages of which all that failed is told.
-const mostFailures = 10
+// maxReportedFailures bounds the pages of which all that failed is told.
+const maxReportedFailures = 10
 
-// parkedMany is a command on messages by id, or on all. do says how many are done.
-func (m *Main) parkedMany(c *cobra.Command, do func(ctx context.Context, client *adminclient.Client, topic string, ids []string) (int, error)) *cobra.Command {
-	var p parkedFlags
+// dlqBatchCommand is a command on messages by id, or on all. do says how many are done.
+func (m *App) dlqBatchCommand(c *cobra.Command, do func(ctx context.Context, client *adminclient.Client, topic string, ids []string) (int, error)) *cobra.Command {
+	var p dlqFlags
 	p.add(c)
 	c.Flags().BoolVar(&p.all, "all", false, "all parked messages that there are now")
 	c.Flags().StringVar(&p.reason, "reason", "", "with --all only those whose reason has this `TEXT`")
 	c.Args = func(c *cobra.Command, args []string) error {
 		switch {
 		case len(args) == 0 && !p.all:
-			return misused(c, "no ID", "name some, or write --all: ")
+			return usageError(c, "no ID", "name some, or write --all: ")
 		case len(args) > 0 && (p.all || p.reason != ""):
-			return misused(c, strings.Join(args, " "), "--all and --reason do not go with an ID, ")
+			return usageError(c, strings.Join(args, " "), "--all and --reason do not go with an ID, ")
 		}
 		return nil
 	}
@@ -215,7 +215,7 @@ func (m *Main) parkedMany(c *cobra.Command, do func(ctx context.Context, client 
 			groups := map[string][]string{p.topic: args} // ids by parking topic
 			if p.all {
 				var err error
-				if page, err = p.page(ctx, client, page.NextTopic, page.Next, parkedPage); err != nil {
+				if page, err = p.page(ctx, client, page.NextTopic, page.Next, dlqPageSize); err != nil {
 					errs = append(errs, err)
 					break
 				}
@@ -227,10 +227,10 @@ func (m *Main) parkedMany(c *cobra.Command, do func(ctx context.Context, client 
 			}
 			n, err := eachGroup(groups, func(topic string, ids []string) (int, error) { return do(ctx, client, topic, ids) })
 			done += n
-			if err != nil && (len(errs) < mostFailures || errors.Is(err, errNoMore)) {
+			if err != nil && (len(errs) < maxReportedFailures || errors.Is(err, errAbort)) {
 				errs = append(errs, err)
 			}
-			if errors.Is(err, errNoMore) {
+			if errors.Is(err, errAbort) {
 				break
 			}
 		}
@@ -245,7 +245,7 @@ func eachGroup(groups map[string][]string, do func(string, []string) (int, error
 		n, failure := do(name, groups[name])
 		done += n
 		err = errors.Join(err, failure)
-		if errors.Is(failure, errNoMore) {
+		if errors.Is(failure, errAbort) {
 			break
 		}
 	}

@@ -13,27 +13,27 @@ import (
 )
 
 // What is parked, as the uplink writes it, is listed, shown, sent again and dropped.
-func TestParked(t *testing.T) {
+func TestDLQCommands(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "w.yaml")
-	write(t, file, "[{name: a, from: in-a}]")
+	writeUplinkConfig(t, file, "[{name: a, from: in-a}]")
 	// Only an authenticated administrator can publish dead letters.
-	b := serve(t, filepath.Join(t.TempDir(), "data"), append(sets("auth.enabled=true", "auth.anonymous_role=op", "auth.superuser_roles=[op]"), "-c", file)...)
-	parked := func(args ...string) outcome {
-		return command(t, "", append(append([]string{"uplink", "dlq"}, args...), "--admin", b.admin)...)
+	b := serve(t, filepath.Join(t.TempDir(), "data"), append(setFlags("auth.enabled=true", "auth.anonymous_role=op", "auth.superuser_roles=[op]"), "-c", file)...)
+	dlq := func(args ...string) result {
+		return run(t, "", append(append([]string{"uplink", "dlq"}, args...), "--admin", b.admin)...)
 	}
-	parked("list").want(t, exit.OK, "nothing is parked\n", "")
+	dlq("list").want(t, exit.OK, "nothing is parked\n", "")
 	park := func(text string, properties ...string) {
 		args := []string{"produce", "wayside.dlq", "-m", text, "--url", b.url}
 		for _, p := range properties {
 			args = append(args, "-p", p)
 		}
-		command(t, "", args...).want(t, exit.OK, anything, anything)
+		run(t, "", args...).want(t, exit.OK, anything, anything)
 	}
 	park("too\nlarge", "wayside.dlq.reason=larger than the cloud takes", "wayside.dlq.topic=persistent://public/default/in-a",
 		"wayside.dlq.target=persistent://public/default/in-a", "wayside.dlq.index=7", "wayside.dlq.route=a", "unit=C")
 	park("down", "wayside.dlq.reason=no", "wayside.dlq.topic=persistent://public/default/settings", "wayside.dlq.target=persistent://public/default/local", "unit=C")
 	park("odd")
-	o := parked("list", "-n", "2")
+	o := dlq("list", "-n", "2")
 	o.want(t, exit.OK, "there are more: --from ", "")
 	lines := strings.Split(o.stdout, "\n")
 	first, second := strings.Fields(lines[1]), strings.Fields(lines[2])
@@ -41,40 +41,40 @@ func TestParked(t *testing.T) {
 		t.Fatalf("%s", o.stdout)
 	}
 	third := strings.TrimPrefix(lines[3], "there are more: --from ")
-	if o := parked("list", "--from", third); strings.Count(o.stdout, "\n") != 2 || !strings.Contains(o.stdout, "\n"+third+" ") {
+	if o := dlq("list", "--from", third); strings.Count(o.stdout, "\n") != 2 || !strings.Contains(o.stdout, "\n"+third+" ") {
 		t.Errorf("from %s:\n%s", third, o.stdout)
 	}
-	parked("list", "--reason", "nothing of it").want(t, exit.OK, "nothing is parked\n", "")
-	parked("list", "-n", "0").want(t, exit.Usage, "", "write 1 to 1000")
-	parked("list", "--topic", "none").want(t, exit.Failure, "", "wayside: refused by the broker: "+b.admin+": topic not found")
-	parked("show", first[0]).want(t, exit.OK, "payload   9 bytes, 9 of them as text:\ntoo\nlarge\n", "")
-	parked("show", first[0]).want(t, exit.OK, "property  unit=C\n", "")
-	parked("show", third).want(t, exit.OK, "not possible: nothing says where it was to go\n", "")
-	parked("show", "9").want(t, exit.Failure, "", `"9" is no id of a parked message`)
-	parked("retry").want(t, exit.Usage, "", "no ID: name some, or write --all: see wayside uplink dlq retry --help")
-	parked("retry", third, "--all").want(t, exit.Usage, "", "do not go with an ID")
+	dlq("list", "--reason", "nothing of it").want(t, exit.OK, "nothing is parked\n", "")
+	dlq("list", "-n", "0").want(t, exit.Usage, "", "write 1 to 1000")
+	dlq("list", "--topic", "none").want(t, exit.Failure, "", "wayside: refused by the broker: "+b.admin+": topic not found")
+	dlq("show", first[0]).want(t, exit.OK, "payload   9 bytes, 9 of them as text:\ntoo\nlarge\n", "")
+	dlq("show", first[0]).want(t, exit.OK, "property  unit=C\n", "")
+	dlq("show", third).want(t, exit.OK, "not possible: nothing says where it was to go\n", "")
+	dlq("show", "9").want(t, exit.Failure, "", `"9" is no id of a parked message`)
+	dlq("retry").want(t, exit.Usage, "", "no ID: name some, or write --all: see wayside uplink dlq retry --help")
+	dlq("retry", third, "--all").want(t, exit.Usage, "", "do not go with an ID")
 
 	// The one from the cloud goes to its local topic, the odd one nowhere.
-	parked("retry", second[0], third).want(t, exit.Failure, second[0]+": sent to persistent://public/default/local\n1 message: done\n",
+	dlq("retry", second[0], third).want(t, exit.Failure, second[0]+": sent to persistent://public/default/local\n1 message: done\n",
 		"wayside: not sent, it stays: "+third+": nothing says where it was to go and was parked as it is: it cannot be sent again\n")
-	o = command(t, "", "consume", "local", "--url", b.url, "-s", "x", "--from", "earliest", "-n", "1", "--json")
-	var m printed
+	o = run(t, "", "consume", "local", "--url", b.url, "-s", "x", "--from", "earliest", "-n", "1", "--json")
+	var m jsonMessage
 	if err := json.Unmarshal([]byte(o.stdout), &m); err != nil || *m.Payload != "down" || m.Properties["unit"] != "C" || len(m.Properties) != 1 {
 		t.Errorf("%s, %v", o.stdout, err)
 	}
-	parked("drop", "--all", "--reason", "larger").want(t, exit.OK, "1 message: done\n", "")
-	parked("drop", first[0]).want(t, exit.Failure, "0 messages: done\n", "no message "+first[0]+" is parked")
-	if o := parked("list"); strings.Count(o.stdout, "\n") != 2 || !strings.Contains(o.stdout, third) {
+	dlq("drop", "--all", "--reason", "larger").want(t, exit.OK, "1 message: done\n", "")
+	dlq("drop", first[0]).want(t, exit.Failure, "0 messages: done\n", "no message "+first[0]+" is parked")
+	if o := dlq("list"); strings.Count(o.stdout, "\n") != 2 || !strings.Contains(o.stdout, third) {
 		t.Errorf("left:\n%s", o.stdout)
 	}
-	parked("drop", "--all").want(t, exit.OK, "1 message: done\n", "")
-	parked("list").want(t, exit.OK, "nothing is parked\n", "")
-	b.end()
-	parked("retry", "--all").want(t, exit.Unreachable, "0 messages: done\n", "broker not reachable")
+	dlq("drop", "--all").want(t, exit.OK, "1 message: done\n", "")
+	dlq("list").want(t, exit.OK, "nothing is parked\n", "")
+	b.stop()
+	dlq("retry", "--all").want(t, exit.Unreachable, "0 messages: done\n", "broker not reachable")
 }
 
 // Many messages are asked for in pages, and where one is hopeless the rest is let be.
-func TestRetryOfManyParked(t *testing.T) {
+func TestDLQRetryAllPagesAndStopsWhenOffline(t *testing.T) {
 	asked := ""
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var answer any
@@ -96,7 +96,7 @@ func TestRetryOfManyParked(t *testing.T) {
 		w.Write(marshal(t, answer))
 	}))
 	defer server.Close()
-	o := command(t, "", "uplink", "dlq", "retry", "--all", "--admin", server.URL)
+	o := run(t, "", "uplink", "dlq", "retry", "--all", "--admin", server.URL)
 	o.want(t, exit.Failure, "1:1: sent to x\n1 message: done\n", "wayside: not sent, it stays: 1:2: too large\nwayside: not sent, it stays: 1:3: no link\n")
 	if asked != "a1:2 b1:1 b1:3 " {
 		t.Errorf("asked for %s", asked)

@@ -11,17 +11,17 @@ import (
 
 // group returns a command that only holds subcommands.
 func group(name, short string, commands ...*cobra.Command) *cobra.Command {
-	c := &cobra.Command{Use: name, Short: short, Args: oneCommand, RunE: func(c *cobra.Command, _ []string) error { return c.Help() }}
+	c := &cobra.Command{Use: name, Short: short, Args: unknownCommand, RunE: func(c *cobra.Command, _ []string) error { return c.Help() }}
 	c.AddCommand(commands...)
 	return c
 }
 
-// onlyFlags is for commands that take nothing beside flags.
-func onlyFlags(c *cobra.Command, args []string) error {
+// noArgs is for commands that take nothing beside flags.
+func noArgs(c *cobra.Command, args []string) error {
 	if len(args) == 0 {
 		return nil
 	}
-	return misused(c, strings.Join(args, " "), c.CommandPath()+" takes flags only, ")
+	return usageError(c, strings.Join(args, " "), c.CommandPath()+" takes flags only, ")
 }
 
 // renamedCommands maps former command names, which are rejected, to the names to suggest.
@@ -35,9 +35,9 @@ var renamedCommands = map[string]string{
 	"uplink trust-clock": "clock trust",
 }
 
-// oneCommand is for commands that are nothing but groups of others. What cobra finds no
+// unknownCommand is for commands that are nothing but groups of others. What cobra finds no
 // command for comes here.
-func oneCommand(c *cobra.Command, args []string) error {
+func unknownCommand(c *cobra.Command, args []string) error {
 	if len(args) == 0 {
 		return nil
 	}
@@ -46,24 +46,24 @@ func oneCommand(c *cobra.Command, args []string) error {
 		known = append(known, each.Name())
 	}
 	_, group, _ := strings.Cut(c.CommandPath()+" ", " ")
-	todo := "see " + c.CommandPath() + " --help"
+	advice := "see " + c.CommandPath() + " --help"
 	if renamed, ok := renamedCommands[group+args[0]]; ok {
-		todo = "did you mean wayside " + renamed + "?"
-	} else if meant := config.Suggest(args[0], known); meant != "" {
-		todo = "did you mean " + c.CommandPath() + " " + meant + "?"
+		advice = "did you mean wayside " + renamed + "?"
+	} else if suggestion := config.Suggest(args[0], known); suggestion != "" {
+		advice = "did you mean " + c.CommandPath() + " " + suggestion + "?"
 	}
-	return exit.New(exit.Usage, "unknown command", group+args[0], todo)
+	return exit.New(exit.Usage, "unknown command", group+args[0], advice)
 }
 
-// badFlag reports a flag error. If an unknown command precedes the flag, it reports that instead.
-func badFlag(c *cobra.Command, err error) error {
+// flagError reports a flag error. If an unknown command precedes the flag, it reports that instead.
+func flagError(c *cobra.Command, err error) error {
 	if args := c.Flags().Args(); c.HasSubCommands() && len(args) > 0 {
-		return oneCommand(c, args)
+		return unknownCommand(c, args)
 	}
-	return misused(c, err.Error(), "")
+	return usageError(c, err.Error(), "")
 }
 
-func misused(c *cobra.Command, what, why string) error {
+func usageError(c *cobra.Command, what, why string) error {
 	return exit.New(exit.Usage, "wrong usage", what, why+"see "+c.CommandPath()+" --help")
 }
 
@@ -73,7 +73,7 @@ func atMost(n int, what string) cobra.PositionalArgs {
 		if len(args) <= n {
 			return nil
 		}
-		return misused(c, strings.Join(args, " "), c.CommandPath()+" takes one "+what+" at most, ")
+		return usageError(c, strings.Join(args, " "), c.CommandPath()+" takes one "+what+" at most, ")
 	}
 }
 
@@ -84,8 +84,8 @@ func exactlyOne(what string) cobra.PositionalArgs {
 			return nil
 		}
 		if len(args) == 0 {
-			return misused(c, "no "+what, "")
+			return usageError(c, "no "+what, "")
 		}
-		return misused(c, strings.Join(args, " "), c.CommandPath()+" takes one "+what+", ")
+		return usageError(c, strings.Join(args, " "), c.CommandPath()+" takes one "+what+", ")
 	}
 }

@@ -8,11 +8,11 @@ import (
 	"wayside/cmd/wayside/internal/host"
 )
 
-func (m *Main) versionCommand() *cobra.Command {
+func (m *App) versionCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "version",
 		Short: "Print version, commit, Go version and platform",
-		Args:  onlyFlags,
+		Args:  noArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			_, err := fmt.Fprintln(c.OutOrStdout(), host.ReadBuild())
 			return err

@@ -94,11 +94,11 @@ func SelfSignedCert(t *testing.T, subject string) (cert, key []byte) {
 }
 
 // Eventually waits until something holds.
-func Eventually(t *testing.T, what string, holds func() bool) {
+func Eventually(t *testing.T, what string, condition func() bool) {
 	t.Helper()
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
-	for end := time.Now().Add(Timeout); !holds(); <-tick.C {
+	for end := time.Now().Add(Timeout); !condition(); <-tick.C {
 		if time.Now().After(end) {
 			t.Fatalf("never: %s", what)
 		}

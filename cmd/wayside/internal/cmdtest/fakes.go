@@ -13,14 +13,14 @@ import (
 	"wayside/uplink/api"
 )
 
-// manager plays the service manager's end of sd_notify.
-type manager struct {
+// NotifySocket plays the service manager's end of sd_notify.
+type NotifySocket struct {
 	t    *testing.T
 	conn *net.UnixConn
 	env  map[string]string
 }
 
-func NewManager(t *testing.T, patience string) *manager {
+func ListenNotifySocket(t *testing.T, watchdogUsec string) *NotifySocket {
 	t.Helper()
 	name := filepath.Join(t.TempDir(), "notify")
 	conn, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: name, Net: "unixgram"})
@@ -28,16 +28,16 @@ func NewManager(t *testing.T, patience string) *manager {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = conn.Close() })
-	return &manager{t, conn, map[string]string{"NOTIFY_SOCKET": name, "WATCHDOG_USEC": patience}}
+	return &NotifySocket{t, conn, map[string]string{"NOTIFY_SOCKET": name, "WATCHDOG_USEC": watchdogUsec}}
 }
 
-func (m *manager) Lookup(name string) (string, bool) {
+func (m *NotifySocket) Env(name string) (string, bool) {
 	value, ok := m.env[name]
 	return value, ok
 }
 
-// Hears returns the next message, "" if none comes within the time.
-func (m *manager) Hears(within time.Duration) string {
+// Receive returns the next message, "" if none comes within the time.
+func (m *NotifySocket) Receive(within time.Duration) string {
 	m.t.Helper()
 	_ = m.conn.SetReadDeadline(time.Now().Add(within))
 	b := make([]byte, 100)
@@ -48,9 +48,9 @@ func (m *manager) Hears(within time.Duration) string {
 	return string(b[:n])
 }
 
-// StatusOf is an uplink with so many topics, half of them in another namespace. The last
+// UplinkStatus is an uplink with so many topics, half of them in another namespace. The last
 // one is refused, the one before it backs off.
-func StatusOf(n int) uplink.Status {
+func UplinkStatus(n int) uplink.Status {
 	st := uplink.Status{Cluster: "cloud", State: api.Refused, Reason: "no"}
 	for i := range n {
 		topic := fmt.Sprintf("persistent://public/%s/t%d", []string{"a", "b"}[i%2], i)

@@ -8,20 +8,20 @@ import (
 	"wayside/edge/admin"
 )
 
-// backups makes those of the running broker, one at a time. It is admin.Backups.
-type backups struct {
-	b   *server
-	ctx context.Context // ends with the broker
-	wg  sync.WaitGroup
+// backupRunner makes those of the running broker, one at a time. It is admin.Backups.
+type backupRunner struct {
+	server *server
+	ctx    context.Context // ends with the broker
+	wg     sync.WaitGroup
 
 	mu     sync.Mutex // guards what follows
 	status admin.BackupStatus
 	cancel context.CancelFunc // of the one under way
 }
 
-func (b *server) startBackups() *backups {
+func (b *server) startBackups() *backupRunner {
 	ctx, cancel := context.WithCancel(context.Background())
-	k := &backups{b: b, ctx: ctx, status: admin.BackupStatus{State: admin.BackupNone}}
+	k := &backupRunner{server: b, ctx: ctx, status: admin.BackupStatus{State: admin.BackupNone}}
 	b.push("backup", func(context.Context) error {
 		cancel()
 		k.wg.Wait()
@@ -31,7 +31,7 @@ func (b *server) startBackups() *backups {
 }
 
 // Start implements admin.Backups.
-func (k *backups) Start(r admin.BackupRequest) bool {
+func (k *backupRunner) Start(r admin.BackupRequest) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.status.State == admin.BackupRunning || k.ctx.Err() != nil {
@@ -47,9 +47,9 @@ func (k *backups) Start(r admin.BackupRequest) bool {
 	return true
 }
 
-func (k *backups) run(ctx context.Context, r admin.BackupRequest) {
-	began := time.Now()
-	err := k.b.store.Backup(ctx, r.To, r.Rate, func(done, total int64) {
+func (k *backupRunner) run(ctx context.Context, r admin.BackupRequest) {
+	start := time.Now()
+	err := k.server.store.Backup(ctx, r.To, r.Rate, func(done, total int64) {
 		k.mu.Lock()
 		defer k.mu.Unlock()
 		k.status.Copied, k.status.Total = done, total
@@ -58,22 +58,22 @@ func (k *backups) run(ctx context.Context, r admin.BackupRequest) {
 	defer k.mu.Unlock()
 	if err != nil {
 		k.status.State, k.status.Error = admin.BackupFailed, err.Error()
-		k.b.log.Warn("backup failed, nothing of it is left", "to", r.To, "err", err)
+		k.server.log.Warn("backup failed, nothing of it is left", "to", r.To, "err", err)
 		return
 	}
 	k.status.State = admin.BackupDone
-	k.b.log.Info("backup made", "to", r.To, "bytes", k.status.Copied, "took", time.Since(began).Round(time.Millisecond))
+	k.server.log.Info("backup made", "to", r.To, "bytes", k.status.Copied, "took", time.Since(start).Round(time.Millisecond))
 }
 
 // Status implements admin.Backups.
-func (k *backups) Status() admin.BackupStatus {
+func (k *backupRunner) Status() admin.BackupStatus {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.status
 }
 
 // GiveUp implements admin.Backups.
-func (k *backups) GiveUp() {
+func (k *backupRunner) GiveUp() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.cancel != nil {

@@ -12,44 +12,44 @@ import (
 	"wayside/uplink"
 )
 
-var certificateEnd = &admin.Family{
+var certificateExpiry = &admin.Family{
 	Name: "wayside_certificate_expiry_timestamp_seconds", Help: "When the certificate that clients are shown ends, seconds since 1970.", Plain: true,
 }
 
 func (b *server) certificateCollector() admin.Collector {
-	return admin.Collector{Families: []*admin.Family{certificateEnd}, Collect: func(to *admin.Scrape) {
-		if c := b.doorway.Certificate(); c != nil {
-			to.Put(certificateEnd, float64(c.NotAfter.Unix()))
+	return admin.Collector{Families: []*admin.Family{certificateExpiry}, Collect: func(to *admin.Scrape) {
+		if c := b.inbound.Certificate(); c != nil {
+			to.Put(certificateExpiry, float64(c.NotAfter.Unix()))
 		}
 	}}
 }
 
-// readDoors looks at the files. Where the data directory is there already, a start goes on
+// loadInboundCredentials looks at the files. Where the data directory is there already, a start goes on
 // without them: who needs them is not let in until they are in place, all others are served.
-func (b *server) readDoors() error {
-	b.doorway = creds.NewInbound(&b.Config, b.log)
+func (b *server) loadInboundCredentials() error {
+	b.inbound = creds.NewInbound(&b.Config, b.log)
 	if b.Auth.Enabled && len(b.Auth.Superusers) == 0 {
 		b.log.Warn("auth.superuser_roles names nobody: no role can grant rights or see the status")
 	}
-	return b.readFirst(b.doorway.Files, "clients that need this file are not let in, others are")
+	return b.loadFiles(b.inbound.Files, "clients that need this file are not let in, others are")
 }
 
-// readFirst reads files for the first time. Only on a first start somebody is there to help.
-func (b *server) readFirst(files []*creds.ReloadingFile, otherwise string) error {
+// loadFiles reads files for the first time. Only on a first start somebody is there to help.
+func (b *server) loadFiles(files []*creds.ReloadingFile, message string) error {
 	for _, f := range files {
 		if _, err := f.Read(); err != nil {
-			if !b.data.Exists {
+			if !b.dataDir.Exists {
 				return &exit.Error{Code: exit.Usage, Lines: []string{fmt.Sprintf("cannot use %s: %v", f.Key, err)}}
 			}
-			b.log.Error(otherwise, "key", f.Key, "problem", err)
+			b.log.Error(message, "key", f.Key, "problem", err)
 		}
 	}
 	return nil
 }
 
-// followIssuer keeps the set fresh while the broker runs.
-func (b *server) followIssuer() error {
-	k := b.doorway.JWKS
+// startJWKSRefresh keeps the set fresh while the broker runs.
+func (b *server) startJWKSRefresh() error {
+	k := b.inbound.JWKS
 	if k == nil {
 		return nil
 	}
@@ -67,7 +67,7 @@ func (b *server) followIssuer() error {
 
 // uplinkCredentialWarnings reports credentials that cannot be loaded or expire soon.
 func (b *server) uplinkCredentialWarnings(st *uplink.Status) (warnings []string) {
-	for _, f := range b.secrets {
+	for _, f := range b.uplinkFiles {
 		if text := f.Warning(); text != "" {
 			warnings = append(warnings, text)
 		}

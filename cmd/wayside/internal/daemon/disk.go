@@ -9,18 +9,18 @@ import (
 )
 
 const (
-	// cardWritings is how often a cheap card can be written whole: 1,000 cycles of its cells, of
+	// defaultFullWrites is how often a cheap card can be written whole: 1,000 cycles of its cells, of
 	// which it makes four out of one. scripts/bench/wear reckons the same.
-	cardWritings = 250
-	// paceAfter is how long the machine has to be up before what it has written says anything.
-	paceAfter = 10 * time.Minute
+	defaultFullWrites = 250
+	// minUptimeForForecast is how long the machine has to be up before what it has written says anything.
+	minUptimeForForecast = 10 * time.Minute
 )
 
-func (b *server) reportData() admin.DataDirStatus {
-	now := b.data
+func (b *server) dataDirStatus() admin.DataDirStatus {
+	now := b.dataDir
 	// What cannot be asked any more stays as it was at the start.
 	if err := now.StatFileSystem(now.Path); err != nil {
-		now = b.data
+		now = b.dataDir
 	}
 	r := admin.DataDirStatus{EdgeID: b.edgeID, Path: now.Path, FileSystem: now.FileSystem, Free: now.Free, Volume: now.Capacity, Warnings: now.Warnings()}
 	forecastWear(&r, host.DeviceBytesWritten(now.Path), host.SinceBoot(), b.Storage.FlashTBW)
@@ -28,27 +28,27 @@ func (b *server) reportData() admin.DataDirStatus {
 }
 
 // forecastWear guesses the endurance where it is 0.
-func forecastWear(r *admin.DataDirStatus, written int64, up time.Duration, endurance int64) {
-	r.Written, r.UpSeconds, r.Endurance = written, int64(up.Seconds()), cmp.Or(endurance, r.Volume*cardWritings)
-	if written > 0 && up >= paceAfter {
+func forecastWear(r *admin.DataDirStatus, written int64, up time.Duration, tbw int64) {
+	r.Written, r.UpSeconds, r.Endurance = written, int64(up.Seconds()), cmp.Or(tbw, r.Volume*defaultFullWrites)
+	if written > 0 && up >= minUptimeForForecast {
 		perDay := float64(written) * 24 / up.Hours()
 		r.PerDay, r.Years = int64(perDay), float64(r.Endurance)/perDay/365
 	}
 }
 
 var (
-	diskFree      = &admin.Family{Name: "wayside_disk_free_bytes", Help: "Room on the data directory's file system."}
-	diskWritten   = &admin.Family{Name: "wayside_disk_written_bytes_total", Help: "Written to its device by all programs.", Counts: true}
-	diskEndurance = &admin.Family{Name: "wayside_disk_flash_tbw_bytes", Help: "What that device bears in its life."}
-	diskWarnings  = &admin.Family{Name: "wayside_disk_warnings", Help: "Things about the data directory that may lose data; status names them."}
+	diskFree     = &admin.Family{Name: "wayside_disk_free_bytes", Help: "Room on the data directory's file system."}
+	diskWritten  = &admin.Family{Name: "wayside_disk_written_bytes_total", Help: "Written to its device by all programs.", Counts: true}
+	diskFlashTBW = &admin.Family{Name: "wayside_disk_flash_tbw_bytes", Help: "What that device bears in its life."}
+	diskWarnings = &admin.Family{Name: "wayside_disk_warnings", Help: "Things about the data directory that may lose data; status names them."}
 )
 
-func (b *server) dataCollector() admin.Collector {
-	return admin.Collector{Families: []*admin.Family{diskFree, diskWritten, diskEndurance, diskWarnings}, Collect: func(to *admin.Scrape) {
-		r := b.reportData()
+func (b *server) diskCollector() admin.Collector {
+	return admin.Collector{Families: []*admin.Family{diskFree, diskWritten, diskFlashTBW, diskWarnings}, Collect: func(to *admin.Scrape) {
+		r := b.dataDirStatus()
 		to.Put(diskFree, float64(r.Free))
 		to.Put(diskWritten, float64(r.Written))
-		to.Put(diskEndurance, float64(r.Endurance))
+		to.Put(diskFlashTBW, float64(r.Endurance))
 		to.Put(diskWarnings, float64(len(r.Warnings)))
 	}}
 }

@@ -17,16 +17,16 @@ func (b *server) startFrontEnds() error {
 	if err != nil {
 		return err
 	}
-	b.clients.Store(clients)
+	b.pulsarServer.Store(clients)
 	if err := b.startAdmin(clients); err != nil {
 		return err
 	}
-	b.ports.tell(b.log, &b.Config)
+	b.listeners.logAddresses(b.log, &b.Config)
 	return nil
 }
 
 func (b *server) startPulsar() (*pulsar.Server, error) {
-	server, err := pulsar.New(b.broker, b.clientOptions())
+	server, err := pulsar.New(b.broker, b.pulsarOptions())
 	if err != nil {
 		return nil, exit.New(exit.Usage, "wrong configuration", "listen.advertised", err.Error())
 	}
@@ -34,15 +34,15 @@ func (b *server) startPulsar() (*pulsar.Server, error) {
 	serve := func(l net.Listener) {
 		serving.Go(func() {
 			if err := server.Serve(l); !errors.Is(err, pulsar.ErrServerClosed) {
-				b.died <- err
+				b.listenerErrs <- err
 			}
 		})
 	}
-	if b.ports.pulsar != nil {
-		serve(b.ports.pulsar)
+	if b.listeners.pulsar != nil {
+		serve(b.listeners.pulsar)
 	}
-	if b.ports.pulsarTLS != nil {
-		serve(b.secure(b.ports.pulsarTLS))
+	if b.listeners.pulsarTLS != nil {
+		serve(b.wrapTLS(b.listeners.pulsarTLS))
 	}
 	b.push("clients", func(ctx context.Context) error {
 		err := b.closeClients(ctx, server.Close)
@@ -65,34 +65,34 @@ func (b *server) closeClients(ctx context.Context, closing func(context.Context)
 	return err
 }
 
-func (b *server) clientOptions() pulsar.Options {
+func (b *server) pulsarOptions() pulsar.Options {
 	o := pulsar.DefaultOptions()
 	o.Logger = b.log
 	o.MaxMessageSize = int(b.Limits.MessageSize)
 	o.Connections, o.ConnectionsPerHost = int(b.Limits.Connections), int(b.Limits.PerAddress)
 	o.Advertised, o.AdvertisedTLS = b.advertised()
-	o.Authenticator = b.doorway.Authenticator
+	o.Authenticator = b.inbound.Authenticator
 	o.ServerVersion = "Wayside " + host.ReadBuild().Version
 	return o
 }
 
 func (b *server) startAdmin(clients *pulsar.Server) error {
-	if b.ports.admin == nil && b.ports.adminTLS == nil {
+	if b.listeners.admin == nil && b.listeners.adminTLS == nil {
 		return nil
 	}
 	o := admin.DefaultOptions()
-	o.Listener, o.TLSListener, o.Secure = b.ports.admin, b.ports.adminTLS, b.secure
+	o.Listener, o.TLSListener, o.Secure = b.listeners.admin, b.listeners.adminTLS, b.wrapTLS
 	o.Broker, o.Logger = b.broker, b.log
 	o.Version, o.KeepMoot = host.ReadBuild().Version, b.Topics.IgnoreUnsupportedPolicies
-	o.PulsarPort, o.PulsarTLSPort = portOf(b.ports.pulsar), portOf(b.ports.pulsarTLS)
+	o.PulsarPort, o.PulsarTLSPort = portOf(b.listeners.pulsar), portOf(b.listeners.pulsarTLS)
 	o.Advertised, o.AdvertisedTLS = b.advertised()
 	o.Clients = clients.Sessions
 	o.KnownHost, o.AuthenticateMetrics = b.knownHosts(), b.Auth.Metrics
 	o.Backups = b.startBackups()
-	o.Uplink, o.Authenticator = &uplinkControl{b}, b.doorway.Authenticator
+	o.Uplink, o.Authenticator = &uplinkControl{b}, b.inbound.Authenticator
 	o.Health = b.health
-	o.Sections = func() admin.Sections { return admin.Sections{Data: new(b.reportData()), Uplink: b.reportUplink()} }
-	o.Collectors = append(o.Collectors, b.certificateCollector(), b.dataCollector())
+	o.Sections = func() admin.Sections { return admin.Sections{Data: new(b.dataDirStatus()), Uplink: b.uplinkStatus()} }
+	o.Collectors = append(o.Collectors, b.certificateCollector(), b.diskCollector())
 	if b.uplink != nil {
 		o.Collectors = append(o.Collectors, newUplinkMetrics(b.uplink.Status))
 	}
@@ -104,7 +104,7 @@ func (b *server) startAdmin(clients *pulsar.Server) error {
 	go func() {
 		defer close(ended)
 		if err := server.Serve(context.Background()); err != nil {
-			b.died <- err
+			b.listenerErrs <- err
 		}
 	}()
 	b.push("admin", func(ctx context.Context) error {

@@ -22,11 +22,11 @@ import (
 // uplink.Status.Problems, and all others here. docs/health.md lists the codes.
 func (b *server) problems() edge.Problems {
 	l := b.broker.Health()
-	l = append(l, b.data.Problems()...)
-	if clients := b.clients.Load(); clients != nil {
+	l = append(l, b.dataDir.Problems()...)
+	if clients := b.pulsarServer.Load(); clients != nil {
 		l = append(l, clients.Problems()...)
 	}
-	for _, text := range b.doorway.Warnings() {
+	for _, text := range b.inbound.Warnings() {
 		l.Add("auth_credentials", edge.SeverityWarning, "%s", text)
 	}
 	if b.uplink == nil {
@@ -38,7 +38,7 @@ func (b *server) problems() edge.Problems {
 		l.Add("uplink_credentials", edge.SeverityWarning, "%s", text)
 	}
 	for _, f := range st.OrphanedRoutes {
-		l.Add("uplink_route_removed", edge.SeverityInfo, "%s", FormerText(f))
+		l.Add("uplink_route_removed", edge.SeverityInfo, "%s", DescribeOrphanedRoute(f))
 	}
 	return l
 }

@@ -22,7 +22,7 @@ func (l *listeners) byKey(key string) *net.Listener {
 	}[key]
 }
 
-func bindPorts(s *config.Loaded) (l listeners, err error) {
+func listen(s *config.Loaded) (l listeners, err error) {
 	for _, d := range s.Listeners() {
 		if *l.byKey(d.Key), err = host.Listen(d.Address, d.Key, d.Flag); err != nil {
 			l.close()
@@ -40,8 +40,8 @@ func (l *listeners) close() {
 	}
 }
 
-// tell logs where clients are awaited, and whether from elsewhere too.
-func (l *listeners) tell(log *slog.Logger, c *config.Config) {
+// logAddresses logs where clients are awaited, and whether from elsewhere too.
+func (l *listeners) logAddresses(log *slog.Logger, c *config.Config) {
 	for _, d := range c.Listeners() {
 		at := (*l.byKey(d.Key)).Addr()
 		args := []any{"for", strings.TrimPrefix(d.Key, "listen."), "address", at.String(), "reach", host.Scope(at), "auth", d.AuthMode(c, host.Scope(at))}
@@ -63,8 +63,8 @@ func portOf(l net.Listener) int {
 	return 0
 }
 
-// secure makes a listener speak TLS.
-func (b *server) secure(l net.Listener) net.Listener { return auth.Secure(l, b.doorway.TLS) }
+// wrapTLS makes a listener speak TLS.
+func (b *server) wrapTLS(l net.Listener) net.Listener { return auth.Secure(l, b.inbound.TLS) }
 
 // advertised are the addresses that clients are told, "" for the one that each has dialled.
 // For those with TLS it is the same host, with the port that is listened on.
@@ -73,10 +73,10 @@ func (b *server) advertised() (plain, tls string) {
 	if configured == "" {
 		return "", ""
 	}
-	if b.ports.pulsarTLS != nil {
-		tls = "pulsar+ssl://" + config.WithPort(config.AdvertisedHost(configured), portOf(b.ports.pulsarTLS))
+	if b.listeners.pulsarTLS != nil {
+		tls = "pulsar+ssl://" + config.WithPort(config.AdvertisedHost(configured), portOf(b.listeners.pulsarTLS))
 	}
-	return config.WithPort(configured, portOf(b.ports.pulsar)), tls
+	return config.WithPort(configured, portOf(b.listeners.pulsar)), tls
 }
 
 // knownHosts returns a function that reports whether a DNS name is configured for this broker:
@@ -90,7 +90,7 @@ func (b *server) knownHosts() func(string) bool {
 		if slices.ContainsFunc(names, func(name string) bool { return strings.EqualFold(strings.TrimSuffix(name, "."), host) }) {
 			return true
 		}
-		certificate := b.doorway.Certificate()
+		certificate := b.inbound.Certificate()
 		return certificate != nil && certificate.VerifyHostname(host) == nil
 	}
 }

@@ -21,26 +21,26 @@ func newLogger(w io.Writer, format string, level *slog.LevelVar, env func(string
 	switch {
 	case format == "json":
 		return slog.New(newLimitedHandler(slog.NewJSONHandler(w, options)))
-	case toJournal(w, env):
+	case isJournalStream(w, env):
 		w, options.ReplaceAttr = journalWriter{w}, withoutTime
 	}
 	return slog.New(newLimitedHandler(slog.NewTextHandler(w, options)))
 }
 
-// toJournal reports whether the system's journal reads what is written, which notes the time by
+// isJournalStream reports whether the system's journal reads what is written, which notes the time by
 // itself. It names the file that it has given us: systemd.exec(5).
-func toJournal(w io.Writer, env func(string) (string, bool)) bool {
+func isJournalStream(w io.Writer, env func(string) (string, bool)) bool {
 	name, _ := env("JOURNAL_STREAM")
 	f, ok := tty.Unescaped(w).(*os.File)
 	if name == "" || !ok {
 		return false
 	}
 	var st syscall.Stat_t
-	return syscall.Fstat(int(f.Fd()), &st) == nil && name == journalName(&st)
+	return syscall.Fstat(int(f.Fd()), &st) == nil && name == journalStreamID(&st)
 }
 
-// journalName is what the journal calls a file.
-func journalName(st *syscall.Stat_t) string { return fmt.Sprintf("%d:%d", st.Dev, st.Ino) }
+// journalStreamID is what the journal calls a file.
+func journalStreamID(st *syscall.Stat_t) string { return fmt.Sprintf("%d:%d", st.Dev, st.Ino) }
 
 func withoutTime(groups []string, a slog.Attr) slog.Attr {
 	if len(groups) == 0 && a.Key == slog.TimeKey {

@@ -32,7 +32,7 @@ func TestRepeatedWarningsAreBounded(t *testing.T) {
 	})
 }
 
-func TestJournalLines(t *testing.T) {
+func TestJournalLinesCarryAPriority(t *testing.T) {
 	f, err := os.Create(filepath.Join(t.TempDir(), "log"))
 	if err != nil {
 		t.Fatal(err)
@@ -43,7 +43,7 @@ func TestJournalLines(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, c := range []struct{ stream, want string }{
-		{journalName(&st), "<4>msg=slow disk=sda\n"},
+		{journalStreamID(&st), "<4>msg=slow disk=sda\n"},
 		{"1:1", " level=WARN msg=slow disk=sda\n"},
 	} {
 		if err := f.Truncate(0); err != nil {

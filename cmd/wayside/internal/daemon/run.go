@@ -19,8 +19,8 @@ const (
 	stopTimeout = 10 * time.Second
 	// clientsTimeout is for the clients' part of it.
 	clientsTimeout = stopTimeout / 2
-	// cutGrace is how long they may take to notice that they were cut.
-	cutGrace = 2 * time.Second
+	// abortGrace is how long they may take to notice that they were cut.
+	abortGrace = 2 * time.Second
 )
 
 // Options connects a daemon to its process.
@@ -46,19 +46,19 @@ func Run(ctx context.Context, opts Options) error {
 	level.Set(logLevel(cfg.Log.Level))
 	b := &server{
 		Loaded: cfg, log: newLogger(opts.Log, cfg.Log.Format, level, opts.Env), level: level, env: opts.Env,
-		died: make(chan error, 3), reloads: make(chan chan reloaded), leaving: make(chan struct{}),
+		listenerErrs: make(chan error, 3), reloads: make(chan chan reloadOutcome), stopping: make(chan struct{}),
 	}
 	if err := b.start(); err != nil {
-		return errors.Join(err, b.abandon())
+		return errors.Join(err, b.rollback())
 	}
 	b.log.Info("ready")
-	err = b.heed(ctx, opts.Signals, opts.Load)
-	close(b.leaving)
+	err = b.waitForSignal(ctx, opts.Signals, opts.Load)
+	close(b.stopping)
 	return errors.Join(err, b.shutdown(opts.Signals))
 }
 
-// heed waits for what ends the broker, and reloads meanwhile when asked to.
-func (b *server) heed(ctx context.Context, signals <-chan os.Signal, load func() (config.Loaded, error)) error {
+// waitForSignal waits for what ends the broker, and reloads meanwhile when asked to.
+func (b *server) waitForSignal(ctx context.Context, signals <-chan os.Signal, load func() (config.Loaded, error)) error {
 	for {
 		select {
 		case s := <-signals:
@@ -70,11 +70,11 @@ func (b *server) heed(ctx context.Context, signals <-chan os.Signal, load func()
 			return nil
 		case r := <-b.reloads:
 			done, err := b.reload(load())
-			r <- reloaded{done, err}
+			r <- reloadOutcome{done, err}
 		case <-ctx.Done():
 			b.log.Info("stopping")
 			return nil
-		case err := <-b.died:
+		case err := <-b.listenerErrs:
 			b.log.Error("stopping, a listener failed", "err", err)
 			return exit.New(exit.Failure, "a listener failed", "the broker has stopped", err.Error())
 		}
@@ -84,44 +84,44 @@ func (b *server) heed(ctx context.Context, signals <-chan os.Signal, load func()
 // shutdown ends the broker in order. A second signal, or the deadline, cuts what has not
 // ended: nothing that was confirmed is lost by it.
 func (b *server) shutdown(signals <-chan os.Signal) error {
-	begin := time.Now()
-	ctx, cut := context.WithTimeout(context.Background(), stopTimeout)
-	defer cut()
+	start := time.Now()
+	ctx, abort := context.WithTimeout(context.Background(), stopTimeout)
+	defer abort()
 	done := make(chan error, 1)
 	go func() { done <- b.stop(ctx) }()
 	for {
 		select {
 		case err := <-done:
 			if err != nil {
-				return exit.New(exit.Failure, "did not stop cleanly", b.data.Path, err.Error())
+				return exit.New(exit.Failure, "did not stop cleanly", b.dataDir.Path, err.Error())
 			}
-			b.log.Info("stopped", "took", time.Since(begin).Round(time.Millisecond))
+			b.log.Info("stopped", "took", time.Since(start).Round(time.Millisecond))
 			return nil
 		case s := <-signals:
 			if s != syscall.SIGHUP {
 				b.log.Warn("cut short by a second signal", "signal", s.String())
-				cut()
+				abort()
 			}
 		case <-ctx.Done():
-			return waitAfterCut(done, b.data.Path)
+			return waitAfterAbort(done, b.dataDir.Path)
 		}
 	}
 }
 
-func waitAfterCut(done <-chan error, path string) error {
+func waitAfterAbort(done <-chan error, path string) error {
 	select {
 	case err := <-done:
 		if err == nil {
 			return nil
 		}
 		return exit.New(exit.Failure, "was cut short", path, fmt.Sprintf("%v; everything confirmed is on disk", err))
-	case <-time.After(cutGrace):
+	case <-time.After(abortGrace):
 		return exit.New(exit.Failure, "was cut short", path, "the disk does not answer; everything confirmed is on disk")
 	}
 }
 
-// abandon undoes a start that failed half way.
-func (b *server) abandon() error {
+// rollback undoes a start that failed half way.
+func (b *server) rollback() error {
 	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
 	defer cancel()
 	if err := b.stop(ctx); err != nil {
@@ -130,21 +130,21 @@ func (b *server) abandon() error {
 	return nil
 }
 
-// stack is what was started. It is stopped in reverse order, all steps under one
+// shutdownStack is what was started. It is stopped in reverse order, all steps under one
 // deadline; each returns when its goroutines have ended.
-type stack struct{ steps []step }
+type shutdownStack struct{ steps []shutdownStep }
 
-type step struct {
+type shutdownStep struct {
 	name string
 	stop func(context.Context) error
 }
 
-func (k *stack) push(name string, stop func(context.Context) error) {
-	k.steps = append(k.steps, step{name, stop})
+func (k *shutdownStack) push(name string, stop func(context.Context) error) {
+	k.steps = append(k.steps, shutdownStep{name, stop})
 }
 
 // stop calls every step, also behind one that failed, and once only.
-func (k *stack) stop(ctx context.Context) error {
+func (k *shutdownStack) stop(ctx context.Context) error {
 	var errs []error
 	for len(k.steps) > 0 {
 		last := k.steps[len(k.steps)-1]

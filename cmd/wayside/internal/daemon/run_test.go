@@ -17,8 +17,8 @@ import (
 )
 
 // Steps are stopped in reverse order, each once, also behind one that fails.
-func TestStackStops(t *testing.T) {
-	var k stack
+func TestShutdownStackStopsInReverseOrder(t *testing.T) {
+	var k shutdownStack
 	var order []string
 	for _, name := range []string{"store", "broker", "clients"} {
 		k.push(name, func(context.Context) error {
@@ -40,49 +40,49 @@ func TestStackStops(t *testing.T) {
 	}
 }
 
-// stopping is a stop under way of a broker whose only step is the given one.
-func stopping(step func(context.Context) error, signals ...os.Signal) error {
+// shutdownWith is a stop under way of a broker whose only step is the given one.
+func shutdownWith(step func(context.Context) error, signals ...os.Signal) error {
 	sent := make(chan os.Signal, len(signals))
 	for _, s := range signals {
 		sent <- s
 	}
-	b := &server{log: slog.New(slog.DiscardHandler), data: host.DataDir{Path: "DIR"}}
+	b := &server{log: slog.New(slog.DiscardHandler), dataDir: host.DataDir{Path: "DIR"}}
 	b.push("clients", step)
 	return b.shutdown(sent)
 }
 
-func TestSecondSignalCuts(t *testing.T) {
+func TestSecondSignalAbortsShutdown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		begin := time.Now()
-		err := stopping(func(ctx context.Context) error {
+		start := time.Now()
+		err := shutdownWith(func(ctx context.Context) error {
 			<-ctx.Done()
 			return ctx.Err()
 		}, syscall.SIGHUP, syscall.SIGTERM)
 		cmdtest.WantExitError(t, err, exit.Failure, "was cut short: DIR: stop clients: context canceled; everything confirmed is on disk")
-		if took := time.Since(begin); took != 0 {
+		if took := time.Since(start); took != 0 {
 			t.Errorf("it took %v", took)
 		}
 	})
 }
 
-func TestStopDeadline(t *testing.T) {
+func TestShutdownHasADeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		begin := time.Now()
-		err := stopping(func(ctx context.Context) error {
+		start := time.Now()
+		err := shutdownWith(func(ctx context.Context) error {
 			<-ctx.Done()
 			return nil
 		})
-		if err != nil || time.Since(begin) != stopTimeout {
-			t.Errorf("a step that ends when it is cut: %v after %v", err, time.Since(begin))
+		if err != nil || time.Since(start) != stopTimeout {
+			t.Errorf("a step that ends when it is cut: %v after %v", err, time.Since(start))
 		}
-		begin = time.Now()
+		start = time.Now()
 		stuck := make(chan struct{})
-		err = stopping(func(context.Context) error {
+		err = shutdownWith(func(context.Context) error {
 			<-stuck
 			return nil
 		})
 		cmdtest.WantExitError(t, err, exit.Failure, "was cut short: DIR: the disk does not answer; everything confirmed is on disk")
-		if took := time.Since(begin); took != stopTimeout+cutGrace {
+		if took := time.Since(start); took != stopTimeout+abortGrace {
 			t.Errorf("a stuck step was waited for %v", took)
 		}
 		close(stuck)
@@ -97,9 +97,9 @@ func TestStuckClientsLeaveTimeForTheRest(t *testing.T) {
 			<-ctx.Done()
 			return ctx.Err()
 		}
-		begin := time.Now()
-		if err := b.closeClients(t.Context(), stuck); err != nil || time.Since(begin) != clientsTimeout {
-			t.Errorf("%v after %v", err, time.Since(begin))
+		start := time.Now()
+		if err := b.closeClients(t.Context(), stuck); err != nil || time.Since(start) != clientsTimeout {
+			t.Errorf("%v after %v", err, time.Since(start))
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), clientsTimeout/2)
 		defer cancel()

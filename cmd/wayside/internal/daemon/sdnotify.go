@@ -9,17 +9,17 @@ import (
 	"time"
 )
 
-// supervisor is a service manager that wants to know how this process is: systemd, by the protocol of
+// sdNotifier is a service manager that wants to know how this process is: systemd, by the protocol of
 // sd_notify(3).
-type supervisor struct {
+type sdNotifier struct {
 	conn net.Conn
 	log  *slog.Logger
-	// patience is how long it waits for a sign of life before it kills and restarts, 0 for ever.
-	patience time.Duration
+	// watchdogTimeout is how long it waits for a sign of life before it kills and restarts, 0 for ever.
+	watchdogTimeout time.Duration
 }
 
-// findSupervisor is nil where there is none.
-func findSupervisor(env func(string) (string, bool), log *slog.Logger) *supervisor {
+// newSDNotifier is nil where there is none.
+func newSDNotifier(env func(string) (string, bool), log *slog.Logger) *sdNotifier {
 	name, _ := env("NOTIFY_SOCKET")
 	if name == "" {
 		return nil
@@ -29,35 +29,35 @@ func findSupervisor(env func(string) (string, bool), log *slog.Logger) *supervis
 		log.Warn("the service manager cannot be told that the broker runs", "err", err)
 		return nil
 	}
-	v := &supervisor{conn: conn, log: log}
+	v := &sdNotifier{conn: conn, log: log}
 	text, _ := env("WATCHDOG_USEC")
 	if pid, _ := env("WATCHDOG_PID"); pid == "" || pid == strconv.Itoa(os.Getpid()) {
 		micros, _ := strconv.ParseInt(text, 10, 64)
-		v.patience = time.Duration(micros) * time.Microsecond
+		v.watchdogTimeout = time.Duration(micros) * time.Microsecond
 	}
 	return v
 }
 
-func (v *supervisor) tell(state string) {
+func (v *sdNotifier) notify(state string) {
 	if _, err := v.conn.Write([]byte(state)); err != nil {
 		v.log.Warn("the service manager does not listen", "state", state, "err", err)
 	}
 }
 
-// watch gives signs of life as long as pulse answers without an error.
-func (v *supervisor) watch(ctx context.Context, pulse func(done func(error))) {
-	if v.patience <= 0 {
+// runWatchdog gives signs of life as long as pulse answers without an error.
+func (v *sdNotifier) runWatchdog(ctx context.Context, ping func(done func(error))) {
+	if v.watchdogTimeout <= 0 {
 		return
 	}
-	pause := time.NewTicker(v.patience / 4)
+	pause := time.NewTicker(v.watchdogTimeout / 4)
 	defer pause.Stop()
-	answer := make(chan error, 1)
+	result := make(chan error, 1)
 	for {
-		pulse(func(err error) { answer <- err })
+		ping(func(err error) { result <- err })
 		select {
-		case err := <-answer:
+		case err := <-result:
 			if err == nil {
-				v.tell("WATCHDOG=1")
+				v.notify("WATCHDOG=1")
 			}
 		case <-ctx.Done():
 			return
@@ -70,22 +70,22 @@ func (v *supervisor) watch(ctx context.Context, pulse func(done func(error))) {
 	}
 }
 
-// reportReady tells the service manager, if there is one, that the broker serves, and from then on
+// notifyReady tells the service manager, if there is one, that the broker serves, and from then on
 // that its store gets on: one that hangs is restarted.
-func (b *server) reportReady() error {
-	v := findSupervisor(b.env, b.log)
+func (b *server) notifyReady() error {
+	v := newSDNotifier(b.env, b.log)
 	if v == nil {
 		return nil
 	}
-	v.tell("READY=1")
+	v.notify("READY=1")
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		v.watch(ctx, b.store.Pulse)
+		v.runWatchdog(ctx, b.store.Pulse)
 	}()
 	b.push("service manager", func(context.Context) error {
-		v.tell("STOPPING=1")
+		v.notify("STOPPING=1")
 		cancel()
 		<-ended
 		return v.conn.Close()

@@ -17,14 +17,14 @@ import (
 )
 
 // Every setting reaches the part that it is for.
-func TestSettingsReachTheirParts(t *testing.T) {
+func TestConfigReachesComponentOptions(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer l.Close()
 	b := &server{log: slog.New(slog.DiscardHandler), env: cmdtest.Env()}
-	b.ports.pulsar, b.data.Path = l, "/data"
+	b.listeners.pulsar, b.dataDir.Path = l, "/data"
 	b.Storage.Quota, b.Storage.FileLimit, b.Storage.KeepAcked, b.Storage.CommitDelay = 11, 12, 13, 14*time.Second
 	b.Storage.SegmentSize = 100_000
 	b.Limits.MessageSize, b.Limits.Memory, b.Limits.Connections = 21, 22<<20, 23
@@ -36,23 +36,23 @@ func TestSettingsReachTheirParts(t *testing.T) {
 	if store.Path != "/data" || store.Quota != 11 || store.FileLimit != 12 || store.CommitDelay != 14*time.Second || store.JournalSegment != 98_304 {
 		t.Errorf("store: %+v", store)
 	}
-	core := b.coreOptions()
+	core := b.brokerOptions()
 	if core.KeepAcked != 13 || core.MaxMessageSize != 21 || !core.Deduplication || core.BacklogCheckInterval != 31*time.Second ||
 		core.AutoCreate || core.AutoCreateNamespaces {
 		t.Errorf("core: %+v", core)
 	}
 	for name, want := range map[string]broker.FullPolicy{"hold": broker.FullHold, "fail": broker.FullFail, "drop-oldest": broker.FullDropOldest} {
-		if b.Storage.WhenFull = name; b.coreOptions().WhenFull != want {
-			t.Errorf("when_full %s becomes %v", name, b.coreOptions().WhenFull)
+		if b.Storage.WhenFull = name; b.brokerOptions().WhenFull != want {
+			t.Errorf("when_full %s becomes %v", name, b.brokerOptions().WhenFull)
 		}
 	}
-	if b.Topics.Transactions = true; core.Transactions || !b.coreOptions().Transactions || core.Marker == nil {
+	if b.Topics.Transactions = true; core.Transactions || !b.brokerOptions().Transactions || core.Marker == nil {
 		t.Error("transactions are mixed up")
 	}
-	if b.Topics.AutoCreate = true; !b.coreOptions().AutoCreate || b.coreOptions().AutoCreateNamespaces {
+	if b.Topics.AutoCreate = true; !b.brokerOptions().AutoCreate || b.brokerOptions().AutoCreateNamespaces {
 		t.Error("auto_create is mixed up")
 	}
-	clients := b.clientOptions()
+	clients := b.pulsarOptions()
 	if clients.MaxMessageSize != 21 || clients.Connections != 23 || clients.Advertised != "edge.example:7" {
 		t.Errorf("clients: %+v", clients)
 	}
@@ -67,7 +67,7 @@ func TestMemoryLimitIsSet(t *testing.T) {
 	before := debug.SetMemoryLimit(-1)
 	b := &server{env: cmdtest.Env()}
 	b.Limits.Memory = 100 << 20
-	if err := b.boundMemory(); err != nil {
+	if err := b.limitMemory(); err != nil {
 		t.Fatal(err)
 	}
 	if got := debug.SetMemoryLimit(-1); got > 100<<20 || got < 64<<20 {

@@ -14,9 +14,9 @@ import (
 	"wayside/uplink/api"
 )
 
-// makeUplink checks everything that the uplink needs, before the broker is opened: the
+// newUplink checks everything that the uplink needs, before the broker is opened: the
 // broker asks it for the subscriptions that a new topic has from its beginning.
-func (b *server) makeUplink() (err error) {
+func (b *server) newUplink() (err error) {
 	if b.Uplink.URL == "" {
 		return nil
 	}
@@ -29,8 +29,8 @@ func (b *server) makeUplink() (err error) {
 		default:
 		}
 	}
-	o.Auth, b.secrets = creds.UplinkAuth(&b.Config, b.log)
-	if err := b.readFirst(b.secrets, "the uplink waits for a file, topics are served meanwhile"); err != nil {
+	o.Auth, b.uplinkFiles = creds.UplinkAuth(&b.Config, b.log)
+	if err := b.loadFiles(b.uplinkFiles, "the uplink waits for a file, topics are served meanwhile"); err != nil {
 		return err
 	}
 	o.Store = b.store
@@ -67,7 +67,7 @@ func (b *server) stopUplink(ctx context.Context) error {
 	return nil
 }
 
-func (b *server) reserved() func(edge.TopicName) []string {
+func (b *server) uplinkSubscriptions() func(edge.TopicName) []string {
 	if b.uplink == nil {
 		return nil
 	}
@@ -78,8 +78,8 @@ func (b *server) reserved() func(edge.TopicName) []string {
 // worst of them, in the metrics all or none.
 const maxUplinkTopics = 100
 
-// reportUplink returns the uplink section of the status.
-func (b *server) reportUplink() *api.Status {
+// uplinkStatus returns the uplink section of the status.
+func (b *server) uplinkStatus() *api.Status {
 	if b.uplink == nil {
 		return &api.Status{State: api.Off, EdgeID: b.edgeID, Routes: len(b.Uplink.Routes), Topics: []api.TopicStatus{}, Downlinks: []api.DownlinkStatus{}, ByRoute: []api.RouteStatus{}}
 	}
@@ -89,8 +89,8 @@ func (b *server) reportUplink() *api.Status {
 	return r
 }
 
-// FormerText says of a route that is no more what to do about it.
-func FormerText(f api.OrphanedRoute) string {
+// DescribeOrphanedRoute says of a route that is no more what to do about it.
+func DescribeOrphanedRoute(f api.OrphanedRoute) string {
 	return fmt.Sprintf("route %s is no longer configured and holds %s (%s) in %s: wayside uplink routes delete %s",
 		f.Name, units.Count(int(f.Messages), "message"), units.HumanBytes(f.Bytes), units.Count(f.Topics, "topic"), f.Name)
 }

@@ -15,8 +15,8 @@ import (
 )
 
 // What is left out of a long list is never what is in trouble.
-func TestReportNamesTheWorst(t *testing.T) {
-	r := new(cmdtest.StatusOf(300)).Report(maxUplinkTopics)
+func TestStatusListsFailingTopicsFirst(t *testing.T) {
+	r := new(cmdtest.UplinkStatus(300)).Report(maxUplinkTopics)
 	if len(r.Topics) != maxUplinkTopics || r.Omitted != 200 || r.Backlog != 600 || r.Sent != 900 {
 		t.Errorf("%d topics and %d more, backlog %d, sent %d", len(r.Topics), r.Omitted, r.Backlog, r.Sent)
 	}
@@ -28,28 +28,28 @@ func TestReportNamesTheWorst(t *testing.T) {
 	if r.Topics[2].BacklogBytes != 297 || r.Topics[99].BacklogBytes != 200 {
 		t.Errorf("backlogs from %d to %d", r.Topics[2].BacklogBytes, r.Topics[99].BacklogBytes)
 	}
-	few := new(cmdtest.StatusOf(3)).Report(maxUplinkTopics)
+	few := new(cmdtest.UplinkStatus(3)).Report(maxUplinkTopics)
 	if len(few.Topics) != 3 || few.Omitted != 0 || few.Topics[0].Topic != "persistent://public/a/t0" {
 		t.Errorf("of three: %+v", few)
 	}
 }
 
 func TestLostMessagesMetric(t *testing.T) {
-	st := cmdtest.StatusOf(3)
+	st := cmdtest.UplinkStatus(3)
 	st.Topics[0].Missing[edge.DropFull], st.Topics[1].Missing[edge.DropFull] = 3, 4
-	if !gathered(t, st)["wayside_uplink_missing_total cluster=standalone namespace=public/b reason=full remote_cluster=cloud route=r 4"] {
+	if !scrapeLines(t, st)["wayside_uplink_missing_total cluster=standalone namespace=public/b reason=full remote_cluster=cloud route=r 4"] {
 		t.Error("no metric of it")
 	}
 }
 
 // Up to the bound every topic has its own figures, above it namespaces have sums.
 func TestUplinkMetricsAreBounded(t *testing.T) {
-	lines := gathered(t, cmdtest.StatusOf(maxUplinkTopics))
-	if want := maxUplinkTopics*len(uplinkColumns) + 2*int(edge.NumDropReasons) + len(linkColumns) + 2; len(lines) != want {
+	lines := scrapeLines(t, cmdtest.UplinkStatus(maxUplinkTopics))
+	if want := maxUplinkTopics*len(uplinkTopicMetrics) + 2*int(edge.NumDropReasons) + len(dataCapMetrics) + 2; len(lines) != want {
 		t.Errorf("%d figures, want %d", len(lines), want)
 	}
-	lines = gathered(t, cmdtest.StatusOf(300))
-	if want := 2*len(uplinkColumns) + 2*int(edge.NumDropReasons) + len(linkColumns) + 2; len(lines) != want {
+	lines = scrapeLines(t, cmdtest.UplinkStatus(300))
+	if want := 2*len(uplinkTopicMetrics) + 2*int(edge.NumDropReasons) + len(dataCapMetrics) + 2; len(lines) != want {
 		t.Errorf("%d figures, want %d", len(lines), want)
 	}
 	for _, want := range []string{
@@ -66,8 +66,8 @@ func TestUplinkMetricsAreBounded(t *testing.T) {
 	}
 }
 
-// gathered are the figures of a scrape, a line each.
-func gathered(t *testing.T, st uplink.Status) map[string]bool {
+// scrapeLines are the figures of a scrape, a line each.
+func scrapeLines(t *testing.T, st uplink.Status) map[string]bool {
 	t.Helper()
 	registry, err := admin.NewRegistry("standalone", newUplinkMetrics(func() uplink.Status { return st }))
 	if err != nil {
@@ -97,9 +97,9 @@ func gathered(t *testing.T, st uplink.Status) map[string]bool {
 }
 
 func TestDownlinkMetrics(t *testing.T) {
-	st := cmdtest.StatusOf(2)
+	st := cmdtest.UplinkStatus(2)
 	st.Downlinks = []api.DownlinkStatus{{From: "persistent://a/b/c", To: "persistent://d/e/f", State: api.Connected, Received: 7}}
-	all := gathered(t, st)
+	all := scrapeLines(t, st)
 	for _, want := range []string{
 		"wayside_downlink_received_total cluster=standalone from=persistent://a/b/c remote_cluster=cloud topic=persistent://d/e/f 7",
 		"wayside_downlink_connected cluster=standalone from=persistent://a/b/c remote_cluster=cloud topic=persistent://d/e/f 1",
@@ -116,7 +116,7 @@ func TestUplinkStateMetricHasFixedReasons(t *testing.T) {
 	} {
 		line := "wayside_uplink_state cluster=standalone reason=" + want + " remote_cluster=cloud state="
 		found := false
-		for got := range gathered(t, uplink.Status{Cluster: "cloud", State: state, Reason: "dial tcp 192.0.2.1:6650: secret"}) {
+		for got := range scrapeLines(t, uplink.Status{Cluster: "cloud", State: state, Reason: "dial tcp 192.0.2.1:6650: secret"}) {
 			found = found || strings.HasPrefix(got, line)
 			if strings.Contains(got, "secret") {
 				t.Errorf("error text in a label: %s", got)

@@ -12,27 +12,27 @@ import (
 )
 
 // uplinkControl carries out what a person asks of the running uplink. It is admin.Uplink.
-type uplinkControl struct{ b *server }
+type uplinkControl struct{ server *server }
 
-// reloaded is what a reload did, or why it changed nothing.
-type reloaded struct {
-	done api.ReloadResult
-	err  error
+// reloadOutcome is what a reload did, or why it changed nothing.
+type reloadOutcome struct {
+	result api.ReloadResult
+	err    error
 }
 
-// up is the uplink, or why there is none.
-func (k *uplinkControl) up() (*uplink.Uplink, error) {
-	if k.b.uplink == nil {
+// running is the uplink, or why there is none.
+func (k *uplinkControl) running() (*uplink.Uplink, error) {
+	if k.server.uplink == nil {
 		return nil, admin.Refuse("the uplink is off: set uplink.url and restart the broker")
 	}
-	return k.b.uplink, nil
+	return k.server.uplink, nil
 }
 
-// answered gives an error of the uplink the form in which a person reads it.
-func answered(err error) error {
-	var no uplink.RequestError
-	if errors.As(err, &no) {
-		return admin.Refuse(string(no))
+// httpError gives an error of the uplink the form in which a person reads it.
+func httpError(err error) error {
+	var rejected uplink.RequestError
+	if errors.As(err, &rejected) {
+		return admin.Refuse(string(rejected))
 	}
 	if errors.Is(err, edge.ErrTopicNotFound) || errors.Is(err, edge.ErrSubscriptionNotFound) { // the path is there
 		return admin.Refuse(err.Error())
@@ -42,7 +42,7 @@ func answered(err error) error {
 
 // Routes implements admin.Uplink.
 func (k *uplinkControl) Routes() (r api.Routes, err error) {
-	u, err := k.up()
+	u, err := k.running()
 	if err != nil {
 		return r, err
 	}
@@ -52,85 +52,85 @@ func (k *uplinkControl) Routes() (r api.Routes, err error) {
 
 // Forget implements admin.Uplink.
 func (k *uplinkControl) Forget(ctx context.Context, route string) (r api.OrphanedRoute, err error) {
-	u, err := k.up()
+	u, err := k.running()
 	if err != nil {
 		return r, err
 	}
 	f, err := u.DeleteOrphanedRoute(ctx, route)
-	return f, answered(err)
+	return f, httpError(err)
 }
 
 // Pause implements admin.Uplink.
 func (k *uplinkControl) Pause(ctx context.Context, route string) error {
-	u, err := k.up()
+	u, err := k.running()
 	if err != nil {
 		return err
 	}
-	return answered(u.Pause(ctx, route))
+	return httpError(u.Pause(ctx, route))
 }
 
 // Resume implements admin.Uplink.
 func (k *uplinkControl) Resume(ctx context.Context, route string) error {
-	u, err := k.up()
+	u, err := k.running()
 	if err != nil {
 		return err
 	}
-	return answered(u.Resume(ctx, route))
+	return httpError(u.Resume(ctx, route))
 }
 
 // SetRate implements admin.Uplink.
 func (k *uplinkControl) SetRate(bytesPerSecond int64) error {
-	u, err := k.up()
+	u, err := k.running()
 	if err != nil {
 		return err
 	}
 	u.SetRateLimit(bytesPerSecond)
-	k.b.log.Info("uplink rate limit set by hand", "bytes_per_second", bytesPerSecond)
+	k.server.log.Info("uplink rate limit set by hand", "bytes_per_second", bytesPerSecond)
 	return nil
 }
 
 // Reload implements admin.Uplink: the goroutine that has the configuration does it, as on
 // SIGHUP.
 func (k *uplinkControl) Reload(ctx context.Context) (api.ReloadResult, error) {
-	answer := make(chan reloaded, 1)
+	result := make(chan reloadOutcome, 1)
 	select {
-	case k.b.reloads <- answer:
-	case <-k.b.leaving:
+	case k.server.reloads <- result:
+	case <-k.server.stopping:
 		return api.ReloadResult{}, admin.Refuse("the broker is stopping")
 	case <-ctx.Done():
 		return api.ReloadResult{}, ctx.Err()
 	}
-	r := <-answer
+	r := <-result
 	if r.err != nil {
-		return r.done, admin.Unprocessable(exit.Lines(r.err))
+		return r.result, admin.Unprocessable(exit.Lines(r.err))
 	}
-	return r.done, nil
+	return r.result, nil
 }
 
 // Parked implements admin.Parking.
 func (k *uplinkControl) Parked(ctx context.Context, q api.DeadLetterQuery) (page api.DeadLetterPage, err error) {
-	u, err := k.up()
+	u, err := k.running()
 	if err != nil {
 		return page, err
 	}
 	page, err = u.DeadLetters(ctx, q)
-	return page, answered(err)
+	return page, httpError(err)
 }
 
 // ShowParked implements admin.Parking.
 func (k *uplinkControl) ShowParked(ctx context.Context, topic, id string) (r api.DeadLetter, err error) {
-	u, err := k.up()
+	u, err := k.running()
 	if err != nil {
 		return r, err
 	}
 	r, err = u.DeadLetter(ctx, topic, id)
-	return r, answered(err)
+	return r, httpError(err)
 }
 
 // RetryParked implements admin.Parking. What the cloud or this broker says against one
 // message is an answer, all else an error.
 func (k *uplinkControl) RetryParked(ctx context.Context, topic, id string) (r api.RetryResult, err error) {
-	u, err := k.up()
+	u, err := k.running()
 	if err != nil {
 		return r, err
 	}
@@ -146,21 +146,21 @@ func (k *uplinkControl) RetryParked(ctx context.Context, topic, id string) (r ap
 	select {
 	case err = <-done:
 		r = result
-	case <-k.b.leaving:
+	case <-k.server.stopping:
 		return api.RetryResult{LinkDown: true, Reason: "the broker is stopping; retry after the next start"}, nil
 	}
-	var no uplink.RequestError
-	if errors.As(err, &no) {
-		r.Reason, err = string(no), nil
+	var rejected uplink.RequestError
+	if errors.As(err, &rejected) {
+		r.Reason, err = string(rejected), nil
 	}
 	return r, err
 }
 
 // DropParked implements admin.Parking.
 func (k *uplinkControl) DropParked(ctx context.Context, topic string, ids []string) error {
-	u, err := k.up()
+	u, err := k.running()
 	if err != nil {
 		return err
 	}
-	return answered(u.DropDeadLetters(ctx, topic, ids))
+	return httpError(u.DropDeadLetters(ctx, topic, ids))
 }

@@ -11,22 +11,22 @@ import (
 // replication, and our own where it has none. With more than maxUplinkTopics topics they
 // are sums per namespace and route, without the label of the topic, like those of topics.
 type uplinkMetrics struct {
-	status   func() uplink.Status
-	families []uplinkFamily
-	down     []downFamily
-	missing  *admin.Family
-	link     linkMetrics
+	status    func() uplink.Status
+	families  []uplinkFamily
+	downlinks []downlinkFamily
+	missing   *admin.Family
+	link      linkMetrics
 }
 
 // uplinkFamily is one metric in both forms.
 type uplinkFamily struct {
-	single, sum *admin.Family
-	value       func(*uplink.TopicStatus) float64
-	largest     bool // the sum is none, but the largest value
+	perTopic, perNamespace *admin.Family
+	value                  func(*uplink.TopicStatus) float64
+	useMax                 bool // the sum is none, but the largest value
 }
 
-// uplinkColumns are the families: a gauge unless it counts.
-var uplinkColumns = []struct {
+// uplinkTopicMetrics are the families: a gauge unless it counts.
+var uplinkTopicMetrics = []struct {
 	name, help     string
 	counts, oldest bool
 	value          func(*uplink.TopicStatus) float64
@@ -45,13 +45,13 @@ var uplinkColumns = []struct {
 	{name: "pulsar_replication_throughput_out", help: "Bytes per second confirmed lately, before compression.",
 		value: func(t *uplink.TopicStatus) float64 { return t.Rate }},
 	{name: "pulsar_replication_connected_count", help: "Topics with an open producer in the cloud.",
-		value: func(t *uplink.TopicStatus) float64 { return truth(t.State == api.Connected) }},
+		value: func(t *uplink.TopicStatus) float64 { return oneIf(t.State == api.Connected) }},
 	{name: "pulsar_replication_disconnected_count", help: "Topics that something keeps from the cloud.",
 		value: func(t *uplink.TopicStatus) float64 {
-			return truth(t.State == api.BackingOff || t.State == api.Refused)
+			return oneIf(t.State == api.BackingOff || t.State == api.Refused)
 		}},
 	{name: "wayside_uplink_queued_topics", help: "Topics that wait for a producer because limits.memory allows no more.",
-		value: func(t *uplink.TopicStatus) float64 { return truth(t.Queued) }},
+		value: func(t *uplink.TopicStatus) float64 { return oneIf(t.Queued) }},
 	{name: "pulsar_replication_delay_in_seconds", help: "Age of the oldest message that is on its way.", oldest: true,
 		value: func(t *uplink.TopicStatus) float64 { return t.OldestAge }},
 	{name: "wayside_uplink_sent_total", help: "Messages confirmed by the cloud.", counts: true,
@@ -82,17 +82,17 @@ var uplinkColumns = []struct {
 
 func newUplinkMetrics(status func() uplink.Status) admin.Collector {
 	m, all := &uplinkMetrics{status: status}, admin.Collector{}
-	for _, c := range uplinkColumns {
+	for _, c := range uplinkTopicMetrics {
 		f := uplinkFamily{
-			single: &admin.Family{Name: c.name, Help: c.help, Counts: c.counts, Labels: []string{"namespace", "remote_cluster", "route", "topic"}},
-			sum:    &admin.Family{Name: c.name, Help: c.help, Counts: c.counts, Labels: []string{"namespace", "remote_cluster", "route"}},
-			value:  c.value, largest: c.oldest,
+			perTopic:     &admin.Family{Name: c.name, Help: c.help, Counts: c.counts, Labels: []string{"namespace", "remote_cluster", "route", "topic"}},
+			perNamespace: &admin.Family{Name: c.name, Help: c.help, Counts: c.counts, Labels: []string{"namespace", "remote_cluster", "route"}},
+			value:        c.value, useMax: c.oldest,
 		}
 		m.families = append(m.families, f)
-		all.Families = append(all.Families, f.single, f.sum)
+		all.Families = append(all.Families, f.perTopic, f.perNamespace)
 	}
-	m.down = downFamilies()
-	for _, f := range m.down {
+	m.downlinks = downlinkFamilies()
+	for _, f := range m.downlinks {
 		all.Families = append(all.Families, f.Family)
 	}
 	m.missing = missingFamily()
@@ -103,7 +103,7 @@ func newUplinkMetrics(status func() uplink.Status) admin.Collector {
 	return all
 }
 
-func truth(b bool) float64 {
+func oneIf(b bool) float64 {
 	if b {
 		return 1
 	}
@@ -113,7 +113,7 @@ func truth(b bool) float64 {
 // collect takes a snapshot.
 func (m *uplinkMetrics) collect(to *admin.Scrape) {
 	st := m.status()
-	collectDown(to, m.down, &st)
+	collectDownlinks(to, m.downlinks, &st)
 	collectMissing(to, m.missing, &st)
 	m.link.collect(to, &st)
 	if len(st.Topics) > maxUplinkTopics {
@@ -123,7 +123,7 @@ func (m *uplinkMetrics) collect(to *admin.Scrape) {
 	for i := range st.Topics {
 		t := &st.Topics[i]
 		for _, f := range m.families {
-			to.Put(f.single, f.value(t), namespaceName(t), st.Cluster, t.Route, t.Topic)
+			to.Put(f.perTopic, f.value(t), namespaceName(t), st.Cluster, t.Route, t.Topic)
 		}
 	}
 }
@@ -138,7 +138,7 @@ func (m *uplinkMetrics) collectSums(to *admin.Scrape, st *uplink.Status) {
 			sums[at] = make([]float64, len(m.families))
 		}
 		for j, f := range m.families {
-			if v := f.value(t); f.largest {
+			if v := f.value(t); f.useMax {
 				sums[at][j] = max(sums[at][j], v)
 			} else {
 				sums[at][j] += v
@@ -147,7 +147,7 @@ func (m *uplinkMetrics) collectSums(to *admin.Scrape, st *uplink.Status) {
 	}
 	for at, values := range sums {
 		for j, f := range m.families {
-			to.Put(f.sum, values[j], at.namespace, st.Cluster, at.route)
+			to.Put(f.perNamespace, values[j], at.namespace, st.Cluster, at.route)
 		}
 	}
 }
@@ -161,8 +161,8 @@ func namespaceName(t *uplink.TopicStatus) string {
 	return name.NamespaceName()
 }
 
-// linkColumns are the uplink's figures that no topic has: of the link that all share.
-var linkColumns = []struct {
+// dataCapMetrics are the uplink's figures that no topic has: of the link that all share.
+var dataCapMetrics = []struct {
 	name, help string
 	counts     bool
 	value      func(*api.DataCapStatus) int64
@@ -177,9 +177,9 @@ var linkColumns = []struct {
 		value: func(t *api.DataCapStatus) int64 { return t.Later }},
 }
 
-// linkMetrics are the families of linkColumns, and the state, whose reason is a label.
+// linkMetrics are the families of dataCapMetrics, and the state, whose reason is a label.
 type linkMetrics struct {
-	figures  []*admin.Family
+	dataCap  []*admin.Family
 	state    *admin.Family
 	deferred *admin.Family
 }
@@ -187,19 +187,19 @@ type linkMetrics struct {
 func newLinkMetrics() linkMetrics {
 	m := linkMetrics{state: &admin.Family{Name: "wayside_uplink_state", Help: "Always 1. reason is none, unreachable, refused, paused, restricted or local; the status has the details.", Labels: []string{"reason", "remote_cluster", "state"}}}
 	m.deferred = &admin.Family{Name: "wayside_uplink_deferred_topics", Help: "Routed topics that are not forwarded because limits.memory has no room for them.", Labels: []string{"remote_cluster"}}
-	for _, c := range linkColumns {
-		m.figures = append(m.figures, &admin.Family{Name: c.name, Help: c.help, Counts: c.counts, Labels: []string{"remote_cluster"}})
+	for _, c := range dataCapMetrics {
+		m.dataCap = append(m.dataCap, &admin.Family{Name: c.name, Help: c.help, Counts: c.counts, Labels: []string{"remote_cluster"}})
 	}
 	return m
 }
 
 func (m *linkMetrics) families() []*admin.Family {
-	return append(m.figures[:len(m.figures):len(m.figures)], m.state, m.deferred)
+	return append(m.dataCap[:len(m.dataCap):len(m.dataCap)], m.state, m.deferred)
 }
 
 func (m *linkMetrics) collect(to *admin.Scrape, st *uplink.Status) {
-	for i, c := range linkColumns {
-		to.Put(m.figures[i], float64(c.value(&st.DataCap)), st.Cluster)
+	for i, c := range dataCapMetrics {
+		to.Put(m.dataCap[i], float64(c.value(&st.DataCap)), st.Cluster)
 	}
 	to.Put(m.deferred, float64(st.Deferred), st.Cluster)
 	to.Put(m.state, 1, st.ReasonCode(), st.Cluster, string(st.State))
@@ -236,18 +236,18 @@ func collectMissing(to *admin.Scrape, f *admin.Family, st *uplink.Status) {
 	}
 }
 
-// downFamily is one metric of downlinks.
-type downFamily struct {
+// downlinkFamily is one metric of downlinks.
+type downlinkFamily struct {
 	*admin.Family
 	value func(*api.DownlinkStatus) float64
 }
 
-func downFamilies() []downFamily {
-	family := func(name, help string, counts bool, value func(*api.DownlinkStatus) float64) downFamily {
-		return downFamily{&admin.Family{Name: name, Help: help, Counts: counts, Labels: []string{"from", "remote_cluster", "topic"}}, value}
+func downlinkFamilies() []downlinkFamily {
+	family := func(name, help string, counts bool, value func(*api.DownlinkStatus) float64) downlinkFamily {
+		return downlinkFamily{&admin.Family{Name: name, Help: help, Counts: counts, Labels: []string{"from", "remote_cluster", "topic"}}, value}
 	}
-	return []downFamily{
-		family("wayside_downlink_connected", "1 while the cloud topic is being read.", false, func(d *api.DownlinkStatus) float64 { return truth(d.State == api.Connected) }),
+	return []downlinkFamily{
+		family("wayside_downlink_connected", "1 while the cloud topic is being read.", false, func(d *api.DownlinkStatus) float64 { return oneIf(d.State == api.Connected) }),
 		family("wayside_downlink_received_total", "Messages from the cloud stored here.", true, func(d *api.DownlinkStatus) float64 { return float64(d.Received) }),
 		family("wayside_downlink_received_bytes_total", "Bytes of them.", true, func(d *api.DownlinkStatus) float64 { return float64(d.ReceivedBytes) }),
 		family("wayside_downlink_duplicates_total", "Messages that came again and were here already.", true, func(d *api.DownlinkStatus) float64 { return float64(d.Duplicates) }),
@@ -258,7 +258,7 @@ func downFamilies() []downFamily {
 	}
 }
 
-func collectDown(to *admin.Scrape, families []downFamily, st *uplink.Status) {
+func collectDownlinks(to *admin.Scrape, families []downlinkFamily, st *uplink.Status) {
 	for i := range st.Downlinks[:min(len(st.Downlinks), maxUplinkTopics)] {
 		d := &st.Downlinks[i]
 		for _, f := range families {
