@@ -210,27 +210,3 @@ func (a *account) close() {
 	save()
 	a.meter.close()
 }
-
-// lack is what a forwarder wants of the budget and does not get.
-type lack int32
-
-const (
-	enough    lack = iota
-	awhile         // until the store's bound is raised, or estimates have given way
-	thisMonth      // until the next one
-)
-
-// afford is asked by the planner before each send.
-func (f *forwarder) afford(bytes, frames int) bool {
-	price := priceOf(bytes, frames)
-	granted, final := f.up.account.claim(price)
-	switch {
-	case granted:
-		f.claimed, f.lack = price, enough
-	case final:
-		f.lack = thisMonth
-	default:
-		f.lack = awhile
-	}
-	return granted
-}

@@ -25,9 +25,12 @@ type breadth struct {
 	checked  bool      // that has been
 }
 
+// maxGrowth is the largest factor by which a window grows.
+const maxGrowth = 6
+
 const (
 	narrow = 100 // hundredths
-	widest = 600
+	widest = maxGrowth * narrow
 	// jitter is by how much a receipt may be late without a reason.
 	jitter = 10 * time.Millisecond
 	// warming is how long a cloud is given to load topics.

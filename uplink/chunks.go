@@ -165,10 +165,10 @@ func (f *forwarder) giveChunksUp(now time.Time) {
 		f.up.wg.Go(func() {
 			for _, data := range entries {
 				if err == nil {
-					err = apart.publish(f.run, name, data)
+					err = apart.writer.write(f.run, f.up.broker, f.parkOn, name, data)
 				}
 			}
-			apart.close()
+			apart.writer.close()
 			f.post(event{what: chunksParked, consumer: seat, chunks: c, err: err})
 		})
 	}

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 
-	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -56,17 +55,4 @@ func checkMetadata(m *wire.Message) error {
 		return fmt.Errorf("chunked message of %d bytes, limit %d", max(uint32(m.TotalChunkSize), m.UncompressedSize), maxChunkedMessageSize)
 	}
 	return nil
-}
-
-// openCloudEntry calls visit for each message of an entry, as wire.Unpacker.Open does. One
-// entry at a time is decompressed in the whole uplink, and its size is charged to the
-// uplink's memory share even if that is used up.
-func (u *Uplink) openCloudEntry(m *wire.Message, visit func(wire.Single) error) error {
-	limit := max(u.maxUncompressedSize(), len(m.Payload))
-	if m.Compression != pulsarpb.CompressionType_NONE && int64(m.UncompressedSize) <= int64(limit) {
-		u.decompressMu.Lock()
-		defer u.decompressMu.Unlock()
-		defer u.broker.Memory().ForceAcquire(memory.PoolUplink, int64(m.UncompressedSize)).Release()
-	}
-	return u.unpacker.Open(m, limit, visit)
 }

@@ -1,9 +1,6 @@
 package uplink
 
 import (
-	"context"
-	"errors"
-	"strings"
 	"time"
 
 	"wayside/uplink/api"
@@ -63,19 +60,18 @@ func (f *forwarder) connect(by identity, now time.Time) bool {
 	f.set(api.Connecting, "")
 	before, known := f.earlier, f.spread.partitions()
 	config := f.configure()
-	pending := max(f.up.o.WindowMessages, f.line.widest())
+	opts := sessionOptions{
+		Topic: by.target, Name: by.producer, BatchSize: by.count, Encoding: config.encoding, Schema: config.schema,
+		MaxPending: max(f.up.o.WindowMessages, f.line.widest()),
+	}
 	f.up.wg.Go(func() {
 		before.awaitClose(f.up.o.OperationTimeout)
 		var s *session
 		n, err := f.counted(by.target)
 		if err == nil && n == known && !f.obsolete(by.target, n) {
-			s, err = openSession(f.run, f.up.link, by, config, pending, f.post)
+			s, err = f.up.link.openSession(f.run, opts, f.postResult)
 		}
-		e := event{what: sessionOpened, session: s, err: err, partitions: n}
-		if s == nil {
-			e.session = &session{by: by, opened: now}
-		}
-		f.post(e)
+		f.post(event{what: sessionOpened, session: s, by: by, began: now, err: err, partitions: n})
 	})
 	return false
 }
@@ -85,17 +81,17 @@ func (f *forwarder) onOpened(e *event, now time.Time) {
 	s := e.session
 	if e.err != nil {
 		if !f.handleSchemaRequired(e.err, now) {
-			f.openFailed(e.err, s.opened, now)
+			f.openFailed(e.err, e.began, now)
 		}
 		return
 	}
 	f.up.link.gate.passed()
-	n, recounted := e.partitions, s.p == nil
-	if s.p != nil && partitions(s.p) > 1 {
-		n, recounted = int(partitions(s.p)), true
-		s.close(f.up.wg)
+	n, recounted := e.partitions, s == nil
+	if s != nil && s.partitions() > 1 {
+		n, recounted = s.partitions(), true
+		s.close()
 	}
-	if s.p == nil && n == f.spread.partitions() && !f.obsolete(s.by.target, n) {
+	if s == nil && n == f.spread.partitions() && !f.obsolete(e.by.target, n) {
 		return // the new count became known during this attempt; the plan is still valid
 	}
 	if recounted {
@@ -103,14 +99,14 @@ func (f *forwarder) onOpened(e *event, now time.Time) {
 		return
 	}
 	if f.seat == nil || f.ending() {
-		s.close(f.up.wg)
+		s.close()
 		return
 	}
-	f.session, f.used, f.busy = s, now, time.Time{}
+	f.session, f.used, f.busy, f.bloated = s, now, time.Time{}, false
 	f.beginTurn(now)
 	f.watchdog.start(now)
 	away, known := f.up.broker.Clock().Since(f.line.plan.contact)
-	f.line.opened(s.by, s.highest, !known || away >= f.up.o.DedupWindow)
+	f.line.opened(e.by, s.highest, !known || away >= f.up.o.DedupWindow)
 	if f.line.nameTaken() {
 		f.conflict(uint64(s.highest), now)
 		return
@@ -124,7 +120,7 @@ func (f *forwarder) onOpened(e *event, now time.Time) {
 	f.recountAt = now.Add(f.up.o.PartitionCheckInterval)
 	f.set(api.Connected, "")
 	f.divert()
-	if s.lost.Load() {
+	if s.isLost() {
 		f.fail(unreachable, "", now)
 	}
 }
@@ -139,13 +135,6 @@ func (f *forwarder) partitioned(n int, now time.Time) {
 	default:
 		f.recount(n, now)
 	}
-}
-
-func partitions(p any) uint32 {
-	if n, ok := p.(interface{ NumPartitions() uint32 }); ok {
-		return n.NumPartitions()
-	}
-	return 1
 }
 
 // openFailed sorts out why no producer could be created.
@@ -168,37 +157,6 @@ func (f *forwarder) openFailed(err error, since, now time.Time) {
 // at most: the cloud notices after two.
 const busyPings = 6
 
-// openFailed tells the gate why a producer or consumer could not be created, and says what
-// that means for its topic: what most bounds the pause, 0 if the gate alone decides. What
-// the cloud itself says concerns this topic; all else concerns the link.
-func (l *link) openFailed(err error, since, now time.Time) (state api.State, reason string, most time.Duration) {
-	reason, denied := l.why(err, since)
-	name, _ := serverError(err.Error())
-	kind := classify(err)
-	switch {
-	case denied:
-		l.gate.failed(now, since, true, reason)
-		return api.Refused, reason, 0
-	case kind == refused || kind == poison:
-		l.gate.left()
-		return api.Refused, reason, l.o.RefusedBackoffMax
-	case name != "" || strings.Contains(err.Error(), "server error"):
-		l.gate.left()
-		return api.BackingOff, reason, l.o.BackoffMax
-	}
-	if own := (*unwelcome)(nil); !errors.As(err, &own) { // knock has tried every host already
-		l.failOver(since)
-	}
-	if strings.Contains(err.Error(), "timed out") {
-		l.silent(since)
-	}
-	if errors.Is(err, context.DeadlineExceeded) { // of the client's own tries
-		l.doubted.Store(true)
-	}
-	l.gate.missed(now, since, reason)
-	return api.BackingOff, reason, 0
-}
-
 // wait keeps the topic from trying for a pause that grows up to most; for 0 the gate
 // alone decides.
 func (f *forwarder) wait(now time.Time, most time.Duration, state api.State, reason string) {
@@ -214,11 +172,11 @@ func (f *forwarder) endSession() {
 	f.settle()
 	f.open.Store(false)
 	f.unfeed()
-	if f.session.lost.Load() || f.session.client.isRetired() {
-		f.up.link.flight.lose(f.lastSend)
+	if f.session.isDisconnected() {
+		f.up.flight.lose(f.lastSend)
 	}
-	f.earlier, f.session = f.session.close(f.up.wg), nil
-	f.up.link.flight.leave(f.inbox.wake)
+	f.earlier, f.session = f.session.close(), nil
+	f.up.flight.leave(f.inbox.wake)
 	f.line.lost()
 	f.breadth.lost()
 	f.line.set.singles = f.up.o.BatchMessages
@@ -251,4 +209,13 @@ func (f *forwarder) fail(kind trouble, reason string, now time.Time) {
 	f.ration.spend(now)
 	f.wait(now, most, state, reason)
 	f.retryAt = later(f.retryAt, now.Add(f.ration.pause(now, f.up.o.BackoffMax)))
+}
+
+// postResult passes a result of the producer to the forwarder's goroutine.
+func (f *forwarder) postResult(r sendResult) {
+	what := sessionAnswer
+	if r.Disconnected {
+		what = sessionLost
+	}
+	f.post(event{what: what, session: r.Producer, index: r.Index, before: r.Before, at: place{r.ID.Ledger, r.ID.Entry}, err: r.Err})
 }

@@ -18,7 +18,7 @@ import (
 // it. It remembers what it has handed out, to keep it out of texts that others write.
 type login struct {
 	auth.Provider // of somebody who proves nothing; what matters is below
-	o             *Options
+	o             *linkConfig
 	issuer        *issuer // for OAuth2
 
 	mu    sync.Mutex
@@ -36,7 +36,7 @@ type CredentialInfo struct {
 // what it was got with.
 const mostGiven = 4
 
-func newLogin(o *Options) *login {
+func newLogin(o *linkConfig) *login {
 	g := &login{Provider: auth.NewAuthDisabled(), o: o}
 	g.issuer = &issuer{o: o, g: g}
 	return g

@@ -11,7 +11,6 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/memory"
-	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
 
@@ -19,7 +18,7 @@ import (
 // topic. It lasts until its first failure and never reconnects. One goroutine per connection
 // reads frames into the frames channel; everything else runs on the puller's goroutine.
 type cloudSubscription struct {
-	up         *Uplink
+	cfg        *pullerConfig
 	pool       *brokerPool
 	partitions int              // 0 if the topic is not partitioned
 	consumers  []*cloudConsumer // indexed by consumer ID
@@ -54,16 +53,16 @@ type cloudFrame struct {
 // subscribe opens the subscription of d, without permits. It blocks until the cloud has
 // answered or the uplink stops. known is the number of partitions that the topic had before,
 // or 0. Partitions added since are read from their beginning regardless of d.Start.
-func (u *Uplink) subscribe(d *downlink, known int) (*cloudSubscription, error) {
-	// Once it is open, the subscription outlives u.run to send the last acknowledgements.
+func (cfg *pullerConfig) subscribe(d *downlink, known int) (*cloudSubscription, error) {
+	// Once it is open, the subscription outlives cfg.Context to send the last acknowledgements.
 	ctx, cancel := context.WithCancel(context.Background())
-	defer context.AfterFunc(u.run, cancel)()
-	pool, err := u.link.openPool(ctx)
+	defer context.AfterFunc(cfg.Context, cancel)()
+	pool, err := cfg.Pool.openPool(ctx)
 	if err != nil {
 		cancel()
 		return nil, err
 	}
-	s := &cloudSubscription{up: u, pool: pool, frames: make(chan cloudFrame), cancel: cancel}
+	s := &cloudSubscription{cfg: cfg, pool: pool, frames: make(chan cloudFrame), cancel: cancel}
 	since := time.Now()
 	if err := s.addConsumers(d, known); err != nil {
 		pool.failOver(err, since)
@@ -92,7 +91,7 @@ func (s *cloudSubscription) addConsumers(d *downlink, known int) (err error) {
 		if s.partitions > 0 {
 			c.topic = d.from.WithPartition(i)
 		}
-		c.stream = lineOf(s.up.o.URL, c.topic.String(), d.Subscription)
+		c.stream = lineOf(s.cfg.URL, c.topic.String(), d.Subscription)
 		if c.conn, err = s.pool.lookup(c.topic.String()); err != nil {
 			return err
 		}
@@ -126,7 +125,7 @@ func (s *cloudSubscription) read(ctx context.Context, conn *brokerConn) {
 		if f.cmd, f.err = conn.next(); f.err == nil && f.cmd.GetType() == pulsarpb.BaseCommand_MESSAGE {
 			if id := f.cmd.GetMessage().GetConsumerId(); id < uint64(len(s.consumers)) && s.consumers[id].conn == conn {
 				f.consumer, f.size = s.consumers[id], conn.reader.Left()
-				f.data, f.grant, f.err = s.up.readEntry(ctx, conn)
+				f.data, f.grant, f.err = s.cfg.Entries.read(ctx, conn)
 			} else {
 				f.err = fmt.Errorf("received a message for unknown consumer %d", id)
 			}
@@ -141,45 +140,6 @@ func (s *cloudSubscription) read(ctx context.Context, conn *brokerConn) {
 			return
 		}
 	}
-}
-
-// truncatedEntrySize is how many bytes are read of an entry that exceeds maxEntrySize.
-const truncatedEntrySize = 4 << 10
-
-// readEntry reads the entry that follows a MESSAGE. It first waits for memory, as a local
-// publisher does, so TCP backpressure bounds memory whatever the cloud sends. The caller
-// releases the grant.
-func (u *Uplink) readEntry(ctx context.Context, conn *brokerConn) ([]byte, memory.Lease, error) {
-	size := conn.reader.Left()
-	if size > u.maxEntrySize() {
-		size = truncatedEntrySize
-	}
-	grant, err := u.broker.Memory().Acquire(ctx, memory.PoolPublish, int64(size))
-	if err != nil {
-		return nil, memory.Lease{}, err
-	}
-	data := make([]byte, size)
-	if err = conn.reader.ReadBody(data); err == nil {
-		err = conn.reader.Skip()
-	}
-	if err != nil {
-		grant.Release()
-		return nil, memory.Lease{}, err
-	}
-	return data, grant, nil
-}
-
-// maxEntrySize is the size in bytes of the largest cloud entry that is read into memory.
-func (u *Uplink) maxEntrySize() int {
-	return max(wire.MaxFrame(u.o.MaxMessageSize), u.publishMemory()/4*3)
-}
-
-// maxUncompressedSize is the size in bytes of the largest payload that is decompressed.
-func (u *Uplink) maxUncompressedSize() int { return max(u.o.MaxMessageSize, u.publishMemory()) }
-
-func (u *Uplink) publishMemory() int {
-	_, limit := u.broker.Memory().Usage(memory.PoolPublish)
-	return int(min(limit, 1<<30))
 }
 
 // flow raises the consumer's permits to window once half of them are used.

@@ -2,7 +2,6 @@ package uplink
 
 import (
 	"bytes"
-	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -10,19 +9,21 @@ import (
 
 	"wayside/edge"
 	"wayside/wire"
-	"wayside/wire/pulsarpb"
 )
 
 // schemaMapper maps the schema versions of a cloud topic to those of a local topic. It asks
 // the cloud for each version once and registers the schema locally.
 type schemaMapper struct {
-	up       *Uplink
+	cfg      *pullerConfig
 	from, to edge.TopicName
 	cache    map[string]mappedSchema // by cloud version
 
 	failing      string // the version for which the cloud returns errors, "" for none
 	failingSince time.Time
 }
+
+// maxCachedSchemas bounds the cache, which is emptied when it is full.
+const maxCachedSchemas = 64
 
 // mappedSchema is the local equivalent of a cloud schema version.
 type mappedSchema struct {
@@ -41,7 +42,7 @@ func (s *schemaMapper) reset() { s.cache = nil }
 // errors for Options.RefusedBackoffMax, the version is refused so that other messages can pass.
 func (s *schemaMapper) lookup(version []byte) (mappedSchema, error) {
 	key := string(version)
-	if m, ok := s.cache[key]; ok && (m.refusal == "" || time.Since(m.fetched) < s.up.o.BackoffMax) {
+	if m, ok := s.cache[key]; ok && (m.refusal == "" || time.Since(m.fetched) < s.cfg.BackoffMax) {
 		return m, nil
 	}
 	m, err := s.fetch(version)
@@ -49,7 +50,7 @@ func (s *schemaMapper) lookup(version []byte) (mappedSchema, error) {
 		if s.failing != key {
 			s.failing, s.failingSince = key, time.Now()
 		}
-		if time.Since(s.failingSince) >= s.up.o.RefusedBackoffMax {
+		if time.Since(s.failingSince) >= s.cfg.RefusedBackoffMax {
 			m.refusal, err = err.Error(), nil
 		}
 	} else if err == nil && s.failing == key {
@@ -58,7 +59,7 @@ func (s *schemaMapper) lookup(version []byte) (mappedSchema, error) {
 	if err != nil || m.cloudVersion == nil {
 		return m, err
 	}
-	if s.cache == nil || len(s.cache) >= maxSchemas {
+	if s.cache == nil || len(s.cache) >= maxCachedSchemas {
 		s.cache = map[string]mappedSchema{}
 	}
 	s.cache[key] = m
@@ -72,7 +73,7 @@ func (s *schemaMapper) fetch(version []byte) (mappedSchema, error) {
 	}
 	m := mappedSchema{cloudVersion: bytes.Clone(version), fetched: time.Now()}
 	base, _ := s.from.Partition()
-	schema, err := s.up.link.getSchema(s.up.run, base.String(), version)
+	schema, err := s.cfg.Pool.getSchema(s.cfg.Context, base.String(), version)
 	switch {
 	case errors.Is(err, wire.ErrTooLarge):
 		m.refusal = "its schema: " + err.Error()
@@ -83,7 +84,7 @@ func (s *schemaMapper) fetch(version []byte) (mappedSchema, error) {
 		m.missing = true
 		return m, nil
 	}
-	local, err := s.up.broker.Schemas().Register(s.up.run, s.to, *schema, false)
+	local, err := s.cfg.Broker.Schemas().Register(s.cfg.Context, s.to, *schema, false)
 	switch {
 	case errors.Is(err, edge.ErrIncompatibleSchema), errors.Is(err, edge.ErrInvalidSchema), errors.Is(err, edge.ErrLimit), errors.Is(err, edge.ErrBadRequest):
 		m.refusal = fmt.Sprintf("its schema: %.500s", err)
@@ -93,34 +94,4 @@ func (s *schemaMapper) fetch(version []byte) (mappedSchema, error) {
 		m.version = binary.BigEndian.AppendUint64(nil, uint64(local))
 	}
 	return m, nil
-}
-
-// getSchema fetches a schema over a connection of its own. It returns nil if the cloud does
-// not have the version.
-func (l *link) getSchema(ctx context.Context, topic string, version []byte) (*edge.Schema, error) {
-	pool, err := l.openPool(ctx)
-	if err != nil {
-		return nil, err
-	}
-	defer pool.close()
-	c := pool.service
-	reply, err := c.request(&pulsarpb.CommandGetSchema{RequestId: c.requestID(), Topic: &topic, SchemaVersion: version}, pulsarpb.BaseCommand_GET_SCHEMA_RESPONSE)
-	if err != nil {
-		return nil, err
-	}
-	r := reply.GetGetSchemaResponse()
-	switch {
-	case r.ErrorCode != nil && r.GetErrorCode() != pulsarpb.ServerError_TopicNotFound:
-		return nil, c.brokerError(r.GetErrorCode(), r.GetErrorMessage())
-	case r.ErrorCode != nil || r.Schema == nil:
-		return nil, nil
-	}
-	s := &edge.Schema{Name: r.Schema.GetName(), Type: int32(r.Schema.GetType()), Data: r.Schema.GetSchemaData()}
-	for _, p := range r.Schema.GetProperties() {
-		if s.Properties == nil {
-			s.Properties = map[string]string{}
-		}
-		s.Properties[p.GetKey()] = p.GetValue()
-	}
-	return s, nil
 }

@@ -12,14 +12,11 @@ func (r *puller) set(state api.State, reason string, until time.Time) {
 	r.mu.Lock()
 	old := r.report.State
 	if old != state {
-		r.report.Since = api.NewTime(r.up.o.Clock())
+		r.report.Since = api.NewTime(r.cfg.Clock())
 	}
 	r.report.State, r.report.Reason, r.retryAt = state, reason, until
 	r.mu.Unlock()
-	r.up.noteTrouble(state, r.d.to, reason)
-	if state != old {
-		r.up.stateChanged(state, old, "from", r.d.from.String(), "to", r.d.to.String(), "reason", reason)
-	}
+	r.cfg.OnState(state, old, r.d.to, reason, "from", r.d.from.String(), "to", r.d.to.String())
 }
 
 func (r *puller) count(change func(*api.DownlinkStatus)) {
@@ -41,7 +38,7 @@ func (r *puller) record(result *publishResult) {
 		default:
 			s.Received += n
 			s.ReceivedBytes += int64(result.bytes)
-			s.LastReceived = api.NewTime(r.up.o.Clock())
+			s.LastReceived = api.NewTime(r.cfg.Clock())
 			if result.noSchema {
 				s.WithoutSchema += n
 			}
@@ -62,7 +59,7 @@ func (r *puller) record(result *publishResult) {
 func (r *puller) recordOwn(messages int) {
 	r.count(func(s *api.DownlinkStatus) { s.Own += int64(messages) })
 	if r.status().Own == int64(messages) {
-		r.up.o.Logger.Info("downlink skips messages that this device sent to the cloud", "from", r.d.from.String(), "to", r.d.to.String())
+		r.cfg.Logger.Info("downlink skips messages that this device sent to the cloud", "from", r.d.from.String(), "to", r.d.to.String())
 	}
 }
 
@@ -75,13 +72,13 @@ func (r *puller) logLimited(level slog.Level, message string, args ...any) {
 		return
 	}
 	r.lastLogged[message] = time.Now()
-	r.up.o.Logger.With("from", r.d.from.String(), "to", r.d.to.String()).Log(r.up.run, level, message, args...)
+	r.cfg.Logger.With("from", r.d.from.String(), "to", r.d.to.String()).Log(r.cfg.Context, level, message, args...)
 }
 
 func (r *puller) status() api.DownlinkStatus {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	s := r.report
-	s.RetrySeconds = secondsUntil(r.retryAt)
+	s.RetrySeconds = max(0, time.Until(r.retryAt).Seconds())
 	return s
 }

@@ -2,33 +2,13 @@ package uplink
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
-	"strings"
-	"sync"
 
-	"github.com/apache/pulsar-client-go/pulsar"
-	"github.com/apache/pulsar-client-go/pulsar/crypto"
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
-)
-
-// encoding holds the producer settings that a message needs. The official client fixes them
-// when it creates a producer, so a message with other needs starts a new session.
-type encoding struct {
-	compression Compression // "" means that of the route
-	encryption  string      // names of the encryption keys, "" for a plain message
-
-	precompressed bool // the payload bypasses the client's compression
-}
-
-// Codecs that routes do not offer, but that an encrypted message may have been compressed with.
-const (
-	compressionZlib   Compression = "zlib"
-	compressionSnappy Compression = "snappy"
 )
 
 const (
@@ -43,7 +23,7 @@ const (
 // producerConfig is the part of a producer's options that does not affect deduplication.
 type producerConfig struct {
 	encoding
-	schema pulsar.Schema // to connect with, for a cloud topic that requires one; usually nil
+	schema cloudSchema // to connect with, for a cloud topic that requires one; usually nil
 }
 
 // suits reports whether a producer with this configuration can send it.
@@ -61,7 +41,7 @@ func (f *forwarder) configure() producerConfig {
 		}
 	}
 	f.line.config = c
-	c.compression = cmp.Or(c.compression, f.route.Compression)
+	c.compression = cmp.Or(c.compression, codec(f.route.Compression))
 	return c
 }
 
@@ -108,71 +88,3 @@ func (f *forwarder) encryptedItem(h *held, e *edge.Entry, m *wire.Message) []ite
 
 // encrypted reports whether the payload of m is ciphertext.
 func (m *message) encrypted() bool { return len(m.format.GetEncryptionKeys()) > 0 }
-
-// encryptedEncoding returns the encoding that reproduces the header of an encrypted message. It
-// includes the key names because the client never removes a key from a producer's batch header.
-func encryptedEncoding(format *pulsarpb.MessageMetadata) encoding {
-	var names strings.Builder
-	for _, key := range format.EncryptionKeys {
-		fmt.Fprintf(&names, "%q", key.GetKey())
-	}
-	return encoding{compression: Compression(strings.ToLower(format.GetCompression().String())), encryption: names.String()}
-}
-
-// ciphertext is an encrypted or precompressed payload with the header fields that its readers need.
-type ciphertext struct {
-	format  *pulsarpb.MessageMetadata
-	payload []byte
-}
-
-// placeholder returns the payload to give to the client in place of c. The client derives
-// uncompressed_size from its length, and passthroughCrypto discards it.
-func (c *ciphertext) placeholder() []byte {
-	if len(c.format.EncryptionKeys) == 0 {
-		return []byte{0} // passthroughCrypto corrects the size
-	}
-	size := c.format.GetUncompressedSize()
-	if c.format.GetCompression() != pulsarpb.CompressionType_NONE {
-		return make([]byte, size)
-	}
-	return c.payload[:min(uint64(size), uint64(len(c.payload)))]
-}
-
-// passthroughCrypto is a crypto.MessageCrypto that does not encrypt, but substitutes the
-// ciphertext of messages that their producer has encrypted, or a precompressed payload. Its
-// session sends nothing else, and the client calls Encrypt once for each send, in order.
-type passthroughCrypto struct {
-	crypto.MessageCrypto // nil: a producer calls only Encrypt
-
-	mu    sync.Mutex
-	queue []*ciphertext
-}
-
-func (c *passthroughCrypto) push(next *ciphertext) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.queue = append(c.queue, next)
-}
-
-// Encrypt implements crypto.MessageCrypto.
-func (c *passthroughCrypto) Encrypt(_ []string, _ crypto.KeyReader, header crypto.MessageMetadataSupplier, _ []byte) ([]byte, error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if len(c.queue) == 0 {
-		return nil, errors.New("no ciphertext is queued for this send")
-	}
-	next := c.queue[0]
-	c.queue[0], c.queue = nil, c.queue[1:]
-	if len(next.format.EncryptionKeys) == 0 {
-		return next.payload, setUncompressedSize(header, next.format.GetUncompressedSize())
-	}
-	for _, key := range next.format.EncryptionKeys {
-		metadata := map[string]string{}
-		for _, p := range key.Metadata {
-			metadata[p.GetKey()] = p.GetValue()
-		}
-		header.UpsertEncryptionKey(*crypto.NewEncryptionKeyInfo(key.GetKey(), key.Value, metadata))
-	}
-	header.SetEncryptionParam(next.format.EncryptionParam)
-	return next.payload, nil
-}

@@ -3,6 +3,7 @@ package uplink
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -159,4 +160,25 @@ func wordsOf(name string) string {
 		"ConsumerBusy":                          "another connection holds the subscription: an earlier one of this device, or another device of its id",
 		"ServiceNotReady":                       "the cloud is not ready",
 	}[name]
+}
+
+// Errors with which the client rejects a message before it sends it.
+var (
+	errMessageTooLarge error = pulsar.ErrMessageTooLarge
+	errSchema          error = pulsar.ErrSchema
+)
+
+// containsAny reports whether text contains one of the lower-case words, ignoring case.
+func containsAny(text string, words ...string) bool {
+	text = strings.ToLower(text)
+	return slices.ContainsFunc(words, func(word string) bool { return strings.Contains(text, word) })
+}
+
+func isPermanentSchemaError(text string) bool {
+	return containsAny(text, "incompatibleschema", "invalidschemadata", "org.apache.avro")
+}
+
+func isTransientSchemaError(text string) bool {
+	return containsAny(text, "server error", "connection", "timed out", "timeout", "closed", "not ready", "topic not found",
+		"bookie", "bookkeeper", "ledger", "metadatastore", "zookeeper")
 }

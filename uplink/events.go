@@ -2,6 +2,7 @@ package uplink
 
 import (
 	"sync"
+	"time"
 
 	"wayside/edge"
 )
@@ -29,6 +30,8 @@ type event struct {
 	what       happening
 	session    *session
 	consumer   *attachment
+	by         identity  // of a producer that was to be opened
+	began      time.Time // when that attempt started
 	index      uint64
 	before     []uint64 // of a receipt: the other indexes of its batch
 	partitions int      // of the target

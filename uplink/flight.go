@@ -163,10 +163,19 @@ func (f *forwarder) maySend(bytes, frames int) bool {
 		return false
 	}
 	f.draining = f.draining || f.line.window.bytes > trickle || f.full.Load()
-	if f.queued || f.draining && !f.up.link.flight.admit(f.inbox.wake, bytes, f.looked) {
+	if f.queued || f.draining && !f.up.flight.admit(f.inbox.wake, bytes, f.looked) {
 		f.queued, f.line.patient = true, true // no next batch comes soon that would close an open one
 		return false
 	}
-	f.line.thronged = f.up.link.flight.thronged(bytes)
+	f.line.thronged = f.up.flight.thronged(bytes)
 	return f.afford(bytes, frames)
 }
+
+// newFlight returns a window that initially allows the given bytes in flight. After patience
+// without a receipt it allows one more send.
+func newFlight(bytes int, patience time.Duration) *flight {
+	return &flight{window: bytes, patience: patience}
+}
+
+// retryInterval is how often a queued sender must ask again even if it is not woken.
+func (a *flight) retryInterval() time.Duration { return a.patience / 4 }

@@ -95,7 +95,7 @@ func TestManyTopicsShareOneWindow(t *testing.T) {
 	for _, s := range l.sends {
 		longest = max(longest, s.sent.Sub(s.taken))
 	}
-	if most := l.needs(window*widest/narrow + topics*trickle); longest > most {
+	if most := l.needs(window*maxGrowth + topics*trickle); longest > most {
 		t.Errorf("a send has waited %v for the link, want at most %v", longest, most)
 	}
 }
@@ -121,7 +121,7 @@ func TestTheLinkRunsEmptyBesideLiveMessages(t *testing.T) {
 // A full batch stays in the client until the next one comes. Behind a long line that is turns later, when the link
 // has long been taken for having carried it.
 func TestABatchLeavesInItsTurn(t *testing.T) {
-	f, now := flight{window: 300, patience: time.Second}, time.Unix(0, 0)
+	f, now := newFlight(300, time.Second), time.Unix(0, 0)
 	f.hand(make(chan struct{}), 300, now)
 	for waiting := 1; waiting <= 4; waiting++ {
 		f.admit(make(chan struct{}), 100, now)

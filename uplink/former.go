@@ -235,7 +235,7 @@ func (u *Uplink) unnote(ctx context.Context, name string) error {
 	delete(u.pauses, name)
 	for key, s := range u.spreads {
 		if key.route == name {
-			s.bury(u, key)
+			u.deleteSpread(key, s)
 			delete(u.spreads, key)
 		}
 	}

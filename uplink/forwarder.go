@@ -73,6 +73,7 @@ type forwarder struct {
 
 	session   *session
 	earlier   *leaving // the one before, perhaps still closing
+	bloated   bool     // the producer has sent a message larger than largeBatchBuffer in a batch
 	opening   bool
 	back      pauses
 	ration    ration      // of producers that ended

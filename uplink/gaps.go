@@ -6,8 +6,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/apache/pulsar-client-go/pulsar"
-
 	"wayside/edge"
 )
 
@@ -127,10 +125,10 @@ func (t *teller) tell(r *gapRecord, target edge.TopicName, subscription string, 
 	r.Unsure = max(g.Unsure, g.First) - g.First
 	r.Bytes = int64(float64(g.Bytes) * float64(n) / float64(g.Messages()))
 	payload, _ := json.Marshal(r) // text and numbers: it cannot fail
-	sequence := int64(g.Last)
-	m := &pulsar.ProducerMessage{Payload: payload, Key: r.Topic, SequenceID: &sequence, EventTime: u.o.Clock(), DeliverAt: single()}
+	m := &parcel{Key: r.Topic, SequenceID: int64(g.Last), EventTime: u.o.Clock(), DeliverAt: single()}
+	m.setPayload(payload, false, nil)
 	name := producerName(r.Edge, r.Topic, r.Birth, fmt.Sprintf("gap.%s.%d-%d", subscription, g.First, g.Last), 0)
-	hopeless, err := u.sendAlone(u.run, identity{name, to.String(), 1}, encoding{compression: CompressionNone}, &parcel{ProducerMessage: *m}, maxPartitions)
+	hopeless, err := u.sendAlone(u.run, to.String(), name, encoding{compression: codecNone}, m, maxPartitions)
 	switch {
 	case hopeless:
 		t.lost = true
@@ -157,16 +155,4 @@ func (u *Uplink) gapTrouble(why string) {
 	if why != "" && why != old {
 		u.o.Logger.Warn("the cloud cannot be told which messages are missing, trying again", "reason", why)
 	}
-}
-
-// share is how many messages of a range are a strand's: of one that is divided about so many,
-// and one at least.
-func (w ways) share(s strand, from, to uint64) (n uint64) {
-	for i := range w {
-		a, b := max(from, w[i].from), min(to, w.end(i))
-		if w[i].lane == s.lane && s.partition < w[i].width() && a < b {
-			n += max(1, (b-a)/uint64(w[i].width()))
-		}
-	}
-	return n
 }

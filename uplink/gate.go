@@ -32,7 +32,7 @@ type gate struct {
 	calmTo  time.Time     // before which there are none: power may have come back to a fleet
 }
 
-func newGate(o *Options) *gate {
+func newGate(o *linkConfig) *gate {
 	return &gate{
 		most: o.BackoffMax, mostRefused: o.RefusedBackoffMax,
 		back:    pauses{min: o.BackoffMin},

@@ -177,7 +177,7 @@ func TestGoldenDeadLetterRetry(t *testing.T) {
 		t.Fatal(err)
 	}
 	wantGolden(t, r.cloud.frames(t, "out", 1), `
-producer=e:cRJLyowqe0j0fhULiJPbdzDYFHY sequence=0 batch=1
+producer=e:-dsqyfRjsIbZR_WWJGgoqMVBzy4 sequence=0 batch=1
   sequence=0 key=k event=1700000000000 payload=0 map[unit:bar wayside:00112233445566a0:0]
 `)
 }

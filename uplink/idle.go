@@ -26,13 +26,13 @@ func (f *forwarder) look(now time.Time) {
 		return
 	}
 	if w := &f.line.window; w.unanswered > 0 && !f.line.parking {
-		f.watchdog.start(later(f.watchdog.since, f.up.link.flight.nearing(w.items[w.head].send)))
+		f.watchdog.start(later(f.watchdog.since, f.up.flight.nearing(w.items[w.head].send)))
 		if !now.Before(f.alarmAt(now)) {
 			f.alarm(now)
 			return
 		}
 	}
-	if f.session.bloated && f.line.window.unanswered == 0 {
+	if f.bloated && f.line.window.unanswered == 0 {
 		f.endSession()
 		f.set(api.Idle, "")
 		return
@@ -76,7 +76,7 @@ func (f *forwarder) pause() time.Duration {
 	consider(f.gateAt, waiting && f.session == nil && f.gateWake != nil && !now.Before(f.retryAt))
 	consider(f.retryAt, waiting && f.session != nil && now.Before(f.retryAt))
 	consider(f.pace, waiting && now.Before(f.pace))
-	consider(now.Add(f.up.link.flight.patience/4), f.queued)
+	consider(now.Add(f.up.flight.retryInterval()), f.queued)
 	consider(f.slot.readBy, now.Before(f.slot.readBy))
 	consider(f.slot.turnEnd, f.session != nil && !f.slot.offered && now.Before(f.slot.turnEnd))
 	consider(f.giveUp, now.Before(f.giveUp))

@@ -53,9 +53,9 @@ type ingestion struct {
 // run publishes the entry or its dead letter. After an error the entry must not be
 // acknowledged.
 func (in *ingestion) run() (err error) {
-	r, u, f := in.r, in.r.up, in.frame
+	r, cfg, f := in.r, in.r.cfg, in.frame
 	if f.size > len(f.data) {
-		return in.deadLetter(fmt.Sprintf("the entry has %d bytes and limits.memory allows %d; only its first %d bytes were kept", f.size, u.maxEntrySize(), len(f.data)))
+		return in.deadLetter(fmt.Sprintf("the entry has %d bytes and limits.memory allows %d; only its first %d bytes were kept", f.size, cfg.Entries.maxEntrySize(), len(f.data)))
 	}
 	m, err := parseCloudEntry(f.data)
 	if err != nil {
@@ -68,16 +68,16 @@ func (in *ingestion) run() (err error) {
 	if err := checkMetadata(&m); err != nil {
 		return in.deadLetter("invalid entry: " + err.Error())
 	}
-	if isOwn(u.o.EdgeID, string(m.ProducerName)) {
+	if isOwn(cfg.EdgeID, string(m.ProducerName)) {
 		r.recordOwn(int(m.NumMessages))
 		return nil
 	}
-	if in.partitions, err = u.broker.Metadata(catalog.WithSystemTopic(u.run), r.d.to, true); err != nil {
+	if in.partitions, err = cfg.Broker.Metadata(catalog.WithSystemTopic(cfg.Context), r.d.to, true); err != nil {
 		return err
 	}
 	partition, mixed, err := in.inspect(&m)
-	if int64(m.UncompressedSize) > int64(u.maxUncompressedSize()) && errors.Is(err, wire.ErrTooLarge) {
-		return in.deadLetter(fmt.Sprintf("the entry has %d bytes uncompressed and limits.memory allows %d", m.UncompressedSize, u.maxUncompressedSize()))
+	if int64(m.UncompressedSize) > int64(cfg.Entries.maxUncompressedSize()) && errors.Is(err, wire.ErrTooLarge) {
+		return in.deadLetter(fmt.Sprintf("the entry has %d bytes uncompressed and limits.memory allows %d", m.UncompressedSize, cfg.Entries.maxUncompressedSize()))
 	}
 	meta := &pulsarpb.MessageMetadata{}
 	if err == nil {
@@ -122,7 +122,7 @@ func (in *ingestion) inspect(m *wire.Message) (partition int, mixed bool, err er
 	if m.EncryptionKeys > 0 || m.IsChunk() || !m.Batch && m.UncompressedSize == 0 {
 		return partition, false, nil
 	}
-	err = in.r.up.openCloudEntry(m, func(s wire.Single) error {
+	err = in.r.cfg.Entries.open(m, func(s wire.Single) error {
 		p := in.partitionOf(s.Key, s.OrderingKey)
 		if s.Index == 0 {
 			partition = p
@@ -205,7 +205,7 @@ func (in *ingestion) splitBatch(m *wire.Message, batch *pulsarpb.MessageMetadata
 		return fmt.Errorf("the metadata of the batch, repeated for each message, is %w", errDoesNotFit)
 	}
 	var tooLarge error
-	err := in.r.up.openCloudEntry(m, func(s wire.Single) error {
+	err := in.r.cfg.Entries.open(m, func(s wire.Single) error {
 		if !in.unacked(s.Index) || s.CompactedOut {
 			return nil
 		}
@@ -250,7 +250,7 @@ func setSingleMetadata(meta *pulsarpb.MessageMetadata, s *wire.Single) {
 // batch that it was split from, or -1.
 func (in *ingestion) storeMessage(meta *pulsarpb.MessageMetadata, payload []byte, partition, batchIndex int) error {
 	meta.Properties = slices.DeleteFunc(meta.Properties, func(p *pulsarpb.KeyValue) bool { return p.GetKey() == downProperty })
-	meta.Properties = append(meta.Properties, pair(downProperty, in.entry.origin.property(in.r.up.o.Cluster, batchIndex)))
+	meta.Properties = append(meta.Properties, pair(downProperty, in.entry.origin.property(in.r.cfg.Cluster, batchIndex)))
 	in.markRefused(meta)
 	e := localEntry{topic: in.target(partition), meta: meta, payload: payload, index: max(batchIndex, 0), messages: 1, deadLetter: in.schema.refusal}
 	if meta.GetNumChunksFromMsg() > 1 {
@@ -276,11 +276,11 @@ func (in *ingestion) deadLetterProperties(reason string) []*pulsarpb.KeyValue {
 // deadLetter stores the entry's bytes as the payload of a plain message on the dead-letter
 // topic, where no consumer parses or decompresses them.
 func (in *ingestion) deadLetter(reason string) error {
-	u := in.r.up
+	cfg := in.r.cfg
 	in.schema = mappedSchema{}
 	meta := &pulsarpb.MessageMetadata{
-		ProducerName: proto.String("wayside"), SequenceId: proto.Uint64(0), PublishTime: proto.Uint64(uint64(u.o.Clock().UnixMilli())),
-		Properties: append(in.deadLetterProperties(reason), pair(parkedPrefix+"whole", "true"), pair(downProperty, in.entry.origin.property(u.o.Cluster, -1))),
+		ProducerName: proto.String("wayside"), SequenceId: proto.Uint64(0), PublishTime: proto.Uint64(uint64(cfg.Clock().UnixMilli())),
+		Properties: append(in.deadLetterProperties(reason), pair(parkedPrefix+"whole", "true"), pair(downProperty, in.entry.origin.property(cfg.Cluster, -1))),
 	}
 	// The last index sorts after any of the entry's messages that were dead-lettered singly.
 	return in.publishMessage(localEntry{topic: in.r.d.park, meta: meta, payload: in.frame.data, index: lastPartIndex, messages: 1, deadLetter: reason})
@@ -299,13 +299,13 @@ type localEntry struct {
 
 // fits reports whether local consumers can receive an entry.
 func (in *ingestion) fits(meta *pulsarpb.MessageMetadata, payloadSize int) bool {
-	limit := in.r.up.o.MaxMessageSize
+	limit := in.r.cfg.MaxMessageSize
 	return payloadSize <= limit && payloadSize+proto.Size(meta) <= limit+metadataAllowance
 }
 
 // chunkSize returns the payload size of the chunks that are made here. It depends only on
 // the configuration, so a redelivered message is cut at the same offsets.
-func (in *ingestion) chunkSize() int { return max(in.r.up.o.MaxMessageSize/2, 1) }
+func (in *ingestion) chunkSize() int { return max(in.r.cfg.MaxMessageSize/2, 1) }
 
 // chunkMetadataSize is room for the chunk fields that publishMessage adds to the metadata.
 const chunkMetadataSize = 256
@@ -316,7 +316,7 @@ func (in *ingestion) publishMessage(e localEntry) error {
 		return in.publish(e)
 	}
 	size, payload := in.chunkSize(), e.payload
-	metadataFits := size+proto.Size(e.meta)+chunkMetadataSize <= in.r.up.o.MaxMessageSize+metadataAllowance
+	metadataFits := size+proto.Size(e.meta)+chunkMetadataSize <= in.r.cfg.MaxMessageSize+metadataAllowance
 	if len(e.meta.EncryptionKeys) > 0 || !metadataFits {
 		return fmt.Errorf("the message is %w", errDoesNotFit)
 	}
@@ -345,7 +345,7 @@ func (in *ingestion) publishChunk(e localEntry) error {
 		largest = min(largest, limit)
 	}
 	parts := 1
-	if largest > in.r.up.o.MaxMessageSize && len(e.meta.EncryptionKeys) == 0 {
+	if largest > in.r.cfg.MaxMessageSize && len(e.meta.EncryptionKeys) == 0 {
 		parts = (largest + in.chunkSize() - 1) / in.chunkSize()
 	}
 	size := (len(payload) + parts - 1) / parts
@@ -369,7 +369,7 @@ func (in *ingestion) publishChunk(e localEntry) error {
 const maxParts = 1 << 14
 
 func (in *ingestion) producer(topic edge.TopicName) (*inproc.Producer, error) {
-	return in.r.land.producer(in.r.up.run, landed{topic, in.entry.origin.producer(in.entry.consumer.stream)})
+	return in.r.land.producer(in.r.cfg.Context, landed{topic, in.entry.origin.producer(in.entry.consumer.stream)})
 }
 
 // publish hands one entry to its local topic. It blocks while too much is in flight.

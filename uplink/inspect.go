@@ -4,33 +4,15 @@ import (
 	"context"
 	"slices"
 	"strings"
-
-	"google.golang.org/protobuf/proto"
-
-	"wayside/edge"
-	"wayside/wire/pulsarpb"
 )
 
 // TopicMissing reports whether the broker at url serves the namespace of topic but has no such
 // topic. It creates nothing. Any other refusal, such as an unknown namespace or a missing
 // permission, yields false; so does a broker older than protocol version 21 (PIP-344).
 func TopicMissing(ctx context.Context, url string, a Auth, topic string) (bool, error) {
-	o := DefaultOptions()
-	o.URL, o.Auth = url, a
-	l := newLink(&o, newGroup())
+	l := defaultPool(url, a)
 	defer l.close()
-	conn, err := l.knock(ctx)
-	if err != nil {
-		return false, err
-	}
-	defer conn.close()
-	answer, err := conn.request(&pulsarpb.CommandPartitionedTopicMetadata{Topic: &topic, RequestId: conn.requestID(), MetadataAutoCreationEnabled: proto.Bool(false)},
-		pulsarpb.BaseCommand_PARTITIONED_METADATA_RESPONSE)
-	if err != nil || answer.GetPartitionMetadataResponse().GetError() != pulsarpb.ServerError_TopicNotFound {
-		return false, err
-	}
-	answer, err = conn.request(&pulsarpb.CommandLookupTopic{Topic: &topic, RequestId: conn.requestID()}, pulsarpb.BaseCommand_LOOKUP_RESPONSE)
-	return err == nil && answer.GetLookupTopicResponse().GetResponse() != pulsarpb.CommandLookupTopicResponse_Failed, err
+	return l.topicMissing(ctx, topic)
 }
 
 // Targets returns the distinct cloud topics of the valid routes as tenant/namespace/topic. A "*"
@@ -41,12 +23,9 @@ func (o *Options) Targets() (targets []string) {
 	if id == "" {
 		id = wildcard
 	}
-	t, _ := parseTable(id, o.URL, o.SelfAddresses, o.Routes) // invalid routes are reported by New
+	t, _ := parseTable(id, o.Routes, nil, false) // invalid routes are reported by New
 	for _, r := range t.routes {
-		name, err := edge.ParseTopicName(strings.ReplaceAll(r.from.tenant+"/"+r.from.namespace+"/"+r.from.local, "*", wildcard))
-		if err == nil {
-			name, _, err = t.places(r, name)
-		}
+		name, err := t.sampleTarget(r, wildcard)
 		if target := strings.ReplaceAll(name.NamespaceName()+"/"+name.Local, wildcard, "*"); err == nil && !slices.Contains(targets, target) {
 			targets = append(targets, target)
 		}

@@ -30,7 +30,7 @@ const (
 // client could, but it waits for ever for an issuer that is silent, trusts the wall clock,
 // and keeps to a token that the cloud has refused.
 type issuer struct {
-	o *Options
+	o *linkConfig
 	g *login
 
 	mu    sync.Mutex // held while the issuer is asked

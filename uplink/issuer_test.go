@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -16,6 +17,8 @@ import (
 	"time"
 
 	"wayside/uplink/api"
+	"wayside/wire/pulsarpb"
+	"wayside/wire/wiretest"
 )
 
 // tokens is an issuer for tests. It gives tokens that say whose they are and until when.
@@ -168,13 +171,12 @@ func TestSecretsAreHidden(t *testing.T) {
 		"oauth2": {OAuth2: &OAuth2{Key: func() ([]byte, error) { return is.key(secret), nil }}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			cloud := startStub(t)
-			cloud.set(func() { cloud.deny = "no authentication by {data}, that is " + secret })
+			cloud := startDenyingBroker(t, func(data string) string { return "no authentication by " + data + ", that is " + secret })
 			var said bytes.Buffer
-			o := testOptions(cloud.url(), Route{From: "a"})
+			o := testConfig(cloud)
 			o.Auth, o.Logger = auth, slog.New(slog.NewTextHandler(&said, &slog.HandlerOptions{Level: slog.LevelDebug}))
-			wg := newGroup()
-			l := newLink(&o, wg)
+			wg := new(sync.WaitGroup)
+			l := newLink(o, wg)
 			_, err := l.acquire()
 			if err == nil {
 				t.Fatal("is let in")
@@ -206,4 +208,30 @@ func TestSecretsAreHidden(t *testing.T) {
 			}
 		})
 	}
+}
+
+// startDenyingBroker returns the URL of a broker that rejects every CONNECT with reason(its auth data).
+func startDenyingBroker(t *testing.T, reason func(data string) string) string {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { l.Close() })
+	go func() {
+		for {
+			conn, err := l.Accept()
+			if err != nil {
+				return
+			}
+			go func() {
+				p := wiretest.NewPeer(conn, time.Minute)
+				defer p.Close()
+				for got, err := p.Next(); err == nil; got, err = p.Next() {
+					text := reason(string(got.GetConnect().GetAuthData()))
+					_ = p.Send(&pulsarpb.CommandError{RequestId: new(uint64(0)), Error: pulsarpb.ServerError_AuthenticationError.Enum(), Message: &text}) // Next fails too
+				}
+			}()
+		}
+	}()
+	return "pulsar://" + l.Addr().String()
 }

@@ -13,7 +13,7 @@ import (
 // landing caches the local producers of a downlink. They all use deduplication, so an entry
 // is stored once even if the process dies between the commit and the acknowledgement.
 type landing struct {
-	up   *Uplink
+	cfg  *pullerConfig
 	most int // producers open at a time
 	turn int
 
@@ -36,14 +36,14 @@ const openProducers = 16
 // probe returns an error if the target topic of d does not accept a producer now.
 func (l *landing) probe(ctx context.Context, d *downlink) error {
 	to := d.to
-	n, err := l.up.broker.Metadata(catalog.WithSystemTopic(ctx), to, true)
+	n, err := l.cfg.Broker.Metadata(catalog.WithSystemTopic(ctx), to, true)
 	if err != nil {
 		return err
 	}
 	if n > 0 {
 		to = to.WithPartition(0)
 	}
-	_, err = l.producer(ctx, landed{to, lineOf(l.up.o.URL, d.from.String(), d.Subscription)})
+	_, err = l.producer(ctx, landed{to, lineOf(l.cfg.URL, d.from.String(), d.Subscription)})
 	return err
 }
 
@@ -55,7 +55,7 @@ func (l *landing) producer(ctx context.Context, at landed) (*inproc.Producer, er
 		p.used = l.turn
 		return p.Producer, nil
 	}
-	p, err := l.up.openLocalProducer(catalog.WithSystemTopic(ctx), at.topic, at.name)
+	p, err := openLocalProducer(catalog.WithSystemTopic(ctx), l.cfg.Broker, at.topic, at.name)
 	if err != nil {
 		return nil, err
 	}

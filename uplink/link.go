@@ -2,7 +2,10 @@ package uplink
 
 import (
 	"bytes"
+	"context"
+	"crypto/tls"
 	"errors"
+	"log/slog"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -10,20 +13,66 @@ import (
 
 	"github.com/apache/pulsar-client-go/pulsar"
 	"github.com/prometheus/client_golang/prometheus"
+
+	"wayside/uplink/api"
+	"wayside/wire"
 )
+
+// linkConfig configures a pool. The fields that uplink.Options has too are documented there.
+type linkConfig struct {
+	URL, Listener string
+	Auth          Auth
+	Logger        *slog.Logger
+	Clock         func() time.Time
+
+	ConnectTimeout, OperationTimeout, KeepAlive time.Duration
+	BackoffMin, BackoffMax, RefusedBackoffMax   time.Duration
+	ReconnectsPerMinute                         int
+	ReconnectWindow                             time.Duration
+
+	// ClientMemory is how many bytes of messages the official client may hold.
+	ClientMemory int64
+	// DataCap counts the connections, and prevents new ones while it blocks the link. It may be nil.
+	DataCap *capController
+}
+
+// A runner starts goroutines that its owner waits for. *sync.WaitGroup is one.
+type runner interface{ Go(func()) }
+
+// Auth is how the uplink proves who it is, and whom it trusts. At most one of Token, Basic,
+// OAuth2 and Certificate is set. Functions are called again for each connection, so that
+// renewed files take effect. What they return is kept out of logs, status and errors.
+type Auth struct {
+	Token func() (string, error)
+	Basic func() (user, password string, err error)
+	// OAuth2 gets tokens from an issuer.
+	OAuth2 *OAuth2
+	// Certificate is the client's certificate with its key.
+	Certificate func() (*tls.Certificate, error)
+	// Roots are PEM certificates that are trusted instead of the system's; nil for those.
+	Roots func() ([]byte, error)
+	// ServerName is what the cloud's certificate has to be for, and what a proxy on the way
+	// is told (SNI). "" for the host that is dialled.
+	ServerName string
+}
+
+// OAuth2 are client credentials. Issuer may be "", then the key names it.
+type OAuth2 struct {
+	Issuer, Audience, Scope string
+	// Key is a key file as Pulsar's own clients read it: JSON with client_id and client_secret.
+	Key func() ([]byte, error)
+}
 
 // link is the way to the cloud that all topics share: one client of the official
 // library, and its successor when it has gone silent.
 type link struct {
-	o      *Options
+	o      *linkConfig
 	gate   *gate
-	flight flight
 	packer *packer
 	login  *login
 	folder *folder
-	wg     *group // of clients being closed
+	wg     runner // of clients being closed
 	meter  *meter // nil for none
-	bar    atomic.Pointer[bar]
 
 	hosts []string     // of the service URL
 	host  atomic.Int32 // index of the preferred host: the last one that worked
@@ -56,10 +105,15 @@ type client struct {
 	retired  bool         // guarded by link.mu
 }
 
-func newLink(o *Options, wg *group) *link {
+// newLink returns a pool that has no connection yet. config.URL must be valid. Producers and
+// clients are closed in the background, on goroutines that wg starts.
+func newLink(config linkConfig, wg runner) *link {
+	o := &config
 	l := &link{o: o, gate: newGate(o), login: newLogin(o), packer: newPacker(), wg: wg}
 	l.hosts, _ = Hosts(o.URL) // callers have validated the URL
-	l.flight.window, l.flight.patience = o.WindowBytes-o.BatchBytes, o.ReceiptTimeout/4
+	if o.DataCap != nil {
+		l.meter = o.DataCap.socketMeter()
+	}
 	l.doubted.Store(true)
 	l.folder = newFolder(o.Logger, l.note, l.login.hide)
 	l.folder.connected = l.connected
@@ -72,8 +126,10 @@ func (l *link) connected() { _ = l.meter.look() }
 
 // acquire returns the client, made if need be. release gives it back.
 func (l *link) acquire() (*client, error) {
-	if b := l.bar.Load(); b != nil {
-		return nil, errors.New(b.reason)
+	if l.o.DataCap != nil {
+		if b := l.o.DataCap.blocked(); b != nil {
+			return nil, errors.New(b.reason)
+		}
 	}
 	if err := l.prove(); err != nil {
 		return nil, err
@@ -117,7 +173,7 @@ func (l *link) dial(host int, roots []byte, refusals *sendErrors) (pulsar.Client
 		ConnectionTimeout: l.o.ConnectTimeout, // none by default
 		OperationTimeout:  l.o.OperationTimeout,
 		KeepAliveInterval: l.o.KeepAlive,
-		MemoryLimitBytes:  l.o.clientMemory(),
+		MemoryLimitBytes:  l.o.ClientMemory,
 		Logger:            &lines{f: l.folder, refusals: refusals},
 		// Nobody reads the client's metrics, and a second client may not share them.
 		MetricsRegisterer:  prometheus.NewRegistry(),
@@ -177,7 +233,7 @@ func (c *client) closeUnusedLocked() {
 // lose counts bytes that a closed producer took with it: the client never gives them
 // back to its memory limit. When they have become much the client is replaced.
 func (c *client) lose(bytes int64) {
-	if c.leaked.Add(bytes) > c.link.o.clientMemory()/2 {
+	if c.leaked.Add(bytes) > c.link.o.ClientMemory/2 {
 		c.retire()
 	}
 }
@@ -262,3 +318,58 @@ func (l *link) hintSince(t time.Time) (text string, denied bool) {
 	}
 	return l.hint, l.denied
 }
+
+// openFailed tells the gate why a producer or consumer could not be created, and says what
+// that means for its topic: what most bounds the pause, 0 if the gate alone decides. What
+// the cloud itself says concerns this topic; all else concerns the link.
+func (l *link) openFailed(err error, since, now time.Time) (state api.State, reason string, most time.Duration) {
+	reason, denied := l.why(err, since)
+	name, _ := serverError(err.Error())
+	kind := classify(err)
+	switch {
+	case denied:
+		l.gate.failed(now, since, true, reason)
+		return api.Refused, reason, 0
+	case kind == refused || kind == poison:
+		l.gate.left()
+		return api.Refused, reason, l.o.RefusedBackoffMax
+	case name != "" || strings.Contains(err.Error(), "server error"):
+		l.gate.left()
+		return api.BackingOff, reason, l.o.BackoffMax
+	}
+	if own := (*unwelcome)(nil); !errors.As(err, &own) { // knock has tried every host already
+		l.failOver(since)
+	}
+	if strings.Contains(err.Error(), "timed out") {
+		l.silent(since)
+	}
+	if errors.Is(err, context.DeadlineExceeded) { // of the client's own tries
+		l.doubted.Store(true)
+	}
+	l.gate.missed(now, since, reason)
+	return api.BackingOff, reason, 0
+}
+
+// partitionCount asks the cloud how many partitions a topic has. It returns 0 for a topic that is
+// not partitioned or does not exist.
+func (l *link) partitionCount(topic string) (int, error) {
+	c, err := l.acquire()
+	if err != nil {
+		return 0, err
+	}
+	defer c.release()
+	names, err := c.TopicPartitions(topic)
+	if err != nil || len(names) == 1 && names[0] == topic {
+		return 0, err
+	}
+	return len(names), nil
+}
+
+// redact removes the credentials that were sent to the cloud from text.
+func (l *link) redact(text string) string { return l.login.hide(text) }
+
+// credentialInfo describes the token or certificate that was last presented to the cloud.
+func (l *link) credentialInfo() CredentialInfo { return l.login.shown() }
+
+// zstdEncoder returns the encoder that all producers share.
+func (l *link) zstdEncoder() (*wire.ZstdEncoder, error) { return l.packer.encoder() }

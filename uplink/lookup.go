@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"wayside/edge"
 	"wayside/wire/pulsarpb"
 )
 
@@ -141,3 +142,33 @@ const (
 	maxSourcePartitions = 1024
 	maxBrokers          = 64
 )
+
+// getSchema fetches a schema over a connection of its own. It returns nil if the cloud does
+// not have the version.
+func (l *link) getSchema(ctx context.Context, topic string, version []byte) (*edge.Schema, error) {
+	pool, err := l.openPool(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer pool.close()
+	c := pool.service
+	reply, err := c.request(&pulsarpb.CommandGetSchema{RequestId: c.requestID(), Topic: &topic, SchemaVersion: version}, pulsarpb.BaseCommand_GET_SCHEMA_RESPONSE)
+	if err != nil {
+		return nil, err
+	}
+	r := reply.GetGetSchemaResponse()
+	switch {
+	case r.ErrorCode != nil && r.GetErrorCode() != pulsarpb.ServerError_TopicNotFound:
+		return nil, c.brokerError(r.GetErrorCode(), r.GetErrorMessage())
+	case r.ErrorCode != nil || r.Schema == nil:
+		return nil, nil
+	}
+	s := &edge.Schema{Name: r.Schema.GetName(), Type: int32(r.Schema.GetType()), Data: r.Schema.GetSchemaData()}
+	for _, p := range r.Schema.GetProperties() {
+		if s.Properties == nil {
+			s.Properties = map[string]string{}
+		}
+		s.Properties[p.GetKey()] = p.GetValue()
+	}
+	return s, nil
+}

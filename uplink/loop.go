@@ -29,7 +29,7 @@ func (f *forwarder) loop() {
 			f.schedule(f.looked)
 		}
 		if queued && !f.queued {
-			f.up.link.flight.leave(f.inbox.wake)
+			f.up.flight.leave(f.inbox.wake)
 		}
 		f.publish(now)
 		if f.quiet() { // the room that a backlog has needed is not kept
@@ -75,7 +75,7 @@ func (f *forwarder) progress(now time.Time) {
 	f.back.reset()
 	f.noteSuccess()
 	f.up.link.gate.received(now)
-	f.up.link.flight.land(f.landed, now)
+	f.up.flight.land(f.landed, now)
 }
 
 func (f *forwarder) happened(e *event, now time.Time) {
@@ -194,7 +194,7 @@ func (f *forwarder) onParked(e *event, now time.Time) {
 // is logged.
 func (f *forwarder) sayParked(it *item, now time.Time) {
 	n := f.counts.parked.Add(1)
-	if !f.parkSaid.IsZero() && now.Sub(f.parkSaid) < foldSpan {
+	if !f.parkSaid.IsZero() && now.Sub(f.parkSaid) < time.Minute {
 		return
 	}
 	f.parkSaid = now

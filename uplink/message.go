@@ -4,7 +4,6 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/apache/pulsar-client-go/pulsar"
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
@@ -24,7 +23,7 @@ type message struct {
 	deliverAt  int64 // ms since 1970, 0 for at once
 	sequence   int64 // of its producer here
 	part       int32 // place in its batch, −1 for none
-	schema     pulsar.Schema
+	schema     cloudSchema
 
 	replicateTo []string                  // clusters that the producer restricted replication to
 	format      *pulsarpb.MessageMetadata // see storedFormat; nil for a plain payload
@@ -146,7 +145,7 @@ func (f *forwarder) fill(it *item, e *edge.Entry, s *wire.Single) {
 	case m.encrypted():
 		it.encoding, it.schema = encryptedEncoding(m.format), e.Meta.Batch
 	case m.recompress && f.route.Compression != CompressionZstd:
-		it.encoding.compression = CompressionZstd
+		it.encoding.compression = codecZstd
 	}
 	if schema, ok := m.schema.(*pass); ok && schema.refusal != "" && f.looked.Sub(schema.refusedAt) < schemaRefusalTTL {
 		it.park = schema.refusal
@@ -159,37 +158,6 @@ func (f *forwarder) fill(it *item, e *edge.Entry, s *wire.Single) {
 	m.altered.addIf(tellable(m.event) != m.event, AlteredEventTime)
 	m.altered.addIf(tellable(m.deliverAt) != m.deliverAt, AlteredDeliverAt)
 	f.precompress(it, header.zstdPayload, len(e.Data))
-}
-
-// outgoing is the message as the official client takes it. The sequence id is the
-// topic-wide index, the same after any restart.
-func (f *forwarder) outgoing(it *item) *parcel {
-	m, out := &it.msg, new(parcel)
-	out.sequence = int64(it.first)
-	out.ProducerMessage = pulsar.ProducerMessage{
-		Key: string(m.key), OrderingKey: string(m.ordering),
-		Properties: f.properties(it), EventTime: time.UnixMilli(f.up.eventOf(it)),
-		SequenceID: &out.sequence, Schema: m.schema, ReplicationClusters: m.replicateTo,
-	}
-	out.Payload, out.ciphertext = m.clientPayload()
-	return out
-}
-
-// clientPayload returns the payload to give to the client, which sends nil as a null value, and
-// for an encrypted or precompressed message what replaces it.
-func (m *message) clientPayload() (payload []byte, encrypted *ciphertext) {
-	payload = m.payload
-	if m.encrypted() || m.precompressed {
-		encrypted = &ciphertext{m.format, m.payload}
-		payload = encrypted.placeholder()
-	}
-	switch {
-	case m.null:
-		return nil, encrypted
-	case payload == nil:
-		return []byte{}, encrypted
-	}
-	return payload, encrypted
 }
 
 // originProperty tells of a message which it is: the birth id of its topic, and its index.
@@ -258,4 +226,25 @@ func unacked(d *edge.Delivery) int {
 		}
 	}
 	return n
+}
+
+// outgoing returns the message to send for it. The sequence ID is the topic-wide index, which
+// is the same after any restart.
+func (f *forwarder) outgoing(it *item) parcel {
+	m := &it.msg
+	out := parcel{
+		SequenceID: int64(it.first), Key: string(m.key), OrderingKey: string(m.ordering),
+		Properties: f.properties(it), EventTime: time.UnixMilli(f.up.eventOf(it)),
+		Schema: m.schema, ReplicationClusters: m.replicateTo,
+	}
+	out.setPayload(m.payload, m.null, m.passthroughFormat())
+	return out
+}
+
+// passthroughFormat returns the format of a payload that is sent as it is, or nil.
+func (m *message) passthroughFormat() *pulsarpb.MessageMetadata {
+	if m.encrypted() || m.precompressed {
+		return m.format
+	}
+	return nil
 }

@@ -13,14 +13,14 @@ import (
 // A link that comes back at this machine (a modem that has dialled, a WLAN, a tunnel) brings a route of IP, and the kernel
 // tells of that. One that comes back further away can only be tried.
 
-// watchNetwork tells the gate of new routes until the uplink stops. Where the kernel does not tell, the pauses hold.
-func (u *Uplink) watchNetwork() {
+// watchNetwork tells the gate of new routes until ctx ends. Where the kernel does not tell, the pauses hold.
+func (l *link) watchNetwork(ctx context.Context) {
 	news, err := listenRoutes()
 	if err != nil {
-		u.o.Logger.Debug("the kernel does not tell of new routes", "error", err)
+		l.o.Logger.Debug("the kernel does not tell of new routes", "error", err)
 		return
 	}
-	hearRoutes(u.run, news, u.link.gate)
+	hearRoutes(ctx, news, l.gate)
 }
 
 // listenRoutes asks the kernel to tell of routes. It needs no rights.

@@ -1,10 +1,10 @@
 package uplink
 
 import (
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"time"
 
 	"wayside/edge"
@@ -100,30 +100,6 @@ type Options struct {
 	fault bool
 }
 
-// Auth is how the uplink proves who it is, and whom it trusts. At most one of Token, Basic,
-// OAuth2 and Certificate is set. Functions are called again for each connection, so that
-// renewed files take effect. What they return is kept out of logs, status and errors.
-type Auth struct {
-	Token func() (string, error)
-	Basic func() (user, password string, err error)
-	// OAuth2 gets tokens from an issuer.
-	OAuth2 *OAuth2
-	// Certificate is the client's certificate with its key.
-	Certificate func() (*tls.Certificate, error)
-	// Roots are PEM certificates that are trusted instead of the system's; nil for those.
-	Roots func() ([]byte, error)
-	// ServerName is what the cloud's certificate has to be for, and what a proxy on the way
-	// is told (SNI). "" for the host that is dialled.
-	ServerName string
-}
-
-// OAuth2 are client credentials. Issuer may be "", then the key names it.
-type OAuth2 struct {
-	Issuer, Audience, Scope string
-	// Key is a key file as Pulsar's own clients read it: JSON with client_id and client_secret.
-	Key func() ([]byte, error)
-}
-
 // The window by default. A wider one is for what goes up.
 const (
 	usualMessages = 600
@@ -167,7 +143,7 @@ func DefaultOptions() Options {
 
 // clientMemory is what the official client may hold of all topics together, in bytes;
 // beyond it a send waits. Half of it, which is never lost to closed producers, has room for the widest window.
-func (o *Options) clientMemory() int64 { return max(4<<20, 3*int64(o.WindowBytes)*widest/narrow) }
+func (o *Options) clientMemory() int64 { return max(4<<20, 3*int64(o.WindowBytes)*maxGrowth) }
 
 // maxEdgeID bounds EdgeID in bytes.
 const maxEdgeID = 256
@@ -214,3 +190,32 @@ func (o *Options) sizes() sizes {
 
 // grace is how long a stop waits for goroutines once it no longer waits for receipts.
 func (o *Options) grace() time.Duration { return o.BackoffMin }
+
+// ValidateRoutes checks o.Routes and o.Downlinks, and returns an error with one line for each
+// problem. It also uses o.EdgeID, and o.URL and o.SelfAddresses to detect loops, but does not
+// validate them.
+func ValidateRoutes(o Options) error {
+	_, err := o.routeTable(o.Routes)
+	return err
+}
+
+// routeTable compiles routes together with o.Downlinks.
+func (o *Options) routeTable(routes []Route) (*table, error) {
+	return parseTable(o.EdgeID, routes, o.Downlinks, o.pointsToSelf())
+}
+
+// pointsToSelf reports whether the service URL names this broker.
+func (o *Options) pointsToSelf() bool {
+	hosts, _ := Hosts(o.URL) // none for an invalid URL
+	return slices.ContainsFunc(hosts, func(host string) bool { return slices.Contains(o.SelfAddresses, host) })
+}
+
+// linkConfig returns the settings of the connection pool.
+func (o *Options) linkConfig() linkConfig {
+	return linkConfig{
+		URL: o.URL, Listener: o.Listener, Auth: o.Auth, Logger: o.Logger, Clock: o.Clock,
+		ConnectTimeout: o.ConnectTimeout, OperationTimeout: o.OperationTimeout, KeepAlive: o.KeepAlive,
+		BackoffMin: o.BackoffMin, BackoffMax: o.BackoffMax, RefusedBackoffMax: o.RefusedBackoffMax,
+		ReconnectsPerMinute: o.ReconnectsPerMinute, ReconnectWindow: o.ReconnectWindow, ClientMemory: o.clientMemory(),
+	}
+}

@@ -87,7 +87,7 @@ func TestDownlinksAreChecked(t *testing.T) {
 		{name: "elsewhere", d: []Downlink{{From: "a", To: "b"}}, route: []Route{{From: "b", To: "c"}}},
 		{name: "home", d: []Downlink{{From: "a"}}, self: "c:1", want: []string{"from this very broker"}},
 	} {
-		table, err := parseTable("edge-1", "pulsar://c:1", nil, c.route)
+		table, err := parseTable("edge-1", c.route, nil, false)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -102,7 +102,7 @@ func TestDownlinksAreChecked(t *testing.T) {
 			}
 		}
 	}
-	table, _ := parseTable("edge-1", "pulsar://c:1", nil, nil)
+	table, _ := parseTable("edge-1", nil, nil, false)
 	if err := table.addDownlinks([]Downlink{{From: "x/y/a", To: "{edge}-{topic}"}}, false); err != nil {
 		t.Fatal(err)
 	}

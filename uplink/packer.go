@@ -32,8 +32,8 @@ func newPacker() *packer {
 }
 
 // place waits until one more producer may be made; leave is called when it has been.
-func (k *packer) place(run context.Context, how Compression) (leave func(), err error) {
-	if how != CompressionLZ4 {
+func (k *packer) place(run context.Context, how codec) (leave func(), err error) {
+	if how != codecLZ4 {
 		return func() {}, nil
 	}
 	select {

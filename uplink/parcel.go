@@ -2,42 +2,85 @@ package uplink
 
 import (
 	"context"
+	"time"
 
 	"github.com/apache/pulsar-client-go/pulsar"
+
+	"wayside/wire/pulsarpb"
 )
 
-// parcel is a message in the hands of the official client, with what its outcome is told by.
+// parcel is a message to send. Its byte slices must not be modified after it is sent.
 type parcel struct {
-	pulsar.ProducerMessage
-	sequence   int64       // what SequenceID points to
-	ciphertext *ciphertext // replaces Payload; nil unless the message is encrypted or precompressed
+	SequenceID       int64
+	Key, OrderingKey string
+	Properties       map[string]string
+	EventTime        time.Time
+	// DeliverAt is the delivery time. A message that has one is not batched; see single.
+	DeliverAt           time.Time
+	Schema              cloudSchema
+	ReplicationClusters []string
 
-	session *session
-	index   uint64
-	size    int
-	price   int64
+	payload    []byte      // for the client, which sends nil as a null value
+	ciphertext *ciphertext // replaces payload; nil unless the message is encrypted or precompressed
 }
 
-// send hands a parcel over, which is not the caller's any more. It may wait for the client's memory, at most
-// until ctx ends. The outcome is posted from the client's goroutines, or from here. frames are those that it adds.
-func (s *session) send(ctx context.Context, index uint64, size, frames int, p *parcel) {
-	p.session, p.index, p.size, p.price = s, index, size, priceOf(size, frames)
+// setPayload sets the payload, or a null value. If format is not nil, payload is already encrypted
+// or compressed as format says, and the producer must have the matching encoding.
+func (m *parcel) setPayload(payload []byte, null bool, format *pulsarpb.MessageMetadata) {
+	m.payload, m.ciphertext = payload, nil
+	if format != nil {
+		m.ciphertext = &ciphertext{format, payload}
+		m.payload = m.ciphertext.placeholder()
+	}
+	switch {
+	case null:
+		m.payload = nil
+	case m.payload == nil:
+		m.payload = []byte{}
+	}
+}
+
+// payloadSize returns the bytes of the payload that is sent.
+func (m *parcel) payloadSize() int {
+	if m.ciphertext != nil {
+		return len(m.ciphertext.payload)
+	}
+	return len(m.payload)
+}
+
+// pendingSend is a message that the official client holds.
+type pendingSend struct {
+	pulsar.ProducerMessage
+	sequence int64 // SequenceID points to it
+	session  *session
+	index    uint64
+	size     int
+	price    int64
+}
+
+// send hands m to the client. It may wait for the client's memory until ctx ends. index identifies
+// m in the result. size is its bytes, and frames is 0 if it joins an open batch and 1 otherwise.
+func (s *session) send(ctx context.Context, index uint64, size, frames int, m *parcel) {
+	p := &pendingSend{sequence: m.SequenceID, session: s, index: index, size: size, price: priceOf(size, frames)}
+	p.ProducerMessage = pulsar.ProducerMessage{
+		Payload: m.payload, Key: m.Key, OrderingKey: m.OrderingKey, Properties: m.Properties, SequenceID: &p.sequence,
+		EventTime: m.EventTime, DeliverAt: m.DeliverAt, Schema: m.Schema, ReplicationClusters: m.ReplicationClusters,
+	}
 	s.hand(p.price)
 	s.bytes.Add(int64(size))
-	if p.ciphertext != nil {
-		s.crypto.push(p.ciphertext)
-		p.ciphertext = nil
+	if m.ciphertext != nil {
+		s.crypto.push(m.ciphertext)
 	}
 	s.p.SendAsync(ctx, &p.ProducerMessage, p.answered)
 }
 
-func (p *parcel) answered(id pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
+func (p *pendingSend) answered(id pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
 	s := p.session
 	if err != nil {
 		s.bytes.Add(-int64(p.size))
 		s.settle(p.price)
 		s.broken.Store(true)
-		s.post(event{session: s, what: sessionAnswer, index: p.index, err: err})
+		s.post(sendResult{Producer: s, Index: p.index, Err: err})
 		return
 	}
 	r := &s.receipt
@@ -49,7 +92,7 @@ func (p *parcel) answered(id pulsar.MessageID, _ *pulsar.ProducerMessage, err er
 		r.before = append(r.before, p.index)
 		return
 	}
-	e := event{session: s, what: sessionAnswer, index: p.index, before: r.before, at: placeOf(id)}
+	e := sendResult{Producer: s, Index: p.index, Before: r.before, ID: cloudID{id.LedgerID(), id.EntryID()}}
 	s.bytes.Add(-r.bytes)
 	s.settle(r.price)
 	*r = receipt{}

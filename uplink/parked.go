@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/hex"
 	"errors"
+	"log/slog"
 	"slices"
 	"strconv"
 	"strings"
@@ -16,6 +17,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/inproc"
 	"wayside/uplink/api"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
@@ -23,10 +25,25 @@ import (
 
 // Bounds of a page: messages, entries that are looked at for it, and bytes of these.
 const (
-	parkedLooks = 5000
-	parkedBytes = 32 << 20
-	maxExcerpt  = 1024 // bytes of a payload that are shown
+	parkedLooks   = 5000
+	parkedBytes   = 32 << 20
+	entryOverhead = 64   // bytes counted for each entry beside its payload
+	maxExcerpt    = 1024 // bytes of a payload that are shown
 )
+
+// deadLetterQueue gives access to the dead letters on all dead letter topics of a broker.
+type deadLetterQueue struct {
+	broker         *broker.Broker
+	isTopic        func(edge.TopicName) bool
+	maxMessageSize int
+	log            *slog.Logger
+}
+
+// newDeadLetterQueue returns the queue of b. isTopic reports whether a topic is configured as a
+// dead letter topic; topics with the default name always count.
+func newDeadLetterQueue(b *broker.Broker, isTopic func(edge.TopicName) bool, maxMessageSize int, log *slog.Logger) *deadLetterQueue {
+	return &deadLetterQueue{broker: b, isTopic: isTopic, maxMessageSize: maxMessageSize, log: log}
+}
 
 // parkedEntry is what is parked, opened.
 type parkedEntry struct {
@@ -38,11 +55,10 @@ type parkedEntry struct {
 }
 
 // parkingTopics are those that exist, in order.
-func (u *Uplink) parkingTopics() (all []edge.TopicName) {
-	t := u.table.Load()
+func (u *deadLetterQueue) parkingTopics() (all []edge.TopicName) {
 	for _, name := range u.broker.Names("") {
 		base, _ := name.Partition()
-		if name.IsPersistent() && (base.Local == parkedSubscription || t.isParking(name)) {
+		if name.IsPersistent() && (base.Local == parkedSubscription || u.isTopic(name)) {
 			all = append(all, name)
 		}
 	}
@@ -51,7 +67,7 @@ func (u *Uplink) parkingTopics() (all []edge.TopicName) {
 }
 
 // DeadLetters lists what is set aside, a page at a time.
-func (u *Uplink) DeadLetters(ctx context.Context, q api.DeadLetterQuery) (page api.DeadLetterPage, err error) {
+func (u *deadLetterQueue) DeadLetters(ctx context.Context, q api.DeadLetterQuery) (page api.DeadLetterPage, err error) {
 	page.Messages = []api.DeadLetter{}
 	topics := u.parkingTopics()
 	at, from := edge.TopicName{}, edge.Position{}
@@ -96,7 +112,7 @@ func (u *Uplink) DeadLetters(ctx context.Context, q api.DeadLetterQuery) (page a
 
 // lister makes one page.
 type lister struct {
-	u     *Uplink
+	u     *deadLetterQueue
 	q     *api.DeadLetterQuery
 	page  *api.DeadLetterPage
 	most  int
@@ -134,7 +150,7 @@ func (l *lister) topic(ctx context.Context, name edge.TopicName, from edge.Posit
 				return err
 			}
 			l.looks++
-			l.bytes += len(e.payload) + perMessage
+			l.bytes += len(e.payload) + entryOverhead
 			if m := e.message(); strings.Contains(m.Reason, l.q.Reason) {
 				l.page.Messages = append(l.page.Messages, m)
 			}
@@ -144,7 +160,7 @@ func (l *lister) topic(ctx context.Context, name edge.TopicName, from edge.Posit
 }
 
 // DeadLetter shows one message. topic may be empty if the id is on one topic only.
-func (u *Uplink) DeadLetter(ctx context.Context, topic, id string) (api.DeadLetter, error) {
+func (u *deadLetterQueue) DeadLetter(ctx context.Context, topic, id string) (api.DeadLetter, error) {
 	e, err := u.takeParked(ctx, topic, id)
 	if err != nil {
 		return api.DeadLetter{}, err
@@ -156,7 +172,7 @@ func (u *Uplink) DeadLetter(ctx context.Context, topic, id string) (api.DeadLett
 }
 
 // takeParked finds and opens what is parked under an id.
-func (u *Uplink) takeParked(ctx context.Context, topic, id string) (*parkedEntry, error) {
+func (u *deadLetterQueue) takeParked(ctx context.Context, topic, id string) (*parkedEntry, error) {
 	at, err := parsePosition(id)
 	if err != nil {
 		return nil, err
@@ -169,7 +185,7 @@ func (u *Uplink) takeParked(ctx context.Context, topic, id string) (*parkedEntry
 }
 
 // findParked finds the topic on which an entry is parked and not settled yet.
-func (u *Uplink) findParked(ctx context.Context, topic string, at edge.Position) (found *broker.Topic, err error) {
+func (u *deadLetterQueue) findParked(ctx context.Context, topic string, at edge.Position) (found *broker.Topic, err error) {
 	topics := u.parkingTopics()
 	if topic != "" {
 		name, err := edge.ParseTopicName(topic)
@@ -217,7 +233,7 @@ func parsePosition(id string) (p edge.Position, err error) {
 	return p, nil
 }
 
-func (u *Uplink) openParked(ctx context.Context, t *broker.Topic, at edge.Position) (*parkedEntry, error) {
+func (u *deadLetterQueue) openParked(ctx context.Context, t *broker.Topic, at edge.Position) (*parkedEntry, error) {
 	stored, err := t.Entry(ctx, at)
 	if err != nil {
 		return nil, err
@@ -237,7 +253,7 @@ func (u *Uplink) openParked(ctx context.Context, t *broker.Topic, at edge.Positi
 	}
 	e.payload = m.Payload
 	if m.Batch && m.NumMessages == 1 && m.EncryptionKeys == 0 {
-		e.openBatch(&m, u.o.MaxMessageSize)
+		e.openBatch(&m, u.maxMessageSize)
 	}
 	for _, p := range e.meta.Properties {
 		if name, ok := strings.CutPrefix(p.GetKey(), parkedPrefix); ok {
@@ -330,4 +346,87 @@ func excerpt(b []byte) (text string, isHex bool) {
 		return hex.EncodeToString(b), true
 	}
 	return string(cut), false
+}
+
+// retryDeadLetter passes a dead letter to send, and removes it from its topic if that succeeds.
+// topicName may be empty if only one topic has the ID.
+func (u *deadLetterQueue) retryDeadLetter(ctx context.Context, topicName, id string, send func(*parkedEntry) error) error {
+	e, err := u.takeParked(ctx, topicName, id)
+	if err != nil {
+		return err
+	}
+	if why := e.fixed(); why != "" {
+		return refuse("%s and was parked as it is: it cannot be sent again", why)
+	}
+	seat, err := takeParkedSeat(ctx, e.topic)
+	if err != nil {
+		return err
+	}
+	defer seat.Close()
+	if err := send(e); err != nil {
+		return err
+	}
+	u.log.Info("a parked message was sent again", "id", id, "on", e.topic.Name().String(), "target", e.marks["target"])
+	return settleParked(ctx, seat, e.at)
+}
+
+// dropDeadLetters removes dead letters. It removes none unless it finds all of them.
+func (u *deadLetterQueue) dropDeadLetters(ctx context.Context, topicName string, ids []string) error {
+	found := map[*broker.Topic][]edge.Position{}
+	for _, id := range ids { // all of them, or none
+		at, err := parsePosition(id)
+		if err != nil {
+			return err
+		}
+		t, err := u.findParked(ctx, topicName, at)
+		if err != nil {
+			return err
+		}
+		found[t] = append(found[t], at)
+	}
+	for t, at := range found {
+		seat, err := takeParkedSeat(ctx, t)
+		if err != nil {
+			return err
+		}
+		err = settleParked(ctx, seat, at...)
+		seat.Close()
+		if err != nil {
+			return err
+		}
+		u.log.Warn("parked messages were dropped by hand", "on", t.Name().String(), "messages", len(at))
+	}
+	return nil
+}
+
+// retryName returns the producer name under which the dead letter is retried, in the cloud or locally.
+func (e *parkedEntry) retryName(edgeID string) string {
+	return producerName(edgeID, e.topic.Name().String(), e.topic.IncarnationID(), "retry."+e.at.String(), 0)
+}
+
+// takeParkedSeat joins the reserved subscription. Whoever reads it alone keeps others out.
+func takeParkedSeat(ctx context.Context, t *broker.Topic) (*broker.Consumer, error) {
+	c, err := t.Subscribe(ctx, edge.SubscribeOptions{
+		Name: parkedSubscription, Type: edge.Shared, Durable: true, Consumer: "uplink", Epoch: -1, Own: true,
+	}, inproc.Discard{}, localPeer)
+	var busy *edge.InUseError
+	if errors.As(err, &busy) || errors.Is(err, edge.ErrConsumerBusy) || errors.Is(err, edge.ErrTypeMismatch) {
+		return nil, refuse("a client reads the subscription %s of %s alone: end it first", parkedSubscription, t.Name())
+	}
+	return c, err
+}
+
+func settleParked(ctx context.Context, seat *broker.Consumer, at ...edge.Position) error {
+	parts := make([]edge.AckID, 0, len(at))
+	for _, p := range at {
+		parts = append(parts, edge.AckID{Position: p})
+	}
+	done := make(chan error, 1)
+	seat.Ack(parts, false, func(err error) { done <- err })
+	select {
+	case err := <-done:
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 }

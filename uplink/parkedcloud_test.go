@@ -104,7 +104,7 @@ func TestCloudParked(t *testing.T) {
 	if _, err := retry(ids[2]); err != nil {
 		t.Fatal(err)
 	}
-	e, err := l.up.takeParked(l.context(), "", ids[0])
+	e, err := l.up.deadLetters.takeParked(l.context(), "", ids[0])
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -8,83 +8,46 @@ import (
 	"strings"
 	"time"
 
-	"github.com/apache/pulsar-client-go/pulsar"
-	"google.golang.org/protobuf/proto"
-
 	"wayside/edge"
-	"wayside/edge/broker"
-	"wayside/edge/inproc"
 	"wayside/uplink/api"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
+
+// DeadLetters returns one page of the dead letters that match q.
+func (u *Uplink) DeadLetters(ctx context.Context, q api.DeadLetterQuery) (api.DeadLetterPage, error) {
+	return u.deadLetters.DeadLetters(ctx, q)
+}
+
+// DeadLetter returns one dead letter. topicName may be empty if only one topic has the ID.
+func (u *Uplink) DeadLetter(ctx context.Context, topicName, id string) (api.DeadLetter, error) {
+	return u.deadLetters.DeadLetter(ctx, topicName, id)
+}
 
 // RetryDeadLetter sends a parked message again to where it was to go, and takes it off the
 // parking topic when it has arrived. Each has a producer name of its own, made of its
 // place: under a shared one the cloud would drop a lower index behind a higher one without a word, and a
 // second try of one that had arrived is known as such. With an error it stays; hopeless
 // tells that others would fare no better now.
-func (u *Uplink) RetryDeadLetter(ctx context.Context, topic, id string) (target string, hopeless bool, err error) {
+func (u *Uplink) RetryDeadLetter(ctx context.Context, topicName, id string) (target string, hopeless bool, err error) {
 	err = u.attended(ctx, func(ctx context.Context) error {
-		e, err := u.takeParked(ctx, topic, id)
-		if err != nil {
-			return err
-		}
-		if why := e.fixed(); why != "" {
-			return refuse("%s and was parked as it is: it cannot be sent again", why)
-		}
-		target = e.marks["target"]
-		seat, err := takeParkedSeat(ctx, e.topic)
-		if err != nil {
-			return err
-		}
-		defer seat.Close()
-		if e.down() {
-			err = u.landParked(ctx, e)
-		} else {
+		return u.deadLetters.retryDeadLetter(ctx, topicName, id, func(e *parkedEntry) (err error) {
+			if target = e.marks["target"]; e.down() {
+				return u.down.landParked(ctx, e)
+			}
 			hopeless, err = u.sendParked(ctx, e)
-		}
-		if err != nil {
 			return err
-		}
-		u.o.Logger.Info("a parked message was sent again", "id", id, "on", e.topic.Name().String(), "target", target)
-		return settleParked(ctx, seat, e.at)
+		})
 	})
 	return target, hopeless, err
 }
 
 // DropDeadLetters takes messages off the parking topic for good; at most MaxParkedPage.
-func (u *Uplink) DropDeadLetters(ctx context.Context, topic string, ids []string) error {
+func (u *Uplink) DropDeadLetters(ctx context.Context, topicName string, ids []string) error {
 	if len(ids) > api.MaxDeadLetterPage {
 		return refuse("%d messages at once: %d are possible", len(ids), api.MaxDeadLetterPage)
 	}
-	return u.attended(ctx, func(ctx context.Context) error {
-		found := map[*broker.Topic][]edge.Position{}
-		for _, id := range ids { // all of them, or none
-			at, err := parsePosition(id)
-			if err != nil {
-				return err
-			}
-			t, err := u.findParked(ctx, topic, at)
-			if err != nil {
-				return err
-			}
-			found[t] = append(found[t], at)
-		}
-		for t, at := range found {
-			seat, err := takeParkedSeat(ctx, t)
-			if err != nil {
-				return err
-			}
-			err = settleParked(ctx, seat, at...)
-			seat.Close()
-			if err != nil {
-				return err
-			}
-			u.o.Logger.Warn("parked messages were dropped by hand", "on", t.Name().String(), "messages", len(at))
-		}
-		return nil
-	})
+	return u.attended(ctx, func(ctx context.Context) error { return u.deadLetters.dropDeadLetters(ctx, topicName, ids) })
 }
 
 // attended runs what a person asked for as the uplink's own, for which Close waits: one at
@@ -112,38 +75,6 @@ func (u *Uplink) attended(ctx context.Context, do func(context.Context) error) e
 	return <-done
 }
 
-// takeParkedSeat joins the reserved subscription. Whoever reads it alone keeps others out.
-func takeParkedSeat(ctx context.Context, t *broker.Topic) (*broker.Consumer, error) {
-	c, err := t.Subscribe(ctx, edge.SubscribeOptions{
-		Name: parkedSubscription, Type: edge.Shared, Durable: true, Consumer: "uplink", Epoch: -1, Own: true,
-	}, inproc.Discard{}, localPeer)
-	var busy *edge.InUseError
-	if errors.As(err, &busy) || errors.Is(err, edge.ErrConsumerBusy) || errors.Is(err, edge.ErrTypeMismatch) {
-		return nil, refuse("a client reads the subscription %s of %s alone: end it first", parkedSubscription, t.Name())
-	}
-	return c, err
-}
-
-func settleParked(ctx context.Context, seat *broker.Consumer, at ...edge.Position) error {
-	parts := make([]edge.AckID, 0, len(at))
-	for _, p := range at {
-		parts = append(parts, edge.AckID{Position: p})
-	}
-	done := make(chan error, 1)
-	seat.Ack(parts, false, func(err error) { done <- err })
-	select {
-	case err := <-done:
-		return err
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
-
-// retryName is the producer of one parked message, here or in the cloud.
-func (u *Uplink) retryName(e *parkedEntry) string {
-	return producerName(u.o.EdgeID, e.topic.Name().String(), e.topic.IncarnationID(), "retry."+e.at.String(), 0)
-}
-
 // sendParked sends a message to the cloud and waits for its receipt.
 func (u *Uplink) sendParked(ctx context.Context, e *parkedEntry) (hopeless bool, err error) {
 	route := e.marks["route"]
@@ -158,80 +89,61 @@ func (u *Uplink) sendParked(ctx context.Context, e *parkedEntry) (hopeless bool,
 		return false, err
 	}
 	if r := u.table.Load().named(route); r != nil && how.compression == "" {
-		how.compression = r.Compression
+		how.compression = codec(r.Compression)
 	}
-	return u.sendAlone(ctx, identity{u.retryName(e), e.marks["target"], 1}, how, m, 1)
+	return u.sendAlone(ctx, e.marks["target"], e.retryName(u.o.EdgeID), how, m, 1)
 }
 
 // sendAlone sends one message by a producer of its own, to a topic of so many partitions at
 // most, and waits for its receipt.
-func (u *Uplink) sendAlone(ctx context.Context, by identity, how encoding, m *parcel, most uint32) (hopeless bool, err error) {
-	size := len(m.Payload) + perMessage
+func (u *Uplink) sendAlone(ctx context.Context, topicName, producer string, how encoding, m *parcel, most int) (hopeless bool, err error) {
+	size := m.payloadSize() + perMessage
 	for key, value := range m.Properties {
 		size += len(key) + len(value)
 	}
-	if m.ciphertext != nil {
-		size += len(m.ciphertext.payload) - len(m.Payload)
-	}
-	if !within(ctx, pace(u.limiter, size, time.Now())) {
+	if delay := pace(u.limiter, size, time.Now()); delay > 0 && !wait(ctx, delay) {
 		return true, refuse("the rate limit does not let it go in time")
 	}
-	events := make(chan event, 8)
-	post := func(happened event) {
+	events := make(chan sendResult, 8)
+	post := func(happened sendResult) {
 		select {
 		case events <- happened:
 		default: // one that is told is enough
 		}
 	}
 	began := time.Now()
-	s, err := openSession(u.run, u.link, by, producerConfig{encoding: how}, 1, post)
+	s, err := u.link.openSession(u.run, sessionOptions{Topic: topicName, Name: producer, BatchSize: 1, MaxPending: 1, Encoding: how}, post)
 	if err != nil {
 		return u.parkedFailed(err, began)
 	}
-	defer s.close(u.wg)
+	defer s.close()
 	u.link.gate.passed()
-	if n := partitions(s.p); n > most {
+	if n := s.partitions(); n > most {
 		return false, refuse("the cloud topic has %d partitions", n)
 	}
-	batched := m.DeliverAt.IsZero()
-	s.send(ctx, uint64(*m.SequenceID), size, 1, m)
-	if batched {
+	s.send(ctx, uint64(m.SequenceID), size, 1, m)
+	if m.DeliverAt.IsZero() { // else it is not batched
 		s.flush()
 	}
 	return u.awaitParked(ctx, began, size, events)
 }
 
-// within waits a while, false if ctx ends before.
-func within(ctx context.Context, d time.Duration) bool {
-	if d <= 0 {
-		return true
-	}
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}
-
 // awaitParked waits for the receipt. A duplicate is one that an earlier try had brought.
-func (u *Uplink) awaitParked(ctx context.Context, began time.Time, size int, events <-chan event) (hopeless bool, err error) {
+func (u *Uplink) awaitParked(ctx context.Context, began time.Time, size int, events <-chan sendResult) (hopeless bool, err error) {
 	w := watchdog{timeout: u.o.ReceiptTimeout, since: time.Now()}
 	t := time.NewTimer(time.Until(w.due(size)))
 	defer t.Stop()
 	why := "the cloud has not answered in time"
 	select {
 	case e := <-events:
-		refusal, refused := errors.AsType[*sendError](e.err)
+		refusal, refused := errors.AsType[*sendError](e.Err)
 		switch {
 		case refused:
 			return false, refuse("the cloud refused it with %v: %s", refusal.code, refusal.message)
-		case e.what == sessionAnswer && e.err == nil:
+		case !e.Disconnected && e.Err == nil:
 			return false, nil
-		case e.what == sessionAnswer:
-			return u.parkedFailed(e.err, began)
+		case !e.Disconnected:
+			return u.parkedFailed(e.Err, began)
 		}
 		why = "the connection to the cloud has ended"
 	case <-t.C:
@@ -264,13 +176,13 @@ func (u *Uplink) outgoingParked(ctx context.Context, e *parkedEntry) (out *parce
 		if err != nil {
 			return nil, how, refuse("it cannot be decoded: %v", err)
 		}
-		m.payload, how.compression = it.Payload, CompressionZstd
+		m.payload, how.compression = it.Payload, codecZstd
 	}
-	out = &parcel{ProducerMessage: pulsar.ProducerMessage{
+	out = &parcel{
 		Key: e.meta.GetPartitionKey(), OrderingKey: string(e.meta.OrderingKey), ReplicationClusters: e.meta.ReplicateTo,
-		Properties: e.properties(false), SequenceID: &index, DeliverAt: single(),
-	}}
-	out.Payload, out.ciphertext = m.clientPayload()
+		Properties: e.properties(false), SequenceID: index, DeliverAt: single(),
+	}
+	out.setPayload(m.payload, m.null, m.passthroughFormat())
 	if at := e.meta.GetEventTime(); at > 0 {
 		out.EventTime = time.UnixMilli(tellable(int64(at)))
 	}
@@ -295,7 +207,7 @@ func (u *Uplink) outgoingParked(ctx context.Context, e *parkedEntry) (out *parce
 	}
 	if codec == pulsarpb.CompressionType_ZSTD && !m.encrypted() && size > precompressAbove && !out.DeliverAt.IsZero() {
 		m.payload, m.precompressed, how.precompressed = e.payload, true, true
-		out.Payload, out.ciphertext = m.clientPayload()
+		out.setPayload(m.payload, m.null, m.passthroughFormat())
 	}
 	if text := e.marks["deliver"]; text != "" {
 		at, err := strconv.ParseInt(text, 10, 64)
@@ -305,70 +217,4 @@ func (u *Uplink) outgoingParked(ctx context.Context, e *parkedEntry) (out *parce
 		out.DeliverAt = time.UnixMilli(tellable(at))
 	}
 	return out, how, nil
-}
-
-// landParked publishes a message that came from the cloud on its local topic.
-func (u *Uplink) landParked(ctx context.Context, e *parkedEntry) error {
-	to, err := edge.ParseTopicName(e.marks["target"])
-	if err != nil {
-		return refuse("its target is no topic: %v", err)
-	}
-	meta := proto.CloneOf(&e.meta)
-	meta.Properties = nil
-	for key, value := range e.properties(false) {
-		meta.Properties = append(meta.Properties, pair(key, value))
-	}
-	if text := e.marks["schema"]; text != "" {
-		if meta.SchemaVersion, err = u.parkedSchema(e, to, text); err != nil {
-			return err
-		}
-	}
-	n, err := u.broker.Metadata(ctx, to, true)
-	if err != nil {
-		return refuse("%v", err)
-	}
-	if n > 0 {
-		to = to.WithPartition(int(wire.Slot([]byte(meta.GetPartitionKey()))) % n)
-	}
-	name := edge.InternalProducerPrefix + u.retryName(e)
-	meta.ProducerName, meta.SequenceId = proto.String(name), proto.Uint64(0)
-	if err := u.publishParked(ctx, to, name, meta, e.payload); err != nil {
-		return refuse("%v", err)
-	}
-	return nil
-}
-
-func (u *Uplink) publishParked(ctx context.Context, to edge.TopicName, name string, meta *pulsarpb.MessageMetadata, payload []byte) error {
-	p, err := u.openLocalProducer(ctx, to, name)
-	if err != nil {
-		return err
-	}
-	defer p.Close()
-	m, err := downlinkMessage(p, meta, payload, 0)
-	if err != nil {
-		return err
-	}
-	_, err = p.Publish(ctx, m)
-	return err
-}
-
-// parkedSchema asks the cloud again for the schema that a message had there.
-func (u *Uplink) parkedSchema(e *parkedEntry, to edge.TopicName, version string) ([]byte, error) {
-	raw, err := hex.DecodeString(version)
-	if err != nil {
-		return nil, refuse("its schema's version cannot be read: %q", version)
-	}
-	from, err := edge.ParseTopicName(e.marks["topic"])
-	if err != nil {
-		return nil, refuse("its source is no topic: %v", err)
-	}
-	s := schemaMapper{up: u, from: from, to: to}
-	made, err := s.fetch(raw)
-	switch {
-	case err != nil:
-		return nil, refuse("%v", err)
-	case made.refusal != "":
-		return nil, refuse("%s", made.refusal)
-	}
-	return made.version, nil
 }

@@ -1,16 +1,12 @@
 package uplink
 
 import (
-	"context"
 	"encoding/hex"
 	"fmt"
 	"strconv"
 
 	"google.golang.org/protobuf/proto"
 
-	"wayside/edge"
-	"wayside/edge/catalog"
-	"wayside/edge/inproc"
 	"wayside/edge/memory"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
@@ -21,9 +17,9 @@ import (
 // sequence and deduplication on, so that a crash between parking and the cursor's save
 // does not park twice. Only one message of a topic is on its way at a time.
 type parker struct {
-	f        *forwarder
-	busy     bool             // a message is on its way; until then producer is the goroutine's
-	producer *inproc.Producer // nil without
+	f      *forwarder
+	busy   bool // a message is on its way; until then writer is the goroutine's
+	writer deadLetterWriter
 }
 
 // park makes an item durable on the parking topic, in the background.
@@ -37,48 +33,25 @@ func (p *parker) park(it *item) {
 	}
 	f.up.wg.Go(func() {
 		if err == nil {
-			err = p.publish(f.run, name, data)
+			err = p.writer.write(f.run, f.up.broker, f.parkOn, name, data)
 		}
 		if err != nil {
-			p.close()
+			p.writer.close()
 			err = fmt.Errorf("on %s: %w", f.parkOn, err)
 		}
 		f.post(event{what: itemParked, consumer: seat, err: err})
 	})
 }
 
-// publish writes the entry to the dead letter topic and waits until it is durable.
-func (p *parker) publish(ctx context.Context, name string, data []byte) (err error) {
-	if p.producer == nil {
-		if p.producer, err = p.f.up.openLocalProducer(catalog.WithSystemTopic(ctx), p.f.parkOn, name); err != nil {
-			return err
-		}
-	}
-	m, err := p.producer.NewMessage(data)
-	if err != nil {
-		return err
-	}
-	m.Meta.Chunk, m.Meta.Schema, m.Meta.DeliverAt = edge.Chunk{}, nil, 0 // these apply to the source topic only
-	_, err = p.producer.Publish(ctx, m)
-	return err
-}
-
 // name identifies the source and the birth of its ledger: sequences are indexes in it.
 func (p *parker) name() string {
-	return producerName(p.f.up.o.EdgeID, p.f.name.String(), p.f.topic.IncarnationID(), p.f.route.Name+".parked"+p.f.strand.suffix(), 0)
+	return producerName(p.f.up.o.EdgeID, p.f.name.String(), p.f.topic.IncarnationID(), p.f.route.Name+".dlq"+p.f.strand.suffix(), 0)
 }
 
 // leave gives the producer up, now or when what is on its way has ended.
 func (p *parker) leave() {
 	if !p.busy {
-		p.close()
-	}
-}
-
-func (p *parker) close() {
-	if p.producer != nil {
-		p.producer.Close()
-		p.producer = nil
+		p.writer.close()
 	}
 }
 
@@ -92,7 +65,7 @@ func (p *parker) entry(it *item, name string) ([]byte, error) {
 	case !it.whole:
 		p.describe(meta, it)
 		if it.msg.recompress { // uncompressed, it might exceed limits.message_size
-			encoder, err := p.f.up.link.packer.encoder()
+			encoder, err := p.f.up.link.zstdEncoder()
 			if err != nil {
 				return nil, err
 			}
@@ -155,9 +128,6 @@ func (p *parker) describe(meta *pulsarpb.MessageMetadata, it *item) {
 	}
 }
 
-// parkedPrefix is of all properties that tell of a message why it is parked.
-const parkedPrefix = "wayside.dlq."
-
 // reason tells where the message is from and why it is here.
 func (p *parker) reason(it *item) []*pulsarpb.KeyValue {
 	all := []*pulsarpb.KeyValue{
@@ -173,20 +143,4 @@ func (p *parker) reason(it *item) []*pulsarpb.KeyValue {
 		all = append(all, pair(parkedPrefix+"whole", "true"))
 	}
 	return all
-}
-
-func pair(key, value string) *pulsarpb.KeyValue {
-	return &pulsarpb.KeyValue{Key: proto.String(key), Value: proto.String(value)}
-}
-
-// localPeer identifies the uplink in the statistics of local topics.
-var localPeer = inproc.Peer{Addr: "uplink", ClientVersion: "wayside uplink"}
-
-// openLocalProducer adds a deduplicating producer to a local topic, which is created if necessary.
-func (u *Uplink) openLocalProducer(ctx context.Context, topic edge.TopicName, name string) (*inproc.Producer, error) {
-	t, err := u.broker.Open(ctx, topic, true)
-	if err != nil {
-		return nil, err
-	}
-	return inproc.NewProducer(ctx, u.broker, t, edge.ProducerOptions{Name: name, UserProvided: true, Deduplicate: true, Own: true}, localPeer)
 }

@@ -25,7 +25,7 @@ func TestTopicNamesAreNotPatterns(t *testing.T) {
 func TestPatternsWithManyStarsAreCheap(t *testing.T) {
 	stars := strings.Repeat("*a", 40)
 	routes := []Route{{From: stars + "b", To: "{topic}c", DeadLetterTopic: "{topic}d"}}
-	table, err := parseTable("e", "pulsar://self:6650", []string{"self:6650"}, routes)
+	table, err := parseTable("e", routes, nil, true)
 	if err != nil {
 		t.Fatal(err)
 	}

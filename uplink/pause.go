@@ -176,7 +176,7 @@ func (u *Uplink) repause() {
 // held reports whether nothing more may be sent for now, because of a pause or the tariff,
 // or because another topic is waiting for the producer's slot.
 func (f *forwarder) held() bool {
-	return f.paused.Load() || f.up.link.bar.Load() != nil || f.slot.state.Load() == slotYielding
+	return f.paused.Load() || f.up.dataCap.blocked() != nil || f.slot.state.Load() == slotYielding
 }
 
 // rest lets the producer go while held, once nothing is unanswered.

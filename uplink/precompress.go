@@ -2,9 +2,7 @@ package uplink
 
 import (
 	"bytes"
-	"errors"
 
-	"github.com/apache/pulsar-client-go/pulsar/crypto"
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge/memory"
@@ -26,7 +24,7 @@ func (f *forwarder) precompress(it *item, stored []byte, sizeHint int) {
 		return
 	}
 	if stored == nil {
-		encoder, err := f.up.link.packer.encoder()
+		encoder, err := f.up.link.zstdEncoder()
 		if err != nil {
 			return // the client compresses it
 		}
@@ -37,7 +35,7 @@ func (f *forwarder) precompress(it *item, stored []byte, sizeHint int) {
 	m.sum = traceOf(string(m.key), m.payload, 0).sum
 	m.format = &pulsarpb.MessageMetadata{Compression: pulsarpb.CompressionType_ZSTD.Enum(), UncompressedSize: proto.Uint32(uint32(len(m.payload)))}
 	m.payload, m.recompress, m.precompressed = stored, false, true
-	it.encoding = encoding{compression: CompressionZstd, precompressed: true}
+	it.encoding = encoding{compression: codecZstd, precompressed: true}
 	it.detach()
 }
 
@@ -50,15 +48,4 @@ func (it *item) detach() {
 		p := &m.properties[i]
 		p.Key, p.Value = bytes.Clone(p.Key), bytes.Clone(p.Value)
 	}
-}
-
-// setUncompressedSize overwrites the size that the client derived from a placeholder payload. The
-// client has no setter for it.
-func setUncompressedSize(header crypto.MessageMetadataSupplier, size uint32) error {
-	field := private[*uint32](header, "messageMetadata", "UncompressedSize")
-	if field == nil {
-		return errors.New("this version of the Pulsar client does not allow setting uncompressed_size")
-	}
-	*field = &size
-	return nil
 }

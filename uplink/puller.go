@@ -1,9 +1,11 @@
 package uplink
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"os"
 	"strings"
 	"sync"
@@ -11,16 +13,58 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/uplink/api"
 	"wayside/wire/pulsarpb"
 )
+
+// pullerConfig holds what all downlinks share. The settings are documented in uplink.Options.
+type pullerConfig struct {
+	Broker  *broker.Broker
+	Pool    *link
+	Entries *entryReader
+	DataCap *capController
+	Logger  *slog.Logger
+	Clock   func() time.Time
+
+	// Context ends when the downlinks must stop. They then wait for entries that are being
+	// stored, until Abort is closed.
+	Context context.Context
+	Abort   <-chan struct{}
+	// Blocked returns why no connection may be opened now, or "".
+	Blocked func() string
+	// OnState is called with every state of a downlink, and the state before it. attrs are for logging.
+	OnState func(state, old api.State, name edge.TopicName, reason string, attrs ...any)
+
+	URL, EdgeID, Cluster string
+	MaxMessageSize       int
+	// WindowMessages and WindowBytes bound what the cloud sends ahead to one downlink.
+	WindowMessages, WindowBytes int
+
+	OperationTimeout, PartitionCheckInterval  time.Duration
+	BackoffMin, BackoffMax, RefusedBackoffMax time.Duration
+	ReconnectsPerMinute                       int
+	ReconnectWindow                           time.Duration
+}
+
+func (c *pullerConfig) stopping() bool { return c.Context.Err() != nil }
+
+func (c *pullerConfig) aborted() bool {
+	select {
+	case <-c.Abort:
+		return true
+	default:
+		return false
+	}
+}
 
 // puller runs one downlink. Its goroutine receives an entry, publishes it on the local topic
 // without waiting for the disk, and acknowledges it in the cloud once it is durable. Any
 // failure ends the subscription, and the cloud redelivers what was not acknowledged. Fields
 // without a remark belong to that goroutine.
 type puller struct {
-	up         *Uplink
+	cfg        *pullerConfig
 	d          *downlink
 	land       landing
 	schemas    schemaMapper
@@ -72,24 +116,28 @@ const (
 	// maxInFlightBytes bounds the local entries of one downlink that wait for the disk. A
 	// larger entry is published alone.
 	maxInFlightBytes = 1 << 20
+	// messageOverhead is counted for each message beside its bytes.
+	messageOverhead = 64
 	// closeTimeout bounds the wait for the cloud to confirm that the consumers are closed.
 	closeTimeout = 2 * time.Second
 )
 
-func newPuller(u *Uplink, d *downlink) *puller {
+// newPuller returns the worker for a downlink, in the state Connecting since now.
+func newPuller(d *downlink, now time.Time) *puller {
 	return &puller{
-		up: u, d: d, wake: make(chan struct{}, 1), corrupt: map[uint64]origin{}, lastLogged: map[string]time.Time{},
-		back:    pauses{min: u.o.BackoffMin},
-		ration:  ration{limit: u.o.ReconnectsPerMinute, span: u.o.ReconnectWindow},
-		land:    landing{up: u, most: openProducers},
-		schemas: schemaMapper{up: u, from: d.from, to: d.to},
-		report:  api.DownlinkStatus{From: d.from.String(), To: d.to.String(), Subscription: d.Subscription, State: api.Connecting, Since: api.NewTime(u.o.Clock())},
+		d: d, wake: make(chan struct{}, 1), corrupt: map[uint64]origin{}, lastLogged: map[string]time.Time{},
+		report: api.DownlinkStatus{From: d.from.String(), To: d.to.String(), Subscription: d.Subscription, State: api.Connecting, Since: api.NewTime(now)},
 	}
 }
 
 // run subscribes again and again until the uplink stops.
-func (r *puller) run() {
-	for !r.up.ending() {
+func (r *puller) run(cfg *pullerConfig) {
+	r.cfg = cfg
+	r.back = pauses{min: cfg.BackoffMin}
+	r.ration = ration{limit: cfg.ReconnectsPerMinute, span: cfg.ReconnectWindow}
+	r.land = landing{cfg: cfg, most: openProducers}
+	r.schemas = schemaMapper{cfg: cfg, from: r.d.from, to: r.d.to}
+	for !r.cfg.stopping() {
 		s, pause, changed := r.open()
 		if s != nil {
 			pause = r.serve(s)
@@ -99,7 +147,7 @@ func (r *puller) run() {
 		select {
 		case <-t.C:
 		case <-changed:
-		case <-r.up.run.Done():
+		case <-r.cfg.Context.Done():
 		}
 		t.Stop()
 	}
@@ -108,7 +156,7 @@ func (r *puller) run() {
 // backOff reports why the puller waits and returns the delay, which grows up to most.
 func (r *puller) backOff(state api.State, reason string, most time.Duration) time.Duration {
 	now := time.Now()
-	pause := max(r.back.next(most), r.ration.pause(now, r.up.o.BackoffMax))
+	pause := max(r.back.next(most), r.ration.pause(now, r.cfg.BackoffMax))
 	r.set(state, reason, now.Add(pause))
 	return pause
 }
@@ -116,16 +164,16 @@ func (r *puller) backOff(state api.State, reason string, most time.Duration) tim
 // open subscribes if the link may be used and the local topic accepts messages. Otherwise it
 // returns how long to wait, and possibly a channel that ends the wait early.
 func (r *puller) open() (s *cloudSubscription, pause time.Duration, changed <-chan struct{}) {
-	link, turned := r.up.link, r.up.barTurns()
-	if b := link.bar.Load(); b != nil {
+	link, turned := r.cfg.Pool, r.cfg.DataCap.barTurns()
+	if b := r.cfg.DataCap.blocked(); b != nil {
 		r.set(api.Waiting, b.reason, time.Time{})
-		return nil, r.up.o.BackoffMax, turned
+		return nil, r.cfg.BackoffMax, turned
 	}
-	if err := r.land.probe(r.up.run, r.d); err != nil {
-		return nil, r.backOff(api.Waiting, "on "+r.d.to.String()+": "+err.Error(), r.up.o.BackoffMax), nil
+	if err := r.land.probe(r.cfg.Context, r.d); err != nil {
+		return nil, r.backOff(api.Waiting, "on "+r.d.to.String()+": "+err.Error(), r.cfg.BackoffMax), nil
 	}
-	if why := r.up.timeless(); why != "" {
-		return nil, r.backOff(api.Waiting, why, r.up.o.BackoffMax), nil
+	if why := r.cfg.Blocked(); why != "" {
+		return nil, r.backOff(api.Waiting, why, r.cfg.BackoffMax), nil
 	}
 	ok, pause, changed := link.gate.enter(time.Now())
 	if !ok {
@@ -137,8 +185,8 @@ func (r *puller) open() (s *cloudSubscription, pause time.Duration, changed <-ch
 		return nil, max(pause, time.Millisecond), changed
 	}
 	since := time.Now()
-	s, err := r.up.subscribe(r.d, r.partitions)
-	if err != nil && r.up.ending() {
+	s, err := r.cfg.subscribe(r.d, r.partitions)
+	if err != nil && r.cfg.stopping() {
 		link.gate.left()
 		return nil, 0, nil
 	}
@@ -168,31 +216,31 @@ func (r *puller) serve(s *cloudSubscription) time.Duration {
 	if errors.As(err, new(connectionError)) {
 		s.close()
 	}
-	for r.inFlight > 0 && !r.up.late() {
+	for r.inFlight > 0 && !r.cfg.aborted() {
 		select {
 		case <-r.wake:
 			_ = r.settle(s) // acknowledgements that are not sent lead to duplicates, which are dropped
-		case <-r.up.cut:
+		case <-r.cfg.Abort:
 		}
 	}
 	r.closeConsumers(s)
 	s.close()
-	if err == nil || r.up.ending() {
+	if err == nil || r.cfg.stopping() {
 		return 0
 	}
 	r.count(func(s *api.DownlinkStatus) { s.Reconnects++ })
 	if !isFromCloud(err) {
-		return r.backOff(api.Waiting, "on "+r.d.to.String()+": "+err.Error(), r.up.o.BackoffMax)
+		return r.backOff(api.Waiting, "on "+r.d.to.String()+": "+err.Error(), r.cfg.BackoffMax)
 	}
-	now, gate := time.Now(), r.up.link.gate
-	if now.Sub(opened) > r.up.o.ReconnectWindow {
+	now, gate := time.Now(), r.cfg.Pool.gate
+	if now.Sub(opened) > r.cfg.ReconnectWindow {
 		r.back.reset()
 	}
 	if errors.As(err, new(connectionError)) && gate.quietSince(opened) {
 		gate.failed(now, opened, false, err.Error())
 	}
 	r.ration.spend(now)
-	return r.backOff(api.BackingOff, err.Error(), r.up.o.BackoffMax)
+	return r.backOff(api.BackingOff, err.Error(), r.cfg.BackoffMax)
 }
 
 // connectionError is the failure of a connection to the cloud.
@@ -214,8 +262,8 @@ var errPartitionsChanged = errors.New("the number of partitions has changed")
 // consume handles frames and publish results. It returns nil if the subscription should end
 // although nothing has failed.
 func (r *puller) consume(s *cloudSubscription) error {
-	barred := r.up.barTurns()
-	if r.up.link.bar.Load() != nil {
+	barred := r.cfg.DataCap.barTurns()
+	if r.cfg.DataCap.blocked() != nil {
 		return nil
 	}
 	var err error
@@ -224,12 +272,12 @@ func (r *puller) consume(s *cloudSubscription) error {
 			return err
 		}
 	}
-	recount := time.NewTicker(r.up.o.PartitionCheckInterval)
+	recount := time.NewTicker(r.cfg.PartitionCheckInterval)
 	defer recount.Stop()
 	var resubscribe <-chan time.Time
 	for err == nil {
 		if r.permitsUnknown && resubscribe == nil {
-			resubscribe = time.After(r.up.o.BackoffMin) // first take what the broker has already sent
+			resubscribe = time.After(r.cfg.BackoffMin) // first take what the broker has already sent
 		}
 		select {
 		case f := <-s.frames:
@@ -244,7 +292,7 @@ func (r *puller) consume(s *cloudSubscription) error {
 			return nil
 		case <-barred:
 			return nil
-		case <-r.up.run.Done():
+		case <-r.cfg.Context.Done():
 			return nil
 		}
 	}
@@ -290,7 +338,7 @@ func (r *puller) receive(s *cloudSubscription, f *cloudFrame) error {
 	if in.permits < 1 || in.permits > maxBatchMessages {
 		r.permitsUnknown, in.permits = true, 1
 	}
-	if size := f.size/in.permits + perMessage; r.meanSize == 0 {
+	if size := f.size/in.permits + messageOverhead; r.meanSize == 0 {
 		r.meanSize = size
 	} else {
 		r.meanSize += (size - r.meanSize) / 16
@@ -304,21 +352,21 @@ func (r *puller) receive(s *cloudSubscription, f *cloudFrame) error {
 func (r *puller) window(s *cloudSubscription) int {
 	total := initialPermits
 	if r.meanSize > 0 {
-		total = max(min(r.up.o.downBytes()/r.meanSize, r.up.o.downMessages()), minPermits)
+		total = max(min(r.cfg.WindowBytes/r.meanSize, r.cfg.WindowMessages), minPermits)
 	}
 	return max(total/len(s.consumers), 1)
 }
 
 // awaitRoom blocks until a local entry of size bytes may be published.
 func (r *puller) awaitRoom(s *cloudSubscription, size int) error {
-	for r.inFlight > 0 && (r.inFlight >= r.up.o.downMessages() || r.inFlightBytes+size > maxInFlightBytes) {
+	for r.inFlight > 0 && (r.inFlight >= r.cfg.WindowMessages || r.inFlightBytes+size > maxInFlightBytes) {
 		select {
 		case <-r.wake:
 			if err := r.settle(s); err != nil {
 				return err
 			}
-		case <-r.up.run.Done():
-			return r.up.run.Err()
+		case <-r.cfg.Context.Done():
+			return r.cfg.Context.Err()
 		}
 	}
 	return nil
@@ -356,7 +404,7 @@ func (r *puller) settle(s *cloudSubscription) error {
 	}
 	if r.storeErr == nil && len(results) > 0 {
 		r.back.reset()
-		r.up.link.gate.received(time.Now())
+		r.cfg.Pool.gate.received(time.Now())
 	}
 	for _, c := range s.consumers {
 		if err := c.flushAcks(); err != nil {
@@ -382,7 +430,7 @@ func (r *puller) closeConsumers(s *cloudSubscription) {
 			return
 		}
 	}
-	timeout := time.NewTimer(min(closeTimeout, r.up.o.OperationTimeout))
+	timeout := time.NewTimer(min(closeTimeout, r.cfg.OperationTimeout))
 	defer timeout.Stop()
 	for open := len(s.consumers); open > 0; {
 		select {
@@ -396,7 +444,7 @@ func (r *puller) closeConsumers(s *cloudSubscription) {
 			}
 		case <-timeout.C:
 			return
-		case <-r.up.cut:
+		case <-r.cfg.Abort:
 			return
 		}
 	}

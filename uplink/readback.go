@@ -9,8 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/apache/pulsar-client-go/pulsar"
-
 	"wayside/edge"
 	"wayside/wire"
 )
@@ -181,11 +179,10 @@ func (u *Uplink) ask(ctx context.Context, q *question) finding {
 	}
 	ctx, cancel := context.WithTimeout(ctx, readReceipts*u.o.ReceiptTimeout)
 	defer cancel()
-	s := &scan{question: q, decode: u.openCloudEntry, there: map[uint64]sighting{}}
-	return s.result(u.readTail(ctx, q.topic, q.last, s.visit))
+	s := &scan{question: q, decode: u.entries.open, there: map[uint64]sighting{}}
+	visit := func(at cloudID, entry []byte) bool { return s.visit(place{at.Ledger, at.Entry}, entry) }
+	return s.result(u.link.readTail(ctx, u.entries, q.topic, cloudID{Ledger: q.last.ledger, Entry: q.last.entry}, visit))
 }
-
-func placeOf(id pulsar.MessageID) place { return place{id.LedgerID(), id.EntryID()} }
 
 // question returns the read-back that the session needs. The caller sets birth and bytes.
 func (p *planner) question() *question {
@@ -204,22 +201,22 @@ func (p *planner) question() *question {
 // name, no earlier connection can add entries under that name.
 func (f *forwarder) readBack() {
 	s, q := f.session, f.line.question()
-	q.bytes = readWindows * (widest / narrow) * f.up.o.WindowBytes
+	q.bytes = readWindows * maxGrowth * f.up.o.WindowBytes
 	if f.route.Provenance != ProvenanceNone {
 		q.birth = f.birth
 	}
 	f.up.wg.Go(func() {
-		f.post(event{what: readBackDone, session: s, found: new(f.up.ask(s.alive, q))})
+		f.post(event{what: readBackDone, session: s, found: new(f.up.ask(s.connContext(), q))})
 	})
 }
 
 // learn applies the result of a read-back, or ends the session to retry it.
 func (f *forwarder) learn(a *finding, now time.Time) {
-	if f.session.lost.Load() { // sessionLost follows; this does not count as an attempt
+	if f.session.isLost() { // sessionLost follows; this does not count as an attempt
 		return
 	}
 	if a.err != nil {
-		a.why = "failed to read the cloud topic: " + f.up.link.login.hide(a.err.Error())
+		a.why = "failed to read the cloud topic: " + f.up.link.redact(a.err.Error())
 		if f.asked++; f.asked < readTries {
 			f.fail(unreachable, a.why, now)
 			return

@@ -18,8 +18,8 @@ const tailPermits = 100
 // readTail passes the entries of a cloud topic to visit, from position from (inclusive; zero for
 // the earliest) to the entry that was last when the call began, or until visit returns false. entry
 // is valid only during the call. It uses a non-durable subscription on a connection of its own.
-func (u *Uplink) readTail(ctx context.Context, topic string, from place, visit func(at place, entry []byte) bool) error {
-	pool, err := u.link.openPool(ctx)
+func (l *link) readTail(ctx context.Context, entries *entryReader, topic string, from cloudID, visit func(at cloudID, entry []byte) bool) error {
+	pool, err := l.openPool(ctx)
 	if err != nil {
 		return err
 	}
@@ -32,7 +32,7 @@ func (u *Uplink) readTail(ctx context.Context, topic string, from place, visit f
 	if err != nil {
 		return err
 	}
-	for at, used := (place{-1, -1}), uint32(tailPermits); at.compare(end) < 0; {
+	for at, used := (cloudID{-1, -1}), uint32(tailPermits); at.compare(end) < 0; {
 		if used >= tailPermits/2 {
 			if err := conn.send(&pulsarpb.CommandFlow{ConsumerId: proto.Uint64(0), MessagePermits: &used}); err != nil {
 				return err
@@ -46,7 +46,7 @@ func (u *Uplink) readTail(ctx context.Context, topic string, from place, visit f
 		if cmd.GetType() != pulsarpb.BaseCommand_MESSAGE {
 			return fmt.Errorf("received %v while reading %s", cmd.GetType(), topic)
 		}
-		entry, grant, err := u.readEntry(ctx, conn)
+		entry, grant, err := entries.read(ctx, conn)
 		if err != nil {
 			return err
 		}
@@ -62,13 +62,13 @@ func (u *Uplink) readTail(ctx context.Context, topic string, from place, visit f
 
 // openReader subscribes as consumer 0 and returns the position of the last entry that it will
 // receive, or {-1, -1} if there is none.
-func openReader(conn *brokerConn, topic string, from place) (end place, err error) {
-	none := place{-1, -1}
-	if from == (place{}) {
+func openReader(conn *brokerConn, topic string, from cloudID) (end cloudID, err error) {
+	none := cloudID{-1, -1}
+	if from == (cloudID{}) {
 		from = none
 	}
 	// With a batch index, the broker starts at the entry itself instead of after it.
-	start := &pulsarpb.MessageIdData{LedgerId: proto.Uint64(uint64(from.ledger)), EntryId: proto.Uint64(uint64(from.entry)), BatchIndex: proto.Int32(0)}
+	start := &pulsarpb.MessageIdData{LedgerId: proto.Uint64(uint64(from.Ledger)), EntryId: proto.Uint64(uint64(from.Entry)), BatchIndex: proto.Int32(0)}
 	_, err = conn.request(&pulsarpb.CommandSubscribe{
 		Topic: &topic, Subscription: proto.String("wayside-readback-" + rand.Text()), SubType: pulsarpb.CommandSubscribe_Exclusive.Enum(),
 		ConsumerId: proto.Uint64(0), RequestId: conn.requestID(), ConsumerName: proto.String("wayside"),
@@ -84,7 +84,7 @@ func openReader(conn *brokerConn, topic string, from place) (end place, err erro
 	}
 	r := reply.GetGetLastMessageIdResponse()
 	end = placeOfID(r.GetLastMessageId())
-	if mark := r.GetConsumerMarkDeletePosition(); end.entry < 0 || end.compare(from) < 0 || mark != nil && placeOfID(mark).compare(end) >= 0 {
+	if mark := r.GetConsumerMarkDeletePosition(); end.Entry < 0 || end.compare(from) < 0 || mark != nil && placeOfID(mark).compare(end) >= 0 {
 		return none, nil
 	}
 	return end, nil
@@ -99,10 +99,10 @@ func permitsOf(entry []byte) uint32 {
 	return uint32(max(m.NumMessages, 1))
 }
 
-func placeOfID(id *pulsarpb.MessageIdData) place {
-	return place{int64(id.GetLedgerId()), int64(id.GetEntryId())}
+func placeOfID(id *pulsarpb.MessageIdData) cloudID {
+	return cloudID{int64(id.GetLedgerId()), int64(id.GetEntryId())}
 }
 
-func (p place) compare(other place) int {
-	return cmp.Or(cmp.Compare(p.ledger, other.ledger), cmp.Compare(p.entry, other.entry))
+func (p cloudID) compare(other cloudID) int {
+	return cmp.Or(cmp.Compare(p.Ledger, other.Ledger), cmp.Compare(p.Entry, other.Entry))
 }

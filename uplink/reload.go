@@ -3,7 +3,6 @@ package uplink
 import (
 	"errors"
 	"fmt"
-	"slices"
 
 	"wayside/uplink/api"
 )
@@ -15,8 +14,7 @@ import (
 // was planned; then it begins again with the new settings. One that is no more keeps its
 // cursors until Forget.
 func (u *Uplink) Reload(routes []Route, rateLimit int64) error {
-	t, err := parseTable(u.o.EdgeID, u.o.URL, u.o.SelfAddresses, routes)
-	err = errors.Join(err, t.addDownlinks(u.o.Downlinks, leadsHome(u.o.URL, u.o.SelfAddresses))) // which stay
+	t, err := u.o.routeTable(routes)
 	if rateLimit < 0 {
 		err = errors.Join(err, fmt.Errorf("rate limit: %d is below zero", rateLimit))
 	}
@@ -63,39 +61,4 @@ func (u *Uplink) urgeRefused() (found bool) {
 		}
 	}
 	return found
-}
-
-// difference is what another table has that one has not, by names of routes, sorted.
-type difference struct{ added, changed, removed []string }
-
-// changes compares a table with the one that follows it.
-func (t *table) changes(next *table) difference {
-	var d difference
-	for _, r := range t.routes {
-		switch now := next.named(r.Name); {
-		case now == nil:
-			d.removed = append(d.removed, r.Name)
-		case now.Route != r.Route:
-			d.changed = append(d.changed, r.Name)
-		}
-	}
-	for _, r := range next.routes {
-		if t.named(r.Name) == nil {
-			d.added = append(d.added, r.Name)
-		}
-	}
-	for _, names := range [][]string{d.added, d.changed, d.removed} {
-		slices.Sort(names)
-	}
-	return d
-}
-
-// named finds a route, nil for none.
-func (t *table) named(name string) *route {
-	for _, r := range t.routes {
-		if r.Name == name {
-			return r
-		}
-	}
-	return nil
 }

@@ -13,7 +13,7 @@ import (
 
 func tableOf(t *testing.T, routes ...Route) *table {
 	t.Helper()
-	made, err := parseTable("edge-1", "pulsar://cloud:1", nil, routes)
+	made, err := parseTable("edge-1", routes, nil, false)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -61,7 +61,7 @@ func TestTargets(t *testing.T) {
 		{"a", "persistent://cloud/n/all", "a-partition-3", "persistent://cloud/n/all"},
 		{"a", "{tenant}/{namespace}/{topic}", "a-partition-0", "persistent://public/default/a"},
 	} {
-		table, err := parseTable("edge-1", "pulsar://c:1", nil, []Route{{From: c.from, To: c.to}})
+		table, err := parseTable("edge-1", []Route{{From: c.from, To: c.to}}, nil, false)
 		if err != nil {
 			t.Errorf("%s to %s: %v", c.from, c.to, err)
 			continue
@@ -100,7 +100,7 @@ func TestRoutesAreChecked(t *testing.T) {
 		{"slash in the name", []Route{{From: "a", Name: "a/b"}}, []string{"name: "}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			_, err := parseTable("edge-1", "pulsar://c:1,self:6650", []string{"self:6650"}, c.routes)
+			_, err := parseTable("edge-1", c.routes, nil, true)
 			for _, want := range c.want {
 				if err == nil || !strings.Contains(err.Error(), want) {
 					t.Errorf("%v, want %q in it", err, want)
@@ -112,16 +112,16 @@ func TestRoutesAreChecked(t *testing.T) {
 
 // What leads to another broker may have any name.
 func TestNoLoopElsewhere(t *testing.T) {
-	if _, err := parseTable("e", "pulsar://c:1", []string{"self:6650"}, []Route{{From: "a", To: "a"}}); err != nil {
+	if _, err := parseTable("e", []Route{{From: "a", To: "a"}}, nil, false); err != nil {
 		t.Error(err)
 	}
-	if _, err := parseTable("e", "pulsar://self:6650", []string{"self:6650"}, []Route{{From: "a", To: "b"}, {From: "c/*/d", To: "e/{1}/d"}}); err != nil {
+	if _, err := parseTable("e", []Route{{From: "a", To: "b"}, {From: "c/*/d", To: "e/{1}/d"}}, nil, true); err != nil {
 		t.Error(err)
 	}
 }
 
 func TestReserved(t *testing.T) {
-	table, err := parseTable("e", "pulsar://c:1", nil, []Route{{From: "*/*/*"}, {From: "sensors/*/t", Name: "second", DeadLetterTopic: "sensors/{1}/aside"}})
+	table, err := parseTable("e", []Route{{From: "*/*/*"}, {From: "sensors/*/t", Name: "second", DeadLetterTopic: "sensors/{1}/aside"}}, nil, false)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -206,6 +206,15 @@ func TestOptionsAreChecked(t *testing.T) {
 		c.change(&o)
 		if _, err := New(o); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
+func TestValidateRoutesFindsLoopsOnlyThroughThisBroker(t *testing.T) {
+	for url, loop := range map[string]bool{"pulsar://c:1": false, "pulsar://c:1,self:6650": true, "": false} {
+		o := Options{URL: url, EdgeID: "e", SelfAddresses: []string{"self:6650"}, Routes: []Route{{From: "a"}}}
+		if err := ValidateRoutes(o); (err != nil) != loop {
+			t.Errorf("URL %q: ValidateRoutes = %v", url, err)
 		}
 	}
 }

@@ -7,37 +7,20 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/apache/pulsar-client-go/pulsar"
-
 	"wayside/edge"
 	"wayside/edge/schema"
 	"wayside/uplink/api"
 )
 
-// pass is a schema object that names a schema and never encodes: payloads go as they
-// came.
+// pass is a schema with the state of its registration in the cloud.
 type pass struct {
-	info *pulsar.SchemaInfo
+	cloudSchema
 
 	// The cloud's answers to the schema; see schemarefusal.go.
 	strikes   int
 	refusal   string // reason for dead letters, "" if it was never refused
 	refusedAt time.Time
 }
-
-var errPass = errors.New("payloads pass through unchanged")
-
-// Encode is never used: messages have payloads, not values.
-func (s *pass) Encode(any) ([]byte, error) { return nil, errPass }
-
-// Decode is never used.
-func (s *pass) Decode([]byte, any) error { return errPass }
-
-// Validate accepts everything.
-func (s *pass) Validate([]byte) error { return nil }
-
-// GetSchemaInfo names the schema.
-func (s *pass) GetSchemaInfo() *pulsar.SchemaInfo { return s.info }
 
 // schemas are those of one topic, by the version in the metadata of its entries. The
 // client keeps a hash in each object, so there is one for each version. At most as
@@ -53,7 +36,7 @@ type schemas struct {
 }
 
 type schemaOf struct {
-	object        pulsar.Schema
+	object        cloudSchema
 	group, family string
 }
 
@@ -118,10 +101,8 @@ func (s *schemas) look(version []byte) (schemaOf, error) {
 		return schemaOf{}, err
 	}
 	made := schemaOf{
-		object: &pass{info: &pulsar.SchemaInfo{
-			Name: stored.Name, Schema: string(stored.Data), Type: pulsar.SchemaType(stored.Type), Properties: stored.Properties,
-		}},
-		group: string(version), family: strconv.Itoa(int(stored.Type)),
+		object: &pass{cloudSchema: newSchema(stored.Name, int(stored.Type), stored.Data, stored.Properties)},
+		group:  string(version), family: strconv.Itoa(int(stored.Type)),
 	}
 	return made, nil
 }

@@ -2,11 +2,8 @@ package uplink
 
 import (
 	"errors"
-	"slices"
 	"strings"
 	"time"
-
-	"github.com/apache/pulsar-client-go/pulsar"
 )
 
 const (
@@ -20,23 +17,8 @@ const (
 	maxSchemaReason = 500
 )
 
-// containsAny reports whether text contains one of the lower-case words, ignoring case.
-func containsAny(text string, words ...string) bool {
-	text = strings.ToLower(text)
-	return slices.ContainsFunc(words, func(word string) bool { return strings.Contains(text, word) })
-}
-
 // The official client drops the error code of a GET_OR_CREATE_SCHEMA response, so the errors are
 // classified by their text.
-
-func isPermanentSchemaError(text string) bool {
-	return containsAny(text, "incompatibleschema", "invalidschemadata", "org.apache.avro")
-}
-
-func isTransientSchemaError(text string) bool {
-	return containsAny(text, "server error", "connection", "timed out", "timeout", "closed", "not ready", "topic not found",
-		"bookie", "bookkeeper", "ledger", "metadatastore", "zookeeper")
-}
 
 // handleUnsendable handles a send that the client rejected because of the message's schema. It
 // reports whether it did; otherwise the caller must classify the error.
@@ -46,14 +28,14 @@ func (f *forwarder) handleUnsendable(e *event, now time.Time) bool {
 		return false
 	}
 	// The client limits the uncompressed size of a batch, but the compressed size of a single.
-	if errors.Is(e.err, pulsar.ErrMessageTooLarge) && it.schema && it.msg.recompress {
+	if errors.Is(e.err, errMessageTooLarge) && it.schema && it.msg.recompress {
 		it.schema = false
 		it.msg.altered.addIf(true, AlteredSchemaVersion)
 		f.precompress(it, nil, len(it.msg.payload))
 		f.endSession()
 		return true
 	}
-	if !errors.Is(e.err, pulsar.ErrSchema) {
+	if !errors.Is(e.err, errSchema) {
 		return false
 	}
 	schema, text := it.msg.schema.(*pass), e.err.Error()
@@ -104,7 +86,7 @@ func (f *forwarder) refuseSchema(schema *pass, answer string, now time.Time) {
 	schema.strikes, schema.refusedAt = 0, now
 	rest := f.line.window.unsent()
 	for i := range rest {
-		if it := &rest[i]; it.msg.schema == pulsar.Schema(schema) && it.park == "" && !f.line.isThere(it) {
+		if it := &rest[i]; it.msg.schema == cloudSchema(schema) && it.park == "" && !f.line.isThere(it) {
 			it.park = schema.refusal
 		}
 	}

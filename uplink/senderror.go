@@ -103,7 +103,7 @@ func (r *sendErrors) observe(command proto.Message) {
 		s.lost.Store(true) // see lastWords
 	}
 	s.broken.Store(true)
-	s.post(event{session: s, what: sessionAnswer, index: e.sequence, err: e})
+	s.post(sendResult{Producer: s, Index: e.sequence, Err: e})
 }
 
 // maxStrikes is how many times in a row the cloud must answer a send with NotAllowedError, for an
@@ -122,7 +122,7 @@ func (f *forwarder) sendFailed(e *event, now time.Time) {
 		f.fail(kind, reason, now)
 		return
 	}
-	f.up.link.flight.lose(f.lastSend) // no receipt will free its share of the send window
+	f.up.flight.lose(f.lastSend) // no receipt will free its share of the send window
 	f.endSession()
 	f.line.refused(e.index, reason, tooLarge)
 }

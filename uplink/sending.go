@@ -1,11 +1,8 @@
 package uplink
 
 import (
-	"context"
 	"math/rand/v2"
 	"time"
-
-	"github.com/apache/pulsar-client-go/pulsar"
 
 	"wayside/edge"
 	"wayside/uplink/api"
@@ -74,38 +71,38 @@ func (f *forwarder) send(s *step, now time.Time) bool {
 		f.watchdog.start(now)
 	}
 	f.breadth.send(w.items[from].first, alone, now)
-	ctx, cancel := context.WithTimeout(f.session.ctx, f.up.o.ReceiptTimeout)
+	ctx, cancel := f.session.sendContext(f.up.o.ReceiptTimeout)
 	defer cancel()
 	if first := w.items[from].first; alone && first+1 < f.line.recovery.ahead && f.lateBelow != f.line.recovery.ahead {
 		f.lateBelow = f.line.recovery.ahead
 		f.up.o.Logger.Warn("the cloud refused a send and stored later ones; resending it out of order",
 			"topic", f.name.String(), "route", f.route.Name, "index", first, "stored_up_to", f.lateBelow-1)
 	}
-	f.lastSend = f.up.link.flight.hand(f.inbox.wake, bytesOf(w.items[from:w.sent]), now)
+	f.lastSend = f.up.flight.hand(f.inbox.wake, bytesOf(w.items[from:w.sent]), now)
 	for i := from; i < w.sent; i++ {
 		f.lastSend += uint64(w.items[i].size)
 		w.items[i].send = f.lastSend
 	}
 	bytes, frames := 0, 1
-	for i := from; i < w.sent && !f.session.broken.Load(); i++ {
+	for i := from; i < w.sent && !f.session.hasFailed(); i++ {
 		it := &w.items[i]
 		m := f.outgoing(it)
 		switch {
 		case !s.batch:
-			f.aside(it, &m.ProducerMessage)
+			f.aside(it, &m)
 		case i == from:
-			m.sequence = int64(s.id)
+			m.SequenceID = int64(s.id)
 		}
 		bytes += it.size
-		f.session.bloated = f.session.bloated || it.schema && it.size > largeBatchBuffer
-		f.session.send(ctx, it.first, it.size, frames, m)
+		f.bloated = f.bloated || it.schema && it.size > largeBatchBuffer
+		f.session.send(ctx, it.first, it.size, frames, &m)
 		if s.batch {
 			frames = 0
 		}
 	}
-	f.up.account.giveBack(f.claimed)
+	f.up.dataCap.release(f.claimed)
 	f.claimed = 0
-	if s.flush && !f.session.broken.Load() {
+	if s.flush && !f.session.hasFailed() {
 		f.session.flush()
 	}
 	f.used = now
@@ -116,7 +113,7 @@ func (f *forwarder) send(s *step, now time.Time) bool {
 
 // aside lets a message go by itself: with its delivery time, or at once. One with a
 // schema shares the batch's way, or its schema version would be lost.
-func (f *forwarder) aside(it *item, m *pulsar.ProducerMessage) {
+func (f *forwarder) aside(it *item, m *parcel) {
 	switch {
 	case it.msg.deliverAt != 0:
 		m.DeliverAt = time.UnixMilli(tellable(it.msg.deliverAt))
@@ -187,4 +184,28 @@ func (f *forwarder) rivalled(now time.Time, how string, more ...any) {
 	f.counts.rivals.Add(1)
 	f.line.contested(nextIndex(f.topic), rand.Uint64N(apart))
 	f.wait(now, f.up.o.BackoffMax, api.BackingOff, how+what)
+}
+
+// lack is what a forwarder wants of the budget and does not get.
+type lack int32
+
+const (
+	enough    lack = iota
+	awhile         // until the store's bound is raised, or estimates have given way
+	thisMonth      // until the next one
+)
+
+// afford is asked by the planner before each send.
+func (f *forwarder) afford(bytes, frames int) bool {
+	price := priceOf(bytes, frames)
+	granted, final := f.up.dataCap.reserve(price)
+	switch {
+	case granted:
+		f.claimed, f.lack = price, enough
+	case final:
+		f.lack = thisMonth
+	default:
+		f.lack = awhile
+	}
+	return granted
 }

@@ -15,12 +15,11 @@ import (
 // the session. Then everything unanswered has ended so, and a producer that resends
 // behind our back, up to 1,700 times a second when the cloud refuses, cannot be.
 type session struct {
-	by          identity
 	client      *client
 	p           pulsar.Producer
 	producerIDs []uint64 // one per partition
-	highest     int64    // highest sequence ID that the cloud had for the name, or noSequence
-	post        func(event)
+	highest     int64    // highest sequence ID that the cloud had for the name, or -1
+	post        func(sendResult)
 	opened      time.Time
 	bytes       atomic.Int64   // handed to the client and not called back
 	owed        atomic.Int64   // what the meter expects of it yet, in bytes on the wire
@@ -34,8 +33,7 @@ type session struct {
 	end         context.CancelFunc
 	closed      chan struct{} // when Close has returned
 
-	crypto  passthroughCrypto // used only for encrypted and precompressed messages
-	bloated bool              // it has sent a message larger than largeBatchBuffer in a batch
+	crypto passthroughCrypto // used only for encrypted and precompressed messages
 }
 
 // never is a delay that the client accepts and that does not come.
@@ -44,9 +42,33 @@ const never = 1000 * time.Hour
 // noLimit is a batch size in bytes that no batch reaches: bounds are ours.
 const noLimit = 1 << 30
 
-// openSession creates a producer. It waits for the cloud.
-func openSession(run context.Context, l *link, by identity, how producerConfig, pending int, post func(event)) (*session, error) {
-	leave, err := l.packer.place(run, how.compression)
+// sessionOptions describe a producer. The official client fixes them when it creates one.
+type sessionOptions struct {
+	Topic, Name string
+	BatchSize   int // messages at which the client closes a batch
+	MaxPending  int // messages
+	Encoding    encoding
+	Schema      cloudSchema // to connect with, for a topic that requires one; usually nil
+}
+
+// sendResult is the outcome of a send, or the end of the producer's connection.
+type sendResult struct {
+	Producer *session
+	// Disconnected is set if the connection has ended. The remaining fields are then zero.
+	Disconnected bool
+	Index        uint64   // of the message; for a receipt, the last one of its batch
+	Before       []uint64 // for a receipt, the other indexes of the batch
+	ID           cloudID  // for a receipt; {-1, -1} if the cloud dropped the send as a duplicate
+	Err          error
+}
+
+// cloudID is the position of an entry in a cloud topic.
+type cloudID struct{ Ledger, Entry int64 }
+
+// openSession creates a producer. It blocks until the cloud answers. post receives the results
+// on the goroutines of the client, and must not block.
+func (l *link) openSession(run context.Context, opts sessionOptions, post func(sendResult)) (*session, error) {
+	leave, err := l.packer.place(run, opts.Encoding.compression)
 	if err != nil {
 		return nil, err
 	}
@@ -55,23 +77,23 @@ func openSession(run context.Context, l *link, by identity, how producerConfig, 
 	if err != nil {
 		return nil, err
 	}
-	s := &session{by: by, client: c, post: post, opened: time.Now(), closed: make(chan struct{})}
+	s := &session{client: c, post: post, opened: time.Now(), closed: make(chan struct{})}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.alive, s.end = context.WithCancel(run)
 	var encryption *pulsar.ProducerEncryptionInfo
-	if how.encryption != "" || how.precompressed {
+	if opts.Encoding.encryption != "" || opts.Encoding.precompressed {
 		encryption = &pulsar.ProducerEncryptionInfo{MessageCrypto: &s.crypto}
 	}
 	s.hand(seatCost)
 	s.p, err = l.packer.create(c, pulsar.ProducerOptions{
-		Topic:                           by.target,
-		Name:                            by.producer,
+		Topic:                           opts.Topic,
+		Name:                            opts.Name,
 		SendTimeout:                     -1, // the watchdog's business
-		MaxPendingMessages:              pending,
-		CompressionType:                 compressionOf(how.compression),
-		Schema:                          how.schema,
+		MaxPendingMessages:              opts.MaxPending,
+		CompressionType:                 compressionOf(opts.Encoding.compression),
+		Schema:                          opts.Schema,
 		Encryption:                      encryption,
-		BatchingMaxMessages:             uint(by.count),
+		BatchingMaxMessages:             uint(opts.BatchSize),
 		BatchingMaxSize:                 noLimit,
 		BatchingMaxPublishDelay:         never,
 		PartitionsAutoDiscoveryInterval: never,
@@ -93,13 +115,13 @@ func openSession(run context.Context, l *link, by identity, how producerConfig, 
 // inspect reads two facts that the client has but does not export: the producer's ID, and the
 // last_sequence_id of PRODUCER_SUCCESS (its LastSequenceID method ignores that field).
 func (s *session) inspect() {
-	s.highest = noSequence
+	s.highest = -1
 	for _, p := range partitionProducers(s.p) {
 		if id := private[uint64](p, "producerID"); id != nil {
 			s.producerIDs = append(s.producerIDs, *id)
 		}
 		if next := private[*uint64](p, "sequenceIDGenerator"); next != nil && *next != nil {
-			s.highest = max(int64(**next)-1, noSequence)
+			s.highest = max(int64(**next)-1, -1)
 		}
 	}
 }
@@ -116,15 +138,15 @@ func (s *session) settle(price int64) {
 	}
 }
 
-func compressionOf(how Compression) pulsar.CompressionType {
+func compressionOf(how codec) pulsar.CompressionType {
 	switch how {
-	case CompressionLZ4:
+	case codecLZ4:
 		return pulsar.LZ4
-	case CompressionZstd:
+	case codecZstd:
 		return pulsar.ZSTD
-	case compressionZlib:
+	case codecZlib:
 		return pulsar.ZLib
-	case compressionSnappy:
+	case codecSnappy:
 		return pulsar.SNAPPY
 	}
 	return pulsar.NoCompression
@@ -137,7 +159,7 @@ func (s *session) reconnecting() backoff.Policy {
 	s.lost.Store(true)
 	s.client.link.doubted.Store(true)
 	s.end()
-	s.post(event{session: s, what: sessionLost})
+	s.post(sendResult{Producer: s, Disconnected: true})
 	<-s.closed
 	return &backoff.DefaultBackoff{}
 }
@@ -168,12 +190,12 @@ const lastWords = 250 * time.Millisecond
 // close ends the producer in the background, since it may wait for a peer that is
 // gone. Nothing may be sent or flushed any more. Where the connection has ended there is nobody to
 // wait for, nil.
-func (s *session) close(wg *group) *leaving {
+func (s *session) close() *leaving {
 	s.cancel()
 	s.end()
 	s.client.refusals.remove(s)
 	lost := s.lost.Load()
-	wg.Go(func() {
+	s.client.link.wg.Go(func() {
 		s.flushes.Wait()
 		if lost {
 			<-time.After(lastWords)
@@ -202,4 +224,29 @@ func (s *leaving) awaitClose(most time.Duration) {
 	case <-s.closed:
 	case <-t.C:
 	}
+}
+
+// isLost reports whether the producer's connection has ended.
+func (s *session) isLost() bool { return s.lost.Load() }
+
+// isDisconnected reports whether the connection has ended or was given up.
+func (s *session) isDisconnected() bool { return s.lost.Load() || s.client.isRetired() }
+
+// hasFailed reports whether a send has failed. Nothing more may be sent then.
+func (s *session) hasFailed() bool { return s.broken.Load() }
+
+// sendContext returns a context for sends that ends after timeout, or when the producer is closed.
+func (s *session) sendContext(timeout time.Duration) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(s.ctx, timeout)
+}
+
+// connContext returns a context that ends with the producer or its connection.
+func (s *session) connContext() context.Context { return s.alive }
+
+// partitions returns the number of partitions that the producer writes to, at least 1.
+func (s *session) partitions() int {
+	if p, ok := s.p.(interface{ NumPartitions() uint32 }); ok {
+		return int(p.NumPartitions())
+	}
+	return 1
 }

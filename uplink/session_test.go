@@ -1,6 +1,7 @@
 package uplink
 
 import (
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -21,12 +22,11 @@ func (c *closing) Close() { c.at = time.Now() }
 func TestLostProducersAreClosedLate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, lost := range []bool{false, true} {
-			o := testOptions("pulsar://c:1")
-			wg, p := newGroup(), &closing{}
-			s := &session{client: &client{link: newLink(&o, wg), refusals: new(sendErrors), refs: 2}, p: p, closed: make(chan struct{}), cancel: func() {}, end: func() {}}
+			wg, p := new(sync.WaitGroup), &closing{}
+			s := &session{client: &client{link: newLink(testConfig("pulsar://c:1"), wg), refusals: new(sendErrors), refs: 2}, p: p, closed: make(chan struct{}), cancel: func() {}, end: func() {}}
 			s.lost.Store(lost)
 			begin := time.Now()
-			left := s.close(wg)
+			left := s.close()
 			left.awaitClose(time.Hour)
 			if (left == nil) != lost || !time.Now().Equal(begin) {
 				t.Errorf("lost %t: waited %v", lost, time.Since(begin))

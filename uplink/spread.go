@@ -34,6 +34,9 @@ type stretch struct {
 // width is the number of strands.
 func (s *stretch) width() int { return max(1, s.partitions) }
 
+// endless is the end of the last range. No message index reaches it.
+const endless = 1 << 62
+
 // Bounds of how a topic is spread.
 const (
 	maxPartitions = 64 // of a target that one topic is divided among; further ones stay unused
@@ -90,7 +93,7 @@ func (w ways) end(i int) uint64 {
 	if i+1 < len(w) {
 		return w[i+1].from
 	}
-	return maxIndex
+	return endless
 }
 
 // last is the stretch of what comes.
@@ -388,4 +391,103 @@ func bounded(word string, most int) (int, error) {
 		err = fmt.Errorf("%d: 0 to %d are possible", n, most)
 	}
 	return n, err
+}
+
+// aim is told of the target: of another one the partitions are not known.
+func (s *spread) aim(target string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.target != target {
+		s.target, s.count = target, 0
+	}
+}
+
+// partitions is how many the target has, as far as is known.
+func (s *spread) partitions() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.count
+}
+
+// width is the number of strands that share new messages.
+func (s *spread) width() int {
+	last := s.current().last()
+	return last.width()
+}
+
+// turned takes the new ways over; nil keeps those there were.
+func (s *spread) turned(w ways) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if w != nil {
+		s.ways, s.stored = w, true
+	}
+	s.turning = 0
+}
+
+// simple reports whether one strand takes all.
+func (s *spread) simple() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.ways) == 1 && s.ways[0].lane == 0 && s.ways[0].width() == 1 && s.turning == 0
+}
+
+func (s *spread) isTurning() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.turning > 0
+}
+
+// share is how many messages of a range are a strand's: of one that is divided about so many,
+// and one at least.
+func (w ways) share(s strand, from, to uint64) (n uint64) {
+	for i := range w {
+		a, b := max(from, w[i].from), min(to, w.end(i))
+		if w[i].lane == s.lane && s.partition < w[i].width() && a < b {
+			n += max(1, (b-a)/uint64(w[i].width()))
+		}
+	}
+	return n
+}
+
+// setPartitions records how many partitions the target has.
+func (s *spread) setPartitions(n int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.count = n
+}
+
+// beginRepartition requests that an undivided topic be divided among width partitions once all
+// its shards have stopped. It reports whether this call made the request.
+func (s *spread) beginRepartition(width int) (first bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.ways.last().partitions == 0 && width > 1 && !s.changing {
+		first = s.turning == 0
+		s.turning = width
+	}
+	return first
+}
+
+// repartitioned returns the layout that beginRepartition asked for, and its stored form.
+func (s *spread) repartitioned() (ways, []byte) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	w := s.ways.divided(s.turning, func(lane int) uint64 { return s.passed[strand{lane: lane}] })
+	return w, encodeSpread(s.birth, s.count, s.target, w)
+}
+
+// remaining estimates how many of a shard's messages below end are not committed.
+func (s *spread) remaining(at strand, end uint64) uint64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.ways.waiting(at, s.passed[at], end)
+}
+
+// markDeleted reports whether the store has a value for s, which the caller must delete.
+func (s *spread) markDeleted() (stored bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	stored, s.stored = s.stored, false
+	return stored
 }

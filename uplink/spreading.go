@@ -58,28 +58,6 @@ func (u *Uplink) spreadOf(key line, target edge.TopicName) *spread {
 	return s
 }
 
-// aim is told of the target: of another one the partitions are not known.
-func (s *spread) aim(target string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.target != target {
-		s.target, s.count = target, 0
-	}
-}
-
-// partitions is how many the target has, as far as is known.
-func (s *spread) partitions() int {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.count
-}
-
-// width is the number of strands that share new messages.
-func (s *spread) width() int {
-	last := s.current().last()
-	return last.width()
-}
-
 // nextIndex is that of the next message.
 func nextIndex(t *broker.Topic) uint64 {
 	open := t.Ledgers().Open
@@ -143,10 +121,7 @@ func (u *Uplink) divide(key line, r *route, s *spread) bool {
 		s.turned(nil)
 		return true
 	}
-	s.mu.Lock()
-	w := s.ways.divided(s.turning, func(lane int) uint64 { return s.passed[strand{lane: lane}] })
-	value := encodeSpread(s.birth, s.count, s.target, w)
-	s.mu.Unlock()
+	w, value := s.repartitioned()
 	if err == nil && len(w) > maxStretches {
 		err = fmt.Errorf("%d ranges, %d are possible", len(w), maxStretches)
 	}
@@ -167,36 +142,9 @@ func (u *Uplink) divide(key line, r *route, s *spread) bool {
 	return true
 }
 
-// turned takes the new ways over; nil keeps those there were.
-func (s *spread) turned(w ways) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if w != nil {
-		s.ways, s.stored = w, true
-	}
-	s.turning = 0
-}
-
-// simple reports whether one strand takes all.
-func (s *spread) simple() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return len(s.ways) == 1 && s.ways[0].lane == 0 && s.ways[0].width() == 1 && s.turning == 0
-}
-
-func (s *spread) isTurning() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.turning > 0
-}
-
-// bury removes what is stored of a topic that is gone.
-func (s *spread) bury(u *Uplink, key line) {
-	s.mu.Lock()
-	stored := s.stored
-	s.stored = false
-	s.mu.Unlock()
-	if stored && u.o.Store != nil {
+// deleteSpread removes what is stored of a topic that is gone.
+func (u *Uplink) deleteSpread(key line, s *spread) {
+	if s.markDeleted() && u.o.Store != nil {
 		u.o.Store.PutValue(spreadKey+key.route+"/"+key.topic.String(), nil, func(error) {}) // else its birth tells
 	}
 }

@@ -79,13 +79,6 @@ type LastError struct {
 	Reason string // in plain words
 }
 
-// noteTrouble keeps the last trouble of all topics.
-func (u *Uplink) noteTrouble(state api.State, topic edge.TopicName, reason string) {
-	if state.Failing() && reason != "" {
-		u.last.Store(&LastError{u.o.Clock(), topic.String(), reason})
-	}
-}
-
 // TopicStatus is a snapshot of one topic on one route. It adds the details for metrics and health
 // checks to the fields that the admin API serves. Drain is set only by [Status.Report].
 type TopicStatus struct {
@@ -126,24 +119,10 @@ func (f *forwarder) set(state api.State, reason string) {
 		_, _, gated := f.up.link.gate.trouble()
 		f.report.until = later(f.retryAt, gated)
 	}
-	f.up.noteTrouble(state, f.name, reason)
 	again := max(0, time.Until(f.report.until)).Round(time.Second)
 	f.mu.Unlock()
-	if state != old.state {
-		f.up.stateChanged(state, old.state, "topic", f.name.String(), "route", f.route.Name,
-			"target", f.target.String(), "reason", reason, "retry_in", again.String())
-	}
-}
-
-// stateChanged calls Options.OnStateChange if a topic or downlink has entered or left a failure state.
-func (u *Uplink) stateChanged(state, old api.State, attrs ...any) {
-	if !state.Failing() && !old.Failing() {
-		return
-	}
-	u.o.Logger.Debug("uplink state changed", append(attrs, "state", string(state))...)
-	if u.o.OnStateChange != nil {
-		u.o.OnStateChange()
-	}
+	f.up.stateChanged(state, old.state, f.name, reason,
+		"topic", f.name.String(), "route", f.route.Name, "target", f.target.String(), "retry_in", again.String())
 }
 
 // setGated tells why a topic waits for the link.
@@ -186,9 +165,9 @@ func (f *forwarder) publish(now time.Time) {
 
 // Status tells how everything stands. It asks the core about each topic.
 func (u *Uplink) Status() Status {
-	st := Status{URL: u.o.URL, Cluster: u.o.Cluster, State: api.Idle, RateLimit: u.RateLimit(), Routes: u.routeStatus(), OrphanedRoutes: u.OrphanedRoutes(), Credentials: u.link.login.shown()}
+	st := Status{URL: u.o.URL, Cluster: u.o.Cluster, State: api.Idle, RateLimit: u.RateLimit(), Routes: u.routeStatus(), OrphanedRoutes: u.OrphanedRoutes(), Credentials: u.link.credentialInfo()}
 	st.Deleted = u.deleted.list()
-	barred := u.link.bar.Load()
+	barred := u.dataCap.blocked()
 	if barred != nil {
 		st.State, st.Reason, st.Since = api.Waiting, barred.reason, barred.since
 		st.restricted = barred.reason
@@ -230,7 +209,7 @@ func (u *Uplink) Status() Status {
 	slices.SortFunc(st.Topics, func(a, b TopicStatus) int {
 		return cmp.Or(strings.Compare(a.Route, b.Route), strings.Compare(a.Topic, b.Topic))
 	})
-	st.DataCap, st.Uncounted = u.tariffStatus(st.Topics), u.uncounted(st.Topics)
+	st.DataCap, st.Uncounted = u.dataCapStatus(st.Topics), u.uncounted(st.Topics)
 	return st
 }
 
@@ -341,10 +320,7 @@ func (f *forwarder) waits(t *broker.Topic, sub *edge.SubscriptionStats, next uin
 	if f.spread.simple() {
 		return all, sub.BacklogBytes
 	}
-	f.spread.mu.Lock()
-	w, from := f.spread.ways, f.spread.passed[f.strand]
-	f.spread.mu.Unlock()
-	messages = min(all, int64(w.waiting(f.strand, from, nextIndex(t))))
+	messages = min(all, int64(f.spread.remaining(f.strand, nextIndex(t))))
 	return messages, int64(float64(sub.BacklogBytes) / float64(all) * float64(messages))
 }
 
@@ -390,4 +366,19 @@ func (f *forwarder) status() TopicStatus {
 		t.Rate = r.rate
 	}
 	return t
+}
+
+// stateChanged records the last error, and calls Options.OnStateChange if a topic or downlink has
+// entered or left a failure state.
+func (u *Uplink) stateChanged(state, old api.State, name edge.TopicName, reason string, attrs ...any) {
+	if state.Failing() && reason != "" {
+		u.last.Store(&LastError{u.o.Clock(), name.String(), reason})
+	}
+	if state == old || !state.Failing() && !old.Failing() {
+		return
+	}
+	u.o.Logger.Debug("uplink state changed", append(attrs, "reason", reason, "state", string(state))...)
+	if u.o.OnStateChange != nil {
+		u.o.OnStateChange()
+	}
 }

@@ -67,40 +67,26 @@ func (f *forwarder) counted(topic string) (int, error) {
 	if _, ok := f.partitionOf(topic); !ok {
 		return n, nil
 	}
-	c, err := f.up.link.acquire()
+	count, err := f.up.link.partitionCount(f.target.String())
 	if err != nil {
 		return n, err
 	}
-	defer c.release()
-	names, err := c.TopicPartitions(f.target.String())
-	switch {
-	case err != nil:
-		return n, err
-	case len(names) == 1 && names[0] == f.target.String():
-		return 0, nil
-	}
-	return len(names), nil
+	return count, nil
 }
 
 // recount is told that the target has another number of partitions than was known. What
 // comes from now on is divided by that; what is not settled too, if it was not divided yet.
 func (f *forwarder) recount(n int, now time.Time) {
 	sp := f.spread
-	sp.mu.Lock()
-	sp.count = n
+	sp.setPartitions(n)
 	if f.fromPartition() {
-		sp.mu.Unlock()
 		// Unconfirmed messages are resent to their old partition, which deduplicates them.
 		f.line.load(f.line.plan, f.up.o.EdgeID, f.physical(n).String())
 		return
 	}
-	last, turn := sp.ways.last(), false
+	last := sp.current().last()
 	width := f.affordableWidth(min(n, maxPartitions), last.width())
-	if last.partitions == 0 && width > 1 && !sp.changing {
-		turn = sp.turning == 0
-		sp.turning = width
-	}
-	sp.mu.Unlock()
+	turn := sp.beginRepartition(width)
 	f.line.aim(f.physical(n).String())
 	if turn {
 		f.up.o.Logger.Info("the cloud topic is partitioned: each partition gets a line of its own",

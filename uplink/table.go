@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"wayside/edge"
 )
@@ -15,9 +16,9 @@ type table struct {
 	downlinks []*downlink
 }
 
-// parseTable checks all routes and says everything that is wrong in one error. self are
-// the host:port addresses of this broker, by which loops are told.
-func parseTable(edgeID, target string, self []string, routes []Route) (*table, error) {
+// parseTable checks all routes and says everything that is wrong in one error. The table
+// holds the valid ones even then. toSelf says that the cloud is this broker, so that routes can loop.
+func parseTable(edgeID string, routes []Route, downlinks []Downlink, toSelf bool) (*table, error) {
 	t := &table{edgeID: edgeID}
 	var errs []error
 	seen := map[string]bool{}
@@ -34,16 +35,10 @@ func parseTable(edgeID, target string, self []string, routes []Route) (*table, e
 		c.parkGlob = c.park.glob(edgeID, &c.from)
 		t.routes = append(t.routes, c)
 	}
-	if leadsHome(target, self) {
+	if toSelf {
 		errs = append(errs, t.loops()...)
 	}
-	return t, errors.Join(errs...)
-}
-
-// leadsHome reports whether a service URL names this broker.
-func leadsHome(target string, self []string) bool {
-	hosts, _ := Hosts(target) // none for an invalid URL
-	return slices.ContainsFunc(hosts, func(host string) bool { return slices.Contains(self, host) })
+	return t, errors.Join(append(errs, t.addDownlinks(downlinks, toSelf))...)
 }
 
 // loops finds targets that would be forwarded again.
@@ -124,4 +119,48 @@ func (t *table) places(r *route, source edge.TopicName) (to, park edge.TopicName
 		return to, park, fmt.Errorf("route %s: parking topic of %s: %w", r.Name, source, err)
 	}
 	return to, park, nil
+}
+
+// difference is what another table has that one has not, by names of routes, sorted.
+type difference struct{ added, changed, removed []string }
+
+// changes compares a table with the one that follows it.
+func (t *table) changes(next *table) difference {
+	var d difference
+	for _, r := range t.routes {
+		switch now := next.named(r.Name); {
+		case now == nil:
+			d.removed = append(d.removed, r.Name)
+		case now.Route != r.Route:
+			d.changed = append(d.changed, r.Name)
+		}
+	}
+	for _, r := range next.routes {
+		if t.named(r.Name) == nil {
+			d.added = append(d.added, r.Name)
+		}
+	}
+	for _, names := range [][]string{d.added, d.changed, d.removed} {
+		slices.Sort(names)
+	}
+	return d
+}
+
+// named finds a route, nil for none.
+func (t *table) named(name string) *route {
+	for _, r := range t.routes {
+		if r.Name == name {
+			return r
+		}
+	}
+	return nil
+}
+
+// sampleTarget returns the target of the topic that matches r with star in place of each wildcard.
+func (t *table) sampleTarget(r *route, star string) (edge.TopicName, error) {
+	name, err := edge.ParseTopicName(strings.ReplaceAll(r.from.glob, "*", star))
+	if err == nil {
+		name, _, err = t.places(r, name)
+	}
+	return name, err
 }

@@ -11,7 +11,7 @@ import (
 // cloud is valid, and messages would carry stamps that nobody can mend any more. "" lets
 // everything go, also by a clock that nobody keeps right.
 func (u *Uplink) timeless() string {
-	if b := u.link.bar.Load(); b != nil {
+	if b := u.dataCap.blocked(); b != nil {
 		return b.reason
 	}
 	if r := u.broker.Clock().Status(); r.Lost {

@@ -103,12 +103,17 @@ func TestRation(t *testing.T) {
 	}
 }
 
-func testGate() *gate {
-	o := testOptions("pulsar://c:1")
-	d := DefaultOptions()
-	o.BackoffMin, o.BackoffMax, o.RefusedBackoffMax, o.ReconnectsPerMinute = d.BackoffMin, d.BackoffMax, d.RefusedBackoffMax, d.ReconnectsPerMinute
-	return newGate(&o)
+// testConfig returns the uplink's default backoff, with short timeouts.
+func testConfig(url string) linkConfig {
+	return linkConfig{
+		URL: url, Logger: slog.New(slog.DiscardHandler), Clock: time.Now,
+		ConnectTimeout: 5 * time.Second, OperationTimeout: time.Second, KeepAlive: 30 * time.Second,
+		BackoffMin: time.Second, BackoffMax: 7 * time.Second, RefusedBackoffMax: 5 * time.Minute,
+		ReconnectsPerMinute: 10, ReconnectWindow: time.Minute, ClientMemory: 4 << 20,
+	}
 }
+
+func testGate() *gate { return newGate(new(testConfig("pulsar://c:1"))) }
 
 // While the cloud cannot be reached one at a time may try, and five topics cost no more
 // than one: in five minutes at most ten tries a minute.
@@ -282,8 +287,7 @@ func TestClientLinesAreFolded(t *testing.T) {
 }
 
 func TestLinkReadsTheLog(t *testing.T) {
-	o := testOptions("pulsar://c:1")
-	l := newLink(&o, newGroup())
+	l := newLink(testConfig("pulsar://c:1"), new(sync.WaitGroup))
 	before := time.Now().Add(-time.Second)
 	if hint, _ := l.hintSince(before); hint != "" {
 		t.Errorf("%q", hint)

@@ -3,7 +3,6 @@ package uplink
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -21,18 +20,22 @@ import (
 type Uplink struct {
 	deleted deletedLosses
 
-	o         Options
-	table     atomic.Pointer[table]
-	link      *link
-	pullers   []*puller                 // one for each downlink
-	holding   atomic.Int64              // bytes that all forwarders have
-	fed       atomic.Pointer[forwarder] // the starved one that gets the rest of its batch in any case
-	limiter   *rate.Limiter
-	account   *account
-	last      atomic.Pointer[LastError]
-	unpacker  wire.Unpacker
-	oversized oversizedQueue
-	broker    *broker.Broker // from Start on
+	o           Options
+	table       atomic.Pointer[table]
+	link        *link
+	pullers     []*puller                 // one for each downlink
+	holding     atomic.Int64              // bytes that all forwarders have
+	fed         atomic.Pointer[forwarder] // the starved one that gets the rest of its batch in any case
+	limiter     *rate.Limiter
+	dataCap     *capController
+	flight      *flight
+	entries     *entryReader     // from Start on
+	deadLetters *deadLetterQueue // from Start on
+	down        *pullerConfig    // from Start on
+	last        atomic.Pointer[LastError]
+	unpacker    wire.Unpacker
+	oversized   oversizedQueue
+	broker      *broker.Broker // from Start on
 
 	run      context.Context // ends when the uplink stops
 	stop     context.CancelFunc
@@ -48,12 +51,9 @@ type Uplink struct {
 	slotsLogged sync.Once     // that topics have to wait for a slot
 	succeeded   chan struct{} // capacity one: a topic got its first receipt, or its first after a failure
 
-	decompressMu sync.Mutex    // held while a cloud entry is decompressed in memory
-	readBacks    chan struct{} // semaphore, see maxReadBacks
+	readBacks chan struct{} // semaphore, see maxReadBacks
 
 	retrying chan struct{} // capacity one: a parked message is being sent again
-	repriced chan struct{} // capacity one: there is another tariff
-	judged   judgement     // of watchTariff
 
 	mu       sync.Mutex
 	lines    map[line]*forwarder
@@ -63,9 +63,8 @@ type Uplink struct {
 	retained map[line]bool            // deferred topics whose subscription exists or is being created
 	pauses   pauseSet
 	former   former
-	untold   string        // why the cloud cannot be told of gaps, "" if it can
-	turned   chan struct{} // closed when the link is barred, or open again
-	ended    bool          // nothing is started any more
+	untold   string // why the cloud cannot be told of gaps, "" if it can
+	ended    bool   // nothing is started any more
 }
 
 // line is one strand of a topic on a route. Without a strand it stands for all of them.
@@ -85,13 +84,13 @@ func New(o Options) (*Uplink, error) {
 	if err := o.check(); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
-	t, err := parseTable(o.EdgeID, o.URL, o.SelfAddresses, o.Routes)
-	if err = errors.Join(err, t.addDownlinks(o.Downlinks, leadsHome(o.URL, o.SelfAddresses))); err != nil {
+	t, err := o.routeTable(o.Routes)
+	if err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
 	u := &Uplink{o: o, cut: make(chan struct{}), lines: map[line]*forwarder{}, totals: map[line]*counts{}, limits: map[string]*rate.Limiter{},
 		wg: newGroup(), attaches: make(chan struct{}, concurrentAttaches), again: make(chan struct{}, 1), retrying: make(chan struct{}, 1),
-		repriced: make(chan struct{}, 1), succeeded: make(chan struct{}, 1), turned: make(chan struct{})}
+		succeeded: make(chan struct{}, 1)}
 	u.readBacks = make(chan struct{}, maxReadBacks)
 	u.retained = map[line]bool{}
 	u.slots.limit = o.MaxProducers
@@ -105,23 +104,19 @@ func New(o Options) (*Uplink, error) {
 	if u.spreads, err = loadSpreads(&u.o); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
-	meter := newMeter(o.Descriptors)
-	priced, err := o.DataCap.parse()
-	if err == nil {
-		u.account, err = loadAccount(meter, o.Store, priced)
-	}
-	if err != nil {
+	if u.dataCap, err = u.newDataCap(len(t.downlinks)); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
-	u.account.rouse = u.rouseShort
 	u.run, u.stop = context.WithCancel(context.Background())
 	u.limiter = rate.NewLimiter(rate.Inf, o.WindowBytes)
 	u.SetRateLimit(o.RateLimit)
 	u.limitLocked(t)
-	u.link = newLink(&u.o, u.wg)
-	u.link.meter = meter
+	u.flight = newFlight(o.WindowBytes-o.BatchBytes, o.ReceiptTimeout/4)
+	config := o.linkConfig()
+	config.DataCap = u.dataCap
+	u.link = newLink(config, u.wg)
 	for _, d := range t.downlinks {
-		u.pullers = append(u.pullers, newPuller(u, d))
+		u.pullers = append(u.pullers, newPuller(d, o.Clock()))
 	}
 	return u, nil
 }
@@ -129,19 +124,19 @@ func New(o Options) (*Uplink, error) {
 // Start begins to forward from a broker, which stays its caller's.
 func (u *Uplink) Start(b *broker.Broker) {
 	u.broker, u.slots.memory = b, b.Memory().Forwarding()
+	u.entries = newEntryReader(b.Memory(), &u.unpacker, u.o.MaxMessageSize)
+	u.deadLetters = newDeadLetterQueue(b, func(name edge.TopicName) bool { return u.table.Load().isParking(name) }, u.o.MaxMessageSize, u.o.Logger)
+	u.down = u.pullerConfig()
 	u.link.gate.powered(time.Duration(b.Clock().Now().Up)*time.Millisecond, time.Now())
 	u.note()
-	if err := u.account.meter.start(); err != nil {
-		u.o.Logger.Warn("what connections send at their end is estimated for the budget, the kernel does not tell", "error", err)
-	}
-	u.judge() // before anything leaves
-	u.wg.Go(u.watchTariff)
+	u.dataCap.start(b.Clock) // before anything leaves
+	u.wg.Go(func() { u.dataCap.watchTariff(u.run) })
 	u.wg.Go(u.watch)
-	u.wg.Go(u.watchNetwork)
+	u.wg.Go(func() { u.link.watchNetwork(u.run) })
 	u.wg.Go(u.tellGaps)
 	u.wg.Go(u.retryAfterSuccess)
 	for _, r := range u.pullers {
-		u.wg.Go(r.run)
+		u.wg.Go(func() { r.run(u.down) })
 	}
 }
 
@@ -276,7 +271,7 @@ func (u *Uplink) forget(f *forwarder, gone bool) {
 	}
 	u.mu.Unlock()
 	if gone {
-		f.spread.bury(u, all)
+		u.deleteSpread(all, f.spread)
 	} else if left == 0 && f.spread.isTurning() && !u.ending() {
 		u.wg.Go(func() { u.turn(all, f.route, f.spread) })
 		return
@@ -364,6 +359,20 @@ func (u *Uplink) finished() {
 	u.mu.Unlock()
 	u.link.close()
 	u.wg.Wait()
-	u.account.close()
+	u.dataCap.close()
 	u.unpacker.Close()
+}
+
+// pullerConfig returns what the downlinks need. The broker must be set.
+func (u *Uplink) pullerConfig() *pullerConfig {
+	o := &u.o
+	return &pullerConfig{
+		Broker: u.broker, Pool: u.link, Entries: u.entries, DataCap: u.dataCap, Logger: o.Logger, Clock: o.Clock,
+		Context: u.run, Abort: u.cut, Blocked: u.timeless, OnState: u.stateChanged,
+		URL: o.URL, EdgeID: o.EdgeID, Cluster: o.Cluster,
+		MaxMessageSize: o.MaxMessageSize, WindowMessages: o.downMessages(), WindowBytes: o.downBytes(),
+		OperationTimeout: o.OperationTimeout, PartitionCheckInterval: o.PartitionCheckInterval,
+		BackoffMin: o.BackoffMin, BackoffMax: o.BackoffMax, RefusedBackoffMax: o.RefusedBackoffMax,
+		ReconnectsPerMinute: o.ReconnectsPerMinute, ReconnectWindow: o.ReconnectWindow,
+	}
 }

@@ -1,7 +1,6 @@
 package config
 
 import (
-	"errors"
 	"fmt"
 	"strings"
 
@@ -177,9 +176,6 @@ func (s *Loaded) checkRoutes(report func(path, format string, args ...any)) {
 	if s.Edge.ID != "" {
 		o.EdgeID = s.Edge.ID
 	}
-	if o.URL == "" {
-		o.URL = "pulsar://localhost:1" // at rest: the routes are looked at all the same
-	}
 	valid := true
 	for i := range o.Routes {
 		single := o
@@ -211,14 +207,11 @@ func (s *Loaded) checkRoutes(report func(path, format string, args ...any)) {
 
 // uplinkErrors are the texts of everything that is wrong with the options.
 func uplinkErrors(o uplink.Options) []string {
-	_, err := uplink.New(o)
+	err := uplink.ValidateRoutes(o)
 	if err == nil {
 		return nil
 	}
 	var all []string
-	if inner := errors.Unwrap(err); inner != nil {
-		err = inner
-	}
 	for line := range strings.Lines(err.Error()) {
 		all = append(all, strings.TrimSpace(line))
 	}
