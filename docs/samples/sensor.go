@@ -18,7 +18,7 @@ import (
 
 func main() {
 	url := flag.String("url", "pulsar://localhost:6650", "broker URL")
-	count := flag.Int("n", -1, "readings; without end if below 0")
+	count := flag.Int("n", -1, "number of readings; negative means unlimited")
 	flag.Parse()
 	if err := sense(*url, *count); err != nil {
 		log.Fatal(err)

@@ -154,7 +154,7 @@ func (m storedMessage) with(s *wire.Single) storedMessage {
 // fidelityTotals counts the messages that the uplink must report in its status.
 type fidelityTotals struct{ sent, altered, localOnly, deadLetters int64 }
 
-// afterUplink applies the table "Message fidelity" of docs/uplink.md to a local message. It returns
+// afterUplink applies the table in docs/message-fidelity.md to a local message. It returns
 // false if the message does not reach the cloud.
 func afterUplink(m storedMessage, totals *fidelityTotals) (storedMessage, bool) {
 	batch := m.header.NumMessagesInBatch != nil
