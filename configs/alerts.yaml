@@ -1,5 +1,5 @@
-# Alert rules for Prometheus: name this file under rule_files, and scrape each device's admin listener in a job "wayside".
-# What is critical loses or refuses messages now; a warning will if nobody sees to it.
+# Prometheus alert rules. List this file under rule_files, and scrape each admin listener in a job named "wayside". A
+# critical alert means that messages are being lost or refused. A warning means that this can happen without action.
 groups:
   - name: wayside
     rules:
@@ -8,15 +8,15 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
-          description: The broker, the device or the link is down. If it is the link, messages wait on the device.
+          summary: "{{ $labels.instance }} is unreachable"
+          description: The broker, the device or the link is down. If it is the link, the device keeps storing messages.
       - alert: WaysideRefusesPublishers
         expr: wayside_ready == 0
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} is full, or its disk fails"
-          description: wayside status gives the reason.
+          summary: "{{ $labels.instance }} refuses publishes"
+          description: The quota or disk is full, or the storage device is failing. Run wayside status.
       - alert: WaysideDegraded
         # An offline cloud has its own alert below.
         expr: wayside_health_problem{severity=~"warning|error", code!="uplink_offline"} == 1
@@ -31,73 +31,73 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of storage.quota"
-          description: wayside top shows which subscription lies behind. Bring it or the link back, or raise the quota.
+          description: wayside top shows the lagging subscription. Restore its consumer or the link, or raise the quota.
       - alert: WaysideDiskSmallerThanQuota
         expr: wayside_disk_free_bytes + wayside_store_file_bytes < wayside_store_quota_bytes
         for: 1h
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.instance }} will be full before storage.quota is used"
-          description: Make room on it, or an outage is bridged for less long than planned.
+          description: Free disk space, or the device can buffer less data than planned.
       - alert: WaysideDataAtRisk
         expr: wayside_disk_warnings > 0 or wayside_store_recovery_notes > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The data directory of {{ $labels.instance }} is in the wrong place, or was damaged"
-          description: wayside status says what it is.
-      - alert: WaysideCardWearsOut
+          summary: "The data directory of {{ $labels.instance }} is misplaced or was damaged"
+          description: Run wayside status for details.
+      - alert: WaysideFlashWear
         expr: wayside_disk_flash_tbw_bytes / rate(wayside_disk_written_bytes_total[1d]) < 2 * 365 * 86400
         for: 1d
         labels: {severity: warning}
         annotations:
-          summary: "At this pace a card lasts {{ $value | humanizeDuration }} in {{ $labels.instance }}"
-          description: Set storage.commit_delay, find what else writes, or state the card's own storage.flash_tbw.
+          summary: "The SD card of {{ $labels.instance }} will last {{ $value | humanizeDuration }} at this write rate"
+          description: Set storage.commit_delay, reduce other programs' writes, or set storage.flash_tbw to the card's rating.
       - alert: WaysideUplinkDown
         expr: max by (instance) (max_over_time(pulsar_replication_disconnected_count[5m])) > 0 and sum by (instance) (rate(wayside_uplink_sent_total[5m])) == 0
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} gets nothing to the cloud"
-          description: Messages wait on its disk. wayside doctor checks the whole way.
+          summary: "{{ $labels.instance }} is not forwarding to the cloud"
+          description: The backlog is growing on disk. Test the connection with wayside doctor.
       - alert: WaysideUplinkRefused
         expr: max by (instance) (max_over_time(wayside_uplink_state{state="refused"}[5m]))
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "The cloud refuses {{ $labels.instance }}"
-          description: That does not pass by itself. wayside status names the credentials, right or namespace that is missing.
+          description: Retries will not fix this. wayside status names the invalid credentials, or the missing permission or namespace.
       - alert: WaysideDataCapNearlyUsed
         expr: wayside_uplink_data_cap_spent_bytes / (wayside_uplink_data_cap_bytes > 0) > 0.9
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of this month's data"
-          description: At its end all waits for the next month. Raise uplink.data_cap.monthly, or compress the routes.
+          summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of its monthly data cap"
+          description: At the cap, forwarding stops until the next month. Raise uplink.data_cap.monthly, or compress the routes.
       - alert: WaysideMessagesDeadLettered
         expr: sum by (instance) (increase(wayside_uplink_dead_letters_total[1h])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "The cloud does not take some messages of {{ $labels.instance }}"
-          description: wayside uplink dlq list says why.
+          summary: "{{ $labels.instance }} has dead-lettered messages"
+          description: wayside uplink dlq list shows the reasons.
       - alert: WaysideMessagesLost
-        # The second half is for the first loss, with which the series begins, and for those of a time without scrapes.
+        # The second term catches the first loss, which creates the series, and losses during a gap in the scrapes.
         expr: >
           increase(wayside_uplink_missing_total[1h]) > 0
           or (wayside_uplink_missing_total > 0 unless wayside_uplink_missing_total == last_over_time(wayside_uplink_missing_total[7d] offset 1h))
         labels: {severity: critical}
         annotations:
           summary: "Messages of {{ $labels.instance }} will never reach the cloud: {{ $labels.reason }}"
-          description: The cloud's topic wayside.gaps tells which.
+          description: The gap records in the cloud topic wayside.gaps identify the messages.
       - alert: WaysideClockWrong
         expr: wayside_clock_trusted == 0
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not believe its clock"
-          description: While it is certainly wrong nothing goes to the cloud. Let the device reach a time server.
-      - alert: WaysideCertificateEnds
+          summary: "{{ $labels.instance }} has an untrusted clock"
+          description: Forwarding stops while the clock is known to be wrong. Give the device access to a time server.
+      - alert: WaysideCertificateExpiring
         expr: wayside_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}
         annotations:
-          summary: "The certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
+          summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           description: Replace tls.cert_file and tls.key_file in place; no restart is needed.

@@ -5,5 +5,5 @@ import _ "embed"
 //go:embed wayside.yaml
 var wayside string
 
-// Default is the commented default file.
+// Default returns the text of the default configuration file, including its comments.
 func Default() string { return wayside }

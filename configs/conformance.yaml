@@ -1,8 +1,8 @@
-# What the official clients' own test suites expect of a broker, where it differs from the defaults. Ports and the data
-# directory are given by the script that starts it.
+# Settings that the official clients' test suites expect. scripts/e2e/clients/run sets the ports and the data
+# directory.
 
 storage:
-  # Some tests write until the quota stops them.
+  # Some tests publish until they reach the quota.
   quota: 1GiB
 
 limits:
@@ -11,8 +11,8 @@ limits:
   memory: 128MiB
 
 topics:
-  # Tests invent tenants and namespaces.
+  # Tests use arbitrary tenants and namespaces.
   auto_create_namespaces: true
   backlog_check_interval: 1s
-  # Those of the admin client set policies of tiered storage and read them back.
+  # The admin tests set tiered storage policies and read them back.
   ignore_unsupported_policies: true

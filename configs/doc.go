@@ -1,8 +1,5 @@
-// Package configs holds the configuration files that come with the broker:
+// Package configs embeds the default configuration, wayside.yaml. That file is the source of each
+// key's default value and description.
 //
-//   - wayside.yaml, every key with its default and what it does; embedded in the
-//     binary and printed by `wayside config default`
-//   - playground.yaml, for `make run`
-//   - gateway.yaml, a small gateway with an uplink over TLS and a token
-//   - conformance.yaml, what the official clients' suites expect of a broker
+// The directory also has sample configurations, Prometheus alert rules and a Grafana dashboard.
 package configs

@@ -1,16 +1,15 @@
-# A small gateway: a Raspberry Pi with an SD card on a site's network, which keeps what the sensors say through days
-# without a link and forwards it to the cloud over TLS, with a token.
+# A Raspberry Pi with an SD card that buffers sensor data for days and forwards it to the cloud with TLS and a token.
 
 edge:
-  # The cloud sees this name in topics and producers; give each device its own.
+  # This name appears in cloud topics and producer names. It must be unique per device.
   id: plant-7-gateway
 
 storage:
   path: /var/lib/wayside
-  # A card of 16 GB: room for a backlog of some days beside the system.
+  # Several days of backlog on a 16 GB card.
   quota: 4GiB
   file_limit: 8GiB
-  # Sensors are patient and cards wear out: up to this long readings gather for one write. Receipts wait with them.
+  # Collect readings for up to this long before each sync, to reduce flash wear. Receipts are delayed too.
   commit_delay: 200ms
 
 listen:
@@ -26,31 +25,30 @@ limits:
 
 topics:
   auto_create_namespaces: true
-  # A sensor that did not see its receipt sends again; the second copy is dropped here.
+  # Discard messages that a sensor resends after a lost receipt.
   deduplication: true
 
 uplink:
   url: pulsar+ssl://pulsar.example.com:6651
   auth:
-    # Put there by whoever sets the device up; read again for each connection, so it can be renewed in place. With a
-    # certificate of the device's own it is instead:
+    # The file can be replaced without a restart. To use a client certificate instead:
     #   tls: {cert_file: /etc/wayside/device.crt, key_file: /etc/wayside/device.key}
     token_file: /etc/wayside/cloud.token
   tls:
     ca_file: /etc/ssl/certs/ca-certificates.crt
-  # Leaves room on a thin link for others.
+  # Leave bandwidth for other traffic.
   rate_limit: 100KiB
   routes:
-    # Everything that the plant's sensors say, as it comes.
+    # Forward all sensor data.
     - from: plant/sensors/*
       to: plant/{edge}/{topic}
       compression: zstd
-    # Alarms only after the local panel has acknowledged them.
+    # Forward alarms after the local panel has acknowledged them.
     - from: plant/alarms/*
       to: plant/{edge}/alarms-{topic}
       forward: acknowledged
       subscription: panel
   downlinks:
-    # Settings for all gateways of the plant. What was published while the link was down comes when it is back.
+    # Settings for all gateways. Messages published during an outage arrive afterwards.
     - from: plant/common/settings
       to: plant/settings/current

@@ -1,5 +1,5 @@
-# The playground of `make run`: small limits, everything on loopback, and an uplink to a Pulsar that may or may not
-# be there. Until it is, what the sensors say waits on disk.
+# The configuration of `make run`: small limits, loopback only, and an uplink to an optional local Pulsar. Until that
+# is running, messages stay in the backlog.
 
 edge:
   id: playground
@@ -13,7 +13,7 @@ listen:
   admin: "127.0.0.1:8080"
 
 topics:
-  # Try any tenant/namespace/topic: what is missing is created.
+  # Create missing tenants and namespaces, so that any topic name works.
   auto_create_namespaces: true
 
 uplink:
