@@ -17,6 +17,7 @@ import (
 	"wayside/edge/broker"
 	"wayside/edge/edgetest"
 	"wayside/edge/memory"
+	"wayside/edge/topic"
 	"wayside/uplink/api"
 	"wayside/wire/wiretest"
 )
@@ -154,7 +155,7 @@ func downRig(t *testing.T, cloud *realPulsar, change func(*Options, *broker.Opti
 		t.Fatal(err)
 	}
 	r.edgeID = o.EdgeID
-	r.up, r.producers, r.next = up, map[string]*broker.Producer{}, map[string]int64{}
+	r.up, r.producers, r.next = up, map[string]*topic.Producer{}, map[string]int64{}
 	up.Start(r.broker)
 	t.Cleanup(r.stop)
 	return r

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/topic"
 	"wayside/uplink/api"
 )
 
@@ -131,7 +131,7 @@ func (u *Uplink) survey(names []string) {
 }
 
 // each adds up what a route's cursors hold, and does something about each.
-func (u *Uplink) each(ctx context.Context, name string, do func(*broker.Topic, string) error) (api.OrphanedRoute, error) {
+func (u *Uplink) each(ctx context.Context, name string, do func(*topic.Topic, string) error) (api.OrphanedRoute, error) {
 	r := api.OrphanedRoute{Name: name}
 	var patterns []pattern
 	u.mu.Lock()
@@ -193,7 +193,7 @@ func (u *Uplink) DeleteOrphanedRoute(ctx context.Context, name string) (r api.Or
 		for u.leaving(name) && wait(ctx, leaveLook) { // it gives up by itself after a while
 		}
 		var err error
-		r, err = u.each(ctx, name, func(t *broker.Topic, subscription string) error {
+		r, err = u.each(ctx, name, func(t *topic.Topic, subscription string) error {
 			err := t.DropReserved(ctx, subscription)
 			switch {
 			case errors.Is(err, edge.ErrSubscriptionNotFound):

@@ -9,8 +9,8 @@ import (
 	"golang.org/x/time/rate"
 
 	"wayside/edge"
-	"wayside/edge/broker"
 	"wayside/edge/memory"
+	"wayside/edge/topic"
 	"wayside/uplink/api"
 )
 
@@ -41,7 +41,7 @@ type forwarder struct {
 	run      context.Context // ends with the uplink, or when a retired one takes too long
 	cancel   context.CancelFunc
 
-	topic     *broker.Topic
+	topic     *topic.Topic
 	birth     string      // its birth id
 	seat      *attachment // nil while not subscribed
 	attaching bool
@@ -117,7 +117,7 @@ type forwarder struct {
 // leaving. The core calls it with the subscription locked.
 type attachment struct {
 	f        *forwarder
-	consumer *broker.Consumer // set before the forwarder learns of it
+	consumer *topic.Consumer // set before the forwarder learns of it
 }
 
 var _ edge.Receiver = (*attachment)(nil)

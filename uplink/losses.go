@@ -6,7 +6,7 @@ import (
 	"sync"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/topic"
 )
 
 // DeletedLosses counts, by reason, the messages of deleted topics that never reached the cloud.
@@ -48,7 +48,7 @@ func (d *deletedLosses) add(namespace, route string, missing [edge.NumDropReason
 }
 
 // TopicDeleted implements edge.Options.OnDelete. u may be nil.
-func (u *Uplink) TopicDeleted(name edge.TopicName, totals broker.TopicTotals) {
+func (u *Uplink) TopicDeleted(name edge.TopicName, totals topic.Totals) {
 	if u == nil {
 		return
 	}

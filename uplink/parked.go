@@ -18,6 +18,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/inproc"
+	"wayside/edge/topic"
 	"wayside/uplink/api"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
@@ -47,7 +48,7 @@ func newDeadLetterQueue(b *broker.Broker, isTopic func(edge.TopicName) bool, max
 
 // parkedEntry is what is parked, opened.
 type parkedEntry struct {
-	topic   *broker.Topic
+	topic   *topic.Topic
 	at      edge.Position
 	meta    pulsarpb.MessageMetadata
 	payload []byte
@@ -185,7 +186,7 @@ func (u *deadLetterQueue) takeParked(ctx context.Context, topic, id string) (*pa
 }
 
 // findParked finds the topic on which an entry is parked and not settled yet.
-func (u *deadLetterQueue) findParked(ctx context.Context, topic string, at edge.Position) (found *broker.Topic, err error) {
+func (u *deadLetterQueue) findParked(ctx context.Context, topic string, at edge.Position) (found *topic.Topic, err error) {
 	topics := u.parkingTopics()
 	if topic != "" {
 		name, err := edge.ParseTopicName(topic)
@@ -233,7 +234,7 @@ func parsePosition(id string) (p edge.Position, err error) {
 	return p, nil
 }
 
-func (u *deadLetterQueue) openParked(ctx context.Context, t *broker.Topic, at edge.Position) (*parkedEntry, error) {
+func (u *deadLetterQueue) openParked(ctx context.Context, t *topic.Topic, at edge.Position) (*parkedEntry, error) {
 	stored, err := t.Entry(ctx, at)
 	if err != nil {
 		return nil, err
@@ -372,7 +373,7 @@ func (u *deadLetterQueue) retryDeadLetter(ctx context.Context, topicName, id str
 
 // dropDeadLetters removes dead letters. It removes none unless it finds all of them.
 func (u *deadLetterQueue) dropDeadLetters(ctx context.Context, topicName string, ids []string) error {
-	found := map[*broker.Topic][]edge.Position{}
+	found := map[*topic.Topic][]edge.Position{}
 	for _, id := range ids { // all of them, or none
 		at, err := parsePosition(id)
 		if err != nil {
@@ -405,7 +406,7 @@ func (e *parkedEntry) retryName(edgeID string) string {
 }
 
 // takeParkedSeat joins the reserved subscription. Whoever reads it alone keeps others out.
-func takeParkedSeat(ctx context.Context, t *broker.Topic) (*broker.Consumer, error) {
+func takeParkedSeat(ctx context.Context, t *topic.Topic) (*topic.Consumer, error) {
 	c, err := t.Subscribe(ctx, edge.SubscribeOptions{
 		Name: parkedSubscription, Type: edge.Shared, Durable: true, Consumer: "uplink", Epoch: -1, Own: true,
 	}, inproc.Discard{}, localPeer)
@@ -416,7 +417,7 @@ func takeParkedSeat(ctx context.Context, t *broker.Topic) (*broker.Consumer, err
 	return c, err
 }
 
-func settleParked(ctx context.Context, seat *broker.Consumer, at ...edge.Position) error {
+func settleParked(ctx context.Context, seat *topic.Consumer, at ...edge.Position) error {
 	parts := make([]edge.AckID, 0, len(at))
 	for _, p := range at {
 		parts = append(parts, edge.AckID{Position: p})

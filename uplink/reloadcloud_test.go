@@ -14,6 +14,7 @@ import (
 	"wayside/boltstore"
 	"wayside/edge/broker"
 	"wayside/edge/memory"
+	"wayside/edge/topic"
 )
 
 // life is a broker in this process on a store on disk, with an uplink to a real Pulsar.
@@ -41,7 +42,7 @@ func beginLife(t *testing.T, dir string, o Options) *life {
 	if l.broker, err = broker.New(l.disk, bo); err != nil {
 		t.Fatal(err)
 	}
-	l.producers, l.next = map[string]*broker.Producer{}, map[string]int64{}
+	l.producers, l.next = map[string]*topic.Producer{}, map[string]int64{}
 	l.up.Start(l.broker)
 	t.Cleanup(l.end)
 	return l

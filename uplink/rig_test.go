@@ -15,6 +15,7 @@ import (
 	"wayside/edge/edgetest"
 	"wayside/edge/inproc"
 	"wayside/edge/memory"
+	"wayside/edge/topic"
 	"wayside/uplink/api"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
@@ -28,7 +29,7 @@ type rig struct {
 	broker    *broker.Broker
 	up        *Uplink
 	edgeID    string
-	producers map[string]*broker.Producer
+	producers map[string]*topic.Producer
 	next      map[string]int64
 	padding   int                         // bytes of a property that each message of a batch has
 	packer    *wire.ZstdEncoder           // of batches, nil for none
@@ -79,7 +80,7 @@ func (r *rig) start(o Options) {
 		r.t.Fatal(err)
 	}
 	r.up = up
-	r.producers = map[string]*broker.Producer{}
+	r.producers = map[string]*topic.Producer{}
 	r.next = map[string]int64{}
 	up.Start(r.broker)
 }
@@ -127,7 +128,7 @@ func (r *rig) restart(o Options) {
 	r.start(o)
 }
 
-func (r *rig) topic(name string) *broker.Topic {
+func (r *rig) topic(name string) *topic.Topic {
 	n, err := edge.ParseTopicName(name)
 	if err != nil {
 		r.t.Fatal(err)

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/topic"
 )
 
 // spreadKey is where it is kept how topics are spread, by route and topic, among the
@@ -59,13 +59,13 @@ func (u *Uplink) spreadOf(key line, target edge.TopicName) *spread {
 }
 
 // nextIndex is that of the next message.
-func nextIndex(t *broker.Topic) uint64 {
+func nextIndex(t *topic.Topic) uint64 {
 	open := t.Ledgers().Open
 	return uint64(open.MessagesBefore + open.Messages)
 }
 
 // subscribeStrands makes the cursors of a stretch, if they are not there.
-func (u *Uplink) subscribeStrands(t *broker.Topic, r *route, st stretch, at edge.Position) error {
+func (u *Uplink) subscribeStrands(t *topic.Topic, r *route, st stretch, at edge.Position) error {
 	for k := range st.width() {
 		name := r.subscription() + strand{st.lane, k}.suffix()
 		if err := t.CreateSubscription(u.run, name, at); err != nil && !errors.Is(err, edge.ErrExists) {

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/topic"
 	"wayside/uplink/api"
 )
 
@@ -310,7 +310,7 @@ func (t *TopicStatus) join(other *TopicStatus) {
 
 // waits is what of a cursor's backlog is the strand's. The cursor counts entries, of which each may be a batch;
 // next is the first index that is not settled.
-func (f *forwarder) waits(t *broker.Topic, sub *edge.SubscriptionStats, next uint64) (messages, bytes int64) {
+func (f *forwarder) waits(t *topic.Topic, sub *edge.SubscriptionStats, next uint64) (messages, bytes int64) {
 	spans := t.Ledgers()
 	// Entries that are acknowledged out of turn, and those that have come since, are taken for one message each.
 	all := spans.MessagesBehind(sub.MarkDelete, int64(max(next, sub.BehindGaps))) - (spans.EntriesBetween(sub.MarkDelete, spans.End()) - sub.Backlog)

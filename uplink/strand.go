@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/topic"
 )
 
 // physical is the topic that a strand writes to, of a target with so many partitions.
@@ -224,7 +224,7 @@ func (f *forwarder) tidy() {
 	})
 }
 
-func (f *forwarder) removeCursor(t *broker.Topic, name string) {
+func (f *forwarder) removeCursor(t *topic.Topic, name string) {
 	err := t.DropReserved(f.up.run, name)
 	if err != nil && !errors.Is(err, edge.ErrSubscriptionNotFound) && f.up.run.Err() == nil {
 		f.up.o.Logger.Warn("a cursor that is not needed any more cannot be removed: it holds what is stored until the next start",

@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/topic"
 )
 
 // absentRoutes: what is asked about things that a single broker does not have. It answers
@@ -40,7 +40,7 @@ func (s *Server) replicationStatus(r *http.Request, name edge.TopicName, subscri
 		return nil, refuse(http.StatusMethodNotAllowed, "Cannot get replicated subscriptions on non-persistent topics")
 	}
 	status := map[string]bool{}
-	return status, s.onEach(r, name, subscription, func(t *broker.Topic) error {
+	return status, s.onEach(r, name, subscription, func(t *topic.Topic) error {
 		if !slices.Contains(t.Subscriptions(), subscription) {
 			return edge.ErrSubscriptionNotFound
 		}

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/topic"
 )
 
 // peer is a client's connection that always answers.
@@ -68,7 +68,7 @@ func topicName(t testing.TB, s string) edge.TopicName {
 }
 
 // open creates a topic.
-func open(t testing.TB, s *Server, name string) *broker.Topic {
+func open(t testing.TB, s *Server, name string) *topic.Topic {
 	t.Helper()
 	topic, err := s.broker.Open(context.Background(), topicName(t, name), true)
 	if err != nil {
@@ -78,7 +78,7 @@ func open(t testing.TB, s *Server, name string) *broker.Topic {
 }
 
 // produce publishes messages through a new producer and waits until they are stored.
-func produce(t testing.TB, topic *broker.Topic, name string, batch int32, data ...string) *broker.Producer {
+func produce(t testing.TB, topic *topic.Topic, name string, batch int32, data ...string) *topic.Producer {
 	t.Helper()
 	p, err := topic.AddProducer(context.Background(), edge.ProducerOptions{
 		ID: 1, Name: name, UserProvided: true, Metadata: map[string]string{"role": "sensor"}, PeerKey: name,
@@ -101,7 +101,7 @@ func produce(t testing.TB, topic *broker.Topic, name string, batch int32, data .
 }
 
 // subscribe joins with permits for all messages and waits for the wanted number of entries.
-func subscribe(t testing.TB, topic *broker.Topic, o edge.SubscribeOptions, wanted int) (*broker.Consumer, *consumer) {
+func subscribe(t testing.TB, topic *topic.Topic, o edge.SubscribeOptions, wanted int) (*topic.Consumer, *consumer) {
 	t.Helper()
 	o.AutoSubscribe, o.Epoch = true, -1
 	r := newConsumer(wanted)

@@ -5,7 +5,7 @@ import (
 	"net/http"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/topic"
 )
 
 // compactionRoutes: PUT has a topic compacted, or all partitions of one, without waiting
@@ -24,7 +24,7 @@ type longRunning struct {
 
 func (s *Server) compact(r *http.Request, name edge.TopicName) (any, error) {
 	for _, n := range s.each(name) {
-		err := s.withTopic(r.Context(), n, (*broker.Topic).Compact)
+		err := s.withTopic(r.Context(), n, (*topic.Topic).Compact)
 		if errors.Is(err, edge.ErrExists) {
 			return nil, refuse(http.StatusConflict, "Compaction already in progress")
 		}
@@ -40,7 +40,7 @@ func (s *Server) compactionStatus(r *http.Request, name edge.TopicName) (any, er
 		return nil, edge.ErrTopicNotFound
 	}
 	var answer longRunning
-	err := s.withTopic(r.Context(), name, func(t *broker.Topic) error {
+	err := s.withTopic(r.Context(), name, func(t *topic.Topic) error {
 		st := t.Compaction()
 		switch {
 		case st.Running:

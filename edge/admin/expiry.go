@@ -6,7 +6,7 @@ import (
 	"strconv"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/topic"
 )
 
 // expiryRoutes: letting messages expire by request, by age or up to an id, of one
@@ -29,7 +29,7 @@ func (s *Server) expire(r *http.Request, name edge.TopicName, subscription strin
 		return nil, err
 	}
 	for _, n := range s.each(name) {
-		err := s.withTopic(r.Context(), n, func(t *broker.Topic) error {
+		err := s.withTopic(r.Context(), n, func(t *topic.Topic) error {
 			return t.Expire(r.Context(), subscription, seconds)
 		})
 		if err != nil {
@@ -77,7 +77,7 @@ func (s *Server) expireUpTo(r *http.Request, name edge.TopicName, subscription s
 	if at.excluded {
 		upTo = upTo.Before()
 	}
-	err = s.withTopic(r.Context(), name, func(t *broker.Topic) error {
+	err = s.withTopic(r.Context(), name, func(t *topic.Topic) error {
 		return t.ExpireUpTo(r.Context(), subscription, upTo)
 	})
 	return nil, notIssued(err, "position", name, subscription)
@@ -90,7 +90,7 @@ func (s *Server) expireAll(r *http.Request, name edge.TopicName) (any, error) {
 	}
 	for _, n := range s.each(name) {
 		var refused error
-		err := s.withTopic(r.Context(), n, func(t *broker.Topic) error {
+		err := s.withTopic(r.Context(), n, func(t *topic.Topic) error {
 			for _, sub := range t.Subscriptions() {
 				if t.ExemptFromTTL(sub) || sub == edge.CompactionSubscription || s.broker.Authorizer().AllowManage(roleOf(r), n, sub) != nil {
 					continue
@@ -119,7 +119,7 @@ func (s *Server) skip(r *http.Request, name edge.TopicName, subscription string)
 	if err != nil {
 		return nil, refuse(http.StatusNotFound, "%q is no number of messages", r.PathValue("n"))
 	}
-	return nil, s.withTopic(r.Context(), name, func(t *broker.Topic) error {
+	return nil, s.withTopic(r.Context(), name, func(t *topic.Topic) error {
 		return t.Skip(r.Context(), subscription, int(n))
 	})
 }

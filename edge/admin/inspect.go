@@ -5,7 +5,7 @@ import (
 	"strconv"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/topic"
 )
 
 // inspectRoutes: where a time is in a topic, and what a backlog holds (protocol 5.2, captures
@@ -29,7 +29,7 @@ func (s *Server) messageAt(r *http.Request, name edge.TopicName) (any, error) {
 		return nil, refuse(http.StatusNotFound, "%q is no timestamp", r.PathValue("timestamp"))
 	}
 	var id messageID
-	err = s.withTopic(r.Context(), name, func(t *broker.Topic) error {
+	err = s.withTopic(r.Context(), name, func(t *topic.Topic) error {
 		p, err := t.Since(ms)
 		id = idOf(name, p)
 		return err
@@ -47,7 +47,7 @@ func (s *Server) backlogSize(r *http.Request, name edge.TopicName) (any, error) 
 		return nil, err
 	}
 	var bytes int64
-	err := s.withTopic(r.Context(), name, func(t *broker.Topic) error {
+	err := s.withTopic(r.Context(), name, func(t *topic.Topic) error {
 		spans := t.Ledgers()
 		bytes = spans.BytesBetween(edge.Max(at.position, spans.Start().Before()), spans.End())
 		return nil
@@ -59,8 +59,8 @@ func (s *Server) analyze(r *http.Request, name edge.TopicName, subscription stri
 	if _, ok := s.broker.Catalog().Partitions(name); ok {
 		return nil, refuse(http.StatusMethodNotAllowed, "Analyze backlog on a partitioned topic is not allowed")
 	}
-	var b broker.Backlog
-	err := s.withTopic(r.Context(), name, func(t *broker.Topic) (err error) {
+	var b topic.Backlog
+	err := s.withTopic(r.Context(), name, func(t *topic.Topic) (err error) {
 		b, err = t.Analyze(r.Context(), subscription)
 		return err
 	})

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/topic"
 )
 
 // countTimeout bounds the disk reads that one request spends on counting backlogs in messages.
@@ -30,7 +30,7 @@ func (s *Server) lags(topics []TopicReport) []LagReport {
 	for i := range topics {
 		named[topics[i].Name] = true
 	}
-	all, open := []LagReport{}, map[string]*broker.Topic{}
+	all, open := []LagReport{}, map[string]*topic.Topic{}
 	for _, t := range s.broker.OpenTopics() {
 		topic := t.Name().String()
 		if !named[topic] {
@@ -57,7 +57,7 @@ func (s *Server) lags(topics []TopicReport) []LagReport {
 
 // countMessages replaces the backlogs in view, which count entries as Pulsar's do, with messages.
 func (s *Server) countMessages(ctx context.Context, name edge.TopicName, view *topicStats) error {
-	return s.withTopic(ctx, name, func(t *broker.Topic) error {
+	return s.withTopic(ctx, name, func(t *topic.Topic) error {
 		ctx, cancel := context.WithTimeout(ctx, countTimeout)
 		defer cancel()
 		for subscription, stats := range view.Subscriptions {

@@ -11,7 +11,7 @@ import (
 	"unicode/utf8"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/topic"
 	"wayside/wire"
 )
 
@@ -35,7 +35,7 @@ func (s *Server) peek(r *http.Request, name edge.TopicName, subscription string)
 	if err != nil {
 		return nil, edge.ErrMessageNotFound
 	}
-	return s.entry(r, name, func(t *broker.Topic) (edge.Entry, error) {
+	return s.entry(r, name, func(t *topic.Topic) (edge.Entry, error) {
 		e, err := t.Peek(r.Context(), subscription, int(n))
 		total, _, _ := t.Ledgers().Totals()
 		if errors.Is(err, edge.ErrSubscriptionNotFound) && 0 < n && n <= total {
@@ -52,7 +52,7 @@ func (s *Server) messageByID(r *http.Request, name edge.TopicName) (any, error) 
 	if err1 != nil || err2 != nil {
 		return nil, edge.ErrMessageNotFound
 	}
-	return s.entry(r, name, func(t *broker.Topic) (edge.Entry, error) {
+	return s.entry(r, name, func(t *topic.Topic) (edge.Entry, error) {
 		e, err := t.Entry(r.Context(), edge.Position{Ledger: ledger, Entry: entry})
 		return e, reworded(err, edge.ErrMessageNotFound, "Message id not found")
 	})
@@ -73,7 +73,7 @@ func (s *Server) examine(r *http.Request, name edge.TopicName) (any, error) {
 			return nil, edge.ErrMessageNotFound
 		}
 	}
-	return s.entry(r, name, func(t *broker.Topic) (edge.Entry, error) {
+	return s.entry(r, name, func(t *topic.Topic) (edge.Entry, error) {
 		p, ok := nthOf(t.Ledgers(), max(n, 1), query.Get("initialPosition") == "earliest")
 		if !ok {
 			return edge.Entry{}, refuse(http.StatusPreconditionFailed, "Could not examine messages due to the total message is zero")
@@ -129,7 +129,7 @@ func (s *Server) inspect(ctx context.Context) (release func(), err error) {
 	}
 }
 
-func (s *Server) entry(r *http.Request, name edge.TopicName, find func(*broker.Topic) (edge.Entry, error)) (any, error) {
+func (s *Server) entry(r *http.Request, name edge.TopicName, find func(*topic.Topic) (edge.Entry, error)) (any, error) {
 	if !name.IsPersistent() {
 		return nil, edge.ErrTopicNotFound
 	}
@@ -138,7 +138,7 @@ func (s *Server) entry(r *http.Request, name edge.TopicName, find func(*broker.T
 		return nil, err
 	}
 	var m message
-	err = s.withTopic(r.Context(), name, func(t *broker.Topic) error {
+	err = s.withTopic(r.Context(), name, func(t *topic.Topic) error {
 		e, err := find(t)
 		if err == nil {
 			m, err = opened(&e, s.broker.Options().MaxUncompressedSize)
@@ -157,7 +157,7 @@ func (s *Server) entry(r *http.Request, name edge.TopicName, find func(*broker.T
 }
 
 // transaction sets what pulsar-admin goes by to leave out what consumers are not given.
-func (m *message) transaction(t *broker.Topic, e *edge.Entry) {
+func (m *message) transaction(t *topic.Topic, e *edge.Entry) {
 	aborted := t.Aborted(e.Position, &e.Meta)
 	m.header.Set("X-Pulsar-txn-aborted", strconv.FormatBool(aborted))
 	m.header.Set("X-Pulsar-txn-uncommitted", strconv.FormatBool(!aborted && e.Meta.InTxn && t.Readable().Less(e.Position)))

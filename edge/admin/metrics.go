@@ -126,7 +126,7 @@ var brokerFamilies = []struct {
 
 // brokerNow is the broker as one scrape sees it.
 type brokerNow struct {
-	stats   broker.BrokerStats
+	stats   broker.Stats
 	records []edge.TopicSummary
 	stored  float64
 	health  Health

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/topic"
 )
 
 // Topic metrics. Up to Options.MetricsTopics topics each has its own, with its name in
@@ -119,7 +119,7 @@ func (c *brokerCollector) collectTopics(out *Scrape, now *brokerNow) {
 	sums := map[string]*topicFigures{}
 	single := len(now.records) <= c.server.opts.MetricsTopics
 	perSubscription := single && now.stats.Subscriptions <= c.server.opts.MetricsSubscriptions
-	open := map[edge.TopicName]*broker.Topic{}
+	open := map[edge.TopicName]*topic.Topic{}
 	for _, t := range c.server.broker.OpenTopics() {
 		open[t.Name()] = t
 	}
@@ -166,7 +166,7 @@ func (c *brokerCollector) collectSubscriptions(out *Scrape, ns, topic string, su
 }
 
 // collectSubscriptionTotals reports the counters of the subscriptions of an unloaded topic.
-func (c *brokerCollector) collectSubscriptionTotals(out *Scrape, ns, topic string, subs []broker.SubscriptionTotals) {
+func (c *brokerCollector) collectSubscriptionTotals(out *Scrape, ns, topic string, subs []topic.SubscriptionTotals) {
 	for _, sub := range subs {
 		stats := edge.SubscriptionStats{MsgOut: sub.MsgOut, BytesOut: sub.BytesOut}
 		for j, column := range subscriptionColumns {

@@ -8,8 +8,8 @@ import (
 	"strings"
 
 	"wayside/edge"
-	"wayside/edge/broker"
 	"wayside/edge/catalog"
+	"wayside/edge/topic"
 )
 
 // namespaceRoutes: lists, creation, deletion, policies as read, topics of a namespace,
@@ -164,7 +164,7 @@ func (s *Server) clearNamespace(r *http.Request) (any, error) {
 	}
 	only := r.PathValue("subscription")
 	for _, name := range s.broker.Names(ns) {
-		err := s.withTopic(r.Context(), name, func(t *broker.Topic) error { return skipAllOf(r.Context(), t, only) })
+		err := s.withTopic(r.Context(), name, func(t *topic.Topic) error { return skipAllOf(r.Context(), t, only) })
 		if err != nil && !gone(err) {
 			return nil, err
 		}
@@ -173,7 +173,7 @@ func (s *Server) clearNamespace(r *http.Request) (any, error) {
 }
 
 // skipAllOf acknowledges everything of one subscription, or for "" of all but the uplink's.
-func skipAllOf(ctx context.Context, t *broker.Topic, only string) error {
+func skipAllOf(ctx context.Context, t *topic.Topic, only string) error {
 	for _, sub := range t.Subscriptions() {
 		if only != "" && sub != only || only == "" && t.Reserved(sub) {
 			continue
@@ -194,7 +194,7 @@ func (s *Server) unsubscribeNamespace(r *http.Request) (any, error) {
 	}
 	sub := r.PathValue("subscription")
 	for _, name := range s.broker.Names(ns) {
-		err := s.withTopic(r.Context(), name, func(t *broker.Topic) error {
+		err := s.withTopic(r.Context(), name, func(t *topic.Topic) error {
 			if !slices.Contains(t.Subscriptions(), sub) {
 				return nil
 			}

@@ -9,7 +9,7 @@ import (
 	"net/http"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/topic"
 )
 
 // propertyRoutes: what administrators note with a topic (protocol 5.2, captures
@@ -26,7 +26,7 @@ func (s *Server) propertyRoutes(domain string) {
 
 func (s *Server) subscriptionProperties(r *http.Request, name edge.TopicName, subscription string) (any, error) {
 	all := map[string]string{}
-	return all, s.onEach(r, name, subscription, func(t *broker.Topic) error {
+	return all, s.onEach(r, name, subscription, func(t *topic.Topic) error {
 		properties, err := t.SubscriptionProperties(r.Context(), subscription)
 		maps.Copy(all, properties)
 		return err
@@ -39,7 +39,7 @@ func (s *Server) putSubscriptionProperties(r *http.Request, name edge.TopicName,
 	if err != nil {
 		return nil, err
 	}
-	return nil, s.onEach(r, name, subscription, func(t *broker.Topic) error {
+	return nil, s.onEach(r, name, subscription, func(t *topic.Topic) error {
 		return t.SetSubscriptionProperties(r.Context(), subscription, properties)
 	})
 }
@@ -159,7 +159,7 @@ func (s *Server) getProperties(r *http.Request, name edge.TopicName) (any, error
 		return properties, err
 	}
 	var properties map[string]string
-	err := s.withTopic(r.Context(), name, func(t *broker.Topic) error {
+	err := s.withTopic(r.Context(), name, func(t *topic.Topic) error {
 		properties = t.Properties()
 		return nil
 	})
@@ -183,7 +183,7 @@ func (s *Server) changeProperties(r *http.Request, name edge.TopicName, change f
 	if _, ok := s.broker.Catalog().Partitions(name); ok {
 		return s.broker.Catalog().ChangePartitionProperties(r.Context(), name, change)
 	}
-	return s.withTopic(r.Context(), name, func(t *broker.Topic) error {
+	return s.withTopic(r.Context(), name, func(t *topic.Topic) error {
 		return t.ChangeProperties(r.Context(), change)
 	})
 }

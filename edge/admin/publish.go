@@ -4,8 +4,8 @@ import (
 	"net/http"
 
 	"wayside/edge"
-	"wayside/edge/broker"
 	"wayside/edge/inproc"
+	"wayside/edge/topic"
 	"wayside/wire"
 )
 
@@ -27,7 +27,7 @@ func (s *Server) publish(r *http.Request, name edge.TopicName) (any, error) {
 		return nil, err
 	}
 	var receipt edge.Receipt
-	err = s.withTopic(r.Context(), name, func(t *broker.Topic) error {
+	err = s.withTopic(r.Context(), name, func(t *topic.Topic) error {
 		peer := inproc.Peer{Addr: r.RemoteAddr, Role: roleOf(r), ClientVersion: "wayside dashboard"}
 		// The producer name is generated, so deduplication never drops the message.
 		producer, err := inproc.NewProducer(r.Context(), s.broker, t, edge.ProducerOptions{PeerKey: new(byte)}, peer)

@@ -8,7 +8,7 @@ import (
 	"strconv"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/topic"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -44,7 +44,7 @@ func (s *Server) recent(r *http.Request, name edge.TopicName) (any, error) {
 	}
 	defer release()
 	list := []RecentMessage{}
-	err = s.withTopic(r.Context(), name, func(t *broker.Topic) error {
+	err = s.withTopic(r.Context(), name, func(t *topic.Topic) error {
 		list = list[:0]
 		spans, read := t.Ledgers(), 0
 		total, _, _ := spans.Totals()

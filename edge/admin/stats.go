@@ -6,7 +6,7 @@ import (
 	"net/http"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/topic"
 )
 
 // statsRoutes: what a topic, or all partitions of one together, is doing (protocol 5.2
@@ -68,7 +68,7 @@ func (s *Server) judgeQuota(r *http.Request, name edge.TopicName, view *topicSta
 	if !name.IsPersistent() || view.QuotaSize < 0 && view.QuotaTime < 0 {
 		return nil
 	}
-	return s.withTopic(r.Context(), name, func(t *broker.Topic) error {
+	return s.withTopic(r.Context(), name, func(t *topic.Topic) error {
 		q, err := t.Quota()
 		view.OldestAge, view.QuotaVerdict, view.QuotaCheck = int64(q.Oldest.Seconds()), q.Verdict, new(int64(q.NextCheck.Seconds()))
 		return err
@@ -78,7 +78,7 @@ func (s *Server) judgeQuota(r *http.Request, name edge.TopicName, view *topicSta
 // findEarliest tells when the first message was published that waits, for a subscription and
 // for any.
 func (s *Server) findEarliest(r *http.Request, name edge.TopicName, view *topicStats) error {
-	return s.withTopic(r.Context(), name, func(t *broker.Topic) error {
+	return s.withTopic(r.Context(), name, func(t *topic.Topic) error {
 		for sub, stats := range view.Subscriptions {
 			if stats.Backlog == 0 || !stats.Durable {
 				continue

@@ -12,6 +12,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/topic"
 )
 
 // The objects in testdata were answered by 4.0.7 for a topic with a producer, consumers
@@ -32,7 +33,7 @@ func ofOld(stats []byte) []byte {
 }
 
 // busy brings clients of every kind to a topic: names and counts as in testdata.
-func busy(t *testing.T, topic *broker.Topic) {
+func busy(t *testing.T, topic *topic.Topic) {
 	produce(t, topic, "maker", 0, "one", "two", "three", "four")
 	properties := map[string]string{"made-by": "hold"}
 	site := map[string]string{"site": "north"}

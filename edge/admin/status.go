@@ -147,7 +147,7 @@ func (s *Server) Status() Status {
 	return status
 }
 
-func (s *Server) topicSummary(stats broker.BrokerStats) TopicSummary {
+func (s *Server) topicSummary(stats broker.Stats) TopicSummary {
 	records := s.broker.Summaries()
 	sum := TopicSummary{
 		Count:     len(records),

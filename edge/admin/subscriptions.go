@@ -9,7 +9,7 @@ import (
 	"strconv"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/topic"
 )
 
 // subscriptionRoutes: lists, creation, deletion, and moving of subscriptions (protocol
@@ -45,7 +45,7 @@ func (s *Server) handleSubscription(domain, method, rest string, h subscriptionH
 func (s *Server) listSubscriptions(r *http.Request, name edge.TopicName) (any, error) {
 	names := []string{}
 	for _, n := range s.each(name) {
-		err := s.withTopic(r.Context(), n, func(t *broker.Topic) error {
+		err := s.withTopic(r.Context(), n, func(t *topic.Topic) error {
 			names = append(names, t.Subscriptions()...)
 			return nil
 		})
@@ -116,7 +116,7 @@ func (s *Server) createSubscription(r *http.Request, name edge.TopicName, subscr
 	}
 	create := s.broker.AutoCreates(name)
 	for _, n := range s.each(name) {
-		err := s.withOpened(r.Context(), n, create, func(t *broker.Topic) error {
+		err := s.withOpened(r.Context(), n, create, func(t *topic.Topic) error {
 			return t.CreateSubscriptionWith(r.Context(), subscription, at.next(), at.notes)
 		})
 		err = reworded(err, edge.ErrExists, "Subscription already exists for topic")
@@ -137,7 +137,7 @@ func (s *Server) deleteSubscription(r *http.Request, name edge.TopicName, subscr
 	_, partitioned := s.broker.Catalog().Partitions(name)
 	deleted := false
 	for _, n := range s.each(name) {
-		err := s.withTopic(r.Context(), n, func(t *broker.Topic) error {
+		err := s.withTopic(r.Context(), n, func(t *topic.Topic) error {
 			return t.DeleteSubscription(r.Context(), subscription, switchOn(r, "force"))
 		})
 		switch {
@@ -177,21 +177,21 @@ func (s *Server) resetToID(r *http.Request, name edge.TopicName, subscription st
 }
 
 func (s *Server) skipAll(r *http.Request, name edge.TopicName, subscription string) (any, error) {
-	return nil, s.onEach(r, name, subscription, func(t *broker.Topic) error {
+	return nil, s.onEach(r, name, subscription, func(t *topic.Topic) error {
 		return t.SkipAll(r.Context(), subscription)
 	})
 }
 
 // reset moves the subscription on the topic or on all of its partitions.
 func (s *Server) reset(r *http.Request, name edge.TopicName, subscription string, to edge.SeekTarget) error {
-	return s.onEach(r, name, subscription, func(t *broker.Topic) error {
+	return s.onEach(r, name, subscription, func(t *topic.Topic) error {
 		return t.ResetSubscription(r.Context(), subscription, to)
 	})
 }
 
 // onEach does something to the subscription on every topic that a name stands for, up to
 // the first failure.
-func (s *Server) onEach(r *http.Request, name edge.TopicName, subscription string, do func(*broker.Topic) error) error {
+func (s *Server) onEach(r *http.Request, name edge.TopicName, subscription string, do func(*topic.Topic) error) error {
 	for _, n := range s.each(name) {
 		if err := s.withTopic(r.Context(), n, do); err != nil {
 			return ofSubscription(err, n, subscription)

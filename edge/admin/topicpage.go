@@ -8,8 +8,8 @@ import (
 	"strings"
 
 	"wayside/edge"
-	"wayside/edge/broker"
 	"wayside/edge/catalog"
+	"wayside/edge/topic"
 )
 
 // TopicPagePath is where a TopicPage is read with GET. search is a part of the name, sort one of
@@ -80,8 +80,8 @@ func (s *Server) topicPage(r *http.Request) (any, error) {
 
 // topicRows are the topics that a role has rights on, as their records tell them, and those that
 // are loaded. Non-persistent ones have no record.
-func (s *Server) topicRows(role, search string) ([]TopicRow, map[edge.TopicName]*broker.Topic) {
-	rows, open := []TopicRow{}, map[edge.TopicName]*broker.Topic{}
+func (s *Server) topicRows(role, search string) ([]TopicRow, map[edge.TopicName]*topic.Topic) {
+	rows, open := []TopicRow{}, map[edge.TopicName]*topic.Topic{}
 	add := func(record edge.TopicSummary) {
 		name := record.Name.String()
 		if !strings.Contains(strings.ToLower(name), search) || s.broker.Authorizer().Allow(role, "", record.Name, catalog.Produce, catalog.Consume) != nil {
@@ -106,7 +106,7 @@ func (s *Server) topicRows(role, search string) ([]TopicRow, map[edge.TopicName]
 }
 
 // look adds what only loaded topics know.
-func look(rows []TopicRow, open map[edge.TopicName]*broker.Topic) {
+func look(rows []TopicRow, open map[edge.TopicName]*topic.Topic) {
 	for i := range rows {
 		row := &rows[i]
 		t, loaded := open[row.name]

@@ -8,7 +8,7 @@ import (
 	"slices"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/topic"
 )
 
 // topicRoutes: lists of a domain, creation, deletion, unloading and termination of plain
@@ -59,7 +59,7 @@ func (s *Server) lastMessageID(r *http.Request, name edge.TopicName) (any, error
 		return nil, refuse(http.StatusMethodNotAllowed, "GetLastMessageId on a non-persistent topic is not allowed")
 	}
 	var id messageID
-	err := s.withTopic(r.Context(), name, func(t *broker.Topic) error {
+	err := s.withTopic(r.Context(), name, func(t *topic.Topic) error {
 		last := t.LastID()
 		id = idOf(name, last.Last)
 		if last.Batch {
@@ -215,7 +215,7 @@ func (s *Server) trimTopic(r *http.Request, name edge.TopicName) (any, error) {
 		return nil, refuse(http.StatusMethodNotAllowed, "Trim on a non-persistent topic is not allowed")
 	}
 	for _, n := range s.each(name) {
-		err := s.withTopic(r.Context(), n, func(t *broker.Topic) error { return t.TrimNow(r.Context(), false) })
+		err := s.withTopic(r.Context(), n, func(t *topic.Topic) error { return t.TrimNow(r.Context(), false) })
 		if err != nil {
 			return nil, ofTopic(err, n)
 		}
@@ -230,7 +230,7 @@ func (s *Server) truncateTopic(r *http.Request, name edge.TopicName) (any, error
 		return nil, refuse(http.StatusNotAcceptable, "Need to provide a persistent topic name")
 	}
 	for _, n := range s.each(name) {
-		err := s.withTopic(r.Context(), n, func(t *broker.Topic) error {
+		err := s.withTopic(r.Context(), n, func(t *topic.Topic) error {
 			if err := skipAllOf(r.Context(), t, ""); err != nil {
 				return err
 			}
@@ -248,14 +248,14 @@ const attempts = 5
 
 // withTopic opens an existing topic and does something with it; if it is unloaded
 // meanwhile, again with the one that then is open.
-func (s *Server) withTopic(ctx context.Context, name edge.TopicName, do func(*broker.Topic) error) error {
+func (s *Server) withTopic(ctx context.Context, name edge.TopicName, do func(*topic.Topic) error) error {
 	return s.withOpened(ctx, name, false, do)
 }
 
-func (s *Server) withOpened(ctx context.Context, name edge.TopicName, create bool, do func(*broker.Topic) error) error {
+func (s *Server) withOpened(ctx context.Context, name edge.TopicName, create bool, do func(*topic.Topic) error) error {
 	var err error
 	for range attempts {
-		var t *broker.Topic
+		var t *topic.Topic
 		if t, err = s.broker.Open(ctx, name, create); err != nil {
 			return err
 		}

@@ -7,8 +7,8 @@ import (
 	"strconv"
 
 	"wayside/edge"
-	"wayside/edge/broker"
 	"wayside/edge/catalog"
+	"wayside/edge/topic"
 	"wayside/edge/txn"
 )
 
@@ -26,15 +26,15 @@ func (s *Server) transactionRoutes() {
 	s.handle("GET"+root+"slowTransactions/{timeout}", s.slowTransactions)
 	s.handle(transactionRoute, s.transaction)
 	s.handle("POST"+root+"abortTransaction/{most}/{least}", s.abortTransaction)
-	const topic = "/{tenant}/{namespace}/{topic}"
-	s.handle("GET"+root+"transactionBufferStats"+topic, s.ofTransactions(func(t *broker.Topic, _ string) any {
+	const to = "/{tenant}/{namespace}/{topic}"
+	s.handle("GET"+root+"transactionBufferStats"+to, s.ofTransactions(func(t *topic.Topic, _ string) any {
 		stats := t.Stats()
 		return map[string]any{
 			"state": "Ready", "maxReadPosition": t.Readable().String(), "ongoingTxnSize": stats.Transactions,
 			"totalAbortedTransactions": stats.Aborted,
 		}
 	}))
-	s.handle("GET"+root+"pendingAckStats"+topic+"/{subscription}", s.ofTransactions(func(t *broker.Topic, sub string) any {
+	s.handle("GET"+root+"pendingAckStats"+to+"/{subscription}", s.ofTransactions(func(t *topic.Topic, sub string) any {
 		n := 0
 		for _, info := range s.broker.Coordinator().All() {
 			if slices.Contains(info.Subscriptions, txn.Member{Topic: t.Name().String(), Subscription: sub}) {
@@ -50,14 +50,14 @@ func (s *Server) transactionRoutes() {
 }
 
 // ofTransactions is what a topic, or one of its subscriptions, knows of transactions.
-func (s *Server) ofTransactions(tell func(t *broker.Topic, subscription string) any) handler {
+func (s *Server) ofTransactions(tell func(t *topic.Topic, subscription string) any) handler {
 	return func(r *http.Request) (value any, err error) {
 		name, err := topicOf(r, edge.Persistent)
 		if err != nil {
 			return nil, err
 		}
 		sub := r.PathValue("subscription")
-		err = s.withTopic(r.Context(), name, func(t *broker.Topic) error {
+		err = s.withTopic(r.Context(), name, func(t *topic.Topic) error {
 			if sub != "" && !slices.Contains(t.Subscriptions(), sub) {
 				return edge.ErrSubscriptionNotFound
 			}

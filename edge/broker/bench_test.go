@@ -12,6 +12,7 @@ import (
 	"wayside/edge/broker"
 	"wayside/edge/edgetest"
 	"wayside/edge/memory"
+	"wayside/edge/topic"
 )
 
 // benchBroker is a broker on a store in memory.
@@ -33,7 +34,7 @@ func benchBroker(b testing.TB, store edge.Store) *broker.Broker {
 	return broker
 }
 
-func benchTopic(b testing.TB, broker *broker.Broker, local string) *broker.Topic {
+func benchTopic(b testing.TB, broker *broker.Broker, local string) *topic.Topic {
 	t, err := broker.Open(context.Background(), edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "default", Local: local}, true)
 	if err != nil {
 		b.Fatal(err)
@@ -43,7 +44,7 @@ func benchTopic(b testing.TB, broker *broker.Broker, local string) *broker.Topic
 
 // eater acknowledges what it is given, some at a time, and asks for as many more.
 type eater struct {
-	c     *broker.Consumer
+	c     *topic.Consumer
 	left  *atomic.Int64
 	done  chan struct{}
 	group int
@@ -53,7 +54,7 @@ type eater struct {
 }
 
 // eat subscribes. done closes when left is down to 0.
-func eat(b testing.TB, t *broker.Topic, o edge.SubscribeOptions, group int, left *atomic.Int64, done chan struct{}) (stop func()) {
+func eat(b testing.TB, t *topic.Topic, o edge.SubscribeOptions, group int, left *atomic.Int64, done chan struct{}) (stop func()) {
 	e := &eater{
 		left: left, done: done, group: group,
 		parts: make([]edge.AckID, 0, group),
@@ -107,7 +108,7 @@ func (e *eater) EndReached() {}
 func (e *eater) Closed(error) {}
 
 // publishN publishes n messages with at most so many under way.
-func publishN(p *broker.Producer, n, window int) {
+func publishN(p *topic.Producer, n, window int) {
 	slots := make(chan struct{}, window)
 	data := make([]byte, 128)
 	for i := range n {

@@ -15,9 +15,9 @@ import (
 	"wayside/edge/clock"
 	"wayside/edge/internal/async"
 	"wayside/edge/internal/pressure"
-	"wayside/edge/listener"
 	"wayside/edge/memory"
 	"wayside/edge/schema"
+	"wayside/edge/topic"
 	"wayside/edge/txn"
 )
 
@@ -31,49 +31,25 @@ type Broker struct {
 	clock     *clock.Monitor
 	auth      *catalog.Authorizer
 	schemas   *schema.Registry
-	arrival   func(*edge.EntryMetadata) int64 // see DueTime
 	catalog   *catalog.Catalog
 	roleQuota *catalog.RoleQuota
 	txns      *txn.Coordinator
-	tails     *tails
-	compactor compactor
-	reads     chan struct{} // semaphore of dispatchers' disk reads
-	sampling  chan struct{} // semaphore of disk reads for statistics
+	env       *topic.Env
 	run       context.Context
 	tasks     *async.Group
 	housekept time.Time     // since when the housekeeper goes its rounds
-	born      int64         // boot counter of this store, in generated producer names
-	stopping  atomic.Bool   // its front ends are about to close
-	names     atomic.Int64  // number of generated producer names
-	joins     atomic.Uint64 // order in which consumers joined
-	counts    counters
-	archive   totalsArchive
-	// readMu serializes reads while memory is tight; see Subscription.read.
-	readMu sync.Mutex
-	// largeEntries is set once an entry of more than a quarter of PoolRead was stored or read.
-	largeEntries atomic.Bool
-	// duplicates are messages that deduplication has dropped.
-	duplicates atomic.Int64
-	forms      map[edge.TopicName]bool // names of the compacted ledgers that existed at startup; read-only
-	shortage   shortage
-	untrimmed  atomic.Int64  // bytes stored since acknowledged data was last looked at
-	trimDue    chan struct{} // capacity one
-	allowance  atomic.Int64  // bytes that may be stored until the quota is looked at
-	quotaDue   chan struct{} // capacity one
-	holding    holdRoom
+	untrimmed atomic.Int64  // bytes stored since acknowledged data was last looked at
+	trimDue   chan struct{} // capacity one
+	allowance atomic.Int64  // bytes that may be stored until the quota is looked at
+	quotaDue  chan struct{} // capacity one
 	// aged are quiet topics that were opened up to that entry to let all expire: what they hold
 	// still is for the patient. The housekeeper's alone.
 	aged  map[edge.TopicName]edge.Position
 	alone map[edge.TopicName]*lonely // topics under a policy of inactive.go. The housekeeper's alone.
 
-	loadMu        sync.Mutex   // lets one stored topic at a time be read before it is charged
-	reclaimMu     sync.Mutex   // serializes reclaim
-	reclaimFailed time.Time    // when reclaim last ran out of idle topics; guarded by reclaimMu
-	started       time.Time    // monotonic
-	evictedNames  atomic.Int64 // see BrokerStats.EvictedProducerNames
-	refusedAcks   listener.LogLimiter
-	droppedNames  listener.LogLimiter
-	pauses        [edge.PauseReasons]atomic.Int64
+	loadMu        sync.Mutex // lets one stored topic at a time be read before it is charged
+	reclaimMu     sync.Mutex // serializes reclaim
+	reclaimFailed time.Time  // when reclaim last ran out of idle topics; guarded by reclaimMu
 
 	mu       sync.Mutex
 	known    map[edge.TopicName]struct{} // that exist in the store
@@ -91,17 +67,12 @@ func New(store edge.Store, o Options) (*Broker, error) {
 	}
 	tasks := async.NewGroup()
 	b := &Broker{
-		opts: o, store: store, limiter: o.Memory, tails: newTails(o.Memory),
-		reads: make(chan struct{}, max(o.ConcurrentReads, 1)), trimDue: make(chan struct{}, 1), quotaDue: make(chan struct{}, 1),
-		run: tasks.Context(), tasks: tasks, pressure: pressure.NewMonitor(o.Memory), started: time.Now(), refusedAcks: listener.LogLimiter{Log: o.Logger},
-		droppedNames: listener.LogLimiter{Log: o.Logger},
-		sampling:     make(chan struct{}, 1),
-		known:        map[edge.TopicName]struct{}{},
-		open:         map[edge.TopicName]*slot{},
-		watchers:     map[*watcher]struct{}{}, aged: map[edge.TopicName]edge.Position{},
+		opts: o, store: store, limiter: o.Memory, pressure: pressure.NewMonitor(o.Memory), tasks: tasks, run: tasks.Context(),
+		trimDue: make(chan struct{}, 1), quotaDue: make(chan struct{}, 1),
+		known:    map[edge.TopicName]struct{}{},
+		open:     map[edge.TopicName]*slot{},
+		watchers: map[*watcher]struct{}{}, aged: map[edge.TopicName]edge.Position{},
 	}
-	_, publish := b.limiter.Usage(memory.PoolPublish)
-	b.holding.limit = publish / 4
 	if err := b.loadMetadata(); err != nil {
 		_ = tasks.Close(context.Background()) // nothing runs yet
 		return nil, err
@@ -140,15 +111,12 @@ func (b *Broker) loadMetadata() error {
 	if err != nil {
 		return fmt.Errorf("read the times noted: %w", err)
 	}
-	if o.RelativeDelays {
-		b.arrival = b.clock.ReceivedAt
-	}
-	if b.born, err = b.countStart(); errors.Is(err, edge.ErrStoreFull) {
-		b.born = o.Clock().UnixMilli() // a full disk keeps nobody from reading, and the names differ still
+	start, err := b.countStart()
+	if errors.Is(err, edge.ErrStoreFull) {
+		start = o.Clock().UnixMilli() // a full disk keeps nobody from reading, and the names differ still
 	} else if err != nil {
 		return fmt.Errorf("note start: %w", err)
 	}
-	b.store.Retain(b.retains)
 	for _, r := range b.Summaries() {
 		b.known[r.Name] = struct{}{}
 		b.limiter.Metadata().Add(recordBytes(r.Name))
@@ -157,7 +125,12 @@ func (b *Broker) loadMetadata() error {
 	if b.roleQuota, err = catalog.LoadRoleQuota(b.auth, limits, b.Exists); err != nil {
 		return fmt.Errorf("read which role has made what: %w", err)
 	}
-	b.dropOrphans()
+	b.env = topic.NewEnv(o.Config, topic.Services{
+		Host: topicHost{b}, Store: b.store, Pressure: b.pressure, Tasks: b.tasks, Clock: b.clock,
+		Catalog: b.catalog, Auth: b.auth, Schemas: b.schemas, RoleQuota: b.roleQuota, StartCount: start,
+	})
+	b.store.Retain(b.retains)
+	b.env.DeleteOrphanedLogs(b.Exists)
 	if err = b.reclaimGaps(); err != nil {
 		return fmt.Errorf("read what deleted topics have left: %w", err)
 	}
@@ -169,6 +142,7 @@ func (b *Broker) loadMetadata() error {
 	if err != nil {
 		return fmt.Errorf("read transactions: %w", err)
 	}
+	b.env.Txns = b.txns
 	return nil
 }
 
@@ -263,12 +237,12 @@ func (b *Broker) Close(ctx context.Context) error {
 	for _, name := range b.places() {
 		s, err := b.take(ctx, name, false)
 		if err == nil && s != nil {
-			err = s.topic.close(ctx, edge.ErrClosing)
+			err = s.topic.Close(ctx, edge.ErrClosing)
 			b.release(name, s)
 		}
 		errs = append(errs, err)
 	}
-	b.tails.drop()
+	b.env.ClearCache()
 	return errors.Join(errs...)
 }
 
@@ -277,11 +251,6 @@ func (b *Broker) Close(ctx context.Context) error {
 // which wait for their commit regardless of their context.
 func (b *Broker) RunDetached(ctx context.Context, work func(context.Context) error) error {
 	return b.tasks.RunDetached(ctx, work)
-}
-
-// producerName makes up a name that was never given before, in any run of this store.
-func (b *Broker) producerName() string {
-	return fmt.Sprintf("%s-%d-%d", b.opts.Cluster, b.born, b.names.Add(1)-1)
 }
 
 // TopicStats is a snapshot of a topic, which is opened for it. It may wait.
@@ -297,10 +266,24 @@ func (b *Broker) TopicStats(ctx context.Context, name edge.TopicName) (edge.Topi
 // leave from now on have not left by their own will: redelivery counts stay. What a
 // publish rate holds back is published, and nothing is held back any more.
 func (b *Broker) Stopping() {
-	if b.stopping.Swap(true) {
+	if !b.env.BeginShutdown() {
 		return
 	}
 	for _, t := range b.openTopics() {
-		t.letHeldGo()
+		t.FlushThrottled()
 	}
+}
+
+// topicHost implements topic.Host.
+type topicHost struct{ b *Broker }
+
+func (h topicHost) Reclaim(n int64, keep *topic.Topic) { h.b.reclaim(n, keep) }
+
+func (h topicHost) CheckStoreQuota() error { return h.b.quotaRefusal() }
+
+func (h topicHost) NoteStored(n int64) { h.b.grown(n) }
+
+func (h topicHost) NextMaintenance() time.Duration {
+	interval := h.b.opts.BacklogCheckInterval
+	return interval - time.Since(h.b.housekept)%interval
 }

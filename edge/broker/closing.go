@@ -20,7 +20,7 @@ func (b *Broker) Unload(ctx context.Context, name edge.TopicName) error {
 			return err
 		}
 		defer b.release(name, s)
-		return s.topic.close(ctx, edge.ErrUnloaded)
+		return s.topic.Close(ctx, edge.ErrUnloaded)
 	})
 }
 
@@ -67,7 +67,7 @@ func (b *Broker) sealAll(ctx context.Context, names []edge.TopicName, force bool
 		}
 		slots = append(slots, s)
 		if s.topic != nil {
-			err = s.topic.seal(force)
+			err = s.topic.Seal(force)
 		}
 	}
 	if err != nil {
@@ -85,9 +85,7 @@ func (b *Broker) unseal(name edge.TopicName, s *slot) {
 		b.release(name, s)
 		return
 	}
-	s.topic.mu.Lock()
-	s.topic.closed = nil
-	s.topic.mu.Unlock()
+	s.topic.Unseal()
 	b.putBack(name, s)
 }
 
@@ -95,8 +93,8 @@ func (b *Broker) unseal(name edge.TopicName, s *slot) {
 func (b *Broker) removeSealed(ctx context.Context, name edge.TopicName, s *slot) error {
 	defer b.release(name, s)
 	if s.topic != nil {
-		s.topic.dropReserved()
-		if err := s.topic.close(ctx, edge.ErrUnloaded); err != nil {
+		s.topic.DropSystemBacklogs()
+		if err := s.topic.Close(ctx, edge.ErrUnloaded); err != nil {
 			return err
 		}
 		b.leaveGaps(ctx, s.topic)
@@ -105,12 +103,12 @@ func (b *Broker) removeSealed(ctx context.Context, name edge.TopicName, s *slot)
 		if err := async.Wait(ctx, func(done func(error)) { b.store.DeleteLog(name, done) }); err != nil {
 			return fmt.Errorf("delete topic %s: %w", name, err)
 		}
-		b.deleteCompacted(name)
+		b.env.DeleteCompactedLogs(name)
 	}
 	if b.opts.OnDelete != nil {
 		b.opts.OnDelete(name, b.Totals(name))
 	}
-	b.archive.remove(name)
+	b.env.ForgetTotals(name)
 	b.mu.Lock()
 	b.noteLocked(name, false)
 	b.mu.Unlock()
@@ -129,7 +127,7 @@ func (b *Broker) Terminate(ctx context.Context, name edge.TopicName) (last edge.
 			if err != nil {
 				return err
 			}
-			if last, err = t.terminate(ctx); !errors.Is(err, edge.ErrUnloaded) {
+			if last, err = t.Terminate(ctx); !errors.Is(err, edge.ErrUnloaded) {
 				return err
 			}
 		}

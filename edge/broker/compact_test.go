@@ -10,6 +10,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/topic"
 )
 
 // words is an opener of entries that are texts: messages apart by spaces, each a key, "="
@@ -43,7 +44,7 @@ func (words) FilterBatch(data []byte, keep func(int) bool) ([]byte, error) {
 func compacting(o *broker.Options) { o.BatchCodec = words{} }
 
 // put publishes entries; several words make a batch.
-func (k *kit) put(p *broker.Producer, entries ...string) (at []edge.Position) {
+func (k *kit) put(p *topic.Producer, entries ...string) (at []edge.Position) {
 	k.Helper()
 	for _, e := range entries {
 		m := message(e)
@@ -59,7 +60,7 @@ func (k *kit) put(p *broker.Producer, entries ...string) (at []edge.Position) {
 }
 
 // compact has a topic compacted and waits for the end.
-func (k *kit) compact(t *broker.Topic) edge.CompactionStatus {
+func (k *kit) compact(t *topic.Topic) edge.CompactionStatus {
 	k.Helper()
 	if err := t.Compact(); err != nil {
 		k.Fatal(err)
@@ -68,7 +69,7 @@ func (k *kit) compact(t *broker.Topic) edge.CompactionStatus {
 	return t.Compaction()
 }
 
-func (k *kit) mustCompact(t *broker.Topic) {
+func (k *kit) mustCompact(t *topic.Topic) {
 	k.Helper()
 	if st := k.compact(t); st.Err != nil || !st.Ran {
 		k.Fatalf("compaction: %+v", st)
@@ -80,7 +81,7 @@ func compactedReader(name string) edge.SubscribeOptions {
 }
 
 // readAll reads a topic as a reader does, up to its last id.
-func (k *kit) readAll(t *broker.Topic, o edge.SubscribeOptions) []string {
+func (k *kit) readAll(t *topic.Topic, o edge.SubscribeOptions) []string {
 	k.Helper()
 	c, in := k.subscribe(t, o)
 	defer c.Close()
@@ -185,7 +186,7 @@ func TestWhatIsCompactedAwayIsNoBacklog(t *testing.T) {
 }
 
 // trimmed lets the topic's own ledgers go as far as they may.
-func (k *kit) trimmed(topic *broker.Topic) {
+func (k *kit) trimmed(topic *topic.Topic) {
 	k.Helper()
 	start := topic.Ledgers().Start()
 	eventually(k.T, "the topic is trimmed", func() bool {
@@ -317,7 +318,7 @@ func TestManyKeys(t *testing.T) {
 }
 
 // chunked publishes a chunk of a message with a key.
-func (k *kit) chunk(p *broker.Producer, body, uuid string, id, of int32) {
+func (k *kit) chunk(p *topic.Producer, body, uuid string, id, of int32) {
 	k.Helper()
 	m := message(body)
 	m.Meta.Chunk = edge.Chunk{UUID: uuid, ID: id, Total: of}

@@ -12,6 +12,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/catalog"
+	"wayside/edge/topic"
 )
 
 func TestOldCompactedFormsGo(t *testing.T) {
@@ -109,8 +110,8 @@ func TestCompactionByThreshold(t *testing.T) {
 
 func TestACompactionEndsWithItsTopic(t *testing.T) {
 	k := newKit(t, compacting)
-	topic, waits := k.topic("ends"), k.topic("waits")
-	for _, at := range []*broker.Topic{topic, waits} {
+	to, waits := k.topic("ends"), k.topic("waits")
+	for _, at := range []*topic.Topic{to, waits} {
 		p, _ := k.producer(at, edge.ProducerOptions{})
 		k.put(p, "a=1", "a=2")
 	}
@@ -121,27 +122,27 @@ func TestACompactionEndsWithItsTopic(t *testing.T) {
 		return nil
 	}
 	k.hooks.read.Store(&hook)
-	for _, at := range []*broker.Topic{topic, waits} {
+	for _, at := range []*topic.Topic{to, waits} {
 		if err := at.Compact(); err != nil {
 			t.Fatal(err)
 		}
 	}
 	recv(t, blocked)
-	if err := topic.Compact(); !errors.Is(err, edge.ErrExists) {
+	if err := to.Compact(); !errors.Is(err, edge.ErrExists) {
 		t.Errorf("a second one: %v", err)
 	}
 	if err := k.broker.Unload(t.Context(), waits.Name()); err != nil {
 		t.Fatal(err) // it does not wait for the other topic's
 	}
 	gone := make(chan error, 1)
-	go func() { gone <- k.broker.Delete(t.Context(), topic.Name(), true) }()
-	eventually(t, "the topic is closing", func() bool { return topic.Compact() != nil && !errors.Is(topic.Compact(), edge.ErrExists) })
+	go func() { gone <- k.broker.Delete(t.Context(), to.Name(), true) }()
+	eventually(t, "the topic is closing", func() bool { return to.Compact() != nil && !errors.Is(to.Compact(), edge.ErrExists) })
 	k.hooks.read.Store(nil)
 	close(release)
 	if err := recv(t, gone); err != nil {
 		t.Fatal(err)
 	}
-	if st := topic.Compaction(); st.Running || st.Err == nil {
+	if st := to.Compaction(); st.Running || st.Err == nil {
 		t.Errorf("status %+v", st)
 	}
 	eventually(t, "nothing is left of it", func() bool {

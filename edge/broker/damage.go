@@ -33,42 +33,6 @@ func (b *Broker) replaceDamagedValues() (edge.KV, error) {
 	return overlayKV{b.store, unsaved}, nil
 }
 
-// rebuildState replaces corrupt topic properties. It recovers the aborted transactions from
-// the markers in the topic. A transaction that has no marker and is unknown to the coordinator
-// never committed.
-func (t *Topic) rebuildState() error {
-	var buf txn.Buffer
-	err := t.ledger.Scan(edge.Range{edge.Earliest, edge.Latest}, func(p edge.Position, f edge.EntryMetadata) bool {
-		switch {
-		case !f.InTxn:
-		case f.Marker == 0:
-			buf.Restore(f.Txn, p)
-		case f.Marker == txn.MarkerAbort:
-			buf.Abort(f.Txn)
-			buf.AbortMarkerStored(p)
-			fallthrough
-		default:
-			buf.End(f.Txn)
-		}
-		return true
-	})
-	if err != nil {
-		return fmt.Errorf("rebuild topic state: %w", err)
-	}
-	for _, part := range t.broker.txns.PartsOf(t.name) {
-		buf.End(part.ID)
-	}
-	for _, id := range buf.OpenIDs() {
-		t.broker.opts.Logger.Error("aborting a transaction whose record is lost", "topic", t.name.String(), "transaction", id.String())
-		buf.Abort(id)
-	}
-	if buf.AbortedCount() > 0 {
-		t.state.Txns = &bufferSnapshot{Aborted: buf.Encode()}
-	}
-	t.ledger.SetProperties(t.state.encode(), func(error) {}) // after a failure, the next load rebuilds it again
-	return nil
-}
-
 // overlayKV adds values that could not be saved to the scans of a store. Nil values are skipped.
 type overlayKV struct {
 	edge.KV

@@ -8,6 +8,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/topic"
 )
 
 // numbered is a message with a sequence.
@@ -17,7 +18,7 @@ func numbered(sequence int64) edge.Message {
 	return m
 }
 
-func (k *kit) send(p *broker.Producer, m edge.Message) edge.Receipt {
+func (k *kit) send(p *topic.Producer, m edge.Message) edge.Receipt {
 	k.Helper()
 	m.Meta.Producer = p.Name()
 	a := recv(k.T, send(p, m))
@@ -29,9 +30,9 @@ func (k *kit) send(p *broker.Producer, m edge.Message) edge.Receipt {
 
 func TestGeneratedNamesAreForgottenFirst(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.Deduplication = true })
-	topic := k.topic("names")
-	named := func(name string) *broker.Producer {
-		p, _ := k.producer(topic, edge.ProducerOptions{Name: name, UserProvided: true})
+	to := k.topic("names")
+	named := func(name string) *topic.Producer {
+		p, _ := k.producer(to, edge.ProducerOptions{Name: name, UserProvided: true})
 		return p
 	}
 	for _, name := range []string{"kept", "idle"} {
@@ -45,13 +46,13 @@ func TestGeneratedNamesAreForgottenFirst(t *testing.T) {
 			if o.UserProvided {
 				o.Name = fmt.Sprint(prefix, i)
 			}
-			p, _ := k.producer(topic, o)
+			p, _ := k.producer(to, o)
 			m := numbered(0)
 			m.Meta.Producer = p.Name()
 			p.Publish(m, func(edge.Receipt, error) {})
 			p.Close(nil)
 		}
-		barrier(t, k, topic)
+		barrier(t, k, to)
 	}
 	fill(edge.MaxSequences+3_000, edge.ProducerOptions{})
 	idle := named("idle")

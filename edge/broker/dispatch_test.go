@@ -13,10 +13,11 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/memory"
+	"wayside/edge/topic"
 )
 
 // publishAll stores messages without waiting for each, and returns their positions.
-func (k *kit) publishAll(p *broker.Producer, all ...edge.Message) []edge.Position {
+func (k *kit) publishAll(p *topic.Producer, all ...edge.Message) []edge.Position {
 	k.Helper()
 	answers := make(chan answer, len(all))
 	for _, m := range all {
@@ -142,7 +143,7 @@ func TestMemoryThatComesBackLetsOthersGoOn(t *testing.T) {
 	k.publishAll(p, messages(3_000, nil)...)
 	c, in := k.subscribe(greedy, subscription("s", edge.Shared))
 	c.Flow(10_000)
-	full := func(topic *broker.Topic) func() bool {
+	full := func(topic *topic.Topic) func() bool {
 		return func() bool { return strings.Contains(topic.Stats().Subscriptions["s"].Paused, "memory") }
 	}
 	eventually(t, "memory is used up", full(greedy))
@@ -251,7 +252,7 @@ func TestAChunkThatWaitsForItsOwnerHoldsNobodyUp(t *testing.T) {
 		m.Meta.Chunk = edge.Chunk{UUID: "u", ID: id, Total: 3}
 		return m
 	}
-	setUp := func(t *testing.T) (k *kit, a, b *broker.Consumer, inA, inB *inbox) {
+	setUp := func(t *testing.T) (k *kit, a, b *topic.Consumer, inA, inB *inbox) {
 		k = newKit(t, nil)
 		topic := k.topic("chunks")
 		p, _ := k.producer(topic, edge.ProducerOptions{})

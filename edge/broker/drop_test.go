@@ -8,6 +8,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/catalog"
+	"wayside/edge/topic"
 )
 
 func tells(o *broker.Options) {
@@ -24,7 +25,7 @@ func bare(list []edge.Gap) (all []edge.Gap) {
 	return all
 }
 
-func (k *kit) wantGaps(c *broker.Consumer, want ...edge.Gap) {
+func (k *kit) wantGaps(c *topic.Consumer, want ...edge.Gap) {
 	k.Helper()
 	if got := bare(c.Gaps()); !slices.Equal(got, want) {
 		k.Fatalf("gaps %+v, want %+v", got, want)

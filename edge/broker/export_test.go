@@ -1,12 +1,16 @@
 package broker
 
-import "time"
+import (
+	"time"
+
+	"wayside/edge/topic"
+)
 
 // Sweep does one round of housekeeping, at a time that may lie ahead.
 func (b *Broker) Sweep(ahead time.Duration) { b.sweep(time.Now().Add(ahead)) }
 
 // DropTail lets what is kept for readers of the tail go: the next read asks the ledger.
-func (b *Broker) DropTail() { b.tails.drop() }
+func (b *Broker) DropTail() { b.env.ClearCache() }
 
 // KeysAtOnce is the capacity of a compaction's key table.
-const KeysAtOnce = keysAtOnce
+const KeysAtOnce = topic.KeysAtOnce

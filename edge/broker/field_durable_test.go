@@ -11,6 +11,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/topic"
 )
 
 // Cases that people met with other brokers, by the numbers that they have among ours:
@@ -51,7 +52,7 @@ func TestFieldBI05WhatIsConfirmedStaysAndNothingElseDoes(t *testing.T) {
 }
 
 // dd is a producer name that counts for duplicates.
-func dd(k *kit, topic *broker.Topic) *broker.Producer {
+func dd(k *kit, topic *topic.Topic) *topic.Producer {
 	p, _ := k.producer(topic, edge.ProducerOptions{Name: "meter", UserProvided: true})
 	return p
 }
@@ -60,8 +61,8 @@ func dd(k *kit, topic *broker.Topic) *broker.Producer {
 func TestFieldDD05WhatIsResentWaitsForTheFirstOutcome(t *testing.T) {
 	const n = 4000
 	k := newKit(t, func(o *broker.Options) { o.Deduplication = true })
-	topic := k.topic("dd05")
-	resend := func(p *broker.Producer) <-chan answer {
+	to := k.topic("dd05")
+	resend := func(p *topic.Producer) <-chan answer {
 		answers := make(chan answer, n)
 		for i := range int64(n) {
 			m := numbered(i)
@@ -71,10 +72,10 @@ func TestFieldDD05WhatIsResentWaitsForTheFirstOutcome(t *testing.T) {
 		return answers
 	}
 	k.store.Hold() // commits take their time
-	p := dd(k, topic)
+	p := dd(k, to)
 	first := resend(p)
 	p.Close(nil) // its connection is cut
-	second := resend(dd(k, topic))
+	second := resend(dd(k, to))
 	select {
 	case a := <-second:
 		t.Fatalf("answered before the first one was stored: %+v", a)
@@ -89,7 +90,7 @@ func TestFieldDD05WhatIsResentWaitsForTheFirstOutcome(t *testing.T) {
 			t.Fatalf("message %d again: %+v, %v", i, a, a.err)
 		}
 	}
-	if stored := topic.Stats().Entries; stored != n {
+	if stored := to.Stats().Entries; stored != n {
 		t.Errorf("%d are stored", stored)
 	}
 }
@@ -102,9 +103,9 @@ func TestFieldDD07WhoCountsFromTheStartAgainIsNamed(t *testing.T) {
 		o.Deduplication = true
 		o.Logger = slog.New(slog.NewTextHandler(&log, nil))
 	})
-	topic := k.topic("dd07")
-	run := func(from func(p *broker.Producer) int64) (duplicates int) {
-		p := dd(k, topic)
+	to := k.topic("dd07")
+	run := func(from func(p *topic.Producer) int64) (duplicates int) {
+		p := dd(k, to)
 		defer p.Close(nil)
 		for i := range int64(100) {
 			if k.send(p, numbered(from(p)+i)).Duplicate {
@@ -113,7 +114,7 @@ func TestFieldDD07WhoCountsFromTheStartAgainIsNamed(t *testing.T) {
 		}
 		return duplicates
 	}
-	next := func(p *broker.Producer) int64 { return p.LastSequence() + 1 }
+	next := func(p *topic.Producer) int64 { return p.LastSequence() + 1 }
 	for range 2 { // automatic ids go on where the name stands
 		if n := run(next); n != 0 {
 			t.Errorf("%d of new messages were dropped", n)
@@ -122,14 +123,14 @@ func TestFieldDD07WhoCountsFromTheStartAgainIsNamed(t *testing.T) {
 	if log.Len() > 0 || k.broker.Stats().Duplicates != 0 {
 		t.Errorf("%d duplicates, log: %s", k.broker.Stats().Duplicates, log.String())
 	}
-	if n := run(func(*broker.Producer) int64 { return 0 }); n != 100 {
+	if n := run(func(*topic.Producer) int64 { return 0 }); n != 100 {
 		t.Errorf("%d were dropped of those that count from the start", n)
 	}
 	if n := k.broker.Stats().Duplicates; n != 100 {
 		t.Errorf("%d are counted", n)
 	}
 	text := log.String()
-	if strings.Count(text, "\n") != 1 || !strings.Contains(text, "producer=meter") || !strings.Contains(text, topic.Name().String()) {
+	if strings.Count(text, "\n") != 1 || !strings.Contains(text, "producer=meter") || !strings.Contains(text, to.Name().String()) {
 		t.Errorf("the log says: %s", text)
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/catalog"
+	"wayside/edge/topic"
 )
 
 // Cases that people met with other brokers, by the numbers that they have among ours.
@@ -86,7 +87,7 @@ func TestPT05AnIdlePartitionComesBackOnDemand(t *testing.T) {
 	}
 	k.broker.Sweep(time.Hour)
 	k.broker.Sweep(time.Hour)
-	open := func(name string) *broker.Topic {
+	open := func(name string) *topic.Topic {
 		topic, err := k.broker.Open(t.Context(), k.name(name), k.broker.AutoCreates(k.name(name)))
 		if err != nil {
 			t.Fatal(err)

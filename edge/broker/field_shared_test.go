@@ -13,6 +13,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/catalog"
+	"wayside/edge/topic"
 )
 
 // Cases that people met with other brokers, by the numbers that they have among ours:
@@ -21,7 +22,7 @@ import (
 // worker is a client that acknowledges what it is given and gives its permits back, one
 // for each message, unless it rests.
 type worker struct {
-	*broker.Consumer
+	*topic.Consumer
 	mu   sync.Mutex
 	in   *inbox
 	done int // of in, worked on

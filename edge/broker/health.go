@@ -7,6 +7,7 @@ import (
 	"syscall"
 
 	"wayside/edge"
+	"wayside/edge/topic"
 )
 
 // Health returns the problems of the broker and its store. It does not block on the disk.
@@ -30,13 +31,13 @@ func (b *Broker) Health() edge.Problems {
 	if count, first := b.quotaBlockedTopics(); count > 0 {
 		l.Add("backlog_quota_exceeded", edge.SeverityWarning, "a backlog quota refuses producers on %d topic(s), including %s; restore the consumer or the uplink, or raise the quota", count, first)
 	}
-	if b.shortage.lasts() {
+	if b.env.DiskFull() {
 		l.Add("disk_full", edge.SeverityCritical, "publishing is refused: no room on the disk or within storage.file_limit; free disk space or raise the limit")
 	}
 	if problem := b.pressure.Problem(); problem != "" {
 		l.Add("memory_full", edge.SeverityWarning, "%s", problem)
 	}
-	paused := b.pausedSubscriptions()
+	paused := topic.Measure(b.openTopics()).Paused
 	for reason := edge.PausedConsumerUnacked; reason <= edge.PausedReplayLimit; reason++ {
 		if paused[reason] > 0 {
 			l.Add("delivery_paused", edge.SeverityWarning, "delivery is paused on %d subscription(s): %v", paused[reason], reason)
@@ -51,9 +52,9 @@ func (b *Broker) Health() edge.Problems {
 		l.AddIncident("storage_damaged", edge.SeverityError, 1, "", "the store was damaged at startup: "+strings.Join(st.RecoveryNotes, "; "))
 	}
 	st.Damage.AddProblems(&l)
-	l.AddIncident("entries_unreadable", edge.SeverityError, b.counts.lost.Load(), "range",
+	l.AddIncident("entries_unreadable", edge.SeverityError, b.env.Counters().Lost, "range",
 		"of entries skipped as damaged or missing; check the storage device with wayside doctor")
-	l.AddIncident("backlog_dropped", edge.SeverityError, b.counts.dropped.Load(), "entry",
+	l.AddIncident("backlog_dropped", edge.SeverityError, b.env.Counters().Dropped, "entry",
 		"dropped by a backlog quota or by storage.when_full: drop-oldest; restore the consumer or the uplink, or raise the quota that the log names")
 	return l
 }

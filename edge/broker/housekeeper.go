@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/internal/async"
+	"wayside/edge/topic"
 )
 
 // keepHouse looks after quota, trimming and idle topics until the broker stops.
@@ -28,7 +30,7 @@ func (b *Broker) keepHouse() {
 		case <-b.trimDue:
 			b.untrimmed.Store(0)
 			excess, _ := b.excess()
-			b.trimOldest(b.openTopics(), excess)
+			topic.TrimOldest(b.openTopics(), excess)
 		}
 	}
 }
@@ -36,7 +38,7 @@ func (b *Broker) keepHouse() {
 // sweep is one round of housekeeping.
 func (b *Broker) sweep(now time.Time) {
 	b.clock.Check()
-	b.tails.age()
+	b.env.AgeCache()
 	open := b.openTopics()
 	b.enforceQuota()
 	excess, full := b.excess()
@@ -46,43 +48,35 @@ func (b *Broker) sweep(now time.Time) {
 	b.openExpired()
 	b.dropInactive(now)
 	for _, t := range open {
-		for _, s := range *t.wakes.Load() {
-			t.removeIfDone(s, now)
-			s.logPause(now)
-		}
-		t.expire()
-		t.compactIfDue(now)
-		t.enforceBacklog()
-		t.trimRetained(full)
-		t.trimAborted()
-		if since, idle := t.idle(); idle && now.Sub(since) > b.opts.IdleUnload {
+		t.Maintain(now, full)
+		if since, idle := t.IdleSince(); idle && now.Sub(since) > b.opts.IdleUnload {
 			b.unloadIdle(t, now)
 		}
 	}
-	b.trimOldest(open, excess)
+	topic.TrimOldest(open, excess)
 	b.reclaim(0, nil)
 	for _, t := range open {
 		if b.pressure.High(0) {
-			t.forgetGeneratedNames()
+			t.EvictGeneratedNames()
 		}
 	}
 }
 
 // unloadIdle gives the memory of an idle topic back. A client that comes meanwhile
 // waits and opens it anew.
-func (b *Broker) unloadIdle(t *Topic, now time.Time) {
-	s, err := b.take(b.run, t.name, false)
+func (b *Broker) unloadIdle(t *topic.Topic, now time.Time) {
+	s, err := b.take(b.run, t.Name(), false)
 	if err != nil || s == nil {
 		return
 	}
-	if !s.topic.sealIdle(now, b.opts.IdleUnload) {
-		b.putBack(t.name, s)
+	if !s.topic.SealIdle(now, b.opts.IdleUnload) {
+		b.putBack(t.Name(), s)
 		return
 	}
-	if err := s.topic.close(context.Background(), edge.ErrUnloaded); err != nil {
-		b.opts.Logger.Error("unloading an idle topic failed", "topic", t.name.String(), "error", err)
+	if err := s.topic.Close(context.Background(), edge.ErrUnloaded); err != nil {
+		b.opts.Logger.Error("unloading an idle topic failed", "topic", t.Name().String(), "error", err)
 	}
-	b.release(t.name, s)
+	b.release(t.Name(), s)
 }
 
 // excess is by how many bytes acknowledged data is more than may be kept, which is never more
@@ -98,7 +92,7 @@ func (b *Broker) excess() (excess int64, full bool) {
 			kept += r.Bytes - r.BacklogBytes
 		}
 	}
-	if b.shortage.lasts() {
+	if b.env.DiskFull() {
 		return kept, true // what is acknowledged is kept only as long as there is room
 	}
 	st := b.store.Stats()
@@ -124,7 +118,7 @@ func (b *Broker) openQuiet(excess int64) {
 		if t, err := b.Open(b.run, name, false); err != nil {
 			b.opts.Logger.Warn("a quiet topic cannot be opened for trimming", "topic", name.String(), "error", err)
 		} else if excess > 0 && b.pressure.High(0) { // it would be unloaded before the next round
-			b.trimOldest([]*Topic{t}, excess)
+			topic.TrimOldest([]*topic.Topic{t}, excess)
 			excess -= acked(&quiet[i])
 		}
 	}
@@ -136,7 +130,7 @@ func (b *Broker) quotaRefusal() error {
 		return nil
 	}
 	st := b.store.Stats()
-	if b.shortage.justNow() || st.Quota > 0 && st.BacklogBytes >= st.Quota {
+	if b.env.DiskFullBackoff() || st.Quota > 0 && st.BacklogBytes >= st.Quota {
 		return b.overQuota()
 	}
 	return nil
@@ -179,9 +173,7 @@ func (b *Broker) enforceQuota() {
 		b.dropOldest(records, live-st.Quota/10*9)
 	default:
 		for _, t := range b.openTopics() {
-			t.mu.Lock()
-			t.kickAllLocked(b.overQuota())
-			t.mu.Unlock()
+			t.DisconnectProducers(b.overQuota())
 		}
 	}
 }
@@ -189,21 +181,21 @@ func (b *Broker) enforceQuota() {
 // waiting are the store's records, and the sum of their live bytes, less what has been acknowledged
 // or dropped and is not saved: that may take a second.
 func (b *Broker) waiting() (records []edge.TopicSummary, live int64) {
-	records, open := b.store.Summaries(), map[edge.TopicName]*Topic{}
+	records, open := b.store.Summaries(), map[edge.TopicName]*topic.Topic{}
 	for _, t := range b.openTopics() {
-		open[t.name] = t
+		open[t.Name()] = t
 	}
 	for i := range records {
 		r := &records[i]
 		if t := open[r.Name]; t != nil {
-			r.BacklogBytes = min(r.BacklogBytes, t.backlogBytes())
+			r.BacklogBytes = min(r.BacklogBytes, t.BacklogBytes())
 		}
 		live += r.BacklogBytes
 	}
 	return records, live
 }
 
-// dropOldest advances the slowest cursors of the topics with most live bytes until so
+// DropOldest advances the slowest cursors of the topics with most live bytes until so
 // many bytes are free.
 func (b *Broker) dropOldest(records []edge.TopicSummary, excess int64) {
 	records = slices.DeleteFunc(records, func(r edge.TopicSummary) bool { return r.Name.IsCompactedLog() })
@@ -218,25 +210,55 @@ func (b *Broker) dropOldest(records []edge.TopicSummary, excess int64) {
 		if err != nil {
 			continue
 		}
-		excess -= t.dropOldest(min(excess, r.BacklogBytes), "the store is full, oldest messages are dropped")
+		excess -= t.DropOldest(min(excess, r.BacklogBytes), "the store is full, oldest messages are dropped")
 	}
 }
 
-// dropOldest acknowledges the oldest entries for every cursor that stands before them,
-// about so many bytes, and returns how many bytes that were. It logs warning if it drops any.
-func (t *Topic) dropOldest(bytes int64, warning string) int64 {
-	spans := t.ledger.Ledgers()
-	subs := *t.wakes.Load()
-	from := slowestDurable(subs, spans) // the others hold nothing that counts for the quota
-	upTo := spans.PositionAfterBytes(from, bytes)
-	var dropped int64
-	for _, s := range subs {
-		dropped += s.drop(upTo, edge.DropFull, nil)
+// grown counts what is stored. When that has become a part of what may be kept, the
+// housekeeper trims at once: what waits longer is moved out of the journal for nothing.
+// When it may have reached the quota, the housekeeper looks at that.
+func (b *Broker) grown(bytes int64) {
+	due := max(b.opts.KeepAcked/8, 1<<20)
+	if n := b.untrimmed.Add(bytes); n >= due && n-bytes < due {
+		async.Signal(b.trimDue)
 	}
-	if dropped > 0 {
-		t.broker.counts.dropped.Add(dropped)
-		t.broker.opts.Logger.Warn(warning, "topic", t.name.String(),
-			"entries", dropped, "up to", upTo.String())
+	if b.allowance.Add(-bytes) <= 0 {
+		async.Signal(b.quotaDue)
 	}
-	return spans.BytesBetween(from, upTo)
+}
+
+// openExpired opens some of the topics that nobody uses and in which all has expired:
+// the next round drops it.
+func (b *Broker) openExpired() {
+	if !b.catalog.HasPolicies() {
+		return
+	}
+	now := b.opts.Clock().UnixMilli()
+	left := quietAtOnce
+	for _, r := range b.Summaries() {
+		if r.BacklogBytes == 0 {
+			delete(b.aged, r.Name)
+			continue
+		}
+		if left == 0 || b.aged[r.Name] == r.End || b.isOpen(r.Name) {
+			continue
+		}
+		ttl := b.catalog.Effective(r.Name).TTL
+		if ttl == nil || *ttl <= 0 || r.LastAppend >= now-*ttl*1000 {
+			continue
+		}
+		left--
+		b.aged[r.Name] = r.End
+		if t, err := b.Open(b.run, r.Name, false); err != nil {
+			b.opts.Logger.Warn("a quiet topic cannot be opened to let its messages expire", "topic", r.Name.String(), "error", err)
+		} else if b.pressure.High(0) { // it would be unloaded before the next round
+			t.ApplyTTL()
+		}
+	}
+}
+
+// retains reports whether the store has to leave what is acknowledged of a topic. When it
+// finds no room this gives way.
+func (b *Broker) retains(name edge.TopicName) bool {
+	return !b.env.DiskFull() && b.catalog.Retains(name)
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/topic"
 )
 
 // Topics and subscriptions without clients go after a while, where a policy says so
@@ -28,9 +29,9 @@ func (b *Broker) dropInactive(now time.Time) {
 		return
 	}
 	b.alone = map[edge.TopicName]*lonely{}
-	open := map[edge.TopicName]*Topic{}
+	open := map[edge.TopicName]*topic.Topic{}
 	for _, t := range b.openTopics() {
-		open[t.name] = t
+		open[t.Name()] = t
 	}
 	opened := 0
 	for _, r := range b.Summaries() {
@@ -68,29 +69,23 @@ func (b *Broker) dropInactive(now time.Time) {
 }
 
 // look notes who is alone on an open topic.
-func (l *lonely) look(t *Topic, now time.Time) {
-	if used, idle := t.idle(); !idle {
+func (l *lonely) look(t *topic.Topic, now time.Time) {
+	if used, idle := t.IdleSince(); !idle {
 		l.topic = now
 	} else if used.After(l.topic) {
 		l.topic = used
 	}
 	before := l.subs
 	l.subs = map[string]time.Time{}
-	for _, s := range *t.wakes.Load() {
-		if !s.durable || s.name == edge.CompactionSubscription || t.Reserved(s.name) {
-			continue
-		}
-		s.mu.Lock()
-		busy, left := len(s.consumers) > 0, s.left
-		s.mu.Unlock()
-		since, ok := before[s.name]
+	for _, s := range t.ExpirableSubscriptions() {
+		since, ok := before[s.Name]
 		switch {
-		case busy || !ok:
+		case s.Connected || !ok:
 			since = now
-		case left.After(since):
-			since = left
+		case s.LastLeft.After(since):
+			since = s.LastLeft
 		}
-		l.subs[s.name] = since
+		l.subs[s.Name] = since
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/memory"
+	"wayside/edge/topic"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -97,7 +98,7 @@ func (k *kit) name(name string) edge.TopicName {
 	return n
 }
 
-func (k *kit) topic(name string) *broker.Topic {
+func (k *kit) topic(name string) *topic.Topic {
 	k.Helper()
 	t, err := k.broker.Open(k.Context(), k.name(name), true)
 	if err != nil {
@@ -132,7 +133,7 @@ func (e *end) reason() error { e.mu.Lock(); defer e.mu.Unlock(); return e.closed
 
 func (e *end) turns() []int64 { e.mu.Lock(); defer e.mu.Unlock(); return e.ready }
 
-func (k *kit) producer(t *broker.Topic, o edge.ProducerOptions) (*broker.Producer, *end) {
+func (k *kit) producer(t *topic.Topic, o edge.ProducerOptions) (*topic.Producer, *end) {
 	k.Helper()
 	e := &end{}
 	p, err := t.AddProducer(k.Context(), o, e, &peer{})
@@ -155,14 +156,14 @@ type answer struct {
 }
 
 // send publishes and returns where the answer will come.
-func send(p *broker.Producer, m edge.Message) <-chan answer {
+func send(p *topic.Producer, m edge.Message) <-chan answer {
 	ch := make(chan answer, 1)
 	p.Publish(m, func(r edge.Receipt, err error) { ch <- answer{r, err} })
 	return ch
 }
 
 // publish stores messages one by one and returns their positions.
-func (k *kit) publish(p *broker.Producer, bodies ...string) []edge.Position {
+func (k *kit) publish(p *topic.Producer, bodies ...string) []edge.Position {
 	k.Helper()
 	var at []edge.Position
 	for i, b := range bodies {
@@ -276,7 +277,7 @@ func subscription(name string, kind edge.SubscriptionType) edge.SubscribeOptions
 	}
 }
 
-func (k *kit) subscribe(t *broker.Topic, o edge.SubscribeOptions) (*broker.Consumer, *inbox) {
+func (k *kit) subscribe(t *topic.Topic, o edge.SubscribeOptions) (*topic.Consumer, *inbox) {
 	k.Helper()
 	in := &inbox{room: -1}
 	c, err := t.Subscribe(k.Context(), o, in, &peer{})
@@ -291,7 +292,7 @@ func (k *kit) subscribe(t *broker.Topic, o edge.SubscribeOptions) (*broker.Consu
 
 // reopened opens *t again if err says that it was unloaded, as a front end does. Under memory
 // pressure, the broker unloads an idle topic at any moment.
-func (k *kit) reopened(t **broker.Topic, err error) bool {
+func (k *kit) reopened(t **topic.Topic, err error) bool {
 	k.Helper()
 	if !errors.Is(err, edge.ErrUnloaded) {
 		return false
@@ -309,7 +310,7 @@ func parts(at ...edge.Position) []edge.AckID {
 }
 
 // ack acknowledges and waits until that is durable.
-func (k *kit) ack(c *broker.Consumer, at ...edge.Position) {
+func (k *kit) ack(c *topic.Consumer, at ...edge.Position) {
 	k.Helper()
 	done := make(chan error, 1)
 	c.Ack(parts(at...), false, func(err error) { done <- err })

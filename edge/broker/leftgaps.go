@@ -7,6 +7,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/internal/async"
+	"wayside/edge/topic"
 )
 
 // OrphanedGaps are the gaps of a reserved subscription whose topic was deleted. They stay among the
@@ -25,23 +26,11 @@ const (
 
 func (l *OrphanedGaps) key() string { return keyGaps + l.Birth + "/" + l.Subscription }
 
-// dropReserved lets everything go that reserved subscriptions still wait for.
-func (t *Topic) dropReserved() {
-	for _, s := range *t.wakes.Load() {
-		if t.reservation(s.name).TrackGaps {
-			s.drop(edge.Latest, edge.DropDeleted, nil)
-		}
-	}
-}
-
 // leaveGaps keeps the gaps of a topic that is closed and about to be deleted. What cannot be
 // kept does not keep the topic: it may be deleted to make room.
-func (b *Broker) leaveGaps(ctx context.Context, t *Topic) {
-	for _, s := range *t.wakes.Load() {
-		if len(s.cursor.Gaps) == 0 {
-			continue
-		}
-		left := OrphanedGaps{t.name.String(), t.IncarnationID(), s.name, s.cursor.Gaps.All()}
+func (b *Broker) leaveGaps(ctx context.Context, t *topic.Topic) {
+	for subscription, gaps := range t.PendingGaps() {
+		left := OrphanedGaps{t.Name().String(), t.IncarnationID(), subscription, gaps}
 		value, err := json.Marshal(left)
 		if err == nil {
 			var others []OrphanedGaps
@@ -54,7 +43,7 @@ func (b *Broker) leaveGaps(ctx context.Context, t *Topic) {
 		}
 		if err != nil {
 			b.opts.Logger.Error("the cloud will not be told what is missing of a deleted topic", "topic", left.Topic,
-				"subscription", s.name, "error", err)
+				"subscription", subscription, "error", err)
 		}
 	}
 }

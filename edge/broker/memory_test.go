@@ -15,6 +15,7 @@ import (
 	"wayside/edge/broker"
 	"wayside/edge/catalog"
 	"wayside/edge/memory"
+	"wayside/edge/topic"
 )
 
 // withMemory sets limits.memory. Of 1 MiB, objects get 640 KiB, and metadata and one topic 240 KiB each.
@@ -60,7 +61,7 @@ func (r *positionsOnly) Deliver(d edge.Delivery) {
 }
 
 // ackAsDelivered acknowledges deliveries until there have been n.
-func (k *kit) ackAsDelivered(c *broker.Consumer, in *inbox, n int) {
+func (k *kit) ackAsDelivered(c *topic.Consumer, in *inbox, n int) {
 	k.Helper()
 	for acked := 0; acked < n; {
 		eventually(k.T, fmt.Sprintf("more than %d of %d deliveries", acked, n), func() bool { return in.count() > acked })
@@ -138,7 +139,7 @@ func (l *lockedLog) contains(s string) bool {
 }
 
 func TestEveryPauseIsLoggedAndCounted(t *testing.T) {
-	consume := func(k *kit, topic *broker.Topic, o edge.SubscribeOptions, list []edge.Message) (*broker.Consumer, *inbox) {
+	consume := func(k *kit, topic *topic.Topic, o edge.SubscribeOptions, list []edge.Message) (*topic.Consumer, *inbox) {
 		p, _ := k.producer(topic, edge.ProducerOptions{})
 		k.publishAll(p, list...)
 		c, in := k.subscribe(topic, o)
@@ -146,8 +147,8 @@ func TestEveryPauseIsLoggedAndCounted(t *testing.T) {
 		return c, in
 	}
 	shared := subscription("s", edge.Shared)
-	withPolicies := func(p catalog.Policies) func(*kit, *broker.Topic) {
-		return func(k *kit, topic *broker.Topic) {
+	withPolicies := func(p catalog.Policies) func(*kit, *topic.Topic) {
+		return func(k *kit, topic *topic.Topic) {
 			if err := k.broker.ChangePolicies(k.Context(), "public/default", func(set *catalog.Policies) error { *set = p; return nil }); err != nil {
 				k.Fatal(err)
 			}
@@ -155,23 +156,23 @@ func TestEveryPauseIsLoggedAndCounted(t *testing.T) {
 		}
 	}
 	ten := int64(10)
-	for reason, cause := range map[edge.PauseReason]func(*kit, *broker.Topic){
+	for reason, cause := range map[edge.PauseReason]func(*kit, *topic.Topic){
 		edge.PausedConsumerUnacked:     withPolicies(catalog.Policies{UnackedPerConsumer: &ten}),
 		edge.PausedSubscriptionUnacked: withPolicies(catalog.Policies{UnackedPerSubscription: &ten}),
 		edge.PausedDispatchRate:        withPolicies(catalog.Policies{DispatchRate: &catalog.DispatchRate{Messages: 1, Period: 3600}}),
-		edge.PausedPendingMemory:       func(k *kit, topic *broker.Topic) { consume(k, topic, shared, messages(5_000, nil)) },
-		edge.PausedAckMemory: func(k *kit, topic *broker.Topic) {
+		edge.PausedPendingMemory:       func(k *kit, topic *topic.Topic) { consume(k, topic, shared, messages(5_000, nil)) },
+		edge.PausedAckMemory: func(k *kit, topic *topic.Topic) {
 			c, in := consume(k, topic, subscription("s", edge.Exclusive), messages(21_000, nil))
 			in.await(k.T, 21_000)
 			k.ack(c, everySecond(in.from(0))...)
 			c.Wake()
 		},
-		edge.PausedReplayLimit: func(k *kit, topic *broker.Topic) {
+		edge.PausedReplayLimit: func(k *kit, topic *topic.Topic) {
 			o := subscription("s", edge.KeyShared)
 			o.Sticky, o.Ranges = true, []edge.HashRange{{First: 1, Last: 1}} // no consumer owns slot 0
 			consume(k, topic, o, messages(2_500, nil))
 		},
-		edge.PausedTransaction: func(k *kit, topic *broker.Topic) {
+		edge.PausedTransaction: func(k *kit, topic *topic.Topic) {
 			begun, joined := make(chan edge.TxnID, 1), make(chan error, 1)
 			k.broker.Coordinator().Begin("", time.Hour, func(id edge.TxnID, _ error) { begun <- id })
 			list := messages(1, nil)
@@ -311,7 +312,7 @@ func TestIdleTopicsAreUnloadedAndNewOnesRefusedAtTheLimit(t *testing.T) {
 	var err error
 	count := 0
 	for ; err == nil && count < 1000; count++ {
-		var topic *broker.Topic
+		var topic *topic.Topic
 		if topic, err = k.broker.Open(t.Context(), k.name(fmt.Sprint(count)), true); err == nil {
 			p, _ := k.producer(topic, edge.ProducerOptions{})
 			k.publish(p, "a")

@@ -11,22 +11,23 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/memory"
+	"wayside/edge/topic"
 )
 
 const fleeting = "non-persistent://public/default/np"
 
 func TestANonPersistentTopicGivesAtOnceOrDrops(t *testing.T) {
 	k := newKit(t, nil)
-	topic := k.topic(fleeting)
-	p, _ := k.producer(topic, edge.ProducerOptions{Name: "p", Deduplicate: true})
+	to := k.topic(fleeting)
+	p, _ := k.producer(to, edge.ProducerOptions{Name: "p", Deduplicate: true})
 	if at := k.publish(p, "nobody listens"); at[0] != (edge.Position{}) {
 		t.Fatalf("the receipt has %v", at[0])
 	}
-	one, inOne := k.subscribe(topic, subscription("a", edge.Exclusive))
-	two, inTwo := k.subscribe(topic, subscription("b", edge.Shared))
-	three, inThree := k.subscribe(topic, subscription("b", edge.Shared))
+	one, inOne := k.subscribe(to, subscription("a", edge.Exclusive))
+	two, inTwo := k.subscribe(to, subscription("b", edge.Shared))
+	three, inThree := k.subscribe(to, subscription("b", edge.Shared))
 	k.publish(p, "no permits")
-	for _, c := range []*broker.Consumer{one, two, three} {
+	for _, c := range []*topic.Consumer{one, two, three} {
 		c.Flow(2)
 	}
 	k.publish(p, "1", "2", "3", "4", "5")
@@ -41,7 +42,7 @@ func TestANonPersistentTopicGivesAtOnceOrDrops(t *testing.T) {
 			t.Errorf("%s was given %v", name, at)
 		}
 	}
-	st := topic.Stats()
+	st := to.Stats()
 	if a, b := st.Subscriptions["a"], st.Subscriptions["b"]; a.Dropped != 4 || b.Dropped != 2 || st.Dropped != 6 {
 		t.Errorf("dropped %d and %d, %d in all", a.Dropped, b.Dropped, st.Dropped)
 	}

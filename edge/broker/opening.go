@@ -10,13 +10,14 @@ import (
 	"wayside/edge/catalog"
 	"wayside/edge/internal/async"
 	"wayside/edge/memory"
+	"wayside/edge/topic"
 )
 
 // slot is the place of a topic that is open, being opened, or being closed. Its
 // fields are set before ready closes; gone closes when the place is free again.
 type slot struct {
 	ready   chan struct{}
-	topic   *Topic
+	topic   *topic.Topic
 	err     error
 	creates bool // the topic was not known before
 	going   bool // guarded by Broker.mu: closing or being deleted
@@ -26,7 +27,7 @@ type slot struct {
 // Open returns a topic, ready for producers and consumers. A missing one is created if
 // create is set, which front ends set by Options.AutoCreate and by what the client asks.
 // It may wait for the disk.
-func (b *Broker) Open(ctx context.Context, name edge.TopicName, create bool) (*Topic, error) {
+func (b *Broker) Open(ctx context.Context, name edge.TopicName, create bool) (*topic.Topic, error) {
 	for {
 		s, mine, wait, err := b.place(name, create)
 		switch {
@@ -36,7 +37,7 @@ func (b *Broker) Open(ctx context.Context, name edge.TopicName, create bool) (*T
 			b.fill(ctx, name, s)
 			return s.topic, s.err
 		case wait == nil:
-			s.topic.noteOpened()
+			s.topic.MarkOpened()
 			return s.topic, nil
 		}
 		select {
@@ -134,16 +135,15 @@ func (b *Broker) fill(ctx context.Context, name edge.TopicName, s *slot) {
 	if s.err != nil {
 		delete(b.open, name)
 	} else {
-		s.topic.policies.Store(b.catalog.Effective(name)) // here, so that no change of them passes it by
-		s.topic.adoptPublishRate()
+		s.topic.InitPolicies()
 		b.noteLocked(name, true)
 	}
 	close(s.ready)
 }
 
 // create makes a topic for the context's role, and charges its memory to record.
-func (b *Broker) create(ctx context.Context, name edge.TopicName, record *memory.Charge) (*Topic, error) {
-	b.reclaim(recordBytes(name)+topicBytes, nil)
+func (b *Broker) create(ctx context.Context, name edge.TopicName, record *memory.Charge) (*topic.Topic, error) {
+	b.reclaim(recordBytes(name)+topic.BaseBytes, nil)
 	if !catalog.IsSystemTopic(ctx) {
 		if err := b.roomForRouted(name); err != nil {
 			return nil, err
@@ -164,19 +164,19 @@ func (b *Broker) create(ctx context.Context, name edge.TopicName, record *memory
 		b.roleQuota.Release(catalog.Resource{Topic: name})
 		return nil, err
 	}
-	t.noteCreation()
+	t.MarkCreated()
 	return t, nil
 }
 
 // load opens a topic's ledger and all its cursors.
-func (b *Broker) load(ctx context.Context, name edge.TopicName, existed bool) (*Topic, error) {
+func (b *Broker) load(ctx context.Context, name edge.TopicName, existed bool) (*topic.Topic, error) {
 	if !existed && b.opts.AutoCreateNamespaces {
 		if err := b.catalog.EnsureNamespace(ctx, name.Tenant, name.NamespaceName()); err != nil {
 			return nil, fmt.Errorf("create namespace of %s: %w", name, err)
 		}
 	}
 	if !name.IsPersistent() {
-		return newTopic(b, name, fleeting{})
+		return topic.NewNonPersistent(b.env, name)
 	}
 	var reserved []string
 	if !existed && b.opts.OnCreate != nil {
@@ -189,15 +189,15 @@ func (b *Broker) load(ctx context.Context, name edge.TopicName, existed bool) (*
 	if existed { // its size is unknown until it is read
 		b.loadMu.Lock()
 		defer b.loadMu.Unlock()
-		b.reclaim(topicBytes, nil)
+		b.reclaim(topic.BaseBytes, nil)
 	}
-	t, err := newTopic(b, name, ledger)
+	t, err := topic.Load(b.env, name, ledger)
 	if err != nil {
 		_ = async.Wait(context.Background(), ledger.Close) // the next one to open it comes behind
 		return nil, fmt.Errorf("open topic %s: %w: %w", name, edge.ErrStorage, err)
 	}
 	if len(reserved) > 0 { // the uplink is about to subscribe
-		t.pin()
+		t.Pin()
 	}
 	return t, nil
 }
@@ -261,14 +261,14 @@ func (b *Broker) putBack(name edge.TopicName, s *slot) {
 	b.open[name] = &slot{ready: s.ready, topic: s.topic, gone: make(chan struct{})}
 	close(s.gone)
 	b.mu.Unlock()
-	s.topic.adopt() // a change of policies skips topics that are taken
+	s.topic.ApplyPolicies() // a change of policies skips topics that are taken
 }
 
 // openTopics is a snapshot of the topics that are open now.
-func (b *Broker) openTopics() []*Topic {
+func (b *Broker) openTopics() []*topic.Topic {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	ts := make([]*Topic, 0, len(b.open))
+	ts := make([]*topic.Topic, 0, len(b.open))
 	for _, s := range b.open {
 		select {
 		case <-s.ready:
@@ -286,4 +286,10 @@ func (b *Broker) places() []edge.TopicName {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return slices.Collect(maps.Keys(b.open))
+}
+
+func (b *Broker) isOpen(name edge.TopicName) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.open[name] != nil
 }

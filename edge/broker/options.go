@@ -7,6 +7,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/catalog"
 	"wayside/edge/memory"
+	"wayside/edge/topic"
 )
 
 // FullPolicy says what happens to publishers when live bytes reach the quota.
@@ -22,9 +23,9 @@ const (
 // Options configure a Broker. DefaultOptions fills in all but Budget, which the
 // caller makes from the memory limit.
 type Options struct {
-	Clock  func() time.Time // wall clock; durations never come from it
-	Logger *slog.Logger
-	Boot   uint64 // id of this boot of the machine, noted with each entry
+	topic.Config
+
+	Boot uint64 // id of this boot of the machine, noted with each entry
 	// SinceBoot is the time since that boot; it keeps its pace when the wall clock jumps.
 	// nil takes the wall clock's word.
 	SinceBoot func() time.Duration
@@ -40,9 +41,6 @@ type Options struct {
 	AutoCreate           bool // PRODUCER and SUBSCRIBE create missing topics
 	AutoPartitions       int  // of a topic that is created so; 0 makes a plain one
 	AutoCreateNamespaces bool // and missing tenants and namespaces
-	Deduplication        bool // by producer name and sequence, on every topic
-	RelativeDelays       bool // count from an entry's arrival, whatever its publisher's clock says
-	MaxMessageSize       int  // bytes, told to clients and bounding a read
 	// MaxUncompressedSize is the most bytes that an entry is decompressed to for inspection.
 	MaxUncompressedSize int
 
@@ -58,21 +56,12 @@ type Options struct {
 	// exists (see WithRole).
 	TopicsPerRole, SubscriptionsPerRole int
 
-	BatchCodec edge.BatchCodec // looks into entries for compaction; nil refuses that
-
 	SchemaChecker    edge.SchemaChecker  // knows schemas; nil knows only equal ones
 	SchemaStrategy   edge.SchemaStrategy // which schemas may follow which
 	SchemaAutoUpdate bool                // clients may bring new schemas
 	SchemaEnforced   bool                // producers without a schema are refused on topics with one
 
 	Transactions bool // clients may have some; those that are open end in any case
-	// Marker makes the bytes of a marker that ends a transaction's entries, as a front end
-	// would have them; nil makes none. Nobody is ever delivered them.
-	Marker func(*edge.EntryMetadata) []byte
-
-	UnackedPerConsumer     int // messages, 0 for no limit
-	UnackedPerSubscription int // messages, 0 for no limit
-	FailoverDelay          time.Duration
 
 	BacklogCheckInterval time.Duration // housekeeping: quota, trim, idle topics
 	WhenFull             FullPolicy
@@ -83,47 +72,40 @@ type Options struct {
 	// its earliest message. Called without locks.
 	OnCreate func(edge.TopicName) []string
 	// OnDelete receives the final counters of a deleted topic. It must not block. It may be nil.
-	OnDelete func(edge.TopicName, TopicTotals)
-	// Reserved tells of a subscription whether rules treat it otherwise than a client's. Of
-	// memory only, for locks may be held. Nil is for none.
-	Reserved func(topic edge.TopicName, subscription string) edge.SystemSubscription
+	OnDelete func(edge.TopicName, topic.Totals)
 	// InternalTopic reports whether a topic holds the broker's own records, such as dead
 	// letters, so that clients may not publish on it. It must not block. Nil means none.
 	InternalTopic func(edge.TopicName) bool
 
-	Cluster string // names the broker in generated producer names
-
-	Topics                   int // that may exist
-	ProducersPerTopic        int
-	SubscriptionsPerTopic    int
-	ConsumersPerSubscription int
-	ConcurrentReads          int // disk reads of dispatchers at once
+	Topics int // that may exist
 }
 
 // DefaultOptions are the values of an installation that configures nothing.
 func DefaultOptions() Options {
 	return Options{
-		Clock:                    time.Now,
-		Logger:                   slog.New(slog.DiscardHandler),
-		AutoCreate:               true,
-		MaxMessageSize:           5 << 20,
-		MaxUncompressedSize:      8 << 20,
-		SchemaStrategy:           edge.Full,
-		SchemaAutoUpdate:         true,
-		Transactions:             true,
-		UnackedPerConsumer:       50_000,
-		UnackedPerSubscription:   200_000,
-		FailoverDelay:            time.Second,
-		BacklogCheckInterval:     5 * time.Second,
-		KeepAcked:                32 << 20,
-		IdleUnload:               2 * time.Minute,
-		Cluster:                  "standalone",
-		Topics:                   100_000,
-		TopicsPerRole:            1_000,
-		SubscriptionsPerRole:     5_000,
-		ProducersPerTopic:        10_000,
-		SubscriptionsPerTopic:    10_000,
-		ConsumersPerSubscription: 10_000,
-		ConcurrentReads:          4,
+		Config: topic.Config{
+			Clock:                    time.Now,
+			Logger:                   slog.New(slog.DiscardHandler),
+			MaxMessageSize:           5 << 20,
+			UnackedPerConsumer:       50_000,
+			UnackedPerSubscription:   200_000,
+			FailoverDelay:            time.Second,
+			Cluster:                  "standalone",
+			ProducersPerTopic:        10_000,
+			SubscriptionsPerTopic:    10_000,
+			ConsumersPerSubscription: 10_000,
+			ConcurrentReads:          4,
+		},
+		AutoCreate:           true,
+		MaxUncompressedSize:  8 << 20,
+		SchemaStrategy:       edge.Full,
+		SchemaAutoUpdate:     true,
+		Transactions:         true,
+		BacklogCheckInterval: 5 * time.Second,
+		KeepAcked:            32 << 20,
+		IdleUnload:           2 * time.Minute,
+		Topics:               100_000,
+		TopicsPerRole:        1_000,
+		SubscriptionsPerRole: 5_000,
 	}
 }

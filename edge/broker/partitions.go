@@ -114,7 +114,7 @@ func (b *Broker) createWith(ctx context.Context, name edge.TopicName, subs []str
 		return err
 	}
 	for _, s := range subs { // they are not of whoever adds partitions, and no limit of that role may leave one out
-		if err := t.ensureSubscription(catalog.WithRole(ctx, ""), s); err != nil {
+		if err := t.EnsureSubscription(catalog.WithRole(ctx, ""), s); err != nil {
 			return err
 		}
 	}

@@ -9,10 +9,11 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/memory"
+	"wayside/edge/topic"
 )
 
 // route attaches a consumer like the uplink's, which keeps the topic loaded.
-func (k *kit) route(name string) *broker.Topic {
+func (k *kit) route(name string) *topic.Topic {
 	k.Helper()
 	topic, o := k.topic(name), subscription("up", edge.Exclusive)
 	o.Own = true
@@ -34,7 +35,7 @@ func (k *kit) connectAndPublish(topic string) {
 var largeProperties = map[string]string{"k": strings.Repeat("v", 4_000)}
 
 // fillWithSubscriptions creates subscriptions until one is refused.
-func (k *kit) fillWithSubscriptions(topic *broker.Topic) {
+func (k *kit) fillWithSubscriptions(topic *topic.Topic) {
 	k.Helper()
 	var err error
 	for i := 0; (err == nil || k.reopened(&topic, err)) && i < 1000; i++ {
@@ -46,7 +47,7 @@ func (k *kit) fillWithSubscriptions(topic *broker.Topic) {
 func TestSubscriptionsOfRoutedTopicsLeaveMemoryForClients(t *testing.T) {
 	k := newKit(t, withMemory(1<<20))
 	k.topic("local")
-	for _, topic := range []*broker.Topic{k.route("a"), k.route("b"), k.route("c")} {
+	for _, topic := range []*topic.Topic{k.route("a"), k.route("b"), k.route("c")} {
 		k.fillWithSubscriptions(topic)
 	}
 	if used, limit := k.broker.Memory().Objects().Usage(); used > limit/8*7 {
@@ -84,13 +85,13 @@ func TestClientsConnectWhenStoredRoutedTopicsExceedTheLimit(t *testing.T) {
 
 func TestProducerNamesDoNotGrowRoutedTopicsBeyondTheLimit(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.Memory, o.Deduplication = memory.NewLimiter(1<<20), true })
-	topic := k.route("t")
+	to := k.route("t")
 	forwarding := k.broker.ChargeForwarding(1 << 20)
 	defer forwarding.Release()
 	before := k.objectBytes()
-	var producers []*broker.Producer
+	var producers []*topic.Producer
 	for _, name := range numbers(0, 50) {
-		p, _ := k.producer(topic, edge.ProducerOptions{Name: name, UserProvided: true})
+		p, _ := k.producer(to, edge.ProducerOptions{Name: name, UserProvided: true})
 		producers = append(producers, p)
 	}
 	k.publish(producers[49], "a")
@@ -100,7 +101,7 @@ func TestProducerNamesDoNotGrowRoutedTopicsBeyondTheLimit(t *testing.T) {
 	eventually(t, "the oldest names are dropped", func() bool { return k.objectBytes()-before <= 1<<10 })
 	const kept = 6 // in 1 KiB
 	eventually(t, "the dropped names are counted", func() bool { return k.broker.Stats().EvictedProducerNames == 50-kept })
-	if p, _ := k.producer(topic, edge.ProducerOptions{Name: "49", UserProvided: true}); p.LastSequence() != 0 {
+	if p, _ := k.producer(to, edge.ProducerOptions{Name: "49", UserProvided: true}); p.LastSequence() != 0 {
 		t.Errorf("the most recent name has sequence %d, want 0", p.LastSequence())
 	}
 }

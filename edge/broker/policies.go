@@ -2,19 +2,10 @@ package broker
 
 import (
 	"context"
-	"math"
 	"strings"
 
 	"wayside/edge/catalog"
 )
-
-// unackedLimit gives a limit that is set, or the broker's own; 0 is none.
-func unackedLimit(set *int64, own int) int {
-	if set == nil {
-		return own
-	}
-	return int(min(*set, math.MaxInt32))
-}
 
 // ChangePolicies lets change edit the rules of a namespace, "tenant/namespace", or of a
 // topic by its base name. They are durable, and hold for all open topics, when it
@@ -29,25 +20,24 @@ func (b *Broker) applyPolicies(ctx context.Context, of string, change func(*cata
 		return err
 	}
 	for _, t := range b.openTopics() {
-		base, _ := t.name.Partition()
-		if t.name.NamespaceName() == of || strings.HasPrefix(of, t.name.Domain) && base.String() == of {
-			t.adopt()
+		base, _ := t.Name().Partition()
+		if t.Name().NamespaceName() == of || strings.HasPrefix(of, t.Name().Domain) && base.String() == of {
+			t.ApplyPolicies()
 		}
 	}
 	return nil
 }
 
-// adopt takes over the rules that hold now.
-func (t *Topic) adopt() {
-	t.adoptMu.Lock()
-	defer t.adoptMu.Unlock()
-	t.policies.Store(t.broker.catalog.Effective(t.name))
-	t.adoptDeduplication()
-	t.adoptPublishRate()
-	t.adoptEncryption()
-	t.adoptRights()
-	for _, s := range *t.wakes.Load() {
-		s.adopt()
-		s.wake() // a rate may have gone
+// ChangeTenant changes a tenant. Clients who governed it and do so no more have lost what
+// they have no other right to when it returns. It may wait.
+func (b *Broker) ChangeTenant(ctx context.Context, name string, t catalog.Tenant) error {
+	if err := b.catalog.PutTenant(ctx, name, t); err != nil {
+		return err
 	}
+	for _, t := range b.openTopics() {
+		if t.Name().Tenant == name {
+			t.ApplyPermissions()
+		}
+	}
+	return nil
 }

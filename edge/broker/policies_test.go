@@ -13,6 +13,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/catalog"
+	"wayside/edge/topic"
 )
 
 // rule changes the rules of a namespace or topic.
@@ -41,7 +42,7 @@ func TestRulesOfATopicGoBeforeThoseOfItsNamespace(t *testing.T) {
 	k.rule(own, func(p *catalog.Policies) { p.Producers = new(int64(1)) })
 	k.rule(k.name("two").String(), func(p *catalog.Policies) { p.Producers = new(int64(2)) })
 	k.rule(k.name("p").String(), func(p *catalog.Policies) { p.Producers = new(int64(3)) })
-	for n, topic := range map[int]*broker.Topic{1: one, 2: two, 3: k.topic("p-partition-1")} {
+	for n, topic := range map[int]*topic.Topic{1: one, 2: two, 3: k.topic("p-partition-1")} {
 		for range n {
 			k.producer(topic, edge.ProducerOptions{})
 		}

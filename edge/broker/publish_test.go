@@ -6,6 +6,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/topic"
 )
 
 func TestProducerNamesAreTakenOnce(t *testing.T) {
@@ -116,10 +117,10 @@ func TestFailedAppendClosesProducersAndNothingOvertakes(t *testing.T) {
 
 func TestAccessModes(t *testing.T) {
 	k := newKit(t, nil)
-	topic := k.topic("access")
-	add := func(name string, m edge.AccessMode) (*broker.Producer, *end, error) {
+	to := k.topic("access")
+	add := func(name string, m edge.AccessMode) (*topic.Producer, *end, error) {
 		e := &end{}
-		p, err := topic.AddProducer(t.Context(), edge.ProducerOptions{Name: name, Access: m}, e, &peer{})
+		p, err := to.AddProducer(t.Context(), edge.ProducerOptions{Name: name, Access: m}, e, &peer{})
 		return p, e, err
 	}
 	a, _, err := add("a", edge.AccessExclusive)
@@ -152,7 +153,7 @@ func TestAccessModes(t *testing.T) {
 	if epoch, _ := f.TopicEpoch(); epoch != 2 {
 		t.Fatalf("epoch %d", epoch)
 	}
-	_, err = topic.AddProducer(t.Context(), edge.ProducerOptions{Name: "g", Access: edge.AccessFence, HasTopicEpoch: true, TopicEpoch: 1}, &end{}, &peer{})
+	_, err = to.AddProducer(t.Context(), edge.ProducerOptions{Name: "g", Access: edge.AccessFence, HasTopicEpoch: true, TopicEpoch: 1}, &end{}, &peer{})
 	if !errors.Is(err, edge.ErrFenced) {
 		t.Fatalf("an old epoch: %v", err)
 	}

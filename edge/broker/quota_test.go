@@ -9,6 +9,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/topic"
 )
 
 // quota lets the store say that it has so many bytes.
@@ -110,7 +111,7 @@ func TestAReaderHoldsWhatItHasNotRead(t *testing.T) {
 }
 
 // barrier waits until all that was asked of the store is done.
-func barrier(t *testing.T, k *kit, topic *broker.Topic) {
+func barrier(t *testing.T, k *kit, topic *topic.Topic) {
 	t.Helper()
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	done := make(chan struct{})
@@ -197,7 +198,7 @@ func TestPartitionsNeverBecomeFewer(t *testing.T) {
 
 // burstKit has a quota of 100,000 bytes from its start, and a topic whose subscription takes nothing. No round of
 // housekeeping comes.
-func burstKit(t *testing.T, full broker.FullPolicy) (*kit, *broker.Producer, *end) {
+func burstKit(t *testing.T, full broker.FullPolicy) (*kit, *topic.Producer, *end) {
 	k := newKit(t, nil)
 	k.quota(100_000)
 	k.restart(func(o *broker.Options) { o.WhenFull = full })

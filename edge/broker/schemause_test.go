@@ -10,6 +10,7 @@ import (
 	"wayside/edge/broker"
 	"wayside/edge/catalog"
 	"wayside/edge/schema"
+	"wayside/edge/topic"
 )
 
 const (
@@ -29,7 +30,7 @@ func newSchemaKit(t *testing.T, change func(*broker.Options)) *kit {
 }
 
 // tryProducer comes and goes with a schema, nil for none, and tells its version.
-func (k *kit) tryProducer(topic *broker.Topic, s *edge.Schema) (int64, error) {
+func (k *kit) tryProducer(topic *topic.Topic, s *edge.Schema) (int64, error) {
 	p, err := topic.AddProducer(k.Context(), edge.ProducerOptions{Schema: s}, &end{}, &peer{})
 	if err != nil {
 		return -1, err
@@ -38,7 +39,7 @@ func (k *kit) tryProducer(topic *broker.Topic, s *edge.Schema) (int64, error) {
 	return p.SchemaVersion(), nil
 }
 
-func (k *kit) tryConsumer(topic *broker.Topic, name string, s *edge.Schema, any bool) error {
+func (k *kit) tryConsumer(topic *topic.Topic, name string, s *edge.Schema, any bool) error {
 	o := subscription(name, edge.Shared)
 	o.Schema, o.AnySchema = s, any
 	_, err := topic.Subscribe(k.Context(), o, &inbox{}, &peer{})
@@ -50,18 +51,18 @@ func TestWhoSetsATopicsSchema(t *testing.T) {
 	k := newSchemaKit(t, nil)
 	for _, c := range []struct {
 		name   string
-		before func(*broker.Topic) error
+		before func(*topic.Topic) error
 		err    error
 	}{
-		{"nobody", func(*broker.Topic) error { return nil }, nil},
-		{"a consumer of any schema", func(topic *broker.Topic) error { return k.tryConsumer(topic, "any", nil, true) }, nil},
-		{"a consumer without", func(topic *broker.Topic) error { return k.tryConsumer(topic, "none", nil, false) }, edge.ErrIncompatibleSchema},
-		{"a producer without", func(topic *broker.Topic) error {
+		{"nobody", func(*topic.Topic) error { return nil }, nil},
+		{"a consumer of any schema", func(topic *topic.Topic) error { return k.tryConsumer(topic, "any", nil, true) }, nil},
+		{"a consumer without", func(topic *topic.Topic) error { return k.tryConsumer(topic, "none", nil, false) }, edge.ErrIncompatibleSchema},
+		{"a producer without", func(topic *topic.Topic) error {
 			_, err := topic.AddProducer(k.Context(), edge.ProducerOptions{}, &end{}, &peer{})
 			return err
 		}, edge.ErrIncompatibleSchema},
-		{"a schema that it reads", func(topic *broker.Topic) error { _, err := k.tryProducer(topic, avro(schemaAB)); return err }, nil},
-		{"a schema that it cannot read", func(topic *broker.Topic) error { _, err := k.tryProducer(topic, avro(schemaS)); return err }, edge.ErrIncompatibleSchema},
+		{"a schema that it reads", func(topic *topic.Topic) error { _, err := k.tryProducer(topic, avro(schemaAB)); return err }, nil},
+		{"a schema that it cannot read", func(topic *topic.Topic) error { _, err := k.tryProducer(topic, avro(schemaS)); return err }, edge.ErrIncompatibleSchema},
 	} {
 		topic := k.topic("after " + c.name)
 		if err := c.before(topic); err != nil {

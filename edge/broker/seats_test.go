@@ -7,6 +7,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/topic"
 )
 
 // named is a consumer of subscription s.
@@ -131,7 +132,7 @@ func TestASharedProducerIsToldTheEpochThatItFinds(t *testing.T) {
 }
 
 // close closes a producer and waits for the answer.
-func (k *kit) close(p *broker.Producer) {
+func (k *kit) close(p *topic.Producer) {
 	k.Helper()
 	done := make(chan struct{})
 	p.Close(func() { close(done) })

@@ -10,6 +10,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/topic"
 )
 
 // lines is a log.
@@ -27,7 +28,7 @@ func (l *lines) count(text string) int {
 }
 
 // failing publishes to a store that fails, and waits until the producer is closed.
-func (k *kit) failing(topic *broker.Topic, cause error) {
+func (k *kit) failing(topic *topic.Topic, cause error) {
 	k.Helper()
 	p, e := k.producer(topic, edge.ProducerOptions{})
 	k.store.Fail(cause)
@@ -43,8 +44,8 @@ func (k *kit) failing(topic *broker.Topic, cause error) {
 func TestWhereThereIsNoRoomNothingAcknowledgedIsKept(t *testing.T) {
 	log := &lines{}
 	k := newKit(t, func(o *broker.Options) { o.Logger = slog.New(slog.NewTextHandler(log, nil)) })
-	topic := k.topic("short")
-	p, _ := k.producer(topic, edge.ProducerOptions{})
+	to := k.topic("short")
+	p, _ := k.producer(to, edge.ProducerOptions{})
 	k.publish(p, "a", "b", "c")
 	kept := func() (n int64) {
 		for _, r := range k.broker.Summaries() {
@@ -56,18 +57,18 @@ func TestWhereThereIsNoRoomNothingAcknowledgedIsKept(t *testing.T) {
 	if kept() == 0 || len(k.broker.Health()) != 0 {
 		t.Fatalf("with room: %d bytes are kept, health %v", kept(), k.broker.Health())
 	}
-	k.failing(topic, edge.ErrStoreFull)
+	k.failing(to, edge.ErrStoreFull)
 	if why := k.broker.Health(); len(why) != 1 || !strings.Contains(why[0].Message, "no room") {
 		t.Errorf("health %v", why)
 	}
-	if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &end{}, &peer{}); !errors.Is(err, edge.ErrQuotaHold) {
+	if _, err := to.AddProducer(t.Context(), edge.ProducerOptions{}, &end{}, &peer{}); !errors.Is(err, edge.ErrQuotaHold) {
 		t.Errorf("a producer at once: %v", err)
 	}
 	eventually(t, "what is acknowledged is let go", func() bool { k.broker.Sweep(0); return kept() == 0 })
-	var again *broker.Producer
+	var again *topic.Producer
 	eventually(t, "a producer is admitted again", func() bool {
 		var err error
-		again, err = topic.AddProducer(t.Context(), edge.ProducerOptions{}, &end{}, &peer{})
+		again, err = to.AddProducer(t.Context(), edge.ProducerOptions{}, &end{}, &peer{})
 		return err == nil
 	})
 	k.publish(again, "d")
@@ -75,7 +76,7 @@ func TestWhereThereIsNoRoomNothingAcknowledgedIsKept(t *testing.T) {
 		t.Errorf("health after all %v", why)
 	}
 	for range 3 {
-		k.failing(topic, errors.New("a broken disk"))
+		k.failing(to, errors.New("a broken disk"))
 	}
 	if n := log.count("publishing failed"); n != 2 {
 		t.Errorf("%d lines about failures, want one of each kind", n)

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"wayside/edge"
-	"wayside/edge/broker"
 	"wayside/edge/memory"
+	"wayside/edge/topic"
 )
 
 // stressClient is one that comes and goes, publishes or consumes.
@@ -19,14 +19,14 @@ type stressClient struct {
 	*stress
 	ctx      context.Context
 	rnd      *rand.Rand
-	producer *broker.Producer
+	producer *topic.Producer
 	onto     edge.TopicName // the topic that it publishes on
 	sequence int64
-	consumer *broker.Consumer
+	consumer *topic.Consumer
 	in       *stressInbox
 }
 
-func (c *stressClient) anyTopic() (*broker.Topic, error) {
+func (c *stressClient) anyTopic() (*topic.Topic, error) {
 	return c.broker.Open(c.ctx, c.names[c.rnd.IntN(len(c.names))], true)
 }
 
@@ -249,7 +249,7 @@ func (b *stressInbox) EndReached() {}
 
 func (b *stressInbox) Closed(error) { b.closed.Store(true); b.drop() }
 
-func (b *stressInbox) flow(c *broker.Consumer, n int) {
+func (b *stressInbox) flow(c *topic.Consumer, n int) {
 	b.mu.Lock()
 	b.permits += n
 	b.mu.Unlock()
@@ -270,7 +270,7 @@ func (b *stressInbox) take(n int) []edge.Position {
 }
 
 // giveBack returns what came last.
-func (b *stressInbox) giveBack(c *broker.Consumer) {
+func (b *stressInbox) giveBack(c *topic.Consumer) {
 	b.mu.Lock()
 	half := len(b.got) / 2
 	back := b.got[half:]

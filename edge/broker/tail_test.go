@@ -9,6 +9,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/memory"
+	"wayside/edge/topic"
 )
 
 // Who waits gets what is published though the ledger cannot be read: it comes from memory,
@@ -40,7 +41,7 @@ func TestTheTailNeedsNoReading(t *testing.T) {
 func TestTheTailStaysInItsShare(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.Memory = memory.NewLimiter(4 << 20) })
 	_, limit := k.broker.Memory().Usage(memory.PoolCache)
-	topics := []*broker.Topic{k.topic("a"), k.topic("b")}
+	topics := []*topic.Topic{k.topic("a"), k.topic("b")}
 	ins := make([]*inbox, len(topics))
 	for round := range 40 {
 		for i, topic := range topics {
@@ -96,7 +97,7 @@ func TestTheTailJoinsTheLedger(t *testing.T) {
 	}
 }
 
-func mustProduce(k *kit, topic *broker.Topic) *broker.Producer {
+func mustProduce(k *kit, topic *topic.Topic) *topic.Producer {
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	return p
 }

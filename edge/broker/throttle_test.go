@@ -10,15 +10,15 @@ import (
 	"time"
 
 	"wayside/edge"
-	"wayside/edge/broker"
 	"wayside/edge/catalog"
 	"wayside/edge/memory"
+	"wayside/edge/topic"
 )
 
 // throttled is a topic with a publish rate, in a bubble of false time.
 type throttled struct {
 	*kit
-	topic *broker.Topic
+	topic *topic.Topic
 }
 
 func throttling(t *testing.T, rate catalog.PublishRate, story func(k throttled)) {
@@ -62,7 +62,7 @@ func (a *answers) to(n int64) func(edge.Receipt, error) {
 }
 
 // send publishes so many messages with memory of their own, numbered from `from`.
-func (k throttled) send(p *broker.Producer, a *answers, from, n int, body string) {
+func (k throttled) send(p *topic.Producer, a *answers, from, n int, body string) {
 	k.Helper()
 	for i := range n {
 		m := message(body)
@@ -176,33 +176,33 @@ func TestARateThatChangesHoldsAtOnce(t *testing.T) {
 
 func TestWhatIsHeldBackWhenSomethingEnds(t *testing.T) {
 	for name, x := range map[string]struct {
-		end          func(k throttled, p *broker.Producer)
+		end          func(k throttled, p *topic.Producer)
 		stored, gone int64
 		closed       error
 	}{
-		"the connection": {end: func(_ throttled, p *broker.Producer) { p.Close(nil) }, stored: 10, gone: 20},
-		"the topic, by force": {func(k throttled, _ *broker.Producer) {
+		"the connection": {end: func(_ throttled, p *topic.Producer) { p.Close(nil) }, stored: 10, gone: 20},
+		"the topic, by force": {func(k throttled, _ *topic.Producer) {
 			if err := k.broker.Delete(k.Context(), k.topic.Name(), true); err != nil {
 				k.Fatal(err)
 			}
 		}, 10, 20, edge.ErrUnloaded},
-		"an unload": {func(k throttled, _ *broker.Producer) {
+		"an unload": {func(k throttled, _ *topic.Producer) {
 			if err := k.broker.Unload(k.Context(), k.topic.Name()); err != nil {
 				k.Fatal(err)
 			}
 		}, 10, 20, edge.ErrUnloaded},
-		"a write that fails": {func(k throttled, _ *broker.Producer) {
+		"a write that fails": {func(k throttled, _ *topic.Producer) {
 			k.store.Fail(errors.New("no space"))
 			pass(100 * time.Millisecond)
 			k.store.Fail(nil)
 		}, 10, 19, edge.ErrStorage},
-		"termination": {func(k throttled, _ *broker.Producer) {
+		"termination": {func(k throttled, _ *topic.Producer) {
 			if _, err := k.broker.Terminate(k.Context(), k.topic.Name()); err != nil {
 				k.Fatal(err)
 			}
 		}, 10, 20, edge.ErrTerminated},
-		"the broker": {end: func(k throttled, _ *broker.Producer) { k.broker.Stopping() }, stored: 30},
-		"its fencing": {func(k throttled, _ *broker.Producer) {
+		"the broker": {end: func(k throttled, _ *topic.Producer) { k.broker.Stopping() }, stored: 30},
+		"its fencing": {func(k throttled, _ *topic.Producer) {
 			k.producer(k.topic, edge.ProducerOptions{Access: edge.AccessFence})
 		}, 10, 20, edge.ErrFenced},
 	} {

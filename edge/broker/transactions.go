@@ -22,7 +22,7 @@ func (p txnParticipants) LastPosition(name edge.TopicName) edge.Position {
 		select {
 		case <-s.ready:
 			if s.topic != nil {
-				return s.topic.ledger.Ledgers().End()
+				return s.topic.Ledgers().End()
 			}
 		default:
 		}
@@ -43,7 +43,7 @@ func (p txnParticipants) EndTxn(ctx context.Context, name edge.TopicName, part *
 	t, err := p.b.Open(ctx, name, false)
 	switch {
 	case err == nil:
-		return t.endTxn(ctx, part)
+		return t.EndTxn(ctx, part)
 	case errors.Is(err, edge.ErrStorage), errors.Is(err, edge.ErrClosing), ctx.Err() != nil:
 		return err
 	}

@@ -7,6 +7,7 @@ import (
 	"wayside/edge/broker"
 	"wayside/edge/catalog"
 	"wayside/edge/edgetest"
+	"wayside/edge/topic"
 )
 
 // What is acknowledged stays readable up to keep_acked, and of what is more the oldest
@@ -14,11 +15,11 @@ import (
 func TestTheNewestAcknowledgedDataIsKept(t *testing.T) {
 	const entry = 100
 	k := newKit(t, func(o *broker.Options) { o.KeepAcked = 3 * edgetest.MemRollAfter * entry })
-	stored := func(topic *broker.Topic) int64 {
+	stored := func(topic *topic.Topic) int64 {
 		_, _, bytes := topic.Ledgers().Totals()
 		return bytes / entry
 	}
-	fill := func(topic *broker.Topic, ledgers int, publish int64) {
+	fill := func(topic *topic.Topic, ledgers int, publish int64) {
 		p, _ := k.producer(topic, edge.ProducerOptions{})
 		k.publishAll(p, messages(ledgers*edgetest.MemRollAfter, func(_ int, m *edge.Message) {
 			m.Data, m.Meta.PublishTime = make([]byte, entry), publish

@@ -17,6 +17,7 @@ import (
 	"wayside/edge/broker"
 	"wayside/edge/edgetest"
 	"wayside/edge/memory"
+	"wayside/edge/topic"
 )
 
 var (
@@ -42,8 +43,8 @@ type twinRun struct {
 	sub        edge.SubscribeOptions
 	store      testStore
 	broker     *broker.Broker
-	topic      *broker.Topic
-	producer   *broker.Producer
+	topic      *topic.Topic
+	producer   *topic.Producer
 	twin       *edgetest.Twin
 	clients    []*twinClient
 	delays     bool

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/topic"
 )
 
 // twinClient is a consumer with what its client has. Deliveries are unseen until they
@@ -15,7 +15,7 @@ import (
 type twinClient struct {
 	r       *twinRun
 	name    string
-	c       *broker.Consumer
+	c       *topic.Consumer
 	stalled atomic.Bool
 	closed  atomic.Bool
 

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/topic"
 	"wayside/edge/txn"
 )
 
@@ -49,7 +49,7 @@ func (k *kit) mustEnd(id edge.TxnID, commit bool) {
 }
 
 // publishIn stores messages in a transaction.
-func (k *kit) publishIn(p *broker.Producer, id edge.TxnID, bodies ...string) (at []edge.Position) {
+func (k *kit) publishIn(p *topic.Producer, id edge.TxnID, bodies ...string) (at []edge.Position) {
 	k.Helper()
 	for _, b := range bodies {
 		a := recv(k.T, sendIn(p, id, b))
@@ -61,13 +61,13 @@ func (k *kit) publishIn(p *broker.Producer, id edge.TxnID, bodies ...string) (at
 	return at
 }
 
-func sendIn(p *broker.Producer, id edge.TxnID, body string) <-chan answer {
+func sendIn(p *topic.Producer, id edge.TxnID, body string) <-chan answer {
 	m := message(body)
 	m.Meta.Producer, m.Meta.InTxn, m.Meta.Txn = p.Name(), true, id
 	return send(p, m)
 }
 
-func ackIn(c *broker.Consumer, id edge.TxnID, cumulative bool, at ...edge.Position) <-chan error {
+func ackIn(c *topic.Consumer, id edge.TxnID, cumulative bool, at ...edge.Position) <-chan error {
 	done := make(chan error, 1)
 	parts := make([]edge.AckID, len(at))
 	for i, p := range at {
@@ -77,7 +77,7 @@ func ackIn(c *broker.Consumer, id edge.TxnID, cumulative bool, at ...edge.Positi
 	return done
 }
 
-func (k *kit) mustAckIn(c *broker.Consumer, id edge.TxnID, at ...edge.Position) {
+func (k *kit) mustAckIn(c *topic.Consumer, id edge.TxnID, at ...edge.Position) {
 	k.Helper()
 	if err := recv(k.T, ackIn(c, id, false, at...)); err != nil {
 		k.Fatal(err)
@@ -85,7 +85,7 @@ func (k *kit) mustAckIn(c *broker.Consumer, id edge.TxnID, at ...edge.Position) 
 }
 
 // quiet makes sure that nothing more comes: what is published behind it would come after.
-func (k *kit) onlyThen(t *broker.Topic, p *broker.Producer, in *inbox, want ...string) {
+func (k *kit) onlyThen(t *topic.Topic, p *topic.Producer, in *inbox, want ...string) {
 	k.Helper()
 	k.publish(p, "then")
 	if got := in.await(k.T, len(want)+1); !slices.Equal(got, append(slices.Clone(want), "then")) {

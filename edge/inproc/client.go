@@ -6,6 +6,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/memory"
+	"wayside/edge/topic"
 	"wayside/wire"
 )
 
@@ -57,11 +58,11 @@ func (Discard) Closed(error) {}
 // Producer publishes to one topic from inside the process.
 type Producer struct {
 	broker *broker.Broker
-	core   *broker.Producer
+	core   *topic.Producer
 }
 
 // NewProducer adds a producer to t, which must be a topic of b. The caller must call Close.
-func NewProducer(ctx context.Context, b *broker.Broker, t *broker.Topic, opts edge.ProducerOptions, peer Peer) (*Producer, error) {
+func NewProducer(ctx context.Context, b *broker.Broker, t *topic.Topic, opts edge.ProducerOptions, peer Peer) (*Producer, error) {
 	core, err := t.AddProducer(ctx, opts, Discard{}, peer)
 	if err != nil {
 		return nil, err

@@ -8,7 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
-	"wayside/edge/broker"
+	"wayside/edge/topic"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -37,8 +37,8 @@ type consumerHandler struct {
 type consumer struct {
 	handle
 	s           *session
-	core        *broker.Consumer // set before the state becomes stateReady
-	partition   int32            // -1 if the topic is not a partition
+	core        *topic.Consumer // set before the state becomes stateReady
+	partition   int32           // -1 if the topic is not a partition
 	topic       edge.TopicName
 	name        string        // subscription name
 	lastRequest chan struct{} // closed when the latest queued request ends, or nil; reader goroutine only

@@ -11,8 +11,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
-	"wayside/edge/broker"
 	"wayside/edge/memory"
+	"wayside/edge/topic"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -36,7 +36,7 @@ type producer struct {
 	topic      edge.TopicName
 	name       string           // as requested; empty if the broker chooses it
 	request    uint64           // request ID of the PRODUCER command
-	core       *broker.Producer // set before the state becomes stateReady
+	core       *topic.Producer  // set before the state becomes stateReady
 	waiting    atomic.Bool      // waiting for exclusive access; a SEND is a protocol error
 	unanswered *firstUnanswered // shared with earlier producers of the same ID
 	closing    atomic.Bool      // a SEND was not answered, so CLOSE_PRODUCER will follow
@@ -197,7 +197,7 @@ func (h *producerHandler) producerOptions(m *pulsarpb.CommandProducer) (edge.Top
 func (p *producer) create(ctx context.Context, name edge.TopicName, o edge.ProducerOptions) {
 	s := p.s
 	b := s.srv.broker
-	var core *broker.Producer
+	var core *topic.Producer
 	err := s.acquireWithLivenessCheck(ctx, func() error {
 		if err := b.StorageFailure(); err != nil {
 			return err

@@ -10,8 +10,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
-	"wayside/edge/broker"
 	"wayside/edge/memory"
+	"wayside/edge/topic"
 	"wayside/wire/pulsarpb"
 )
 
@@ -81,7 +81,7 @@ func awaitAll(ctx context.Context, all []<-chan struct{}) {
 // create subscribes the consumer and responds to the request.
 func (c *consumer) create(ctx context.Context, request uint64, o edge.SubscribeOptions, create bool) {
 	s := c.s
-	var core *broker.Consumer
+	var core *topic.Consumer
 	err := s.acquireWithLivenessCheck(ctx, func() error {
 		topic, err := s.srv.broker.Open(ctx, c.topic, create)
 		if err != nil {

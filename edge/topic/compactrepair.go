@@ -1,0 +1,137 @@
+package topic
+
+import (
+	"errors"
+
+	"wayside/edge"
+)
+
+// errRepairPending tells a reader to retry, because the compacted ledger is being repaired.
+var errRepairPending = errors.New("the compacted ledger is damaged and is being repaired")
+
+// requestRepair is called by a reader that has found copies missing. It reports whether a repair
+// is queued or running. If not, the reader must skip the damage. It does not block.
+func (c *compacted) requestRepair() bool {
+	c.damaged.Store(true)
+	if c.repairFailed.Load() {
+		return false
+	}
+	err := c.topic.startCompaction(true)
+	return err == nil || errors.Is(err, edge.ErrExists)
+}
+
+// repairIfDamaged reads the whole compacted ledger and rewrites it if copies are missing.
+func (r *compacting) repairIfDamaged() error {
+	old := r.t.compacted.Load()
+	if old == nil {
+		return nil
+	}
+	l, err := old.pin()
+	if errors.Is(err, errCompactedGone) { // already dropped; compaction starts from the originals
+		return nil
+	} else if err != nil {
+		return err
+	}
+	defer old.unpin()
+	var intact int64
+	_, err = r.each(l, edge.Range{l.Ledgers().Start().Next(), l.Ledgers().End()}, func(*edge.Entry) (bool, error) {
+		intact++
+		return true, nil
+	})
+	if err != nil || intact >= old.state.Entries && !old.damaged.Load() {
+		return err
+	}
+	w, err := r.newForm(old, old.state.Horizon)
+	if err != nil {
+		return err
+	}
+	w.state.Repairs = old.state.Repairs + 1
+	repair := *r // with its own count of removed messages
+	repair.repairing = true
+	if err := r.commit(w, repair.rebuild(l, w)); err != nil {
+		return err
+	}
+	log := r.t.env.cfg.Logger.With("topic", r.t.name.String(), "damaged", old.state.Entries-intact)
+	if lost := old.state.Entries - w.state.Entries; lost > 0 {
+		r.t.counts.lost.Add(lost)
+		r.t.env.counts.lost.Add(lost)
+		log.Error("compacted entries are damaged and their originals no longer exist; publish the affected keys again", "lost", lost)
+	} else {
+		log.Warn("restored damaged compacted entries from their originals; check the storage device with wayside doctor")
+	}
+	return nil
+}
+
+// rebuild compacts the originals up to w's horizon again, and takes the copies in old for the
+// positions whose originals are trimmed or damaged. It works on as many keys at a time as the
+// table holds. Topics are trimmed from the start, so if an original still exists, so does the
+// update or tombstone that supersedes it: a deleted key does not come back.
+func (r *compacting) rebuild(old edge.Log, w *formWriter) error {
+	horizon := w.state.Horizon
+	from := r.t.ledger.Ledgers().Start().Next()
+	if err := r.copyRange(old, w, edge.Range{edge.Earliest, from.Before()}); err != nil {
+		return err
+	}
+	for !horizon.Less(from) {
+		r.table.clear()
+		r.open = map[uint64]struct{}{}
+		last, err := r.note(edge.Range{from, horizon}, true)
+		if err == nil {
+			_, err = r.note(edge.Range{last.Next(), horizon}, false)
+		}
+		if err == nil {
+			err = r.merge(old, w, edge.Range{from, last})
+		}
+		if err != nil {
+			return err
+		}
+		from = last.Next()
+	}
+	return nil
+}
+
+// merge writes the originals in part that the table keeps, and fills the gaps between the
+// originals from old. It never reads both ledgers at once, which could exhaust PoolRead.
+func (r *compacting) merge(old edge.Log, w *formWriter, part edge.Range) error {
+	for !part.Empty() {
+		resume := part.Last.Next()
+		_, err := r.each(r.t.ledger, part, func(e *edge.Entry) (bool, error) {
+			if e.Position != part.First {
+				resume = e.Position
+				return false, nil
+			}
+			part.First = e.Position.Next()
+			return true, r.copy(w, e, true)
+		})
+		if err == nil {
+			err = r.copyRange(old, w, edge.Range{part.First, resume.Before()})
+		}
+		if err != nil {
+			return err
+		}
+		part.First = resume
+	}
+	return nil
+}
+
+// copyRange writes the intact copies in old whose originals had a position in origins.
+func (r *compacting) copyRange(old edge.Log, w *formWriter, origins edge.Range) error {
+	if origins.Empty() {
+		return nil
+	}
+	first, err := firstCopy(old, origins.First)
+	if err != nil {
+		return err
+	}
+	_, err = r.each(old, edge.Range{first, old.Ledgers().End()}, func(e *edge.Entry) (bool, error) {
+		own := originals([]edge.Entry{*e}, origins.First)
+		switch {
+		case len(own) == 0:
+			return true, nil
+		case origins.Last.Less(own[0].Position):
+			return false, nil
+		}
+		return true, r.copy(w, &own[0], false)
+	})
+	return err
+}

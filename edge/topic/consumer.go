@@ -1,0 +1,264 @@
+package topic
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/internal/cursor"
+	"wayside/edge/internal/dispatch"
+)
+
+// Consumer is one receiver of a subscription, with its permits and what it has not
+// acknowledged yet.
+type Consumer struct {
+	sub   *Subscription
+	opts  edge.SubscribeOptions
+	recv  edge.Receiver
+	peer  edge.Peer
+	since time.Time
+
+	// guarded by sub.mu
+	flow  *dispatch.Consumer
+	ended bool  // has been told of the topic's end
+	gone  bool  // has left
+	epoch int64 // consumer epoch, −1 if it has none
+
+	msgOut, bytesOut, redelivered atomic.Int64
+	lastAck, lastSent, lastFlow   atomic.Int64 // ms since 1970
+	rate                          rate
+}
+
+// Subscribe adds a consumer to a subscription, which it makes if need be. It may wait.
+// *InUseError says that a living peer may hold the seat; ErrUnloaded that the broker
+// has to be asked for the topic again.
+func (t *Topic) Subscribe(ctx context.Context, o edge.SubscribeOptions, r edge.Receiver, peer edge.Peer) (*Consumer, error) {
+	if err := t.checkSubscribe(ctx, &o); err != nil {
+		return nil, err
+	}
+	if err := t.policies.Load().CheckSubscriptionType(t.name, &o); err != nil {
+		return nil, err
+	}
+	if err := t.countSubscribing(&o, peer); err != nil {
+		return nil, err
+	}
+	if o.Own {
+		t.Pin()
+	} else if err := t.admitClient(subscriptionMemory(o.Name, o.Properties), "a consumer"); err != nil {
+		return nil, err
+	}
+	c := &Consumer{
+		opts: o, recv: r, peer: peer, epoch: o.Epoch,
+		since: t.env.cfg.Clock(),
+	}
+	c.flow = dispatch.NewConsumer(&c.opts, peer, t.env.joins.Add(1), consumerSink{c})
+	for {
+		wait, err := t.trySubscribe(ctx, c)
+		switch {
+		case err != nil:
+			return nil, err
+		case wait == nil:
+			return c, nil
+		}
+		select {
+		case <-wait:
+		case <-ctx.Done():
+			return nil, fmt.Errorf("subscribe %s: %w", o.Name, ctx.Err())
+		}
+	}
+}
+
+func (t *Topic) checkSubscribe(ctx context.Context, o *edge.SubscribeOptions) error {
+	switch {
+	case o.Name == "":
+		return fmt.Errorf("%w: Empty subscription name", edge.ErrNotAllowed)
+	case len(o.Name) > 1024:
+		return fmt.Errorf("%w: subscription name of %d bytes", edge.ErrNotAllowed, len(o.Name))
+	case !o.Type.Valid():
+		return fmt.Errorf("%w: unknown subscription type %d", edge.ErrBadRequest, int(o.Type))
+	case o.ReadCompacted && !t.name.IsPersistent():
+		return fmt.Errorf("%w: readCompacted only valid on persistent topics", edge.ErrNotAllowed)
+	case o.ReadCompacted && o.Type.IsShared():
+		return fmt.Errorf("%w: readCompacted only allowed on failover or exclusive subscriptions", edge.ErrNotAllowed)
+	case o.Type == edge.KeyShared && o.Sticky && len(o.Ranges) == 0:
+		return fmt.Errorf("%w: Ranges for KeyShared policy must not be empty", edge.ErrHashRangeConflict)
+	}
+	if err := checkPropertyKeys(o.Properties); err != nil || t.env.Auth.IsInternalTopic(t.name) {
+		return err // a consumer must not give an internal topic a schema
+	}
+	if o.Schema == nil {
+		return nil
+	}
+	return t.env.Schemas.CheckConsumer(ctx, t.name, o.Schema, t.inUse())
+}
+
+// trySubscribe joins, or returns a channel that closes when another try is worthwhile.
+func (t *Topic) trySubscribe(ctx context.Context, c *Consumer) (<-chan struct{}, error) {
+	s, made, wait, err := t.findSubscription(&c.opts)
+	if s == nil {
+		return wait, err
+	}
+	if made {
+		if err := s.firstSave(ctx, &c.opts); err != nil {
+			return nil, err
+		}
+	}
+	return s.seat(c)
+}
+
+// findSubscription finds the subscription that a consumer wants, or puts a new one
+// there, for which made is set.
+func (t *Topic) findSubscription(o *edge.SubscribeOptions) (s *Subscription, made bool, wait <-chan struct{}, err error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.closed != nil {
+		return nil, false, nil, t.closed
+	}
+	t.used = time.Now()
+	if most := t.policies.Load().Consumers; !o.Own && most != nil && *most > 0 && t.consumersLocked() >= int(*most) {
+		return nil, false, nil, fmt.Errorf("%w: Topic reached max consumers limit", edge.ErrConsumerBusy)
+	}
+	other, err := t.followedLocked(o.Follow)
+	if err != nil {
+		return nil, false, nil, err
+	}
+	if s = t.subs[o.Name]; s == nil {
+		if s, err = t.makeSubscriptionLocked(o, func(c *cursor.Cursor, l edge.LedgerList) { placeCursor(o, c, l) }); err != nil {
+			return nil, false, nil, err
+		}
+		made = true
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.pause != nil && !made {
+		return nil, false, s.pause, nil
+	}
+	if err := s.mayJoinLocked(o); err != nil {
+		return nil, false, nil, err
+	}
+	s.followLocked(other)
+	return s, made, nil, nil
+}
+
+// seat lets a consumer join. Others may have been quicker since it was looked at.
+func (s *Subscription) seat(c *Consumer) (wait <-chan struct{}, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
+	case s.closed == edge.ErrClosed || s.follow != nil && s.follow.dropped.Load():
+		again := make(chan struct{})
+		close(again)
+		return again, nil
+	case s.closed != nil:
+		return nil, s.closed
+	case s.pause != nil:
+		return s.pause, nil
+	}
+	err = s.mayJoinLocked(&c.opts)
+	if err == nil {
+		err = s.mayConsume(c)
+	}
+	if err != nil {
+		return nil, err
+	}
+	c.sub = s
+	if err := s.joinLocked(c); err != nil {
+		return nil, err
+	}
+	c.opts.Schema, c.opts.Properties = nil, nil // not needed any more, and not charged
+	s.wake()
+	return nil, nil
+}
+
+func (t *Topic) followedLocked(name string) (*Subscription, error) {
+	if name == "" {
+		return nil, nil
+	}
+	if s := t.subs[name]; s != nil && s.durable {
+		return s, nil
+	}
+	return nil, fmt.Errorf("%w: %s, whose acknowledgements were to be followed", edge.ErrSubscriptionNotFound, name)
+}
+
+// Subscription is what the consumer reads.
+func (c *Consumer) Subscription() *Subscription { return c.sub }
+
+// Topic is the topic that the consumer reads.
+func (c *Consumer) Topic() *Topic { return c.sub.topic }
+
+// Flow adds permits, in messages.
+func (c *Consumer) Flow(permits int) {
+	s := c.sub
+	s.mu.Lock()
+	if c.gone || permits <= 0 {
+		s.mu.Unlock()
+		return
+	}
+	resumed := c.flow.AddPermits(permits)
+	blocked := c.flow.Blocked() && s.paused == edge.NotPaused // the next plan notes the pause
+	s.mu.Unlock()
+	s.noteTime(&c.lastFlow, &s.lastFlow)
+	if resumed || blocked { // or else nothing waits for permits
+		s.wake()
+	}
+}
+
+func (s *Subscription) noteTime(of ...*atomic.Int64) {
+	now := s.topic.env.cfg.Clock().UnixMilli()
+	for _, a := range of {
+		a.Store(now)
+	}
+}
+
+// Wake tells that there is room again after Receiver.Room had said none.
+func (c *Consumer) Wake() { c.sub.wake() }
+
+// Close takes the consumer out for its client; Receiver.Closed is not called.
+func (c *Consumer) Close() {
+	s := c.sub
+	s.topic.touch()
+	s.mu.Lock()
+	s.leaveLocked(c)
+	last := len(s.consumers) == 0
+	s.mu.Unlock()
+	if last {
+		s.topic.removeIfDone(s, time.Now())
+	}
+	s.wake()
+}
+
+func (t *Topic) touch() {
+	t.mu.Lock()
+	t.used = time.Now()
+	t.mu.Unlock()
+}
+
+// inUse reports whether there are producers, entries, or consumers that do not take
+// whatever schema there is.
+func (t *Topic) inUse() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if entries, _, _ := t.ledger.Ledgers().Totals(); entries > 0 || len(t.producers)+len(t.queue) > 0 {
+		return true
+	}
+	for _, s := range t.subs {
+		if s.hasTypedConsumer() {
+			return true
+		}
+	}
+	return false
+}
+
+// hasTypedConsumer reports whether some consumer does not take whatever schema there is.
+func (s *Subscription) hasTypedConsumer() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, c := range s.consumers {
+		if !c.opts.AnySchema {
+			return true
+		}
+	}
+	return false
+}

@@ -1,0 +1,156 @@
+package topic
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/catalog"
+	"wayside/edge/clock"
+	"wayside/edge/internal/async"
+	"wayside/edge/internal/pressure"
+	"wayside/edge/listener"
+	"wayside/edge/memory"
+	"wayside/edge/schema"
+	"wayside/edge/txn"
+)
+
+// Config holds the settings that apply to every topic. Policies of a namespace or topic can lower
+// the limits.
+type Config struct {
+	// Clock is the wall clock. It is used for timestamps, never to measure durations.
+	Clock  func() time.Time
+	Logger *slog.Logger
+	// Cluster is the prefix of generated producer names.
+	Cluster string
+
+	// Deduplication drops messages whose producer name and sequence ID are already stored.
+	Deduplication bool
+	// RelativeDelays measures a delivery delay from the entry's arrival instead of trusting the
+	// producer's clock.
+	RelativeDelays bool
+	// FailoverDelay is how long a Failover subscription waits before it changes its active consumer.
+	FailoverDelay time.Duration
+
+	// MaxMessageSize is the largest entry in bytes.
+	MaxMessageSize int
+	// UnackedPerConsumer and UnackedPerSubscription limit the messages that are delivered but not
+	// acknowledged. 0 means no limit.
+	UnackedPerConsumer, UnackedPerSubscription int
+	ProducersPerTopic                          int
+	SubscriptionsPerTopic                      int
+	ConsumersPerSubscription                   int
+	// ConcurrentReads limits the disk reads for dispatch across all topics.
+	ConcurrentReads int
+
+	// BatchCodec reads and filters batches for compaction. Nil disables compaction.
+	BatchCodec edge.BatchCodec
+	// Marker encodes the payload of a transaction marker. Nil leaves it empty. Markers are never delivered.
+	Marker func(*edge.EntryMetadata) []byte
+	// Reserved describes the broker's own subscriptions. It must not block: locks may be held.
+	// Nil means that there are none.
+	Reserved func(topic edge.TopicName, subscription string) edge.SystemSubscription
+}
+
+// Host is what a topic needs from the broker, which sees all topics.
+type Host interface {
+	// Reclaim unloads idle topics other than keep until n more bytes of objects fit, or none is left.
+	// It may block, and no lock may be held.
+	Reclaim(n int64, keep *Topic)
+	// CheckStoreQuota returns edge.ErrQuotaHold or edge.ErrQuotaFail while the store is too full to
+	// accept new producers.
+	CheckStoreQuota() error
+	// NoteStored reports that an entry of n bytes is durable. It runs on the store's goroutine and
+	// must not block.
+	NoteStored(n int64)
+	// NextMaintenance returns the time until the next call of Topic.Maintain.
+	NextMaintenance() time.Duration
+}
+
+// Services are the components of the broker that topics use. All are required.
+type Services struct {
+	Host      Host
+	Store     edge.Store
+	Pressure  *pressure.Monitor
+	Tasks     *async.Group
+	Clock     *clock.Monitor
+	Catalog   *catalog.Catalog
+	Auth      *catalog.Authorizer
+	Schemas   *schema.Registry
+	RoleQuota *catalog.RoleQuota
+	// Txns may be set after NewEnv, but before the first topic is loaded.
+	Txns *txn.Coordinator
+	// StartCount differs for each start of the broker on a store. It makes generated producer names unique.
+	StartCount int64
+}
+
+// Env is what all topics of one broker share: its configuration and services, and the caches,
+// semaphores and counters that span topics. It is safe for concurrent use.
+type Env struct {
+	Services
+	cfg     Config
+	ctx     context.Context // canceled when the broker closes
+	limiter *memory.Limiter
+	started time.Time // monotonic
+	// arrival returns an entry's receive time. It is nil unless Config.RelativeDelays is set.
+	arrival func(*edge.EntryMetadata) int64
+
+	reads    chan struct{} // semaphore for the disk reads of dispatch
+	sampling chan struct{} // semaphore for the disk reads of statistics
+	readMu   sync.Mutex    // serializes reads while memory is tight; see Subscription.read
+	// largeEntries is set once an entry of more than a quarter of PoolRead was stored or read.
+	largeEntries atomic.Bool
+	tails        *tails
+
+	compactor compactor
+	forms     map[edge.TopicName]bool // names of the compacted ledgers that existed at startup; read-only
+
+	holding  holdRoom
+	shortage shortage
+	stopping atomic.Bool   // the front ends are about to close
+	names    atomic.Int64  // number of generated producer names
+	joins    atomic.Uint64 // number of consumers that have joined, which orders them
+
+	counts       counters
+	archive      totalsArchive
+	duplicates   atomic.Int64 // messages dropped by deduplication
+	evictedNames atomic.Int64 // producer names whose deduplication state was dropped because of a limit
+	pauses       [edge.PauseReasons]atomic.Int64
+
+	refusedAcks, droppedNames listener.LogLimiter
+}
+
+// NewEnv returns the environment for the topics of one broker.
+func NewEnv(cfg Config, services Services) *Env {
+	limiter := services.Pressure.Limiter()
+	env := &Env{
+		Services: services, cfg: cfg, ctx: services.Tasks.Context(), limiter: limiter, started: time.Now(),
+		reads: make(chan struct{}, max(cfg.ConcurrentReads, 1)), sampling: make(chan struct{}, 1), tails: newTails(limiter),
+		refusedAcks: listener.LogLimiter{Log: cfg.Logger}, droppedNames: listener.LogLimiter{Log: cfg.Logger},
+	}
+	if cfg.RelativeDelays {
+		env.arrival = services.Clock.ReceivedAt
+	}
+	_, publish := limiter.Usage(memory.PoolPublish)
+	env.holding.limit = publish / 4
+	return env
+}
+
+// BeginShutdown announces that the front ends are about to close. From then on, consumers that leave
+// keep their redelivery counts and publish rates no longer apply. It returns false if it was called before.
+func (env *Env) BeginShutdown() bool { return !env.stopping.Swap(true) }
+
+// AgeCache evicts the cached entries that were already cached at the previous call.
+func (env *Env) AgeCache() { env.tails.age() }
+
+// ClearCache evicts all cached entries.
+func (env *Env) ClearCache() { env.tails.drop() }
+
+// producerName generates a name that no producer has had in any run on this store.
+func (env *Env) producerName() string {
+	return fmt.Sprintf("%s-%d-%d", env.cfg.Cluster, env.StartCount, env.names.Add(1)-1)
+}

@@ -1,0 +1,72 @@
+package topic
+
+import (
+	"time"
+
+	"wayside/edge/memory"
+)
+
+// Estimated sizes of objects in bytes, without their strings. They are measured on a 64-bit
+// platform and include the share of the maps that hold the objects.
+const (
+	BaseBytes         = 1800
+	subscriptionBytes = 1600 // with the largest dispatcher
+	sequenceBytes     = 160
+)
+
+// storedPropertiesBytes also counts the copies that the store makes to save the properties.
+func storedPropertiesBytes(m map[string]string) int64 { return 2 * memory.PropertiesBytes(m) }
+
+// Pin counts the topic's memory as pinned until the topic is unloaded.
+func (t *Topic) Pin() { t.env.limiter.Pin(t.account) }
+
+func (t *Topic) isPinned() bool { return t.env.limiter.IsPinned(t.account) }
+
+// admitClient refuses a new client of t while clients exceed their memory, so that loading
+// stored topics, which is never refused, cannot hold more memory than the limit allows.
+// It leaves room for n more bytes if it can, and may wait while idle topics are unloaded.
+func (t *Topic) admitClient(n int64, object string) error {
+	t.env.Host.Reclaim(n, t)
+	var own int64 // a topic must be usable even if it is larger than the clients' minimum
+	if !t.isPinned() {
+		own = t.account.Used()
+	}
+	if t.env.limiter.FitsClients(0, own) {
+		return nil
+	}
+	return t.env.Pressure.Refuse(t.env.limiter.Objects(), object)
+}
+
+func (t *Topic) MarkOpened() { t.lastOpened.Store(int64(time.Since(t.env.started))) }
+
+// accountLocked updates the topic's own charge. t.mu is held, or t is not shared yet.
+func (t *Topic) accountLocked() {
+	if t.closed != nil {
+		return
+	}
+	t.memory.Set(BaseBytes + int64(len(t.name.Local)) + storedPropertiesBytes(t.state.Properties) + t.sequenceMemory)
+}
+
+// accountLocked updates the subscription's charge.
+func (s *Subscription) accountLocked() {
+	if s.closed != nil {
+		s.memory.Release()
+		return
+	}
+	before := s.memory.Bytes()
+	s.memory.Set(s.fixedMemory + s.cursor.MemoryBytes() + s.txns.Bytes())
+	if s.memory.Bytes() > before {
+		s.topic.env.Pressure.RequestReclaim()
+	}
+}
+
+// subscriptionMemory is the size of a subscription without acknowledgement state.
+func subscriptionMemory(name string, properties map[string]string) int64 {
+	return subscriptionBytes + 3*int64(len(name)) + storedPropertiesBytes(properties)
+}
+
+// MemoryUse returns the bytes that the topic and its subscriptions hold, and when the topic was last
+// opened. The broker chooses the topics to unload by them.
+func (t *Topic) MemoryUse() (bytes int64, opened time.Time) {
+	return t.account.Used(), t.env.started.Add(time.Duration(t.lastOpened.Load()))
+}

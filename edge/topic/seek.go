@@ -1,0 +1,132 @@
+package topic
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/internal/async"
+	"wayside/edge/internal/cursor"
+	"wayside/edge/internal/dispatch"
+)
+
+// Seek moves the subscription (protocol 3.13). Those of its consumers that have to come
+// back are told by Receiver.Closed before it returns: the active one of the single
+// kinds, all of the others. It may wait.
+func (c *Consumer) Seek(ctx context.Context, to edge.SeekTarget) error {
+	return c.sub.seek(ctx, to, c)
+}
+
+func (s *Subscription) seek(ctx context.Context, to edge.SeekTarget, by *Consumer) error {
+	s.mu.Lock()
+	switch {
+	case s.closed != nil:
+		defer s.mu.Unlock()
+		return s.closed
+	case s.pause != nil:
+		defer s.mu.Unlock()
+		return fmt.Errorf("%w: subscription %s is being reset", edge.ErrBadRequest, s.name)
+	case by != nil && by.gone:
+		defer s.mu.Unlock()
+		return edge.ErrConsumerNotFound
+	case !s.topic.name.IsPersistent(): // nothing to go to (watched on 4.0.7: SUCCESS)
+		defer s.mu.Unlock()
+		return nil
+	}
+	s.pause = make(chan struct{})
+	for _, c := range s.seekersLocked() {
+		s.leaveLocked(c)
+		c.recv.Closed(edge.ErrUnloaded)
+	}
+	s.mu.Unlock()
+
+	next, err := s.target(to, by != nil && by.opts.ReadCompacted)
+	if err == nil {
+		err = async.Wait(ctx, func(done func(error)) { s.reset(next, to.AckSet, done) })
+	}
+	s.goOn()
+	s.wake()
+	if err != nil {
+		return fmt.Errorf("seek subscription %s: %w", s.name, err)
+	}
+	return nil
+}
+
+// seekersLocked returns the consumers that a seek disconnects: all but Failover standbys.
+func (s *Subscription) seekersLocked() []*Consumer {
+	d, ok := s.dispatcher.(*dispatch.SingleActive)
+	return slices.DeleteFunc(slices.Clone(s.consumers), func(c *Consumer) bool { return ok && c.flow != d.Active() })
+}
+
+// target finds the position of a seek by time, for who reads the compacted form also
+// among what only that still holds; it reads.
+func (s *Subscription) target(to edge.SeekTarget, readCompacted bool) (edge.Position, error) {
+	if !to.ByTime {
+		return to.Position, nil
+	}
+	spans := s.topic.ledger.Ledgers()
+	if form := s.topic.compacted.Load(); form != nil && readCompacted {
+		p, ok, err := form.find(to.Time)
+		if err == nil && ok && !spans.Start().Less(p) {
+			return p, nil
+		}
+	}
+	p, ok, err := s.topic.ledger.Find(spans.Start(), to.Time)
+	if err != nil {
+		return edge.Position{}, fmt.Errorf("find time: %w", err)
+	}
+	if !ok {
+		return edge.Latest, nil
+	}
+	return p, nil
+}
+
+// reset puts the cursor to its new place and makes that durable.
+func (s *Subscription) reset(next edge.Position, rest []uint64, done func(error)) {
+	spans := s.topic.ledger.Ledgers()
+	turn := s.turn(spans, next)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.closed != nil {
+		done(s.closed)
+		return
+	}
+	s.cursor.Reset(s.topic.ledger.Ledgers(), next, cursor.ClampAckSet(spans, next, rest))
+	turn(s.cursor)
+	s.below = s.topic.belowFor(next)
+	s.dispatcher.Reset()
+	s.generation++
+	for _, c := range s.consumers {
+		c.ended = false
+	}
+	if !s.durable {
+		s.keptUntil = time.Now().Add(keptSeek)
+	}
+	s.changedLocked(done)
+}
+
+// LastID tells the topic's last entry and where the subscription stands.
+func (c *Consumer) LastID() edge.LastID {
+	s := c.sub
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	id := edge.LastID{Last: edge.Earliest, MarkDelete: s.cursor.MarkDelete()}
+	if last, ok := s.topic.lastStored(); ok {
+		id.Last, id.Messages, id.Batch = last.Position, last.Messages, last.Batch
+	}
+	if c.opts.ReadCompacted {
+		s.compactedLastLocked(&id)
+	}
+	return id
+}
+
+// ResetSubscription seeks a subscription on behalf of an administrator. It may wait.
+func (t *Topic) ResetSubscription(ctx context.Context, name string, to edge.SeekTarget) error {
+	s, err := t.subscription(ctx, name)
+	if err != nil {
+		return err
+	}
+	return s.seek(ctx, to, nil)
+}

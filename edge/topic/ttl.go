@@ -1,0 +1,55 @@
+package topic
+
+import (
+	"slices"
+
+	"wayside/edge"
+	"wayside/edge/clock"
+)
+
+// Time to live (protocol 3.11): what was received longer ago counts as acknowledged on
+// every subscription, durable or not, and nobody is told; but not on one that is patient
+// (reserved.go). Rounds of housekeeping see to it, so it lasts a few seconds longer.
+
+// ApplyTTL does so on one topic.
+func (t *Topic) ApplyTTL() {
+	ttl := t.policies.Load().TTL
+	if ttl == nil || *ttl <= 0 || !t.name.IsPersistent() {
+		return
+	}
+	spans := t.ledger.Ledgers()
+	now := t.env.Clock.Snapshot()
+	subs := slices.DeleteFunc(t.ageing(), func(s *Subscription) bool {
+		return s.name == edge.CompactionSubscription // what expires may still be a key's newest
+	})
+	upTo, ok := t.olderThan(spans, slowestOf(subs, spans), &now, *ttl*1000)
+	if !ok {
+		return
+	}
+	for _, s := range subs {
+		if n := s.drop(upTo, edge.DropAge, nil); n > 0 {
+			s.expired.Add(n)
+			s.lastExpired.Store(now.Wall)
+		}
+	}
+}
+
+// olderThan is the last of the entries behind a position that are older than so many ms,
+// up to the first that is not; false if there is none. It reads.
+func (t *Topic) olderThan(spans edge.LedgerList, after edge.Position, now *clock.Snapshot, ms int64) (last edge.Position, ok bool) {
+	if after == spans.End() {
+		return edge.Position{}, false
+	}
+	err := t.ledger.Scan(edge.Range{after.Next(), spans.End()}, func(p edge.Position, f edge.EntryMetadata) bool {
+		if now.Age(&f) <= ms {
+			return false
+		}
+		last, ok = p, true
+		return true
+	})
+	if err != nil {
+		t.env.cfg.Logger.Warn("the age of a backlog cannot be read", "topic", t.name.String(), "error", err)
+		return edge.Position{}, false
+	}
+	return last, ok
+}

@@ -1,0 +1,136 @@
+package topic
+
+import (
+	"fmt"
+
+	"wayside/edge"
+	"wayside/edge/txn"
+)
+
+// loadTxns finds out, when a topic is loaded, what transactions have done on it. The
+// entries of those that are open are looked for behind the place where the topic ended
+// when they took it in.
+func (t *Topic) loadTxns() error {
+	if !t.name.IsPersistent() {
+		return nil
+	}
+	if f := t.state.Txns; f != nil && f.Aborted != "" {
+		if err := t.useTxnsLocked().buf.Decode(f.Aborted); err != nil {
+			return fmt.Errorf("read topic state: %w", err)
+		}
+	}
+	parts := t.env.Txns.PartsOf(t.name)
+	var from edge.Position
+	open := map[edge.TxnID]bool{}
+	for i := range parts {
+		if p := &parts[i]; p.Published {
+			if len(open) == 0 || p.After.Less(from) {
+				from = p.After
+			}
+			open[p.ID] = true
+		}
+	}
+	if len(open) == 0 {
+		return nil
+	}
+	err := t.ledger.Scan(edge.Range{from.Next(), t.ledger.Ledgers().End()}, func(p edge.Position, f edge.EntryMetadata) bool {
+		if open[f.Txn] && f.InTxn && f.Marker == 0 {
+			t.useTxnsLocked().buf.Restore(f.Txn, p)
+		}
+		return true
+	})
+	if err != nil {
+		return fmt.Errorf("look for open transactions: %w", err)
+	}
+	if x := t.txns.Load(); x != nil {
+		return x.buf.FinishRestore(t.newest)
+	}
+	return nil
+}
+
+// loadAcks gives the subscriptions back what open transactions have acknowledged.
+func (t *Topic) loadAcks() error {
+	for _, part := range t.env.Txns.PartsOf(t.name) {
+		for _, acks := range part.Acks {
+			s := t.subs[acks.Subscription]
+			if s == nil {
+				continue
+			}
+			raw, err := t.env.Txns.ReadAcks(acks.Key)
+			if err != nil {
+				return err
+			}
+			if raw == nil {
+				continue
+			}
+			if s.txns == nil {
+				s.txns = &txn.PendingAcks{}
+			}
+			if err := s.txns.Load(part.ID, acks.Key, raw); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// loadLast finds the newest entry that a user published.
+func (t *Topic) loadLast() error {
+	last, err := t.newest(t.ledger.Ledgers().End())
+	if err == nil && last.Position.Ledger != 0 {
+		t.last = last
+	}
+	return err
+}
+
+// newestPiece is how many facts are read at once to find the newest entry, when the very
+// last is none.
+const newestPiece = 64
+
+// newest finds the newest entry up to a position that a user published and nobody has
+// aborted, ledger 0 if there is none. It reads.
+func (t *Topic) newest(upTo edge.Position) (last txn.EntryInfo, err error) {
+	spans, piece := t.ledger.Ledgers(), int64(1)
+	for p, ok := spans.AtOrBefore(upTo); ok && last.Position.Ledger == 0; piece = newestPiece {
+		from := edge.Position{p.Ledger, max(p.Entry-piece+1, 0)}
+		err := t.ledger.Scan(edge.Range{from, p}, func(p edge.Position, f edge.EntryMetadata) bool {
+			if f.Marker == 0 && !t.Aborted(p, &f) {
+				last = txn.EntryInfo{p, f.Messages, f.Batch}
+			}
+			return true
+		})
+		if err != nil {
+			return txn.EntryInfo{}, fmt.Errorf("look for the newest entry: %w", err)
+		}
+		p, ok = spans.AtOrBefore(edge.Position{from.Ledger, from.Entry - 1})
+	}
+	return last, nil
+}
+
+// mendLast finds the newest entries anew where what was thought to be one is aborted.
+func (t *Topic) mendLast() error {
+	x := t.txns.Load()
+	seen := map[edge.Position]bool{{}: true}
+	for {
+		newest := t.newestEntry().Position
+		x.mu.Lock()
+		wrong, ok := x.buf.FindStaleLast(newest, seen)
+		x.mu.Unlock()
+		if !ok {
+			return nil
+		}
+		seen[wrong] = true
+		right, err := t.newest(wrong)
+		if err != nil {
+			return err
+		}
+		x.mu.Lock()
+		x.buf.ReplaceLast(wrong, right)
+		x.mu.Unlock()
+		t.lastMu.Lock()
+		if t.last.Position == wrong {
+			t.last = right
+		}
+		t.lastMu.Unlock()
+	}
+}
