@@ -30,15 +30,15 @@ type App struct {
 
 // Run runs one command, args without the program's name, and returns its exit code.
 // The end of ctx ends the command like a signal.
-func (m *App) Run(ctx context.Context, args []string) int {
-	safe := *m
-	safe.Stdout, safe.Stderr = tty.EscapingWriter{W: m.Stdout}, tty.EscapingWriter{W: m.Stderr}
+func (a *App) Run(ctx context.Context, args []string) int {
+	safe := *a
+	safe.Stdout, safe.Stderr = tty.EscapingWriter{W: a.Stdout}, tty.EscapingWriter{W: a.Stderr}
 	root := safe.rootCommand()
 	root.SetArgs(args)
 	return exit.Print(safe.Stderr, root.ExecuteContext(ctx))
 }
 
-func (m *App) rootCommand() *cobra.Command {
+func (a *App) rootCommand() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "wayside",
 		Short: "A lean edge broker that speaks Pulsar and forwards topics to the cloud",
@@ -48,27 +48,27 @@ func (m *App) rootCommand() *cobra.Command {
 		SilenceErrors: true,
 		SilenceUsage:  true,
 	}
-	root.SetIn(m.Stdin)
-	root.SetOut(m.Stdout)
-	root.SetErr(m.Stderr)
+	root.SetIn(a.Stdin)
+	root.SetOut(a.Stdout)
+	root.SetErr(a.Stderr)
 	root.SetFlagErrorFunc(flagError)
 	clientCommands := []*cobra.Command{
-		m.statusCommand(), m.topCommand(), m.reloadCommand(), m.clockCommand(), m.uplinkCommand(),
-		m.produceCommand(), m.consumeCommand(), m.demoCommand(),
+		a.statusCommand(), a.topCommand(), a.reloadCommand(), a.clockCommand(), a.uplinkCommand(),
+		a.produceCommand(), a.consumeCommand(), a.demoCommand(),
 	}
-	m.addAuthFlags(clientCommands...)
+	a.addAuthFlags(clientCommands...)
 	root.AddCommand(clientCommands...)
-	root.AddCommand(m.serveCommand(), m.configCommand(), m.doctorCommand(), m.storeCommand(), m.tokenCommand(), m.versionCommand(), m.manCommand(root))
+	root.AddCommand(a.serveCommand(), a.configCommand(), a.doctorCommand(), a.storeCommand(), a.tokenCommand(), a.versionCommand(), a.manCommand(root))
 	return root
 }
 
 // signalContext ends the context at the first SIGINT or SIGTERM. stop has to be called.
-func (m *App) signalContext(ctx context.Context) (context.Context, context.CancelFunc) {
+func (a *App) signalContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	go func() {
 		for {
 			select {
-			case s := <-m.Signals:
+			case s := <-a.Signals:
 				if s != syscall.SIGHUP {
 					cancel()
 					return
@@ -82,22 +82,22 @@ func (m *App) signalContext(ctx context.Context) (context.Context, context.Cance
 }
 
 // addAuthFlags gives commands that ask a broker their flags for that.
-func (m *App) addAuthFlags(commands ...*cobra.Command) {
+func (a *App) addAuthFlags(commands ...*cobra.Command) {
 	for _, c := range commands {
 		flags := c.PersistentFlags()
-		flags.StringVar(&m.credentials.TokenFile, "token-file", "", "`FILE` with the token that shows the broker who you are")
-		flags.StringVar(&m.credentials.CAFile, "ca-file", "", "`FILE` with the authorities that a broker with TLS is checked against; without it the system's")
+		flags.StringVar(&a.credentials.TokenFile, "token-file", "", "`FILE` with the token that shows the broker who you are")
+		flags.StringVar(&a.credentials.CAFile, "ca-file", "", "`FILE` with the authorities that a broker with TLS is checked against; without it the system's")
 	}
 }
 
 // adminCommand completes c as a command that calls the admin API of a running broker. It adds the
 // --admin flag, and cancels the context of run on SIGINT or SIGTERM.
-func (m *App) adminCommand(c *cobra.Command, run func(ctx context.Context, client *adminclient.Client, args []string) error) *cobra.Command {
+func (a *App) adminCommand(c *cobra.Command, run func(ctx context.Context, client *adminclient.Client, args []string) error) *cobra.Command {
 	url := c.Flags().String("admin", "http://127.0.0.1:8080", "`URL` of the broker's admin listener")
 	c.RunE = func(c *cobra.Command, args []string) error {
-		ctx, cancel := m.signalContext(c.Context())
+		ctx, cancel := a.signalContext(c.Context())
 		defer cancel()
-		return run(ctx, adminclient.New(*url, m.credentials), args)
+		return run(ctx, adminclient.New(*url, a.credentials), args)
 	}
 	return c
 }

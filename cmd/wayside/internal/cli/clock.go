@@ -10,21 +10,21 @@ import (
 	"wayside/uplink/api"
 )
 
-func (m *App) clockCommand() *cobra.Command {
-	return group("clock", "Manage the clock state of a running broker", m.clockTrustCommand())
+func (a *App) clockCommand() *cobra.Command {
+	return group("clock", "Manage the clock state of a running broker", a.clockTrustCommand())
 }
 
-func (m *App) clockTrustCommand() *cobra.Command {
+func (a *App) clockTrustCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "trust",
 		Short: "Say that the clock is right, though the broker knows of a later time",
 		Args:  noArgs,
 	}
-	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
+	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
 		if err := client.PostUplink(ctx, "trust-clock", api.Request{}, nil); err != nil {
 			return err
 		}
-		fmt.Fprintln(m.Stdout, "the clock is believed")
+		fmt.Fprintln(a.Stdout, "the clock is believed")
 		return nil
 	})
 }

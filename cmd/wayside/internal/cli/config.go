@@ -58,7 +58,7 @@ func (f *configFlags) load(c *cobra.Command, env func(string) (string, bool)) (c
 	return s, err
 }
 
-func (m *App) configCommand() *cobra.Command {
+func (a *App) configCommand() *cobra.Command {
 	c := &cobra.Command{Use: "config", Short: "Print, check or explain the configuration", Args: unknownCommand}
 	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
 	c.AddCommand(&cobra.Command{
@@ -69,16 +69,16 @@ func (m *App) configCommand() *cobra.Command {
 			_, err := io.WriteString(c.OutOrStdout(), configs.Default())
 			return err
 		},
-	}, m.configCheckCommand(), m.configShowCommand())
+	}, a.configCheckCommand(), a.configShowCommand())
 	return c
 }
 
-func (m *App) configCheckCommand() *cobra.Command {
+func (a *App) configCheckCommand() *cobra.Command {
 	var f configFlags
 	c := &cobra.Command{Use: "check", Short: "Check a configuration; all errors in one go, exit 2", Args: noArgs}
 	f.add(c)
 	c.RunE = func(c *cobra.Command, _ []string) error {
-		s, err := f.load(c, m.Env)
+		s, err := f.load(c, a.Env)
 		if err == nil {
 			fmt.Fprintf(c.OutOrStdout(), "%s: ok\n", s.Source())
 		}
@@ -87,12 +87,12 @@ func (m *App) configCheckCommand() *cobra.Command {
 	return c
 }
 
-func (m *App) configShowCommand() *cobra.Command {
+func (a *App) configShowCommand() *cobra.Command {
 	var f configFlags
 	c := &cobra.Command{Use: "show", Short: "Show the values in effect and where each comes from, secrets masked", Args: noArgs}
 	f.add(c)
 	c.RunE = func(c *cobra.Command, _ []string) error {
-		s, err := f.load(c, m.Env)
+		s, err := f.load(c, a.Env)
 		if err == nil {
 			s.Print(c.OutOrStdout())
 		}

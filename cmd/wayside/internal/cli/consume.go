@@ -27,7 +27,7 @@ type consumeFlags struct {
 	asJSON           bool
 }
 
-func (m *App) consumeCommand() *cobra.Command {
+func (a *App) consumeCommand() *cobra.Command {
 	f := &consumeFlags{}
 	c := &cobra.Command{
 		Use:   "consume TOPIC",
@@ -48,7 +48,7 @@ func (m *App) consumeCommand() *cobra.Command {
 		if err := f.check(c.Flags().Changed("type")); err != nil {
 			return err
 		}
-		return m.consume(c.Context(), args[0], f)
+		return a.consume(c.Context(), args[0], f)
 	}
 	return c
 }
@@ -111,18 +111,18 @@ func (f *consumeFlags) openReader(client pulsar.Client, topic string) (*source, 
 	return &source{reader.Next, func(pulsar.Message) error { return nil }, reader.Close}, nil
 }
 
-func (m *App) consume(ctx context.Context, topicArg string, f *consumeFlags) error {
+func (a *App) consume(ctx context.Context, topicArg string, f *consumeFlags) error {
 	topic, err := parseTopic(topicArg)
 	if err != nil {
 		return err
 	}
-	ctx, cancel := m.signalContext(ctx)
+	ctx, cancel := a.signalContext(ctx)
 	defer cancel()
-	client, err := f.connect(ctx, m.credentials, m.Stderr)
+	client, err := f.connect(ctx, a.credentials, a.Stderr)
 	if err != nil {
 		return err
 	}
-	if f.subscription == "" && m.awaitTopic(ctx, f, topic) {
+	if f.subscription == "" && a.awaitTopic(ctx, f, topic) {
 		f.from = "earliest" // every message was published after the command started
 	}
 	if ctx.Err() != nil {
@@ -135,10 +135,10 @@ func (m *App) consume(ctx context.Context, topicArg string, f *consumeFlags) err
 		return exit.New(exit.Failure, "cannot subscribe", topic, withAdvice(err))
 	}
 	defer closeWithTimeout(in.close, client.Close)
-	if tty.IsTerminal(m.Stderr) {
-		fmt.Fprintf(m.Stderr, "reading %s; if nothing comes, wayside top shows which topics have messages\n", topic)
+	if tty.IsTerminal(a.Stderr) {
+		fmt.Fprintf(a.Stderr, "reading %s; if nothing comes, wayside top shows which topics have messages\n", topic)
 	}
-	return f.receive(ctx, in, topic, m.Stdout)
+	return f.receive(ctx, in, topic, a.Stdout)
 }
 
 // topicPollInterval is how often consume asks whether a missing topic has been created.
@@ -146,16 +146,16 @@ const topicPollInterval = 500 * time.Millisecond
 
 // awaitTopic blocks while a persistent topic does not exist, because a reader would create it.
 // It reports whether it had to wait. Refusals are left for the reader to report.
-func (m *App) awaitTopic(ctx context.Context, f *consumeFlags, topic string) (waited bool) {
+func (a *App) awaitTopic(ctx context.Context, f *consumeFlags, topic string) (waited bool) {
 	for strings.HasPrefix(topic, "persistent://") && ctx.Err() == nil {
 		attempt, cancel := context.WithTimeout(ctx, operationTimeout)
-		missing, err := uplink.TopicMissing(attempt, f.url, m.credentials.PulsarAuth(), topic)
+		missing, err := uplink.TopicMissing(attempt, f.url, a.credentials.PulsarAuth(), topic)
 		cancel()
 		if !missing && (err == nil || !waited) { // a broker that restarts meanwhile is waited for
 			break
 		}
 		if !waited {
-			fmt.Fprintf(m.Stderr, "topic %s does not exist yet; waiting for it (Ctrl-C ends)\n", tty.Escape(topic))
+			fmt.Fprintf(a.Stderr, "topic %s does not exist yet; waiting for it (Ctrl-C ends)\n", tty.Escape(topic))
 		}
 		waited = true
 		sleep(ctx, topicPollInterval)

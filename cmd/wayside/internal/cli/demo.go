@@ -43,7 +43,7 @@ func sensorKinds() []sensorKind {
 	}
 }
 
-func (m *App) demoCommand() *cobra.Command {
+func (a *App) demoCommand() *cobra.Command {
 	f := &demoFlags{}
 	c := &cobra.Command{
 		Use:   "demo",
@@ -56,29 +56,29 @@ func (m *App) demoCommand() *cobra.Command {
 	c.Flags().IntVar(&f.sensors, "sensors", 12, "number `N` of sensors")
 	c.Flags().Float64Var(&f.rate, "rate", 1, "readings `R` of each sensor a second")
 	c.Flags().IntVar(&f.seconds, "seconds", 0, "end after `N` seconds")
-	c.RunE = func(c *cobra.Command, _ []string) error { return m.demo(c.Context(), f) }
+	c.RunE = func(c *cobra.Command, _ []string) error { return a.demo(c.Context(), f) }
 	return c
 }
 
-func (m *App) demo(ctx context.Context, f *demoFlags) error {
+func (a *App) demo(ctx context.Context, f *demoFlags) error {
 	if f.sensors < 1 || f.sensors > maxSensors || f.rate <= 0 || f.rate > 1000 || f.seconds < 0 {
 		return exit.New(exit.Usage, "wrong usage", "--sensors, --rate", fmt.Sprintf("at most %d sensors and 1000 readings a second each", maxSensors))
 	}
-	ctx, cancel := m.signalContext(ctx)
+	ctx, cancel := a.signalContext(ctx)
 	defer cancel()
 	if f.seconds > 0 {
 		ctx, cancel = context.WithTimeout(ctx, time.Duration(f.seconds)*time.Second)
 		defer cancel()
 	}
-	client, err := f.connect(ctx, m.credentials, m.Stderr)
+	client, err := f.connect(ctx, a.credentials, a.Stderr)
 	if err != nil {
 		return err
 	}
-	s := &demoRun{client: client, out: m.Stdout}
+	s := &demoRun{client: client, out: a.Stdout}
 	closers, err := s.run(ctx, f)
 	closeWithTimeout(append(closers, client.Close)...)
 	if err == nil {
-		fmt.Fprintf(m.Stdout, "%d published, %d confirmed, %d seen\n", s.published.Load(), s.confirmed.Load(), s.received.Load())
+		fmt.Fprintf(a.Stdout, "%d published, %d confirmed, %d seen\n", s.published.Load(), s.confirmed.Load(), s.received.Load())
 	}
 	return err
 }

@@ -15,7 +15,7 @@ import (
 	"wayside/cmd/wayside/internal/units"
 )
 
-func (m *App) doctorCommand() *cobra.Command {
+func (a *App) doctorCommand() *cobra.Command {
 	f, asJSON, cloudAdmin := &configFlags{}, false, ""
 	c := &cobra.Command{
 		Use:   "doctor",
@@ -27,17 +27,17 @@ func (m *App) doctorCommand() *cobra.Command {
 	f.add(c)
 	c.Flags().BoolVar(&asJSON, "json", false, "print the findings as JSON")
 	c.Flags().StringVar(&cloudAdmin, "cloud-admin", "", "`URL` of the cloud's admin API, to verify retention, subscriptions and deduplication")
-	m.addAuthFlags(c)
+	a.addAuthFlags(c)
 	c.PersistentFlags().Lookup("token-file").Usage = "`FILE` with a token for --cloud-admin; the default is uplink.auth.token_file"
 	c.PersistentFlags().Lookup("ca-file").Usage = "`FILE` with the CA certificates for --cloud-admin; the default is uplink.tls.ca_file"
 	c.RunE = func(c *cobra.Command, _ []string) error {
-		s, err := f.load(c, m.Env)
+		s, err := f.load(c, a.Env)
 		if err != nil {
 			return err
 		}
-		ctx, cancel := m.signalContext(c.Context())
+		ctx, cancel := a.signalContext(c.Context())
 		defer cancel()
-		return m.doctor(ctx, s, doctor.Options{CloudAdmin: cloudAdmin, CloudCredentials: m.credentials}, asJSON)
+		return a.doctor(ctx, s, doctor.Options{CloudAdmin: cloudAdmin, CloudCredentials: a.credentials}, asJSON)
 	}
 	return c
 }
@@ -55,7 +55,7 @@ type reportFinding struct {
 	Advice  string `json:"advice,omitempty"`
 }
 
-func (m *App) doctor(ctx context.Context, cfg config.Loaded, opts doctor.Options, asJSON bool) error {
+func (a *App) doctor(ctx context.Context, cfg config.Loaded, opts doctor.Options, asJSON bool) error {
 	bad, report := 0, doctorReport{}
 	err := doctor.Run(ctx, cfg, opts, func(f doctor.Finding) {
 		if f.Severity == doctor.Fail {
@@ -65,16 +65,16 @@ func (m *App) doctor(ctx context.Context, cfg config.Loaded, opts doctor.Options
 			report.Findings = append(report.Findings, reportFinding{strings.ToLower(string(f.Severity)), f.Check, f.Message, f.Advice})
 			return
 		}
-		fmt.Fprintf(m.Stdout, "%-5s %-16s %s\n", f.Severity, f.Check, tty.Escape(f.Message))
+		fmt.Fprintf(a.Stdout, "%-5s %-16s %s\n", f.Severity, f.Check, tty.Escape(f.Message))
 		if f.Advice != "" {
-			fmt.Fprintf(m.Stdout, "%-5s %-16s -> %s\n", "", "", tty.Escape(f.Advice))
+			fmt.Fprintf(a.Stdout, "%-5s %-16s -> %s\n", "", "", tty.Escape(f.Advice))
 		}
 	})
 	if err != nil {
 		return err
 	}
 	if report.OK = bad == 0; asJSON {
-		if err := json.NewEncoder(m.Stdout).Encode(report); err != nil {
+		if err := json.NewEncoder(a.Stdout).Encode(report); err != nil {
 			return exit.New(exit.Failure, "cannot write", "standard output", exit.OSReason(err))
 		}
 	}

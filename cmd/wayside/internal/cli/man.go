@@ -13,7 +13,7 @@ import (
 
 // manCommand prints the whole manual as one page. It is written by hand because the
 // generator that comes with the command library would add a Markdown parser to the binary.
-func (m *App) manCommand(root *cobra.Command) *cobra.Command {
+func (a *App) manCommand(root *cobra.Command) *cobra.Command {
 	return &cobra.Command{
 		Use:   "man",
 		Short: "Print the manual page, for man(1): wayside man | man -l -",

@@ -30,7 +30,7 @@ type produceFlags struct {
 	rate       float64
 }
 
-func (m *App) produceCommand() *cobra.Command {
+func (a *App) produceCommand() *cobra.Command {
 	f := &produceFlags{}
 	c := &cobra.Command{
 		Use:   "produce TOPIC",
@@ -47,11 +47,11 @@ func (m *App) produceCommand() *cobra.Command {
 	flags.StringArrayVarP(&f.properties, "property", "p", nil, "property `NAME=VALUE` of every message; may be repeated")
 	flags.IntVarP(&f.count, "count", "n", 0, "publish `COUNT` messages")
 	flags.Float64Var(&f.rate, "rate", 0, "at most `N` messages a second; 0 for no limit")
-	c.RunE = func(c *cobra.Command, args []string) error { return m.produce(c.Context(), args[0], f) }
+	c.RunE = func(c *cobra.Command, args []string) error { return a.produce(c.Context(), args[0], f) }
 	return c
 }
 
-func (m *App) produce(ctx context.Context, topicArg string, f *produceFlags) error {
+func (a *App) produce(ctx context.Context, topicArg string, f *produceFlags) error {
 	topic, err := parseTopic(topicArg)
 	if err != nil {
 		return err
@@ -63,9 +63,9 @@ func (m *App) produce(ctx context.Context, topicArg string, f *produceFlags) err
 	if f.count < 0 || f.rate < 0 {
 		return exit.New(exit.Usage, "wrong usage", "-n and --rate", "write numbers that are not negative")
 	}
-	ctx, cancel := m.signalContext(ctx)
+	ctx, cancel := a.signalContext(ctx)
 	defer cancel()
-	client, err := f.connect(ctx, m.credentials, m.Stderr)
+	client, err := f.connect(ctx, a.credentials, a.Stderr)
 	if err != nil {
 		return err
 	}
@@ -77,8 +77,8 @@ func (m *App) produce(ctx context.Context, topicArg string, f *produceFlags) err
 	defer closeWithTimeout(producer.Close, client.Close)
 	p := &publisher{producer: producer, key: f.key, properties: properties, limiter: newRateLimiter(f.rate)}
 	start := time.Now()
-	err = p.publishAll(ctx, f.payloads(ctx, m.Stdin))
-	if err = p.finish(m.Stdout, topic, time.Since(start), err); err != nil && ctx.Err() == nil {
+	err = p.publishAll(ctx, f.payloads(ctx, a.Stdin))
+	if err = p.finish(a.Stdout, topic, time.Since(start), err); err != nil && ctx.Err() == nil {
 		err = errors.Join(err, persistenceError(client, topic))
 	}
 	return err

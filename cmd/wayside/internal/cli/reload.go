@@ -11,21 +11,21 @@ import (
 	"wayside/uplink/api"
 )
 
-func (m *App) reloadCommand() *cobra.Command {
+func (a *App) reloadCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "reload",
 		Short: "Read the configuration again, as SIGHUP does",
 		Long:  "Every error is told, and then nothing changes. What changed and needs a restart is named.",
 		Args:  noArgs,
 	}
-	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
+	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
 		var r api.ReloadResult
 		if err := client.PostUplink(ctx, "reload", api.Request{}, &r); err != nil {
 			return err
 		}
-		fmt.Fprintf(m.Stdout, "%s: reloaded\n", r.From)
+		fmt.Fprintf(a.Stdout, "%s: reloaded\n", r.From)
 		if len(r.Waiting) > 0 {
-			fmt.Fprintf(m.Stdout, "changed, but takes effect only after a restart: %s\n", strings.Join(r.Waiting, ", "))
+			fmt.Fprintf(a.Stdout, "changed, but takes effect only after a restart: %s\n", strings.Join(r.Waiting, ", "))
 		}
 		return nil
 	})

@@ -7,7 +7,7 @@ import (
 	"wayside/cmd/wayside/internal/daemon"
 )
 
-func (m *App) serveCommand() *cobra.Command {
+func (a *App) serveCommand() *cobra.Command {
 	var f configFlags
 	c := &cobra.Command{
 		Use:   "serve",
@@ -19,8 +19,8 @@ func (m *App) serveCommand() *cobra.Command {
 	}
 	f.add(c)
 	c.RunE = func(c *cobra.Command, _ []string) error {
-		load := func() (config.Loaded, error) { return f.load(c, m.Env) }
-		return daemon.Run(c.Context(), daemon.Options{Load: load, Log: m.Stderr, Env: m.Env, Signals: m.Signals})
+		load := func() (config.Loaded, error) { return f.load(c, a.Env) }
+		return daemon.Run(c.Context(), daemon.Options{Load: load, Log: a.Stderr, Env: a.Env, Signals: a.Signals})
 	}
 	return c
 }

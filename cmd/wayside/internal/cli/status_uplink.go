@@ -16,32 +16,32 @@ import (
 )
 
 // uplink lays the uplink's section of a status out.
-func (w printer) uplink(r *api.Status) {
+func (p printer) uplink(r *api.Status) {
 	if r == nil {
 		return
 	}
-	w.uplinkSummary(r)
+	p.uplinkSummary(r)
 	if r.State == api.Off {
 		return
 	}
-	w.lost(r.Missing)
-	w.altered(r)
-	w.routes(r)
+	p.lost(r.Missing)
+	p.altered(r)
+	p.routes(r)
 	for _, text := range unmatchedRoutes(r) {
-		w.line("", "%s", text)
+		p.line("", "%s", text)
 	}
 	for _, t := range r.Topics {
-		w.line("", "%s -> %s: %s", t.Topic, t.Target, describeTopic(&t))
+		p.line("", "%s -> %s: %s", t.Topic, t.Target, describeTopic(&t))
 		if t.Reason != "" && t.Reason != r.Reason {
-			w.line("", "  %s", t.Reason)
+			p.line("", "  %s", t.Reason)
 		}
 	}
 	if r.Omitted > 0 {
-		w.line("", "and %s more", units.Count(r.Omitted, "topic"))
+		p.line("", "and %s more", units.Count(r.Omitted, "topic"))
 	}
 	for i := range r.Downlinks {
 		d := &r.Downlinks[i]
-		w.line("", "%s <- %s: %s", d.To, d.From, describeDownlink(d))
+		p.line("", "%s <- %s: %s", d.To, d.From, describeDownlink(d))
 	}
 }
 
@@ -56,26 +56,26 @@ func unmatchedRoutes(r *api.Status) (texts []string) {
 }
 
 // uplinkSummary tells how the uplink as a whole stands.
-func (w printer) uplinkSummary(r *api.Status) {
+func (p printer) uplinkSummary(r *api.Status) {
 	if r.State == api.Off {
-		w.line("uplink", "off")
+		p.line("uplink", "off")
 		return
 	}
 	state := string(r.State)
 	if !r.Since.IsZero() {
 		state += " since " + r.Since.String()
 	}
-	w.line("uplink", "%s, to %s as %s", state, r.URL, r.EdgeID)
+	p.line("uplink", "%s, to %s as %s", state, r.URL, r.EdgeID)
 	if r.Reason != "" {
-		w.line("", "%s", r.Reason)
+		p.line("", "%s", r.Reason)
 	} else if r.LastError != "" {
-		w.line("", "well again; last trouble at %s, %s", r.LastErrorAt, r.LastError)
+		p.line("", "well again; last trouble at %s, %s", r.LastErrorAt, r.LastError)
 	}
 	for _, text := range r.Credentials {
-		w.line("", "%s", text)
+		p.line("", "%s", text)
 	}
-	w.line("", "%s waiting (%s)%s", units.Count(int(r.Backlog), "message"), units.HumanBytes(r.BacklogBytes), describeDrain(r.OldestAge, r.Rate, r.Drain))
-	w.line("", "%d confirmed since the start, %d more there already, %d parked", r.Sent, r.Duplicates, r.DeadLetters)
+	p.line("", "%s waiting (%s)%s", units.Count(int(r.Backlog), "message"), units.HumanBytes(r.BacklogBytes), describeDrain(r.OldestAge, r.Rate, r.Drain))
+	p.line("", "%d confirmed since the start, %d more there already, %d parked", r.Sent, r.Duplicates, r.DeadLetters)
 }
 
 func describeTopic(t *api.TopicStatus) string {
@@ -113,23 +113,23 @@ func describeDrain(oldest, rate, drain float64) (text string) {
 }
 
 // routes shows what is paused, and each route where there are several.
-func (w printer) routes(r *api.Status) {
+func (p printer) routes(r *api.Status) {
 	if r.RateLimit > 0 {
-		w.line("", "at most %s/s over all routes", units.HumanBytes(r.RateLimit))
+		p.line("", "at most %s/s over all routes", units.HumanBytes(r.RateLimit))
 	}
 	for _, text := range describeDataCap(&r.DataCap) {
-		w.line("", "%s", text)
+		p.line("", "%s", text)
 	}
 	for _, f := range r.OrphanedRoutes {
-		w.line("", "%s", daemon.DescribeOrphanedRoute(f))
+		p.line("", "%s", daemon.DescribeOrphanedRoute(f))
 	}
 	if len(r.ByRoute) > 1 {
-		tty.Table(w, "         ", routeRows(r.ByRoute))
+		tty.Table(p, "         ", routeRows(r.ByRoute))
 		return
 	}
 	for i := range r.ByRoute {
-		if p := &r.ByRoute[i]; !p.PausedSince.IsZero() {
-			w.line("", "route %s is paused since %s", p.Name, p.PausedSince)
+		if item := &r.ByRoute[i]; !item.PausedSince.IsZero() {
+			p.line("", "route %s is paused since %s", item.Name, item.PausedSince)
 		}
 	}
 }
@@ -170,7 +170,7 @@ func describeDataCap(t *api.DataCapStatus) (all []string) {
 }
 
 // lost shows it, the reasons in their order.
-func (w printer) lost(r *api.Losses) {
+func (p printer) lost(r *api.Losses) {
 	if r == nil {
 		return
 	}
@@ -189,20 +189,20 @@ func (w printer) lost(r *api.Losses) {
 	case r.Gaps > 0:
 		text += ": the cloud is still to be told which"
 	}
-	w.line("", "%s", text)
+	p.line("", "%s", text)
 }
 
 // altered prints the numbers of messages that were not forwarded as published.
-func (w printer) altered(r *api.Status) {
+func (p printer) altered(r *api.Status) {
 	if r.Altered > 0 {
 		var kinds []string
 		for _, kind := range slices.Sorted(maps.Keys(r.AlteredBy)) {
 			kinds = append(kinds, fmt.Sprintf("%d %s", r.AlteredBy[kind], kind))
 		}
-		w.line("", "%s altered and marked with the property wayside.altered (%s)", units.Count(int(r.Altered), "message"), strings.Join(kinds, ", "))
+		p.line("", "%s altered and marked with the property wayside.altered (%s)", units.Count(int(r.Altered), "message"), strings.Join(kinds, ", "))
 	}
 	if r.LocalOnly > 0 {
-		w.line("", "%s not forwarded because the producer disabled replication", units.Count(int(r.LocalOnly), "message"))
+		p.line("", "%s not forwarded because the producer disabled replication", units.Count(int(r.LocalOnly), "message"))
 	}
 }
 

@@ -19,16 +19,16 @@ import (
 	"wayside/edge"
 )
 
-func (m *App) storeCommand() *cobra.Command {
+func (a *App) storeCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "store",
 		Short: "Look at, check, mend, compact and back up a data directory",
 		Args:  unknownCommand,
 		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
-	backup := m.storeBackupCommand()
-	m.addAuthFlags(backup)
-	c.AddCommand(m.storeStatCommand(), m.storeCheckCommand(), m.storeRepairCommand(), m.storeCompactCommand(), backup)
+	backup := a.storeBackupCommand()
+	a.addAuthFlags(backup)
+	c.AddCommand(a.storeStatCommand(), a.storeCheckCommand(), a.storeRepairCommand(), a.storeCompactCommand(), backup)
 	return c
 }
 
@@ -68,7 +68,7 @@ type storeTopicReport struct {
 	Subscriptions int    `json:"subscriptions"`
 }
 
-func (m *App) storeStatCommand() *cobra.Command {
+func (a *App) storeStatCommand() *cobra.Command {
 	var asJSON bool
 	var n int
 	c := &cobra.Command{
@@ -92,11 +92,11 @@ func (m *App) storeStatCommand() *cobra.Command {
 			return d.StoreError("cannot read the data directory", err)
 		}
 		if asJSON {
-			e := json.NewEncoder(m.Stdout)
+			e := json.NewEncoder(a.Stdout)
 			e.SetEscapeHTML(false)
 			return e.Encode(r)
 		}
-		r.print(printer{m.Stdout})
+		r.print(printer{a.Stdout})
 		return nil
 	}
 	return c
@@ -133,7 +133,7 @@ func (r *storeReport) print(w printer) {
 	}
 }
 
-func (m *App) storeCheckCommand() *cobra.Command {
+func (a *App) storeCheckCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "check DIR",
 		Short: "Verify everything in the data directory of a stopped broker",
@@ -145,7 +145,7 @@ func (m *App) storeCheckCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			sum, err := i.Check(func(f boltstore.Finding) { fmt.Fprintln(m.Stdout, tty.Escape(f.String())) })
+			sum, err := i.Check(func(f boltstore.Finding) { fmt.Fprintln(a.Stdout, tty.Escape(f.String())) })
 			if err = errors.Join(err, i.Close()); err != nil {
 				return d.StoreError("cannot check the data directory", err)
 			}
@@ -153,13 +153,13 @@ func (m *App) storeCheckCommand() *cobra.Command {
 			if sum.Damaged > 0 {
 				return exit.New(exit.Failure, "data directory is damaged", d.Path, fmt.Sprintf("%s, %s", units.Count(sum.Damaged, "finding"), read))
 			}
-			fmt.Fprintf(m.Stdout, "%s: sound, %s\n", d.Path, read)
+			fmt.Fprintf(a.Stdout, "%s: sound, %s\n", d.Path, read)
 			return nil
 		},
 	}
 }
 
-func (m *App) storeRepairCommand() *cobra.Command {
+func (a *App) storeRepairCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "repair DIR",
 		Short: "Do with a damaged data directory what a start would do",
@@ -171,16 +171,16 @@ func (m *App) storeRepairCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			bar := tty.StartProgress(m.Stderr, "repair")
+			bar := tty.StartProgress(a.Stderr, "repair")
 			out, err := boltstore.Salvage(d.Path, slog.New(slog.DiscardHandler), bar.Set)
 			bar.Stop()
 			for _, r := range out.Remarks {
-				fmt.Fprintln(m.Stdout, tty.Escape(r))
+				fmt.Fprintln(a.Stdout, tty.Escape(r))
 			}
 			if err != nil {
 				return d.StoreError("cannot repair the data directory", err)
 			}
-			return printRepairResult(m.Stdout, d.Path, &out)
+			return printRepairResult(a.Stdout, d.Path, &out)
 		},
 	}
 }
@@ -207,7 +207,7 @@ func printRepairResult(w io.Writer, path string, out *boltstore.Salvaged) error 
 	return nil
 }
 
-func (m *App) storeCompactCommand() *cobra.Command {
+func (a *App) storeCompactCommand() *cobra.Command {
 	var keep bool
 	c := &cobra.Command{
 		Use:   "compact DIR",
@@ -224,15 +224,15 @@ func (m *App) storeCompactCommand() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		ctx, cancel := m.signalContext(c.Context())
+		ctx, cancel := a.signalContext(c.Context())
 		defer cancel()
-		bar := tty.StartProgress(m.Stderr, "compact")
+		bar := tty.StartProgress(a.Stderr, "compact")
 		r, err := boltstore.Compact(ctx, d.Path, keep, slog.New(slog.DiscardHandler), bar.Set)
 		bar.Stop()
 		if err != nil {
 			return d.StoreError("cannot compact the data directory", err)
 		}
-		fmt.Fprintf(m.Stdout, "%s: files took %s and take %s, %s not acknowledged\n", d.Path, units.HumanBytes(r.Before), units.HumanBytes(r.After), units.HumanBytes(r.Live))
+		fmt.Fprintf(a.Stdout, "%s: files took %s and take %s, %s not acknowledged\n", d.Path, units.HumanBytes(r.Before), units.HumanBytes(r.After), units.HumanBytes(r.Live))
 		return nil
 	}
 	return c

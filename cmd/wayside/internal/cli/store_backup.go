@@ -26,7 +26,7 @@ type backupFlags struct {
 	admin string
 }
 
-func (m *App) storeBackupCommand() *cobra.Command {
+func (a *App) storeBackupCommand() *cobra.Command {
 	f := &backupFlags{}
 	c := &cobra.Command{
 		Use:   "backup [DIR] --to TARGET",
@@ -48,11 +48,11 @@ func (m *App) storeBackupCommand() *cobra.Command {
 	c.Flags().StringVar(&f.to, "to", "", "`DIRECTORY` that the backup becomes")
 	c.Flags().StringVar(&f.rate, "rate", "0", "bytes copied per second at most, as 4MiB; 0 for no limit")
 	c.Flags().StringVar(&f.admin, "admin", "", "`URL` of a running broker's admin listener")
-	c.RunE = func(c *cobra.Command, args []string) error { return m.storeBackup(c, f, args) }
+	c.RunE = func(c *cobra.Command, args []string) error { return a.storeBackup(c, f, args) }
 	return c
 }
 
-func (m *App) storeBackup(c *cobra.Command, f *backupFlags, args []string) error {
+func (a *App) storeBackup(c *cobra.Command, f *backupFlags, args []string) error {
 	rate, err := units.ParseSize(f.rate)
 	if err != nil {
 		return exit.New(exit.Usage, "wrong usage", "--rate "+f.rate, err.Error())
@@ -60,13 +60,13 @@ func (m *App) storeBackup(c *cobra.Command, f *backupFlags, args []string) error
 	if f.to == "" {
 		return usageError(c, "no --to", "")
 	}
-	ctx, cancel := m.signalContext(c.Context())
+	ctx, cancel := a.signalContext(c.Context())
 	defer cancel()
 	if f.admin != "" {
 		if !filepath.IsAbs(f.to) {
 			return exit.New(exit.Usage, "wrong usage", "--to "+f.to, "write an absolute path on the broker's machine")
 		}
-		return m.backupOnline(ctx, adminclient.New(f.admin, m.credentials), admin.BackupRequest{To: f.to, Rate: rate})
+		return a.backupOnline(ctx, adminclient.New(f.admin, a.credentials), admin.BackupRequest{To: f.to, Rate: rate})
 	}
 	target, err := filepath.Abs(f.to)
 	if err != nil {
@@ -76,7 +76,7 @@ func (m *App) storeBackup(c *cobra.Command, f *backupFlags, args []string) error
 	if err != nil {
 		return err
 	}
-	copied, bar := int64(0), tty.StartProgress(m.Stderr, "backup")
+	copied, bar := int64(0), tty.StartProgress(a.Stderr, "backup")
 	err = i.Backup(ctx, target, rate, func(done, total int64) {
 		copied = done
 		bar.Set(done, total)
@@ -85,7 +85,7 @@ func (m *App) storeBackup(c *cobra.Command, f *backupFlags, args []string) error
 	if err = errors.Join(err, i.Close()); err != nil {
 		return backupError(&d, target, err)
 	}
-	fmt.Fprintf(m.Stdout, "%s: backup of %s, %s copied\n", target, d.Path, units.HumanBytes(copied))
+	fmt.Fprintf(a.Stdout, "%s: backup of %s, %s copied\n", target, d.Path, units.HumanBytes(copied))
 	return nil
 }
 
@@ -103,7 +103,7 @@ func backupError(d *host.DataDir, target string, err error) error {
 const backupPollInterval = 500 * time.Millisecond
 
 // backupOnline has a running broker make a backup and waits for it. A signal gives it up.
-func (m *App) backupOnline(ctx context.Context, client *adminclient.Client, r admin.BackupRequest) error {
+func (a *App) backupOnline(ctx context.Context, client *adminclient.Client, r admin.BackupRequest) error {
 	request, err := json.Marshal(r)
 	if err != nil {
 		return exit.New(exit.Failure, "cannot ask for a backup", client.URL, err.Error())
@@ -111,7 +111,7 @@ func (m *App) backupOnline(ctx context.Context, client *adminclient.Client, r ad
 	// A signal does not cut this question off: whose backup it would give up is known behind the answer only.
 	s, err := client.Backup(context.WithoutCancel(ctx), http.MethodPost, request)
 	running := func() bool { return err == nil && s.State == admin.BackupRunning }
-	start, bar := running(), tty.StartProgress(m.Stderr, "backup")
+	start, bar := running(), tty.StartProgress(a.Stderr, "backup")
 	for running() {
 		bar.Set(s.Copied, s.Total)
 		sleep(ctx, backupPollInterval)
@@ -126,7 +126,7 @@ func (m *App) backupOnline(ctx context.Context, client *adminclient.Client, r ad
 	case s.State != admin.BackupDone || s.To != r.To:
 		return exit.New(exit.Failure, "the broker made no backup", r.To, s.Error)
 	}
-	fmt.Fprintf(m.Stdout, "%s: backup of the broker at %s, %s copied\n", r.To, client.URL, units.HumanBytes(s.Copied))
+	fmt.Fprintf(a.Stdout, "%s: backup of the broker at %s, %s copied\n", r.To, client.URL, units.HumanBytes(s.Copied))
 	return nil
 }
 

@@ -20,7 +20,7 @@ import (
 // maxKeyFile bounds what is read of a key or token, in bytes.
 const maxKeyFile = 64 << 10
 
-func (m *App) tokenCommand() *cobra.Command {
+func (a *App) tokenCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "token",
 		Short: "Make and check the tokens by which clients show who they are",
@@ -28,11 +28,11 @@ func (m *App) tokenCommand() *cobra.Command {
 		Args:  unknownCommand,
 		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
-	c.AddCommand(m.tokenKeygenCommand(), m.tokenCreateCommand(), m.tokenVerifyCommand())
+	c.AddCommand(a.tokenKeygenCommand(), a.tokenCreateCommand(), a.tokenVerifyCommand())
 	return c
 }
 
-func (m *App) tokenKeygenCommand() *cobra.Command {
+func (a *App) tokenKeygenCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "keygen FILE",
 		Short: "Make a secret that signs tokens, for auth.token.secret_key_file",
@@ -44,7 +44,7 @@ func (m *App) tokenKeygenCommand() *cobra.Command {
 	}
 }
 
-func (m *App) tokenCreateCommand() *cobra.Command {
+func (a *App) tokenCreateCommand() *cobra.Command {
 	key, expires := "", ""
 	c := &cobra.Command{
 		Use:     "create ROLE",
@@ -63,7 +63,7 @@ func (m *App) tokenCreateCommand() *cobra.Command {
 			}
 			until = time.Now().Add(d)
 		}
-		secret, err := m.readKey(key, "--key")
+		secret, err := a.readKey(key, "--key")
 		if err != nil {
 			return err
 		}
@@ -71,13 +71,13 @@ func (m *App) tokenCreateCommand() *cobra.Command {
 		if err != nil {
 			return exit.New(exit.Usage, "cannot make a token", key, err.Error())
 		}
-		fmt.Fprintln(m.Stdout, token)
+		fmt.Fprintln(a.Stdout, token)
 		return nil
 	}
 	return c
 }
 
-func (m *App) tokenVerifyCommand() *cobra.Command {
+func (a *App) tokenVerifyCommand() *cobra.Command {
 	key := ""
 	c := &cobra.Command{
 		Use:     "verify FILE",
@@ -88,11 +88,11 @@ func (m *App) tokenVerifyCommand() *cobra.Command {
 	}
 	c.Flags().StringVar(&key, "key", "", "`FILE` with the secret or the public key")
 	c.RunE = func(c *cobra.Command, args []string) error {
-		secret, err := m.readKey(key, "--key")
+		secret, err := a.readKey(key, "--key")
 		if err != nil {
 			return err
 		}
-		token, err := m.readKey(args[0], "FILE")
+		token, err := a.readKey(args[0], "FILE")
 		if err != nil {
 			return err
 		}
@@ -104,18 +104,18 @@ func (m *App) tokenVerifyCommand() *cobra.Command {
 		if !login.Expires.IsZero() {
 			until = "until " + auth.Minute(login.Expires)
 		}
-		fmt.Fprintf(m.Stdout, "role %s, %s\n", tty.Escape(login.Role), until)
+		fmt.Fprintf(a.Stdout, "role %s, %s\n", tty.Escape(login.Role), until)
 		return nil
 	}
 	return c
 }
 
 // readKey reads a small file, or standard input for "-".
-func (m *App) readKey(name, flag string) ([]byte, error) {
+func (a *App) readKey(name, flag string) ([]byte, error) {
 	if name == "" {
 		return nil, exit.New(exit.Usage, "wrong usage", "no "+flag, "name the file")
 	}
-	in := m.Stdin
+	in := a.Stdin
 	if name != "-" {
 		f, err := os.Open(name)
 		if err != nil {

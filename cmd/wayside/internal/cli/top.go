@@ -21,7 +21,7 @@ import (
 // topInterval is between two screens, more on a line that takes longer for one.
 const topInterval = time.Second
 
-func (m *App) topCommand() *cobra.Command {
+func (a *App) topCommand() *cobra.Command {
 	frames := 0
 	c := &cobra.Command{
 		Use:   "top",
@@ -31,24 +31,24 @@ func (m *App) topCommand() *cobra.Command {
 		Args: noArgs,
 	}
 	c.Flags().IntVarP(&frames, "count", "n", 0, "end after so many screens, 0 for never")
-	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
+	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
 		if frames < 0 {
 			return usageError(c, "-n", "a count is not negative, ")
 		}
-		return m.top(ctx, client, frames)
+		return a.top(ctx, client, frames)
 	})
 }
 
 // top shows screens until somebody has seen enough. A broker that goes away is waited for, one
 // that was never there is an error.
-func (m *App) top(ctx context.Context, client *adminclient.Client, frames int) (err error) {
+func (a *App) top(ctx context.Context, client *adminclient.Client, frames int) (err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	now, err := takeSnapshot(ctx, client)
 	if err != nil {
 		return err
 	}
-	t, err := tty.OpenScreen(m.Stdin, m.Stdout, cancel)
+	t, err := tty.OpenScreen(a.Stdin, a.Stdout, cancel)
 	if err != nil {
 		return exit.New(exit.Failure, "cannot use the terminal", "standard input", err.Error())
 	}

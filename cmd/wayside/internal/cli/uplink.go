@@ -19,19 +19,19 @@ import (
 )
 
 // uplinkCommand is the group of what controls a running uplink.
-func (m *App) uplinkCommand() *cobra.Command {
+func (a *App) uplinkCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "uplink",
 		Short: "Control the uplink of a running broker",
 		Args:  unknownCommand,
 		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
-	c.AddCommand(m.uplinkPauseCommand("pause"), m.uplinkPauseCommand("resume"), m.uplinkRateCommand(), m.uplinkRoutesCommand(),
-		m.uplinkWaitCommand(), m.dlqCommand())
+	c.AddCommand(a.uplinkPauseCommand("pause"), a.uplinkPauseCommand("resume"), a.uplinkRateCommand(), a.uplinkRoutesCommand(),
+		a.uplinkWaitCommand(), a.dlqCommand())
 	return c
 }
 
-func (m *App) uplinkPauseCommand(what string) *cobra.Command {
+func (a *App) uplinkPauseCommand(what string) *cobra.Command {
 	c := &cobra.Command{
 		Use:   what + " [ROUTE]",
 		Short: "Stop sending, on one route or on all",
@@ -41,7 +41,7 @@ func (m *App) uplinkPauseCommand(what string) *cobra.Command {
 	if what == "resume" {
 		c.Short, c.Long = "End a pause, of one route or of all", "Without ROUTE every pause ends."
 	}
-	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
+	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
 		name, route := "all routes", ""
 		if len(args) == 1 && args[0] != "" {
 			route, name = args[0], "route "+args[0]
@@ -49,12 +49,12 @@ func (m *App) uplinkPauseCommand(what string) *cobra.Command {
 		if err := client.PostUplink(ctx, what, api.Request{Route: route}, nil); err != nil {
 			return err
 		}
-		fmt.Fprintf(m.Stdout, "%s: %sd\n", name, what)
+		fmt.Fprintf(a.Stdout, "%s: %sd\n", name, what)
 		return nil
 	})
 }
 
-func (m *App) uplinkRateCommand() *cobra.Command {
+func (a *App) uplinkRateCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "rate BYTES|off",
 		Short: "Limit what all routes together send in a second",
@@ -63,7 +63,7 @@ func (m *App) uplinkRateCommand() *cobra.Command {
 		Example: "  wayside uplink rate 64KiB\n  wayside uplink rate off",
 		Args:    exactlyOne("BYTES, or off"),
 	}
-	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
+	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
 		limit, err := int64(0), error(nil)
 		if args[0] != "off" {
 			if limit, err = units.ParseSize(args[0]); err == nil && limit < 1 {
@@ -80,38 +80,38 @@ func (m *App) uplinkRateCommand() *cobra.Command {
 		if limit > 0 {
 			text = "at most " + units.HumanBytes(limit) + "/s"
 		}
-		fmt.Fprintf(m.Stdout, "all routes: %s, until the next reload or restart\n", text)
+		fmt.Fprintf(a.Stdout, "all routes: %s, until the next reload or restart\n", text)
 		return nil
 	})
 }
 
-func (m *App) uplinkRoutesCommand() *cobra.Command {
+func (a *App) uplinkRoutesCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "routes",
 		Short: "Show each route with its backlog, rate, limit and pause",
 		Args:  noArgs,
 	}
-	c.AddCommand(m.routesDeleteCommand())
-	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
+	c.AddCommand(a.routesDeleteCommand())
+	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
 		var r api.Routes
 		if err := client.GetUplink(ctx, "routes", &r); err != nil {
 			return err
 		}
-		tty.Table(m.Stdout, "", routeRows(r.Routes))
+		tty.Table(a.Stdout, "", routeRows(r.Routes))
 		for _, orphaned := range r.OrphanedRoutes {
-			fmt.Fprintln(m.Stdout, daemon.DescribeOrphanedRoute(orphaned))
+			fmt.Fprintln(a.Stdout, daemon.DescribeOrphanedRoute(orphaned))
 		}
 		if r.RateLimit > 0 {
-			fmt.Fprintf(m.Stdout, "all routes together: at most %s/s\n", units.HumanBytes(r.RateLimit))
+			fmt.Fprintf(a.Stdout, "all routes together: at most %s/s\n", units.HumanBytes(r.RateLimit))
 		}
 		for _, line := range describeDataCap(&r.DataCap) {
-			fmt.Fprintln(m.Stdout, line)
+			fmt.Fprintln(a.Stdout, line)
 		}
 		return nil
 	})
 }
 
-func (m *App) routesDeleteCommand() *cobra.Command {
+func (a *App) routesDeleteCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "delete ROUTE",
 		Short: "Give up what a route that is no longer configured has not sent",
@@ -119,12 +119,12 @@ func (m *App) routesDeleteCommand() *cobra.Command {
 			"can go on if it comes back. This removes its subscriptions. A route of that name then begins at the earliest message.",
 		Args: exactlyOne("ROUTE"),
 	}
-	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
+	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
 		var r api.OrphanedRoute
 		if err := client.PostUplink(ctx, "routes/delete", api.Request{Route: args[0]}, &r); err != nil {
 			return err
 		}
-		fmt.Fprintf(m.Stdout, "route %s: forgotten, with %s (%s) in %s\n", r.Name, units.Count(int(r.Messages), "message"), units.HumanBytes(r.Bytes), units.Count(r.Topics, "topic"))
+		fmt.Fprintf(a.Stdout, "route %s: forgotten, with %s (%s) in %s\n", r.Name, units.Count(int(r.Messages), "message"), units.HumanBytes(r.Bytes), units.Count(r.Topics, "topic"))
 		return nil
 	})
 }
@@ -132,7 +132,7 @@ func (m *App) routesDeleteCommand() *cobra.Command {
 // drainPollInterval is how often the broker is asked what still waits.
 const drainPollInterval = 500 * time.Millisecond
 
-func (m *App) uplinkWaitCommand() *cobra.Command {
+func (a *App) uplinkWaitCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "wait",
 		Short: "Wait until nothing waits for the cloud, and show how far that is",
@@ -140,7 +140,7 @@ func (m *App) uplinkWaitCommand() *cobra.Command {
 		Args:  noArgs,
 	}
 	timeout := c.Flags().String("timeout", "0", "fail after `DURATION`, such as 90s or 2h; 0 waits indefinitely")
-	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
+	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
 		limit, err := units.ParseDuration(*timeout)
 		if err != nil {
 			return exit.New(exit.Usage, "wrong usage", "--timeout", err.Error())
@@ -150,18 +150,18 @@ func (m *App) uplinkWaitCommand() *cobra.Command {
 			ctx, cancel = context.WithTimeout(ctx, limit)
 			defer cancel()
 		}
-		bar := tty.StartProgress(m.Stderr, "drain")
+		bar := tty.StartProgress(a.Stderr, "drain")
 		last, err := awaitDrain(ctx, client, bar)
 		bar.Stop()
 		if err != nil {
 			return err
 		}
-		fmt.Fprintln(m.Stdout, "nothing waits for the cloud; wayside uplink dlq list shows what it would not take")
+		fmt.Fprintln(a.Stdout, "nothing waits for the cloud; wayside uplink dlq list shows what it would not take")
 		for _, text := range unmatchedRoutes(last) {
-			fmt.Fprintln(m.Stdout, text)
+			fmt.Fprintln(a.Stdout, text)
 		}
 		for _, orphaned := range last.OrphanedRoutes {
-			fmt.Fprintln(m.Stdout, daemon.DescribeOrphanedRoute(orphaned))
+			fmt.Fprintln(a.Stdout, daemon.DescribeOrphanedRoute(orphaned))
 		}
 		return nil
 	})

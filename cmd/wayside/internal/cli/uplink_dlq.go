@@ -26,14 +26,14 @@ type dlqFlags struct {
 	all                 bool
 }
 
-func (m *App) dlqCommand() *cobra.Command {
+func (a *App) dlqCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "dlq",
 		Short: "Look after what the uplink has set aside",
 		Args:  unknownCommand,
 		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
 	}
-	c.AddCommand(m.dlqListCommand(), m.dlqShowCommand(), m.dlqRetryCommand(), m.dlqDropCommand())
+	c.AddCommand(a.dlqListCommand(), a.dlqShowCommand(), a.dlqRetryCommand(), a.dlqDropCommand())
 	return c
 }
 
@@ -44,7 +44,7 @@ func (f *dlqFlags) add(c *cobra.Command) {
 // defaultDLQListSize is how many messages a list has by default.
 const defaultDLQListSize = 20
 
-func (m *App) dlqListCommand() *cobra.Command {
+func (a *App) dlqListCommand() *cobra.Command {
 	var p dlqFlags
 	c := &cobra.Command{
 		Use:   "list",
@@ -55,7 +55,7 @@ func (m *App) dlqListCommand() *cobra.Command {
 	c.Flags().IntVarP(&p.limit, "count", "n", defaultDLQListSize, "`NUMBER` of messages, at most "+strconv.Itoa(api.MaxDeadLetterPage))
 	c.Flags().StringVar(&p.from, "from", "", "begin with this `ID`")
 	c.Flags().StringVar(&p.reason, "reason", "", "only those whose reason has this `TEXT`")
-	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
+	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
 		if p.limit < 1 || p.limit > api.MaxDeadLetterPage {
 			return exit.New(exit.Usage, "wrong usage", "-n "+strconv.Itoa(p.limit), "write 1 to "+strconv.Itoa(api.MaxDeadLetterPage))
 		}
@@ -64,12 +64,12 @@ func (m *App) dlqListCommand() *cobra.Command {
 			return err
 		}
 		if len(page.Messages) > 0 {
-			tty.Table(m.Stdout, "", deadLetterRows(page.Messages))
+			tty.Table(a.Stdout, "", deadLetterRows(page.Messages))
 		} else if page.Next == "" {
-			fmt.Fprintln(m.Stdout, "nothing is parked")
+			fmt.Fprintln(a.Stdout, "nothing is parked")
 		}
 		if page.Next != "" {
-			fmt.Fprintf(m.Stdout, "there are more: --from %s\n", page.Next)
+			fmt.Fprintf(a.Stdout, "there are more: --from %s\n", page.Next)
 		}
 		return nil
 	})
@@ -102,7 +102,7 @@ func (p *dlqFlags) page(ctx context.Context, client *adminclient.Client, at, fro
 	return page, client.GetUplink(ctx, "dlq?"+v.Encode(), &page)
 }
 
-func (m *App) dlqShowCommand() *cobra.Command {
+func (a *App) dlqShowCommand() *cobra.Command {
 	var p dlqFlags
 	c := &cobra.Command{
 		Use:   "show ID",
@@ -110,17 +110,17 @@ func (m *App) dlqShowCommand() *cobra.Command {
 		Args:  exactlyOne("ID"),
 	}
 	p.add(c)
-	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
+	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
 		var r api.DeadLetter
 		if err := client.GetUplink(ctx, "dlq/show?"+url.Values{"topic": {p.topic}, "id": args}.Encode(), &r); err != nil {
 			return err
 		}
-		m.printDeadLetter(&r)
+		a.printDeadLetter(&r)
 		return nil
 	})
 }
 
-func (m *App) printDeadLetter(r *api.DeadLetter) {
+func (a *App) printDeadLetter(r *api.DeadLetter) {
 	rows := [][]string{{"id", r.ID}, {"on", r.DeadLetterTopic}, {"from", r.Topic}, {"to", r.Target}, {"index", r.Index}, {"key", r.Key},
 		{"reason", r.Reason}, {"since", r.Time.String()}}
 	if r.Downlink {
@@ -137,11 +137,11 @@ func (m *App) printDeadLetter(r *api.DeadLetter) {
 		kind = "hex"
 	}
 	rows = append(rows, []string{"payload", fmt.Sprintf("%d bytes, %d of them as %s:", r.Size, r.Shown, kind)})
-	tty.Table(m.Stdout, "", rows)
-	fmt.Fprintln(m.Stdout, r.Payload)
+	tty.Table(a.Stdout, "", rows)
+	fmt.Fprintln(a.Stdout, r.Payload)
 }
 
-func (m *App) dlqRetryCommand() *cobra.Command {
+func (a *App) dlqRetryCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "retry ID... | --all",
 		Short: "Send parked messages again to where they were to go",
@@ -149,7 +149,7 @@ func (m *App) dlqRetryCommand() *cobra.Command {
 			"parked as it was (encrypted, in chunks, unreadable) cannot be sent again. --all ends where the cloud cannot be reached.",
 		Example: "  wayside uplink dlq retry 12:0 12:3\n  wayside uplink dlq retry --all --reason larger",
 	}
-	return m.dlqBatchCommand(c, func(ctx context.Context, client *adminclient.Client, topic string, ids []string) (done int, err error) {
+	return a.dlqBatchCommand(c, func(ctx context.Context, client *adminclient.Client, topic string, ids []string) (done int, err error) {
 		var errs []error
 		for _, id := range ids {
 			var r api.RetryResult
@@ -164,19 +164,19 @@ func (m *App) dlqRetryCommand() *cobra.Command {
 				continue
 			}
 			done++
-			fmt.Fprintf(m.Stdout, "%s: sent to %s\n", id, tty.Escape(r.Target))
+			fmt.Fprintf(a.Stdout, "%s: sent to %s\n", id, tty.Escape(r.Target))
 		}
 		return done, errors.Join(errs...)
 	})
 }
 
-func (m *App) dlqDropCommand() *cobra.Command {
+func (a *App) dlqDropCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:     "drop ID... | --all",
 		Short:   "Give parked messages up for good",
 		Example: "  wayside uplink dlq drop 12:0\n  wayside uplink dlq drop --all --topic plant/line/wayside.dlq",
 	}
-	return m.dlqBatchCommand(c, func(ctx context.Context, client *adminclient.Client, topic string, ids []string) (int, error) {
+	return a.dlqBatchCommand(c, func(ctx context.Context, client *adminclient.Client, topic string, ids []string) (int, error) {
 		if err := client.PostUplink(ctx, "dlq/drop", api.Request{Topic: topic, IDs: ids}, nil); err != nil {
 			return 0, errors.Join(err, errAbort)
 		}
@@ -194,7 +194,7 @@ const dlqPageSize = 100
 const maxReportedFailures = 10
 
 // dlqBatchCommand is a command on messages by id, or on all. do says how many are done.
-func (m *App) dlqBatchCommand(c *cobra.Command, do func(ctx context.Context, client *adminclient.Client, topic string, ids []string) (int, error)) *cobra.Command {
+func (a *App) dlqBatchCommand(c *cobra.Command, do func(ctx context.Context, client *adminclient.Client, topic string, ids []string) (int, error)) *cobra.Command {
 	var p dlqFlags
 	p.add(c)
 	c.Flags().BoolVar(&p.all, "all", false, "all parked messages that there are now")
@@ -208,7 +208,7 @@ func (m *App) dlqBatchCommand(c *cobra.Command, do func(ctx context.Context, cli
 		}
 		return nil
 	}
-	return m.adminCommand(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
+	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, args []string) error {
 		var errs []error
 		done, page := 0, api.DeadLetterPage{}
 		for first := true; first || page.Next != ""; first = false {
@@ -234,7 +234,7 @@ func (m *App) dlqBatchCommand(c *cobra.Command, do func(ctx context.Context, cli
 				break
 			}
 		}
-		fmt.Fprintf(m.Stdout, "%s: done\n", units.Count(done, "message"))
+		fmt.Fprintf(a.Stdout, "%s: done\n", units.Count(done, "message"))
 		return errors.Join(errs...)
 	})
 }

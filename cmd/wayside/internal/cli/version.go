@@ -8,7 +8,7 @@ import (
 	"wayside/cmd/wayside/internal/host"
 )
 
-func (m *App) versionCommand() *cobra.Command {
+func (a *App) versionCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "version",
 		Short: "Print version, commit, Go version and platform",

@@ -19,10 +19,10 @@ type backupRunner struct {
 	cancel context.CancelFunc // of the one under way
 }
 
-func (b *server) startBackups() *backupRunner {
+func (s *server) startBackups() *backupRunner {
 	ctx, cancel := context.WithCancel(context.Background())
-	k := &backupRunner{server: b, ctx: ctx, status: admin.BackupStatus{State: admin.BackupNone}}
-	b.push("backup", func(context.Context) error {
+	k := &backupRunner{server: s, ctx: ctx, status: admin.BackupStatus{State: admin.BackupNone}}
+	s.push("backup", func(context.Context) error {
 		cancel()
 		k.wg.Wait()
 		return nil

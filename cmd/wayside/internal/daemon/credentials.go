@@ -16,9 +16,9 @@ var certificateExpiry = &admin.Family{
 	Name: "wayside_certificate_expiry_timestamp_seconds", Help: "When the certificate that clients are shown ends, seconds since 1970.", Plain: true,
 }
 
-func (b *server) certificateCollector() admin.Collector {
+func (s *server) certificateCollector() admin.Collector {
 	return admin.Collector{Families: []*admin.Family{certificateExpiry}, Collect: func(to *admin.Scrape) {
-		if c := b.inbound.Certificate(); c != nil {
+		if c := s.inbound.Certificate(); c != nil {
 			to.Put(certificateExpiry, float64(c.NotAfter.Unix()))
 		}
 	}}
@@ -26,38 +26,38 @@ func (b *server) certificateCollector() admin.Collector {
 
 // loadInboundCredentials looks at the files. Where the data directory is there already, a start goes on
 // without them: who needs them is not let in until they are in place, all others are served.
-func (b *server) loadInboundCredentials() error {
-	b.inbound = creds.NewInbound(&b.Config, b.log)
-	if b.Auth.Enabled && len(b.Auth.Superusers) == 0 {
-		b.log.Warn("auth.superuser_roles names nobody: no role can grant rights or see the status")
+func (s *server) loadInboundCredentials() error {
+	s.inbound = creds.NewInbound(&s.Config, s.log)
+	if s.Auth.Enabled && len(s.Auth.Superusers) == 0 {
+		s.log.Warn("auth.superuser_roles names nobody: no role can grant rights or see the status")
 	}
-	return b.loadFiles(b.inbound.Files, "clients that need this file are not let in, others are")
+	return s.loadFiles(s.inbound.Files, "clients that need this file are not let in, others are")
 }
 
 // loadFiles reads files for the first time. Only on a first start somebody is there to help.
-func (b *server) loadFiles(files []*creds.ReloadingFile, message string) error {
+func (s *server) loadFiles(files []*creds.ReloadingFile, message string) error {
 	for _, f := range files {
 		if _, err := f.Read(); err != nil {
-			if !b.dataDir.Exists {
+			if !s.dataDir.Exists {
 				return &exit.Error{Code: exit.Usage, Lines: []string{fmt.Sprintf("cannot use %s: %v", f.Key, err)}}
 			}
-			b.log.Error(message, "key", f.Key, "problem", err)
+			s.log.Error(message, "key", f.Key, "problem", err)
 		}
 	}
 	return nil
 }
 
 // startJWKSRefresh keeps the set fresh while the broker runs.
-func (b *server) startJWKSRefresh() error {
-	k := b.inbound.JWKS
+func (s *server) startJWKSRefresh() error {
+	k := s.inbound.JWKS
 	if k == nil {
 		return nil
 	}
-	k.Load(b.store)
+	k.Load(s.store)
 	ctx, cancel := context.WithCancel(context.Background())
 	var following sync.WaitGroup
-	following.Go(func() { k.Run(ctx, b.store) })
-	b.push("key set", func(context.Context) error {
+	following.Go(func() { k.Run(ctx, s.store) })
+	s.push("key set", func(context.Context) error {
 		cancel()
 		following.Wait()
 		return nil
@@ -66,13 +66,13 @@ func (b *server) startJWKSRefresh() error {
 }
 
 // uplinkCredentialWarnings reports credentials that cannot be loaded or expire soon.
-func (b *server) uplinkCredentialWarnings(st *uplink.Status) (warnings []string) {
-	for _, f := range b.uplinkFiles {
+func (s *server) uplinkCredentialWarnings(st *uplink.Status) (warnings []string) {
+	for _, f := range s.uplinkFiles {
 		if text := f.Warning(); text != "" {
 			warnings = append(warnings, text)
 		}
 	}
-	if b.Uplink.OAuth2KeyFile == "" && creds.ExpiresSoon(st.Credentials) { // OAuth2's tokens renew themselves
+	if s.Uplink.OAuth2KeyFile == "" && creds.ExpiresSoon(st.Credentials) { // OAuth2's tokens renew themselves
 		warnings = append(warnings, fmt.Sprintf("%s is valid until %s: have it renewed", st.Credentials.Description, st.Credentials.NotAfter.UTC().Format(time.DateOnly)))
 	}
 	return warnings

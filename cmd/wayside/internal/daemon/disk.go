@@ -16,14 +16,14 @@ const (
 	minUptimeForForecast = 10 * time.Minute
 )
 
-func (b *server) dataDirStatus() admin.DataDirStatus {
-	now := b.dataDir
+func (s *server) dataDirStatus() admin.DataDirStatus {
+	now := s.dataDir
 	// What cannot be asked any more stays as it was at the start.
 	if err := now.StatFileSystem(now.Path); err != nil {
-		now = b.dataDir
+		now = s.dataDir
 	}
-	r := admin.DataDirStatus{EdgeID: b.edgeID, Path: now.Path, FileSystem: now.FileSystem, Free: now.Free, Volume: now.Capacity, Warnings: now.Warnings()}
-	forecastWear(&r, host.DeviceBytesWritten(now.Path), host.SinceBoot(), b.Storage.FlashTBW)
+	r := admin.DataDirStatus{EdgeID: s.edgeID, Path: now.Path, FileSystem: now.FileSystem, Free: now.Free, Volume: now.Capacity, Warnings: now.Warnings()}
+	forecastWear(&r, host.DeviceBytesWritten(now.Path), host.SinceBoot(), s.Storage.FlashTBW)
 	return r
 }
 
@@ -43,9 +43,9 @@ var (
 	diskWarnings = &admin.Family{Name: "wayside_disk_warnings", Help: "Things about the data directory that may lose data; status names them."}
 )
 
-func (b *server) diskCollector() admin.Collector {
+func (s *server) diskCollector() admin.Collector {
 	return admin.Collector{Families: []*admin.Family{diskFree, diskWritten, diskFlashTBW, diskWarnings}, Collect: func(to *admin.Scrape) {
-		r := b.dataDirStatus()
+		r := s.dataDirStatus()
 		to.Put(diskFree, float64(r.Free))
 		to.Put(diskWritten, float64(r.Written))
 		to.Put(diskFlashTBW, float64(r.Endurance))

@@ -12,21 +12,21 @@ import (
 	"wayside/edge/pulsar"
 )
 
-func (b *server) startFrontEnds() error {
-	clients, err := b.startPulsar()
+func (s *server) startFrontEnds() error {
+	clients, err := s.startPulsar()
 	if err != nil {
 		return err
 	}
-	b.pulsarServer.Store(clients)
-	if err := b.startAdmin(clients); err != nil {
+	s.pulsarServer.Store(clients)
+	if err := s.startAdmin(clients); err != nil {
 		return err
 	}
-	b.listeners.logAddresses(b.log, &b.Config)
+	s.listeners.logAddresses(s.log, &s.Config)
 	return nil
 }
 
-func (b *server) startPulsar() (*pulsar.Server, error) {
-	server, err := pulsar.New(b.broker, b.pulsarOptions())
+func (s *server) startPulsar() (*pulsar.Server, error) {
+	server, err := pulsar.New(s.broker, s.pulsarOptions())
 	if err != nil {
 		return nil, exit.New(exit.Usage, "wrong configuration", "listen.advertised", err.Error())
 	}
@@ -34,18 +34,18 @@ func (b *server) startPulsar() (*pulsar.Server, error) {
 	serve := func(l net.Listener) {
 		serving.Go(func() {
 			if err := server.Serve(l); !errors.Is(err, pulsar.ErrServerClosed) {
-				b.listenerErrs <- err
+				s.listenerErrs <- err
 			}
 		})
 	}
-	if b.listeners.pulsar != nil {
-		serve(b.listeners.pulsar)
+	if s.listeners.pulsar != nil {
+		serve(s.listeners.pulsar)
 	}
-	if b.listeners.pulsarTLS != nil {
-		serve(b.wrapTLS(b.listeners.pulsarTLS))
+	if s.listeners.pulsarTLS != nil {
+		serve(s.wrapTLS(s.listeners.pulsarTLS))
 	}
-	b.push("clients", func(ctx context.Context) error {
-		err := b.closeClients(ctx, server.Close)
+	s.push("clients", func(ctx context.Context) error {
+		err := s.closeClients(ctx, server.Close)
 		serving.Wait()
 		return err
 	})
@@ -54,60 +54,60 @@ func (b *server) startPulsar() (*pulsar.Server, error) {
 
 // closeClients lets clients have what they are owed. Those that do not take it are cut
 // in time for the steps behind this one; what is theirs comes again.
-func (b *server) closeClients(ctx context.Context, closing func(context.Context) error) error {
+func (s *server) closeClients(ctx context.Context, closing func(context.Context) error) error {
 	own, cancel := context.WithTimeout(ctx, clientsTimeout)
 	defer cancel()
 	err := closing(own)
 	if err != nil && own.Err() != nil && ctx.Err() == nil {
-		b.log.Warn("clients that did not take what they are owed were cut", "after", clientsTimeout)
+		s.log.Warn("clients that did not take what they are owed were cut", "after", clientsTimeout)
 		return nil
 	}
 	return err
 }
 
-func (b *server) pulsarOptions() pulsar.Options {
+func (s *server) pulsarOptions() pulsar.Options {
 	o := pulsar.DefaultOptions()
-	o.Logger = b.log
-	o.MaxMessageSize = int(b.Limits.MessageSize)
-	o.Connections, o.ConnectionsPerHost = int(b.Limits.Connections), int(b.Limits.PerAddress)
-	o.Advertised, o.AdvertisedTLS = b.advertised()
-	o.Authenticator = b.inbound.Authenticator
+	o.Logger = s.log
+	o.MaxMessageSize = int(s.Limits.MessageSize)
+	o.Connections, o.ConnectionsPerHost = int(s.Limits.Connections), int(s.Limits.PerAddress)
+	o.Advertised, o.AdvertisedTLS = s.advertised()
+	o.Authenticator = s.inbound.Authenticator
 	o.ServerVersion = "Wayside " + host.ReadBuild().Version
 	return o
 }
 
-func (b *server) startAdmin(clients *pulsar.Server) error {
-	if b.listeners.admin == nil && b.listeners.adminTLS == nil {
+func (s *server) startAdmin(clients *pulsar.Server) error {
+	if s.listeners.admin == nil && s.listeners.adminTLS == nil {
 		return nil
 	}
 	o := admin.DefaultOptions()
-	o.Listener, o.TLSListener, o.Secure = b.listeners.admin, b.listeners.adminTLS, b.wrapTLS
-	o.Broker, o.Logger = b.broker, b.log
-	o.Version, o.KeepMoot = host.ReadBuild().Version, b.Topics.IgnoreUnsupportedPolicies
-	o.PulsarPort, o.PulsarTLSPort = portOf(b.listeners.pulsar), portOf(b.listeners.pulsarTLS)
-	o.Advertised, o.AdvertisedTLS = b.advertised()
+	o.Listener, o.TLSListener, o.Secure = s.listeners.admin, s.listeners.adminTLS, s.wrapTLS
+	o.Broker, o.Logger = s.broker, s.log
+	o.Version, o.KeepMoot = host.ReadBuild().Version, s.Topics.IgnoreUnsupportedPolicies
+	o.PulsarPort, o.PulsarTLSPort = portOf(s.listeners.pulsar), portOf(s.listeners.pulsarTLS)
+	o.Advertised, o.AdvertisedTLS = s.advertised()
 	o.Clients = clients.Sessions
-	o.KnownHost, o.AuthenticateMetrics = b.knownHosts(), b.Auth.Metrics
-	o.Backups = b.startBackups()
-	o.Uplink, o.Authenticator = &uplinkControl{b}, b.inbound.Authenticator
-	o.Health = b.health
-	o.Sections = func() admin.Sections { return admin.Sections{Data: new(b.dataDirStatus()), Uplink: b.uplinkStatus()} }
-	o.Collectors = append(o.Collectors, b.certificateCollector(), b.diskCollector())
-	if b.uplink != nil {
-		o.Collectors = append(o.Collectors, newUplinkMetrics(b.uplink.Status))
+	o.KnownHost, o.AuthenticateMetrics = s.knownHosts(), s.Auth.Metrics
+	o.Backups = s.startBackups()
+	o.Uplink, o.Authenticator = &uplinkControl{s}, s.inbound.Authenticator
+	o.Health = s.health
+	o.Sections = func() admin.Sections { return admin.Sections{Data: new(s.dataDirStatus()), Uplink: s.uplinkStatus()} }
+	o.Collectors = append(o.Collectors, s.certificateCollector(), s.diskCollector())
+	if s.uplink != nil {
+		o.Collectors = append(o.Collectors, newUplinkMetrics(s.uplink.Status))
 	}
 	server, err := admin.New(o)
 	if err != nil {
-		return exit.New(exit.Failure, "cannot start admin", b.Listen.Admin, err.Error())
+		return exit.New(exit.Failure, "cannot start admin", s.Listen.Admin, err.Error())
 	}
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
 		if err := server.Serve(context.Background()); err != nil {
-			b.listenerErrs <- err
+			s.listenerErrs <- err
 		}
 	}()
-	b.push("admin", func(ctx context.Context) error {
+	s.push("admin", func(ctx context.Context) error {
 		err := server.Close(ctx)
 		<-ended
 		return err

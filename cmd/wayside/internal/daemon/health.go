@@ -20,21 +20,21 @@ import (
 // problems collects the health problems of every part of the process. Problems of the broker
 // and the store are added in edge.Broker.Health, those of the uplink and the downlinks in
 // uplink.Status.Problems, and all others here. docs/health.md lists the codes.
-func (b *server) problems() edge.Problems {
-	l := b.broker.Health()
-	l = append(l, b.dataDir.Problems()...)
-	if clients := b.pulsarServer.Load(); clients != nil {
+func (s *server) problems() edge.Problems {
+	l := s.broker.Health()
+	l = append(l, s.dataDir.Problems()...)
+	if clients := s.pulsarServer.Load(); clients != nil {
 		l = append(l, clients.Problems()...)
 	}
-	for _, text := range b.inbound.Warnings() {
+	for _, text := range s.inbound.Warnings() {
 		l.Add("auth_credentials", edge.SeverityWarning, "%s", text)
 	}
-	if b.uplink == nil {
+	if s.uplink == nil {
 		return l
 	}
-	st := b.uplink.Status()
+	st := s.uplink.Status()
 	l = append(l, st.Problems()...)
-	for _, text := range b.uplinkCredentialWarnings(&st) {
+	for _, text := range s.uplinkCredentialWarnings(&st) {
 		l.Add("uplink_credentials", edge.SeverityWarning, "%s", text)
 	}
 	for _, f := range st.OrphanedRoutes {
@@ -93,14 +93,14 @@ type healthMonitor struct {
 }
 
 // startHealthMonitor loads the stored incidents and saves new ones until the server stops.
-func (b *server) startHealthMonitor() error {
-	m := &healthMonitor{collect: b.problems, values: b.store, now: time.Now, log: b.log}
+func (s *server) startHealthMonitor() error {
+	m := &healthMonitor{collect: s.problems, values: s.store, now: time.Now, log: s.log}
 	m.load()
-	b.health = m
+	s.health = m
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
-	running.Go(func() { m.run(ctx, b.uplinkChanged, &conditionLog{log: b.log, uplink: b.uplink}) })
-	b.push("health monitor", func(context.Context) error {
+	running.Go(func() { m.run(ctx, s.uplinkChanged, &conditionLog{log: s.log, uplink: s.uplink}) })
+	s.push("health monitor", func(context.Context) error {
 		cancel()
 		running.Wait()
 		return nil

@@ -64,33 +64,33 @@ func portOf(l net.Listener) int {
 }
 
 // wrapTLS makes a listener speak TLS.
-func (b *server) wrapTLS(l net.Listener) net.Listener { return auth.Secure(l, b.inbound.TLS) }
+func (s *server) wrapTLS(l net.Listener) net.Listener { return auth.Secure(l, s.inbound.TLS) }
 
 // advertised are the addresses that clients are told, "" for the one that each has dialled.
 // For those with TLS it is the same host, with the port that is listened on.
-func (b *server) advertised() (plain, tls string) {
-	configured := b.Listen.Advertised
+func (s *server) advertised() (plain, tls string) {
+	configured := s.Listen.Advertised
 	if configured == "" {
 		return "", ""
 	}
-	if b.listeners.pulsarTLS != nil {
-		tls = "pulsar+ssl://" + config.WithPort(config.AdvertisedHost(configured), portOf(b.listeners.pulsarTLS))
+	if s.listeners.pulsarTLS != nil {
+		tls = "pulsar+ssl://" + config.WithPort(config.AdvertisedHost(configured), portOf(s.listeners.pulsarTLS))
 	}
-	return config.WithPort(configured, portOf(b.listeners.pulsar)), tls
+	return config.WithPort(configured, portOf(s.listeners.pulsar)), tls
 }
 
 // knownHosts returns a function that reports whether a DNS name is configured for this broker:
 // in listen, or in the current TLS certificate.
-func (b *server) knownHosts() func(string) bool {
-	names := slices.Clone(b.Listen.AdminHosts)
-	for _, address := range []string{b.Listen.Advertised, b.Listen.Admin, b.Listen.AdminTLS} {
+func (s *server) knownHosts() func(string) bool {
+	names := slices.Clone(s.Listen.AdminHosts)
+	for _, address := range []string{s.Listen.Advertised, s.Listen.Admin, s.Listen.AdminTLS} {
 		names = append(names, config.AdvertisedHost(address))
 	}
 	return func(host string) bool {
 		if slices.ContainsFunc(names, func(name string) bool { return strings.EqualFold(strings.TrimSuffix(name, "."), host) }) {
 			return true
 		}
-		certificate := b.inbound.Certificate()
+		certificate := s.inbound.Certificate()
 		return certificate != nil && certificate.VerifyHostname(host) == nil
 	}
 }

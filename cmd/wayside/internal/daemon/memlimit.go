@@ -10,19 +10,19 @@ import (
 
 // limitMemory sets the runtime's limits. They are the process's, so the stop puts them
 // back.
-func (b *server) limitMemory() error {
-	limit := debug.SetMemoryLimit(b.Limits.Memory)
+func (s *server) limitMemory() error {
+	limit := debug.SetMemoryLimit(s.Limits.Memory)
 	restore := func() { debug.SetMemoryLimit(limit) }
-	if text, _ := b.env("GOGC"); text == "" {
-		percent := debug.SetGCPercent(gcPercent(b.Limits.Memory))
+	if text, _ := s.env("GOGC"); text == "" {
+		percent := debug.SetGCPercent(gcPercent(s.Limits.Memory))
 		restore = func() {
 			debug.SetMemoryLimit(limit)
 			debug.SetGCPercent(percent)
 		}
 	}
-	tuner := &memLimitTuner{maxLimit: b.Limits.Memory}
+	tuner := &memLimitTuner{maxLimit: s.Limits.Memory}
 	tuner.update()
-	b.push("memory limit", func(context.Context) error {
+	s.push("memory limit", func(context.Context) error {
 		tuner.stop()
 		restore()
 		return nil

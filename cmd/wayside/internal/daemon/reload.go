@@ -10,34 +10,34 @@ import (
 
 // reload applies what can be changed while running and says what needs a restart. A
 // configuration with errors changes nothing.
-func (b *server) reload(s config.Loaded, err error) (api.ReloadResult, error) {
+func (s *server) reload(cfg config.Loaded, err error) (api.ReloadResult, error) {
 	r := api.ReloadResult{Waiting: []string{}}
 	if err == nil {
-		err = b.reloadUplink(&s.Config)
+		err = s.reloadUplink(&cfg.Config)
 	}
 	if err != nil {
 		for _, line := range exit.Lines(err) {
-			b.log.Error("configuration not reloaded", "problem", line)
+			s.log.Error("configuration not reloaded", "problem", line)
 		}
 		return r, err
 	}
-	r.Waiting = b.Update(&s.Config)
-	b.level.Set(logLevel(b.Log.Level))
-	r.From = s.Source()
-	b.log.Info("configuration reloaded", "from", r.From)
+	r.Waiting = s.Update(&cfg.Config)
+	s.level.Set(logLevel(s.Log.Level))
+	r.From = cfg.Source()
+	s.log.Info("configuration reloaded", "from", r.From)
 	if len(r.Waiting) > 0 {
-		b.log.Warn("changed, but takes effect only after a restart", "keys", strings.Join(r.Waiting, ", "))
+		s.log.Warn("changed, but takes effect only after a restart", "keys", strings.Join(r.Waiting, ", "))
 	}
 	return r, nil
 }
 
 // reloadUplink hands routes, rate limit and tariff over.
-func (b *server) reloadUplink(from *config.Config) error {
-	if b.uplink == nil {
+func (s *server) reloadUplink(from *config.Config) error {
+	if s.uplink == nil {
 		return nil
 	}
-	if err := b.uplink.Reload(config.UplinkRoutes(from), from.Uplink.RateLimit); err != nil {
+	if err := s.uplink.Reload(config.UplinkRoutes(from), from.Uplink.RateLimit); err != nil {
 		return err
 	}
-	return b.uplink.SetDataCap(from.DataCap()) // checked as it was read
+	return s.uplink.SetDataCap(from.DataCap()) // checked as it was read
 }

@@ -44,38 +44,38 @@ func Run(ctx context.Context, opts Options) error {
 	}
 	level := &slog.LevelVar{}
 	level.Set(logLevel(cfg.Log.Level))
-	b := &server{
+	s := &server{
 		Loaded: cfg, log: newLogger(opts.Log, cfg.Log.Format, level, opts.Env), level: level, env: opts.Env,
 		listenerErrs: make(chan error, 3), reloads: make(chan chan reloadOutcome), stopping: make(chan struct{}),
 	}
-	if err := b.start(); err != nil {
-		return errors.Join(err, b.rollback())
+	if err := s.start(); err != nil {
+		return errors.Join(err, s.rollback())
 	}
-	b.log.Info("ready")
-	err = b.waitForSignal(ctx, opts.Signals, opts.Load)
-	close(b.stopping)
-	return errors.Join(err, b.shutdown(opts.Signals))
+	s.log.Info("ready")
+	err = s.waitForSignal(ctx, opts.Signals, opts.Load)
+	close(s.stopping)
+	return errors.Join(err, s.shutdown(opts.Signals))
 }
 
 // waitForSignal waits for what ends the broker, and reloads meanwhile when asked to.
-func (b *server) waitForSignal(ctx context.Context, signals <-chan os.Signal, load func() (config.Loaded, error)) error {
+func (s *server) waitForSignal(ctx context.Context, signals <-chan os.Signal, load func() (config.Loaded, error)) error {
 	for {
 		select {
-		case s := <-signals:
-			if s == syscall.SIGHUP {
-				_, _ = b.reload(load()) // it has logged what is wrong
+		case sig := <-signals:
+			if sig == syscall.SIGHUP {
+				_, _ = s.reload(load()) // it has logged what is wrong
 				continue
 			}
-			b.log.Info("stopping", "signal", s.String())
+			s.log.Info("stopping", "signal", sig.String())
 			return nil
-		case r := <-b.reloads:
-			done, err := b.reload(load())
+		case r := <-s.reloads:
+			done, err := s.reload(load())
 			r <- reloadOutcome{done, err}
 		case <-ctx.Done():
-			b.log.Info("stopping")
+			s.log.Info("stopping")
 			return nil
-		case err := <-b.listenerErrs:
-			b.log.Error("stopping, a listener failed", "err", err)
+		case err := <-s.listenerErrs:
+			s.log.Error("stopping, a listener failed", "err", err)
 			return exit.New(exit.Failure, "a listener failed", "the broker has stopped", err.Error())
 		}
 	}
@@ -83,27 +83,27 @@ func (b *server) waitForSignal(ctx context.Context, signals <-chan os.Signal, lo
 
 // shutdown ends the broker in order. A second signal, or the deadline, cuts what has not
 // ended: nothing that was confirmed is lost by it.
-func (b *server) shutdown(signals <-chan os.Signal) error {
+func (s *server) shutdown(signals <-chan os.Signal) error {
 	start := time.Now()
 	ctx, abort := context.WithTimeout(context.Background(), stopTimeout)
 	defer abort()
 	done := make(chan error, 1)
-	go func() { done <- b.stop(ctx) }()
+	go func() { done <- s.stop(ctx) }()
 	for {
 		select {
 		case err := <-done:
 			if err != nil {
-				return exit.New(exit.Failure, "did not stop cleanly", b.dataDir.Path, err.Error())
+				return exit.New(exit.Failure, "did not stop cleanly", s.dataDir.Path, err.Error())
 			}
-			b.log.Info("stopped", "took", time.Since(start).Round(time.Millisecond))
+			s.log.Info("stopped", "took", time.Since(start).Round(time.Millisecond))
 			return nil
-		case s := <-signals:
-			if s != syscall.SIGHUP {
-				b.log.Warn("cut short by a second signal", "signal", s.String())
+		case sig := <-signals:
+			if sig != syscall.SIGHUP {
+				s.log.Warn("cut short by a second signal", "signal", sig.String())
 				abort()
 			}
 		case <-ctx.Done():
-			return waitAfterAbort(done, b.dataDir.Path)
+			return waitAfterAbort(done, s.dataDir.Path)
 		}
 	}
 }
@@ -121,11 +121,11 @@ func waitAfterAbort(done <-chan error, path string) error {
 }
 
 // rollback undoes a start that failed half way.
-func (b *server) rollback() error {
+func (s *server) rollback() error {
 	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
 	defer cancel()
-	if err := b.stop(ctx); err != nil {
-		return exit.New(exit.Failure, "could not undo the start", b.Storage.Path, err.Error())
+	if err := s.stop(ctx); err != nil {
+		return exit.New(exit.Failure, "could not undo the start", s.Storage.Path, err.Error())
 	}
 	return nil
 }

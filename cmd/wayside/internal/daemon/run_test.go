@@ -43,12 +43,12 @@ func TestShutdownStackStopsInReverseOrder(t *testing.T) {
 // shutdownWith is a stop under way of a broker whose only step is the given one.
 func shutdownWith(step func(context.Context) error, signals ...os.Signal) error {
 	sent := make(chan os.Signal, len(signals))
-	for _, s := range signals {
-		sent <- s
+	for _, sig := range signals {
+		sent <- sig
 	}
-	b := &server{log: slog.New(slog.DiscardHandler), dataDir: host.DataDir{Path: "DIR"}}
-	b.push("clients", step)
-	return b.shutdown(sent)
+	s := &server{log: slog.New(slog.DiscardHandler), dataDir: host.DataDir{Path: "DIR"}}
+	s.push("clients", step)
+	return s.shutdown(sent)
 }
 
 func TestSecondSignalAbortsShutdown(t *testing.T) {
@@ -92,22 +92,22 @@ func TestShutdownHasADeadline(t *testing.T) {
 // A client that takes nothing costs the steps behind it no time, and is no failure.
 func TestStuckClientsLeaveTimeForTheRest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := &server{log: slog.New(slog.DiscardHandler)}
+		s := &server{log: slog.New(slog.DiscardHandler)}
 		stuck := func(ctx context.Context) error {
 			<-ctx.Done()
 			return ctx.Err()
 		}
 		start := time.Now()
-		if err := b.closeClients(t.Context(), stuck); err != nil || time.Since(start) != clientsTimeout {
+		if err := s.closeClients(t.Context(), stuck); err != nil || time.Since(start) != clientsTimeout {
 			t.Errorf("%v after %v", err, time.Since(start))
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), clientsTimeout/2)
 		defer cancel()
-		if err := b.closeClients(ctx, stuck); err == nil {
+		if err := s.closeClients(ctx, stuck); err == nil {
 			t.Error("a stop that was cut itself is not told")
 		}
 		broken := errors.New("broken")
-		if err := b.closeClients(t.Context(), func(context.Context) error { return broken }); !errors.Is(err, broken) {
+		if err := s.closeClients(t.Context(), func(context.Context) error { return broken }); !errors.Is(err, broken) {
 			t.Errorf("an error of another kind: %v", err)
 		}
 	})

@@ -72,8 +72,8 @@ func (v *sdNotifier) runWatchdog(ctx context.Context, ping func(done func(error)
 
 // notifyReady tells the service manager, if there is one, that the broker serves, and from then on
 // that its store gets on: one that hangs is restarted.
-func (b *server) notifyReady() error {
-	v := newSDNotifier(b.env, b.log)
+func (s *server) notifyReady() error {
+	v := newSDNotifier(s.env, s.log)
 	if v == nil {
 		return nil
 	}
@@ -82,9 +82,9 @@ func (b *server) notifyReady() error {
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		v.runWatchdog(ctx, b.store.Pulse)
+		v.runWatchdog(ctx, s.store.Pulse)
 	}()
-	b.push("service manager", func(context.Context) error {
+	s.push("service manager", func(context.Context) error {
 		v.notify("STOPPING=1")
 		cancel()
 		<-ended

@@ -50,75 +50,75 @@ type server struct {
 // start goes from the store up to the front ends. What it has started when it fails is
 // on the stack. Ports are bound before the directory is made: a start that fails leaves
 // nothing behind.
-func (b *server) start() error {
+func (s *server) start() error {
 	build := host.ReadBuild()
-	b.log.Info("starting", "version", build.Version, "commit", build.Commit, "go", build.GoVersion, "platform", build.Platform)
-	b.log.Info("configuration", "from", b.Source())
+	s.log.Info("starting", "version", build.Version, "commit", build.Commit, "go", build.GoVersion, "platform", build.Platform)
+	s.log.Info("configuration", "from", s.Source())
 	for _, step := range []func() error{
-		b.checkDataDir, b.bindListeners, b.loadInboundCredentials, b.limitMemory, b.openStore, b.resolveEdgeID, b.startJWKSRefresh, b.newUplink, b.openBroker,
-		b.startUplink, b.startHealthMonitor, b.startFrontEnds, b.notifyReady,
+		s.checkDataDir, s.bindListeners, s.loadInboundCredentials, s.limitMemory, s.openStore, s.resolveEdgeID, s.startJWKSRefresh, s.newUplink, s.openBroker,
+		s.startUplink, s.startHealthMonitor, s.startFrontEnds, s.notifyReady,
 	} {
 		if err := step(); err != nil {
 			return err
 		}
 	}
-	b.ready = true
+	s.ready = true
 	return nil
 }
 
-func (b *server) checkDataDir() (err error) {
-	if b.dataDir, err = b.DataDir(); err != nil {
+func (s *server) checkDataDir() (err error) {
+	if s.dataDir, err = s.DataDir(); err != nil {
 		return err
 	}
-	if b.dataDir.Exists && b.dataDir.InUse() {
-		return b.dataDir.InUseError(" or name another directory with --data")
+	if s.dataDir.Exists && s.dataDir.InUse() {
+		return s.dataDir.InUseError(" or name another directory with --data")
 	}
 	return nil
 }
 
-func (b *server) bindListeners() (err error) {
-	if b.listeners, err = listen(&b.Loaded); err != nil {
+func (s *server) bindListeners() (err error) {
+	if s.listeners, err = listen(&s.Loaded); err != nil {
 		return err
 	}
-	b.push("listeners", func(context.Context) error {
-		b.listeners.close()
+	s.push("listeners", func(context.Context) error {
+		s.listeners.close()
 		return nil
 	})
 	return nil
 }
 
-func (b *server) openBroker() (err error) {
-	if b.broker, err = broker.New(b.store, b.brokerOptions()); err != nil {
-		return exit.New(exit.Failure, "cannot read the data directory", b.dataDir.Path, err.Error())
+func (s *server) openBroker() (err error) {
+	if s.broker, err = broker.New(s.store, s.brokerOptions()); err != nil {
+		return exit.New(exit.Failure, "cannot read the data directory", s.dataDir.Path, err.Error())
 	}
-	b.push("broker", b.broker.Close)
+	s.push("broker", s.broker.Close)
 	return nil
 }
 
-func (b *server) brokerOptions() broker.Options {
+func (s *server) brokerOptions() broker.Options {
 	o := broker.DefaultOptions()
-	o.Logger, o.Boot, o.SinceBoot = b.log, host.BootID(b.log), host.SinceBoot
+	o.Logger, o.Boot, o.SinceBoot = s.log, host.BootID(s.log), host.SinceBoot
 	o.Synchronized, o.EarliestTime = host.ClockSynchronized, host.EarliestTime()
-	o.Memory = memory.NewLimiter(b.Limits.Memory)
-	o.AutoCreate, o.AutoCreateNamespaces = b.Topics.AutoCreate, b.Topics.AutoCreateNamespaces
-	o.AutoPartitions = int(b.Topics.AutoPartitions)
-	o.Deduplication, o.Namespaces = b.Topics.Deduplication, b.StaticPolicies()
-	o.Transactions, o.Marker = b.Topics.Transactions, pulsar.Marker
-	o.RelativeDelays = b.Topics.DelayedDelivery == "relative"
-	o.MaxMessageSize = int(b.Limits.MessageSize)
-	o.BacklogCheckInterval = b.Topics.BacklogCheckInterval
+	o.Memory = memory.NewLimiter(s.Limits.Memory)
+	o.AutoCreate, o.AutoCreateNamespaces = s.Topics.AutoCreate, s.Topics.AutoCreateNamespaces
+	o.AutoPartitions = int(s.Topics.AutoPartitions)
+	o.Deduplication, o.Namespaces = s.Topics.Deduplication, s.StaticPolicies()
+	o.Transactions, o.Marker = s.Topics.Transactions, pulsar.Marker
+	o.RelativeDelays = s.Topics.DelayedDelivery == "relative"
+	o.MaxMessageSize = int(s.Limits.MessageSize)
+	o.BacklogCheckInterval = s.Topics.BacklogCheckInterval
 	o.WhenFull = map[string]broker.FullPolicy{
 		"hold": broker.FullHold, "fail": broker.FullFail, "drop-oldest": broker.FullDropOldest,
-	}[b.Storage.WhenFull]
-	o.KeepAcked = b.Storage.KeepAcked
-	o.MaxUncompressedSize = b.MaxUncompressedSize()
+	}[s.Storage.WhenFull]
+	o.KeepAcked = s.Storage.KeepAcked
+	o.MaxUncompressedSize = s.MaxUncompressedSize()
 	o.BatchCodec = &batchCodec{limit: o.MaxUncompressedSize}
-	o.Authorize, o.SuperRoles = b.Auth.Enabled, b.Auth.Superusers
-	o.TopicsPerRole, o.SubscriptionsPerRole = int(b.Limits.RoleTopics), int(b.Limits.RoleSubscriptions)
-	o.SchemaStrategy, _ = edge.ParseSchemaStrategy(b.Schemas.Compatibility)
-	o.SchemaAutoUpdate, o.SchemaEnforced = b.Schemas.AutoUpdate, b.Schemas.Required
-	o.InternalTopic, o.OnDelete = b.uplink.InternalTopic, b.uplink.TopicDeleted
-	o.OnCreate, o.Reserved, o.OnClock = b.uplinkSubscriptions(), b.uplink.SystemSubscription, b.uplink.ClockChanged
+	o.Authorize, o.SuperRoles = s.Auth.Enabled, s.Auth.Superusers
+	o.TopicsPerRole, o.SubscriptionsPerRole = int(s.Limits.RoleTopics), int(s.Limits.RoleSubscriptions)
+	o.SchemaStrategy, _ = edge.ParseSchemaStrategy(s.Schemas.Compatibility)
+	o.SchemaAutoUpdate, o.SchemaEnforced = s.Schemas.AutoUpdate, s.Schemas.Required
+	o.InternalTopic, o.OnDelete = s.uplink.InternalTopic, s.uplink.TopicDeleted
+	o.OnCreate, o.Reserved, o.OnClock = s.uplinkSubscriptions(), s.uplink.SystemSubscription, s.uplink.ClockChanged
 	return o
 }
 

@@ -23,40 +23,40 @@ func TestConfigReachesComponentOptions(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	b := &server{log: slog.New(slog.DiscardHandler), env: cmdtest.Env()}
-	b.listeners.pulsar, b.dataDir.Path = l, "/data"
-	b.Storage.Quota, b.Storage.FileLimit, b.Storage.KeepAcked, b.Storage.CommitDelay = 11, 12, 13, 14*time.Second
-	b.Storage.SegmentSize = 100_000
-	b.Limits.MessageSize, b.Limits.Memory, b.Limits.Connections = 21, 22<<20, 23
-	b.Topics.Deduplication, b.Topics.BacklogCheckInterval = true, 31*time.Second
-	b.Listen.Advertised = "edge.example:7"
-	b.Uplink.URL, b.Uplink.RateLimit = "pulsar://cloud:1", 41
+	s := &server{log: slog.New(slog.DiscardHandler), env: cmdtest.Env()}
+	s.listeners.pulsar, s.dataDir.Path = l, "/data"
+	s.Storage.Quota, s.Storage.FileLimit, s.Storage.KeepAcked, s.Storage.CommitDelay = 11, 12, 13, 14*time.Second
+	s.Storage.SegmentSize = 100_000
+	s.Limits.MessageSize, s.Limits.Memory, s.Limits.Connections = 21, 22<<20, 23
+	s.Topics.Deduplication, s.Topics.BacklogCheckInterval = true, 31*time.Second
+	s.Listen.Advertised = "edge.example:7"
+	s.Uplink.URL, s.Uplink.RateLimit = "pulsar://cloud:1", 41
 
-	store := b.storeOptions()
+	store := s.storeOptions()
 	if store.Path != "/data" || store.Quota != 11 || store.FileLimit != 12 || store.CommitDelay != 14*time.Second || store.JournalSegment != 98_304 {
 		t.Errorf("store: %+v", store)
 	}
-	core := b.brokerOptions()
+	core := s.brokerOptions()
 	if core.KeepAcked != 13 || core.MaxMessageSize != 21 || !core.Deduplication || core.BacklogCheckInterval != 31*time.Second ||
 		core.AutoCreate || core.AutoCreateNamespaces {
 		t.Errorf("core: %+v", core)
 	}
 	for name, want := range map[string]broker.FullPolicy{"hold": broker.FullHold, "fail": broker.FullFail, "drop-oldest": broker.FullDropOldest} {
-		if b.Storage.WhenFull = name; b.brokerOptions().WhenFull != want {
-			t.Errorf("when_full %s becomes %v", name, b.brokerOptions().WhenFull)
+		if s.Storage.WhenFull = name; s.brokerOptions().WhenFull != want {
+			t.Errorf("when_full %s becomes %v", name, s.brokerOptions().WhenFull)
 		}
 	}
-	if b.Topics.Transactions = true; core.Transactions || !b.brokerOptions().Transactions || core.Marker == nil {
+	if s.Topics.Transactions = true; core.Transactions || !s.brokerOptions().Transactions || core.Marker == nil {
 		t.Error("transactions are mixed up")
 	}
-	if b.Topics.AutoCreate = true; !b.brokerOptions().AutoCreate || b.brokerOptions().AutoCreateNamespaces {
+	if s.Topics.AutoCreate = true; !s.brokerOptions().AutoCreate || s.brokerOptions().AutoCreateNamespaces {
 		t.Error("auto_create is mixed up")
 	}
-	clients := b.pulsarOptions()
+	clients := s.pulsarOptions()
 	if clients.MaxMessageSize != 21 || clients.Connections != 23 || clients.Advertised != "edge.example:7" {
 		t.Errorf("clients: %+v", clients)
 	}
-	if up := config.UplinkOptions(&b.Config, "pump"); up.URL != "pulsar://cloud:1" || up.RateLimit != 41 || up.MaxMessageSize != 21 || up.EdgeID != "pump" {
+	if up := config.UplinkOptions(&s.Config, "pump"); up.URL != "pulsar://cloud:1" || up.RateLimit != 41 || up.MaxMessageSize != 21 || up.EdgeID != "pump" {
 		t.Errorf("uplink: %+v", up)
 	}
 }
@@ -65,15 +65,15 @@ func TestConfigReachesComponentOptions(t *testing.T) {
 // before behind it.
 func TestMemoryLimitIsSet(t *testing.T) {
 	before := debug.SetMemoryLimit(-1)
-	b := &server{env: cmdtest.Env()}
-	b.Limits.Memory = 100 << 20
-	if err := b.limitMemory(); err != nil {
+	s := &server{env: cmdtest.Env()}
+	s.Limits.Memory = 100 << 20
+	if err := s.limitMemory(); err != nil {
 		t.Fatal(err)
 	}
 	if got := debug.SetMemoryLimit(-1); got > 100<<20 || got < 64<<20 {
 		t.Errorf("limit %d", got)
 	}
-	if err := b.stop(context.Background()); err != nil {
+	if err := s.stop(context.Background()); err != nil {
 		t.Fatal(err)
 	}
 	if got := debug.SetMemoryLimit(-1); got != before {

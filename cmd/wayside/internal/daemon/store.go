@@ -11,70 +11,70 @@ import (
 	"wayside/cmd/wayside/internal/units"
 )
 
-func (b *server) openStore() error {
-	undo, err := b.dataDir.Create()
+func (s *server) openStore() error {
+	undo, err := s.dataDir.Create()
 	if err != nil {
 		return err
 	}
-	b.push("data directory", func(context.Context) error {
-		if b.ready {
+	s.push("data directory", func(context.Context) error {
+		if s.ready {
 			return nil
 		}
 		return undo()
 	})
-	if b.store, err = boltstore.Open(b.storeOptions()); err != nil {
-		return b.openStoreError(err)
+	if s.store, err = boltstore.Open(s.storeOptions()); err != nil {
+		return s.openStoreError(err)
 	}
-	b.push("store", func(context.Context) error { return b.store.Close() })
-	b.dataDir.Opened, _ = os.Stat(b.dataDir.Path) // without it nothing is compared
-	b.logDataDir()
+	s.push("store", func(context.Context) error { return s.store.Close() })
+	s.dataDir.Opened, _ = os.Stat(s.dataDir.Path) // without it nothing is compared
+	s.logDataDir()
 	return nil
 }
 
-func (b *server) storeOptions() boltstore.Options {
+func (s *server) storeOptions() boltstore.Options {
 	o := boltstore.DefaultOptions()
-	o.Path, o.Logger, o.Medium = b.dataDir.Path, b.log, host.DeviceSerial(b.dataDir.Path)
-	o.Quota, o.FileLimit = b.Storage.Quota, b.FileLimit()
-	if b.dataDir.Capacity > 0 { // reserves are parts of what there can be
-		o.FileLimit = min(o.FileLimit, b.dataDir.Capacity)
+	o.Path, o.Logger, o.Medium = s.dataDir.Path, s.log, host.DeviceSerial(s.dataDir.Path)
+	o.Quota, o.FileLimit = s.Storage.Quota, s.FileLimit()
+	if s.dataDir.Capacity > 0 { // reserves are parts of what there can be
+		o.FileLimit = min(o.FileLimit, s.dataDir.Capacity)
 	}
-	o.CommitDelay = b.Storage.CommitDelay
+	o.CommitDelay = s.Storage.CommitDelay
 	// Acknowledged data goes by whole ledgers: quarters of what is to stay readable.
-	o.LedgerBytes = min(o.LedgerBytes, max(min(b.Storage.KeepAcked/4, o.FileLimit/32), 1<<20))
-	o.JournalBytes = journalBytes(b.Storage.KeepAcked, o.FileLimit)
-	o.JournalSegment = b.Storage.SegmentSize / segmentAlignment * segmentAlignment
+	o.LedgerBytes = min(o.LedgerBytes, max(min(s.Storage.KeepAcked/4, o.FileLimit/32), 1<<20))
+	o.JournalBytes = journalBytes(s.Storage.KeepAcked, o.FileLimit)
+	o.JournalSegment = s.Storage.SegmentSize / segmentAlignment * segmentAlignment
 	return o
 }
 
-func (b *server) openStoreError(err error) error {
+func (s *server) openStoreError(err error) error {
 	switch {
 	case errors.Is(err, boltstore.ErrLocked):
-		return b.dataDir.InUseError(" or name another directory with --data")
+		return s.dataDir.InUseError(" or name another directory with --data")
 	case errors.Is(err, boltstore.ErrFormat):
-		return exit.New(exit.Failure, "data directory was written by another version", b.dataDir.Path, "use that version, or name another directory with --data")
+		return exit.New(exit.Failure, "data directory was written by another version", s.dataDir.Path, "use that version, or name another directory with --data")
 	case errors.Is(err, os.ErrPermission):
-		return exit.New(exit.Failure, "cannot use the data directory", b.dataDir.Path, err.Error()+"; its files belong to somebody else, change their owner")
+		return exit.New(exit.Failure, "cannot use the data directory", s.dataDir.Path, err.Error()+"; its files belong to somebody else, change their owner")
 	}
-	return exit.New(exit.Failure, "cannot open the data directory", b.dataDir.Path, err.Error())
+	return exit.New(exit.Failure, "cannot open the data directory", s.dataDir.Path, err.Error())
 }
 
-func (b *server) logDataDir() {
-	b.log.Info("data directory", "path", b.dataDir.Path, "file_system", b.dataDir.FileSystem,
-		"free", units.HumanBytes(b.dataDir.Free), "quota", units.HumanBytes(b.Storage.Quota))
-	for _, w := range b.dataDir.Warnings() {
-		b.log.Warn(w, "path", b.dataDir.Path)
+func (s *server) logDataDir() {
+	s.log.Info("data directory", "path", s.dataDir.Path, "file_system", s.dataDir.FileSystem,
+		"free", units.HumanBytes(s.dataDir.Free), "quota", units.HumanBytes(s.Storage.Quota))
+	for _, w := range s.dataDir.Warnings() {
+		s.log.Warn(w, "path", s.dataDir.Path)
 	}
 }
 
 // resolveEdgeID finds the name of this device: the configured one, or the store's.
-func (b *server) resolveEdgeID() error {
-	id, err := host.ResolveEdgeID(b.store, b.Edge.ID, b.store.Copied(), host.ThisMachine(), host.Hostname(b.log))
+func (s *server) resolveEdgeID() error {
+	id, err := host.ResolveEdgeID(s.store, s.Edge.ID, s.store.Copied(), host.ThisMachine(), host.Hostname(s.log))
 	if err != nil {
-		return exit.New(exit.Failure, "cannot use the data directory", b.dataDir.Path, err.Error())
+		return exit.New(exit.Failure, "cannot use the data directory", s.dataDir.Path, err.Error())
 	}
-	if b.edgeID = id.Name; id.Warning != "" {
-		b.dataDir.CloneWarning = id.Warning
-		b.log.Warn(id.Warning, "path", b.dataDir.Path)
+	if s.edgeID = id.Name; id.Warning != "" {
+		s.dataDir.CloneWarning = id.Warning
+		s.log.Warn(id.Warning, "path", s.dataDir.Path)
 	}
 	return nil
 }

@@ -16,39 +16,39 @@ import (
 
 // newUplink checks everything that the uplink needs, before the broker is opened: the
 // broker asks it for the subscriptions that a new topic has from its beginning.
-func (b *server) newUplink() (err error) {
-	if b.Uplink.URL == "" {
+func (s *server) newUplink() (err error) {
+	if s.Uplink.URL == "" {
 		return nil
 	}
-	o := config.UplinkOptions(&b.Config, b.edgeID)
-	o.Logger = b.log
-	b.uplinkChanged = make(chan struct{}, 1)
+	o := config.UplinkOptions(&s.Config, s.edgeID)
+	o.Logger = s.log
+	s.uplinkChanged = make(chan struct{}, 1)
 	o.OnStateChange = func() {
 		select {
-		case b.uplinkChanged <- struct{}{}:
+		case s.uplinkChanged <- struct{}{}:
 		default:
 		}
 	}
-	o.Auth, b.uplinkFiles = creds.UplinkAuth(&b.Config, b.log)
-	if err := b.loadFiles(b.uplinkFiles, "the uplink waits for a file, topics are served meanwhile"); err != nil {
+	o.Auth, s.uplinkFiles = creds.UplinkAuth(&s.Config, s.log)
+	if err := s.loadFiles(s.uplinkFiles, "the uplink waits for a file, topics are served meanwhile"); err != nil {
 		return err
 	}
-	o.Store = b.store
-	if b.uplink, err = uplink.New(o); err != nil {
+	o.Store = s.store
+	if s.uplink, err = uplink.New(o); err != nil {
 		return exit.New(exit.Usage, "wrong configuration", "uplink", err.Error())
 	}
 	return nil
 }
 
 // startUplink lets it forward. It stops before the broker does.
-func (b *server) startUplink() error {
-	if b.uplink == nil {
-		b.log.Info("uplink", "state", "off", "routes", len(b.Uplink.Routes), "downlinks", len(b.Uplink.Downlinks))
+func (s *server) startUplink() error {
+	if s.uplink == nil {
+		s.log.Info("uplink", "state", "off", "routes", len(s.Uplink.Routes), "downlinks", len(s.Uplink.Downlinks))
 		return nil
 	}
-	b.uplink.Start(b.broker)
-	b.push("uplink", b.stopUplink)
-	b.log.Info("uplink", "state", "on", "target", b.Uplink.URL, "routes", len(b.Uplink.Routes), "downlinks", len(b.Uplink.Downlinks), "edge_id", b.edgeID)
+	s.uplink.Start(s.broker)
+	s.push("uplink", s.stopUplink)
+	s.log.Info("uplink", "state", "on", "target", s.Uplink.URL, "routes", len(s.Uplink.Routes), "downlinks", len(s.Uplink.Downlinks), "edge_id", s.edgeID)
 	return nil
 }
 
@@ -58,20 +58,20 @@ const uplinkStopTimeout = 2 * time.Second
 
 // stopUplink closes the uplink. A cloud that does not answer is not an error: the
 // plan of every send was synced before it left, so the next start resends it safely.
-func (b *server) stopUplink(ctx context.Context) error {
+func (s *server) stopUplink(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, uplinkStopTimeout)
 	defer cancel()
-	if b.uplink.Close(ctx) != nil {
-		b.log.Info("stopped waiting for the cloud; unconfirmed messages are resent after the next start")
+	if s.uplink.Close(ctx) != nil {
+		s.log.Info("stopped waiting for the cloud; unconfirmed messages are resent after the next start")
 	}
 	return nil
 }
 
-func (b *server) uplinkSubscriptions() func(edge.TopicName) []string {
-	if b.uplink == nil {
+func (s *server) uplinkSubscriptions() func(edge.TopicName) []string {
+	if s.uplink == nil {
 		return nil
 	}
-	return b.uplink.InitialSubscriptions
+	return s.uplink.InitialSubscriptions
 }
 
 // maxUplinkTopics bounds the topics of the uplink that are told by name: in the status the
@@ -79,13 +79,13 @@ func (b *server) uplinkSubscriptions() func(edge.TopicName) []string {
 const maxUplinkTopics = 100
 
 // uplinkStatus returns the uplink section of the status.
-func (b *server) uplinkStatus() *api.Status {
-	if b.uplink == nil {
-		return &api.Status{State: api.Off, EdgeID: b.edgeID, Routes: len(b.Uplink.Routes), Topics: []api.TopicStatus{}, Downlinks: []api.DownlinkStatus{}, ByRoute: []api.RouteStatus{}}
+func (s *server) uplinkStatus() *api.Status {
+	if s.uplink == nil {
+		return &api.Status{State: api.Off, EdgeID: s.edgeID, Routes: len(s.Uplink.Routes), Topics: []api.TopicStatus{}, Downlinks: []api.DownlinkStatus{}, ByRoute: []api.RouteStatus{}}
 	}
-	st := b.uplink.Status()
+	st := s.uplink.Status()
 	r := st.Report(maxUplinkTopics)
-	r.EdgeID, r.Credentials = b.edgeID, b.uplinkCredentialWarnings(&st)
+	r.EdgeID, r.Credentials = s.edgeID, s.uplinkCredentialWarnings(&st)
 	return r
 }
 
