@@ -15,8 +15,17 @@ var (
 		"edge", "edge/memory", "edge/broker", "edge/topic", "edge/catalog", "edge/schema", "edge/txn",
 		"edge/clock", "edge/listener",
 	}
-	codec = []string{"wire", "wire/pulsarpb"}
+	codec   = []string{"wire", "wire/pulsarpb"}
+	product = []string{"boltstore/...", "edge/...", "uplink/...", "wire/..."}
 )
+
+// cmd returns the paths of packages below cmd/wayside/internal.
+func cmd(names ...string) (paths []string) {
+	for _, name := range names {
+		paths = append(paths, "cmd/wayside/internal/"+name)
+	}
+	return paths
+}
 
 // layers lists the packages of this module that each package may import. The first matching row
 // applies, and every package must match one. docs/architecture.md has the same rules as a diagram.
@@ -24,7 +33,13 @@ var layers = []struct {
 	pkg     string
 	imports []string
 }{
-	{"cmd/...", []string{"cmd/...", "configs", "boltstore/...", "edge/...", "uplink/...", "wire/..."}},
+	// Only the daemon composes the product, and nothing but main imports the command line.
+	{"cmd/wayside", cmd("cli")},
+	{"cmd/wayside/internal/genman", cmd("cli")},
+	{"cmd/wayside/internal/cli", slices.Concat(product, cmd("daemon", "doctor", "adminclient", "config", "host", "exit", "units", "tty"), []string{"configs"})},
+	{"cmd/wayside/internal/daemon", slices.Concat(product, cmd("creds", "config", "host", "exit", "units"))},
+	{"cmd/wayside/internal/doctor", slices.Concat(product, cmd("adminclient", "creds", "config", "host", "exit", "units"))},
+	{"cmd/wayside/internal/...", slices.Concat(product, cmd("config", "host", "exit", "units", "tty"))},
 	{"configs", nil},
 	{"docs/...", nil},
 

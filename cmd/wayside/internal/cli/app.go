@@ -33,17 +33,20 @@ type App struct {
 func (a *App) Run(ctx context.Context, args []string) int {
 	safe := *a
 	safe.Stdout, safe.Stderr = tty.EscapingWriter{W: a.Stdout}, tty.EscapingWriter{W: a.Stderr}
-	root := safe.rootCommand()
+	root := safe.Command()
 	root.SetArgs(args)
 	return exit.Print(safe.Stderr, root.ExecuteContext(ctx))
 }
 
-func (a *App) rootCommand() *cobra.Command {
+// Command returns the root of the command tree. The documentation is generated from it.
+func (a *App) Command() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "wayside",
 		Short: "A lean edge broker that speaks Pulsar and forwards topics to the cloud",
-		Args:  unknownCommand,
-		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
+		Long: "Wayside is a store-and-forward message broker. It speaks the Apache Pulsar protocol and forwards topics to a cloud cluster.\n\n" +
+			"Exit status: 0 success, 1 failure (for status: degraded), 2 invalid usage or configuration, 3 broker unreachable, 4 data directory in use.",
+		Args: unknownCommand,
+		RunE: func(c *cobra.Command, _ []string) error { return c.Help() },
 
 		SilenceErrors: true,
 		SilenceUsage:  true,
@@ -58,7 +61,7 @@ func (a *App) rootCommand() *cobra.Command {
 	}
 	a.addAuthFlags(clientCommands...)
 	root.AddCommand(clientCommands...)
-	root.AddCommand(a.serveCommand(), a.configCommand(), a.doctorCommand(), a.storeCommand(), a.tokenCommand(), a.versionCommand(), a.manCommand(root))
+	root.AddCommand(a.serveCommand(), a.configCommand(), a.doctorCommand(), a.storeCommand(), a.tokenCommand(), a.versionCommand())
 	return root
 }
 

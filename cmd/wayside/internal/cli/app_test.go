@@ -43,15 +43,8 @@ func TestUsageErrors(t *testing.T) {
 	}
 }
 
-func TestVersionManCompletion(t *testing.T) {
+func TestVersionCompletionAndHelp(t *testing.T) {
 	run(t, "", "version").want(t, exit.OK, "wayside ", "")
-	o := run(t, "", "man")
-	o.want(t, exit.OK, ".TH WAYSIDE 1", "")
-	for _, text := range []string{"serve", "config default", "status", "produce TOPIC", "consume TOPIC", "demo", "uplink pause [ROUTE]", "uplink routes", "version", "completion SHELL", `\-\-set`, ".SH EXIT STATUS"} {
-		if !strings.Contains(o.stdout, text) {
-			t.Errorf("the manual lacks %q", text)
-		}
-	}
 	run(t, "", "completion", "bash").want(t, exit.OK, "bash completion", "")
 	run(t, "").want(t, exit.OK, "Usage:", "")
 }

@@ -1,0 +1,32 @@
+// Package daemon assembles a broker from its components and manages its lifetime.
+//
+// # Startup
+//
+// [Run] starts the components from the inside out:
+//
+//  1. Check the data directory, bind the listeners and read the credential files. Nothing has been
+//     written so far.
+//  2. Set the memory limit, open the store and resolve the edge ID.
+//  3. Create the uplink, open the broker and start the uplink. The uplink is created first because
+//     the broker asks it which subscriptions a new topic needs.
+//  4. Start the health monitor and the front ends, and notify systemd.
+//
+// A new front end is started in startFrontEnds.
+//
+// # Shutdown
+//
+// Each step pushes its stop function on a stack. Shutdown, and the rollback of a failed start, run
+// the stack in reverse under one deadline; a second signal aborts it. Aborting loses no acknowledged
+// message, because the store syncs before it acknowledges. A failed first start removes the data
+// directory that it created.
+//
+// # Reload
+//
+// SIGHUP and the admin API both reload the configuration on the goroutine that called Run, which is
+// the only one that modifies it. An invalid configuration changes nothing.
+//
+// # Endpoints and metrics
+//
+// The daemon supplies the parts of the admin API that involve more than the broker: uplink control,
+// backups, health, and the metrics of the uplink, the disk and the TLS certificate.
+package daemon
