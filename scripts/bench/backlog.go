@@ -20,56 +20,57 @@ import (
 )
 
 const (
-	backlogTopic  = "bench-backlog"
-	shallowDepth  = 10_000           // messages of the broker that the deep one is set against
-	backlogRounds = 15               // of a second each on both, in turn
-	spaceReturns  = 30 * time.Second // within which the disk's space has to come back
-	emptyStore    = 512 << 20        // what the files of a store without messages take at most, bytes
+	backlogTopic   = "bench-backlog"
+	smallBacklog   = 10_000           // backlog of the reference broker, in messages
+	backlogRounds  = 15               // each round publishes to both brokers for a second
+	reclaimTimeout = 30 * time.Second // deadline for reclaiming disk space
+	emptyStore     = 512 << 20        // maximum size of an empty store, in bytes
 )
 
-func backlogKept() topic { return topic{name: backlogTopic, subscriptions: []string{"keep"}} }
+func retainedBacklogTopic() topic { return topic{name: backlogTopic, subscriptions: []string{"keep"}} }
 
-// A depth is one run of the backlog benchmark.
-type depth struct {
-	peer    *peer
-	driver  *pulsarDriver
-	size    int
-	first   int           // messages that carry their number
-	count   int           // all that were published
-	highest *atomic.Int64 // anonymous memory since the last step began
+// A backlogRun is one run of the backlog benchmark.
+type backlogRun struct {
+	peer     *peer
+	driver   *pulsarDriver
+	size     int
+	numbered int           // initial messages, which carry their sequence number
+	count    int           // all published messages
+	peak     *atomic.Int64 // peak anonymous memory of the current step, in bytes
 }
 
-// backlog fills a broker in a memory cgroup with a long backlog, kills it, starts it on cold files, consumes all, and
-// tells memory, disk and times of each step.
+// backlog builds a large backlog on a broker in a memory cgroup, kills the broker, restarts it with
+// a cold page cache and consumes the backlog. It prints the memory, disk space and duration of each
+// step.
 func backlog(args []string) error {
 	f := flag.NewFlagSet("backlog", flag.ExitOnError)
-	wayside := f.String("wayside", "", "`FILE` of the broker")
-	data := f.String("data", "", "`FOLDER` for its data (a new one, removed at the end)")
-	gigabytes := f.Float64("gb", 10, "payload of the backlog, GB")
-	size := f.Int("size", 1000, "payload of a message, bytes")
-	limit := f.Int64("cgroup", 64<<20, "`BYTES` of memory for the broker")
+	wayside := f.String("wayside", "", "`path` of the wayside binary")
+	data := f.String("data", "", "data `directory` (default: a temporary one)")
+	gigabytes := f.Float64("gb", 10, "total payload of the backlog in GB")
+	size := f.Int("size", 1000, "payload size in bytes")
+	limit := f.Int64("cgroup", 64<<20, "memory limit of the broker's cgroup in `bytes`")
 	if err := f.Parse(args); err != nil {
 		return err
 	}
-	folder, leave, err := dataFolder(*data)
+	dir, cleanup, err := dataDir(*data)
 	if err != nil {
 		return err
 	}
-	defer leave()
-	cage, err := newCage(*limit)
+	defer cleanup()
+	group, err := newCgroup(*limit)
 	if err != nil {
-		fmt.Printf("no memory cgroup, so nothing enforces the limit: %v\n", err)
+		fmt.Printf("cannot create a memory cgroup; the limit is not enforced: %v\n", err)
 	} else {
 		fmt.Printf("memory cgroup of %.0f MiB\n", mib(*limit))
 	}
-	defer cage.leave()
-	fmt.Println(fileSystem(folder))
-	p, d, err := memoryPeer(cage.around([]string{*wayside}), folder, "deep", "--set", "storage.quota=64GiB")
+	defer group.remove()
+	fmt.Println(fileSystem(dir))
+	p, d, err := startWayside(group.wrap([]string{*wayside}), dir, "deep", "--set", "storage.quota=64GiB")
 	if err != nil {
 		return err
 	}
 	defer p.stop()
-	shallow, sd, err := memoryPeer([]string{*wayside}, folder, "shallow", "--set", "storage.quota=64GiB")
+	shallow, sd, err := startWayside([]string{*wayside}, dir, "shallow", "--set", "storage.quota=64GiB")
 	if err != nil {
 		return err
 	}
@@ -78,15 +79,15 @@ func backlog(args []string) error {
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	defer cancel()
-	b := &depth{peer: p, driver: d, size: *size, first: int(*gigabytes * 1e9 / float64(*size))}
-	b.highest = watchPeak(ctx, &watching, p)
-	if err := fill(sd, backlogKept(), shallowDepth, b.size); err != nil {
+	b := &backlogRun{peer: p, driver: d, size: *size, numbered: int(*gigabytes * 1e9 / float64(*size))}
+	b.peak = watchPeak(ctx, &watching, p)
+	if err := fill(sd, retainedBacklogTopic(), smallBacklog, b.size); err != nil {
 		return err
 	}
 	return b.run(sd)
 }
 
-func (b *depth) run(shallow *pulsarDriver) error {
+func (b *backlogRun) run(shallow *pulsarDriver) error {
 	for _, step := range []struct {
 		name string
 		do   func() (string, error)
@@ -97,17 +98,17 @@ func (b *depth) run(shallow *pulsarDriver) error {
 		{"consume", b.consume},
 		{"trim", b.trim},
 	} {
-		b.highest.Store(0)
-		told, err := step.do()
+		b.peak.Store(0)
+		summary, err := step.do()
 		if err != nil {
 			return fmt.Errorf("%s: %w", step.name, err)
 		}
-		fmt.Printf("%-8s %s; at most %.1f MiB anonymous, files %.0f MB\n", step.name, told, mib(b.highest.Load()), float64(diskUse(b.peer.dir))/1e6)
+		fmt.Printf("%-8s %s; peak anonymous memory %.1f MiB, files %.0f MB\n", step.name, summary, mib(b.peak.Load()), float64(diskUse(b.peer.dir))/1e6)
 	}
 	return nil
 }
 
-// fill publishes messages that carry their number, in batches, and that nobody takes away.
+// fill publishes count numbered messages in batches. The topic's subscriptions retain them.
 func fill(d *pulsarDriver, t topic, count, size int) error {
 	if err := d.prepare(t); err != nil {
 		return err
@@ -132,26 +133,26 @@ func fill(d *pulsarDriver, t topic, count, size int) error {
 		return err
 	}
 	if n := failed.Load(); n > 0 {
-		return fmt.Errorf("%d of %d messages were not taken", n, count)
+		return fmt.Errorf("%d of %d messages were rejected", n, count)
 	}
 	return nil
 }
 
-func (b *depth) publish() (string, error) {
+func (b *backlogRun) publish() (string, error) {
 	begin := time.Now()
-	b.count = b.first
-	err := fill(b.driver, backlogKept(), b.first, b.size)
-	return fmt.Sprintf("%d messages of %d bytes, %.0f a second", b.first, b.size, float64(b.first)/time.Since(begin).Seconds()), err
+	b.count = b.numbered
+	err := fill(b.driver, retainedBacklogTopic(), b.numbered, b.size)
+	return fmt.Sprintf("%d messages of %d bytes, %.0f per second", b.numbered, b.size, float64(b.numbered)/time.Since(begin).Seconds()), err
 }
 
-// latency publishes one by one, in turn to the topic with the long backlog and to one with a short one.
-func (b *depth) latency(shallow *pulsarDriver) (string, error) {
-	var of [2][]time.Duration
+// latency compares synchronous publish latency on the large backlog with that on a small one.
+func (b *backlogRun) latency(shallow *pulsarDriver) (string, error) {
+	var rounds [2][]time.Duration
 	var ratios []float64
 	for range backlogRounds {
-		var late [2]time.Duration
+		var p99 [2]time.Duration
 		for i, d := range []*pulsarDriver{b.driver, shallow} {
-			p, err := d.open(backlogKept(), 0)
+			p, err := d.open(retainedBacklogTopic(), 0)
 			if err != nil {
 				return "", err
 			}
@@ -164,22 +165,22 @@ func (b *depth) latency(shallow *pulsarDriver) (string, error) {
 				b.count += len(took)
 			}
 			slices.Sort(took)
-			late[i] = took[len(took)*99/100]
-			of[i] = append(of[i], late[i])
+			p99[i] = took[len(took)*99/100]
+			rounds[i] = append(rounds[i], p99[i])
 		}
-		ratios = append(ratios, float64(late[0])/float64(late[1]))
+		ratios = append(ratios, float64(p99[0])/float64(p99[1]))
 	}
 	slices.Sort(ratios)
-	for i := range of {
-		slices.Sort(of[i])
+	for i := range rounds {
+		slices.Sort(rounds[i])
 	}
 	n := len(ratios)
-	return fmt.Sprintf("p99 of a publish %v behind all that, %v behind %d messages: %.2fx (%.2f–%.2f)",
-		of[0][n/2].Round(10*time.Microsecond), of[1][n/2].Round(10*time.Microsecond), shallowDepth, ratios[n/2], ratios[n/4], ratios[n*3/4]), nil
+	return fmt.Sprintf("publish p99 %v with the full backlog, %v with %d messages: %.2fx (%.2f-%.2f)",
+		rounds[0][n/2].Round(10*time.Microsecond), rounds[1][n/2].Round(10*time.Microsecond), smallBacklog, ratios[n/2], ratios[n/4], ratios[n*3/4]), nil
 }
 
-// restart kills the broker and starts it when none of its files is in memory.
-func (b *depth) restart() (string, error) {
+// restart kills the broker, drops the page cache if permitted, and starts the broker again.
+func (b *backlogRun) restart() (string, error) {
 	if err := b.peer.process.Process.Signal(syscall.SIGKILL); err != nil {
 		return "", err
 	}
@@ -194,7 +195,7 @@ func (b *depth) restart() (string, error) {
 		return "", err
 	}
 	listens := time.Since(begin)
-	p, err := b.driver.open(backlogKept(), 0)
+	p, err := b.driver.open(retainedBacklogTopic(), 0)
 	if err != nil {
 		return "", err
 	}
@@ -203,12 +204,12 @@ func (b *depth) restart() (string, error) {
 	if err := p.publish(make([]byte, b.size)); err != nil {
 		return "", err
 	}
-	return fmt.Sprintf("killed, started on %s files: listens after %v, first receipt after %v", files,
+	return fmt.Sprintf("killed and restarted with a %s page cache: listening after %v, first receipt after %v", files,
 		listens.Round(time.Millisecond), time.Since(begin).Round(time.Millisecond)), nil
 }
 
-// consume takes everything and looks whether what carries a number comes in order.
-func (b *depth) consume() (string, error) {
+// consume reads the whole backlog and checks the order of the numbered messages.
+func (b *backlogRun) consume() (string, error) {
 	c, err := b.driver.client()
 	if err != nil {
 		return "", err
@@ -227,8 +228,8 @@ func (b *depth) consume() (string, error) {
 		if err != nil {
 			return "", fmt.Errorf("message %d of %d: %w", i, b.count, err)
 		}
-		if n := binary.BigEndian.Uint64(m.Payload()); i < b.first && n != uint64(i) {
-			return "", fmt.Errorf("message %d came in the place of %d", n, i)
+		if n := binary.BigEndian.Uint64(m.Payload()); i < b.numbered && n != uint64(i) {
+			return "", fmt.Errorf("got message %d, want %d", n, i)
 		}
 		if i%1000 == 999 || i == b.count-1 {
 			if err := s.AckCumulative(m); err != nil {
@@ -236,32 +237,32 @@ func (b *depth) consume() (string, error) {
 			}
 		}
 	}
-	return fmt.Sprintf("all %d in order, %.0f a second", b.count, float64(b.count)/time.Since(begin).Seconds()), nil
+	return fmt.Sprintf("all %d in order, %.0f per second", b.count, float64(b.count)/time.Since(begin).Seconds()), nil
 }
 
-// trim waits until what was consumed is gone from the disk.
-func (b *depth) trim() (string, error) {
+// trim deletes the consumed messages and waits until their disk space is reclaimed.
+func (b *backlogRun) trim() (string, error) {
 	begin := time.Now()
-	answer, err := http.Post(b.driver.admin+"/admin/v2/persistent/public/default/"+backlogTopic+"/trim", "application/json", nil)
+	response, err := http.Post(b.driver.admin+"/admin/v2/persistent/public/default/"+backlogTopic+"/trim", "application/json", nil)
 	if err != nil {
 		return "", err
 	}
-	answer.Body.Close()
-	if answer.StatusCode != http.StatusOK {
-		return "", fmt.Errorf("status %d", answer.StatusCode)
+	response.Body.Close()
+	if response.StatusCode != http.StatusOK {
+		return "", fmt.Errorf("status %d", response.StatusCode)
 	}
-	asked := time.Since(begin)
-	most := int64(b.size)*int64(b.first)/10 + emptyStore
-	for diskUse(b.peer.dir) > most {
-		if time.Since(begin) > spaceReturns {
-			return "", errors.New("the space does not come back")
+	requestTime := time.Since(begin)
+	maxBytes := int64(b.size)*int64(b.numbered)/10 + emptyStore
+	for diskUse(b.peer.dir) > maxBytes {
+		if time.Since(begin) > reclaimTimeout {
+			return "", errors.New("disk space was not reclaimed")
 		}
 		time.Sleep(50 * time.Millisecond)
 	}
-	return fmt.Sprintf("took %v, space is back after %v", asked.Round(time.Millisecond), time.Since(begin).Round(time.Millisecond)), nil
+	return fmt.Sprintf("took %v, space reclaimed after %v", requestTime.Round(time.Millisecond), time.Since(begin).Round(time.Millisecond)), nil
 }
 
-// diskUse is what the files of a folder take on the disk, bytes.
+// diskUse returns the bytes allocated to the files below dir.
 func diskUse(dir string) (n int64) {
 	_ = filepath.WalkDir(dir, func(_ string, e fs.DirEntry, err error) error {
 		if err != nil || e.IsDir() {

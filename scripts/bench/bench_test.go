@@ -6,8 +6,7 @@ import (
 	"time"
 )
 
-// TestNullBrokerReceiptsEverything publishes in every way with the official client.
-func TestNullBrokerReceiptsEverything(t *testing.T) {
+func TestNullBrokerAcknowledgesEveryPublishMode(t *testing.T) {
 	address, err := freeAddress()
 	if err != nil {
 		t.Fatal(err)
@@ -24,27 +23,27 @@ func TestNullBrokerReceiptsEverything(t *testing.T) {
 		}
 	}
 	d := &pulsarDriver{url: "pulsar://" + address}
-	for _, c := range cells() {
+	for _, c := range scenarios() {
 		if c.kind != publish {
 			continue
 		}
-		publishers, err := c.open(&peer{driver: d}, kept(), 100)
+		publishers, err := c.open(&peer{driver: d}, retainedTopic(), 100)
 		if err != nil {
 			t.Fatalf("%s: %v", c.name, err)
 		}
 		latencies, err := asynchronous(publishers[0], 100, 10*time.Millisecond)
 		if err != nil || len(latencies) == 0 {
-			t.Errorf("%s: %d receipts, %v", c.name, len(latencies), err)
+			t.Errorf("%s: got %d receipts, error %v", c.name, len(latencies), err)
 		}
 		closeAll(publishers)
 	}
 }
 
-func TestNullBrokerClosesOnNonsense(t *testing.T) {
+func TestNullBrokerRejectsMalformedFrames(t *testing.T) {
 	for name, frame := range map[string]string{
-		"too large":    "\xff\xff\xff\xff",
-		"too small":    "\x00\x00\x00\x01x",
-		"command long": "\x00\x00\x00\x08\x00\x00\x00\x09abcd",
+		"too large":        "\xff\xff\xff\xff",
+		"too small":        "\x00\x00\x00\x01x",
+		"command too long": "\x00\x00\x00\x08\x00\x00\x00\x09abcd",
 	} {
 		near, far := net.Pipe()
 		s := newNullSession(far, "", nil)
@@ -54,7 +53,7 @@ func TestNullBrokerClosesOnNonsense(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := <-failed; err == nil {
-			t.Errorf("%s: accepted", name)
+			t.Errorf("%s: got no error", name)
 		}
 		near.Close()
 	}

@@ -14,37 +14,38 @@ import (
 	"time"
 )
 
-const smallSize = 128 // bytes of a message that is drained or fanned out
+const smallSize = 128 // payload bytes in drain and fan-out scenarios
 
-// A comparison is what one run measures.
+// A comparison is one invocation of the benchmark.
 type comparison struct {
-	peers   []*peer
-	cells   []cell
-	reps    int
-	warm    int // repetitions before them
-	options options
-	failed  int // runs
+	peers     []*peer
+	scenarios []scenario
+	reps      int
+	warm      int // warm-up repetitions
+	options   options
+	failed    int // number of failed runs
 }
 
-// compare measures the chosen peers with the chosen cells and prints a table for each kind of cell and size.
+// compare runs the selected scenarios against the selected peers, and prints one table per kind and
+// payload size.
 func compare(args []string) error {
 	f := flag.NewFlagSet("bench", flag.ExitOnError)
 	var files programs
-	f.StringVar(&files.wayside, "wayside", "", "`FILE` of the broker under test")
-	f.StringVar(&files.nats, "nats", "", "`FILE` of nats-server")
-	f.StringVar(&files.redis, "redis", "", "`FILE` of redis-server")
-	f.StringVar(&files.mosquitto, "mosquitto", "", "`FILE` of mosquitto")
-	f.StringVar(&files.pulsar, "pulsar", "", "`SCRIPT` that starts and stops a Pulsar: scripts/dev/pulsar")
-	names := f.String("peers", defaultPeers, "`NAMES`, the first is set against the others: "+candidateNames(candidates(files, ""))+", or all")
-	chosen := f.String("cells", defaultCells, "`NAMES`, or what they begin with before a dash: "+cellNames(cells())+", or all")
-	data := f.String("data", "", "`FOLDER` below which a new one for all data is made, and removed at the end")
+	f.StringVar(&files.wayside, "wayside", "", "`path` of the wayside binary")
+	f.StringVar(&files.nats, "nats", "", "`path` of nats-server")
+	f.StringVar(&files.redis, "redis", "", "`path` of redis-server")
+	f.StringVar(&files.mosquitto, "mosquitto", "", "`path` of mosquitto")
+	f.StringVar(&files.pulsar, "pulsar", "", "`path` of scripts/dev/pulsar")
+	names := f.String("peers", defaultPeers, "`names` of the brokers; the first is compared with the others: "+candidateNames(candidates(files, ""))+", or all")
+	chosen := f.String("cells", defaultScenarios, "`names` of the scenarios, or their prefixes before a dash: "+scenarioNames(scenarios())+", or all")
+	data := f.String("data", "", "`directory` in which to create the temporary data directory")
 	reps := f.Int("reps", 3, "repetitions")
-	warm := f.Int("warm", 1, "repetitions before them that do not count: a server in Java wants one")
-	secs := f.Float64("secs", 3, "seconds of one run of publishing or fanning out")
-	sizes := f.String("sizes", "128,1024", "payload `BYTES` of publishing, with commas between; all else is done with 128")
-	drained := f.Int("drain", 100_000, "messages that are drained")
-	consumers := f.Int("consumers", 100, "consumers that are fanned out to")
-	rate := f.Float64("rate", 100, "messages a second to all of them; ten times that to those that divide them")
+	warm := f.Int("warm", 1, "warm-up repetitions, which are not counted")
+	secs := f.Float64("secs", 3, "duration of a publish or fan-out run in seconds")
+	sizes := f.String("sizes", "128,1024", "comma-separated payload sizes of the publish scenarios in `bytes`; the others use 128")
+	drained := f.Int("drain", 100_000, "messages in a drain run")
+	consumers := f.Int("consumers", 100, "consumers in a fan-out run")
+	rate := f.Float64("rate", 100, "messages per second in a fan-out run; ten times as many on a shared subscription")
 	if err := f.Parse(args); err != nil {
 		return err
 	}
@@ -53,35 +54,35 @@ func compare(args []string) error {
 		return err
 	}
 	c := &comparison{reps: *reps, warm: *warm, options: options{
-		long: time.Duration(*secs * float64(time.Second)), drain: *drained, consumers: *consumers, rate: *rate,
+		duration: time.Duration(*secs * float64(time.Second)), drain: *drained, consumers: *consumers, rate: *rate,
 	}}
 	if f.NArg() > 0 || *reps < 1 || *warm < 0 || *secs <= 0 || *drained < 1 || *consumers < 2 || *rate <= 0 {
-		return fmt.Errorf("want flags with positive numbers, 2 consumers at least; %q is too much", f.Args())
+		return fmt.Errorf("want positive numbers, at least 2 consumers and no arguments; got arguments %q", f.Args())
 	}
-	if c.cells, err = choose(*chosen); err != nil {
+	if c.scenarios, err = selectScenarios(*chosen); err != nil {
 		return err
 	}
-	folder, err := os.MkdirTemp(*data, "bench")
+	dir, err := os.MkdirTemp(*data, "bench")
 	if err != nil {
 		return err
 	}
-	defer os.RemoveAll(folder)
-	if folder, err = filepath.Abs(folder); err != nil {
+	defer os.RemoveAll(dir)
+	if dir, err = filepath.Abs(dir); err != nil {
 		return err
 	}
 	var out []string
-	if c.peers, out, err = newPeers(*names, files, folder); err != nil {
+	if c.peers, out, err = newPeers(*names, files, dir); err != nil {
 		return err
 	}
 	defer stopAll(c.peers)
-	defer c.stopOnInterrupt(folder)()
+	defer c.stopOnInterrupt(dir)()
 	for _, p := range c.peers {
 		if err := p.start(); err != nil {
 			return err
 		}
 	}
-	fmt.Printf("%s; %d cores; %s; %d repetitions of %g s\n", fileSystem(folder), runtime.NumCPU(), runtime.Version(), *reps, *secs)
-	fmt.Printf("drained: %d messages; fanned out: %g messages/s to each of %d consumers, %g to all that share them\n",
+	fmt.Printf("%s; %d cores; %s; %d repetitions of %g s\n", fileSystem(dir), runtime.NumCPU(), runtime.Version(), *reps, *secs)
+	fmt.Printf("drain: %d messages; fan-out: %g messages/s to each of %d consumers, %g on a shared subscription\n",
 		*drained, *rate, *consumers, *rate*sharedRate)
 	for _, o := range out {
 		fmt.Println(o)
@@ -107,22 +108,23 @@ func parseSizes(text string) ([]int, error) {
 	for s := range strings.SplitSeq(text, ",") {
 		size, err := strconv.Atoi(s)
 		if err != nil || size < 1 {
-			return nil, fmt.Errorf("-sizes: %q is no number of bytes", s)
+			return nil, fmt.Errorf("-sizes: %q is not a positive number", s)
 		}
 		sizes = append(sizes, size)
 	}
 	return sizes, nil
 }
 
-// stopOnInterrupt leaves no server behind; what it returns ends the watch.
-func (c *comparison) stopOnInterrupt(folder string) func() {
+// stopOnInterrupt stops all servers and removes dir on SIGINT or SIGTERM, until the returned
+// function is called.
+func (c *comparison) stopOnInterrupt(dir string) func() {
 	signals, done := make(chan os.Signal, 1), make(chan struct{})
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
 	go func() {
 		select {
 		case <-signals:
 			stopAll(c.peers)
-			_ = os.RemoveAll(folder)
+			_ = os.RemoveAll(dir)
 			os.Exit(130)
 		case <-done:
 		}
@@ -133,18 +135,18 @@ func (c *comparison) stopOnInterrupt(folder string) func() {
 	}
 }
 
-// measure runs all cells of a kind with one size of payload and prints their table. A run that fails is told and
-// counted; the others go on.
+// measure runs all scenarios of one kind with one payload size and prints their table. A failed run
+// is reported and counted, and the others continue.
 func (c *comparison) measure(k kind, size int) {
-	cells := slices.DeleteFunc(slices.Clone(c.cells), func(one cell) bool { return one.kind != k })
-	if len(cells) == 0 {
+	selected := slices.DeleteFunc(slices.Clone(c.scenarios), func(one scenario) bool { return one.kind != k })
+	if len(selected) == 0 {
 		return
 	}
 	o := c.options
 	o.size = size
 	results := newResults()
-	for rep := -c.warm; rep < c.reps; rep++ { // those below 0 warm up, and do not count
-		for _, one := range cells {
+	for rep := -c.warm; rep < c.reps; rep++ { // negative repetitions are the warm-up
+		for _, one := range selected {
 			for _, p := range c.peers {
 				if !one.applies(p) {
 					continue
@@ -155,12 +157,12 @@ func (c *comparison) measure(k kind, size int) {
 				}
 			}
 		}
-		fmt.Fprintf(os.Stderr, "bench: %s cells, %d B: %d of %d repetitions\n", k, size, rep+1, c.reps)
+		fmt.Fprintf(os.Stderr, "bench: %s, %d B: %d of %d repetitions\n", k, size, rep+1, c.reps)
 	}
-	results.print(os.Stdout, cells, c.peers, size)
+	results.print(os.Stdout, selected, c.peers, size)
 }
 
-func (c *comparison) try(one cell, p *peer, o options) (result, bool) {
+func (c *comparison) try(one scenario, p *peer, o options) (result, bool) {
 	r, err := one.run(p, o)
 	if err != nil {
 		fmt.Fprintf(os.Stderr, "bench: %s, %s: %v\n", p.name, one.name, err)
@@ -169,11 +171,11 @@ func (c *comparison) try(one cell, p *peer, o options) (result, bool) {
 	return r, err == nil
 }
 
-func dataFolder(given string) (string, func(), error) {
+func dataDir(given string) (string, func(), error) {
 	if given != "" {
-		folder, err := filepath.Abs(given)
-		return folder, func() {}, err
+		dir, err := filepath.Abs(given)
+		return dir, func() {}, err
 	}
-	folder, err := os.MkdirTemp("", "bench")
-	return folder, func() { _ = os.RemoveAll(folder) }, err
+	dir, err := os.MkdirTemp("", "bench")
+	return dir, func() { _ = os.RemoveAll(dir) }, err
 }

@@ -6,9 +6,10 @@ import (
 	"strings"
 )
 
-// fileSystem names what a folder lies on, since a sync costs twice as much with a journal in the file system.
-func fileSystem(folder string) string {
-	device, kind := mountOf(folder)
+// fileSystem describes the file system of dir. It mentions an ext4 journal, which doubles the cost
+// of an fsync.
+func fileSystem(dir string) string {
+	device, kind := mountOf(dir)
 	if kind != "ext4" {
 		return kind + " on " + device
 	}
@@ -22,14 +23,14 @@ func fileSystem(folder string) string {
 	return "ext4 with a journal on " + device
 }
 
-// mountOf returns device and type of the mount with the longest path that leads to folder.
-func mountOf(folder string) (device, kind string) {
+// mountOf returns the device and type of the file system that contains dir.
+func mountOf(dir string) (device, kind string) {
 	device, kind = "unknown device", "unknown file system"
 	mounts, _ := os.ReadFile("/proc/self/mounts")
 	longest := ""
 	for line := range strings.Lines(string(mounts)) {
 		f := strings.Fields(line)
-		if len(f) < 3 || len(f[1]) < len(longest) || !within(folder, f[1]) {
+		if len(f) < 3 || len(f[1]) < len(longest) || !within(dir, f[1]) {
 			continue
 		}
 		device, longest, kind = f[0], f[1], f[2]
@@ -37,7 +38,7 @@ func mountOf(folder string) (device, kind string) {
 	return device, kind
 }
 
-func within(path, folder string) bool {
-	relative, err := filepath.Rel(folder, path)
+func within(path, dir string) bool {
+	relative, err := filepath.Rel(dir, path)
 	return err == nil && relative != ".." && !strings.HasPrefix(relative, "../")
 }

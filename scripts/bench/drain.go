@@ -7,16 +7,16 @@ import (
 	"time"
 )
 
-const drainTime = 5 * time.Minute // for one consumer to take all
+const drainTimeout = 5 * time.Minute
 
-// draining publishes messages, which is not timed, and lets one consumer take and acknowledge them.
-func (c cell) draining(p *peer, o options) (result, error) {
+// runDrain publishes a backlog and then times one consumer that receives and acknowledges it.
+func (c scenario) runDrain(p *peer, o options) (result, error) {
 	t := newTopic([]string{"s"}, false)
 	if err := p.driver.prepare(t); err != nil {
-		return result{}, fmt.Errorf("preparing: %w", err)
+		return result{}, fmt.Errorf("prepare topic: %w", err)
 	}
 	if err := c.fill(p, t, o); err != nil {
-		return result{}, fmt.Errorf("filling: %w", err)
+		return result{}, fmt.Errorf("publish backlog: %w", err)
 	}
 	var got atomic.Int64
 	all := make(chan struct{})
@@ -31,36 +31,36 @@ func (c cell) draining(p *peer, o options) (result, error) {
 	}
 	select {
 	case <-all:
-	case <-time.After(drainTime):
+	case <-time.After(drainTimeout):
 	}
 	took, used := time.Since(begin), p.cpu()-before
 	if err := consumer.close(); err != nil {
 		return result{}, err
 	}
 	if n := got.Load(); n != int64(o.drain) {
-		return result{}, fmt.Errorf("%d messages came of %d", n, o.drain)
+		return result{}, fmt.Errorf("received %d messages, want %d", n, o.drain)
 	}
 	return newResult(o.drain, took, used, nil), p.driver.drop(t)
 }
 
-// fill publishes as many messages as are drained.
-func (c cell) fill(p *peer, t topic, o options) error {
+// fill publishes the backlog of a drain run.
+func (c scenario) fill(p *peer, t topic, o options) error {
 	publisher, err := p.driver.open(t, c.batch)
 	if err != nil {
 		return err
 	}
 	defer publisher.close()
 	data := payloads(o.size)
-	var refused atomic.Pointer[error]
+	var sendErr atomic.Pointer[error]
 	for i := range o.drain {
 		publisher.send(data[i%len(data)], func(err error) {
 			if err != nil {
-				refused.Store(&err)
+				sendErr.Store(&err)
 			}
 		})
 	}
 	err = publisher.flush()
-	if r := refused.Load(); r != nil {
+	if r := sendErr.Load(); r != nil {
 		err = errors.Join(err, *r)
 	}
 	return err

@@ -1,39 +1,42 @@
 package main
 
-// A topic is what messages are published to, and who is to get them. Its servers keep all that is published for each
-// of its subscriptions.
+// A topic names a message stream and its subscriptions. The server retains every message for each
+// subscription.
 type topic struct {
 	name          string
 	subscriptions []string
-	shared        bool // consumers of one subscription divide its messages among them
+	shared        bool // the consumers of a subscription divide its messages among them
 }
 
-// A driver speaks to one kind of server. A message counts as published when its receipt has come.
+// A driver is the client for one kind of server. A message counts as published when its receipt
+// arrives.
 type driver interface {
 	prepare(t topic) error
-	// drop removes the topic and what it holds, as far as the protocol can.
+	// drop deletes the topic and its messages, as far as the protocol allows.
 	drop(t topic) error
-	// open makes a publisher with a connection of its own; batch is the number of messages per batch, 0 for none.
+	// open creates a publisher on a new connection. batch is the number of messages per batch, or 0
+	// for no batching.
 	open(t topic, batch int) (publisher, error)
-	// consume opens a consumer with a connection of its own. Each message is given to got, one at a time, and
-	// acknowledged when got has returned. The server is let send ahead of that many messages, where the protocol lets a
-	// consumer say so.
-	consume(t topic, subscription string, ahead int, got func(payload []byte)) (consumer, error)
+	// consume creates a consumer on a new connection. It calls handle for one message at a time,
+	// and acknowledges the message when handle returns. The server may send prefetch messages
+	// ahead, if the protocol has such a limit.
+	consume(t topic, subscription string, prefetch int, handle func(payload []byte)) (consumer, error)
 }
 
 type publisher interface {
-	// publish sends one message and waits for its receipt. It is not called while sends are without one.
+	// publish sends one message and waits for its receipt. It must not be called while sends are
+	// pending.
 	publish(payload []byte) error
-	// send sends without waiting; done is called with the receipt or the refusal. It blocks while window messages are
-	// without a receipt.
+	// send sends a message asynchronously and calls done with the result. It blocks while window
+	// messages are pending.
 	send(payload []byte, done func(error))
-	// flush waits until done has been called for all.
+	// flush waits until no send is pending.
 	flush() error
 	close()
 }
 
 type consumer interface {
-	// close waits until got is not called any more, and returns what the consumer failed with meanwhile.
+	// close waits until handle is no longer called, and returns the consumer's error, if any.
 	close() error
 }
 

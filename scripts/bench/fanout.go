@@ -11,22 +11,22 @@ import (
 )
 
 const (
-	fanoutQuiet  = 5 * time.Second // without a delivery: no more will come
-	stoppedAhead = 10              // messages that are sent to a stopped consumer, so that it soon holds all that it is sent
-	stampSize    = 8               // of the time of sending, before a payload
+	fanoutIdleTimeout = 5 * time.Second // time without a delivery after which a run ends
+	stalledPrefetch   = 10              // small, so that the stalled consumer's queue fills quickly
+	stampSize         = 8               // bytes of the send time at the start of a payload
 )
 
-// An audience is the consumers of a fan-out.
-type audience struct {
-	consumers []consumer
-	latencies [][]time.Duration
-	got, last atomic.Int64 // deliveries, and the time of the last one
-	release   chan struct{}
+// A consumerGroup holds the consumers of a fan-out run.
+type consumerGroup struct {
+	consumers       []consumer
+	latencies       [][]time.Duration
+	delivered, last atomic.Int64 // the number of deliveries, and the time of the latest in Unix nanoseconds
+	release         chan struct{}
 }
 
-// fanning publishes at a rate to many consumers. With c.stopped the first of them does not come back from its first
-// message; what it does not take is not waited for.
-func (c cell) fanning(p *peer, o options) (result, error) {
+// runFanout publishes to many consumers at a fixed rate. If c.stopped is set, the first consumer
+// blocks on its first message, and the run does not wait for it.
+func (c scenario) runFanout(p *peer, o options) (result, error) {
 	t := newTopic([]string{"s"}, c.shared)
 	rate, copies := o.rate*sharedRate, 1
 	if !c.shared {
@@ -40,30 +40,30 @@ func (c cell) fanning(p *peer, o options) (result, error) {
 		}
 	}
 	if err := p.driver.prepare(t); err != nil {
-		return result{}, fmt.Errorf("preparing: %w", err)
+		return result{}, fmt.Errorf("prepare topic: %w", err)
 	}
-	a := &audience{release: make(chan struct{}), consumers: make([]consumer, o.consumers), latencies: make([][]time.Duration, o.consumers)}
-	err := a.join(c, p, t)
+	a := &consumerGroup{release: make(chan struct{}), consumers: make([]consumer, o.consumers), latencies: make([][]time.Duration, o.consumers)}
+	err := a.connect(c, p, t)
 	var r result
 	if err == nil {
-		r, err = a.listen(c, p, t, o, rate, copies)
+		r, err = a.measure(c, p, t, o, rate, copies)
 	}
-	if err = errors.Join(err, a.leave()); err != nil {
+	if err = errors.Join(err, a.close()); err != nil {
 		return result{}, err
 	}
 	latencies := slices.Concat(a.latencies...)
 	slices.Sort(latencies)
-	r.median, r.late = latencies[len(latencies)/2], latencies[len(latencies)*99/100]
+	r.median, r.p99 = latencies[len(latencies)/2], latencies[len(latencies)*99/100]
 	return r, p.driver.drop(t)
 }
 
-func (a *audience) join(c cell, p *peer, t topic) error {
-	return aFewAtOnce(len(a.consumers), func(i int) error {
-		got, ahead := func(payload []byte) { a.take(i, payload) }, window
+func (a *consumerGroup) connect(c scenario, p *peer, t topic) error {
+	return connectAll(len(a.consumers), func(i int) error {
+		got, prefetch := func(payload []byte) { a.record(i, payload) }, window
 		if c.stopped && i == 0 {
-			got, ahead = func([]byte) { <-a.release }, stoppedAhead
+			got, prefetch = func([]byte) { <-a.release }, stalledPrefetch
 		}
-		one, err := p.driver.consume(t, t.subscriptions[i%len(t.subscriptions)], ahead, got)
+		one, err := p.driver.consume(t, t.subscriptions[i%len(t.subscriptions)], prefetch, got)
 		if err == nil {
 			a.consumers[i] = one
 		}
@@ -71,13 +71,13 @@ func (a *audience) join(c cell, p *peer, t topic) error {
 	})
 }
 
-// take notes how long a message was under way. Those without a time are there to open the way.
-func (a *audience) take(i int, payload []byte) {
+// record notes the latency of a delivery. Warm-up messages have no timestamp and are ignored.
+func (a *consumerGroup) record(i int, payload []byte) {
 	now := time.Now().UnixNano()
 	if sent := stamp(payload); sent > 0 {
 		a.latencies[i] = append(a.latencies[i], time.Duration(now-sent))
 		a.last.Store(now)
-		a.got.Add(1)
+		a.delivered.Add(1)
 	}
 }
 
@@ -88,46 +88,46 @@ func stamp(payload []byte) int64 {
 	return int64(binary.LittleEndian.Uint64(payload))
 }
 
-// listen publishes and waits for the deliveries. Of a shared subscription, the stopped consumer keeps what had been
-// sent to it.
-func (a *audience) listen(c cell, p *peer, t topic, o options, rate float64, copies int) (result, error) {
-	publishers, err := cell{}.open(p, t, max(o.size, stampSize))
+// measure publishes and waits for the deliveries. On a shared subscription, the messages prefetched
+// by the stalled consumer are never delivered.
+func (a *consumerGroup) measure(c scenario, p *peer, t topic, o options, rate float64, copies int) (result, error) {
+	publishers, err := scenario{}.open(p, t, max(o.size, stampSize))
 	defer closeAll(publishers)
 	if err != nil {
 		return result{}, err
 	}
-	count := max(int(rate*o.long.Seconds()), 1)
+	count := max(int(rate*o.duration.Seconds()), 1)
 	before, begin := p.cpu(), time.Now()
-	if err := a.speak(publishers[0], o, count, rate); err != nil {
+	if err := a.publish(publishers[0], o, count, rate); err != nil {
 		return result{}, err
 	}
 	want := int64(count * copies)
 	a.last.CompareAndSwap(0, time.Now().UnixNano())
-	quiet := fanoutQuiet
+	quiet := fanoutIdleTimeout
 	if c.stopped && c.shared {
 		quiet = time.Second
 	}
-	for tick := time.NewTicker(5 * time.Millisecond); a.got.Load() < want; <-tick.C {
+	for tick := time.NewTicker(5 * time.Millisecond); a.delivered.Load() < want; <-tick.C {
 		if time.Since(time.Unix(0, a.last.Load())) > quiet {
 			tick.Stop()
 			break
 		}
 	}
 	took, used := time.Unix(0, a.last.Load()).Sub(begin), p.cpu()-before
-	n := a.got.Load()
+	n := a.delivered.Load()
 	switch {
 	case n == 0 || n < want && !(c.stopped && c.shared):
-		return result{}, fmt.Errorf("%d of %d deliveries came", n, want)
+		return result{}, fmt.Errorf("got %d deliveries, want %d", n, want)
 	case want-n > window:
-		return result{}, fmt.Errorf("the stopped consumer kept %d of %d messages back", want-n, want)
+		return result{}, fmt.Errorf("the stalled consumer holds %d of %d messages", want-n, want)
 	}
 	return newResult(int(n), took, used, nil), nil
 }
 
-// speak publishes count messages at a rate, each with its time, and waits for the receipts.
-func (a *audience) speak(to publisher, o options, count int, rate float64) error {
+// publish sends count timestamped messages at the given rate and waits for their receipts.
+func (a *consumerGroup) publish(to publisher, o options, count int, rate float64) error {
 	data := payloads(max(o.size, stampSize))
-	var refused atomic.Pointer[error]
+	var sendErr atomic.Pointer[error]
 	begin := time.Now()
 	for k := range count {
 		time.Sleep(time.Until(begin.Add(time.Duration(float64(k) / rate * float64(time.Second)))))
@@ -135,19 +135,19 @@ func (a *audience) speak(to publisher, o options, count int, rate float64) error
 		binary.LittleEndian.PutUint64(payload, uint64(time.Now().UnixNano()))
 		to.send(payload, func(err error) {
 			if err != nil {
-				refused.Store(&err)
+				sendErr.Store(&err)
 			}
 		})
 	}
 	err := to.flush()
-	if r := refused.Load(); r != nil {
+	if r := sendErr.Load(); r != nil {
 		err = errors.Join(err, *r)
 	}
 	return err
 }
 
-// leave ends all consumers, after which the latencies are nobody's else.
-func (a *audience) leave() error {
+// close closes all consumers. After it returns, latencies is safe to read.
+func (a *consumerGroup) close() error {
 	close(a.release)
 	failures := make([]error, len(a.consumers))
 	var all sync.WaitGroup

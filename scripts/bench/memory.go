@@ -18,7 +18,7 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 )
 
-// uplinkConfig lets everything that is published here wait for a cloud that is not there.
+// uplinkConfig routes the benchmark's topics to an unreachable cloud.
 const uplinkConfig = `storage: {quota: 64GiB}
 uplink:
   url: pulsar://127.0.0.1:1
@@ -26,37 +26,37 @@ uplink:
     - {from: "public/default/memory-*", to: "public/default/memory-{1}"}
 `
 
-// memory prints what the broker holds for itself: anonymous memory, that is, without the pages of its files that the
-// kernel keeps mapped as long as it likes.
+// memory prints the broker's anonymous memory in several situations. File-backed pages are
+// excluded, because the kernel can evict them at any time.
 func memory(args []string) error {
 	f := flag.NewFlagSet("memory", flag.ExitOnError)
-	wayside := f.String("wayside", "", "`FILE` of the broker")
-	data := f.String("data", "", "`FOLDER` for its data (a new one, removed at the end)")
+	wayside := f.String("wayside", "", "`path` of the wayside binary")
+	data := f.String("data", "", "data `directory` (default: a temporary one)")
 	clients := f.Int("clients", 50, "clients that publish and consume")
-	millions := f.String("millions", "1,10", "backlogs, in millions of messages of 128 bytes")
+	millions := f.String("millions", "1,10", "comma-separated backlog sizes, in millions of 128-byte messages")
 	topics := f.Int("topics", 10_000, "topics with one idle consumer each")
 	if err := f.Parse(args); err != nil {
 		return err
 	}
-	folder, leave, err := dataFolder(*data)
+	dir, cleanup, err := dataDir(*data)
 	if err != nil {
 		return err
 	}
-	defer leave()
-	fmt.Println(fileSystem(folder))
-	if err := backlogs(*wayside, folder, *clients, *millions); err != nil {
+	defer cleanup()
+	fmt.Println(fileSystem(dir))
+	if err := backlogs(*wayside, dir, *clients, *millions); err != nil {
 		return err
 	}
-	return idleTopics(*wayside, folder, *topics)
+	return idleTopics(*wayside, dir, *topics)
 }
 
-// backlogs lets a backlog grow with the uplink on and clients at work.
-func backlogs(wayside, folder string, clients int, millions string) error {
-	config := filepath.Join(folder, "uplink.yaml")
+// backlogs measures memory as a backlog grows, with the uplink offline and clients active.
+func backlogs(wayside, dir string, clients int, millions string) error {
+	config := filepath.Join(dir, "uplink.yaml")
 	if err := os.WriteFile(config, []byte(uplinkConfig), 0o600); err != nil {
 		return err
 	}
-	p, d, err := memoryPeer([]string{wayside}, folder, "backlog", "-c", config)
+	p, d, err := startWayside([]string{wayside}, dir, "backlog", "-c", config)
 	if err != nil {
 		return err
 	}
@@ -67,11 +67,11 @@ func backlogs(wayside, folder string, clients int, millions string) error {
 	defer cancel()
 	var failed atomic.Int64
 	for i := range clients {
-		t, err := newTalker(ctx, d, i)
+		t, err := newActiveClient(ctx, d, i)
 		if err != nil {
 			return err
 		}
-		working.Go(func() { t.talk(ctx, &failed) })
+		working.Go(func() { t.run(ctx, &failed) })
 	}
 	peak := watchPeak(ctx, &working, p)
 	fmt.Printf("uplink on, %d clients, no backlog: %s\n", clients, p.memory())
@@ -79,22 +79,23 @@ func backlogs(wayside, folder string, clients int, millions string) error {
 	for _, m := range strings.Split(millions, ",") {
 		want, err := strconv.Atoi(m)
 		if err != nil {
-			return fmt.Errorf("-millions: %q is no number", m)
+			return fmt.Errorf("-millions: %q is not a number", m)
 		}
 		if err := fill(d, topic{name: "memory-backlog", subscriptions: []string{"keep"}}, (want-have)*1_000_000, 128); err != nil {
 			return err
 		}
 		have = want
-		fmt.Printf("uplink on, %d clients, backlog of %d million: %s, %.1f MiB at most so far\n", clients, want, p.memory(), mib(peak.Load()))
+		fmt.Printf("uplink on, %d clients, backlog of %d million: %s, peak so far %.1f MiB\n", clients, want, p.memory(), mib(peak.Load()))
 	}
 	if n := failed.Load(); n > 0 {
-		return fmt.Errorf("%d readings of the clients did not pass meanwhile", n)
+		return fmt.Errorf("%d round trips of the active clients failed", n)
 	}
 	return nil
 }
 
-// memoryPeer starts a broker of its own; wayside is the command that runs the program.
-func memoryPeer(wayside []string, folder, name string, more ...string) (*peer, *pulsarDriver, error) {
+// startWayside starts a broker with its data in parent/name. wayside is the command that runs the
+// binary.
+func startWayside(wayside []string, parent, name string, more ...string) (*peer, *pulsarDriver, error) {
 	listen, err := freeAddress()
 	if err != nil {
 		return nil, nil, err
@@ -103,7 +104,7 @@ func memoryPeer(wayside []string, folder, name string, more ...string) (*peer, *
 	if err != nil {
 		return nil, nil, err
 	}
-	dir := filepath.Join(folder, name)
+	dir := filepath.Join(parent, name)
 	p := &peer{name: name, dir: dir, address: listen,
 		command: slices.Concat(wayside, []string{"serve", "--data", filepath.Join(dir, "data"), "--listen", listen, "--admin", admin}, more)}
 	if err := p.start(); err != nil {
@@ -113,23 +114,23 @@ func memoryPeer(wayside []string, folder, name string, more ...string) (*peer, *
 	return p, &pulsarDriver{url: "pulsar://" + listen, admin: "http://" + admin}, nil
 }
 
-// A talker is one client that publishes readings to a topic of its own and consumes them.
-type talker struct {
+// An activeClient publishes to a private topic and consumes from it.
+type activeClient struct {
 	client   pulsar.Client
 	producer pulsar.Producer
 	consumer pulsar.Consumer
 }
 
-// newTalker connects and lets a first reading pass, so that what is measured is clients at work.
-func newTalker(ctx context.Context, d *pulsarDriver, i int) (*talker, error) {
+// newActiveClient connects and completes one round trip.
+func newActiveClient(ctx context.Context, d *pulsarDriver, i int) (*activeClient, error) {
 	c, err := d.client()
 	if err != nil {
 		return nil, err
 	}
-	t, topic := &talker{client: c}, fmt.Sprintf("memory-chat-%d", i)
+	t, topic := &activeClient{client: c}, fmt.Sprintf("memory-chat-%d", i)
 	if t.consumer, err = c.Subscribe(pulsar.ConsumerOptions{Topic: topic, SubscriptionName: "s", Type: pulsar.Shared}); err == nil {
 		if t.producer, err = c.CreateProducer(pulsar.ProducerOptions{Topic: topic, DisableBatching: true}); err == nil {
-			err = t.exchange(ctx)
+			err = t.roundTrip(ctx)
 		}
 	}
 	if err != nil {
@@ -139,7 +140,7 @@ func newTalker(ctx context.Context, d *pulsarDriver, i int) (*talker, error) {
 	return t, nil
 }
 
-func (t *talker) exchange(ctx context.Context) error {
+func (t *activeClient) roundTrip(ctx context.Context) error {
 	if _, err := t.producer.Send(ctx, &pulsar.ProducerMessage{Payload: make([]byte, 128)}); err != nil {
 		return err
 	}
@@ -150,8 +151,8 @@ func (t *talker) exchange(ctx context.Context) error {
 	return t.consumer.Ack(m)
 }
 
-// talk passes a reading a second until the context ends, and counts those that failed.
-func (t *talker) talk(ctx context.Context, failed *atomic.Int64) {
+// run does one round trip per second until ctx is done, and counts the failures.
+func (t *activeClient) run(ctx context.Context, failed *atomic.Int64) {
 	defer t.client.Close()
 	for tick := time.NewTicker(time.Second); ; {
 		select {
@@ -160,13 +161,13 @@ func (t *talker) talk(ctx context.Context, failed *atomic.Int64) {
 			return
 		case <-tick.C:
 		}
-		if err := t.exchange(ctx); err != nil && ctx.Err() == nil {
+		if err := t.roundTrip(ctx); err != nil && ctx.Err() == nil {
 			failed.Add(1)
 		}
 	}
 }
 
-// watchPeak keeps the highest anonymous memory seen, also while the server starts.
+// watchPeak tracks the peak anonymous memory of p, across restarts, until ctx is done.
 func watchPeak(ctx context.Context, working *sync.WaitGroup, p *peer) *atomic.Int64 {
 	var peak atomic.Int64
 	working.Go(func() {
@@ -183,9 +184,9 @@ func watchPeak(ctx context.Context, working *sync.WaitGroup, p *peer) *atomic.In
 	return &peak
 }
 
-// idleTopics opens topics with one idle consumer each and prints what each costs.
-func idleTopics(wayside, folder string, n int) error {
-	p, d, err := memoryPeer([]string{wayside}, folder, "topics", "--set", "limits.memory=96MiB")
+// idleTopics creates n topics with one idle consumer each and prints the memory per topic.
+func idleTopics(wayside, dir string, n int) error {
+	p, d, err := startWayside([]string{wayside}, dir, "topics", "--set", "limits.memory=96MiB")
 	if err != nil {
 		return err
 	}
@@ -207,19 +208,19 @@ func idleTopics(wayside, folder string, n int) error {
 		}
 	}
 	after, now := p.anonymous(), goroutines(d)
-	fmt.Printf("%d topics with an idle consumer each: %s, %.2f KiB a topic, %d goroutines more\n",
+	fmt.Printf("%d topics with an idle consumer each: %s, %.2f KiB per topic, %d additional goroutines\n",
 		n, p.memory(), float64(after-before)/1024/float64(n), now-routines)
 	return nil
 }
 
-// goroutines asks the broker's metrics.
+// goroutines returns the broker's go_goroutines metric, or 0 on errors.
 func goroutines(d *pulsarDriver) int {
-	answer, err := http.Get(d.admin + "/metrics")
+	response, err := http.Get(d.admin + "/metrics")
 	if err != nil {
 		return 0
 	}
-	defer answer.Body.Close()
-	text, err := io.ReadAll(answer.Body)
+	defer response.Body.Close()
+	text, err := io.ReadAll(response.Body)
 	if err != nil {
 		return 0
 	}
@@ -232,14 +233,14 @@ func goroutines(d *pulsarDriver) int {
 	return 0
 }
 
-// memory tells anonymous and resident memory.
+// memory formats the anonymous and resident memory of the server.
 func (p *peer) memory() string {
 	return fmt.Sprintf("%.1f MiB anonymous, %.1f MiB resident", mib(p.anonymous()), mib(p.status("VmRSS:")))
 }
 
 func (p *peer) anonymous() int64 { return p.status("RssAnon:") }
 
-// status reads a field of the process's status, in bytes.
+// status returns a field of /proc/PID/status in bytes, or 0 on errors.
 func (p *peer) status(field string) int64 {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.pid()))
 	if err != nil {

@@ -9,21 +9,22 @@ import (
 	mqtt "github.com/eclipse/paho.mqtt.golang"
 )
 
-// mqttDriver publishes with QoS 1. A subscription is a session that outlives its connection; a shared one is made of
-// the sessions of its consumers, and begins with the first of them.
+// mqttDriver publishes with QoS 1. A subscription is a persistent session. A shared subscription
+// consists of its consumers' sessions, and exists once the first has connected.
 type mqttDriver struct {
 	url   string
-	names atomic.Int64 // of sessions of consumers that share a subscription
+	names atomic.Int64 // numbers the sessions of shared consumers
 }
 
 const mqttTimeout = 30 * time.Second
 
-// connect opens a session: a clean one ends with its connection. Without a name the server gives one.
-func (d *mqttDriver) connect(name string, clean bool, got func([]byte)) (mqtt.Client, error) {
+// connect opens a session. A clean session ends with its connection. If name is empty, the server
+// assigns one.
+func (d *mqttDriver) connect(name string, clean bool, handle func([]byte)) (mqtt.Client, error) {
 	o := mqtt.NewClientOptions().AddBroker(d.url).SetClientID(name).SetCleanSession(clean).SetProtocolVersion(4).
 		SetConnectTimeout(mqttTimeout).SetAutoReconnect(false)
-	if got != nil {
-		o.SetDefaultPublishHandler(func(_ mqtt.Client, m mqtt.Message) { got(m.Payload()) })
+	if handle != nil {
+		o.SetDefaultPublishHandler(func(_ mqtt.Client, m mqtt.Message) { handle(m.Payload()) })
 	}
 	c := mqtt.NewClient(o)
 	return c, mqttWait(c.Connect())
@@ -31,12 +32,12 @@ func (d *mqttDriver) connect(name string, clean bool, got func([]byte)) (mqtt.Cl
 
 func mqttWait(t mqtt.Token) error {
 	if !t.WaitTimeout(mqttTimeout) {
-		return errors.New("no answer")
+		return errors.New("timed out")
 	}
 	return t.Error()
 }
 
-func mqttLeave(c mqtt.Client) { c.Disconnect(20) }
+func mqttDisconnect(c mqtt.Client) { c.Disconnect(20) }
 
 func (d *mqttDriver) prepare(t topic) error {
 	if t.shared {
@@ -48,7 +49,7 @@ func (d *mqttDriver) prepare(t topic) error {
 			return err
 		}
 		err = mqttWait(c.Subscribe(t.name, 1, nil))
-		mqttLeave(c)
+		mqttDisconnect(c)
 		if err != nil {
 			return err
 		}
@@ -56,7 +57,7 @@ func (d *mqttDriver) prepare(t topic) error {
 	return nil
 }
 
-// drop ends the sessions, by connecting with their names and clean ones.
+// drop ends the persistent sessions by reconnecting them as clean sessions.
 func (d *mqttDriver) drop(t topic) error {
 	if t.shared {
 		return nil
@@ -66,7 +67,7 @@ func (d *mqttDriver) drop(t topic) error {
 		if err != nil {
 			return err
 		}
-		mqttLeave(c)
+		mqttDisconnect(c)
 	}
 	return nil
 }
@@ -102,20 +103,20 @@ func (p *mqttPublisher) flush() error {
 
 func (p *mqttPublisher) close() {
 	p.pipeline.close()
-	mqttLeave(p.client)
+	mqttDisconnect(p.client)
 }
 
-func (d *mqttDriver) consume(t topic, subscription string, _ int, got func([]byte)) (consumer, error) {
+func (d *mqttDriver) consume(t topic, subscription string, _ int, handle func([]byte)) (consumer, error) {
 	if !t.shared {
-		c, err := d.connect(t.name+subscription, false, got)
+		c, err := d.connect(t.name+subscription, false, handle)
 		return mqttConsumer{c}, err
 	}
-	c, err := d.connect(fmt.Sprintf("%s-%d", t.name, d.names.Add(1)), true, got)
+	c, err := d.connect(fmt.Sprintf("%s-%d", t.name, d.names.Add(1)), true, handle)
 	if err != nil {
 		return nil, err
 	}
 	if err := mqttWait(c.Subscribe("$share/"+subscription+"/"+t.name, 1, nil)); err != nil {
-		mqttLeave(c)
+		mqttDisconnect(c)
 		return nil, err
 	}
 	return mqttConsumer{c}, nil
@@ -124,6 +125,6 @@ func (d *mqttDriver) consume(t topic, subscription string, _ int, got func([]byt
 type mqttConsumer struct{ client mqtt.Client }
 
 func (c mqttConsumer) close() error {
-	mqttLeave(c.client)
+	mqttDisconnect(c.client)
 	return nil
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 )
 
-// natsDriver publishes to a JetStream stream in files, one stream per topic, and reads with a durable pull consumer per
+// natsDriver uses one file-backed JetStream stream per topic and one durable pull consumer per
 // subscription.
 type natsDriver struct{ url string }
 
@@ -21,7 +21,8 @@ func (d *natsDriver) connect() (*nats.Conn, jetstream.JetStream, error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	// One more than the window: the window is kept here, the client's own limit gives up instead of waiting.
+	// The client fails instead of blocking at its limit, so the limit is set above the window that
+	// pipeline enforces.
 	js, err := jetstream.New(c, jetstream.WithDefaultTimeout(natsTimeout), jetstream.WithPublishAsyncMaxPending(window+1))
 	if err != nil {
 		c.Close()
@@ -109,25 +110,25 @@ func (p *natsPublisher) close() {
 	p.conn.Close()
 }
 
-func (d *natsDriver) consume(t topic, subscription string, ahead int, got func([]byte)) (consumer, error) {
+func (d *natsDriver) consume(t topic, subscription string, prefetch int, handle func([]byte)) (consumer, error) {
 	conn, js, err := d.connect()
 	if err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), natsTimeout)
 	defer cancel()
-	handle, err := js.Consumer(ctx, t.name, subscription)
+	durable, err := js.Consumer(ctx, t.name, subscription)
 	if err != nil {
 		conn.Close()
 		return nil, err
 	}
-	messages, err := handle.Messages(jetstream.PullMaxMessages(ahead))
+	messages, err := durable.Messages(jetstream.PullMaxMessages(prefetch))
 	if err != nil {
 		conn.Close()
 		return nil, err
 	}
 	c := &natsConsumer{conn: conn, messages: messages}
-	c.reader.Go(func() { c.failure = c.read(got) })
+	c.reader.Go(func() { c.failure = c.read(handle) })
 	return c, nil
 }
 
@@ -138,7 +139,7 @@ type natsConsumer struct {
 	failure  error
 }
 
-func (c *natsConsumer) read(got func([]byte)) error {
+func (c *natsConsumer) read(handle func([]byte)) error {
 	for {
 		m, err := c.messages.Next()
 		if errors.Is(err, jetstream.ErrMsgIteratorClosed) {
@@ -147,7 +148,7 @@ func (c *natsConsumer) read(got func([]byte)) error {
 		if err != nil {
 			return err
 		}
-		got(m.Data())
+		handle(m.Data())
 		if err := m.Ack(); err != nil {
 			return err
 		}

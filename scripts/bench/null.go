@@ -12,34 +12,35 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
-// The commands that a publisher needs, by their BaseCommand.Type in PulsarApi.proto. For all but PING and PONG, which
-// are empty, the command itself is the field of BaseCommand with the number that follows.
+// The commands that a producer needs: their BaseCommand.Type and their field number in BaseCommand,
+// from PulsarApi.proto.
 const (
-	cmdConnect, fieldConnect                     = 2, 2
-	cmdConnected, fieldConnected                 = 3, 3
-	cmdProducer, fieldProducer                   = 5, 5
-	cmdSend, fieldSend                           = 6, 6
-	cmdSendReceipt, fieldSendReceipt             = 7, 7
-	cmdSuccess, fieldSuccess                     = 13, 13
-	cmdCloseProducer, fieldCloseProducer         = 15, 15
-	cmdProducerSuccess, fieldProducerSuccess     = 17, 17
-	cmdPing                                      = 18
-	cmdPong, fieldPong                           = 19, 19
-	cmdPartitions, fieldPartitions               = 21, 21
-	cmdPartitionsResponse, fieldPartitionsAnswer = 22, 22
-	cmdLookup, fieldLookup                       = 23, 23
-	cmdLookupResponse, fieldLookupAnswer         = 24, 24
+	cmdConnect, fieldConnect                       = 2, 2
+	cmdConnected, fieldConnected                   = 3, 3
+	cmdProducer, fieldProducer                     = 5, 5
+	cmdSend, fieldSend                             = 6, 6
+	cmdSendReceipt, fieldSendReceipt               = 7, 7
+	cmdSuccess, fieldSuccess                       = 13, 13
+	cmdCloseProducer, fieldCloseProducer           = 15, 15
+	cmdProducerSuccess, fieldProducerSuccess       = 17, 17
+	cmdPing                                        = 18
+	cmdPong, fieldPong                             = 19, 19
+	cmdPartitions, fieldPartitions                 = 21, 21
+	cmdPartitionsResponse, fieldPartitionsResponse = 22, 22
+	cmdLookup, fieldLookup                         = 23, 23
+	cmdLookupResponse, fieldLookupResponse         = 24, 24
 )
 
-// maxFrame is a little more than the 5 MiB that CONNECTED promises.
+// maxFrame is the 5 MiB that CONNECTED announces, plus room for headers.
 const maxFrame = 5<<20 + 10<<10
 
-// A keeper stores what is published, in the order of its calls, and then calls done. Nil stores nothing.
-type keeper func(entry []byte, done func())
+// A storeFunc stores entries in call order, and calls done when an entry is stored.
+type storeFunc func(entry []byte, done func())
 
-// serveNull listens at address and receipts every message when keep has it: at once when there is none, and then what
-// the official client reaches against it is what client and machine allow at most.
-func serveNull(address string, keep keeper) error {
+// serveNull runs a minimal Pulsar broker that sends a receipt once store has stored an entry. With
+// a nil store it replies immediately, which shows the highest rate that the client and the machine
+// allow.
+func serveNull(address string, store storeFunc) error {
 	l, err := net.Listen("tcp", address)
 	if err != nil {
 		return err
@@ -51,8 +52,8 @@ func serveNull(address string, keep keeper) error {
 		}
 		go func() {
 			defer c.Close()
-			s := newNullSession(c, "pulsar://"+address, keep)
-			_ = s.run() // ends with the client
+			s := newNullSession(c, "pulsar://"+address, store)
+			_ = s.run() // fails when the client disconnects
 		}()
 	}
 }
@@ -60,27 +61,28 @@ func serveNull(address string, keep keeper) error {
 type nullSession struct {
 	r     *bufio.Reader
 	url   string
-	keep  keeper
+	store storeFunc
 	frame []byte
 	entry uint64
 
-	mu      sync.Mutex // of what follows, since done is called by the keeper
+	mu      sync.Mutex // guards w, which the store's done callbacks also write
 	w       *bufio.Writer
-	written chan struct{} // wakes who flushes for the keeper
+	written chan struct{} // wakes flushStored
 }
 
-func newNullSession(c net.Conn, url string, keep keeper) *nullSession {
+func newNullSession(c net.Conn, url string, store storeFunc) *nullSession {
 	return &nullSession{
-		r: bufio.NewReaderSize(c, 256<<10), w: bufio.NewWriterSize(c, 64<<10), url: url, keep: keep, written: make(chan struct{}, 1),
+		r: bufio.NewReaderSize(c, 256<<10), w: bufio.NewWriterSize(c, 64<<10), url: url, store: store, written: make(chan struct{}, 1),
 	}
 }
 
-// run answers frames until the client goes. Answers are written when no further frame has arrived yet.
+// run handles frames until the client disconnects. It flushes responses whenever no further input
+// is buffered.
 func (s *nullSession) run() error {
-	if s.keep != nil {
+	if s.store != nil {
 		var flusher sync.WaitGroup
 		ended := make(chan struct{})
-		flusher.Go(func() { s.flushKept(ended) })
+		flusher.Go(func() { s.flushStored(ended) })
 		defer flusher.Wait()
 		defer close(ended)
 	}
@@ -94,7 +96,7 @@ func (s *nullSession) run() error {
 		if err != nil {
 			return err
 		}
-		s.answer(command, rest)
+		s.handle(command, rest)
 	}
 }
 
@@ -104,20 +106,19 @@ func (s *nullSession) flush() error {
 	return s.w.Flush()
 }
 
-// flushKept writes the receipts that the keeper has called for, as many at once as there are.
-func (s *nullSession) flushKept(ended <-chan struct{}) {
+// flushStored flushes the receipts that the store's callbacks have written.
+func (s *nullSession) flushStored(ended <-chan struct{}) {
 	for {
 		select {
 		case <-ended:
 			return
 		case <-s.written:
 		}
-		_ = s.flush() // run meets the error too
+		_ = s.flush() // run gets the same error
 	}
 }
 
-// next reads a frame, total size, command size, command, and returns its command and what is behind it: headers and
-// payload.
+// next reads a frame and returns its command, and the metadata and payload that follow it.
 func (s *nullSession) next() (command, rest []byte, err error) {
 	var head [4]byte
 	if _, err := io.ReadFull(s.r, head[:]); err != nil {
@@ -141,14 +142,14 @@ func (s *nullSession) next() (command, rest []byte, err error) {
 	return frame[4 : 4+length], frame[4+length:], nil
 }
 
-func (s *nullSession) answer(command, rest []byte) {
+func (s *nullSession) handle(command, rest []byte) {
 	switch number(command, 1) {
 	case cmdConnect:
 		s.write(cmdConnected, fieldConnected, message{}.text(1, "null").number(2, 21).number(3, 5<<20))
 	case cmdPartitions:
-		s.write(cmdPartitionsResponse, fieldPartitionsAnswer, message{}.number(1, 0).number(2, number(part(command, fieldPartitions), 2)).number(3, 0))
+		s.write(cmdPartitionsResponse, fieldPartitionsResponse, message{}.number(1, 0).number(2, number(part(command, fieldPartitions), 2)).number(3, 0))
 	case cmdLookup:
-		s.write(cmdLookupResponse, fieldLookupAnswer,
+		s.write(cmdLookupResponse, fieldLookupResponse,
 			message{}.text(1, s.url).number(3, 1).number(4, number(part(command, fieldLookup), 2)).number(5, 1))
 	case cmdProducer:
 		s.write(cmdProducerSuccess, fieldProducerSuccess, message{}.number(1, number(part(command, fieldProducer), 3)).text(2, "null").number(3, ^uint64(0)))
@@ -157,11 +158,11 @@ func (s *nullSession) answer(command, rest []byte) {
 		send := part(command, fieldSend)
 		id := message{}.number(1, 1).number(2, s.entry)
 		receipt := message{}.number(1, number(send, 1)).number(2, number(send, 2)).text(3, string(id))
-		if s.keep == nil {
+		if s.store == nil {
 			s.write(cmdSendReceipt, fieldSendReceipt, receipt)
 			return
 		}
-		s.keep(bytes.Clone(rest), func() {
+		s.store(bytes.Clone(rest), func() {
 			s.write(cmdSendReceipt, fieldSendReceipt, receipt)
 			select {
 			case s.written <- struct{}{}:
@@ -175,7 +176,7 @@ func (s *nullSession) answer(command, rest []byte) {
 	}
 }
 
-// write leaves errors to the next Flush, which returns the first one.
+// write buffers a command. The next flush reports any error.
 func (s *nullSession) write(kind uint64, field protowire.Number, m message) {
 	command := message{}.number(1, kind).text(field, string(m))
 	head := binary.BigEndian.AppendUint32(nil, uint32(len(command)+4))
@@ -186,7 +187,7 @@ func (s *nullSession) write(kind uint64, field protowire.Number, m message) {
 	_, _ = s.w.Write(command)
 }
 
-// message is an encoded protobuf message that grows field by field.
+// message is an encoded protobuf message that is built field by field.
 type message []byte
 
 func (m message) number(field protowire.Number, v uint64) message {
@@ -197,19 +198,20 @@ func (m message) text(field protowire.Number, s string) message {
 	return protowire.AppendString(protowire.AppendTag(m, field, protowire.BytesType), s)
 }
 
-// number returns a numeric field of an encoded message, 0 if it is not there.
+// number returns a varint field of an encoded message, or 0 if it is absent.
 func number(m []byte, field protowire.Number) uint64 {
 	v, _ := protowire.ConsumeVarint(value(m, field, protowire.VarintType))
 	return v
 }
 
-// part returns an embedded message, empty if it is not there.
+// part returns an embedded message, or nil if it is absent.
 func part(m []byte, field protowire.Number) []byte {
 	v, _ := protowire.ConsumeBytes(value(m, field, protowire.BytesType))
 	return v
 }
 
-// value returns what follows the tag of a field; nil if there is none of that type, or the message is damaged before it.
+// value returns the bytes after a field's tag, or nil if the field is absent or the message is
+// malformed.
 func value(m []byte, field protowire.Number, kind protowire.Type) []byte {
 	for len(m) > 0 {
 		f, t, n := protowire.ConsumeTag(m)

@@ -16,22 +16,22 @@ import (
 )
 
 const (
-	startTime = 20 * time.Second // for a server to listen
-	stopTime  = 20 * time.Second // for a server to end after SIGTERM
+	startTimeout = 20 * time.Second // for a server to start listening
+	stopTimeout  = 20 * time.Second // for a server to exit after SIGTERM
 )
 
 // A peer is one of the servers that are compared.
 type peer struct {
 	name     string
 	driver   driver
-	batches  bool // whether its protocol has batches
-	consumes bool // whether it hands out what it was given
+	batches  bool // its protocol supports batches
+	consumes bool // it delivers messages to consumers
 	command  []string
-	dir      string // of its data and log
+	dir      string // holds its data and log
 	address  string
-	service  *service // instead of command and address
+	service  *service // if set, replaces command and address
 
-	mu      sync.Mutex // start and stop, which an interrupt calls too
+	mu      sync.Mutex // serializes start and stop; the signal handler also calls stop
 	process *exec.Cmd
 	ended   chan error
 }
@@ -42,7 +42,8 @@ func freeAddress() (string, error) {
 		return "", err
 	}
 	defer l.Close()
-	// A connection that this side ends lingers, and meanwhile the kernel offers its port to nobody else.
+	// Leave a connection in TIME_WAIT, so that the kernel does not hand out the port again before
+	// the server binds it.
 	from, err := net.Dial("tcp", l.Addr().String())
 	if err != nil {
 		return "", err
@@ -74,25 +75,25 @@ func (p *peer) start() error {
 	p.process.Stdout, p.process.Stderr = log, log
 	if err := p.process.Start(); err != nil {
 		p.process = nil
-		return fmt.Errorf("starting %s: %w", p.name, err)
+		return fmt.Errorf("start %s: %w", p.name, err)
 	}
 	p.ended = make(chan error, 1)
 	go func() { p.ended <- p.process.Wait() }()
-	for end := time.Now().Add(startTime); time.Now().Before(end); {
+	for end := time.Now().Add(startTimeout); time.Now().Before(end); {
 		if c, err := net.DialTimeout("tcp", p.address, time.Second); err == nil {
 			return c.Close()
 		}
 		select {
 		case err := <-p.ended:
 			p.process = nil
-			return fmt.Errorf("%s ended at once (%v): %s", p.name, err, lastLine(log.Name()))
+			return fmt.Errorf("%s exited during startup (%v): %s", p.name, err, lastLine(log.Name()))
 		case <-time.After(50 * time.Millisecond):
 		}
 	}
-	return fmt.Errorf("%s does not listen at %s: %s", p.name, p.address, lastLine(log.Name()))
+	return fmt.Errorf("%s is not listening on %s: %s", p.name, p.address, lastLine(log.Name()))
 }
 
-// lastLine is what a log, which may be gone when somebody looks for it, ends with.
+// lastLine returns the last line of a log, for error messages that outlive the file.
 func lastLine(file string) string {
 	b, _ := os.ReadFile(file)
 	b = bytes.TrimSpace(b)
@@ -112,7 +113,7 @@ func (p *peer) stop() {
 	_ = p.process.Process.Signal(syscall.SIGTERM)
 	select {
 	case <-p.ended:
-	case <-time.After(stopTime):
+	case <-time.After(stopTimeout):
 		_ = p.process.Process.Kill()
 		<-p.ended
 	}
@@ -125,7 +126,7 @@ func stopAll(peers []*peer) {
 	}
 }
 
-// pid is the server's process, 0 when there is none.
+// pid returns the server's process ID, or 0 if it is not running.
 func (p *peer) pid() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -138,7 +139,7 @@ func (p *peer) pid() int {
 	return 0
 }
 
-// cpu is the time that the server's threads have used, user and system.
+// cpu returns the server's user and system CPU time.
 func (p *peer) cpu() time.Duration {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", p.pid()))
 	if err != nil {
@@ -151,10 +152,10 @@ func (p *peer) cpu() time.Duration {
 	return used
 }
 
-// parseCPU reads utime and stime, fields 14 and 15 of proc(5). The second field, the program's name in parentheses, may
-// hold anything, parentheses too.
+// parseCPU adds utime and stime, fields 14 and 15 in proc(5). Field 2, the program name in
+// parentheses, may itself contain spaces and parentheses.
 func parseCPU(stat string) (time.Duration, error) {
-	f := strings.Fields(stat[strings.LastIndexByte(stat, ')')+1:]) // from the third field
+	f := strings.Fields(stat[strings.LastIndexByte(stat, ')')+1:]) // starts at field 3
 	if len(f) < 13 {
 		return 0, errors.New("too few fields")
 	}

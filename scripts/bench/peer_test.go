@@ -14,7 +14,7 @@ func TestParseCPU(t *testing.T) {
 		"42 (a) b (c)" + rest:      1770 * time.Millisecond,
 	} {
 		if got, err := parseCPU(stat); err != nil || got != want {
-			t.Errorf("%q: %v, %v, not %v", stat, got, err, want)
+			t.Errorf("parseCPU(%q) = %v, %v; want %v", stat, got, err, want)
 		}
 	}
 	for _, stat := range []string{"", "42 (a)", "42 (a) S 1 2 3 4 5 6 7 8 9 10 x y"} {
@@ -33,6 +33,6 @@ func TestLastLine(t *testing.T) {
 		t.Errorf("%q", got)
 	}
 	if got := lastLine(file + "x"); got != "" {
-		t.Errorf("%q of no file", got)
+		t.Errorf("got %q for a missing file", got)
 	}
 }

@@ -9,16 +9,16 @@ import (
 	"strings"
 )
 
-// defaultPeers are those of which nothing but Go is needed.
+// defaultPeers can be built with Go alone.
 const defaultPeers = "wayside,null,jetstream"
 
-// programs are the files of the servers; one that is not there is "".
+// programs holds the paths of the servers. A path is empty if the server is not installed.
 type programs struct{ wayside, nats, redis, mosquitto, pulsar string }
 
-// A candidate is a server that can be compared, once it has its addresses and its folder.
+// A candidate describes how to create a peer from a data directory and two free addresses.
 type candidate struct {
 	name    string
-	program string // "" if there is none
+	program string // empty if not installed
 	make    func(dir string, address, second string) (*peer, error)
 }
 
@@ -28,12 +28,6 @@ func candidates(files programs, self string) []candidate {
 			config := fmt.Sprintf("listen: %q\njetstream { store_dir: %q, sync_interval: %s, max_file_store: 40GB }\n", address, dir, sync)
 			return &peer{driver: &natsDriver{url: "nats://" + address}, consumes: true,
 				command: []string{files.nats, "-c", dir + ".conf"}}, os.WriteFile(dir+".conf", []byte(config), 0o644)
-		}
-	}
-	sqlite := func(way string) func(string, string, string) (*peer, error) {
-		return func(dir, address, _ string) (*peer, error) {
-			return &peer{driver: &pulsarDriver{url: "pulsar://" + address}, batches: true,
-				command: []string{self, "sqlite", address, filepath.Join(dir, "entries.db"), way}}, nil
 		}
 	}
 	return []candidate{
@@ -58,8 +52,6 @@ func candidates(files programs, self string) []candidate {
 					"--appendonly", "yes", "--appendfsync", "always"}}, err
 		}},
 		{"mosquitto", files.mosquitto, newMosquitto(files.mosquitto)},
-		{"sqlite", self, sqlite("each")},
-		{"sqlite-group", self, sqlite("group")},
 		{"pulsar", files.pulsar, newPulsar(files.pulsar)},
 	}
 }
@@ -70,7 +62,8 @@ func newMosquitto(file string) func(string, string, string) (*peer, error) {
 		if err != nil {
 			return nil, err
 		}
-		// Without bounds of its own that would drop messages or hold publishers back; saved as it does by default.
+		// Disable the queue limits, which would drop messages. Persistence keeps its default
+		// interval.
 		config := fmt.Sprintf("listener %s %s\nallow_anonymous true\nuser root\npersistence true\npersistence_location %s/\n"+
 			"max_queued_messages 0\nmax_queued_bytes 0\nmax_inflight_messages %d\nset_tcp_nodelay true\nlog_type error\n", port, host, dir, window)
 		return &peer{driver: &mqttDriver{url: "tcp://" + address}, consumes: true,
@@ -91,8 +84,9 @@ func newPulsar(script string) func(string, string, string) (*peer, error) {
 	}
 }
 
-// newPeers makes the named peers, "all" for every one, in the order named. What has no program is left out, and said.
-func newPeers(names string, files programs, folder string) (peers []*peer, out []string, err error) {
+// newPeers creates the named peers in order; "all" selects every one. For each that is not
+// installed it returns a notice instead.
+func newPeers(names string, files programs, dir string) (peers []*peer, out []string, err error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, nil, err
@@ -104,24 +98,24 @@ func newPeers(names string, files programs, folder string) (peers []*peer, out [
 		for name := range strings.SplitSeq(names, ",") {
 			i := slices.IndexFunc(all, func(c candidate) bool { return c.name == name })
 			if i < 0 {
-				return nil, nil, fmt.Errorf("-peers: no %q; there are %s, and all", name, candidateNames(all))
+				return nil, nil, fmt.Errorf("-peers: unknown name %q; want %s, or all", name, candidateNames(all))
 			}
 			chosen = append(chosen, all[i])
 		}
 	}
 	for _, c := range chosen {
 		if c.program == "" {
-			out = append(out, fmt.Sprintf("%s is left out: its program is not there", c.name))
+			out = append(out, fmt.Sprintf("%s is skipped: it is not installed", c.name))
 			continue
 		}
-		p, err := newPeer(c, filepath.Join(folder, c.name))
+		p, err := newPeer(c, filepath.Join(dir, c.name))
 		if err != nil {
 			return nil, nil, fmt.Errorf("%s: %w", c.name, err)
 		}
 		peers = append(peers, p)
 	}
 	if len(peers) == 0 {
-		return nil, nil, fmt.Errorf("-peers %s: none is there", names)
+		return nil, nil, fmt.Errorf("-peers %s: none is installed", names)
 	}
 	return peers, out, nil
 }

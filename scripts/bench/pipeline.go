@@ -2,9 +2,10 @@ package main
 
 import "sync"
 
-// A pipeline turns receipts that one waits for into calls of done, in the order of sending, and keeps the window.
+// A pipeline adapts a client with blocking receipts to callbacks in send order, and enforces the
+// window.
 type pipeline struct {
-	slots    chan struct{} // one taken per message without a receipt
+	slots    chan struct{} // holds one token per pending message
 	receipts chan receipt
 	waiter   sync.WaitGroup
 }
@@ -25,12 +26,12 @@ func newPipeline() *pipeline {
 	return p
 }
 
-// enter takes a place in the window. It is followed by one call of add.
+// enter reserves a slot in the window. The caller must then call add once.
 func (p *pipeline) enter() { p.slots <- struct{}{} }
 
 func (p *pipeline) add(wait func() error, done func(error)) { p.receipts <- receipt{wait, done} }
 
-// flush fills the window with nothing, which takes until all receipts have come.
+// flush waits for all receipts by acquiring every slot.
 func (p *pipeline) flush() {
 	for range window {
 		p.slots <- struct{}{}

@@ -9,34 +9,34 @@ import (
 	"time"
 )
 
-// kept is the topic of a publish cell, with one subscription for which all is kept.
-func kept() topic { return newTopic([]string{"keep"}, false) }
+// retainedTopic returns a new topic with one subscription, which retains all messages.
+func retainedTopic() topic { return newTopic([]string{"keep"}, false) }
 
-// publishing publishes to a new topic for as long as told, and drops it.
-func (c cell) publishing(p *peer, o options) (result, error) {
-	t := kept()
+// runPublish publishes to a new topic for o.duration and then deletes the topic.
+func (c scenario) runPublish(p *peer, o options) (result, error) {
+	t := retainedTopic()
 	if err := p.driver.prepare(t); err != nil {
-		return result{}, fmt.Errorf("preparing: %w", err)
+		return result{}, fmt.Errorf("prepare topic: %w", err)
 	}
 	publishers, err := c.open(p, t, o.size)
 	var r result
 	if err == nil {
 		r, err = c.publishWith(p, publishers, o)
 	}
-	closeAll(publishers) // first: those of a topic that is dropped connect again, and stay
+	closeAll(publishers) // before the drop, or they would reconnect and recreate the topic
 	if err != nil {
 		return result{}, err
 	}
 	return r, p.driver.drop(t)
 }
 
-func (c cell) publishWith(p *peer, publishers []publisher, o options) (_ result, err error) {
+func (c scenario) publishWith(p *peer, publishers []publisher, o options) (_ result, err error) {
 	before, begin := p.cpu(), time.Now()
 	var latencies []time.Duration
 	if c.publishers > 0 {
-		latencies, err = synchronous(publishers, o.size, o.long)
+		latencies, err = synchronous(publishers, o.size, o.duration)
 	} else {
-		latencies, err = asynchronous(publishers[0], o.size, o.long)
+		latencies, err = asynchronous(publishers[0], o.size, o.duration)
 	}
 	took, used := time.Since(begin), p.cpu()-before
 	if err != nil {
@@ -48,10 +48,10 @@ func (c cell) publishWith(p *peer, publishers []publisher, o options) (_ result,
 	return newResult(len(latencies), took, used, latencies), nil
 }
 
-// open makes the publishers and sends one message with each, so that connecting is not timed.
-func (c cell) open(p *peer, t topic, size int) ([]publisher, error) {
+// open creates the publishers and sends one message with each, so that connecting is not timed.
+func (c scenario) open(p *peer, t topic, size int) ([]publisher, error) {
 	publishers := make([]publisher, max(c.publishers, 1))
-	return publishers, aFewAtOnce(len(publishers), func(i int) error {
+	return publishers, connectAll(len(publishers), func(i int) error {
 		one, err := p.driver.open(t, c.batch)
 		if err != nil {
 			return err
@@ -61,8 +61,9 @@ func (c cell) open(p *peer, t topic, size int) ([]publisher, error) {
 	})
 }
 
-// aFewAtOnce calls connect n times. Connecting all at once would measure the listener's queue.
-func aFewAtOnce(n int, connect func(i int) error) error {
+// connectAll calls connect n times with limited concurrency, so that the listen queue does not
+// overflow.
+func connectAll(n int, connect func(i int) error) error {
 	failures := make([]error, n)
 	gate := make(chan struct{}, 16)
 	var all sync.WaitGroup
@@ -87,7 +88,7 @@ func closeAll(publishers []publisher) {
 	all.Wait()
 }
 
-// payloads is random text, made before the clock starts.
+// payloads returns random texts of the given size.
 func payloads(size int) [][]byte {
 	const letters = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789+/"
 	r := rand.New(rand.NewPCG(1, uint64(size)))
@@ -101,10 +102,10 @@ func payloads(size int) [][]byte {
 	return all
 }
 
-func synchronous(publishers []publisher, size int, long time.Duration) ([]time.Duration, error) {
+func synchronous(publishers []publisher, size int, duration time.Duration) ([]time.Duration, error) {
 	data := payloads(size)
 	latencies, failures := make([][]time.Duration, len(publishers)), make([]error, len(publishers))
-	end := time.Now().Add(long)
+	end := time.Now().Add(duration)
 	var all sync.WaitGroup
 	for i, p := range publishers {
 		all.Go(func() {
@@ -121,12 +122,12 @@ func synchronous(publishers []publisher, size int, long time.Duration) ([]time.D
 	return slices.Concat(latencies...), errors.Join(failures...)
 }
 
-func asynchronous(p publisher, size int, long time.Duration) ([]time.Duration, error) {
+func asynchronous(p publisher, size int, duration time.Duration) ([]time.Duration, error) {
 	data := payloads(size)
 	var mu sync.Mutex
 	var latencies []time.Duration
 	var failure error
-	end := time.Now().Add(long)
+	end := time.Now().Add(duration)
 	for k := 0; time.Now().Before(end); k++ {
 		begin := time.Now()
 		p.send(data[k%len(data)], func(err error) {

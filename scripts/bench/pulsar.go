@@ -13,8 +13,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// pulsarDriver drives a broker with the official Go client. Without an admin URL the broker is taken to keep nothing,
-// and there is nothing to prepare or to drop.
+// pulsarDriver uses the official Go client. An empty admin URL denotes a null broker, which has no
+// topics to prepare or drop.
 type pulsarDriver struct{ url, admin string }
 
 func (d *pulsarDriver) client() (pulsar.Client, error) {
@@ -60,13 +60,13 @@ func (d *pulsarDriver) drop(t topic) error {
 	if err != nil {
 		return err
 	}
-	answer, err := http.DefaultClient.Do(request)
+	response, err := http.DefaultClient.Do(request)
 	if err != nil {
 		return err
 	}
-	defer answer.Body.Close()
-	if answer.StatusCode != http.StatusNoContent {
-		return fmt.Errorf("deleting %s: status %d", t.name, answer.StatusCode)
+	defer response.Body.Close()
+	if response.StatusCode != http.StatusNoContent {
+		return fmt.Errorf("delete %s: status %d", t.name, response.StatusCode)
 	}
 	return nil
 }
@@ -110,13 +110,13 @@ func (p *pulsarPublisher) close() {
 	p.client.Close()
 }
 
-func (d *pulsarDriver) consume(t topic, subscription string, ahead int, got func([]byte)) (consumer, error) {
+func (d *pulsarDriver) consume(t topic, subscription string, prefetch int, handle func([]byte)) (consumer, error) {
 	client, err := d.client()
 	if err != nil {
 		return nil, err
 	}
 	o := t.options(subscription)
-	o.ReceiverQueueSize = ahead
+	o.ReceiverQueueSize = prefetch
 	one, err := client.Subscribe(o)
 	if err != nil {
 		client.Close()
@@ -124,7 +124,7 @@ func (d *pulsarDriver) consume(t topic, subscription string, ahead int, got func
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	c := &pulsarConsumer{client: client, consumer: one, cancel: cancel}
-	c.reader.Go(func() { c.failure = c.read(ctx, got) })
+	c.reader.Go(func() { c.failure = c.read(ctx, handle) })
 	return c, nil
 }
 
@@ -136,7 +136,7 @@ type pulsarConsumer struct {
 	failure  error
 }
 
-func (c *pulsarConsumer) read(ctx context.Context, got func([]byte)) error {
+func (c *pulsarConsumer) read(ctx context.Context, handle func([]byte)) error {
 	for {
 		m, err := c.consumer.Receive(ctx)
 		if errors.Is(err, context.Canceled) {
@@ -145,7 +145,7 @@ func (c *pulsarConsumer) read(ctx context.Context, got func([]byte)) error {
 		if err != nil {
 			return err
 		}
-		got(m.Payload())
+		handle(m.Payload())
 		if err := c.consumer.Ack(m); err != nil {
 			return err
 		}

@@ -10,17 +10,17 @@ import (
 	"github.com/gomodule/redigo/redis"
 )
 
-// redisDriver appends to a Redis stream, one per topic, and reads with a consumer group per subscription.
+// redisDriver uses one Redis stream per topic and one consumer group per subscription.
 type redisDriver struct {
 	address string
-	names   atomic.Int64 // given to consumers, which have to differ within a group
+	names   atomic.Int64 // numbers the consumers, whose names must be unique in a group
 }
 
 const (
 	redisTimeout = 30 * time.Second
-	redisRead    = 100             // messages that a consumer asks for at once, at most
-	redisBlock   = time.Second / 2 // that a read waits for messages
-	redisField   = "d"             // of an entry: its payload
+	redisRead    = 100             // maximum messages per read
+	redisBlock   = time.Second / 2 // how long a read blocks
+	redisField   = "d"             // the entry field that holds the payload
 )
 
 func (d *redisDriver) connect() (redis.Conn, error) {
@@ -85,7 +85,7 @@ func (p *redisPublisher) send(payload []byte, done func(error)) {
 	p.queue <- redisSend{payload, done}
 }
 
-// write sends what is queued and flushes when nothing more is.
+// write sends queued messages, and flushes whenever the queue is empty.
 func (p *redisPublisher) write() {
 	for s := range p.queue {
 		err := p.conn.Send("XADD", p.topic, "*", redisField, s.payload)
@@ -114,29 +114,29 @@ func (p *redisPublisher) close() {
 	p.conn.Close()
 }
 
-func (d *redisDriver) consume(t topic, subscription string, ahead int, got func([]byte)) (consumer, error) {
+func (d *redisDriver) consume(t topic, subscription string, prefetch int, handle func([]byte)) (consumer, error) {
 	conn, err := d.connect()
 	if err != nil {
 		return nil, err
 	}
-	c := &redisConsumer{conn: conn, topic: t.name, group: subscription, name: fmt.Sprintf("c%d", d.names.Add(1)), count: min(ahead, redisRead)}
-	c.reader.Go(func() { c.failure = c.read(got) })
+	c := &redisConsumer{conn: conn, topic: t.name, group: subscription, name: fmt.Sprintf("c%d", d.names.Add(1)), count: min(prefetch, redisRead)}
+	c.reader.Go(func() { c.failure = c.read(handle) })
 	return c, nil
 }
 
 type redisConsumer struct {
 	conn               redis.Conn
 	topic, group, name string
-	count              int // of messages that are read at once
+	count              int // messages per read
 	closing            atomic.Bool
 	reader             sync.WaitGroup
 	failure            error
 }
 
-// read acknowledges in one command what one read brought: with several in flight, that is how it is done.
-func (c *redisConsumer) read(got func([]byte)) error {
+// read consumes messages and acknowledges each read with one XACK, as is usual for Redis.
+func (c *redisConsumer) read(handle func([]byte)) error {
 	for !c.closing.Load() {
-		answer, err := redis.Values(c.conn.Do("XREADGROUP", "GROUP", c.group, c.name, "COUNT", c.count,
+		response, err := redis.Values(c.conn.Do("XREADGROUP", "GROUP", c.group, c.name, "COUNT", c.count,
 			"BLOCK", redisBlock.Milliseconds(), "STREAMS", c.topic, ">"))
 		if errors.Is(err, redis.ErrNil) {
 			continue
@@ -144,13 +144,13 @@ func (c *redisConsumer) read(got func([]byte)) error {
 		if err != nil {
 			return err
 		}
-		entries, err := redisEntries(answer)
+		entries, err := redisEntries(response)
 		if err != nil {
 			return err
 		}
 		ack := redis.Args{c.topic, c.group}
 		for _, e := range entries {
-			got(e.payload)
+			handle(e.payload)
 			ack = append(ack, e.id)
 		}
 		if _, err := c.conn.Do("XACK", ack...); err != nil {
@@ -169,15 +169,14 @@ func (c *redisConsumer) close() error {
 
 type redisEntry struct{ id, payload []byte }
 
-// redisEntries takes the entries out of the answer to a read of one stream: a list of streams, each with its name and
-// a list of entries, each with its id and a list of fields and values.
-func redisEntries(answer []any) ([]redisEntry, error) {
-	if len(answer) != 1 {
-		return nil, fmt.Errorf("an answer about %d streams", len(answer))
+// redisEntries parses an XREADGROUP reply for one stream: [[name, [[id, [field, value]], ...]]].
+func redisEntries(response []any) ([]redisEntry, error) {
+	if len(response) != 1 {
+		return nil, fmt.Errorf("reply has %d streams, want 1", len(response))
 	}
-	stream, err := redis.Values(answer[0], nil)
+	stream, err := redis.Values(response[0], nil)
 	if err != nil || len(stream) != 2 {
-		return nil, fmt.Errorf("a stream of %d parts: %v", len(stream), err)
+		return nil, fmt.Errorf("stream has %d elements, want 2: %v", len(stream), err)
 	}
 	list, err := redis.Values(stream[1], nil)
 	if err != nil {
@@ -187,11 +186,11 @@ func redisEntries(answer []any) ([]redisEntry, error) {
 	for i, one := range list {
 		entry, err := redis.Values(one, nil)
 		if err != nil || len(entry) != 2 {
-			return nil, fmt.Errorf("an entry of %d parts: %v", len(entry), err)
+			return nil, fmt.Errorf("entry has %d elements, want 2: %v", len(entry), err)
 		}
 		fields, err := redis.ByteSlices(entry[1], nil)
 		if err != nil || len(fields) != 2 {
-			return nil, fmt.Errorf("an entry with %d fields and values: %v", len(fields), err)
+			return nil, fmt.Errorf("entry has %d fields and values, want 2: %v", len(fields), err)
 		}
 		id, err := redis.Bytes(entry[0], nil)
 		if err != nil {

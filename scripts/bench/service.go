@@ -9,12 +9,12 @@ import (
 	"strings"
 )
 
-// A service is a server that a script starts, waits for, and stops: scripts/dev/pulsar. It outlives the script, and an
-// interrupt of the terminal does not reach it.
+// A service is a server that a script such as scripts/dev/pulsar starts and stops. It runs
+// detached, so an interrupt from the terminal does not reach it.
 type service struct {
 	script  string
 	env     []string
-	dir     string // where the script notes the process
+	dir     string // contains the pid file
 	started bool
 	pid     int
 }

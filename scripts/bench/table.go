@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// results holds, by cell and peer, one result per repetition that did not fail.
+// results holds one result per successful repetition, by scenario and peer.
 type results map[string]map[string][]result
 
 func newResults() results { return results{} }
@@ -20,27 +20,26 @@ func (r results) add(cell, peer string, one result) {
 	r[cell][peer] = append(r[cell][peer], one)
 }
 
-// print writes a line per cell and peer, with what the first peer is to it. A ratio is the median of those of the single
-// repetitions, with the lowest and the highest: of the rates, or of what a delivery costs the server, so that more is
-// always better for the first peer.
-func (r results) print(w io.Writer, cells []cell, peers []*peer, size int) {
-	if len(cells) == 0 {
+// print writes one line per scenario and peer, with its ratio to the first peer. The ratio compares
+// rates, or CPU time per delivery for fan-out; higher is always better for the first peer.
+func (r results) print(w io.Writer, selected []scenario, peers []*peer, size int) {
+	if len(selected) == 0 {
 		return
 	}
-	unit, compared := "messages/s", peers[0].name+" / this one"
-	if cells[0].kind == fanout {
-		unit, compared = "deliveries/s", "server µs, this one / "+peers[0].name
+	unit, compared := "messages/s", peers[0].name+" / peer"
+	if selected[0].kind == fanout {
+		unit, compared = "deliveries/s", "server µs, peer / "+peers[0].name
 	}
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintf(t, "%d B\tbroker\t%s\t(spread)\tmedian ms\tp99 ms\tserver µs/message\t%s\n", size, unit, compared)
-	for _, c := range cells {
+	for _, c := range selected {
 		for _, p := range peers {
 			name, runs := p.name, r[c.name][p.name]
 			if !c.applies(p) && c.base != "" {
-				name, runs = p.name+", "+c.base, r[c.base][p.name] // this peer has no such cell, its base stands in
+				name, runs = p.name+", "+c.base, r[c.base][p.name] // the peer has no batches
 			}
 			if len(runs) > 0 {
-				fmt.Fprintf(t, "%s\t%s\t%s\t%s\n", c.name, name, figures(runs), r.compared(c, p, peers[0], runs, size))
+				fmt.Fprintf(t, "%s\t%s\t%s\t%s\n", c.name, name, formatRuns(runs), r.formatRatio(c, p, peers[0], runs, size))
 			}
 		}
 	}
@@ -48,39 +47,39 @@ func (r results) print(w io.Writer, cells []cell, peers []*peer, size int) {
 	fmt.Fprintln(w)
 }
 
-// figures are the cells of a line that need no other peer.
-func figures(runs []result) string {
+// formatRuns formats the columns that do not depend on another peer.
+func formatRuns(runs []result) string {
 	ms := func(of func(result) time.Duration) string {
-		v := median(each(runs, func(r result) float64 { return of(r).Seconds() * 1e3 }))
+		v := median(pluck(runs, func(r result) float64 { return of(r).Seconds() * 1e3 }))
 		if v == 0 {
 			return ""
 		}
 		return fmt.Sprintf("%.2f", v)
 	}
-	rates := each(runs, func(r result) float64 { return r.rate })
+	rates := pluck(runs, func(r result) float64 { return r.rate })
 	return fmt.Sprintf("%.0f\t(%.0f–%.0f)\t%s\t%s\t%.1f", median(rates), slices.Min(rates), slices.Max(rates),
-		ms(func(r result) time.Duration { return r.median }), ms(func(r result) time.Duration { return r.late }),
-		median(each(runs, func(r result) float64 { return r.cpu.Seconds() * 1e6 })))
+		ms(func(r result) time.Duration { return r.median }), ms(func(r result) time.Duration { return r.p99 }),
+		median(pluck(runs, func(r result) float64 { return r.cpu.Seconds() * 1e6 })))
 }
 
-// compared tells how the first peer stands to another one and, of a cell with a stopped consumer, how much later the
-// others got theirs for it.
-func (r results) compared(c cell, p, first *peer, runs []result, size int) string {
+// formatRatio formats the ratio of the first peer to p. For a scenario with a stalled consumer, it
+// compares p's latency with and without the stall instead.
+func (r results) formatRatio(c scenario, p, first *peer, runs []result, size int) string {
 	if c.stopped {
-		if v := ratios(runs, r[c.base][p.name], lateness); len(v) > 0 {
-			return "p99 " + spread(v) + " of that without"
+		if v := ratios(runs, r[c.base][p.name], p99Of); len(v) > 0 {
+			return "p99 " + spread(v) + " of the unstalled run"
 		}
 		return ""
 	}
-	of, to, what := r[c.name][first.name], runs, pace
+	of, to, what := r[c.name][first.name], runs, rateOf
 	if c.kind == fanout {
-		of, to, what = runs, r[c.name][first.name], cost
+		of, to, what = runs, r[c.name][first.name], cpuOf
 	}
 	v := ratios(of, to, what)
 	if p == first || len(v) == 0 {
 		return ""
 	}
-	want := wanted(c.name, p.name, size)
+	want := targetRatio(c.name, p.name, size)
 	if first.name != "wayside" || want == 0 {
 		return spread(v)
 	}
@@ -88,15 +87,15 @@ func (r results) compared(c cell, p, first *peer, runs []result, size int) strin
 	if median(v) < want {
 		verdict = ", missed"
 	}
-	return fmt.Sprintf("wanted ≥ %gx: %s%s", want, spread(v), verdict)
+	return fmt.Sprintf("target %gx: %s%s", want, spread(v), verdict)
 }
 
-func pace(r result) float64     { return r.rate }
-func cost(r result) float64     { return r.cpu.Seconds() }
-func lateness(r result) float64 { return r.late.Seconds() }
+func rateOf(r result) float64 { return r.rate }
+func cpuOf(r result) float64  { return r.cpu.Seconds() }
+func p99Of(r result) float64  { return r.p99.Seconds() }
 
-// ratios are taken between runs of the same repetition, which are next to each other in time. One whose partner failed,
-// or that shows nothing, has none.
+// ratios divides the results of the same repetition, which ran back to back. It skips repetitions
+// with a missing or zero divisor.
 func ratios(of, to []result, what func(result) float64) []float64 {
 	var out []float64
 	for _, a := range of {
@@ -109,7 +108,7 @@ func ratios(of, to []result, what func(result) float64) []float64 {
 	return out
 }
 
-func each(runs []result, f func(result) float64) []float64 {
+func pluck(runs []result, f func(result) float64) []float64 {
 	out := make([]float64, len(runs))
 	for i, r := range runs {
 		out[i] = f(r)
@@ -117,7 +116,7 @@ func each(runs []result, f func(result) float64) []float64 {
 	return out
 }
 
-// spread is the median, then the lowest and the highest.
+// spread formats the median, minimum and maximum.
 func spread(v []float64) string {
 	return fmt.Sprintf("%.2fx (%.2f–%.2f)", median(v), slices.Min(v), slices.Max(v))
 }

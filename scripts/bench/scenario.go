@@ -1,0 +1,138 @@
+package main
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+)
+
+// A scenario is one workload. The command line calls it a cell.
+type scenario struct {
+	name       string
+	kind       kind
+	publishers int    // synchronous publishers; 0 selects one pipelined publisher
+	batch      int    // messages per batch, 0 for none
+	shared     bool   // fan-out: all consumers share one subscription
+	stopped    bool   // fan-out: one consumer stalls
+	base       string // the fallback for peers without batches, or the scenario without the stalled consumer
+}
+
+// A kind groups the scenarios that are printed in one table.
+type kind int
+
+const (
+	publish kind = iota // publish for a fixed time, once per payload size
+	drain               // consume an existing backlog
+	fanout              // deliver to many consumers at a fixed rate
+	kinds
+)
+
+func (k kind) String() string {
+	return [...]string{publish: "publish", drain: "drain", fanout: "fanout"}[k]
+}
+
+const (
+	pipelined    = "publish-pipelined"
+	batched      = "publish-batches"
+	fanoutEach   = "fanout-each"
+	fanoutShared = "fanout-shared"
+)
+
+const defaultScenarios = "publish"
+
+// scenarios returns all scenarios.
+func scenarios() []scenario {
+	return []scenario{
+		{name: "publish-1", publishers: 1},
+		{name: "publish-16", publishers: 16},
+		{name: "publish-256", publishers: 256},
+		{name: pipelined},
+		{name: batched, batch: 100, base: pipelined},
+		{name: "drain-singles", kind: drain},
+		{name: "drain-batches", kind: drain, batch: 100},
+		{name: fanoutEach, kind: fanout},
+		{name: "fanout-each-stopped", kind: fanout, stopped: true, base: fanoutEach},
+		{name: fanoutShared, kind: fanout, shared: true},
+		{name: "fanout-shared-stopped", kind: fanout, shared: true, stopped: true, base: fanoutShared},
+	}
+}
+
+// selectScenarios returns the scenarios for a comma-separated list of names, together with their
+// base scenarios. A prefix that ends before a dash selects a group.
+func selectScenarios(names string) ([]scenario, error) {
+	all, wanted := scenarios(), map[string]bool{}
+	for name := range strings.SplitSeq(names, ",") {
+		found := false
+		for _, c := range all {
+			if name == "all" || c.name == name || strings.HasPrefix(c.name, name+"-") {
+				found, wanted[c.name] = true, true
+				if c.base != "" {
+					wanted[c.base] = true
+				}
+			}
+		}
+		if !found {
+			return nil, fmt.Errorf("-cells: unknown name %q; want %s, a prefix before a dash, or all", name, scenarioNames(all))
+		}
+	}
+	return slices.DeleteFunc(all, func(c scenario) bool { return !wanted[c.name] }), nil
+}
+
+func scenarioNames(all []scenario) string {
+	names := make([]string, len(all))
+	for i, c := range all {
+		names[i] = c.name
+	}
+	return strings.Join(names, ", ")
+}
+
+// applies reports whether the peer supports the scenario.
+func (c scenario) applies(p *peer) bool {
+	return (c.batch == 0 || p.batches) && (c.kind == publish || p.consumes)
+}
+
+// options are shared by all scenarios.
+type options struct {
+	size      int
+	duration  time.Duration // of a publish or fan-out run
+	drain     int           // messages in a drain run
+	consumers int           // consumers in a fan-out run
+	rate      float64       // messages per second in a fan-out run
+}
+
+// sharedRate multiplies options.rate when the consumers share one subscription.
+const sharedRate = 10
+
+func (c scenario) run(p *peer, o options) (result, error) {
+	switch c.kind {
+	case drain:
+		return c.runDrain(p, o)
+	case fanout:
+		return c.runFanout(p, o)
+	}
+	return c.runPublish(p, o)
+}
+
+func newTopic(subscriptions []string, shared bool) topic {
+	return topic{name: fmt.Sprintf("bench-%d", time.Now().UnixNano()), subscriptions: subscriptions, shared: shared}
+}
+
+// result holds the measurements of one run.
+type result struct {
+	repetition int
+	rate       float64       // receipts or deliveries per second
+	median     time.Duration // latency from send to receipt or delivery; 0 if not measured
+	p99        time.Duration
+	cpu        time.Duration // server CPU time per message
+}
+
+// newResult summarizes a run of n messages. It sorts latencies in place.
+func newResult(n int, took, used time.Duration, latencies []time.Duration) result {
+	r := result{rate: float64(n) / took.Seconds(), cpu: used / time.Duration(n)}
+	if count := len(latencies); count > 0 {
+		slices.Sort(latencies)
+		r.median, r.p99 = latencies[count/2], latencies[count*99/100]
+	}
+	return r
+}
