@@ -7,15 +7,15 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 )
 
-// topics are what the load uses; each has two subscriptions that are checked.
+// topics are the topics of the load. Each has two subscriptions that are verified.
 var topics = []string{"crash-a", "crash-b", "crash-c"}
 
 const (
-	auditSub = "audit" // reads everything once, in order, between the kills
-	workSub  = "work"  // consumers acknowledge and give back under load
+	auditSub = "audit" // reads every message once and in order, between the kills
+	workSub  = "work"  // its consumers ack and nack under load
 )
 
-// entryID is a message's place, batch index included.
+// entryID is a message ID, including the batch index.
 type entryID struct {
 	ledger, entry int64
 	batch         int32
@@ -33,7 +33,8 @@ func (a entryID) less(b entryID) bool {
 	return a.batch < b.batch
 }
 
-// book is what the broker has promised so far. It forgets what has been checked.
+// journal records the receipts and acknowledgements that the broker has confirmed, until they are
+// verified.
 type book struct {
 	mu     sync.Mutex
 	topic  map[string]*page
@@ -41,14 +42,14 @@ type book struct {
 	ledger *ledger
 }
 
-// page is the part of one topic.
+// topicJournal is the journal of one topic. Its maps are keyed by payload, except for lastNumber.
 type page struct {
-	receipts  map[string]entryID // payload → id, since the last check
-	last      entryID            // highest id ever seen
-	lastOf    map[string]int     // producer → highest number read by audit
-	ackSent   map[string]bool    // payload → an ack was sent on work
-	confirmed map[string]bool    // payload → and confirmed
-	owed      map[string]bool    // payload → must still come on work unless an ack was sent
+	receipts  map[string]entryID // since the last verification
+	last      entryID            // the highest ID that the audit has read
+	lastOf    map[string]int     // the highest message number that the audit has read, by producer and round
+	ackSent   map[string]bool    // an ack was sent on workSub
+	confirmed map[string]bool    // the ack was confirmed
+	owed      map[string]bool    // must be delivered on workSub unless an ack was sent
 }
 
 func newBook() *book {
@@ -82,8 +83,8 @@ func (b *book) ackConfirmed(topic, payload string) {
 	b.totals.acks++
 }
 
-// idle says what a whole run has not shown, "" if it has shown everything: a load that never came to work must not
-// pass for one that was survived.
+// untested names an operation that never succeeded, or returns "". A run whose load did nothing
+// must not pass.
 func (b *book) idle() string {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -7,7 +7,6 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 )
 
-// A run passes only if messages were receipted, read and acknowledged.
 func TestIdle(t *testing.T) {
 	b := newBook()
 	for _, step := range []struct {
@@ -19,29 +18,28 @@ func TestIdle(t *testing.T) {
 		{"acknowledgement", func() { b.ackConfirmed(topics[0], "p") }},
 	} {
 		if got := b.idle(); !strings.Contains(got, step.want) {
-			t.Errorf("%q, want something of %s", got, step.want)
+			t.Errorf("untested() = %q, want it to mention %s", got, step.want)
 		}
 		step.next()
 	}
 	if got := b.idle(); got != "" {
-		t.Errorf("%q, want nothing", got)
+		t.Errorf("untested() = %q, want none", got)
 	}
 }
 
-// What the audit may not meet: ids that fall, a message twice, a number left out.
 func TestReadFindsDisorder(t *testing.T) {
 	for name, c := range map[string]struct {
 		payload string
 		entry   int64
 		want    string
 	}{
-		"next":            {"p/1/1/x", 6, ""},
-		"other producer":  {"q/1/0/x", 6, ""},
-		"id falls":        {"p/1/1/x", 5, "came after"},
-		"twice":           {"p/1/0/x", 6, "is there twice"},
-		"number left out": {"p/1/2/x", 6, "is number 2"},
-		"no beginning":    {"q/1/1/x", 6, "is number 1"},
-		"strange":         {"p", 6, "strange payload"},
+		"next":                  {"p/1/1/x", 6, ""},
+		"other producer":        {"q/1/0/x", 6, ""},
+		"decreasing ID":         {"p/1/1/x", 5, "came after"},
+		"twice":                 {"p/1/0/x", 6, "is duplicated"},
+		"skipped number":        {"p/1/2/x", 6, "is number 2"},
+		"missing first message": {"q/1/1/x", 6, "is number 1"},
+		"malformed":             {"p", 6, "malformed payload"},
 	} {
 		p, seen := newBook().topic[topics[0]], map[string]entryID{}
 		if err := p.read(stub{"p/1/0/x", 5}, seen); err != nil {
@@ -49,12 +47,12 @@ func TestReadFindsDisorder(t *testing.T) {
 		}
 		err := p.read(stub{c.payload, c.entry}, seen)
 		if c.want == "" && err != nil || c.want != "" && (err == nil || !strings.Contains(err.Error(), c.want)) {
-			t.Errorf("%s: %v, want %q", name, err, c.want)
+			t.Errorf("%s: got %v, want %q", name, err, c.want)
 		}
 	}
 }
 
-// stub is a received message of which only id and payload are asked.
+// fakeMessage implements message.
 type stub struct {
 	payload string
 	entry   int64

@@ -10,15 +10,14 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 )
 
-// load is the clients of one round.
+// load holds the clients of one round.
 type load struct {
 	clients []pulsar.Client
 	cancel  context.CancelFunc
 	wg      sync.WaitGroup
 }
 
-// startLoad publishes, consumes, acknowledges, gives back, seeks and subscribes until
-// ctx ends.
+// startLoad starts clients that publish, consume, ack, nack, seek and subscribe until ctx is done.
 func startLoad(ctx context.Context, b *broker, book *book, rnd *rand.Rand, round int) (*load, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	l := &load{cancel: cancel}
@@ -49,7 +48,7 @@ func startLoad(ctx context.Context, b *broker, book *book, rnd *rand.Rand, round
 	return l, nil
 }
 
-// startTxns starts what is done in transactions.
+// startTxns starts the transactional clients.
 func (l *load) startTxns(ctx context.Context, b *broker, ledger *ledger, rnd *rand.Rand, round int) error {
 	for i := range 7 {
 		c, err := b.client()
@@ -67,8 +66,8 @@ func (l *load) startTxns(ctx context.Context, b *broker, ledger *ledger, rnd *ra
 	return nil
 }
 
-// stop ends all clients. Their broker is gone, and closing may take them long; the
-// next broker listens elsewhere, so that none of them disturbs it.
+// stop cancels the clients. Their broker is dead and closing them can take long, so it waits for at
+// most a second. The next broker listens on another port, which they cannot reach.
 func (l *load) stop() {
 	l.cancel()
 	ended := make(chan struct{})
@@ -85,7 +84,7 @@ func (l *load) stop() {
 	}
 }
 
-// publish sends numbered messages; the payload is producer, round and number.
+// publish sends messages with the payload "producer/round/number/filler".
 func publish(ctx context.Context, c pulsar.Client, book *book, r *rand.Rand, topic string, round, batch int) {
 	name := fmt.Sprintf("%s-b%d", topic, batch)
 	p, err := c.CreateProducer(pulsar.ProducerOptions{
@@ -103,7 +102,7 @@ func publish(ctx context.Context, c pulsar.Client, book *book, r *rand.Rand, top
 					book.receipt(topic, payload, id)
 				}
 			})
-		if r.IntN(10) == 0 { // about a thousand a second, so that all can be read again
+		if r.IntN(10) == 0 { // about 1,000 per second, so that the audit keeps up
 			pause(ctx, time.Duration(r.IntN(20))*time.Millisecond)
 		}
 	}
@@ -117,8 +116,7 @@ func filler(r *rand.Rand) string {
 	return string(b)
 }
 
-// work is a consumer on the shared subscription: most messages are acknowledged, and
-// the answer is waited for; some are given back.
+// consume acknowledges most messages of workSub and waits for the response. It nacks the others.
 func work(ctx context.Context, c pulsar.Client, book *book, r *rand.Rand, topic string) {
 	s, err := c.Subscribe(pulsar.ConsumerOptions{
 		Topic: topic, SubscriptionName: workSub, Type: pulsar.Shared, AckWithResponse: true,
@@ -144,7 +142,7 @@ func work(ctx context.Context, c pulsar.Client, book *book, r *rand.Rand, topic 
 	}
 }
 
-// wander seeks to and fro, and comes and goes under names of its own.
+// churn repeatedly subscribes, seeks and unsubscribes, on subscriptions that are not verified.
 func wander(ctx context.Context, c pulsar.Client, r *rand.Rand, topic string) {
 	for ctx.Err() == nil {
 		s, err := c.Subscribe(pulsar.ConsumerOptions{

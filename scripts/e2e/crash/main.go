@@ -1,37 +1,35 @@
-// Command crashtest kills a running broker with -9 at random moments under mixed load of
-// the official Go client, starts it again and checks what it promised: every receipt
-// seen is there, once and in order, no message id names two messages, no cursor is
-// ahead of its acknowledgements and no confirmed acknowledgement is forgotten; and that
-// transactions are there as a whole or not at all. That is PL-09 of the cases that people
-// met with other brokers, writes that were confirmed and saved later; its other half, what
-// a loss of power takes of what was not synced, is boltstore's TestPowerCutJournal.
+// Command crash kills a broker at random moments under mixed load from the official Go client.
+// After each restart it verifies that:
+//
+//   - every message with a receipt is stored once and in order;
+//   - no message ID is used twice;
+//   - unacknowledged messages are redelivered, and those with a confirmed acknowledgement are not;
+//   - transactions are atomic.
+//
+// A kill does not lose the page cache. The power cut tests of package boltstore cover the loss of
+// unsynced data.
 package main
 
 import (
-	"bufio"
 	"context"
 	"flag"
 	"fmt"
-	"io"
 	"math/rand/v2"
-	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
-	"strings"
-	"syscall"
 	"time"
 
 	"github.com/apache/pulsar-client-go/pulsar"
-	"github.com/apache/pulsar-client-go/pulsar/log"
+
+	"wayside/scripts/e2e/harness"
 )
 
 func main() {
-	bin := flag.String("bin", "bin/wayside", "the broker")
+	bin := flag.String("bin", "bin/wayside", "path of the wayside binary")
 	rounds := flag.Int("rounds", 20, "kills")
-	seed := flag.Uint64("seed", uint64(time.Now().UnixNano()), "of all random choices")
-	dir := flag.String("dir", "", "data directory (default: a new temporary one, removed at the end)")
-	longest := flag.Duration("longest", 3*time.Second, "longest life of a broker under load")
+	seed := flag.Uint64("seed", uint64(time.Now().UnixNano()), "seed of all random choices")
+	dir := flag.String("dir", "", "data directory (default: a temporary one)")
+	longest := flag.Duration("longest", 3*time.Second, "maximum time under load before a kill")
 	flag.Parse()
 	if err := run(*bin, *dir, *rounds, *seed, *longest); err != nil {
 		fmt.Fprintf(os.Stderr, "crash: seed %d: %v\n", *seed, err)
@@ -39,7 +37,6 @@ func main() {
 	}
 }
 
-// run plays all rounds.
 func run(bin, dir string, rounds int, seed uint64, longest time.Duration) error {
 	if dir == "" {
 		d, err := os.MkdirTemp("", "wayside-crash-")
@@ -76,7 +73,7 @@ func run(bin, dir string, rounds int, seed uint64, longest time.Duration) error 
 	return nil
 }
 
-// check looks at what the last kill left.
+// check starts the broker, verifies it and kills it.
 func (b *broker) check(book *book) error {
 	defer b.kill()
 	if err := b.start(); err != nil {
@@ -90,7 +87,7 @@ func (b *broker) check(book *book) error {
 	return verify(client, book)
 }
 
-// playRound starts the broker, checks what the last kill left, loads it and kills it.
+// runRound starts the broker, verifies it, applies load for the given time and kills it.
 func playRound(b *broker, book *book, rnd *rand.Rand, round int, life time.Duration) error {
 	begin := time.Now()
 	if err := b.start(); err != nil {
@@ -121,83 +118,25 @@ func playRound(b *broker, book *book, rnd *rand.Rand, round int, life time.Durat
 	return nil
 }
 
-// broker is the process under test.
+// broker is the process under test, across restarts.
 type broker struct {
 	bin, dir string
-	port     int
-	cmd      *exec.Cmd
-	said     chan string // the tail of what it printed, once it has ended
+	process  *harness.Process
 }
 
-// start runs the broker and waits until it says that it is ready.
 func (b *broker) start() (err error) {
-	if b.port, err = freePort(); err != nil {
-		return err
-	}
-	b.cmd = exec.Command(b.bin, "serve", "--data", b.dir,
-		"--listen", fmt.Sprintf("127.0.0.1:%d", b.port), "--admin", "127.0.0.1:0", "--set", "topics.deduplication=true")
-	b.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	out, err := b.cmd.StderrPipe()
-	if err != nil {
-		return err
-	}
-	b.cmd.Stdout = b.cmd.Stderr
-	if err := b.cmd.Start(); err != nil {
-		return fmt.Errorf("start broker: %w", err)
-	}
-	b.said = make(chan string, 1)
-	go collect(out, b.said)
-	for deadline := time.Now().Add(20 * time.Second); time.Now().Before(deadline); {
-		if c, err := net.DialTimeout("tcp", fmt.Sprintf("127.0.0.1:%d", b.port), time.Second); err == nil {
-			return c.Close()
-		}
-		select {
-		case tail := <-b.said:
-			b.said <- tail
-			return fmt.Errorf("the broker ended at start:\n%s", tail)
-		case <-time.After(10 * time.Millisecond):
-		}
-	}
-	return fmt.Errorf("the broker does not listen after 20 s")
+	b.process, err = harness.Start(harness.Config{Command: []string{b.bin}, Dir: b.dir, Args: harness.Set("topics.deduplication=true")})
+	return err
 }
 
-// collect keeps the last lines of an output.
-func collect(r io.Reader, said chan<- string) {
-	var tail []string
-	s := bufio.NewScanner(r)
-	for s.Scan() {
-		if tail = append(tail, s.Text()); len(tail) > 30 {
-			tail = tail[1:]
-		}
-	}
-	said <- strings.Join(tail, "\n")
-}
-
-// kill ends the broker without a word and waits for it.
 func (b *broker) kill() {
-	if b.cmd != nil && b.cmd.Process != nil {
-		_ = b.cmd.Process.Kill()
-		_ = b.cmd.Wait()
+	if b.process != nil {
+		b.process.Kill()
 	}
-	b.cmd = nil
 }
 
 func (b *broker) client() (pulsar.Client, error) {
-	return pulsar.NewClient(pulsar.ClientOptions{
-		URL: fmt.Sprintf("pulsar://127.0.0.1:%d", b.port), OperationTimeout: 10 * time.Second,
-		ConnectionTimeout: 2 * time.Second, Logger: log.DefaultNopLogger(), EnableTransaction: true,
-	})
-}
-
-// freePort is one that stays free while no life of the broker listens there: below the range from which the kernel
-// takes ports of outgoing connections.
-func freePort() (int, error) {
-	var err error
-	for range 100 {
-		var l net.Listener
-		if l, err = net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", 10000+rand.IntN(5000))); err == nil {
-			return l.Addr().(*net.TCPAddr).Port, l.Close()
-		}
-	}
-	return 0, fmt.Errorf("no free port between 10000 and 15000: %w", err)
+	o := harness.ClientOptions(b.process.URL)
+	o.OperationTimeout, o.ConnectionTimeout, o.EnableTransaction = 10*time.Second, 2*time.Second, true
+	return pulsar.NewClient(o)
 }

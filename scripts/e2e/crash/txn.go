@@ -11,31 +11,32 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 )
 
-// Transactions: each reading of a source is brought, in one transaction, to two other topics and acknowledged. Whenever
-// the broker is killed, a reading is in both of them, once, or else still to be had from the source.
+// Each transaction copies messages from a source topic to two targets and acknowledges them. After
+// a kill, a message is either in both targets exactly once, or still in the source.
 const (
 	txnSource = "crash-txn-source"
 	txnSub    = "transform"
 	txnFence  = "fence/"
-	// txnTime is how long a transaction may last. One that a kill has left open holds back what is behind it for as
-	// long, once the broker is there again.
+	// txnTimeout is the transaction timeout. After a restart, a transaction that was left open
+	// blocks later messages for this long.
 	txnTime = 2 * time.Second
-	// txnBacklog is from how many readings in the source on a round feeds none: each check holds them all unacknowledged.
+	// txnBacklog is the source backlog at which a round publishes no more, because each
+	// verification holds the whole backlog unacknowledged.
 	txnBacklog = 2000
-	// txnStall is after how many rounds without a commit the broker is taken to refuse them.
+	// txnStall is the number of rounds without a commit after which the run fails.
 	txnStall = 30
 )
 
 var txnTargets = []string{"crash-txn-x", "crash-txn-y"}
 
-// ledger is what is known of the readings.
+// txnJournal records the state of the messages of the transactional load, by payload.
 type ledger struct {
 	mu        sync.Mutex
-	fed       map[string]bool           // readings with a receipt
-	committed map[string]bool           // by a commit that was confirmed
-	out       map[string]map[string]int // target → reading → how often it is there
-	left      int                       // readings in the source at the last check
-	stalled   int                       // checks since the last commit
+	fed       map[string]bool           // published to the source with a receipt
+	committed map[string]bool           // part of a confirmed commit
+	out       map[string]map[string]int // number of copies, by target and payload
+	left      int                       // the source's backlog at the last verification
+	stalled   int                       // verifications since the last commit
 	totals    struct{ commits, aborts int }
 }
 
@@ -47,8 +48,8 @@ func newLedger() *ledger {
 	return l
 }
 
-// feed publishes readings, each by itself: of a batch the Go client acknowledges in a transaction also what it had
-// acknowledged in an earlier one that was aborted.
+// feed publishes to the source. It does not batch, because the Go client's transactional ack of a
+// batch repeats the acks of an earlier, aborted transaction.
 func (l *ledger) feed(ctx context.Context, c pulsar.Client, r *rand.Rand, round int) {
 	l.mu.Lock()
 	enough := l.left >= txnBacklog
@@ -73,7 +74,8 @@ func (l *ledger) feed(ctx context.Context, c pulsar.Client, r *rand.Rand, round 
 	}
 }
 
-// transform brings readings over until ctx ends. Some transactions are aborted.
+// transform copies messages from the source to the targets until ctx is done. It aborts some
+// transactions.
 func (l *ledger) transform(ctx context.Context, c pulsar.Client, r *rand.Rand) {
 	s, err := c.Subscribe(pulsar.ConsumerOptions{
 		Topic: txnSource, SubscriptionName: txnSub, Type: pulsar.Shared, SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest,
@@ -96,7 +98,7 @@ func (l *ledger) transform(ctx context.Context, c pulsar.Client, r *rand.Rand) {
 	}
 }
 
-// one does one transaction. It returns false when the broker is gone.
+// runTxn runs one transaction. It returns false once the broker is dead.
 func (l *ledger) one(ctx context.Context, c pulsar.Client, r *rand.Rand, s pulsar.Consumer, to []pulsar.Producer) bool {
 	txn, err := c.NewTransaction(txnTime)
 	if err != nil {
@@ -141,7 +143,7 @@ func (l *ledger) one(ctx context.Context, c pulsar.Client, r *rand.Rand, s pulsa
 	return true
 }
 
-// verify looks where every reading is.
+// verify checks the location of every message.
 func (l *ledger) verify(c pulsar.Client) error {
 	for _, t := range txnTargets {
 		if err := l.readTarget(c, t); err != nil {
@@ -159,7 +161,7 @@ func (l *ledger) verify(c pulsar.Client) error {
 	}
 	for _, all := range []map[string]int{l.out[txnTargets[0]], l.out[txnTargets[1]]} {
 		for payload := range all {
-			l.fed[payload] = true // though its receipt may never have come
+			l.fed[payload] = true // even if its receipt was lost
 		}
 	}
 	for payload := range l.fed {
@@ -170,27 +172,26 @@ func (l *ledger) verify(c pulsar.Client) error {
 	return nil
 }
 
-// judge says what is wrong with a reading's place; left: it is still to be had from the source.
+// check verifies one message. inSource reports whether the source still delivers it.
 func (l *ledger) judge(payload string, left bool) error {
 	x, y := l.out[txnTargets[0]][payload], l.out[txnTargets[1]][payload]
 	switch {
 	case x != y || x > 1:
-		return fmt.Errorf("reading %s is %d times in %s and %d times in %s", payload, x, txnTargets[0], y, txnTargets[1])
+		return fmt.Errorf("message %s occurs %d times in %s and %d times in %s", payload, x, txnTargets[0], y, txnTargets[1])
 	case l.committed[payload] && x == 0:
-		return fmt.Errorf("reading %s was committed and is lost", payload)
+		return fmt.Errorf("message %s was committed but is lost", payload)
 	case left && x == 1:
-		return fmt.Errorf("reading %s was brought over and comes again", payload)
+		return fmt.Errorf("message %s was copied but is redelivered", payload)
 	case !left && x == 0:
-		return fmt.Errorf("reading %s was not brought over and does not come again", payload)
+		return fmt.Errorf("message %s was neither copied nor redelivered", payload)
 	}
 	return nil
 }
 
-// summary says what was done, idle what was not, "" for nothing.
 func (l *ledger) summary() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return fmt.Sprintf("%d commits, %d aborts, %d readings brought over", l.totals.commits, l.totals.aborts, len(l.out[txnTargets[0]]))
+	return fmt.Sprintf("%d commits, %d aborts, %d messages copied", l.totals.commits, l.totals.aborts, len(l.out[txnTargets[0]]))
 }
 
 func (l *ledger) idle() string {
@@ -205,7 +206,8 @@ func (l *ledger) idle() string {
 	return ""
 }
 
-// readTarget reads all that is new up to a message of its own, behind which nothing of the last round can be open.
+// readTarget reads up to a new fence message, which is delivered only after all earlier
+// transactions have ended.
 func (l *ledger) readTarget(c pulsar.Client, topic string) error {
 	s, err := c.Subscribe(pulsar.ConsumerOptions{
 		Topic: topic, SubscriptionName: auditSub, Type: pulsar.Exclusive, AckWithResponse: true,
@@ -235,7 +237,7 @@ func (l *ledger) readTarget(c pulsar.Client, topic string) error {
 	}
 }
 
-// publishFence publishes a message like no other one and returns what it says.
+// publishFence publishes a unique message and returns its payload.
 func publishFence(c pulsar.Client, topic string) (string, error) {
 	p, err := c.CreateProducer(pulsar.ProducerOptions{Topic: topic, DisableBatching: true})
 	if err != nil {
@@ -247,11 +249,11 @@ func publishFence(c pulsar.Client, topic string) (string, error) {
 	return fence, err
 }
 
-// txnQuiet is how long nothing has to come from the source until all has come: what is
-// aborted comes back a moment after the targets are free of it.
+// txnQuiet is the idle time after which the source counts as fully read. Aborted messages are
+// redelivered shortly after the targets are unblocked.
 const txnQuiet = 500 * time.Millisecond
 
-// readSource returns what still comes from the source; it acknowledges none of it.
+// readSource returns the messages that the source still delivers, without acknowledging them.
 func (l *ledger) readSource(c pulsar.Client) (left map[string]bool, err error) {
 	s, err := c.Subscribe(pulsar.ConsumerOptions{
 		Topic: txnSource, SubscriptionName: txnSub, Type: pulsar.Shared, ReceiverQueueSize: 10_000,

@@ -10,10 +10,10 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 )
 
-// patience bounds the wait for one message that has to come.
+// receiveTimeout bounds the wait for an expected message.
 const patience = 20 * time.Second
 
-// verify reads what the broker holds after a kill and compares it with the book.
+// verify compares the broker's data with the journal.
 func verify(c pulsar.Client, b *book) error {
 	for _, t := range topics {
 		if err := audit(c, b, t); err != nil {
@@ -26,7 +26,7 @@ func verify(c pulsar.Client, b *book) error {
 	return b.ledger.verify(c)
 }
 
-// audit reads every message since the last check, in order, on its own subscription.
+// audit reads all messages since the last verification, and checks them against their receipts.
 func audit(c pulsar.Client, b *book, topic string) error {
 	s, err := c.Subscribe(pulsar.ConsumerOptions{
 		Topic: topic, SubscriptionName: auditSub, Type: pulsar.Exclusive, AckWithResponse: true,
@@ -46,7 +46,7 @@ func audit(c pulsar.Client, b *book, topic string) error {
 	for page.last.less(end) {
 		m, err := receive(s)
 		if err != nil {
-			return fmt.Errorf("audit stands at %v, the last message is %v: %w", page.last, end, err)
+			return fmt.Errorf("audit stopped at %v, the last message is %v: %w", page.last, end, err)
 		}
 		if err := page.read(m, seen); err != nil {
 			return err
@@ -56,10 +56,10 @@ func audit(c pulsar.Client, b *book, topic string) error {
 	for payload, id := range page.receipts {
 		got, ok := seen[payload]
 		if !ok {
-			return fmt.Errorf("receipted message %v is lost: %.60s", id, payload)
+			return fmt.Errorf("message %v had a receipt but is lost: %.60s", id, payload)
 		}
 		if got != id {
-			return fmt.Errorf("message %.60s was receipted as %v and is %v", payload, id, got)
+			return fmt.Errorf("message %.60s had the receipt %v but has the ID %v", payload, id, got)
 		}
 	}
 	b.totals.seen += len(seen)
@@ -73,25 +73,25 @@ func audit(c pulsar.Client, b *book, topic string) error {
 	return s.AckCumulative(newest)
 }
 
-// message is what the audit looks at of a message.
+// message is the part of pulsar.Message that the audit uses.
 type message interface {
 	ID() pulsar.MessageID
 	Payload() []byte
 }
 
-// read checks one message of the audit: ids rise, no payload comes twice, numbers of
-// a producer rise.
+// read checks that IDs increase, that no payload repeats, and that each producer's numbers are
+// consecutive.
 func (p *page) read(m message, seen map[string]entryID) error {
 	id, payload := idOf(m.ID()), string(m.Payload())
 	if !p.last.less(id) {
 		return fmt.Errorf("id %v came after %v", id, p.last)
 	}
 	if old, ok := seen[payload]; ok {
-		return fmt.Errorf("message %.60s is there twice, as %v and %v", payload, old, id)
+		return fmt.Errorf("message %.60s is duplicated, as %v and %v", payload, old, id)
 	}
 	part := strings.SplitN(payload, "/", 4)
 	if len(part) != 4 {
-		return fmt.Errorf("message %v has a strange payload: %.60q", id, payload)
+		return fmt.Errorf("message %v has a malformed payload: %.60q", id, payload)
 	}
 	n, err := strconv.Atoi(part[2])
 	if err != nil {
@@ -105,8 +105,8 @@ func (p *page) read(m message, seen map[string]entryID) error {
 	return nil
 }
 
-// drain empties the shared subscription: what was never acknowledged has to come, and
-// what was confirmed may not.
+// drain empties workSub. Unacknowledged messages must be redelivered, and those with a confirmed
+// acknowledgement must not be.
 func drain(c pulsar.Client, b *book, topic string) error {
 	s, err := c.Subscribe(pulsar.ConsumerOptions{
 		Topic: topic, SubscriptionName: workSub, Type: pulsar.Shared,
@@ -123,13 +123,13 @@ func drain(c pulsar.Client, b *book, topic string) error {
 	for len(page.owed) > 0 {
 		m, err := receive(s)
 		if err != nil {
-			return fmt.Errorf("%d unacknowledged messages do not come again: %w", len(page.owed), err)
+			return fmt.Errorf("%d unacknowledged messages were not redelivered: %w", len(page.owed), err)
 		}
 		if err := page.again(s, m); err != nil {
 			return err
 		}
 	}
-	for { // those whose ack was sent and not confirmed may come too
+	for { // messages with an unconfirmed ack may be redelivered too
 		m, err := receiveWithin(s, 100*time.Millisecond)
 		if err != nil {
 			break
@@ -146,7 +146,7 @@ func drain(c pulsar.Client, b *book, topic string) error {
 func (p *page) again(s pulsar.Consumer, m pulsar.Message) error {
 	payload := string(m.Payload())
 	if p.confirmed[payload] {
-		return fmt.Errorf("message %v comes again after its acknowledgement was confirmed: %.60s", idOf(m.ID()), payload)
+		return fmt.Errorf("message %v was redelivered after its acknowledgement was confirmed: %.60s", idOf(m.ID()), payload)
 	}
 	delete(p.owed, payload)
 	return s.Ack(m)

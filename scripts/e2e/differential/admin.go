@@ -1,22 +1,20 @@
 package main
 
 import (
-	"bytes"
 	"encoding/json"
 	"fmt"
-	"io"
 	"net/http"
 	"strings"
 	"time"
 )
 
-// adminTime bounds one request to the admin interface.
+// adminTimeout bounds the wait for a change to show in the admin API.
 const adminTime = 20 * time.Second
 
-// admin asks the admin interface; what it says to it is the status, and the body of an error is left out.
+// admin sends a request to the admin API. Only the status code is compared.
 func admin(method, path, body string) step {
 	return step{title: method + " " + path + " " + body, do: func(w *world) error {
-		code, _, err := w.ask(method, w.expand(path), w.expand(body))
+		code, _, err := w.side.Do(method, w.expand(path), w.expand(body))
 		if err != nil {
 			return err
 		}
@@ -25,17 +23,17 @@ func admin(method, path, body string) step {
 	}}
 }
 
-// figures asks for the statistics of a topic and tells some of them, by their paths.
+// topicStats requests a topic's statistics and compares the fields at the given paths.
 func figures(topic string, fields ...string) step {
 	path := "/admin/v2/" + strings.Replace(full(topic), "://", "/", 1) + "/stats?getPreciseBacklog=true"
 	return step{title: "stats of " + topic, do: func(w *world) error {
-		code, body, err := w.ask("GET", w.expand(path), "")
+		code, body, err := w.side.Do("GET", w.expand(path), "")
 		if err != nil {
 			return err
 		}
 		var all any
 		if code == http.StatusOK {
-			if err := json.Unmarshal(body, &all); err != nil {
+			if err := json.Unmarshal([]byte(body), &all); err != nil {
 				return err
 			}
 		}
@@ -48,26 +46,26 @@ func figures(topic string, fields ...string) step {
 	}}
 }
 
-// seated waits until the subscription s of a topic has so many consumers: a broker learns of the end of a connection
-// when it gets round to it.
+// awaitConsumers waits until subscription "s" has n consumers. Brokers notice a closed connection
+// asynchronously.
 func seated(topic string, n int) step {
 	path := "/admin/v2/" + strings.Replace(full(topic), "://", "/", 1) + "/stats"
-	return step{title: fmt.Sprintf("%d are left", n), do: func(w *world) error {
+	return step{title: fmt.Sprintf("wait for %d consumers", n), do: func(w *world) error {
 		for end := time.Now().Add(adminTime); time.Now().Before(end); time.Sleep(10 * tick) {
-			_, body, err := w.ask("GET", w.expand(path), "")
+			_, body, err := w.side.Do("GET", w.expand(path), "")
 			if err != nil {
 				return err
 			}
 			var all any
-			if json.Unmarshal(body, &all) == nil && find(all, "subscriptions/s/consumers") == fmt.Sprintf("%d of them", n) {
+			if json.Unmarshal([]byte(body), &all) == nil && find(all, "subscriptions/s/consumers") == fmt.Sprintf("%d elements", n) {
 				return nil
 			}
 		}
-		return fmt.Errorf("a consumer did not go")
+		return fmt.Errorf("a consumer was not removed")
 	}}
 }
 
-// find follows a path of names and ordinals through decoded JSON.
+// find returns the value at a slash-separated path of keys and indexes in decoded JSON.
 func find(v any, path string) string {
 	for _, name := range strings.Split(path, "/") {
 		switch in := v.(type) {
@@ -85,30 +83,9 @@ func find(v any, path string) string {
 	}
 	switch in := v.(type) {
 	case []any:
-		return fmt.Sprintf("%d of them", len(in))
+		return fmt.Sprintf("%d elements", len(in))
 	case nil:
 		return "none"
 	}
 	return fmt.Sprint(v)
-}
-
-// ask makes one request.
-func (w *world) ask(method, path, body string) (int, []byte, error) {
-	return ask(w.side.admin, method, path, body)
-}
-
-func ask(admin, method, path, body string) (int, []byte, error) {
-	r, err := http.NewRequest(method, "http://"+admin+path, bytes.NewReader([]byte(body)))
-	if err != nil {
-		return 0, nil, err
-	}
-	r.Header.Set("Content-Type", "application/json")
-	client := http.Client{Timeout: adminTime}
-	answer, err := client.Do(r)
-	if err != nil {
-		return 0, nil, err
-	}
-	defer answer.Body.Close()
-	b, err := io.ReadAll(io.LimitReader(answer.Body, 1<<20))
-	return answer.StatusCode, b, err
 }

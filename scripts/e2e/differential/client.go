@@ -15,51 +15,52 @@ import (
 )
 
 const (
-	// frameLimit is the largest frame that a client takes: that of the default message size, and some.
+	// frameLimit is the largest frame that a client accepts: the default message size plus headers.
 	frameLimit = wire.DefaultMaxMessageSize + 64<<10
-	// writeTime bounds the writing of one frame.
+	// ioTimeout bounds a dial, a handshake or the write of one frame.
 	writeTime = 5 * time.Second
 )
 
-// client is one connection of a world, through a recording proxy of its own.
+// A client is one connection of a session, through a proxy that records the transcript.
 type client struct {
 	world *world
 	name  string
 	proxy *wiretest.Proxy
 	conn  net.Conn
-	ended chan struct{} // closed when nothing more can come
-	ready chan struct{} // closed when the handshake is through
+	ended chan struct{} // closed when the connection has ended
+	ready chan struct{} // closed when the handshake is complete
 
-	// What follows is used by the world's own goroutine only.
+	// Used only by the goroutine that runs the session's step.
 	requests uint64
-	numbers  map[uint64]int64 // next sequence id by producer
+	numbers  map[uint64]int64 // next sequence ID, by producer
 
-	// What follows is guarded by world.mu.
-	owners map[uint64]string  // stream of a request's answer
-	owed   map[uint64]bool    // requests without an answer
-	sent   map[uint64][]*sent // SENDs without an answer, by producer
-	begun  map[uint64]string  // names of transactions that are asked for, by request
-	mute   bool               // does not answer PING
-	asked  int                // PINGs of the program without an answer
-	probed int                // PINGs of the harness without an answer
-	framed bool               // speaks in frames only
-	gone   bool               // ended by the program itself
+	// Guarded by session.mu.
+	owners map[uint64]string  // the stream of the response, by request ID
+	owed   map[uint64]bool    // request IDs without a response
+	sent   map[uint64][]*sent // SENDs without a response, by producer
+	begun  map[uint64]string  // names of requested transactions, by request ID
+	mute   bool               // do not answer PINGs
+	asked  int                // unanswered PINGs of the scenario
+	probed int                // unanswered PINGs sent by probe
+	framed bool               // sends only valid frames
+	gone   bool               // closed by the scenario
 }
 
-// sent is a SEND that waits for its answer.
+// pendingSend is a SEND without a response.
 type sent struct {
 	label             string
 	sequence, highest int64
 }
 
-// dial connects a client. A raw one may say what is no frame; only what it hears is recorded then.
+// dial connects a client. A raw client may send invalid frames, and its frames are not recorded in
+// the transcript.
 func (w *world) dial(name string, raw bool) (*client, error) {
 	c := &client{
 		world: w, name: name, ended: make(chan struct{}), ready: make(chan struct{}), numbers: map[uint64]int64{},
 		owners: map[uint64]string{}, owed: map[uint64]bool{}, sent: map[uint64][]*sent{}, begun: map[uint64]string{}, framed: !raw,
 	}
 	var err error
-	c.proxy, err = wiretest.StartProxy(wiretest.ProxyOptions{Target: w.side.addr, Raw: raw, Watch: c.watch})
+	c.proxy, err = wiretest.StartProxy(wiretest.ProxyOptions{Target: w.side.Addr(), Raw: raw, Watch: c.watch})
 	if err != nil {
 		return nil, err
 	}
@@ -71,7 +72,7 @@ func (w *world) dial(name string, raw bool) (*client, error) {
 	return c, nil
 }
 
-// close ends the connection and waits for what belongs to it.
+// close closes the connection and waits for its reader and proxy.
 func (c *client) close() {
 	c.world.mu.Lock()
 	c.gone = true
@@ -81,7 +82,7 @@ func (c *client) close() {
 	c.proxy.Close()
 }
 
-// watch records the conversation.
+// watch adds a frame to the transcript.
 func (c *client) watch(d wiretest.Direction, frame []byte) {
 	arrow := ">"
 	if d == wiretest.Down {
@@ -90,7 +91,7 @@ func (c *client) watch(d wiretest.Direction, frame []byte) {
 	c.world.note(c.name + arrow + " " + wire.Dump(frame))
 }
 
-// listen takes what the broker says until the connection ends.
+// readLoop handles the broker's frames until the connection ends.
 func (c *client) listen() {
 	defer close(c.ended)
 	r := wire.NewReader(c.conn, frameLimit)
@@ -127,7 +128,7 @@ func (c *client) heard(frame []byte) {
 		mute := c.mute
 		c.world.mu.Unlock()
 		if !mute {
-			c.write([]byte(wire.PongFrame)) // a failure shows as the end of the connection
+			c.write([]byte(wire.PongFrame)) // a failure shows as a closed connection
 		}
 		return
 	}
@@ -144,8 +145,8 @@ func (c *client) heard(frame []byte) {
 	}
 }
 
-// answersProbe tells whether a PONG is one for the harness. Answers come in the order of the questions, and the
-// program asks first.
+// answersProbe reports whether a PONG answers a probe. PONGs arrive in order, and the scenario's
+// PINGs precede the probe.
 func (c *client) answersProbe() bool {
 	c.world.mu.Lock()
 	defer c.world.mu.Unlock()
@@ -157,7 +158,8 @@ func (c *client) answersProbe() bool {
 	return true
 }
 
-// probe asks for a sign that all that was said so far has been read. It is no part of the conversation.
+// probe sends a PING whose PONG proves that the broker has read all earlier frames. It is not
+// compared.
 func (c *client) probe() {
 	select {
 	case <-c.ready:
@@ -172,11 +174,11 @@ func (c *client) probe() {
 	c.world.mu.Unlock()
 	if ask {
 		c.conn.SetWriteDeadline(time.Now().Add(writeTime))
-		c.conn.Write([]byte(wire.PingFrame)) // the end of the connection shows elsewhere
+		c.conn.Write([]byte(wire.PingFrame)) // readLoop reports a closed connection
 	}
 }
 
-// greet makes the handshake of a client of today.
+// connect performs the handshake of a current client.
 func (c *client) greet() error {
 	if err := c.say("CONNECT", handshake); err != nil {
 		return err
@@ -185,7 +187,7 @@ func (c *client) greet() error {
 	case <-c.ready:
 		return nil
 	case <-c.ended:
-		return fmt.Errorf("%s: the broker ended the handshake", c.name)
+		return fmt.Errorf("%s: the broker closed the connection during the handshake", c.name)
 	case <-time.After(writeTime):
 		return fmt.Errorf("%s: no CONNECTED", c.name)
 	}
@@ -195,7 +197,7 @@ func (c *client) write(b []byte) error {
 	c.conn.SetWriteDeadline(time.Now().Add(writeTime))
 	if _, err := c.conn.Write(b); err != nil {
 		select {
-		case <-c.ended: // the broker has ended it, which is in the conversation
+		case <-c.ended: // the broker closed the connection, which readLoop has recorded
 			return nil
 		case <-time.After(writeTime):
 			return err
@@ -204,11 +206,11 @@ func (c *client) write(b []byte) error {
 	return nil
 }
 
-// command makes one of the protocol's commands out of its type's name and prototext.
+// command parses a protocol command from its type name and prototext.
 func command(name, text string) (proto.Message, error) {
 	typ, ok := pulsarpb.BaseCommand_Type_value[name]
 	if !ok {
-		return nil, fmt.Errorf("no command is called %s", name)
+		return nil, fmt.Errorf("unknown command %s", name)
 	}
 	var base pulsarpb.BaseCommand
 	field := base.ProtoReflect().Descriptor().Fields().ByNumber(protoreflect.FieldNumber(typ))
@@ -219,7 +221,8 @@ func command(name, text string) (proto.Message, error) {
 	return m, nil
 }
 
-// number gives a request the client's next id, unless it has one, and notes who is answered.
+// trackRequest assigns the next request ID to a command that lacks one, and records that a response
+// is due.
 func (c *client) number(m proto.Message) {
 	r := m.ProtoReflect()
 	field := r.Descriptor().Fields().ByName("request_id")
@@ -242,8 +245,9 @@ func (c *client) number(m proto.Message) {
 	c.owners[id] = owner(m, id)
 }
 
-// owner is the stream that the answer to a request belongs to: that of the consumer or producer whose state it
-// changes, because the order of the two is a promise. Other answers may come when they like.
+// owner returns the stream of a request's response. A response that changes a consumer, producer or
+// watcher belongs to that stream, because its order there is guaranteed. Other responses may arrive
+// in any order.
 func owner(m proto.Message, id uint64) string {
 	switch m := m.(type) {
 	case *pulsarpb.CommandSubscribe:
@@ -270,7 +274,7 @@ func consumerStream(id uint64) string { return fmt.Sprintf("consumer %d", id) }
 func producerStream(id uint64) string { return fmt.Sprintf("producer %d", id) }
 func watcherStream(id uint64) string  { return fmt.Sprintf("watcher %d", id) }
 
-// say sends a command.
+// sendCommand sends a command that is given in prototext.
 func (c *client) say(name, text string) error {
 	m, err := command(name, text)
 	if err != nil {
@@ -289,7 +293,7 @@ func (c *client) say(name, text string) error {
 	return c.write(frame)
 }
 
-// send sends a SEND with its entry, which the world knows by label from now on.
+// send sends a SEND command and registers its entry under label.
 func (c *client) send(label string, s *pulsarpb.CommandSend, entry []byte) error {
 	frame, err := wire.AppendPayloadCommand(nil, wire.Wrap(s), entry)
 	if err != nil {

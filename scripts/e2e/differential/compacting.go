@@ -12,25 +12,25 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// compactTime bounds a compaction: the real broker does one at a time.
+// compactTimeout is long because Pulsar runs one compaction at a time.
 const compactTime = 90 * time.Second
 
-// compact has a topic compacted and waits for the end of it.
+// compact compacts a topic and waits for the result.
 func compact(topic string) step {
 	path := "/admin/v2/" + strings.Replace(full(topic), "://", "/", 1) + "/compaction"
 	return step{title: "compact " + topic, do: func(w *world) error {
-		code, _, err := w.ask("PUT", w.expand(path), "")
+		code, _, err := w.side.Do("PUT", w.expand(path), "")
 		if err != nil {
 			return err
 		}
 		status := ""
 		for end := time.Now().Add(compactTime); time.Now().Before(end) && code/100 == 2; time.Sleep(10 * tick) {
-			_, body, err := w.ask("GET", w.expand(path), "")
+			_, body, err := w.side.Do("GET", w.expand(path), "")
 			if err != nil {
 				return err
 			}
 			var all any
-			if json.Unmarshal(body, &all) == nil {
+			if json.Unmarshal([]byte(body), &all) == nil {
 				status = find(all, "status")
 			}
 			if status != "RUNNING" {
@@ -42,19 +42,20 @@ func compact(topic string) step {
 	}}
 }
 
-// valueless sends a message of a key without a value: what takes the key away.
+// tombstone publishes a null value, which deletes the key.
 func (c conn) valueless(id int, key, label string) step {
 	return c.hollow(id, key, label, "null_value:true uncompressed_size:0")
 }
 
-// hollow sends a message of a key with an empty payload; more is further metadata.
+// emptyPayload publishes a keyed message without a payload. more holds additional metadata fields.
 func (c conn) hollow(id int, key, label, more string) step {
 	return c.step(fmt.Sprintf("publish %s=%s without payload {%s}", key, label, more), func(_ *world, cl *client) error {
 		return cl.publish(id, label, "", fmt.Sprintf("partition_key:%q %s", key, more), nil)
 	})
 }
 
-// keyedBatch sends a batch with a message for each key, without a value if a minus stands before it; "_" is no key.
+// keyedBatch publishes a batch with one message per key. A leading "-" makes the value null, and
+// "_" means no key.
 func (c conn) keyedBatch(id int, label, keys string) step {
 	return c.step(fmt.Sprintf("batch %s of %s", label, keys), func(_ *world, cl *client) error {
 		var payload []byte
@@ -78,7 +79,8 @@ func (c conn) keyedBatch(id int, label, keys string) step {
 	})
 }
 
-// compactedTo tells what is left in an entry that is not as it was sent, if it can be read.
+// compactedTo describes the messages in an entry that compaction has rewritten, or returns "" if it
+// cannot be decoded.
 func compactedTo(entry []byte) string {
 	var left []string
 	err := wire.Unpack(entry, frameLimit, func(s wire.Single) error {

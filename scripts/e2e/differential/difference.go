@@ -5,29 +5,31 @@ import (
 	"regexp"
 )
 
-// kind says what a difference is. Chance is none: a program whose course the real broker leaves to chance is not
-// played, which comparing it with itself shows.
+// kind classifies a known difference. There is no kind for nondeterminism: scenarios must be
+// deterministic on Pulsar, which the -self flag verifies.
 type kind string
 
 const (
-	// deliberate: the real broker does it wrong, or leaves it free, and the specification asks for what is done here.
+	// deliberate means that Pulsar's behavior is a bug or unspecified, and Wayside differs on
+	// purpose.
 	deliberate kind = "deliberate"
-	// missing: not there yet.
+	// missing means that Wayside does not implement the behavior yet.
 	missing kind = "missing"
 )
 
-// difference names one way in which the brokers differ.
+// A difference is a known way in which the brokers differ.
 type difference struct {
 	name     string
 	kind     kind
-	programs string // which programs it may show in, a pattern of package path; "" means any
-	rare     bool   // need not show in every run
-	// pulsar and wayside match all of what either says in one stream of one step, its parts parted by "; ".
+	programs string // a path.Match pattern of the scenarios in which it may occur; "" matches all
+	rare     bool   // does not occur in every run
+	// pulsar and wayside are regular expressions. Each must match all events of one stream in one
+	// step, joined by "; ".
 	pulsar, wayside string
-	cause           string // in the code of either side
+	cause           string
 }
 
-// named finds the row that a finding belongs to.
+// explain returns the known difference that covers a finding, or nil.
 func named(table []difference, f *finding) *difference {
 	for i := range table {
 		if table[i].covers(f) {
@@ -46,7 +48,7 @@ func (d *difference) covers(f *finding) bool {
 	return whole(d.pulsar, f.pulsar) && whole(d.wayside, f.wayside)
 }
 
-// whole tells whether a pattern matches a text from end to end.
+// fullMatch reports whether pattern matches all of text.
 func whole(pattern, text string) bool {
 	re, err := regexp.Compile(`^(?s:` + pattern + `)$`)
 	return err == nil && re.MatchString(text)

@@ -14,7 +14,7 @@ import (
 func TestProgramsAreManyAndHaveNames(t *testing.T) {
 	all := programs()
 	if len(all) < 60 {
-		t.Errorf("%d programs", len(all))
+		t.Errorf("got %d scenarios, want at least 60", len(all))
 	}
 	valid := regexp.MustCompile(`^[a-z0-9-]+$`)
 	seen := map[string]bool{}
@@ -24,10 +24,10 @@ func TestProgramsAreManyAndHaveNames(t *testing.T) {
 	}
 	for _, p := range all {
 		if !valid.MatchString(p.name) || seen[p.name] {
-			t.Errorf("program %q: the name is taken, or not one for a topic", p.name)
+			t.Errorf("scenario %q: the name is a duplicate or not valid in a topic name", p.name)
 		}
 		if seen[p.name] = true; len(p.steps) == 0 || !known[p.setting] {
-			t.Errorf("program %q has no steps, or an unknown setting", p.name)
+			t.Errorf("scenario %q has no steps or an unknown profile", p.name)
 		}
 	}
 }
@@ -36,19 +36,19 @@ func TestEveryRowHasACauseAndAProgram(t *testing.T) {
 	names := map[string]bool{}
 	for _, d := range differences() {
 		if names[d.name] || d.name == "" || d.cause == "" || d.kind != deliberate && d.kind != missing {
-			t.Errorf("row %q: taken, or without a cause or kind", d.name)
+			t.Errorf("difference %q is a duplicate or lacks a cause or kind", d.name)
 		}
 		names[d.name] = true
 		for _, pattern := range []string{d.pulsar, d.wayside} {
 			if _, err := regexp.Compile(pattern); err != nil {
-				t.Errorf("row %q: %v", d.name, err)
+				t.Errorf("difference %q: %v", d.name, err)
 			}
 		}
 		if d.programs != "" && !slices.ContainsFunc(programs(), func(p program) bool {
 			ok, err := path.Match(d.programs, p.name)
 			return ok && err == nil
 		}) {
-			t.Errorf("row %q: no program is called %q", d.name, d.programs)
+			t.Errorf("difference %q: no scenario matches %q", d.name, d.programs)
 		}
 	}
 }
@@ -70,7 +70,8 @@ func TestARowMatchesWholeTexts(t *testing.T) {
 	}
 }
 
-// told makes a world in which label m was sent as the entry given, and one connection a with the request 7 of consumer 1.
+// newTestSession returns a session with one client "a". The client has sent the entry "m", and
+// awaits the response to request 7 of consumer 1.
 func told() (*world, *client) {
 	w := newWorld(&side{name: "test"}, "prefix", "public/default", 0)
 	c := &client{world: w, name: "a", owners: map[uint64]string{7: consumerStream(1)}, owed: map[uint64]bool{7: true},
@@ -96,7 +97,7 @@ func TestPositionsBecomeLabels(t *testing.T) {
 		Type: pulsarpb.BaseCommand_SUCCESS.Enum(), Success: &pulsarpb.CommandSuccess{RequestId: proto.Uint64(7)}}})
 	heard := w.heard()
 	if got, want := heard["a consumer 1"], []string{
-		"MESSAGE m {consumer_id:1 message_id:its own}", "MESSAGE m altered {consumer_id:1 message_id:its own}", "SUCCESS {request_id:7}",
+		"MESSAGE m {consumer_id:1 message_id:self}", "MESSAGE m altered {consumer_id:1 message_id:self}", "SUCCESS {request_id:7}",
 	}; !slices.Equal(got, want) {
 		t.Errorf("consumer: %q", got)
 	}
@@ -104,7 +105,7 @@ func TestPositionsBecomeLabels(t *testing.T) {
 		t.Errorf("producer: %q", got)
 	}
 	if n := w.owes(); n != 0 {
-		t.Errorf("%d answers are owed", n)
+		t.Errorf("%d responses are outstanding, want 0", n)
 	}
 	if got, want := w.expand("{p} {ns} $m $m+3"), "prefix public/default ledgerId:4 entryId:2 ledgerId:4 entryId:5"; got != want {
 		t.Errorf("expanded %q", got)
@@ -139,6 +140,6 @@ func TestTheModelKnowsWhatIsLeft(t *testing.T) {
 	}
 	model.entries[0].left = 1
 	if model.left() == nil {
-		t.Error("a lost entry was not missed")
+		t.Error("got no error for a lost entry")
 	}
 }

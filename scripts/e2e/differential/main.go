@@ -1,7 +1,14 @@
-// Command difftest plays programs against Wayside and a real Pulsar at once, step by step, through recording proxies,
-// and compares what the two say: modulo positions, times, generated names and where one read ends and the next begins.
-// A difference that the table does not name fails the run, and so does a row of the table that no run shows any more.
-// Random programs follow, by seed.
+// Command differential runs the same scenarios against Wayside and Apache Pulsar, and compares
+// their responses.
+//
+// A scenario is a list of steps, such as protocol commands and admin requests. Each step runs on
+// both brokers at once. The resulting events are normalized, which replaces message IDs with the
+// labels of their entries and hides times, generated names and error texts. They are then grouped
+// into streams, within which the protocol guarantees an order, and compared.
+//
+// A difference fails the run unless the table of known differences lists it. A listed difference
+// that no longer occurs fails the run too. Random scenarios follow, which must also agree with a
+// simple model of a subscription.
 package main
 
 import (
@@ -12,9 +19,11 @@ import (
 	"path"
 	"sync"
 	"time"
+
+	"wayside/scripts/e2e/harness"
 )
 
-// options are what the command line says.
+// options holds the command-line flags.
 type options struct {
 	bin     string
 	pulsar  side
@@ -29,37 +38,39 @@ type options struct {
 
 func main() {
 	var o options
-	flag.StringVar(&o.bin, "bin", "bin/wayside", "the broker under test, a `FILE`")
-	flag.StringVar(&o.pulsar.addr, "pulsar", "127.0.0.1:6650", "a real Pulsar, `HOST:PORT`")
-	flag.StringVar(&o.pulsar.admin, "admin", "127.0.0.1:8080", "its admin interface, `HOST:PORT`")
-	flag.StringVar(&o.only, "run", "*", "which programs, a `PATTERN`")
-	flag.IntVar(&o.workers, "workers", 6, "programs at once")
-	flag.IntVar(&o.random, "random", 40, "random programs")
-	flag.Uint64Var(&o.seed, "seed", 1, "of the first random program; each has the next")
-	flag.BoolVar(&o.verbose, "v", false, "tell named differences too")
-	flag.BoolVar(&o.quick, "quick", false, "leave out programs that wait for something to come later, and those for the full form alone")
-	flag.BoolVar(&o.self, "self", false, "compare the real Pulsar with itself")
+	flag.StringVar(&o.bin, "bin", "bin/wayside", "`path` of the wayside binary")
+	addr := flag.String("pulsar", "127.0.0.1:6650", "`host:port` of Pulsar")
+	adminAddr := flag.String("admin", "127.0.0.1:8080", "`host:port` of Pulsar's admin API")
+	flag.StringVar(&o.only, "run", "*", "run only the scenarios that match `pattern`")
+	flag.IntVar(&o.workers, "workers", 6, "number of concurrent scenarios")
+	flag.IntVar(&o.random, "random", 40, "number of random scenarios")
+	flag.Uint64Var(&o.seed, "seed", 1, "seed of the first random scenario; it is incremented for each")
+	flag.BoolVar(&o.verbose, "v", false, "also print known differences, and transcripts of failures")
+	flag.BoolVar(&o.quick, "quick", false, "skip the slow scenarios")
+	flag.BoolVar(&o.self, "self", false, "compare Pulsar with itself")
 	flag.Parse()
-	o.pulsar.name = "pulsar"
+	o.pulsar = side{harness.Endpoint{URL: "pulsar://" + *addr, AdminURL: "http://" + *adminAddr}, "pulsar"}
 	if err := run(&o); err != nil {
-		fmt.Fprintln(os.Stderr, "differ:", err)
+		fmt.Fprintln(os.Stderr, "differential:", err)
 		os.Exit(1)
 	}
 }
 
-// run plays everything.
+// run starts one Wayside instance per profile and runs all scenarios.
 func run(o *options) error {
 	dir, err := os.MkdirTemp("", "wayside-differ-")
 	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	instances := map[string]*wayside{}
+	instances := map[string]*side{}
 	for _, s := range settings() {
-		if instances[s.name], err = start(o.bin, dir, &s); err != nil {
+		p, err := s.start(o.bin, dir)
+		if err != nil {
 			return err
 		}
-		defer instances[s.name].stop()
+		defer p.Kill()
+		instances[s.name] = &side{p.Endpoint, "wayside"}
 	}
 	if err := prepare(&o.pulsar, instances); err != nil {
 		return err
@@ -68,20 +79,20 @@ func run(o *options) error {
 	return errors.Join(t.programs(), t.randoms())
 }
 
-// theatre is where programs are played.
+// A runner runs scenarios and collects their results.
 type theatre struct {
 	*options
-	instances map[string]*wayside
-	run       string // told by all names of topics
+	instances map[string]*side
+	run       string // prefix of all topic names
 	pace      pace
 
-	mu     sync.Mutex // guards what follows
+	mu     sync.Mutex // guards the following fields and standard output
 	played int
-	shown  map[string]int // how often a row of the table showed
-	bad    int            // programs that failed
+	shown  map[string]int // occurrences of each known difference
+	bad    int            // number of failures
 }
 
-// programs plays the written ones.
+// runScripted runs the hand-written scenarios.
 func (t *theatre) programs() error {
 	table := differences()
 	var chosen []*program
@@ -97,17 +108,17 @@ func (t *theatre) programs() error {
 	for i := range table {
 		if t.only == "*" && !t.self && !t.quick && !table[i].rare && t.shown[table[i].name] == 0 {
 			t.bad++
-			fmt.Printf("row %q of the table did not show: take it out\n", table[i].name)
+			fmt.Printf("known difference %q did not occur: remove it\n", table[i].name)
 		}
 	}
-	fmt.Printf("%d programs played, %d failed, %d kinds of difference seen\n", t.played, t.bad, len(t.shown))
+	fmt.Printf("%d scenarios run, %d failed, %d known differences seen\n", t.played, t.bad, len(t.shown))
 	if t.bad > 0 {
-		return fmt.Errorf("%d programs or rows failed", t.bad)
+		return fmt.Errorf("%d scenarios or known differences failed", t.bad)
 	}
 	return nil
 }
 
-// each does something n times, several at once.
+// forEach calls do for 0 to n-1 on the configured number of workers.
 func (t *theatre) each(n int, do func(i int)) {
 	var all sync.WaitGroup
 	next := make(chan int)
@@ -125,7 +136,7 @@ func (t *theatre) each(n int, do func(i int)) {
 	all.Wait()
 }
 
-// worlds makes the two worlds of a program.
+// sessions returns the two sessions of a scenario.
 func (t *theatre) worlds(name, setting string) (pulsar, wayside *world) {
 	var space string
 	for _, s := range settings() {
@@ -139,10 +150,10 @@ func (t *theatre) worlds(name, setting string) (pulsar, wayside *world) {
 		pulsar.alike, wayside.alike = true, true
 		return pulsar, wayside
 	}
-	return newWorld(&t.pulsar, prefix, space, now), newWorld(&t.instances[setting].side, prefix, space, now)
+	return newWorld(&t.pulsar, prefix, space, now), newWorld(t.instances[setting], prefix, space, now)
 }
 
-// one plays a program and says what came of it.
+// runScenario runs a scenario and prints its findings.
 func (t *theatre) one(p *program, table []difference) {
 	pulsar, wayside := t.worlds(p.name, p.setting)
 	r, err := play(p, table, &t.pace, pulsar, wayside)
@@ -162,7 +173,7 @@ func (t *theatre) one(p *program, table []difference) {
 	}
 }
 
-// tell says how the two differed. The theatre is locked.
+// report counts and prints the findings. The caller holds t.mu.
 func (t *theatre) tell(p *program, r *pair, failed *bool) {
 	for _, f := range r.findings {
 		if f.row != nil {

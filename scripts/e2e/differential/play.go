@@ -11,73 +11,74 @@ import (
 )
 
 const (
-	// still is how long both must at least have been quiet before what they said is taken for all.
+	// minQuiet is how long both brokers must be silent before a step is complete.
 	still = 100 * time.Millisecond
-	// stillest is the same where the machine is so busy that answers take long.
+	// maxQuiet is the upper bound to which minQuiet grows on a busy machine.
 	stillest = time.Second
-	// doubt is the same while they differ in a way that is known.
+	// knownDiffQuiet applies instead while there are only known differences.
 	doubt = 300 * time.Millisecond
-	// patience is the same while they differ.
+	// unknownDiffQuiet applies instead while there is an unknown difference.
 	patience = 10 * time.Second
-	// timeout is the same while they owe an answer: as long as clients wait.
+	// responseTimeout applies instead while a response is outstanding. It equals the clients'
+	// operation timeout.
 	timeout = 30 * time.Second
-	// tick is how often is looked.
+	// tick is the polling interval.
 	tick = 4 * time.Millisecond
 )
 
-// finding is one difference that was seen.
+// A finding is an observed difference.
 type finding struct {
 	program, step, stream string
 	pulsar, wayside       string
-	row                   *difference // of the table; nil if it has no name
+	row                   *difference // nil if the difference is unknown
 }
 
-// pair is a program being played on two brokers.
+// A pair is one run of a scenario on two brokers.
 type pair struct {
 	program  *program
 	table    []difference
 	pulsar   *world
 	wayside  *world
-	fold     func(*world) map[string][]string // what of the conversation is compared
+	fold     func(*world) map[string][]string // returns the events to compare, by stream
 	pace     *pace
 	findings []finding
 }
 
-// pace is how long the brokers take to answer at present, on a machine that may have other things to do. Who takes long
-// to answer takes long to deliver, which nobody owes.
+// latencyTracker follows the brokers' response time. When responses are slow, unsolicited frames
+// are late too, so steps must wait longer.
 type pace struct {
 	mu    sync.Mutex
-	worst time.Duration // of late; fades with every answer
+	worst time.Duration // recent maximum; decays with each observation
 }
 
-// answered notes a time that both have needed.
+// observe records the time that both brokers took to respond.
 func (p *pace) answered(took time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.worst = max(took, p.worst*98/100)
 }
 
-// still is how long both must have been quiet.
+// quietPeriod returns how long both brokers must be silent before a step is complete.
 func (p *pace) still() time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return min(max(still, 2*p.worst), stillest)
 }
 
-// play plays a program from its first step to its last and returns how the two differed.
+// execute runs all steps of a scenario. The returned pair holds the findings.
 func play(p *program, table []difference, pace *pace, pulsar, wayside *world) (*pair, error) {
 	run := &pair{program: p, table: table, pulsar: pulsar, wayside: wayside, fold: (*world).heard, pace: pace}
 	defer pulsar.close()
 	defer wayside.close()
 	for i := range p.steps {
 		if err := run.step(&p.steps[i]); err != nil {
-			return run, fmt.Errorf("program %s: %s: %w", p.name, p.steps[i].title, err)
+			return run, fmt.Errorf("scenario %s: %s: %w", p.name, p.steps[i].title, err)
 		}
 	}
 	return run, nil
 }
 
-// step plays one step on both sides at once.
+// step runs one step on both brokers concurrently.
 func (r *pair) step(s *step) error {
 	done := make(chan error, 2)
 	for _, w := range []*world{r.pulsar, r.wayside} {
@@ -101,7 +102,7 @@ func (r *pair) step(s *step) error {
 	return nil
 }
 
-// settle waits until both have said what they have to say, and compares.
+// await waits until both brokers are silent, and returns their differences.
 func (r *pair) settle(s *step) []finding {
 	begin, answered := time.Now(), false
 	for {
@@ -126,13 +127,13 @@ func (r *pair) settle(s *step) []finding {
 		if quiet >= max(need, s.wait-time.Since(begin)) && time.Since(begin) >= s.wait {
 			return all
 		}
-		if time.Since(begin) > s.wait+time.Minute { // one of them never stops
+		if time.Since(begin) > s.wait+time.Minute { // a broker keeps sending
 			return all
 		}
 	}
 }
 
-// compare tells, stream by stream, where the two differ by now.
+// compare returns the streams that differ so far.
 func (r *pair) compare(s *step) []finding {
 	pulsar, wayside := r.fold(r.pulsar), r.fold(r.wayside)
 	streams := maps.Clone(pulsar)
@@ -150,9 +151,9 @@ func (r *pair) compare(s *step) []finding {
 	return all
 }
 
-// String tells a finding.
+// String formats the finding on several lines.
 func (f *finding) String() string {
-	name := "WITHOUT A NAME"
+	name := "UNKNOWN DIFFERENCE"
 	if f.row != nil {
 		name = f.row.name
 	}

@@ -2,14 +2,14 @@ package main
 
 import "slices"
 
-// The connections of programs.
+// The connections of scenarios.
 const (
 	a conn = "a"
 	b conn = "b"
 	c conn = "c"
 )
 
-// earliest and exclusive are fields that most programs need.
+// Common fields of SUBSCRIBE, and the earliest and latest message IDs.
 const (
 	earliest  = "initialPosition:Earliest"
 	reader    = "durable:false"
@@ -18,7 +18,7 @@ const (
 	last      = "ledgerId:9223372036854775807 entryId:9223372036854775807"
 )
 
-// programs are all that are written, in the order of what they are about.
+// scenarios returns all hand-written scenarios.
 func programs() []program {
 	return slices.Concat(
 		handshakes(), malformed(), lookups(), lists(),

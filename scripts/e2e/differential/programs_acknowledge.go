@@ -1,6 +1,6 @@
 package main
 
-// acknowledging are about acknowledgements of whole entries.
+// ackScenarios cover acknowledgements of whole entries.
 func acknowledging() []program {
 	four := []step{a.producer(1, "t", ""), b.subscribe(1, "t", "s", "Exclusive", earliest), b.flow(1, 100), a.publish(1, "m0 m1 m2 m3")}
 	again := []step{b.redeliver(1, ""), b.lastID(1), b.drop(), b.subscribe(1, "t", "s", "Exclusive", ""), b.flow(1, 100), figures("t", "subscriptions/s/msgBacklog")}
@@ -25,7 +25,7 @@ func acknowledging() []program {
 	}
 }
 
-// batchAcks are about acknowledgements of parts of batches.
+// batchAckScenarios cover batch index acknowledgements.
 func batchAcks() []program {
 	start := func(kind string) []step {
 		return []step{a.producer(1, "t", ""), b.subscribe(1, "t", "s", kind, earliest), b.flow(1, 1000), a.batch(1, "b0", 10, "", ""), a.publish(1, "m0"), a.batch(1, "b1", 70, "", "")}
@@ -53,7 +53,7 @@ func batchAcks() []program {
 	}
 }
 
-// redelivering are about what comes again on a subscription with one reader, and about epochs.
+// redeliveryScenarios cover redelivery on Exclusive subscriptions, and consumer epochs.
 func redelivering() []program {
 	four := []step{a.producer(1, "t", ""), b.subscribe(1, "t", "s", "Exclusive", earliest+" consumer_epoch:0"), b.flow(1, 100), a.publish(1, "m0 m1 m2 m3")}
 	with := func(name string, steps ...step) program {
@@ -76,7 +76,7 @@ func redelivering() []program {
 	}
 }
 
-// permits are about how much is sent.
+// permitScenarios cover flow control.
 func permits() []program {
 	return []program{
 		{name: "permits-none", steps: []step{a.producer(1, "t", ""), b.subscribe(1, "t", "s", "Exclusive", earliest), a.publish(1, "m0"), b.stats(1)}},

@@ -2,10 +2,10 @@ package main
 
 import "time"
 
-// change is how long a Failover subscription may take to tell of its choice.
+// failoverDelay is how long a Failover subscription may take to announce its active consumer.
 const change = 1400 * time.Millisecond
 
-// failovers are about the choice of the active consumer.
+// failoverScenarios cover the choice of the active consumer.
 func failovers() []program {
 	sub := func(c conn, name, more string) step {
 		return c.subscribe(1, "t", "s", "Failover", `consumer_name:"`+name+`" `+more)
@@ -50,12 +50,12 @@ func failovers() []program {
 	}
 }
 
-// keyShared are about keys that are split by themselves.
+// keySharedScenarios cover Key_Shared in AUTO_SPLIT mode.
 func keyShared() []program {
 	sub := func(c conn, name, more string) step {
 		return c.subscribe(1, "t", "s", "Key_Shared", `consumer_name:"`+name+`" `+more)
 	}
-	// "a" has slot 27058, "order-42" 41358, "key-1" 5536.
+	// The key hashes are 27058 for "a", 41358 for "order-42" and 5536 for "key-1".
 	keys := func(n string) step {
 		return together(a.keyed(1, "a", "a"+n), a.keyed(1, "order-42", "o"+n), a.keyed(1, "key-1", "k"+n))
 	}
@@ -94,7 +94,7 @@ func keyShared() []program {
 	}
 }
 
-// sticky are about ranges of keys that consumers ask for.
+// stickyScenarios cover Key_Shared with explicit hash ranges.
 func sticky() []program {
 	sub := func(c conn, id int, more string) step {
 		return c.subscribe(id, "t", "s", "Key_Shared", "keySharedMeta{keySharedMode:STICKY "+more+"}")
@@ -107,7 +107,7 @@ func sticky() []program {
 			a.producer(1, "t", ""), sub(b, 1, "hashRanges{start:0 end:27058}"), sub(c, 1, "hashRanges{start:41358 end:41358}"), b.flow(1, 99), c.flow(1, 99),
 			keys("0"), c.leave(1), keys("1"), sub(c, 2, "hashRanges{start:27059 end:65535}"), c.flow(2, 99),
 		}},
-		{name: "sticky-nobody", steps: []step{
+		{name: "sticky-unowned", steps: []step{
 			a.producer(1, "t", ""), sub(b, 1, "hashRanges{start:0 end:9}"), b.flow(1, 99), keys("0"), sub(c, 1, "hashRanges{start:10 end:30000} hashRanges{start:40000 end:65535}"), c.flow(1, 99),
 		}},
 		{name: "sticky-refused", steps: []step{

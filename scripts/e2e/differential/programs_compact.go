@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// compacted are about topics that are compacted, and who reads them so.
+// compactionScenarios cover compaction and compacted reads.
 func compacted() []program {
 	const now = " read_compacted:true"
 	fill := []step{a.producer(1, "t", ""), a.keyed(1, "x", "m0"), a.keyed(1, "y", "m1"), a.keyed(1, "x", "m2"), a.keyed(1, "z", "m3"), a.valueless(1, "y", "m4"), a.keyed(1, "w", "m5")}
@@ -21,7 +21,7 @@ func compacted() []program {
 		with("last-gone", a.valueless(1, "w", "m6"), compact("t"), read(now), b.lastID(1), b.flow(1, 100), a.keyed(1, "w", "m7"), b.lastID(1)),
 		with("all-gone", a.valueless(1, "x", "m6"), a.valueless(1, "z", "m7"), a.valueless(1, "w", "m8"), compact("t"), read(now), b.lastID(1), b.flow(1, 100), b.leave(1), read(""), b.lastID(1), b.flow(1, 100), a.keyed(1, "x", "m9"), b.lastID(1)),
 		with("empty-value", a.hollow(1, "x", "m6", "uncompressed_size:0"), a.hollow(1, "q", "m7", "uncompressed_size:0"), compact("t"), read(now), b.lastID(1), b.flow(1, 100)),
-		with("null-unsaid", a.hollow(1, "x", "m6", "null_value:true"), a.hollow(1, "z", "m7", ""), compact("t"), read(now), b.lastID(1), b.flow(1, 100)),
+		with("null-without-size", a.hollow(1, "x", "m6", "null_value:true"), a.hollow(1, "z", "m7", ""), compact("t"), read(now), b.lastID(1), b.flow(1, 100)),
 		with("null-with-value", a.send(1, "m6", "", `partition_key:"x" null_value:true`), compact("t"), read(now), b.lastID(1), b.flow(1, 100)),
 		with("no-keys", a.publish(1, "m6 m7"), compact("t"), read(now), b.lastID(1), b.flow(1, 100)),
 		with("batches", a.keyedBatch(1, "b0", "x y x -z _"), a.keyed(1, "y", "m6"), a.keyedBatch(1, "b1", "q r -q"), a.keyedBatch(1, "b2", "r"), a.keyedBatch(1, "b3", "-r -r"), compact("t"), read(now), b.lastID(1), b.flow(1, 100), b.leave(1), read(""), b.lastID(1), b.flow(1, 100)),

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// expandTimes puts the milliseconds since 1970 of so many from now in the place of {in N}.
+// expandTimes replaces {in N} with the Unix time in milliseconds, N milliseconds from now.
 func (w *world) expandTimes(text string) string {
 	return regexp.MustCompile(`\{in (-?\d+)\}`).ReplaceAllStringFunc(text, func(s string) string {
 		n, _ := strconv.ParseInt(s[len("{in "):len(s)-1], 10, 64)
@@ -16,20 +16,20 @@ func (w *world) expandTimes(text string) string {
 	})
 }
 
-// afterwards sends one message that is to be delivered so many milliseconds later.
+// publishDelayed publishes a message with a delivery delay of ms milliseconds.
 func (c conn) afterwards(id int, label string, ms int) step {
 	return c.send(id, label, "", fmt.Sprintf("deliver_at_time:{in %d}", ms))
 }
 
 const (
-	// soon is when a message becomes due in programs about delays, in ms: the real broker may be a second early, and
-	// the steps before must be through by then.
+	// delayMillis is the usual delivery delay. Pulsar may deliver a second early, and the preceding
+	// steps must be complete by then.
 	soon = 4000
-	// due is how long to listen for it. The real broker looks each second.
+	// delayWait is how long to wait for a delayed message. Pulsar checks once per second.
 	due = 6500 * time.Millisecond
 )
 
-// delayed are about messages that are to come later.
+// delayScenarios cover delayed delivery.
 func delayed() []program {
 	to := func(kind string) []step {
 		return []step{a.producer(1, "t", ""), b.subscribe(1, "t", "s", kind, earliest), b.flow(1, 100)}

@@ -2,7 +2,7 @@ package main
 
 import "slices"
 
-// nonPersistent are about topics that are kept nowhere.
+// nonPersistentScenarios cover non-persistent topics.
 func nonPersistent() []program {
 	const topic, path = "non-persistent://{ns}/{p}-t", "/admin/v2/non-persistent/{ns}/{p}-t"
 	sub := func(c conn, id int, kind, more string) step { return c.subscribe(id, topic, "s", kind, more) }
@@ -17,7 +17,7 @@ func nonPersistent() []program {
 		with("shared", sub(b, 1, "Shared", ""), sub(c, 1, "Shared", ""), b.flow(1, 9), c.flow(1, 9), a.publish(1, "m0"), a.publish(1, "m1"), a.publish(1, "m2"), a.publish(1, "m3"), b.stats(1), c.stats(1), c.drop(), seated(topic, 1), a.publish(1, "m4")),
 		with("failover", sub(b, 1, "Failover", `consumer_name:"one"`).later(change), sub(c, 1, "Failover", `consumer_name:"two" priority_level:1`).later(change), b.flow(1, 9), c.flow(1, 9), a.publish(1, "m0"), b.leave(1).later(change), a.publish(1, "m1")),
 		with("keys", sub(b, 1, "Key_Shared", `consumer_name:"one"`), sub(c, 1, "Key_Shared", `consumer_name:"two"`), b.flow(1, 99), c.flow(1, 99), keys("0"), keys("1"), a.publish(1, "none"), c.leave(1), keys("2")),
-		with("nobody", a.publish(1, "m0 m1"), sub(b, 1, "Exclusive", earliest), b.flow(1, 9), b.leave(1), a.publish(1, "m2"), sub(b, 1, "Exclusive", earliest), b.flow(1, 9), a.publish(1, "m3")),
+		with("no-consumer", a.publish(1, "m0 m1"), sub(b, 1, "Exclusive", earliest), b.flow(1, 9), b.leave(1), a.publish(1, "m2"), sub(b, 1, "Exclusive", earliest), b.flow(1, 9), a.publish(1, "m3")),
 		with("no-permits", sub(b, 1, "Exclusive", ""), a.publish(1, "m0"), b.flow(1, 1), a.publish(1, "m1"), a.publish(1, "m2"), b.flow(1, 1), a.publish(1, "m3"), b.stats(1)),
 		with("no-permits-shared", sub(b, 1, "Shared", ""), sub(c, 1, "Shared", ""), b.flow(1, 1), a.publish(1, "m0"), a.publish(1, "m1"), c.flow(1, 1), a.publish(1, "m2"), b.flow(1, 2), a.batch(1, "b0", 5, "", ""), a.publish(1, "m3"), b.stats(1)),
 		with("lookup", a.say("LOOKUP", `topic:"`+topic+`"`), a.say("PARTITIONED_METADATA", `topic:"`+topic+`"`), a.say("PARTITIONED_METADATA", `topic:"`+topic+`" metadata_auto_creation_enabled:false`), a.say("GET_SCHEMA", `topic:"`+topic+`"`)),
@@ -32,7 +32,7 @@ func nonPersistent() []program {
 		with("reader", b.subscribe(1, topic, "r", "Exclusive", fromStart), b.flow(1, 9), a.publish(1, "m0"), b.leave(1), a.publish(1, "m1"), c.subscribe(1, topic, "r", "Exclusive", reader), c.flow(1, 9), a.publish(1, "m2")),
 		with("two-subscriptions", sub(b, 1, "Exclusive", ""), b.subscribe(2, topic, "u", "Shared", ""), b.flow(1, 9), a.publish(1, "m0"), b.flow(2, 9), a.publish(1, "m1")),
 		with("unsubscribe", sub(b, 1, "Exclusive", ""), b.flow(1, 9), b.unsubscribe(1, ""), a.publish(1, "m0"), sub(b, 1, "Exclusive", ""), b.flow(1, 9), sub(c, 1, "Shared", ""), c.unsubscribe(1, ""), a.publish(1, "m1")),
-		with("figures", sub(b, 1, "Shared", `consumer_name:"one"`), b.flow(1, 1), a.publish(1, "m0"), a.publish(1, "m1"), a.batch(1, "b0", 3, "", ""),
+		with("stats", sub(b, 1, "Shared", `consumer_name:"one"`), b.flow(1, 1), a.publish(1, "m0"), a.publish(1, "m1"), a.batch(1, "b0", 3, "", ""),
 			figures(topic, "msgInCounter", "publishers", "subscriptions/s/type", "subscriptions/s/msgBacklog", "subscriptions/s/consumers/0/consumerName", "subscriptions/s/consumers/0/availablePermits", "subscriptions/s/consumers/0/unackedMessages", "subscriptions/s/isDurable")),
 		with("producers", a.producer(2, topic, `producer_name:"p"`), b.producer(1, topic, `producer_name:"p"`), a.closeProducer(2), b.producer(1, topic, `producer_name:"p"`), b.publish(1, "m0"), a.closeProducer(1), a.publish(1, "lost").unanswered()),
 		with("access", a.producer(2, topic, "producer_access_mode:Exclusive"), a.closeProducer(1), a.producer(3, topic, "producer_access_mode:Exclusive"), a.producer(4, topic, ""), a.publish(3, "m0")),

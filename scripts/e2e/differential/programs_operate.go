@@ -2,7 +2,7 @@ package main
 
 import "time"
 
-// schemas are about the registry.
+// schemaScenarios cover the schema registry.
 func schemas() []program {
 	const text = `schema{name:"s" schema_data:"" type:String}`
 	const number = `schema{name:"s" schema_data:"" type:Int32}`
@@ -21,7 +21,7 @@ func schemas() []program {
 	}
 }
 
-// operated are about what is done to topics from outside.
+// adminScenarios cover admin operations on topics that have clients.
 func operated() []program {
 	const path = "/admin/v2/persistent/{ns}/{p}-t"
 	return []program{

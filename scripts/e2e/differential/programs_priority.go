@@ -1,6 +1,6 @@
 package main
 
-// levels are about consumers of higher and lower levels, beyond whose turn it is.
+// priorityLevelScenarios cover priority levels as consumers join, leave and run out of permits.
 func levels() []program {
 	sub := func(c conn, id int, kind, level string) step {
 		return c.subscribe(id, "t", "s", kind, "priority_level:"+level)

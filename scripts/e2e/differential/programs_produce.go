@@ -2,7 +2,7 @@ package main
 
 import "time"
 
-// producing are about creating and closing producers.
+// producerScenarios cover creating and closing producers.
 func producing() []program {
 	return []program{
 		{name: "produce", steps: []step{
@@ -40,7 +40,7 @@ func producing() []program {
 		{name: "producer-unknown", steps: []step{a.publish(7, "m0")}},
 		{name: "producer-closed", steps: []step{a.producer(1, "t", ""), a.closeProducer(1), a.publish(1, "m0")}},
 		{name: "close-producer-unknown", steps: []step{a.closeProducer(7)}},
-		{name: "close-producer-behind-sends", steps: []step{
+		{name: "close-producer-after-sends", steps: []step{
 			a.producer(1, "t", ""), together(a.publish(1, "m0 m1 m2 m3 m4 m5 m6 m7 m8 m9"), a.closeProducer(1)),
 		}},
 		{name: "producer-drop", steps: []step{
@@ -52,14 +52,14 @@ func producing() []program {
 			b.subscribe(1, "t", "s", "Shared", ""), b.flow(1, 5),
 			a.producer(2, "u", `initial_subscription_name:""`), figures("u", "subscriptions/s/msgBacklog"),
 		}},
-		{name: "producer-figures", steps: []step{
+		{name: "producer-stats", steps: []step{
 			a.producer(1, "t", `producer_name:"p" metadata{key:"k" value:"v"}`), a.publish(1, "m0 m1"),
 			figures("t", "publishers/0/producerName", "publishers/0/metadata/k", "publishers/0/accessMode", "publishers/0/producerId", "msgInCounter"),
 		}},
 	}
 }
 
-// sending are about what is stored and receipted.
+// sendScenarios cover stored entries and their receipts.
 func sending() []program {
 	return []program{
 		{name: "send-batches", steps: []step{
@@ -110,7 +110,7 @@ func sending() []program {
 	}
 }
 
-// refusedSends are about what is not stored.
+// invalidSendScenarios cover malformed SENDs.
 func refusedSends() []program {
 	look := []step{b.subscribe(1, "t", "s", "Exclusive", earliest), b.flow(1, 9)}
 	with := func(name string, steps ...step) program {
@@ -127,7 +127,7 @@ func refusedSends() []program {
 	}
 }
 
-// accessModes are about producers that do not share.
+// accessModeScenarios cover exclusive producers.
 func accessModes() []program {
 	const exclusive, wait, fencing = "producer_access_mode:Exclusive", "producer_access_mode:WaitForExclusive", "producer_access_mode:ExclusiveWithFencing"
 	return []program{
@@ -160,7 +160,7 @@ func accessModes() []program {
 	}
 }
 
-// epochs are about the epoch of a topic's exclusive producer.
+// topicEpochScenarios cover the topic epoch of exclusive producers.
 func epochs() []program {
 	const exclusive, wait = "producer_access_mode:Exclusive ", "producer_access_mode:WaitForExclusive "
 	return []program{
@@ -178,7 +178,7 @@ func epochs() []program {
 	}
 }
 
-// deduplicated are about messages that are sent again.
+// dedupScenarios cover deduplication.
 func deduplicated() []program {
 	const p = `producer_name:"p"`
 	chunk := func(label, n string) step {

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// seeking are about cursors that are set.
+// seekScenarios cover seeks by message ID and by time.
 func seeking() []program {
 	const b1 = 1
 	start := func(kind string) []step {
@@ -48,7 +48,7 @@ func seeking() []program {
 	}
 }
 
-// seekingOdd are about seeks that meet something.
+// seekEdgeScenarios cover invalid seeks and seeks that race with other commands.
 func seekingOdd() []program {
 	begin := []step{a.producer(1, "t", ""), b.subscribe(1, "t", "s", "Exclusive", earliest), b.flow(1, 100), a.publish(1, "m0 m1 m2")}
 	with := func(name string, steps ...step) program {
@@ -75,7 +75,7 @@ func seekingOdd() []program {
 	}
 }
 
-// readers are about subscriptions that do not outlive their consumers.
+// readerScenarios cover non-durable subscriptions.
 func readers() []program {
 	begin := []step{a.producer(1, "t", ""), a.publish(1, "m0 m1"), a.batch(1, "b0", 5, "", ""), a.publish(1, "m2")}
 	with := func(name string, steps ...step) program {
@@ -110,7 +110,7 @@ func readers() []program {
 	}
 }
 
-// lastIDs are about the end of a topic.
+// lastIDScenarios cover GET_LAST_MESSAGE_ID.
 func lastIDs() []program {
 	return []program{
 		{name: "last-id", steps: []step{
@@ -135,7 +135,7 @@ func lastIDs() []program {
 	}
 }
 
-// unsubscribing are about the end of a subscription.
+// unsubscribeScenarios cover UNSUBSCRIBE.
 func unsubscribing() []program {
 	two := func(kind string) []step {
 		return []step{a.producer(1, "t", ""), b.subscribe(1, "t", "s", kind, earliest+` consumer_name:"one" priority_level:1`), c.subscribe(1, "t", "s", kind, `consumer_name:"two"`).later(change)}
@@ -154,7 +154,7 @@ func unsubscribing() []program {
 	}
 }
 
-// consumerStats are about CONSUMER_STATS.
+// consumerStatsScenarios cover CONSUMER_STATS.
 func consumerStats() []program {
 	of := func(kind string) program {
 		return program{name: "stats-of-" + strings.ToLower(strings.ReplaceAll(kind, "_", "-")), steps: []step{

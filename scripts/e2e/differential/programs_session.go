@@ -2,7 +2,7 @@ package main
 
 import "time"
 
-// handshakes are about the beginning of a connection.
+// handshakeScenarios cover the handshake and liveness checks.
 func handshakes() []program {
 	return []program{
 		{name: "connect", steps: []step{
@@ -38,7 +38,7 @@ func handshakes() []program {
 	}
 }
 
-// malformed are about bytes that no client should send.
+// malformedScenarios cover invalid frames and unexpected commands.
 func malformed() []program {
 	broken := func(name, text string) program {
 		return program{name: "frame-" + name, steps: []step{a.raw(), a.say("CONNECT", handshake), a.bytes(text)}}
@@ -53,7 +53,7 @@ func malformed() []program {
 		broken("unknown-type-large", "00000007 00000003 08e807"),
 		broken("without-command", "00000006 00000002 0804"),
 		broken("required-missing", "00000008 00000004 08076a00"),
-		broken("bytes-behind-ping", "0000000b 00000005 0812920100 abcd"),
+		broken("bytes-after-ping", "0000000b 00000005 0812920100 abcd"),
 		{name: "broker-command-connected", steps: []step{a.say("CONNECTED", `server_version:"x"`)}},
 		{name: "broker-command-message", steps: []step{a.say("MESSAGE", `consumer_id:1 message_id{ledgerId:1 entryId:1}`)}},
 		{name: "broker-command-success", steps: []step{a.say("SUCCESS", `request_id:1`)}},
@@ -63,7 +63,7 @@ func malformed() []program {
 	}
 }
 
-// lookups are about finding topics and partitions.
+// lookupScenarios cover lookups, partition metadata and topic names.
 func lookups() []program {
 	look := func(topic string) step { return a.say("LOOKUP", `topic:"`+topic+`"`) }
 	parts := func(topic, more string) step { return a.say("PARTITIONED_METADATA", `topic:"`+topic+`" `+more) }
@@ -124,7 +124,7 @@ func lookups() []program {
 	}
 }
 
-// lists are about the topics of a namespace.
+// topicListScenarios cover GET_TOPICS_OF_NAMESPACE.
 func lists() []program {
 	list := func(more string) step { return a.say("GET_TOPICS_OF_NAMESPACE", more) }
 	return []program{
@@ -139,7 +139,7 @@ func lists() []program {
 			list(`namespace:"{ns}" mode:ALL topics_pattern:"{ns}/{p}.*"`),
 			list(`namespace:"{ns}" mode:NON_PERSISTENT topics_pattern:"{ns}/{p}.*"`),
 		}},
-		{name: "topics-of-nothing", steps: []step{list(`namespace:"public/none"`), list(`namespace:"none/none" mode:ALL`)}},
+		{name: "topics-missing-namespace", steps: []step{list(`namespace:"public/none"`), list(`namespace:"none/none" mode:ALL`)}},
 		{name: "topics-bad-pattern", steps: []step{a.producer(1, "a", ""), list(`namespace:"public/fixed" topics_pattern:"public/fixed/{p}[("`)}},
 		{name: "topics-bad-namespace", steps: []step{list(`namespace:"x"`)}},
 	}

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// sequence lists labels.
+// sequence returns n numbered labels, separated by spaces.
 func sequence(prefix string, n int) string {
 	var all []string
 	for i := range n {
@@ -15,7 +15,7 @@ func sequence(prefix string, n int) string {
 	return strings.Join(all, " ")
 }
 
-// subscribing are about making consumers.
+// subscribeScenarios cover creating consumers.
 func subscribing() []program {
 	return []program{
 		{name: "subscribe-latest", steps: []step{
@@ -55,7 +55,7 @@ func subscribing() []program {
 	}
 }
 
-// refusedSubscribes are about consumers that are not made.
+// invalidSubscribeScenarios cover rejected subscriptions and unknown consumers.
 func refusedSubscribes() []program {
 	long := strings.Repeat("x", 1100)
 	return []program{
@@ -82,7 +82,7 @@ func refusedSubscribes() []program {
 	}
 }
 
-// sharing are about how Shared deals entries out.
+// sharedScenarios cover how a Shared subscription distributes entries.
 func sharing() []program {
 	two := []step{a.producer(1, "t", ""), b.subscribe(1, "t", "s", "Shared", `consumer_name:"one" `+earliest), c.subscribe(1, "t", "s", "Shared", `consumer_name:"two"`)}
 	with := func(name string, steps ...step) program {
@@ -93,8 +93,8 @@ func sharing() []program {
 	}
 	return []program{
 		with("shared-turns", b.flow(1, 100), c.flow(1, 100), a.publish(1, "m0"), a.publish(1, "m1"), a.publish(1, "m2"), a.publish(1, "m3")),
-		with("shared-dealt-anew", a.subscribe(1, "t", "s", "Shared", ""), a.flow(1, 200), a.publish(1, sequence("m", 90)), together(b.flow(1, 500), c.flow(1, 500)), a.leave(1)),
-		with("shared-dealt-anew-uneven", a.subscribe(1, "t", "s", "Shared", ""), a.flow(1, 200), a.publish(1, sequence("m", 90)), together(b.flow(1, 5), c.flow(1, 500)), a.leave(1), b.flow(1, 5)),
+		with("shared-redistributed", a.subscribe(1, "t", "s", "Shared", ""), a.flow(1, 200), a.publish(1, sequence("m", 90)), together(b.flow(1, 500), c.flow(1, 500)), a.leave(1)),
+		with("shared-redistributed-uneven", a.subscribe(1, "t", "s", "Shared", ""), a.flow(1, 200), a.publish(1, sequence("m", 90)), together(b.flow(1, 5), c.flow(1, 500)), a.leave(1), b.flow(1, 5)),
 		with("shared-backlog-uneven", a.publish(1, sequence("m", 30)), b.flow(1, 5), c.flow(1, 12), b.flow(1, 3), c.flow(1, 100)),
 		with("shared-one-without-permits", b.flow(1, 2), a.publish(1, "m0 m1 m2 m3"), c.flow(1, 1), b.flow(1, 1)),
 		with("shared-batches", b.flow(1, 3), a.batch(1, "b0", 5, "", ""), a.batch(1, "b1", 5, "", ""), b.flow(1, 2), b.flow(1, 1), b.stats(1)),
@@ -103,7 +103,7 @@ func sharing() []program {
 	}
 }
 
-// sharedReturns are about entries that come back to a Shared subscription.
+// sharedRedeliveryScenarios cover redelivery on a Shared subscription.
 func sharedReturns() []program {
 	two := []step{
 		a.producer(1, "t", ""), b.subscribe(1, "t", "s", "Shared", `consumer_name:"one" `+earliest), b.flow(1, 100), a.publish(1, "m0 m1 m2 m3"),
@@ -127,7 +127,7 @@ func sharedReturns() []program {
 	}
 }
 
-// priorities are about levels of consumers.
+// priorityScenarios cover the dispatch order of priority levels.
 func priorities() []program {
 	return []program{
 		{name: "shared-priority", steps: []step{
@@ -141,7 +141,7 @@ func priorities() []program {
 	}
 }
 
-// limits are about unacknowledged messages: 50,000 of a consumer, in 51 batches of a thousand.
+// unackedLimitScenarios exceed the limit of 50,000 unacknowledged messages per consumer.
 func limits() []program {
 	var fill []step
 	for i := range 52 {

@@ -5,15 +5,15 @@ import (
 	"time"
 )
 
-// transacting are about what is published and acknowledged in transactions.
+// txnScenarios cover transactions.
 func transacting() []program {
 	return inFull(slices.Concat(coordinated(), publishedInside(), acknowledgedInside()), "txn-commit", "txn-ack-abort")
 }
 
-// long is a time to live that no program outlives, in milliseconds.
+// longTTL is a transaction timeout that outlasts every scenario, in milliseconds.
 const long = 60_000
 
-// coordinated are about the coordinator.
+// coordinatorScenarios cover the transaction coordinator.
 func coordinated() []program {
 	return []program{
 		{name: "txn-connect", steps: []step{
@@ -39,7 +39,7 @@ func coordinated() []program {
 	}
 }
 
-// publishedInside are about messages of transactions, and who sees them when.
+// txnPublishScenarios cover the visibility of messages published in transactions.
 func publishedInside() []program {
 	open := []step{
 		a.coordinate(), a.producer(1, "t", "txn_enabled:true"), b.subscribe(1, "t", "s", "Exclusive", earliest), b.flow(1, 100), a.publish(1, "m0"),
@@ -84,7 +84,7 @@ func publishedInside() []program {
 	}
 }
 
-// acknowledgedInside are about acknowledgements in transactions.
+// txnAckScenarios cover acknowledgements in transactions.
 func acknowledgedInside() []program {
 	open := func(kind string) []step {
 		return []step{

@@ -2,7 +2,7 @@ package main
 
 import "time"
 
-// watching are about clients that are told which topics come and go.
+// watchScenarios cover topic list watchers.
 func watching() []program {
 	watch := func(c conn, id int, more string) step {
 		return c.answered("WATCH_TOPIC_LIST", `watcher_id:`+string(rune('0'+id))+` request_id:{r} `+more)

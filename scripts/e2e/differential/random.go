@@ -9,26 +9,26 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// operations is how long a random program is.
+// operations is the length of a random scenario.
 const operations = 30
 
-// randoms plays random programs, one for each seed.
+// runRandom runs one random scenario per seed.
 func (t *theatre) randoms() error {
 	if t.only != "*" && t.only != "random" {
 		return nil
 	}
 	before := t.bad
 	t.each(t.random, func(i int) { t.oneRandom(t.seed + uint64(i)) })
-	fmt.Printf("%d random programs played, seeds %d to %d, %d failed\n", t.random, t.seed, t.seed+uint64(t.random)-1, t.bad-before)
+	fmt.Printf("%d random scenarios run, seeds %d to %d, %d failed\n", t.random, t.seed, t.seed+uint64(t.random)-1, t.bad-before)
 	if t.bad > before {
-		return fmt.Errorf("%d random programs failed", t.bad-before)
+		return fmt.Errorf("%d random scenarios failed", t.bad-before)
 	}
 	return nil
 }
 
 func (t *theatre) oneRandom(seed uint64) {
 	if t.self && seed%8 == 3 || t.quick && seed%4 == 3 {
-		return // Failover: whom it chooses depends on the topic's name, and it waits
+		return // Failover is slow, and its choice of consumer depends on the topic name
 	}
 	p := &program{name: fmt.Sprintf("random-%d", seed)}
 	pulsar, wayside := t.worlds(p.name, "")
@@ -52,7 +52,7 @@ func (t *theatre) oneRandom(seed uint64) {
 	}
 }
 
-// titles are the steps that were played.
+// titles returns the steps in a session's transcript.
 func titles(w *world) string {
 	var all []string
 	for _, line := range strings.Split(w.transcript(), "\n") {
@@ -63,8 +63,9 @@ func titles(w *world) string {
 	return strings.Join(all, "\n")
 }
 
-// fold tells what of a step has to be the same: all that Exclusive and Failover deliver, by consumer and in order; the
-// same for each key of Key_Shared. Of the rest that it is there.
+// fold returns the events of a step that must be equal. Deliveries are compared by consumer for
+// Exclusive and Failover, and by consumer and key for Key_Shared. For Shared, only the set of
+// unacknowledged entries is compared.
 func (w *twin) fold(on *world) map[string][]string {
 	all := map[string][]string{}
 	for stream, lines := range on.heard() {
@@ -92,7 +93,7 @@ func (w *twin) fold(on *world) map[string][]string {
 	return all
 }
 
-// numbers are what depends on who was given what.
+// idFields matches the fields that depend on which consumer received an entry.
 func numbers() *regexp.Regexp { return regexp.MustCompile(`(request_id|consumer_id):\d+ ?`) }
 
 func (w *twin) key(label string) string {
@@ -101,11 +102,11 @@ func (w *twin) key(label string) string {
 			return e.key
 		}
 	}
-	return "of nobody"
+	return "unknown"
 }
 
-// holding tells what is unacknowledged and held by somebody who is there, with the count of redeliveries. On a Shared
-// subscription that has to be the same, whoever holds it.
+// unackedCounts lists the unacknowledged entries of connected consumers with their redelivery
+// counts.
 func (w *twin) holding(on *world) []string {
 	var all []string
 	for _, e := range w.entries {

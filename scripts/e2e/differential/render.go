@@ -11,14 +11,15 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// subCommand is the command inside an envelope.
+// subCommand returns the command inside a BaseCommand.
 func subCommand(c *pulsarpb.BaseCommand) protoreflect.Message {
 	field := c.ProtoReflect().Descriptor().Fields().ByNumber(protoreflect.FieldNumber(c.GetType()))
 	return c.ProtoReflect().Get(field).Message()
 }
 
-// renderLocked tells an event modulo what two brokers cannot have in common: positions become labels, generated names
-// and times become marks, sentences of errors are there or not. Which fields are set is kept.
+// renderLocked formats an event without the details in which two brokers must differ. Message IDs
+// become labels; generated names, times and error texts become placeholders. The output shows which
+// fields are set.
 func (w *world) renderLocked(e *event) string {
 	if e.cmd == nil {
 		return w.common(e.text)
@@ -35,7 +36,7 @@ func (w *world) renderLocked(e *event) string {
 	return w.common(r.out.String())
 }
 
-// common takes this world's own names out of a text.
+// stripPrefix replaces the session's topic prefix with {p}.
 func (w *world) common(text string) string { return strings.ReplaceAll(text, w.prefix, "{p}") }
 
 // renderer writes the fields of one command.
@@ -46,7 +47,7 @@ type renderer struct {
 	out   strings.Builder
 }
 
-// message writes the fields that are set, in the order of their numbers.
+// message writes the fields that are set.
 func (r *renderer) message(m protoreflect.Message) {
 	r.out.WriteString(" {")
 	first := true
@@ -66,8 +67,8 @@ func (r *renderer) message(m protoreflect.Message) {
 	r.out.WriteString("}")
 }
 
-// silent says which fields tell nothing: a broker may fill in highest_sequence_id where nobody asked for it, and the
-// real one does so at random.
+// ignored reports whether a field is left out. Pulsar sometimes sets highest_sequence_id to 0 or -1
+// although the SEND had none.
 func (r *renderer) silent(f protoreflect.FieldDescriptor) bool {
 	if f.Name() != "highest_sequence_id" {
 		return false
@@ -95,7 +96,7 @@ func (r *renderer) field(f protoreflect.FieldDescriptor, v protoreflect.Value) {
 	r.value(f, v)
 }
 
-// names writes names in the order of the alphabet: the real broker lists topics in that of a hash table.
+// names writes a list of strings in sorted order, because Pulsar lists topics in hash order.
 func (r *renderer) names(f protoreflect.FieldDescriptor, list protoreflect.List) {
 	var all []string
 	for i := range list.Len() {
@@ -128,7 +129,7 @@ func (r *renderer) value(f protoreflect.FieldDescriptor, v protoreflect.Value) {
 	}
 }
 
-// text renders a string: some only by whether they say anything.
+// text renders a string field. For free-form fields it shows only whether they are empty.
 func (r *renderer) text(field, s string) string {
 	switch field {
 	case "server_version", "message", "error_message", "address", "connectedSince", "brokerServiceUrl", "brokerServiceUrlTls":
@@ -148,13 +149,13 @@ func (r *renderer) text(field, s string) string {
 	return fmt.Sprintf("%q", s)
 }
 
-// position writes a message id by the label of what is there.
+// position writes a message ID as the label of its entry.
 func (r *renderer) position(m protoreflect.Message) {
 	d := m.Interface().(*pulsarpb.MessageIdData)
 	if r.typ != pulsarpb.BaseCommand_MESSAGE {
 		r.out.WriteString(r.world.place(id{int64(d.GetLedgerId()), int64(d.GetEntryId())}))
 	} else {
-		r.out.WriteString("its own")
+		r.out.WriteString("self")
 	}
 	if d.Partition != nil {
 		fmt.Fprintf(&r.out, "/partition %d", d.GetPartition())
@@ -170,7 +171,7 @@ func (r *renderer) position(m protoreflect.Message) {
 	}
 }
 
-// place tells where a position is, by what was published there or before it.
+// describe returns the label of the entry at a position, or the name of a special position.
 func (w *world) place(at id) string {
 	if label, ok := w.ids[at]; ok {
 		return label

@@ -14,20 +14,21 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// program is a script of steps, played against both brokers at once, step by step.
+// A scenario is a list of steps that runs on both brokers.
 type program struct {
 	name    string
-	setting string // of the broker: "" for the usual one, see settings
-	full    bool   // left out of the short form, whose time is dear
+	setting string // the name of the broker profile; "" is the default
+	full    bool   // excluded from the short form
 	steps   []step
 }
 
-// quick tells whether the program belongs to the short form: it does not wait a second or more for something to come.
+// quick reports whether the scenario is part of the short form, which excludes waits of a second or
+// more.
 func (p *program) quick() bool {
 	return !p.full && !slices.ContainsFunc(p.steps, func(s step) bool { return s.wait >= time.Second })
 }
 
-// inFull leaves programs out of the short form, all but the named ones.
+// fullOnly excludes all scenarios from the short form, except the named ones.
 func inFull(all []program, but ...string) []program {
 	for i := range all {
 		all[i].full = !slices.Contains(but, all[i].name)
@@ -35,21 +36,21 @@ func inFull(all []program, but ...string) []program {
 	return all
 }
 
-// step is one thing that a client, or somebody at the admin interface, does. What both brokers say to it is awaited
-// and compared before the next one begins.
+// A step is one action of a client or an administrator. The responses of both brokers are compared
+// before the next step begins.
 type step struct {
 	title string
 	do    func(*world) error
-	wait  time.Duration // how long at least to listen, where something is to come, or not to come, later
+	wait  time.Duration // minimum time to collect events
 }
 
-// later has a step listen for longer.
+// waitFor returns a step that collects events for at least d.
 func (s step) later(d time.Duration) step {
 	s.wait = d
 	return s
 }
 
-// unanswered says that not all of a step will be answered, and has it listened to for a while instead.
+// unanswered returns a step that does not require a response to every request.
 func (s step) unanswered() step {
 	do := s.do
 	s.do = func(w *world) error {
@@ -59,10 +60,10 @@ func (s step) unanswered() step {
 	return s.later(ignored)
 }
 
-// ignored is how long an answer is waited for that should not come.
+// unansweredWait is how long to wait for a response that is not expected.
 const ignored = 700 * time.Millisecond
 
-// together are steps without waiting in between.
+// together combines steps without waiting between them.
 func together(steps ...step) step {
 	var titles []string
 	wait := time.Duration(0)
@@ -80,10 +81,10 @@ func together(steps ...step) step {
 	}}
 }
 
-// conn is a connection of a program, by its name. It is made by the first step that uses it.
+// conn names a connection of a scenario. The first step that uses it connects it.
 type conn string
 
-// client finds the connection or makes it, with the handshake of a client of today.
+// client returns the connection, and connects it if necessary.
 func (c conn) client(w *world) (*client, error) {
 	if have := w.clients[string(c)]; have != nil {
 		return have, nil
@@ -98,7 +99,7 @@ func (c conn) client(w *world) (*client, error) {
 const handshake = `client_version:"Pulsar-Go-differ" protocol_version:21 auth_method_name:"none"
 	feature_flags{supports_auth_refresh:true supports_partial_producer:true}`
 
-// step makes a step that does something with the client.
+// step returns a step that calls do with the connection.
 func (c conn) step(title string, do func(*world, *client) error) step {
 	return step{title: string(c) + ": " + title, do: func(w *world) error {
 		cl, err := c.client(w)
@@ -109,7 +110,7 @@ func (c conn) step(title string, do func(*world, *client) error) step {
 	}}
 }
 
-// raw opens a connection without a handshake, over which bytes may go that are no frames.
+// raw opens a connection without a handshake, which may send invalid frames.
 func (c conn) raw() step {
 	return step{title: string(c) + ": open", do: func(w *world) error {
 		_, err := w.dial(string(c), true)
@@ -117,7 +118,7 @@ func (c conn) raw() step {
 	}}
 }
 
-// bytes sends bytes as they are, written in hex; spaces do not count.
+// bytes sends raw bytes, given in hex. Spaces are ignored.
 func (c conn) bytes(text string) step {
 	return c.step("bytes "+text, func(_ *world, cl *client) error {
 		b, err := hex.DecodeString(strings.ReplaceAll(text, " ", ""))
@@ -128,15 +129,16 @@ func (c conn) bytes(text string) step {
 	})
 }
 
-// say sends a command, told in prototext. A request without an id is given the next one.
+// cmd sends a command that is given in prototext. A missing request ID is filled in.
 func (c conn) say(name, text string) step {
 	return c.step(name+" {"+text+"}", func(w *world, cl *client) error { return cl.say(name, w.expand(text)) })
 }
 
-// dropTime is how long a broker may take to notice that a connection has ended.
+// dropWait is how long a broker may take to notice a closed connection.
 const dropTime = 250 * time.Millisecond
 
-// drop ends the connection without a word. A later step under the same name begins another one.
+// drop closes the connection without closing its producers and consumers. A later step reconnects
+// it.
 func (c conn) drop() step {
 	s := c.step("drop", func(w *world, cl *client) error {
 		cl.close()
@@ -146,7 +148,7 @@ func (c conn) drop() step {
 	return s.later(dropTime)
 }
 
-// mute no longer answers the broker's PINGs.
+// mute stops answering the broker's PINGs.
 func (c conn) mute() step {
 	return c.step("mute", func(w *world, cl *client) error {
 		w.mu.Lock()
@@ -156,7 +158,7 @@ func (c conn) mute() step {
 	})
 }
 
-// producer creates one on a topic; more is further fields.
+// producer creates a producer. more holds additional fields.
 func (c conn) producer(id int, topic, more string) step {
 	text := fmt.Sprintf("topic:%q producer_id:%d %s", full(topic), id, more)
 	return c.step("PRODUCER {"+text+"}", func(w *world, cl *client) error {
@@ -172,13 +174,13 @@ func (c conn) producer(id int, topic, more string) step {
 	})
 }
 
-// subscribe creates a consumer; kind is a type of subscription, more is further fields.
+// subscribe creates a consumer. kind is the subscription type, and more holds additional fields.
 func (c conn) subscribe(id int, topic, name, kind, more string) step {
 	return c.say("SUBSCRIBE", fmt.Sprintf("topic:%q subscription:%q consumer_id:%d subType:%s %s",
 		full(topic), name, id, kind, more))
 }
 
-// full gives a topic's full name: one without a namespace is in that of the program, under its prefix.
+// fullName places a short topic name in the scenario's namespace, under its prefix.
 func full(topic string) string {
 	if strings.Contains(topic, "/") {
 		return topic
@@ -186,12 +188,12 @@ func full(topic string) string {
 	return "persistent://{ns}/{p}-" + topic
 }
 
-// flow gives permits.
+// flow grants permits.
 func (c conn) flow(id, permits int) step {
 	return c.say("FLOW", fmt.Sprintf("consumer_id:%d messagePermits:%d", id, permits))
 }
 
-// publish sends single messages, in one go, whose payloads are their labels.
+// publish pipelines one message per label, with the label as its payload.
 func (c conn) publish(id int, labels string) step {
 	return c.step("publish "+labels, func(_ *world, cl *client) error {
 		for _, label := range strings.Fields(labels) {
@@ -203,7 +205,7 @@ func (c conn) publish(id int, labels string) step {
 	})
 }
 
-// keyed sends single messages of a key.
+// keyed is like publish, with a partition key.
 func (c conn) keyed(id int, key, labels string) step {
 	return c.step("publish "+key+"="+labels, func(_ *world, cl *client) error {
 		for _, label := range strings.Fields(labels) {
@@ -215,7 +217,7 @@ func (c conn) keyed(id int, key, labels string) step {
 	})
 }
 
-// send sends one entry. Fields of the command and of the metadata beat those that a plain message would have.
+// send sends one entry. send and meta override the default fields of the command and the metadata.
 func (c conn) send(id int, label, send, meta string) step {
 	return c.step(fmt.Sprintf("send %s {%s} {%s}", label, send, meta), func(w *world, cl *client) error {
 		return cl.publish(id, label, w.expand(send), w.expand(meta), []byte(label))
@@ -238,7 +240,7 @@ func (c conn) batch(id int, label string, n int, send, meta string) step {
 	})
 }
 
-// publish makes an entry and sends it, under the producer's next sequence id if none is given.
+// publish builds and sends an entry. The sequence ID defaults to the producer's next one.
 func (c *client) publish(id int, label, send, meta string, payload []byte) error {
 	s, m, err := c.entry(id, send, meta)
 	if err != nil {
@@ -251,7 +253,7 @@ func (c *client) publish(id int, label, send, meta string, payload []byte) error
 	return c.send(label, s, entry)
 }
 
-// entry makes the command and the metadata of an entry.
+// entry builds a SEND command and its message metadata.
 func (c *client) entry(id int, send, meta string) (*pulsarpb.CommandSend, *pulsarpb.MessageMetadata, error) {
 	s, m := &pulsarpb.CommandSend{}, &pulsarpb.MessageMetadata{}
 	partial := prototext.UnmarshalOptions{AllowPartial: true}
@@ -296,17 +298,17 @@ func (c conn) entryBytes(id int, label, send, text string) step {
 	})
 }
 
-// ack acknowledges entries one by one and wants an answer.
+// ack acknowledges entries individually and requests a response.
 func (c conn) ack(id int, labels string) step {
 	return c.acked(id, "Individual", labels, "request_id:{r}")
 }
 
-// cumulative acknowledges everything up to an entry and wants an answer.
+// cumulative acknowledges cumulatively and requests a response.
 func (c conn) cumulative(id int, label string) step {
 	return c.acked(id, "Cumulative", label, "request_id:{r}")
 }
 
-// acked acknowledges. {r} stands for the client's next request id.
+// ackWith sends an ACK of the given type. In more, {r} stands for the next request ID.
 func (c conn) acked(id int, kind, labels, more string) step {
 	var text strings.Builder
 	fmt.Fprintf(&text, "consumer_id:%d ack_type:%s %s", id, kind, more)
@@ -316,20 +318,21 @@ func (c conn) acked(id int, kind, labels, more string) step {
 	return c.answered("ACK", text.String())
 }
 
-// answered sends a command in which {r} is the next request id.
+// request is like cmd, and replaces {r} with the next request ID.
 func (c conn) answered(name, text string) step {
 	return c.step(name+" {"+text+"}", func(w *world, cl *client) error {
 		return cl.say(name, strings.ReplaceAll(w.expand(text), "{r}", fmt.Sprint(cl.requests+1)))
 	})
 }
 
-// partly acknowledges a part of a batch: left are the words of what is still to be acknowledged.
+// ackBatch acknowledges part of a batch. ackSet lists the words of the bit set of unacknowledged
+// messages.
 func (c conn) partly(id int, kind, label, left string) step {
 	return c.answered("ACK", fmt.Sprintf("consumer_id:%d ack_type:%s request_id:{r} message_id{$%s ack_set:[%s]}",
 		id, kind, label, strings.ReplaceAll(left, " ", ",")))
 }
 
-// redeliver gives entries back, all of the consumer's without labels.
+// redeliver requests redelivery of the labeled entries, or of all if labels is empty.
 func (c conn) redeliver(id int, labels string) step {
 	var text strings.Builder
 	fmt.Fprintf(&text, "consumer_id:%d", id)
@@ -339,35 +342,33 @@ func (c conn) redeliver(id int, labels string) step {
 	return c.say("REDELIVER_UNACKNOWLEDGED_MESSAGES", text.String())
 }
 
-// seek seeks to an entry, told as "$label", or to any position told by its fields.
+// seek seeks to a position, given as "$label" or as the fields of a message ID.
 func (c conn) seek(id int, position string) step {
 	return c.say("SEEK", fmt.Sprintf("consumer_id:%d message_id{%s}", id, position))
 }
 
-// seekTime seeks to the publish time of an entry, give or take milliseconds.
+// seekTime seeks to the publish time of the scenario's nth entry, counted from 1.
 func (c conn) seekTime(id int, entries int) step {
 	return c.step(fmt.Sprintf("SEEK to the time of entry %d", entries), func(w *world, cl *client) error {
 		return cl.say("SEEK", fmt.Sprintf("consumer_id:%d message_publish_time:%d", id, w.start+int64(entries)))
 	})
 }
 
-// lastID asks for the last message id.
+// lastID requests the last message ID.
 func (c conn) lastID(id int) step {
 	return c.say("GET_LAST_MESSAGE_ID", fmt.Sprintf("consumer_id:%d", id))
 }
 
-// stats asks for a consumer's statistics.
+// stats requests a consumer's statistics.
 func (c conn) stats(id int) step { return c.say("CONSUMER_STATS", fmt.Sprintf("consumer_id:%d", id)) }
 
-// leave closes a consumer.
 func (c conn) leave(id int) step { return c.say("CLOSE_CONSUMER", fmt.Sprintf("consumer_id:%d", id)) }
 
-// unsubscribe deletes the subscription; more may say force.
+// unsubscribe deletes the subscription. more holds additional fields.
 func (c conn) unsubscribe(id int, more string) step {
 	return c.say("UNSUBSCRIBE", fmt.Sprintf("consumer_id:%d %s", id, more))
 }
 
-// closeProducer closes a producer.
 func (c conn) closeProducer(id int) step {
 	return c.say("CLOSE_PRODUCER", fmt.Sprintf("producer_id:%d", id))
 }

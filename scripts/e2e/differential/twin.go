@@ -10,37 +10,38 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// twin is a naive model of one subscription. It chooses what is done next by what was delivered so far, has both
-// brokers do it, and knows what must be left in the end: all that was published and not acknowledged, in order.
+// A model is a simple model of one subscription that generates a random scenario. It chooses each
+// step from what has been delivered so far. At the end, both brokers must deliver exactly its
+// unacknowledged entries, in order.
 type twin struct {
 	rand    *rand.Rand
 	run     *pair
 	kind    string
 	topic   string
-	tight   bool // few permits, given one by one; then all messages are single, and on Shared nobody leaves
+	tight   bool // grant few permits; implies no batches and, on Shared, no departures
 	entries []*entry
 	seats   []*seat
-	next    int // number of the next seat
+	next    int // number of the latest consumer
 }
 
-// entry is one that was published.
+// entry is the model's state of a published entry.
 type entry struct {
 	label    string
 	key      string
 	messages int
-	left     uint64 // messages that are not acknowledged, a bit each
+	left     uint64 // bit set of unacknowledged messages
 	given    bool   // delivered at least once
-	parted   bool   // acknowledged by parts at some time
-	back     bool   // given back at some time
+	parted   bool   // has had a batch index acknowledgement
+	back     bool   // has had a redelivery request
 }
 
-// seat is a connection with one consumer.
+// A consumer is a connection with one consumer.
 type seat struct {
 	conn conn
 	name string
 }
 
-const lavish = 100_000 // permits of those that never lack any
+const lavish = 100_000 // more than any scenario uses
 
 func newTwin(seed uint64, run *pair) *twin {
 	r := rand.New(rand.NewPCG(seed, 20))
@@ -48,14 +49,14 @@ func newTwin(seed uint64, run *pair) *twin {
 	if w.kind == "Key_Shared" {
 		w.tight = false
 	}
-	if seed%8 == 7 { // Failover by rank instead of by ring
+	if seed%8 == 7 { // on a partition, Failover chooses by index instead of by hash
 		w.topic = "t-partition-1"
 	}
 	run.fold = w.fold
 	return w
 }
 
-// play does it all.
+// run generates and runs the steps until the first finding.
 func (w *twin) play() error {
 	steps := []func() error{w.begin, w.join}
 	for range operations {
@@ -72,7 +73,7 @@ func (w *twin) play() error {
 	return nil
 }
 
-// begin makes the topic.
+// begin creates the topic.
 func (w *twin) begin() error {
 	first := a.producer(1, w.topic, "")
 	if base, partition := strings.CutSuffix(w.topic, "-partition-1"); partition {
@@ -81,7 +82,7 @@ func (w *twin) begin() error {
 	return w.do(first)
 }
 
-// do has both brokers do a step and notes what was delivered.
+// do runs a step on both brokers and records the deliveries.
 func (w *twin) do(s step) error {
 	if err := w.run.step(&s); err != nil {
 		return err
@@ -97,7 +98,7 @@ func (w *twin) do(s step) error {
 	return nil
 }
 
-// operation is one random thing.
+// operation runs one randomly chosen operation.
 func (w *twin) operation() error {
 	type weighed struct {
 		weight int
@@ -117,7 +118,7 @@ func (w *twin) operation() error {
 	return nil
 }
 
-// keys are those of messages; each has a slot of its own.
+// keys returns the message keys, which have distinct hashes.
 func keys() []string { return []string{"a", "order-42", "key-1", "b", "c"} }
 
 func (w *twin) publish() error {
@@ -136,12 +137,12 @@ func (w *twin) publish() error {
 	return w.do(together(all...))
 }
 
-// unacked are entries that were delivered and not acknowledged.
+// unacked returns the delivered entries that are not fully acknowledged.
 func (w *twin) unacked() []*entry {
 	return slices.DeleteFunc(slices.Clone(w.entries), func(e *entry) bool { return !e.given || e.left == 0 })
 }
 
-// held finds the connection of whoever was given an entry last; on Exclusive and Failover of anybody.
+// holder returns the connection that last received an entry, or "" if that consumer has left.
 func (w *twin) held(on *world, e *entry) conn {
 	on.mu.Lock()
 	defer on.mu.Unlock()
@@ -154,7 +155,7 @@ func (w *twin) held(on *world, e *entry) conn {
 	return ""
 }
 
-// byHolder does something with an entry on the connection of its holder, which need not be the same in both worlds.
+// onHolder runs a step on the holder of an entry, which may differ between the brokers.
 func (w *twin) byHolder(e *entry, what func(conn) step) step {
 	return step{title: what("holder").title, do: func(on *world) error {
 		c := w.held(on, e)
@@ -180,7 +181,7 @@ func (w *twin) acknowledge() error {
 
 func (w *twin) partly() error {
 	all := slices.DeleteFunc(w.unacked(), func(e *entry) bool {
-		return e.messages == 1 || w.shares() && e.back // 4.0.7 forgets the count then
+		return e.messages == 1 || w.shares() && e.back // Pulsar 4.0.7 would reset the redelivery count
 	})
 	if len(all) == 0 {
 		return w.acknowledge()
@@ -213,8 +214,8 @@ func (w *twin) cumulative() error {
 	return w.do(w.byHolder(e, func(c conn) step { return c.cumulative(1, e.label) }))
 }
 
-// giveBack redelivers one entry, or all that a consumer has. One that was acknowledged by parts stays where it is:
-// 4.0.7 has forgotten its count.
+// redeliver requests redelivery of one entry or of all entries of a consumer. On Shared and
+// Key_Shared it avoids partly acknowledged entries, whose redelivery count Pulsar 4.0.7 has reset.
 func (w *twin) giveBack() error {
 	all := w.unacked()
 	whole := slices.DeleteFunc(slices.Clone(all), func(e *entry) bool { return w.shares() && e.parted })
@@ -226,7 +227,7 @@ func (w *twin) giveBack() error {
 		return nil
 	}
 	e.back = true
-	if w.kind == "Shared" || len(whole) < len(all) || w.rand.IntN(2) == 0 { // what else a Shared consumer has differs
+	if w.kind == "Shared" || len(whole) < len(all) || w.rand.IntN(2) == 0 { // a Shared consumer's other entries differ between the brokers
 		return w.do(w.byHolder(e, func(c conn) step { return c.redeliver(1, e.label) }))
 	}
 	for _, o := range all {
@@ -244,7 +245,7 @@ func (w *twin) flow() error {
 	return w.do(w.seats[w.rand.IntN(len(w.seats))].conn.flow(1, 1+w.rand.IntN(5)))
 }
 
-// wait is how long a step is listened to that may change the active consumer.
+// wait returns the waiting time of a step that may change the active consumer.
 func (w *twin) wait() time.Duration {
 	if w.kind == "Failover" {
 		return change
@@ -262,7 +263,7 @@ func (w *twin) join() error {
 	return w.sit(s)
 }
 
-// sit subscribes and gives permits.
+// subscribe creates a consumer and grants it permits.
 func (w *twin) sit(s *seat) error {
 	permits := lavish
 	if w.tight {
@@ -276,7 +277,7 @@ func (w *twin) sit(s *seat) error {
 }
 
 func (w *twin) leave() error {
-	if len(w.seats) == 0 || w.kind == "Shared" && w.tight { // who has which permits left differs
+	if len(w.seats) == 0 || w.kind == "Shared" && w.tight { // the remaining permits differ between the brokers
 		return w.publish()
 	}
 	i := w.rand.IntN(len(w.seats))
@@ -288,9 +289,9 @@ func (w *twin) leave() error {
 	return w.do(s.conn.leave(1).later(w.wait()))
 }
 
-// seek goes to an entry. Those that are sent away come back.
+// seek seeks to a random entry and resubscribes the consumers that the broker closes.
 func (w *twin) seek() error {
-	parted := slices.ContainsFunc(w.entries, func(e *entry) bool { return e.parted }) // what is left survives on 4.0.7
+	parted := slices.ContainsFunc(w.entries, func(e *entry) bool { return e.parted }) // ack sets survive a seek on Pulsar 4.0.7
 	if len(w.seats) == 0 || len(w.entries) == 0 || w.kind == "Shared" && w.tight || w.shares() && parted {
 		return w.publish()
 	}
@@ -314,7 +315,7 @@ func (w *twin) seek() error {
 	return nil
 }
 
-// sentAway tells whether a consumer was closed in the last step.
+// wasClosed reports whether Pulsar closed a consumer in the last step.
 func (w *twin) sentAway(s *seat) bool {
 	for _, line := range w.run.pulsar.heard()[string(s.conn)+" "+consumerStream(1)] {
 		if strings.HasPrefix(line, pulsarpb.BaseCommand_CLOSE_CONSUMER.String()) {
@@ -324,7 +325,7 @@ func (w *twin) sentAway(s *seat) bool {
 	return false
 }
 
-// end sends everybody away and looks at what is left.
+// end disconnects all consumers and reads the remaining backlog with a new one.
 func (w *twin) end() error {
 	var all []step
 	for _, s := range w.seats {
@@ -332,7 +333,7 @@ func (w *twin) end() error {
 	}
 	all = append(all, seated(w.topic, 0))
 	w.seats = nil
-	w.run.fold = func(*world) map[string][]string { return nil } // who is given what by whom that leaves first is chance
+	w.run.fold = func(*world) map[string][]string { return nil } // redeliveries depend on the order in which the disconnects are noticed
 	if err := w.do(together(all...)); err != nil {
 		return err
 	}
@@ -351,7 +352,7 @@ func (w *twin) end() error {
 	return w.do(figures(w.topic, "subscriptions/s/msgBacklog", "subscriptions/s/unackedMessages"))
 }
 
-// left compares what came last with what the model knows to be left.
+// checkBacklog compares the final deliveries with the model.
 func (w *twin) left() error {
 	var want []string
 	for _, e := range w.entries {
@@ -367,7 +368,7 @@ func (w *twin) left() error {
 			}
 		}
 		if !slices.Equal(got, want) {
-			return fmt.Errorf("in the end %s gave %v, the model has %v", on.side.name, got, want)
+			return fmt.Errorf("final backlog on %s is %v, the model has %v", on.side.name, got, want)
 		}
 	}
 	return nil

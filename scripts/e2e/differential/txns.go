@@ -5,8 +5,8 @@ import (
 	"regexp"
 )
 
-// begin asks for a transaction, which the program calls by a name from then on: {x} stands for the bits of x in
-// texts, since each broker counts for itself.
+// begin starts a named transaction. In later commands {name} stands for its ID, which differs
+// between the brokers.
 func (c conn) begin(name string, ttl int) step {
 	return c.step(fmt.Sprintf("NEW_TXN %s {txn_ttl_seconds:%d}", name, ttl), func(w *world, cl *client) error {
 		w.mu.Lock()
@@ -16,15 +16,16 @@ func (c conn) begin(name string, ttl int) step {
 	})
 }
 
-// coordinate has the broker take the coordinator's part, as clients do before they begin.
+// connectCoordinator connects to the transaction coordinator, as clients do before their first
+// transaction.
 func (c conn) coordinate() step { return c.say("TC_CLIENT_CONNECT_REQUEST", "tc_id:0") }
 
-// joins adds a topic to a transaction.
+// addPartition registers a topic with a transaction.
 func (c conn) joins(name, topic string) step {
 	return c.say("ADD_PARTITION_TO_TXN", fmt.Sprintf("{%s} partitions:%q", name, full(topic)))
 }
 
-// acksIn adds a subscription of a topic to a transaction.
+// addSubscription registers a subscription with a transaction.
 func (c conn) acksIn(name, topic, subscription string) step {
 	return c.say("ADD_SUBSCRIPTION_TO_TXN", fmt.Sprintf("{%s} subscription{topic:%q subscription:%q}", name, full(topic), subscription))
 }
@@ -34,7 +35,7 @@ func (c conn) sendIn(id int, label, name string) step {
 	return c.send(id, label, "{"+name+"}", "{"+name+"}")
 }
 
-// ackIn acknowledges one by one in a transaction.
+// ackIn acknowledges entries individually in a transaction.
 func (c conn) ackIn(id int, name, labels string) step {
 	return c.acked(id, "Individual", labels, "request_id:{r} {"+name+"}")
 }
@@ -43,7 +44,7 @@ func (c conn) ackIn(id int, name, labels string) step {
 func (c conn) commit(name string) step { return c.say("END_TXN", "{"+name+"} txn_action:COMMIT") }
 func (c conn) abort(name string) step  { return c.say("END_TXN", "{"+name+"} txn_action:ABORT") }
 
-// begunLocked learns the number that a transaction was given.
+// recordTxnLocked records the ID that a NEW_TXN_RESPONSE assigns.
 func (w *world) begunLocked(e *event) {
 	r := e.cmd.GetNewTxnResponse()
 	if name := e.client.begun[r.GetRequestId()]; name != "" && r.Error == nil {
@@ -51,7 +52,7 @@ func (w *world) begunLocked(e *event) {
 	}
 }
 
-// expandTxns puts bits in the place of names of transactions. A name that no transaction bears has bits of none.
+// expandTxns replaces transaction names with their IDs. An unknown name becomes noTxn.
 func (w *world) expandTxns(text string) string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -64,10 +65,10 @@ func (w *world) expandTxns(text string) string {
 	})
 }
 
-// noTxn is the number of a transaction that there never will be.
+// noTxn is a transaction ID that no broker assigns.
 const noTxn = 1 << 40
 
-// txn is the program's name for a transaction that a broker tells of.
+// txn returns the scenario's name for a transaction ID.
 func (w *world) txn(at id) string {
 	for name, have := range w.txns {
 		if have == at {
@@ -75,12 +76,12 @@ func (w *world) txn(at id) string {
 		}
 	}
 	if at.entry == noTxn {
-		return "no transaction's"
+		return "nonexistent"
 	}
-	return "another's"
+	return "other"
 }
 
-// most are the bits of the coordinator that go with those of the transaction.
+// txnMostBits returns the coordinator part of the command's transaction ID.
 func (r *renderer) most() uint64 {
 	type told interface{ GetTxnidMostBits() uint64 }
 	if m, ok := subCommand(r.event.cmd).Interface().(told); ok {

@@ -9,51 +9,51 @@ import (
 	"sync"
 	"time"
 
+	"wayside/scripts/e2e/harness"
 	"wayside/wire/pulsarpb"
 )
 
-// side is one of the brokers that are compared.
+// A broker is one of the two brokers that are compared.
 type side struct {
-	name  string
-	addr  string // HOST:PORT of the binary protocol
-	admin string // HOST:PORT of the admin interface
+	harness.Endpoint
+	name string
 }
 
-// world is one side while a program is played on it.
+// A session holds the state of one scenario on one broker.
 type world struct {
 	side   *side
-	prefix string // of all topics, told apart from those of other programs
-	spaces string // the namespace, tenant/name
-	start  int64  // milliseconds since 1970; the first entry is published one later; the same in both worlds
+	prefix string // of all topics; unique to the scenario
+	spaces string // tenant/namespace
+	start  int64  // in Unix milliseconds, equal in both sessions; entry n has the publish time start+n
 	clock  int64  // publish time of the last entry
-	alike  bool   // the other world is on the same broker, under names that differ
+	alike  bool   // the other session uses the same broker, with another prefix
 
-	clients map[string]*client // by name; used by the world's own goroutine only
+	clients map[string]*client // by name; used only by the goroutine that runs the step
 
-	mu      sync.Mutex // guards what follows
-	events  []*event   // of the present step
-	last    time.Time  // when the last one came
-	record  []string   // the whole conversation
+	mu      sync.Mutex // guards the following fields
+	events  []*event   // of the current step
+	last    time.Time  // time of the latest event
+	record  []string   // the transcript
 	ids     map[id]string
 	labels  map[string]id
-	entries map[string][]string // labels of what was sent, by its bytes
-	holders map[string]string   // "client consumer" that was given a label last
-	counts  map[string]uint32   // redelivery count that it came with
-	names   map[string]bool     // of producers, as given by the program
-	txns    map[string]id       // transactions by the program's names for them, as most and least bits
+	entries map[string][]string // labels of sent entries, by their bytes
+	holders map[string]string   // the "client consumer" that last received each label
+	counts  map[string]uint32   // the latest redelivery count of each label
+	names   map[string]bool     // producer names that the scenario chose
+	txns    map[string]id       // transaction IDs (most and least bits), by name
 }
 
-// id is a position of a topic.
+// id is a position in a topic.
 type id struct{ ledger, entry int64 }
 
-// event is something that a broker said, or that happened.
+// An event is a command from the broker, an admin response or a closed connection.
 type event struct {
 	client *client
-	cmd    *pulsarpb.BaseCommand // nil for what is told by text
+	cmd    *pulsarpb.BaseCommand // nil if text describes the event
 	entry  []byte
 	stream string
 	text   string
-	label  string // of the SEND that is answered
+	label  string // of the SEND that the event responds to
 }
 
 func newWorld(s *side, prefix, spaces string, clock int64) *world {
@@ -64,7 +64,7 @@ func newWorld(s *side, prefix, spaces string, clock int64) *world {
 	}
 }
 
-// close ends all connections.
+// close closes all connections.
 func (w *world) close() {
 	for _, c := range w.clients {
 		c.close()
@@ -89,7 +89,7 @@ func (w *world) closed(c *client) {
 	}
 }
 
-// arrived takes an event, settles what it answers and learns the names that it tells.
+// addEvent records an event, matches it with its request, and records the IDs that it assigns.
 func (w *world) arrived(e *event) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -122,7 +122,8 @@ func (w *world) arrived(e *event) {
 	}
 }
 
-// labelledLocked notes where an entry is. All of non-persistent topics are at one position, which names none.
+// setLabelLocked records the position of an entry. All entries of non-persistent topics have the
+// zero position, which therefore identifies none.
 func (w *world) labelledLocked(at id, label string) {
 	w.labels[label] = at
 	if at != (id{}) {
@@ -130,7 +131,7 @@ func (w *world) labelledLocked(at id, label string) {
 	}
 }
 
-// answeredLocked finds the SEND that is answered: the first with that sequence.
+// matchSendLocked attributes a response to the first pending SEND with that sequence ID.
 func (w *world) answeredLocked(e *event, producer uint64, sequence int64) {
 	all := e.client.sent[producer]
 	for i, s := range all {
@@ -142,7 +143,7 @@ func (w *world) answeredLocked(e *event, producer uint64, sequence int64) {
 	}
 }
 
-// streamLocked says within which sequence the order of an event counts.
+// streamLocked returns the stream within which the order of an event is compared.
 func (w *world) streamLocked(e *event) string {
 	c := e.cmd
 	switch c.GetType() {
@@ -170,7 +171,7 @@ func (w *world) streamLocked(e *event) string {
 		return "connection"
 	}
 	delete(e.client.owed, request)
-	if c.GetType() == pulsarpb.BaseCommand_ERROR { // changes nothing, so it may come when it likes
+	if c.GetType() == pulsarpb.BaseCommand_ERROR { // changes no state, so its order does not matter
 		return fmt.Sprintf("request %d", request)
 	}
 	if owner := e.client.owners[request]; owner != "" {
@@ -179,7 +180,7 @@ func (w *world) streamLocked(e *event) string {
 	return fmt.Sprintf("request %d", request)
 }
 
-// requestOf finds the id of the request that a command answers.
+// requestOf returns the request ID of a response.
 func requestOf(c *pulsarpb.BaseCommand) (uint64, bool) {
 	sub := subCommand(c)
 	field := sub.Descriptor().Fields().ByName("request_id")
@@ -189,7 +190,8 @@ func requestOf(c *pulsarpb.BaseCommand) (uint64, bool) {
 	return sub.Get(field).Uint(), true
 }
 
-// labelLocked names the entry of a MESSAGE: by its position, or, when its receipt has not come yet, by its bytes.
+// labelLocked identifies the entry of a MESSAGE by its position, or by its bytes if its receipt has
+// not arrived yet.
 func (w *world) labelLocked(e *event) string {
 	m := e.cmd.GetMessage().GetMessageId()
 	at := id{int64(m.GetLedgerId()), int64(m.GetEntryId())}
@@ -212,7 +214,7 @@ func (w *world) labelLocked(e *event) string {
 	return "unknown entry"
 }
 
-// owes counts the answers that are still to come.
+// outstanding returns the number of responses that have not arrived.
 func (w *world) owes() int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -226,7 +228,7 @@ func (w *world) owes() int {
 	return n
 }
 
-// forgive forgets what has not been answered, for the steps to come.
+// clearOutstanding stops waiting for the responses that have not arrived.
 func (w *world) forgive() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -237,14 +239,14 @@ func (w *world) forgive() {
 	}
 }
 
-// probe has every connection show that the broker has read what was said.
+// probe probes every connection.
 func (w *world) probe() {
 	for _, c := range w.clients {
 		c.probe()
 	}
 }
 
-// quiet is how long nothing has come.
+// quiet returns the time since the latest event.
 func (w *world) quiet() time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -259,7 +261,7 @@ func (w *world) begin(title string) {
 	w.record = append(w.record, "-- "+title)
 }
 
-// heard is what was said since the step began: by connection and stream, in order.
+// rendered returns the normalized events of the current step, by connection and stream.
 func (w *world) heard() map[string][]string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -274,18 +276,18 @@ func (w *world) heard() map[string][]string {
 	return all
 }
 
-// transcript is the recorded conversation.
+// transcript returns all recorded steps and frames.
 func (w *world) transcript() string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return strings.Join(w.record, "\n")
 }
 
-// position matches $LABEL with, perhaps, entries added or taken off.
+// position matches $LABEL with an optional entry offset.
 func position() *regexp.Regexp { return regexp.MustCompile(`\$([A-Za-z]\w*)([+-]\d+)?`) }
 
-// expand puts this world's names and positions into the text of a step. A label that has no position, since its SEND
-// was refused, gets one that cannot be.
+// expand replaces the placeholders in a step's text with this session's names and positions. A
+// label whose SEND was rejected becomes a position that does not exist.
 func (w *world) expand(text string) string {
 	text = strings.ReplaceAll(strings.ReplaceAll(text, "{p}", w.prefix), "{ns}", w.spaces)
 	text = w.expandTimes(w.expandTxns(text))
