@@ -18,10 +18,10 @@ type load struct {
 }
 
 // startLoad starts clients that publish, consume, ack, nack, seek and subscribe until ctx is done.
-func startLoad(ctx context.Context, b *broker, book *book, rnd *rand.Rand, round int) (*load, error) {
+func startLoad(ctx context.Context, b *broker, j *journal, rnd *rand.Rand, round int) (*load, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	l := &load{cancel: cancel}
-	if err := l.startTxns(ctx, b, book.ledger, rnd, round); err != nil {
+	if err := l.startTxns(ctx, b, j.txns, rnd, round); err != nil {
 		cancel()
 		return nil, err
 	}
@@ -36,12 +36,12 @@ func startLoad(ctx context.Context, b *broker, book *book, rnd *rand.Rand, round
 			r := rand.New(rand.NewPCG(rnd.Uint64(), uint64(i)))
 			switch i {
 			case 0:
-				l.wg.Go(func() { publish(ctx, c, book, r, t, round, 0) })
-				l.wg.Go(func() { publish(ctx, c, book, rand.New(rand.NewPCG(r.Uint64(), 9)), t, round, 20) })
+				l.wg.Go(func() { publish(ctx, c, j, r, t, round, 0) })
+				l.wg.Go(func() { publish(ctx, c, j, rand.New(rand.NewPCG(r.Uint64(), 9)), t, round, 20) })
 			case 1:
-				l.wg.Go(func() { work(ctx, c, book, r, t) })
+				l.wg.Go(func() { consume(ctx, c, j, r, t) })
 			case 2:
-				l.wg.Go(func() { wander(ctx, c, r, t) })
+				l.wg.Go(func() { churn(ctx, c, r, t) })
 			}
 		}
 	}
@@ -49,7 +49,7 @@ func startLoad(ctx context.Context, b *broker, book *book, rnd *rand.Rand, round
 }
 
 // startTxns starts the transactional clients.
-func (l *load) startTxns(ctx context.Context, b *broker, ledger *ledger, rnd *rand.Rand, round int) error {
+func (l *load) startTxns(ctx context.Context, b *broker, txns *txnJournal, rnd *rand.Rand, round int) error {
 	for i := range 7 {
 		c, err := b.client()
 		if err != nil {
@@ -58,9 +58,9 @@ func (l *load) startTxns(ctx context.Context, b *broker, ledger *ledger, rnd *ra
 		l.clients = append(l.clients, c)
 		r := rand.New(rand.NewPCG(rnd.Uint64(), uint64(i)))
 		if i == 0 {
-			l.wg.Go(func() { ledger.feed(ctx, c, r, round) })
+			l.wg.Go(func() { txns.feed(ctx, c, r, round) })
 		} else {
-			l.wg.Go(func() { ledger.transform(ctx, c, r) })
+			l.wg.Go(func() { txns.transform(ctx, c, r) })
 		}
 	}
 	return nil
@@ -85,7 +85,7 @@ func (l *load) stop() {
 }
 
 // publish sends messages with the payload "producer/round/number/filler".
-func publish(ctx context.Context, c pulsar.Client, book *book, r *rand.Rand, topic string, round, batch int) {
+func publish(ctx context.Context, c pulsar.Client, j *journal, r *rand.Rand, topic string, round, batch int) {
 	name := fmt.Sprintf("%s-b%d", topic, batch)
 	p, err := c.CreateProducer(pulsar.ProducerOptions{
 		Topic: topic, Name: fmt.Sprintf("%s-r%d", name, round), DisableBatching: batch == 0,
@@ -99,11 +99,11 @@ func publish(ctx context.Context, c pulsar.Client, book *book, r *rand.Rand, top
 		p.SendAsync(ctx, &pulsar.ProducerMessage{Payload: []byte(payload), Key: fmt.Sprint(n % 7)},
 			func(id pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
 				if err == nil {
-					book.receipt(topic, payload, id)
+					j.receipt(topic, payload, id)
 				}
 			})
 		if r.IntN(10) == 0 { // about 1,000 per second, so that the audit keeps up
-			pause(ctx, time.Duration(r.IntN(20))*time.Millisecond)
+			sleep(ctx, time.Duration(r.IntN(20))*time.Millisecond)
 		}
 	}
 }
@@ -117,7 +117,7 @@ func filler(r *rand.Rand) string {
 }
 
 // consume acknowledges most messages of workSub and waits for the response. It nacks the others.
-func work(ctx context.Context, c pulsar.Client, book *book, r *rand.Rand, topic string) {
+func consume(ctx context.Context, c pulsar.Client, j *journal, r *rand.Rand, topic string) {
 	s, err := c.Subscribe(pulsar.ConsumerOptions{
 		Topic: topic, SubscriptionName: workSub, Type: pulsar.Shared, AckWithResponse: true,
 		NackRedeliveryDelay: 50 * time.Millisecond, ReceiverQueueSize: 100, EnableBatchIndexAcknowledgment: true,
@@ -135,15 +135,15 @@ func work(ctx context.Context, c pulsar.Client, book *book, r *rand.Rand, topic 
 			continue
 		}
 		payload := string(m.Payload())
-		book.ackSent(topic, payload)
+		j.ackSent(topic, payload)
 		if s.Ack(m) == nil {
-			book.ackConfirmed(topic, payload)
+			j.ackConfirmed(topic, payload)
 		}
 	}
 }
 
 // churn repeatedly subscribes, seeks and unsubscribes, on subscriptions that are not verified.
-func wander(ctx context.Context, c pulsar.Client, r *rand.Rand, topic string) {
+func churn(ctx context.Context, c pulsar.Client, r *rand.Rand, topic string) {
 	for ctx.Err() == nil {
 		s, err := c.Subscribe(pulsar.ConsumerOptions{
 			Topic: topic, SubscriptionName: fmt.Sprintf("wander-%d", r.IntN(3)), Type: pulsar.Exclusive,
@@ -179,7 +179,7 @@ func wander(ctx context.Context, c pulsar.Client, r *rand.Rand, topic string) {
 	}
 }
 
-func pause(ctx context.Context, d time.Duration) {
+func sleep(ctx context.Context, d time.Duration) {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {

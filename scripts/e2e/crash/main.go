@@ -48,33 +48,33 @@ func run(bin, dir string, rounds int, seed uint64, longest time.Duration) error 
 	}
 	rnd := rand.New(rand.NewPCG(seed, 1))
 	b := &broker{bin: bin, dir: filepath.Join(dir, "data")}
-	book := newBook()
+	j := newJournal()
 	fmt.Printf("crash: seed %d, %d rounds\n", seed, rounds)
 	begin := time.Now()
 	for round := 1; round <= rounds; round++ {
-		life := 100*time.Millisecond + time.Duration(rnd.Int64N(int64(longest)))
-		if err := playRound(b, book, rnd, round, life); err != nil {
+		uptime := 100*time.Millisecond + time.Duration(rnd.Int64N(int64(longest)))
+		if err := runRound(b, j, rnd, round, uptime); err != nil {
 			b.kill()
 			return fmt.Errorf("round %d: %w", round, err)
 		}
 		if round%10 == 0 || round == rounds {
-			fmt.Printf("crash: %d rounds, %s, %s\n", round, book.summary(), book.ledger.summary())
+			fmt.Printf("crash: %d rounds, %s, %s\n", round, j.summary(), j.txns.summary())
 		}
 	}
-	if err := b.check(book); err != nil {
+	if err := b.check(j); err != nil {
 		return fmt.Errorf("after the last round: %w", err)
 	}
-	for _, idle := range []string{book.idle(), book.ledger.idle()} {
-		if idle != "" {
-			return fmt.Errorf("%s: the run tested nothing", idle)
+	for _, untested := range []string{j.untested(), j.txns.untested()} {
+		if untested != "" {
+			return fmt.Errorf("%s: the run tested nothing", untested)
 		}
 	}
-	fmt.Printf("crash: passed, %d kills in %s: %s\n", rounds, time.Since(begin).Round(time.Second), book.summary())
+	fmt.Printf("crash: passed, %d kills in %s: %s\n", rounds, time.Since(begin).Round(time.Second), j.summary())
 	return nil
 }
 
 // check starts the broker, verifies it and kills it.
-func (b *broker) check(book *book) error {
+func (b *broker) check(j *journal) error {
 	defer b.kill()
 	if err := b.start(); err != nil {
 		return err
@@ -84,11 +84,11 @@ func (b *broker) check(book *book) error {
 		return err
 	}
 	defer client.Close()
-	return verify(client, book)
+	return verify(client, j)
 }
 
 // runRound starts the broker, verifies it, applies load for the given time and kills it.
-func playRound(b *broker, book *book, rnd *rand.Rand, round int, life time.Duration) error {
+func runRound(b *broker, j *journal, rnd *rand.Rand, round int, uptime time.Duration) error {
 	begin := time.Now()
 	if err := b.start(); err != nil {
 		return err
@@ -98,7 +98,7 @@ func playRound(b *broker, book *book, rnd *rand.Rand, round int, life time.Durat
 	if err != nil {
 		return err
 	}
-	if err := verify(client, book); err != nil {
+	if err := verify(client, j); err != nil {
 		client.Close()
 		return err
 	}
@@ -106,9 +106,9 @@ func playRound(b *broker, book *book, rnd *rand.Rand, round int, life time.Durat
 	if checked := time.Since(begin); checked > 10*time.Second {
 		fmt.Printf("crash: round %d: started in %s, checked in %s\n", round, started.Round(time.Millisecond), checked.Round(time.Millisecond))
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), life)
+	ctx, cancel := context.WithTimeout(context.Background(), uptime)
 	defer cancel()
-	l, err := startLoad(ctx, b, book, rnd, round)
+	l, err := startLoad(ctx, b, j, rnd, round)
 	if err != nil {
 		return err
 	}

@@ -19,7 +19,7 @@ const (
 	txnFence  = "fence/"
 	// txnTimeout is the transaction timeout. After a restart, a transaction that was left open
 	// blocks later messages for this long.
-	txnTime = 2 * time.Second
+	txnTimeout = 2 * time.Second
 	// txnBacklog is the source backlog at which a round publishes no more, because each
 	// verification holds the whole backlog unacknowledged.
 	txnBacklog = 2000
@@ -30,29 +30,29 @@ const (
 var txnTargets = []string{"crash-txn-x", "crash-txn-y"}
 
 // txnJournal records the state of the messages of the transactional load, by payload.
-type ledger struct {
+type txnJournal struct {
 	mu        sync.Mutex
-	fed       map[string]bool           // published to the source with a receipt
+	published map[string]bool           // published to the source with a receipt
 	committed map[string]bool           // part of a confirmed commit
-	out       map[string]map[string]int // number of copies, by target and payload
-	left      int                       // the source's backlog at the last verification
+	copies    map[string]map[string]int // number of copies, by target and payload
+	backlog   int                       // the source's backlog at the last verification
 	stalled   int                       // verifications since the last commit
 	totals    struct{ commits, aborts int }
 }
 
-func newLedger() *ledger {
-	l := &ledger{fed: map[string]bool{}, committed: map[string]bool{}, out: map[string]map[string]int{}}
+func newTxnJournal() *txnJournal {
+	l := &txnJournal{published: map[string]bool{}, committed: map[string]bool{}, copies: map[string]map[string]int{}}
 	for _, t := range txnTargets {
-		l.out[t] = map[string]int{}
+		l.copies[t] = map[string]int{}
 	}
 	return l
 }
 
 // feed publishes to the source. It does not batch, because the Go client's transactional ack of a
 // batch repeats the acks of an earlier, aborted transaction.
-func (l *ledger) feed(ctx context.Context, c pulsar.Client, r *rand.Rand, round int) {
+func (l *txnJournal) feed(ctx context.Context, c pulsar.Client, r *rand.Rand, round int) {
 	l.mu.Lock()
-	enough := l.left >= txnBacklog
+	enough := l.backlog >= txnBacklog
 	l.mu.Unlock()
 	if enough {
 		return
@@ -66,17 +66,17 @@ func (l *ledger) feed(ctx context.Context, c pulsar.Client, r *rand.Rand, round 
 		p.SendAsync(ctx, &pulsar.ProducerMessage{Payload: []byte(payload)}, func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
 			if err == nil {
 				l.mu.Lock()
-				l.fed[payload] = true
+				l.published[payload] = true
 				l.mu.Unlock()
 			}
 		})
-		pause(ctx, time.Duration(r.IntN(6))*time.Millisecond)
+		sleep(ctx, time.Duration(r.IntN(6))*time.Millisecond)
 	}
 }
 
 // transform copies messages from the source to the targets until ctx is done. It aborts some
 // transactions.
-func (l *ledger) transform(ctx context.Context, c pulsar.Client, r *rand.Rand) {
+func (l *txnJournal) transform(ctx context.Context, c pulsar.Client, r *rand.Rand) {
 	s, err := c.Subscribe(pulsar.ConsumerOptions{
 		Topic: txnSource, SubscriptionName: txnSub, Type: pulsar.Shared, SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest,
 	})
@@ -92,15 +92,15 @@ func (l *ledger) transform(ctx context.Context, c pulsar.Client, r *rand.Rand) {
 		to = append(to, p)
 	}
 	for ctx.Err() == nil {
-		if !l.one(ctx, c, r, s, to) {
+		if !l.runTxn(ctx, c, r, s, to) {
 			return
 		}
 	}
 }
 
 // runTxn runs one transaction. It returns false once the broker is dead.
-func (l *ledger) one(ctx context.Context, c pulsar.Client, r *rand.Rand, s pulsar.Consumer, to []pulsar.Producer) bool {
-	txn, err := c.NewTransaction(txnTime)
+func (l *txnJournal) runTxn(ctx context.Context, c pulsar.Client, r *rand.Rand, s pulsar.Consumer, to []pulsar.Producer) bool {
+	txn, err := c.NewTransaction(txnTimeout)
 	if err != nil {
 		return ctx.Err() == nil
 	}
@@ -144,7 +144,7 @@ func (l *ledger) one(ctx context.Context, c pulsar.Client, r *rand.Rand, s pulsa
 }
 
 // verify checks the location of every message.
-func (l *ledger) verify(c pulsar.Client) error {
+func (l *txnJournal) verify(c pulsar.Client) error {
 	for _, t := range txnTargets {
 		if err := l.readTarget(c, t); err != nil {
 			return fmt.Errorf("topic %s: %w", t, err)
@@ -156,16 +156,16 @@ func (l *ledger) verify(c pulsar.Client) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.left, l.stalled = len(left), l.stalled+1; l.stalled > txnStall {
+	if l.backlog, l.stalled = len(left), l.stalled+1; l.stalled > txnStall {
 		return fmt.Errorf("no transaction was committed in %d rounds", txnStall)
 	}
-	for _, all := range []map[string]int{l.out[txnTargets[0]], l.out[txnTargets[1]]} {
+	for _, all := range []map[string]int{l.copies[txnTargets[0]], l.copies[txnTargets[1]]} {
 		for payload := range all {
-			l.fed[payload] = true // even if its receipt was lost
+			l.published[payload] = true // even if its receipt was lost
 		}
 	}
-	for payload := range l.fed {
-		if err := l.judge(payload, left[payload]); err != nil {
+	for payload := range l.published {
+		if err := l.check(payload, left[payload]); err != nil {
 			return err
 		}
 	}
@@ -173,28 +173,28 @@ func (l *ledger) verify(c pulsar.Client) error {
 }
 
 // check verifies one message. inSource reports whether the source still delivers it.
-func (l *ledger) judge(payload string, left bool) error {
-	x, y := l.out[txnTargets[0]][payload], l.out[txnTargets[1]][payload]
+func (l *txnJournal) check(payload string, inSource bool) error {
+	x, y := l.copies[txnTargets[0]][payload], l.copies[txnTargets[1]][payload]
 	switch {
 	case x != y || x > 1:
 		return fmt.Errorf("message %s occurs %d times in %s and %d times in %s", payload, x, txnTargets[0], y, txnTargets[1])
 	case l.committed[payload] && x == 0:
 		return fmt.Errorf("message %s was committed but is lost", payload)
-	case left && x == 1:
+	case inSource && x == 1:
 		return fmt.Errorf("message %s was copied but is redelivered", payload)
-	case !left && x == 0:
+	case !inSource && x == 0:
 		return fmt.Errorf("message %s was neither copied nor redelivered", payload)
 	}
 	return nil
 }
 
-func (l *ledger) summary() string {
+func (l *txnJournal) summary() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return fmt.Sprintf("%d commits, %d aborts, %d messages copied", l.totals.commits, l.totals.aborts, len(l.out[txnTargets[0]]))
+	return fmt.Sprintf("%d commits, %d aborts, %d messages copied", l.totals.commits, l.totals.aborts, len(l.copies[txnTargets[0]]))
 }
 
-func (l *ledger) idle() string {
+func (l *txnJournal) untested() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch {
@@ -208,7 +208,7 @@ func (l *ledger) idle() string {
 
 // readTarget reads up to a new fence message, which is delivered only after all earlier
 // transactions have ended.
-func (l *ledger) readTarget(c pulsar.Client, topic string) error {
+func (l *txnJournal) readTarget(c pulsar.Client, topic string) error {
 	s, err := c.Subscribe(pulsar.ConsumerOptions{
 		Topic: topic, SubscriptionName: auditSub, Type: pulsar.Exclusive, AckWithResponse: true,
 		SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest,
@@ -231,7 +231,7 @@ func (l *ledger) readTarget(c pulsar.Client, topic string) error {
 			return s.AckCumulative(m)
 		case !strings.HasPrefix(payload, txnFence):
 			l.mu.Lock()
-			l.out[topic][payload]++
+			l.copies[topic][payload]++
 			l.mu.Unlock()
 		}
 	}
@@ -254,7 +254,7 @@ func publishFence(c pulsar.Client, topic string) (string, error) {
 const txnQuiet = 500 * time.Millisecond
 
 // readSource returns the messages that the source still delivers, without acknowledging them.
-func (l *ledger) readSource(c pulsar.Client) (left map[string]bool, err error) {
+func (l *txnJournal) readSource(c pulsar.Client) (left map[string]bool, err error) {
 	s, err := c.Subscribe(pulsar.ConsumerOptions{
 		Topic: txnSource, SubscriptionName: txnSub, Type: pulsar.Shared, ReceiverQueueSize: 10_000,
 		SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest,
@@ -268,7 +268,7 @@ func (l *ledger) readSource(c pulsar.Client) (left map[string]bool, err error) {
 		return nil, err
 	}
 	left = map[string]bool{}
-	for reached, wait := false, patience; ; {
+	for reached, wait := false, receiveTimeout; ; {
 		m, err := receiveWithin(s, wait)
 		switch {
 		case err != nil && reached:

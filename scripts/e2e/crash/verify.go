@@ -11,10 +11,10 @@ import (
 )
 
 // receiveTimeout bounds the wait for an expected message.
-const patience = 20 * time.Second
+const receiveTimeout = 20 * time.Second
 
 // verify compares the broker's data with the journal.
-func verify(c pulsar.Client, b *book) error {
+func verify(c pulsar.Client, b *journal) error {
 	for _, t := range topics {
 		if err := audit(c, b, t); err != nil {
 			return fmt.Errorf("topic %s: %w", t, err)
@@ -23,11 +23,11 @@ func verify(c pulsar.Client, b *book) error {
 			return fmt.Errorf("topic %s: %w", t, err)
 		}
 	}
-	return b.ledger.verify(c)
+	return b.txns.verify(c)
 }
 
 // audit reads all messages since the last verification, and checks them against their receipts.
-func audit(c pulsar.Client, b *book, topic string) error {
+func audit(c pulsar.Client, b *journal, topic string) error {
 	s, err := c.Subscribe(pulsar.ConsumerOptions{
 		Topic: topic, SubscriptionName: auditSub, Type: pulsar.Exclusive, AckWithResponse: true,
 		SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest, EnableBatchIndexAcknowledgment: true,
@@ -36,24 +36,24 @@ func audit(c pulsar.Client, b *book, topic string) error {
 		return fmt.Errorf("audit: %w", err)
 	}
 	defer s.Close()
-	page := b.topic[topic]
+	state := b.topic[topic]
 	end, err := lastID(s)
 	if err != nil {
 		return err
 	}
 	seen := map[string]entryID{}
 	var newest pulsar.Message
-	for page.last.less(end) {
+	for state.last.less(end) {
 		m, err := receive(s)
 		if err != nil {
-			return fmt.Errorf("audit stopped at %v, the last message is %v: %w", page.last, end, err)
+			return fmt.Errorf("audit stopped at %v, the last message is %v: %w", state.last, end, err)
 		}
-		if err := page.read(m, seen); err != nil {
+		if err := state.read(m, seen); err != nil {
 			return err
 		}
 		newest = m
 	}
-	for payload, id := range page.receipts {
+	for payload, id := range state.receipts {
 		got, ok := seen[payload]
 		if !ok {
 			return fmt.Errorf("message %v had a receipt but is lost: %.60s", id, payload)
@@ -63,9 +63,9 @@ func audit(c pulsar.Client, b *book, topic string) error {
 		}
 	}
 	b.totals.seen += len(seen)
-	clear(page.receipts)
+	clear(state.receipts)
 	for payload := range seen {
-		page.owed[payload] = true
+		state.unacked[payload] = true
 	}
 	if newest == nil {
 		return nil
@@ -81,7 +81,7 @@ type message interface {
 
 // read checks that IDs increase, that no payload repeats, and that each producer's numbers are
 // consecutive.
-func (p *page) read(m message, seen map[string]entryID) error {
+func (p *topicJournal) read(m message, seen map[string]entryID) error {
 	id, payload := idOf(m.ID()), string(m.Payload())
 	if !p.last.less(id) {
 		return fmt.Errorf("id %v came after %v", id, p.last)
@@ -97,17 +97,17 @@ func (p *page) read(m message, seen map[string]entryID) error {
 	if err != nil {
 		return err
 	}
-	of := part[0] + "/" + part[1]
-	if last, ok := p.lastOf[of]; ok && n != last+1 || !ok && n != 0 {
-		return fmt.Errorf("message %v is number %d of %s, after %d", id, n, of, last)
+	producer := part[0] + "/" + part[1]
+	if last, ok := p.lastNumber[producer]; ok && n != last+1 || !ok && n != 0 {
+		return fmt.Errorf("message %v is number %d of %s, after %d", id, n, producer, last)
 	}
-	p.lastOf[of], p.last, seen[payload] = n, id, id
+	p.lastNumber[producer], p.last, seen[payload] = n, id, id
 	return nil
 }
 
 // drain empties workSub. Unacknowledged messages must be redelivered, and those with a confirmed
 // acknowledgement must not be.
-func drain(c pulsar.Client, b *book, topic string) error {
+func drain(c pulsar.Client, b *journal, topic string) error {
 	s, err := c.Subscribe(pulsar.ConsumerOptions{
 		Topic: topic, SubscriptionName: workSub, Type: pulsar.Shared,
 		SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest, EnableBatchIndexAcknowledgment: true,
@@ -116,16 +116,16 @@ func drain(c pulsar.Client, b *book, topic string) error {
 		return fmt.Errorf("drain: %w", err)
 	}
 	defer s.Close()
-	page := b.topic[topic]
-	for payload := range page.ackSent {
-		delete(page.owed, payload)
+	state := b.topic[topic]
+	for payload := range state.ackSent {
+		delete(state.unacked, payload)
 	}
-	for len(page.owed) > 0 {
+	for len(state.unacked) > 0 {
 		m, err := receive(s)
 		if err != nil {
-			return fmt.Errorf("%d unacknowledged messages were not redelivered: %w", len(page.owed), err)
+			return fmt.Errorf("%d unacknowledged messages were not redelivered: %w", len(state.unacked), err)
 		}
-		if err := page.again(s, m); err != nil {
+		if err := state.ackRedelivered(s, m); err != nil {
 			return err
 		}
 	}
@@ -134,21 +134,21 @@ func drain(c pulsar.Client, b *book, topic string) error {
 		if err != nil {
 			break
 		}
-		if err := page.again(s, m); err != nil {
+		if err := state.ackRedelivered(s, m); err != nil {
 			return err
 		}
 	}
-	clear(page.ackSent)
-	clear(page.confirmed)
+	clear(state.ackSent)
+	clear(state.confirmed)
 	return nil
 }
 
-func (p *page) again(s pulsar.Consumer, m pulsar.Message) error {
+func (p *topicJournal) ackRedelivered(s pulsar.Consumer, m pulsar.Message) error {
 	payload := string(m.Payload())
 	if p.confirmed[payload] {
 		return fmt.Errorf("message %v was redelivered after its acknowledgement was confirmed: %.60s", idOf(m.ID()), payload)
 	}
-	delete(p.owed, payload)
+	delete(p.unacked, payload)
 	return s.Ack(m)
 }
 
@@ -160,7 +160,7 @@ func lastID(s pulsar.Consumer) (entryID, error) {
 	return idOf(ids[0]), nil
 }
 
-func receive(s pulsar.Consumer) (pulsar.Message, error) { return receiveWithin(s, patience) }
+func receive(s pulsar.Consumer) (pulsar.Message, error) { return receiveWithin(s, receiveTimeout) }
 
 func receiveWithin(s pulsar.Consumer, d time.Duration) (pulsar.Message, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), d)

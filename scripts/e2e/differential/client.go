@@ -18,65 +18,65 @@ const (
 	// frameLimit is the largest frame that a client accepts: the default message size plus headers.
 	frameLimit = wire.DefaultMaxMessageSize + 64<<10
 	// ioTimeout bounds a dial, a handshake or the write of one frame.
-	writeTime = 5 * time.Second
+	ioTimeout = 5 * time.Second
 )
 
 // A client is one connection of a session, through a proxy that records the transcript.
 type client struct {
-	world *world
-	name  string
-	proxy *wiretest.Proxy
-	conn  net.Conn
-	ended chan struct{} // closed when the connection has ended
-	ready chan struct{} // closed when the handshake is complete
+	session *session
+	name    string
+	proxy   *wiretest.Proxy
+	conn    net.Conn
+	ended   chan struct{} // closed when the connection has ended
+	ready   chan struct{} // closed when the handshake is complete
 
 	// Used only by the goroutine that runs the session's step.
-	requests uint64
-	numbers  map[uint64]int64 // next sequence ID, by producer
+	requests     uint64
+	nextSequence map[uint64]int64 // next sequence ID, by producer
 
 	// Guarded by session.mu.
-	owners map[uint64]string  // the stream of the response, by request ID
-	owed   map[uint64]bool    // request IDs without a response
-	sent   map[uint64][]*sent // SENDs without a response, by producer
-	begun  map[uint64]string  // names of requested transactions, by request ID
-	mute   bool               // do not answer PINGs
-	asked  int                // unanswered PINGs of the scenario
-	probed int                // unanswered PINGs sent by probe
-	framed bool               // sends only valid frames
-	gone   bool               // closed by the scenario
+	owners       map[uint64]string         // the stream of the response, by request ID
+	outstanding  map[uint64]bool           // request IDs without a response
+	pendingSends map[uint64][]*pendingSend // SENDs without a response, by producer
+	txnNames     map[uint64]string         // names of requested transactions, by request ID
+	mute         bool                      // do not answer PINGs
+	pings        int                       // unanswered PINGs of the scenario
+	probes       int                       // unanswered PINGs sent by probe
+	framed       bool                      // sends only valid frames
+	dropped      bool                      // closed by the scenario
 }
 
 // pendingSend is a SEND without a response.
-type sent struct {
+type pendingSend struct {
 	label             string
 	sequence, highest int64
 }
 
 // dial connects a client. A raw client may send invalid frames, and its frames are not recorded in
 // the transcript.
-func (w *world) dial(name string, raw bool) (*client, error) {
+func (w *session) dial(name string, raw bool) (*client, error) {
 	c := &client{
-		world: w, name: name, ended: make(chan struct{}), ready: make(chan struct{}), numbers: map[uint64]int64{},
-		owners: map[uint64]string{}, owed: map[uint64]bool{}, sent: map[uint64][]*sent{}, begun: map[uint64]string{}, framed: !raw,
+		session: w, name: name, ended: make(chan struct{}), ready: make(chan struct{}), nextSequence: map[uint64]int64{},
+		owners: map[uint64]string{}, outstanding: map[uint64]bool{}, pendingSends: map[uint64][]*pendingSend{}, txnNames: map[uint64]string{}, framed: !raw,
 	}
 	var err error
-	c.proxy, err = wiretest.StartProxy(wiretest.ProxyOptions{Target: w.side.Addr(), Raw: raw, Watch: c.watch})
+	c.proxy, err = wiretest.StartProxy(wiretest.ProxyOptions{Target: w.broker.Addr(), Raw: raw, Watch: c.watch})
 	if err != nil {
 		return nil, err
 	}
-	if c.conn, err = net.DialTimeout("tcp", c.proxy.Addr(), writeTime); err != nil {
+	if c.conn, err = net.DialTimeout("tcp", c.proxy.Addr(), ioTimeout); err != nil {
 		return nil, err
 	}
 	w.clients[name] = c
-	go c.listen()
+	go c.readLoop()
 	return c, nil
 }
 
 // close closes the connection and waits for its reader and proxy.
 func (c *client) close() {
-	c.world.mu.Lock()
-	c.gone = true
-	c.world.mu.Unlock()
+	c.session.mu.Lock()
+	c.dropped = true
+	c.session.mu.Unlock()
 	c.conn.Close()
 	<-c.ended
 	c.proxy.Close()
@@ -88,45 +88,45 @@ func (c *client) watch(d wiretest.Direction, frame []byte) {
 	if d == wiretest.Down {
 		arrow = "<"
 	}
-	c.world.note(c.name + arrow + " " + wire.Dump(frame))
+	c.session.note(c.name + arrow + " " + wire.Dump(frame))
 }
 
 // readLoop handles the broker's frames until the connection ends.
-func (c *client) listen() {
+func (c *client) readLoop() {
 	defer close(c.ended)
 	r := wire.NewReader(c.conn, frameLimit)
 	for {
 		h, err := r.Next()
 		if err != nil {
-			c.world.closed(c)
+			c.session.closed(c)
 			return
 		}
 		frame := h.AppendTo(nil)
 		at := len(frame)
 		frame = append(frame, make([]byte, h.Body())...)
 		if r.ReadBody(frame[at:]) != nil {
-			c.world.closed(c)
+			c.session.closed(c)
 			return
 		}
-		c.heard(frame)
+		c.handleFrame(frame)
 	}
 }
 
-func (c *client) heard(frame []byte) {
+func (c *client) handleFrame(frame []byte) {
 	f, err := wire.SplitFrame(frame)
 	if err != nil {
-		c.world.arrived(&event{client: c, stream: "connection", text: "broken frame: " + wire.Dump(frame)})
+		c.session.addEvent(&event{client: c, stream: "connection", text: "broken frame: " + wire.Dump(frame)})
 		return
 	}
 	cmd, err := wire.Decode(f.CommandBytes)
 	if err != nil {
-		c.world.arrived(&event{client: c, stream: "connection", text: "broken command: " + wire.Dump(frame)})
+		c.session.addEvent(&event{client: c, stream: "connection", text: "broken command: " + wire.Dump(frame)})
 		return
 	}
 	if cmd.GetType() == pulsarpb.BaseCommand_PING {
-		c.world.mu.Lock()
+		c.session.mu.Lock()
 		mute := c.mute
-		c.world.mu.Unlock()
+		c.session.mu.Unlock()
 		if !mute {
 			c.write([]byte(wire.PongFrame)) // a failure shows as a closed connection
 		}
@@ -135,7 +135,7 @@ func (c *client) heard(frame []byte) {
 	if cmd.GetType() == pulsarpb.BaseCommand_PONG && c.answersProbe() {
 		return
 	}
-	c.world.arrived(&event{client: c, cmd: cmd, entry: f.Entry})
+	c.session.addEvent(&event{client: c, cmd: cmd, entry: f.Entry})
 	if cmd.GetType() == pulsarpb.BaseCommand_CONNECTED {
 		select {
 		case <-c.ready:
@@ -148,13 +148,13 @@ func (c *client) heard(frame []byte) {
 // answersProbe reports whether a PONG answers a probe. PONGs arrive in order, and the scenario's
 // PINGs precede the probe.
 func (c *client) answersProbe() bool {
-	c.world.mu.Lock()
-	defer c.world.mu.Unlock()
-	if c.asked > 0 {
-		c.asked--
+	c.session.mu.Lock()
+	defer c.session.mu.Unlock()
+	if c.pings > 0 {
+		c.pings--
 		return false
 	}
-	c.probed = max(c.probed-1, 0)
+	c.probes = max(c.probes-1, 0)
 	return true
 }
 
@@ -166,21 +166,21 @@ func (c *client) probe() {
 	default:
 		return
 	}
-	c.world.mu.Lock()
-	ask := c.framed && !c.gone && !c.mute
+	c.session.mu.Lock()
+	ask := c.framed && !c.dropped && !c.mute
 	if ask {
-		c.probed++
+		c.probes++
 	}
-	c.world.mu.Unlock()
+	c.session.mu.Unlock()
 	if ask {
-		c.conn.SetWriteDeadline(time.Now().Add(writeTime))
+		c.conn.SetWriteDeadline(time.Now().Add(ioTimeout))
 		c.conn.Write([]byte(wire.PingFrame)) // readLoop reports a closed connection
 	}
 }
 
 // connect performs the handshake of a current client.
-func (c *client) greet() error {
-	if err := c.say("CONNECT", handshake); err != nil {
+func (c *client) connect() error {
+	if err := c.sendCommand("CONNECT", handshake); err != nil {
 		return err
 	}
 	select {
@@ -188,18 +188,18 @@ func (c *client) greet() error {
 		return nil
 	case <-c.ended:
 		return fmt.Errorf("%s: the broker closed the connection during the handshake", c.name)
-	case <-time.After(writeTime):
+	case <-time.After(ioTimeout):
 		return fmt.Errorf("%s: no CONNECTED", c.name)
 	}
 }
 
 func (c *client) write(b []byte) error {
-	c.conn.SetWriteDeadline(time.Now().Add(writeTime))
+	c.conn.SetWriteDeadline(time.Now().Add(ioTimeout))
 	if _, err := c.conn.Write(b); err != nil {
 		select {
 		case <-c.ended: // the broker closed the connection, which readLoop has recorded
 			return nil
-		case <-time.After(writeTime):
+		case <-time.After(ioTimeout):
 			return err
 		}
 	}
@@ -223,7 +223,7 @@ func command(name, text string) (proto.Message, error) {
 
 // trackRequest assigns the next request ID to a command that lacks one, and records that a response
 // is due.
-func (c *client) number(m proto.Message) {
+func (c *client) trackRequest(m proto.Message) {
 	r := m.ProtoReflect()
 	field := r.Descriptor().Fields().ByName("request_id")
 	if field == nil {
@@ -239,9 +239,9 @@ func (c *client) number(m proto.Message) {
 	}
 	id := r.Get(field).Uint()
 	c.requests = max(c.requests, id)
-	c.world.mu.Lock()
-	defer c.world.mu.Unlock()
-	c.owed[id] = true
+	c.session.mu.Lock()
+	defer c.session.mu.Unlock()
+	c.outstanding[id] = true
 	c.owners[id] = owner(m, id)
 }
 
@@ -275,16 +275,16 @@ func producerStream(id uint64) string { return fmt.Sprintf("producer %d", id) }
 func watcherStream(id uint64) string  { return fmt.Sprintf("watcher %d", id) }
 
 // sendCommand sends a command that is given in prototext.
-func (c *client) say(name, text string) error {
+func (c *client) sendCommand(name, text string) error {
 	m, err := command(name, text)
 	if err != nil {
 		return err
 	}
-	c.number(m)
+	c.trackRequest(m)
 	if _, ok := m.(*pulsarpb.CommandPing); ok {
-		c.world.mu.Lock()
-		c.asked++
-		c.world.mu.Unlock()
+		c.session.mu.Lock()
+		c.pings++
+		c.session.mu.Unlock()
 	}
 	frame, err := wire.AppendCommand(nil, wire.Wrap(m))
 	if err != nil {
@@ -299,11 +299,11 @@ func (c *client) send(label string, s *pulsarpb.CommandSend, entry []byte) error
 	if err != nil {
 		return err
 	}
-	c.world.mu.Lock()
-	c.world.entries[string(entry)] = append(c.world.entries[string(entry)], label)
-	c.sent[s.GetProducerId()] = append(c.sent[s.GetProducerId()], &sent{
+	c.session.mu.Lock()
+	c.session.entries[string(entry)] = append(c.session.entries[string(entry)], label)
+	c.pendingSends[s.GetProducerId()] = append(c.pendingSends[s.GetProducerId()], &pendingSend{
 		label: label, sequence: int64(s.GetSequenceId()), highest: int64(s.GetHighestSequenceId()),
 	})
-	c.world.mu.Unlock()
+	c.session.mu.Unlock()
 	return c.write(frame)
 }

@@ -19,10 +19,10 @@ const (
 
 // A difference is a known way in which the brokers differ.
 type difference struct {
-	name     string
-	kind     kind
-	programs string // a path.Match pattern of the scenarios in which it may occur; "" matches all
-	rare     bool   // does not occur in every run
+	name      string
+	kind      kind
+	scenarios string // a path.Match pattern of the scenarios in which it may occur; "" matches all
+	rare      bool   // does not occur in every run
 	// pulsar and wayside are regular expressions. Each must match all events of one stream in one
 	// step, joined by "; ".
 	pulsar, wayside string
@@ -30,7 +30,7 @@ type difference struct {
 }
 
 // explain returns the known difference that covers a finding, or nil.
-func named(table []difference, f *finding) *difference {
+func explain(table []difference, f *finding) *difference {
 	for i := range table {
 		if table[i].covers(f) {
 			return &table[i]
@@ -40,16 +40,16 @@ func named(table []difference, f *finding) *difference {
 }
 
 func (d *difference) covers(f *finding) bool {
-	if d.programs != "" {
-		if ok, err := path.Match(d.programs, f.program); err != nil || !ok {
+	if d.scenarios != "" {
+		if ok, err := path.Match(d.scenarios, f.scenario); err != nil || !ok {
 			return false
 		}
 	}
-	return whole(d.pulsar, f.pulsar) && whole(d.wayside, f.wayside)
+	return fullMatch(d.pulsar, f.pulsar) && fullMatch(d.wayside, f.wayside)
 }
 
 // fullMatch reports whether pattern matches all of text.
-func whole(pattern, text string) bool {
+func fullMatch(pattern, text string) bool {
 	re, err := regexp.Compile(`^(?s:` + pattern + `)$`)
 	return err == nil && re.MatchString(text)
 }

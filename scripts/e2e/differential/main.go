@@ -26,7 +26,7 @@ import (
 // options holds the command-line flags.
 type options struct {
 	bin     string
-	pulsar  side
+	pulsar  broker
 	only    string
 	workers int
 	random  int
@@ -49,7 +49,7 @@ func main() {
 	flag.BoolVar(&o.quick, "quick", false, "skip the slow scenarios")
 	flag.BoolVar(&o.self, "self", false, "compare Pulsar with itself")
 	flag.Parse()
-	o.pulsar = side{harness.Endpoint{URL: "pulsar://" + *addr, AdminURL: "http://" + *adminAddr}, "pulsar"}
+	o.pulsar = broker{harness.Endpoint{URL: "pulsar://" + *addr, AdminURL: "http://" + *adminAddr}, "pulsar"}
 	if err := run(&o); err != nil {
 		fmt.Fprintln(os.Stderr, "differential:", err)
 		os.Exit(1)
@@ -63,40 +63,40 @@ func run(o *options) error {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	instances := map[string]*side{}
-	for _, s := range settings() {
+	instances := map[string]*broker{}
+	for _, s := range profiles() {
 		p, err := s.start(o.bin, dir)
 		if err != nil {
 			return err
 		}
 		defer p.Kill()
-		instances[s.name] = &side{p.Endpoint, "wayside"}
+		instances[s.name] = &broker{p.Endpoint, "wayside"}
 	}
 	if err := prepare(&o.pulsar, instances); err != nil {
 		return err
 	}
-	t := &theatre{options: o, instances: instances, run: fmt.Sprintf("d%x", time.Now().Unix()), shown: map[string]int{}}
-	return errors.Join(t.programs(), t.randoms())
+	t := &runner{options: o, instances: instances, prefix: fmt.Sprintf("d%x", time.Now().Unix()), seen: map[string]int{}}
+	return errors.Join(t.runScripted(), t.runRandom())
 }
 
 // A runner runs scenarios and collects their results.
-type theatre struct {
+type runner struct {
 	*options
-	instances map[string]*side
-	run       string // prefix of all topic names
-	pace      pace
+	instances map[string]*broker
+	prefix    string // prefix of all topic names
+	latency   latencyTracker
 
-	mu     sync.Mutex // guards the following fields and standard output
-	played int
-	shown  map[string]int // occurrences of each known difference
-	bad    int            // number of failures
+	mu       sync.Mutex // guards the following fields and standard output
+	ran      int
+	seen     map[string]int // occurrences of each known difference
+	failures int            // number of failures
 }
 
 // runScripted runs the hand-written scenarios.
-func (t *theatre) programs() error {
+func (t *runner) runScripted() error {
 	table := differences()
-	var chosen []*program
-	all := programs()
+	var chosen []*scenario
+	all := scenarios()
 	for i := range all {
 		if ok, err := path.Match(t.only, all[i].name); err != nil {
 			return err
@@ -104,22 +104,22 @@ func (t *theatre) programs() error {
 			chosen = append(chosen, &all[i])
 		}
 	}
-	t.each(len(chosen), func(i int) { t.one(chosen[i], table) })
+	t.forEach(len(chosen), func(i int) { t.runScenario(chosen[i], table) })
 	for i := range table {
-		if t.only == "*" && !t.self && !t.quick && !table[i].rare && t.shown[table[i].name] == 0 {
-			t.bad++
+		if t.only == "*" && !t.self && !t.quick && !table[i].rare && t.seen[table[i].name] == 0 {
+			t.failures++
 			fmt.Printf("known difference %q did not occur: remove it\n", table[i].name)
 		}
 	}
-	fmt.Printf("%d scenarios run, %d failed, %d known differences seen\n", t.played, t.bad, len(t.shown))
-	if t.bad > 0 {
-		return fmt.Errorf("%d scenarios or known differences failed", t.bad)
+	fmt.Printf("%d scenarios run, %d failed, %d known differences seen\n", t.ran, t.failures, len(t.seen))
+	if t.failures > 0 {
+		return fmt.Errorf("%d scenarios or known differences failed", t.failures)
 	}
 	return nil
 }
 
 // forEach calls do for 0 to n-1 on the configured number of workers.
-func (t *theatre) each(n int, do func(i int)) {
+func (t *runner) forEach(n int, do func(i int)) {
 	var all sync.WaitGroup
 	next := make(chan int)
 	for range t.workers {
@@ -137,36 +137,36 @@ func (t *theatre) each(n int, do func(i int)) {
 }
 
 // sessions returns the two sessions of a scenario.
-func (t *theatre) worlds(name, setting string) (pulsar, wayside *world) {
-	var space string
-	for _, s := range settings() {
-		if s.name == setting {
-			space = s.space
+func (t *runner) sessions(name, profileName string) (pulsar, wayside *session) {
+	var namespace string
+	for _, s := range profiles() {
+		if s.name == profileName {
+			namespace = s.namespace
 		}
 	}
-	prefix, now := t.run+"-"+name, time.Now().UnixMilli()
+	prefix, now := t.prefix+"-"+name, time.Now().UnixMilli()
 	if t.self {
-		pulsar, wayside = newWorld(&t.pulsar, prefix+"-1", space, now), newWorld(&t.pulsar, prefix+"-2", space, now)
-		pulsar.alike, wayside.alike = true, true
+		pulsar, wayside = newSession(&t.pulsar, prefix+"-1", namespace, now), newSession(&t.pulsar, prefix+"-2", namespace, now)
+		pulsar.sameBroker, wayside.sameBroker = true, true
 		return pulsar, wayside
 	}
-	return newWorld(&t.pulsar, prefix, space, now), newWorld(t.instances[setting], prefix, space, now)
+	return newSession(&t.pulsar, prefix, namespace, now), newSession(t.instances[profileName], prefix, namespace, now)
 }
 
 // runScenario runs a scenario and prints its findings.
-func (t *theatre) one(p *program, table []difference) {
-	pulsar, wayside := t.worlds(p.name, p.setting)
-	r, err := play(p, table, &t.pace, pulsar, wayside)
+func (t *runner) runScenario(p *scenario, table []difference) {
+	pulsar, wayside := t.sessions(p.name, p.profile)
+	r, err := execute(p, table, &t.latency, pulsar, wayside)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.played++
+	t.ran++
 	failed := err != nil
 	if failed {
 		fmt.Printf("%v\n", err)
 	}
-	t.tell(p, r, &failed)
+	t.report(p, r, &failed)
 	if failed {
-		t.bad++
+		t.failures++
 		if t.verbose {
 			fmt.Printf("--- %s on pulsar\n%s\n--- %s on wayside\n%s\n", p.name, pulsar.transcript(), p.name, wayside.transcript())
 		}
@@ -174,14 +174,14 @@ func (t *theatre) one(p *program, table []difference) {
 }
 
 // report counts and prints the findings. The caller holds t.mu.
-func (t *theatre) tell(p *program, r *pair, failed *bool) {
+func (t *runner) report(p *scenario, r *pair, failed *bool) {
 	for _, f := range r.findings {
-		if f.row != nil {
-			t.shown[f.row.name]++
+		if f.known != nil {
+			t.seen[f.known.name]++
 		} else {
 			*failed = true
 		}
-		if f.row == nil || t.verbose {
+		if f.known == nil || t.verbose {
 			fmt.Print(f.String())
 		}
 	}

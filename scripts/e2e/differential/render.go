@@ -20,11 +20,11 @@ func subCommand(c *pulsarpb.BaseCommand) protoreflect.Message {
 // renderLocked formats an event without the details in which two brokers must differ. Message IDs
 // become labels; generated names, times and error texts become placeholders. The output shows which
 // fields are set.
-func (w *world) renderLocked(e *event) string {
+func (w *session) renderLocked(e *event) string {
 	if e.cmd == nil {
-		return w.common(e.text)
+		return w.stripPrefix(e.text)
 	}
-	r := renderer{world: w, event: e, typ: e.cmd.GetType()}
+	r := renderer{session: w, event: e, typ: e.cmd.GetType()}
 	r.out.WriteString(e.cmd.GetType().String())
 	if e.label != "" {
 		r.out.WriteString(" of " + e.label)
@@ -33,18 +33,18 @@ func (w *world) renderLocked(e *event) string {
 		r.out.WriteString(" " + w.labelLocked(e))
 	}
 	r.message(subCommand(e.cmd))
-	return w.common(r.out.String())
+	return w.stripPrefix(r.out.String())
 }
 
 // stripPrefix replaces the session's topic prefix with {p}.
-func (w *world) common(text string) string { return strings.ReplaceAll(text, w.prefix, "{p}") }
+func (w *session) stripPrefix(text string) string { return strings.ReplaceAll(text, w.prefix, "{p}") }
 
 // renderer writes the fields of one command.
 type renderer struct {
-	world *world
-	event *event
-	typ   pulsarpb.BaseCommand_Type
-	out   strings.Builder
+	session *session
+	event   *event
+	typ     pulsarpb.BaseCommand_Type
+	out     strings.Builder
 }
 
 // message writes the fields that are set.
@@ -54,7 +54,7 @@ func (r *renderer) message(m protoreflect.Message) {
 	fields := m.Descriptor().Fields()
 	for i := range fields.Len() {
 		f := fields.Get(i)
-		if !m.Has(f) || r.silent(f) {
+		if !m.Has(f) || r.ignored(f) {
 			continue
 		}
 		if !first {
@@ -69,7 +69,7 @@ func (r *renderer) message(m protoreflect.Message) {
 
 // ignored reports whether a field is left out. Pulsar sometimes sets highest_sequence_id to 0 or -1
 // although the SEND had none.
-func (r *renderer) silent(f protoreflect.FieldDescriptor) bool {
+func (r *renderer) ignored(f protoreflect.FieldDescriptor) bool {
 	if f.Name() != "highest_sequence_id" {
 		return false
 	}
@@ -109,7 +109,7 @@ func (r *renderer) names(f protoreflect.FieldDescriptor, list protoreflect.List)
 func (r *renderer) value(f protoreflect.FieldDescriptor, v protoreflect.Value) {
 	switch {
 	case f.Name() == "txnid_least_bits":
-		r.out.WriteString(r.world.txn(id{int64(r.most()), int64(v.Uint())}))
+		r.out.WriteString(r.session.txn(id{int64(r.txnMostBits()), int64(v.Uint())}))
 	case f.Kind() == protoreflect.MessageKind && f.Message().Name() == "MessageIdData":
 		r.position(v.Message())
 	case f.Kind() == protoreflect.MessageKind:
@@ -138,11 +138,11 @@ func (r *renderer) text(field, s string) string {
 		}
 		return "<text>"
 	case "topics_hash":
-		if r.world.alike {
+		if r.session.sameBroker {
 			return "<text>"
 		}
 	case "producer_name":
-		if !r.world.names[s] {
+		if !r.session.names[s] {
 			return "<generated>"
 		}
 	}
@@ -153,7 +153,7 @@ func (r *renderer) text(field, s string) string {
 func (r *renderer) position(m protoreflect.Message) {
 	d := m.Interface().(*pulsarpb.MessageIdData)
 	if r.typ != pulsarpb.BaseCommand_MESSAGE {
-		r.out.WriteString(r.world.place(id{int64(d.GetLedgerId()), int64(d.GetEntryId())}))
+		r.out.WriteString(r.session.describe(id{int64(d.GetLedgerId()), int64(d.GetEntryId())}))
 	} else {
 		r.out.WriteString("self")
 	}
@@ -172,7 +172,7 @@ func (r *renderer) position(m protoreflect.Message) {
 }
 
 // describe returns the label of the entry at a position, or the name of a special position.
-func (w *world) place(at id) string {
+func (w *session) describe(at id) string {
 	if label, ok := w.ids[at]; ok {
 		return label
 	}

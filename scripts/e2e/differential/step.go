@@ -15,23 +15,23 @@ import (
 )
 
 // A scenario is a list of steps that runs on both brokers.
-type program struct {
+type scenario struct {
 	name    string
-	setting string // the name of the broker profile; "" is the default
+	profile string // the name of the broker profile; "" is the default
 	full    bool   // excluded from the short form
 	steps   []step
 }
 
 // quick reports whether the scenario is part of the short form, which excludes waits of a second or
 // more.
-func (p *program) quick() bool {
+func (p *scenario) quick() bool {
 	return !p.full && !slices.ContainsFunc(p.steps, func(s step) bool { return s.wait >= time.Second })
 }
 
 // fullOnly excludes all scenarios from the short form, except the named ones.
-func inFull(all []program, but ...string) []program {
+func fullOnly(all []scenario, except ...string) []scenario {
 	for i := range all {
-		all[i].full = !slices.Contains(but, all[i].name)
+		all[i].full = !slices.Contains(except, all[i].name)
 	}
 	return all
 }
@@ -40,12 +40,12 @@ func inFull(all []program, but ...string) []program {
 // before the next step begins.
 type step struct {
 	title string
-	do    func(*world) error
+	do    func(*session) error
 	wait  time.Duration // minimum time to collect events
 }
 
 // waitFor returns a step that collects events for at least d.
-func (s step) later(d time.Duration) step {
+func (s step) waitFor(d time.Duration) step {
 	s.wait = d
 	return s
 }
@@ -53,15 +53,15 @@ func (s step) later(d time.Duration) step {
 // unanswered returns a step that does not require a response to every request.
 func (s step) unanswered() step {
 	do := s.do
-	s.do = func(w *world) error {
-		defer w.forgive()
+	s.do = func(w *session) error {
+		defer w.clearOutstanding()
 		return do(w)
 	}
-	return s.later(ignored)
+	return s.waitFor(unansweredWait)
 }
 
 // unansweredWait is how long to wait for a response that is not expected.
-const ignored = 700 * time.Millisecond
+const unansweredWait = 700 * time.Millisecond
 
 // together combines steps without waiting between them.
 func together(steps ...step) step {
@@ -71,7 +71,7 @@ func together(steps ...step) step {
 		titles = append(titles, s.title)
 		wait = max(wait, s.wait)
 	}
-	return step{title: strings.Join(titles, " + "), wait: wait, do: func(w *world) error {
+	return step{title: strings.Join(titles, " + "), wait: wait, do: func(w *session) error {
 		for _, s := range steps {
 			if err := s.do(w); err != nil {
 				return err
@@ -85,7 +85,7 @@ func together(steps ...step) step {
 type conn string
 
 // client returns the connection, and connects it if necessary.
-func (c conn) client(w *world) (*client, error) {
+func (c conn) client(w *session) (*client, error) {
 	if have := w.clients[string(c)]; have != nil {
 		return have, nil
 	}
@@ -93,15 +93,15 @@ func (c conn) client(w *world) (*client, error) {
 	if err != nil {
 		return nil, err
 	}
-	return made, made.greet()
+	return made, made.connect()
 }
 
 const handshake = `client_version:"Pulsar-Go-differ" protocol_version:21 auth_method_name:"none"
 	feature_flags{supports_auth_refresh:true supports_partial_producer:true}`
 
 // step returns a step that calls do with the connection.
-func (c conn) step(title string, do func(*world, *client) error) step {
-	return step{title: string(c) + ": " + title, do: func(w *world) error {
+func (c conn) step(title string, do func(*session, *client) error) step {
+	return step{title: string(c) + ": " + title, do: func(w *session) error {
 		cl, err := c.client(w)
 		if err != nil {
 			return err
@@ -112,7 +112,7 @@ func (c conn) step(title string, do func(*world, *client) error) step {
 
 // raw opens a connection without a handshake, which may send invalid frames.
 func (c conn) raw() step {
-	return step{title: string(c) + ": open", do: func(w *world) error {
+	return step{title: string(c) + ": open", do: func(w *session) error {
 		_, err := w.dial(string(c), true)
 		return err
 	}}
@@ -120,7 +120,7 @@ func (c conn) raw() step {
 
 // bytes sends raw bytes, given in hex. Spaces are ignored.
 func (c conn) bytes(text string) step {
-	return c.step("bytes "+text, func(_ *world, cl *client) error {
+	return c.step("bytes "+text, func(_ *session, cl *client) error {
 		b, err := hex.DecodeString(strings.ReplaceAll(text, " ", ""))
 		if err != nil {
 			return err
@@ -130,27 +130,27 @@ func (c conn) bytes(text string) step {
 }
 
 // cmd sends a command that is given in prototext. A missing request ID is filled in.
-func (c conn) say(name, text string) step {
-	return c.step(name+" {"+text+"}", func(w *world, cl *client) error { return cl.say(name, w.expand(text)) })
+func (c conn) cmd(name, text string) step {
+	return c.step(name+" {"+text+"}", func(w *session, cl *client) error { return cl.sendCommand(name, w.expand(text)) })
 }
 
 // dropWait is how long a broker may take to notice a closed connection.
-const dropTime = 250 * time.Millisecond
+const dropWait = 250 * time.Millisecond
 
 // drop closes the connection without closing its producers and consumers. A later step reconnects
 // it.
 func (c conn) drop() step {
-	s := c.step("drop", func(w *world, cl *client) error {
+	s := c.step("drop", func(w *session, cl *client) error {
 		cl.close()
 		delete(w.clients, string(c))
 		return nil
 	})
-	return s.later(dropTime)
+	return s.waitFor(dropWait)
 }
 
 // mute stops answering the broker's PINGs.
 func (c conn) mute() step {
-	return c.step("mute", func(w *world, cl *client) error {
+	return c.step("mute", func(w *session, cl *client) error {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		cl.mute = true
@@ -160,8 +160,8 @@ func (c conn) mute() step {
 
 // producer creates a producer. more holds additional fields.
 func (c conn) producer(id int, topic, more string) step {
-	text := fmt.Sprintf("topic:%q producer_id:%d %s", full(topic), id, more)
-	return c.step("PRODUCER {"+text+"}", func(w *world, cl *client) error {
+	text := fmt.Sprintf("topic:%q producer_id:%d %s", fullName(topic), id, more)
+	return c.step("PRODUCER {"+text+"}", func(w *session, cl *client) error {
 		text := w.expand(text)
 		m, err := command("PRODUCER", text)
 		if err != nil {
@@ -170,18 +170,18 @@ func (c conn) producer(id int, topic, more string) step {
 		w.mu.Lock()
 		w.names[m.(*pulsarpb.CommandProducer).GetProducerName()] = true
 		w.mu.Unlock()
-		return cl.say("PRODUCER", text)
+		return cl.sendCommand("PRODUCER", text)
 	})
 }
 
 // subscribe creates a consumer. kind is the subscription type, and more holds additional fields.
 func (c conn) subscribe(id int, topic, name, kind, more string) step {
-	return c.say("SUBSCRIBE", fmt.Sprintf("topic:%q subscription:%q consumer_id:%d subType:%s %s",
-		full(topic), name, id, kind, more))
+	return c.cmd("SUBSCRIBE", fmt.Sprintf("topic:%q subscription:%q consumer_id:%d subType:%s %s",
+		fullName(topic), name, id, kind, more))
 }
 
 // fullName places a short topic name in the scenario's namespace, under its prefix.
-func full(topic string) string {
+func fullName(topic string) string {
 	if strings.Contains(topic, "/") {
 		return topic
 	}
@@ -190,12 +190,12 @@ func full(topic string) string {
 
 // flow grants permits.
 func (c conn) flow(id, permits int) step {
-	return c.say("FLOW", fmt.Sprintf("consumer_id:%d messagePermits:%d", id, permits))
+	return c.cmd("FLOW", fmt.Sprintf("consumer_id:%d messagePermits:%d", id, permits))
 }
 
 // publish pipelines one message per label, with the label as its payload.
 func (c conn) publish(id int, labels string) step {
-	return c.step("publish "+labels, func(_ *world, cl *client) error {
+	return c.step("publish "+labels, func(_ *session, cl *client) error {
 		for _, label := range strings.Fields(labels) {
 			if err := cl.publish(id, label, "", "", []byte(label)); err != nil {
 				return err
@@ -207,7 +207,7 @@ func (c conn) publish(id int, labels string) step {
 
 // keyed is like publish, with a partition key.
 func (c conn) keyed(id int, key, labels string) step {
-	return c.step("publish "+key+"="+labels, func(_ *world, cl *client) error {
+	return c.step("publish "+key+"="+labels, func(_ *session, cl *client) error {
 		for _, label := range strings.Fields(labels) {
 			if err := cl.publish(id, label, "", fmt.Sprintf("partition_key:%q", key), []byte(label)); err != nil {
 				return err
@@ -219,14 +219,14 @@ func (c conn) keyed(id int, key, labels string) step {
 
 // send sends one entry. send and meta override the default fields of the command and the metadata.
 func (c conn) send(id int, label, send, meta string) step {
-	return c.step(fmt.Sprintf("send %s {%s} {%s}", label, send, meta), func(w *world, cl *client) error {
+	return c.step(fmt.Sprintf("send %s {%s} {%s}", label, send, meta), func(w *session, cl *client) error {
 		return cl.publish(id, label, w.expand(send), w.expand(meta), []byte(label))
 	})
 }
 
 // batch sends a batch of n messages.
 func (c conn) batch(id int, label string, n int, send, meta string) step {
-	return c.step(fmt.Sprintf("batch %s of %d {%s} {%s}", label, n, send, meta), func(w *world, cl *client) error {
+	return c.step(fmt.Sprintf("batch %s of %d {%s} {%s}", label, n, send, meta), func(w *session, cl *client) error {
 		var payload []byte
 		for i := range n {
 			var err error
@@ -266,10 +266,10 @@ func (c *client) entry(id int, send, meta string) (*pulsarpb.CommandSend, *pulsa
 	producer := uint64(id)
 	s.ProducerId = &producer
 	if s.SequenceId == nil {
-		s.SequenceId = proto.Uint64(uint64(c.numbers[producer]))
+		s.SequenceId = proto.Uint64(uint64(c.nextSequence[producer]))
 	}
 	last := max(int64(s.GetSequenceId()), int64(s.GetHighestSequenceId()), int64(s.GetSequenceId())+int64(s.GetNumMessages())-1)
-	c.numbers[producer] = max(c.numbers[producer], last+1)
+	c.nextSequence[producer] = max(c.nextSequence[producer], last+1)
 	if m.ProducerName == nil {
 		m.ProducerName = proto.String("differ")
 	}
@@ -277,15 +277,15 @@ func (c *client) entry(id int, send, meta string) (*pulsarpb.CommandSend, *pulsa
 		m.SequenceId = proto.Uint64(s.GetSequenceId())
 	}
 	if m.PublishTime == nil {
-		c.world.clock++
-		m.PublishTime = proto.Uint64(uint64(c.world.clock))
+		c.session.clock++
+		m.PublishTime = proto.Uint64(uint64(c.session.clock))
 	}
 	return s, m, nil
 }
 
 // entryBytes sends a SEND whose entry is given in hex.
 func (c conn) entryBytes(id int, label, send, text string) step {
-	return c.step("send "+label+" {"+send+"} "+text, func(_ *world, cl *client) error {
+	return c.step("send "+label+" {"+send+"} "+text, func(_ *session, cl *client) error {
 		s, _, err := cl.entry(id, send, "")
 		if err != nil {
 			return err
@@ -300,36 +300,36 @@ func (c conn) entryBytes(id int, label, send, text string) step {
 
 // ack acknowledges entries individually and requests a response.
 func (c conn) ack(id int, labels string) step {
-	return c.acked(id, "Individual", labels, "request_id:{r}")
+	return c.ackWith(id, "Individual", labels, "request_id:{r}")
 }
 
 // cumulative acknowledges cumulatively and requests a response.
 func (c conn) cumulative(id int, label string) step {
-	return c.acked(id, "Cumulative", label, "request_id:{r}")
+	return c.ackWith(id, "Cumulative", label, "request_id:{r}")
 }
 
 // ackWith sends an ACK of the given type. In more, {r} stands for the next request ID.
-func (c conn) acked(id int, kind, labels, more string) step {
+func (c conn) ackWith(id int, kind, labels, more string) step {
 	var text strings.Builder
 	fmt.Fprintf(&text, "consumer_id:%d ack_type:%s %s", id, kind, more)
 	for _, label := range strings.Fields(labels) {
 		fmt.Fprintf(&text, " message_id{$%s}", label)
 	}
-	return c.answered("ACK", text.String())
+	return c.request("ACK", text.String())
 }
 
 // request is like cmd, and replaces {r} with the next request ID.
-func (c conn) answered(name, text string) step {
-	return c.step(name+" {"+text+"}", func(w *world, cl *client) error {
-		return cl.say(name, strings.ReplaceAll(w.expand(text), "{r}", fmt.Sprint(cl.requests+1)))
+func (c conn) request(name, text string) step {
+	return c.step(name+" {"+text+"}", func(w *session, cl *client) error {
+		return cl.sendCommand(name, strings.ReplaceAll(w.expand(text), "{r}", fmt.Sprint(cl.requests+1)))
 	})
 }
 
 // ackBatch acknowledges part of a batch. ackSet lists the words of the bit set of unacknowledged
 // messages.
-func (c conn) partly(id int, kind, label, left string) step {
-	return c.answered("ACK", fmt.Sprintf("consumer_id:%d ack_type:%s request_id:{r} message_id{$%s ack_set:[%s]}",
-		id, kind, label, strings.ReplaceAll(left, " ", ",")))
+func (c conn) ackBatch(id int, kind, label, ackSet string) step {
+	return c.request("ACK", fmt.Sprintf("consumer_id:%d ack_type:%s request_id:{r} message_id{$%s ack_set:[%s]}",
+		id, kind, label, strings.ReplaceAll(ackSet, " ", ",")))
 }
 
 // redeliver requests redelivery of the labeled entries, or of all if labels is empty.
@@ -339,36 +339,38 @@ func (c conn) redeliver(id int, labels string) step {
 	for _, label := range strings.Fields(labels) {
 		fmt.Fprintf(&text, " message_ids{$%s}", label)
 	}
-	return c.say("REDELIVER_UNACKNOWLEDGED_MESSAGES", text.String())
+	return c.cmd("REDELIVER_UNACKNOWLEDGED_MESSAGES", text.String())
 }
 
 // seek seeks to a position, given as "$label" or as the fields of a message ID.
 func (c conn) seek(id int, position string) step {
-	return c.say("SEEK", fmt.Sprintf("consumer_id:%d message_id{%s}", id, position))
+	return c.cmd("SEEK", fmt.Sprintf("consumer_id:%d message_id{%s}", id, position))
 }
 
 // seekTime seeks to the publish time of the scenario's nth entry, counted from 1.
-func (c conn) seekTime(id int, entries int) step {
-	return c.step(fmt.Sprintf("SEEK to the time of entry %d", entries), func(w *world, cl *client) error {
-		return cl.say("SEEK", fmt.Sprintf("consumer_id:%d message_publish_time:%d", id, w.start+int64(entries)))
+func (c conn) seekTime(id int, n int) step {
+	return c.step(fmt.Sprintf("SEEK to the time of entry %d", n), func(w *session, cl *client) error {
+		return cl.sendCommand("SEEK", fmt.Sprintf("consumer_id:%d message_publish_time:%d", id, w.start+int64(n)))
 	})
 }
 
 // lastID requests the last message ID.
 func (c conn) lastID(id int) step {
-	return c.say("GET_LAST_MESSAGE_ID", fmt.Sprintf("consumer_id:%d", id))
+	return c.cmd("GET_LAST_MESSAGE_ID", fmt.Sprintf("consumer_id:%d", id))
 }
 
 // stats requests a consumer's statistics.
-func (c conn) stats(id int) step { return c.say("CONSUMER_STATS", fmt.Sprintf("consumer_id:%d", id)) }
+func (c conn) stats(id int) step { return c.cmd("CONSUMER_STATS", fmt.Sprintf("consumer_id:%d", id)) }
 
-func (c conn) leave(id int) step { return c.say("CLOSE_CONSUMER", fmt.Sprintf("consumer_id:%d", id)) }
+func (c conn) closeConsumer(id int) step {
+	return c.cmd("CLOSE_CONSUMER", fmt.Sprintf("consumer_id:%d", id))
+}
 
 // unsubscribe deletes the subscription. more holds additional fields.
 func (c conn) unsubscribe(id int, more string) step {
-	return c.say("UNSUBSCRIBE", fmt.Sprintf("consumer_id:%d %s", id, more))
+	return c.cmd("UNSUBSCRIBE", fmt.Sprintf("consumer_id:%d %s", id, more))
 }
 
 func (c conn) closeProducer(id int) step {
-	return c.say("CLOSE_PRODUCER", fmt.Sprintf("producer_id:%d", id))
+	return c.cmd("CLOSE_PRODUCER", fmt.Sprintf("producer_id:%d", id))
 }

@@ -7,8 +7,8 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 )
 
-func TestIdle(t *testing.T) {
-	b := newBook()
+func TestRunMustExerciseEveryOperation(t *testing.T) {
+	b := newJournal()
 	for _, step := range []struct {
 		want string
 		next func()
@@ -17,17 +17,17 @@ func TestIdle(t *testing.T) {
 		{"read", func() { b.totals.seen++ }},
 		{"acknowledgement", func() { b.ackConfirmed(topics[0], "p") }},
 	} {
-		if got := b.idle(); !strings.Contains(got, step.want) {
+		if got := b.untested(); !strings.Contains(got, step.want) {
 			t.Errorf("untested() = %q, want it to mention %s", got, step.want)
 		}
 		step.next()
 	}
-	if got := b.idle(); got != "" {
+	if got := b.untested(); got != "" {
 		t.Errorf("untested() = %q, want none", got)
 	}
 }
 
-func TestReadFindsDisorder(t *testing.T) {
+func TestAuditDetectsGapsDuplicatesAndReordering(t *testing.T) {
 	for name, c := range map[string]struct {
 		payload string
 		entry   int64
@@ -41,11 +41,11 @@ func TestReadFindsDisorder(t *testing.T) {
 		"missing first message": {"q/1/1/x", 6, "is number 1"},
 		"malformed":             {"p", 6, "malformed payload"},
 	} {
-		p, seen := newBook().topic[topics[0]], map[string]entryID{}
-		if err := p.read(stub{"p/1/0/x", 5}, seen); err != nil {
+		p, seen := newJournal().topic[topics[0]], map[string]entryID{}
+		if err := p.read(fakeMessage{"p/1/0/x", 5}, seen); err != nil {
 			t.Fatal(err)
 		}
-		err := p.read(stub{c.payload, c.entry}, seen)
+		err := p.read(fakeMessage{c.payload, c.entry}, seen)
 		if c.want == "" && err != nil || c.want != "" && (err == nil || !strings.Contains(err.Error(), c.want)) {
 			t.Errorf("%s: got %v, want %q", name, err, c.want)
 		}
@@ -53,10 +53,11 @@ func TestReadFindsDisorder(t *testing.T) {
 }
 
 // fakeMessage implements message.
-type stub struct {
+type fakeMessage struct {
 	payload string
 	entry   int64
 }
 
-func (s stub) ID() pulsar.MessageID { return pulsar.NewMessageID(1, s.entry, -1, -1) }
-func (s stub) Payload() []byte      { return []byte(s.payload) }
+func (s fakeMessage) ID() pulsar.MessageID { return pulsar.NewMessageID(1, s.entry, -1, -1) }
+
+func (s fakeMessage) Payload() []byte { return []byte(s.payload) }

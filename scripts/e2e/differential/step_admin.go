@@ -9,25 +9,25 @@ import (
 )
 
 // adminTimeout bounds the wait for a change to show in the admin API.
-const adminTime = 20 * time.Second
+const adminTimeout = 20 * time.Second
 
 // admin sends a request to the admin API. Only the status code is compared.
 func admin(method, path, body string) step {
-	return step{title: method + " " + path + " " + body, do: func(w *world) error {
-		code, _, err := w.side.Do(method, w.expand(path), w.expand(body))
+	return step{title: method + " " + path + " " + body, do: func(w *session) error {
+		code, _, err := w.broker.Do(method, w.expand(path), w.expand(body))
 		if err != nil {
 			return err
 		}
-		w.arrived(&event{stream: "admin", text: fmt.Sprintf("%s %s: %d", method, path, code)})
+		w.addEvent(&event{stream: "admin", text: fmt.Sprintf("%s %s: %d", method, path, code)})
 		return nil
 	}}
 }
 
 // topicStats requests a topic's statistics and compares the fields at the given paths.
-func figures(topic string, fields ...string) step {
-	path := "/admin/v2/" + strings.Replace(full(topic), "://", "/", 1) + "/stats?getPreciseBacklog=true"
-	return step{title: "stats of " + topic, do: func(w *world) error {
-		code, body, err := w.side.Do("GET", w.expand(path), "")
+func topicStats(topic string, fields ...string) step {
+	path := "/admin/v2/" + strings.Replace(fullName(topic), "://", "/", 1) + "/stats?getPreciseBacklog=true"
+	return step{title: "stats of " + topic, do: func(w *session) error {
+		code, body, err := w.broker.Do("GET", w.expand(path), "")
 		if err != nil {
 			return err
 		}
@@ -37,22 +37,22 @@ func figures(topic string, fields ...string) step {
 				return err
 			}
 		}
-		told := []string{fmt.Sprint(code)}
+		values := []string{fmt.Sprint(code)}
 		for _, f := range fields {
-			told = append(told, f+"="+find(all, f))
+			values = append(values, f+"="+find(all, f))
 		}
-		w.arrived(&event{stream: "admin", text: strings.Join(told, " ")})
+		w.addEvent(&event{stream: "admin", text: strings.Join(values, " ")})
 		return nil
 	}}
 }
 
 // awaitConsumers waits until subscription "s" has n consumers. Brokers notice a closed connection
 // asynchronously.
-func seated(topic string, n int) step {
-	path := "/admin/v2/" + strings.Replace(full(topic), "://", "/", 1) + "/stats"
-	return step{title: fmt.Sprintf("wait for %d consumers", n), do: func(w *world) error {
-		for end := time.Now().Add(adminTime); time.Now().Before(end); time.Sleep(10 * tick) {
-			_, body, err := w.side.Do("GET", w.expand(path), "")
+func awaitConsumers(topic string, n int) step {
+	path := "/admin/v2/" + strings.Replace(fullName(topic), "://", "/", 1) + "/stats"
+	return step{title: fmt.Sprintf("wait for %d consumers", n), do: func(w *session) error {
+		for end := time.Now().Add(adminTimeout); time.Now().Before(end); time.Sleep(10 * tick) {
+			_, body, err := w.broker.Do("GET", w.expand(path), "")
 			if err != nil {
 				return err
 			}

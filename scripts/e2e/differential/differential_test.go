@@ -11,28 +11,28 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-func TestProgramsAreManyAndHaveNames(t *testing.T) {
-	all := programs()
+func TestScenariosHaveUniqueNamesAndSteps(t *testing.T) {
+	all := scenarios()
 	if len(all) < 60 {
 		t.Errorf("got %d scenarios, want at least 60", len(all))
 	}
 	valid := regexp.MustCompile(`^[a-z0-9-]+$`)
 	seen := map[string]bool{}
 	known := map[string]bool{}
-	for _, s := range settings() {
+	for _, s := range profiles() {
 		known[s.name] = true
 	}
 	for _, p := range all {
 		if !valid.MatchString(p.name) || seen[p.name] {
 			t.Errorf("scenario %q: the name is a duplicate or not valid in a topic name", p.name)
 		}
-		if seen[p.name] = true; len(p.steps) == 0 || !known[p.setting] {
+		if seen[p.name] = true; len(p.steps) == 0 || !known[p.profile] {
 			t.Errorf("scenario %q has no steps or an unknown profile", p.name)
 		}
 	}
 }
 
-func TestEveryRowHasACauseAndAProgram(t *testing.T) {
+func TestEveryDifferenceHasACauseAndAScenario(t *testing.T) {
 	names := map[string]bool{}
 	for _, d := range differences() {
 		if names[d.name] || d.name == "" || d.cause == "" || d.kind != deliberate && d.kind != missing {
@@ -44,27 +44,27 @@ func TestEveryRowHasACauseAndAProgram(t *testing.T) {
 				t.Errorf("difference %q: %v", d.name, err)
 			}
 		}
-		if d.programs != "" && !slices.ContainsFunc(programs(), func(p program) bool {
-			ok, err := path.Match(d.programs, p.name)
+		if d.scenarios != "" && !slices.ContainsFunc(scenarios(), func(p scenario) bool {
+			ok, err := path.Match(d.scenarios, p.name)
 			return ok && err == nil
 		}) {
-			t.Errorf("difference %q: no scenario matches %q", d.name, d.programs)
+			t.Errorf("difference %q: no scenario matches %q", d.name, d.scenarios)
 		}
 	}
 }
 
-func TestARowMatchesWholeTexts(t *testing.T) {
-	row := difference{name: "r", programs: "a-*", pulsar: "SUCCESS .*", wayside: ""}
+func TestDifferenceMustMatchTheWholeText(t *testing.T) {
+	row := difference{name: "r", scenarios: "a-*", pulsar: "SUCCESS .*", wayside: ""}
 	for _, c := range []struct {
 		f    finding
 		want bool
 	}{
-		{finding{program: "a-b", pulsar: "SUCCESS {}"}, true},
-		{finding{program: "b", pulsar: "SUCCESS {}"}, false},
-		{finding{program: "a-b", pulsar: "closed; SUCCESS {}"}, false},
-		{finding{program: "a-b", pulsar: "SUCCESS {}", wayside: "closed"}, false},
+		{finding{scenario: "a-b", pulsar: "SUCCESS {}"}, true},
+		{finding{scenario: "b", pulsar: "SUCCESS {}"}, false},
+		{finding{scenario: "a-b", pulsar: "closed; SUCCESS {}"}, false},
+		{finding{scenario: "a-b", pulsar: "SUCCESS {}", wayside: "closed"}, false},
 	} {
-		if got := named([]difference{row}, &c.f) != nil; got != c.want {
+		if got := explain([]difference{row}, &c.f) != nil; got != c.want {
 			t.Errorf("%+v: %v", c.f, got)
 		}
 	}
@@ -72,30 +72,30 @@ func TestARowMatchesWholeTexts(t *testing.T) {
 
 // newTestSession returns a session with one client "a". The client has sent the entry "m", and
 // awaits the response to request 7 of consumer 1.
-func told() (*world, *client) {
-	w := newWorld(&side{name: "test"}, "prefix", "public/default", 0)
-	c := &client{world: w, name: "a", owners: map[uint64]string{7: consumerStream(1)}, owed: map[uint64]bool{7: true},
-		sent: map[uint64][]*sent{1: {{label: "m"}}}}
+func newTestSession() (*session, *client) {
+	w := newSession(&broker{name: "test"}, "prefix", "public/default", 0)
+	c := &client{session: w, name: "a", owners: map[uint64]string{7: consumerStream(1)}, outstanding: map[uint64]bool{7: true},
+		pendingSends: map[uint64][]*pendingSend{1: {{label: "m"}}}}
 	w.clients["a"] = c
 	w.entries["bytes"] = []string{"m"}
 	return w, c
 }
 
 func TestPositionsBecomeLabels(t *testing.T) {
-	w, c := told()
+	w, c := newTestSession()
 	at := &pulsarpb.MessageIdData{LedgerId: proto.Uint64(4), EntryId: proto.Uint64(2)}
 	message := func(entry string) *event {
 		return &event{client: c, entry: []byte(entry), cmd: &pulsarpb.BaseCommand{
 			Type: pulsarpb.BaseCommand_MESSAGE.Enum(), Message: &pulsarpb.CommandMessage{ConsumerId: proto.Uint64(1), MessageId: at}}}
 	}
-	w.arrived(message("bytes")) // before its receipt
-	w.arrived(&event{client: c, cmd: &pulsarpb.BaseCommand{
+	w.addEvent(message("bytes")) // before its receipt
+	w.addEvent(&event{client: c, cmd: &pulsarpb.BaseCommand{
 		Type:        pulsarpb.BaseCommand_SEND_RECEIPT.Enum(),
 		SendReceipt: &pulsarpb.CommandSendReceipt{ProducerId: proto.Uint64(1), SequenceId: proto.Uint64(0), MessageId: at}}})
-	w.arrived(message("others"))
-	w.arrived(&event{client: c, cmd: &pulsarpb.BaseCommand{
+	w.addEvent(message("others"))
+	w.addEvent(&event{client: c, cmd: &pulsarpb.BaseCommand{
 		Type: pulsarpb.BaseCommand_SUCCESS.Enum(), Success: &pulsarpb.CommandSuccess{RequestId: proto.Uint64(7)}}})
-	heard := w.heard()
+	heard := w.rendered()
 	if got, want := heard["a consumer 1"], []string{
 		"MESSAGE m {consumer_id:1 message_id:self}", "MESSAGE m altered {consumer_id:1 message_id:self}", "SUCCESS {request_id:7}",
 	}; !slices.Equal(got, want) {
@@ -104,7 +104,7 @@ func TestPositionsBecomeLabels(t *testing.T) {
 	if got, want := heard["a producer 1"], []string{"SEND_RECEIPT of m {producer_id:1 sequence_id:0 message_id:m}"}; !slices.Equal(got, want) {
 		t.Errorf("producer: %q", got)
 	}
-	if n := w.owes(); n != 0 {
+	if n := w.outstanding(); n != 0 {
 		t.Errorf("%d responses are outstanding, want 0", n)
 	}
 	if got, want := w.expand("{p} {ns} $m $m+3"), "prefix public/default ledgerId:4 entryId:2 ledgerId:4 entryId:5"; got != want {
@@ -112,13 +112,13 @@ func TestPositionsBecomeLabels(t *testing.T) {
 	}
 }
 
-func TestSidesThatSayAnotherThingAreFound(t *testing.T) {
-	p, _ := told()
-	w, _ := told()
-	r := &pair{program: &program{name: "x"}, pulsar: p, wayside: w, fold: (*world).heard}
-	closed := func(on *world) { on.arrived(&event{client: on.clients["a"], stream: "connection", text: "closed"}) }
+func TestCompareFindsDifferingStreams(t *testing.T) {
+	p, _ := newTestSession()
+	w, _ := newTestSession()
+	r := &pair{scenario: &scenario{name: "x"}, pulsar: p, wayside: w, fold: (*session).rendered}
+	closed := func(on *session) { on.addEvent(&event{client: on.clients["a"], stream: "connection", text: "closed"}) }
 	closed(p)
-	if got := r.compare(&step{}); len(got) != 1 || got[0].pulsar != "closed" || got[0].wayside != "" || got[0].row != nil {
+	if got := r.compare(&step{}); len(got) != 1 || got[0].pulsar != "closed" || got[0].wayside != "" || got[0].known != nil {
 		t.Errorf("found %+v", got)
 	}
 	closed(w)
@@ -127,19 +127,19 @@ func TestSidesThatSayAnotherThingAreFound(t *testing.T) {
 	}
 }
 
-func TestTheModelKnowsWhatIsLeft(t *testing.T) {
-	p, _ := told()
-	w, _ := told()
-	model := newTwin(1, &pair{pulsar: p, wayside: w})
-	model.entries = []*entry{{label: "m0"}, {label: "m1", left: 1}}
-	for _, on := range []*world{p, w} {
+func TestModelDetectsALostEntry(t *testing.T) {
+	p, _ := newTestSession()
+	w, _ := newTestSession()
+	m := newModel(1, &pair{pulsar: p, wayside: w})
+	m.entries = []*entry{{label: "m0"}, {label: "m1", unacked: 1}}
+	for _, on := range []*session{p, w} {
 		on.events = []*event{{stream: "last " + consumerStream(1), text: "MESSAGE m1 {}"}}
 	}
-	if err := model.left(); err != nil {
+	if err := m.checkBacklog(); err != nil {
 		t.Error(err)
 	}
-	model.entries[0].left = 1
-	if model.left() == nil {
+	m.entries[0].unacked = 1
+	if m.checkBacklog() == nil {
 		t.Error("got no error for a lost entry")
 	}
 }

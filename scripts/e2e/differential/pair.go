@@ -12,62 +12,62 @@ import (
 
 const (
 	// minQuiet is how long both brokers must be silent before a step is complete.
-	still = 100 * time.Millisecond
+	minQuiet = 100 * time.Millisecond
 	// maxQuiet is the upper bound to which minQuiet grows on a busy machine.
-	stillest = time.Second
+	maxQuiet = time.Second
 	// knownDiffQuiet applies instead while there are only known differences.
-	doubt = 300 * time.Millisecond
+	knownDiffQuiet = 300 * time.Millisecond
 	// unknownDiffQuiet applies instead while there is an unknown difference.
-	patience = 10 * time.Second
+	unknownDiffQuiet = 10 * time.Second
 	// responseTimeout applies instead while a response is outstanding. It equals the clients'
 	// operation timeout.
-	timeout = 30 * time.Second
+	responseTimeout = 30 * time.Second
 	// tick is the polling interval.
 	tick = 4 * time.Millisecond
 )
 
 // A finding is an observed difference.
 type finding struct {
-	program, step, stream string
-	pulsar, wayside       string
-	row                   *difference // nil if the difference is unknown
+	scenario, step, stream string
+	pulsar, wayside        string
+	known                  *difference // nil if the difference is unknown
 }
 
 // A pair is one run of a scenario on two brokers.
 type pair struct {
-	program  *program
+	scenario *scenario
 	table    []difference
-	pulsar   *world
-	wayside  *world
-	fold     func(*world) map[string][]string // returns the events to compare, by stream
-	pace     *pace
+	pulsar   *session
+	wayside  *session
+	fold     func(*session) map[string][]string // returns the events to compare, by stream
+	latency  *latencyTracker
 	findings []finding
 }
 
 // latencyTracker follows the brokers' response time. When responses are slow, unsolicited frames
 // are late too, so steps must wait longer.
-type pace struct {
+type latencyTracker struct {
 	mu    sync.Mutex
 	worst time.Duration // recent maximum; decays with each observation
 }
 
 // observe records the time that both brokers took to respond.
-func (p *pace) answered(took time.Duration) {
+func (p *latencyTracker) observe(took time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.worst = max(took, p.worst*98/100)
 }
 
 // quietPeriod returns how long both brokers must be silent before a step is complete.
-func (p *pace) still() time.Duration {
+func (p *latencyTracker) quietPeriod() time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return min(max(still, 2*p.worst), stillest)
+	return min(max(minQuiet, 2*p.worst), maxQuiet)
 }
 
 // execute runs all steps of a scenario. The returned pair holds the findings.
-func play(p *program, table []difference, pace *pace, pulsar, wayside *world) (*pair, error) {
-	run := &pair{program: p, table: table, pulsar: pulsar, wayside: wayside, fold: (*world).heard, pace: pace}
+func execute(p *scenario, table []difference, latency *latencyTracker, pulsar, wayside *session) (*pair, error) {
+	run := &pair{scenario: p, table: table, pulsar: pulsar, wayside: wayside, fold: (*session).rendered, latency: latency}
 	defer pulsar.close()
 	defer wayside.close()
 	for i := range p.steps {
@@ -81,11 +81,11 @@ func play(p *program, table []difference, pace *pace, pulsar, wayside *world) (*
 // step runs one step on both brokers concurrently.
 func (r *pair) step(s *step) error {
 	done := make(chan error, 2)
-	for _, w := range []*world{r.pulsar, r.wayside} {
+	for _, w := range []*session{r.pulsar, r.wayside} {
 		w.begin(s.title)
 		go func() {
 			if err := s.do(w); err != nil {
-				err = fmt.Errorf("on %s: %w", w.side.name, err)
+				err = fmt.Errorf("on %s: %w", w.broker.name, err)
 				done <- err
 				return
 			}
@@ -96,33 +96,33 @@ func (r *pair) step(s *step) error {
 	if err := errors.Join(<-done, <-done); err != nil {
 		return err
 	}
-	r.findings = append(r.findings, r.settle(s)...)
-	r.pulsar.forgive()
-	r.wayside.forgive()
+	r.findings = append(r.findings, r.await(s)...)
+	r.pulsar.clearOutstanding()
+	r.wayside.clearOutstanding()
 	return nil
 }
 
 // await waits until both brokers are silent, and returns their differences.
-func (r *pair) settle(s *step) []finding {
+func (r *pair) await(s *step) []finding {
 	begin, answered := time.Now(), false
 	for {
 		time.Sleep(tick)
-		owed := r.pulsar.owes() + r.wayside.owes()
-		if !answered && owed == 0 && s.wait == 0 {
+		outstanding := r.pulsar.outstanding() + r.wayside.outstanding()
+		if !answered && outstanding == 0 && s.wait == 0 {
 			answered = true
-			r.pace.answered(time.Since(begin))
+			r.latency.observe(time.Since(begin))
 		}
 		quiet := min(r.pulsar.quiet(), r.wayside.quiet())
 		all := r.compare(s)
-		known := !slices.ContainsFunc(all, func(f finding) bool { return f.row == nil })
-		need := r.pace.still()
+		known := !slices.ContainsFunc(all, func(f finding) bool { return f.known == nil })
+		need := r.latency.quietPeriod()
 		switch {
-		case owed > 0:
-			need = timeout
+		case outstanding > 0:
+			need = responseTimeout
 		case !known:
-			need = patience
+			need = unknownDiffQuiet
 		case len(all) > 0:
-			need = max(need, doubt)
+			need = max(need, knownDiffQuiet)
 		}
 		if quiet >= max(need, s.wait-time.Since(begin)) && time.Since(begin) >= s.wait {
 			return all
@@ -144,8 +144,8 @@ func (r *pair) compare(s *step) []finding {
 		if p == w {
 			continue
 		}
-		f := finding{program: r.program.name, step: s.title, stream: stream, pulsar: p, wayside: w}
-		f.row = named(r.table, &f)
+		f := finding{scenario: r.scenario.name, step: s.title, stream: stream, pulsar: p, wayside: w}
+		f.known = explain(r.table, &f)
 		all = append(all, f)
 	}
 	return all
@@ -154,8 +154,8 @@ func (r *pair) compare(s *step) []finding {
 // String formats the finding on several lines.
 func (f *finding) String() string {
 	name := "UNKNOWN DIFFERENCE"
-	if f.row != nil {
-		name = f.row.name
+	if f.known != nil {
+		name = f.known.name
 	}
-	return fmt.Sprintf("%s: %s\n  step     %s\n  stream   %s\n  pulsar   %s\n  wayside  %s\n", f.program, name, f.step, f.stream, f.pulsar, f.wayside)
+	return fmt.Sprintf("%s: %s\n  step     %s\n  stream   %s\n  pulsar   %s\n  wayside  %s\n", f.scenario, name, f.step, f.stream, f.pulsar, f.wayside)
 }

@@ -14,19 +14,19 @@ import (
 )
 
 // A broker is one of the two brokers that are compared.
-type side struct {
+type broker struct {
 	harness.Endpoint
 	name string
 }
 
 // A session holds the state of one scenario on one broker.
-type world struct {
-	side   *side
-	prefix string // of all topics; unique to the scenario
-	spaces string // tenant/namespace
-	start  int64  // in Unix milliseconds, equal in both sessions; entry n has the publish time start+n
-	clock  int64  // publish time of the last entry
-	alike  bool   // the other session uses the same broker, with another prefix
+type session struct {
+	broker     *broker
+	prefix     string // of all topics; unique to the scenario
+	namespace  string // tenant/namespace
+	start      int64  // in Unix milliseconds, equal in both sessions; entry n has the publish time start+n
+	clock      int64  // publish time of the last entry
+	sameBroker bool   // the other session uses the same broker, with another prefix
 
 	clients map[string]*client // by name; used only by the goroutine that runs the step
 
@@ -56,41 +56,41 @@ type event struct {
 	label  string // of the SEND that the event responds to
 }
 
-func newWorld(s *side, prefix, spaces string, clock int64) *world {
-	return &world{
-		side: s, prefix: prefix, spaces: spaces, start: clock, clock: clock, clients: map[string]*client{}, last: time.Now(),
+func newSession(s *broker, prefix, namespace string, clock int64) *session {
+	return &session{
+		broker: s, prefix: prefix, namespace: namespace, start: clock, clock: clock, clients: map[string]*client{}, last: time.Now(),
 		ids: map[id]string{}, labels: map[string]id{}, entries: map[string][]string{}, holders: map[string]string{}, counts: map[string]uint32{},
 		names: map[string]bool{}, txns: map[string]id{},
 	}
 }
 
 // close closes all connections.
-func (w *world) close() {
+func (w *session) close() {
 	for _, c := range w.clients {
 		c.close()
 	}
 }
 
-func (w *world) note(line string) {
+func (w *session) note(line string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.record = append(w.record, line)
 }
 
-func (w *world) closed(c *client) {
+func (w *session) closed(c *client) {
 	w.mu.Lock()
-	clear(c.owed)
-	clear(c.sent)
-	c.probed, c.asked = 0, 0
-	gone := c.gone
+	clear(c.outstanding)
+	clear(c.pendingSends)
+	c.probes, c.pings = 0, 0
+	gone := c.dropped
 	w.mu.Unlock()
 	if !gone {
-		w.arrived(&event{client: c, stream: "connection", text: "closed"})
+		w.addEvent(&event{client: c, stream: "connection", text: "closed"})
 	}
 }
 
 // addEvent records an event, matches it with its request, and records the IDs that it assigns.
-func (w *world) arrived(e *event) {
+func (w *session) addEvent(e *event) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.last = time.Now()
@@ -102,29 +102,29 @@ func (w *world) arrived(e *event) {
 	switch e.cmd.GetType() {
 	case pulsarpb.BaseCommand_SEND_RECEIPT:
 		r := e.cmd.GetSendReceipt()
-		w.answeredLocked(e, r.GetProducerId(), int64(r.GetSequenceId()))
+		w.matchSendLocked(e, r.GetProducerId(), int64(r.GetSequenceId()))
 		at := id{int64(r.GetMessageId().GetLedgerId()), int64(r.GetMessageId().GetEntryId())}
 		if e.label != "" && at.ledger >= 0 {
-			w.labelledLocked(at, e.label)
+			w.setLabelLocked(at, e.label)
 		}
 	case pulsarpb.BaseCommand_SEND_ERROR:
 		r := e.cmd.GetSendError()
-		w.answeredLocked(e, r.GetProducerId(), int64(r.GetSequenceId()))
+		w.matchSendLocked(e, r.GetProducerId(), int64(r.GetSequenceId()))
 	case pulsarpb.BaseCommand_MESSAGE:
 		m := e.cmd.GetMessage()
 		label := w.labelLocked(e)
 		w.holders[label] = e.client.name + " " + strconv.FormatUint(m.GetConsumerId(), 10)
 		w.counts[label] = m.GetRedeliveryCount()
 	case pulsarpb.BaseCommand_CLOSE_PRODUCER:
-		delete(e.client.sent, e.cmd.GetCloseProducer().GetProducerId())
+		delete(e.client.pendingSends, e.cmd.GetCloseProducer().GetProducerId())
 	case pulsarpb.BaseCommand_NEW_TXN_RESPONSE:
-		w.begunLocked(e)
+		w.recordTxnLocked(e)
 	}
 }
 
 // setLabelLocked records the position of an entry. All entries of non-persistent topics have the
 // zero position, which therefore identifies none.
-func (w *world) labelledLocked(at id, label string) {
+func (w *session) setLabelLocked(at id, label string) {
 	w.labels[label] = at
 	if at != (id{}) {
 		w.ids[at] = label
@@ -132,19 +132,19 @@ func (w *world) labelledLocked(at id, label string) {
 }
 
 // matchSendLocked attributes a response to the first pending SEND with that sequence ID.
-func (w *world) answeredLocked(e *event, producer uint64, sequence int64) {
-	all := e.client.sent[producer]
+func (w *session) matchSendLocked(e *event, producer uint64, sequence int64) {
+	all := e.client.pendingSends[producer]
 	for i, s := range all {
 		if s.sequence == sequence || s.highest == sequence {
 			e.label = s.label
-			e.client.sent[producer] = slices.Delete(all, i, i+1)
+			e.client.pendingSends[producer] = slices.Delete(all, i, i+1)
 			return
 		}
 	}
 }
 
 // streamLocked returns the stream within which the order of an event is compared.
-func (w *world) streamLocked(e *event) string {
+func (w *session) streamLocked(e *event) string {
 	c := e.cmd
 	switch c.GetType() {
 	case pulsarpb.BaseCommand_CONNECTED:
@@ -170,7 +170,7 @@ func (w *world) streamLocked(e *event) string {
 	if !ok {
 		return "connection"
 	}
-	delete(e.client.owed, request)
+	delete(e.client.outstanding, request)
 	if c.GetType() == pulsarpb.BaseCommand_ERROR { // changes no state, so its order does not matter
 		return fmt.Sprintf("request %d", request)
 	}
@@ -192,7 +192,7 @@ func requestOf(c *pulsarpb.BaseCommand) (uint64, bool) {
 
 // labelLocked identifies the entry of a MESSAGE by its position, or by its bytes if its receipt has
 // not arrived yet.
-func (w *world) labelLocked(e *event) string {
+func (w *session) labelLocked(e *event) string {
 	m := e.cmd.GetMessage().GetMessageId()
 	at := id{int64(m.GetLedgerId()), int64(m.GetEntryId())}
 	same := w.entries[string(e.entry)]
@@ -204,7 +204,7 @@ func (w *world) labelLocked(e *event) string {
 	}
 	for _, label := range same {
 		if known, ok := w.labels[label]; !ok || known == at {
-			w.labelledLocked(at, label)
+			w.setLabelLocked(at, label)
 			return label
 		}
 	}
@@ -215,13 +215,13 @@ func (w *world) labelLocked(e *event) string {
 }
 
 // outstanding returns the number of responses that have not arrived.
-func (w *world) owes() int {
+func (w *session) outstanding() int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	n := 0
 	for _, e := range w.clients {
-		n += len(e.owed) + e.probed + e.asked
-		for _, s := range e.sent {
+		n += len(e.outstanding) + e.probes + e.pings
+		for _, s := range e.pendingSends {
 			n += len(s)
 		}
 	}
@@ -229,32 +229,32 @@ func (w *world) owes() int {
 }
 
 // clearOutstanding stops waiting for the responses that have not arrived.
-func (w *world) forgive() {
+func (w *session) clearOutstanding() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, c := range w.clients {
-		clear(c.owed)
-		clear(c.sent)
-		c.probed, c.asked = 0, 0
+		clear(c.outstanding)
+		clear(c.pendingSends)
+		c.probes, c.pings = 0, 0
 	}
 }
 
 // probe probes every connection.
-func (w *world) probe() {
+func (w *session) probe() {
 	for _, c := range w.clients {
 		c.probe()
 	}
 }
 
 // quiet returns the time since the latest event.
-func (w *world) quiet() time.Duration {
+func (w *session) quiet() time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return time.Since(w.last)
 }
 
 // begin starts a step.
-func (w *world) begin(title string) {
+func (w *session) begin(title string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.events, w.last = nil, time.Now()
@@ -262,7 +262,7 @@ func (w *world) begin(title string) {
 }
 
 // rendered returns the normalized events of the current step, by connection and stream.
-func (w *world) heard() map[string][]string {
+func (w *session) rendered() map[string][]string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	all := map[string][]string{}
@@ -277,7 +277,7 @@ func (w *world) heard() map[string][]string {
 }
 
 // transcript returns all recorded steps and frames.
-func (w *world) transcript() string {
+func (w *session) transcript() string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return strings.Join(w.record, "\n")
@@ -288,8 +288,8 @@ func position() *regexp.Regexp { return regexp.MustCompile(`\$([A-Za-z]\w*)([+-]
 
 // expand replaces the placeholders in a step's text with this session's names and positions. A
 // label whose SEND was rejected becomes a position that does not exist.
-func (w *world) expand(text string) string {
-	text = strings.ReplaceAll(strings.ReplaceAll(text, "{p}", w.prefix), "{ns}", w.spaces)
+func (w *session) expand(text string) string {
+	text = strings.ReplaceAll(strings.ReplaceAll(text, "{p}", w.prefix), "{ns}", w.namespace)
 	text = w.expandTimes(w.expandTxns(text))
 	w.mu.Lock()
 	defer w.mu.Unlock()

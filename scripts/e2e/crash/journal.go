@@ -35,48 +35,48 @@ func (a entryID) less(b entryID) bool {
 
 // journal records the receipts and acknowledgements that the broker has confirmed, until they are
 // verified.
-type book struct {
+type journal struct {
 	mu     sync.Mutex
-	topic  map[string]*page
+	topic  map[string]*topicJournal
 	totals struct{ receipts, acks, seen int }
-	ledger *ledger
+	txns   *txnJournal
 }
 
 // topicJournal is the journal of one topic. Its maps are keyed by payload, except for lastNumber.
-type page struct {
-	receipts  map[string]entryID // since the last verification
-	last      entryID            // the highest ID that the audit has read
-	lastOf    map[string]int     // the highest message number that the audit has read, by producer and round
-	ackSent   map[string]bool    // an ack was sent on workSub
-	confirmed map[string]bool    // the ack was confirmed
-	owed      map[string]bool    // must be delivered on workSub unless an ack was sent
+type topicJournal struct {
+	receipts   map[string]entryID // since the last verification
+	last       entryID            // the highest ID that the audit has read
+	lastNumber map[string]int     // the highest message number that the audit has read, by producer and round
+	ackSent    map[string]bool    // an ack was sent on workSub
+	confirmed  map[string]bool    // the ack was confirmed
+	unacked    map[string]bool    // must be delivered on workSub unless an ack was sent
 }
 
-func newBook() *book {
-	b := &book{topic: map[string]*page{}, ledger: newLedger()}
+func newJournal() *journal {
+	b := &journal{topic: map[string]*topicJournal{}, txns: newTxnJournal()}
 	for _, t := range topics {
-		b.topic[t] = &page{
-			receipts: map[string]entryID{}, lastOf: map[string]int{}, ackSent: map[string]bool{},
-			confirmed: map[string]bool{}, owed: map[string]bool{}, last: entryID{ledger: -1},
+		b.topic[t] = &topicJournal{
+			receipts: map[string]entryID{}, lastNumber: map[string]int{}, ackSent: map[string]bool{},
+			confirmed: map[string]bool{}, unacked: map[string]bool{}, last: entryID{ledger: -1},
 		}
 	}
 	return b
 }
 
-func (b *book) receipt(topic, payload string, id pulsar.MessageID) {
+func (b *journal) receipt(topic, payload string, id pulsar.MessageID) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.topic[topic].receipts[payload] = idOf(id)
 	b.totals.receipts++
 }
 
-func (b *book) ackSent(topic, payload string) {
+func (b *journal) ackSent(topic, payload string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.topic[topic].ackSent[payload] = true
 }
 
-func (b *book) ackConfirmed(topic, payload string) {
+func (b *journal) ackConfirmed(topic, payload string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.topic[topic].confirmed[payload] = true
@@ -85,7 +85,7 @@ func (b *book) ackConfirmed(topic, payload string) {
 
 // untested names an operation that never succeeded, or returns "". A run whose load did nothing
 // must not pass.
-func (b *book) idle() string {
+func (b *journal) untested() string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	switch {
@@ -99,7 +99,7 @@ func (b *book) idle() string {
 	return ""
 }
 
-func (b *book) summary() string {
+func (b *journal) summary() string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return fmt.Sprintf("%d receipts, %d messages read, %d confirmed acknowledgements", b.totals.receipts, b.totals.seen, b.totals.acks)

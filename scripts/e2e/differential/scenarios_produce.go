@@ -3,12 +3,12 @@ package main
 import "time"
 
 // producerScenarios cover creating and closing producers.
-func producing() []program {
-	return []program{
+func producerScenarios() []scenario {
+	return []scenario{
 		{name: "produce", steps: []step{
 			a.producer(1, "t", ""), a.publish(1, "m0 m1 m2 m3 m4"),
 			b.subscribe(1, "t", "s", "Exclusive", earliest), b.flow(1, 10), b.ack(1, "m0 m1 m2 m3 m4"),
-			a.publish(1, "m5"), a.closeProducer(1), b.leave(1),
+			a.publish(1, "m5"), a.closeProducer(1), b.closeConsumer(1),
 		}},
 		{name: "producer-names", steps: []step{
 			a.producer(1, "t", `producer_name:"p"`), b.producer(1, "t", `producer_name:"p"`),
@@ -27,7 +27,7 @@ func producing() []program {
 		}},
 		{name: "producer-id-zero", steps: []step{
 			a.producer(0, "t", ""), a.publish(0, "m0 m1"), a.subscribe(0, "t", "s", "Shared", earliest), a.flow(0, 5),
-			a.ack(0, "m0"), a.leave(0), a.closeProducer(0),
+			a.ack(0, "m0"), a.closeConsumer(0), a.closeProducer(0),
 		}},
 		{name: "producer-empty-name", steps: []step{a.producer(1, "t", `producer_name:""`)}},
 		{name: "producer-cancelled", steps: []step{
@@ -50,18 +50,18 @@ func producing() []program {
 		{name: "producer-initial-subscription", steps: []step{
 			a.producer(1, "t", `initial_subscription_name:"s"`), a.publish(1, "m0 m1"),
 			b.subscribe(1, "t", "s", "Shared", ""), b.flow(1, 5),
-			a.producer(2, "u", `initial_subscription_name:""`), figures("u", "subscriptions/s/msgBacklog"),
+			a.producer(2, "u", `initial_subscription_name:""`), topicStats("u", "subscriptions/s/msgBacklog"),
 		}},
 		{name: "producer-stats", steps: []step{
 			a.producer(1, "t", `producer_name:"p" metadata{key:"k" value:"v"}`), a.publish(1, "m0 m1"),
-			figures("t", "publishers/0/producerName", "publishers/0/metadata/k", "publishers/0/accessMode", "publishers/0/producerId", "msgInCounter"),
+			topicStats("t", "publishers/0/producerName", "publishers/0/metadata/k", "publishers/0/accessMode", "publishers/0/producerId", "msgInCounter"),
 		}},
 	}
 }
 
 // sendScenarios cover stored entries and their receipts.
-func sending() []program {
-	return []program{
+func sendScenarios() []scenario {
+	return []scenario{
 		{name: "send-batches", steps: []step{
 			a.producer(1, "t", ""), a.batch(1, "b0", 5, "", ""), a.publish(1, "m0"), a.batch(1, "b1", 1, "", ""), a.batch(1, "b2", 4, "highest_sequence_id:11", "highest_sequence_id:11"),
 			b.subscribe(1, "t", "s", "Exclusive", earliest), b.flow(1, 100), b.lastID(1),
@@ -85,7 +85,7 @@ func sending() []program {
 			a.send(1, "m1", "", `compression:ZSTD uncompressed_size:100 schema_version:"00000000"`),
 			a.send(1, "m2", "", `encryption_keys{key:"k" value:"v"} encryption_algo:"AES" encryption_param:"123"`),
 			a.send(1, "m3", "num_messages:7", ""), a.send(1, "m4", "sequence_id:99", "sequence_id:5"),
-			b.subscribe(1, "t", "s", "Exclusive", earliest), b.flow(1, 3), b.flow(1, 3), figures("t", "subscriptions/s/msgBacklog", "msgInCounter"),
+			b.subscribe(1, "t", "s", "Exclusive", earliest), b.flow(1, 3), b.flow(1, 3), topicStats("t", "subscriptions/s/msgBacklog", "msgInCounter"),
 		}},
 		{name: "send-sequences", steps: []step{
 			a.producer(1, "t", ""), a.send(1, "m0", "sequence_id:10", ""), a.send(1, "m1", "sequence_id:5", ""),
@@ -99,7 +99,7 @@ func sending() []program {
 		}},
 		{name: "send-marker", steps: []step{
 			a.producer(1, "t", ""), a.publish(1, "m0"), a.send(1, "x0", "marker:true", "marker_type:10"), a.publish(1, "m1"),
-			b.subscribe(1, "t", "s", "Exclusive", earliest), b.flow(1, 9), b.cumulative(1, "m1"), b.lastID(1), figures("t", "subscriptions/s/msgBacklog"),
+			b.subscribe(1, "t", "s", "Exclusive", earliest), b.flow(1, 9), b.cumulative(1, "m1"), b.lastID(1), topicStats("t", "subscriptions/s/msgBacklog"),
 		}},
 		{name: "send-many", steps: []step{
 			a.producer(1, "t", ""), a.subscribe(1, "t", "s", "Exclusive", ""), a.flow(1, 1000), a.publish(1, sequence("m", 300)), a.cumulative(1, "m299"),
@@ -111,12 +111,12 @@ func sending() []program {
 }
 
 // invalidSendScenarios cover malformed SENDs.
-func refusedSends() []program {
+func invalidSendScenarios() []scenario {
 	look := []step{b.subscribe(1, "t", "s", "Exclusive", earliest), b.flow(1, 9)}
-	with := func(name string, steps ...step) program {
-		return program{name: name, steps: append(append([]step{a.producer(1, "t", "")}, steps...), look...)}
+	with := func(name string, steps ...step) scenario {
+		return scenario{name: name, steps: append(append([]step{a.producer(1, "t", "")}, steps...), look...)}
 	}
-	return []program{
+	return []scenario{
 		with("send-bad-checksum", a.publish(1, "m0"), a.entryBytes(1, "m1", "", "0e01 00000000 00000007 0a017010001801 68"), a.publish(1, "m2")),
 		with("send-without-checksum", a.entryBytes(1, "m0", "", "00000007 0a017010001801 68656c6c6f"), a.publish(1, "m1")),
 		with("send-bad-metadata", a.entryBytes(1, "m0", "", "00000003 ffffff 68656c6c6f"), a.publish(1, "m1")),
@@ -128,9 +128,9 @@ func refusedSends() []program {
 }
 
 // accessModeScenarios cover exclusive producers.
-func accessModes() []program {
+func accessModeScenarios() []scenario {
 	const exclusive, wait, fencing = "producer_access_mode:Exclusive", "producer_access_mode:WaitForExclusive", "producer_access_mode:ExclusiveWithFencing"
-	return []program{
+	return []scenario{
 		{name: "access-exclusive", steps: []step{
 			a.producer(1, "t", exclusive+` producer_name:"p"`), b.producer(1, "t", ""), b.producer(2, "t", exclusive), b.producer(3, "t", `producer_name:"p"`),
 			a.publish(1, "m0"), a.closeProducer(1), b.producer(4, "t", exclusive), b.closeProducer(4), b.producer(5, "t", ""),
@@ -161,9 +161,9 @@ func accessModes() []program {
 }
 
 // topicEpochScenarios cover the topic epoch of exclusive producers.
-func epochs() []program {
+func topicEpochScenarios() []scenario {
 	const exclusive, wait = "producer_access_mode:Exclusive ", "producer_access_mode:WaitForExclusive "
-	return []program{
+	return []scenario{
 		{name: "epoch-moved", steps: []step{
 			a.producer(1, "t", exclusive), a.closeProducer(1), a.producer(2, "t", exclusive), a.closeProducer(2),
 			a.producer(3, "t", exclusive+"topic_epoch:0"), a.producer(4, "t", exclusive+"topic_epoch:1"), a.closeProducer(4),
@@ -179,16 +179,16 @@ func epochs() []program {
 }
 
 // dedupScenarios cover deduplication.
-func deduplicated() []program {
+func dedupScenarios() []scenario {
 	const p = `producer_name:"p"`
 	chunk := func(label, n string) step {
 		return a.send(1, label, "sequence_id:3 is_chunk:true", p+` uuid:"u" chunk_id:`+n+` num_chunks_from_msg:2 total_chunk_msg_size:4`)
 	}
 	look := []step{b.subscribe(1, "t", "s", "Exclusive", earliest), b.flow(1, 99)}
-	with := func(name string, steps ...step) program {
-		return program{name: name, setting: "dedup", steps: append(append([]step{a.producer(1, "t", p)}, steps...), look...)}
+	with := func(name string, steps ...step) scenario {
+		return scenario{name: name, profile: "dedup", steps: append(append([]step{a.producer(1, "t", p)}, steps...), look...)}
 	}
-	return []program{
+	return []scenario{
 		with("dedup", a.send(1, "m0", "sequence_id:0", p), a.send(1, "m1", "sequence_id:1", p), a.send(1, "m1x", "sequence_id:1", p),
 			a.send(1, "m0x", "sequence_id:0", p), a.send(1, "m5", "sequence_id:5", p), a.send(1, "m3", "sequence_id:3", p)),
 		with("dedup-batches", a.batch(1, "b0", 3, "sequence_id:14 highest_sequence_id:16", p+"sequence_id:14 highest_sequence_id:16"),
@@ -200,6 +200,6 @@ func deduplicated() []program {
 		with("dedup-reconnect", a.send(1, "m7", "sequence_id:7", p), a.closeProducer(1), c.producer(1, "t", p), c.send(1, "m7x", "sequence_id:7", p),
 			c.send(1, "m8", "sequence_id:8", p), c.drop(), c.producer(1, "t", p)),
 		with("dedup-names", c.producer(1, "t", `producer_name:"q"`), a.send(1, "m5", "sequence_id:5", p), c.send(1, "m4", "sequence_id:4", `producer_name:"q"`)),
-		with("dedup-pipelined", together(a.send(1, "m0", "sequence_id:0", p), a.send(1, "m0x", "sequence_id:0", p), a.send(1, "m1", "sequence_id:1", p)).later(300*time.Millisecond)),
+		with("dedup-pipelined", together(a.send(1, "m0", "sequence_id:0", p), a.send(1, "m0x", "sequence_id:0", p), a.send(1, "m1", "sequence_id:1", p)).waitFor(300*time.Millisecond)),
 	}
 }

@@ -13,19 +13,19 @@ import (
 )
 
 // compactTimeout is long because Pulsar runs one compaction at a time.
-const compactTime = 90 * time.Second
+const compactTimeout = 90 * time.Second
 
 // compact compacts a topic and waits for the result.
 func compact(topic string) step {
-	path := "/admin/v2/" + strings.Replace(full(topic), "://", "/", 1) + "/compaction"
-	return step{title: "compact " + topic, do: func(w *world) error {
-		code, _, err := w.side.Do("PUT", w.expand(path), "")
+	path := "/admin/v2/" + strings.Replace(fullName(topic), "://", "/", 1) + "/compaction"
+	return step{title: "compact " + topic, do: func(w *session) error {
+		code, _, err := w.broker.Do("PUT", w.expand(path), "")
 		if err != nil {
 			return err
 		}
 		status := ""
-		for end := time.Now().Add(compactTime); time.Now().Before(end) && code/100 == 2; time.Sleep(10 * tick) {
-			_, body, err := w.side.Do("GET", w.expand(path), "")
+		for end := time.Now().Add(compactTimeout); time.Now().Before(end) && code/100 == 2; time.Sleep(10 * tick) {
+			_, body, err := w.broker.Do("GET", w.expand(path), "")
 			if err != nil {
 				return err
 			}
@@ -37,19 +37,19 @@ func compact(topic string) step {
 				break
 			}
 		}
-		w.arrived(&event{stream: "admin", text: fmt.Sprintf("compaction: %d %s", code, status)})
+		w.addEvent(&event{stream: "admin", text: fmt.Sprintf("compaction: %d %s", code, status)})
 		return nil
 	}}
 }
 
 // tombstone publishes a null value, which deletes the key.
-func (c conn) valueless(id int, key, label string) step {
-	return c.hollow(id, key, label, "null_value:true uncompressed_size:0")
+func (c conn) tombstone(id int, key, label string) step {
+	return c.emptyPayload(id, key, label, "null_value:true uncompressed_size:0")
 }
 
 // emptyPayload publishes a keyed message without a payload. more holds additional metadata fields.
-func (c conn) hollow(id int, key, label, more string) step {
-	return c.step(fmt.Sprintf("publish %s=%s without payload {%s}", key, label, more), func(_ *world, cl *client) error {
+func (c conn) emptyPayload(id int, key, label, more string) step {
+	return c.step(fmt.Sprintf("publish %s=%s without payload {%s}", key, label, more), func(_ *session, cl *client) error {
 		return cl.publish(id, label, "", fmt.Sprintf("partition_key:%q %s", key, more), nil)
 	})
 }
@@ -57,7 +57,7 @@ func (c conn) hollow(id int, key, label, more string) step {
 // keyedBatch publishes a batch with one message per key. A leading "-" makes the value null, and
 // "_" means no key.
 func (c conn) keyedBatch(id int, label, keys string) step {
-	return c.step(fmt.Sprintf("batch %s of %s", label, keys), func(_ *world, cl *client) error {
+	return c.step(fmt.Sprintf("batch %s of %s", label, keys), func(_ *session, cl *client) error {
 		var payload []byte
 		all := strings.Fields(keys)
 		for i, key := range all {
