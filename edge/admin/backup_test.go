@@ -1,4 +1,4 @@
-package admin
+package admin_test
 
 import (
 	"net/http"
@@ -6,27 +6,30 @@ import (
 	"strings"
 	"testing"
 
+	"wayside/edge/admin"
+	"wayside/edge/admin/console"
+	"wayside/edge/admin/internal/admintest"
 	"wayside/edge/broker"
 )
 
 // fakeBackups has room for one.
-type fakeBackups struct{ s BackupStatus }
+type fakeBackups struct{ s console.BackupStatus }
 
-func (f *fakeBackups) Start(r BackupRequest) bool {
-	if f.s.State == BackupRunning {
+func (f *fakeBackups) Start(r console.BackupRequest) bool {
+	if f.s.State == console.BackupRunning {
 		return false
 	}
-	f.s = BackupStatus{State: BackupRunning, To: r.To, Total: r.Rate}
+	f.s = console.BackupStatus{State: console.BackupRunning, To: r.To, Total: r.Rate}
 	return true
 }
 
-func (f *fakeBackups) Status() BackupStatus { return f.s }
+func (f *fakeBackups) Status() console.BackupStatus { return f.s }
 
-func (f *fakeBackups) GiveUp() { f.s.State = BackupFailed }
+func (f *fakeBackups) GiveUp() { f.s.State = console.BackupFailed }
 
 func TestBackup(t *testing.T) {
-	fake := &fakeBackups{BackupStatus{State: BackupNone}}
-	s, _ := newServer(t, func(o *Options, _ *broker.Options) { o.Backups = fake })
+	fake := &fakeBackups{console.BackupStatus{State: console.BackupNone}}
+	s, _ := admintest.NewServer(t, func(o *admin.Options, _ *broker.Options) { o.Backups = fake })
 	for _, c := range []struct {
 		method, body string
 		status       int
@@ -40,14 +43,14 @@ func TestBackup(t *testing.T) {
 		{"DELETE", "", http.StatusOK, `"state":"failed"`},
 	} {
 		w := httptest.NewRecorder()
-		s.ServeHTTP(w, httptest.NewRequest(c.method, BackupPath, strings.NewReader(c.body)))
+		s.ServeHTTP(w, httptest.NewRequest(c.method, console.BackupPath, strings.NewReader(c.body)))
 		if w.Code != c.status || !strings.Contains(w.Body.String(), c.want) {
 			t.Errorf("%s %s: %d %s", c.method, c.body, w.Code, w.Body)
 		}
 	}
-	without, _ := newServer(t)
+	without, _ := admintest.NewServer(t)
 	w := httptest.NewRecorder()
-	if without.ServeHTTP(w, httptest.NewRequest("GET", BackupPath, nil)); w.Code != http.StatusNotFound {
+	if without.ServeHTTP(w, httptest.NewRequest("GET", console.BackupPath, nil)); w.Code != http.StatusNotFound {
 		t.Errorf("without backups: %d", w.Code)
 	}
 }

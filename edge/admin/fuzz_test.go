@@ -1,13 +1,18 @@
-package admin
+package admin_test
 
 import (
 	"net/http"
 	"net/http/httptest"
 	"net/url"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
+	"wayside/edge/admin/console"
+	"wayside/edge/admin/internal/admintest"
+	"wayside/edge/admin/rest"
 	"wayside/edge/broker"
 	"wayside/edge/edgetest"
 )
@@ -52,7 +57,7 @@ func FuzzTopic(f *testing.F) {
 		{"GET", topics + "/internalStats"}, {"GET", topics + "/partitioned-stats"}, {"GET", topics + "/lastMessageId"},
 		{"PUT", topics + "/properties"}, {"GET", topics + "/properties"}, {"PUT", topics + "/unload"},
 		{"POST", topics + "/trim"}, {"POST", topics + "/terminate"},
-		{"POST", schemas}, {"GET", schemas}, {"DELETE", schemas}, {"GET", "/lookup/v2/topic/persistent{at}"}, {"GET", StatusPath},
+		{"POST", schemas}, {"GET", schemas}, {"DELETE", schemas}, {"GET", "/lookup/v2/topic/persistent{at}"}, {"GET", console.StatusPath},
 		{"GET", topics + "/messageid/{n}"}, {"PUT", topics + "/backlogSize"}, {"DELETE", topics + "/truncate"},
 		{"POST", topics + "/subscription/{sub}/analyzeBacklog"}, {"GET", topics + "/subscription/{sub}/position/{n}"},
 		{"PUT", topics + "/subscription/{sub}/properties"}, {"GET", topics + "/subscription/{sub}/properties"},
@@ -70,7 +75,7 @@ func FuzzTopic(f *testing.F) {
 			route := routes[int(order&0xff)%len(routes)]
 			ask(route.method, route.path)
 		}
-		scraped(t, server.Server)
+		admintest.Scrape(t, server.Server)
 		ask("DELETE", topics+"?force=true")
 	})
 }
@@ -79,37 +84,39 @@ func FuzzTopic(f *testing.F) {
 // tells of policies can still be read.
 func FuzzRule(f *testing.F) {
 	server := newFuzzed(f)
-	rules := server.rules()
-	for i, r := range rules {
-		for _, body := range []string{"1", "-1", "true", `"None"`, `["Shared"]`, `{"ratePeriodInSecond":0}`, `{"retentionTimeInMinutes":1,"retentionSizeInMB":1}`} {
-			f.Add(uint8(i), r.topic != "", body)
+	const namespace, topic = admintest.NamespacePath, admintest.TopicPath
+	setter := regexp.MustCompile(`^(POST|PUT) /admin/v2/(namespaces/{tenant}/{namespace}|persistent/{tenant}/{namespace}/{topic})/[\w/]+$`)
+	fill := strings.NewReplacer("{tenant}", "public", "{namespace}", "default", "{topic}", "t")
+	var setters []string
+	for _, r := range server.Router().Routes() {
+		if r.Permission == rest.TenantAdmin && setter.MatchString(r.Pattern) {
+			setters = append(setters, fill.Replace(r.Pattern))
 		}
 	}
-	f.Fuzz(func(t *testing.T, number uint8, onTopic bool, body string) {
-		defer server.begin(t)()
-		const namespace, topic = "/admin/v2/namespaces/public/default", "/admin/v2/persistent/public/default/t"
-		r := rules[int(number)%len(rules)]
-		verb, path := r.namespaceVerb, namespace+"/"+r.namespace
-		if onTopic || r.namespace == "" {
-			verb, path = r.verb, topic+"/"+r.topic
+	slices.Sort(setters)
+	for i := range setters {
+		for _, body := range []string{"1", "-1", "true", `"None"`, `["Shared"]`, `{"ratePeriodInSecond":0}`, `{"retentionTimeInMinutes":1,"retentionSizeInMB":1}`} {
+			f.Add(uint8(i), body)
 		}
-		mustDo(t, server.Server, http.MethodPut, topic, "", http.StatusNoContent)
+	}
+	f.Fuzz(func(t *testing.T, number uint8, body string) {
+		defer server.begin(t)()
+		verb, path, _ := strings.Cut(setters[int(number)%len(setters)], " ")
+		admintest.MustDo(t, server.Server, http.MethodPut, topic, "", http.StatusNoContent)
 		askURL(t, server.Server, verb, path, body)
 		for _, path := range []string{path, path + "?applied=true", namespace, topic + "/stats"} {
-			if path != topic+"/" {
-				askURL(t, server.Server, http.MethodGet, path, "")
-			}
+			askURL(t, server.Server, http.MethodGet, path, "")
 		}
-		mustDo(t, server.Server, http.MethodGet, namespace, "", http.StatusOK)
+		admintest.MustDo(t, server.Server, http.MethodGet, namespace, "", http.StatusOK)
 	})
 }
 
 // fuzzed is a server that is made once, since that takes longer than what it is asked.
 // Every execution gives it a broker of its own.
-type fuzzed struct{ *Server }
+type fuzzed struct{ *admintest.Server }
 
 func newFuzzed(f *testing.F) fuzzed {
-	server, _ := newServer(f)
+	server, _ := admintest.NewServer(f)
 	return fuzzed{server}
 }
 
@@ -120,7 +127,8 @@ func (s fuzzed) begin(t *testing.T) (end func()) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.Server.broker = broker
+	s.Broker = broker
+	s.SetBroker(broker)
 	return func() {
 		if err := broker.Close(t.Context()); err != nil {
 			t.Error(err)
@@ -141,7 +149,7 @@ func isMethod(s string) bool {
 	return s != ""
 }
 
-func askURL(t *testing.T, server *Server, method, path, body string) {
+func askURL(t *testing.T, server *admintest.Server, method, path, body string) {
 	t.Helper()
 	u, err := url.ParseRequestURI(path)
 	if err != nil {
@@ -150,7 +158,7 @@ func askURL(t *testing.T, server *Server, method, path, body string) {
 	check(t, server, method, u, "", body)
 }
 
-func check(t *testing.T, server *Server, method string, u *url.URL, kind, body string) {
+func check(t *testing.T, server *admintest.Server, method string, u *url.URL, kind, body string) {
 	t.Helper()
 	r := httptest.NewRequest(http.MethodGet, "/", strings.NewReader(body))
 	r.Method, r.URL, r.RequestURI = method, u, u.String()
@@ -160,7 +168,7 @@ func check(t *testing.T, server *Server, method string, u *url.URL, kind, body s
 	switch {
 	case w.Code == http.StatusInternalServerError, w.Code >= 300 && w.Code < 400:
 		t.Errorf("%s %s %q: %d %s", method, u, body, w.Code, w.Body)
-	case w.Code >= 400 && !isReason(w.Body.Bytes()):
+	case w.Code >= 400 && !admintest.IsErrorBody(w.Body.Bytes()):
 		t.Errorf("%s %s %q: %d %s has no reason", method, u, body, w.Code, w.Body)
 	case w.Code == http.StatusNoContent && w.Body.Len() > 0:
 		t.Errorf("%s %s: a body with 204", method, u)

@@ -6,6 +6,10 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/admin/console"
+	"wayside/edge/admin/health"
+	"wayside/edge/admin/metrics"
+	"wayside/edge/admin/rest"
 	"wayside/edge/broker"
 )
 
@@ -44,9 +48,9 @@ type Options struct {
 	// literal. Nil knows no names. It is called from any goroutine.
 	KnownHost func(name string) bool
 
-	// KeepMoot has policies of tiers and groups of storage nodes, and values of a setting that
+	// IgnoreUnsupportedPolicies has policies of tiers and groups of storage nodes, and values of a setting that
 	// mean nothing, kept and told back as a Pulsar without such things does. Else they are refused.
-	KeepMoot bool
+	IgnoreUnsupportedPolicies bool
 
 	MaxBody        int64         // bytes of a request's body
 	HeaderTimeout  time.Duration // for a request's head to come in
@@ -65,15 +69,17 @@ type Options struct {
 	// Clients is the number of connected Pulsar clients now, nil if nobody counts.
 	Clients func() int
 	// Sections supplies the optional parts of the status. It may be nil, and is called concurrently.
-	Sections func() Sections
+	Sections func() console.Sections
 	// Health supplies the problems that decide health. If it is nil, the broker's own are used.
-	Health HealthSource
+	Health health.Source
 	// Backups makes backups of the store; nil if there are none to be had.
 	Backups Backups
 	// Uplink is controlled under api.Path; nil if nobody carries that out.
 	Uplink Uplink
 	// Collectors are further metrics. Their names begin with wayside_, or are Pulsar's.
-	Collectors []Collector
+	Collectors []metrics.Collector
+	// Routes are additional endpoints, such as those of the uplink.
+	Routes []rest.Route
 }
 
 // DefaultOptions are the values of an installation that configures nothing.

@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"strconv"
 
+	"wayside/edge/admin/rest"
 	"wayside/uplink/api"
 )
 
@@ -17,21 +18,21 @@ type Parking interface {
 }
 
 func (s *Server) parkedRoutes(p Parking) {
-	s.handle("GET "+api.Path+"/dlq", func(r *http.Request) (any, error) {
+	s.router.Handle("GET "+api.Path+"/dlq", rest.Superuser, func(r *http.Request) (any, error) {
 		v := r.URL.Query()
 		q := api.DeadLetterQuery{Topic: v.Get("topic"), At: v.Get("at"), From: v.Get("from"), Reason: v.Get("reason")}
 		var err error
 		if q.Limit, err = strconv.Atoi(v.Get("n")); err != nil || q.Limit < 1 {
-			return nil, refuse(http.StatusPreconditionFailed, "n has to be a number from 1 on")
+			return nil, rest.Errorf(http.StatusPreconditionFailed, "n has to be a number from 1 on")
 		}
 		return p.Parked(r.Context(), q)
 	})
-	s.handle("GET "+api.Path+"/dlq/show", func(r *http.Request) (any, error) {
+	s.router.Handle("GET "+api.Path+"/dlq/show", rest.Superuser, func(r *http.Request) (any, error) {
 		return p.ShowParked(r.Context(), r.URL.Query().Get("topic"), r.URL.Query().Get("id"))
 	})
 	s.uplinkPost("dlq/retry", func(ctx context.Context, r *api.Request) (any, error) {
 		if len(r.IDs) != 1 {
-			return nil, refuse(http.StatusPreconditionFailed, "One id in \"ids\" is expected")
+			return nil, rest.Errorf(http.StatusPreconditionFailed, "One id in \"ids\" is expected")
 		}
 		return p.RetryParked(ctx, r.Topic, r.IDs[0])
 	}, "topic", "ids")

@@ -1,8 +1,9 @@
-package admin
+package admin_test
 
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -11,9 +12,14 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"wayside/edge"
+	"wayside/edge/admin"
+	"wayside/edge/admin/internal/admintest"
+	"wayside/edge/admin/rest"
 	"wayside/edge/broker"
+	"wayside/edge/listener"
 )
 
 // tokenIsRole authenticates a bearer token as the role of the same name.
@@ -40,7 +46,7 @@ const permissionsHeader = `# The outcome of the permission check of every route.
 // TestRoutePermissions compares the outcome of every route's permission check, for each kind of
 // role and target, with testdata/permissions.golden.
 func TestRoutePermissions(t *testing.T) {
-	server, _ := newServer(t, func(o *Options, bo *broker.Options) {
+	server, _ := admintest.NewServer(t, func(o *admin.Options, bo *broker.Options) {
 		o.Authenticator, bo.Authorize, bo.SuperRoles = tokenIsRole{}, true, []string{"root"}
 	})
 	send := func(h http.Handler, role, method, path, body string) int {
@@ -67,13 +73,14 @@ func TestRoutePermissions(t *testing.T) {
 
 	wildcard := regexp.MustCompile(`\{\w+\}`)
 	var lines []string
-	for _, pattern := range server.patterns {
-		stub := http.NewServeMux()
-		stub.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
-			if _, err := server.permit(r, pattern); err != nil {
-				w.WriteHeader(judge(err).status)
-			}
+	discard := slog.New(slog.DiscardHandler)
+	for _, route := range server.Router().Routes() {
+		pattern := route.Pattern
+		stub := rest.NewRouter(rest.Config{
+			Broker: server.Broker, Authenticator: tokenIsRole{}, Timeout: time.Minute,
+			Logger: discard, LogLimiter: &listener.LogLimiter{Log: discard},
 		})
+		stub.Handle(pattern, route.Permission, func(*http.Request) (any, error) { return nil, nil })
 		method, path, _ := strings.Cut(pattern, " ")
 		line := ""
 		for _, target := range [][3]string{{"acme", "t", "s"}, {"acme", "t", "reserved"}, {"acme", "none", "__compaction"}, {"none", "t", "s"}, {"acme", "%ff", "s"}} {

@@ -1,4 +1,4 @@
-package admin
+package admin_test
 
 import (
 	"context"
@@ -6,31 +6,30 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
-	"math"
 	"net"
 	"net/http"
-	"net/http/httptest"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"wayside/edge"
+	"wayside/edge/admin"
+	"wayside/edge/admin/health"
+	"wayside/edge/admin/internal/admintest"
 	"wayside/edge/broker"
-	"wayside/edge/listener"
-	"wayside/uplink/api"
+	"wayside/edge/inproc"
 )
 
 // serve runs a server on a port of its own until the test ends, and returns its URL.
-func serve(t *testing.T, change ...func(*Options, *broker.Options)) (*Server, string) {
+func serve(t *testing.T, change ...func(*admin.Options, *broker.Options)) (*admintest.Server, string) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	server, _ := newServer(t, append(change, func(o *Options, _ *broker.Options) { o.Listener = l })...)
+	server, _ := admintest.NewServer(t, append(change, func(o *admin.Options, _ *broker.Options) { o.Listener = l })...)
 	served := make(chan error, 1)
 	go func() { served <- server.Serve(context.Background()) }()
 	t.Cleanup(func() {
@@ -70,14 +69,14 @@ func TestCloseWithoutServe(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	server, _ := newServer(t, func(o *Options, _ *broker.Options) { o.Listener = l })
+	server, _ := admintest.NewServer(t, func(o *admin.Options, _ *broker.Options) { o.Listener = l })
 	if err := server.Close(context.Background()); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := l.Accept(); !errors.Is(err, net.ErrClosed) {
 		t.Errorf("listener is open: %v", err)
 	}
-	if got := ask(server, http.MethodGet, "/readyz", "", ""); got.Code != http.StatusServiceUnavailable || !strings.Contains(got.Body.String(), "stopping") {
+	if got := admintest.Do(server, http.MethodGet, "/readyz", "", ""); got.Code != http.StatusServiceUnavailable || !strings.Contains(got.Body.String(), "stopping") {
 		t.Errorf("%d %s", got.Code, got.Body)
 	}
 }
@@ -87,7 +86,7 @@ func TestServeEndsWithContext(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	server, _ := newServer(t, func(o *Options, _ *broker.Options) { o.Listener = l })
+	server, _ := admintest.NewServer(t, func(o *admin.Options, _ *broker.Options) { o.Listener = l })
 	ctx, cancel := context.WithCancel(context.Background())
 	served := make(chan error, 1)
 	go func() { served <- server.Serve(ctx) }()
@@ -105,7 +104,7 @@ func TestCloseCutsWhatWaits(t *testing.T) {
 	}
 	working := make(chan struct{})
 	var armed atomic.Bool
-	server, store := newServer(t, func(o *Options, eo *broker.Options) {
+	server, store := admintest.NewServer(t, func(o *admin.Options, eo *broker.Options) {
 		o.Listener = l
 		eo.Clock = func() time.Time { // asked for the time of a schema right before its commit
 			if armed.CompareAndSwap(true, false) {
@@ -141,7 +140,7 @@ func TestCloseCutsWhatWaits(t *testing.T) {
 
 func TestIdleConnectionsKeepNobodyOut(t *testing.T) {
 	server, url := serve(t)
-	for i := range 2 * server.opts.Connections {
+	for i := range 2 * server.Options.Connections {
 		c, err := net.Dial("tcp", strings.TrimPrefix(url, "http://"))
 		if err != nil {
 			t.Fatal(err)
@@ -154,7 +153,7 @@ func TestIdleConnectionsKeepNobodyOut(t *testing.T) {
 }
 
 func TestConnectionsAreBounded(t *testing.T) {
-	_, url := serve(t, func(o *Options, _ *broker.Options) { o.Connections = 2 })
+	_, url := serve(t, func(o *admin.Options, _ *broker.Options) { o.Connections = 2 })
 	address := strings.TrimPrefix(url, "http://")
 	var held []net.Conn
 	for range 2 {
@@ -196,137 +195,75 @@ func get(t *testing.T, c net.Conn) string {
 	return string(buf[:n])
 }
 
-func TestLimitedListener(t *testing.T) {
-	inner, err := net.Listen("tcp", "127.0.0.1:0")
+// At the limit, a request in progress survives, and an evicted connection's handler is canceled.
+func TestEvictionSparesCompleteRequests(t *testing.T) {
+	t.Parallel()
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	l := limit(inner, 1, &listener.LogLimiter{Log: DefaultOptions().Logger})
-	dial := func() {
-		c, err := net.Dial("tcp", inner.Addr().String())
+	s, _ := admintest.NewServer(t, func(o *admin.Options, _ *broker.Options) {
+		o.Listener, o.Connections, o.ReadTimeout = listener, 3, time.Hour
+	})
+	entered, canceled := make(chan struct{}, 4), make(chan string, 4)
+	s.Router().HandlePublic("/block/{name}", http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		if r.PathValue("name") == "complete" {
+			_, _ = io.Copy(io.Discard, r.Body)
+		}
+		entered <- struct{}{}
+		<-r.Context().Done()
+		canceled <- r.PathValue("name")
+	}))
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	var serving sync.WaitGroup
+	serving.Go(func() { _ = s.Serve(ctx) })
+	defer serving.Wait()
+	defer cancel()
+	for _, c := range []struct{ name, length, body string }{{"empty", "0", ""}, {"complete", "2", "{}"}, {"partial", "2", "{"}, {"new", "0", ""}} {
+		conn, err := net.Dial("tcp", listener.Addr().String())
 		if err != nil {
 			t.Fatal(err)
 		}
-		t.Cleanup(func() { _ = c.Close() })
+		defer conn.Close()
+		fmt.Fprintf(conn, "PUT /block/%s HTTP/1.1\r\nHost: localhost\r\nContent-Length: %s\r\n\r\n%s", c.name, c.length, c.body)
+		select {
+		case <-entered:
+		case <-ctx.Done():
+			t.Fatalf("request %q was not served", c.name)
+		}
 	}
-	dial()
-	first, err := l.Accept()
+	if name := <-canceled; name != "partial" || ctx.Err() != nil {
+		t.Errorf("request %q was canceled first (%v), want the partial one", name, ctx.Err())
+	}
+}
+func TestHealth(t *testing.T) {
+	server, store := admintest.NewServer(t)
+	if got := string(admintest.Get(t, server, "/readyz")); got != `{"healthy":true,"ready":true,"problems":[],"reasons":[]}` {
+		t.Errorf("ready: %s", got)
+	}
+	topic := admintest.OpenTopic(t, server, "persistent://public/default/t")
+	store.Fail(errors.New("disk is broken"))
+	p, err := topic.AddProducer(t.Context(), edge.ProducerOptions{Name: "p", PeerKey: 1}, inproc.Discard{}, inproc.Peer{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	dial()
-	second := make(chan error, 1)
-	var c net.Conn
-	go func() {
-		var err error
-		c, err = l.Accept()
-		second <- err
-	}()
-	select {
-	case <-second:
-		t.Fatal("a second connection is taken while the first is open")
-	default:
+	failed := make(chan error, 1)
+	p.Publish(edge.Message{Data: []byte("x"), Meta: edge.EntryMetadata{Producer: "p", Messages: 1}}, func(_ edge.Receipt, err error) { failed <- err })
+	if err := <-failed; err == nil {
+		t.Fatal("the store took a message")
 	}
-	_, _ = first.Close(), first.Close()
-	if err := <-second; err != nil {
-		t.Fatal(err)
+	var ready health.Report
+	got := admintest.Do(server, http.MethodGet, "/readyz", "", "")
+	if err := json.Unmarshal(got.Body.Bytes(), &ready); err != nil || got.Code != http.StatusServiceUnavailable || ready.Ready || len(ready.Reasons) == 0 {
+		t.Errorf("unready: %d %s", got.Code, got.Body)
 	}
-	third := make(chan error, 1)
-	go func() {
-		_, err := l.Accept()
-		third <- err
-	}()
-	_, _ = l.Close(), l.Close()
-	if err := <-third; !errors.Is(err, net.ErrClosed) {
-		t.Errorf("accept after close: %v", err)
-	}
-	_ = c.Close()
-}
-
-func TestMethodsAndPaths(t *testing.T) {
-	server, _ := newServer(t)
-	for _, test := range []struct {
-		method, path string
-		status       int
-		allow        string
-	}{
-		{"DELETE", "/admin/v2/brokers/health", 405, "GET, HEAD"},
-		{"GET", "/admin/v2/persistent/a/b/c/unload", 405, "PUT"},
-		{"PATCH", "/admin/v2/tenants/x", 405, "DELETE, GET, HEAD, POST, PUT"},
-		{"PUT", "/metrics", 405, "GET, HEAD"},
-		{"GET", "/", 200, ""},
-		{"POST", "/", 405, "GET, HEAD"},
-		{"GET", "/dashboard/", 404, ""},
-		{"GET", "/admin/v2//tenants", 404, ""},
-		{"GET", "/admin/v2/./tenants", 404, ""},
-		{"GET", "/admin/v2/x/../tenants", 404, ""},
-		{"GET", "/admin/v2/%74enants", 200, ""},
-		{"GET", "/admin/v2/tenants//", 404, ""},
-		{"GET", "/admin/v2/namespaces/public/default/retention", 200, ""},
-		{"GET", "/admin/v2/namespaces/public/default/none", 404, ""},
-		{"GET", "/admin/v2/persistent/public/default/t/" + strings.Repeat("x/", 1000), 404, ""},
-		{"GET", "/admin/v2/brokers/internal-configuration", 404, ""},
-		{"GET", "/admin/v3/functions/public/default", 404, ""},
-	} {
-		got := ask(server, test.method, test.path, "", "")
-		if got.Code != test.status || got.Header().Get("Allow") != test.allow {
-			t.Errorf("%s %.60s: %d with Allow %q, want %d with %q", test.method, test.path, got.Code, got.Header().Get("Allow"), test.status, test.allow)
-		}
-		if test.status != 200 && !isReason(got.Body.Bytes()) {
-			t.Errorf("%s %.60s: %s", test.method, test.path, got.Body)
+	for _, path := range []string{"/admin/v2/brokers/health", "/admin/v2/brokers/ready"} {
+		if got := admintest.Do(server, http.MethodGet, path, "", ""); got.Code != http.StatusServiceUnavailable || !strings.Contains(got.Body.String(), `{"reason":"`) {
+			t.Errorf("%s: %d %s", path, got.Code, got.Body)
 		}
 	}
-	r := httptest.NewRequest("OPTIONS", "/", nil)
-	r.URL.Path, r.RequestURI = "*", "*"
-	w := httptest.NewRecorder()
-	if server.ServeHTTP(w, r); w.Code != 404 {
-		t.Errorf("OPTIONS *: %d", w.Code)
+	if got := string(admintest.Get(t, server, "/healthz")); got != `{"alive":true}` {
+		t.Errorf("alive: %s", got)
 	}
-}
-
-func isReason(body []byte) bool {
-	var r map[string]string
-	return json.Unmarshal(body, &r) == nil && len(r) == 1 && r["reason"] != ""
-}
-
-func TestRequestTakesTooLong(t *testing.T) {
-	server, store := newServer(t, func(o *Options, _ *broker.Options) { o.RequestTimeout = time.Millisecond })
-	store.Hold()
-	defer store.Release()
-	got := ask(server, http.MethodPut, "/admin/v2/namespaces/public/slow", "", "")
-	if got.Code != http.StatusServiceUnavailable || !strings.Contains(got.Body.String(), "too long") {
-		t.Errorf("%d %s", got.Code, got.Body)
-	}
-}
-
-// logged keeps what is logged.
-type logged struct {
-	slog.Handler
-	mu   sync.Mutex
-	seen []string
-}
-
-func (l *logged) Enabled(context.Context, slog.Level) bool { return true }
-
-func (l *logged) Handle(_ context.Context, r slog.Record) error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.seen = append(l.seen, fmt.Sprint(r.Level, " ", r.Message))
-	return nil
-}
-
-func TestWhatIsLogged(t *testing.T) {
-	log := &logged{}
-	server, _ := newServer(t, func(o *Options, _ *broker.Options) {
-		o.Logger = slog.New(log)
-		o.Sections = func() Sections { return Sections{Uplink: &api.Status{Rate: math.NaN()}} } // not encodable
-	})
-	ask(server, http.MethodGet, "/admin/v2/tenants", "", "")
-	ask(server, http.MethodGet, "/admin/v2/tenants/nobody", "", "")
-	ask(server, http.MethodPut, "/admin/v2/tenants/t", "", "{broken")
-	ask(server, http.MethodPut, "/admin/v2/namespaces/public/n", "", "")
-	ask(server, http.MethodGet, StatusPath, "", "")
-	if want := []string{"DEBUG admin request refused", "WARN admin request refused", "INFO admin request", "WARN admin request failed"}; !slices.Equal(log.seen, want) {
-		t.Errorf("logged %v, want %v", log.seen, want)
-	}
+	store.Fail(nil)
 }

@@ -1,4 +1,4 @@
-package admin
+package admin_test
 
 import (
 	"bufio"
@@ -16,6 +16,8 @@ import (
 	"strings"
 	"testing"
 
+	"wayside/edge/admin"
+	"wayside/edge/admin/internal/admintest"
 	"wayside/edge/broker"
 )
 
@@ -47,13 +49,13 @@ type exchange struct {
 var update = flag.Bool("update", false, "write the broker's own answers into the transcripts, to be reviewed as a diff")
 
 func runTranscript(t *testing.T, file string) {
-	server, _ := newServer(t, func(_ *Options, eo *broker.Options) { eo.Deduplication = true }) // as it was there
+	server, _ := admintest.NewServer(t, func(_ *admin.Options, eo *broker.Options) { eo.Deduplication = true }) // as it was there
 	if *update {
 		rewrite(t, server, file)
 		return
 	}
 	for _, x := range readTranscript(t, file) {
-		got := ask(server, x.method, x.path, x.kind, x.body)
+		got := admintest.Do(server, x.method, x.path, x.kind, x.body)
 		name := fmt.Sprintf("%s:%d: %s %s %s", file, x.line, x.method, x.path, x.body)
 		if strconv.Itoa(got.Code) != x.status {
 			t.Errorf("%s\n got %d %s\nwant %s %s", name, got.Code, got.Body, x.status, x.answer)
@@ -63,20 +65,6 @@ func runTranscript(t *testing.T, file string) {
 			t.Errorf("%s: %s\n got %s\nwant %s", name, why, got.Body, x.answer)
 		}
 	}
-}
-
-// ask sends one request the way a client does that named the broker broker.test:8080.
-func ask(h http.Handler, method, path, kind, body string) *httptest.ResponseRecorder {
-	r := httptest.NewRequest(method, "http://broker.test:8080"+path, strings.NewReader(body))
-	if kind == "" && body != "" {
-		kind = "application/json"
-	}
-	if kind != "" {
-		r.Header.Set("Content-Type", kind)
-	}
-	w := httptest.NewRecorder()
-	h.ServeHTTP(w, r)
-	return w
 }
 
 var requestLine = regexp.MustCompile(`^> (\S+) (\S+)(?: \[([a-z][a-z]*/[^\]]*)\])?(?: (.*))?$`)
@@ -115,7 +103,7 @@ func readTranscript(t testing.TB, file string) []exchange {
 var changing = regexp.MustCompile(`"(timestamp|ledgerId)":\d+`)
 
 // rewrite asks everything and notes the answers that differ.
-func rewrite(t *testing.T, server *Server, file string) {
+func rewrite(t *testing.T, server *admintest.Server, file string) {
 	raw, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
@@ -127,7 +115,7 @@ func rewrite(t *testing.T, server *Server, file string) {
 	exchanges := readTranscript(t, file)
 	own := map[int]string{}
 	for _, x := range exchanges {
-		got := ask(server, x.method, x.path, x.kind, x.body)
+		got := admintest.Do(server, x.method, x.path, x.kind, x.body)
 		if strconv.Itoa(got.Code) != x.status || compare(x, got) != "" {
 			body := changing.ReplaceAllString(got.Body.String(), `"$1":"*"`)
 			own[x.line] = strings.TrimSpace(fmt.Sprintf("= %d %s", got.Code, body))

@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"strings"
 
+	"wayside/edge/admin/rest"
 	"wayside/uplink/api"
 )
 
@@ -21,22 +22,22 @@ type Uplink interface {
 }
 
 // Refuse is an error whose sentence a person reads, answered with 409.
-func Refuse(reason string) error { return &refusal{status: http.StatusConflict, reason: reason} }
+func Refuse(reason string) error { return rest.Errorf(http.StatusConflict, "%s", reason) }
 
 func (s *Server) uplinkRoutes() {
 	u := s.opts.Uplink
 	if u == nil {
 		return
 	}
-	s.handle("GET "+api.Path+"/routes", func(*http.Request) (any, error) { return u.Routes() })
+	s.router.Handle("GET "+api.Path+"/routes", rest.Superuser, func(*http.Request) (any, error) { return u.Routes() })
 	s.uplinkPost("pause", func(ctx context.Context, r *api.Request) (any, error) { return nil, u.Pause(ctx, r.Route) }, "route")
 	s.uplinkPost("resume", func(ctx context.Context, r *api.Request) (any, error) { return nil, u.Resume(ctx, r.Route) }, "route")
 	s.uplinkPost("rate", func(_ context.Context, r *api.Request) (any, error) {
 		if r.Rate == nil {
-			return nil, refuse(http.StatusBadRequest, `Body needs "rate" in bytes per second, 0 for no limit`)
+			return nil, rest.Errorf(http.StatusBadRequest, `Body needs "rate" in bytes per second, 0 for no limit`)
 		}
 		if *r.Rate < 0 {
-			return nil, refuse(http.StatusPreconditionFailed, "A rate is not negative")
+			return nil, rest.Errorf(http.StatusPreconditionFailed, "A rate is not negative")
 		}
 		return nil, u.SetRate(*r.Rate)
 	}, "rate")
@@ -45,7 +46,7 @@ func (s *Server) uplinkRoutes() {
 	})
 	s.uplinkPost("routes/delete", func(ctx context.Context, r *api.Request) (any, error) { return u.Forget(ctx, r.Route) }, "route")
 	s.uplinkPost("trust-clock", func(context.Context, *api.Request) (any, error) {
-		if r := s.broker.Clock().Trust(); !r.Trusted {
+		if r := s.backend.Broker.Clock().Trust(); !r.Trusted {
 			return nil, Refuse(r.Reason)
 		}
 		return nil, nil
@@ -54,9 +55,9 @@ func (s *Server) uplinkRoutes() {
 }
 
 func (s *Server) uplinkPost(what string, do func(context.Context, *api.Request) (any, error), members ...string) {
-	s.handle("POST "+api.Path+"/"+what, func(r *http.Request) (any, error) {
+	s.router.Handle("POST "+api.Path+"/"+what, rest.Superuser, func(r *http.Request) (any, error) {
 		var request api.Request
-		if err := strictBody(r, &request, members...); err != nil {
+		if err := rest.DecodeStrict(r, &request, members...); err != nil {
 			return nil, err
 		}
 		return do(r.Context(), &request)
@@ -65,5 +66,5 @@ func (s *Server) uplinkPost(what string, do func(context.Context, *api.Request) 
 
 // Unprocessable is an error that is answered with 422 and one line for each problem.
 func Unprocessable(problems []string) error {
-	return refuse(http.StatusUnprocessableEntity, "%s", strings.Join(problems, "\n"))
+	return rest.Errorf(http.StatusUnprocessableEntity, "%s", strings.Join(problems, "\n"))
 }

@@ -1,4 +1,4 @@
-package admin
+package admin_test
 
 import (
 	"context"
@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 
+	"wayside/edge/admin"
+	"wayside/edge/admin/internal/admintest"
 	"wayside/edge/broker"
 	"wayside/uplink/api"
 )
@@ -29,7 +31,7 @@ func (f *fakeUplink) Pause(_ context.Context, route string) error {
 	return nil
 }
 
-func (f *fakeUplink) Resume(context.Context, string) error { return Refuse("no route b") }
+func (f *fakeUplink) Resume(context.Context, string) error { return admin.Refuse("no route b") }
 
 func (f *fakeUplink) SetRate(rate int64) error {
 	f.rate = rate
@@ -41,7 +43,7 @@ func (f *fakeUplink) Reload(context.Context) (api.ReloadResult, error) {
 		return api.ReloadResult{}, errors.New("odd")
 	}
 	if f.wrong != nil {
-		return api.ReloadResult{}, Unprocessable(f.wrong)
+		return api.ReloadResult{}, admin.Unprocessable(f.wrong)
 	}
 	return api.ReloadResult{From: "f", Waiting: []string{"k"}}, nil
 }
@@ -70,7 +72,7 @@ func (f *fakeUplink) Forget(_ context.Context, route string) (api.OrphanedRoute,
 
 func TestUplink(t *testing.T) {
 	fake := &fakeUplink{}
-	s, _ := newServer(t, func(o *Options, _ *broker.Options) { o.Uplink = fake })
+	s, _ := admintest.NewServer(t, func(o *admin.Options, _ *broker.Options) { o.Uplink = fake })
 	ask := func(method, path, body string, status int, want string) {
 		t.Helper()
 		w := httptest.NewRecorder()

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"wayside/cmd/wayside/internal/exit"
-	"wayside/edge/admin"
+	"wayside/edge/admin/console"
 	"wayside/uplink/api"
 )
 
@@ -81,7 +81,7 @@ func (c *Client) Do(ctx context.Context, method, path string, body io.Reader) (s
 func (c *Client) Status(ctx context.Context) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, ReadTimeout)
 	defer cancel()
-	status, raw, err := c.Do(ctx, http.MethodGet, admin.StatusPath, nil)
+	status, raw, err := c.Do(ctx, http.MethodGet, console.StatusPath, nil)
 	if err == nil && status != http.StatusOK {
 		err = unexpectedStatus(c.URL, status)
 	}
@@ -121,10 +121,10 @@ func (c *Client) Call(ctx context.Context, method, path string, body []byte, res
 }
 
 // Backup starts (POST), polls (GET) or cancels (DELETE) a backup and returns its status.
-func (c *Client) Backup(ctx context.Context, method string, body []byte) (s admin.BackupStatus, err error) {
+func (c *Client) Backup(ctx context.Context, method string, body []byte) (s console.BackupStatus, err error) {
 	ctx, cancel := context.WithTimeout(ctx, ReadTimeout)
 	defer cancel()
-	status, raw, err := c.Do(ctx, method, admin.BackupPath, bytes.NewReader(body))
+	status, raw, err := c.Do(ctx, method, console.BackupPath, bytes.NewReader(body))
 	if err != nil {
 		return s, err
 	}

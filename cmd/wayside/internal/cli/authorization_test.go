@@ -14,7 +14,7 @@ import (
 
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/exit"
-	"wayside/edge/admin"
+	"wayside/edge/admin/console"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
@@ -444,22 +444,22 @@ func TestDashboardReflectsRolePermissions(t *testing.T) {
 	g := serveWithAuth(t)
 	for role, want := range map[string]struct {
 		topics int
-		access admin.Access
+		access console.Access
 	}{
-		"other": {0, admin.Access{}},
-		"maker": {1, admin.Access{Produce: true}},
-		"taker": {1, admin.Access{Consume: true}},
-		"boss":  {1, admin.Access{Produce: true, Consume: true}},
-		"root":  {1, admin.Access{Produce: true, Consume: true, Super: true}},
+		"other": {0, console.Access{}},
+		"maker": {1, console.Access{Produce: true}},
+		"taker": {1, console.Access{Consume: true}},
+		"boss":  {1, console.Access{Produce: true, Consume: true}},
+		"root":  {1, console.Access{Produce: true, Consume: true, Super: true}},
 	} {
 		want.access.Asked, want.access.Role = true, role
-		var page admin.TopicPage
-		status, text := g.request(role, "GET "+admin.TopicPagePath)
+		var page console.TopicPage
+		status, text := g.request(role, "GET "+console.TopicPagePath)
 		if err := json.Unmarshal([]byte(text), &page); err != nil || status != 200 || page.Total != want.topics || len(page.Topics) != want.topics {
 			t.Errorf("%s sees %s, want %d topics", role, text, want.topics)
 		}
-		var access admin.Access
-		status, text = g.request(role, "GET "+admin.AccessPath+"?topic=persistent://plant/line/t")
+		var access console.Access
+		status, text = g.request(role, "GET "+console.AccessPath+"?topic=persistent://plant/line/t")
 		if err := json.Unmarshal([]byte(text), &access); err != nil || status != 200 || access != want.access {
 			t.Errorf("%s may %s, want %+v", role, text, want.access)
 		}

@@ -17,7 +17,7 @@ import (
 
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/exit"
-	"wayside/edge/admin"
+	"wayside/edge/admin/console"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
 )
@@ -164,7 +164,7 @@ func TestSecretsNeverAppearInOutput(t *testing.T) {
 		g := &authBroker{start(t, env, args...).ready(), map[string]string{"root": root, "wrong": root + secretMarker}}
 		said := fmt.Sprintln(run(t, "", "produce", "t", "-m", "x", "--url", g.url, "--token-file", file("root", root)))
 		cmdtest.Eventually(t, "the cloud refuses", func() bool {
-			_, status := g.request("root", "GET "+admin.StatusPath)
+			_, status := g.request("root", "GET "+console.StatusPath)
 			return strings.Contains(status, `"state":"refused"`)
 		})
 		for method, data := range map[string]string{"token": root + secretMarker, "basic": password, "other": secretMarker} {
@@ -175,7 +175,7 @@ func TestSecretsNeverAppearInOutput(t *testing.T) {
 			said += g.roundTrip(p, &pulsarpb.CommandConnect{ClientVersion: new("x"), AuthMethodName: &method, AuthData: []byte(data)})
 			_ = p.Close()
 		}
-		for _, path := range []string{admin.StatusPath, "/readyz", "/metrics", "/admin/v2/brokers/configuration/runtime", "/admin/v2/persistent/public/default/t/stats"} {
+		for _, path := range []string{console.StatusPath, "/readyz", "/metrics", "/admin/v2/brokers/configuration/runtime", "/admin/v2/persistent/public/default/t/stats"} {
 			said += fmt.Sprintln(g.request("root", "GET "+path)) + fmt.Sprintln(g.request("wrong", "GET "+path))
 		}
 		for _, words := range [][]string{{"config", "show"}, {"doctor"}} {

@@ -14,7 +14,7 @@ import (
 
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/exit"
-	"wayside/edge/admin"
+	"wayside/edge/admin/console"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
 )
@@ -201,8 +201,8 @@ func TestOfflineSubscriptionDoesNotSlowOthers(t *testing.T) {
 // wantPoolsWithinLimits fails if a share of memory is larger than it may be.
 func (b *testBroker) wantPoolsWithinLimits() {
 	b.t.Helper()
-	var st admin.Status
-	b.getJSON(admin.StatusPath, &st)
+	var st console.Status
+	b.getJSON(console.StatusPath, &st)
 	for _, s := range st.Memory.Shares {
 		if s.Used > s.Limit {
 			b.t.Errorf("%s: %d bytes are taken of %d", s.Name, s.Used, s.Limit)

@@ -14,7 +14,8 @@ import (
 
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/exit"
-	"wayside/edge/admin"
+	"wayside/edge/admin/console"
+	"wayside/edge/admin/health"
 )
 
 // PL-01: after outages the whole store file reads as zero bytes and the broker refuses to
@@ -51,7 +52,7 @@ func TestCorruptDataFileIsQuarantinedAndLoggedOnce(t *testing.T) {
 			if len(told) != 1 || !strings.Contains(told[0], filepath.Base(aside[0])) || !strings.Contains(told[0], "lost") && !strings.Contains(told[0], "starts empty") {
 				t.Errorf("it says %q", told)
 			}
-			var ready admin.Health
+			var ready health.Report
 			b.getJSON("/readyz", &ready)
 			if !ready.Ready || !strings.Contains(strings.Join(ready.Reasons, "\n"), filepath.Base(aside[0])) || b.metric("wayside_store_recovery_notes") == "0" {
 				t.Errorf("readyz %+v, metric %s", ready, b.metric("wayside_store_recovery_notes"))
@@ -211,7 +212,7 @@ func TestDamagedPageCostsOnlyItsTopicAndIsReported(t *testing.T) {
 	})
 
 	b = serve(t, dir, settings...)
-	var status admin.Status
+	var status console.Status
 	if err := json.Unmarshal([]byte(run(t, "", "status", "--json", "--admin", b.admin).stdout), &status); err != nil {
 		t.Fatal(err)
 	}

@@ -14,7 +14,7 @@ import (
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/exit"
-	"wayside/edge/admin"
+	"wayside/edge/admin/console"
 	"wayside/uplink/api"
 )
 
@@ -164,7 +164,7 @@ func edgeIDOf(t *testing.T, dir string, args ...string) string {
 	t.Helper()
 	b := serve(t, dir, args...)
 	defer b.stop()
-	var data admin.DataDirStatus
+	var data console.DataDirStatus
 	statusSection(t, b, "data", &data)
 	return data.EdgeID
 }

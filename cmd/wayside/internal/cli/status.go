@@ -17,7 +17,8 @@ import (
 	"wayside/cmd/wayside/internal/tty"
 	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
-	"wayside/edge/admin"
+	"wayside/edge/admin/console"
+	"wayside/edge/admin/health"
 )
 
 func (a *App) statusCommand() *cobra.Command {
@@ -43,7 +44,7 @@ func (a *App) acknowledgeCommand() *cobra.Command {
 	}
 	return a.adminCommand(c, func(ctx context.Context, client *adminclient.Client, _ []string) error {
 		var cleared edge.Problems
-		if err := client.Call(ctx, http.MethodPost, admin.AcknowledgePath, nil, &cleared); err != nil {
+		if err := client.Call(ctx, http.MethodPost, health.AcknowledgePath, nil, &cleared); err != nil {
 			return err
 		}
 		fmt.Fprintln(a.Stdout, units.Count(len(cleared), "incident"), "acknowledged")
@@ -58,7 +59,7 @@ func (a *App) status(ctx context.Context, client *adminclient.Client, asJSON boo
 	if err != nil {
 		return err
 	}
-	var s admin.Status
+	var s console.Status
 	if err := json.Unmarshal(raw, &s); err != nil {
 		return exit.New(exit.Unreachable, "no status of a Wayside", url, err.Error())
 	}
@@ -83,7 +84,7 @@ func (p printer) line(name, format string, args ...any) {
 }
 
 // header says who answers and whether all is well.
-func (p printer) header(url string, s *admin.Status) {
+func (p printer) header(url string, s *console.Status) {
 	p.line("wayside", "%s at %s, up %v", s.Version, url, time.Duration(s.UptimeSeconds)*time.Second)
 	if s.Healthy {
 		p.line("health", "healthy")
@@ -102,7 +103,7 @@ func (p printer) problems(problems edge.Problems) {
 	}
 }
 
-func (p printer) clients(t admin.TopicSummary) {
+func (p printer) clients(t console.TopicSummary) {
 	clients := ""
 	if t.Clients >= 0 {
 		clients = units.Count(t.Clients, "connection") + ", "
@@ -110,7 +111,7 @@ func (p printer) clients(t admin.TopicSummary) {
 	p.line("clients", "%s%s, %s", clients, units.Count(t.Producers, "producer"), units.Count(t.Consumers, "consumer"))
 }
 
-func (p printer) status(url string, s *admin.Status) {
+func (p printer) status(url string, s *console.Status) {
 	p.header(url, s)
 	t := s.Topics
 	p.line("topics", "%s, %d open, %s", units.Count(t.Count, "topic"), t.Open, units.Count(t.Subscriptions, "subscription"))
@@ -125,7 +126,7 @@ func (p printer) status(url string, s *admin.Status) {
 	p.dataDir(s.Sections.Data)
 }
 
-func (p printer) dataDir(d *admin.DataDirStatus) {
+func (p printer) dataDir(d *console.DataDirStatus) {
 	if d == nil {
 		return
 	}
@@ -138,7 +139,7 @@ func (p printer) dataDir(d *admin.DataDirStatus) {
 	}
 }
 
-func (p printer) backlog(t admin.TopicSummary) {
+func (p printer) backlog(t console.TopicSummary) {
 	p.line("backlog", "%s", units.HumanBytes(t.BacklogBytes))
 	for _, topic := range t.Largest {
 		p.line("", "%10s  %s, %s", units.HumanBytes(topic.BacklogBytes), topic.Name, units.Count(topic.Subscriptions, "subscription"))
@@ -148,7 +149,7 @@ func (p printer) backlog(t admin.TopicSummary) {
 	}
 }
 
-func (p printer) disk(d admin.DiskSummary) {
+func (p printer) disk(d console.DiskSummary) {
 	quota := ""
 	if d.Quota > 0 {
 		quota = fmt.Sprintf(" of %s quota (%.0f %%)", units.HumanBytes(d.Quota), 100*float64(d.LiveBytes)/float64(d.Quota))
@@ -159,7 +160,7 @@ func (p printer) disk(d admin.DiskSummary) {
 	}
 }
 
-func describeFlashLife(r *admin.DataDirStatus) string {
+func describeFlashLife(r *console.DataDirStatus) string {
 	lasts := fmt.Sprintf("%.1f years", r.Years)
 	if r.Years >= 20 {
 		lasts = "over 20 years"

@@ -15,7 +15,7 @@ import (
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/edge"
-	"wayside/edge/admin"
+	"wayside/edge/admin/console"
 	"wayside/uplink"
 	"wayside/uplink/api"
 )
@@ -37,16 +37,16 @@ func TestStatusDegraded(t *testing.T) {
 	refused := api.Status{URL: "pulsar://cloud:6650", EdgeID: "pump-7", State: "refused", Reason: "the token is not accepted", Topics: []api.TopicStatus{
 		{Topic: "persistent://a/b/c", Target: "persistent://a/b/d", State: "refused", Backlog: 3, OldestAge: 7200, Rate: 2048, BacklogBytes: 4096, Drain: 2, RetrySeconds: 12, DeadLetters: 1},
 	}, Omitted: 4}
-	degraded := func(reasons ...string) (s admin.Status) {
+	degraded := func(reasons ...string) (s console.Status) {
 		for _, r := range reasons {
 			s.Problems.Add("code", edge.SeverityWarning, "%s", r)
 		}
 		s.Reasons = reasons
 		return s
 	}
-	full := admin.DataDirStatus{Path: "/data", FileSystem: "tmpfs", Warnings: []string{"everything is lost"}}
+	full := console.DataDirStatus{Path: "/data", FileSystem: "tmpfs", Warnings: []string{"everything is lost"}}
 	for _, c := range []struct {
-		status         admin.Status
+		status         console.Status
 		uplink         api.Status
 		stdout, stderr string
 	}{
@@ -58,9 +58,9 @@ func TestStatusDegraded(t *testing.T) {
 		},
 		{degraded("x"), api.Status{State: "off"}, "data     /data on tmpfs, 0 B free\n         WARNING: everything is lost\n", "x\n"},
 	} {
-		c.status.Sections = admin.Sections{Uplink: &c.uplink, Data: &full}
+		c.status.Sections = console.Sections{Uplink: &c.uplink, Data: &full}
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			if r.URL.Path != admin.StatusPath {
+			if r.URL.Path != console.StatusPath {
 				http.NotFound(w, r)
 				return
 			}
@@ -145,11 +145,11 @@ func TestLagsCountMessagesNotBatches(t *testing.T) {
 	}
 	run(t, "", "consume", "t", "-s", "local", "-n", "103", "--url", b.url).want(t, exit.OK, anything, "")
 	var s struct {
-		Topics   admin.TopicSummary
+		Topics   console.TopicSummary
 		Sections struct{ Uplink api.Status }
 	}
 	cmdtest.Eventually(t, "the uplink counts its backlog", func() bool {
-		b.getJSON(admin.StatusPath, &s)
+		b.getJSON(console.StatusPath, &s)
 		return s.Sections.Uplink.Backlog == 112
 	})
 	if len(s.Topics.Lags) != 2 {
@@ -173,7 +173,7 @@ func TestLagsCountMessagesNotBatches(t *testing.T) {
 func TestFlashLifeText(t *testing.T) {
 	for years, want := range map[float64]string{5.48: "5.5 years", 70.1: "over 20 years"} {
 		want = "4.0 GiB written a day by all programs: a card that bears 1.0 TiB lasts " + want
-		if got := describeFlashLife(&admin.DataDirStatus{PerDay: 4 << 30, Endurance: 1 << 40, Years: years}); got != want {
+		if got := describeFlashLife(&console.DataDirStatus{PerDay: 4 << 30, Endurance: 1 << 40, Years: years}); got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}

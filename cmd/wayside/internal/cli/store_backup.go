@@ -17,7 +17,7 @@ import (
 	"wayside/cmd/wayside/internal/host"
 	"wayside/cmd/wayside/internal/tty"
 	"wayside/cmd/wayside/internal/units"
-	"wayside/edge/admin"
+	"wayside/edge/admin/console"
 )
 
 type backupFlags struct {
@@ -66,7 +66,7 @@ func (a *App) storeBackup(c *cobra.Command, f *backupFlags, args []string) error
 		if !filepath.IsAbs(f.to) {
 			return exit.New(exit.Usage, "wrong usage", "--to "+f.to, "write an absolute path on the broker's machine")
 		}
-		return a.backupOnline(ctx, adminclient.New(f.admin, a.credentials), admin.BackupRequest{To: f.to, Rate: rate})
+		return a.backupOnline(ctx, adminclient.New(f.admin, a.credentials), console.BackupRequest{To: f.to, Rate: rate})
 	}
 	target, err := filepath.Abs(f.to)
 	if err != nil {
@@ -103,14 +103,14 @@ func backupError(d *host.DataDir, target string, err error) error {
 const backupPollInterval = 500 * time.Millisecond
 
 // backupOnline has a running broker make a backup and waits for it. A signal gives it up.
-func (a *App) backupOnline(ctx context.Context, client *adminclient.Client, r admin.BackupRequest) error {
+func (a *App) backupOnline(ctx context.Context, client *adminclient.Client, r console.BackupRequest) error {
 	request, err := json.Marshal(r)
 	if err != nil {
 		return exit.New(exit.Failure, "cannot ask for a backup", client.URL, err.Error())
 	}
 	// A signal does not cut this question off: whose backup it would give up is known behind the answer only.
 	s, err := client.Backup(context.WithoutCancel(ctx), http.MethodPost, request)
-	running := func() bool { return err == nil && s.State == admin.BackupRunning }
+	running := func() bool { return err == nil && s.State == console.BackupRunning }
 	start, bar := running(), tty.StartProgress(a.Stderr, "backup")
 	for running() {
 		bar.Set(s.Copied, s.Total)
@@ -123,7 +123,7 @@ func (a *App) backupOnline(ctx context.Context, client *adminclient.Client, r ad
 		return cancelBackup(ctx, client, r.To)
 	case err != nil:
 		return err
-	case s.State != admin.BackupDone || s.To != r.To:
+	case s.State != console.BackupDone || s.To != r.To:
 		return exit.New(exit.Failure, "the broker made no backup", r.To, s.Error)
 	}
 	fmt.Fprintf(a.Stdout, "%s: backup of the broker at %s, %s copied\n", r.To, client.URL, units.HumanBytes(s.Copied))

@@ -16,7 +16,7 @@ import (
 	"wayside/cmd/wayside/internal/adminclient"
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/exit"
-	"wayside/edge/admin"
+	"wayside/edge/admin/console"
 )
 
 // populatedDataDir is the data directory of a stopped broker with some messages.
@@ -137,8 +137,8 @@ func TestBackupOfARunningBroker(t *testing.T) {
 	other.stop()
 
 	slow := start(t, cmdtest.Env(), append(backup, filepath.Join(dir, "slow"), "--rate", "1")...)
-	status := func() (s admin.BackupStatus) {
-		response, err := http.Get(b.admin + admin.BackupPath)
+	status := func() (s console.BackupStatus) {
+		response, err := http.Get(b.admin + console.BackupPath)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -150,7 +150,7 @@ func TestBackupOfARunningBroker(t *testing.T) {
 	}
 	until := func(running bool) {
 		t.Helper()
-		for end := time.Now().Add(cmdtest.Timeout); (status().State == admin.BackupRunning) != running; {
+		for end := time.Now().Add(cmdtest.Timeout); (status().State == console.BackupRunning) != running; {
 			if time.Now().After(end) {
 				t.Fatalf("still %+v", status())
 			}
@@ -182,12 +182,12 @@ func TestEarlySignalCancelsBackup(t *testing.T) {
 	var asked []string
 	broker := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		asked = append(asked, r.Method)
-		json.NewEncoder(w).Encode(admin.BackupStatus{State: admin.BackupRunning, To: "/b"})
+		json.NewEncoder(w).Encode(console.BackupStatus{State: console.BackupRunning, To: "/b"})
 	}))
 	defer broker.Close()
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	err := (&App{}).backupOnline(ctx, adminclient.New(broker.URL, adminclient.Credentials{}), admin.BackupRequest{To: "/b"})
+	err := (&App{}).backupOnline(ctx, adminclient.New(broker.URL, adminclient.Credentials{}), console.BackupRequest{To: "/b"})
 	if got := strings.Join(asked, " "); got != "POST DELETE" || err == nil {
 		t.Errorf("the broker was asked %q, then %v", got, err)
 	}

@@ -15,7 +15,7 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/tty"
 	"wayside/cmd/wayside/internal/units"
-	"wayside/edge/admin"
+	"wayside/edge/admin/console"
 )
 
 // topInterval is between two screens, more on a line that takes longer for one.
@@ -79,7 +79,7 @@ func (a *App) top(ctx context.Context, client *adminclient.Client, frames int) (
 type snapshot struct {
 	url        string
 	time       time.Time
-	status     admin.Status
+	status     console.Status
 	fetchError string // why there is no newer one
 }
 
@@ -104,8 +104,8 @@ func (l *snapshot) lines(before *snapshot, width, height int) []string {
 		w.line("", "%s", l.fetchError)
 	}
 	w.header(l.url, &l.status)
-	w.line("in", "%s", l.rate(before, func(t *admin.TopicSummary) (int64, int64) { return t.MessagesIn, t.BytesIn }))
-	w.line("out", "%s", l.rate(before, func(t *admin.TopicSummary) (int64, int64) { return t.MessagesOut, t.BytesOut }))
+	w.line("in", "%s", l.rate(before, func(t *console.TopicSummary) (int64, int64) { return t.MessagesIn, t.BytesIn }))
+	w.line("out", "%s", l.rate(before, func(t *console.TopicSummary) (int64, int64) { return t.MessagesOut, t.BytesOut }))
 	w.clients(l.status.Topics)
 	w.disk(l.status.Disk)
 	if up := l.status.Sections.Uplink; up != nil {
@@ -129,7 +129,7 @@ func (l *snapshot) lines(before *snapshot, width, height int) []string {
 }
 
 // rate is what was counted since the look before, per second.
-func (l *snapshot) rate(before *snapshot, of func(*admin.TopicSummary) (messages, bytes int64)) string {
+func (l *snapshot) rate(before *snapshot, of func(*console.TopicSummary) (messages, bytes int64)) string {
 	messages, bytes := of(&l.status.Topics)
 	if before == nil || l.time.Sub(before.time) <= 0 {
 		return fmt.Sprintf("%d messages since the start (%s)", messages, units.HumanBytes(bytes))

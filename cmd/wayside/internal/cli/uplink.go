@@ -14,7 +14,7 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/tty"
 	"wayside/cmd/wayside/internal/units"
-	"wayside/edge/admin"
+	"wayside/edge/admin/console"
 	"wayside/uplink/api"
 )
 
@@ -169,7 +169,7 @@ func (a *App) uplinkWaitCommand() *cobra.Command {
 
 func awaitDrain(ctx context.Context, client *adminclient.Client, bar *tty.Progress) (*api.Status, error) {
 	for limit := int64(0); ; sleep(ctx, drainPollInterval) {
-		var s admin.Status
+		var s console.Status
 		raw, err := client.Status(ctx)
 		decodeErr := json.Unmarshal(raw, &s)
 		r := s.Sections.Uplink

@@ -12,7 +12,7 @@ import (
 
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/exit"
-	"wayside/edge/admin"
+	"wayside/edge/admin/console"
 	"wayside/uplink/api"
 )
 
@@ -256,7 +256,7 @@ func TestRouteMistakesAreDiagnosed(t *testing.T) {
 	// Each reload is a try, and each try makes the next pause longer: up to minutes.
 	cmdtest.Eventually(t, "a long pause", func() bool {
 		var s struct{ Sections struct{ Uplink api.Status } }
-		b.getJSON(admin.StatusPath, &s)
+		b.getJSON(console.StatusPath, &s)
 		if s.Sections.Uplink.Topics[0].RetrySeconds > 2*cmdtest.Timeout.Seconds() {
 			return true
 		}

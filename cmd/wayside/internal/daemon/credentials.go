@@ -8,16 +8,16 @@ import (
 
 	"wayside/cmd/wayside/internal/creds"
 	"wayside/cmd/wayside/internal/exit"
-	"wayside/edge/admin"
+	"wayside/edge/admin/metrics"
 	"wayside/uplink"
 )
 
-var certificateExpiry = &admin.Family{
+var certificateExpiry = &metrics.Family{
 	Name: "wayside_certificate_expiry_timestamp_seconds", Help: "When the certificate that clients are shown ends, seconds since 1970.", Plain: true,
 }
 
-func (s *server) certificateCollector() admin.Collector {
-	return admin.Collector{Families: []*admin.Family{certificateExpiry}, Collect: func(to *admin.Scrape) {
+func (s *server) certificateCollector() metrics.Collector {
+	return metrics.Collector{Families: []*metrics.Family{certificateExpiry}, Collect: func(to *metrics.Scrape) {
 		if c := s.inbound.Certificate(); c != nil {
 			to.Put(certificateExpiry, float64(c.NotAfter.Unix()))
 		}

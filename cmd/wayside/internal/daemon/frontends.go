@@ -9,6 +9,7 @@ import (
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/host"
 	"wayside/edge/admin"
+	"wayside/edge/admin/console"
 	"wayside/edge/pulsar"
 )
 
@@ -83,7 +84,7 @@ func (s *server) startAdmin(clients *pulsar.Server) error {
 	o := admin.DefaultOptions()
 	o.Listener, o.TLSListener, o.Secure = s.listeners.admin, s.listeners.adminTLS, s.wrapTLS
 	o.Broker, o.Logger = s.broker, s.log
-	o.Version, o.KeepMoot = host.ReadBuild().Version, s.Topics.IgnoreUnsupportedPolicies
+	o.Version, o.IgnoreUnsupportedPolicies = host.ReadBuild().Version, s.Topics.IgnoreUnsupportedPolicies
 	o.PulsarPort, o.PulsarTLSPort = portOf(s.listeners.pulsar), portOf(s.listeners.pulsarTLS)
 	o.Advertised, o.AdvertisedTLS = s.advertised()
 	o.Clients = clients.Sessions
@@ -91,7 +92,9 @@ func (s *server) startAdmin(clients *pulsar.Server) error {
 	o.Backups = s.startBackups()
 	o.Uplink, o.Authenticator = &uplinkControl{s}, s.inbound.Authenticator
 	o.Health = s.health
-	o.Sections = func() admin.Sections { return admin.Sections{Data: new(s.dataDirStatus()), Uplink: s.uplinkStatus()} }
+	o.Sections = func() console.Sections {
+		return console.Sections{Data: new(s.dataDirStatus()), Uplink: s.uplinkStatus()}
+	}
 	o.Collectors = append(o.Collectors, s.certificateCollector(), s.diskCollector())
 	if s.uplink != nil {
 		o.Collectors = append(o.Collectors, newUplinkMetrics(s.uplink.Status))

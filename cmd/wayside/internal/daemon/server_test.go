@@ -12,7 +12,7 @@ import (
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/cmd/wayside/internal/config"
 	"wayside/cmd/wayside/internal/units"
-	"wayside/edge/admin"
+	"wayside/edge/admin/console"
 	"wayside/edge/broker"
 )
 
@@ -82,7 +82,7 @@ func TestMemoryLimitIsSet(t *testing.T) {
 }
 
 func TestFlashWearForecast(t *testing.T) {
-	r := admin.DataDirStatus{Volume: 32 << 30}
+	r := console.DataDirStatus{Volume: 32 << 30}
 	if forecastWear(&r, 1<<30, time.Minute, 0); r.PerDay != 0 {
 		t.Error("got a forecast from the writes during boot, want none")
 	}

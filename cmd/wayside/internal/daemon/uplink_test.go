@@ -9,7 +9,7 @@ import (
 
 	"wayside/cmd/wayside/internal/cmdtest"
 	"wayside/edge"
-	"wayside/edge/admin"
+	"wayside/edge/admin/metrics"
 	"wayside/uplink"
 	"wayside/uplink/api"
 )
@@ -69,7 +69,7 @@ func TestUplinkMetricsAreBounded(t *testing.T) {
 // scrapeLines are the figures of a scrape, a line each.
 func scrapeLines(t *testing.T, st uplink.Status) map[string]bool {
 	t.Helper()
-	registry, err := admin.NewRegistry("standalone", newUplinkMetrics(func() uplink.Status { return st }))
+	registry, err := metrics.NewRegistry("standalone", newUplinkMetrics(func() uplink.Status { return st }))
 	if err != nil {
 		t.Fatal(err)
 	}

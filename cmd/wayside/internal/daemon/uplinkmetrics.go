@@ -2,7 +2,7 @@ package daemon
 
 import (
 	"wayside/edge"
-	"wayside/edge/admin"
+	"wayside/edge/admin/metrics"
 	"wayside/uplink"
 	"wayside/uplink/api"
 )
@@ -14,13 +14,13 @@ type uplinkMetrics struct {
 	status    func() uplink.Status
 	families  []uplinkFamily
 	downlinks []downlinkFamily
-	missing   *admin.Family
+	missing   *metrics.Family
 	link      linkMetrics
 }
 
 // uplinkFamily is one metric in both forms.
 type uplinkFamily struct {
-	perTopic, perNamespace *admin.Family
+	perTopic, perNamespace *metrics.Family
 	value                  func(*uplink.TopicStatus) float64
 	useMax                 bool // the sum is none, but the largest value
 }
@@ -80,12 +80,12 @@ var uplinkTopicMetrics = []struct {
 		value: func(t *uplink.TopicStatus) float64 { return float64(t.Refusals) }},
 }
 
-func newUplinkMetrics(status func() uplink.Status) admin.Collector {
-	m, all := &uplinkMetrics{status: status}, admin.Collector{}
+func newUplinkMetrics(status func() uplink.Status) metrics.Collector {
+	m, all := &uplinkMetrics{status: status}, metrics.Collector{}
 	for _, c := range uplinkTopicMetrics {
 		f := uplinkFamily{
-			perTopic:     &admin.Family{Name: c.name, Help: c.help, Counts: c.counts, Labels: []string{"namespace", "remote_cluster", "route", "topic"}},
-			perNamespace: &admin.Family{Name: c.name, Help: c.help, Counts: c.counts, Labels: []string{"namespace", "remote_cluster", "route"}},
+			perTopic:     &metrics.Family{Name: c.name, Help: c.help, Counts: c.counts, Labels: []string{"namespace", "remote_cluster", "route", "topic"}},
+			perNamespace: &metrics.Family{Name: c.name, Help: c.help, Counts: c.counts, Labels: []string{"namespace", "remote_cluster", "route"}},
 			value:        c.value, useMax: c.oldest,
 		}
 		m.families = append(m.families, f)
@@ -111,7 +111,7 @@ func oneIf(b bool) float64 {
 }
 
 // collect takes a snapshot.
-func (m *uplinkMetrics) collect(to *admin.Scrape) {
+func (m *uplinkMetrics) collect(to *metrics.Scrape) {
 	st := m.status()
 	collectDownlinks(to, m.downlinks, &st)
 	collectMissing(to, m.missing, &st)
@@ -128,7 +128,7 @@ func (m *uplinkMetrics) collect(to *admin.Scrape) {
 	}
 }
 
-func (m *uplinkMetrics) collectSums(to *admin.Scrape, st *uplink.Status) {
+func (m *uplinkMetrics) collectSums(to *metrics.Scrape, st *uplink.Status) {
 	type place struct{ namespace, route string }
 	sums := map[place][]float64{}
 	for i := range st.Topics {
@@ -179,25 +179,25 @@ var dataCapMetrics = []struct {
 
 // linkMetrics are the families of dataCapMetrics, and the state, whose reason is a label.
 type linkMetrics struct {
-	dataCap  []*admin.Family
-	state    *admin.Family
-	deferred *admin.Family
+	dataCap  []*metrics.Family
+	state    *metrics.Family
+	deferred *metrics.Family
 }
 
 func newLinkMetrics() linkMetrics {
-	m := linkMetrics{state: &admin.Family{Name: "wayside_uplink_state", Help: "Always 1. reason is none, unreachable, refused, paused, restricted or local; the status has the details.", Labels: []string{"reason", "remote_cluster", "state"}}}
-	m.deferred = &admin.Family{Name: "wayside_uplink_deferred_topics", Help: "Routed topics that are not forwarded because limits.memory has no room for them.", Labels: []string{"remote_cluster"}}
+	m := linkMetrics{state: &metrics.Family{Name: "wayside_uplink_state", Help: "Always 1. reason is none, unreachable, refused, paused, restricted or local; the status has the details.", Labels: []string{"reason", "remote_cluster", "state"}}}
+	m.deferred = &metrics.Family{Name: "wayside_uplink_deferred_topics", Help: "Routed topics that are not forwarded because limits.memory has no room for them.", Labels: []string{"remote_cluster"}}
 	for _, c := range dataCapMetrics {
-		m.dataCap = append(m.dataCap, &admin.Family{Name: c.name, Help: c.help, Counts: c.counts, Labels: []string{"remote_cluster"}})
+		m.dataCap = append(m.dataCap, &metrics.Family{Name: c.name, Help: c.help, Counts: c.counts, Labels: []string{"remote_cluster"}})
 	}
 	return m
 }
 
-func (m *linkMetrics) families() []*admin.Family {
+func (m *linkMetrics) families() []*metrics.Family {
 	return append(m.dataCap[:len(m.dataCap):len(m.dataCap)], m.state, m.deferred)
 }
 
-func (m *linkMetrics) collect(to *admin.Scrape, st *uplink.Status) {
+func (m *linkMetrics) collect(to *metrics.Scrape, st *uplink.Status) {
 	for i, c := range dataCapMetrics {
 		to.Put(m.dataCap[i], float64(c.value(&st.DataCap)), st.Cluster)
 	}
@@ -206,14 +206,14 @@ func (m *linkMetrics) collect(to *admin.Scrape, st *uplink.Status) {
 }
 
 // missingFamily counts them by reason, for each namespace and route.
-func missingFamily() *admin.Family {
-	return &admin.Family{
+func missingFamily() *metrics.Family {
+	return &metrics.Family{
 		Name: "wayside_uplink_missing_total", Help: "Messages that the cloud will never get.", Counts: true,
 		Labels: []string{"namespace", "remote_cluster", "route", "reason"},
 	}
 }
 
-func collectMissing(to *admin.Scrape, f *admin.Family, st *uplink.Status) {
+func collectMissing(to *metrics.Scrape, f *metrics.Family, st *uplink.Status) {
 	type place struct{ namespace, route string }
 	sums := map[place]*[edge.NumDropReasons]int64{}
 	for _, d := range st.Deleted {
@@ -238,13 +238,13 @@ func collectMissing(to *admin.Scrape, f *admin.Family, st *uplink.Status) {
 
 // downlinkFamily is one metric of downlinks.
 type downlinkFamily struct {
-	*admin.Family
+	*metrics.Family
 	value func(*api.DownlinkStatus) float64
 }
 
 func downlinkFamilies() []downlinkFamily {
 	family := func(name, help string, counts bool, value func(*api.DownlinkStatus) float64) downlinkFamily {
-		return downlinkFamily{&admin.Family{Name: name, Help: help, Counts: counts, Labels: []string{"from", "remote_cluster", "topic"}}, value}
+		return downlinkFamily{&metrics.Family{Name: name, Help: help, Counts: counts, Labels: []string{"from", "remote_cluster", "topic"}}, value}
 	}
 	return []downlinkFamily{
 		family("wayside_downlink_connected", "1 while the cloud topic is being read.", false, func(d *api.DownlinkStatus) float64 { return oneIf(d.State == api.Connected) }),
@@ -258,7 +258,7 @@ func downlinkFamilies() []downlinkFamily {
 	}
 }
 
-func collectDownlinks(to *admin.Scrape, families []downlinkFamily, st *uplink.Status) {
+func collectDownlinks(to *metrics.Scrape, families []downlinkFamily, st *uplink.Status) {
 	for i := range st.Downlinks[:min(len(st.Downlinks), maxUplinkTopics)] {
 		d := &st.Downlinks[i]
 		for _, f := range families {

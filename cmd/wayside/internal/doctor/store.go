@@ -13,7 +13,7 @@ import (
 	"wayside/cmd/wayside/internal/host"
 	"wayside/cmd/wayside/internal/units"
 	"wayside/edge"
-	"wayside/edge/admin"
+	"wayside/edge/admin/health"
 )
 
 // maxStoreFindings bounds the lines that doctor prints for a damaged store.
@@ -75,7 +75,7 @@ func (d *doctor) checkRunningBroker(ctx context.Context) {
 	// The credentials on the command line are for the cloud, and /readyz needs none.
 	ctx, cancel := context.WithTimeout(ctx, adminclient.ReadTimeout)
 	defer cancel()
-	var h admin.Health
+	var h health.Report
 	_, raw, err := adminclient.New(net.JoinHostPort(host, port), adminclient.Credentials{}).Do(ctx, http.MethodGet, "/readyz", nil)
 	if err != nil || json.Unmarshal(raw, &h) != nil || h.Problems == nil {
 		d.report(Note, "store", "not verified: a running broker has it locked, and its health cannot be read at listen.admin", "run: wayside status")

@@ -1,0 +1,191 @@
+package console_test
+
+import (
+	"bytes"
+	"encoding/json"
+	"net/http"
+	"os"
+	"path"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	"wayside/edge/admin/console"
+	"wayside/edge/admin/internal/admintest"
+	"wayside/wire/pulsarpb"
+)
+
+func TestDashboardMessagesAreBounded(t *testing.T) {
+	server, _ := admintest.NewServer(t)
+	large, text := admintest.ZlibEntry(t, 3<<20), strings.Repeat("\x01", 200<<10)
+	admintest.Produce(t, admintest.OpenTopic(t, server, "persistent://public/default/m"), "maker", 0, large, large, large, large, large,
+		admintest.Entry(t, nil, func(m *pulsarpb.MessageMetadata) {
+			m.PartitionKey, m.Properties = &text, []*pulsarpb.KeyValue{admintest.Property("a", text), admintest.Property("b", text)}
+		})).Close(nil)
+	if body := admintest.Get(t, server, "/admin/v2/persistent/public/default/m/wayside/messages"); len(body) > 32<<10 {
+		t.Errorf("the response has %d bytes", len(body))
+	}
+	if list := recentOf(t, server, "m"); len(list) != 4 {
+		t.Errorf("%d entries were decoded, want the 4 that reach 8 MiB", len(list))
+	}
+	admintest.MustDo(t, server, http.MethodGet, "/admin/v2/persistent/public/default/m/examinemessage", "", http.StatusUnprocessableEntity)
+}
+
+// maxDashboard bounds all files together, in bytes: a phone loads them from a small device.
+const maxDashboard = 100 << 10
+
+// outside is what would make a browser ask somebody else, or take text for a part of the page.
+var outside = regexp.MustCompile(`https?://|["'(]//|innerHTML|outerHTML|insertAdjacentHTML|document\.write|\beval\b|new Function|@import|<script>| on[a-z]+="| style="`)
+
+func TestDashboardFiles(t *testing.T) {
+	server, _ := admintest.NewServer(t)
+	sources, err := filepath.Glob("dashboard/*")
+	if err != nil || len(sources) == 0 {
+		t.Fatalf("the folder has %q, %v", sources, err)
+	}
+	sum := 0
+	for _, source := range sources {
+		want, err := os.ReadFile(source)
+		if err != nil {
+			t.Fatal(err)
+		}
+		sum += len(want)
+		url := strings.TrimSuffix("/"+source, "dashboard/index.html")
+		got := admintest.Do(server, http.MethodGet, url, "", "")
+		h := got.Header()
+		if got.Code != http.StatusOK || !bytes.Equal(got.Body.Bytes(), want) {
+			t.Errorf("GET %s: status %d and %d bytes, want 200 and the %d bytes of %s", url, got.Code, got.Body.Len(), len(want), source)
+		}
+		kind := map[string]string{".html": "text/html", ".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}[path.Ext(source)]
+		if is, _, _ := strings.Cut(h.Get("Content-Type"), ";"); kind == "" || is != kind {
+			t.Errorf("%s is of type %q", url, is)
+		}
+		if policy := h.Get("Content-Security-Policy"); !strings.HasPrefix(policy, "default-src 'none';") || strings.Contains(policy, "unsafe") || h.Get("X-Content-Type-Options") != "nosniff" {
+			t.Errorf("%s may load %q", url, policy)
+		}
+		if at := outside.FindString(strings.ReplaceAll(string(want), "http://www.w3.org/2000/svg", "")); at != "" {
+			t.Errorf("%s has %q in it", url, at)
+		}
+	}
+	if sum > maxDashboard {
+		t.Errorf("all files have %d bytes, more than %d", sum, maxDashboard)
+	}
+	for _, url := range []string{"/dashboard/none.js", "/dashboard/..%2fdashboard.go", "/dashboard/%2e%2e"} {
+		if got := admintest.Do(server, http.MethodGet, url, "", ""); got.Code != http.StatusNotFound || !admintest.IsErrorBody(got.Body.Bytes()) {
+			t.Errorf("%s: %d %s", url, got.Code, got.Body)
+		}
+	}
+}
+
+func TestTopicPage(t *testing.T) {
+	server, _ := admintest.NewServer(t)
+	for i := range 45 {
+		admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/line-"+string(rune('A'+i%26))+string(rune('a'+i/26)), "", http.StatusNoContent)
+	}
+	busy := admintest.OpenTopic(t, server, "persistent://public/default/busy")
+	admintest.MustDo(t, server, http.MethodPut, "/admin/v2/persistent/public/default/busy/subscription/s", "", http.StatusNoContent)
+	admintest.Produce(t, busy, "p", 0, "some", "more").Close(nil)
+	admintest.OpenTopic(t, server, "non-persistent://public/default/air")
+	for _, test := range []struct {
+		query       string
+		total, from int
+		names       string // the first and the last
+		rows        int
+	}{
+		{"", 47, 0, "air line-Ib", 20},
+		{"?sort=backlog", 47, 0, "busy line-Ib", 20},
+		{"?sort=stored&from=20", 47, 20, "line-Ja line-Sb", 20},
+		{"?from=1000", 47, 40, "line-Ta line-Za", 7},
+		{"?search=LINE-a", 2, 0, "line-Aa line-Ab", 2},
+		{"?sort=odd&from=-1", 47, 0, "air line-Ib", 20},
+		{"?search=none&from=3", 0, 0, "", 0},
+	} {
+		var page console.TopicPage
+		if err := json.Unmarshal(admintest.Get(t, server, console.TopicPagePath+test.query), &page); err != nil {
+			t.Fatal(err)
+		}
+		names := ""
+		if n := len(page.Topics); n > 0 {
+			names = path.Base(page.Topics[0].Name) + " " + path.Base(page.Topics[n-1].Name)
+		}
+		if page.Total != test.total || page.From != test.from || len(page.Topics) != test.rows || names != test.names {
+			t.Errorf("%q: %d from %d of %d, %s", test.query, len(page.Topics), page.From, page.Total, names)
+		}
+		if test.query == "?sort=backlog" {
+			row := page.Topics[0]
+			if row.Backlog != 2 || row.BacklogBytes != 8 || row.StoredBytes != 8 || row.Subscriptions != 1 || row.LastAppend == "" {
+				t.Errorf("busy is %+v", row)
+			}
+		}
+	}
+}
+
+func recentOf(t *testing.T, server *admintest.Server, topic string) []console.RecentMessage {
+	t.Helper()
+	var list []console.RecentMessage
+	if err := json.Unmarshal(admintest.Get(t, server, "/admin/v2/persistent/public/default/"+topic+"/wayside/messages"), &list); err != nil {
+		t.Fatal(err)
+	}
+	return list
+}
+
+func TestPublishAndLookAtMessages(t *testing.T) {
+	server, _ := admintest.NewServer(t)
+	admintest.OpenTopic(t, server, "persistent://public/default/t")
+	const at = "/admin/v2/persistent/public/default/t/wayside/messages"
+	if list := recentOf(t, server, "t"); list == nil || len(list) != 0 {
+		t.Errorf("an empty topic has %+v", list)
+	}
+	long := strings.Repeat("x", 3*console.MaxRecentPayload)
+	for _, body := range []string{`{"payload":"first"}`, `{"payload":"` + long + `","key":"k"}`} {
+		admintest.MustDo(t, server, http.MethodPost, at, body, http.StatusOK)
+	}
+	list := recentOf(t, server, "t")
+	if len(list) != 2 || string(list[1].Payload) != "first" || list[1].Size != 5 || list[1].Key != "" || list[1].Problem != "" {
+		t.Fatalf("the messages are %+v", list)
+	}
+	if m := list[0]; m.Size != len(long) || len(m.Payload) != console.MaxRecentPayload || m.Key != "k" || m.Published == "" || m.Producer == "" {
+		t.Errorf("the long one is %+v", m)
+	}
+	for range 2 * console.MaxRecentMessages {
+		admintest.MustDo(t, server, http.MethodPost, at, `{"payload":"last"}`, http.StatusOK)
+	}
+	if list := recentOf(t, server, "t"); len(list) != console.MaxRecentMessages {
+		t.Errorf("%d messages are shown, want %d", len(list), console.MaxRecentMessages)
+	}
+	admintest.Produce(t, admintest.OpenTopic(t, server, "persistent://public/default/broken"), "p", 0, "no message").Close(nil)
+	if list := recentOf(t, server, "broken"); len(list) != 1 || list[0].Problem == "" {
+		t.Errorf("a damaged message is %+v", list)
+	}
+	admintest.MustDo(t, server, http.MethodPost, at, "", http.StatusBadRequest)
+	admintest.MustDo(t, server, http.MethodPost, strings.Replace(at, "/t/", "/none/", 1), `{"payload":"x"}`, http.StatusNotFound)
+}
+
+func TestLastMessagesOfABatch(t *testing.T) {
+	server, _ := admintest.NewServer(t)
+	topic := admintest.OpenTopic(t, server, "persistent://public/default/t")
+	admintest.Produce(t, topic, "p", 2, admintest.Entry(t, admintest.Batch(t), func(m *pulsarpb.MessageMetadata) { m.NumMessagesInBatch = proto.Int32(2) })).Close(nil)
+	admintest.Produce(t, topic, "q", 0, admintest.Entry(t, []byte("secret"), func(m *pulsarpb.MessageMetadata) {
+		m.EncryptionKeys = []*pulsarpb.EncryptionKeys{{Key: proto.String("k"), Value: []byte("v")}}
+	})).Close(nil)
+	var got []string
+	for _, m := range recentOf(t, server, "t") {
+		got = append(got, m.ID[strings.Index(m.ID, ":"):]+" "+string(m.Payload)+m.Problem+m.Properties["n"])
+	}
+	if want := []string{":1 it is encrypted end to end", ":0:1 second1", ":0:0 first0"}; !slices.Equal(got, want) {
+		t.Errorf("the messages are %q, want %q", got, want)
+	}
+}
+
+func TestAccessWithoutRoles(t *testing.T) {
+	server, _ := admintest.NewServer(t)
+	var got console.Access
+	if err := json.Unmarshal(admintest.Get(t, server, console.AccessPath+"?topic=t"), &got); err != nil || got != (console.Access{Super: true, Produce: true, Consume: true}) {
+		t.Errorf("%+v, %v", got, err)
+	}
+	admintest.MustDo(t, server, http.MethodGet, console.AccessPath+"?topic=a/b", "", http.StatusPreconditionFailed)
+}

@@ -1,0 +1,52 @@
+package console
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"wayside/edge/admin/internal/backend"
+	"wayside/edge/topic"
+)
+
+// LagReport is how far a subscription lies behind.
+type LagReport struct {
+	Topic        string `json:"topic"`
+	Subscription string `json:"subscription"`
+	Backlog      int64  `json:"backlog"` // messages
+	BacklogBytes int64  `json:"backlogBytes"`
+	MessagesOut  int64  `json:"messagesOut"` // since the process started
+	Consumers    int    `json:"consumers"`
+}
+
+// lags are those of the subscriptions that lie furthest behind, on the topics named that are
+// loaded, as many as there are topics in a status.
+func (s *service) lags(topics []TopicReport) []LagReport {
+	named := map[string]bool{}
+	for i := range topics {
+		named[topics[i].Name] = true
+	}
+	all, open := []LagReport{}, map[string]*topic.Topic{}
+	for _, t := range s.Broker.OpenTopics() {
+		topic := t.Name().String()
+		if !named[topic] {
+			continue
+		}
+		open[topic] = t
+		for name, sub := range t.Stats().Subscriptions {
+			if sub.Backlog > 0 {
+				all = append(all, LagReport{topic, name, sub.Backlog, sub.BacklogBytes, sub.MsgOut, len(sub.Consumers)})
+			}
+		}
+	}
+	slices.SortFunc(all, func(a, b LagReport) int {
+		return cmp.Or(cmp.Compare(b.BacklogBytes, a.BacklogBytes), cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Subscription, b.Subscription))
+	})
+	all = all[:min(len(all), max(s.opts.StatusTopics, 0))]
+	ctx, cancel := context.WithTimeout(context.Background(), backend.CountTimeout)
+	defer cancel()
+	for i := range all {
+		all[i].Backlog = open[all[i].Topic].BacklogMessages(ctx, all[i].Subscription)
+	}
+	return all
+}

@@ -1,0 +1,51 @@
+package console
+
+import (
+	"net/http"
+
+	"wayside/edge"
+	"wayside/edge/admin/rest"
+	"wayside/edge/inproc"
+	"wayside/edge/topic"
+	"wayside/wire"
+)
+
+// Publication is what POST …/wayside/messages below a topic publishes: one message of text, to try
+// whether it arrives. Options.MaxBody bounds it.
+type Publication struct {
+	Payload *string `json:"payload"` // required
+	Key     string  `json:"key"`     // "" for none
+}
+
+// publish answers the message's id when it is on disk.
+func (s *service) publish(r *http.Request, name edge.TopicName) (any, error) {
+	var p Publication
+	err := rest.DecodeStrict(r, &p, "payload", "key")
+	if err == nil && p.Payload == nil {
+		err = rest.Errorf(http.StatusBadRequest, "A message is expected, as in {\"payload\": \"hello\"}")
+	}
+	if err != nil {
+		return nil, err
+	}
+	var receipt edge.Receipt
+	err = s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
+		peer := inproc.Peer{Addr: r.RemoteAddr, Role: rest.Role(r), ClientVersion: "wayside dashboard"}
+		// The producer name is generated, so deduplication never drops the message.
+		producer, err := inproc.NewProducer(r.Context(), s.Broker, t, edge.ProducerOptions{PeerKey: new(byte)}, peer)
+		if err != nil {
+			return err
+		}
+		defer producer.Close()
+		data, err := wire.BuildPlain(producer.Name(), s.opts.Clock().UnixMilli(), p.Key, []byte(*p.Payload))
+		if err != nil {
+			return err
+		}
+		m, err := producer.NewMessage(data)
+		if err != nil {
+			return err
+		}
+		receipt, err = producer.Publish(r.Context(), m)
+		return err
+	})
+	return map[string]string{"id": receipt.Position.String()}, err
+}

@@ -1,0 +1,34 @@
+package console
+
+import (
+	"time"
+
+	"wayside/edge/admin/health"
+	"wayside/edge/admin/internal/backend"
+	"wayside/edge/admin/rest"
+)
+
+// Options configure the console. Its functions are called concurrently.
+type Options struct {
+	Version      string           // the version of this program
+	Clock        func() time.Time // the wall clock
+	StatusTopics int              // the maximum number of topics and of subscriptions in the status
+
+	Health   func() health.Report
+	Clients  func() int      // returns the number of Pulsar connections, or -1 if it is unknown
+	Sections func() Sections // may be nil
+}
+
+// service implements the console's endpoints.
+type service struct {
+	*backend.Backend
+	opts    Options
+	started time.Time
+}
+
+// Register adds the routes of the status and the dashboard to rt. Package admin calls it.
+func Register(rt *rest.Router, b *backend.Backend, opts Options) {
+	s := &service{Backend: b, opts: opts, started: time.Now()}
+	s.statusRoutes(rt)
+	s.dashboardRoutes(rt)
+}

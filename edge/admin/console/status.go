@@ -1,0 +1,244 @@
+package console
+
+import (
+	"cmp"
+	"net/http"
+	"runtime/metrics"
+	"slices"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/admin/health"
+	"wayside/edge/admin/rest"
+	"wayside/edge/broker"
+	"wayside/uplink/api"
+)
+
+// StatusPath is where a Status is read with GET.
+const StatusPath = "/admin/v2/wayside/status"
+
+// Status is the whole broker on one screen. It is made at the moment of the request and
+// opens no topic.
+type Status struct {
+	Version       string `json:"version"`
+	Cluster       string `json:"cluster"`
+	Time          string `json:"time"`          // the broker's clock, RFC 3339
+	Clock         string `json:"clock"`         // why that is not believed, "" if it is
+	UptimeSeconds int64  `json:"uptimeSeconds"` // of the admin server
+	health.Report
+
+	Topics TopicSummary `json:"topics"`
+	Disk   DiskSummary  `json:"disk"`
+	Memory MemoryReport `json:"memory"`
+
+	Sections Sections `json:"sections,omitzero"`
+}
+
+// Sections are the parts of a Status that come from outside the broker core.
+type Sections struct {
+	Data   *DataDirStatus `json:"data,omitempty"`
+	Uplink *api.Status    `json:"uplink,omitempty"`
+}
+
+// DataDirStatus describes the data directory and the wear of its storage device. Sizes are in bytes.
+type DataDirStatus struct {
+	EdgeID     string   `json:"edgeId"`
+	Path       string   `json:"path"`
+	FileSystem string   `json:"fileSystem"`
+	Free       int64    `json:"free"`
+	Volume     int64    `json:"volume"`                  // size of the file system
+	Written    int64    `json:"written,omitempty"`       // to the device since boot, by all programs
+	UpSeconds  int64    `json:"machineSeconds"`          // time since boot
+	PerDay     int64    `json:"writtenPerDay,omitempty"` // average since boot; 0 if not known yet
+	Endurance  int64    `json:"flashTbw"`                // total writes that the device is rated for
+	Years      float64  `json:"flashYears,omitempty"`    // expected life of a new device at PerDay
+	Warnings   []string `json:"warnings"`
+}
+
+// TopicSummary tells of all topics, and of those with the largest backlog by name.
+type TopicSummary struct {
+	Count         int           `json:"count"`
+	Open          int           `json:"open"`
+	Producers     int           `json:"producers"`     // connected now
+	Consumers     int           `json:"consumers"`     // connected now, without the uplink's
+	Subscriptions int           `json:"subscriptions"` // of all topics
+	Clients       int           `json:"clients"`       // Pulsar connections; −1 if nobody counts
+	RateIn        float64       `json:"rateIn"`        // messages per second, over the last minute or two
+	RateOut       float64       `json:"rateOut"`
+	MessagesIn    int64         `json:"messagesIn"` // since the start
+	BytesIn       int64         `json:"bytesIn"`
+	MessagesOut   int64         `json:"messagesOut"`
+	BytesOut      int64         `json:"bytesOut"`
+	BacklogBytes  int64         `json:"backlogBytes"` // not yet acknowledged by everybody
+	Largest       []TopicReport `json:"largest"`      // by backlog, largest first; bounded
+	Left          int           `json:"left"`         // topics with a backlog that are not in the list
+	Lags          []LagReport   `json:"lags"`         // of subscriptions on those topics, largest first; bounded
+}
+
+// TopicReport is one topic as its record tells it.
+type TopicReport struct {
+	Name          string `json:"name"`
+	Entries       int64  `json:"entries"`      // stored
+	StoredBytes   int64  `json:"storedBytes"`  // all that is stored
+	BacklogBytes  int64  `json:"backlogBytes"` // of it, not acknowledged by the slowest subscription
+	Subscriptions int    `json:"subscriptions"`
+	LastAppend    string `json:"lastAppend"` // RFC 3339, "" for never
+}
+
+// DiskSummary is the store's account.
+type DiskSummary struct {
+	LiveBytes int64    `json:"liveBytes"` // what the quota counts
+	Quota     int64    `json:"quota"`     // 0 for none
+	FileBytes int64    `json:"fileBytes"` // what the files take
+	FileLimit int64    `json:"fileLimit"` // 0 for none
+	Commits   int64    `json:"commits"`   // since start
+	Syncs     int64    `json:"syncs"`
+	Failure   string   `json:"failure,omitempty"` // why publishes are refused
+	Remarks   []string `json:"remarks"`           // what happened to the files at opening
+
+	// The storage damage found since startup; see edge.Damage.
+	LostMessages  int64            `json:"lostMessages"`
+	LostEntries   int64            `json:"lostEntries"`
+	LostUncounted bool             `json:"lostUncounted"` // more may be lost than could be counted
+	LostMetadata  int64            `json:"lostMetadata"`
+	LostByTopic   []edge.TopicLoss `json:"lostByTopic"` // largest first; bounded
+}
+
+// MemoryReport tells of the process's own memory, in bytes.
+type MemoryReport struct {
+	Heap   uint64        `json:"heap"`   // objects, dead ones not yet swept included
+	Stacks uint64        `json:"stacks"` // of goroutines
+	System uint64        `json:"system"` // all that the Go runtime has from the system
+	Shares []ShareReport `json:"shares"`
+
+	// EvictedProducerNames counts the unused producer names whose deduplication state was
+	// dropped because of a limit, since the start.
+	EvictedProducerNames int64 `json:"evictedProducerNames"`
+}
+
+// ShareReport is a part of the memory limit and what is taken of it.
+type ShareReport struct {
+	Name  string `json:"name"`
+	Used  int64  `json:"used"`
+	Limit int64  `json:"limit"`
+}
+
+func (s *service) statusRoutes(rt *rest.Router) {
+	rt.Handle("GET "+StatusPath, rest.Superuser, func(*http.Request) (any, error) { return s.status(), nil })
+}
+
+// status takes the snapshot that StatusPath answers.
+func (s *service) status() Status {
+	stats := s.Broker.Stats()
+	status := Status{
+		Version:       s.opts.Version,
+		Cluster:       s.Cluster,
+		Time:          rest.FormatTime(s.opts.Clock()),
+		Clock:         stats.Clock.Reason,
+		UptimeSeconds: int64(time.Since(s.started) / time.Second),
+		Report:        s.opts.Health(),
+		Topics:        s.topicSummary(stats),
+		Disk:          diskSummary(stats.Store),
+		Memory:        s.memoryReport(),
+	}
+	status.Memory.EvictedProducerNames = stats.EvictedProducerNames
+	if s.opts.Sections != nil {
+		status.Sections = s.opts.Sections()
+	}
+	return status
+}
+
+func (s *service) topicSummary(stats broker.Stats) TopicSummary {
+	records := s.Broker.Summaries()
+	sum := TopicSummary{
+		Count:     len(records),
+		Open:      stats.Open,
+		Producers: stats.Producers - stats.OwnProducers,
+		Consumers: stats.Consumers - stats.ReservedConsumers,
+		Clients:   s.opts.Clients(),
+		RateIn:    stats.RateIn,
+		RateOut:   stats.RateOut,
+		Largest:   []TopicReport{},
+
+		MessagesIn: stats.MsgIn, BytesIn: stats.BytesIn, MessagesOut: stats.MsgOut, BytesOut: stats.BytesOut,
+	}
+	behind := make([]edge.TopicSummary, 0, len(records))
+	for _, record := range records {
+		sum.Subscriptions += record.Subscriptions
+		sum.BacklogBytes += record.BacklogBytes
+		if record.BacklogBytes > 0 {
+			behind = append(behind, record)
+		}
+	}
+	slices.SortFunc(behind, func(a, b edge.TopicSummary) int {
+		return cmp.Or(cmp.Compare(b.BacklogBytes, a.BacklogBytes), cmp.Compare(a.Name.String(), b.Name.String()))
+	})
+	named := min(len(behind), max(s.opts.StatusTopics, 0))
+	for _, record := range behind[:named] {
+		sum.Largest = append(sum.Largest, reportOf(record))
+	}
+	sum.Left = len(behind) - named
+	sum.Lags = s.lags(sum.Largest)
+	return sum
+}
+
+func reportOf(record edge.TopicSummary) TopicReport {
+	t := TopicReport{
+		Name:          record.Name.String(),
+		Entries:       record.Entries,
+		StoredBytes:   record.Bytes,
+		BacklogBytes:  record.BacklogBytes,
+		Subscriptions: record.Subscriptions,
+	}
+	if record.LastAppend > 0 {
+		t.LastAppend = rest.FormatMillis(record.LastAppend)
+	}
+	return t
+}
+
+func diskSummary(store edge.StoreStats) DiskSummary {
+	d := DiskSummary{
+		LiveBytes: store.BacklogBytes,
+		Quota:     store.Quota,
+		FileBytes: store.FileBytes,
+		FileLimit: store.FileLimit,
+		Commits:   store.Commits,
+		Syncs:     store.Syncs,
+		Remarks:   rest.NonNil(store.RecoveryNotes),
+
+		LostMessages:  store.Damage.Messages,
+		LostEntries:   store.Damage.Entries,
+		LostUncounted: store.Damage.Uncounted,
+		LostMetadata:  store.Damage.Metadata,
+		LostByTopic:   rest.NonNil(store.Damage.Topics),
+	}
+	if store.Failed != nil {
+		d.Failure = store.Failed.Error()
+	}
+	return d
+}
+
+// memoryMetrics are those of the Go runtime that a MemoryReport shows; reading them
+// stops nothing.
+var memoryMetrics = [...]string{
+	"/memory/classes/heap/objects:bytes",
+	"/memory/classes/heap/stacks:bytes",
+	"/memory/classes/total:bytes",
+}
+
+func (s *service) memoryReport() MemoryReport {
+	var samples [len(memoryMetrics)]metrics.Sample
+	for i, name := range memoryMetrics {
+		samples[i].Name = name
+	}
+	metrics.Read(samples[:])
+	report := MemoryReport{
+		Heap:   samples[0].Value.Uint64(),
+		Stacks: samples[1].Value.Uint64(),
+		System: samples[2].Value.Uint64(),
+	}
+	for _, u := range s.MemoryUsage() {
+		report.Shares = append(report.Shares, ShareReport(u))
+	}
+	return report
+}

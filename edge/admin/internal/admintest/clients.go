@@ -1,0 +1,121 @@
+package admintest
+
+import (
+	"context"
+	"sync"
+	"testing"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/inproc"
+	"wayside/edge/topic"
+)
+
+var peer = inproc.Peer{Addr: "127.0.0.1:57704", ClientVersion: "Pulsar-Go-v0.19.0"}
+
+// Receiver takes what comes and tells how much there was.
+type Receiver struct {
+	inproc.Discard
+
+	mu         sync.Mutex
+	Deliveries []edge.Delivery
+	wanted     int
+	full       chan struct{} // closed when wanted deliveries are there
+}
+
+func newReceiver(wanted int) *Receiver { return &Receiver{wanted: wanted, full: make(chan struct{})} }
+
+func (c *Receiver) WritableBytes() int { return 1 << 20 }
+
+func (c *Receiver) Deliver(d edge.Delivery) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	d.Lease.Release()
+	c.Deliveries = append(c.Deliveries, d)
+	if len(c.Deliveries) == c.wanted {
+		close(c.full)
+	}
+}
+
+// topicName parses a name that is right.
+func topicName(t testing.TB, s string) edge.TopicName {
+	t.Helper()
+	name, err := edge.ParseTopicName(s)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return name
+}
+
+// OpenTopic creates a topic.
+func OpenTopic(t testing.TB, s *Server, name string) *topic.Topic {
+	t.Helper()
+	topic, err := s.Broker.Open(context.Background(), topicName(t, name), true)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return topic
+}
+
+// Produce publishes messages through a new producer and waits until they are stored.
+func Produce(t testing.TB, topic *topic.Topic, name string, batch int32, data ...string) *topic.Producer {
+	t.Helper()
+	p, err := topic.AddProducer(context.Background(), edge.ProducerOptions{
+		ID: 1, Name: name, UserProvided: true, Metadata: map[string]string{"role": "sensor"}, PeerKey: name,
+	}, inproc.Discard{}, peer)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i, d := range data {
+		stored := make(chan error, 1)
+		m := edge.Message{Data: []byte(d), Meta: edge.EntryMetadata{
+			Producer: name, SequenceID: int64(i), HighestSequenceID: int64(i), Messages: max(batch, 1), Batch: batch > 0, PublishTime: 1_700_000_000_000 + int64(i),
+			ReceiveTime: time.Now().UnixMilli(),
+		}}
+		p.Publish(m, func(_ edge.Receipt, err error) { stored <- err })
+		if err := <-stored; err != nil {
+			t.Fatal(err)
+		}
+	}
+	return p
+}
+
+// Subscribe joins with permits for all messages and waits for the wanted number of entries.
+func Subscribe(t testing.TB, topic *topic.Topic, o edge.SubscribeOptions, wanted int) (*topic.Consumer, *Receiver) {
+	t.Helper()
+	o.AutoSubscribe, o.Epoch = true, -1
+	r := newReceiver(wanted)
+	c, err := topic.Subscribe(context.Background(), o, r, peer)
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.Flow(1000)
+	if wanted > 0 {
+		<-r.full
+	}
+	return c, r
+}
+
+// AttachClients brings clients of every kind to a topic: names and counts as in testdata.
+func AttachClients(t *testing.T, topic *topic.Topic) {
+	Produce(t, topic, "maker", 0, "one", "two", "three", "four")
+	properties := map[string]string{"made-by": "hold"}
+	site := map[string]string{"site": "north"}
+	add := func(sub, consumer string, kind edge.SubscriptionType, durable bool, wanted int) {
+		o := edge.SubscribeOptions{
+			Name: sub, Consumer: consumer, Type: kind, Durable: durable, Initial: edge.InitialEarliest, Metadata: site,
+		}
+		if durable {
+			o.Properties = properties
+		} else {
+			o.Start = &edge.Earliest
+		}
+		Subscribe(t, topic, o, wanted)
+	}
+	add("exclusive", "exclusive-0", edge.Exclusive, true, 4)
+	add("shared", "shared-0", edge.Shared, true, 4)
+	add("shared", "shared-1", edge.Shared, true, 0)
+	add("failover", "failover-0", edge.Failover, true, 0)
+	add("key-shared", "key-shared-0", edge.KeyShared, true, 4)
+	add("look-fctvo", "reader", edge.Exclusive, false, 4)
+}

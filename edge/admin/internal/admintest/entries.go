@@ -1,0 +1,67 @@
+package admintest
+
+import (
+	"bytes"
+	"compress/zlib"
+	"fmt"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	"wayside/wire"
+	"wayside/wire/pulsarpb"
+)
+
+// Entry makes what a producer sends.
+func Entry(t *testing.T, payload []byte, change func(*pulsarpb.MessageMetadata)) string {
+	t.Helper()
+	meta := &pulsarpb.MessageMetadata{
+		ProducerName: proto.String("maker"), SequenceId: proto.Uint64(7), PublishTime: proto.Uint64(1_700_000_000_000),
+	}
+	if change != nil {
+		change(meta)
+	}
+	data, err := wire.Build(meta, payload)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(data)
+}
+
+func Property(k, v string) *pulsarpb.KeyValue {
+	return &pulsarpb.KeyValue{Key: proto.String(k), Value: proto.String(v)}
+}
+
+func Zlib(t *testing.T, plain []byte) []byte {
+	t.Helper()
+	var b bytes.Buffer
+	w := zlib.NewWriter(&b)
+	if _, err := w.Write(plain); err != nil {
+		t.Fatal(err)
+	}
+	if err := w.Close(); err != nil {
+		t.Fatal(err)
+	}
+	return b.Bytes()
+}
+
+// Batch is the inner framing of two messages.
+func Batch(t *testing.T) []byte {
+	t.Helper()
+	var batch []byte
+	for i, text := range []string{"first", "second"} {
+		var err error
+		meta := &pulsarpb.SingleMessageMetadata{Properties: []*pulsarpb.KeyValue{Property("n", fmt.Sprint(i))}}
+		if batch, err = wire.AppendSingle(batch, meta, []byte(text)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return batch
+}
+
+// ZlibEntry returns an entry that decompresses to size bytes.
+func ZlibEntry(t *testing.T, size int) string {
+	return Entry(t, Zlib(t, bytes.Repeat([]byte("x"), size)), func(m *pulsarpb.MessageMetadata) {
+		m.Compression, m.UncompressedSize = pulsarpb.CompressionType_ZLIB.Enum(), proto.Uint32(uint32(size))
+	})
+}

@@ -1,0 +1,47 @@
+package admintest
+
+import (
+	"bytes"
+	"net/http"
+	"strings"
+	"testing"
+
+	dto "github.com/prometheus/client_model/go"
+	"github.com/prometheus/common/expfmt"
+)
+
+// Scrape reads /metrics as Prometheus does.
+func Scrape(t testing.TB, s *Server) map[string]*dto.MetricFamily {
+	t.Helper()
+	got := Do(s, http.MethodGet, "/metrics", "", "")
+	if got.Code != http.StatusOK || !strings.HasPrefix(got.Header().Get("Content-Type"), "text/plain") {
+		t.Fatalf("%d %s", got.Code, got.Header())
+	}
+	var parser expfmt.TextParser
+	families, err := parser.TextToMetricFamilies(bytes.NewReader(got.Body.Bytes()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return families
+}
+
+// MetricValue finds the metric whose labels have the given values, "name=value".
+func MetricValue(f *dto.MetricFamily, want ...string) (float64, bool) {
+metrics:
+	for _, m := range f.GetMetric() {
+		have := map[string]bool{}
+		for _, l := range m.GetLabel() {
+			have[l.GetName()+"="+l.GetValue()] = true
+		}
+		for _, w := range want {
+			if !have[w] {
+				continue metrics
+			}
+		}
+		if m.Counter != nil {
+			return m.Counter.GetValue(), true
+		}
+		return m.Gauge.GetValue(), true
+	}
+	return 0, false
+}

@@ -1,0 +1,97 @@
+// Package admintest runs an admin server on an in-memory broker for tests. Requests go directly
+// to the server's handler, and clients attach directly to the broker.
+package admintest
+
+import (
+	"context"
+	"encoding/json"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"time"
+
+	"wayside/edge/admin"
+	"wayside/edge/broker"
+	"wayside/edge/edgetest"
+)
+
+// Paths that many tests use. The namespace always exists; the topic has to be created.
+const (
+	NamespacePath = "/admin/v2/namespaces/public/default"
+	TopicPath     = "/admin/v2/persistent/public/default/t"
+)
+
+// Server is an admin server together with its broker.
+type Server struct {
+	*admin.Server
+	Broker  *broker.Broker
+	Options admin.Options
+}
+
+// NewServer makes a server, not listening, on a broker with a store in memory. Tests may
+// change the options.
+func NewServer(t testing.TB, change ...func(*admin.Options, *broker.Options)) (*Server, *edgetest.MemStore) {
+	t.Helper()
+	store := edgetest.NewMemStore()
+	o, eo := admin.DefaultOptions(), broker.DefaultOptions()
+	o.KnownHost = func(string) bool { return true }
+	for _, c := range change {
+		c(&o, &eo)
+	}
+	broker, err := broker.New(store, eo)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+		defer cancel()
+		if err := broker.Close(ctx); err != nil {
+			t.Errorf("close broker: %v", err)
+		}
+		if err := store.Close(); err != nil {
+			t.Errorf("close store: %v", err)
+		}
+	})
+	o.Broker = broker
+	s, err := admin.New(o)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return &Server{Server: s, Broker: o.Broker, Options: o}, store
+}
+
+// Do sends one request the way a client does that named the broker broker.test:8080.
+func Do(h http.Handler, method, path, kind, body string) *httptest.ResponseRecorder {
+	r := httptest.NewRequest(method, "http://broker.test:8080"+path, strings.NewReader(body))
+	if kind == "" && body != "" {
+		kind = "application/json"
+	}
+	if kind != "" {
+		r.Header.Set("Content-Type", kind)
+	}
+	w := httptest.NewRecorder()
+	h.ServeHTTP(w, r)
+	return w
+}
+
+// Get gets a path that has to be answered with 200.
+func Get(t testing.TB, s *Server, path string) []byte {
+	t.Helper()
+	return MustDo(t, s, http.MethodGet, path, "", http.StatusOK)
+}
+
+// MustDo sends a request that has to be answered with a status.
+func MustDo(t testing.TB, s *Server, method, path, body string, status int) []byte {
+	t.Helper()
+	got := Do(s, method, path, "", body)
+	if got.Code != status {
+		t.Fatalf("%s %s %s: %d %s, want %d", method, path, body, got.Code, got.Body, status)
+	}
+	return got.Body.Bytes()
+}
+
+func IsErrorBody(body []byte) bool {
+	var r map[string]string
+	return json.Unmarshal(body, &r) == nil && len(r) == 1 && r["reason"] != ""
+}

@@ -1,0 +1,69 @@
+package backend
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"hash/crc32"
+	"net/http"
+	"slices"
+
+	"wayside/edge"
+	"wayside/edge/admin/rest"
+)
+
+// ExistingNamespace is the namespace that a path names, if it exists.
+func (b *Backend) ExistingNamespace(r *http.Request) (string, error) {
+	ns, err := rest.NamespaceName(r)
+	if err != nil {
+		return "", err
+	}
+	if !b.Broker.Catalog().HasNamespace(ns) {
+		if _, ok := b.Broker.Catalog().Tenant(r.PathValue("tenant")); !ok {
+			return "", edge.ErrTenantNotFound
+		}
+		return "", rest.Errorf(http.StatusNotFound, "Namespace does not exist")
+	}
+	return ns, nil
+}
+
+// defaultBundles is what Pulsar gives a namespace that asks for nothing.
+const defaultBundles = 4
+
+type Bundles struct {
+	Boundaries []string `json:"boundaries"`
+	Number     int      `json:"numBundles"`
+}
+
+// divide cuts the range of hashes into n bundles of equal size.
+func divide(n int) Bundles {
+	b := Bundles{Number: n, Boundaries: make([]string, 0, n+1)}
+	step := (uint64(1) << 32) / uint64(n)
+	for i := range n {
+		b.Boundaries = append(b.Boundaries, fmt.Sprintf("0x%08x", uint64(i)*step))
+	}
+	b.Boundaries = append(b.Boundaries, "0xffffffff")
+	return b
+}
+
+// NamespaceBundles returns the bundles of an existing namespace.
+func (b *Backend) NamespaceBundles(namespace string) (Bundles, error) {
+	var stored struct{ Bundles struct{ NumBundles int } }
+	data, _ := b.Broker.Catalog().NamespaceData(namespace)
+	if err := json.Unmarshal(data, &stored); err != nil {
+		return Bundles{}, fmt.Errorf("read stored policies: %w", err)
+	}
+	return divide(cmp.Or(stored.Bundles.NumBundles, defaultBundles)), nil
+}
+
+// TopicBundle is where the reference puts a topic among the bundles of its namespace: by the
+// CRC-32 of its name.
+func (b *Backend) TopicBundle(name edge.TopicName) (string, error) {
+	all, err := b.NamespaceBundles(name.NamespaceName())
+	if err != nil {
+		return "", err
+	}
+	ends := all.Boundaries
+	i, _ := slices.BinarySearch(ends[1:len(ends)-1], fmt.Sprintf("0x%08x/", crc32.ChecksumIEEE([]byte(name.String())))) // "/": behind an equal one
+	return ends[i] + "_" + ends[i+1], nil
+}

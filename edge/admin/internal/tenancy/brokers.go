@@ -1,0 +1,109 @@
+package tenancy
+
+import (
+	"net/http"
+	"slices"
+	"strconv"
+
+	"wayside/edge/admin/rest"
+	"wayside/edge/catalog"
+)
+
+// pulsarVersion is the Pulsar whose API this is, for tools that compare versions.
+const pulsarVersion = "4.0.7"
+
+// brokerRoutes: the list of brokers, which is this one under any cluster's name, the
+// leader and the version (protocol 5.2, captures curl-brokers). Brokers name themselves
+// by host and HTTP port; here that is how the client reached it. configuration/runtime
+// tells those of Pulsar's settings that this broker has too, as text; pulsar-admin looks
+// for the cluster's name there.
+func (s *clusterService) brokerRoutes(rt *rest.Router) {
+	rt.Handle("GET /admin/v2/brokers", rest.Superuser, s.listBrokers)
+	rt.Handle("GET /admin/v2/brokers/{cluster}", rest.Superuser, s.listBrokers)
+	rt.Handle("GET /admin/v2/brokers/leaderBroker", rest.Superuser, s.leaderBroker)
+	rt.Handle("GET /admin/v2/brokers/configuration/runtime", rest.Superuser, s.runtimeConfiguration)
+	rt.Handle("GET /admin/v2/brokers/configuration", rest.Superuser, func(*http.Request) (any, error) { return []string{autoSubscriptions, unshedNamespaces}, nil })
+	rt.Handle("GET /admin/v2/brokers/configuration/values", rest.Superuser, s.changedSettings)
+	rt.Handle("POST /admin/v2/brokers/configuration/{name}/{value}", rest.Superuser, s.changeSetting)
+	rt.Handle("DELETE /admin/v2/brokers/configuration/{name}", rest.Superuser, s.changeSetting)
+	rt.Handle("GET /admin/v2/brokers/version", rest.Authenticated, func(*http.Request) (any, error) { return rest.Text(pulsarVersion), nil })
+}
+
+// elsewhere are Pulsar's paths beside the clusters' names that do not exist here.
+var elsewhere = []string{"internal-configuration", "backlog-quota-check", "shutdown"}
+
+func (s *clusterService) listBrokers(r *http.Request) (any, error) {
+	if slices.Contains(elsewhere, r.PathValue("cluster")) {
+		return nil, rest.ErrNotFound
+	}
+	return []string{s.BrokerID(r)}, nil
+}
+
+func (s *clusterService) leaderBroker(r *http.Request) (any, error) {
+	return struct {
+		ServiceURL string `json:"serviceUrl"`
+		BrokerID   string `json:"brokerId"`
+	}{s.Addresses(r).HTTPURL(), s.BrokerID(r)}, nil
+}
+
+func (s *clusterService) runtimeConfiguration(*http.Request) (any, error) {
+	o := s.Broker.Options()
+	rule := s.Broker.Catalog().Policies(catalog.BrokerScope).AutoSubscriptions
+	return map[string]string{
+		autoSubscriptions:                   strconv.FormatBool(rule == nil || rule.Allow),
+		"clusterName":                       s.Cluster,
+		"maxMessageSize":                    strconv.Itoa(o.MaxMessageSize),
+		"allowAutoTopicCreation":            strconv.FormatBool(o.AutoCreate),
+		"brokerDeduplicationEnabled":        strconv.FormatBool(o.Deduplication),
+		"forceDeleteNamespaceAllowed":       "false",
+		"forceDeleteTenantAllowed":          "false",
+		"maxUnackedMessagesPerConsumer":     strconv.Itoa(o.UnackedPerConsumer),
+		"maxUnackedMessagesPerSubscription": strconv.Itoa(o.UnackedPerSubscription),
+	}, nil
+}
+
+// These are the settings that can be changed over HTTP. All others come from the configuration file.
+const (
+	autoSubscriptions = "allowAutoSubscriptionCreation"
+	// unshedNamespaces accepts any value, because a single broker never sheds load.
+	unshedNamespaces = "loadBalancerSheddingExcludedNamespaces"
+)
+
+func (s *clusterService) changedSettings(*http.Request) (any, error) {
+	all := map[string]any{}
+	for _, name := range []string{autoSubscriptions, unshedNamespaces} {
+		if value := noted(s.Broker.Catalog().Policies(catalog.BrokerScope), name); value != nil {
+			all[name] = value
+		}
+	}
+	return all, nil
+}
+
+// changeSetting sets it, or takes it back without a value.
+func (s *clusterService) changeSetting(r *http.Request) (any, error) {
+	name := r.PathValue("name")
+	if name != autoSubscriptions && name != unshedNamespaces {
+		return nil, rest.Errorf(http.StatusPreconditionFailed, "Can't update non-dynamic configuration")
+	}
+	value := r.PathValue("value")
+	return rest.Empty{}, s.Broker.ChangePolicies(r.Context(), catalog.BrokerScope, func(p *catalog.Policies) error {
+		switch allow, err := strconv.ParseBool(value); {
+		case value == "":
+			if name == autoSubscriptions {
+				p.AutoSubscriptions = nil
+			}
+			note(p, name, nil)
+			return nil
+		case name == unshedNamespaces:
+		case err == nil:
+			p.AutoSubscriptions = &catalog.AutoSubscriptions{Allow: allow}
+		case s.ignoreUnsupported:
+			s.Log.Warn("a value is kept that has no effect", "setting", autoSubscriptions)
+		default:
+			return rest.Errorf(http.StatusPreconditionFailed, "%s is true or false", autoSubscriptions)
+		}
+		data, err := rest.Marshal(value)
+		note(p, name, data)
+		return err
+	})
+}

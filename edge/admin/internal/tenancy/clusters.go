@@ -1,0 +1,64 @@
+package tenancy
+
+import (
+	"net/http"
+	"slices"
+
+	"wayside/edge/admin/rest"
+)
+
+// clusterRoutes: the one cluster of this broker. Others cannot be declared, since
+// nothing would replicate to them; set-up scripts that declare the cluster itself are
+// told that it is there (409), which they expect.
+func (s *clusterService) clusterRoutes(rt *rest.Router) {
+	rt.Handle("GET /admin/v2/clusters", rest.Authenticated, func(*http.Request) (any, error) { return []string{s.Cluster}, nil })
+	rt.Handle("GET /admin/v2/clusters/{cluster}", rest.Superuser, s.getCluster)
+	rt.Handle("PUT /admin/v2/clusters/{cluster}", rest.Superuser, s.putCluster)
+
+	// A single broker has no resource groups, failure domains or peer clusters.
+	rt.Handle("GET /admin/v2/resourcegroups", rest.Superuser, func(*http.Request) (any, error) { return []string{}, nil })
+	rt.Handle("GET /admin/v2/clusters/{cluster}/failureDomains", rest.Superuser, func(*http.Request) (any, error) { return struct{}{}, nil })
+	rt.Handle("GET /admin/v2/clusters/{cluster}/peers", rest.Superuser, func(r *http.Request) (any, error) {
+		_, err := s.getCluster(r)
+		return rest.Empty{}, err
+	})
+}
+
+// clusterData is what Pulsar tells of a cluster, without its TLS settings for clients.
+type clusterData struct {
+	ServiceURL            string `json:"serviceUrl"`
+	ServiceURLTLS         string `json:"serviceUrlTls,omitempty"`
+	BrokerServiceURL      string `json:"brokerServiceUrl"`
+	BrokerServiceURLTLS   string `json:"brokerServiceUrlTls,omitempty"`
+	ClientTLSEnabled      bool   `json:"brokerClientTlsEnabled"`
+	AllowInsecure         bool   `json:"tlsAllowInsecureConnection"`
+	ClientTLSWithKeyStore bool   `json:"brokerClientTlsEnabledWithKeyStore"`
+}
+
+func (s *clusterService) getCluster(r *http.Request) (any, error) {
+	if r.PathValue("cluster") != s.Cluster {
+		return nil, rest.Errorf(http.StatusNotFound, "Cluster does not exist")
+	}
+	a := s.Addresses(r)
+	return clusterData{
+		ServiceURL:          a.PlainHTTPURL(),
+		ServiceURLTLS:       a.HTTPSURL(),
+		BrokerServiceURL:    a.PulsarURL(),
+		BrokerServiceURLTLS: a.PulsarTLSURL(),
+	}, nil
+}
+
+func (s *clusterService) putCluster(r *http.Request) (any, error) {
+	if _, err := rest.DecodeBody(r, &struct{}{}); err != nil {
+		return nil, err
+	}
+	if r.PathValue("cluster") == s.Cluster {
+		return nil, rest.Errorf(http.StatusConflict, "Cluster already exists")
+	}
+	return nil, rest.Errorf(http.StatusPreconditionFailed, "This broker is a cluster of its own, %s, and knows no other", s.Cluster)
+}
+
+// strangers are the clusters of a list that are not this one.
+func (s *service) strangers(clusters []string) []string {
+	return slices.DeleteFunc(slices.Clone(clusters), func(c string) bool { return c == s.Cluster })
+}

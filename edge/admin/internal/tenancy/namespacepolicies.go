@@ -1,0 +1,273 @@
+package tenancy
+
+import (
+	"encoding/json"
+	"fmt"
+	"maps"
+	"net/http"
+	"slices"
+	"strconv"
+
+	"wayside/edge/admin/internal/backend"
+	"wayside/edge/admin/rest"
+	"wayside/edge/catalog"
+)
+
+// maxBundles bounds the number that a namespace may be created with: its answers list
+// the boundaries of each.
+const maxBundles = 1024
+
+// policies is a namespace's policies object as 4.0.7 writes it (captures
+// curl-namespaces). What no path here can set has its unset value.
+type policies struct {
+	Auth                    authPolicies      `json:"auth_policies"`
+	ReplicationClusters     []string          `json:"replication_clusters"`
+	AllowedClusters         []string          `json:"allowed_clusters"`
+	Bundles                 backend.Bundles   `json:"bundles"`
+	BacklogQuota            map[string]quota  `json:"backlog_quota_map"`
+	ClusterDispatchRate     struct{}          `json:"clusterDispatchRate"`
+	TopicDispatchRate       map[string]any    `json:"topicDispatchRate"`
+	SubscriptionDispatch    map[string]any    `json:"subscriptionDispatchRate"`
+	ReplicatorDispatchRate  map[string]any    `json:"replicatorDispatchRate"`
+	ClusterSubscribeRate    map[string]any    `json:"clusterSubscribeRate"`
+	PublishMaxMessageRate   map[string]any    `json:"publishMaxMessageRate"`
+	LatencyStatsSampleRate  struct{}          `json:"latency_stats_sample_rate"`
+	Deleted                 bool              `json:"deleted"`
+	EncryptionRequired      bool              `json:"encryption_required"`
+	SubscriptionAuthMode    string            `json:"subscription_auth_mode"`
+	OffloadThreshold        int64             `json:"offload_threshold"`
+	OffloadThresholdSeconds int64             `json:"offload_threshold_in_seconds"`
+	SchemaAutoUpdate        *string           `json:"schema_auto_update_compatibility_strategy,omitempty"`
+	SchemaCompatibility     string            `json:"schema_compatibility_strategy"`
+	AllowAutoUpdateSchema   bool              `json:"is_allow_auto_update_schema"`
+	SchemaEnforced          bool              `json:"schema_validation_enforced"`
+	SubscriptionTypes       []string          `json:"subscription_types_enabled"`
+	Properties              map[string]string `json:"properties"`
+	Migrated                bool              `json:"migrated"`
+	set                                       // what is not set is left out
+}
+
+// set are the rules that have no unset value in the object.
+type set struct {
+	Retention                *catalog.Retention         `json:"retention_policies,omitempty"`
+	TTL                      *int64                     `json:"message_ttl_in_seconds,omitempty"`
+	Deduplication            *bool                      `json:"deduplicationEnabled,omitempty"`
+	Producers                *int64                     `json:"max_producers_per_topic,omitempty"`
+	Consumers                *int64                     `json:"max_consumers_per_topic,omitempty"`
+	ConsumersPerSubscription *int64                     `json:"max_consumers_per_subscription,omitempty"`
+	Subscriptions            *int64                     `json:"max_subscriptions_per_topic,omitempty"`
+	UnackedPerConsumer       *int64                     `json:"max_unacked_messages_per_consumer,omitempty"`
+	UnackedPerSubscription   *int64                     `json:"max_unacked_messages_per_subscription,omitempty"`
+	DelayedDelivery          *catalog.DelayedDelivery   `json:"delayed_delivery_policies,omitempty"`
+	Topics                   *int64                     `json:"max_topics_per_namespace,omitempty"`
+	AutoTopics               *catalog.AutoTopics        `json:"autoTopicCreationOverride,omitempty"`
+	AutoSubscriptions        *catalog.AutoSubscriptions `json:"autoSubscriptionCreationOverride,omitempty"`
+	InactiveTopics           *catalog.InactiveTopics    `json:"inactive_topic_policies,omitempty"`
+	SubscriptionExpiry       *int64                     `json:"subscription_expiration_time_minutes,omitempty"`
+	Persistence              any                        `json:"persistence,omitempty"`
+	SnapshotInterval         any                        `json:"deduplicationSnapshotIntervalSeconds,omitempty"`
+}
+
+// authPolicies are the grants (permissions.go).
+type authPolicies struct {
+	Namespace    catalog.Permissions            `json:"namespace_auth"`
+	Destination  map[string]catalog.Permissions `json:"destination_auth"`
+	Subscription map[string][]string            `json:"subscription_auth_roles"`
+}
+
+// kept is what a creation may set; it is stored with the namespace.
+type kept struct {
+	ReplicationClusters []string          `json:"replication_clusters,omitempty"`
+	Bundles             *keptBundles      `json:"bundles,omitempty"`
+	Properties          map[string]string `json:"properties,omitempty"`
+}
+
+type keptBundles struct {
+	Number rest.Int `json:"numBundles"`
+}
+
+// keptNames are the members of kept.
+var keptNames = []string{"replication_clusters", "bundles", "properties"}
+
+// enforced are the members of Pulsar's policies object that stand for behaviour which
+// this broker does not have; anything else that is unknown is ignored as Pulsar does.
+var enforced = []string{
+	"allowed_clusters", "antiAffinityGroup",
+	"clusterDispatchRate",
+	"dispatcherPauseOnAckStatePersistentEnabled", "entryFilters",
+	"migrated", "offload_deletion_lag_ms", "offload_policies", "offload_threshold",
+	"offload_threshold_in_seconds",
+	"resource_group_name", "subscription_auth_mode",
+}
+
+// policiesIn reads the body of a creation and returns what is to be stored, nil for
+// nothing, and the rules among it. Members that are null or at their default count as
+// absent (clients send all of them); any other that cannot be enforced is refused rather
+// than forgotten.
+func (s *policyService) policiesIn(r *http.Request) ([]byte, *catalog.Policies, error) {
+	rules := &catalog.Policies{}
+	var members map[string]json.RawMessage
+	present, err := rest.DecodeBody(r, &members)
+	if err != nil || !present {
+		return nil, rules, err
+	}
+	for _, name := range enforced {
+		if value, ok := members[name]; ok && !isDefault(value) {
+			return nil, nil, rest.Errorf(http.StatusPreconditionFailed, "Policy %s cannot be enforced by this broker", name)
+		}
+	}
+	if err := s.rulesIn(members, rules); err != nil {
+		return nil, nil, err
+	}
+	kept, err := s.keep(r.PathValue("tenant"), members)
+	return kept, rules, err
+}
+
+// rulesIn picks the rules out of the members of a policies object.
+func (s *policyService) rulesIn(members map[string]json.RawMessage, rules *catalog.Policies) error {
+	for _, r := range s.rules() {
+		data := members[r.member]
+		if r.byCluster && data != nil {
+			var each map[string]json.RawMessage
+			if err := json.Unmarshal(data, &each); err != nil {
+				return rest.InvalidBody(err)
+			}
+			data = each[s.Cluster]
+		}
+		if data == nil || string(data) == "null" || string(data) == "false" && r.lasting || atMostZero(data) {
+			continue
+		}
+		if err := r.change(rules, data); err != nil {
+			return err
+		}
+	}
+	if err := schemaPoliciesIn(members, rules); err != nil {
+		return err
+	}
+	var auth authPolicies
+	if data := members["auth_policies"]; data != nil && json.Unmarshal(data, &auth) != nil {
+		return rest.Errorf(http.StatusBadRequest, "auth_policies is not an object of permissions")
+	}
+	if err := grantsIn(&auth, rules); err != nil {
+		return err
+	}
+	var quotas map[string]json.RawMessage
+	if data := members["backlog_quota_map"]; data != nil && json.Unmarshal(data, &quotas) != nil {
+		return rest.Errorf(http.StatusBadRequest, "backlog_quota_map is not an object")
+	}
+	for kind, data := range quotas {
+		field, err := quotaField(kind)
+		if err != nil {
+			return err
+		}
+		if *field(rules), err = quotaOf(data); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// atMostZero knows how clients write a number that they do not set.
+func atMostZero(data []byte) bool {
+	n, err := strconv.ParseFloat(string(data), 64)
+	return err == nil && n <= 0
+}
+
+// keep checks and re-writes the members that are stored.
+func (s *policyService) keep(tenant string, members map[string]json.RawMessage) ([]byte, error) {
+	maps.DeleteFunc(members, func(name string, _ json.RawMessage) bool { return !slices.Contains(keptNames, name) })
+	raw, err := rest.Marshal(members)
+	if err != nil {
+		return nil, fmt.Errorf("write policies: %w", err)
+	}
+	var k kept
+	if err := json.Unmarshal(raw, &k); err != nil {
+		return nil, rest.InvalidBody(err)
+	}
+	if others := s.strangers(k.ReplicationClusters); len(others) > 0 {
+		return nil, rest.Errorf(http.StatusForbidden, "Cluster [%s] is not in the list of allowed clusters list for tenant [%s]", others[0], tenant)
+	}
+	if k.Bundles != nil && (k.Bundles.Number < 0 || k.Bundles.Number > maxBundles) {
+		return nil, rest.Errorf(http.StatusPreconditionFailed, "Number of bundles has to be from 1 to %d", maxBundles)
+	}
+	return rest.Marshal(k)
+}
+
+// policiesOf is the object that describes a namespace with what was stored for it.
+func (s *policyService) policiesOf(stored []byte, rules *catalog.Policies) (policies, error) {
+	var k kept
+	if err := json.Unmarshal(stored, &k); err != nil {
+		return policies{}, fmt.Errorf("read stored policies: %w", err)
+	}
+	p := policies{
+		ReplicationClusters:     k.ReplicationClusters,
+		AllowedClusters:         []string{},
+		SubscriptionAuthMode:    "None",
+		OffloadThreshold:        -1,
+		OffloadThresholdSeconds: -1,
+		EncryptionRequired:      rules.EncryptionRequired != nil && *rules.EncryptionRequired,
+		SubscriptionTypes:       []string{},
+		Properties:              k.Properties,
+		BacklogQuota:            quotas(rules),
+		TopicDispatchRate:       byCluster(s, rules.DispatchRate),
+		SubscriptionDispatch:    byCluster(s, rules.SubscriptionRate),
+		ReplicatorDispatchRate:  byCluster(s, rules.ReplicatorRate),
+		ClusterSubscribeRate:    byCluster(s, rules.SubscribeRate),
+		PublishMaxMessageRate:   byCluster(s, rules.PublishRate),
+		set: set{
+			rules.Retention, rules.TTL, rules.Deduplication, rules.Producers, rules.Consumers,
+			rules.ConsumersPerSubscription, rules.Subscriptions, rules.UnackedPerConsumer, rules.UnackedPerSubscription,
+			rules.DelayedDelivery, rules.Topics, rules.AutoTopics, rules.AutoSubscriptions, rules.InactiveTopics, rules.SubscriptionExpiry,
+			noted(rules, "persistence"), noted(rules, "deduplicationSnapshotInterval"),
+		},
+	}
+	if rules.SubscriptionTypes != nil {
+		p.SubscriptionTypes = *rules.SubscriptionTypes
+	}
+	showSchemaPolicies(&p, rules, s.Broker.Options().SchemaAutoUpdate)
+	if p.Properties == nil {
+		p.Properties = map[string]string{}
+	}
+	if len(p.ReplicationClusters) == 0 {
+		p.ReplicationClusters = []string{s.Cluster}
+	}
+	return p, nil
+}
+
+// byCluster is an object with a rate for the one cluster, if there is one.
+func byCluster[T any](s *policyService, r *T) map[string]any {
+	if r == nil {
+		return map[string]any{}
+	}
+	return map[string]any{s.Cluster: r}
+}
+
+// isDefault reports whether a member's value says nothing.
+func isDefault(value json.RawMessage) bool {
+	var v any
+	return json.Unmarshal(value, &v) == nil && saysNothing(v)
+}
+
+// saysNothing is true for null, false, "", "None", 0, −1 (Pulsar's "no limit") and for
+// lists and objects of nothing else.
+func saysNothing(v any) bool {
+	switch v := v.(type) {
+	case nil:
+		return true
+	case bool:
+		return !v
+	case string:
+		return v == "" || v == "None"
+	case float64:
+		return v == 0 || v == -1
+	case []any:
+		return !slices.ContainsFunc(v, func(e any) bool { return !saysNothing(e) })
+	case map[string]any:
+		for _, e := range v {
+			if !saysNothing(e) {
+				return false
+			}
+		}
+	}
+	return true
+}

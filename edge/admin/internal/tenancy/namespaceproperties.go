@@ -1,0 +1,87 @@
+package tenancy
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"net/http"
+
+	"wayside/edge/admin/rest"
+)
+
+// namespacePropertyRoutes: PUT adds to what is there, as for a topic.
+func (s *namespaceService) namespacePropertyRoutes(rt *rest.Router) {
+	const ns = " /admin/v2/namespaces/{tenant}/{namespace}/"
+	rt.Handle("GET"+ns+"properties", rest.TenantAdmin, func(r *http.Request) (any, error) {
+		return s.changeNamespaceProperties(r, nil)
+	})
+	rt.Handle("PUT"+ns+"properties", rest.TenantAdmin, func(r *http.Request) (any, error) {
+		properties, err := rest.DecodeProperties(r)
+		if err == nil {
+			_, err = s.changeNamespaceProperties(r, func(have map[string]string) { maps.Copy(have, properties) })
+		}
+		return nil, err
+	})
+	rt.Handle("DELETE"+ns+"properties", rest.TenantAdmin, func(r *http.Request) (any, error) {
+		_, err := s.changeNamespaceProperties(r, func(have map[string]string) { clear(have) })
+		return nil, err
+	})
+	rt.Handle("PUT"+ns+"property/{key}/{value}", rest.TenantAdmin, func(r *http.Request) (any, error) {
+		_, err := s.changeNamespaceProperties(r, func(have map[string]string) { have[r.PathValue("key")] = r.PathValue("value") })
+		return nil, err
+	})
+	rt.Handle("GET"+ns+"property/{key}", rest.TenantAdmin, s.namespaceProperty(nil))
+	rt.Handle("DELETE"+ns+"property/{key}", rest.TenantAdmin, s.namespaceProperty(func(have map[string]string, key string) { delete(have, key) }))
+}
+
+// namespaceProperty answers the value that one had, bare as the reference does.
+func (s *namespaceService) namespaceProperty(change func(map[string]string, string)) rest.Handler {
+	return func(r *http.Request) (any, error) {
+		key := r.PathValue("key")
+		had, err := s.changeNamespaceProperties(r, nil)
+		value, ok := had[key]
+		if err == nil && ok && change != nil {
+			_, err = s.changeNamespaceProperties(r, func(have map[string]string) { change(have, key) })
+		}
+		if !ok {
+			return rest.Empty{}, err
+		}
+		return rest.Text(value), err
+	}
+}
+
+// changeNamespaceProperties lets change, if not nil, edit what is noted with a namespace,
+// and answers what is noted.
+func (s *namespaceService) changeNamespaceProperties(r *http.Request, change func(map[string]string)) (map[string]string, error) {
+	ns, err := s.ExistingNamespace(r)
+	if err != nil {
+		return nil, err
+	}
+	var k kept
+	read := func(stored []byte) error {
+		if err := json.Unmarshal(stored, &k); err != nil {
+			return fmt.Errorf("read what is stored of %s: %w", ns, err)
+		}
+		k.Properties = rest.NonNilMap(k.Properties)
+		return nil
+	}
+	if change == nil {
+		stored, _ := s.Broker.Catalog().NamespaceData(ns)
+		err = read(stored)
+		return k.Properties, err
+	}
+	err = s.Broker.RunDetached(r.Context(), func(ctx context.Context) error {
+		return s.Broker.Catalog().UpdateNamespaceData(ctx, ns, func(stored []byte) ([]byte, error) {
+			if err := read(stored); err != nil {
+				return nil, err
+			}
+			change(k.Properties)
+			return rest.Marshal(k)
+		})
+	})
+	if err != nil {
+		return nil, err // the change may still be running and write k
+	}
+	return k.Properties, nil
+}

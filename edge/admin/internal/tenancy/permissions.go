@@ -1,0 +1,162 @@
+package tenancy
+
+import (
+	"net/http"
+	"slices"
+
+	"wayside/edge"
+	"wayside/edge/admin/rest"
+	"wayside/edge/catalog"
+)
+
+// permissionRoutes: what roles may do in a namespace, on a topic and with a subscription
+// (protocol 5.2, captures curl-permissions). A change holds at once, for connected clients
+// too. POST replaces the role's list; words that are none are dropped. A topic tells the
+// rights of its namespace too.
+func (s *policyService) permissionRoutes(rt *rest.Router) {
+	const ns = " /admin/v2/namespaces/{tenant}/{namespace}/permissions"
+	rt.Handle("GET"+ns, rest.TenantAdmin, func(r *http.Request) (any, error) {
+		of, err := s.ExistingNamespace(r)
+		return permissionsOf(s.Broker.Catalog().Policies(of)), err
+	})
+	rt.Handle("POST"+ns+"/{role}", rest.TenantAdmin, s.grantNamespace)
+	rt.Handle("DELETE"+ns+"/{role}", rest.TenantAdmin, s.grantNamespace)
+	rt.Handle("GET"+ns+"/subscription", rest.TenantAdmin, func(r *http.Request) (any, error) {
+		of, err := s.ExistingNamespace(r)
+		return subscriptionRoles(s.Broker.Catalog().Policies(of)), err
+	})
+	rt.Handle("POST"+ns+"/subscription/{subscription}", rest.TenantAdmin, s.grantSubscription)
+	rt.Handle("DELETE"+ns+"/{subscription}/{role}", rest.TenantAdmin, s.grantSubscription)
+	rt.HandleTopic("GET", "/permissions", rest.TenantAdmin, s.topicPermissions)
+	rt.HandleTopic("POST", "/permissions/{role}", rest.TenantAdmin, s.grantTopic)
+	rt.HandleTopic("DELETE", "/permissions/{role}", rest.TenantAdmin, s.grantTopic)
+}
+
+// actions are Pulsar's words for rights. All but the first two are kept and mean nothing here.
+var actions = []catalog.Action{catalog.Produce, catalog.Consume, "functions", "sources", "sinks", "packages"}
+
+func permissionsOf(p *catalog.Policies) catalog.Permissions {
+	if p.Permissions == nil {
+		return catalog.Permissions{}
+	}
+	return *p.Permissions
+}
+
+func subscriptionRoles(p *catalog.Policies) map[string][]string {
+	if p.SubscriptionRoles == nil {
+		return map[string][]string{}
+	}
+	return *p.SubscriptionRoles
+}
+
+func (s *policyService) grantNamespace(r *http.Request) (any, error) {
+	ns, err := s.ExistingNamespace(r)
+	if err != nil {
+		return nil, err
+	}
+	return nil, s.grant(r, ns)
+}
+
+func (s *policyService) grantTopic(r *http.Request, name edge.TopicName) (any, error) {
+	if err := s.ruled(name); err != nil {
+		return nil, err
+	}
+	return nil, s.grant(r, name.String())
+}
+
+// grant sets, or takes, what a role may do with a namespace or topic.
+func (s *policyService) grant(r *http.Request, of string) error {
+	var rights []catalog.Action
+	if r.Method == http.MethodPost {
+		present, err := rest.DecodeBody(r, &rights)
+		if err != nil || !present {
+			return rest.Errorf(http.StatusBadRequest, `The body has to be a list such as ["produce","consume"]`)
+		}
+	}
+	rights = slices.DeleteFunc(rest.NonNil(rights), func(a catalog.Action) bool { return !slices.Contains(actions, a) })
+	return s.Broker.ChangePolicies(r.Context(), of, func(p *catalog.Policies) error {
+		p.Permissions = with(p.Permissions, r.PathValue("role"), rights, r.Method == http.MethodDelete)
+		return nil
+	})
+}
+
+// with is a copy of a map with one entry set, or taken out; nil for an empty one.
+func with[M ~map[string]V, V any](old *M, name string, value V, out bool) *M {
+	next := M{}
+	if old != nil {
+		for k, v := range *old {
+			next[k] = v
+		}
+	}
+	if next[name] = value; out {
+		delete(next, name)
+	}
+	if len(next) == 0 {
+		return nil
+	}
+	return &next
+}
+
+// grantSubscription sets the roles that a subscription is for, or takes one away. Without any
+// it is for all who may consume.
+func (s *policyService) grantSubscription(r *http.Request) (any, error) {
+	ns, err := s.ExistingNamespace(r)
+	if err != nil {
+		return nil, err
+	}
+	sub, err := rest.SubscriptionName(r)
+	if err != nil {
+		return nil, err
+	}
+	var roles []string
+	if r.Method == http.MethodPost {
+		present, err := rest.DecodeBody(r, &roles)
+		if err != nil || !present {
+			return nil, rest.Errorf(http.StatusBadRequest, "The body has to be a list of roles")
+		}
+	}
+	return nil, s.Broker.ChangePolicies(r.Context(), ns, func(p *catalog.Policies) error {
+		if r.Method == http.MethodDelete {
+			roles = slices.DeleteFunc(slices.Clone(subscriptionRoles(p)[sub]), func(role string) bool { return role == r.PathValue("role") })
+		}
+		p.SubscriptionRoles = with(p.SubscriptionRoles, sub, roles, len(roles) == 0)
+		return nil
+	})
+}
+
+func (s *policyService) topicPermissions(_ *http.Request, name edge.TopicName) (any, error) {
+	if err := s.ruled(name); err != nil {
+		return nil, err
+	}
+	all := catalog.Permissions{}
+	for _, of := range []string{name.NamespaceName(), name.String()} {
+		for role, rights := range permissionsOf(s.Broker.Catalog().Policies(of)) {
+			for _, a := range rights {
+				if !slices.Contains(all[role], a) {
+					all[role] = append(all[role][:len(all[role]):len(all[role])], a)
+				}
+			}
+		}
+	}
+	return all, nil
+}
+
+// authPoliciesOf is the part of a namespace's policies object that tells all of this.
+func (s *policyService) authPoliciesOf(ns string) authPolicies {
+	c := s.Broker.Catalog()
+	return authPolicies{permissionsOf(c.Policies(ns)), c.TopicPermissions(ns), subscriptionRoles(c.Policies(ns))}
+}
+
+// grantsIn takes over what a namespace is created with.
+func grantsIn(auth *authPolicies, rules *catalog.Policies) error {
+	if len(auth.Destination) > 0 {
+		return rest.Errorf(http.StatusPreconditionFailed, "Permissions on topics cannot be set before there are any")
+	}
+	if len(auth.Namespace) > 0 {
+		rules.Permissions = &auth.Namespace
+	}
+	if len(auth.Subscription) > 0 {
+		rules.SubscriptionRoles = &auth.Subscription
+	}
+	return nil
+}

@@ -1,0 +1,193 @@
+package tenancy
+
+import (
+	"encoding/json"
+	"net/http"
+
+	"wayside/edge"
+	"wayside/edge/admin/rest"
+	"wayside/edge/catalog"
+	"wayside/edge/schema"
+)
+
+// schemaPolicyRoutes: which schemas may follow which, and who may bring them (protocol 5.2,
+// captures curl-namespace-policies and curl-topic-policies). Unlike other policies those of
+// a namespace always have a value and cannot be removed; an unknown strategy counts as
+// UNDEFINED, as in Pulsar.
+func (s *policyService) schemaPolicyRoutes(rt *rest.Router) {
+	const ns = " /admin/v2/namespaces/{tenant}/{namespace}/"
+	strategy := func(p *catalog.Policies) **string { return &p.SchemaStrategy }
+	older := func(p *catalog.Policies) **string { return &p.SchemaAutoUpdateStrategy }
+	rt.Handle("GET"+ns+"schemaCompatibilityStrategy", rest.TenantAdmin, namespacePolicy(s, strategy, edge.StrategyUndefined.String()))
+	rt.Handle("PUT"+ns+"schemaCompatibilityStrategy", rest.TenantAdmin, setNamespacePolicy(s, strategy, knownStrategy))
+	rt.Handle("GET"+ns+"schemaAutoUpdateCompatibilityStrategy", rest.TenantAdmin, namespacePolicy(s, older, nil))
+	rt.Handle("PUT"+ns+"schemaAutoUpdateCompatibilityStrategy", rest.TenantAdmin, setNamespacePolicy(s, older, knownAutoUpdate))
+	for name, field := range map[string]func(*catalog.Policies) **bool{
+		"schemaValidationEnforced": func(p *catalog.Policies) **bool { return &p.SchemaEnforced },
+		"isAllowAutoUpdateSchema":  func(p *catalog.Policies) **bool { return &p.SchemaAutoUpdate },
+	} {
+		usual := name == "isAllowAutoUpdateSchema" && s.Broker.Options().SchemaAutoUpdate
+		rt.Handle("GET"+ns+name, rest.TenantAdmin, namespacePolicy(s, field, usual))
+		rt.Handle("POST"+ns+name, rest.TenantAdmin, setNamespacePolicy(s, field, func(v *bool) *bool { return v }))
+	}
+	rt.HandleTopic("GET", "/schemaCompatibilityStrategy", rest.TenantAdmin, s.topicStrategy)
+	rt.HandleTopic("PUT", "/schemaCompatibilityStrategy", rest.TenantAdmin, s.setTopicStrategy)
+	rt.HandleTopic("DELETE", "/schemaCompatibilityStrategy", rest.TenantAdmin, s.dropTopicStrategy)
+	rt.HandleTopic("GET", "/schemaValidationEnforced", rest.TenantAdmin, s.topicEnforced)
+	rt.HandleTopic("POST", "/schemaValidationEnforced", rest.TenantAdmin, s.setTopicEnforced)
+}
+
+// namespacePolicy answers a policy of a namespace, or what stands for none.
+func namespacePolicy[T any](s *policyService, field func(*catalog.Policies) **T, usual any) rest.Handler {
+	return func(r *http.Request) (any, error) {
+		ns, err := s.ExistingNamespace(r)
+		if err != nil {
+			return nil, err
+		}
+		if v := *field(s.Broker.Catalog().Policies(ns)); v != nil {
+			return *v, nil
+		}
+		return usual, nil
+	}
+}
+
+// setNamespacePolicy keeps what clean makes of a value, nil for nothing.
+func setNamespacePolicy[T any](s *policyService, field func(*catalog.Policies) **T, clean func(*T) *T) rest.Handler {
+	return func(r *http.Request) (any, error) {
+		ns, err := s.ExistingNamespace(r)
+		if err != nil {
+			return nil, err
+		}
+		value, err := policyIn(r, clean)
+		if err != nil {
+			return nil, err
+		}
+		return nil, s.Broker.ChangePolicies(r.Context(), ns, func(p *catalog.Policies) error {
+			*field(p) = value
+			return nil
+		})
+	}
+}
+
+func policyIn[T any](r *http.Request, clean func(*T) *T) (*T, error) {
+	var raw json.RawMessage
+	value := new(T)
+	present, err := rest.DecodeBody(r, &raw)
+	switch {
+	case err != nil:
+		return nil, err
+	case !present:
+		return nil, nil
+	}
+	if err := json.Unmarshal(rest.CoerceScalars(raw), value); err != nil {
+		return nil, rest.InvalidBody(err)
+	}
+	return clean(value), nil
+}
+
+func knownStrategy(name *string) *string {
+	if strategy, ok := edge.ParseSchemaStrategy(*name); !ok || strategy == edge.StrategyUndefined {
+		return nil
+	}
+	return name
+}
+
+func knownAutoUpdate(name *string) *string {
+	if !schema.KnownAutoUpdate(*name) {
+		return nil
+	}
+	return name
+}
+
+func (s *policyService) topicStrategy(r *http.Request, name edge.TopicName) (any, error) {
+	if err := s.CheckTopicExists(name); err != nil {
+		return nil, err
+	}
+	if rest.BoolParam(r, "applied") {
+		return s.Broker.Schemas().Policy(name).Strategy.String(), nil
+	}
+	base, _ := name.Partition()
+	if own := s.Broker.Catalog().Policies(base.String()).SchemaStrategy; own != nil {
+		return *own, nil
+	}
+	return rest.Empty{}, nil
+}
+
+func (s *policyService) changeSchemaPolicy(r *http.Request, name edge.TopicName, change func(*catalog.Policies)) error {
+	if err := s.CheckTopicExists(name); err != nil {
+		return err
+	}
+	base, _ := name.Partition()
+	return s.Broker.ChangePolicies(r.Context(), base.String(), func(p *catalog.Policies) error {
+		change(p)
+		return nil
+	})
+}
+
+func (s *policyService) setTopicStrategy(r *http.Request, name edge.TopicName) (any, error) {
+	value, err := policyIn(r, knownStrategy)
+	if err != nil {
+		return nil, err
+	}
+	return nil, s.changeSchemaPolicy(r, name, func(p *catalog.Policies) { p.SchemaStrategy = value })
+}
+
+func (s *policyService) dropTopicStrategy(r *http.Request, name edge.TopicName) (any, error) {
+	return nil, s.changeSchemaPolicy(r, name, func(p *catalog.Policies) { p.SchemaStrategy = nil })
+}
+
+func (s *policyService) topicEnforced(r *http.Request, name edge.TopicName) (any, error) {
+	if err := s.CheckTopicExists(name); err != nil {
+		return nil, err
+	}
+	own := s.Broker.Catalog().Effective(name).SchemaEnforced
+	return own != nil && *own, nil
+}
+
+func (s *policyService) setTopicEnforced(r *http.Request, name edge.TopicName) (any, error) {
+	value, err := policyIn(r, func(v *bool) *bool { return v })
+	if err != nil {
+		return nil, err
+	}
+	return nil, s.changeSchemaPolicy(r, name, func(p *catalog.Policies) { p.SchemaEnforced = value })
+}
+
+// schemaPoliciesIn picks the policies out of the members of a namespace's object.
+func schemaPoliciesIn(members map[string]json.RawMessage, p *catalog.Policies) error {
+	var in struct {
+		Strategy   *string `json:"schema_compatibility_strategy"`
+		Older      *string `json:"schema_auto_update_compatibility_strategy"`
+		AutoUpdate *bool   `json:"is_allow_auto_update_schema"`
+		Enforced   *bool   `json:"schema_validation_enforced"`
+	}
+	raw, err := rest.Marshal(members)
+	if err == nil {
+		err = json.Unmarshal(raw, &in)
+	}
+	if err != nil {
+		return rest.InvalidBody(err)
+	}
+	if in.Strategy != nil {
+		p.SchemaStrategy = knownStrategy(in.Strategy)
+	}
+	if in.Older != nil {
+		p.SchemaAutoUpdateStrategy = knownAutoUpdate(in.Older)
+	}
+	p.SchemaAutoUpdate = in.AutoUpdate
+	if in.Enforced != nil && *in.Enforced {
+		p.SchemaEnforced = in.Enforced
+	}
+	return nil
+}
+
+// showSchemaPolicies sets the members that tell of schemas.
+func showSchemaPolicies(object *policies, p *catalog.Policies, autoUpdate bool) {
+	object.SchemaCompatibility, object.SchemaAutoUpdate = edge.StrategyUndefined.String(), p.SchemaAutoUpdateStrategy
+	if p.SchemaStrategy != nil {
+		object.SchemaCompatibility = *p.SchemaStrategy
+	}
+	if object.AllowAutoUpdateSchema = autoUpdate; p.SchemaAutoUpdate != nil {
+		object.AllowAutoUpdateSchema = *p.SchemaAutoUpdate
+	}
+	object.SchemaEnforced = p.SchemaEnforced != nil && *p.SchemaEnforced
+}

@@ -1,0 +1,77 @@
+package topics
+
+import (
+	"net/http"
+	"strconv"
+
+	"wayside/edge"
+	"wayside/edge/admin/rest"
+	"wayside/edge/topic"
+)
+
+// inspectRoutes: where a time is in a topic, and what a backlog holds (protocol 5.2, captures
+// curl-subscriptions and curl-topics). Sizes are exact here, where the reference estimates
+// them by the average.
+func (s *messageService) inspectRoutes(rt *rest.Router) {
+	rt.HandleTopic("GET", "/messageid/{timestamp}", rest.Consume, s.messageAt)
+	rt.HandleTopic("PUT", "/backlogSize", rest.Consume, s.backlogSize)
+	rt.HandleSubscription("POST", "/analyzeBacklog", rest.Subscribe, s.analyze)
+}
+
+// messageAt is the first message that was published at a time or later. Past the end it is
+// the one to come.
+func (s *messageService) messageAt(r *http.Request, name edge.TopicName) (any, error) {
+	if _, ok := s.Broker.Catalog().Partitions(name); ok {
+		return nil, rest.Errorf(http.StatusMethodNotAllowed,
+			"Get message ID by timestamp on a partitioned topic is not allowed, please try do it on specific topic partition")
+	}
+	ms, err := strconv.ParseInt(r.PathValue("timestamp"), 10, 64)
+	if err != nil {
+		return nil, rest.Errorf(http.StatusNotFound, "%q is no timestamp", r.PathValue("timestamp"))
+	}
+	var id messageID
+	err = s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
+		p, err := t.Since(ms)
+		id = idOf(name, p)
+		return err
+	})
+	return id, err
+}
+
+// backlogSize is how many bytes are stored behind a message.
+func (s *messageService) backlogSize(r *http.Request, name edge.TopicName) (any, error) {
+	if _, ok := s.Broker.Catalog().Partitions(name); ok {
+		return nil, rest.Errorf(http.StatusMethodNotAllowed, "calculate backlog size is not allowed for partitioned-topic")
+	}
+	at := place{position: edge.Earliest}
+	if _, err := rest.DecodeBody(r, &at); err != nil {
+		return nil, err
+	}
+	var bytes int64
+	err := s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
+		spans := t.Ledgers()
+		bytes = spans.BytesBetween(edge.Max(at.position, spans.Start().Before()), spans.End())
+		return nil
+	})
+	return bytes, err
+}
+
+func (s *messageService) analyze(r *http.Request, name edge.TopicName, subscription string) (any, error) {
+	if _, ok := s.Broker.Catalog().Partitions(name); ok {
+		return nil, rest.Errorf(http.StatusMethodNotAllowed, "Analyze backlog on a partitioned topic is not allowed")
+	}
+	var b topic.Backlog
+	err := s.WithTopic(r.Context(), name, func(t *topic.Topic) (err error) {
+		b, err = t.Analyze(r.Context(), subscription)
+		return err
+	})
+	answer := map[string]any{
+		"entries": b.Entries, "filterAcceptedEntries": b.Entries, "filterRejectedEntries": 0, "filterRescheduledEntries": 0,
+		"messages": b.Messages, "filterAcceptedMessages": b.Messages, "filterRejectedMessages": 0, "filterRescheduledMessages": 0,
+		"aborted": b.Cut,
+	}
+	if b.Entries > 0 {
+		answer["firstMessageId"], answer["lastMessageId"] = b.First.String(), b.Last.String()
+	}
+	return answer, err
+}

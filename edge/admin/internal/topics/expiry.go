@@ -1,0 +1,125 @@
+package topics
+
+import (
+	"errors"
+	"net/http"
+	"strconv"
+
+	"wayside/edge"
+	"wayside/edge/admin/rest"
+	"wayside/edge/topic"
+)
+
+// expiryRoutes: letting messages expire by request, by age or up to an id, of one
+// subscription or of all, and skipping some (protocol 5.2, captures curl-subscriptions).
+// On a partitioned topic all partitions take part, except in what goes by an id or by a
+// number. Where there is nothing to expire the answer is 409, of several subscriptions
+// for the first that has nothing; what others have has expired then. What waits for the
+// uplink expires only by its subscription's own name.
+func (s *subscriptionService) expiryRoutes(rt *rest.Router) {
+	rt.HandleSubscription("POST", "/expireMessages/{seconds}", rest.ManageSubscription, s.expire)
+	rt.HandleSubscription("POST", "/expireMessages", rest.ManageSubscription, s.expireUpTo)
+	rt.HandleSubscription("POST", "/skip/{n}", rest.ManageSubscription, s.skip)
+	rt.HandleTopic("POST", "/all_subscription/expireMessages/{seconds}", rest.Consume, s.expireAll)
+}
+
+func (s *subscriptionService) expire(r *http.Request, name edge.TopicName, subscription string) (any, error) {
+	seconds, err := secondsOf(r)
+	if err != nil {
+		return nil, err
+	}
+	for _, n := range s.Expand(name) {
+		err := s.WithTopic(r.Context(), n, func(t *topic.Topic) error {
+			return t.Expire(r.Context(), subscription, seconds)
+		})
+		if err != nil {
+			return nil, rest.SubscriptionError(notIssued(err, "timestamp", n, subscription), n, subscription)
+		}
+	}
+	return nil, nil
+}
+
+func secondsOf(r *http.Request) (int64, error) {
+	seconds, err := strconv.ParseInt(r.PathValue("seconds"), 10, 32)
+	if err != nil {
+		return 0, rest.Errorf(http.StatusNotFound, "%q is no number of seconds", r.PathValue("seconds"))
+	}
+	return seconds, nil
+}
+
+// notIssued is what Pulsar says where there is nothing to expire.
+func notIssued(err error, by string, name edge.TopicName, subscription string) error {
+	if !errors.Is(err, edge.ErrNothingToExpire) {
+		return err
+	}
+	why := "subscription almost catch  up. If it's performed on a partitioned topic operation might succeeded on" +
+		" other partitions, please check stats of individual partition."
+	if by == "position" {
+		why = "invalid message position provided."
+	}
+	return rest.Errorf(http.StatusConflict, "Expire message by %s not issued on topic %s for subscription %s due to ongoing message expiration"+
+		" not finished or %s", by, name, subscription, why)
+}
+
+func (s *subscriptionService) expireUpTo(r *http.Request, name edge.TopicName, subscription string) (any, error) {
+	if _, ok := s.Broker.Catalog().Partitions(name); ok {
+		return nil, rest.Errorf(http.StatusMethodNotAllowed, "Expire message at position is not supported for partitioned-topic")
+	}
+	var at place
+	present, err := rest.DecodeBody(r, &at)
+	if err != nil {
+		return nil, err
+	}
+	if !present {
+		return nil, rest.Errorf(http.StatusBadRequest, "A message id is expected")
+	}
+	upTo := at.position
+	if at.excluded {
+		upTo = upTo.Before()
+	}
+	err = s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
+		return t.ExpireUpTo(r.Context(), subscription, upTo)
+	})
+	return nil, notIssued(err, "position", name, subscription)
+}
+
+func (s *subscriptionService) expireAll(r *http.Request, name edge.TopicName) (any, error) {
+	seconds, err := secondsOf(r)
+	if err != nil {
+		return nil, err
+	}
+	for _, n := range s.Expand(name) {
+		var refused error
+		err := s.WithTopic(r.Context(), n, func(t *topic.Topic) error {
+			for _, sub := range t.Subscriptions() {
+				if t.ExemptFromTTL(sub) || sub == edge.CompactionSubscription || s.Broker.Authorizer().AllowManage(rest.Role(r), n, sub) != nil {
+					continue
+				}
+				err := t.Expire(r.Context(), sub, seconds)
+				if errors.Is(err, edge.ErrNothingToExpire) && refused == nil {
+					refused = notIssued(err, "timestamp", n, sub)
+				} else if err != nil && refused == nil {
+					return err
+				}
+			}
+			return refused
+		})
+		if err != nil {
+			return nil, rest.TopicError(err, n)
+		}
+	}
+	return nil, nil
+}
+
+func (s *subscriptionService) skip(r *http.Request, name edge.TopicName, subscription string) (any, error) {
+	if _, ok := s.Broker.Catalog().Partitions(name); ok {
+		return nil, rest.Errorf(http.StatusMethodNotAllowed, "Skip messages on a partitioned topic is not allowed")
+	}
+	n, err := strconv.ParseInt(r.PathValue("n"), 10, 32)
+	if err != nil {
+		return nil, rest.Errorf(http.StatusNotFound, "%q is no number of messages", r.PathValue("n"))
+	}
+	return nil, s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
+		return t.Skip(r.Context(), subscription, int(n))
+	})
+}

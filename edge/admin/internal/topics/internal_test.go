@@ -1,0 +1,63 @@
+package topics
+
+import (
+	"encoding/json"
+	"strings"
+	"testing"
+
+	"go.uber.org/goleak"
+
+	"wayside/edge"
+)
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+// These types are exported for the external tests.
+type (
+	TopicStats = topicStats
+	LookupData = lookupData
+)
+
+// What is excluded is the message that is named; a batch of which it is one stays wanted.
+func TestPlaceNext(t *testing.T) {
+	for body, want := range map[string]edge.Position{
+		`{"ledgerId":4,"entryId":5}`:                                   {Ledger: 4, Entry: 5},
+		`{"ledgerId":4,"entryId":5,"isExcluded":true}`:                 {Ledger: 4, Entry: 6},
+		`{"ledgerId":4,"entryId":5,"isExcluded":true,"batchIndex":-1}`: {Ledger: 4, Entry: 6},
+		`{"ledgerId":4,"entryId":5,"isExcluded":true,"batchIndex":2}`:  {Ledger: 4, Entry: 5},
+		`{"ledgerId":9223372036854775807,"entryId":-1}`:                edge.Latest,
+		`"earliest"`: edge.Earliest,
+	} {
+		var p place
+		if err := json.Unmarshal([]byte(body), &p); err != nil {
+			t.Fatal(err)
+		}
+		if got := p.next(); got != want {
+			t.Errorf("%s begins at %v, want %v", body, got, want)
+		}
+	}
+}
+
+// However many holes a cursor has, so many are written out.
+func TestHolesAreBounded(t *testing.T) {
+	runs := make([]edge.EntryRange, maxHoles+1)
+	for i := range runs {
+		runs[i] = edge.EntryRange{Ledger: 1, First: int64(2*i + 1), Last: int64(2*i + 1)}
+	}
+	if n := strings.Count(holes(runs), "("); n != maxHoles {
+		t.Errorf("%d holes, want %d", n, maxHoles)
+	}
+}
+
+func TestRate(t *testing.T) {
+	for _, test := range []struct {
+		rate rate
+		want string
+	}{{0, "0.0"}, {1, "1.0"}, {1.5, "1.5"}, {1e21, "1000000000000000000000.0"}, {rate(zero() / zero()), "0.0"}, {rate(1 / zero()), "0.0"}} {
+		if got, err := json.Marshal(test.rate); err != nil || string(got) != test.want {
+			t.Errorf("%v: %s, %v, want %s", float64(test.rate), got, err, test.want)
+		}
+	}
+}
+
+func zero() float64 { return 0 }

@@ -1,0 +1,230 @@
+package topics
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"net/http"
+	"strconv"
+	"strings"
+	"unicode/utf8"
+
+	"wayside/edge"
+	"wayside/edge/admin/internal/backend"
+	"wayside/edge/admin/rest"
+	"wayside/edge/topic"
+	"wayside/wire"
+)
+
+// messageRoutes: single entries, to be looked at (protocol 5.2, captures
+// curl-subscriptions): the n-th unacknowledged one of a subscription from 1, one by its
+// id, and the n-th from either end of the topic. The body is the payload, uncompressed; a
+// batch comes whole in its inner framing, and clients unpack it; what is encrypted stays
+// so. All else is in headers. Nothing is acknowledged, and what does not exist is 404; but a
+// subscription that is not there has the whole topic before it (the reference makes it then).
+func (s *messageService) messageRoutes(rt *rest.Router) {
+	rt.HandleSubscription("GET", "/position/{n}", rest.Subscribe, s.peek)
+	rt.HandleTopic("GET", "/ledger/{ledger}/entry/{entry}", rest.Consume, s.messageByID)
+	rt.HandleTopic("GET", "/examinemessage", rest.Consume, s.examine)
+}
+
+func (s *messageService) peek(r *http.Request, name edge.TopicName, subscription string) (any, error) {
+	if _, ok := s.Broker.Catalog().Partitions(name); ok {
+		return nil, rest.Errorf(http.StatusMethodNotAllowed, "Peek messages on a partitioned topic is not allowed")
+	}
+	n, err := strconv.ParseInt(r.PathValue("n"), 10, 32)
+	if err != nil {
+		return nil, edge.ErrMessageNotFound
+	}
+	return s.entry(r, name, func(t *topic.Topic) (edge.Entry, error) {
+		e, err := t.Peek(r.Context(), subscription, int(n))
+		total, _, _ := t.Ledgers().Totals()
+		if errors.Is(err, edge.ErrSubscriptionNotFound) && 0 < n && n <= total {
+			first, _ := backend.NthPosition(t.Ledgers(), n, true)
+			return t.Entry(r.Context(), first)
+		}
+		return e, rest.Reword(err, edge.ErrSubscriptionNotFound, "Message not found")
+	})
+}
+
+func (s *messageService) messageByID(r *http.Request, name edge.TopicName) (any, error) {
+	ledger, err1 := strconv.ParseInt(r.PathValue("ledger"), 10, 64)
+	entry, err2 := strconv.ParseInt(r.PathValue("entry"), 10, 64)
+	if err1 != nil || err2 != nil {
+		return nil, edge.ErrMessageNotFound
+	}
+	return s.entry(r, name, func(t *topic.Topic) (edge.Entry, error) {
+		e, err := t.Entry(r.Context(), edge.Position{Ledger: ledger, Entry: entry})
+		return e, rest.Reword(err, edge.ErrMessageNotFound, "Message id not found")
+	})
+}
+
+// examine counts from the end unless initialPosition=earliest; what is beyond the other
+// end is the entry there.
+func (s *messageService) examine(r *http.Request, name edge.TopicName) (any, error) {
+	if _, ok := s.Broker.Catalog().Partitions(name); ok {
+		return nil, rest.Errorf(http.StatusMethodNotAllowed,
+			"Examine messages on a partitioned topic is not allowed, please try examine message on specific topic partition")
+	}
+	query := r.URL.Query()
+	n := int64(1)
+	if text := query.Get("messagePosition"); text != "" {
+		var err error
+		if n, err = strconv.ParseInt(text, 10, 64); err != nil {
+			return nil, edge.ErrMessageNotFound
+		}
+	}
+	return s.entry(r, name, func(t *topic.Topic) (edge.Entry, error) {
+		p, ok := backend.NthPosition(t.Ledgers(), max(n, 1), query.Get("initialPosition") == "earliest")
+		if !ok {
+			return edge.Entry{}, rest.Errorf(http.StatusPreconditionFailed, "Could not examine messages due to the total message is zero")
+		}
+		return t.Entry(r.Context(), p)
+	})
+}
+
+const (
+	// largeBody is the size above which a response keeps other requests from reading
+	// entries until it has been written.
+	largeBody = 64 << 10
+	// maxPropertyHeader is the most bytes of properties that are returned in a header.
+	maxPropertyHeader = 128 << 10
+)
+
+func (s *messageService) entry(r *http.Request, name edge.TopicName, find func(*topic.Topic) (edge.Entry, error)) (any, error) {
+	if !name.IsPersistent() {
+		return nil, edge.ErrTopicNotFound
+	}
+	release, err := s.LockEntries(r.Context())
+	if err != nil {
+		return nil, err
+	}
+	var m rest.Binary
+	err = s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
+		e, err := find(t)
+		if err == nil {
+			m, err = opened(&e, s.Broker.Options().MaxUncompressedSize)
+		}
+		if err == nil {
+			setTxnHeaders(&m, t, &e)
+		}
+		return err
+	})
+	if err == nil && len(m.Body) > largeBody {
+		m.Release = release
+	} else {
+		release()
+	}
+	return m, err
+}
+
+// setTxnHeaders sets what pulsar-admin goes by to leave out what consumers are not given.
+func setTxnHeaders(m *rest.Binary, t *topic.Topic, e *edge.Entry) {
+	aborted := t.Aborted(e.Position, &e.Meta)
+	m.Header.Set("X-Pulsar-txn-aborted", strconv.FormatBool(aborted))
+	m.Header.Set("X-Pulsar-txn-uncommitted", strconv.FormatBool(!aborted && e.Meta.InTxn && t.Readable().Less(e.Position)))
+	if e.Meta.Marker != 0 {
+		m.Header.Set("X-Pulsar-marker-type", strconv.Itoa(int(e.Meta.Marker)))
+	}
+}
+
+// opened reads an entry's header and decompresses its payload to at most limit bytes.
+func opened(e *edge.Entry, limit int) (rest.Binary, error) {
+	m, err := wire.ParseMessage(e.Data)
+	if err != nil {
+		return rest.Binary{}, unreadable(err)
+	}
+	out := rest.Binary{Header: headersOf(e, &m), Body: m.Payload}
+	if m.EncryptionKeys > 0 {
+		return out, nil
+	}
+	var u wire.Unpacker
+	defer u.Close()
+	it, err := u.Iterate(&m, limit)
+	if err != nil {
+		return rest.Binary{}, unreadable(err)
+	}
+	it.Next()
+	size := 0
+	for _, p := range it.Message.Properties {
+		size += len(p.Key) + len(p.Value)
+	}
+	if size > maxPropertyHeader {
+		return rest.Binary{}, rest.Errorf(http.StatusUnprocessableEntity, "Message has more than 128 KiB of properties, which do not fit into a header")
+	}
+	out.Body = it.Payload
+	setPropertyHeader(&out, it.Message.Properties)
+	return out, nil
+}
+
+func unreadable(err error) error {
+	return &rest.Error{Status: http.StatusUnprocessableEntity, Reason: "Message cannot be opened", Cause: err}
+}
+
+// headersOf says what Pulsar says of an entry, but for its properties.
+func headersOf(e *edge.Entry, m *wire.Message) http.Header {
+	h := http.Header{}
+	set := func(name, value string) { h.Set("X-Pulsar-"+name, printable(value)) }
+	set("Message-ID", e.Position.String())
+	set("publish-time", rest.FormatMillis(m.PublishTime))
+	set("producer-name", string(m.ProducerName))
+	set("sequence-id", strconv.FormatInt(m.SequenceID, 10))
+	set("Is-Encrypted", strconv.FormatBool(m.EncryptionKeys > 0))
+	if m.EventTime > 0 {
+		set("event-time", rest.FormatMillis(m.EventTime))
+	}
+	if m.HasPartitionKey {
+		set("partition-key", string(m.PartitionKey))
+	}
+	if m.UncompressedSize > 0 {
+		set("uncompressed-size", strconv.FormatUint(uint64(m.UncompressedSize), 10))
+	}
+	if m.Batch {
+		set("num-batch-message", strconv.Itoa(int(m.NumMessages)))
+		set("batch-size", strconv.Itoa(len(e.Data)-len(m.Metadata)))
+	}
+	return h
+}
+
+// setPropertyHeader sets the properties' header, one JSON object in ASCII.
+func setPropertyHeader(m *rest.Binary, properties []wire.Property) {
+	if len(properties) == 0 {
+		return
+	}
+	object := make(map[string]string, len(properties))
+	for _, p := range properties {
+		object[string(p.Key)] = string(p.Value)
+	}
+	text, err := rest.Marshal(object)
+	if err != nil { // a map of strings
+		return
+	}
+	m.Header["X-Pulsar-PROPERTY"] = []string{ascii(string(text))} // pulsar-admin knows no other spelling
+}
+
+// ascii writes what is beyond ASCII as JSON's escapes, since headers have no encoding.
+func ascii(text string) string {
+	var b strings.Builder
+	for _, r := range text {
+		switch {
+		case r < utf8.RuneSelf:
+			b.WriteRune(r)
+		case r > math.MaxUint16:
+			r -= 0x10000
+			fmt.Fprintf(&b, `\u%04x\u%04x`, 0xd800+r>>10, 0xdc00+r&0x3ff)
+		default:
+			fmt.Fprintf(&b, `\u%04x`, r)
+		}
+	}
+	return b.String()
+}
+
+// printable takes control characters out of a header's value.
+func printable(text string) string {
+	return strings.Map(func(r rune) rune {
+		if r < ' ' || r == 0x7f {
+			return ' '
+		}
+		return r
+	}, text)
+}

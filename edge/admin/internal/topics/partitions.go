@@ -1,0 +1,150 @@
+package topics
+
+import (
+	"encoding/json"
+	"errors"
+	"maps"
+	"net/http"
+
+	"wayside/edge"
+	"wayside/edge/admin/internal/backend"
+	"wayside/edge/admin/rest"
+	"wayside/edge/broker"
+)
+
+// partitionRoutes: metadata of partitioned topics (protocol 5.2, captures curl-topics).
+// The number comes bare, or in an object with the media type of Pulsar's own clients;
+// both are taken whatever the type says. checkAllowAutoCreation=true, sent by clients
+// with http:// service URLs, answers 0 for a missing topic where topics are created by
+// themselves. The number only grows; the same number again is fine.
+func (s *topicService) partitionRoutes(rt *rest.Router) {
+	rt.HandleTopic("GET", "/partitions", rest.Lookup, s.getPartitions)
+	rt.HandleTopic("PUT", "/partitions", rest.TenantAdmin, s.createPartitions)
+	rt.HandleTopic("POST", "/partitions", rest.TenantAdmin, s.updatePartitions)
+	rt.HandleTopic("DELETE", "/partitions", rest.TenantAdmin, s.deletePartitions)
+	rt.HandleTopic("POST", "/createMissedPartitions", rest.TenantAdmin, s.createMissed)
+}
+
+// partitionMetadata answers the question how many partitions a topic has, 0 for a plain
+// one.
+type partitionMetadata struct {
+	Partitions int               `json:"partitions"`
+	Deleted    bool              `json:"deleted"`
+	Properties map[string]string `json:"properties,omitzero"`
+}
+
+func metadataOf(b *broker.Broker, name edge.TopicName, n int) (partitionMetadata, error) {
+	m := partitionMetadata{Partitions: n}
+	var err error
+	if n > 0 {
+		m.Properties, err = b.Catalog().PartitionProperties(name)
+	}
+	return m, err
+}
+
+func (s *topicService) listPartitioned(r *http.Request, domain string) (any, error) {
+	ns, err := s.ExistingNamespace(r)
+	if err != nil {
+		return nil, err
+	}
+	return backend.VisibleNames(s.Broker.Catalog().PartitionedTopics(ns), domain), nil
+}
+
+func (s *topicService) getPartitions(r *http.Request, name edge.TopicName) (any, error) {
+	n, err := s.Broker.Metadata(r.Context(), name, rest.BoolParam(r, "checkAllowAutoCreation"))
+	if err != nil {
+		return nil, err
+	}
+	return metadataOf(s.Broker, name, n)
+}
+
+// partitionCount is a body with a number of partitions in either form.
+type partitionCount struct {
+	n          rest.Int
+	properties map[string]string
+}
+
+// UnmarshalJSON takes the object or the bare number.
+func (c *partitionCount) UnmarshalJSON(data []byte) error {
+	if len(data) == 0 || data[0] != '{' {
+		return c.n.UnmarshalJSON(data)
+	}
+	var object struct {
+		Partitions rest.Int          `json:"partitions"`
+		Properties map[string]string `json:"properties"`
+	}
+	if err := json.Unmarshal(data, &object); err != nil {
+		return err
+	}
+	c.n, c.properties = object.Partitions, object.Properties
+	return nil
+}
+
+func (s *topicService) createPartitions(r *http.Request, name edge.TopicName) (any, error) {
+	var count partitionCount
+	if _, err := rest.DecodeBody(r, &count); err != nil {
+		return nil, err
+	}
+	switch {
+	case name.LikePartition():
+		return nil, rest.Errorf(http.StatusPreconditionFailed, "Partitioned Topic Name should not contain '-partition-'")
+	case count.n <= 0:
+		return nil, rest.Errorf(http.StatusNotAcceptable, "Number of partitions should be more than 0")
+	}
+	err := s.Broker.CreatePartitions(r.Context(), name, int(count.n))
+	if errors.Is(err, edge.ErrBadRequest) {
+		return nil, rest.Errorf(http.StatusNotAcceptable, "Number of partitions %d is too large", count.n)
+	}
+	if err == nil && len(count.properties) > 0 {
+		err = s.Broker.Catalog().ChangePartitionProperties(r.Context(), name, func(have map[string]string) { maps.Copy(have, count.properties) })
+	}
+	return nil, rest.Reword(err, edge.ErrExists, "This topic already exists")
+}
+
+func (s *topicService) updatePartitions(r *http.Request, name edge.TopicName) (any, error) {
+	var count partitionCount
+	if _, err := rest.DecodeBody(r, &count); err != nil {
+		return nil, err
+	}
+	have, ok := s.Broker.Catalog().Partitions(name)
+	switch {
+	case !ok:
+		return nil, rest.Errorf(http.StatusConflict, "Topic %s is not the partitioned topic.", name)
+	case int64(count.n) < int64(have):
+		return nil, rest.Errorf(http.StatusUnprocessableEntity,
+			"Desired partitions %d can't be less than the current partitions %d.", count.n, have)
+	}
+	err := s.Broker.UpdatePartitions(r.Context(), name, int(count.n))
+	if errors.Is(err, edge.ErrBadRequest) {
+		return nil, rest.Errorf(http.StatusUnprocessableEntity, "Desired partitions %d are too many or fewer than there are", count.n)
+	}
+	return nil, err
+}
+
+func (s *topicService) deletePartitions(r *http.Request, name edge.TopicName) (any, error) {
+	if _, ok := s.Broker.Catalog().Partitions(name); !ok {
+		if s.Broker.Exists(name) {
+			return nil, rest.Errorf(http.StatusConflict,
+				"%s is a non-partitioned topic. Instead of calling delete-partitioned-topic please call delete.", name)
+		}
+		return nil, rest.Errorf(http.StatusNotFound, "Topic %s not found.", name)
+	}
+	err := s.Broker.DeletePartitions(r.Context(), name, rest.BoolParam(r, "force"))
+	if !errors.Is(err, edge.ErrTopicInUse) {
+		return nil, err
+	}
+	n := 0
+	for _, partition := range s.Expand(name) {
+		n += s.clients(r.Context(), partition)
+	}
+	return nil, rest.Reword(err, edge.ErrTopicInUse, "Topic has %d connected producers/consumers", n)
+}
+
+// createMissed makes partitions anew that were deleted one by one.
+func (s *topicService) createMissed(r *http.Request, name edge.TopicName) (any, error) {
+	n, ok := s.Broker.Catalog().Partitions(name)
+	if !ok {
+		return nil, rest.Errorf(http.StatusNotFound, "Topic %s not found", name)
+	}
+	return nil, s.Broker.UpdatePartitions(r.Context(), name, n)
+}

@@ -1,0 +1,80 @@
+package topics
+
+import (
+	"maps"
+	"net/http"
+
+	"wayside/edge"
+	"wayside/edge/admin/rest"
+	"wayside/edge/topic"
+)
+
+// propertyRoutes: what administrators note with a topic (protocol 5.2, captures
+// curl-topics). PUT adds to what is there, DELETE removes one key. A partitioned topic
+// has some of its own, which its partitions do not share. Subscriptions, here on every
+// partition, and namespaces have some too.
+func (s *topicService) propertyRoutes(rt *rest.Router) {
+	rt.HandleTopic("GET", "/properties", rest.TenantAdmin, s.getProperties)
+	rt.HandleTopic("PUT", "/properties", rest.TenantAdmin, s.putProperties)
+	rt.HandleTopic("DELETE", "/properties", rest.TenantAdmin, s.deleteProperty)
+	rt.HandleSubscription("GET", "/properties", rest.Subscribe, s.subscriptionProperties)
+	rt.HandleSubscription("PUT", "/properties", rest.ManageSubscription, s.putSubscriptionProperties)
+}
+
+func (s *topicService) subscriptionProperties(r *http.Request, name edge.TopicName, subscription string) (any, error) {
+	all := map[string]string{}
+	return all, s.ForEachPartition(r, name, subscription, func(t *topic.Topic) error {
+		properties, err := t.SubscriptionProperties(r.Context(), subscription)
+		maps.Copy(all, properties)
+		return err
+	})
+}
+
+// putSubscriptionProperties replaces them all.
+func (s *topicService) putSubscriptionProperties(r *http.Request, name edge.TopicName, subscription string) (any, error) {
+	properties, err := rest.DecodeProperties(r)
+	if err != nil {
+		return nil, err
+	}
+	return nil, s.ForEachPartition(r, name, subscription, func(t *topic.Topic) error {
+		return t.SetSubscriptionProperties(r.Context(), subscription, properties)
+	})
+}
+
+func (s *topicService) getProperties(r *http.Request, name edge.TopicName) (any, error) {
+	if _, ok := s.Broker.Catalog().Partitions(name); ok {
+		properties, err := s.Broker.Catalog().PartitionProperties(name)
+		if properties == nil && err == nil {
+			return rest.Empty{}, nil
+		}
+		return properties, err
+	}
+	var properties map[string]string
+	err := s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
+		properties = t.Properties()
+		return nil
+	})
+	return rest.NonNilMap(properties), err
+}
+
+func (s *topicService) putProperties(r *http.Request, name edge.TopicName) (any, error) {
+	properties, err := rest.DecodeProperties(r)
+	if err != nil {
+		return nil, err
+	}
+	return nil, s.changeProperties(r, name, func(have map[string]string) { maps.Copy(have, properties) })
+}
+
+func (s *topicService) deleteProperty(r *http.Request, name edge.TopicName) (any, error) {
+	key := r.URL.Query().Get("key")
+	return nil, s.changeProperties(r, name, func(have map[string]string) { delete(have, key) })
+}
+
+func (s *topicService) changeProperties(r *http.Request, name edge.TopicName, change func(map[string]string)) error {
+	if _, ok := s.Broker.Catalog().Partitions(name); ok {
+		return s.Broker.Catalog().ChangePartitionProperties(r.Context(), name, change)
+	}
+	return s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
+		return t.ChangeProperties(r.Context(), change)
+	})
+}

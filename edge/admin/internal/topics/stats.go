@@ -1,0 +1,341 @@
+package topics
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net/http"
+
+	"wayside/edge"
+	"wayside/edge/admin/internal/backend"
+	"wayside/edge/admin/rest"
+	"wayside/edge/topic"
+)
+
+// statsRoutes: what a topic, or all partitions of one together, is doing (protocol 5.2
+// and 5.3, captures curl-stats). A topic that is not loaded is loaded for it. Of the
+// query, subscriptionBacklogSize, getEarliestTimeInBacklog (which reads), excludePublishers
+// and excludeConsumers are obeyed; backlogs are exact in any case.
+func (s *statsService) statsRoutes(rt *rest.Router) {
+	rt.HandleTopic("GET", "/stats", rest.Lookup, s.getStats)
+	rt.HandleTopic("GET", "/partitioned-stats", rest.Lookup, s.getPartitionedStats)
+	rt.HandleTopic("GET", "/internalStats", rest.Lookup, s.getInternalStats)
+	rt.HandleTopic("GET", "/partitioned-internalStats", rest.Lookup, s.getPartitionedInternalStats)
+}
+
+// statsOptions are what the query asks for.
+type statsOptions struct {
+	backlogSize bool
+	publishers  bool
+	consumers   bool
+}
+
+func statsOptionsOf(r *http.Request) statsOptions {
+	return statsOptions{
+		backlogSize: rest.BoolParamOr(r, "subscriptionBacklogSize", true),
+		publishers:  !rest.BoolParam(r, "excludePublishers"),
+		consumers:   !rest.BoolParam(r, "excludeConsumers"),
+	}
+}
+
+func (s *statsService) getStats(r *http.Request, name edge.TopicName) (any, error) {
+	stats, err := s.topicStats(r, name)
+	if err != nil {
+		return nil, err
+	}
+	options, budget := statsOptionsOf(r), s.newStatsBudget()
+	if err := budget.take(&stats, options); err != nil {
+		return nil, err
+	}
+	view := statsOf(stats, options)
+	view.OwnerBroker = s.BrokerID(r)
+	if rest.BoolParam(r, "getEarliestTimeInBacklog") {
+		if err := s.findEarliest(r, name, &view); err != nil {
+			return nil, err
+		}
+	}
+	if rest.BoolParam(r, "waysideCountMessages") { // for the dashboard
+		if err := s.countMessages(r.Context(), name, &view); err != nil {
+			return nil, err
+		}
+	}
+	if name.IsPersistent() {
+		view.DeduplicationStatus = deduplication(stats.Deduplication)
+	}
+	err = s.judgeQuota(r, name, &view)
+	return view, err
+}
+
+// judgeQuota tells how a topic that has a backlog quota stands by it.
+func (s *statsService) judgeQuota(r *http.Request, name edge.TopicName, view *topicStats) error {
+	if !name.IsPersistent() || view.QuotaSize < 0 && view.QuotaTime < 0 {
+		return nil
+	}
+	return s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
+		q, err := t.Quota()
+		view.OldestAge, view.QuotaVerdict, view.QuotaCheck = int64(q.Oldest.Seconds()), q.Verdict, new(int64(q.NextCheck.Seconds()))
+		return err
+	})
+}
+
+// findEarliest tells when the first message was published that waits, for a subscription and
+// for any.
+func (s *statsService) findEarliest(r *http.Request, name edge.TopicName, view *topicStats) error {
+	return s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
+		for sub, stats := range view.Subscriptions {
+			if stats.Backlog == 0 || !stats.Durable {
+				continue
+			}
+			first, err := t.Peek(r.Context(), sub, 1)
+			if err != nil && !backend.IsGone(err) && !errors.Is(err, edge.ErrMessageNotFound) {
+				return err
+			}
+			stats.EarliestTime = first.Meta.PublishTime
+			view.Subscriptions[sub] = stats
+			if at := view.EarliestTime; at == 0 || 0 < stats.EarliestTime && stats.EarliestTime < at {
+				view.EarliestTime = stats.EarliestTime
+			}
+		}
+		return nil
+	})
+}
+
+// topicStats asks the broker; the base name of a partitioned topic has none of its own.
+func (s *statsService) topicStats(r *http.Request, name edge.TopicName) (edge.TopicStats, error) {
+	if _, ok := s.Broker.Catalog().Partitions(name); ok {
+		return edge.TopicStats{}, edge.ErrTopicNotFound
+	}
+	if !s.Broker.Catalog().HasNamespace(name.NamespaceName()) {
+		return edge.TopicStats{}, edge.ErrNamespaceNotFound
+	}
+	return s.Broker.TopicStats(r.Context(), name)
+}
+
+func deduplication(on bool) string {
+	if on {
+		return "Enabled"
+	}
+	return "Disabled"
+}
+
+// getPartitionedStats adds the partitions up. Those that were deleted on their own are
+// left out.
+func (s *statsService) getPartitionedStats(r *http.Request, name edge.TopicName) (any, error) {
+	n, err := s.partitioned(name)
+	if err != nil {
+		return nil, err
+	}
+	options, budget, perPartition := statsOptionsOf(r), s.newStatsBudget(), rest.BoolParamOr(r, "perPartition", true)
+	sum := statsOf(edge.TopicStats{Epoch: -1, QuotaSize: -1, QuotaTime: -1}, options)
+	sum.OldestAge = 0 // as the reference has it
+	metadata, err := metadataOf(s.Broker, name, n)
+	if err != nil {
+		return nil, err
+	}
+	whole := partitionedStats{Metadata: metadata, Partitions: map[string]topicStats{}}
+	for _, partition := range s.Expand(name) {
+		stats, err := s.topicStats(r, partition)
+		if backend.IsGone(err) {
+			continue
+		}
+		if err != nil {
+			return nil, rest.TopicError(err, partition)
+		}
+		if !perPartition { // only the sum is kept; its clients are bounded by their own charges
+			budget = s.newStatsBudget()
+		}
+		if err := budget.take(&stats, options); err != nil {
+			return nil, err
+		}
+		view := statsOf(stats, options)
+		sum.add(&view)
+		sum.Created, sum.LastPublish = cmp.Or(sum.Created, view.Created), max(sum.LastPublish, view.LastPublish)
+		if perPartition {
+			view.OwnerBroker = s.BrokerID(r)
+			view.DeduplicationStatus = deduplication(stats.Deduplication)
+			whole.Partitions[partition.String()] = view
+		}
+	}
+	whole.topicStats = sum
+	return whole, nil
+}
+
+// partitioned is the number of partitions of a topic that has some.
+func (s *statsService) partitioned(name edge.TopicName) (int, error) {
+	if !s.Broker.Catalog().HasNamespace(name.NamespaceName()) {
+		return 0, edge.ErrNamespaceNotFound
+	}
+	n, ok := s.Broker.Catalog().Partitions(name)
+	if !ok {
+		return 0, rest.Errorf(http.StatusNotFound, "Partitioned Topic %s not found", name)
+	}
+	return n, nil
+}
+
+// statsOf is a topic's snapshot in Pulsar's shape.
+func statsOf(t edge.TopicStats, o statsOptions) topicStats {
+	v := topicStats{
+		RateIn:        rate(t.RateIn),
+		ThroughputIn:  rate(t.ThroughputIn),
+		RateOut:       rate(t.RateOut),
+		ThroughputOut: rate(t.ThroughputOut),
+		BytesIn:       t.BytesIn,
+		MessagesIn:    t.MsgIn,
+		BytesOut:      t.BytesOut,
+		MessagesOut:   t.MsgOut,
+		AverageSize:   rate(perMessage(t.ThroughputIn, t.RateIn)),
+		StorageSize:   t.StorageSize,
+		BacklogSize:   t.BacklogSize,
+		QuotaSize:     t.QuotaSize,
+		QuotaTime:     t.QuotaTime,
+		OldestAge:     -1,
+		Created:       t.Created,
+		LastPublish:   t.LastPublish,
+		Compaction:    compactionOf(t.Compaction),
+		Publishers:    []publisherStats{},
+		WaitingOwners: t.Waiting,
+		RateLimited:   t.RateLimited,
+		TxnOngoing:    t.Transactions, TxnCommitted: t.Committed, TxnAborted: t.Aborted,
+		Subscriptions: make(map[string]subscriptionStats, len(t.Subscriptions)),
+	}
+	if !t.Name.IsPersistent() && t.Name.Local != "" {
+		v.DropRate = new(rate(t.DropRate))
+		v.QuotaSize, v.QuotaTime, v.OldestAge = 0, 0, 0 // as the reference has it
+	}
+	if t.Epoch >= 0 {
+		v.TopicEpoch = &t.Epoch
+	}
+	for _, p := range t.Publishers {
+		if o.publishers {
+			v.Publishers = append(v.Publishers, publisherOf(p))
+		}
+	}
+	for name, sub := range t.Subscriptions {
+		view := subscriptionOfStats(sub, o)
+		if v.DropRate != nil {
+			view.DropRate = new(rate(sub.DropRate))
+		}
+		v.Subscriptions[name] = view
+		v.HoleRanges += view.HoleRanges
+	}
+	return v
+}
+
+func perMessage(throughput, messages float64) float64 {
+	if messages == 0 {
+		return 0
+	}
+	return throughput / messages
+}
+
+func publisherOf(p edge.ProducerStats) publisherStats {
+	return publisherStats{
+		AccessMode:    p.Access.String(),
+		RateIn:        rate(p.RateIn),
+		ThroughputIn:  rate(p.ThroughputIn),
+		AverageSize:   rate(perMessage(p.ThroughputIn, p.RateIn)),
+		ID:            p.ID,
+		Name:          p.Name,
+		Address:       "/" + p.Address,
+		Connected:     rest.FormatTime(p.Connected),
+		ClientVersion: &p.Version,
+		Metadata:      rest.NonNilMap(p.Metadata),
+	}
+}
+
+func subscriptionOfStats(sub edge.SubscriptionStats, o statsOptions) subscriptionStats {
+	v := subscriptionStats{
+		RateOut:       rate(sub.RateOut),
+		ThroughputOut: rate(sub.ThroughputOut),
+		BytesOut:      sub.BytesOut,
+		MessagesOut:   sub.MsgOut,
+		Backlog:       sub.Backlog,
+		BacklogSize:   -1,
+		NoDelayed:     sub.Backlog - sub.Delayed,
+		Blocked:       sub.Blocked,
+		Delayed:       sub.Delayed,
+		Replay:        sub.Replay,
+		Unacked:       sub.Unacked,
+		Type:          "None",
+		Active:        sub.Active,
+		TotalExpired:  sub.Expired,
+		LastExpire:    sub.LastExpire,
+		LastFlow:      sub.LastFlow,
+		LastConsumed:  sub.LastSent,
+		LastAcked:     sub.LastAck,
+		LastMoved:     sub.LastMove,
+		Consumers:     []consumerStats{},
+		IsDurable:     sub.Durable,
+		Durable:       sub.Durable,
+		OutOfOrder:    sub.OutOfOrder,
+		HoleRanges:    len(sub.Holes),
+		Properties:    rest.NonNilMap(sub.Properties),
+		Paused:        sub.Paused,
+	}
+	if o.backlogSize {
+		v.BacklogSize = sub.BacklogBytes
+	}
+	if sub.Typed {
+		v.Type = sub.Type.String()
+	}
+	if sub.Typed && sub.Type == edge.KeyShared {
+		v.KeySharedMode = keySharedMode(sub.Sticky)
+	}
+	for _, c := range sub.Consumers {
+		v.RateRedeliver += rate(c.RateRedeliver)
+		if o.consumers {
+			v.Consumers = append(v.Consumers, consumerOf(c))
+		}
+	}
+	return v
+}
+
+func keySharedMode(sticky bool) string {
+	if sticky {
+		return "STICKY"
+	}
+	return "AUTO_SPLIT"
+}
+
+func consumerOf(c edge.ConsumerStats) consumerStats {
+	v := consumerStats{
+		RateOut:          rate(c.RateOut),
+		ThroughputOut:    rate(c.ThroughputOut),
+		BytesOut:         c.BytesOut,
+		MessagesOut:      c.MsgOut,
+		RateRedeliver:    rate(c.RateRedeliver),
+		Name:             c.Name,
+		Permits:          c.Permits,
+		Unacked:          c.Unacked,
+		Blocked:          c.Blocked,
+		Address:          "/" + c.Address,
+		Connected:        rest.FormatTime(c.Connected),
+		ClientVersion:    &c.Version,
+		LastAcked:        c.LastAck,
+		LastConsumed:     c.LastSent,
+		LastFlow:         c.LastFlow,
+		Metadata:         rest.NonNilMap(c.Metadata),
+		LastAckedTime:    rest.FormatMillis(c.LastAck),
+		LastConsumedTime: rest.FormatMillis(c.LastSent),
+	}
+	if c.Kind == edge.KeyShared {
+		v.DrainingHashes = &[]struct{}{}
+		for _, r := range c.Ranges {
+			v.KeyRanges = append(v.KeyRanges, [2]int{int(r.First), int(r.Last)})
+		}
+	}
+	return v
+}
+
+// countMessages replaces the backlogs in view, which count entries as Pulsar's do, with messages.
+func (s *statsService) countMessages(ctx context.Context, name edge.TopicName, view *topicStats) error {
+	return s.WithTopic(ctx, name, func(t *topic.Topic) error {
+		ctx, cancel := context.WithTimeout(ctx, backend.CountTimeout)
+		defer cancel()
+		for subscription, stats := range view.Subscriptions {
+			stats.Backlog = t.BacklogMessages(ctx, subscription)
+			view.Subscriptions[subscription] = stats
+		}
+		return nil
+	})
+}

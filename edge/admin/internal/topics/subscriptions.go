@@ -1,0 +1,177 @@
+package topics
+
+import (
+	"encoding/json"
+	"errors"
+	"math"
+	"net/http"
+	"slices"
+	"strconv"
+
+	"wayside/edge"
+	"wayside/edge/admin/internal/backend"
+	"wayside/edge/admin/rest"
+	"wayside/edge/topic"
+)
+
+// subscriptionRoutes: lists, creation, deletion, and moving of subscriptions (protocol
+// 5.2, captures curl-subscriptions). On a partitioned topic all partitions take part,
+// except in a reset to a message id, which belongs to one ledger. A creation makes a
+// missing topic where topics are created by themselves. A reset has the effect of SEEK:
+// any time and any id is taken, consumers are sent away and come back; skip_all leaves
+// them where they are.
+func (s *subscriptionService) subscriptionRoutes(rt *rest.Router) {
+	rt.HandleTopic("GET", "/subscriptions", rest.Consume, s.listSubscriptions)
+	rt.HandleSubscription("PUT", "", rest.ManageSubscription, s.createSubscription)
+	rt.HandleSubscription("DELETE", "", rest.ManageSubscription, s.deleteSubscription)
+	rt.HandleSubscription("POST", "/resetcursor/{timestamp}", rest.ManageSubscription, s.resetToTime)
+	rt.HandleSubscription("POST", "/resetcursor", rest.ManageSubscription, s.resetToID)
+	rt.HandleSubscription("POST", "/skip_all", rest.ManageSubscription, s.skipAll)
+}
+
+func (s *subscriptionService) listSubscriptions(r *http.Request, name edge.TopicName) (any, error) {
+	names := []string{}
+	for _, n := range s.Expand(name) {
+		err := s.WithTopic(r.Context(), n, func(t *topic.Topic) error {
+			names = append(names, t.Subscriptions()...)
+			return nil
+		})
+		if err != nil {
+			return nil, rest.TopicError(err, n)
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names), nil
+}
+
+// place is where a subscription is created or moved to: an id, or in words.
+type place struct {
+	position edge.Position
+	excluded bool              // the entry at position is not wanted any more
+	batch    bool              // inside of a batch
+	notes    map[string]string // properties of a new subscription
+}
+
+// UnmarshalJSON takes the object of Pulsar's clients, "earliest" or "latest".
+func (p *place) UnmarshalJSON(data []byte) error {
+	var word string
+	if json.Unmarshal(data, &word) == nil {
+		switch word {
+		case "earliest":
+			p.position = edge.Earliest
+		case "latest":
+			p.position = edge.Latest
+		default:
+			return errors.New(`a position is an object, "earliest" or "latest"`)
+		}
+		return nil
+	}
+	var id struct {
+		Ledger     rest.Int          `json:"ledgerId"`
+		Entry      rest.Int          `json:"entryId"`
+		BatchIndex *rest.Int         `json:"batchIndex"`
+		Excluded   bool              `json:"isExcluded"`
+		Properties map[string]string `json:"properties"`
+	}
+	if err := rest.UnmarshalKnown(data, &id); err != nil {
+		return err
+	}
+	p.position = edge.Position{Ledger: int64(id.Ledger), Entry: int64(id.Entry)}
+	if p.position.Ledger == math.MaxInt64 { // old clients cut the entry id off
+		p.position = edge.Latest
+	}
+	p.excluded, p.notes = id.Excluded, id.Properties
+	p.batch = id.BatchIndex != nil && *id.BatchIndex >= 0
+	return nil
+}
+
+// next is the first entry that is wanted. A batch of which a part is excluded is wanted.
+func (p place) next() edge.Position {
+	if p.excluded && !p.batch && p.position != edge.Latest && p.position != edge.Earliest {
+		return p.position.Next()
+	}
+	return p.position
+}
+
+func (s *subscriptionService) createSubscription(r *http.Request, name edge.TopicName, subscription string) (any, error) {
+	if err := s.Broker.Authorizer().AllowConsume(rest.Role(r), name, subscription); err != nil {
+		return nil, err
+	}
+	at := place{position: edge.Latest}
+	if _, err := rest.DecodeBody(r, &at); err != nil {
+		return nil, err
+	}
+	create := s.Broker.AutoCreates(name)
+	for _, n := range s.Expand(name) {
+		err := s.WithTopicOrCreate(r.Context(), n, create, func(t *topic.Topic) error {
+			return t.CreateSubscriptionWith(r.Context(), subscription, at.next(), at.notes)
+		})
+		err = rest.Reword(err, edge.ErrExists, "Subscription already exists for topic")
+		if errors.Is(err, edge.ErrNotAllowed) && n.IsPersistent() { // it is one too many
+			err = rest.Errorf(http.StatusConflict, "Exceed the maximum number of subscriptions of the topic: %s", n)
+		}
+		if errors.Is(err, edge.ErrTopicNotFound) && !create {
+			err = rest.Errorf(http.StatusPreconditionFailed, "Topic does not exist and cannot be auto-created")
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	return nil, nil
+}
+
+func (s *subscriptionService) deleteSubscription(r *http.Request, name edge.TopicName, subscription string) (any, error) {
+	_, partitioned := s.Broker.Catalog().Partitions(name)
+	deleted := false
+	for _, n := range s.Expand(name) {
+		err := s.WithTopic(r.Context(), n, func(t *topic.Topic) error {
+			return t.DeleteSubscription(r.Context(), subscription, rest.BoolParam(r, "force"))
+		})
+		switch {
+		case err == nil:
+			deleted = true
+		case !partitioned || !backend.IsGone(err):
+			return nil, rest.SubscriptionError(err, n, subscription)
+		}
+	}
+	if !deleted {
+		return nil, rest.Errorf(http.StatusNotFound, "Subscription not found")
+	}
+	return nil, nil
+}
+
+func (s *subscriptionService) resetToTime(r *http.Request, name edge.TopicName, subscription string) (any, error) {
+	ms, err := strconv.ParseInt(r.PathValue("timestamp"), 10, 64)
+	if err != nil {
+		return nil, rest.Errorf(http.StatusNotFound, "%q is no timestamp", r.PathValue("timestamp"))
+	}
+	return nil, s.reset(r, name, subscription, edge.SeekTarget{Time: ms, ByTime: true})
+}
+
+func (s *subscriptionService) resetToID(r *http.Request, name edge.TopicName, subscription string) (any, error) {
+	if _, ok := s.Broker.Catalog().Partitions(name); ok {
+		return nil, rest.Errorf(http.StatusMethodNotAllowed, "Reset-cursor at position is not allowed for partitioned-topic")
+	}
+	var to place
+	present, err := rest.DecodeBody(r, &to)
+	if err != nil {
+		return nil, err
+	}
+	if !present {
+		return nil, rest.Errorf(http.StatusBadRequest, "A message id is expected")
+	}
+	return nil, s.reset(r, name, subscription, edge.SeekTarget{Position: to.next()})
+}
+
+func (s *subscriptionService) skipAll(r *http.Request, name edge.TopicName, subscription string) (any, error) {
+	return nil, s.ForEachPartition(r, name, subscription, func(t *topic.Topic) error {
+		return t.SkipAll(r.Context(), subscription)
+	})
+}
+
+// reset moves the subscription on the topic or on all of its partitions.
+func (s *subscriptionService) reset(r *http.Request, name edge.TopicName, subscription string, to edge.SeekTarget) error {
+	return s.ForEachPartition(r, name, subscription, func(t *topic.Topic) error {
+		return t.ResetSubscription(r.Context(), subscription, to)
+	})
+}

@@ -1,0 +1,235 @@
+package topics
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"net/http"
+	"slices"
+
+	"wayside/edge"
+	"wayside/edge/admin/internal/backend"
+	"wayside/edge/admin/rest"
+	"wayside/edge/topic"
+)
+
+// topicRoutes: lists of a domain, creation, deletion, unloading and termination of plain
+// topics and single partitions (protocol 5.2, captures curl-topics). A name that ends
+// like a partition's is created only where partition metadata promises it. Idle
+// subscriptions and their backlog do not hinder a deletion, clients do unless forced.
+// The deletion takes the schema along. Non-persistent topics cannot be terminated, nor
+// trimmed. A trim reaches the open ledger too, which the reference leaves alone.
+func (s *topicService) topicRoutes(rt *rest.Router) {
+	for _, domain := range []string{edge.Persistent, edge.NonPersistent} {
+		ns := " /admin/v2/" + domain + "/{tenant}/{namespace}"
+		rt.Handle("GET"+ns, rest.ListTopics, func(r *http.Request) (any, error) { return s.listTopics(r, domain) })
+		rt.Handle("GET"+ns+"/partitioned", rest.ListTopics, func(r *http.Request) (any, error) { return s.listPartitioned(r, domain) })
+	}
+	rt.HandleTopic("PUT", "", rest.TenantAdmin, s.createTopic)
+	rt.HandleTopic("DELETE", "", rest.TenantAdmin, s.deleteTopic)
+	rt.HandleTopic("PUT", "/unload", rest.TenantAdmin, s.unloadTopic)
+	rt.HandleTopic("POST", "/terminate", rest.TenantAdmin, s.terminateTopic)
+	rt.HandleTopic("POST", "/terminate/partitions", rest.TenantAdmin, s.terminatePartitions)
+	rt.HandleTopic("POST", "/trim", rest.TenantAdmin, s.trimTopic)
+	rt.HandleTopic("DELETE", "/truncate", rest.TenantAdmin, s.truncateTopic)
+	rt.HandleTopic("GET", "/lastMessageId", rest.Consume, s.lastMessageID)
+}
+
+// messageID is an id as Pulsar's HTTP side writes it.
+type messageID struct {
+	Ledger     int64 `json:"ledgerId"`
+	Entry      int64 `json:"entryId"`
+	Partition  int   `json:"partitionIndex"`
+	BatchIndex int   `json:"batchIndex"` // −1 for an entry that is no batch
+	BatchSize  int   `json:"batchSize"`  // 0: never told here
+
+	// With a batch alone, and always 0.
+	Outstanding  *int `json:"outstandingAcksInSameBatch,omitempty"`
+	OriginalSize *int `json:"originalBatchSize,omitempty"`
+}
+
+func idOf(name edge.TopicName, p edge.Position) messageID {
+	_, index := name.Partition()
+	return messageID{Ledger: p.Ledger, Entry: p.Entry, Partition: index, BatchIndex: -1}
+}
+
+// lastMessageID answers the last entry, and the last message of it if it is a batch; an
+// empty topic has entry −1.
+func (s *topicService) lastMessageID(r *http.Request, name edge.TopicName) (any, error) {
+	if !s.Broker.Exists(name) {
+		return nil, edge.ErrTopicNotFound
+	}
+	if !name.IsPersistent() {
+		return nil, rest.Errorf(http.StatusMethodNotAllowed, "GetLastMessageId on a non-persistent topic is not allowed")
+	}
+	var id messageID
+	err := s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
+		last := t.LastID()
+		id = idOf(name, last.Last)
+		if last.Batch {
+			zero := 0
+			id.BatchIndex, id.Outstanding, id.OriginalSize = int(last.Messages)-1, &zero, &zero
+		}
+		return nil
+	})
+	return id, err
+}
+
+func (s *topicService) listTopics(r *http.Request, domain string) (any, error) {
+	ns, err := s.ExistingNamespace(r)
+	if err != nil {
+		return nil, err
+	}
+	names := s.Broker.Names(ns)
+	if only := r.URL.Query().Get("bundle"); only != "" {
+		names = slices.DeleteFunc(names, func(n edge.TopicName) bool {
+			bundle, err := s.TopicBundle(n)
+			return err != nil || bundle != only
+		})
+	}
+	return backend.VisibleNames(names, domain), nil
+}
+
+func (s *topicService) createTopic(r *http.Request, name edge.TopicName) (any, error) {
+	properties, err := rest.DecodeProperties(r)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.promised(name); err != nil {
+		return nil, err
+	}
+	if err := s.Broker.CreateTopic(r.Context(), name); err != nil {
+		if errors.Is(err, edge.ErrLimit) && !errors.As(err, new(*edge.HintError)) { // 412 is for partitioned ones (watched on 4.0.7)
+			return nil, rest.Errorf(http.StatusConflict, "Exceed maximum number of topics in namespace.")
+		}
+		return nil, rest.Reword(err, edge.ErrExists, "This topic already exists")
+	}
+	if len(properties) == 0 {
+		return nil, nil
+	}
+	return nil, s.changeProperties(r, name, func(have map[string]string) { maps.Copy(have, properties) })
+}
+
+// promised refuses names that end like a partition's and are none.
+func (s *topicService) promised(name edge.TopicName) error {
+	base, index := name.Partition()
+	if index < 0 {
+		return nil
+	}
+	n, ok := s.Broker.Catalog().Partitions(base)
+	switch {
+	case !ok:
+		return rest.Errorf(http.StatusPreconditionFailed,
+			`Can't create topic %s with "-partition-" followed by numeric value if there isn't a partitioned topic %s created.`, name.Local, base.Local)
+	case index >= n:
+		return rest.Errorf(http.StatusPreconditionFailed,
+			`Can't create topic %s with "-partition-" followed by a number smaller than number of partition of partitioned topic %s`, name.Local, base.Local)
+	}
+	return nil
+}
+
+func (s *topicService) deleteTopic(r *http.Request, name edge.TopicName) (any, error) {
+	if _, ok := s.Broker.Catalog().Partitions(name); ok {
+		return nil, rest.Errorf(http.StatusConflict,
+			"%s is a partitioned topic, instead of calling delete topic, please call delete-partitioned-topic.", name)
+	}
+	err := s.Broker.Delete(r.Context(), name, rest.BoolParam(r, "force"))
+	if errors.Is(err, edge.ErrTopicNotFound) && !name.IsPersistent() {
+		return nil, nil // it is not there, as wanted, once its clients have gone
+	}
+	if errors.Is(err, edge.ErrTopicInUse) {
+		err = rest.Reword(err, edge.ErrTopicInUse, "Topic has %d connected producers/consumers", s.clients(r.Context(), name))
+	}
+	return nil, err
+}
+
+// clients counts those connected to a topic; they may have left since somebody saw them.
+func (s *topicService) clients(ctx context.Context, name edge.TopicName) int {
+	stats, err := s.Broker.TopicStats(ctx, name)
+	if err != nil {
+		return 0
+	}
+	n := len(stats.Publishers) + stats.Waiting
+	for _, sub := range stats.Subscriptions {
+		n += len(sub.Consumers)
+	}
+	return n
+}
+
+// unloadTopic sends all clients of a topic away; they come back at once. A partition
+// that was deleted on its own is passed over.
+func (s *topicService) unloadTopic(r *http.Request, name edge.TopicName) (any, error) {
+	_, partitioned := s.Broker.Catalog().Partitions(name)
+	for _, n := range s.Expand(name) {
+		err := s.Broker.Unload(r.Context(), n)
+		if err != nil && !(partitioned && errors.Is(err, edge.ErrTopicNotFound)) {
+			return nil, rest.TopicError(err, n)
+		}
+	}
+	return nil, nil
+}
+
+func (s *topicService) terminateTopic(r *http.Request, name edge.TopicName) (any, error) {
+	if !name.IsPersistent() {
+		return nil, rest.Errorf(http.StatusNotAcceptable, "Need to provide a persistent topic name")
+	}
+	if _, ok := s.Broker.Catalog().Partitions(name); ok {
+		return nil, rest.Errorf(http.StatusMethodNotAllowed, "Termination of a partitioned topic is not allowed")
+	}
+	last, err := s.Broker.Terminate(r.Context(), name)
+	if err != nil {
+		return nil, err
+	}
+	return idOf(name, last), nil
+}
+
+func (s *topicService) terminatePartitions(r *http.Request, name edge.TopicName) (any, error) {
+	n, ok := s.Broker.Catalog().Partitions(name)
+	if !ok {
+		return nil, rest.Errorf(http.StatusMethodNotAllowed,
+			"Termination of a non-partitioned topic is not allowed using partitioned-terminate, please use terminate commands")
+	}
+	ends := make(map[int]messageID, n)
+	for i, partition := range s.Expand(name) {
+		last, err := s.Broker.Terminate(r.Context(), partition)
+		if err != nil {
+			return nil, rest.TopicError(err, partition)
+		}
+		ends[i] = messageID{Ledger: last.Ledger, Entry: last.Entry, Partition: -1, BatchIndex: -1}
+	}
+	return ends, nil
+}
+
+// trimTopic answers 200 without a body (watched on 4.0.7).
+func (s *topicService) trimTopic(r *http.Request, name edge.TopicName) (any, error) {
+	if !name.IsPersistent() {
+		return nil, rest.Errorf(http.StatusMethodNotAllowed, "Trim on a non-persistent topic is not allowed")
+	}
+	for _, n := range s.Expand(name) {
+		err := s.WithTopic(r.Context(), n, func(t *topic.Topic) error { return t.TrimNow(r.Context(), false) })
+		if err != nil {
+			return nil, rest.TopicError(err, n)
+		}
+	}
+	return rest.Empty{}, nil
+}
+
+// truncateTopic acknowledges everything but for the uplink, and lets go what nobody needs
+// any more, also where a retention policy keeps it.
+func (s *topicService) truncateTopic(r *http.Request, name edge.TopicName) (any, error) {
+	if !name.IsPersistent() {
+		return nil, rest.Errorf(http.StatusNotAcceptable, "Need to provide a persistent topic name")
+	}
+	for _, n := range s.Expand(name) {
+		err := s.WithTopic(r.Context(), n, func(t *topic.Topic) error {
+			if err := backend.ClearBacklog(r.Context(), t, ""); err != nil {
+				return err
+			}
+			return t.TrimNow(r.Context(), true)
+		})
+		if err != nil {
+			return nil, rest.TopicError(err, n)
+		}
+	}
+	return nil, nil
+}

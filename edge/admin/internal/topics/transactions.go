@@ -1,0 +1,179 @@
+package topics
+
+import (
+	"maps"
+	"net/http"
+	"slices"
+	"strconv"
+
+	"wayside/edge"
+	"wayside/edge/admin/rest"
+	"wayside/edge/catalog"
+	"wayside/edge/topic"
+	"wayside/edge/txn"
+)
+
+// transactionRoutes: the coordinator, which is one, with id 0, the transactions that have not
+// ended, and what topics and subscriptions know of them (protocol 5, transactionMetadata;
+// captures curl-transactions). What the reference logs for its own recovery is not here.
+func (s *txnService) transactionRoutes(rt *rest.Router) {
+	const root = " /admin/v3/transactions/"
+	rt.Handle("GET"+root+"coordinators", rest.Superuser, func(r *http.Request) (any, error) {
+		return []any{map[string]any{"id": 0, "brokerServiceUrl": s.Addresses(r).PulsarURL()}}, nil
+	})
+	rt.Handle("GET"+root+"coordinatorStats", rest.Superuser, s.coordinatorStats)
+	rt.Handle("GET"+root+"slowTransactions/{timeout}", rest.Superuser, s.slowTransactions)
+	rt.Handle("GET"+root+"transactionMetadata/{most}/{least}", rest.Authenticated, s.transaction)
+	rt.Handle("POST"+root+"abortTransaction/{most}/{least}", rest.TxnOwner, s.abortTransaction)
+	const to = "/{tenant}/{namespace}/{topic}"
+	rt.Handle("GET"+root+"transactionBufferStats"+to, rest.Superuser, s.ofTransactions(func(t *topic.Topic, _ string) any {
+		stats := t.Stats()
+		return map[string]any{
+			"state": "Ready", "maxReadPosition": t.Readable().String(), "ongoingTxnSize": stats.Transactions,
+			"totalAbortedTransactions": stats.Aborted,
+		}
+	}))
+	rt.Handle("GET"+root+"pendingAckStats"+to+"/{subscription}", rest.Superuser, s.ofTransactions(func(t *topic.Topic, sub string) any {
+		n := 0
+		for _, info := range s.Broker.Coordinator().All() {
+			if slices.Contains(info.Subscriptions, txn.Member{Topic: t.Name().String(), Subscription: sub}) {
+				n++
+			}
+		}
+		state := "None" // as the reference calls it before the first one
+		if n > 0 {
+			state = "Ready"
+		}
+		return map[string]any{"state": state, "ongoingTxnSize": n}
+	}))
+}
+
+// ofTransactions is what a topic, or one of its subscriptions, knows of transactions.
+func (s *txnService) ofTransactions(tell func(t *topic.Topic, subscription string) any) rest.Handler {
+	return func(r *http.Request) (value any, err error) {
+		name, err := rest.TopicName(r)
+		if err != nil {
+			return nil, err
+		}
+		sub := r.PathValue("subscription")
+		err = s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
+			if sub != "" && !slices.Contains(t.Subscriptions(), sub) {
+				return edge.ErrSubscriptionNotFound
+			}
+			value = tell(t, sub)
+			return nil
+		})
+		return value, rest.SubscriptionError(err, name, sub)
+	}
+}
+
+// coordinator refuses a query for another coordinator than this one, and reports whether
+// the query names one.
+func coordinator(r *http.Request) (named bool, err error) {
+	id := r.URL.Query().Get("coordinatorId")
+	if id != "" && id != "0" {
+		return true, rest.Errorf(http.StatusNotFound, "Transaction coordinator not found! coordinator id : %s", id)
+	}
+	return id != "", nil
+}
+
+func (s *txnService) coordinatorStats(r *http.Request) (any, error) {
+	named, err := coordinator(r)
+	if err != nil {
+		return nil, err
+	}
+	all := s.Broker.Coordinator().All()
+	last := uint64(0)
+	for i := range all {
+		last = max(last, all[i].ID.Least)
+	}
+	stats := map[string]any{"state": "Ready", "leastSigBits": last, "ongoingTxnSize": len(all)}
+	if named {
+		return stats, nil
+	}
+	return map[string]any{"0": stats}, nil
+}
+
+// slowTransactions are those that have been open for longer than so many ms.
+func (s *txnService) slowTransactions(r *http.Request) (any, error) {
+	if _, err := coordinator(r); err != nil {
+		return nil, err
+	}
+	ms, err := strconv.ParseInt(r.PathValue("timeout"), 10, 64)
+	if err != nil {
+		return nil, rest.Errorf(http.StatusNotFound, "%q is no number", r.PathValue("timeout"))
+	}
+	slow := map[string]transactionState{}
+	for _, info := range s.Broker.Coordinator().All() {
+		if s.Broker.Options().Clock().Sub(info.Opened).Milliseconds() > ms {
+			slow[info.ID.String()] = stateOf(&info)
+		}
+	}
+	return slow, nil
+}
+
+func (s *txnService) abortTransaction(r *http.Request) (any, error) {
+	id, err := rest.TxnID(r)
+	if err != nil {
+		return nil, err
+	}
+	ended := make(chan error, 1)
+	s.Broker.Coordinator().End(id, false, func(err error) { ended <- err })
+	select {
+	case err = <-ended:
+		return nil, unknownTransaction(err, id)
+	case <-r.Context().Done():
+		return nil, r.Context().Err()
+	}
+}
+
+func unknownTransaction(err error, id edge.TxnID) error {
+	err = rest.Reword(err, edge.ErrTxnCoordinator, "Transaction coordinator with id %d not found!", id.Most)
+	return rest.Reword(err, edge.ErrTxnNotFound, "The transaction with this txdID `%v`not found ", id)
+}
+
+// transactionState is a transaction as the reference tells it.
+type transactionState struct {
+	ID       string                         `json:"txnId"`
+	Status   string                         `json:"status"`
+	Opened   int64                          `json:"openTimestamp"` // ms since 1970
+	Timeout  int64                          `json:"timeoutAt"`     // ms, counted from there
+	Produced map[string]struct{}            `json:"producedPartitions"`
+	Acked    map[string]map[string]struct{} `json:"ackedPartitions"`
+}
+
+func (s *txnService) transaction(r *http.Request) (any, error) {
+	id, err := rest.TxnID(r)
+	if err != nil {
+		return nil, err
+	}
+	info, err := s.Broker.Coordinator().Info(id)
+	if err != nil {
+		return nil, unknownTransaction(err, id)
+	}
+	hidden := func(topic string) bool {
+		name, err := edge.ParseTopicName(topic)
+		return err != nil || s.Broker.Authorizer().Allow(rest.Role(r), "", name, catalog.Produce, catalog.Consume) != nil
+	}
+	state := stateOf(&info)
+	maps.DeleteFunc(state.Produced, func(topic string, _ struct{}) bool { return hidden(topic) })
+	maps.DeleteFunc(state.Acked, func(topic string, _ map[string]struct{}) bool { return hidden(topic) })
+	return state, nil
+}
+
+func stateOf(info *txn.Info) transactionState {
+	state := transactionState{
+		ID: info.ID.String(), Status: info.State.String(), Opened: info.Opened.UnixMilli(), Timeout: info.Timeout.Milliseconds(),
+		Produced: map[string]struct{}{}, Acked: map[string]map[string]struct{}{},
+	}
+	for _, topic := range info.Topics {
+		state.Produced[topic] = struct{}{}
+	}
+	for _, sub := range info.Subscriptions {
+		if state.Acked[sub.Topic] == nil {
+			state.Acked[sub.Topic] = map[string]struct{}{}
+		}
+		state.Acked[sub.Topic][sub.Subscription] = struct{}{}
+	}
+	return state
+}

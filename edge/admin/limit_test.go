@@ -1,0 +1,97 @@
+package admin
+
+import (
+	"errors"
+	"log/slog"
+	"net"
+	"testing"
+	"time"
+
+	"wayside/edge/listener"
+)
+
+// A connection above the limit waits until another one ends.
+func TestConnectionsAreLimited(t *testing.T) {
+	inner, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	l := limit(inner, 2, &listener.LogLimiter{Log: slog.New(slog.DiscardHandler)})
+	accepted, ended := make(chan net.Conn), make(chan struct{})
+	go func() {
+		defer close(ended)
+		for {
+			c, err := l.Accept()
+			if err != nil {
+				return
+			}
+			accepted <- c
+		}
+	}()
+	for range 3 {
+		c, err := net.Dial("tcp", inner.Addr().String())
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+	}
+	first, second := <-accepted, <-accepted
+	select {
+	case <-accepted:
+		t.Error("a third connection was accepted")
+	case <-time.After(50 * time.Millisecond):
+	}
+	first.Close()
+	third := <-accepted
+	second.Close()
+	third.Close()
+	l.Close()
+	<-ended
+}
+
+func TestLimitedListener(t *testing.T) {
+	inner, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	l := limit(inner, 1, &listener.LogLimiter{Log: DefaultOptions().Logger})
+	dial := func() {
+		c, err := net.Dial("tcp", inner.Addr().String())
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = c.Close() })
+	}
+	dial()
+	first, err := l.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	dial()
+	second := make(chan error, 1)
+	var c net.Conn
+	go func() {
+		var err error
+		c, err = l.Accept()
+		second <- err
+	}()
+	select {
+	case <-second:
+		t.Fatal("a second connection is taken while the first is open")
+	default:
+	}
+	_, _ = first.Close(), first.Close()
+	if err := <-second; err != nil {
+		t.Fatal(err)
+	}
+	third := make(chan error, 1)
+	go func() {
+		_, err := l.Accept()
+		third <- err
+	}()
+	_, _ = l.Close(), l.Close()
+	if err := <-third; !errors.Is(err, net.ErrClosed) {
+		t.Errorf("accept after close: %v", err)
+	}
+	_ = c.Close()
+}

@@ -1,0 +1,142 @@
+package metrics
+
+import (
+	"maps"
+	"slices"
+
+	"wayside/edge"
+	"wayside/edge/admin/health"
+	"wayside/edge/admin/internal/backend"
+	"wayside/edge/broker"
+)
+
+// brokerCollector reads the broker anew for each scrape.
+type brokerCollector struct {
+	backend *backend.Backend
+	opts    Options
+	made    map[string]*Family
+	topics  topicFamilies
+}
+
+// brokerFamilies are the metrics of the whole broker: kind, name, help and where the
+// value comes from.
+var brokerFamilies = []struct {
+	counts bool
+	name   string
+	help   string
+	value  func(*brokerNow) float64
+}{
+	{false, "pulsar_broker_topics_count", "Topics that exist, every partition counted.", func(c *brokerNow) float64 { return float64(c.stats.Topics) }},
+	{false, "pulsar_broker_subscriptions_count", "Subscriptions of all topics.", func(c *brokerNow) float64 { return float64(c.stats.Subscriptions) }},
+	{false, "pulsar_broker_producers_count", "Connected producers.", func(c *brokerNow) float64 { return float64(c.stats.Producers) }},
+	{false, "pulsar_broker_consumers_count", "Connected consumers.", func(c *brokerNow) float64 { return float64(c.stats.Consumers) }},
+	{false, "pulsar_broker_rate_in", "Messages published per second.", func(c *brokerNow) float64 { return c.stats.RateIn }},
+	{false, "pulsar_broker_rate_out", "Messages dispatched per second.", func(c *brokerNow) float64 { return c.stats.RateOut }},
+	{false, "pulsar_broker_throughput_in", "Bytes published per second.", func(c *brokerNow) float64 { return c.stats.ThroughputIn }},
+	{false, "pulsar_broker_throughput_out", "Bytes dispatched per second.", func(c *brokerNow) float64 { return c.stats.ThroughputOut }},
+	{false, "pulsar_broker_storage_size", "Bytes stored for all topics.", func(c *brokerNow) float64 { return c.stored }},
+	{false, "pulsar_broker_storage_logical_size", "Bytes stored for all topics.", func(c *brokerNow) float64 { return c.stored }},
+
+	{false, "wayside_topics_open", "Topics that are loaded.", func(c *brokerNow) float64 { return float64(c.stats.Open) }},
+	{false, "wayside_healthy", "1 if the broker is healthy, 0 if it is degraded; see wayside_health_problem.", func(c *brokerNow) float64 { return oneIf(c.health.Healthy) }},
+	{false, "wayside_ready", "1 if the broker accepts publishes, 0 if not.", func(c *brokerNow) float64 { return oneIf(c.health.Ready) }},
+	{true, "wayside_producer_names_evicted_total", "Unused producer names whose deduplication state was dropped because of a limit since start.", func(c *brokerNow) float64 { return float64(c.stats.EvictedProducerNames) }},
+	{true, "wayside_memory_refusals_total", "Objects and acknowledgements refused because of limits.memory since start.", func(c *brokerNow) float64 { return float64(c.stats.MemoryRefusals) }},
+	{true, "wayside_messages_in_total", "Messages published since start.", func(c *brokerNow) float64 { return float64(c.stats.MsgIn) }},
+	{true, "wayside_bytes_in_total", "Bytes published since start.", func(c *brokerNow) float64 { return float64(c.stats.BytesIn) }},
+	{true, "wayside_messages_out_total", "Messages dispatched since start.", func(c *brokerNow) float64 { return float64(c.stats.MsgOut) }},
+	{true, "wayside_bytes_out_total", "Bytes dispatched since start.", func(c *brokerNow) float64 { return float64(c.stats.BytesOut) }},
+	{true, "wayside_lost_ranges_total", "Ranges of entries found gone or damaged since start.", func(c *brokerNow) float64 { return float64(c.stats.Lost) }},
+	{true, "wayside_store_lost_messages_total", "Stored messages found to be lost to storage damage since start.", func(c *brokerNow) float64 { return float64(c.stats.Store.Damage.Messages) }},
+	{true, "wayside_store_lost_metadata_total", "Metadata records found to be lost to storage damage since start.", func(c *brokerNow) float64 { return float64(c.stats.Store.Damage.Metadata) }},
+	{false, "wayside_store_loss_uncounted", "1 if storage damage may have lost more messages than could be counted.", func(c *brokerNow) float64 { return oneIf(c.stats.Store.Damage.Uncounted) }},
+	{false, "wayside_store_commit_discarded", "1 if an incomplete last commit was discarded at startup, which is normal after a power cut.", func(c *brokerNow) float64 { return oneIf(c.stats.Store.Damage.TornCommit) }},
+	{true, "wayside_duplicates_total", "Messages that deduplication has dropped since start.", func(c *brokerNow) float64 { return float64(c.stats.Duplicates) }},
+	{true, "wayside_dropped_entries_total", "Entries dropped by a backlog quota or a full store since start.", func(c *brokerNow) float64 { return float64(c.stats.Dropped) }},
+
+	{false, "wayside_clock_trusted", "1 if the wall clock is believed, 0 if not: the status says why.", func(c *brokerNow) float64 { return oneIf(c.stats.Clock.Trusted) }},
+	{false, "wayside_clock_behind_seconds", "How far the wall clock lies behind the last time known.", func(c *brokerNow) float64 { return c.stats.Clock.Behind.Seconds() }},
+	{true, "wayside_clock_steps_total", "Times that the wall clock was moved since start.", func(c *brokerNow) float64 { return float64(c.stats.Clock.Steps) }},
+	{false, "wayside_clock_last_step_seconds", "By how much it was last moved; below zero went back.", func(c *brokerNow) float64 { return c.stats.Clock.LastStep.Seconds() }},
+
+	{false, "wayside_store_live_bytes", "Bytes not yet acknowledged by all, or retained: what the quota counts.", func(c *brokerNow) float64 { return float64(c.stats.Store.BacklogBytes) }},
+	{false, "wayside_store_quota_bytes", "Quota of live bytes, 0 for none.", func(c *brokerNow) float64 { return float64(c.stats.Store.Quota) }},
+	{false, "wayside_store_file_bytes", "Bytes that the store's files take.", func(c *brokerNow) float64 { return float64(c.stats.Store.FileBytes) }},
+	{false, "wayside_store_file_limit_bytes", "Limit of the files' bytes, 0 for none.", func(c *brokerNow) float64 { return float64(c.stats.Store.FileLimit) }},
+	{false, "wayside_store_recovery_notes", "What happened to the store's files at the start: damage found, files reset; status has the words.", func(c *brokerNow) float64 { return float64(len(c.stats.Store.RecoveryNotes)) }},
+	{true, "wayside_store_commits_total", "Commits since start.", func(c *brokerNow) float64 { return float64(c.stats.Store.Commits) }},
+	{true, "wayside_store_syncs_total", "Syncs to disk since start.", func(c *brokerNow) float64 { return float64(c.stats.Store.Syncs) }},
+	{true, "wayside_store_written_bytes_total", "Bytes of entries committed since start.", func(c *brokerNow) float64 { return float64(c.stats.Store.WrittenData) }},
+}
+
+// brokerNow is the broker as one scrape sees it.
+type brokerNow struct {
+	stats   broker.Stats
+	records []edge.TopicSummary
+	stored  float64
+	health  health.Report
+}
+
+func newBrokerCollector(b *backend.Backend, opts Options) *brokerCollector {
+	c := &brokerCollector{backend: b, opts: opts, made: map[string]*Family{}, topics: newTopicFamilies()}
+	for _, f := range brokerFamilies {
+		c.made[f.name] = &Family{Name: f.name, Help: f.help, Counts: f.counts}
+	}
+	c.made[versionInfo] = &Family{Name: versionInfo, Help: "1; version says which Wayside runs.", Labels: []string{"version"}}
+	c.made[healthProblem] = &Family{Name: healthProblem, Help: "1 for each current health problem.", Labels: []string{"code", "severity"}}
+	c.made[pausedNow] = &Family{Name: pausedNow, Help: "Subscriptions whose delivery a limit has paused.", Labels: []string{"reason"}}
+	c.made[pausesTotal] = &Family{Name: pausesTotal, Help: "Times that a limit has paused a subscription's delivery since start.", Labels: []string{"reason"}, Counts: true}
+	c.made[connections] = &Family{Name: connections, Help: "Connected Pulsar clients."}
+	c.made[memoryUsed] = &Family{Name: memoryUsed, Help: "Bytes taken of a share of the memory limit.", Labels: []string{"share"}}
+	c.made[memoryLimit] = &Family{Name: memoryLimit, Help: "Bytes of a share of the memory limit.", Labels: []string{"share"}}
+	return c
+}
+
+// Names of the metrics that are not plain numbers of a scrape.
+const (
+	versionInfo   = "wayside_version_info"
+	healthProblem = "wayside_health_problem"
+	connections   = "wayside_connections"
+	pausedNow     = "wayside_subscriptions_paused"
+	pausesTotal   = "wayside_subscription_pauses_total"
+	memoryUsed    = "wayside_memory_share_used_bytes"
+	memoryLimit   = "wayside_memory_share_limit_bytes"
+)
+
+// collector names the families, those of topics in both forms.
+func (c *brokerCollector) collector() Collector {
+	all := slices.Collect(maps.Values(c.made))
+	all = slices.Concat(all, []*Family{c.topics.count}, c.topics.topic, c.topics.namespace, c.topics.subscriptions)
+	return Collector{all, c.collect}
+}
+
+// collect reads the broker. It opens no topic.
+func (c *brokerCollector) collect(out *Scrape) {
+	now := brokerNow{stats: c.backend.Broker.Stats(), records: c.backend.Broker.Summaries(), health: c.opts.Health()}
+	reported := map[string]bool{}
+	for _, p := range now.health.Problems {
+		if !reported[p.Code] {
+			reported[p.Code] = true
+			out.Put(c.made[healthProblem], 1, p.Code, string(p.Severity))
+		}
+	}
+	for _, record := range now.records {
+		now.stored += float64(record.Bytes)
+	}
+	for _, f := range brokerFamilies {
+		out.Put(c.made[f.name], f.value(&now))
+	}
+	out.Put(c.made[versionInfo], 1, c.opts.Version)
+	if n := c.opts.Clients(); n >= 0 {
+		out.Put(c.made[connections], float64(n))
+	}
+	for _, u := range c.backend.MemoryUsage() {
+		out.Put(c.made[memoryUsed], float64(u.Used), u.Name)
+		out.Put(c.made[memoryLimit], float64(u.Limit), u.Name)
+	}
+	for reason := edge.NotPaused + 1; reason < edge.PauseReasons; reason++ {
+		out.Put(c.made[pausedNow], float64(now.stats.Paused[reason]), reason.Label())
+		out.Put(c.made[pausesTotal], float64(now.stats.Pauses[reason]), reason.Label())
+	}
+	c.collectTopics(out, &now)
+}

@@ -1,0 +1,77 @@
+package metrics
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"runtime/debug"
+
+	"github.com/prometheus/client_golang/prometheus/collectors"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"wayside/edge/admin/health"
+	"wayside/edge/admin/internal/backend"
+	"wayside/edge/listener"
+)
+
+// Options configure the handler. Its functions are called concurrently.
+type Options struct {
+	Version string // the version of this program
+
+	// MaxTopics is the largest number of topics that get series of their own. Above it, there
+	// are only sums per namespace.
+	MaxTopics int
+	// MaxSubscriptions is the same limit for durable subscriptions. Above either limit,
+	// subscriptions have no series.
+	MaxSubscriptions int
+
+	Health     func() health.Report
+	Clients    func() int           // returns the number of Pulsar connections, or -1 if it is unknown
+	Collectors []Collector          // the metrics of other components
+	LogLimiter *listener.LogLimiter // receives the errors of scrapes
+}
+
+// maxScrapes limits concurrent scrapes; further ones get 503.
+const maxScrapes = 2
+
+// NewHandler serves GET /metrics. Metrics that Pulsar also has keep its names, labels
+// and types; the others start with wayside_, go_ or process_.
+func NewHandler(b *backend.Backend, opts Options) (http.Handler, error) {
+	registry, err := NewRegistry(b.Cluster, append([]Collector{newBrokerCollector(b, opts).collector(), gcCollector()}, opts.Collectors...)...)
+	if err != nil {
+		return nil, err
+	}
+	if err := errors.Join(
+		registry.Register(collectors.NewGoCollector()),
+		registry.Register(collectors.NewProcessCollector(collectors.ProcessCollectorOpts{})),
+	); err != nil {
+		return nil, err
+	}
+	return promhttp.HandlerFor(registry, promhttp.HandlerOpts{
+		ErrorHandling:       promhttp.ContinueOnError,
+		ErrorLog:            scrapeLog{opts.LogLimiter},
+		MaxRequestsInFlight: maxScrapes,
+		// A zstd encoder allocates several MiB per scrape.
+		OfferedCompressions: []promhttp.Compression{promhttp.Identity, promhttp.Gzip},
+	}), nil
+}
+
+// scrapeLog logs the errors of promhttp, rate limited.
+type scrapeLog struct{ complaints *listener.LogLimiter }
+
+// Println implements promhttp.Logger.
+func (l scrapeLog) Println(v ...any) {
+	l.complaints.About("metrics", "metrics scrape is incomplete", "err", fmt.Sprintf("%.500s", fmt.Sprint(v...)))
+}
+
+// gcCollector reports the garbage collector's totals as plain counters.
+func gcCollector() Collector {
+	cycles := &Family{Name: "go_gc_cycles_total", Help: "Completed garbage collections.", Plain: true, Counts: true}
+	pauses := &Family{Name: "go_gc_pause_seconds_total", Help: "Time spent in garbage collection pauses.", Plain: true, Counts: true}
+	return Collector{[]*Family{cycles, pauses}, func(to *Scrape) {
+		var stats debug.GCStats
+		debug.ReadGCStats(&stats)
+		to.Put(cycles, float64(stats.NumGC))
+		to.Put(pauses, stats.PauseTotal.Seconds())
+	}}
+}

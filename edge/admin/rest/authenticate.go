@@ -1,0 +1,86 @@
+package rest
+
+import (
+	"errors"
+	"net/http"
+	"net/netip"
+	"strings"
+
+	"wayside/edge"
+	"wayside/edge/catalog"
+)
+
+// errUnauthenticated answers a request whose credentials are missing or invalid.
+var errUnauthenticated = Errorf(http.StatusUnauthorized, "Authentication required")
+
+// Role returns the authenticated role of a request that a Handler received. It is "" if
+// authentication is disabled.
+func Role(r *http.Request) string { return catalog.RoleFrom(r.Context()) }
+
+// authenticate identifies the client of r. The identity's Method is "" for the anonymous role.
+func (rt *Router) authenticate(r *http.Request) (edge.Identity, error) {
+	identity, err := rt.cfg.Authenticator.Authenticate(r.Context(), credentials(r))
+	if err != nil {
+		rt.logUnauthenticated(r, err)
+		return identity, errUnauthenticated
+	}
+	return identity, nil
+}
+
+func (rt *Router) logUnauthenticated(r *http.Request, err error) {
+	host, _ := SplitHostPort(r.RemoteAddr)
+	rt.cfg.LogLimiter.About(host, "admin request refused: authentication failed", "from", r.RemoteAddr, "path", r.URL.EscapedPath(), "error", err)
+}
+
+// credentials returns the Authorization header of r, or else its client certificate.
+func credentials(r *http.Request) edge.Credentials {
+	c := edge.Credentials{TLS: r.TLS}
+	scheme, value, _ := strings.Cut(r.Header.Get("Authorization"), " ")
+	user, password, basic := r.BasicAuth()
+	switch {
+	case basic:
+		c.Method, c.Data = "basic", []byte(user+":"+password)
+	case scheme != "": // an unknown scheme fails as an empty token instead of counting as anonymous
+		c.Method = "token"
+		if strings.EqualFold(scheme, "Bearer") {
+			c.Data = []byte(value)
+		}
+	case r.TLS != nil && len(r.TLS.PeerCertificates) > 0:
+		c.Method = "tls"
+	}
+	return c
+}
+
+// RequireCredentials returns a handler that admits any role except the anonymous one. It
+// returns next itself if authentication is disabled.
+func (rt *Router) RequireCredentials(next http.Handler) http.Handler {
+	if rt.cfg.Authenticator == nil {
+		return next
+	}
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		identity, err := rt.authenticate(r)
+		if err == nil && identity.Method == "" {
+			rt.logUnauthenticated(r, errors.New("no credentials, and this endpoint does not accept the anonymous role"))
+			err = errUnauthenticated
+		}
+		if err != nil {
+			rt.WriteError(w, r, err)
+			return
+		}
+		next.ServeHTTP(w, r)
+	})
+}
+
+// checkHost rejects an unauthenticated request whose Host header is an unknown DNS name.
+//
+// After DNS rebinding, a foreign web page reaches this listener under its own name, and the
+// browser treats its requests as same-origin. Only the Host header reveals that. Such a page
+// has no credentials, and it cannot be served under an IP literal or localhost.
+func (rt *Router) checkHost(r *http.Request) error {
+	host, _ := SplitHostPort(r.Host)
+	host = strings.ToLower(strings.TrimSuffix(host, "."))
+	if _, err := netip.ParseAddr(host); err == nil || host == "" || host == "localhost" || rt.cfg.KnownHost != nil && rt.cfg.KnownHost(host) {
+		return nil
+	}
+	return Errorf(http.StatusForbidden, "Host %.100q is not allowed without authentication: use an IP address, or add the name to listen.admin_hosts", host)
+}

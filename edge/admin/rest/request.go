@@ -1,0 +1,283 @@
+package rest
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"math"
+	"mime"
+	"net"
+	"net/http"
+	"reflect"
+	"slices"
+	"strconv"
+	"strings"
+	"unicode/utf8"
+
+	"wayside/edge"
+)
+
+// TopicName is the topic that a path names. The path was decoded once; what is encoded in
+// it still belongs to the name (protocol 5.1).
+func TopicName(r *http.Request) (edge.TopicName, error) {
+	domain := edge.Persistent
+	if strings.Contains(r.Pattern, "/"+edge.NonPersistent+"/") {
+		domain = edge.NonPersistent
+	}
+	tenant, namespace, local := r.PathValue("tenant"), r.PathValue("namespace"), r.PathValue("topic")
+	if !edge.ValidPart(tenant) || !edge.ValidPart(namespace) {
+		return edge.TopicName{}, Errorf(http.StatusPreconditionFailed, "Namespace name is not valid")
+	}
+	if !utf8.ValidString(local) {
+		return edge.TopicName{}, Errorf(http.StatusPreconditionFailed, "Topic name is not valid UTF-8")
+	}
+	return edge.NewTopicName(domain, tenant, namespace, local)
+}
+
+// NamespaceName is the namespace that a path names, "tenant/namespace".
+func NamespaceName(r *http.Request) (string, error) {
+	tenant, namespace := r.PathValue("tenant"), r.PathValue("namespace")
+	if !edge.ValidPart(tenant) || !edge.ValidPart(namespace) {
+		return "", Errorf(http.StatusPreconditionFailed, "Namespace name is not valid")
+	}
+	return tenant + "/" + namespace, nil
+}
+
+// maxSubscriptionName bounds the name in bytes: it is part of a key in the store.
+const maxSubscriptionName = 512
+
+// SubscriptionName is the subscription that a path names; it may hold any character.
+func SubscriptionName(r *http.Request) (string, error) {
+	name := r.PathValue("subscription")
+	if name == "" || len(name) > maxSubscriptionName || !utf8.ValidString(name) {
+		return "", Errorf(http.StatusPreconditionFailed, "Subscription name has to be 1 to %d bytes of UTF-8", maxSubscriptionName)
+	}
+	return name, nil
+}
+
+// BoolParam reads a query parameter that is true or false, false when absent or odd.
+func BoolParam(r *http.Request, name string) bool {
+	return strings.EqualFold(r.URL.Query().Get(name), "true")
+}
+
+// BoolParamOr is BoolParam with another value for the absent one.
+func BoolParamOr(r *http.Request, name string, absent bool) bool {
+	if !r.URL.Query().Has(name) {
+		return absent
+	}
+	return BoolParam(r, name)
+}
+
+// DecodeBody reads a JSON body into value and reports whether there was one. Nothing and
+// null count as none; unknown members are ignored; what follows the value is refused.
+func DecodeBody(r *http.Request, value any) (present bool, err error) {
+	data, err := io.ReadAll(r.Body)
+	if err != nil {
+		if tooLarge := (*http.MaxBytesError)(nil); errors.As(err, &tooLarge) {
+			return false, Errorf(http.StatusRequestEntityTooLarge, "Body is larger than %d bytes", tooLarge.Limit)
+		}
+		return false, Errorf(http.StatusBadRequest, "Body could not be read")
+	}
+	data = bytes.TrimSpace(data)
+	if len(data) == 0 || string(data) == "null" {
+		return false, nil
+	}
+	if !isJSONType(r.Header.Get("Content-Type")) {
+		return false, Errorf(http.StatusUnsupportedMediaType, "Content type has to be application/json")
+	}
+	if !utf8.Valid(data) { // encoding/json would replace the bytes silently
+		return false, Errorf(http.StatusBadRequest, "Body is not valid UTF-8")
+	}
+	if err := json.Unmarshal(data, value); err != nil {
+		return false, InvalidBody(err)
+	}
+	return true, nil
+}
+
+// DecodeStrict is like body for an object that may have only the named members. Wayside's own
+// endpoints use it; Pulsar's must tolerate the additional members of newer clients.
+func DecodeStrict(r *http.Request, value any, allowed ...string) error {
+	var raw json.RawMessage
+	if present, err := DecodeBody(r, &raw); err != nil || !present {
+		return err
+	}
+	var members map[string]json.RawMessage
+	if err := cmp.Or(json.Unmarshal(raw, &members), json.Unmarshal(raw, value)); err != nil {
+		return InvalidBody(err)
+	}
+	for _, name := range slices.Sorted(maps.Keys(members)) {
+		if !slices.Contains(allowed, name) {
+			return Errorf(http.StatusBadRequest, "Body has the unknown member %.64q; this endpoint accepts %q", name, allowed)
+		}
+	}
+	return nil
+}
+
+// UnmarshalKnown is like json.Unmarshal, but fails for a non-empty object without any member
+// that T knows. Such an object would otherwise be applied as the zero value of T.
+func UnmarshalKnown[T any](data []byte, value *T) error {
+	if err := json.Unmarshal(data, value); err != nil {
+		return err
+	}
+	var members map[string]json.RawMessage
+	kind := reflect.TypeFor[T]()
+	if kind.Kind() != reflect.Struct || json.Unmarshal(data, &members) != nil || len(members) == 0 {
+		return nil
+	}
+	for field := range kind.Fields() {
+		known, _, _ := strings.Cut(field.Tag.Get("json"), ",")
+		for name := range members {
+			if strings.EqualFold(name, cmp.Or(known, field.Name)) {
+				return nil
+			}
+		}
+	}
+	return errors.New("none of the object's members is known")
+}
+
+// isJSONType reports whether a body so called is read as JSON: no type at all, JSON under
+// its several names, and plain text, which Pulsar takes too.
+func isJSONType(contentType string) bool {
+	if contentType == "" {
+		return true
+	}
+	media, _, err := mime.ParseMediaType(contentType)
+	if err != nil {
+		return false
+	}
+	return media == "text/plain" || media == "application/json" || media == "text/json" || strings.HasSuffix(media, "+json")
+}
+
+// describeJSONError says what is wrong with JSON in the words of its author, not of our types.
+func describeJSONError(err error) string {
+	if t := (*json.UnmarshalTypeError)(nil); errors.As(err, &t) {
+		where := "the value"
+		if t.Field != "" {
+			where = strconv.Quote(t.Field)
+		}
+		return fmt.Sprintf("%s cannot be a %s", where, t.Value)
+	}
+	return err.Error()
+}
+
+// Int is an integer as clients send it: 2, 2.0 or "2" (watched on 4.0.7).
+type Int int64
+
+// UnmarshalJSON refuses what is no whole number within 64 bits. null leaves it as it is.
+func (n *Int) UnmarshalJSON(data []byte) error {
+	s := string(bytes.TrimSpace(data))
+	if s == "null" {
+		return nil
+	}
+	if unquoted, err := strconv.Unquote(s); err == nil {
+		s = strings.TrimSpace(unquoted)
+	}
+	if i, err := strconv.ParseInt(s, 10, 64); err == nil {
+		*n = Int(i)
+		return nil
+	}
+	f, err := strconv.ParseFloat(s, 64)
+	if err != nil || f != math.Trunc(f) || math.Abs(f) >= 1<<63 {
+		return errors.New("a whole number is expected")
+	}
+	*n = Int(f)
+	return nil
+}
+
+// InvalidBody returns the 400 error for a body that failed to unmarshal with err.
+func InvalidBody(err error) error {
+	return Errorf(http.StatusBadRequest, "Body is not what is expected here: %s", describeJSONError(err))
+}
+
+// DecodeValue reads a JSON body that must be present, and applies CoerceScalars to it.
+func DecodeValue(r *http.Request) (json.RawMessage, error) {
+	var raw json.RawMessage
+	present, err := DecodeBody(r, &raw)
+	if err != nil {
+		return nil, err
+	}
+	if !present {
+		return nil, ErrEmptyBody
+	}
+	return CoerceScalars(raw), nil
+}
+
+func TxnID(r *http.Request) (id edge.TxnID, err error) {
+	if id.Most, err = strconv.ParseUint(r.PathValue("most"), 10, 64); err == nil {
+		id.Least, err = strconv.ParseUint(r.PathValue("least"), 10, 64)
+	}
+	if err != nil {
+		return id, Errorf(http.StatusPreconditionFailed, "A transaction is named by two numbers")
+	}
+	return id, nil
+}
+
+// SplitHostPort takes an address apart that may lack its port.
+func SplitHostPort(address string) (host, port string) {
+	host, port, err := net.SplitHostPort(address)
+	if err != nil {
+		return strings.Trim(address, "[]"), ""
+	}
+	return host, port
+}
+
+// CoerceScalars converts strings that spell an integer or a boolean, as Pulsar does, and writes
+// whole numbers as integers. It converts a value, or the members of an object.
+func CoerceScalars(raw json.RawMessage) json.RawMessage {
+	var members map[string]json.RawMessage
+	if json.Unmarshal(raw, &members) != nil || members == nil {
+		return coerceScalar(raw)
+	}
+	for name, member := range members {
+		members[name] = coerceScalar(member)
+	}
+	object, _ := Marshal(members) // every member is valid JSON
+	return object
+}
+
+func coerceScalar(raw json.RawMessage) json.RawMessage {
+	var text string
+	if json.Unmarshal(raw, &text) == nil {
+		if text = strings.ToLower(strings.TrimSpace(text)); text == "true" || text == "false" {
+			return json.RawMessage(text)
+		}
+	}
+	if n := new(Int); string(raw) != "null" && n.UnmarshalJSON(raw) == nil {
+		return strconv.AppendInt(nil, int64(*n), 10)
+	}
+	return raw
+}
+
+// propertyValue is a property's value; numbers and booleans are kept as text.
+type propertyValue string
+
+// UnmarshalJSON refuses lists and objects.
+func (v *propertyValue) UnmarshalJSON(data []byte) error {
+	var text string
+	if json.Unmarshal(data, &text) == nil {
+		*v = propertyValue(text)
+		return nil
+	}
+	if data[0] == '{' || data[0] == '[' {
+		return errors.New("a property is a string")
+	}
+	*v = propertyValue(data)
+	return nil
+}
+
+// DecodeProperties reads a body of properties, none if there is no body.
+func DecodeProperties(r *http.Request) (map[string]string, error) {
+	var in map[string]propertyValue
+	if _, err := DecodeBody(r, &in); err != nil {
+		return nil, err
+	}
+	properties := make(map[string]string, len(in))
+	for k, v := range in {
+		properties[k] = string(v)
+	}
+	return properties, nil
+}
