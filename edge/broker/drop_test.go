@@ -143,7 +143,7 @@ func TestWhatCannotBeReadLeavesAGap(t *testing.T) {
 	for _, i := range []int{0, 4, 5, 9} {
 		k.store.Damage(topic.Name(), at[i])
 	}
-	k.broker.DropTail()
+	k.broker.ClearCache()
 	c, in := k.subscribe(topic, subscription("up", edge.Exclusive))
 	c.Flow(100)
 	in.await(t, 6)

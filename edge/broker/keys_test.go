@@ -71,7 +71,7 @@ func TestFieldSH05KeysKeepTheirOrderWhenTheirOwnerLeavesAmidARead(t *testing.T) 
 			}
 			return nil
 		}
-		k.broker.DropTail()
+		k.broker.ClearCache()
 		k.hooks.read.Store(&read)
 		b.Flow(1_000)
 		k.publishAll(p, all[20:]...)

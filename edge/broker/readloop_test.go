@@ -28,7 +28,7 @@ func TestBlockedReadsDoNotDelayCachedReads(t *testing.T) {
 	slow := k.topic("slow")
 	p, _ := k.producer(slow, edge.ProducerOptions{})
 	k.publish(p, "x")
-	k.broker.DropTail()
+	k.broker.ClearCache()
 	k.hooks.read.Store(&stuck)
 	for i := range 64 {
 		c, _ := k.subscribe(slow, subscription(fmt.Sprint("s", i), edge.Shared))

@@ -41,7 +41,7 @@ func (t *Topic) Subscribe(ctx context.Context, o edge.SubscribeOptions, r edge.R
 	if err := t.policies.Load().CheckSubscriptionType(t.name, &o); err != nil {
 		return nil, err
 	}
-	if err := t.countSubscribing(&o, peer); err != nil {
+	if err := t.checkSubscribeRate(&o, peer); err != nil {
 		return nil, err
 	}
 	if o.Own {

@@ -150,7 +150,7 @@ func (s *Subscription) planLocked(v *dispatch.Bounds, p *plannedRead) bool {
 		p.form = form
 	}
 	s.paused = p.Paused
-	wants := len(p.Ranges) > 0 && p.MaxEntries > 0 && s.pacedLocked(v, p)
+	wants := len(p.Ranges) > 0 && p.MaxEntries > 0 && s.limitRateLocked(v, p)
 	if s.paused == edge.NotPaused && len(p.Ranges) == 0 && p.MaxEntries > 0 && s.heldByTransactionLocked(v) {
 		s.paused = edge.PausedTransaction
 	}

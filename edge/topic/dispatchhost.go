@@ -55,7 +55,7 @@ func (k consumerSink) ActiveChanged(active bool) { k.c.recv.ActiveChanged(active
 func (k consumerSink) Deliver(v *dispatch.Bounds, e *edge.Entry, rest []uint64, count uint32, g *memory.Lease) {
 	c, s := k.c, k.c.sub
 	s.countLocked(c, dispatch.UnackedMessages(e, rest), len(e.Data), count > 0)
-	s.chargeLocked(dispatch.UnackedMessages(e, rest), len(e.Data))
+	s.consumeRateLocked(dispatch.UnackedMessages(e, rest), len(e.Data))
 	c.lastSent.Store(v.WallMillis)
 	s.lastSent.Store(v.WallMillis)
 	size := int64(len(e.Data))

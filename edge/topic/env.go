@@ -12,6 +12,7 @@ import (
 	"wayside/edge/catalog"
 	"wayside/edge/clock"
 	"wayside/edge/internal/async"
+	"wayside/edge/internal/entrycache"
 	"wayside/edge/internal/pressure"
 	"wayside/edge/listener"
 	"wayside/edge/memory"
@@ -104,16 +105,16 @@ type Env struct {
 	readMu   sync.Mutex    // serializes reads while memory is tight; see Subscription.read
 	// largeEntries is set once an entry of more than a quarter of PoolRead was stored or read.
 	largeEntries atomic.Bool
-	tails        *tails
+	cache        *entrycache.Cache[*Topic]
 
 	compactor compactor
 	forms     map[edge.TopicName]bool // names of the compacted ledgers that existed at startup; read-only
 
-	holding  holdRoom
-	shortage shortage
-	stopping atomic.Bool   // the front ends are about to close
-	names    atomic.Int64  // number of generated producer names
-	joins    atomic.Uint64 // number of consumers that have joined, which orders them
+	throttleQuota throttleQuota
+	shortage      shortage
+	stopping      atomic.Bool   // the front ends are about to close
+	names         atomic.Int64  // number of generated producer names
+	joins         atomic.Uint64 // number of consumers that have joined, which orders them
 
 	counts       counters
 	archive      totalsArchive
@@ -129,14 +130,14 @@ func NewEnv(cfg Config, services Services) *Env {
 	limiter := services.Pressure.Limiter()
 	env := &Env{
 		Services: services, cfg: cfg, ctx: services.Tasks.Context(), limiter: limiter, started: time.Now(),
-		reads: make(chan struct{}, max(cfg.ConcurrentReads, 1)), sampling: make(chan struct{}, 1), tails: newTails(limiter),
+		reads: make(chan struct{}, max(cfg.ConcurrentReads, 1)), sampling: make(chan struct{}, 1), cache: entrycache.New[*Topic](limiter),
 		refusedAcks: listener.LogLimiter{Log: cfg.Logger}, droppedNames: listener.LogLimiter{Log: cfg.Logger},
 	}
 	if cfg.RelativeDelays {
 		env.arrival = services.Clock.ReceivedAt
 	}
 	_, publish := limiter.Usage(memory.PoolPublish)
-	env.holding.limit = publish / 4
+	env.throttleQuota.limit = publish / 4
 	return env
 }
 
@@ -145,10 +146,10 @@ func NewEnv(cfg Config, services Services) *Env {
 func (env *Env) BeginShutdown() bool { return !env.stopping.Swap(true) }
 
 // AgeCache evicts the cached entries that were already cached at the previous call.
-func (env *Env) AgeCache() { env.tails.age() }
+func (env *Env) AgeCache() { env.cache.EvictStale() }
 
 // ClearCache evicts all cached entries.
-func (env *Env) ClearCache() { env.tails.drop() }
+func (env *Env) ClearCache() { env.cache.Clear() }
 
 // producerName generates a name that no producer has had in any run on this store.
 func (env *Env) producerName() string {

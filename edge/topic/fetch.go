@@ -19,7 +19,7 @@ func (s *Subscription) fetch(v *dispatch.Bounds, p *plannedRead) (edge.ReadResul
 	var bytes int64
 	ok := false
 	if p.form == nil {
-		entries, bytes, ok = env.tails.read(s.topic, p.Ranges, p.MaxEntries, dispatch.MaxReadBytes)
+		entries, bytes, ok = env.cache.Read(s.topic, p.Ranges, p.MaxEntries, dispatch.MaxReadBytes)
 	}
 	if !ok {
 		return s.read(p, s.expected(v, p.Ranges[0].First))

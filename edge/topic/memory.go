@@ -11,7 +11,6 @@ import (
 const (
 	BaseBytes         = 1800
 	subscriptionBytes = 1600 // with the largest dispatcher
-	sequenceBytes     = 160
 )
 
 // storedPropertiesBytes also counts the copies that the store makes to save the properties.
@@ -44,7 +43,7 @@ func (t *Topic) accountLocked() {
 	if t.closed != nil {
 		return
 	}
-	t.memory.Set(BaseBytes + int64(len(t.name.Local)) + storedPropertiesBytes(t.state.Properties) + t.sequenceMemory)
+	t.memory.Set(BaseBytes + int64(len(t.name.Local)) + storedPropertiesBytes(t.state.Properties) + t.sequences.Bytes())
 }
 
 // accountLocked updates the subscription's charge.

@@ -10,6 +10,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/catalog"
+	"wayside/edge/internal/dedup"
 )
 
 // Producer is the right of a client to publish on a topic.
@@ -27,15 +28,15 @@ type Producer struct {
 	rate    rate
 
 	// guarded by topic.mu
-	closed         bool
-	reason         error // why our side closed it
-	epoch          int64 // topic epoch, −1 for a shared producer
-	seq            *sequence
-	becoming       bool    // its new topic epoch is being written
-	repeats, mixes quietly // lines about what was dropped, see dropped
-	unborn         bool    // so for the first time: nobody has it yet
-	held           int     // sends of it that are held back, see throttle
-	leaving        bool    // its end waits behind them
+	closed                      bool
+	reason                      error // why our side closed it
+	epoch                       int64 // topic epoch, −1 for a shared producer
+	seq                         *dedup.Sequence
+	becoming                    bool    // its new topic epoch is being written
+	duplicateLog, mixedBatchLog quietly // lines about what was dropped, see dropped
+	unborn                      bool    // so for the first time: nobody has it yet
+	throttled                   int     // sends of it that are held back, see throttle
+	leaving                     bool    // its end waits behind them
 }
 
 // Name is the producer's name, given or made up.
@@ -158,7 +159,7 @@ func (t *Topic) admitProducer(ctx context.Context, p *Producer) error {
 	}
 	t.used = time.Now()
 	if err = t.accessLocked(p); err == nil {
-		t.useSequenceLocked(p)
+		t.initSequenceLocked(p)
 	}
 	p.unborn = p.becoming
 	becoming := p.becoming
@@ -200,7 +201,7 @@ func (p *Producer) Publish(m edge.Message, done func(edge.Receipt, error)) {
 	t := p.topic
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if h := t.throttle.Load(); h != nil && h.holds(p, m, done) {
+	if h := t.publishLimiter.Load(); h != nil && h.throttle(p, m, done) {
 		return
 	}
 	p.publishLocked(m, done)
@@ -214,11 +215,14 @@ func (p *Producer) publishLocked(m edge.Message, done func(edge.Receipt, error))
 		return
 	}
 	seq := p.seq
-	if seq != nil && t.admitSequenceLocked(seq, &m.Meta) {
-		facts, mixed := m.Meta, seq.goesBeyond(&m.Meta)
+	if seq != nil && t.sequences.Admit(seq, &m.Meta) {
+		facts, mixed := m.Meta, seq.HasNewMessages(&m.Meta)
 		m.Lease.Release()
-		t.ledger.Barrier(func(error) { p.repeated(seq, &facts, mixed, done) })
+		t.ledger.Barrier(func(error) { p.answerDuplicate(seq, &facts, mixed, done) })
 		return
+	}
+	if seq != nil && m.Meta.Chunk.IsChunk() {
+		t.accountLocked() // the sequence may now hold the chunk ID
 	}
 	m.Sequenced, m.Generated = seq != nil, p.generated()
 	last := max(m.Meta.HighestSequenceID, m.Meta.SequenceID)
@@ -249,14 +253,14 @@ func (p *Producer) publishLocked(m edge.Message, done func(edge.Receipt, error))
 
 // refused runs on the store's goroutine after a message that no store could take. It
 // fails alone, and its sequence, if nothing came behind it, is not known.
-func (p *Producer) refused(seq *sequence, last int64) {
+func (p *Producer) refused(seq *dedup.Sequence, last int64) {
 	if seq == nil {
 		return
 	}
 	p.topic.mu.Lock()
 	defer p.topic.mu.Unlock()
-	if seq.pushed == last {
-		seq.fallBack()
+	if seq.LastPushed() == last {
+		seq.Rollback()
 	}
 }
 
@@ -291,7 +295,7 @@ func (p *Producer) barredLocked(m *edge.Message) error {
 
 // stored runs on the store's goroutine when an entry of the producer is durable. It
 // reports whether the entry's bytes are kept.
-func (p *Producer) stored(e *edge.Entry, seq *sequence) (kept bool) {
+func (p *Producer) stored(e *edge.Entry, seq *dedup.Sequence) (kept bool) {
 	n := int64(e.Meta.Messages)
 	p.msgIn.Add(n)
 	p.bytesIn.Add(int64(len(e.Data)))
@@ -300,23 +304,23 @@ func (p *Producer) stored(e *edge.Entry, seq *sequence) (kept bool) {
 	p.topic.env.shortage.over()
 	if seq != nil {
 		p.topic.mu.Lock()
-		seq.settled(&e.Meta)
+		seq.MarkPersisted(&e.Meta)
 		p.topic.mu.Unlock()
 	}
 	return p.topic.appended(e)
 }
 
-// repeated answers a message whose sequence is known: a duplicate only if the
+// answerDuplicate answers a message whose sequence is known: a duplicate only if the
 // first one is durable by now.
-func (p *Producer) repeated(seq *sequence, f *edge.EntryMetadata, mixed bool, done func(edge.Receipt, error)) {
+func (p *Producer) answerDuplicate(seq *dedup.Sequence, f *edge.EntryMetadata, mixed bool, done func(edge.Receipt, error)) {
 	p.topic.mu.Lock()
-	ok := seq.covers(f)
+	ok := seq.IsPersisted(f)
 	p.topic.mu.Unlock()
 	if !ok {
 		done(edge.Receipt{}, edge.ErrClosed) // its first append failed, which closed the producer
 		return
 	}
-	p.dropped(f, mixed)
+	p.recordDuplicate(f, mixed)
 	done(edge.Receipt{Duplicate: true}, nil)
 }
 
@@ -325,11 +329,11 @@ func (p *Producer) repeated(seq *sequence, f *edge.EntryMetadata, mixed bool, do
 func (p *Producer) Refuse(m edge.Message, err error, done func(edge.Receipt, error)) {
 	m.Lease.Release()
 	t := p.topic
-	if t.throttle.Load() != nil {
+	if t.publishLimiter.Load() != nil {
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		if p.held > 0 && !p.leaving {
-			t.throttle.Load().put(held{p: p, done: done, refusal: err})
+		if p.throttled > 0 && !p.leaving {
+			t.publishLimiter.Load().enqueue(throttledSend{p: p, done: done, refusal: err})
 			return
 		}
 	}

@@ -25,9 +25,7 @@ func (t *Topic) failed(cause error) {
 		t.failing = false
 		t.mu.Unlock()
 	})
-	for _, s := range t.sequences {
-		s.fallBack()
-	}
+	t.sequences.Rollback()
 	t.tellFailureLocked(len(t.producers)+len(t.queue), cause)
 	t.kickAllLocked(fmt.Errorf("%w: %w", edge.ErrStorage, cause))
 }
@@ -39,9 +37,9 @@ func (p *Producer) Close(done func()) {
 	t := p.topic
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if done != nil && p.held > 0 && !p.leaving {
+	if done != nil && p.throttled > 0 && !p.leaving {
 		p.leaving = true
-		t.throttle.Load().put(held{p: p, left: done})
+		t.publishLimiter.Load().enqueue(throttledSend{p: p, onClosed: done})
 		return
 	}
 	p.closeLocked(done)
@@ -86,11 +84,11 @@ func (t *Topic) removeProducerLocked(p *Producer) {
 	}
 	p.closed = true
 	t.used = time.Now()
-	if p.held > 0 {
-		t.throttle.Load().drop(p)
+	if p.throttled > 0 {
+		t.publishLimiter.Load().dropProducer(p)
 	}
 	if p.seq != nil {
-		p.seq.let()
+		p.seq.Release()
 		t.enforceSequenceLimitLocked()
 	}
 	if t.producers[p.name] == p {

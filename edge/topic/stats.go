@@ -97,8 +97,8 @@ func (t *Topic) Stats() edge.TopicStats {
 	st.Waiting, st.Terminated, st.Epoch, st.Properties = len(t.queue), t.state.Terminated, t.state.Epoch-1, t.state.Properties
 	producers := t.allProducersLocked()
 	subs := *t.wakes.Load()
-	if h := t.throttle.Load(); h != nil {
-		st.RateLimited = h.limited
+	if h := t.publishLimiter.Load(); h != nil {
+		st.RateLimited = h.timesLimited
 	}
 	t.mu.Unlock()
 	st.Publishers = slices.Grow(st.Publishers, len(producers))

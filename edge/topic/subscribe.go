@@ -90,7 +90,7 @@ func (s *Subscription) firstSave(ctx context.Context, o *edge.SubscribeOptions) 
 	return nil
 }
 
-// goOn ends a pause: those who wait look again.
+// resume ends a pause: those who wait look again.
 func (s *Subscription) goOn() {
 	s.mu.Lock()
 	pause := s.pause

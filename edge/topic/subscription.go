@@ -11,6 +11,7 @@ import (
 	"wayside/edge/catalog"
 	"wayside/edge/internal/cursor"
 	"wayside/edge/internal/dispatch"
+	"wayside/edge/internal/ratelimit"
 	"wayside/edge/memory"
 	"wayside/edge/txn"
 )
@@ -46,7 +47,7 @@ type Subscription struct {
 	unflushed        []edge.Receiver // got a delivery in the current step
 	generation       uint64          // raised by everything that makes a running read stale
 	timer            *time.Timer
-	pace             *pace                      // nil until a rate is looked at
+	dispatchLimiter  ratelimit.DispatchLimiter
 	follow           *Subscription              // only up to its mark-delete, nil for all
 	brought          uint64                     // the consumer is done with every message below this index
 	told             [edge.NumDropReasons]int64 // messages of gaps that somebody has told of

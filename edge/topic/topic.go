@@ -13,6 +13,8 @@ import (
 	"wayside/edge/catalog"
 	"wayside/edge/internal/async"
 	"wayside/edge/internal/cursor"
+	"wayside/edge/internal/dedup"
+	"wayside/edge/internal/ratelimit"
 	"wayside/edge/memory"
 	"wayside/edge/txn"
 )
@@ -30,11 +32,12 @@ type Topic struct {
 	account    *memory.Account // of the topic and its subscriptions
 	lastOpened atomic.Int64    // nanoseconds after Broker.started
 
-	policies  atomic.Pointer[catalog.Policies] // the rules that hold; never nil
-	pace      atomic.Pointer[pace]             // nil until a rate is looked at
-	throttle  atomic.Pointer[throttle]         // nil without a publish rate; set with mu held
-	compacted atomic.Pointer[compacted]        // nil without a compacted form
-	txns      atomic.Pointer[topicTxns]        // nil without transactions; set with mu held
+	policies       atomic.Pointer[catalog.Policies] // the rules that hold; never nil
+	publishLimiter atomic.Pointer[publishLimiter]   // nil without a publish rate; set with mu held
+	compacted      atomic.Pointer[compacted]        // nil without a compacted form
+	txns           atomic.Pointer[topicTxns]        // nil without transactions; set with mu held
+
+	dispatchLimiter ratelimit.DispatchLimiter
 
 	adoptMu sync.Mutex // serializes adopt, so that older policies never overwrite newer ones
 
@@ -55,32 +58,29 @@ type Topic struct {
 	// terminatedNow says that the topic is terminated and has all its entries.
 	terminatedNow atomic.Bool
 
-	mu             sync.Mutex
-	closed         error // why it takes no more clients
-	producers      map[string]*Producer
-	queue          []*Producer // waiting to become exclusive
-	owner          *Producer   // the exclusive one
-	subs           map[string]*Subscription
-	ending         []*Subscription // taken out of subs, their dispatch may still run
-	sequences      map[string]*sequence
-	memory         memory.Charge                            // of the topic itself
-	sequenceMemory int64                                    // bytes of sequences
-	sequenceLimit  int64                                    // of sequenceMemory while pinned memory is full; 0 for none
-	peaks          struct{ producers, subs, sequences int } // for ShrinkMap
-	comings        int64                                    // of producers whose sequences count
-	state          topicState
-	failing        bool            // an append failed; Recover is in line
-	failures       quietly         // of appends, logged
-	used           time.Time       // when a client last came or went
-	compaction     *compactionWork // nil until it is asked for
-	subscribed     *subscribings   // nil without a subscribe rate
-	retiring       *compacted      // the newest of the forms that are on their way out
+	mu               sync.Mutex
+	closed           error // why it takes no more clients
+	producers        map[string]*Producer
+	queue            []*Producer // waiting to become exclusive
+	owner            *Producer   // the exclusive one
+	subs             map[string]*Subscription
+	ending           []*Subscription // taken out of subs, their dispatch may still run
+	sequences        *dedup.Table
+	memory           memory.Charge                 // of the topic itself
+	peaks            struct{ producers, subs int } // for ShrinkMap
+	state            topicState
+	failing          bool            // an append failed; Recover is in line
+	failures         quietly         // of appends, logged
+	used             time.Time       // when a client last came or went
+	compaction       *compactionWork // nil until it is asked for
+	subscribeLimiter ratelimit.SubscribeLimiter
+	retiring         *compacted // the newest of the forms that are on their way out
 }
 
 func Load(env *Env, name edge.TopicName, ledger edge.Log) (*Topic, error) {
 	t := &Topic{
 		env: env, name: name, ledger: ledger, created: time.Now(), used: time.Now(),
-		producers: map[string]*Producer{}, subs: map[string]*Subscription{}, sequences: map[string]*sequence{},
+		producers: map[string]*Producer{}, subs: map[string]*Subscription{},
 		arrived: ledger.Ledgers().End(),
 	}
 	t.account = env.limiter.NewTopicAccount()
@@ -190,7 +190,7 @@ func (t *Topic) appended(e *edge.Entry) (kept bool) {
 	t.env.noteEntrySize(len(e.Data))
 	list := *t.wakes.Load()
 	if slices.ContainsFunc(list, func(s *Subscription) bool { return !s.ignoreAppends.Load() }) {
-		t.env.tails.keep(t, e)
+		t.env.cache.Put(t, e)
 		kept = true
 	}
 	t.arrive(e.Position)
@@ -276,7 +276,7 @@ func (t *Topic) Close(ctx context.Context, reason error) error {
 	if form := t.compacted.Load(); form != nil {
 		err = errors.Join(err, async.Wait(ctx, form.close))
 	}
-	t.env.tails.forget(t)
+	t.env.cache.RemoveTopic(t)
 	t.env.archive.save(t)
 	if err != nil {
 		return fmt.Errorf("close topic %s: %w", t.name, err)

@@ -1,4 +1,4 @@
-package topic
+package ratelimit
 
 import (
 	"testing"
@@ -7,7 +7,7 @@ import (
 	"wayside/edge/catalog"
 )
 
-func TestPace(t *testing.T) {
+func TestDispatchLimiter(t *testing.T) {
 	start := time.Now()
 	at := func(d time.Duration) time.Time { return start.Add(d) }
 	five := &catalog.DispatchRate{Messages: 5, Period: 1}
@@ -30,29 +30,12 @@ func TestPace(t *testing.T) {
 		{"bytes", kilo, 100, 1000, time.Second, 0, 2 * time.Second},
 		{"bytes of the next period", kilo, 100, 1500, 2 * time.Second, 1<<63 - 1, 0},
 	} {
-		p := &pace{}
-		p.left(x.rate, start)
-		p.took(x.messages, x.bytes)
-		left, until := p.left(x.rate, at(x.later))
+		p := &DispatchLimiter{}
+		p.Available(x.rate, start)
+		p.Consume(x.messages, x.bytes)
+		left, until := p.Available(x.rate, at(x.later))
 		if left != x.left || left == 0 && !until.Equal(at(x.wait)) {
 			t.Errorf("%s: %d left, to wait %v, want %d and %v", x.name, left, until.Sub(start), x.left, x.wait)
 		}
-	}
-}
-
-func TestARelativeRateComesOnTopOfWhatIsPublished(t *testing.T) {
-	start := time.Now()
-	var published counters
-	published.rates(start)
-	published.msgIn.Add(6000)
-	published.bytesIn.Add(60_000)
-	now := start.Add(time.Minute)
-	r := &catalog.DispatchRate{Messages: 5, Bytes: 1000, Period: 2}
-	if have := *absoluteRate(r, &published, now); have != *r {
-		t.Errorf("a rate of its own became %+v", have)
-	}
-	r.Relative = true
-	if have := absoluteRate(r, &published, now); have.Messages != 205 || have.Bytes != 3000 {
-		t.Errorf("with 100 messages and 1000 bytes a second it is %+v", have)
 	}
 }

@@ -1,0 +1,173 @@
+// Package entrycache keeps recently published entries in memory for tailing reads.
+//
+// A subscription that is caught up gets the publisher's own bytes from the cache instead of reading
+// them back from the store. The cache holds one contiguous run of entries per topic. When its
+// memory pool is full, it evicts the oldest entry of any topic.
+package entrycache
+
+import (
+	"sync"
+
+	"wayside/edge"
+	"wayside/edge/memory"
+)
+
+// Cache holds the newest entries of topics, identified by keys of type K. It is safe for concurrent
+// use and never waits for memory.
+type Cache[K comparable] struct {
+	limiter       *memory.Limiter
+	maxEntryBytes int64 // entry that is kept, with its overhead
+
+	mu     sync.Mutex
+	topics map[K]*topicCache
+	fifo   []cachedEntry[K] // in the order of arrival, from head on
+	head   int
+	stale  int // entries that were in line at the last age, and are still
+}
+
+// topicCache is one topic's newest entries: consecutive ones of one ledger.
+type topicCache struct{ entries []edge.Entry }
+
+// cachedEntry is one entry's place in the line of all.
+type cachedEntry[K comparable] struct {
+	topic    K
+	position edge.Position
+	lease    memory.Lease
+}
+
+// entryOverhead is what an entry takes in the tail beside its data.
+const entryOverhead = 768
+
+// maxEntryDivisor is the part of the share that one entry may take: a larger one is read
+// back.
+const maxEntryDivisor = 4
+
+// New returns an empty cache that takes its memory from memory.PoolCache.
+func New[K comparable](b *memory.Limiter) *Cache[K] {
+	_, limit := b.Usage(memory.PoolCache)
+	return &Cache[K]{limiter: b, maxEntryBytes: limit / maxEntryDivisor, topics: map[K]*topicCache{}}
+}
+
+// Put takes the newest entry of a topic. It runs on the store's goroutine.
+func (c *Cache[K]) Put(topic K, e *edge.Entry) {
+	size := int64(len(e.Data)) + entryOverhead
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if size > c.maxEntryBytes {
+		c.removeTopicLocked(topic)
+		return
+	}
+	lease, ok := c.limiter.TryAcquire(memory.PoolCache, size)
+	for !ok && c.evictOldest() {
+		lease, ok = c.limiter.TryAcquire(memory.PoolCache, size)
+	}
+	if !ok {
+		c.removeTopicLocked(topic)
+		return
+	}
+	tc := c.topics[topic]
+	if tc == nil {
+		tc = &topicCache{}
+		c.topics[topic] = tc
+	}
+	if n := len(tc.entries); n > 0 && tc.entries[n-1].Position.Next() != e.Position {
+		clear(tc.entries)
+		tc.entries = tc.entries[:0]
+	}
+	tc.entries = append(tc.entries, *e)
+	c.fifo = append(c.fifo, cachedEntry[K]{topic, e.Position, lease})
+}
+
+// DropOldest lets the oldest entry go, and returns false if there is none.
+func (c *Cache[K]) evictOldest() bool {
+	if c.head == len(c.fifo) {
+		return false
+	}
+	k := c.fifo[c.head]
+	c.fifo[c.head] = cachedEntry[K]{}
+	c.head++
+	c.stale = max(0, c.stale-1)
+	if c.head > len(c.fifo)/2 { // the line is moved up at the price of a step for each entry
+		c.fifo = c.fifo[:copy(c.fifo, c.fifo[c.head:])]
+		c.head = 0
+	}
+	k.lease.Release()
+	if tc := c.topics[k.topic]; tc != nil && tc.entries[0].Position == k.position {
+		tc.entries[0] = edge.Entry{}
+		if tc.entries = tc.entries[1:]; len(tc.entries) == 0 {
+			delete(c.topics, k.topic)
+		}
+	}
+	return true
+}
+
+// EvictStale lets go what was there at the last call already: whoever waited has it by now.
+func (c *Cache[K]) EvictStale() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for c.stale > 0 {
+		c.evictOldest()
+	}
+	c.stale = len(c.fifo) - c.head
+}
+
+// Clear lets everything go.
+func (c *Cache[K]) Clear() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for c.evictOldest() {
+	}
+}
+
+// RemoveTopic lets a topic's entries go.
+func (c *Cache[K]) RemoveTopic(topic K) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.removeTopicLocked(topic)
+}
+
+func (c *Cache[K]) removeTopicLocked(topic K) { delete(c.topics, topic) }
+
+// Read is Ledger.Read of what is kept. It returns false
+// if the first entry that is wanted is not kept, and ends early where a further one is not.
+func (c *Cache[K]) Read(topic K, want []edge.Range, maxEntries, maxBytes int) (list []edge.Entry, bytes int64, ok bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	tc := c.topics[topic]
+	if tc == nil {
+		return list, 0, false
+	}
+	for _, w := range want {
+		for p := w.First; !w.Last.Less(p); p = p.Next() {
+			e := tc.at(p)
+			if e == nil || len(list) == maxEntries || len(list) > 0 && bytes >= int64(maxBytes) {
+				return list, bytes, len(list) > 0
+			}
+			if cap(list) == 0 {
+				list = make([]edge.Entry, 0, tc.maxMatches(want, maxEntries))
+			}
+			list = append(list, *e)
+			bytes += int64(len(e.Data))
+		}
+	}
+	return list, bytes, len(list) > 0
+}
+
+// at is the entry at a position, nil if it is not kept.
+func (tc *topicCache) at(p edge.Position) *edge.Entry {
+	first := tc.entries[0].Position
+	if i := p.Entry - first.Entry; p.Ledger == first.Ledger && i >= 0 && i < int64(len(tc.entries)) {
+		return &tc.entries[i]
+	}
+	return nil
+}
+
+// maxMatches is how many entries a read may find at most.
+func (tc *topicCache) maxMatches(want []edge.Range, maxEntries int) int {
+	newest := tc.entries[len(tc.entries)-1].Position
+	n := int64(0)
+	for _, w := range want {
+		n += max(0, min(newest.Entry, w.Last.Entry)-w.First.Entry+1)
+	}
+	return int(min(n, int64(maxEntries), int64(len(tc.entries))))
+}

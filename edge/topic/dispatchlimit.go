@@ -1,0 +1,87 @@
+package topic
+
+import (
+	"fmt"
+	"net"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/catalog"
+	"wayside/edge/internal/dispatch"
+	"wayside/edge/internal/ratelimit"
+)
+
+// absoluteRate is the rate that holds now: what is relative to the publish rate comes on top of it.
+func absoluteRate(r *catalog.DispatchRate, published *counters, now time.Time) *catalog.DispatchRate {
+	if !r.Relative {
+		return r
+	}
+	in, sum := published.rates(now), *r
+	if r.Messages > 0 {
+		sum.Messages += int64(in[0]) * r.Period
+	}
+	if r.Bytes > 0 {
+		sum.Bytes += int64(in[1]) * r.Period
+	}
+	return &sum
+}
+
+// limitRateLocked lowers what is to be read to what the rates of the topic and of its
+// subscriptions leave. It reports whether anything is left.
+func (s *Subscription) limitRateLocked(v *dispatch.Bounds, p *plannedRead) bool {
+	rules := s.topic.policies.Load()
+	own := s.dispatchRate(rules)
+	if !rules.DispatchRate.Enabled() && !own.Enabled() {
+		return true
+	}
+	for _, x := range []struct {
+		rate    *catalog.DispatchRate
+		limiter *ratelimit.DispatchLimiter
+	}{{rules.DispatchRate, &s.topic.dispatchLimiter}, {own, &s.dispatchLimiter}} {
+		if !x.rate.Enabled() {
+			continue
+		}
+		n, until := x.limiter.Available(absoluteRate(x.rate, &s.topic.counts, v.Now), v.Now)
+		if n == 0 {
+			s.paused = edge.PausedDispatchRate
+			p.IgnoreAppends, p.WakeAt = true, until
+			return false
+		}
+		p.MaxEntries = min(p.MaxEntries, v.EntriesFor(int(min(n, dispatch.MaxReadEntries))))
+	}
+	return true
+}
+
+// dispatchRate is the rate of this subscription alone.
+func (s *Subscription) dispatchRate(rules *catalog.Policies) *catalog.DispatchRate {
+	if rules.ReplicatorRate != nil && s.topic.reservation(s.name).TrackGaps {
+		return rules.ReplicatorRate
+	}
+	return rules.SubscriptionRate
+}
+
+// consumeRateLocked counts a delivery against the rates.
+func (s *Subscription) consumeRateLocked(messages, bytes int) {
+	rules := s.topic.policies.Load()
+	if rules.DispatchRate.Enabled() {
+		s.topic.dispatchLimiter.Consume(int64(messages), int64(bytes))
+	}
+	if s.dispatchRate(rules).Enabled() {
+		s.dispatchLimiter.Consume(int64(messages), int64(bytes))
+	}
+}
+
+// checkSubscribeRate says why a consumer may not subscribe again so soon.
+func (t *Topic) checkSubscribeRate(o *edge.SubscribeOptions, peer edge.Peer) error {
+	rate := t.policies.Load().SubscribeRate
+	if rate == nil || rate.Times <= 0 || t.Reserved(o.Name) {
+		return nil
+	}
+	host, _, _ := net.SplitHostPort(peer.Address())
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if !t.subscribeLimiter.Allow(rate, host+"\n"+o.Name+"\n"+o.Consumer, time.Now()) {
+		return fmt.Errorf("%w: Subscribe limited by subscribe rate limit per consumer", edge.ErrNotAllowed)
+	}
+	return nil
+}

@@ -1,0 +1,25 @@
+package topic
+
+import (
+	"testing"
+	"time"
+
+	"wayside/edge/catalog"
+)
+
+func TestRelativeDispatchRateAddsPublishRate(t *testing.T) {
+	start := time.Now()
+	var published counters
+	published.rates(start)
+	published.msgIn.Add(6000)
+	published.bytesIn.Add(60_000)
+	now := start.Add(time.Minute)
+	r := &catalog.DispatchRate{Messages: 5, Bytes: 1000, Period: 2}
+	if have := *absoluteRate(r, &published, now); have != *r {
+		t.Errorf("a rate of its own became %+v", have)
+	}
+	r.Relative = true
+	if have := absoluteRate(r, &published, now); have.Messages != 205 || have.Bytes != 3000 {
+		t.Errorf("with 100 messages and 1000 bytes a second it is %+v", have)
+	}
+}
