@@ -14,7 +14,7 @@ import (
 // clockAt is a wall clock that the test sets.
 func clockAt(text string) (clock *atomic.Int64, read func() time.Time) {
 	clock = &atomic.Int64{}
-	clock.Store(at(text).Unix())
+	clock.Store(mustTime(text).Unix())
 	return clock, func() time.Time { return time.Unix(clock.Load(), 0).UTC() }
 }
 
@@ -23,7 +23,7 @@ func clockAt(text string) (clock *atomic.Int64, read func() time.Time) {
 func TestBudget(t *testing.T) {
 	clock, read := clockAt("2026-12-30 10:00")
 	r := newRig(t, func(o *Options) {
-		o.Clock, o.Descriptors, o.DataCap = read, openFiles, DataCap{Monthly: 2 << 20}
+		o.Clock, o.Descriptors, o.DataCap = read, visitDescriptors, DataCap{Monthly: 2 << 20}
 	})
 	long := strings.Repeat("x", 30_000)
 	for range 100 {
@@ -41,7 +41,7 @@ func TestBudget(t *testing.T) {
 	if wait := (100 - s.Sent) * 30_000; st.DataCap.Later < wait*9/10 || st.DataCap.Later > wait*11/10 {
 		t.Errorf("%d bytes are for the next month, %d messages", st.DataCap.Later, 100-s.Sent)
 	}
-	clock.Store(at("2027-01-01 00:01").Unix())
+	clock.Store(mustTime("2027-01-01 00:01").Unix())
 	if s := r.settled("in-a"); s.Duplicates != 0 || s.Sent != 100 {
 		t.Errorf("%+v", s)
 	}
@@ -51,7 +51,7 @@ func TestBudget(t *testing.T) {
 func TestBudgetLargeMessage(t *testing.T) {
 	_, read := clockAt("2026-12-30 10:00")
 	r := newRig(t, func(o *Options) {
-		o.Clock, o.Descriptors, o.DataCap = read, openFiles, DataCap{Monthly: 1 << 20}
+		o.Clock, o.Descriptors, o.DataCap = read, visitDescriptors, DataCap{Monthly: 1 << 20}
 	})
 	r.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, make([]byte, 1<<20))
 	r.status("in-a", func(s TopicStatus) bool {
@@ -82,9 +82,9 @@ func TestHours(t *testing.T) {
 			t.Errorf("%d connections, %d producers", len(r.cloud.peers), r.cloud.creations)
 		}
 	})
-	clock.Store(at("2026-12-30 22:00").Unix())
+	clock.Store(mustTime("2026-12-30 22:00").Unix())
 	r.expect("out-a", 10)
-	clock.Store(at("2026-12-31 06:00").Unix())
+	clock.Store(mustTime("2026-12-31 06:00").Unix())
 	r.cloud.until(t, "the end of all connections", func() bool { return len(r.cloud.peers) == 0 })
 	r.publish("in-a", 10, 20)
 	r.status("in-a", func(s TopicStatus) bool { return s.State == api.Waiting && s.Backlog == 10 })

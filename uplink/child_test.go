@@ -83,7 +83,7 @@ func (c *childConfig) options() Options {
 	if c.Memory > 0 {
 		o.DedupWindow = c.Memory
 	}
-	o.Clock, o.Descriptors, o.DataCap.Monthly = c.now, openFiles, c.Budget
+	o.Clock, o.Descriptors, o.DataCap.Monthly = c.now, visitDescriptors, c.Budget
 	return o
 }
 

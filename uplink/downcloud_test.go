@@ -306,7 +306,7 @@ func TestCloudDownlinkAcknowledgesWhatIsDurable(t *testing.T) {
 	_ = r.up.Close(hurry) // it says whether the cloud's answer came in time, which is not the question
 	var held pulsar.Consumer
 	if err := retry(r.context(), func() (err error) {
-		held, err = c.Subscribe(pulsar.ConsumerOptions{Topic: topic, SubscriptionName: strings.ReplaceAll(defaultSubscription, "{edge}", r.edgeID)})
+		held, err = c.Subscribe(pulsar.ConsumerOptions{Topic: topic, SubscriptionName: "wayside." + r.edgeID})
 		return err
 	}); err != nil {
 		t.Fatal(err)

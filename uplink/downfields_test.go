@@ -131,7 +131,7 @@ func TestCloudDownlinkParks(t *testing.T) {
 		t.Errorf("left: %+v", left)
 	}
 	r.stop()
-	awaitSettled(t.Context(), t, c, topic, strings.ReplaceAll(defaultSubscription, "{edge}", r.edgeID))
+	awaitSettled(t.Context(), t, c, topic, "wayside."+r.edgeID)
 }
 
 // What is larger than a message may be here comes in chunks; all partitions of a topic
@@ -216,5 +216,5 @@ func TestCloudDownlinkLeavesEncrypted(t *testing.T) {
 		t.Errorf("%q", m.Payload)
 	}
 	r.stop()
-	awaitSettled(t.Context(), t, c, topic, strings.ReplaceAll(defaultSubscription, "{edge}", r.edgeID))
+	awaitSettled(t.Context(), t, c, topic, "wayside."+r.edgeID)
 }

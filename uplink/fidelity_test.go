@@ -35,7 +35,7 @@ func (r *rig) send(topic string, meta *pulsarpb.MessageMetadata, payload []byte)
 // sendZstd is send with a payload that is compressed first.
 func (r *rig) sendZstd(topic string, meta *pulsarpb.MessageMetadata, payload []byte) {
 	r.t.Helper()
-	encoder, err := wire.NewZstdEncoder(packWindow)
+	encoder, err := wire.NewZstdEncoder(256 << 10)
 	if err != nil {
 		r.t.Fatal(err)
 	}

@@ -69,7 +69,7 @@ func TestFieldRC01AnyNumberOfFailedTries(t *testing.T) {
 func TestFieldRC01ALongOutageIsOverSoon(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for outage := time.Second; outage < 5*time.Minute; outage += 1700 * time.Millisecond {
-			g := testGate()
+			g := defaultBreaker()
 			back := time.Now().Add(outage)
 			for time.Now().Before(back) {
 				now := time.Now()
@@ -87,7 +87,7 @@ func TestFieldRC01ALongOutageIsOverSoon(t *testing.T) {
 
 // So is one that comes and goes every few seconds, and brings receipts between.
 func TestFieldRC01AFlappingLinkIsNotShunned(t *testing.T) {
-	g, now := testGate(), time.Now()
+	g, now := defaultBreaker(), time.Now()
 	for i := range 50 {
 		g.enter(now)
 		g.passed()
@@ -142,7 +142,7 @@ func TestFieldRC05AFleetDoesNotComeBackInStep(t *testing.T) {
 	const fleet, away = 5000, time.Minute
 	lost, bins := time.Now(), map[time.Duration]int{}
 	for range fleet {
-		g, now := testGate(), lost
+		g, now := defaultBreaker(), lost
 		for now.Before(lost.Add(away)) {
 			g.enter(now)
 			g.failed(now, now, false, "gone")
@@ -162,7 +162,7 @@ func TestFieldRC05AFleetIsPoweredTogether(t *testing.T) {
 	const fleet = 5000
 	now, bins := time.Now(), map[time.Duration]int{}
 	for range fleet {
-		g := testGate()
+		g := defaultBreaker()
 		g.powered(time.Minute, now)
 		ok, pause, _ := g.enter(now)
 		if ok {
@@ -175,7 +175,7 @@ func TestFieldRC05AFleetIsPoweredTogether(t *testing.T) {
 			t.Errorf("%d of %d come within the second after %v", n, fleet, at)
 		}
 	}
-	g := testGate()
+	g := defaultBreaker()
 	g.powered(time.Hour, now)
 	if ok, _, _ := g.enter(now); !ok {
 		t.Error("a restart of the program alone has to wait")
@@ -337,3 +337,6 @@ func TestFieldBR11PublishedIntoADeadLink(t *testing.T) {
 	r.expect("out-a", 60)
 	r.settled("in-a")
 }
+
+// defaultBreaker returns a circuit breaker with the default settings.
+func defaultBreaker() *gate { return defaultPool("pulsar://c:1", Auth{}).gate }

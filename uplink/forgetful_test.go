@@ -57,7 +57,7 @@ func (p *realPulsar) deduplicate(t *testing.T, topic string, partitions int, on 
 				name += fmt.Sprint("-partition-", i)
 			}
 			if strings.Contains(p.admin(t, http.MethodGet, name+"/internalStats", ""), `"pulsar.dedup"`) != on {
-				return errPass
+				return errNotYet
 			}
 		}
 		return nil
@@ -91,7 +91,7 @@ func TestCloudForgets(t *testing.T) {
 	// Else all rounds may pass within the pause behind a first handshake that was cut, and nothing is ever in doubt.
 	if err := retry(ctx, func() error {
 		if strings.Contains(cloud.admin(t, http.MethodGet, r.target(0)+"/internalStats", ""), `"entriesAddedCounter":0,`) {
-			return errPass
+			return errNotYet
 		}
 		return nil
 	}); err != nil {

@@ -164,11 +164,16 @@ func TestIssuerTroubles(t *testing.T) {
 // What proves who we are stands in no log, status or error, also if the cloud repeats it.
 func TestSecretsAreHidden(t *testing.T) {
 	const secret = "hunter2-hunter2"
-	is := startIssuer(t)
+	issuer := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Type", "application/json") // one document serves as both responses
+		fmt.Fprintf(w, `{"token_endpoint": "http://%s/token", "access_token": "issued-token", "expires_in": 3600}`, r.Host)
+	}))
+	defer issuer.Close()
+	key := fmt.Appendf(nil, `{"client_id": "pump-7", "client_secret": %q, "issuer_url": %q}`, secret, issuer.URL)
 	for name, auth := range map[string]Auth{
 		"token":  {Token: func() (string, error) { return secret, nil }},
-		"basic":  {Basic: basic("me", secret)},
-		"oauth2": {OAuth2: &OAuth2{Key: func() ([]byte, error) { return is.key(secret), nil }}},
+		"basic":  {Basic: func() (string, string, error) { return "me", secret, nil }},
+		"oauth2": {OAuth2: &OAuth2{Key: func() ([]byte, error) { return key, nil }}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			cloud := startDenyingBroker(t, func(data string) string { return "no authentication by " + data + ", that is " + secret })

@@ -29,7 +29,7 @@ func (i *island) ip(words string) {
 	})
 }
 
-func (i *island) listenRoutes() (news *os.File) {
+func listenRoutesIn(i *island) (news *os.File) {
 	i.on(func() (err error) {
 		news, err = listenRoutes()
 		return err
@@ -39,7 +39,7 @@ func (i *island) listenRoutes() (news *os.File) {
 
 func TestWhichRoutesLeadOut(t *testing.T) {
 	island := newIsland(t)
-	news := island.listenRoutes()
+	news := listenRoutesIn(island)
 	defer news.Close()
 	for _, c := range []struct {
 		words string
@@ -68,7 +68,7 @@ func TestWhichRoutesLeadOut(t *testing.T) {
 func TestTheGateHearsOfANewRoute(t *testing.T) {
 	island, g := newIsland(t), shutGate(time.Now())
 	run, stop := context.WithCancel(t.Context())
-	news, ended := island.listenRoutes(), make(chan struct{})
+	news, ended := listenRoutesIn(island), make(chan struct{})
 	go func() { defer close(ended); hearRoutes(run, news, g) }()
 	defer func() { stop(); <-ended }()
 	_, _, changed := g.enter(time.Now())

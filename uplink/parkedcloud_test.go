@@ -128,7 +128,7 @@ func TestCloudParked(t *testing.T) {
 		t.Errorf("parked: %+v", l.list(api.DeadLetterQuery{}))
 	}
 	end := time.Now().Add(time.Minute)
-	for err = errPass; err != nil && time.Now().Before(end); {
+	for err = errNotYet; err != nil && time.Now().Before(end); {
 		_, err = retry(ids[1])
 	}
 	if err != nil {

@@ -29,7 +29,7 @@ func TestPatternsWithManyStarsAreCheap(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := table.reserved(mustName(t, strings.Repeat("a", 2000))); got != nil {
+	if got := table.reserved(topicName(t, strings.Repeat("a", 2000))); got != nil {
 		t.Errorf("reserved subscriptions = %v, want none", got)
 	}
 }

@@ -88,7 +88,7 @@ func (l *life) cloudHas(cloud *realPulsar, topic string, n int) {
 	c := cloud.client(l.t)
 	if err := retry(ctx, func() error {
 		if len(everything(l.t, c, topic)) < n {
-			return errPass
+			return errNotYet
 		}
 		return nil
 	}); err != nil {

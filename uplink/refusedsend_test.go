@@ -64,10 +64,8 @@ func TestDisallowedSendDoesNotHoldBackOtherTopics(t *testing.T) {
 	r.publish("in-a", 0, 1)
 	r.status("in-a", func(s TopicStatus) bool { return s.DeadLetters == 1 })
 	gate := r.up.link.gate
-	gate.mu.Lock()
-	defer gate.mu.Unlock()
-	if strings.Contains(gate.reason, "NotAllowedError") {
-		t.Errorf("all topics had to wait because %s", gate.reason)
+	if reason, _, _ := gate.trouble(); strings.Contains(reason, "NotAllowedError") {
+		t.Errorf("all topics had to wait because %s", reason)
 	}
 }
 
@@ -81,7 +79,7 @@ func TestCloudTopicSizeLimitDeadLettersOnlyTheLargeMessage(t *testing.T) {
 			cloud.admin(t, http.MethodPost, topic+"/maxMessageSize", "20000")
 			if err := retry(t.Context(), func() error { // the policy is applied asynchronously
 				if !strings.HasSuffix(cloud.admin(t, http.MethodGet, topic+"/maxMessageSize", ""), "20000") {
-					return errPass
+					return errNotYet
 				}
 				return nil
 			}); err != nil {

@@ -2,8 +2,11 @@ package uplink
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
+	"os"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -251,4 +254,35 @@ func inState(want api.State) func(TopicStatus) bool {
 func (r *rig) settled(topic string) TopicStatus {
 	r.t.Helper()
 	return r.status(topic, func(s TopicStatus) bool { return s.counted && s.Backlog == 0 })
+}
+
+// errNotYet makes a polling loop try again.
+var errNotYet = errors.New("not yet")
+
+func mustName(t *testing.T, s string) edge.TopicName {
+	t.Helper()
+	n, err := edge.ParseTopicName(s)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return n
+}
+
+// visitDescriptors implements Options.Descriptors.
+func visitDescriptors(visit func(fd int)) error {
+	entries, err := os.ReadDir("/proc/self/fd")
+	for _, e := range entries {
+		if fd, err := strconv.Atoi(e.Name()); err == nil {
+			visit(fd)
+		}
+	}
+	return err
+}
+
+func mustTime(text string) time.Time {
+	t, err := time.ParseInLocation("2006-01-02 15:04", text, time.UTC)
+	if err != nil {
+		panic(err)
+	}
+	return t
 }

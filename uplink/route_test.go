@@ -8,15 +8,6 @@ import (
 	"wayside/edge"
 )
 
-func mustName(t *testing.T, s string) edge.TopicName {
-	t.Helper()
-	n, err := edge.ParseTopicName(s)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return n
-}
-
 func TestPatterns(t *testing.T) {
 	for _, c := range []struct {
 		from, topic string
@@ -45,7 +36,7 @@ func TestPatterns(t *testing.T) {
 			}
 			continue
 		}
-		got, ok := p.captures(mustName(t, c.topic))
+		got, ok := p.captures(topicName(t, c.topic))
 		if s := strings.Join(got, "|"); ok != (c.captured != "no") || ok && s != c.captured {
 			t.Errorf("%s on %s: %q, %t", c.from, c.topic, s, ok)
 		}
@@ -66,7 +57,7 @@ func TestTargets(t *testing.T) {
 			t.Errorf("%s to %s: %v", c.from, c.to, err)
 			continue
 		}
-		to, _, err := table.places(table.routes[0], mustName(t, c.topic))
+		to, _, err := table.places(table.routes[0], topicName(t, c.topic))
 		if err != nil || to.String() != c.want {
 			t.Errorf("%s: %v, %v; want %s", c.to, to, err, c.want)
 		}
@@ -134,7 +125,7 @@ func TestReserved(t *testing.T) {
 		"non-persistent://sensors/a/t":   nil,
 		"persistent://sensors/b/t-x-t-t": {"wayside.uplink.any.any.any"},
 	} {
-		if got := table.reserved(mustName(t, topic)); !slices.Equal(got, want) {
+		if got := table.reserved(topicName(t, topic)); !slices.Equal(got, want) {
 			t.Errorf("%s: %v, want %v", topic, got, want)
 		}
 	}
@@ -217,4 +208,13 @@ func TestValidateRoutesFindsLoopsOnlyThroughThisBroker(t *testing.T) {
 			t.Errorf("URL %q: ValidateRoutes = %v", url, err)
 		}
 	}
+}
+
+func topicName(t *testing.T, s string) edge.TopicName {
+	t.Helper()
+	n, err := edge.ParseTopicName(s)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return n
 }
