@@ -14,6 +14,7 @@ import (
 	"wayside/edge/catalog"
 	"wayside/edge/clock"
 	"wayside/edge/internal/async"
+	"wayside/edge/internal/compaction"
 	"wayside/edge/internal/pressure"
 	"wayside/edge/memory"
 	"wayside/edge/schema"
@@ -128,9 +129,11 @@ func (b *Broker) loadMetadata() error {
 	b.env = topic.NewEnv(o.Config, topic.Services{
 		Host: topicHost{b}, Store: b.store, Pressure: b.pressure, Tasks: b.tasks, Clock: b.clock,
 		Catalog: b.catalog, Auth: b.auth, Schemas: b.schemas, RoleQuota: b.roleQuota, StartCount: start,
+		Compaction: compaction.NewService(compaction.Config{
+			Store: b.store, Memory: b.limiter, Codec: o.BatchCodec, Tasks: b.tasks, Logger: o.Logger, Now: o.Clock,
+		}, b.Exists),
 	})
 	b.store.Retain(b.retains)
-	b.env.DeleteOrphanedLogs(b.Exists)
 	if err = b.reclaimGaps(); err != nil {
 		return fmt.Errorf("read what deleted topics have left: %w", err)
 	}

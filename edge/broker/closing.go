@@ -103,7 +103,7 @@ func (b *Broker) removeSealed(ctx context.Context, name edge.TopicName, s *slot)
 		if err := async.Wait(ctx, func(done func(error)) { b.store.DeleteLog(name, done) }); err != nil {
 			return fmt.Errorf("delete topic %s: %w", name, err)
 		}
-		b.env.DeleteCompactedLogs(name)
+		b.env.Compaction.DeleteLedgers(name)
 	}
 	if b.opts.OnDelete != nil {
 		b.opts.OnDelete(name, b.Totals(name))

@@ -8,6 +8,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/edge/internal/compaction"
 )
 
 // damageCopy corrupts the compacted ledger's copy of the entry at origin. The ledger must not be open.
@@ -115,7 +116,7 @@ func TestCompactedRepairWithMoreKeysThanTheTableHolds(t *testing.T) {
 	topic := k.topic("t")
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	at := k.put(p, "first=1", "gone=1")
-	for i := range broker.KeysAtOnce/1000 + 2 {
+	for i := range compaction.MaxKeysPerRound/1000 + 2 {
 		batch := make([]string, 1000)
 		for j := range batch {
 			batch[j] = fmt.Sprintf("%d.%d=1", i, j)

@@ -23,7 +23,7 @@ func (c *Consumer) Ack(parts []edge.AckID, cumulative bool, done func(error)) {
 		return
 	}
 	v := s.boundsLocked()
-	changed := s.ackBelowLocked(&v, parts, cumulative)
+	changed := s.ackCompactedLocked(&v, parts, cumulative)
 	acked, refusal := s.ackPartsLocked(&v, parts, cumulative)
 	changed = changed || acked
 	switch {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/internal/compaction"
 	"wayside/edge/internal/cursor"
 	"wayside/edge/internal/dispatch"
 	"wayside/edge/memory"
@@ -15,7 +16,9 @@ import (
 // plannedRead is a dispatcher's plan together with the compacted ledger that it refers to.
 type plannedRead struct {
 	dispatch.Plan
-	form *compacted // nil to read the topic
+	compacted *compaction.Ledger // nil to read the topic
+	// readTo is set by a read of the compacted ledger: each entry up to it was returned or compacted away.
+	readTo edge.Position
 }
 
 // memoryRetry is when to look again for memory that other subscriptions hold.
@@ -93,7 +96,7 @@ func (s *Subscription) step() bool {
 		return false
 	}
 	batch, lease, err := s.fetch(&v, &p)
-	if p.form != nil && (errors.Is(err, edge.ErrClosed) || errors.Is(err, errCompactedGone)) {
+	if p.compacted != nil && (errors.Is(err, edge.ErrClosed) || errors.Is(err, compaction.ErrLedgerGone)) {
 		return true
 	}
 	if err != nil {
@@ -142,12 +145,12 @@ func (s *Subscription) planLocked(v *dispatch.Bounds, p *plannedRead) bool {
 	}
 	previous := s.paused
 	s.tellEndLocked(v)
-	form := s.topic.compacted.Load()
-	if form != nil {
-		v.CompactionHorizon = &form.state.Horizon
+	compacted := s.topic.compactor.Ledger()
+	if compacted != nil {
+		v.CompactionHorizon = &compacted.State().Horizon
 	}
 	if p.Plan = s.dispatcher.Plan(v); p.Compacted {
-		p.form = form
+		p.compacted = compacted
 	}
 	s.paused = p.Paused
 	wants := len(p.Ranges) > 0 && p.MaxEntries > 0 && s.limitRateLocked(v, p)
@@ -185,7 +188,7 @@ func (s *Subscription) assignLocked(v *dispatch.Bounds, p *plannedRead, b *edge.
 	if s.generation != generation {
 		return true
 	}
-	if p.form != nil {
+	if p.compacted != nil {
 		return s.assignCompactedLocked(v, p, b, g)
 	}
 	if len(b.Lost) > 0 {

@@ -31,8 +31,8 @@ func (h dispatchHost) UnackedLimits() (perConsumer, perSubscription int) {
 }
 
 func (h dispatchHost) RewindPosition() edge.Position {
-	if h.s.below != nil {
-		return h.s.below.mark.Next()
+	if h.s.compactedCursor != nil {
+		return h.s.compactedCursor.MarkDelete().Next()
 	}
 	return h.s.cursor.MarkDelete()
 }

@@ -12,6 +12,7 @@ import (
 	"wayside/edge/catalog"
 	"wayside/edge/clock"
 	"wayside/edge/internal/async"
+	"wayside/edge/internal/compaction"
 	"wayside/edge/internal/entrycache"
 	"wayside/edge/internal/pressure"
 	"wayside/edge/listener"
@@ -74,15 +75,16 @@ type Host interface {
 
 // Services are the components of the broker that topics use. All are required.
 type Services struct {
-	Host      Host
-	Store     edge.Store
-	Pressure  *pressure.Monitor
-	Tasks     *async.Group
-	Clock     *clock.Monitor
-	Catalog   *catalog.Catalog
-	Auth      *catalog.Authorizer
-	Schemas   *schema.Registry
-	RoleQuota *catalog.RoleQuota
+	Host       Host
+	Store      edge.Store
+	Pressure   *pressure.Monitor
+	Tasks      *async.Group
+	Clock      *clock.Monitor
+	Catalog    *catalog.Catalog
+	Auth       *catalog.Authorizer
+	Schemas    *schema.Registry
+	RoleQuota  *catalog.RoleQuota
+	Compaction *compaction.Service
 	// Txns may be set after NewEnv, but before the first topic is loaded.
 	Txns *txn.Coordinator
 	// StartCount differs for each start of the broker on a store. It makes generated producer names unique.
@@ -106,9 +108,6 @@ type Env struct {
 	// largeEntries is set once an entry of more than a quarter of PoolRead was stored or read.
 	largeEntries atomic.Bool
 	cache        *entrycache.Cache[*Topic]
-
-	compactor compactor
-	forms     map[edge.TopicName]bool // names of the compacted ledgers that existed at startup; read-only
 
 	throttleQuota throttleQuota
 	shortage      shortage

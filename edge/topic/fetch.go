@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/edge/internal/compaction"
 	"wayside/edge/internal/dispatch"
 	"wayside/edge/memory"
 )
@@ -18,7 +19,7 @@ func (s *Subscription) fetch(v *dispatch.Bounds, p *plannedRead) (edge.ReadResul
 	var entries []edge.Entry
 	var bytes int64
 	ok := false
-	if p.form == nil {
+	if p.compacted == nil {
 		entries, bytes, ok = env.cache.Read(s.topic, p.Ranges, p.MaxEntries, dispatch.MaxReadBytes)
 	}
 	if !ok {
@@ -49,7 +50,7 @@ func (s *Subscription) read(p *plannedRead, bytes int64) (batch edge.ReadResult,
 		if grant, err = env.limiter.Acquire(env.ctx, memory.PoolRead, bytes); err != nil {
 			return err
 		}
-		batch, err = s.bring(p)
+		batch, err = s.readLog(p)
 		brought := int64(0)
 		for i := range batch.Entries {
 			brought += int64(len(batch.Entries[i].Data))
@@ -89,7 +90,7 @@ func (s *Subscription) readFailed(err error) {
 	if s.topic.env.ctx.Err() != nil {
 		return
 	}
-	if !errors.Is(err, errRepairPending) { // the repair logs its outcome
+	if !errors.Is(err, compaction.ErrRepairPending) { // the repair logs its outcome
 		s.topic.env.cfg.Logger.Error("reading a topic failed, trying again",
 			"topic", s.topic.name.String(), "subscription", s.name, "error", err)
 	}

@@ -67,8 +67,8 @@ func (s *Subscription) target(to edge.SeekTarget, readCompacted bool) (edge.Posi
 		return to.Position, nil
 	}
 	spans := s.topic.ledger.Ledgers()
-	if form := s.topic.compacted.Load(); form != nil && readCompacted {
-		p, ok, err := form.find(to.Time)
+	if compacted := s.topic.compactor.Ledger(); compacted != nil && readCompacted {
+		p, ok, err := compacted.FindByTime(to.Time)
 		if err == nil && ok && !spans.Start().Less(p) {
 			return p, nil
 		}
@@ -95,7 +95,7 @@ func (s *Subscription) reset(next edge.Position, rest []uint64, done func(error)
 	}
 	s.cursor.Reset(s.topic.ledger.Ledgers(), next, cursor.ClampAckSet(spans, next, rest))
 	turn(s.cursor)
-	s.below = s.topic.belowFor(next)
+	s.compactedCursor = s.topic.compactedCursorAt(next)
 	s.dispatcher.Reset()
 	s.generation++
 	for _, c := range s.consumers {

@@ -86,8 +86,8 @@ func (t *Topic) Stats() edge.TopicStats {
 	st.Transactions, st.Committed, st.Aborted = t.txnCounts()
 	st.QuotaSize, st.QuotaTime = t.policies.Load().BacklogLimits()
 	st.Compaction = t.Compaction()
-	if form := t.compacted.Load(); form != nil {
-		st.CompactedEntries, st.CompactedBytes = form.state.Entries, form.bytes()
+	if compacted := t.compactor.Ledger(); compacted != nil {
+		st.CompactedEntries, st.CompactedBytes = compacted.State().Entries, compacted.Bytes()
 	}
 	t.lastMu.Lock()
 	st.LastPublish = t.published

@@ -35,7 +35,7 @@ func (t *Topic) makeSubscriptionLocked(o *edge.SubscribeOptions, start func(*cur
 	start(c, spans)
 	s := newSubscription(t, o.Name, o.Durable, c)
 	s.accountLocked()
-	s.below = t.initialBelow(o)
+	s.compactedCursor = t.initialCompactedCursor(o)
 	s.pause = make(chan struct{})
 	t.subs[o.Name] = s
 	t.setWakesLocked()

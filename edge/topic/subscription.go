@@ -9,6 +9,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/catalog"
+	"wayside/edge/internal/compaction"
 	"wayside/edge/internal/cursor"
 	"wayside/edge/internal/dispatch"
 	"wayside/edge/internal/ratelimit"
@@ -31,7 +32,7 @@ type Subscription struct {
 	loop          readLoop
 	ignoreAppends atomic.Bool // new entries change nothing until something else wakes it
 	save          func() edge.CursorState
-	place         compactedPlace // where reading goes on; owned by the read loop
+	readHint      compaction.ReadHint // where reading goes on; owned by the read loop
 
 	mu               sync.Mutex
 	closed           error         // why nothing works any more
@@ -57,10 +58,10 @@ type Subscription struct {
 	pauseLogged      bool
 	pausedSince      time.Time
 	pauseLog         quietly
-	left             time.Time // when its last consumer left, zero if none came since the load
-	keptUntil        time.Time // of a sought non-durable position without consumers
-	messagesPerEntry float64   // messages per entry, to read what permits allow
-	below            *below    // among what only the compacted form holds, nil if it is past that
+	left             time.Time          // when its last consumer left, zero if none came since the load
+	keptUntil        time.Time          // of a sought non-durable position without consumers
+	messagesPerEntry float64            // messages per entry, to read what permits allow
+	compactedCursor  *compaction.Cursor // among what only the compacted form holds, nil if it is past that
 	lastMove         atomic.Int64
 	lastAck          atomic.Int64
 	lastFlow         atomic.Int64
@@ -89,8 +90,8 @@ func (s *Subscription) snapshot() edge.CursorState {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	state := s.cursor.State()
-	if s.below != nil {
-		state.Attachment = s.below.encode()
+	if s.compactedCursor != nil {
+		state.Attachment = s.compactedCursor.Encode()
 	}
 	return state
 }

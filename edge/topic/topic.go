@@ -12,6 +12,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/catalog"
 	"wayside/edge/internal/async"
+	"wayside/edge/internal/compaction"
 	"wayside/edge/internal/cursor"
 	"wayside/edge/internal/dedup"
 	"wayside/edge/internal/ratelimit"
@@ -26,6 +27,7 @@ type Topic struct {
 	name      edge.TopicName
 	partition int // index, −1 for none
 	ledger    edge.Log
+	compactor *compaction.Compactor
 	created   time.Time // when it was loaded
 	counts    counters
 
@@ -34,7 +36,6 @@ type Topic struct {
 
 	policies       atomic.Pointer[catalog.Policies] // the rules that hold; never nil
 	publishLimiter atomic.Pointer[publishLimiter]   // nil without a publish rate; set with mu held
-	compacted      atomic.Pointer[compacted]        // nil without a compacted form
 	txns           atomic.Pointer[topicTxns]        // nil without transactions; set with mu held
 
 	dispatchLimiter ratelimit.DispatchLimiter
@@ -69,12 +70,10 @@ type Topic struct {
 	memory           memory.Charge                 // of the topic itself
 	peaks            struct{ producers, subs int } // for ShrinkMap
 	state            topicState
-	failing          bool            // an append failed; Recover is in line
-	failures         quietly         // of appends, logged
-	used             time.Time       // when a client last came or went
-	compaction       *compactionWork // nil until it is asked for
+	failing          bool      // an append failed; Recover is in line
+	failures         quietly   // of appends, logged
+	used             time.Time // when a client last came or went
 	subscribeLimiter ratelimit.SubscribeLimiter
-	retiring         *compacted // the newest of the forms that are on their way out
 }
 
 func Load(env *Env, name edge.TopicName, ledger edge.Log) (*Topic, error) {
@@ -85,6 +84,7 @@ func Load(env *Env, name edge.TopicName, ledger edge.Log) (*Topic, error) {
 	}
 	t.account = env.limiter.NewTopicAccount()
 	t.memory = t.account.NewCharge()
+	t.compactor = env.Compaction.NewCompactor(compactionSource{t})
 	_, t.partition = name.Partition()
 	if err := t.loadState(); err != nil {
 		return nil, err
@@ -268,13 +268,13 @@ func (t *Topic) Close(ctx context.Context, reason error) error {
 	}
 	t.kickAllLocked(reason)
 	t.mu.Unlock()
-	stopped := t.stopCompaction(ctx)
+	stopped := t.compactor.Stop(ctx)
 	for _, s := range subs {
 		s.loop.stopAndWait()
 	}
 	err := errors.Join(stopped, async.Wait(ctx, t.ledger.Close))
-	if form := t.compacted.Load(); form != nil {
-		err = errors.Join(err, async.Wait(ctx, form.close))
+	if compacted := t.compactor.Ledger(); compacted != nil {
+		err = errors.Join(err, async.Wait(ctx, compacted.Close))
 	}
 	t.env.cache.RemoveTopic(t)
 	t.env.archive.save(t)
@@ -322,7 +322,7 @@ func (t *Topic) IdleSince() (since time.Time, idle bool) {
 }
 
 func (t *Topic) idleLocked() bool {
-	if t.closed != nil || t.clientsLocked() > 0 || t.compaction != nil && t.compaction.Running {
+	if t.closed != nil || t.clientsLocked() > 0 || t.compactor.Status().Running {
 		return false
 	}
 	for _, s := range t.subs {

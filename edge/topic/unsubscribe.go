@@ -51,7 +51,7 @@ func (t *Topic) remove(ctx context.Context, s *Subscription, by *Consumer, force
 		return fmt.Errorf("delete subscription %s: %w", s.name, err)
 	}
 	if s.name == edge.CompactionSubscription {
-		t.dropCompacted()
+		t.compactor.DeleteLedger()
 	}
 	return nil
 }

@@ -1,4 +1,4 @@
-package topic
+package compaction
 
 import (
 	"errors"
@@ -6,42 +6,42 @@ import (
 	"wayside/edge"
 )
 
-// errRepairPending tells a reader to retry, because the compacted ledger is being repaired.
-var errRepairPending = errors.New("the compacted ledger is damaged and is being repaired")
+// ErrRepairPending tells a reader to retry, because the compacted ledger is being repaired.
+var ErrRepairPending = errors.New("the compacted ledger is damaged and is being repaired")
 
 // requestRepair is called by a reader that has found copies missing. It reports whether a repair
 // is queued or running. If not, the reader must skip the damage. It does not block.
-func (c *compacted) requestRepair() bool {
+func (c *Ledger) requestRepair() bool {
 	c.damaged.Store(true)
 	if c.repairFailed.Load() {
 		return false
 	}
-	err := c.topic.startCompaction(true)
+	err := c.owner.start(true)
 	return err == nil || errors.Is(err, edge.ErrExists)
 }
 
 // repairIfDamaged reads the whole compacted ledger and rewrites it if copies are missing.
-func (r *compacting) repairIfDamaged() error {
-	old := r.t.compacted.Load()
+func (r *run) repairIfDamaged() error {
+	old := r.c.current.Load()
 	if old == nil {
 		return nil
 	}
 	l, err := old.pin()
-	if errors.Is(err, errCompactedGone) { // already dropped; compaction starts from the originals
+	if errors.Is(err, ErrLedgerGone) { // already dropped; compaction starts from the originals
 		return nil
 	} else if err != nil {
 		return err
 	}
 	defer old.unpin()
 	var intact int64
-	_, err = r.each(l, edge.Range{l.Ledgers().Start().Next(), l.Ledgers().End()}, func(*edge.Entry) (bool, error) {
+	_, err = r.forEach(l, edge.Range{l.Ledgers().Start().Next(), l.Ledgers().End()}, func(*edge.Entry) (bool, error) {
 		intact++
 		return true, nil
 	})
 	if err != nil || intact >= old.state.Entries && !old.damaged.Load() {
 		return err
 	}
-	w, err := r.newForm(old, old.state.Horizon)
+	w, err := r.newWriter(old, old.state.Horizon)
 	if err != nil {
 		return err
 	}
@@ -51,10 +51,9 @@ func (r *compacting) repairIfDamaged() error {
 	if err := r.commit(w, repair.rebuild(l, w)); err != nil {
 		return err
 	}
-	log := r.t.env.cfg.Logger.With("topic", r.t.name.String(), "damaged", old.state.Entries-intact)
+	log := r.c.svc.cfg.Logger.With("topic", r.c.topic.Name().String(), "damaged", old.state.Entries-intact)
 	if lost := old.state.Entries - w.state.Entries; lost > 0 {
-		r.t.counts.lost.Add(lost)
-		r.t.env.counts.lost.Add(lost)
+		r.c.topic.CountLost(lost)
 		log.Error("compacted entries are damaged and their originals no longer exist; publish the affected keys again", "lost", lost)
 	} else {
 		log.Warn("restored damaged compacted entries from their originals; check the storage device with wayside doctor")
@@ -66,18 +65,18 @@ func (r *compacting) repairIfDamaged() error {
 // positions whose originals are trimmed or damaged. It works on as many keys at a time as the
 // table holds. Topics are trimmed from the start, so if an original still exists, so does the
 // update or tombstone that supersedes it: a deleted key does not come back.
-func (r *compacting) rebuild(old edge.Log, w *formWriter) error {
+func (r *run) rebuild(old edge.Log, w *writer) error {
 	horizon := w.state.Horizon
-	from := r.t.ledger.Ledgers().Start().Next()
+	from := r.c.topic.Log().Ledgers().Start().Next()
 	if err := r.copyRange(old, w, edge.Range{edge.Earliest, from.Before()}); err != nil {
 		return err
 	}
 	for !horizon.Less(from) {
-		r.table.clear()
-		r.open = map[uint64]struct{}{}
-		last, err := r.note(edge.Range{from, horizon}, true)
+		r.index.clear()
+		r.openChunked = map[uint64]struct{}{}
+		last, err := r.buildIndex(edge.Range{from, horizon}, true)
 		if err == nil {
-			_, err = r.note(edge.Range{last.Next(), horizon}, false)
+			_, err = r.buildIndex(edge.Range{last.Next(), horizon}, false)
 		}
 		if err == nil {
 			err = r.merge(old, w, edge.Range{from, last})
@@ -92,10 +91,10 @@ func (r *compacting) rebuild(old edge.Log, w *formWriter) error {
 
 // merge writes the originals in part that the table keeps, and fills the gaps between the
 // originals from old. It never reads both ledgers at once, which could exhaust PoolRead.
-func (r *compacting) merge(old edge.Log, w *formWriter, part edge.Range) error {
+func (r *run) merge(old edge.Log, w *writer, part edge.Range) error {
 	for !part.Empty() {
 		resume := part.Last.Next()
-		_, err := r.each(r.t.ledger, part, func(e *edge.Entry) (bool, error) {
+		_, err := r.forEach(r.c.topic.Log(), part, func(e *edge.Entry) (bool, error) {
 			if e.Position != part.First {
 				resume = e.Position
 				return false, nil
@@ -115,16 +114,16 @@ func (r *compacting) merge(old edge.Log, w *formWriter, part edge.Range) error {
 }
 
 // copyRange writes the intact copies in old whose originals had a position in origins.
-func (r *compacting) copyRange(old edge.Log, w *formWriter, origins edge.Range) error {
+func (r *run) copyRange(old edge.Log, w *writer, origins edge.Range) error {
 	if origins.Empty() {
 		return nil
 	}
-	first, err := firstCopy(old, origins.First)
+	first, err := findCopy(old, origins.First)
 	if err != nil {
 		return err
 	}
-	_, err = r.each(old, edge.Range{first, old.Ledgers().End()}, func(e *edge.Entry) (bool, error) {
-		own := originals([]edge.Entry{*e}, origins.First)
+	_, err = r.forEach(old, edge.Range{first, old.Ledgers().End()}, func(e *edge.Entry) (bool, error) {
+		own := toSourcePositions([]edge.Entry{*e}, origins.First)
 		switch {
 		case len(own) == 0:
 			return true, nil

@@ -1,0 +1,279 @@
+package topic
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/internal/compaction"
+	"wayside/edge/internal/cursor"
+	"wayside/edge/internal/dispatch"
+	"wayside/edge/memory"
+)
+
+// Compact has the topic compacted up to its present end. It does not wait for it. ErrExists
+// if that goes on already.
+func (t *Topic) Compact() error { return t.compactor.Start() }
+
+// Compaction returns the state of the current or the last compaction.
+func (t *Topic) Compaction() edge.CompactionStatus { return t.compactor.Status() }
+
+// compactIfDue has the topic compacted whose rules ask for it: more than the threshold
+// is not compacted yet. A subscription for it, made before, keeps that from being
+// trimmed away.
+func (t *Topic) compactIfDue(now time.Time) {
+	threshold := t.policies.Load().CompactionThreshold
+	if threshold == nil || *threshold <= 0 || !t.name.IsPersistent() || !t.compactor.CanAutoStart(now) {
+		return
+	}
+	t.mu.Lock()
+	s, closed := t.subs[edge.CompactionSubscription], t.closed
+	t.mu.Unlock()
+	if closed != nil {
+		return
+	}
+	if s == nil {
+		if err := t.EnsureSubscription(t.env.ctx, edge.CompactionSubscription); err != nil && !errors.Is(err, edge.ErrUnloaded) {
+			t.env.cfg.Logger.Warn("a topic cannot be prepared for compaction", "topic", t.name.String(), "error", err)
+		}
+		return // the next round sees to it
+	}
+	spans := t.ledger.Ledgers()
+	if spans.BytesBetween(*s.marked.Load(), spans.End()) > *threshold {
+		_ = t.Compact() // or it is closing, or somebody was quicker
+	}
+}
+
+// switchCompactedLocked points the compaction cursor at a compacted ledger. done may be nil.
+func (s *Subscription) switchCompactedLocked(state compaction.State, done func(error)) {
+	s.cursor.SetAttachment(state.Encode())
+	s.cursor.AckCumulative(s.topic.ledger.Ledgers(), state.Horizon, nil)
+	s.changedLocked(done)
+}
+
+// loadCompacted restores the compacted ledger and the subscriptions' positions in it.
+func (t *Topic) loadCompacted() {
+	for _, s := range t.subs {
+		if c, found := compaction.DecodeCursor(s.cursor.Attachment()); found {
+			s.compactedCursor = c
+			s.cursor.SetAttachment(nil)
+		}
+	}
+	var attachment []byte
+	s := t.subs[edge.CompactionSubscription]
+	if s != nil {
+		attachment = s.cursor.Attachment()
+	}
+	state := t.compactor.Load(attachment)
+	if state == nil {
+		return
+	}
+	if s == nil {
+		s = newSubscription(t, edge.CompactionSubscription, true, cursor.New(edge.CursorState{MarkDelete: state.Horizon}, t.ledger.Ledgers()))
+		t.subs[s.name] = s
+		t.setWakesLocked()
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.switchCompactedLocked(*state, nil)
+}
+
+// compactionSource adapts a topic to its compactor.
+type compactionSource struct{ t *Topic }
+
+func (c compactionSource) Name() edge.TopicName { return c.t.name }
+
+func (c compactionSource) Log() edge.Log { return c.t.ledger }
+
+func (c compactionSource) ReadLimit() edge.Position { return c.t.Readable() }
+
+func (c compactionSource) MarkUsed() { c.t.touch() }
+
+func (c compactionSource) Aborted(p edge.Position, meta *edge.EntryMetadata) bool {
+	return c.t.Aborted(p, meta)
+}
+
+func (c compactionSource) OpenCursor(ctx context.Context) (compaction.SaveFunc, error) {
+	if err := c.t.EnsureSubscription(ctx, edge.CompactionSubscription); err != nil {
+		return nil, err
+	}
+	s, err := c.t.subscription(ctx, edge.CompactionSubscription)
+	if err != nil {
+		return nil, err
+	}
+	return func(state compaction.State, done func(error)) error {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if s.closed != nil {
+			return s.closed
+		}
+		s.kind, s.typed = edge.Exclusive, s.typed || len(s.consumers) == 0 // as Pulsar's compactor leaves it
+		s.switchCompactedLocked(state, done)
+		return nil
+	}, nil
+}
+
+func (c compactionSource) IfOpen(fn func() error) error {
+	c.t.mu.Lock()
+	defer c.t.mu.Unlock()
+	if c.t.closed != nil {
+		return c.t.closed
+	}
+	return fn()
+}
+
+func (c compactionSource) CountLost(n int64) {
+	c.t.counts.lost.Add(n)
+	c.t.env.counts.lost.Add(n)
+}
+
+func (c compactionSource) WakeReaders() {
+	for _, s := range *c.t.wakes.Load() {
+		s.wake()
+	}
+}
+
+// How a consumer with ReadCompacted reads a topic that is compacted: up to the horizon
+// the compacted form, behind it the topic itself. What is compacted away counts as
+// acknowledged once the reading has passed it.
+//
+// A deliberate difference: on 4.0.7 that counts only for a cumulative acknowledgement.
+// One by one they leave a backlog that never goes, and are delivered again, all of them,
+// by the next redelivery (watched). And its readers find what only the compacted form
+// still holds with their very first read alone; here it is read anew as all else.
+
+// readLog reads what is planned from where it stands.
+func (s *Subscription) readLog(p *plannedRead) (b edge.ReadResult, err error) {
+	if p.compacted == nil {
+		return s.topic.ledger.Read(p.Ranges, p.MaxEntries, p.MaxBytes())
+	}
+	b.Entries, p.readTo, err = p.compacted.Read(p.Ranges[0].First, &s.readHint, p.MaxEntries, dispatch.MaxReadBytes)
+	return b, err
+}
+
+// assignCompactedLocked hands out a batch from a compacted form.
+func (s *Subscription) assignCompactedLocked(v *dispatch.Bounds, p *plannedRead, b *edge.ReadResult, g *memory.Lease) bool {
+	d, ok := s.dispatcher.(*dispatch.SingleActive)
+	if !ok {
+		return true
+	}
+	defer s.changedLocked(nil)
+	for i := range b.Entries {
+		e := &b.Entries[i]
+		s.ackCompactedAwayLocked(v, d.ReadPosition(), e.Position)
+		switch {
+		case s.isCompactedAckedLocked(v, e.Position):
+			d.Skip(&p.Plan, e.Position)
+		case !d.Offer(v, &p.Plan, e, g):
+			return p.Progressed
+		case s.compactedCursor != nil:
+			s.compactedCursor.MarkDelivered(e.Position)
+		}
+	}
+	next := p.readTo.Next()
+	s.ackCompactedAwayLocked(v, d.ReadPosition(), next)
+	if d.ReadPosition().Less(next) {
+		d.Skip(&p.Plan, p.readTo)
+	}
+	s.releaseCompactedCursorLocked(v)
+	return true
+}
+
+// ackCompactedAwayLocked lets what is stored from one position up to before another count as
+// acknowledged: it is compacted away. Where nobody acknowledges what lies between, the
+// holes stay below their bound; the rest is backlog until a cumulative acknowledgement.
+func (s *Subscription) ackCompactedAwayLocked(v *dispatch.Bounds, from, to edge.Position) {
+	const maxHoles = 5_000
+	if gap := (edge.Range{from, to.Before()}); !gap.Empty() && s.cursor.NumAckedRanges() < maxHoles && !s.ackMemoryFullLocked() {
+		s.cursor.AckLost(v.Ledgers, []edge.Range{gap})
+		s.accountLocked()
+	}
+}
+
+// isCompactedAckedLocked reports whether an entry of the compacted form is acknowledged.
+func (s *Subscription) isCompactedAckedLocked(v *dispatch.Bounds, p edge.Position) bool {
+	if s.compactedCursor != nil && !v.Ledgers.Start().Less(p) {
+		return s.compactedCursor.Acked(p)
+	}
+	return s.cursor.Acked(p)
+}
+
+// compactedCursorAt is where a subscription stands whose next entry is to be the one given, nil
+// if it wants only what the topic itself holds.
+func (t *Topic) compactedCursorAt(next edge.Position) *compaction.Cursor {
+	compacted := t.compactor.Ledger()
+	if compacted == nil || compacted.State().Entries == 0 || t.ledger.Ledgers().Start().Less(next) {
+		return nil
+	}
+	if next != edge.Earliest {
+		next = next.Before()
+	}
+	return compaction.NewCursor(next)
+}
+
+// initialCompactedCursor is where a new subscription stands.
+func (t *Topic) initialCompactedCursor(o *edge.SubscribeOptions) *compaction.Cursor {
+	switch {
+	case !o.ReadCompacted || o.Rollback > 0:
+		return nil
+	case !o.Durable && o.Start != nil:
+		return t.compactedCursorAt(*o.Start)
+	case o.Initial == edge.InitialEarliest:
+		return t.compactedCursorAt(edge.Earliest)
+	}
+	return nil
+}
+
+// ackCompactedLocked takes acknowledgements of what only the compacted form still holds, and
+// reports whether there were some.
+func (s *Subscription) ackCompactedLocked(v *dispatch.Bounds, parts []edge.AckID, cumulative bool) (any bool) {
+	if s.compactedCursor == nil {
+		return false
+	}
+	for i := range parts {
+		p := parts[i].Position
+		if p.Ledger >= 0 && (cumulative || !v.Ledgers.Start().Less(p) && parts[i].AckSet == nil) {
+			s.compactedCursor.Ack(p, cumulative)
+			any = true
+		}
+	}
+	s.releaseCompactedCursorLocked(v)
+	return any
+}
+
+// releaseCompactedCursorLocked forgets what is known of them once nothing more is to come.
+func (s *Subscription) releaseCompactedCursorLocked(v *dispatch.Bounds) {
+	if b := s.compactedCursor; b != nil && b.AllAcked() && v.Ledgers.Start().Less(s.readPositionLocked()) {
+		s.compactedCursor = nil
+	}
+}
+
+// readPositionLocked is the next position to be read; kinds that share have none here.
+func (s *Subscription) readPositionLocked() edge.Position {
+	if d, ok := s.dispatcher.(*dispatch.SingleActive); ok {
+		return d.ReadPosition()
+	}
+	return edge.Earliest
+}
+
+// compactedLastLocked corrects the last id for who reads the compacted form: it is the
+// last message that a compaction has left, if nothing came behind it (watched on 4.0.7).
+func (s *Subscription) compactedLastLocked(id *edge.LastID) {
+	compacted := s.topic.compactor.Ledger()
+	if compacted == nil {
+		return
+	}
+	st := compacted.State()
+	if id.Last == edge.Earliest || !st.Horizon.Less(id.Last) {
+		*id = edge.LastID{Last: edge.Earliest, MarkDelete: id.MarkDelete}
+		if st.Entries > 0 {
+			id.Last, id.Batch, id.Messages = st.Last, st.LastIndex >= 0, int32(st.LastIndex)+1
+		}
+	}
+	if s.compactedCursor != nil {
+		if id.MarkDelete = s.compactedCursor.MarkDelete(); id.MarkDelete == edge.Earliest {
+			id.MarkDelete = st.First.Before()
+		}
+	}
+}
