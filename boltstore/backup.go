@@ -250,10 +250,6 @@ func (i *Inspection) Backup(ctx context.Context, target string, rate int64, tell
 	if err != nil {
 		return err
 	}
-	return i.backup(b)
-}
-
-func (i *Inspection) backup(b *backup) error {
 	if list := i.Mendable(); len(list) > 0 || i.tree == nil {
 		return fmt.Errorf("back up store: %w: %v", ErrSalvage, i.findings)
 	}

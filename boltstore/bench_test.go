@@ -25,23 +25,16 @@ func BenchmarkAppend(b *testing.B) { benchGroups(b, true) }
 func BenchmarkGrow(b *testing.B) { benchGroups(b, false) }
 
 func benchGroups(b *testing.B, steady bool) {
-	for _, form := range []struct {
-		name    string
-		journal int64
-	}{{"journal", 48 << 20}, {"bbolt", 0}} {
-		for _, group := range []int{1, 10, 100} {
-			b.Run(fmt.Sprintf("%s/group=%d", form.name, group), func(b *testing.B) {
-				benchAppend(b, form.journal, group, 1024, steady)
-			})
-		}
+	for _, group := range []int{1, 10, 100} {
+		b.Run(fmt.Sprintf("group=%d", group), func(b *testing.B) { benchAppend(b, group, 1024, steady) })
 	}
 }
 
-func benchAppend(b *testing.B, journal int64, group, size int, steady bool) {
+func benchAppend(b *testing.B, group, size int, steady bool) {
 	o := DefaultOptions()
 	o.Path = b.TempDir()
 	o.Quota = 4 << 30
-	o.JournalBytes = journal
+	o.JournalBytes = 48 << 20
 	s := mustOpen(b, o)
 	l, err := s.OpenLog(edge.TopicName{Domain: edge.Persistent, Tenant: "public", Namespace: "default", Local: "bench"}, []string{"sub"})
 	if err != nil {
@@ -133,7 +126,7 @@ func appendTogether(l *ledger, m edge.Message, n int) (err error) {
 	q := l.store.queue
 	q.mu.Lock()
 	for range n {
-		q.putLocked(l.newAppend(m, done))
+		q.putLocked(&appendOp{l: l, m: m, done: done})
 	}
 	q.mu.Unlock()
 	q.signal()

@@ -49,8 +49,8 @@ func checkContents(f io.ReaderAt, m metaPage) error {
 }
 
 func knownFormat(format int64) error {
-	if format < formatFirst || format > formatNumber {
-		return fmt.Errorf("%w: number %d, this program knows %d to %d", ErrFormat, format, formatFirst, formatNumber)
+	if format != formatNumber {
+		return fmt.Errorf("%w: the directory has format %d and this build supports only format %d; drain it with the build that wrote it, then start with an empty directory", ErrFormat, format, formatNumber)
 	}
 	return nil
 }

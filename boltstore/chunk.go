@@ -102,13 +102,6 @@ func placedSum(ledger, entry int64, b []byte) uint32 {
 	return crc32.Update(^sum, castagnoli, b)
 }
 
-// sumOf is placedSum of a frame. With room for the place that is the processor's work too.
-func (c *chunk) sumOf(f *frame) uint32 {
-	binary.LittleEndian.PutUint64(c.place[:], uint64(c.ledger))
-	binary.LittleEndian.PutUint64(c.place[8:], uint64(f.entry))
-	return crc32.Update(crc32.Checksum(c.place[:], castagnoli), castagnoli, f.body)
-}
-
 // chunkValue is a stored value, wherever it lies.
 type chunkValue interface {
 	size() int
@@ -152,8 +145,7 @@ type chunk struct {
 	length   int // of the frames
 	marks    []byte
 	value    chunkValue
-	room     []byte   // to read into: frames that fit last only until the next is read; nil for none
-	place    [16]byte // room for sumOf
+	room     []byte // to read into: frames that fit last only until the next is read; nil for none
 }
 
 // openChunk checks the header of a value found at a position.
@@ -297,20 +289,20 @@ func (r *chunkReader) pass(n int) {
 }
 
 // open verifies a frame and decodes it. Facts are copies, data is the frame's. After an error the entry means nothing.
-func (c *chunk) open(f frame, names *interned) (e edge.Entry, err error) {
-	err = c.openInto(&e, &f, names)
+func (c *chunk) open(f frame) (e edge.Entry, err error) {
+	err = c.openInto(&e, &f)
 	return e, err
 }
 
 // openInto is open for an empty entry that is in its place already: they are large.
-func (c *chunk) openInto(e *edge.Entry, f *frame, names *interned) error {
+func (c *chunk) openInto(e *edge.Entry, f *frame) error {
 	e.Position = edge.Position{Ledger: c.ledger, Entry: f.entry}
 	d := decoder{b: f.body}
 	e.Index = c.index + d.uvarint()
 	facts := d.text()
-	if d.bad || c.sumOf(f) != f.sum {
+	if d.bad || placedSum(c.ledger, f.entry, f.body) != f.sum {
 		return fmt.Errorf("entry %v: %w", e.Position, errDamaged)
 	}
 	e.Data = d.b
-	return decodeFacts(&e.Meta, facts, names)
+	return decodeFacts(&e.Meta, facts)
 }

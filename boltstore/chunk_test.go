@@ -40,7 +40,7 @@ func TestChunkSurvives(t *testing.T) {
 		walk := c.at(p.Entry + int64(from))
 		for _, want := range entries[from:] {
 			f, ok := walk.read()
-			got, err := c.open(f, &interned{})
+			got, err := c.open(f)
 			if !ok || err != nil || !reflect.DeepEqual(got, want) {
 				t.Fatalf("entry %+v came back as %+v (%v)", want, got, err)
 			}
@@ -87,7 +87,7 @@ func damageChunk(t *testing.T, padding int) {
 			if !ok {
 				continue
 			}
-			if e, err := c.open(f, nil); err == nil {
+			if e, err := c.open(f); err == nil {
 				k := int(e.Position.Entry - 10)
 				if want, data := entry(k); e.Index != uint64(100+k) || e.Meta.SequenceID != want.SequenceID || !bytes.Equal(e.Data, data) {
 					t.Fatalf("byte %d: entry %d came back as %+v", i, k, e)
@@ -145,7 +145,7 @@ func TestALargeEntryIsReadAlone(t *testing.T) {
 		}
 		walk := c.at(int64(i))
 		f, _ := walk.read()
-		e, err := c.open(f, nil)
+		e, err := c.open(f)
 		if _, want := entry(i); err != nil || !bytes.Equal(e.Data, want) || v.bytes > size+1000 {
 			t.Errorf("entry %d: %d bytes read, %v", i, v.bytes, err)
 		}

@@ -185,14 +185,14 @@ func eachChunk(src chunkSource, piece edge.Range, visit func(c *chunk, covers ed
 
 // eachEntry visits the intact entries of c that lie in covers. An entry's data is valid only
 // during the call.
-func (c *chunk) eachEntry(covers edge.Range, names *interned, visit func(*edge.Entry) error) error {
+func (c *chunk) eachEntry(covers edge.Range, visit func(*edge.Entry) error) error {
 	var e edge.Entry
 	for walk := c.at(covers.First.Entry); walk.more(); {
 		f, ok := walk.read()
 		if f.entry > covers.Last.Entry {
 			break
 		}
-		if e = (edge.Entry{}); !ok || f.entry < covers.First.Entry || c.openInto(&e, &f, names) != nil {
+		if e = (edge.Entry{}); !ok || f.entry < covers.First.Entry || c.openInto(&e, &f) != nil {
 			continue
 		}
 		if err := visit(&e); err != nil {

@@ -35,7 +35,7 @@ func unseal(b []byte) ([]byte, error) {
 // bind makes a sealed value one of a key in a topic's bucket, so that it is seen when it is
 // met elsewhere: on a page of another topic, or under a key that is damaged. unbind takes
 // that off again; of a value that belongs elsewhere it leaves one whose seal is broken.
-// Older stores have not bound theirs. What belongs to no topic is bound to number 0.
+// What belongs to no topic is bound to number 0.
 func bind(topic uint64, key, sealed []byte) []byte {
 	b := bytes.Clone(sealed)
 	at := b[len(b)-4:]
@@ -51,10 +51,7 @@ func unbind(topic uint64, key, v []byte) []byte {
 	if len(v) < 4 {
 		return v
 	}
-	if b := bind(topic, key, v); binary.LittleEndian.Uint32(b[len(b)-4:]) == crc32.Checksum(b[:len(b)-4], castagnoli) {
-		return b
-	}
-	return v
+	return bind(topic, key, v)
 }
 
 // decoder reads the fields of a value. After the first that does not fit it is bad

@@ -7,7 +7,6 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
-	"strings"
 	"testing"
 
 	"pgregory.net/rapid"
@@ -50,7 +49,7 @@ func TestFactsSurvive(t *testing.T) {
 		f := drawFacts(t)
 		b := appendFacts(nil, &f)
 		var got edge.EntryMetadata
-		if err := decodeFacts(&got, b, &interned{}); err != nil || !reflect.DeepEqual(got, f) {
+		if err := decodeFacts(&got, b); err != nil || !reflect.DeepEqual(got, f) {
 			t.Fatalf("%+v\ncame back as %+v (%v)", f, got, err)
 		}
 		if again := appendFacts(nil, &got); !bytes.Equal(again, b) {
@@ -104,10 +103,10 @@ func TestCursorPagesAreStable(t *testing.T) {
 var decoders = map[string]func(b []byte) error{
 	"facts": func(b []byte) error {
 		var f, g edge.EntryMetadata
-		if err := decodeFacts(&f, b, &interned{}); err != nil {
+		if err := decodeFacts(&f, b); err != nil {
 			return err
 		}
-		err := decodeFacts(&g, appendFacts(nil, &f), nil)
+		err := decodeFacts(&g, appendFacts(nil, &f))
 		return same(f, g, err)
 	},
 	"cursor": func(b []byte) error {
@@ -169,7 +168,7 @@ func walkChunk(b []byte) error {
 		before := walk.next
 		if f, ok := walk.read(); ok {
 			f.sum = placedSum(1, f.entry, f.body)
-			if _, err := c.open(f, nil); err != nil {
+			if _, err := c.open(f); err != nil {
 				continue
 			}
 		}
@@ -243,13 +242,4 @@ func FuzzCheckedFile(f *testing.F) {
 			t.Fatal(err)
 		}
 	})
-}
-
-func TestInternedTexts(t *testing.T) {
-	var names interned
-	for _, s := range []string{"a", "b", "a", "c", "d", "e", "a", "", strings.Repeat("x", 100)} {
-		if got := names.text([]byte(s)); got != s {
-			t.Fatalf("%q came back as %q", s, got)
-		}
-	}
 }

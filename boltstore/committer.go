@@ -51,14 +51,14 @@ func (s *Store) commitGroup() {
 		s.gather(d)
 	}
 	ops, saves := s.queue.take(s.opts.GroupBytes, s.opts.SaveInterval)
-	if s.log != nil && len(saves) > 0 && len(ops) > 0 && !journals(ops[0]) {
+	if len(saves) > 0 && len(ops) > 0 && !journals(ops[0]) {
 		s.newGroup(nil, saves).run() // cursors go to the journal, these operations do not
 		saves = nil
 	}
 	s.newGroup(ops, saves).run()
 	clear(ops)        // the line shares the array, and would keep what is done
 	runtime.Gosched() // the answers are written before anything else is done here
-	if s.log != nil && s.pushed() {
+	if s.pushed() {
 		s.settleStep()
 	}
 	if s.groups++; s.groups%choreEvery == 0 {
@@ -82,10 +82,8 @@ func (s *Store) rest(save time.Duration) {
 	if retry, ok := s.retryIn(); ok && (wait < 0 || retry < wait) {
 		wait = retry
 	}
-	for _, due := range []time.Duration{s.saveIn(), s.slackIn()} {
-		if due >= 0 && (wait < 0 || due < wait) {
-			wait = due
-		}
+	if due := s.saveIn(); due >= 0 && (wait < 0 || due < wait) {
+		wait = due
 	}
 	s.sleep(wait)
 }
@@ -112,7 +110,7 @@ func (s *Store) chore() bool {
 		return s.repairIfDue()
 	case s.freezeStep():
 		return true
-	case s.log != nil && s.settleStep():
+	case s.settleStep():
 		return true
 	case s.sweeping:
 		if err := s.sweep(); err != nil {

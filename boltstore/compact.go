@@ -16,7 +16,7 @@ import (
 // cursor still wants; its ledgers are moved into the main file, and what nobody wants
 // is left behind (move.go). When no volume is worth it, the closed ledgers of the
 // main file are thinned (thin.go). All goes in steps between commits: surveyTopics
-// topics, or a transaction of at most moveBytes. Without need little is moved (slack.go).
+// topics, or a transaction of at most moveBytes.
 const (
 	moveBytes    = 1 << 20
 	surveyTopics = 256
@@ -32,7 +32,6 @@ type compaction struct {
 	move   *mover
 	thin   bool // the last stage
 	gained bool
-	slack  bool   // it gives back slack, and everything that is not trimmed stays
 	upTo   uint64 // of a stopped store: files up to it are looked at, 0 for a running one
 }
 
@@ -47,24 +46,12 @@ func (s *Store) pressed() bool {
 func (s *Store) compactStep() bool {
 	c := s.compaction
 	if c == nil {
-		if time.Now().Before(s.compactAfter) {
+		if time.Now().Before(s.compactAfter) || !s.pressed() {
 			return false
 		}
 		c = &compaction{live: map[uint64]int64{}}
-		if !s.pressed() {
-			if c.slack = s.slackDue(); !c.slack || s.busy() {
-				return false
-			}
-			if s.mainSlack() {
-				s.renewMain()
-				return true
-			}
-		}
 		s.compaction = c
 		s.walk(c)
-	}
-	if c.slack && s.busy() && !s.pressed() {
-		return false
 	}
 	more, err := s.compact(c)
 	if err != nil && !errors.Is(err, edge.ErrStoreFull) {
@@ -75,21 +62,13 @@ func (s *Store) compactStep() bool {
 		s.compactAfter = time.Now()
 		if err != nil || !c.gained {
 			s.compactAfter = s.compactAfter.Add(s.compactPause)
-			s.slackSince = 0
 		}
 	}
 	return true
 }
 
-// busy reports whether somebody waits for a commit.
-func (s *Store) busy() bool {
-	work, _, _ := s.queue.next(s.opts.SaveInterval)
-	return work
-}
-
-// hurry brings the next pass on, because appends find no space, and gives up what nobody needs.
+// hurry brings the next pass on, because appends find no space.
 func (s *Store) hurry() {
-	s.dropOlder()
 	if soon := time.Now().Add(min(compactHurry, s.compactPause)); soon.Before(s.compactAfter) {
 		s.compactAfter = soon
 	}
@@ -170,7 +149,7 @@ func (s *Store) choose(c *compaction) {
 		}
 	}
 	s.walk(c)
-	pressed := c.upTo == 0 && !c.slack
+	pressed := c.upTo == 0
 	if best == nil || pressed && s.space.available()-s.space.reserve < c.live[best.number]+c.live[best.number]/4 {
 		c.thin = pressed
 		return
@@ -182,9 +161,6 @@ func (s *Store) choose(c *compaction) {
 func (c *compaction) worth(number uint64, live, size int64) bool {
 	if c.upTo > 0 {
 		return number <= c.upTo && live+live/8 <= size/8*7
-	}
-	if c.slack {
-		return slackVolume(live, size)
 	}
 	return live <= size/2
 }
@@ -198,7 +174,7 @@ func (s *Store) topicPlaces(t *topic) (places []place, states []edge.CursorState
 	if err != nil {
 		return nil, nil, err
 	}
-	if s.compaction != nil && s.compaction.slack || s.keeps(t.name) {
+	if s.keeps(t.name) {
 		return places, nil, nil
 	}
 	err = s.eachState(t, func(_ string, c edge.CursorState, err error) {

@@ -55,12 +55,6 @@ func TestCrash(t *testing.T) {
 	}
 }
 
-// TestCrashJournal does the same on a store with a journal of few, small segments.
-func TestCrashJournal(t *testing.T) {
-	t.Setenv(crashJournal, smallJournal)
-	TestCrash(t)
-}
-
 func envNumber(name string, otherwise int) int {
 	if n, err := strconv.Atoi(os.Getenv(name)); err == nil {
 		return n
@@ -76,7 +70,7 @@ func crashOptions(dir string) Options {
 	o.LedgerEntries = 300
 	o.SaveInterval = 20 * time.Millisecond
 	o.hooks.settled = true
-	o.JournalBytes = int64(envNumber(crashJournal, 0))
+	o.JournalBytes = 256 << 10 // a few small segments
 	o.Logger = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))
 	return o
 }

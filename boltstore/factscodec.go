@@ -3,7 +3,6 @@ package boltstore
 import (
 	"encoding/binary"
 	"fmt"
-	"slices"
 
 	"wayside/edge"
 )
@@ -93,15 +92,14 @@ func appendTag(b []byte, tag uint64, value []byte) []byte {
 	return appendText(binary.AppendUvarint(b, tag), value)
 }
 
-// decodeFacts reads what appendFacts wrote into empty facts, which share nothing with b. names
-// saves a copy for each run of entries from one producer.
-func decodeFacts(f *edge.EntryMetadata, b []byte, names *interned) error {
+// decodeFacts reads what appendFacts wrote into empty facts, which share nothing with b.
+func decodeFacts(f *edge.EntryMetadata, b []byte) error {
 	d := decoder{b: b}
 	flags := d.uvarint()
 	f.Batch = flags&factBatch != 0
 	f.Encrypted, f.InTxn = flags&factEncrypted != 0, flags&factInTxn != 0
 	f.Downlink, f.Chunk.Sequenced = flags&factDownlink != 0, flags&factChunkSequenced != 0
-	f.Producer = names.text(d.text())
+	f.Producer = string(d.text())
 	f.SequenceID = d.varint()
 	f.HighestSequenceID = f.SequenceID + d.varint()
 	f.Messages = int32(d.uvarint())
@@ -151,22 +149,3 @@ func (d *decoder) tagged(f *edge.EntryMetadata) {
 
 // cloneSet copies bytes that were there, if only as none: nil means absent.
 func cloneSet(b []byte) []byte { return append(make([]byte, 0, len(b)), b...) }
-
-// interned remembers the last few texts, so that a run of equal ones is one string.
-type interned struct {
-	recent [4]string
-	next   int
-}
-
-func (t *interned) text(b []byte) string {
-	if t == nil {
-		return string(b)
-	}
-	if i := slices.IndexFunc(t.recent[:], func(s string) bool { return s == string(b) }); i >= 0 {
-		return t.recent[i]
-	}
-	s := string(b)
-	t.recent[t.next%len(t.recent)] = s
-	t.next++
-	return s
-}

@@ -116,7 +116,7 @@ func (s *Store) repair() error {
 	if err := s.mountMain(s.main); err != nil {
 		return err
 	}
-	if s.log != nil && s.log.Failed() != nil {
+	if s.log.Failed() != nil {
 		return s.startLog()
 	}
 	return nil

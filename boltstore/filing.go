@@ -14,14 +14,6 @@ import (
 // noFile is the place of a ledger none of whose entries are in a file.
 const noFile = 0
 
-// firstFile is where a new ledger lies.
-func (s *Store) firstFile() uint64 {
-	if s.log != nil {
-		return noFile
-	}
-	return s.main.number
-}
-
 // fileStep files some of the oldest segment's chunks, or gives the segment back when
 // none are left. It reports whether there was something to do.
 func (s *Store) fileStep() (bool, error) {
@@ -50,6 +42,7 @@ func (s *Store) fileStep() (bool, error) {
 			return false, err // somebody reads it
 		}
 		delete(s.ends, oldest)
+		s.filing = nil
 		return true, nil
 	}
 	return true, s.file(batch, oldest)

@@ -150,9 +150,7 @@ func (s *Store) hold(b *backup) (err error) {
 		}
 	}()
 	b.main, b.lease = s.main.number, s.ids.end
-	if s.log != nil { // first: it is wanted again
-		b.addJournal(s.log.Freeze(), s.hurryJournal)
-	}
+	b.addJournal(s.log.Freeze(), s.hurryJournal) // first: it is wanted again
 	if err := s.holdMain(b); err != nil {
 		return err
 	}

@@ -16,8 +16,8 @@ import (
 // A backup of a store that is written to is what stood at one moment: of entries that
 // went to three topics in turn, those up to one of them, and no cursor is ahead.
 func TestBackupRunning(t *testing.T) {
-	forms := storeForms(t)
-	for form, o := range forms {
+	for form, o := range storeForms(t) {
+		o.JournalBytes, o.JournalSegment = 256<<10, 64<<10 // a smaller one is recycled before it is copied
 		o.GroupBytes, o.LedgerBytes = 64<<10, 128<<10
 		o.hooks.small = 64 << 10
 		s := mustOpen(t, o)
@@ -66,7 +66,7 @@ func TestBackupRunning(t *testing.T) {
 			}
 			last = n
 		}
-		if len(dataFiles(t, o.Path)) == before && form == "all in files" {
+		if len(dataFiles(t, o.Path)) == before {
 			t.Errorf("%s: the main file did not turn over", form)
 		}
 		left, err := os.ReadDir(o.Path)

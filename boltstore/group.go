@@ -48,7 +48,7 @@ type group struct {
 func (s *Store) newGroup(ops []operation, saves []dirtyCursor) *group {
 	return &group{
 		store: s, ops: ops, errs: make([]error, len(ops)), late: saves,
-		journal: s.log != nil && (len(ops) > 0 && journals(ops[0]) || len(ops) == 0 && len(saves) > 0),
+		journal: len(ops) > 0 && journals(ops[0]) || len(ops) == 0 && len(saves) > 0,
 		byTopic: map[*topic]*touch{}, created: map[edge.TopicName]*topic{},
 		now: s.opts.Clock().UnixMilli(),
 	}
@@ -98,18 +98,6 @@ func (g *group) weigh(op operation) {
 	}
 }
 
-// breadth is the number of topics that appends go to, at most.
-func (g *group) breadth() (n int64) {
-	var last *ledger
-	for _, op := range g.ops {
-		if l := op.ledger(); l != nil && l != last {
-			last = l
-			n++
-		}
-	}
-	return min(n, maxGroupTopics)
-}
-
 // cursorBytes is what a cursor is expected to take with the path to it.
 const cursorBytes = 2 * pageSize
 
@@ -117,8 +105,7 @@ const cursorBytes = 2 * pageSize
 // appends are refused.
 const sweepsWhenFull = 16
 
-// space makes sure that what the appends need is written space, or refuses them. All
-// else may use the reserve.
+// space makes room for the group, or refuses its appends. All else may use the reserve.
 func (g *group) space() error {
 	if !g.needs && len(g.cursors) == 0 {
 		return nil
@@ -135,25 +122,8 @@ func (g *group) space() error {
 		}
 		return nil
 	}
-	g.store.makeTail(int64(g.others + len(g.cursors)*cursorBytes))
-	if g.appends == 0 {
-		return nil
-	}
-	err := g.store.makeRoom(int64(g.appends), g.breadth())
-	for range sweepsWhenFull {
-		if !errors.Is(err, edge.ErrStoreFull) || !g.store.sweeping {
-			break
-		}
-		if err = g.store.sweep(); err == nil {
-			err = g.store.makeRoom(int64(g.appends), g.breadth())
-		}
-	}
-	if errors.Is(err, edge.ErrStoreFull) {
-		g.full = err
-		g.store.hurry()
-		return nil
-	}
-	return err
+	g.store.makeTail(int64(g.others))
+	return nil
 }
 
 // settle decides in order which appends are tried, and what barriers say: behind a
@@ -245,11 +215,11 @@ func (g *group) enlarge(err error) bool {
 		return false
 	}
 	g.enlarged++
-	size := p.written + max(p.step, int64(g.appends+g.others))<<g.enlarged
+	size := p.written + max(p.step, int64(g.others))<<g.enlarged
 	if err := g.store.growTo(min(size, g.store.mainLimit())); err != nil || p.tail() < p.step {
 		return false
 	}
-	g.restart(nil)
+	g.restart()
 	return true
 }
 
@@ -265,7 +235,6 @@ func (g *group) attempt() error {
 		return joinRollback(err, g.tx)
 	}
 	g.current = nil
-	memory.MakeRoom(g.appends) // bbolt copies the values into pages
 	if err := g.store.commit(g.tx); err != nil {
 		return err
 	}
@@ -274,7 +243,6 @@ func (g *group) attempt() error {
 }
 
 func (g *group) begin() (err error) {
-	g.store.resetArena(g.appends)
 	g.tx, err = g.store.main.db.Begin(true)
 	if err != nil {
 		return fmt.Errorf("begin: %w", err)
@@ -282,22 +250,8 @@ func (g *group) begin() (err error) {
 	return nil
 }
 
-// resetArena frees the last transaction's values for use by the next. A large one,
-// made for a large message, is given back.
+// resetArena prepares the buffer for a journal record of about expected bytes.
 func (s *Store) resetArena(expected int) {
-	if s.modest++; expected > s.opts.GroupBytes/16 {
-		s.modest = 0
-	}
-	most := 2 * s.opts.GroupBytes
-	if s.modest == modestGroups {
-		most, s.modest = s.opts.GroupBytes/8, 0
-		if s.log != nil && !s.fileDue() {
-			s.filing = nil
-		}
-	}
-	if cap(s.arena) > most {
-		s.arena = nil
-	}
 	if expected > cap(s.arena) {
 		memory.MakeRoom(expected)
 	}
@@ -310,9 +264,6 @@ func (s *Store) dropLargeArena() {
 		s.arena = nil
 	}
 }
-
-// modestGroups is after how many small groups in a row the memory of a burst is given back.
-const modestGroups = 16
 
 // applyAll lets the operations that were not refused make their changes.
 func (g *group) applyAll() error {
@@ -330,11 +281,6 @@ func (g *group) applyAll() error {
 func (g *group) apply() error {
 	if err := g.applyAll(); err != nil {
 		return err
-	}
-	for _, c := range g.cursors {
-		if err := g.writeCursor(c); err != nil {
-			return err
-		}
 	}
 	for _, t := range g.touched {
 		if err := g.flush(t); err != nil {

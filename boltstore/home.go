@@ -17,7 +17,7 @@ type home struct {
 	medium uint32
 }
 
-// homeAt is where a note of it lies in a slot of the side file, behind what older versions read.
+// homeAt is where a note of it lies in a slot of the side file.
 const (
 	homeAt    = 64
 	homeBytes = 16
@@ -72,9 +72,11 @@ func (s *Store) leaveHome() error {
 		s.ids.end = s.ids.free
 		s.ids.home = s.ids.last // until it is done
 	}
-	err := s.fileIfAsked()
-	if err == nil && s.doubtful {
-		err = s.rebirth()
+	var err error
+	if s.doubtful {
+		if err = s.fileAll(); err == nil {
+			err = s.rebirth()
+		}
 	}
 	switch {
 	case !s.copied:

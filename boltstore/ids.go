@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"sync/atomic"
 	"syscall"
 )
 
@@ -28,12 +27,11 @@ type ids struct {
 	file  *os.File
 	turn  int64 // number of the next write, names the slot
 	main  uint64
-	free  int64        // next id
-	end   int64        // ids below it are leased
-	noted int64        // the lease that the main file has
-	home  home         // where the directory is, and is noted to be
-	time  atomic.Int64 // the last one known (timenote.go)
-	last  home         // where it was when this was noted last
+	free  int64 // next id
+	end   int64 // ids below it are leased
+	noted int64 // the lease that the main file has
+	home  home  // where the directory is, and is noted to be
+	last  home  // where it was when this was noted last
 }
 
 // openIDs opens or makes the side file. What it cannot read counts as not noted.
@@ -58,7 +56,7 @@ func openIDs(dir, mediumID string, m *medium) (*ids, error) {
 // read takes the newer of the two notes.
 func (i *ids) read(m *medium) {
 	for slot := range int64(2) {
-		var b [timeAt + 12]byte
+		var b [homeAt + homeBytes]byte
 		if _, err := m.readAt(i.file, b[:], slot*idSlot); err != nil {
 			continue
 		}
@@ -71,9 +69,6 @@ func (i *ids) read(m *medium) {
 			i.end = int64(binary.LittleEndian.Uint64(v[16:]))
 			i.main = binary.LittleEndian.Uint64(v[24:])
 			i.last = decodeHome(b[homeAt : homeAt+homeBytes])
-			if v, err := unseal(b[timeAt:]); err == nil {
-				i.time.Store(int64(binary.LittleEndian.Uint64(v)))
-			}
 		}
 	}
 }
@@ -87,7 +82,6 @@ func (i *ids) write(end int64, main uint64) error {
 	page := make([]byte, idSlot)
 	copy(page, b)
 	copy(page[homeAt:], i.home.encode())
-	copy(page[timeAt:], seal(binary.LittleEndian.AppendUint64(nil, uint64(i.time.Load()))))
 	if _, err := i.file.WriteAt(page, (i.turn+1)%2*idSlot); err != nil {
 		return fmt.Errorf("note ids: %w", err)
 	}

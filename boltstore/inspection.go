@@ -43,11 +43,6 @@ func Inspect(dir string) (*Inspection, error) {
 	if err != nil {
 		return nil, fmt.Errorf("inspect store: %w", err)
 	}
-	return inspectLocked(dir, lock)
-}
-
-// inspectLocked is Inspect of a directory that is locked. lock is closed with the inspection.
-func inspectLocked(dir string, lock *os.File) (*Inspection, error) {
 	names, err := os.ReadDir(dir)
 	o := DefaultOptions()
 	o.Path = dir

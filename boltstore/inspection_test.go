@@ -57,9 +57,7 @@ func checked(t testing.TB, dir string) (Checked, []Finding) {
 func storeForms(t testing.TB) map[string]Options {
 	small := testOptions(t)
 	small.VolumeBytes = 1 << 20
-	direct := testOptions(t)
-	withoutJournal(&direct)
-	return map[string]Options{"all in files": direct, "journal": testOptions(t), "small": small}
+	return map[string]Options{"mostly in files": spreadOptions(t), "journal": testOptions(t), "small": small}
 }
 
 func TestSoundDirectories(t *testing.T) {

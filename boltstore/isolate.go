@@ -16,12 +16,9 @@ func (g *group) isolate(err error) bool {
 	for i, op := range g.ops {
 		if g.errs[i] == nil && concerns(op, t) {
 			g.errs[i] = t.bad
-			if a, ok := op.(*appendOp); ok {
-				a.l.fail(t.bad)
-			}
 		}
 	}
-	g.restart(t)
+	g.restart()
 	return true
 }
 
@@ -37,19 +34,12 @@ func concerns(op operation, t *topic) bool {
 	return l != nil && l.topic == t
 }
 
-// restart forgets what a failed attempt has made of the group, and a topic's cursors.
-func (g *group) restart(bad *topic) {
+// restart forgets what a failed attempt has made of the group.
+func (g *group) restart() {
 	for _, undo := range g.undo {
 		undo()
 	}
 	g.undo, g.after, g.touched, g.left, g.saved, g.data, g.changed = nil, nil, nil, nil, nil, 0, false
 	clear(g.byTopic)
 	clear(g.created)
-	kept := g.cursors[:0]
-	for _, c := range g.cursors {
-		if c.led.topic != bad {
-			kept = append(kept, c)
-		}
-	}
-	g.cursors = kept
 }

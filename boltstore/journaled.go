@@ -33,7 +33,7 @@ const groupHead = journal.FrameHead + 8
 // journals reports whether operations of this kind go to the journal.
 func journals(op operation) bool {
 	switch op.(type) {
-	case *appendOp, *barrierOp, *saveCursorOp, *deleteCursorOp, *closeOp, *rollOp, *dropSequencesOp, *timeOp:
+	case *appendOp, *barrierOp, *saveCursorOp, *deleteCursorOp, *closeOp, *rollOp, *dropSequencesOp:
 		return true
 	}
 	return false

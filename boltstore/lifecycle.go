@@ -98,7 +98,7 @@ func (g *group) create(op *openOp) error {
 	}
 	w := g.touch(t)
 	w.rec.birth = newBirth()
-	w.rec.open = place{span: edge.LedgerInfo{Ledger: id, Last: -1, Created: g.now}, where: where{file: s.firstFile()}}
+	w.rec.open = place{span: edge.LedgerInfo{Ledger: id, Last: -1, Created: g.now}}
 	led := &ledger{store: s, topic: t}
 	led.setView(nil, &w.rec)
 	w.led, op.led = led, led
@@ -288,7 +288,7 @@ func (op *deleteOp) apply(g *group) error {
 		return nil
 	}
 	w := g.touch(t)
-	w.pending, w.deleted = nil, true
+	w.deleted = true
 	g.created[op.name] = nil
 	places, err := g.allPlaces(w)
 	if err != nil {

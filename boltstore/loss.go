@@ -202,11 +202,10 @@ func (l *ledger) findMissing(v *view, i int) (*ledgerLoss, error) {
 		}
 		next = p.Next()
 	}
-	var names interned
 	for part := range v.parts(edge.Range{First: next, Last: span.End()}) {
 		err := l.viewPiece(v, i, part, func(src chunkSource) error {
 			return eachChunk(src, part, func(c *chunk, covers edge.Range) error {
-				return c.eachEntry(covers, &names, func(e *edge.Entry) error {
+				return c.eachEntry(covers, func(e *edge.Entry) error {
 					missingBefore(e.Position)
 					loss.lost.entries--
 					loss.lost.messages -= int64(e.Meta.Messages)

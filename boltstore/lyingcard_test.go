@@ -48,12 +48,6 @@ func TestLyingCard(t *testing.T) {
 	}
 }
 
-// TestLyingCardJournal does the same on a store with a journal.
-func TestLyingCardJournal(t *testing.T) {
-	t.Setenv(crashJournal, smallJournal)
-	TestLyingCard(t)
-}
-
 // lies counts what became of cuts.
 type lies struct {
 	Cuts, Named, Losing, Silent, Reused int

@@ -98,9 +98,6 @@ func (s *Store) openMain(number uint64, rebirth bool) error {
 	if err := f.view(s.loadMain); err != nil {
 		return err
 	}
-	if err := s.adoptFormat(); err != nil {
-		return err
-	}
 	s.doubtful = rebirth || !s.reborn
 	if err := errors.Join(s.repairTopics(), s.repairValues()); err != nil {
 		return err
@@ -122,27 +119,6 @@ func (s *Store) openMain(number uint64, rebirth bool) error {
 			return err
 		}
 	}
-	return nil
-}
-
-// adoptFormat makes a file of an older form one of this version's. All that it holds
-// stays as it is and is read.
-func (s *Store) adoptFormat() error {
-	if s.format == formatNumber {
-		return nil
-	}
-	kept := "in " + s.olderPath() + " until the disk is full or you delete it"
-	if err := s.keepOlder(); err != nil {
-		kept = "not at all: " + err.Error()
-	}
-	err := s.change(func(g *group) error {
-		g.changed = true
-		return putNumber(g.tx.Bucket(bucketMeta), metaFormat, formatNumber)
-	})
-	if err != nil {
-		return fmt.Errorf("bring store to form %d: %w", formatNumber, err)
-	}
-	s.logger().Info("store is of a newer form now, older versions of this program refuse it", "was", s.format, "is", formatNumber, "kept for them as it was", kept)
 	return nil
 }
 
@@ -201,10 +177,7 @@ func (s *Store) openGrower(f *file) error {
 func (s *Store) loadMain(tx *bbolt.Tx) error {
 	meta := tx.Bucket(bucketMeta)
 	s.uptimeBase = getNumber(meta, metaUptime)
-	s.format = getNumber(meta, metaFormat)
 	s.uptimeNoted = s.uptimeBase
-	s.slackSince = getNumber(meta, metaSlack)
-	s.slackNoted = s.slackSince
 	s.ids.noted = getNumber(meta, metaLease)
 	s.settled = uint64(getNumber(meta, metaSettled))
 	s.reborn = meta.Get(metaRebirth) == nil

@@ -11,7 +11,6 @@ type merger struct {
 	arena   []byte // values; what does not fit gets memory of its own
 	entries []edge.Entry
 	bytes   int
-	names   interned
 }
 
 func (m *merger) add(c *chunk) error {
@@ -21,7 +20,7 @@ func (m *merger) add(c *chunk) error {
 		if !ok {
 			continue
 		}
-		e, err := c.open(f, &m.names)
+		e, err := c.open(f)
 		if err != nil {
 			continue
 		}

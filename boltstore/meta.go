@@ -19,11 +19,8 @@ var (
 const (
 	prefixVolume = 'v'
 
-	// formatNumber is the layout that this version writes. It reads the first one too,
-	// which knew no journal, and the second, where values were not bound to their topics,
-	// and makes them its own.
+	// formatNumber is the only layout that this version reads and writes.
 	formatNumber = 3
-	formatFirst  = 1
 
 	// uptimeStep is how often the uptime is written at most, seconds.
 	uptimeStep = 60
@@ -86,11 +83,6 @@ func (s *Store) writeMeta(tx *bbolt.Tx) error {
 			return err
 		}
 	}
-	if s.slackSince != s.slackNoted {
-		if err := putNumber(b, metaSlack, s.slackSince); err != nil {
-			return err
-		}
-	}
 	if up := s.uptime(); up >= s.uptimeNoted+uptimeStep {
 		return putNumber(b, metaUptime, up)
 	}
@@ -99,7 +91,7 @@ func (s *Store) writeMeta(tx *bbolt.Tx) error {
 
 // notedMeta remembers what a durable commit holds of them.
 func (s *Store) notedMeta() {
-	s.ids.noted, s.slackNoted = s.ids.end, s.slackSince
+	s.ids.noted = s.ids.end
 	if up := s.uptime(); up >= s.uptimeNoted+uptimeStep {
 		s.uptimeNoted = up
 	}

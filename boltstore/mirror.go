@@ -110,8 +110,7 @@ func valueFixes(values, mirror *bbolt.Bucket) map[string][]byte {
 		}
 	}
 	for k, v := range pairs(mirror) {
-		// Without signs of damage the values bucket is right: a version that does not
-		// maintain the mirror may have deleted the key.
+		// Without signs of damage the values bucket is right.
 		if values.Get(k) == nil {
 			fixes[string(k)] = nil
 		}

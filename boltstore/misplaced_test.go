@@ -59,9 +59,7 @@ func TestStateOfAnotherTopic(t *testing.T) {
 		t.Fatal(err)
 	}
 	// Move the journal's groups out of the way: recovery would restore the state from them.
-	direct := o
-	withoutJournal(&direct)
-	must(t, mustOpen(t, direct).Close())
+	drainJournal(t, o)
 	editMain(t, o, func(tx *bbolt.Tx) error {
 		topics := topicBuckets(tx)
 		for _, bucket := range [][]byte{bucketCursors, bucketProps, bucketSequences} {

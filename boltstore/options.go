@@ -23,8 +23,6 @@ type Options struct {
 	// acknowledged. The store states it in its stats and sizes ledgers by it; whom to
 	// refuse at it is the broker's decision.
 	Quota int64
-	// TopicQuota is the same for one topic, 0 for none: it only sizes ledgers.
-	TopicQuota int64
 	// FileLimit bounds what the files take on disk, bytes; 0 is twice the quota.
 	// Appends beyond it fail with edge.ErrStoreFull.
 	FileLimit int64
@@ -40,7 +38,7 @@ type Options struct {
 	// VolumeBytes is the size at which the main file becomes a read-only volume.
 	VolumeBytes int64
 	// JournalBytes is what of the journal stays before its oldest segments are moved into
-	// the files; 0 is a store without a journal. JournalSegment is the size of a segment,
+	// the files. JournalSegment is the size of a segment,
 	// 0 for a quarter of it, 16 MiB at most.
 	JournalBytes   int64
 	JournalSegment int64
@@ -79,6 +77,7 @@ func DefaultOptions() Options {
 		GroupBytes:    1 << 20,
 		SaveInterval:  time.Second,
 		VolumeBytes:   volume,
+		JournalBytes:  16 << 20,
 		LedgerEntries: 50_000,
 		LedgerBytes:   32 << 20,
 	}
@@ -126,10 +125,10 @@ func (o Options) withLimits() (Options, error) {
 	case o.VolumeBytes < 1<<20 || o.LedgerEntries < 1 || o.LedgerBytes < 1:
 		return o, errors.New("store: volumes under 1 MiB, or ledgers without size")
 	}
-	if o.JournalBytes > 0 && o.JournalSegment == 0 {
+	if o.JournalSegment == 0 {
 		o.JournalSegment = min(max(o.JournalBytes/4/pageSize*pageSize, minJournalSegment), 16<<20)
 	}
-	if o.JournalBytes < 0 || o.JournalSegment < 0 || o.JournalSegment%pageSize != 0 {
+	if o.JournalBytes <= 0 || o.JournalSegment < 0 || o.JournalSegment%pageSize != 0 {
 		return o, fmt.Errorf("store: journal of %d bytes in segments of %d", o.JournalBytes, o.JournalSegment)
 	}
 	o.SaveInterval += o.CommitDelay // so that cursors ride with the group that waits
@@ -143,9 +142,6 @@ func (o Options) withLimits() (Options, error) {
 // journalReserve is the part of FileLimit, in bytes, that the other files leave to the journal.
 // Appends stop two segments above JournalBytes; the last may start a third, and a fourth is prepared.
 func (o Options) journalReserve() int64 {
-	if o.JournalBytes == 0 {
-		return 0
-	}
 	return min(o.JournalBytes+4*o.JournalSegment, max(o.JournalBytes, o.FileLimit/4))
 }
 

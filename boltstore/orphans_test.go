@@ -15,7 +15,6 @@ import (
 // chunks of a ledger. Two topics have chunks of the same sizes and message indexes.
 func TestDamagedIndexPageLosesNoEntries(t *testing.T) {
 	o := testOptions(t)
-	withoutJournal(&o) // one chunk for each append
 	o.hooks.sync = func(*os.File) error { return nil }
 	s := mustOpen(t, o)
 	stored := map[string][]edge.Entry{}
@@ -23,9 +22,11 @@ func TestDamagedIndexPageLosesNoEntries(t *testing.T) {
 		l := mustLedger(t, s, topic, "sub")
 		for i := range 120 { // two leaves below a branch page
 			stored[topic] = append(stored[topic], mustAppend(t, l, fmt.Sprintf("%s%1200d", topic, i))...)
+			must(t, onCommitter(s, s.fileAll)) // one chunk for each append
 		}
 	}
 	must(t, s.Close())
+	drainJournal(t, o)
 	var topicPage, branch uint64
 	editMain(t, o, func(tx *bbolt.Tx) error {
 		b := tx.Bucket(topicKey(1))

@@ -8,19 +8,18 @@ import (
 
 // leftOut are syncs that a broken store would leave out, by what breaks without them.
 var leftOut = []struct {
-	name        string
-	journalOnly bool
-	left        func(ev event, meta bool) bool // meta: the file's last write was of a meta page
+	name string
+	left func(ev event, meta bool) bool // meta: the file's last write was of a meta page
 }{
-	{"journal frames", true, func(ev event, _ bool) bool { return ev.kind == eventSync && strings.HasPrefix(ev.name, "journal-") }},
-	{"journal heads", true, func(ev event, _ bool) bool {
+	{"journal frames", func(ev event, _ bool) bool { return ev.kind == eventSync && strings.HasPrefix(ev.name, "journal-") }},
+	{"journal heads", func(ev event, _ bool) bool {
 		return ev.kind == eventSync && (strings.HasPrefix(ev.name, "next") || strings.HasPrefix(ev.name, "spare-"))
 	}},
-	{"main file", false, func(ev event, _ bool) bool { return ofMain(ev) }},
-	{"pages of the main file", false, func(ev event, meta bool) bool { return ofMain(ev) && !meta }},
-	{"meta pages of the main file", false, func(ev event, meta bool) bool { return ofMain(ev) && meta }},
-	{"directory", false, func(ev event, _ bool) bool { return ev.kind == eventSyncDir }},
-	{"files before they get their names", false, func(ev event, _ bool) bool {
+	{"main file", func(ev event, _ bool) bool { return ofMain(ev) }},
+	{"pages of the main file", func(ev event, meta bool) bool { return ofMain(ev) && !meta }},
+	{"meta pages of the main file", func(ev event, meta bool) bool { return ofMain(ev) && meta }},
+	{"directory", func(ev event, _ bool) bool { return ev.kind == eventSyncDir }},
+	{"files before they get their names", func(ev event, _ bool) bool {
 		return ev.kind == eventSync && strings.HasSuffix(ev.name, tempSuffix)
 	}},
 }
@@ -31,11 +30,7 @@ func ofMain(ev event) bool { return ev.kind == eventSync && strings.HasSuffix(ev
 // the power cuts of TestPowerCut to find what that breaks, within 100 of them.
 func TestPowerCutFindsWhatIsBroken(t *testing.T) {
 	rec := recordChild(t)
-	journal := envNumber(crashJournal, 0) > 0
 	for _, c := range leftOut {
-		if c.journalOnly && !journal {
-			continue
-		}
 		t.Run(c.name, func(t *testing.T) {
 			broken := rec.without(c.left)
 			if n := len(rec.events) - len(broken.events); n == 0 {
@@ -51,12 +46,6 @@ func TestPowerCutFindsWhatIsBroken(t *testing.T) {
 			t.Logf("cut %d: %.300s", cuts, err.Error())
 		})
 	}
-}
-
-// TestPowerCutJournalFindsWhatIsBroken does the same on a store with a journal.
-func TestPowerCutJournalFindsWhatIsBroken(t *testing.T) {
-	t.Setenv(crashJournal, smallJournal)
-	TestPowerCutFindsWhatIsBroken(t)
 }
 
 // without is the record of a child that has left syncs out.

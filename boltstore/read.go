@@ -18,8 +18,7 @@ type reading struct {
 	maxEntries int
 	maxBytes   int
 	bytes      int
-	looked     int // frames inspected, sound or not
-	names      interned
+	looked     int    // frames inspected, sound or not
 	room       []byte // for strides and frames
 }
 
@@ -217,7 +216,7 @@ func (r *reading) chunk(c *chunk, next *edge.Position, last edge.Position) error
 		}
 		longer := append(r.batch.Entries, edge.Entry{}) // it counts when it is whole: a page that cannot be read ends all this
 		e := &longer[len(longer)-1]
-		err := c.openInto(e, &f, &r.names)
+		err := c.openInto(e, &f)
 		*next = next.Next()
 		if err != nil {
 			*e, r.batch.Entries = edge.Entry{}, longer[:len(longer)-1]

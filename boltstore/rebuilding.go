@@ -60,7 +60,7 @@ func (w *touch) tell(b []byte) []byte {
 // tellDeleted tells which topics the group has deleted, before anybody is answered.
 func (g *group) tellDeleted() {
 	s := g.store
-	if s.log == nil || !s.serving {
+	if !s.serving {
 		return
 	}
 	g.beginPayload()

@@ -39,11 +39,7 @@ type where struct {
 	newest int64  // latest publish time in it
 }
 
-// Forms of a record. The first has all entries in the files.
-const (
-	recordFiled   = 1
-	recordVersion = 2
-)
+const recordVersion = 2
 
 // before returns the sums up to the ledger's first entry.
 func (p *place) before() sums {
@@ -60,14 +56,13 @@ func (p *place) behind() sums {
 }
 
 // following is the ledger that comes behind a closed one.
-func (p *place) following(id, created int64, file uint64) place {
+func (p *place) following(id, created int64) place {
 	b := p.behind()
 	return place{
 		span: edge.LedgerInfo{
 			Ledger: id, Last: -1, Created: created,
 			EntriesBefore: b.entries, MessagesBefore: b.messages, BytesBefore: b.bytes,
 		},
-		where: where{file: file},
 	}
 }
 
@@ -92,11 +87,10 @@ func (r *record) encode(name edge.TopicName) []byte {
 
 func decodeRecord(v []byte) (edge.TopicName, record, error) {
 	b, err := unseal(v)
-	if err != nil || len(b) == 0 || b[0] != recordVersion && b[0] != recordFiled {
+	if err != nil || len(b) == 0 || b[0] != recordVersion {
 		return edge.TopicName{}, record{}, fmt.Errorf("topic record: %w", errDamaged)
 	}
 	d := decoder{b: b[1:]}
-	version := b[0]
 	name := d.name()
 	r := record{birth: d.uint64(), open: d.place()}
 	r.first = sums{d.varint(), d.varint(), d.varint()}
@@ -105,11 +99,7 @@ func decodeRecord(v []byte) (edge.TopicName, record, error) {
 	r.cursors, r.sequences = int(d.varint()), int(d.varint())
 	r.slowest = edge.Position{Ledger: d.varint(), Entry: d.varint()}
 	r.live, r.lastAppend = d.varint(), d.varint()
-	if version == recordFiled {
-		r.filed = r.open.span.End().Next()
-	} else {
-		r.filed = edge.Position{Ledger: d.varint(), Entry: d.varint()}
-	}
+	r.filed = d.position()
 	if err := d.err(); err != nil {
 		return edge.TopicName{}, record{}, fmt.Errorf("topic record: %w", err)
 	}

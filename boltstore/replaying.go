@@ -11,15 +11,9 @@ import (
 
 // openJournal replays what the main file does not know, and saves it.
 func (s *Store) openJournal() error {
-	if there, err := journal.Exists(s.opts.Path); err != nil || s.opts.JournalBytes == 0 && !there {
-		return err
-	}
 	o := journal.DefaultOptions()
 	o.Dir, o.Logger, o.SegmentBytes = s.opts.Path, s.opts.Logger, s.opts.JournalSegment
 	o.Sync = s.opts.hooks.sync
-	if o.SegmentBytes == 0 {
-		o.SegmentBytes = minJournalSegment
-	}
 	var err error
 	o.Read = s.medium.readAt
 	if s.log, err = journal.Open(o); err != nil {
@@ -49,14 +43,19 @@ func (s *Store) openJournal() error {
 	} else if err != nil {
 		return err
 	}
+	if err := s.saveReplayed(); !isFull(err) {
+		return err
+	}
+	return nil // it is in memory, and saved when there is space
+}
+
+// saveReplayed saves until the main file knows every commit of the journal.
+func (s *Store) saveReplayed() error {
 	for len(s.unsaved) > 0 || s.saving != nil || s.settled+1 < s.log.Next() {
-		if err := s.saveStep(); isFull(err) {
-			break // it is in memory, and saved when there is space
-		} else if err != nil {
+		if err := s.saveStep(); err != nil {
 			return err
 		}
 	}
-	s.queue.parts = s.opts.JournalBytes > 0
 	return nil
 }
 
@@ -70,15 +69,7 @@ func (s *Store) startLog() error {
 	return err
 }
 
-// fileIfAsked files all of the journal where the options want none, or ids may come back.
-func (s *Store) fileIfAsked() error {
-	if s.log == nil || s.queue.parts && !s.doubtful {
-		return nil
-	}
-	return s.fileAll()
-}
-
-// fileAll empties the journal, and does away with it if it is not wanted.
+// fileAll empties the journal.
 func (s *Store) fileAll() error {
 	for len(s.loosened) > 0 {
 		if s.turning {
@@ -91,14 +82,22 @@ func (s *Store) fileAll() error {
 			return err
 		}
 	}
-	if s.opts.JournalBytes > 0 {
-		return s.releaseFiled()
-	}
-	err := s.log.Remove()
-	s.log, s.settled = nil, 0
-	if err != nil {
+	return s.releaseFiled()
+}
+
+// removeJournal moves the journal's contents into the main file and deletes its files. The
+// store accepts no appends or cursor changes afterwards.
+func (s *Store) removeJournal() error {
+	if err := s.saveReplayed(); err != nil {
 		return err
 	}
+	if err := s.fileAll(); err != nil {
+		return err
+	}
+	if err := s.log.Remove(); err != nil {
+		return err
+	}
+	s.settled = 0
 	return s.change(func(g *group) error {
 		g.changed = true
 		return g.tx.Bucket(bucketMeta).Delete(metaSettled)
@@ -125,7 +124,6 @@ func (s *Store) releaseFiled() error {
 type replaying struct {
 	s      *Store
 	topics map[uint64]*topic
-	names  interned
 	now    int64 // time of the last intact group, ms since 1970
 }
 
@@ -273,7 +271,7 @@ func (r *replaying) record(kind byte, t *topic, d decoder, fresh bool, at journa
 // roll closes a topic's open ledger, if the main file does not know that.
 func (r *replaying) roll(t *topic, old place, next, now int64) {
 	if r.catchUp(t, old); t.rec.open.span.Ledger == old.span.Ledger {
-		r.catchUp(t, old.following(next, now, noFile))
+		r.catchUp(t, old.following(next, now))
 	}
 }
 
@@ -349,7 +347,7 @@ func (r *replaying) entries(t *topic, c *chunk, flags byte, each []byte, now int
 	open := &t.rec.open
 	if c.ledger > open.span.Ledger {
 		// The roll record is lost. Assume one message for each entry in between.
-		next := open.following(c.ledger, now, noFile)
+		next := open.following(c.ledger, now)
 		skipped := max(int64(c.index)-c.first-next.span.MessagesBefore, 0)
 		next.span.MessagesBefore += skipped
 		next.span.EntriesBefore += skipped
@@ -365,7 +363,7 @@ func (r *replaying) entries(t *topic, c *chunk, flags byte, each []byte, now int
 		if !ok {
 			continue
 		}
-		e, err := c.open(f, &r.names)
+		e, err := c.open(f)
 		if err != nil {
 			continue
 		}

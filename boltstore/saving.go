@@ -66,6 +66,7 @@ func (s *Store) saveStep() error {
 	v.topics = v.topics[n:]
 	if last {
 		s.settled, s.saving = v.upTo, nil
+		s.arena = nil // so that an idle store does not keep the memory of a burst
 	}
 	return nil
 }

@@ -90,13 +90,12 @@ func (v *view) newest(i int) int64 {
 }
 
 func (l *ledger) collectLedger(v *view, i int, part edge.Range, newest int64) (piece []scanned, err error) {
-	var names interned
 	err = l.viewPiece(v, i, part, func(src chunkSource) error {
 		return eachChunk(src, part, func(c *chunk, covers edge.Range) error {
 			if c.newest < newest {
 				return nil
 			}
-			return c.eachEntry(covers, &names, func(e *edge.Entry) error {
+			return c.eachEntry(covers, func(e *edge.Entry) error {
 				if piece = append(piece, scanned{e.Position, e.Meta}); len(piece) >= scanFacts {
 					return errStop
 				}

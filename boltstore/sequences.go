@@ -56,38 +56,6 @@ func (w *touch) note(op *appendOp) {
 	w.sequenced[name] = append(w.sequenced[name], op)
 }
 
-// flushSequences writes the producers' sequences that the group moved.
-func (g *group) flushSequences(w *touch) error {
-	if len(w.sequenced) == 0 {
-		return nil
-	}
-	b, err := g.sub(w.topic, bucketSequences)
-	if err != nil {
-		return err
-	}
-	for name, ops := range w.sequenced {
-		q := storedSequence{SequenceState: edge.SequenceState{Highest: -1}}
-		if v := b.Get([]byte(name)); v == nil {
-			w.rec.sequences++
-		} else if old, err := decodeSequence(unbind(w.topic.key, []byte(name), v)); err == nil {
-			q = old
-		}
-		for _, op := range ops {
-			q.SequenceState = q.Advance(&op.m.Meta)
-			q.Generated = op.m.Generated
-		}
-		q.used = g.store.uptime()
-		if err := putBound(b, w.topic.key, []byte(name), q.encode()); err != nil {
-			return fmt.Errorf("sequence of %s: %w", w.topic.name, err)
-		}
-	}
-	w.sequenced = nil
-	if w.rec.sequences > edge.MaxSequences {
-		return g.evictSequences(w, b)
-	}
-	return nil
-}
-
 // sub is a bucket in a topic's bucket, made if an older state lacks it.
 func (g *group) sub(t *topic, key []byte) (*bbolt.Bucket, error) {
 	b, err := g.bucket(t)
@@ -202,18 +170,8 @@ func (op *dropSequencesOp) apply(g *group) error {
 	for _, name := range op.names {
 		delete(w.sequenced, name)
 	}
-	switch {
-	case g.journal:
-		g.recordForget(w, op.names)
-		return nil
-	case op.all:
-		return g.dropSequences(w)
-	}
-	b, err := g.sub(w.topic, bucketSequences)
-	if err != nil {
-		return err
-	}
-	return dropNames(w, b, slices.Values(op.names))
+	g.recordForget(w, op.names)
+	return nil
 }
 
 // dropSequences forgets all names of a topic.

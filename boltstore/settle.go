@@ -35,7 +35,7 @@ func (s *Store) saveDue() bool {
 // saveIn is how long it is until then, negative for ever. After a failure of the store it
 // comes with the repair.
 func (s *Store) saveIn() time.Duration {
-	if s.log == nil || s.fresh == 0 || s.failure() != nil {
+	if s.fresh == 0 || s.failure() != nil {
 		return -1
 	}
 	return max(0, saveAfter-time.Since(s.since), time.Until(s.pause))
@@ -80,7 +80,7 @@ const settlePause = time.Second
 
 // saveAll leaves nothing for a replay.
 func (s *Store) saveAll() {
-	if s.log == nil || s.failure() != nil {
+	if s.failure() != nil {
 		return
 	}
 	for len(s.unsaved) > 0 || s.saving != nil {
@@ -115,7 +115,7 @@ func (s *Store) roomAhead(appends int) error {
 // written ahead, or what the oldest segment takes once nothing in it is needed. It reports
 // whether it did some of that.
 func (s *Store) giveWay() bool {
-	if s.dropOlder() || s.cutTail(s.space.step) {
+	if s.cutTail(s.space.step) {
 		return true
 	}
 	did, err := s.fileStep()

@@ -98,36 +98,20 @@ type smallTopic struct {
 	sequences map[string]edge.SequenceState
 }
 
-// turnOp lets the committer turn the main file over.
-type turnOp struct {
-	s    *Store
-	done chan error
-}
-
-func (op *turnOp) ledger() *ledger    { return nil }
-func (op *turnOp) size() int          { return 0 }
-func (op *turnOp) admit(*group) error { return nil }
-func (op *turnOp) apply(*group) error { return nil }
-func (op *turnOp) finish(error)       { op.done <- op.s.turnOver() }
-
-// newSmallStore makes a volume and a main file without a journal, then a journal, and takes
+// newSmallStore makes a volume and a main file, then a new journal, and takes
 // the files as a crash would leave them, without the zeros behind the last page.
 func newSmallStore(t *testing.T) *smallStore {
 	t.Helper()
 	o := testOptions(t)
-	withoutJournal(&o)
 	small := &smallStore{o: o, files: map[string][]byte{}, topics: map[string]*smallTopic{}, values: map[string][]byte{}}
 	s := mustOpen(t, o)
 	small.fill(t, s, 0)
-	op := &turnOp{s, make(chan error, 1)}
-	s.queue.put(op)
-	if err := <-op.done; err != nil {
-		t.Fatal(err)
-	}
+	must(t, onCommitter(s, func() error { return errors.Join(s.saveStep(), s.fileAll(), s.turnOver()) }))
 	small.fill(t, s, 1)
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
+	drainJournal(t, o)
 	small.o.JournalBytes, small.o.JournalSegment = 64<<10, 16<<10
 	s = mustOpen(t, small.o)
 	small.fill(t, s, 2)

@@ -49,9 +49,6 @@ func (s *Store) measure() error {
 	st := s.main.db.Stats()
 	s.space.free = int64(st.FreePageN+st.PendingPageN) * pageSize
 	s.spare.Store(s.space.available() - s.space.reserve)
-	if !s.slack() {
-		s.slackSince = 0
-	}
 	return nil
 }
 
@@ -160,14 +157,13 @@ func (s *Store) cutTail(keep int64) bool {
 	return true
 }
 
-// extend gives a file blocks of its own from its end up to an offset. Without a journal each
-// group is written there, and what was written before needs a flush less: zeros are. With one
-// little is, mostly much at once, which would come to the disk twice.
+// extend gives a file blocks of its own from its end up to an offset. It writes zeros only
+// where the file system cannot allocate.
 func (s *Store) extend(f *os.File, from, to int64) error {
 	if grow := s.opts.hooks.grow; grow != nil {
 		return grow(f, to)
 	}
-	if s.opts.JournalBytes > 0 && from < to {
+	if from < to {
 		if err := syscall.Fallocate(int(f.Fd()), 0, from, to-from); !errors.Is(err, errors.ErrUnsupported) {
 			return err
 		}

@@ -9,6 +9,7 @@ import (
 
 	"wayside/boltstore/journal"
 	"wayside/edge"
+	"wayside/edge/broker"
 	"wayside/edge/catalog"
 )
 
@@ -40,14 +41,15 @@ func Compact(ctx context.Context, dir string, keepAcked bool, logger *slog.Logge
 	if err != nil {
 		return c, fmt.Errorf("compact store: %w", err)
 	}
-	o.JournalBytes = 0
+	o.JournalBytes, o.JournalSegment = minJournalSegment, minJournalSegment // it is removed below
 	s, err := prepare(o)
 	if err != nil {
 		return c, fmt.Errorf("compact store: %w", err)
 	}
 	s.medium.alone = true
+	err = s.removeJournal()
 	files := len(s.volumes)
-	if !keepAcked && len(s.loss.values) == 0 { // a corrupt value may be a retention policy
+	if err == nil && !keepAcked && len(s.loss.values) == 0 { // a corrupt value may be a retention policy
 		s.retains, err = catalog.LoadRetention(s)
 	}
 	if err == nil {
@@ -88,9 +90,7 @@ func maintenance(dir string, logger *slog.Logger, look func(i *Inspection) error
 	}
 	o.Quota += sum
 	o.FileLimit = 4 * o.Quota
-	if there, err := journal.Exists(dir); err != nil || there {
-		o.JournalBytes, o.JournalSegment = sum+minJournalSegment, 4<<20
-	}
+	o.JournalBytes, o.JournalSegment = sum+minJournalSegment, 4<<20
 	return o, errors.Join(err, i.Close())
 }
 

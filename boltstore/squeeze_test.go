@@ -132,11 +132,12 @@ func TestMoveOverTurn(t *testing.T) {
 	o := testOptions(t)
 	o.LedgerBytes = 8 << 20
 	kept, wanted := wasteful(t, o, 12<<20)
-	o.JournalBytes, o.VolumeBytes = 0, 2<<20
+	o.VolumeBytes = 2 << 20
 	s, err := prepare(o)
 	if err != nil {
 		t.Fatal(err)
 	}
+	must(t, s.removeJournal())
 	before := s.main.number
 	err = s.squeeze(t.Context(), nil)
 	turns := s.main.number - before

@@ -25,7 +25,6 @@ type Store struct {
 	queue  *queue
 	shelf  *shelf
 	medium *medium
-	spent  sync.Pool // of *appendOp
 	rooms  sync.Pool // of *[readRoom]byte, to read into
 
 	started time.Time
@@ -33,7 +32,7 @@ type Store struct {
 	done    chan struct{} // closed when the committer has ended
 	remarks []string      // what happened to the files at opening
 
-	log      *journal.Log // nil without a journal
+	log      *journal.Log // nil until the main file is open
 	topicsMu sync.RWMutex // guards topics, what it says of each topic, unsaved and retains
 	topics   map[edge.TopicName]*topic
 	unsaved  map[*topic]*unsaved       // what the journal has of topics and the main file has not
@@ -77,10 +76,7 @@ type Store struct {
 	stuck        map[uint64]bool // volumes that cannot be moved
 	compactAfter time.Time
 	compactPause time.Duration
-	slackSince   int64  // uptime, 0 for none (slack.go)
-	slackNoted   int64  // in the main file
 	arena        []byte // values of the transaction under way
-	modest       int    // groups in a row that needed little of it
 
 	// Of the journal.
 	loosened    map[*topic]struct{} // topics with loose chunks

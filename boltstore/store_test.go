@@ -1,6 +1,7 @@
 package boltstore
 
 import (
+	"errors"
 	"sync/atomic"
 	"testing"
 
@@ -8,7 +9,7 @@ import (
 	"wayside/edge/edgetest"
 )
 
-// testOptions are small, so that tests meet every limit. Like the server, they use the journal.
+// testOptions are small, so that tests meet every limit.
 func testOptions(t testing.TB) Options {
 	t.Helper()
 	o := DefaultOptions()
@@ -19,9 +20,6 @@ func testOptions(t testing.TB) Options {
 	o.hooks.refuse, o.hooks.settled = new(atomic.Pointer[error]), true
 	return o
 }
-
-// withoutJournal selects the mode of Compact, which writes directly to the main file.
-func withoutJournal(o *Options) { o.JournalBytes, o.JournalSegment = 0, 0 }
 
 const rollAfter = 500
 
@@ -37,10 +35,6 @@ func mustOpen(t testing.TB, o Options) *Store {
 		}
 	})
 	return s
-}
-
-func TestContract(t *testing.T) {
-	edgetest.TestStore(t, harness(withoutJournal))
 }
 
 // harness opens stores whose options change sets.
@@ -64,8 +58,8 @@ func harness(change func(*Options)) edgetest.Harness {
 	}
 }
 
-// TestContractJournal runs the contract on a store with a journal, of which little stays.
-func TestContractJournal(t *testing.T) {
+// TestContract runs the contract on a store with a journal, of which little stays.
+func TestContract(t *testing.T) {
 	edgetest.TestStore(t, harness(func(o *Options) { o.JournalBytes, o.JournalSegment = 64<<20, 0 }))
 }
 
@@ -86,11 +80,19 @@ func (s *Store) failCommits(err error) {
 	s.opts.hooks.refuse.Store(&err)
 }
 
-// TestContractTurningOver runs the contract on a store whose main file is small, so
-// that data moves into volumes all the time.
-func TestContractTurningOver(t *testing.T) {
+// drainJournal moves all that the journal holds into the main file of a stopped store, and
+// deletes the journal.
+func drainJournal(t testing.TB, o Options) {
+	t.Helper()
+	s, err := prepare(o)
+	must(t, err)
+	must(t, errors.Join(s.removeJournal(), s.closeFiles()))
+}
+
+// TestContractTinyJournal moves entries into the main file and into volumes all the time.
+func TestContractTinyJournal(t *testing.T) {
 	edgetest.TestStore(t, harness(func(o *Options) {
-		withoutJournal(o)
+		o.JournalBytes, o.JournalSegment = 16<<10, 16<<10
 		o.VolumeBytes = 1 << 20
 		o.GroupBytes = 64 << 10
 	}))

@@ -14,9 +14,7 @@ type touch struct {
 	topic     *topic
 	led       *ledger // nil when the topic is not open
 	rec       record
-	pending   []*appendOp // behind the last chunk that was written
-	first     edge.Position
-	index     uint64
+	pending   []*appendOp            // behind the last chunk that was written
 	closed    []place                // all closed ledgers, once they changed
 	moved     bool                   // closed is meant
 	marks     []mark                 // all cursors, once they changed
@@ -85,18 +83,16 @@ func (g *group) bucket(t *topic) (*bbolt.Bucket, error) {
 	return b, nil
 }
 
-// roll closes the open ledger and starts another in the main file.
+// roll closes the open ledger and starts another.
 func (g *group) roll(w *touch) error {
-	if err := g.flushChunk(w); err != nil {
-		return err
-	}
+	g.recordChunk(w)
 	old := w.rec.open
 	id, err := g.store.ids.next()
 	if err != nil {
 		return err
 	}
 	list := append(w.closedPlaces(), old)
-	w.rec.open = old.following(id, g.now, g.store.firstFile())
+	w.rec.open = old.following(id, g.now)
 	w.setClosed(list)
 	if g.journal {
 		g.recordRoll(w, old, id)
@@ -115,12 +111,6 @@ func (g *group) flush(w *touch) error {
 		return nil
 	}
 	g.current = w.topic
-	if err := g.flushChunk(w); err != nil {
-		return err
-	}
-	if err := g.flushSequences(w); err != nil {
-		return err
-	}
 	if err := g.saveTopic(w.topic); err != nil { // what the record counts on
 		return err
 	}

@@ -138,9 +138,6 @@ func (s *Store) carryMeta(tx *bbolt.Tx, volumes []*volume) error {
 	if err := putNumber(meta, metaUptime, s.uptime()); err != nil {
 		return err
 	}
-	if err := putNumber(meta, metaSlack, s.slackSince); err != nil {
-		return err
-	}
 	if s.settled > 0 {
 		if err := putNumber(meta, metaSettled, int64(s.settled)); err != nil {
 			return err
@@ -254,4 +251,9 @@ func copyKey(to, from *bbolt.Bucket, k, v []byte) error {
 		return err
 	}
 	return copyBucket(sub, from.Bucket(k))
+}
+
+// mainStart is what a new main file takes before anything is stored in it.
+func (s *Store) mainStart() int64 {
+	return int64(len(s.topics))*turnTopicBytes + s.space.reserve + s.space.step + startBytes
 }

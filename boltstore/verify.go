@@ -58,7 +58,6 @@ type verifier struct {
 	i     *Inspection
 	tell  func(Finding)
 	sum   Checked
-	names interned
 	total int64 // entries
 }
 
@@ -263,7 +262,7 @@ func (e *stretch) chunk(c *chunk, covers edge.Range) {
 		if f.entry < e.next.Entry {
 			continue
 		}
-		if _, err := c.open(f, &e.v.names); err != nil {
+		if _, err := c.open(f); err != nil {
 			e.lose(edge.Range{First: e.next, Last: e.next})
 		} else {
 			e.v.count()

@@ -20,7 +20,7 @@ import (
 //
 // All numbers are little endian; each crc is Castagnoli's over its line. The second
 // line names the segment that was in use when this one was prepared. It shows the loss of the
-// newest segment, which no link refers to. Older versions leave it zero.
+// newest segment, which no link refers to.
 const (
 	headBytes    = 4096
 	headUsed     = 36
