@@ -33,43 +33,32 @@ func checkState(f io.ReaderAt, size int64, m metaPage) error {
 }
 
 // checkContents verifies that a state holds the buckets without which nothing can be
-// served, and that its format is the one known here. Otherwise the error is ErrFormat.
+// served. The error is ErrFormat if it has another format.
 func checkContents(f io.ReaderAt, m metaPage) error {
-	t := &treeFile{f: f, high: m.high, root: treeBucket{page: m.root}}
-	for _, name := range [][]byte{bucketRecords, bucketValues, bucketLarge, bucketDead} {
-		if _, err := t.find(name); err != nil {
-			return err
+	t := &treeFile{f: f, high: m.high, root: m.root}
+	format, err := readFormat(t)
+	if err == nil {
+		err = knownFormat(format)
+	}
+	for _, name := range [][]byte{bucketTopics, bucketRecords, bucketValues, bucketLarge, bucketDead} {
+		if err == nil {
+			_, err = t.find(name)
 		}
 	}
-	format, err := t.format()
-	if err != nil {
-		return err
-	}
-	return knownFormat(format)
+	return err
 }
 
-func knownFormat(format int64) error {
-	if format != formatNumber {
-		return fmt.Errorf("%w: the directory has format %d and this build supports only format %d; drain it with the build that wrote it, then start with an empty directory", ErrFormat, format, formatNumber)
-	}
-	return nil
-}
-
-// format reads the number of the file's format.
-func (t *treeFile) format() (int64, error) {
+// readFormat returns the number of a file's on-disk format.
+func readFormat(t *treeFile) (int64, error) {
 	b, err := t.find(bucketMeta)
 	if err != nil {
 		return 0, err
 	}
-	c := t.seek(b, metaFormat)
-	if !c.valid() || !bytes.Equal(c.key(), metaFormat) {
-		return 0, fmt.Errorf("no format number: %w", errDamaged)
-	}
-	v, err := c.value(pageSize)
+	n, err := decodeNumber(b.Get(metaFormat))
 	if err != nil {
-		return 0, err
+		return 0, fmt.Errorf("no format number: %w", err)
 	}
-	return decodeNumber(v)
+	return n, nil
 }
 
 // visit notes a page and what it runs over.
@@ -161,4 +150,17 @@ func (c *checker) leaf(p *page, i, depth int) error {
 		return fmt.Errorf("page %d: %w", p.id, err)
 	}
 	return in.order(nil, nil)
+}
+
+// openCorrupt opens a file of which no state can be served. It prefers the newest state in which
+// the first page of the topics bucket is readable.
+func openCorrupt(f io.ReaderAt) (*treeFile, error) {
+	metas, _ := readMetas(f) // openTree returns the error
+	for _, m := range metas {
+		t := &treeFile{f: f, high: m.high, root: m.root}
+		if t.rootBucket().Bucket(bucketTopics).seek(nil).valid() {
+			return t, nil
+		}
+	}
+	return openTree(f)
 }

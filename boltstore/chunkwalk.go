@@ -45,7 +45,7 @@ func (m *mappedChunks) seek(entry int64) {
 func (m *mappedChunks) next() { m.key, _ = m.cur.Next() }
 
 func (m *mappedChunks) at() (int64, chunkValue, bool) {
-	n, ok := keyNumber(m.key, 0)
+	n, ok := keyNumber(m.key)
 	if !ok {
 		return 0, mapped(nil), m.key != nil
 	}
@@ -58,8 +58,7 @@ func (m *mappedChunks) at() (int64, chunkValue, bool) {
 
 // plainChunks are those of a ledger in a volume.
 type plainChunks struct {
-	t      *treeFile
-	ledger treeBucket
+	ledger *treeBucket // nil if it is unreachable
 	cur    *treeCursor
 }
 
@@ -68,7 +67,7 @@ func (p *plainChunks) seek(entry int64) {
 	if entry > 0 {
 		key = number(uint64(entry))
 	}
-	p.cur = p.t.seek(p.ledger, key)
+	p.cur = p.ledger.seek(key)
 }
 
 func (p *plainChunks) next() { p.cur.next() }
@@ -77,7 +76,7 @@ func (p *plainChunks) at() (int64, chunkValue, bool) {
 	if !p.cur.valid() {
 		return 0, nil, false
 	}
-	n, ok := keyNumber(p.cur.key(), 0)
+	n, ok := keyNumber(p.cur.key())
 	if !ok {
 		return 0, mapped(nil), true
 	}
@@ -85,8 +84,8 @@ func (p *plainChunks) at() (int64, chunkValue, bool) {
 	if err != nil {
 		return int64(n), mapped(nil), true
 	}
-	v := p.t.seek(b, keyValue)
-	if !v.valid() || string(v.key()) != string(keyValue) {
+	v := b.seek(keyValue)
+	if !v.at(keyValue) {
 		return int64(n), mapped(nil), true
 	}
 	return int64(n), plainValue{v}, true
@@ -109,7 +108,7 @@ func (s *Store) viewLedger(t *topic, number uint64, id int64, fn func(src chunkS
 		return err
 	}
 	for {
-		if err := f.viewLedger(s.medium, topicKey(t.key), id, fn); !errors.Is(err, errTurned) {
+		if err := f.viewLedger(s.medium, t.key, id, fn); !errors.Is(err, errTurned) {
 			return s.medium.weigh(err)
 		}
 	}
@@ -119,13 +118,13 @@ func (s *Store) viewLedger(t *topic, number uint64, id int64, fn func(src chunkS
 // repair, while somebody was about to read it.
 var errTurned = errors.New("file changes its part")
 
-func (f *file) viewLedger(m *medium, topic []byte, id int64, fn func(src chunkSource) error) error {
+func (f *file) viewLedger(m *medium, topic uint64, id int64, fn func(src chunkSource) error) error {
 	plain := func(t *treeFile) error {
-		led, err := t.find(topic, ledgerKey(id))
+		led, err := t.find(blocksPath(topic, id)...)
 		if err != nil {
 			return err
 		}
-		return fn(&plainChunks{t: t, ledger: led})
+		return fn(&plainChunks{ledger: led})
 	}
 	switch {
 	case !f.mapped():
@@ -134,10 +133,8 @@ func (f *file) viewLedger(m *medium, topic []byte, id int64, fn func(src chunkSo
 		return f.view(func(tx *bbolt.Tx) error { return f.besideMap(m, tx, plain) })
 	}
 	err := f.view(func(tx *bbolt.Tx) error {
-		if b := tx.Bucket(topic); b != nil {
-			if led := b.Bucket(ledgerKey(id)); led != nil {
-				return fn(&mappedChunks{ledger: led})
-			}
+		if led := lookupBucket(rootBucket(tx), blocksPath(topic, id)...); led != nil {
+			return fn(&mappedChunks{ledger: led})
 		}
 		return fmt.Errorf("ledger: %w", edge.ErrClosed)
 	})

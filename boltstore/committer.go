@@ -131,7 +131,12 @@ func (s *Store) commit(tx *bbolt.Tx) error {
 	if hook := s.opts.hooks.commit; hook != nil {
 		commit = func() error { return hook(tx) }
 	}
-	err := protect(commit)
+	err := protect(func() error {
+		if err := unshareTopics(tx); err != nil {
+			return err
+		}
+		return commit()
+	})
 	if tx.DB() != nil {
 		err = joinRollback(err, tx) // a panic left it open
 	}

@@ -1,40 +1,53 @@
 package boltstore
 
 import (
+	"bytes"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
+
+	"go.etcd.io/bbolt"
 
 	"wayside/edge"
 )
 
-// A cursor's state is one value: a head (mark-delete, properties, plan) and three
-// ascending lists. A state above cursorInline is cut into pages, so that a change
-// among many holes writes only the page it falls into.
+// The state of a subscription consists of a header and four ascending lists. The journal stores
+// it as one value. A data file stores it in two parts: the cursor (header and acknowledged
+// ranges) and the pending set (the other lists). A part above cursorInline is split into pages,
+// so that a change in a long list rewrites only the page that it falls into.
 const (
-	cursorVersion = 1
-	cursorPaged   = 2
+	cursorVersion = 1 // first byte of a value that contains its lists
+	cursorPaged   = 2 // first byte of a value whose lists are in pages
 
 	cursorInline = 2 << 10
 	pageMin      = 16 << 10
 	pageMax      = 64 << 10
+
+	// maxJournalDelivered bounds the delivered ranges in a journal record, in bytes.
+	maxJournalDelivered = 64 << 10
 )
 
-// Kinds of pages, the first byte of a page's key.
+// The lists of a subscription. The kind is also the first byte of a page's key.
 const (
 	pageHoles = iota + 1
+	pageDelivered
 	pageRests
 	pageCounts
 )
 
-func appendCursorHead(b []byte, version byte, s *edge.CursorState) []byte {
-	b = appendPosition(append(b, version), s.MarkDelete)
+var (
+	cursorLists  = []byte{pageHoles}
+	pendingLists = []byte{pageDelivered, pageRests, pageCounts}
+)
+
+func appendCursorHead(b []byte, s *edge.CursorState) []byte {
+	b = appendPosition(b, s.MarkDelete)
 	b = binary.AppendUvarint(b, uint64(len(s.Properties)))
-	if len(s.Properties) > 0 {
-		for _, k := range slices.Sorted(maps.Keys(s.Properties)) {
-			b = appendText(appendText(b, k), s.Properties[k])
-		}
+	for _, k := range slices.Sorted(maps.Keys(s.Properties)) {
+		b = appendText(appendText(b, k), s.Properties[k])
 	}
 	return appendText(b, s.Attachment)
 }
@@ -79,24 +92,22 @@ func (d *decoder) step(from edge.Position) edge.Position {
 	return to
 }
 
-// cursorItems sees the three lists alike: n items, each with a position and a form.
+// cursorItems sees the lists alike: n items, each with a position and a form.
 type cursorItems struct {
-	kind byte
-	n    int
-	at   func(i int) edge.Position
-	put  func(b []byte, i int) []byte // what belongs to item i beside its position
+	n   int
+	at  func(i int) edge.Position
+	put func(b []byte, i int) []byte // what belongs to item i beside its position
 }
 
-func itemsOf(s *edge.CursorState) [3]cursorItems {
-	return [3]cursorItems{
-		{pageHoles, len(s.IndividuallyAcked),
-			func(i int) edge.Position {
-				return edge.Position{Ledger: s.IndividuallyAcked[i].Ledger, Entry: s.IndividuallyAcked[i].First}
-			},
-			func(b []byte, i int) []byte {
-				return binary.AppendUvarint(b, uint64(s.IndividuallyAcked[i].Last-s.IndividuallyAcked[i].First))
-			}},
-		{pageRests, len(s.AckSets),
+// itemsOf returns the list of s of one kind.
+func itemsOf(s *edge.CursorState, kind byte) cursorItems {
+	switch kind {
+	case pageHoles:
+		return rangeItems(s.IndividuallyAcked)
+	case pageDelivered:
+		return rangeItems(s.Delivered)
+	case pageRests:
+		return cursorItems{len(s.AckSets),
 			func(i int) edge.Position { return s.AckSets[i].Position },
 			func(b []byte, i int) []byte {
 				b = binary.AppendUvarint(b, uint64(len(s.AckSets[i].Words)))
@@ -104,11 +115,30 @@ func itemsOf(s *edge.CursorState) [3]cursorItems {
 					b = binary.LittleEndian.AppendUint64(b, w)
 				}
 				return b
-			}},
-		{pageCounts, len(s.RedeliveryCounts),
-			func(i int) edge.Position { return s.RedeliveryCounts[i].Position },
-			func(b []byte, i int) []byte { return binary.AppendUvarint(b, uint64(s.RedeliveryCounts[i].Count)) }},
+			}}
 	}
+	return cursorItems{len(s.RedeliveryCounts),
+		func(i int) edge.Position { return s.RedeliveryCounts[i].Position },
+		func(b []byte, i int) []byte { return binary.AppendUvarint(b, uint64(s.RedeliveryCounts[i].Count)) }}
+}
+
+func rangeItems(list []edge.EntryRange) cursorItems {
+	return cursorItems{len(list),
+		func(i int) edge.Position { return edge.Position{Ledger: list[i].Ledger, Entry: list[i].First} },
+		func(b []byte, i int) []byte { return binary.AppendUvarint(b, uint64(list[i].Last-list[i].First)) }}
+}
+
+// appendLists appends some lists of s to b, and reports whether the result has at most limit
+// bytes. If not, the result may be incomplete.
+func appendLists(b []byte, s *edge.CursorState, kinds []byte, limit int) (_ []byte, fits bool) {
+	for _, kind := range kinds {
+		c := itemsOf(s, kind)
+		if len(b)+c.n*minItem > limit {
+			return b, false
+		}
+		b = c.appendItems(b, 0, c.n)
+	}
+	return b, len(b) <= limit
 }
 
 // appendItems writes items from to to behind their number.
@@ -135,6 +165,8 @@ func (d *decoder) items(kind byte, s *edge.CursorState) {
 		switch kind {
 		case pageHoles:
 			s.IndividuallyAcked = append(s.IndividuallyAcked, edge.EntryRange{Ledger: p.Ledger, First: p.Entry, Last: p.Entry + int64(d.uvarint())})
+		case pageDelivered:
+			s.Delivered = append(s.Delivered, edge.EntryRange{Ledger: p.Ledger, First: p.Entry, Last: p.Entry + int64(d.uvarint())})
 		case pageRests:
 			s.AckSets = append(s.AckSets, edge.BatchAckSet{Position: p, Words: d.words()})
 		case pageCounts:
@@ -154,19 +186,18 @@ func (d *decoder) words() []uint64 {
 	return words
 }
 
-// encodeCursor writes a state as one value, unless it is too large for that.
+// encodeCursor encodes s for the journal. It reports false if s is too large for that and must
+// be written to the main file. Delivered ranges have a separate, higher limit, so that they do
+// not cost a transaction.
 func encodeCursor(s *edge.CursorState) (value []byte, fits bool) {
-	b := appendCursorHead(make([]byte, 0, 128), cursorVersion, s)
-	if len(s.IndividuallyAcked)+len(s.AckSets)+len(s.RedeliveryCounts) == 0 { // as most are
-		return seal(append(b, 0, 0, 0)), len(b) <= cursorInline
+	b := appendCursorHead(append(make([]byte, 0, 128), cursorVersion), s)
+	if b, fits = appendLists(b, s, []byte{pageHoles, pageRests, pageCounts}, cursorInline); fits {
+		b, fits = appendLists(b, s, []byte{pageDelivered}, len(b)+maxJournalDelivered)
 	}
-	for _, c := range itemsOf(s) {
-		if c.n > cursorInline || len(b) > cursorInline {
-			return nil, false
-		}
-		b = c.appendItems(b, 0, c.n)
+	if !fits {
+		return nil, false
 	}
-	return seal(b), len(b) <= cursorInline
+	return seal(b), true
 }
 
 func decodeCursor(v []byte) (edge.CursorState, error) {
@@ -177,7 +208,7 @@ func decodeCursor(v []byte) (edge.CursorState, error) {
 	}
 	d := decoder{b: b[1:]}
 	d.cursorHead(&s)
-	for kind := byte(pageHoles); kind <= pageCounts; kind++ {
+	for _, kind := range []byte{pageHoles, pageRests, pageCounts, pageDelivered} {
 		d.items(kind, &s)
 	}
 	if err := d.err(); err != nil {
@@ -194,8 +225,9 @@ type cursorPage struct {
 
 // encodePages cuts the lists into pages. A page ends behind an item whose position
 // says so, hence a change in one page leaves the cuts of the others where they were.
-func encodePages(s *edge.CursorState) (pages []cursorPage) {
-	for _, c := range itemsOf(s) {
+func encodePages(s *edge.CursorState, kinds []byte) (pages []cursorPage) {
+	for _, kind := range kinds {
+		c := itemsOf(s, kind)
 		for from := 0; from < c.n; {
 			to, size := from, 0
 			for to < c.n && size < pageMax {
@@ -206,7 +238,7 @@ func encodePages(s *edge.CursorState) (pages []cursorPage) {
 				}
 			}
 			p := c.at(from)
-			key := binary.BigEndian.AppendUint64([]byte{c.kind}, uint64(p.Ledger))
+			key := binary.BigEndian.AppendUint64([]byte{kind}, uint64(p.Ledger))
 			key = binary.BigEndian.AppendUint64(key, uint64(p.Entry))
 			pages = append(pages, cursorPage{key, seal(c.appendItems(nil, from, to))})
 			from = to
@@ -226,11 +258,29 @@ func cutBehind(p edge.Position) bool {
 	return (uint64(p.Ledger)*31+uint64(p.Entry))*0x9e3779b97f4a7c15>>55 == 0
 }
 
-// encodeHead writes the head of a paged state, which proves that all pages are there.
-func encodeHead(s *edge.CursorState, pages []cursorPage) []byte {
-	b := appendCursorHead(make([]byte, 0, 128), cursorPaged, s)
-	b = binary.AppendUvarint(b, uint64(len(pages)))
-	return seal(binary.LittleEndian.AppendUint64(b, sumPages(pages)))
+// cursorPart is a cursor or a pending set as a data file stores it.
+type cursorPart struct {
+	value []byte
+	pages []cursorPage // in key order; nil if value contains the lists
+}
+
+// encodePart encodes a header and some lists of s. The value of a paged part contains the
+// number of pages and a sum of their checksums, which proves that they are complete.
+func encodePart(head []byte, s *edge.CursorState, kinds []byte) cursorPart {
+	if b, fits := appendLists(append([]byte{cursorVersion}, head...), s, kinds, cursorInline); fits {
+		return cursorPart{value: seal(b)}
+	}
+	pages := encodePages(s, kinds)
+	b := binary.AppendUvarint(append([]byte{cursorPaged}, head...), uint64(len(pages)))
+	return cursorPart{seal(binary.LittleEndian.AppendUint64(b, sumPages(pages))), pages}
+}
+
+// fingerprint identifies the content of p. It is 0 only for a part that does not exist.
+func (p cursorPart) fingerprint() uint64 {
+	if len(p.value) < 4 {
+		return 0
+	}
+	return 1 + uint64(binary.LittleEndian.Uint32(p.value[len(p.value)-4:]))
 }
 
 func sumPages(pages []cursorPage) (sum uint64) {
@@ -240,32 +290,158 @@ func sumPages(pages []cursorPage) (sum uint64) {
 	return sum
 }
 
-// decodePaged puts a paged state together. Pages come in the order of their keys.
-func decodePaged(head []byte, pages []cursorPage) (edge.CursorState, error) {
-	var s edge.CursorState
-	b, err := unseal(head)
-	if err != nil || len(b) == 0 || b[0] != cursorPaged {
-		return s, fmt.Errorf("cursor: %w", errDamaged)
+// decode adds the lists of p to s. readHead reads the header.
+func (p cursorPart) decode(s *edge.CursorState, kinds []byte, readHead func(*decoder)) error {
+	b, err := unseal(p.value)
+	if err != nil || len(b) == 0 || b[0] != cursorVersion && b[0] != cursorPaged {
+		return errDamaged
 	}
 	d := decoder{b: b[1:]}
-	d.cursorHead(&s)
-	n, sum := d.uvarint(), d.uint64()
-	if d.err() != nil || n != uint64(len(pages)) {
-		return edge.CursorState{}, fmt.Errorf("cursor: %w", errDamaged)
+	readHead(&d)
+	if b[0] == cursorVersion {
+		for _, kind := range kinds {
+			d.items(kind, s)
+		}
+		return d.err()
 	}
-	for _, p := range pages {
-		v, err := unseal(p.value)
-		if err != nil || len(p.key) == 0 {
-			return edge.CursorState{}, fmt.Errorf("cursor page: %w", errDamaged)
+	if n, sum := d.uvarint(), d.uint64(); d.err() != nil || n != uint64(len(p.pages)) || sum != sumPages(p.pages) {
+		return errDamaged
+	}
+	for _, page := range p.pages {
+		v, err := unseal(page.value)
+		if err != nil || len(page.key) == 0 || !slices.Contains(kinds, page.key[0]) {
+			return errDamaged
 		}
 		d := decoder{b: v}
-		d.items(p.key[0], &s)
-		if d.err() != nil {
-			return edge.CursorState{}, fmt.Errorf("cursor page: %w", errDamaged)
+		if d.items(page.key[0], s); d.err() != nil {
+			return errDamaged
 		}
 	}
-	if sum != sumPages(pages) {
-		return edge.CursorState{}, fmt.Errorf("cursor pages: %w", errDamaged)
+	return nil
+}
+
+// errPendingLost accompanies an intact cursor whose pending set is missing or corrupt. The
+// cursor is usable: the subscription only receives acknowledged parts of batches again, and its
+// redelivery counts restart.
+var errPendingLost = errors.New("pending set is corrupt")
+
+// cursorKey returns the key of a subscription. bbolt has no empty keys, so an empty name is
+// escaped with a zero byte, and so is a name that starts with one.
+func cursorKey(name string) []byte {
+	if name == "" || name[0] == 0 {
+		name = "\x00" + name
 	}
-	return s, nil
+	return []byte(name)
+}
+
+// putCursor writes the cursor and the pending set of a subscription into the bucket of a topic.
+// The cursor contains the fingerprint of the pending set, so that a mismatch is detected.
+func putCursor(b *bbolt.Bucket, topic uint64, name string, s *edge.CursorState) error {
+	var pending cursorPart
+	if len(s.Delivered)+len(s.AckSets)+len(s.RedeliveryCounts) > 0 {
+		pending = encodePart(nil, s, pendingLists)
+	}
+	cursor := encodePart(binary.AppendUvarint(appendCursorHead(nil, s), pending.fingerprint()), s, cursorLists)
+	if err := putPart(b, topic, bucketPending, cursorKey(name), pending); err != nil {
+		return err
+	}
+	return putPart(b, topic, bucketCursors, cursorKey(name), cursor)
+}
+
+// deleteCursor deletes the cursor and the pending set of a subscription from the bucket of a topic.
+func deleteCursor(b *bbolt.Bucket, name string) error {
+	return errors.Join(deleteKey(b.Bucket(bucketCursors), cursorKey(name)), deleteKey(b.Bucket(bucketPending), cursorKey(name)))
+}
+
+// putPart writes p as a value, or as a bucket if it has pages. It deletes an empty p.
+func putPart(b *bbolt.Bucket, topic uint64, bucket, key []byte, p cursorPart) error {
+	b, err := ensureBucket(b, bucket)
+	if err != nil {
+		return err
+	}
+	if p.pages == nil {
+		if err := deleteKey(b, key); err != nil || p.value == nil {
+			return err
+		}
+		return b.Put(key, bind(topic, slices.Concat(bucket, key), p.value))
+	}
+	if b, err = ensureBucket(b, key); err != nil {
+		return err
+	}
+	if err := putPages(b, p.pages); err != nil {
+		return err
+	}
+	return b.Put(keyHead, bind(topic, slices.Concat(bucket, key), p.value))
+}
+
+// putPages writes the pages that have changed, each in a bucket of its own, and deletes those
+// that are gone.
+func putPages(b *bbolt.Bucket, pages []cursorPage) error {
+	gone := map[string]bool{}
+	if err := b.ForEachBucket(func(k []byte) error { gone[string(k)] = true; return nil }); err != nil {
+		return err
+	}
+	for _, p := range pages {
+		delete(gone, string(p.key))
+		if bytes.Equal(getValue(b.Bucket(p.key), keyValue), p.value) {
+			continue
+		}
+		page, err := ensureBucket(b, p.key)
+		if err != nil {
+			return err
+		}
+		if err := page.Put(keyValue, p.value); err != nil {
+			return err
+		}
+	}
+	for key := range gone {
+		if err := b.DeleteBucket([]byte(key)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// readPart is the inverse of putPart. It leaves the detection of missing data to decode.
+func readPart[B bucketReader[B]](b B, topic uint64, bucket, key []byte) (p cursorPart) {
+	b = lookupBucket(b, bucket)
+	if p.value = getValue(b, key); p.value == nil {
+		paged := lookupBucket(b, key)
+		p.value = getValue(paged, keyHead)
+		_ = forEach(paged, func(k, _ []byte) {
+			if v := getValue(paged.Bucket(k), keyValue); len(v) >= 4 {
+				p.pages = append(p.pages, cursorPage{k, v})
+			}
+		})
+	}
+	p.value = unbind(topic, slices.Concat(bucket, key), p.value)
+	return p
+}
+
+// eachCursor visits the subscriptions in the bucket of a topic. A corrupt one comes with an
+// empty state and errDamaged, or with a partial state and errPendingLost.
+func eachCursor[B bucketReader[B]](b B, topic uint64, visit func(name string, s edge.CursorState, err error)) error {
+	return forEach(lookupBucket(b, bucketCursors), func(k, _ []byte) {
+		s, err := readCursor(b, topic, k)
+		visit(strings.TrimPrefix(string(k), "\x00"), s, err)
+	})
+}
+
+func readCursor[B bucketReader[B]](b B, topic uint64, key []byte) (s edge.CursorState, err error) {
+	var fingerprint uint64
+	err = readPart(b, topic, bucketCursors, key).decode(&s, cursorLists, func(d *decoder) {
+		d.cursorHead(&s)
+		fingerprint = d.uvarint()
+	})
+	if err != nil {
+		return edge.CursorState{}, fmt.Errorf("cursor: %w", err)
+	}
+	if fingerprint == 0 {
+		return s, nil
+	}
+	whole, pending := s, readPart(b, topic, bucketPending, key)
+	if pending.fingerprint() != fingerprint || pending.decode(&whole, pendingLists, func(*decoder) {}) != nil {
+		return s, errPendingLost
+	}
+	return whole, nil
 }

@@ -9,6 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"go.etcd.io/bbolt"
+
 	"wayside/edge"
 )
 
@@ -150,5 +152,85 @@ func TestGroupsGather(t *testing.T) {
 	}
 	if got := texts(t, l); !slices.Equal(got, order) || len(got) != 50 || got[49] != "49" {
 		t.Errorf("stored %q, answered %q", got, order)
+	}
+}
+
+// pendingState returns a state with n delivered ranges of two entries each.
+func pendingState(n int64) edge.CursorState {
+	at := edge.Position{Ledger: 2, Entry: 1}
+	s := holes(3)
+	s.AckSets = []edge.BatchAckSet{{Position: at, Words: []uint64{5}}}
+	s.RedeliveryCounts = []edge.RedeliveryCount{{Position: at, Count: 2}}
+	for i := range n {
+		s.Delivered = append(s.Delivered, edge.EntryRange{Ledger: 2, First: 3*i + 1, Last: 3*i + 2})
+	}
+	return s
+}
+
+func saveCursor(t *testing.T, l edge.Log, name string, s edge.CursorState) {
+	t.Helper()
+	must(t, await(func(done func(error)) { l.SaveCursor(name, func() edge.CursorState { return s }, done) }))
+}
+
+func TestPendingSetIsSavedWithItsCursor(t *testing.T) {
+	for _, ranges := range []int64{1, 10_000} {
+		o := testOptions(t)
+		s := mustOpen(t, o)
+		l, want := mustLedger(t, s, "a"), pendingState(ranges)
+		before := s.Stats().Syncs
+		saveCursor(t, l, "sub", want)
+		if n := s.Stats().Syncs - before; n != 1 {
+			t.Errorf("%d ranges: the save took %d syncs, want 1", ranges, n)
+		}
+		killed := copyDir(t, o.Path)
+		must(t, s.Close())
+		for _, dir := range []string{killed, o.Path} {
+			i, err := Inspect(dir)
+			must(t, err)
+			set := PendingSet{Topic: crashName("a"), Subscription: "sub", Entries: 2 * ranges, Ranges: int(ranges), PartialBatches: 1, Redelivered: 1}
+			if got := i.Summary().Pending; !slices.Equal(got, []PendingSet{set}) {
+				t.Errorf("pending sets are %+v, want %+v", got, set)
+			}
+			must(t, i.Close())
+			if got, err := mustLedger(t, mustOpen(t, withPath(o, dir)), "a").Cursors(); err != nil || !sameState(got["sub"], want) {
+				t.Errorf("%d ranges: the state has changed: %v", ranges, err)
+			}
+		}
+	}
+}
+
+func TestLostPendingSetKeepsTheCursor(t *testing.T) {
+	o := testOptions(t)
+	s := mustOpen(t, o)
+	saveCursor(t, mustLedger(t, s, "a"), "sub", pendingState(5))
+	must(t, s.Close())
+	editMain(t, o, func(tx *bbolt.Tx) error { return corruptValue(topicBucket(tx, 1).Bucket(bucketPending), []byte("sub")) })
+	s = mustOpen(t, o)
+	got, err := mustLedger(t, s, "a").Cursors()
+	if d := s.Stats().Damage; err != nil || !sameState(got["sub"], holes(3)) || d.Metadata != 1 {
+		t.Errorf("cursors %v, damage %+v: %v", got, d, err)
+	}
+}
+
+// A stale page can put foreign buckets among the cursors. They must not block the topic.
+func TestBucketInPlaceOfACursorIsReplaced(t *testing.T) {
+	o := testOptions(t)
+	s := mustOpen(t, o)
+	mustLedger(t, s, "a")
+	must(t, s.Close())
+	editMain(t, o, func(tx *bbolt.Tx) error {
+		_, err := ensureBucket(topicBucket(tx, 1), bucketCursors, []byte("catalog"), []byte("nested"))
+		return err
+	})
+	s = mustOpen(t, o)
+	for _, name := range []string{"catalog", ""} {
+		l := mustLedger(t, s, "a")
+		saveCursor(t, l, name, holes(3))
+		s = reopened(t, s, o)
+		l = mustLedger(t, s, "a")
+		if got, err := l.Cursors(); err != nil || !sameState(got[name], holes(3)) || len(s.Stats().RecoveryNotes) > 0 {
+			t.Errorf("cursors %v, recovery notes %q: %v", got, s.Stats().RecoveryNotes, err)
+		}
+		must(t, await(l.Close))
 	}
 }

@@ -6,11 +6,14 @@ import (
 	"errors"
 	"fmt"
 	"hash/fnv"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+
+	"go.etcd.io/bbolt"
 
 	"wayside/edge"
 )
@@ -385,6 +388,51 @@ func TestIDsOutliveFiles(t *testing.T) {
 				if name == "main file" {
 					lose = func(dir string) error { return os.Remove(mainPath(t, dir)) }
 				}
+			}
+		})
+	}
+}
+
+// TestOlderFormatIsRefusedUntouched opens directories as format 3 left them. The ID file alone
+// must be enough, because a start would otherwise replace a corrupt main file.
+func TestOlderFormatIsRefusedUntouched(t *testing.T) {
+	for _, state := range []string{"intact", "corrupt main file", "empty ID file"} {
+		t.Run(state, func(t *testing.T) {
+			o := testOptions(t)
+			write := func(name string, b []byte) { must(t, os.WriteFile(filepath.Join(o.Path, name), b, 0o600)) }
+			write(lockName, nil)
+			db, err := openWritable(filepath.Join(o.Path, fileName(1)), 0)
+			must(t, err)
+			must(t, errors.Join(db.Update(func(tx *bbolt.Tx) error {
+				for _, name := range []string{"meta", "records", "values", "mirror", "large", "dead"} {
+					_, err := tx.CreateBucket([]byte(name))
+					must(t, err)
+				}
+				return putNumber(tx.Bucket([]byte("meta")), []byte("format"), 3)
+			}), db.Close()))
+			ids, note := make([]byte, 2*pageSize), []byte(nil)
+			for _, n := range []uint64{0x73646977, 1, 1001, 1} { // magic, write count, lease, main file
+				note = binary.LittleEndian.AppendUint64(note, n)
+			}
+			if state != "empty ID file" {
+				copy(ids[pageSize:], seal(note))
+			}
+			write(idsName, ids)
+			if state == "corrupt main file" {
+				write(fileName(1), make([]byte, 4*pageSize))
+			}
+
+			before := contents(t, o.Path)
+			_, openErr := Open(o)
+			_, inspectErr := Inspect(o.Path)
+			_, repairErr := Salvage(o.Path, quiet, nil)
+			for _, err := range []error{openErr, inspectErr, repairErr} {
+				if !errors.Is(err, ErrFormat) || !strings.Contains(err.Error(), "with the build that wrote it") {
+					t.Errorf("got %v, want ErrFormat with advice", err)
+				}
+			}
+			if !maps.Equal(before, contents(t, o.Path)) {
+				t.Error("the directory was changed")
 			}
 		})
 	}

@@ -10,8 +10,6 @@ import (
 // Bits of the first field of stored facts.
 const (
 	factBatch = 1 << iota
-	_
-	_
 	factEncrypted
 	factInTxn
 	factDownlink
@@ -21,11 +19,9 @@ const (
 // Tags of the fields that most entries lack. A new field gets a new tag; readers skip
 // what they do not know.
 const (
-	_ = iota + 1
-	tagChunk
+	tagChunk = iota + 1
 	tagMarker
 	tagTxn
-	_
 	tagDeliverAt
 	tagSchema
 	tagOrigin

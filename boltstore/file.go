@@ -154,7 +154,7 @@ func (f *file) besideMap(m *medium, tx *bbolt.Tx, fn func(t *treeFile) error) er
 	}
 	defer h.Close()
 	w := witness{m: m, from: onMedium{m, h}}
-	root := treeBucket{page: uint64(tx.Cursor().Bucket().Root())}
+	root := uint64(tx.Cursor().Bucket().Root())
 	return w.outcome(fn(&treeFile{f: &w, high: uint64(tx.Size() / pageSize), root: root}))
 }
 

@@ -249,7 +249,7 @@ func (g *group) settleIn(w *touch, b *bbolt.Bucket, ledger int64, main uint64) e
 	}
 	list[i].file = main
 	w.setClosed(list)
-	return putBound(b, w.topic.key, placeKey(ledger), list[i].encode())
+	return putPlace(b, w.topic.key, &list[i])
 }
 
 // partial is a topic with a ledger of which a part lies in the main file and another is

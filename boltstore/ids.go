@@ -41,7 +41,9 @@ func openIDs(dir, mediumID string, m *medium) (*ids, error) {
 		return nil, fmt.Errorf("open id file: %w", err)
 	}
 	i := &ids{file: f, home: homeOf(f, mediumID)}
-	i.read(m)
+	if err := i.read(m); err != nil {
+		return nil, errors.Join(err, f.Close())
+	}
 	i.home = i.home.or(i.last)
 	if st, err := f.Stat(); err == nil && st.Size() == 0 { // both have their place before the disk is full
 		for slot := range int64(2) { // what is written at once, newer kernels cache and dirty as one
@@ -53,16 +55,19 @@ func openIDs(dir, mediumID string, m *medium) (*ids, error) {
 	return i, nil
 }
 
-// read takes the newer of the two notes.
-func (i *ids) read(m *medium) {
+// read takes the newer of the two notes. It returns ErrFormat if one has another format.
+func (i *ids) read(m *medium) error {
 	for slot := range int64(2) {
 		var b [homeAt + homeBytes]byte
 		if _, err := m.readAt(i.file, b[:], slot*idSlot); err != nil {
 			continue
 		}
 		v, err := unseal(b[:36])
-		if err != nil || binary.LittleEndian.Uint64(v) != idMagic {
+		if err != nil || binary.LittleEndian.Uint32(v) != idMagic {
 			continue
+		}
+		if err := knownFormat(int64(binary.LittleEndian.Uint32(v[4:]))); err != nil {
+			return err
 		}
 		if turn := int64(binary.LittleEndian.Uint64(v[8:])); turn > i.turn {
 			i.turn = turn
@@ -71,11 +76,12 @@ func (i *ids) read(m *medium) {
 			i.last = decodeHome(b[homeAt : homeAt+homeBytes])
 		}
 	}
+	return nil
 }
 
 // write notes lease and main file durably.
 func (i *ids) write(end int64, main uint64) error {
-	b := binary.LittleEndian.AppendUint64(nil, idMagic)
+	b := binary.LittleEndian.AppendUint64(nil, formatNumber<<32|idMagic)
 	b = binary.LittleEndian.AppendUint64(b, uint64(i.turn+1))
 	b = binary.LittleEndian.AppendUint64(b, uint64(end))
 	b = seal(binary.LittleEndian.AppendUint64(b, main))

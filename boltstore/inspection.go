@@ -117,7 +117,10 @@ func (i *Inspection) open() error {
 		}
 		segments = segments || strings.HasSuffix(e.Name(), ".seg")
 	}
-	noted := i.readIDs()
+	noted, err := i.readIDs()
+	if err != nil {
+		return err
+	}
 	if len(files)+len(i.aside) == 0 && !segments && !noted {
 		return ErrNoStore
 	}
@@ -132,18 +135,18 @@ func (i *Inspection) open() error {
 }
 
 // readIDs reads the side file and reports whether it is there.
-func (i *Inspection) readIDs() bool {
+func (i *Inspection) readIDs() (bool, error) {
 	f, err := os.Open(filepath.Join(i.s.opts.Path, idsName))
 	if err != nil {
-		return false
+		return false, nil
 	}
 	i.s.ids.file = f
-	i.s.ids.read(nil)
+	err = i.s.ids.read(nil)
 	i.s.ids.file = nil
 	if i.s.ids.turn == 0 {
 		i.find(Finding{What: "the notes about ids cannot be read", To: idsName, Do: "nothing, the next start writes them anew"})
 	}
-	return errors.Join(f.Close()) == nil
+	return f.Close() == nil, err
 }
 
 // openMain opens the file that a start would serve, or salvage.
@@ -170,14 +173,14 @@ func (i *Inspection) openMain(files []uint64) error {
 	case err != nil:
 		i.damaged[number] = true
 		i.find(Finding{What: "the main file cannot be served", To: fmt.Sprintf("%s, %v", file.name(), err), Do: doSalvage, Mends: true})
-		if i.tree, err = openTree(f); err != nil {
+		if i.tree, err = openCorrupt(f); err != nil {
 			return nil // nothing of it can be read
 		}
 		left := rescueFactor * i.tree.high
 		i.tree.left = &left
 	default:
 		m := metas[at]
-		i.tree = &treeFile{f: f, high: m.high, root: treeBucket{page: m.root}}
+		i.tree = &treeFile{f: f, high: m.high, root: m.root}
 		if notNewest(metas, at) {
 			i.find(Finding{What: "one of the two last states of the main file is damaged, the other is served", To: file.name(), Do: doSalvage, Mends: true})
 		}
@@ -190,64 +193,30 @@ func (i *Inspection) openMain(files []uint64) error {
 	return nil
 }
 
-// number reads one of the store's numbers, 0 if it is not there.
-func (i *Inspection) number(key []byte) int64 {
-	r := rescue{t: i.tree}
-	return r.number(key)
-}
-
 func (i *Inspection) loadMeta() {
 	s := i.s
-	s.format, _ = i.tree.format()
-	s.uptimeBase = i.number(metaUptime)
-	s.settled = uint64(i.number(metaSettled))
-	s.ids.noted = i.number(metaLease)
-	b, err := i.tree.find(bucketMeta)
-	if err != nil {
-		return
-	}
-	for c := i.tree.seek(b, []byte{prefixVolume}); c.valid(); c.next() {
-		n, ok := keyNumber(c.key(), 1)
-		if !ok || c.key()[0] != prefixVolume {
-			continue
-		}
-		value, err := c.value(pageSize)
-		v := volume{}
-		if err == nil {
-			v, err = decodeVolume(n, value)
-		}
-		if err != nil {
-			v = volume{number: n, ledgers: unknownLedgers, name: fileName(n)}
-			i.find(Finding{What: "the count of a volume's ledgers is damaged", To: v.name, Do: "nothing, its file stays for good"})
-		}
-		s.volumes[n] = &v
+	meta, _ := readStoreMeta(i.tree.rootBucket().Bucket(bucketMeta)) // openMain has reported corrupt pages
+	s.format, s.uptimeBase, s.settled, s.ids.noted, s.volumes = meta.version, meta.uptime, meta.settled, meta.lease, meta.volumes
+	for _, n := range meta.corrupt {
+		i.find(Finding{What: "the count of a volume's ledgers is damaged", To: fileName(n), Do: "nothing, its file stays for good"})
 	}
 }
 
 func (i *Inspection) loadRecords() {
-	b, err := i.tree.find(bucketRecords)
-	if err != nil {
-		return
-	}
 	used := int64(0)
-	for c := i.tree.seek(b, nil); c.valid(); c.next() {
-		n, ok := keyNumber(c.key(), 0)
+	_ = forEach(i.tree.rootBucket().Bucket(bucketRecords), func(k, v []byte) { // openMain has reported corrupt pages
+		n, ok := keyNumber(k)
 		if !ok {
-			continue
+			return
 		}
-		v, err := c.value(maxRescued)
-		var name edge.TopicName
-		var rec record
-		if err == nil {
-			name, rec, err = decodeRecord(v)
-		}
+		name, rec, err := decodeRecord(v)
 		if err != nil {
 			i.find(Finding{What: "a topic's record is damaged", To: fmt.Sprintf("topic number %d", n), Do: doSalvage, Mends: true})
-			continue
+			return
 		}
 		i.s.topics[name] = &topic{key: n, name: name, rec: rec}
 		used = max(used, rec.open.span.Ledger+1)
-	}
+	})
 	i.s.ids.start(max(used, i.s.ids.noted))
 }
 
@@ -290,7 +259,7 @@ func (i *Inspection) readJournal() error {
 		return err
 	}
 	for _, text := range s.log.Damage() {
-		i.find(Finding{What: "the journal is damaged", To: text, Do: doNothing, Mends: strings.Contains(text, "head") || s.log.EndLost()})
+		i.find(Finding{What: "the journal is damaged", To: text, Do: doNothing, Mends: true})
 	}
 	for _, text := range s.remarks {
 		i.find(Finding{What: "the journal is damaged", To: text, Do: doSalvage, Mends: true})

@@ -137,7 +137,7 @@ func (g *group) recordCursor(c cursorWrite) {
 		g.record(recordBig, w, func(b []byte) []byte { return appendText(b, name) })
 		w.events = append(w.events, func(u *unsaved) { delete(u.cursors, name) })
 	default:
-		w.mark(mark{name, c.state.MarkDelete, false})
+		w.mark(mark{name, c.state.MarkDelete, len(c.value) > cursorInline})
 		g.record(recordCursor, w, func(b []byte) []byte { return appendText(appendText(b, name), c.value) })
 		w.events = append(w.events, func(u *unsaved) { u.cursor(name, c.value) })
 	}

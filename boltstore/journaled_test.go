@@ -126,12 +126,7 @@ func TestWhatIsTrimmedInTimeIsWrittenOnce(t *testing.T) {
 	s = reopened(t, s, o)
 	found := 0
 	if err := s.viewMain(func(tx *bbolt.Tx) error {
-		return tx.Bucket(topicKey(s.topics[crashName("a")].key)).ForEachBucket(func(k []byte) error {
-			if k[0] == prefixLedger {
-				found++
-			}
-			return nil
-		})
+		return forEach(topicBucket(tx, s.topics[crashName("a")].key).Bucket(bucketBlocks), func(_, _ []byte) { found++ })
 	}); err != nil {
 		t.Fatal(err)
 	}
@@ -191,10 +186,10 @@ func TestNumbersOfDeadTopicsAreNotGivenAgain(t *testing.T) {
 		t.Fatal(err)
 	}
 	err = db.Update(func(tx *bbolt.Tx) error {
-		if _, err := tx.CreateBucket(topicKey(dead)); err != nil {
+		if _, err := makeTopicBucket(tx, dead); err != nil {
 			return err
 		}
-		return tx.Bucket(bucketDead).Put(topicKey(dead), []byte{})
+		return tx.Bucket(bucketDead).Put(number(dead), []byte{})
 	})
 	if err := errors.Join(err, db.Close()); err != nil {
 		t.Fatal(err)

@@ -2,93 +2,213 @@ package boltstore
 
 import (
 	"encoding/binary"
+	"errors"
+	"fmt"
+	"slices"
 
 	"go.etcd.io/bbolt"
+	berrors "go.etcd.io/bbolt/errors"
 )
 
-// What lies where in a file. Buckets at the root:
+// formatNumber is the only on-disk format that this build reads and writes.
+const formatNumber = 4
+
+// ErrFormat reports a data directory in an unsupported on-disk format. The directory has not
+// been changed.
+var ErrFormat = errors.New("unsupported store format")
+
+// knownFormat returns ErrFormat, with advice, unless version is supported. A version of 0
+// stands for one of those that did not record their number in every file.
+func knownFormat(version int64) error {
+	if version == formatNumber {
+		return nil
+	}
+	found := "an older format"
+	if version != 0 {
+		found = fmt.Sprint("format ", version)
+	}
+	return fmt.Errorf("%w: found %s, this build needs format %d; drain the data directory with the build that wrote it, then start with an empty one", ErrFormat, found, formatNumber)
+}
+
+// Top-level buckets. Numbers in keys are 8 bytes, big endian, so that they sort.
 //
-//	meta     format, ids, uptime, the list of volumes (meta.go)
-//	records  topic number → record
-//	values   small values of the broker by key (values.go)
-//	mirror   a second copy of values (mirror.go)
-//	large    those above a page, each in a bucket of its own
-//	dead     what was crossed off and still takes pages (sweep.go)
-//	t‹n›     topic number n
-//
-// and in a topic's bucket:
-//
-//	c        cursors (cursorstore.go)
-//	e‹id›    ledger: one bucket per chunk under its first entry's id, its value under "v"
-//	h‹id›    closed ledger: the number of acknowledged entries that were deleted from it (loss.go)
-//	k‹id›    ledger: the number of its entries that were reported as lost (loss.go)
-//	l‹id›    closed ledger: its place
-//	p        properties, under "v"
-//	q        producer name → sequence
-//	r        a second copy of the topic's record
-//
-// Numbers in keys are big endian, so that they sort.
+// The redundant copies are siblings rather than children of one bucket, so that no single
+// page leads to both.
 var (
-	bucketMeta      = []byte("meta")
-	bucketRecords   = []byte("records")
-	bucketValues    = []byte("values")
-	bucketMirror    = []byte("mirror")
-	keyRecord       = []byte("r")
-	bucketLarge     = []byte("large")
-	bucketDead      = []byte("dead")
-	bucketCursors   = []byte("c")
-	bucketProps     = []byte("p")
-	bucketSequences = []byte("q")
-	keyValue        = []byte("v")
+	bucketMeta    = []byte("meta")           // store-wide values, under the keys below
+	bucketValues  = []byte("catalog")        // key → value of edge.KV
+	bucketMirror  = []byte("catalog-mirror") // a second copy of catalog
+	bucketLarge   = []byte("catalog-large")  // key/value: catalog values above 1 KiB
+	bucketTopics  = []byte("topics")         // topic number → the topic's bucket
+	bucketRecords = []byte("topic-meta")     // topic number → topic metadata
+	bucketDead    = []byte("deleted")        // topic number [ledger ID] → nothing: buckets to purge
 )
 
+// rootBuckets lists the buckets of every data file.
+var rootBuckets = [][]byte{bucketMeta, bucketValues, bucketMirror, bucketLarge, bucketTopics, bucketRecords, bucketDead}
+
+// Keys in the meta bucket.
+var (
+	metaFormat   = []byte("format")             // the on-disk format
+	metaLease    = []byte("ledger-id-lease")    // ledger IDs below it may have been used
+	metaUptime   = []byte("uptime")             // seconds that brokers have run on this store
+	metaSettled  = []byte("checkpoint")         // last journal record whose state is in this file
+	metaRebirth  = []byte("renew-incarnations") // present until all topics have new incarnation IDs
+	prefixVolume = []byte("volume/")            // followed by a file number → volume metadata
+)
+
+// Contents of topics/<n>.
+var (
+	keyRecord       = []byte("meta")       // a second copy of the topic metadata
+	bucketLedgers   = []byte("ledgers")    // ledger ID → metadata of a closed ledger
+	bucketBlocks    = []byte("blocks")     // ledger ID/first entry ID/value → block of entries
+	bucketCursors   = []byte("cursors")    // subscription → mark-delete position, acknowledged ranges
+	bucketPending   = []byte("pending")    // subscription → delivered ranges, ack sets, redelivery counts
+	bucketSequences = []byte("producers")  // producer name → deduplication state
+	bucketProps     = []byte("properties") // value → the topic's properties
+)
+
+// topicSubBuckets lists the buckets that every topic has. The blocks bucket is created on demand.
+var topicSubBuckets = [][]byte{bucketLedgers, bucketCursors, bucketPending, bucketSequences, bucketProps}
+
+// Suffixes of keys in the ledgers bucket, after the ledger ID.
 const (
-	prefixTopic     = 't'
-	prefixLedger    = 'e'
-	prefixReclaimed = 'h'
-	prefixLost      = 'k'
-	prefixPlace     = 'l'
+	suffixLost      = ".lost"      // entries that have been reported as lost
+	suffixReclaimed = ".reclaimed" // acknowledged entries that were deleted to free space
+)
+
+var (
+	// keyValue is the only key of a bucket that holds a single value. bbolt rewrites a whole
+	// leaf when one of its values changes, so a large value gets a bucket of its own.
+	keyValue = []byte("value")
+	// keyHead holds the header of a cursor or pending set that is split into pages.
+	keyHead = []byte("head")
 )
 
 // appendFill packs buckets whose keys only rise.
 const appendFill = 1.0
 
+// number returns the key for a topic number, a file number or an entry ID.
 func number(n uint64) []byte { return binary.BigEndian.AppendUint64(nil, n) }
 
-func numberKey(prefix byte, n uint64) []byte {
-	return binary.BigEndian.AppendUint64(append(make([]byte, 0, 9), prefix), n)
-}
+// ledgerKey returns the key of a ledger in the ledgers and blocks buckets.
+func ledgerKey(id int64) []byte { return number(uint64(id)) }
 
-func topicKey(n uint64) []byte { return numberKey(prefixTopic, n) }
+func lostKey(id int64) []byte { return append(ledgerKey(id), suffixLost...) }
 
-func ledgerKey(id int64) []byte { return numberKey(prefixLedger, uint64(id)) }
+func reclaimedKey(id int64) []byte { return append(ledgerKey(id), suffixReclaimed...) }
 
-func placeKey(id int64) []byte { return numberKey(prefixPlace, uint64(id)) }
+func volumeKey(n uint64) []byte { return slices.Concat(prefixVolume, number(n)) }
 
-func lostKey(id int64) []byte { return numberKey(prefixLost, uint64(id)) }
-
-func reclaimedKey(id int64) []byte { return numberKey(prefixReclaimed, uint64(id)) }
-
-// keyNumber reads the number behind a key's prefix of n bytes.
-func keyNumber(key []byte, n int) (uint64, bool) {
-	if len(key) != n+8 {
+// keyNumber is the inverse of number.
+func keyNumber(key []byte) (uint64, bool) {
+	if len(key) != 8 {
 		return 0, false
 	}
-	return binary.BigEndian.Uint64(key[n:]), true
+	return binary.BigEndian.Uint64(key), true
 }
 
-// eachNumbered visits the keys of a bucket that are a prefix and a number, in order,
-// values of nested buckets being nil.
-func eachNumbered(b *bbolt.Bucket, prefix byte, visit func(n uint64, value []byte) error) error {
-	c := b.Cursor()
-	for k, v := c.Seek([]byte{prefix}); len(k) > 0 && k[0] == prefix; k, v = c.Next() {
-		n, ok := keyNumber(k, 1)
-		if !ok {
-			continue
-		}
-		if err := visit(n, v); err != nil {
-			return err
+// bucketReader is the read-only API that a bbolt bucket shares with a bucket that is read
+// without a memory map. It lets the running store and the offline tools use the same loaders.
+type bucketReader[B any] interface {
+	comparable
+	Get(key []byte) []byte
+	Bucket(key []byte) B
+	ForEach(fn func(k, v []byte) error) error
+}
+
+// lookupBucket returns the bucket at a path below b, or nil if b or a bucket on the path is nil.
+func lookupBucket[B bucketReader[B]](b B, path ...[]byte) B {
+	var none B
+	for _, key := range path {
+		if b != none {
+			b = b.Bucket(key)
 		}
 	}
-	return nil
+	return b
+}
+
+// getValue is like b.Get, but treats a nil bucket as empty.
+func getValue[B bucketReader[B]](b B, key []byte) []byte {
+	var none B
+	if b == none {
+		return nil
+	}
+	return b.Get(key)
+}
+
+// forEach is like b.ForEach, but treats a nil bucket as empty.
+func forEach[B bucketReader[B]](b B, fn func(k, v []byte)) error {
+	var none B
+	if b == none {
+		return nil
+	}
+	return b.ForEach(func(k, v []byte) error {
+		fn(k, v)
+		return nil
+	})
+}
+
+// rootBucket returns the bucket that holds the top-level buckets of tx.
+func rootBucket(tx *bbolt.Tx) *bbolt.Bucket { return tx.Cursor().Bucket() }
+
+// topicBucket returns the bucket of topic n, or nil.
+func topicBucket(tx *bbolt.Tx, n uint64) *bbolt.Bucket {
+	return lookupBucket(tx.Bucket(bucketTopics), number(n))
+}
+
+// ensureBucket returns the bucket at a path below b, and creates what is missing of the path.
+// It replaces a value that corruption has left in place of a bucket.
+func ensureBucket(b *bbolt.Bucket, path ...[]byte) (*bbolt.Bucket, error) {
+	for _, key := range path {
+		next, err := b.CreateBucketIfNotExists(key)
+		if errors.Is(err, berrors.ErrIncompatibleValue) {
+			if err = b.Delete(key); err == nil {
+				next, err = b.CreateBucket(key)
+			}
+		}
+		if err != nil {
+			return nil, err
+		}
+		b = next
+	}
+	return b, nil
+}
+
+// deleteKey deletes a value or a nested bucket. b may be nil.
+func deleteKey(b *bbolt.Bucket, key []byte) error {
+	switch {
+	case b == nil:
+		return nil
+	case b.Bucket(key) != nil:
+		return b.DeleteBucket(key)
+	}
+	return b.Delete(key)
+}
+
+// makeTopicBucket creates what is missing of the bucket of topic n.
+func makeTopicBucket(tx *bbolt.Tx, n uint64) (*bbolt.Bucket, error) {
+	b, err := ensureBucket(rootBucket(tx), bucketTopics, number(n))
+	for _, key := range topicSubBuckets {
+		if err == nil {
+			_, err = ensureBucket(b, key)
+		}
+	}
+	return b, err
+}
+
+// unshareTopics makes tx rewrite the first page of the topics bucket, through which all topics
+// are reached. The two states of a bbolt file then never share that page, so the older state
+// can be served if the page is corrupt.
+func unshareTopics(tx *bbolt.Tx) error {
+	b := tx.Bucket(bucketTopics)
+	if b == nil {
+		return fmt.Errorf("no topics bucket: %w", errDamaged)
+	}
+	return b.SetSequence(uint64(tx.ID()))
+}
+
+// blocksPath returns the path from the root to the bucket with the blocks of a ledger.
+func blocksPath(topic uint64, ledger int64) [][]byte {
+	return [][]byte{bucketTopics, number(topic), bucketBlocks, ledgerKey(ledger)}
 }

@@ -43,7 +43,7 @@ func (v *view) place(i int) place { return place{v.spans.Closed[i], v.where[i]} 
 type mark struct {
 	name  string
 	at    edge.Position
-	large bool // its state is paged
+	large bool // its state is too large to be written with every commit
 }
 
 // Ledgers implements edge.Log.

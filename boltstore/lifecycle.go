@@ -93,6 +93,9 @@ func (g *group) create(op *openOp) error {
 	}
 	t := &topic{key: s.nextTopic, name: op.name}
 	s.nextTopic++
+	if topicBucket(g.tx, t.key) != nil {
+		return fmt.Errorf("topic number %d is in use: %w", t.key, errDamaged)
+	}
 	if _, err := makeTopicBucket(g.tx, t.key); err != nil {
 		return err
 	}
@@ -152,7 +155,7 @@ func (g *group) load(t *topic) (*ledger, error) {
 	if err := g.saveTopic(t); err != nil {
 		return nil, err
 	}
-	closed, err := closedPlaces(b, t.key)
+	closed, _, err := readPlaces(b, t.key)
 	if err != nil {
 		return nil, err
 	}
@@ -182,9 +185,14 @@ func (s *Store) loadLedger(t *topic) (*ledger, error) {
 // closedPlacesOf lists the closed ledgers of t, including those that only the journal knows.
 func (s *Store) closedPlacesOf(t *topic) (closed []place, err error) {
 	err = s.viewTopic(t, func(b *bbolt.Bucket) error {
-		closed, err = closedPlaces(b, t.key)
+		closed, _, err = readPlaces(b, t.key)
 		return err
 	})
+	return s.appendUnsavedPlaces(closed, t), err
+}
+
+// appendUnsavedPlaces appends the closed ledgers of t that only the journal knows.
+func (s *Store) appendUnsavedPlaces(closed []place, t *topic) []place {
 	if u := s.unsaved[t]; u != nil {
 		for _, p := range u.closed {
 			if t.rec.floor.Less(p.span.End()) {
@@ -192,7 +200,7 @@ func (s *Store) closedPlacesOf(t *topic) (closed []place, err error) {
 			}
 		}
 	}
-	return closed, err
+	return closed
 }
 
 // openReadOnly completes op without a commit, after its group has failed with cause. An
@@ -211,18 +219,6 @@ func (op *openOp) openReadOnly(cause error) error {
 	defer s.topicsMu.Unlock()
 	op.led, t.led = led, led
 	return nil
-}
-
-// closedPlaces reads the list of closed ledgers. One that is damaged is left out: its
-// entries are lost.
-func closedPlaces(b *bbolt.Bucket, topic uint64) (list []place, err error) {
-	err = eachNumbered(b, prefixPlace, func(id uint64, v []byte) error {
-		if p, err := decodePlace(unbind(topic, placeKey(int64(id)), v)); err == nil {
-			list = append(list, p)
-		}
-		return nil
-	})
-	return list, err
 }
 
 // closeOp lets an open ledger go, behind its last dirty cursors.
@@ -303,11 +299,11 @@ func (op *deleteOp) apply(g *group) error {
 		return err
 	}
 	if t.bad == nil { // without this, recovery could restore the topic
-		if err := g.tx.Bucket(topicKey(t.key)).Delete(keyRecord); err != nil {
+		if err := topicBucket(g.tx, t.key).Delete(keyRecord); err != nil {
 			return err
 		}
 	}
-	return g.bury(topicKey(t.key))
+	return g.bury(number(t.key))
 }
 
 // allPlaces lists a topic's ledgers with the open one. A damaged topic's are not
@@ -320,6 +316,6 @@ func (g *group) allPlaces(w *touch) ([]place, error) {
 	if err != nil {
 		return nil, err
 	}
-	places, err := closedPlaces(b, w.topic.key)
+	places, _, err := readPlaces(b, w.topic.key)
 	return append(places, w.rec.open), err
 }

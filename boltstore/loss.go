@@ -268,7 +268,7 @@ func (op *lossOp) apply(g *group) error {
 
 // getAmount reads an amount from a topic's bucket. One that is missing or corrupt is zero.
 func getAmount(b *bbolt.Bucket, topic uint64, key []byte) amount {
-	v, err := unseal(unbind(topic, key, b.Get(key)))
+	v, err := unseal(unbind(topic, key, getValue(b.Bucket(bucketLedgers), key)))
 	if err != nil {
 		return amount{}
 	}
@@ -277,7 +277,11 @@ func getAmount(b *bbolt.Bucket, topic uint64, key []byte) amount {
 }
 
 func putAmount(b *bbolt.Bucket, topic uint64, key []byte, a amount) error {
-	return putBound(b, topic, key, seal(binary.AppendVarint(binary.AppendVarint(nil, a.entries), a.messages)))
+	ledgers, err := ensureBucket(b, bucketLedgers)
+	if err != nil {
+		return err
+	}
+	return putBound(ledgers, topic, key, seal(binary.AppendVarint(binary.AppendVarint(nil, a.entries), a.messages)))
 }
 
 func (a amount) plus(b amount) amount  { return amount{a.entries + b.entries, a.messages + b.messages} }

@@ -37,7 +37,7 @@ func (s *Store) writeMain(temp string, fill func(db *bbolt.DB) error) error {
 	}
 	db.NoSync = true // one sync at the end makes all of it durable
 	err = db.Update(func(tx *bbolt.Tx) error {
-		for _, name := range [][]byte{bucketMeta, bucketRecords, bucketValues, bucketMirror, bucketLarge, bucketDead} {
+		for _, name := range rootBuckets {
 			if _, err := tx.CreateBucket(name); err != nil {
 				return err
 			}
@@ -175,23 +175,12 @@ func (s *Store) openGrower(f *file) error {
 
 // loadMain reads the store's numbers, its volumes and the records of all topics.
 func (s *Store) loadMain(tx *bbolt.Tx) error {
-	meta := tx.Bucket(bucketMeta)
-	s.uptimeBase = getNumber(meta, metaUptime)
-	s.uptimeNoted = s.uptimeBase
-	s.ids.noted = getNumber(meta, metaLease)
-	s.settled = uint64(getNumber(meta, metaSettled))
-	s.reborn = meta.Get(metaRebirth) == nil
-	err := eachNumbered(meta, prefixVolume, func(number uint64, value []byte) error {
-		v, err := decodeVolume(number, value)
-		if err != nil {
-			v = volume{number: number, ledgers: unknownLedgers, name: fileName(number)}
-		}
-		s.volumes[number] = &v
-		return nil
-	})
+	meta, err := readStoreMeta(tx.Bucket(bucketMeta))
 	if err != nil {
 		return err
 	}
+	s.uptimeBase, s.uptimeNoted = meta.uptime, meta.uptime
+	s.ids.noted, s.settled, s.reborn, s.volumes = meta.lease, meta.settled, !meta.renew, meta.volumes
 	if err := s.loadDead(tx); err != nil {
 		return err
 	}
@@ -203,7 +192,7 @@ func (s *Store) loadMain(tx *bbolt.Tx) error {
 func (s *Store) loadDead(tx *bbolt.Tx) error {
 	return tx.Bucket(bucketDead).ForEach(func(path, _ []byte) error {
 		s.sweeping = true
-		if n, ok := keyNumber(path[:min(len(path), len(topicKey(0)))], 1); ok {
+		if n, ok := keyNumber(path[:min(len(path), 8)]); ok {
 			s.nextTopic = max(s.nextTopic, n+1)
 		}
 		return nil

@@ -1,30 +1,15 @@
 package boltstore
 
 import (
+	"bytes"
 	"encoding/binary"
 	"fmt"
 
 	"go.etcd.io/bbolt"
 )
 
-// The meta bucket holds numbers of the store as a whole, under these keys, and under
-// 'v' and a file's number what is known of a volume.
-var (
-	metaFormat  = []byte("format")  // formatNumber
-	metaLease   = []byte("lease")   // ledger ids below it may have been used
-	metaUptime  = []byte("uptime")  // seconds that brokers have run on this store
-	metaRebirth = []byte("rebirth") // set while topics are given new birth ids
-)
-
-const (
-	prefixVolume = 'v'
-
-	// formatNumber is the only layout that this version reads and writes.
-	formatNumber = 3
-
-	// uptimeStep is how often the uptime is written at most, seconds.
-	uptimeStep = 60
-)
+// uptimeStep is how often the uptime is written at most, seconds.
+const uptimeStep = 60
 
 // volume is a read-only file that holds ledgers.
 type volume struct {
@@ -56,13 +41,49 @@ func putNumber(b *bbolt.Bucket, key []byte, n int64) error {
 	return b.Put(key, seal(binary.AppendVarint(nil, n)))
 }
 
-// getNumber reads a number; one that is not there, or is damaged, is 0.
-func getNumber(b *bbolt.Bucket, key []byte) int64 {
-	n, err := decodeNumber(b.Get(key))
+// getNumber reads a number. One that is missing or corrupt is 0.
+func getNumber[B bucketReader[B]](b B, key []byte) int64 {
+	n, err := decodeNumber(getValue(b, key))
 	if err != nil {
 		return 0
 	}
 	return n
+}
+
+// storeMeta is the content of the meta bucket.
+type storeMeta struct {
+	version int64
+	lease   int64  // ledger IDs below it may have been used
+	uptime  int64  // in seconds
+	settled uint64 // last journal record whose state is in the file
+	renew   bool   // all topics need new incarnation IDs
+	volumes map[uint64]*volume
+	corrupt []uint64 // volumes whose metadata is corrupt; they count as holding unknownLedgers
+}
+
+// readStoreMeta reads the meta bucket, which may be nil. Missing and corrupt numbers are 0.
+func readStoreMeta[B bucketReader[B]](b B) (storeMeta, error) {
+	m := storeMeta{
+		version: getNumber(b, metaFormat),
+		lease:   getNumber(b, metaLease),
+		uptime:  getNumber(b, metaUptime),
+		settled: uint64(getNumber(b, metaSettled)),
+		renew:   getValue(b, metaRebirth) != nil,
+		volumes: map[uint64]*volume{},
+	}
+	err := forEach(b, func(k, value []byte) {
+		k, isVolume := bytes.CutPrefix(k, prefixVolume)
+		n, ok := keyNumber(k)
+		if !isVolume || !ok {
+			return
+		}
+		v, err := decodeVolume(n, value)
+		if err != nil {
+			v, m.corrupt = volume{number: n, ledgers: unknownLedgers, name: fileName(n)}, append(m.corrupt, n)
+		}
+		m.volumes[n] = &v
+	})
+	return m, err
 }
 
 func decodeNumber(v []byte) (int64, error) {

@@ -14,7 +14,7 @@ import (
 
 // putValue writes a sealed value and its copy, or deletes both if sealed is nil.
 func putValue(tx *bbolt.Tx, key, sealed []byte) error {
-	mirror, err := ensureBucket(tx.Cursor().Bucket(), bucketMirror)
+	mirror, err := ensureBucket(rootBucket(tx), bucketMirror)
 	if err != nil {
 		return err
 	}
@@ -42,7 +42,7 @@ func (s *Store) repairValues() error {
 	var restorable []string
 	err := s.change(func(g *group) error {
 		values := g.tx.Bucket(bucketValues)
-		mirror, err := ensureBucket(g.tx.Cursor().Bucket(), bucketMirror)
+		mirror, err := ensureBucket(rootBucket(g.tx), bucketMirror)
 		if err != nil {
 			return err
 		}
@@ -87,7 +87,7 @@ func (s *Store) noteLostValues(tx *bbolt.Tx, restorable []string) error {
 		}
 	}
 	return values.ForEach(func(k, v []byte) error {
-		if _, err := readValue(tx, k, v); err != nil {
+		if _, err := readValue(rootBucket(tx), k, v); err != nil {
 			note(string(k))
 		}
 		return nil

@@ -28,7 +28,7 @@ func editMain(t *testing.T, o Options, change func(tx *bbolt.Tx) error) {
 // topicBuckets are those of the topics of template, in order of their creation.
 func topicBuckets(tx *bbolt.Tx) (list []*bbolt.Bucket) {
 	for n := range uint64(3) {
-		list = append(list, tx.Bucket(topicKey(n+1)))
+		list = append(list, topicBucket(tx, n+1))
 	}
 	return list
 }
@@ -98,7 +98,7 @@ func TestAValueWhereABucketWas(t *testing.T) {
 	}
 	o.Path = copyDir(t, o.Path) // as a crash leaves it: the start has something to save
 	editMain(t, o, func(tx *bbolt.Tx) error {
-		b := tx.Bucket(topicKey(1))
+		b := topicBucket(tx, 1)
 		if err := b.DeleteBucket(bucketCursors); err != nil {
 			return err
 		}
@@ -123,7 +123,7 @@ func TestAVolumeThatIsNotListed(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	editMain(t, o, func(tx *bbolt.Tx) error { return tx.Bucket(bucketMeta).Delete(numberKey(prefixVolume, 1)) })
+	editMain(t, o, func(tx *bbolt.Tx) error { return tx.Bucket(bucketMeta).Delete(volumeKey(1)) })
 	missing, named, err := small.open(o.Path)
 	if err != nil || missing > 0 || len(named) == 0 {
 		t.Errorf("%d entries are missing, named %q: %v", missing, named, err)

@@ -139,7 +139,7 @@ func (s *Store) moveChunks(m *mover) error {
 		if err != nil {
 			return err
 		}
-		if b.Get(placeKey(m.id)) == nil {
+		if getValue(b.Bucket(bucketLedgers), ledgerKey(m.id)) == nil {
 			done = true // trimmed meanwhile
 			return nil
 		}
@@ -207,7 +207,7 @@ func (s *Store) readChunks(m *mover) (chunks []storedChunk, next int64, dead amo
 }
 
 func putChunks(topic *bbolt.Bucket, id int64, chunks []storedChunk) error {
-	led, err := ensureBucket(topic, ledgerKey(id))
+	led, err := ensureBucket(topic, bucketBlocks, ledgerKey(id))
 	if err != nil {
 		return err
 	}
@@ -246,7 +246,7 @@ func (g *group) relocate(t *topic, id int64) error {
 		if err != nil {
 			return err
 		}
-		if err := putBound(b, t.key, placeKey(id), p.encode()); err != nil {
+		if err := putPlace(b, t.key, p); err != nil {
 			return err
 		}
 	}

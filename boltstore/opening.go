@@ -93,11 +93,12 @@ type directory struct {
 // openFiles brings a main file into service: the newest that can be served. Files
 // that cannot are set aside, and topics salvaged from them.
 func (s *Store) openFiles() (err error) {
-	dir, err := s.listFiles()
-	if err != nil {
+	// The ID file comes first: it has the format number, and nothing has been changed yet.
+	if s.ids, err = openIDs(s.opts.Path, s.opts.Medium, s.medium); err != nil {
 		return err
 	}
-	if s.ids, err = openIDs(s.opts.Path, s.opts.Medium, s.medium); err != nil {
+	dir, err := s.listFiles()
+	if err != nil {
 		return err
 	}
 	dir.next = max(dir.next, s.ids.main+1)

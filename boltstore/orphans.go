@@ -38,11 +38,11 @@ type orphanIndex struct {
 
 // of returns the orphans of a ledger. reachable walks its other chunks. The first call blocks
 // while it scans the file. Nothing is cached if w reports a transient read error.
-func (x *orphanIndex) of(id int64, reachable *plainChunks, w *witness) []orphan {
+func (x *orphanIndex) of(t *treeFile, id int64, reachable *plainChunks, w *witness) []orphan {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if !x.scanned {
-		all := scanOrphans(reachable.t, w)
+		all := scanOrphans(t, w)
 		if w.unread != nil {
 			return nil
 		}
@@ -95,7 +95,7 @@ func attribute(all []orphan, id int64, reachable *plainChunks) []orphan {
 // scanOrphans returns the chunks in the unreachable pages of a file, free pages included.
 func scanOrphans(t *treeFile, w *witness) (all []orphan) {
 	pages := checker{f: t.f, high: t.high, visited: make([]uint64, t.high/64+1)}
-	pages.markReachable(t.root.page, 0)
+	pages.markReachable(t.root, 0)
 	seen := map[orphan]bool{} // free pages hold many copies of a leaf
 	for id := uint64(2); id < t.high && w.unread == nil; id++ {
 		if pages.visited[id/64]&(1<<(id%64)) != 0 {
@@ -105,7 +105,7 @@ func scanOrphans(t *treeFile, w *witness) (all []orphan) {
 		if err != nil || p.flags != flagLeaf {
 			continue
 		}
-		src := plainChunks{t: t, cur: &treeCursor{t: t, stack: []treeLevel{{page: p}}}}
+		src := plainChunks{cur: &treeCursor{t: t, stack: []treeLevel{{page: p}}}}
 		for i := 0; i < p.count && len(all) < maxOrphans; i++ {
 			src.cur.stack[0].i = i
 			o := orphan{first: -1, keyed: src.cur.isBucket()}
@@ -176,6 +176,7 @@ func undoChecksum(sum uint32, b []byte) uint32 {
 // volumeChunks walks a ledger in a read-only file. From the first damaged page on, it merges
 // the ledger's orphans with the chunks that are reachable.
 type volumeChunks struct {
+	t       *treeFile
 	tree    plainChunks
 	load    func() []orphan // nil once it has been called
 	orphans []orphan
@@ -183,10 +184,10 @@ type volumeChunks struct {
 }
 
 // viewVolume runs fn on the chunks of a ledger in a read-only file.
-func (f *file) viewVolume(t *treeFile, w *witness, topic []byte, id int64, fn func(src chunkSource) error) error {
-	ledger, err := t.find(topic, ledgerKey(id))
-	v := &volumeChunks{tree: plainChunks{t: t, ledger: ledger}}
-	v.load = func() []orphan { return f.orphans.of(id, &plainChunks{t: t, ledger: ledger}, w) }
+func (f *file) viewVolume(t *treeFile, w *witness, topic uint64, id int64, fn func(src chunkSource) error) error {
+	ledger, err := t.find(blocksPath(topic, id)...)
+	v := &volumeChunks{t: t, tree: plainChunks{ledger: ledger}}
+	v.load = func() []orphan { return f.orphans.of(t, id, &plainChunks{ledger: ledger}, w) }
 	if v.loadIfDamaged(); err != nil && len(v.orphans) == 0 {
 		return err
 	}
@@ -195,7 +196,7 @@ func (f *file) viewVolume(t *treeFile, w *witness, topic []byte, id int64, fn fu
 
 // loadIfDamaged loads the orphans once a page has been unreadable, and reports whether it just did.
 func (v *volumeChunks) loadIfDamaged() bool {
-	if v.load == nil || !v.tree.t.metDamage {
+	if v.load == nil || !v.t.metDamage {
 		return false
 	}
 	v.orphans, v.load = v.load(), nil
@@ -213,7 +214,7 @@ func (v *volumeChunks) key() (first int64, ok bool) {
 	if !v.tree.cur.valid() {
 		return 0, false
 	}
-	n, _ := keyNumber(v.tree.cur.key(), 0)
+	n, _ := keyNumber(v.tree.cur.key())
 	return int64(n), true
 }
 
@@ -248,13 +249,13 @@ func (v *volumeChunks) at() (int64, chunkValue, bool) {
 	if !v.atOrphan() {
 		return v.tree.at()
 	}
-	o, t := v.orphans[v.i], v.tree.t
+	o, t := v.orphans[v.i], v.t
 	if o.keyed {
-		leaf := plainChunks{t: t, cur: t.seek(treeBucket{page: o.page}, number(uint64(o.first)))}
+		leaf := plainChunks{cur: t.bucketAt(o.page).seek(number(uint64(o.first)))}
 		if _, value, ok := leaf.at(); ok {
 			return o.first, value, true
 		}
-	} else if c := t.seek(treeBucket{page: o.page}, keyValue); c.valid() {
+	} else if c := t.bucketAt(o.page).seek(keyValue); c.valid() {
 		return o.first, plainValue{c}, true
 	}
 	return o.first, mapped(nil), true

@@ -27,10 +27,13 @@ func TestDamagedIndexPageLosesNoEntries(t *testing.T) {
 	}
 	must(t, s.Close())
 	drainJournal(t, o)
-	var topicPage, branch uint64
+	var topicsPage, topicPage, blocksPage, branch uint64
 	editMain(t, o, func(tx *bbolt.Tx) error {
-		b := tx.Bucket(topicKey(1))
-		topicPage, branch = uint64(b.Root()), uint64(b.Bucket(firstKey(b, prefixLedger)).Root())
+		must(t, unshareTopics(tx)) // as every commit of the store does
+		b := topicBucket(tx, 1)
+		blocks := b.Bucket(bucketBlocks)
+		topicsPage, topicPage = uint64(tx.Bucket(bucketTopics).Root()), uint64(b.Root())
+		blocksPage, branch = uint64(blocks.Root()), uint64(blocks.Bucket(firstKey(blocks)).Root())
 		return nil
 	})
 	file, err := os.ReadFile(mainPath(t, o.Path))
@@ -39,7 +42,7 @@ func TestDamagedIndexPageLosesNoEntries(t *testing.T) {
 	if err != nil || p.flags != flagBranch || p.count < 2 {
 		t.Fatalf("the ledger's root has flags %d and %d elements: %v", p.flags, p.count, err)
 	}
-	pages := map[string]uint64{"topic": topicPage, "branch": branch}
+	pages := map[string]uint64{"topics": topicsPage, "topic": topicPage, "blocks": blocksPage, "branch": branch}
 	for i := range p.count {
 		_, _, _, _, pages[fmt.Sprint("leaf ", i)] = p.element(i)
 	}

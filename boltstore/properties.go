@@ -51,16 +51,7 @@ func (op *propertiesOp) apply(g *group) error {
 // Properties implements edge.Log.
 func (l *ledger) Properties() (value []byte, err error) {
 	err = l.store.viewTopic(l.topic, func(b *bbolt.Bucket) error {
-		p := b.Bucket(bucketProps)
-		if p == nil {
-			return nil
-		}
-		k, sealed := p.Cursor().First()
-		if k == nil {
-			return nil
-		}
-		raw, err := unseal(unbind(l.topic.key, keyValue, sealed))
-		value = slices.Clone(raw)
+		value, err = readProperties(b, l.topic.key)
 		return err
 	})
 	if err = l.store.medium.weigh(err); errors.Is(err, errDamaged) {
@@ -70,4 +61,20 @@ func (l *ledger) Properties() (value []byte, err error) {
 		return nil, fmt.Errorf("properties of %s: %w", l.topic.name, err)
 	}
 	return value, nil
+}
+
+// readProperties returns the properties in the bucket of a topic, or nil if there are none. It
+// finds them under a corrupt key too.
+func readProperties[B bucketReader[B]](b B, topic uint64) ([]byte, error) {
+	var sealed []byte
+	found := false
+	err := forEach(lookupBucket(b, bucketProps), func(_, v []byte) {
+		if !found {
+			sealed, found = v, true
+		}
+	})
+	if !found {
+		return nil, err
+	}
+	return unseal(unbind(topic, keyValue, sealed))
 }

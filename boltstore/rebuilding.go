@@ -223,11 +223,11 @@ func (s *Store) makeTold(batch []*toldTopic) error {
 }
 
 func (s *Store) putTold(tx *bbolt.Tx, t *toldTopic) error {
-	if b := tx.Bucket(topicKey(t.key)); b != nil { // only the record was lost
-		places, err := closedPlaces(b, t.key)
+	if b := topicBucket(tx, t.key); b != nil { // only the record was lost
+		places, _, err := readPlaces(b, t.key)
 		for _, p := range slices.Backward(places) {
 			if p.span.Ledger >= t.rec.open.span.Ledger {
-				err = errors.Join(err, b.Delete(placeKey(p.span.Ledger))) // the replay adds it again
+				err = errors.Join(err, deleteKey(b.Bucket(bucketLedgers), ledgerKey(p.span.Ledger))) // the replay adds it again
 			} else {
 				t.rec.closed, t.rec.first, t.rec.tail = t.rec.closed+1, p.before(), edge.Max(t.rec.tail, p.span.End())
 			}
@@ -241,23 +241,9 @@ func (s *Store) putTold(tx *bbolt.Tx, t *toldTopic) error {
 		return err
 	}
 	for _, m := range t.marks {
-		if _, err := putCursor(tx.Bucket(topicKey(t.key)).Bucket(bucketCursors), t.key, m.name, &edge.CursorState{MarkDelete: m.at}); err != nil {
+		if err := putCursor(topicBucket(tx, t.key), t.key, m.name, &edge.CursorState{MarkDelete: m.at}); err != nil {
 			return err
 		}
 	}
 	return nil
-}
-
-// makeTopicBucket makes the bucket of a topic with all that lies in it.
-func makeTopicBucket(tx *bbolt.Tx, key uint64) (*bbolt.Bucket, error) {
-	b, err := tx.CreateBucket(topicKey(key))
-	if err != nil {
-		return nil, err
-	}
-	for _, sub := range [][]byte{bucketCursors, bucketSequences, bucketProps} {
-		if _, serr := b.CreateBucket(sub); serr != nil {
-			err = errors.Join(err, serr)
-		}
-	}
-	return b, err
 }

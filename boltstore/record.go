@@ -4,6 +4,8 @@ import (
 	"encoding/binary"
 	"fmt"
 
+	"go.etcd.io/bbolt"
+
 	"wayside/edge"
 )
 
@@ -153,4 +155,29 @@ func decodePlace(v []byte) (place, error) {
 		return place{}, fmt.Errorf("ledger: %w", err)
 	}
 	return p, nil
+}
+
+// readPlaces reads the closed ledgers from the bucket of a topic. It leaves out those whose
+// metadata is corrupt, and returns their number.
+func readPlaces[B bucketReader[B]](b B, topic uint64) (list []place, corrupt int, err error) {
+	err = forEach(lookupBucket(b, bucketLedgers), func(k, v []byte) {
+		if _, ok := keyNumber(k); !ok {
+			return
+		}
+		if p, err := decodePlace(unbind(topic, k, v)); err == nil {
+			list = append(list, p)
+		} else {
+			corrupt++
+		}
+	})
+	return list, corrupt, err
+}
+
+// putPlace writes the metadata of a closed ledger into the bucket of a topic.
+func putPlace(b *bbolt.Bucket, topic uint64, p *place) error {
+	ledgers, err := ensureBucket(b, bucketLedgers)
+	if err != nil {
+		return err
+	}
+	return putBound(ledgers, topic, ledgerKey(p.span.Ledger), p.encode())
 }

@@ -7,7 +7,6 @@ import (
 	"slices"
 
 	"go.etcd.io/bbolt"
-	berrors "go.etcd.io/bbolt/errors"
 
 	"wayside/edge"
 )
@@ -49,7 +48,7 @@ func (s *Store) loadRecords(tx *bbolt.Tx) error {
 		return s.topics[name]
 	}
 	err := tx.Bucket(bucketRecords).ForEach(func(k, v []byte) error {
-		n, ok := keyNumber(k, 0)
+		n, ok := keyNumber(k)
 		name, rec, err := decodeRecord(v)
 		if ok && err == nil && !misplacedRecord(tx, n, name, s.topics[name]) {
 			add(n, name, rec)
@@ -60,16 +59,16 @@ func (s *Store) loadRecords(tx *bbolt.Tx) error {
 		return nil
 	})
 	lost := 0
-	c := tx.Cursor()
-	for k, _ := c.Seek([]byte{prefixTopic}); len(k) > 0 && k[0] == prefixTopic; k, _ = c.Next() {
-		n, ok := keyNumber(k, 1)
+	c := tx.Bucket(bucketTopics).Cursor()
+	for k, _ := c.First(); k != nil; k, _ = c.Next() {
+		n, ok := keyNumber(k)
 		if !ok || recorded[n] || hasKey(tx.Bucket(bucketDead), k) {
 			continue
 		}
 		s.nextTopic = max(s.nextTopic, n+1)
-		name, rec, err := recordCopy(tx.Bucket(k), n)
+		name, rec, err := recordCopy(topicBucket(tx, n), n)
 		other := s.topics[name]
-		if err != nil || other != nil && tx.Bucket(topicKey(other.key)) != nil {
+		if err != nil || other != nil && topicBucket(tx, other.key) != nil {
 			lost++
 			continue
 		}
@@ -97,7 +96,7 @@ func (s *Store) loadRecords(tx *bbolt.Tx) error {
 // misplacedRecord reports whether an intact record lies under a corrupt key: the key is that
 // of another topic, or it has no bucket while the same name is known already.
 func misplacedRecord(tx *bbolt.Tx, n uint64, name edge.TopicName, known *topic) bool {
-	b := tx.Bucket(topicKey(n))
+	b := topicBucket(tx, n)
 	owner, _, err := recordCopy(b, n)
 	return err == nil && owner != name || b == nil && known != nil
 }
@@ -115,19 +114,6 @@ func hasKey(b *bbolt.Bucket, key []byte) bool {
 	return bytes.Equal(k, key)
 }
 
-// ensureBucket returns a nested bucket and creates it if necessary. It replaces a value
-// that damage has left under the key.
-func ensureBucket(parent *bbolt.Bucket, key []byte) (*bbolt.Bucket, error) {
-	b, err := parent.CreateBucketIfNotExists(key)
-	if !errors.Is(err, berrors.ErrIncompatibleValue) {
-		return b, err
-	}
-	if err := parent.Delete(key); err != nil {
-		return nil, err
-	}
-	return parent.CreateBucket(key)
-}
-
 // repairTopics gives every topic a complete bucket and both copies of its record.
 func (s *Store) repairTopics() error {
 	r := &s.recovery
@@ -136,9 +122,9 @@ func (s *Store) repairTopics() error {
 	incomplete := 0
 	err := s.main.view(func(tx *bbolt.Tx) error {
 		for _, t := range s.topics {
-			b := tx.Bucket(topicKey(t.key))
+			b := topicBucket(tx, t.key)
 			r.checkCursors(t, b)
-			missing := b == nil || b.Bucket(bucketCursors) == nil || b.Bucket(bucketProps) == nil ||
+			missing := b == nil || b.Bucket(bucketLedgers) == nil || b.Bucket(bucketCursors) == nil || b.Bucket(bucketProps) == nil ||
 				b.Bucket(bucketSequences) == nil && t.rec.sequences > 0
 			if missing {
 				incomplete++
@@ -184,7 +170,7 @@ func (s *Store) repairTopics() error {
 func (r *recovery) checkCursors(t *topic, b *bbolt.Bucket) {
 	intact, corrupt := map[string]bool{}, false
 	if b != nil {
-		corrupt = eachCursor(b, t.key, func(name string, _ edge.CursorState, err error) { intact[name] = err == nil }) != nil
+		corrupt = eachCursor(b, t.key, func(name string, _ edge.CursorState, err error) { intact[name] = !errors.Is(err, errDamaged) }) != nil
 	}
 	for _, ok := range intact {
 		corrupt = corrupt || !ok
@@ -199,7 +185,7 @@ const lostProperties = "\x00"
 
 // completeTopic creates what is missing of a topic's bucket and writes its record.
 func (s *Store) completeTopic(tx *bbolt.Tx, t *topic) error {
-	b, err := ensureBucket(tx.Cursor().Bucket(), topicKey(t.key))
+	b, err := ensureBucket(rootBucket(tx), bucketTopics, number(t.key))
 	if err != nil {
 		return err
 	}
@@ -208,10 +194,8 @@ func (s *Store) completeTopic(tx *bbolt.Tx, t *topic) error {
 		t.rec.sequences = 0
 	}
 	propertiesLost := b.Bucket(bucketProps) == nil
-	for _, key := range [][]byte{bucketCursors, bucketSequences, bucketProps} {
-		if _, err := ensureBucket(b, key); err != nil {
-			return err
-		}
+	if _, err := makeTopicBucket(tx, t.key); err != nil {
+		return err
 	}
 	if propertiesLost {
 		// An invalid value makes Properties fail, so that the core rebuilds the list of

@@ -69,8 +69,8 @@ func corruptValue(b *bbolt.Bucket, key []byte) error {
 	return b.Put(key, v)
 }
 
-func firstKey(b *bbolt.Bucket, prefix byte) []byte {
-	k, _ := b.Cursor().Seek([]byte{prefix})
+func firstKey(b *bbolt.Bucket) []byte {
+	k, _ := b.Cursor().First()
 	return bytes.Clone(k)
 }
 
@@ -78,7 +78,8 @@ func firstKey(b *bbolt.Bucket, prefix byte) []byte {
 // themselves unreachable may be lost, and the start reports their number.
 func TestRecoveryKeepsReadableEntries(t *testing.T) {
 	clean := spreadStore(t)
-	topicA := func(tx *bbolt.Tx) *bbolt.Bucket { return tx.Bucket(topicKey(1)) }
+	topicA := func(tx *bbolt.Tx) *bbolt.Bucket { return topicBucket(tx, 1) }
+	blocksOfA := func(tx *bbolt.Tx) *bbolt.Bucket { return topicA(tx).Bucket(bucketBlocks) }
 	inMain := func(change func(tx *bbolt.Tx) error) func(*testing.T, Options) {
 		return func(t *testing.T, o Options) { editMain(t, o, change) }
 	}
@@ -87,12 +88,17 @@ func TestRecoveryKeepsReadableEntries(t *testing.T) {
 		min, max int // entries of topic a that are lost
 	}{
 		"page of a ledger": {func(t *testing.T, o Options) {
-			fillPage(t, o, func(tx *bbolt.Tx) *bbolt.Bucket { return topicA(tx).Bucket(firstKey(topicA(tx), prefixLedger)) })
+			fillPage(t, o, func(tx *bbolt.Tx) *bbolt.Bucket { return blocksOfA(tx).Bucket(firstKey(blocksOfA(tx))) })
 		}, 0, 0},
-		"page of a topic": {func(t *testing.T, o Options) { fillPage(t, o, topicA) }, 80, 80},
-		"topic record":    {damage: inMain(func(tx *bbolt.Tx) error { return corruptValue(tx.Bucket(bucketRecords), number(1)) })},
-		"ledger metadata": {damage: inMain(func(tx *bbolt.Tx) error { return corruptValue(topicA(tx), firstKey(topicA(tx), prefixPlace)) })},
-		"catalog value":   {damage: inMain(func(tx *bbolt.Tx) error { return corruptValue(tx.Bucket(bucketValues), []byte("key")) })},
+		"page of a topic's blocks": {func(t *testing.T, o Options) { fillPage(t, o, blocksOfA) }, 0, 0},
+		"page of a topic":          {func(t *testing.T, o Options) { fillPage(t, o, topicA) }, 80, 80},
+		"topic record":             {damage: inMain(func(tx *bbolt.Tx) error { return corruptValue(tx.Bucket(bucketRecords), number(1)) })},
+		"ledger metadata": {damage: inMain(func(tx *bbolt.Tx) error {
+			ledgers := topicA(tx).Bucket(bucketLedgers)
+			return corruptValue(ledgers, firstKey(ledgers))
+		})},
+		"ledger list":   {damage: inMain(func(tx *bbolt.Tx) error { return topicA(tx).DeleteBucket(bucketLedgers) })},
+		"catalog value": {damage: inMain(func(tx *bbolt.Tx) error { return corruptValue(tx.Bucket(bucketValues), []byte("key")) })},
 		"subscriptions replaced by a value": {damage: inMain(func(tx *bbolt.Tx) error {
 			return errors.Join(topicA(tx).DeleteBucket(bucketCursors), topicA(tx).Put(bucketCursors, []byte("value")))
 		})},

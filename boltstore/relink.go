@@ -136,18 +136,18 @@ func (s *Store) findLedgers(t *topic, listed []place, files []*file) (map[int64]
 	}
 	for _, f := range files {
 		err := f.plain(s.medium, func(tree *treeFile, w *witness) error {
-			b, err := tree.find(topicKey(t.key))
+			b, err := tree.find(bucketTopics, number(t.key), bucketBlocks)
 			if err != nil || belongsToOther(tree, t) {
 				return err
 			}
-			for c := tree.seek(b, nil); c.valid(); c.next() {
-				n, ok := keyNumber(c.key(), 1)
+			for c := b.seek(nil); c.valid(); c.next() {
+				n, ok := keyNumber(c.key())
 				_, err := c.bucket()
 				id, l := int64(n), &foundLedger{file: f.number}
-				if !ok || c.key()[0] != prefixLedger || err != nil || !unlisted(id) {
+				if !ok || err != nil || !unlisted(id) {
 					continue
 				}
-				err = f.viewVolume(tree, w, topicKey(t.key), id, func(src chunkSource) error {
+				err = f.viewVolume(tree, w, t.key, id, func(src chunkSource) error {
 					return eachChunk(src, wholeLedger(id), l.add)
 				})
 				if err != nil && !errors.Is(err, errDamaged) {
@@ -187,16 +187,7 @@ func (s *Store) findLedgers(t *topic, listed []place, files []*file) (map[int64]
 
 // belongsToOther reports whether a file used t's number for a topic that was deleted since.
 func belongsToOther(tree *treeFile, t *topic) bool {
-	records, err := tree.find(bucketRecords)
-	if err != nil {
-		return false
-	}
-	c := tree.seek(records, number(t.key))
-	if !c.valid() || string(c.key()) != string(number(t.key)) {
-		return false
-	}
-	v, _ := c.value(maxRescued)
-	_, rec, err := decodeRecord(v)
+	_, rec, err := decodeRecord(getValue(tree.rootBucket().Bucket(bucketRecords), number(t.key)))
 	return err == nil && !sameFamily(rec.birth, t.rec.birth)
 }
 
@@ -267,7 +258,7 @@ func (s *Store) putPlaces(t *topic, list []place, files []*file) error {
 		w.rec.open = list[len(list)-1]
 		w.setClosed(list[:len(list)-1])
 		for _, p := range w.closed {
-			if err := putBound(b, t.key, placeKey(p.span.Ledger), p.encode()); err != nil {
+			if err := putPlace(b, t.key, &p); err != nil {
 				return err
 			}
 		}

@@ -116,7 +116,7 @@ func TestDamagedTopicStandsAlone(t *testing.T) {
 	mustAppend(t, bad, "one")
 	root := uint64(0)
 	err := s.viewMain(func(tx *bbolt.Tx) error {
-		root = uint64(tx.Bucket(topicKey(bad.(*ledger).topic.key)).Root())
+		root = uint64(topicBucket(tx, bad.(*ledger).topic.key).Root())
 		return nil
 	})
 	if err != nil || root == 0 {

@@ -21,7 +21,7 @@ func (s *Store) salvage(name string, next uint64) (bool, error) {
 		return false, err
 	}
 	defer f.Close()
-	t, err := openTree(onMedium{s.medium, f})
+	t, err := openCorrupt(onMedium{s.medium, f})
 	if err != nil {
 		return false, nil // not even its root can be read
 	}
@@ -79,40 +79,16 @@ const (
 	rescueDepth  = 8
 )
 
-// maxRescued bounds a value that is rescued: the largest that is written but for chunks.
-const maxRescued = 2 << 20
-
 // meta takes the store's numbers as far as they can be read, and reports whether the
 // file may be one of this format.
 func (r *rescue) meta() bool {
-	format, err := r.t.format()
+	format, err := readFormat(r.t)
 	if err == nil && knownFormat(format) != nil {
 		return false
 	}
-	r.s.ids.end = max(r.s.ids.end, r.number(metaLease))
-	r.s.uptimeBase = r.number(metaUptime)
-	r.s.settled = uint64(r.number(metaSettled))
+	meta, _ := readStoreMeta(r.t.rootBucket().Bucket(bucketMeta)) // whatever is readable
+	r.s.ids.end, r.s.uptimeBase, r.s.settled = max(r.s.ids.end, meta.lease), meta.uptime, meta.settled
 	return true
-}
-
-func (r *rescue) number(key []byte) int64 {
-	b, err := r.t.find(bucketMeta)
-	if err != nil {
-		return 0
-	}
-	c := r.t.seek(b, key)
-	if !c.valid() || !bytes.Equal(c.key(), key) {
-		return 0
-	}
-	v, err := c.value(pageSize)
-	if err != nil {
-		return 0
-	}
-	n, err := decodeNumber(v)
-	if err != nil {
-		return 0
-	}
-	return n
 }
 
 // run fills a new main file. Its errors are those of the new file.
@@ -138,7 +114,8 @@ func (r *rescue) run(db *bbolt.DB) error {
 			return err
 		})
 	}
-	c := r.t.seek(r.t.root, nil)
+	topics, unreachable := r.t.find(bucketTopics)
+	c := topics.seek(nil)
 	for err == nil && c.valid() {
 		err = db.Update(func(tx *bbolt.Tx) error {
 			for n := 0; c.valid() && n < turnTopics; n++ {
@@ -153,7 +130,7 @@ func (r *rescue) run(db *bbolt.DB) error {
 	if err != nil {
 		return err
 	}
-	if !allRecords && c.damage != nil {
+	if !allRecords && (unreachable != nil || c.damage != nil) {
 		r.s.loss.noteUncounted() // a topic may have lost both its record and its bucket
 	}
 	return db.Update(func(tx *bbolt.Tx) error {
@@ -173,32 +150,32 @@ func (r *rescue) copyRoot(tx *bbolt.Tx, to, from []byte) (complete bool, err err
 		return false, nil
 	}
 	r.torn = false
-	err = r.copy(tx.Bucket(to), b, 0, 1)
+	err = r.copy(tx.Bucket(to), b, nil, 1)
 	return !r.torn, err
 }
 
 // topic copies the bucket that c points to, if it is that of a topic that was not deleted.
 func (r *rescue) topic(tx *bbolt.Tx, c *treeCursor) error {
 	key := c.key()
-	n, ok := keyNumber(key, 1)
+	n, ok := keyNumber(key)
 	from, err := c.bucket()
-	if !ok || key[0] != prefixTopic || err != nil || tx.Bucket(key) != nil {
+	if !ok || err != nil || topicBucket(tx, n) != nil {
 		return nil
 	}
 	recorded := tx.Bucket(bucketRecords).Get(number(n)) != nil
 	if !recorded && r.dead(key) {
 		return nil
 	}
-	to, err := tx.CreateBucket(key)
+	to, err := tx.Bucket(bucketTopics).CreateBucket(key)
 	if err != nil {
 		return err
 	}
-	if err := r.copy(to, from, prefixLedger, 1); err != nil {
+	if err := r.copy(to, from, bucketBlocks, 1); err != nil {
 		return err
 	}
 	if _, _, err := recordCopy(to, n); err != nil && !recorded {
 		r.s.loss.noteUncounted()
-		return tx.DeleteBucket(key)
+		return tx.Bucket(bucketTopics).DeleteBucket(key)
 	}
 	r.kept++
 	return nil
@@ -206,28 +183,23 @@ func (r *rescue) topic(tx *bbolt.Tx, c *treeCursor) error {
 
 // dead reports whether a topic's bucket was waiting to be swept.
 func (r *rescue) dead(key []byte) bool {
-	b, err := r.t.find(bucketDead)
-	if err != nil {
-		return false
-	}
-	c := r.t.seek(b, key)
-	return c.valid() && bytes.Equal(c.key(), key)
+	return r.t.rootBucket().Bucket(bucketDead).seek(key).at(key)
 }
 
-// copy copies what can be read of a bucket, but for keys that start with skip. An
+// copy copies what can be read of a bucket, but for the key skip. An
 // error is one of the new file.
-func (r *rescue) copy(to *bbolt.Bucket, from treeBucket, skip byte, depth int) error {
+func (r *rescue) copy(to *bbolt.Bucket, from *treeBucket, skip []byte, depth int) error {
 	if depth > rescueDepth {
 		return nil
 	}
-	c := r.t.seek(from, nil)
+	c := from.seek(nil)
 	defer func() { r.torn = r.torn || c.damage != nil }()
 	for ; c.valid(); c.next() {
 		k := c.key()
 		if len(k) > bbolt.MaxKeySize {
 			continue
 		}
-		if skip != 0 && k[0] == skip || to.Get(k) != nil || to.Bucket(k) != nil {
+		if bytes.Equal(k, skip) || to.Get(k) != nil || to.Bucket(k) != nil {
 			continue
 		}
 		if err := r.copyElement(to, c, k, depth); err != nil {
@@ -254,7 +226,7 @@ func (r *rescue) copyElement(to *bbolt.Bucket, c *treeCursor, k []byte, depth in
 	if err != nil {
 		return err
 	}
-	return r.copy(b, sub, 0, depth+1)
+	return r.copy(b, sub, nil, depth+1)
 }
 
 // rebirth gives every topic a new ledger and a new birth id, so that no id or index

@@ -9,9 +9,6 @@ import (
 	"wayside/edge"
 )
 
-// metaSettled is the commit up to which the main file knows all but chunks.
-var metaSettled = []byte("settled")
-
 // saving is one under way.
 type saving struct {
 	upTo   uint64
@@ -101,7 +98,7 @@ func (g *group) saveTopic(t *topic) error {
 		if !w.rec.floor.Less(p.span.End()) {
 			continue // trimmed
 		}
-		if err := putBound(b, t.key, placeKey(p.span.Ledger), p.encode()); err != nil {
+		if err := putPlace(b, t.key, p); err != nil {
 			return err
 		}
 	}
@@ -124,18 +121,21 @@ func (g *group) saveTopic(t *topic) error {
 }
 
 func (g *group) saveCursors(t *topic, u *unsaved) error {
-	b, err := g.sub(t, bucketCursors)
+	b, err := g.bucket(t)
+	if err == nil { // reads the topic's page, so that corruption in it is attributed to t
+		_, err = ensureBucket(b, bucketCursors)
+	}
 	if err != nil {
 		return err
 	}
 	for name, value := range u.cursors {
-		if err := deleteCursor(b, name); err != nil {
-			return fmt.Errorf("cursor %q of %s: %w", name, t.name, err)
-		}
+		var state edge.CursorState
 		if value == nil {
-			continue
+			err = deleteCursor(b, name)
+		} else if state, err = decodeCursor(value); err == nil {
+			err = putCursor(b, t.key, name, &state)
 		}
-		if err := putBound(b, t.key, cursorKey(prefixCursor, name), value); err != nil {
+		if err != nil {
 			return fmt.Errorf("cursor %q of %s: %w", name, t.name, err)
 		}
 	}

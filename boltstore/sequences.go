@@ -47,6 +47,14 @@ func decodeSequence(v []byte) (storedSequence, error) {
 	return q, d.err()
 }
 
+// eachSequence visits the producers in the bucket of a topic. A corrupt one comes with an error.
+func eachSequence[B bucketReader[B]](b B, topic uint64, visit func(name string, q storedSequence, err error)) error {
+	return forEach(lookupBucket(b, bucketSequences), func(k, v []byte) {
+		q, err := decodeSequence(unbind(topic, k, v))
+		visit(string(k), q, err)
+	})
+}
+
 // note remembers the appends of each producer, to write their last state once.
 func (w *touch) note(op *appendOp) {
 	if w.sequenced == nil {
@@ -109,18 +117,12 @@ func (l *ledger) Sequences() (map[string]edge.SequenceState, error) {
 	stored := map[string]storedSequence{}
 	damaged := 0
 	err := l.store.viewTopic(l.topic, func(b *bbolt.Bucket) error {
-		q := b.Bucket(bucketSequences)
-		if q == nil {
-			return nil
-		}
-		return q.ForEach(func(k, v []byte) error {
-			s, err := decodeSequence(unbind(l.topic.key, k, v))
+		return eachSequence(b, l.topic.key, func(name string, q storedSequence, err error) {
 			if err != nil {
 				damaged++
-				return nil
+				return
 			}
-			stored[string(k)] = s
-			return nil
+			stored[name] = q
 		})
 	})
 	if err != nil {

@@ -15,7 +15,7 @@ import (
 	"wayside/edge"
 )
 
-// TestEveryByteOfASmallStore changes a store of 128 KiB that has a volume, a main file and
+// TestEveryByteOfASmallStore changes a store of 160 KiB that has a volume, a main file and
 // a journal, one byte or one page at a time. It has to start soon, to serve what is whole
 // as it was stored, and to name what is missing: as a remark, in its log or to the reader.
 // A change in dead space may go unnoticed. With WAYSIDE_ROT_ALL it is each byte.
@@ -155,7 +155,7 @@ func (small *smallStore) entries() (n int) {
 
 // smallBytes is what the files of the small store may have, and smallEntries what goes to
 // each topic in its parts.
-const smallBytes = 128 << 10
+const smallBytes = 176 << 10
 
 var smallEntries = [3]int{3, 3, 6}
 

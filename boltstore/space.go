@@ -15,7 +15,7 @@ const (
 	// commitPages is what a commit writes beside chunks: meta, the paths to what it
 	// changes, records; topicPages the same for each topic that it touches.
 	commitPages = 32
-	topicPages  = 4
+	topicPages  = 5
 
 	// fullBackoff is the pause after the disk refused space, before it is asked again.
 	fullBackoff = time.Second

@@ -7,9 +7,7 @@ import (
 	"log/slog"
 	"os"
 
-	"wayside/boltstore/journal"
 	"wayside/edge"
-	"wayside/edge/broker"
 	"wayside/edge/catalog"
 )
 

@@ -192,7 +192,7 @@ func (s *Store) viewMain(fn func(tx *bbolt.Tx) error) error {
 // viewTopic reads a topic's bucket in the main file.
 func (s *Store) viewTopic(t *topic, fn func(b *bbolt.Bucket) error) error {
 	return s.viewMain(func(tx *bbolt.Tx) error {
-		b := tx.Bucket(topicKey(t.key))
+		b := topicBucket(tx, t.key)
 		if b == nil {
 			return fmt.Errorf("topic %s: %w", t.name, edge.ErrClosed)
 		}

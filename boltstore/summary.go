@@ -1,6 +1,8 @@
 package boltstore
 
 import (
+	"maps"
+	"slices"
 	"strings"
 
 	"wayside/edge"
@@ -10,12 +12,31 @@ import (
 type Summary struct {
 	Format       int64
 	Topics       []edge.TopicSummary // by name
+	Pending      []PendingSet        // those that are not empty, by topic and subscription
 	Entries      int64
 	LiveBytes    int64 // that some subscription has not acknowledged
 	FileBytes    int64 // of all files, the journal's too
 	JournalBytes int64
 	Volumes      int
 	Findings     []Finding // of opening: Check finds more
+}
+
+// PendingSet summarizes the pending set of a subscription as it was last saved.
+type PendingSet struct {
+	Topic          edge.TopicName
+	Subscription   string
+	Entries        int64 // delivered but unacknowledged
+	Ranges         int   // that these entries form
+	PartialBatches int   // batches of which some messages are acknowledged
+	Redelivered    int   // entries that have a redelivery count
+}
+
+func newPendingSet(topic edge.TopicName, subscription string, s edge.CursorState) PendingSet {
+	set := PendingSet{Topic: topic, Subscription: subscription, Ranges: len(s.Delivered), PartialBatches: len(s.AckSets), Redelivered: len(s.RedeliveryCounts)}
+	for _, r := range s.Delivered {
+		set.Entries += r.Last - r.First + 1
+	}
+	return set
 }
 
 // Summary reads what a status would show.
@@ -36,7 +57,13 @@ func (i *Inspection) Summary() Summary {
 		}
 	}
 	for _, t := range i.sorted() {
-		if p := i.picture(t); p.err != nil {
+		p := i.picture(t)
+		for _, name := range slices.Sorted(maps.Keys(p.cursors)) {
+			if set := newPendingSet(t.name, name, p.cursors[name]); set.Ranges+set.PartialBatches+set.Redelivered > 0 {
+				sum.Pending = append(sum.Pending, set)
+			}
+		}
+		if p.err != nil {
 			sum.Findings = append(sum.Findings, Finding{What: "a topic cannot be read as a whole", To: t.name.String(), Do: "run wayside store check"})
 		}
 		r := t.record()

@@ -69,17 +69,17 @@ func sweepStep(tx *bbolt.Tx, budget int) (bool, error) {
 		return false, nil
 	}
 	path = bytes.Clone(path)
-	const keyLen = 9
-	topic := tx.Bucket(path[:min(keyLen, len(path))])
+	const keyLen = 8
+	topic := lookupBucket(tx.Bucket(bucketTopics), path[:min(keyLen, len(path))])
 	if topic == nil || len(path) != keyLen && len(path) != 2*keyLen {
 		return true, dead.Delete(path)
 	}
 	var done bool
 	var err error
 	if len(path) == keyLen {
-		done, err = sweepTopic(tx, topic, path, budget)
+		done, err = sweepTopic(tx, topic.Bucket(bucketBlocks), path, budget)
 	} else {
-		_, done, err = sweepLedger(topic, path[keyLen:], budget)
+		_, done, err = sweepLedger(topic.Bucket(bucketBlocks), path[keyLen:], budget)
 	}
 	if err != nil || !done {
 		return true, err
@@ -87,28 +87,29 @@ func sweepStep(tx *bbolt.Tx, budget int) (bool, error) {
 	return true, dead.Delete(path)
 }
 
-// sweepTopic deletes the ledgers of a topic one by one, and the rest of it at last.
-func sweepTopic(tx *bbolt.Tx, topic *bbolt.Bucket, key []byte, budget int) (bool, error) {
-	for {
-		k, _ := topic.Cursor().Seek([]byte{prefixLedger})
-		if len(k) == 0 || k[0] != prefixLedger {
-			return true, tx.DeleteBucket(key)
+// sweepTopic deletes the ledgers in blocks, which may be nil, one by one, and then the topic.
+func sweepTopic(tx *bbolt.Tx, blocks *bbolt.Bucket, key []byte, budget int) (bool, error) {
+	for blocks != nil {
+		k, _ := blocks.Cursor().First()
+		if k == nil {
+			break
 		}
-		left, done, err := sweepLedger(topic, bytes.Clone(k), budget)
+		left, done, err := sweepLedger(blocks, bytes.Clone(k), budget)
 		if err != nil || !done {
 			return false, err
 		}
 		budget = left
 	}
+	return true, tx.Bucket(bucketTopics).DeleteBucket(key)
 }
 
 // sweepLedger deletes chunks of a ledger, and the ledger when none are left. It
 // returns the rest of the budget. Keys are collected before anything is deleted: a
 // cursor skips when its bucket changes.
-func sweepLedger(topic *bbolt.Bucket, key []byte, budget int) (int, bool, error) {
-	led := topic.Bucket(key)
+func sweepLedger(blocks *bbolt.Bucket, key []byte, budget int) (int, bool, error) {
+	led := lookupBucket(blocks, key)
 	if led == nil {
-		return budget, true, nil
+		return budget, true, deleteKey(blocks, key)
 	}
 	var keys [][]byte
 	c := led.Cursor()
@@ -117,7 +118,7 @@ func sweepLedger(topic *bbolt.Bucket, key []byte, budget int) (int, bool, error)
 		keys = append(keys, bytes.Clone(k))
 	}
 	if k == nil {
-		return budget - len(keys), true, topic.DeleteBucket(key)
+		return budget - len(keys), true, blocks.DeleteBucket(key)
 	}
 	return 0, false, deleteBuckets(led, keys)
 }

@@ -118,7 +118,7 @@ func (s *Store) thin(t *topic) (found bool, err error) {
 			if err != nil {
 				return err
 			}
-			led := b.Bucket(ledgerKey(p.span.Ledger))
+			led := lookupBucket(b, bucketBlocks, ledgerKey(p.span.Ledger))
 			if led == nil {
 				return nil
 			}

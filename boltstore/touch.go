@@ -76,7 +76,7 @@ func (w *touch) cursorMarks() []mark {
 // bucket is the topic's, which exists.
 func (g *group) bucket(t *topic) (*bbolt.Bucket, error) {
 	g.current = t
-	b := g.tx.Bucket(topicKey(t.key))
+	b := topicBucket(g.tx, t.key)
 	if b == nil {
 		return nil, fmt.Errorf("topic %s has no bucket: %w", t.name, errDamaged)
 	}
@@ -102,7 +102,7 @@ func (g *group) roll(w *touch) error {
 	if err != nil {
 		return err
 	}
-	return putBound(b, w.topic.key, placeKey(old.span.Ledger), old.encode())
+	return putPlace(b, w.topic.key, &old)
 }
 
 // flush writes what the group has gathered for a topic.

@@ -15,7 +15,7 @@ import (
 type treeFile struct {
 	f    io.ReaderAt
 	high uint64
-	root treeBucket
+	root uint64 // page of the top-level bucket
 	// left is the number of pages that all walks together may still read, nil for
 	// no such bound; then each has its own.
 	left *uint64
@@ -25,6 +25,7 @@ type treeFile struct {
 
 // treeBucket is a bucket by its root page, or inline by the bytes of its page.
 type treeBucket struct {
+	t      *treeFile
 	page   uint64
 	inline []byte
 }
@@ -36,8 +37,8 @@ func openTree(f io.ReaderAt) (*treeFile, error) {
 		return nil, err
 	}
 	for _, m := range metas {
-		t := &treeFile{f: f, high: m.high, root: treeBucket{page: m.root}}
-		if _, err = t.load(t.root); err == nil {
+		t := &treeFile{f: f, high: m.high, root: m.root}
+		if _, err = t.load(treeBucket{page: t.root}); err == nil {
 			return t, nil
 		}
 	}
@@ -66,13 +67,18 @@ type treeLevel struct {
 }
 
 // seek starts a walk at the last element whose key is not behind key, or at the first.
-func (t *treeFile) seek(b treeBucket, key []byte) *treeCursor {
+// A nil bucket is empty.
+func (b *treeBucket) seek(key []byte) *treeCursor {
+	if b == nil {
+		return &treeCursor{}
+	}
+	t := b.t
 	c := &treeCursor{t: t, budget: t.left}
 	if c.budget == nil {
 		own := t.high
 		c.budget = &own
 	}
-	if c.push(b, key) {
+	if c.push(*b, key) {
 		c.settle()
 	}
 	return c
@@ -188,34 +194,86 @@ func (c *treeCursor) value(most int) ([]byte, error) {
 }
 
 // bucket is the nested bucket of the element.
-func (c *treeCursor) bucket() (treeBucket, error) {
+func (c *treeCursor) bucket() (*treeBucket, error) {
 	n := c.valueSize()
 	if !c.isBucket() || n < bucketHeader || n > bucketHeader+pageSize {
-		return treeBucket{}, fmt.Errorf("bucket: %w", errDamaged)
+		return nil, fmt.Errorf("bucket: %w", errDamaged)
 	}
 	v, err := c.read(nil, 0, n)
 	if err != nil {
-		return treeBucket{}, err
+		return nil, err
 	}
 	if root := native.Uint64(v); root != 0 {
-		return treeBucket{page: root}, nil
+		return c.t.bucketAt(root), nil
 	}
-	return treeBucket{inline: v[bucketHeader:]}, nil
+	return &treeBucket{t: c.t, inline: v[bucketHeader:]}, nil
 }
 
 // find goes to the bucket under a path of keys. Its error is errDamaged also when
 // there is none.
-func (t *treeFile) find(path ...[]byte) (treeBucket, error) {
-	b := t.root
+func (t *treeFile) find(path ...[]byte) (*treeBucket, error) {
+	b := t.rootBucket()
 	for _, key := range path {
-		c := t.seek(b, key)
-		if !c.valid() || !bytes.Equal(c.key(), key) {
-			return treeBucket{}, errors.Join(c.damage, fmt.Errorf("no bucket %q: %w", key, errDamaged))
+		c := b.seek(key)
+		if !c.at(key) {
+			return nil, errors.Join(c.damage, fmt.Errorf("no bucket %q: %w", key, errDamaged))
 		}
 		var err error
 		if b, err = c.bucket(); err != nil {
-			return treeBucket{}, err
+			return nil, err
 		}
 	}
 	return b, nil
 }
+
+// at reports whether the cursor is at key.
+func (c *treeCursor) at(key []byte) bool { return c.valid() && bytes.Equal(c.key(), key) }
+
+// rootBucket returns the bucket that holds the top-level buckets.
+func (t *treeFile) rootBucket() *treeBucket { return t.bucketAt(t.root) }
+
+// bucketAt returns the bucket whose tree starts at a page, which need not be reachable.
+func (t *treeFile) bucketAt(page uint64) *treeBucket { return &treeBucket{t: t, page: page} }
+
+// Get returns a copy of the value for key. It returns nil if the key is missing, unreadable or
+// that of a nested bucket, or if the value is longer than maxRescued.
+func (b *treeBucket) Get(key []byte) []byte {
+	c := b.seek(key)
+	if !c.at(key) || c.isBucket() {
+		return nil
+	}
+	v, _ := c.value(maxRescued)
+	return v
+}
+
+// Bucket returns the nested bucket for key, or nil if it is missing or unreadable.
+func (b *treeBucket) Bucket(key []byte) *treeBucket {
+	c := b.seek(key)
+	if !c.at(key) {
+		return nil
+	}
+	nested, _ := c.bucket()
+	return nested
+}
+
+// ForEach calls fn for each readable key, in order. The value is nil for a nested bucket, and
+// empty if it cannot be read. ForEach returns the first error of fn, or else an error that
+// describes the pages that it has skipped.
+func (b *treeBucket) ForEach(fn func(k, v []byte) error) error {
+	c := b.seek(nil)
+	for ; c.valid(); c.next() {
+		var v []byte
+		if !c.isBucket() {
+			if v, _ = c.value(maxRescued); v == nil {
+				v = []byte{}
+			}
+		}
+		if err := fn(c.key(), v); err != nil {
+			return err
+		}
+	}
+	return c.damage
+}
+
+// maxRescued bounds the values that are read whole: the largest that is written but for chunks.
+const maxRescued = 2 << 20

@@ -1,10 +1,6 @@
 package boltstore
 
-import (
-	"errors"
-
-	"wayside/edge"
-)
+import "wayside/edge"
 
 // trimOp crosses off closed ledgers that lie before a position.
 type trimOp struct {
@@ -65,8 +61,10 @@ func (g *group) drop(w *touch, p *place) error {
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(b.Delete(placeKey(p.span.Ledger)), b.Delete(reclaimedKey(p.span.Ledger)), b.Delete(lostKey(p.span.Ledger))); err != nil {
-		return err
+	for _, key := range [][]byte{ledgerKey(p.span.Ledger), reclaimedKey(p.span.Ledger), lostKey(p.span.Ledger)} {
+		if err := deleteKey(b.Bucket(bucketLedgers), key); err != nil {
+			return err
+		}
 	}
 	id := ledgerID{w.topic.key, p.span.Ledger}
 	g.after = append(g.after, func() { g.store.loss.trimmed(id) })
@@ -74,11 +72,11 @@ func (g *group) drop(w *touch, p *place) error {
 		if err := g.leaveVolume(p); err != nil {
 			return err
 		}
-		if b.Bucket(ledgerKey(p.span.Ledger)) == nil {
+		if lookupBucket(b, bucketBlocks, ledgerKey(p.span.Ledger)) == nil {
 			return nil
 		} // or else it was on its way out of the volume
 	}
-	return g.bury(append(topicKey(w.topic.key), ledgerKey(p.span.Ledger)...))
+	return g.bury(append(number(w.topic.key), ledgerKey(p.span.Ledger)...))
 }
 
 // rollOp closes the open ledger.

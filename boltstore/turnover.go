@@ -131,7 +131,7 @@ func (s *Store) carryMeta(tx *bbolt.Tx, volumes []*volume) error {
 		if v.ledgers <= 0 {
 			continue
 		}
-		if err := meta.Put(numberKey(prefixVolume, v.number), v.encode()); err != nil {
+		if err := meta.Put(volumeKey(v.number), v.encode()); err != nil {
 			return err
 		}
 	}
@@ -143,7 +143,7 @@ func (s *Store) carryMeta(tx *bbolt.Tx, volumes []*volume) error {
 			return err
 		}
 	}
-	return putNumber(meta, metaLease, s.ids.end)
+	return errors.Join(putNumber(meta, metaLease, s.ids.end), unshareTopics(tx))
 }
 
 // values copies the broker's small values.
@@ -188,22 +188,22 @@ func (c *carrier) topics(db *bbolt.DB, keys [][]byte) error {
 func (c *carrier) topic(tx, old *bbolt.Tx, key []byte) error {
 	v := old.Bucket(bucketRecords).Get(key)
 	_, rec, err := decodeRecord(v)
-	n, ok := keyNumber(key, 0)
+	n, ok := keyNumber(key)
 	if err != nil || !ok {
 		return nil
 	}
-	from := old.Bucket(topicKey(n))
+	from := topicBucket(old, n)
 	if from == nil {
 		return fmt.Errorf("topic without a bucket: %w", errDamaged)
 	}
-	to, err := tx.CreateBucket(topicKey(n))
+	to, err := tx.Bucket(bucketTopics).CreateBucket(key)
 	if err != nil {
 		return err
 	}
 	if err := copyTopic(to, from); err != nil {
 		return err
 	}
-	places, err := closedPlaces(from, n)
+	places, _, err := readPlaces(from, n)
 	if err != nil {
 		return err
 	}
@@ -215,7 +215,7 @@ func (c *carrier) topic(tx, old *bbolt.Tx, key []byte) error {
 
 // putRecord writes the record of topic n and its copy. The topic's bucket must exist.
 func putRecord(tx *bbolt.Tx, n uint64, value []byte) error {
-	topic := tx.Bucket(topicKey(n))
+	topic := topicBucket(tx, n)
 	if topic == nil {
 		return fmt.Errorf("topic %d has no bucket: %w", n, errDamaged)
 	}
@@ -230,7 +230,7 @@ func putRecord(tx *bbolt.Tx, n uint64, value []byte) error {
 // copyTopic copies a topic's bucket but for its ledgers.
 func copyTopic(to, from *bbolt.Bucket) error {
 	return from.ForEach(func(k, v []byte) error {
-		if k[0] == prefixLedger {
+		if bytes.Equal(k, bucketBlocks) {
 			return nil
 		}
 		return copyKey(to, from, k, v)

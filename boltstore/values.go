@@ -70,27 +70,20 @@ func (op *valueOp) apply(g *group) error {
 	return putValue(g.tx, key, seal([]byte{valueLarge}))
 }
 
-// readValue copies the value that is stored under a key as v. If v is corrupt it reads the
-// mirror, because a full disk may have prevented the repair.
-func readValue(tx *bbolt.Tx, key, v []byte) ([]byte, error) {
+// readValue returns a copy of the catalog value that is stored under key as v. If v is corrupt it
+// reads the mirror, because a full disk may have prevented the repair.
+func readValue[B bucketReader[B]](root B, key, v []byte) ([]byte, error) {
 	raw, err := unseal(unbind(0, key, v))
 	if err != nil {
-		if mirror := tx.Bucket(bucketMirror); mirror != nil {
-			raw, err = unseal(unbind(0, key, mirror.Get(key)))
-		}
+		raw, err = unseal(unbind(0, key, getValue(root.Bucket(bucketMirror), key)))
 	}
 	if err != nil || len(raw) == 0 {
 		return nil, errDamaged
 	}
 	if raw[0] == valueLarge {
-		b := tx.Bucket(bucketLarge).Bucket(key)
-		if b == nil {
-			return nil, errDamaged
-		}
-		raw, err = unseal(unbind(0, key, b.Get(keyValue)))
-		return slices.Clone(raw), err
+		return unseal(unbind(0, key, getValue(lookupBucket(root, bucketLarge, key), keyValue)))
 	}
-	return slices.Clone(raw[1:]), nil
+	return raw[1:], nil
 }
 
 // scanPiece bounds what one read transaction of a scan collects.
@@ -115,7 +108,7 @@ func (s *Store) ScanValues(prefix string, visit func(key string, value []byte) b
 					return nil
 				}
 				from = append(append(from[:0:0], k...), 0)
-				value, err := readValue(tx, k, v)
+				value, err := readValue(rootBucket(tx), k, v)
 				if err != nil {
 					damaged = append(damaged, string(k))
 					continue

@@ -105,39 +105,12 @@ func (v *verifier) volumes() error {
 
 // values verifies the broker's small values.
 func (v *verifier) values() {
-	b, err := v.i.tree.find(bucketValues)
-	if err != nil {
-		return // the file's tree is damaged, which was told
-	}
-	for c := v.i.tree.seek(b, nil); c.valid(); c.next() {
-		sealed, err := c.value(maxRescued)
-		var raw []byte
-		if err == nil {
-			raw, err = unseal(unbind(0, c.key(), sealed))
+	root := v.i.tree.rootBucket()
+	_ = forEach(root.Bucket(bucketValues), func(k, stored []byte) { // corrupt pages have been reported
+		if _, err := readValue(root, k, stored); err != nil || !intactValue(k, stored) {
+			v.find(Finding{What: "a value of the broker is damaged", To: fmt.Sprintf("%q", k), Do: "start the broker: it restores the value from its copy, or logs what to set again"})
 		}
-		if err == nil && (len(raw) == 0 || raw[0] == valueLarge && !v.large(c.key())) {
-			err = errDamaged
-		}
-		if err != nil {
-			v.find(Finding{What: "a value of the broker is damaged", To: fmt.Sprintf("%q", c.key()), Do: "start the broker: it restores the value from its copy, or logs what to set again"})
-		}
-	}
-}
-
-func (v *verifier) large(key []byte) bool {
-	b, err := v.i.tree.find(bucketLarge, key)
-	if err != nil {
-		return false
-	}
-	c := v.i.tree.seek(b, keyValue)
-	if !c.valid() {
-		return false
-	}
-	sealed, err := c.value(edge.MaxValue + pageSize)
-	if err == nil {
-		_, err = unseal(unbind(0, key, sealed))
-	}
-	return err == nil
+	})
 }
 
 // topic verifies one with all that lies below it.
@@ -150,20 +123,21 @@ func (v *verifier) topic(t *topic) {
 		f.Mends = v.i.damaged[v.i.s.main.number]
 		v.find(f)
 	}
-	for _, cursor := range p.broken {
-		v.find(Finding{What: "the state of a subscription is damaged", To: fmt.Sprintf("%s, subscription %s", name, cursor), Do: "nothing, it starts again at the first message"})
-	}
-	v.sequences(t, name)
-	if b, err := v.i.tree.find(topicKey(t.key), bucketProps); err == nil {
-		if c := v.i.tree.seek(b, keyValue); c.valid() {
-			sealed, err := c.value(maxRescued)
-			if err == nil {
-				_, err = unseal(unbind(t.key, keyValue, sealed))
-			}
-			if err != nil {
-				v.find(Finding{What: "the properties of a topic are damaged", To: name, Do: "set them again", Note: string(sealed) == lostProperties})
-			}
+	for cursor, err := range p.broken {
+		f := Finding{What: "the state of a subscription is damaged", To: fmt.Sprintf("%s, subscription %s", name, cursor), Do: "nothing, it starts again at the first message"}
+		if errors.Is(err, errPendingLost) {
+			f.What, f.Do = "the pending set of a subscription is damaged", "nothing, acknowledged parts of batches are redelivered"
 		}
+		v.find(f)
+	}
+	_ = eachSequence(p.bucket, t.key, func(producer string, _ storedSequence, err error) { // corrupt pages have been reported
+		if err != nil {
+			v.find(Finding{What: "the last sequence of a producer is damaged", To: fmt.Sprintf("%s, producer %s", name, producer), Do: "nothing, what it sends again may be stored twice once"})
+		}
+	})
+	if _, err := readProperties(p.bucket, t.key); err != nil {
+		replaced := string(getValue(lookupBucket(p.bucket, bucketProps), keyValue)) == lostProperties
+		v.find(Finding{What: "the properties of a topic are damaged", To: name, Do: "set them again", Note: replaced})
 	}
 	w := p.led.view.Load()
 	for n := range w.spans.Len() {
@@ -173,35 +147,10 @@ func (v *verifier) topic(t *topic) {
 		}
 		whole := edge.Range{First: span.Start().Next(), Last: span.End()}
 		whole.First.Entry = span.First
+		reclaimed := getValue(lookupBucket(p.bucket, bucketLedgers), reclaimedKey(span.Ledger)) != nil
 		for part := range w.parts(whole) {
-			e := stretch{v: v, name: name, p: &p, part: part, reclaimed: v.reclaimed(t, span.Ledger), file: w.file(n)}
+			e := stretch{v: v, name: name, p: &p, part: part, reclaimed: reclaimed, file: w.file(n)}
 			e.walk(w, n)
-		}
-	}
-}
-
-// reclaimed reports whether acknowledged chunks were deleted from a ledger of t.
-func (v *verifier) reclaimed(t *topic, id int64) bool {
-	b, err := v.i.tree.find(topicKey(t.key))
-	if err != nil {
-		return false
-	}
-	c := v.i.tree.seek(b, reclaimedKey(id))
-	return c.valid() && string(c.key()) == string(reclaimedKey(id))
-}
-
-func (v *verifier) sequences(t *topic, name string) {
-	b, err := v.i.tree.find(topicKey(t.key), bucketSequences)
-	if err != nil {
-		return
-	}
-	for c := v.i.tree.seek(b, nil); c.valid(); c.next() {
-		value, err := c.value(maxRescued)
-		if err == nil {
-			_, err = decodeSequence(unbind(t.key, c.key(), value))
-		}
-		if err != nil {
-			v.find(Finding{What: "the last sequence of a producer is damaged", To: fmt.Sprintf("%s, producer %s", name, c.key()), Do: "nothing, what it sends again may be stored twice once"})
 		}
 	}
 }

@@ -76,6 +76,7 @@ func crashState(of string, x version) edge.CursorState {
 	}
 	for range r.IntN(4) {
 		at += 2
+		s.Delivered = append(s.Delivered, edge.EntryRange{Ledger: x.at.Ledger, First: at, Last: at})
 		p := edge.Position{Ledger: x.at.Ledger, Entry: at}
 		s.AckSets = append(s.AckSets, edge.BatchAckSet{Position: p, Words: []uint64{r.Uint64() | 1}})
 		s.RedeliveryCounts = append(s.RedeliveryCounts, edge.RedeliveryCount{Position: p, Count: 1 + r.Uint32N(5)})
@@ -87,6 +88,7 @@ func crashState(of string, x version) edge.CursorState {
 func sameState(a, b edge.CursorState) bool {
 	return a.MarkDelete == b.MarkDelete && maps.Equal(a.Properties, b.Properties) &&
 		slices.Equal(a.IndividuallyAcked, b.IndividuallyAcked) && slices.Equal(a.RedeliveryCounts, b.RedeliveryCounts) &&
+		slices.Equal(a.Delivered, b.Delivered) &&
 		slices.EqualFunc(a.AckSets, b.AckSets, func(x, y edge.BatchAckSet) bool {
 			return x.Position == y.Position && slices.Equal(x.Words, y.Words)
 		})

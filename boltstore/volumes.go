@@ -46,7 +46,7 @@ func (g *group) leaveVolume(p *place) error {
 func (g *group) flushVolumes() error {
 	meta := g.tx.Bucket(bucketMeta)
 	for number, v := range g.left {
-		key := numberKey(prefixVolume, number)
+		key := volumeKey(number)
 		if v.ledgers <= 0 {
 			if err := meta.Delete(key); err != nil {
 				return err
@@ -137,7 +137,7 @@ func (s *Store) tidyUnlisted(numbers []uint64, sound bool) error {
 		if err == nil {
 			err = s.change(func(g *group) error {
 				g.changed = true
-				return g.tx.Bucket(bucketMeta).Put(numberKey(prefixVolume, n), v.encode())
+				return g.tx.Bucket(bucketMeta).Put(volumeKey(n), v.encode())
 			})
 		}
 		if err != nil {
@@ -157,8 +157,8 @@ func (s *Store) countLedgers(files map[uint64]*volume) {
 	for _, t := range s.topics {
 		var places []place
 		err := s.main.view(func(tx *bbolt.Tx) (err error) {
-			if b := tx.Bucket(topicKey(t.key)); b != nil {
-				places, err = closedPlaces(b, t.key)
+			if b := topicBucket(tx, t.key); b != nil {
+				places, _, err = readPlaces(b, t.key)
 			}
 			return err
 		})

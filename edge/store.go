@@ -187,6 +187,9 @@ func (s CursorState) AdvancedTo(floor Position) CursorState {
 	for len(s.IndividuallyAcked) > 0 && !floor.Less(Position{s.IndividuallyAcked[0].Ledger, s.IndividuallyAcked[0].Last}) {
 		s.IndividuallyAcked = s.IndividuallyAcked[1:]
 	}
+	for len(s.Delivered) > 0 && !floor.Less(Position{s.Delivered[0].Ledger, s.Delivered[0].Last}) {
+		s.Delivered = s.Delivered[1:]
+	}
 	for len(s.AckSets) > 0 && !floor.Less(s.AckSets[0].Position) {
 		s.AckSets = s.AckSets[1:]
 	}

@@ -25,7 +25,7 @@ const (
 	headBytes    = 4096
 	headUsed     = 36
 	headExtended = headUsed + 20
-	headVersion  = 1
+	headVersion  = 2
 )
 
 var headMagic = []byte("waysegmt")
@@ -102,8 +102,8 @@ func (s *segment) head() []byte {
 	return b[:headBytes]
 }
 
-// errForeign is a head that a newer program has written.
-var errForeign = errors.New("journal was written by a newer version")
+// errForeign is the head of a segment in another format.
+var errForeign = errors.New("unsupported journal format")
 
 // openSegment opens a file as a segment. One with a rotten head is rescued if it is in use.
 // Otherwise it is ErrDamaged.
@@ -147,7 +147,7 @@ func (s *segment) readHead() error {
 		return fmt.Errorf("head: %w", ErrDamaged)
 	}
 	if v := binary.LittleEndian.Uint32(b[8:]); v != headVersion {
-		return fmt.Errorf("form %d: %w", v, errForeign)
+		return fmt.Errorf("version %d: %w", v, errForeign)
 	}
 	s.number, s.mark = binary.LittleEndian.Uint64(b[16:]), binary.LittleEndian.Uint64(b[24:])
 	if ext := b[headUsed:]; binary.LittleEndian.Uint32(ext[16:]) == crc32.Checksum(ext[:16], castagnoli) {

@@ -27,6 +27,7 @@ func fullCursor(p edge.Position) edge.CursorState {
 		IndividuallyAcked: []edge.EntryRange{{Ledger: p.Ledger, First: p.Entry + 2, Last: p.Entry + 2}, {Ledger: p.Ledger, First: p.Entry + 5, Last: p.Entry + 90}, {Ledger: p.Ledger + 4, First: 0, Last: 3}},
 		AckSets:           []edge.BatchAckSet{{Position: p.Next(), Words: []uint64{1 << 63, 5}}, {Position: edge.Position{Ledger: p.Ledger + 9, Entry: 1}, Words: []uint64{1}}},
 		RedeliveryCounts:  []edge.RedeliveryCount{{Position: p.Next(), Count: 7}},
+		Delivered:         []edge.EntryRange{{Ledger: p.Ledger, First: p.Entry + 1, Last: p.Entry + 1}},
 		Properties:        map[string]string{"a": "b", "": "x"},
 		Attachment:        []byte("plan"),
 	}

@@ -66,6 +66,17 @@ type storeTopicReport struct {
 	Bytes         int64  `json:"bytes"`
 	LiveBytes     int64  `json:"liveBytes"`
 	Subscriptions int    `json:"subscriptions"`
+
+	Pending []storePendingReport `json:"pending,omitempty"`
+}
+
+// storePendingReport is the pending set of a subscription, as it was last saved.
+type storePendingReport struct {
+	Subscription   string `json:"subscription"`
+	Entries        int64  `json:"entries"` // delivered but unacknowledged
+	Ranges         int    `json:"ranges"`
+	PartialBatches int    `json:"partialBatches"`
+	Redelivered    int    `json:"redelivered"`
 }
 
 func (a *App) storeStatCommand() *cobra.Command {
@@ -110,9 +121,13 @@ func newStoreReport(path string, s boltstore.Summary, n int) *storeReport {
 	for _, f := range s.Findings {
 		r.Remarks = append(r.Remarks, f.String())
 	}
+	pending := map[edge.TopicName][]storePendingReport{}
+	for _, p := range s.Pending {
+		pending[p.Topic] = append(pending[p.Topic], storePendingReport{p.Subscription, p.Entries, p.Ranges, p.PartialBatches, p.Redelivered})
+	}
 	slices.SortStableFunc(s.Topics, func(a, b edge.TopicSummary) int { return cmp.Compare(b.Bytes, a.Bytes) })
 	for _, t := range s.Topics[:min(n, len(s.Topics))] {
-		r.Largest = append(r.Largest, storeTopicReport{t.Name.String(), t.Entries, t.Bytes, t.BacklogBytes, t.Subscriptions})
+		r.Largest = append(r.Largest, storeTopicReport{t.Name.String(), t.Entries, t.Bytes, t.BacklogBytes, t.Subscriptions, pending[t.Name]})
 	}
 	r.Left = len(s.Topics) - len(r.Largest)
 	return r
@@ -123,6 +138,9 @@ func (r *storeReport) print(w printer) {
 	w.line("topics", "%s, %s", units.Count(r.Topics, "topic"), units.Count(r.Entries, "entry"))
 	for _, t := range r.Largest {
 		w.line("", "%10s  %s, %s, %s not acknowledged, %s", units.HumanBytes(t.Bytes), t.Name, units.Count(t.Entries, "entry"), units.HumanBytes(t.LiveBytes), units.Count(t.Subscriptions, "subscription"))
+		for _, p := range t.Pending {
+			w.line("", "%10s    %s: %s pending in %s, %d partly acknowledged, %d redelivered", "", p.Subscription, units.Count(p.Entries, "entry"), units.Count(p.Ranges, "range"), p.PartialBatches, p.Redelivered)
+		}
 	}
 	if r.Left > 0 {
 		w.line("", "and %s more", units.Count(r.Left, "topic"))

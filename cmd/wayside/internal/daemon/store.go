@@ -51,7 +51,7 @@ func (s *server) openStoreError(err error) error {
 	case errors.Is(err, boltstore.ErrLocked):
 		return s.dataDir.InUseError(" or name another directory with --data")
 	case errors.Is(err, boltstore.ErrFormat):
-		return exit.New(exit.Failure, "data directory was written by another version", s.dataDir.Path, "use that version, or name another directory with --data")
+		return exit.New(exit.Failure, "data directory was written by another version", s.dataDir.Path, "drain it with the build that wrote it, then start with an empty directory")
 	case errors.Is(err, os.ErrPermission):
 		return exit.New(exit.Failure, "cannot use the data directory", s.dataDir.Path, err.Error()+"; its files belong to somebody else, change their owner")
 	}

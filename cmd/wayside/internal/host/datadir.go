@@ -293,7 +293,7 @@ func (d *DataDir) StoreError(what string, err error) error {
 	case errors.Is(err, boltstore.ErrNoStore):
 		what, advice = "no data directory of a Wayside", "name the one that storage.path or --data has"
 	case errors.Is(err, boltstore.ErrFormat):
-		what, advice = "data directory was written by another version", "use that version"
+		what, advice = "data directory was written by another version", "drain it with the build that wrote it, then start with an empty directory"
 	case errors.Is(err, os.ErrPermission):
 		advice += "; its files belong to somebody else, do this as that user"
 	case errors.Is(err, boltstore.ErrSalvage):
