@@ -72,10 +72,6 @@ type Options struct {
 	Sections func() console.Sections
 	// Health supplies the problems that decide health. If it is nil, the broker's own are used.
 	Health health.Source
-	// Backups makes backups of the store; nil if there are none to be had.
-	Backups Backups
-	// Uplink is controlled under api.Path; nil if nobody carries that out.
-	Uplink Uplink
 	// Collectors are further metrics. Their names begin with wayside_, or are Pulsar's.
 	Collectors []metrics.Collector
 	// Routes are additional endpoints, such as those of the uplink.

@@ -92,8 +92,6 @@ func (s *Server) registerRoutes() error {
 	})
 	tenancy.Register(rt, s.backend, o.IgnoreUnsupportedPolicies)
 	topics.Register(rt, s.backend)
-	s.backupRoutes(rt)
-	s.uplinkRoutes()
 	for _, r := range o.Routes {
 		rt.Handle(r.Pattern, r.Permission, r.Handler)
 	}

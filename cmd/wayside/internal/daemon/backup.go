@@ -2,81 +2,100 @@ package daemon
 
 import (
 	"context"
+	"log/slog"
+	"net/http"
 	"sync"
 	"time"
 
 	"wayside/edge/admin/console"
+	"wayside/edge/admin/rest"
 )
 
-// backupRunner makes those of the running broker, one at a time. It is admin.Backups.
+// backupRunner runs backups of the open store in the background, one at a time.
 type backupRunner struct {
-	server *server
-	ctx    context.Context // ends with the broker
+	backup func(ctx context.Context, to string, bytesPerSecond int64, progress func(done, total int64)) error
+	log    *slog.Logger
+	ctx    context.Context // canceled at shutdown
 	wg     sync.WaitGroup
 
-	mu     sync.Mutex // guards what follows
+	mu     sync.Mutex // guards the following fields
 	status console.BackupStatus
-	cancel context.CancelFunc // of the one under way
+	cancel context.CancelFunc // cancels the latest backup; nil before the first
 }
 
+// startBackups returns a runner whose backup is canceled and awaited at shutdown.
 func (s *server) startBackups() *backupRunner {
 	ctx, cancel := context.WithCancel(context.Background())
-	k := &backupRunner{server: s, ctx: ctx, status: console.BackupStatus{State: console.BackupNone}}
+	b := &backupRunner{backup: s.store.Backup, log: s.log, ctx: ctx, status: console.BackupStatus{State: console.BackupNone}}
 	s.push("backup", func(context.Context) error {
 		cancel()
-		k.wg.Wait()
+		b.wg.Wait()
 		return nil
 	})
-	return k
+	return b
 }
 
-// Start implements admin.Backups.
-func (k *backupRunner) Start(r console.BackupRequest) bool {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if k.status.State == console.BackupRunning || k.ctx.Err() != nil {
-		return false
+// routes returns the admin endpoints of backups. Each answers with the status and does not wait.
+func (b *backupRunner) routes() []rest.Route {
+	return []rest.Route{
+		{Pattern: "GET " + console.BackupPath, Permission: rest.Superuser, Handler: b.getStatus},
+		{Pattern: "POST " + console.BackupPath, Permission: rest.Superuser, Handler: b.start},
+		{Pattern: "DELETE " + console.BackupPath, Permission: rest.Superuser, Handler: b.abort},
 	}
-	ctx, cancel := context.WithCancel(k.ctx)
-	k.cancel = cancel
-	k.status = console.BackupStatus{State: console.BackupRunning, To: r.To}
-	k.wg.Go(func() {
-		defer cancel()
-		k.run(ctx, r)
-	})
-	return true
 }
 
-func (k *backupRunner) run(ctx context.Context, r console.BackupRequest) {
-	start := time.Now()
-	err := k.server.store.Backup(ctx, r.To, r.Rate, func(done, total int64) {
-		k.mu.Lock()
-		defer k.mu.Unlock()
-		k.status.Copied, k.status.Total = done, total
+func (b *backupRunner) getStatus(*http.Request) (any, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.status, nil
+}
+
+func (b *backupRunner) start(r *http.Request) (any, error) {
+	var req console.BackupRequest
+	if err := rest.DecodeStrict(r, &req, "to", "rate"); err != nil {
+		return nil, err
+	}
+	if req.To == "" || req.Rate < 0 {
+		return nil, rest.Errorf(http.StatusPreconditionFailed, `A backup needs a path in "to", and "rate" must not be negative`)
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.status.State == console.BackupRunning || b.ctx.Err() != nil {
+		return nil, conflict("Another backup is in progress")
+	}
+	ctx, cancel := context.WithCancel(b.ctx)
+	b.cancel = cancel
+	b.status = console.BackupStatus{State: console.BackupRunning, To: req.To}
+	b.wg.Go(func() {
+		defer cancel()
+		b.run(ctx, req)
 	})
-	k.mu.Lock()
-	defer k.mu.Unlock()
+	return b.status, nil
+}
+
+func (b *backupRunner) abort(*http.Request) (any, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.cancel != nil {
+		b.cancel()
+	}
+	return b.status, nil
+}
+
+func (b *backupRunner) run(ctx context.Context, req console.BackupRequest) {
+	start := time.Now()
+	err := b.backup(ctx, req.To, req.Rate, func(done, total int64) {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		b.status.Copied, b.status.Total = done, total
+	})
+	b.mu.Lock()
+	defer b.mu.Unlock()
 	if err != nil {
-		k.status.State, k.status.Error = console.BackupFailed, err.Error()
-		k.server.log.Warn("backup failed, nothing of it is left", "to", r.To, "err", err)
+		b.status.State, b.status.Error = console.BackupFailed, err.Error()
+		b.log.Warn("backup failed; its partial copy was removed", "to", req.To, "err", err)
 		return
 	}
-	k.status.State = console.BackupDone
-	k.server.log.Info("backup made", "to", r.To, "bytes", k.status.Copied, "took", time.Since(start).Round(time.Millisecond))
-}
-
-// Status implements admin.Backups.
-func (k *backupRunner) Status() console.BackupStatus {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return k.status
-}
-
-// GiveUp implements admin.Backups.
-func (k *backupRunner) GiveUp() {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if k.cancel != nil {
-		k.cancel()
-	}
+	b.status.State = console.BackupDone
+	b.log.Info("backup completed", "to", req.To, "bytes", b.status.Copied, "took", time.Since(start).Round(time.Millisecond))
 }

@@ -89,8 +89,8 @@ func (s *server) startAdmin(clients *pulsar.Server) error {
 	o.Advertised, o.AdvertisedTLS = s.advertised()
 	o.Clients = clients.Sessions
 	o.KnownHost, o.AuthenticateMetrics = s.knownHosts(), s.Auth.Metrics
-	o.Backups = s.startBackups()
-	o.Uplink, o.Authenticator = &uplinkControl{s}, s.inbound.Authenticator
+	o.Routes = append(s.controlRoutes(), s.startBackups().routes()...)
+	o.Authenticator = s.inbound.Authenticator
 	o.Health = s.health
 	o.Sections = func() console.Sections {
 		return console.Sections{Data: new(s.dataDirStatus()), Uplink: s.uplinkStatus()}

@@ -3,164 +3,177 @@ package daemon
 import (
 	"context"
 	"errors"
+	"net/http"
+	"strconv"
+	"strings"
 
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/edge"
-	"wayside/edge/admin"
+	"wayside/edge/admin/rest"
 	"wayside/uplink"
 	"wayside/uplink/api"
 )
 
-// uplinkControl carries out what a person asks of the running uplink. It is admin.Uplink.
-type uplinkControl struct{ server *server }
-
-// reloadOutcome is what a reload did, or why it changed nothing.
+// reloadOutcome is the result of a reload that was requested over HTTP.
 type reloadOutcome struct {
 	result api.ReloadResult
 	err    error
 }
 
-// running is the uplink, or why there is none.
-func (k *uplinkControl) running() (*uplink.Uplink, error) {
-	if k.server.uplink == nil {
-		return nil, admin.Refuse("the uplink is off: set uplink.url and restart the broker")
+// controlRoutes returns the admin endpoints below api.Path. All of them require a superuser.
+func (s *server) controlRoutes() []rest.Route {
+	get := func(path string, h rest.Handler) rest.Route {
+		return rest.Route{Pattern: "GET " + api.Path + path, Permission: rest.Superuser, Handler: h}
 	}
-	return k.server.uplink, nil
+	post := func(path string, h func(context.Context, *api.Request) (any, error), fields ...string) rest.Route {
+		return rest.Route{Pattern: "POST " + api.Path + path, Permission: rest.Superuser, Handler: func(r *http.Request) (any, error) {
+			var req api.Request
+			if err := rest.DecodeStrict(r, &req, fields...); err != nil {
+				return nil, err
+			}
+			return h(r.Context(), &req)
+		}}
+	}
+	c := controlService{s}
+	return []rest.Route{
+		get("/routes", c.listRoutes),
+		post("/routes/delete", c.deleteRoute, "route"),
+		post("/pause", c.pause, "route"),
+		post("/resume", c.resume, "route"),
+		post("/rate", c.setRate, "rate"),
+		post("/reload", c.reload),
+		post("/trust-clock", c.trustClock),
+		get("/dlq", c.listDeadLetters),
+		get("/dlq/show", c.showDeadLetter),
+		post("/dlq/retry", c.retryDeadLetter, "topic", "ids"),
+		post("/dlq/drop", c.dropDeadLetters, "topic", "ids"),
+	}
 }
 
-// httpError gives an error of the uplink the form in which a person reads it.
-func httpError(err error) error {
-	var rejected uplink.RequestError
-	if errors.As(err, &rejected) {
-		return admin.Refuse(string(rejected))
+// controlService implements the endpoints of controlRoutes.
+type controlService struct{ server *server }
+
+// conflict returns the 409 error for a request that the broker's current state does not allow.
+func conflict(reason string) error { return rest.Errorf(http.StatusConflict, "%s", reason) }
+
+// withUplink calls fn if an uplink is configured, and converts the errors that an operator can
+// act on to 409. That includes a missing topic, because the CLI takes 404 for a missing endpoint.
+func (c controlService) withUplink(fn func(*uplink.Uplink) (any, error)) (any, error) {
+	if c.server.uplink == nil {
+		return nil, conflict("the uplink is off: set uplink.url and restart the broker")
 	}
-	if errors.Is(err, edge.ErrTopicNotFound) || errors.Is(err, edge.ErrSubscriptionNotFound) { // the path is there
-		return admin.Refuse(err.Error())
+	value, err := fn(c.server.uplink)
+	if rejected, ok := errors.AsType[uplink.RequestError](err); ok {
+		return nil, conflict(string(rejected))
 	}
-	return err
+	if errors.Is(err, edge.ErrTopicNotFound) || errors.Is(err, edge.ErrSubscriptionNotFound) {
+		return nil, conflict(err.Error())
+	}
+	return value, err
 }
 
-// Routes implements admin.Uplink.
-func (k *uplinkControl) Routes() (r api.Routes, err error) {
-	u, err := k.running()
-	if err != nil {
-		return r, err
-	}
-	st := u.Status()
-	return api.Routes{RateLimit: st.RateLimit, DataCap: st.DataCap, Routes: st.Routes, OrphanedRoutes: st.OrphanedRoutes}, nil
+func (c controlService) listRoutes(*http.Request) (any, error) {
+	return c.withUplink(func(u *uplink.Uplink) (any, error) {
+		st := u.Status()
+		return api.Routes{RateLimit: st.RateLimit, DataCap: st.DataCap, Routes: st.Routes, OrphanedRoutes: st.OrphanedRoutes}, nil
+	})
 }
 
-// Forget implements admin.Uplink.
-func (k *uplinkControl) Forget(ctx context.Context, route string) (r api.OrphanedRoute, err error) {
-	u, err := k.running()
-	if err != nil {
-		return r, err
-	}
-	f, err := u.DeleteOrphanedRoute(ctx, route)
-	return f, httpError(err)
+func (c controlService) deleteRoute(ctx context.Context, req *api.Request) (any, error) {
+	return c.withUplink(func(u *uplink.Uplink) (any, error) { return u.DeleteOrphanedRoute(ctx, req.Route) })
 }
 
-// Pause implements admin.Uplink.
-func (k *uplinkControl) Pause(ctx context.Context, route string) error {
-	u, err := k.running()
-	if err != nil {
-		return err
-	}
-	return httpError(u.Pause(ctx, route))
+func (c controlService) pause(ctx context.Context, req *api.Request) (any, error) {
+	return c.withUplink(func(u *uplink.Uplink) (any, error) { return nil, u.Pause(ctx, req.Route) })
 }
 
-// Resume implements admin.Uplink.
-func (k *uplinkControl) Resume(ctx context.Context, route string) error {
-	u, err := k.running()
-	if err != nil {
-		return err
-	}
-	return httpError(u.Resume(ctx, route))
+func (c controlService) resume(ctx context.Context, req *api.Request) (any, error) {
+	return c.withUplink(func(u *uplink.Uplink) (any, error) { return nil, u.Resume(ctx, req.Route) })
 }
 
-// SetRate implements admin.Uplink.
-func (k *uplinkControl) SetRate(bytesPerSecond int64) error {
-	u, err := k.running()
-	if err != nil {
-		return err
+func (c controlService) setRate(_ context.Context, req *api.Request) (any, error) {
+	if req.Rate == nil {
+		return nil, rest.Errorf(http.StatusBadRequest, `Body needs "rate" in bytes per second, 0 for no limit`)
 	}
-	u.SetRateLimit(bytesPerSecond)
-	k.server.log.Info("uplink rate limit set by hand", "bytes_per_second", bytesPerSecond)
-	return nil
+	if *req.Rate < 0 {
+		return nil, rest.Errorf(http.StatusPreconditionFailed, "Rate must not be negative")
+	}
+	return c.withUplink(func(u *uplink.Uplink) (any, error) {
+		u.SetRateLimit(*req.Rate)
+		c.server.log.Info("uplink rate limit set by an operator", "bytes_per_second", *req.Rate)
+		return nil, nil
+	})
 }
 
-// Reload implements admin.Uplink: the goroutine that has the configuration does it, as on
-// SIGHUP.
-func (k *uplinkControl) Reload(ctx context.Context) (api.ReloadResult, error) {
-	result := make(chan reloadOutcome, 1)
+// reload passes the request to the goroutine that owns the configuration and also handles SIGHUP.
+// An invalid configuration is answered with 422 and one line for each problem.
+func (c controlService) reload(ctx context.Context, _ *api.Request) (any, error) {
+	done := make(chan reloadOutcome, 1)
 	select {
-	case k.server.reloads <- result:
-	case <-k.server.stopping:
-		return api.ReloadResult{}, admin.Refuse("the broker is stopping")
+	case c.server.reloads <- done:
+	case <-c.server.stopping:
+		return nil, conflict("the broker is stopping")
 	case <-ctx.Done():
-		return api.ReloadResult{}, ctx.Err()
+		return nil, ctx.Err()
 	}
-	r := <-result
-	if r.err != nil {
-		return r.result, admin.Unprocessable(exit.Lines(r.err))
+	outcome := <-done
+	if outcome.err != nil {
+		return nil, rest.Errorf(http.StatusUnprocessableEntity, "%s", strings.Join(exit.Lines(outcome.err), "\n"))
 	}
-	return r.result, nil
+	return outcome.result, nil
 }
 
-// Parked implements admin.Parking.
-func (k *uplinkControl) Parked(ctx context.Context, q api.DeadLetterQuery) (page api.DeadLetterPage, err error) {
-	u, err := k.running()
-	if err != nil {
-		return page, err
+func (c controlService) trustClock(context.Context, *api.Request) (any, error) {
+	if report := c.server.broker.Clock().Trust(); !report.Trusted {
+		return nil, conflict(report.Reason)
 	}
-	page, err = u.DeadLetters(ctx, q)
-	return page, httpError(err)
+	return nil, nil
 }
 
-// ShowParked implements admin.Parking.
-func (k *uplinkControl) ShowParked(ctx context.Context, topic, id string) (r api.DeadLetter, err error) {
-	u, err := k.running()
-	if err != nil {
-		return r, err
+func (c controlService) listDeadLetters(r *http.Request) (any, error) {
+	params := r.URL.Query()
+	limit, err := strconv.Atoi(params.Get("n"))
+	if err != nil || limit < 1 {
+		return nil, rest.Errorf(http.StatusPreconditionFailed, "Parameter n must be a positive integer")
 	}
-	r, err = u.DeadLetter(ctx, topic, id)
-	return r, httpError(err)
+	q := api.DeadLetterQuery{Topic: params.Get("topic"), At: params.Get("at"), From: params.Get("from"), Limit: limit, Reason: params.Get("reason")}
+	return c.withUplink(func(u *uplink.Uplink) (any, error) { return u.DeadLetters(r.Context(), q) })
 }
 
-// RetryParked implements admin.Parking. What the cloud or this broker says against one
-// message is an answer, all else an error.
-func (k *uplinkControl) RetryParked(ctx context.Context, topic, id string) (r api.RetryResult, err error) {
-	u, err := k.running()
-	if err != nil {
-		return r, err
-	}
-	// The official client cannot be interrupted, so a stop must not wait for this
-	// request. The uplink's Close waits for the retry, as long as it waits for any send.
-	var result api.RetryResult
-	done := make(chan error, 1)
-	go func() {
-		var err error
-		result.Target, result.LinkDown, err = u.RetryDeadLetter(ctx, topic, id)
-		done <- err
-	}()
-	select {
-	case err = <-done:
-		r = result
-	case <-k.server.stopping:
-		return api.RetryResult{LinkDown: true, Reason: "the broker is stopping; retry after the next start"}, nil
-	}
-	var rejected uplink.RequestError
-	if errors.As(err, &rejected) {
-		r.Reason, err = string(rejected), nil
-	}
-	return r, err
+func (c controlService) showDeadLetter(r *http.Request) (any, error) {
+	params := r.URL.Query()
+	return c.withUplink(func(u *uplink.Uplink) (any, error) {
+		return u.DeadLetter(r.Context(), params.Get("topic"), params.Get("id"))
+	})
 }
 
-// DropParked implements admin.Parking.
-func (k *uplinkControl) DropParked(ctx context.Context, topic string, ids []string) error {
-	u, err := k.running()
-	if err != nil {
-		return err
+// retryDeadLetter answers 200 with a reason if the cloud or this broker rejects the message.
+func (c controlService) retryDeadLetter(ctx context.Context, req *api.Request) (any, error) {
+	if len(req.IDs) != 1 {
+		return nil, rest.Errorf(http.StatusPreconditionFailed, `Body needs exactly one ID in "ids"`)
 	}
-	return httpError(u.DropDeadLetters(ctx, topic, ids))
+	return c.withUplink(func(u *uplink.Uplink) (any, error) {
+		// The client library cannot be interrupted, so shutdown must not wait for this request.
+		// Uplink.Close waits for the retry as long as for any other send.
+		var result api.RetryResult
+		done := make(chan error, 1)
+		go func() {
+			var err error
+			result.Target, result.LinkDown, err = u.RetryDeadLetter(ctx, req.Topic, req.IDs[0])
+			done <- err
+		}()
+		select {
+		case err := <-done:
+			if rejected, ok := errors.AsType[uplink.RequestError](err); ok {
+				result.Reason, err = string(rejected), nil
+			}
+			return result, err
+		case <-c.server.stopping:
+			return api.RetryResult{LinkDown: true, Reason: "the broker is stopping; retry after the next start"}, nil
+		}
+	})
+}
+
+func (c controlService) dropDeadLetters(ctx context.Context, req *api.Request) (any, error) {
+	return c.withUplink(func(u *uplink.Uplink) (any, error) { return nil, u.DropDeadLetters(ctx, req.Topic, req.IDs) })
 }

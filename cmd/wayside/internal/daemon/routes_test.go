@@ -1,0 +1,104 @@
+package daemon
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"time"
+
+	"wayside/edge/admin/console"
+	"wayside/edge/admin/rest"
+	"wayside/edge/listener"
+	"wayside/uplink/api"
+)
+
+// exchange is a request with the status and a substring of the response that it must get.
+type exchange struct {
+	method, path, body string
+	status             int
+	want               string
+}
+
+func checkExchanges(t *testing.T, routes []rest.Route, prefix string, exchanges []exchange) {
+	t.Helper()
+	log := slog.New(slog.DiscardHandler)
+	router := rest.NewRouter(rest.Config{Logger: log, LogLimiter: &listener.LogLimiter{Log: log}, Timeout: time.Minute})
+	for _, r := range routes {
+		if r.Permission != rest.Superuser {
+			t.Errorf("%s: permission = %v, want superuser", r.Pattern, r.Permission)
+		}
+		router.Handle(r.Pattern, r.Permission, r.Handler)
+	}
+	for _, x := range exchanges {
+		w := httptest.NewRecorder()
+		router.ServeHTTP(w, httptest.NewRequest(x.method, "http://localhost"+prefix+x.path, strings.NewReader(x.body)))
+		if w.Code != x.status || !strings.Contains(w.Body.String(), x.want) {
+			t.Errorf("%s %s %s = %d %s, want %d with %q", x.method, x.path, x.body, w.Code, w.Body, x.status, x.want)
+		}
+	}
+}
+
+// The tests of package cli cover these endpoints with a running uplink.
+func TestControlRoutesValidateRequests(t *testing.T) {
+	const off = `{"reason":"the uplink is off`
+	checkExchanges(t, new(server).controlRoutes(), api.Path, []exchange{
+		{"GET", "/routes", "", 409, off},
+		{"POST", "/routes/delete", `{"route":"a"}`, 409, off},
+		{"POST", "/pause", "", 409, off},
+		{"POST", "/pause", `{"route":"a"}`, 409, off},
+		{"GET", "/pause", "", 405, ""},
+		{"POST", "/pause", "[", 400, "Body"},
+		{"POST", "/pause", `{"name":"a"}`, 400, "unknown"},
+		{"POST", "/pause", `{"topic":"a"}`, 400, "unknown"},
+		{"POST", "/resume", `{"route":"a"}`, 409, off},
+		{"POST", "/rate", `{"rate":5}`, 409, off},
+		{"POST", "/rate", `{"rate":-1}`, 412, "not be negative"},
+		{"POST", "/rate", "", 400, "rate"},
+		{"POST", "/rate", `{"limit":5}`, 400, "unknown"},
+		{"POST", "/rate", `{"route":"a","rate":5}`, 400, "unknown"},
+		{"GET", "/dlq?n=5", "", 409, off},
+		{"GET", "/dlq?n=0", "", 412, "positive integer"},
+		{"GET", "/dlq/show?id=1:2", "", 409, off},
+		{"POST", "/dlq/retry", `{"ids":["1:2"]}`, 409, off},
+		{"POST", "/dlq/retry", `{}`, 412, "exactly one ID"},
+		{"POST", "/dlq/drop", `{"topic":"t","ids":["1:2","1:3"]}`, 409, off},
+		{"POST", "/dlq/drop", `{"id":"1:2"}`, 400, "unknown"},
+	})
+}
+
+func TestReloadRouteReportsTheOutcome(t *testing.T) {
+	s := &server{reloads: make(chan chan reloadOutcome)}
+	go func() {
+		<-s.reloads <- reloadOutcome{result: api.ReloadResult{From: "f", Waiting: []string{"k"}}}
+		<-s.reloads <- reloadOutcome{err: errors.Join(errors.New("one"), errors.New("two"))}
+	}()
+	checkExchanges(t, s.controlRoutes(), api.Path, []exchange{
+		{"POST", "/reload", "", 200, `{"from":"f","waiting":["k"]}`},
+		{"POST", "/reload", "", 422, `{"reason":"one\ntwo"}`},
+	})
+}
+
+func TestBackupRoutesRunOneBackupAtATime(t *testing.T) {
+	b := &backupRunner{log: slog.New(slog.DiscardHandler), ctx: t.Context(), status: console.BackupStatus{State: console.BackupNone}}
+	b.backup = func(ctx context.Context, _ string, rate int64, progress func(done, total int64)) error {
+		progress(1, rate)
+		<-ctx.Done()
+		return ctx.Err()
+	}
+	checkExchanges(t, b.routes(), console.BackupPath, []exchange{
+		{"GET", "", "", 200, `"state":"none"`},
+		{"POST", "", "", 412, "needs a path"},
+		{"POST", "", `{"to":"/b","rate":-1}`, 412, "needs a path"},
+		{"POST", "", `{"to":"/b","limit":5}`, 400, "unknown"},
+		{"POST", "", `{"to":"/b","rate":5}`, 200, `{"state":"running","to":"/b","copied":0,"total":0,"error":""}`},
+		{"POST", "", `{"to":"/c"}`, 409, "Another backup is in progress"},
+		{"DELETE", "", "", 200, `"to":"/b"`},
+	})
+	b.wg.Wait()
+	checkExchanges(t, b.routes(), console.BackupPath, []exchange{
+		{"GET", "", "", 200, `{"state":"failed","to":"/b","copied":1,"total":5,"error":"context canceled"}`},
+	})
+}
