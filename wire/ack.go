@@ -10,27 +10,27 @@ import (
 )
 
 const (
-	// MaxIDs bounds the message ids of one ACK or REDELIVER. Clients send up to
-	// some thousands; one that was cut off for long may bring all of its
-	// unacknowledged ones at once, of which a broker allows 50,000 by default.
+	// MaxIDs limits the message IDs in one ACK or REDELIVER_UNACKNOWLEDGED_MESSAGES. After a long
+	// disconnection a client may send all its unacknowledged IDs at once, and Pulsar allows 50,000
+	// of those by default.
 	MaxIDs = 1 << 16
-	// MaxAckWords bounds the ack_set words of one command over all its ids. A
-	// thousand ids of batches of a thousand messages have 16,000.
+	// MaxAckWords limits the ack_set words of one command over all its IDs. A thousand batches of a
+	// thousand messages need 16,000.
 	MaxAckWords = 1 << 16
-	// keptIDs and keptWords are what Shrink leaves in a reused struct.
+	// Capacities that Redeliver.Shrink retains.
 	keptIDs, keptWords = 8, 16
-	// keptAcks is the same of an Ack, which is kept for whoever comes next.
+	// Capacity that Ack.Shrink retains. It is larger because connections share Acks.
 	keptAcks = 256
 )
 
-// MessageID is an id as clients send it.
+// MessageID is a decoded MessageIdData.
 type MessageID struct {
 	Ledger, Entry int64
 	Partition     int32 // -1 when absent
 	BatchIndex    int32 // -1 when absent
 	BatchSize     int32 // 0 when absent
-	// AckSet has a bit for each message of the batch, least significant first; one
-	// means not yet acknowledged. Without words the id stands for the whole entry.
+	// AckSet has one bit per message of the batch, least significant first. A set bit means
+	// unacknowledged. If it is empty, the ID refers to the whole entry.
 	AckSet []int64
 }
 
@@ -40,17 +40,17 @@ type Ack struct {
 	Cumulative         bool
 	IDs                []MessageID
 	ValidationError    pulsarpb.CommandAck_ValidationError
-	HasValidationError bool // the client could not read the message and dropped it
+	HasValidationError bool // the client discarded an unreadable message
 	TxnLeast, TxnMost  uint64
 	HasTxn             bool // both transaction fields are present
 	RequestID          uint64
-	HasRequestID       bool // an ACK_RESPONSE is wanted
+	HasRequestID       bool // the client expects an ACK_RESPONSE
 
-	words []int64 // backs all AckSets
+	words []int64 // backing array of all AckSets
 }
 
-// ParseAck fills a from a serialized BaseCommand. Consumer and type are required,
-// ledger and entry in each id. Above MaxIDs or MaxAckWords it is ErrTooLarge.
+// ParseAck parses a serialized BaseCommand into a. It returns ErrMalformed if a required field is
+// missing, and ErrTooLarge above MaxIDs or MaxAckWords.
 func ParseAck(cmd []byte, a *Ack) error {
 	const typ = pulsarpb.BaseCommand_ACK
 	sub, err := subCommand(cmd, typ)
@@ -66,7 +66,7 @@ func ParseAck(cmd []byte, a *Ack) error {
 	for all := fields(sub); ; {
 		ok, bad := all.more(&f)
 		if bad {
-			return malformed(typ, "not protobuf")
+			return malformed(typ, "invalid protobuf")
 		}
 		if !ok {
 			break
@@ -84,7 +84,7 @@ func ParseAck(cmd []byte, a *Ack) error {
 	return nil
 }
 
-// Shrink drops slices that are larger than an idle connection should keep.
+// Shrink drops slices that a large command has grown.
 func (a *Ack) Shrink() {
 	if cap(a.IDs) > keptAcks {
 		a.IDs = nil
@@ -119,17 +119,17 @@ func (a *Ack) set(f *field, has *uint32) (err error) {
 	return err
 }
 
-// roomForIDs counts the message ids of a command before making room for them.
+// growForIDs counts the message IDs in a command, checks the limit and grows ids to fit them.
 func roomForIDs(ids []MessageID, sub []byte, num protowire.Number, typ pulsarpb.BaseCommand_Type) ([]MessageID, error) {
 	n := countBytes(sub, num)
 	if n > MaxIDs {
-		return ids, fmt.Errorf("wire: %s with %d message ids, limit %d: %w", typ, n, MaxIDs, ErrTooLarge)
+		return ids, fmt.Errorf("wire: %s with %d message IDs, limit %d: %w", typ, n, MaxIDs, ErrTooLarge)
 	}
 	return slices.Grow(ids, n), nil
 }
 
-// parseID reads a MessageIdData. Words of its ack_set are appended to words, which
-// may move: an AckSet taken before then keeps the older array, with the same words.
+// parseID parses a MessageIdData and appends its ack_set to words. If words is reallocated, earlier
+// AckSets keep the old array and stay valid.
 func parseID(b []byte, words []int64) (MessageID, []int64, error) {
 	id := MessageID{Partition: -1, BatchIndex: -1}
 	from := len(words)
@@ -170,7 +170,7 @@ func parseID(b []byte, words []int64) (MessageID, []int64, error) {
 	return id, words, nil
 }
 
-// appendWords takes ack_set words, one by one as proto2 sends them or packed.
+// appendWords appends ack_set words in packed or unpacked encoding.
 func appendWords(words []int64, f *field) ([]int64, error) {
 	switch f.typ {
 	case protowire.VarintType:

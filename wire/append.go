@@ -6,17 +6,17 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// PingFrame and PongFrame are whole frames: a type and an empty command.
+// PingFrame and PongFrame are the complete frames of PING and PONG.
 const (
 	PingFrame = "\x00\x00\x00\x09\x00\x00\x00\x05\x08\x12\x92\x01\x00"
 	PongFrame = "\x00\x00\x00\x09\x00\x00\x00\x05\x08\x13\x9a\x01\x00"
 )
 
-// Fields are written in the order of their numbers, as every peer does, so that
-// equal values give equal bytes.
+// Fields are written in field number order, as by all other implementations, so that equal values
+// encode to equal bytes.
 
-// AppendSendReceipt appends a SEND_RECEIPT. Sequence and highest are those of the
-// SEND, highest 0 if it had none; ledger and entry are -1 for a duplicate.
+// AppendSendReceipt appends a SEND_RECEIPT frame. sequence and highest are copied from the SEND;
+// highest is 0 if it had none. ledger and entry are -1 for a duplicate.
 func AppendSendReceipt(dst []byte, producer uint64, sequence, highest, ledger, entry int64) []byte {
 	id := 2 + protowire.SizeVarint(uint64(ledger)) + protowire.SizeVarint(uint64(entry))
 	size := 4 + protowire.SizeVarint(producer) + protowire.SizeVarint(uint64(sequence)) +
@@ -30,19 +30,19 @@ func AppendSendReceipt(dst []byte, producer uint64, sequence, highest, ledger, e
 	return appendVarint(dst, 4, uint64(highest))
 }
 
-// MessageHead is a MESSAGE command, without the entry.
+// MessageCommand is a MESSAGE command without its entry.
 type MessageHead struct {
 	ConsumerID      uint64
 	Ledger, Entry   int64
-	Partition       int32   // -1 if the topic is none
-	RedeliveryCount uint32  // left out when 0
-	AckSet          []int64 // what remains of a partly acknowledged batch
-	ConsumerEpoch   int64   // left out unless HasEpoch
+	Partition       int32   // -1 if the topic is not a partition
+	RedeliveryCount uint32  // omitted if 0
+	AckSet          []int64 // unacknowledged messages of a partly acknowledged batch
+	ConsumerEpoch   int64   // omitted unless HasEpoch
 	HasEpoch        bool
 }
 
-// AppendMessage appends the frame of a MESSAGE up to where its entry begins, which
-// has entryLength bytes and is to be written behind it.
+// AppendMessage appends a MESSAGE frame without its entry. The caller must write entryLength bytes
+// of entry after it.
 func AppendMessage(dst []byte, h *MessageHead, entryLength int) []byte {
 	id := 3 + protowire.SizeVarint(uint64(h.Ledger)) + protowire.SizeVarint(uint64(h.Entry)) +
 		protowire.SizeVarint(uint64(h.Partition))
@@ -64,7 +64,7 @@ func AppendMessage(dst []byte, h *MessageHead, entryLength int) []byte {
 	return dst
 }
 
-// size returns the length of the CommandMessage, whose message id has id bytes.
+// size returns the encoded size of the CommandMessage, given the size of its message ID.
 func (h *MessageHead) size(id int) int {
 	n := 2 + protowire.SizeVarint(h.ConsumerID) + protowire.SizeBytes(id)
 	if h.RedeliveryCount > 0 {
@@ -79,8 +79,8 @@ func (h *MessageHead) size(id int) int {
 	return n
 }
 
-// AppendAckResponse appends an ACK_RESPONSE. It is a failure if there is a text,
-// by which the Go client decides; code is left out otherwise.
+// AppendAckResponse appends an ACK_RESPONSE frame. The Go client detects failure by the presence of
+// a message, so code is written only if text is not empty.
 func AppendAckResponse(dst []byte, consumer, request uint64, code pulsarpb.ServerError, text string) []byte {
 	size := 2 + protowire.SizeVarint(consumer) + protowire.SizeVarint(request)
 	if text != "" {
@@ -96,7 +96,8 @@ func AppendAckResponse(dst []byte, consumer, request uint64, code pulsarpb.Serve
 	return appendVarint(dst, 6, request)
 }
 
-// appendHead appends size fields, type, and the head of the command of size bytes.
+// appendFrameHeader appends the size fields, the type, and the tag and length of a command of size
+// bytes.
 func appendHead(dst []byte, typ pulsarpb.BaseCommand_Type, size, entry int) []byte {
 	command := protowire.SizeTag(1) + protowire.SizeVarint(uint64(typ)) +
 		protowire.SizeTag(protowire.Number(typ)) + protowire.SizeBytes(size)

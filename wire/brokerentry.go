@@ -5,17 +5,16 @@ import (
 	"fmt"
 )
 
-// SplitBrokerEntry splits what follows a MESSAGE into the serialized
-// BrokerEntryMetadata, nil if there is none, and the entry. A broker puts it in
-// front on delivery, to clients of protocol 18 and up that ask for it; it is never
-// stored with the entry nor covered by its checksum.
+// SplitBrokerEntry splits the payload of a MESSAGE into the serialized BrokerEntryMetadata
+// (PIP-70), or nil if there is none, and the entry. Brokers prepend it on delivery for clients that
+// request it (protocol version 18). The entry's checksum does not cover it.
 func SplitBrokerEntry(b []byte) (meta, entry []byte, err error) {
 	if len(b) < magicLength || binary.BigEndian.Uint16(b) != magicEntry {
 		return nil, b, nil
 	}
 	b = b[magicLength:]
 	if len(b) < sizeField {
-		return nil, nil, fmt.Errorf("wire: broker entry metadata cut off: %w", ErrMetadata)
+		return nil, nil, fmt.Errorf("wire: truncated broker entry metadata: %w", ErrMetadata)
 	}
 	size := binary.BigEndian.Uint32(b)
 	b = b[sizeField:]

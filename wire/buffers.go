@@ -2,9 +2,8 @@ package wire
 
 import "sync"
 
-// Buffers lends read buffers to the readers that have much to read at the moment.
-// It never holds more than count × size bytes, and makes them only when they are
-// first wanted. It may be shared by any number of readers.
+// BufferPool shares a fixed number of large buffers among the connections that are currently busy.
+// Buffers are allocated on first use. It is safe for concurrent use.
 type Buffers struct {
 	size int
 
@@ -13,13 +12,14 @@ type Buffers struct {
 	unmade int
 }
 
-// NewBuffers returns a pool of up to count buffers of size bytes each, at least
-// 1 KiB: below that they gain nothing over a reader's own.
+// NewBufferPool returns a pool of up to count buffers of size bytes each. size is raised to 1 KiB,
+// below which a Reader gains nothing over its inline buffer.
 func NewBuffers(count, size int) *Buffers {
 	return &Buffers{size: max(size, 2*idleBuffer), unmade: count}
 }
 
-// get returns nil when all are lent out.
+// Get returns a buffer of the pool's size with undefined content, or nil if all are in use or b is
+// nil.
 func (b *Buffers) get() []byte {
 	if b == nil {
 		return nil
@@ -38,6 +38,7 @@ func (b *Buffers) get() []byte {
 	return make([]byte, b.size)
 }
 
+// Put returns a buffer obtained from Get.
 func (b *Buffers) put(buf []byte) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

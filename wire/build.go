@@ -10,8 +10,8 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// Build makes an entry, checksum first, from its header and payload. The header
-// must say what the payload is: compressed, encrypted, a batch.
+// Build returns an entry with a checksum. It does not transform the payload, so meta must describe
+// its compression, encryption and batching.
 func Build(meta *pulsarpb.MessageMetadata, payload []byte) ([]byte, error) {
 	const head = checksumLength + sizeField
 	size := proto.Size(meta)
@@ -30,8 +30,8 @@ func Build(meta *pulsarpb.MessageMetadata, payload []byte) ([]byte, error) {
 	return out, nil
 }
 
-// BuildPlain makes an entry of one message of which nothing more is said; key "" is none. The
-// publish time is in milliseconds since 1970.
+// BuildPlain returns an entry for one uncompressed message. An empty key sets no key. publishTime
+// is in Unix milliseconds.
 func BuildPlain(producer string, publishTime int64, key string, payload []byte) ([]byte, error) {
 	meta := &pulsarpb.MessageMetadata{ProducerName: &producer, SequenceId: proto.Uint64(0), PublishTime: proto.Uint64(uint64(publishTime))}
 	if key != "" {
@@ -40,8 +40,8 @@ func BuildPlain(producer string, publishTime int64, key string, payload []byte) 
 	return Build(meta, payload)
 }
 
-// AppendSingle appends one message to the payload of a batch and sets payload_size
-// in its header. The batch's own header counts them.
+// AppendSingle appends one message to the payload of a batch and sets meta.PayloadSize. The caller
+// must set num_messages_in_batch in the entry's metadata.
 func AppendSingle(dst []byte, meta *pulsarpb.SingleMessageMetadata, payload []byte) ([]byte, error) {
 	if len(payload) > math.MaxInt32 {
 		return dst, fmt.Errorf("wire: message of %d bytes in a batch: %w", len(payload), ErrTooLarge)

@@ -11,9 +11,9 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// Decode reads a serialized BaseCommand of any type. A type that is unknown or
-// comes without its command, and a required field missing anywhere, are
-// ErrMalformed. Unknown fields are dropped. The command owns its bytes.
+// Decode decodes a serialized BaseCommand of any type. It returns ErrMalformed if the type is
+// unknown or its command or a required field is missing. Unknown fields are dropped. The result
+// does not refer to cmd.
 func Decode(cmd []byte) (*pulsarpb.BaseCommand, error) {
 	var c pulsarpb.BaseCommand
 	if err := (proto.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(cmd, &c); err != nil {
@@ -25,8 +25,8 @@ func Decode(cmd []byte) (*pulsarpb.BaseCommand, error) {
 	return &c, nil
 }
 
-// Wrap returns the envelope for one of the Command messages, for Decode's inverse
-// [AppendCommand]. For anything else it is empty, which AppendCommand refuses.
+// Wrap returns the BaseCommand that contains sub, which must be one of the Command messages. For
+// anything else the result is empty, and [AppendCommand] rejects it.
 func Wrap(sub proto.Message) *pulsarpb.BaseCommand {
 	var c pulsarpb.BaseCommand
 	if sub == nil || !sub.ProtoReflect().IsValid() {
@@ -46,8 +46,7 @@ func Wrap(sub proto.Message) *pulsarpb.BaseCommand {
 	return &c
 }
 
-// AppendCommand appends the frame of a command without payload to dst. On an
-// error dst comes back as it was.
+// AppendCommand appends the frame of a command without payload. On error it returns dst unchanged.
 func AppendCommand(dst []byte, c *pulsarpb.BaseCommand) ([]byte, error) {
 	return AppendPayloadCommand(dst, c, nil)
 }
@@ -75,13 +74,13 @@ func putPrefix(b []byte, command, entry int) {
 	binary.BigEndian.PutUint32(b[sizeField:], uint32(command))
 }
 
-// checkCommand tells whether a command of the named type is there. A field's
-// number is its type's value.
+// checkCommand verifies that c contains the command for its type. Each command's field number
+// equals its type's value.
 func checkCommand(c *pulsarpb.BaseCommand) error {
 	m := c.ProtoReflect()
 	f := m.Descriptor().Fields().ByNumber(protoreflect.FieldNumber(c.GetType()))
 	if c == nil || c.Type == nil || f == nil || f.Kind() != protoreflect.MessageKind || !m.Has(f) {
-		return malformed(c.GetType(), "type unknown or without its command")
+		return malformed(c.GetType(), "unknown type or missing command")
 	}
 	return nil
 }

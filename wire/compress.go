@@ -16,18 +16,17 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// Unpacker opens entries. It keeps decoders between calls: one for zstd, made at
-// the first such entry, and those of zlib as long as the garbage collector lets
-// them live. The zero value is ready; it may be used by several goroutines, and
-// must not be copied. Close frees it.
+// BatchReader decompresses entries and splits them into messages. It reuses its zstd and zlib
+// decoders between calls. The zero value is ready to use. It is safe for concurrent use and must
+// not be copied.
 type Unpacker struct {
 	zlib sync.Pool
 
-	mu   sync.Mutex // guards what follows
+	mu   sync.Mutex // guards zstd
 	zstd *zstd.Decoder
 }
 
-// Close frees the decoders. The Unpacker may be used again.
+// Close frees the decoders. The BatchReader remains usable.
 func (u *Unpacker) Close() {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -38,13 +37,12 @@ func (u *Unpacker) Close() {
 }
 
 var (
-	errShort   = errors.New("other size than announced")
-	errUnknown = errors.New("unknown kind")
+	errShort   = errors.New("size differs from uncompressed_size")
+	errUnknown = errors.New("unknown compression type")
 )
 
-// inflate decompresses to exactly size bytes, the way the clients compress: a raw
-// LZ4 block, a zlib stream, a zstd frame, a raw snappy block. Not all of them
-// bother to compress an empty payload.
+// decode decompresses src to exactly size bytes. Clients use a raw LZ4 block, a zlib stream, a zstd
+// frame or a raw snappy block. Some do not compress an empty payload.
 func (u *Unpacker) inflate(kind pulsarpb.CompressionType, src []byte, size int) ([]byte, error) {
 	if size == 0 && len(src) == 0 {
 		return nil, nil
@@ -65,8 +63,8 @@ func (u *Unpacker) inflate(kind pulsarpb.CompressionType, src []byte, size int) 
 	return nil, fmt.Errorf("%w %d", errUnknown, kind)
 }
 
-// maxInflated returns the most bytes that src can decompress to, so that a short entry
-// cannot cause a large allocation by overstating its size.
+// maxDecodedSize returns the most bytes that src can decompress to, so that a short entry cannot
+// cause a large allocation by overstating its size.
 func maxInflated(kind pulsarpb.CompressionType, src []byte) uint64 {
 	n := uint64(len(src))
 	switch kind {
@@ -114,9 +112,9 @@ func inflateSnappy(src []byte, size int) ([]byte, error) {
 	return snappy.Decode(make([]byte, size), src)
 }
 
-// inflateZlib decompresses exactly size bytes and verifies the checksum if there is one.
-// The Java client flushes its stream without finishing it, so its entries have neither a
-// final block nor a checksum.
+// decodeZlib decompresses exactly size bytes and verifies the checksum if there is one. The Java
+// client flushes its stream without finishing it, so its entries have neither a final block nor a
+// checksum.
 func (u *Unpacker) inflateZlib(src []byte, size int) ([]byte, error) {
 	r, err := u.zlibReader(src)
 	if err != nil {
@@ -149,8 +147,8 @@ func (u *Unpacker) inflateZstd(src []byte, size int) ([]byte, error) {
 	return d.DecodeAll(src, make([]byte, 0, size))
 }
 
-// zstdDecoder returns the decoder, which works without goroutines. It never writes
-// beyond the room it is given.
+// zstdDecoder returns the shared decoder. It starts no goroutines and never exceeds the capacity of
+// its destination.
 func (u *Unpacker) zstdDecoder() (d *zstd.Decoder, err error) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -161,11 +159,11 @@ func (u *Unpacker) zstdDecoder() (d *zstd.Decoder, err error) {
 	return u.zstd, err
 }
 
-// ZstdEncoder packs payloads. It is the type that the official client has for that.
+// ZstdEncoder is the encoder type that the official Go client uses.
 type ZstdEncoder = zstd.Encoder
 
-// NewZstdEncoder makes one that looks back window bytes, a power of two, and has memory for one
-// payload at a time: goroutines that share it wait for each other.
+// NewZstdEncoder returns an encoder with a window of the given size, a power of two. It has memory
+// for one payload at a time, so concurrent callers are serialized.
 func NewZstdEncoder(window int) (*ZstdEncoder, error) {
 	return zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(window), zstd.WithLowerEncoderMem(true))
 }

@@ -12,8 +12,7 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// deflate compresses as the clients do, see inflate. Nothing is kept between calls:
-// who compresses does so seldom.
+// compress is the inverse of BatchReader.decode. It is rarely needed, so encoders are not reused.
 func deflate(kind pulsarpb.CompressionType, plain []byte) ([]byte, error) {
 	switch kind {
 	case pulsarpb.CompressionType_NONE:
@@ -42,7 +41,7 @@ func deflateZlib(plain []byte) ([]byte, error) {
 	return out.Bytes(), err
 }
 
-// zstdWindow keeps the encoder small; batches are seldom larger.
+// zstdWindow keeps the encoder small; batches are rarely larger.
 const zstdWindow = 128 << 10
 
 func deflateZstd(plain []byte) ([]byte, error) {

@@ -1,26 +1,29 @@
-// Package wire reads and writes the Pulsar binary protocol: frames, commands and
-// the headers of entries. It has no goroutine, no policy and no state of its own.
+// Package wire encodes and decodes the Pulsar binary protocol: frames, commands and entries. It
+// starts no goroutines and has no global state. The protocol is described at
+// https://pulsar.apache.org/docs/next/developing-binary-protocol/.
 //
-// The way through, from the socket inwards: a [Reader] takes frames from a
-// connection and checks each length before anything is allocated for it. The
-// commands that come by the thousand (SEND, ACK, FLOW, redelivery) are scanned by
-// hand into structs of the caller: [ParseSend], [ParseAck], [ParseFlow],
-// [ParseRedeliver]. All others go through [Decode]. What follows a SEND, the
-// entry, is checked and described by [ParseMessage], whose facts decide about
-// batches, keys, delays and chunks without anybody looking inside. [Unpacker] does
-// look inside: it opens an entry into the messages its producer sent, and for
-// compaction writes a batch anew with only some of them.
+// A frame holds one protobuf command. SEND and MESSAGE are followed by an entry, which is the unit
+// that the broker stores. An entry holds one message or a batch of them:
 //
-// Outwards: [AppendSendReceipt], [AppendMessage] and [AppendAckResponse] write
-// what is sent often, [AppendCommand] the rest. [AppendMessage] ends where the
-// stored bytes begin, so that head and entry leave in one vectored write.
+//	frame: totalSize commandSize command [entry]
+//	entry: [magic checksum] metadataSize metadata payload
 //
-// [Dump] tells what a frame says in one line for people.
+// # Reading
 //
-// # Bytes
+// A [Reader] reads frames and checks every length before anything is allocated for it. High-volume
+// commands are parsed without allocation by [ParseSend], [ParseAck], [ParseFlow] and
+// [ParseRedeliver]; all others by [Decode]. [ParseMessage] verifies an entry and parses its
+// metadata without touching the payload. A [BatchReader] decompresses the payload and splits it
+// into messages.
 //
-// A parsed struct borrows from the bytes it was parsed from: its slices stay valid
-// as long as nobody changes those bytes, and keep them alive. Append functions
-// copy. Ids are unsigned on the wire and signed everywhere else; the cast is done
-// here, so -1 is -1.
+// # Writing
+//
+// [AppendSendReceipt], [AppendMessage] and [AppendAckResponse] encode the high-volume commands, and
+// [AppendCommand] all others. [Build] creates an entry. [Dump] formats a frame for debugging.
+//
+// # Ownership
+//
+// Parsed structs refer to their input, which must not be modified while they are in use. The Append
+// functions copy their arguments. IDs are unsigned on the wire and signed in this package, so
+// 2^64-1 is -1.
 package wire

@@ -12,17 +12,16 @@ import (
 )
 
 const (
-	dumpLength  = 4 << 10 // bytes of a dump, give or take the last value
+	dumpLength  = 4 << 10 // approximate maximum length of a dump
 	dumpPreview = 48      // bytes shown of a payload
-	dumpString  = 256     // bytes shown of a string in a command or header
-	dumpHex     = 48      // bytes shown of what cannot be read
+	dumpString  = 256     // bytes shown of a string field
+	dumpHex     = 48      // bytes shown of malformed data
 	dumpSingles = 12      // messages shown of a batch
 )
 
-// Dump tells in one line what a frame says, size field included: the command with
-// its fields in the order they came, and for SEND and MESSAGE the header of the
-// entry, the state of its checksum and the start of its payload. It reads what it
-// can of a frame that is broken, shows no credentials, and is bounded in length.
+// Dump formats a frame, including its size field, as one line: the command's fields in wire order
+// and, for SEND and MESSAGE, the entry's metadata, checksum state and the start of its payload. It
+// shows as much as possible of a malformed frame, omits credentials, and limits its length.
 func Dump(frame []byte) string {
 	f, err := SplitFrame(frame)
 	if err != nil {
@@ -47,12 +46,12 @@ func appendBroken(dst, b []byte, err error) []byte {
 	return dst
 }
 
-// dumper writes fields the way protobuf's text format does, on one line.
+// dumper writes fields in protobuf text format on one line.
 type dumper struct {
 	out []byte
 }
 
-// command writes type and fields of the command that belongs to it.
+// command writes the frame's type and the fields of its command.
 func (d *dumper) command(f Frame) {
 	num, sub, ok := namedCommand(f.CommandBytes)
 	if !ok {
@@ -68,10 +67,10 @@ func (d *dumper) command(f Frame) {
 	d.out = append(d.out, '}')
 }
 
-// namedCommand returns the type a BaseCommand names and the command of that type.
+// namedCommand returns the type of a serialized BaseCommand and the command of that type.
 func namedCommand(cmd []byte) (num protowire.Number, sub []byte, ok bool) {
 	var f field
-	var subs [128][]byte // by number; known types are below
+	var subs [128][]byte // by field number; all known types are below 128
 	for all := fields(cmd); ; {
 		more, bad := all.more(&f)
 		if bad {
@@ -93,7 +92,7 @@ func namedCommand(cmd []byte) (num protowire.Number, sub []byte, ok bool) {
 	return num, sub, num != 0
 }
 
-// entry writes what follows a SEND or MESSAGE.
+// entry writes the entry of a SEND or MESSAGE.
 func (d *dumper) entry(b []byte) {
 	b, ok := d.brokerEntry(b)
 	if !ok {
@@ -107,7 +106,7 @@ func (d *dumper) entry(b []byte) {
 		}
 		b = b[checksumLength:]
 	}
-	m, err := ParseMessage(b) // without its checksum
+	m, err := ParseMessage(b) // the checksum has been stripped
 	if err != nil {
 		d.out = append(append(d.out, " crc="...), checksum...)
 		d.out = appendBroken(append(d.out, ' '), b, err)
@@ -120,8 +119,7 @@ func (d *dumper) entry(b []byte) {
 	d.payload(&m)
 }
 
-// brokerEntry writes the broker entry metadata, if there is one, and returns what
-// follows it.
+// brokerEntry writes the broker entry metadata, if present, and returns the rest of b.
 func (d *dumper) brokerEntry(b []byte) ([]byte, bool) {
 	meta, rest, err := SplitBrokerEntry(b)
 	if err != nil {
@@ -136,8 +134,8 @@ func (d *dumper) brokerEntry(b []byte) ([]byte, bool) {
 	return rest, true
 }
 
-// payload shows the start of a payload, of a batch that of each message. What is
-// compressed or encrypted is not shown.
+// payload writes the start of the payload, or of each message in a batch. Compressed and encrypted
+// payloads are omitted.
 func (d *dumper) payload(m *Message) {
 	if m.Compression != pulsarpb.CompressionType_NONE || m.EncryptionKeys > 0 {
 		return

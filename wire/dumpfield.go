@@ -9,7 +9,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// field writes one field as its descriptor says, nil for an unknown one.
+// field writes one field. desc is nil for an unknown field.
 func (d *dumper) field(desc protoreflect.FieldDescriptor, f *field) {
 	if desc == nil {
 		d.out = strconv.AppendInt(d.out, int64(f.num), 10)
@@ -75,7 +75,7 @@ func (d *dumper) bytes(desc protoreflect.FieldDescriptor, b []byte) {
 	}
 }
 
-// isSecret knows the fields that carry tokens and passwords.
+// isSecret reports whether the named field carries a token or password.
 func isSecret(name string) bool { return strings.HasSuffix(name, "auth_data") }
 
 func (d *dumper) packed(desc protoreflect.FieldDescriptor, b []byte) {
@@ -95,7 +95,7 @@ func (d *dumper) packed(desc protoreflect.FieldDescriptor, b []byte) {
 	d.out = append(d.out, ']')
 }
 
-// quote appends up to limit bytes to dst: printable ASCII as it is, the rest \xHH.
+// quote sets d.out to dst plus up to limit bytes of b, quoted, with non-printable bytes as \xHH.
 func (d *dumper) quote(dst, b []byte, limit int) {
 	const hexDigits = "0123456789abcdef"
 	dst = append(dst, '"')

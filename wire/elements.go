@@ -14,9 +14,9 @@ import (
 const maxCommandDepth = 16
 
 // CountElements returns the number of nested messages and repeated values in a serialized
-// BaseCommand, without allocating. Each of them takes far more memory decoded than serialized.
-// A packed field counts one element per byte. The error wraps ErrTooLarge if messages are
-// nested too deeply. Malformed input is counted up to the fault; Decode rejects it.
+// BaseCommand, without allocating. Each of them takes far more memory decoded than serialized. A
+// packed field counts one element per byte. The error wraps ErrTooLarge if messages are nested too
+// deeply. Malformed input is counted up to the first error; Decode rejects it.
 func CountElements(cmd []byte) (int, error) {
 	return countElements(cmd, (*pulsarpb.BaseCommand)(nil).ProtoReflect().Descriptor(), maxCommandDepth)
 }

@@ -2,23 +2,20 @@ package wire
 
 import "errors"
 
-// What can be wrong with the bytes of a peer. Errors of this package wrap one of
-// these with the details; a [ForeignError] and what a connection returned stand
-// for themselves.
+// Errors for invalid input. This package wraps them with details, and returns I/O errors unchanged.
 var (
-	// ErrTooLarge: a size is above its limit. Nothing was allocated for it.
+	// ErrTooLarge means that a size exceeds its limit. Nothing was allocated for it.
 	ErrTooLarge = errors.New("too large")
-	// ErrMalformed: a frame or command that no Pulsar peer sends. The protocol's
-	// answer is to close the connection.
+	// ErrMalformed means that a frame or command is invalid. The connection should be closed.
 	ErrMalformed = errors.New("malformed")
-	// ErrChecksum: an entry's CRC-32C does not match its bytes.
+	// ErrChecksum means that an entry's CRC-32C does not match.
 	ErrChecksum = errors.New("checksum mismatch")
-	// ErrMetadata: an entry's header cannot be read.
+	// ErrMetadata means that an entry's metadata cannot be parsed.
 	ErrMetadata = errors.New("malformed metadata")
-	// ErrCount: a batch does not hold the number of messages its header claims.
+	// ErrCount means that a batch does not hold the number of messages that its metadata claims.
 	ErrCount = errors.New("batch count mismatch")
-	// ErrEncrypted: the entry can only be opened by those who have its keys.
+	// ErrEncrypted means that the payload cannot be read because it is encrypted.
 	ErrEncrypted = errors.New("encrypted")
-	// ErrCompression: the payload does not decompress to the size announced.
+	// ErrCompression means that the payload does not decompress to its declared size.
 	ErrCompression = errors.New("malformed compression")
 )

@@ -2,13 +2,13 @@ package wire
 
 import "wayside/wire/pulsarpb"
 
-// Flow is a FLOW command: the consumer has room for that many messages more.
+// Flow is a FLOW command, which grants permits for more messages.
 type Flow struct {
 	ConsumerID uint64
 	Permits    uint32
 }
 
-// ParseFlow fills f from a serialized BaseCommand. Both fields are required.
+// ParseFlow parses a serialized BaseCommand into f. Both fields are required.
 func ParseFlow(cmd []byte, f *Flow) error {
 	const typ = pulsarpb.BaseCommand_FLOW
 	sub, err := subCommand(cmd, typ)
@@ -21,7 +21,7 @@ func ParseFlow(cmd []byte, f *Flow) error {
 	for all := fields(sub); ; {
 		ok, bad := all.more(&x)
 		if bad {
-			return malformed(typ, "not protobuf")
+			return malformed(typ, "invalid protobuf")
 		}
 		if !ok {
 			break

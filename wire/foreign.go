@@ -5,24 +5,22 @@ import (
 	"fmt"
 )
 
-// ForeignError tells that a connection does not begin with Pulsar's protocol but
-// with one that can be recognized.
+// WrongProtocolError means that a connection starts with a recognized protocol other than Pulsar's.
 type ForeignError struct {
-	Protocol string // "TLS", "HTTP", …
-	Hint     string // what the owner of the client should do
-	Err      error  // what is wrong with the bytes as a frame
+	Protocol string // such as "TLS" or "HTTP"
+	Hint     string // how to fix the client's configuration
+	Err      error  // why the bytes are not a valid frame
 }
 
-// Error says what was received and what to do about it.
 func (e *ForeignError) Error() string {
-	return fmt.Sprintf("wire: this is %s, not the Pulsar protocol: %s", e.Protocol, e.Hint)
+	return fmt.Sprintf("wire: received %s instead of the Pulsar protocol: %s", e.Protocol, e.Hint)
 }
 
-// Unwrap returns what is wrong with the bytes as a frame.
 func (e *ForeignError) Unwrap() error { return e.Err }
 
-// foreign explains the refusal of a first frame by what its buffered bytes look
-// like. As sizes, all of them are above any limit, so that no frame is mistaken.
+// sniff turns an error in the first frame into a WrongProtocolError if it recognizes the buffered
+// bytes. Read as a size, every recognized prefix exceeds the frame limit, so no valid frame is
+// affected.
 func (r *Reader) foreign(err error) error {
 	if r.used {
 		return err
@@ -39,11 +37,11 @@ func recognize(b []byte) (protocol, hint string) {
 	case b[0] == 0x16 && b[1] == 0x03: // handshake record, major version 3
 		return "TLS", "use the TLS port, or pulsar:// instead of pulsar+ssl://"
 	case isHTTP(b):
-		return "HTTP", "the admin address speaks HTTP, this port does not"
+		return "HTTP", "use the admin address for HTTP"
 	case isMQTT(b):
-		return "MQTT", "this port speaks Pulsar only"
+		return "MQTT", "this port supports only Pulsar"
 	case bytes.HasPrefix(b, []byte("PROXY")), bytes.HasPrefix(b, []byte("\r\n\r\n")):
-		return "a proxy's PROXY header", "switch the PROXY protocol off for this port"
+		return "a PROXY protocol header", "disable the PROXY protocol for this port"
 	case bytes.HasPrefix(b, []byte("SSH-")):
 		return "SSH", "wrong port"
 	case bytes.HasPrefix(b, []byte("AMQP")):
@@ -52,7 +50,7 @@ func recognize(b []byte) (protocol, hint string) {
 	return "", ""
 }
 
-// isHTTP knows a request by four letters of its method, HTTP/2 by its preface.
+// isHTTP recognizes the first four bytes of a request method or of the HTTP/2 preface.
 func isHTTP(b []byte) bool {
 	methods := [...]string{"GET ", "POST", "PUT ", "HEAD", "DELE", "OPTI", "PATC", "CONN", "TRAC", "PRI "}
 	for _, m := range methods {
@@ -63,8 +61,8 @@ func isHTTP(b []byte) bool {
 	return false
 }
 
-// isMQTT knows a CONNECT: its type, one or more length bytes, then the protocol's
-// name with a two-byte length.
+// isMQTT recognizes a CONNECT packet: the packet type, the remaining length, then the
+// length-prefixed protocol name.
 func isMQTT(b []byte) bool {
 	if b[0] != 0x10 {
 		return false

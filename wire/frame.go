@@ -8,50 +8,49 @@ import (
 )
 
 const (
-	// DefaultMaxMessageSize is the reference broker's maxMessageSize, in bytes.
+	// DefaultMaxMessageSize is Pulsar's default maxMessageSize, in bytes.
 	DefaultMaxMessageSize = 5 << 20
-	// frameAllowance is what a frame may have beyond the largest message.
+	// framePadding is how much a frame may exceed the maximum message size.
 	frameAllowance = 10 << 10
 
-	sizeField    = 4 // each of totalSize, commandSize, metadataSize, checksum
+	sizeField    = 4 // length of totalSize, commandSize, metadataSize and checksum
 	prefixLength = 2 * sizeField
 )
 
-// MaxFrame returns the length of the longest legal frame in bytes, size field
-// included, on a connection whose CONNECTED announced maxMessageSize.
+// MaxFrame returns the maximum frame length in bytes, including the size field, for a connection
+// whose CONNECTED announced maxMessageSize.
 func MaxFrame(maxMessageSize int) int { return maxMessageSize + frameAllowance }
 
-// Header is what the first bytes of a frame tell.
+// Header holds the sizes and the type at the start of a frame.
 type Header struct {
 	Total   int // bytes that follow the totalSize field
 	Command int // bytes of the command
-	// Type is the command's type, or 0 when the command does not begin with it;
-	// all known peers write it first. It may be a number that has no name.
+	// Type is the command's type, or 0 if that is not its first field. All known clients write it
+	// first. It may be a value unknown to pulsarpb.
 	Type pulsarpb.BaseCommand_Type
 }
 
-// Body returns how many bytes follow the two size fields: command and payload.
+// Body returns the length of the command and payload.
 func (h Header) Body() int { return h.Total - sizeField }
 
-// Payload returns how many bytes follow the command: the entry of a SEND or
-// MESSAGE, nothing that matters for others.
+// Payload returns the number of bytes after the command, which is the entry of a SEND or MESSAGE.
 func (h Header) Payload() int { return h.Body() - h.Command }
 
-// Frame is one whole frame. Its slices borrow from the bytes it was split from.
+// Frame is a complete frame. Its slices refer to the input of SplitFrame.
 type Frame struct {
 	Header
 	CommandBytes []byte // the serialized BaseCommand
-	Entry        []byte // what follows it
+	Entry        []byte // the bytes after the command
 }
 
-// SplitFrame splits exactly one frame, size field included.
+// SplitFrame splits b, which must be exactly one frame including its size field.
 func SplitFrame(b []byte) (Frame, error) {
 	if len(b) < prefixLength {
 		return Frame{}, fmt.Errorf("wire: frame of %d bytes: %w", len(b), ErrMalformed)
 	}
 	total, command := binary.BigEndian.Uint32(b), binary.BigEndian.Uint32(b[sizeField:])
 	if uint64(total) != uint64(len(b)-sizeField) {
-		return Frame{}, fmt.Errorf("wire: frame says %d bytes, has %d: %w", total, len(b)-sizeField, ErrMalformed)
+		return Frame{}, fmt.Errorf("wire: frame declares %d bytes, has %d: %w", total, len(b)-sizeField, ErrMalformed)
 	}
 	if err := checkSizes(total, command, len(b)); err != nil {
 		return Frame{}, err
@@ -62,14 +61,13 @@ func SplitFrame(b []byte) (Frame, error) {
 	return f, nil
 }
 
-// checkTotal checks a frame's totalSize as soon as it is known. The limit counts
-// the field itself.
+// checkTotal checks a frame's totalSize. limit includes the size field itself.
 func checkTotal(total uint32, limit int) error {
 	if uint64(total)+sizeField > uint64(max(limit, 0)) {
 		return fmt.Errorf("wire: frame of %d bytes, limit %d: %w", uint64(total)+sizeField, limit, ErrTooLarge)
 	}
 	if total < sizeField {
-		return fmt.Errorf("wire: frame without room for a command (totalSize %d): %w", total, ErrMalformed)
+		return fmt.Errorf("wire: frame too short for a command (totalSize %d): %w", total, ErrMalformed)
 	}
 	return nil
 }
@@ -84,8 +82,7 @@ func checkSizes(total, command uint32, limit int) error {
 	return nil
 }
 
-// typePeek is how many bytes of a command show its type: a tag and a varint
-// below 2^14, which leaves room for all types there will be.
+// typePeek is the number of bytes that hold a command's type: a tag and a varint below 2^14.
 const typePeek = 3
 
 // peekType reads the type from the first bytes of a command.
@@ -103,7 +100,7 @@ func peekType(b []byte) pulsarpb.BaseCommand_Type {
 	return pulsarpb.BaseCommand_Type(int32(b[1]&0x7f) | int32(b[2])<<7)
 }
 
-// AppendTo appends the two size fields, with which the frame begins.
+// AppendTo appends the two size fields that start the frame.
 func (h Header) AppendTo(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(h.Total))
 	return binary.BigEndian.AppendUint32(dst, uint32(h.Command))

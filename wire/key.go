@@ -10,16 +10,15 @@ import (
 )
 
 const (
-	// Slots is the size of the ring on which Key_Shared ranges are cut.
+	// hashRangeSize is the size of the Key_Shared hash space.
 	Slots = 1 << 16
-	// noKey stands for a key that cannot be told.
+	// noKey is Pulsar's substitute for an undecodable key.
 	noKey = "NONE_KEY"
 )
 
-// StickyKey appends to dst what decides where Key_Shared sends the entry: its
-// ordering key, else its partition key, else producer name and sequence. A batch
-// has the keys of its header. (As in the reference broker, a key whose base64 is
-// broken counts as none.)
+// StickyKey appends the key by which Key_Shared dispatches the entry: its ordering key, else its
+// partition key, else its producer name and sequence ID. For a batch, the keys of the entry's
+// metadata apply. As in Pulsar, a key with invalid base64 is replaced by a constant.
 func (m *Message) StickyKey(dst []byte) []byte {
 	switch {
 	case m.HasOrderingKey:
@@ -34,20 +33,20 @@ func (m *Message) StickyKey(dst []byte) []byte {
 	return strconv.AppendInt(dst, m.SequenceID, 10)
 }
 
-// Slot returns the slot of the entry's sticky key.
+// KeyHash returns the Key_Shared hash of the entry's sticky key.
 func (m *Message) Slot() uint16 {
 	var room [128]byte
 	return Slot(m.StickyKey(room[:0]))
 }
 
-// Slot returns the place of a key on the Key_Shared ring, 1 to 65535: the lower 16
-// bits of its Murmur3 hash, where 0 counts as 1.
+// KeyHash returns the Key_Shared hash of key, from 1 to 65535: the low 16 bits of its Murmur3 hash,
+// with 0 mapped to 1.
 func Slot(key []byte) uint16 {
 	hash := murmur3.Sum32(key) & math.MaxInt32 % Slots
 	return uint16(max(hash, 1))
 }
 
-// appendDecoded appends the bytes that key has in base64, padded or not.
+// appendDecoded appends the base64 decoding of key, with or without padding.
 func appendDecoded(dst, key []byte) []byte {
 	key = bytes.TrimRight(key, "=")
 	from := len(dst)

@@ -13,15 +13,15 @@ const (
 	magicEntry      = 0x0e02 // broker entry metadata follows; never stored
 	magicLength     = 2
 	checksumLength  = magicLength + sizeField
-	batchedOverhead = sizeField + 2 // of a message in a batch: its header's size, and payload_size in it
+	batchedOverhead = sizeField + 2 // minimum framing of a batched message: metadata size and payload_size
 )
 
-// Message is what the header of an entry says. Slices borrow from the entry.
-// A field without a Has beside it has its default when absent.
+// Message is the parsed metadata of an entry. Its slices refer to the entry. A field without a Has
+// flag has its default value when absent.
 type Message struct {
 	HasChecksum bool
-	// Metadata is the serialized header, Payload what follows it to the end. They
-	// begin at MetadataAt and PayloadAt of the entry.
+	// Metadata is the serialized MessageMetadata and Payload the rest of the entry. MetadataAt and
+	// PayloadAt are their offsets in the entry.
 	Metadata, Payload     []byte
 	MetadataAt, PayloadAt int
 
@@ -30,30 +30,30 @@ type Message struct {
 	HighestSequenceID int64
 	HasHighest        bool
 
-	PublishTime  int64 // milliseconds since 1970, by the producer's clock
-	EventTime    int64 // the same; 0 means none
-	DeliverAt    int64 // the same
+	PublishTime  int64 // Unix milliseconds, by the producer's clock
+	EventTime    int64 // Unix milliseconds; 0 if unset
+	DeliverAt    int64 // Unix milliseconds
 	HasDeliverAt bool
 
 	PartitionKey     []byte
 	HasPartitionKey  bool
-	PartitionKeyB64  bool // the key is bytes, in base64
+	PartitionKeyB64  bool // the key is base64-encoded binary
 	NullPartitionKey bool
 	OrderingKey      []byte
 	HasOrderingKey   bool
 	NullValue        bool // a tombstone
 
-	// Batch is told by the presence of a count, which may be one.
+	// Batch is set if num_messages_in_batch is present, even if it is 1.
 	Batch            bool
-	NumMessages      int32 // as claimed, see Check; 1 when absent
+	NumMessages      int32 // 1 when absent; unverified, see CheckBatchCount
 	Compression      pulsarpb.CompressionType
 	UncompressedSize uint32
-	EncryptionKeys   int // how many; more than none means encrypted
+	EncryptionKeys   int // number of keys; the payload is encrypted if it is not 0
 
-	Marker    int32 // kind of an entry that is never delivered
+	Marker    int32 // marker type; markers are never delivered
 	HasMarker bool
 
-	// Of a chunk: the uuid of the whole message, and which of how many this is.
+	// For a chunk: the UUID of the whole message, this chunk's index and the number of chunks.
 	UUID           []byte
 	ChunkID        int32
 	NumChunks      int32
@@ -64,8 +64,8 @@ type Message struct {
 	SchemaVersion     []byte
 	HasSchemaVersion  bool
 
-	// ListItems is the total length of the header's lists: properties, replication
-	// clusters, and encryption keys with their metadata. See [MaxListItems].
+	// ListItems is the total length of the metadata's lists: properties, replication clusters, and
+	// encryption keys with their metadata. See [MaxListItems].
 	ListItems int
 	// LocalOnly reports that the producer disabled replication: replicate_to names no
 	// cluster other than "__local__".
@@ -81,14 +81,12 @@ const MaxListItems = 10_000
 // localCluster is the name that clients put into replicate_to to disable replication.
 const localCluster = "__local__"
 
-// IsChunk tells whether the entry is a part of a message in several.
+// IsChunk reports whether the entry is one chunk of a larger message.
 func (m *Message) IsChunk() bool { return len(m.UUID) > 0 && m.NumChunks > 1 }
 
-// ParseMessage reads the header of an entry, which begins with the magic of its
-// checksum or, without one, with the size of its metadata. A checksum is verified
-// first (ErrChecksum); then the metadata must be what a client can parse, lists
-// within included (ErrMetadata). Payload and counts are not looked into; for
-// counts there is Check.
+// ParseMessage parses the metadata of an entry. It returns ErrChecksum if the entry has a checksum
+// that does not match, and ErrMetadata if a client could not parse the metadata or a message nested
+// in it. It does not examine the payload or the batch count; see CheckBatchCount.
 func ParseMessage(data []byte) (m Message, err error) {
 	if HasChecksum(data) && crc32c(data[checksumLength:]) != binary.BigEndian.Uint32(data[magicLength:]) {
 		return Message{}, fmt.Errorf("wire: entry of %d bytes: %w", len(data), ErrChecksum)
@@ -104,8 +102,8 @@ func HasChecksum(data []byte) bool {
 	return len(data) >= checksumLength && binary.BigEndian.Uint16(data) == magicChecksum
 }
 
-// ParseStored is ParseMessage for an entry whose checksum was verified when it came in, and that a store
-// has kept under one of its own: it is not computed again. After an error m means nothing.
+// ParseStored is like ParseMessage but does not verify the checksum. Use it for entries that were
+// verified on arrival and are protected by the store's checksum. After an error, m is undefined.
 func (m *Message) ParseStored(data []byte) error {
 	*m = Message{HasChecksum: HasChecksum(data)}
 	at := 0
@@ -125,10 +123,9 @@ func (m *Message) ParseStored(data []byte) error {
 	return m.scan()
 }
 
-// Check refuses a count that the payload cannot hold. A batch has at least one
-// message, and each takes at least six bytes of the payload, or of what it
-// decompresses to by its own account; that account is only as good as limit, the
-// most messages an entry may have whatever it says.
+// CheckBatchCount returns ErrCount if a batch claims fewer than one message, more than limit, or
+// more than fit in its payload at six bytes each. For a compressed payload it relies on the
+// declared size, so limit is the only hard bound.
 func (m *Message) Check(limit int) error {
 	if !m.Batch {
 		return nil
@@ -139,12 +136,11 @@ func (m *Message) Check(limit int) error {
 	}
 	most := min(room/batchedOverhead, uint64(max(limit, 0)))
 	if m.NumMessages < 1 || uint64(m.NumMessages) > most {
-		return fmt.Errorf("wire: batch claims %d messages, can have 1 to %d: %w", m.NumMessages, most, ErrCount)
+		return fmt.Errorf("wire: batch claims %d messages, must be 1 to %d: %w", m.NumMessages, most, ErrCount)
 	}
 	return nil
 }
 
-// crc32c is the checksum of entries.
 func crc32c(b []byte) uint32 {
 	return crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli))
 }

@@ -8,8 +8,8 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// scan reads MessageMetadata. Every peer must be able to parse what is stored, so
-// required fields are checked at every depth.
+// scan parses MessageMetadata. Consumers must be able to parse every stored entry, so required
+// fields are checked at every depth.
 func (m *Message) scan() error {
 	m.NumMessages = 1
 	var f field
@@ -17,7 +17,7 @@ func (m *Message) scan() error {
 	for all := fields(m.Metadata); ; {
 		ok, bad := all.more(&f)
 		if bad {
-			return fmt.Errorf("wire: %w: not protobuf", ErrMetadata)
+			return fmt.Errorf("wire: %w: invalid protobuf", ErrMetadata)
 		}
 		if !ok {
 			break
@@ -46,8 +46,8 @@ func (m *Message) scan() error {
 	return nil
 }
 
-// present gives the bit of a field below 64 that came in its expected wire type:
-// strings, bytes and messages by the mask, numbers otherwise.
+// present returns the presence bit of a field numbered below 64, or 0 if it has the wrong wire
+// type.
 func present(f *field) uint64 {
 	const byteFields = 1<<1 | 1<<4 | 1<<5 | 1<<6 | 1<<7 | 1<<13 | 1<<14 | 1<<15 | 1<<16 | 1<<18 | 1<<26
 	bit := uint64(1) << f.num
@@ -108,7 +108,7 @@ func (m *Message) setNumber(f *field) {
 	}
 }
 
-// setBytes returns false if a list element is not what it should be.
+// setBytes returns false if a list element is malformed.
 func (m *Message) setBytes(f *field) bool {
 	switch f.num {
 	case 1:
@@ -154,12 +154,12 @@ func (m *Message) ReplicateTo() (clusters []string) {
 	}
 }
 
-// Property is one name and value that a producer gave a message.
+// Property is a key-value pair that a producer attached to a message.
 type Property struct {
 	Key, Value []byte
 }
 
-// parseProperty reads a KeyValue; both of its fields are required.
+// parseProperty parses a KeyValue. Both fields are required.
 func parseProperty(b []byte) (p Property, ok bool) {
 	var f field
 	var key, value bool
@@ -180,8 +180,7 @@ func parseProperty(b []byte) (p Property, ok bool) {
 	}
 }
 
-// scanEncryptionKey checks an EncryptionKeys: key and value are required, its
-// metadata are properties.
+// scanEncryptionKey validates an EncryptionKeys message. Its key and value are required.
 func (m *Message) scanEncryptionKey(b []byte) bool {
 	var f field
 	var key, value bool

@@ -7,67 +7,58 @@ import (
 )
 
 const (
-	// idleBuffer is what a reader holds while nothing comes. It takes a handful
-	// of FLOWs and ACKs, or the head of a SEND, with one system call.
+	// inlineBufferSize is the size of the buffer that an idle Reader holds. It fits several FLOWs
+	// and ACKs, or the start of a SEND.
 	idleBuffer = 512
-	// emptyReads is how many reads without bytes and error are borne in a row.
+	// maxEmptyReads limits consecutive reads that return neither data nor an error.
 	emptyReads = 100
 )
 
-// Reader takes frames from a connection. Sizes are checked before anything is
-// allocated or waited for on their account; the bytes go into buffers of the
-// caller, who can ask for room first. A Reader is used by one goroutine.
-//
-//	for {
-//		h, err := r.Next()
-//		…
-//		buf := take(h.Body())
-//		err = r.ReadBody(buf)
-//		…
-//	}
+// Reader reads frames from a connection. It checks sizes before waiting for or allocating anything,
+// and reads into the caller's buffers, so the caller can reserve memory first. It is not safe for
+// concurrent use.
 type Reader struct {
 	src   io.Reader
 	limit int
 	pool  *Buffers
 
-	buf  []byte // idle or one of the pool's
+	buf  []byte // inline, or a buffer from pool
 	r, w int    // unread bytes of buf
-	left int    // bytes of the current frame not yet handed out
-	full bool   // the last read filled buf: more is waiting
-	used bool   // a first frame was accepted
-	err  error  // came together with bytes, to be told at the next read
+	left int    // unread bytes of the current frame
+	full bool   // the last read filled buf, so more data is likely available
+	used bool   // a valid frame has been read
+	err  error  // returned by src together with data; reported by the next read
 	idle [idleBuffer]byte
 }
 
-// NewReader returns a reader of frames of up to limit bytes, size field included.
+// NewReader returns a Reader for frames of up to limit bytes, including the size field.
 func NewReader(src io.Reader, limit int) *Reader {
 	r := &Reader{src: src, limit: limit}
 	r.buf = r.idle[:]
 	return r
 }
 
-// SetLimit changes the limit from the next frame on: small before a login, then
-// [MaxFrame].
+// SetLimit changes the limit for subsequent frames. A server starts with a small limit and raises
+// it to [MaxFrame] after authentication.
 func (r *Reader) SetLimit(limit int) { r.limit = limit }
 
-// SetBuffers lets the reader borrow a larger buffer while more is waiting than
-// its own holds. It is given back as soon as it is drained.
+// SetBufferPool lets the Reader borrow a larger buffer while more data is available than its inline
+// buffer holds. The buffer is returned as soon as it is drained.
 func (r *Reader) SetBuffers(pool *Buffers) { r.pool = pool }
 
-// Release gives a borrowed buffer back and drops what was not read. The reader
-// must not be used afterwards.
+// Release returns a borrowed buffer and discards unread data. The Reader must not be used
+// afterwards.
 func (r *Reader) Release() {
 	r.giveBack()
 	r.r, r.w = 0, 0
 }
 
-// Next skips what is left of the frame before and waits for the sizes and the
-// type of the next one.
+// Next skips the rest of the current frame and reads the header of the next one.
 //
-// io.EOF means that the peer ended between two frames, io.ErrUnexpectedEOF within
-// one. Sizes out of bounds give ErrTooLarge or ErrMalformed, another protocol on a
-// new connection a *ForeignError. An error of the connection, a deadline
-// exceeded for one, comes back as it is; after that Next may be called again.
+// It returns io.EOF if the stream ends between frames and io.ErrUnexpectedEOF if it ends within
+// one. Invalid sizes yield ErrTooLarge or ErrMalformed, and another protocol on a new connection a
+// *WrongProtocolError. Errors of the connection, such as a timeout, are returned unchanged, and
+// Next may be called again after them.
 func (r *Reader) Next() (Header, error) {
 	if err := r.Skip(); err != nil {
 		return Header{}, err
@@ -96,12 +87,12 @@ func (r *Reader) Next() (Header, error) {
 	return h, nil
 }
 
-// ReadBody fills buf with the next bytes of the current frame, which must have
-// that many left. Command and entry may be fetched one after the other. After an
-// error the position in the stream is unknown.
+// ReadBody fills buf with the next bytes of the current frame, which must have that many left. The
+// command and the entry may be read separately. After an error, the position in the stream is
+// undefined.
 func (r *Reader) ReadBody(buf []byte) error {
 	if len(buf) > r.left {
-		return fmt.Errorf("wire: %d bytes wanted of a frame that has %d left", len(buf), r.left)
+		return fmt.Errorf("wire: cannot read %d bytes from a frame with %d left", len(buf), r.left)
 	}
 	r.left -= len(buf)
 	for len(buf) > 0 {
@@ -114,10 +105,10 @@ func (r *Reader) ReadBody(buf []byte) error {
 	return nil
 }
 
-// Left returns how many bytes of the current frame were not handed out yet.
+// Left returns the number of unread bytes of the current frame.
 func (r *Reader) Left() int { return r.left }
 
-// Skip drops what is left of the current frame.
+// Skip discards the rest of the current frame.
 func (r *Reader) Skip() error {
 	for r.left > 0 {
 		if r.r == r.w {
@@ -132,7 +123,7 @@ func (r *Reader) Skip() error {
 	return nil
 }
 
-// read hands out buffered bytes, or reads: past the buffer what would fill it.
+// read returns buffered bytes or reads more. A read at least as large as the buffer bypasses it.
 func (r *Reader) read(p []byte) (int, error) {
 	if r.r == r.w {
 		if r.full && !r.pooled() {
@@ -152,7 +143,7 @@ func (r *Reader) read(p []byte) (int, error) {
 	return n, nil
 }
 
-// buffer waits until n bytes, at most prefixLength+typePeek, are buffered.
+// buffer reads until n bytes are buffered. n is at most prefixLength+typePeek.
 func (r *Reader) buffer(n int) error {
 	for r.w-r.r < n {
 		if err := r.fill(); err != nil {
@@ -165,9 +156,9 @@ func (r *Reader) buffer(n int) error {
 	return nil
 }
 
-// fill reads once, behind the few bytes that are still unread. It is the only
-// place that may wait with a pooled buffer in hand, and only if the read before
-// filled its buffer, so that a quiet or slow peer never holds one.
+// fill reads once, appending to the unread bytes. It is the only place that can block while holding
+// a pooled buffer, and only if the previous read filled its buffer, so an idle or slow peer never
+// holds one.
 func (r *Reader) fill() error {
 	if err := r.err; err != nil {
 		r.err = nil
@@ -192,7 +183,7 @@ func (r *Reader) fill() error {
 	return nil
 }
 
-// readSource returns bytes or an error, never neither.
+// readSource returns either data or an error.
 func (r *Reader) readSource(p []byte) (int, error) {
 	if err := r.err; err != nil {
 		r.err = nil
@@ -220,7 +211,7 @@ func (r *Reader) consume(n int) {
 
 func (r *Reader) pooled() bool { return &r.buf[0] != &r.idle[0] }
 
-// borrow moves rest into a pooled buffer, if there is one to be had.
+// borrow switches to a pooled buffer, if one is available, and copies rest into it.
 func (r *Reader) borrow(rest []byte) bool {
 	large := r.pool.get()
 	if large == nil {
@@ -231,7 +222,7 @@ func (r *Reader) borrow(rest []byte) bool {
 	return true
 }
 
-// giveBack returns to the idle buffer, keeping r and w.
+// returnBuffer switches back to the inline buffer. It keeps r and w if there are unread bytes.
 func (r *Reader) giveBack() {
 	if r.pooled() {
 		r.pool.put(r.buf)
@@ -242,7 +233,7 @@ func (r *Reader) giveBack() {
 	}
 }
 
-// inside turns an end of the stream into one that came too early.
+// noEOF converts io.EOF to io.ErrUnexpectedEOF.
 func inside(err error) error {
 	if err == io.EOF {
 		return io.ErrUnexpectedEOF

@@ -6,8 +6,8 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// Redeliver is a REDELIVER_UNACKNOWLEDGED_MESSAGES command. Without ids it means
-// all that the consumer holds. Its slices are reused by the next ParseRedeliver.
+// Redeliver is a REDELIVER_UNACKNOWLEDGED_MESSAGES command. Without IDs it refers to all of the
+// consumer's unacknowledged messages. Its slices are reused by the next ParseRedeliver.
 type Redeliver struct {
 	ConsumerID       uint64
 	IDs              []MessageID
@@ -17,8 +17,8 @@ type Redeliver struct {
 	words []int64
 }
 
-// ParseRedeliver fills r from a serialized BaseCommand, with the rules and limits
-// of ParseAck.
+// ParseRedeliver parses a serialized BaseCommand into r, with the same limits and errors as
+// ParseAck.
 func ParseRedeliver(cmd []byte, r *Redeliver) error {
 	const typ = pulsarpb.BaseCommand_REDELIVER_UNACKNOWLEDGED_MESSAGES
 	sub, err := subCommand(cmd, typ)
@@ -34,7 +34,7 @@ func ParseRedeliver(cmd []byte, r *Redeliver) error {
 	for all := fields(sub); ; {
 		ok, bad := all.more(&f)
 		if bad {
-			return malformed(typ, "not protobuf")
+			return malformed(typ, "invalid protobuf")
 		}
 		if !ok {
 			break
@@ -58,7 +58,7 @@ func ParseRedeliver(cmd []byte, r *Redeliver) error {
 	return nil
 }
 
-// Shrink drops slices that are larger than an idle connection should keep.
+// Shrink drops slices that a large command has grown.
 func (r *Redeliver) Shrink() {
 	if cap(r.IDs) > keptIDs {
 		r.IDs = nil

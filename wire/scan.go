@@ -8,9 +8,8 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// field is one field of a protobuf message: v for a varint or fixed64, b for a
-// string, bytes or message. Other wire types are passed over; nothing here uses
-// them.
+// field is one field of a protobuf message. v holds a varint or fixed64, and b a string, bytes or
+// message. Values of other wire types are skipped.
 type field struct {
 	num protowire.Number
 	typ protowire.Type
@@ -18,12 +17,12 @@ type field struct {
 	b   []byte
 }
 
-// fields walks through the fields of a protobuf message. A field whose wire type
-// is not the expected one counts as unknown, as in the generated code.
+// fields iterates over the fields of a serialized protobuf message. As in generated code, callers
+// treat a field with an unexpected wire type as unknown.
 type fields []byte
 
-// more takes the next field. It returns false at the end and on bytes that are
-// not protobuf; bad tells the two apart.
+// next parses the next field into out. ok is false at the end and for invalid protobuf, in which
+// case bad is true.
 func (f *fields) more(out *field) (ok, bad bool) {
 	if len(*f) == 0 {
 		return false, false
@@ -51,7 +50,7 @@ func (f *fields) more(out *field) (ok, bad bool) {
 	return true, false
 }
 
-// varint tells whether the field is number num in its expected type.
+// varint reports whether f is a varint with number num.
 func (f *field) varint(num protowire.Number) bool {
 	return f.num == num && f.typ == protowire.VarintType
 }
@@ -60,8 +59,8 @@ func (f *field) bytes(num protowire.Number) bool {
 	return f.num == num && f.typ == protowire.BytesType
 }
 
-// countBytes counts the fields num that are strings or messages, so that room for
-// them can be bounded and made at once.
+// countBytes counts the length-delimited fields with number num, so that the caller can check a
+// limit and allocate once.
 func countBytes(b []byte, num protowire.Number) (count int) {
 	var f field
 	for all := fields(b); ; {
@@ -74,7 +73,7 @@ func countBytes(b []byte, num protowire.Number) (count int) {
 	}
 }
 
-// subCommand finds the command of type want within a serialized BaseCommand.
+// subCommand returns the command of type want from a serialized BaseCommand.
 func subCommand(cmd []byte, want pulsarpb.BaseCommand_Type) ([]byte, error) {
 	var (
 		f     field
@@ -85,7 +84,7 @@ func subCommand(cmd []byte, want pulsarpb.BaseCommand_Type) ([]byte, error) {
 	for all := fields(cmd); ; {
 		ok, bad := all.more(&f)
 		if bad {
-			return nil, malformed(want, "not protobuf")
+			return nil, malformed(want, "invalid protobuf")
 		}
 		if !ok {
 			break

@@ -6,11 +6,11 @@ import "wayside/wire/pulsarpb"
 type Send struct {
 	ProducerID uint64
 	SequenceID int64 // of the entry's first message
-	// HighestSequenceID is that of its last message. Of the official clients only
-	// Java sends it, and only for batches.
+	// HighestSequenceID is the sequence ID of the last message. Of the official clients only Java
+	// sends it, and only for batches.
 	HighestSequenceID int64
 	HasHighest        bool
-	NumMessages       int32 // as the client counts; 1 when absent
+	NumMessages       int32 // as claimed by the client; 1 when absent
 	IsChunk           bool
 	Marker            bool
 	HasMessageID      bool // shadow topics only
@@ -18,8 +18,8 @@ type Send struct {
 	HasTxn            bool // both transaction fields are present
 }
 
-// ParseSend fills s from a serialized BaseCommand. Producer and sequence are
-// required; unknown fields are passed over.
+// ParseSend parses a serialized BaseCommand into s. producer_id and sequence_id are required, and
+// unknown fields are skipped.
 func ParseSend(cmd []byte, s *Send) error {
 	const typ = pulsarpb.BaseCommand_SEND
 	sub, err := subCommand(cmd, typ)
@@ -47,7 +47,7 @@ func ParseSend(cmd []byte, s *Send) error {
 	return nil
 }
 
-// set takes one field and marks its number in has.
+// set stores one field and sets the bit for its number in has.
 func (s *Send) set(f *field, has *uint32) {
 	switch {
 	case f.varint(1):

@@ -5,24 +5,24 @@ import (
 	"fmt"
 )
 
-// Single is one message as its producer sent it, out of a batch or alone. Slices
-// borrow from the entry or, if it was compressed, from bytes that were made for
-// it and are not used again; Properties itself is only valid during the visit.
+// SingleMessage is one message of an entry, batched or not. Its slices refer to the entry or to a
+// decompression buffer that is never reused. The Properties slice itself is valid only until the
+// next message is read.
 type Single struct {
 	Index      int // in the batch, from 0
 	Payload    []byte
 	Properties []Property
-	SequenceID int64 // counted from the batch's own if the message has none
-	EventTime  int64 // milliseconds since 1970; 0 means none
+	SequenceID int64 // the entry's sequence ID plus Index, if the message has none
+	EventTime  int64 // Unix milliseconds; 0 if unset
 
 	Key            []byte
 	HasKey         bool
-	KeyB64         bool // the key is bytes, in base64
+	KeyB64         bool // the key is base64-encoded binary
 	NullKey        bool
 	OrderingKey    []byte
 	HasOrderingKey bool
 	NullValue      bool // a tombstone
-	CompactedOut   bool // a later message with its key made it void
+	CompactedOut   bool // removed by compaction
 
 	payloadSize     int32
 	hasPayloadSize  bool
@@ -30,11 +30,11 @@ type Single struct {
 	malformedNested bool
 }
 
-// takeSingle splits the first message off a batch's payload and parses its header
-// into s, whose Properties' room is used again.
+// cutSingle parses the first message of a batch payload into s, reusing s.Properties, and returns
+// the rest of b.
 func takeSingle(b []byte, s *Single) (rest []byte, err error) {
 	if len(b) < sizeField {
-		return nil, fmt.Errorf("wire: batch ends early: %w", ErrCount)
+		return nil, fmt.Errorf("wire: truncated batch: %w", ErrCount)
 	}
 	size := binary.BigEndian.Uint32(b)
 	b = b[sizeField:]
@@ -53,7 +53,7 @@ func takeSingle(b []byte, s *Single) (rest []byte, err error) {
 	return b[s.payloadSize:], nil
 }
 
-// scan reads SingleMessageMetadata, of which payload_size is required.
+// scan parses SingleMessageMetadata. payload_size is required.
 func (s *Single) scan(b []byte) error {
 	var f field
 	for all := fields(b); ; {
@@ -103,9 +103,9 @@ func (s *Single) set(f *field) {
 
 var errListItems = fmt.Errorf("wire: more than %d properties: %w", MaxListItems, ErrTooLarge)
 
-// AsSingle returns the entry as one message with the fields of the entry's header and
-// the payload as stored, which may be compressed, encrypted or a batch. It returns
-// ErrTooLarge if the header has more than MaxListItems list items.
+// AsSingle returns the entry as one message with the fields of its metadata and the payload as
+// stored, which may be compressed, encrypted or a batch. It returns ErrTooLarge if the metadata has
+// more than MaxListItems list items.
 func (m *Message) AsSingle() (Single, error) {
 	if m.ListItems > MaxListItems {
 		return Single{}, errListItems

@@ -10,17 +10,17 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// Keyed is what compaction has to know of one message.
+// MessageKey is the part of a message that compaction needs.
 type Keyed struct {
-	Index int    // in its batch, 0 for one that is alone
-	Key   []byte // as the metadata has it; borrowed from the entry, or from bytes made for it
-	Has   bool   // a key is there
-	Null  bool   // nothing is in it: it voids its key
+	Index int    // in the batch; 0 if not batched
+	Key   []byte // as in the metadata; refers to the entry or a decompression buffer
+	Has   bool   // the message has a key
+	Null  bool   // the payload is empty or null, which deletes the key
 }
 
-// Keys visits the messages of an entry, but those that compaction has taken out
-// before. A message alone is seen even if it is encrypted; a batch that is gives
-// ErrEncrypted. Otherwise it fails as [Unpacker.Unpack] does.
+// Keys calls visit for each message of an entry that compaction has not removed. An encrypted batch
+// yields ErrEncrypted, but an encrypted single message is visited. The other errors are those of
+// [BatchReader.Unpack].
 func (u *Unpacker) Keys(data []byte, limit int, visit func(Keyed)) error {
 	m, err := ParseMessage(data)
 	if err != nil {
@@ -38,8 +38,8 @@ func (u *Unpacker) Keys(data []byte, limit int, visit func(Keyed)) error {
 	})
 }
 
-// void reports whether a message that is alone has nothing in it. One that is
-// compressed or encrypted may say so by its uncompressed size only.
+// isTombstone reports whether a non-batched message is empty. If it is compressed or encrypted,
+// only its uncompressed size shows that.
 func (m *Message) void() bool {
 	if m.NullValue || len(m.Payload) == 0 {
 		return true
@@ -58,17 +58,17 @@ func (m *Message) void() bool {
 // fieldUncompressedSize is uncompressed_size of MessageMetadata.
 const fieldUncompressedSize = 9
 
-// Thin writes a batch anew in which only the messages stay that keep wants. The others
-// keep their place, without content and marked as compacted out, as the reference does
-// it; so the indexes in message ids stay true. The header stays, unknown fields and all,
-// but for the uncompressed size; the kind of compression stays too.
+// FilterBatch returns a copy of a batch with only the messages for which keep returns true. As in
+// Pulsar, the others become empty placeholders marked compacted_out, so that batch indexes stay
+// valid. The compression type and all metadata except the uncompressed size are preserved,
+// including unknown fields.
 func (u *Unpacker) Thin(data []byte, limit int, keep func(index int) bool) ([]byte, error) {
 	m, err := ParseMessage(data)
 	if err != nil {
 		return nil, err
 	}
 	if !m.Batch || m.EncryptionKeys > 0 {
-		return nil, fmt.Errorf("wire: thin out what is no open batch: %w", ErrEncrypted)
+		return nil, fmt.Errorf("wire: can filter only unencrypted batches: %w", ErrEncrypted)
 	}
 	payload, err := u.decompress(&m, limit)
 	if err != nil {
@@ -89,8 +89,8 @@ func (u *Unpacker) Thin(data []byte, limit int, keep func(index int) bool) ([]by
 }
 
 func (m *Message) thin(payload []byte, keep func(int) bool) ([]byte, error) {
-	// A decompressed payload is our own, and is rewritten in place as long as the output
-	// does not overtake the input.
+	// A decompressed payload is private, so it is rewritten in place as long as the output does not
+	// overtake the input.
 	out, inPlace, size := payload[:0], m.Compression != pulsarpb.CompressionType_NONE, len(payload)
 	if !inPlace {
 		out = make([]byte, 0, size+len(compactedOut))
@@ -115,11 +115,12 @@ func (m *Message) thin(payload []byte, keep func(int) bool) ([]byte, error) {
 	return out, nil
 }
 
-// compactedOut is the place of a message that was taken out of a batch: the size of its
-// header, and in that payload_size 0 and compacted_out true.
+// compactedOut is the placeholder for a removed message: the metadata size, then payload_size=0 and
+// compacted_out=true.
 const compactedOut = "\x00\x00\x00\x04\x18\x00\x20\x01"
 
-// metadataFor is the header with another uncompressed size, if it had one or needs one.
+// metadataWithSize returns the metadata with a new uncompressed size. The field is added only if it
+// was present or the entry is compressed.
 func (m *Message) metadataFor(size int) []byte {
 	out := make([]byte, 0, len(m.Metadata)+binary.MaxVarintLen32)
 	had := m.Compression != pulsarpb.CompressionType_NONE
@@ -142,7 +143,7 @@ func (m *Message) metadataFor(size int) []byte {
 	return out
 }
 
-// assemble makes an entry, checksum first, of a serialized header and a payload.
+// assemble returns an entry with a checksum for the given serialized metadata and payload.
 func assemble(metadata, payload []byte) []byte {
 	out := make([]byte, 0, checksumLength+sizeField+len(metadata)+len(payload))
 	out = binary.BigEndian.AppendUint16(out, magicChecksum)

@@ -7,22 +7,19 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// Unpack opens one entry. Who opens many keeps an [Unpacker], which does not make
-// its decoders anew each time.
+// Unpack is [BatchReader.Unpack] with temporary decoders. Use a BatchReader for many entries.
 func Unpack(data []byte, limit int, visit func(Single) error) error {
 	var u Unpacker
 	defer u.Close()
 	return u.Unpack(data, limit, visit)
 }
 
-// Unpack opens an entry into its messages and calls visit for each in order. The
-// whole entry is checked first: either all of its messages are visited, or none,
-// unless visit itself returns an error, which ends it.
+// Unpack calls visit for each message of an entry, in order. It validates the whole entry first, so
+// either all messages are visited or none. An error from visit stops the iteration and is returned.
 //
-// limit bounds the uncompressed payload in bytes; above it is ErrTooLarge, before
-// anything is allocated. So is a message with more than MaxListItems properties.
-// Beyond those of ParseMessage there are ErrEncrypted,
-// ErrCompression, and ErrCount when a batch does not hold what its header claims.
+// If the uncompressed payload exceeds limit bytes, Unpack returns ErrTooLarge before allocating it.
+// The same applies to a message with more than MaxListItems properties. The other errors are
+// ErrEncrypted, ErrCompression, ErrCount and those of ParseMessage.
 func (u *Unpacker) Unpack(data []byte, limit int, visit func(Single) error) error {
 	m, err := ParseMessage(data)
 	if err != nil {
@@ -31,7 +28,7 @@ func (u *Unpacker) Unpack(data []byte, limit int, visit func(Single) error) erro
 	return u.Open(&m, limit, visit)
 }
 
-// Open does what Unpack does, for an entry that was parsed already.
+// UnpackParsed is like Unpack for an entry that has already been parsed.
 func (u *Unpacker) Open(m *Message, limit int, visit func(Single) error) error {
 	it, err := u.Iterate(m, limit)
 	for err == nil && it.Next() {
@@ -40,8 +37,8 @@ func (u *Unpacker) Open(m *Message, limit int, visit func(Single) error) error {
 	return err
 }
 
-// Iterator yields the messages of a validated entry one at a time, so that the caller
-// can work through a large batch in steps. It borrows from the entry's bytes.
+// Iterator yields the messages of a validated entry one at a time, so that the caller can process a
+// large batch in steps. It refers to the entry's bytes.
 type Iterator struct {
 	// Payload is the entry's whole uncompressed payload, including a batch's framing.
 	Payload []byte
@@ -54,11 +51,11 @@ type Iterator struct {
 	batch       bool
 }
 
-// Iterate decompresses and validates an entry. Limit and errors are those of
-// [Unpacker.Unpack].
+// Iterate decompresses and validates an entry. limit and the errors are those of
+// [BatchReader.Unpack].
 func (u *Unpacker) Iterate(m *Message, limit int) (it Iterator, err error) {
 	if m.EncryptionKeys > 0 {
-		return Iterator{}, fmt.Errorf("wire: open entry: %w", ErrEncrypted)
+		return Iterator{}, fmt.Errorf("wire: unpack entry: %w", ErrEncrypted)
 	}
 	if it.Payload, err = u.decompress(m, limit); err != nil {
 		return Iterator{}, err
@@ -95,7 +92,7 @@ func (it *Iterator) Next() bool {
 	return true
 }
 
-// checkBatch verifies that payload holds exactly the messages that the header claims.
+// checkBatch verifies that payload holds exactly the messages that the metadata claims.
 func (m *Message) checkBatch(payload []byte) (err error) {
 	if m.NumMessages < 1 {
 		return fmt.Errorf("wire: batch claims %d messages: %w", m.NumMessages, ErrCount)
@@ -107,7 +104,7 @@ func (m *Message) checkBatch(payload []byte) (err error) {
 		}
 	}
 	if len(payload) > 0 {
-		return fmt.Errorf("wire: %d bytes behind the last of %d messages: %w", len(payload), m.NumMessages, ErrCount)
+		return fmt.Errorf("wire: %d bytes after the last of %d messages: %w", len(payload), m.NumMessages, ErrCount)
 	}
 	return nil
 }
@@ -117,9 +114,9 @@ func (m *Message) checkBatch(payload []byte) (err error) {
 // and two or three of them exceed a small memory limit.
 const collectAbove = 4 << 20
 
-// decompress returns the plain payload, borrowed or newly made. Official clients
-// leave uncompressed_size out or set it to the payload's length when they do not
-// compress.
+// decompress returns the uncompressed payload, which is m.Payload itself if there is no
+// compression. In that case uncompressed_size is ignored; official clients omit it or set it to the
+// payload's length.
 func (u *Unpacker) decompress(m *Message, limit int) ([]byte, error) {
 	size := uint64(len(m.Payload))
 	if m.Compression != pulsarpb.CompressionType_NONE {

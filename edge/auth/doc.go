@@ -1,8 +1,14 @@
-// Package auth knows who clients are, at both doors, the Pulsar protocol's and HTTP's. What
-// they may do is the core's (edge/rights.go).
+// Package auth authenticates clients of the Pulsar protocol and of the HTTP API. It maps
+// credentials to a role; the broker decides what that role may do.
 //
-// [New] makes an edge.Authenticator of the ways that are open: tokens (token.go, keyset.go),
-// passwords (password.go, md5crypt.go), certificates. [Sign] makes tokens. [Secure] makes a TLS listener of a plain one. The certificate is asked for at each
-// handshake, so that a renewed one is in use at once and nobody is cut off. trust.go says in
-// plain words what is wrong with a certificate.
+// [New] returns a [Provider] for Pulsar's authentication methods:
+//
+//   - "token": a JWT whose subject is the role, verified with an HMAC secret, a public key or an
+//     issuer's JSON Web Key Set (JWKS). [Sign] creates such tokens.
+//   - "basic": a user name and password from an htpasswd file. The user name is the role.
+//   - "tls": a client certificate whose common name is the role.
+//
+// Keys, passwords and CAs are read through functions on every use, so they can be replaced at run
+// time. Each identity has a fingerprint of the material that verified it, which lets
+// [Provider.Valid] detect that a connected client must authenticate again.
 package auth

@@ -16,29 +16,31 @@ import (
 	"wayside/edge/listener"
 )
 
-// Door is what a TLS listener shows, and what it wants to see.
+// TLSConfig configures a listener created by NewTLS.
 type Door struct {
-	// Pair gives certificate, chain and key in PEM, one behind another. It is called for
-	// each handshake.
+	// KeyPair returns the certificate chain and private key as concatenated PEM. It is called for
+	// every handshake, so a renewed certificate applies immediately and existing connections stay
+	// open.
 	Pair func() ([]byte, error)
-	// Roots gives the authorities of clients' certificates, called as often; nil if no
-	// client is asked for one.
+	// ClientCAs returns the CAs for client certificates as PEM, also for every handshake. If it is
+	// nil, no client certificate is requested.
 	Roots func() ([]byte, error)
-	// Must keeps out who shows none.
+	// RequireClientCert rejects clients without a certificate. It needs ClientCAs.
 	Must bool
-	// Timeout is how long a client may take until both sides know each other.
+	// HandshakeTimeout limits the duration of a handshake.
 	Timeout time.Duration
 
-	Clock      func() time.Time
+	// Clock returns the time that log messages compare validity periods with.
+	Clock func() time.Time
+	// Log receives the reasons for failed handshakes.
 	Complaints *listener.LogLimiter
 }
 
-// handshakes is how many may go on at once; edge.Admission says whose. Each takes some
-// 40 KiB.
+// maxHandshakes limits concurrent handshakes, each of which needs about 40 KiB.
 const handshakes = 32
 
-// Secure makes a listener that lets clients in by TLS 1.2 or later. What it accepts is a
-// *tls.Conn whose handshake is done. Why one failed is logged.
+// NewTLS wraps l in a listener for TLS 1.2 or later. Unlike with tls.NewListener, Accept returns a
+// *tls.Conn whose handshake is complete. Failed handshakes are logged with an explanation.
 func Secure(l net.Listener, d Door) net.Listener {
 	h := &hall{Listener: l, door: d, came: make(chan came), lobby: listener.NewAdmission(handshakes, d.Complaints)}
 	h.ctx, h.cancel = context.WithCancel(context.Background())
@@ -47,20 +49,20 @@ func Secure(l net.Listener, d Door) net.Listener {
 	return h
 }
 
-// hall is where clients are between accept and handshake.
+// tlsListener runs handshakes concurrently and passes the completed connections to Accept.
 type hall struct {
 	net.Listener
 	door   Door
 	config *tls.Config
 	came   chan came
 	lobby  *listener.Admission
-	ctx    context.Context // ends with the listener
+	ctx    context.Context // canceled by Close
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
 
 	mu          sync.Mutex
-	pair, roots []byte      // what made is made of
-	made        *tls.Config // with the last certificates
+	pair, roots []byte // PEM from which cached was built
+	made        *tls.Config
 }
 
 type came struct {
@@ -68,7 +70,8 @@ type came struct {
 	err  error
 }
 
-// Accept returns a client that has come in, or what the plain listener says.
+// Accept returns the next connection that has completed its handshake, or an error of the
+// underlying listener.
 func (h *hall) Accept() (net.Conn, error) {
 	select {
 	case c := <-h.came:
@@ -78,7 +81,7 @@ func (h *hall) Accept() (net.Conn, error) {
 	}
 }
 
-// Close ends the handshakes under way too.
+// Close closes the listener and aborts running handshakes.
 func (h *hall) Close() error {
 	h.cancel()
 	err := h.Listener.Close()
@@ -90,7 +93,7 @@ func (h *hall) greet() {
 	for h.ctx.Err() == nil {
 		conn, err := h.Listener.Accept()
 		if err != nil {
-			h.bring(came{err: err}) // whoever accepts knows how to go on
+			h.bring(came{err: err}) // the caller of Accept decides whether to retry
 			continue
 		}
 		if leave := h.lobby.Enter(h.ctx, conn); leave != nil {
@@ -107,7 +110,7 @@ func (h *hall) bring(c came) {
 	case h.came <- c:
 	case <-h.ctx.Done():
 		if c.conn != nil {
-			_ = c.conn.Close() // nobody is told
+			_ = c.conn.Close()
 		}
 	}
 }
@@ -122,21 +125,21 @@ func (h *hall) shake(raw net.Conn) {
 		return
 	}
 	if h.ctx.Err() == nil && !left(err) {
-		h.door.Complaints.About(listener.HostOf(raw.RemoteAddr()), "client not let in by TLS", "peer", raw.RemoteAddr(), "listener", h.Addr(),
-			"why", h.explain(err, conn.ConnectionState().ServerName))
+		h.door.Complaints.About(listener.HostOf(raw.RemoteAddr()), "TLS handshake failed", "peer", raw.RemoteAddr(), "listener", h.Addr(),
+			"err", h.explain(err, conn.ConnectionState().ServerName))
 	}
-	_ = raw.Close() // it may be closed already
+	_ = raw.Close()
 }
 
-// left reports whether a client has gone without a word, as those do that only look
-// whether somebody listens.
+// isDisconnect reports whether the client closed the connection without an alert, as port scanners
+// and health checks do.
 func left(err error) bool {
 	var broken *net.OpError
 	return errors.Is(err, io.EOF) || errors.As(err, &broken) && broken.Op == "read"
 }
 
-// current is what holds for the next client. Made anew only when a file has changed, it
-// also keeps the keys by which clients resume sessions.
+// configForClient returns the configuration for the next handshake. It is rebuilt only when a file
+// has changed, which preserves the session ticket keys.
 func (h *hall) current(*tls.ClientHelloInfo) (*tls.Config, error) {
 	pair, err := h.door.Pair()
 	if err != nil {
@@ -170,11 +173,10 @@ func (h *hall) current(*tls.ClientHelloInfo) (*tls.Config, error) {
 	return c, nil
 }
 
-// ownFault is a file of ours that cannot be used.
+// configError means that the listener's certificate or CA file is unusable.
 type ownFault struct{ error }
 
-// explain says in plain words why a handshake has failed. wanted is the host that the
-// client asked for, "" if it named none.
+// explain describes why a handshake failed. serverName is the client's SNI, or "".
 func (h *hall) explain(err error, wanted string) string {
 	var own ownFault
 	var chain *tls.CertificateVerificationError
@@ -182,25 +184,26 @@ func (h *hall) explain(err error, wanted string) string {
 	var alert *net.OpError
 	switch text := err.Error(); {
 	case errors.As(err, &own):
-		return "the broker has no certificate to show: " + own.Error()
+		return "the broker has no usable certificate: " + own.Error()
 	case errors.As(err, &chain):
 		return Chain(chain, h.door.Clock(), "tls.client_ca_file")
 	case errors.As(err, &record):
-		return "it does not speak TLS, which this port wants"
+		return "the client does not use TLS, which this port requires"
 	case errors.Is(err, context.DeadlineExceeded):
-		return fmt.Sprintf("its TLS handshake took longer than %v", h.door.Timeout)
+		return fmt.Sprintf("the handshake timed out after %v", h.door.Timeout)
 	case strings.Contains(text, "provide a certificate"):
-		return "it shows no certificate, which tls.client_ca_file wants"
+		return "the client sent no certificate, but tls.client_ca_file requires one"
 	case strings.Contains(text, "unsupported versions"):
-		return "it has no TLS of 1.2 or later, and what is older is not safe"
+		return "the client does not support TLS 1.2 or later"
 	case errors.As(err, &alert) && alert.Op == "remote error":
-		return fmt.Sprintf("it does not accept the broker (%v)%s", alert.Err, h.shown(wanted))
+		return fmt.Sprintf("the client rejected the broker (%v)%s", alert.Err, h.shown(wanted))
 	default:
 		return text
 	}
 }
 
-// shown is what there is to say of the broker's own certificate.
+// explainOwnCert returns a likely reason why a client rejected the listener's certificate, starting
+// with ": ".
 func (h *hall) shown(wanted string) string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -213,7 +216,7 @@ func (h *hall) shown(wanted string) string {
 		return ": " + text
 	}
 	if wanted != "" && c.VerifyHostname(wanted) != nil {
-		return fmt.Sprintf(": %s does not name %s, by which the client calls it", what, wanted)
+		return fmt.Sprintf(": %s does not cover %s, the name that the client uses", what, wanted)
 	}
-	return fmt.Sprintf(": %s is from %s and valid until %s, and here it is %s; does the client trust that authority?", what, c.Issuer, Minute(c.NotAfter), Minute(now))
+	return fmt.Sprintf(": %s is issued by %s and valid until %s, and the system time is %s; check that the client trusts this CA", what, c.Issuer, Minute(c.NotAfter), Minute(now))
 }

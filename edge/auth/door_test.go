@@ -19,7 +19,7 @@ import (
 
 const patience = 10 * time.Second
 
-// lines keeps what was logged.
+// logBuffer collects log output from several goroutines.
 type lines struct {
 	mu   sync.Mutex
 	text strings.Builder
@@ -37,17 +37,17 @@ func (l *lines) String() string {
 	return l.text.String()
 }
 
-// until waits for a text.
+// waitFor waits until the log contains want.
 func (l *lines) until(t *testing.T, want string) {
 	t.Helper()
 	for end := time.Now().Add(patience); !strings.Contains(l.String(), want); time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatalf("want %q in the log, got %q", want, l)
+			t.Fatalf("log does not contain %q: %q", want, l)
 		}
 	}
 }
 
-// open serves an echo behind a door.
+// startEcho starts an echo server on a TLS listener.
 func open(t *testing.T, d Door) (addr string, log *lines) {
 	t.Helper()
 	leaks := goleak.IgnoreCurrent()
@@ -89,7 +89,7 @@ func open(t *testing.T, d Door) (addr string, log *lines) {
 	return plain.Addr().String(), log
 }
 
-// enter connects and hears its own word.
+// dialEcho connects and checks that one byte is echoed.
 func enter(t *testing.T, addr string, c *tls.Config) (*tls.Conn, error) {
 	t.Helper()
 	conn, err := tls.DialWithDialer(&net.Dialer{Timeout: patience}, "tcp", addr, c)
@@ -117,7 +117,6 @@ func trusting(c tls.Certificate) *x509.CertPool {
 
 func fixed(pem []byte) func() ([]byte, error) { return func() ([]byte, error) { return pem, nil } }
 
-// Why a client does not come in is told with the side, the holder, the dates and the time here.
 func TestDoorTellsWhy(t *testing.T) {
 	now := time.Now()
 	broker, brokerPEM := certified(t, "broker", nil)
@@ -136,34 +135,34 @@ func TestDoorTellsWhy(t *testing.T) {
 		name   string
 		door   Door
 		client *tls.Config
-		want   []string // nil: it comes in
+		want   []string // nil if the handshake succeeds
 	}{
 		{"good", Door{Pair: fixed(brokerPEM)}, good, nil},
-		{"its certificate", Door{Pair: fixed(brokerPEM), Roots: fixed(devicePEM), Must: true}, with(device), nil},
-		{"none, and none needed", Door{Pair: fixed(brokerPEM), Roots: fixed(devicePEM)}, good, nil},
-		{"none", Door{Pair: fixed(brokerPEM), Roots: fixed(devicePEM), Must: true}, good, []string{"it shows no certificate, which tls.client_ca_file wants"}},
-		{"a stranger's", Door{Pair: fixed(brokerPEM), Roots: fixed(devicePEM)}, with(stranger),
-			[]string{"its certificate for stranger.example, 127.0.0.1 is from CN=stranger, whom nobody here trusts: see tls.client_ca_file"}},
+		{"client certificate", Door{Pair: fixed(brokerPEM), Roots: fixed(devicePEM), Must: true}, with(device), nil},
+		{"optional client certificate missing", Door{Pair: fixed(brokerPEM), Roots: fixed(devicePEM)}, good, nil},
+		{"none", Door{Pair: fixed(brokerPEM), Roots: fixed(devicePEM), Must: true}, good, []string{"the client sent no certificate, but tls.client_ca_file requires one"}},
+		{"unknown client CA", Door{Pair: fixed(brokerPEM), Roots: fixed(devicePEM)}, with(stranger),
+			[]string{"certificate for stranger.example, 127.0.0.1 is issued by CN=stranger, which is not a trusted CA: check tls.client_ca_file"}},
 		{"expired", Door{Pair: fixed(brokerPEM), Roots: fixed(latePEM)}, with(late),
-			[]string{"its certificate for late.example, 127.0.0.1 has expired on " + Minute(now.Add(-time.Minute)), "and here it is " + Minute(now)[:10]}},
-		{"not yet valid", Door{Pair: fixed(brokerPEM), Roots: fixed(earlyPEM)}, with(early), []string{"its certificate for early.example, 127.0.0.1 is valid from ", "the clock here is behind"}},
-		{"ours is expired", Door{Pair: fixed(oldPEM)}, &tls.Config{RootCAs: trusting(old), ServerName: "old.example"},
-			[]string{"it does not accept the broker (tls: ", "the broker's certificate for old.example, 127.0.0.1 has expired on " + Minute(now.Add(-24*time.Hour))}},
-		{"ours is for another", Door{Pair: fixed(brokerPEM)}, &tls.Config{RootCAs: trusting(broker), ServerName: "gateway.lan"},
-			[]string{"the broker's certificate for broker.example, 127.0.0.1 does not name gateway.lan, by which the client calls it"}},
-		{"ours is unknown", Door{Pair: fixed(brokerPEM)}, &tls.Config{RootCAs: trusting(device), ServerName: "broker.example"},
-			[]string{"is from CN=broker and valid until " + Minute(broker.Leaf.NotAfter), "does the client trust that authority?"}},
-		{"old TLS", Door{Pair: fixed(brokerPEM)}, &tls.Config{RootCAs: trusting(broker), ServerName: "broker.example", MinVersion: tls.VersionTLS10, MaxVersion: tls.VersionTLS11},
-			[]string{"it has no TLS of 1.2 or later"}},
+			[]string{"certificate for late.example, 127.0.0.1 expired on " + Minute(now.Add(-time.Minute)), "the system time is " + Minute(now)[:10]}},
+		{"not yet valid", Door{Pair: fixed(brokerPEM), Roots: fixed(earlyPEM)}, with(early), []string{"certificate for early.example, 127.0.0.1 is not valid before ", "set the clock"}},
+		{"server certificate expired", Door{Pair: fixed(oldPEM)}, &tls.Config{RootCAs: trusting(old), ServerName: "old.example"},
+			[]string{"the client rejected the broker (tls: ", "the broker's certificate for old.example, 127.0.0.1 expired on " + Minute(now.Add(-24*time.Hour))}},
+		{"server name mismatch", Door{Pair: fixed(brokerPEM)}, &tls.Config{RootCAs: trusting(broker), ServerName: "gateway.lan"},
+			[]string{"the broker's certificate for broker.example, 127.0.0.1 does not cover gateway.lan, the name that the client uses"}},
+		{"unknown server CA", Door{Pair: fixed(brokerPEM)}, &tls.Config{RootCAs: trusting(device), ServerName: "broker.example"},
+			[]string{"is issued by CN=broker and valid until " + Minute(broker.Leaf.NotAfter), "check that the client trusts this CA"}},
+		{"TLS 1.1", Door{Pair: fixed(brokerPEM)}, &tls.Config{RootCAs: trusting(broker), ServerName: "broker.example", MinVersion: tls.VersionTLS10, MaxVersion: tls.VersionTLS11},
+			[]string{"the client does not support TLS 1.2 or later"}},
 		{"TLS 1.2", Door{Pair: fixed(brokerPEM)}, &tls.Config{RootCAs: trusting(broker), ServerName: "broker.example", MaxVersion: tls.VersionTLS12}, nil},
-		{"no certificate of ours", Door{Pair: func() ([]byte, error) { return nil, errors.New("/etc/x: there is no such file") }}, good,
-			[]string{"the broker has no certificate to show: /etc/x: there is no such file"}},
+		{"server certificate missing", Door{Pair: func() ([]byte, error) { return nil, errors.New("/etc/x: no such file") }}, good,
+			[]string{"the broker has no usable certificate: /etc/x: no such file"}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			addr, log := open(t, test.door)
 			_, err := enter(t, addr, test.client)
 			if (err == nil) != (test.want == nil) {
-				t.Fatalf("the client says %v", err)
+				t.Fatalf("client error: %v", err)
 			}
 			for _, want := range test.want {
 				log.until(t, want)
@@ -172,7 +171,6 @@ func TestDoorTellsWhy(t *testing.T) {
 	}
 }
 
-// A renewed certificate is shown to the next client; those who are in stay.
 func TestDoorRenews(t *testing.T) {
 	one, onePEM := certified(t, "one", nil)
 	two, twoPEM := certified(t, "two", nil)
@@ -185,17 +183,16 @@ func TestDoorRenews(t *testing.T) {
 	}
 	now.Store(&twoPEM)
 	if _, err := enter(t, addr, &tls.Config{RootCAs: trusting(one)}); err == nil {
-		t.Error("the old certificate is still shown")
+		t.Error("the old certificate is still in use")
 	}
 	if _, err := enter(t, addr, &tls.Config{RootCAs: trusting(two)}); err != nil {
-		t.Errorf("the new one: %v", err)
+		t.Errorf("handshake with the new certificate: %v", err)
 	}
 	if err := echo(first); err != nil {
-		t.Errorf("who was in was cut off: %v", err)
+		t.Errorf("the existing connection was closed: %v", err)
 	}
 }
 
-// Other protocols are told apart, and who only looks is no matter for the log.
 func TestDoorMeetsOthers(t *testing.T) {
 	_, pem := certified(t, "broker", nil)
 	addr, log := open(t, Door{Pair: fixed(pem)})
@@ -211,15 +208,15 @@ func TestDoorMeetsOthers(t *testing.T) {
 			conn.Close()
 			continue
 		}
-		log.until(t, "it does not speak TLS, which this port wants")
+		log.until(t, "the client does not use TLS, which this port requires")
 		conn.Close()
 	}
 	if n := strings.Count(log.String(), "\n"); n != 1 {
-		t.Errorf("want one line, got %s", log)
+		t.Errorf("want one log line, got %s", log)
 	}
 }
 
-// Clients that say nothing are let go, and keep others out only until then, however many.
+// Silent clients time out, and block others only until then.
 func TestDoorHasLittlePatience(t *testing.T) {
 	broker, pem := certified(t, "broker", nil)
 	addr, log := open(t, Door{Pair: fixed(pem), Timeout: 100 * time.Millisecond})
@@ -235,9 +232,9 @@ func TestDoorHasLittlePatience(t *testing.T) {
 		if err == nil {
 			break
 		}
-		if time.Now().After(end) { // a busy machine may take longer than that little
+		if time.Now().After(end) { // a loaded machine may need more than 100 ms
 			t.Fatal(err)
 		}
 	}
-	log.until(t, "its TLS handshake took longer than 100ms")
+	log.until(t, "the handshake timed out after 100ms")
 }

@@ -13,8 +13,9 @@ import (
 	"wayside/edge"
 )
 
-// FuzzToken shows any head and claims, signed with the broker's secret so that they are read, or
-// with anything else, which must let nobody in. The claims serve as the issuer's key set too.
+// FuzzToken presents an arbitrary header and claims, either signed with the broker's secret so that
+// they are parsed, or with a forged signature that must be rejected. The claims also serve as the
+// JWKS.
 func FuzzToken(f *testing.F) {
 	f.Add(`{"alg":"HS256"}`, `{"sub":"a","nbf":1,"exp":1e99}`, "")
 	f.Add(`{"alg":"HS256","crit":["x"]}`, `{"sub":["a",1]}`, "")
@@ -40,23 +41,23 @@ func FuzzToken(f *testing.F) {
 	})
 }
 
-// FuzzPasswords reads any file: only a user who stands in it comes in, and only with the
-// password, of which the fuzzer knows one.
+// FuzzPasswords reads an arbitrary htpasswd file. Only a listed user may authenticate, and only
+// with the one password whose hashes are in the corpus.
 func FuzzPasswords(f *testing.F) {
 	f.Add("# users\na:{SHA}qUqP5cyxm6YcTAhz05Hph5gvu9M=\r\n", "a:test")
 	f.Add("b:$apr1$salt$"+md5Crypt("test", "apr1", "salt")+"\nc:$1$$\n", "b:test")
 	f.Add("d:$2y$04$"+strings.Repeat("a", 53)+"\n:\n", "d:")
 	f.Fuzz(func(t *testing.T, file, shown string) {
 		user, password, _ := strings.Cut(shown, ":")
-		for _, hash := range passwords([]byte(file)) { // any of them may be checked
+		for _, hash := range passwords([]byte(file)) { // any hash may be checked
 			if cost, _ := bcrypt.Cost([]byte(hash)); cost > bcrypt.MinCost {
-				return // as slow as its owner wants
+				return // too slow for fuzzing
 			}
 		}
 		_ = CheckPasswords([]byte(file))
 		login, err := New(Methods{Passwords: fixed([]byte(file))}).Authenticate(t.Context(), edge.Credentials{Method: "basic", Data: []byte(shown)})
 		if err == nil && (login.Role != user || password != "test" || !strings.Contains(file, user+":")) {
-			t.Errorf("%q came in", login.Role)
+			t.Errorf("%q was accepted", login.Role)
 		}
 	})
 }

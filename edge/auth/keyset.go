@@ -14,34 +14,33 @@ import (
 	"github.com/golang-jwt/jwt/v5"
 )
 
-// The keys of an issuer of tokens, as it publishes them: RFC 7517, and RFC 7518 section 6.
-
-// Bounds of the work that one token can cause.
+// Limits on the work that one token can cause.
 const (
 	maxSetKeys = 32
 	maxRSABits = 8192
 )
 
-// setKey is one of them that signatures can be checked with.
+// signingKey is a key of a JWKS that can verify signatures.
 type setKey struct {
-	id  string // "" if it has none
+	id  string // "kid"; may be empty
 	key crypto.PublicKey
 }
 
 type jwk struct{ Kty, Kid, Use, N, E, Crv, X, Y string }
 
-// CheckKeySet says why a key set is no good.
+// CheckJWKS returns an error if data is not a usable JSON Web Key Set.
 func CheckKeySet(data []byte) error {
 	_, err := keySet(data)
 	return err
 }
 
-// keySet leaves out keys of other kinds and for other uses, as the RFC wants. Shared secrets are
-// among these: a set is public. That none is left is no error: the issuer has withdrawn them.
+// parseJWKS returns the RSA and ECDSA signature keys of a JSON Web Key Set. As RFC 7517 requires,
+// it ignores other and invalid keys. That includes symmetric keys, because a JWKS is public. An
+// empty result is not an error: the issuer has withdrawn its keys.
 func keySet(data []byte) (keys []setKey, err error) {
 	var set struct{ Keys []jwk }
 	if json.Unmarshal(data, &set) != nil || set.Keys == nil {
-		return nil, errors.New(`is no key set: JSON with "keys", as at an issuer's jwks_uri`)
+		return nil, errors.New(`not a JWKS: want a JSON object with "keys", as served at the issuer's jwks_uri`)
 	}
 	for _, k := range set.Keys {
 		if key := k.public(); key != nil && (k.Use == "" || k.Use == "sig") {
@@ -49,7 +48,7 @@ func keySet(data []byte) (keys []setKey, err error) {
 		}
 	}
 	if len(keys) > maxSetKeys {
-		return nil, errors.New("holds more than 32 keys")
+		return nil, errors.New("JWKS has more than 32 keys")
 	}
 	return keys, nil
 }
@@ -87,7 +86,7 @@ func number(text string) *big.Int {
 	return new(big.Int).SetBytes(raw)
 }
 
-// issued says why a token is not one that the issuer has made for this broker.
+// verifyIssued returns an error unless the issuer has signed t for this broker.
 func (d *Doorman) issued(t *jwt.Token) error {
 	data, err := d.m.KeySet()
 	if err != nil {
@@ -109,12 +108,12 @@ func (d *Doorman) issued(t *jwt.Token) error {
 	return errOtherKey
 }
 
-// addressed looks for whom and from whom a token is: an issuer signs those of other services
-// with the same keys, and some those of all their customers.
+// checkAudience checks the "iss" and "aud" claims. An issuer signs tokens for other services, and
+// sometimes for other customers, with the same keys.
 func (d *Doorman) addressed(t *jwt.Token) error {
 	claims, _ := t.Claims.(jwt.MapClaims)
 	if d.m.Issuer != "" && claims["iss"] != d.m.Issuer {
-		return errors.New("its token is not from auth.token.issuer")
+		return errors.New("token issuer does not match auth.token.issuer")
 	}
 	audiences, _ := claims["aud"].([]any)
 	for _, a := range append(audiences, claims["aud"]) {
@@ -122,5 +121,5 @@ func (d *Doorman) addressed(t *jwt.Token) error {
 			return nil
 		}
 	}
-	return errors.New("its token is not for auth.token.audience")
+	return errors.New("token audience does not match auth.token.audience")
 }

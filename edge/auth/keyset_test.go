@@ -37,22 +37,22 @@ func TestTokensOfAnIssuer(t *testing.T) {
 		aud, iss any
 		why      string
 	}{
-		"RSA":                  {rs, plain, "r", "edge", "us", ""},
-		"ECDSA, for several":   {jwt.SigningMethodES384, curved, "e", []any{[]int{1}, "edge"}, "us", ""},
-		"no key named":         {rs, plain, "", "edge", "us", ""},
-		"one of our own":       {jwt.SigningMethodES256, own, "", nil, nil, ""},
-		"a key to encrypt":     {rs, plain, "enc", "edge", "us", "another key"},
-		"a published secret":   {jwt.SigningMethodHS256, secret, "", "edge", "us", "secret_key_file"},
-		"for another service":  {rs, plain, "r", "shop", "us", "auth.token.audience"},
-		"for nobody":           {rs, plain, "r", nil, "us", "auth.token.audience"},
-		"of another of theirs": {rs, plain, "r", "edge", map[string]int{}, "auth.token.issuer"},
+		"RSA":                      {rs, plain, "r", "edge", "us", ""},
+		"ECDSA, several audiences": {jwt.SigningMethodES384, curved, "e", []any{[]int{1}, "edge"}, "us", ""},
+		"no key ID":                {rs, plain, "", "edge", "us", ""},
+		"local public key":         {jwt.SigningMethodES256, own, "", nil, nil, ""},
+		"encryption key":           {rs, plain, "enc", "edge", "us", "unknown key"},
+		"symmetric key":            {jwt.SigningMethodHS256, secret, "", "edge", "us", "secret_key_file"},
+		"wrong audience":           {rs, plain, "r", "shop", "us", "auth.token.audience"},
+		"no audience":              {rs, plain, "r", nil, "us", "auth.token.audience"},
+		"wrong issuer":             {rs, plain, "r", "edge", map[string]int{}, "auth.token.issuer"},
 	} {
 		token := jwt.NewWithClaims(c.method, jwt.MapClaims{"sub": "pump", "aud": c.aud, "iss": c.iss})
 		token.Header["kid"], missed = c.id, false
 		text, _ := token.SignedString(c.key)
 		login, err := d.Authenticate(t.Context(), edge.Credentials{Method: "token", Data: []byte(text)})
-		if (login.Role == "pump") != (c.why == "") || !strings.Contains(fmt.Sprint(err), c.why) || missed != (c.why == "another key") {
-			t.Errorf("%s: role %q, %v, missed %v", name, login.Role, err, missed)
+		if (login.Role == "pump") != (c.why == "") || !strings.Contains(fmt.Sprint(err), c.why) || missed != (c.why == "unknown key") {
+			t.Errorf("%s: role %q, error %v, OnUnknownKey called: %v", name, login.Role, err, missed)
 		}
 		if name == "RSA" {
 			good = login
@@ -61,6 +61,6 @@ func TestTokensOfAnIssuer(t *testing.T) {
 	held := d.Valid(good)
 	set = []byte(`{"keys":[{"kty":"EC","crv":"P-256","x":"AQ","y":"AQ"}]}`)
 	if keys, err := keySet(set); !held || d.Valid(good) || len(keys) > 0 || err != nil || CheckKeySet([]byte("{}")) == nil {
-		t.Error("a login outlives its key, or a point off its curve is taken for one")
+		t.Error("an identity stays valid after its key was removed, or an invalid key or JWKS is accepted")
 	}
 }

@@ -8,7 +8,7 @@ import (
 	"wayside/wire/wiretest"
 )
 
-// certified makes a certificate that is its own authority, and its PEM with the key.
+// newCert returns a self-signed certificate, and its PEM including the key.
 func certified(t *testing.T, name string, change func(*x509.Certificate)) (tls.Certificate, []byte) {
 	t.Helper()
 	pair, pem, err := wiretest.Certify(name, change)

@@ -1,7 +1,7 @@
 package auth
 
 import (
-	"crypto/md5" //nolint:gosec // what htpasswd -m writes
+	"crypto/md5"
 	"strings"
 )
 
@@ -10,7 +10,7 @@ import (
 // Only the kind's mark differs. The salt has 8 bytes at most.
 func md5Crypt(password, kind, salt string) string {
 	salt = salt[:min(len(salt), 8)]
-	sum := md5.Sum([]byte(password + salt + password)) //nolint:gosec // as above
+	sum := md5.Sum([]byte(password + salt + password))
 	text := password + "$" + kind + "$" + salt + strings.Repeat(string(sum[:]), len(password)/len(sum)) + string(sum[:len(password)%len(sum)])
 	for n := len(password); n > 0; n >>= 1 {
 		if n&1 == 1 {
@@ -19,7 +19,7 @@ func md5Crypt(password, kind, salt string) string {
 			text += password[:1]
 		}
 	}
-	sum = md5.Sum([]byte(text)) //nolint:gosec // as above
+	sum = md5.Sum([]byte(text))
 	for round := range 1000 {
 		parts := []string{string(sum[:]), "", "", password}
 		if round&1 == 1 {
@@ -31,7 +31,7 @@ func md5Crypt(password, kind, salt string) string {
 		if round%7 != 0 {
 			parts[2] = password
 		}
-		sum = md5.Sum([]byte(strings.Join(parts, ""))) //nolint:gosec // as above
+		sum = md5.Sum([]byte(strings.Join(parts, "")))
 	}
 	const digits = "./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 	var out []byte

@@ -12,47 +12,49 @@ import (
 	"wayside/edge"
 )
 
-// Methods are the ways in which clients may prove who they are (protocol 2.3), each open if
-// its function is set. The functions are called for each client, and may give other bytes
-// when a file was replaced.
+// Config configures a Provider. Each method is enabled by setting its function. The functions are
+// called on every use and may return new content after a file was replaced.
 type Methods struct {
-	// Anonymous is the role of clients that show nothing, or something by a way that does
-	// not exist; "" refuses them. Who shows something wrong is always refused.
+	// AnonymousRole is the role of clients without credentials or with an unknown method. If it is
+	// empty, they are rejected. Invalid credentials are always rejected.
 	Anonymous string
-	// Secret is the key of tokens signed by HMAC, Public that of the others, as DER or PEM.
+	// Secret returns the key for HMAC tokens. PublicKey returns the key for RSA and ECDSA tokens,
+	// as DER or PEM.
 	Secret, Public func() ([]byte, error)
-	// KeySet are the keys of an issuer, as JSON. Its tokens have to be for Audience, and
-	// from Issuer unless that is "". KeyMissed, if set, is told of a token that none of the keys
-	// fits; it must not wait.
+	// JWKS returns an issuer's key set as JSON. Its tokens must name Audience, and Issuer if that
+	// is not empty. OnUnknownKey, if set, is called when no key verifies a token. It must not
+	// block.
 	KeySet           func() ([]byte, error)
 	Audience, Issuer string
 	KeyMissed        func()
-	// Passwords are lines of user:hash, by bcrypt, SHA-1 or MD5-crypt.
+	// Htpasswd returns lines of user:hash with bcrypt, SHA-1 or MD5-crypt hashes.
 	Passwords func() ([]byte, error)
-	// Roots are the authorities of clients' certificates. Who is named in one is the role.
+	// ClientCAs returns the CAs for client certificates as PEM.
 	Roots func() ([]byte, error)
 
+	// Clock returns the time against which tokens and certificates expire.
 	Clock func() time.Time
 }
 
-// maxRole bounds a role in bytes: each connection keeps its own.
+// maxRole limits the length of a role in bytes, because every connection stores one.
 const maxRole = 1 << 10
 
-// New opens the ways. None is read before a client comes.
+// New returns a Provider. It does not call any function of the configuration yet.
 func New(m Methods) *Doorman {
 	return &Doorman{m: m, basic: basic{room: make(chan struct{}, 1)}}
 }
 
-// Doorman is an [edge.Authenticator].
+// Provider implements [edge.Authenticator]. It is safe for concurrent use.
 type Doorman struct {
 	m     Methods
 	basic basic
 }
 
-// Authenticate tells the role of a client, or why it has none. Secrets are not in its error.
+// Authenticate verifies credentials and returns the client's identity. Errors never contain
+// secrets. It can block while another password is being checked.
 func (d *Doorman) Authenticate(ctx context.Context, c edge.Credentials) (login edge.Identity, err error) {
 	user, _, _ := strings.Cut(string(c.Data), ":")
-	basis := d.basis(c.Method, user) // first: what changes meanwhile shows at the next look
+	basis := d.basis(c.Method, user) // before verifying, so that Valid detects a concurrent change
 	switch c.Method {
 	case "token":
 		login, err = d.token(strings.TrimSpace(string(c.Data)))
@@ -62,30 +64,31 @@ func (d *Doorman) Authenticate(ctx context.Context, c edge.Credentials) (login e
 		login, err = d.certificate(c)
 	default:
 		if login.Role = d.m.Anonymous; login.Role == "" {
-			return login, errors.New("it shows nothing that is known here, and auth.anonymous_role is not set")
+			return login, errors.New("no supported credentials were sent, and auth.anonymous_role is not set")
 		}
 	}
 	switch {
 	case err != nil:
 		return edge.Identity{}, err
 	case login.Role == "" || len(login.Role) > maxRole:
-		return edge.Identity{}, fmt.Errorf("its role has %d bytes: 1 to %d are possible", len(login.Role), maxRole)
+		return edge.Identity{}, fmt.Errorf("role has %d bytes, must have 1 to %d", len(login.Role), maxRole)
 	}
 	login.Method, login.Fingerprint = c.Method, basis
 	return login, nil
 }
 
-// Valid implements edge.Authenticator.
+// Valid reports whether the identity has not expired and the keys, password or CAs that verified it
+// are unchanged.
 func (d *Doorman) Valid(l edge.Identity) bool {
 	return (l.Expires.IsZero() || d.m.Clock().Before(l.Expires)) && l.Fingerprint == d.basis(l.Method, l.Role)
 }
 
-// basis stands for all that a client is judged by.
+// fingerprint hashes the material that verifies the given method and user.
 func (d *Doorman) basis(method, user string) [sha256.Size]byte {
 	var all []byte
 	add := func(read func() ([]byte, error)) {
 		if read != nil {
-			data, _ := read() // without any nobody comes in
+			data, _ := read() // a read error also fails authentication
 			all = append(all, data...)
 		}
 	}
@@ -105,7 +108,7 @@ func (d *Doorman) basis(method, user string) [sha256.Size]byte {
 
 func (d *Doorman) certificate(c edge.Credentials) (edge.Identity, error) {
 	if c.TLS == nil || len(c.TLS.VerifiedChains) == 0 || d.m.Roots == nil {
-		return edge.Identity{}, errors.New("it shows no certificate: is it on the TLS port, and is tls.client_ca_file set?")
+		return edge.Identity{}, errors.New("no client certificate was verified: connect to the TLS port and set tls.client_ca_file")
 	}
 	leaf := c.TLS.PeerCertificates[0]
 	roots, err := d.m.Roots()
@@ -117,9 +120,9 @@ func (d *Doorman) certificate(c edge.Credentials) (edge.Identity, error) {
 	for _, c := range c.TLS.PeerCertificates[1:] {
 		trusted.Intermediates.AddCert(c)
 	}
-	// The handshake has done so too, a while ago perhaps: the authority may be trusted no more.
+	// Verify again, because the CA may have been removed since the handshake.
 	if _, err := leaf.Verify(trusted); err != nil {
-		return edge.Identity{}, fmt.Errorf("its certificate for %s is not valid any more: %w", Holder(leaf), err)
+		return edge.Identity{}, fmt.Errorf("certificate for %s is no longer valid: %w", Holder(leaf), err)
 	}
 	return edge.Identity{Role: leaf.Subject.CommonName, Expires: leaf.NotAfter}, nil
 }

@@ -20,7 +20,7 @@ import (
 	"wayside/edge"
 )
 
-// signed makes a token, claims being pairs.
+// signed returns a token. claims alternates between names and values.
 func signed(t *testing.T, method jwt.SigningMethod, key any, claims ...any) string {
 	t.Helper()
 	m := jwt.MapClaims{}
@@ -43,8 +43,7 @@ func der(t *testing.T, key crypto.PublicKey) []byte {
 	return data
 }
 
-// Tokens as 4.0.7 judges them (captures raw-auth-handshake), but for the empty subject, which
-// it takes, and with the reason for the log.
+// The results match Pulsar 4.0.7, except that Pulsar accepts an empty subject.
 func TestTokens(t *testing.T) {
 	now := time.Now()
 	secret := []byte(strings.Repeat("k", 32))
@@ -65,29 +64,29 @@ func TestTokens(t *testing.T) {
 		m                      Methods
 	}{
 		{"good", signed(t, hs, secret, "sub", "rw"), "rw", "", m},
-		{"good for an hour", signed(t, hs, secret, "sub", "rw", "exp", now.Add(time.Hour).Unix()), "rw", "", m},
-		{"with a line break", signed(t, hs, secret, "sub", "rw") + "\n", "rw", "", m},
-		{"a list", signed(t, hs, secret, "sub", []string{"rw", "admin"}), "rw", "", m},
+		{"expires in an hour", signed(t, hs, secret, "sub", "rw", "exp", now.Add(time.Hour).Unix()), "rw", "", m},
+		{"trailing newline", signed(t, hs, secret, "sub", "rw") + "\n", "rw", "", m},
+		{"subject list", signed(t, hs, secret, "sub", []string{"rw", "admin"}), "rw", "", m},
 		{"ECDSA", signed(t, es, private, "sub", "rw"), "rw", "", m},
 		{"RSA", signed(t, jwt.SigningMethodRS256, old, "sub", "rw"), "rw", "", byRSA},
-		{"another key", signed(t, hs, []byte(strings.Repeat("x", 32)), "sub", "rw"), "", "signed with another key", m},
-		{"another kind of key", signed(t, jwt.SigningMethodRS256, old, "sub", "rw"), "", "signed with another key", m},
-		{"signed with what everybody knows", signed(t, hs, public, "sub", "admin"), "", "signed with another key", m},
-		{"signed with what everybody knows, without a secret", signed(t, hs, public, "sub", "admin"), "", "auth.token.secret_key_file is not set", byRSA},
-		{"signed by nobody", signed(t, jwt.SigningMethodNone, jwt.UnsafeAllowNoneSignatureType, "sub", "rw"), "", "signed with another key", m},
+		{"wrong key", signed(t, hs, []byte(strings.Repeat("x", 32)), "sub", "rw"), "", "signed with an unknown key", m},
+		{"wrong key type", signed(t, jwt.SigningMethodRS256, old, "sub", "rw"), "", "signed with an unknown key", m},
+		{"public key as HMAC secret", signed(t, hs, public, "sub", "admin"), "", "signed with an unknown key", m},
+		{"public key as HMAC secret, no secret configured", signed(t, hs, public, "sub", "admin"), "", "auth.token.secret_key_file is not set", byRSA},
+		{"unsigned", signed(t, jwt.SigningMethodNone, jwt.UnsafeAllowNoneSignatureType, "sub", "rw"), "", "signed with an unknown key", m},
 		{"expired", signed(t, hs, secret, "sub", "rw", "exp", now.Add(-time.Hour).Unix()), "",
-			`its token for "rw" has expired on ` + Minute(now.Add(-time.Hour)) + ", and here it is " + Minute(now), m},
-		{"of tomorrow", signed(t, hs, secret, "sub", "rw", "nbf", now.Add(24*time.Hour).Unix()), "", "the clock here is behind", m},
-		{"odd dates", signed(t, hs, secret, "sub", "rw", "exp", "soon"), "", "exp is not a number", m},
-		{"no subject", signed(t, hs, secret, "name", "rw"), "", "its role has 0 bytes", m},
-		{"an empty subject", signed(t, hs, secret, "sub", ""), "", "its role has 0 bytes", m},
-		{"a number", signed(t, hs, secret, "sub", 7), "", "its role has 0 bytes", m},
-		{"a long one", signed(t, hs, secret, "sub", strings.Repeat("a", 2000)), "", "its role has 2000 bytes", m},
-		{"Bearer in front", "Bearer " + signed(t, hs, secret, "sub", "rw"), "", "no token", m},
-		{"empty", "", "", "no token", m},
-		{"no JWT", "hello", "", "no token", m},
+			`token for role "rw" expired on ` + Minute(now.Add(-time.Hour)) + " and the system time is " + Minute(now), m},
+		{"not yet valid", signed(t, hs, secret, "sub", "rw", "nbf", now.Add(24*time.Hour).Unix()), "", "is not valid before", m},
+		{"non-numeric exp", signed(t, hs, secret, "sub", "rw", "exp", "soon"), "", "exp is not a number", m},
+		{"no subject", signed(t, hs, secret, "name", "rw"), "", "role has 0 bytes", m},
+		{"empty subject", signed(t, hs, secret, "sub", ""), "", "role has 0 bytes", m},
+		{"numeric subject", signed(t, hs, secret, "sub", 7), "", "role has 0 bytes", m},
+		{"long subject", signed(t, hs, secret, "sub", strings.Repeat("a", 2000)), "", "role has 2000 bytes", m},
+		{"Bearer prefix", "Bearer " + signed(t, hs, secret, "sub", "rw"), "", "not a valid JWT", m},
+		{"empty", "", "", "not a valid JWT", m},
+		{"not a JWT", "hello", "", "not a valid JWT", m},
 		{"no keys", signed(t, hs, secret, "sub", "rw"), "", "no auth.token key is set", Methods{Anonymous: "anonymous"}},
-		{"a short key", signed(t, hs, secret[:8], "sub", "rw"), "", "has 8 bytes, and needs 32", Methods{Secret: fixed(secret[:8])}},
+		{"short secret", signed(t, hs, secret[:8], "sub", "rw"), "", "has 8 bytes, needs at least 32", Methods{Secret: fixed(secret[:8])}},
 	} {
 		login, err := New(test.m).Authenticate(t.Context(), edge.Credentials{Method: "token", Data: []byte(test.token)})
 		if login.Role != test.role || (err == nil) != (test.why == "") || err != nil && !strings.Contains(err.Error(), test.why) {
@@ -102,15 +101,15 @@ func TestTokens(t *testing.T) {
 			}
 			return &private.PublicKey, nil
 		}); test.why == "" && err != nil || test.why == "" && !other.Valid {
-			t.Errorf("%s: the library says %v", test.name, err)
+			t.Errorf("%s: jwt.Parse: %v", test.name, err)
 		}
 		if err != nil && len(test.token) > 20 && strings.Contains(err.Error(), test.token[len(test.token)-20:]) {
-			t.Errorf("%s: the token is in %v", test.name, err)
+			t.Errorf("%s: error contains the token: %v", test.name, err)
 		}
 	}
 }
 
-// Hashes as htpasswd, openssl and libcrypt write them, of the password "secret" where nothing is said.
+// The hashes were written by htpasswd, openssl and libcrypt.
 func TestPasswords(t *testing.T) {
 	lines := `# users
 admin:$apr1$FG4AO6aX$BemPmemJczFeF5R49lJDi.
@@ -131,27 +130,26 @@ plain:secret
 		"new:secret": true, "new:Secret": false, "admin:Secret": false, "admin:": false, "sha:": false, "plain:secret": false, "bob:secret": false,
 		"admin": false, "": false, ":": false, "# users:": false, "broken:": false,
 	} {
-		for range 2 { // the second time by the quick way
+		for range 2 { // the second attempt uses the cache
 			login, err := d.Authenticate(t.Context(), edge.Credentials{Method: "basic", Data: []byte(shown)})
 			user, password, _ := strings.Cut(shown, ":")
 			if (err == nil) != good || good && login.Role != user {
 				t.Errorf("%q: %+v, %v", shown, login, err)
 			}
 			if err != nil && len(password) > 3 && strings.Contains(err.Error(), password) {
-				t.Errorf("%q: the password is in %v", shown, err)
+				t.Errorf("%q: error contains the password: %v", shown, err)
 			}
 		}
 	}
-	lines = "admin:{SHA}none\n" // a user whose password has changed is known no more
+	lines = "admin:{SHA}none\n" // a changed file invalidates the cache
 	if _, err := d.Authenticate(t.Context(), edge.Credentials{Method: "basic", Data: []byte("admin:secret")}); err == nil {
-		t.Error("an old password is taken")
+		t.Error("the old password is still accepted")
 	}
 	if err := CheckPasswords([]byte("a:$apr1$x$y\nplain:secret\n")); err == nil || strings.Contains(err.Error(), "secret") || !strings.Contains(err.Error(), `"plain"`) {
 		t.Errorf("%v", err)
 	}
 }
 
-// A client that waits for the check of others' passwords can be given up.
 func TestPasswordsOneAtATime(t *testing.T) {
 	d := New(Methods{Passwords: fixed([]byte("a:{SHA}x"))})
 	d.basic.room <- struct{}{}
@@ -175,11 +173,11 @@ func TestCertificatesAndAnonymous(t *testing.T) {
 		{"not verified", "any", edge.Credentials{Method: "tls", TLS: shown}, ""},
 		{"none", "any", edge.Credentials{Method: "tls", TLS: &tls.ConnectionState{}}, ""},
 		{"plain", "any", edge.Credentials{Method: "tls"}, ""},
-		{"the method decides", "", edge.Credentials{TLS: proved}, ""},
+		{"certificate without the tls method", "", edge.Credentials{TLS: proved}, ""},
 		{"nothing", "any", edge.Credentials{}, "any"},
-		{"none by name", "any", edge.Credentials{Method: "none"}, "any"},
+		{"method none", "any", edge.Credentials{Method: "none"}, "any"},
 		{"unknown", "any", edge.Credentials{Method: "magic", Data: []byte("abc")}, "any"},
-		{"nothing, nobody", "", edge.Credentials{}, ""},
+		{"no credentials, no anonymous role", "", edge.Credentials{}, ""},
 	} {
 		login, err := New(Methods{Anonymous: test.anonymous, Roots: fixed(roots), Clock: time.Now}).Authenticate(t.Context(), test.shown)
 		if login.Role != test.role || (err == nil) != (test.role != "") {
@@ -187,11 +185,10 @@ func TestCertificatesAndAnonymous(t *testing.T) {
 		}
 	}
 	if login, _ := New(Methods{Roots: fixed(roots), Clock: time.Now}).Authenticate(t.Context(), edge.Credentials{Method: "tls", TLS: proved}); !login.Expires.Equal(device.Leaf.NotAfter) {
-		t.Errorf("until %v", login.Expires)
+		t.Errorf("Expires = %v, want the certificate's NotAfter", login.Expires)
 	}
 }
 
-// What is signed here is taken by the library that official clients use, and the reverse.
 func TestSignedTokensAreOrdinary(t *testing.T) {
 	type pair struct{ signs, checks []byte }
 	var keys []pair
@@ -223,7 +220,7 @@ func TestSignedTokensAreOrdinary(t *testing.T) {
 			t.Errorf("key %d: %+v, %v", i, login, err)
 		}
 		if _, err := New(Verifying(keys[(i+2)%len(keys)].checks, time.Now)).Authenticate(t.Context(), edge.Credentials{Method: "token", Data: []byte(token)}); err == nil {
-			t.Errorf("key %d: another one takes its token", i)
+			t.Errorf("key %d: its token is accepted with a different key", i)
 		}
 		parsed, err := jwt.Parse(token, func(*jwt.Token) (any, error) {
 			if private := privateKey(key.signs); private != nil {
@@ -232,18 +229,17 @@ func TestSignedTokensAreOrdinary(t *testing.T) {
 			return secret, nil
 		})
 		if err != nil || !parsed.Valid {
-			t.Errorf("key %d: the library says %v", i, err)
+			t.Errorf("key %d: jwt.Parse: %v", i, err)
 		}
 	}
 	if _, err := Sign(keys[0].checks, "a", until); err == nil {
-		t.Error("a public key signs")
+		t.Error("Sign accepted a public key")
 	}
 	if _, err := Sign(secret[:9], "a", until); err == nil {
-		t.Error("a short secret signs")
+		t.Error("Sign accepted a short secret")
 	}
 }
 
-// What a client was judged by may change while it is connected.
 func TestLoginsHoldAsLongAsTheirBasis(t *testing.T) {
 	now := time.Now()
 	device, roots := certified(t, "pump-7", nil)
@@ -273,25 +269,25 @@ func TestLoginsHoldAsLongAsTheirBasis(t *testing.T) {
 		t.Helper()
 		for i, l := range logins {
 			if got := d.Valid(l); got != holds[i] {
-				t.Errorf("%s: login %d by %q holds: %v", what, i, l.Method, got)
+				t.Errorf("%s: Valid(identity %d, method %q) = %v", what, i, l.Method, got)
 			}
 		}
 	}
-	want("at once", true, true, true, true)
+	want("initially", true, true, true, true)
 	users += "b:{SHA}x\n"
-	want("another user comes", true, true, true, true)
+	want("user added", true, true, true, true)
 	users = "b:{SHA}x\n"
-	want("the user is gone", true, false, true, true)
+	want("user removed", true, false, true, true)
 	secret = NewSecret()
-	want("another key", false, false, true, true)
+	want("secret replaced", false, false, true, true)
 	roots = append(roots, others...)
-	want("one more authority", false, false, false, true)
+	want("CA added", false, false, false, true)
 	if _, err := d.Authenticate(t.Context(), shown[2]); err != nil {
-		t.Errorf("which does no harm: %v", err)
+		t.Errorf("authenticating again after adding a CA: %v", err)
 	}
 	roots = others
-	if _, err := d.Authenticate(t.Context(), shown[2]); err == nil || !strings.Contains(err.Error(), "pump-7.example, 127.0.0.1 is not valid any more") {
-		t.Errorf("an authority that is trusted no more: %v", err)
+	if _, err := d.Authenticate(t.Context(), shown[2]); err == nil || !strings.Contains(err.Error(), "pump-7.example, 127.0.0.1 is no longer valid") {
+		t.Errorf("after removing the CA: got %v, want a verification error", err)
 	}
 	now = now.Add(2 * time.Hour)
 	want("later", false, false, false, true)

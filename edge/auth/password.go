@@ -5,7 +5,7 @@ import (
 	"context"
 	"crypto/hmac"
 	"crypto/rand"
-	"crypto/sha1" //nolint:gosec // what htpasswd -s writes
+	"crypto/sha1"
 	"crypto/sha256"
 	"crypto/subtle"
 	"encoding/base64"
@@ -20,28 +20,30 @@ import (
 	"golang.org/x/crypto/bcrypt"
 )
 
-// basic checks passwords. A good hash takes long by design, a second on a small machine, so
-// one is worked on at a time, and who was right once is known by a quick one from then on.
+// passwordCache holds the parsed htpasswd file and the credentials that have been accepted. bcrypt
+// can take a second on a small device, so only one hash is checked at a time, and accepted
+// credentials are remembered by their HMAC.
 type basic struct {
 	room chan struct{}
 
 	mu     sync.Mutex
-	source []byte            // what users was read from
-	users  map[string]string // hashes
+	source []byte            // file content that users was parsed from
+	users  map[string]string // user -> hash
 	hashes []string          // the values of users, sorted
-	key    []byte            // of the quick hashes, made anew with each file
+	key    []byte            // HMAC key; regenerated when the file changes
 	known  map[[sha256.Size]byte]struct{}
 }
 
-// maxPassword is as long as htpasswd takes them, in bytes. MD5-crypt reads one thousands of times.
+// maxPassword is htpasswd's limit in bytes. It bounds the work of MD5-crypt, which hashes the
+// password thousands of times.
 const maxPassword = 256
 
-// maxKnown bounds the quick hashes; beyond it all are forgotten.
+// maxCached limits the remembered credentials. The cache is cleared when it is full.
 const maxKnown = 1024
 
 func (d *Doorman) password(ctx context.Context, shown string) (string, error) {
 	if d.m.Passwords == nil {
-		return "", errors.New("it shows a password, and auth.basic.htpasswd_file is not set")
+		return "", errors.New("basic authentication is disabled: auth.basic.htpasswd_file is not set")
 	}
 	data, err := d.m.Passwords()
 	if err != nil {
@@ -49,7 +51,7 @@ func (d *Doorman) password(ctx context.Context, shown string) (string, error) {
 	}
 	user, password, ok := strings.Cut(shown, ":")
 	if !ok || len(password) > maxPassword {
-		return "", fmt.Errorf("it shows no USER:PASSWORD with a password of up to %d bytes", maxPassword)
+		return "", fmt.Errorf("basic credentials must be USER:PASSWORD with a password of at most %d bytes", maxPassword)
 	}
 	hash, exists, quick, known := d.basic.find(data, user, shown)
 	if known {
@@ -62,7 +64,7 @@ func (d *Doorman) password(ctx context.Context, shown string) (string, error) {
 		return "", ctx.Err()
 	}
 	if !matches(hash, password) || !exists {
-		return "", fmt.Errorf("wrong user or password, user %.64q", user)
+		return "", fmt.Errorf("wrong user or password for user %.64q", user)
 	}
 	d.basic.remember(data, quick)
 	return user, nil
@@ -78,10 +80,10 @@ func (b *basic) find(data []byte, user, shown string) (hash string, exists bool,
 		b.source, b.users, b.known = data, passwords(data), map[[sha256.Size]byte]struct{}{}
 		b.hashes = slices.Sorted(maps.Values(b.users))
 		b.key = make([]byte, sha256.Size)
-		rand.Read(b.key) //nolint:errcheck // never fails
+		rand.Read(b.key)
 	}
 	mac := hmac.New(sha256.New, b.key)
-	mac.Write([]byte(shown)) //nolint:errcheck // a hash takes everything
+	mac.Write([]byte(shown))
 	mac.Sum(quick[:0])
 	_, known = b.known[quick]
 	if hash, exists = b.users[user]; !exists && len(b.hashes) > 0 {
@@ -95,7 +97,7 @@ func (b *basic) remember(data []byte, quick [sha256.Size]byte) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if !bytes.Equal(data, b.source) {
-		return // replaced meanwhile
+		return // the file has changed
 	}
 	if len(b.known) >= maxKnown {
 		clear(b.known)
@@ -103,7 +105,7 @@ func (b *basic) remember(data []byte, quick [sha256.Size]byte) {
 	b.known[quick] = struct{}{}
 }
 
-// passwords reads lines of user:hash. Empty ones and comments are left out.
+// parseHtpasswd returns the hash of each user. It skips empty lines and comments.
 func passwords(data []byte) map[string]string {
 	users := map[string]string{}
 	for line := range strings.Lines(string(data)) {
@@ -115,16 +117,16 @@ func passwords(data []byte) map[string]string {
 	return users
 }
 
-// CheckPasswords says which line of such a file nobody could log in with.
+// CheckHtpasswd returns an error if an htpasswd file has no users or a hash of an unsupported kind.
 func CheckPasswords(data []byte) error {
 	users := passwords(data)
 	for user, hash := range users {
 		if !strings.HasPrefix(hash, "$2") && !strings.HasPrefix(hash, shaMark) && !strings.HasPrefix(hash, "$apr1$") && !strings.HasPrefix(hash, "$1$") {
-			return fmt.Errorf("the hash of %.64q is neither bcrypt, SHA nor MD5-crypt: write it with htpasswd -B", user)
+			return fmt.Errorf("the hash for user %.64q is not bcrypt, SHA-1 or MD5-crypt: recreate it with htpasswd -B", user)
 		}
 	}
 	if len(users) == 0 {
-		return errors.New("holds no line of USER:HASH: write it with htpasswd -B")
+		return errors.New("no USER:HASH lines found: create the file with htpasswd -B")
 	}
 	return nil
 }
@@ -137,7 +139,7 @@ func matches(hash, password string) bool {
 	case strings.HasPrefix(hash, "$2"):
 		return bcrypt.CompareHashAndPassword([]byte(hash), []byte(password)) == nil
 	case strings.HasPrefix(hash, shaMark):
-		sum := sha1.Sum([]byte(password)) //nolint:gosec // as above
+		sum := sha1.Sum([]byte(password))
 		return same(hash[len(shaMark):], base64.StdEncoding.EncodeToString(sum[:]))
 	}
 	parts := strings.Split(hash, "$") // "", kind, salt, hash

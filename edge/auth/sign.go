@@ -13,25 +13,25 @@ import (
 	"github.com/golang-jwt/jwt/v5"
 )
 
-// NewSecret makes a key for HMAC, as many bytes as the reference's tool.
+// NewSecret returns a random HMAC key of the same size as "pulsar tokens create-secret-key" does.
 func NewSecret() []byte {
 	key := make([]byte, leastSecret)
-	rand.Read(key) //nolint:errcheck // never fails
+	rand.Read(key)
 	return key
 }
 
-// Sign makes a token for a role with a secret or a private key, DER or PEM; a zero until is
-// for ever.
+// Sign returns a token for role. key is an HMAC secret, or a PKCS #8 private key as DER or PEM. A
+// zero expires creates a token that never expires.
 func Sign(key []byte, role string, until time.Time) (string, error) {
 	if role == "" || len(role) > maxRole {
-		return "", fmt.Errorf("a role has 1 to %d bytes", maxRole)
+		return "", fmt.Errorf("role must have 1 to %d bytes", maxRole)
 	}
 	claims := jwt.MapClaims{"sub": role}
 	if !until.IsZero() {
 		claims["exp"] = until.Unix()
 	}
 	if CheckPublic(key) == nil {
-		return "", errors.New("is a public key, which signs nothing: the private one is needed")
+		return "", errors.New("cannot sign with a public key: use the private key")
 	}
 	switch private := privateKey(key).(type) {
 	case *rsa.PrivateKey:
@@ -45,7 +45,8 @@ func Sign(key []byte, role string, until time.Time) (string, error) {
 	return jwt.NewWithClaims(jwt.SigningMethodHS256, claims).SignedString(key)
 }
 
-// privateKey is nil for what is none that signs: a secret may be any bytes.
+// privateKey parses a supported private key. It returns nil for anything else, which may be a
+// secret.
 func privateKey(data []byte) crypto.Signer {
 	key, _ := x509.ParsePKCS8PrivateKey(unwrapped(data))
 	switch k := key.(type) {
@@ -59,8 +60,7 @@ func privateKey(data []byte) crypto.Signer {
 	return nil
 }
 
-// Verifying are the methods of somebody who has one key, a secret or a public one, to check
-// tokens with.
+// ConfigForKey returns a Config that verifies tokens with key, which is a public key or a secret.
 func Verifying(key []byte, clock func() time.Time) Methods {
 	read := func() ([]byte, error) { return key, nil }
 	if CheckPublic(key) == nil {

@@ -16,13 +16,12 @@ import (
 	"wayside/edge"
 )
 
-// leastSecret is the shortest key of a token signed by HMAC, in bytes: as long as what
-// SHA-256 gives.
+// minSecret is the minimum length of an HMAC key in bytes, the output size of SHA-256.
 const leastSecret = 32
 
 var (
-	errNoToken  = errors.New("it shows something that is no token")
-	errOtherKey = errors.New("its token is signed with another key")
+	errNoToken  = errors.New("token is not a valid JWT")
+	errOtherKey = errors.New("token is signed with an unknown key")
 )
 
 // algorithms are the accepted JWS algorithms (RFC 7518, section 3.1).
@@ -31,7 +30,7 @@ var algorithms = []string{"HS256", "HS384", "HS512", "RS256", "RS384", "RS512", 
 // token verifies a JWT. The subject is the role; of several subjects the first counts, as in Pulsar.
 func (d *Doorman) token(text string) (login edge.Identity, err error) {
 	if d.m.Secret == nil && d.m.Public == nil && d.m.KeySet == nil {
-		return login, errors.New("it shows a token, and no auth.token key is set")
+		return login, errors.New("token authentication is disabled: no auth.token key is set")
 	}
 	claims := jwt.MapClaims{}
 	t, _, err := jwt.NewParser().ParseUnverified(text, claims)
@@ -57,13 +56,13 @@ func (d *Doorman) token(text string) (login edge.Identity, err error) {
 	if login.Expires, err = timeClaim(claims, "exp"); err != nil {
 		return login, err
 	}
-	if wrong := Dates(fmt.Sprintf("its token for %.64q", login.Role), from, login.Expires, d.m.Clock()); wrong != "" {
+	if wrong := Dates(fmt.Sprintf("token for role %.64q", login.Role), from, login.Expires, d.m.Clock()); wrong != "" {
 		return login, errors.New(wrong)
 	}
 	return login, nil
 }
 
-// verify returns an error unless t is signed with a key of this broker or by the issuer.
+// verify returns an error unless t is signed with a configured key or by the issuer.
 func (d *Doorman) verify(t *jwt.Token) error {
 	_, symmetric := t.Method.(*jwt.SigningMethodHMAC)
 	key, err := d.tokenKey(symmetric)
@@ -108,7 +107,7 @@ func (d *Doorman) tokenKey(symmetric bool) (key any, err error) {
 		read, name = d.m.Secret, "auth.token.secret_key_file"
 	}
 	if read == nil {
-		return nil, fmt.Errorf("its token is signed in a way for which %s is not set", name)
+		return nil, fmt.Errorf("cannot verify the token's algorithm: %s is not set", name)
 	}
 	data, err := read()
 	if err == nil && symmetric {
@@ -120,15 +119,15 @@ func (d *Doorman) tokenKey(symmetric bool) (key any, err error) {
 	return publicKey(data)
 }
 
-// CheckSecret says why a key for HMAC is no good.
+// CheckSecret returns an error if data is too short for an HMAC key.
 func CheckSecret(data []byte) error {
 	if len(data) < leastSecret {
-		return fmt.Errorf("has %d bytes, and needs %d: wayside token keygen makes one", len(data), leastSecret)
+		return fmt.Errorf("secret has %d bytes, needs at least %d: create one with wayside token keygen", len(data), leastSecret)
 	}
 	return nil
 }
 
-// CheckPublic says why a public key is no good.
+// CheckPublicKey returns an error if data is not a supported public key in DER or PEM form.
 func CheckPublic(data []byte) error {
 	_, err := publicKey(data)
 	return err
@@ -144,7 +143,7 @@ func publicKey(data []byte) (crypto.PublicKey, error) {
 			return key, nil
 		}
 	}
-	return nil, errors.New("holds no public key for RSA, or for ECDSA on P-256, P-384 or P-521")
+	return nil, errors.New("not an RSA public key, or an ECDSA public key on P-256, P-384 or P-521")
 }
 
 // curveMethod returns the signing method for the curve of key, or nil if there is none.
@@ -152,7 +151,7 @@ func curveMethod(key *ecdsa.PublicKey) jwt.SigningMethod {
 	return map[int]jwt.SigningMethod{256: jwt.SigningMethodES256, 384: jwt.SigningMethodES384, 521: jwt.SigningMethodES512}[key.Params().BitSize]
 }
 
-// unwrapped is the DER in a PEM, or what is none as it is.
+// toDER returns the content of the first PEM block in data, or data itself if there is none.
 func unwrapped(data []byte) []byte {
 	if block, _ := pem.Decode(data); block != nil {
 		return block.Bytes

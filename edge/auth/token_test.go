@@ -71,6 +71,6 @@ func TestUnknownUserTakesAsLongAsWrongPassword(t *testing.T) {
 	}
 	// Skipping the hash is about a thousand times faster.
 	if known, unknown := fastest("known:wrong"), fastest("unknown:secret"); unknown < known/50 {
-		t.Errorf("an unknown user is refused in %v, a known one in %v", unknown, known)
+		t.Errorf("an unknown user is rejected in %v, a known one in %v", unknown, known)
 	}
 }

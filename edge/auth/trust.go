@@ -9,22 +9,23 @@ import (
 	"time"
 )
 
-// Minute is how a date is told: by UTC, whatever the machine's zone.
+// FormatTime formats t in UTC to the minute, for messages about validity periods.
 func Minute(t time.Time) string { return t.UTC().Format("2006-01-02 15:04 UTC") }
 
-// Dates compares the dates of a certificate or token with the time here; one that is zero is
-// none. "" if they hold.
+// ExplainValidity describes why the certificate or token named by what is not valid at now. It
+// returns "" if it is valid. A zero notBefore or notAfter sets no limit.
 func Dates(what string, from, until, now time.Time) string {
 	switch {
-	case from.Sub(now) > time.Minute: // else clocks that differ a little
-		return fmt.Sprintf("%s is valid from %s on, and here it is %s: the clock here is behind, set it", what, Minute(from), Minute(now))
+	case from.Sub(now) > time.Minute: // tolerate clock skew
+		return fmt.Sprintf("%s is not valid before %s, but the system time is %s: set the clock", what, Minute(from), Minute(now))
 	case !until.IsZero() && now.After(until):
-		return fmt.Sprintf("%s has expired on %s, and here it is %s: renew it, or set the clock if that is not the time", what, Minute(until), Minute(now))
+		return fmt.Sprintf("%s expired on %s and the system time is %s: renew it, or set the clock if it is wrong", what, Minute(until), Minute(now))
 	}
 	return ""
 }
 
-// Holder is whom a certificate is for.
+// CertificateName returns up to four of the certificate's host names and addresses, or its subject
+// if it has none.
 func Holder(c *x509.Certificate) string {
 	all := c.DNSNames
 	for _, ip := range c.IPAddresses {
@@ -36,22 +37,22 @@ func Holder(c *x509.Certificate) string {
 	return strings.Join(all[:min(len(all), 4)], ", ")
 }
 
-// Chain says why the other side's certificate is not trusted. roots is the key under which
-// the authorities here are configured.
+// ExplainVerifyError describes why a peer's certificate was rejected. caKey is the configuration
+// key of the trusted CAs.
 func Chain(e *tls.CertificateVerificationError, now time.Time, roots string) string {
-	dated := strings.Contains(e.Error(), "expired") // or not yet valid; else an old one in the chain does no harm
+	dated := strings.Contains(e.Error(), "expired") // or not yet valid; otherwise an expired extra certificate is harmless
 	for _, c := range e.UnverifiedCertificates {
-		if text := Dates("its certificate for "+Holder(c), c.NotBefore, c.NotAfter, now); dated && text != "" {
+		if text := Dates("certificate for "+Holder(c), c.NotBefore, c.NotAfter, now); dated && text != "" {
 			return text
 		}
 	}
 	var stranger x509.UnknownAuthorityError
 	if !errors.As(e, &stranger) {
-		return fmt.Sprintf("its certificate is not valid: %v", e.Err)
+		return fmt.Sprintf("certificate is not valid: %v", e.Err)
 	}
-	text := fmt.Sprintf("its certificate for %s is from %s, whom nobody here trusts", Holder(stranger.Cert), stranger.Cert.Issuer)
-	if dated { // an authority of ours
-		return text + " at this time: here it is " + Minute(now)
+	text := fmt.Sprintf("certificate for %s is issued by %s, which is not a trusted CA", Holder(stranger.Cert), stranger.Cert.Issuer)
+	if dated { // a configured CA is outside its validity period
+		return text + " at this time: the system time is " + Minute(now)
 	}
-	return text + ": see " + roots
+	return text + ": check " + roots
 }

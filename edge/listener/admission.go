@@ -9,37 +9,40 @@ import (
 )
 
 const (
-	// lobbyPatience is how long newcomers may have waited in all before a Lobby is crowded: a
-	// burst of logins is over by then.
+	// overloadAfter is the total waiting time of new connections after which an Admission is
+	// overloaded. A normal burst of connections ends sooner.
 	lobbyPatience = time.Second
-	// lobbyCalm is how long nobody has to find it full for that to be forgotten.
+	// recoverAfter is how long no connection must find it full for the waiting time to be reset.
 	lobbyCalm = 5 * time.Second
 )
 
-// Admission bounds the connections of which a front end does not know yet whether they are
-// welcome, and shares the room among hosts. While it is full newcomers wait, and all behind them
-// in the kernel's queue. When that lasts it is crowded:
+// Admission limits the connections that have not authenticated yet, and shares the slots fairly
+// among hosts. While it is full, a new connection waits, and later ones stay in the kernel's accept
+// queue. If that lasts, it is overloaded and applies the first matching rule:
 //
-//   - a newcomer takes the oldest place of the host that has most, if that is two more than its own;
-//   - else a host that has a place gets no more, so the queue moves on however many it makes;
-//   - else the newcomer waits. No host loses its only connection, so a thousand devices that
-//     come back at once to a slow machine all get their turn.
+//   - If some host has at least two slots more than the new connection's host, the oldest
+//     connection of the host with the most slots is evicted.
+//   - If the new connection's host already has a slot, the new connection is closed. The queue
+//     therefore advances however many connections one host opens.
+//   - Otherwise the new connection waits. No host loses its only connection, so a thousand devices
+//     that reconnect at once to a slow broker all succeed.
 //
-// A host that has to give up a connection loses its oldest Evictable one that is not busy, if it
-// has one. A host's stalled connections therefore do not lock out its new ones.
+// A host that must give up a connection loses its oldest Evictable one that is not busy, if it has
+// one. A host's stalled connections therefore do not lock out its new ones.
 type Admission struct {
 	seats      int
 	complaints *LogLimiter
-	freed      chan struct{} // wakes who waits
+	freed      chan struct{} // wakes a waiting Enter
 
 	mu     sync.Mutex
 	guests []*pendingConn // oldest first
-	hosts  map[string]int // how many of them each has
-	full   time.Time      // when somebody last found it so
-	waited time.Duration  // by newcomers since it was calm
+	hosts  map[string]int // slots in use per host
+	full   time.Time      // when a connection last found no free slot
+	waited time.Duration  // total wait since the last recovery
 }
 
-// Evictable is implemented by connections that a Lobby should close first while they are not busy.
+// Evictable is implemented by connections that an Admission should close first while they are not
+// busy.
 type Evictable interface {
 	// Busy reports whether a complete request is being served. It must not block.
 	Busy() bool
@@ -50,21 +53,22 @@ type pendingConn struct {
 	host string
 }
 
-// NewAdmission makes one for so many connections, at least one.
+// NewAdmission returns an Admission with the given number of slots, at least one. Evictions are
+// logged to log.
 func NewAdmission(seats int, complaints *LogLimiter) *Admission {
 	return &Admission{seats: max(seats, 1), complaints: complaints, freed: make(chan struct{}, 1), hosts: map[string]int{}}
 }
 
-// Enter finds room for a connection that was just accepted, and may wait for it. Until leave is
-// called, once or more often, the lobby may close the connection for another's sake. Where there
-// is none for it, or the context ends, it is closed and leave is nil.
+// Enter takes a slot for a newly accepted connection, blocking if necessary. Until leave is called,
+// conn may be closed to make room for another connection. leave is idempotent. If conn is rejected
+// or ctx ends, Enter closes conn and returns nil.
 func (l *Admission) Enter(ctx context.Context, conn net.Conn) (leave func()) {
 	g := &pendingConn{conn: conn, host: HostOf(conn.RemoteAddr())}
 	for waited := time.Duration(0); ; {
 		seated, out := l.seat(g, waited)
 		if out != nil {
-			_ = out.conn.Close() // whoever reads from it is told
-			l.complaints.About(out.host, "connection closed: there is no room for new ones, and this host has its share",
+			_ = out.conn.Close()
+			l.complaints.About(out.host, "connection closed: too many pending connections from this host",
 				"peer", out.conn.RemoteAddr(), "listener", out.conn.LocalAddr())
 		}
 		switch {
@@ -78,14 +82,14 @@ func (l *Admission) Enter(ctx context.Context, conn net.Conn) (leave func()) {
 		case <-l.freed:
 		case <-time.After(lobbyPatience / 4):
 		case <-ctx.Done():
-			_ = conn.Close() // nobody has spoken to it
+			_ = conn.Close()
 			return nil
 		}
 		waited = time.Since(began)
 	}
 }
 
-// seat tries once more after a wait, and says who has to go, if anybody.
+// tryEnter tries to take a slot for c, and returns the connection to close, which may be c.
 func (l *Admission) seat(g *pendingConn, waited time.Duration) (seated bool, out *pendingConn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -104,7 +108,7 @@ func (l *Admission) seat(g *pendingConn, waited time.Duration) (seated bool, out
 	return true, out
 }
 
-// loserLocked chooses among a newcomer and those who are there; nil is nobody yet.
+// victimLocked returns c or the admitted connection to evict for it, or nil if c must wait.
 func (l *Admission) loserLocked(g *pendingConn) (loser *pendingConn) {
 	if l.waited < lobbyPatience {
 		return nil
@@ -150,7 +154,7 @@ func (l *Admission) removeLocked(g *pendingConn) {
 	}
 }
 
-// HostOf is an address without its port.
+// HostOf returns the address without its port.
 func HostOf(a net.Addr) string {
 	host, _, err := net.SplitHostPort(a.String())
 	if err != nil {

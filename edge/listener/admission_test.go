@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// caller is a connection from a host with a number.
+// fakeConn is a connection from a numbered host.
 type caller struct {
 	net.Conn
 	host   byte
@@ -27,18 +27,18 @@ func (c *caller) Close() error { c.closed = true; return nil }
 func TestLobbySharesItsRoom(t *testing.T) {
 	const giveUp = time.Minute
 	for name, c := range map[string]struct {
-		hosts  []byte // fill it, but for the last, which comes then
+		hosts  []byte // all but the last fill the Admission
 		leaves time.Duration
-		closed int // which of them, −1 for none
+		closed int // index of the closed connection, or -1
 		after  time.Duration
 	}{
-		"a burst waits its turn":             {[]byte{1, 1, 1, 1}, time.Millisecond, -1, time.Millisecond},
-		"who lingers gets no more":           {[]byte{1, 1, 1, 1}, 0, 3, lobbyPatience},
-		"who has most makes room":            {[]byte{1, 1, 2, 2, 2, 3}, 0, 2, lobbyPatience},
-		"also for one that has a few":        {[]byte{1, 2, 2, 2, 1}, 0, 1, lobbyPatience},
-		"equals do not drive each other out": {[]byte{1, 1, 2, 2}, 0, 3, lobbyPatience},
-		"slow devices keep their only one":   {[]byte{1, 2, 3, 4}, 20 * time.Second, -1, 20 * time.Second},
-		"until the listener ends":            {[]byte{1, 2, 3, 4}, 0, 3, giveUp},
+		"burst waits":                          {[]byte{1, 1, 1, 1}, time.Millisecond, -1, time.Millisecond},
+		"host with a slot is rejected":         {[]byte{1, 1, 1, 1}, 0, 3, lobbyPatience},
+		"host with most slots is evicted":      {[]byte{1, 1, 2, 2, 2, 3}, 0, 2, lobbyPatience},
+		"eviction for a host with fewer slots": {[]byte{1, 2, 2, 2, 1}, 0, 1, lobbyPatience},
+		"equal hosts do not evict each other":  {[]byte{1, 1, 2, 2}, 0, 3, lobbyPatience},
+		"only connection is never evicted":     {[]byte{1, 2, 3, 4}, 20 * time.Second, -1, 20 * time.Second},
+		"context ends":                         {[]byte{1, 2, 3, 4}, 0, 3, giveUp},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), giveUp)
@@ -64,14 +64,14 @@ func TestLobbySharesItsRoom(t *testing.T) {
 				leave()
 			}
 			if len(l.guests)+len(l.hosts) > 0 {
-				t.Errorf("%s: %v are left", name, l.hosts)
+				t.Errorf("%s: slots still in use: %v", name, l.hosts)
 			}
 		})
 	}
 }
 
-// A host that gives each place back soon, and has thousands more in the queue, holds nobody up
-// either; when it has stopped, its bursts wait their turn again.
+// A host that releases each slot quickly but has thousands of connections queued does not delay
+// others. After it stops, its bursts are admitted again.
 func TestLobbyIsNotFooledByShortStays(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, began := NewAdmission(32, &LogLimiter{Log: slog.New(slog.DiscardHandler)}), time.Now()
@@ -86,10 +86,10 @@ func TestLobbyIsNotFooledByShortStays(t *testing.T) {
 			return refused
 		}
 		if burst(4096); l.Enter(t.Context(), &caller{host: 2}) == nil || time.Since(began) > lobbyPatience {
-			t.Errorf("another host has waited %v", time.Since(began))
+			t.Errorf("another host waited %v", time.Since(began))
 		}
 		if time.Sleep(2 * lobbyCalm); burst(100) > 0 {
-			t.Error("it is held against the host for ever")
+			t.Error("the host is still rejected after recovery")
 		}
 	})
 }

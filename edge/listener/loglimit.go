@@ -9,24 +9,25 @@ import (
 )
 
 const (
-	// complaintPause is how long the same complaint about the same host is kept quiet.
-	// Clients that are refused come back several times a second (protocol 4, number 83).
+	// logInterval is how long repetitions of a message about the same host are suppressed. Refused
+	// clients retry several times per second.
 	complaintPause = time.Minute
-	// maxComplaints is how many are remembered. They are forgotten together, once in a
-	// pause at most; until then further hosts count as one. That bounds the log, however
-	// many there are.
+	// maxLogKeys limits the remembered pairs of host and message. At the limit, further hosts share
+	// one key, and the table is reset at most once per logInterval. That bounds the log for any
+	// number of hosts.
 	maxComplaints = 512
-	// maxObjects is how many different objects are logged per host and message in one pause.
+	// maxObjects is how many different objects are logged per host and message in one logInterval.
 	maxObjects = 8
 )
 
-// LogLimiter logs what is wrong with clients, once a minute for each host and thing.
+// LogLimiter logs warnings about clients at most once a minute per host and message. Set Log before
+// use. It is safe for concurrent use.
 type LogLimiter struct {
 	Log *slog.Logger
 
 	mu    sync.Mutex
 	seen  map[complaint]*silence
-	since time.Time // when seen was made
+	since time.Time // when seen was created
 }
 
 type complaint struct{ host, what string }
@@ -34,13 +35,14 @@ type complaint struct{ host, what string }
 type silence struct {
 	until   time.Time
 	kept    int
-	objects []uint32 // checksums of the objects logged in this pause
+	objects []uint32 // checksums of the objects logged in this interval
 }
 
-// About logs a warning, unless it was logged not long ago. args are as for slog.
+// Warn logs a warning unless it was logged recently for host. args are slog attributes. The number
+// of suppressed repetitions is added to the next line as "repeated".
 func (c *LogLimiter) About(host, what string, args ...any) { c.AboutObject(host, what, "", args...) }
 
-// AboutObject is About for a complaint that concerns an object, such as a topic. It logs each
+// WarnObject is like Warn for a message that concerns an object, such as a topic. It logs each
 // object once a minute, and at most 8 objects a minute per host and message.
 func (c *LogLimiter) AboutObject(host, what, object string, args ...any) {
 	sum := crc32.ChecksumIEEE([]byte(object))

@@ -1,9 +1,7 @@
-// Package pulsarpb holds the protobuf types of the Pulsar binary protocol,
-// generated from pulsar.proto by "make gen" and never edited. Its only user is
-// package wire, and whoever names a command's fields.
+// Package pulsarpb holds the protobuf types of the Pulsar binary protocol. It is generated from
+// pulsar.proto by "make gen"; do not edit it.
 //
-// The types are registered under a proto package and a file path of our own, so
-// that they can live in one binary with those of the official client. Presence
-// matters on this protocol (a reply is an error because its error field is set),
-// hence proto2 and its pointers.
+// The types are registered under a different proto package and file path than upstream, so that
+// they can be linked together with the official client. The protocol uses proto2 because field
+// presence matters: a response is a failure if its error field is set.
 package pulsarpb

@@ -13,9 +13,9 @@ import (
 	"time"
 )
 
-// Certify makes a certificate for 127.0.0.1 and name.example that is its own authority and
-// valid for an hour, and its PEM with the key behind it. change, unless it is nil, alters it
-// before it is signed.
+// SelfSignedCert returns a self-signed CA certificate for 127.0.0.1 and name.example that is valid
+// for an hour, and its PEM followed by the key. If change is not nil, it may modify the template
+// before signing.
 func Certify(name string, change func(*x509.Certificate)) (tls.Certificate, []byte, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {

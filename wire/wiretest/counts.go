@@ -7,16 +7,16 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// Counts are what a Proxy did while in one mode. The arrays are by Direction. In
-// raw mode a frame is what one read gave.
+// Counts holds a Proxy's statistics for one mode. The arrays are indexed by Direction. In raw mode,
+// each read counts as a frame.
 type Counts struct {
-	Accepted        int // connections taken from clients
-	Unreachable     int // of these, where the server could not be reached
+	Accepted        int // connections accepted from clients
+	Unreachable     int // of those, how many could not reach the server
 	Frames, Bytes   [2]int64
-	Lost, LostBytes [2]int64 // frames and bytes swallowed
+	Lost, LostBytes [2]int64
 }
 
-// Counts returns what was done in a mode so far.
+// Counts returns the statistics for mode m.
 func (p *Proxy) Counts(m Mode) Counts {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -42,7 +42,7 @@ func (p *Proxy) countUnreachable() {
 	p.counts[p.mode].Unreachable++
 }
 
-// NextOf makes a judge for Swallow that loses the next n frames of a type.
+// NextOf returns a filter for DropFrames that drops the next n frames of a type.
 func NextOf(n int, typ pulsarpb.BaseCommand_Type) func(Direction, wire.Frame) bool {
 	var left atomic.Int64
 	left.Store(int64(n))

@@ -1,12 +1,10 @@
-// Package wiretest holds what tests of the protocol share.
+// Package wiretest provides utilities for testing Pulsar protocol clients and servers.
 //
-// [ReadGolden] reads frames that were recorded between official clients and a
-// real broker. A [Peer] is one end of a connection that says and expects what a
-// script wants, well-formed or not; a [Listener] gives peers that play the broker.
-// A [Proxy] stands between two ends and misbehaves as networks do: it refuses,
-// resets, swallows, stalls and slows, on command and while it runs. [Certify] makes
-// certificates.
+// A [Peer] is one end of a connection that sends and expects individual frames, valid or not. A
+// [Listener] returns Peers that act as the broker. A [Proxy] sits between a client and a server and
+// injects network faults while it runs: refused connections, resets, dropped data, stalls and rate
+// limits. [ReadGolden] reads frames recorded between official clients and Apache Pulsar.
 //
-// Nothing here knows of package testing, so that programs can use it too; all
-// return errors. Only a Proxy has goroutines, and Close waits for them.
+// The package returns errors and does not import testing, so programs can use it too. Only Proxy
+// starts goroutines, and its Close waits for them.
 package wiretest

@@ -11,13 +11,13 @@ import (
 type Golden struct {
 	Name   string
 	Sender string // "client" or "broker"
-	Origin string // what sent it, with its version
-	Text   string // the frame in words, cut at 400 characters; see wire.Dump
-	Frame  []byte // with its size field
+	Origin string // the sending software and its version
+	Text   string // the frame as wire.Dump formats it, cut at 400 characters
+	Frame  []byte // including the size field
 }
 
-// ReadGolden reads a file of golden frames: of each a line of text behind "# ",
-// then name, sender, origin and frame in hex, with tabs between.
+// ReadGolden reads a file of recorded frames. Each has a text line that starts with "# ", and then
+// a line with name, sender, origin and hex frame, separated by tabs.
 func ReadGolden(path string) ([]Golden, error) {
 	b, err := os.ReadFile(path)
 	if err != nil {

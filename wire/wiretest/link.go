@@ -12,28 +12,27 @@ import (
 )
 
 const (
-	// dialTimeout bounds the way to the server.
 	dialTimeout = 10 * time.Second
-	// slices is in how many writes a second a rate is spread.
+	// writesPerSecond is the granularity of rate limiting.
 	slices = 50
-	// rawRead is what raw mode reads at once.
+	// rawRead is the read size in raw mode.
 	rawRead = 32 << 10
 )
 
-// link is one connection of a client and the one to the server that belongs to it.
-// Each direction has a goroutine; the link lives as long as either.
+// link is one proxied connection. Each direction has a goroutine, and the link exists until both
+// have ended.
 type link struct {
 	proxy  *Proxy
 	client net.Conn
-	ctx    context.Context // ends with the link
+	ctx    context.Context // canceled when the link ends
 	cancel context.CancelFunc
 
-	writing [2]sync.Mutex // by direction; keeps a refusal from splitting one of the server's frames
+	writing [2]sync.Mutex // by direction; keeps an injected SEND_ERROR from splitting a frame
 
-	mu      sync.Mutex // guards what follows
-	server  net.Conn   // nil until reached
-	severed bool       // the server's side was ended behind the client's back
-	mute    [2]bool    // bytes of a direction were lost, so that the rest makes no sense
+	mu      sync.Mutex // guards the following fields
+	server  net.Conn   // nil until connected
+	severed bool       // the server side was closed without notifying the client
+	mute    [2]bool    // by direction: data was lost, so everything after it is dropped too
 	ended   bool
 }
 
@@ -48,7 +47,7 @@ func (l *link) run() {
 	defer l.close()
 	mode := l.hold(func(m Mode) bool { return m == Stall })
 	if mode == Blackhole || mode == HalfOpen {
-		l.sever() // nothing of it ever arrives
+		l.sever() // never connects to the server
 	}
 	server, err := l.dial()
 	if l.ctx.Err() != nil {
@@ -66,7 +65,7 @@ func (l *link) run() {
 	both.Wait()
 }
 
-// dial reaches the server, unless the link was severed before.
+// dial connects to the server. It returns nil if the link is severed.
 func (l *link) dial() (net.Conn, error) {
 	if severed, _ := l.state(Up); severed {
 		return nil, nil
@@ -90,7 +89,7 @@ func (l *link) dial() (net.Conn, error) {
 	return conn, nil
 }
 
-// pump carries one direction until its end, and then passes the end on.
+// pump forwards one direction until it ends, and then propagates the close.
 func (l *link) pump(d Direction, from, to net.Conn) {
 	next := l.source(from)
 	for {
@@ -106,8 +105,8 @@ func (l *link) pump(d Direction, from, to net.Conn) {
 	}
 }
 
-// source returns a function that reads the next frame or, in raw mode, whatever
-// comes. Its result is valid until the next call.
+// source returns a function that reads the next frame or, in raw mode, the available bytes. Its
+// result is valid until the next call.
 func (l *link) source(from net.Conn) func() ([]byte, error) {
 	if l.proxy.options.Raw {
 		buf := make([]byte, rawRead)
@@ -131,7 +130,7 @@ func (l *link) source(from net.Conn) func() ([]byte, error) {
 	}
 }
 
-// carry forwards or loses a frame. It returns false when the link cannot go on.
+// forward forwards or drops a frame. It returns false if the link has failed.
 func (l *link) carry(d Direction, frame []byte, to net.Conn) bool {
 	mode := l.hold(func(m Mode) bool { return m == Stall })
 	severed, mute := l.state(d)
@@ -147,8 +146,8 @@ func (l *link) carry(d Direction, frame []byte, to net.Conn) bool {
 	err := l.write(to, frame)
 	l.writing[d].Unlock()
 	if err != nil {
-		// What is written to a side that has just been severed is lost like the rest, and where
-		// nothing comes back nobody hears of it.
+		// A write error is hidden if the link was just severed, or if the reverse direction is
+		// dropped and could not report it.
 		severed, deaf := l.state(1 - d)
 		return severed || deaf
 	}
@@ -159,8 +158,8 @@ func (l *link) carry(d Direction, frame []byte, to net.Conn) bool {
 	return true
 }
 
-// passEnd tells the other side that this one has ended, when it may be told: a
-// proper end leaves the other direction open, anything else ends both.
+// propagateClose passes the end of one direction on, once the mode allows it. EOF half-closes the
+// other connection; any other error resets both.
 func (l *link) passEnd(d Direction, err error, to net.Conn) {
 	severed, mute := l.state(d)
 	if !severed && !mute {
@@ -180,7 +179,7 @@ func (l *link) passEnd(d Direction, err error, to net.Conn) {
 	}
 }
 
-// hold waits as long as the mode is one that blocks, and returns the mode.
+// waitWhile waits while blocks is true for the proxy's mode, and returns the mode.
 func (l *link) hold(blocks func(Mode) bool) Mode {
 	for {
 		mode, changed := l.proxy.state()
@@ -195,7 +194,7 @@ func (l *link) hold(blocks func(Mode) bool) Mode {
 	}
 }
 
-// write writes at the rate that is set, looking for a change with each slice.
+// write writes b at the proxy's rate, which may change during the call.
 func (l *link) write(to net.Conn, b []byte) error {
 	for len(b) > 0 {
 		l.proxy.mu.Lock()
@@ -220,7 +219,7 @@ func (l *link) write(to net.Conn, b []byte) error {
 	return nil
 }
 
-// enter does what a mode does to a connection that is there. The proxy is locked.
+// applyMode applies a mode change to an existing link. The caller holds proxy.mu.
 func (l *link) enter(m Mode) {
 	switch m {
 	case Reset:
@@ -230,7 +229,7 @@ func (l *link) enter(m Mode) {
 	}
 }
 
-// sever ends the server's side and swallows the client's from now on.
+// sever closes the server side and drops the client's data from now on.
 func (l *link) sever() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -240,7 +239,7 @@ func (l *link) sever() {
 	}
 }
 
-// silence swallows a direction from now on; connections stay.
+// dropRest drops all further data in one direction and keeps the connections open.
 func (l *link) silence(d Direction) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -5,13 +5,13 @@ import (
 	"time"
 )
 
-// Listener gives a Peer for each connection that a client makes.
+// Listener returns a Peer for each incoming connection.
 type Listener struct {
 	ln      net.Listener
 	timeout time.Duration
 }
 
-// Listen waits for clients on a free port of the loopback.
+// Listen listens on a free loopback port. timeout applies to Accept and to the returned Peers.
 func Listen(timeout time.Duration) (*Listener, error) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -20,7 +20,7 @@ func Listen(timeout time.Duration) (*Listener, error) {
 	return &Listener{ln: ln, timeout: timeout}, nil
 }
 
-// Addr returns host and port.
+// Addr returns the listener's host:port.
 func (l *Listener) Addr() string { return l.ln.Addr().String() }
 
 // Accept waits for the next client.
@@ -35,5 +35,5 @@ func (l *Listener) Accept() (*Peer, error) {
 	return NewPeer(conn, l.timeout), nil
 }
 
-// Close stops listening; peers stay.
+// Close stops listening. Accepted Peers stay open.
 func (l *Listener) Close() error { return l.ln.Close() }

@@ -2,32 +2,29 @@ package wiretest
 
 import "fmt"
 
-// Mode is what a Proxy does with its connections.
+// Mode is the fault that a Proxy applies to its connections.
 type Mode int
 
 const (
-	// Pass forwards.
+	// Pass forwards everything.
 	Pass Mode = iota
-	// Refuse does not listen: new connections are refused, present ones go on.
+	// Refuse stops listening. New connections are refused and existing ones continue.
 	Refuse
-	// Reset resets all present connections, and new ones as soon as they come.
+	// Reset resets existing connections, and new ones immediately after accepting them.
 	Reset
-	// AcceptClose ends new connections as soon as they come; present ones go on.
+	// AcceptClose closes new connections immediately. Existing ones continue.
 	AcceptClose
-	// Blackhole swallows all bytes in both directions. Connections stay, and
-	// neither side is told when the other one ends. New connections never reach
-	// the server.
+	// Blackhole drops all data in both directions. Connections stay open, and a close is not
+	// propagated. New connections never reach the server.
 	Blackhole
-	// SwallowUp swallows what clients say, ends of connections included.
+	// DropUp drops everything from clients, including a close.
 	SwallowUp
-	// SwallowDown swallows what the server says, ends of connections included.
+	// DropDown drops everything from the server, including a close.
 	SwallowDown
-	// HalfOpen ends the server's side of all connections without telling clients,
-	// whose bytes are swallowed from then on, also after a change of mode. New
-	// connections never reach the server.
+	// HalfOpen closes the server side of all connections without notifying the clients. Their data
+	// is dropped from then on, even after a mode change. New connections never reach the server.
 	HalfOpen
-	// Stall holds everything in both directions and loses nothing: it goes on
-	// when the mode changes. New connections wait too.
+	// Stall delays everything, including new connections, until the mode changes. Nothing is lost.
 	Stall
 
 	modes int = iota
@@ -38,7 +35,7 @@ func modeNames() [modes]string {
 		"half-open", "stall"}
 }
 
-// String returns the mode's name as ParseMode takes it.
+// String returns the name that ParseMode accepts.
 func (m Mode) String() string {
 	if m < 0 || int(m) >= modes {
 		return fmt.Sprintf("mode %d", int(m))
@@ -46,17 +43,17 @@ func (m Mode) String() string {
 	return modeNames()[m]
 }
 
-// ParseMode finds a mode by its name.
+// ParseMode returns the mode with the given name.
 func ParseMode(name string) (Mode, error) {
 	for i, n := range modeNames() {
 		if n == name {
 			return Mode(i), nil
 		}
 	}
-	return 0, fmt.Errorf("proxy mode %q: there are %v", name, modeNames())
+	return 0, fmt.Errorf("unknown proxy mode %q, want one of %v", name, modeNames())
 }
 
-// Direction tells who speaks.
+// Direction is a direction of data flow through a Proxy.
 type Direction int
 
 const (
@@ -72,7 +69,7 @@ func (d Direction) String() string {
 	return "down"
 }
 
-// swallows tells whether bytes of a direction are lost.
+// drops reports whether the mode drops data in direction d.
 func (m Mode) swallows(d Direction) bool {
 	switch m {
 	case Blackhole, HalfOpen:

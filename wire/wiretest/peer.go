@@ -15,30 +15,29 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// peerLimit bounds the frames a peer takes: those of the default message size.
+// peerLimit is the largest frame that a Peer reads. It fits the default maximum message size.
 const peerLimit = wire.DefaultMaxMessageSize + 64<<10
 
-// Peer is one end of a connection, client or broker, that speaks frame by frame.
-// All its waiting is bounded by a timeout. One goroutine may send while another
-// expects.
+// Peer is one end of a connection, client or broker, that sends and receives individual frames.
+// Every blocking call has a timeout. One goroutine may send while another receives.
 type Peer struct {
 	conn    net.Conn
 	reader  *wire.Reader
 	timeout time.Duration
-	// Mute keeps Expect from answering PINGs.
+	// IgnorePings stops Expect and ExpectQuiet from answering PINGs.
 	Mute bool
 
-	writing sync.Mutex // held for a frame
+	writing sync.Mutex // held while writing a frame
 
-	mu    sync.Mutex // guards what follows
+	mu    sync.Mutex // guards lines
 	lines []string
 }
 
-// Received is a frame that a peer got.
+// Received is a frame received by a Peer.
 type Received struct {
 	*pulsarpb.BaseCommand
-	Entry []byte // what followed the command
-	Frame []byte // the whole, for wire.Dump
+	Entry []byte // the bytes after the command
+	Frame []byte // the whole frame, for wire.Dump
 }
 
 // Dial connects to a broker.
@@ -50,19 +49,18 @@ func Dial(addr string, timeout time.Duration) (*Peer, error) {
 	return NewPeer(conn, timeout), nil
 }
 
-// NewPeer speaks over a connection that is there already, a TLS one for example,
-// and owns it.
+// NewPeer returns a Peer that takes ownership of conn, which may be a TLS connection.
 func NewPeer(conn net.Conn, timeout time.Duration) *Peer {
 	return &Peer{conn: conn, reader: wire.NewReader(conn, peerLimit), timeout: timeout}
 }
 
-// Conn gives the connection, for what a peer cannot do.
+// Conn returns the underlying connection.
 func (p *Peer) Conn() net.Conn { return p.conn }
 
-// Close ends the connection.
+// Close closes the connection.
 func (p *Peer) Close() error { return p.conn.Close() }
 
-// Reset ends the connection with a reset instead of a proper end.
+// Reset closes the connection with a TCP reset.
 func (p *Peer) Reset() error { return reset(p.conn) }
 
 // Send sends one of the Command messages.
@@ -79,7 +77,7 @@ func (p *Peer) SendEntry(sub proto.Message, entry []byte) error {
 	return p.SendFrame(frame)
 }
 
-// SendFrame sends bytes as they are, whole frames or not.
+// SendFrame sends b unchanged. It need not be a valid frame.
 func (p *Peer) SendFrame(b []byte) error {
 	p.writing.Lock()
 	defer p.writing.Unlock()
@@ -91,11 +89,11 @@ func (p *Peer) SendFrame(b []byte) error {
 	return err
 }
 
-// Next waits for the next frame, whatever it is.
+// Next returns the next frame of any type.
 func (p *Peer) Next() (*Received, error) { return p.next(p.timeout) }
 
-// Expect waits for the next frame that is no PING or PONG, answers the PINGs on
-// the way, and wants it to be of type typ.
+// Expect returns the next frame, or an error if its type is not typ. It answers PINGs and skips
+// PONGs unless they are expected.
 func (p *Peer) Expect(typ pulsarpb.BaseCommand_Type) (*Received, error) {
 	for {
 		got, err := p.next(p.timeout)
@@ -117,7 +115,7 @@ func (p *Peer) Expect(typ pulsarpb.BaseCommand_Type) (*Received, error) {
 	}
 }
 
-// ExpectQuiet wants that nothing but PING and PONG comes for the time given.
+// ExpectQuiet returns an error if anything other than PING or PONG arrives within wait.
 func (p *Peer) ExpectQuiet(wait time.Duration) error {
 	end := time.Now().Add(wait)
 	for {
@@ -140,20 +138,19 @@ func (p *Peer) ExpectQuiet(wait time.Duration) error {
 	}
 }
 
-// ExpectClose wants the other side to end the connection, by an end or a reset,
-// without another frame.
+// ExpectClose returns an error unless the connection is closed or reset without another frame.
 func (p *Peer) ExpectClose() error {
 	got, err := p.next(p.timeout)
 	if err == nil {
-		return fmt.Errorf("expect the end: got %s", wire.Dump(got.Frame))
+		return fmt.Errorf("expect close: got %s", wire.Dump(got.Frame))
 	}
 	if errors.Is(err, os.ErrDeadlineExceeded) {
-		return fmt.Errorf("expect the end: %w", err)
+		return fmt.Errorf("expect close: %w", err)
 	}
 	return nil
 }
 
-// Connect makes the handshake of a client of protocol version 21.
+// Connect performs the client side of the handshake with protocol version 21.
 func (p *Peer) Connect() (*pulsarpb.CommandConnected, error) {
 	err := p.Send(&pulsarpb.CommandConnect{
 		ClientVersion:   proto.String("wiretest"),
@@ -170,7 +167,7 @@ func (p *Peer) Connect() (*pulsarpb.CommandConnected, error) {
 	return got.GetConnected(), nil
 }
 
-// Accept makes the handshake of a broker and returns what the client said.
+// Accept performs the broker side of the handshake and returns the client's CONNECT.
 func (p *Peer) Accept() (*pulsarpb.CommandConnect, error) {
 	got, err := p.Expect(pulsarpb.BaseCommand_CONNECT)
 	if err != nil {
@@ -184,14 +181,14 @@ func (p *Peer) Accept() (*pulsarpb.CommandConnect, error) {
 	})
 }
 
-// Transcript returns all frames so far, one a line: "> " sent, "< " received.
+// Transcript returns the most recent frames, one per line: "> " for sent, "< " for received.
 func (p *Peer) Transcript() string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return strings.Join(p.lines, "\n")
 }
 
-// mostLines bounds what is remembered of a connection that says much.
+// maxTranscriptLines limits the length of a transcript.
 const mostLines = 200
 
 func (p *Peer) note(direction string, frame []byte) {
@@ -234,7 +231,8 @@ func (p *Peer) next(wait time.Duration) (*Received, error) {
 	return &Received{BaseCommand: c, Entry: f.Entry, Frame: frame}, nil
 }
 
-// readFrame reads the frame whose header was taken, into buf if it has room.
+// readFrame reads the rest of the frame with header h and returns the whole frame, reusing buf if
+// it is large enough.
 func readFrame(r *wire.Reader, h wire.Header, buf []byte) ([]byte, error) {
 	buf = h.AppendTo(buf[:0])
 	from := len(buf)
@@ -242,7 +240,7 @@ func readFrame(r *wire.Reader, h wire.Header, buf []byte) ([]byte, error) {
 	return buf, r.ReadBody(buf[from:])
 }
 
-// reset closes so that the other side sees a reset.
+// reset closes c so that the other side gets a TCP reset.
 func reset(c net.Conn) error {
 	if tcp, ok := c.(*net.TCPConn); ok {
 		if err := tcp.SetLinger(0); err != nil {

@@ -10,45 +10,44 @@ import (
 	"wayside/wire"
 )
 
-// ProxyOptions say where a Proxy stands.
+// ProxyOptions configures a Proxy.
 type ProxyOptions struct {
 	Target string // host:port of the server
-	Listen string // host:port for clients; empty means a free port of the loopback
-	// Raw forwards bytes as they come, for protocols that are not Pulsar's or not
-	// readable, as TLS is not. Frames cannot be told then: Swallow and Watch have
-	// no effect, and a connection of which bytes were swallowed stays mute, in that direction.
+	Listen string // host:port for clients; empty selects a free loopback port
+	// Raw forwards bytes without parsing frames, for TLS and other protocols. DropFrames and
+	// OnFrame then have no effect, and once a connection has lost data in one direction, all later
+	// data in that direction is dropped too.
 	Raw bool
-	// Mute has it so without Raw, where a mode has swallowed frames: TCP never goes on behind
-	// bytes that are lost.
+	// DropRest applies the same rule without Raw to frames that a mode has dropped. It models TCP,
+	// which never delivers data after a gap.
 	Mute bool
-	// Watch is told every frame after it was forwarded. It may be called by several
-	// goroutines and must not keep the bytes; nil means nobody.
+	// OnFrame, if not nil, is called for every forwarded frame. It may be called concurrently and
+	// must not retain the bytes.
 	Watch func(d Direction, frame []byte)
 }
 
-// Proxy stands between clients and a server and meddles on command. All methods
-// may be called at any time by any goroutine.
+// Proxy forwards connections to a server and injects faults. It is safe for concurrent use.
 type Proxy struct {
 	options ProxyOptions
-	addr    string // fixed at start, so that Refuse can be taken back
+	addr    string // fixed at start, so that it can listen again after Refuse
 	ctx     context.Context
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 
-	mu      sync.Mutex // guards what follows
+	mu      sync.Mutex // guards the following fields
 	ln      net.Listener
 	mode    Mode
-	rate    int           // bytes a second per connection and direction, 0 none
+	rate    int           // bytes per second for each connection and direction; 0 is unlimited
 	changed chan struct{} // closed when mode changes
 	links   map[*link]struct{}
 	counts  [modes]Counts
 
-	judge   sync.Mutex // guards what follows; one frame is judged at a time
+	judge   sync.Mutex // guards and serializes calls of the following functions
 	swallow func(Direction, wire.Frame) bool
 	refuse  func(wire.Send) *Refusal
 }
 
-// StartProxy starts a proxy in mode Pass. It goes on until Close.
+// StartProxy starts a proxy in mode Pass. It runs until Close.
 func StartProxy(o ProxyOptions) (*Proxy, error) {
 	if o.Listen == "" {
 		o.Listen = "127.0.0.1:0"
@@ -68,11 +67,10 @@ func StartProxy(o ProxyOptions) (*Proxy, error) {
 	return p, nil
 }
 
-// Addr returns the host:port to give to clients. It stays the same in all modes.
+// Addr returns the host:port for clients. It is the same in all modes.
 func (p *Proxy) Addr() string { return p.addr }
 
-// SetMode changes what happens to connections, from now on. Leaving Refuse can
-// fail when somebody else took the port meanwhile.
+// SetMode changes the mode. Leaving Refuse fails if another process has taken the port meanwhile.
 func (p *Proxy) SetMode(m Mode) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -102,31 +100,28 @@ func (p *Proxy) SetMode(m Mode) error {
 	return nil
 }
 
-// Mode returns the present mode.
+// Mode returns the current mode.
 func (p *Proxy) Mode() Mode {
 	m, _ := p.state()
 	return m
 }
 
-// SetRate slows every connection to so many bytes a second in each direction; 0
-// takes it back.
+// SetRate limits each direction of every connection to bytesPerSecond. Zero removes the limit.
 func (p *Proxy) SetRate(bytesPerSecond int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.rate = bytesPerSecond
 }
 
-// Swallow has each frame judged, one at a time, and loses those for which lose
-// returns true; the connection goes on. The frame's bytes are only valid during
-// the call. nil takes it back.
+// DropFrames calls drop for each frame, one at a time, and drops the frame if it returns true. The
+// connection stays open. The frame's bytes are valid only during the call. nil removes the filter.
 func (p *Proxy) Swallow(lose func(Direction, wire.Frame) bool) {
 	p.judge.Lock()
 	defer p.judge.Unlock()
 	p.swallow = lose
 }
 
-// ResetAll resets the present connections, whatever the mode, and returns how many
-// there were.
+// ResetAll resets all open connections and returns their number.
 func (p *Proxy) ResetAll() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -136,14 +131,14 @@ func (p *Proxy) ResetAll() int {
 	return len(p.links)
 }
 
-// Open returns how many connections there are at present.
+// Open returns the number of open connections.
 func (p *Proxy) Open() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return len(p.links)
 }
 
-// Close ends all connections and waits for every goroutine.
+// Close closes all connections and waits for the proxy's goroutines.
 func (p *Proxy) Close() error {
 	p.cancel()
 	p.mu.Lock()
@@ -171,7 +166,7 @@ func (p *Proxy) accept(ln net.Listener) {
 		if errors.Is(err, net.ErrClosed) {
 			return
 		}
-		if err != nil { // the client gave up, or files have run out: try again
+		if err != nil { // aborted by the client, or out of file descriptors
 			select {
 			case <-time.After(10 * time.Millisecond):
 				continue
@@ -183,7 +178,7 @@ func (p *Proxy) accept(ln net.Listener) {
 	}
 }
 
-// admit starts a link for a new connection, or ends it at once.
+// admit starts a link for a new connection, or closes it if the mode says so.
 func (p *Proxy) admit(conn net.Conn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -213,7 +208,7 @@ func (p *Proxy) forget(l *link) {
 	delete(p.links, l)
 }
 
-// loses judges a frame by mode, link and Swallow.
+// filtered reports whether the DropFrames filter drops frame.
 func (p *Proxy) loses(d Direction, frame []byte) bool {
 	p.judge.Lock()
 	defer p.judge.Unlock()

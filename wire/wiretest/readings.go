@@ -5,7 +5,7 @@ import (
 	"math/rand/v2"
 )
 
-// Readings are 1,000 payloads of 1 KiB that compress as such things do, the same at each call.
+// SensorPayloads returns 1,000 deterministic payloads of 1 KiB that compress like real sensor data.
 func Readings() [][]byte {
 	rng, all := rand.New(rand.NewPCG(1, 1)), make([][]byte, 1000)
 	for i := range all {

@@ -7,8 +7,8 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// Refusal tells a Proxy how to refuse one SEND. The connection stays up, so the server stores the
-// sends that follow.
+// Refusal specifies how a Proxy refuses one SEND. The connection stays open, so the server stores
+// the sends that follow.
 type Refusal struct {
 	// Code and Message make up the SEND_ERROR that the proxy sends in the server's place.
 	Code    pulsarpb.ServerError
@@ -22,14 +22,14 @@ type Refusal struct {
 }
 
 // RefuseSends calls decide for each SEND, one at a time, and refuses those for which it returns a
-// Refusal. A nil decide ends that. It has no effect in raw mode.
+// Refusal. nil removes the filter. It has no effect in raw mode.
 func (p *Proxy) RefuseSends(decide func(wire.Send) *Refusal) {
 	p.judge.Lock()
 	defer p.judge.Unlock()
 	p.refuse = decide
 }
 
-// refusal returns how frame is to be refused, or nil if it is no SEND or passes.
+// refusal returns how to refuse frame, or nil if it is not a SEND or is not refused.
 func (p *Proxy) refusal(frame []byte) (send wire.Send, r *Refusal) {
 	p.judge.Lock()
 	defer p.judge.Unlock()
