@@ -87,7 +87,7 @@ func TestStrangerIsNotTrusted(t *testing.T) {
 	r := tlsRig(t, false, func(*Options, tls.Certificate, []byte) {})
 	r.publish("in-a", 0, 1)
 	s := r.status("in-a", inState(api.Refused))
-	if want := "TLS with " + r.cloud.l.Addr().String() + ": its certificate for 127.0.0.1 is from CN=stub, whom nobody here trusts: see uplink.tls.ca_file"; s.Reason != want {
+	if want := "TLS with " + r.cloud.l.Addr().String() + ": certificate for 127.0.0.1 is issued by CN=stub, which is not a trusted CA: check uplink.tls.ca_file"; s.Reason != want {
 		t.Errorf("%+v", s)
 	}
 }

@@ -106,7 +106,7 @@ func TestCloudLogin(t *testing.T) {
 		a    Auth
 		want string
 	}{
-		"expired token":   {Auth{Token: func() (string, error) { return token(key, "by-token", time.Now().Add(-time.Hour)), nil }}, "our token for by-token has expired on"},
+		"expired token":   {Auth{Token: func() (string, error) { return token(key, "by-token", time.Now().Add(-time.Hour)), nil }}, "our token for by-token expired on"},
 		"another's token": {Auth{Token: func() (string, error) { return token(key[1:], "by-token", hour), nil }}, "our token for by-token is valid until " + auth.Minute(hour)},
 		"wrong password":  {Auth{Basic: basic("by-password", "x")}, "the cloud does not accept the credentials"},
 	} {

@@ -28,12 +28,12 @@ func TestFieldTL05CertificatesAreToldInWords(t *testing.T) {
 		client func(*Options)
 		want   []string
 	}{
-		{"expired", dated(-9*day, -day), nil, nil, []string{"its certificate for 127.0.0.1 has expired on " + auth.Minute(now.Add(-day)), "here it is " + auth.Minute(now), "set the clock"}},
-		{"not yet valid", dated(day, 9*day), nil, nil, []string{"its certificate for 127.0.0.1 is valid from " + auth.Minute(now.Add(day)), "the clock here is behind, set it"}},
+		{"expired", dated(-9*day, -day), nil, nil, []string{"certificate for 127.0.0.1 expired on " + auth.Minute(now.Add(-day)), "the system time is " + auth.Minute(now), "set the clock"}},
+		{"not yet valid", dated(day, 9*day), nil, nil, []string{"certificate for 127.0.0.1 is not valid before " + auth.Minute(now.Add(day)), "set the clock"}},
 		{"by a clock that is wrong", nil, nil, func(o *Options) { o.Clock = func() time.Time { return now.AddDate(-3, 0, 0) } },
-			[]string{"its certificate for 127.0.0.1 is valid from " + auth.Minute(now.Add(-time.Hour)), "here it is " + auth.Minute(now.AddDate(-3, 0, 0)), "the clock here is behind, set it"}},
+			[]string{"certificate for 127.0.0.1 is not valid before " + auth.Minute(now.Add(-time.Hour)), "the system time is " + auth.Minute(now.AddDate(-3, 0, 0)), "set the clock"}},
 		{"other host", func(c *x509.Certificate) { c.IPAddresses, c.DNSNames = nil, []string{"pulsar.example.com"} }, nil, nil, []string{"is for pulsar.example.com, not for 127.0.0.1", "uplink.tls.server_name"}},
-		{"unknown authority", nil, nil, func(o *Options) { o.Auth.Roots = func() ([]byte, error) { return goodPEM, nil } }, []string{"is from CN=stub, whom nobody here trusts", "uplink.tls.ca_file"}},
+		{"unknown authority", nil, nil, func(o *Options) { o.Auth.Roots = func() ([]byte, error) { return goodPEM, nil } }, []string{"is issued by CN=stub, which is not a trusted CA", "uplink.tls.ca_file"}},
 		{"no certificate of ours", nil, func(s *tls.Config) { s.ClientAuth = tls.RequireAnyClientCert }, nil, []string{"it wants a certificate of ours", "uplink.auth.tls"}},
 		{"one that it does not know", nil, func(s *tls.Config) { s.ClientAuth, s.ClientCAs = tls.RequireAndVerifyClientCert, x509.NewCertPool() },
 			func(o *Options) { o.Auth.Certificate = func() (*tls.Certificate, error) { return &good, nil } },

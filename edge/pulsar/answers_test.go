@@ -93,7 +93,7 @@ func TestListThatNoClientCouldReadIsRefused(t *testing.T) {
 		c.hear("PRODUCER_SUCCESS *")
 	}
 	c.say(&pulsarpb.CommandGetTopicsOfNamespace{RequestId: num(1), Namespace: proto.String("public/default")})
-	c.hear(`ERROR {request_id:1 error:NotAllowedError message:"the names of 33 topics make more than 65536 bytes"}`)
+	c.hear(`ERROR {request_id:1 error:NotAllowedError message:"the names of 33 topics exceed 65536 bytes"}`)
 	c.say(&pulsarpb.CommandGetTopicsOfNamespace{RequestId: num(2), Namespace: proto.String("public/default"), TopicsPattern: proto.String("public/default/00.*")})
 	c.hear("GET_TOPICS_OF_NAMESPACE_RESPONSE {request_id:2 *")
 }

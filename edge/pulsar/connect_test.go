@@ -53,20 +53,20 @@ func TestBreachesCloseTheConnection(t *testing.T) {
 		after      bool // the login
 		frame, why string
 	}{
-		"LOOKUP before CONNECT":       {!connected, "0000000e 0000000a 0817 ba0105 0a0178 1001", "LOOKUP before login"},
-		"SEND before CONNECT":         {!connected, "00000010 00000008 0806 3204 0800 1000 00000000", "SEND before login"},
+		"LOOKUP before CONNECT":       {!connected, "0000000e 0000000a 0817 ba0105 0a0178 1001", "LOOKUP before CONNECT"},
+		"SEND before CONNECT":         {!connected, "00000010 00000008 0806 3204 0800 1000 00000000", "SEND before CONNECT"},
 		"a large frame before":        {!connected, "00010000 00000005 0812920100", "too large"},
-		"AUTH_RESPONSE before":        {!connected, "00000009 00000005 0825 aa0200", "AUTH_RESPONSE before login"},
-		"CONNECT":                     {connected, "0000000d 00000009 0802 1205 0a0178 2015", "a second CONNECT"},
-		"CONNECTED":                   {connected, "0000000b 00000007 0803 1a03 0a0178", "CONNECTED comes only from brokers"},
-		"SEND_RECEIPT":                {connected, "0000000c 00000008 0807 3a04 0801 1001", "SEND_RECEIPT comes only from brokers"},
-		"MESSAGE":                     {connected, "00000010 0000000c 0809 4a08 0801 1204 0801 1001", "MESSAGE comes only from brokers"},
-		"SUCCESS":                     {connected, "0000000a 00000006 080d 6a02 0807", "SUCCESS comes only from brokers"},
+		"AUTH_RESPONSE before":        {!connected, "00000009 00000005 0825 aa0200", "AUTH_RESPONSE before CONNECT"},
+		"CONNECT":                     {connected, "0000000d 00000009 0802 1205 0a0178 2015", "duplicate CONNECT"},
+		"CONNECTED":                   {connected, "0000000b 00000007 0803 1a03 0a0178", "CONNECTED is sent only by brokers"},
+		"SEND_RECEIPT":                {connected, "0000000c 00000008 0807 3a04 0801 1001", "SEND_RECEIPT is sent only by brokers"},
+		"MESSAGE":                     {connected, "00000010 0000000c 0809 4a08 0801 1204 0801 1001", "MESSAGE is sent only by brokers"},
+		"SUCCESS":                     {connected, "0000000a 00000006 080d 6a02 0807", "SUCCESS is sent only by brokers"},
 		"AUTH_RESPONSE without any":   {connected, "00000009 00000005 0825 aa0200", "without a response"},
 		"type 90":                     {connected, "0000000b 00000007 085a d205020801", "90 is not a known command"},
 		"type 71":                     {connected, "0000000b 00000007 0847 ba04020801", "71 is not a known command"},
 		"a type that is not first":    {connected, "00000009 00000005 920100 0812", "is not a known command"},
-		"a type said twice":           {connected, "00000013 0000000f 0812 920100 0817 ba0105 0a01781001", "PING that is LOOKUP too"},
+		"a type said twice":           {connected, "00000013 0000000f 0812 920100 0817 ba0105 0a01781001", "PING has a second type LOOKUP"},
 		"FLOW without its permits":    {connected, "0000000a 00000006 080b 5a02 0801", "messagePermits missing"},
 		"FLOW of none":                {connected, "0000000c 00000008 080b 5a04 0801 1000", "FLOW without permits"},
 		"not protobuf":                {connected, "00000008 00000004 ffffffff", "is not a known command"},
@@ -82,7 +82,7 @@ func TestBreachesCloseTheConnection(t *testing.T) {
 		"HTTP":                        {connected, hex.EncodeToString([]byte("GET / HTTP/1.1\r\n\r\n")), "too large"},
 		"HTTP at once":                {!connected, hex.EncodeToString([]byte("GET / HTTP/1.1\r\n\r\n")), "HTTP"},
 		"TLS at once":                 {!connected, "160301020001000155", "TLS"},
-		"SEND to an unknown producer": {connected, "00000011 00000008 0806 3204 0807 1000 0000000000", "SEND to a producer that does not exist"},
+		"SEND to an unknown producer": {connected, "00000011 00000008 0806 3204 0807 1000 0000000000", "SEND for an unknown producer"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := serve(t)

@@ -22,9 +22,9 @@ func TestExplain(t *testing.T) {
 		{edge.ErrTopicNotFound, pulsarpb.ServerError_TopicNotFound, "Topic not found"},
 		{&edge.InUseError{Err: edge.ErrProducerBusy, Resource: "It is taken"}, pulsarpb.ServerError_ProducerBusy, "It is taken"},
 		{fmt.Errorf("add: %w", &edge.InUseError{Err: edge.ErrHashRangeConflict, Resource: "Range conflict"}), pulsarpb.ServerError_ConsumerAssignError, "Range conflict"},
-		{fmt.Errorf("%w: write /var/lib/x: input/output error", edge.ErrStorage), pulsarpb.ServerError_PersistenceError, "The broker cannot store anything now"},
-		{fmt.Errorf("seek: %w", context.Canceled), pulsarpb.ServerError_ServiceNotReady, "The request was given up"},
-		{errors.New("surprise in /var/lib"), pulsarpb.ServerError_UnknownError, "The broker failed"},
+		{fmt.Errorf("%w: write /var/lib/x: input/output error", edge.ErrStorage), pulsarpb.ServerError_PersistenceError, "The broker cannot write to its storage"},
+		{fmt.Errorf("seek: %w", context.Canceled), pulsarpb.ServerError_ServiceNotReady, "The request was canceled"},
+		{errors.New("surprise in /var/lib"), pulsarpb.ServerError_UnknownError, "Internal broker error"},
 		// What the Go client searches for in whole texts stands in no other error's.
 		{fmt.Errorf("%w: Topic not found TopicTerminatedError", edge.ErrTopicNotFound), pulsarpb.ServerError_TopicNotFound, "Topic not found"},
 		{fmt.Errorf("%w: subscription ProducerFenced", edge.ErrNotAllowed), pulsarpb.ServerError_NotAllowedError, "Not allowed"},

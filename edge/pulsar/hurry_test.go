@@ -72,7 +72,7 @@ func TestSlowSendersGiveWay(t *testing.T) {
 		if used, _ := r.broker.Memory().Usage(memory.PoolPublish); used != 0 {
 			t.Errorf("%d bytes are held", used)
 		}
-		if lines := r.log.with("client was too slow"); len(lines) == 0 {
+		if lines := r.log.with("read timed out"); len(lines) == 0 {
 			t.Error("nothing was logged")
 		}
 	})

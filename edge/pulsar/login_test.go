@@ -56,7 +56,7 @@ func TestTrap84ExpiredTokensAreRefreshed(t *testing.T) {
 		stays          bool
 	}{
 		"a new one":          {answer: "rw 3000", method: "token", stays: true},
-		"another role":       {answer: "admin 3000", method: "token"},
+		"changes the role":   {answer: "admin 3000", method: "token"},
 		"expired too":        {answer: "rw 1500", method: "token", told: failedLogin},
 		"a wrong one":        {answer: "bad", method: "token", told: failedLogin},
 		"another method":     {answer: "rw", method: "basic", told: failedLogin},

@@ -97,7 +97,7 @@ func TestClientThatNeverReadsIsClosed(t *testing.T) {
 		other := dial().consuming("slow", "s", shared, 1)
 		other.say(flowCmd(1, 10_000))
 		other.hearEntries(1, 0, 99)
-		if lines := r.log.with("does not read"); len(lines) != 1 {
+		if lines := r.log.with("is not reading"); len(lines) != 1 {
 			t.Errorf("want one line about it, got %q", lines)
 		}
 	})

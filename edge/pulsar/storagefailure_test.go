@@ -9,7 +9,7 @@ import (
 )
 
 func TestPublishersAreToldWhyTheDeviceFails(t *testing.T) {
-	const want = "The broker cannot store anything now: read-only file system"
+	const want = "The broker cannot write to its storage: read-only file system"
 	r := serve(t)
 	c := r.connect().producing("t")
 	r.store.Hold()

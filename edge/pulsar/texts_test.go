@@ -80,7 +80,7 @@ func TestLongLoginsShareTheirMemory(t *testing.T) {
 		}
 	}
 	eventually(t, "they have gone", func() bool { return r.server.Sessions() == many })
-	if lines := r.log.with("too many long logins at once"); len(lines) != 1 {
+	if lines := r.log.with("too many concurrent large CONNECT commands"); len(lines) != 1 {
 		t.Errorf("want one line, got %q", lines)
 	}
 	r.connect() // a short one is let in

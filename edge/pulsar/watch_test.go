@@ -93,7 +93,7 @@ func TestWatchersThatAreRefused(t *testing.T) {
 	c.hear("WATCH_TOPIC_LIST_SUCCESS *")
 	r.server.watchers.Add(maxWatchersPerBroker)
 	c.say(watchCmd(6, 0, ".*"))
-	c.hear(`ERROR {request_id:6 error:NotAllowedError message:"Unable to create topic list watcher: there are 1000"}`)
+	c.hear(`ERROR {request_id:6 error:NotAllowedError message:"Unable to create topic list watcher: at most 1000 per broker"}`)
 	r.server.watchers.Add(-maxWatchersPerBroker)
 }
 

@@ -23,7 +23,7 @@ type errorMapping struct {
 var errorMappings = []errorMapping{
 	// First, since a wait that ends so may be wrapped as a failure of what it waited for.
 	{context.DeadlineExceeded, http.StatusServiceUnavailable, "The request took too long: it may still be carried out"},
-	{context.Canceled, http.StatusServiceUnavailable, "The request was given up"},
+	{context.Canceled, http.StatusServiceUnavailable, "The request was canceled"},
 
 	{edge.ErrInvalidTopicName, http.StatusPreconditionFailed, "Topic name is not valid"},
 	{edge.ErrBadRequest, http.StatusBadRequest, "The request cannot be carried out as it stands"},

@@ -37,7 +37,7 @@ func TestConnectionLimitPerAddress(t *testing.T) {
 	if first == nil || from(2) != nil || from(3) == nil || from(1) == nil || from(1) == nil {
 		t.Fatal("want one of each other host, and any of this machine")
 	}
-	b.waitLog("too many connections, one more closed", "key", "limits.connections_per_address")
+	b.waitLog("connection refused: too many connections", "key", "limits.connections_per_address")
 	_ = first.Close()
 	cmdtest.Eventually(t, "its place is free", func() bool { return from(2) != nil })
 }

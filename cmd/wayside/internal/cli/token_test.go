@@ -54,7 +54,7 @@ func TestTokenCommands(t *testing.T) {
 	if o := run(t, "", "status", "--admin", b.admin); o.code != exit.Failure || !strings.Contains(o.stderr, "--token-file") {
 		t.Errorf("without a token: %+v", o)
 	}
-	if o := run(t, "", "token", "create", "ops", "--key", private+".pub"); o.code != exit.Usage || !strings.Contains(o.stderr, "the private one is needed") {
+	if o := run(t, "", "token", "create", "ops", "--key", private+".pub"); o.code != exit.Usage || !strings.Contains(o.stderr, "use the private key") {
 		t.Errorf("by the public key: %+v", o)
 	}
 }

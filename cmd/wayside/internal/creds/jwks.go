@@ -35,7 +35,7 @@ type JWKSCache struct {
 	url       string
 	log       *slog.Logger
 	transport http.RoundTripper
-	refresh   chan struct{} // a token was signed with another key
+	refresh   chan struct{} // a token was signed with an unknown key
 
 	mu        sync.Mutex
 	lastGood  []byte // nil for none yet
