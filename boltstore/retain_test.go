@@ -72,7 +72,7 @@ func TestCompactLeavesWhatRetentionKeeps(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		must(t, b.ChangePolicies(t.Context(), "public/default", func(p *catalog.Policies) error {
+		must(t, b.UpdatePolicies(t.Context(), "public/default", func(p *catalog.Policies) error {
 			p.Retention = &catalog.Retention{Minutes: minutes, MiB: -1}
 			return nil
 		}))

@@ -1,58 +1,27 @@
-// Package edge is the core of the broker: topics, ledgers, subscriptions, cursors and
-// dispatch. It imports nothing of ours. Front ends bring clients in and hand it messages
-// with their [EntryMetadata]; a [Store] keeps what has to last.
+// Package edge defines the values and interfaces that all parts of the broker share. It has no
+// behavior of its own; package broker assembles the core, and package topic implements messaging.
 //
-// The way of a message: [Broker.Open] gives the [Topic], which admits a [Producer] by
-// name and access mode (access.go). [Producer.Publish] checks and queues in one step
-// under the topic's lock; [Log.Append] never waits. When the entry is durable the
-// store's goroutine raises the topic's last entry, wakes the subscriptions, and answers.
-// The dispatch of a [Subscription] runs only while there is work, by one of the broker's
-// goroutine (dispatch.go): it asks its dispatcher for a plan, reads (fetch.go),
-// the newest entries from memory (tail.go), and hands out what it read. Of dispatchers there
-// are two: single (Exclusive, Failover) reads in order and knows no pending entries,
-// shared (Shared, Key_Shared: shared.go, pending.go, keyorder.go, chunks.go, delays.go)
-// knows who holds what. A [Receiver] takes deliveries as far as it has permits and room.
+// # Data model
 //
-// The way of an acknowledgement: [Consumer.Ack] moves the [Cursor] in memory and hands
-// its newest state to [Log.SaveCursor]; an answer that is asked for comes behind the
-// commit. What comes back is in redeliver.go, what moves a whole subscription in seek.go,
-// what ends it in unsubscribe.go. What is acknowledged though nobody has read it passes
-// drop.go, and leaves a [Gap] where a subscription is reserved for the uplink.
+// The terms are Pulsar's. A topic, named by a [TopicName], has one [Log]. A log is a list of
+// ledgers, and a ledger is a sequence of entries. An [Entry] is one message or one batch of
+// messages, exactly as the producer encoded it, and its [Position] is a ledger ID and an entry ID.
+// The core never parses an entry: the front end describes it in [EntryMetadata].
 //
-// A topic's compacted form (compacted.go) is a ledger of its own under a hidden name. The
-// [Topic.Compact] of one topic after the other writes it (compactor.go, compactround.go,
-// compactform.go), with the help of an [BatchCodec]; who has asked for it reads it up to its
-// horizon and then the topic (compactread.go).
+// A subscription is a named reader of a topic. Its durable state, a [CursorState], is the mark-delete
+// position, up to which everything is acknowledged, plus the ranges acknowledged after it. If the
+// broker drops entries of one of its own subscriptions, it records a [Gap].
 //
-// Transactions begin and end with the [Coordinator] (coordinator.go, txnlog.go, txnend.go).
-// A topic holds back what is open (txnbuffer.go, txntopic.go), a subscription what is
-// acknowledged in one (txnacks.go, txnsub.go).
+// # Interfaces
 //
-// Non-persistent topics (nonpersistent.go) are the same on a ledger that keeps nothing.
+// A storage engine implements [Store] and [Log]. Their write methods never block. They take a done
+// callback, which runs on the store's goroutine once the change is durable.
 //
-// [Catalog] is what exists besides messages. [Policies] are rules of namespaces and topics,
-// one shared value for all topics of the same source (policies.go; what they do stands in
-// backlogquota.go, retention.go, ttl.go, compact.go, pace.go, throttle.go, messagerules.go,
-// autocreate.go). The housekeeper
-// (housekeeper.go) watches the quotas, lets expire, trims (trim.go), deletes what nobody
-// uses where a policy says so (inactive.go) and unloads; what is
-// reserved for the uplink stays out of some of that (reserved.go). A [TopicWatcher]
-// (watch.go) is told which topics come and go. [Limiter] divides the memory limit
-// among buffers, and an [Account] limits the objects that clients create (memory.go).
+// A front end implements [Peer] for a connection, [ProducerListener] for a producer and [Receiver]
+// for a consumer. It may also supply an [Authenticator] and a [BatchCodec].
 //
-// # Rules that hold everywhere
+// # Errors
 //
-//   - Locks, outer to inner: Broker.mu, Topic.mu, Subscription.mu, leaves (of the catalog,
-//     of the store, of front ends). Nobody holds two subscriptions. Under a lock there is
-//     memory only. Methods that need one held end in Locked.
-//   - Nobody waits for the store under a lock. What is being made, moved or removed is a
-//     placeholder with a channel that closes on every way out: slot.ready and slot.gone of
-//     a topic, pause of a subscription.
-//   - Functions that the store calls back run on its goroutine: they take locks for a
-//     moment, and never wait.
-//   - Decisions are made in pure code: [Cursor], [Set], [DelayTracker], [LedgerList] and the
-//     dispatchers know neither goroutine nor clock nor disk.
-//   - What was admitted is answered in line. What is closed is never saved again, so that
-//     nothing removed comes back.
-//   - Every goroutine is waited for: dispatch by its topic, the rest by [Broker.Close].
+// Every error of the core wraps one of the Err variables of this package. Front ends map them to
+// the codes of their protocol with [errors.Is].
 package edge

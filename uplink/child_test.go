@@ -114,7 +114,7 @@ func runChild(config string) error {
 	bo.Logger, bo.Deduplication, bo.AutoCreateNamespaces, bo.OnCreate, bo.Reserved = log, true, true, up.InitialSubscriptions, up.SystemSubscription
 	bo.Memory = memory.NewLimiter(32 << 20)
 	if c.Quota > 0 {
-		bo.WhenFull, bo.BacklogCheckInterval = broker.FullDropOldest, 50*time.Millisecond
+		bo.WhenFull, bo.MaintenanceInterval = broker.FullDropOldest, 50*time.Millisecond
 	}
 	broker, err := broker.New(store, bo)
 	if err != nil {

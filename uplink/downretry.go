@@ -27,7 +27,7 @@ func (c *pullerConfig) landParked(ctx context.Context, e *parkedEntry) error {
 			return err
 		}
 	}
-	n, err := c.Broker.Metadata(ctx, to, true)
+	n, err := c.Broker.PartitionMetadata(ctx, to, true)
 	if err != nil {
 		return refuse("%v", err)
 	}

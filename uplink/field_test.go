@@ -54,7 +54,7 @@ func TestFieldDF07ABridgedTopicTakesMoreAsItDrains(t *testing.T) {
 	r := newRig(t, func(o *Options) { o.RateLimit = 200 << 10 })
 	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
 	const most, n = 400_000, 900
-	err := r.broker.ChangePolicies(t.Context(), "public/default", func(p *catalog.Policies) error {
+	err := r.broker.UpdatePolicies(t.Context(), "public/default", func(p *catalog.Policies) error {
 		p.BacklogSize = &catalog.BacklogQuota{Size: most, Policy: catalog.QuotaFail}
 		return nil
 	})

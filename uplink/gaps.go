@@ -99,7 +99,7 @@ func (t *teller) tellLeft() {
 			told = told && t.tell(&r, to, left.Subscription, &g, uint64(g.Messages()))
 		}
 		if told {
-			t.u.broker.ForgetGaps(left)
+			t.u.broker.DeleteOrphanedGaps(left)
 		}
 	}
 }

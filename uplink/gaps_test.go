@@ -73,11 +73,11 @@ func (r *rig) accounted(topic string, n int) (records []gapRecord) {
 // the same, what had to give way is named, the rest comes.
 func TestTheCloudIsToldWhatGaveWay(t *testing.T) {
 	r := &rig{t: t, cloud: startStub(t), store: edgetest.NewMemStore()}
-	r.core = func(o *broker.Options) { o.BacklogCheckInterval = 2 * time.Millisecond }
+	r.core = func(o *broker.Options) { o.MaintenanceInterval = 2 * time.Millisecond }
 	r.start(testOptions(r.cloud.url(), Route{From: "in-*", To: "out-{1}", Provenance: ProvenanceNone}))
 	t.Cleanup(r.stop)
 	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady) })
-	err := r.broker.ChangePolicies(t.Context(), "public/default", func(p *catalog.Policies) error {
+	err := r.broker.UpdatePolicies(t.Context(), "public/default", func(p *catalog.Policies) error {
 		p.BacklogSize = &catalog.BacklogQuota{Size: 20_000, Policy: catalog.QuotaEvict}
 		return nil
 	})

@@ -72,7 +72,7 @@ func (in *ingestion) run() (err error) {
 		r.recordOwn(int(m.NumMessages))
 		return nil
 	}
-	if in.partitions, err = cfg.Broker.Metadata(catalog.WithSystemTopic(cfg.Context), r.d.to, true); err != nil {
+	if in.partitions, err = cfg.Broker.PartitionMetadata(catalog.WithSystemTopic(cfg.Context), r.d.to, true); err != nil {
 		return err
 	}
 	partition, mixed, err := in.inspect(&m)

@@ -36,7 +36,7 @@ const openProducers = 16
 // probe returns an error if the target topic of d does not accept a producer now.
 func (l *landing) probe(ctx context.Context, d *downlink) error {
 	to := d.to
-	n, err := l.cfg.Broker.Metadata(catalog.WithSystemTopic(ctx), to, true)
+	n, err := l.cfg.Broker.PartitionMetadata(catalog.WithSystemTopic(ctx), to, true)
 	if err != nil {
 		return err
 	}

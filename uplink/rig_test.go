@@ -71,7 +71,7 @@ func (r *rig) start(o Options) {
 		r.t.Fatal(err)
 	}
 	bo := broker.DefaultOptions()
-	bo.AutoCreateNamespaces, bo.OnCreate, bo.Reserved, bo.OnClock, bo.Logger = true, up.InitialSubscriptions, up.SystemSubscription, up.ClockChanged, o.Logger
+	bo.AutoCreateNamespaces, bo.OnCreate, bo.Reserved, bo.OnClockStep, bo.Logger = true, up.InitialSubscriptions, up.SystemSubscription, up.ClockChanged, o.Logger
 	if r.core != nil {
 		r.core(&bo)
 	}

@@ -29,7 +29,7 @@ func TestWithoutTimeEverythingWaits(t *testing.T) {
 		o.Boot, o.EarliestTime = 7, true0.AddDate(-1, 0, 0)
 		o.Clock = func() time.Time { return time.Unix(0, now.Load()) }
 		o.SinceBoot = func() time.Duration { return time.Duration(up.Load()) }
-		o.BacklogCheckInterval = time.Millisecond
+		o.MaintenanceInterval = time.Millisecond
 	}
 	r.start(testOptions(r.cloud.url(), Route{From: "in-*", To: "out-{1}", Provenance: ProvenanceNone}))
 	t.Cleanup(r.stop)
@@ -83,7 +83,7 @@ func TestASetClockTriesAgain(t *testing.T) {
 	r.core = func(o *broker.Options) {
 		start := time.Now()
 		o.Clock, o.SinceBoot = now, func() time.Duration { return time.Since(start) }
-		o.BacklogCheckInterval = time.Millisecond
+		o.MaintenanceInterval = time.Millisecond
 	}
 	o := testOptions(r.cloud.url(), Route{From: "in-*", To: "out-{1}", Provenance: ProvenanceNone})
 	o.BackoffMin, o.RefusedBackoffMax, o.Clock = time.Hour, time.Hour, now

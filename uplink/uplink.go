@@ -142,7 +142,8 @@ func (u *Uplink) Start(b *broker.Broker) {
 
 // watch finds topics that match a route, from now on.
 func (u *Uplink) watch() {
-	wake, stop := u.broker.Watch()
+	watcher := u.broker.WatchAll()
+	wake, stop := watcher.Wake(), watcher.Stop
 	defer stop()
 	var t *table
 	for {

@@ -47,7 +47,7 @@ const permissionsHeader = `# The outcome of the permission check of every route.
 // role and target, with testdata/permissions.golden.
 func TestRoutePermissions(t *testing.T) {
 	server, _ := admintest.NewServer(t, func(o *admin.Options, bo *broker.Options) {
-		o.Authenticator, bo.Authorize, bo.SuperRoles = tokenIsRole{}, true, []string{"root"}
+		o.Authenticator, bo.Authorize, bo.Superusers = tokenIsRole{}, true, []string{"root"}
 	})
 	send := func(h http.Handler, role, method, path, body string) int {
 		r := httptest.NewRequest(method, path, strings.NewReader(body))

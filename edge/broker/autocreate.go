@@ -3,7 +3,6 @@ package broker
 import (
 	"context"
 	"errors"
-	"fmt"
 	"strings"
 
 	"wayside/edge"
@@ -35,11 +34,11 @@ func (b *Broker) AutoPartitions(name edge.TopicName) int {
 	return n
 }
 
-// Metadata answers how many partitions a name has (protocol 2.6): 0 for a plain topic.
+// PartitionMetadata answers how many partitions a name has (protocol 2.6): 0 for a plain topic.
 // With create a missing one that comes into being by itself does so where it becomes
 // partitioned, for which it may wait; a plain one waits for its first client.
-func (b *Broker) Metadata(ctx context.Context, name edge.TopicName, create bool) (int, error) {
-	n, known, err := b.Known(name)
+func (b *Broker) PartitionMetadata(ctx context.Context, name edge.TopicName, create bool) (int, error) {
+	n, known, err := b.Describe(name)
 	if known || err != nil {
 		return n, err
 	}
@@ -52,13 +51,13 @@ func (b *Broker) Metadata(ctx context.Context, name edge.TopicName, create bool)
 	if err := b.CreatePartitions(ctx, name, n); !errors.Is(err, edge.ErrExists) {
 		return n, err
 	}
-	n, _, err = b.Known(name) // somebody else was quicker
+	n, _, err = b.Describe(name) // somebody else was quicker
 	return n, err
 }
 
-// Known tells whether a topic exists, and how many partitions it has. A name beyond the
+// Describe tells whether a topic exists, and how many partitions it has. A name beyond the
 // partitions of its topic, or in a namespace that there is not, is an error.
-func (b *Broker) Known(name edge.TopicName) (partitions int, known bool, err error) {
+func (b *Broker) Describe(name edge.TopicName) (partitions int, known bool, err error) {
 	if name.IsCoordinator() {
 		return 1, true, nil
 	}
@@ -76,23 +75,5 @@ func (b *Broker) Known(name edge.TopicName) (partitions int, known bool, err err
 			return 0, true, nil
 		}
 	}
-	return 0, false, b.namespaceFor(name)
-}
-
-// checkLocked says why a namespace takes no more topics.
-func (b *Broker) roomLocked(name edge.TopicName, more int) error {
-	most := b.catalog.Policies(name.NamespaceName()).Topics
-	if most == nil || *most <= 0 {
-		return nil
-	}
-	have := more
-	for n := range b.known {
-		if n.NamespaceName() == name.NamespaceName() {
-			have++
-		}
-	}
-	if have > int(*most) {
-		return fmt.Errorf("%w: Exceed maximum number of topics in namespace", edge.ErrLimit)
-	}
-	return nil
+	return 0, false, b.checkNamespace(name)
 }

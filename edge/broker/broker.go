@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strconv"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"wayside/edge"
@@ -22,42 +21,31 @@ import (
 	"wayside/edge/txn"
 )
 
-// Broker holds the topics by name, open or not. It opens and unloads them, lets
-// others watch which exist, and takes snapshots for stats.
+// Broker owns all topics of one store. It creates, loads, unloads and deletes them, and runs their
+// periodic maintenance. It is safe for concurrent use.
 type Broker struct {
-	opts      Options
-	store     edge.Store
-	limiter   *memory.Limiter
-	pressure  *pressure.Monitor
+	opts     Options
+	store    edge.Store
+	limiter  *memory.Limiter
+	pressure *pressure.Monitor
+	tasks    *async.Group
+	ctx      context.Context // canceled by Close
+
 	clock     *clock.Monitor
-	auth      *catalog.Authorizer
-	schemas   *schema.Registry
 	catalog   *catalog.Catalog
+	auth      *catalog.Authorizer
 	roleQuota *catalog.RoleQuota
+	schemas   *schema.Registry
 	txns      *txn.Coordinator
 	env       *topic.Env
-	run       context.Context
-	tasks     *async.Group
-	housekept time.Time     // since when the housekeeper goes its rounds
-	untrimmed atomic.Int64  // bytes stored since acknowledged data was last looked at
-	trimDue   chan struct{} // capacity one
-	allowance atomic.Int64  // bytes that may be stored until the quota is looked at
-	quotaDue  chan struct{} // capacity one
-	// aged are quiet topics that were opened up to that entry to let all expire: what they hold
-	// still is for the patient. The housekeeper's alone.
-	aged  map[edge.TopicName]edge.Position
-	alone map[edge.TopicName]*lonely // topics under a policy of inactive.go. The housekeeper's alone.
 
-	loadMu        sync.Mutex // lets one stored topic at a time be read before it is charged
-	reclaimMu     sync.Mutex // serializes reclaim
-	reclaimFailed time.Time  // when reclaim last ran out of idle topics; guarded by reclaimMu
+	topics    registry
+	monitor   monitor
+	quota     storeQuota
+	reclaimer reclaimer
 
-	mu       sync.Mutex
-	known    map[edge.TopicName]struct{} // that exist in the store
-	open     map[edge.TopicName]*slot    // open, opening or going
-	making   int                         // of these, not known yet
-	watchers map[*watcher]struct{}
-	closed   bool
+	// loadMu serializes the loading of stored topics, whose size is unknown until they are read.
+	loadMu sync.Mutex
 }
 
 // New reads catalog and topic records and starts the housekeeper. The store
@@ -68,38 +56,38 @@ func New(store edge.Store, o Options) (*Broker, error) {
 	}
 	tasks := async.NewGroup()
 	b := &Broker{
-		opts: o, store: store, limiter: o.Memory, pressure: pressure.NewMonitor(o.Memory), tasks: tasks, run: tasks.Context(),
-		trimDue: make(chan struct{}, 1), quotaDue: make(chan struct{}, 1),
-		known:    map[edge.TopicName]struct{}{},
-		open:     map[edge.TopicName]*slot{},
-		watchers: map[*watcher]struct{}{}, aged: map[edge.TopicName]edge.Position{},
+		opts: o, store: store, limiter: o.Memory, pressure: pressure.NewMonitor(o.Memory), tasks: tasks, ctx: tasks.Context(),
 	}
+	b.topics = registry{broker: b, known: map[edge.TopicName]struct{}{}, handles: map[edge.TopicName]*topicHandle{}, watchers: map[*TopicWatcher]struct{}{}}
+	b.monitor = monitor{broker: b, trimDue: make(chan struct{}, 1), ttlAppliedUpTo: map[edge.TopicName]edge.Position{}}
+	b.quota = storeQuota{broker: b, checkDue: make(chan struct{}, 1)}
+	b.reclaimer = reclaimer{broker: b}
 	if err := b.loadMetadata(); err != nil {
 		_ = tasks.Close(context.Background()) // nothing runs yet
 		return nil, err
 	}
 	b.txns.Resume()
-	b.housekept = time.Now()
-	b.allow()
-	b.tasks.Go(b.keepHouse)
+	b.monitor.started = time.Now()
+	b.quota.renewAllowance()
+	b.tasks.Go(b.monitor.loop)
 	return b, nil
 }
 
 // loadMetadata reads everything but the topics' logs from the store.
 func (b *Broker) loadMetadata() error {
 	o := &b.opts
-	values, err := b.replaceDamagedValues()
+	values, err := b.replaceCorruptValues()
 	if err != nil {
 		return err
 	}
 	if b.catalog, err = catalog.Load(values, b.pressure); err != nil {
 		return fmt.Errorf("read catalog: %w", err)
 	}
-	if err := b.catalog.ApplyStatic(b.run, o.Namespaces); err != nil { // a full disk keeps nobody from reading
+	if err := b.catalog.ApplyStatic(b.ctx, o.Namespaces); err != nil { // a full disk keeps nobody from reading
 		o.Logger.Error("the namespaces of the configuration cannot be stored; the next start tries again", "error", err)
 	}
 	b.auth = catalog.NewAuthorizer(b.catalog, catalog.AuthorizerConfig{
-		Enabled: o.Authorize, Superusers: o.SuperRoles, InternalTopic: o.InternalTopic, SystemSubscription: o.Reserved,
+		Enabled: o.Authorize, Superusers: o.Superusers, InternalTopic: o.InternalTopic, SystemSubscription: o.Reserved,
 	})
 	b.schemas = schema.NewRegistry(schema.Config{
 		Store: b.store, Catalog: b.catalog, Checker: o.SchemaChecker, Now: o.Clock,
@@ -107,7 +95,7 @@ func (b *Broker) loadMetadata() error {
 	})
 	b.clock, err = clock.Load(b.store, clock.Config{
 		Now: o.Clock, Logger: o.Logger, Boot: o.Boot, SinceBoot: o.SinceBoot,
-		Synchronized: o.Synchronized, EarliestTime: o.EarliestTime, OnStep: o.OnClock,
+		Synchronized: o.Synchronized, EarliestTime: o.EarliestTime, OnStep: o.OnClockStep,
 	})
 	if err != nil {
 		return fmt.Errorf("read the times noted: %w", err)
@@ -119,7 +107,7 @@ func (b *Broker) loadMetadata() error {
 		return fmt.Errorf("note start: %w", err)
 	}
 	for _, r := range b.Summaries() {
-		b.known[r.Name] = struct{}{}
+		b.topics.known[r.Name] = struct{}{}
 		b.limiter.Metadata().Add(recordBytes(r.Name))
 	}
 	limits := catalog.RoleLimits{Topics: o.TopicsPerRole, Subscriptions: o.SubscriptionsPerRole}
@@ -133,8 +121,8 @@ func (b *Broker) loadMetadata() error {
 			Store: b.store, Memory: b.limiter, Codec: o.BatchCodec, Tasks: b.tasks, Logger: o.Logger, Now: o.Clock,
 		}, b.Exists),
 	})
-	b.store.Retain(b.retains)
-	if err = b.reclaimGaps(); err != nil {
+	b.store.Retain(b.monitor.retains)
+	if err = b.deleteStaleGaps(); err != nil {
 		return fmt.Errorf("read what deleted topics have left: %w", err)
 	}
 	st := b.store.Stats()
@@ -159,7 +147,7 @@ func (b *Broker) countStart() (n int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	return n, async.Wait(b.run, func(done func(error)) { b.store.PutValue(key, strconv.AppendInt(nil, n+1, 10), done) })
+	return n, async.Wait(b.ctx, func(done func(error)) { b.store.PutValue(key, strconv.AppendInt(nil, n+1, 10), done) })
 }
 
 // Authorizer decides what roles may do.
@@ -190,58 +178,38 @@ func (b *Broker) Summaries() []edge.TopicSummary {
 
 // Exists reports whether a topic is stored.
 func (b *Broker) Exists(name edge.TopicName) bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	_, ok := b.known[name]
+	b.topics.mu.Lock()
+	defer b.topics.mu.Unlock()
+	_, ok := b.topics.known[name]
 	return ok
 }
 
 // Names lists the topics of a namespace, or all for "", sorted; every partition
 // under its own name.
 func (b *Broker) Names(namespace string) []edge.TopicName {
-	b.mu.Lock()
-	names := b.namesLocked(namespace)
-	b.mu.Unlock()
+	b.topics.mu.Lock()
+	names := b.topics.namesLocked(namespace)
+	b.topics.mu.Unlock()
 	return sortedNames(names)
-}
-
-func (b *Broker) namesLocked(namespace string) []edge.TopicName {
-	names := make([]edge.TopicName, 0, len(b.known))
-	for n := range b.known {
-		if namespace == "" || n.NamespaceName() == namespace {
-			names = append(names, n)
-		}
-	}
-	return names
-}
-
-// sortedNames sorts by the full name.
-func sortedNames(names []edge.TopicName) []edge.TopicName {
-	slices.SortFunc(names, edge.TopicName.Compare)
-	return names
 }
 
 // Close lets all clients go, ends dispatch and hands the last cursor states to the
 // store. The front ends are closed before. What has not ended with the context goes on
 // by itself.
 func (b *Broker) Close(ctx context.Context) error {
-	b.mu.Lock()
-	if b.closed {
-		b.mu.Unlock()
+	if !b.topics.close() {
 		return nil
 	}
-	b.closed = true
-	b.mu.Unlock()
 	b.txns.Stop()
 	if err := b.tasks.Close(ctx); err != nil {
 		return err
 	}
 	var errs []error
-	for _, name := range b.places() {
-		s, err := b.take(ctx, name, false)
-		if err == nil && s != nil {
-			err = s.topic.Close(ctx, edge.ErrClosing)
-			b.release(name, s)
+	for _, name := range b.topics.handleNames() {
+		h, err := b.topics.beginClose(ctx, name, false)
+		if err == nil && h != nil {
+			err = h.topic.Close(ctx, edge.ErrClosing)
+			b.topics.release(name, h)
 		}
 		errs = append(errs, err)
 	}
@@ -265,14 +233,14 @@ func (b *Broker) TopicStats(ctx context.Context, name edge.TopicName) (edge.Topi
 	return t.Stats(), nil
 }
 
-// Stopping says that the front ends close next, and then the broker. Consumers that
+// BeginShutdown says that the front ends close next, and then the broker. Consumers that
 // leave from now on have not left by their own will: redelivery counts stay. What a
 // publish rate holds back is published, and nothing is held back any more.
-func (b *Broker) Stopping() {
+func (b *Broker) BeginShutdown() {
 	if !b.env.BeginShutdown() {
 		return
 	}
-	for _, t := range b.openTopics() {
+	for _, t := range b.topics.snapshot() {
 		t.FlushThrottled()
 	}
 }
@@ -280,13 +248,13 @@ func (b *Broker) Stopping() {
 // topicHost implements topic.Host.
 type topicHost struct{ b *Broker }
 
-func (h topicHost) Reclaim(n int64, keep *topic.Topic) { h.b.reclaim(n, keep) }
+func (h topicHost) Reclaim(n int64, keep *topic.Topic) { h.b.reclaimer.reclaim(n, keep) }
 
-func (h topicHost) CheckStoreQuota() error { return h.b.quotaRefusal() }
+func (h topicHost) CheckStoreQuota() error { return h.b.quota.checkProducer() }
 
-func (h topicHost) NoteStored(n int64) { h.b.grown(n) }
+func (h topicHost) NoteStored(n int64) { h.b.monitor.noteStored(n) }
 
 func (h topicHost) NextMaintenance() time.Duration {
-	interval := h.b.opts.BacklogCheckInterval
-	return interval - time.Since(h.b.housekept)%interval
+	interval := h.b.opts.MaintenanceInterval
+	return interval - time.Since(h.b.monitor.started)%interval
 }

@@ -190,7 +190,7 @@ func (k *kit) trimmed(topic *topic.Topic) {
 	k.Helper()
 	start := topic.Ledgers().Start()
 	eventually(k.T, "the topic is trimmed", func() bool {
-		k.broker.Sweep(0)
+		k.broker.RunMaintenance(0)
 		return start.Less(topic.Ledgers().Start())
 	})
 }
@@ -280,7 +280,7 @@ func TestSeeksIntoTheCompactedForm(t *testing.T) {
 			}
 			eventually(t, "a reader that has all is let go", func() bool {
 				c.Close()
-				k.broker.Sweep(time.Hour)
+				k.broker.RunMaintenance(time.Hour)
 				return topic.Stats().Subscriptions["s"].Type == 0 && len(topic.Stats().Subscriptions) == 1
 			})
 		})

@@ -81,7 +81,7 @@ func TestCompactionByThreshold(t *testing.T) {
 	k := newKit(t, compacting)
 	topic := k.topic("threshold")
 	set := func(bytes int64) {
-		err := k.broker.ChangePolicies(t.Context(), topic.Name().String(), func(p *catalog.Policies) error {
+		err := k.broker.UpdatePolicies(t.Context(), topic.Name().String(), func(p *catalog.Policies) error {
 			p.CompactionThreshold = &bytes
 			return nil
 		})
@@ -91,17 +91,17 @@ func TestCompactionByThreshold(t *testing.T) {
 	}
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	set(20)
-	k.broker.Sweep(0)
+	k.broker.RunMaintenance(0)
 	if subs := topic.Subscriptions(); !slices.Equal(subs, []string{edge.CompactionSubscription}) {
 		t.Fatalf("what is not compacted is held by %v", subs)
 	}
 	k.put(p, "a=1", "a=2", "a=3")
-	k.broker.Sweep(0)
+	k.broker.RunMaintenance(0)
 	if st := topic.Compaction(); st.Running || st.Ran {
 		t.Fatalf("below the threshold: %+v", st)
 	}
 	k.put(p, "a=4", "a=5", "a=6", "a=7")
-	k.broker.Sweep(0)
+	k.broker.RunMaintenance(0)
 	eventually(t, "it is compacted", func() bool { return topic.Compaction().Ran })
 	if got := k.readAll(topic, compactedReader("r")); !slices.Equal(got, []string{"a=7"}) {
 		t.Fatalf("compacted %q", got)
@@ -180,8 +180,8 @@ func TestCompactionAgainstAModel(t *testing.T) {
 			k.mustCompact(topic)
 			tail = nil
 			if rnd.IntN(2) == 0 {
-				k.broker.Sweep(0)
-				k.broker.Sweep(0)
+				k.broker.RunMaintenance(0)
+				k.broker.RunMaintenance(0)
 			}
 		case 1:
 			if rnd.IntN(6) == 0 {

@@ -50,7 +50,7 @@ func TestWhatIsDroppedLeavesAGap(t *testing.T) {
 	at := k.publishAll(p, messages(20, func(i int, m *edge.Message) { threes(i, m); m.Meta.ReceiveTime = now.time().UnixMilli() })...)
 	in.await(t, 2)
 	k.quota(1_500) // of 2,000 bytes 650 have to go
-	k.broker.Sweep(0)
+	k.broker.RunMaintenance(0)
 	k.quota(0)
 	k.wantGaps(c) // nothing is certain as long as two of the entries are on their way
 	st := topic.Stats().Subscriptions["up"]
@@ -71,7 +71,7 @@ func TestWhatIsDroppedLeavesAGap(t *testing.T) {
 	now.pass(time.Hour)
 	k.rule(topic.Name().String(), func(p *catalog.Policies) { p.TTL = new(int64(60)) })
 	k.publishAll(p, messages(5, func(i int, m *edge.Message) { threes(i, m); m.Meta.ReceiveTime = now.time().UnixMilli() })...)
-	k.broker.Sweep(0)
+	k.broker.RunMaintenance(0)
 	old := edge.Gap{First: last + 7, Last: 59, Why: edge.DropAge}
 	k.wantGaps(c, full, skipped, old)
 

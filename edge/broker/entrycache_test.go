@@ -71,8 +71,8 @@ func TestTheTailStaysInItsShare(t *testing.T) {
 	if used, _ := k.broker.Memory().Usage(memory.PoolCache); used == 0 {
 		t.Error("nothing is kept")
 	}
-	k.broker.Sweep(0)
-	k.broker.Sweep(0)
+	k.broker.RunMaintenance(0)
+	k.broker.RunMaintenance(0)
 	if used, _ := k.broker.Memory().Usage(memory.PoolCache); used != 0 {
 		t.Errorf("%d bytes are kept for nobody", used)
 	}

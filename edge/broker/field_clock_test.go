@@ -57,7 +57,7 @@ func (c *clockCase) publish(n int) {
 
 func (c *clockCase) left(when string, want int64) {
 	c.t.Helper()
-	c.k.broker.Sweep(0)
+	c.k.broker.RunMaintenance(0)
 	if n := c.k.topic("ck").Stats().Subscriptions["s"].Backlog; n != want {
 		c.t.Errorf("%s: %d are left, want %d", when, n, want)
 	}
@@ -66,7 +66,7 @@ func (c *clockCase) left(when string, want int64) {
 // saved lets the store take what was noted, be it that an earlier note was on its way.
 func (c *clockCase) saved() {
 	for range 2 {
-		c.k.broker.Sweep(0)
+		c.k.broker.RunMaintenance(0)
 		barrier(c.t, c.k, c.k.topic("ck"))
 	}
 }

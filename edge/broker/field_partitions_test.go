@@ -18,7 +18,7 @@ import (
 // PT-01: the same name ends up both partitioned and not.
 func TestPT01ANameIsPartitionedOrNotNeverBoth(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.AutoPartitions = 1 })
-	if n, err := k.broker.Metadata(t.Context(), k.name("auto"), true); n != 1 || err != nil {
+	if n, err := k.broker.PartitionMetadata(t.Context(), k.name("auto"), true); n != 1 || err != nil {
 		t.Fatalf("%d partitions: %v", n, err)
 	}
 	_, err := k.broker.Open(t.Context(), k.name("auto"), true)
@@ -27,7 +27,7 @@ func TestPT01ANameIsPartitionedOrNotNeverBoth(t *testing.T) {
 		name := k.name(fmt.Sprint("race", i))
 		plain := outcome(func() error { _, err := k.broker.Open(t.Context(), name, true); return err })
 		split := outcome(func() error { return k.broker.CreatePartitions(t.Context(), name, 2) })
-		asked := outcome(func() error { _, err := k.broker.Metadata(t.Context(), name, true); return err })
+		asked := outcome(func() error { _, err := k.broker.PartitionMetadata(t.Context(), name, true); return err })
 		errPlain, errSplit := recv(t, plain), recv(t, split)
 		if err := recv(t, asked); err != nil {
 			t.Fatal(err)
@@ -85,8 +85,8 @@ func TestPT05AnIdlePartitionComesBackOnDemand(t *testing.T) {
 	if err := k.broker.Delete(t.Context(), k.name("p-partition-1"), false); err != nil {
 		t.Fatal(err)
 	}
-	k.broker.Sweep(time.Hour)
-	k.broker.Sweep(time.Hour)
+	k.broker.RunMaintenance(time.Hour)
+	k.broker.RunMaintenance(time.Hour)
 	open := func(name string) *topic.Topic {
 		topic, err := k.broker.Open(t.Context(), k.name(name), k.broker.AutoCreates(k.name(name)))
 		if err != nil {

@@ -40,7 +40,7 @@ func TestFieldDF05AnEmptyBacklogBlocksNobody(t *testing.T) {
 				m.Meta.ReceiveTime = now.time().UnixMilli()
 			})...)
 			now.pass(11 * time.Second)
-			k.broker.Sweep(0)
+			k.broker.RunMaintenance(0)
 			eventually(t, "the producer is blocked", func() bool { return errors.Is(end.reason(), edge.ErrQuotaHold) })
 			in.await(t, 12)
 			k.ack(c, in.from(0)...)
@@ -50,7 +50,7 @@ func TestFieldDF05AnEmptyBacklogBlocksNobody(t *testing.T) {
 			for _, name := range []string{"old", "new"} {
 				p, end := k.producer(topic, edge.ProducerOptions{Name: name, UserProvided: true})
 				k.publishAll(p, messages(1, func(_ int, m *edge.Message) { m.Meta.ReceiveTime = now.time().UnixMilli() })...)
-				k.broker.Sweep(0)
+				k.broker.RunMaintenance(0)
 				if err := end.reason(); err != nil {
 					t.Errorf("%s is blocked: %v", name, err)
 				}
@@ -70,7 +70,7 @@ func TestFieldDF07RoomComesBackMessageByMessage(t *testing.T) {
 	k.quota(2_000)
 	p, end := k.producer(topic, edge.ProducerOptions{})
 	k.publishAll(p, messages(20, hundredBytes)...)
-	k.broker.Sweep(0)
+	k.broker.RunMaintenance(0)
 	eventually(t, "the producer is refused", func() bool { return errors.Is(end.reason(), edge.ErrQuotaFail) })
 	in.await(t, 20)
 	for n := range 50 { // a message leaves, a message comes, and the one after it does not
@@ -117,7 +117,7 @@ func TestFieldMG01DroppingTheOldestHoldsTheQuota(t *testing.T) {
 	var early int64
 	for i := 0; i < n; i += 100 {
 		k.publishAll(p, messages(100, hundredBytes)...)
-		k.broker.Sweep(0)
+		k.broker.RunMaintenance(0)
 		if live := topic.Stats().BacklogSize; live >= quota {
 			t.Fatalf("%d bytes after %d messages", live, i+100)
 		}
@@ -149,17 +149,17 @@ func TestFieldCK03ExpiryGoesByTheBrokersTime(t *testing.T) {
 	k.publishAll(p, messages(2_500, ahead)...)
 	k.publishAll(p, messages(1, func(_ int, m *edge.Message) { m.Meta.ReceiveTime = now.time().UnixMilli() })...)
 	now.pass(5 * time.Second)
-	k.broker.Sweep(0)
+	k.broker.RunMaintenance(0)
 	if n := topic.Stats().Subscriptions["s"].Backlog; n != 2_501 {
 		t.Errorf("%d are left after 5 s", n)
 	}
 	now.pass(time.Second)
-	k.broker.Sweep(0)
+	k.broker.RunMaintenance(0)
 	if st := topic.Stats().Subscriptions["s"]; st.Backlog != 0 || st.Expired != 2_501 {
 		t.Errorf("%d are left, %d expired", st.Backlog, st.Expired)
 	}
 	eventually(t, "their ledgers go", func() bool {
-		k.broker.Sweep(0)
+		k.broker.RunMaintenance(0)
 		return topic.Stats().Entries < 1_000
 	})
 }
@@ -178,12 +178,12 @@ func TestFieldCK07ARestartGivesNoMessageMoreTime(t *testing.T) {
 	k.restart(clock)
 	topic = k.topic("ck07")
 	now.pass(30 * time.Second)
-	k.broker.Sweep(0)
+	k.broker.RunMaintenance(0)
 	if n := topic.Stats().Subscriptions["s"].Backlog; n != 10 {
 		t.Errorf("%d are left at 60 s", n)
 	}
 	now.pass(time.Second)
-	k.broker.Sweep(0)
+	k.broker.RunMaintenance(0)
 	if n := topic.Stats().Subscriptions["s"].Backlog; n != 0 {
 		t.Errorf("%d are left at 61 s", n)
 	}

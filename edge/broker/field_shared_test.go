@@ -185,7 +185,7 @@ func TestFieldSH09DispatchGoesOnAfterMuchComingAndGoing(t *testing.T) {
 					c.Ack(parts(got[0].Entry.Position), false, nil)
 				}
 				if i == 0 {
-					k.broker.Sweep(0) // lets messages expire
+					k.broker.RunMaintenance(0) // lets messages expire
 				}
 				c.Close()
 			}

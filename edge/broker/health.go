@@ -37,7 +37,7 @@ func (b *Broker) Health() edge.Problems {
 	if problem := b.pressure.Problem(); problem != "" {
 		l.Add("memory_full", edge.SeverityWarning, "%s", problem)
 	}
-	paused := topic.Measure(b.openTopics()).Paused
+	paused := topic.Measure(b.topics.snapshot()).Paused
 	for reason := edge.PausedConsumerUnacked; reason <= edge.PausedReplayLimit; reason++ {
 		if paused[reason] > 0 {
 			l.Add("delivery_paused", edge.SeverityWarning, "delivery is paused on %d subscription(s): %v", paused[reason], reason)

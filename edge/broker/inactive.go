@@ -14,69 +14,69 @@ import (
 // of the broker: neither an unload nor a wrong clock shortens it, and a restart begins anew.
 // What holds messages for the cloud stays.
 
-// lonely tells since when a topic has had no clients, and each of its subscriptions no
+// inactivity tells since when a topic has had no clients, and each of its subscriptions no
 // consumers. Of a closed topic it is what was seen last.
-type lonely struct {
-	topic time.Time
-	subs  map[string]time.Time // nil until the topic was seen open
+type inactivity struct {
+	topicSince time.Time
+	subsSince  map[string]time.Time // nil until the topic was seen open
 }
 
-// dropInactive deletes what has been alone for long enough.
-func (b *Broker) dropInactive(now time.Time) {
-	before := b.alone
-	b.alone = nil
-	if !b.catalog.HasPolicies() {
+// deleteInactive deletes what has been alone for long enough.
+func (m *monitor) deleteInactive(now time.Time) {
+	before := m.inactive
+	m.inactive = nil
+	if !m.broker.catalog.HasPolicies() {
 		return
 	}
-	b.alone = map[edge.TopicName]*lonely{}
+	m.inactive = map[edge.TopicName]*inactivity{}
 	open := map[edge.TopicName]*topic.Topic{}
-	for _, t := range b.openTopics() {
+	for _, t := range m.broker.topics.snapshot() {
 		open[t.Name()] = t
 	}
 	opened := 0
-	for _, r := range b.Summaries() {
-		rules := b.catalog.Effective(r.Name)
+	for _, r := range m.broker.Summaries() {
+		rules := m.broker.catalog.Effective(r.Name)
 		expires := rules.SubscriptionExpiry != nil && *rules.SubscriptionExpiry > 0 && r.Subscriptions > 0
 		if !expires && !rules.InactiveTopics.Applies(&r) {
 			continue
 		}
 		l, t := before[r.Name], open[r.Name]
 		if l == nil {
-			l = &lonely{topic: now}
+			l = &inactivity{topicSince: now}
 		}
-		b.alone[r.Name] = l
+		m.inactive[r.Name] = l
 		if t != nil {
-			l.look(t, now)
+			l.observe(t, now)
 		}
-		if p := rules.InactiveTopics; p.Applies(&r) && now.Sub(l.topic) >= time.Duration(p.Seconds)*time.Second && !rules.Retention.Covers(now.Sub(l.topic)) {
-			b.gone(b.Delete(b.run, r.Name, false), "topic", r.Name, "")
+		if p := rules.InactiveTopics; p.Applies(&r) && now.Sub(l.topicSince) >= time.Duration(p.Seconds)*time.Second && !rules.Retention.Covers(now.Sub(l.topicSince)) {
+			m.logDeletion(m.broker.Delete(m.broker.ctx, r.Name, false), "topic", r.Name, "")
 			continue
 		}
 		if !expires {
 			continue
 		}
-		due := l.due(now.Add(-time.Duration(*rules.SubscriptionExpiry) * time.Minute))
+		due := l.expiredSubscriptions(now.Add(-time.Duration(*rules.SubscriptionExpiry) * time.Minute))
 		switch {
 		case t != nil:
 			for _, name := range due {
-				b.gone(t.DeleteSubscription(b.run, name, false), "subscription", r.Name, name)
+				m.logDeletion(t.DeleteSubscription(m.broker.ctx, name, false), "subscription", r.Name, name)
 			}
-		case (l.subs == nil || len(due) > 0) && opened < quietAtOnce: // the next round sees to it
+		case (l.subsSince == nil || len(due) > 0) && opened < maxLoadsPerRound: // the next round sees to it
 			opened++
-			_, _ = b.Open(b.run, r.Name, false) // what cannot be opened now is tried again
+			_, _ = m.broker.Open(m.broker.ctx, r.Name, false) // what cannot be opened now is tried again
 		}
 	}
 }
 
-// look notes who is alone on an open topic.
-func (l *lonely) look(t *topic.Topic, now time.Time) {
+// observe notes who is alone on an open topic.
+func (l *inactivity) observe(t *topic.Topic, now time.Time) {
 	if used, idle := t.IdleSince(); !idle {
-		l.topic = now
-	} else if used.After(l.topic) {
-		l.topic = used
+		l.topicSince = now
+	} else if used.After(l.topicSince) {
+		l.topicSince = used
 	}
-	before := l.subs
-	l.subs = map[string]time.Time{}
+	before := l.subsSince
+	l.subsSince = map[string]time.Time{}
 	for _, s := range t.ExpirableSubscriptions() {
 		since, ok := before[s.Name]
 		switch {
@@ -85,13 +85,13 @@ func (l *lonely) look(t *topic.Topic, now time.Time) {
 		case s.LastLeft.After(since):
 			since = s.LastLeft
 		}
-		l.subs[s.Name] = since
+		l.subsSince[s.Name] = since
 	}
 }
 
-// due are the subscriptions that have been alone since a time or longer.
-func (l *lonely) due(since time.Time) (names []string) {
-	for name, at := range l.subs {
+// expiredSubscriptions are the subscriptions that have been alone since a time or longer.
+func (l *inactivity) expiredSubscriptions(since time.Time) (names []string) {
+	for name, at := range l.subsSince {
 		if !at.After(since) {
 			names = append(names, name)
 		}
@@ -99,9 +99,9 @@ func (l *lonely) due(since time.Time) (names []string) {
 	return names
 }
 
-// gone logs a deletion. What is in use again, or holds what has to leave the device, stays.
-func (b *Broker) gone(err error, what string, topic edge.TopicName, subscription string) {
-	log := b.opts.Logger.With("topic", topic.String(), "subscription", subscription)
+// logDeletion logs a deletion. What is in use again, or holds what has to leave the device, stays.
+func (m *monitor) logDeletion(err error, what string, topic edge.TopicName, subscription string) {
+	log := m.broker.opts.Logger.With("topic", topic.String(), "subscription", subscription)
 	switch {
 	case err == nil:
 		log.Info("an inactive " + what + " was deleted, as its policy says")

@@ -33,16 +33,16 @@ func TestInactiveTopicsGoByTheirPolicy(t *testing.T) {
 			t.Fatalf("%s: there are %v, want %v", when, have, want)
 		}
 	}
-	k.broker.Sweep(0)
-	k.broker.Sweep(50 * time.Second)
+	k.broker.RunMaintenance(0)
+	k.broker.RunMaintenance(50 * time.Second)
 	stay("before the time", "empty", "subscribed", "used")
-	k.broker.Sweep(70 * time.Second)
+	k.broker.RunMaintenance(70 * time.Second)
 	stay("after it", "subscribed", "used")
 	k.rule("public/default", func(p *catalog.Policies) {
 		p.InactiveTopics = &catalog.InactiveTopics{Mode: catalog.InactiveCaughtUp, Seconds: 60, Delete: true}
 	})
-	k.broker.Sweep(80 * time.Second)
-	k.broker.Sweep(200 * time.Second)
+	k.broker.RunMaintenance(80 * time.Second)
+	k.broker.RunMaintenance(200 * time.Second)
 	stay("caught up", "used")
 }
 
@@ -56,12 +56,12 @@ func TestSubscriptionsWithoutConsumersExpire(t *testing.T) {
 		}
 	}
 	k.subscribe(topic, edge.SubscribeOptions{Name: "held", Durable: true, AutoSubscribe: true})
-	k.broker.Sweep(0)
-	k.broker.Sweep(9 * time.Minute)
+	k.broker.RunMaintenance(0)
+	k.broker.RunMaintenance(9 * time.Minute)
 	if have := topic.Subscriptions(); len(have) != 2 {
 		t.Fatalf("before the time there are %v", have)
 	}
-	k.broker.Sweep(11 * time.Minute)
+	k.broker.RunMaintenance(11 * time.Minute)
 	if have := topic.Subscriptions(); !slices.Equal(have, []string{"held"}) {
 		t.Fatalf("after the time there are %v", have)
 	}
@@ -75,13 +75,13 @@ func TestSubscriptionsOfClosedTopicsExpire(t *testing.T) {
 	}
 	k.restart(nil)
 	for _, minutes := range []time.Duration{0, 0, 3, 6, 9} { // it is opened, looked at, and unloaded again
-		k.broker.Sweep(minutes * time.Minute)
+		k.broker.RunMaintenance(minutes * time.Minute)
 	}
 	if n := len(k.broker.OpenTopics()); n != 0 {
 		t.Fatalf("%d topics are open", n)
 	}
 	for _, minutes := range []time.Duration{11, 11} { // it is opened, and looked at
-		k.broker.Sweep(minutes * time.Minute)
+		k.broker.RunMaintenance(minutes * time.Minute)
 	}
 	if have := k.topic("t").Subscriptions(); len(have) != 0 {
 		t.Fatalf("after the time there are %v", have)

@@ -46,7 +46,7 @@ func (k *kit) start(change func(*broker.Options)) {
 	k.Helper()
 	o := broker.DefaultOptions()
 	o.FailoverDelay = 10 * time.Millisecond
-	o.BacklogCheckInterval = time.Hour // rounds are run by hand
+	o.MaintenanceInterval = time.Hour // rounds are run by hand
 	if change != nil {
 		change(&o)
 	}

@@ -342,14 +342,14 @@ func TestQuietTopicsAreOpenedForTrimming(t *testing.T) {
 			}
 		}
 	}
-	k.broker.Sweep(0)
+	k.broker.RunMaintenance(0)
 	if n := len(k.broker.OpenTopics()); n != 12 {
 		t.Fatalf("%d topics are open", n)
 	}
 }
 
 func TestTheHousekeeperComesByItself(t *testing.T) {
-	k := newKit(t, func(o *broker.Options) { o.BacklogCheckInterval, o.IdleUnload = time.Millisecond, 0 })
+	k := newKit(t, func(o *broker.Options) { o.MaintenanceInterval, o.IdleUnload = time.Millisecond, 0 })
 	k.topic("idle")
 	eventually(t, "the idle topic is unloaded", func() bool { return len(k.broker.OpenTopics()) == 0 })
 }

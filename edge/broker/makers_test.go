@@ -13,7 +13,7 @@ import (
 // deleted counts no more, and nobody else is held up.
 func TestARoleMakesSoMuch(t *testing.T) {
 	few := func(o *broker.Options) {
-		o.Authorize, o.SuperRoles, o.TopicsPerRole, o.SubscriptionsPerRole = true, []string{"root"}, 3, 1
+		o.Authorize, o.Superusers, o.TopicsPerRole, o.SubscriptionsPerRole = true, []string{"root"}, 3, 1
 	}
 	k := newKit(t, few)
 	pump := catalog.WithRole(t.Context(), "pump")

@@ -149,7 +149,7 @@ func TestEveryPauseIsLoggedAndCounted(t *testing.T) {
 	shared := subscription("s", edge.Shared)
 	withPolicies := func(p catalog.Policies) func(*kit, *topic.Topic) {
 		return func(k *kit, topic *topic.Topic) {
-			if err := k.broker.ChangePolicies(k.Context(), "public/default", func(set *catalog.Policies) error { *set = p; return nil }); err != nil {
+			if err := k.broker.UpdatePolicies(k.Context(), "public/default", func(set *catalog.Policies) error { *set = p; return nil }); err != nil {
 				k.Fatal(err)
 			}
 			consume(k, topic, shared, messages(20, nil))
@@ -192,7 +192,7 @@ func TestEveryPauseIsLoggedAndCounted(t *testing.T) {
 			topic := k.topic("t")
 			cause(k, topic)
 			eventually(t, "the subscription is paused", func() bool { return k.broker.Stats().Paused[reason] == 1 })
-			k.broker.Sweep(10 * time.Second)
+			k.broker.RunMaintenance(10 * time.Second)
 			if got := topic.Stats().Subscriptions["s"].Paused; got != reason.String() || k.broker.Stats().Pauses[reason] == 0 {
 				t.Errorf("stats say %q after %d pauses, want %q", got, k.broker.Stats().Pauses[reason], reason)
 			}
@@ -374,7 +374,7 @@ func TestGeneratedProducerNamesDoNotFillTheMemory(t *testing.T) {
 			p, _ := k.producer(topic, edge.ProducerOptions{})
 			p.Close(nil)
 			if i%100 == 0 {
-				k.broker.Sweep(0)
+				k.broker.RunMaintenance(0)
 			}
 		}
 	}

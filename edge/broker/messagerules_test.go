@@ -159,7 +159,7 @@ func TestPropertiesOfPartitionedTopics(t *testing.T) {
 	ctx := t.Context()
 	a, longer := k.name("a"), k.name("ab")
 	note := func(of edge.TopicName, key, value string) error {
-		return k.broker.Catalog().ChangePartitionProperties(ctx, of, func(p map[string]string) { p[key] = value })
+		return k.broker.Catalog().UpdatePartitionProperties(ctx, of, func(p map[string]string) { p[key] = value })
 	}
 	has := func(of edge.TopicName, want int, when string) {
 		t.Helper()

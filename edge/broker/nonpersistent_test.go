@@ -120,7 +120,7 @@ func TestANonPersistentTopicLivesAsLongAsItsClients(t *testing.T) {
 		t.Fatalf("deleted under its producer: %v", err)
 	}
 	p.Close(nil)
-	k.broker.Sweep(3 * time.Minute)
+	k.broker.RunMaintenance(3 * time.Minute)
 	if k.broker.Exists(name) {
 		t.Error("it outlives its clients")
 	}
@@ -233,5 +233,5 @@ func TestWaitingProducerTakesOverNonPersistentTopic(t *testing.T) {
 	}
 	k.publish(second, "a")
 	in.await(t, 1)
-	k.broker.Sweep(0)
+	k.broker.RunMaintenance(0)
 }

@@ -34,9 +34,9 @@ type Options struct {
 	// tells less.
 	Synchronized func() bool
 	EarliestTime time.Time
-	// OnClock is called some seconds after the wall clock was moved; nil is nobody. It must not wait.
-	OnClock func()
-	Memory  *memory.Limiter // shares of the memory limit
+	// OnClockStep is called some seconds after the wall clock was moved; nil is nobody. It must not wait.
+	OnClockStep func()
+	Memory      *memory.Limiter // shares of the memory limit
 
 	AutoCreate           bool // PRODUCER and SUBSCRIBE create missing topics
 	AutoPartitions       int  // of a topic that is created so; 0 makes a plain one
@@ -48,10 +48,10 @@ type Options struct {
 	// policies TTL, Retention, BacklogSize and Deduplication count; those that are set cannot be changed.
 	Namespaces map[string]*catalog.Policies
 
-	// Authorize has roles do only what they may: those of SuperRoles everything, the others
+	// Authorize has roles do only what they may: those of Superusers everything, the others
 	// what is granted to them.
 	Authorize  bool
-	SuperRoles []string
+	Superusers []string
 	// TopicsPerRole and SubscriptionsPerRole bound what each of the others has made, of all that
 	// exists (see WithRole).
 	TopicsPerRole, SubscriptionsPerRole int
@@ -63,10 +63,10 @@ type Options struct {
 
 	Transactions bool // clients may have some; those that are open end in any case
 
-	BacklogCheckInterval time.Duration // housekeeping: quota, trim, idle topics
-	WhenFull             FullPolicy
-	KeepAcked            int64         // bytes of acknowledged data kept readable as long as there is room
-	IdleUnload           time.Duration // a topic without clients is unloaded after this
+	MaintenanceInterval time.Duration // housekeeping: quota, trim, idle topics
+	WhenFull            FullPolicy
+	KeepAcked           int64         // bytes of acknowledged data kept readable as long as there is room
+	IdleUnload          time.Duration // a topic without clients is unloaded after this
 
 	// OnCreate names durable subscriptions that are made together with a topic, at
 	// its earliest message. Called without locks.
@@ -101,7 +101,7 @@ func DefaultOptions() Options {
 		SchemaStrategy:       edge.Full,
 		SchemaAutoUpdate:     true,
 		Transactions:         true,
-		BacklogCheckInterval: 5 * time.Second,
+		MaintenanceInterval:  5 * time.Second,
 		KeepAcked:            32 << 20,
 		IdleUnload:           2 * time.Minute,
 		Topics:               100_000,

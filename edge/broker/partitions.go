@@ -15,26 +15,26 @@ func (b *Broker) CreatePartitions(ctx context.Context, base edge.TopicName, n in
 	if err := catalog.CheckPartitioned(base, n); err != nil {
 		return err
 	}
-	if err := b.namespaceFor(base); err != nil {
+	if err := b.checkNamespace(base); err != nil {
 		return err
 	}
-	if err := cmp.Or(b.roleQuota.CheckTopics(ctx, n), b.roomForPartitions(ctx, base, n)); err != nil {
+	if err := cmp.Or(b.roleQuota.CheckTopics(ctx, n), b.checkPartitionMemory(ctx, base, n)); err != nil {
 		return err
 	}
-	b.mu.Lock()
-	err := b.roomLocked(base, n)
-	b.mu.Unlock()
+	b.topics.mu.Lock()
+	err := b.topics.checkNamespaceLimitLocked(base, n)
+	b.topics.mu.Unlock()
 	if err != nil {
 		return err
 	}
-	if err := b.declare(ctx, base, n); err != nil {
+	if err := b.declarePartitioned(ctx, base, n); err != nil {
 		return err
 	}
 	return b.createPartitions(ctx, base, 0, n)
 }
 
-// roomForPartitions refuses n new partitions that would not all fit into memory.
-func (b *Broker) roomForPartitions(ctx context.Context, base edge.TopicName, n int) error {
+// checkPartitionMemory refuses n new partitions that would not all fit into memory.
+func (b *Broker) checkPartitionMemory(ctx context.Context, base edge.TopicName, n int) error {
 	used, limit := b.limiter.Metadata().Usage() // loaded topics do not count: they can be unloaded
 	if n == 0 || catalog.IsSystemTopic(ctx) || used+int64(n)*recordBytes(base.WithPartition(n)) <= limit {
 		return nil
@@ -42,18 +42,18 @@ func (b *Broker) roomForPartitions(ctx context.Context, base edge.TopicName, n i
 	return b.pressure.Refuse(b.limiter.Metadata(), fmt.Sprintf("%d partitions", n))
 }
 
-// declare notes a partition count for a name that nothing has. Meanwhile nobody can
+// declarePartitioned notes a partition count for a name that nothing has. Meanwhile nobody can
 // open a plain topic of that name.
-func (b *Broker) declare(ctx context.Context, base edge.TopicName, n int) error {
-	s, err := b.take(ctx, base, true)
+func (b *Broker) declarePartitioned(ctx context.Context, base edge.TopicName, n int) error {
+	h, err := b.topics.beginClose(ctx, base, true)
 	if err != nil {
 		return err
 	}
-	if s.topic != nil {
-		b.putBack(base, s)
+	if h.topic != nil {
+		b.topics.cancelClose(base, h)
 		return fmt.Errorf("%w: %s", edge.ErrExists, base)
 	}
-	defer b.release(base, s)
+	defer b.topics.release(base, h)
 	if b.Exists(base) {
 		return fmt.Errorf("%w: %s", edge.ErrExists, base)
 	}
@@ -76,22 +76,23 @@ func (b *Broker) createPartitions(ctx context.Context, base edge.TopicName, from
 func (b *Broker) UpdatePartitions(ctx context.Context, base edge.TopicName, n int) error {
 	have, err := b.catalog.CheckGrowth(base, n)
 	if err == nil {
-		err = cmp.Or(b.roleQuota.CheckTopics(ctx, n-have), b.roomForPartitions(ctx, base, n-have))
+		err = cmp.Or(b.roleQuota.CheckTopics(ctx, n-have), b.checkPartitionMemory(ctx, base, n-have))
 	}
 	if err != nil {
 		return err
 	}
-	subs, err := b.subscriptionsOf(ctx, base.WithPartition(0))
+	first, err := b.Open(ctx, base.WithPartition(0), true)
 	if err != nil {
 		return err
 	}
+	subs := first.Subscriptions()
 	if err := b.catalog.GrowPartitioned(ctx, base, n); err != nil {
 		return err
 	}
 	for i := have; i < n; i++ {
-		err := b.createWith(ctx, base.WithPartition(i), subs)
+		err := b.createWithSubscriptions(ctx, base.WithPartition(i), subs)
 		for errors.Is(err, edge.ErrUnloaded) { // to make room
-			err = b.createWith(ctx, base.WithPartition(i), subs)
+			err = b.createWithSubscriptions(ctx, base.WithPartition(i), subs)
 		}
 		if err != nil {
 			return err
@@ -100,15 +101,7 @@ func (b *Broker) UpdatePartitions(ctx context.Context, base edge.TopicName, n in
 	return nil
 }
 
-func (b *Broker) subscriptionsOf(ctx context.Context, name edge.TopicName) ([]string, error) {
-	t, err := b.Open(ctx, name, true)
-	if err != nil {
-		return nil, err
-	}
-	return t.Subscriptions(), nil
-}
-
-func (b *Broker) createWith(ctx context.Context, name edge.TopicName, subs []string) error {
+func (b *Broker) createWithSubscriptions(ctx context.Context, name edge.TopicName, subs []string) error {
 	t, err := b.Open(ctx, name, true)
 	if err != nil {
 		return err
@@ -135,20 +128,20 @@ func (b *Broker) removePartitions(ctx context.Context, base edge.TopicName, n in
 	for i := range names {
 		names[i] = base.WithPartition(i)
 	}
-	slots, err := b.sealAll(ctx, names, force)
+	handles, err := b.sealAll(ctx, names, force)
 	if err != nil {
 		return err
 	}
 	err = b.catalog.DeletePartitioned(ctx, base)
-	for i, s := range slots {
+	for i, h := range handles {
 		if err == nil {
-			err = b.removeSealed(ctx, names[i], s)
+			err = b.removeSealed(ctx, names[i], h)
 		} else {
-			b.unseal(names[i], s)
+			b.topics.unseal(names[i], h)
 		}
 	}
 	if err != nil {
 		return err
 	}
-	return b.forgetTopic(ctx, base)
+	return b.deleteTopicMetadata(ctx, base)
 }

@@ -19,7 +19,7 @@ import (
 // rule changes the rules of a namespace or topic.
 func (k *kit) rule(of string, change func(*catalog.Policies)) {
 	k.Helper()
-	if err := k.broker.ChangePolicies(k.Context(), of, func(p *catalog.Policies) error { change(p); return nil }); err != nil {
+	if err := k.broker.UpdatePolicies(k.Context(), of, func(p *catalog.Policies) error { change(p); return nil }); err != nil {
 		k.Fatal(err)
 	}
 }
@@ -101,7 +101,7 @@ func TestHealthReportsTopicWhoseBacklogQuotaRefusesProducers(t *testing.T) {
 		c.Flow(100)
 		p, _ := k.producer(topic, edge.ProducerOptions{})
 		k.publishAll(p, messages(10, hundredBytes)...)
-		k.broker.Sweep(0)
+		k.broker.RunMaintenance(0)
 		if got := k.problem("backlog_quota_exceeded"); !strings.Contains(got, "/over") {
 			t.Errorf("backlog_quota_exceeded is %q, want it to name the topic", got)
 		}
@@ -110,7 +110,7 @@ func TestHealthReportsTopicWhoseBacklogQuotaRefusesProducers(t *testing.T) {
 		} else {
 			k.rule(own, func(p *catalog.Policies) { p.BacklogSize = nil })
 		}
-		k.broker.Sweep(0)
+		k.broker.RunMaintenance(0)
 		if got := k.problem("backlog_quota_exceeded"); got != "" {
 			t.Errorf("%s: backlog_quota_exceeded is %q, want none", remedy, got)
 		}
@@ -129,14 +129,14 @@ func TestABacklogQuotaStopsItsTopicAlone(t *testing.T) {
 		p, pe := k.producer(topic, edge.ProducerOptions{})
 		_, oe := k.producer(other, edge.ProducerOptions{})
 		k.publishAll(p, messages(9, hundredBytes)...)
-		k.broker.Sweep(0)
+		k.broker.RunMaintenance(0)
 		k.publishAll(p, messages(1, hundredBytes)...) // up to the next round all goes on
 		if err := pe.reason(); err != nil {
 			t.Fatalf("closed too early: %v", err)
 		}
 		_, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, &end{}, &peer{})
 		wants(t, "a new producer", err, want)
-		k.broker.Sweep(0)
+		k.broker.RunMaintenance(0)
 		eventually(t, "its producer is closed", func() bool { return errors.Is(pe.reason(), want) })
 		if err := oe.reason(); err != nil {
 			t.Fatalf("another topic's producer was told %v", err)
@@ -156,7 +156,7 @@ func TestABacklogQuotaDropsTheOldest(t *testing.T) {
 	c, in := k.subscribe(topic, subscription("s", edge.Exclusive))
 	p, _ := k.producer(topic, edge.ProducerOptions{})
 	at := k.publishAll(p, messages(30, hundredBytes)...)
-	k.broker.Sweep(0)
+	k.broker.RunMaintenance(0)
 	c.Flow(100)
 	eventually(t, "the rest came", func() bool { return in.count() >= 17 })
 	if got := in.from(0)[0]; got.Less(at[12]) || at[13].Less(got) {
@@ -176,15 +176,15 @@ func TestABacklogThatIsTooOld(t *testing.T) {
 	now.pass(time.Minute)
 	k.publishAll(p, messages(2, received)...)
 	k.rule(own, func(p *catalog.Policies) { p.BacklogAge = &catalog.BacklogQuota{Time: 90, Policy: catalog.QuotaFail} })
-	k.broker.Sweep(0)
+	k.broker.RunMaintenance(0)
 	if err := pe.reason(); err != nil {
 		t.Fatalf("at one minute: %v", err)
 	}
 	now.pass(time.Minute)
-	k.broker.Sweep(0)
+	k.broker.RunMaintenance(0)
 	eventually(t, "the producer is closed at two minutes", func() bool { return errors.Is(pe.reason(), edge.ErrQuotaFail) })
 	k.rule(own, func(p *catalog.Policies) { p.BacklogAge = &catalog.BacklogQuota{Time: 90, Policy: catalog.QuotaEvict} })
-	k.broker.Sweep(0)
+	k.broker.RunMaintenance(0)
 	if n := topic.Stats().Subscriptions["s"].Backlog; n != 2 {
 		t.Errorf("%d entries are left", n)
 	}
@@ -204,12 +204,12 @@ func TestMessagesExpire(t *testing.T) {
 	now.pass(time.Minute)
 	k.publishAll(p, messages(1, received)...)
 	k.rule(topic.Name().String(), func(p *catalog.Policies) { p.TTL = new(int64(60)) })
-	k.broker.Sweep(0)
+	k.broker.RunMaintenance(0)
 	if n := topic.Stats().Subscriptions["s"].Backlog; n != 4 {
 		t.Fatalf("%d entries are left at exactly a minute", n)
 	}
 	now.pass(time.Second)
-	k.broker.Sweep(0)
+	k.broker.RunMaintenance(0)
 	st := topic.Stats()
 	for _, name := range []string{"s", "r"} {
 		if sub := st.Subscriptions[name]; sub.Backlog != 1 || sub.Expired != 3 {
@@ -233,13 +233,13 @@ func TestMessagesOfQuietTopicsExpire(t *testing.T) {
 	k.publishAll(p, messages(3, func(_ int, m *edge.Message) { m.Meta.ReceiveTime = now.time().UnixMilli() })...)
 	p.Close(nil)
 	c.Close()
-	k.broker.Sweep(3 * time.Minute)
+	k.broker.RunMaintenance(3 * time.Minute)
 	if len(k.broker.OpenTopics()) != 0 {
 		t.Fatal("the topic is still open")
 	}
 	now.pass(time.Hour)
-	k.broker.Sweep(0)
-	k.broker.Sweep(0)
+	k.broker.RunMaintenance(0)
+	k.broker.RunMaintenance(0)
 	if n := k.topic("quiet").Stats().Subscriptions["s"].Backlog; n != 0 {
 		t.Errorf("%d entries are left", n)
 	}
@@ -261,13 +261,13 @@ func TestRetentionKeepsWhatIsAcknowledged(t *testing.T) {
 	k.ack(c, in.from(0)...)
 	start := topic.Ledgers().Start()
 	now.pass(9 * time.Minute)
-	k.broker.Sweep(0)
+	k.broker.RunMaintenance(0)
 	barrier(t, k, topic)
 	if topic.Ledgers().Start() != start {
 		t.Fatal("younger than its time, and gone")
 	}
 	now.pass(2 * time.Minute)
-	k.broker.Sweep(0)
+	k.broker.RunMaintenance(0)
 	eventually(t, "all closed ledgers are gone", func() bool { return len(topic.Ledgers().Closed) == 0 })
 }
 
@@ -305,20 +305,20 @@ func TestRetentionGivesWayWhenTheStoreIsFull(t *testing.T) {
 	in.await(t, 4_500)
 	k.rule(own, func(p *catalog.Policies) { p.Retention = &catalog.Retention{Minutes: -1, MiB: -1} })
 	k.ack(c, in.from(0)...)
-	k.broker.Sweep(time.Hour)
+	k.broker.RunMaintenance(time.Hour)
 	barrier(t, k, topic)
 	if n := len(topic.Ledgers().Closed); n != 4 {
 		t.Fatalf("%d closed ledgers are left", n)
 	}
 	k.quota(400_000)
-	k.broker.Sweep(0)
+	k.broker.RunMaintenance(0)
 	eventually(t, "half of it is gone", func() bool { n := len(topic.Ledgers().Closed); return n == 2 || n == 1 })
 }
 
 func TestWhatComesIntoBeingByItself(t *testing.T) {
 	k := newKit(t, func(o *broker.Options) { o.AutoPartitions = 2 })
 	ask := func(name string, create bool) (int, error) {
-		return k.broker.Metadata(t.Context(), k.name(name), create)
+		return k.broker.PartitionMetadata(t.Context(), k.name(name), create)
 	}
 	k.topic("plain")
 	for name, want := range map[string]int{"plain": 0, "a": 2, "b-DLQ": 0, "b-RETRY": 0, "c-partition-0": 0} {

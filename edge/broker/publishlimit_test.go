@@ -201,7 +201,7 @@ func TestWhatIsHeldBackWhenSomethingEnds(t *testing.T) {
 				k.Fatal(err)
 			}
 		}, 10, 20, edge.ErrTerminated},
-		"the broker": {end: func(k throttled, _ *topic.Producer) { k.broker.Stopping() }, stored: 30},
+		"the broker": {end: func(k throttled, _ *topic.Producer) { k.broker.BeginShutdown() }, stored: 30},
 		"its fencing": {func(k throttled, _ *topic.Producer) {
 			k.producer(k.topic, edge.ProducerOptions{Access: edge.AccessFence})
 		}, 10, 20, edge.ErrFenced},

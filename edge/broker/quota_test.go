@@ -30,7 +30,7 @@ func TestAtTheQuotaProducersWaitUntilThereIsRoom(t *testing.T) {
 		_, waiterEnd := k.producer(topic, edge.ProducerOptions{Access: edge.AccessWait})
 		k.publishAll(owner, messages(10, hundredBytes)...)
 		k.quota(1_000)
-		k.broker.Sweep(0)
+		k.broker.RunMaintenance(0)
 		for _, e := range []*end{ownerEnd, waiterEnd} {
 			eventually(t, "a producer is closed", func() bool { return errors.Is(e.reason(), want) })
 		}
@@ -56,7 +56,7 @@ func TestDroppingTheOldestLetsABlockedConsumerGoOn(t *testing.T) {
 	c.Flow(100)
 	in.await(t, 10)
 	k.quota(2_000) // of 3,000 bytes 1,200 have to go
-	k.broker.Sweep(0)
+	k.broker.RunMaintenance(0)
 	in.await(t, 20)
 	if got := in.from(10)[0]; got.Less(at[12]) {
 		t.Fatalf("then came %v", got)
@@ -81,7 +81,7 @@ func TestDroppingTheOldestBeginsAtTheSlowestCursor(t *testing.T) {
 	}
 	k.subscribe(topic, edge.SubscribeOptions{Name: "r", Start: &edge.Earliest, Epoch: -1})
 	k.quota(4_000)
-	k.broker.Sweep(0)
+	k.broker.RunMaintenance(0)
 	if n := topic.Stats().Subscriptions["s"].Backlog; n > 36 {
 		t.Fatalf("%d of 50 entries are left where 36 fit", n)
 	}
@@ -98,7 +98,7 @@ func TestAReaderHoldsWhatItHasNotRead(t *testing.T) {
 	eventually(t, "all came", func() bool { return in.count() == 2_500 })
 	k.ack(durable, in.from(0)...)
 	start := topic.Ledgers().Start()
-	k.broker.Sweep(0)
+	k.broker.RunMaintenance(0)
 	barrier(t, k, topic)
 	if topic.Ledgers().Start() != start {
 		t.Fatal("a connected reader lost what it had not read")
@@ -106,7 +106,7 @@ func TestAReaderHoldsWhatItHasNotRead(t *testing.T) {
 	reader.Flow(3_000)
 	eventually(t, "all came", func() bool { return inReader.count() == 2_500 })
 	k.ack(reader, inReader.from(0)...)
-	k.broker.Sweep(0)
+	k.broker.RunMaintenance(0)
 	eventually(t, "closed ledgers are trimmed", func() bool { return start.Less(topic.Ledgers().Start()) })
 }
 
@@ -130,12 +130,12 @@ func TestAnIdleTopicIsUnloadedAndASoughtReaderIsNot(t *testing.T) {
 		t.Fatal(err)
 	}
 	p.Close(nil)
-	k.broker.Sweep(30 * time.Second)
+	k.broker.RunMaintenance(30 * time.Second)
 	if n := len(k.broker.OpenTopics()); n != 2 {
 		t.Fatalf("%d topics are open", n)
 	}
-	k.broker.Sweep(3 * time.Minute) // the reader's minute is over, and the topic idle
-	k.broker.Sweep(3 * time.Minute)
+	k.broker.RunMaintenance(3 * time.Minute) // the reader's minute is over, and the topic idle
+	k.broker.RunMaintenance(3 * time.Minute)
 	if n := len(k.broker.OpenTopics()); n != 0 {
 		t.Fatalf("%d topics are open", n)
 	}
@@ -242,7 +242,7 @@ func TestNothingIsDroppedForWhatIsAcknowledged(t *testing.T) {
 	k.store.Hold()
 	c.Ack(parts(at[51]), true, nil)
 	k.quota(5_000)
-	k.broker.Sweep(0)
+	k.broker.RunMaintenance(0)
 	if n := k.broker.Stats().Dropped; n != 0 {
 		t.Errorf("%d entries were dropped with 4,800 of 5,000 bytes waiting", n)
 	}

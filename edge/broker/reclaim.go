@@ -2,7 +2,6 @@ package broker
 
 import (
 	"context"
-	"math"
 	"slices"
 	"sync"
 	"time"
@@ -11,6 +10,13 @@ import (
 	"wayside/edge/memory"
 	"wayside/edge/topic"
 )
+
+// reclaimer unloads idle topics when the memory for objects runs low.
+type reclaimer struct {
+	broker     *Broker
+	mu         sync.Mutex // serializes reclaim
+	lastFailed time.Time  // when reclaim last ran out of idle topics; guarded by mu
+}
 
 // recordBytes is the memory of a topic that is not loaded.
 func recordBytes(name edge.TopicName) int64 {
@@ -22,7 +28,7 @@ func recordBytes(name edge.TopicName) int64 {
 // it in the error, for example "a producer". Reserve may wait while idle topics are unloaded.
 // If there is still no room, the error wraps ErrLimit. The caller must release the charge.
 func (b *Broker) Reserve(n int64, object string) (memory.Charge, error) {
-	b.reclaim(n, nil)
+	b.reclaimer.reclaim(n, nil)
 	c := b.limiter.Objects().NewCharge()
 	c.Set(n) // before the check, so that concurrent callers see each other
 	if !b.limiter.FitsClients(0, 0) {
@@ -42,9 +48,9 @@ func (b *Broker) ChargeForwarding(n int64) memory.Charge {
 	return c
 }
 
-// roomForRouted refuses a new topic that the uplink would keep loaded, if that would leave
+// checkForwardingMemory refuses a new topic that the uplink would keep loaded, if that would leave
 // too little memory for clients.
-func (b *Broker) roomForRouted(name edge.TopicName) error {
+func (b *Broker) checkForwardingMemory(name edge.TopicName) error {
 	full := b.limiter.Forwarding().Exceeded(0)
 	if full == nil || b.opts.OnCreate == nil || len(b.opts.OnCreate(name)) == 0 {
 		return nil
@@ -54,17 +60,17 @@ func (b *Broker) roomForRouted(name edge.TopicName) error {
 
 // reclaim unloads idle topics other than keep, least recently opened first, until n more
 // bytes cause no pressure or none is left. It waits for the store; no lock may be held.
-func (b *Broker) reclaim(n int64, keep *topic.Topic) {
-	if !b.pressure.High(n) {
+func (r *reclaimer) reclaim(n int64, keep *topic.Topic) {
+	if !r.broker.pressure.High(n) {
 		return
 	}
-	b.reclaimMu.Lock()
-	defer b.reclaimMu.Unlock()
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	// While busy topics alone cause the pressure, scan again only before a refusal or after a pause.
-	if !b.pressure.High(n) || time.Since(b.reclaimFailed) < reclaimPause && b.limiter.FitsClients(n, 0) {
+	if !r.broker.pressure.High(n) || time.Since(r.lastFailed) < reclaimPause && r.broker.limiter.FitsClients(n, 0) {
 		return
 	}
-	idle := slices.DeleteFunc(b.openTopics(), func(t *topic.Topic) bool {
+	idle := slices.DeleteFunc(r.broker.topics.snapshot(), func(t *topic.Topic) bool {
 		_, idle := t.IdleSince()
 		return !idle || t == keep || awaitsClient(t)
 	})
@@ -73,47 +79,31 @@ func (b *Broker) reclaim(n int64, keep *topic.Topic) {
 		_, yOpened := y.MemoryUse()
 		return xOpened.Compare(yOpened)
 	})
-	for len(idle) > 0 && b.pressure.High(n) {
+	for len(idle) > 0 && r.broker.pressure.High(n) {
 		var unloading sync.WaitGroup
-		for count, freed := 0, int64(0); len(idle) > 0 && count < reclaimBatch && freed < b.limiter.Objects().Limit()/32; count++ {
+		for count, freed := 0, int64(0); len(idle) > 0 && count < reclaimBatch && freed < r.broker.limiter.Objects().Limit()/32; count++ {
 			t := idle[0]
 			bytes, _ := t.MemoryUse()
 			idle, freed = idle[1:], freed+bytes
-			unloading.Go(func() { b.evict(t) })
+			unloading.Go(func() { r.evict(t) })
 		}
 		unloading.Wait()
 	}
-	if b.pressure.High(n) {
-		b.reclaimFailed = time.Now()
+	if r.broker.pressure.High(n) {
+		r.lastFailed = time.Now()
 	}
 }
 
-// evict unloads t if it is still loaded and idle. Unlike take it never waits for another
-// goroutine's slot, whose owner may itself be waiting in reclaim.
-func (b *Broker) evict(t *topic.Topic) {
-	b.mu.Lock()
-	s := b.open[t.Name()]
-	ok := s != nil && !s.going && isClosed(s.ready) && s.topic == t && t.SealIdle(time.Now(), math.MinInt64)
-	if ok {
-		s.going = true
-	}
-	b.mu.Unlock()
-	if !ok {
+// evict unloads t if it is still loaded and idle.
+func (r *reclaimer) evict(t *topic.Topic) {
+	h := r.broker.topics.tryBeginEvict(t)
+	if h == nil {
 		return
 	}
 	if err := t.Close(context.Background(), edge.ErrUnloaded); err != nil {
-		b.opts.Logger.Error("failed to unload an idle topic", "topic", t.Name().String(), "err", err)
+		r.broker.opts.Logger.Error("failed to unload an idle topic", "topic", t.Name().String(), "err", err)
 	}
-	b.release(t.Name(), s)
-}
-
-func isClosed(c <-chan struct{}) bool {
-	select {
-	case <-c:
-		return true
-	default:
-		return false
-	}
+	r.broker.topics.release(t.Name(), h)
 }
 
 const (

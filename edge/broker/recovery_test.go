@@ -223,7 +223,7 @@ func TestInactiveTopicIsKeptForItsRetentionTime(t *testing.T) {
 	k.publish(p, numbers(0, 10)...)
 	k.restart(nil)
 	for _, minutes := range []time.Duration{0, 1, 59, 61} {
-		k.broker.Sweep(minutes * time.Minute)
+		k.broker.RunMaintenance(minutes * time.Minute)
 		if got, want := k.broker.Exists(k.name("t")), minutes < 60; got != want {
 			t.Fatalf("after %d minutes: exists = %v, want %v", minutes, got, want)
 		}
@@ -279,7 +279,7 @@ func TestPolicyChangeOutlivesItsCaller(t *testing.T) {
 	topic := k.topic("t")
 	k.store.Hold()
 	ctx, cancel := context.WithCancel(t.Context())
-	err := k.broker.ChangePolicies(ctx, own, func(p *catalog.Policies) error {
+	err := k.broker.UpdatePolicies(ctx, own, func(p *catalog.Policies) error {
 		p.Deduplication = new(true)
 		cancel()
 		return nil
@@ -290,7 +290,7 @@ func TestPolicyChangeOutlivesItsCaller(t *testing.T) {
 	second := make(chan error, 1)
 	var started atomic.Bool
 	go func() {
-		second <- k.broker.ChangePolicies(t.Context(), own, func(p *catalog.Policies) error {
+		second <- k.broker.UpdatePolicies(t.Context(), own, func(p *catalog.Policies) error {
 			p.TTL = new(int64(60))
 			started.Store(true)
 			return nil

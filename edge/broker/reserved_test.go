@@ -45,7 +45,7 @@ func TestRulesByAgeLeaveReservedSubscriptionsAlone(t *testing.T) {
 			}
 			k.rule(topic.Name().String(), rule)
 			now.pass(time.Hour)
-			k.broker.Sweep(0)
+			k.broker.RunMaintenance(0)
 			if _, err := topic.AddProducer(t.Context(), edge.ProducerOptions{}, newEnd(), &peer{}); err != nil {
 				t.Errorf("nobody may publish: %v", err)
 			}
@@ -70,13 +70,13 @@ func TestQuietTopicsThatWaitAreOpenedOnce(t *testing.T) {
 	p.Close(nil)
 	c.Close()
 	now.pass(time.Hour)
-	k.broker.Sweep(3 * time.Minute)
+	k.broker.RunMaintenance(3 * time.Minute)
 	for round, want := range []int{1, 0, 0} {
-		k.broker.Sweep(0)
+		k.broker.RunMaintenance(0)
 		if n := len(k.broker.OpenTopics()); n != want {
 			t.Errorf("round %d: %d topics are open, want %d", round, n, want)
 		}
-		k.broker.Sweep(3 * time.Minute)
+		k.broker.RunMaintenance(3 * time.Minute)
 	}
 	if n := k.topic("waits").Stats().Subscriptions["up"].Backlog; n != 3 {
 		t.Errorf("%d entries are left", n)

@@ -80,7 +80,7 @@ func TestSchemaPolicies(t *testing.T) {
 	yes, no, never, older := true, false, edge.AlwaysIncompatible.String(), "Forward"
 	set := func(of string, change func(*catalog.Policies)) {
 		t.Helper()
-		if err := k.broker.ChangePolicies(k.Context(), of, func(p *catalog.Policies) error { change(p); return nil }); err != nil {
+		if err := k.broker.UpdatePolicies(k.Context(), of, func(p *catalog.Policies) error { change(p); return nil }); err != nil {
 			t.Fatal(err)
 		}
 	}

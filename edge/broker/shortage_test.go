@@ -53,7 +53,7 @@ func TestWhereThereIsNoRoomNothingAcknowledgedIsKept(t *testing.T) {
 		}
 		return n
 	}
-	k.broker.Sweep(0)
+	k.broker.RunMaintenance(0)
 	if kept() == 0 || len(k.broker.Health()) != 0 {
 		t.Fatalf("with room: %d bytes are kept, health %v", kept(), k.broker.Health())
 	}
@@ -64,7 +64,7 @@ func TestWhereThereIsNoRoomNothingAcknowledgedIsKept(t *testing.T) {
 	if _, err := to.AddProducer(t.Context(), edge.ProducerOptions{}, &end{}, &peer{}); !errors.Is(err, edge.ErrQuotaHold) {
 		t.Errorf("a producer at once: %v", err)
 	}
-	eventually(t, "what is acknowledged is let go", func() bool { k.broker.Sweep(0); return kept() == 0 })
+	eventually(t, "what is acknowledged is let go", func() bool { k.broker.RunMaintenance(0); return kept() == 0 })
 	var again *topic.Producer
 	eventually(t, "a producer is admitted again", func() bool {
 		var err error

@@ -23,13 +23,11 @@ type Stats struct {
 // Stats returns a snapshot of the broker. It does not block on the disk.
 func (b *Broker) Stats() Stats {
 	st := Stats{
-		Gauges: topic.Measure(b.openTopics()), Counters: b.env.Counters(), MemoryRefusals: b.pressure.Refusals(),
+		Gauges: topic.Measure(b.topics.snapshot()), Counters: b.env.Counters(), MemoryRefusals: b.pressure.Refusals(),
 		Store: b.store.Stats(), Clock: b.clock.Status(),
 	}
 	st.RateIn, st.ThroughputIn, st.RateOut, st.ThroughputOut = b.env.Rates()
-	b.mu.Lock()
-	st.Topics = len(b.known)
-	b.mu.Unlock()
+	st.Topics = b.topics.count()
 	for _, r := range b.Summaries() {
 		st.Subscriptions += r.Subscriptions
 	}
@@ -38,30 +36,16 @@ func (b *Broker) Stats() Stats {
 
 // Totals returns the counters of a topic without loading it. They are zero for a missing topic.
 func (b *Broker) Totals(name edge.TopicName) topic.Totals {
-	var t *topic.Topic
-	b.mu.Lock()
-	if s := b.open[name]; s != nil { // even while it is being closed, which ends with saving them
-		select {
-		case <-s.ready:
-			t = s.topic
-		default:
-		}
-	}
-	b.mu.Unlock()
-	if t != nil {
+	if t := b.topics.loaded(name); t != nil { // even while it is closing, which ends with saving them
 		return t.Totals()
 	}
 	return b.env.SavedTotals(name)
 }
 
-// OpenTopics is a snapshot of the topics that are loaded now, in no order. Metrics read
-// these, so that a scrape loads none.
-func (b *Broker) OpenTopics() []*topic.Topic { return b.openTopics() }
-
 // quotaBlockedTopics counts the loaded topics whose backlog quota refuses producers, and
 // returns the first of their names in sorted order.
 func (b *Broker) quotaBlockedTopics() (count int, first string) {
-	for _, t := range b.openTopics() {
+	for _, t := range b.topics.snapshot() {
 		if !t.QuotaBlocked() {
 			continue
 		}
@@ -72,3 +56,6 @@ func (b *Broker) quotaBlockedTopics() (count int, first string) {
 	}
 	return count, first
 }
+
+// OpenTopics returns the topics that are loaded now, in no particular order.
+func (b *Broker) OpenTopics() []*topic.Topic { return b.topics.snapshot() }

@@ -189,7 +189,7 @@ func (c *stressClient) administrate() {
 	case n < 60:
 		_ = topic.CreateSubscription(c.ctx, sub, edge.Earliest)
 	case n < 64:
-		c.broker.Sweep(time.Duration(c.rnd.IntN(2)) * time.Hour)
+		c.broker.RunMaintenance(time.Duration(c.rnd.IntN(2)) * time.Hour)
 	default:
 		topic.Stats()
 		c.broker.Stats()

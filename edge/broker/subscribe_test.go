@@ -163,7 +163,7 @@ func TestRedeliveryCountsOutliveACleanStop(t *testing.T) {
 	in.await(t, 1)
 	c.Redeliver(at, -1)
 	in.await(t, 2)
-	k.broker.Stopping()
+	k.broker.BeginShutdown()
 	c.Close() // as its front end ends
 	if err := k.broker.Unload(t.Context(), topic.Name()); err != nil {
 		t.Fatal(err)

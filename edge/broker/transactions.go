@@ -14,20 +14,10 @@ type txnParticipants struct{ b *Broker }
 // LastPosition implements txn.Participants.
 func (p txnParticipants) LastPosition(name edge.TopicName) edge.Position {
 	b := p.b
-	b.mu.Lock()
-	s := b.open[name]
-	_, known := b.known[name]
-	b.mu.Unlock()
-	if s != nil {
-		select {
-		case <-s.ready:
-			if s.topic != nil {
-				return s.topic.Ledgers().End()
-			}
-		default:
-		}
+	if t := b.topics.loaded(name); t != nil {
+		return t.Ledgers().End()
 	}
-	if !known {
+	if !b.Exists(name) {
 		return edge.Position{}
 	}
 	for _, r := range b.store.Summaries() {

@@ -22,7 +22,7 @@ func TestTrap72WhatIsAcknowledgedCanBeReadAgain(t *testing.T) {
 	in.await(t, 5)
 	k.ack(c, at...)
 	for range 3 { // a ledger that is closed by one round would go with the next
-		k.broker.Sweep(0)
+		k.broker.RunMaintenance(0)
 		barrier(t, k, topic)
 	}
 	r, got := k.subscribe(topic, edge.SubscribeOptions{Name: "r", Type: edge.Exclusive, Start: &edge.Earliest, Epoch: -1})

@@ -29,14 +29,14 @@ func TestTheNewestAcknowledgedDataIsKept(t *testing.T) {
 	a, b := k.topic("a"), k.topic("b")
 	fill(a, 2, 10)
 	fill(b, 1, 5)
-	k.broker.Sweep(0)
+	k.broker.RunMaintenance(0)
 	if stored(a) != 2*edgetest.MemRollAfter || stored(b) != edgetest.MemRollAfter {
 		t.Fatalf("%d and %d entries are kept of what fits", stored(a), stored(b))
 	}
 	fill(a, 1, 1) // whose clock went back: it is the newest all the same
-	k.broker.Sweep(0)
+	k.broker.RunMaintenance(0)
 	barrier(t, k, b)
-	k.broker.Sweep(0)
+	k.broker.RunMaintenance(0)
 	barrier(t, k, b)
 	if stored(a) != 3*edgetest.MemRollAfter || stored(b) != 0 {
 		t.Fatalf("%d and %d entries are kept, the oldest are b's", stored(a), stored(b))
@@ -57,7 +57,7 @@ func TestAcknowledgedDataLeavesRoom(t *testing.T) {
 		room := ledgers * edgetest.MemRollAfter * entry
 		hook := func(st *edge.StoreStats) { st.FreeBytes = room }
 		k.hooks.stats.Store(&hook)
-		k.broker.Sweep(0)
+		k.broker.RunMaintenance(0)
 		barrier(t, k, topic)
 		if _, _, bytes := topic.Ledgers().Totals(); bytes != room {
 			t.Errorf("%d bytes are kept where there is room for %d", bytes, room)
@@ -80,7 +80,7 @@ func TestUnacknowledgedDataIsNotTrimmed(t *testing.T) {
 		}
 	}
 	for range 3 {
-		k.broker.Sweep(0)
+		k.broker.RunMaintenance(0)
 		barrier(t, k, topic)
 	}
 	if entries, _, _ := topic.Ledgers().Totals(); entries != edgetest.MemRollAfter+10 {

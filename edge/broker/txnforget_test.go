@@ -25,7 +25,7 @@ func TestAbortedTransactionsAreForgottenOnceConsumed(t *testing.T) {
 			k.mustEnd(x, false)
 			last = k.publish(p, "plain")[0]
 		}
-		k.broker.Sweep(0)
+		k.broker.RunMaintenance(0)
 		c.Flow(each)
 		for _, got := range in.await(t, round*each) {
 			if got != "plain" {
@@ -37,6 +37,6 @@ func TestAbortedTransactionsAreForgottenOnceConsumed(t *testing.T) {
 			t.Fatal(err)
 		}
 		k.mustEnd(x, true)
-		k.broker.Sweep(0)
+		k.broker.RunMaintenance(0)
 	}
 }

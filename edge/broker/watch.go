@@ -2,124 +2,93 @@ package broker
 
 import (
 	"wayside/edge"
-	"wayside/edge/catalog"
+	"wayside/edge/internal/async"
 	"wayside/edge/memory"
 )
 
-// watcher is told when topics come or go. Broker.mu guards all but wake.
-type watcher struct {
-	wake      chan struct{}
-	follows   bool   // wants to know which
-	namespace string // of those that it follows
-	changes   []TopicEvent
-	missed    bool          // there were more than it keeps
-	memory    memory.Charge // of changes
-}
-
-// TopicEvent is a topic that came or went.
+// TopicEvent reports that a topic was created or deleted.
 type TopicEvent struct {
 	Name   edge.TopicName
 	Exists bool
 }
 
-// keptChanges is how many of them wait for one follower, at most 100 KiB of memory.
-const keptChanges = 1_000
+const (
+	// maxQueuedEvents limits the events that wait for one watcher to 100 KiB of memory.
+	maxQueuedEvents = 1_000
+	// eventBytes is the memory of a TopicEvent in a slice that grows by appending.
+	eventBytes = 100
+)
 
-// changeBytes is the memory of a Change in a slice that grows by appending.
-const changeBytes = 100
-
-// Watch gives a wake whenever a topic is created or deleted; wakes are merged, so
-// the woken side lists and compares. stop ends it.
-func (b *Broker) Watch() (wake <-chan struct{}, stop func()) {
-	w := &watcher{wake: make(chan struct{}, 1)}
-	b.mu.Lock()
-	b.watchers[w] = struct{}{}
-	b.mu.Unlock()
-	return w.wake, func() { b.unwatch(w) }
-}
-
-func (b *Broker) unwatch(w *watcher) {
-	b.mu.Lock()
-	delete(b.watchers, w)
-	w.memory.Release()
-	b.mu.Unlock()
-}
-
-// TopicWatcher is told which topics of a namespace come and go.
+// TopicWatcher is notified when topics are created or deleted. It must be stopped after use.
 type TopicWatcher struct {
-	broker *Broker
-	w      *watcher
+	broker    *Broker
+	wake      chan struct{} // capacity one
+	all       bool          // watches all namespaces and queues no events
+	namespace string
+
+	// guarded by the registry's lock
+	events []TopicEvent
+	missed bool          // the queue has overflowed
+	memory memory.Charge // of events
 }
 
-// Follow lists the topics of a namespace, as Names does, and tells of all that come and
-// go from then on.
-func (b *Broker) Follow(namespace string) ([]edge.TopicName, *TopicWatcher) {
-	w := &watcher{wake: make(chan struct{}, 1), follows: true, namespace: namespace, memory: b.limiter.Objects().NewCharge()}
-	b.mu.Lock()
-	names := b.namesLocked(namespace)
-	b.watchers[w] = struct{}{}
-	b.mu.Unlock()
-	return sortedNames(names), &TopicWatcher{b, w}
+// Watch returns the sorted topics of a namespace, and a watcher for all later changes of that list.
+func (b *Broker) Watch(namespace string) ([]edge.TopicName, *TopicWatcher) {
+	w := &TopicWatcher{broker: b, wake: make(chan struct{}, 1), namespace: namespace, memory: b.limiter.Objects().NewCharge()}
+	b.topics.mu.Lock()
+	names := b.topics.namesLocked(namespace)
+	b.topics.watchers[w] = struct{}{}
+	b.topics.mu.Unlock()
+	return sortedNames(names), w
 }
 
-// Wake gives one whenever Changes has something new.
-func (f *TopicWatcher) Wake() <-chan struct{} { return f.w.wake }
-
-// Events are those since the last call, in order; and the topics that exist behind
-// them, as Names lists them. missed says that there were more than are kept: then only
-// that list counts.
-func (f *TopicWatcher) Events() (changes []TopicEvent, names []edge.TopicName, missed bool) {
-	b := f.broker
-	b.mu.Lock()
-	changes, missed = f.w.changes, f.w.missed
-	f.w.changes, f.w.missed = nil, false
-	f.w.memory.Release()
-	if len(changes) > 0 || missed {
-		names = b.namesLocked(f.w.namespace)
-	}
-	b.mu.Unlock()
-	return changes, sortedNames(names), missed
+// WatchAll returns a watcher that is woken for the topics of all namespaces. It has no events: the
+// caller lists the topics and compares.
+func (b *Broker) WatchAll() *TopicWatcher {
+	w := &TopicWatcher{broker: b, wake: make(chan struct{}, 1), all: true}
+	b.topics.mu.Lock()
+	defer b.topics.mu.Unlock()
+	b.topics.watchers[w] = struct{}{}
+	return w
 }
 
-// Stop ends it.
-func (f *TopicWatcher) Stop() { f.broker.unwatch(f.w) }
+// Wake returns a channel that receives a value after each change. Signals coalesce.
+func (w *TopicWatcher) Wake() <-chan struct{} { return w.wake }
 
-// noteLocked records that a topic exists or not, and tells the watchers.
-func (b *Broker) noteLocked(name edge.TopicName, exists bool) {
-	if _, had := b.known[name]; had == exists {
-		return
+// Events returns the events since the last call, in order, and the sorted topics that exist after
+// them. If missed is set, the queue has overflowed and only names is valid.
+func (w *TopicWatcher) Events() (events []TopicEvent, names []edge.TopicName, missed bool) {
+	b := w.broker
+	b.topics.mu.Lock()
+	events, missed = w.events, w.missed
+	w.events, w.missed = nil, false
+	w.memory.Release()
+	if len(events) > 0 || missed {
+		names = b.topics.namesLocked(w.namespace)
 	}
-	if exists {
-		b.known[name] = struct{}{}
-		b.limiter.Metadata().Add(recordBytes(name))
-	} else {
-		b.limiter.Metadata().Add(-recordBytes(name))
-		delete(b.known, name)
-		b.roleQuota.Release(catalog.Resource{Topic: name})
-	}
-	for w := range b.watchers {
-		if w.note(name, exists) {
-			select {
-			case w.wake <- struct{}{}:
-			default:
-			}
-		}
-	}
+	b.topics.mu.Unlock()
+	return events, sortedNames(names), missed
 }
 
-// note reports whether the watcher is to be woken.
-func (w *watcher) note(name edge.TopicName, exists bool) bool {
+// Stop unregisters the watcher and releases its memory.
+func (w *TopicWatcher) Stop() {
+	w.broker.topics.mu.Lock()
+	defer w.broker.topics.mu.Unlock()
+	delete(w.broker.topics.watchers, w)
+	w.memory.Release()
+}
+
+func (w *TopicWatcher) notifyLocked(name edge.TopicName, exists bool) {
 	switch {
-	case !w.follows:
-		return true
+	case w.all:
 	case name.NamespaceName() != w.namespace:
-		return false
+		return
 	case w.missed:
-	case len(w.changes) >= keptChanges || w.memory.TrySet(int64(len(w.changes)+1)*changeBytes) != nil:
-		w.changes, w.missed = nil, true
+	case len(w.events) >= maxQueuedEvents || w.memory.TrySet(int64(len(w.events)+1)*eventBytes) != nil:
+		w.events, w.missed = nil, true
 		w.memory.Release()
 	default:
-		w.changes = append(w.changes, TopicEvent{name, exists})
+		w.events = append(w.events, TopicEvent{name, exists})
 	}
-	return true
+	async.Signal(w.wake)
 }

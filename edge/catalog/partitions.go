@@ -58,9 +58,9 @@ func (c *Catalog) PartitionProperties(base edge.TopicName) (properties map[strin
 	return properties, nil
 }
 
-// ChangePartitionProperties lets change edit the properties of a partitioned topic and
+// UpdatePartitionProperties lets change edit the properties of a partitioned topic and
 // makes them durable. It may wait. ErrLimit if they become too large; then nothing changes.
-func (c *Catalog) ChangePartitionProperties(ctx context.Context, base edge.TopicName, change func(map[string]string)) error {
+func (c *Catalog) UpdatePartitionProperties(ctx context.Context, base edge.TopicName, change func(map[string]string)) error {
 	c.writeMu.Lock()
 	defer c.writeMu.Unlock()
 	if _, ok := c.Partitions(base); !ok {

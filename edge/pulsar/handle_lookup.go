@@ -159,7 +159,7 @@ func (s *session) handlePartitionedMetadata(c *pulsarpb.BaseCommand) error {
 // resolvePartitions responds for a topic that does not exist. It blocks if it creates a partitioned
 // topic.
 func (s *session) resolvePartitions(ctx context.Context, m *pulsarpb.CommandPartitionedTopicMetadata, name edge.TopicName) {
-	n, err := s.srv.broker.Metadata(ctx, name, m.GetMetadataAutoCreationEnabled())
+	n, err := s.srv.broker.PartitionMetadata(ctx, name, m.GetMetadataAutoCreationEnabled())
 	s.replyPartitions(m, n, err)
 }
 
@@ -170,7 +170,7 @@ func (s *session) knownPartitions(name edge.TopicName, err error) (int, bool, er
 	if err != nil {
 		return 0, false, err
 	}
-	return s.srv.broker.Known(name)
+	return s.srv.broker.Describe(name)
 }
 
 func (s *session) replyPartitions(m *pulsarpb.CommandPartitionedTopicMetadata, n int, err error) {

@@ -246,7 +246,7 @@ func (h *topicListHandler) handleWatch(c *pulsarpb.BaseCommand) error {
 		return err
 	}
 	defer h.s.srv.listLock.release()
-	all, watcher := h.s.srv.broker.Follow(m.GetNamespace())
+	all, watcher := h.s.srv.broker.Watch(m.GetNamespace())
 	names := filterTopics(all, pulsarpb.CommandGetTopicsOfNamespace_PERSISTENT, pattern)
 	hash := topicsHash(fullNames(names))
 	if m.GetTopicsHash() == hash {

@@ -23,7 +23,7 @@ func (r *rig) rule(topic string, change func(*catalog.Policies)) {
 	if topic != "" {
 		of = public + topic
 	}
-	if err := r.broker.ChangePolicies(r.t.Context(), of, func(p *catalog.Policies) error { change(p); return nil }); err != nil {
+	if err := r.broker.UpdatePolicies(r.t.Context(), of, func(p *catalog.Policies) error { change(p); return nil }); err != nil {
 		r.t.Fatal(err)
 	}
 }

@@ -227,7 +227,7 @@ func (s *Server) Sessions() int {
 // closes the connections. If ctx ends first, it closes the remaining connections immediately and
 // returns ctx's error. In both cases it returns after all goroutines have exited.
 func (s *Server) Close(ctx context.Context) error {
-	s.broker.Stopping()
+	s.broker.BeginShutdown()
 	s.mu.Lock()
 	s.closing = true
 	for l := range s.listeners {

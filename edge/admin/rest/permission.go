@@ -116,7 +116,7 @@ func (p Permission) checkTopic(b *broker.Broker, role string, r *http.Request) e
 		return authz.AllowProduce(role, "", name)
 	case UploadSchema:
 		// The schema of a missing topic would use storage that no per-role limit counts.
-		if _, exists, _ := b.Known(name); exists {
+		if _, exists, _ := b.Describe(name); exists {
 			return authz.AllowProduce(role, "", name)
 		}
 	case Consume:

@@ -106,19 +106,19 @@ func (s *server) brokerOptions() broker.Options {
 	o.Transactions, o.Marker = s.Topics.Transactions, pulsar.Marker
 	o.RelativeDelays = s.Topics.DelayedDelivery == "relative"
 	o.MaxMessageSize = int(s.Limits.MessageSize)
-	o.BacklogCheckInterval = s.Topics.BacklogCheckInterval
+	o.MaintenanceInterval = s.Topics.BacklogCheckInterval
 	o.WhenFull = map[string]broker.FullPolicy{
 		"hold": broker.FullHold, "fail": broker.FullFail, "drop-oldest": broker.FullDropOldest,
 	}[s.Storage.WhenFull]
 	o.KeepAcked = s.Storage.KeepAcked
 	o.MaxUncompressedSize = s.MaxUncompressedSize()
 	o.BatchCodec = &batchCodec{limit: o.MaxUncompressedSize}
-	o.Authorize, o.SuperRoles = s.Auth.Enabled, s.Auth.Superusers
+	o.Authorize, o.Superusers = s.Auth.Enabled, s.Auth.Superusers
 	o.TopicsPerRole, o.SubscriptionsPerRole = int(s.Limits.RoleTopics), int(s.Limits.RoleSubscriptions)
 	o.SchemaStrategy, _ = edge.ParseSchemaStrategy(s.Schemas.Compatibility)
 	o.SchemaAutoUpdate, o.SchemaEnforced = s.Schemas.AutoUpdate, s.Schemas.Required
 	o.InternalTopic, o.OnDelete = s.uplink.InternalTopic, s.uplink.TopicDeleted
-	o.OnCreate, o.Reserved, o.OnClock = s.uplinkSubscriptions(), s.uplink.SystemSubscription, s.uplink.ClockChanged
+	o.OnCreate, o.Reserved, o.OnClockStep = s.uplinkSubscriptions(), s.uplink.SystemSubscription, s.uplink.ClockChanged
 	return o
 }
 

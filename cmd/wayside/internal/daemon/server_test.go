@@ -37,7 +37,7 @@ func TestConfigReachesComponentOptions(t *testing.T) {
 		t.Errorf("store: %+v", store)
 	}
 	core := s.brokerOptions()
-	if core.KeepAcked != 13 || core.MaxMessageSize != 21 || !core.Deduplication || core.BacklogCheckInterval != 31*time.Second ||
+	if core.KeepAcked != 13 || core.MaxMessageSize != 21 || !core.Deduplication || core.MaintenanceInterval != 31*time.Second ||
 		core.AutoCreate || core.AutoCreateNamespaces {
 		t.Errorf("core: %+v", core)
 	}

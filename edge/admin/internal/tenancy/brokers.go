@@ -86,7 +86,7 @@ func (s *clusterService) changeSetting(r *http.Request) (any, error) {
 		return nil, rest.Errorf(http.StatusPreconditionFailed, "Can't update non-dynamic configuration")
 	}
 	value := r.PathValue("value")
-	return rest.Empty{}, s.Broker.ChangePolicies(r.Context(), catalog.BrokerScope, func(p *catalog.Policies) error {
+	return rest.Empty{}, s.Broker.UpdatePolicies(r.Context(), catalog.BrokerScope, func(p *catalog.Policies) error {
 		switch allow, err := strconv.ParseBool(value); {
 		case value == "":
 			if name == autoSubscriptions {

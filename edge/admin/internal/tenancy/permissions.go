@@ -74,7 +74,7 @@ func (s *policyService) grant(r *http.Request, of string) error {
 		}
 	}
 	rights = slices.DeleteFunc(rest.NonNil(rights), func(a catalog.Action) bool { return !slices.Contains(actions, a) })
-	return s.Broker.ChangePolicies(r.Context(), of, func(p *catalog.Policies) error {
+	return s.Broker.UpdatePolicies(r.Context(), of, func(p *catalog.Policies) error {
 		p.Permissions = with(p.Permissions, r.PathValue("role"), rights, r.Method == http.MethodDelete)
 		return nil
 	})
@@ -115,7 +115,7 @@ func (s *policyService) grantSubscription(r *http.Request) (any, error) {
 			return nil, rest.Errorf(http.StatusBadRequest, "The body has to be a list of roles")
 		}
 	}
-	return nil, s.Broker.ChangePolicies(r.Context(), ns, func(p *catalog.Policies) error {
+	return nil, s.Broker.UpdatePolicies(r.Context(), ns, func(p *catalog.Policies) error {
 		if r.Method == http.MethodDelete {
 			roles = slices.DeleteFunc(slices.Clone(subscriptionRoles(p)[sub]), func(role string) bool { return role == r.PathValue("role") })
 		}

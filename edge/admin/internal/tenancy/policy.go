@@ -207,7 +207,7 @@ func (s *policyService) dropNamespaceRule(q *http.Request, r rule) (any, error) 
 // changeRules changes what is set for a namespace or topic, and refuses what makes no
 // sense together.
 func (s *policyService) changeRules(q *http.Request, of string, change func(*catalog.Policies) error) error {
-	return s.Broker.ChangePolicies(q.Context(), of, func(p *catalog.Policies) error {
+	return s.Broker.UpdatePolicies(q.Context(), of, func(p *catalog.Policies) error {
 		before := *p
 		if err := change(p); err != nil {
 			return err

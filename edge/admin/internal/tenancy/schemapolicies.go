@@ -62,7 +62,7 @@ func setNamespacePolicy[T any](s *policyService, field func(*catalog.Policies) *
 		if err != nil {
 			return nil, err
 		}
-		return nil, s.Broker.ChangePolicies(r.Context(), ns, func(p *catalog.Policies) error {
+		return nil, s.Broker.UpdatePolicies(r.Context(), ns, func(p *catalog.Policies) error {
 			*field(p) = value
 			return nil
 		})
@@ -118,7 +118,7 @@ func (s *policyService) changeSchemaPolicy(r *http.Request, name edge.TopicName,
 		return err
 	}
 	base, _ := name.Partition()
-	return s.Broker.ChangePolicies(r.Context(), base.String(), func(p *catalog.Policies) error {
+	return s.Broker.UpdatePolicies(r.Context(), base.String(), func(p *catalog.Policies) error {
 		change(p)
 		return nil
 	})

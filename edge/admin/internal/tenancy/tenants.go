@@ -61,7 +61,7 @@ func (s *namespaceService) postTenant(r *http.Request) (any, error) {
 	if _, ok := s.Broker.Catalog().Tenant(name); !ok {
 		return nil, rest.Errorf(http.StatusNotFound, "Tenant %s not found", name)
 	}
-	return nil, s.Broker.RunDetached(r.Context(), func(ctx context.Context) error { return s.Broker.ChangeTenant(ctx, name, t) })
+	return nil, s.Broker.RunDetached(r.Context(), func(ctx context.Context) error { return s.Broker.UpdateTenant(ctx, name, t) })
 }
 
 // tenantIn reads the body, which has to allow this cluster and no other.

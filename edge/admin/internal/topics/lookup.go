@@ -40,7 +40,7 @@ func (s *topicService) lookup(r *http.Request) (any, error) {
 	if err := s.Broker.Lookup(name); err != nil {
 		return nil, err
 	}
-	_, known, err := s.Broker.Known(name)
+	_, known, err := s.Broker.Describe(name)
 	if err == nil && !known && !s.Broker.AutoCreates(name) {
 		err = edge.ErrTopicNotFound
 	}

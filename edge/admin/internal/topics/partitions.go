@@ -51,7 +51,7 @@ func (s *topicService) listPartitioned(r *http.Request, domain string) (any, err
 }
 
 func (s *topicService) getPartitions(r *http.Request, name edge.TopicName) (any, error) {
-	n, err := s.Broker.Metadata(r.Context(), name, rest.BoolParam(r, "checkAllowAutoCreation"))
+	n, err := s.Broker.PartitionMetadata(r.Context(), name, rest.BoolParam(r, "checkAllowAutoCreation"))
 	if err != nil {
 		return nil, err
 	}
@@ -96,7 +96,7 @@ func (s *topicService) createPartitions(r *http.Request, name edge.TopicName) (a
 		return nil, rest.Errorf(http.StatusNotAcceptable, "Number of partitions %d is too large", count.n)
 	}
 	if err == nil && len(count.properties) > 0 {
-		err = s.Broker.Catalog().ChangePartitionProperties(r.Context(), name, func(have map[string]string) { maps.Copy(have, count.properties) })
+		err = s.Broker.Catalog().UpdatePartitionProperties(r.Context(), name, func(have map[string]string) { maps.Copy(have, count.properties) })
 	}
 	return nil, rest.Reword(err, edge.ErrExists, "This topic already exists")
 }

@@ -72,7 +72,7 @@ func (s *topicService) deleteProperty(r *http.Request, name edge.TopicName) (any
 
 func (s *topicService) changeProperties(r *http.Request, name edge.TopicName, change func(map[string]string)) error {
 	if _, ok := s.Broker.Catalog().Partitions(name); ok {
-		return s.Broker.Catalog().ChangePartitionProperties(r.Context(), name, change)
+		return s.Broker.Catalog().UpdatePartitionProperties(r.Context(), name, change)
 	}
 	return s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
 		return t.ChangeProperties(r.Context(), change)

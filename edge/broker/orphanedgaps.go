@@ -18,23 +18,23 @@ type OrphanedGaps struct {
 	Gaps         []edge.Gap
 }
 
-// keyGaps is where they are, by birth id and subscription. maxLeftGaps bounds how many.
+// keyGaps is where they are, by birth id and subscription. maxOrphanedGaps bounds how many.
 const (
-	keyGaps     = "gaps/"
-	maxLeftGaps = 1_000
+	keyGaps         = "gaps/"
+	maxOrphanedGaps = 1_000
 )
 
 func (l *OrphanedGaps) key() string { return keyGaps + l.Birth + "/" + l.Subscription }
 
-// leaveGaps keeps the gaps of a topic that is closed and about to be deleted. What cannot be
+// saveOrphanedGaps keeps the gaps of a topic that is closed and about to be deleted. What cannot be
 // kept does not keep the topic: it may be deleted to make room.
-func (b *Broker) leaveGaps(ctx context.Context, t *topic.Topic) {
+func (b *Broker) saveOrphanedGaps(ctx context.Context, t *topic.Topic) {
 	for subscription, gaps := range t.PendingGaps() {
 		left := OrphanedGaps{t.Name().String(), t.IncarnationID(), subscription, gaps}
 		value, err := json.Marshal(left)
 		if err == nil {
 			var others []OrphanedGaps
-			if others, err = b.OrphanedGaps(); len(others) >= maxLeftGaps {
+			if others, err = b.OrphanedGaps(); len(others) >= maxOrphanedGaps {
 				err = edge.ErrLimit
 			}
 		}
@@ -60,16 +60,16 @@ func (b *Broker) OrphanedGaps() (all []OrphanedGaps, err error) {
 	return all, err
 }
 
-// ForgetGaps drops what OrphanedGaps has returned.
-func (b *Broker) ForgetGaps(l *OrphanedGaps) { b.store.PutValue(l.key(), nil, func(error) {}) }
+// DeleteOrphanedGaps drops what OrphanedGaps has returned.
+func (b *Broker) DeleteOrphanedGaps(l *OrphanedGaps) { b.store.PutValue(l.key(), nil, func(error) {}) }
 
-// reclaimGaps drops, at the start, what was left of topics that were not deleted in the end:
+// deleteStaleGaps drops, at the start, what was left of topics that were not deleted in the end:
 // they have it in their cursors.
-func (b *Broker) reclaimGaps() error {
+func (b *Broker) deleteStaleGaps() error {
 	all, err := b.OrphanedGaps()
 	for i := range all {
 		if slices.ContainsFunc(b.store.Summaries(), func(r edge.TopicSummary) bool { return r.IncarnationID == all[i].Birth }) {
-			b.ForgetGaps(&all[i])
+			b.DeleteOrphanedGaps(&all[i])
 		}
 	}
 	return err

@@ -15,12 +15,12 @@ func (b *Broker) Unload(ctx context.Context, name edge.TopicName) error {
 		return fmt.Errorf("%w: %s", edge.ErrTopicNotFound, name)
 	}
 	return b.tasks.RunDetached(ctx, func(ctx context.Context) error {
-		s, err := b.take(ctx, name, false)
-		if err != nil || s == nil {
+		h, err := b.topics.beginClose(ctx, name, false)
+		if err != nil || h == nil {
 			return err
 		}
-		defer b.release(name, s)
-		return s.topic.Close(ctx, edge.ErrUnloaded)
+		defer b.topics.release(name, h)
+		return h.topic.Close(ctx, edge.ErrUnloaded)
 	})
 }
 
@@ -30,21 +30,19 @@ func (b *Broker) Delete(ctx context.Context, name edge.TopicName, force bool) er
 	if !b.Exists(name) {
 		return fmt.Errorf("%w: %s", edge.ErrTopicNotFound, name)
 	}
-	return b.tasks.RunDetached(ctx, func(ctx context.Context) error { return b.remove(ctx, name, force) })
-}
-
-func (b *Broker) remove(ctx context.Context, name edge.TopicName, force bool) error {
-	slots, err := b.sealAll(ctx, []edge.TopicName{name}, force)
-	if err != nil {
-		return err
-	}
-	return b.removeSealed(ctx, name, slots[0])
+	return b.tasks.RunDetached(ctx, func(ctx context.Context) error {
+		handles, err := b.sealAll(ctx, []edge.TopicName{name}, force)
+		if err != nil {
+			return err
+		}
+		return b.removeSealed(ctx, name, handles[0])
+	})
 }
 
 // sealAll takes the slots of the topics and closes them to new clients, either all or none.
 // Without force it fails if a topic has clients or a backlog for the uplink, or if it cannot
 // be opened to find that out. The caller passes each slot to removeSealed or to unseal.
-func (b *Broker) sealAll(ctx context.Context, names []edge.TopicName, force bool) (slots []*slot, err error) {
+func (b *Broker) sealAll(ctx context.Context, names []edge.TopicName, force bool) (handles []*topicHandle, err error) {
 	mustOpen := func(name edge.TopicName) bool { return b.opts.Reserved != nil && name.IsPersistent() && b.Exists(name) }
 	for _, name := range names { // first, so that no topic is unavailable while others load
 		if mustOpen(name) {
@@ -52,52 +50,42 @@ func (b *Broker) sealAll(ctx context.Context, names []edge.TopicName, force bool
 		}
 	}
 	unreadable := -1 // index of the last topic that force deletes without having opened it
-	for len(slots) < len(names) && err == nil {
-		name := names[len(slots)]
-		var s *slot
-		if s, err = b.take(ctx, name, true); err != nil {
+	for len(handles) < len(names) && err == nil {
+		name := names[len(handles)]
+		var h *topicHandle
+		if h, err = b.topics.beginClose(ctx, name, true); err != nil {
 			break
 		}
-		if s.topic == nil && unreadable != len(slots) && mustOpen(name) { // it may have been unloaded meanwhile
-			b.release(name, s)
+		if h.topic == nil && unreadable != len(handles) && mustOpen(name) { // it may have been unloaded meanwhile
+			b.topics.release(name, h)
 			if _, err = b.Open(ctx, name, false); err != nil && force {
-				unreadable, err = len(slots), nil
+				unreadable, err = len(handles), nil
 			}
 			continue
 		}
-		slots = append(slots, s)
-		if s.topic != nil {
-			err = s.topic.Seal(force)
+		handles = append(handles, h)
+		if h.topic != nil {
+			err = h.topic.Seal(force)
 		}
 	}
 	if err != nil {
-		for i, s := range slots {
-			b.unseal(names[i], s)
+		for i, h := range handles {
+			b.topics.unseal(names[i], h)
 		}
 		return nil, err
 	}
-	return slots, nil
-}
-
-// unseal undoes sealAll for one topic.
-func (b *Broker) unseal(name edge.TopicName, s *slot) {
-	if s.topic == nil {
-		b.release(name, s)
-		return
-	}
-	s.topic.Unseal()
-	b.putBack(name, s)
+	return handles, nil
 }
 
 // removeSealed deletes a topic whose slot sealAll has returned, and releases the slot.
-func (b *Broker) removeSealed(ctx context.Context, name edge.TopicName, s *slot) error {
-	defer b.release(name, s)
-	if s.topic != nil {
-		s.topic.DropSystemBacklogs()
-		if err := s.topic.Close(ctx, edge.ErrUnloaded); err != nil {
+func (b *Broker) removeSealed(ctx context.Context, name edge.TopicName, h *topicHandle) error {
+	defer b.topics.release(name, h)
+	if h.topic != nil {
+		h.topic.DropSystemBacklogs()
+		if err := h.topic.Close(ctx, edge.ErrUnloaded); err != nil {
 			return err
 		}
-		b.leaveGaps(ctx, s.topic)
+		b.saveOrphanedGaps(ctx, h.topic)
 	}
 	if name.IsPersistent() {
 		if err := async.Wait(ctx, func(done func(error)) { b.store.DeleteLog(name, done) }); err != nil {
@@ -109,11 +97,9 @@ func (b *Broker) removeSealed(ctx context.Context, name edge.TopicName, s *slot)
 		b.opts.OnDelete(name, b.Totals(name))
 	}
 	b.env.ForgetTotals(name)
-	b.mu.Lock()
-	b.noteLocked(name, false)
-	b.mu.Unlock()
+	b.topics.markDeleted(name)
 	if base, i := name.Partition(); i < 0 {
-		return b.forgetTopic(ctx, base)
+		return b.deleteTopicMetadata(ctx, base)
 	}
 	return nil
 }
@@ -136,26 +122,6 @@ func (b *Broker) Terminate(ctx context.Context, name edge.TopicName) (last edge.
 		return edge.Position{}, err // the work may go on and still write last
 	}
 	return last, nil
-}
-
-// CreateTopic makes a plain topic. It may wait.
-func (b *Broker) CreateTopic(ctx context.Context, name edge.TopicName) error {
-	if err := b.namespaceFor(name); err != nil {
-		return err
-	}
-	if _, ok := b.catalog.Partitions(name); ok || b.Exists(name) {
-		return fmt.Errorf("%w: %s", edge.ErrExists, name)
-	}
-	_, err := b.Open(ctx, name, true)
-	return err
-}
-
-// Lookup says whether a client may go on with a topic; the topic need not exist.
-func (b *Broker) Lookup(name edge.TopicName) error {
-	if name.IsCoordinator() {
-		return nil
-	}
-	return b.namespaceFor(name)
 }
 
 // DeleteNamespace removes a namespace, with all its topics if force. It may wait.
@@ -189,9 +155,9 @@ func (b *Broker) DeleteNamespace(ctx context.Context, ns string, force bool) err
 	return b.catalog.DeleteNamespace(ctx, ns)
 }
 
-// forgetTopic deletes the policies and schemas of a deleted topic, so that a new topic of the same
+// deleteTopicMetadata deletes the policies and schemas of a deleted topic, so that a new topic of the same
 // name starts without them.
-func (b *Broker) forgetTopic(ctx context.Context, base edge.TopicName) error {
+func (b *Broker) deleteTopicMetadata(ctx context.Context, base edge.TopicName) error {
 	if err := b.catalog.DeletePolicies(ctx, base.String()); err != nil {
 		return err
 	}

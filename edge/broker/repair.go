@@ -11,16 +11,16 @@ import (
 	"wayside/edge/txn"
 )
 
-// replaceDamagedValues overwrites each corrupt value with the replacement that cannot lose or
+// replaceCorruptValues overwrites each corrupt value with the replacement that cannot lose or
 // expose messages, and deletes the values that have none. It runs before the catalog is loaded.
 // The result is the store plus the replacements that a full store has refused;
 // the next start makes them again.
-func (b *Broker) replaceDamagedValues() (edge.KV, error) {
+func (b *Broker) replaceCorruptValues() (edge.KV, error) {
 	unsaved := map[string][]byte{}
 	for _, key := range b.store.Stats().Damage.Values {
 		value, action, err := b.replacementFor(key)
 		if err == nil {
-			err = async.Wait(b.run, func(done func(error)) { b.store.PutValue(key, value, done) })
+			err = async.Wait(b.ctx, func(done func(error)) { b.store.PutValue(key, value, done) })
 			if errors.Is(err, edge.ErrStoreFull) {
 				unsaved[key], err = value, nil
 			}
@@ -70,7 +70,7 @@ func (b *Broker) scanAllTopics(visit func(edge.TopicName, edge.Position, *edge.E
 			visit(r.Name, p, &m)
 			return true
 		})
-		if closeErr := async.Wait(b.run, l.Close); !errors.Is(closeErr, edge.ErrStoreFull) { // nothing was written
+		if closeErr := async.Wait(b.ctx, l.Close); !errors.Is(closeErr, edge.ErrStoreFull) { // nothing was written
 			err = errors.Join(err, closeErr)
 		}
 		if err != nil {

@@ -1,0 +1,25 @@
+// Package broker assembles the core of a Wayside broker and manages the life cycle of its topics.
+//
+// [New] builds a [Broker] on an [edge.Store]. A front end calls [Broker.Open] to get a [topic.Topic],
+// and adds its producers and consumers there. Everything that is not a topic has its own component:
+// [Broker.Catalog], [Broker.Authorizer], [Broker.Schemas], [Broker.Coordinator] and [Broker.Clock].
+//
+// # Life cycle of a topic
+//
+// A topic is loaded on first use. It is unloaded when it has been idle for [Options.IdleUnload], when
+// memory runs low, or on request. An unloaded topic costs about 1 KiB. A *topic.Topic can therefore
+// become stale at any time: a caller that gets [edge.ErrUnloaded] opens the topic again and retries.
+//
+// Unloading and deleting run to completion even if the caller's context is canceled.
+//
+// # Maintenance
+//
+// One goroutine does all periodic work, every [Options.MaintenanceInterval]. It checks the clock,
+// enforces the store's quota, deletes inactive topics, calls [topic.Topic.Maintain] on each loaded
+// topic, trims acknowledged data and unloads idle topics. Heavy publishing triggers the quota check
+// and trimming early.
+//
+// # Shutdown
+//
+// Call [Broker.BeginShutdown], close the front ends, call [Broker.Close], and then close the store.
+package broker

@@ -1,0 +1,138 @@
+package broker
+
+import (
+	"context"
+	"fmt"
+
+	"wayside/edge"
+	"wayside/edge/catalog"
+	"wayside/edge/internal/async"
+	"wayside/edge/memory"
+	"wayside/edge/topic"
+)
+
+// Open returns a topic, ready for producers and consumers. A missing one is created if
+// create is set, which front ends set by Options.AutoCreate and by what the client asks.
+// It may wait for the disk.
+func (b *Broker) Open(ctx context.Context, name edge.TopicName, create bool) (*topic.Topic, error) {
+	for {
+		h, reserved, wait, err := b.topics.lookupOrReserve(name, create)
+		switch {
+		case err != nil:
+			return nil, err
+		case reserved:
+			b.loadOrCreate(ctx, name, h)
+			return h.topic, h.err
+		case wait == nil:
+			h.topic.MarkOpened()
+			return h.topic, nil
+		}
+		select {
+		case <-wait:
+		case <-ctx.Done():
+			return nil, fmt.Errorf("open topic %s: %w", name, ctx.Err())
+		}
+	}
+}
+
+// checkNamespace reports whether a topic's namespace exists or may come into being.
+func (b *Broker) checkNamespace(name edge.TopicName) error {
+	if b.catalog.HasNamespace(name.NamespaceName()) || b.opts.AutoCreateNamespaces {
+		return nil
+	}
+	return fmt.Errorf("%w: Namespace not found %s", edge.ErrNamespaceNotFound, name.NamespaceName())
+}
+
+// loadOrCreate opens the ledger for a placed slot. No client's context ends it, since others
+// may wait for the same slot.
+func (b *Broker) loadOrCreate(ctx context.Context, name edge.TopicName, h *topicHandle) {
+	record := b.limiter.Metadata().NewCharge()
+	defer record.Release() // setExistsLocked charges it for good
+	if h.creating {
+		h.topic, h.err = b.create(ctx, name, &record)
+	} else {
+		h.topic, h.err = b.load(b.ctx, name, true)
+	}
+	b.topics.finishLoad(name, h)
+}
+
+// create makes a topic for the context's role, and charges its memory to record.
+func (b *Broker) create(ctx context.Context, name edge.TopicName, record *memory.Charge) (*topic.Topic, error) {
+	b.reclaimer.reclaim(recordBytes(name)+topic.BaseBytes, nil)
+	if !catalog.IsSystemTopic(ctx) {
+		if err := b.checkForwardingMemory(name); err != nil {
+			return nil, err
+		}
+		if err := b.pressure.Refuse(record.TrySet(recordBytes(name)), "a new topic"); err != nil {
+			return nil, err
+		}
+	}
+	if err := b.roleQuota.Acquire(ctx, catalog.Resource{Topic: name}); err != nil {
+		return nil, err
+	}
+	run := b.ctx
+	if catalog.IsSystemTopic(ctx) {
+		run = catalog.WithSystemTopic(run)
+	}
+	t, err := b.load(run, name, false)
+	if err != nil {
+		b.roleQuota.Release(catalog.Resource{Topic: name})
+		return nil, err
+	}
+	t.MarkCreated()
+	return t, nil
+}
+
+// load opens a topic's ledger and all its cursors.
+func (b *Broker) load(ctx context.Context, name edge.TopicName, existed bool) (*topic.Topic, error) {
+	if !existed && b.opts.AutoCreateNamespaces {
+		if err := b.catalog.EnsureNamespace(ctx, name.Tenant, name.NamespaceName()); err != nil {
+			return nil, fmt.Errorf("create namespace of %s: %w", name, err)
+		}
+	}
+	if !name.IsPersistent() {
+		return topic.NewNonPersistent(b.env, name)
+	}
+	var reserved []string
+	if !existed && b.opts.OnCreate != nil {
+		reserved = b.opts.OnCreate(name)
+	}
+	ledger, err := b.store.OpenLog(name, reserved)
+	if err != nil {
+		return nil, fmt.Errorf("open topic %s: %w: %w", name, edge.ErrStorage, err)
+	}
+	if existed { // its size is unknown until it is read
+		b.loadMu.Lock()
+		defer b.loadMu.Unlock()
+		b.reclaimer.reclaim(topic.BaseBytes, nil)
+	}
+	t, err := topic.Load(b.env, name, ledger)
+	if err != nil {
+		_ = async.Wait(context.Background(), ledger.Close) // the next one to open it comes behind
+		return nil, fmt.Errorf("open topic %s: %w: %w", name, edge.ErrStorage, err)
+	}
+	if len(reserved) > 0 { // the uplink is about to subscribe
+		t.Pin()
+	}
+	return t, nil
+}
+
+// CreateTopic makes a plain topic. It may wait.
+func (b *Broker) CreateTopic(ctx context.Context, name edge.TopicName) error {
+	if err := b.checkNamespace(name); err != nil {
+		return err
+	}
+	if _, ok := b.catalog.Partitions(name); ok || b.Exists(name) {
+		return fmt.Errorf("%w: %s", edge.ErrExists, name)
+	}
+	_, err := b.Open(ctx, name, true)
+	return err
+}
+
+// Lookup says whether a client may go on with a topic; the topic need not exist.
+func (b *Broker) Lookup(name edge.TopicName) error {
+	if name.IsCoordinator() {
+		return nil
+	}
+	return b.checkNamespace(name)
+}

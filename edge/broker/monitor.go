@@ -1,0 +1,182 @@
+package broker
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/internal/async"
+	"wayside/edge/topic"
+)
+
+// monitor runs the broker's periodic maintenance on one goroutine. Only that goroutine uses the maps.
+type monitor struct {
+	broker    *Broker
+	started   time.Time     // when the goroutine started
+	untrimmed atomic.Int64  // bytes stored since the last trim
+	trimDue   chan struct{} // capacity one
+	// ttlAppliedUpTo holds the last entry of each unloaded topic that was loaded to apply its TTL. What remains
+	// up to that entry is exempt from the TTL, so loading the topic again would gain nothing.
+	ttlAppliedUpTo map[edge.TopicName]edge.Position
+	inactive       map[edge.TopicName]*inactivity // topics with a policy for inactive topics or subscriptions
+}
+
+// loop looks after quota, trimming and idle topics until the broker stops.
+func (m *monitor) loop() {
+	tick := time.NewTicker(m.broker.opts.MaintenanceInterval)
+	defer tick.Stop()
+	for {
+		select {
+		case <-m.broker.ctx.Done():
+			return
+		case <-tick.C:
+			m.runMaintenance(time.Now())
+		case <-m.broker.pressure.ReclaimRequests():
+			m.broker.reclaimer.reclaim(0, nil)
+		case <-m.broker.quota.checkDue:
+			m.broker.quota.enforce()
+		case <-m.trimDue:
+			m.untrimmed.Store(0)
+			excess, _ := m.excessAcked()
+			topic.TrimOldest(m.broker.topics.snapshot(), excess)
+		}
+	}
+}
+
+// runMaintenance is one round of housekeeping.
+func (m *monitor) runMaintenance(now time.Time) {
+	m.broker.clock.Check()
+	m.broker.env.AgeCache()
+	open := m.broker.topics.snapshot()
+	m.broker.quota.enforce()
+	excess, full := m.excessAcked()
+	if excess > 0 {
+		m.loadForTrim(excess)
+	}
+	m.loadForTTL()
+	m.deleteInactive(now)
+	for _, t := range open {
+		t.Maintain(now, full)
+		if since, idle := t.IdleSince(); idle && now.Sub(since) > m.broker.opts.IdleUnload {
+			m.unloadIdle(t, now)
+		}
+	}
+	topic.TrimOldest(open, excess)
+	m.broker.reclaimer.reclaim(0, nil)
+	for _, t := range open {
+		if m.broker.pressure.High(0) {
+			t.EvictGeneratedNames()
+		}
+	}
+}
+
+// unloadIdle gives the memory of an idle topic back. A client that comes meanwhile
+// waits and opens it anew.
+func (m *monitor) unloadIdle(t *topic.Topic, now time.Time) {
+	h, err := m.broker.topics.beginClose(m.broker.ctx, t.Name(), false)
+	if err != nil || h == nil {
+		return
+	}
+	if !h.topic.SealIdle(now, m.broker.opts.IdleUnload) {
+		m.broker.topics.cancelClose(t.Name(), h)
+		return
+	}
+	if err := h.topic.Close(context.Background(), edge.ErrUnloaded); err != nil {
+		m.broker.opts.Logger.Error("unloading an idle topic failed", "topic", t.Name().String(), "error", err)
+	}
+	m.broker.topics.release(t.Name(), h)
+}
+
+// excessAcked is by how many bytes acknowledged data is more than may be kept, which is never more
+// than there is room beside it; and whether the store is so full that what retention keeps has
+// to give way.
+func (m *monitor) excessAcked() (excess int64, full bool) {
+	var kept, retained, live int64
+	for _, r := range m.broker.store.Summaries() {
+		live += r.BacklogBytes
+		if m.broker.catalog.Retains(r.Name) {
+			retained += r.Bytes - r.BacklogBytes
+		} else {
+			kept += r.Bytes - r.BacklogBytes
+		}
+	}
+	if m.broker.env.DiskFull() {
+		return kept, true // what is acknowledged is kept only as long as there is room
+	}
+	st := m.broker.store.Stats()
+	return kept - min(m.broker.opts.KeepAcked, st.FreeBytes), retained > 0 && st.Quota > 0 && live+kept+retained >= st.Quota
+}
+
+// maxLoadsPerRound bounds how many topics a round opens only to trim them.
+const maxLoadsPerRound = 10
+
+// loadForTrim opens topics that nobody uses and that hold most acknowledged data: the
+// next round trims them, and later they are unloaded again.
+func (m *monitor) loadForTrim(excess int64) {
+	acked := func(r *edge.TopicSummary) int64 { return r.Bytes - r.BacklogBytes }
+	quiet := slices.DeleteFunc(m.broker.Summaries(), func(r edge.TopicSummary) bool {
+		return acked(&r) <= 0 || m.broker.topics.hasHandle(r.Name)
+	})
+	slices.SortFunc(quiet, func(a, b edge.TopicSummary) int { return cmp.Compare(acked(&b), acked(&a)) })
+	for i := range quiet[:min(len(quiet), maxLoadsPerRound)] {
+		name := quiet[i].Name
+		if t, err := m.broker.Open(m.broker.ctx, name, false); err != nil {
+			m.broker.opts.Logger.Warn("a quiet topic cannot be opened for trimming", "topic", name.String(), "error", err)
+		} else if excess > 0 && m.broker.pressure.High(0) { // it would be unloaded before the next round
+			topic.TrimOldest([]*topic.Topic{t}, excess)
+			excess -= acked(&quiet[i])
+		}
+	}
+}
+
+// noteStored counts what is stored. When that has become a part of what may be kept, the
+// housekeeper trims at once: what waits longer is moved out of the journal for nothing.
+// When it may have reached the quota, the housekeeper looks at that.
+func (m *monitor) noteStored(bytes int64) {
+	due := max(m.broker.opts.KeepAcked/8, 1<<20)
+	if n := m.untrimmed.Add(bytes); n >= due && n-bytes < due {
+		async.Signal(m.trimDue)
+	}
+	if m.broker.quota.allowance.Add(-bytes) <= 0 {
+		async.Signal(m.broker.quota.checkDue)
+	}
+}
+
+// loadForTTL opens some of the topics that nobody uses and in which all has expired:
+// the next round drops it.
+func (m *monitor) loadForTTL() {
+	if !m.broker.catalog.HasPolicies() {
+		return
+	}
+	now := m.broker.opts.Clock().UnixMilli()
+	left := maxLoadsPerRound
+	for _, r := range m.broker.Summaries() {
+		if r.BacklogBytes == 0 {
+			delete(m.ttlAppliedUpTo, r.Name)
+			continue
+		}
+		if left == 0 || m.ttlAppliedUpTo[r.Name] == r.End || m.broker.topics.hasHandle(r.Name) {
+			continue
+		}
+		ttl := m.broker.catalog.Effective(r.Name).TTL
+		if ttl == nil || *ttl <= 0 || r.LastAppend >= now-*ttl*1000 {
+			continue
+		}
+		left--
+		m.ttlAppliedUpTo[r.Name] = r.End
+		if t, err := m.broker.Open(m.broker.ctx, r.Name, false); err != nil {
+			m.broker.opts.Logger.Warn("a quiet topic cannot be opened to let its messages expire", "topic", r.Name.String(), "error", err)
+		} else if m.broker.pressure.High(0) { // it would be unloaded before the next round
+			t.ApplyTTL()
+		}
+	}
+}
+
+// retains reports whether the store has to leave what is acknowledged of a topic. When it
+// finds no room this gives way.
+func (m *monitor) retains(name edge.TopicName) bool {
+	return !m.broker.env.DiskFull() && m.broker.catalog.Retains(name)
+}

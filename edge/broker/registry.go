@@ -1,0 +1,326 @@
+package broker
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"sync"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/catalog"
+	"wayside/edge/topic"
+)
+
+// registry tracks which topics exist and which are loaded.
+//
+// Loading and closing a topic wait for the store, so they cannot run under a lock. Instead, the
+// goroutine that does either owns the topic's handle, and others wait on the handle's channels.
+type registry struct {
+	broker *Broker
+
+	mu       sync.Mutex                      // taken before the lock of any topic
+	known    map[edge.TopicName]struct{}     // topics that exist, loaded or not
+	handles  map[edge.TopicName]*topicHandle // topics that are loading, loaded or closing
+	creating int                             // number of handles whose topic is being created
+	watchers map[*TopicWatcher]struct{}
+	closed   bool
+}
+
+// topicHandle is the registry's entry for a topic that is loading, loaded or closing.
+type topicHandle struct {
+	ready    chan struct{} // closed when loading has ended and topic and err are set
+	topic    *topic.Topic  // nil after an error, or if the handle only reserves the name
+	err      error
+	creating bool          // the topic did not exist before
+	closing  bool          // being unloaded or deleted; guarded by registry.mu
+	released chan struct{} // closed when the handle is removed or replaced
+}
+
+// loaded returns a topic if it is loaded, even while it is closing, or else nil.
+func (r *registry) loaded(name edge.TopicName) *topic.Topic {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if h := r.handles[name]; h != nil && isClosed(h.ready) {
+		return h.topic
+	}
+	return nil
+}
+
+// finishLoad publishes the outcome of loading a topic whose handle the caller has reserved.
+func (r *registry) finishLoad(name edge.TopicName, h *topicHandle) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if h.creating {
+		r.creating--
+	}
+	if h.err != nil {
+		delete(r.handles, name)
+	} else {
+		h.topic.InitPolicies()
+		r.setExistsLocked(name, true)
+	}
+	close(h.ready)
+}
+
+// tryBeginEvict seals t and returns its handle if t is still loaded and idle, or else nil. Unlike
+// beginClose it never waits for another goroutine's handle, whose owner may be waiting in reclaim.
+func (r *registry) tryBeginEvict(t *topic.Topic) *topicHandle {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	h := r.handles[t.Name()]
+	if h == nil || h.closing || !isClosed(h.ready) || h.topic != t || !t.SealIdle(time.Now(), math.MinInt64) {
+		return nil
+	}
+	h.closing = true
+	return h
+}
+
+// markDeleted records that a topic no longer exists.
+func (r *registry) markDeleted(name edge.TopicName) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.setExistsLocked(name, false)
+}
+
+// count returns the number of topics that exist.
+func (r *registry) count() int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return len(r.known)
+}
+
+// close prevents topics from being loaded. It returns false if it was called before.
+func (r *registry) close() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	wasOpen := !r.closed
+	r.closed = true
+	return wasOpen
+}
+
+// lookupOrReserve finds the slot of a topic that is open, or makes one that the caller has to
+// fill (mine), or says on what to wait before looking again.
+func (r *registry) lookupOrReserve(name edge.TopicName, create bool) (s *topicHandle, reserved bool, wait <-chan struct{}, err error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.closed {
+		return nil, false, nil, edge.ErrClosing
+	}
+	if h, ok := r.handles[name]; ok {
+		if h.closing {
+			return h, false, h.released, nil
+		}
+		select {
+		case <-h.ready:
+			return h, false, nil, nil
+		default:
+			return h, false, h.ready, nil
+		}
+	}
+	_, known := r.known[name]
+	if !known {
+		if err := r.checkCreateLocked(name, create); err != nil {
+			return nil, false, nil, err
+		}
+	}
+	s = &topicHandle{ready: make(chan struct{}), released: make(chan struct{}), creating: !known}
+	if s.creating {
+		r.creating++
+	}
+	r.handles[name] = s
+	return s, true, nil, nil
+}
+
+// checkCreateLocked says why a missing topic is not created now.
+func (r *registry) checkCreateLocked(name edge.TopicName, create bool) error {
+	if err := r.broker.checkNamespace(name); err != nil {
+		return err
+	}
+	base, index := name.Partition()
+	promised := false
+	if n, ok := r.broker.catalog.Partitions(base); ok && index >= 0 {
+		if index >= n {
+			return fmt.Errorf("%w: Topic not found %s", edge.ErrTopicNotFound, name)
+		}
+		create, promised = true, true // a partition that metadata promises comes into being on demand
+	}
+	if _, ok := r.broker.catalog.Partitions(name); ok {
+		return fmt.Errorf("%w: %s is partitioned: name one of its partitions", edge.ErrNotAllowed, name)
+	}
+	if !create {
+		return fmt.Errorf("%w: Topic not found %s", edge.ErrTopicNotFound, name)
+	}
+	if len(r.known)+r.creating >= r.broker.opts.Topics {
+		return fmt.Errorf("%w: %d topics exist", edge.ErrLimit, r.broker.opts.Topics)
+	}
+	if promised {
+		return nil
+	}
+	return r.checkNamespaceLimitLocked(name, 1)
+}
+
+// checkLocked says why a namespace takes no more topics.
+func (r *registry) checkNamespaceLimitLocked(name edge.TopicName, more int) error {
+	most := r.broker.catalog.Policies(name.NamespaceName()).Topics
+	if most == nil || *most <= 0 {
+		return nil
+	}
+	have := more
+	for n := range r.known {
+		if n.NamespaceName() == name.NamespaceName() {
+			have++
+		}
+	}
+	if have > int(*most) {
+		return fmt.Errorf("%w: Exceed maximum number of topics in namespace", edge.ErrLimit)
+	}
+	return nil
+}
+
+// beginClose marks an open topic's slot as going, so that nobody is given it any more.
+// Without an open topic it makes such a slot, when hold is set.
+func (r *registry) beginClose(ctx context.Context, name edge.TopicName, hold bool) (*topicHandle, error) {
+	for {
+		r.mu.Lock()
+		h, ok := r.handles[name]
+		switch {
+		case !ok && !hold:
+			r.mu.Unlock()
+			return nil, nil
+		case !ok && r.closed:
+			r.mu.Unlock()
+			return nil, edge.ErrClosing
+		case !ok:
+			h = &topicHandle{ready: make(chan struct{}), released: make(chan struct{}), closing: true}
+			close(h.ready)
+			r.handles[name] = h
+			r.mu.Unlock()
+			return h, nil
+		}
+		wait := h.ready
+		if h.closing {
+			wait = h.released
+		}
+		select {
+		case <-wait:
+			if !h.closing {
+				h.closing = true
+				r.mu.Unlock()
+				return h, nil
+			}
+		default:
+		}
+		r.mu.Unlock()
+		select {
+		case <-wait:
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+}
+
+// release frees the place of a slot that take returned.
+func (r *registry) release(name edge.TopicName, h *topicHandle) {
+	r.mu.Lock()
+	delete(r.handles, name)
+	if !name.IsPersistent() {
+		r.setExistsLocked(name, false)
+	}
+	close(h.released)
+	r.mu.Unlock()
+}
+
+// cancelClose makes a taken topic available again.
+func (r *registry) cancelClose(name edge.TopicName, h *topicHandle) {
+	r.mu.Lock()
+	r.handles[name] = &topicHandle{ready: h.ready, topic: h.topic, released: make(chan struct{})}
+	close(h.released)
+	r.mu.Unlock()
+	h.topic.ApplyPolicies() // a change of policies skips topics that are taken
+}
+
+// unseal undoes sealAll for one topic.
+func (r *registry) unseal(name edge.TopicName, h *topicHandle) {
+	if h.topic == nil {
+		r.release(name, h)
+		return
+	}
+	h.topic.Unseal()
+	r.cancelClose(name, h)
+}
+
+// setExistsLocked records that a topic exists or not, and tells the watchers.
+func (r *registry) setExistsLocked(name edge.TopicName, exists bool) {
+	if _, had := r.known[name]; had == exists {
+		return
+	}
+	if exists {
+		r.known[name] = struct{}{}
+		r.broker.limiter.Metadata().Add(recordBytes(name))
+	} else {
+		r.broker.limiter.Metadata().Add(-recordBytes(name))
+		delete(r.known, name)
+		r.broker.roleQuota.Release(catalog.Resource{Topic: name})
+	}
+	for w := range r.watchers {
+		w.notifyLocked(name, exists)
+	}
+}
+
+// snapshot is a snapshot of the topics that are open now.
+func (r *registry) snapshot() []*topic.Topic {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	ts := make([]*topic.Topic, 0, len(r.handles))
+	for _, h := range r.handles {
+		select {
+		case <-h.ready:
+			if h.topic != nil && !h.closing {
+				ts = append(ts, h.topic)
+			}
+		default:
+		}
+	}
+	return ts
+}
+
+// handleNames are the names of all topics that are open, opening or going.
+func (r *registry) handleNames() []edge.TopicName {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Collect(maps.Keys(r.handles))
+}
+
+func (r *registry) hasHandle(name edge.TopicName) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.handles[name] != nil
+}
+
+func (r *registry) namesLocked(namespace string) []edge.TopicName {
+	names := make([]edge.TopicName, 0, len(r.known))
+	for n := range r.known {
+		if namespace == "" || n.NamespaceName() == namespace {
+			names = append(names, n)
+		}
+	}
+	return names
+}
+
+// sortedNames sorts by the full name.
+func sortedNames(names []edge.TopicName) []edge.TopicName {
+	slices.SortFunc(names, edge.TopicName.Compare)
+	return names
+}
+
+func isClosed(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
+}
