@@ -169,14 +169,14 @@ compile() {
   (cd "$ROOT" && GOFLAGS=-buildvcs=$vcs go build -trimpath -ldflags '-s -w' "${@:2}" -o "$1" ./cmd/wayside)
 }
 
-# compile_movable OUTPUT builds the product with a patched time.Now, so that a test can step the wall clock of that one
+# compile_fakeclock OUTPUT builds the product with a patched time.Now, so that a test can step the wall clock of that one
 # process (scripts/e2e/soak/fakeclock). Overlays do not apply inside the module cache, where a downloaded toolchain is stored,
 # so GOROOT is reached through a symbolic link.
-compile_movable() {
+compile_fakeclock() {
   local root=$1.go
   ln -s "$(go env GOROOT)" "$root"
   sed 's/^\tsec, nsec, mono := runtimeNow()$/&; sec += shift.Load()/' "$root/src/time/time.go" >"$1.time"
-  grep -q 'shift.Load' "$1.time" || die "cannot patch time.Now of $(go env GOVERSION): update compile_movable"
+  grep -q 'shift.Load' "$1.time" || die "cannot patch time.Now of $(go env GOVERSION): update compile_fakeclock"
   printf '{"Replace": {"%s": "%s", "%s": "%s"}}' "$root/src/time/time.go" "$1.time" \
     "$root/src/time/shift.go" "$ROOT/scripts/e2e/soak/fakeclock/shift.go.txt" >"$1.json"
   PATH=$root/bin:$PATH GOROOT=$root GOTOOLCHAIN=local compile "$1" -overlay "$1.json"

@@ -11,6 +11,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"wayside/uplink/api"
 )
 
 // Broker is a Process that belongs to a test. Its methods fail the test instead of returning errors.
@@ -87,27 +89,12 @@ func (b *Broker) MetricSum(name string) (sum float64) {
 	return sum
 }
 
-// UplinkStatus is the part of the status report that the tests inspect.
-type UplinkStatus struct {
-	State, Reason                                     string
-	Backlog, Uncounted                                int64
-	Sent, Duplicates, DeadLetters, LocalOnly, Altered int64
-	Topics                                            []TopicStatus
-	Downlinks                                         []struct{ Received, DeadLetters int64 }
-}
-
-// TopicStatus holds the uplink's counters for one topic.
-type TopicStatus struct{ Backlog, Repeated, Reordered int64 }
-
-// Drained reports whether the uplink has counted all its topics and none has a backlog.
-func (s UplinkStatus) Drained() bool { return len(s.Topics) > 0 && s.Backlog == 0 && s.Uncounted == 0 }
-
 // StatusPath is the admin endpoint of the status report.
 const StatusPath = "/admin/v2/wayside/status"
 
 // FetchUplinkStatus requests the status report and returns its uplink section.
-func (p *Process) FetchUplinkStatus() (UplinkStatus, error) {
-	var status struct{ Sections struct{ Uplink UplinkStatus } }
+func (p *Process) FetchUplinkStatus() (api.Status, error) {
+	var status struct{ Sections struct{ Uplink api.Status } }
 	_, body, err := p.Do(http.MethodGet, StatusPath, "")
 	if err == nil {
 		err = json.Unmarshal([]byte(body), &status)
@@ -116,7 +103,7 @@ func (p *Process) FetchUplinkStatus() (UplinkStatus, error) {
 }
 
 // UplinkStatus is like FetchUplinkStatus, but fails the test on errors.
-func (b *Broker) UplinkStatus() UplinkStatus {
+func (b *Broker) UplinkStatus() api.Status {
 	b.t.Helper()
 	status, err := b.FetchUplinkStatus()
 	Must(b.t, err)

@@ -10,10 +10,10 @@ import (
 	"wayside/scripts/e2e/harness"
 )
 
-// Batches are as large as they are set. Those that were planned before a kill go as they were, also with a smaller
-// window and an eighth of the memory.
+// Batches have the configured size. Batches that were planned before a kill are resent unchanged,
+// even with a smaller window and an eighth of the memory.
 func TestBuiltBatchesAreSetAnewAfterKills(t *testing.T) {
-	const each = 8000 // messages in a life: more than one reads ahead
+	const each = 8000 // messages per process run; exceeds the uplink's read-ahead
 	url, topic := harness.FindPulsar(t).URL, fmt.Sprint("batches-", time.Now().UnixNano())
 	dir, route := t.TempDir(), harness.Set("uplink.routes=[{from: in, to: "+topic+"}]", "uplink.rate_limit=20MB")
 	large, least := harness.FastLink(400, 512, 6), []string{"uplink.batch.messages=10", "uplink.batch.in_flight=4"}
@@ -34,7 +34,11 @@ func TestBuiltBatchesAreSetAnewAfterKills(t *testing.T) {
 		b.Kill()
 		b = live(url, settings)
 		harness.Eventually(t, "the drain", func() bool {
-			return b.MetricSum("wayside_uplink_sent_total") >= each || b.UplinkStatus().Drained()
+			if b.MetricSum("wayside_uplink_sent_total") >= each {
+				return true
+			}
+			status := b.UplinkStatus()
+			return len(status.Topics) > 0 && status.Backlog == 0 && status.Uncounted == 0
 		})
 	}
 	sizes := map[int32]bool{}
@@ -44,12 +48,12 @@ func TestBuiltBatchesAreSetAnewAfterKills(t *testing.T) {
 			if sizes[m.ID().BatchSize()] = true; string(m.Payload()) != body {
 				t.Fatalf("message %d is %q", i, m.Payload()[990:])
 			}
-			_ = arrived.Ack(m.Message) // or a Shared subscription stops
+			_ = arrived.Ack(m.Message) // a Shared subscription stalls without acks
 		case <-time.After(harness.Timeout):
-			t.Fatalf("%d of %d messages came", i, len(want))
+			t.Fatalf("received %d messages, want %d", i, len(want))
 		}
 	}
 	if !sizes[400] {
-		t.Errorf("batches had the sizes %v", sizes)
+		t.Errorf("got the batch sizes %v, want 400 among them", sizes)
 	}
 }

@@ -17,8 +17,8 @@ import (
 	"wayside/wire/wiretest"
 )
 
-// CK-01: setting the date kicks all clients for their silence. These stay idle through a round of
-// the broker's PINGs, 56 years after they last spoke.
+// Idle clients survive a round of keepalive PINGs, although by the wall clock they have been silent
+// for 56 years.
 func TestBuiltFieldCK01SettingTheDateDropsNobody(t *testing.T) {
 	t.Parallel()
 	clock := harness.NewFakeClock(t)
@@ -32,13 +32,13 @@ func TestBuiltFieldCK01SettingTheDateDropsNobody(t *testing.T) {
 	s, p := harness.NewConsumer(t, c, "t", "s"), harness.NewProducer(t, c, pulsar.ProducerOptions{Topic: "t", SendTimeout: harness.Timeout})
 	for i, ahead := range []time.Duration{6 * time.Hour, -6 * time.Hour, 56 * 365 * 24 * time.Hour} {
 		clock.Set(ahead)
-		harness.Eventually(t, "the step is noticed", func() bool { return b.Metric("wayside_clock_steps_total") > float64(i) })
+		harness.Eventually(t, "the step to be detected", func() bool { return b.Metric("wayside_clock_steps_total") > float64(i) })
 		harness.Publish(t, p, "meanwhile")
 		harness.Receive(t, s, 1)
 	}
 	for _, p := range idle {
 		if got, err := p.Next(); err != nil || got.GetType() != pulsarpb.BaseCommand_PING {
-			t.Fatalf("an idle client gets %v, %v", got, err)
+			t.Fatalf("idle client got %v, %v; want PING", got, err)
 		}
 		if got := exchange(t, p, &pulsarpb.CommandPing{}); !strings.HasPrefix(got, "PONG") {
 			t.Error(got)
@@ -46,7 +46,8 @@ func TestBuiltFieldCK01SettingTheDateDropsNobody(t *testing.T) {
 	}
 }
 
-// CK-09: a clock that is ten days behind passes for sane, and tokens are judged by it.
+// A clock that is ten days slow looks plausible, but rejects valid tokens. The log and a metric
+// name the cause.
 func TestBuiltFieldCK09AClockBehindIsNamed(t *testing.T) {
 	t.Parallel()
 	const tenDays = 240 * time.Hour
@@ -64,8 +65,8 @@ func TestBuiltFieldCK09AClockBehindIsNamed(t *testing.T) {
 	if why := b.WaitLog("client refused: authentication failed"); !strings.Contains(why, "is not valid before") {
 		t.Error(why)
 	}
-	if behind := b.Metric("wayside_clock_behind_seconds"); !synchronized() && behind < (tenDays-time.Hour).Seconds() { // else the kernel vouches for it
-		t.Errorf("%v s behind", behind)
+	if behind := b.Metric("wayside_clock_behind_seconds"); !synchronized() && behind < (tenDays-time.Hour).Seconds() { // a synchronized clock is trusted regardless
+		t.Errorf("wayside_clock_behind_seconds = %v, want about ten days", behind)
 	}
 	clock.Set(tenDays)
 	if _, answer := connect(t, b, token); !strings.HasPrefix(answer, "CONNECTED") {
@@ -82,7 +83,8 @@ func awaitTimeSaved(t *testing.T, b *harness.Broker, clock *harness.FakeClock, o
 	harness.Eventually(t, "the broker has checked its clock", func() bool { return b.Metric("wayside_clock_steps_total") > 0 })
 }
 
-// A first start in 1970 serves, says why nothing leaves, and sends with the right times once it has them.
+// A broker that first starts in 1970 accepts messages and reports why it does not forward them.
+// Once the clock is set, it forwards them with corrected times.
 func TestBuiltStartsWithoutAClock(t *testing.T) {
 	t.Parallel()
 	cloud, clock := harness.FindPulsar(t).URL, harness.NewFakeClock(t)
@@ -92,20 +94,21 @@ func TestBuiltStartsWithoutAClock(t *testing.T) {
 	b.TopicRequest(t, "PUT", "timeless", "")
 	b.TopicRequest(t, "POST", "timeless/wayside/messages", `{"payload":"early"}`)
 	published := time.Now()
-	harness.Eventually(t, "status says why", func() bool { return strings.Contains(b.Request(t, "GET", harness.StatusPath, ""), "waiting for time") })
+	harness.Eventually(t, "the reason in the status", func() bool { return strings.Contains(b.Request(t, "GET", harness.StatusPath, ""), "waiting for time") })
 	clock.Set(0)
 	var m pulsar.ConsumerMessage
 	select {
 	case m = <-there.Chan():
 	case <-time.After(harness.Timeout):
-		t.Fatal("nothing arrives")
+		t.Fatal("no message reached the cloud")
 	}
 	if m.EventTime().Sub(published).Abs() > harness.Timeout {
-		t.Errorf("published at %v, it tells %v", published, m.EventTime())
+		t.Errorf("published at %v, got the event time %v", published, m.EventTime())
 	}
 }
 
-// A clock that was ahead and is corrected while the broker is stopped can be vouched for, for good.
+// A clock that was ahead and is corrected while the broker is stopped can be marked as trusted,
+// which persists across restarts.
 func TestBuiltACorrectedClockIsTrusted(t *testing.T) {
 	t.Parallel()
 	const years = 10 * 365 * 24 * time.Hour
@@ -122,10 +125,10 @@ func TestBuiltACorrectedClockIsTrusted(t *testing.T) {
 		harness.Run(t, "status", "--admin", b.AdminURL).Want(t, harness.ExitFailed, "wayside clock trust", harness.Any)
 	}
 	harness.Run(t, "clock", "trust", "--admin", b.AdminURL).Want(t, harness.ExitOK, "believed", "")
-	harness.Eventually(t, "it is in the cloud", func() bool { return b.Metric("wayside_uplink_sent_total") == 1 })
+	harness.Eventually(t, "the message to be forwarded", func() bool { return b.Metric("wayside_uplink_sent_total") == 1 })
 	b.Stop()
 	if b = clock.StartBroker(dir, args...); b.Metric("wayside_clock_trusted") != 1 {
-		t.Error("the next start doubts again")
+		t.Error("the clock is untrusted after a restart")
 	}
 	clock.SetToEpoch()
 	harness.Run(t, "clock", "trust", "--admin", b.AdminURL).Want(t, harness.ExitFailed, "", "clock is before")

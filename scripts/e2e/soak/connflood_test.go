@@ -16,25 +16,25 @@ import (
 )
 
 const (
-	siegeRate  = 500 // hostile connections a second: 10,000 in a measured turn
+	siegeRate  = 500 // hostile connections per second; 10,000 in a measured round
 	siegeHosts = 7
-	// What a siege may cost: the lobbies of four listeners hold 128 + 32 + 64 + 64, each one more
-	// that waits, and the newcomers have some.
+	// The limits during a flood. The four listeners admit 128 + 32 + 64 + 64 unauthenticated
+	// connections, plus one waiting connection each. The legitimate clients need a few more.
 	siegeDescriptors = 320
 	siegeMiB         = 32
 )
 
-// mischief is what a hostile client sends at once, and then each second.
+// An attack is what a hostile client sends on connecting, and then once per second.
 type mischief struct{ first, then []byte }
 
 func mischiefs() []mischief {
 	const longConnect = "\x00\x00\xf0\x04\x00\x00\xf0\x00\x08\x02"
 	return []mischief{
 		{}, // silent
-		{[]byte("\x00\x00\x0f\x04\x00\x00\x0f\x00\x08\x02"), []byte("x")}, // a login, a byte a second
+		{[]byte("\x00\x00\x0f\x04\x00\x00\x0f\x00\x08\x02"), []byte("x")}, // a slow CONNECT
 		{[]byte(longConnect), bytes.Repeat([]byte("x"), 1<<10)},
-		{[]byte("\x7f\xff\xff\xff"), bytes.Repeat([]byte("x"), 1<<10)}, // a frame without end
-		{nil, bytes.Repeat([]byte(wire.PingFrame), 100)},               // frames without end
+		{[]byte("\x7f\xff\xff\xff"), bytes.Repeat([]byte("x"), 1<<10)}, // an endless frame
+		{nil, bytes.Repeat([]byte(wire.PingFrame), 100)},               // endless PINGs
 		{[]byte("\x16\x03\x01\x00\x08garbage!"), nil},
 		{[]byte("\x16\x03\x01\x3f\xff"), []byte("x")},
 		{[]byte("GET / HTTP/1.1\r\nHost: x\r\n\r\n"), nil},
@@ -42,8 +42,8 @@ func mischiefs() []mischief {
 	}
 }
 
-// Hostile connections at all four listeners hold up neither a publisher nor newcomers, cost
-// bounded memory, descriptors and log, and are all closed by the broker.
+// Hostile connections on all four listeners delay neither a publisher nor new clients. Their
+// memory, descriptors and log lines are bounded, and the broker closes them all.
 func TestBuiltConnectionFlood(t *testing.T) {
 	t.Parallel()
 	length, judged := harness.Duration(t, 5*time.Second)
@@ -58,52 +58,52 @@ func TestBuiltConnectionFlood(t *testing.T) {
 		h.besiege(b, []string{b.Addr(), tlsAddr, b.Config.AdminAddr, adminTLSAddr}, int(length.Seconds()*siegeRate))
 		war := harness.PublishP99(t, p, length)
 		waited := newcomers(t, roots, b.AdminURL, "https://"+adminTLSAddr)
-		harness.Eventually(t, "all are gone", func() bool {
+		harness.Eventually(t, "the broker to close all hostile connections", func() bool {
 			return h.spent() && b.Descriptors() <= descriptors+2 && b.Metric("go_goroutines") <= goroutines+2
 		})
 		h.leave()
-		t.Logf("%d connections: p99 %v without, %v with; at most %.1f MiB and %d descriptors more; newcomers served in %v; %d lines of log",
+		t.Logf("%d connections: p99 %v without, %v with; peak %.1f MiB and %d additional descriptors; new clients served in %v; %d log lines",
 			len(h.all), peace, war, h.memory, h.descriptors-descriptors, waited, b.LogLines())
 		if h.memory > siegeMiB || h.descriptors-descriptors > siegeDescriptors || b.LogLines() > 200*(turn+1) {
-			t.Error("that is too much")
+			t.Error("memory, descriptors or log lines exceed their limit")
 		}
 		ratios = append(ratios, float64(war)/float64(peace))
 	}
-	if t.Logf("p99 with by without: %.2f", ratios); judged && harness.Median(ratios) > 2 {
-		t.Error("want 2 at most")
+	if t.Logf("p99 with the flood / without: %.2f", ratios); judged && harness.Median(ratios) > 2 {
+		t.Error("want at most 2")
 	}
 }
 
-// newcomers come by all four listeners, one after the other.
+// publishAsNewClients publishes with one new client per admin URL, and returns the total time.
 func newcomers(t *testing.T, roots string, urls ...string) time.Duration {
 	began := time.Now()
-	for _, url := range urls { // whose lookups lead to the other two
+	for _, url := range urls { // their lookups lead to the two Pulsar listeners
 		o := harness.ClientOptions(url)
 		o.TLSTrustCertsFilePath, o.TLSValidateHostname = roots, true
 		c, err := pulsar.NewClient(o)
 		harness.Must(t, err)
-		harness.Publish(t, harness.NewProducer(t, c, pulsar.ProducerOptions{Topic: "t", SendTimeout: harness.Timeout}), "new here")
+		harness.Publish(t, harness.NewProducer(t, c, pulsar.ProducerOptions{Topic: "t", SendTimeout: harness.Timeout}), "x")
 		c.Close()
 	}
 	return time.Since(began).Round(time.Millisecond)
 }
 
-// horde keeps its connections open, whatever it is told.
+// An attacker keeps its connections open, whatever the broker responds.
 type horde struct {
 	t     *testing.T
-	all   []net.Conn // nil for one that has failed
+	all   []net.Conn // nil once a write has failed
 	spent func() bool
 	leave func()
 
-	memory      float64 // the broker's most
+	memory      float64 // the broker's peak, in MiB
 	descriptors int
 }
 
-// besiege begins to make n connections; spent tells when all are made.
+// start opens n connections to addrs in the background. h.done reports when all have been opened.
 func (h *horde) besiege(b *harness.Broker, doors []string, n int) {
 	var files unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &files); err != nil || files.Cur < uint64(n)+500 {
-		h.t.Fatalf("%d connections want more than %d open files: raise ulimit -Hn", n, files.Cur)
+		h.t.Fatalf("%d connections exceed the limit of %d open files: raise ulimit -Hn", n, files.Cur)
 	}
 	ways := mischiefs()
 	ctx, cancel := context.WithCancel(h.t.Context())
@@ -148,7 +148,7 @@ func (h *horde) send(i int, data []byte) {
 	if h.all[i] == nil || data == nil {
 		return
 	}
-	_ = h.all[i].SetWriteDeadline(time.Now().Add(time.Second)) // the write tells
+	_ = h.all[i].SetWriteDeadline(time.Now().Add(time.Second)) // Write reports a closed connection
 	if _, err := h.all[i].Write(data); err != nil {
 		h.drop(i)
 	}

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/scripts/e2e/harness"
+	"wayside/uplink/api"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
@@ -76,7 +77,7 @@ func TestBuiltDownlinkStaysWithinMemoryLimit(t *testing.T) {
 
 	p := harness.StartBroker(t, t.TempDir(), harness.Set("edge.id=pump-7", "uplink.url="+cloud.URL, "uplink.downlinks=[{from: commands, start: earliest}]")...)
 	peak := p.WatchMemory()
-	var r harness.UplinkStatus
+	var r api.Status
 	for deadline := time.Now().Add(5 * harness.Timeout); len(r.Downlinks) == 0 || r.Downlinks[0].Received < 250_015; {
 		if time.Now().After(deadline) {
 			t.Fatalf("status: %+v", r.Downlinks)

@@ -7,8 +7,8 @@ import (
 	"wayside/scripts/e2e/harness"
 )
 
-// A broker on its defaults that has carried a message and has nothing more to do takes next to
-// nothing, and writes no more than the time, one page in ten minutes.
+// An idle broker with default settings uses almost no memory or CPU. It writes only the current
+// time: one page in ten minutes.
 func TestBuiltIdle(t *testing.T) {
 	t.Parallel()
 	cloud := harness.FindPulsar(t).URL
@@ -23,9 +23,9 @@ func idle(t *testing.T, mostMiB float64, args ...string) {
 	p := harness.StartBroker(t, t.TempDir(), args...)
 	harness.Run(t, "produce", "idle", "-m", "one", "--url", p.URL).Want(t, harness.ExitOK, harness.Any, harness.Any)
 	if len(args) > 0 {
-		harness.Eventually(t, "it is in the cloud", func() bool { return p.Metric("wayside_uplink_sent_total") == 1 })
+		harness.Eventually(t, "the message to be forwarded", func() bool { return p.Metric("wayside_uplink_sent_total") == 1 })
 	}
-	time.Sleep(min(length/2, 5*time.Minute)) // the message is filed, its topic let go
+	time.Sleep(min(length/2, 5*time.Minute)) // lets the broker flush the message and unload its topic
 	busy, written, syncs := p.Metric("process_cpu_seconds_total"), p.ProcValue("io", "write_bytes"), p.Metric("wayside_store_syncs_total")
 	var memory float64
 	for end := time.Now().Add(length); time.Now().Before(end); time.Sleep(time.Second) {
@@ -33,7 +33,7 @@ func idle(t *testing.T, mostMiB float64, args ...string) {
 	}
 	percent := 100 * (p.Metric("process_cpu_seconds_total") - busy) / length.Seconds()
 	pages := (p.ProcValue("io", "write_bytes") - written) / page
-	t.Logf("in %v: at most %.1f MiB of anonymous memory, %.3f %% of a core, %v pages written, %v syncs",
+	t.Logf("in %v: peak anonymous memory %.1f MiB, %.3f%% of a core, %v pages written, %v syncs",
 		length, memory, percent, pages, p.Metric("wayside_store_syncs_total")-syncs)
 	mostPages := float64((length + noteEvery - 1) / noteEvery)
 	if memory > mostMiB || judged && (percent > mostBusy || pages > mostPages) {

@@ -18,9 +18,9 @@ import (
 	"wayside/scripts/e2e/harness"
 )
 
-// A real Prometheus takes the rules of configs/ and scrapes brokers that are well and in trouble:
-// every alert fires for its trouble and not for the one that is well, and every query of the
-// board has an answer.
+// A real Prometheus loads the rules in configs/ and scrapes healthy and faulty brokers. Every alert
+// fires for its fault and not for the healthy broker, and every query of the Grafana dashboard
+// returns data.
 func TestBuiltPrometheus(t *testing.T) {
 	t.Parallel()
 	clock, dir := harness.NewFakeClock(t), t.TempDir()
@@ -54,22 +54,22 @@ func TestBuiltPrometheus(t *testing.T) {
 	tried := 0
 	for instance, alerts := range troubles {
 		for alert := range strings.FieldsSeq(alerts) {
-			if tried++; alert != "CardWearsOut" || odd.Metric("wayside_disk_written_bytes_total") > 0 { // not every file system has a device that counts
+			if tried++; alert != "CardWearsOut" || odd.Metric("wayside_disk_written_bytes_total") > 0 { // not every file system has block device statistics
 				p.awaits(fmt.Sprintf(`ALERTS{alertname="Wayside%s",alertstate="firing",instance=%q}`, alert, instance))
 			}
 		}
 	}
 	if all := strings.Count(shipped(t, "alerts.yaml"), "- alert:"); tried != all {
-		t.Errorf("%d of %d alerts were tried", tried, all)
+		t.Errorf("%d of %d alerts are covered", tried, all)
 	}
-	const volatile = ` unless on (instance) wayside_disk_warnings > 0` // as the folders of tests may be
+	const volatile = ` unless on (instance) wayside_disk_warnings > 0` // temporary directories may be volatile
 	if got := p.query(fmt.Sprintf(`ALERTS{instance=%q}`, well.Config.AdminAddr) + volatile); len(got) > 0 {
-		t.Errorf("all is well, and yet %s", got)
+		t.Errorf("the healthy broker has the alerts %s", got)
 	}
 	p.awaitsBoard()
 }
 
-// pour publishes messages of a size to the topic t.
+// publishN publishes n messages of size bytes to the topic "t".
 func pour(t *testing.T, b *harness.Broker, n, size int) {
 	p := harness.NewProducer(t, b.Client(), pulsar.ProducerOptions{Topic: "t", DisableBatching: true})
 	defer p.Close()
@@ -78,7 +78,7 @@ func pour(t *testing.T, b *harness.Broker, n, size int) {
 	}
 }
 
-// shipped is a file of configs/.
+// readConfig returns the contents of a file in configs/.
 func shipped(t *testing.T, name string) string {
 	text, err := os.ReadFile(filepath.Join("..", "..", "..", "configs", name))
 	harness.Must(t, err)
@@ -90,7 +90,8 @@ type monitor struct {
 	address string
 }
 
-// startPrometheus scrapes the keys of targets. Its alerts do not wait.
+// startPrometheus starts a Prometheus that scrapes the keys of targets. Its alerts fire without
+// their "for" delay.
 func startPrometheus(t *testing.T, targets map[string]string) *monitor {
 	if out, err := exec.Command("promtool", "check", "rules", "../../../configs/alerts.yaml").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
@@ -108,12 +109,12 @@ func startPrometheus(t *testing.T, targets map[string]string) *monitor {
 		"--web.listen-address="+addr)
 	cmd.Dir, cmd.Stderr, cmd.SysProcAttr = dir, t.Output(), &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	harness.Must(t, cmd.Start())
-	t.Cleanup(func() { _ = cmd.Wait() }) // it is killed
+	t.Cleanup(func() { _ = cmd.Wait() }) // the test's context kills it
 	t.Cleanup(http.DefaultClient.CloseIdleConnections)
 	return &monitor{t, addr}
 }
 
-// query has no result while Prometheus starts.
+// query returns the result of a PromQL expression, or nil while Prometheus is starting.
 func (m *monitor) query(expression string) []json.RawMessage {
 	response, err := http.PostForm("http://"+m.address+"/api/v1/query", url.Values{"query": {expression}})
 	if err != nil {

@@ -24,16 +24,16 @@ import (
 
 const (
 	soakTopics = 5
-	soakRate   = 500 // messages a second, of all topics
+	soakRate   = 500 // messages per second, over all topics
 	soakBytes  = 1024
-	// soakRound has each kind of event once. It is long enough for an absent consumer's
-	// backlog to outgrow the journal.
+	// soakRound is the period in which each kind of event occurs once. It is long enough for the
+	// backlog of a disconnected consumer to outgrow the journal.
 	soakRound = 5 * time.Minute
-	soakSteps = 100 // of a round
-	soakSlope = 1.0 // per cent an hour by which anything may grow
+	soakSteps = 100 // per round
+	soakSlope = 1.0 // tolerated growth of any resource, in percent per hour
 )
 
-// soak is a device under steady load, and all that happens to it.
+// soak is a broker under steady load, with the means to disturb it.
 type soak struct {
 	*harness.Broker
 	t           *testing.T
@@ -45,11 +45,11 @@ type soak struct {
 
 	confirmed            atomic.Int64
 	cloud, steady, tardy follower
-	leave                func() // ends tardy's consumer
+	leave                func() // disconnects the slow consumer
 }
 
-// Everything arrives once and in order, in the cloud and at local consumers, and neither memory nor
-// descriptors, goroutines or files grow after the first quarter.
+// Every message reaches the cloud and the local consumers once and in order. Memory, descriptors,
+// goroutines and disk space do not grow after the first quarter of the run.
 func TestBuiltSoak(t *testing.T) {
 	t.Parallel()
 	whole, judged := harness.Duration(t, 30*time.Second)
@@ -63,9 +63,9 @@ func TestBuiltSoak(t *testing.T) {
 	}
 	sent := quiet()
 	for _, f := range []*follower{&s.cloud, &s.steady, &s.tardy} {
-		harness.Eventually(t, f.name+" has all", func() bool { return f.count.Load() == sent })
+		harness.Eventually(t, f.name+" to receive all messages", func() bool { return f.count.Load() == sent })
 	}
-	t.Logf("%d messages, all at both consumers and in the cloud, in order; %v steps of the clock, %d lines of log",
+	t.Logf("%d messages reached both consumers and the cloud in order; %v clock steps, %d log lines",
 		sent, s.Metric("wayside_clock_steps_total"), s.LogLines())
 	if judged {
 		judgeGrowth(t, rounds[len(rounds)/4:])
@@ -94,7 +94,7 @@ func (s *soak) reload(compression string) {
 	harness.Must(s.t, s.Signal(syscall.SIGHUP))
 }
 
-// cut has the link fail in the next way; each comes once before any comes again.
+// cut injects the next link fault. All faults occur once before any repeats.
 func (s *soak) cut() {
 	if len(s.cuts) == 0 {
 		s.cuts = []wiretest.Mode{wiretest.Reset, wiretest.AcceptClose, wiretest.Blackhole, wiretest.HalfOpen,
@@ -112,8 +112,8 @@ func (s *soak) setLink(m wiretest.Mode) {
 	harness.Must(s.t, s.link.SetMode(m))
 }
 
-// events are those of a round, by step. The clock is moved far in every third round only, so
-// that it is believed again between.
+// events returns the events of a round, by step. Only every third round has large clock steps, so
+// that the clock becomes trusted again in between.
 func (s *soak) events(round int) map[int]func() {
 	events := map[int]func(){
 		1:  func() { s.tardy.pause.Store(int64(20 * time.Millisecond)) },
@@ -121,7 +121,7 @@ func (s *soak) events(round int) map[int]func() {
 		10: func() { s.reload("lz4") },
 		15: func() { s.setLink(wiretest.Pass) },
 		20: func() { s.leave() },
-		35: func() { s.reload("no such thing") },
+		35: func() { s.reload("invalid") },
 		40: func() { s.clock.Set(30 * time.Second) },
 		44: func() { s.clock.Set(-20 * time.Second) },
 		52: func() { s.clock.Set(0) },
@@ -137,7 +137,7 @@ func (s *soak) events(round int) map[int]func() {
 	return events
 }
 
-// play lets a round go by.
+// runRound runs one round and returns its resource usage.
 func (s *soak) play(round int, length time.Duration) usage {
 	events, tick := s.events(round), time.NewTicker(length/soakSteps)
 	defer tick.Stop()
@@ -151,11 +151,12 @@ func (s *soak) play(round int, length time.Duration) usage {
 			happen()
 		}
 	}
-	const calm = soakSteps * 85 / 100 // from here on everybody is connected
+	const calm = soakSteps * 85 / 100 // from this step on, all clients are connected
 	return usage{memory, harness.Median(open[calm:]), harness.Median(goroutines[calm:]), files}
 }
 
-// sense publishes numbered messages until quiet is called, which tells how many were confirmed.
+// startPublishing publishes numbered messages until the returned function is called, which returns
+// the number of receipts.
 func (s *soak) sense() (quiet func() int64) {
 	client := s.Client()
 	var producers []pulsar.Producer
@@ -199,16 +200,16 @@ func soakTopicNames() (names []string) {
 	return names
 }
 
-// follower is a subscription of all topics that holds what comes against what was sent.
+// A verifier subscribes to all topics and checks the order of their messages.
 type follower struct {
 	name  string
-	once  bool         // nothing may come again: it never leaves
-	pause atomic.Int64 // ns that it takes for a message
+	once  bool         // duplicates are errors, because this consumer never disconnects
+	pause atomic.Int64 // processing time per message, in nanoseconds
 	count atomic.Int64
 	next  [soakTopics]uint64
 }
 
-// follow consumes, on a connection of its own, until leave is called or the test ends.
+// start consumes on a new connection until the returned function is called or the test ends.
 func (f *follower) follow(t *testing.T, url string) (leave func()) {
 	client := harness.NewClient(t, url)
 	c, err := client.Subscribe(pulsar.ConsumerOptions{Topics: soakTopicNames(), SubscriptionName: f.name})
@@ -242,12 +243,12 @@ func (f *follower) take(n uint64) error {
 		f.next[topic]++
 		f.count.Add(1)
 	case i > f.next[topic] || f.once:
-		return fmt.Errorf("message %d of topic %d came in place of %d", i, topic, f.next[topic])
+		return fmt.Errorf("got message %d of topic %d, want %d", i, topic, f.next[topic])
 	}
 	return nil
 }
 
-// usage is what a round took, in the order of usageNames.
+// usage holds the resource usage of a round, in the order of usageNames.
 type usage [4]float64
 
 func usageNames() [4]string {
@@ -275,11 +276,11 @@ func judgeGrowth(t *testing.T, rounds []usage) {
 		if slope >= soakSlope {
 			say = t.Errorf
 		}
-		say("%s: %.4g to %.4g, %+.2f %% an hour", name, slices.Min(series), slices.Max(series), slope)
+		say("%s: %.4g to %.4g, %+.2f%% per hour", name, slices.Min(series), slices.Max(series), slope)
 	}
 }
 
-// growth is the slope of a series by least squares, in per cent of its mean for each step.
+// growth returns the least-squares slope of a series, in percent of its mean per step.
 func growth(series []float64) float64 {
 	var mean, rise, run float64
 	for i, y := range series {
@@ -295,11 +296,12 @@ func TestSoakNotices(t *testing.T) {
 	}
 	f := follower{once: true}
 	if f.take(0) != nil || f.take(0) == nil || f.take(2*soakTopics) == nil {
-		t.Error("a double or a hole is not noticed")
+		t.Error("a duplicate or a gap was not detected")
 	}
 }
 
-// mebibytesIn is the size of a directory's files, without those that go while it is read.
+// dirSizeMiB returns the total size of the files in dir. It ignores files that are deleted
+// meanwhile.
 func mebibytesIn(dir string) (sum float64) {
 	files, _ := os.ReadDir(dir)
 	for _, f := range files {

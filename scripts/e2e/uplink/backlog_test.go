@@ -21,12 +21,12 @@ import (
 
 const (
 	backlogRoutes = 10
-	backlogBytes  = 1000 // of a message
-	backlogMiB    = 24   // of anonymous memory at most
+	backlogBytes  = 1000 // per message
+	backlogMiB    = 24   // limit of anonymous memory
 )
 
-// Gigabytes wait on ten routes. All go, in memory that does not know how many they are. How soon they
-// begin, and what that costs a local publisher, is told and not judged. scripts/e2e/uplink/run backlog runs it.
+// A backlog of gigabytes on ten routes drains within a fixed amount of memory. The time to resume
+// and the latency of a local publisher are reported, but not asserted.
 func TestOutageBacklog(t *testing.T) {
 	gigabytes, err := strconv.ParseFloat(harness.Env(t, "WAYSIDE_GB"), 64)
 	link := harness.FindPulsar(t).Listeners[0].Proxy(t, wiretest.ProxyOptions{Raw: true})
@@ -41,28 +41,28 @@ func TestOutageBacklog(t *testing.T) {
 	b := harness.StartBroker(t, t.TempDir(), harness.Set("storage.quota=64GiB", "uplink.url=pulsar://"+link.Addr(), "uplink.routes=["+strings.Join(routes, ", ")+"]")...)
 	each := int(gigabytes * 1e9 / backlogBytes / backlogRoutes)
 	watch(t, b, "filling", func() { fillRoutes(t, b, each) })
-	watch(t, b, "beginning", func() { linkReturns(t, b, link) })
+	watch(t, b, "reconnecting", func() { linkReturns(t, b, link) })
 	sensor := harness.NewProducer(t, b.Client(), pulsar.ProducerOptions{Topic: "local", DisableBatching: true})
 	bystander := harness.NewProducer(t, harness.StartBroker(t, t.TempDir()).Client(), pulsar.ProducerOptions{Topic: "local", DisableBatching: true})
 	for _, mbit := range []int{10, 100, 0} {
 		link.SetRate(mbit * 1_000_000 / 8)
-		watch(t, b, fmt.Sprintf("at most %d Mbit/s (0 for no bound)", mbit), func() { besideTheDrain(t, b, sensor, bystander) })
+		watch(t, b, fmt.Sprintf("limited to %d Mbit/s (0 is unlimited)", mbit), func() { besideTheDrain(t, b, sensor, bystander) })
 	}
-	watch(t, b, "the rest", func() {
+	watch(t, b, "remaining backlog", func() {
 		for left := 1.0; left > 0; left = b.MetricSum("pulsar_replication_backlog") {
 			sent := b.MetricSum("wayside_uplink_sent_total")
 			time.Sleep(time.Second)
-			harness.Eventually(t, "it goes on", func() bool {
+			harness.Eventually(t, "progress", func() bool {
 				return b.MetricSum("wayside_uplink_sent_total") > min(sent, float64(each*backlogRoutes-1))
 			})
 		}
 	})
 	if sent := b.MetricSum("wayside_uplink_sent_total"); sent != float64(each*backlogRoutes) {
-		t.Errorf("the cloud has confirmed %v of %d", sent, each*backlogRoutes)
+		t.Errorf("the cloud confirmed %v messages, want %d", sent, each*backlogRoutes)
 	}
 }
 
-// watch looks at the memory while something is done.
+// runPhase calls do, logs its duration and checks the broker's memory meanwhile.
 func watch(t *testing.T, p *harness.Broker, what string, do func()) {
 	ctx, stop := context.WithCancel(t.Context())
 	var watching sync.WaitGroup
@@ -78,14 +78,14 @@ func watch(t *testing.T, p *harness.Broker, what string, do func()) {
 	do()
 	stop()
 	watching.Wait()
-	t.Logf("%s: %v, %.0f messages sent, anonymous memory %.1f MiB, at most %.1f", what,
+	t.Logf("%s: %v, %.0f messages sent, anonymous memory %.1f MiB, peak %.1f", what,
 		time.Since(began).Round(time.Second), p.MetricSum("wayside_uplink_sent_total")-sent, harness.Median(memory), slices.Max(memory))
 	if slices.Max(memory) > backlogMiB {
 		t.Errorf("want at most %d MiB", backlogMiB)
 	}
 }
 
-// fillRoutes publishes to all routes at once, as fast as the broker takes it.
+// fillRoutes publishes to all routes concurrently at full speed.
 func fillRoutes(t *testing.T, b *harness.Broker, each int) {
 	client := b.Client()
 	defer client.Close()
@@ -111,14 +111,15 @@ func fillRoutes(t *testing.T, b *harness.Broker, each int) {
 	all.Wait()
 }
 
-// linkReturns tells how long it takes until the link is found, and from then until all routes have receipts.
+// restoreLink ends the outage. It logs the time until the broker connects, and until all routes
+// have receipts.
 func linkReturns(t *testing.T, b *harness.Broker, link *wiretest.Proxy) {
 	cloud := harness.NewClient(t, harness.FindPulsar(t).URL)
-	harness.Publish(t, harness.NewProducer(t, cloud, pulsar.ProducerOptions{Topic: "other"}), "a cloud's first topic takes seconds")
+	harness.Publish(t, harness.NewProducer(t, cloud, pulsar.ProducerOptions{Topic: "other"}), "warm-up: Pulsar's first topic takes seconds")
 	cloud.Close()
 	harness.Must(t, link.SetMode(wiretest.Pass))
 	back := time.Now()
-	if os.Getenv("WAYSIDE_NETNS") != "" { // as a modem does that has dialled
+	if os.Getenv("WAYSIDE_NETNS") != "" { // add a default route, as a modem does when it connects
 		if out, err := exec.Command("ip", "route", "add", "default", "dev", "lo").CombinedOutput(); err != nil {
 			t.Fatalf("ip: %v: %s", err, out)
 		}
@@ -126,20 +127,21 @@ func linkReturns(t *testing.T, b *harness.Broker, link *wiretest.Proxy) {
 	harness.Eventually(t, "a connection", func() bool { return link.Counts(wiretest.Pass).Accepted > 0 })
 	found := time.Now()
 	harness.Eventually(t, "receipts on all routes", func() bool { return slices.Min(b.Series("wayside_uplink_sent_total")) > 0 })
-	t.Logf("the link is found after %v, and %v later all routes have receipts", found.Sub(back).Round(time.Millisecond), time.Since(found).Round(time.Millisecond))
+	t.Logf("connected after %v; all routes had receipts %v later", found.Sub(back).Round(time.Millisecond), time.Since(found).Round(time.Millisecond))
 }
 
-// besideTheDrain holds a publisher's times in the drain against those in a pause of it, in turns. Those of a publisher
-// to another broker, which has no uplink, tell how much of that comes from sharing cores and disk with the drain and the cloud.
+// compareLatency compares publish latency with the uplink paused and draining, in alternation. The
+// control producer publishes to another broker without an uplink, which shows how much of the
+// difference comes from sharing the CPU and the disk.
 func besideTheDrain(t *testing.T, b *harness.Broker, sensor, bystander pulsar.Producer) {
 	const turns, length = 10, 4 * time.Second
-	var without, with [2][]float64 // of all turns: a single one has too few for a hundredth
+	var without, with [2][]float64 // over all rounds, because one has too few samples for a p99
 	measure := func(verb string, ms *[2][]float64) {
 		harness.Run(t, "uplink", verb, "--admin", b.AdminURL).Want(t, harness.ExitOK, harness.Any, harness.Any)
-		harness.PublishP99(t, sensor, length/8) // what is on the way arrives
+		harness.PublishP99(t, sensor, length/8) // lets the messages in flight complete
 		for end := time.Now().Add(length); time.Now().Before(end); {
 			for i, p := range []pulsar.Producer{sensor, bystander} {
-				time.Sleep(4 * time.Millisecond) // the pace of a sensor: nothing is waited for
+				time.Sleep(4 * time.Millisecond) // a sensor's publish interval
 				began := time.Now()
 				harness.Publish(t, p, "21.5")
 				ms[i] = append(ms[i], time.Since(began).Seconds()*1000)
@@ -151,13 +153,13 @@ func besideTheDrain(t *testing.T, b *harness.Broker, sensor, bystander pulsar.Pr
 		measure("resume", &with)
 	}
 	if b.MetricSum("pulsar_replication_backlog") == 0 {
-		t.Log("the backlog has not lasted for this")
+		t.Log("the backlog ran out during this measurement")
 		return
 	}
 	p99 := func(ms []float64) float64 { return slices.Sorted(slices.Values(ms))[len(ms)*99/100] }
-	for i, where := range []string{"here", "to a broker beside"} {
+	for i, where := range []string{"here", "to the control broker"} {
 		paused, draining := p99(without[i]), p99(with[i])
-		t.Logf("p99 of %d publishes %s: %.2f ms in a pause, %.2f ms in the drain, %.2fx; medians %.2f and %.2f", len(with[i]), where,
+		t.Logf("p99 of %d publishes %s: %.2f ms paused, %.2f ms draining, %.2fx; medians %.2f and %.2f", len(with[i]), where,
 			paused, draining, draining/paused, harness.Median(without[i]), harness.Median(with[i]))
 	}
 }

@@ -18,28 +18,28 @@ import (
 	"wayside/wire/wiretest"
 )
 
-// site is a device: the program as it is shipped, with all its own times, a sensor that never
-// stops, and a way of its own to the cloud.
+// A device is a broker with default timeouts, a sensor that publishes continuously, and a proxy to
+// the cloud.
 type site struct {
 	t      *testing.T
 	name   string
-	cloud  string // URL around the proxy
+	cloud  string // direct URL, which bypasses the proxy
 	proxy  *wiretest.Proxy
 	rng    *rand.Rand
 	config harness.Config
 	broker *harness.Process
-	quiet  chan struct{} // closed when the sensor shall stop
-	sent   chan int      // how many it has sent, once all have receipts
+	quiet  chan struct{} // closed to stop the sensor
+	sent   chan int      // receives the number of published messages once all have receipts
 
 	mu      sync.Mutex
-	wanted  func(sequence uint64) bool // guarded by mu
-	arrived chan time.Time             // when a wanted receipt came
+	wanted  func(sequence uint64) bool // selects the receipt to wait for; guarded by mu
+	arrived chan time.Time             // receives the time of that receipt
 }
 
-// topic is that of a site, here and in the cloud.
+// deviceTopic is the local topic. The cloud topic is named after the device.
 const siteTopic = "in"
 
-// sites makes one for each of them.
+// newDevices returns one device per proxy listener of Pulsar.
 func sites(t *testing.T) []*site {
 	cloud := harness.FindPulsar(t)
 	all, stamp := make([]*site, len(cloud.Listeners)), time.Now().UnixMilli()
@@ -60,8 +60,8 @@ func (s *site) setRoute(options string) {
 		fmt.Sprintf(`uplink.routes=[{from: %s, to: "{edge}", %s}]`, siteTopic, options))
 }
 
-// begin starts everything that belongs to a site. The cloud throws away what nobody wants, so
-// somebody does.
+// start starts the broker and the sensor. It first subscribes to the cloud topic, because Pulsar
+// retains no messages without a subscription.
 func (s *site) begin(ctx context.Context, pause time.Duration) error {
 	c, err := quietClient(s.cloud, 30*time.Second)
 	if err != nil {
@@ -87,14 +87,15 @@ func (s *site) revive() (err error) {
 	return err
 }
 
-// quietClient returns a client that notices a dead connection within seconds.
+// newClient returns a client that notices a dead connection within seconds.
 func quietClient(url string, operationTimeout time.Duration) (pulsar.Client, error) {
 	o := harness.ClientOptions(url)
 	o.ConnectionTimeout, o.KeepAliveInterval, o.OperationTimeout = 2*time.Second, 2*time.Second, operationTimeout
 	return pulsar.NewClient(o)
 }
 
-// publish sends some ten numbered messages after each pause, until it shall be quiet.
+// publish sends bursts of about ten numbered messages, separated by about pause, until stopSensor
+// is called.
 func (s *site) publish(ctx context.Context, pause time.Duration) {
 	c, err := quietClient("pulsar://"+s.config.Addr, 5*time.Second)
 	if err != nil {
@@ -136,7 +137,7 @@ func (s *site) publish(ctx context.Context, pause time.Duration) {
 	}
 }
 
-// watch sees each frame that has passed the proxy.
+// watch inspects each frame that the proxy has forwarded.
 func (s *site) watch(_ wiretest.Direction, frame []byte) {
 	f, err := wire.SplitFrame(frame)
 	if err != nil || f.Type != pulsarpb.BaseCommand_SEND_RECEIPT {
@@ -156,7 +157,7 @@ func (s *site) watch(_ wiretest.Direction, frame []byte) {
 
 func anyReceipt(uint64) bool { return true }
 
-// resumes says how long it takes until a receipt passes that is wanted.
+// awaitReceipt returns the time until the proxy forwards a receipt that wanted accepts.
 func (s *site) resumes(wanted func(sequence uint64) bool, most time.Duration) (time.Duration, error) {
 	begin := time.Now()
 	s.mu.Lock()
@@ -170,7 +171,7 @@ func (s *site) resumes(wanted func(sequence uint64) bool, most time.Duration) (t
 	}
 }
 
-// compare ends a site and holds the cloud against what its sensor has sent.
+// compare stops the device and compares the cloud topic with the published messages.
 func (s *site) compare(ctx context.Context) (tally, error) {
 	n, err := s.stopSensor(ctx)
 	if err != nil {
@@ -186,7 +187,7 @@ func (s *site) stopSensor(ctx context.Context) (int, error) {
 	case n := <-s.sent:
 		return n, nil
 	case <-ctx.Done():
-		return 0, fmt.Errorf("%s: the sensor has no receipts: %w", s.name, ctx.Err())
+		return 0, fmt.Errorf("%s: the sensor is missing receipts: %w", s.name, ctx.Err())
 	}
 }
 

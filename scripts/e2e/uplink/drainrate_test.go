@@ -14,18 +14,18 @@ import (
 	"wayside/wire/wiretest"
 )
 
-// drainShape is how messages of 1 KiB go to the cloud.
+// A drainCase describes how 1 KiB messages are sent to the cloud.
 type drainShape struct {
 	name     string
-	batch    int // messages, 1 for single sends
-	pending  int // messages that the bare client has on the way
+	batch    int // messages per batch; 1 disables batching
+	pending  int // messages that the direct client has in flight
 	zstd     bool
-	entry    int      // messages that were published together
-	settings []string // by which the program sends so
+	entry    int      // messages per local entry
+	settings []string // make the uplink send in the same way
 }
 
-// TestDrainRateBesideTheClient holds what the program drains against what the bare official client sends in the same shape.
-// It judges nothing. scripts/e2e/uplink/run rate runs it.
+// This benchmark compares the uplink's drain rate with the official client publishing directly to
+// Pulsar in the same way. It asserts nothing.
 func TestDrainRateBesideTheClient(t *testing.T) {
 	server, turns := harness.FindPulsar(t), 6
 	if n, err := strconv.Atoi(os.Getenv("WAYSIDE_REPS")); err == nil {
@@ -48,9 +48,10 @@ func TestDrainRateBesideTheClient(t *testing.T) {
 	}
 }
 
-// inTurns lets the two take turns, so that whatever else the machine does meets both. Each comes as often as the other
-// behind the filling of the store: on a virtual machine that leaves the cloud with memory which has to be fetched from the host.
-// A turn lasts for several seconds: in its first the program's heap grows anew, which a long drain has but once.
+// measure alternates between the uplink and the direct client, so that background load affects
+// both. Each runs first after the store is filled equally often, because on a virtual machine
+// filling it slows Pulsar's next memory accesses. A round lasts several seconds, so that the
+// initial growth of the broker's heap is negligible.
 func (s drainShape) inTurns(t *testing.T, server *harness.Pulsar, turns int) {
 	harness.Must(t, server.Reset()) // each shape leaves gigabytes behind
 	n, compression, bare := 900_000, "none", s.producer("bare-"+s.name, s.batch)
@@ -63,12 +64,12 @@ func (s drainShape) inTurns(t *testing.T, server *harness.Pulsar, turns int) {
 	b := harness.StartBroker(t, t.TempDir(), harness.Set(append(s.settings, "storage.quota=4GiB", "uplink.url="+server.URL,
 		fmt.Sprintf("uplink.routes=[{from: in, to: drained-%s, provenance: none, compression: %s}]", s.name, compression))...)...)
 	cloud, here := harness.NewClient(t, server.URL), b.Client()
-	for _, topic := range []string{bare.Topic, "drained-" + s.name} { // the cloud has as much to keep of both
+	for _, topic := range []string{bare.Topic, "drained-" + s.name} { // Pulsar retains both alike
 		harness.NewConsumer(t, cloud, topic, "held").Close()
 	}
-	s.send(t, cloud, s.producer("warm-"+s.name, s.batch), n) // Java gets faster for a while
+	s.send(t, cloud, s.producer("warm-"+s.name, s.batch), n) // warms up the JVM
 	var ratios []float64
-	var theirs, ours float64 // seconds for a message, of all turns
+	var theirs, ours float64 // seconds per message, summed over the rounds
 	for turn := range turns {
 		harness.Run(t, "uplink", "pause", "--admin", b.AdminURL).Want(t, harness.ExitOK, harness.Any, harness.Any)
 		s.send(t, here, s.producer("in", s.entry), n)
@@ -83,11 +84,11 @@ func (s drainShape) inTurns(t *testing.T, server *harness.Pulsar, turns int) {
 		ratios, theirs, ours = append(ratios, took[0]/took[1]), theirs+took[0], ours+took[1]
 	}
 	slices.Sort(ratios)
-	t.Logf("%-16s %6.0f msg/s beside %6.0f: %.2f over %d turns, median %.2f (%.2f to %.2f); anonymous memory %.0f MiB at the end", s.name,
+	t.Logf("%-16s %6.0f msg/s, direct client %6.0f: %.2f over %d rounds, median %.2f (%.2f to %.2f); anonymous memory %.0f MiB at the end", s.name,
 		float64(turns)/ours, float64(turns)/theirs, theirs/ours, turns, (ratios[turns/2-1]+ratios[turns/2])/2, ratios[0], ratios[turns-1], b.MemoryMiB())
 }
 
-// producer is one that makes batches of so many.
+// producer returns the options of a producer with the given batch size.
 func (s drainShape) producer(topic string, batch int) pulsar.ProducerOptions {
 	return pulsar.ProducerOptions{
 		Topic: topic, MaxPendingMessages: s.pending, SendTimeout: -1, DisableBatching: batch == 1,
@@ -95,11 +96,11 @@ func (s drainShape) producer(topic string, batch int) pulsar.ProducerOptions {
 	}
 }
 
-// send returns the seconds that one of n messages took, behind the first tenth.
+// send publishes n messages and returns the seconds per message, excluding the first tenth.
 func (s drainShape) send(t *testing.T, c pulsar.Client, o pulsar.ProducerOptions, n int) float64 {
 	p, payloads, keys := harness.NewProducer(t, c, o), wiretest.Readings(), []string{""}
 	defer p.Close()
-	if s.batch == 1 { // messages of different ordering keys share no batch, so that the uplink sends a backlog singly
+	if s.batch == 1 { // the uplink does not batch messages with different ordering keys
 		keys = []string{"a", "b"}
 	}
 	var began time.Time
@@ -108,7 +109,7 @@ func (s drainShape) send(t *testing.T, c pulsar.Client, o pulsar.ProducerOptions
 		if err != nil {
 			t.Error(err)
 		}
-		switch got++; got { // receipts come one after the other
+		switch got++; got { // callbacks are sequential
 		case n / 10:
 			began = time.Now()
 		case n:
@@ -123,12 +124,13 @@ func (s drainShape) send(t *testing.T, c pulsar.Client, o pulsar.ProducerOptions
 	return time.Since(began).Seconds() / float64(n-n/10)
 }
 
-// timeDrain resumes the uplink and returns the same of the n messages that wait behind so many that have gone.
+// timeDrain resumes the uplink and returns the seconds per message of a backlog of n, excluding the
+// first tenth. earlier is the number of messages sent before.
 func timeDrain(t *testing.T, b *harness.Broker, gone, n int) float64 {
 	harness.Run(t, "uplink", "resume", "--admin", b.AdminURL).Want(t, harness.ExitOK, harness.Any, harness.Any)
 	var began, ended time.Time
 	var first, last float64
-	tick := time.NewTicker(200 * time.Millisecond) // seldom: the bare client has nobody looking on
+	tick := time.NewTicker(200 * time.Millisecond) // rarely, because scraping slows the broker
 	defer tick.Stop()
 	for late := time.Now().Add(2 * time.Minute); (<-tick.C).Before(late); {
 		sent := b.MetricSum("wayside_uplink_sent_total") - float64(gone)
@@ -144,6 +146,6 @@ func timeDrain(t *testing.T, b *harness.Broker, gone, n int) float64 {
 			ended, last = time.Now(), sent
 		}
 	}
-	t.Fatal("the drain does not end")
+	t.Fatal("timed out waiting for the drain")
 	return 0
 }

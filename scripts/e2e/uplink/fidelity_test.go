@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/scripts/e2e/harness"
+	"wayside/uplink/api"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
@@ -40,7 +41,7 @@ type storedMessage struct {
 	header    *pulsarpb.MessageMetadata // of its entry
 }
 
-// createTopic makes a topic with a subscription that retains its messages.
+// createTopic creates a topic with a subscription that retains its messages.
 func createTopic(t *testing.T, e harness.Endpoint, topic string, partitions int) {
 	if partitions == 0 {
 		e.TopicRequest(t, http.MethodPut, topic, "")
@@ -193,7 +194,7 @@ type matrixCase struct {
 	messages              int
 }
 
-// matrixCases returns all cases. The short form takes turns with the partition counts instead of
+// matrixCases returns all cases. The short form rotates through the partition counts instead of
 // combining each with everything else.
 func matrixCases() (cases []*matrixCase) {
 	run, turn := time.Now().UnixNano(), 0
@@ -277,7 +278,7 @@ func TestCloudFidelityMatrix(t *testing.T) {
 			}
 		})
 	}
-	var r harness.UplinkStatus
+	var r api.Status
 	harness.Eventually(t, "an empty backlog", func() bool {
 		r = b.UplinkStatus()
 		return r.Backlog == 0 && r.Uncounted == 0

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"wayside/scripts/e2e/harness"
+	"wayside/uplink/api"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
@@ -68,7 +69,8 @@ func TestCloudRefusalsLoseNothing(t *testing.T) {
 	}
 }
 
-// refuseOne has one of the next sends refused in a random way, and may add a cut or a kill.
+// refuseOne makes the proxy refuse one of the next sends with a random error, and may add a cut or
+// a kill.
 func (s *site) refuseOne(ctx context.Context) error {
 	codes := slices.Sorted(maps.Keys(pulsarpb.ServerError_name))
 	r := &wiretest.Refusal{
@@ -86,7 +88,7 @@ func (s *site) refuseOne(ctx context.Context) error {
 	select {
 	case <-refused:
 	case <-ctx.Done():
-		return fmt.Errorf("%s: no send came: %w", s.name, ctx.Err())
+		return fmt.Errorf("%s: no send arrived: %w", s.name, ctx.Err())
 	}
 	time.Sleep(time.Duration(s.rng.IntN(300)) * time.Millisecond)
 	kill := s.rng.IntN(3) == 0
@@ -104,12 +106,12 @@ func (s *site) refuseOne(ctx context.Context) error {
 
 // drainAndCompare stops the sensor, waits for an empty backlog, and compares the cloud topic with
 // what was published.
-func (s *site) drainAndCompare(ctx context.Context) (tally, harness.TopicStatus, error) {
+func (s *site) drainAndCompare(ctx context.Context) (tally, api.TopicStatus, error) {
 	n, err := s.stopSensor(ctx)
 	if err != nil {
-		return tally{}, harness.TopicStatus{}, err
+		return tally{}, api.TopicStatus{}, err
 	}
-	var counted harness.TopicStatus
+	var counted api.TopicStatus
 	err = harness.Retry(ctx, func() error {
 		u, err := s.broker.FetchUplinkStatus()
 		if err != nil {

@@ -16,10 +16,10 @@ import (
 	"wayside/wire/wiretest"
 )
 
-// storm is how much a run of TestCloudStorm does, with all sites together.
+// faultCounts sizes a run of TestCloudLinkFaultsAndKills, over all devices.
 type storm struct {
 	kills, restarts int
-	shown, silent   int // cuts of each way that TCP shows, and of each that it does not
+	shown, silent   int // repetitions of each fault that TCP reports, and of each that it does not
 	limit           time.Duration
 }
 
@@ -27,21 +27,21 @@ func stormOf() storm {
 	if harness.Full() {
 		return storm{kills: 500, restarts: 55, shown: 200, silent: 25, limit: time.Hour}
 	}
-	return storm{kills: 12, shown: 1, silent: 1, limit: 3 * time.Minute} // TestCloud restarts Pulsar
+	return storm{kills: 12, shown: 1, silent: 1, limit: 3 * time.Minute} // the tests in uplink/ restart Pulsar in the short form
 }
 
-// How soon messages have to arrive again when a link works again: after a fault that TCP shows, and
-// after one that only silence tells.
+// The deadlines for forwarding to resume once the link works again: after a fault that TCP reports,
+// and after one that only a timeout detects.
 const (
 	afterShown  = 10 * time.Second
 	afterSilent = 30 * time.Second
 )
 
-// failure is a way in which a link fails.
+// A linkFault is one way in which a link fails.
 type failure struct {
 	name   string
 	silent bool
-	happen func(*site) (time.Duration, error) // says how long it took to resume
+	happen func(*site) (time.Duration, error) // returns the time to resume
 }
 
 func failures() []failure {
@@ -60,7 +60,7 @@ func failures() []failure {
 	}
 }
 
-// cut has the link fail for up to three seconds.
+// cut puts the link into a failure mode for up to three seconds.
 func (s *site) cut(m wiretest.Mode, reset bool) (time.Duration, error) {
 	if err := s.proxy.SetMode(m); err != nil {
 		return 0, err
@@ -75,7 +75,7 @@ func (s *site) cut(m wiretest.Mode, reset bool) (time.Duration, error) {
 	return s.resumes(anyReceipt, 2*time.Minute)
 }
 
-// slow lets a few KiB a second through.
+// slow limits the link to a few KiB per second for a while.
 func (s *site) slow() (time.Duration, error) {
 	s.proxy.SetRate(2<<10 + s.rng.IntN(20<<10))
 	time.Sleep(time.Duration(1000+s.rng.IntN(4000)) * time.Millisecond)
@@ -83,8 +83,8 @@ func (s *site) slow() (time.Duration, error) {
 	return s.resumes(anyReceipt, 2*time.Minute)
 }
 
-// lose swallows one frame of a kind. The first of its kind that is not asked for all the time
-// comes with a new connection.
+// lose drops one frame of the given type. Types other than receipts occur only on a new connection,
+// so it forces one.
 func (s *site) lose(kind pulsarpb.BaseCommand_Type) (time.Duration, error) {
 	lost, wanted := make(chan struct{}, 1), anyReceipt
 	connections := s.proxy.Counts(wiretest.Pass).Accepted
@@ -100,7 +100,7 @@ func (s *site) lose(kind pulsarpb.BaseCommand_Type) (time.Duration, error) {
 	}
 	for end := time.Now().Add(2 * time.Minute); len(lost) == 0; time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {
-			return 0, fmt.Errorf("%s: no %v came", s.name, kind)
+			return 0, fmt.Errorf("%s: no %v arrived", s.name, kind)
 		}
 	}
 	s.proxy.Swallow(nil)
@@ -110,8 +110,8 @@ func (s *site) lose(kind pulsarpb.BaseCommand_Type) (time.Duration, error) {
 	return s.resumes(wanted, 2*time.Minute)
 }
 
-// The program as it is shipped brings everything to the cloud once and in order, whatever is killed
-// and however the link fails, and goes on soon.
+// Every message reaches the cloud once and in order through kills and link faults, and forwarding
+// resumes promptly.
 func TestCloudStorm(t *testing.T) {
 	cloud, e := harness.FindPulsar(t), stormOf()
 	t.Run("cuts", func(t *testing.T) {
@@ -136,7 +136,7 @@ func TestCloudStorm(t *testing.T) {
 	})
 	t.Run("kills", func(t *testing.T) {
 		weather(t, e.limit, 50*time.Millisecond, e.kills, func(s *site, _ int) error {
-			s.proxy.SetRate(20 << 10) // less than comes: there is always a backlog
+			s.proxy.SetRate(20 << 10) // below the publish rate, so there is always a backlog
 			time.Sleep(time.Duration(s.rng.IntN(3000)) * time.Millisecond)
 			s.broker.Kill()
 			return s.revive()
@@ -144,7 +144,7 @@ func TestCloudStorm(t *testing.T) {
 	})
 	t.Run("restarts", func(t *testing.T) {
 		if e.restarts == 0 {
-			t.Skip("a full run has them")
+			t.Skip("runs with WAYSIDE_RUN=full")
 		}
 		delays := delays{t: t, all: map[string][]time.Duration{}}
 		all := begin(t, e.limit, 100*time.Millisecond)
@@ -167,7 +167,7 @@ func TestCloudStorm(t *testing.T) {
 				})
 			}
 			if resumed.Wait(); stuck.Load() {
-				t.Fatalf("behind restart %d; the cloud's log tells whether it can still open its ledgers", i+1)
+				t.Fatalf("stuck after restart %d; check in Pulsar's log whether it can still open its ledgers", i+1)
 			}
 		}
 		all.judge()
@@ -175,8 +175,8 @@ func TestCloudStorm(t *testing.T) {
 	})
 }
 
-// weather has n events come to the sites, each to the next one that is free, in an order drawn
-// from the seed, and looks at the end what the cloud has.
+// injectFaults runs n events in a random order, each on the next idle device, and then verifies the
+// cloud's topics.
 func weather(t *testing.T, limit, pause time.Duration, n int, event func(*site, int) error) {
 	all := begin(t, limit, pause)
 	order := make(chan int, n)
@@ -239,7 +239,7 @@ func (f *fleet) judge() {
 	f.t.Logf("%v", &sum)
 }
 
-// delays are how long it took to resume, by what had happened.
+// resumeTimes collects the times to resume, by fault.
 type delays struct {
 	t   *testing.T
 	mu  sync.Mutex

@@ -17,8 +17,9 @@ import (
 	"wayside/scripts/e2e/harness"
 )
 
-// A cloud that cannot be had, for whichever reason, is tried seldom however many topics wait. Nothing
-// grows, and status says why. No time is scaled: scripts/e2e/uplink/run refusals runs it, for an hour.
+// Whatever makes the cloud unreachable, the broker retries rarely regardless of the number of
+// topics, leaks nothing, and reports the cause. The test uses the default backoff and runs for an
+// hour.
 func TestOutageRefusals(t *testing.T) {
 	cloud, secure := harness.FindPulsar(t).URL, harness.Env(t, "WAYSIDE_PULSAR_TLS")
 	resolver, roots, token := knowNoNames(t), harness.CertificateFile(t), harness.TempFile(t, []byte("no.such.token"))
@@ -35,10 +36,10 @@ func TestOutageRefusals(t *testing.T) {
 	}
 }
 
-// refusedFor is one reason.
+// An outage is one reason for the cloud to be unreachable.
 type refusedFor struct {
-	word     string // that status has for it
-	connects int    // of an attempt: a name is asked for in two families
+	word     string // expected in the status
+	connects int    // connect calls per attempt; a name lookup queries two address families
 	args     []string
 }
 
@@ -60,19 +61,19 @@ func (r refusedFor) endure(t *testing.T, resolver string) {
 	time.Sleep(whole - 2*first)
 	late, lines := held(t, b, first), b.LogLines()
 	status := b.UplinkStatus()
-	t.Logf("%d attempts in %v, %d in %v; %d lines of log; at first %+v, at last %+v; %+v",
+	t.Logf("%d attempts in %v, %d in %v; %d log lines; at first %+v, at last %+v; %+v",
 		attempts, first, connects()/r.connects, whole, lines, early, late, status.State+": "+status.Reason)
 	if attempts == 0 || attempts > mostAttempts || lines > mostLines || late.descriptors > early.descriptors || late.goroutines > early.goroutines {
-		t.Errorf("want 1 to %d attempts, at most %d lines, and nothing to grow", mostAttempts, mostLines)
+		t.Errorf("want 1 to %d attempts, at most %d log lines, and no growth", mostAttempts, mostLines)
 	}
 	if !strings.Contains(status.Reason, r.word) {
-		t.Errorf("status does not say %q", r.word)
+		t.Errorf("the status does not mention %q", r.word)
 	}
 }
 
 type holdings struct{ descriptors, goroutines float64 }
 
-// held is what the process has for most of some time.
+// sampleResources returns the broker's median descriptor and goroutine counts over a period.
 func held(t *testing.T, p *harness.Broker, length time.Duration) holdings {
 	var descriptors, goroutines []float64
 	for end := time.Now().Add(length); time.Now().Before(end); time.Sleep(length / 30) {
@@ -86,8 +87,8 @@ func traceConnects(t *testing.T, p *harness.Broker) (count func() int) {
 	file := filepath.Join(t.TempDir(), "trace")
 	tracer := exec.CommandContext(t.Context(), "strace", "-f", "-e", "trace=connect", "-e", "signal=none", "-o", file, "-p", strconv.Itoa(p.PID))
 	harness.Must(t, tracer.Start())
-	t.Cleanup(func() { _ = tracer.Wait() }) // it is killed
-	harness.Eventually(t, "it is traced", func() bool { return p.ProcValue("status", "TracerPid") != 0 })
+	t.Cleanup(func() { _ = tracer.Wait() }) // the test's context kills it
+	harness.Eventually(t, "strace to attach", func() bool { return p.ProcValue("status", "TracerPid") != 0 })
 	return func() int {
 		text, err := os.ReadFile(file)
 		harness.Must(t, err)
@@ -95,7 +96,8 @@ func traceConnects(t *testing.T, p *harness.Broker) (count func() int) {
 	}
 }
 
-// knowNoNames serves DNS on loopback, where no name exists, and returns a resolv.conf for that.
+// startEmptyDNS starts a DNS server on loopback that answers NXDOMAIN, and returns a resolv.conf
+// that uses it.
 func knowNoNames(t *testing.T) string {
 	const address, answer, noSuchName = "127.0.53.53", 0x80, 0x83 // flags of RFC 1035, 4.1.1
 	server, err := net.ListenPacket("udp", address+":53")
@@ -108,7 +110,7 @@ func knowNoNames(t *testing.T) string {
 				return
 			}
 			packet[2], packet[3] = packet[2]|answer, noSuchName
-			_, _ = server.WriteTo(packet[:n], from) // who has no answer asks again
+			_, _ = server.WriteTo(packet[:n], from) // the resolver retries
 		}
 	})
 	t.Cleanup(func() { server.Close(); running.Wait() })

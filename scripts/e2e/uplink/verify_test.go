@@ -14,11 +14,11 @@ import (
 	"wayside/scripts/e2e/harness"
 )
 
-// tally is the outcome of a comparison.
+// tally is the result of comparing a topic with the published messages.
 type tally struct {
 	arrived, lost, doubled, disordered, changed int
-	lines                                       int    // partitions and lanes
-	first                                       string // of what is wrong
+	lines                                       int    // combinations of partition and lane
+	first                                       string // describes the first problem
 }
 
 func (t *tally) wrong(format string, args ...any) {
@@ -42,13 +42,13 @@ func (t *tally) add(o tally) {
 func (t *tally) clean() bool { return t.lost+t.doubled+t.disordered+t.changed == 0 }
 
 func (t *tally) String() string {
-	return fmt.Sprintf("%d arrived by %d lines, %d lost, %d doubled, %d out of order, %d changed %s",
+	return fmt.Sprintf("%d arrived in %d streams, %d lost, %d duplicated, %d out of order, %d changed %s",
 		t.arrived, t.lines, t.lost, t.doubled, t.disordered, t.changed, t.first)
 }
 
-// compare reads a topic from its beginning, waiting for the last of count numbered
-// messages, and compares each with what was published under name. Where the uplink has
-// added properties they are left out.
+// compare reads a topic from the start until the last of count numbered messages, and compares each
+// with the message published on the local topic name. It ignores the properties that the uplink
+// adds.
 func compare(ctx context.Context, c pulsar.Client, topic, name string, count int) (tally, error) {
 	var t tally
 	var r pulsar.Reader
@@ -62,18 +62,18 @@ func compare(ctx context.Context, c pulsar.Client, topic, name string, count int
 	defer r.Close()
 	seen := make([]int, count)
 	last, distinct := -1, 0
-	lines := map[string]int{} // the last of each partition and lane
+	lines := map[string]int{} // the highest number in each stream
 	for distinct < count && (last < count-1 || len(lines) > 1) || r.HasNext() {
 		wait, cancel := context.WithTimeout(ctx, time.Minute)
 		m, err := r.Next(wait)
 		cancel()
 		if err != nil {
-			t.wrong("%s: nothing behind %d: %v", topic, last, err)
+			t.wrong("%s: no message after %d: %v", topic, last, err)
 			break
 		}
 		i := -1
 		if _, err := fmt.Sscan(m.Properties()["n"], &i); err != nil || i < 0 || i >= count {
-			return t, fmt.Errorf("%s: a message of no number: %v", topic, m.Properties())
+			return t, fmt.Errorf("%s: message without a valid number: %v", topic, m.Properties())
 		}
 		t.arrived++
 		if seen[i]++; seen[i] == 1 {
@@ -82,7 +82,7 @@ func compare(ctx context.Context, c pulsar.Client, topic, name string, count int
 		line := fmt.Sprint(m.ID().PartitionIdx(), " ", m.Properties()["wayside.lane"])
 		if before, ok := lines[line]; seen[i] == 1 && ok && i <= before {
 			t.disordered++
-			t.wrong("%s: %d behind %d", topic, i, before)
+			t.wrong("%s: %d arrived after %d", topic, i, before)
 		}
 		lines[line] = max(lines[line], i)
 		last = max(last, i)
@@ -99,7 +99,7 @@ func compare(ctx context.Context, c pulsar.Client, topic, name string, count int
 			t.wrong("%s: %d is lost", topic, i)
 		case n > 1:
 			t.doubled += n - 1
-			t.wrong("%s: %d is there %d times", topic, i, n)
+			t.wrong("%s: %d occurs %d times", topic, i, n)
 		}
 	}
 	return t, nil
@@ -113,18 +113,18 @@ func differs(got pulsar.Message, want *pulsar.ProducerMessage) error {
 	case !bytes.Equal(got.Payload(), want.Payload):
 		return fmt.Errorf("payload %.40q", got.Payload())
 	case got.Key() != want.Key:
-		return fmt.Errorf("key %q instead of %q", got.Key(), want.Key)
+		return fmt.Errorf("key %q, want %q", got.Key(), want.Key)
 	case got.OrderingKey() != want.OrderingKey:
-		return fmt.Errorf("ordering key %q instead of %q", got.OrderingKey(), want.OrderingKey)
+		return fmt.Errorf("ordering key %q, want %q", got.OrderingKey(), want.OrderingKey)
 	case !maps.Equal(properties, want.Properties):
-		return fmt.Errorf("properties %v instead of %v", properties, want.Properties)
+		return fmt.Errorf("properties %v, want %v", properties, want.Properties)
 	case !want.EventTime.IsZero() && !got.EventTime().Equal(want.EventTime):
-		return fmt.Errorf("event time %v instead of %v", got.EventTime(), want.EventTime)
+		return fmt.Errorf("event time %v, want %v", got.EventTime(), want.EventTime)
 	}
 	return nil
 }
 
-// numbered is message i of a topic: everything about it follows from its number.
+// numbered identifies message i of a topic. Its contents are derived from its number.
 type numbered struct {
 	topic string
 	i     int
