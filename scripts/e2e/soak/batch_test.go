@@ -12,27 +12,27 @@ import (
 
 // Batches have the configured size. Batches that were planned before a kill are resent unchanged,
 // even with a smaller window and an eighth of the memory.
-func TestBuiltBatchesAreSetAnewAfterKills(t *testing.T) {
+func TestBuiltBatchSettingsCanChangeAcrossKills(t *testing.T) {
 	const each = 8000 // messages per process run; exceeds the uplink's read-ahead
 	url, topic := harness.FindPulsar(t).URL, fmt.Sprint("batches-", time.Now().UnixNano())
 	dir, route := t.TempDir(), harness.Set("uplink.routes=[{from: in, to: "+topic+"}]", "uplink.rate_limit=20MB")
-	large, least := harness.FastLink(400, 512, 6), []string{"uplink.batch.messages=10", "uplink.batch.in_flight=4"}
-	lives := [][]string{large, nil, large, least, nil}
-	live := func(url string, settings []string) *harness.Broker {
+	large, small := harness.FastLink(400, 512, 6), []string{"uplink.batch.messages=10", "uplink.batch.in_flight=4"}
+	runs := [][]string{large, nil, large, small, nil}
+	start := func(url string, settings []string) *harness.Broker {
 		return harness.StartBroker(t, dir, append(harness.Set(append(settings, "uplink.url="+url)...), route...)...)
 	}
 	arrived := harness.NewConsumer(t, harness.NewClient(t, url), topic, "check")
 	var want []string
-	for i := range each * (len(lives) + 2) {
+	for i := range each * (len(runs) + 2) {
 		want = append(want, fmt.Sprintf("%990s-%04d.", "reading", i))
 	}
-	b := live("pulsar://127.0.0.1:1", nil)
+	b := start("pulsar://127.0.0.1:1", nil)
 	client := b.Client()
 	harness.Publish(t, harness.NewProducer(t, client, pulsar.ProducerOptions{Topic: "in"}), want...)
 	client.Close()
-	for _, settings := range lives {
+	for _, settings := range runs {
 		b.Kill()
-		b = live(url, settings)
+		b = start(url, settings)
 		harness.Eventually(t, "the drain", func() bool {
 			if b.MetricSum("wayside_uplink_sent_total") >= each {
 				return true

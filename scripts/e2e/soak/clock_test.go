@@ -19,10 +19,10 @@ import (
 
 // Idle clients survive a round of keepalive PINGs, although by the wall clock they have been silent
 // for 56 years.
-func TestBuiltFieldCK01SettingTheDateDropsNobody(t *testing.T) {
+func TestBuiltClockStepKeepsIdleClientsConnected(t *testing.T) {
 	t.Parallel()
 	clock := harness.NewFakeClock(t)
-	b := clock.StartBroker(t.TempDir(), harness.Set(looksOften)...)
+	b := clock.StartBroker(t.TempDir(), harness.Set(frequentChecks)...)
 	var idle []*wiretest.Peer
 	for range 5 {
 		p, _ := connect(t, b, "")
@@ -48,11 +48,11 @@ func TestBuiltFieldCK01SettingTheDateDropsNobody(t *testing.T) {
 
 // A clock that is ten days slow looks plausible, but rejects valid tokens. The log and a metric
 // name the cause.
-func TestBuiltFieldCK09AClockBehindIsNamed(t *testing.T) {
+func TestBuiltSlowClockIsReported(t *testing.T) {
 	t.Parallel()
 	const tenDays = 240 * time.Hour
 	clock, dir, secret := harness.NewFakeClock(t), t.TempDir(), bytes.Repeat([]byte("s"), 32)
-	args := harness.Set(looksOften, "auth.enabled=true", "auth.token.secret_key_file="+harness.TempFile(t, secret))
+	args := harness.Set(frequentChecks, "auth.enabled=true", "auth.token.secret_key_file="+harness.TempFile(t, secret))
 	clock.Set(tenDays)
 	first := clock.StartBroker(dir, args...)
 	harness.Eventually(t, "the clock is trusted", func() bool { return first.Metric("wayside_clock_trusted") == 1 })
@@ -62,8 +62,8 @@ func TestBuiltFieldCK09AClockBehindIsNamed(t *testing.T) {
 	token, _ := jwt.NewWithClaims(jwt.SigningMethodHS256, jwt.MapClaims{"sub": "pump", "nbf": time.Now().Add(tenDays - time.Minute).Unix()}).SignedString(secret)
 	b := clock.StartBroker(dir, args...)
 	connect(t, b, token)
-	if why := b.WaitLog("client refused: authentication failed"); !strings.Contains(why, "is not valid before") {
-		t.Error(why)
+	if line := b.WaitLog("client refused: authentication failed"); !strings.Contains(line, "is not valid before") {
+		t.Error(line)
 	}
 	if behind := b.Metric("wayside_clock_behind_seconds"); !synchronized() && behind < (tenDays-time.Hour).Seconds() { // a synchronized clock is trusted regardless
 		t.Errorf("wayside_clock_behind_seconds = %v, want about ten days", behind)
@@ -88,9 +88,9 @@ func awaitTimeSaved(t *testing.T, b *harness.Broker, clock *harness.FakeClock, o
 func TestBuiltStartsWithoutAClock(t *testing.T) {
 	t.Parallel()
 	cloud, clock := harness.FindPulsar(t).URL, harness.NewFakeClock(t)
-	there := harness.NewConsumer(t, harness.NewClient(t, cloud), "timeless", "s")
+	consumer := harness.NewConsumer(t, harness.NewClient(t, cloud), "timeless", "s")
 	clock.SetToEpoch()
-	b := clock.StartBroker(t.TempDir(), harness.Set(looksOften, "uplink.url="+cloud, "uplink.routes=[{from: timeless}]")...)
+	b := clock.StartBroker(t.TempDir(), harness.Set(frequentChecks, "uplink.url="+cloud, "uplink.routes=[{from: timeless}]")...)
 	b.TopicRequest(t, "PUT", "timeless", "")
 	b.TopicRequest(t, "POST", "timeless/wayside/messages", `{"payload":"early"}`)
 	published := time.Now()
@@ -98,7 +98,7 @@ func TestBuiltStartsWithoutAClock(t *testing.T) {
 	clock.Set(0)
 	var m pulsar.ConsumerMessage
 	select {
-	case m = <-there.Chan():
+	case m = <-consumer.Chan():
 	case <-time.After(harness.Timeout):
 		t.Fatal("no message reached the cloud")
 	}
@@ -109,18 +109,18 @@ func TestBuiltStartsWithoutAClock(t *testing.T) {
 
 // A clock that was ahead and is corrected while the broker is stopped can be marked as trusted,
 // which persists across restarts.
-func TestBuiltACorrectedClockIsTrusted(t *testing.T) {
+func TestBuiltCorrectedClockCanBeTrusted(t *testing.T) {
 	t.Parallel()
 	const years = 10 * 365 * 24 * time.Hour
 	clock, dir := harness.NewFakeClock(t), t.TempDir()
-	args := harness.Set(looksOften, "uplink.url="+harness.FindPulsar(t).URL, "uplink.routes=[{from: t, to: corrected}]")
+	args := harness.Set(frequentChecks, "uplink.url="+harness.FindPulsar(t).URL, "uplink.routes=[{from: t, to: corrected}]")
 	clock.Set(years)
 	b := clock.StartBroker(dir, args...)
 	awaitTimeSaved(t, b, clock, years)
 	b.Stop()
 	clock.Set(0)
 	b = clock.StartBroker(dir, args...)
-	pour(t, b, 1, 1)
+	publishN(t, b, 1, 1)
 	if !synchronized() {
 		harness.Run(t, "status", "--admin", b.AdminURL).Want(t, harness.ExitFailed, "wayside clock trust", harness.Any)
 	}
@@ -135,7 +135,7 @@ func TestBuiltACorrectedClockIsTrusted(t *testing.T) {
 }
 
 // frequentChecks makes the broker check its clock and its backlogs ten times per second.
-const looksOften = "topics.backlog_check_interval=100ms"
+const frequentChecks = "topics.backlog_check_interval=100ms"
 
 // connect opens a raw connection and returns the response to CONNECT. An empty token sends no credentials.
 func connect(t *testing.T, b *harness.Broker, token string) (*wiretest.Peer, string) {

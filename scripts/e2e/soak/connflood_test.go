@@ -16,20 +16,20 @@ import (
 )
 
 const (
-	siegeRate  = 500 // hostile connections per second; 10,000 in a measured round
-	siegeHosts = 7
+	floodRate  = 500 // hostile connections per second; 10,000 in a measured round
+	floodHosts = 7
 	// The limits during a flood. The four listeners admit 128 + 32 + 64 + 64 unauthenticated
 	// connections, plus one waiting connection each. The legitimate clients need a few more.
-	siegeDescriptors = 320
-	siegeMiB         = 32
+	floodDescriptors = 320
+	floodMiB         = 32
 )
 
 // An attack is what a hostile client sends on connecting, and then once per second.
-type mischief struct{ first, then []byte }
+type attack struct{ first, then []byte }
 
-func mischiefs() []mischief {
+func attacks() []attack {
 	const longConnect = "\x00\x00\xf0\x04\x00\x00\xf0\x00\x08\x02"
-	return []mischief{
+	return []attack{
 		{}, // silent
 		{[]byte("\x00\x00\x0f\x04\x00\x00\x0f\x00\x08\x02"), []byte("x")}, // a slow CONNECT
 		{[]byte(longConnect), bytes.Repeat([]byte("x"), 1<<10)},
@@ -46,36 +46,36 @@ func mischiefs() []mischief {
 // memory, descriptors and log lines are bounded, and the broker closes them all.
 func TestBuiltConnectionFlood(t *testing.T) {
 	t.Parallel()
-	length, judged := harness.Duration(t, 5*time.Second)
+	duration, strict := harness.Duration(t, 5*time.Second)
 	roots, tlsAddr, adminTLSAddr := harness.CertificateFile(t), harness.FreeAddr(), harness.FreeAddr()
 	b := harness.StartBroker(t, t.TempDir(), harness.Set("listen.pulsar_tls="+tlsAddr, "listen.admin_tls="+adminTLSAddr, "tls.cert_file="+roots, "tls.key_file="+roots)...)
 	p := harness.NewProducer(t, b.Client(), pulsar.ProducerOptions{Topic: "t", DisableBatching: true})
 	var ratios []float64
-	for turn := 0; turn == 0 || judged && turn < 3; turn++ {
-		peace := harness.PublishP99(t, p, length)
+	for round := 0; round == 0 || strict && round < 3; round++ {
+		baseline := harness.PublishP99(t, p, duration)
 		descriptors, goroutines := b.Descriptors(), b.Metric("go_goroutines")
-		h := &horde{t: t}
-		h.besiege(b, []string{b.Addr(), tlsAddr, b.Config.AdminAddr, adminTLSAddr}, int(length.Seconds()*siegeRate))
-		war := harness.PublishP99(t, p, length)
-		waited := newcomers(t, roots, b.AdminURL, "https://"+adminTLSAddr)
+		h := &attacker{t: t}
+		h.start(b, []string{b.Addr(), tlsAddr, b.Config.AdminAddr, adminTLSAddr}, int(duration.Seconds()*floodRate))
+		flooded := harness.PublishP99(t, p, duration)
+		waited := publishAsNewClients(t, roots, b.AdminURL, "https://"+adminTLSAddr)
 		harness.Eventually(t, "the broker to close all hostile connections", func() bool {
-			return h.spent() && b.Descriptors() <= descriptors+2 && b.Metric("go_goroutines") <= goroutines+2
+			return h.done() && b.Descriptors() <= descriptors+2 && b.Metric("go_goroutines") <= goroutines+2
 		})
-		h.leave()
+		h.stop()
 		t.Logf("%d connections: p99 %v without, %v with; peak %.1f MiB and %d additional descriptors; new clients served in %v; %d log lines",
-			len(h.all), peace, war, h.memory, h.descriptors-descriptors, waited, b.LogLines())
-		if h.memory > siegeMiB || h.descriptors-descriptors > siegeDescriptors || b.LogLines() > 200*(turn+1) {
+			len(h.conns), baseline, flooded, h.memory, h.descriptors-descriptors, waited, b.LogLines())
+		if h.memory > floodMiB || h.descriptors-descriptors > floodDescriptors || b.LogLines() > 200*(round+1) {
 			t.Error("memory, descriptors or log lines exceed their limit")
 		}
-		ratios = append(ratios, float64(war)/float64(peace))
+		ratios = append(ratios, float64(flooded)/float64(baseline))
 	}
-	if t.Logf("p99 with the flood / without: %.2f", ratios); judged && harness.Median(ratios) > 2 {
+	if t.Logf("p99 with the flood / without: %.2f", ratios); strict && harness.Median(ratios) > 2 {
 		t.Error("want at most 2")
 	}
 }
 
 // publishAsNewClients publishes with one new client per admin URL, and returns the total time.
-func newcomers(t *testing.T, roots string, urls ...string) time.Duration {
+func publishAsNewClients(t *testing.T, roots string, urls ...string) time.Duration {
 	began := time.Now()
 	for _, url := range urls { // their lookups lead to the two Pulsar listeners
 		o := harness.ClientOptions(url)
@@ -89,74 +89,74 @@ func newcomers(t *testing.T, roots string, urls ...string) time.Duration {
 }
 
 // An attacker keeps its connections open, whatever the broker responds.
-type horde struct {
+type attacker struct {
 	t     *testing.T
-	all   []net.Conn // nil once a write has failed
-	spent func() bool
-	leave func()
+	conns []net.Conn // nil once a write has failed
+	done  func() bool
+	stop  func()
 
 	memory      float64 // the broker's peak, in MiB
 	descriptors int
 }
 
 // start opens n connections to addrs in the background. h.done reports when all have been opened.
-func (h *horde) besiege(b *harness.Broker, doors []string, n int) {
+func (h *attacker) start(b *harness.Broker, addrs []string, n int) {
 	var files unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &files); err != nil || files.Cur < uint64(n)+500 {
 		h.t.Fatalf("%d connections exceed the limit of %d open files: raise ulimit -Hn", n, files.Cur)
 	}
-	ways := mischiefs()
+	kinds := attacks()
 	ctx, cancel := context.WithCancel(h.t.Context())
-	making, made := context.WithCancel(ctx)
+	opening, opened := context.WithCancel(ctx)
 	var running sync.WaitGroup
 	running.Go(func() {
-		defer made()
+		defer opened()
 		for i, began := 0, time.Now(); ctx.Err() == nil; i++ {
-			time.Sleep(time.Until(began.Add(time.Duration(i) * time.Second / siegeRate)))
-			for old := i % siegeRate; old < len(h.all); old += siegeRate {
-				h.send(old, ways[old%len(ways)].then)
+			time.Sleep(time.Until(began.Add(time.Duration(i) * time.Second / floodRate)))
+			for old := i % floodRate; old < len(h.conns); old += floodRate {
+				h.send(old, kinds[old%len(kinds)].then)
 			}
-			if i%(siegeRate/10) == 0 {
+			if i%(floodRate/10) == 0 {
 				h.memory, h.descriptors = max(h.memory, b.MemoryMiB()), max(h.descriptors, b.Descriptors())
 			}
 			if i >= n {
-				made()
+				opened()
 				continue
 			}
-			from := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, byte(2+i%siegeHosts))}, Timeout: harness.Timeout}
-			conn, err := from.Dial("tcp", doors[i%len(doors)])
+			from := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, byte(2+i%floodHosts))}, Timeout: harness.Timeout}
+			conn, err := from.Dial("tcp", addrs[i%len(addrs)])
 			if err != nil {
 				h.t.Error(err)
 				return
 			}
-			h.all = append(h.all, conn)
-			h.send(i, ways[i%len(ways)].first)
+			h.conns = append(h.conns, conn)
+			h.send(i, kinds[i%len(kinds)].first)
 		}
 	})
-	h.spent = func() bool { return making.Err() != nil }
-	h.leave = func() {
+	h.done = func() bool { return opening.Err() != nil }
+	h.stop = func() {
 		cancel()
 		running.Wait()
-		for i := range h.all {
+		for i := range h.conns {
 			h.drop(i)
 		}
 	}
-	h.t.Cleanup(h.leave)
+	h.t.Cleanup(h.stop)
 }
 
-func (h *horde) send(i int, data []byte) {
-	if h.all[i] == nil || data == nil {
+func (h *attacker) send(i int, data []byte) {
+	if h.conns[i] == nil || data == nil {
 		return
 	}
-	_ = h.all[i].SetWriteDeadline(time.Now().Add(time.Second)) // Write reports a closed connection
-	if _, err := h.all[i].Write(data); err != nil {
+	_ = h.conns[i].SetWriteDeadline(time.Now().Add(time.Second)) // Write reports a closed connection
+	if _, err := h.conns[i].Write(data); err != nil {
 		h.drop(i)
 	}
 }
 
-func (h *horde) drop(i int) {
-	if h.all[i] != nil {
-		_ = h.all[i].Close()
-		h.all[i] = nil
+func (h *attacker) drop(i int) {
+	if h.conns[i] != nil {
+		_ = h.conns[i].Close()
+		h.conns[i] = nil
 	}
 }

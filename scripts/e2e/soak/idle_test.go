@@ -12,31 +12,33 @@ import (
 func TestBuiltIdle(t *testing.T) {
 	t.Parallel()
 	cloud := harness.FindPulsar(t).URL
-	t.Run("alone", func(t *testing.T) { idle(t, 8) })
-	t.Run("uplink", func(t *testing.T) { idle(t, 14, "--set", "uplink.url="+cloud, "--set", "uplink.routes=[{from: idle}]") })
+	t.Run("alone", func(t *testing.T) { measureIdle(t, 8) })
+	t.Run("uplink", func(t *testing.T) {
+		measureIdle(t, 14, "--set", "uplink.url="+cloud, "--set", "uplink.routes=[{from: idle}]")
+	})
 }
 
-func idle(t *testing.T, mostMiB float64, args ...string) {
+func measureIdle(t *testing.T, maxMiB float64, args ...string) {
 	t.Parallel()
-	const mostBusy, page, noteEvery = 0.2, 4096, 10 * time.Minute
-	length, judged := harness.Duration(t, 10*time.Second)
+	const maxCPUPercent, page, timeSaveInterval = 0.2, 4096, 10 * time.Minute
+	duration, strict := harness.Duration(t, 10*time.Second)
 	p := harness.StartBroker(t, t.TempDir(), args...)
 	harness.Run(t, "produce", "idle", "-m", "one", "--url", p.URL).Want(t, harness.ExitOK, harness.Any, harness.Any)
 	if len(args) > 0 {
 		harness.Eventually(t, "the message to be forwarded", func() bool { return p.Metric("wayside_uplink_sent_total") == 1 })
 	}
-	time.Sleep(min(length/2, 5*time.Minute)) // lets the broker flush the message and unload its topic
-	busy, written, syncs := p.Metric("process_cpu_seconds_total"), p.ProcValue("io", "write_bytes"), p.Metric("wayside_store_syncs_total")
+	time.Sleep(min(duration/2, 5*time.Minute)) // lets the broker flush the message and unload its topic
+	cpuSeconds, written, syncs := p.Metric("process_cpu_seconds_total"), p.ProcValue("io", "write_bytes"), p.Metric("wayside_store_syncs_total")
 	var memory float64
-	for end := time.Now().Add(length); time.Now().Before(end); time.Sleep(time.Second) {
+	for end := time.Now().Add(duration); time.Now().Before(end); time.Sleep(time.Second) {
 		memory = max(memory, p.MemoryMiB())
 	}
-	percent := 100 * (p.Metric("process_cpu_seconds_total") - busy) / length.Seconds()
+	percent := 100 * (p.Metric("process_cpu_seconds_total") - cpuSeconds) / duration.Seconds()
 	pages := (p.ProcValue("io", "write_bytes") - written) / page
 	t.Logf("in %v: peak anonymous memory %.1f MiB, %.3f%% of a core, %v pages written, %v syncs",
-		length, memory, percent, pages, p.Metric("wayside_store_syncs_total")-syncs)
-	mostPages := float64((length + noteEvery - 1) / noteEvery)
-	if memory > mostMiB || judged && (percent > mostBusy || pages > mostPages) {
-		t.Errorf("want at most %v MiB, %v %% and %v pages", mostMiB, mostBusy, mostPages)
+		duration, memory, percent, pages, p.Metric("wayside_store_syncs_total")-syncs)
+	maxPages := float64((duration + timeSaveInterval - 1) / timeSaveInterval)
+	if memory > maxMiB || strict && (percent > maxCPUPercent || pages > maxPages) {
+		t.Errorf("want at most %v MiB, %v %% and %v pages", maxMiB, maxCPUPercent, maxPages)
 	}
 }

@@ -86,9 +86,9 @@ func (c largeBacklog) drain(t *testing.T) {
 			return done > before
 		})
 	}
-	most := peak()
-	t.Logf("peak anonymous memory %.1f MiB", most)
-	if most > 1.25*limitMiB {
+	maxMiB := peak()
+	t.Logf("peak anonymous memory %.1f MiB", maxMiB)
+	if maxMiB > 1.25*limitMiB {
 		t.Errorf("want at most 25%% over the limit of %d MiB", limitMiB)
 	}
 	if consumer != nil {

@@ -96,9 +96,9 @@ func forwardManyTopics(t *testing.T, state string, topics, messages, size int) {
 			return strings.Contains(stats, fmt.Sprintf(`"msgInCounter":%d,`, messages))
 		})
 	}
-	most := peak()
-	t.Logf("drained in %v; peak anonymous memory %.1f MiB", time.Since(begin).Round(time.Second), most)
-	if most > 1.25*limitMiB {
+	maxMiB := peak()
+	t.Logf("drained in %v; peak anonymous memory %.1f MiB", time.Since(begin).Round(time.Second), maxMiB)
+	if maxMiB > 1.25*limitMiB {
 		t.Errorf("want at most 25%% over the limit of %d MiB", limitMiB)
 	}
 }
@@ -136,9 +136,9 @@ func TestBuiltRouteOverTooManyStoredTopics(t *testing.T) {
 		return deferred > 0
 	})
 	harness.Run(t, "status", "--admin", p.AdminURL)
-	most := peak()
-	t.Logf("%v of %d topics are deferred; peak anonymous memory %.1f MiB", deferred, topics, most)
-	if most > 1.25*limitMiB {
+	maxMiB := peak()
+	t.Logf("%v of %d topics are deferred; peak anonymous memory %.1f MiB", deferred, topics, maxMiB)
+	if maxMiB > 1.25*limitMiB {
 		t.Errorf("want at most 25%% over the limit of %d MiB", limitMiB)
 	}
 }

@@ -27,50 +27,50 @@ func TestBuiltPrometheus(t *testing.T) {
 	clock.SetToEpoch()
 	pair := harness.CertificateFile(t)
 	cloud := harness.StartBroker(t, t.TempDir(), harness.Set("limits.message_size=64KiB", "storage.quota=8MiB")...)
-	to := func(url, topic string, more ...string) *harness.Broker {
-		return harness.StartBroker(t, t.TempDir(), harness.Set(append(more, looksOften, "uplink.url="+url, "uplink.routes=[{from: t, to: "+topic+"}]")...)...)
+	startWithUplink := func(url, topic string, more ...string) *harness.Broker {
+		return harness.StartBroker(t, t.TempDir(), harness.Set(append(more, frequentChecks, "uplink.url="+url, "uplink.routes=[{from: t, to: "+topic+"}]")...)...)
 	}
-	well := to(cloud.URL, "well", "storage.quota=8MiB", "uplink.data_cap.monthly=1GB", "storage.flash_tbw=60000TB")
-	full := to("pulsar://127.0.0.1:1", "t", "storage.quota=1MiB", "storage.when_full=fail")
-	refused := to(cloud.URL, "no/such/t", "storage.quota=1MiB", "storage.when_full=drop-oldest")
-	metered := to(cloud.URL, "metered", "uplink.data_cap.monthly=4MiB")
-	odd := clock.StartBroker(filepath.Join(dir, "data"), harness.Set("storage.quota=100TiB", "storage.file_limit=100TiB", "storage.flash_tbw=1GiB",
+	healthy := startWithUplink(cloud.URL, "well", "storage.quota=8MiB", "uplink.data_cap.monthly=1GB", "storage.flash_tbw=60000TB")
+	full := startWithUplink("pulsar://127.0.0.1:1", "t", "storage.quota=1MiB", "storage.when_full=fail")
+	refused := startWithUplink(cloud.URL, "no/such/t", "storage.quota=1MiB", "storage.when_full=drop-oldest")
+	metered := startWithUplink(cloud.URL, "metered", "uplink.data_cap.monthly=4MiB")
+	misconfigured := clock.StartBroker(filepath.Join(dir, "data"), harness.Set("storage.quota=100TiB", "storage.file_limit=100TiB", "storage.flash_tbw=1GiB",
 		"listen.pulsar_tls=127.0.0.1:0", "tls.cert_file="+pair, "tls.key_file="+pair)...)
 	harness.Must(t, os.Rename(filepath.Join(dir, "data"), filepath.Join(dir, "moved")))
-	troubles := map[string]string{
-		"127.0.0.1:1": "Down", well.Config.AdminAddr: "", full.Config.AdminAddr: "RefusesPublishers QuotaNearlyUsed UplinkDown",
+	alertsByInstance := map[string]string{
+		"127.0.0.1:1": "Down", healthy.Config.AdminAddr: "", full.Config.AdminAddr: "RefusesPublishers QuotaNearlyUsed UplinkDown",
 		refused.Config.AdminAddr: "UplinkRefused MessagesLost Degraded", metered.Config.AdminAddr: "BudgetNearlyUsed MessagesParked",
-		odd.Config.AdminAddr: "DiskSmallerThanQuota DataAtRisk CardWearsOut ClockWrong CertificateEnds",
+		misconfigured.Config.AdminAddr: "DiskSmallerThanQuota DataAtRisk CardWearsOut ClockWrong CertificateEnds",
 	}
-	p := startPrometheus(t, troubles)
-	pour(t, well, 1, 10)
-	pour(t, metered, 1, 10)
-	pour(t, full, 1, 1<<20)
-	pour(t, refused, 200, 10<<10)
-	p.awaits(fmt.Sprintf(`wayside_uplink_dead_letters_total{instance=%q}`, metered.Config.AdminAddr))
-	pour(t, metered, 1, 100<<10)
-	pour(t, metered, 500, 10<<10)
+	p := startPrometheus(t, alertsByInstance)
+	publishN(t, healthy, 1, 10)
+	publishN(t, metered, 1, 10)
+	publishN(t, full, 1, 1<<20)
+	publishN(t, refused, 200, 10<<10)
+	p.await(fmt.Sprintf(`wayside_uplink_dead_letters_total{instance=%q}`, metered.Config.AdminAddr))
+	publishN(t, metered, 1, 100<<10)
+	publishN(t, metered, 500, 10<<10)
 
 	tried := 0
-	for instance, alerts := range troubles {
+	for instance, alerts := range alertsByInstance {
 		for alert := range strings.FieldsSeq(alerts) {
-			if tried++; alert != "CardWearsOut" || odd.Metric("wayside_disk_written_bytes_total") > 0 { // not every file system has block device statistics
-				p.awaits(fmt.Sprintf(`ALERTS{alertname="Wayside%s",alertstate="firing",instance=%q}`, alert, instance))
+			if tried++; alert != "CardWearsOut" || misconfigured.Metric("wayside_disk_written_bytes_total") > 0 { // not every file system has block device statistics
+				p.await(fmt.Sprintf(`ALERTS{alertname="Wayside%s",alertstate="firing",instance=%q}`, alert, instance))
 			}
 		}
 	}
-	if all := strings.Count(shipped(t, "alerts.yaml"), "- alert:"); tried != all {
+	if all := strings.Count(readConfig(t, "alerts.yaml"), "- alert:"); tried != all {
 		t.Errorf("%d of %d alerts are covered", tried, all)
 	}
 	const volatile = ` unless on (instance) wayside_disk_warnings > 0` // temporary directories may be volatile
-	if got := p.query(fmt.Sprintf(`ALERTS{instance=%q}`, well.Config.AdminAddr) + volatile); len(got) > 0 {
+	if got := p.query(fmt.Sprintf(`ALERTS{instance=%q}`, healthy.Config.AdminAddr) + volatile); len(got) > 0 {
 		t.Errorf("the healthy broker has the alerts %s", got)
 	}
-	p.awaitsBoard()
+	p.awaitDashboard()
 }
 
 // publishN publishes n messages of size bytes to the topic "t".
-func pour(t *testing.T, b *harness.Broker, n, size int) {
+func publishN(t *testing.T, b *harness.Broker, n, size int) {
 	p := harness.NewProducer(t, b.Client(), pulsar.ProducerOptions{Topic: "t", DisableBatching: true})
 	defer p.Close()
 	for range n {
@@ -79,20 +79,20 @@ func pour(t *testing.T, b *harness.Broker, n, size int) {
 }
 
 // readConfig returns the contents of a file in configs/.
-func shipped(t *testing.T, name string) string {
+func readConfig(t *testing.T, name string) string {
 	text, err := os.ReadFile(filepath.Join("..", "..", "..", "configs", name))
 	harness.Must(t, err)
 	return string(text)
 }
 
-type monitor struct {
+type prometheusServer struct {
 	t       *testing.T
 	address string
 }
 
 // startPrometheus starts a Prometheus that scrapes the keys of targets. Its alerts fire without
 // their "for" delay.
-func startPrometheus(t *testing.T, targets map[string]string) *monitor {
+func startPrometheus(t *testing.T, targets map[string]string) *prometheusServer {
 	if out, err := exec.Command("promtool", "check", "rules", "../../../configs/alerts.yaml").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
@@ -102,7 +102,7 @@ func startPrometheus(t *testing.T, targets map[string]string) *monitor {
 		config += fmt.Sprintf("  - targets: [%q]\n", target)
 	}
 	harness.Must(t, os.WriteFile(filepath.Join(dir, "prometheus.yml"), []byte(config), 0o600))
-	rules := regexp.MustCompile(`(?m)^ +for: .*$`).ReplaceAllString(shipped(t, "alerts.yaml"), "")
+	rules := regexp.MustCompile(`(?m)^ +for: .*$`).ReplaceAllString(readConfig(t, "alerts.yaml"), "")
 	harness.Must(t, os.WriteFile(filepath.Join(dir, "alerts"), []byte(rules), 0o600))
 	addr := harness.FreeAddr()
 	cmd := exec.CommandContext(t.Context(), "prometheus", "--config.file=prometheus.yml", "--storage.tsdb.path=data", "--log.level=error",
@@ -111,11 +111,11 @@ func startPrometheus(t *testing.T, targets map[string]string) *monitor {
 	harness.Must(t, cmd.Start())
 	t.Cleanup(func() { _ = cmd.Wait() }) // the test's context kills it
 	t.Cleanup(http.DefaultClient.CloseIdleConnections)
-	return &monitor{t, addr}
+	return &prometheusServer{t, addr}
 }
 
 // query returns the result of a PromQL expression, or nil while Prometheus is starting.
-func (m *monitor) query(expression string) []json.RawMessage {
+func (m *prometheusServer) query(expression string) []json.RawMessage {
 	response, err := http.PostForm("http://"+m.address+"/api/v1/query", url.Values{"query": {expression}})
 	if err != nil {
 		return nil
@@ -131,21 +131,21 @@ func (m *monitor) query(expression string) []json.RawMessage {
 	return answer.Data.Result
 }
 
-func (m *monitor) awaits(expression string) {
+func (m *prometheusServer) await(expression string) {
 	m.t.Helper()
 	harness.Eventually(m.t, expression, func() bool { return len(m.query(expression)) > 0 })
 }
 
-func (m *monitor) awaitsBoard() {
-	var board struct {
+func (m *prometheusServer) awaitDashboard() {
+	var dashboard struct {
 		Panels []struct{ Targets []struct{ Expr string } }
 	}
-	if err := json.Unmarshal([]byte(shipped(m.t, "grafana.json")), &board); err != nil || len(board.Panels) == 0 {
-		m.t.Fatalf("%d panels, %v", len(board.Panels), err)
+	if err := json.Unmarshal([]byte(readConfig(m.t, "grafana.json")), &dashboard); err != nil || len(dashboard.Panels) == 0 {
+		m.t.Fatalf("%d panels, %v", len(dashboard.Panels), err)
 	}
-	for _, panel := range board.Panels {
+	for _, panel := range dashboard.Panels {
 		for _, target := range panel.Targets {
-			m.awaits(strings.NewReplacer("$device", ".+", "$__rate_interval", "1m").Replace(target.Expr))
+			m.await(strings.NewReplacer("$device", ".+", "$__rate_interval", "1m").Replace(target.Expr))
 		}
 	}
 }

@@ -43,44 +43,44 @@ type soak struct {
 	dir, config string
 	cuts        []wiretest.Mode
 
-	confirmed            atomic.Int64
-	cloud, steady, tardy follower
-	leave                func() // disconnects the slow consumer
+	confirmed           atomic.Int64
+	cloud, steady, slow verifier
+	stopSlow            func() // disconnects the slow consumer
 }
 
 // Every message reaches the cloud and the local consumers once and in order. Memory, descriptors,
 // goroutines and disk space do not grow after the first quarter of the run.
 func TestBuiltSoak(t *testing.T) {
 	t.Parallel()
-	whole, judged := harness.Duration(t, 30*time.Second)
+	total, strict := harness.Duration(t, 30*time.Second)
 	s := startSoak(t)
-	quiet := s.sense()
+	stopPublishing := s.startPublishing()
 	var rounds []usage
-	round := min(whole, soakRound)
-	for i := 0; i < int(whole/round) && !t.Failed(); i++ {
-		rounds = append(rounds, s.play(i, round))
+	round := min(total, soakRound)
+	for i := 0; i < int(total/round) && !t.Failed(); i++ {
+		rounds = append(rounds, s.runRound(i, round))
 		t.Logf("round %d: %v; %d confirmed, %d in the cloud", i+1, rounds[i], s.confirmed.Load(), s.cloud.count.Load())
 	}
-	sent := quiet()
-	for _, f := range []*follower{&s.cloud, &s.steady, &s.tardy} {
+	sent := stopPublishing()
+	for _, f := range []*verifier{&s.cloud, &s.steady, &s.slow} {
 		harness.Eventually(t, f.name+" to receive all messages", func() bool { return f.count.Load() == sent })
 	}
 	t.Logf("%d messages reached both consumers and the cloud in order; %v clock steps, %d log lines",
 		sent, s.Metric("wayside_clock_steps_total"), s.LogLines())
-	if judged {
-		judgeGrowth(t, rounds[len(rounds)/4:])
+	if strict {
+		checkGrowth(t, rounds[len(rounds)/4:])
 	}
 }
 
 func startSoak(t *testing.T) *soak {
 	s := &soak{t: t, rng: rand.New(rand.NewPCG(harness.Seed(t), 0)), clock: harness.NewFakeClock(t), dir: t.TempDir(), config: filepath.Join(t.TempDir(), "config"),
-		cloud: follower{name: "cloud", once: true}, steady: follower{name: "steady", once: true}, tardy: follower{name: "tardy"}}
+		cloud: verifier{name: "cloud", once: true}, steady: verifier{name: "steady", once: true}, slow: verifier{name: "tardy"}}
 	s.link = harness.FindPulsar(t).Listeners[0].Proxy(t, wiretest.ProxyOptions{Raw: true})
 	s.configure(t, "none")
 	s.Broker = s.clock.StartBroker(s.dir, "-c", s.config)
-	s.cloud.follow(t, harness.FindPulsar(t).URL)
-	s.steady.follow(t, s.URL)
-	s.leave = s.tardy.follow(t, s.URL)
+	s.cloud.start(t, harness.FindPulsar(t).URL)
+	s.steady.start(t, s.URL)
+	s.stopSlow = s.slow.start(t, s.URL)
 	return s
 }
 
@@ -116,16 +116,16 @@ func (s *soak) setLink(m wiretest.Mode) {
 // that the clock becomes trusted again in between.
 func (s *soak) events(round int) map[int]func() {
 	events := map[int]func(){
-		1:  func() { s.tardy.pause.Store(int64(20 * time.Millisecond)) },
+		1:  func() { s.slow.delay.Store(int64(20 * time.Millisecond)) },
 		5:  s.cut,
 		10: func() { s.reload("lz4") },
 		15: func() { s.setLink(wiretest.Pass) },
-		20: func() { s.leave() },
+		20: func() { s.stopSlow() },
 		35: func() { s.reload("invalid") },
 		40: func() { s.clock.Set(30 * time.Second) },
 		44: func() { s.clock.Set(-20 * time.Second) },
 		52: func() { s.clock.Set(0) },
-		60: func() { s.tardy.pause.Store(0); s.leave = s.tardy.follow(s.t, s.URL) },
+		60: func() { s.slow.delay.Store(0); s.stopSlow = s.slow.start(s.t, s.URL) },
 		70: func() { s.link.ResetAll() },
 		80: func() { s.reload("none") },
 	}
@@ -138,26 +138,26 @@ func (s *soak) events(round int) map[int]func() {
 }
 
 // runRound runs one round and returns its resource usage.
-func (s *soak) play(round int, length time.Duration) usage {
-	events, tick := s.events(round), time.NewTicker(length/soakSteps)
+func (s *soak) runRound(round int, duration time.Duration) usage {
+	events, tick := s.events(round), time.NewTicker(duration/soakSteps)
 	defer tick.Stop()
 	var memory, files float64
 	var open, goroutines []float64
 	for step := range soakSteps {
 		<-tick.C
-		memory, files = memory+s.MemoryMiB()/soakSteps, max(files, mebibytesIn(s.dir))
+		memory, files = memory+s.MemoryMiB()/soakSteps, max(files, dirSizeMiB(s.dir))
 		open, goroutines = append(open, float64(s.Descriptors())), append(goroutines, s.Metric("go_goroutines"))
-		if happen := events[step]; happen != nil {
-			happen()
+		if event := events[step]; event != nil {
+			event()
 		}
 	}
-	const calm = soakSteps * 85 / 100 // from this step on, all clients are connected
-	return usage{memory, harness.Median(open[calm:]), harness.Median(goroutines[calm:]), files}
+	const settled = soakSteps * 85 / 100 // from this step on, all clients are connected
+	return usage{memory, harness.Median(open[settled:]), harness.Median(goroutines[settled:]), files}
 }
 
 // startPublishing publishes numbered messages until the returned function is called, which returns
 // the number of receipts.
-func (s *soak) sense() (quiet func() int64) {
+func (s *soak) startPublishing() (stopPublishing func() int64) {
 	client := s.Client()
 	var producers []pulsar.Producer
 	for i, topic := range soakTopicNames() {
@@ -201,16 +201,16 @@ func soakTopicNames() (names []string) {
 }
 
 // A verifier subscribes to all topics and checks the order of their messages.
-type follower struct {
+type verifier struct {
 	name  string
 	once  bool         // duplicates are errors, because this consumer never disconnects
-	pause atomic.Int64 // processing time per message, in nanoseconds
+	delay atomic.Int64 // processing time per message, in nanoseconds
 	count atomic.Int64
 	next  [soakTopics]uint64
 }
 
 // start consumes on a new connection until the returned function is called or the test ends.
-func (f *follower) follow(t *testing.T, url string) (leave func()) {
+func (f *verifier) start(t *testing.T, url string) (disconnect func()) {
 	client := harness.NewClient(t, url)
 	c, err := client.Subscribe(pulsar.ConsumerOptions{Topics: soakTopicNames(), SubscriptionName: f.name})
 	harness.Must(t, err)
@@ -221,7 +221,7 @@ func (f *follower) follow(t *testing.T, url string) (leave func()) {
 		for ctx.Err() == nil {
 			m, err := c.Receive(ctx)
 			if err == nil {
-				err = f.take(binary.BigEndian.Uint64(m.Payload()))
+				err = f.check(binary.BigEndian.Uint64(m.Payload()))
 			}
 			if err == nil {
 				err = c.Ack(m)
@@ -230,14 +230,14 @@ func (f *follower) follow(t *testing.T, url string) (leave func()) {
 				t.Errorf("%s: %v", f.name, err)
 				return
 			}
-			time.Sleep(time.Duration(f.pause.Load()))
+			time.Sleep(time.Duration(f.delay.Load()))
 		}
 	})
 	t.Cleanup(running.Wait)
 	return func() { stop(); running.Wait() }
 }
 
-func (f *follower) take(n uint64) error {
+func (f *verifier) check(n uint64) error {
 	switch topic, i := n%soakTopics, n/soakTopics; {
 	case i == f.next[topic]:
 		f.next[topic]++
@@ -263,7 +263,7 @@ func (u usage) String() string {
 	return strings.Join(parts, ", ")
 }
 
-func judgeGrowth(t *testing.T, rounds []usage) {
+func checkGrowth(t *testing.T, rounds []usage) {
 	if len(rounds) < 3 {
 		t.Fatalf("%d rounds of %v are too few for a slope", len(rounds), soakRound)
 	}
@@ -272,11 +272,11 @@ func judgeGrowth(t *testing.T, rounds []usage) {
 		for _, u := range rounds {
 			series = append(series, u[i])
 		}
-		say, slope := t.Logf, growth(series)*float64(time.Hour/soakRound)
+		report, slope := t.Logf, growth(series)*float64(time.Hour/soakRound)
 		if slope >= soakSlope {
-			say = t.Errorf
+			report = t.Errorf
 		}
-		say("%s: %.4g to %.4g, %+.2f%% per hour", name, slices.Min(series), slices.Max(series), slope)
+		report("%s: %.4g to %.4g, %+.2f%% per hour", name, slices.Min(series), slices.Max(series), slope)
 	}
 }
 
@@ -290,19 +290,19 @@ func growth(series []float64) float64 {
 	return 100 * rise / run / mean
 }
 
-func TestSoakNotices(t *testing.T) {
+func TestSoakChecksDetectGrowthDuplicatesAndGaps(t *testing.T) {
 	if got := growth([]float64{98, 99, 100, 101, 102}); math.Abs(got-1) > 1e-9 {
 		t.Errorf("a growth of 1 %% is taken for %v", got)
 	}
-	f := follower{once: true}
-	if f.take(0) != nil || f.take(0) == nil || f.take(2*soakTopics) == nil {
+	f := verifier{once: true}
+	if f.check(0) != nil || f.check(0) == nil || f.check(2*soakTopics) == nil {
 		t.Error("a duplicate or a gap was not detected")
 	}
 }
 
 // dirSizeMiB returns the total size of the files in dir. It ignores files that are deleted
 // meanwhile.
-func mebibytesIn(dir string) (sum float64) {
+func dirSizeMiB(dir string) (sum float64) {
 	files, _ := os.ReadDir(dir)
 	for _, f := range files {
 		if info, err := f.Info(); err == nil {

@@ -40,15 +40,15 @@ func TestOutageBacklog(t *testing.T) {
 	}
 	b := harness.StartBroker(t, t.TempDir(), harness.Set("storage.quota=64GiB", "uplink.url=pulsar://"+link.Addr(), "uplink.routes=["+strings.Join(routes, ", ")+"]")...)
 	each := int(gigabytes * 1e9 / backlogBytes / backlogRoutes)
-	watch(t, b, "filling", func() { fillRoutes(t, b, each) })
-	watch(t, b, "reconnecting", func() { linkReturns(t, b, link) })
+	runPhase(t, b, "filling", func() { fillRoutes(t, b, each) })
+	runPhase(t, b, "reconnecting", func() { restoreLink(t, b, link) })
 	sensor := harness.NewProducer(t, b.Client(), pulsar.ProducerOptions{Topic: "local", DisableBatching: true})
-	bystander := harness.NewProducer(t, harness.StartBroker(t, t.TempDir()).Client(), pulsar.ProducerOptions{Topic: "local", DisableBatching: true})
+	control := harness.NewProducer(t, harness.StartBroker(t, t.TempDir()).Client(), pulsar.ProducerOptions{Topic: "local", DisableBatching: true})
 	for _, mbit := range []int{10, 100, 0} {
 		link.SetRate(mbit * 1_000_000 / 8)
-		watch(t, b, fmt.Sprintf("limited to %d Mbit/s (0 is unlimited)", mbit), func() { besideTheDrain(t, b, sensor, bystander) })
+		runPhase(t, b, fmt.Sprintf("limited to %d Mbit/s (0 is unlimited)", mbit), func() { compareLatency(t, b, sensor, control) })
 	}
-	watch(t, b, "remaining backlog", func() {
+	runPhase(t, b, "remaining backlog", func() {
 		for left := 1.0; left > 0; left = b.MetricSum("pulsar_replication_backlog") {
 			sent := b.MetricSum("wayside_uplink_sent_total")
 			time.Sleep(time.Second)
@@ -63,7 +63,7 @@ func TestOutageBacklog(t *testing.T) {
 }
 
 // runPhase calls do, logs its duration and checks the broker's memory meanwhile.
-func watch(t *testing.T, p *harness.Broker, what string, do func()) {
+func runPhase(t *testing.T, p *harness.Broker, what string, do func()) {
 	ctx, stop := context.WithCancel(t.Context())
 	var watching sync.WaitGroup
 	memory := []float64{p.MemoryMiB()}
@@ -113,7 +113,7 @@ func fillRoutes(t *testing.T, b *harness.Broker, each int) {
 
 // restoreLink ends the outage. It logs the time until the broker connects, and until all routes
 // have receipts.
-func linkReturns(t *testing.T, b *harness.Broker, link *wiretest.Proxy) {
+func restoreLink(t *testing.T, b *harness.Broker, link *wiretest.Proxy) {
 	cloud := harness.NewClient(t, harness.FindPulsar(t).URL)
 	harness.Publish(t, harness.NewProducer(t, cloud, pulsar.ProducerOptions{Topic: "other"}), "warm-up: Pulsar's first topic takes seconds")
 	cloud.Close()
@@ -133,14 +133,14 @@ func linkReturns(t *testing.T, b *harness.Broker, link *wiretest.Proxy) {
 // compareLatency compares publish latency with the uplink paused and draining, in alternation. The
 // control producer publishes to another broker without an uplink, which shows how much of the
 // difference comes from sharing the CPU and the disk.
-func besideTheDrain(t *testing.T, b *harness.Broker, sensor, bystander pulsar.Producer) {
-	const turns, length = 10, 4 * time.Second
+func compareLatency(t *testing.T, b *harness.Broker, sensor, control pulsar.Producer) {
+	const rounds, duration = 10, 4 * time.Second
 	var without, with [2][]float64 // over all rounds, because one has too few samples for a p99
 	measure := func(verb string, ms *[2][]float64) {
 		harness.Run(t, "uplink", verb, "--admin", b.AdminURL).Want(t, harness.ExitOK, harness.Any, harness.Any)
-		harness.PublishP99(t, sensor, length/8) // lets the messages in flight complete
-		for end := time.Now().Add(length); time.Now().Before(end); {
-			for i, p := range []pulsar.Producer{sensor, bystander} {
+		harness.PublishP99(t, sensor, duration/8) // lets the messages in flight complete
+		for end := time.Now().Add(duration); time.Now().Before(end); {
+			for i, p := range []pulsar.Producer{sensor, control} {
 				time.Sleep(4 * time.Millisecond) // a sensor's publish interval
 				began := time.Now()
 				harness.Publish(t, p, "21.5")
@@ -148,7 +148,7 @@ func besideTheDrain(t *testing.T, b *harness.Broker, sensor, bystander pulsar.Pr
 			}
 		}
 	}
-	for range turns {
+	for range rounds {
 		measure("pause", &without)
 		measure("resume", &with)
 	}

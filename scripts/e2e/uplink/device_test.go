@@ -20,7 +20,7 @@ import (
 
 // A device is a broker with default timeouts, a sensor that publishes continuously, and a proxy to
 // the cloud.
-type site struct {
+type device struct {
 	t      *testing.T
 	name   string
 	cloud  string // direct URL, which bypasses the proxy
@@ -28,7 +28,7 @@ type site struct {
 	rng    *rand.Rand
 	config harness.Config
 	broker *harness.Process
-	quiet  chan struct{} // closed to stop the sensor
+	stop   chan struct{} // closed to stop the sensor
 	sent   chan int      // receives the number of published messages once all have receipts
 
 	mu      sync.Mutex
@@ -37,15 +37,15 @@ type site struct {
 }
 
 // deviceTopic is the local topic. The cloud topic is named after the device.
-const siteTopic = "in"
+const deviceTopic = "in"
 
 // newDevices returns one device per proxy listener of Pulsar.
-func sites(t *testing.T) []*site {
+func newDevices(t *testing.T) []*device {
 	cloud := harness.FindPulsar(t)
-	all, stamp := make([]*site, len(cloud.Listeners)), time.Now().UnixMilli()
+	all, stamp := make([]*device, len(cloud.Listeners)), time.Now().UnixMilli()
 	for i, listener := range cloud.Listeners {
-		s := &site{t: t, name: fmt.Sprintf("site-%d-%d", stamp, i), cloud: cloud.URL,
-			rng: rand.New(rand.NewPCG(harness.Seed(t), uint64(i))), quiet: make(chan struct{}), sent: make(chan int, 1), arrived: make(chan time.Time, 1)}
+		s := &device{t: t, name: fmt.Sprintf("device-%d-%d", stamp, i), cloud: cloud.URL,
+			rng: rand.New(rand.NewPCG(harness.Seed(t), uint64(i))), stop: make(chan struct{}), sent: make(chan int, 1), arrived: make(chan time.Time, 1)}
 		s.proxy = listener.Proxy(t, wiretest.ProxyOptions{Mute: true, Watch: s.watch})
 		s.config = harness.Config{Command: []string{harness.Env(t, "WAYSIDE_BINARY")}, Dir: t.TempDir(), Addr: harness.FreeAddr(), AdminAddr: harness.FreeAddr()}
 		s.setRoute("")
@@ -55,15 +55,15 @@ func sites(t *testing.T) []*site {
 }
 
 // setRoute configures the uplink for the next start. options are more keys of its route, in YAML.
-func (s *site) setRoute(options string) {
+func (s *device) setRoute(options string) {
 	s.config.Args = harness.Set("edge.id="+s.name, "topics.deduplication=true", "uplink.url=pulsar://"+s.proxy.Addr(),
-		fmt.Sprintf(`uplink.routes=[{from: %s, to: "{edge}", %s}]`, siteTopic, options))
+		fmt.Sprintf(`uplink.routes=[{from: %s, to: "{edge}", %s}]`, deviceTopic, options))
 }
 
 // start starts the broker and the sensor. It first subscribes to the cloud topic, because Pulsar
 // retains no messages without a subscription.
-func (s *site) begin(ctx context.Context, pause time.Duration) error {
-	c, err := quietClient(s.cloud, 30*time.Second)
+func (s *device) start(ctx context.Context, pause time.Duration) error {
+	c, err := newClient(s.cloud, 30*time.Second)
 	if err != nil {
 		return err
 	}
@@ -73,14 +73,14 @@ func (s *site) begin(ctx context.Context, pause time.Duration) error {
 		return err
 	}
 	held.Close()
-	if err := s.revive(); err != nil {
+	if err := s.startBroker(); err != nil {
 		return err
 	}
 	go s.publish(ctx, pause)
 	return nil
 }
 
-func (s *site) revive() (err error) {
+func (s *device) startBroker() (err error) {
 	if s.broker, err = harness.Start(s.config); err == nil {
 		s.t.Cleanup(s.broker.Kill)
 	}
@@ -88,7 +88,7 @@ func (s *site) revive() (err error) {
 }
 
 // newClient returns a client that notices a dead connection within seconds.
-func quietClient(url string, operationTimeout time.Duration) (pulsar.Client, error) {
+func newClient(url string, operationTimeout time.Duration) (pulsar.Client, error) {
 	o := harness.ClientOptions(url)
 	o.ConnectionTimeout, o.KeepAliveInterval, o.OperationTimeout = 2*time.Second, 2*time.Second, operationTimeout
 	return pulsar.NewClient(o)
@@ -96,8 +96,8 @@ func quietClient(url string, operationTimeout time.Duration) (pulsar.Client, err
 
 // publish sends bursts of about ten numbered messages, separated by about pause, until stopSensor
 // is called.
-func (s *site) publish(ctx context.Context, pause time.Duration) {
-	c, err := quietClient("pulsar://"+s.config.Addr, 5*time.Second)
+func (s *device) publish(ctx context.Context, pause time.Duration) {
+	c, err := newClient("pulsar://"+s.config.Addr, 5*time.Second)
 	if err != nil {
 		s.t.Error(err)
 		return
@@ -105,7 +105,7 @@ func (s *site) publish(ctx context.Context, pause time.Duration) {
 	defer c.Close()
 	var p pulsar.Producer
 	if err := harness.Retry(ctx, func() (err error) {
-		p, err = c.CreateProducer(pulsar.ProducerOptions{Topic: siteTopic, Name: "sensor", SendTimeout: -1, MaxPendingMessages: 2000, DisableBatching: true})
+		p, err = c.CreateProducer(pulsar.ProducerOptions{Topic: deviceTopic, Name: "sensor", SendTimeout: -1, MaxPendingMessages: 2000, DisableBatching: true})
 		return err
 	}); err != nil {
 		s.t.Error(err)
@@ -119,14 +119,14 @@ func (s *site) publish(ctx context.Context, pause time.Duration) {
 		case <-time.After(pause/2 + rand.N(pause)):
 		case <-ctx.Done():
 			return
-		case <-s.quiet:
+		case <-s.stop:
 			confirmed.Wait()
 			s.sent <- n
 			return
 		}
 		for range 1 + rng.IntN(20) {
 			confirmed.Add(1)
-			p.SendAsync(ctx, numbered{siteTopic, n}.message(), func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
+			p.SendAsync(ctx, numbered{deviceTopic, n}.message(), func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
 				if err != nil && ctx.Err() == nil {
 					s.t.Errorf("%s: %v", s.name, err)
 				}
@@ -138,7 +138,7 @@ func (s *site) publish(ctx context.Context, pause time.Duration) {
 }
 
 // watch inspects each frame that the proxy has forwarded.
-func (s *site) watch(_ wiretest.Direction, frame []byte) {
+func (s *device) watch(_ wiretest.Direction, frame []byte) {
 	f, err := wire.SplitFrame(frame)
 	if err != nil || f.Type != pulsarpb.BaseCommand_SEND_RECEIPT {
 		return
@@ -158,7 +158,7 @@ func (s *site) watch(_ wiretest.Direction, frame []byte) {
 func anyReceipt(uint64) bool { return true }
 
 // awaitReceipt returns the time until the proxy forwards a receipt that wanted accepts.
-func (s *site) resumes(wanted func(sequence uint64) bool, most time.Duration) (time.Duration, error) {
+func (s *device) awaitReceipt(wanted func(sequence uint64) bool, timeout time.Duration) (time.Duration, error) {
 	begin := time.Now()
 	s.mu.Lock()
 	s.wanted = wanted
@@ -166,13 +166,13 @@ func (s *site) resumes(wanted func(sequence uint64) bool, most time.Duration) (t
 	select {
 	case at := <-s.arrived:
 		return at.Sub(begin), nil
-	case <-time.After(most):
-		return 0, fmt.Errorf("%s: no receipt within %v", s.name, most)
+	case <-time.After(timeout):
+		return 0, fmt.Errorf("%s: no receipt within %v", s.name, timeout)
 	}
 }
 
 // compare stops the device and compares the cloud topic with the published messages.
-func (s *site) compare(ctx context.Context) (tally, error) {
+func (s *device) compare(ctx context.Context) (tally, error) {
 	n, err := s.stopSensor(ctx)
 	if err != nil {
 		return tally{}, err
@@ -181,8 +181,8 @@ func (s *site) compare(ctx context.Context) (tally, error) {
 }
 
 // stopSensor returns how many messages were published, once all are acknowledged.
-func (s *site) stopSensor(ctx context.Context) (int, error) {
-	close(s.quiet)
+func (s *device) stopSensor(ctx context.Context) (int, error) {
+	close(s.stop)
 	select {
 	case n := <-s.sent:
 		return n, nil
@@ -192,12 +192,12 @@ func (s *site) stopSensor(ctx context.Context) (int, error) {
 }
 
 // compareSent compares the cloud topic with the first n messages and stops the broker.
-func (s *site) compareSent(ctx context.Context, n int) (tally, error) {
-	c, err := quietClient(s.cloud, 30*time.Second)
+func (s *device) compareSent(ctx context.Context, n int) (tally, error) {
+	c, err := newClient(s.cloud, 30*time.Second)
 	if err != nil {
 		return tally{}, err
 	}
 	defer c.Close()
-	got, err := compare(ctx, c, s.name, siteTopic, n)
+	got, err := compare(ctx, c, s.name, deviceTopic, n)
 	return got, errors.Join(err, s.broker.Shutdown(os.Interrupt))
 }

@@ -15,7 +15,7 @@ import (
 )
 
 // A drainCase describes how 1 KiB messages are sent to the cloud.
-type drainShape struct {
+type drainCase struct {
 	name     string
 	batch    int // messages per batch; 1 disables batching
 	pending  int // messages that the direct client has in flight
@@ -26,13 +26,13 @@ type drainShape struct {
 
 // This benchmark compares the uplink's drain rate with the official client publishing directly to
 // Pulsar in the same way. It asserts nothing.
-func TestDrainRateBesideTheClient(t *testing.T) {
-	server, turns := harness.FindPulsar(t), 6
+func TestDrainRateVersusClient(t *testing.T) {
+	server, rounds := harness.FindPulsar(t), 6
 	if n, err := strconv.Atoi(os.Getenv("WAYSIDE_REPS")); err == nil {
-		turns = 2 * n
+		rounds = 2 * n
 	}
 	small, large := harness.FastLink(100, 128, 20), harness.FastLink(500, 512, 6)
-	for _, s := range []drainShape{
+	for _, s := range []drainCase{
 		{"singles", 1, 3000, false, 1, large},
 		{"100", 100, 2000, false, 1, small},
 		{"500", 500, 3000, false, 1, large},
@@ -44,7 +44,7 @@ func TestDrainRateBesideTheClient(t *testing.T) {
 		{"default-batches", 30, 600, false, 1, nil},
 		{"default-zstd", 30, 600, true, 1, nil},
 	} {
-		t.Run(s.name, func(t *testing.T) { s.inTurns(t, server, turns) })
+		t.Run(s.name, func(t *testing.T) { s.measure(t, server, rounds) })
 	}
 }
 
@@ -52,44 +52,44 @@ func TestDrainRateBesideTheClient(t *testing.T) {
 // both. Each runs first after the store is filled equally often, because on a virtual machine
 // filling it slows Pulsar's next memory accesses. A round lasts several seconds, so that the
 // initial growth of the broker's heap is negligible.
-func (s drainShape) inTurns(t *testing.T, server *harness.Pulsar, turns int) {
+func (s drainCase) measure(t *testing.T, server *harness.Pulsar, rounds int) {
 	harness.Must(t, server.Reset()) // each shape leaves gigabytes behind
-	n, compression, bare := 900_000, "none", s.producer("bare-"+s.name, s.batch)
+	n, compression, direct := 900_000, "none", s.producer("bare-"+s.name, s.batch)
 	if s.batch == 1 {
 		n = 300_000
 	}
 	if s.zstd {
-		compression, bare.CompressionType = "zstd", pulsar.ZSTD
+		compression, direct.CompressionType = "zstd", pulsar.ZSTD
 	}
 	b := harness.StartBroker(t, t.TempDir(), harness.Set(append(s.settings, "storage.quota=4GiB", "uplink.url="+server.URL,
 		fmt.Sprintf("uplink.routes=[{from: in, to: drained-%s, provenance: none, compression: %s}]", s.name, compression))...)...)
-	cloud, here := harness.NewClient(t, server.URL), b.Client()
-	for _, topic := range []string{bare.Topic, "drained-" + s.name} { // Pulsar retains both alike
+	cloud, local := harness.NewClient(t, server.URL), b.Client()
+	for _, topic := range []string{direct.Topic, "drained-" + s.name} { // Pulsar retains both alike
 		harness.NewConsumer(t, cloud, topic, "held").Close()
 	}
 	s.send(t, cloud, s.producer("warm-"+s.name, s.batch), n) // warms up the JVM
 	var ratios []float64
 	var theirs, ours float64 // seconds per message, summed over the rounds
-	for turn := range turns {
+	for round := range rounds {
 		harness.Run(t, "uplink", "pause", "--admin", b.AdminURL).Want(t, harness.ExitOK, harness.Any, harness.Any)
-		s.send(t, here, s.producer("in", s.entry), n)
+		s.send(t, local, s.producer("in", s.entry), n)
 		var took [2]float64
 		for k := range 2 {
-			if k == turn%2 {
-				took[0] = s.send(t, cloud, bare, n)
+			if k == round%2 {
+				took[0] = s.send(t, cloud, direct, n)
 			} else {
-				took[1] = timeDrain(t, b, turn*n, n)
+				took[1] = timeDrain(t, b, round*n, n)
 			}
 		}
 		ratios, theirs, ours = append(ratios, took[0]/took[1]), theirs+took[0], ours+took[1]
 	}
 	slices.Sort(ratios)
 	t.Logf("%-16s %6.0f msg/s, direct client %6.0f: %.2f over %d rounds, median %.2f (%.2f to %.2f); anonymous memory %.0f MiB at the end", s.name,
-		float64(turns)/ours, float64(turns)/theirs, theirs/ours, turns, (ratios[turns/2-1]+ratios[turns/2])/2, ratios[0], ratios[turns-1], b.MemoryMiB())
+		float64(rounds)/ours, float64(rounds)/theirs, theirs/ours, rounds, (ratios[rounds/2-1]+ratios[rounds/2])/2, ratios[0], ratios[rounds-1], b.MemoryMiB())
 }
 
 // producer returns the options of a producer with the given batch size.
-func (s drainShape) producer(topic string, batch int) pulsar.ProducerOptions {
+func (s drainCase) producer(topic string, batch int) pulsar.ProducerOptions {
 	return pulsar.ProducerOptions{
 		Topic: topic, MaxPendingMessages: s.pending, SendTimeout: -1, DisableBatching: batch == 1,
 		BatchingMaxMessages: uint(batch), BatchingMaxSize: 1 << 20, BatchingMaxPublishDelay: 100 * time.Millisecond,
@@ -97,7 +97,7 @@ func (s drainShape) producer(topic string, batch int) pulsar.ProducerOptions {
 }
 
 // send publishes n messages and returns the seconds per message, excluding the first tenth.
-func (s drainShape) send(t *testing.T, c pulsar.Client, o pulsar.ProducerOptions, n int) float64 {
+func (s drainCase) send(t *testing.T, c pulsar.Client, o pulsar.ProducerOptions, n int) float64 {
 	p, payloads, keys := harness.NewProducer(t, c, o), wiretest.Readings(), []string{""}
 	defer p.Close()
 	if s.batch == 1 { // the uplink does not batch messages with different ordering keys
@@ -105,7 +105,7 @@ func (s drainShape) send(t *testing.T, c pulsar.Client, o pulsar.ProducerOptions
 	}
 	var began time.Time
 	got, all := 0, make(chan struct{})
-	answered := func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
+	onReceipt := func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
 		if err != nil {
 			t.Error(err)
 		}
@@ -117,7 +117,7 @@ func (s drainShape) send(t *testing.T, c pulsar.Client, o pulsar.ProducerOptions
 		}
 	}
 	for i := range n {
-		p.SendAsync(t.Context(), &pulsar.ProducerMessage{Payload: payloads[i%len(payloads)], OrderingKey: keys[i%len(keys)]}, answered)
+		p.SendAsync(t.Context(), &pulsar.ProducerMessage{Payload: payloads[i%len(payloads)], OrderingKey: keys[i%len(keys)]}, onReceipt)
 	}
 	harness.Must(t, p.FlushWithCtx(t.Context()))
 	<-all
@@ -126,14 +126,14 @@ func (s drainShape) send(t *testing.T, c pulsar.Client, o pulsar.ProducerOptions
 
 // timeDrain resumes the uplink and returns the seconds per message of a backlog of n, excluding the
 // first tenth. earlier is the number of messages sent before.
-func timeDrain(t *testing.T, b *harness.Broker, gone, n int) float64 {
+func timeDrain(t *testing.T, b *harness.Broker, earlier, n int) float64 {
 	harness.Run(t, "uplink", "resume", "--admin", b.AdminURL).Want(t, harness.ExitOK, harness.Any, harness.Any)
 	var began, ended time.Time
 	var first, last float64
 	tick := time.NewTicker(200 * time.Millisecond) // rarely, because scraping slows the broker
 	defer tick.Stop()
-	for late := time.Now().Add(2 * time.Minute); (<-tick.C).Before(late); {
-		sent := b.MetricSum("wayside_uplink_sent_total") - float64(gone)
+	for deadline := time.Now().Add(2 * time.Minute); (<-tick.C).Before(deadline); {
+		sent := b.MetricSum("wayside_uplink_sent_total") - float64(earlier)
 		switch {
 		case sent >= float64(n) && last > first:
 			return ended.Sub(began).Seconds() / (last - first)

@@ -197,14 +197,14 @@ type matrixCase struct {
 // matrixCases returns all cases. The short form rotates through the partition counts instead of
 // combining each with everything else.
 func matrixCases() (cases []*matrixCase) {
-	run, turn := time.Now().UnixNano(), 0
+	run, round := time.Now().UnixNano(), 0
 	for _, client := range []string{"go", "java", "python"} {
 		for _, schema := range []string{"bytes", "string", "avro", "encrypted", "keyvalue"} {
 			if schema == "keyvalue" && client != "java" {
 				continue
 			}
 			for i, layout := range [][2]int{{0, 0}, {0, 2}, {3, 0}, {2, 3}, {2, 2}} {
-				if !harness.Full() && i != turn%5 {
+				if !harness.Full() && i != round%5 {
 					continue
 				}
 				for _, up := range []bool{true, false} {
@@ -213,7 +213,7 @@ func matrixCases() (cases []*matrixCase) {
 					cases = append(cases, &matrixCase{topic: topic, client: client, schema: schema, up: up, from: layout[0], to: layout[1]})
 				}
 			}
-			turn++
+			round++
 		}
 	}
 	return cases

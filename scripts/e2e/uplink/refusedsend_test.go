@@ -29,15 +29,15 @@ func TestCloudRefusalsLoseNothing(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), limit)
 	defer cancel()
-	var left, lost, doubled, late, repeated, reordered, arrived atomic.Int64
+	var left, lost, duplicated, late, repeated, reordered, arrived atomic.Int64
 	left.Store(faults)
 	var running sync.WaitGroup
-	for i, s := range sites(t) {
+	for i, s := range newDevices(t) {
 		s.setRoute([]string{"mix_ordering_keys: true", "compression: zstd, mix_ordering_keys: true, provenance: none", "", "mix_ordering_keys: true"}[i%4])
 		if i%4 == 3 {
 			cloud.TopicRequest(t, http.MethodPut, s.name+"/partitions", "3")
 		}
-		harness.Must(t, s.begin(ctx, 100*time.Millisecond))
+		harness.Must(t, s.start(ctx, 100*time.Millisecond))
 		running.Go(func() {
 			for left.Add(-1) >= 0 {
 				if err := s.refuseOne(ctx); err != nil {
@@ -49,21 +49,21 @@ func TestCloudRefusalsLoseNothing(t *testing.T) {
 			switch {
 			case err != nil:
 				t.Error(err)
-			case got.lost+got.changed > 0, int64(got.doubled) > counted.Repeated,
-				int64(got.disordered) < counted.Reordered, int64(got.disordered) > counted.Reordered+counted.Repeated:
+			case got.lost+got.changed > 0, int64(got.duplicated) > counted.Repeated,
+				int64(got.reordered) < counted.Reordered, int64(got.reordered) > counted.Reordered+counted.Repeated:
 				t.Errorf("%s: %v; status has %+v", s.name, &got, counted)
 			}
 			arrived.Add(int64(got.arrived))
 			lost.Add(int64(got.lost))
-			doubled.Add(int64(got.doubled))
-			late.Add(int64(got.disordered))
+			duplicated.Add(int64(got.duplicated))
+			late.Add(int64(got.reordered))
 			repeated.Add(counted.Repeated)
 			reordered.Add(counted.Reordered)
 		})
 	}
 	running.Wait()
 	t.Logf("%d refusals, %d messages arrived: %d lost, %d duplicated (status: %d), %d out of order (status: %d)",
-		faults, arrived.Load(), lost.Load(), doubled.Load(), repeated.Load(), late.Load(), reordered.Load())
+		faults, arrived.Load(), lost.Load(), duplicated.Load(), repeated.Load(), late.Load(), reordered.Load())
 	if late.Load()+lost.Load() == 0 {
 		t.Error("no send overtook a refused one: the faults are too weak")
 	}
@@ -71,7 +71,7 @@ func TestCloudRefusalsLoseNothing(t *testing.T) {
 
 // refuseOne makes the proxy refuse one of the next sends with a random error, and may add a cut or
 // a kill.
-func (s *site) refuseOne(ctx context.Context) error {
+func (s *device) refuseOne(ctx context.Context) error {
 	codes := slices.Sorted(maps.Keys(pulsarpb.ServerError_name))
 	r := &wiretest.Refusal{
 		Code: pulsarpb.ServerError(codes[s.rng.IntN(len(codes))]), Message: "injected",
@@ -99,14 +99,14 @@ func (s *site) refuseOne(ctx context.Context) error {
 		s.proxy.ResetAll()
 	}
 	if kill {
-		return s.revive()
+		return s.startBroker()
 	}
 	return nil
 }
 
 // drainAndCompare stops the sensor, waits for an empty backlog, and compares the cloud topic with
 // what was published.
-func (s *site) drainAndCompare(ctx context.Context) (tally, api.TopicStatus, error) {
+func (s *device) drainAndCompare(ctx context.Context) (tally, api.TopicStatus, error) {
 	n, err := s.stopSensor(ctx)
 	if err != nil {
 		return tally{}, api.TopicStatus{}, err

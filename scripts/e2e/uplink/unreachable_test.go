@@ -20,33 +20,33 @@ import (
 // Whatever makes the cloud unreachable, the broker retries rarely regardless of the number of
 // topics, leaks nothing, and reports the cause. The test uses the default backoff and runs for an
 // hour.
-func TestOutageRefusals(t *testing.T) {
+func TestOutageRetriesAreBounded(t *testing.T) {
 	cloud, secure := harness.FindPulsar(t).URL, harness.Env(t, "WAYSIDE_PULSAR_TLS")
-	resolver, roots, token := knowNoNames(t), harness.CertificateFile(t), harness.TempFile(t, []byte("no.such.token"))
-	for name, r := range map[string]refusedFor{
+	resolver, roots, token := startEmptyDNS(t), harness.CertificateFile(t), harness.TempFile(t, []byte("no.such.token"))
+	for name, r := range map[string]outage{
 		"credentials": {"credentials", 1, harness.Set("uplink.url="+cloud, "uplink.auth.token_file="+token)},
-		"authority":   {"certificate", 1, harness.Set("uplink.url="+secure, "uplink.tls.ca_file="+roots)},
+		"CA":          {"certificate", 1, harness.Set("uplink.url="+secure, "uplink.tls.ca_file="+roots)},
 		"port":        {"refuse", 1, harness.Set("uplink.url=pulsar://127.0.0.1:1")},
 		"name":        {"no such host", 2, harness.Set("uplink.url=pulsar://cloud.invalid:6650")},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r.endure(t, resolver)
+			r.run(t, resolver)
 		})
 	}
 }
 
 // An outage is one reason for the cloud to be unreachable.
-type refusedFor struct {
-	word     string // expected in the status
+type outage struct {
+	reason   string // expected in the status
 	connects int    // connect calls per attempt; a name lookup queries two address families
 	args     []string
 }
 
-func (r refusedFor) endure(t *testing.T, resolver string) {
-	const topics, mostAttempts, mostLines = 100, 60, 200
-	whole, _ := harness.Duration(t, time.Hour)
-	first := min(5*time.Minute, whole/3)
+func (r outage) run(t *testing.T, resolver string) {
+	const topics, maxAttempts, maxLines = 100, 60, 200
+	total, _ := harness.Duration(t, time.Hour)
+	first := min(5*time.Minute, total/3)
 	b := harness.StartBrokerWith(t, harness.Config{
 		Command: []string{"unshare", "--mount", "sh", "-c", `mount --bind "$0" /etc/resolv.conf && exec "$@"`, resolver, harness.Env(t, "WAYSIDE_BINARY")},
 		Dir:     t.TempDir(), Args: append(r.args, harness.Set("uplink.routes=[{from: in-*}]")...),
@@ -56,30 +56,30 @@ func (r refusedFor) endure(t *testing.T, resolver string) {
 		harness.Publish(t, harness.NewProducer(t, client, pulsar.ProducerOptions{Topic: fmt.Sprint("in-", i)}), "m")
 	}
 	client.Close()
-	early := held(t, b, first)
+	early := sampleResources(t, b, first)
 	attempts := connects() / r.connects
-	time.Sleep(whole - 2*first)
-	late, lines := held(t, b, first), b.LogLines()
+	time.Sleep(total - 2*first)
+	late, lines := sampleResources(t, b, first), b.LogLines()
 	status := b.UplinkStatus()
 	t.Logf("%d attempts in %v, %d in %v; %d log lines; at first %+v, at last %+v; %+v",
-		attempts, first, connects()/r.connects, whole, lines, early, late, status.State+": "+status.Reason)
-	if attempts == 0 || attempts > mostAttempts || lines > mostLines || late.descriptors > early.descriptors || late.goroutines > early.goroutines {
-		t.Errorf("want 1 to %d attempts, at most %d log lines, and no growth", mostAttempts, mostLines)
+		attempts, first, connects()/r.connects, total, lines, early, late, status.State+": "+status.Reason)
+	if attempts == 0 || attempts > maxAttempts || lines > maxLines || late.descriptors > early.descriptors || late.goroutines > early.goroutines {
+		t.Errorf("want 1 to %d attempts, at most %d log lines, and no growth", maxAttempts, maxLines)
 	}
-	if !strings.Contains(status.Reason, r.word) {
-		t.Errorf("the status does not mention %q", r.word)
+	if !strings.Contains(status.Reason, r.reason) {
+		t.Errorf("the status does not mention %q", r.reason)
 	}
 }
 
-type holdings struct{ descriptors, goroutines float64 }
+type resources struct{ descriptors, goroutines float64 }
 
 // sampleResources returns the broker's median descriptor and goroutine counts over a period.
-func held(t *testing.T, p *harness.Broker, length time.Duration) holdings {
+func sampleResources(t *testing.T, p *harness.Broker, duration time.Duration) resources {
 	var descriptors, goroutines []float64
-	for end := time.Now().Add(length); time.Now().Before(end); time.Sleep(length / 30) {
+	for end := time.Now().Add(duration); time.Now().Before(end); time.Sleep(duration / 30) {
 		descriptors, goroutines = append(descriptors, float64(p.Descriptors())), append(goroutines, p.Metric("go_goroutines"))
 	}
-	return holdings{harness.Median(descriptors), harness.Median(goroutines)}
+	return resources{harness.Median(descriptors), harness.Median(goroutines)}
 }
 
 // traceConnects counts calls of connect(2) from now on.
@@ -98,7 +98,7 @@ func traceConnects(t *testing.T, p *harness.Broker) (count func() int) {
 
 // startEmptyDNS starts a DNS server on loopback that answers NXDOMAIN, and returns a resolv.conf
 // that uses it.
-func knowNoNames(t *testing.T) string {
+func startEmptyDNS(t *testing.T) string {
 	const address, answer, noSuchName = "127.0.53.53", 0x80, 0x83 // flags of RFC 1035, 4.1.1
 	server, err := net.ListenPacket("udp", address+":53")
 	harness.Must(t, err)

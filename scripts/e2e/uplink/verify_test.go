@@ -16,12 +16,12 @@ import (
 
 // tally is the result of comparing a topic with the published messages.
 type tally struct {
-	arrived, lost, doubled, disordered, changed int
-	lines                                       int    // combinations of partition and lane
-	first                                       string // describes the first problem
+	arrived, lost, duplicated, reordered, changed int
+	streams                                       int    // combinations of partition and lane
+	first                                         string // describes the first problem
 }
 
-func (t *tally) wrong(format string, args ...any) {
+func (t *tally) problem(format string, args ...any) {
 	if t.first == "" {
 		t.first = fmt.Sprintf(format, args...)
 	}
@@ -29,21 +29,21 @@ func (t *tally) wrong(format string, args ...any) {
 
 func (t *tally) add(o tally) {
 	t.arrived += o.arrived
-	t.lines += o.lines
+	t.streams += o.streams
 	t.lost += o.lost
-	t.doubled += o.doubled
-	t.disordered += o.disordered
+	t.duplicated += o.duplicated
+	t.reordered += o.reordered
 	t.changed += o.changed
 	if t.first == "" {
 		t.first = o.first
 	}
 }
 
-func (t *tally) clean() bool { return t.lost+t.doubled+t.disordered+t.changed == 0 }
+func (t *tally) clean() bool { return t.lost+t.duplicated+t.reordered+t.changed == 0 }
 
 func (t *tally) String() string {
 	return fmt.Sprintf("%d arrived in %d streams, %d lost, %d duplicated, %d out of order, %d changed %s",
-		t.arrived, t.lines, t.lost, t.doubled, t.disordered, t.changed, t.first)
+		t.arrived, t.streams, t.lost, t.duplicated, t.reordered, t.changed, t.first)
 }
 
 // compare reads a topic from the start until the last of count numbered messages, and compares each
@@ -62,13 +62,13 @@ func compare(ctx context.Context, c pulsar.Client, topic, name string, count int
 	defer r.Close()
 	seen := make([]int, count)
 	last, distinct := -1, 0
-	lines := map[string]int{} // the highest number in each stream
-	for distinct < count && (last < count-1 || len(lines) > 1) || r.HasNext() {
+	highest := map[string]int{} // the highest number in each stream
+	for distinct < count && (last < count-1 || len(highest) > 1) || r.HasNext() {
 		wait, cancel := context.WithTimeout(ctx, time.Minute)
 		m, err := r.Next(wait)
 		cancel()
 		if err != nil {
-			t.wrong("%s: no message after %d: %v", topic, last, err)
+			t.problem("%s: no message after %d: %v", topic, last, err)
 			break
 		}
 		i := -1
@@ -79,33 +79,33 @@ func compare(ctx context.Context, c pulsar.Client, topic, name string, count int
 		if seen[i]++; seen[i] == 1 {
 			distinct++
 		}
-		line := fmt.Sprint(m.ID().PartitionIdx(), " ", m.Properties()["wayside.lane"])
-		if before, ok := lines[line]; seen[i] == 1 && ok && i <= before {
-			t.disordered++
-			t.wrong("%s: %d arrived after %d", topic, i, before)
+		stream := fmt.Sprint(m.ID().PartitionIdx(), " ", m.Properties()["wayside.lane"])
+		if before, ok := highest[stream]; seen[i] == 1 && ok && i <= before {
+			t.reordered++
+			t.problem("%s: %d arrived after %d", topic, i, before)
 		}
-		lines[line] = max(lines[line], i)
+		highest[stream] = max(highest[stream], i)
 		last = max(last, i)
-		if err := differs(m, numbered{name, i}.message()); err != nil {
+		if err := checkMessage(m, numbered{name, i}.message()); err != nil {
 			t.changed++
-			t.wrong("%s: message %d: %v", topic, i, err)
+			t.problem("%s: message %d: %v", topic, i, err)
 		}
 	}
-	t.lines = len(lines)
+	t.streams = len(highest)
 	for i, n := range seen {
 		switch {
 		case n == 0:
 			t.lost++
-			t.wrong("%s: %d is lost", topic, i)
+			t.problem("%s: %d is lost", topic, i)
 		case n > 1:
-			t.doubled += n - 1
-			t.wrong("%s: %d occurs %d times", topic, i, n)
+			t.duplicated += n - 1
+			t.problem("%s: %d occurs %d times", topic, i, n)
 		}
 	}
 	return t, nil
 }
 
-func differs(got pulsar.Message, want *pulsar.ProducerMessage) error {
+func checkMessage(got pulsar.Message, want *pulsar.ProducerMessage) error {
 	properties := maps.Clone(got.Properties())
 	delete(properties, "wayside")
 	delete(properties, "wayside.lane")

@@ -17,43 +17,43 @@ import (
 )
 
 // faultCounts sizes a run of TestCloudLinkFaultsAndKills, over all devices.
-type storm struct {
-	kills, restarts int
-	shown, silent   int // repetitions of each fault that TCP reports, and of each that it does not
-	limit           time.Duration
+type faultCounts struct {
+	kills, restarts  int
+	reported, silent int // repetitions of each fault that TCP reports, and of each that it does not
+	limit            time.Duration
 }
 
-func stormOf() storm {
+func faultCountsForRun() faultCounts {
 	if harness.Full() {
-		return storm{kills: 500, restarts: 55, shown: 200, silent: 25, limit: time.Hour}
+		return faultCounts{kills: 500, restarts: 55, reported: 200, silent: 25, limit: time.Hour}
 	}
-	return storm{kills: 12, shown: 1, silent: 1, limit: 3 * time.Minute} // the tests in uplink/ restart Pulsar in the short form
+	return faultCounts{kills: 12, reported: 1, silent: 1, limit: 3 * time.Minute} // the tests in uplink/ restart Pulsar in the short form
 }
 
 // The deadlines for forwarding to resume once the link works again: after a fault that TCP reports,
 // and after one that only a timeout detects.
 const (
-	afterShown  = 10 * time.Second
-	afterSilent = 30 * time.Second
+	resumeAfterReset   = 10 * time.Second
+	resumeAfterTimeout = 30 * time.Second
 )
 
 // A linkFault is one way in which a link fails.
-type failure struct {
+type linkFault struct {
 	name   string
 	silent bool
-	happen func(*site) (time.Duration, error) // returns the time to resume
+	inject func(*device) (time.Duration, error) // returns the time to resume
 }
 
-func failures() []failure {
-	cut := func(m wiretest.Mode, reset, silent bool) failure {
-		return failure{m.String(), silent, func(s *site) (time.Duration, error) { return s.cut(m, reset) }}
+func linkFaults() []linkFault {
+	cut := func(m wiretest.Mode, reset, silent bool) linkFault {
+		return linkFault{m.String(), silent, func(s *device) (time.Duration, error) { return s.cut(m, reset) }}
 	}
-	lose := func(kind pulsarpb.BaseCommand_Type) failure {
-		return failure{"lost " + kind.String(), true, func(s *site) (time.Duration, error) { return s.lose(kind) }}
+	lose := func(kind pulsarpb.BaseCommand_Type) linkFault {
+		return linkFault{"lost " + kind.String(), true, func(s *device) (time.Duration, error) { return s.lose(kind) }}
 	}
-	return []failure{
+	return []linkFault{
 		cut(wiretest.Reset, false, false), cut(wiretest.Refuse, true, false), cut(wiretest.AcceptClose, true, false),
-		{"slow", false, (*site).slow},
+		{"slow", false, (*device).slow},
 		cut(wiretest.Blackhole, false, true), cut(wiretest.HalfOpen, false, true), cut(wiretest.SwallowUp, false, true), cut(wiretest.SwallowDown, false, true),
 		lose(pulsarpb.BaseCommand_SEND_RECEIPT), lose(pulsarpb.BaseCommand_PRODUCER_SUCCESS),
 		lose(pulsarpb.BaseCommand_LOOKUP_RESPONSE), lose(pulsarpb.BaseCommand_CONNECTED),
@@ -61,7 +61,7 @@ func failures() []failure {
 }
 
 // cut puts the link into a failure mode for up to three seconds.
-func (s *site) cut(m wiretest.Mode, reset bool) (time.Duration, error) {
+func (s *device) cut(m wiretest.Mode, reset bool) (time.Duration, error) {
 	if err := s.proxy.SetMode(m); err != nil {
 		return 0, err
 	}
@@ -72,20 +72,20 @@ func (s *site) cut(m wiretest.Mode, reset bool) (time.Duration, error) {
 	if err := harness.Retry(s.t.Context(), func() error { return s.proxy.SetMode(wiretest.Pass) }); err != nil {
 		return 0, err
 	}
-	return s.resumes(anyReceipt, 2*time.Minute)
+	return s.awaitReceipt(anyReceipt, 2*time.Minute)
 }
 
 // slow limits the link to a few KiB per second for a while.
-func (s *site) slow() (time.Duration, error) {
+func (s *device) slow() (time.Duration, error) {
 	s.proxy.SetRate(2<<10 + s.rng.IntN(20<<10))
 	time.Sleep(time.Duration(1000+s.rng.IntN(4000)) * time.Millisecond)
 	s.proxy.SetRate(0)
-	return s.resumes(anyReceipt, 2*time.Minute)
+	return s.awaitReceipt(anyReceipt, 2*time.Minute)
 }
 
 // lose drops one frame of the given type. Types other than receipts occur only on a new connection,
 // so it forces one.
-func (s *site) lose(kind pulsarpb.BaseCommand_Type) (time.Duration, error) {
+func (s *device) lose(kind pulsarpb.BaseCommand_Type) (time.Duration, error) {
 	lost, wanted := make(chan struct{}, 1), anyReceipt
 	connections := s.proxy.Counts(wiretest.Pass).Accepted
 	s.proxy.Swallow(func(d wiretest.Direction, f wire.Frame) bool {
@@ -107,47 +107,47 @@ func (s *site) lose(kind pulsarpb.BaseCommand_Type) (time.Duration, error) {
 	if kind == pulsarpb.BaseCommand_SEND_RECEIPT { // later receipts on that connection confirm nothing
 		wanted = func(uint64) bool { return s.proxy.Counts(wiretest.Pass).Accepted > connections }
 	}
-	return s.resumes(wanted, 2*time.Minute)
+	return s.awaitReceipt(wanted, 2*time.Minute)
 }
 
 // Every message reaches the cloud once and in order through kills and link faults, and forwarding
 // resumes promptly.
-func TestCloudStorm(t *testing.T) {
-	cloud, e := harness.FindPulsar(t), stormOf()
+func TestCloudLinkFaultsAndKills(t *testing.T) {
+	cloud, e := harness.FindPulsar(t), faultCountsForRun()
 	t.Run("cuts", func(t *testing.T) {
-		var deck []failure
-		for _, w := range failures() {
-			n := e.shown
+		var faults []linkFault
+		for _, w := range linkFaults() {
+			n := e.reported
 			if w.silent {
 				n = e.silent
 			}
-			deck = append(deck, slices.Repeat([]failure{w}, n)...)
+			faults = append(faults, slices.Repeat([]linkFault{w}, n)...)
 		}
-		delays := delays{t: t, all: map[string][]time.Duration{}}
-		weather(t, e.limit, 100*time.Millisecond, len(deck), func(s *site, i int) error {
-			w := deck[i]
-			took, err := w.happen(s)
+		delays := resumeTimes{t: t, all: map[string][]time.Duration{}}
+		injectFaults(t, e.limit, 100*time.Millisecond, len(faults), func(s *device, i int) error {
+			w := faults[i]
+			took, err := w.inject(s)
 			if err == nil {
-				delays.note(w, took)
+				delays.add(w, took)
 			}
 			return err
 		})
-		delays.tell()
+		delays.log()
 	})
 	t.Run("kills", func(t *testing.T) {
-		weather(t, e.limit, 50*time.Millisecond, e.kills, func(s *site, _ int) error {
+		injectFaults(t, e.limit, 50*time.Millisecond, e.kills, func(s *device, _ int) error {
 			s.proxy.SetRate(20 << 10) // below the publish rate, so there is always a backlog
 			time.Sleep(time.Duration(s.rng.IntN(3000)) * time.Millisecond)
 			s.broker.Kill()
-			return s.revive()
+			return s.startBroker()
 		})
 	})
 	t.Run("restarts", func(t *testing.T) {
 		if e.restarts == 0 {
 			t.Skip("runs with WAYSIDE_RUN=full")
 		}
-		delays := delays{t: t, all: map[string][]time.Duration{}}
-		all := begin(t, e.limit, 100*time.Millisecond)
+		delays := resumeTimes{t: t, all: map[string][]time.Duration{}}
+		all := startFleet(t, e.limit, 100*time.Millisecond)
 		for i := range e.restarts {
 			how := "kill"
 			if i%11 == 10 {
@@ -156,37 +156,37 @@ func TestCloudStorm(t *testing.T) {
 			harness.Must(t, cloud.Restart(how))
 			var resumed sync.WaitGroup
 			var stuck atomic.Bool
-			for _, s := range all.sites {
+			for _, s := range all.devices {
 				resumed.Go(func() {
-					took, err := s.resumes(anyReceipt, 2*time.Minute)
+					took, err := s.awaitReceipt(anyReceipt, 2*time.Minute)
 					if err != nil {
 						t.Error(err)
 						stuck.Store(true)
 					}
-					delays.note(failure{name: how}, took)
+					delays.add(linkFault{name: how}, took)
 				})
 			}
 			if resumed.Wait(); stuck.Load() {
 				t.Fatalf("stuck after restart %d; check in Pulsar's log whether it can still open its ledgers", i+1)
 			}
 		}
-		all.judge()
-		delays.tell()
+		all.verify()
+		delays.log()
 	})
 }
 
 // injectFaults runs n events in a random order, each on the next idle device, and then verifies the
 // cloud's topics.
-func weather(t *testing.T, limit, pause time.Duration, n int, event func(*site, int) error) {
-	all := begin(t, limit, pause)
+func injectFaults(t *testing.T, limit, pause time.Duration, n int, event func(*device, int) error) {
+	all := startFleet(t, limit, pause)
 	order := make(chan int, n)
-	for _, i := range all.sites[0].rng.Perm(n) {
+	for _, i := range all.devices[0].rng.Perm(n) {
 		order <- i
 	}
 	close(order)
-	var over sync.WaitGroup
-	for _, s := range all.sites {
-		over.Go(func() {
+	var running sync.WaitGroup
+	for _, s := range all.devices {
+		running.Go(func() {
 			for i := range order {
 				if err := event(s, i); err != nil {
 					t.Error(err)
@@ -197,31 +197,31 @@ func weather(t *testing.T, limit, pause time.Duration, n int, event func(*site, 
 			s.proxy.SetRate(0)
 		})
 	}
-	over.Wait()
-	all.judge()
+	running.Wait()
+	all.verify()
 }
 
 type fleet struct {
-	t     *testing.T
-	ctx   context.Context
-	sites []*site
+	t       *testing.T
+	ctx     context.Context
+	devices []*device
 }
 
-func begin(t *testing.T, limit, pause time.Duration) *fleet {
+func startFleet(t *testing.T, limit, pause time.Duration) *fleet {
 	ctx, cancel := context.WithTimeout(t.Context(), limit)
 	t.Cleanup(cancel)
-	f := &fleet{t, ctx, sites(t)}
-	for _, s := range f.sites {
-		harness.Must(t, s.begin(ctx, pause))
+	f := &fleet{t, ctx, newDevices(t)}
+	for _, s := range f.devices {
+		harness.Must(t, s.start(ctx, pause))
 	}
 	return f
 }
 
-func (f *fleet) judge() {
+func (f *fleet) verify() {
 	var sum tally
 	var mu sync.Mutex
 	var all sync.WaitGroup
-	for _, s := range f.sites {
+	for _, s := range f.devices {
 		all.Go(func() {
 			got, err := s.compare(f.ctx)
 			if err != nil {
@@ -240,18 +240,18 @@ func (f *fleet) judge() {
 }
 
 // resumeTimes collects the times to resume, by fault.
-type delays struct {
+type resumeTimes struct {
 	t   *testing.T
 	mu  sync.Mutex
 	all map[string][]time.Duration
 }
 
-func (d *delays) note(w failure, took time.Duration) {
-	most := afterShown
+func (d *resumeTimes) add(w linkFault, took time.Duration) {
+	limit := resumeAfterReset
 	if w.silent {
-		most = afterSilent
+		limit = resumeAfterTimeout
 	}
-	if took > most {
+	if took > limit {
 		d.t.Errorf("%s: resumed after %v", w.name, took.Round(time.Millisecond))
 	}
 	d.mu.Lock()
@@ -259,7 +259,7 @@ func (d *delays) note(w failure, took time.Duration) {
 	d.all[w.name] = append(d.all[w.name], took)
 }
 
-func (d *delays) tell() {
+func (d *resumeTimes) log() {
 	for _, name := range slices.Sorted(maps.Keys(d.all)) {
 		took := d.all[name]
 		slices.Sort(took)
