@@ -292,7 +292,7 @@ func growth(series []float64) float64 {
 
 func TestSoakChecksDetectGrowthDuplicatesAndGaps(t *testing.T) {
 	if got := growth([]float64{98, 99, 100, 101, 102}); math.Abs(got-1) > 1e-9 {
-		t.Errorf("a growth of 1 %% is taken for %v", got)
+		t.Errorf("growth = %v, want 1", got)
 	}
 	f := verifier{once: true}
 	if f.check(0) != nil || f.check(0) == nil || f.check(2*soakTopics) == nil {

@@ -62,7 +62,7 @@ func (r outage) run(t *testing.T, resolver string) {
 	late, lines := sampleResources(t, b, first), b.LogLines()
 	status := b.UplinkStatus()
 	t.Logf("%d attempts in %v, %d in %v; %d log lines; at first %+v, at last %+v; %+v",
-		attempts, first, connects()/r.connects, total, lines, early, late, status.State+": "+status.Reason)
+		attempts, first, connects()/r.connects, total, lines, early, late, fmt.Sprint(status.State, ": ", status.Reason))
 	if attempts == 0 || attempts > maxAttempts || lines > maxLines || late.descriptors > early.descriptors || late.goroutines > early.goroutines {
 		t.Errorf("want 1 to %d attempts, at most %d log lines, and no growth", maxAttempts, maxLines)
 	}
