@@ -157,7 +157,7 @@ func TestBackupOfARunningBroker(t *testing.T) {
 		}
 	}
 	until(true)
-	run(t, "", append(backup, filepath.Join(dir, "c"))...).want(t, exit.Failure, "", "Another backup is under way")
+	run(t, "", append(backup, filepath.Join(dir, "c"))...).want(t, exit.Failure, "", "Another backup is in progress")
 	slow.signals <- syscall.SIGTERM
 	if code := slow.wait(); code != exit.Failure || !strings.Contains(slow.stderr(), "backup was given up") {
 		t.Errorf("exit %d: %s", code, slow.stderr())
