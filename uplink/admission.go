@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"wayside/edge"
+	"wayside/uplink/internal/route"
 )
 
 // A forwarder keeps its topic loaded, and a route can match more stored topics than fit into
@@ -27,14 +28,14 @@ func (u *Uplink) admits(key line) bool {
 	}
 	strands := 1
 	if sp != nil {
-		strands = len(sp.strands())
+		strands = len(sp.Shards())
 	}
 	return u.broker.Memory().FitsForwarding(int64(strands) * forwarderBytes)
 }
 
 // retain creates the subscription of a deferred topic in the background, unless that was done
 // before. After a failure the next call tries again.
-func (u *Uplink) retain(r *route, key line) {
+func (u *Uplink) retain(r *route.Rule, key line) {
 	u.mu.Lock()
 	known := u.retained[key]
 	u.retained[key] = true
@@ -51,7 +52,7 @@ func (u *Uplink) retain(r *route, key line) {
 		defer func() { <-u.attaches }()
 		t, err := u.broker.Open(u.run, key.topic, false)
 		if err == nil {
-			err = t.CreateSubscription(u.run, r.subscription(), edge.Earliest)
+			err = t.CreateSubscription(u.run, r.UplinkSubscription(), edge.Earliest)
 		}
 		if err == nil || errors.Is(err, edge.ErrExists) || u.ending() {
 			return

@@ -11,13 +11,14 @@ import (
 	"testing"
 	"time"
 
+	"wayside/uplink/internal/netlink/netnstest"
 	"wayside/wire/wiretest"
 )
 
 // metered is a trial behind a link whose every byte is counted, on a clock that the test sets.
 type metered struct {
 	*trial
-	link *island
+	link *netnstest.Namespace
 	now  time.Time
 	said int // bytes of the log that were read
 }
@@ -31,9 +32,9 @@ func newMetered(t *testing.T, budget int64) *metered {
 	if err != nil {
 		t.Fatal(err)
 	}
-	m := &metered{link: newIsland(t)}
+	m := &metered{link: netnstest.New(t)}
 	cloud := &realPulsar{url: service}
-	m.link.on(func() error {
+	m.link.Do(func() error {
 		cloud.proxy, err = wiretest.StartProxy(wiretest.ProxyOptions{Target: u.Host, Listen: address, Raw: true})
 		return err
 	})
@@ -61,7 +62,7 @@ func (m *metered) set(now time.Time) {
 	m.now = now
 }
 
-func (m *metered) live() { m.link.on(func() error { m.revive(); return nil }) }
+func (m *metered) live() { m.link.Do(func() error { m.revive(); return nil }) }
 
 // pass lets the month go by, three days at a time, until the log says something; the last days
 // wait for it.
@@ -90,12 +91,12 @@ func (m *metered) pass(ctx context.Context, word string) {
 
 // await waits until so much has gone over the wire.
 func (m *metered) await(ctx context.Context, bytes int64) {
-	for m.link.carried() < bytes {
+	for m.link.Transferred() < bytes {
 		select {
 		case <-time.After(5 * time.Millisecond):
 		case <-ctx.Done():
 			m.showLog()
-			m.t.Fatalf("only %d bytes went over the wire, not %d", m.link.carried(), bytes)
+			m.t.Fatalf("only %d bytes went over the wire, not %d", m.link.Transferred(), bytes)
 		}
 	}
 }
@@ -118,7 +119,7 @@ func TestCloudBudget(t *testing.T) {
 		t.Fatal(err)
 	}
 	for month := range 2 {
-		before, least := m.link.carried(), int64(budget*97/100)
+		before, least := m.link.Transferred(), int64(budget*97/100)
 		m.set(time.Date(2027, time.January+time.Month(month), 1, 0, 0, 0, 0, time.UTC))
 		if month == 0 {
 			m.live()
@@ -134,7 +135,7 @@ func TestCloudBudget(t *testing.T) {
 		}
 		m.pass(ctx, usedUp)
 		time.Sleep(300 * time.Millisecond) // for what comes in spite of it
-		spent := m.link.carried() - before
+		spent := m.link.Transferred() - before
 		t.Logf("month %d: %d of %d bytes, %.2f %%", month+1, spent, budget, 100*float64(spent)/budget)
 		if spent > budget || spent < least {
 			t.Errorf("month %d: %d bytes went over the wire, the budget is %d", month+1, spent, budget)

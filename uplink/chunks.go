@@ -9,6 +9,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/memory"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/route"
 	"wayside/wire"
 )
 
@@ -146,12 +147,12 @@ func (f *forwarder) giveChunksUp(now time.Time) {
 			continue
 		}
 		c.giving = true
-		if !f.spread.current().takes(f.strand, c.parts[0].entry.Index, nil, nil) {
+		if !f.spread.Current().Owns(f.strand, c.parts[0].entry.Index, nil, nil) {
 			f.post(event{what: chunksParked, consumer: f.seat, chunks: c}) // another strand does
 			continue
 		}
 		seat, apart := f.seat, parker{f: f}
-		name := producerName(f.up.o.EdgeID, f.name.String(), f.topic.IncarnationID(), fmt.Sprintf("%s.chunks%s.%s", f.route.Name, f.strand.suffix(), c.uuid), 0)
+		name := route.ProducerName(f.up.o.EdgeID, f.name.String(), f.topic.IncarnationID(), fmt.Sprintf("%s.chunks%s.%s", f.route.Name, f.strand.Suffix(), c.uuid), 0)
 		var entries [][]byte
 		var err error
 		for _, part := range c.parts {
@@ -165,10 +166,10 @@ func (f *forwarder) giveChunksUp(now time.Time) {
 		f.up.wg.Go(func() {
 			for _, data := range entries {
 				if err == nil {
-					err = apart.writer.write(f.run, f.up.broker, f.parkOn, name, data)
+					err = apart.writer.Write(f.run, f.up.broker, f.parkOn, name, data)
 				}
 			}
-			apart.writer.close()
+			apart.writer.Close()
 			f.post(event{what: chunksParked, consumer: seat, chunks: c, err: err})
 		})
 	}

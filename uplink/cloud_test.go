@@ -102,14 +102,14 @@ func newTrial(t *testing.T, cloud *realPulsar, e extent, fault bool) *trial {
 	}
 	stamp := strconv.FormatInt(time.Now().UnixNano(), 36)
 	for _, shape := range []string{plain, partitioned, liveFirst} {
-		route := Route{Name: shape, From: shape + "-*", To: "{edge}-" + stamp + "-" + shape + "-{1}"}
+		ro := Route{Name: shape, From: shape + "-*", To: "{edge}-" + stamp + "-" + shape + "-{1}"}
 		if shape == liveFirst {
-			route.Order = OrderLiveFirst
+			ro.Order = OrderLiveFirst
 		}
 		if fault { // else what the cloud has is read back, and nothing is wrong
-			route.Provenance = ProvenanceNone
+			ro.Provenance = ProvenanceNone
 		}
-		r.config.Routes = append(r.config.Routes, route)
+		r.config.Routes = append(r.config.Routes, ro)
 	}
 	r.stamp = stamp
 	t.Logf("seed %d", seed)
@@ -240,10 +240,13 @@ func (r *trial) publish(ctx context.Context) error {
 	return nil
 }
 
-func (r *trial) shape(i int) string  { return r.shapes[i%len(r.shapes)] }
-func (r *trial) topic(i int) string  { return fmt.Sprintf("%s-%d", r.shape(i), i) }
+func (r *trial) shape(i int) string { return r.shapes[i%len(r.shapes)] }
+
+func (r *trial) topic(i int) string { return fmt.Sprintf("%s-%d", r.shape(i), i) }
+
 func (r *trial) target(i int) string { return "edge-under-test-" + r.stamp + "-" + r.topic(i) }
-func (r *trial) count() int          { return r.extent.messages / r.extent.topics }
+
+func (r *trial) count() int { return r.extent.messages / r.extent.topics }
 
 // run does it all and compares both sides with what was published.
 func (r *trial) run() (cloud, local tally) {

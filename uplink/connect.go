@@ -4,6 +4,8 @@ import (
 	"time"
 
 	"wayside/uplink/api"
+	"wayside/uplink/internal/flow"
+	"wayside/uplink/internal/remote"
 )
 
 // do does one step. It returns false when the rest has to wait.
@@ -20,7 +22,7 @@ func (f *forwarder) do(s *step, now time.Time) bool {
 	case doSend:
 		return f.send(s, now)
 	case doFlush:
-		f.session.flush()
+		f.session.Flush()
 	case doReadBack:
 		f.readBack()
 	case doSettle:
@@ -50,7 +52,7 @@ func (f *forwarder) connect(by identity, now time.Time) bool {
 	if !f.acquireSlot() {
 		return false
 	}
-	ok, pause, changed := f.up.link.gate.enter(now)
+	ok, pause, changed := f.up.link.Breaker.Allow(now)
 	if !ok {
 		f.gateWake, f.gateAt = changed, now.Add(pause)
 		f.setGated()
@@ -58,18 +60,18 @@ func (f *forwarder) connect(by identity, now time.Time) bool {
 	}
 	f.gateWake, f.opening = nil, true
 	f.set(api.Connecting, "")
-	before, known := f.earlier, f.spread.partitions()
+	before, known := f.earlier, f.spread.Partitions()
 	config := f.configure()
-	opts := sessionOptions{
-		Topic: by.target, Name: by.producer, BatchSize: by.count, Encoding: config.encoding, Schema: config.schema,
+	opts := remote.ProducerOptions{
+		Topic: by.target, Name: by.producer, BatchSize: by.count, Encoding: config.Encoding, Schema: config.schema,
 		MaxPending: max(f.up.o.WindowMessages, f.line.widest()),
 	}
 	f.up.wg.Go(func() {
-		before.awaitClose(f.up.o.OperationTimeout)
-		var s *session
+		before.AwaitClose(f.up.o.OperationTimeout)
+		var s *remote.Producer
 		n, err := f.counted(by.target)
 		if err == nil && n == known && !f.obsolete(by.target, n) {
-			s, err = f.up.link.openSession(f.run, opts, f.postResult)
+			s, err = f.up.link.OpenProducer(f.run, opts, f.postResult)
 		}
 		f.post(event{what: sessionOpened, session: s, by: by, began: now, err: err, partitions: n})
 	})
@@ -85,13 +87,13 @@ func (f *forwarder) onOpened(e *event, now time.Time) {
 		}
 		return
 	}
-	f.up.link.gate.passed()
+	f.up.link.Breaker.OnConnected()
 	n, recounted := e.partitions, s == nil
-	if s != nil && s.partitions() > 1 {
-		n, recounted = s.partitions(), true
-		s.close()
+	if s != nil && s.Partitions() > 1 {
+		n, recounted = s.Partitions(), true
+		s.Close()
 	}
-	if s == nil && n == f.spread.partitions() && !f.obsolete(e.by.target, n) {
+	if s == nil && n == f.spread.Partitions() && !f.obsolete(e.by.target, n) {
 		return // the new count became known during this attempt; the plan is still valid
 	}
 	if recounted {
@@ -99,16 +101,16 @@ func (f *forwarder) onOpened(e *event, now time.Time) {
 		return
 	}
 	if f.seat == nil || f.ending() {
-		s.close()
+		s.Close()
 		return
 	}
 	f.session, f.used, f.busy, f.bloated = s, now, time.Time{}, false
 	f.beginTurn(now)
-	f.watchdog.start(now)
+	f.watchdog.Start(now)
 	away, known := f.up.broker.Clock().Since(f.line.plan.contact)
-	f.line.opened(e.by, s.highest, !known || away >= f.up.o.DedupWindow)
+	f.line.opened(e.by, s.LastSequenceID, !known || away >= f.up.o.DedupWindow)
 	if f.line.nameTaken() {
-		f.conflict(uint64(s.highest), now)
+		f.conflict(uint64(s.LastSequenceID), now)
 		return
 	}
 	if !f.line.recovery.needed {
@@ -120,8 +122,8 @@ func (f *forwarder) onOpened(e *event, now time.Time) {
 	f.recountAt = now.Add(f.up.o.PartitionCheckInterval)
 	f.set(api.Connected, "")
 	f.divert()
-	if s.isLost() {
-		f.fail(unreachable, "", now)
+	if s.ConnectionLost() {
+		f.fail(remote.ClassUnreachable, "", now)
 	}
 }
 
@@ -129,7 +131,7 @@ func (f *forwarder) onOpened(e *event, now time.Time) {
 func (f *forwarder) partitioned(n int, now time.Time) {
 	switch {
 	case f.seat == nil || f.ending():
-	case n == f.spread.partitions(): // the plan was made for another partition count
+	case n == f.spread.Partitions(): // the plan was made for another partition count
 		f.line.aim(f.physical(n).String())
 		f.line.renew()
 	default:
@@ -137,11 +139,11 @@ func (f *forwarder) partitioned(n int, now time.Time) {
 	}
 }
 
-// openFailed sorts out why no producer could be created.
+// OpenFailed sorts out why no producer could be created.
 func (f *forwarder) openFailed(err error, since, now time.Time) {
 	f.releaseSlot() // other topics may be on a cloud broker that is reachable
-	state, reason, most := f.up.link.openFailed(err, since, now)
-	if name, _ := serverError(err.Error()); name != "ProducerBusy" || f.seat == nil {
+	state, reason, most := f.up.link.OpenFailed(err, since, now)
+	if name, _ := remote.ParseServerError(err.Error()); name != "ProducerBusy" || f.seat == nil {
 		f.busy = time.Time{}
 	} else if f.busy.IsZero() {
 		f.busy = now
@@ -161,7 +163,7 @@ const busyPings = 6
 // alone decides.
 func (f *forwarder) wait(now time.Time, most time.Duration, state api.State, reason string) {
 	if most > 0 {
-		f.retryAt = now.Add(f.back.next(most))
+		f.retryAt = now.Add(f.back.Next(most))
 	}
 	f.confirmed = false
 	f.set(state, reason)
@@ -172,47 +174,47 @@ func (f *forwarder) endSession() {
 	f.settle()
 	f.open.Store(false)
 	f.unfeed()
-	if f.session.isDisconnected() {
-		f.up.flight.lose(f.lastSend)
+	if f.session.Disconnected() {
+		f.up.flight.OnLoss(f.lastSend)
 	}
-	f.earlier, f.session = f.session.close(), nil
-	f.up.flight.leave(f.inbox.wake)
+	f.earlier, f.session = f.session.Close(), nil
+	f.up.flight.Leave(f.inbox.wake)
 	f.line.lost()
-	f.breadth.lost()
+	f.breadth.Reset()
 	f.line.set.singles = f.up.o.BatchMessages
 }
 
 // fail ends the session after trouble and decides about the pause: a session that
 // brought receipts is replaced soon, one that did not counts against the link unless
 // other topics fare better.
-func (f *forwarder) fail(kind trouble, reason string, now time.Time) {
+func (f *forwarder) fail(kind remote.ErrorClass, reason string, now time.Time) {
 	if f.session == nil {
 		return
 	}
 	s := f.session
 	f.endSession()
 	if reason == "" {
-		reason, _ = f.up.link.hintSince(s.opened)
+		reason, _ = f.up.link.HintSince(s.OpenedAt)
 	}
 	if reason == "" {
 		reason = "the connection has ended"
 	}
 	most := f.up.o.BackoffMax
 	state := api.BackingOff
-	if kind == refused || kind == credentials {
+	if kind == remote.ClassRefused || kind == remote.ClassCredentials {
 		most, state = f.up.o.RefusedBackoffMax, api.Refused
 	}
-	if kind == unreachable && f.up.link.gate.quietSince(s.opened) {
-		f.up.link.gate.failed(now, s.opened, false, reason)
+	if kind == remote.ClassUnreachable && f.up.link.Breaker.NoReceiptSince(s.OpenedAt) {
+		f.up.link.Breaker.OnFailure(now, s.OpenedAt, false, reason)
 	}
 	f.counts.reconnects.Add(1)
-	f.ration.spend(now)
+	f.ration.Record(now)
 	f.wait(now, most, state, reason)
-	f.retryAt = later(f.retryAt, now.Add(f.ration.pause(now, f.up.o.BackoffMax)))
+	f.retryAt = flow.Later(f.retryAt, now.Add(f.ration.Delay(now, f.up.o.BackoffMax)))
 }
 
 // postResult passes a result of the producer to the forwarder's goroutine.
-func (f *forwarder) postResult(r sendResult) {
+func (f *forwarder) postResult(r remote.Result) {
 	what := sessionAnswer
 	if r.Disconnected {
 		what = sessionLost

@@ -123,11 +123,15 @@ func TestUnreadableCredentials(t *testing.T) {
 		return errors.New("/etc/x: there is no such file")
 	}
 	for name, change := range map[string]func(*Auth, *tls.Certificate, []byte){
-		"the credentials": func(a *Auth, _ *tls.Certificate, _ []byte) { a.Token = func() (string, error) { return "t", read() } },
+		"the credentials": func(a *Auth, _ *tls.Certificate, _ []byte) {
+			a.Token = func() (string, error) { return "t", read() }
+		},
 		"our certificate": func(a *Auth, c *tls.Certificate, _ []byte) {
 			a.Certificate = func() (*tls.Certificate, error) { return c, read() }
 		},
-		"the trusted certificates": func(a *Auth, _ *tls.Certificate, pem []byte) { a.Roots = func() ([]byte, error) { return pem, read() } },
+		"the trusted certificates": func(a *Auth, _ *tls.Certificate, pem []byte) {
+			a.Roots = func() ([]byte, error) { return pem, read() }
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			there.Store(false)

@@ -4,21 +4,22 @@ import (
 	"fmt"
 
 	"wayside/uplink/api"
+	"wayside/uplink/internal/datacap"
 )
 
 // SetDataCap changes Options.DataCap while running. If c is invalid, nothing changes.
 func (u *Uplink) SetDataCap(c DataCap) error {
-	if err := u.dataCap.setLimits(c); err != nil {
+	if err := u.dataCap.SetLimits(c); err != nil {
 		return fmt.Errorf("uplink: %w", err)
 	}
 	return nil
 }
 
-func (u *Uplink) newDataCap(downlinks int) (*capController, error) {
-	return newCapController(u.o.DataCap, capConfig{
+func (u *Uplink) newDataCap(downlinks int) (*datacap.Controller, error) {
+	return datacap.New(u.o.DataCap, datacap.Config{
 		Store: u.o.Store, Descriptors: u.o.Descriptors, Logger: u.o.Logger, Clock: u.o.Clock, MaxJitter: u.o.BackoffMax,
 		// Less than a batch is left for keepalives. What the cloud has sent to a downlink arrives anyway.
-		Headroom:    priceOf(u.o.BatchBytes, 1) + int64(downlinks*u.o.downBytes()),
+		Headroom:    datacap.WireCost(u.o.BatchBytes, 1) + int64(downlinks*u.o.downBytes()),
 		OnBlock:     u.onBlock,
 		OnAvailable: u.rouseShort,
 	})
@@ -30,7 +31,7 @@ func (u *Uplink) onBlock(blocked bool) {
 		f.wake()
 	}
 	if blocked {
-		u.link.close() // stop the keepalives too, once the last producer is closed
+		u.link.Disconnect() // stop the keepalives too, once the last producer is closed
 	}
 }
 
@@ -49,5 +50,5 @@ func (u *Uplink) dataCapStatus(topics []TopicStatus) api.DataCapStatus {
 		sent += topics[i].SentBytes
 		backlog += topics[i].BacklogBytes
 	}
-	return u.dataCap.status(sent, backlog)
+	return u.dataCap.Status(sent, backlog)
 }

@@ -8,6 +8,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/memory"
+	"wayside/uplink/internal/shard"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -43,7 +44,7 @@ func (f *forwarder) unpack(now time.Time) (some bool) {
 	defer func() { f.packed = slices.Delete(f.packed, 0, done) }()
 	for done < len(f.packed) && f.wantsMessages() {
 		d := &f.packed[done]
-		ways, known := f.spread.reach(d.Entry.LastIndex())
+		ways, known := f.spread.Resolve(d.Entry.LastIndex())
 		if !known {
 			return some // the forwarder is woken once the partition layout is saved
 		}
@@ -83,7 +84,7 @@ func (f *forwarder) wantsMessages() bool {
 // beginEntry starts decoding an entry. It returns an item if the entry is forwarded or
 // dead-lettered without being decoded, and false if it has to wait for memory or for its
 // schema.
-func (f *forwarder) beginEntry(d *edge.Delivery, ways ways, now time.Time) (items []item, ok bool) {
+func (f *forwarder) beginEntry(d *edge.Delivery, ways shard.Layout, now time.Time) (items []item, ok bool) {
 	e := &d.Entry
 	var m wire.Message
 	var header entryHeader
@@ -103,7 +104,7 @@ func (f *forwarder) beginEntry(d *edge.Delivery, ways ways, now time.Time) (item
 		f.counts.returned.Add(int64(unacked(d)))
 	case err != nil:
 		items = h.whole(e, "its metadata is malformed: "+err.Error())
-	case !settled && ways.takes(f.strand, e.Index, nil, nil) && (!e.Meta.Chunk.IsChunk() || e.Meta.Chunk.Last()):
+	case !settled && ways.Owns(f.strand, e.Index, nil, nil) && (!e.Meta.Chunk.IsChunk() || e.Meta.Chunk.Last()):
 		if n := int64(unacked(d)); f.counts.localOnly.Add(n) == n {
 			f.up.o.Logger.Info("messages with replication disabled are not forwarded", "topic", f.name.String(), "route", f.route.Name)
 		}

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/uplink/api"
+	"wayside/uplink/internal/downlink"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
@@ -141,7 +142,7 @@ func TestCloudDownlinkStoresEntriesUnchanged(t *testing.T) {
 			want.SchemaVersion = make([]byte, 8)
 		}
 		m, got := opened(t, &local[i])
-		got.Properties = slices.DeleteFunc(got.Properties, func(p *pulsarpb.KeyValue) bool { return p.GetKey() == downProperty })
+		got.Properties = slices.DeleteFunc(got.Properties, func(p *pulsarpb.KeyValue) bool { return p.GetKey() == downlink.SourceProperty })
 		if !proto.Equal(got, want) || !bytes.Equal(m.Payload, original.Payload) || local[i].Meta.DeliverAt != want.GetDeliverAtTime() {
 			t.Errorf("entry %d: %v with %d bytes, want %v with %d bytes", i, got, len(m.Payload), want, len(original.Payload))
 		}
@@ -155,7 +156,9 @@ func TestCloudDownlinkFollowsUnloadAndNewPartitions(t *testing.T) {
 	url, topic := directPulsar(t), fresh("growing")
 	c := (&realPulsar{url: url}).client(t)
 	setPartitions(t, http.MethodPut, topic, 1)
-	r := downlinkRig(t, url, topic, func(o *Options) { o.Downlinks[0].Start, o.PartitionCheckInterval = StartLatest, 200*time.Millisecond })
+	r := downlinkRig(t, url, topic, func(o *Options) {
+		o.Downlinks[0].Start, o.PartitionCheckInterval = StartLatest, 200*time.Millisecond
+	})
 	r.down(func(s api.DownlinkStatus) bool { return s.State == api.Connected })
 	put := func(partition int, payload string) {
 		send(t, c, pulsar.ProducerOptions{Topic: fmt.Sprint(topic, "-partition-", partition)}, &pulsar.ProducerMessage{Payload: []byte(payload)})

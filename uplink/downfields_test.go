@@ -20,6 +20,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/downlink"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -67,7 +68,7 @@ func TestCloudDownlinkCarriesOver(t *testing.T) {
 	all := r.entries("landing")
 	m, meta := opened(t, &all[0])
 	if string(m.Payload) != "all" || meta.GetPartitionKey() != "k" || string(meta.GetOrderingKey()) != "o" || int64(meta.GetEventTime()) != at.UnixMilli() ||
-		int64(meta.GetPublishTime()) < before || property(meta, "p") != "1" || property(meta, "wayside") != "b:7" || !strings.HasPrefix(property(meta, downProperty), "cloud:") {
+		int64(meta.GetPublishTime()) < before || property(meta, "p") != "1" || property(meta, "wayside") != "b:7" || !strings.HasPrefix(property(meta, downlink.SourceProperty), "cloud:") {
 		t.Errorf("%v %q", meta, m.Payload)
 	}
 	if f := all[0].Meta; f.KeyHash != wire.Slot([]byte("o")) {
@@ -123,7 +124,7 @@ func TestCloudDownlinkParks(t *testing.T) {
 	landed := r.entries("landing")
 	for i, want := range []string{"1", "2", "3"} {
 		m, meta := opened(t, &landed[i])
-		if string(m.Payload) != want || (len(meta.SchemaVersion) == 8) != (i > 0) || property(meta, "wayside.dlq.reason") != "" || property(meta, downProperty) == "" {
+		if string(m.Payload) != want || (len(meta.SchemaVersion) == 8) != (i > 0) || property(meta, "wayside.dlq.reason") != "" || property(meta, downlink.SourceProperty) == "" {
 			t.Errorf("%v %q", meta, m.Payload)
 		}
 	}

@@ -14,6 +14,7 @@ import (
 
 	"wayside/edge/memory"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/local"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
@@ -42,7 +43,7 @@ func hostileEntries() []hostileEntry {
 		return cloudEntry(&meta{Compression: &kind, UncompressedSize: &size}, payload)
 	}
 	single, _ := wire.AppendSingle(nil, &pulsarpb.SingleMessageMetadata{}, []byte("x"))
-	properties := slices.Repeat([]*pulsarpb.KeyValue{pair("", "")}, 10_001)
+	properties := slices.Repeat([]*pulsarpb.KeyValue{local.Property("", "")}, 10_001)
 	crowded, _ := wire.AppendSingle(nil, &pulsarpb.SingleMessageMetadata{Properties: properties}, []byte("x"))
 	zeros := zlibOf(make([]byte, 1<<20))
 	damaged := plainEntry("damaged")

@@ -15,6 +15,9 @@ import (
 	"wayside/edge/edgetest"
 	"wayside/edge/memory"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/downlink"
+	"wayside/uplink/internal/local"
+	"wayside/uplink/internal/route"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
@@ -50,7 +53,7 @@ func TestDownlinkComparesWholeDeviceID(t *testing.T) {
 	const a, b = "plant-north-assembly-line-03-gateway-a", "plant-north-assembly-line-03-gateway-b"
 	f := startFeed(t)
 	for _, device := range []string{a, b, b[:32]} {
-		name := producerName(device, "persistent://public/default/t", "birth", "route", 0)
+		name := route.ProducerName(device, "persistent://public/default/t", "birth", "route", 0)
 		f.publish(cloudEntry(&pulsarpb.MessageMetadata{ProducerName: &name}, []byte(device)))
 	}
 	r := downlinkRig(t, f.url(), "t", func(o *Options) { o.EdgeID = b })
@@ -64,7 +67,7 @@ func TestDownlinkComparesWholeDeviceID(t *testing.T) {
 // A reply that copies the properties of a downlink message is forwarded.
 func TestReplyWithDownlinkPropertiesIsForwarded(t *testing.T) {
 	r := newRig(t, nil)
-	r.put("in-a", &pulsarpb.MessageMetadata{Properties: []*pulsarpb.KeyValue{pair(downProperty, "cloud:1:2")}}, edge.EntryMetadata{}, []byte("0"))
+	r.put("in-a", &pulsarpb.MessageMetadata{Properties: []*pulsarpb.KeyValue{local.Property(downlink.SourceProperty, "cloud:1:2")}}, edge.EntryMetadata{}, []byte("0"))
 	r.publish("in-a", 1, 2)
 	if s := r.status("in-a", func(s TopicStatus) bool { return s.Sent+s.Returned == 2 }); s.Returned != 0 {
 		t.Fatalf("%d messages were not forwarded", s.Returned)

@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/uplink/internal/remote"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -22,26 +23,26 @@ const (
 
 // producerConfig is the part of a producer's options that does not affect deduplication.
 type producerConfig struct {
-	encoding
-	schema cloudSchema // to connect with, for a cloud topic that requires one; usually nil
+	remote.Encoding
+	schema remote.Schema // to connect with, for a cloud topic that requires one; usually nil
 }
 
 // suits reports whether a producer with this configuration can send it.
 func (c *producerConfig) suits(it *item) bool {
-	return c.encoding == it.encoding && (c.schema == nil || it.msg.schema != nil)
+	return c.Encoding == it.encoding && (c.schema == nil || it.msg.schema != nil)
 }
 
 // configure chooses the configuration of the next producer for the first unsent message.
 func (f *forwarder) configure() producerConfig {
 	var c producerConfig
 	if rest := f.line.window.unsent(); len(rest) > 0 {
-		c.encoding = rest[0].encoding
+		c.Encoding = rest[0].encoding
 		if f.schemas.required {
 			c.schema = rest[0].msg.schema
 		}
 	}
 	f.line.config = c
-	c.compression = cmp.Or(c.compression, codec(f.route.Compression))
+	c.Compression = cmp.Or(c.Compression, remote.Codec(f.route.Compression))
 	return c
 }
 

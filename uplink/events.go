@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/uplink/internal/remote"
 )
 
 // happening is what a forwarder is told about by other goroutines.
@@ -28,7 +29,7 @@ const (
 // earlier one is void.
 type event struct {
 	what       happening
-	session    *session
+	session    *remote.Producer
 	consumer   *attachment
 	by         identity  // of a producer that was to be opened
 	began      time.Time // when that attempt started

@@ -19,6 +19,7 @@ import (
 	"wayside/edge/broker"
 	"wayside/edge/memory"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/local"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -130,8 +131,8 @@ func TestAlteredMessagesAreMarkedAndCounted(t *testing.T) {
 		{meta: &pulsarpb.MessageMetadata{SchemaVersion: []byte("unknown!"), ReplicatedFrom: new("west")}, altered: "schema-version,replicated-from"},
 		{&pulsarpb.MessageMetadata{EventTime: proto.Uint64(1e15)}, "event-time", "wayside.original.event_time", "1000000000000000"},
 		{meta: &pulsarpb.MessageMetadata{DeliverAtTime: proto.Int64(math.MaxInt64)}, altered: "deliver-at"},
-		{&pulsarpb.MessageMetadata{Properties: []*pulsarpb.KeyValue{pair("a", "1"), pair("a", "2")}}, "duplicate-property", "a", "2"},
-		{&pulsarpb.MessageMetadata{Properties: []*pulsarpb.KeyValue{pair("wayside", "mine")}}, "reserved-property", "wayside.original.wayside", "mine"},
+		{&pulsarpb.MessageMetadata{Properties: []*pulsarpb.KeyValue{local.Property("a", "1"), local.Property("a", "2")}}, "duplicate-property", "a", "2"},
+		{&pulsarpb.MessageMetadata{Properties: []*pulsarpb.KeyValue{local.Property("wayside", "mine")}}, "reserved-property", "wayside.original.wayside", "mine"},
 	}
 	for _, c := range cases {
 		r.send("in-a", c.meta, []byte("x"))
@@ -175,7 +176,7 @@ func TestEncryptedMessagesAreForwardedAsStored(t *testing.T) {
 		{NumMessagesInBatch: proto.Int32(1)},
 	} {
 		meta.EncryptionParam = []byte{byte(i)}
-		meta.EncryptionKeys = []*pulsarpb.EncryptionKeys{{Key: new("key"), Value: []byte{byte(i)}, Metadata: []*pulsarpb.KeyValue{pair("v", "1")}}}
+		meta.EncryptionKeys = []*pulsarpb.EncryptionKeys{{Key: new("key"), Value: []byte{byte(i)}, Metadata: []*pulsarpb.KeyValue{local.Property("v", "1")}}}
 		r.send("in-a", meta, fmt.Append(nil, "ciphertext", i))
 		sent = append(sent, meta)
 	}
@@ -219,7 +220,7 @@ func TestLargeCompressedMessageIsForwardedCompressed(t *testing.T) {
 func TestDeadLettersKeepTheirFieldsForRetry(t *testing.T) {
 	r := newRig(t, func(o *Options) { o.MaxUncompressedSize = 1 << 20 })
 	r.cloud.set(func() { r.cloud.largest = 2000 })
-	long := []*pulsarpb.KeyValue{pair("long", strings.Repeat("x", 3000))}
+	long := []*pulsarpb.KeyValue{local.Property("long", strings.Repeat("x", 3000))}
 	key := []*pulsarpb.EncryptionKeys{{Key: new("key"), Value: []byte("v")}}
 	r.sendZstd("in-a", &pulsarpb.MessageMetadata{PartitionKey: new("large")}, make([]byte, 2<<20))
 	r.sendZstd("in-a", &pulsarpb.MessageMetadata{Properties: long}, make([]byte, 1<<20))
@@ -391,7 +392,9 @@ func TestHugeBatchResumesAfterCrash(t *testing.T) {
 // keep that place from the others.
 func TestLargeEntriesAreDecompressedInTurn(t *testing.T) {
 	const topics, size = 6, 4 << 20
-	r := newRig(t, func(o *Options) { o.ReceiptTimeout, o.Routes[0].Compression = 200*time.Millisecond, CompressionZstd })
+	r := newRig(t, func(o *Options) {
+		o.ReceiptTimeout, o.Routes[0].Compression = 200*time.Millisecond, CompressionZstd
+	})
 	r.cloud.set(func() { r.cloud.refuse = deny(pulsarpb.ServerError_AuthorizationError) })
 	before := liveHeap()
 	for i := range topics {

@@ -10,6 +10,7 @@ import (
 
 	"wayside/edge"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/remote"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
 )
@@ -73,9 +74,9 @@ func TestFieldRC01ALongOutageIsOverSoon(t *testing.T) {
 			back := time.Now().Add(outage)
 			for time.Now().Before(back) {
 				now := time.Now()
-				g.enter(now)
-				g.failed(now, now, false, "gone")
-				_, _, until := g.trouble()
+				g.Allow(now)
+				g.OnFailure(now, now, false, "gone")
+				_, _, until := g.State()
 				time.Sleep(time.Until(until))
 			}
 			if late := time.Since(back); late > 7*time.Second {
@@ -89,12 +90,12 @@ func TestFieldRC01ALongOutageIsOverSoon(t *testing.T) {
 func TestFieldRC01AFlappingLinkIsNotShunned(t *testing.T) {
 	g, now := defaultBreaker(), time.Now()
 	for i := range 50 {
-		g.enter(now)
-		g.passed()
-		g.received(now.Add(time.Millisecond))
+		g.Allow(now)
+		g.OnConnected()
+		g.OnReceipt(now.Add(time.Millisecond))
 		now = now.Add(time.Second)
-		g.failed(now, now, false, "gone")
-		_, _, until := g.trouble()
+		g.OnFailure(now, now, false, "gone")
+		_, _, until := g.State()
 		if pause := until.Sub(now); pause > 7*time.Second {
 			t.Fatalf("a pause of %v after %d cuts", pause, i+1)
 		}
@@ -144,9 +145,9 @@ func TestFieldRC05AFleetDoesNotComeBackInStep(t *testing.T) {
 	for range fleet {
 		g, now := defaultBreaker(), lost
 		for now.Before(lost.Add(away)) {
-			g.enter(now)
-			g.failed(now, now, false, "gone")
-			_, _, now = g.trouble()
+			g.Allow(now)
+			g.OnFailure(now, now, false, "gone")
+			_, _, now = g.State()
 		}
 		bins[now.Sub(lost).Truncate(time.Second)]++
 	}
@@ -163,8 +164,8 @@ func TestFieldRC05AFleetIsPoweredTogether(t *testing.T) {
 	now, bins := time.Now(), map[time.Duration]int{}
 	for range fleet {
 		g := defaultBreaker()
-		g.powered(time.Minute, now)
-		ok, pause, _ := g.enter(now)
+		g.DelayAfterBoot(time.Minute, now)
+		ok, pause, _ := g.Allow(now)
 		if ok {
 			t.Fatal("a try at once")
 		}
@@ -176,8 +177,8 @@ func TestFieldRC05AFleetIsPoweredTogether(t *testing.T) {
 		}
 	}
 	g := defaultBreaker()
-	g.powered(time.Hour, now)
-	if ok, _, _ := g.enter(now); !ok {
+	g.DelayAfterBoot(time.Hour, now)
+	if ok, _, _ := g.Allow(now); !ok {
 		t.Error("a restart of the program alone has to wait")
 	}
 }
@@ -339,4 +340,6 @@ func TestFieldBR11PublishedIntoADeadLink(t *testing.T) {
 }
 
 // defaultBreaker returns a circuit breaker with the default settings.
-func defaultBreaker() *gate { return defaultPool("pulsar://c:1", Auth{}).gate }
+func defaultBreaker() *remote.CircuitBreaker {
+	return defaultPool("pulsar://c:1", Auth{}).Breaker
+}

@@ -10,6 +10,7 @@ import (
 	"wayside/edge/catalog"
 	"wayside/edge/inproc"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/local"
 	"wayside/wire/pulsarpb"
 )
 
@@ -65,7 +66,7 @@ func TestFieldDF07ABridgedTopicTakesMoreAsItDrains(t *testing.T) {
 		r.put("in-a", &pulsarpb.MessageMetadata{}, edge.EntryMetadata{}, make([]byte, 450))
 	}
 	admitted := func() bool {
-		p, err := r.topic("in-a").AddProducer(t.Context(), edge.ProducerOptions{}, inproc.Discard{}, localPeer)
+		p, err := r.topic("in-a").AddProducer(t.Context(), edge.ProducerOptions{}, inproc.Discard{}, local.Peer)
 		if err != nil && !errors.Is(err, edge.ErrQuotaFail) {
 			t.Fatal(err)
 		}

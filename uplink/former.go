@@ -11,6 +11,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/topic"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/route"
 )
 
 // routeKey is where the topics or patterns of a route are kept among the store's values,
@@ -55,7 +56,7 @@ func (u *Uplink) note() {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	u.former.at = time.Time{}
-	for _, r := range u.table.Load().routes {
+	for _, r := range u.table.Load().Routes {
 		froms := u.former.froms[r.Name]
 		if slices.Contains(froms, r.From) {
 			continue
@@ -99,7 +100,7 @@ func (u *Uplink) OrphanedRoutes() []api.OrphanedRoute {
 func (u *Uplink) formerLocked() (names []string) {
 	t := u.table.Load()
 	for name := range u.former.froms {
-		if t.named(name) == nil {
+		if t.Lookup(name) == nil {
 			names = append(names, name)
 		}
 	}
@@ -133,18 +134,18 @@ func (u *Uplink) survey(names []string) {
 // each adds up what a route's cursors hold, and does something about each.
 func (u *Uplink) each(ctx context.Context, name string, do func(*topic.Topic, string) error) (api.OrphanedRoute, error) {
 	r := api.OrphanedRoute{Name: name}
-	var patterns []pattern
+	var patterns []route.Pattern
 	u.mu.Lock()
 	froms := u.former.froms[name]
 	u.mu.Unlock()
 	for _, from := range froms {
-		if p, err := parsePattern(from); err == nil {
+		if p, err := route.ParsePattern(from); err == nil {
 			patterns = append(patterns, p)
 		}
 	}
-	subscription := subscriptionPrefix + name
+	subscription := route.SubscriptionPrefix + name
 	for _, topic := range u.broker.Names("") {
-		if !topic.IsPersistent() || !slices.ContainsFunc(patterns, func(p pattern) bool { _, ok := p.captures(topic); return ok }) {
+		if !topic.IsPersistent() || !slices.ContainsFunc(patterns, func(p route.Pattern) bool { _, ok := p.Match(topic); return ok }) {
 			continue
 		}
 		t, err := u.broker.Open(ctx, topic, false)
@@ -185,10 +186,10 @@ func (u *Uplink) DeleteOrphanedRoute(ctx context.Context, name string) (r api.Or
 		names := u.formerLocked()
 		u.mu.Unlock()
 		switch {
-		case u.table.Load().named(name) != nil:
-			return refuse("route %s is configured: take it out of uplink.routes and reload before", name)
+		case u.table.Load().Lookup(name) != nil:
+			return api.RequestErrorf("route %s is configured: take it out of uplink.routes and reload before", name)
 		case !known:
-			return refuse("no former route %s is known: there are %s", name, orNone(names))
+			return api.RequestErrorf("no former route %s is known: there are %s", name, orNone(names))
 		}
 		for u.leaving(name) && wait(ctx, leaveLook) { // it gives up by itself after a while
 		}
@@ -199,7 +200,7 @@ func (u *Uplink) DeleteOrphanedRoute(ctx context.Context, name string) (r api.Or
 			case errors.Is(err, edge.ErrSubscriptionNotFound):
 				return nil
 			case errors.Is(err, edge.ErrTopicInUse):
-				return refuse("%s is still being left: try again", t.Name())
+				return api.RequestErrorf("%s is still being left: try again", t.Name())
 			}
 			return err
 		})
@@ -222,7 +223,7 @@ func (u *Uplink) leaving(route string) bool {
 
 // unnote forgets what is kept of a route beside its cursors, unless it has come back.
 func (u *Uplink) unnote(ctx context.Context, name string) error {
-	if u.table.Load().named(name) != nil {
+	if u.table.Load().Lookup(name) != nil {
 		return nil
 	}
 	for _, key := range []string{routeKey, pauseKey} {

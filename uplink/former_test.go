@@ -25,7 +25,7 @@ func TestForget(t *testing.T) {
 	r.publish("in-a", 0, 5)
 	r.expect("out-a", 5)
 	r.settled("in-a")
-	var no RequestError
+	var no api.RequestError
 	if _, err := r.up.DeleteOrphanedRoute(r.context(), "a"); !errors.As(err, &no) || err.Error() != "route a is configured: take it out of uplink.routes and reload before" {
 		t.Errorf("%v", err)
 	}

@@ -12,17 +12,22 @@ import (
 	"wayside/edge/memory"
 	"wayside/edge/topic"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/flow"
+	"wayside/uplink/internal/local"
+	"wayside/uplink/internal/remote"
+	"wayside/uplink/internal/route"
+	"wayside/uplink/internal/shard"
 )
 
 // forwarder brings one topic to the cloud along one route. It has a goroutine only
 // while there is something to do; all fields without a remark are that goroutine's.
 type forwarder struct {
 	up       *Uplink
-	route    *route
+	route    *route.Rule
 	name     edge.TopicName
 	target   edge.TopicName // without partition, if it has some
-	strand   strand
-	spread   *spread
+	strand   shard.ID
+	spread   *shard.Assignment
 	parkOn   edge.TopicName
 	inbox    inbox
 	slot     slot
@@ -71,22 +76,22 @@ type forwarder struct {
 	done      atomic.Bool   // nothing is left for the strand, nor will be
 	confirmed bool          // a receipt has arrived since the start or the last failure
 
-	session   *session
-	earlier   *leaving // the one before, perhaps still closing
-	bloated   bool     // the producer has sent a message larger than largeBatchBuffer in a batch
+	session   *remote.Producer
+	earlier   *remote.ClosingProducer // the one before, perhaps still closing
+	bloated   bool                    // the producer has sent a message larger than largeBatchBuffer in a batch
 	opening   bool
-	back      pauses
-	ration    ration      // of producers that ended
-	retryAt   time.Time   // no producer before
-	urged     atomic.Bool // by anybody, to forget that
+	back      flow.Backoff
+	ration    flow.ReconnectLimiter // of producers that ended
+	retryAt   time.Time             // no producer before
+	urged     atomic.Bool           // by anybody, to forget that
 	gateWake  <-chan struct{}
 	gateAt    time.Time
 	pace      time.Time // no send before: rate limit
 	flushAt   time.Time // when the open batch is flushed, zero for not
 	saveAt    time.Time // when saving the plan is tried again, zero for not
 	parkSaid  time.Time // when a parked message was last logged
-	watchdog  watchdog
-	breadth   breadth
+	watchdog  flow.Watchdog
+	breadth   flow.AdaptiveWindow
 	busy      time.Time // since when another connection holds the producer's name, zero for not
 	asked     int       // how often in a row reading back has failed
 	lateBelow uint64    // recovery.ahead when a reordering was last logged
@@ -153,7 +158,7 @@ func (f *forwarder) room() int {
 	}
 	free := limit - used
 	if free < limit/4 { // for those that have not even a batch, and would send singly
-		window = min(window, 2*f.up.o.BatchBytes*f.spread.width()) // of an entry each partition has its part
+		window = min(window, 2*f.up.o.BatchBytes*f.spread.Width()) // of an entry each partition has its part
 	}
 	if free < f.lastCost.Load() { // it would stay in the share of reads, beside this one
 		return 0
@@ -233,15 +238,15 @@ func (f *forwarder) memoryBytes() int64 {
 	return forwarderBytes + 3*int64(len(f.name.Local)+len(f.target.Local))
 }
 
-func newForwarder(u *Uplink, r *route, key line, sp *spread, target, parkOn edge.TopicName) *forwarder {
+func newForwarder(u *Uplink, r *route.Rule, key line, sp *shard.Assignment, target, parkOn edge.TopicName) *forwarder {
 	name := key.topic
 	f := &forwarder{up: u, route: r, name: name, target: target, parkOn: parkOn, strand: key.strand, spread: sp}
 	f.inbox.wake = make(chan struct{}, 1)
 	f.run, f.cancel = context.WithCancel(u.run)
 	f.stop, f.cut = u.run.Done(), u.cut
-	f.back.min = u.o.BackoffMin
-	f.ration = ration{limit: u.o.ReconnectsPerMinute, span: u.o.ReconnectWindow}
-	f.watchdog.timeout = u.o.ReceiptTimeout
+	f.back.Min = u.o.BackoffMin
+	f.ration = flow.ReconnectLimiter{Limit: u.o.ReconnectsPerMinute, Window: u.o.ReconnectWindow}
+	f.watchdog.Timeout = u.o.ReceiptTimeout
 	f.parker.f = f
 	base, _ := name.Partition()
 	f.schemas = schemas{run: f.run, registry: u.broker.Schemas(), base: base}
@@ -279,7 +284,7 @@ func (a *attachment) join() error {
 	a.consumer, err = t.Subscribe(f.run, edge.SubscribeOptions{
 		Name: f.subscription(), Type: edge.Exclusive, Durable: true, Consumer: "uplink",
 		Initial: edge.InitialEarliest, AutoSubscribe: true, Epoch: -1, Follow: f.route.Subscription, Own: true,
-	}, a, localPeer)
+	}, a, local.Peer)
 	return err
 }
 
@@ -301,18 +306,18 @@ func (f *forwarder) seated(a *attachment) {
 	birth := f.topic.IncarnationID()
 	f.birth = birth
 	f.line = planner{set: f.up.o.sizes(), afford: f.maySend, name: func(epoch uint64) string {
-		return producerName(f.up.o.EdgeID, f.name.String(), birth, f.route.Name+f.strand.suffix(), epoch)
+		return route.ProducerName(f.up.o.EdgeID, f.name.String(), birth, f.route.Name+f.strand.Suffix(), epoch)
 	}, trace: func(it *item) trace {
 		if it.msg.precompressed {
 			return trace{it.msg.sum, f.up.eventOf(it)}
 		}
 		return traceOf(string(it.msg.key), it.msg.payload, f.up.eventOf(it))
 	}}
-	f.spread.born(birth)
+	f.spread.SetIncarnation(birth)
 	f.line.load(stored, f.up.o.EdgeID, f.firstTarget(&stored))
 	f.line.exists(nextIndex(f.topic))
 	f.line.born(birth, edge.Restored(birth), nextIndex(f.topic))
-	f.spread.pass(f.strand, f.line.plan.next)
+	f.spread.Commit(f.strand, f.line.plan.next)
 	f.seen, f.skipped, f.skipAt = 0, 0, time.Time{}
 	f.tidy()
 	a.consumer.Flow(max(f.up.o.WindowMessages, f.line.widest()))

@@ -12,6 +12,7 @@ import (
 
 	"wayside/edge"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/local"
 	"wayside/wire/pulsarpb"
 )
 
@@ -184,7 +185,7 @@ func TestForwardAcknowledged(t *testing.T) {
 	r.status("in-a", inState(api.Idle))
 	r.publish("in-a", 0, 10)
 	got := make(receiver, 100)
-	worker, err := topic.Subscribe(r.context(), edge.SubscribeOptions{Name: "worker", Durable: true, Epoch: -1}, got, localPeer)
+	worker, err := topic.Subscribe(r.context(), edge.SubscribeOptions{Name: "worker", Durable: true, Epoch: -1}, got, local.Peer)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -207,12 +208,16 @@ func TestForwardAcknowledged(t *testing.T) {
 type receiver chan edge.Delivery
 
 func (r receiver) WritableBytes() int { return 1 << 20 }
-func (receiver) Flush()               {}
+
+func (receiver) Flush() {}
 
 func (r receiver) Deliver(d edge.Delivery) { r <- d }
-func (receiver) ActiveChanged(bool)        {}
-func (receiver) EndReached()               {}
-func (receiver) Closed(error)              {}
+
+func (receiver) ActiveChanged(bool) {}
+
+func (receiver) EndReached() {}
+
+func (receiver) Closed(error) {}
 
 // A cursor that is set back sends again, under a new name, or the cloud would drop it
 // all as duplicates.
@@ -317,7 +322,7 @@ func TestProvenance(t *testing.T) {
 	}{{ProvenanceNone, 1}, {ProvenanceID, 2}, {ProvenanceFull, 8}} {
 		t.Run(string(c.how), func(t *testing.T) {
 			r := newRig(t, func(o *Options) { o.Routes[0].Provenance = c.how })
-			r.put("in-a", &pulsarpb.MessageMetadata{Properties: []*pulsarpb.KeyValue{pair("own", "1")}}, edge.EntryMetadata{}, []byte("0"))
+			r.put("in-a", &pulsarpb.MessageMetadata{Properties: []*pulsarpb.KeyValue{local.Property("own", "1")}}, edge.EntryMetadata{}, []byte("0"))
 			got := r.expect("out-a", 1)[0].messages[0].properties
 			if len(got) != c.want || got["own"] != "1" {
 				t.Errorf("%v", got)

@@ -7,6 +7,9 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/uplink/internal/remote"
+	"wayside/uplink/internal/route"
+	"wayside/uplink/internal/shard"
 )
 
 // gapTopic is where the cloud is told of messages that it will never get, in the namespace of
@@ -65,10 +68,10 @@ func (t *teller) tellOf(f *forwarder) {
 	if seat == nil || !seat.consumer.HasGaps() || !t.may(f.route, f.target) {
 		return
 	}
-	topic, w := seat.consumer.Topic(), f.spread.current()
-	r := gapRecord{Topic: f.name.String(), Birth: topic.IncarnationID(), Target: f.physical(f.spread.partitions()).String()}
+	topic, w := seat.consumer.Topic(), f.spread.Current()
+	r := gapRecord{Topic: f.name.String(), Birth: topic.IncarnationID(), Target: f.physical(f.spread.Partitions()).String()}
 	for _, g := range seat.consumer.Gaps() {
-		if n := w.share(f.strand, g.First, g.Last+1); n > 0 && !t.tell(&r, f.target, f.subscription(), &g, n) {
+		if n := w.CountAtLeastOne(f.strand, g.First, g.Last+1); n > 0 && !t.tell(&r, f.target, f.subscription(), &g, n) {
 			return
 		}
 		seat.consumer.AckGap(g, nil)
@@ -83,14 +86,14 @@ func (t *teller) tellLeft() {
 	}
 	for i := range all {
 		left := &all[i]
-		name, _, _ := strings.Cut(strings.TrimPrefix(left.Subscription, subscriptionPrefix), "/")
+		name, _, _ := strings.Cut(strings.TrimPrefix(left.Subscription, route.SubscriptionPrefix), "/")
 		topic, err := edge.ParseTopicName(left.Topic)
 		table := t.u.table.Load()
-		route := table.named(name)
+		route := table.Lookup(name)
 		if err != nil || route == nil {
 			continue
 		}
-		to, _, err := table.places(route, topic)
+		to, _, err := table.Resolve(route, topic)
 		if err != nil || !t.may(route, to) {
 			continue
 		}
@@ -105,7 +108,7 @@ func (t *teller) tellLeft() {
 }
 
 // may reports whether there is a point in trying.
-func (t *teller) may(r *route, target edge.TopicName) bool {
+func (t *teller) may(r *route.Rule, target edge.TopicName) bool {
 	return !t.lost && !t.refused[gapsBeside(target)] && t.u.pausedSince(r.Name) == nil && t.u.timeless() == ""
 }
 
@@ -117,7 +120,7 @@ func gapsBeside(target edge.TopicName) edge.TopicName {
 // tell sends one record, which names n messages of a gap. It returns false if it was not taken.
 func (t *teller) tell(r *gapRecord, target edge.TopicName, subscription string, g *edge.Gap, n uint64) bool {
 	u, to, began := t.u, gapsBeside(target), time.Now()
-	if ok, _, _ := u.link.gate.enter(began); !ok {
+	if ok, _, _ := u.link.Breaker.Allow(began); !ok {
 		t.lost = true
 		return false
 	}
@@ -125,20 +128,20 @@ func (t *teller) tell(r *gapRecord, target edge.TopicName, subscription string, 
 	r.Unsure = max(g.Unsure, g.First) - g.First
 	r.Bytes = int64(float64(g.Bytes) * float64(n) / float64(g.Messages()))
 	payload, _ := json.Marshal(r) // text and numbers: it cannot fail
-	m := &parcel{Key: r.Topic, SequenceID: int64(g.Last), EventTime: u.o.Clock(), DeliverAt: single()}
-	m.setPayload(payload, false, nil)
-	name := producerName(r.Edge, r.Topic, r.Birth, fmt.Sprintf("gap.%s.%d-%d", subscription, g.First, g.Last), 0)
-	hopeless, err := u.sendAlone(u.run, to.String(), name, encoding{compression: codecNone}, m, maxPartitions)
+	m := &remote.Message{Key: r.Topic, SequenceID: int64(g.Last), EventTime: u.o.Clock(), DeliverAt: remote.Unbatched()}
+	m.SetPayload(payload, false, nil)
+	name := route.ProducerName(r.Edge, r.Topic, r.Birth, fmt.Sprintf("gap.%s.%d-%d", subscription, g.First, g.Last), 0)
+	hopeless, err := u.sendAlone(u.run, to.String(), name, remote.Encoding{Compression: remote.CodecNone}, m, shard.MaxPartitions)
 	switch {
 	case hopeless:
 		t.lost = true
-		u.link.gate.failed(time.Now(), began, false, err.Error())
+		u.link.Breaker.OnFailure(time.Now(), began, false, err.Error())
 	case err != nil:
 		t.refused[to] = true
-		u.link.gate.left()
+		u.link.Breaker.OnInconclusive()
 		u.gapTrouble(fmt.Sprintf("%s: %v", to, err))
 	default:
-		u.link.gate.received(time.Now())
+		u.link.Breaker.OnReceipt(time.Now())
 		u.gapTrouble("")
 		u.o.Logger.Warn("the cloud was told of messages that it will not get", "topic", r.Topic, "from", r.From, "to", r.To,
 			"messages", n, "reason", r.Reason, "on", to.String())

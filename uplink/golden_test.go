@@ -11,6 +11,8 @@ import (
 	"wayside/edge"
 	"wayside/edge/edgetest"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/local"
+	"wayside/uplink/internal/route"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -90,7 +92,7 @@ func TestGoldenProducerNames(t *testing.T) {
 		{"edge-1", "persistent://public/default/temperature", "any", 0, "edge-1:kE-sExJJbniqwBjFXN-62siHGtE"},
 		{"plant-north-assembly-line-03-gateway-a", "persistent://a/b/c", "r", 1, "plant-north-ass~FrQ2ExTW7SpcDU07:hyoOrl5s8tUqnUiJihi2ROZypEA"},
 	} {
-		if got := producerName(c.edgeID, c.topic, goldenIncarnation, c.route, c.epoch); got != c.want {
+		if got := route.ProducerName(c.edgeID, c.topic, goldenIncarnation, c.route, c.epoch); got != c.want {
 			t.Errorf("producer name is %q, want %q", got, c.want)
 		}
 	}
@@ -123,7 +125,7 @@ producer=e:persistent://public/default/a:00112233445566a0:r.0 sequence=3 batch=1
 
 func TestGoldenProperties(t *testing.T) {
 	r := newGoldenRig(t, "edge-1", Route{From: "in-*", To: "out-{1}", Provenance: ProvenanceFull, Order: OrderLiveFirst})
-	r.publishFixed("in-a", "k", "0", pair("unit", "bar"), pair("wayside.edge", "forged"))
+	r.publishFixed("in-a", "k", "0", local.Property("unit", "bar"), local.Property("wayside.edge", "forged"))
 	r.resume()
 	wantGolden(t, r.cloud.frames(t, "out-a", 1), `
 producer=edge-1:BKbOqHjesPxxdetnmeH5iInDczg sequence=0 batch=1
@@ -169,7 +171,7 @@ producer=e:NPSQ_v-1nhfkx8v-TZIhowl73ck sequence=2 batch=1
 func TestGoldenDeadLetterRetry(t *testing.T) {
 	r := newGoldenRig(t, "e", Route{Name: "r", From: "a", To: "out"})
 	r.cloud.set(func() { r.cloud.judge = func(*stubSend) stubAnswer { return answerLongDelay } })
-	r.publishFixed("a", "k", "0", pair("unit", "bar"))
+	r.publishFixed("a", "k", "0", local.Property("unit", "bar"))
 	r.resume()
 	r.status("a", func(s TopicStatus) bool { return s.DeadLetters == 1 && s.Backlog == 0 })
 	r.cloud.set(func() { r.cloud.judge = nil })
@@ -194,15 +196,5 @@ func TestGoldenDownlinkNames(t *testing.T) {
 	got := fmt.Sprint(q.GetTopic(), " ", q.GetSubscription(), " ", q.GetSubType(), " ", q.GetConsumerName(), " ", q.GetDurable())
 	if want := "persistent://public/default/t wayside.edge-1 Exclusive wayside true"; got != want {
 		t.Errorf("subscribed with %q, want %q", got, want)
-	}
-}
-
-// The local topic recognizes a redelivered cloud entry by this producer name and sequence ID.
-func TestGoldenDownlinkProducerName(t *testing.T) {
-	id := origin{ledger: 7, entry: 9, publish: 1_700_000_000_000}
-	name := id.producer(lineOf("pulsar://cloud:6650", "persistent://public/default/t", "wayside.edge-1"))
-	got := fmt.Sprint(name, " ", id.sequence(2), " ", id.property("cloud", 2))
-	if want := "wayside.down:9jqxt6Qi4bvSErTE:7.78703 9437186 cloud:7:9:2"; got != want {
-		t.Errorf("got %q, want %q", got, want)
 	}
 }

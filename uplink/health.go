@@ -8,6 +8,7 @@ import (
 
 	"wayside/edge"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/remote"
 )
 
 // Problems returns the health problems that s shows. Every counter of lost, duplicated or
@@ -76,7 +77,9 @@ const maxReasons = 3
 func (s *Status) addConditions(l *edge.Problems) {
 	reasons, restricted := map[api.State][]string{}, s.restricted
 	add := func(state api.State, topic, reason string) {
-		known := slices.ContainsFunc(reasons[state], func(text string) bool { return strings.HasSuffix(withoutNumbers(text), withoutNumbers(reason)) })
+		known := slices.ContainsFunc(reasons[state], func(text string) bool {
+			return strings.HasSuffix(remote.WithoutNumbers(text), remote.WithoutNumbers(reason))
+		})
 		if !known && len(reasons[state]) < maxReasons {
 			reasons[state] = append(reasons[state], topic+": "+reason)
 		}

@@ -4,6 +4,8 @@ import (
 	"time"
 
 	"wayside/uplink/api"
+	"wayside/uplink/internal/flow"
+	"wayside/uplink/internal/remote"
 )
 
 // quiet reports whether nothing is in the line and nothing under way.
@@ -26,7 +28,7 @@ func (f *forwarder) look(now time.Time) {
 		return
 	}
 	if w := &f.line.window; w.unanswered > 0 && !f.line.parking {
-		f.watchdog.start(later(f.watchdog.since, f.up.flight.nearing(w.items[w.head].send)))
+		f.watchdog.Start(flow.Later(f.watchdog.Since, f.up.flight.LastAckBefore(w.items[w.head].send)))
 		if !now.Before(f.alarmAt(now)) {
 			f.alarm(now)
 			return
@@ -46,18 +48,18 @@ func (f *forwarder) look(now time.Time) {
 
 // alarm ends a session whose next receipt is overdue.
 func (f *forwarder) alarm(now time.Time) {
-	since := f.watchdog.since
-	f.watchdog.alarm()
-	f.up.link.silent(since)
-	f.fail(unreachable, "no receipt for "+now.Sub(since).Round(time.Second).String(), now)
+	since := f.watchdog.Since
+	f.watchdog.OnTimeout()
+	f.up.link.OnTimeout(since)
+	f.fail(remote.ClassUnreachable, "no receipt for "+now.Sub(since).Round(time.Second).String(), now)
 }
 
 // alarmAt is when the watchdog is worth asking: what is on the way is counted only once a receipt for nothing would be late.
 func (f *forwarder) alarmAt(now time.Time) time.Time {
-	if soonest := f.watchdog.due(0); now.Before(soonest) {
+	if soonest := f.watchdog.Deadline(0); now.Before(soonest) {
 		return soonest
 	}
-	return f.watchdog.due(f.line.headBytes())
+	return f.watchdog.Deadline(f.line.headBytes())
 }
 
 // pause is how long there is nothing to do unless something happens; 0 for ever. What
@@ -76,7 +78,7 @@ func (f *forwarder) pause() time.Duration {
 	consider(f.gateAt, waiting && f.session == nil && f.gateWake != nil && !now.Before(f.retryAt))
 	consider(f.retryAt, waiting && f.session != nil && now.Before(f.retryAt))
 	consider(f.pace, waiting && now.Before(f.pace))
-	consider(now.Add(f.up.flight.retryInterval()), f.queued)
+	consider(now.Add(f.up.flight.RetryInterval()), f.queued)
 	consider(f.slot.readBy, now.Before(f.slot.readBy))
 	consider(f.slot.turnEnd, f.session != nil && !f.slot.offered && now.Before(f.slot.turnEnd))
 	consider(f.giveUp, now.Before(f.giveUp))

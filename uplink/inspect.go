@@ -4,6 +4,8 @@ import (
 	"context"
 	"slices"
 	"strings"
+
+	"wayside/uplink/internal/route"
 )
 
 // TopicMissing reports whether the broker at url serves the namespace of topic but has no such
@@ -11,8 +13,8 @@ import (
 // permission, yields false; so does a broker older than protocol version 21 (PIP-344).
 func TopicMissing(ctx context.Context, url string, a Auth, topic string) (bool, error) {
 	l := defaultPool(url, a)
-	defer l.close()
-	return l.topicMissing(ctx, topic)
+	defer l.Disconnect()
+	return l.TopicMissing(ctx, topic)
 }
 
 // Targets returns the distinct cloud topics of the valid routes as tenant/namespace/topic. A "*"
@@ -23,9 +25,9 @@ func (o *Options) Targets() (targets []string) {
 	if id == "" {
 		id = wildcard
 	}
-	t, _ := parseTable(id, o.Routes, nil, false) // invalid routes are reported by New
-	for _, r := range t.routes {
-		name, err := t.sampleTarget(r, wildcard)
+	t, _ := route.Parse(id, o.Routes, nil, false) // invalid routes are reported by New
+	for _, r := range t.Routes {
+		name, err := t.SampleTarget(r, wildcard)
 		if target := strings.ReplaceAll(name.NamespaceName()+"/"+name.Local, wildcard, "*"); err == nil && !slices.Contains(targets, target) {
 			targets = append(targets, target)
 		}

@@ -1,14 +1,9 @@
 package uplink
 
 import (
-	"bytes"
-	"context"
 	"encoding/base64"
 	"encoding/json"
-	"errors"
 	"fmt"
-	"log/slog"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -17,8 +12,6 @@ import (
 	"time"
 
 	"wayside/uplink/api"
-	"wayside/wire/pulsarpb"
-	"wayside/wire/wiretest"
 )
 
 // tokens is an issuer for tests. It gives tokens that say whose they are and until when.
@@ -159,84 +152,4 @@ func TestIssuerTroubles(t *testing.T) {
 	}
 	is.set(func() { is.refuse = "" })
 	r.expect("out-a", 1)
-}
-
-// What proves who we are stands in no log, status or error, also if the cloud repeats it.
-func TestSecretsAreHidden(t *testing.T) {
-	const secret = "hunter2-hunter2"
-	issuer := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		w.Header().Set("Content-Type", "application/json") // one document serves as both responses
-		fmt.Fprintf(w, `{"token_endpoint": "http://%s/token", "access_token": "issued-token", "expires_in": 3600}`, r.Host)
-	}))
-	defer issuer.Close()
-	key := fmt.Appendf(nil, `{"client_id": "pump-7", "client_secret": %q, "issuer_url": %q}`, secret, issuer.URL)
-	for name, auth := range map[string]Auth{
-		"token":  {Token: func() (string, error) { return secret, nil }},
-		"basic":  {Basic: func() (string, string, error) { return "me", secret, nil }},
-		"oauth2": {OAuth2: &OAuth2{Key: func() ([]byte, error) { return key, nil }}},
-	} {
-		t.Run(name, func(t *testing.T) {
-			cloud := startDenyingBroker(t, func(data string) string { return "no authentication by " + data + ", that is " + secret })
-			var said bytes.Buffer
-			o := testConfig(cloud)
-			o.Auth, o.Logger = auth, slog.New(slog.NewTextHandler(&said, &slog.HandlerOptions{Level: slog.LevelDebug}))
-			wg := new(sync.WaitGroup)
-			l := newLink(o, wg)
-			_, err := l.acquire()
-			if err == nil {
-				t.Fatal("is let in")
-			}
-			fmt.Fprintln(&said, err)
-			l.doubted.Store(false) // now the official client finds out
-			c, err := l.acquire()
-			if err != nil {
-				t.Fatal(err)
-			}
-			began := time.Now()
-			_, err = c.TopicPartitions("t")
-			if !errors.Is(err, context.DeadlineExceeded) {
-				t.Errorf("the client does not say that it has tried for long: %v", err)
-			}
-			reason, denied := l.why(err, began)
-			c.release()
-			l.close()
-			wg.Wait()
-			fmt.Fprintln(&said, reason, denied)
-			text := said.String()
-			if n := strings.Count(text, "no authentication by ***, that is ***"); n < 3 || !denied {
-				t.Errorf("said %d times, %t", n, denied)
-			}
-			for _, planted := range append(l.login.given, secret) {
-				if strings.Contains(text, planted) {
-					t.Errorf("%q stands in\n%s", planted, text)
-				}
-			}
-		})
-	}
-}
-
-// startDenyingBroker returns the URL of a broker that rejects every CONNECT with reason(its auth data).
-func startDenyingBroker(t *testing.T, reason func(data string) string) string {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { l.Close() })
-	go func() {
-		for {
-			conn, err := l.Accept()
-			if err != nil {
-				return
-			}
-			go func() {
-				p := wiretest.NewPeer(conn, time.Minute)
-				defer p.Close()
-				for got, err := p.Next(); err == nil; got, err = p.Next() {
-					text := reason(string(got.GetConnect().GetAuthData()))
-					_ = p.Send(&pulsarpb.CommandError{RequestId: new(uint64(0)), Error: pulsarpb.ServerError_AuthenticationError.Enum(), Message: &text}) // Next fails too
-				}
-			}()
-		}
-	}()
-	return "pulsar://" + l.Addr().String()
 }

@@ -6,6 +6,7 @@ import (
 
 	"wayside/edge"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/remote"
 )
 
 // loop is the forwarder's goroutine. It ends when nothing is held and no producer is
@@ -29,7 +30,7 @@ func (f *forwarder) loop() {
 			f.schedule(f.looked)
 		}
 		if queued && !f.queued {
-			f.up.flight.leave(f.inbox.wake)
+			f.up.flight.Leave(f.inbox.wake)
 		}
 		f.publish(now)
 		if f.quiet() { // the room that a backlog has needed is not kept
@@ -68,14 +69,14 @@ func (f *forwarder) progress(now time.Time) {
 	if f.fresh == 0 {
 		return
 	}
-	f.watchdog.progress(now, f.fresh)
+	f.watchdog.OnAck(now, f.fresh)
 	f.fresh, f.used = 0, now
 	f.line.plan.contact = f.up.broker.Clock().Now()
 	f.unfeed()
-	f.back.reset()
+	f.back.Reset()
 	f.noteSuccess()
-	f.up.link.gate.received(now)
-	f.up.flight.land(f.landed, now)
+	f.up.link.Breaker.OnReceipt(now)
+	f.up.flight.OnAck(f.landed, now)
 }
 
 func (f *forwarder) happened(e *event, now time.Time) {
@@ -90,7 +91,7 @@ func (f *forwarder) happened(e *event, now time.Time) {
 		f.onAnswer(e, now)
 	case sessionLost:
 		if e.session == f.session {
-			f.fail(unreachable, "", now)
+			f.fail(remote.ClassUnreachable, "", now)
 		}
 	case readBackDone:
 		if e.session == f.session {
@@ -186,7 +187,7 @@ func (f *forwarder) onParked(e *event, now time.Time) {
 		return
 	}
 	f.line.unparked()
-	f.retryAt = now.Add(f.back.next(f.up.o.BackoffMax))
+	f.retryAt = now.Add(f.back.Next(f.up.o.BackoffMax))
 	f.set(api.Waiting, "a message has to be parked, which fails: "+e.err.Error())
 }
 
@@ -223,7 +224,7 @@ func (f *forwarder) work(now time.Time) {
 	f.short.Store(int32(f.lack))
 	f.settle()
 	f.ask()
-	if f.spread.untidy() {
+	if f.spread.Prunable() {
 		f.alter(nil, "")
 	}
 	if f.surplus() && !f.done.Swap(true) {
@@ -310,7 +311,7 @@ func (f *forwarder) settle() {
 	if moved || f.tellSkipped() {
 		f.seat.consumer.SaveAttachment(f.encode(), f.line.plan.next, f.upTo, nil)
 		f.upTo, f.skipped, f.skipAt = nil, 0, time.Time{}
-		f.spread.pass(f.strand, f.line.plan.next)
+		f.spread.Commit(f.strand, f.line.plan.next)
 	}
 	f.roomier = f.roomier || moved || skipped
 }

@@ -7,6 +7,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/topic"
+	"wayside/uplink/internal/route"
 )
 
 // DeletedLosses counts, by reason, the messages of deleted topics that never reached the cloud.
@@ -54,7 +55,7 @@ func (u *Uplink) TopicDeleted(name edge.TopicName, totals topic.Totals) {
 	}
 	routes := map[string][edge.NumDropReasons]int64{}
 	for _, sub := range totals.Subscriptions {
-		route, ok := strings.CutPrefix(sub.Name, subscriptionPrefix)
+		route, ok := strings.CutPrefix(sub.Name, route.SubscriptionPrefix)
 		if !ok || sub.Missing == [edge.NumDropReasons]int64{} {
 			continue
 		}

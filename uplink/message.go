@@ -8,6 +8,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/memory"
+	"wayside/uplink/internal/remote"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -23,7 +24,7 @@ type message struct {
 	deliverAt  int64 // ms since 1970, 0 for at once
 	sequence   int64 // of its producer here
 	part       int32 // place in its batch, −1 for none
-	schema     cloudSchema
+	schema     remote.Schema
 
 	replicateTo []string                  // clusters that the producer restricted replication to
 	format      *pulsarpb.MessageMetadata // see storedFormat; nil for a plain payload
@@ -143,9 +144,9 @@ func (f *forwarder) fill(it *item, e *edge.Entry, s *wire.Single) {
 	it.alone = unbatched || m.recompress || m.format != nil
 	switch {
 	case m.encrypted():
-		it.encoding, it.schema = encryptedEncoding(m.format), e.Meta.Batch
+		it.encoding, it.schema = remote.EncryptedEncoding(m.format), e.Meta.Batch
 	case m.recompress && f.route.Compression != CompressionZstd:
-		it.encoding.compression = codecZstd
+		it.encoding.Compression = remote.CodecZstd
 	}
 	if schema, ok := m.schema.(*pass); ok && schema.refusal != "" && f.looked.Sub(schema.refusedAt) < schemaRefusalTTL {
 		it.park = schema.refusal
@@ -178,7 +179,7 @@ func (f *forwarder) properties(it *item) map[string]string {
 	if f.route.Provenance != ProvenanceNone {
 		m.setProperty(all, originProperty, f.birth+":"+strconv.FormatUint(it.first, 10))
 		if f.route.Order == OrderLiveFirst {
-			m.setProperty(all, "wayside.lane", strconv.Itoa(f.strand.lane))
+			m.setProperty(all, "wayside.lane", strconv.Itoa(f.strand.Lane))
 		}
 	}
 	if f.route.Provenance == ProvenanceFull {
@@ -230,14 +231,14 @@ func unacked(d *edge.Delivery) int {
 
 // outgoing returns the message to send for it. The sequence ID is the topic-wide index, which
 // is the same after any restart.
-func (f *forwarder) outgoing(it *item) parcel {
+func (f *forwarder) outgoing(it *item) remote.Message {
 	m := &it.msg
-	out := parcel{
+	out := remote.Message{
 		SequenceID: int64(it.first), Key: string(m.key), OrderingKey: string(m.ordering),
 		Properties: f.properties(it), EventTime: time.UnixMilli(f.up.eventOf(it)),
 		Schema: m.schema, ReplicationClusters: m.replicateTo,
 	}
-	out.setPayload(m.payload, m.null, m.passthroughFormat())
+	out.SetPayload(m.payload, m.null, m.passthroughFormat())
 	return out
 }
 

@@ -8,6 +8,10 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/uplink/internal/datacap"
+	"wayside/uplink/internal/flow"
+	"wayside/uplink/internal/remote"
+	"wayside/uplink/internal/route"
 )
 
 // Options configure an Uplink. DefaultOptions fills in all but URL, EdgeID and Routes.
@@ -100,6 +104,56 @@ type Options struct {
 	fault bool
 }
 
+type (
+	// Route says which local topics are forwarded to which cloud topics, and how.
+	Route = route.Route
+	// Forward selects the messages of a topic that a route forwards.
+	Forward = route.Forward
+	// Compression is how a route compresses what it sends.
+	Compression = route.Compression
+	// Order is the order in which a route sends after an outage.
+	Order = route.Order
+	// Provenance selects the properties that a route adds to each message.
+	Provenance = route.Provenance
+	// Downlink says which cloud topic is copied to which local topic.
+	Downlink = route.Downlink
+	// Start is where a downlink begins in a cloud topic on which it has no subscription yet.
+	Start = route.Start
+	// DataCap limits the bytes per month on the link, and the times of day at which it is used.
+	DataCap = datacap.Limits
+	// Auth holds the credentials for the cloud, and the certificates to trust.
+	Auth = remote.Auth
+	// OAuth2 configures the OAuth 2.0 client credentials flow.
+	OAuth2 = remote.OAuth2
+	// CredentialInfo describes the token or certificate that was presented to the cloud.
+	CredentialInfo = remote.CredentialInfo
+	// ProbeResult is the result of [Probe].
+	ProbeResult = remote.ProbeResult
+)
+
+// The values of the fields of [Route] and [Downlink]. The first of each group is the default.
+const (
+	ForwardStored       = route.ForwardStored       // every stored message
+	ForwardAcknowledged = route.ForwardAcknowledged // what Route.Subscription has acknowledged, in order
+
+	CompressionNone = route.CompressionNone
+	CompressionLZ4  = route.CompressionLZ4
+	CompressionZstd = route.CompressionZstd
+
+	OrderFIFO      = route.OrderFIFO      // all messages in order
+	OrderLiveFirst = route.OrderLiveFirst // new messages at once, and the backlog beside them
+
+	ProvenanceID   = route.ProvenanceID   // the topic's incarnation ID and the message's index
+	ProvenanceNone = route.ProvenanceNone // nothing
+	ProvenanceFull = route.ProvenanceFull // also the device, topic, entry, publish time and producer
+
+	StartLatest   = route.StartLatest   // with the next message that is published
+	StartEarliest = route.StartEarliest // with the oldest message that the cloud has
+)
+
+// MinDataCap is the smallest DataCap.Monthly, in bytes.
+const MinDataCap = datacap.MinMonthly
+
 // The window by default. A wider one is for what goes up.
 const (
 	usualMessages = 600
@@ -108,7 +162,8 @@ const (
 
 // downMessages and downBytes bound what a downlink has on its way here.
 func (o *Options) downMessages() int { return min(o.WindowMessages, usualMessages) }
-func (o *Options) downBytes() int    { return min(o.WindowBytes, usualBytes) }
+
+func (o *Options) downBytes() int { return min(o.WindowBytes, usualBytes) }
 
 // DefaultOptions are the values of an installation that configures nothing.
 func DefaultOptions() Options {
@@ -143,7 +198,7 @@ func DefaultOptions() Options {
 
 // clientMemory is what the official client may hold of all topics together, in bytes;
 // beyond it a send waits. Half of it, which is never lost to closed producers, has room for the widest window.
-func (o *Options) clientMemory() int64 { return max(4<<20, 3*int64(o.WindowBytes)*maxGrowth) }
+func (o *Options) clientMemory() int64 { return max(4<<20, 3*int64(o.WindowBytes)*flow.MaxGrowth) }
 
 // maxEdgeID bounds EdgeID in bytes.
 const maxEdgeID = 256
@@ -200,8 +255,8 @@ func ValidateRoutes(o Options) error {
 }
 
 // routeTable compiles routes together with o.Downlinks.
-func (o *Options) routeTable(routes []Route) (*table, error) {
-	return parseTable(o.EdgeID, routes, o.Downlinks, o.pointsToSelf())
+func (o *Options) routeTable(routes []Route) (*route.Table, error) {
+	return route.Parse(o.EdgeID, routes, o.Downlinks, o.pointsToSelf())
 }
 
 // pointsToSelf reports whether the service URL names this broker.
@@ -210,9 +265,9 @@ func (o *Options) pointsToSelf() bool {
 	return slices.ContainsFunc(hosts, func(host string) bool { return slices.Contains(o.SelfAddresses, host) })
 }
 
-// linkConfig returns the settings of the connection pool.
-func (o *Options) linkConfig() linkConfig {
-	return linkConfig{
+// LinkConfig returns the settings of the connection pool.
+func (o *Options) linkConfig() remote.Config {
+	return remote.Config{
 		URL: o.URL, Listener: o.Listener, Auth: o.Auth, Logger: o.Logger, Clock: o.Clock,
 		ConnectTimeout: o.ConnectTimeout, OperationTimeout: o.OperationTimeout, KeepAlive: o.KeepAlive,
 		BackoffMin: o.BackoffMin, BackoffMax: o.BackoffMax, RefusedBackoffMax: o.RefusedBackoffMax,

@@ -88,7 +88,7 @@ func TestParkedList(t *testing.T) {
 	if err != nil || shown.Payload != "2" || shown.Key != "k2" || shown.Properties["wayside.dlq.route"] != "in-any" {
 		t.Errorf("%+v, %v", shown, err)
 	}
-	var no RequestError
+	var no api.RequestError
 	for _, id := range []string{"x", "1", "-1:0", "999:0"} {
 		if _, err := r.up.DeadLetter(r.context(), "", id); !errors.As(err, &no) {
 			t.Errorf("%s: %v", id, err)
@@ -182,18 +182,5 @@ func TestParkedRetryUnanswered(t *testing.T) {
 	r.cloud.stop()
 	if _, hopeless, err := r.up.RetryDeadLetter(r.context(), "", ids[1]); err == nil || !hopeless || !strings.Contains(err.Error(), "cannot be reached") {
 		t.Errorf("without a cloud: %v, %v", hopeless, err)
-	}
-}
-
-func TestExcerpt(t *testing.T) {
-	long := strings.Repeat("ä", maxExcerpt)
-	for text, want := range map[string]string{
-		"": "", "21.5 °C\n": "21.5 °C\n", "\x00\x01": "0001", "a\xff": "61ff", "\xc3": "c3", long[:maxExcerpt]: long[:maxExcerpt],
-		"a" + long[:maxExcerpt-1]: "a" + long[:maxExcerpt-2],
-	} {
-		got, isHex := excerpt([]byte(text))
-		if got != want || isHex != (want != "" && !strings.HasPrefix(text, want)) {
-			t.Errorf("%q is shown as %q, %v", text, got, isHex)
-		}
 	}
 }

@@ -16,6 +16,7 @@ import (
 
 	"wayside/edge"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/local"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
 )
@@ -49,7 +50,7 @@ func TestCloudParked(t *testing.T) {
 	}
 	version := binary.BigEndian.AppendUint64(nil, uint64(at))
 	l.put("shaped", &pulsarpb.MessageMetadata{PartitionKey: proto.String("k"), EventTime: proto.Uint64(1234567890123), SchemaVersion: version,
-		Properties: []*pulsarpb.KeyValue{pair("unit", "C")}}, edge.EntryMetadata{Schema: version}, []byte(`{"a":"b"}`))
+		Properties: []*pulsarpb.KeyValue{local.Property("unit", "C")}}, edge.EntryMetadata{Schema: version}, []byte(`{"a":"b"}`))
 	l.drained()
 	page := l.list(api.DeadLetterQuery{})
 	if len(page.Messages) != 2 {
@@ -96,15 +97,15 @@ func TestCloudParked(t *testing.T) {
 	// after a crash between its receipt and its acknowledgement here.
 	for _, i := range []int{7, 8, 9} {
 		l.put("wayside.dlq", &pulsarpb.MessageMetadata{Properties: []*pulsarpb.KeyValue{
-			pair("wayside.dlq.topic", "persistent://public/default/plain"), pair("wayside.dlq.target", "persistent://public/default/"+target),
-			pair("wayside.dlq.index", fmt.Sprint(i)), pair("wayside.dlq.reason", "by hand"), pair("wayside.dlq.route", "plain"),
+			local.Property("wayside.dlq.topic", "persistent://public/default/plain"), local.Property("wayside.dlq.target", "persistent://public/default/"+target),
+			local.Property("wayside.dlq.index", fmt.Sprint(i)), local.Property("wayside.dlq.reason", "by hand"), local.Property("wayside.dlq.route", "plain"),
 		}}, edge.EntryMetadata{}, fmt.Append(nil, i))
 	}
 	ids := idsOf(l.list(api.DeadLetterQuery{Reason: "by hand"}))
 	if _, err := retry(ids[2]); err != nil {
 		t.Fatal(err)
 	}
-	e, err := l.up.deadLetters.takeParked(l.context(), "", ids[0])
+	e, err := l.up.deadLetters.Load(l.context(), "", ids[0])
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -10,18 +10,21 @@ import (
 
 	"wayside/edge"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/dlq"
+	"wayside/uplink/internal/flow"
+	"wayside/uplink/internal/remote"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
 
-// DeadLetters returns one page of the dead letters that match q.
+// List returns one page of the dead letters that match q.
 func (u *Uplink) DeadLetters(ctx context.Context, q api.DeadLetterQuery) (api.DeadLetterPage, error) {
-	return u.deadLetters.DeadLetters(ctx, q)
+	return u.deadLetters.List(ctx, q)
 }
 
-// DeadLetter returns one dead letter. topicName may be empty if only one topic has the ID.
+// Get returns one dead letter. topicName may be empty if only one topic has the ID.
 func (u *Uplink) DeadLetter(ctx context.Context, topicName, id string) (api.DeadLetter, error) {
-	return u.deadLetters.DeadLetter(ctx, topicName, id)
+	return u.deadLetters.Get(ctx, topicName, id)
 }
 
 // RetryDeadLetter sends a parked message again to where it was to go, and takes it off the
@@ -31,9 +34,9 @@ func (u *Uplink) DeadLetter(ctx context.Context, topicName, id string) (api.Dead
 // tells that others would fare no better now.
 func (u *Uplink) RetryDeadLetter(ctx context.Context, topicName, id string) (target string, hopeless bool, err error) {
 	err = u.attended(ctx, func(ctx context.Context) error {
-		return u.deadLetters.retryDeadLetter(ctx, topicName, id, func(e *parkedEntry) (err error) {
-			if target = e.marks["target"]; e.down() {
-				return u.down.landParked(ctx, e)
+		return u.deadLetters.Retry(ctx, topicName, id, func(e *dlq.Entry) (err error) {
+			if target = e.Info["target"]; e.FromDownlink() {
+				return u.down.Republish(ctx, e)
 			}
 			hopeless, err = u.sendParked(ctx, e)
 			return err
@@ -45,9 +48,9 @@ func (u *Uplink) RetryDeadLetter(ctx context.Context, topicName, id string) (tar
 // DropDeadLetters takes messages off the parking topic for good; at most MaxParkedPage.
 func (u *Uplink) DropDeadLetters(ctx context.Context, topicName string, ids []string) error {
 	if len(ids) > api.MaxDeadLetterPage {
-		return refuse("%d messages at once: %d are possible", len(ids), api.MaxDeadLetterPage)
+		return api.RequestErrorf("%d messages at once: %d are possible", len(ids), api.MaxDeadLetterPage)
 	}
-	return u.attended(ctx, func(ctx context.Context) error { return u.deadLetters.dropDeadLetters(ctx, topicName, ids) })
+	return u.attended(ctx, func(ctx context.Context) error { return u.deadLetters.Drop(ctx, topicName, ids) })
 }
 
 // attended runs what a person asked for as the uplink's own, for which Close waits: one at
@@ -70,76 +73,76 @@ func (u *Uplink) attended(ctx context.Context, do func(context.Context) error) e
 	}
 	u.mu.Unlock()
 	if ended {
-		return refuse("the uplink is stopping")
+		return api.RequestErrorf("the uplink is stopping")
 	}
 	return <-done
 }
 
 // sendParked sends a message to the cloud and waits for its receipt.
-func (u *Uplink) sendParked(ctx context.Context, e *parkedEntry) (hopeless bool, err error) {
-	route := e.marks["route"]
+func (u *Uplink) sendParked(ctx context.Context, e *dlq.Entry) (hopeless bool, err error) {
+	route := e.Info["route"]
 	if since := u.pausedSince(route); since != nil {
-		return false, refuse("the uplink, or its route %s, is paused: wayside uplink resume ends that", route)
+		return false, api.RequestErrorf("the uplink, or its route %s, is paused: wayside uplink resume ends that", route)
 	}
-	if _, err := edge.ParseTopicName(e.marks["target"]); err != nil {
-		return false, refuse("its target is no topic: %v", err)
+	if _, err := edge.ParseTopicName(e.Info["target"]); err != nil {
+		return false, api.RequestErrorf("its target is no topic: %v", err)
 	}
 	m, how, err := u.outgoingParked(ctx, e)
 	if err != nil {
 		return false, err
 	}
-	if r := u.table.Load().named(route); r != nil && how.compression == "" {
-		how.compression = codec(r.Compression)
+	if r := u.table.Load().Lookup(route); r != nil && how.Compression == "" {
+		how.Compression = remote.Codec(r.Compression)
 	}
-	return u.sendAlone(ctx, e.marks["target"], e.retryName(u.o.EdgeID), how, m, 1)
+	return u.sendAlone(ctx, e.Info["target"], e.RetryProducerName(u.o.EdgeID), how, m, 1)
 }
 
 // sendAlone sends one message by a producer of its own, to a topic of so many partitions at
 // most, and waits for its receipt.
-func (u *Uplink) sendAlone(ctx context.Context, topicName, producer string, how encoding, m *parcel, most int) (hopeless bool, err error) {
-	size := m.payloadSize() + perMessage
+func (u *Uplink) sendAlone(ctx context.Context, topicName, producer string, how remote.Encoding, m *remote.Message, most int) (hopeless bool, err error) {
+	size := m.PayloadSize() + perMessage
 	for key, value := range m.Properties {
 		size += len(key) + len(value)
 	}
 	if delay := pace(u.limiter, size, time.Now()); delay > 0 && !wait(ctx, delay) {
-		return true, refuse("the rate limit does not let it go in time")
+		return true, api.RequestErrorf("the rate limit does not let it go in time")
 	}
-	events := make(chan sendResult, 8)
-	post := func(happened sendResult) {
+	events := make(chan remote.Result, 8)
+	post := func(happened remote.Result) {
 		select {
 		case events <- happened:
 		default: // one that is told is enough
 		}
 	}
 	began := time.Now()
-	s, err := u.link.openSession(u.run, sessionOptions{Topic: topicName, Name: producer, BatchSize: 1, MaxPending: 1, Encoding: how}, post)
+	s, err := u.link.OpenProducer(u.run, remote.ProducerOptions{Topic: topicName, Name: producer, BatchSize: 1, MaxPending: 1, Encoding: how}, post)
 	if err != nil {
 		return u.parkedFailed(err, began)
 	}
-	defer s.close()
-	u.link.gate.passed()
-	if n := s.partitions(); n > most {
-		return false, refuse("the cloud topic has %d partitions", n)
+	defer s.Close()
+	u.link.Breaker.OnConnected()
+	if n := s.Partitions(); n > most {
+		return false, api.RequestErrorf("the cloud topic has %d partitions", n)
 	}
-	s.send(ctx, uint64(m.SequenceID), size, 1, m)
+	s.Send(ctx, uint64(m.SequenceID), size, 1, m)
 	if m.DeliverAt.IsZero() { // else it is not batched
-		s.flush()
+		s.Flush()
 	}
 	return u.awaitParked(ctx, began, size, events)
 }
 
 // awaitParked waits for the receipt. A duplicate is one that an earlier try had brought.
-func (u *Uplink) awaitParked(ctx context.Context, began time.Time, size int, events <-chan sendResult) (hopeless bool, err error) {
-	w := watchdog{timeout: u.o.ReceiptTimeout, since: time.Now()}
-	t := time.NewTimer(time.Until(w.due(size)))
+func (u *Uplink) awaitParked(ctx context.Context, began time.Time, size int, events <-chan remote.Result) (hopeless bool, err error) {
+	w := flow.Watchdog{Timeout: u.o.ReceiptTimeout, Since: time.Now()}
+	t := time.NewTimer(time.Until(w.Deadline(size)))
 	defer t.Stop()
 	why := "the cloud has not answered in time"
 	select {
 	case e := <-events:
-		refusal, refused := errors.AsType[*sendError](e.Err)
+		refusal, refused := errors.AsType[*remote.SendError](e.Err)
 		switch {
 		case refused:
-			return false, refuse("the cloud refused it with %v: %s", refusal.code, refusal.message)
+			return false, api.RequestErrorf("the cloud refused it with %v: %s", refusal.Code, refusal.Message)
 		case !e.Disconnected && e.Err == nil:
 			return false, nil
 		case !e.Disconnected:
@@ -149,70 +152,70 @@ func (u *Uplink) awaitParked(ctx context.Context, began time.Time, size int, eve
 	case <-t.C:
 	case <-ctx.Done():
 	}
-	return true, refuse("%s: it stays, and another try does not double it where the cloud deduplicates", why)
+	return true, api.RequestErrorf("%s: it stays, and another try does not double it where the cloud deduplicates", why)
 }
 
 // parkedFailed says in plain words why it was not taken, and whether that concerns the link.
 func (u *Uplink) parkedFailed(err error, began time.Time) (hopeless bool, refusal error) {
-	reason, denied := u.link.why(err, began)
-	return denied || classify(err) == unreachable, refuse("%s", reason)
+	reason, denied := u.link.Describe(err, began)
+	return denied || remote.Classify(err) == remote.ClassUnreachable, api.RequestErrorf("%s", reason)
 }
 
 // outgoingParked returns a dead letter as it was to be sent, and the encoding that it needs.
-func (u *Uplink) outgoingParked(ctx context.Context, e *parkedEntry) (out *parcel, how encoding, err error) {
-	index, err := strconv.ParseInt(e.marks["index"], 10, 64)
+func (u *Uplink) outgoingParked(ctx context.Context, e *dlq.Entry) (out *remote.Message, how remote.Encoding, err error) {
+	index, err := strconv.ParseInt(e.Info["index"], 10, 64)
 	if err != nil || index < 0 {
-		return nil, how, refuse("its index cannot be read: %q", e.marks["index"])
+		return nil, how, api.RequestErrorf("its index cannot be read: %q", e.Info["index"])
 	}
-	m := message{payload: e.payload, null: e.meta.GetNullValue(), format: storedFormat(&e.meta)}
-	codec, size := e.meta.GetCompression(), e.meta.GetUncompressedSize()
+	m := message{payload: e.Payload, null: e.Meta.GetNullValue(), format: storedFormat(&e.Meta)}
+	codec, size := e.Meta.GetCompression(), e.Meta.GetUncompressedSize()
 	switch {
 	case codec != 0 && int64(size) > int64(u.o.MaxUncompressedSize):
-		return nil, how, refuse("its uncompressed size of %d bytes exceeds a quarter of limits.memory; raise that setting", size)
+		return nil, how, api.RequestErrorf("its uncompressed size of %d bytes exceeds a quarter of limits.memory; raise that setting", size)
 	case m.encrypted():
-		how = encryptedEncoding(m.format)
+		how = remote.EncryptedEncoding(m.format)
 	case codec != 0:
-		it, err := u.unpacker.Iterate(&wire.Message{Payload: e.payload, Compression: codec, UncompressedSize: size}, u.o.MaxUncompressedSize)
+		it, err := u.unpacker.Iterate(&wire.Message{Payload: e.Payload, Compression: codec, UncompressedSize: size}, u.o.MaxUncompressedSize)
 		if err != nil {
-			return nil, how, refuse("it cannot be decoded: %v", err)
+			return nil, how, api.RequestErrorf("it cannot be decoded: %v", err)
 		}
-		m.payload, how.compression = it.Payload, codecZstd
+		m.payload, how.Compression = it.Payload, remote.CodecZstd
 	}
-	out = &parcel{
-		Key: e.meta.GetPartitionKey(), OrderingKey: string(e.meta.OrderingKey), ReplicationClusters: e.meta.ReplicateTo,
-		Properties: e.properties(false), SequenceID: index, DeliverAt: single(),
+	out = &remote.Message{
+		Key: e.Meta.GetPartitionKey(), OrderingKey: string(e.Meta.OrderingKey), ReplicationClusters: e.Meta.ReplicateTo,
+		Properties: e.Properties(false), SequenceID: index, DeliverAt: remote.Unbatched(),
 	}
-	out.setPayload(m.payload, m.null, m.passthroughFormat())
-	if at := e.meta.GetEventTime(); at > 0 {
+	out.SetPayload(m.payload, m.null, m.passthroughFormat())
+	if at := e.Meta.GetEventTime(); at > 0 {
 		out.EventTime = time.UnixMilli(tellable(int64(at)))
 	}
-	if version := e.marks["schema"]; version != "" {
-		source, err := edge.ParseTopicName(e.marks["topic"])
+	if version := e.Info["schema"]; version != "" {
+		source, err := edge.ParseTopicName(e.Info["topic"])
 		if err != nil {
-			return nil, how, refuse("its source is no topic: %v", err)
+			return nil, how, api.RequestErrorf("its source is no topic: %v", err)
 		}
 		raw, _ := hex.DecodeString(version) // of the wrong length if it is none
 		base, _ := source.Partition()
 		s := schemas{run: ctx, registry: u.broker.Schemas(), base: base}
 		made, err := s.look(raw)
 		if err != nil {
-			return nil, how, refuse("its schema cannot be found any more: %v", err)
+			return nil, how, api.RequestErrorf("its schema cannot be found any more: %v", err)
 		}
 		out.Schema = made.object
 	}
 	// A batch of one keeps the schema version, unless the message is marked as having lost it.
 	keepsVersion := out.Schema != nil && !strings.Contains(out.Properties[alteredProperty], AlteredSchemaVersion.String())
-	if keepsVersion || e.meta.NumMessagesInBatch != nil {
+	if keepsVersion || e.Meta.NumMessagesInBatch != nil {
 		out.DeliverAt = time.Time{}
 	}
 	if codec == pulsarpb.CompressionType_ZSTD && !m.encrypted() && size > precompressAbove && !out.DeliverAt.IsZero() {
-		m.payload, m.precompressed, how.precompressed = e.payload, true, true
-		out.setPayload(m.payload, m.null, m.passthroughFormat())
+		m.payload, m.precompressed, how.Precompressed = e.Payload, true, true
+		out.SetPayload(m.payload, m.null, m.passthroughFormat())
 	}
-	if text := e.marks["deliver"]; text != "" {
+	if text := e.Info["deliver"]; text != "" {
 		at, err := strconv.ParseInt(text, 10, 64)
 		if err != nil {
-			return nil, how, refuse("its time of delivery cannot be read: %q", text)
+			return nil, how, api.RequestErrorf("its time of delivery cannot be read: %q", text)
 		}
 		out.DeliverAt = time.UnixMilli(tellable(at))
 	}

@@ -8,6 +8,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge/memory"
+	"wayside/uplink/internal/dlq"
+	"wayside/uplink/internal/local"
+	"wayside/uplink/internal/route"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -19,7 +22,7 @@ import (
 type parker struct {
 	f      *forwarder
 	busy   bool // a message is on its way; until then writer is the goroutine's
-	writer deadLetterWriter
+	writer dlq.Writer
 }
 
 // park makes an item durable on the parking topic, in the background.
@@ -33,10 +36,10 @@ func (p *parker) park(it *item) {
 	}
 	f.up.wg.Go(func() {
 		if err == nil {
-			err = p.writer.write(f.run, f.up.broker, f.parkOn, name, data)
+			err = p.writer.Write(f.run, f.up.broker, f.parkOn, name, data)
 		}
 		if err != nil {
-			p.writer.close()
+			p.writer.Close()
 			err = fmt.Errorf("on %s: %w", f.parkOn, err)
 		}
 		f.post(event{what: itemParked, consumer: seat, err: err})
@@ -45,13 +48,13 @@ func (p *parker) park(it *item) {
 
 // name identifies the source and the birth of its ledger: sequences are indexes in it.
 func (p *parker) name() string {
-	return producerName(p.f.up.o.EdgeID, p.f.name.String(), p.f.topic.IncarnationID(), p.f.route.Name+".dlq"+p.f.strand.suffix(), 0)
+	return route.ProducerName(p.f.up.o.EdgeID, p.f.name.String(), p.f.topic.IncarnationID(), p.f.route.Name+".dlq"+p.f.strand.Suffix(), 0)
 }
 
 // leave gives the producer up, now or when what is on its way has ended.
 func (p *parker) leave() {
 	if !p.busy {
-		p.writer.close()
+		p.writer.Close()
 	}
 }
 
@@ -65,7 +68,7 @@ func (p *parker) entry(it *item, name string) ([]byte, error) {
 	case !it.whole:
 		p.describe(meta, it)
 		if it.msg.recompress { // uncompressed, it might exceed limits.message_size
-			encoder, err := p.f.up.link.zstdEncoder()
+			encoder, err := p.f.up.link.ZstdEncoder()
 			if err != nil {
 				return nil, err
 			}
@@ -103,7 +106,7 @@ func decodable(data []byte) bool {
 func (p *parker) describe(meta *pulsarpb.MessageMetadata, it *item) {
 	m := &it.msg
 	for key, value := range p.f.properties(it) { // as the cloud would have them
-		meta.Properties = append(meta.Properties, pair(key, value))
+		meta.Properties = append(meta.Properties, local.Property(key, value))
 	}
 	if len(m.key) > 0 {
 		meta.PartitionKey = proto.String(string(m.key))
@@ -121,26 +124,26 @@ func (p *parker) describe(meta *pulsarpb.MessageMetadata, it *item) {
 		proto.Merge(meta, m.format)
 	}
 	if m.schema != nil {
-		meta.Properties = append(meta.Properties, pair(parkedPrefix+"schema", hex.EncodeToString([]byte(it.group[:schemaVersionBytes]))))
+		meta.Properties = append(meta.Properties, local.Property(dlq.PropertyPrefix+"schema", hex.EncodeToString([]byte(it.group[:schemaVersionBytes]))))
 	}
 	if m.deliverAt != 0 {
-		meta.Properties = append(meta.Properties, pair(parkedPrefix+"deliver", strconv.FormatInt(m.deliverAt, 10)))
+		meta.Properties = append(meta.Properties, local.Property(dlq.PropertyPrefix+"deliver", strconv.FormatInt(m.deliverAt, 10)))
 	}
 }
 
 // reason tells where the message is from and why it is here.
 func (p *parker) reason(it *item) []*pulsarpb.KeyValue {
 	all := []*pulsarpb.KeyValue{
-		pair(parkedPrefix+"reason", it.park),
-		pair(parkedPrefix+"topic", p.f.name.String()),
-		pair(parkedPrefix+"target", p.f.line.plan.target),
-		pair(parkedPrefix+"entry", it.held.position.String()),
-		pair(parkedPrefix+"index", strconv.FormatUint(it.first, 10)),
-		pair(parkedPrefix+"messages", strconv.FormatUint(it.last-it.first+1, 10)),
-		pair(parkedPrefix+"route", p.f.route.Name),
+		local.Property(dlq.PropertyPrefix+"reason", it.park),
+		local.Property(dlq.PropertyPrefix+"topic", p.f.name.String()),
+		local.Property(dlq.PropertyPrefix+"target", p.f.line.plan.target),
+		local.Property(dlq.PropertyPrefix+"entry", it.held.position.String()),
+		local.Property(dlq.PropertyPrefix+"index", strconv.FormatUint(it.first, 10)),
+		local.Property(dlq.PropertyPrefix+"messages", strconv.FormatUint(it.last-it.first+1, 10)),
+		local.Property(dlq.PropertyPrefix+"route", p.f.route.Name),
 	}
 	if it.whole {
-		all = append(all, pair(parkedPrefix+"whole", "true"))
+		all = append(all, local.Property(dlq.PropertyPrefix+"whole", "true"))
 	}
 	return all
 }

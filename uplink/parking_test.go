@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/uplink/internal/local"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -33,7 +34,7 @@ func (r *rig) crash() {
 func (r *rig) parked(n int) []wire.Message {
 	r.t.Helper()
 	got := make(receiver, 1000)
-	c, err := r.topic("wayside.dlq").Subscribe(r.context(), edge.SubscribeOptions{Name: "look", Epoch: -1, Start: &edge.Earliest}, got, localPeer)
+	c, err := r.topic("wayside.dlq").Subscribe(r.context(), edge.SubscribeOptions{Name: "look", Epoch: -1, Start: &edge.Earliest}, got, local.Peer)
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -122,7 +123,9 @@ func TestSealedAndBrokenAreParked(t *testing.T) {
 
 // The client finds a batch too large only when it closes it. No later batch may overtake it.
 func TestBatchFoundTooLargeLate(t *testing.T) {
-	r := newRig(t, func(o *Options) { o.BatchMessages, o.BatchBytes, o.Routes[0].Provenance = 10, 100<<10, ProvenanceNone })
+	r := newRig(t, func(o *Options) {
+		o.BatchMessages, o.BatchBytes, o.Routes[0].Provenance = 10, 100<<10, ProvenanceNone
+	})
 	r.cloud.set(func() {
 		r.cloud.largest = 3000
 		r.cloud.refuse = deny(pulsarpb.ServerError_ServiceNotReady)

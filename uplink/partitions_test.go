@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"wayside/uplink/internal/shard"
 )
 
 // sourceTopic is the name of local partition k of in-a, which has n partitions.
@@ -60,7 +62,7 @@ func wantExisting(t *testing.T, topics []string, n int) {
 
 func TestEveryCombinationOfPartitionCounts(t *testing.T) {
 	for _, local := range []int{0, 1, 3} {
-		for _, cloud := range []int{0, 1, 2, 3, 5, maxPartitions + 6} {
+		for _, cloud := range []int{0, 1, 2, 3, 5, shard.MaxPartitions + 6} {
 			t.Run(fmt.Sprintf("%d to %d", local, cloud), func(t *testing.T) {
 				t.Parallel()
 				r, options := newSpreadRig(t, nil)
@@ -126,15 +128,5 @@ func TestCloudTopicIsRecreatedWithFewerPartitions(t *testing.T) {
 			r.publishToPartitions(c.local, 30, 60)
 			wantExisting(t, r.expectOnce(30), c.after)
 		})
-	}
-}
-
-func TestPartitionLayoutKeepsAnyTargetName(t *testing.T) {
-	for _, local := range []string{"two words", "two\nlines", `"quoted"`} {
-		s := newSpread("persistent://a/b/" + local)
-		s.birth = "birth"
-		if got, err := decodeSpread(s.encode()); err != nil || got.target != s.target {
-			t.Errorf("%q: decoded %+v, %v", local, got, err)
-		}
 	}
 }

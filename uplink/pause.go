@@ -10,14 +10,6 @@ import (
 	"wayside/uplink/api"
 )
 
-// RequestError is why what a person asked for is not done.
-type RequestError string
-
-// Error is the reason.
-func (r RequestError) Error() string { return string(r) }
-
-func refuse(format string, args ...any) error { return RequestError(fmt.Sprintf(format, args...)) }
-
 // pauseSet tells since when routes are paused, wall clock; "" stands for all of them.
 type pauseSet map[string]time.Time
 
@@ -76,7 +68,7 @@ func (u *Uplink) Pause(ctx context.Context, route string) error {
 	u.o.Logger.Info("uplink paused", "route", orAll(route))
 	u.repause()
 	if route == "" {
-		u.link.close() // no PINGs either, once the last producer has gone
+		u.link.Disconnect() // no PINGs either, once the last producer has gone
 	}
 	return nil
 }
@@ -93,7 +85,7 @@ func (u *Uplink) Resume(ctx context.Context, route string) error {
 	}
 	u.mu.Unlock()
 	if route != "" && all {
-		return refuse("the whole uplink is paused: resume all of it, without a route")
+		return api.RequestErrorf("the whole uplink is paused: resume all of it, without a route")
 	}
 	if len(names) == 0 {
 		if err := u.mustKnow(route); err != nil {
@@ -123,14 +115,14 @@ func orAll(route string) string {
 // mustKnow refuses a route that is not configured.
 func (u *Uplink) mustKnow(route string) error {
 	t := u.table.Load()
-	if route == "" || t.named(route) != nil {
+	if route == "" || t.Lookup(route) != nil {
 		return nil
 	}
 	var names []string
-	for _, r := range t.routes {
+	for _, r := range t.Routes {
 		names = append(names, r.Name)
 	}
-	return refuse("no route %s is configured: there are %s", route, orNone(names))
+	return api.RequestErrorf("no route %s is configured: there are %s", route, orNone(names))
 }
 
 func orNone(names []string) string {
@@ -176,7 +168,7 @@ func (u *Uplink) repause() {
 // held reports whether nothing more may be sent for now, because of a pause or the tariff,
 // or because another topic is waiting for the producer's slot.
 func (f *forwarder) held() bool {
-	return f.paused.Load() || f.up.dataCap.blocked() != nil || f.slot.state.Load() == slotYielding
+	return f.paused.Load() || f.up.dataCap.Blocked() != nil || f.slot.state.Load() == slotYielding
 }
 
 // rest lets the producer go while held, once nothing is unanswered.

@@ -49,7 +49,7 @@ func TestPause(t *testing.T) {
 	if err := r.up.Pause(r.context(), ""); err != nil {
 		t.Fatal(err)
 	}
-	var no RequestError
+	var no api.RequestError
 	if err := r.up.Resume(r.context(), "a"); !errors.As(err, &no) {
 		t.Errorf("one route is resumed while all are paused: %v", err)
 	}

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"reflect"
 	"slices"
-	"strings"
 	"testing"
 
 	"wayside/edge/clock"
@@ -102,26 +101,6 @@ func TestPlanIsCut(t *testing.T) {
 	p.cut(100) // a batch is not cut
 	if len(p.open) != 2 || p.open[0].last != 139 {
 		t.Errorf("%+v", p.open)
-	}
-}
-
-func TestProducerNames(t *testing.T) {
-	base := []any{"edge-1", "persistent://public/default/t", "b1", "r", uint64(0)}
-	name := func(a []any) string {
-		return producerName(a[0].(string), a[1].(string), a[2].(string), a[3].(string), a[4].(uint64))
-	}
-	seen := map[string]int{name(base): -1}
-	for i, other := range []any{"edge-2", "persistent://public/default/u", "b2", "s", uint64(1)} {
-		changed := append([]any(nil), base...)
-		changed[i] = other
-		if n, ok := seen[name(changed)]; ok {
-			t.Errorf("part %d and part %d make the same name", i, n)
-		}
-		seen[name(changed)] = i
-	}
-	long := producerName(strings.Repeat("e", 256), strings.Repeat("t", 2000), "b", "r", 3)
-	if len(long) > maxProducerName || long == producerName(strings.Repeat("e", 256), strings.Repeat("t", 2000), "b", "r", 4) {
-		t.Errorf("%d bytes: %s", len(long), long)
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge/memory"
+	"wayside/uplink/internal/remote"
 	"wayside/wire/pulsarpb"
 )
 
@@ -24,7 +25,7 @@ func (f *forwarder) precompress(it *item, stored []byte, sizeHint int) {
 		return
 	}
 	if stored == nil {
-		encoder, err := f.up.link.zstdEncoder()
+		encoder, err := f.up.link.ZstdEncoder()
 		if err != nil {
 			return // the client compresses it
 		}
@@ -35,7 +36,7 @@ func (f *forwarder) precompress(it *item, stored []byte, sizeHint int) {
 	m.sum = traceOf(string(m.key), m.payload, 0).sum
 	m.format = &pulsarpb.MessageMetadata{Compression: pulsarpb.CompressionType_ZSTD.Enum(), UncompressedSize: proto.Uint32(uint32(len(m.payload)))}
 	m.payload, m.recompress, m.precompressed = stored, false, true
-	it.encoding = encoding{compression: codecZstd, precompressed: true}
+	it.encoding = remote.Encoding{Compression: remote.CodecZstd, Precompressed: true}
 	it.detach()
 }
 

@@ -3,6 +3,8 @@ package uplink
 import (
 	"context"
 	"fmt"
+
+	"wayside/uplink/internal/remote"
 )
 
 // Probe connects to the cloud as an Uplink of these Options would, and asks for a topic of
@@ -12,10 +14,10 @@ func Probe(ctx context.Context, o Options) (ProbeResult, error) {
 		return ProbeResult{}, fmt.Errorf("uplink: %w", err)
 	}
 	wg := newGroup()
-	l := newLink(o.linkConfig(), wg)
+	l := remote.NewPool(o.linkConfig(), wg)
 	defer wg.Wait()
-	defer l.close()
-	return l.probe(ctx, o.someTargets())
+	defer l.Disconnect()
+	return l.Probe(ctx, o.someTargets())
 }
 
 // Handshake connects and authenticates to a broker, and returns the service URL of
@@ -27,24 +29,24 @@ func Handshake(ctx context.Context, url string, a Auth) (hostURL string, err err
 		return "", err
 	}
 	l := defaultPool(url, a)
-	defer l.close()
-	return l.firstHost(ctx)
+	defer l.Disconnect()
+	return l.FirstHost(ctx)
 }
 
 // defaultPool returns a pool with default settings for a single request.
-func defaultPool(url string, a Auth) *link {
+func defaultPool(url string, a Auth) *remote.Pool {
 	o := DefaultOptions()
 	o.URL, o.Auth = url, a
-	return newLink(o.linkConfig(), newGroup())
+	return remote.NewPool(o.linkConfig(), newGroup())
 }
 
 // someTargets are a cloud topic of each route whose namespace is known, with "wayside" for a star;
 // without any, one that need not exist.
 func (o *Options) someTargets() (all []string) {
 	t, _ := o.routeTable(o.Routes) // those that are right
-	for _, r := range t.routes {
-		other, _ := t.sampleTarget(r, "other")
-		if to, err := t.sampleTarget(r, "wayside"); err == nil && to.NamespaceName() == other.NamespaceName() {
+	for _, r := range t.Routes {
+		other, _ := t.SampleTarget(r, "other")
+		if to, err := t.SampleTarget(r, "wayside"); err == nil && to.NamespaceName() == other.NamespaceName() {
 			all = append(all, to.String())
 		}
 	}
@@ -53,3 +55,7 @@ func (o *Options) someTargets() (all []string) {
 	}
 	return all
 }
+
+// Hosts returns the host:port addresses of a pulsar:// or pulsar+ssl:// service URL, in order.
+// A host without a port gets the default port. Any other URL is an error.
+func Hosts(serviceURL string) ([]string, error) { return remote.Hosts(serviceURL) }

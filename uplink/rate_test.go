@@ -14,6 +14,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/inproc"
 	"wayside/edge/memory"
+	"wayside/uplink/internal/local"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
@@ -32,7 +33,7 @@ func (s shape) order(i int) string {
 func (r *rig) waited(name string, n int, order func(int) string) {
 	r.t.Helper()
 	payloads, topic := wiretest.Readings(), r.topic(name)
-	p, err := topic.AddProducer(r.context(), edge.ProducerOptions{Name: "sensor"}, inproc.Discard{}, localPeer)
+	p, err := topic.AddProducer(r.context(), edge.ProducerOptions{Name: "sensor"}, inproc.Discard{}, local.Peer)
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -83,7 +84,7 @@ func (s shape) backlog(t *testing.T, url, topic string, n int) *life {
 	o.URL, o.EdgeID = url, "rate"
 	o.Routes = []Route{{From: "in-*", To: topic + "-{1}", Provenance: ProvenanceNone, Compression: s.compression}}
 	l := beginLife(t, filepath.Join(t.TempDir(), "data"), o)
-	l.up.link.gate.again() // a fleet's first moments after power are not what is measured
+	l.up.link.Breaker.RetryNow() // a fleet's first moments after power are not what is measured
 	if err := l.up.Pause(t.Context(), ""); err != nil {
 		t.Fatal(err)
 	}
@@ -173,7 +174,7 @@ func TestDrainRateOfFiveHundredTopics(t *testing.T) {
 	o.URL, o.EdgeID = cloud.url, "many"
 	o.Routes = []Route{{From: "in-*", To: fresh("many") + "-{1}"}, {From: "refused", To: "nobody/has/this"}}
 	l := beginLife(t, filepath.Join(t.TempDir(), "data"), o)
-	l.up.link.gate.again()
+	l.up.link.Breaker.RetryNow()
 	for round := range 1 + repetitions() {
 		if err := l.up.Pause(t.Context(), ""); err != nil {
 			t.Fatal(err)

@@ -4,6 +4,8 @@ import (
 	"time"
 
 	"golang.org/x/time/rate"
+
+	"wayside/uplink/internal/route"
 )
 
 // SetRateLimit changes Options.RateLimit while running.
@@ -30,8 +32,8 @@ func rateOf(l *rate.Limiter) int64 {
 }
 
 // limitLocked gives each route of a table its limiter, the one that it had if it did.
-func (u *Uplink) limitLocked(t *table) {
-	for _, r := range t.routes {
+func (u *Uplink) limitLocked(t *route.Table) {
+	for _, r := range t.Routes {
 		if u.limits[r.Name] == nil {
 			u.limits[r.Name] = rate.NewLimiter(rate.Inf, u.o.WindowBytes)
 		}

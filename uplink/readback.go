@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"wayside/edge"
+	"wayside/uplink/internal/flow"
+	"wayside/uplink/internal/remote"
 	"wayside/wire"
 )
 
@@ -147,7 +149,7 @@ func (s *scan) record(index uint64, t trace) {
 func (s *scan) result(err error) finding {
 	f := finding{there: s.there}
 	switch {
-	case err != nil && (classify(err) == credentials || strings.Contains(err.Error(), "AuthorizationError")):
+	case err != nil && (remote.Classify(err) == remote.ClassCredentials || strings.Contains(err.Error(), "AuthorizationError")):
 		f.why = "the cloud does not allow reading the topic; grant this role the consume permission"
 	case err != nil:
 		f.err = err
@@ -179,9 +181,9 @@ func (u *Uplink) ask(ctx context.Context, q *question) finding {
 	}
 	ctx, cancel := context.WithTimeout(ctx, readReceipts*u.o.ReceiptTimeout)
 	defer cancel()
-	s := &scan{question: q, decode: u.entries.open, there: map[uint64]sighting{}}
-	visit := func(at cloudID, entry []byte) bool { return s.visit(place{at.Ledger, at.Entry}, entry) }
-	return s.result(u.link.readTail(ctx, u.entries, q.topic, cloudID{Ledger: q.last.ledger, Entry: q.last.entry}, visit))
+	s := &scan{question: q, decode: u.entries.Open, there: map[uint64]sighting{}}
+	visit := func(at remote.MessageID, entry []byte) bool { return s.visit(place{at.Ledger, at.Entry}, entry) }
+	return s.result(u.link.ReadTail(ctx, u.entries, q.topic, remote.MessageID{Ledger: q.last.ledger, Entry: q.last.entry}, visit))
 }
 
 // question returns the read-back that the session needs. The caller sets birth and bytes.
@@ -201,24 +203,24 @@ func (p *planner) question() *question {
 // name, no earlier connection can add entries under that name.
 func (f *forwarder) readBack() {
 	s, q := f.session, f.line.question()
-	q.bytes = readWindows * maxGrowth * f.up.o.WindowBytes
+	q.bytes = readWindows * flow.MaxGrowth * f.up.o.WindowBytes
 	if f.route.Provenance != ProvenanceNone {
 		q.birth = f.birth
 	}
 	f.up.wg.Go(func() {
-		f.post(event{what: readBackDone, session: s, found: new(f.up.ask(s.connContext(), q))})
+		f.post(event{what: readBackDone, session: s, found: new(f.up.ask(s.ConnContext(), q))})
 	})
 }
 
 // learn applies the result of a read-back, or ends the session to retry it.
 func (f *forwarder) learn(a *finding, now time.Time) {
-	if f.session.isLost() { // sessionLost follows; this does not count as an attempt
+	if f.session.ConnectionLost() { // sessionLost follows; this does not count as an attempt
 		return
 	}
 	if a.err != nil {
-		a.why = "failed to read the cloud topic: " + f.up.link.redact(a.err.Error())
+		a.why = "failed to read the cloud topic: " + f.up.link.Redact(a.err.Error())
 		if f.asked++; f.asked < readTries {
-			f.fail(unreachable, a.why, now)
+			f.fail(remote.ClassUnreachable, a.why, now)
 			return
 		}
 	}

@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"wayside/uplink/internal/local"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -77,7 +78,7 @@ func rivalScan(n uint64, limit int) *scan {
 func originalEntry(t *testing.T, index uint64, meta *pulsarpb.MessageMetadata, payload []byte) []byte {
 	t.Helper()
 	meta.ProducerName, meta.SequenceId, meta.PublishTime = proto.String("original"), &index, proto.Uint64(1)
-	meta.Properties = []*pulsarpb.KeyValue{pair(originProperty, fmt.Sprint("00000000000000b0:", index))}
+	meta.Properties = []*pulsarpb.KeyValue{local.Property(originProperty, fmt.Sprint("00000000000000b0:", index))}
 	entry, err := wire.Build(meta, payload)
 	if err != nil {
 		t.Fatal(err)
@@ -100,7 +101,7 @@ func TestReadBackAfterRestoreDoesNotOverlookUndecodableEntries(t *testing.T) {
 
 func TestReadBackRetriesErrorsOtherThanDenial(t *testing.T) {
 	for code, final := range map[pulsarpb.ServerError]bool{pulsarpb.ServerError_AuthorizationError: true, pulsarpb.ServerError_MetadataError: false} {
-		if f := rivalScan(1, 1<<20).result(&brokerError{code, "no"}); (f.err == nil) != final || (f.why != "") != final {
+		if f := rivalScan(1, 1<<20).result(fmt.Errorf("server error: %v: no", code)); (f.err == nil) != final || (f.why != "") != final {
 			t.Errorf("%v: %+v", code, f)
 		}
 	}

@@ -49,7 +49,7 @@ func findPulsar(t *testing.T) *realPulsar {
 	return p
 }
 
-// setPartitions makes a partitioned topic of the cloud (PUT), or gives it more (POST).
+// SetPartitions makes a partitioned topic of the cloud (PUT), or gives it more (POST).
 func setPartitions(t *testing.T, method, topic string, n int) {
 	t.Helper()
 	q, err := http.NewRequest(method, os.Getenv("WAYSIDE_PULSAR_ADMIN")+"/admin/v2/persistent/public/default/"+topic+"/partitions", strings.NewReader(strconv.Itoa(n)))

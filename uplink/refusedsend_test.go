@@ -63,16 +63,16 @@ func TestDisallowedSendDoesNotHoldBackOtherTopics(t *testing.T) {
 	r.cloud.set(func() { r.cloud.judge = func(*stubSend) stubAnswer { return answerRefusal } })
 	r.publish("in-a", 0, 1)
 	r.status("in-a", func(s TopicStatus) bool { return s.DeadLetters == 1 })
-	gate := r.up.link.gate
-	if reason, _, _ := gate.trouble(); strings.Contains(reason, "NotAllowedError") {
+	gate := r.up.link.Breaker
+	if reason, _, _ := gate.State(); strings.Contains(reason, "NotAllowedError") {
 		t.Errorf("all topics had to wait because %s", reason)
 	}
 }
 
-// One message exceeds the cloud topic's maxMessageSize, which the cloud reveals only by refusing.
+// One message exceeds the cloud topic's MaxMessageSize, which the cloud reveals only by refusing.
 func TestCloudTopicSizeLimitDeadLettersOnlyTheLargeMessage(t *testing.T) {
 	cloud := findPulsar(t)
-	for name, route := range map[string]Route{"plain": {}, "zstd": {Compression: CompressionZstd}} {
+	for name, r := range map[string]Route{"plain": {}, "zstd": {Compression: CompressionZstd}} {
 		t.Run(name, func(t *testing.T) {
 			c, topic := cloud.client(t), fresh("size-limit")
 			holdTopics(t, c, topic)
@@ -85,9 +85,9 @@ func TestCloudTopicSizeLimitDeadLettersOnlyTheLargeMessage(t *testing.T) {
 			}); err != nil {
 				t.Fatal(err)
 			}
-			route.From, route.To = "in", topic
+			r.From, r.To = "in", topic
 			o := DefaultOptions()
-			o.URL, o.EdgeID, o.Routes = cloud.url, "edge-under-test", []Route{route}
+			o.URL, o.EdgeID, o.Routes = cloud.url, "edge-under-test", []Route{r}
 			l := beginLife(t, filepath.Join(t.TempDir(), "data"), o)
 			if err := l.up.Pause(t.Context(), ""); err != nil {
 				t.Fatal(err)

@@ -26,7 +26,7 @@ func (u *Uplink) Reload(routes []Route, rateLimit int64) error {
 	u.limitLocked(t)
 	var ending []*forwarder
 	for _, f := range u.lines {
-		if !t.keeps(f.route, f.name) {
+		if !t.Unchanged(f.route, f.name) {
 			ending = append(ending, f)
 		}
 	}
@@ -38,11 +38,11 @@ func (u *Uplink) Reload(routes []Route, rateLimit int64) error {
 	u.SetRateLimit(rateLimit)
 	u.lookAgain()
 	if len(ending) == 0 { // who leaves a topic does not begin another try
-		u.link.gate.again()
+		u.link.Breaker.RetryNow()
 	}
 	u.urgeRefused()
-	if d := before.changes(t); len(d.added)+len(d.changed)+len(d.removed) > 0 {
-		u.o.Logger.Info("uplink routes reloaded", "added", d.added, "changed", d.changed, "removed", d.removed, "topics_stopped", len(ending))
+	if d := before.Diff(t); len(d.Added)+len(d.Changed)+len(d.Removed) > 0 {
+		u.o.Logger.Info("uplink routes reloaded", "added", d.Added, "changed", d.Changed, "removed", d.Removed, "topics_stopped", len(ending))
 	}
 	return nil
 }

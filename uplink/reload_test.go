@@ -2,71 +2,12 @@ package uplink
 
 import (
 	"fmt"
-	"reflect"
 	"strings"
 	"testing"
 
-	"wayside/edge"
 	"wayside/uplink/api"
 	"wayside/wire/pulsarpb"
 )
-
-func tableOf(t *testing.T, routes ...Route) *table {
-	t.Helper()
-	made, err := parseTable("edge-1", routes, nil, false)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return made
-}
-
-// What another set of routes adds, changes and takes away, and which topics go on
-// untouched.
-func TestDifferenceOfRoutes(t *testing.T) {
-	a, b, c := Route{Name: "a", From: "a-*"}, Route{Name: "b", From: "b-*"}, Route{Name: "c", From: "c-*"}
-	with := func(r Route, change func(*Route)) Route {
-		change(&r)
-		return r
-	}
-	before := tableOf(t, a, b)
-	for _, x := range []struct {
-		name                    string
-		routes                  []Route
-		added, changed, removed []string
-		keepsA, keepsB          bool
-	}{
-		{"the same", []Route{a, b}, nil, nil, nil, true, true},
-		{"another order", []Route{b, a}, nil, nil, nil, true, true},
-		{"a default written out", []Route{with(a, func(r *Route) { r.To = defaultTo }), b}, nil, nil, nil, true, true},
-		{"one more", []Route{a, b, c}, []string{"c"}, nil, nil, true, true},
-		{"one less", []Route{b}, nil, nil, []string{"a"}, false, true},
-		{"another name", []Route{a, with(b, func(r *Route) { r.Name = "x" })}, []string{"x"}, nil, []string{"b"}, true, false},
-		{"target", []Route{with(a, func(r *Route) { r.To = "x" }), b}, nil, []string{"a"}, nil, false, true},
-		{"compression", []Route{a, with(b, func(r *Route) { r.Compression = CompressionLZ4 })}, nil, []string{"b"}, nil, true, false},
-		{"provenance", []Route{a, with(b, func(r *Route) { r.Provenance = ProvenanceFull })}, nil, []string{"b"}, nil, true, false},
-		{"by", []Route{a, with(b, func(r *Route) { r.Forward, r.Subscription = ForwardAcknowledged, "s" })}, nil, []string{"b"}, nil, true, false},
-		{"park", []Route{a, with(b, func(r *Route) { r.DeadLetterTopic = "p" })}, nil, []string{"b"}, nil, true, false},
-		{"keys", []Route{a, with(b, func(r *Route) { r.MixOrderingKeys = true })}, nil, []string{"b"}, nil, true, false},
-		{"a limit alone", []Route{with(a, func(r *Route) { r.RateLimit = 9 }), b}, nil, []string{"a"}, nil, true, true},
-		{"no longer the topic", []Route{with(a, func(r *Route) { r.From = "x-*" }), b}, nil, []string{"a"}, nil, false, true},
-		{"the topic is for parking now", []Route{a, with(b, func(r *Route) { r.DeadLetterTopic = "a-1" })}, nil, []string{"b"}, nil, false, false},
-		{"none", nil, nil, nil, []string{"a", "b"}, false, false},
-	} {
-		after := tableOf(t, x.routes...)
-		if got, want := before.changes(after), (difference{x.added, x.changed, x.removed}); !reflect.DeepEqual(got, want) {
-			t.Errorf("%s: %+v, want %+v", x.name, got, want)
-		}
-		for route, want := range map[string]bool{"a": x.keepsA, "b": x.keepsB} {
-			name, err := edge.ParseTopicName(route + "-1")
-			if err != nil {
-				t.Fatal(err)
-			}
-			if got := after.keeps(before.named(route), name); got != want {
-				t.Errorf("%s: keeps %v: %v", x.name, name, got)
-			}
-		}
-	}
-}
 
 // All errors of a wrong set are told at once, and nothing changes.
 func TestWrongRoutesChangeNothing(t *testing.T) {

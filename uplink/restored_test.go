@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"wayside/boltstore"
+	"wayside/uplink/internal/shard"
 	"wayside/wire/pulsarpb"
 )
 
@@ -44,7 +45,7 @@ func TestRestoredPartitions(t *testing.T) {
 	l.keyed("in", 60, 120)
 	others := 0
 	for i := range 120 {
-		if i < 60 || !(ways{{partitions: 3}}).takes(strand{partition: 1}, uint64(i), nil, keyIf(i)) {
+		if i < 60 || !(shard.Layout{{Partitions: 3}}).Owns(shard.ID{Partition: 1}, uint64(i), nil, keyIf(i)) {
 			others++
 		}
 	}

@@ -20,6 +20,8 @@ import (
 	"wayside/edge/memory"
 	"wayside/edge/topic"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/local"
+	"wayside/uplink/internal/route"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 )
@@ -41,7 +43,7 @@ type rig struct {
 }
 
 // testOptions have every time scaled down.
-func testOptions(url string, routes ...Route) Options {
+func testOptions(url string, routes ...route.Route) Options {
 	o := DefaultOptions()
 	o.URL, o.EdgeID, o.Routes = url, "edge-1", routes
 	o.ReceiptTimeout, o.OperationTimeout = 500*time.Millisecond, time.Second
@@ -149,7 +151,7 @@ func (r *rig) put(topic string, meta *pulsarpb.MessageMetadata, facts edge.Entry
 	p := r.producers[topic]
 	if p == nil {
 		var err error
-		if p, err = r.topic(topic).AddProducer(r.context(), edge.ProducerOptions{Name: "sensor"}, inproc.Discard{}, localPeer); err != nil {
+		if p, err = r.topic(topic).AddProducer(r.context(), edge.ProducerOptions{Name: "sensor"}, inproc.Discard{}, local.Peer); err != nil {
 			r.t.Fatal(err)
 		}
 		r.producers[topic] = p

@@ -1,135 +1,11 @@
 package uplink
 
 import (
-	"slices"
 	"strings"
 	"testing"
 
 	"wayside/edge"
 )
-
-func TestPatterns(t *testing.T) {
-	for _, c := range []struct {
-		from, topic string
-		captured    string // joined by |, "no" for no match
-	}{
-		{"temperature", "temperature", ""},
-		{"temperature", "persistent://public/default/temperature", ""},
-		{"temperature", "public/other/temperature", "no"},
-		{"temperature", "temperatures", "no"},
-		{"temperature", "temperature-partition-3", ""},
-		{"persistent://public/default/temperature", "temperature", ""},
-		{"sensors/plant-*/t", "sensors/plant-7/t", "7"},
-		{"sensors/plant-*/t", "sensors/plant-/t", "no"},
-		{"sensors/plant-*/t", "sensors/plant-7/tt", "no"},
-		{"sensors/*/*", "sensors/a/b", "a|b"},
-		{"*/*/*", "a/b/c", "a|b|c"},
-		{"sensors/plant-*-*/t", "sensors/plant-a-b-c/t", "a|b-c"},
-		{"a.b/c+d/e", "a.b/c+d/e", "bad"},
-		{"a.b/c/e", "axb/c/e", "no"},
-		{"in-*", "in-a-partition-0", "a"},
-	} {
-		p, err := parsePattern(c.from)
-		if err != nil {
-			if c.captured != "bad" {
-				t.Errorf("%s: %v", c.from, err)
-			}
-			continue
-		}
-		got, ok := p.captures(topicName(t, c.topic))
-		if s := strings.Join(got, "|"); ok != (c.captured != "no") || ok && s != c.captured {
-			t.Errorf("%s on %s: %q, %t", c.from, c.topic, s, ok)
-		}
-	}
-}
-
-func TestTargets(t *testing.T) {
-	for _, c := range []struct{ from, to, topic, want string }{
-		{"a", "", "a", "persistent://public/default/a"},
-		{"a", "{edge}-{topic}", "a", "persistent://public/default/edge-1-a"},
-		{"x/plant-*/t", "cloud/{namespace}/{edge}.{1}.{topic}", "x/plant-7/t", "persistent://cloud/plant-7/edge-1.7.t"},
-		{"*/*/*", "{1}/{2}/{3}", "a/b/c", "persistent://a/b/c"},
-		{"a", "persistent://cloud/n/all", "a-partition-3", "persistent://cloud/n/all"},
-		{"a", "{tenant}/{namespace}/{topic}", "a-partition-0", "persistent://public/default/a"},
-	} {
-		table, err := parseTable("edge-1", []Route{{From: c.from, To: c.to}}, nil, false)
-		if err != nil {
-			t.Errorf("%s to %s: %v", c.from, c.to, err)
-			continue
-		}
-		to, _, err := table.places(table.routes[0], topicName(t, c.topic))
-		if err != nil || to.String() != c.want {
-			t.Errorf("%s: %v, %v; want %s", c.to, to, err, c.want)
-		}
-	}
-}
-
-func TestRoutesAreChecked(t *testing.T) {
-	for _, c := range []struct {
-		name   string
-		routes []Route
-		want   []string
-	}{
-		{"no source", []Route{{To: "a"}}, []string{"from is missing"}},
-		{"bad source", []Route{{From: "a/b"}}, []string{`"a/b" is neither topic nor`}},
-		{"non-persistent source", []Route{{From: "non-persistent://a/b/c"}}, []string{"only persistent topics are forwarded"}},
-		{"non-persistent target", []Route{{From: "a", To: "non-persistent://a/b/c"}}, []string{"only persistent topics are written to"}},
-		{"unknown placeholder", []Route{{From: "a", To: "{tpoic}"}}, []string{"unknown placeholder {tpoic}"}},
-		{"capture that is none", []Route{{From: "a-*", To: "{2}"}}, []string{"{2}: the pattern has 1 stars"}},
-		{"open brace", []Route{{From: "a", To: "b{topic"}}, []string{"{ without }"}},
-		{"closing brace", []Route{{From: "a", To: "b}"}}, []string{"} without {"}},
-		{"target of two parts", []Route{{From: "a", To: "b/{topic}"}}, []string{"to: "}},
-		{"by without need", []Route{{From: "a", Subscription: "w"}}, []string{"subscription goes with forward: acknowledged only"}},
-		{"by missing", []Route{{From: "a", Forward: ForwardAcknowledged}}, []string{"subscription is missing"}},
-		{"by an uplink", []Route{{From: "a", Forward: ForwardAcknowledged, Subscription: "wayside.uplink.x"}}, []string{"an uplink's own subscription"}},
-		{"words", []Route{{From: "a", Forward: "x"}, {From: "b", Compression: "x"}, {From: "c", Provenance: "x"}},
-			[]string{"route a: forward:", "route b: compression:", "route c: provenance:"}},
-		{"two of a name", []Route{{From: "a"}, {From: "a", To: "b"}}, []string{"route a: there are two of this name"}},
-		{"loop", []Route{{From: "a", To: "b"}, {From: "b", To: "c"}}, []string{"route a: writes to this very broker, where route b forwards b: a loop"}},
-		{"loop by pattern", []Route{{From: "x/*/t", To: "x/{1}-copy/t"}}, []string{"a loop"}},
-		{"bad parking topic", []Route{{From: "a", DeadLetterTopic: "{x}"}}, []string{"dead_letter_topic: "}},
-		{"slash in the name", []Route{{From: "a", Name: "a/b"}}, []string{"name: "}},
-	} {
-		t.Run(c.name, func(t *testing.T) {
-			_, err := parseTable("edge-1", c.routes, nil, true)
-			for _, want := range c.want {
-				if err == nil || !strings.Contains(err.Error(), want) {
-					t.Errorf("%v, want %q in it", err, want)
-				}
-			}
-		})
-	}
-}
-
-// What leads to another broker may have any name.
-func TestNoLoopElsewhere(t *testing.T) {
-	if _, err := parseTable("e", []Route{{From: "a", To: "a"}}, nil, false); err != nil {
-		t.Error(err)
-	}
-	if _, err := parseTable("e", []Route{{From: "a", To: "b"}, {From: "c/*/d", To: "e/{1}/d"}}, nil, true); err != nil {
-		t.Error(err)
-	}
-}
-
-func TestReserved(t *testing.T) {
-	table, err := parseTable("e", []Route{{From: "*/*/*"}, {From: "sensors/*/t", Name: "second", DeadLetterTopic: "sensors/{1}/aside"}}, nil, false)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for topic, want := range map[string][]string{
-		"sensors/a/t":                    {"wayside.uplink.any.any.any", "wayside.uplink.second"},
-		"sensors/a/t-partition-1":        {"wayside.uplink.any.any.any", "wayside.uplink.second"},
-		"other/a/t":                      {"wayside.uplink.any.any.any"},
-		"sensors/a/aside":                {"wayside.dlq"},
-		"any/ns/wayside.dlq":             {"wayside.dlq"},
-		"non-persistent://sensors/a/t":   nil,
-		"persistent://sensors/b/t-x-t-t": {"wayside.uplink.any.any.any"},
-	} {
-		if got := table.reserved(topicName(t, topic)); !slices.Equal(got, want) {
-			t.Errorf("%s: %v, want %v", topic, got, want)
-		}
-	}
-}
 
 func TestReservations(t *testing.T) {
 	u, err := New(testOptions("pulsar://c:1", Route{From: "a-*", Name: "a"}, Route{From: "b-*", Name: "b", ApplyTTL: true}))
@@ -153,20 +29,6 @@ func TestReservations(t *testing.T) {
 	} {
 		if got := c.u.SystemSubscription(mustName(t, "a-1"), c.subscription); got != c.want {
 			t.Errorf("%s: %+v, want %+v", c.subscription, got, c.want)
-		}
-	}
-}
-
-func TestGlobsMeet(t *testing.T) {
-	for _, c := range []struct {
-		a, b string
-		want bool
-	}{
-		{"a", "a", true}, {"a", "b", false}, {"*", "x", true}, {"a*", "a", false}, {"a*", "*b", true}, {"a*c", "ab*", true},
-		{"a*c", "b*", false}, {"a/*/c", "a/b/c", true}, {"a/*/c", "a/b/d", false}, {"*-copy", "x", false},
-	} {
-		if got := globsMeet(c.a, c.b); got != c.want || globsMeet(c.b, c.a) != got {
-			t.Errorf("%s and %s: %t", c.a, c.b, got)
 		}
 	}
 }
@@ -208,13 +70,4 @@ func TestValidateRoutesFindsLoopsOnlyThroughThisBroker(t *testing.T) {
 			t.Errorf("URL %q: ValidateRoutes = %v", url, err)
 		}
 	}
-}
-
-func topicName(t *testing.T, s string) edge.TopicName {
-	t.Helper()
-	n, err := edge.ParseTopicName(s)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return n
 }

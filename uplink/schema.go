@@ -10,11 +10,12 @@ import (
 	"wayside/edge"
 	"wayside/edge/schema"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/remote"
 )
 
 // pass is a schema with the state of its registration in the cloud.
 type pass struct {
-	cloudSchema
+	remote.Schema
 
 	// The cloud's answers to the schema; see schemarefusal.go.
 	strikes   int
@@ -36,7 +37,7 @@ type schemas struct {
 }
 
 type schemaOf struct {
-	object        cloudSchema
+	object        remote.Schema
 	group, family string
 }
 
@@ -101,7 +102,7 @@ func (s *schemas) look(version []byte) (schemaOf, error) {
 		return schemaOf{}, err
 	}
 	made := schemaOf{
-		object: &pass{cloudSchema: newSchema(stored.Name, int(stored.Type), stored.Data, stored.Properties)},
+		object: &pass{Schema: remote.NewSchema(stored.Name, int(stored.Type), stored.Data, stored.Properties)},
 		group:  string(version), family: strconv.Itoa(int(stored.Type)),
 	}
 	return made, nil

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"strings"
 	"time"
+
+	"wayside/uplink/internal/remote"
 )
 
 const (
@@ -28,27 +30,27 @@ func (f *forwarder) handleUnsendable(e *event, now time.Time) bool {
 		return false
 	}
 	// The client limits the uncompressed size of a batch, but the compressed size of a single.
-	if errors.Is(e.err, errMessageTooLarge) && it.schema && it.msg.recompress {
+	if errors.Is(e.err, remote.ErrMessageTooLarge) && it.schema && it.msg.recompress {
 		it.schema = false
 		it.msg.altered.addIf(true, AlteredSchemaVersion)
 		f.precompress(it, nil, len(it.msg.payload))
 		f.endSession()
 		return true
 	}
-	if !errors.Is(e.err, errSchema) {
+	if !errors.Is(e.err, remote.ErrSchema) {
 		return false
 	}
 	schema, text := it.msg.schema.(*pass), e.err.Error()
 	if _, answer, ok := strings.Cut(text, "err: "); ok {
 		text = answer
 	}
-	if !isPermanentSchemaError(text) {
-		if isTransientSchemaError(text) {
-			f.fail(classify(e.err), "failed to register a schema with the cloud: "+firstLine(text), now)
+	if !remote.IsPermanentSchemaError(text) {
+		if remote.IsTransientSchemaError(text) {
+			f.fail(remote.Classify(e.err), "failed to register a schema with the cloud: "+remote.FirstLine(text), now)
 			return true
 		}
 		if schema.strikes++; schema.strikes < schemaStrikes {
-			f.fail(unreachable, "the cloud refused a schema: "+firstLine(text), now)
+			f.fail(remote.ClassUnreachable, "the cloud refused a schema: "+remote.FirstLine(text), now)
 			return true
 		}
 	}
@@ -61,7 +63,7 @@ func (f *forwarder) handleUnsendable(e *event, now time.Time) bool {
 // the topic enforces schemas and the producer had none. It reports whether it did.
 func (f *forwarder) handleSchemaRequired(err error, now time.Time) bool {
 	rest := f.line.window.unsent()
-	if len(rest) == 0 || !isPermanentSchemaError(err.Error()) {
+	if len(rest) == 0 || !remote.IsPermanentSchemaError(err.Error()) {
 		return false
 	}
 	switch used := f.line.config.schema; {
@@ -74,19 +76,19 @@ func (f *forwarder) handleSchemaRequired(err error, now time.Time) bool {
 	default:
 		return false // no message of the topic can be sent, so it waits for the operator
 	}
-	f.up.link.gate.left()
+	f.up.link.Breaker.OnInconclusive()
 	return true
 }
 
 // refuseSchema dead-letters the unsent messages that have a schema, and those that follow within
 // schemaRefusalTTL.
 func (f *forwarder) refuseSchema(schema *pass, answer string, now time.Time) {
-	answer = firstLine(answer)
+	answer = remote.FirstLine(answer)
 	schema.refusal = "the cloud refuses its schema: " + answer[:min(len(answer), maxSchemaReason)]
 	schema.strikes, schema.refusedAt = 0, now
 	rest := f.line.window.unsent()
 	for i := range rest {
-		if it := &rest[i]; it.msg.schema == cloudSchema(schema) && it.park == "" && !f.line.isThere(it) {
+		if it := &rest[i]; it.msg.schema == remote.Schema(schema) && it.park == "" && !f.line.isThere(it) {
 			it.park = schema.refusal
 		}
 	}

@@ -6,6 +6,8 @@ import (
 
 	"wayside/edge"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/datacap"
+	"wayside/uplink/internal/remote"
 )
 
 // memoryRetry is when to look again for memory that others hold.
@@ -68,23 +70,23 @@ func (f *forwarder) send(s *step, now time.Time) bool {
 	from := w.sent - s.n
 	alone := w.unanswered == s.n
 	if alone {
-		f.watchdog.start(now)
+		f.watchdog.Start(now)
 	}
-	f.breadth.send(w.items[from].first, alone, now)
-	ctx, cancel := f.session.sendContext(f.up.o.ReceiptTimeout)
+	f.breadth.OnSend(w.items[from].first, alone, now)
+	ctx, cancel := f.session.SendContext(f.up.o.ReceiptTimeout)
 	defer cancel()
 	if first := w.items[from].first; alone && first+1 < f.line.recovery.ahead && f.lateBelow != f.line.recovery.ahead {
 		f.lateBelow = f.line.recovery.ahead
 		f.up.o.Logger.Warn("the cloud refused a send and stored later ones; resending it out of order",
 			"topic", f.name.String(), "route", f.route.Name, "index", first, "stored_up_to", f.lateBelow-1)
 	}
-	f.lastSend = f.up.flight.hand(f.inbox.wake, bytesOf(w.items[from:w.sent]), now)
+	f.lastSend = f.up.flight.OnSend(f.inbox.wake, bytesOf(w.items[from:w.sent]), now)
 	for i := from; i < w.sent; i++ {
 		f.lastSend += uint64(w.items[i].size)
 		w.items[i].send = f.lastSend
 	}
 	bytes, frames := 0, 1
-	for i := from; i < w.sent && !f.session.hasFailed(); i++ {
+	for i := from; i < w.sent && !f.session.HasFailed(); i++ {
 		it := &w.items[i]
 		m := f.outgoing(it)
 		switch {
@@ -95,15 +97,15 @@ func (f *forwarder) send(s *step, now time.Time) bool {
 		}
 		bytes += it.size
 		f.bloated = f.bloated || it.schema && it.size > largeBatchBuffer
-		f.session.send(ctx, it.first, it.size, frames, &m)
+		f.session.Send(ctx, it.first, it.size, frames, &m)
 		if s.batch {
 			frames = 0
 		}
 	}
-	f.up.dataCap.release(f.claimed)
+	f.up.dataCap.Release(f.claimed)
 	f.claimed = 0
-	if s.flush && !f.session.hasFailed() {
-		f.session.flush()
+	if s.flush && !f.session.HasFailed() {
+		f.session.Flush()
 	}
 	f.used = now
 	f.counts.handed.Add(int64(bytes))
@@ -113,12 +115,12 @@ func (f *forwarder) send(s *step, now time.Time) bool {
 
 // aside lets a message go by itself: with its delivery time, or at once. One with a
 // schema shares the batch's way, or its schema version would be lost.
-func (f *forwarder) aside(it *item, m *parcel) {
+func (f *forwarder) aside(it *item, m *remote.Message) {
 	switch {
 	case it.msg.deliverAt != 0:
 		m.DeliverAt = time.UnixMilli(tellable(it.msg.deliverAt))
 	case !it.schema:
-		m.DeliverAt = single()
+		m.DeliverAt = remote.Unbatched()
 	}
 }
 
@@ -153,14 +155,14 @@ func (f *forwarder) onAnswer(e *event, now time.Time) {
 			continue
 		case duplicate:
 			f.counts.duplicates.Add(1)
-			f.breadth.skip(index)
+			f.breadth.OnDuplicate(index)
 		case stored:
-			f.breadth.answer(index, crowded, now)
+			f.breadth.OnAck(index, crowded, now)
 			sent, bytes = sent+1, bytes+int64(it.size)
 		}
 		f.fresh, f.landed = f.fresh+it.size, it.send
 	}
-	f.line.set.singles = min(f.breadth.of(f.up.o.BatchMessages), f.up.o.WindowMessages)
+	f.line.set.singles = min(f.breadth.Scale(f.up.o.BatchMessages), f.up.o.WindowMessages)
 	f.counts.sent.Add(sent)
 	f.counts.sentBytes.Add(bytes)
 }
@@ -197,8 +199,8 @@ const (
 
 // afford is asked by the planner before each send.
 func (f *forwarder) afford(bytes, frames int) bool {
-	price := priceOf(bytes, frames)
-	granted, final := f.up.dataCap.reserve(price)
+	price := datacap.WireCost(bytes, frames)
+	granted, final := f.up.dataCap.Reserve(price)
 	switch {
 	case granted:
 		f.claimed, f.lack = price, enough

@@ -302,7 +302,7 @@ func (f *forwarder) describeQueued(t *TopicStatus) {
 	if t.Queued = f.slot.state.Load() == slotQueued; !t.Queued {
 		return
 	}
-	switch reason, refused, until := f.up.link.gate.trouble(); {
+	switch reason, refused, until := f.up.link.Breaker.State(); {
 	case reason != "" && refused:
 		t.State, t.Reason, t.RetrySeconds = api.Refused, reason, secondsUntil(until)
 	case reason != "":

@@ -11,6 +11,7 @@ import (
 	"wayside/edge/broker"
 	"wayside/edge/memory"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/shard"
 	"wayside/wire/pulsarpb"
 )
 
@@ -144,7 +145,7 @@ func TestRoutedTopicsAreChargedToMemoryLimit(t *testing.T) {
 	r := newRig(t, nil)
 	r.core = func(o *broker.Options) { o.Memory = memory.NewLimiter(1 << 20) }
 	r.restart(r.up.o)
-	r.cloud.set(func() { r.cloud.partitions = maxPartitions })
+	r.cloud.set(func() { r.cloud.partitions = shard.MaxPartitions })
 	topics := 0
 	for ; ; topics++ {
 		name := fmt.Sprint("in-", topics)

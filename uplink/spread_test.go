@@ -1,125 +1,16 @@
 package uplink
 
 import (
-	"bytes"
 	"fmt"
-	"math/rand/v2"
-	"reflect"
-	"strings"
 	"testing"
 	"time"
 
 	"google.golang.org/protobuf/proto"
 
 	"wayside/edge"
+	"wayside/uplink/internal/shard"
 	"wayside/wire/pulsarpb"
 )
-
-func randomWays(rng *rand.Rand) ways {
-	w, from := ways{}, uint64(0)
-	for range 1 + rng.IntN(maxStretches-1) {
-		w = append(w, stretch{from, rng.IntN(maxLanes), rng.IntN(5)})
-		from += 1 + rng.Uint64N(50)
-	}
-	return w
-}
-
-// Each message is exactly one strand's, whatever it is routed by.
-func TestEachMessageHasOneStrand(t *testing.T) {
-	rng := rand.New(rand.NewPCG(1, 1))
-	for range 200 {
-		w := randomWays(rng)
-		index := rng.Uint64N(2000)
-		key := []byte(strings.Repeat("k", rng.IntN(3)))
-		ordering := []byte(strings.Repeat("o", rng.IntN(2)))
-		takers := 0
-		for lane := range maxLanes {
-			for k := range maxPartitions {
-				if w.takes(strand{lane, k}, index, ordering, key) {
-					takers++
-				}
-			}
-		}
-		if takers != 1 {
-			t.Fatalf("%d strands take %d of %v", takers, index, w)
-		}
-	}
-	if (ways{{from: 10}}).takes(strand{}, 9, nil, nil) {
-		t.Error("what is settled is taken")
-	}
-}
-
-// The partition of a key is that which Java, Python and C++ producers choose by default.
-func TestKeysGoWhereOthersPutThem(t *testing.T) {
-	for key, want := range map[string]uint32{"": 0, "a": 97, "sensor-17": 470812953, "polygenelubricants": 0, "\x80": 128} {
-		if got := keyHash([]byte(key)); got != want {
-			t.Errorf("%q: %d, want %d", key, got, want)
-		}
-	}
-}
-
-// Dividing leaves what is settled as it is and keeps the lanes.
-func TestDividing(t *testing.T) {
-	w := ways{{0, 0, 0}, {100, 1, 0}, {200, 2, 0}}
-	got := w.divided(3, func(lane int) uint64 { return []uint64{120, 130, 0}[lane] })
-	if want := (ways{{0, 0, 0}, {100, 1, 0}, {130, 1, 3}, {200, 2, 3}}); !reflect.DeepEqual(got, want) {
-		t.Errorf("%v", got)
-	}
-}
-
-func TestSpreadsSurvive(t *testing.T) {
-	rng := rand.New(rand.NewPCG(2, 2))
-	for range 200 {
-		s := newSpread("persistent://a/b/c")
-		s.ways, s.count, s.birth = randomWays(rng), rng.IntN(maxPartitions+1), "birth"
-		got, err := decodeSpread(s.encode())
-		if err != nil || !reflect.DeepEqual(got.ways, s.ways) || got.count != s.count || got.birth != s.birth || got.target != s.target {
-			t.Fatalf("%+v, %v", got, err)
-		}
-	}
-}
-
-func FuzzSpread(f *testing.F) {
-	f.Add([]byte("1 birth 3 persistent://a/b/c\n0 0 0\n12 1 3\n"))
-	f.Fuzz(func(t *testing.T, b []byte) {
-		s, err := decodeSpread(b)
-		if err != nil {
-			return
-		}
-		again, err := decodeSpread(s.encode())
-		if err != nil || !reflect.DeepEqual(again.ways, s.ways) || !bytes.Equal(again.encode(), s.encode()) {
-			t.Fatalf("%v: %v, %v", s.ways, again, err)
-		}
-	})
-}
-
-// Ranges that everybody has passed are left out when a new one begins; nothing that was
-// asked for changes hands.
-func TestDecisionsLieBehindWhatWasAskedFor(t *testing.T) {
-	s := newSpread("t")
-	s.reach(41)
-	s.decide(&stretch{lane: 1}, 40)
-	if _, ok := s.reach(42); ok {
-		t.Fatal("what is decided and not synced is told")
-	}
-	if w, ok := s.reach(41); !ok || !w.takes(strand{}, 41, nil, nil) {
-		t.Fatal("what was asked for waits")
-	}
-	s.conclude()
-	w, ok := s.reach(42)
-	if !ok || w.takes(strand{}, 42, nil, nil) || !w.takes(strand{lane: 1}, 42, nil, nil) || !w.takes(strand{}, 41, nil, nil) {
-		t.Fatal(w)
-	}
-	s.pass(strand{}, 42)
-	s.decide(&stretch{lane: 2}, 50)
-	s.conclude()
-	if got := s.current(); !reflect.DeepEqual(got, ways{{42, 1, 0}, {50, 2, 0}}) {
-		t.Error(got)
-	}
-	if lane := s.freeLane(map[int]bool{0: true, 1: true, 2: true}); lane != 0 {
-		t.Error("lane", lane)
-	}
-}
 
 // keyed stores messages with keys of their own, one in three without.
 func (r *rig) keyed(topic string, from, to int) {
@@ -222,7 +113,7 @@ func TestPartitionedTarget(t *testing.T) {
 	r.expectPartitions("out-a", 5, n+200)
 	r.settled("in-a")
 	for key, k := range before {
-		if want := int(keyHash([]byte(key)) % 3); k != want {
+		if want := int(shard.KeyHash([]byte(key)) % 3); k != want {
 			t.Errorf("%s was on partition %d, is %d for others", key, k, want)
 		}
 	}

@@ -9,14 +9,16 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/topic"
+	"wayside/uplink/internal/route"
+	"wayside/uplink/internal/shard"
 )
 
 // spreadKey is where it is kept how topics are spread, by route and topic, among the
 // store's values.
 const spreadKey = "uplink/spread/"
 
-func loadSpreads(o *Options) (map[line]*spread, error) {
-	all := map[line]*spread{}
+func loadSpreads(o *Options) (map[line]*shard.Assignment, error) {
+	all := map[line]*shard.Assignment{}
 	if o.Store == nil {
 		return all, nil
 	}
@@ -27,9 +29,9 @@ func loadSpreads(o *Options) (map[line]*spread, error) {
 		}
 		route, topic, _ := strings.Cut(place, "/")
 		name, err := edge.ParseTopicName(topic)
-		var s *spread
+		var s *shard.Assignment
 		if err == nil {
-			s, err = decodeSpread(value)
+			s, err = shard.Decode(value)
 		}
 		if err != nil {
 			o.Logger.Error("how a topic is spread over the cloud's partitions cannot be read: what is open there may double",
@@ -46,15 +48,15 @@ func loadSpreads(o *Options) (map[line]*spread, error) {
 }
 
 // spreadOf is how a topic goes on a route to a target.
-func (u *Uplink) spreadOf(key line, target edge.TopicName) *spread {
+func (u *Uplink) spreadOf(key line, target edge.TopicName) *shard.Assignment {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	s := u.spreads[key]
 	if s == nil {
-		s = newSpread(target.String())
+		s = shard.NewAssignment(target.String())
 		u.spreads[key] = s
 	}
-	s.aim(target.String())
+	s.SetTarget(target.String())
 	return s
 }
 
@@ -65,9 +67,9 @@ func nextIndex(t *topic.Topic) uint64 {
 }
 
 // subscribeStrands makes the cursors of a stretch, if they are not there.
-func (u *Uplink) subscribeStrands(t *topic.Topic, r *route, st stretch, at edge.Position) error {
-	for k := range st.width() {
-		name := r.subscription() + strand{st.lane, k}.suffix()
+func (u *Uplink) subscribeStrands(t *topic.Topic, r *route.Rule, st shard.Range, at edge.Position) error {
+	for k := range st.Width() {
+		name := r.UplinkSubscription() + shard.ID{st.Lane, k}.Suffix()
 		if err := t.CreateSubscription(u.run, name, at); err != nil && !errors.Is(err, edge.ErrExists) {
 			return err
 		}
@@ -77,9 +79,9 @@ func (u *Uplink) subscribeStrands(t *topic.Topic, r *route, st stretch, at edge.
 
 // keepSpread makes a spread durable, however often that has to be tried: whether it is
 // there after a failure nobody knows. It returns false when the uplink ends before.
-func (u *Uplink) keepSpread(key line, s *spread) bool {
+func (u *Uplink) keepSpread(key line, s *shard.Assignment) bool {
 	for {
-		err := u.keep(u.run, spreadKey+key.route+"/"+key.topic.String(), s.encode())
+		err := u.keep(u.run, spreadKey+key.route+"/"+key.topic.String(), s.Encode())
 		if err == nil {
 			return true
 		}
@@ -106,7 +108,7 @@ func wait(ctx context.Context, d time.Duration) bool {
 }
 
 // turn divides what is not settled, when the last strand has left.
-func (u *Uplink) turn(key line, r *route, s *spread) {
+func (u *Uplink) turn(key line, r *route.Rule, s *shard.Assignment) {
 	defer u.lookAgain()
 	for !u.divide(key, r, s) {
 		if !wait(u.run, attachRetry) {
@@ -115,15 +117,15 @@ func (u *Uplink) turn(key line, r *route, s *spread) {
 	}
 }
 
-func (u *Uplink) divide(key line, r *route, s *spread) bool {
+func (u *Uplink) divide(key line, r *route.Rule, s *shard.Assignment) bool {
 	t, err := u.broker.Open(u.run, key.topic, false)
 	if errors.Is(err, edge.ErrTopicNotFound) {
-		s.turned(nil)
+		s.FinishRepartition(nil)
 		return true
 	}
-	w, value := s.repartitioned()
-	if err == nil && len(w) > maxStretches {
-		err = fmt.Errorf("%d ranges, %d are possible", len(w), maxStretches)
+	w, value := s.Repartitioned()
+	if err == nil && len(w) > shard.MaxRanges {
+		err = fmt.Errorf("%d ranges, %d are possible", len(w), shard.MaxRanges)
 	}
 	for i := range w {
 		if err == nil {
@@ -138,13 +140,13 @@ func (u *Uplink) divide(key line, r *route, s *spread) bool {
 			"topic", key.topic.String(), "route", key.route, "error", err)
 		return false
 	}
-	s.turned(w)
+	s.FinishRepartition(w)
 	return true
 }
 
 // deleteSpread removes what is stored of a topic that is gone.
-func (u *Uplink) deleteSpread(key line, s *spread) {
-	if s.markDeleted() && u.o.Store != nil {
+func (u *Uplink) deleteSpread(key line, s *shard.Assignment) {
+	if s.MarkDeleted() && u.o.Store != nil {
 		u.o.Store.PutValue(spreadKey+key.route+"/"+key.topic.String(), nil, func(error) {}) // else its birth tells
 	}
 }

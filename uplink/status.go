@@ -10,6 +10,7 @@ import (
 	"wayside/edge"
 	"wayside/edge/topic"
 	"wayside/uplink/api"
+	"wayside/uplink/internal/flow"
 )
 
 // counts are a topic's counters since the start of the program.
@@ -116,8 +117,8 @@ func (f *forwarder) set(state api.State, reason string) {
 	f.report.state, f.report.reason = state, reason
 	f.report.until = time.Time{}
 	if state.Failing() {
-		_, _, gated := f.up.link.gate.trouble()
-		f.report.until = later(f.retryAt, gated)
+		_, _, gated := f.up.link.Breaker.State()
+		f.report.until = flow.Later(f.retryAt, gated)
 	}
 	again := max(0, time.Until(f.report.until)).Round(time.Second)
 	f.mu.Unlock()
@@ -127,7 +128,7 @@ func (f *forwarder) set(state api.State, reason string) {
 
 // setGated tells why a topic waits for the link.
 func (f *forwarder) setGated() {
-	reason, refused, until := f.up.link.gate.trouble()
+	reason, refused, until := f.up.link.Breaker.State()
 	if reason == "" { // another topic is the first to try
 		f.set(api.Connecting, "")
 		return
@@ -165,12 +166,12 @@ func (f *forwarder) publish(now time.Time) {
 
 // Status tells how everything stands. It asks the core about each topic.
 func (u *Uplink) Status() Status {
-	st := Status{URL: u.o.URL, Cluster: u.o.Cluster, State: api.Idle, RateLimit: u.RateLimit(), Routes: u.routeStatus(), OrphanedRoutes: u.OrphanedRoutes(), Credentials: u.link.credentialInfo()}
+	st := Status{URL: u.o.URL, Cluster: u.o.Cluster, State: api.Idle, RateLimit: u.RateLimit(), Routes: u.routeStatus(), OrphanedRoutes: u.OrphanedRoutes(), Credentials: u.link.CredentialInfo()}
 	st.Deleted = u.deleted.list()
-	barred := u.dataCap.blocked()
+	barred := u.dataCap.Blocked()
 	if barred != nil {
-		st.State, st.Reason, st.Since = api.Waiting, barred.reason, barred.since
-		st.restricted = barred.reason
+		st.State, st.Reason, st.Since = api.Waiting, barred.Reason, barred.Since
+		st.restricted = barred.Reason
 	}
 	if since := u.pausedSince(""); since != nil {
 		st.State, st.Reason, st.Since = api.Paused, pausedReason, *since
@@ -187,7 +188,7 @@ func (u *Uplink) Status() Status {
 		if since := u.pausedSince(t.Route); since != nil {
 			t.State, t.Since, t.RetrySeconds, t.Reason = api.Paused, api.NewTime(*since), 0, pausedReason
 		} else if barred != nil {
-			t.State, t.Since, t.RetrySeconds, t.Reason = api.Waiting, api.NewTime(barred.since), 0, barred.reason
+			t.State, t.Since, t.RetrySeconds, t.Reason = api.Waiting, api.NewTime(barred.Since), 0, barred.Reason
 		}
 		for i := range st.Routes {
 			addToRoute(&st.Routes[i], t)
@@ -197,7 +198,7 @@ func (u *Uplink) Status() Status {
 		}
 	}
 	for _, r := range u.pullers {
-		d := r.status()
+		d := r.Status()
 		st.Downlinks = append(st.Downlinks, d)
 		if gravity(d.State) > gravity(st.State) {
 			st.State, st.Reason, st.Since = d.State, d.Reason, d.Since.Time
@@ -219,7 +220,7 @@ func (u *Uplink) uncounted(told []TopicStatus) (n int) {
 	}
 	routes := u.table.Load()
 	for _, name := range u.broker.Names("") {
-		n += len(routes.match(name))
+		n += len(routes.Match(name))
 	}
 	for i := range told {
 		if told[i].counted {
@@ -241,7 +242,7 @@ func (u *Uplink) routeStatus() []api.RouteStatus {
 	all := []api.RouteStatus{}
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	for _, r := range u.table.Load().routes {
+	for _, r := range u.table.Load().Routes {
 		s := api.RouteStatus{Name: r.Name, State: api.Idle, RateLimit: r.RateLimit}
 		if since := u.pauses.of(r.Name); since != nil {
 			s.State, s.Reason, s.PausedSince = api.Paused, pausedReason, api.NewTime(*since)
@@ -317,10 +318,10 @@ func (f *forwarder) waits(t *topic.Topic, sub *edge.SubscriptionStats, next uint
 	if sub.Backlog == 0 || all <= 0 {
 		return 0, 0
 	}
-	if f.spread.simple() {
+	if f.spread.Unsharded() {
 		return all, sub.BacklogBytes
 	}
-	messages = min(all, int64(f.spread.remaining(f.strand, nextIndex(t))))
+	messages = min(all, int64(f.spread.Remaining(f.strand, nextIndex(t))))
 	return messages, int64(float64(sub.BacklogBytes) / float64(all) * float64(messages))
 }
 

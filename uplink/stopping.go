@@ -93,7 +93,7 @@ func (f *forwarder) depart() {
 		f.count(-int64(len(late[i].Entry.Data)))
 	}
 	if f.retired.Load() && !f.up.ending() {
-		f.earlier.awaitClose(f.up.o.OperationTimeout)
+		f.earlier.AwaitClose(f.up.o.OperationTimeout)
 		if f.done.Load() {
 			f.removeCursor(f.topic, f.subscription())
 		}

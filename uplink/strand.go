@@ -7,6 +7,7 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/topic"
+	"wayside/uplink/internal/shard"
 )
 
 // physical is the topic that a strand writes to, of a target with so many partitions.
@@ -17,7 +18,7 @@ func (f *forwarder) physical(partitions int) edge.TopicName {
 	if _, k := f.name.Partition(); k >= 0 {
 		return f.target.WithPartition(k % partitions)
 	}
-	return f.target.WithPartition(f.strand.partition % partitions)
+	return f.target.WithPartition(f.strand.Partition % partitions)
 }
 
 // fromPartition reports whether the source is a partition of a local topic. Its
@@ -50,24 +51,24 @@ func (f *forwarder) obsolete(topic string, n int) bool {
 // count of a local partition's target is not saved, so the plan's own target holds
 // until the cloud has been asked.
 func (f *forwarder) firstTarget(stored *plan) string {
-	if _, ok := f.partitionOf(stored.target); ok && f.fromPartition() && f.spread.partitions() == 0 {
+	if _, ok := f.partitionOf(stored.target); ok && f.fromPartition() && f.spread.Partitions() == 0 {
 		return stored.target
 	}
-	return f.physical(f.spread.partitions()).String()
+	return f.physical(f.spread.Partitions()).String()
 }
 
 // subscription is the name of the strand's cursor.
-func (f *forwarder) subscription() string { return f.route.subscription() + f.strand.suffix() }
+func (f *forwarder) subscription() string { return f.route.UplinkSubscription() + f.strand.Suffix() }
 
 // counted asks the cloud how many partitions the target has: 0 if it is not
 // partitioned or does not exist yet. For a topic that is no part of the target it
 // returns the known count without asking.
 func (f *forwarder) counted(topic string) (int, error) {
-	n := f.spread.partitions()
+	n := f.spread.Partitions()
 	if _, ok := f.partitionOf(topic); !ok {
 		return n, nil
 	}
-	count, err := f.up.link.partitionCount(f.target.String())
+	count, err := f.up.link.PartitionCount(f.target.String())
 	if err != nil {
 		return n, err
 	}
@@ -78,15 +79,15 @@ func (f *forwarder) counted(topic string) (int, error) {
 // comes from now on is divided by that; what is not settled too, if it was not divided yet.
 func (f *forwarder) recount(n int, now time.Time) {
 	sp := f.spread
-	sp.setPartitions(n)
+	sp.SetPartitions(n)
 	if f.fromPartition() {
 		// Unconfirmed messages are resent to their old partition, which deduplicates them.
 		f.line.load(f.line.plan, f.up.o.EdgeID, f.physical(n).String())
 		return
 	}
-	last := sp.current().last()
-	width := f.affordableWidth(min(n, maxPartitions), last.width())
-	turn := sp.beginRepartition(width)
+	last := sp.Current().Last()
+	width := f.affordableWidth(min(n, shard.MaxPartitions), last.Width())
+	turn := sp.BeginRepartition(width)
 	f.line.aim(f.physical(n).String())
 	if turn {
 		f.up.o.Logger.Info("the cloud topic is partitioned: each partition gets a line of its own",
@@ -96,8 +97,8 @@ func (f *forwarder) recount(n int, now time.Time) {
 		}
 		return
 	}
-	if last.partitions != width {
-		f.alter(&stretch{lane: last.lane, partitions: width}, "the cloud topic has another number of partitions")
+	if last.Partitions != width {
+		f.alter(&shard.Range{Lane: last.Lane, Partitions: width}, "the cloud topic has another number of partitions")
 	}
 	f.retryAt = now.Add(f.up.o.BackoffMin)
 }
@@ -138,19 +139,19 @@ func (f *forwarder) siblings() (all []*forwarder) {
 // divert gives what comes from now on to another lane, if more waits than two batches and
 // the route wants new messages first.
 func (f *forwarder) divert() {
-	w := f.spread.current()
-	if last := w.last(); f.route.Order != OrderLiveFirst || f.strand != (strand{lane: last.lane}) || f.topic == nil {
+	w := f.spread.Current()
+	if last := w.Last(); f.route.Order != OrderLiveFirst || f.strand != (shard.ID{Lane: last.Lane}) || f.topic == nil {
 		return
 	}
-	if n := w.waiting(f.strand, f.line.plan.next, nextIndex(f.topic)); n < uint64(2*f.up.o.BatchMessages) {
+	if n := w.Count(f.strand, f.line.plan.next, nextIndex(f.topic)); n < uint64(2*f.up.o.BatchMessages) {
 		return
 	}
 	taken := map[int]bool{}
 	for _, other := range f.siblings() {
-		taken[other.strand.lane] = true
+		taken[other.strand.Lane] = true
 	}
-	if lane := f.spread.freeLane(taken); lane >= 0 {
-		f.alter(&stretch{lane: lane, partitions: w.last().partitions}, "new messages go first")
+	if lane := f.spread.FreeLane(taken); lane >= 0 {
+		f.alter(&shard.Range{Lane: lane, Partitions: w.Last().Partitions}, "new messages go first")
 	}
 }
 
@@ -158,15 +159,15 @@ func (f *forwarder) divert() {
 // settled is nobody's then. With to, what comes from now on goes that way: its strands get their
 // subscriptions before, so that nothing is trimmed that they have not seen, and it is synced
 // before the first message leaves by it.
-func (f *forwarder) alter(to *stretch, why string) {
+func (f *forwarder) alter(to *shard.Range, why string) {
 	topic, sp := f.topic, f.spread
-	if topic == nil || !sp.seize() {
+	if topic == nil || !sp.TryLock() {
 		return
 	}
 	log := f.up.o.Logger.With("topic", f.name.String(), "route", f.route.Name)
 	f.up.wg.Go(func() {
 		defer func() {
-			sp.release()
+			sp.Unlock()
 			for _, other := range f.siblings() { // what they wait for may have come, or is to be tried again
 				f.up.start(other, other.inbox.rouse())
 			}
@@ -177,13 +178,13 @@ func (f *forwarder) alter(to *stretch, why string) {
 				return
 			}
 		}
-		sp.decide(to, nextIndex(topic))
+		sp.Stage(to, nextIndex(topic))
 		if !f.up.keepSpread(f.key(), sp) {
 			return // at the end of the uplink: what it was to cover still waits
 		}
-		sp.conclude()
+		sp.ApplyStaged()
 		if to != nil {
-			log.Info("what comes goes another way from now on: "+why, "lane", to.lane, "partitions", to.partitions, "from", to.from)
+			log.Info("what comes goes another way from now on: "+why, "lane", to.Lane, "partitions", to.Partitions, "from", to.From)
 		}
 		f.up.lookAgain()
 	})
@@ -193,31 +194,31 @@ func (f *forwarder) key() line { return line{route: f.route.Name, topic: f.name}
 
 // surplus reports whether the strand has nothing to do any more, nor ever will.
 func (f *forwarder) surplus() bool {
-	return f.strand != (strand{}) && f.seat != nil && f.line.window.empty() && len(f.packed)+len(f.chunks) == 0 && !f.spread.current().names(f.strand)
+	return f.strand != (shard.ID{}) && f.seat != nil && f.line.window.empty() && len(f.packed)+len(f.chunks) == 0 && !f.spread.Current().Uses(f.strand)
 }
 
 // tidy removes cursors that no strand has: of lanes that were done when the program ended.
 func (f *forwarder) tidy() {
 	topic, sp := f.topic, f.spread
-	if f.strand != (strand{}) || !sp.seize() {
+	if f.strand != (shard.ID{}) || !sp.TryLock() {
 		return
 	}
 	wanted := map[string]bool{}
-	for _, s := range sp.strands() {
-		wanted[f.route.subscription()+s.suffix()] = true
+	for _, s := range sp.Shards() {
+		wanted[f.route.UplinkSubscription()+s.Suffix()] = true
 	}
 	var spare []string
 	for name := range topic.Stats().Subscriptions {
-		if strings.HasPrefix(name, f.route.subscription()+"/") && !wanted[name] {
+		if strings.HasPrefix(name, f.route.UplinkSubscription()+"/") && !wanted[name] {
 			spare = append(spare, name)
 		}
 	}
 	if len(spare) == 0 {
-		sp.release()
+		sp.Unlock()
 		return
 	}
 	f.up.wg.Go(func() {
-		defer sp.release()
+		defer sp.Unlock()
 		for _, name := range spare {
 			f.removeCursor(topic, name)
 		}
@@ -233,13 +234,13 @@ func (f *forwarder) removeCursor(t *topic.Topic, name string) {
 }
 
 // ours leaves out what other strands take.
-func (f *forwarder) ours(w ways, items []item) []item {
-	if len(w) == 1 && w[0].lane == f.strand.lane && w[0].width() == 1 {
+func (f *forwarder) ours(w shard.Layout, items []item) []item {
+	if len(w) == 1 && w[0].Lane == f.strand.Lane && w[0].Width() == 1 {
 		return items
 	}
 	kept := items[:0]
 	for i := range items {
-		if it := &items[i]; w.takes(f.strand, it.first, it.msg.ordering, it.msg.key) {
+		if it := &items[i]; w.Owns(f.strand, it.first, it.msg.ordering, it.msg.key) {
 			kept = append(kept, *it)
 		}
 	}
@@ -261,31 +262,31 @@ func (f *forwarder) skip(now time.Time) {
 
 // tellSkipped reports whether it is time to tell of them.
 func (f *forwarder) tellSkipped() bool {
-	return f.upTo != nil && (f.skipped >= skipMost || f.spread.simple() || !f.skipAt.IsZero() && !f.looked.Before(f.skipAt))
+	return f.upTo != nil && (f.skipped >= skipMost || f.spread.Unsharded() || !f.skipAt.IsZero() && !f.looked.Before(f.skipAt))
 }
 
 // windowBytes bounds what is sent and not confirmed. What waited leaves room on the link for
 // what comes.
 func (f *forwarder) windowBytes() int {
-	if f.route.Order == OrderLiveFirst && f.spread.current().last().lane != f.strand.lane {
+	if f.route.Order == OrderLiveFirst && f.spread.Current().Last().Lane != f.strand.Lane {
 		return f.up.o.WindowBytes / 4
 	}
-	return f.breadth.of(f.up.o.WindowBytes)
+	return f.breadth.Scale(f.up.o.WindowBytes)
 }
 
 // recountSometimes looks whether the target has got more partitions.
 func (f *forwarder) recountSometimes(now time.Time) {
-	if f.session == nil || f.strand.partition > 0 || f.recountAt.IsZero() || now.Before(f.recountAt) || f.opening {
+	if f.session == nil || f.strand.Partition > 0 || f.recountAt.IsZero() || now.Before(f.recountAt) || f.opening {
 		return
 	}
 	f.recountAt = now.Add(f.up.o.PartitionCheckInterval)
-	known := f.spread.partitions()
+	known := f.spread.Partitions()
 	if known == 0 {
 		f.recountAt = time.Time{}
 		return
 	}
 	target, seat := f.line.plan.target, f.seat
-	partial := !f.fromPartition() && f.spread.width() < min(known, maxPartitions) // see affordableWidth
+	partial := !f.fromPartition() && f.spread.Width() < min(known, shard.MaxPartitions) // see affordableWidth
 	f.up.wg.Go(func() {
 		if n, err := f.counted(target); err == nil && (n != known || partial) {
 			f.post(event{what: recounted, consumer: seat, partitions: n})

@@ -11,8 +11,8 @@ import (
 // cloud is valid, and messages would carry stamps that nobody can mend any more. "" lets
 // everything go, also by a clock that nobody keeps right.
 func (u *Uplink) timeless() string {
-	if b := u.dataCap.blocked(); b != nil {
-		return b.reason
+	if b := u.dataCap.Blocked(); b != nil {
+		return b.Reason
 	}
 	if r := u.broker.Clock().Status(); r.Lost {
 		return "waiting for time: " + r.Reason
@@ -24,7 +24,7 @@ func (u *Uplink) timeless() string {
 // their dates may hold now, so somebody tries at once. Without an uplink, nil, nothing happens.
 func (u *Uplink) ClockChanged() {
 	if u != nil {
-		u.link.gate.again()
+		u.link.Breaker.RetryNow()
 	}
 }
 

@@ -12,6 +12,13 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/broker"
+	"wayside/uplink/internal/datacap"
+	"wayside/uplink/internal/dlq"
+	"wayside/uplink/internal/downlink"
+	"wayside/uplink/internal/flow"
+	"wayside/uplink/internal/remote"
+	"wayside/uplink/internal/route"
+	"wayside/uplink/internal/shard"
 	"wayside/wire"
 )
 
@@ -21,17 +28,17 @@ type Uplink struct {
 	deleted deletedLosses
 
 	o           Options
-	table       atomic.Pointer[table]
-	link        *link
-	pullers     []*puller                 // one for each downlink
+	table       atomic.Pointer[route.Table]
+	link        *remote.Pool
+	pullers     []*downlink.Worker        // one for each downlink
 	holding     atomic.Int64              // bytes that all forwarders have
 	fed         atomic.Pointer[forwarder] // the starved one that gets the rest of its batch in any case
 	limiter     *rate.Limiter
-	dataCap     *capController
-	flight      *flight
-	entries     *entryReader     // from Start on
-	deadLetters *deadLetterQueue // from Start on
-	down        *pullerConfig    // from Start on
+	dataCap     *datacap.Controller
+	flight      *flow.SharedWindow
+	entries     *remote.EntryReader // from Start on
+	deadLetters *dlq.Queue          // from Start on
+	down        *downlink.Config    // from Start on
 	last        atomic.Pointer[LastError]
 	unpacker    wire.Unpacker
 	oversized   oversizedQueue
@@ -57,10 +64,10 @@ type Uplink struct {
 
 	mu       sync.Mutex
 	lines    map[line]*forwarder
-	totals   map[line]*counts         // of topics on routes that are there, or will be again
-	spreads  map[line]*spread         // likewise
-	limits   map[string]*rate.Limiter // of each route
-	retained map[line]bool            // deferred topics whose subscription exists or is being created
+	totals   map[line]*counts           // of topics on routes that are there, or will be again
+	spreads  map[line]*shard.Assignment // likewise
+	limits   map[string]*rate.Limiter   // of each route
+	retained map[line]bool              // deferred topics whose subscription exists or is being created
 	pauses   pauseSet
 	former   former
 	untold   string // why the cloud cannot be told of gaps, "" if it can
@@ -71,7 +78,7 @@ type Uplink struct {
 type line struct {
 	route  string
 	topic  edge.TopicName
-	strand strand
+	strand shard.ID
 }
 
 // concurrentAttaches bounds how many topics the uplink opens at once when it starts.
@@ -104,19 +111,19 @@ func New(o Options) (*Uplink, error) {
 	if u.spreads, err = loadSpreads(&u.o); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
-	if u.dataCap, err = u.newDataCap(len(t.downlinks)); err != nil {
+	if u.dataCap, err = u.newDataCap(len(t.Downlinks)); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
 	u.run, u.stop = context.WithCancel(context.Background())
 	u.limiter = rate.NewLimiter(rate.Inf, o.WindowBytes)
 	u.SetRateLimit(o.RateLimit)
 	u.limitLocked(t)
-	u.flight = newFlight(o.WindowBytes-o.BatchBytes, o.ReceiptTimeout/4)
+	u.flight = flow.NewSharedWindow(o.WindowBytes-o.BatchBytes, o.ReceiptTimeout/4)
 	config := o.linkConfig()
 	config.DataCap = u.dataCap
-	u.link = newLink(config, u.wg)
-	for _, d := range t.downlinks {
-		u.pullers = append(u.pullers, newPuller(d, o.Clock()))
+	u.link = remote.NewPool(config, u.wg)
+	for _, d := range t.Downlinks {
+		u.pullers = append(u.pullers, downlink.NewWorker(d, o.Clock()))
 	}
 	return u, nil
 }
@@ -124,19 +131,19 @@ func New(o Options) (*Uplink, error) {
 // Start begins to forward from a broker, which stays its caller's.
 func (u *Uplink) Start(b *broker.Broker) {
 	u.broker, u.slots.memory = b, b.Memory().Forwarding()
-	u.entries = newEntryReader(b.Memory(), &u.unpacker, u.o.MaxMessageSize)
-	u.deadLetters = newDeadLetterQueue(b, func(name edge.TopicName) bool { return u.table.Load().isParking(name) }, u.o.MaxMessageSize, u.o.Logger)
+	u.entries = remote.NewEntryReader(b.Memory(), &u.unpacker, u.o.MaxMessageSize)
+	u.deadLetters = dlq.NewQueue(b, func(name edge.TopicName) bool { return u.table.Load().IsDeadLetterTopic(name) }, u.o.MaxMessageSize, u.o.Logger)
 	u.down = u.pullerConfig()
-	u.link.gate.powered(time.Duration(b.Clock().Now().Up)*time.Millisecond, time.Now())
+	u.link.Breaker.DelayAfterBoot(time.Duration(b.Clock().Now().Up)*time.Millisecond, time.Now())
 	u.note()
-	u.dataCap.start(b.Clock) // before anything leaves
-	u.wg.Go(func() { u.dataCap.watchTariff(u.run) })
+	u.dataCap.Start(b.Clock) // before anything leaves
+	u.wg.Go(func() { u.dataCap.Run(u.run) })
 	u.wg.Go(u.watch)
-	u.wg.Go(func() { u.link.watchNetwork(u.run) })
+	u.wg.Go(func() { u.link.WatchRoutes(u.run) })
 	u.wg.Go(u.tellGaps)
 	u.wg.Go(u.retryAfterSuccess)
 	for _, r := range u.pullers {
-		u.wg.Go(func() { r.run(u.down) })
+		u.wg.Go(func() { r.Run(u.down) })
 	}
 }
 
@@ -145,7 +152,7 @@ func (u *Uplink) watch() {
 	watcher := u.broker.WatchAll()
 	wake, stop := watcher.Wake(), watcher.Stop
 	defer stop()
-	var t *table
+	var t *route.Table
 	for {
 		if current := u.table.Load(); current != t {
 			t = current
@@ -154,7 +161,7 @@ func (u *Uplink) watch() {
 		var deferred int
 		var first edge.TopicName
 		for _, name := range u.broker.Names("") {
-			for _, r := range t.match(name) {
+			for _, r := range t.Match(name) {
 				if key := (line{route: r.Name, topic: name}); !u.admits(key) {
 					u.retain(r, key)
 					deferred, first = deferred+1, cmp.Or(first, name)
@@ -183,21 +190,21 @@ func (u *Uplink) watch() {
 
 // forward begins with all strands of a topic that are not known. It returns false when
 // the uplink stops.
-func (u *Uplink) forward(t *table, r *route, name edge.TopicName) bool {
+func (u *Uplink) forward(t *route.Table, r *route.Rule, name edge.TopicName) bool {
 	key := line{route: r.Name, topic: name}
 	u.mu.Lock()
 	f, sp := u.lines[key], u.spreads[key]
 	u.mu.Unlock()
-	if f != nil && sp.simple() {
+	if f != nil && sp.Unsharded() {
 		return u.run.Err() == nil
 	}
-	to, park, err := t.places(r, name)
+	to, park, err := t.Resolve(r, name)
 	if err != nil {
 		u.o.Logger.Error("a topic cannot be forwarded", "topic", name.String(), "error", err)
 		return true
 	}
 	sp = u.spreadOf(key, to)
-	for _, key.strand = range sp.strands() {
+	for _, key.strand = range sp.Shards() {
 		if !u.begin(t, key, func() *forwarder { return newForwarder(u, r, key, sp, to, park) }) {
 			return false
 		}
@@ -206,7 +213,7 @@ func (u *Uplink) forward(t *table, r *route, name edge.TopicName) bool {
 }
 
 // begin starts the forwarder of a strand, unless there is one.
-func (u *Uplink) begin(t *table, key line, made func() *forwarder) bool {
+func (u *Uplink) begin(t *route.Table, key line, made func() *forwarder) bool {
 	u.mu.Lock()
 	f := u.lines[key]
 	u.mu.Unlock()
@@ -233,7 +240,7 @@ func (u *Uplink) begin(t *table, key line, made func() *forwarder) bool {
 
 // enter takes a new forwarder in, unless there are other routes by now: then the watch
 // looks again.
-func (u *Uplink) enter(t *table, key line, f *forwarder) bool {
+func (u *Uplink) enter(t *route.Table, key line, f *forwarder) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if u.table.Load() != t {
@@ -273,7 +280,7 @@ func (u *Uplink) forget(f *forwarder, gone bool) {
 	u.mu.Unlock()
 	if gone {
 		u.deleteSpread(all, f.spread)
-	} else if left == 0 && f.spread.isTurning() && !u.ending() {
+	} else if left == 0 && f.spread.Repartitioning() && !u.ending() {
 		u.wg.Go(func() { u.turn(all, f.route, f.spread) })
 		return
 	}
@@ -358,16 +365,16 @@ func (u *Uplink) finished() {
 	u.mu.Lock()
 	u.ended = true
 	u.mu.Unlock()
-	u.link.close()
+	u.link.Disconnect()
 	u.wg.Wait()
-	u.dataCap.close()
+	u.dataCap.Close()
 	u.unpacker.Close()
 }
 
-// pullerConfig returns what the downlinks need. The broker must be set.
-func (u *Uplink) pullerConfig() *pullerConfig {
+// PullerConfig returns what the downlinks need. The broker must be set.
+func (u *Uplink) pullerConfig() *downlink.Config {
 	o := &u.o
-	return &pullerConfig{
+	return &downlink.Config{
 		Broker: u.broker, Pool: u.link, Entries: u.entries, DataCap: u.dataCap, Logger: o.Logger, Clock: o.Clock,
 		Context: u.run, Abort: u.cut, Blocked: u.timeless, OnState: u.stateChanged,
 		URL: o.URL, EdgeID: o.EdgeID, Cluster: o.Cluster,

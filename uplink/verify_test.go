@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/apache/pulsar-client-go/pulsar"
+
+	"wayside/uplink/internal/downlink"
 )
 
 // tally is the outcome of a comparison.
@@ -108,7 +110,7 @@ func compare(ctx context.Context, c pulsar.Client, topic, name string, count int
 func differs(got pulsar.Message, want *pulsar.ProducerMessage) error {
 	properties := maps.Clone(got.Properties())
 	delete(properties, "wayside")
-	delete(properties, downProperty)
+	delete(properties, downlink.SourceProperty)
 	delete(properties, "wayside.lane")
 	switch {
 	case !bytes.Equal(got.Payload(), want.Payload):

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"wayside/uplink/internal/flow"
 	"wayside/wire"
 	"wayside/wire/pulsarpb"
 	"wayside/wire/wiretest"
@@ -47,7 +48,7 @@ func (l *wide) book(frame []byte, d wiretest.Direction) time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := time.Now()
-	l.free[d] = later(l.free[d], now).Add(l.needs(len(frame)))
+	l.free[d] = flow.Later(l.free[d], now).Add(l.needs(len(frame)))
 	due := l.free[d].Add(l.delay)
 	switch f, _ := wire.SplitFrame(frame); f.Type {
 	case pulsarpb.BaseCommand_SEND:

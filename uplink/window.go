@@ -3,6 +3,8 @@ package uplink
 import (
 	"slices"
 	"sort"
+
+	"wayside/uplink/internal/remote"
 )
 
 // item is one place in the line: a message, or an entry that is parked whole.
@@ -15,7 +17,7 @@ type item struct {
 	family      string // schema type, of which a producer can use only one
 	park        string // why it does not go to the cloud; "" for all that do
 	whole       bool   // an entry as it is, not a message out of it
-	encoding    encoding
+	encoding    remote.Encoding
 	msg         message
 	held        *held
 

@@ -1,5 +1,7 @@
 package api
 
+import "fmt"
+
 // Path is the prefix of the uplink's endpoints on the admin listener. See docs/http-api.md.
 const Path = "/admin/v2/wayside/uplink"
 
@@ -24,4 +26,14 @@ type Routes struct {
 type ReloadResult struct {
 	From    string   `json:"from"`    // the name of the configuration
 	Waiting []string `json:"waiting"` // changed keys that take effect only after a restart
+}
+
+// RequestError is why what a person asked for is not done.
+type RequestError string
+
+// Error is the reason.
+func (r RequestError) Error() string { return string(r) }
+
+func RequestErrorf(format string, args ...any) error {
+	return RequestError(fmt.Sprintf(format, args...))
 }

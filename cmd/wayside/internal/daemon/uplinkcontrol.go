@@ -63,7 +63,7 @@ func (c controlService) withUplink(fn func(*uplink.Uplink) (any, error)) (any, e
 		return nil, conflict("the uplink is off: set uplink.url and restart the broker")
 	}
 	value, err := fn(c.server.uplink)
-	if rejected, ok := errors.AsType[uplink.RequestError](err); ok {
+	if rejected, ok := errors.AsType[api.RequestError](err); ok {
 		return nil, conflict(string(rejected))
 	}
 	if errors.Is(err, edge.ErrTopicNotFound) || errors.Is(err, edge.ErrSubscriptionNotFound) {
@@ -164,7 +164,7 @@ func (c controlService) retryDeadLetter(ctx context.Context, req *api.Request) (
 		}()
 		select {
 		case err := <-done:
-			if rejected, ok := errors.AsType[uplink.RequestError](err); ok {
+			if rejected, ok := errors.AsType[api.RequestError](err); ok {
 				result.Reason, err = string(rejected), nil
 			}
 			return result, err

@@ -1,0 +1,230 @@
+package datacap
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/clock"
+	"wayside/uplink/api"
+)
+
+// Config holds the dependencies of a controller.
+type Config struct {
+	// Store keeps the month's usage across restarts. It may be nil.
+	Store edge.KV
+	// Descriptors visits every open file descriptor of the process. If it is nil, nothing is counted.
+	Descriptors func(visit func(fd int)) error
+	Logger      *slog.Logger
+	// Clock is the wall clock. Its location is that of the schedule.
+	Clock func() time.Time
+	// Headroom is how many bytes before the end of the cap the link is blocked.
+	Headroom int64
+	// MaxJitter bounds the random delay with which a blocked link is unblocked.
+	MaxJitter time.Duration
+	// OnBlock is called when the link becomes blocked or unblocked.
+	OnBlock func(blocked bool)
+	// OnAvailable is called when a refused reservation may succeed.
+	OnAvailable func()
+}
+
+// Controller enforces a data cap and a schedule. It is safe for concurrent use.
+type Controller struct {
+	cfg           Config
+	usage         *usage
+	block         atomic.Pointer[block]
+	clockState    func() *clock.Monitor // from start on
+	limitsChanged chan struct{}         // capacity one: the limits have changed
+	lastSample    usageSample           // belongs to the goroutine of run
+
+	mu           sync.Mutex
+	blockChanged chan struct{} // closed when the link is blocked or unblocked
+}
+
+// New validates limits and loads the month's usage from the store.
+func New(limits Limits, cfg Config) (*Controller, error) {
+	t, err := limits.parse()
+	if err != nil {
+		return nil, err
+	}
+	c := &Controller{cfg: cfg, limitsChanged: make(chan struct{}, 1), blockChanged: make(chan struct{})}
+	if c.usage, err = loadUsage(newMeter(cfg.Descriptors), cfg.Store, t); err != nil {
+		return nil, err
+	}
+	c.usage.notify = cfg.OnAvailable
+	return c, nil
+}
+
+// Start begins to count, and decides whether the link is blocked. clockState reports whether the
+// wall clock can be trusted.
+func (c *Controller) Start(clockState func() *clock.Monitor) {
+	c.clockState = clockState
+	if err := c.usage.meter.start(); err != nil {
+		c.cfg.Logger.Warn("what connections send at their end is estimated for the budget, the kernel does not tell", "error", err)
+	}
+	c.evaluate()
+}
+
+// Close saves the usage and stops counting.
+func (c *Controller) Close() { c.usage.close() }
+
+// Meter returns the meter that connections must report to.
+func (c *Controller) Meter() *Meter { return c.usage.meter }
+
+// Reserve sets aside n bytes of the cap for a send. The caller must release them once the meter
+// counts the send. A refusal is final if the rest of the month has less than n bytes.
+func (c *Controller) Reserve(n int64) (ok, final bool) { return c.usage.reserve(n) }
+
+// Release returns bytes that reserve set aside.
+func (c *Controller) Release(n int64) { c.usage.release(n) }
+
+// Blocked returns why the link must not be used now, or nil.
+func (c *Controller) Blocked() *block { return c.block.Load() }
+
+// SetLimits replaces the limits, unless the new ones are invalid.
+func (c *Controller) SetLimits(limits Limits) error {
+	t, err := limits.parse()
+	if err != nil {
+		return err
+	}
+	c.usage.setLimits(t)
+	select {
+	case c.limitsChanged <- struct{}{}:
+	default:
+	}
+	return nil
+}
+
+// block is why nothing goes over the link for a while, though it could: the hours or the
+// budget of the tariff.
+type block struct {
+	Since  time.Time // wall clock
+	Reason string
+}
+
+// The tariff is looked after this often; the closer the end of the budget, the more often.
+const (
+	maxCheckInterval = time.Second
+	minCheckInterval = 20 * time.Millisecond
+)
+
+// Run bars and opens the link as the tariff says.
+func (c *Controller) Run(ctx context.Context) {
+	for {
+		pause := c.evaluate()
+		t := time.NewTimer(pause)
+		if pause == 0 { // nothing is bounded
+			t.Stop()
+		}
+		select {
+		case <-t.C:
+		case <-c.limitsChanged:
+		case <-ctx.Done():
+		}
+		t.Stop()
+		if ctx.Err() != nil {
+			return
+		}
+	}
+}
+
+// evaluate looks whether the link may be used, and returns when to look again, 0 for never.
+func (c *Controller) evaluate() time.Duration {
+	now, clock := c.cfg.Clock(), c.clockState().Status()
+	if clock.Trusted {
+		c.usage.rollOver(now)
+	}
+	err := c.usage.meter.Poll()
+	t, spent := c.usage.state()
+	_, ends := t.month(now)
+	left := t.limit() - spent - c.cfg.Headroom
+	why := ""
+	switch {
+	case len(t.ranges) > 0 && !clock.Trusted:
+		why = "whether the link may be used at this hour is not known: " + clock.Reason
+	case !t.inSchedule(now):
+		why = fmt.Sprintf("the link may be used at %s: goes on %s", t.Schedule, formatTime(t.nextOpening(now)))
+	case t.Monthly > 0 && err != nil:
+		why = "what goes over the link cannot be counted for its budget: " + err.Error()
+	case t.Monthly > 0 && left <= 0:
+		why = "the month's budget is used up: goes on " + formatTime(ends)
+	}
+	c.setBlock(why)
+	c.cfg.OnAvailable()
+	if !t.restricts() {
+		return 0
+	}
+	switch {
+	case why != "": // at some time of its own: a whole fleet may begin at that hour
+		return rand.N(c.cfg.MaxJitter) + time.Millisecond
+	case t.Monthly == 0:
+		return maxCheckInterval
+	}
+	speed := float64(spent-c.lastSample.spent) / time.Since(c.lastSample.at).Seconds()
+	c.lastSample = usageSample{spent, time.Now()}
+	return min(max(time.Duration(float64(left)/4/max(speed, 1)*float64(time.Second)), minCheckInterval), maxCheckInterval)
+}
+
+// usageSample is what was known at the last look at the tariff.
+type usageSample struct {
+	spent int64
+	at    time.Time
+}
+
+func formatTime(t time.Time) string { return t.Format("2006-01-02 15:04 MST") }
+
+// setBlock tells everybody when the link is barred, or open again; "" is open.
+func (c *Controller) setBlock(why string) {
+	old := c.block.Load()
+	switch {
+	case old == nil && why == "", old != nil && old.Reason == why:
+		return
+	case why == "":
+		c.block.Store(nil)
+		c.cfg.Logger.Info("uplink goes on")
+	case old != nil:
+		c.block.Store(&block{old.Since, why})
+		return
+	default:
+		c.block.Store(&block{c.cfg.Clock(), why})
+		c.cfg.Logger.Info("uplink waits", "reason", why)
+	}
+	c.mu.Lock()
+	close(c.blockChanged)
+	c.blockChanged = make(chan struct{})
+	c.mu.Unlock()
+	c.cfg.OnBlock(why != "")
+}
+
+// Changed is closed when the link is barred, or open again.
+func (c *Controller) Changed() <-chan struct{} {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.blockChanged
+}
+
+// defaultWireRatio is what a stored byte takes on the wire, before that is known.
+const defaultWireRatio = 1.1
+
+// Status reports the usage. sent and waiting are the bytes, as stored, that were sent and that are in the backlog.
+func (c *Controller) Status(sent, waiting int64) api.DataCapStatus {
+	_ = c.usage.meter.Poll() // told of by judge
+	t, spent := c.usage.state()
+	s := api.DataCapStatus{Wire: c.usage.meter.reported(), Monthly: t.Monthly, Schedule: t.Schedule}
+	if t.Monthly == 0 {
+		return s
+	}
+	s.Spent = min(spent, t.Monthly)
+	_, s.Ends = t.month(c.cfg.Clock())
+	price := defaultWireRatio
+	if sent > MinMonthly {
+		price = float64(s.Wire) / float64(sent)
+	}
+	s.Later = max(waiting-int64(float64(max(t.limit()-spent, 0))/price), 0)
+	return s
+}

@@ -1,0 +1,206 @@
+package datacap
+
+import (
+	"io"
+	"net"
+	"os"
+	"strconv"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"wayside/uplink/internal/netlink/netnstest"
+)
+
+// openFiles visits the descriptors of this process.
+func openFiles(visit func(fd int)) error {
+	entries, err := os.ReadDir("/proc/self/fd")
+	for _, e := range entries {
+		if fd, err := strconv.Atoi(e.Name()); err == nil {
+			visit(fd)
+		}
+	}
+	return err
+}
+
+// overheadOf returns what a connection has sent and received beyond its payload: headers and
+// retransmissions. Both depend on the load, even on loopback.
+func overheadOf(t *testing.T, c net.Conn) int64 {
+	t.Helper()
+	raw, err := c.(*net.TCPConn).SyscallConn()
+	if err != nil {
+		t.Fatal(err)
+	}
+	var info *unix.TCPInfo
+	if closed := raw.Control(func(fd uintptr) { info, err = unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO) }); closed != nil || err != nil {
+		t.Fatal(closed, err)
+	}
+	return int64(info.Bytes_retrans) + headers4*int64(info.Segs_in+info.Segs_out)
+}
+
+// The kernel's figures of own connections are counted, those of others are not; and what a
+// connection sent between the last look and its end is not lost.
+func TestMeter(t *testing.T) {
+	// Sockets that earlier tests have left open may still send.
+	earlier := map[uint64]bool{}
+	cookieOf := func(fd int) uint64 {
+		cookie, _ := unix.GetsockoptUint64(fd, unix.SOL_SOCKET, unix.SO_COOKIE) // 0 for other files
+		return cookie
+	}
+	if err := openFiles(func(fd int) { earlier[cookieOf(fd)] = true }); err != nil {
+		t.Fatal(err)
+	}
+	m := newMeter(func(visit func(fd int)) error {
+		return openFiles(func(fd int) {
+			if !earlier[cookieOf(fd)] {
+				visit(fd)
+			}
+		})
+	})
+	if err := m.start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(m.close)
+	server, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer server.Close()
+	total := func() int64 {
+		if err := m.Poll(); err != nil {
+			t.Fatal(err)
+		}
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		return m.total
+	}
+	before := total()
+	var overhead int64 // of the closed connections
+	grown := func(to int64, open net.Conn, what string) {
+		t.Helper()
+		to += before
+		for end := time.Now().Add(10 * time.Second); ; time.Sleep(time.Millisecond) {
+			now, most := total(), to+overhead+2000 // for the handshakes and the closing segments
+			if open != nil {
+				most += overheadOf(t, open)
+			}
+			if now >= to && now <= most {
+				return
+			}
+			if time.Now().After(end) {
+				t.Fatalf("%s: %d bytes counted, want %d to %d", what, now, to, most)
+			}
+		}
+	}
+	const chunk = 300_000
+	send := func(up, down int) (client, accepted net.Conn) {
+		t.Helper()
+		client, err := net.Dial("tcp", server.Addr().String())
+		if err != nil {
+			t.Fatal(err)
+		}
+		if accepted, err = server.Accept(); err != nil {
+			t.Fatal(err)
+		}
+		go client.Write(make([]byte, up))
+		if _, err := io.ReadFull(accepted, make([]byte, up)); err != nil {
+			t.Fatal(err)
+		}
+		go accepted.Write(make([]byte, down))
+		if _, err := io.ReadFull(client, make([]byte, down)); err != nil {
+			t.Fatal(err)
+		}
+		return client, accepted
+	}
+	// The peer's FIN acknowledges all that the client has sent, so nothing is retransmitted afterwards.
+	hangUp := func(client, accepted net.Conn) {
+		t.Helper()
+		accepted.Close()
+		if _, err := client.Read(make([]byte, 1)); err != io.EOF {
+			t.Fatalf("read after the peer closed: %v", err)
+		}
+		overhead += overheadOf(t, client)
+		client.Close()
+	}
+	client, accepted := send(chunk, chunk)
+	grown(2*chunk, client, "both ways")
+	go client.Write(make([]byte, chunk))
+	if _, err := io.ReadFull(accepted, make([]byte, chunk)); err != nil {
+		t.Fatal(err)
+	}
+	hangUp(client, accepted)
+	grown(3*chunk, nil, "closed before the next look")
+	client, accepted = send(chunk, 0)
+	hangUp(client, accepted)
+	grown(4*chunk, nil, "come and gone between two looks")
+
+	d := net.Dialer{Control: m.Track}
+	server.Close()
+	refused := total()
+	if c, err := d.Dial("tcp", server.Addr().String()); err == nil {
+		c.Close()
+		t.Fatal("a closed port accepts")
+	}
+	for end := time.Now().Add(10 * time.Second); total() < refused+100; time.Sleep(time.Millisecond) {
+		if time.Now().After(end) {
+			t.Fatal("a refused connection costs nothing")
+		}
+	}
+}
+
+// onSocket calls f with the descriptor of a connection.
+func onSocket(t *testing.T, c net.Conn, f func(fd int) error) {
+	t.Helper()
+	raw, err := c.(*net.TCPConn).SyscallConn()
+	if err == nil {
+		_ = raw.Control(func(fd uintptr) { err = f(int(fd)) }) // it is open
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// A provider counts what TCP sends again too. Here the far end loses every tenth packet.
+func TestWhatIsSentAgainCounts(t *testing.T) {
+	const payload, random = 300_000, 0xfffff000 + 56 // where a filter reads a random number
+	link := netnstest.New(t)
+	var near, far net.Conn
+	link.Do(func() error {
+		l, err := net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			return err
+		}
+		defer l.Close()
+		if near, err = net.Dial("tcp", l.Addr().String()); err == nil {
+			far, err = l.Accept()
+		}
+		return err
+	})
+	defer near.Close()
+	defer far.Close()
+	lossy := []unix.SockFilter{
+		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: random},
+		{Code: unix.BPF_JMP | unix.BPF_JGT | unix.BPF_K, K: 1 << 32 / 10, Jf: 1},
+		{Code: unix.BPF_RET | unix.BPF_K, K: 1 << 20},
+		{Code: unix.BPF_RET | unix.BPF_K},
+	}
+	onSocket(t, far, func(fd int) error {
+		return unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(lossy)), Filter: &lossy[0]})
+	})
+	go near.Write(make([]byte, payload)) //nolint:errcheck // what fails does not arrive
+	_ = far.SetDeadline(time.Now().Add(time.Minute))
+	if _, err := io.CopyN(io.Discard, far, payload); err != nil {
+		t.Fatal(err)
+	}
+	var info *unix.TCPInfo
+	onSocket(t, near, func(fd int) (err error) {
+		info, err = unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
+		return err
+	})
+	counted, carried := wireBytes(info, headers4), link.Transferred()
+	t.Logf("%d bytes counted, %d carried, %d sent again", counted, carried, info.Bytes_retrans)
+	if info.Bytes_retrans < payload/50 || max(counted-carried, carried-counted) > carried/100 {
+		t.Error("want more than 2 % sent again, and the count within 1 %")
+	}
+}

@@ -1,0 +1,121 @@
+package datacap
+
+import (
+	"encoding/binary"
+	"os"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+
+	"wayside/uplink/internal/netlink"
+)
+
+// What a segment takes beside its data: the headers of IP and of TCP with time stamps.
+// connOverhead is what a connection takes beyond that: options of its first segments, and the
+// last one each way, which the kernel answers without counting.
+const (
+	headers4     = 20 + 32
+	headers6     = 40 + 32
+	connOverhead = 128
+)
+
+// wireBytes is what a connection has taken on the wire, both ways, in bytes: IP packets, with
+// all that was sent again.
+func wireBytes(i *unix.TCPInfo, headers int64) int64 {
+	sent := i.Bytes_sent
+	if sent == 0 { // Linux before 4.19 does not tell
+		sent = i.Bytes_acked + uint64(i.Unacked+i.Total_retrans)*uint64(i.Snd_mss)
+	}
+	return connOverhead + int64(sent+i.Bytes_received) + headers*(int64(i.Segs_out)+int64(i.Segs_in))
+}
+
+// peer is the other end of a connection: port and address as sock_diag has them.
+type peer [18]byte
+
+func peerOf(fd int) (p peer, known bool) {
+	name, err := unix.Getpeername(fd)
+	if err != nil {
+		return p, false
+	}
+	switch a := name.(type) {
+	case *unix.SockaddrInet4:
+		binary.BigEndian.PutUint16(p[:], uint16(a.Port))
+		copy(p[2:], a.Addr[:])
+	case *unix.SockaddrInet6:
+		binary.BigEndian.PutUint16(p[:], uint16(a.Port))
+		copy(p[2:], a.Addr[:])
+	default:
+		return p, false
+	}
+	return p, true
+}
+
+// localPort is 0 for a socket that has none yet, or is none of TCP.
+func localPort(fd int) int {
+	if kind, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PROTOCOL); err != nil || kind != unix.IPPROTO_TCP && kind != unix.IPPROTO_MPTCP {
+		return 0
+	}
+	name, err := unix.Getsockname(fd)
+	if err != nil {
+		return 0
+	}
+	switch a := name.(type) {
+	case *unix.SockaddrInet4:
+		return a.Port
+	case *unix.SockaddrInet6:
+		return a.Port
+	}
+	return 0
+}
+
+// listenClosedConns asks the kernel to tell of every TCP connection of this machine that ends. It
+// needs no rights.
+func listenClosedConns() (*os.File, error) {
+	return netlink.Listen(unix.NETLINK_SOCK_DIAG, 1<<(unix.SKNLGRP_INET_TCP_DESTROY-1)|1<<(unix.SKNLGRP_INET6_TCP_DESTROY-1))
+}
+
+// closedConn is the kernel's last word on a connection.
+type closedConn struct {
+	cookie uint64
+	to     peer
+	bytes  int64 // on the wire
+}
+
+// Where things are in a message of sock_diag: struct nlmsghdr, struct inet_diag_msg, then
+// attributes.
+const (
+	diagFamily = 16
+	diagPort   = diagFamily + 6 // of the peer
+	diagPeer   = diagFamily + 24
+	diagCookie = diagFamily + 44
+	diagRest   = diagFamily + 72
+	diagInfo   = 2 // attribute: struct tcp_info
+)
+
+// parseClosedConn reads one such message, false if it says nothing of use.
+func parseClosedConn(b []byte) (e closedConn, ok bool) {
+	if len(b) < diagRest {
+		return e, false
+	}
+	e.cookie = binary.NativeEndian.Uint64(b[diagCookie:])
+	copy(e.to[:2], b[diagPort:])
+	headers, address := int64(headers4), 4
+	if b[diagFamily] == unix.AF_INET6 {
+		headers, address = headers6, 16
+	}
+	copy(e.to[2:], b[diagPeer:][:address])
+	for b = b[diagRest:]; len(b) >= 4; {
+		n, kind := int(binary.NativeEndian.Uint16(b)), binary.NativeEndian.Uint16(b[2:])
+		if n < 4 || n > len(b) {
+			break
+		}
+		if kind == diagInfo {
+			var info unix.TCPInfo // of which older kernels tell less, newer ones more
+			copy(unsafe.Slice((*byte)(unsafe.Pointer(&info)), unsafe.Sizeof(info)), b[4:n])
+			e.bytes = wireBytes(&info, headers)
+			return e, true
+		}
+		b = b[min((n+3)&^3, len(b)):]
+	}
+	return e, false
+}

@@ -1,0 +1,132 @@
+package datacap
+
+import (
+	"testing"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/edgetest"
+)
+
+// usageFixture is an account without a link: the test says what was sent.
+type usageFixture struct {
+	*usage
+	t     *testing.T
+	store *edgetest.MemStore
+	waked chan struct{}
+}
+
+func openUsage(t *testing.T, store *edgetest.MemStore, tariff Limits) *usageFixture {
+	t.Helper()
+	p, err := tariff.parse()
+	if err != nil {
+		t.Fatal(err)
+	}
+	a, err := loadUsage(newMeter(nil), store, p)
+	if err != nil {
+		t.Fatal(err)
+	}
+	w := &usageFixture{a, t, store, make(chan struct{}, 100)}
+	a.notify = func() { w.waked <- struct{}{} }
+	return w
+}
+
+// spend claims and sends until the budget allows no more, and returns how much went.
+func (p *usageFixture) spend(price int64) (sum int64) {
+	p.t.Helper()
+	for {
+		granted, final := p.reserve(price)
+		switch {
+		case final:
+			return sum
+		case !granted:
+			select {
+			case <-p.waked:
+			case <-time.After(10 * time.Second):
+				p.t.Fatal("the store's bound is not raised")
+			}
+			continue
+		}
+		p.meter.total += price
+		p.release(price)
+		sum += price
+	}
+}
+
+func wantNearlySpent(t *testing.T, spent, budget int64) {
+	t.Helper()
+	if spent > budget || spent < budget*97/100 {
+		t.Errorf("%d of %d bytes spent", spent, budget)
+	}
+}
+
+// After a crash what may have been sent counts as sent. Each costs a part of a hundredth.
+func TestAccountCrash(t *testing.T) {
+	store := edgetest.NewMemStore()
+	tariff := Limits{Monthly: 100 << 20}
+	sum := int64(0)
+	for crash := range 10 {
+		p := openUsage(t, store, tariff)
+		p.rollOver(at("2026-12-05 10:00"))
+		for sent := int64(0); sent < 5<<20; {
+			if granted, _ := p.reserve(10_000); granted {
+				p.meter.total += 10_000
+				p.release(10_000)
+				sent += 10_000
+				sum += 10_000
+				continue
+			}
+			<-p.waked
+		}
+		if _, spent := openUsage(t, store, tariff).state(); spent < sum || spent > sum+int64(crash+1)*200<<10 {
+			t.Fatalf("after %d crashes %d bytes are known of %d", crash+1, spent, sum)
+		}
+	}
+	p := openUsage(t, store, tariff)
+	p.rollOver(at("2026-12-31 23:59"))
+	wantNearlySpent(t, sum+p.spend(10_000), tariff.Monthly)
+	p.rollOver(at("2027-01-01 00:00"))
+	wantNearlySpent(t, p.spend(10_000), tariff.Monthly)
+	if err := store.Close(); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// A clock that is a month ahead for a while brings no second budget.
+func TestAccountClockAhead(t *testing.T) {
+	store := edgetest.NewMemStore()
+	defer store.Close()
+	p := openUsage(t, store, Limits{Monthly: 10 << 20})
+	p.rollOver(at("2026-12-05 10:00"))
+	p.spend(10_000)
+	p.rollOver(at("2027-01-05 10:00"))
+	if granted, _ := p.reserve(10_000); !granted {
+		<-p.waked
+	}
+	p = openUsage(t, store, Limits{Monthly: 10 << 20}) // what was in December outlives a restart
+	p.rollOver(at("2026-12-05 12:00"))
+	if sum := p.spend(10_000); sum > 0 {
+		t.Errorf("%d bytes more in the first month", sum)
+	}
+}
+
+// What is on its way counts until the kernel has counted it, and once.
+func TestAccountExpects(t *testing.T) {
+	var none edge.KV
+	p, _ := Limits{Monthly: 10 << 20}.parse()
+	a, err := loadUsage(newMeter(nil), none, p)
+	if err != nil {
+		t.Fatal(err)
+	}
+	a.rollOver(at("2026-12-05 10:00"))
+	a.meter.Reserve(9 << 20)
+	if granted, final := a.reserve(1 << 20); granted || !final {
+		t.Error("more is granted than there is")
+	}
+	a.meter.Release(9 << 20)
+	a.meter.total = 1 << 20 // compressed
+	a.meter.completedAtPoll = a.meter.completed
+	if granted, _ := a.reserve(8 << 20); !granted {
+		t.Error("an estimate outlives the kernel's figure")
+	}
+}

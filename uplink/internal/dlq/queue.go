@@ -1,0 +1,435 @@
+package dlq
+
+import (
+	"cmp"
+	"context"
+	"encoding/hex"
+	"errors"
+	"log/slog"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+	"unicode"
+	"unicode/utf8"
+
+	"google.golang.org/protobuf/proto"
+
+	"wayside/edge"
+	"wayside/edge/broker"
+	"wayside/edge/inproc"
+	"wayside/edge/topic"
+	"wayside/uplink/api"
+	"wayside/uplink/internal/local"
+	"wayside/uplink/internal/route"
+	"wayside/wire"
+	"wayside/wire/pulsarpb"
+)
+
+// Bounds of a page: messages, entries that are looked at for it, and bytes of these.
+const (
+	maxPageScan   = 5000
+	maxPageBytes  = 32 << 20
+	entryOverhead = 64   // bytes counted for each entry beside its payload
+	maxExcerpt    = 1024 // bytes of a payload that are shown
+)
+
+// Queue gives access to the dead letters on all dead letter topics of a broker.
+type Queue struct {
+	broker         *broker.Broker
+	isTopic        func(edge.TopicName) bool
+	maxMessageSize int
+	log            *slog.Logger
+}
+
+// NewQueue returns the queue of b. isTopic reports whether a topic is configured as a
+// dead letter topic; topics with the default name always count.
+func NewQueue(b *broker.Broker, isTopic func(edge.TopicName) bool, maxMessageSize int, log *slog.Logger) *Queue {
+	return &Queue{broker: b, isTopic: isTopic, maxMessageSize: maxMessageSize, log: log}
+}
+
+// Entry is what is parked, opened.
+type Entry struct {
+	topic    *topic.Topic
+	position edge.Position
+	Meta     pulsarpb.MessageMetadata
+	Payload  []byte
+	Info     map[string]string // properties that tell why it is parked, without their prefix
+}
+
+// topics are those that exist, in order.
+func (u *Queue) topics() (all []edge.TopicName) {
+	for _, name := range u.broker.Names("") {
+		base, _ := name.Partition()
+		if name.IsPersistent() && (base.Local == route.DeadLetterSubscription || u.isTopic(name)) {
+			all = append(all, name)
+		}
+	}
+	slices.SortFunc(all, func(a, b edge.TopicName) int { return cmp.Compare(a.String(), b.String()) })
+	return all
+}
+
+// List lists what is set aside, a page at a time.
+func (u *Queue) List(ctx context.Context, q api.DeadLetterQuery) (page api.DeadLetterPage, err error) {
+	page.Messages = []api.DeadLetter{}
+	topics := u.topics()
+	at, from := edge.TopicName{}, edge.Position{}
+	if q.From != "" {
+		if from, err = parsePosition(q.From); err != nil {
+			return page, err
+		}
+	}
+	switch {
+	case q.Topic != "":
+		only, err := edge.ParseTopicName(q.Topic)
+		if err != nil {
+			return page, api.RequestErrorf("%s is no topic: %v", q.Topic, err)
+		}
+		topics, at = []edge.TopicName{only}, only
+	case q.At != "":
+		if at, err = edge.ParseTopicName(q.At); err != nil {
+			return page, api.RequestErrorf("%s is no topic: %v", q.At, err)
+		}
+	case q.From != "":
+		t, err := u.find(ctx, "", from)
+		if err != nil {
+			return page, err
+		}
+		at = t.Name()
+	}
+	l := pager{queue: u, q: &q, page: &page, limit: min(max(q.Limit, 1), api.MaxDeadLetterPage)}
+	for _, name := range topics {
+		if name.String() < at.String() {
+			continue
+		}
+		start := edge.Earliest
+		if name == at && q.From != "" {
+			start = from
+		}
+		if err := l.scanTopic(ctx, name, start); err != nil || page.Next != "" {
+			return page, err
+		}
+	}
+	return page, nil
+}
+
+// pager makes one page.
+type pager struct {
+	queue   *Queue
+	q       *api.DeadLetterQuery
+	page    *api.DeadLetterPage
+	limit   int
+	scanned int
+	bytes   int
+}
+
+// scanTopic lists one parking topic until the page is full.
+func (l *pager) scanTopic(ctx context.Context, name edge.TopicName, from edge.Position) error {
+	t, err := l.queue.broker.Open(ctx, name, false)
+	if errors.Is(err, edge.ErrTopicNotFound) && l.q.Topic == "" {
+		return nil // gone meanwhile
+	}
+	if err != nil {
+		return err
+	}
+	for {
+		ids, err := t.Unacked(ctx, route.DeadLetterSubscription, from, l.limit)
+		if errors.Is(err, edge.ErrSubscriptionNotFound) && l.q.Topic == "" {
+			return nil // nothing was ever parked on it
+		}
+		if err != nil || len(ids) == 0 {
+			return err
+		}
+		for _, id := range ids {
+			if len(l.page.Messages) >= l.limit || l.scanned >= maxPageScan || l.bytes >= maxPageBytes {
+				l.page.NextTopic, l.page.Next = name.String(), id.String()
+				return nil
+			}
+			e, err := l.queue.read(ctx, t, id)
+			if errors.Is(err, edge.ErrMessageNotFound) {
+				continue // trimmed meanwhile, or damaged
+			}
+			if err != nil {
+				return err
+			}
+			l.scanned++
+			l.bytes += len(e.Payload) + entryOverhead
+			if m := e.summary(); strings.Contains(m.Reason, l.q.Reason) {
+				l.page.Messages = append(l.page.Messages, m)
+			}
+		}
+		from = ids[len(ids)-1].Next()
+	}
+}
+
+// Get shows one message. topic may be empty if the id is on one topic only.
+func (u *Queue) Get(ctx context.Context, topic, id string) (api.DeadLetter, error) {
+	e, err := u.Load(ctx, topic, id)
+	if err != nil {
+		return api.DeadLetter{}, err
+	}
+	m, prefix := e.summary(), e.Payload[:min(len(e.Payload), maxExcerpt)]
+	m.Key, m.Properties, m.Shown = e.Meta.GetPartitionKey(), e.Properties(true), len(prefix)
+	m.Payload, m.Hex = excerpt(prefix)
+	return m, nil
+}
+
+// Load finds and opens what is parked under an id.
+func (u *Queue) Load(ctx context.Context, topic, id string) (*Entry, error) {
+	at, err := parsePosition(id)
+	if err != nil {
+		return nil, err
+	}
+	t, err := u.find(ctx, topic, at)
+	if err != nil {
+		return nil, err
+	}
+	return u.read(ctx, t, at)
+}
+
+// find finds the topic on which an entry is parked and not settled yet.
+func (u *Queue) find(ctx context.Context, topic string, at edge.Position) (found *topic.Topic, err error) {
+	topics := u.topics()
+	if topic != "" {
+		name, err := edge.ParseTopicName(topic)
+		if err != nil {
+			return nil, api.RequestErrorf("%s is no topic: %v", topic, err)
+		}
+		topics = []edge.TopicName{name}
+	}
+	for _, name := range topics {
+		t, err := u.broker.Open(ctx, name, false)
+		if err != nil {
+			return nil, err
+		}
+		ids, err := t.Unacked(ctx, route.DeadLetterSubscription, at, 1)
+		if errors.Is(err, edge.ErrSubscriptionNotFound) {
+			continue
+		}
+		if err != nil {
+			return nil, err
+		}
+		if len(ids) == 0 || ids[0] != at {
+			continue
+		}
+		if found != nil {
+			return nil, api.RequestErrorf("%s is parked on %s and on %s: name one of them with --topic", at, found.Name(), name)
+		}
+		found = t
+	}
+	if found == nil {
+		return nil, api.RequestErrorf("no message %s is parked: wayside uplink dlq list shows those that are", at)
+	}
+	return found, nil
+}
+
+func parsePosition(id string) (p edge.Position, err error) {
+	ledger, entry, ok := strings.Cut(id, ":")
+	if ok {
+		if p.Ledger, err = strconv.ParseInt(ledger, 10, 64); err == nil {
+			p.Entry, err = strconv.ParseInt(entry, 10, 64)
+		}
+	}
+	if !ok || err != nil || p.Ledger < 0 || p.Entry < 0 {
+		return p, api.RequestErrorf("%q is no id of a parked message: they are ledger:entry", id)
+	}
+	return p, nil
+}
+
+func (u *Queue) read(ctx context.Context, t *topic.Topic, at edge.Position) (*Entry, error) {
+	stored, err := t.Entry(ctx, at)
+	if err != nil {
+		return nil, err
+	}
+	e := &Entry{topic: t, position: at, Info: map[string]string{}}
+	m, err := wire.ParseMessage(stored.Data)
+	if err == nil && m.ListItems > 2*wire.MaxListItems { // a dead letter has more properties than its original
+		err = wire.ErrTooLarge
+	}
+	if err == nil {
+		err = proto.Unmarshal(m.Metadata, &e.Meta)
+	}
+	if err != nil { // somebody else's
+		e.Payload, e.Info["whole"] = stored.Data, "true"
+		e.Info["reason"] = "cannot be read: " + err.Error()
+		return e, nil
+	}
+	e.Payload = m.Payload
+	if m.Batch && m.NumMessages == 1 && m.EncryptionKeys == 0 {
+		e.openBatch(&m, u.maxMessageSize)
+	}
+	for _, p := range e.Meta.Properties {
+		if name, ok := strings.CutPrefix(p.GetKey(), PropertyPrefix); ok {
+			e.Info[name] = p.GetValue() // ours are the last ones
+		}
+	}
+	return e, nil
+}
+
+// openBatch takes the message out of a batch of one, in which clients put what they publish.
+func (e *Entry) openBatch(m *wire.Message, limit int) {
+	var unpacker wire.Unpacker
+	defer unpacker.Close()
+	_ = unpacker.Open(m, limit, func(s wire.Single) error { // else it stays a batch
+		e.Payload = append([]byte(nil), s.Payload...)
+		meta := pulsarpb.MessageMetadata{ProducerName: e.Meta.ProducerName, SequenceId: e.Meta.SequenceId, PublishTime: e.Meta.PublishTime}
+		for _, p := range s.Properties {
+			meta.Properties = append(meta.Properties, local.Property(string(p.Key), string(p.Value)))
+		}
+		if s.HasKey {
+			meta.PartitionKey = proto.String(string(s.Key))
+		}
+		if s.HasOrderingKey {
+			meta.OrderingKey = append([]byte(nil), s.OrderingKey...)
+		}
+		if s.EventTime > 0 {
+			meta.EventTime = proto.Uint64(uint64(s.EventTime))
+		}
+		proto.Reset(&e.Meta)
+		proto.Merge(&e.Meta, &meta)
+		return nil
+	})
+}
+
+// FromDownlink reports whether a message came from the cloud.
+func (e *Entry) FromDownlink() bool {
+	_, indexed := e.Info["index"]
+	return !indexed && e.Info["target"] != ""
+}
+
+// notRetryable is why it cannot be sent again, "" if it can.
+func (e *Entry) notRetryable() string {
+	switch {
+	case e.Info["target"] == "":
+		return "nothing says where it was to go"
+	case e.Meta.ChunkId != nil && !e.FromDownlink():
+		return "it is a part of a message in chunks"
+	case len(e.Meta.EncryptionKeys) > 0 && e.Info["whole"] != "":
+		return "it is encrypted end to end"
+	case e.Meta.NumMessagesInBatch != nil && len(e.Meta.EncryptionKeys) == 0 && !e.FromDownlink():
+		return "it is a batch"
+	case e.Info["whole"] != "":
+		return "it could not be opened"
+	}
+	return ""
+}
+
+// summary returns the fields that a listing shows.
+func (e *Entry) summary() api.DeadLetter {
+	published := time.UnixMilli(int64(e.Meta.GetPublishTime()))
+	return api.DeadLetter{
+		ID: e.position.String(), DeadLetterTopic: e.topic.Name().String(), Topic: e.Info["topic"], Target: e.Info["target"], Index: e.Info["index"],
+		Reason: e.Info["reason"], Size: len(e.Payload), Time: api.NewTime(published), AgeSeconds: max(0, time.Since(published).Seconds()),
+		Downlink: e.FromDownlink(), NotRetryable: e.notRetryable(),
+	}
+}
+
+// Properties are those of the message itself, or all.
+func (e *Entry) Properties(all bool) map[string]string {
+	own := map[string]string{}
+	for _, p := range e.Meta.Properties {
+		if all || !strings.HasPrefix(p.GetKey(), PropertyPrefix) {
+			own[p.GetKey()] = p.GetValue()
+		}
+	}
+	return own
+}
+
+// excerpt shows the beginning of a payload, as text or else as hex digits.
+func excerpt(b []byte) (text string, isHex bool) {
+	cut := b
+	for i := 0; i < utf8.UTFMax && len(cut) > 0 && !utf8.Valid(cut); i++ {
+		cut = cut[:len(cut)-1] // a character that was cut
+	}
+	if len(cut) == 0 && len(b) > 0 || !utf8.Valid(cut) || len(b) < maxExcerpt && len(cut) < len(b) {
+		return hex.EncodeToString(b), true
+	}
+	odd := func(r rune) bool { return !unicode.IsPrint(r) && r != '\n' && r != '\t' && r != '\r' }
+	if strings.IndexFunc(string(cut), odd) >= 0 {
+		return hex.EncodeToString(b), true
+	}
+	return string(cut), false
+}
+
+// Retry passes a dead letter to send, and removes it from its topic if that succeeds.
+// topicName may be empty if only one topic has the ID.
+func (u *Queue) Retry(ctx context.Context, topicName, id string, send func(*Entry) error) error {
+	e, err := u.Load(ctx, topicName, id)
+	if err != nil {
+		return err
+	}
+	if why := e.notRetryable(); why != "" {
+		return api.RequestErrorf("%s and was parked as it is: it cannot be sent again", why)
+	}
+	seat, err := subscribeQueue(ctx, e.topic)
+	if err != nil {
+		return err
+	}
+	defer seat.Close()
+	if err := send(e); err != nil {
+		return err
+	}
+	u.log.Info("a parked message was sent again", "id", id, "on", e.topic.Name().String(), "target", e.Info["target"])
+	return ackDeadLetters(ctx, seat, e.position)
+}
+
+// Drop removes dead letters. It removes none unless it finds all of them.
+func (u *Queue) Drop(ctx context.Context, topicName string, ids []string) error {
+	found := map[*topic.Topic][]edge.Position{}
+	for _, id := range ids { // all of them, or none
+		at, err := parsePosition(id)
+		if err != nil {
+			return err
+		}
+		t, err := u.find(ctx, topicName, at)
+		if err != nil {
+			return err
+		}
+		found[t] = append(found[t], at)
+	}
+	for t, at := range found {
+		seat, err := subscribeQueue(ctx, t)
+		if err != nil {
+			return err
+		}
+		err = ackDeadLetters(ctx, seat, at...)
+		seat.Close()
+		if err != nil {
+			return err
+		}
+		u.log.Warn("parked messages were dropped by hand", "on", t.Name().String(), "messages", len(at))
+	}
+	return nil
+}
+
+// RetryProducerName returns the producer name under which the dead letter is retried, in the cloud or locally.
+func (e *Entry) RetryProducerName(edgeID string) string {
+	return route.ProducerName(edgeID, e.topic.Name().String(), e.topic.IncarnationID(), "retry."+e.position.String(), 0)
+}
+
+// subscribeQueue joins the reserved subscription. Whoever reads it alone keeps others out.
+func subscribeQueue(ctx context.Context, t *topic.Topic) (*topic.Consumer, error) {
+	c, err := t.Subscribe(ctx, edge.SubscribeOptions{
+		Name: route.DeadLetterSubscription, Type: edge.Shared, Durable: true, Consumer: "uplink", Epoch: -1, Own: true,
+	}, inproc.Discard{}, local.Peer)
+	var busy *edge.InUseError
+	if errors.As(err, &busy) || errors.Is(err, edge.ErrConsumerBusy) || errors.Is(err, edge.ErrTypeMismatch) {
+		return nil, api.RequestErrorf("a client reads the subscription %s of %s alone: end it first", route.DeadLetterSubscription, t.Name())
+	}
+	return c, err
+}
+
+func ackDeadLetters(ctx context.Context, seat *topic.Consumer, at ...edge.Position) error {
+	parts := make([]edge.AckID, 0, len(at))
+	for _, p := range at {
+		parts = append(parts, edge.AckID{Position: p})
+	}
+	done := make(chan error, 1)
+	seat.Ack(parts, false, func(err error) { done <- err })
+	select {
+	case err := <-done:
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}

@@ -1,0 +1,20 @@
+// Package downlink copies cloud topics to local topics, each message exactly once.
+//
+// A [Worker] runs one downlink. It holds an exclusive subscription to all partitions of the cloud
+// topic. It does not use the official client, which parses and decompresses on its own goroutines,
+// where a malformed entry would crash the process. It acquires memory before it reads an entry,
+// so TCP backpressure bounds memory.
+//
+// For each cloud entry the worker:
+//
+//  1. Validates it. An invalid entry becomes the payload of a dead letter.
+//  2. Skips it if this device's uplink has sent it, which prevents loops.
+//  3. Maps its schema version to a local one.
+//  4. Publishes it with its payload unchanged. It splits a batch, or cuts a message into chunks,
+//     only if the local topic cannot take it whole.
+//  5. Acknowledges it in the cloud once it is durable.
+//
+// The local topic's deduplication drops redeliveries. The producer name and the sequence ID of a
+// local entry follow from the cloud's message ID alone, with one name for each cloud ledger,
+// because a message ID does not fit into a sequence ID.
+package downlink

@@ -1,0 +1,81 @@
+package downlink
+
+import (
+	"context"
+	"encoding/hex"
+
+	"google.golang.org/protobuf/proto"
+
+	"wayside/edge"
+	"wayside/uplink/api"
+	"wayside/uplink/internal/dlq"
+	"wayside/uplink/internal/local"
+	"wayside/wire"
+	"wayside/wire/pulsarpb"
+)
+
+// Republish publishes a message that came from the cloud on its local topic.
+func (c *Config) Republish(ctx context.Context, e *dlq.Entry) error {
+	to, err := edge.ParseTopicName(e.Info["target"])
+	if err != nil {
+		return api.RequestErrorf("its target is no topic: %v", err)
+	}
+	meta := proto.CloneOf(&e.Meta)
+	meta.Properties = nil
+	for key, value := range e.Properties(false) {
+		meta.Properties = append(meta.Properties, local.Property(key, value))
+	}
+	if text := e.Info["schema"]; text != "" {
+		if meta.SchemaVersion, err = c.remapSchema(e, to, text); err != nil {
+			return err
+		}
+	}
+	n, err := c.Broker.PartitionMetadata(ctx, to, true)
+	if err != nil {
+		return api.RequestErrorf("%v", err)
+	}
+	if n > 0 {
+		to = to.WithPartition(int(wire.Slot([]byte(meta.GetPartitionKey()))) % n)
+	}
+	name := edge.InternalProducerPrefix + e.RetryProducerName(c.EdgeID)
+	meta.ProducerName, meta.SequenceId = proto.String(name), proto.Uint64(0)
+	if err := c.publishOnce(ctx, to, name, meta, e.Payload); err != nil {
+		return api.RequestErrorf("%v", err)
+	}
+	return nil
+}
+
+func (c *Config) publishOnce(ctx context.Context, to edge.TopicName, name string, meta *pulsarpb.MessageMetadata, payload []byte) error {
+	p, err := local.OpenProducer(ctx, c.Broker, to, name)
+	if err != nil {
+		return err
+	}
+	defer p.Close()
+	m, err := downlinkMessage(p, meta, payload, 0)
+	if err != nil {
+		return err
+	}
+	_, err = p.Publish(ctx, m)
+	return err
+}
+
+// remapSchema asks the cloud again for the schema that a message had there.
+func (c *Config) remapSchema(e *dlq.Entry, to edge.TopicName, version string) ([]byte, error) {
+	raw, err := hex.DecodeString(version)
+	if err != nil {
+		return nil, api.RequestErrorf("its schema's version cannot be read: %q", version)
+	}
+	from, err := edge.ParseTopicName(e.Info["topic"])
+	if err != nil {
+		return nil, api.RequestErrorf("its source is no topic: %v", err)
+	}
+	s := schemaMapper{cfg: c, from: from, to: to}
+	made, err := s.fetch(raw)
+	switch {
+	case err != nil:
+		return nil, api.RequestErrorf("%v", err)
+	case made.refusal != "":
+		return nil, api.RequestErrorf("%s", made.refusal)
+	}
+	return made.version, nil
+}

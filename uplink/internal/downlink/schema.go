@@ -1,0 +1,98 @@
+package downlink
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"time"
+
+	"wayside/edge"
+	"wayside/uplink/internal/remote"
+	"wayside/wire"
+)
+
+// schemaMapper maps the schema versions of a cloud topic to those of a local topic. It asks
+// the cloud for each version once and registers the schema locally.
+type schemaMapper struct {
+	cfg      *Config
+	from, to edge.TopicName
+	cache    map[string]mappedSchema // by cloud version
+
+	failing      string // the version for which the cloud returns errors, "" for none
+	failingSince time.Time
+}
+
+// maxCachedSchemas bounds the cache, which is emptied when it is full.
+const maxCachedSchemas = 64
+
+// mappedSchema is the local equivalent of a cloud schema version.
+type mappedSchema struct {
+	cloudVersion []byte
+	version      []byte // the local version; nil if the schema is missing or refused
+	missing      bool   // the cloud does not have the version
+	refusal      string // why messages of this version are dead-lettered, "" if they are not
+	fetched      time.Time
+}
+
+// reset empties the cache, because the local topic may have been deleted with its schemas.
+func (s *schemaMapper) reset() { s.cache = nil }
+
+// lookup maps a version. It blocks while it asks the cloud. A refusal is cached for
+// Options.BackoffMax, so that a changed schema policy takes effect. If the cloud answers with
+// errors for Options.RefusedBackoffMax, the version is refused so that other messages can pass.
+func (s *schemaMapper) lookup(version []byte) (mappedSchema, error) {
+	key := string(version)
+	if m, ok := s.cache[key]; ok && (m.refusal == "" || time.Since(m.fetched) < s.cfg.BackoffMax) {
+		return m, nil
+	}
+	m, err := s.fetch(version)
+	if errors.As(err, new(*remote.BrokerError)) {
+		if s.failing != key {
+			s.failing, s.failingSince = key, time.Now()
+		}
+		if time.Since(s.failingSince) >= s.cfg.RefusedBackoffMax {
+			m.refusal, err = err.Error(), nil
+		}
+	} else if err == nil && s.failing == key {
+		s.failing = ""
+	}
+	if err != nil || m.cloudVersion == nil {
+		return m, err
+	}
+	if s.cache == nil || len(s.cache) >= maxCachedSchemas {
+		s.cache = map[string]mappedSchema{}
+	}
+	s.cache[key] = m
+	return m, nil
+}
+
+// fetch asks the cloud for a version and registers its schema on the local topic.
+func (s *schemaMapper) fetch(version []byte) (mappedSchema, error) {
+	if len(version) != 8 || int64(binary.BigEndian.Uint64(version)) < 0 { // no broker assigns such a version
+		return mappedSchema{missing: true}, nil
+	}
+	m := mappedSchema{cloudVersion: bytes.Clone(version), fetched: time.Now()}
+	base, _ := s.from.Partition()
+	schema, err := s.cfg.Pool.GetSchema(s.cfg.Context, base.String(), version)
+	switch {
+	case errors.Is(err, wire.ErrTooLarge):
+		m.refusal = "its schema: " + err.Error()
+		return m, nil
+	case err != nil:
+		return m, fromCloud(fmt.Errorf("cannot fetch schema version %d: %w", binary.BigEndian.Uint64(version), err))
+	case schema == nil:
+		m.missing = true
+		return m, nil
+	}
+	local, err := s.cfg.Broker.Schemas().Register(s.cfg.Context, s.to, *schema, false)
+	switch {
+	case errors.Is(err, edge.ErrIncompatibleSchema), errors.Is(err, edge.ErrInvalidSchema), errors.Is(err, edge.ErrLimit), errors.Is(err, edge.ErrBadRequest):
+		m.refusal = fmt.Sprintf("its schema: %.500s", err)
+	case err != nil:
+		return m, err
+	default:
+		m.version = binary.BigEndian.AppendUint64(nil, uint64(local))
+	}
+	return m, nil
+}

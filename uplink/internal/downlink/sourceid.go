@@ -1,0 +1,68 @@
+package downlink
+
+import (
+	"crypto/sha256"
+	"encoding/base64"
+	"strconv"
+
+	"wayside/edge"
+)
+
+// sourceID is an entry's position in the cloud. It is the same on every delivery, and higher
+// than that of any earlier entry of the same partition.
+type sourceID struct {
+	ledger, entry int64
+	publish       int64 // the producer's clock, ms since 1970; 0 if the entry is unreadable
+}
+
+func (o sourceID) String() string {
+	return strconv.FormatInt(o.ledger, 10) + ":" + strconv.FormatInt(o.entry, 10)
+}
+
+// A local sequence ID consists of the low entryBits of the entry ID and an index within the entry.
+const (
+	indexBits     = 20
+	entryBits     = 63 - indexBits
+	lastPartIndex = 1<<indexBits - 1
+)
+
+// sequence returns the local sequence ID of a part of the entry. index is at most lastPartIndex.
+func (o sourceID) sequence(index int) int64 {
+	return o.entry&(1<<entryBits-1)<<indexBits | int64(index)
+}
+
+// producerNameSpan is what one producer name covers, in ms. A cloud that was made anew under its
+// old address counts its ledgers from the beginning; by then the span is another one, so
+// that its messages are not taken for those of the old one.
+const producerNameSpan = 6 * 60 * 60 * 1000
+
+// producer names the local producer under which the message's sequence is known: ids of the
+// cloud do not fit into one number, but those of one ledger do. It is made of the message
+// alone, so a message that comes again meets the sequence that it had.
+func (o sourceID) producer(line string) string {
+	name := line + ":" + strconv.FormatInt(o.ledger, 10) + "." + strconv.FormatInt(o.publish/producerNameSpan, 10)
+	if high := o.entry >> entryBits; high != 0 {
+		name += "." + strconv.FormatInt(high, 10)
+	}
+	return name
+}
+
+// streamName names what the ids of messages are unique in: a topic, or one partition of it, of
+// one cloud, as one subscription sees it.
+func streamName(cloud, topic, subscription string) string {
+	sum := sha256.Sum256([]byte(cloud + "\x00" + topic + "\x00" + subscription))
+	return edge.InternalProducerPrefix + base64.RawURLEncoding.EncodeToString(sum[:12])
+}
+
+// SourceProperty tells consumers the cloud's message ID of an unbatched message. It is only
+// informative: clients can copy it, so loop protection uses edge.EntryMetadata.Downlink.
+const SourceProperty = "wayside.down"
+
+// property returns the value of SourceProperty. batchIndex is -1 for an unbatched message.
+func (o sourceID) property(cluster string, batchIndex int) string {
+	s := cluster + ":" + o.String()
+	if batchIndex >= 0 {
+		s += ":" + strconv.Itoa(batchIndex)
+	}
+	return s
+}

@@ -1,0 +1,58 @@
+package downlink
+
+import (
+	"errors"
+	"fmt"
+
+	"wayside/wire"
+	"wayside/wire/pulsarpb"
+)
+
+// Pulsar stores whatever a producer sends, and client libraries trust what they receive.
+// The functions in this file check a cloud entry before anything else relies on it.
+
+// Limits of a chunked message. A consumer allocates for both when it sees the first chunk.
+const (
+	maxChunkedMessageSize = 128 << 20
+	maxChunks             = 1 << 16
+	maxChunkUUID          = 512
+)
+
+// errUnverified marks an unreadable entry whose checksum is wrong or missing.
+var errUnverified = errors.New("no valid checksum")
+
+// parseCloudEntry parses the bytes that follow a MESSAGE. The result borrows from data.
+func parseCloudEntry(data []byte) (m wire.Message, err error) {
+	_, entry, err := wire.SplitBrokerEntry(data)
+	if err == nil {
+		m, err = wire.ParseMessage(entry)
+	}
+	if err != nil && (errors.Is(err, wire.ErrChecksum) || !wire.HasChecksum(entry)) {
+		err = fmt.Errorf("%w: %w", errUnverified, err)
+	}
+	return m, err
+}
+
+// checkMetadata rejects metadata that would crash a consumer or make it allocate without bound.
+func checkMetadata(m *wire.Message) error {
+	if _, known := pulsarpb.CompressionType_name[int32(m.Compression)]; !known {
+		return fmt.Errorf("unknown compression type %d", m.Compression)
+	}
+	switch {
+	case m.ListItems > wire.MaxListItems:
+		return fmt.Errorf("metadata has %d properties and other list items, limit %d", m.ListItems, wire.MaxListItems)
+	case m.HasMarker:
+		return fmt.Errorf("marker of type %d, which only brokers may write", m.Marker)
+	case m.NumChunks <= 1:
+		return m.Check(maxBatchMessages)
+	case m.Batch:
+		return errors.New("both a chunk and a batch")
+	case len(m.UUID) == 0 || len(m.UUID) > maxChunkUUID:
+		return fmt.Errorf("chunk with a UUID of %d bytes", len(m.UUID))
+	case m.ChunkID < 0 || m.ChunkID >= m.NumChunks || m.NumChunks > min(maxChunks, m.TotalChunkSize):
+		return fmt.Errorf("chunk %d of %d in a message of %d bytes", m.ChunkID, m.NumChunks, m.TotalChunkSize)
+	case m.TotalChunkSize > maxChunkedMessageSize || m.UncompressedSize > maxChunkedMessageSize:
+		return fmt.Errorf("chunked message of %d bytes, limit %d", max(uint32(m.TotalChunkSize), m.UncompressedSize), maxChunkedMessageSize)
+	}
+	return nil
+}

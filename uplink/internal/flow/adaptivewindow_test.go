@@ -1,0 +1,99 @@
+package flow
+
+import (
+	"testing"
+	"time"
+)
+
+// Over a link that takes its time for each byte, and delays all of them, what is on the way grows until
+// the link is never idle, and not much beyond: who comes last would wait for it.
+func TestBreadthFitsTheLink(t *testing.T) {
+	const first = 192 << 10 // bytes, before they are packed
+	for _, c := range []struct {
+		name        string
+		rate        float64 // bytes a second, packed
+		delay       time.Duration
+		packed      float64 // of the bytes
+		least, most float64 // times what the link holds, or if that is less, what is on the way at first
+	}{
+		{"10 Mbit, 40 ms", 1.25e6, 40 * time.Millisecond, 1, 1, 1},
+		{"10 Mbit, 40 ms, packed well", 1.25e6, 40 * time.Millisecond, 0.15, 1, 3},
+		{"256 kbit, 600 ms", 32e3, 600 * time.Millisecond, 1, 1, 1},
+		{"50 Mbit, 100 ms", 6.25e6, 100 * time.Millisecond, 1, 1, 2},
+		{"a machine beside", 1e9, 3 * time.Millisecond, 1, 1, 7},
+	} {
+		var b AdaptiveWindow
+		now := time.Unix(0, 0)
+		travel := func(index uint64, bytes int) {
+			b.OnSend(index, index == 0, now)
+			now = now.Add(max(c.delay, time.Duration(float64(bytes)*c.packed/c.rate*float64(time.Second))))
+			b.OnAck(index, true, now)
+		}
+		travel(0, 1000)
+		for i := range 100 {
+			travel(uint64(i+1), b.Scale(first))
+		}
+		holds := max(c.rate*c.delay.Seconds()/c.packed, first)
+		if got := float64(b.Scale(first)) / holds; got < c.least && b.percent.Load() < maxPercent || got > c.most {
+			t.Errorf("%s: %d bytes, %.2f of what the link holds", c.name, b.Scale(first), got)
+		}
+		if b.Reset(); b.Scale(first) != first {
+			t.Errorf("%s: behind a loss it begins with %d", c.name, b.Scale(first))
+		}
+	}
+}
+
+// A cloud that was slow at first does not make a narrow link pass for a far one, on which receipts would be late for good.
+func TestAColdCloudDoesNotWidenTheWindow(t *testing.T) {
+	const first, rate, delay, cold = 110_000, 1.25e6, 45 * time.Millisecond, 150 * time.Millisecond
+	var b AdaptiveWindow
+	begin := time.Unix(0, 0)
+	now, emptied := begin, 0
+	for i := range uint64(100) {
+		alone := i == 0 || b.Draining
+		took := max(delay, time.Duration(float64(b.Scale(first))/rate*float64(time.Second)))
+		if alone {
+			took = delay
+			emptied++
+		}
+		if now.Sub(begin) < warmup/2 {
+			took = max(took, cold)
+		}
+		b.OnSend(i, alone, now)
+		now = now.Add(took)
+		if b.OnAck(i, true, now); b.Scale(first) > first*5/4 {
+			t.Fatalf("%d bytes after %v", b.Scale(first), now.Sub(begin))
+		}
+	}
+	if emptied != 2 {
+		t.Errorf("the link was empty %d times", emptied)
+	}
+}
+
+// Among many topics a send finds a gap on a full link now and then.
+func TestOneQuickReceiptDoesNotWidenTheWindow(t *testing.T) {
+	b, now := AdaptiveWindow{baseRTT: 70 * time.Millisecond, remeasured: true}, time.Unix(0, 0)
+	for i, ms := range []time.Duration{130, 80, 130, 80, 130} {
+		b.OnSend(uint64(i), false, now)
+		now = now.Add(ms * time.Millisecond)
+		if b.OnAck(uint64(i), true, now); b.Scale(minPercent) != minPercent {
+			t.Fatalf("%d hundredths behind receipt %d", b.Scale(minPercent), i)
+		}
+	}
+}
+
+// What goes first behind a cut is often in the cloud already. Another is timed then.
+func TestADuplicateDoesNotKeepTheWindowNarrow(t *testing.T) {
+	var b AdaptiveWindow
+	now := time.Unix(0, 0)
+	b.OnSend(0, true, now)
+	b.OnDuplicate(0)
+	for i := range uint64(30) {
+		b.OnSend(i+1, false, now)
+		now = now.Add(100 * time.Millisecond)
+		b.OnAck(i+1, true, now)
+	}
+	if b.Scale(minPercent) != maxPercent {
+		t.Errorf("%d hundredths on a far link", b.Scale(minPercent))
+	}
+}

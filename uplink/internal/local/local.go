@@ -1,0 +1,29 @@
+package local
+
+import (
+	"context"
+
+	"google.golang.org/protobuf/proto"
+
+	"wayside/edge"
+	"wayside/edge/broker"
+	"wayside/edge/inproc"
+	"wayside/wire/pulsarpb"
+)
+
+// Peer identifies the uplink in the statistics of local topics.
+var Peer = inproc.Peer{Addr: "uplink", ClientVersion: "wayside uplink"}
+
+// OpenProducer adds a deduplicating producer to a local topic, which is created if necessary.
+func OpenProducer(ctx context.Context, b *broker.Broker, topic edge.TopicName, name string) (*inproc.Producer, error) {
+	t, err := b.Open(ctx, topic, true)
+	if err != nil {
+		return nil, err
+	}
+	return inproc.NewProducer(ctx, b, t, edge.ProducerOptions{Name: name, UserProvided: true, Deduplicate: true, Own: true}, Peer)
+}
+
+// Property returns a message property.
+func Property(key, value string) *pulsarpb.KeyValue {
+	return &pulsarpb.KeyValue{Key: proto.String(key), Value: proto.String(value)}
+}

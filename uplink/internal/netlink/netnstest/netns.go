@@ -1,0 +1,90 @@
+package netnstest
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"runtime"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+)
+
+// Namespace is a network of its own that has nothing but a loopback interface, which counts
+// every packet as it would be on a wire. It takes root's rights.
+type Namespace struct {
+	t  *testing.T
+	ns int
+}
+
+func New(t *testing.T) *Namespace {
+	if testing.Short() || os.Geteuid() != 0 {
+		t.Skip("needs root to create a network namespace, and does not run with -short")
+	}
+	if _, err := exec.LookPath("ip"); err != nil {
+		t.Skip(err)
+	}
+	i := &Namespace{t: t}
+	err := onThread(func() (err error) {
+		if err = unix.Unshare(unix.CLONE_NEWNET); err != nil {
+			return err
+		}
+		if i.ns, err = unix.Open("/proc/thread-self/ns/net", unix.O_RDONLY|unix.O_CLOEXEC, 0); err != nil {
+			return err
+		}
+		out, err := exec.Command("ip", strings.Fields("link set dev lo up mtu 1500 gso_max_segs 1 gso_max_size 1500")...).CombinedOutput()
+		if err != nil {
+			return fmt.Errorf("ip: %w: %s", err, out)
+		}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { unix.Close(i.ns) })
+	return i
+}
+
+// onThread runs f on a thread that is given up behind it.
+func onThread(f func() error) error {
+	done := make(chan error)
+	go func() {
+		runtime.LockOSThread() // for good
+		done <- f()
+	}()
+	return <-done
+}
+
+// Do runs f there: what it listens on and what it starts belongs to the island.
+func (i *Namespace) Do(f func() error) {
+	i.t.Helper()
+	if err := onThread(func() error { return errors.Join(unix.Setns(i.ns, unix.CLONE_NEWNET), f()) }); err != nil {
+		i.t.Fatal(err)
+	}
+}
+
+// Transferred is how many bytes went over its interface, in whole IP packets.
+func (i *Namespace) Transferred() (bytes int64) {
+	i.Do(func() error {
+		text, err := os.ReadFile("/proc/thread-self/net/dev")
+		if err != nil {
+			return err
+		}
+		_, line, _ := strings.Cut(string(text), "lo:")
+		_, err = fmt.Sscan(line, &bytes)
+		return err
+	})
+	return bytes
+}
+
+func (i *Namespace) IP(words string) {
+	i.t.Helper()
+	i.Do(func() error {
+		if out, err := exec.Command("ip", strings.Fields(words)...).CombinedOutput(); err != nil {
+			return fmt.Errorf("ip %s: %w: %s", words, err, out)
+		}
+		return nil
+	})
+}

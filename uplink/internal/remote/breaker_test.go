@@ -1,0 +1,253 @@
+package remote
+
+import (
+	"context"
+	"os"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"wayside/uplink/internal/netlink/netnstest"
+)
+
+func testGate() *CircuitBreaker { return newCircuitBreaker(new(testConfig("pulsar://c:1"))) }
+
+// While the cloud cannot be reached one at a time may try, and five topics cost no more
+// than one: in five minutes at most ten tries a minute.
+func TestGateRationsTries(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := testGate()
+		tries := 0
+		var mu sync.Mutex
+		var wg sync.WaitGroup
+		end := time.Now().Add(5 * time.Minute)
+		for range 5 {
+			wg.Go(func() {
+				for time.Now().Before(end) {
+					ok, pause, changed := g.Allow(time.Now())
+					if !ok {
+						select {
+						case <-changed:
+						case <-time.After(pause):
+						}
+						continue
+					}
+					mu.Lock()
+					tries++
+					mu.Unlock()
+					began := time.Now()
+					time.Sleep(20 * time.Millisecond) // the try takes its time
+					g.OnFailure(time.Now(), began, false, "gone")
+				}
+			})
+		}
+		wg.Wait()
+		if tries < 25 || tries > 60 {
+			t.Errorf("%d tries in 5 minutes", tries)
+		}
+	})
+}
+
+func TestGateOpensWithAReceipt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := testGate()
+		begin := time.Now()
+		for range 8 {
+			g.OnFailure(time.Now(), time.Now(), false, "gone")
+			time.Sleep(time.Minute)
+		}
+		if ok, _, _ := g.Allow(time.Now()); !ok {
+			t.Fatal("nobody may try")
+		}
+		if ok, _, changed := g.Allow(time.Now()); ok {
+			t.Fatal("two may try")
+		} else {
+			g.OnReceipt(time.Now())
+			<-changed
+		}
+		for range 3 {
+			if ok, _, _ := g.Allow(time.Now()); !ok {
+				t.Fatal("shut after a receipt")
+			}
+		}
+		// A topic that lost the old connection says so late: that is no news.
+		g.OnFailure(time.Now(), time.Now(), false, "gone again")
+		_, _, until := g.State()
+		g.OnFailure(time.Now(), begin, false, "old")
+		if reason, _, now := g.State(); now != until || reason != "gone again" {
+			t.Errorf("%v, %s", now.Sub(until), reason)
+		}
+		if d := time.Until(until); d > time.Second {
+			t.Errorf("pause of %v after a receipt", d)
+		}
+	})
+}
+
+// Whoever has had the last receipt of all, and none behind it, has a silent link: its connection must not be
+// handed out again.
+func TestGateIsQuietBehindTheLastReceipt(t *testing.T) {
+	g, now := testGate(), time.Now()
+	g.OnReceipt(now)
+	if !g.NoReceiptSince(now) || g.NoReceiptSince(now.Add(-time.Second)) {
+		t.Error("the last receipt itself counts as one behind it")
+	}
+}
+
+// A cloud that accepts and then closes is no progress: pauses stay long.
+func TestGateNeedsAReceipt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := testGate()
+		longest := time.Duration(0)
+		for range 60 {
+			now := time.Now()
+			g.OnFailure(now, now, false, "closed")
+			_, _, until := g.State()
+			longest = max(longest, until.Sub(now))
+			time.Sleep(until.Sub(now))
+			g.OnConnected()
+			time.Sleep(time.Millisecond)
+		}
+		if longest < 4*time.Second {
+			t.Errorf("pauses up to %v", longest)
+		}
+	})
+}
+
+// However long a try waits for an answer, the next begins within a second of its end or within the longest pause of its
+// beginning, and they stay few.
+func TestATryThatHasWaitedHasHadItsPause(t *testing.T) {
+	for _, wait := range []time.Duration{0, 3 * time.Second, 5 * time.Second, 10 * time.Second} {
+		g, now, tries := testGate(), time.Now(), 0
+		for end := now.Add(time.Hour); now.Before(end); tries++ {
+			if ok, _, _ := g.Allow(now); !ok {
+				t.Fatalf("tries of %v: shut behind the pause", wait)
+			}
+			if wait > g.maxBackoff && tries%2 == 1 {
+				g.OnInconclusive() // a cloud that starts answers another topic with an error
+			}
+			g.onUnreachable(now.Add(wait), now, "silent")
+			if apart := g.until.Sub(now); apart > max(wait+time.Second, g.maxBackoff) {
+				t.Fatalf("tries of %v begin %v apart", wait, apart)
+			}
+			now = g.until
+		}
+		if tries > 12*60 {
+			t.Errorf("%d tries of %v in an hour", tries, wait)
+		}
+	}
+}
+
+// trippedBreaker has tried in vain, and does so again in an hour.
+func trippedBreaker(now time.Time) *CircuitBreaker {
+	g := testGate()
+	g.Allow(now)
+	g.onUnreachable(now, now, "no route")
+	g.until = now.Add(time.Hour)
+	return g
+}
+
+func listenRoutesIn(i *netnstest.Namespace) (news *os.File) {
+	i.Do(func() (err error) {
+		news, err = listenRoutes()
+		return err
+	})
+	return news
+}
+
+func TestWhichRoutesLeadOut(t *testing.T) {
+	island := netnstest.New(t)
+	news := listenRoutesIn(island)
+	defer news.Close()
+	for _, c := range []struct {
+		words string
+		want  bool
+	}{
+		{"route add default dev lo", true},
+		{"route del default", false},
+		{"route add 198.51.100.0/24 dev lo", true},
+		{"route add blackhole 203.0.113.0/24", false},
+		{"route add local 192.0.2.1 dev lo", false},
+		{"-6 route add fe80::/64 dev lo", false},
+		{"-6 route add default dev lo", true},
+	} {
+		if _, err := os.Stat("/proc/net/if_inet6"); err != nil && strings.HasPrefix(c.words, "-6") {
+			continue
+		}
+		island.IP(c.words)
+		b := make([]byte, routeHeaderSize)
+		_ = news.SetReadDeadline(time.Now().Add(20 * time.Second))
+		if n, err := news.Read(b); err != nil || isNewExternalRoute(b[:n]) != c.want {
+			t.Errorf("%s: %x, %v", c.words, b[:n], err)
+		}
+	}
+}
+
+func TestTheGateHearsOfANewRoute(t *testing.T) {
+	island, g := netnstest.New(t), trippedBreaker(time.Now())
+	run, stop := context.WithCancel(t.Context())
+	news, ended := listenRoutesIn(island), make(chan struct{})
+	go func() { defer close(ended); readRouteEvents(run, news, g) }()
+	defer func() { stop(); <-ended }()
+	_, _, changed := g.Allow(time.Now())
+	island.IP("route add default dev lo")
+	select {
+	case <-changed:
+	case <-time.After(20 * time.Second):
+		t.Fatal("nobody is woken")
+	}
+	if ok, pause, _ := g.Allow(time.Now().Add(2 * earlyDelay)); !ok {
+		t.Errorf("the next try is in %v", pause)
+	}
+}
+
+func TestANewRouteBringsOneTryForward(t *testing.T) {
+	now := time.Now()
+	soon := now.Add(2 * earlyDelay)
+	for name, c := range map[string]struct {
+		before, after func(*CircuitBreaker)
+		want          bool
+	}{
+		"in a pause": {want: true},
+		"during a try that fails": {
+			before: func(g *CircuitBreaker) { g.RetryNow(); g.Allow(now) },
+			after:  func(g *CircuitBreaker) { g.onUnreachable(now, now, "silent") }, want: true,
+		},
+		"just before a try that comes too early for it": {
+			after: func(g *CircuitBreaker) { g.RetryNow(); g.Allow(now); g.onUnreachable(now, now, "no name server") }, want: true,
+		},
+		"not behind a try that it has had": {after: func(g *CircuitBreaker) { g.Allow(soon); g.onUnreachable(soon, soon, "silent") }},
+		"not for credentials":              {before: func(g *CircuitBreaker) { g.OnFailure(now, now, true, "expired") }},
+		"not just after power":             {before: func(g *CircuitBreaker) { g.DelayAfterBoot(bootWindow/2, now) }},
+	} {
+		g := trippedBreaker(now)
+		if c.before != nil {
+			c.before(g)
+		}
+		g.onNewRoute(now)
+		if c.after != nil {
+			c.after(g)
+		}
+		g.until = now.Add(time.Hour)
+		if ok, _, _ := g.Allow(soon); ok != c.want {
+			t.Errorf("%s: let in is %v", name, ok)
+		}
+	}
+}
+
+func TestALinkThatFlapsAddsFewTries(t *testing.T) {
+	now := time.Now()
+	g, tries := trippedBreaker(now), 0
+	for end := now.Add(5 * time.Minute); now.Before(end); now = now.Add(100 * time.Millisecond) {
+		g.onNewRoute(now)
+		if ok, _, _ := g.Allow(now); ok {
+			tries++
+			g.onUnreachable(now, now, "no route")
+			g.until = now.Add(time.Hour)
+		}
+	}
+	if tries != earlyBurst+4 {
+		t.Errorf("%d tries in five minutes", tries)
+	}
+}

@@ -1,0 +1,19 @@
+// Package remote connects to the cloud. It is the only part of the uplink that imports the official
+// Pulsar client, and holds all workarounds for it.
+//
+// A [Pool] is shared by all topics. It owns one official client, which it replaces when its
+// connection stops answering, and fails over between the hosts of the service URL. Its
+// [CircuitBreaker] lets one caller at a time retry while the cloud is unreachable.
+//
+// A [Producer] is one producer of the official client. It never reconnects or resends: it ends
+// with its connection or its first failure, and the caller decides what to send again. Results
+// arrive through a callback. [Classify] tells the caller whether an error concerns the link, the
+// credentials, the topic or one message.
+//
+// A [Conn] speaks the protocol with package wire instead. It serves wherever the official client
+// is unsafe or hides the cause of an error: the preflight handshake, downlinks, and reading back
+// a cloud topic. An [EntryReader] reads entries from it within the broker's memory limit.
+//
+// Some workarounds access private fields of the client (see privateField). Tests fail if a new
+// version of the client renames them.
+package remote

@@ -1,0 +1,138 @@
+package remote
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+
+	"github.com/apache/pulsar-client-go/pulsar"
+	"github.com/apache/pulsar-client-go/pulsar/crypto"
+
+	"wayside/wire/pulsarpb"
+)
+
+// Codec names a compression type, in lower case.
+type Codec string
+
+// The compression types. Routes do not offer zlib and snappy, but an encrypted message may use them.
+const (
+	CodecNone   Codec = "none"
+	codecLZ4    Codec = "lz4"
+	CodecZstd   Codec = "zstd"
+	codecZlib   Codec = "zlib"
+	codecSnappy Codec = "snappy"
+)
+
+// Encoding holds the producer settings that a message needs. The official client fixes them
+// when it creates a producer, so a message with other needs starts a new session.
+type Encoding struct {
+	Compression Codec  // "" means that of the route
+	encryption  string // names of the encryption keys, "" for a plain message
+
+	Precompressed bool // the payload bypasses the client's compression
+}
+
+// EncryptedEncoding returns the encoding that reproduces the header of an encrypted message. It
+// includes the key names because the client never removes a key from a producer's batch header.
+func EncryptedEncoding(format *pulsarpb.MessageMetadata) Encoding {
+	var names strings.Builder
+	for _, key := range format.EncryptionKeys {
+		fmt.Fprintf(&names, "%q", key.GetKey())
+	}
+	return Encoding{Compression: Codec(strings.ToLower(format.GetCompression().String())), encryption: names.String()}
+}
+
+// ciphertext is an encrypted or precompressed payload with the header fields that its readers need.
+type ciphertext struct {
+	format  *pulsarpb.MessageMetadata
+	payload []byte
+}
+
+// placeholder returns the payload to give to the client in place of c. The client derives
+// uncompressed_size from its length, and passthroughCrypto discards it.
+func (c *ciphertext) placeholder() []byte {
+	if len(c.format.EncryptionKeys) == 0 {
+		return []byte{0} // passthroughCrypto corrects the size
+	}
+	size := c.format.GetUncompressedSize()
+	if c.format.GetCompression() != pulsarpb.CompressionType_NONE {
+		return make([]byte, size)
+	}
+	return c.payload[:min(uint64(size), uint64(len(c.payload)))]
+}
+
+// passthroughCrypto is a crypto.MessageCrypto that does not encrypt, but substitutes the
+// ciphertext of messages that their producer has encrypted, or a precompressed payload. Its
+// session sends nothing else, and the client calls Encrypt once for each send, in order.
+type passthroughCrypto struct {
+	crypto.MessageCrypto // nil: a producer calls only Encrypt
+
+	mu    sync.Mutex
+	queue []*ciphertext
+}
+
+func (c *passthroughCrypto) push(next *ciphertext) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.queue = append(c.queue, next)
+}
+
+// Encrypt implements crypto.MessageCrypto.
+func (c *passthroughCrypto) Encrypt(_ []string, _ crypto.KeyReader, header crypto.MessageMetadataSupplier, _ []byte) ([]byte, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.queue) == 0 {
+		return nil, errors.New("no ciphertext is queued for this send")
+	}
+	next := c.queue[0]
+	c.queue[0], c.queue = nil, c.queue[1:]
+	if len(next.format.EncryptionKeys) == 0 {
+		return next.payload, setUncompressedSize(header, next.format.GetUncompressedSize())
+	}
+	for _, key := range next.format.EncryptionKeys {
+		metadata := map[string]string{}
+		for _, p := range key.Metadata {
+			metadata[p.GetKey()] = p.GetValue()
+		}
+		header.UpsertEncryptionKey(*crypto.NewEncryptionKeyInfo(key.GetKey(), key.Value, metadata))
+	}
+	header.SetEncryptionParam(next.format.EncryptionParam)
+	return next.payload, nil
+}
+
+// setUncompressedSize overwrites the size that the client derived from a placeholder payload. The
+// client has no setter for it.
+func setUncompressedSize(header crypto.MessageMetadataSupplier, size uint32) error {
+	field := privateField[*uint32](header, "messageMetadata", "UncompressedSize")
+	if field == nil {
+		return errors.New("this version of the Pulsar client does not allow setting uncompressed_size")
+	}
+	*field = &size
+	return nil
+}
+
+// Schema is a schema that a message or a producer declares to the cloud.
+type Schema = pulsar.Schema
+
+// passthroughSchema names a schema and never encodes: payloads are sent as they were stored.
+type passthroughSchema struct{ info *pulsar.SchemaInfo }
+
+// NewSchema returns a schema with the given definition. schemaType is Pulsar's number for its type.
+func NewSchema(name string, schemaType int, data []byte, properties map[string]string) Schema {
+	return &passthroughSchema{&pulsar.SchemaInfo{Name: name, Schema: string(data), Type: pulsar.SchemaType(schemaType), Properties: properties}}
+}
+
+var errPassthrough = errors.New("payloads pass through unchanged")
+
+// Encode is never used: messages have payloads, not values.
+func (s *passthroughSchema) Encode(any) ([]byte, error) { return nil, errPassthrough }
+
+// Decode is never used.
+func (s *passthroughSchema) Decode([]byte, any) error { return errPassthrough }
+
+// Validate accepts everything.
+func (s *passthroughSchema) Validate([]byte) error { return nil }
+
+// GetSchemaInfo names the schema.
+func (s *passthroughSchema) GetSchemaInfo() *pulsar.SchemaInfo { return s.info }

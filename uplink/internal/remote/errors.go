@@ -1,0 +1,184 @@
+package remote
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/apache/pulsar-client-go/pulsar"
+)
+
+// ErrorClass is what an error of the official client means for the line.
+type ErrorClass int
+
+const (
+	ClassUnreachable ErrorClass = iota // the cloud cannot be reached or is not ready: try again soon
+	ClassRefused                       // the cloud will not have this topic as things stand: it waits, with its reason
+	ClassCredentials                   // the cloud does not accept who we are, whatever the topic
+	ClassPoison                        // the cloud will never take this message: it is parked
+)
+
+// Classify sorts an error of the client. Creation errors are plain text: "server
+// error: <ServerError>: <message>", and of a lookup the bare name of the ServerError.
+func Classify(err error) ErrorClass {
+	text := err.Error()
+	var known *connectError
+	switch {
+	case errors.As(err, &known) && known.refused:
+		return ClassCredentials
+	case known != nil:
+		return ClassUnreachable
+	case unparsableName(err):
+		return ClassRefused
+	case errors.Is(err, pulsar.ErrMessageTooLarge), errors.Is(err, pulsar.ErrMetaTooLarge),
+		errors.Is(err, pulsar.ErrInvalidMessage), errors.Is(err, pulsar.ErrFailAddToBatch),
+		strings.Contains(text, "exceeds MaxMessageSize"):
+		return ClassPoison
+	case errors.Is(err, pulsar.ErrSchema) && strings.Contains(text, "IncompatibleSchema"):
+		return ClassPoison
+	case errors.Is(err, pulsar.ErrTopicTerminated), errors.Is(err, pulsar.ErrTopicNotfound),
+		errors.Is(err, pulsar.ErrProducerFenced), errors.Is(err, pulsar.ErrProducerBlockedQuotaExceeded):
+		return ClassRefused
+	}
+	name, _ := ParseServerError(text)
+	return ClassifyServerError(name)
+}
+
+// IsTooLarge reports whether a send failed because of its size.
+func IsTooLarge(err error) bool {
+	if e, ok := errors.AsType[*SendError](err); ok {
+		return e.TooLarge()
+	}
+	return strings.Contains(err.Error(), "exceeds MaxMessageSize") || errors.Is(err, pulsar.ErrFailAddToBatch)
+}
+
+// unparsableName reports whether the official client rejected a topic name because it
+// contains "-partition-" and does not end in a number.
+func unparsableName(err error) bool {
+	_, ok := errors.AsType[*strconv.NumError](err)
+	return ok
+}
+
+func ClassifyServerError(name string) ErrorClass {
+	switch name {
+	case "AuthenticationError":
+		return ClassCredentials
+	case "AuthorizationError", "TopicNotFound", "TopicTerminatedError", "ProducerBlockedQuotaExceededError",
+		"ProducerBlockedQuotaExceededException", "ProducerFenced", "IncompatibleSchema", "InvalidTopicName",
+		"NotAllowedError", "UnsupportedVersionError", "MetadataError":
+		return ClassRefused
+	}
+	return ClassUnreachable // ProducerBusy among them: a connection that died holds the name for a while
+}
+
+// ParseServerError finds the name of a ServerError, and its message, in an error's text.
+func ParseServerError(text string) (name, message string) {
+	if _, after, ok := strings.Cut(text, "server error: "); ok {
+		name, message, _ = strings.Cut(after, ": ")
+		return name, FirstLine(message)
+	}
+	for word := range strings.FieldsFuncSeq(text, func(r rune) bool { return r < 'A' || r > 'z' || r > 'Z' && r < 'a' }) {
+		if ClassifyServerError(word) != ClassUnreachable {
+			return word, ""
+		}
+	}
+	return "", ""
+}
+
+func FirstLine(s string) string {
+	line, _, _ := strings.Cut(s, "\n")
+	return strings.TrimSpace(line)
+}
+
+// withoutCode takes off the client's own code, which it puts behind its sentence.
+func withoutCode(s string) string {
+	sentence, code, ok := cutLast(s, ": ")
+	isLetter := func(r rune) bool { return r >= 'A' && r <= 'Z' || r >= 'a' && r <= 'z' }
+	if !ok || code == "" || code[0] < 'A' || code[0] > 'Z' || strings.IndexFunc(code, func(r rune) bool { return !isLetter(r) }) >= 0 {
+		return s
+	}
+	return sentence
+}
+
+func cutLast(s, sep string) (before, after string, found bool) {
+	if i := strings.LastIndex(s, sep); i >= 0 {
+		return s[:i], s[i+len(sep):], true
+	}
+	return s, "", false
+}
+
+// DescribeError says for people what an error of the client means. hint is what its log
+// told about the connection, which is more than the error does.
+func DescribeError(err error, hint string) string {
+	var known *connectError
+	if errors.As(err, &known) {
+		return known.text
+	}
+	if unparsableName(err) {
+		return `the Pulsar client accepts "-partition-" in a topic name only before a number; set the route's "to" to another name`
+	}
+	if errors.Is(err, pulsar.ErrMessageTooLarge) || errors.Is(err, pulsar.ErrMetaTooLarge) ||
+		strings.Contains(err.Error(), "exceeds MaxMessageSize") {
+		return "larger than the cloud takes"
+	}
+	name, message := ParseServerError(err.Error())
+	if strings.HasPrefix(message, "Encryption is required") { // the official client never declares a producer as encrypted
+		return "the cloud topic has encryptionRequired, which the uplink cannot satisfy even with encrypted messages; turn it off"
+	}
+	text := describeServerError(name)
+	if text == "" && errors.Is(err, pulsar.ErrSchema) && Classify(err) == ClassPoison { // named otherwise by the cloud
+		text = describeServerError("IncompatibleSchema")
+	}
+	switch {
+	case text != "" && message != "":
+		return fmt.Sprintf("%s (%s)", text, message)
+	case text != "":
+		return text
+	case hint != "":
+		return "the cloud cannot be reached: " + hint
+	}
+	return "the cloud cannot be reached: " + withoutCode(FirstLine(err.Error()))
+}
+
+// describeServerError says what a ServerError of the protocol means here, "" if nothing known.
+func describeServerError(name string) string {
+	return map[string]string{
+		"AuthenticationError":                   "the cloud does not accept the credentials",
+		"AuthorizationError":                    "the cloud does not allow producing to this topic",
+		"TopicNotFound":                         "the cloud lacks the namespace, or lacks the topic and does not create it",
+		"TopicTerminatedError":                  "the cloud topic is terminated",
+		"ProducerBlockedQuotaExceededError":     "the cloud topic is over its backlog quota",
+		"ProducerBlockedQuotaExceededException": "the cloud topic is over its backlog quota",
+		"ProducerFenced":                        "another producer has taken the cloud topic for itself",
+		"IncompatibleSchema":                    "the cloud topic has another schema",
+		"InvalidTopicName":                      "the cloud does not accept the topic's name",
+		"NotAllowedError":                       "the cloud does not allow it",
+		"MetadataError":                         "the cloud has no such namespace, or cannot read what it knows of it",
+		"ProducerBusy":                          "an earlier connection still holds the producer's name",
+		"ConsumerBusy":                          "another connection holds the subscription: an earlier one of this device, or another device of its id",
+		"ServiceNotReady":                       "the cloud is not ready",
+	}[name]
+}
+
+// Errors with which the client rejects a message before it sends it.
+var (
+	ErrMessageTooLarge error = pulsar.ErrMessageTooLarge
+	ErrSchema          error = pulsar.ErrSchema
+)
+
+// containsAny reports whether text contains one of the lower-case words, ignoring case.
+func containsAny(text string, words ...string) bool {
+	text = strings.ToLower(text)
+	return slices.ContainsFunc(words, func(word string) bool { return strings.Contains(text, word) })
+}
+
+func IsPermanentSchemaError(text string) bool {
+	return containsAny(text, "incompatibleschema", "invalidschemadata", "org.apache.avro")
+}
+
+func IsTransientSchemaError(text string) bool {
+	return containsAny(text, "server error", "connection", "timed out", "timeout", "closed", "not ready", "topic not found",
+		"bookie", "bookkeeper", "ledger", "metadatastore", "zookeeper")
+}

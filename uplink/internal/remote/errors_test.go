@@ -1,0 +1,49 @@
+package remote
+
+import (
+	"errors"
+	"fmt"
+	"testing"
+
+	"github.com/apache/pulsar-client-go/pulsar"
+)
+
+func TestClassify(t *testing.T) {
+	for _, c := range []struct {
+		err  error
+		want ErrorClass
+		text string
+	}{
+		{errors.New("connection error"), ClassUnreachable, "the cloud cannot be reached: connection error"},
+		{errors.New("request timed out"), ClassUnreachable, "the cloud cannot be reached: request timed out"},
+		{pulsar.ErrProducerClosed, ClassUnreachable, "the cloud cannot be reached: producer already been closed"},
+		{errors.New("server error: ProducerBusy: Producer with name 'x' is already connected to topic"), ClassUnreachable,
+			"an earlier connection still holds the producer's name (Producer with name 'x' is already connected to topic)"},
+		{errors.New("server error: ServiceNotReady: loading\nat java.lang"), ClassUnreachable, "the cloud is not ready (loading)"},
+		{errors.New("server error: AuthorizationError: Client is not authorized to Produce"), ClassRefused,
+			"the cloud does not allow producing to this topic (Client is not authorized to Produce)"},
+		{errors.New("AuthorizationError"), ClassRefused, "the cloud does not allow producing to this topic"},
+		{errors.New("server error: TopicNotFound: "), ClassRefused, "the cloud lacks the namespace, or lacks the topic and does not create it"},
+		{errors.New("server error: ProducerBlockedQuotaExceededError: full"), ClassRefused, "the cloud topic is over its backlog quota (full)"},
+		{errors.New("server error: TopicTerminatedError: over"), ClassRefused, "the cloud topic is terminated (over)"},
+		{errors.New("MetadataError"), ClassRefused, "the cloud has no such namespace, or cannot read what it knows of it"},
+		{errors.New("server error: MetadataError: Encryption is required in t"), ClassRefused,
+			"the cloud topic has encryptionRequired, which the uplink cannot satisfy even with encrypted messages; turn it off"},
+		{errors.New("server error: AuthenticationError: no"), ClassCredentials, "the cloud does not accept the credentials (no)"},
+		{pulsar.ErrMessageTooLarge, ClassPoison, "larger than the cloud takes"},
+		{fmt.Errorf("encryptedPayload exceeds MaxMessageSize, size: 7, MaxMessageSize: 5"), ClassPoison, "larger than the cloud takes"},
+		{errors.Join(pulsar.ErrSchema, errors.New("get schema version fail, err: server error: IncompatibleSchema: no")), ClassPoison,
+			"the cloud topic has another schema (no)"},
+		{errors.Join(pulsar.ErrSchema, errors.New("get schema version fail, err: request timed out")), ClassUnreachable, "the cloud cannot be reached: schema error"},
+	} {
+		if got := Classify(c.err); got != c.want {
+			t.Errorf("%v: %d, want %d", c.err, got, c.want)
+		}
+		if got := DescribeError(c.err, ""); got != c.text {
+			t.Errorf("%v: %q, want %q", c.err, got, c.text)
+		}
+	}
+	if got := DescribeError(errors.New("connection error"), "no route to host"); got != "the cloud cannot be reached: no route to host" {
+		t.Error(got)
+	}
+}

@@ -1,0 +1,213 @@
+package remote
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"strings"
+	"syscall"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"wayside/wire"
+	"wayside/wire/pulsarpb"
+)
+
+// preflight makes sure that the cloud lets us in, if that is in doubt, before the official
+// client tries: for each topic that asks it would try again seven times in ten seconds, and
+// tell the reason to its log alone. Who comes while somebody else tries has the same answer.
+func (l *Pool) preflight() error {
+	asked := time.Now()
+	l.preflightMu.Lock()
+	defer l.preflightMu.Unlock()
+	if l.preflightAt.After(asked) {
+		return l.preflightErr
+	}
+	if !l.needsPreflight.Swap(false) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), l.cfg.OperationTimeout)
+	defer cancel()
+	conn, err := l.handshake(ctx)
+	if err == nil {
+		conn.close()
+	} else {
+		l.needsPreflight.Store(true)
+	}
+	l.preflightAt, l.preflightErr = time.Now(), err
+	return err
+}
+
+// handshake connects and authenticates to one of the service URL's hosts. The
+// connection is closed when ctx ends. An error is ready to be shown to the user.
+//
+// It returns the first host that completes the handshake, and makes that host the
+// preferred one. It starts with the preferred host, and adds the next whenever an
+// attempt fails or is slow, so that silent hosts cannot use up the timeout.
+func (l *Pool) handshake(ctx context.Context) (*Conn, error) {
+	type attempt struct {
+		host int
+		conn *Conn
+		err  error
+	}
+	n, first := len(l.hosts), int(l.host.Load())
+	results, errs := make(chan attempt, n), make([]error, n)
+	cancels := map[int]context.CancelFunc{} // of the attempts in progress, by host
+	defer func() {
+		for _, cancel := range cancels {
+			cancel()
+		}
+		for range cancels {
+			if late := <-results; late.err == nil {
+				late.conn.close()
+			}
+		}
+	}()
+	for started := 0; started < n || len(cancels) > 0; {
+		var slow <-chan time.Time
+		if started < n {
+			host := (first + started) % n
+			started++
+			attemptCtx, cancel := context.WithCancel(ctx)
+			cancels[host], slow = cancel, time.After(l.cfg.OperationTimeout/time.Duration(2*n))
+			go func() {
+				conn, err := l.dialBroker(attemptCtx, l.hosts[host], "")
+				results <- attempt{host, conn, err}
+			}()
+		}
+		select {
+		case <-slow:
+		case a := <-results:
+			cancel := cancels[a.host]
+			delete(cancels, a.host)
+			if a.err == nil {
+				a.conn.host, a.conn.cancel = a.host, cancel // which also cancels the connection's own context
+				l.host.Store(int32(a.host))
+				return a.conn, nil
+			}
+			cancel()
+			errs[a.host] = a.err
+		}
+	}
+	return nil, l.explainAll(errs)
+}
+
+// explainAll combines the errors of all hosts. The result is a refusal, with its
+// long backoff, only if the credentials were rejected or every host refused.
+func (l *Pool) explainAll(errs []error) *connectError {
+	var texts []string
+	refused := true
+	for i, err := range errs {
+		why := l.explain(err, l.hosts[i])
+		if Classify(err) == ClassCredentials {
+			return why
+		}
+		texts, refused = append(texts, why.text), refused && why.refused
+	}
+	return &connectError{strings.Join(texts, "; "), refused}
+}
+
+// explain puts the reason why a host was not reached, or does not let us in, into words.
+func (l *Pool) explain(err error, host string) *connectError {
+	var known *connectError
+	if errors.As(err, &known) {
+		return known
+	}
+	own := ""
+	if l.cfg.Auth.Certificate != nil {
+		own = l.auth.validityHint()
+	}
+	if text := describeTLSError(err, own, l.cfg.Clock()); text != "" {
+		return &connectError{fmt.Sprintf("TLS with %s: %s", host, text), true}
+	}
+	denied := Classify(err) != ClassUnreachable
+	text := DescribeError(errors.New(l.auth.redact(err.Error())), "")
+	switch {
+	case errors.Is(err, net.ErrClosed) || errors.Is(err, os.ErrDeadlineExceeded): // both by the end of the time
+		text = "the cloud cannot be reached: " + host + " does not answer in time"
+	case denied:
+		l.auth.oauth2.invalidate()
+		if text += l.auth.validityHint(); l.auth.Name() == "" || l.auth.Name() == "none" {
+			text += ": none are set in uplink.auth"
+		}
+	case l.Breaker.NoReceiptSince(time.Unix(0, 0)) && // never a receipt yet
+		(errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, wire.ErrTooLarge) || errors.Is(err, wire.ErrMalformed)):
+		if errors.Is(err, wire.ErrTooLarge) {
+			text = "the cloud cannot be reached: what answers does not speak Pulsar's protocol"
+		}
+		scheme, _, _ := strings.Cut(l.cfg.URL, ":")
+		text += ": is " + host + " its port for " + scheme + "://?"
+	}
+	return &connectError{text, denied}
+}
+
+// ProbeResult is what Probe has found out.
+type ProbeResult struct {
+	Subject     string    // of the cloud's certificate, "" without TLS
+	Expires     time.Time // zero without TLS
+	Credentials CredentialInfo
+	Topic       string // that was asked for last, "" if it did not come to that
+}
+
+// Probe connects to the cloud and asks for the partitions of each topic. It creates nothing.
+func (l *Pool) Probe(ctx context.Context, topics []string) (ProbeResult, error) {
+	var seen ProbeResult
+	ctx, cancel := context.WithTimeout(ctx, l.cfg.OperationTimeout)
+	defer cancel()
+	conn, err := l.handshake(ctx) // the client keeps certificates to itself
+	seen.Credentials = l.auth.currentInfo()
+	if err != nil {
+		return seen, err
+	}
+	if t, ok := conn.conn.(*tls.Conn); ok {
+		if all := t.ConnectionState().PeerCertificates; len(all) > 0 {
+			seen.Subject, seen.Expires = all[0].Subject.String(), all[0].NotAfter
+		}
+	}
+	conn.close()
+	l.needsPreflight.Store(false)
+	c, err := l.acquire()
+	if err != nil {
+		return seen, err
+	}
+	defer c.release()
+	for _, seen.Topic = range topics {
+		began := time.Now()
+		if _, err = c.TopicPartitions(seen.Topic); err != nil {
+			reason, _ := l.Describe(err, began)
+			return seen, fmt.Errorf("asked for %s: %s", seen.Topic, reason)
+		}
+	}
+	return seen, nil
+}
+
+// FirstHost returns the service URL of the first host that completes the handshake.
+func (l *Pool) FirstHost(ctx context.Context) (string, error) {
+	conn, err := l.handshake(ctx)
+	if err != nil {
+		return "", err
+	}
+	conn.close()
+	return l.hostURL(conn.host), nil
+}
+
+// TopicMissing reports whether the cloud serves the namespace of topic but has no such topic.
+func (l *Pool) TopicMissing(ctx context.Context, topic string) (bool, error) {
+	conn, err := l.handshake(ctx)
+	if err != nil {
+		return false, err
+	}
+	defer conn.close()
+	answer, err := conn.Request(&pulsarpb.CommandPartitionedTopicMetadata{Topic: &topic, RequestId: conn.RequestID(), MetadataAutoCreationEnabled: proto.Bool(false)},
+		pulsarpb.BaseCommand_PARTITIONED_METADATA_RESPONSE)
+	if err != nil || answer.GetPartitionMetadataResponse().GetError() != pulsarpb.ServerError_TopicNotFound {
+		return false, err
+	}
+	answer, err = conn.Request(&pulsarpb.CommandLookupTopic{Topic: &topic, RequestId: conn.RequestID()}, pulsarpb.BaseCommand_LOOKUP_RESPONSE)
+	return err == nil && answer.GetLookupTopicResponse().GetResponse() != pulsarpb.CommandLookupTopicResponse_Failed, err
+}

@@ -1,0 +1,183 @@
+package remote
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"maps"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/apache/pulsar-client-go/pulsar/log"
+	"google.golang.org/protobuf/proto"
+)
+
+// The client's own lines are folded: the same line again within dedupInterval is counted
+// and said once afterwards. maxDedupEntries bounds how many different ones are said in that time;
+// more, each with another topic's name, are counted as if they were one.
+const (
+	dedupInterval   = time.Minute
+	maxDedupEntries = 64
+)
+
+// logDeduper writes the client's log lines to slog, and reads from them what the client's
+// errors do not say.
+type logDeduper struct {
+	out       *slog.Logger
+	onWarning func(line string, cause error) // sees every warning and error
+	redact    func(string) string            // takes secrets out
+
+	onConnected func() // called when the client says that it has connected, nil for nobody
+
+	mu      sync.Mutex
+	entries map[string]*dedupEntry
+}
+
+type dedupEntry struct {
+	since      time.Time
+	suppressed int
+}
+
+func newLogDeduper(out *slog.Logger, note func(line string, cause error), hide func(string) string) *logDeduper {
+	return &logDeduper{out: out, onWarning: note, redact: hide, entries: map[string]*dedupEntry{}}
+}
+
+func (f *logDeduper) write(level slog.Level, line string, err error, attrs []any) {
+	line = f.redact(line)
+	if level >= slog.LevelWarn {
+		f.onWarning(line, err)
+	} else if f.onConnected != nil && line == "TCP connection established" {
+		f.onConnected()
+	}
+	if !f.out.Enabled(context.Background(), slog.LevelDebug) {
+		return
+	}
+	cause := ""
+	if err != nil {
+		cause = f.redact(err.Error())
+	}
+	key := WithoutNumbers(line + "\x00" + cause)
+	if level >= slog.LevelWarn {
+		more, say := f.admit(key, time.Now())
+		if !say {
+			return
+		}
+		if more > 0 {
+			attrs = append(attrs, "repeated", more)
+		}
+	}
+	if cause != "" {
+		attrs = append(attrs, "error", cause)
+	}
+	f.out.Debug("pulsar client: "+line, attrs...) // the uplink's status has the cause, and is logged once
+}
+
+// WithoutNumbers makes lines equal that differ in ports, ids and counts only.
+func WithoutNumbers(s string) string {
+	return strings.Map(func(r rune) rune {
+		if r >= '0' && r <= '9' {
+			return -1
+		}
+		return r
+	}, s)
+}
+
+// admit reports whether a line is to be said now, and how often it was not.
+func (f *logDeduper) admit(key string, now time.Time) (more int, say bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	l := f.entries[key]
+	if l == nil && len(f.entries) >= maxDedupEntries {
+		maps.DeleteFunc(f.entries, func(_ string, old *dedupEntry) bool { return now.Sub(old.since) >= dedupInterval })
+		if len(f.entries) >= maxDedupEntries {
+			key = ""
+			l = f.entries[key]
+		}
+	}
+	if l != nil {
+		if now.Sub(l.since) < dedupInterval {
+			l.suppressed++
+			return 0, false
+		}
+		more = l.suppressed
+	}
+	f.entries[key] = &dedupEntry{since: now}
+	return more, true
+}
+
+// slogAdapter is one logger of the client, with its fields.
+type slogAdapter struct {
+	out        *logDeduper
+	sendErrors *sendErrorRouter // nil for none
+	attrs      []any
+	cause      error
+}
+
+var (
+	_ log.Logger = (*slogAdapter)(nil)
+	_ log.Entry  = (*slogAdapter)(nil)
+)
+
+func (l *slogAdapter) with(fields log.Fields) *slogAdapter {
+	attrs := append([]any(nil), l.attrs...)
+	for name, value := range fields {
+		attrs = append(attrs, name, value)
+	}
+	return &slogAdapter{out: l.out, sendErrors: l.sendErrors, attrs: attrs, cause: l.cause}
+}
+
+// SubLogger implements the client's logger.
+func (l *slogAdapter) SubLogger(fields log.Fields) log.Logger { return l.with(fields) }
+
+// WithFields implements the client's logger.
+func (l *slogAdapter) WithFields(fields log.Fields) log.Entry { return l.with(fields) }
+
+// WithField implements the client's logger.
+func (l *slogAdapter) WithField(name string, value any) log.Entry {
+	return l.with(log.Fields{name: value})
+}
+
+// WithError implements the client's logger.
+func (l *slogAdapter) WithError(err error) log.Entry {
+	e := l.with(nil)
+	if err != nil {
+		e.cause = err
+	}
+	return e
+}
+
+// Debug is dropped: the client says one for every message.
+func (l *slogAdapter) Debug(...any) {}
+
+// Debugf logs nothing. It passes received commands to sendErrorRouter.
+func (l *slogAdapter) Debugf(format string, args ...any) {
+	if format != receivedCommand || l.sendErrors == nil {
+		return
+	}
+	if command, ok := args[0].(proto.Message); ok {
+		l.sendErrors.observe(command)
+	}
+}
+
+// Info is for those who look for trouble.
+func (l *slogAdapter) Info(args ...any) { l.log(slog.LevelDebug, fmt.Sprint(args...)) }
+
+// Infof is the same, formatted.
+func (l *slogAdapter) Infof(format string, args ...any) { l.Info(fmt.Sprintf(format, args...)) }
+
+// Warn is said once per fold.
+func (l *slogAdapter) Warn(args ...any) { l.log(slog.LevelWarn, fmt.Sprint(args...)) }
+
+// Warnf is the same, formatted.
+func (l *slogAdapter) Warnf(format string, args ...any) { l.Warn(fmt.Sprintf(format, args...)) }
+
+// Error is a warning too: what it means for the line, the uplink says itself.
+func (l *slogAdapter) Error(args ...any) { l.log(slog.LevelWarn, fmt.Sprint(args...)) }
+
+// Errorf is the same, formatted.
+func (l *slogAdapter) Errorf(format string, args ...any) { l.Error(fmt.Sprintf(format, args...)) }
+
+func (l *slogAdapter) log(level slog.Level, line string) {
+	l.out.write(level, strings.TrimSpace(line), l.cause, l.attrs)
+}

@@ -1,0 +1,174 @@
+package remote
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"wayside/edge"
+	"wayside/wire/pulsarpb"
+)
+
+// maxRedirects bounds the redirects of one lookup, as in the official clients.
+const maxRedirects = 20
+
+// BrokerSet finds the brokers that own topics and holds one connection to each. It is not
+// safe for concurrent use.
+type BrokerSet struct {
+	pool    *Pool
+	ctx     context.Context // closes all connections when it is canceled
+	host    string          // the host of the service URL that answered, as host:port
+	service *Conn           // the connection to host
+	conns   map[brokerAddress]*Conn
+}
+
+// brokerAddress is a broker's host:port and whether it is reached through the service URL.
+type brokerAddress struct {
+	host    string
+	proxied bool
+}
+
+// OpenBrokerSet connects to the first host of the service URL that answers. The caller must close
+// the pool.
+func (l *Pool) OpenBrokerSet(ctx context.Context) (*BrokerSet, error) {
+	conn, err := l.handshake(ctx)
+	if err != nil {
+		return nil, err
+	}
+	host := l.hosts[conn.host]
+	return &BrokerSet{pool: l, ctx: ctx, host: host, service: conn, conns: map[brokerAddress]*Conn{{host: host}: conn}}, nil
+}
+
+// FailOver makes the next connection prefer another host of the service URL after a request
+// that began at since has failed with err. It covers a host that accepts connections but
+// cannot serve them, and does nothing while other traffic passes.
+func (p *BrokerSet) FailOver(err error, since time.Time) {
+	if l, host := p.pool, p.service.host; Classify(err) == ClassUnreachable && l.Breaker.NoReceiptSince(since) {
+		l.host.CompareAndSwap(int32(host), int32((host+1)%len(l.hosts)))
+	}
+}
+
+func (p *BrokerSet) Close() { p.Retain(nil) }
+
+// Retain closes all connections except those in keep.
+func (p *BrokerSet) Retain(keep map[*Conn]bool) {
+	for address, c := range p.conns {
+		if !keep[c] {
+			c.close()
+			delete(p.conns, address)
+		}
+	}
+}
+
+// Partitions returns the number of partitions of a topic, 0 if it is not partitioned.
+func (p *BrokerSet) Partitions(topic string) (int, error) {
+	c := p.service
+	reply, err := c.Request(&pulsarpb.CommandPartitionedTopicMetadata{Topic: &topic, RequestId: c.RequestID()},
+		pulsarpb.BaseCommand_PARTITIONED_METADATA_RESPONSE)
+	if err != nil {
+		return 0, err
+	}
+	r := reply.GetPartitionMetadataResponse()
+	switch {
+	case r.GetResponse() == pulsarpb.CommandPartitionedTopicMetadataResponse_Failed:
+		return 0, c.newError(r.GetError(), r.GetMessage())
+	case r.GetPartitions() > maxSourcePartitions:
+		return 0, &BrokerError{pulsarpb.ServerError_NotAllowedError,
+			fmt.Sprintf("the topic has %d partitions and a downlink reads at most %d; name a single partition", r.GetPartitions(), maxSourcePartitions)}
+	}
+	return int(r.GetPartitions()), nil
+}
+
+// Lookup returns a connection to the broker that owns a topic. The pool owns the connection.
+func (p *BrokerSet) Lookup(topic string) (*Conn, error) {
+	c, authoritative := p.service, false
+	for range maxRedirects {
+		q := &pulsarpb.CommandLookupTopic{Topic: &topic, RequestId: c.RequestID(), Authoritative: proto.Bool(authoritative)}
+		if p.pool.cfg.Listener != "" {
+			q.AdvertisedListenerName = &p.pool.cfg.Listener
+		}
+		reply, err := c.Request(q, pulsarpb.BaseCommand_LOOKUP_RESPONSE)
+		if err != nil {
+			return nil, err
+		}
+		r := reply.GetLookupTopicResponse()
+		if r.GetResponse() == pulsarpb.CommandLookupTopicResponse_Failed {
+			return nil, c.newError(r.GetError(), r.GetMessage())
+		}
+		if c, err = p.connect(r); err != nil || r.GetResponse() == pulsarpb.CommandLookupTopicResponse_Connect {
+			return c, err
+		}
+		authoritative = r.GetAuthoritative()
+	}
+	return nil, fmt.Errorf("lookup of %s was redirected %d times", topic, maxRedirects)
+}
+
+// connect returns the connection to the broker that a lookup response names.
+func (p *BrokerSet) connect(r *pulsarpb.CommandLookupTopicResponse) (*Conn, error) {
+	advertised := r.GetBrokerServiceUrl()
+	if strings.HasPrefix(p.pool.cfg.URL, "pulsar+ssl:") {
+		advertised = r.GetBrokerServiceUrlTls()
+	}
+	hosts, err := Hosts(advertised)
+	if err != nil {
+		return nil, fmt.Errorf("lookup returned the broker URL %.100q; check the cloud's advertised listeners", advertised)
+	}
+	address := brokerAddress{host: hosts[0]}
+	address.proxied = r.GetProxyThroughServiceUrl() && address.host != p.host
+	if c := p.conns[address]; c != nil {
+		return c, nil
+	}
+	if len(p.conns) >= maxBrokers {
+		return nil, errors.New("the topic's partitions are spread over too many brokers; name a single partition")
+	}
+	host, proxyTo := address.host, ""
+	if address.proxied {
+		host, proxyTo = p.host, address.host
+	}
+	c, err := p.pool.dialBroker(p.ctx, host, proxyTo)
+	if err != nil {
+		return nil, p.pool.explain(err, host)
+	}
+	p.conns[address] = c
+	return c, nil
+}
+
+// Limits of one downlink, which bound its memory.
+const (
+	maxSourcePartitions = 1024
+	maxBrokers          = 64
+)
+
+// GetSchema fetches a schema over a connection of its own. It returns nil if the cloud does
+// not have the version.
+func (l *Pool) GetSchema(ctx context.Context, topic string, version []byte) (*edge.Schema, error) {
+	pool, err := l.OpenBrokerSet(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer pool.Close()
+	c := pool.service
+	reply, err := c.Request(&pulsarpb.CommandGetSchema{RequestId: c.RequestID(), Topic: &topic, SchemaVersion: version}, pulsarpb.BaseCommand_GET_SCHEMA_RESPONSE)
+	if err != nil {
+		return nil, err
+	}
+	r := reply.GetGetSchemaResponse()
+	switch {
+	case r.ErrorCode != nil && r.GetErrorCode() != pulsarpb.ServerError_TopicNotFound:
+		return nil, c.newError(r.GetErrorCode(), r.GetErrorMessage())
+	case r.ErrorCode != nil || r.Schema == nil:
+		return nil, nil
+	}
+	s := &edge.Schema{Name: r.Schema.GetName(), Type: int32(r.Schema.GetType()), Data: r.Schema.GetSchemaData()}
+	for _, p := range r.Schema.GetProperties() {
+		if s.Properties == nil {
+			s.Properties = map[string]string{}
+		}
+		s.Properties[p.GetKey()] = p.GetValue()
+	}
+	return s, nil
+}

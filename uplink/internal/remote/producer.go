@@ -1,0 +1,351 @@
+package remote
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/apache/pulsar-client-go/pulsar"
+	"github.com/apache/pulsar-client-go/pulsar/backoff"
+
+	"wayside/uplink/internal/datacap"
+	"wayside/wire/pulsarpb"
+)
+
+// Producer is one producer of the official client, from its creation to its first
+// failure. The client may not reconnect by itself: when its connection ends, so does
+// the session. Then everything unanswered has ended so, and a producer that resends
+// behind our back, up to 1,700 times a second when the cloud refuses, cannot be.
+type Producer struct {
+	client         *client
+	inner          pulsar.Producer
+	producerIDs    []uint64 // one per partition
+	LastSequenceID int64    // highest sequence ID that the cloud had for the name, or -1
+	post           func(Result)
+	OpenedAt       time.Time
+	bytes          atomic.Int64   // handed to the client and not called back
+	reservedBytes  atomic.Int64   // what the meter expects of it yet, in bytes on the wire
+	failed         atomic.Bool    // something has failed
+	lost           atomic.Bool    // the connection has ended
+	receipt        batchReceipt   // of the connection's reader, which alone tells of successes
+	flushes        sync.WaitGroup // in the client
+	ctx            context.Context
+	cancel         context.CancelFunc
+	connCtx        context.Context // ends with the connection
+	endConn        context.CancelFunc
+	closed         chan struct{} // when Close has returned
+
+	crypto passthroughCrypto // used only for encrypted and precompressed messages
+}
+
+// never is a delay that the client accepts and that does not come.
+const never = 1000 * time.Hour
+
+// noLimit is a batch size in bytes that no batch reaches: bounds are ours.
+const noLimit = 1 << 30
+
+// ProducerOptions describe a producer. The official client fixes them when it creates one.
+type ProducerOptions struct {
+	Topic, Name string
+	BatchSize   int // messages at which the client closes a batch
+	MaxPending  int // messages
+	Encoding    Encoding
+	Schema      Schema // to connect with, for a topic that requires one; usually nil
+}
+
+// Result is the outcome of a send, or the end of the producer's connection.
+type Result struct {
+	Producer *Producer
+	// Disconnected is set if the connection has ended. The remaining fields are then zero.
+	Disconnected bool
+	Index        uint64    // of the message; for a receipt, the last one of its batch
+	Before       []uint64  // for a receipt, the other indexes of the batch
+	ID           MessageID // for a receipt; {-1, -1} if the cloud dropped the send as a duplicate
+	Err          error
+}
+
+// MessageID is the position of an entry in a cloud topic.
+type MessageID struct{ Ledger, Entry int64 }
+
+// OpenProducer creates a producer. It blocks until the cloud answers. post receives the results
+// on the goroutines of the client, and must not block.
+func (l *Pool) OpenProducer(run context.Context, opts ProducerOptions, post func(Result)) (*Producer, error) {
+	leave, err := l.compressor.acquire(run, opts.Encoding.Compression)
+	if err != nil {
+		return nil, err
+	}
+	defer leave()
+	c, err := l.acquire()
+	if err != nil {
+		return nil, err
+	}
+	s := &Producer{client: c, post: post, OpenedAt: time.Now(), closed: make(chan struct{})}
+	s.ctx, s.cancel = context.WithCancel(context.Background())
+	s.connCtx, s.endConn = context.WithCancel(run)
+	var encryption *pulsar.ProducerEncryptionInfo
+	if opts.Encoding.encryption != "" || opts.Encoding.Precompressed {
+		encryption = &pulsar.ProducerEncryptionInfo{MessageCrypto: &s.crypto}
+	}
+	s.reserve(datacap.ProducerCost)
+	s.inner, err = l.compressor.create(c, pulsar.ProducerOptions{
+		Topic:                           opts.Topic,
+		Name:                            opts.Name,
+		SendTimeout:                     -1, // the watchdog's business
+		MaxPendingMessages:              opts.MaxPending,
+		CompressionType:                 compressionOf(opts.Encoding.Compression),
+		Schema:                          opts.Schema,
+		Encryption:                      encryption,
+		BatchingMaxMessages:             uint(opts.BatchSize),
+		BatchingMaxSize:                 noLimit,
+		BatchingMaxPublishDelay:         never,
+		PartitionsAutoDiscoveryInterval: never,
+		BackOffPolicyFunc:               s.reconnecting,
+	})
+	if err != nil {
+		s.cancel()
+		s.endConn()
+		s.release(datacap.ProducerCost)
+		c.release()
+		return nil, err
+	}
+	s.release(datacap.ProducerCost - datacap.FrameCost) // the rest is for its end
+	s.readPrivateFields()
+	c.sendErrors.add(s)
+	return s, nil
+}
+
+// readPrivateFields reads two facts that the client has but does not export: the producer's ID, and the
+// last_sequence_id of PRODUCER_SUCCESS (its LastSequenceID method ignores that field).
+func (s *Producer) readPrivateFields() {
+	s.LastSequenceID = -1
+	for _, p := range partitionProducers(s.inner) {
+		if id := privateField[uint64](p, "producerID"); id != nil {
+			s.producerIDs = append(s.producerIDs, *id)
+		}
+		if next := privateField[*uint64](p, "sequenceIDGenerator"); next != nil && *next != nil {
+			s.LastSequenceID = max(int64(**next)-1, -1)
+		}
+	}
+}
+
+// reserve has the meter expect bytes, settle tells it that they went, or never will.
+func (s *Producer) reserve(price int64) {
+	s.reservedBytes.Add(price)
+	s.client.pool.meter.Reserve(price)
+}
+
+func (s *Producer) release(price int64) {
+	if s.reservedBytes.Add(-price) >= 0 { // else its end has settled all
+		s.client.pool.meter.Release(price)
+	}
+}
+
+func compressionOf(how Codec) pulsar.CompressionType {
+	switch how {
+	case codecLZ4:
+		return pulsar.LZ4
+	case CodecZstd:
+		return pulsar.ZSTD
+	case codecZlib:
+		return pulsar.ZLib
+	case codecSnappy:
+		return pulsar.SNAPPY
+	}
+	return pulsar.NoCompression
+}
+
+// reconnecting is called by the client at the beginning of each reconnect, before
+// anything is sent again. It ends the session, and keeps the client waiting until
+// Close has returned, after which the client gives up.
+func (s *Producer) reconnecting() backoff.Policy {
+	s.lost.Store(true)
+	s.client.pool.needsPreflight.Store(true)
+	s.endConn()
+	s.post(Result{Producer: s, Disconnected: true})
+	<-s.closed
+	return &backoff.DefaultBackoff{}
+}
+
+// Unbatched marks a message that is not to join a batch although the producer makes
+// them: the client lets messages with a delivery time go by themselves, and writes
+// only a time above zero into the metadata.
+func Unbatched() time.Time { return time.Unix(0, 0) }
+
+// Flush closes the open batch. The client waits for all receipts then; nobody here
+// waits for the client.
+func (s *Producer) Flush() {
+	s.flushes.Go(func() { _ = s.inner.FlushWithCtx(s.ctx) }) // failures come with the messages
+}
+
+// ClosingProducer is what is left of a session that is being closed: the producer itself is large.
+type ClosingProducer struct {
+	client *client
+	closed <-chan struct{}
+}
+
+// closeGrace is how long a producer is left alone when its connection has ended. The client still reads
+// receipts then that had come before, and one of a message that Close fails at that moment ends the
+// whole program, or confirms another message (v0.19.0 to v0.21.0: ReceivedSendReceipt against
+// failPendingMessages, over requests from a pool).
+const closeGrace = 250 * time.Millisecond
+
+// Close ends the producer in the background, since it may wait for a peer that is
+// gone. Nothing may be sent or flushed any more. Where the connection has ended there is nobody to
+// wait for, nil.
+func (s *Producer) Close() *ClosingProducer {
+	s.cancel()
+	s.endConn()
+	s.client.sendErrors.remove(s)
+	lost := s.lost.Load()
+	s.client.pool.wg.Go(func() {
+		s.flushes.Wait()
+		if lost {
+			<-time.After(closeGrace)
+		}
+		s.inner.Close()
+		s.client.pool.meter.Release(s.reservedBytes.Swap(0))
+		close(s.closed)
+		s.client.addLeaked(s.bytes.Load())
+		s.client.release()
+	})
+	if lost {
+		return nil
+	}
+	return &ClosingProducer{s.client, s.closed}
+}
+
+// AwaitClose waits a while for a session's end, since the cloud allows a producer's
+// name but once. One on a client that was given up is not waited for. nil is none.
+func (s *ClosingProducer) AwaitClose(most time.Duration) {
+	if s == nil || s.client.isRetired() {
+		return
+	}
+	t := time.NewTimer(most)
+	defer t.Stop()
+	select {
+	case <-s.closed:
+	case <-t.C:
+	}
+}
+
+// ConnectionLost reports whether the producer's connection has ended.
+func (s *Producer) ConnectionLost() bool { return s.lost.Load() }
+
+// Disconnected reports whether the connection has ended or was given up.
+func (s *Producer) Disconnected() bool { return s.lost.Load() || s.client.isRetired() }
+
+// HasFailed reports whether a send has failed. Nothing more may be sent then.
+func (s *Producer) HasFailed() bool { return s.failed.Load() }
+
+// SendContext returns a context for sends that ends after timeout, or when the producer is closed.
+func (s *Producer) SendContext(timeout time.Duration) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(s.ctx, timeout)
+}
+
+// ConnContext returns a context that ends with the producer or its connection.
+func (s *Producer) ConnContext() context.Context { return s.connCtx }
+
+// Partitions returns the number of partitions that the producer writes to, at least 1.
+func (s *Producer) Partitions() int {
+	if p, ok := s.inner.(interface{ NumPartitions() uint32 }); ok {
+		return int(p.NumPartitions())
+	}
+	return 1
+}
+
+// Message is a message to send. Its byte slices must not be modified after it is sent.
+type Message struct {
+	SequenceID       int64
+	Key, OrderingKey string
+	Properties       map[string]string
+	EventTime        time.Time
+	// DeliverAt is the delivery time. A message that has one is not batched; see single.
+	DeliverAt           time.Time
+	Schema              Schema
+	ReplicationClusters []string
+
+	payload    []byte      // for the client, which sends nil as a null value
+	ciphertext *ciphertext // replaces payload; nil unless the message is encrypted or precompressed
+}
+
+// SetPayload sets the payload, or a null value. If format is not nil, payload is already encrypted
+// or compressed as format says, and the producer must have the matching encoding.
+func (m *Message) SetPayload(payload []byte, null bool, format *pulsarpb.MessageMetadata) {
+	m.payload, m.ciphertext = payload, nil
+	if format != nil {
+		m.ciphertext = &ciphertext{format, payload}
+		m.payload = m.ciphertext.placeholder()
+	}
+	switch {
+	case null:
+		m.payload = nil
+	case m.payload == nil:
+		m.payload = []byte{}
+	}
+}
+
+// PayloadSize returns the bytes of the payload that is sent.
+func (m *Message) PayloadSize() int {
+	if m.ciphertext != nil {
+		return len(m.ciphertext.payload)
+	}
+	return len(m.payload)
+}
+
+// pendingSend is a message that the official client holds.
+type pendingSend struct {
+	pulsar.ProducerMessage
+	sequence int64 // SequenceID points to it
+	producer *Producer
+	index    uint64
+	size     int
+	cost     int64
+}
+
+// Send hands m to the client. It may wait for the client's memory until ctx ends. index identifies
+// m in the result. size is its bytes, and frames is 0 if it joins an open batch and 1 otherwise.
+func (s *Producer) Send(ctx context.Context, index uint64, size, frames int, m *Message) {
+	p := &pendingSend{sequence: m.SequenceID, producer: s, index: index, size: size, cost: datacap.WireCost(size, frames)}
+	p.ProducerMessage = pulsar.ProducerMessage{
+		Payload: m.payload, Key: m.Key, OrderingKey: m.OrderingKey, Properties: m.Properties, SequenceID: &p.sequence,
+		EventTime: m.EventTime, DeliverAt: m.DeliverAt, Schema: m.Schema, ReplicationClusters: m.ReplicationClusters,
+	}
+	s.reserve(p.cost)
+	s.bytes.Add(int64(size))
+	if m.ciphertext != nil {
+		s.crypto.push(m.ciphertext)
+	}
+	s.inner.SendAsync(ctx, &p.ProducerMessage, p.onResult)
+}
+
+func (p *pendingSend) onResult(id pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
+	s := p.producer
+	if err != nil {
+		s.bytes.Add(-int64(p.size))
+		s.release(p.cost)
+		s.failed.Store(true)
+		s.post(Result{Producer: s, Index: p.index, Err: err})
+		return
+	}
+	r := &s.receipt
+	r.bytes, r.cost = r.bytes+int64(p.size), r.cost+p.cost
+	if others := id.BatchSize() - 1; id.BatchIdx() < others && id.BatchIdx() >= 0 {
+		if r.before == nil {
+			r.before = make([]uint64, 0, others)
+		}
+		r.before = append(r.before, p.index)
+		return
+	}
+	e := Result{Producer: s, Index: p.index, Before: r.before, ID: MessageID{id.LedgerID(), id.EntryID()}}
+	s.bytes.Add(-r.bytes)
+	s.release(r.cost)
+	*r = batchReceipt{}
+	s.post(e)
+}
+
+// batchReceipt is that of a batch, while the client tells it message by message. It is posted once, with the last.
+type batchReceipt struct {
+	before      []uint64 // indexes
+	bytes, cost int64
+}

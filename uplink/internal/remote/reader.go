@@ -1,0 +1,176 @@
+package remote
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"fmt"
+	"sync"
+
+	"google.golang.org/protobuf/proto"
+
+	"wayside/edge/memory"
+	"wayside/wire"
+	"wayside/wire/pulsarpb"
+)
+
+// EntryReader reads and decompresses cloud entries within the broker's memory limit. It is safe
+// for concurrent use.
+type EntryReader struct {
+	memory         *memory.Limiter
+	unpacker       *wire.Unpacker
+	maxMessageSize int
+	decompressMu   sync.Mutex // held while an entry is decompressed in memory
+}
+
+// NewEntryReader returns a reader that accepts at least messages of MaxMessageSize bytes.
+func NewEntryReader(limiter *memory.Limiter, unpacker *wire.Unpacker, maxMessageSize int) *EntryReader {
+	return &EntryReader{memory: limiter, unpacker: unpacker, maxMessageSize: maxMessageSize}
+}
+
+// truncatedEntrySize is how many bytes are read of an entry that exceeds MaxEntrySize.
+const truncatedEntrySize = 4 << 10
+
+// Read reads the entry that follows a MESSAGE. It first waits for memory, as a local
+// publisher does, so TCP backpressure bounds memory whatever the cloud sends. The caller
+// releases the grant.
+func (r *EntryReader) Read(ctx context.Context, conn *Conn) ([]byte, memory.Lease, error) {
+	size := conn.Reader.Left()
+	if size > r.MaxEntrySize() {
+		size = truncatedEntrySize
+	}
+	grant, err := r.memory.Acquire(ctx, memory.PoolPublish, int64(size))
+	if err != nil {
+		return nil, memory.Lease{}, err
+	}
+	data := make([]byte, size)
+	if err = conn.Reader.ReadBody(data); err == nil {
+		err = conn.Reader.Skip()
+	}
+	if err != nil {
+		grant.Release()
+		return nil, memory.Lease{}, err
+	}
+	return data, grant, nil
+}
+
+// MaxEntrySize is the size in bytes of the largest cloud entry that is read into memory.
+func (r *EntryReader) MaxEntrySize() int {
+	return max(wire.MaxFrame(r.maxMessageSize), r.publishMemory()/4*3)
+}
+
+// MaxUncompressedSize is the size in bytes of the largest payload that is decompressed.
+func (r *EntryReader) MaxUncompressedSize() int { return max(r.maxMessageSize, r.publishMemory()) }
+
+func (r *EntryReader) publishMemory() int {
+	_, limit := r.memory.Usage(memory.PoolPublish)
+	return int(min(limit, 1<<30))
+}
+
+// Open calls visit for each message of an entry, as wire.Unpacker.Open does. One
+// entry at a time is decompressed in the whole uplink, and its size is charged to the
+// uplink's memory share even if that is used up.
+func (r *EntryReader) Open(m *wire.Message, visit func(wire.Single) error) error {
+	limit := max(r.MaxUncompressedSize(), len(m.Payload))
+	if m.Compression != pulsarpb.CompressionType_NONE && int64(m.UncompressedSize) <= int64(limit) {
+		r.decompressMu.Lock()
+		defer r.decompressMu.Unlock()
+		defer r.memory.ForceAcquire(memory.PoolUplink, int64(m.UncompressedSize)).Release()
+	}
+	return r.unpacker.Open(m, limit, visit)
+}
+
+// tailPermits is how many messages ReadTail asks for ahead of the one that it is reading.
+const tailPermits = 100
+
+// ReadTail passes the entries of a cloud topic to visit, from position from (inclusive; zero for
+// the earliest) to the entry that was last when the call began, or until visit returns false. entry
+// is valid only during the call. It uses a non-durable subscription on a connection of its own.
+func (l *Pool) ReadTail(ctx context.Context, entries *EntryReader, topic string, from MessageID, visit func(at MessageID, entry []byte) bool) error {
+	pool, err := l.OpenBrokerSet(ctx)
+	if err != nil {
+		return err
+	}
+	defer pool.Close()
+	conn, err := pool.Lookup(topic)
+	if err != nil {
+		return err
+	}
+	end, err := openReader(conn, topic, from)
+	if err != nil {
+		return err
+	}
+	for at, used := (MessageID{-1, -1}), uint32(tailPermits); at.compare(end) < 0; {
+		if used >= tailPermits/2 {
+			if err := conn.Send(&pulsarpb.CommandFlow{ConsumerId: proto.Uint64(0), MessagePermits: &used}); err != nil {
+				return err
+			}
+			used = 0
+		}
+		cmd, err := conn.Next()
+		if err != nil {
+			return err
+		}
+		if cmd.GetType() != pulsarpb.BaseCommand_MESSAGE {
+			return fmt.Errorf("received %v while reading %s", cmd.GetType(), topic)
+		}
+		entry, grant, err := entries.Read(ctx, conn)
+		if err != nil {
+			return err
+		}
+		at, used = fromProto(cmd.GetMessage().GetMessageId()), used+permitsOf(entry)
+		more := visit(at, entry)
+		grant.Release()
+		if !more {
+			break
+		}
+	}
+	return nil
+}
+
+// openReader subscribes as consumer 0 and returns the position of the last entry that it will
+// receive, or {-1, -1} if there is none.
+func openReader(conn *Conn, topic string, from MessageID) (end MessageID, err error) {
+	none := MessageID{-1, -1}
+	if from == (MessageID{}) {
+		from = none
+	}
+	// With a batch index, the broker starts at the entry itself instead of after it.
+	start := &pulsarpb.MessageIdData{LedgerId: proto.Uint64(uint64(from.Ledger)), EntryId: proto.Uint64(uint64(from.Entry)), BatchIndex: proto.Int32(0)}
+	_, err = conn.Request(&pulsarpb.CommandSubscribe{
+		Topic: &topic, Subscription: proto.String("wayside-readback-" + rand.Text()), SubType: pulsarpb.CommandSubscribe_Exclusive.Enum(),
+		ConsumerId: proto.Uint64(0), RequestId: conn.RequestID(), ConsumerName: proto.String("wayside"),
+		Durable: proto.Bool(false), StartMessageId: start,
+	}, pulsarpb.BaseCommand_SUCCESS)
+	if err != nil {
+		return none, err
+	}
+	reply, err := conn.Request(&pulsarpb.CommandGetLastMessageId{ConsumerId: proto.Uint64(0), RequestId: conn.RequestID()},
+		pulsarpb.BaseCommand_GET_LAST_MESSAGE_ID_RESPONSE)
+	if err != nil {
+		return none, err
+	}
+	r := reply.GetGetLastMessageIdResponse()
+	end = fromProto(r.GetLastMessageId())
+	if mark := r.GetConsumerMarkDeletePosition(); end.Entry < 0 || end.compare(from) < 0 || mark != nil && fromProto(mark).compare(end) >= 0 {
+		return none, nil
+	}
+	return end, nil
+}
+
+// permitsOf returns the permits that the broker has used for an entry.
+func permitsOf(entry []byte) uint32 {
+	var m wire.Message
+	if m.ParseStored(entry) != nil {
+		return tailPermits // unknown; too many permits do no harm
+	}
+	return uint32(max(m.NumMessages, 1))
+}
+
+func fromProto(id *pulsarpb.MessageIdData) MessageID {
+	return MessageID{int64(id.GetLedgerId()), int64(id.GetEntryId())}
+}
+
+func (p MessageID) compare(other MessageID) int {
+	return cmp.Or(cmp.Compare(p.Ledger, other.Ledger), cmp.Compare(p.Entry, other.Entry))
+}

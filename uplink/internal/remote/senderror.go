@@ -1,0 +1,105 @@
+package remote
+
+import (
+	"fmt"
+	"strings"
+	"sync"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"wayside/wire"
+	"wayside/wire/pulsarpb"
+)
+
+// SendError is a SEND_ERROR frame: the cloud has refused one send.
+type SendError struct {
+	Sequence uint64
+	Code     pulsarpb.ServerError
+	Message  string
+}
+
+// Error has the format of the official client's server errors, which classify parses.
+func (e *SendError) Error() string { return fmt.Sprintf("server error: %v: %s", e.Code, e.Message) }
+
+// TooLarge reports whether the send exceeds the MaxMessageSize policy of the cloud topic. Pulsar
+// has no error code of its own for that.
+func (e *SendError) TooLarge() bool {
+	return e.Code == pulsarpb.ServerError_NotAllowedError && strings.Contains(e.Message, "maximum message size")
+}
+
+// DelayTooLong reports whether the delivery time exceeds the maxDeliveryDelayInMillis policy of the
+// cloud topic.
+func (e *SendError) DelayTooLong() bool {
+	return e.Code == pulsarpb.ServerError_NotAllowedError && strings.Contains(e.Message, "max allowed delivery delay")
+}
+
+// endsConnection reports whether the official client closes its connection on this error.
+func (e *SendError) endsConnection() bool {
+	return e.Code != pulsarpb.ServerError_NotAllowedError && e.Code != pulsarpb.ServerError_TopicTerminatedError
+}
+
+// sendErrorRouter routes the SEND_ERROR frames of one client to its sessions.
+//
+// The official client never reports them to the sender. It either closes the connection or
+// silently stops passing receipts to the producer. But it hands every command that it receives to
+// its debug logger, and that is where we take them from.
+type sendErrorRouter struct {
+	mu        sync.Mutex
+	producers map[uint64]*Producer // by producer ID
+}
+
+// receivedCommand is the format of the client's debug line whose first argument is the command.
+const receivedCommand = "Received command: %s -- payload: %v"
+
+// sendErrorField is the number of BaseCommand.send_error.
+const sendErrorField = protoreflect.FieldNumber(pulsarpb.BaseCommand_SEND_ERROR)
+
+func (r *sendErrorRouter) add(s *Producer) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.producers == nil {
+		r.producers = map[uint64]*Producer{}
+	}
+	for _, id := range s.producerIDs {
+		r.producers[id] = s
+	}
+}
+
+func (r *sendErrorRouter) remove(s *Producer) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, id := range s.producerIDs {
+		delete(r.producers, id)
+	}
+}
+
+// observe is called on the connection's reader goroutine, in order with the receipts, before the
+// client handles command, which has the client's own BaseCommand type.
+func (r *sendErrorRouter) observe(command proto.Message) {
+	m := command.ProtoReflect()
+	if field := m.Descriptor().Fields().ByNumber(sendErrorField); field == nil || !m.Has(field) {
+		return
+	}
+	encoded, err := proto.Marshal(command)
+	if err != nil {
+		return // the receipt timeout ends the session
+	}
+	decoded, err := wire.Decode(encoded)
+	if err != nil {
+		return
+	}
+	frame := decoded.GetSendError()
+	r.mu.Lock()
+	s := r.producers[frame.GetProducerId()]
+	r.mu.Unlock()
+	if s == nil {
+		return
+	}
+	e := &SendError{frame.GetSequenceId(), frame.GetError(), FirstLine(s.client.pool.auth.redact(frame.GetMessage()))}
+	if e.endsConnection() {
+		s.lost.Store(true) // see closeGrace
+	}
+	s.failed.Store(true)
+	s.post(Result{Producer: s, Index: e.Sequence, Err: e})
+}

@@ -1,0 +1,200 @@
+package route
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"unicode/utf8"
+
+	"wayside/edge"
+)
+
+// Pattern matches topic names. A * stands for one or more characters within tenant,
+// namespace or topic, and captures them.
+type Pattern struct {
+	tenant, namespace, local string // as written
+	glob                     string // tenant/namespace/topic
+	stars                    int
+}
+
+// ParsePattern takes the forms that people type: topic, tenant/namespace/topic, and
+// the full name.
+func ParsePattern(s string) (Pattern, error) {
+	full, found := strings.CutPrefix(s, edge.Persistent+"://")
+	if !found && strings.Contains(s, "://") {
+		return Pattern{}, fmt.Errorf("%q: only persistent topics are forwarded", s)
+	}
+	part := strings.Split(full, "/")
+	if len(part) == 1 && !found {
+		part = []string{"public", "default", full}
+	}
+	if len(part) != 3 {
+		return Pattern{}, fmt.Errorf("%q is neither topic nor tenant/namespace/topic", s)
+	}
+	// Names with something in place of each star have to be legal ones.
+	if _, err := edge.ParseTopicName(strings.ReplaceAll(strings.Join(part, "/"), "*", "x")); err != nil {
+		return Pattern{}, err
+	}
+	return Pattern{tenant: part[0], namespace: part[1], local: part[2], glob: strings.Join(part, "/"), stars: strings.Count(full, "*")}, nil
+}
+
+// Match matches a topic by its base name: all partitions of it match alike. What
+// the stars stand for is returned in order.
+func (p *Pattern) Match(name edge.TopicName) ([]string, bool) {
+	base, _ := name.Partition()
+	return matchGlob(p.glob, base.NamespaceName()+"/"+base.Local)
+}
+
+// matchGlob matches text against glob and returns what each star matched. A star
+// in glob matches one or more characters, as few as possible; a star in text is
+// an ordinary character. It never backtracks, because clients choose the text.
+//
+// A star could match a slash, but cannot when both sides are topic names: they
+// have exactly two slashes each.
+func matchGlob(glob, text string) (captured []string, ok bool) {
+	literal, glob, star := strings.Cut(glob, "*")
+	if text, ok = strings.CutPrefix(text, literal); !ok {
+		return nil, false
+	}
+	for star {
+		literal, glob, star = strings.Cut(glob, "*")
+		find := strings.Index
+		if !star {
+			find = strings.LastIndex
+		}
+		_, first := utf8.DecodeRuneInString(text)
+		i := find(text[first:], literal)
+		if first == 0 || i < 0 {
+			return nil, false
+		}
+		captured = append(captured, text[:first+i])
+		text = text[first+i+len(literal):]
+	}
+	return captured, text == ""
+}
+
+// globsOverlap reports whether some text could match both globs.
+func globsOverlap(a, b string) bool {
+	if !strings.Contains(a, "*") {
+		a, b = b, a
+	}
+	if !strings.Contains(b, "*") {
+		_, ok := matchGlob(a, b)
+		return ok
+	}
+	// The stars of each absorb the middle of the other, so only the ends can conflict.
+	head := min(strings.Index(a, "*"), strings.Index(b, "*"))
+	tail := min(len(a)-strings.LastIndex(a, "*"), len(b)-strings.LastIndex(b, "*")) - 1
+	return a[:head] == b[:head] && a[len(a)-tail:] == b[len(b)-tail:]
+}
+
+// template makes a topic name of fixed text and placeholders: {edge}, {tenant},
+// {namespace}, {topic}, and {1}, {2} … for what the stars of the pattern captured.
+type template struct {
+	tokens []token
+}
+
+type token struct {
+	text string
+	name string // of a placeholder, "" for fixed text
+}
+
+// parseTemplate checks the braces, the placeholders' names, and that some topic name
+// can come of it.
+func parseTemplate(s string, stars int) (template, error) {
+	var t template
+	for rest := s; rest != ""; {
+		text, after, found := strings.Cut(rest, "{")
+		if strings.Contains(text, "}") {
+			return t, fmt.Errorf("%q: } without {", s)
+		}
+		if text != "" {
+			t.tokens = append(t.tokens, token{text: text})
+		}
+		if !found {
+			break
+		}
+		name, end, closed := strings.Cut(after, "}")
+		if !closed {
+			return t, fmt.Errorf("%q: { without }", s)
+		}
+		if err := checkPlaceholder(name, stars); err != nil {
+			return t, fmt.Errorf("%q: %w", s, err)
+		}
+		t.tokens = append(t.tokens, token{name: name})
+		rest = end
+	}
+	sample, err := edge.ParseTopicName(t.fill(func(string) string { return "x" }))
+	if err == nil && !sample.IsPersistent() {
+		err = fmt.Errorf("%q: only persistent topics are written to", s)
+	}
+	return t, err
+}
+
+func checkPlaceholder(name string, stars int) error {
+	if slices.Contains([]string{"edge", "tenant", "namespace", "topic"}, name) {
+		return nil
+	}
+	n, err := strconv.Atoi(name)
+	switch {
+	case err != nil:
+		return fmt.Errorf("unknown placeholder {%s}: there are {edge}, {tenant}, {namespace}, {topic} and {1}, {2} …", name)
+	case n < 1 || n > stars:
+		return fmt.Errorf("{%s}: the pattern has %d stars", name, stars)
+	}
+	return nil
+}
+
+func (t *template) fill(value func(name string) string) string {
+	var b strings.Builder
+	for _, p := range t.tokens {
+		if p.name != "" {
+			b.WriteString(value(p.name))
+		}
+		b.WriteString(p.text)
+	}
+	return b.String()
+}
+
+// expand gives the topic for a source. All partitions of a source give the same topic.
+func (t *template) expand(edgeID string, source edge.TopicName, captured []string) (edge.TopicName, error) {
+	base, _ := source.Partition()
+	return edge.ParseTopicName(t.fill(func(name string) string {
+		switch name {
+		case "edge":
+			return edgeID
+		case "tenant":
+			return base.Tenant
+		case "namespace":
+			return base.Namespace
+		case "topic":
+			return base.Local
+		}
+		n, _ := strconv.Atoi(name)
+		return captured[n-1]
+	}))
+}
+
+// glob is the set of names that may come of a pattern's topics, with a star for what
+// is not known.
+func (t *template) glob(edgeID string, from *Pattern) string {
+	s := t.fill(func(name string) string {
+		switch name {
+		case "edge":
+			return edgeID
+		case "tenant":
+			return from.tenant
+		case "namespace":
+			return from.namespace
+		case "topic":
+			return from.local
+		}
+		return "*"
+	})
+	s = strings.TrimPrefix(s, edge.Persistent+"://")
+	if !strings.Contains(s, "/") {
+		s = "public/default/" + s
+	}
+	return s
+}

@@ -1,0 +1,51 @@
+package route
+
+import (
+	"crypto/sha256"
+	"encoding/base64"
+	"strconv"
+	"strings"
+
+	"wayside/edge"
+)
+
+// maxProducerName bounds the name in bytes; a longer one is hashed. Every message that
+// goes singly carries it over the link.
+const maxProducerName = 64
+
+// ProducerName names the producer of one source topic in one epoch of its route.
+// Everything that would make equal ids mean other messages is part of it: the device,
+// the topic, the birth of its ledger, the route and the epoch.
+func ProducerName(edgeID, topic, birth, route string, epoch uint64) string {
+	rest := topic + ":" + birth + ":" + route + "." + strconv.FormatUint(epoch, 10)
+	if name := edgeID + ":" + rest; len(name) <= maxProducerName {
+		return name
+	}
+	sum := sha256.Sum256([]byte(edgeID + ":" + rest))
+	return shortEdgeID(edgeID) + ":" + base64.RawURLEncoding.EncodeToString(sum[:nameHashSize])
+}
+
+// nameHashSize is the size in bytes of the hash in a shortened producer name.
+const nameHashSize = 20
+
+// shortEdgeID returns at most maxProducerName/2 bytes that depend on the whole device ID.
+func shortEdgeID(edgeID string) string {
+	if len(edgeID) <= maxProducerName/2 {
+		return edgeID
+	}
+	sum := sha256.Sum256([]byte(edgeID))
+	return strings.ToValidUTF8(edgeID[:15], "") + "~" + base64.RawURLEncoding.EncodeToString(sum[:12])
+}
+
+// IsOwnProducer reports whether ProducerName generates name for this device.
+func IsOwnProducer(edgeID, name string) bool {
+	if strings.HasPrefix(name, edgeID+":"+edge.Persistent+"://") {
+		return true
+	}
+	rest, ok := strings.CutPrefix(name, shortEdgeID(edgeID)+":")
+	if !ok {
+		return false
+	}
+	hash, err := base64.RawURLEncoding.DecodeString(rest)
+	return err == nil && len(hash) == nameHashSize
+}

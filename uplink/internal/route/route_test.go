@@ -1,0 +1,258 @@
+package route
+
+import (
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+
+	"wayside/edge"
+)
+
+func TestPatterns(t *testing.T) {
+	for _, c := range []struct {
+		from, topic string
+		captured    string // joined by |, "no" for no match
+	}{
+		{"temperature", "temperature", ""},
+		{"temperature", "persistent://public/default/temperature", ""},
+		{"temperature", "public/other/temperature", "no"},
+		{"temperature", "temperatures", "no"},
+		{"temperature", "temperature-partition-3", ""},
+		{"persistent://public/default/temperature", "temperature", ""},
+		{"sensors/plant-*/t", "sensors/plant-7/t", "7"},
+		{"sensors/plant-*/t", "sensors/plant-/t", "no"},
+		{"sensors/plant-*/t", "sensors/plant-7/tt", "no"},
+		{"sensors/*/*", "sensors/a/b", "a|b"},
+		{"*/*/*", "a/b/c", "a|b|c"},
+		{"sensors/plant-*-*/t", "sensors/plant-a-b-c/t", "a|b-c"},
+		{"a.b/c+d/e", "a.b/c+d/e", "bad"},
+		{"a.b/c/e", "axb/c/e", "no"},
+		{"in-*", "in-a-partition-0", "a"},
+	} {
+		p, err := ParsePattern(c.from)
+		if err != nil {
+			if c.captured != "bad" {
+				t.Errorf("%s: %v", c.from, err)
+			}
+			continue
+		}
+		got, ok := p.Match(topicName(t, c.topic))
+		if s := strings.Join(got, "|"); ok != (c.captured != "no") || ok && s != c.captured {
+			t.Errorf("%s on %s: %q, %t", c.from, c.topic, s, ok)
+		}
+	}
+}
+
+func TestTargets(t *testing.T) {
+	for _, c := range []struct{ from, to, topic, want string }{
+		{"a", "", "a", "persistent://public/default/a"},
+		{"a", "{edge}-{topic}", "a", "persistent://public/default/edge-1-a"},
+		{"x/plant-*/t", "cloud/{namespace}/{edge}.{1}.{topic}", "x/plant-7/t", "persistent://cloud/plant-7/edge-1.7.t"},
+		{"*/*/*", "{1}/{2}/{3}", "a/b/c", "persistent://a/b/c"},
+		{"a", "persistent://cloud/n/all", "a-partition-3", "persistent://cloud/n/all"},
+		{"a", "{tenant}/{namespace}/{topic}", "a-partition-0", "persistent://public/default/a"},
+	} {
+		table, err := Parse("edge-1", []Route{{From: c.from, To: c.to}}, nil, false)
+		if err != nil {
+			t.Errorf("%s to %s: %v", c.from, c.to, err)
+			continue
+		}
+		to, _, err := table.Resolve(table.Routes[0], topicName(t, c.topic))
+		if err != nil || to.String() != c.want {
+			t.Errorf("%s: %v, %v; want %s", c.to, to, err, c.want)
+		}
+	}
+}
+
+func TestRoutesAreChecked(t *testing.T) {
+	for _, c := range []struct {
+		name   string
+		routes []Route
+		want   []string
+	}{
+		{"no source", []Route{{To: "a"}}, []string{"from is missing"}},
+		{"bad source", []Route{{From: "a/b"}}, []string{`"a/b" is neither topic nor`}},
+		{"non-persistent source", []Route{{From: "non-persistent://a/b/c"}}, []string{"only persistent topics are forwarded"}},
+		{"non-persistent target", []Route{{From: "a", To: "non-persistent://a/b/c"}}, []string{"only persistent topics are written to"}},
+		{"unknown placeholder", []Route{{From: "a", To: "{tpoic}"}}, []string{"unknown placeholder {tpoic}"}},
+		{"capture that is none", []Route{{From: "a-*", To: "{2}"}}, []string{"{2}: the pattern has 1 stars"}},
+		{"open brace", []Route{{From: "a", To: "b{topic"}}, []string{"{ without }"}},
+		{"closing brace", []Route{{From: "a", To: "b}"}}, []string{"} without {"}},
+		{"target of two parts", []Route{{From: "a", To: "b/{topic}"}}, []string{"to: "}},
+		{"by without need", []Route{{From: "a", Subscription: "w"}}, []string{"subscription goes with forward: acknowledged only"}},
+		{"by missing", []Route{{From: "a", Forward: ForwardAcknowledged}}, []string{"subscription is missing"}},
+		{"by an uplink", []Route{{From: "a", Forward: ForwardAcknowledged, Subscription: "wayside.uplink.x"}}, []string{"an uplink's own subscription"}},
+		{"words", []Route{{From: "a", Forward: "x"}, {From: "b", Compression: "x"}, {From: "c", Provenance: "x"}},
+			[]string{"route a: forward:", "route b: compression:", "route c: provenance:"}},
+		{"two of a name", []Route{{From: "a"}, {From: "a", To: "b"}}, []string{"route a: there are two of this name"}},
+		{"loop", []Route{{From: "a", To: "b"}, {From: "b", To: "c"}}, []string{"route a: writes to this very broker, where route b forwards b: a loop"}},
+		{"loop by pattern", []Route{{From: "x/*/t", To: "x/{1}-copy/t"}}, []string{"a loop"}},
+		{"bad parking topic", []Route{{From: "a", DeadLetterTopic: "{x}"}}, []string{"dead_letter_topic: "}},
+		{"slash in the name", []Route{{From: "a", Name: "a/b"}}, []string{"name: "}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			_, err := Parse("edge-1", c.routes, nil, true)
+			for _, want := range c.want {
+				if err == nil || !strings.Contains(err.Error(), want) {
+					t.Errorf("%v, want %q in it", err, want)
+				}
+			}
+		})
+	}
+}
+
+// What leads to another broker may have any name.
+func TestNoLoopElsewhere(t *testing.T) {
+	if _, err := Parse("e", []Route{{From: "a", To: "a"}}, nil, false); err != nil {
+		t.Error(err)
+	}
+	if _, err := Parse("e", []Route{{From: "a", To: "b"}, {From: "c/*/d", To: "e/{1}/d"}}, nil, true); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestReserved(t *testing.T) {
+	table, err := Parse("e", []Route{{From: "*/*/*"}, {From: "sensors/*/t", Name: "second", DeadLetterTopic: "sensors/{1}/aside"}}, nil, false)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for topic, want := range map[string][]string{
+		"sensors/a/t":                    {"wayside.uplink.any.any.any", "wayside.uplink.second"},
+		"sensors/a/t-partition-1":        {"wayside.uplink.any.any.any", "wayside.uplink.second"},
+		"other/a/t":                      {"wayside.uplink.any.any.any"},
+		"sensors/a/aside":                {"wayside.dlq"},
+		"any/ns/wayside.dlq":             {"wayside.dlq"},
+		"non-persistent://sensors/a/t":   nil,
+		"persistent://sensors/b/t-x-t-t": {"wayside.uplink.any.any.any"},
+	} {
+		if got := table.InitialSubscriptions(topicName(t, topic)); !slices.Equal(got, want) {
+			t.Errorf("%s: %v, want %v", topic, got, want)
+		}
+	}
+}
+
+func TestGlobsMeet(t *testing.T) {
+	for _, c := range []struct {
+		a, b string
+		want bool
+	}{
+		{"a", "a", true}, {"a", "b", false}, {"*", "x", true}, {"a*", "a", false}, {"a*", "*b", true}, {"a*c", "ab*", true},
+		{"a*c", "b*", false}, {"a/*/c", "a/b/c", true}, {"a/*/c", "a/b/d", false}, {"*-copy", "x", false},
+	} {
+		if got := globsOverlap(c.a, c.b); got != c.want || globsOverlap(c.b, c.a) != got {
+			t.Errorf("%s and %s: %t", c.a, c.b, got)
+		}
+	}
+}
+
+func topicName(t *testing.T, s string) edge.TopicName {
+	t.Helper()
+	n, err := edge.ParseTopicName(s)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return n
+}
+
+func TestDownlinksAreChecked(t *testing.T) {
+	for _, c := range []struct {
+		name  string
+		d     []Downlink
+		route []Route
+		self  string
+		want  []string // "" for none
+	}{
+		{name: "short", d: []Downlink{{From: "a"}}},
+		{name: "pattern", d: []Downlink{{From: "a*"}}, want: []string{`downlink a*: from: "a*": one topic, no pattern`}},
+		{name: "all at once", d: []Downlink{{}, {From: "a", To: "{x}"}, {From: "b", Start: "now"}, {From: "c", Subscription: "a/{b}"}},
+			want: []string{"from is missing", "unknown placeholder {x}", `start: "now"`, "subscription: at most"}},
+		{name: "twice", d: []Downlink{{From: "a"}, {From: "public/default/a", To: "b"}}, want: []string{"there are two with subscription wayside.edge-1"}},
+		{name: "non-persistent", d: []Downlink{{From: "non-persistent://a/b/c"}, {From: "a", To: "non-persistent://a/b/c"}}, want: []string{"only persistent", "only persistent"}},
+		{name: "partition", d: []Downlink{{From: "a", To: "b-partition-1"}}, want: []string{"names a partition"}},
+		{name: "both ways", d: []Downlink{{From: "a"}}, route: []Route{{From: "*"}}, want: []string{"which route any sends to persistent://public/default/a again: a loop"}},
+		{name: "both ways by other names", d: []Downlink{{From: "x/y/edge-1-a", To: "in-a"}}, route: []Route{{From: "in-*", To: "x/y/{edge}-{1}"}}, want: []string{"a loop"}},
+		{name: "elsewhere", d: []Downlink{{From: "a", To: "b"}}, route: []Route{{From: "b", To: "c"}}},
+		{name: "home", d: []Downlink{{From: "a"}}, self: "c:1", want: []string{"from this very broker"}},
+	} {
+		table, err := Parse("edge-1", c.route, nil, false)
+		if err != nil {
+			t.Fatal(err)
+		}
+		err = table.addDownlinks(c.d, c.self != "")
+		if err == nil && len(c.want) > 0 || err != nil && len(strings.Split(err.Error(), "\n")) != len(c.want) {
+			t.Errorf("%s: %v", c.name, err)
+			continue
+		}
+		for _, want := range c.want {
+			if !strings.Contains(err.Error(), want) {
+				t.Errorf("%s: %v lacks %q", c.name, err, want)
+			}
+		}
+	}
+	table, _ := Parse("edge-1", nil, nil, false)
+	if err := table.addDownlinks([]Downlink{{From: "x/y/a", To: "{edge}-{topic}"}}, false); err != nil {
+		t.Fatal(err)
+	}
+	d := table.Downlinks[0]
+	if d.Target.String() != "persistent://public/default/edge-1-a" || d.Subscription != "wayside.edge-1" || d.Start != StartLatest || !table.IsDeadLetterTopic(d.DeadLetterTopic) {
+		t.Errorf("%+v", d)
+	}
+}
+
+func tableOf(t *testing.T, routes ...Route) *Table {
+	t.Helper()
+	made, err := Parse("edge-1", routes, nil, false)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return made
+}
+
+// What another set of routes adds, changes and takes away, and which topics go on
+// untouched.
+func TestDifferenceOfRoutes(t *testing.T) {
+	a, b, c := Route{Name: "a", From: "a-*"}, Route{Name: "b", From: "b-*"}, Route{Name: "c", From: "c-*"}
+	with := func(r Route, change func(*Route)) Route {
+		change(&r)
+		return r
+	}
+	before := tableOf(t, a, b)
+	for _, x := range []struct {
+		name                    string
+		routes                  []Route
+		added, changed, removed []string
+		keepsA, keepsB          bool
+	}{
+		{"the same", []Route{a, b}, nil, nil, nil, true, true},
+		{"another order", []Route{b, a}, nil, nil, nil, true, true},
+		{"a default written out", []Route{with(a, func(r *Route) { r.To = defaultTarget }), b}, nil, nil, nil, true, true},
+		{"one more", []Route{a, b, c}, []string{"c"}, nil, nil, true, true},
+		{"one less", []Route{b}, nil, nil, []string{"a"}, false, true},
+		{"another name", []Route{a, with(b, func(r *Route) { r.Name = "x" })}, []string{"x"}, nil, []string{"b"}, true, false},
+		{"target", []Route{with(a, func(r *Route) { r.To = "x" }), b}, nil, []string{"a"}, nil, false, true},
+		{"compression", []Route{a, with(b, func(r *Route) { r.Compression = CompressionLZ4 })}, nil, []string{"b"}, nil, true, false},
+		{"provenance", []Route{a, with(b, func(r *Route) { r.Provenance = ProvenanceFull })}, nil, []string{"b"}, nil, true, false},
+		{"by", []Route{a, with(b, func(r *Route) { r.Forward, r.Subscription = ForwardAcknowledged, "s" })}, nil, []string{"b"}, nil, true, false},
+		{"park", []Route{a, with(b, func(r *Route) { r.DeadLetterTopic = "p" })}, nil, []string{"b"}, nil, true, false},
+		{"keys", []Route{a, with(b, func(r *Route) { r.MixOrderingKeys = true })}, nil, []string{"b"}, nil, true, false},
+		{"a limit alone", []Route{with(a, func(r *Route) { r.RateLimit = 9 }), b}, nil, []string{"a"}, nil, true, true},
+		{"no longer the topic", []Route{with(a, func(r *Route) { r.From = "x-*" }), b}, nil, []string{"a"}, nil, false, true},
+		{"the topic is for parking now", []Route{a, with(b, func(r *Route) { r.DeadLetterTopic = "a-1" })}, nil, []string{"b"}, nil, false, false},
+		{"none", nil, nil, nil, []string{"a", "b"}, false, false},
+	} {
+		after := tableOf(t, x.routes...)
+		if got, want := before.Diff(after), (routeDiff{x.added, x.changed, x.removed}); !reflect.DeepEqual(got, want) {
+			t.Errorf("%s: %+v, want %+v", x.name, got, want)
+		}
+		for route, want := range map[string]bool{"a": x.keepsA, "b": x.keepsB} {
+			name, err := edge.ParseTopicName(route + "-1")
+			if err != nil {
+				t.Fatal(err)
+			}
+			if got := after.Unchanged(before.Lookup(route), name); got != want {
+				t.Errorf("%s: keeps %v: %v", x.name, name, got)
+			}
+		}
+	}
+}

@@ -1,0 +1,166 @@
+package route
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"wayside/edge"
+)
+
+// Table is all routes of an uplink.
+type Table struct {
+	edgeID    string
+	Routes    []*Rule
+	Downlinks []*DownlinkRule
+}
+
+// Parse checks all routes and says everything that is wrong in one error. The table
+// holds the valid ones even then. toSelf says that the cloud is this broker, so that routes can loop.
+func Parse(edgeID string, routes []Route, downlinks []Downlink, toSelf bool) (*Table, error) {
+	t := &Table{edgeID: edgeID}
+	var errs []error
+	seen := map[string]bool{}
+	for _, r := range routes {
+		c, err := parseRoute(r)
+		if err != nil {
+			errs = append(errs, err)
+			continue
+		}
+		if seen[c.Name] {
+			errs = append(errs, fmt.Errorf("route %s: there are two of this name, give each its own", c.Name))
+		}
+		seen[c.Name] = true
+		c.deadLetterGlob = c.deadLetter.glob(edgeID, &c.pattern)
+		t.Routes = append(t.Routes, c)
+	}
+	if toSelf {
+		errs = append(errs, t.loops()...)
+	}
+	return t, errors.Join(append(errs, t.addDownlinks(downlinks, toSelf))...)
+}
+
+// loops finds targets that would be forwarded again.
+func (t *Table) loops() (errs []error) {
+	for _, r := range t.Routes {
+		to := r.target.glob(t.edgeID, &r.pattern)
+		for _, other := range t.Routes {
+			if globsOverlap(to, other.pattern.glob) {
+				errs = append(errs, fmt.Errorf("route %s: writes to this very broker, where route %s forwards %s: a loop", r.Name, other.Name, other.From))
+			}
+		}
+	}
+	return errs
+}
+
+// Match returns the routes of a topic. Parking topics have none.
+func (t *Table) Match(name edge.TopicName) []*Rule {
+	if !name.IsPersistent() || t.IsDeadLetterTopic(name) {
+		return nil
+	}
+	var found []*Rule
+	for _, r := range t.Routes {
+		if _, ok := r.pattern.Match(name); ok {
+			found = append(found, r)
+		}
+	}
+	return found
+}
+
+// Unchanged reports whether a topic goes on as it does on a route of an earlier table. A
+// limit alone makes no difference, nor whether messages expire.
+func (t *Table) Unchanged(r *Rule, name edge.TopicName) bool {
+	for _, now := range t.Match(name) {
+		if now.Name == r.Name {
+			settings := now.Route
+			settings.RateLimit, settings.ApplyTTL = r.RateLimit, r.ApplyTTL
+			return settings == r.Route
+		}
+	}
+	return false
+}
+
+// IsDeadLetterTopic reports whether messages may be parked on a topic.
+func (t *Table) IsDeadLetterTopic(name edge.TopicName) bool {
+	full := name.NamespaceName() + "/" + name.Local
+	for _, r := range t.Routes {
+		if _, ok := matchGlob(r.deadLetterGlob, full); ok {
+			return true
+		}
+	}
+	for _, d := range t.Downlinks {
+		if base, _ := name.Partition(); base == d.DeadLetterTopic {
+			return true
+		}
+	}
+	return false
+}
+
+// InitialSubscriptions are the subscriptions that are made together with a topic.
+func (t *Table) InitialSubscriptions(name edge.TopicName) []string {
+	if t.IsDeadLetterTopic(name) {
+		return []string{DeadLetterSubscription}
+	}
+	var names []string
+	for _, r := range t.Match(name) {
+		names = append(names, r.UplinkSubscription())
+	}
+	return names
+}
+
+// Resolve says where messages of a topic go and where they are parked.
+func (t *Table) Resolve(r *Rule, source edge.TopicName) (to, park edge.TopicName, err error) {
+	captured, _ := r.pattern.Match(source)
+	if to, err = r.target.expand(t.edgeID, source, captured); err != nil {
+		return to, park, fmt.Errorf("route %s: target of %s: %w", r.Name, source, err)
+	}
+	if park, err = r.deadLetter.expand(t.edgeID, source, captured); err != nil {
+		return to, park, fmt.Errorf("route %s: parking topic of %s: %w", r.Name, source, err)
+	}
+	return to, park, nil
+}
+
+// routeDiff is what another table has that one has not, by names of routes, sorted.
+type routeDiff struct{ Added, Changed, Removed []string }
+
+// Diff compares a table with the one that follows it.
+func (t *Table) Diff(next *Table) routeDiff {
+	var d routeDiff
+	for _, r := range t.Routes {
+		switch now := next.Lookup(r.Name); {
+		case now == nil:
+			d.Removed = append(d.Removed, r.Name)
+		case now.Route != r.Route:
+			d.Changed = append(d.Changed, r.Name)
+		}
+	}
+	for _, r := range next.Routes {
+		if t.Lookup(r.Name) == nil {
+			d.Added = append(d.Added, r.Name)
+		}
+	}
+	for _, names := range [][]string{d.Added, d.Changed, d.Removed} {
+		slices.Sort(names)
+	}
+	return d
+}
+
+// Lookup finds a route, nil for none.
+func (t *Table) Lookup(name string) *Rule {
+	for _, r := range t.Routes {
+		if r.Name == name {
+			return r
+		}
+	}
+	return nil
+}
+
+// SampleTarget returns the target of the topic that matches r with star in place of each wildcard.
+func (t *Table) SampleTarget(r *Rule, star string) (edge.TopicName, error) {
+	name, err := edge.ParseTopicName(strings.ReplaceAll(r.pattern.glob, "*", star))
+	if err == nil {
+		name, _, err = t.Resolve(r, name)
+	}
+	return name, err
+}

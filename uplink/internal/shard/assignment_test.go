@@ -1,0 +1,125 @@
+package shard
+
+import (
+	"bytes"
+	"math/rand/v2"
+	"reflect"
+	"strings"
+	"testing"
+)
+
+func randomLayout(rng *rand.Rand) Layout {
+	w, from := Layout{}, uint64(0)
+	for range 1 + rng.IntN(MaxRanges-1) {
+		w = append(w, Range{from, rng.IntN(maxLanes), rng.IntN(5)})
+		from += 1 + rng.Uint64N(50)
+	}
+	return w
+}
+
+// Each message is exactly one strand's, whatever it is routed by.
+func TestEachMessageHasOneStrand(t *testing.T) {
+	rng := rand.New(rand.NewPCG(1, 1))
+	for range 200 {
+		w := randomLayout(rng)
+		index := rng.Uint64N(2000)
+		key := []byte(strings.Repeat("k", rng.IntN(3)))
+		ordering := []byte(strings.Repeat("o", rng.IntN(2)))
+		takers := 0
+		for lane := range maxLanes {
+			for k := range MaxPartitions {
+				if w.Owns(ID{lane, k}, index, ordering, key) {
+					takers++
+				}
+			}
+		}
+		if takers != 1 {
+			t.Fatalf("%d strands take %d of %v", takers, index, w)
+		}
+	}
+	if (Layout{{From: 10}}).Owns(ID{}, 9, nil, nil) {
+		t.Error("what is settled is taken")
+	}
+}
+
+// The partition of a key is that which Java, Python and C++ producers choose by default.
+func TestKeysGoWhereOthersPutThem(t *testing.T) {
+	for key, want := range map[string]uint32{"": 0, "a": 97, "sensor-17": 470812953, "polygenelubricants": 0, "\x80": 128} {
+		if got := KeyHash([]byte(key)); got != want {
+			t.Errorf("%q: %d, want %d", key, got, want)
+		}
+	}
+}
+
+// Dividing leaves what is settled as it is and keeps the lanes.
+func TestDividing(t *testing.T) {
+	w := Layout{{0, 0, 0}, {100, 1, 0}, {200, 2, 0}}
+	got := w.repartition(3, func(lane int) uint64 { return []uint64{120, 130, 0}[lane] })
+	if want := (Layout{{0, 0, 0}, {100, 1, 0}, {130, 1, 3}, {200, 2, 3}}); !reflect.DeepEqual(got, want) {
+		t.Errorf("%v", got)
+	}
+}
+
+func TestSpreadsSurvive(t *testing.T) {
+	rng := rand.New(rand.NewPCG(2, 2))
+	for range 200 {
+		s := NewAssignment("persistent://a/b/c")
+		s.layout, s.partitionCount, s.incarnation = randomLayout(rng), rng.IntN(MaxPartitions+1), "birth"
+		got, err := Decode(s.Encode())
+		if err != nil || !reflect.DeepEqual(got.layout, s.layout) || got.partitionCount != s.partitionCount || got.incarnation != s.incarnation || got.target != s.target {
+			t.Fatalf("%+v, %v", got, err)
+		}
+	}
+}
+
+func FuzzSpread(f *testing.F) {
+	f.Add([]byte("1 birth 3 persistent://a/b/c\n0 0 0\n12 1 3\n"))
+	f.Fuzz(func(t *testing.T, b []byte) {
+		s, err := Decode(b)
+		if err != nil {
+			return
+		}
+		again, err := Decode(s.Encode())
+		if err != nil || !reflect.DeepEqual(again.layout, s.layout) || !bytes.Equal(again.Encode(), s.Encode()) {
+			t.Fatalf("%v: %v, %v", s.layout, again, err)
+		}
+	})
+}
+
+// Ranges that everybody has passed are left out when a new one begins; nothing that was
+// asked for changes hands.
+func TestDecisionsLieBehindWhatWasAskedFor(t *testing.T) {
+	s := NewAssignment("t")
+	s.Resolve(41)
+	s.Stage(&Range{Lane: 1}, 40)
+	if _, ok := s.Resolve(42); ok {
+		t.Fatal("what is decided and not synced is told")
+	}
+	if w, ok := s.Resolve(41); !ok || !w.Owns(ID{}, 41, nil, nil) {
+		t.Fatal("what was asked for waits")
+	}
+	s.ApplyStaged()
+	w, ok := s.Resolve(42)
+	if !ok || w.Owns(ID{}, 42, nil, nil) || !w.Owns(ID{Lane: 1}, 42, nil, nil) || !w.Owns(ID{}, 41, nil, nil) {
+		t.Fatal(w)
+	}
+	s.Commit(ID{}, 42)
+	s.Stage(&Range{Lane: 2}, 50)
+	s.ApplyStaged()
+	if got := s.Current(); !reflect.DeepEqual(got, Layout{{42, 1, 0}, {50, 2, 0}}) {
+		t.Error(got)
+	}
+	if lane := s.FreeLane(map[int]bool{0: true, 1: true, 2: true}); lane != 0 {
+		t.Error("lane", lane)
+	}
+}
+
+func TestPartitionLayoutKeepsAnyTargetName(t *testing.T) {
+	for _, local := range []string{"two words", "two\nlines", `"quoted"`} {
+		s := NewAssignment("persistent://a/b/" + local)
+		s.incarnation = "birth"
+		if got, err := Decode(s.Encode()); err != nil || got.target != s.target {
+			t.Errorf("%q: decoded %+v, %v", local, got, err)
+		}
+	}
+}
