@@ -1,6 +1,9 @@
 package edge
 
-import "sort"
+import (
+	"iter"
+	"sort"
+)
 
 // LedgerInfo is one ledger of a topic: which entries it has and what lies before them.
 type LedgerInfo struct {
@@ -267,4 +270,17 @@ func (s LedgerList) Nth(p Position, n int64) (Position, bool) {
 		return Position{span.Ledger, first + n - 1}, true
 	}
 	return Position{}, false
+}
+
+// Split yields the stored positions in r as one range per ledger, in order.
+func (s LedgerList) Split(r Range) iter.Seq[EntryRange] {
+	return func(yield func(EntryRange) bool) {
+		for i := s.Search(r.First.Ledger); i < s.Len() && s.At(i).Ledger <= r.Last.Ledger; i++ {
+			l := s.At(i)
+			first, last := Max(r.First, Position{l.Ledger, l.First}), Min(r.Last, l.End())
+			if !last.Less(first) && !yield(EntryRange{l.Ledger, first.Entry, last.Entry}) {
+				return
+			}
+		}
+	}
 }

@@ -165,6 +165,12 @@ func (s SequenceState) Advance(f *EntryMetadata) SequenceState {
 	return s
 }
 
+// MaxDeliveredRanges bounds CursorState.Delivered, the entries that consumers had received but not
+// acknowledged when the cursor was saved. Its ranges are ascending and disjoint; beyond the bound,
+// the highest are left out. The set is for diagnosis only: a delivery never causes a save, so the
+// stored set may be out of date, and the broker ignores it when it loads a cursor.
+const MaxDeliveredRanges = 256
+
 // CursorState is the durable part of a subscription. A state handed to the store is
 // not changed any more.
 type CursorState struct {
@@ -172,7 +178,7 @@ type CursorState struct {
 	IndividuallyAcked []EntryRange      // acknowledged above it: ascending, apart from each other
 	AckSets           []BatchAckSet     // partly acknowledged batches, ascending
 	RedeliveryCounts  []RedeliveryCount // entries that were redelivered, ascending
-	Delivered         []EntryRange      // delivered but unacknowledged: ascending, disjoint
+	Delivered         []EntryRange      // the pending set; see MaxDeliveredRanges
 	Properties        map[string]string // given by the subscriber at creation
 	Attachment        []byte            // the uplink's own small state, opaque here
 }

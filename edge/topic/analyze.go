@@ -28,7 +28,7 @@ func (t *Topic) Analyze(ctx context.Context, name string) (b Backlog, err error)
 	}
 	for from := (edge.Position{}); ; from = b.Last.Next() {
 		s.mu.Lock()
-		ranges := s.cursor.Unacked(nil, t.ledger.Ledgers(), from, dispatch.MaxReadRanges)
+		ranges := s.cursor.Unacked(t.ledger.Ledgers(), from, dispatch.MaxReadRanges)
 		s.mu.Unlock()
 		if len(ranges) == 0 {
 			return b, ctx.Err()

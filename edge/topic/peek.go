@@ -54,7 +54,7 @@ func (s *Subscription) unackedAt(n int) (edge.Position, bool) {
 	spans := s.topic.ledger.Ledgers()
 	from, left := s.cursor.MarkDelete(), int64(n)
 	for {
-		ranges := s.cursor.Unacked(nil, spans, from, dispatch.MaxReadRanges)
+		ranges := s.cursor.Unacked(spans, from, dispatch.MaxReadRanges)
 		if len(ranges) == 0 {
 			return edge.Position{}, false
 		}
@@ -81,7 +81,7 @@ func (t *Topic) Unacked(ctx context.Context, name string, from edge.Position, mo
 	var all []edge.Position
 	spans := t.ledger.Ledgers()
 	for len(all) < most {
-		ranges := s.cursor.Unacked(nil, spans, from, dispatch.MaxReadRanges)
+		ranges := s.cursor.Unacked(spans, from, dispatch.MaxReadRanges)
 		if len(ranges) == 0 {
 			break
 		}

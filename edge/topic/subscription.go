@@ -90,6 +90,7 @@ func (s *Subscription) snapshot() edge.CursorState {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	state := s.cursor.State()
+	state.Delivered = s.dispatcher.Delivered(s.topic.ledger.Ledgers())
 	if s.compactedCursor != nil {
 		state.Attachment = s.compactedCursor.Encode()
 	}

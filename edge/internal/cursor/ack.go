@@ -162,13 +162,8 @@ func (c *Cursor) AckLost(s edge.LedgerList, lost []edge.Range) {
 			continue
 		}
 		c.dropEntryState(r)
-		for i := s.Search(r.First.Ledger); i < s.Len(); i++ {
-			span := s.At(i)
-			first := edge.Max(r.First, edge.Position{span.Ledger, span.First})
-			last := edge.Min(r.Last, span.End())
-			if first.Ledger == span.Ledger && last.Ledger == span.Ledger {
-				c.individuallyAcked.AddRange(edge.EntryRange{span.Ledger, first.Entry, last.Entry})
-			}
+		for stored := range s.Split(r) {
+			c.individuallyAcked.AddRange(stored)
 		}
 	}
 	c.skipAcked(s)

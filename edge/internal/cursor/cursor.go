@@ -100,10 +100,10 @@ func (c *Cursor) FirstUnacked(s edge.LedgerList) (edge.Position, bool) {
 	return p, ok
 }
 
-// Unacked appends to out, which is empty, the ranges of stored entries that are ≥ from
+// Unacked returns the ranges of stored entries that are ≥ from
 // and not acknowledged, in order and at most maxRanges of them. Both ends of a range are
 // stored; it may reach over ledgers.
-func (c *Cursor) Unacked(out []edge.Range, s edge.LedgerList, from edge.Position, maxRanges int) []edge.Range {
+func (c *Cursor) Unacked(s edge.LedgerList, from edge.Position, maxRanges int) (out []edge.Range) {
 	p, ok := s.AtOrAfter(edge.Max(from, c.markDelete.Next()))
 	if !ok {
 		return out

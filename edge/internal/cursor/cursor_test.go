@@ -289,7 +289,7 @@ func TestCursorBeforeAdvanceToTrimmed(t *testing.T) {
 		if p, ok := c.FirstUnacked(topic.Ledgers); p != want.First || !ok {
 			t.Errorf("%s Follow the first is %v, %v", when, p, ok)
 		}
-		if got := c.Unacked(nil, topic.Ledgers, edge.Earliest, 9); !slices.Equal(got, []edge.Range{want}) {
+		if got := c.Unacked(topic.Ledgers, edge.Earliest, 9); !slices.Equal(got, []edge.Range{want}) {
 			t.Errorf("%s Follow the ranges are %v", when, got)
 		}
 		c.AdvanceToTrimmed(topic.Ledgers)

@@ -199,7 +199,7 @@ func checkCursor(r *rapid.T, topic *ledgertest.Model, c *Cursor, n *modelCursor)
 func checkUnacked(r *rapid.T, topic *ledgertest.Model, c *Cursor, n *modelCursor) {
 	from := topic.DrawPosition(r)
 	limit := rapid.IntRange(0, 6).Draw(r, "ranges")
-	ranges := c.Unacked(nil, topic.Ledgers, from, limit)
+	ranges := c.Unacked(topic.Ledgers, from, limit)
 	var got []edge.Position
 	for i, g := range ranges {
 		if !topic.Ledgers.Contains(g.First) || !topic.Ledgers.Contains(g.Last) {

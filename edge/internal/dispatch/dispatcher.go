@@ -51,6 +51,9 @@ type Dispatcher interface {
 	// it is worth planning again.
 	Unblocked() bool
 
+	// Delivered returns the lowest edge.MaxDeliveredRanges ranges of entries that are delivered but
+	// not acknowledged. The caller owns the slice.
+	Delivered(ledgers edge.LedgerList) []edge.EntryRange
 	// FillStats sets the dispatcher's fields of st.
 	FillStats(st *edge.SubscriptionStats)
 }
@@ -140,7 +143,7 @@ func (d *base) unread(v *Bounds, from edge.Position) []edge.Range {
 	if v.Limit.Less(from) {
 		return nil
 	}
-	ranges := d.cursor.Unacked(nil, v.Ledgers, from, MaxReadRanges)
+	ranges := d.cursor.Unacked(v.Ledgers, from, MaxReadRanges)
 	for i := range ranges {
 		if v.Limit.Less(ranges[i].First) {
 			return ranges[:i]

@@ -29,6 +29,7 @@ func (d *Shared) dequeue(p edge.Position) {
 // removePending forgets that a consumer holds an entry.
 func (d *Shared) removePending(p edge.Position, h pendingAck) {
 	delete(d.pending, p)
+	d.delivered.Remove(p)
 	d.reduceUnacked(h.consumer, int(h.messages))
 	if d.keys != nil {
 		d.keys.removePending(h.keyHash)
@@ -256,4 +257,14 @@ func (d *Shared) ApplyLimits() {
 	was := d.blocked
 	d.blocked = perSubscription > 0 && d.unacked >= perSubscription
 	d.unblocked = d.unblocked || was && !d.blocked
+}
+
+// Delivered implements Dispatcher.
+func (d *Shared) Delivered(edge.LedgerList) (ranges []edge.EntryRange) {
+	for r := range d.delivered.From(edge.Position{}) {
+		if ranges = append(ranges, r); len(ranges) == edge.MaxDeliveredRanges {
+			break
+		}
+	}
+	return ranges
 }

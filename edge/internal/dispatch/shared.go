@@ -17,6 +17,7 @@ type Shared struct {
 
 	readPos       edge.Position // the next new entry to read
 	pending       map[edge.Position]pendingAck
+	delivered     rangeset.Set // the keys of pending, in order
 	redeliveries  rangeset.Set // entries that came back or wait for their key's owner
 	delayed       delayTracker
 	delayedHashes map[edge.Position]uint16 // of delayed entries, with keys only
@@ -228,6 +229,7 @@ func (d *Shared) deliver(v *Bounds, c *Consumer, e *edge.Entry, lease *memory.Le
 	ackSet := d.host.AckSet(e.Position)
 	messages := UnackedMessages(e, ackSet)
 	d.pending[e.Position] = pendingAck{c, int32(messages), e.Meta.KeyHash}
+	d.delivered.Add(e.Position)
 	if d.keys != nil {
 		d.keys.addPending(e.Meta.KeyHash, c)
 	}

@@ -205,3 +205,20 @@ func (d *SingleActive) ReadPosition() edge.Position { return d.readPos }
 // DeliveredEnd returns the index after the last message that the active consumer has received,
 // or 0 if it has received none since the last rewind.
 func (d *SingleActive) DeliveredEnd() uint64 { return d.deliveredEnd }
+
+// Delivered implements Dispatcher. Delivery is in order, so these are the unacknowledged entries
+// before the read position. That includes entries which an open transaction has acknowledged.
+func (d *SingleActive) Delivered(ledgers edge.LedgerList) (ranges []edge.EntryRange) {
+	if d.active == nil {
+		return nil
+	}
+	for _, r := range d.cursor.Unacked(ledgers, edge.Earliest, edge.MaxDeliveredRanges) {
+		r.Last = edge.Min(r.Last, d.readPos.Before())
+		for piece := range ledgers.Split(r) {
+			if ranges = append(ranges, piece); len(ranges) == edge.MaxDeliveredRanges {
+				return ranges
+			}
+		}
+	}
+	return ranges
+}
