@@ -37,7 +37,7 @@ var layers = []struct {
 	{"cmd/wayside", cmd("cli")},
 	{"cmd/wayside/internal/genman", cmd("cli")},
 	{"cmd/wayside/internal/cli", slices.Concat(product, cmd("daemon", "doctor", "adminclient", "config", "host", "exit", "units", "tty"), []string{"configs"})},
-	{"cmd/wayside/internal/daemon", slices.Concat(product, cmd("creds", "config", "host", "exit", "units"))},
+	{"cmd/wayside/internal/daemon", slices.Concat(product, cmd("creds", "config", "host", "exit", "units", "tty"))},
 	{"cmd/wayside/internal/doctor", slices.Concat(product, cmd("adminclient", "creds", "config", "host", "exit", "units"))},
 	{"cmd/wayside/internal/...", slices.Concat(product, cmd("config", "host", "exit", "units", "tty"))},
 	{"configs", nil},

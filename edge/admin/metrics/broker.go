@@ -140,3 +140,9 @@ func (c *brokerCollector) collect(out *Scrape) {
 	}
 	c.collectTopics(out, &now)
 }
+
+// BuiltinFamilies describes the metrics that every server exposes, apart from those of the
+// Prometheus client's Go and process collectors.
+func BuiltinFamilies() []*Family {
+	return slices.Concat(newBrokerCollector(nil, Options{}).collector().Families, gcCollector().Families, []*Family{omittedSeries})
+}

@@ -37,13 +37,15 @@ type Collector struct {
 // in memory, and clients control the number of label values such as namespaces.
 const maxSeries = 500
 
+var omittedSeries = &Family{
+	Name: "wayside_metrics_omitted_series_total", Counts: true, Plain: true,
+	Help: fmt.Sprintf("Series omitted from scrapes because a metric had more than %d.", maxSeries),
+}
+
 // NewRegistry returns a Prometheus registry of the collectors, which labels their metrics
 // with cluster. It fails if a family is invalid or belongs to two collectors.
 func NewRegistry(cluster string, collectors ...Collector) (*prometheus.Registry, error) {
-	omitted := prometheus.NewCounter(prometheus.CounterOpts{
-		Name: "wayside_metrics_omitted_series_total",
-		Help: fmt.Sprintf("Series omitted from scrapes because a metric had more than %d.", maxSeries),
-	})
+	omitted := prometheus.NewCounter(prometheus.CounterOpts{Name: omittedSeries.Name, Help: omittedSeries.Help})
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(omitted)
 	for _, c := range collectors {

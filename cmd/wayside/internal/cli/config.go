@@ -59,9 +59,7 @@ func (f *configFlags) load(c *cobra.Command, env func(string) (string, bool)) (c
 }
 
 func (a *App) configCommand() *cobra.Command {
-	c := &cobra.Command{Use: "config", Short: "Print, check or explain the configuration", Args: unknownCommand}
-	c.RunE = func(c *cobra.Command, _ []string) error { return c.Help() }
-	c.AddCommand(&cobra.Command{
+	return group("config", "Print, check or explain the configuration", &cobra.Command{
 		Use:   "default",
 		Short: "Print the default file: every key, its default and what it does",
 		Args:  noArgs,
@@ -70,7 +68,6 @@ func (a *App) configCommand() *cobra.Command {
 			return err
 		},
 	}, a.configCheckCommand(), a.configShowCommand())
-	return c
 }
 
 func (a *App) configCheckCommand() *cobra.Command {

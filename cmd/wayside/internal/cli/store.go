@@ -20,16 +20,10 @@ import (
 )
 
 func (a *App) storeCommand() *cobra.Command {
-	c := &cobra.Command{
-		Use:   "store",
-		Short: "Look at, check, mend, compact and back up a data directory",
-		Args:  unknownCommand,
-		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
-	}
 	backup := a.storeBackupCommand()
 	a.addAuthFlags(backup)
-	c.AddCommand(a.storeStatCommand(), a.storeCheckCommand(), a.storeRepairCommand(), a.storeCompactCommand(), backup)
-	return c
+	return group("store", "Look at, check, mend, compact and back up a data directory",
+		a.storeStatCommand(), a.storeCheckCommand(), a.storeRepairCommand(), a.storeCompactCommand(), backup)
 }
 
 // inspect reads a stopped directory.

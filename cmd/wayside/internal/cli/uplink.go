@@ -20,15 +20,9 @@ import (
 
 // uplinkCommand is the group of what controls a running uplink.
 func (a *App) uplinkCommand() *cobra.Command {
-	c := &cobra.Command{
-		Use:   "uplink",
-		Short: "Control the uplink of a running broker",
-		Args:  unknownCommand,
-		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
-	}
-	c.AddCommand(a.uplinkPauseCommand("pause"), a.uplinkPauseCommand("resume"), a.uplinkRateCommand(), a.uplinkRoutesCommand(),
+	return group("uplink", "Control the uplink of a running broker",
+		a.uplinkPauseCommand("pause"), a.uplinkPauseCommand("resume"), a.uplinkRateCommand(), a.uplinkRoutesCommand(),
 		a.uplinkWaitCommand(), a.dlqCommand())
-	return c
 }
 
 func (a *App) uplinkPauseCommand(what string) *cobra.Command {

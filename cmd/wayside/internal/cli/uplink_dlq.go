@@ -27,14 +27,8 @@ type dlqFlags struct {
 }
 
 func (a *App) dlqCommand() *cobra.Command {
-	c := &cobra.Command{
-		Use:   "dlq",
-		Short: "Look after what the uplink has set aside",
-		Args:  unknownCommand,
-		RunE:  func(c *cobra.Command, _ []string) error { return c.Help() },
-	}
-	c.AddCommand(a.dlqListCommand(), a.dlqShowCommand(), a.dlqRetryCommand(), a.dlqDropCommand())
-	return c
+	return group("dlq", "Look after what the uplink has set aside",
+		a.dlqListCommand(), a.dlqShowCommand(), a.dlqRetryCommand(), a.dlqDropCommand())
 }
 
 func (f *dlqFlags) add(c *cobra.Command) {

@@ -95,10 +95,7 @@ func (s *server) startAdmin(clients *pulsar.Server) error {
 	o.Sections = func() console.Sections {
 		return console.Sections{Data: new(s.dataDirStatus()), Uplink: s.uplinkStatus()}
 	}
-	o.Collectors = append(o.Collectors, s.certificateCollector(), s.diskCollector())
-	if s.uplink != nil {
-		o.Collectors = append(o.Collectors, newUplinkMetrics(s.uplink.Status))
-	}
+	o.Collectors = s.collectors()
 	server, err := admin.New(o)
 	if err != nil {
 		return exit.New(exit.Failure, "cannot start admin", s.Listen.Admin, err.Error())

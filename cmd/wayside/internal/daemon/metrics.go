@@ -1,0 +1,25 @@
+package daemon
+
+import (
+	"wayside/edge/admin/metrics"
+	"wayside/uplink"
+)
+
+// collectors returns the metrics that the daemon adds to those of the admin server.
+func (s *server) collectors() []metrics.Collector {
+	all := []metrics.Collector{s.certificateCollector(), s.diskCollector()}
+	if s.uplink != nil {
+		all = append(all, newUplinkMetrics(s.uplink.Status))
+	}
+	return all
+}
+
+// MetricFamilies describes the metrics of a broker with all features enabled. docs/metrics.md is
+// generated from it.
+func MetricFamilies() []*metrics.Family {
+	families := metrics.BuiltinFamilies()
+	for _, c := range (&server{uplink: new(uplink.Uplink)}).collectors() {
+		families = append(families, c.Families...)
+	}
+	return families
+}
