@@ -15,8 +15,8 @@ type BatchCodec interface {
 
 // MessageKey is what compaction knows of a message.
 type MessageKey struct {
-	Index int // in its batch, 0 for one that is alone
-	Key   []byte
-	Has   bool // it has a key
-	Null  bool // it has no content: it voids its key
+	Index     int // in its batch, 0 for one that is alone
+	Key       []byte
+	HasKey    bool // it has a key
+	Tombstone bool // it has no content: it voids its key
 }

@@ -21,7 +21,7 @@ func selfSigned(t *testing.T) (tls.Certificate, []byte) { return certified(t, ni
 // certified makes one that differs from that.
 func certified(t *testing.T, change func(*x509.Certificate)) (tls.Certificate, []byte) {
 	t.Helper()
-	pair, pem, err := wiretest.Certify("stub", func(c *x509.Certificate) {
+	pair, pem, err := wiretest.SelfSignedCert("stub", func(c *x509.Certificate) {
 		c.DNSNames = nil
 		if change != nil {
 			change(c)

@@ -71,7 +71,7 @@ func TestCloudDownlinkCarriesOver(t *testing.T) {
 		int64(meta.GetPublishTime()) < before || property(meta, "p") != "1" || property(meta, "wayside") != "b:7" || !strings.HasPrefix(property(meta, downlink.SourceProperty), "cloud:") {
 		t.Errorf("%v %q", meta, m.Payload)
 	}
-	if f := all[0].Meta; f.KeyHash != wire.Slot([]byte("o")) {
+	if f := all[0].Meta; f.KeyHash != wire.KeyHash([]byte("o")) {
 		t.Errorf("%+v", f)
 	}
 	if m, meta := opened(t, &all[1]); len(m.Payload) != 0 || meta.GetPartitionKey() != "gone" {

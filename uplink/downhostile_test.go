@@ -202,7 +202,7 @@ func FuzzDownlinkEntry(f *testing.F) {
 				t.Errorf("stored %d bytes with %+v", len(e.Data), e.Meta)
 			}
 			if m.EncryptionKeys == 0 && !m.IsChunk() && (m.Batch || m.UncompressedSize > 0) {
-				if err := wire.Unpack(e.Data, 8<<20, func(wire.Single) error { return nil }); err != nil {
+				if err := wire.Unpack(e.Data, 8<<20, func(wire.SingleMessage) error { return nil }); err != nil {
 					t.Errorf("stored an entry that cannot be opened: %v", err)
 				}
 			}

@@ -136,7 +136,7 @@ func TestDownlinkSplitsBatchOverLocalPartitions(t *testing.T) {
 	t.Cleanup(r.stop)
 	keys, want := strings.Fields("a b c d e f g h"), map[int][]string{}
 	for _, k := range keys {
-		p := int(wire.Slot([]byte(k))) % 2
+		p := int(wire.KeyHash([]byte(k))) % 2
 		want[p] = append(want[p], k)
 	}
 	f.publish(batchEntry(keys...))

@@ -234,8 +234,8 @@ func (r *rig) storedPayloads(topic string) (all []string) {
 			}
 			m.Payload = chunks[string(m.UUID)]
 		}
-		var u wire.Unpacker
-		err := u.Open(&m, 16<<20, func(s wire.Single) error {
+		var u wire.BatchReader
+		err := u.UnpackParsed(&m, 16<<20, func(s wire.SingleMessage) error {
 			all = append(all, string(s.Payload))
 			return nil
 		})

@@ -24,7 +24,7 @@ func troubledRig(t *testing.T, change func(*Options)) (*rig, *wiretest.Proxy) {
 	var p *wiretest.Proxy
 	r := newRig(t, func(o *Options) {
 		var err error
-		if p, err = wiretest.StartProxy(wiretest.ProxyOptions{Target: strings.TrimPrefix(o.URL, "pulsar://"), Mute: true}); err != nil {
+		if p, err = wiretest.StartProxy(wiretest.ProxyOptions{Target: strings.TrimPrefix(o.URL, "pulsar://"), DropRest: true}); err != nil {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { p.Close() })
@@ -287,7 +287,7 @@ func TestFieldBR05OneAnswerIsLost(t *testing.T) {
 			t.Run(fmt.Sprint(kind, " ", messages), func(t *testing.T) {
 				t.Parallel()
 				r, p := troubledRig(t, nil)
-				p.Swallow(wiretest.NextOf(1, kind))
+				p.DropFrames(wiretest.NextOf(1, kind))
 				r.publish("in-a", 0, messages)
 				r.expect("out-a", messages)
 				r.settled("in-a")

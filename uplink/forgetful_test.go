@@ -102,7 +102,7 @@ func TestCloudForgets(t *testing.T) {
 		if r.rng.IntN(2) == 0 {
 			cloud.proxy.SetRate(20<<10 + r.rng.IntN(100<<10))
 		}
-		mode(wiretest.SwallowDown)
+		mode(wiretest.DropDown)
 		time.Sleep(time.Duration(r.rng.IntN(700)) * time.Millisecond)
 		cloud.proxy.ResetAll()
 		mode(wiretest.Refuse)
@@ -148,14 +148,14 @@ func TestCloudForgetsTheFirst(t *testing.T) {
 	holdTopics(t, cloud.client(t), topic)
 	o := (&childConfig{URL: "pulsar://" + p.Addr(), Messages: 50, Bytes: 32 << 10, Memory: 1, Routes: []Route{{From: "in", To: topic}}}).options()
 	l := beginLife(t, filepath.Join(t.TempDir(), "data"), o)
-	p.Swallow(func(_ wiretest.Direction, f wire.Frame) bool { return f.Type == pulsarpb.BaseCommand_SEND_RECEIPT })
+	p.DropFrames(func(_ wiretest.Direction, f wire.Frame) bool { return f.Type == pulsarpb.BaseCommand_SEND_RECEIPT })
 	l.publish("in", 0, 100)
 	l.cloudHas(cloud, topic, 1)
 	if err := p.SetMode(wiretest.Refuse); err != nil {
 		t.Fatal(err)
 	}
 	p.ResetAll()
-	p.Swallow(nil)
+	p.DropFrames(nil)
 	cloud.forget(t, topic, 0)
 	if err := p.SetMode(wiretest.Pass); err != nil {
 		t.Fatal(err)

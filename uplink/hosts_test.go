@@ -121,7 +121,7 @@ func TestHostThatCannotServeIsSkipped(t *testing.T) {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { broken.Close() })
-		broken.Swallow(func(_ wiretest.Direction, f wire.Frame) bool {
+		broken.DropFrames(func(_ wiretest.Direction, f wire.Frame) bool {
 			c, err := wire.Decode(f.CommandBytes)
 			return err == nil && c.GetType() == pulsarpb.BaseCommand_LOOKUP
 		})

@@ -114,7 +114,7 @@ func (h *held) whole(e *edge.Entry, reason string) []item {
 
 // fill makes it the item of message s of the entry that is being decoded. It works in place
 // because items are large.
-func (f *forwarder) fill(it *item, e *edge.Entry, s *wire.Single) {
+func (f *forwarder) fill(it *item, e *edge.Entry, s *wire.SingleMessage) {
 	m, header := &it.msg, &f.decoding.header
 	m.payload, m.null, m.properties = s.Payload, s.NullValue, append([]wire.Property(nil), s.Properties...)
 	m.event, m.deliverAt, m.sequence, m.part = s.EventTime, max(e.Meta.DeliverAt, 0), s.SequenceID, -1

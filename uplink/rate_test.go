@@ -32,7 +32,7 @@ func (s shape) order(i int) string {
 // waited is a backlog of such messages on a local topic, each an entry of its own.
 func (r *rig) waited(name string, n int, order func(int) string) {
 	r.t.Helper()
-	payloads, topic := wiretest.Readings(), r.topic(name)
+	payloads, topic := wiretest.SensorPayloads(), r.topic(name)
 	p, err := topic.AddProducer(r.context(), edge.ProducerOptions{Name: "sensor"}, inproc.Discard{}, local.Peer)
 	if err != nil {
 		r.t.Fatal(err)

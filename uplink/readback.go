@@ -55,7 +55,7 @@ var errNotReadable = errors.New("the last entry that the cloud has accepted is n
 // scan evaluates the entries of a cloud topic, in order.
 type scan struct {
 	*question
-	decode func(*wire.Message, func(wire.Single) error) error
+	decode func(*wire.Message, func(wire.SingleMessage) error) error
 
 	there      map[uint64]sighting
 	ahead      uint64 // one past the highest index found under our own names
@@ -93,7 +93,7 @@ func (s *scan) open(m *wire.Message, own bool) {
 		s.record(uint64(m.SequenceID), trace{})
 		return
 	}
-	visit := func(single wire.Single) error {
+	visit := func(single wire.SingleMessage) error {
 		index, marked := s.origin(&single)
 		switch {
 		case own && marked:
@@ -122,7 +122,7 @@ func (s *scan) open(m *wire.Message, own bool) {
 
 // origin returns the index in a message's origin property, if that names this topic or one that it
 // was restored from.
-func (s *scan) origin(single *wire.Single) (uint64, bool) {
+func (s *scan) origin(single *wire.SingleMessage) (uint64, bool) {
 	for _, p := range single.Properties {
 		if string(p.Key) != originProperty || s.birth == "" {
 			continue

@@ -68,8 +68,8 @@ func TestReadBackProvesAbsenceOnlyWithoutGaps(t *testing.T) {
 // rivalScan returns a scan for the first n messages of a restored topic, anchored at 1:1.
 func rivalScan(n uint64, limit int) *scan {
 	q := &question{last: place{1, 1}, to: n, highest: noSequence, birth: "00000000000000a1", rival: true, bytes: limit}
-	decode := func(m *wire.Message, visit func(wire.Single) error) error {
-		return new(wire.Unpacker).Open(m, 100, visit)
+	decode := func(m *wire.Message, visit func(wire.SingleMessage) error) error {
+		return new(wire.BatchReader).UnpackParsed(m, 100, visit)
 	}
 	return &scan{question: q, decode: decode, there: map[uint64]sighting{}}
 }

@@ -85,7 +85,7 @@ func waysToCloud() []string { return strings.Fields(os.Getenv("WAYSIDE_PULSAR_SI
 func startWay(t *testing.T, way string, watch func(wiretest.Direction, []byte)) *wiretest.Proxy {
 	t.Helper()
 	target, listen, _ := strings.Cut(way, "=")
-	p, err := wiretest.StartProxy(wiretest.ProxyOptions{Target: target, Listen: listen, Mute: true, Watch: watch})
+	p, err := wiretest.StartProxy(wiretest.ProxyOptions{Target: target, Listen: listen, DropRest: true, OnFrame: watch})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -50,7 +50,7 @@ func TestCloudRecreated(t *testing.T) {
 						t.Fatal(err)
 					}
 				}
-				mode(wiretest.SwallowDown)
+				mode(wiretest.DropDown)
 				l.publish("in", 20, 120)
 				l.cloudHas(cloud, topic, 21)
 				cloud.proxy.ResetAll()

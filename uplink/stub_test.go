@@ -300,7 +300,7 @@ func (c *stubConn) read(got *wiretest.Received) error {
 	}
 	for ; len(c.unread) > 0; c.unread, c.readAt = c.unread[1:], c.readAt+1 {
 		entry := c.unread[0].entry
-		head := wire.AppendMessage(nil, &wire.MessageHead{Partition: -1, Ledger: 1, Entry: c.readAt}, len(entry))
+		head := wire.AppendMessage(nil, &wire.MessageCommand{Partition: -1, Ledger: 1, Entry: c.readAt}, len(entry))
 		if err := c.p.SendFrame(append(head, entry...)); err != nil {
 			return err
 		}
@@ -387,9 +387,9 @@ func (c *stubConn) storeLocked(topic, producer string, entry []byte, sequence in
 	if m.EncryptionKeys > 0 { // the ciphertext stands for the message
 		m.EncryptionKeys, m.Batch, m.Compression = 0, false, pulsarpb.CompressionType_NONE
 	}
-	var unpacker wire.Unpacker
+	var unpacker wire.BatchReader
 	defer unpacker.Close()
-	err = unpacker.Open(&m, 10<<20, func(s wire.Single) error {
+	err = unpacker.UnpackParsed(&m, 10<<20, func(s wire.SingleMessage) error {
 		properties := map[string]string{}
 		for _, p := range s.Properties {
 			properties[string(p.Key)] = string(p.Value)

@@ -40,7 +40,7 @@ type Uplink struct {
 	deadLetters *dlq.Queue          // from Start on
 	down        *downlink.Config    // from Start on
 	last        atomic.Pointer[LastError]
-	unpacker    wire.Unpacker
+	unpacker    wire.BatchReader
 	oversized   oversizedQueue
 	broker      *broker.Broker // from Start on
 

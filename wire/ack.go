@@ -18,9 +18,9 @@ const (
 	// thousand messages need 16,000.
 	MaxAckWords = 1 << 16
 	// Capacities that Redeliver.Shrink retains.
-	keptIDs, keptWords = 8, 16
+	retainedIDs, retainedWords = 8, 16
 	// Capacity that Ack.Shrink retains. It is larger because connections share Acks.
-	keptAcks = 256
+	retainedAckIDs = 256
 )
 
 // MessageID is a decoded MessageIdData.
@@ -58,13 +58,13 @@ func ParseAck(cmd []byte, a *Ack) error {
 		return err
 	}
 	*a = Ack{IDs: a.IDs[:0], words: a.words[:0]}
-	if a.IDs, err = roomForIDs(a.IDs, sub, 3, typ); err != nil {
+	if a.IDs, err = growForIDs(a.IDs, sub, 3, typ); err != nil {
 		return err
 	}
 	var f field
 	var has uint32
 	for all := fields(sub); ; {
-		ok, bad := all.more(&f)
+		ok, bad := all.next(&f)
 		if bad {
 			return malformed(typ, "invalid protobuf")
 		}
@@ -86,10 +86,10 @@ func ParseAck(cmd []byte, a *Ack) error {
 
 // Shrink drops slices that a large command has grown.
 func (a *Ack) Shrink() {
-	if cap(a.IDs) > keptAcks {
+	if cap(a.IDs) > retainedAckIDs {
 		a.IDs = nil
 	}
-	if cap(a.words) > keptAcks {
+	if cap(a.words) > retainedAckIDs {
 		a.words = nil
 	}
 }
@@ -120,7 +120,7 @@ func (a *Ack) set(f *field, has *uint32) (err error) {
 }
 
 // growForIDs counts the message IDs in a command, checks the limit and grows ids to fit them.
-func roomForIDs(ids []MessageID, sub []byte, num protowire.Number, typ pulsarpb.BaseCommand_Type) ([]MessageID, error) {
+func growForIDs(ids []MessageID, sub []byte, num protowire.Number, typ pulsarpb.BaseCommand_Type) ([]MessageID, error) {
 	n := countBytes(sub, num)
 	if n > MaxIDs {
 		return ids, fmt.Errorf("wire: %s with %d message IDs, limit %d: %w", typ, n, MaxIDs, ErrTooLarge)
@@ -136,7 +136,7 @@ func parseID(b []byte, words []int64) (MessageID, []int64, error) {
 	var f field
 	var ledger, entry bool
 	for all := fields(b); ; {
-		ok, bad := all.more(&f)
+		ok, bad := all.next(&f)
 		if bad {
 			return id, words, ErrMalformed
 		}

@@ -28,7 +28,7 @@ func TestNoGarbage(t *testing.T) {
 		r    wire.Redeliver
 		m    wire.Message
 		out  = make([]byte, 0, 1024)
-		head = wire.MessageHead{ConsumerID: 1, Ledger: 5, Entry: -1, Partition: -1, RedeliveryCount: 2, AckSet: set, HasEpoch: true}
+		head = wire.MessageCommand{ConsumerID: 1, Ledger: 5, Entry: -1, Partition: -1, RedeliveryCount: 2, AckSet: set, HasEpoch: true}
 	)
 	for name, run := range map[string]func() error{
 		"ParseSend":      func() error { return wire.ParseSend(send.CommandBytes, &s) },
@@ -36,10 +36,10 @@ func TestNoGarbage(t *testing.T) {
 		"ParseAck":       func() error { return wire.ParseAck(ackCommand, &a) },
 		"ParseRedeliver": func() error { return wire.ParseRedeliver(redeliverCommand, &r) },
 		"ParseMessage":   func() (err error) { m, err = wire.ParseMessage(send.Entry); return err },
-		"Check":          func() error { return m.Check(1000) },
+		"Check":          func() error { return m.CheckBatchCount(1000) },
 		"Slot": func() error {
 			k, err := wire.ParseMessage(keyedEntry)
-			if k.Slot() == 0 || m.Slot() == 0 {
+			if k.KeyHash() == 0 || m.KeyHash() == 0 {
 				t.Error("slot 0")
 			}
 			return err
@@ -74,7 +74,7 @@ func TestNoGarbageReader(t *testing.T) {
 	frames := len(golden(t))
 	src := bytes.NewReader(nil)
 	r := wire.NewReader(src, 1<<20)
-	r.SetBuffers(wire.NewBuffers(2, 8<<10))
+	r.SetBufferPool(wire.NewBufferPool(2, 8<<10))
 	buf := make([]byte, 64<<10)
 	allocated := testing.AllocsPerRun(20, func() {
 		src.Reset(stream)
@@ -131,7 +131,7 @@ func BenchmarkReader(b *testing.B) {
 	stream := bytes.Repeat(frame, 1000)
 	src := bytes.NewReader(nil)
 	r := wire.NewReader(src, 1<<20)
-	r.SetBuffers(wire.NewBuffers(1, 32<<10))
+	r.SetBufferPool(wire.NewBufferPool(1, 32<<10))
 	buf := make([]byte, 1<<10)
 	b.ReportAllocs()
 	b.SetBytes(int64(len(frame)))
@@ -152,7 +152,7 @@ func BenchmarkReader(b *testing.B) {
 }
 
 func BenchmarkAppendMessage(b *testing.B) {
-	head := wire.MessageHead{ConsumerID: 1, Ledger: 5, Entry: 100000, Partition: -1}
+	head := wire.MessageCommand{ConsumerID: 1, Ledger: 5, Entry: 100000, Partition: -1}
 	out := make([]byte, 0, 256)
 	b.ReportAllocs()
 	for b.Loop() {

@@ -21,7 +21,7 @@ func AppendSendReceipt(dst []byte, producer uint64, sequence, highest, ledger, e
 	id := 2 + protowire.SizeVarint(uint64(ledger)) + protowire.SizeVarint(uint64(entry))
 	size := 4 + protowire.SizeVarint(producer) + protowire.SizeVarint(uint64(sequence)) +
 		protowire.SizeBytes(id) + protowire.SizeVarint(uint64(highest))
-	dst = appendHead(dst, pulsarpb.BaseCommand_SEND_RECEIPT, size, 0)
+	dst = appendFrameHeader(dst, pulsarpb.BaseCommand_SEND_RECEIPT, size, 0)
 	dst = appendVarint(dst, 1, producer)
 	dst = appendVarint(dst, 2, uint64(sequence))
 	dst = appendLength(dst, 3, id)
@@ -31,7 +31,7 @@ func AppendSendReceipt(dst []byte, producer uint64, sequence, highest, ledger, e
 }
 
 // MessageCommand is a MESSAGE command without its entry.
-type MessageHead struct {
+type MessageCommand struct {
 	ConsumerID      uint64
 	Ledger, Entry   int64
 	Partition       int32   // -1 if the topic is not a partition
@@ -43,10 +43,10 @@ type MessageHead struct {
 
 // AppendMessage appends a MESSAGE frame without its entry. The caller must write entryLength bytes
 // of entry after it.
-func AppendMessage(dst []byte, h *MessageHead, entryLength int) []byte {
+func AppendMessage(dst []byte, h *MessageCommand, entryLength int) []byte {
 	id := 3 + protowire.SizeVarint(uint64(h.Ledger)) + protowire.SizeVarint(uint64(h.Entry)) +
 		protowire.SizeVarint(uint64(h.Partition))
-	dst = appendHead(dst, pulsarpb.BaseCommand_MESSAGE, h.size(id), entryLength)
+	dst = appendFrameHeader(dst, pulsarpb.BaseCommand_MESSAGE, h.size(id), entryLength)
 	dst = appendVarint(dst, 1, h.ConsumerID)
 	dst = appendLength(dst, 2, id)
 	dst = appendVarint(dst, 1, uint64(h.Ledger))
@@ -65,7 +65,7 @@ func AppendMessage(dst []byte, h *MessageHead, entryLength int) []byte {
 }
 
 // size returns the encoded size of the CommandMessage, given the size of its message ID.
-func (h *MessageHead) size(id int) int {
+func (h *MessageCommand) size(id int) int {
 	n := 2 + protowire.SizeVarint(h.ConsumerID) + protowire.SizeBytes(id)
 	if h.RedeliveryCount > 0 {
 		n += 1 + protowire.SizeVarint(uint64(h.RedeliveryCount))
@@ -86,7 +86,7 @@ func AppendAckResponse(dst []byte, consumer, request uint64, code pulsarpb.Serve
 	if text != "" {
 		size += 2 + protowire.SizeVarint(uint64(code)) + protowire.SizeBytes(len(text))
 	}
-	dst = appendHead(dst, pulsarpb.BaseCommand_ACK_RESPONSE, size, 0)
+	dst = appendFrameHeader(dst, pulsarpb.BaseCommand_ACK_RESPONSE, size, 0)
 	dst = appendVarint(dst, 1, consumer)
 	if text != "" {
 		dst = appendVarint(dst, 4, uint64(code))
@@ -98,7 +98,7 @@ func AppendAckResponse(dst []byte, consumer, request uint64, code pulsarpb.Serve
 
 // appendFrameHeader appends the size fields, the type, and the tag and length of a command of size
 // bytes.
-func appendHead(dst []byte, typ pulsarpb.BaseCommand_Type, size, entry int) []byte {
+func appendFrameHeader(dst []byte, typ pulsarpb.BaseCommand_Type, size, entry int) []byte {
 	command := protowire.SizeTag(1) + protowire.SizeVarint(uint64(typ)) +
 		protowire.SizeTag(protowire.Number(typ)) + protowire.SizeBytes(size)
 	at := len(dst)

@@ -4,23 +4,23 @@ import "sync"
 
 // BufferPool shares a fixed number of large buffers among the connections that are currently busy.
 // Buffers are allocated on first use. It is safe for concurrent use.
-type Buffers struct {
+type BufferPool struct {
 	size int
 
-	mu     sync.Mutex
-	free   [][]byte
-	unmade int
+	mu          sync.Mutex
+	free        [][]byte
+	unallocated int
 }
 
 // NewBufferPool returns a pool of up to count buffers of size bytes each. size is raised to 1 KiB,
 // below which a Reader gains nothing over its inline buffer.
-func NewBuffers(count, size int) *Buffers {
-	return &Buffers{size: max(size, 2*idleBuffer), unmade: count}
+func NewBufferPool(count, size int) *BufferPool {
+	return &BufferPool{size: max(size, 2*inlineBufferSize), unallocated: count}
 }
 
 // Get returns a buffer of the pool's size with undefined content, or nil if all are in use or b is
 // nil.
-func (b *Buffers) get() []byte {
+func (b *BufferPool) Get() []byte {
 	if b == nil {
 		return nil
 	}
@@ -31,15 +31,15 @@ func (b *Buffers) get() []byte {
 		b.free = b.free[:n-1]
 		return buf
 	}
-	if b.unmade <= 0 {
+	if b.unallocated <= 0 {
 		return nil
 	}
-	b.unmade--
+	b.unallocated--
 	return make([]byte, b.size)
 }
 
 // Put returns a buffer obtained from Get.
-func (b *Buffers) put(buf []byte) {
+func (b *BufferPool) Put(buf []byte) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.free = append(b.free, buf)

@@ -11,14 +11,14 @@ import (
 type bursts struct {
 	t     *testing.T
 	parts [][]byte
-	pool  *Buffers
+	pool  *BufferPool
 	reads []int // lengths given
 	lent  []bool
 }
 
 func (b *bursts) Read(p []byte) (int, error) {
 	b.pool.mu.Lock()
-	b.lent = append(b.lent, b.pool.unmade == 0 && len(b.pool.free) == 0)
+	b.lent = append(b.lent, b.pool.unallocated == 0 && len(b.pool.free) == 0)
 	b.pool.mu.Unlock()
 	if len(b.parts) == 0 {
 		return 0, io.EOF
@@ -34,7 +34,7 @@ func (b *bursts) Read(p []byte) (int, error) {
 func readAll(t *testing.T, src *bursts) (frames int) {
 	t.Helper()
 	r := NewReader(src, 1<<20)
-	r.SetBuffers(src.pool)
+	r.SetBufferPool(src.pool)
 	for {
 		h, err := r.Next()
 		if err == io.EOF {
@@ -57,7 +57,7 @@ func readAll(t *testing.T, src *bursts) (frames int) {
 // when the reader waits for more.
 func TestBuffersBurst(t *testing.T) {
 	burst := bytes.Repeat([]byte(PingFrame), 2000) // 26,000 bytes
-	src := &bursts{t: t, parts: [][]byte{burst, burst}, pool: NewBuffers(1, 32<<10)}
+	src := &bursts{t: t, parts: [][]byte{burst, burst}, pool: NewBufferPool(1, 32<<10)}
 	if frames := readAll(t, src); frames != 4000 {
 		t.Errorf("%d frames", frames)
 	}
@@ -71,14 +71,14 @@ func TestBuffersBurst(t *testing.T) {
 
 // TestBuffersQuiet: frames that come one by one never borrow.
 func TestBuffersQuiet(t *testing.T) {
-	src := &bursts{t: t, pool: NewBuffers(1, 32<<10)}
+	src := &bursts{t: t, pool: NewBufferPool(1, 32<<10)}
 	for range 100 {
 		src.parts = append(src.parts, []byte(PingFrame))
 	}
 	if frames := readAll(t, src); frames != 100 {
 		t.Errorf("%d frames", frames)
 	}
-	if src.pool.unmade != 1 {
+	if src.pool.unallocated != 1 {
 		t.Error("a buffer was made for single small frames")
 	}
 }
@@ -89,7 +89,7 @@ func TestBuffersExhausted(t *testing.T) {
 	large := make([]byte, 100<<10)
 	putPrefix(large, 2, len(large)-prefixLength-2)
 	burst := append(bytes.Repeat([]byte(PingFrame), 100), large...)
-	src := &bursts{t: t, parts: [][]byte{burst}, pool: NewBuffers(0, 32<<10)}
+	src := &bursts{t: t, parts: [][]byte{burst}, pool: NewBufferPool(0, 32<<10)}
 	if frames := readAll(t, src); frames != 101 {
 		t.Errorf("%d frames", frames)
 	}
@@ -102,7 +102,7 @@ func TestBuffersExhausted(t *testing.T) {
 func TestBuffersLargeBody(t *testing.T) {
 	large := make([]byte, 1<<20)
 	putPrefix(large, 2, len(large)-prefixLength-2)
-	src := &bursts{t: t, parts: [][]byte{large, []byte(PingFrame)}, pool: NewBuffers(1, 32<<10)}
+	src := &bursts{t: t, parts: [][]byte{large, []byte(PingFrame)}, pool: NewBufferPool(1, 32<<10)}
 	if frames := readAll(t, src); frames != 2 {
 		t.Errorf("%d frames", frames)
 	}
@@ -121,7 +121,7 @@ func TestBuffersLargeBody(t *testing.T) {
 func TestBuffersRest(t *testing.T) {
 	burst := bytes.Repeat([]byte(PingFrame), 1000)
 	for cut := 1; cut < len(PingFrame); cut++ {
-		src := &bursts{t: t, parts: [][]byte{burst[:len(burst)-cut], burst[len(burst)-cut:]}, pool: NewBuffers(1, 32<<10)}
+		src := &bursts{t: t, parts: [][]byte{burst[:len(burst)-cut], burst[len(burst)-cut:]}, pool: NewBufferPool(1, 32<<10)}
 		if frames := readAll(t, src); frames != 1000 {
 			t.Errorf("cut %d: %d frames", cut, frames)
 		}
@@ -136,7 +136,7 @@ func TestBuffersRest(t *testing.T) {
 func TestBuffersMiddling(t *testing.T) {
 	frame := make([]byte, 1<<10)
 	putPrefix(frame, 2, len(frame)-prefixLength-2)
-	src := &bursts{t: t, parts: [][]byte{bytes.Repeat(frame, 60)}, pool: NewBuffers(1, 32<<10)}
+	src := &bursts{t: t, parts: [][]byte{bytes.Repeat(frame, 60)}, pool: NewBufferPool(1, 32<<10)}
 	if frames := readAll(t, src); frames != 60 {
 		t.Errorf("%d frames", frames)
 	}
@@ -147,9 +147,9 @@ func TestBuffersMiddling(t *testing.T) {
 
 // TestBuffersDrained: who is busy with the last frame of a burst holds no buffer.
 func TestBuffersDrained(t *testing.T) {
-	src := &bursts{t: t, parts: [][]byte{bytes.Repeat([]byte(PingFrame), 1000)}, pool: NewBuffers(1, 32<<10)}
+	src := &bursts{t: t, parts: [][]byte{bytes.Repeat([]byte(PingFrame), 1000)}, pool: NewBufferPool(1, 32<<10)}
 	r := NewReader(src, 1<<20)
-	r.SetBuffers(src.pool)
+	r.SetBufferPool(src.pool)
 	for i := range 1000 {
 		h, err := r.Next()
 		if err == nil {
@@ -168,23 +168,23 @@ func TestBuffersDrained(t *testing.T) {
 }
 
 func TestBuffersBounded(t *testing.T) {
-	pool := NewBuffers(2, 4<<10)
-	a, b := pool.get(), pool.get()
-	if len(a) != 4<<10 || len(b) != 4<<10 || pool.get() != nil {
+	pool := NewBufferPool(2, 4<<10)
+	a, b := pool.Get(), pool.Get()
+	if len(a) != 4<<10 || len(b) != 4<<10 || pool.Get() != nil {
 		t.Error("not two buffers")
 	}
-	pool.put(a)
-	if again := pool.get(); again == nil || &again[0] != &a[0] || pool.get() != nil {
+	pool.Put(a)
+	if again := pool.Get(); again == nil || &again[0] != &a[0] || pool.Get() != nil {
 		t.Error("what was put back is not lent again")
 	}
 }
 
 func TestBuffersRelease(t *testing.T) {
-	pool := NewBuffers(1, 4<<10)
+	pool := NewBufferPool(1, 4<<10)
 	burst := bytes.Repeat([]byte(PingFrame), 1000)
 	src := &bursts{t: t, parts: [][]byte{burst}, pool: pool}
 	r := NewReader(src, 1<<20)
-	r.SetBuffers(pool)
+	r.SetBufferPool(pool)
 	for range 100 {
 		if _, err := r.Next(); err != nil {
 			t.Fatal(err)

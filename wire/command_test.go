@@ -113,7 +113,7 @@ func TestAppendByHand(t *testing.T) {
 			MessageId: &pulsarpb.MessageIdData{LedgerId: proto.Uint64(uint64(n)), EntryId: proto.Uint64(uint64(n))},
 		}, nil)
 		for _, words := range [][]int64{nil, {n}, make([]int64, 200)} {
-			h := wire.MessageHead{ConsumerID: uint64(n), Ledger: n, Entry: n, Partition: int32(n), RedeliveryCount: uint32(n), AckSet: words, ConsumerEpoch: n, HasEpoch: n != 1}
+			h := wire.MessageCommand{ConsumerID: uint64(n), Ledger: n, Entry: n, Partition: int32(n), RedeliveryCount: uint32(n), AckSet: words, ConsumerEpoch: n, HasEpoch: n != 1}
 			entry := make([]byte, n&0xff)
 			compareEncoding(t, append(wire.AppendMessage(nil, &h, len(entry)), entry...), messageOf(&h), entry)
 		}
@@ -127,7 +127,7 @@ func TestAppendByHand(t *testing.T) {
 	}
 }
 
-func messageOf(h *wire.MessageHead) *pulsarpb.CommandMessage {
+func messageOf(h *wire.MessageCommand) *pulsarpb.CommandMessage {
 	m := &pulsarpb.CommandMessage{
 		ConsumerId: &h.ConsumerID,
 		MessageId:  &pulsarpb.MessageIdData{LedgerId: proto.Uint64(uint64(h.Ledger)), EntryId: proto.Uint64(uint64(h.Entry)), Partition: &h.Partition},

@@ -19,7 +19,7 @@ import (
 // BatchReader decompresses entries and splits them into messages. It reuses its zstd and zlib
 // decoders between calls. The zero value is ready to use. It is safe for concurrent use and must
 // not be copied.
-type Unpacker struct {
+type BatchReader struct {
 	zlib sync.Pool
 
 	mu   sync.Mutex // guards zstd
@@ -27,7 +27,7 @@ type Unpacker struct {
 }
 
 // Close frees the decoders. The BatchReader remains usable.
-func (u *Unpacker) Close() {
+func (u *BatchReader) Close() {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if u.zstd != nil {
@@ -37,35 +37,35 @@ func (u *Unpacker) Close() {
 }
 
 var (
-	errShort   = errors.New("size differs from uncompressed_size")
-	errUnknown = errors.New("unknown compression type")
+	errSizeMismatch       = errors.New("size differs from uncompressed_size")
+	errUnknownCompression = errors.New("unknown compression type")
 )
 
 // decode decompresses src to exactly size bytes. Clients use a raw LZ4 block, a zlib stream, a zstd
 // frame or a raw snappy block. Some do not compress an empty payload.
-func (u *Unpacker) inflate(kind pulsarpb.CompressionType, src []byte, size int) ([]byte, error) {
+func (u *BatchReader) decode(kind pulsarpb.CompressionType, src []byte, size int) ([]byte, error) {
 	if size == 0 && len(src) == 0 {
 		return nil, nil
 	}
-	if uint64(size) > maxInflated(kind, src) {
-		return nil, errShort
+	if uint64(size) > maxDecodedSize(kind, src) {
+		return nil, errSizeMismatch
 	}
 	switch kind {
 	case pulsarpb.CompressionType_LZ4:
-		return exactly(size)(inflateLZ4(src, size))
+		return exactly(size)(decodeLZ4(src, size))
 	case pulsarpb.CompressionType_ZLIB:
-		return u.inflateZlib(src, size)
+		return u.decodeZlib(src, size)
 	case pulsarpb.CompressionType_ZSTD:
-		return exactly(size)(u.inflateZstd(src, size))
+		return exactly(size)(u.decodeZstd(src, size))
 	case pulsarpb.CompressionType_SNAPPY:
-		return inflateSnappy(src, size)
+		return decodeSnappy(src, size)
 	}
-	return nil, fmt.Errorf("%w %d", errUnknown, kind)
+	return nil, fmt.Errorf("%w %d", errUnknownCompression, kind)
 }
 
 // maxDecodedSize returns the most bytes that src can decompress to, so that a short entry cannot
 // cause a large allocation by overstating its size.
-func maxInflated(kind pulsarpb.CompressionType, src []byte) uint64 {
+func maxDecodedSize(kind pulsarpb.CompressionType, src []byte) uint64 {
 	n := uint64(len(src))
 	switch kind {
 	case pulsarpb.CompressionType_LZ4:
@@ -90,13 +90,13 @@ func maxInflated(kind pulsarpb.CompressionType, src []byte) uint64 {
 func exactly(size int) func([]byte, error) ([]byte, error) {
 	return func(b []byte, err error) ([]byte, error) {
 		if err == nil && len(b) != size {
-			return nil, errShort
+			return nil, errSizeMismatch
 		}
 		return b, err
 	}
 }
 
-func inflateLZ4(src []byte, size int) ([]byte, error) {
+func decodeLZ4(src []byte, size int) ([]byte, error) {
 	dst := make([]byte, size)
 	n, err := lz4.UncompressBlock(src, dst)
 	if err != nil {
@@ -105,9 +105,9 @@ func inflateLZ4(src []byte, size int) ([]byte, error) {
 	return dst[:n], nil
 }
 
-func inflateSnappy(src []byte, size int) ([]byte, error) {
+func decodeSnappy(src []byte, size int) ([]byte, error) {
 	if n, err := snappy.DecodedLen(src); err != nil || n != size {
-		return nil, errors.Join(errShort, err)
+		return nil, errors.Join(errSizeMismatch, err)
 	}
 	return snappy.Decode(make([]byte, size), src)
 }
@@ -115,7 +115,7 @@ func inflateSnappy(src []byte, size int) ([]byte, error) {
 // decodeZlib decompresses exactly size bytes and verifies the checksum if there is one. The Java
 // client flushes its stream without finishing it, so its entries have neither a final block nor a
 // checksum.
-func (u *Unpacker) inflateZlib(src []byte, size int) ([]byte, error) {
+func (u *BatchReader) decodeZlib(src []byte, size int) ([]byte, error) {
 	r, err := u.zlibReader(src)
 	if err != nil {
 		return nil, err
@@ -127,19 +127,19 @@ func (u *Unpacker) inflateZlib(src []byte, size int) ([]byte, error) {
 	}
 	var more [1]byte
 	if _, err := io.ReadFull(r, more[:]); err != io.EOF && err != io.ErrUnexpectedEOF {
-		return nil, errors.Join(errShort, err)
+		return nil, errors.Join(errSizeMismatch, err)
 	}
 	return dst, nil
 }
 
-func (u *Unpacker) zlibReader(src []byte) (io.ReadCloser, error) {
+func (u *BatchReader) zlibReader(src []byte) (io.ReadCloser, error) {
 	if r, ok := u.zlib.Get().(io.ReadCloser); ok {
 		return r, r.(zlib.Resetter).Reset(bytes.NewReader(src), nil)
 	}
 	return zlib.NewReader(bytes.NewReader(src))
 }
 
-func (u *Unpacker) inflateZstd(src []byte, size int) ([]byte, error) {
+func (u *BatchReader) decodeZstd(src []byte, size int) ([]byte, error) {
 	d, err := u.zstdDecoder()
 	if err != nil {
 		return nil, err
@@ -149,7 +149,7 @@ func (u *Unpacker) inflateZstd(src []byte, size int) ([]byte, error) {
 
 // zstdDecoder returns the shared decoder. It starts no goroutines and never exceeds the capacity of
 // its destination.
-func (u *Unpacker) zstdDecoder() (d *zstd.Decoder, err error) {
+func (u *BatchReader) zstdDecoder() (d *zstd.Decoder, err error) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if u.zstd == nil {

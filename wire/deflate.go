@@ -13,7 +13,7 @@ import (
 )
 
 // compress is the inverse of BatchReader.decode. It is rarely needed, so encoders are not reused.
-func deflate(kind pulsarpb.CompressionType, plain []byte) ([]byte, error) {
+func compress(kind pulsarpb.CompressionType, plain []byte) ([]byte, error) {
 	switch kind {
 	case pulsarpb.CompressionType_NONE:
 		return plain, nil
@@ -22,16 +22,16 @@ func deflate(kind pulsarpb.CompressionType, plain []byte) ([]byte, error) {
 		n, err := lz4.CompressBlock(plain, out, nil)
 		return out[:n], err
 	case pulsarpb.CompressionType_ZLIB:
-		return deflateZlib(plain)
+		return encodeZlib(plain)
 	case pulsarpb.CompressionType_ZSTD:
-		return deflateZstd(plain)
+		return encodeZstd(plain)
 	case pulsarpb.CompressionType_SNAPPY:
 		return snappy.Encode(nil, plain), nil
 	}
-	return nil, fmt.Errorf("%w: %w %d", ErrCompression, errUnknown, kind)
+	return nil, fmt.Errorf("%w: %w %d", ErrCompression, errUnknownCompression, kind)
 }
 
-func deflateZlib(plain []byte) ([]byte, error) {
+func encodeZlib(plain []byte) ([]byte, error) {
 	var out bytes.Buffer
 	w := zlib.NewWriter(&out)
 	if _, err := w.Write(plain); err != nil {
@@ -44,7 +44,7 @@ func deflateZlib(plain []byte) ([]byte, error) {
 // zstdWindow keeps the encoder small; batches are rarely larger.
 const zstdWindow = 128 << 10
 
-func deflateZstd(plain []byte) ([]byte, error) {
+func encodeZstd(plain []byte) ([]byte, error) {
 	w, err := zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithLowerEncoderMem(true),
 		zstd.WithWindowSize(zstdWindow), zstd.WithEncoderLevel(zstd.SpeedFastest))
 	if err != nil {

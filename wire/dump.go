@@ -72,7 +72,7 @@ func namedCommand(cmd []byte) (num protowire.Number, sub []byte, ok bool) {
 	var f field
 	var subs [128][]byte // by field number; all known types are below 128
 	for all := fields(cmd); ; {
-		more, bad := all.more(&f)
+		more, bad := all.next(&f)
 		if bad {
 			return 0, nil, false
 		}
@@ -144,13 +144,13 @@ func (d *dumper) payload(m *Message) {
 		d.preview(m.Payload)
 		return
 	}
-	var s Single
+	var s SingleMessage
 	for b, i := m.Payload, 0; len(b) > 0; i++ {
 		if i == dumpSingles {
 			d.out = append(d.out, " ..."...)
 			return
 		}
-		rest, err := takeSingle(b, &s)
+		rest, err := cutSingle(b, &s)
 		if err != nil {
 			d.out = appendBroken(append(d.out, ' '), b, err)
 			return
@@ -175,7 +175,7 @@ func (d *dumper) preview(b []byte) {
 func (d *dumper) message(desc protoreflect.MessageDescriptor, b []byte) {
 	var f field
 	for all, first := fields(b), true; ; first = false {
-		ok, bad := all.more(&f)
+		ok, bad := all.next(&f)
 		if bad {
 			d.out = appendBroken(append(d.out, ' '), all, ErrMalformed)
 			return

@@ -19,7 +19,7 @@ func ParseFlow(cmd []byte, f *Flow) error {
 	var x field
 	var consumer, permits bool
 	for all := fields(sub); ; {
-		ok, bad := all.more(&x)
+		ok, bad := all.next(&x)
 		if bad {
 			return malformed(typ, "invalid protobuf")
 		}

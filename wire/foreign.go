@@ -6,30 +6,30 @@ import (
 )
 
 // WrongProtocolError means that a connection starts with a recognized protocol other than Pulsar's.
-type ForeignError struct {
+type WrongProtocolError struct {
 	Protocol string // such as "TLS" or "HTTP"
 	Hint     string // how to fix the client's configuration
 	Err      error  // why the bytes are not a valid frame
 }
 
-func (e *ForeignError) Error() string {
+func (e *WrongProtocolError) Error() string {
 	return fmt.Sprintf("wire: received %s instead of the Pulsar protocol: %s", e.Protocol, e.Hint)
 }
 
-func (e *ForeignError) Unwrap() error { return e.Err }
+func (e *WrongProtocolError) Unwrap() error { return e.Err }
 
 // sniff turns an error in the first frame into a WrongProtocolError if it recognizes the buffered
 // bytes. Read as a size, every recognized prefix exceeds the frame limit, so no valid frame is
 // affected.
-func (r *Reader) foreign(err error) error {
-	if r.used {
+func (r *Reader) sniff(err error) error {
+	if r.started {
 		return err
 	}
 	protocol, hint := recognize(r.buf[r.r:r.w])
 	if protocol == "" {
 		return err
 	}
-	return &ForeignError{Protocol: protocol, Hint: hint, Err: err}
+	return &WrongProtocolError{Protocol: protocol, Hint: hint, Err: err}
 }
 
 func recognize(b []byte) (protocol, hint string) {

@@ -11,7 +11,7 @@ const (
 	// DefaultMaxMessageSize is Pulsar's default maxMessageSize, in bytes.
 	DefaultMaxMessageSize = 5 << 20
 	// framePadding is how much a frame may exceed the maximum message size.
-	frameAllowance = 10 << 10
+	framePadding = 10 << 10
 
 	sizeField    = 4 // length of totalSize, commandSize, metadataSize and checksum
 	prefixLength = 2 * sizeField
@@ -19,7 +19,7 @@ const (
 
 // MaxFrame returns the maximum frame length in bytes, including the size field, for a connection
 // whose CONNECTED announced maxMessageSize.
-func MaxFrame(maxMessageSize int) int { return maxMessageSize + frameAllowance }
+func MaxFrame(maxMessageSize int) int { return maxMessageSize + framePadding }
 
 // Header holds the sizes and the type at the start of a frame.
 type Header struct {

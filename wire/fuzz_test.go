@@ -28,7 +28,7 @@ func FuzzReader(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte, limit uint16, pooled bool) {
 		r := wire.NewReader(bytes.NewReader(b), int(limit))
 		if pooled {
-			r.SetBuffers(wire.NewBuffers(1, 2048))
+			r.SetBufferPool(wire.NewBufferPool(1, 2048))
 		}
 		for at := 0; ; {
 			h, err := r.Next()
@@ -160,10 +160,10 @@ func FuzzParseMessage(f *testing.F) {
 		if !bytes.Equal(m.Payload, payload) || !bytes.Equal(m.Metadata, meta) {
 			t.Fatal("metadata or payload is not what was framed")
 		}
-		if m.Slot() == 0 {
+		if m.KeyHash() == 0 {
 			t.Fatal("slot 0")
 		}
-		if m.Check(100) == nil && (m.NumMessages < 1 && m.Batch || m.NumMessages > 100 && m.Batch) {
+		if m.CheckBatchCount(100) == nil && (m.NumMessages < 1 && m.Batch || m.NumMessages > 100 && m.Batch) {
 			t.Fatalf("%d messages passed", m.NumMessages)
 		}
 	})
@@ -204,7 +204,7 @@ func FuzzUnpack(f *testing.F) {
 		meta := batchMetadata(int(count), pulsarpb.CompressionType(kind), int64(size))
 		entry := build(t, meta, string(payload))
 		visits, bytes := 0, 0
-		err := wire.Unpack(entry, limit, func(s wire.Single) error {
+		err := wire.Unpack(entry, limit, func(s wire.SingleMessage) error {
 			visits++
 			bytes += len(s.Payload)
 			return nil
@@ -219,8 +219,8 @@ func FuzzUnpack(f *testing.F) {
 		if parse != nil {
 			t.Fatal(parse)
 		}
-		if err == nil && m.Check(limit) != nil {
-			t.Fatalf("opens, but: %v", m.Check(limit))
+		if err == nil && m.CheckBatchCount(limit) != nil {
+			t.Fatalf("opens, but: %v", m.CheckBatchCount(limit))
 		}
 	})
 }

@@ -90,8 +90,8 @@ func appendHot(c *pulsarpb.BaseCommand, entry []byte) []byte {
 	return nil
 }
 
-func headOf(m *pulsarpb.CommandMessage) wire.MessageHead {
-	return wire.MessageHead{
+func headOf(m *pulsarpb.CommandMessage) wire.MessageCommand {
+	return wire.MessageCommand{
 		ConsumerID: m.GetConsumerId(),
 		Ledger:     int64(m.GetMessageId().GetLedgerId()), Entry: int64(m.GetMessageId().GetEntryId()),
 		Partition:       m.GetMessageId().GetPartition(),
@@ -115,9 +115,9 @@ func TestGoldenReader(t *testing.T) {
 		"error with data": func() io.Reader { return iotest.DataErrReader(bytes.NewReader(stream)) },
 	}
 	for name, source := range sources {
-		for _, pool := range []*wire.Buffers{nil, wire.NewBuffers(1, 32<<10), wire.NewBuffers(0, 32<<10)} {
+		for _, pool := range []*wire.BufferPool{nil, wire.NewBufferPool(1, 32<<10), wire.NewBufferPool(0, 32<<10)} {
 			r := wire.NewReader(source(), wire.MaxFrame(1<<20))
-			r.SetBuffers(pool)
+			r.SetBufferPool(pool)
 			for _, g := range golden(t) {
 				h, err := r.Next()
 				if err != nil {
@@ -197,7 +197,7 @@ func TestGoldenEntries(t *testing.T) {
 			t.Fatalf("%s: %v", g.Name, err)
 		}
 		compareMessage(t, &m)
-		if err := m.Check(1000); err != nil {
+		if err := m.CheckBatchCount(1000); err != nil {
 			t.Errorf("%s: %v", g.Name, err)
 		}
 		payloads := unpack(t, g.Name, entry)
@@ -212,7 +212,7 @@ func TestGoldenEntries(t *testing.T) {
 
 func unpack(t *testing.T, name string, entry []byte) (payloads []string) {
 	t.Helper()
-	err := wire.Unpack(entry, 1<<20, func(s wire.Single) error {
+	err := wire.Unpack(entry, 1<<20, func(s wire.SingleMessage) error {
 		if s.Index != len(payloads) {
 			t.Errorf("%s: index %d at %d", name, s.Index, len(payloads))
 		}

@@ -11,7 +11,7 @@ import (
 
 const (
 	// hashRangeSize is the size of the Key_Shared hash space.
-	Slots = 1 << 16
+	hashRangeSize = 1 << 16
 	// noKey is Pulsar's substitute for an undecodable key.
 	noKey = "NONE_KEY"
 )
@@ -34,15 +34,15 @@ func (m *Message) StickyKey(dst []byte) []byte {
 }
 
 // KeyHash returns the Key_Shared hash of the entry's sticky key.
-func (m *Message) Slot() uint16 {
-	var room [128]byte
-	return Slot(m.StickyKey(room[:0]))
+func (m *Message) KeyHash() uint16 {
+	var buf [128]byte
+	return KeyHash(m.StickyKey(buf[:0]))
 }
 
 // KeyHash returns the Key_Shared hash of key, from 1 to 65535: the low 16 bits of its Murmur3 hash,
 // with 0 mapped to 1.
-func Slot(key []byte) uint16 {
-	hash := murmur3.Sum32(key) & math.MaxInt32 % Slots
+func KeyHash(key []byte) uint16 {
+	hash := murmur3.Sum32(key) & math.MaxInt32 % hashRangeSize
 	return uint16(max(hash, 1))
 }
 

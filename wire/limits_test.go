@@ -38,7 +38,7 @@ func TestUnpackAcceptsUnfinishedZlibStream(t *testing.T) {
 	for extra, want := range map[int]error{0: nil, -1: wire.ErrCompression, 1: wire.ErrCompression} {
 		entry := build(t, batchMetadata(n, pulsarpb.CompressionType_ZLIB, int64(len(plain)+extra)), stream.String())
 		seen := 0
-		err := wire.Unpack(entry, 1<<20, func(wire.Single) error { seen++; return nil })
+		err := wire.Unpack(entry, 1<<20, func(wire.SingleMessage) error { seen++; return nil })
 		if !errors.Is(err, want) || err == nil && seen != n {
 			t.Errorf("size off by %d: %d messages, error %v, want %v", extra, seen, err, want)
 		}
@@ -66,7 +66,7 @@ func TestUnpackAcceptsHighestCompressionRatios(t *testing.T) {
 	for _, kind := range kinds[1:] {
 		meta := metadata()
 		meta.Compression, meta.UncompressedSize = &kind, proto.Uint32(uint32(len(zeros)))
-		if err := wire.Unpack(build(t, meta, string(compress(t, kind, zeros))), len(zeros), func(wire.Single) error { return nil }); err != nil {
+		if err := wire.Unpack(build(t, meta, string(compress(t, kind, zeros))), len(zeros), func(wire.SingleMessage) error { return nil }); err != nil {
 			t.Errorf("%s: %v", kind, err)
 		}
 	}
@@ -87,7 +87,7 @@ func TestUnpackLimitsProperties(t *testing.T) {
 		"batched":   build(t, batchMetadata(1, pulsarpb.CompressionType_NONE, 0), string(single)),
 		"unbatched": build(t, meta, ""),
 	} {
-		n := allocated(func() { err = wire.Unpack(entry, 1<<20, func(wire.Single) error { return nil }) })
+		n := allocated(func() { err = wire.Unpack(entry, 1<<20, func(wire.SingleMessage) error { return nil }) })
 		if !errors.Is(err, wire.ErrTooLarge) || n > 4<<20 {
 			t.Errorf("%s: allocated %d bytes, error %v", name, n, err)
 		}
@@ -103,11 +103,11 @@ func TestThinKeepsBatchCompressed(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	var u wire.Unpacker
+	var u wire.BatchReader
 	defer u.Close()
 	for _, kind := range kinds[1:] {
 		entry := build(t, batchMetadata(2, kind, int64(len(plain))), string(compress(t, kind, plain)))
-		thin, err := u.Thin(entry, len(plain), func(i int) bool { return i == 1 })
+		thin, err := u.FilterBatch(entry, len(plain), func(i int) bool { return i == 1 })
 		if err != nil || len(thin) > len(plain)/10 {
 			t.Errorf("%s: %d bytes became %d, error %v", kind, len(entry), len(thin), err)
 		}
@@ -120,13 +120,13 @@ func TestThinOfEmptyMessagesKeepsTheOthers(t *testing.T) {
 	for _, payload := range []string{"", "", "kept", "", "removed, and long enough", "also kept"} {
 		plain, _ = wire.AppendSingle(plain, &pulsarpb.SingleMessageMetadata{}, []byte(payload))
 	}
-	var u wire.Unpacker
+	var u wire.BatchReader
 	defer u.Close()
 	entry := build(t, batchMetadata(6, pulsarpb.CompressionType_ZLIB, int64(len(plain))), string(compress(t, pulsarpb.CompressionType_ZLIB, plain)))
-	thin, err := u.Thin(entry, 1<<20, func(i int) bool { return i == 2 || i == 5 })
+	thin, err := u.FilterBatch(entry, 1<<20, func(i int) bool { return i == 2 || i == 5 })
 	got := ""
 	if err == nil {
-		err = u.Unpack(thin, 1<<20, func(s wire.Single) error { got += string(s.Payload) + ";"; return nil })
+		err = u.Unpack(thin, 1<<20, func(s wire.SingleMessage) error { got += string(s.Payload) + ";"; return nil })
 	}
 	if want := ";;kept;;;also kept;"; err != nil || got != want {
 		t.Errorf("got %q, error %v, want %q", got, err, want)

@@ -126,17 +126,17 @@ func (m *Message) ParseStored(data []byte) error {
 // CheckBatchCount returns ErrCount if a batch claims fewer than one message, more than limit, or
 // more than fit in its payload at six bytes each. For a compressed payload it relies on the
 // declared size, so limit is the only hard bound.
-func (m *Message) Check(limit int) error {
+func (m *Message) CheckBatchCount(limit int) error {
 	if !m.Batch {
 		return nil
 	}
-	room := uint64(len(m.Payload))
+	size := uint64(len(m.Payload))
 	if m.Compression != pulsarpb.CompressionType_NONE {
-		room = uint64(m.UncompressedSize)
+		size = uint64(m.UncompressedSize)
 	}
-	most := min(room/batchedOverhead, uint64(max(limit, 0)))
-	if m.NumMessages < 1 || uint64(m.NumMessages) > most {
-		return fmt.Errorf("wire: batch claims %d messages, must be 1 to %d: %w", m.NumMessages, most, ErrCount)
+	maxCount := min(size/batchedOverhead, uint64(max(limit, 0)))
+	if m.NumMessages < 1 || uint64(m.NumMessages) > maxCount {
+		return fmt.Errorf("wire: batch claims %d messages, must be 1 to %d: %w", m.NumMessages, maxCount, ErrCount)
 	}
 	return nil
 }

@@ -205,13 +205,13 @@ func TestCheck(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := m.Check(limit); c.good != (err == nil) || !c.good && !errors.Is(err, wire.ErrCount) {
+		if err := m.CheckBatchCount(limit); c.good != (err == nil) || !c.good && !errors.Is(err, wire.ErrCount) {
 			t.Errorf("%s: %v", c.name, err)
 		}
 	}
 	single, err := wire.ParseMessage(build(t, metadata(), ""))
-	if err != nil || single.Check(limit) != nil {
-		t.Errorf("no batch: %v, %v", err, single.Check(limit))
+	if err != nil || single.CheckBatchCount(limit) != nil {
+		t.Errorf("no batch: %v, %v", err, single.CheckBatchCount(limit))
 	}
 }
 

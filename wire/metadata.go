@@ -15,7 +15,7 @@ func (m *Message) scan() error {
 	var f field
 	var has uint64
 	for all := fields(m.Metadata); ; {
-		ok, bad := all.more(&f)
+		ok, bad := all.next(&f)
 		if bad {
 			return fmt.Errorf("wire: %w: invalid protobuf", ErrMetadata)
 		}
@@ -145,7 +145,7 @@ func (m *Message) ReplicateTo() (clusters []string) {
 	}
 	var f field
 	for all := fields(m.Metadata); ; {
-		if ok, _ := all.more(&f); !ok {
+		if ok, _ := all.next(&f); !ok {
 			return clusters
 		}
 		if f.bytes(7) {
@@ -164,7 +164,7 @@ func parseProperty(b []byte) (p Property, ok bool) {
 	var f field
 	var key, value bool
 	for all := fields(b); ; {
-		ok, bad := all.more(&f)
+		ok, bad := all.next(&f)
 		if bad {
 			return p, false
 		}
@@ -185,7 +185,7 @@ func (m *Message) scanEncryptionKey(b []byte) bool {
 	var f field
 	var key, value bool
 	for all := fields(b); ; {
-		ok, bad := all.more(&f)
+		ok, bad := all.next(&f)
 		if bad {
 			return false
 		}

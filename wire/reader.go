@@ -9,9 +9,9 @@ import (
 const (
 	// inlineBufferSize is the size of the buffer that an idle Reader holds. It fits several FLOWs
 	// and ACKs, or the start of a SEND.
-	idleBuffer = 512
+	inlineBufferSize = 512
 	// maxEmptyReads limits consecutive reads that return neither data nor an error.
-	emptyReads = 100
+	maxEmptyReads = 100
 )
 
 // Reader reads frames from a connection. It checks sizes before waiting for or allocating anything,
@@ -20,21 +20,21 @@ const (
 type Reader struct {
 	src   io.Reader
 	limit int
-	pool  *Buffers
+	pool  *BufferPool
 
-	buf  []byte // inline, or a buffer from pool
-	r, w int    // unread bytes of buf
-	left int    // unread bytes of the current frame
-	full bool   // the last read filled buf, so more data is likely available
-	used bool   // a valid frame has been read
-	err  error  // returned by src together with data; reported by the next read
-	idle [idleBuffer]byte
+	buf     []byte // inline, or a buffer from pool
+	r, w    int    // unread bytes of buf
+	left    int    // unread bytes of the current frame
+	full    bool   // the last read filled buf, so more data is likely available
+	started bool   // a valid frame has been read
+	err     error  // returned by src together with data; reported by the next read
+	inline  [inlineBufferSize]byte
 }
 
 // NewReader returns a Reader for frames of up to limit bytes, including the size field.
 func NewReader(src io.Reader, limit int) *Reader {
 	r := &Reader{src: src, limit: limit}
-	r.buf = r.idle[:]
+	r.buf = r.inline[:]
 	return r
 }
 
@@ -44,12 +44,12 @@ func (r *Reader) SetLimit(limit int) { r.limit = limit }
 
 // SetBufferPool lets the Reader borrow a larger buffer while more data is available than its inline
 // buffer holds. The buffer is returned as soon as it is drained.
-func (r *Reader) SetBuffers(pool *Buffers) { r.pool = pool }
+func (r *Reader) SetBufferPool(pool *BufferPool) { r.pool = pool }
 
 // Release returns a borrowed buffer and discards unread data. The Reader must not be used
 // afterwards.
 func (r *Reader) Release() {
-	r.giveBack()
+	r.returnBuffer()
 	r.r, r.w = 0, 0
 }
 
@@ -68,7 +68,7 @@ func (r *Reader) Next() (Header, error) {
 	}
 	total := binary.BigEndian.Uint32(r.buf[r.r:])
 	if err := checkTotal(total, r.limit); err != nil {
-		return Header{}, r.foreign(err)
+		return Header{}, r.sniff(err)
 	}
 	if err := r.buffer(prefixLength); err != nil {
 		return Header{}, err
@@ -83,7 +83,7 @@ func (r *Reader) Next() (Header, error) {
 	}
 	r.r += prefixLength
 	h := Header{Total: int(total), Command: int(command), Type: peekType(r.buf[r.r : r.r+peek])}
-	r.left, r.used = h.Body(), true
+	r.left, r.started = h.Body(), true
 	return h, nil
 }
 
@@ -98,7 +98,7 @@ func (r *Reader) ReadBody(buf []byte) error {
 	for len(buf) > 0 {
 		n, err := r.read(buf)
 		if err != nil {
-			return inside(err)
+			return noEOF(err)
 		}
 		buf = buf[n:]
 	}
@@ -113,7 +113,7 @@ func (r *Reader) Skip() error {
 	for r.left > 0 {
 		if r.r == r.w {
 			if err := r.fill(); err != nil {
-				return inside(err)
+				return noEOF(err)
 			}
 		}
 		n := min(r.left, r.w-r.r)
@@ -130,7 +130,7 @@ func (r *Reader) read(p []byte) (int, error) {
 			r.borrow(nil)
 		}
 		if len(p) >= len(r.buf) {
-			r.giveBack()
+			r.returnBuffer()
 			r.full = false
 			return r.readSource(p)
 		}
@@ -148,7 +148,7 @@ func (r *Reader) buffer(n int) error {
 	for r.w-r.r < n {
 		if err := r.fill(); err != nil {
 			if r.w > r.r {
-				return inside(err)
+				return noEOF(err)
 			}
 			return err
 		}
@@ -167,8 +167,8 @@ func (r *Reader) fill() error {
 	rest := r.buf[r.r:r.w]
 	switch {
 	case r.pooled() && !r.full:
-		copy(r.idle[:], rest)
-		r.giveBack()
+		copy(r.inline[:], rest)
+		r.returnBuffer()
 	case !r.pooled() && r.full && r.borrow(rest):
 	default:
 		copy(r.buf, rest)
@@ -189,7 +189,7 @@ func (r *Reader) readSource(p []byte) (int, error) {
 		r.err = nil
 		return 0, err
 	}
-	for range emptyReads {
+	for range maxEmptyReads {
 		n, err := r.src.Read(p)
 		if n > 0 {
 			r.err = err
@@ -205,15 +205,15 @@ func (r *Reader) readSource(p []byte) (int, error) {
 func (r *Reader) consume(n int) {
 	r.r += n
 	if r.r == r.w && r.pooled() {
-		r.giveBack()
+		r.returnBuffer()
 	}
 }
 
-func (r *Reader) pooled() bool { return &r.buf[0] != &r.idle[0] }
+func (r *Reader) pooled() bool { return &r.buf[0] != &r.inline[0] }
 
 // borrow switches to a pooled buffer, if one is available, and copies rest into it.
 func (r *Reader) borrow(rest []byte) bool {
-	large := r.pool.get()
+	large := r.pool.Get()
 	if large == nil {
 		return false
 	}
@@ -223,10 +223,10 @@ func (r *Reader) borrow(rest []byte) bool {
 }
 
 // returnBuffer switches back to the inline buffer. It keeps r and w if there are unread bytes.
-func (r *Reader) giveBack() {
+func (r *Reader) returnBuffer() {
 	if r.pooled() {
-		r.pool.put(r.buf)
-		r.buf = r.idle[:]
+		r.pool.Put(r.buf)
+		r.buf = r.inline[:]
 		if r.r == r.w {
 			r.r, r.w = 0, 0
 		}
@@ -234,7 +234,7 @@ func (r *Reader) giveBack() {
 }
 
 // noEOF converts io.EOF to io.ErrUnexpectedEOF.
-func inside(err error) error {
+func noEOF(err error) error {
 	if err == io.EOF {
 		return io.ErrUnexpectedEOF
 	}

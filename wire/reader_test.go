@@ -196,7 +196,7 @@ func TestReaderForeign(t *testing.T) {
 	} {
 		r := wire.NewReader(strings.NewReader(c.bytes), wire.MaxFrame(wire.DefaultMaxMessageSize))
 		_, err := r.Next()
-		var foreign *wire.ForeignError
+		var foreign *wire.WrongProtocolError
 		if found := errors.As(err, &foreign); found != (c.want != "") {
 			t.Errorf("%s: %v", c.name, err)
 		} else if found && !strings.Contains(err.Error(), c.want) {
@@ -210,7 +210,7 @@ func TestReaderForeign(t *testing.T) {
 	r := wire.NewReader(strings.NewReader(wire.PingFrame+"GET / HTTP/1.1"), 1000)
 	r.Next()
 	_, err := r.Next()
-	if foreign := (*wire.ForeignError)(nil); errors.As(err, &foreign) || !errors.Is(err, wire.ErrTooLarge) {
+	if foreign := (*wire.WrongProtocolError)(nil); errors.As(err, &foreign) || !errors.Is(err, wire.ErrTooLarge) {
 		t.Errorf("HTTP behind PING: %v", err)
 	}
 }
@@ -227,7 +227,7 @@ func TestReaderAnnouncedSize(t *testing.T) {
 	frame := sizes(5<<20, 4<<20, 8, 6)
 	src := &endless{frame: frame}
 	r := wire.NewReader(src, wire.MaxFrame(5<<20))
-	r.SetBuffers(wire.NewBuffers(1, 32<<10))
+	r.SetBufferPool(wire.NewBufferPool(1, 32<<10))
 	allocated := testing.AllocsPerRun(10, func() {
 		if _, err := r.Next(); err != nil {
 			t.Fatal(err)

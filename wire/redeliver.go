@@ -26,13 +26,13 @@ func ParseRedeliver(cmd []byte, r *Redeliver) error {
 		return err
 	}
 	*r = Redeliver{IDs: r.IDs[:0], words: r.words[:0]}
-	if r.IDs, err = roomForIDs(r.IDs, sub, 2, typ); err != nil {
+	if r.IDs, err = growForIDs(r.IDs, sub, 2, typ); err != nil {
 		return err
 	}
 	var f field
 	var consumer bool
 	for all := fields(sub); ; {
-		ok, bad := all.more(&f)
+		ok, bad := all.next(&f)
 		if bad {
 			return malformed(typ, "invalid protobuf")
 		}
@@ -60,10 +60,10 @@ func ParseRedeliver(cmd []byte, r *Redeliver) error {
 
 // Shrink drops slices that a large command has grown.
 func (r *Redeliver) Shrink() {
-	if cap(r.IDs) > keptIDs {
+	if cap(r.IDs) > retainedIDs {
 		r.IDs = nil
 	}
-	if cap(r.words) > keptWords {
+	if cap(r.words) > retainedWords {
 		r.words = nil
 	}
 }

@@ -23,7 +23,7 @@ type fields []byte
 
 // next parses the next field into out. ok is false at the end and for invalid protobuf, in which
 // case bad is true.
-func (f *fields) more(out *field) (ok, bad bool) {
+func (f *fields) next(out *field) (ok, bad bool) {
 	if len(*f) == 0 {
 		return false, false
 	}
@@ -64,7 +64,7 @@ func (f *field) bytes(num protowire.Number) bool {
 func countBytes(b []byte, num protowire.Number) (count int) {
 	var f field
 	for all := fields(b); ; {
-		if ok, _ := all.more(&f); !ok {
+		if ok, _ := all.next(&f); !ok {
 			return count
 		}
 		if f.bytes(num) {
@@ -82,7 +82,7 @@ func subCommand(cmd []byte, want pulsarpb.BaseCommand_Type) ([]byte, error) {
 		found int
 	)
 	for all := fields(cmd); ; {
-		ok, bad := all.more(&f)
+		ok, bad := all.next(&f)
 		if bad {
 			return nil, malformed(want, "invalid protobuf")
 		}

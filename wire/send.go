@@ -30,7 +30,7 @@ func ParseSend(cmd []byte, s *Send) error {
 	var f field
 	var has uint32
 	for all := fields(sub); ; {
-		ok, bad := all.more(&f)
+		ok, bad := all.next(&f)
 		if bad {
 			return malformed(typ, "not protobuf")
 		}

@@ -8,7 +8,7 @@ import (
 // SingleMessage is one message of an entry, batched or not. Its slices refer to the entry or to a
 // decompression buffer that is never reused. The Properties slice itself is valid only until the
 // next message is read.
-type Single struct {
+type SingleMessage struct {
 	Index      int // in the batch, from 0
 	Payload    []byte
 	Properties []Property
@@ -32,7 +32,7 @@ type Single struct {
 
 // cutSingle parses the first message of a batch payload into s, reusing s.Properties, and returns
 // the rest of b.
-func takeSingle(b []byte, s *Single) (rest []byte, err error) {
+func cutSingle(b []byte, s *SingleMessage) (rest []byte, err error) {
 	if len(b) < sizeField {
 		return nil, fmt.Errorf("wire: truncated batch: %w", ErrCount)
 	}
@@ -41,7 +41,7 @@ func takeSingle(b []byte, s *Single) (rest []byte, err error) {
 	if uint64(size) > uint64(len(b)) {
 		return nil, fmt.Errorf("wire: batched metadata of %d bytes, %d left: %w", size, len(b), ErrMetadata)
 	}
-	*s = Single{Index: s.Index, Properties: s.Properties[:0]}
+	*s = SingleMessage{Index: s.Index, Properties: s.Properties[:0]}
 	if err := s.scan(b[:size]); err != nil {
 		return nil, err
 	}
@@ -54,10 +54,10 @@ func takeSingle(b []byte, s *Single) (rest []byte, err error) {
 }
 
 // scan parses SingleMessageMetadata. payload_size is required.
-func (s *Single) scan(b []byte) error {
+func (s *SingleMessage) scan(b []byte) error {
 	var f field
 	for all := fields(b); ; {
-		ok, bad := all.more(&f)
+		ok, bad := all.next(&f)
 		if bad {
 			return fmt.Errorf("wire: batched message: %w", ErrMetadata)
 		}
@@ -74,7 +74,7 @@ func (s *Single) scan(b []byte) error {
 	return nil
 }
 
-func (s *Single) set(f *field) {
+func (s *SingleMessage) set(f *field) {
 	switch {
 	case f.bytes(1):
 		p, ok := parseProperty(f.b)
@@ -106,11 +106,11 @@ var errListItems = fmt.Errorf("wire: more than %d properties: %w", MaxListItems,
 // AsSingle returns the entry as one message with the fields of its metadata and the payload as
 // stored, which may be compressed, encrypted or a batch. It returns ErrTooLarge if the metadata has
 // more than MaxListItems list items.
-func (m *Message) AsSingle() (Single, error) {
+func (m *Message) AsSingle() (SingleMessage, error) {
 	if m.ListItems > MaxListItems {
-		return Single{}, errListItems
+		return SingleMessage{}, errListItems
 	}
-	s := Single{
+	s := SingleMessage{
 		Payload:    m.Payload,
 		SequenceID: m.SequenceID, EventTime: m.EventTime,
 		Key: m.PartitionKey, HasKey: m.HasPartitionKey, KeyB64: m.PartitionKeyB64, NullKey: m.NullPartitionKey,
@@ -122,7 +122,7 @@ func (m *Message) AsSingle() (Single, error) {
 	}
 	var f field
 	for all := fields(m.Metadata); ; {
-		if ok, _ := all.more(&f); !ok {
+		if ok, _ := all.next(&f); !ok {
 			return s, nil
 		}
 		if f.bytes(4) {

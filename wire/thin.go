@@ -11,28 +11,28 @@ import (
 )
 
 // MessageKey is the part of a message that compaction needs.
-type Keyed struct {
-	Index int    // in the batch; 0 if not batched
-	Key   []byte // as in the metadata; refers to the entry or a decompression buffer
-	Has   bool   // the message has a key
-	Null  bool   // the payload is empty or null, which deletes the key
+type MessageKey struct {
+	Index     int    // in the batch; 0 if not batched
+	Key       []byte // as in the metadata; refers to the entry or a decompression buffer
+	HasKey    bool   // the message has a key
+	Tombstone bool   // the payload is empty or null, which deletes the key
 }
 
 // Keys calls visit for each message of an entry that compaction has not removed. An encrypted batch
 // yields ErrEncrypted, but an encrypted single message is visited. The other errors are those of
 // [BatchReader.Unpack].
-func (u *Unpacker) Keys(data []byte, limit int, visit func(Keyed)) error {
+func (u *BatchReader) Keys(data []byte, limit int, visit func(MessageKey)) error {
 	m, err := ParseMessage(data)
 	if err != nil {
 		return err
 	}
 	if !m.Batch {
-		visit(Keyed{Key: m.PartitionKey, Has: m.HasPartitionKey, Null: m.void()})
+		visit(MessageKey{Key: m.PartitionKey, HasKey: m.HasPartitionKey, Tombstone: m.isTombstone()})
 		return nil
 	}
-	return u.Open(&m, limit, func(s Single) error {
+	return u.UnpackParsed(&m, limit, func(s SingleMessage) error {
 		if !s.CompactedOut {
-			visit(Keyed{Index: s.Index, Key: s.Key, Has: s.HasKey, Null: s.NullValue || len(s.Payload) == 0})
+			visit(MessageKey{Index: s.Index, Key: s.Key, HasKey: s.HasKey, Tombstone: s.NullValue || len(s.Payload) == 0})
 		}
 		return nil
 	})
@@ -40,13 +40,13 @@ func (u *Unpacker) Keys(data []byte, limit int, visit func(Keyed)) error {
 
 // isTombstone reports whether a non-batched message is empty. If it is compressed or encrypted,
 // only its uncompressed size shows that.
-func (m *Message) void() bool {
+func (m *Message) isTombstone() bool {
 	if m.NullValue || len(m.Payload) == 0 {
 		return true
 	}
 	var f field
 	for all := fields(m.Metadata); ; {
-		if ok, _ := all.more(&f); !ok {
+		if ok, _ := all.next(&f); !ok {
 			return false
 		}
 		if f.varint(fieldUncompressedSize) {
@@ -62,7 +62,7 @@ const fieldUncompressedSize = 9
 // Pulsar, the others become empty placeholders marked compacted_out, so that batch indexes stay
 // valid. The compression type and all metadata except the uncompressed size are preserved,
 // including unknown fields.
-func (u *Unpacker) Thin(data []byte, limit int, keep func(index int) bool) ([]byte, error) {
+func (u *BatchReader) FilterBatch(data []byte, limit int, keep func(index int) bool) ([]byte, error) {
 	m, err := ParseMessage(data)
 	if err != nil {
 		return nil, err
@@ -77,28 +77,28 @@ func (u *Unpacker) Thin(data []byte, limit int, keep func(index int) bool) ([]by
 	if err := m.checkBatch(payload); err != nil {
 		return nil, err
 	}
-	plain, err := m.thin(payload, keep)
+	plain, err := m.filter(payload, keep)
 	if err != nil {
 		return nil, err
 	}
-	packed, err := deflate(m.Compression, plain)
+	packed, err := compress(m.Compression, plain)
 	if err != nil {
 		return nil, err
 	}
-	return assemble(m.metadataFor(len(plain)), packed), nil
+	return assemble(m.metadataWithSize(len(plain)), packed), nil
 }
 
-func (m *Message) thin(payload []byte, keep func(int) bool) ([]byte, error) {
+func (m *Message) filter(payload []byte, keep func(int) bool) ([]byte, error) {
 	// A decompressed payload is private, so it is rewritten in place as long as the output does not
 	// overtake the input.
 	out, inPlace, size := payload[:0], m.Compression != pulsarpb.CompressionType_NONE, len(payload)
 	if !inPlace {
 		out = make([]byte, 0, size+len(compactedOut))
 	}
-	var s Single
+	var s SingleMessage
 	for i := range int(m.NumMessages) {
 		s.Index = i
-		rest, err := takeSingle(payload, &s)
+		rest, err := cutSingle(payload, &s)
 		if err != nil {
 			return nil, err
 		}
@@ -121,13 +121,13 @@ const compactedOut = "\x00\x00\x00\x04\x18\x00\x20\x01"
 
 // metadataWithSize returns the metadata with a new uncompressed size. The field is added only if it
 // was present or the entry is compressed.
-func (m *Message) metadataFor(size int) []byte {
+func (m *Message) metadataWithSize(size int) []byte {
 	out := make([]byte, 0, len(m.Metadata)+binary.MaxVarintLen32)
 	had := m.Compression != pulsarpb.CompressionType_NONE
 	var f field
 	for all := fields(m.Metadata); ; {
 		before := all
-		if ok, _ := all.more(&f); !ok {
+		if ok, _ := all.next(&f); !ok {
 			break
 		}
 		if f.num == fieldUncompressedSize {

@@ -46,10 +46,10 @@ func keyed(t testing.TB, kind pulsarpb.CompressionType) []byte {
 
 func seenKeys(t testing.TB, entry []byte) (all []string) {
 	t.Helper()
-	var u wire.Unpacker
+	var u wire.BatchReader
 	defer u.Close()
-	err := u.Keys(entry, thinLimit, func(k wire.Keyed) {
-		all = append(all, fmt.Sprintf("%d %s has:%t null:%t", k.Index, k.Key, k.Has, k.Null))
+	err := u.Keys(entry, thinLimit, func(k wire.MessageKey) {
+		all = append(all, fmt.Sprintf("%d %s has:%t null:%t", k.Index, k.Key, k.HasKey, k.Tombstone))
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -60,7 +60,7 @@ func seenKeys(t testing.TB, entry []byte) (all []string) {
 func TestThin(t *testing.T) {
 	for _, kind := range kinds {
 		t.Run(kind.String(), func(t *testing.T) {
-			var u wire.Unpacker
+			var u wire.BatchReader
 			defer u.Close()
 			entry := keyed(t, kind)
 			want := []string{"0 a has:true null:false", "1  has:false null:false", "2 b has:true null:false",
@@ -68,11 +68,11 @@ func TestThin(t *testing.T) {
 			if got := seenKeys(t, entry); !slices.Equal(got, want) {
 				t.Fatalf("keys %q, want %q", got, want)
 			}
-			thin, err := u.Thin(entry, thinLimit, func(i int) bool { return i == 2 || i == 3 })
+			thin, err := u.FilterBatch(entry, thinLimit, func(i int) bool { return i == 2 || i == 3 })
 			if err != nil {
 				t.Fatal(err)
 			}
-			if thin, err = u.Thin(thin, thinLimit, func(i int) bool { return i != 3 }); err != nil { // once more
+			if thin, err = u.FilterBatch(thin, thinLimit, func(i int) bool { return i != 3 }); err != nil { // once more
 				t.Fatal(err)
 			}
 			if got := seenKeys(t, thin); !slices.Equal(got, want[2:3]) {
@@ -102,7 +102,7 @@ func checkThin(t *testing.T, entry, thin []byte) {
 		t.Errorf("the unknown field is gone: %v", err)
 	}
 	var got []string
-	err = wire.Unpack(thin, thinLimit, func(s wire.Single) error {
+	err = wire.Unpack(thin, thinLimit, func(s wire.SingleMessage) error {
 		got = append(got, fmt.Sprintf("%d %q out:%t", s.Index, s.Payload, s.CompactedOut))
 		return nil
 	})
@@ -145,13 +145,13 @@ func TestKeysOfOne(t *testing.T) {
 }
 
 func TestThinRefuses(t *testing.T) {
-	var u wire.Unpacker
+	var u wire.BatchReader
 	defer u.Close()
 	entry := keyed(t, pulsarpb.CompressionType_LZ4)
-	if _, err := u.Thin(entry, 10, func(int) bool { return true }); !errors.Is(err, wire.ErrTooLarge) {
+	if _, err := u.FilterBatch(entry, 10, func(int) bool { return true }); !errors.Is(err, wire.ErrTooLarge) {
 		t.Errorf("beyond the limit: %v", err)
 	}
-	if err := u.Keys(entry, 10, func(wire.Keyed) { t.Error("visited") }); !errors.Is(err, wire.ErrTooLarge) {
+	if err := u.Keys(entry, 10, func(wire.MessageKey) { t.Error("visited") }); !errors.Is(err, wire.ErrTooLarge) {
 		t.Errorf("keys beyond the limit: %v", err)
 	}
 	alone, err := wire.Build(&pulsarpb.MessageMetadata{
@@ -160,7 +160,7 @@ func TestThinRefuses(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := u.Thin(alone, thinLimit, func(int) bool { return true }); err == nil {
+	if _, err := u.FilterBatch(alone, thinLimit, func(int) bool { return true }); err == nil {
 		t.Error("a message alone was thinned out")
 	}
 }

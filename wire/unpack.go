@@ -8,8 +8,8 @@ import (
 )
 
 // Unpack is [BatchReader.Unpack] with temporary decoders. Use a BatchReader for many entries.
-func Unpack(data []byte, limit int, visit func(Single) error) error {
-	var u Unpacker
+func Unpack(data []byte, limit int, visit func(SingleMessage) error) error {
+	var u BatchReader
 	defer u.Close()
 	return u.Unpack(data, limit, visit)
 }
@@ -20,16 +20,16 @@ func Unpack(data []byte, limit int, visit func(Single) error) error {
 // If the uncompressed payload exceeds limit bytes, Unpack returns ErrTooLarge before allocating it.
 // The same applies to a message with more than MaxListItems properties. The other errors are
 // ErrEncrypted, ErrCompression, ErrCount and those of ParseMessage.
-func (u *Unpacker) Unpack(data []byte, limit int, visit func(Single) error) error {
+func (u *BatchReader) Unpack(data []byte, limit int, visit func(SingleMessage) error) error {
 	m, err := ParseMessage(data)
 	if err != nil {
 		return err
 	}
-	return u.Open(&m, limit, visit)
+	return u.UnpackParsed(&m, limit, visit)
 }
 
 // UnpackParsed is like Unpack for an entry that has already been parsed.
-func (u *Unpacker) Open(m *Message, limit int, visit func(Single) error) error {
+func (u *BatchReader) UnpackParsed(m *Message, limit int, visit func(SingleMessage) error) error {
 	it, err := u.Iterate(m, limit)
 	for err == nil && it.Next() {
 		err = visit(it.Message)
@@ -43,7 +43,7 @@ type Iterator struct {
 	// Payload is the entry's whole uncompressed payload, including a batch's framing.
 	Payload []byte
 	// Message is the current message. Its Properties are valid until the next call of Next.
-	Message Single
+	Message SingleMessage
 
 	rest        []byte
 	next, count int
@@ -53,7 +53,7 @@ type Iterator struct {
 
 // Iterate decompresses and validates an entry. limit and the errors are those of
 // [BatchReader.Unpack].
-func (u *Unpacker) Iterate(m *Message, limit int) (it Iterator, err error) {
+func (u *BatchReader) Iterate(m *Message, limit int) (it Iterator, err error) {
 	if m.EncryptionKeys > 0 {
 		return Iterator{}, fmt.Errorf("wire: unpack entry: %w", ErrEncrypted)
 	}
@@ -83,7 +83,7 @@ func (it *Iterator) Next() bool {
 	}
 	if s := &it.Message; it.batch {
 		s.Index = it.next
-		it.rest, _ = takeSingle(it.rest, s) // validated by Iterate
+		it.rest, _ = cutSingle(it.rest, s) // validated by Iterate
 		if !s.hasOwnSequence {
 			s.SequenceID = it.sequence + int64(it.next)
 		}
@@ -97,9 +97,9 @@ func (m *Message) checkBatch(payload []byte) (err error) {
 	if m.NumMessages < 1 {
 		return fmt.Errorf("wire: batch claims %d messages: %w", m.NumMessages, ErrCount)
 	}
-	var s Single
+	var s SingleMessage
 	for i := range int(m.NumMessages) {
-		if payload, err = takeSingle(payload, &s); err != nil {
+		if payload, err = cutSingle(payload, &s); err != nil {
 			return fmt.Errorf("wire: message %d of %d: %w", i, m.NumMessages, err)
 		}
 	}
@@ -117,7 +117,7 @@ const collectAbove = 4 << 20
 // decompress returns the uncompressed payload, which is m.Payload itself if there is no
 // compression. In that case uncompressed_size is ignored; official clients omit it or set it to the
 // payload's length.
-func (u *Unpacker) decompress(m *Message, limit int) ([]byte, error) {
+func (u *BatchReader) decompress(m *Message, limit int) ([]byte, error) {
 	size := uint64(len(m.Payload))
 	if m.Compression != pulsarpb.CompressionType_NONE {
 		size = uint64(m.UncompressedSize)
@@ -131,7 +131,7 @@ func (u *Unpacker) decompress(m *Message, limit int) ([]byte, error) {
 	if size >= collectAbove {
 		runtime.GC()
 	}
-	plain, err := u.inflate(m.Compression, m.Payload, int(size))
+	plain, err := u.decode(m.Compression, m.Payload, int(size))
 	if err != nil {
 		return nil, fmt.Errorf("wire: %s: %w: %w", m.Compression, ErrCompression, err)
 	}

@@ -112,12 +112,12 @@ func batchMetadata(n int, kind pulsarpb.CompressionType, size int64) *pulsarpb.M
 func TestUnpackBatch(t *testing.T) {
 	const n = 20
 	plain := batch(t, n)
-	var u wire.Unpacker
+	var u wire.BatchReader
 	defer u.Close()
 	for _, kind := range append(kinds, kinds...) { // twice, with the decoders of the first round
 		entry := build(t, batchMetadata(n, kind, int64(len(plain))), string(compress(t, kind, plain)))
 		i := 0
-		err := u.Unpack(entry, len(plain), func(s wire.Single) error {
+		err := u.Unpack(entry, len(plain), func(s wire.SingleMessage) error {
 			checkSingle(t, kind, i, s)
 			i++
 			return nil
@@ -131,7 +131,7 @@ func TestUnpackBatch(t *testing.T) {
 	}
 }
 
-func checkSingle(t *testing.T, kind pulsarpb.CompressionType, i int, s wire.Single) {
+func checkSingle(t *testing.T, kind pulsarpb.CompressionType, i int, s wire.SingleMessage) {
 	t.Helper()
 	odd := i%2 == 1
 	sequence := int64(3 + i) // counted from the batch's
@@ -165,7 +165,7 @@ func TestUnpackAlone(t *testing.T) {
 				}
 			}
 			visits := 0
-			err := wire.Unpack(build(t, meta, string(compressed)), 1<<20, func(s wire.Single) error {
+			err := wire.Unpack(build(t, meta, string(compressed)), 1<<20, func(s wire.SingleMessage) error {
 				visits++
 				if string(s.Payload) != payload || string(s.Key) != "k" || !s.HasKey || string(s.OrderingKey) != "o" || s.SequenceID != 3 || len(s.Properties) != 2 || string(s.Properties[1].Value) != "2" {
 					t.Errorf("%s: %+v", kind, s)
@@ -186,7 +186,7 @@ func TestUnpackEmpty(t *testing.T) {
 			meta := metadata()
 			meta.Compression = &kind
 			meta.UncompressedSize = proto.Uint32(0)
-			err := wire.Unpack(build(t, meta, string(payload)), 1<<20, func(s wire.Single) error {
+			err := wire.Unpack(build(t, meta, string(payload)), 1<<20, func(s wire.SingleMessage) error {
 				if len(s.Payload) > 0 {
 					t.Errorf("%s: %q", kind, s.Payload)
 				}
@@ -210,7 +210,7 @@ func TestUnpackZstdStream(t *testing.T) {
 	plain := batch(t, 10)
 	entry := build(t, batchMetadata(10, pulsarpb.CompressionType_ZSTD, int64(len(plain))), string(zstdStream(t, plain)))
 	n := 0
-	if err := wire.Unpack(entry, 1<<20, func(wire.Single) error { n++; return nil }); err != nil || n != 10 {
+	if err := wire.Unpack(entry, 1<<20, func(wire.SingleMessage) error { n++; return nil }); err != nil || n != 10 {
 		t.Errorf("%d, %v", n, err)
 	}
 }
@@ -267,7 +267,7 @@ func TestUnpackRefuses(t *testing.T) {
 		}
 	}
 	for _, c := range cases {
-		err := wire.Unpack(build(t, c.meta, string(c.payload)), 1<<20, func(wire.Single) error {
+		err := wire.Unpack(build(t, c.meta, string(c.payload)), 1<<20, func(wire.SingleMessage) error {
 			t.Errorf("%s: visited", c.name)
 			return nil
 		})
@@ -280,7 +280,7 @@ func TestUnpackRefuses(t *testing.T) {
 func TestUnpackStops(t *testing.T) {
 	stop := errors.New("stop")
 	visits := 0
-	err := wire.Unpack(build(t, batchMetadata(5, 0, 0), string(batch(t, 5))), 1<<20, func(wire.Single) error {
+	err := wire.Unpack(build(t, batchMetadata(5, 0, 0), string(batch(t, 5))), 1<<20, func(wire.SingleMessage) error {
 		if visits++; visits == 2 {
 			return stop
 		}
@@ -294,7 +294,7 @@ func TestUnpackStops(t *testing.T) {
 // TestUnpackerShared: one Unpacker serves several goroutines.
 func TestUnpackerShared(t *testing.T) {
 	plain := batch(t, 50)
-	var u wire.Unpacker
+	var u wire.BatchReader
 	defer u.Close()
 	var all sync.WaitGroup
 	for i := range 8 {
@@ -303,7 +303,7 @@ func TestUnpackerShared(t *testing.T) {
 			entry := build(t, batchMetadata(50, kind, int64(len(plain))), string(compress(t, kind, plain)))
 			for range 50 {
 				n := 0
-				if err := u.Unpack(entry, 1<<20, func(wire.Single) error { n++; return nil }); err != nil || n != 50 {
+				if err := u.Unpack(entry, 1<<20, func(wire.SingleMessage) error { n++; return nil }); err != nil || n != 50 {
 					t.Errorf("%s: %d, %v", kind, n, err)
 					return
 				}
@@ -320,7 +320,7 @@ func TestUnpackBomb(t *testing.T) {
 	for _, kind := range kinds[1:] {
 		squeezed := compress(t, kind, bomb)
 		entry := build(t, batchMetadata(1, kind, 1000), string(squeezed))
-		var u wire.Unpacker
+		var u wire.BatchReader
 		var before, after runtime.MemStats
 		for i := range 2 { // the first time makes decoders
 			runtime.ReadMemStats(&before)

@@ -55,7 +55,7 @@ func TestSlot(t *testing.T) {
 	for key, want := range map[string]uint16{
 		"": 1, "a": 27058, "key-1": 5536, "NONE_KEY": 48803, "order-42": 41358,
 	} {
-		if got := wire.Slot([]byte(key)); got != want {
+		if got := wire.KeyHash([]byte(key)); got != want {
 			t.Errorf("slot of %q: %d, want %d", key, got, want)
 		}
 	}
@@ -80,7 +80,7 @@ func TestStickyKey(t *testing.T) {
 		if got := c.m.StickyKey([]byte("x")); string(got) != "x"+c.want {
 			t.Errorf("%s: %q, want %q", c.name, got[1:], c.want)
 		}
-		if got, want := c.m.Slot(), wire.Slot([]byte(c.want)); got != want {
+		if got, want := c.m.KeyHash(), wire.KeyHash([]byte(c.want)); got != want {
 			t.Errorf("%s: slot %d, want %d", c.name, got, want)
 		}
 	}

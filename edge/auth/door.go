@@ -17,186 +17,186 @@ import (
 )
 
 // TLSConfig configures a listener created by NewTLS.
-type Door struct {
+type TLSConfig struct {
 	// KeyPair returns the certificate chain and private key as concatenated PEM. It is called for
 	// every handshake, so a renewed certificate applies immediately and existing connections stay
 	// open.
-	Pair func() ([]byte, error)
+	KeyPair func() ([]byte, error)
 	// ClientCAs returns the CAs for client certificates as PEM, also for every handshake. If it is
 	// nil, no client certificate is requested.
-	Roots func() ([]byte, error)
+	ClientCAs func() ([]byte, error)
 	// RequireClientCert rejects clients without a certificate. It needs ClientCAs.
-	Must bool
+	RequireClientCert bool
 	// HandshakeTimeout limits the duration of a handshake.
-	Timeout time.Duration
+	HandshakeTimeout time.Duration
 
 	// Clock returns the time that log messages compare validity periods with.
 	Clock func() time.Time
 	// Log receives the reasons for failed handshakes.
-	Complaints *listener.LogLimiter
+	Log *listener.LogLimiter
 }
 
 // maxHandshakes limits concurrent handshakes, each of which needs about 40 KiB.
-const handshakes = 32
+const maxHandshakes = 32
 
 // NewTLS wraps l in a listener for TLS 1.2 or later. Unlike with tls.NewListener, Accept returns a
 // *tls.Conn whose handshake is complete. Failed handshakes are logged with an explanation.
-func Secure(l net.Listener, d Door) net.Listener {
-	h := &hall{Listener: l, door: d, came: make(chan came), lobby: listener.NewAdmission(handshakes, d.Complaints)}
-	h.ctx, h.cancel = context.WithCancel(context.Background())
-	h.config = &tls.Config{MinVersion: tls.VersionTLS12, GetConfigForClient: h.current}
-	h.wg.Go(h.greet)
-	return h
+func NewTLS(inner net.Listener, cfg TLSConfig) net.Listener {
+	l := &tlsListener{Listener: inner, cfg: cfg, results: make(chan acceptResult), admission: listener.NewAdmission(maxHandshakes, cfg.Log)}
+	l.ctx, l.cancel = context.WithCancel(context.Background())
+	l.base = &tls.Config{MinVersion: tls.VersionTLS12, GetConfigForClient: l.configForClient}
+	l.wg.Go(l.acceptLoop)
+	return l
 }
 
 // tlsListener runs handshakes concurrently and passes the completed connections to Accept.
-type hall struct {
+type tlsListener struct {
 	net.Listener
-	door   Door
-	config *tls.Config
-	came   chan came
-	lobby  *listener.Admission
-	ctx    context.Context // canceled by Close
-	cancel context.CancelFunc
-	wg     sync.WaitGroup
+	cfg       TLSConfig
+	base      *tls.Config
+	results   chan acceptResult
+	admission *listener.Admission
+	ctx       context.Context // canceled by Close
+	cancel    context.CancelFunc
+	wg        sync.WaitGroup
 
 	mu          sync.Mutex
 	pair, roots []byte // PEM from which cached was built
-	made        *tls.Config
+	cached      *tls.Config
 }
 
-type came struct {
+type acceptResult struct {
 	conn net.Conn
 	err  error
 }
 
 // Accept returns the next connection that has completed its handshake, or an error of the
 // underlying listener.
-func (h *hall) Accept() (net.Conn, error) {
+func (l *tlsListener) Accept() (net.Conn, error) {
 	select {
-	case c := <-h.came:
+	case c := <-l.results:
 		return c.conn, c.err
-	case <-h.ctx.Done():
+	case <-l.ctx.Done():
 		return nil, net.ErrClosed
 	}
 }
 
 // Close closes the listener and aborts running handshakes.
-func (h *hall) Close() error {
-	h.cancel()
-	err := h.Listener.Close()
-	h.wg.Wait()
+func (l *tlsListener) Close() error {
+	l.cancel()
+	err := l.Listener.Close()
+	l.wg.Wait()
 	return err
 }
 
-func (h *hall) greet() {
-	for h.ctx.Err() == nil {
-		conn, err := h.Listener.Accept()
+func (l *tlsListener) acceptLoop() {
+	for l.ctx.Err() == nil {
+		conn, err := l.Listener.Accept()
 		if err != nil {
-			h.bring(came{err: err}) // the caller of Accept decides whether to retry
+			l.deliver(acceptResult{err: err}) // the caller of Accept decides whether to retry
 			continue
 		}
-		if leave := h.lobby.Enter(h.ctx, conn); leave != nil {
-			h.wg.Go(func() {
+		if leave := l.admission.Enter(l.ctx, conn); leave != nil {
+			l.wg.Go(func() {
 				defer leave()
-				h.shake(conn)
+				l.handshake(conn)
 			})
 		}
 	}
 }
 
-func (h *hall) bring(c came) {
+func (l *tlsListener) deliver(c acceptResult) {
 	select {
-	case h.came <- c:
-	case <-h.ctx.Done():
+	case l.results <- c:
+	case <-l.ctx.Done():
 		if c.conn != nil {
 			_ = c.conn.Close()
 		}
 	}
 }
 
-func (h *hall) shake(raw net.Conn) {
-	ctx, cancel := context.WithTimeout(h.ctx, h.door.Timeout)
+func (l *tlsListener) handshake(raw net.Conn) {
+	ctx, cancel := context.WithTimeout(l.ctx, l.cfg.HandshakeTimeout)
 	defer cancel()
-	conn := tls.Server(raw, h.config)
+	conn := tls.Server(raw, l.base)
 	err := conn.HandshakeContext(ctx)
 	if err == nil {
-		h.bring(came{conn: conn})
+		l.deliver(acceptResult{conn: conn})
 		return
 	}
-	if h.ctx.Err() == nil && !left(err) {
-		h.door.Complaints.About(listener.HostOf(raw.RemoteAddr()), "TLS handshake failed", "peer", raw.RemoteAddr(), "listener", h.Addr(),
-			"err", h.explain(err, conn.ConnectionState().ServerName))
+	if l.ctx.Err() == nil && !isDisconnect(err) {
+		l.cfg.Log.Warn(listener.HostOf(raw.RemoteAddr()), "TLS handshake failed", "peer", raw.RemoteAddr(), "listener", l.Addr(),
+			"err", l.explain(err, conn.ConnectionState().ServerName))
 	}
 	_ = raw.Close()
 }
 
 // isDisconnect reports whether the client closed the connection without an alert, as port scanners
 // and health checks do.
-func left(err error) bool {
-	var broken *net.OpError
-	return errors.Is(err, io.EOF) || errors.As(err, &broken) && broken.Op == "read"
+func isDisconnect(err error) bool {
+	var opErr *net.OpError
+	return errors.Is(err, io.EOF) || errors.As(err, &opErr) && opErr.Op == "read"
 }
 
 // configForClient returns the configuration for the next handshake. It is rebuilt only when a file
 // has changed, which preserves the session ticket keys.
-func (h *hall) current(*tls.ClientHelloInfo) (*tls.Config, error) {
-	pair, err := h.door.Pair()
+func (l *tlsListener) configForClient(*tls.ClientHelloInfo) (*tls.Config, error) {
+	pair, err := l.cfg.KeyPair()
 	if err != nil {
-		return nil, ownFault{err}
+		return nil, configError{err}
 	}
 	var roots []byte
-	if h.door.Roots != nil {
-		if roots, err = h.door.Roots(); err != nil {
-			return nil, ownFault{err}
+	if l.cfg.ClientCAs != nil {
+		if roots, err = l.cfg.ClientCAs(); err != nil {
+			return nil, configError{err}
 		}
 	}
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.made != nil && bytes.Equal(pair, h.pair) && bytes.Equal(roots, h.roots) {
-		return h.made, nil
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.cached != nil && bytes.Equal(pair, l.pair) && bytes.Equal(roots, l.roots) {
+		return l.cached, nil
 	}
-	own, err := tls.X509KeyPair(pair, pair)
+	cert, err := tls.X509KeyPair(pair, pair)
 	if err != nil {
-		return nil, ownFault{err}
+		return nil, configError{err}
 	}
-	c := &tls.Config{MinVersion: tls.VersionTLS12, Certificates: []tls.Certificate{own}}
-	if h.door.Roots != nil {
+	c := &tls.Config{MinVersion: tls.VersionTLS12, Certificates: []tls.Certificate{cert}}
+	if l.cfg.ClientCAs != nil {
 		c.ClientCAs = x509.NewCertPool()
 		c.ClientCAs.AppendCertsFromPEM(roots)
 		c.ClientAuth = tls.VerifyClientCertIfGiven
-		if h.door.Must {
+		if l.cfg.RequireClientCert {
 			c.ClientAuth = tls.RequireAndVerifyClientCert
 		}
 	}
-	h.made, h.pair, h.roots = c, pair, roots
+	l.cached, l.pair, l.roots = c, pair, roots
 	return c, nil
 }
 
 // configError means that the listener's certificate or CA file is unusable.
-type ownFault struct{ error }
+type configError struct{ error }
 
 // explain describes why a handshake failed. serverName is the client's SNI, or "".
-func (h *hall) explain(err error, wanted string) string {
-	var own ownFault
+func (l *tlsListener) explain(err error, serverName string) string {
+	var badConfig configError
 	var chain *tls.CertificateVerificationError
 	var record tls.RecordHeaderError
 	var alert *net.OpError
 	switch text := err.Error(); {
-	case errors.As(err, &own):
-		return "the broker has no usable certificate: " + own.Error()
+	case errors.As(err, &badConfig):
+		return "the broker has no usable certificate: " + badConfig.Error()
 	case errors.As(err, &chain):
-		return Chain(chain, h.door.Clock(), "tls.client_ca_file")
+		return ExplainVerifyError(chain, l.cfg.Clock(), "tls.client_ca_file")
 	case errors.As(err, &record):
 		return "the client does not use TLS, which this port requires"
 	case errors.Is(err, context.DeadlineExceeded):
-		return fmt.Sprintf("the handshake timed out after %v", h.door.Timeout)
+		return fmt.Sprintf("the handshake timed out after %v", l.cfg.HandshakeTimeout)
 	case strings.Contains(text, "provide a certificate"):
 		return "the client sent no certificate, but tls.client_ca_file requires one"
 	case strings.Contains(text, "unsupported versions"):
 		return "the client does not support TLS 1.2 or later"
 	case errors.As(err, &alert) && alert.Op == "remote error":
-		return fmt.Sprintf("the client rejected the broker (%v)%s", alert.Err, h.shown(wanted))
+		return fmt.Sprintf("the client rejected the broker (%v)%s", alert.Err, l.explainOwnCert(serverName))
 	default:
 		return text
 	}
@@ -204,19 +204,19 @@ func (h *hall) explain(err error, wanted string) string {
 
 // explainOwnCert returns a likely reason why a client rejected the listener's certificate, starting
 // with ": ".
-func (h *hall) shown(wanted string) string {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.made == nil {
+func (l *tlsListener) explainOwnCert(serverName string) string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.cached == nil {
 		return ""
 	}
-	c, now := h.made.Certificates[0].Leaf, h.door.Clock()
-	what := "the broker's certificate for " + Holder(c)
-	if text := Dates(what, c.NotBefore, c.NotAfter, now); text != "" {
+	c, now := l.cached.Certificates[0].Leaf, l.cfg.Clock()
+	what := "the broker's certificate for " + CertificateName(c)
+	if text := ExplainValidity(what, c.NotBefore, c.NotAfter, now); text != "" {
 		return ": " + text
 	}
-	if wanted != "" && c.VerifyHostname(wanted) != nil {
-		return fmt.Sprintf(": %s does not cover %s, the name that the client uses", what, wanted)
+	if serverName != "" && c.VerifyHostname(serverName) != nil {
+		return fmt.Sprintf(": %s does not cover %s, the name that the client uses", what, serverName)
 	}
-	return fmt.Sprintf(": %s is issued by %s and valid until %s, and the system time is %s; check that the client trusts this CA", what, c.Issuer, Minute(c.NotAfter), Minute(now))
+	return fmt.Sprintf(": %s is issued by %s and valid until %s, and the system time is %s; check that the client trusts this CA", what, c.Issuer, FormatTime(c.NotAfter), FormatTime(now))
 }

@@ -17,30 +17,30 @@ import (
 	"wayside/edge/listener"
 )
 
-const patience = 10 * time.Second
+const testTimeout = 10 * time.Second
 
 // logBuffer collects log output from several goroutines.
-type lines struct {
+type logBuffer struct {
 	mu   sync.Mutex
 	text strings.Builder
 }
 
-func (l *lines) Write(p []byte) (int, error) {
+func (l *logBuffer) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.text.Write(p)
 }
 
-func (l *lines) String() string {
+func (l *logBuffer) String() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.text.String()
 }
 
 // waitFor waits until the log contains want.
-func (l *lines) until(t *testing.T, want string) {
+func (l *logBuffer) waitFor(t *testing.T, want string) {
 	t.Helper()
-	for end := time.Now().Add(patience); !strings.Contains(l.String(), want); time.Sleep(time.Millisecond) {
+	for end := time.Now().Add(testTimeout); !strings.Contains(l.String(), want); time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatalf("log does not contain %q: %q", want, l)
 		}
@@ -48,22 +48,22 @@ func (l *lines) until(t *testing.T, want string) {
 }
 
 // startEcho starts an echo server on a TLS listener.
-func open(t *testing.T, d Door) (addr string, log *lines) {
+func startEcho(t *testing.T, d TLSConfig) (addr string, log *logBuffer) {
 	t.Helper()
 	leaks := goleak.IgnoreCurrent()
-	log = &lines{}
-	d.Complaints = &listener.LogLimiter{Log: slog.New(slog.NewTextHandler(log, nil))}
+	log = &logBuffer{}
+	d.Log = &listener.LogLimiter{Log: slog.New(slog.NewTextHandler(log, nil))}
 	if d.Clock == nil {
 		d.Clock = time.Now
 	}
-	if d.Timeout == 0 {
-		d.Timeout = patience
+	if d.HandshakeTimeout == 0 {
+		d.HandshakeTimeout = testTimeout
 	}
 	plain, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	l := Secure(plain, d)
+	l := NewTLS(plain, d)
 	var serving sync.WaitGroup
 	serving.Go(func() {
 		for {
@@ -73,7 +73,7 @@ func open(t *testing.T, d Door) (addr string, log *lines) {
 			}
 			serving.Go(func() {
 				defer conn.Close()
-				conn.SetDeadline(time.Now().Add(patience))
+				conn.SetDeadline(time.Now().Add(testTimeout))
 				buf := make([]byte, 64)
 				for n, err := conn.Read(buf); err == nil; n, err = conn.Read(buf) {
 					conn.Write(buf[:n])
@@ -90,9 +90,9 @@ func open(t *testing.T, d Door) (addr string, log *lines) {
 }
 
 // dialEcho connects and checks that one byte is echoed.
-func enter(t *testing.T, addr string, c *tls.Config) (*tls.Conn, error) {
+func dialEcho(t *testing.T, addr string, c *tls.Config) (*tls.Conn, error) {
 	t.Helper()
-	conn, err := tls.DialWithDialer(&net.Dialer{Timeout: patience}, "tcp", addr, c)
+	conn, err := tls.DialWithDialer(&net.Dialer{Timeout: testTimeout}, "tcp", addr, c)
 	if err != nil {
 		return nil, err
 	}
@@ -101,7 +101,7 @@ func enter(t *testing.T, addr string, c *tls.Config) (*tls.Conn, error) {
 }
 
 func echo(conn *tls.Conn) error {
-	conn.SetDeadline(time.Now().Add(patience))
+	conn.SetDeadline(time.Now().Add(testTimeout))
 	if _, err := conn.Write([]byte("x")); err != nil {
 		return err
 	}
@@ -109,23 +109,23 @@ func echo(conn *tls.Conn) error {
 	return err
 }
 
-func trusting(c tls.Certificate) *x509.CertPool {
+func poolOf(c tls.Certificate) *x509.CertPool {
 	pool := x509.NewCertPool()
 	pool.AddCert(c.Leaf)
 	return pool
 }
 
-func fixed(pem []byte) func() ([]byte, error) { return func() ([]byte, error) { return pem, nil } }
+func static(pem []byte) func() ([]byte, error) { return func() ([]byte, error) { return pem, nil } }
 
-func TestDoorTellsWhy(t *testing.T) {
+func TestTLSHandshakeFailuresAreExplained(t *testing.T) {
 	now := time.Now()
-	broker, brokerPEM := certified(t, "broker", nil)
-	old, oldPEM := certified(t, "old", func(c *x509.Certificate) { c.NotBefore, c.NotAfter = now.Add(-48*time.Hour), now.Add(-24*time.Hour) })
-	device, devicePEM := certified(t, "device", nil)
-	stranger, _ := certified(t, "stranger", nil)
-	late, latePEM := certified(t, "late", func(c *x509.Certificate) { c.NotAfter = now.Add(-time.Minute) })
-	early, earlyPEM := certified(t, "early", func(c *x509.Certificate) { c.NotBefore = now.Add(30 * time.Minute) })
-	good := &tls.Config{RootCAs: trusting(broker), ServerName: "broker.example"}
+	broker, brokerPEM := newCert(t, "broker", nil)
+	old, oldPEM := newCert(t, "old", func(c *x509.Certificate) { c.NotBefore, c.NotAfter = now.Add(-48*time.Hour), now.Add(-24*time.Hour) })
+	device, devicePEM := newCert(t, "device", nil)
+	stranger, _ := newCert(t, "stranger", nil)
+	late, latePEM := newCert(t, "late", func(c *x509.Certificate) { c.NotAfter = now.Add(-time.Minute) })
+	early, earlyPEM := newCert(t, "early", func(c *x509.Certificate) { c.NotBefore = now.Add(30 * time.Minute) })
+	good := &tls.Config{RootCAs: poolOf(broker), ServerName: "broker.example"}
 	with := func(c tls.Certificate) *tls.Config {
 		own := good.Clone()
 		own.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &c, nil }
@@ -133,59 +133,59 @@ func TestDoorTellsWhy(t *testing.T) {
 	}
 	for _, test := range []struct {
 		name   string
-		door   Door
+		door   TLSConfig
 		client *tls.Config
 		want   []string // nil if the handshake succeeds
 	}{
-		{"good", Door{Pair: fixed(brokerPEM)}, good, nil},
-		{"client certificate", Door{Pair: fixed(brokerPEM), Roots: fixed(devicePEM), Must: true}, with(device), nil},
-		{"optional client certificate missing", Door{Pair: fixed(brokerPEM), Roots: fixed(devicePEM)}, good, nil},
-		{"none", Door{Pair: fixed(brokerPEM), Roots: fixed(devicePEM), Must: true}, good, []string{"the client sent no certificate, but tls.client_ca_file requires one"}},
-		{"unknown client CA", Door{Pair: fixed(brokerPEM), Roots: fixed(devicePEM)}, with(stranger),
+		{"good", TLSConfig{KeyPair: static(brokerPEM)}, good, nil},
+		{"client certificate", TLSConfig{KeyPair: static(brokerPEM), ClientCAs: static(devicePEM), RequireClientCert: true}, with(device), nil},
+		{"optional client certificate missing", TLSConfig{KeyPair: static(brokerPEM), ClientCAs: static(devicePEM)}, good, nil},
+		{"none", TLSConfig{KeyPair: static(brokerPEM), ClientCAs: static(devicePEM), RequireClientCert: true}, good, []string{"the client sent no certificate, but tls.client_ca_file requires one"}},
+		{"unknown client CA", TLSConfig{KeyPair: static(brokerPEM), ClientCAs: static(devicePEM)}, with(stranger),
 			[]string{"certificate for stranger.example, 127.0.0.1 is issued by CN=stranger, which is not a trusted CA: check tls.client_ca_file"}},
-		{"expired", Door{Pair: fixed(brokerPEM), Roots: fixed(latePEM)}, with(late),
-			[]string{"certificate for late.example, 127.0.0.1 expired on " + Minute(now.Add(-time.Minute)), "the system time is " + Minute(now)[:10]}},
-		{"not yet valid", Door{Pair: fixed(brokerPEM), Roots: fixed(earlyPEM)}, with(early), []string{"certificate for early.example, 127.0.0.1 is not valid before ", "set the clock"}},
-		{"server certificate expired", Door{Pair: fixed(oldPEM)}, &tls.Config{RootCAs: trusting(old), ServerName: "old.example"},
-			[]string{"the client rejected the broker (tls: ", "the broker's certificate for old.example, 127.0.0.1 expired on " + Minute(now.Add(-24*time.Hour))}},
-		{"server name mismatch", Door{Pair: fixed(brokerPEM)}, &tls.Config{RootCAs: trusting(broker), ServerName: "gateway.lan"},
+		{"expired", TLSConfig{KeyPair: static(brokerPEM), ClientCAs: static(latePEM)}, with(late),
+			[]string{"certificate for late.example, 127.0.0.1 expired on " + FormatTime(now.Add(-time.Minute)), "the system time is " + FormatTime(now)[:10]}},
+		{"not yet valid", TLSConfig{KeyPair: static(brokerPEM), ClientCAs: static(earlyPEM)}, with(early), []string{"certificate for early.example, 127.0.0.1 is not valid before ", "set the clock"}},
+		{"server certificate expired", TLSConfig{KeyPair: static(oldPEM)}, &tls.Config{RootCAs: poolOf(old), ServerName: "old.example"},
+			[]string{"the client rejected the broker (tls: ", "the broker's certificate for old.example, 127.0.0.1 expired on " + FormatTime(now.Add(-24*time.Hour))}},
+		{"server name mismatch", TLSConfig{KeyPair: static(brokerPEM)}, &tls.Config{RootCAs: poolOf(broker), ServerName: "gateway.lan"},
 			[]string{"the broker's certificate for broker.example, 127.0.0.1 does not cover gateway.lan, the name that the client uses"}},
-		{"unknown server CA", Door{Pair: fixed(brokerPEM)}, &tls.Config{RootCAs: trusting(device), ServerName: "broker.example"},
-			[]string{"is issued by CN=broker and valid until " + Minute(broker.Leaf.NotAfter), "check that the client trusts this CA"}},
-		{"TLS 1.1", Door{Pair: fixed(brokerPEM)}, &tls.Config{RootCAs: trusting(broker), ServerName: "broker.example", MinVersion: tls.VersionTLS10, MaxVersion: tls.VersionTLS11},
+		{"unknown server CA", TLSConfig{KeyPair: static(brokerPEM)}, &tls.Config{RootCAs: poolOf(device), ServerName: "broker.example"},
+			[]string{"is issued by CN=broker and valid until " + FormatTime(broker.Leaf.NotAfter), "check that the client trusts this CA"}},
+		{"TLS 1.1", TLSConfig{KeyPair: static(brokerPEM)}, &tls.Config{RootCAs: poolOf(broker), ServerName: "broker.example", MinVersion: tls.VersionTLS10, MaxVersion: tls.VersionTLS11},
 			[]string{"the client does not support TLS 1.2 or later"}},
-		{"TLS 1.2", Door{Pair: fixed(brokerPEM)}, &tls.Config{RootCAs: trusting(broker), ServerName: "broker.example", MaxVersion: tls.VersionTLS12}, nil},
-		{"server certificate missing", Door{Pair: func() ([]byte, error) { return nil, errors.New("/etc/x: no such file") }}, good,
+		{"TLS 1.2", TLSConfig{KeyPair: static(brokerPEM)}, &tls.Config{RootCAs: poolOf(broker), ServerName: "broker.example", MaxVersion: tls.VersionTLS12}, nil},
+		{"server certificate missing", TLSConfig{KeyPair: func() ([]byte, error) { return nil, errors.New("/etc/x: no such file") }}, good,
 			[]string{"the broker has no usable certificate: /etc/x: no such file"}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			addr, log := open(t, test.door)
-			_, err := enter(t, addr, test.client)
+			addr, log := startEcho(t, test.door)
+			_, err := dialEcho(t, addr, test.client)
 			if (err == nil) != (test.want == nil) {
 				t.Fatalf("client error: %v", err)
 			}
 			for _, want := range test.want {
-				log.until(t, want)
+				log.waitFor(t, want)
 			}
 		})
 	}
 }
 
-func TestDoorRenews(t *testing.T) {
-	one, onePEM := certified(t, "one", nil)
-	two, twoPEM := certified(t, "two", nil)
+func TestTLSCertificateRenewalKeepsConnections(t *testing.T) {
+	one, onePEM := newCert(t, "one", nil)
+	two, twoPEM := newCert(t, "two", nil)
 	var now atomic.Pointer[[]byte]
 	now.Store(&onePEM)
-	addr, _ := open(t, Door{Pair: func() ([]byte, error) { return *now.Load(), nil }})
-	first, err := enter(t, addr, &tls.Config{RootCAs: trusting(one)})
+	addr, _ := startEcho(t, TLSConfig{KeyPair: func() ([]byte, error) { return *now.Load(), nil }})
+	first, err := dialEcho(t, addr, &tls.Config{RootCAs: poolOf(one)})
 	if err != nil {
 		t.Fatal(err)
 	}
 	now.Store(&twoPEM)
-	if _, err := enter(t, addr, &tls.Config{RootCAs: trusting(one)}); err == nil {
+	if _, err := dialEcho(t, addr, &tls.Config{RootCAs: poolOf(one)}); err == nil {
 		t.Error("the old certificate is still in use")
 	}
-	if _, err := enter(t, addr, &tls.Config{RootCAs: trusting(two)}); err != nil {
+	if _, err := dialEcho(t, addr, &tls.Config{RootCAs: poolOf(two)}); err != nil {
 		t.Errorf("handshake with the new certificate: %v", err)
 	}
 	if err := echo(first); err != nil {
@@ -193,11 +193,11 @@ func TestDoorRenews(t *testing.T) {
 	}
 }
 
-func TestDoorMeetsOthers(t *testing.T) {
-	_, pem := certified(t, "broker", nil)
-	addr, log := open(t, Door{Pair: fixed(pem)})
+func TestTLSLogsPlaintextButNotProbes(t *testing.T) {
+	_, pem := newCert(t, "broker", nil)
+	addr, log := startEcho(t, TLSConfig{KeyPair: static(pem)})
 	for _, word := range []string{"", "GET / HTTP/1.1\r\n\r\n"} {
-		conn, err := net.DialTimeout("tcp", addr, patience)
+		conn, err := net.DialTimeout("tcp", addr, testTimeout)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -208,7 +208,7 @@ func TestDoorMeetsOthers(t *testing.T) {
 			conn.Close()
 			continue
 		}
-		log.until(t, "the client does not use TLS, which this port requires")
+		log.waitFor(t, "the client does not use TLS, which this port requires")
 		conn.Close()
 	}
 	if n := strings.Count(log.String(), "\n"); n != 1 {
@@ -217,18 +217,18 @@ func TestDoorMeetsOthers(t *testing.T) {
 }
 
 // Silent clients time out, and block others only until then.
-func TestDoorHasLittlePatience(t *testing.T) {
-	broker, pem := certified(t, "broker", nil)
-	addr, log := open(t, Door{Pair: fixed(pem), Timeout: 100 * time.Millisecond})
-	for range 2 * handshakes {
-		conn, err := net.DialTimeout("tcp", addr, patience)
+func TestTLSHandshakeTimeout(t *testing.T) {
+	broker, pem := newCert(t, "broker", nil)
+	addr, log := startEcho(t, TLSConfig{KeyPair: static(pem), HandshakeTimeout: 100 * time.Millisecond})
+	for range 2 * maxHandshakes {
+		conn, err := net.DialTimeout("tcp", addr, testTimeout)
 		if err != nil {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { conn.Close() })
 	}
-	for end := time.Now().Add(patience); ; {
-		_, err := enter(t, addr, &tls.Config{RootCAs: trusting(broker)})
+	for end := time.Now().Add(testTimeout); ; {
+		_, err := dialEcho(t, addr, &tls.Config{RootCAs: poolOf(broker)})
 		if err == nil {
 			break
 		}
@@ -236,5 +236,5 @@ func TestDoorHasLittlePatience(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	log.until(t, "the handshake timed out after 100ms")
+	log.waitFor(t, "the handshake timed out after 100ms")
 }

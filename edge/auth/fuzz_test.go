@@ -23,7 +23,7 @@ func FuzzToken(f *testing.F) {
 	f.Add(`{"alg":"RS256","kid":"k"}`, `{"keys":[{"kty":"RSA","kid":"k","n":"q83v","e":"AQAB"}]}`, "AAAA")
 	f.Add(`{"alg":"ES256"}`, `{"keys":[{"kty":"EC","crv":"P-256","use":"sig",`+
 		`"x":"axfR8uEsQkf4vOblY6RA8ncDfYEt6zOg9KE5RdiYwpY","y":"T-NC4v4af5uO5-tKfA-eFivOM1drMV7Oy7ZAaDe_UfU"}]}`, "AAAA")
-	secret, code := bytes.Repeat([]byte("k"), leastSecret), base64.RawURLEncoding.EncodeToString
+	secret, code := bytes.Repeat([]byte("k"), minSecret), base64.RawURLEncoding.EncodeToString
 	f.Fuzz(func(t *testing.T, head, claims, forged string) {
 		signed, signature := code([]byte(head))+"."+code([]byte(claims)), forged
 		if forged == "" {
@@ -33,10 +33,10 @@ func FuzzToken(f *testing.F) {
 			}
 			signature = code(mac)
 		}
-		d := New(Methods{Secret: fixed(secret), KeySet: fixed([]byte(claims)), Audience: "edge", Anonymous: "nobody", Clock: time.Now})
-		login, err := d.Authenticate(t.Context(), edge.Credentials{Method: "token", Data: []byte(signed + "." + signature)})
-		if (err == nil) != (login.Role != "") || err == nil && forged != "" {
-			t.Errorf("%+v, %v", login, err)
+		d := New(Config{Secret: static(secret), JWKS: static([]byte(claims)), Audience: "edge", AnonymousRole: "nobody", Clock: time.Now})
+		identity, err := d.Authenticate(t.Context(), edge.Credentials{Method: "token", Data: []byte(signed + "." + signature)})
+		if (err == nil) != (identity.Role != "") || err == nil && forged != "" {
+			t.Errorf("%+v, %v", identity, err)
 		}
 	})
 }
@@ -47,17 +47,17 @@ func FuzzPasswords(f *testing.F) {
 	f.Add("# users\na:{SHA}qUqP5cyxm6YcTAhz05Hph5gvu9M=\r\n", "a:test")
 	f.Add("b:$apr1$salt$"+md5Crypt("test", "apr1", "salt")+"\nc:$1$$\n", "b:test")
 	f.Add("d:$2y$04$"+strings.Repeat("a", 53)+"\n:\n", "d:")
-	f.Fuzz(func(t *testing.T, file, shown string) {
-		user, password, _ := strings.Cut(shown, ":")
-		for _, hash := range passwords([]byte(file)) { // any hash may be checked
+	f.Fuzz(func(t *testing.T, file, credentials string) {
+		user, password, _ := strings.Cut(credentials, ":")
+		for _, hash := range parseHtpasswd([]byte(file)) { // any hash may be checked
 			if cost, _ := bcrypt.Cost([]byte(hash)); cost > bcrypt.MinCost {
 				return // too slow for fuzzing
 			}
 		}
-		_ = CheckPasswords([]byte(file))
-		login, err := New(Methods{Passwords: fixed([]byte(file))}).Authenticate(t.Context(), edge.Credentials{Method: "basic", Data: []byte(shown)})
-		if err == nil && (login.Role != user || password != "test" || !strings.Contains(file, user+":")) {
-			t.Errorf("%q was accepted", login.Role)
+		_ = CheckHtpasswd([]byte(file))
+		identity, err := New(Config{Htpasswd: static([]byte(file))}).Authenticate(t.Context(), edge.Credentials{Method: "basic", Data: []byte(credentials)})
+		if err == nil && (identity.Role != user || password != "test" || !strings.Contains(file, user+":")) {
+			t.Errorf("%q was accepted", identity.Role)
 		}
 	})
 }

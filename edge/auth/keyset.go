@@ -16,12 +16,12 @@ import (
 
 // Limits on the work that one token can cause.
 const (
-	maxSetKeys = 32
-	maxRSABits = 8192
+	maxJWKSKeys = 32
+	maxRSABits  = 8192
 )
 
 // signingKey is a key of a JWKS that can verify signatures.
-type setKey struct {
+type signingKey struct {
 	id  string // "kid"; may be empty
 	key crypto.PublicKey
 }
@@ -29,25 +29,25 @@ type setKey struct {
 type jwk struct{ Kty, Kid, Use, N, E, Crv, X, Y string }
 
 // CheckJWKS returns an error if data is not a usable JSON Web Key Set.
-func CheckKeySet(data []byte) error {
-	_, err := keySet(data)
+func CheckJWKS(data []byte) error {
+	_, err := parseJWKS(data)
 	return err
 }
 
 // parseJWKS returns the RSA and ECDSA signature keys of a JSON Web Key Set. As RFC 7517 requires,
 // it ignores other and invalid keys. That includes symmetric keys, because a JWKS is public. An
 // empty result is not an error: the issuer has withdrawn its keys.
-func keySet(data []byte) (keys []setKey, err error) {
+func parseJWKS(data []byte) (keys []signingKey, err error) {
 	var set struct{ Keys []jwk }
 	if json.Unmarshal(data, &set) != nil || set.Keys == nil {
 		return nil, errors.New(`not a JWKS: want a JSON object with "keys", as served at the issuer's jwks_uri`)
 	}
 	for _, k := range set.Keys {
 		if key := k.public(); key != nil && (k.Use == "" || k.Use == "sig") {
-			keys = append(keys, setKey{k.Kid, key})
+			keys = append(keys, signingKey{k.Kid, key})
 		}
 	}
-	if len(keys) > maxSetKeys {
+	if len(keys) > maxJWKSKeys {
 		return nil, errors.New("JWKS has more than 32 keys")
 	}
 	return keys, nil
@@ -87,37 +87,37 @@ func number(text string) *big.Int {
 }
 
 // verifyIssued returns an error unless the issuer has signed t for this broker.
-func (d *Doorman) issued(t *jwt.Token) error {
-	data, err := d.m.KeySet()
+func (d *Provider) verifyIssued(t *jwt.Token) error {
+	data, err := d.cfg.JWKS()
 	if err != nil {
 		return err
 	}
-	keys, err := keySet(data)
+	keys, err := parseJWKS(data)
 	if err != nil {
 		return err
 	}
 	id, _ := t.Header["kid"].(string)
 	for _, k := range keys {
 		if (k.id == id || k.id == "" || id == "") && signedWith(t, k.key) {
-			return d.addressed(t)
+			return d.checkAudience(t)
 		}
 	}
-	if d.m.KeyMissed != nil {
-		d.m.KeyMissed()
+	if d.cfg.OnUnknownKey != nil {
+		d.cfg.OnUnknownKey()
 	}
-	return errOtherKey
+	return errUnknownKey
 }
 
 // checkAudience checks the "iss" and "aud" claims. An issuer signs tokens for other services, and
 // sometimes for other customers, with the same keys.
-func (d *Doorman) addressed(t *jwt.Token) error {
+func (d *Provider) checkAudience(t *jwt.Token) error {
 	claims, _ := t.Claims.(jwt.MapClaims)
-	if d.m.Issuer != "" && claims["iss"] != d.m.Issuer {
+	if d.cfg.Issuer != "" && claims["iss"] != d.cfg.Issuer {
 		return errors.New("token issuer does not match auth.token.issuer")
 	}
 	audiences, _ := claims["aud"].([]any)
 	for _, a := range append(audiences, claims["aud"]) {
-		if a == d.m.Audience {
+		if a == d.cfg.Audience {
 			return nil
 		}
 	}

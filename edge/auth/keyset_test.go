@@ -16,18 +16,18 @@ import (
 	"wayside/edge"
 )
 
-func TestTokensOfAnIssuer(t *testing.T) {
-	curved, _ := ecdsa.GenerateKey(elliptic.P384(), rand.Reader)
-	own, _ := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	plain, _ := rsa.GenerateKey(rand.Reader, 2048)
-	point, _ := curved.PublicKey.Bytes()
+func TestJWKSTokens(t *testing.T) {
+	ecKey, _ := ecdsa.GenerateKey(elliptic.P384(), rand.Reader)
+	localKey, _ := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	rsaKey, _ := rsa.GenerateKey(rand.Reader, 2048)
+	point, _ := ecKey.PublicKey.Bytes()
 	code, secret := base64.RawURLEncoding.EncodeToString, []byte(strings.Repeat("k", 32))
 	set := fmt.Appendf(nil, `{"keys":[{"kty":"OKP"}, {"kty":"oct","k":%q}, {"kty":"EC","kid":"e","crv":"P-384","x":%q,"y":%q},
 		{"kty":"RSA","kid":"r","use":"sig","n":%q,"e":"AQAB"}, {"kty":"RSA","kid":"enc","use":"enc","n":%[4]q,"e":"AQAB"}]}`,
-		code(secret), code(point[1:49]), code(point[49:]), code(plain.N.Bytes()))
+		code(secret), code(point[1:49]), code(point[49:]), code(rsaKey.N.Bytes()))
 	missed := false
-	d := New(Methods{Clock: time.Now, Public: fixed(der(t, &own.PublicKey)), Audience: "edge", Issuer: "us",
-		KeySet: func() ([]byte, error) { return set, nil }, KeyMissed: func() { missed = true }})
+	d := New(Config{Clock: time.Now, PublicKey: static(der(t, &localKey.PublicKey)), Audience: "edge", Issuer: "us",
+		JWKS: func() ([]byte, error) { return set, nil }, OnUnknownKey: func() { missed = true }})
 	rs := jwt.SigningMethodRS256
 	var good edge.Identity
 	for name, c := range map[string]struct {
@@ -37,30 +37,30 @@ func TestTokensOfAnIssuer(t *testing.T) {
 		aud, iss any
 		why      string
 	}{
-		"RSA":                      {rs, plain, "r", "edge", "us", ""},
-		"ECDSA, several audiences": {jwt.SigningMethodES384, curved, "e", []any{[]int{1}, "edge"}, "us", ""},
-		"no key ID":                {rs, plain, "", "edge", "us", ""},
-		"local public key":         {jwt.SigningMethodES256, own, "", nil, nil, ""},
-		"encryption key":           {rs, plain, "enc", "edge", "us", "unknown key"},
+		"RSA":                      {rs, rsaKey, "r", "edge", "us", ""},
+		"ECDSA, several audiences": {jwt.SigningMethodES384, ecKey, "e", []any{[]int{1}, "edge"}, "us", ""},
+		"no key ID":                {rs, rsaKey, "", "edge", "us", ""},
+		"local public key":         {jwt.SigningMethodES256, localKey, "", nil, nil, ""},
+		"encryption key":           {rs, rsaKey, "enc", "edge", "us", "unknown key"},
 		"symmetric key":            {jwt.SigningMethodHS256, secret, "", "edge", "us", "secret_key_file"},
-		"wrong audience":           {rs, plain, "r", "shop", "us", "auth.token.audience"},
-		"no audience":              {rs, plain, "r", nil, "us", "auth.token.audience"},
-		"wrong issuer":             {rs, plain, "r", "edge", map[string]int{}, "auth.token.issuer"},
+		"wrong audience":           {rs, rsaKey, "r", "shop", "us", "auth.token.audience"},
+		"no audience":              {rs, rsaKey, "r", nil, "us", "auth.token.audience"},
+		"wrong issuer":             {rs, rsaKey, "r", "edge", map[string]int{}, "auth.token.issuer"},
 	} {
 		token := jwt.NewWithClaims(c.method, jwt.MapClaims{"sub": "pump", "aud": c.aud, "iss": c.iss})
 		token.Header["kid"], missed = c.id, false
 		text, _ := token.SignedString(c.key)
-		login, err := d.Authenticate(t.Context(), edge.Credentials{Method: "token", Data: []byte(text)})
-		if (login.Role == "pump") != (c.why == "") || !strings.Contains(fmt.Sprint(err), c.why) || missed != (c.why == "unknown key") {
-			t.Errorf("%s: role %q, error %v, OnUnknownKey called: %v", name, login.Role, err, missed)
+		identity, err := d.Authenticate(t.Context(), edge.Credentials{Method: "token", Data: []byte(text)})
+		if (identity.Role == "pump") != (c.why == "") || !strings.Contains(fmt.Sprint(err), c.why) || missed != (c.why == "unknown key") {
+			t.Errorf("%s: role %q, error %v, OnUnknownKey called: %v", name, identity.Role, err, missed)
 		}
 		if name == "RSA" {
-			good = login
+			good = identity
 		}
 	}
-	held := d.Valid(good)
+	validBefore := d.Valid(good)
 	set = []byte(`{"keys":[{"kty":"EC","crv":"P-256","x":"AQ","y":"AQ"}]}`)
-	if keys, err := keySet(set); !held || d.Valid(good) || len(keys) > 0 || err != nil || CheckKeySet([]byte("{}")) == nil {
+	if keys, err := parseJWKS(set); !validBefore || d.Valid(good) || len(keys) > 0 || err != nil || CheckJWKS([]byte("{}")) == nil {
 		t.Error("an identity stays valid after its key was removed, or an invalid key or JWKS is accepted")
 	}
 }

@@ -9,9 +9,9 @@ import (
 )
 
 // newCert returns a self-signed certificate, and its PEM including the key.
-func certified(t *testing.T, name string, change func(*x509.Certificate)) (tls.Certificate, []byte) {
+func newCert(t *testing.T, name string, change func(*x509.Certificate)) (tls.Certificate, []byte) {
 	t.Helper()
-	pair, pem, err := wiretest.Certify(name, change)
+	pair, pem, err := wiretest.SelfSignedCert(name, change)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -14,23 +14,23 @@ import (
 
 // Config configures a Provider. Each method is enabled by setting its function. The functions are
 // called on every use and may return new content after a file was replaced.
-type Methods struct {
+type Config struct {
 	// AnonymousRole is the role of clients without credentials or with an unknown method. If it is
 	// empty, they are rejected. Invalid credentials are always rejected.
-	Anonymous string
+	AnonymousRole string
 	// Secret returns the key for HMAC tokens. PublicKey returns the key for RSA and ECDSA tokens,
 	// as DER or PEM.
-	Secret, Public func() ([]byte, error)
+	Secret, PublicKey func() ([]byte, error)
 	// JWKS returns an issuer's key set as JSON. Its tokens must name Audience, and Issuer if that
 	// is not empty. OnUnknownKey, if set, is called when no key verifies a token. It must not
 	// block.
-	KeySet           func() ([]byte, error)
+	JWKS             func() ([]byte, error)
 	Audience, Issuer string
-	KeyMissed        func()
+	OnUnknownKey     func()
 	// Htpasswd returns lines of user:hash with bcrypt, SHA-1 or MD5-crypt hashes.
-	Passwords func() ([]byte, error)
+	Htpasswd func() ([]byte, error)
 	// ClientCAs returns the CAs for client certificates as PEM.
-	Roots func() ([]byte, error)
+	ClientCAs func() ([]byte, error)
 
 	// Clock returns the time against which tokens and certificates expire.
 	Clock func() time.Time
@@ -40,51 +40,51 @@ type Methods struct {
 const maxRole = 1 << 10
 
 // New returns a Provider. It does not call any function of the configuration yet.
-func New(m Methods) *Doorman {
-	return &Doorman{m: m, basic: basic{room: make(chan struct{}, 1)}}
+func New(cfg Config) *Provider {
+	return &Provider{cfg: cfg, passwords: passwordCache{hashing: make(chan struct{}, 1)}}
 }
 
 // Provider implements [edge.Authenticator]. It is safe for concurrent use.
-type Doorman struct {
-	m     Methods
-	basic basic
+type Provider struct {
+	cfg       Config
+	passwords passwordCache
 }
 
 // Authenticate verifies credentials and returns the client's identity. Errors never contain
 // secrets. It can block while another password is being checked.
-func (d *Doorman) Authenticate(ctx context.Context, c edge.Credentials) (login edge.Identity, err error) {
+func (d *Provider) Authenticate(ctx context.Context, c edge.Credentials) (identity edge.Identity, err error) {
 	user, _, _ := strings.Cut(string(c.Data), ":")
-	basis := d.basis(c.Method, user) // before verifying, so that Valid detects a concurrent change
+	fingerprint := d.fingerprint(c.Method, user) // before verifying, so that Valid detects a concurrent change
 	switch c.Method {
 	case "token":
-		login, err = d.token(strings.TrimSpace(string(c.Data)))
+		identity, err = d.token(strings.TrimSpace(string(c.Data)))
 	case "basic":
-		login.Role, err = d.password(ctx, string(c.Data))
+		identity.Role, err = d.password(ctx, string(c.Data))
 	case "tls":
-		login, err = d.certificate(c)
+		identity, err = d.certificate(c)
 	default:
-		if login.Role = d.m.Anonymous; login.Role == "" {
-			return login, errors.New("no supported credentials were sent, and auth.anonymous_role is not set")
+		if identity.Role = d.cfg.AnonymousRole; identity.Role == "" {
+			return identity, errors.New("no supported credentials were sent, and auth.anonymous_role is not set")
 		}
 	}
 	switch {
 	case err != nil:
 		return edge.Identity{}, err
-	case login.Role == "" || len(login.Role) > maxRole:
-		return edge.Identity{}, fmt.Errorf("role has %d bytes, must have 1 to %d", len(login.Role), maxRole)
+	case identity.Role == "" || len(identity.Role) > maxRole:
+		return edge.Identity{}, fmt.Errorf("role has %d bytes, must have 1 to %d", len(identity.Role), maxRole)
 	}
-	login.Method, login.Fingerprint = c.Method, basis
-	return login, nil
+	identity.Method, identity.Fingerprint = c.Method, fingerprint
+	return identity, nil
 }
 
 // Valid reports whether the identity has not expired and the keys, password or CAs that verified it
 // are unchanged.
-func (d *Doorman) Valid(l edge.Identity) bool {
-	return (l.Expires.IsZero() || d.m.Clock().Before(l.Expires)) && l.Fingerprint == d.basis(l.Method, l.Role)
+func (d *Provider) Valid(l edge.Identity) bool {
+	return (l.Expires.IsZero() || d.cfg.Clock().Before(l.Expires)) && l.Fingerprint == d.fingerprint(l.Method, l.Role)
 }
 
 // fingerprint hashes the material that verifies the given method and user.
-func (d *Doorman) basis(method, user string) [sha256.Size]byte {
+func (d *Provider) fingerprint(method, user string) [sha256.Size]byte {
 	var all []byte
 	add := func(read func() ([]byte, error)) {
 		if read != nil {
@@ -94,35 +94,35 @@ func (d *Doorman) basis(method, user string) [sha256.Size]byte {
 	}
 	switch method {
 	case "token":
-		add(d.m.Secret)
-		add(d.m.Public)
-		add(d.m.KeySet)
+		add(d.cfg.Secret)
+		add(d.cfg.PublicKey)
+		add(d.cfg.JWKS)
 	case "tls":
-		add(d.m.Roots)
+		add(d.cfg.ClientCAs)
 	case "basic":
-		add(d.m.Passwords)
-		all = []byte(passwords(all)[user])
+		add(d.cfg.Htpasswd)
+		all = []byte(parseHtpasswd(all)[user])
 	}
 	return sha256.Sum256(all)
 }
 
-func (d *Doorman) certificate(c edge.Credentials) (edge.Identity, error) {
-	if c.TLS == nil || len(c.TLS.VerifiedChains) == 0 || d.m.Roots == nil {
+func (d *Provider) certificate(c edge.Credentials) (edge.Identity, error) {
+	if c.TLS == nil || len(c.TLS.VerifiedChains) == 0 || d.cfg.ClientCAs == nil {
 		return edge.Identity{}, errors.New("no client certificate was verified: connect to the TLS port and set tls.client_ca_file")
 	}
 	leaf := c.TLS.PeerCertificates[0]
-	roots, err := d.m.Roots()
+	roots, err := d.cfg.ClientCAs()
 	if err != nil {
 		return edge.Identity{}, err
 	}
-	trusted := x509.VerifyOptions{Roots: x509.NewCertPool(), Intermediates: x509.NewCertPool(), CurrentTime: d.m.Clock(), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
+	trusted := x509.VerifyOptions{Roots: x509.NewCertPool(), Intermediates: x509.NewCertPool(), CurrentTime: d.cfg.Clock(), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
 	trusted.Roots.AppendCertsFromPEM(roots)
 	for _, c := range c.TLS.PeerCertificates[1:] {
 		trusted.Intermediates.AddCert(c)
 	}
 	// Verify again, because the CA may have been removed since the handshake.
 	if _, err := leaf.Verify(trusted); err != nil {
-		return edge.Identity{}, fmt.Errorf("certificate for %s is no longer valid: %w", Holder(leaf), err)
+		return edge.Identity{}, fmt.Errorf("certificate for %s is no longer valid: %w", CertificateName(leaf), err)
 	}
 	return edge.Identity{Role: leaf.Subject.CommonName, Expires: leaf.NotAfter}, nil
 }

@@ -56,12 +56,12 @@ func TestTokens(t *testing.T) {
 		t.Fatal(err)
 	}
 	public := der(t, &private.PublicKey)
-	m := Methods{Clock: func() time.Time { return now }, Secret: fixed(secret), Public: fixed(public), Anonymous: "anonymous"}
-	byRSA := Methods{Clock: m.Clock, Public: fixed(pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: der(t, &old.PublicKey)}))}
+	m := Config{Clock: func() time.Time { return now }, Secret: static(secret), PublicKey: static(public), AnonymousRole: "anonymous"}
+	byRSA := Config{Clock: m.Clock, PublicKey: static(pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: der(t, &old.PublicKey)}))}
 	hs, es := jwt.SigningMethodHS256, jwt.SigningMethodES256
 	for _, test := range []struct {
 		name, token, role, why string
-		m                      Methods
+		m                      Config
 	}{
 		{"good", signed(t, hs, secret, "sub", "rw"), "rw", "", m},
 		{"expires in an hour", signed(t, hs, secret, "sub", "rw", "exp", now.Add(time.Hour).Unix()), "rw", "", m},
@@ -75,7 +75,7 @@ func TestTokens(t *testing.T) {
 		{"public key as HMAC secret, no secret configured", signed(t, hs, public, "sub", "admin"), "", "auth.token.secret_key_file is not set", byRSA},
 		{"unsigned", signed(t, jwt.SigningMethodNone, jwt.UnsafeAllowNoneSignatureType, "sub", "rw"), "", "signed with an unknown key", m},
 		{"expired", signed(t, hs, secret, "sub", "rw", "exp", now.Add(-time.Hour).Unix()), "",
-			`token for role "rw" expired on ` + Minute(now.Add(-time.Hour)) + " and the system time is " + Minute(now), m},
+			`token for role "rw" expired on ` + FormatTime(now.Add(-time.Hour)) + " and the system time is " + FormatTime(now), m},
 		{"not yet valid", signed(t, hs, secret, "sub", "rw", "nbf", now.Add(24*time.Hour).Unix()), "", "is not valid before", m},
 		{"non-numeric exp", signed(t, hs, secret, "sub", "rw", "exp", "soon"), "", "exp is not a number", m},
 		{"no subject", signed(t, hs, secret, "name", "rw"), "", "role has 0 bytes", m},
@@ -85,12 +85,12 @@ func TestTokens(t *testing.T) {
 		{"Bearer prefix", "Bearer " + signed(t, hs, secret, "sub", "rw"), "", "not a valid JWT", m},
 		{"empty", "", "", "not a valid JWT", m},
 		{"not a JWT", "hello", "", "not a valid JWT", m},
-		{"no keys", signed(t, hs, secret, "sub", "rw"), "", "no auth.token key is set", Methods{Anonymous: "anonymous"}},
-		{"short secret", signed(t, hs, secret[:8], "sub", "rw"), "", "has 8 bytes, needs at least 32", Methods{Secret: fixed(secret[:8])}},
+		{"no keys", signed(t, hs, secret, "sub", "rw"), "", "no auth.token key is set", Config{AnonymousRole: "anonymous"}},
+		{"short secret", signed(t, hs, secret[:8], "sub", "rw"), "", "has 8 bytes, needs at least 32", Config{Secret: static(secret[:8])}},
 	} {
-		login, err := New(test.m).Authenticate(t.Context(), edge.Credentials{Method: "token", Data: []byte(test.token)})
-		if login.Role != test.role || (err == nil) != (test.why == "") || err != nil && !strings.Contains(err.Error(), test.why) {
-			t.Errorf("%s: %+v, %v", test.name, login, err)
+		identity, err := New(test.m).Authenticate(t.Context(), edge.Credentials{Method: "token", Data: []byte(test.token)})
+		if identity.Role != test.role || (err == nil) != (test.why == "") || err != nil && !strings.Contains(err.Error(), test.why) {
+			t.Errorf("%s: %+v, %v", test.name, identity, err)
 		}
 		if other, err := jwt.Parse(strings.TrimSpace(test.token), func(token *jwt.Token) (any, error) {
 			if _, ok := token.Method.(*jwt.SigningMethodHMAC); ok {
@@ -123,21 +123,21 @@ new:$2y$05$abcdefghijklmnopqrstuuOQiyCxlgf/oeuTqixKmWdcYUh4Hjl0a
 broken
 plain:secret
 `
-	m := Methods{Passwords: func() ([]byte, error) { return []byte(lines), nil }}
+	m := Config{Htpasswd: func() ([]byte, error) { return []byte(lines), nil }}
 	d := New(m)
-	for shown, good := range map[string]bool{
+	for credentials, good := range map[string]bool{
 		"admin:secret": true, "long:longer than sixteen bytes, by far": true, "letter:a": true, "nothing:": true, "old:secret": true, "sha:secret": true,
 		"new:secret": true, "new:Secret": false, "admin:Secret": false, "admin:": false, "sha:": false, "plain:secret": false, "bob:secret": false,
 		"admin": false, "": false, ":": false, "# users:": false, "broken:": false,
 	} {
 		for range 2 { // the second attempt uses the cache
-			login, err := d.Authenticate(t.Context(), edge.Credentials{Method: "basic", Data: []byte(shown)})
-			user, password, _ := strings.Cut(shown, ":")
-			if (err == nil) != good || good && login.Role != user {
-				t.Errorf("%q: %+v, %v", shown, login, err)
+			identity, err := d.Authenticate(t.Context(), edge.Credentials{Method: "basic", Data: []byte(credentials)})
+			user, password, _ := strings.Cut(credentials, ":")
+			if (err == nil) != good || good && identity.Role != user {
+				t.Errorf("%q: %+v, %v", credentials, identity, err)
 			}
 			if err != nil && len(password) > 3 && strings.Contains(err.Error(), password) {
-				t.Errorf("%q: error contains the password: %v", shown, err)
+				t.Errorf("%q: error contains the password: %v", credentials, err)
 			}
 		}
 	}
@@ -145,14 +145,14 @@ plain:secret
 	if _, err := d.Authenticate(t.Context(), edge.Credentials{Method: "basic", Data: []byte("admin:secret")}); err == nil {
 		t.Error("the old password is still accepted")
 	}
-	if err := CheckPasswords([]byte("a:$apr1$x$y\nplain:secret\n")); err == nil || strings.Contains(err.Error(), "secret") || !strings.Contains(err.Error(), `"plain"`) {
+	if err := CheckHtpasswd([]byte("a:$apr1$x$y\nplain:secret\n")); err == nil || strings.Contains(err.Error(), "secret") || !strings.Contains(err.Error(), `"plain"`) {
 		t.Errorf("%v", err)
 	}
 }
 
-func TestPasswordsOneAtATime(t *testing.T) {
-	d := New(Methods{Passwords: fixed([]byte("a:{SHA}x"))})
-	d.basic.room <- struct{}{}
+func TestWaitingPasswordCheckCanBeCanceled(t *testing.T) {
+	d := New(Config{Htpasswd: static([]byte("a:{SHA}x"))})
+	d.passwords.hashing <- struct{}{}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if _, err := d.Authenticate(ctx, edge.Credentials{Method: "basic", Data: []byte("a:b")}); !errors.Is(err, context.Canceled) {
@@ -161,35 +161,35 @@ func TestPasswordsOneAtATime(t *testing.T) {
 }
 
 func TestCertificatesAndAnonymous(t *testing.T) {
-	device, roots := certified(t, "pump-7", nil)
-	shown := &tls.ConnectionState{PeerCertificates: []*x509.Certificate{device.Leaf}}
-	proved := &tls.ConnectionState{PeerCertificates: shown.PeerCertificates, VerifiedChains: [][]*x509.Certificate{shown.PeerCertificates}}
+	device, roots := newCert(t, "pump-7", nil)
+	credentials := &tls.ConnectionState{PeerCertificates: []*x509.Certificate{device.Leaf}}
+	verified := &tls.ConnectionState{PeerCertificates: credentials.PeerCertificates, VerifiedChains: [][]*x509.Certificate{credentials.PeerCertificates}}
 	for _, test := range []struct {
 		name, anonymous string
 		shown           edge.Credentials
 		role            string
 	}{
-		{"certificate", "", edge.Credentials{Method: "tls", TLS: proved}, "pump-7"},
-		{"not verified", "any", edge.Credentials{Method: "tls", TLS: shown}, ""},
+		{"certificate", "", edge.Credentials{Method: "tls", TLS: verified}, "pump-7"},
+		{"not verified", "any", edge.Credentials{Method: "tls", TLS: credentials}, ""},
 		{"none", "any", edge.Credentials{Method: "tls", TLS: &tls.ConnectionState{}}, ""},
 		{"plain", "any", edge.Credentials{Method: "tls"}, ""},
-		{"certificate without the tls method", "", edge.Credentials{TLS: proved}, ""},
+		{"certificate without the tls method", "", edge.Credentials{TLS: verified}, ""},
 		{"nothing", "any", edge.Credentials{}, "any"},
 		{"method none", "any", edge.Credentials{Method: "none"}, "any"},
 		{"unknown", "any", edge.Credentials{Method: "magic", Data: []byte("abc")}, "any"},
 		{"no credentials, no anonymous role", "", edge.Credentials{}, ""},
 	} {
-		login, err := New(Methods{Anonymous: test.anonymous, Roots: fixed(roots), Clock: time.Now}).Authenticate(t.Context(), test.shown)
-		if login.Role != test.role || (err == nil) != (test.role != "") {
-			t.Errorf("%s: %+v, %v", test.name, login, err)
+		identity, err := New(Config{AnonymousRole: test.anonymous, ClientCAs: static(roots), Clock: time.Now}).Authenticate(t.Context(), test.shown)
+		if identity.Role != test.role || (err == nil) != (test.role != "") {
+			t.Errorf("%s: %+v, %v", test.name, identity, err)
 		}
 	}
-	if login, _ := New(Methods{Roots: fixed(roots), Clock: time.Now}).Authenticate(t.Context(), edge.Credentials{Method: "tls", TLS: proved}); !login.Expires.Equal(device.Leaf.NotAfter) {
-		t.Errorf("Expires = %v, want the certificate's NotAfter", login.Expires)
+	if identity, _ := New(Config{ClientCAs: static(roots), Clock: time.Now}).Authenticate(t.Context(), edge.Credentials{Method: "tls", TLS: verified}); !identity.Expires.Equal(device.Leaf.NotAfter) {
+		t.Errorf("Expires = %v, want the certificate's NotAfter", identity.Expires)
 	}
 }
 
-func TestSignedTokensAreOrdinary(t *testing.T) {
+func TestSignProducesStandardJWTs(t *testing.T) {
 	type pair struct{ signs, checks []byte }
 	var keys []pair
 	add := func(private crypto.Signer, err error) {
@@ -215,11 +215,11 @@ func TestSignedTokensAreOrdinary(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		login, err := New(Verifying(key.checks, time.Now)).Authenticate(t.Context(), edge.Credentials{Method: "token", Data: []byte(token)})
-		if err != nil || login.Role != `pump "7"` || !login.Expires.Equal(until) {
-			t.Errorf("key %d: %+v, %v", i, login, err)
+		identity, err := New(ConfigForKey(key.checks, time.Now)).Authenticate(t.Context(), edge.Credentials{Method: "token", Data: []byte(token)})
+		if err != nil || identity.Role != `pump "7"` || !identity.Expires.Equal(until) {
+			t.Errorf("key %d: %+v, %v", i, identity, err)
 		}
-		if _, err := New(Verifying(keys[(i+2)%len(keys)].checks, time.Now)).Authenticate(t.Context(), edge.Credentials{Method: "token", Data: []byte(token)}); err == nil {
+		if _, err := New(ConfigForKey(keys[(i+2)%len(keys)].checks, time.Now)).Authenticate(t.Context(), edge.Credentials{Method: "token", Data: []byte(token)}); err == nil {
 			t.Errorf("key %d: its token is accepted with a different key", i)
 		}
 		parsed, err := jwt.Parse(token, func(*jwt.Token) (any, error) {
@@ -240,34 +240,34 @@ func TestSignedTokensAreOrdinary(t *testing.T) {
 	}
 }
 
-func TestLoginsHoldAsLongAsTheirBasis(t *testing.T) {
+func TestIdentityIsInvalidatedByChangedCredentials(t *testing.T) {
 	now := time.Now()
-	device, roots := certified(t, "pump-7", nil)
-	_, others := certified(t, "other", nil)
+	device, roots := newCert(t, "pump-7", nil)
+	_, others := newCert(t, "other", nil)
 	chain := []*x509.Certificate{device.Leaf}
 	secret, users := NewSecret(), "a:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=\n"
-	m := Methods{Anonymous: "any", Clock: func() time.Time { return now }}
+	m := Config{AnonymousRole: "any", Clock: func() time.Time { return now }}
 	m.Secret = func() ([]byte, error) { return secret, nil }
-	m.Passwords = func() ([]byte, error) { return []byte(users), nil }
-	m.Roots = func() ([]byte, error) { return roots, nil }
+	m.Htpasswd = func() ([]byte, error) { return []byte(users), nil }
+	m.ClientCAs = func() ([]byte, error) { return roots, nil }
 	token, err := Sign(secret, "a", now.Add(time.Hour))
 	if err != nil {
 		t.Fatal(err)
 	}
 	d := New(m)
-	var logins []edge.Identity
-	shown := []edge.Credentials{{Method: "token", Data: []byte(token)}, {Method: "basic", Data: []byte("a:secret")},
+	var identities []edge.Identity
+	credentials := []edge.Credentials{{Method: "token", Data: []byte(token)}, {Method: "basic", Data: []byte("a:secret")},
 		{Method: "tls", TLS: &tls.ConnectionState{PeerCertificates: chain, VerifiedChains: [][]*x509.Certificate{chain}}}, {}}
-	for _, c := range shown {
-		login, err := d.Authenticate(t.Context(), c)
+	for _, c := range credentials {
+		identity, err := d.Authenticate(t.Context(), c)
 		if err != nil {
 			t.Fatal(err)
 		}
-		logins = append(logins, login)
+		identities = append(identities, identity)
 	}
 	want := func(what string, holds ...bool) {
 		t.Helper()
-		for i, l := range logins {
+		for i, l := range identities {
 			if got := d.Valid(l); got != holds[i] {
 				t.Errorf("%s: Valid(identity %d, method %q) = %v", what, i, l.Method, got)
 			}
@@ -282,11 +282,11 @@ func TestLoginsHoldAsLongAsTheirBasis(t *testing.T) {
 	want("secret replaced", false, false, true, true)
 	roots = append(roots, others...)
 	want("CA added", false, false, false, true)
-	if _, err := d.Authenticate(t.Context(), shown[2]); err != nil {
+	if _, err := d.Authenticate(t.Context(), credentials[2]); err != nil {
 		t.Errorf("authenticating again after adding a CA: %v", err)
 	}
 	roots = others
-	if _, err := d.Authenticate(t.Context(), shown[2]); err == nil || !strings.Contains(err.Error(), "pump-7.example, 127.0.0.1 is no longer valid") {
+	if _, err := d.Authenticate(t.Context(), credentials[2]); err == nil || !strings.Contains(err.Error(), "pump-7.example, 127.0.0.1 is no longer valid") {
 		t.Errorf("after removing the CA: got %v, want a verification error", err)
 	}
 	now = now.Add(2 * time.Hour)

@@ -23,15 +23,15 @@ import (
 // passwordCache holds the parsed htpasswd file and the credentials that have been accepted. bcrypt
 // can take a second on a small device, so only one hash is checked at a time, and accepted
 // credentials are remembered by their HMAC.
-type basic struct {
-	room chan struct{}
+type passwordCache struct {
+	hashing chan struct{}
 
-	mu     sync.Mutex
-	source []byte            // file content that users was parsed from
-	users  map[string]string // user -> hash
-	hashes []string          // the values of users, sorted
-	key    []byte            // HMAC key; regenerated when the file changes
-	known  map[[sha256.Size]byte]struct{}
+	mu       sync.Mutex
+	source   []byte            // file content that users was parsed from
+	users    map[string]string // user -> hash
+	hashes   []string          // the values of users, sorted
+	key      []byte            // HMAC key; regenerated when the file changes
+	accepted map[[sha256.Size]byte]struct{}
 }
 
 // maxPassword is htpasswd's limit in bytes. It bounds the work of MD5-crypt, which hashes the
@@ -39,74 +39,74 @@ type basic struct {
 const maxPassword = 256
 
 // maxCached limits the remembered credentials. The cache is cleared when it is full.
-const maxKnown = 1024
+const maxCached = 1024
 
-func (d *Doorman) password(ctx context.Context, shown string) (string, error) {
-	if d.m.Passwords == nil {
+func (d *Provider) password(ctx context.Context, credentials string) (string, error) {
+	if d.cfg.Htpasswd == nil {
 		return "", errors.New("basic authentication is disabled: auth.basic.htpasswd_file is not set")
 	}
-	data, err := d.m.Passwords()
+	data, err := d.cfg.Htpasswd()
 	if err != nil {
 		return "", err
 	}
-	user, password, ok := strings.Cut(shown, ":")
+	user, password, ok := strings.Cut(credentials, ":")
 	if !ok || len(password) > maxPassword {
 		return "", fmt.Errorf("basic credentials must be USER:PASSWORD with a password of at most %d bytes", maxPassword)
 	}
-	hash, exists, quick, known := d.basic.find(data, user, shown)
-	if known {
+	hash, exists, digest, accepted := d.passwords.find(data, user, credentials)
+	if accepted {
 		return user, nil
 	}
 	select {
-	case d.basic.room <- struct{}{}:
-		defer func() { <-d.basic.room }()
+	case d.passwords.hashing <- struct{}{}:
+		defer func() { <-d.passwords.hashing }()
 	case <-ctx.Done():
 		return "", ctx.Err()
 	}
 	if !matches(hash, password) || !exists {
 		return "", fmt.Errorf("wrong user or password for user %.64q", user)
 	}
-	d.basic.remember(data, quick)
+	d.passwords.remember(data, digest)
 	return user, nil
 }
 
 // find returns the hash of a user, and whether exactly these credentials were accepted before.
 // For a user that does not exist it returns the hash of another, always the same one, so that
 // the time of the check does not reveal which users exist.
-func (b *basic) find(data []byte, user, shown string) (hash string, exists bool, quick [sha256.Size]byte, known bool) {
+func (b *passwordCache) find(data []byte, user, credentials string) (hash string, exists bool, digest [sha256.Size]byte, accepted bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.users == nil || !bytes.Equal(data, b.source) {
-		b.source, b.users, b.known = data, passwords(data), map[[sha256.Size]byte]struct{}{}
+		b.source, b.users, b.accepted = data, parseHtpasswd(data), map[[sha256.Size]byte]struct{}{}
 		b.hashes = slices.Sorted(maps.Values(b.users))
 		b.key = make([]byte, sha256.Size)
 		rand.Read(b.key)
 	}
 	mac := hmac.New(sha256.New, b.key)
-	mac.Write([]byte(shown))
-	mac.Sum(quick[:0])
-	_, known = b.known[quick]
+	mac.Write([]byte(credentials))
+	mac.Sum(digest[:0])
+	_, accepted = b.accepted[digest]
 	if hash, exists = b.users[user]; !exists && len(b.hashes) > 0 {
 		pick := sha256.Sum256(slices.Concat(b.key, []byte(user)))
 		hash = b.hashes[binary.BigEndian.Uint64(pick[:])%uint64(len(b.hashes))]
 	}
-	return hash, exists, quick, known
+	return hash, exists, digest, accepted
 }
 
-func (b *basic) remember(data []byte, quick [sha256.Size]byte) {
+func (b *passwordCache) remember(data []byte, digest [sha256.Size]byte) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if !bytes.Equal(data, b.source) {
 		return // the file has changed
 	}
-	if len(b.known) >= maxKnown {
-		clear(b.known)
+	if len(b.accepted) >= maxCached {
+		clear(b.accepted)
 	}
-	b.known[quick] = struct{}{}
+	b.accepted[digest] = struct{}{}
 }
 
 // parseHtpasswd returns the hash of each user. It skips empty lines and comments.
-func passwords(data []byte) map[string]string {
+func parseHtpasswd(data []byte) map[string]string {
 	users := map[string]string{}
 	for line := range strings.Lines(string(data)) {
 		user, hash, ok := strings.Cut(strings.TrimSpace(line), ":")
@@ -118,8 +118,8 @@ func passwords(data []byte) map[string]string {
 }
 
 // CheckHtpasswd returns an error if an htpasswd file has no users or a hash of an unsupported kind.
-func CheckPasswords(data []byte) error {
-	users := passwords(data)
+func CheckHtpasswd(data []byte) error {
+	users := parseHtpasswd(data)
 	for user, hash := range users {
 		if !strings.HasPrefix(hash, "$2") && !strings.HasPrefix(hash, shaMark) && !strings.HasPrefix(hash, "$apr1$") && !strings.HasPrefix(hash, "$1$") {
 			return fmt.Errorf("the hash for user %.64q is not bcrypt, SHA-1 or MD5-crypt: recreate it with htpasswd -B", user)

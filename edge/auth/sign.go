@@ -15,22 +15,22 @@ import (
 
 // NewSecret returns a random HMAC key of the same size as "pulsar tokens create-secret-key" does.
 func NewSecret() []byte {
-	key := make([]byte, leastSecret)
+	key := make([]byte, minSecret)
 	rand.Read(key)
 	return key
 }
 
 // Sign returns a token for role. key is an HMAC secret, or a PKCS #8 private key as DER or PEM. A
 // zero expires creates a token that never expires.
-func Sign(key []byte, role string, until time.Time) (string, error) {
+func Sign(key []byte, role string, expires time.Time) (string, error) {
 	if role == "" || len(role) > maxRole {
 		return "", fmt.Errorf("role must have 1 to %d bytes", maxRole)
 	}
 	claims := jwt.MapClaims{"sub": role}
-	if !until.IsZero() {
-		claims["exp"] = until.Unix()
+	if !expires.IsZero() {
+		claims["exp"] = expires.Unix()
 	}
-	if CheckPublic(key) == nil {
+	if CheckPublicKey(key) == nil {
 		return "", errors.New("cannot sign with a public key: use the private key")
 	}
 	switch private := privateKey(key).(type) {
@@ -48,7 +48,7 @@ func Sign(key []byte, role string, until time.Time) (string, error) {
 // privateKey parses a supported private key. It returns nil for anything else, which may be a
 // secret.
 func privateKey(data []byte) crypto.Signer {
-	key, _ := x509.ParsePKCS8PrivateKey(unwrapped(data))
+	key, _ := x509.ParsePKCS8PrivateKey(toDER(data))
 	switch k := key.(type) {
 	case *rsa.PrivateKey:
 		return k
@@ -61,10 +61,10 @@ func privateKey(data []byte) crypto.Signer {
 }
 
 // ConfigForKey returns a Config that verifies tokens with key, which is a public key or a secret.
-func Verifying(key []byte, clock func() time.Time) Methods {
+func ConfigForKey(key []byte, clock func() time.Time) Config {
 	read := func() ([]byte, error) { return key, nil }
-	if CheckPublic(key) == nil {
-		return Methods{Clock: clock, Public: read}
+	if CheckPublicKey(key) == nil {
+		return Config{Clock: clock, PublicKey: read}
 	}
-	return Methods{Clock: clock, Secret: read}
+	return Config{Clock: clock, Secret: read}
 }

@@ -17,64 +17,64 @@ import (
 )
 
 // minSecret is the minimum length of an HMAC key in bytes, the output size of SHA-256.
-const leastSecret = 32
+const minSecret = 32
 
 var (
-	errNoToken  = errors.New("token is not a valid JWT")
-	errOtherKey = errors.New("token is signed with an unknown key")
+	errMalformedToken = errors.New("token is not a valid JWT")
+	errUnknownKey     = errors.New("token is signed with an unknown key")
 )
 
 // algorithms are the accepted JWS algorithms (RFC 7518, section 3.1).
 var algorithms = []string{"HS256", "HS384", "HS512", "RS256", "RS384", "RS512", "ES256", "ES384", "ES512"}
 
 // token verifies a JWT. The subject is the role; of several subjects the first counts, as in Pulsar.
-func (d *Doorman) token(text string) (login edge.Identity, err error) {
-	if d.m.Secret == nil && d.m.Public == nil && d.m.KeySet == nil {
-		return login, errors.New("token authentication is disabled: no auth.token key is set")
+func (d *Provider) token(text string) (identity edge.Identity, err error) {
+	if d.cfg.Secret == nil && d.cfg.PublicKey == nil && d.cfg.JWKS == nil {
+		return identity, errors.New("token authentication is disabled: no auth.token key is set")
 	}
 	claims := jwt.MapClaims{}
 	t, _, err := jwt.NewParser().ParseUnverified(text, claims)
 	switch {
 	case errors.Is(err, jwt.ErrTokenMalformed):
-		return login, errNoToken
+		return identity, errMalformedToken
 	case err != nil || !slices.Contains(algorithms, t.Method.Alg()):
-		return login, errOtherKey
+		return identity, errUnknownKey
 	case t.Header["crit"] != nil:
-		return login, errors.New("token has a crit header, and no extensions are supported")
+		return identity, errors.New("token has a crit header, and no extensions are supported")
 	}
 	if err := d.verify(t); err != nil {
-		return login, err
+		return identity, err
 	}
-	login.Role, _ = claims["sub"].(string)
+	identity.Role, _ = claims["sub"].(string)
 	if list, ok := claims["sub"].([]any); ok && len(list) > 0 {
-		login.Role, _ = list[0].(string)
+		identity.Role, _ = list[0].(string)
 	}
-	from, err := timeClaim(claims, "nbf")
+	notBefore, err := timeClaim(claims, "nbf")
 	if err != nil {
-		return login, err
+		return identity, err
 	}
-	if login.Expires, err = timeClaim(claims, "exp"); err != nil {
-		return login, err
+	if identity.Expires, err = timeClaim(claims, "exp"); err != nil {
+		return identity, err
 	}
-	if wrong := Dates(fmt.Sprintf("token for role %.64q", login.Role), from, login.Expires, d.m.Clock()); wrong != "" {
-		return login, errors.New(wrong)
+	if problem := ExplainValidity(fmt.Sprintf("token for role %.64q", identity.Role), notBefore, identity.Expires, d.cfg.Clock()); problem != "" {
+		return identity, errors.New(problem)
 	}
-	return login, nil
+	return identity, nil
 }
 
 // verify returns an error unless t is signed with a configured key or by the issuer.
-func (d *Doorman) verify(t *jwt.Token) error {
+func (d *Provider) verify(t *jwt.Token) error {
 	_, symmetric := t.Method.(*jwt.SigningMethodHMAC)
 	key, err := d.tokenKey(symmetric)
 	switch {
 	case err == nil && signedWith(t, key):
 		return nil
-	case d.m.KeySet != nil && !symmetric:
-		return d.issued(t)
+	case d.cfg.JWKS != nil && !symmetric:
+		return d.verifyIssued(t)
 	case err != nil:
 		return err
 	}
-	return errOtherKey
+	return errUnknownKey
 }
 
 // signedWith reports whether key verifies the signature of t. The library rejects a key whose
@@ -101,10 +101,10 @@ func timeClaim(claims jwt.MapClaims, name string) (time.Time, error) {
 }
 
 // tokenKey returns the configured secret or public key.
-func (d *Doorman) tokenKey(symmetric bool) (key any, err error) {
-	read, name := d.m.Public, "auth.token.public_key_file"
+func (d *Provider) tokenKey(symmetric bool) (key any, err error) {
+	read, name := d.cfg.PublicKey, "auth.token.public_key_file"
 	if symmetric {
-		read, name = d.m.Secret, "auth.token.secret_key_file"
+		read, name = d.cfg.Secret, "auth.token.secret_key_file"
 	}
 	if read == nil {
 		return nil, fmt.Errorf("cannot verify the token's algorithm: %s is not set", name)
@@ -121,20 +121,20 @@ func (d *Doorman) tokenKey(symmetric bool) (key any, err error) {
 
 // CheckSecret returns an error if data is too short for an HMAC key.
 func CheckSecret(data []byte) error {
-	if len(data) < leastSecret {
-		return fmt.Errorf("secret has %d bytes, needs at least %d: create one with wayside token keygen", len(data), leastSecret)
+	if len(data) < minSecret {
+		return fmt.Errorf("secret has %d bytes, needs at least %d: create one with wayside token keygen", len(data), minSecret)
 	}
 	return nil
 }
 
 // CheckPublicKey returns an error if data is not a supported public key in DER or PEM form.
-func CheckPublic(data []byte) error {
+func CheckPublicKey(data []byte) error {
 	_, err := publicKey(data)
 	return err
 }
 
 func publicKey(data []byte) (crypto.PublicKey, error) {
-	key, _ := x509.ParsePKIXPublicKey(unwrapped(data))
+	key, _ := x509.ParsePKIXPublicKey(toDER(data))
 	switch k := key.(type) {
 	case *rsa.PublicKey:
 		return key, nil
@@ -152,7 +152,7 @@ func curveMethod(key *ecdsa.PublicKey) jwt.SigningMethod {
 }
 
 // toDER returns the content of the first PEM block in data, or data itself if there is none.
-func unwrapped(data []byte) []byte {
+func toDER(data []byte) []byte {
 	if block, _ := pem.Decode(data); block != nil {
 		return block.Bytes
 	}

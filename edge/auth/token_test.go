@@ -28,7 +28,7 @@ func TestTokenTimesAreNeverIgnored(t *testing.T) {
 		{"EXP", 0, true}, // claim names are case-sensitive
 	} {
 		token := signed(t, jwt.SigningMethodHS256, key, "sub", "x", c.claim, c.value)
-		if _, err := New(Verifying(key, time.Now)).Authenticate(t.Context(), edge.Credentials{Method: "token", Data: []byte(token)}); (err == nil) != c.valid {
+		if _, err := New(ConfigForKey(key, time.Now)).Authenticate(t.Context(), edge.Credentials{Method: "token", Data: []byte(token)}); (err == nil) != c.valid {
 			t.Errorf("%s %#v: %v, want valid: %t", c.claim, c.value, err, c.valid)
 		}
 	}
@@ -45,7 +45,7 @@ func TestTokenWithCriticalHeaderIsRefused(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := New(Verifying(der(t, key.Public()), time.Now)).Authenticate(t.Context(), edge.Credentials{Method: "token", Data: []byte(text)}); err == nil {
+	if _, err := New(ConfigForKey(der(t, key.Public()), time.Now)).Authenticate(t.Context(), edge.Credentials{Method: "token", Data: []byte(text)}); err == nil {
 		t.Error("a token with an unknown critical extension is accepted")
 	}
 }
@@ -55,7 +55,7 @@ func TestUnknownUserTakesAsLongAsWrongPassword(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d := New(Methods{Passwords: fixed([]byte("known:" + string(hash)))})
+	d := New(Config{Htpasswd: static([]byte("known:" + string(hash)))})
 	// Load only lengthens a measurement, so the minimum of several is stable.
 	fastest := func(credentials string) time.Duration {
 		best := time.Hour

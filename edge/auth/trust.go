@@ -10,23 +10,23 @@ import (
 )
 
 // FormatTime formats t in UTC to the minute, for messages about validity periods.
-func Minute(t time.Time) string { return t.UTC().Format("2006-01-02 15:04 UTC") }
+func FormatTime(t time.Time) string { return t.UTC().Format("2006-01-02 15:04 UTC") }
 
 // ExplainValidity describes why the certificate or token named by what is not valid at now. It
 // returns "" if it is valid. A zero notBefore or notAfter sets no limit.
-func Dates(what string, from, until, now time.Time) string {
+func ExplainValidity(what string, notBefore, notAfter, now time.Time) string {
 	switch {
-	case from.Sub(now) > time.Minute: // tolerate clock skew
-		return fmt.Sprintf("%s is not valid before %s, but the system time is %s: set the clock", what, Minute(from), Minute(now))
-	case !until.IsZero() && now.After(until):
-		return fmt.Sprintf("%s expired on %s and the system time is %s: renew it, or set the clock if it is wrong", what, Minute(until), Minute(now))
+	case notBefore.Sub(now) > time.Minute: // tolerate clock skew
+		return fmt.Sprintf("%s is not valid before %s, but the system time is %s: set the clock", what, FormatTime(notBefore), FormatTime(now))
+	case !notAfter.IsZero() && now.After(notAfter):
+		return fmt.Sprintf("%s expired on %s and the system time is %s: renew it, or set the clock if it is wrong", what, FormatTime(notAfter), FormatTime(now))
 	}
 	return ""
 }
 
 // CertificateName returns up to four of the certificate's host names and addresses, or its subject
 // if it has none.
-func Holder(c *x509.Certificate) string {
+func CertificateName(c *x509.Certificate) string {
 	all := c.DNSNames
 	for _, ip := range c.IPAddresses {
 		all = append(all[:len(all):len(all)], ip.String())
@@ -39,20 +39,20 @@ func Holder(c *x509.Certificate) string {
 
 // ExplainVerifyError describes why a peer's certificate was rejected. caKey is the configuration
 // key of the trusted CAs.
-func Chain(e *tls.CertificateVerificationError, now time.Time, roots string) string {
-	dated := strings.Contains(e.Error(), "expired") // or not yet valid; otherwise an expired extra certificate is harmless
+func ExplainVerifyError(e *tls.CertificateVerificationError, now time.Time, caKey string) string {
+	expired := strings.Contains(e.Error(), "expired") // or not yet valid; otherwise an expired extra certificate is harmless
 	for _, c := range e.UnverifiedCertificates {
-		if text := Dates("certificate for "+Holder(c), c.NotBefore, c.NotAfter, now); dated && text != "" {
+		if text := ExplainValidity("certificate for "+CertificateName(c), c.NotBefore, c.NotAfter, now); expired && text != "" {
 			return text
 		}
 	}
-	var stranger x509.UnknownAuthorityError
-	if !errors.As(e, &stranger) {
+	var unknownCA x509.UnknownAuthorityError
+	if !errors.As(e, &unknownCA) {
 		return fmt.Sprintf("certificate is not valid: %v", e.Err)
 	}
-	text := fmt.Sprintf("certificate for %s is issued by %s, which is not a trusted CA", Holder(stranger.Cert), stranger.Cert.Issuer)
-	if dated { // a configured CA is outside its validity period
-		return text + " at this time: the system time is " + Minute(now)
+	text := fmt.Sprintf("certificate for %s is issued by %s, which is not a trusted CA", CertificateName(unknownCA.Cert), unknownCA.Cert.Issuer)
+	if expired { // a configured CA is outside its validity period
+		return text + " at this time: the system time is " + FormatTime(now)
 	}
-	return text + ": check " + roots
+	return text + ": check " + caKey
 }

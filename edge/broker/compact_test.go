@@ -26,7 +26,7 @@ func (words) Keys(data []byte, visit func(edge.MessageKey)) error {
 			continue
 		}
 		key, value, has := strings.Cut(w, "=")
-		visit(edge.MessageKey{Index: i, Key: []byte(key), Has: has, Null: value == "" && has})
+		visit(edge.MessageKey{Index: i, Key: []byte(key), HasKey: has, Tombstone: value == "" && has})
 	}
 	return nil
 }

@@ -21,7 +21,7 @@ func EntryMetadata(m *wire.Message) edge.EntryMetadata {
 		HighestSequenceID: m.SequenceID,
 		Messages:          max(m.NumMessages, 1),
 		Batch:             m.Batch,
-		KeyHash:           m.Slot(),
+		KeyHash:           m.KeyHash(),
 		Encrypted:         m.EncryptionKeys > 0,
 		PublishTime:       m.PublishTime,
 		DeliverAt:         m.DeliverAt,

@@ -11,9 +11,9 @@ import (
 const (
 	// overloadAfter is the total waiting time of new connections after which an Admission is
 	// overloaded. A normal burst of connections ends sooner.
-	lobbyPatience = time.Second
+	overloadAfter = time.Second
 	// recoverAfter is how long no connection must find it full for the waiting time to be reset.
-	lobbyCalm = 5 * time.Second
+	recoverAfter = 5 * time.Second
 )
 
 // Admission limits the connections that have not authenticated yet, and shares the slots fairly
@@ -30,15 +30,15 @@ const (
 // A host that must give up a connection loses its oldest Evictable one that is not busy, if it has
 // one. A host's stalled connections therefore do not lock out its new ones.
 type Admission struct {
-	seats      int
-	complaints *LogLimiter
-	freed      chan struct{} // wakes a waiting Enter
+	slots int
+	log   *LogLimiter
+	freed chan struct{} // wakes a waiting Enter
 
-	mu     sync.Mutex
-	guests []*pendingConn // oldest first
-	hosts  map[string]int // slots in use per host
-	full   time.Time      // when a connection last found no free slot
-	waited time.Duration  // total wait since the last recovery
+	mu       sync.Mutex
+	conns    []*pendingConn // oldest first
+	hosts    map[string]int // slots in use per host
+	lastFull time.Time      // when a connection last found no free slot
+	waited   time.Duration  // total wait since the last recovery
 }
 
 // Evictable is implemented by connections that an Admission should close first while they are not
@@ -55,32 +55,32 @@ type pendingConn struct {
 
 // NewAdmission returns an Admission with the given number of slots, at least one. Evictions are
 // logged to log.
-func NewAdmission(seats int, complaints *LogLimiter) *Admission {
-	return &Admission{seats: max(seats, 1), complaints: complaints, freed: make(chan struct{}, 1), hosts: map[string]int{}}
+func NewAdmission(slots int, log *LogLimiter) *Admission {
+	return &Admission{slots: max(slots, 1), log: log, freed: make(chan struct{}, 1), hosts: map[string]int{}}
 }
 
 // Enter takes a slot for a newly accepted connection, blocking if necessary. Until leave is called,
 // conn may be closed to make room for another connection. leave is idempotent. If conn is rejected
 // or ctx ends, Enter closes conn and returns nil.
 func (l *Admission) Enter(ctx context.Context, conn net.Conn) (leave func()) {
-	g := &pendingConn{conn: conn, host: HostOf(conn.RemoteAddr())}
+	c := &pendingConn{conn: conn, host: HostOf(conn.RemoteAddr())}
 	for waited := time.Duration(0); ; {
-		seated, out := l.seat(g, waited)
-		if out != nil {
-			_ = out.conn.Close()
-			l.complaints.About(out.host, "connection closed: too many pending connections from this host",
-				"peer", out.conn.RemoteAddr(), "listener", out.conn.LocalAddr())
+		admitted, victim := l.tryEnter(c, waited)
+		if victim != nil {
+			_ = victim.conn.Close()
+			l.log.Warn(victim.host, "connection closed: too many pending connections from this host",
+				"peer", victim.conn.RemoteAddr(), "listener", victim.conn.LocalAddr())
 		}
 		switch {
-		case seated:
-			return func() { l.leave(g) }
-		case out == g:
+		case admitted:
+			return func() { l.leave(c) }
+		case victim == c:
 			return nil
 		}
 		began := time.Now()
 		select {
 		case <-l.freed:
-		case <-time.After(lobbyPatience / 4):
+		case <-time.After(overloadAfter / 4):
 		case <-ctx.Done():
 			_ = conn.Close()
 			return nil
@@ -90,52 +90,52 @@ func (l *Admission) Enter(ctx context.Context, conn net.Conn) (leave func()) {
 }
 
 // tryEnter tries to take a slot for c, and returns the connection to close, which may be c.
-func (l *Admission) seat(g *pendingConn, waited time.Duration) (seated bool, out *pendingConn) {
+func (l *Admission) tryEnter(c *pendingConn, waited time.Duration) (admitted bool, victim *pendingConn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.waited += waited; time.Since(l.full) > lobbyCalm {
+	if l.waited += waited; time.Since(l.lastFull) > recoverAfter {
 		l.waited = 0
 	}
-	if len(l.guests) >= l.seats {
-		l.full = time.Now()
-		if out = l.loserLocked(g); out == nil || out == g {
-			return false, out
+	if len(l.conns) >= l.slots {
+		l.lastFull = time.Now()
+		if victim = l.victimLocked(c); victim == nil || victim == c {
+			return false, victim
 		}
-		l.removeLocked(out)
+		l.removeLocked(victim)
 	}
-	l.guests = append(l.guests, g)
-	l.hosts[g.host]++
-	return true, out
+	l.conns = append(l.conns, c)
+	l.hosts[c.host]++
+	return true, victim
 }
 
 // victimLocked returns c or the admitted connection to evict for it, or nil if c must wait.
-func (l *Admission) loserLocked(g *pendingConn) (loser *pendingConn) {
-	if l.waited < lobbyPatience {
+func (l *Admission) victimLocked(g *pendingConn) (victim *pendingConn) {
+	if l.waited < overloadAfter {
 		return nil
 	}
 	most := l.hosts[g.host] + 1
 	if most > 1 {
-		loser = g
+		victim = g
 	}
-	for _, other := range l.guests {
+	for _, other := range l.conns {
 		if n := l.hosts[other.host]; n > most {
-			loser, most = other, n
+			victim, most = other, n
 		}
 	}
-	if loser == nil {
+	if victim == nil {
 		return nil
 	}
-	for _, other := range l.guests {
-		if c, ok := other.conn.(Evictable); ok && other.host == loser.host && !c.Busy() {
+	for _, other := range l.conns {
+		if e, ok := other.conn.(Evictable); ok && other.host == victim.host && !e.Busy() {
 			return other
 		}
 	}
-	return loser
+	return victim
 }
 
-func (l *Admission) leave(g *pendingConn) {
+func (l *Admission) leave(c *pendingConn) {
 	l.mu.Lock()
-	l.removeLocked(g)
+	l.removeLocked(c)
 	l.mu.Unlock()
 	select {
 	case l.freed <- struct{}{}:
@@ -143,14 +143,14 @@ func (l *Admission) leave(g *pendingConn) {
 	}
 }
 
-func (l *Admission) removeLocked(g *pendingConn) {
-	i := slices.Index(l.guests, g)
+func (l *Admission) removeLocked(c *pendingConn) {
+	i := slices.Index(l.conns, c)
 	if i < 0 {
 		return
 	}
-	l.guests = slices.Delete(l.guests, i, i+1)
-	if l.hosts[g.host]--; l.hosts[g.host] == 0 {
-		delete(l.hosts, g.host)
+	l.conns = slices.Delete(l.conns, i, i+1)
+	if l.hosts[c.host]--; l.hosts[c.host] == 0 {
+		delete(l.hosts, c.host)
 	}
 }
 

@@ -12,20 +12,20 @@ import (
 )
 
 // fakeConn is a connection from a numbered host.
-type caller struct {
+type fakeConn struct {
 	net.Conn
 	host   byte
 	closed bool
 }
 
-func (c *caller) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(10, 0, 0, c.host)} }
+func (c *fakeConn) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(10, 0, 0, c.host)} }
 
-func (c *caller) LocalAddr() net.Addr { return &net.TCPAddr{} }
+func (c *fakeConn) LocalAddr() net.Addr { return &net.TCPAddr{} }
 
-func (c *caller) Close() error { c.closed = true; return nil }
+func (c *fakeConn) Close() error { c.closed = true; return nil }
 
-func TestLobbySharesItsRoom(t *testing.T) {
-	const giveUp = time.Minute
+func TestAdmissionSharesSlotsAmongHosts(t *testing.T) {
+	const timeout = time.Minute
 	for name, c := range map[string]struct {
 		hosts  []byte // all but the last fill the Admission
 		leaves time.Duration
@@ -33,29 +33,29 @@ func TestLobbySharesItsRoom(t *testing.T) {
 		after  time.Duration
 	}{
 		"burst waits":                          {[]byte{1, 1, 1, 1}, time.Millisecond, -1, time.Millisecond},
-		"host with a slot is rejected":         {[]byte{1, 1, 1, 1}, 0, 3, lobbyPatience},
-		"host with most slots is evicted":      {[]byte{1, 1, 2, 2, 2, 3}, 0, 2, lobbyPatience},
-		"eviction for a host with fewer slots": {[]byte{1, 2, 2, 2, 1}, 0, 1, lobbyPatience},
-		"equal hosts do not evict each other":  {[]byte{1, 1, 2, 2}, 0, 3, lobbyPatience},
+		"host with a slot is rejected":         {[]byte{1, 1, 1, 1}, 0, 3, overloadAfter},
+		"host with most slots is evicted":      {[]byte{1, 1, 2, 2, 2, 3}, 0, 2, overloadAfter},
+		"eviction for a host with fewer slots": {[]byte{1, 2, 2, 2, 1}, 0, 1, overloadAfter},
+		"equal hosts do not evict each other":  {[]byte{1, 1, 2, 2}, 0, 3, overloadAfter},
 		"only connection is never evicted":     {[]byte{1, 2, 3, 4}, 20 * time.Second, -1, 20 * time.Second},
-		"context ends":                         {[]byte{1, 2, 3, 4}, 0, 3, giveUp},
+		"context ends":                         {[]byte{1, 2, 3, 4}, 0, 3, timeout},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			ctx, cancel := context.WithTimeout(t.Context(), giveUp)
+			ctx, cancel := context.WithTimeout(t.Context(), timeout)
 			defer cancel()
 			l, began := NewAdmission(len(c.hosts)-1, &LogLimiter{Log: slog.New(slog.DiscardHandler)}), time.Now()
-			var callers []*caller
+			var conns []*fakeConn
 			var leaves []func()
 			for i, host := range c.hosts {
-				callers = append(callers, &caller{host: host})
-				if leave := l.Enter(ctx, callers[i]); leave != nil {
+				conns = append(conns, &fakeConn{host: host})
+				if leave := l.Enter(ctx, conns[i]); leave != nil {
 					leaves = append(leaves, leave, leave)
 				}
 				if i == 0 && c.leaves > 0 {
 					time.AfterFunc(c.leaves, leaves[0])
 				}
 			}
-			for i, each := range callers {
+			for i, each := range conns {
 				if each.closed != (i == c.closed) || time.Since(began) != c.after {
 					t.Errorf("%s: connection %d closed: %v, after %v", name, i, each.closed, time.Since(began))
 				}
@@ -63,7 +63,7 @@ func TestLobbySharesItsRoom(t *testing.T) {
 			for _, leave := range leaves {
 				leave()
 			}
-			if len(l.guests)+len(l.hosts) > 0 {
+			if len(l.conns)+len(l.hosts) > 0 {
 				t.Errorf("%s: slots still in use: %v", name, l.hosts)
 			}
 		})
@@ -72,40 +72,40 @@ func TestLobbySharesItsRoom(t *testing.T) {
 
 // A host that releases each slot quickly but has thousands of connections queued does not delay
 // others. After it stops, its bursts are admitted again.
-func TestLobbyIsNotFooledByShortStays(t *testing.T) {
+func TestAdmissionResistsShortLivedConnectionFlood(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, began := NewAdmission(32, &LogLimiter{Log: slog.New(slog.DiscardHandler)}), time.Now()
 		burst := func(n int) (refused int) {
 			for range n {
-				if leave := l.Enter(t.Context(), &caller{host: 1}); leave != nil {
-					time.AfterFunc(lobbyPatience/10, leave)
+				if leave := l.Enter(t.Context(), &fakeConn{host: 1}); leave != nil {
+					time.AfterFunc(overloadAfter/10, leave)
 				} else {
 					refused++
 				}
 			}
 			return refused
 		}
-		if burst(4096); l.Enter(t.Context(), &caller{host: 2}) == nil || time.Since(began) > lobbyPatience {
+		if burst(4096); l.Enter(t.Context(), &fakeConn{host: 2}) == nil || time.Since(began) > overloadAfter {
 			t.Errorf("another host waited %v", time.Since(began))
 		}
-		if time.Sleep(2 * lobbyCalm); burst(100) > 0 {
+		if time.Sleep(2 * recoverAfter); burst(100) > 0 {
 			t.Error("the host is still rejected after recovery")
 		}
 	})
 }
 
-func TestComplaintsAboutManyHostsAreBounded(t *testing.T) {
+func TestLogLimiterIsBoundedForManyHosts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log strings.Builder
 		c := LogLimiter{Log: slog.New(slog.NewTextHandler(&log, nil))}
 		for minute := 1; minute <= 2; minute++ {
-			for i := range 10 * maxComplaints {
-				c.About(fmt.Sprint(minute, i), "garbage")
+			for i := range 10 * maxLogKeys {
+				c.Warn(fmt.Sprint(minute, i), "garbage")
 			}
-			if got := strings.Count(log.String(), "\n"); got != minute*(maxComplaints+1) {
+			if got := strings.Count(log.String(), "\n"); got != minute*(maxLogKeys+1) {
 				t.Errorf("%d lines in %d minutes", got, minute)
 			}
-			time.Sleep(complaintPause)
+			time.Sleep(logInterval)
 		}
 	})
 }

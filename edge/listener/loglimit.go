@@ -11,11 +11,11 @@ import (
 const (
 	// logInterval is how long repetitions of a message about the same host are suppressed. Refused
 	// clients retry several times per second.
-	complaintPause = time.Minute
+	logInterval = time.Minute
 	// maxLogKeys limits the remembered pairs of host and message. At the limit, further hosts share
 	// one key, and the table is reset at most once per logInterval. That bounds the log for any
 	// number of hosts.
-	maxComplaints = 512
+	maxLogKeys = 512
 	// maxObjects is how many different objects are logged per host and message in one logInterval.
 	maxObjects = 8
 )
@@ -26,52 +26,54 @@ type LogLimiter struct {
 	Log *slog.Logger
 
 	mu    sync.Mutex
-	seen  map[complaint]*silence
+	seen  map[logKey]*logState
 	since time.Time // when seen was created
 }
 
-type complaint struct{ host, what string }
+type logKey struct{ host, message string }
 
-type silence struct {
-	until   time.Time
-	kept    int
-	objects []uint32 // checksums of the objects logged in this interval
+type logState struct {
+	until      time.Time
+	suppressed int
+	objects    []uint32 // checksums of the objects logged in this interval
 }
 
 // Warn logs a warning unless it was logged recently for host. args are slog attributes. The number
 // of suppressed repetitions is added to the next line as "repeated".
-func (c *LogLimiter) About(host, what string, args ...any) { c.AboutObject(host, what, "", args...) }
+func (c *LogLimiter) Warn(host, message string, args ...any) {
+	c.WarnObject(host, message, "", args...)
+}
 
 // WarnObject is like Warn for a message that concerns an object, such as a topic. It logs each
 // object once a minute, and at most 8 objects a minute per host and message.
-func (c *LogLimiter) AboutObject(host, what, object string, args ...any) {
+func (c *LogLimiter) WarnObject(host, message, object string, args ...any) {
 	sum := crc32.ChecksumIEEE([]byte(object))
 	c.mu.Lock()
-	now, key := time.Now(), complaint{host, what}
-	switch full := len(c.seen) >= maxComplaints; {
-	case c.seen == nil, full && now.Sub(c.since) >= complaintPause:
-		c.seen, c.since = map[complaint]*silence{}, now
+	now, key := time.Now(), logKey{host, message}
+	switch full := len(c.seen) >= maxLogKeys; {
+	case c.seen == nil, full && now.Sub(c.since) >= logInterval:
+		c.seen, c.since = map[logKey]*logState{}, now
 	case full && c.seen[key] == nil:
-		key = complaint{what: what}
+		key = logKey{message: message}
 	}
 	s := c.seen[key]
-	kept := 0
+	suppressed := 0
 	switch {
 	case s == nil || !now.Before(s.until):
 		if s != nil {
-			kept = s.kept
+			suppressed = s.suppressed
 		}
-		c.seen[key] = &silence{until: now.Add(complaintPause), objects: []uint32{sum}}
+		c.seen[key] = &logState{until: now.Add(logInterval), objects: []uint32{sum}}
 	case len(s.objects) < maxObjects && !slices.Contains(s.objects, sum):
 		s.objects = append(s.objects, sum)
 	default:
-		s.kept++
+		s.suppressed++
 		c.mu.Unlock()
 		return
 	}
 	c.mu.Unlock()
-	if kept > 0 {
-		args = append(args, "repeated", kept)
+	if suppressed > 0 {
+		args = append(args, "repeated", suppressed)
 	}
-	c.Log.Warn(what, args...)
+	c.Log.Warn(message, args...)
 }

@@ -100,7 +100,7 @@ func TestTrap38And39AClosedSocketFreesEverythingAtOnce(t *testing.T) {
 func TestHeldClientCountsAsAlive(t *testing.T) {
 	r := serve(t, probeWithin(50*time.Millisecond), func(o *Options, _ *broker.Options) { o.Replies = 2 })
 	c := r.connect()
-	c.Mute = true
+	c.IgnorePings = true
 	m := producerCmd("held", 1, 1)
 	m.ProducerName = proto.String("same")
 	c.say(m)

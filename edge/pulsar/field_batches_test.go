@@ -140,7 +140,7 @@ func TestFieldBI09WhatALostAckLeavesComesAgain(t *testing.T) {
 	d := through().consuming("bi", "s", exclusive, 1)
 	d.say(flowCmd(1, 100))
 	d.hearEntries(1, 0, 2)
-	proxy.Swallow(wiretest.NextOf(1, pulsarpb.BaseCommand_ACK))
+	proxy.DropFrames(wiretest.NextOf(1, pulsarpb.BaseCommand_ACK))
 	d.say(cumulative(ackCmd(1, 2, id(l, 1))))
 	d.sync() // behind the lost one
 	proxy.ResetAll()

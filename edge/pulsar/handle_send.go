@@ -154,7 +154,7 @@ func (h *producerHandler) fillMetadata(m *edge.Message) error {
 		return fmt.Errorf("%w: %s", edge.ErrNotAllowed, txnDisabledMessage)
 	case len(m.Data) > h.s.srv.maxEntrySize():
 		return fmt.Errorf("%w: Exceed maximum message size", edge.ErrNotAllowed)
-	case w.Check(maxBatch) != nil:
+	case w.CheckBatchCount(maxBatch) != nil:
 		return fmt.Errorf("%w: The batch cannot hold as many messages as it claims", edge.ErrBadMessage)
 	}
 	m.Meta = inproc.EntryMetadata(&w)

@@ -211,7 +211,7 @@ func (c *client) receive() *wiretest.Received {
 		}
 		switch got.GetType() {
 		case pulsarpb.BaseCommand_PING:
-			if !c.Mute {
+			if !c.IgnorePings {
 				c.say(&pulsarpb.CommandPong{})
 			}
 		default:

@@ -58,7 +58,7 @@ func (s *session) logRefusal(op operation, code pulsarpb.ServerError, err error)
 	if op.key != "producer" { // many clients choose a new producer name for each attempt
 		object += op.value
 	}
-	s.srv.logLimiter.AboutObject(remoteHost(s.conn), message, object, append(s.logAttrs(op), "code", code.String(), "err", cause)...)
+	s.srv.logLimiter.WarnObject(remoteHost(s.conn), message, object, append(s.logAttrs(op), "code", code.String(), "err", cause)...)
 }
 
 // isTransient reports whether clients retry err automatically.

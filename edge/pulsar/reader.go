@@ -33,7 +33,7 @@ func (r *frameReader) init(s *session) {
 		contended: func() bool { return s.srv.broker.Memory().Contended(memory.PoolPublish) },
 	}
 	r.in = wire.NewReader(&r.src, maxPreAuthFrame)
-	r.in.SetBuffers(s.srv.readBuffers)
+	r.in.SetBufferPool(s.srv.readBuffers)
 }
 
 // errReadTimeout ends a session whose handshake or current frame did not arrive in time.

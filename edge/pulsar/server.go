@@ -25,7 +25,7 @@ type Server struct {
 	proxied              bool   // clients keep using the address that they dialed
 	deliveryBytes        int64
 	maxStoreBytes        int64 // per connection: bytes of entries queued for the store
-	readBuffers          *wire.Buffers
+	readBuffers          *wire.BufferPool
 	writeBuffers         *bufferPool
 	entryBuffers         entryPool
 	queueChunks          sync.Pool // of *queueChunk
@@ -67,7 +67,7 @@ var ErrServerClosed = errors.New("server closed")
 func New(broker *broker.Broker, o Options) (*Server, error) {
 	s := &Server{
 		broker: broker, opts: o,
-		readBuffers:  wire.NewBuffers(o.Buffers, bufferSize),
+		readBuffers:  wire.NewBufferPool(o.Buffers, bufferSize),
 		writeBuffers: newBufferPool(o.Buffers),
 		queueChunks:  sync.Pool{New: func() any { return new(queueChunk) }},
 		batches:      sync.Pool{New: func() any { return new(writeBatch) }},
@@ -112,7 +112,7 @@ func (s *Server) Serve(l net.Listener) error {
 			return fmt.Errorf("accept: %w", err)
 		}
 		// Usually the process is out of file descriptors; retry with backoff.
-		s.logLimiter.About("", "failed to accept a connection", "err", err)
+		s.logLimiter.Warn("", "failed to accept a connection", "err", err)
 		select {
 		case <-time.After(backoff):
 			backoff = min(2*backoff, maxAcceptBackoff)
@@ -161,7 +161,7 @@ func (s *Server) accept(conn net.Conn) {
 		release()
 		conn.Close()
 		if key != "" {
-			s.logLimiter.About(from, "connection refused: too many connections", "peer", conn.RemoteAddr(), "key", key, "limit", limit)
+			s.logLimiter.Warn(from, "connection refused: too many connections", "peer", conn.RemoteAddr(), "key", key, "limit", limit)
 		}
 		return
 	}

@@ -139,7 +139,7 @@ func (s *session) fail(err error) { s.cancel(err) }
 // logClose logs why the session ended.
 func (s *session) logClose(err error) {
 	var violation protocolError
-	var wrongProtocol *wire.ForeignError
+	var wrongProtocol *wire.WrongProtocolError
 	switch {
 	case errors.As(err, &wrongProtocol):
 		s.warn("connection closed: "+wrongProtocol.Error(), nil)
@@ -164,7 +164,7 @@ func (s *session) warn(message string, err error) {
 	if err != nil {
 		args = append(args, "err", err)
 	}
-	s.srv.logLimiter.About(remoteHost(s.conn), message, args...)
+	s.srv.logLimiter.Warn(remoteHost(s.conn), message, args...)
 }
 
 // goRequest runs work on a new goroutine, which takes over the current frame's lease. Reading

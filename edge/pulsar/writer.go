@@ -257,7 +257,7 @@ type writeBatch struct {
 	size     int   // total bytes
 	written  int
 	ackSet   []int64
-	msg      wire.MessageHead
+	msg      wire.MessageCommand
 	vecUsed  int                       // number of used elements of vecArray
 	vecArray [2*batchFrames + 2][]byte // backing array of vec
 }
@@ -298,7 +298,7 @@ func (b *writeBatch) flushBuf() {
 	}
 }
 
-func (b *writeBatch) command(it *delivery) *wire.MessageHead {
+func (b *writeBatch) command(it *delivery) *wire.MessageCommand {
 	d := &it.d
 	b.ackSet = b.ackSet[:0]
 	if len(d.Entry.Data)+maxAckSetWordBytes*len(d.AckSet) <= it.consumer.s.srv.maxEntrySize() { // otherwise the whole batch is delivered
@@ -306,7 +306,7 @@ func (b *writeBatch) command(it *delivery) *wire.MessageHead {
 			b.ackSet = append(b.ackSet, int64(w))
 		}
 	}
-	b.msg = wire.MessageHead{
+	b.msg = wire.MessageCommand{
 		ConsumerID: it.consumer.id,
 		Ledger:     d.Entry.Position.Ledger, Entry: d.Entry.Position.Entry,
 		Partition:       it.consumer.partition,

@@ -56,7 +56,7 @@ func (s *Subscription) checkTxnAcksLocked(parts []edge.AckID) error {
 // disconnectAfterRefusedAckLocked closes a consumer whose client cannot be told that its
 // acknowledgement was refused. The client reconnects and receives the messages again.
 func (s *Subscription) disconnectAfterRefusedAckLocked(c *Consumer, err error) {
-	s.topic.env.refusedAcks.About(s.topic.name.String(), "acknowledgement refused; closing the consumer so that its messages are redelivered",
+	s.topic.env.refusedAcks.Warn(s.topic.name.String(), "acknowledgement refused; closing the consumer so that its messages are redelivered",
 		"topic", s.topic.name.String(), "subscription", s.name, "peer", c.peer.Address(), "err", err)
 	s.leaveLocked(c)
 	c.recv.Closed(err)

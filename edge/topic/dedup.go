@@ -91,7 +91,7 @@ func (t *Topic) enforceSequenceLimitLocked() {
 		return
 	}
 	t.evictSequencesLocked(names)
-	t.env.droppedNames.About(t.name.String(), "memory is full; dropped the deduplication state of unused producer names; raise limits.memory",
+	t.env.droppedNames.Warn(t.name.String(), "memory is full; dropped the deduplication state of unused producer names; raise limits.memory",
 		"topic", t.name.String(), "names", len(names))
 }
 

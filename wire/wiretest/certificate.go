@@ -16,7 +16,7 @@ import (
 // SelfSignedCert returns a self-signed CA certificate for 127.0.0.1 and name.example that is valid
 // for an hour, and its PEM followed by the key. If change is not nil, it may modify the template
 // before signing.
-func Certify(name string, change func(*x509.Certificate)) (tls.Certificate, []byte, error) {
+func SelfSignedCert(name string, change func(*x509.Certificate)) (tls.Certificate, []byte, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return tls.Certificate{}, nil, err

@@ -10,10 +10,10 @@ import (
 // Counts holds a Proxy's statistics for one mode. The arrays are indexed by Direction. In raw mode,
 // each read counts as a frame.
 type Counts struct {
-	Accepted        int // connections accepted from clients
-	Unreachable     int // of those, how many could not reach the server
-	Frames, Bytes   [2]int64
-	Lost, LostBytes [2]int64
+	Accepted              int // connections accepted from clients
+	Unreachable           int // of those, how many could not reach the server
+	Frames, Bytes         [2]int64
+	Dropped, DroppedBytes [2]int64
 }
 
 // Counts returns the statistics for mode m.
@@ -23,13 +23,13 @@ func (p *Proxy) Counts(m Mode) Counts {
 	return p.counts[m]
 }
 
-func (p *Proxy) countFrame(d Direction, bytes int, lost bool) {
+func (p *Proxy) countFrame(d Direction, bytes int, dropped bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	c := &p.counts[p.mode]
-	if lost {
-		c.Lost[d]++
-		c.LostBytes[d] += int64(bytes)
+	if dropped {
+		c.Dropped[d]++
+		c.DroppedBytes[d] += int64(bytes)
 		return
 	}
 	c.Frames[d]++

@@ -14,7 +14,7 @@ import (
 const (
 	dialTimeout = 10 * time.Second
 	// writesPerSecond is the granularity of rate limiting.
-	slices = 50
+	writesPerSecond = 50
 	// rawRead is the read size in raw mode.
 	rawRead = 32 << 10
 )
@@ -29,11 +29,11 @@ type link struct {
 
 	writing [2]sync.Mutex // by direction; keeps an injected SEND_ERROR from splitting a frame
 
-	mu      sync.Mutex // guards the following fields
-	server  net.Conn   // nil until connected
-	severed bool       // the server side was closed without notifying the client
-	mute    [2]bool    // by direction: data was lost, so everything after it is dropped too
-	ended   bool
+	mu       sync.Mutex // guards the following fields
+	server   net.Conn   // nil until connected
+	severed  bool       // the server side was closed without notifying the client
+	dropping [2]bool    // by direction: data was lost, so everything after it is dropped too
+	ended    bool
 }
 
 func newLink(p *Proxy, client net.Conn) *link {
@@ -43,9 +43,9 @@ func newLink(p *Proxy, client net.Conn) *link {
 }
 
 func (l *link) run() {
-	defer l.proxy.forget(l)
+	defer l.proxy.remove(l)
 	defer l.close()
-	mode := l.hold(func(m Mode) bool { return m == Stall })
+	mode := l.waitWhile(func(m Mode) bool { return m == Stall })
 	if mode == Blackhole || mode == HalfOpen {
 		l.sever() // never connects to the server
 	}
@@ -94,12 +94,12 @@ func (l *link) pump(d Direction, from, to net.Conn) {
 	next := l.source(from)
 	for {
 		frame, err := next()
-		if len(frame) > 0 && !l.carry(d, frame, to) {
+		if len(frame) > 0 && !l.forward(d, frame, to) {
 			l.close()
 			return
 		}
 		if err != nil {
-			l.passEnd(d, err, to)
+			l.propagateClose(d, err, to)
 			return
 		}
 	}
@@ -131,14 +131,14 @@ func (l *link) source(from net.Conn) func() ([]byte, error) {
 }
 
 // forward forwards or drops a frame. It returns false if the link has failed.
-func (l *link) carry(d Direction, frame []byte, to net.Conn) bool {
-	mode := l.hold(func(m Mode) bool { return m == Stall })
-	severed, mute := l.state(d)
-	cut := mode.swallows(d) || severed || mute
-	if cut || l.proxy.loses(d, frame) || d == Up && l.refuses(frame) {
+func (l *link) forward(d Direction, frame []byte, to net.Conn) bool {
+	mode := l.waitWhile(func(m Mode) bool { return m == Stall })
+	severed, dropping := l.state(d)
+	cut := mode.drops(d) || severed || dropping
+	if cut || l.proxy.filtered(d, frame) || d == Up && l.refuses(frame) {
 		l.proxy.countFrame(d, len(frame), true)
-		if o := &l.proxy.options; cut && (o.Raw || o.Mute) {
-			l.silence(d)
+		if o := &l.proxy.options; cut && (o.Raw || o.DropRest) {
+			l.dropRest(d)
 		}
 		return true
 	}
@@ -148,11 +148,11 @@ func (l *link) carry(d Direction, frame []byte, to net.Conn) bool {
 	if err != nil {
 		// A write error is hidden if the link was just severed, or if the reverse direction is
 		// dropped and could not report it.
-		severed, deaf := l.state(1 - d)
-		return severed || deaf
+		severed, reverseDropped := l.state(1 - d)
+		return severed || reverseDropped
 	}
 	l.proxy.countFrame(d, len(frame), false)
-	if watch := l.proxy.options.Watch; watch != nil && !l.proxy.options.Raw {
+	if watch := l.proxy.options.OnFrame; watch != nil && !l.proxy.options.Raw {
 		watch(d, frame)
 	}
 	return true
@@ -160,16 +160,16 @@ func (l *link) carry(d Direction, frame []byte, to net.Conn) bool {
 
 // propagateClose passes the end of one direction on, once the mode allows it. EOF half-closes the
 // other connection; any other error resets both.
-func (l *link) passEnd(d Direction, err error, to net.Conn) {
-	severed, mute := l.state(d)
-	if !severed && !mute {
-		l.hold(func(m Mode) bool { return m == Stall || m.swallows(d) })
-		severed, mute = l.state(d)
+func (l *link) propagateClose(d Direction, err error, to net.Conn) {
+	severed, dropping := l.state(d)
+	if !severed && !dropping {
+		l.waitWhile(func(m Mode) bool { return m == Stall || m.drops(d) })
+		severed, dropping = l.state(d)
 	}
 	switch {
 	case severed && d == Up:
 		l.close()
-	case severed || mute:
+	case severed || dropping:
 	case !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF):
 		l.reset()
 	default:
@@ -180,7 +180,7 @@ func (l *link) passEnd(d Direction, err error, to net.Conn) {
 }
 
 // waitWhile waits while blocks is true for the proxy's mode, and returns the mode.
-func (l *link) hold(blocks func(Mode) bool) Mode {
+func (l *link) waitWhile(blocks func(Mode) bool) Mode {
 	for {
 		mode, changed := l.proxy.state()
 		if !blocks(mode) {
@@ -202,7 +202,7 @@ func (l *link) write(to net.Conn, b []byte) error {
 		l.proxy.mu.Unlock()
 		n := len(b)
 		if rate > 0 {
-			n = min(n, max(rate/slices, 1))
+			n = min(n, max(rate/writesPerSecond, 1))
 		}
 		if _, err := to.Write(b[:n]); err != nil {
 			return err
@@ -220,7 +220,7 @@ func (l *link) write(to net.Conn, b []byte) error {
 }
 
 // applyMode applies a mode change to an existing link. The caller holds proxy.mu.
-func (l *link) enter(m Mode) {
+func (l *link) applyMode(m Mode) {
 	switch m {
 	case Reset:
 		l.reset()
@@ -240,16 +240,16 @@ func (l *link) sever() {
 }
 
 // dropRest drops all further data in one direction and keeps the connections open.
-func (l *link) silence(d Direction) {
+func (l *link) dropRest(d Direction) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.mute[d] = true
+	l.dropping[d] = true
 }
 
-func (l *link) state(d Direction) (severed, mute bool) {
+func (l *link) state(d Direction) (severed, dropping bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.severed, l.mute[d]
+	return l.severed, l.dropping[d]
 }
 
 func (l *link) close() { l.end(net.Conn.Close) }

@@ -18,9 +18,9 @@ const (
 	// propagated. New connections never reach the server.
 	Blackhole
 	// DropUp drops everything from clients, including a close.
-	SwallowUp
+	DropUp
 	// DropDown drops everything from the server, including a close.
-	SwallowDown
+	DropDown
 	// HalfOpen closes the server side of all connections without notifying the clients. Their data
 	// is dropped from then on, even after a mode change. New connections never reach the server.
 	HalfOpen
@@ -70,13 +70,13 @@ func (d Direction) String() string {
 }
 
 // drops reports whether the mode drops data in direction d.
-func (m Mode) swallows(d Direction) bool {
+func (m Mode) drops(d Direction) bool {
 	switch m {
 	case Blackhole, HalfOpen:
 		return true
-	case SwallowUp:
+	case DropUp:
 		return d == Up
-	case SwallowDown:
+	case DropDown:
 		return d == Down
 	}
 	return false

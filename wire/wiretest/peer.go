@@ -25,7 +25,7 @@ type Peer struct {
 	reader  *wire.Reader
 	timeout time.Duration
 	// IgnorePings stops Expect and ExpectQuiet from answering PINGs.
-	Mute bool
+	IgnorePings bool
 
 	writing sync.Mutex // held while writing a frame
 
@@ -81,7 +81,7 @@ func (p *Peer) SendEntry(sub proto.Message, entry []byte) error {
 func (p *Peer) SendFrame(b []byte) error {
 	p.writing.Lock()
 	defer p.writing.Unlock()
-	p.note("> ", b)
+	p.record("> ", b)
 	if err := p.conn.SetWriteDeadline(time.Now().Add(p.timeout)); err != nil {
 		return err
 	}
@@ -189,19 +189,19 @@ func (p *Peer) Transcript() string {
 }
 
 // maxTranscriptLines limits the length of a transcript.
-const mostLines = 200
+const maxTranscriptLines = 200
 
-func (p *Peer) note(direction string, frame []byte) {
+func (p *Peer) record(direction string, frame []byte) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if len(p.lines) >= mostLines {
-		p.lines = append(p.lines[:0], p.lines[mostLines/2:]...)
+	if len(p.lines) >= maxTranscriptLines {
+		p.lines = append(p.lines[:0], p.lines[maxTranscriptLines/2:]...)
 	}
 	p.lines = append(p.lines, direction+wire.Dump(frame))
 }
 
 func (p *Peer) pong() error {
-	if p.Mute {
+	if p.IgnorePings {
 		return nil
 	}
 	return p.SendFrame([]byte(wire.PongFrame))
@@ -223,7 +223,7 @@ func (p *Peer) next(wait time.Duration) (*Received, error) {
 	if err != nil {
 		return nil, err
 	}
-	p.note("< ", frame)
+	p.record("< ", frame)
 	c, err := wire.Decode(f.CommandBytes)
 	if err != nil {
 		return nil, err

@@ -20,10 +20,10 @@ type ProxyOptions struct {
 	Raw bool
 	// DropRest applies the same rule without Raw to frames that a mode has dropped. It models TCP,
 	// which never delivers data after a gap.
-	Mute bool
+	DropRest bool
 	// OnFrame, if not nil, is called for every forwarded frame. It may be called concurrently and
 	// must not retain the bytes.
-	Watch func(d Direction, frame []byte)
+	OnFrame func(d Direction, frame []byte)
 }
 
 // Proxy forwards connections to a server and injects faults. It is safe for concurrent use.
@@ -42,9 +42,9 @@ type Proxy struct {
 	links   map[*link]struct{}
 	counts  [modes]Counts
 
-	judge   sync.Mutex // guards and serializes calls of the following functions
-	swallow func(Direction, wire.Frame) bool
-	refuse  func(wire.Send) *Refusal
+	filterMu sync.Mutex // guards and serializes calls of the following functions
+	drop     func(Direction, wire.Frame) bool
+	refuse   func(wire.Send) *Refusal
 }
 
 // StartProxy starts a proxy in mode Pass. It runs until Close.
@@ -95,7 +95,7 @@ func (p *Proxy) SetMode(m Mode) error {
 	close(p.changed)
 	p.changed = make(chan struct{})
 	for l := range p.links {
-		l.enter(m)
+		l.applyMode(m)
 	}
 	return nil
 }
@@ -115,10 +115,10 @@ func (p *Proxy) SetRate(bytesPerSecond int) {
 
 // DropFrames calls drop for each frame, one at a time, and drops the frame if it returns true. The
 // connection stays open. The frame's bytes are valid only during the call. nil removes the filter.
-func (p *Proxy) Swallow(lose func(Direction, wire.Frame) bool) {
-	p.judge.Lock()
-	defer p.judge.Unlock()
-	p.swallow = lose
+func (p *Proxy) DropFrames(drop func(Direction, wire.Frame) bool) {
+	p.filterMu.Lock()
+	defer p.filterMu.Unlock()
+	p.drop = drop
 }
 
 // ResetAll resets all open connections and returns their number.
@@ -202,19 +202,19 @@ func (p *Proxy) state() (Mode, <-chan struct{}) {
 	return p.mode, p.changed
 }
 
-func (p *Proxy) forget(l *link) {
+func (p *Proxy) remove(l *link) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	delete(p.links, l)
 }
 
 // filtered reports whether the DropFrames filter drops frame.
-func (p *Proxy) loses(d Direction, frame []byte) bool {
-	p.judge.Lock()
-	defer p.judge.Unlock()
-	if p.swallow == nil || p.options.Raw {
+func (p *Proxy) filtered(d Direction, frame []byte) bool {
+	p.filterMu.Lock()
+	defer p.filterMu.Unlock()
+	if p.drop == nil || p.options.Raw {
 		return false
 	}
 	f, err := wire.SplitFrame(frame)
-	return err == nil && p.swallow(d, f)
+	return err == nil && p.drop(d, f)
 }

@@ -118,7 +118,7 @@ func TestProxySwallowing(t *testing.T) {
 		mode     wiretest.Mode
 		up, down bool // swallowed
 	}{
-		{wiretest.Blackhole, true, true}, {wiretest.SwallowUp, true, false}, {wiretest.SwallowDown, false, true},
+		{wiretest.Blackhole, true, true}, {wiretest.DropUp, true, false}, {wiretest.DropDown, false, true},
 	} {
 		s := newStage(t, false)
 		s.mode(c.mode)
@@ -163,7 +163,7 @@ func TestProxyBlackholeEnd(t *testing.T) {
 	s.say(late, 5)
 	s.hear(s.accept(), 5) // the next that the server gets, behind the first
 	s.say(lonely, 2)
-	s.eventually(func() bool { return s.proxy.Counts(wiretest.Pass).Lost[wiretest.Up] == 1 }, "not swallowed")
+	s.eventually(func() bool { return s.proxy.Counts(wiretest.Pass).Dropped[wiretest.Up] == 1 }, "not swallowed")
 }
 
 func TestProxyHalfOpen(t *testing.T) {
@@ -229,7 +229,7 @@ func TestProxySwallow(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	s.proxy.Swallow(wiretest.NextOf(2, pulsarpb.BaseCommand_SEND_RECEIPT))
+	s.proxy.DropFrames(wiretest.NextOf(2, pulsarpb.BaseCommand_SEND_RECEIPT))
 	receipt(0)
 	s.say(s.server, 0)
 	receipt(1)
@@ -240,14 +240,14 @@ func TestProxySwallow(t *testing.T) {
 		t.Errorf("%v, %v", got, err)
 	}
 	s.lost(wiretest.Pass, 0, 2)
-	s.proxy.Swallow(func(d wiretest.Direction, f wire.Frame) bool {
+	s.proxy.DropFrames(func(d wiretest.Direction, f wire.Frame) bool {
 		return d == wiretest.Up && f.Type == pulsarpb.BaseCommand_SUCCESS
 	})
 	s.say(s.client, 1)
 	s.say(s.server, 1)
 	s.hear(s.client, 1)
 	s.lost(wiretest.Pass, 1, 2)
-	s.proxy.Swallow(nil)
+	s.proxy.DropFrames(nil)
 	s.say(s.client, 2)
 	s.hear(s.server, 2)
 }
@@ -255,12 +255,12 @@ func TestProxySwallow(t *testing.T) {
 // TestProxyRawMute: bytes that were lost from a stream cannot be made good; the other direction goes on.
 func TestProxyRawMute(t *testing.T) {
 	s := newStage(t, true)
-	s.mode(wiretest.SwallowUp)
+	s.mode(wiretest.DropUp)
 	s.say(s.client, 1)
-	s.eventually(func() bool { return s.proxy.Counts(wiretest.SwallowUp).LostBytes[wiretest.Up] > 0 }, "nothing lost")
+	s.eventually(func() bool { return s.proxy.Counts(wiretest.DropUp).DroppedBytes[wiretest.Up] > 0 }, "nothing lost")
 	s.mode(wiretest.Pass)
 	s.say(s.client, 2)
-	s.eventually(func() bool { return s.proxy.Counts(wiretest.Pass).LostBytes[wiretest.Up] > 0 }, "not mute")
+	s.eventually(func() bool { return s.proxy.Counts(wiretest.Pass).DroppedBytes[wiretest.Up] > 0 }, "not mute")
 	s.say(s.server, 2)
 	s.hear(s.client, 2)
 	c := s.dial()
@@ -286,7 +286,7 @@ func TestProxyWatch(t *testing.T) {
 	}
 	defer ln.Close()
 	lines := make(chan string, 1)
-	p, err := wiretest.StartProxy(wiretest.ProxyOptions{Target: ln.Addr(), Watch: func(d wiretest.Direction, frame []byte) {
+	p, err := wiretest.StartProxy(wiretest.ProxyOptions{Target: ln.Addr(), OnFrame: func(d wiretest.Direction, frame []byte) {
 		lines <- fmt.Sprint(d, " ", wire.Dump(frame))
 	}})
 	if err != nil {

@@ -6,7 +6,7 @@ import (
 )
 
 // SensorPayloads returns 1,000 deterministic payloads of 1 KiB that compress like real sensor data.
-func Readings() [][]byte {
+func SensorPayloads() [][]byte {
 	rng, all := rand.New(rand.NewPCG(1, 1)), make([][]byte, 1000)
 	for i := range all {
 		for len(all[i]) < 1024 {

@@ -24,15 +24,15 @@ type Refusal struct {
 // RefuseSends calls decide for each SEND, one at a time, and refuses those for which it returns a
 // Refusal. nil removes the filter. It has no effect in raw mode.
 func (p *Proxy) RefuseSends(decide func(wire.Send) *Refusal) {
-	p.judge.Lock()
-	defer p.judge.Unlock()
+	p.filterMu.Lock()
+	defer p.filterMu.Unlock()
 	p.refuse = decide
 }
 
 // refusal returns how to refuse frame, or nil if it is not a SEND or is not refused.
 func (p *Proxy) refusal(frame []byte) (send wire.Send, r *Refusal) {
-	p.judge.Lock()
-	defer p.judge.Unlock()
+	p.filterMu.Lock()
+	defer p.filterMu.Unlock()
 	if p.refuse == nil || p.options.Raw {
 		return send, nil
 	}
@@ -51,7 +51,7 @@ func (l *link) refuses(frame []byte) bool {
 		return false
 	}
 	if r.LoseReply {
-		l.silence(Down)
+		l.dropRest(Down)
 	}
 	if r.Corrupt {
 		frame[len(frame)-1] ^= 0xff
@@ -60,7 +60,7 @@ func (l *link) refuses(frame []byte) bool {
 	reply, err := wire.AppendCommand(nil, wire.Wrap(&pulsarpb.CommandSendError{
 		ProducerId: &send.ProducerID, SequenceId: proto.Uint64(uint64(send.SequenceID)), Error: &r.Code, Message: &r.Message,
 	}))
-	if err != nil || !l.carry(Down, reply, l.client) {
+	if err != nil || !l.forward(Down, reply, l.client) {
 		l.close()
 	}
 	return true

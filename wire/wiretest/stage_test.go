@@ -88,7 +88,7 @@ func (s *stage) hear(p *wiretest.Peer, n uint64) {
 // lost waits until so many frames were swallowed.
 func (s *stage) lost(m wiretest.Mode, up, down int64) {
 	s.t.Helper()
-	s.eventually(func() bool { return s.proxy.Counts(m).Lost == [2]int64{up, down} }, "%+v", s.proxy.Counts(m))
+	s.eventually(func() bool { return s.proxy.Counts(m).Dropped == [2]int64{up, down} }, "%+v", s.proxy.Counts(m))
 }
 
 func (s *stage) eventually(is func() bool, format string, args ...any) {

@@ -84,7 +84,7 @@ func lastOf(e *edge.Entry, m *wire.Message, limit, most int) []RecentMessage {
 		common.Schema, shown = new(binary.BigEndian.Uint64(m.SchemaVersion)), recentDecoded
 	}
 	var list []RecentMessage
-	err := wire.Unpack(e.Data, limit, func(single wire.Single) error {
+	err := wire.Unpack(e.Data, limit, func(single wire.SingleMessage) error {
 		if m.Batch && single.Index < int(m.NumMessages)-most {
 			return nil
 		}

@@ -61,7 +61,7 @@ type scrapeLog struct{ complaints *listener.LogLimiter }
 
 // Println implements promhttp.Logger.
 func (l scrapeLog) Println(v ...any) {
-	l.complaints.About("metrics", "metrics scrape is incomplete", "err", fmt.Sprintf("%.500s", fmt.Sprint(v...)))
+	l.complaints.Warn("metrics", "metrics scrape is incomplete", "err", fmt.Sprintf("%.500s", fmt.Sprint(v...)))
 }
 
 // gcCollector reports the garbage collector's totals as plain counters.

@@ -236,7 +236,7 @@ func (rt *Router) logFailure(r *http.Request, status int, err error) {
 	case status >= http.StatusInternalServerError:
 		message = "admin request failed"
 	}
-	rt.cfg.LogLimiter.AboutObject(host, message, fmt.Sprint(role, r.Method, path, status), args...)
+	rt.cfg.LogLimiter.WarnObject(host, message, fmt.Sprint(role, r.Method, path, status), args...)
 }
 
 func isRead(r *http.Request) bool { return r.Method == http.MethodGet || r.Method == http.MethodHead }

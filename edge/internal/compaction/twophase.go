@@ -212,8 +212,8 @@ func (r *run) buildIndex(dirty edge.Range, addKeys bool) (edge.Position, error) 
 		}
 		_ = r.c.svc.cfg.Codec.Keys(e.Data, func(k edge.MessageKey) { // what cannot be opened voids nothing
 			switch {
-			case !k.Has, !addKeys && r.index.get(k.Key) == 0:
-			case k.Null:
+			case !k.HasKey, !addKeys && r.index.get(k.Key) == 0:
+			case k.Tombstone:
 				r.index.put(k.Key, tombstone)
 			default:
 				r.index.put(k.Key, r.messageID(e, k.Index))
@@ -325,7 +325,7 @@ func (r *run) filterBatch(e *edge.Entry, keep []int) ([]byte, error) {
 
 // keeps reports whether a message is the newest of its key, as far as is known.
 func (r *run) keeps(e *edge.Entry, k edge.MessageKey, fresh bool) bool {
-	if !k.Has {
+	if !k.HasKey {
 		return false
 	}
 	if r.repairing && !fresh {

@@ -60,7 +60,7 @@ func (w *session) dial(name string, raw bool) (*client, error) {
 		owners: map[uint64]string{}, outstanding: map[uint64]bool{}, pendingSends: map[uint64][]*pendingSend{}, txnNames: map[uint64]string{}, framed: !raw,
 	}
 	var err error
-	c.proxy, err = wiretest.StartProxy(wiretest.ProxyOptions{Target: w.broker.Addr(), Raw: raw, Watch: c.watch})
+	c.proxy, err = wiretest.StartProxy(wiretest.ProxyOptions{Target: w.broker.Addr(), Raw: raw, OnFrame: c.watch})
 	if err != nil {
 		return nil, err
 	}

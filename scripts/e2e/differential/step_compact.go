@@ -83,7 +83,7 @@ func (c conn) keyedBatch(id int, label, keys string) step {
 // cannot be decoded.
 func compactedTo(entry []byte) string {
 	var left []string
-	err := wire.Unpack(entry, frameLimit, func(s wire.Single) error {
+	err := wire.Unpack(entry, frameLimit, func(s wire.SingleMessage) error {
 		one := string(s.Payload)
 		if s.HasKey {
 			one = string(s.Key) + "=" + one

@@ -100,7 +100,7 @@ func TempFile(t testing.TB, data []byte) string {
 // and its private key.
 func CertificateFile(t testing.TB) string {
 	t.Helper()
-	_, pem, err := wiretest.Certify("broker", nil)
+	_, pem, err := wiretest.SelfSignedCert("broker", nil)
 	Must(t, err)
 	return TempFile(t, pem)
 }

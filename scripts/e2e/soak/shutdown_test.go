@@ -31,7 +31,7 @@ func stopWhileStuck(t *testing.T, request pulsarpb.BaseCommand_Type) {
 	reader := harness.NewConsumer(t, cloud.Client(), "in", "check")
 	link := cloud.Proxy()
 	var stuck atomic.Bool // the request has reached the cloud, whose replies are lost from then on
-	link.Swallow(func(d wiretest.Direction, f wire.Frame) bool {
+	link.DropFrames(func(d wiretest.Direction, f wire.Frame) bool {
 		if c, err := wire.Decode(f.CommandBytes); err == nil && c.GetType() == request {
 			stuck.Store(true)
 		}
@@ -50,7 +50,7 @@ func stopWhileStuck(t *testing.T, request pulsarpb.BaseCommand_Type) {
 		t.Error("want at most 5s")
 	}
 
-	link.Swallow(nil)
+	link.DropFrames(nil)
 	p = harness.StartBroker(t, dir, args...)
 	defer p.Stop()
 	harness.Run(t, "produce", "in", "-m", "two", "--url", p.URL).Want(t, harness.ExitOK, harness.Any, harness.Any)

@@ -98,7 +98,7 @@ func (s *soak) reload(compression string) {
 func (s *soak) cut() {
 	if len(s.cuts) == 0 {
 		s.cuts = []wiretest.Mode{wiretest.Reset, wiretest.AcceptClose, wiretest.Blackhole, wiretest.HalfOpen,
-			wiretest.SwallowUp, wiretest.SwallowDown, wiretest.Stall}
+			wiretest.DropUp, wiretest.DropDown, wiretest.Stall}
 		s.rng.Shuffle(len(s.cuts), func(i, j int) { s.cuts[i], s.cuts[j] = s.cuts[j], s.cuts[i] })
 	}
 	s.setLink(s.cuts[0])

@@ -46,7 +46,7 @@ func newDevices(t *testing.T) []*device {
 	for i, listener := range cloud.Listeners {
 		s := &device{t: t, name: fmt.Sprintf("device-%d-%d", stamp, i), cloud: cloud.URL,
 			rng: rand.New(rand.NewPCG(harness.Seed(t), uint64(i))), stop: make(chan struct{}), sent: make(chan int, 1), arrived: make(chan time.Time, 1)}
-		s.proxy = listener.Proxy(t, wiretest.ProxyOptions{Mute: true, Watch: s.watch})
+		s.proxy = listener.Proxy(t, wiretest.ProxyOptions{DropRest: true, OnFrame: s.watch})
 		s.config = harness.Config{Command: []string{harness.Env(t, "WAYSIDE_BINARY")}, Dir: t.TempDir(), Addr: harness.FreeAddr(), AdminAddr: harness.FreeAddr()}
 		s.setRoute("")
 		all[i] = s

@@ -98,7 +98,7 @@ func (s drainCase) producer(topic string, batch int) pulsar.ProducerOptions {
 
 // send publishes n messages and returns the seconds per message, excluding the first tenth.
 func (s drainCase) send(t *testing.T, c pulsar.Client, o pulsar.ProducerOptions, n int) float64 {
-	p, payloads, keys := harness.NewProducer(t, c, o), wiretest.Readings(), []string{""}
+	p, payloads, keys := harness.NewProducer(t, c, o), wiretest.SensorPayloads(), []string{""}
 	defer p.Close()
 	if s.batch == 1 { // the uplink does not batch messages with different ordering keys
 		keys = []string{"a", "b"}

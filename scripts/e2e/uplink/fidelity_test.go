@@ -115,7 +115,7 @@ func readTopic(t *testing.T, e harness.Endpoint, topic string, partitions, n int
 		}
 		common := storedMessage{header: header, partition: int(frame.GetMessage().GetConsumerId())}
 		common.DeliverAt, common.ReplicateTo, common.Schema = m.DeliverAt, header.ReplicateTo, schemas[string(m.SchemaVersion)]
-		add := func(s wire.Single) error {
+		add := func(s wire.SingleMessage) error {
 			if !s.CompactedOut {
 				messages = append(messages, common.with(&s))
 				n--
@@ -139,7 +139,7 @@ func readTopic(t *testing.T, e harness.Endpoint, topic string, partitions, n int
 }
 
 // with returns m with the fields of one message of its entry.
-func (m storedMessage) with(s *wire.Single) storedMessage {
+func (m storedMessage) with(s *wire.SingleMessage) storedMessage {
 	m.Payload, m.Key, m.OrderingKey, m.EventTime = string(s.Payload), string(s.Key), string(s.OrderingKey), s.EventTime
 	m.NullValue, m.HasKey, m.BinaryKey, m.NullKey = s.NullValue, s.HasKey, s.KeyB64, s.NullKey
 	m.Properties = map[string]string{}

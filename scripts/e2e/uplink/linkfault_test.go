@@ -54,7 +54,7 @@ func linkFaults() []linkFault {
 	return []linkFault{
 		cut(wiretest.Reset, false, false), cut(wiretest.Refuse, true, false), cut(wiretest.AcceptClose, true, false),
 		{"slow", false, (*device).slow},
-		cut(wiretest.Blackhole, false, true), cut(wiretest.HalfOpen, false, true), cut(wiretest.SwallowUp, false, true), cut(wiretest.SwallowDown, false, true),
+		cut(wiretest.Blackhole, false, true), cut(wiretest.HalfOpen, false, true), cut(wiretest.DropUp, false, true), cut(wiretest.DropDown, false, true),
 		lose(pulsarpb.BaseCommand_SEND_RECEIPT), lose(pulsarpb.BaseCommand_PRODUCER_SUCCESS),
 		lose(pulsarpb.BaseCommand_LOOKUP_RESPONSE), lose(pulsarpb.BaseCommand_CONNECTED),
 	}
@@ -88,7 +88,7 @@ func (s *device) slow() (time.Duration, error) {
 func (s *device) lose(kind pulsarpb.BaseCommand_Type) (time.Duration, error) {
 	lost, wanted := make(chan struct{}, 1), anyReceipt
 	connections := s.proxy.Counts(wiretest.Pass).Accepted
-	s.proxy.Swallow(func(d wiretest.Direction, f wire.Frame) bool {
+	s.proxy.DropFrames(func(d wiretest.Direction, f wire.Frame) bool {
 		if d == wiretest.Up || f.Type != kind || len(lost) > 0 {
 			return false
 		}
@@ -103,7 +103,7 @@ func (s *device) lose(kind pulsarpb.BaseCommand_Type) (time.Duration, error) {
 			return 0, fmt.Errorf("%s: no %v arrived", s.name, kind)
 		}
 	}
-	s.proxy.Swallow(nil)
+	s.proxy.DropFrames(nil)
 	if kind == pulsarpb.BaseCommand_SEND_RECEIPT { // later receipts on that connection confirm nothing
 		wanted = func(uint64) bool { return s.proxy.Counts(wiretest.Pass).Accepted > connections }
 	}

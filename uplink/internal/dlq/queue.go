@@ -268,9 +268,9 @@ func (u *Queue) read(ctx context.Context, t *topic.Topic, at edge.Position) (*En
 
 // openBatch takes the message out of a batch of one, in which clients put what they publish.
 func (e *Entry) openBatch(m *wire.Message, limit int) {
-	var unpacker wire.Unpacker
+	var unpacker wire.BatchReader
 	defer unpacker.Close()
-	_ = unpacker.Open(m, limit, func(s wire.Single) error { // else it stays a batch
+	_ = unpacker.UnpackParsed(m, limit, func(s wire.SingleMessage) error { // else it stays a batch
 		e.Payload = append([]byte(nil), s.Payload...)
 		meta := pulsarpb.MessageMetadata{ProducerName: e.Meta.ProducerName, SequenceId: e.Meta.SequenceId, PublishTime: e.Meta.PublishTime}
 		for _, p := range s.Properties {

@@ -125,7 +125,7 @@ func (in *ingestion) inspect(m *wire.Message) (partition int, mixed bool, err er
 	if m.EncryptionKeys > 0 || m.IsChunk() || !m.Batch && m.UncompressedSize == 0 {
 		return partition, false, nil
 	}
-	err = in.worker.cfg.Entries.Open(m, func(s wire.Single) error {
+	err = in.worker.cfg.Entries.Open(m, func(s wire.SingleMessage) error {
 		p := in.partitionOf(s.Key, s.OrderingKey)
 		if s.Index == 0 {
 			partition = p
@@ -145,7 +145,7 @@ func (in *ingestion) partitionOf(key, orderingKey []byte) int {
 		key = orderingKey
 	}
 	if len(key) > 0 {
-		return int(wire.Slot(key)) % in.partitions
+		return int(wire.KeyHash(key)) % in.partitions
 	}
 	_, i := in.entry.consumer.topic.Partition()
 	return max(i, 0) % in.partitions
@@ -208,7 +208,7 @@ func (in *ingestion) splitBatch(m *wire.Message, batch *pulsarpb.MessageMetadata
 		return fmt.Errorf("the metadata of the batch, repeated for each message, is %w", errDoesNotFit)
 	}
 	var tooLarge error
-	err := in.worker.cfg.Entries.Open(m, func(s wire.Single) error {
+	err := in.worker.cfg.Entries.Open(m, func(s wire.SingleMessage) error {
 		if !in.unacked(s.Index) || s.CompactedOut {
 			return nil
 		}
@@ -224,7 +224,7 @@ func (in *ingestion) splitBatch(m *wire.Message, batch *pulsarpb.MessageMetadata
 }
 
 // setSingleMetadata copies the metadata of a batched message into that of an unbatched entry.
-func setSingleMetadata(meta *pulsarpb.MessageMetadata, s *wire.Single) {
+func setSingleMetadata(meta *pulsarpb.MessageMetadata, s *wire.SingleMessage) {
 	meta.SequenceId = proto.Uint64(uint64(s.SequenceID))
 	for _, p := range s.Properties {
 		meta.Properties = append(meta.Properties, local.Property(string(p.Key), string(p.Value)))

@@ -35,7 +35,7 @@ func (c *Config) Republish(ctx context.Context, e *dlq.Entry) error {
 		return api.RequestErrorf("%v", err)
 	}
 	if n > 0 {
-		to = to.WithPartition(int(wire.Slot([]byte(meta.GetPartitionKey()))) % n)
+		to = to.WithPartition(int(wire.KeyHash([]byte(meta.GetPartitionKey()))) % n)
 	}
 	name := edge.InternalProducerPrefix + e.RetryProducerName(c.EdgeID)
 	meta.ProducerName, meta.SequenceId = proto.String(name), proto.Uint64(0)

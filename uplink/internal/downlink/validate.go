@@ -44,7 +44,7 @@ func checkMetadata(m *wire.Message) error {
 	case m.HasMarker:
 		return fmt.Errorf("marker of type %d, which only brokers may write", m.Marker)
 	case m.NumChunks <= 1:
-		return m.Check(maxBatchMessages)
+		return m.CheckBatchCount(maxBatchMessages)
 	case m.Batch:
 		return errors.New("both a chunk and a batch")
 	case len(m.UUID) == 0 || len(m.UUID) > maxChunkUUID:

@@ -109,7 +109,7 @@ func (g *authProvider) certificate(*tls.CertificateRequestInfo) (*tls.Certificat
 		return nil, credentialError("our certificate", err)
 	}
 	if c := own.Leaf; c != nil {
-		g.setInfo(CredentialInfo{"our certificate for " + auth.Holder(c), c.NotBefore, c.NotAfter})
+		g.setInfo(CredentialInfo{"our certificate for " + auth.CertificateName(c), c.NotBefore, c.NotAfter})
 	}
 	return own, nil
 }
@@ -130,15 +130,15 @@ func (g *authProvider) currentInfo() CredentialInfo {
 // here or there, is found by the dates.
 func (g *authProvider) validityHint() string {
 	p, now := g.currentInfo(), g.cfg.Clock()
-	switch text := auth.Dates(p.Description, p.NotBefore, p.NotAfter, now); {
+	switch text := auth.ExplainValidity(p.Description, p.NotBefore, p.NotAfter, now); {
 	case p.Description == "":
 		return ""
 	case text != "":
 		return ": " + text
 	case p.NotAfter.IsZero():
-		return fmt.Sprintf(": %s has no end, and here it is %s", p.Description, auth.Minute(now))
+		return fmt.Sprintf(": %s has no end, and here it is %s", p.Description, auth.FormatTime(now))
 	}
-	return fmt.Sprintf(": %s is valid until %s, and here it is %s", p.Description, auth.Minute(p.NotAfter), auth.Minute(now))
+	return fmt.Sprintf(": %s is valid until %s, and here it is %s", p.Description, auth.FormatTime(p.NotAfter), auth.FormatTime(now))
 }
 
 func (g *authProvider) addSecret(secret string) {
@@ -204,9 +204,9 @@ func describeTLSError(err error, own string, now time.Time) string {
 	var alert *net.OpError
 	switch {
 	case errors.As(err, &name):
-		return fmt.Sprintf("its certificate is for %s, not for %s: check the address, or see uplink.tls.server_name", auth.Holder(name.Certificate), name.Host)
+		return fmt.Sprintf("its certificate is for %s, not for %s: check the address, or see uplink.tls.server_name", auth.CertificateName(name.Certificate), name.Host)
 	case errors.As(err, &chain):
-		return auth.Chain(chain, now, "uplink.tls.ca_file")
+		return auth.ExplainVerifyError(chain, now, "uplink.tls.ca_file")
 	case errors.As(err, &record):
 		return "it does not speak TLS: is this its port for pulsar+ssl://?"
 	case strings.Contains(err.Error(), "protocol version"):

@@ -18,13 +18,13 @@ import (
 // for concurrent use.
 type EntryReader struct {
 	memory         *memory.Limiter
-	unpacker       *wire.Unpacker
+	unpacker       *wire.BatchReader
 	maxMessageSize int
 	decompressMu   sync.Mutex // held while an entry is decompressed in memory
 }
 
 // NewEntryReader returns a reader that accepts at least messages of MaxMessageSize bytes.
-func NewEntryReader(limiter *memory.Limiter, unpacker *wire.Unpacker, maxMessageSize int) *EntryReader {
+func NewEntryReader(limiter *memory.Limiter, unpacker *wire.BatchReader, maxMessageSize int) *EntryReader {
 	return &EntryReader{memory: limiter, unpacker: unpacker, maxMessageSize: maxMessageSize}
 }
 
@@ -67,17 +67,17 @@ func (r *EntryReader) publishMemory() int {
 	return int(min(limit, 1<<30))
 }
 
-// Open calls visit for each message of an entry, as wire.Unpacker.Open does. One
+// Open calls visit for each message of an entry, as wire.BatchReader.Open does. One
 // entry at a time is decompressed in the whole uplink, and its size is charged to the
 // uplink's memory share even if that is used up.
-func (r *EntryReader) Open(m *wire.Message, visit func(wire.Single) error) error {
+func (r *EntryReader) Open(m *wire.Message, visit func(wire.SingleMessage) error) error {
 	limit := max(r.MaxUncompressedSize(), len(m.Payload))
 	if m.Compression != pulsarpb.CompressionType_NONE && int64(m.UncompressedSize) <= int64(limit) {
 		r.decompressMu.Lock()
 		defer r.decompressMu.Unlock()
 		defer r.memory.ForceAcquire(memory.PoolUplink, int64(m.UncompressedSize)).Release()
 	}
-	return r.unpacker.Open(m, limit, visit)
+	return r.unpacker.UnpackParsed(m, limit, visit)
 }
 
 // tailPermits is how many messages ReadTail asks for ahead of the one that it is reading.

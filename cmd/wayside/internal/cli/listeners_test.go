@@ -253,7 +253,7 @@ func TestHalfOpenConnectionReleasesProducerName(t *testing.T) {
 	}
 	pending := make(chan error, 1)
 	p.SendAsync(t.Context(), &pulsar.ProducerMessage{Payload: []byte("lost")}, func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) { pending <- err })
-	cmdtest.Eventually(t, "it is swallowed", func() bool { return link.Counts(wiretest.Blackhole).LostBytes[wiretest.Up] > 0 })
+	cmdtest.Eventually(t, "it is swallowed", func() bool { return link.Counts(wiretest.Blackhole).DroppedBytes[wiretest.Up] > 0 })
 	if err := link.SetMode(wiretest.Pass); err != nil { // the old connection stays mute
 		t.Fatal(err)
 	}

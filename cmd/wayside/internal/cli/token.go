@@ -96,13 +96,13 @@ func (a *App) tokenVerifyCommand() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		login, err := auth.New(auth.Verifying(secret, time.Now)).Authenticate(c.Context(), edge.Credentials{Method: "token", Data: token})
+		login, err := auth.New(auth.ConfigForKey(secret, time.Now)).Authenticate(c.Context(), edge.Credentials{Method: "token", Data: token})
 		if err != nil {
 			return exit.New(exit.Failure, "a broker with this key would refuse it", args[0], err.Error())
 		}
 		until := "for ever"
 		if !login.Expires.IsZero() {
-			until = "until " + auth.Minute(login.Expires)
+			until = "until " + auth.FormatTime(login.Expires)
 		}
 		fmt.Fprintf(a.Stdout, "role %s, %s\n", tty.Escape(login.Role), until)
 		return nil

@@ -15,7 +15,7 @@ import (
 // Inbound is what clients and requests for admin pass: what TLS listeners show, and whom
 // they ask for a certificate.
 type Inbound struct {
-	TLS           auth.Door
+	TLS           auth.TLSConfig
 	Authenticator edge.Authenticator // nil: nobody is asked
 	Files         []*ReloadingFile
 	JWKS          *JWKSCache // nil without auth.token.jwks_url
@@ -31,32 +31,32 @@ func NewInbound(c *config.Config, log *slog.Logger) (w Inbound) {
 		w.Files = append(w.Files, f)
 		return f.Read
 	}
-	w.TLS = auth.Door{Clock: time.Now, Complaints: &listener.LogLimiter{Log: log}, Must: !c.Auth.Enabled, Timeout: handshakeTimeout}
+	w.TLS = auth.TLSConfig{Clock: time.Now, Log: &listener.LogLimiter{Log: log}, RequireClientCert: !c.Auth.Enabled, HandshakeTimeout: handshakeTimeout}
 	if c.TLS.CertFile != "" {
-		w.TLS.Pair = from("tls.cert_file", checkKeyPair, c.TLS.CertFile, c.TLS.KeyFile)
+		w.TLS.KeyPair = from("tls.cert_file", checkKeyPair, c.TLS.CertFile, c.TLS.KeyFile)
 	}
 	if c.TLS.ClientCAFile != "" {
-		w.TLS.Roots = from("tls.client_ca_file", checkCABundle, c.TLS.ClientCAFile)
+		w.TLS.ClientCAs = from("tls.client_ca_file", checkCABundle, c.TLS.ClientCAFile)
 	}
 	if !c.Auth.Enabled {
 		return w
 	}
-	m := auth.Methods{Anonymous: c.Auth.Anonymous, Audience: c.Auth.Audience, Issuer: c.Auth.Issuer, Roots: w.TLS.Roots, Clock: time.Now}
+	m := auth.Config{AnonymousRole: c.Auth.Anonymous, Audience: c.Auth.Audience, Issuer: c.Auth.Issuer, ClientCAs: w.TLS.ClientCAs, Clock: time.Now}
 	if c.Auth.SecretKeyFile != "" {
 		m.Secret = from("auth.token.secret_key_file", auth.CheckSecret, c.Auth.SecretKeyFile)
 	}
 	if c.Auth.PublicKeyFile != "" {
-		m.Public = from("auth.token.public_key_file", auth.CheckPublic, c.Auth.PublicKeyFile)
+		m.PublicKey = from("auth.token.public_key_file", auth.CheckPublicKey, c.Auth.PublicKeyFile)
 	}
 	if c.Auth.JWKSFile != "" {
-		m.KeySet = from("auth.token.jwks_file", auth.CheckKeySet, c.Auth.JWKSFile)
+		m.JWKS = from("auth.token.jwks_file", auth.CheckJWKS, c.Auth.JWKSFile)
 	}
 	if c.Auth.JWKSURL != "" {
 		w.JWKS = newJWKSCache(c.Auth.JWKSURL, log)
-		m.KeySet, m.KeyMissed = w.JWKS.read, w.JWKS.requestRefresh
+		m.JWKS, m.OnUnknownKey = w.JWKS.read, w.JWKS.requestRefresh
 	}
 	if c.Auth.PasswordFile != "" {
-		m.Passwords = from("auth.basic.htpasswd_file", auth.CheckPasswords, c.Auth.PasswordFile)
+		m.Htpasswd = from("auth.basic.htpasswd_file", auth.CheckHtpasswd, c.Auth.PasswordFile)
 	}
 	w.Authenticator = auth.New(m)
 	return w
@@ -64,10 +64,10 @@ func NewInbound(c *config.Config, log *slog.Logger) (w Inbound) {
 
 // Certificate is the certificate that clients are shown, nil for none.
 func (w *Inbound) Certificate() *x509.Certificate {
-	if w.TLS.Pair == nil {
+	if w.TLS.KeyPair == nil {
 		return nil
 	}
-	pem, err := w.TLS.Pair()
+	pem, err := w.TLS.KeyPair()
 	if err != nil {
 		return nil // told already
 	}
@@ -78,7 +78,7 @@ func (w *Inbound) Certificate() *x509.Certificate {
 // Warnings are about files that cannot be used now, and a certificate whose time is not now.
 func (w *Inbound) Warnings() (all []string) {
 	if c := w.Certificate(); c != nil {
-		if text := auth.Dates("the certificate that clients are shown, for "+auth.Holder(c)+",", c.NotBefore, c.NotAfter, time.Now()); text != "" {
+		if text := auth.ExplainValidity("the certificate that clients are shown, for "+auth.CertificateName(c)+",", c.NotBefore, c.NotAfter, time.Now()); text != "" {
 			all = append(all, text)
 		}
 	}

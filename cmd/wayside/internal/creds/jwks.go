@@ -130,7 +130,7 @@ func (k *JWKSCache) Fetch(ctx context.Context) ([]byte, error) {
 	case len(set) > maxJWKSSize:
 		return nil, fmt.Errorf("answers more than %s", units.FormatSize(maxJWKSSize))
 	}
-	return set, auth.CheckKeySet(set)
+	return set, auth.CheckJWKS(set)
 }
 
 func (k *JWKSCache) recordFailure(err error) {

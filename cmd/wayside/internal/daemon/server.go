@@ -124,16 +124,16 @@ func (s *server) brokerOptions() broker.Options {
 
 // batchCodec lets the core look into entries for compaction.
 type batchCodec struct {
-	unpacker wire.Unpacker
+	unpacker wire.BatchReader
 	limit    int // bytes that a batch may have uncompressed; what is larger is kept whole
 }
 
 // Keys implements edge.BatchCodec.
 func (o *batchCodec) Keys(data []byte, visit func(edge.MessageKey)) error {
-	return o.unpacker.Keys(data, o.limit, func(k wire.Keyed) { visit(edge.MessageKey(k)) })
+	return o.unpacker.Keys(data, o.limit, func(k wire.MessageKey) { visit(edge.MessageKey(k)) })
 }
 
 // FilterBatch implements edge.BatchCodec.
 func (o *batchCodec) FilterBatch(data []byte, keep func(index int) bool) ([]byte, error) {
-	return o.unpacker.Thin(data, o.limit, keep)
+	return o.unpacker.FilterBatch(data, o.limit, keep)
 }

@@ -43,7 +43,7 @@ func (d *doctor) checkInboundAuth(ctx context.Context) {
 		}
 	}
 	if c := w.Certificate(); c != nil {
-		d.checkExpiry("certificate", uplink.CredentialInfo{Description: "this broker's certificate for " + auth.Holder(c), NotBefore: c.NotBefore, NotAfter: c.NotAfter})
+		d.checkExpiry("certificate", uplink.CredentialInfo{Description: "this broker's certificate for " + auth.CertificateName(c), NotBefore: c.NotBefore, NotAfter: c.NotAfter})
 		d.checkCertificateHost(c)
 	}
 }
@@ -64,7 +64,7 @@ func (d *doctor) checkCertificateHost(c *x509.Certificate) {
 
 // checkExpiry tells until when something is valid.
 func (d *doctor) checkExpiry(check string, p uplink.CredentialInfo) {
-	dates := auth.Dates(p.Description, p.NotBefore, p.NotAfter, time.Now())
+	dates := auth.ExplainValidity(p.Description, p.NotBefore, p.NotAfter, time.Now())
 	switch until := p.NotAfter.UTC().Format(time.DateOnly); {
 	case p.NotAfter.IsZero():
 		d.report(OK, check, p.Description+" has no end", "")

@@ -138,7 +138,7 @@ func opened(e *edge.Entry, limit int) (rest.Binary, error) {
 	if m.EncryptionKeys > 0 {
 		return out, nil
 	}
-	var u wire.Unpacker
+	var u wire.BatchReader
 	defer u.Close()
 	it, err := u.Iterate(&m, limit)
 	if err != nil {

@@ -74,7 +74,7 @@ func TestLastMessageID(t *testing.T) {
 type oneKey struct{}
 
 func (oneKey) Keys(data []byte, visit func(edge.MessageKey)) error {
-	visit(edge.MessageKey{Key: []byte("k"), Has: true})
+	visit(edge.MessageKey{Key: []byte("k"), HasKey: true})
 	return nil
 }
 
