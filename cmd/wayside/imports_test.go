@@ -69,6 +69,8 @@ var libraries = map[string][]string{
 	"github.com/klauspost/compress/...":      {"wire"},
 	"github.com/pierrec/lz4/...":             {"wire"},
 	"github.com/golang-jwt/jwt/...":          {"edge/auth"},
+	"github.com/go-jose/...":                 {"edge/auth"},
+	"github.com/tg123/go-htpasswd":           {"edge/auth"},
 	"golang.org/x/crypto/...":                {"edge/auth"},
 	"github.com/twmb/avro/...":               nil, // a reference for tests only
 }

@@ -45,7 +45,7 @@ func FuzzToken(f *testing.F) {
 // with the one password whose hashes are in the corpus.
 func FuzzPasswords(f *testing.F) {
 	f.Add("# users\na:{SHA}qUqP5cyxm6YcTAhz05Hph5gvu9M=\r\n", "a:test")
-	f.Add("b:$apr1$salt$"+md5Crypt("test", "apr1", "salt")+"\nc:$1$$\n", "b:test")
+	f.Add("b:$apr1$salt$4.4dElGG4ZaH5CX88x1a71\nc:$1$$\n", "b:test")
 	f.Add("d:$2y$04$"+strings.Repeat("a", 53)+"\n:\n", "d:")
 	f.Fuzz(func(t *testing.T, file, credentials string) {
 		user, password, _ := strings.Cut(credentials, ":")

@@ -3,14 +3,12 @@ package auth
 import (
 	"crypto"
 	"crypto/ecdsa"
-	"crypto/elliptic"
 	"crypto/rsa"
-	"encoding/base64"
 	"encoding/json"
 	"errors"
-	"math/big"
-	"strings"
+	"math"
 
+	"github.com/go-jose/go-jose/v4"
 	"github.com/golang-jwt/jwt/v5"
 )
 
@@ -26,8 +24,6 @@ type signingKey struct {
 	key crypto.PublicKey
 }
 
-type jwk struct{ Kty, Kid, Use, N, E, Crv, X, Y string }
-
 // CheckJWKS returns an error if data is not a usable JSON Web Key Set.
 func CheckJWKS(data []byte) error {
 	_, err := parseJWKS(data)
@@ -38,52 +34,28 @@ func CheckJWKS(data []byte) error {
 // it ignores other and invalid keys. That includes symmetric keys, because a JWKS is public. An
 // empty result is not an error: the issuer has withdrawn its keys.
 func parseJWKS(data []byte) (keys []signingKey, err error) {
-	var set struct{ Keys []jwk }
+	var set struct{ Keys []json.RawMessage }
 	if json.Unmarshal(data, &set) != nil || set.Keys == nil {
 		return nil, errors.New(`not a JWKS: want a JSON object with "keys", as served at the issuer's jwks_uri`)
 	}
-	for _, k := range set.Keys {
-		if key := k.public(); key != nil && (k.Use == "" || k.Use == "sig") {
-			keys = append(keys, signingKey{k.Kid, key})
+	for _, raw := range set.Keys {
+		var k jose.JSONWebKey
+		if k.UnmarshalJSON(raw) != nil || k.Use != "" && k.Use != "sig" {
+			continue
+		}
+		switch key := k.Public().Key.(type) {
+		case *ecdsa.PublicKey:
+			keys = append(keys, signingKey{k.KeyID, key})
+		case *rsa.PublicKey:
+			if bits := key.N.BitLen(); bits > 0 && bits <= maxRSABits && key.E > 0 && key.E <= math.MaxInt32 {
+				keys = append(keys, signingKey{k.KeyID, key})
+			}
 		}
 	}
 	if len(keys) > maxJWKSKeys {
 		return nil, errors.New("JWKS has more than 32 keys")
 	}
 	return keys, nil
-}
-
-// public is nil for what is no such key.
-func (k *jwk) public() crypto.PublicKey {
-	curve := map[string]elliptic.Curve{"P-256": elliptic.P256(), "P-384": elliptic.P384(), "P-521": elliptic.P521()}[k.Crv]
-	switch {
-	case k.Kty == "RSA":
-		if n, e := number(k.N), number(k.E); n.Sign() > 0 && n.BitLen() <= maxRSABits && e.Sign() > 0 && e.BitLen() < 32 {
-			return &rsa.PublicKey{N: n, E: int(e.Int64())}
-		}
-	case k.Kty == "EC" && curve != nil:
-		x, y, size := number(k.X), number(k.Y), (curve.Params().BitSize+7)/8
-		if max(x.BitLen(), y.BitLen()) > 8*size {
-			return nil
-		}
-		point := make([]byte, 1+2*size)
-		point[0] = 4 // not compressed, SEC 1 section 2.3.3
-		x.FillBytes(point[1 : 1+size])
-		y.FillBytes(point[1+size:])
-		if key, err := ecdsa.ParseUncompressedPublicKey(curve, point); err == nil {
-			return key
-		}
-	}
-	return nil
-}
-
-// number is 0 for what is none.
-func number(text string) *big.Int {
-	raw, err := base64.RawURLEncoding.DecodeString(strings.TrimRight(text, "="))
-	if err != nil {
-		raw = nil
-	}
-	return new(big.Int).SetBytes(raw)
 }
 
 // verifyIssued returns an error unless the issuer has signed t for this broker.

@@ -5,10 +5,7 @@ import (
 	"context"
 	"crypto/hmac"
 	"crypto/rand"
-	"crypto/sha1"
 	"crypto/sha256"
-	"crypto/subtle"
-	"encoding/base64"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -17,6 +14,7 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/tg123/go-htpasswd"
 	"golang.org/x/crypto/bcrypt"
 )
 
@@ -121,7 +119,7 @@ func parseHtpasswd(data []byte) map[string]string {
 func CheckHtpasswd(data []byte) error {
 	users := parseHtpasswd(data)
 	for user, hash := range users {
-		if !strings.HasPrefix(hash, "$2") && !strings.HasPrefix(hash, shaMark) && !strings.HasPrefix(hash, "$apr1$") && !strings.HasPrefix(hash, "$1$") {
+		if !strings.HasPrefix(hash, "$2") && !strings.HasPrefix(hash, "{SHA}") && !strings.HasPrefix(hash, "$apr1$") && !strings.HasPrefix(hash, "$1$") {
 			return fmt.Errorf("the hash for user %.64q is not bcrypt, SHA-1 or MD5-crypt: recreate it with htpasswd -B", user)
 		}
 	}
@@ -131,19 +129,15 @@ func CheckHtpasswd(data []byte) error {
 	return nil
 }
 
-// shaMark is in front of a SHA-1 hash.
-const shaMark = "{SHA}"
-
+// matches reports whether password matches a bcrypt, SHA-1 or MD5-crypt hash.
 func matches(hash, password string) bool {
-	switch {
-	case strings.HasPrefix(hash, "$2"):
+	if strings.HasPrefix(hash, "$2") { // htpasswd.AcceptBcrypt does not know all bcrypt versions
 		return bcrypt.CompareHashAndPassword([]byte(hash), []byte(password)) == nil
-	case strings.HasPrefix(hash, shaMark):
-		sum := sha1.Sum([]byte(password))
-		return same(hash[len(shaMark):], base64.StdEncoding.EncodeToString(sum[:]))
 	}
-	parts := strings.Split(hash, "$") // "", kind, salt, hash
-	return len(parts) == 4 && same(parts[3], md5Crypt(password, parts[1], parts[2]))
+	for _, parse := range []htpasswd.PasswdParser{htpasswd.AcceptSha, htpasswd.AcceptMd5} {
+		if parsed, _ := parse(hash); parsed != nil {
+			return parsed.MatchesPassword(password)
+		}
+	}
+	return false
 }
-
-func same(a, b string) bool { return subtle.ConstantTimeCompare([]byte(a), []byte(b)) == 1 }
