@@ -56,7 +56,7 @@ func FuzzSession(f *testing.F) {
 			t.Fatal("the session does not end")
 		}
 		<-drained
-		if lines := r.log.with("defect"); len(lines) > 0 {
+		if lines := r.log.with("panic"); len(lines) > 0 {
 			t.Fatal(lines[0])
 		}
 		if n := s.slots.used.Load(); len(s.producerCmds.producers.entries)+len(s.consumerCmds.consumers.entries) > 0 || n < 0 {
@@ -88,7 +88,7 @@ func FuzzHandshake(f *testing.F) {
 		conn := &recital{Conn: pipe, says: bytes.NewReader(data)}
 		s := newSession(r.server, conn)
 		s.serve()
-		if lines := r.log.with("defect"); len(lines) > 0 {
+		if lines := r.log.with("panic"); len(lines) > 0 {
 			t.Fatal(lines[0])
 		}
 		if n := r.server.preAuthMemory.used.Load(); n != 0 {

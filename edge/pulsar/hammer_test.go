@@ -58,10 +58,10 @@ func TestHammer(t *testing.T) {
 		used, _ := r.broker.Memory().Usage(memory.PoolPublish)
 		return used == 0 && r.reads() == 0
 	})
-	if lines := r.log.with("defect"); len(lines) > 0 {
+	if lines := r.log.with("panic"); len(lines) > 0 {
 		t.Error(lines[0])
 	}
-	if lines := r.log.with("does not exist"); len(lines) > 0 { // an id was closed on a client that had done nothing wrong
+	if lines := r.log.with("unknown producer"); len(lines) > 0 { // an id was closed on a client that had done nothing wrong
 		t.Error(lines[0])
 	}
 }
