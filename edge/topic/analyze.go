@@ -105,6 +105,6 @@ func (t *Topic) SetSubscriptionProperties(ctx context.Context, name string, prop
 		}
 		s.fixedMemory = size
 		s.cursor.SetProperties(properties)
-		s.changedLocked(done)
+		s.cursorChangedLocked(done)
 	})
 }

@@ -14,7 +14,7 @@ func slowestDurable(subs []*Subscription, spans edge.LedgerList) edge.Position {
 	at := spans.End()
 	for _, s := range subs {
 		if s.durable {
-			at = edge.Min(at, *s.marked.Load())
+			at = edge.Min(at, *s.markDelete.Load())
 		}
 	}
 	return at

@@ -40,7 +40,7 @@ func (t *Topic) compactIfDue(now time.Time) {
 		return // the next round sees to it
 	}
 	spans := t.ledger.Ledgers()
-	if spans.BytesBetween(*s.marked.Load(), spans.End()) > *threshold {
+	if spans.BytesBetween(*s.markDelete.Load(), spans.End()) > *threshold {
 		_ = t.Compact() // or it is closing, or somebody was quicker
 	}
 }
@@ -49,14 +49,14 @@ func (t *Topic) compactIfDue(now time.Time) {
 func (s *Subscription) switchCompactedLocked(state compaction.State, done func(error)) {
 	s.cursor.SetAttachment(state.Encode())
 	s.cursor.AckCumulative(s.topic.ledger.Ledgers(), state.Horizon, nil)
-	s.changedLocked(done)
+	s.cursorChangedLocked(done)
 }
 
 // loadCompacted restores the compacted ledger and the subscriptions' positions in it.
 func (t *Topic) loadCompacted() {
 	for _, s := range t.subs {
 		if c, found := compaction.DecodeCursor(s.cursor.Attachment()); found {
-			s.compactedCursor = c
+			s.compacted.cursor = c
 			s.cursor.SetAttachment(nil)
 		}
 	}
@@ -144,46 +144,56 @@ func (c compactionSource) WakeReaders() {
 // still holds with their very first read alone; here it is read anew as all else.
 
 // readLog reads what is planned from where it stands.
-func (s *Subscription) readLog(p *plannedRead) (b edge.ReadResult, err error) {
+func (l *readLoop) readLog(p *plannedRead) (b edge.ReadResult, err error) {
 	if p.compacted == nil {
-		return s.topic.ledger.Read(p.Ranges, p.MaxEntries, p.MaxBytes())
+		return l.sub.topic.ledger.Read(p.Ranges, p.MaxEntries, p.MaxBytes())
 	}
-	b.Entries, p.readTo, err = p.compacted.Read(p.Ranges[0].First, &s.readHint, p.MaxEntries, dispatch.MaxReadBytes)
+	b.Entries, p.readTo, err = p.compacted.Read(p.Ranges[0].First, &l.sub.compacted.hint, p.MaxEntries, dispatch.MaxReadBytes)
 	return b, err
 }
 
-// assignCompactedLocked hands out a batch from a compacted form.
-func (s *Subscription) assignCompactedLocked(v *dispatch.Bounds, p *plannedRead, b *edge.ReadResult, g *memory.Lease) bool {
-	d, ok := s.dispatcher.(*dispatch.SingleActive)
+// compactedReader is a subscription's state for consumers that read the compacted ledger.
+type compactedReader struct {
+	sub  *Subscription
+	hint compaction.ReadHint // owned by the read loop
+	// cursor tracks acknowledgements of entries that the topic has trimmed and only the compacted
+	// ledger holds. It is nil once the subscription is past them. sub.mu guards it.
+	cursor *compaction.Cursor
+}
+
+// assignLocked hands out a batch from a compacted form.
+func (c *compactedReader) assignLocked(v *dispatch.Bounds, p *plannedRead, b *edge.ReadResult, g *memory.Lease) bool {
+	d, ok := c.sub.dispatcher.(*dispatch.SingleActive)
 	if !ok {
 		return true
 	}
-	defer s.changedLocked(nil)
+	defer c.sub.cursorChangedLocked(nil)
 	for i := range b.Entries {
 		e := &b.Entries[i]
-		s.ackCompactedAwayLocked(v, d.ReadPosition(), e.Position)
+		c.ackCompactedAwayLocked(v, d.ReadPosition(), e.Position)
 		switch {
-		case s.isCompactedAckedLocked(v, e.Position):
+		case c.isAckedLocked(v, e.Position):
 			d.Skip(&p.Plan, e.Position)
 		case !d.Offer(v, &p.Plan, e, g):
 			return p.Progressed
-		case s.compactedCursor != nil:
-			s.compactedCursor.MarkDelivered(e.Position)
+		case c.cursor != nil:
+			c.cursor.MarkDelivered(e.Position)
 		}
 	}
 	next := p.readTo.Next()
-	s.ackCompactedAwayLocked(v, d.ReadPosition(), next)
+	c.ackCompactedAwayLocked(v, d.ReadPosition(), next)
 	if d.ReadPosition().Less(next) {
 		d.Skip(&p.Plan, p.readTo)
 	}
-	s.releaseCompactedCursorLocked(v)
+	c.releaseCursorLocked(v)
 	return true
 }
 
 // ackCompactedAwayLocked lets what is stored from one position up to before another count as
 // acknowledged: it is compacted away. Where nobody acknowledges what lies between, the
 // holes stay below their bound; the rest is backlog until a cumulative acknowledgement.
-func (s *Subscription) ackCompactedAwayLocked(v *dispatch.Bounds, from, to edge.Position) {
+func (c *compactedReader) ackCompactedAwayLocked(v *dispatch.Bounds, from, to edge.Position) {
+	s := c.sub
 	const maxHoles = 5_000
 	if gap := (edge.Range{from, to.Before()}); !gap.Empty() && s.cursor.NumAckedRanges() < maxHoles && !s.ackMemoryFullLocked() {
 		s.cursor.AckLost(v.Ledgers, []edge.Range{gap})
@@ -191,12 +201,12 @@ func (s *Subscription) ackCompactedAwayLocked(v *dispatch.Bounds, from, to edge.
 	}
 }
 
-// isCompactedAckedLocked reports whether an entry of the compacted form is acknowledged.
-func (s *Subscription) isCompactedAckedLocked(v *dispatch.Bounds, p edge.Position) bool {
-	if s.compactedCursor != nil && !v.Ledgers.Start().Less(p) {
-		return s.compactedCursor.Acked(p)
+// isAckedLocked reports whether an entry of the compacted form is acknowledged.
+func (c *compactedReader) isAckedLocked(v *dispatch.Bounds, p edge.Position) bool {
+	if c.cursor != nil && !v.Ledgers.Start().Less(p) {
+		return c.cursor.Acked(p)
 	}
-	return s.cursor.Acked(p)
+	return c.sub.cursor.Acked(p)
 }
 
 // compactedCursorAt is where a subscription stands whose next entry is to be the one given, nil
@@ -225,42 +235,42 @@ func (t *Topic) initialCompactedCursor(o *edge.SubscribeOptions) *compaction.Cur
 	return nil
 }
 
-// ackCompactedLocked takes acknowledgements of what only the compacted form still holds, and
+// ackLocked takes acknowledgements of what only the compacted form still holds, and
 // reports whether there were some.
-func (s *Subscription) ackCompactedLocked(v *dispatch.Bounds, parts []edge.AckID, cumulative bool) (any bool) {
-	if s.compactedCursor == nil {
+func (c *compactedReader) ackLocked(v *dispatch.Bounds, parts []edge.AckID, cumulative bool) (any bool) {
+	if c.cursor == nil {
 		return false
 	}
 	for i := range parts {
 		p := parts[i].Position
 		if p.Ledger >= 0 && (cumulative || !v.Ledgers.Start().Less(p) && parts[i].AckSet == nil) {
-			s.compactedCursor.Ack(p, cumulative)
+			c.cursor.Ack(p, cumulative)
 			any = true
 		}
 	}
-	s.releaseCompactedCursorLocked(v)
+	c.releaseCursorLocked(v)
 	return any
 }
 
-// releaseCompactedCursorLocked forgets what is known of them once nothing more is to come.
-func (s *Subscription) releaseCompactedCursorLocked(v *dispatch.Bounds) {
-	if b := s.compactedCursor; b != nil && b.AllAcked() && v.Ledgers.Start().Less(s.readPositionLocked()) {
-		s.compactedCursor = nil
+// releaseCursorLocked forgets what is known of them once nothing more is to come.
+func (c *compactedReader) releaseCursorLocked(v *dispatch.Bounds) {
+	if b := c.cursor; b != nil && b.AllAcked() && v.Ledgers.Start().Less(c.readPositionLocked()) {
+		c.cursor = nil
 	}
 }
 
 // readPositionLocked is the next position to be read; kinds that share have none here.
-func (s *Subscription) readPositionLocked() edge.Position {
-	if d, ok := s.dispatcher.(*dispatch.SingleActive); ok {
+func (c *compactedReader) readPositionLocked() edge.Position {
+	if d, ok := c.sub.dispatcher.(*dispatch.SingleActive); ok {
 		return d.ReadPosition()
 	}
 	return edge.Earliest
 }
 
-// compactedLastLocked corrects the last id for who reads the compacted form: it is the
+// adjustLastIDLocked corrects the last id for who reads the compacted form: it is the
 // last message that a compaction has left, if nothing came behind it (watched on 4.0.7).
-func (s *Subscription) compactedLastLocked(id *edge.LastID) {
-	compacted := s.topic.compactor.Ledger()
+func (c *compactedReader) adjustLastIDLocked(id *edge.LastID) {
+	compacted := c.sub.topic.compactor.Ledger()
 	if compacted == nil {
 		return
 	}
@@ -271,8 +281,8 @@ func (s *Subscription) compactedLastLocked(id *edge.LastID) {
 			id.Last, id.Batch, id.Messages = st.Last, st.LastIndex >= 0, int32(st.LastIndex)+1
 		}
 	}
-	if s.compactedCursor != nil {
-		if id.MarkDelete = s.compactedCursor.MarkDelete(); id.MarkDelete == edge.Earliest {
+	if c.cursor != nil {
+		if id.MarkDelete = c.cursor.MarkDelete(); id.MarkDelete == edge.Earliest {
 			id.MarkDelete = st.First.Before()
 		}
 	}

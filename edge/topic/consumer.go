@@ -14,17 +14,17 @@ import (
 // Consumer is one receiver of a subscription, with its permits and what it has not
 // acknowledged yet.
 type Consumer struct {
-	sub   *Subscription
-	opts  edge.SubscribeOptions
-	recv  edge.Receiver
-	peer  edge.Peer
-	since time.Time
+	sub      *Subscription
+	opts     edge.SubscribeOptions
+	receiver edge.Receiver
+	peer     edge.Peer
+	since    time.Time
 
 	// guarded by sub.mu
-	flow  *dispatch.Consumer
-	ended bool  // has been told of the topic's end
-	gone  bool  // has left
-	epoch int64 // consumer epoch, −1 if it has none
+	flow        *dispatch.Consumer
+	endNotified bool  // has been told of the topic's end
+	removed     bool  // has left
+	epoch       int64 // consumer epoch, −1 if it has none
 
 	msgOut, bytesOut, redelivered atomic.Int64
 	lastAck, lastSent, lastFlow   atomic.Int64 // ms since 1970
@@ -50,7 +50,7 @@ func (t *Topic) Subscribe(ctx context.Context, o edge.SubscribeOptions, r edge.R
 		return nil, err
 	}
 	c := &Consumer{
-		opts: o, recv: r, peer: peer, epoch: o.Epoch,
+		opts: o, receiver: r, peer: peer, epoch: o.Epoch,
 		since: t.env.cfg.Clock(),
 	}
 	c.flow = dispatch.NewConsumer(&c.opts, peer, t.env.joins.Add(1), consumerSink{c})
@@ -105,7 +105,7 @@ func (t *Topic) trySubscribe(ctx context.Context, c *Consumer) (<-chan struct{},
 			return nil, err
 		}
 	}
-	return s.seat(c)
+	return s.addConsumer(c)
 }
 
 // findSubscription finds the subscription that a consumer wants, or puts a new one
@@ -132,18 +132,18 @@ func (t *Topic) findSubscription(o *edge.SubscribeOptions) (s *Subscription, mad
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.pause != nil && !made {
-		return nil, false, s.pause, nil
+	if s.fenced != nil && !made {
+		return nil, false, s.fenced, nil
 	}
-	if err := s.mayJoinLocked(o); err != nil {
+	if err := s.checkConsumerLocked(o); err != nil {
 		return nil, false, nil, err
 	}
 	s.followLocked(other)
 	return s, made, nil, nil
 }
 
-// seat lets a consumer join. Others may have been quicker since it was looked at.
-func (s *Subscription) seat(c *Consumer) (wait <-chan struct{}, err error) {
+// addConsumer lets a consumer join. Others may have been quicker since it was looked at.
+func (s *Subscription) addConsumer(c *Consumer) (wait <-chan struct{}, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
@@ -153,10 +153,10 @@ func (s *Subscription) seat(c *Consumer) (wait <-chan struct{}, err error) {
 		return again, nil
 	case s.closed != nil:
 		return nil, s.closed
-	case s.pause != nil:
-		return s.pause, nil
+	case s.fenced != nil:
+		return s.fenced, nil
 	}
-	err = s.mayJoinLocked(&c.opts)
+	err = s.checkConsumerLocked(&c.opts)
 	if err == nil {
 		err = s.mayConsume(c)
 	}
@@ -164,7 +164,7 @@ func (s *Subscription) seat(c *Consumer) (wait <-chan struct{}, err error) {
 		return nil, err
 	}
 	c.sub = s
-	if err := s.joinLocked(c); err != nil {
+	if err := s.addConsumerLocked(c); err != nil {
 		return nil, err
 	}
 	c.opts.Schema, c.opts.Properties = nil, nil // not needed any more, and not charged
@@ -192,12 +192,12 @@ func (c *Consumer) Topic() *Topic { return c.sub.topic }
 func (c *Consumer) Flow(permits int) {
 	s := c.sub
 	s.mu.Lock()
-	if c.gone || permits <= 0 {
+	if c.removed || permits <= 0 {
 		s.mu.Unlock()
 		return
 	}
 	resumed := c.flow.AddPermits(permits)
-	blocked := c.flow.Blocked() && s.paused == edge.NotPaused // the next plan notes the pause
+	blocked := c.flow.Blocked() && s.pauses.reason == edge.NotPaused // the next plan notes the pause
 	s.mu.Unlock()
 	s.noteTime(&c.lastFlow, &s.lastFlow)
 	if resumed || blocked { // or else nothing waits for permits
@@ -220,7 +220,7 @@ func (c *Consumer) Close() {
 	s := c.sub
 	s.topic.touch()
 	s.mu.Lock()
-	s.leaveLocked(c)
+	s.removeConsumerLocked(c)
 	last := len(s.consumers) == 0
 	s.mu.Unlock()
 	if last {

@@ -18,7 +18,7 @@ func (h dispatchHost) newSingleActive() dispatch.Dispatcher {
 }
 
 func (h dispatchHost) AckSet(p edge.Position) []uint64 {
-	ackSet, _ := h.s.leftLocked(p)
+	ackSet, _ := h.s.txnAcks.deliverableLocked(p)
 	return ackSet
 }
 
@@ -31,43 +31,43 @@ func (h dispatchHost) UnackedLimits() (perConsumer, perSubscription int) {
 }
 
 func (h dispatchHost) RewindPosition() edge.Position {
-	if h.s.compactedCursor != nil {
-		return h.s.compactedCursor.MarkDelete().Next()
+	if h.s.compacted.cursor != nil {
+		return h.s.compacted.cursor.MarkDelete().Next()
 	}
 	return h.s.cursor.MarkDelete()
 }
 
 func (h dispatchHost) AckMemoryFull() bool { return h.s.ackMemoryFullLocked() }
 
-func (h dispatchHost) Seeking() bool { return h.s.pause != nil }
+func (h dispatchHost) Seeking() bool { return h.s.fenced != nil }
 
-func (h dispatchHost) InvalidateRead() { h.s.generation++ }
+func (h dispatchHost) InvalidateRead() { h.s.readGeneration++ }
 
-func (h dispatchHost) WakeAt(t time.Time) { h.s.wakeAtLocked(t, time.Now()) }
+func (h dispatchHost) WakeAt(t time.Time) { h.s.loop.wakeAtLocked(t, time.Now()) }
 
 // consumerSink adapts a consumer to the dispatcher. The subscription's lock is held in all methods.
 type consumerSink struct{ c *Consumer }
 
-func (k consumerSink) WritableBytes() int { return k.c.recv.WritableBytes() }
+func (k consumerSink) WritableBytes() int { return k.c.receiver.WritableBytes() }
 
-func (k consumerSink) ActiveChanged(active bool) { k.c.recv.ActiveChanged(active) }
+func (k consumerSink) ActiveChanged(active bool) { k.c.receiver.ActiveChanged(active) }
 
 func (k consumerSink) Deliver(v *dispatch.Bounds, e *edge.Entry, rest []uint64, count uint32, g *memory.Lease) {
 	c, s := k.c, k.c.sub
-	s.countLocked(c, dispatch.UnackedMessages(e, rest), len(e.Data), count > 0)
-	s.consumeRateLocked(dispatch.UnackedMessages(e, rest), len(e.Data))
+	s.countDeliveryLocked(c, dispatch.UnackedMessages(e, rest), len(e.Data), count > 0)
+	s.loop.consumeRateLocked(dispatch.UnackedMessages(e, rest), len(e.Data))
 	c.lastSent.Store(v.WallMillis)
 	s.lastSent.Store(v.WallMillis)
 	size := int64(len(e.Data))
 	if !c.opts.Own { // small entries take more in a client's queue than their data
 		size = max(size, queuedEntryBytes)
 	}
-	c.recv.Deliver(edge.Delivery{
+	c.receiver.Deliver(edge.Delivery{
 		Entry: *e, Redelivered: count, AckSet: rest, Epoch: c.deliveredEpoch(),
 		Lease: g.Split(size),
 	})
-	if n := len(s.unflushed); n == 0 || s.unflushed[n-1] != c.recv {
-		s.unflushed = append(s.unflushed, c.recv)
+	if n := len(s.loop.unflushed); n == 0 || s.loop.unflushed[n-1] != c.receiver {
+		s.loop.unflushed = append(s.loop.unflushed, c.receiver)
 	}
 }
 
@@ -75,7 +75,7 @@ func (k consumerSink) Deliver(v *dispatch.Bounds, e *edge.Entry, rest []uint64, 
 // keep the subscription from being paused.
 func (k consumerSink) Blocked() {
 	c, s := k.c, k.c.sub
-	if _, tell := s.pauseLog.again(time.Now()); tell {
+	if _, tell := s.pauses.logLimit.again(time.Now()); tell {
 		s.topic.env.cfg.Logger.Warn("delivery is paused: "+edge.PausedConsumerUnacked.String(), "topic", s.topic.name.String(), "subscription", s.name,
 			"reason", edge.PausedConsumerUnacked.Label(), "consumer", c.opts.Consumer, "peer", c.peer.Address(), "unacknowledged", c.flow.Unacked())
 	}
@@ -96,4 +96,28 @@ func unackedLimit(set *int64, own int) int {
 		return own
 	}
 	return int(min(*set, math.MaxInt32))
+}
+
+// queuedEntryBytes is the least memory of a delivery that waits for a client.
+const queuedEntryBytes = 384
+
+// countDeliveryLocked counts a delivery, or with negative numbers takes one back.
+func (s *Subscription) countDeliveryLocked(c *Consumer, messages, bytes int, again bool) {
+	c.flow.UsePermits(messages)
+	c.msgOut.Add(int64(messages))
+	c.bytesOut.Add(int64(bytes))
+	s.counts.out(int64(messages), int64(bytes))
+	s.topic.counts.out(int64(messages), int64(bytes))
+	s.topic.env.counts.out(int64(messages), int64(bytes))
+	if again {
+		c.redelivered.Add(int64(messages))
+		s.redelivered.Add(int64(messages))
+	}
+}
+
+func (c *Consumer) deliveredEpoch() int64 {
+	if c.opts.Type.IsShared() {
+		return -1
+	}
+	return c.epoch
 }

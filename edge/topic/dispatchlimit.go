@@ -28,22 +28,23 @@ func absoluteRate(r *catalog.DispatchRate, published *counters, now time.Time) *
 
 // limitRateLocked lowers what is to be read to what the rates of the topic and of its
 // subscriptions leave. It reports whether anything is left.
-func (s *Subscription) limitRateLocked(v *dispatch.Bounds, p *plannedRead) bool {
+func (l *readLoop) limitRateLocked(v *dispatch.Bounds, p *plannedRead) bool {
+	s := l.sub
 	rules := s.topic.policies.Load()
-	own := s.dispatchRate(rules)
+	own := l.dispatchRate(rules)
 	if !rules.DispatchRate.Enabled() && !own.Enabled() {
 		return true
 	}
 	for _, x := range []struct {
 		rate    *catalog.DispatchRate
 		limiter *ratelimit.DispatchLimiter
-	}{{rules.DispatchRate, &s.topic.dispatchLimiter}, {own, &s.dispatchLimiter}} {
+	}{{rules.DispatchRate, &s.topic.dispatchLimiter}, {own, &l.dispatchLimiter}} {
 		if !x.rate.Enabled() {
 			continue
 		}
 		n, until := x.limiter.Available(absoluteRate(x.rate, &s.topic.counts, v.Now), v.Now)
 		if n == 0 {
-			s.paused = edge.PausedDispatchRate
+			s.pauses.reason = edge.PausedDispatchRate
 			p.IgnoreAppends, p.WakeAt = true, until
 			return false
 		}
@@ -53,21 +54,21 @@ func (s *Subscription) limitRateLocked(v *dispatch.Bounds, p *plannedRead) bool 
 }
 
 // dispatchRate is the rate of this subscription alone.
-func (s *Subscription) dispatchRate(rules *catalog.Policies) *catalog.DispatchRate {
-	if rules.ReplicatorRate != nil && s.topic.reservation(s.name).TrackGaps {
+func (l *readLoop) dispatchRate(rules *catalog.Policies) *catalog.DispatchRate {
+	if rules.ReplicatorRate != nil && l.sub.topic.reservation(l.sub.name).TrackGaps {
 		return rules.ReplicatorRate
 	}
 	return rules.SubscriptionRate
 }
 
 // consumeRateLocked counts a delivery against the rates.
-func (s *Subscription) consumeRateLocked(messages, bytes int) {
-	rules := s.topic.policies.Load()
+func (l *readLoop) consumeRateLocked(messages, bytes int) {
+	rules := l.sub.topic.policies.Load()
 	if rules.DispatchRate.Enabled() {
-		s.topic.dispatchLimiter.Consume(int64(messages), int64(bytes))
+		l.sub.topic.dispatchLimiter.Consume(int64(messages), int64(bytes))
 	}
-	if s.dispatchRate(rules).Enabled() {
-		s.dispatchLimiter.Consume(int64(messages), int64(bytes))
+	if l.dispatchRate(rules).Enabled() {
+		l.dispatchLimiter.Consume(int64(messages), int64(bytes))
 	}
 }
 

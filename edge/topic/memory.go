@@ -53,7 +53,7 @@ func (s *Subscription) accountLocked() {
 		return
 	}
 	before := s.memory.Bytes()
-	s.memory.Set(s.fixedMemory + s.cursor.MemoryBytes() + s.txns.Bytes())
+	s.memory.Set(s.fixedMemory + s.cursor.MemoryBytes() + s.txnAcks.pending.Bytes())
 	if s.memory.Bytes() > before {
 		s.topic.env.Pressure.RequestReclaim()
 	}

@@ -100,7 +100,7 @@ func (s *Subscription) pass(e *edge.Entry) bool {
 func (s *Subscription) passTo(e *edge.Entry) edge.Receiver {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.closed != nil || s.pause != nil || len(s.consumers) == 0 {
+	if s.closed != nil || s.fenced != nil || len(s.consumers) == 0 {
 		return nil
 	}
 	c := s.dispatcher.SelectConsumer(e)
@@ -113,8 +113,8 @@ func (s *Subscription) passTo(e *edge.Entry) edge.Receiver {
 	}
 	v := dispatch.Bounds{WallMillis: s.topic.env.cfg.Clock().UnixMilli()}
 	c.Sink().Deliver(&v, e, nil, 0, &grant)
-	receiver := s.unflushed[0] // the caller flushes it
-	s.unflushed = slices.Delete(s.unflushed, 0, 1)
+	receiver := s.loop.unflushed[0] // the caller flushes it
+	s.loop.unflushed = slices.Delete(s.loop.unflushed, 0, 1)
 	grant.Release()
 	return receiver
 }

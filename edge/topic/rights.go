@@ -35,8 +35,8 @@ func (s *Subscription) adoptRights() {
 	had := len(s.consumers)
 	for _, c := range slices.Clone(s.consumers) {
 		if err := s.mayConsume(c); err != nil {
-			s.leaveLocked(c)
-			c.recv.Closed(err)
+			s.removeConsumerLocked(c)
+			c.receiver.Closed(err)
 		}
 	}
 	left := len(s.consumers)

@@ -25,20 +25,20 @@ func (s *Subscription) seek(ctx context.Context, to edge.SeekTarget, by *Consume
 	case s.closed != nil:
 		defer s.mu.Unlock()
 		return s.closed
-	case s.pause != nil:
+	case s.fenced != nil:
 		defer s.mu.Unlock()
 		return fmt.Errorf("%w: subscription %s is being reset", edge.ErrBadRequest, s.name)
-	case by != nil && by.gone:
+	case by != nil && by.removed:
 		defer s.mu.Unlock()
 		return edge.ErrConsumerNotFound
 	case !s.topic.name.IsPersistent(): // nothing to go to (watched on 4.0.7: SUCCESS)
 		defer s.mu.Unlock()
 		return nil
 	}
-	s.pause = make(chan struct{})
-	for _, c := range s.seekersLocked() {
-		s.leaveLocked(c)
-		c.recv.Closed(edge.ErrUnloaded)
+	s.fenced = make(chan struct{})
+	for _, c := range s.consumersToDisconnectLocked() {
+		s.removeConsumerLocked(c)
+		c.receiver.Closed(edge.ErrUnloaded)
 	}
 	s.mu.Unlock()
 
@@ -46,7 +46,7 @@ func (s *Subscription) seek(ctx context.Context, to edge.SeekTarget, by *Consume
 	if err == nil {
 		err = async.Wait(ctx, func(done func(error)) { s.reset(next, to.AckSet, done) })
 	}
-	s.goOn()
+	s.unfence()
 	s.wake()
 	if err != nil {
 		return fmt.Errorf("seek subscription %s: %w", s.name, err)
@@ -54,8 +54,8 @@ func (s *Subscription) seek(ctx context.Context, to edge.SeekTarget, by *Consume
 	return nil
 }
 
-// seekersLocked returns the consumers that a seek disconnects: all but Failover standbys.
-func (s *Subscription) seekersLocked() []*Consumer {
+// consumersToDisconnectLocked returns the consumers that a seek disconnects: all but Failover standbys.
+func (s *Subscription) consumersToDisconnectLocked() []*Consumer {
 	d, ok := s.dispatcher.(*dispatch.SingleActive)
 	return slices.DeleteFunc(slices.Clone(s.consumers), func(c *Consumer) bool { return ok && c.flow != d.Active() })
 }
@@ -86,7 +86,7 @@ func (s *Subscription) target(to edge.SeekTarget, readCompacted bool) (edge.Posi
 // reset puts the cursor to its new place and makes that durable.
 func (s *Subscription) reset(next edge.Position, rest []uint64, done func(error)) {
 	spans := s.topic.ledger.Ledgers()
-	turn := s.turn(spans, next)
+	turn := s.gaps.prepareSeek(spans, next)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed != nil {
@@ -95,16 +95,16 @@ func (s *Subscription) reset(next edge.Position, rest []uint64, done func(error)
 	}
 	s.cursor.Reset(s.topic.ledger.Ledgers(), next, cursor.ClampAckSet(spans, next, rest))
 	turn(s.cursor)
-	s.compactedCursor = s.topic.compactedCursorAt(next)
+	s.compacted.cursor = s.topic.compactedCursorAt(next)
 	s.dispatcher.Reset()
-	s.generation++
+	s.readGeneration++
 	for _, c := range s.consumers {
-		c.ended = false
+		c.endNotified = false
 	}
 	if !s.durable {
-		s.keptUntil = time.Now().Add(keptSeek)
+		s.keptUntil = time.Now().Add(seekRetention)
 	}
-	s.changedLocked(done)
+	s.cursorChangedLocked(done)
 }
 
 // LastID tells the topic's last entry and where the subscription stands.
@@ -117,7 +117,7 @@ func (c *Consumer) LastID() edge.LastID {
 		id.Last, id.Messages, id.Batch = last.Position, last.Messages, last.Batch
 	}
 	if c.opts.ReadCompacted {
-		s.compactedLastLocked(&id)
+		s.compacted.adjustLastIDLocked(&id)
 	}
 	return id
 }

@@ -129,14 +129,14 @@ func (s *Subscription) stats(now time.Time, spans edge.LedgerList) edge.Subscrip
 	st := edge.SubscriptionStats{
 		Type: s.kind, Typed: s.typed, Durable: s.durable && s.topic.name.IsPersistent(),
 		Backlog: s.cursor.Backlog(spans), BacklogBytes: s.cursor.BacklogBytes(spans),
-		MsgOut: s.counts.msgOut.Load(), BytesOut: s.counts.bytesOut.Load(), Redelivered: s.redelivers.Load(),
+		MsgOut: s.counts.msgOut.Load(), BytesOut: s.counts.bytesOut.Load(), Redelivered: s.redelivered.Load(),
 		RateOut: r[2], ThroughputOut: r[3], MarkDelete: s.cursor.MarkDelete(), Holes: s.cursor.AckedRanges(),
 		Properties: s.cursor.Properties(), LastAck: s.lastAck.Load(), LastFlow: s.lastFlow.Load(),
 		LastSent: s.lastSent.Load(), LastMove: s.lastMove.Load(),
-		OutOfOrder: s.outOfOrder, Sticky: s.sticky, Paused: s.pauseReasonLocked().String(), Dropped: s.counts.dropped.Load(), DropRate: r[4],
+		OutOfOrder: s.outOfOrder, Sticky: s.sticky, Paused: s.pauses.currentLocked().String(), Dropped: s.counts.dropped.Load(), DropRate: r[4],
 		Expired: s.expired.Load(), LastExpire: s.lastExpired.Load(),
 	}
-	st.Missing, st.Gaps = s.told, len(s.cursor.Gaps)
+	st.Missing, st.Gaps = s.gaps.reported, len(s.cursor.Gaps)
 	if st.Gaps > 0 {
 		st.BehindGaps = s.cursor.Gaps[st.Gaps-1].Last + 1
 	}
@@ -230,7 +230,7 @@ func Measure(topics []*Topic) Gauges {
 		for _, s := range *t.wakes.Load() {
 			s.mu.Lock()
 			n := len(s.consumers)
-			g.Paused[s.pauseReasonLocked()]++
+			g.Paused[s.pauses.currentLocked()]++
 			s.mu.Unlock()
 			g.Consumers += n
 			if n > 0 && t.Reserved(s.name) {

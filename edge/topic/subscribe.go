@@ -35,8 +35,8 @@ func (t *Topic) makeSubscriptionLocked(o *edge.SubscribeOptions, start func(*cur
 	start(c, spans)
 	s := newSubscription(t, o.Name, o.Durable, c)
 	s.accountLocked()
-	s.compactedCursor = t.initialCompactedCursor(o)
-	s.pause = make(chan struct{})
+	s.compacted.cursor = t.initialCompactedCursor(o)
+	s.fenced = make(chan struct{})
 	t.subs[o.Name] = s
 	t.setWakesLocked()
 	return s, nil
@@ -72,13 +72,13 @@ func (s *Subscription) firstSave(ctx context.Context, o *edge.SubscribeOptions) 
 	closed := s.closed
 	failed := err != nil && closed == nil
 	if failed {
-		s.letGoLocked(edge.ErrClosed, nil)
+		s.closeLocked(edge.ErrClosed, nil)
 	}
 	s.mu.Unlock()
 	if failed {
 		s.topic.forget(s, s.durable && refused == nil)
 	}
-	s.goOn()
+	s.unfence()
 	switch {
 	case closed != nil:
 		return closed // with the topic: whatever is stored, the next to ask finds it
@@ -91,10 +91,10 @@ func (s *Subscription) firstSave(ctx context.Context, o *edge.SubscribeOptions) 
 }
 
 // resume ends a pause: those who wait look again.
-func (s *Subscription) goOn() {
+func (s *Subscription) unfence() {
 	s.mu.Lock()
-	pause := s.pause
-	s.pause = nil
+	pause := s.fenced
+	s.fenced = nil
 	s.mu.Unlock()
 	close(pause)
 }
@@ -182,7 +182,7 @@ func (t *Topic) subscription(ctx context.Context, name string) (*Subscription, e
 			return nil, fmt.Errorf("%w: Subscription %s not found for topic %s", edge.ErrSubscriptionNotFound, name, t.name)
 		}
 		s.mu.Lock()
-		pause := s.pause
+		pause := s.fenced
 		s.mu.Unlock()
 		if pause == nil {
 			return s, nil
@@ -209,7 +209,7 @@ func (t *Topic) ExpirableSubscriptions() (list []SubscriptionUse) {
 	for _, s := range *t.wakes.Load() {
 		if s.durable && s.name != edge.CompactionSubscription && !t.Reserved(s.name) {
 			s.mu.Lock()
-			list = append(list, SubscriptionUse{s.name, len(s.consumers) > 0, s.left})
+			list = append(list, SubscriptionUse{s.name, len(s.consumers) > 0, s.lastDisconnect})
 			s.mu.Unlock()
 		}
 	}

@@ -9,12 +9,9 @@ import (
 
 	"wayside/edge"
 	"wayside/edge/catalog"
-	"wayside/edge/internal/compaction"
 	"wayside/edge/internal/cursor"
 	"wayside/edge/internal/dispatch"
-	"wayside/edge/internal/ratelimit"
 	"wayside/edge/memory"
-	"wayside/edge/txn"
 )
 
 // Subscription is a named reader of a topic. What it decides stands in dispatch.go,
@@ -24,64 +21,57 @@ type Subscription struct {
 	name    string
 	durable bool
 	counts  counters
-	// marked is the mark-delete for those who follow it without the lock.
-	marked atomic.Pointer[edge.Position]
+	// markDelete is the mark-delete for those who follow it without the lock.
+	markDelete atomic.Pointer[edge.Position]
 	// followers read only up to marked; replaced as a whole under the topic's lock.
-	followers     atomic.Pointer[[]*Subscription]
-	dropped       atomic.Bool // no longer the topic's: nobody may begin to follow it
-	loop          readLoop
-	ignoreAppends atomic.Bool // new entries change nothing until something else wakes it
-	save          func() edge.CursorState
-	readHint      compaction.ReadHint // where reading goes on; owned by the read loop
+	followers atomic.Pointer[[]*Subscription]
+	dropped   atomic.Bool // no longer the topic's: nobody may begin to follow it
+	save      func() edge.CursorState
 
-	mu               sync.Mutex
-	closed           error         // why nothing works any more
-	pause            chan struct{} // open while being created or sought; waiters look again when it closes
-	cursor           *cursor.Cursor
-	txns             *txn.PendingAcks // nil as long as no transaction has acknowledged anything
-	kind             edge.SubscriptionType
-	typed            bool // kind is meant: a consumer came since the load
-	sticky           bool
-	outOfOrder       bool
-	consumers        []*Consumer // by priority, then as they came
-	dispatcher       dispatch.Dispatcher
-	unflushed        []edge.Receiver // got a delivery in the current step
-	generation       uint64          // raised by everything that makes a running read stale
-	timer            *time.Timer
-	dispatchLimiter  ratelimit.DispatchLimiter
-	follow           *Subscription              // only up to its mark-delete, nil for all
-	brought          uint64                     // the consumer is done with every message below this index
-	told             [edge.NumDropReasons]int64 // messages of gaps that somebody has told of
-	memory           memory.Charge
-	fixedMemory      int64            // see subscriptionMemory
-	paused           edge.PauseReason // as of the last plan
-	pauseLogged      bool
-	pausedSince      time.Time
-	pauseLog         quietly
-	left             time.Time          // when its last consumer left, zero if none came since the load
-	keptUntil        time.Time          // of a sought non-durable position without consumers
-	messagesPerEntry float64            // messages per entry, to read what permits allow
-	compactedCursor  *compaction.Cursor // among what only the compacted form holds, nil if it is past that
-	lastMove         atomic.Int64
-	lastAck          atomic.Int64
-	lastFlow         atomic.Int64
-	lastSent         atomic.Int64
-	redelivers       atomic.Int64
-	expired          atomic.Int64 // entries
+	mu             sync.Mutex
+	closed         error         // why nothing works any more
+	fenced         chan struct{} // open while being created or sought; waiters look again when it closes
+	cursor         *cursor.Cursor
+	kind           edge.SubscriptionType
+	typed          bool // kind is meant: a consumer came since the load
+	sticky         bool
+	outOfOrder     bool
+	consumers      []*Consumer // by priority, then as they came
+	dispatcher     dispatch.Dispatcher
+	readGeneration uint64        // raised by everything that makes a running read stale
+	follow         *Subscription // only up to its mark-delete, nil for all
+	memory         memory.Charge
+	fixedMemory    int64     // see subscriptionMemory
+	lastDisconnect time.Time // when its last consumer left, zero if none came since the load
+	keptUntil      time.Time // of a sought non-durable position without consumers
+	lastMove       atomic.Int64
+	lastAck        atomic.Int64
+	lastFlow       atomic.Int64
+	lastSent       atomic.Int64
+	redelivered    atomic.Int64
+	expired        atomic.Int64 // entries
 	// lastExpired is when some did, ms since 1970.
 	lastExpired atomic.Int64
+
+	compacted compactedReader
+	gaps      gapTracker
+	pauses    pauseTracker
+	loop      readLoop
+	txnAcks   txnAcks
 }
 
-// keptSeek is how long a sought position of a non-durable subscription waits for its
+// seekRetention is how long a sought position of a non-durable subscription waits for its
 // reader to come back (protocol 3.13).
-const keptSeek = time.Minute
+const seekRetention = time.Minute
 
 func newSubscription(t *Topic, name string, durable bool, c *cursor.Cursor) *Subscription {
-	s := &Subscription{topic: t, name: name, durable: durable, cursor: c, messagesPerEntry: 1}
+	s := &Subscription{topic: t, name: name, durable: durable, cursor: c}
+	s.loop.sub, s.pauses.sub, s.gaps.sub, s.compacted.sub, s.txnAcks.sub = s, s, s, s, s
+	s.loop.messagesPerEntry = 1
 	s.memory, s.fixedMemory = t.account.NewCharge(), subscriptionMemory(name, c.Properties())
-	s.save = s.snapshot
+	s.save, s.loop.runFunc = s.snapshot, s.loop.run
 	s.dispatcher = dispatchHost{s}.newSingleActive()
-	s.noteMarkLocked()
+	s.publishMarkDeleteLocked()
 	return s
 }
 
@@ -91,8 +81,8 @@ func (s *Subscription) snapshot() edge.CursorState {
 	defer s.mu.Unlock()
 	state := s.cursor.State()
 	state.Delivered = s.dispatcher.Delivered(s.topic.ledger.Ledgers())
-	if s.compactedCursor != nil {
-		state.Attachment = s.compactedCursor.Encode()
+	if s.compacted.cursor != nil {
+		state.Attachment = s.compacted.cursor.Encode()
 	}
 	return state
 }
@@ -100,13 +90,13 @@ func (s *Subscription) snapshot() edge.CursorState {
 // Name is the subscription's name.
 func (s *Subscription) Name() string { return s.name }
 
-func (s *Subscription) noteMarkLocked() {
+func (s *Subscription) publishMarkDeleteLocked() {
 	mark := s.cursor.MarkDelete()
-	old := s.marked.Load()
+	old := s.markDelete.Load()
 	if old != nil && *old == mark {
 		return
 	}
-	s.marked.Store(&mark)
+	s.markDelete.Store(&mark)
 	if old != nil { // it is no move to come into being
 		s.noteTime(&s.lastMove)
 	}
@@ -117,11 +107,11 @@ func (s *Subscription) noteMarkLocked() {
 	}
 }
 
-// changedLocked makes a change of the cursor known: to followers, and to the store.
+// cursorChangedLocked makes a change of the cursor known: to followers, and to the store.
 // done may be nil; with one a commit is brought on. What is closed is never saved: its
 // cursor may be deleted already.
-func (s *Subscription) changedLocked(done func(error)) {
-	s.noteMarkLocked()
+func (s *Subscription) cursorChangedLocked(done func(error)) {
+	s.publishMarkDeleteLocked()
 	s.accountLocked()
 	switch {
 	case s.closed != nil:
@@ -168,8 +158,8 @@ func (s *Subscription) clients() (n int) {
 	return n
 }
 
-// mayJoinLocked says why a consumer is not admitted.
-func (s *Subscription) mayJoinLocked(o *edge.SubscribeOptions) error {
+// checkConsumerLocked says why a consumer is not admitted.
+func (s *Subscription) checkConsumerLocked(o *edge.SubscribeOptions) error {
 	switch {
 	case s.durable != o.Durable:
 		return fmt.Errorf("%w: subscription %s is durable: %t", edge.ErrNotAllowed, s.name, s.durable)
@@ -187,10 +177,10 @@ func (s *Subscription) mayJoinLocked(o *edge.SubscribeOptions) error {
 	return nil
 }
 
-// joinLocked admits a consumer; mayJoinLocked was asked.
-func (s *Subscription) joinLocked(c *Consumer) error {
+// addConsumerLocked admits a consumer; checkConsumerLocked was asked.
+func (s *Subscription) addConsumerLocked(c *Consumer) error {
 	if len(s.consumers) == 0 {
-		s.formLocked(&c.opts)
+		s.resetDispatcherLocked(&c.opts)
 	}
 	if err := s.dispatcher.AddConsumer(c.flow); err != nil {
 		return err
@@ -201,9 +191,9 @@ func (s *Subscription) joinLocked(c *Consumer) error {
 	return nil
 }
 
-// formLocked gives an empty subscription the shape that its first consumer wants. All
+// resetDispatcherLocked gives an empty subscription the shape that its first consumer wants. All
 // that is unacknowledged is read anew.
-func (s *Subscription) formLocked(o *edge.SubscribeOptions) {
+func (s *Subscription) resetDispatcherLocked(o *edge.SubscribeOptions) {
 	s.kind, s.typed, s.sticky, s.outOfOrder = o.Type, true, o.Sticky, o.OutOfOrder
 	s.dispatcher.Reset()
 	if o.Type.IsShared() {
@@ -211,57 +201,57 @@ func (s *Subscription) formLocked(o *edge.SubscribeOptions) {
 	} else {
 		s.dispatcher = dispatchHost{s}.newSingleActive()
 	}
-	s.generation++
+	s.readGeneration++
 }
 
-// leaveLocked takes a consumer out. What it holds goes to the others, or is read anew
+// removeConsumerLocked takes a consumer out. What it holds goes to the others, or is read anew
 // once somebody comes. With the last one redelivery counts go, unless the broker stops.
-func (s *Subscription) leaveLocked(c *Consumer) {
+func (s *Subscription) removeConsumerLocked(c *Consumer) {
 	i := slices.Index(s.consumers, c)
-	if c.gone || i < 0 {
+	if c.removed || i < 0 {
 		return
 	}
-	c.gone = true
+	c.removed = true
 	s.consumers = slices.Delete(s.consumers, i, i+1)
 	s.dispatcher.RemoveConsumer(c.flow)
 	if len(s.consumers) == 0 {
-		s.left = time.Now()
+		s.lastDisconnect = time.Now()
 		s.cursor.Gaps.AbandonInFlight()
-		s.brought = 0
+		s.gaps.forwarded = 0
 		s.dispatcher.Reset()
-		s.generation++
+		s.readGeneration++
 		if s.kind.IsShared() && !s.topic.env.stopping.Load() {
 			s.cursor.ClearRedeliveryCounts()
-			s.changedLocked(nil)
+			s.cursorChangedLocked(nil)
 		}
 	}
 }
 
-// letGo removes all consumers with a reason and refuses everything from now on.
-func (s *Subscription) letGo(reason error) {
+// close removes all consumers with a reason and refuses everything from now on.
+func (s *Subscription) close(reason error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.letGoLocked(reason, nil)
+	s.closeLocked(reason, nil)
 }
 
-// letGoLocked does it; but, if not nil, is a consumer that is not told. Redelivery
+// closeLocked does it; but, if not nil, is a consumer that is not told. Redelivery
 // counts stay: a stop of the broker is not the last consumer's leave.
-func (s *Subscription) letGoLocked(reason error, but *Consumer) {
+func (s *Subscription) closeLocked(reason error, but *Consumer) {
 	s.closed = reason
 	s.accountLocked()
-	s.generation++
+	s.readGeneration++
 	s.dispatcher.Reset()
 	all := s.consumers
 	s.consumers = nil
 	s.dispatcher = dispatchHost{s}.newSingleActive()
 	for _, c := range all {
-		c.gone = true
+		c.removed = true
 		if c != but {
-			c.recv.Closed(reason)
+			c.receiver.Closed(reason)
 		}
 	}
-	if s.timer != nil {
-		s.timer.Stop()
+	if s.loop.timer != nil {
+		s.loop.timer.Stop()
 	}
 }
 

@@ -189,13 +189,13 @@ func (t *Topic) appended(e *edge.Entry) (kept bool) {
 	t.env.Host.NoteStored(int64(len(e.Data)))
 	t.env.noteEntrySize(len(e.Data))
 	list := *t.wakes.Load()
-	if slices.ContainsFunc(list, func(s *Subscription) bool { return !s.ignoreAppends.Load() }) {
+	if slices.ContainsFunc(list, func(s *Subscription) bool { return !s.loop.ignoreAppends.Load() }) {
 		t.env.cache.Put(t, e)
 		kept = true
 	}
 	t.arrive(e.Position)
 	for _, s := range list {
-		if !s.ignoreAppends.Load() {
+		if !s.loop.ignoreAppends.Load() {
 			s.wake()
 		}
 	}
@@ -264,13 +264,13 @@ func (t *Topic) Close(ctx context.Context, reason error) error {
 	subs := append(t.ending, *t.wakes.Load()...)
 	t.ending = nil
 	for _, s := range *t.wakes.Load() {
-		s.letGo(reason)
+		s.close(reason)
 	}
 	t.kickAllLocked(reason)
 	t.mu.Unlock()
 	stopped := t.compactor.Stop(ctx)
 	for _, s := range subs {
-		s.loop.stopAndWait()
+		s.loop.runner.StopAndWait()
 	}
 	err := errors.Join(stopped, async.Wait(ctx, t.ledger.Close))
 	if compacted := t.compactor.Ledger(); compacted != nil {
@@ -360,7 +360,7 @@ func (t *Topic) DisconnectProducers(reason error) {
 func (t *Topic) Maintain(now time.Time, storeFull bool) {
 	for _, s := range *t.wakes.Load() {
 		t.removeIfDone(s, now)
-		s.logPause(now)
+		s.pauses.log(now)
 	}
 	t.ApplyTTL()
 	t.compactIfDue(now)

@@ -112,9 +112,9 @@ func (t *Topic) Totals() Totals {
 		committed: t.committed.Load(), aborted: t.aborted.Load(),
 	}
 	for _, s := range *t.wakes.Load() {
-		one := SubscriptionTotals{MsgOut: s.counts.msgOut.Load(), BytesOut: s.counts.bytesOut.Load(), redelivered: s.redelivers.Load(), expired: s.expired.Load()}
+		one := SubscriptionTotals{MsgOut: s.counts.msgOut.Load(), BytesOut: s.counts.bytesOut.Load(), redelivered: s.redelivered.Load(), expired: s.expired.Load()}
 		s.mu.Lock()
-		one.Missing = s.told
+		one.Missing = s.gaps.reported
 		gaps := slices.Clone(s.cursor.Gaps)
 		if s.closed != nil {
 			gaps.AbandonInFlight() // the consumer can no longer deliver the messages that it held
@@ -142,12 +142,12 @@ func (t *Topic) restoreTotals() {
 			continue
 		}
 		s.counts.out(one.MsgOut, one.BytesOut)
-		s.redelivers.Store(one.redelivered)
+		s.redelivered.Store(one.redelivered)
 		s.expired.Store(one.expired)
 		var pending [edge.NumDropReasons]int64 // still in the cursor, and counted from there
 		s.cursor.Gaps.Count(&pending)
-		for why := range s.told {
-			s.told[why] = max(one.Missing[why]-pending[why], 0)
+		for why := range s.gaps.reported {
+			s.gaps.reported[why] = max(one.Missing[why]-pending[why], 0)
 		}
 	}
 }

@@ -105,7 +105,7 @@ func (t *Topic) floor(spans edge.LedgerList) edge.Position { return slowestOf(*t
 func slowestOf(subs []*Subscription, spans edge.LedgerList) edge.Position {
 	floor := spans.End()
 	for _, s := range subs {
-		floor = edge.Min(floor, *s.marked.Load())
+		floor = edge.Min(floor, *s.markDelete.Load())
 	}
 	return floor
 }
@@ -119,7 +119,7 @@ func (t *Topic) trimmed(err error) {
 	for _, s := range *t.wakes.Load() {
 		s.mu.Lock()
 		s.cursor.AdvanceToTrimmed(spans)
-		s.noteMarkLocked()
+		s.publishMarkDeleteLocked()
 		s.mu.Unlock()
 	}
 }

@@ -63,10 +63,10 @@ func (t *Topic) loadAcks() error {
 			if raw == nil {
 				continue
 			}
-			if s.txns == nil {
-				s.txns = &txn.PendingAcks{}
+			if s.txnAcks.pending == nil {
+				s.txnAcks.pending = &txn.PendingAcks{}
 			}
-			if err := s.txns.Load(part.ID, acks.Key, raw); err != nil {
+			if err := s.txnAcks.pending.Load(part.ID, acks.Key, raw); err != nil {
 				return err
 			}
 		}

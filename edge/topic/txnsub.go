@@ -10,28 +10,34 @@ import (
 	"wayside/edge/txn"
 )
 
-// leftLocked is the rest of an entry that may be delivered, nil for all of it: what is
-// neither acknowledged nor in a transaction. none says that it is in some as a whole.
-func (s *Subscription) leftLocked(p edge.Position) (rest []uint64, none bool) {
-	return s.txns.Unacked(p, s.cursor.AckSet(p))
+// txnAcks applies the acknowledgements that transactions make on a subscription.
+type txnAcks struct {
+	sub     *Subscription
+	pending *txn.PendingAcks // nil until a transaction acknowledges something; guarded by sub.mu
 }
 
-// passesLocked reports whether an entry is in transactions as a whole.
-func (s *Subscription) passesLocked(p edge.Position) bool {
-	if s.txns == nil {
+// deliverableLocked is the rest of an entry that may be delivered, nil for all of it: what is
+// neither acknowledged nor in a transaction. none says that it is in some as a whole.
+func (a *txnAcks) deliverableLocked(p edge.Position) (rest []uint64, none bool) {
+	return a.pending.Unacked(p, a.sub.cursor.AckSet(p))
+}
+
+// coversEntryLocked reports whether an entry is in transactions as a whole.
+func (a *txnAcks) coversEntryLocked(p edge.Position) bool {
+	if a.pending == nil {
 		return false
 	}
-	_, none := s.leftLocked(p)
+	_, none := a.deliverableLocked(p)
 	return none
 }
 
-// ackedBesides corrects what a plain acknowledgement of a batch has freed by what is in
+// adjustResultLocked corrects what a plain acknowledgement of a batch has freed by what is in
 // transactions; before is what was left until then.
-func (s *Subscription) ackedBesides(p edge.Position, before []uint64, out *cursor.AckResult) {
+func (a *txnAcks) adjustResultLocked(p edge.Position, before []uint64, out *cursor.AckResult) {
 	if before == nil || out.Complete {
 		return
 	}
-	after, none := s.leftLocked(p)
+	after, none := a.deliverableLocked(p)
 	out.Remaining = cursor.AckSetLen(after)
 	out.Freed = cursor.AckSetLen(before) - out.Remaining
 	out.Complete = none
@@ -49,19 +55,19 @@ func (c *Consumer) AckIn(id edge.TxnID, parts []edge.AckID, cumulative bool, don
 		done = func(error) {}
 	}
 	s.mu.Lock()
-	set, err := s.joinTxnLocked(c, id, parts, cumulative)
+	set, err := s.txnAcks.joinLocked(c, id, parts, cumulative)
 	if set == nil {
 		s.mu.Unlock()
 		done(err)
 		return
 	}
 	for i := range parts {
-		s.holdLocked(id, &parts[i], cumulative)
+		s.txnAcks.addLocked(id, &parts[i], cumulative)
 	}
 	s.accountLocked()
 	set.Waiters = append(set.Waiters, done)
 	if !set.Writing {
-		s.writeAcksLocked(id, set)
+		s.txnAcks.saveLocked(id, set)
 	}
 	again := s.dispatcher.Unblocked()
 	s.mu.Unlock()
@@ -70,23 +76,24 @@ func (c *Consumer) AckIn(id edge.TxnID, parts []edge.AckID, cumulative bool, don
 	}
 }
 
-// joinTxnLocked returns the transaction's part in the subscription, nil if there is
+// joinLocked returns the transaction's part in the subscription, nil if there is
 // nothing to add to it, or why nothing may be.
-func (s *Subscription) joinTxnLocked(c *Consumer, id edge.TxnID, parts []edge.AckID, cumulative bool) (*txn.AckSet, error) {
+func (a *txnAcks) joinLocked(c *Consumer, id edge.TxnID, parts []edge.AckID, cumulative bool) (*txn.AckSet, error) {
+	s := a.sub
 	switch {
-	case s.closed != nil || s.pause != nil || c.gone:
+	case s.closed != nil || s.fenced != nil || c.removed:
 		return nil, edge.ErrClosed
 	case !s.durable || !s.topic.name.IsPersistent():
-		return nil, fmt.Errorf("%w: Server don't support transaction ack", edge.ErrNotAllowed)
+		return nil, fmt.Errorf("%w: Server don'a support transaction ack", edge.ErrNotAllowed)
 	case len(parts) == 0 || cumulative && (len(parts) != 1 || s.kind.IsShared()):
 		return nil, nil
 	}
 	spans := s.topic.ledger.Ledgers()
 	for i := range parts {
 		parts[i].AckSet = cursor.ClampAckSet(spans, parts[i].Position, parts[i].AckSet)
-		err := s.txns.CheckAck(s.cursor, id, &parts[i])
+		err := a.pending.CheckAck(s.cursor, id, &parts[i])
 		if cumulative {
-			err = s.txns.CheckCumulativeAck(s.cursor, id, &parts[i])
+			err = a.pending.CheckCumulativeAck(s.cursor, id, &parts[i])
 		}
 		if err != nil {
 			return nil, err
@@ -94,47 +101,48 @@ func (s *Subscription) joinTxnLocked(c *Consumer, id edge.TxnID, parts []edge.Ac
 	}
 	key, err := s.topic.env.Txns.CheckAck(id, s.topic.name, s.name)
 	if err == nil {
-		err = s.checkTxnAcksLocked(parts)
+		err = a.checkMemoryLocked(parts)
 	}
 	switch {
 	case err != nil:
 		return nil, err
-	case s.txns == nil:
-		s.txns = &txn.PendingAcks{}
-	case s.txns.Full():
+	case a.pending == nil:
+		a.pending = &txn.PendingAcks{}
+	case a.pending.Full():
 		return nil, fmt.Errorf("%w: too much is acknowledged in open transactions", edge.ErrNotAllowed)
 	}
-	set := s.txns.Of(id)
+	set := a.pending.Of(id)
 	set.Key = key
 	return set, nil
 }
 
-// holdLocked takes one part into a transaction.
-func (s *Subscription) holdLocked(id edge.TxnID, part *edge.AckID, cumulative bool) {
+// addLocked takes one part into a transaction.
+func (a *txnAcks) addLocked(id edge.TxnID, part *edge.AckID, cumulative bool) {
+	s := a.sub
 	v := s.boundsLocked()
 	p := part.Position
 	if cumulative {
-		s.txns.SetCumulative(s.txns.Of(id), &edge.AckID{Position: edge.Min(p, v.Limit), AckSet: slices.Clone(part.AckSet)})
+		a.pending.SetCumulative(a.pending.Of(id), &edge.AckID{Position: edge.Min(p, v.Limit), AckSet: slices.Clone(part.AckSet)})
 		return
 	}
 	if v.Limit.Less(p) || !v.Ledgers.Contains(p) {
 		return
 	}
-	if s.txns.CheckAck(s.cursor, id, part) != nil {
+	if a.pending.CheckAck(s.cursor, id, part) != nil {
 		return // a part of the same command
 	}
-	before, _ := s.leftLocked(p)
+	before, _ := a.deliverableLocked(p)
 	if d, ok := s.dispatcher.(*dispatch.Shared); ok {
 		if hash, ok := d.KeyHash(p); ok {
-			s.txns.SetKeyHash(p, hash)
+			a.pending.SetKeyHash(p, hash)
 		}
 	}
 	rest := part.AckSet
 	if part.Size == 0 && len(rest) > 0 {
 		rest = txn.Narrow(rest, before)
 	}
-	s.txns.Add(id, p, rest)
-	after, none := s.leftLocked(p)
+	a.pending.Add(id, p, rest)
+	after, none := a.deliverableLocked(p)
 	out := cursor.AckResult{Changed: true, Freed: -1, Remaining: cursor.AckSetLen(after), Complete: none}
 	if before != nil {
 		out.Freed = cursor.AckSetLen(before) - out.Remaining
@@ -142,9 +150,10 @@ func (s *Subscription) holdLocked(id edge.TxnID, part *edge.AckID, cumulative bo
 	s.dispatcher.Acked(p, out)
 }
 
-// writeAcksLocked makes durable what a transaction holds. Acknowledgements that come
+// saveLocked makes durable what a transaction holds. Acknowledgements that come
 // meanwhile go with the next write.
-func (s *Subscription) writeAcksLocked(id edge.TxnID, set *txn.AckSet) {
+func (a *txnAcks) saveLocked(id edge.TxnID, set *txn.AckSet) {
+	s := a.sub
 	dones := set.Waiters
 	set.Waiters, set.Writing = nil, true
 	s.topic.env.Store.PutValue(set.Key, set.Encode(), func(err error) {
@@ -155,8 +164,8 @@ func (s *Subscription) writeAcksLocked(id edge.TxnID, set *txn.AckSet) {
 		set.Writing = false
 		switch {
 		case len(set.Waiters) == 0:
-		case s.txns.Holds(id, set):
-			s.writeAcksLocked(id, set)
+		case a.pending.Holds(id, set):
+			a.saveLocked(id, set)
 		default: // it has ended, with them
 			dones = append(dones, set.Waiters...)
 			set.Waiters = nil
@@ -168,9 +177,10 @@ func (s *Subscription) writeAcksLocked(id edge.TxnID, set *txn.AckSet) {
 	})
 }
 
-// commitAcks acknowledges what a committed transaction holds. done runs when that is
+// commit acknowledges what a committed transaction holds. done runs when that is
 // durable. Doing so again does no harm.
-func (s *Subscription) commitAcks(id edge.TxnID, done func(error)) {
+func (a *txnAcks) commit(id edge.TxnID, done func(error)) {
+	s := a.sub
 	s.mu.Lock()
 	if s.closed != nil {
 		err := s.closed
@@ -183,7 +193,7 @@ func (s *Subscription) commitAcks(id edge.TxnID, done func(error)) {
 	}
 	v := s.boundsLocked()
 	changed := false
-	if set := s.txns.Remove(id); set != nil {
+	if set := a.pending.Remove(id); set != nil {
 		for run := range set.Whole.From(edge.Position{}) {
 			for p := run.Start(); !run.End().Less(p); p = p.Next() {
 				changed = s.ackLocked(&v, p, nil) || changed
@@ -199,9 +209,9 @@ func (s *Subscription) commitAcks(id edge.TxnID, done func(error)) {
 		if up := set.Cumulative; up != nil {
 			changed = s.cursor.AckCumulative(v.Ledgers, edge.Min(up.Position, v.Limit), up.AckSet) || changed
 		}
-		s.txns.DropKeyHashes(set)
+		a.pending.DropKeyHashes(set)
 	}
-	s.changedLocked(done)
+	s.cursorChangedLocked(done)
 	again := s.afterAckLocked(&v, changed)
 	s.mu.Unlock()
 	if again {
@@ -209,12 +219,13 @@ func (s *Subscription) commitAcks(id edge.TxnID, done func(error)) {
 	}
 }
 
-// abortAcks gives back what an aborted transaction holds: on kinds that share each entry
+// abort gives back what an aborted transaction holds: on kinds that share each entry
 // with its count raised, on the others everything is read anew. After a cumulative one
 // nothing comes until the client asks, as its library has it do (all watched on 4.0.7).
-func (s *Subscription) abortAcks(id edge.TxnID, done func(error)) {
+func (a *txnAcks) abort(id edge.TxnID, done func(error)) {
+	s := a.sub
 	s.mu.Lock()
-	set := s.txns.Remove(id)
+	set := a.pending.Remove(id)
 	if set == nil || s.closed != nil {
 		s.mu.Unlock()
 		done(nil)
@@ -224,11 +235,11 @@ func (s *Subscription) abortAcks(id edge.TxnID, done func(error)) {
 	case *dispatch.Shared:
 		for run := range set.Whole.From(edge.Position{}) {
 			for p := run.Start(); !run.End().Less(p); p = p.Next() {
-				d.RedeliverAborted(p, s.txns.KeyHash(p))
+				d.RedeliverAborted(p, a.pending.KeyHash(p))
 			}
 		}
 		for p := range set.Batches {
-			d.RedeliverAborted(p, s.txns.KeyHash(p))
+			d.RedeliverAborted(p, a.pending.KeyHash(p))
 		}
 		d.UpdateBlocked()
 	case *dispatch.SingleActive:
@@ -236,9 +247,15 @@ func (s *Subscription) abortAcks(id edge.TxnID, done func(error)) {
 			d.Rewind()
 		}
 	}
-	s.txns.DropKeyHashes(set)
-	s.changedLocked(nil)
+	a.pending.DropKeyHashes(set)
+	s.cursorChangedLocked(nil)
 	s.mu.Unlock()
 	done(nil)
 	s.wake()
+}
+
+// checkMemoryLocked refuses acknowledgements in a transaction that may not fit into memory.
+func (t *txnAcks) checkMemoryLocked(parts []edge.AckID) error {
+	n := txn.AcksBytes(parts)
+	return t.sub.topic.env.Pressure.Refuse(t.sub.topic.account.ExceededWithGrace(n), "acknowledgements in a transaction")
 }

@@ -182,9 +182,9 @@ func (t *Topic) endAcks(part *txn.Part, name string, done func(error)) {
 	case s == nil:
 		done(nil)
 	case part.Commit:
-		s.commitAcks(part.ID, done)
+		s.txnAcks.commit(part.ID, done)
 	default:
-		s.abortAcks(part.ID, done)
+		s.txnAcks.abort(part.ID, done)
 	}
 }
 

@@ -64,7 +64,7 @@ func (t *Topic) removeNow(s *Subscription, by *Consumer, force bool, done func(e
 	s.mu.Lock()
 	err := s.mayRemoveLocked(by, force)
 	if err == nil {
-		s.letGoLocked(edge.ErrClosed, by)
+		s.closeLocked(edge.ErrClosed, by)
 		s.followLocked(nil)
 	}
 	s.mu.Unlock()
@@ -94,7 +94,7 @@ func (s *Subscription) mayRemoveLocked(by *Consumer, force bool) error {
 	switch {
 	case s.closed != nil:
 		return s.closed
-	case by != nil && by.gone:
+	case by != nil && by.removed:
 		return edge.ErrConsumerNotFound
 	case others > 0 && !force:
 		return fmt.Errorf("%w: Subscription has active connected consumers", edge.ErrTopicInUse)
@@ -112,22 +112,22 @@ func (t *Topic) dropLocked(s *Subscription) {
 	t.subs = memory.ShrinkMap(t.subs, &t.peaks.subs)
 	t.env.RoleQuota.Release(catalog.Resource{t.name, s.name})
 	t.setWakesLocked()
-	t.ending = slices.DeleteFunc(append(t.ending, s), func(s *Subscription) bool { return s.loop.stop() })
+	t.ending = slices.DeleteFunc(append(t.ending, s), func(s *Subscription) bool { return s.loop.runner.Stop() })
 	s.dropped.Store(true)
 	if list := s.followers.Load(); list != nil {
 		for _, f := range *list {
-			f.sendAway(edge.ErrUnloaded)
+			f.disconnectConsumers(edge.ErrUnloaded)
 		}
 	}
 }
 
-// sendAway lets all consumers go, who may come again.
-func (s *Subscription) sendAway(reason error) {
+// disconnectConsumers lets all consumers go, who may come again.
+func (s *Subscription) disconnectConsumers(reason error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, c := range slices.Clone(s.consumers) {
-		s.leaveLocked(c)
-		c.recv.Closed(reason)
+		s.removeConsumerLocked(c)
+		c.receiver.Closed(reason)
 	}
 }
 
@@ -155,9 +155,9 @@ func (t *Topic) removeIfDone(s *Subscription, now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	s.mu.Lock()
-	done := len(s.consumers) == 0 && s.pause == nil && !now.Before(s.keptUntil) && s.closed == nil
+	done := len(s.consumers) == 0 && s.fenced == nil && !now.Before(s.keptUntil) && s.closed == nil
 	if done {
-		s.letGoLocked(edge.ErrClosed, nil)
+		s.closeLocked(edge.ErrClosed, nil)
 		s.followLocked(nil)
 	}
 	s.mu.Unlock()

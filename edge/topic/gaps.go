@@ -16,7 +16,7 @@ func (s *Subscription) drop(upTo edge.Position, why edge.DropReason, done func(e
 	defer s.wake() // it may have been blocked by what is dropped
 	spans := s.topic.ledger.Ledgers()
 	upTo = edge.Min(upTo, spans.End())
-	gap, tells := s.missing(spans, upTo)
+	gap, tells := s.gaps.gapUpTo(spans, upTo)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed != nil {
@@ -31,18 +31,29 @@ func (s *Subscription) drop(upTo edge.Position, why edge.DropReason, done func(e
 		s.dispatcher.Drop(edge.Range{Last: upTo})
 		if tells {
 			gap.Bytes, gap.Why = spans.BytesBetween(mark, upTo), why
-			s.gapLocked(gap)
+			s.gaps.addLocked(gap)
 		}
 	} else if done == nil {
 		return 0
 	}
-	s.changedLocked(done)
+	s.cursorChangedLocked(done)
 	return dropped
 }
 
-// missing says which messages a reserved subscription would not bring if all up to a position
+// gapTracker records the messages that a system subscription drops, as gaps in its cursor, so that
+// the uplink can report them. It does nothing unless edge.SystemSubscription.TrackGaps is set.
+type gapTracker struct {
+	sub *Subscription
+
+	// Guarded by sub.mu.
+	forwarded uint64                     // the consumer is done with every message below this index
+	reported  [edge.NumDropReasons]int64 // messages in the gaps that the consumer has reported
+}
+
+// gapUpTo says which messages a reserved subscription would not bring if all up to a position
 // were dropped. The first of them may be brought before that happens: then the gap begins behind.
-func (s *Subscription) missing(spans edge.LedgerList, upTo edge.Position) (g edge.Gap, some bool) {
+func (gt *gapTracker) gapUpTo(spans edge.LedgerList, upTo edge.Position) (g edge.Gap, some bool) {
+	s := gt.sub
 	if !s.topic.reservation(s.name).TrackGaps {
 		return g, false
 	}
@@ -53,14 +64,15 @@ func (s *Subscription) missing(spans edge.LedgerList, upTo edge.Position) (g edg
 	if !ok || last.Less(first) {
 		return g, false
 	}
-	g.First, _ = s.topic.indexes(spans, first)
-	_, g.Last = s.topic.indexes(spans, last)
+	g.First, _ = s.topic.messageIndexes(spans, first)
+	_, g.Last = s.topic.messageIndexes(spans, last)
 	return g, true
 }
 
-// turn says what a seek does to the gaps of a reserved subscription: forward it makes one,
+// prepareSeek says what a seek does to the gaps of a reserved subscription: forward it makes one,
 // and behind its place back there are none. Nobody reads meanwhile.
-func (s *Subscription) turn(spans edge.LedgerList, next edge.Position) func(*cursor.Cursor) {
+func (gt *gapTracker) prepareSeek(spans edge.LedgerList, next edge.Position) func(*cursor.Cursor) {
+	s := gt.sub
 	if !s.topic.reservation(s.name).TrackGaps {
 		return func(*cursor.Cursor) {}
 	}
@@ -69,7 +81,7 @@ func (s *Subscription) turn(spans edge.LedgerList, next edge.Position) func(*cur
 		if !ok {
 			return end
 		}
-		first, _ := s.topic.indexes(spans, p)
+		first, _ := s.topic.messageIndexes(spans, p)
 		return first
 	}
 	s.mu.Lock()
@@ -86,9 +98,10 @@ func (s *Subscription) turn(spans edge.LedgerList, next edge.Position) func(*cur
 	}
 }
 
-// damagedLocked notes what a reserved subscription cannot read: what lies between the messages
+// addUnreadableLocked notes what a reserved subscription cannot read: what lies between the messages
 // that were read before and behind.
-func (s *Subscription) damagedLocked(v *dispatch.Bounds, b *edge.ReadResult) {
+func (gt *gapTracker) addUnreadableLocked(v *dispatch.Bounds, b *edge.ReadResult) {
+	s := gt.sub
 	if !s.topic.reservation(s.name).TrackGaps {
 		return
 	}
@@ -112,12 +125,12 @@ func (s *Subscription) damagedLocked(v *dispatch.Bounds, b *edge.ReadResult) {
 	}
 }
 
-// lookTime bounds how long it is waited for an entry that is only to tell its index.
-const lookTime = 5 * time.Second
+// indexReadTimeout bounds how long it is waited for an entry that is only to tell its index.
+const indexReadTimeout = 5 * time.Second
 
-// indexes are those of an entry's first and last message; an estimate if it cannot be read.
-func (t *Topic) indexes(spans edge.LedgerList, p edge.Position) (first, last uint64) {
-	ctx, cancel := context.WithTimeout(t.env.ctx, lookTime)
+// messageIndexes are those of an entry's first and last message; an estimate if it cannot be read.
+func (t *Topic) messageIndexes(spans edge.LedgerList, p edge.Position) (first, last uint64) {
+	ctx, cancel := context.WithTimeout(t.env.ctx, indexReadTimeout)
 	defer cancel()
 	if e, err := t.Entry(ctx, p); err == nil {
 		return e.Index, e.LastIndex()
@@ -126,10 +139,11 @@ func (t *Topic) indexes(spans edge.LedgerList, p edge.Position) (first, last uin
 	return first, max(first+1, uint64(spans.MessagesUpTo(p))) - 1
 }
 
-// gapLocked notes a gap, without what its consumer has brought already.
-func (s *Subscription) gapLocked(g edge.Gap) {
+// addLocked notes a gap, without what its consumer has brought already.
+func (gt *gapTracker) addLocked(g edge.Gap) {
+	s := gt.sub
 	if d, ok := s.dispatcher.(*dispatch.SingleActive); ok && d.Active() != nil {
-		s.cursor.Gaps.AddInFlight(g, d.DeliveredEnd(), s.brought)
+		s.cursor.Gaps.AddInFlight(g, d.DeliveredEnd(), gt.forwarded)
 		return
 	}
 	s.cursor.Gaps.Add(g)
@@ -156,6 +170,6 @@ func (c *Consumer) AckGap(g edge.Gap, done func(error)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.cursor.Gaps.Remove(g)
-	s.told[g.Why] += g.Messages()
-	s.changedLocked(done)
+	s.gaps.reported[g.Why] += g.Messages()
+	s.cursorChangedLocked(done)
 }

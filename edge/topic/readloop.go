@@ -1,0 +1,429 @@
+package topic
+
+import (
+	"errors"
+	"log/slog"
+	"math"
+	"sync/atomic"
+	"time"
+
+	"wayside/edge"
+	"wayside/edge/internal/async"
+	"wayside/edge/internal/compaction"
+	"wayside/edge/internal/cursor"
+	"wayside/edge/internal/dispatch"
+	"wayside/edge/internal/ratelimit"
+	"wayside/edge/memory"
+)
+
+// readLoop drives a subscription's dispatcher: it asks for a plan, reads the planned entries with
+// the subscription unlocked, and offers them to the dispatcher.
+type readLoop struct {
+	sub     *Subscription
+	runner  async.Runner
+	runFunc func() // run, bound once so that wake does not allocate
+	// ignoreAppends is set while new entries cannot be delivered, so appends need not wake the loop.
+	ignoreAppends   atomic.Bool
+	dispatchLimiter ratelimit.DispatchLimiter
+
+	// Guarded by sub.mu.
+	unflushed        []edge.Receiver // got a delivery in the current step
+	timer            *time.Timer     // calls wake
+	messagesPerEntry float64         // moving average; converts permits to entries
+}
+
+// plannedRead is a dispatcher's plan together with the compacted ledger that it refers to.
+type plannedRead struct {
+	dispatch.Plan
+	compacted *compaction.Ledger // nil to read the topic
+	// readTo is set by a read of the compacted ledger: each entry up to it was returned or compacted away.
+	readTo edge.Position
+}
+
+// memoryRetry is when to look again for memory that other subscriptions hold.
+const memoryRetry = time.Second
+
+// readRetry is the pause after a read that failed.
+const readRetry = time.Second
+
+// wake starts the read loop, or makes the running one look for work again. It does not block and
+// may be called with any lock held.
+func (s *Subscription) wake() { s.loop.runner.Wake(s.loop.runFunc) }
+
+// run dispatches until there is nothing to do.
+func (l *readLoop) run() {
+	for l.step() {
+	}
+}
+
+// step plans one read, performs it and dispatches the entries. It returns false when there is
+// nothing to do until the next wake.
+func (l *readLoop) step() bool {
+	s := l.sub
+	var p plannedRead
+	s.mu.Lock()
+	l.ignoreAppends.Store(false) // first, so that an append after boundsLocked wakes the loop
+	v := l.boundsLocked()
+	ok := l.planLocked(&v, &p)
+	l.ignoreAppends.Store(p.IgnoreAppends)
+	generation := s.readGeneration
+	s.mu.Unlock()
+	if len(p.ScanLedgers) > 0 {
+		return l.scanDelayed(p.ScanLedgers)
+	}
+	if !ok {
+		return false
+	}
+	batch, lease, err := l.fetch(&v, &p)
+	if p.compacted != nil && (errors.Is(err, edge.ErrClosed) || errors.Is(err, compaction.ErrLedgerGone)) {
+		return true
+	}
+	if err != nil {
+		l.readFailed(err)
+		return false
+	}
+	s.mu.Lock()
+	v = l.boundsLocked()
+	more := l.assignLocked(&v, &p, &batch, generation, &lease)
+	receivers := l.unflushed
+	l.unflushed = nil
+	s.mu.Unlock()
+	lease.Release()
+	for _, r := range receivers {
+		r.Flush()
+	}
+	return more
+}
+
+func (l *readLoop) boundsLocked() dispatch.Bounds {
+	s := l.sub
+	v := s.boundsLocked()
+	v.MessagesPerEntry = l.messagesPerEntry
+	v.Now, v.WallMillis = time.Now(), s.topic.env.cfg.Clock().UnixMilli()
+	v.DueMillis, v.ReceivedAt = v.WallMillis-1, s.topic.env.arrival // clients round down: the millisecond has to be over
+	if !s.topic.policies.Load().DelaysDelivery() {
+		v.DueMillis = math.MaxInt64
+	}
+	return v
+}
+
+// boundsLocked is a view without the time.
+func (s *Subscription) boundsLocked() dispatch.Bounds {
+	v := dispatch.Bounds{Ledgers: s.topic.ledger.Ledgers()}
+	v.Limit = s.topic.readable(v.Ledgers)
+	if s.follow != nil {
+		v.Limit = edge.Min(v.Limit, *s.follow.markDelete.Load())
+	}
+	return v
+}
+
+// planLocked says what to read now, and arms the timer.
+func (l *readLoop) planLocked(v *dispatch.Bounds, p *plannedRead) bool {
+	s := l.sub
+	if s.closed != nil || s.fenced != nil || len(s.consumers) == 0 {
+		p.IgnoreAppends = true
+		return false
+	}
+	previous := s.pauses.reason
+	s.notifyEndOfTopicLocked(v)
+	compacted := s.topic.compactor.Ledger()
+	if compacted != nil {
+		v.CompactionHorizon = &compacted.State().Horizon
+	}
+	if p.Plan = s.dispatcher.Plan(v); p.Compacted {
+		p.compacted = compacted
+	}
+	s.pauses.reason = p.Paused
+	wants := len(p.Ranges) > 0 && p.MaxEntries > 0 && l.limitRateLocked(v, p)
+	if s.pauses.reason == edge.NotPaused && len(p.Ranges) == 0 && p.MaxEntries > 0 && l.blockedByTransactionLocked(v) {
+		s.pauses.reason = edge.PausedTransaction
+	}
+	if s.pauses.reason == edge.PausedPendingMemory || s.pauses.reason == edge.PausedAckMemory { // others may free it
+		if at := v.Now.Add(memoryRetry); p.WakeAt.IsZero() || at.Before(p.WakeAt) {
+			p.WakeAt = at
+		}
+	}
+	s.pauses.updateLocked(previous, v.Now)
+	l.wakeAtLocked(p.WakeAt, v.Now)
+	return wants
+}
+
+// wakeAtLocked arms the subscription's one timer.
+func (l *readLoop) wakeAtLocked(at, now time.Time) {
+	switch {
+	case at.IsZero() || l.sub.closed != nil:
+		return
+	case l.timer == nil:
+		l.timer = time.AfterFunc(at.Sub(now), l.sub.wake)
+	default:
+		l.timer.Reset(at.Sub(now))
+	}
+}
+
+// assignLocked hands a batch out. A batch that was read before a seek or a rewind is
+// dropped: what it holds is read again.
+func (l *readLoop) assignLocked(v *dispatch.Bounds, p *plannedRead, b *edge.ReadResult, generation uint64, g *memory.Lease) bool {
+	s := l.sub
+	if s.closed != nil || s.fenced != nil {
+		return false
+	}
+	if s.readGeneration != generation {
+		return true
+	}
+	if p.compacted != nil {
+		return s.compacted.assignLocked(v, p, b, g)
+	}
+	if len(b.Lost) > 0 {
+		s.gaps.addUnreadableLocked(v, b)
+		l.skipLostLocked(v, b.Lost)
+		p.Progressed = true
+	}
+	for i := range b.Entries {
+		e := &b.Entries[i]
+		switch {
+		case s.cursor.Acked(e.Position): // since it was planned
+			s.dispatcher.Acked(e.Position, cursor.AckResult{Complete: true})
+			p.Progressed = true
+		case e.Meta.Marker != 0 || e.Meta.InTxn && s.topic.Aborted(e.Position, &e.Meta):
+			s.ackLocked(v, e.Position, nil)
+			s.cursorChangedLocked(nil)
+			p.Progressed = true
+		case s.txnAcks.coversEntryLocked(e.Position):
+			if s.kind == edge.KeyShared {
+				s.txnAcks.pending.SetKeyHash(e.Position, e.Meta.KeyHash)
+			}
+			s.dispatcher.Skip(&p.Plan, e.Position)
+		default:
+			l.messagesPerEntry += (float64(e.Meta.Messages) - l.messagesPerEntry) / 16
+			if !s.dispatcher.Offer(v, &p.Plan, e, g) {
+				return p.Progressed
+			}
+		}
+	}
+	return p.Progressed // without progress the next wake tells when to look again
+}
+
+// skipLostLocked lets ranges that are gone or damaged count as acknowledged.
+func (l *readLoop) skipLostLocked(v *dispatch.Bounds, lost []edge.Range) {
+	s := l.sub
+	s.topic.counts.lost.Add(int64(len(lost)))
+	s.topic.env.counts.lost.Add(int64(len(lost)))
+	s.topic.env.cfg.Logger.Warn("entries are gone or damaged and are skipped",
+		"topic", s.topic.name.String(), "subscription", s.name, "first", lost[0].First.String(),
+		"last", lost[len(lost)-1].Last.String())
+	s.cursor.AckLost(v.Ledgers, lost)
+	for _, r := range lost {
+		s.dispatcher.Drop(r)
+	}
+	s.cursorChangedLocked(nil)
+}
+
+// notifyEndOfTopicLocked tells the consumers of a terminated topic, each once, that all is
+// acknowledged.
+func (s *Subscription) notifyEndOfTopicLocked(v *dispatch.Bounds) {
+	if !s.topic.terminatedNow.Load() || s.cursor.Backlog(v.Ledgers) > 0 {
+		return
+	}
+	for _, c := range s.consumers {
+		if !c.endNotified {
+			c.endNotified = true
+			c.receiver.EndReached()
+		}
+	}
+}
+
+// What dispatch reads, and with what memory.
+
+// fetch brings what is planned: the newest entries from memory, all else from the ledger.
+func (l *readLoop) fetch(v *dispatch.Bounds, p *plannedRead) (edge.ReadResult, memory.Lease, error) {
+	env := l.sub.topic.env
+	var entries []edge.Entry
+	var bytes int64
+	ok := false
+	if p.compacted == nil {
+		entries, bytes, ok = env.cache.Read(l.sub.topic, p.Ranges, p.MaxEntries, dispatch.MaxReadBytes)
+	}
+	if !ok {
+		return l.read(p, l.estimateBytes(v, p.Ranges[0].First))
+	}
+	grant, err := env.limiter.Acquire(env.ctx, memory.PoolRead, bytes)
+	return edge.ReadResult{Entries: entries}, grant, err
+}
+
+// estimateBytes is about how many bytes a read from a position brings: where entries are
+// large one alone is more than is asked for.
+func (l *readLoop) estimateBytes(v *dispatch.Bounds, from edge.Position) int64 {
+	one := v.Ledgers.BytesBetween(from.Before(), from) // the average of its ledger
+	return min(max(one, dispatch.MaxReadBytes), int64(max(l.sub.topic.env.cfg.MaxMessageSize, dispatch.MaxReadBytes)))
+}
+
+// read asks the ledger, with memory for what it is expected to bring. What came beyond
+// that overdraws the share at once, so that further readers wait. Concurrent reads can each
+// overdraw it by an entry, so they take turns while objects leave no room for that, and
+// once large entries are known to exist. A read that expects one has reserved its memory.
+func (l *readLoop) read(p *plannedRead, bytes int64) (batch edge.ReadResult, grant memory.Lease, err error) {
+	env := l.sub.topic.env
+	err = l.withReadSlot(func() error {
+		if env.limiter.UnderPressure(memory.PoolRead) || env.largeEntries.Load() && !env.limiter.IsLarge(memory.PoolRead, bytes) {
+			env.readMu.Lock()
+			defer env.readMu.Unlock()
+		}
+		if grant, err = env.limiter.Acquire(env.ctx, memory.PoolRead, bytes); err != nil {
+			return err
+		}
+		batch, err = l.readLog(p)
+		brought := int64(0)
+		for i := range batch.Entries {
+			brought += int64(len(batch.Entries[i].Data))
+			env.noteEntrySize(len(batch.Entries[i].Data))
+		}
+		grant.GrowTo(brought)
+		return err
+	})
+	if err != nil {
+		grant.Release()
+		return edge.ReadResult{}, memory.Lease{}, err
+	}
+	return batch, grant, nil
+}
+
+// noteEntrySize records that an entry of n bytes was stored or read.
+func (env *Env) noteEntrySize(n int) {
+	if env.limiter.IsLarge(memory.PoolRead, int64(n)) {
+		env.largeEntries.Store(true)
+	}
+}
+
+// withReadSlot does something within the broker's bound of concurrent reads.
+func (l *readLoop) withReadSlot(do func() error) error {
+	env := l.sub.topic.env
+	select {
+	case env.reads <- struct{}{}:
+	case <-env.ctx.Done():
+		return edge.ErrClosing
+	}
+	defer func() { <-env.reads }()
+	return do()
+}
+
+// readFailed notes a failed read and tries again later.
+func (l *readLoop) readFailed(err error) {
+	s := l.sub
+	if s.topic.env.ctx.Err() != nil {
+		return
+	}
+	if !errors.Is(err, compaction.ErrRepairPending) { // the repair logs its outcome
+		s.topic.env.cfg.Logger.Error("reading a topic failed, trying again",
+			"topic", s.topic.name.String(), "subscription", s.name, "error", err)
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	l.wakeAtLocked(time.Now().Add(readRetry), time.Now())
+}
+
+// scanDelayed finds the delayed entries of ledgers anew, of which too many were
+// delayed to keep them all in memory. Those that are due by now are among them.
+func (rl *readLoop) scanDelayed(ledgers []int64) bool {
+	for _, l := range ledgers {
+		all := edge.Range{edge.Position{l, 0}, edge.Position{l, math.MaxInt64}}
+		err := rl.withReadSlot(func() error { return rl.sub.topic.ledger.Scan(all, rl.restoreDelayed) })
+		if err != nil {
+			rl.requestRescan(ledgers)
+			rl.readFailed(err)
+			return false
+		}
+	}
+	return true
+}
+
+// restoreDelayed takes in what a scan comes upon.
+func (l *readLoop) restoreDelayed(p edge.Position, f edge.EntryMetadata) bool {
+	s := l.sub
+	if f.DeliverAt == 0 {
+		return true
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	d, ok := s.dispatcher.(*dispatch.Shared)
+	if ok {
+		f.DeliverAt = dispatch.DueTime(&f, s.topic.env.arrival)
+		d.RestoreDelayed(p, &f)
+	}
+	return ok && s.closed == nil
+}
+
+// requestRescan lets ledgers be scanned again that could not be.
+func (l *readLoop) requestRescan(ledgers []int64) {
+	s := l.sub
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if d, ok := s.dispatcher.(*dispatch.Shared); ok {
+		d.Rescan(ledgers, s.topic.env.cfg.Clock().UnixMilli())
+	}
+}
+
+// transactionLogDelay is how long a transaction may hold back delivery before that is logged.
+const transactionLogDelay = 5 * time.Second
+
+// pauseTracker records, counts and logs why a subscription delivers no new messages. sub.mu guards it.
+type pauseTracker struct {
+	sub      *Subscription
+	reason   edge.PauseReason // as of the last plan
+	since    time.Time
+	logged   bool
+	logLimit quietly
+}
+
+// updateLocked records the outcome of a plan, which has set s.paused. previous is the
+// outcome of the plan before it.
+func (p *pauseTracker) updateLocked(previous edge.PauseReason, now time.Time) {
+	if p.reason == previous || p.reason == edge.NotPaused {
+		return
+	}
+	p.since, p.logged = now, false
+	p.sub.topic.env.pauses[p.reason].Add(1)
+	p.logLocked(now)
+}
+
+// log logs a pause that has outlasted its grace period or the log's rate limit.
+func (p *pauseTracker) log(now time.Time) {
+	p.sub.mu.Lock()
+	defer p.sub.mu.Unlock()
+	p.logLocked(now)
+}
+
+// logLocked logs each pause once, and at most one per minute for a subscription.
+func (p *pauseTracker) logLocked(now time.Time) {
+	s := p.sub
+	reason := p.currentLocked()
+	if reason == edge.NotPaused || p.logged || reason == edge.PausedTransaction && now.Sub(p.since) < transactionLogDelay {
+		return
+	}
+	if _, p.logged = p.logLimit.again(now); !p.logged {
+		return
+	}
+	level := slog.LevelWarn
+	if reason == edge.PausedDispatchRate { // configured on purpose
+		level = slog.LevelInfo
+	}
+	env := s.topic.env
+	env.cfg.Logger.Log(env.ctx, level, "delivery is paused: "+reason.String(), "topic", s.topic.name.String(), "subscription", s.name, "reason", reason.Label())
+}
+
+func (p *pauseTracker) currentLocked() edge.PauseReason {
+	if len(p.sub.consumers) == 0 {
+		return edge.NotPaused
+	}
+	return p.reason
+}
+
+// blockedByTransactionLocked reports whether an open transaction hides stored entries.
+func (l *readLoop) blockedByTransactionLocked(v *dispatch.Bounds) bool {
+	x := l.sub.topic.txns.Load()
+	if x == nil {
+		return false
+	}
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return x.buf.ReadLimit(v.Ledgers.End()).Less(v.Ledgers.End())
+}
