@@ -26,14 +26,14 @@ func (s *txnService) transactionRoutes(rt *rest.Router) {
 	rt.Handle("GET"+root+"transactionMetadata/{most}/{least}", rest.Authenticated, s.transaction)
 	rt.Handle("POST"+root+"abortTransaction/{most}/{least}", rest.TxnOwner, s.abortTransaction)
 	const to = "/{tenant}/{namespace}/{topic}"
-	rt.Handle("GET"+root+"transactionBufferStats"+to, rest.Superuser, s.ofTransactions(func(t *topic.Topic, _ string) any {
+	rt.Handle("GET"+root+"transactionBufferStats"+to, rest.TenantAdmin, s.ofTransactions(func(t *topic.Topic, _ string) any {
 		stats := t.Stats()
 		return map[string]any{
 			"state": "Ready", "maxReadPosition": t.Readable().String(), "ongoingTxnSize": stats.Transactions,
 			"totalAbortedTransactions": stats.Aborted,
 		}
 	}))
-	rt.Handle("GET"+root+"pendingAckStats"+to+"/{subscription}", rest.Superuser, s.ofTransactions(func(t *topic.Topic, sub string) any {
+	rt.Handle("GET"+root+"pendingAckStats"+to+"/{subscription}", rest.TenantAdmin, s.ofTransactions(func(t *topic.Topic, sub string) any {
 		n := 0
 		for _, info := range s.Broker.Coordinator().All() {
 			if slices.Contains(info.Subscriptions, txn.Member{Topic: t.Name().String(), Subscription: sub}) {
