@@ -9,7 +9,7 @@ import (
 	"wayside/edge/admin/rest"
 )
 
-// health returns the current verdict.
+// health returns the current health report.
 func (s *Server) health() health.Report {
 	source := s.backend.Broker.Health
 	if s.opts.Health != nil {

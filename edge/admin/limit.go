@@ -13,28 +13,28 @@ import (
 	"wayside/edge/listener"
 )
 
-// limit makes a listener that has at most n connections open at once. HTTP has no login that
-// lasts, so they stay in the lobby for as long as they live; idle ones end by themselves.
-// At the limit, the oldest connection without a complete request is evicted first.
+// newLimitListener returns a listener that has at most n open connections. HTTP authenticates each
+// request and never a connection, so every connection stays subject to eviction. At the limit, the
+// oldest one without a complete request is evicted first.
 func limit(l net.Listener, n int, complaints *listener.LogLimiter) net.Listener {
 	open, end := context.WithCancel(context.Background())
 	return &limited{l, listener.NewAdmission(n, complaints), open, end, make(chan struct{}, unreleasedPerSeat*max(n, 1))}
 }
 
-// unreleasedPerSeat bounds the connections that net/http still holds, as a multiple of the limit.
-// It can keep an evicted connection's goroutine and buffers for half a second.
+// unreleasedFactor bounds the connections that net/http still holds, as a multiple of the limit. It
+// can keep an evicted connection's goroutine and buffers for half a second.
 const unreleasedPerSeat = 3
 
 type limited struct {
 	net.Listener
 	lobby *listener.Admission
-	open  context.Context // ends with the listener, so that nobody waits for room for ever
+	open  context.Context // canceled by Close, which unblocks Accept
 	end   context.CancelFunc
 
 	unreleased chan struct{} // semaphore of accepted connections that the server has not closed
 }
 
-// Accept waits for a connection that there is room for.
+// Accept blocks until a connection is admitted.
 func (l *limited) Accept() (net.Conn, error) {
 	select {
 	case l.unreleased <- struct{}{}:
@@ -58,19 +58,19 @@ func (l *limited) Accept() (net.Conn, error) {
 	}
 }
 
-// Close lets a waiting Accept go.
+// Close closes the listener and unblocks Accept.
 func (l *limited) Close() error {
 	defer l.end()
 	return l.Listener.Close()
 }
 
-// counted gives its room back.
+// limitConn releases its slot when it is closed.
 type counted struct {
 	*httpConn
 	leave func()
 }
 
-// Close may be called by several.
+// Close may be called more than once, and concurrently.
 func (c *counted) Close() error {
 	defer c.leave()
 	return c.httpConn.Close()
@@ -84,7 +84,7 @@ type httpConn struct {
 	markClosed context.CancelFunc
 }
 
-// Busy implements edge.Evictable.
+// Busy implements listener.Evictable.
 func (c *httpConn) Busy() bool { return c.busy.Load() }
 
 // Close closes the connection and cancels its request.
@@ -145,9 +145,10 @@ func (b trackedBody) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// browserConnections are as many as one browser keeps open.
+// browserConnections is the number of connections that a browser keeps open to one host.
 const browserConnections = 6
 
+// countConn implements http.Server.ConnState.
 func (s *Server) count(_ net.Conn, state http.ConnState) {
 	switch state {
 	case http.StateNew:

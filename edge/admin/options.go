@@ -13,72 +13,71 @@ import (
 	"wayside/edge/broker"
 )
 
-// Options configure a Server. DefaultOptions fills in what has a usual value; Listener
-// and Broker come from the caller.
+// Options configure a Server. Start from DefaultOptions, and set at least Broker and one listener.
 type Options struct {
-	// Listener and TLSListener are bound already, one of them may be nil; the server closes
-	// them. Secure makes the second speak TLS: what it accepts has to be a *tls.Conn.
+	// Listener and TLSListener are bound TCP listeners, which the server closes. One may be nil.
+	// Secure wraps TLSListener and must yield connections of type *tls.Conn.
 	Listener    net.Listener
 	TLSListener net.Listener
 	Secure      func(net.Listener) net.Listener
 	Broker      *broker.Broker
 	Logger      *slog.Logger
-	Clock       func() time.Time // wall clock; uptime does not come from it
+	Clock       func() time.Time // the wall clock; not used for uptime
 
-	Cluster string // the one cluster that this broker knows, and a label of all metrics
-	Version string // of this program, shown by the status
+	Cluster string // the name of the only cluster, which is also a label of the metrics
+	Version string // the version of this program
 
-	// PulsarPort and PulsarTLSPort are those of the Pulsar listeners, 0 for none. With
-	// Advertised empty, lookups answer with the host that the client dialled and these
-	// ports, so that it stays on an address that works for it. Advertised is a host,
-	// HOST:PORT of the plain Pulsar listener, or a whole pulsar:// URL, that is answered
-	// instead; AdvertisedTLS is a whole pulsar+ssl:// URL, or empty as well.
+	// PulsarPort and PulsarTLSPort are the ports of the Pulsar listeners; 0 means none. By default,
+	// a lookup returns these ports with the host that the client dialed.
+	//
+	// Advertised overrides that with a host, the HOST:PORT of the plaintext Pulsar listener, or a
+	// pulsar:// URL. AdvertisedTLS overrides it with a pulsar+ssl:// URL.
 	PulsarPort    int
 	PulsarTLSPort int
 	Advertised    string
 	AdvertisedTLS string
 
-	// Authenticator tells who asks. With nil everybody may do everything.
+	// Authenticator identifies clients. If it is nil, all requests are allowed.
 	Authenticator edge.Authenticator
 	// AuthenticateMetrics makes /metrics require valid credentials of any role. It has no
 	// effect without an Authenticator.
 	AuthenticateMetrics bool
-	// KnownHost reports whether a lowercase DNS name is one of this broker's. Requests without
-	// credentials are refused unless their Host header is such a name, localhost or an IP
-	// literal. Nil knows no names. It is called from any goroutine.
+	// KnownHost reports whether a lowercase DNS name belongs to this broker. A request without
+	// credentials is rejected unless its Host header is such a name, localhost or an IP literal.
+	// KnownHost may be nil, and is called concurrently.
 	KnownHost func(name string) bool
 
-	// IgnoreUnsupportedPolicies has policies of tiers and groups of storage nodes, and values of a setting that
-	// mean nothing, kept and told back as a Pulsar without such things does. Else they are refused.
+	// IgnoreUnsupportedPolicies makes the server store and return, instead of rejecting, policies
+	// for tiered storage and bookie affinity and invalid values of dynamic settings. They have no
+	// effect.
 	IgnoreUnsupportedPolicies bool
 
-	MaxBody        int64         // bytes of a request's body
-	HeaderTimeout  time.Duration // for a request's head to come in
-	ReadTimeout    time.Duration // for head and body
-	RequestTimeout time.Duration // for the work on it: waits for disk and commits end
-	IdleTimeout    time.Duration // a connection without requests is closed after it
-	Connections    int           // at once on each listener; shared among hosts as edge.Admission does
+	MaxBody        int64         // the largest request body, in bytes
+	HeaderTimeout  time.Duration // for reading the request header
+	ReadTimeout    time.Duration // for reading the header and the body
+	RequestTimeout time.Duration // for the handler, including its waits for the disk
+	IdleTimeout    time.Duration // closes a connection that has no requests
+	Connections    int           // per listener; shared among hosts by listener.Admission
 
-	// Up to MetricsTopics topics have metrics of their own, above it sums per namespace
-	// stand for them. Up to MetricsSubscriptions durable subscriptions have too, as long
-	// as the topics have, above it none. So a scrape stays small whatever the devices do.
+	// MetricsTopics and MetricsSubscriptions bound the size of a scrape. See MaxTopics and
+	// MaxSubscriptions in [metrics.Options].
 	MetricsTopics        int
 	MetricsSubscriptions int
-	StatusTopics         int // topics named in the status, those with the largest backlog
+	StatusTopics         int // the number of topics with the largest backlogs that the status lists
 
-	// Clients is the number of connected Pulsar clients now, nil if nobody counts.
+	// Clients returns the number of Pulsar connections. It may be nil.
 	Clients func() int
 	// Sections supplies the optional parts of the status. It may be nil, and is called concurrently.
 	Sections func() console.Sections
 	// Health supplies the problems that decide health. If it is nil, the broker's own are used.
 	Health health.Source
-	// Collectors are further metrics. Their names begin with wayside_, or are Pulsar's.
+	// Collectors supply additional metrics, whose names are Pulsar's or start with wayside_.
 	Collectors []metrics.Collector
 	// Routes are additional endpoints, such as those of the uplink.
 	Routes []rest.Route
 }
 
-// DefaultOptions are the values of an installation that configures nothing.
+// DefaultOptions returns the default options.
 func DefaultOptions() Options {
 	return Options{
 		Logger:               slog.New(slog.DiscardHandler),

@@ -18,7 +18,8 @@ import (
 	"wayside/edge/listener"
 )
 
-// maxHeader bounds a request's head: a topic name of 2 KiB, encoded twice, takes 18.
+// maxHeader bounds the request header in bytes. A topic name of 2 KiB takes 18 KiB if it is escaped
+// twice.
 const maxHeader = 32 << 10
 
 // Server serves the HTTP API of one broker.
@@ -33,8 +34,7 @@ type Server struct {
 	cancel     context.CancelFunc // cancels all requests
 }
 
-// New makes a server; nothing is served before Serve. It fails when the metrics handed
-// in contradict each other.
+// New returns a server that is ready for Serve. It fails if the collectors in o conflict.
 func New(o Options) (*Server, error) {
 	s := &Server{opts: o, logLimiter: listener.LogLimiter{Log: o.Logger}}
 	s.backend = backend.New(o.Broker, o.Logger, o.Cluster, backend.Listeners{
@@ -98,8 +98,8 @@ func (s *Server) registerRoutes() error {
 	return nil
 }
 
-// Serve answers requests until Close is called, the context ends or a listener fails. Only
-// the last is an error.
+// Serve serves requests until Close is called, ctx ends or a listener fails. It returns an error
+// only in the last case.
 func (s *Server) Serve(ctx context.Context) error {
 	stop := context.AfterFunc(ctx, func() {
 		s.cancel()
@@ -120,7 +120,7 @@ func (s *Server) Serve(ctx context.Context) error {
 	}
 	err := <-ended
 	if !errors.Is(err, http.ErrServerClosed) {
-		_ = s.http.Close() // one does not serve without the other
+		_ = s.http.Close() // stop the other listener too
 	}
 	for range n - 1 {
 		<-ended
@@ -131,8 +131,8 @@ func (s *Server) Serve(ctx context.Context) error {
 	return fmt.Errorf("serve admin: %w", err)
 }
 
-// Close stops accepting, lets the requests under way finish until the context ends, and
-// cuts the rest. From its call on the broker reports that it is not ready.
+// Close stops accepting connections and waits for the requests in progress. When ctx ends, it
+// aborts them and returns an error. Once Close is called, the broker reports that it is not ready.
 func (s *Server) Close(ctx context.Context) error {
 	s.closing.Store(true)
 	defer s.cancel()

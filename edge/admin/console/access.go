@@ -8,17 +8,18 @@ import (
 	"wayside/edge/catalog"
 )
 
-// AccessPath tells who asks, with GET. ?topic= names a topic in full, and adds what may be
-// done with it.
+// AccessPath is where a GET returns the client's Access. The parameter topic adds the permissions
+// on that topic.
 const AccessPath = "/admin/v2/wayside/access"
 
-// Access is what a role may do, so that nobody is offered what would be refused.
+// Access describes the client's permissions, so that the dashboard offers only actions that will
+// succeed.
 type Access struct {
-	Asked   bool   `json:"asked"`   // roles count; without, everybody may do everything
-	Role    string `json:"role"`    // "" for nobody in particular
-	Super   bool   `json:"super"`   // may do everything
-	Produce bool   `json:"produce"` // to the topic
-	Consume bool   `json:"consume"` // from it
+	Asked   bool   `json:"asked"`   // authorization is enabled
+	Role    string `json:"role"`    // "" if authentication is disabled
+	Super   bool   `json:"super"`   // the role is a superuser
+	Produce bool   `json:"produce"` // the role may publish to the topic
+	Consume bool   `json:"consume"` // the role may consume from the topic
 }
 
 func (s *service) access(r *http.Request) (any, error) {

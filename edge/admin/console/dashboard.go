@@ -23,13 +23,11 @@ var dashboardTypes = map[string]string{
 	".svg":  "image/svg+xml",
 }
 
-// dashboardPolicy lets the page load what lies beside it and ask this server, and nothing else.
+// contentSecurityPolicy restricts the page to files and requests of its own origin.
 const dashboardPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 
-// dashboardRoutes: the page for people at /, and the routes that it asks beside those of the
-// status and of Pulsar's interface. The files are for everybody who reaches the listener, since
-// they hold nothing of the broker.
+// dashboardRoutes registers the dashboard's files and the endpoints that only it uses.
 func (s *service) dashboardRoutes(rt *rest.Router) {
 	files := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { serveFile(rt, w, r) })
 	rt.HandlePublic("GET /{$}", files)

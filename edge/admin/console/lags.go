@@ -9,7 +9,7 @@ import (
 	"wayside/edge/topic"
 )
 
-// LagReport is how far a subscription lies behind.
+// SubscriptionLag is the backlog of one subscription.
 type LagReport struct {
 	Topic        string `json:"topic"`
 	Subscription string `json:"subscription"`
@@ -19,8 +19,8 @@ type LagReport struct {
 	Consumers    int    `json:"consumers"`
 }
 
-// lags are those of the subscriptions that lie furthest behind, on the topics named that are
-// loaded, as many as there are topics in a status.
+// lags returns the subscriptions with the largest backlogs on those of the topics that are loaded.
+// It returns at most Options.StatusTopics.
 func (s *service) lags(topics []TopicReport) []LagReport {
 	named := map[string]bool{}
 	for i := range topics {

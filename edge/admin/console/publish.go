@@ -10,19 +10,18 @@ import (
 	"wayside/wire"
 )
 
-// Publication is what POST …/wayside/messages below a topic publishes: one message of text, to try
-// whether it arrives. Options.MaxBody bounds it.
+// publishRequest is a text message to publish. The server's body limit bounds its size.
 type Publication struct {
 	Payload *string `json:"payload"` // required
-	Key     string  `json:"key"`     // "" for none
+	Key     string  `json:"key"`     // optional
 }
 
-// publish answers the message's id when it is on disk.
+// publish stores a test message and returns its ID once it is durable.
 func (s *service) publish(r *http.Request, name edge.TopicName) (any, error) {
 	var p Publication
 	err := rest.DecodeStrict(r, &p, "payload", "key")
 	if err == nil && p.Payload == nil {
-		err = rest.Errorf(http.StatusBadRequest, "A message is expected, as in {\"payload\": \"hello\"}")
+		err = rest.Errorf(http.StatusBadRequest, "Body needs a payload, as in {\"payload\": \"hello\"}")
 	}
 	if err != nil {
 		return nil, err

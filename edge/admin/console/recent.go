@@ -15,30 +15,29 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// What GET …/wayside/messages below a topic answers is bounded: so many messages, so many bytes of
-// each, so many bytes read for it.
+// Limits of a response with recent messages. Sizes are in bytes.
 const (
-	recentMessages = 20
-	recentShown    = 2 << 10
-	recentDecoded  = 16 << 10 // of one with a schema, which is read whole or not at all
-	recentRead     = 8 << 20  // uncompressed
-	recentText     = 1 << 10  // of a key, a producer name, and all properties together
+	recentMessages = 20       // number of messages
+	recentShown    = 2 << 10  // payload of a message without a schema
+	recentDecoded  = 16 << 10 // payload of a message with a schema, which the page can decode only in full
+	recentRead     = 8 << 20  // entry data read for one response, uncompressed
+	recentText     = 1 << 10  // each of the key, the producer name, and all properties together
 )
 
-// RecentMessage is one of the last messages of a topic, for a person who looks.
+// RecentMessage is one of the newest messages of a topic. Long fields are truncated.
 type RecentMessage struct {
-	ID         string            `json:"id"`        // ledger:entry, and :index in a batch
-	Published  string            `json:"published"` // RFC 3339, the publisher's clock
+	ID         string            `json:"id"`        // "ledger:entry", or "ledger:entry:index" in a batch
+	Published  string            `json:"published"` // publish time, RFC 3339
 	Producer   string            `json:"producer"`
 	Key        string            `json:"key,omitempty"`
 	Properties map[string]string `json:"properties,omitempty"`
 	Schema     *uint64           `json:"schemaVersion,omitempty"`
-	Size       int               `json:"size"`              // bytes of the payload
-	Payload    []byte            `json:"payload"`           // its beginning
-	Problem    string            `json:"problem,omitempty"` // why there is no payload
+	Size       int               `json:"size"`              // of the whole payload, in bytes
+	Payload    []byte            `json:"payload"`           // a prefix of the payload
+	Problem    string            `json:"problem,omitempty"` // why Payload is missing
 }
 
-// recent answers the last messages that consumers are given, the newest first.
+// recentMessages returns the newest messages that are visible to consumers, newest first.
 func (s *service) recent(r *http.Request, name edge.TopicName) (any, error) {
 	release, err := s.LockEntries(r.Context())
 	if err != nil {
@@ -62,7 +61,7 @@ func (s *service) recent(r *http.Request, name edge.TopicName) (any, error) {
 			}
 			m, err := wire.ParseMessage(e.Data)
 			if err != nil {
-				list = append(list, RecentMessage{ID: e.Position.String(), Problem: "it is damaged"})
+				list = append(list, RecentMessage{ID: e.Position.String(), Problem: "the entry is corrupt"})
 				continue
 			}
 			list = append(list, lastOf(&e, &m, s.Broker.Options().MaxUncompressedSize, recentMessages-len(list))...)
@@ -75,8 +74,8 @@ func (s *service) recent(r *http.Request, name edge.TopicName) (any, error) {
 	return list, err
 }
 
-// lastOf opens an entry into its last messages, the newest first. One that cannot be opened is
-// told as it is.
+// newestInEntry returns the last count messages of an entry, newest first. It decompresses at most
+// limit bytes. For an entry that cannot be decoded, it returns one message with a Problem.
 func lastOf(e *edge.Entry, m *wire.Message, limit, most int) []RecentMessage {
 	common := RecentMessage{ID: e.Position.String(), Published: rest.FormatMillis(m.PublishTime), Producer: prefix(m.ProducerName, recentText), Key: prefix(m.PartitionKey, recentText), Size: len(m.Payload)}
 	shown := recentShown
@@ -111,13 +110,13 @@ func lastOf(e *edge.Entry, m *wire.Message, limit, most int) []RecentMessage {
 	})
 	switch {
 	case m.EncryptionKeys > 0:
-		common.Problem = "it is encrypted end to end"
+		common.Problem = "the message is end-to-end encrypted"
 	case m.IsChunk():
-		common.Problem = "it is one chunk of a larger message"
+		common.Problem = "the entry is one chunk of a larger message"
 	case errors.Is(err, wire.ErrTooLarge):
-		common.Problem = "it is too large to decode within limits.memory"
+		common.Problem = "the entry is too large to decode within limits.memory"
 	case err != nil:
-		common.Problem = "it cannot be unpacked"
+		common.Problem = "the entry cannot be decoded"
 	default:
 		slices.Reverse(list)
 		return list

@@ -14,16 +14,16 @@ import (
 	"wayside/uplink/api"
 )
 
-// StatusPath is where a Status is read with GET.
+// StatusPath is where a GET returns the Status.
 const StatusPath = "/admin/v2/wayside/status"
 
-// Status is the whole broker on one screen. It is made at the moment of the request and
-// opens no topic.
+// Status is a snapshot of the whole broker. Unless a field says otherwise, sizes are in bytes and
+// counters start at zero when the process starts.
 type Status struct {
 	Version       string `json:"version"`
 	Cluster       string `json:"cluster"`
 	Time          string `json:"time"`          // the broker's clock, RFC 3339
-	Clock         string `json:"clock"`         // why that is not believed, "" if it is
+	Clock         string `json:"clock"`         // why the clock is not trusted; "" if it is
 	UptimeSeconds int64  `json:"uptimeSeconds"` // of the admin server
 	health.Report
 
@@ -55,46 +55,46 @@ type DataDirStatus struct {
 	Warnings   []string `json:"warnings"`
 }
 
-// TopicSummary tells of all topics, and of those with the largest backlog by name.
+// TopicTotals holds sums over all topics and lists those with the largest backlogs.
 type TopicSummary struct {
 	Count         int           `json:"count"`
 	Open          int           `json:"open"`
-	Producers     int           `json:"producers"`     // connected now
-	Consumers     int           `json:"consumers"`     // connected now, without the uplink's
-	Subscriptions int           `json:"subscriptions"` // of all topics
-	Clients       int           `json:"clients"`       // Pulsar connections; −1 if nobody counts
-	RateIn        float64       `json:"rateIn"`        // messages per second, over the last minute or two
+	Producers     int           `json:"producers"`
+	Consumers     int           `json:"consumers"` // excluding the uplink's
+	Subscriptions int           `json:"subscriptions"`
+	Clients       int           `json:"clients"` // Pulsar connections; -1 if unknown
+	RateIn        float64       `json:"rateIn"`  // messages per second, averaged over one to two minutes
 	RateOut       float64       `json:"rateOut"`
-	MessagesIn    int64         `json:"messagesIn"` // since the start
+	MessagesIn    int64         `json:"messagesIn"`
 	BytesIn       int64         `json:"bytesIn"`
 	MessagesOut   int64         `json:"messagesOut"`
 	BytesOut      int64         `json:"bytesOut"`
-	BacklogBytes  int64         `json:"backlogBytes"` // not yet acknowledged by everybody
-	Largest       []TopicReport `json:"largest"`      // by backlog, largest first; bounded
-	Left          int           `json:"left"`         // topics with a backlog that are not in the list
-	Lags          []LagReport   `json:"lags"`         // of subscriptions on those topics, largest first; bounded
+	BacklogBytes  int64         `json:"backlogBytes"` // not yet acknowledged by every subscription
+	Largest       []TopicReport `json:"largest"`      // the largest backlog first; bounded
+	Left          int           `json:"left"`         // topics with a backlog that Largest omits
+	Lags          []LagReport   `json:"lags"`         // subscriptions of the topics in Largest, the largest backlog first; bounded
 }
 
-// TopicReport is one topic as its record tells it.
+// TopicStatus describes the stored data of one topic.
 type TopicReport struct {
 	Name          string `json:"name"`
-	Entries       int64  `json:"entries"`      // stored
-	StoredBytes   int64  `json:"storedBytes"`  // all that is stored
-	BacklogBytes  int64  `json:"backlogBytes"` // of it, not acknowledged by the slowest subscription
+	Entries       int64  `json:"entries"`
+	StoredBytes   int64  `json:"storedBytes"`
+	BacklogBytes  int64  `json:"backlogBytes"` // not yet acknowledged by the slowest subscription
 	Subscriptions int    `json:"subscriptions"`
-	LastAppend    string `json:"lastAppend"` // RFC 3339, "" for never
+	LastAppend    string `json:"lastAppend"` // RFC 3339; "" if the topic was never written
 }
 
-// DiskSummary is the store's account.
+// DiskStatus describes the store.
 type DiskSummary struct {
-	LiveBytes int64    `json:"liveBytes"` // what the quota counts
-	Quota     int64    `json:"quota"`     // 0 for none
-	FileBytes int64    `json:"fileBytes"` // what the files take
-	FileLimit int64    `json:"fileLimit"` // 0 for none
-	Commits   int64    `json:"commits"`   // since start
+	LiveBytes int64    `json:"liveBytes"` // the data that counts toward Quota
+	Quota     int64    `json:"quota"`     // 0 means no limit
+	FileBytes int64    `json:"fileBytes"` // the size of the store's files
+	FileLimit int64    `json:"fileLimit"` // 0 means no limit
+	Commits   int64    `json:"commits"`
 	Syncs     int64    `json:"syncs"`
-	Failure   string   `json:"failure,omitempty"` // why publishes are refused
-	Remarks   []string `json:"remarks"`           // what happened to the files at opening
+	Failure   string   `json:"failure,omitempty"` // why publishes are rejected
+	Remarks   []string `json:"remarks"`           // repairs made when the store was opened
 
 	// The storage damage found since startup; see edge.Damage.
 	LostMessages  int64            `json:"lostMessages"`
@@ -104,11 +104,11 @@ type DiskSummary struct {
 	LostByTopic   []edge.TopicLoss `json:"lostByTopic"` // largest first; bounded
 }
 
-// MemoryReport tells of the process's own memory, in bytes.
+// MemoryStatus describes the memory of the process.
 type MemoryReport struct {
-	Heap   uint64        `json:"heap"`   // objects, dead ones not yet swept included
-	Stacks uint64        `json:"stacks"` // of goroutines
-	System uint64        `json:"system"` // all that the Go runtime has from the system
+	Heap   uint64        `json:"heap"`   // heap objects, including garbage that is not yet swept
+	Stacks uint64        `json:"stacks"` // goroutine stacks
+	System uint64        `json:"system"` // all memory mapped by the Go runtime
 	Shares []ShareReport `json:"shares"`
 
 	// EvictedProducerNames counts the unused producer names whose deduplication state was
@@ -116,7 +116,7 @@ type MemoryReport struct {
 	EvictedProducerNames int64 `json:"evictedProducerNames"`
 }
 
-// ShareReport is a part of the memory limit and what is taken of it.
+// PoolStatus is the use of one part of the memory limit.
 type ShareReport struct {
 	Name  string `json:"name"`
 	Used  int64  `json:"used"`
@@ -127,7 +127,6 @@ func (s *service) statusRoutes(rt *rest.Router) {
 	rt.Handle("GET "+StatusPath, rest.Superuser, func(*http.Request) (any, error) { return s.status(), nil })
 }
 
-// status takes the snapshot that StatusPath answers.
 func (s *service) status() Status {
 	stats := s.Broker.Stats()
 	status := Status{
@@ -218,8 +217,7 @@ func diskSummary(store edge.StoreStats) DiskSummary {
 	return d
 }
 
-// memoryMetrics are those of the Go runtime that a MemoryReport shows; reading them
-// stops nothing.
+// memoryMetrics are the runtime metrics of a MemoryStatus. Reading them does not stop the world.
 var memoryMetrics = [...]string{
 	"/memory/classes/heap/objects:bytes",
 	"/memory/classes/heap/stacks:bytes",

@@ -14,31 +14,30 @@ import (
 	"wayside/edge/topic"
 )
 
-// TopicPagePath is where a TopicPage is read with GET. search is a part of the name, sort one of
-// in, out, backlog and stored, all else being by name, and from the number of topics to pass over.
+// TopicPagePath is where a GET returns a TopicPage. The parameter search is a substring of the
+// name, from is the offset, and sort is in, out, backlog or stored. The default order is by name.
 const TopicPagePath = "/admin/v2/wayside/topics"
 
-// topicsOnPage bounds a page.
 const topicsOnPage = 20
 
-// TopicPage is a part of the list of topics that the one who asks has rights on.
+// TopicPage is one page of the topics on which the client may produce or consume.
 type TopicPage struct {
-	Total  int        `json:"total"` // that match the search
+	Total  int        `json:"total"` // topics that match the search
 	From   int        `json:"from"`
 	Topics []TopicRow `json:"topics"`
 }
 
-// TopicRow is one topic. Of one that is not loaded there are no rates and no clients.
+// TopicRow describes one topic. A topic that is not loaded has no rates and no clients.
 type TopicRow struct {
 	Name          string  `json:"name"`
-	RateIn        float64 `json:"rateIn"` // messages per second, over the last minute or two
+	RateIn        float64 `json:"rateIn"` // messages per second, averaged over one to two minutes
 	RateOut       float64 `json:"rateOut"`
 	Backlog       int64   `json:"backlog"` // entries, over all subscriptions
 	BacklogBytes  int64   `json:"backlogBytes"`
 	StoredBytes   int64   `json:"storedBytes"`
 	Subscriptions int     `json:"subscriptions"`
 	Clients       int     `json:"clients"`    // producers and consumers
-	LastAppend    string  `json:"lastAppend"` // RFC 3339, "" for never
+	LastAppend    string  `json:"lastAppend"` // RFC 3339; "" if the topic was never written
 
 	name edge.TopicName
 }
@@ -68,7 +67,7 @@ func (s *service) topicPage(r *http.Request) (any, error) {
 	}
 	rows, open := s.topicRows(rest.Role(r), strings.ToLower(q.Get("search")))
 	rated := by == "in" || by == "out"
-	if rated { // else only those on the page are looked into
+	if rated { // other orders need live statistics only for the rows of the page
 		look(rows, open)
 	}
 	slices.SortFunc(rows, func(a, b TopicRow) int { return a.compare(&b, by) })
@@ -80,8 +79,8 @@ func (s *service) topicPage(r *http.Request) (any, error) {
 	return page, nil
 }
 
-// topicRows are the topics that a role has rights on, as their records tell them, and those that
-// are loaded. Non-persistent ones have no record.
+// topicRows returns a row for each matching topic that role may access, filled from the store's
+// summaries. Non-persistent topics have no summary. It also returns the loaded topics.
 func (s *service) topicRows(role, search string) ([]TopicRow, map[edge.TopicName]*topic.Topic) {
 	rows, open := []TopicRow{}, map[edge.TopicName]*topic.Topic{}
 	add := func(record edge.TopicSummary) {
@@ -106,7 +105,7 @@ func (s *service) topicRows(role, search string) ([]TopicRow, map[edge.TopicName
 	return rows, open
 }
 
-// look adds what only loaded topics know.
+// addLiveStats updates the rows of loaded topics from their statistics.
 func look(rows []TopicRow, open map[edge.TopicName]*topic.Topic) {
 	for i := range rows {
 		row := &rows[i]

@@ -10,7 +10,7 @@ import (
 	"wayside/edge/broker"
 )
 
-// brokerCollector reads the broker anew for each scrape.
+// brokerCollector reports the metrics of the broker core.
 type brokerCollector struct {
 	backend *backend.Backend
 	opts    Options
@@ -18,18 +18,17 @@ type brokerCollector struct {
 	topics  topicFamilies
 }
 
-// brokerFamilies are the metrics of the whole broker: kind, name, help and where the
-// value comes from.
+// brokerMetrics are the broker's metrics that have a single series.
 var brokerFamilies = []struct {
 	counts bool
 	name   string
 	help   string
 	value  func(*brokerNow) float64
 }{
-	{false, "pulsar_broker_topics_count", "Topics that exist, every partition counted.", func(c *brokerNow) float64 { return float64(c.stats.Topics) }},
-	{false, "pulsar_broker_subscriptions_count", "Subscriptions of all topics.", func(c *brokerNow) float64 { return float64(c.stats.Subscriptions) }},
-	{false, "pulsar_broker_producers_count", "Connected producers.", func(c *brokerNow) float64 { return float64(c.stats.Producers) }},
-	{false, "pulsar_broker_consumers_count", "Connected consumers.", func(c *brokerNow) float64 { return float64(c.stats.Consumers) }},
+	{false, "pulsar_broker_topics_count", "Number of topics, counting each partition.", func(c *brokerNow) float64 { return float64(c.stats.Topics) }},
+	{false, "pulsar_broker_subscriptions_count", "Number of subscriptions on all topics.", func(c *brokerNow) float64 { return float64(c.stats.Subscriptions) }},
+	{false, "pulsar_broker_producers_count", "Number of connected producers.", func(c *brokerNow) float64 { return float64(c.stats.Producers) }},
+	{false, "pulsar_broker_consumers_count", "Number of connected consumers.", func(c *brokerNow) float64 { return float64(c.stats.Consumers) }},
 	{false, "pulsar_broker_rate_in", "Messages published per second.", func(c *brokerNow) float64 { return c.stats.RateIn }},
 	{false, "pulsar_broker_rate_out", "Messages dispatched per second.", func(c *brokerNow) float64 { return c.stats.RateOut }},
 	{false, "pulsar_broker_throughput_in", "Bytes published per second.", func(c *brokerNow) float64 { return c.stats.ThroughputIn }},
@@ -37,39 +36,39 @@ var brokerFamilies = []struct {
 	{false, "pulsar_broker_storage_size", "Bytes stored for all topics.", func(c *brokerNow) float64 { return c.stored }},
 	{false, "pulsar_broker_storage_logical_size", "Bytes stored for all topics.", func(c *brokerNow) float64 { return c.stored }},
 
-	{false, "wayside_topics_open", "Topics that are loaded.", func(c *brokerNow) float64 { return float64(c.stats.Open) }},
+	{false, "wayside_topics_open", "Number of loaded topics.", func(c *brokerNow) float64 { return float64(c.stats.Open) }},
 	{false, "wayside_healthy", "1 if the broker is healthy, 0 if it is degraded; see wayside_health_problem.", func(c *brokerNow) float64 { return oneIf(c.health.Healthy) }},
 	{false, "wayside_ready", "1 if the broker accepts publishes, 0 if not.", func(c *brokerNow) float64 { return oneIf(c.health.Ready) }},
-	{true, "wayside_producer_names_evicted_total", "Unused producer names whose deduplication state was dropped because of a limit since start.", func(c *brokerNow) float64 { return float64(c.stats.EvictedProducerNames) }},
-	{true, "wayside_memory_refusals_total", "Objects and acknowledgements refused because of limits.memory since start.", func(c *brokerNow) float64 { return float64(c.stats.MemoryRefusals) }},
-	{true, "wayside_messages_in_total", "Messages published since start.", func(c *brokerNow) float64 { return float64(c.stats.MsgIn) }},
-	{true, "wayside_bytes_in_total", "Bytes published since start.", func(c *brokerNow) float64 { return float64(c.stats.BytesIn) }},
-	{true, "wayside_messages_out_total", "Messages dispatched since start.", func(c *brokerNow) float64 { return float64(c.stats.MsgOut) }},
-	{true, "wayside_bytes_out_total", "Bytes dispatched since start.", func(c *brokerNow) float64 { return float64(c.stats.BytesOut) }},
-	{true, "wayside_lost_ranges_total", "Ranges of entries found gone or damaged since start.", func(c *brokerNow) float64 { return float64(c.stats.Lost) }},
-	{true, "wayside_store_lost_messages_total", "Stored messages found to be lost to storage damage since start.", func(c *brokerNow) float64 { return float64(c.stats.Store.Damage.Messages) }},
-	{true, "wayside_store_lost_metadata_total", "Metadata records found to be lost to storage damage since start.", func(c *brokerNow) float64 { return float64(c.stats.Store.Damage.Metadata) }},
+	{true, "wayside_producer_names_evicted_total", "Unused producer names whose deduplication state was evicted because of a limit.", func(c *brokerNow) float64 { return float64(c.stats.EvictedProducerNames) }},
+	{true, "wayside_memory_refusals_total", "Objects and acknowledgments rejected because of limits.memory.", func(c *brokerNow) float64 { return float64(c.stats.MemoryRefusals) }},
+	{true, "wayside_messages_in_total", "Messages published.", func(c *brokerNow) float64 { return float64(c.stats.MsgIn) }},
+	{true, "wayside_bytes_in_total", "Bytes published.", func(c *brokerNow) float64 { return float64(c.stats.BytesIn) }},
+	{true, "wayside_messages_out_total", "Messages dispatched.", func(c *brokerNow) float64 { return float64(c.stats.MsgOut) }},
+	{true, "wayside_bytes_out_total", "Bytes dispatched.", func(c *brokerNow) float64 { return float64(c.stats.BytesOut) }},
+	{true, "wayside_lost_ranges_total", "Ranges of entries found to be missing or corrupt.", func(c *brokerNow) float64 { return float64(c.stats.Lost) }},
+	{true, "wayside_store_lost_messages_total", "Stored messages found to be lost to storage damage.", func(c *brokerNow) float64 { return float64(c.stats.Store.Damage.Messages) }},
+	{true, "wayside_store_lost_metadata_total", "Metadata records found to be lost to storage damage.", func(c *brokerNow) float64 { return float64(c.stats.Store.Damage.Metadata) }},
 	{false, "wayside_store_loss_uncounted", "1 if storage damage may have lost more messages than could be counted.", func(c *brokerNow) float64 { return oneIf(c.stats.Store.Damage.Uncounted) }},
 	{false, "wayside_store_commit_discarded", "1 if an incomplete last commit was discarded at startup, which is normal after a power cut.", func(c *brokerNow) float64 { return oneIf(c.stats.Store.Damage.TornCommit) }},
-	{true, "wayside_duplicates_total", "Messages that deduplication has dropped since start.", func(c *brokerNow) float64 { return float64(c.stats.Duplicates) }},
-	{true, "wayside_dropped_entries_total", "Entries dropped by a backlog quota or a full store since start.", func(c *brokerNow) float64 { return float64(c.stats.Dropped) }},
+	{true, "wayside_duplicates_total", "Messages dropped by deduplication.", func(c *brokerNow) float64 { return float64(c.stats.Duplicates) }},
+	{true, "wayside_dropped_entries_total", "Entries dropped because of a backlog quota or a full store.", func(c *brokerNow) float64 { return float64(c.stats.Dropped) }},
 
-	{false, "wayside_clock_trusted", "1 if the wall clock is believed, 0 if not: the status says why.", func(c *brokerNow) float64 { return oneIf(c.stats.Clock.Trusted) }},
-	{false, "wayside_clock_behind_seconds", "How far the wall clock lies behind the last time known.", func(c *brokerNow) float64 { return c.stats.Clock.Behind.Seconds() }},
-	{true, "wayside_clock_steps_total", "Times that the wall clock was moved since start.", func(c *brokerNow) float64 { return float64(c.stats.Clock.Steps) }},
-	{false, "wayside_clock_last_step_seconds", "By how much it was last moved; below zero went back.", func(c *brokerNow) float64 { return c.stats.Clock.LastStep.Seconds() }},
+	{false, "wayside_clock_trusted", "1 if the wall clock is trusted, 0 if not; wayside status shows the reason.", func(c *brokerNow) float64 { return oneIf(c.stats.Clock.Trusted) }},
+	{false, "wayside_clock_behind_seconds", "Seconds by which the wall clock is earlier than the latest recorded time.", func(c *brokerNow) float64 { return c.stats.Clock.Behind.Seconds() }},
+	{true, "wayside_clock_steps_total", "Steps of the wall clock.", func(c *brokerNow) float64 { return float64(c.stats.Clock.Steps) }},
+	{false, "wayside_clock_last_step_seconds", "Size of the latest wall clock step in seconds; negative if the clock moved backward.", func(c *brokerNow) float64 { return c.stats.Clock.LastStep.Seconds() }},
 
-	{false, "wayside_store_live_bytes", "Bytes not yet acknowledged by all, or retained: what the quota counts.", func(c *brokerNow) float64 { return float64(c.stats.Store.BacklogBytes) }},
-	{false, "wayside_store_quota_bytes", "Quota of live bytes, 0 for none.", func(c *brokerNow) float64 { return float64(c.stats.Store.Quota) }},
-	{false, "wayside_store_file_bytes", "Bytes that the store's files take.", func(c *brokerNow) float64 { return float64(c.stats.Store.FileBytes) }},
-	{false, "wayside_store_file_limit_bytes", "Limit of the files' bytes, 0 for none.", func(c *brokerNow) float64 { return float64(c.stats.Store.FileLimit) }},
-	{false, "wayside_store_recovery_notes", "What happened to the store's files at the start: damage found, files reset; status has the words.", func(c *brokerNow) float64 { return float64(len(c.stats.Store.RecoveryNotes)) }},
-	{true, "wayside_store_commits_total", "Commits since start.", func(c *brokerNow) float64 { return float64(c.stats.Store.Commits) }},
-	{true, "wayside_store_syncs_total", "Syncs to disk since start.", func(c *brokerNow) float64 { return float64(c.stats.Store.Syncs) }},
-	{true, "wayside_store_written_bytes_total", "Bytes of entries committed since start.", func(c *brokerNow) float64 { return float64(c.stats.Store.WrittenData) }},
+	{false, "wayside_store_live_bytes", "Bytes that count toward the storage quota: unacknowledged or retained data.", func(c *brokerNow) float64 { return float64(c.stats.Store.BacklogBytes) }},
+	{false, "wayside_store_quota_bytes", "Storage quota in bytes; 0 means no limit.", func(c *brokerNow) float64 { return float64(c.stats.Store.Quota) }},
+	{false, "wayside_store_file_bytes", "Total size of the store's files in bytes.", func(c *brokerNow) float64 { return float64(c.stats.Store.FileBytes) }},
+	{false, "wayside_store_file_limit_bytes", "Limit on the total size of the store's files in bytes; 0 means no limit.", func(c *brokerNow) float64 { return float64(c.stats.Store.FileLimit) }},
+	{false, "wayside_store_recovery_notes", "Number of recovery events at startup, such as damage found or files reset; wayside status lists them.", func(c *brokerNow) float64 { return float64(len(c.stats.Store.RecoveryNotes)) }},
+	{true, "wayside_store_commits_total", "Commits of the store.", func(c *brokerNow) float64 { return float64(c.stats.Store.Commits) }},
+	{true, "wayside_store_syncs_total", "Syncs of the store to disk.", func(c *brokerNow) float64 { return float64(c.stats.Store.Syncs) }},
+	{true, "wayside_store_written_bytes_total", "Bytes of entries committed.", func(c *brokerNow) float64 { return float64(c.stats.Store.WrittenData) }},
 }
 
-// brokerNow is the broker as one scrape sees it.
+// brokerSample is the snapshot of the broker that one scrape reports.
 type brokerNow struct {
 	stats   broker.Stats
 	records []edge.TopicSummary
@@ -82,17 +81,17 @@ func newBrokerCollector(b *backend.Backend, opts Options) *brokerCollector {
 	for _, f := range brokerFamilies {
 		c.made[f.name] = &Family{Name: f.name, Help: f.help, Counts: f.counts}
 	}
-	c.made[versionInfo] = &Family{Name: versionInfo, Help: "1; version says which Wayside runs.", Labels: []string{"version"}}
+	c.made[versionInfo] = &Family{Name: versionInfo, Help: "Always 1; the version label is the Wayside version.", Labels: []string{"version"}}
 	c.made[healthProblem] = &Family{Name: healthProblem, Help: "1 for each current health problem.", Labels: []string{"code", "severity"}}
-	c.made[pausedNow] = &Family{Name: pausedNow, Help: "Subscriptions whose delivery a limit has paused.", Labels: []string{"reason"}}
-	c.made[pausesTotal] = &Family{Name: pausesTotal, Help: "Times that a limit has paused a subscription's delivery since start.", Labels: []string{"reason"}, Counts: true}
-	c.made[connections] = &Family{Name: connections, Help: "Connected Pulsar clients."}
-	c.made[memoryUsed] = &Family{Name: memoryUsed, Help: "Bytes taken of a share of the memory limit.", Labels: []string{"share"}}
-	c.made[memoryLimit] = &Family{Name: memoryLimit, Help: "Bytes of a share of the memory limit.", Labels: []string{"share"}}
+	c.made[pausedNow] = &Family{Name: pausedNow, Help: "Number of subscriptions whose delivery is paused by a limit.", Labels: []string{"reason"}}
+	c.made[pausesTotal] = &Family{Name: pausesTotal, Help: "Times that a limit paused the delivery of a subscription.", Labels: []string{"reason"}, Counts: true}
+	c.made[connections] = &Family{Name: connections, Help: "Number of Pulsar client connections."}
+	c.made[memoryUsed] = &Family{Name: memoryUsed, Help: "Bytes in use in one share of the memory limit.", Labels: []string{"share"}}
+	c.made[memoryLimit] = &Family{Name: memoryLimit, Help: "Size of one share of the memory limit in bytes.", Labels: []string{"share"}}
 	return c
 }
 
-// Names of the metrics that are not plain numbers of a scrape.
+// Names of the metrics that have labels or are optional, and so are not in brokerMetrics.
 const (
 	versionInfo   = "wayside_version_info"
 	healthProblem = "wayside_health_problem"
@@ -103,14 +102,14 @@ const (
 	memoryLimit   = "wayside_memory_share_limit_bytes"
 )
 
-// collector names the families, those of topics in both forms.
+// collector returns c as a Collector.
 func (c *brokerCollector) collector() Collector {
 	all := slices.Collect(maps.Values(c.made))
 	all = slices.Concat(all, []*Family{c.topics.count}, c.topics.topic, c.topics.namespace, c.topics.subscriptions)
 	return Collector{all, c.collect}
 }
 
-// collect reads the broker. It opens no topic.
+// collect reports a snapshot of the broker. It loads no topic.
 func (c *brokerCollector) collect(out *Scrape) {
 	now := brokerNow{stats: c.backend.Broker.Stats(), records: c.backend.Broker.Summaries(), health: c.opts.Health()}
 	reported := map[string]bool{}

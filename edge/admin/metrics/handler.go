@@ -34,8 +34,8 @@ type Options struct {
 // maxScrapes limits concurrent scrapes; further ones get 503.
 const maxScrapes = 2
 
-// NewHandler serves GET /metrics. Metrics that Pulsar also has keep its names, labels
-// and types; the others start with wayside_, go_ or process_.
+// NewHandler returns the handler of GET /metrics. It fails if a family is invalid or belongs to two
+// collectors. Package admin calls it.
 func NewHandler(b *backend.Backend, opts Options) (http.Handler, error) {
 	registry, err := NewRegistry(b.Cluster, append([]Collector{newBrokerCollector(b, opts).collector(), gcCollector()}, opts.Collectors...)...)
 	if err != nil {

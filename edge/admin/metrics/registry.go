@@ -56,7 +56,7 @@ func NewRegistry(cluster string, collectors ...Collector) (*prometheus.Registry,
 	return registry, nil
 }
 
-// registered adapts a Collector to prometheus.Collector.
+// collectorAdapter adapts a Collector to prometheus.Collector.
 type registered struct {
 	source  Collector
 	cluster string

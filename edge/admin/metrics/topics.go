@@ -10,14 +10,12 @@ import (
 	"wayside/edge/topic"
 )
 
-// Topic metrics. Up to Options.MetricsTopics topics each has its own, with its name in
-// full as the label; above it, the same families are sums per namespace without the
-// label, as Pulsar exposes them with topic level metrics switched off, and there are none
-// of single subscriptions; nor above Options.MetricsSubscriptions of those. Topics that are
-// not loaded are told from their records: what is stored and how far the slowest
-// subscription is, and their counters; no rates and no clients.
+// Up to Options.MaxTopics topics, each has its own series, labeled with its full name. Above that,
+// the same metrics are sums per namespace without the topic label, as in Pulsar with topic-level
+// metrics disabled. An unloaded topic reports its stored size, backlog and counters, but no rates
+// and no clients.
 
-// topicFigures are one topic's figures, or a namespace's sum of them.
+// topicSample holds the values of one topic, or their sum over a namespace.
 type topicFigures struct {
 	topics, subscriptions       int
 	producers, consumers        int
@@ -44,15 +42,15 @@ func (f *topicFigures) add(o *topicFigures) {
 	f.backlog += o.backlog
 }
 
-// topicColumns are the families of topics, in both forms.
+// topicMetrics are the metrics that exist per topic or per namespace.
 var topicColumns = []struct {
 	name  string
 	help  string
 	value func(*topicFigures) float64
 }{
-	{"pulsar_subscriptions_count", "Subscriptions.", func(f *topicFigures) float64 { return float64(f.subscriptions) }},
-	{"pulsar_producers_count", "Connected producers.", func(f *topicFigures) float64 { return float64(f.producers) }},
-	{"pulsar_consumers_count", "Connected consumers.", func(f *topicFigures) float64 { return float64(f.consumers) }},
+	{"pulsar_subscriptions_count", "Number of subscriptions.", func(f *topicFigures) float64 { return float64(f.subscriptions) }},
+	{"pulsar_producers_count", "Number of connected producers.", func(f *topicFigures) float64 { return float64(f.producers) }},
+	{"pulsar_consumers_count", "Number of connected consumers.", func(f *topicFigures) float64 { return float64(f.consumers) }},
 	{"pulsar_rate_in", "Messages published per second.", func(f *topicFigures) float64 { return f.rateIn }},
 	{"pulsar_rate_out", "Messages dispatched per second.", func(f *topicFigures) float64 { return f.rateOut }},
 	{"pulsar_throughput_in", "Bytes published per second.", func(f *topicFigures) float64 { return f.throughputIn }},
@@ -62,30 +60,30 @@ var topicColumns = []struct {
 	{"pulsar_storage_size", "Bytes stored.", func(f *topicFigures) float64 { return float64(f.stored) }},
 	{"pulsar_storage_logical_size", "Bytes stored.", func(f *topicFigures) float64 { return float64(f.stored) }},
 	{"pulsar_storage_backlog_size", "Bytes that the slowest subscription has not acknowledged.", func(f *topicFigures) float64 { return float64(f.backlogBytes) }},
-	{"pulsar_msg_backlog", "Entries not acknowledged, over all subscriptions; estimated for a topic that is not loaded.", func(f *topicFigures) float64 { return float64(f.backlog) }},
+	{"pulsar_msg_backlog", "Unacknowledged entries, summed over all subscriptions; estimated for an unloaded topic.", func(f *topicFigures) float64 { return float64(f.backlog) }},
 }
 
-// subscriptionColumns are the families of single subscriptions.
+// subscriptionMetrics are the metrics that exist per subscription.
 var subscriptionColumns = []struct {
 	name  string
 	help  string
 	value func(*edge.SubscriptionStats) float64
 }{
-	{"pulsar_subscription_back_log", "Entries not acknowledged.", func(s *edge.SubscriptionStats) float64 { return float64(s.Backlog) }},
-	{"pulsar_subscription_back_log_no_delayed", "Entries not acknowledged and not delayed.", func(s *edge.SubscriptionStats) float64 { return float64(s.Backlog - s.Delayed) }},
+	{"pulsar_subscription_back_log", "Unacknowledged entries.", func(s *edge.SubscriptionStats) float64 { return float64(s.Backlog) }},
+	{"pulsar_subscription_back_log_no_delayed", "Unacknowledged entries that are not delayed.", func(s *edge.SubscriptionStats) float64 { return float64(s.Backlog - s.Delayed) }},
 	{"pulsar_subscription_delayed", "Entries whose delivery is delayed.", func(s *edge.SubscriptionStats) float64 { return float64(s.Delayed) }},
-	{"pulsar_subscription_in_replay", "Entries to be delivered again.", func(s *edge.SubscriptionStats) float64 { return float64(s.Replay) }},
+	{"pulsar_subscription_in_replay", "Entries awaiting redelivery.", func(s *edge.SubscriptionStats) float64 { return float64(s.Replay) }},
 	{"pulsar_subscription_unacked_messages", "Messages delivered and not acknowledged.", func(s *edge.SubscriptionStats) float64 { return float64(s.Unacked) }},
-	{"pulsar_subscription_blocked_on_unacked_messages", "1 if too many are not acknowledged.", func(s *edge.SubscriptionStats) float64 { return oneIf(s.Blocked) }},
-	{"pulsar_subscription_consumers_count", "Connected consumers.", func(s *edge.SubscriptionStats) float64 { return float64(len(s.Consumers)) }},
+	{"pulsar_subscription_blocked_on_unacked_messages", "1 if delivery is blocked by the limit on unacknowledged messages.", func(s *edge.SubscriptionStats) float64 { return oneIf(s.Blocked) }},
+	{"pulsar_subscription_consumers_count", "Number of connected consumers.", func(s *edge.SubscriptionStats) float64 { return float64(len(s.Consumers)) }},
 	{"pulsar_subscription_msg_rate_out", "Messages dispatched per second.", func(s *edge.SubscriptionStats) float64 { return s.RateOut }},
 	{"pulsar_subscription_msg_throughput_out", "Bytes dispatched per second.", func(s *edge.SubscriptionStats) float64 { return s.ThroughputOut }},
 	{"pulsar_out_messages_total", "Messages dispatched since the process started.", func(s *edge.SubscriptionStats) float64 { return float64(s.MsgOut) }},
 	{"pulsar_out_bytes_total", "Bytes dispatched since the process started.", func(s *edge.SubscriptionStats) float64 { return float64(s.BytesOut) }},
-	{"pulsar_subscription_last_acked_timestamp", "When something was last acknowledged, ms since 1970.", func(s *edge.SubscriptionStats) float64 { return float64(s.LastAck) }},
-	{"pulsar_subscription_last_consumed_timestamp", "When something was last dispatched, ms since 1970.", func(s *edge.SubscriptionStats) float64 { return float64(s.LastSent) }},
-	{"pulsar_subscription_last_consumed_flow_timestamp", "When permits last came, ms since 1970.", func(s *edge.SubscriptionStats) float64 { return float64(s.LastFlow) }},
-	{"pulsar_subscription_last_mark_delete_advanced_timestamp", "When the mark-delete position last moved, ms since 1970.", func(s *edge.SubscriptionStats) float64 { return float64(s.LastMove) }},
+	{"pulsar_subscription_last_acked_timestamp", "Time of the latest acknowledgment in Unix milliseconds.", func(s *edge.SubscriptionStats) float64 { return float64(s.LastAck) }},
+	{"pulsar_subscription_last_consumed_timestamp", "Time of the latest dispatch in Unix milliseconds.", func(s *edge.SubscriptionStats) float64 { return float64(s.LastSent) }},
+	{"pulsar_subscription_last_consumed_flow_timestamp", "Time of the latest flow permits in Unix milliseconds.", func(s *edge.SubscriptionStats) float64 { return float64(s.LastFlow) }},
+	{"pulsar_subscription_last_mark_delete_advanced_timestamp", "Time at which the mark-delete position last advanced, in Unix milliseconds.", func(s *edge.SubscriptionStats) float64 { return float64(s.LastMove) }},
 }
 
 func oneIf(b bool) float64 {
@@ -95,7 +93,7 @@ func oneIf(b bool) float64 {
 	return 0
 }
 
-// topicFamilies are the descriptions of both forms, in the order of the columns.
+// topicFamilies holds the families of topicMetrics and subscriptionMetrics, in the same order.
 type topicFamilies struct {
 	count         *Family // pulsar_topics_count, always per namespace
 	topic         []*Family
@@ -104,7 +102,7 @@ type topicFamilies struct {
 }
 
 func newTopicFamilies() topicFamilies {
-	f := topicFamilies{count: &Family{Name: "pulsar_topics_count", Help: "Topics that exist, every partition counted.", Labels: []string{"namespace"}}}
+	f := topicFamilies{count: &Family{Name: "pulsar_topics_count", Help: "Number of topics, counting each partition.", Labels: []string{"namespace"}}}
 	for _, c := range topicColumns {
 		f.topic = append(f.topic, &Family{Name: c.name, Help: c.help, Labels: []string{"namespace", "topic"}})
 		f.namespace = append(f.namespace, &Family{Name: c.name, Help: c.help, Labels: []string{"namespace"}})
@@ -115,7 +113,7 @@ func newTopicFamilies() topicFamilies {
 	return f
 }
 
-// collectTopics tells of each topic, or of the namespaces' sums.
+// collectTopics reports each topic, or the sums per namespace if there are too many topics.
 func (c *brokerCollector) collectTopics(out *Scrape, now *brokerNow) {
 	sums := map[string]*topicFigures{}
 	single := len(now.records) <= c.opts.MaxTopics
@@ -157,7 +155,7 @@ func (c *brokerCollector) collectTopics(out *Scrape, now *brokerNow) {
 func (c *brokerCollector) collectSubscriptions(out *Scrape, ns, topic string, subs map[string]edge.SubscriptionStats) {
 	for _, name := range slices.Sorted(maps.Keys(subs)) {
 		stats := subs[name]
-		if !stats.Durable { // readers have random names, new ones each time
+		if !stats.Durable { // each reader has a new random name
 			continue
 		}
 		for j, column := range subscriptionColumns {
@@ -191,8 +189,6 @@ func (c *brokerCollector) collectSums(out *Scrape, sums map[string]*topicFigures
 	}
 }
 
-// figuresOf is what a record tells. The backlog in entries is the share of the entries
-// that the live bytes are of all bytes.
 func figuresOf(record *edge.TopicSummary) topicFigures {
 	return topicFigures{
 		topics:        1,

@@ -9,25 +9,25 @@ import (
 	"wayside/edge"
 )
 
-// errorMapping is what the core's error means over HTTP. The reason is what a person reads
-// when the handler has nothing more exact to say.
+// errorMapping is the response to an error of the core. reason applies unless the handler rewords
+// it.
 type errorMapping struct {
 	err    error
 	status int
 	reason string
 }
 
-// errorMappings is the one table from the core's sentinels to statuses, those of Pulsar
-// 4.0.7 where it has the case (protocol 5.1). A wrapped error matches the first row
-// that it is.
+// errorMappings maps every sentinel error of the core to a status, which is that of Pulsar 4.0.7
+// where Pulsar has the same case. The first row that matches with errors.Is applies.
 var errorMappings = []errorMapping{
-	// First, since a wait that ends so may be wrapped as a failure of what it waited for.
-	{context.DeadlineExceeded, http.StatusServiceUnavailable, "The request took too long: it may still be carried out"},
+	// These come first, because they can be wrapped in the error of the operation that they
+	// interrupted.
+	{context.DeadlineExceeded, http.StatusServiceUnavailable, "The request timed out; it may still take effect"},
 	{context.Canceled, http.StatusServiceUnavailable, "The request was canceled"},
 
 	{edge.ErrInvalidTopicName, http.StatusPreconditionFailed, "Topic name is not valid"},
-	{edge.ErrBadRequest, http.StatusBadRequest, "The request cannot be carried out as it stands"},
-	{edge.ErrNotAllowed, http.StatusMethodNotAllowed, "This is not allowed on this topic"},
+	{edge.ErrBadRequest, http.StatusBadRequest, "The request is invalid"},
+	{edge.ErrNotAllowed, http.StatusMethodNotAllowed, "The operation is not allowed on this topic"},
 
 	{edge.ErrNamespaceNotFound, http.StatusNotFound, "Namespace not found"},
 	{edge.ErrTenantNotFound, http.StatusNotFound, "Tenant does not exist"},
@@ -38,52 +38,52 @@ var errorMappings = []errorMapping{
 	{edge.ErrMessageNotFound, http.StatusNotFound, "Message not found"},
 	{edge.ErrNothingToExpire, http.StatusConflict, "Nothing to expire"},
 
-	{edge.ErrExists, http.StatusConflict, "This already exists"},
-	{edge.ErrNotEmpty, http.StatusConflict, "This is not empty"},
+	{edge.ErrExists, http.StatusConflict, "The resource already exists"},
+	{edge.ErrNotEmpty, http.StatusConflict, "The resource is not empty"},
 	{edge.ErrTopicInUse, http.StatusPreconditionFailed, "Topic has connected producers/consumers"},
-	{edge.ErrUnforwardedBacklog, http.StatusPreconditionFailed, "Messages wait there"},
+	{edge.ErrUnforwardedBacklog, http.StatusPreconditionFailed, "Topic has messages that are not yet forwarded to the cloud"},
 	{edge.ErrConsumerBusy, http.StatusPreconditionFailed, "Subscription has active connected consumers"},
-	{edge.ErrProducerBusy, http.StatusConflict, "Producer name is taken"},
-	{edge.ErrTypeMismatch, http.StatusConflict, "Subscription is of another type"},
+	{edge.ErrProducerBusy, http.StatusConflict, "Producer name is in use"},
+	{edge.ErrTypeMismatch, http.StatusConflict, "Subscription has a different type"},
 	{edge.ErrHashRangeConflict, http.StatusConflict, "Key ranges overlap with those of another consumer"},
 
 	{edge.ErrFenced, http.StatusConflict, "Producer is fenced"},
 	{edge.ErrTerminated, http.StatusConflict, "Topic is terminated"},
 	{edge.ErrQuotaHold, http.StatusInsufficientStorage, "Backlog quota is exceeded"},
 	{edge.ErrQuotaFail, http.StatusInsufficientStorage, "Backlog quota is exceeded"},
-	{edge.ErrLimit, http.StatusPreconditionFailed, "A limit of this broker is reached"},
+	{edge.ErrLimit, http.StatusPreconditionFailed, "A limit of this broker was reached"},
 	{edge.ErrInvalidSchema, http.StatusUnprocessableEntity, "Schema is invalid"},
-	{edge.ErrIncompatibleSchema, http.StatusConflict, "Schema is incompatible with the one that the topic has"},
+	{edge.ErrIncompatibleSchema, http.StatusConflict, "Schema is incompatible with the topic's schema"},
 	{edge.ErrUnauthorized, http.StatusForbidden, "Not authorized"},
 
-	{edge.ErrUnloaded, http.StatusServiceUnavailable, "Topic was unloaded meanwhile: try again"},
+	{edge.ErrUnloaded, http.StatusServiceUnavailable, "Topic was unloaded during the request; retry"},
 	{edge.ErrClosing, http.StatusServiceUnavailable, "Broker is stopping"},
-	{edge.ErrClosed, http.StatusServiceUnavailable, "Closed meanwhile: try again"},
+	{edge.ErrClosed, http.StatusServiceUnavailable, "The resource was closed during the request; retry"},
 
 	{edge.ErrTxnNotFound, http.StatusNotFound, "Transaction not found"},
 	{edge.ErrTxnCoordinator, http.StatusNotFound, "Transaction coordinator not found"},
-	{edge.ErrTxnStatus, http.StatusConflict, "Transaction has another status"},
-	{edge.ErrTxnConflict, http.StatusConflict, "It is acknowledged already, or in a transaction"},
+	{edge.ErrTxnStatus, http.StatusConflict, "Transaction is not in the required state"},
+	{edge.ErrTxnConflict, http.StatusConflict, "Message is already acknowledged, or pending in a transaction"},
 
 	{edge.ErrStoreFull, http.StatusInsufficientStorage, "No space is left in the store"},
 	{edge.ErrLogFailed, http.StatusServiceUnavailable, "An earlier write to this topic failed"},
 	{edge.ErrStorage, http.StatusServiceUnavailable, "The store failed: see the broker's log"},
-	{edge.ErrCorrupt, http.StatusServiceUnavailable, "Stored data is damaged: see the broker's log"},
+	{edge.ErrCorrupt, http.StatusServiceUnavailable, "Stored data is corrupt: see the broker's log"},
 
 	{edge.ErrDuplicate, http.StatusConflict, "Duplicate"},
 	{edge.ErrChecksum, http.StatusBadRequest, "Checksum does not match"},
-	{edge.ErrBadMessage, http.StatusBadRequest, "Message metadata is unusable"},
+	{edge.ErrBadMessage, http.StatusBadRequest, "Message metadata is invalid"},
 }
 
-// internalError answers an error that is in no row. A test keeps the table complete for the
-// core's sentinels, so only defects end here.
+// internalError is the response to any other error. A test keeps errorMappings complete, so only
+// bugs cause it.
 var internalError = errorMapping{status: http.StatusInternalServerError, reason: "Internal error: see the broker's log"}
 
-// Error is an error with its answer.
+// Error is an error with an HTTP status and a reason that is sent to the client.
 type Error struct {
 	Status int
 	Reason string
-	Cause  error // nil if the request itself is to blame
+	Cause  error // logged but not sent; may be nil
 }
 
 func (r *Error) Error() string {
@@ -101,12 +101,13 @@ var (
 	ErrEmptyBody = Errorf(http.StatusBadRequest, "The request entity cannot be empty.")
 )
 
-// Errorf makes an error that answers with the status and the sentence.
+// Errorf returns an *Error with the status and a formatted reason.
 func Errorf(status int, format string, args ...any) error {
 	return &Error{Status: status, Reason: fmt.Sprintf(format, args...)}
 }
 
-// asError finds the answer to an error: its own, or the table's.
+// asError returns the *Error in the chain of err, or else derives one from errorMappings. The hint
+// of an edge.HintError replaces the default reason.
 func asError(err error) *Error {
 	if r := (*Error)(nil); errors.As(err, &r) {
 		return r
@@ -127,9 +128,8 @@ func mappingFor(err error) errorMapping {
 	return internalError
 }
 
-// Reword gives an error that is of the sentinel a sentence that fits the request,
-// with the table's status. Any other error, one that has its sentence, and nil stay as
-// they are.
+// Reword returns an *Error with the status of sentinel and a formatted reason, if err matches
+// sentinel and is not an *Error yet. Otherwise it returns err, which may be nil.
 func Reword(err, sentinel error, format string, args ...any) error {
 	if r := (*Error)(nil); errors.As(err, &r) || !errors.Is(err, sentinel) {
 		return err
@@ -137,13 +137,13 @@ func Reword(err, sentinel error, format string, args ...any) error {
 	return &Error{Status: mappingFor(sentinel).status, Reason: fmt.Sprintf(format, args...), Cause: err}
 }
 
-// TopicError rewords what only needs the topic's name.
+// TopicError adds the topic name to the reasons that need it. It returns other errors unchanged.
 func TopicError(err error, name edge.TopicName) error {
 	err = Reword(err, edge.ErrTopicNotFound, "Topic %s not found", name)
 	return Reword(err, edge.ErrTerminated, "Topic %s is terminated", name)
 }
 
-// SubscriptionError rewords what needs the subscription's name too.
+// SubscriptionError is like TopicError, and also adds the subscription name.
 func SubscriptionError(err error, name edge.TopicName, subscription string) error {
 	err = Reword(err, edge.ErrSubscriptionNotFound, "Subscription %s not found for topic %s", subscription, name)
 	err = Reword(err, edge.ErrTopicInUse, "Subscription has active connected consumers")

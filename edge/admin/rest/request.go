@@ -21,8 +21,9 @@ import (
 	"wayside/edge"
 )
 
-// TopicName is the topic that a path names. The path was decoded once; what is encoded in
-// it still belongs to the name (protocol 5.1).
+// TopicName returns the topic in the path of r, or a 412 error if the name is invalid. The topic is
+// persistent unless the route's pattern has the segment "non-persistent". The path is decoded once,
+// so any remaining escapes are part of the name.
 func TopicName(r *http.Request) (edge.TopicName, error) {
 	domain := edge.Persistent
 	if strings.Contains(r.Pattern, "/"+edge.NonPersistent+"/") {
@@ -38,7 +39,8 @@ func TopicName(r *http.Request) (edge.TopicName, error) {
 	return edge.NewTopicName(domain, tenant, namespace, local)
 }
 
-// NamespaceName is the namespace that a path names, "tenant/namespace".
+// NamespaceName returns "tenant/namespace" from the path of r, or a 412 error if the name is
+// invalid.
 func NamespaceName(r *http.Request) (string, error) {
 	tenant, namespace := r.PathValue("tenant"), r.PathValue("namespace")
 	if !edge.ValidPart(tenant) || !edge.ValidPart(namespace) {
@@ -47,24 +49,26 @@ func NamespaceName(r *http.Request) (string, error) {
 	return tenant + "/" + namespace, nil
 }
 
-// maxSubscriptionName bounds the name in bytes: it is part of a key in the store.
+// maxSubscriptionName bounds a subscription name in bytes, because it is part of a key in the
+// store.
 const maxSubscriptionName = 512
 
-// SubscriptionName is the subscription that a path names; it may hold any character.
+// SubscriptionName returns the subscription in the path of r, or a 412 error if the name is
+// invalid. It may contain any character.
 func SubscriptionName(r *http.Request) (string, error) {
 	name := r.PathValue("subscription")
 	if name == "" || len(name) > maxSubscriptionName || !utf8.ValidString(name) {
-		return "", Errorf(http.StatusPreconditionFailed, "Subscription name has to be 1 to %d bytes of UTF-8", maxSubscriptionName)
+		return "", Errorf(http.StatusPreconditionFailed, "Subscription name must be 1 to %d bytes of UTF-8", maxSubscriptionName)
 	}
 	return name, nil
 }
 
-// BoolParam reads a query parameter that is true or false, false when absent or odd.
+// BoolParam reports whether a query parameter is "true", ignoring case.
 func BoolParam(r *http.Request, name string) bool {
 	return strings.EqualFold(r.URL.Query().Get(name), "true")
 }
 
-// BoolParamOr is BoolParam with another value for the absent one.
+// BoolParamOr is like BoolParam, but returns absent if the parameter is missing.
 func BoolParamOr(r *http.Request, name string, absent bool) bool {
 	if !r.URL.Query().Has(name) {
 		return absent
@@ -72,8 +76,8 @@ func BoolParamOr(r *http.Request, name string, absent bool) bool {
 	return BoolParam(r, name)
 }
 
-// DecodeBody reads a JSON body into value and reports whether there was one. Nothing and
-// null count as none; unknown members are ignored; what follows the value is refused.
+// DecodeBody unmarshals the JSON body of r into value and reports whether there was a body. An
+// empty body and null count as none. Unknown fields are ignored, and trailing data is an error.
 func DecodeBody(r *http.Request, value any) (present bool, err error) {
 	data, err := io.ReadAll(r.Body)
 	if err != nil {
@@ -87,7 +91,7 @@ func DecodeBody(r *http.Request, value any) (present bool, err error) {
 		return false, nil
 	}
 	if !isJSONType(r.Header.Get("Content-Type")) {
-		return false, Errorf(http.StatusUnsupportedMediaType, "Content type has to be application/json")
+		return false, Errorf(http.StatusUnsupportedMediaType, "Content type must be application/json")
 	}
 	if !utf8.Valid(data) { // encoding/json would replace the bytes silently
 		return false, Errorf(http.StatusBadRequest, "Body is not valid UTF-8")
@@ -98,8 +102,8 @@ func DecodeBody(r *http.Request, value any) (present bool, err error) {
 	return true, nil
 }
 
-// DecodeStrict is like body for an object that may have only the named members. Wayside's own
-// endpoints use it; Pulsar's must tolerate the additional members of newer clients.
+// DecodeStrict is like DecodeBody for an object that may have only the allowed fields. Wayside's
+// own endpoints use it; Pulsar's must tolerate the additional fields of newer clients.
 func DecodeStrict(r *http.Request, value any, allowed ...string) error {
 	var raw json.RawMessage
 	if present, err := DecodeBody(r, &raw); err != nil || !present {
@@ -111,14 +115,14 @@ func DecodeStrict(r *http.Request, value any, allowed ...string) error {
 	}
 	for _, name := range slices.Sorted(maps.Keys(members)) {
 		if !slices.Contains(allowed, name) {
-			return Errorf(http.StatusBadRequest, "Body has the unknown member %.64q; this endpoint accepts %q", name, allowed)
+			return Errorf(http.StatusBadRequest, "Body has the unknown field %.64q; this endpoint accepts %q", name, allowed)
 		}
 	}
 	return nil
 }
 
-// UnmarshalKnown is like json.Unmarshal, but fails for a non-empty object without any member
-// that T knows. Such an object would otherwise be applied as the zero value of T.
+// UnmarshalKnown is like json.Unmarshal, but fails for a non-empty object without any field of T.
+// Such an object would otherwise be applied as the zero value of T.
 func UnmarshalKnown[T any](data []byte, value *T) error {
 	if err := json.Unmarshal(data, value); err != nil {
 		return err
@@ -136,11 +140,11 @@ func UnmarshalKnown[T any](data []byte, value *T) error {
 			}
 		}
 	}
-	return errors.New("none of the object's members is known")
+	return errors.New("the object has no known field")
 }
 
-// isJSONType reports whether a body so called is read as JSON: no type at all, JSON under
-// its several names, and plain text, which Pulsar takes too.
+// isJSONType reports whether a body with this content type is read as JSON. That includes a missing
+// type and text/plain, which Pulsar also accepts.
 func isJSONType(contentType string) bool {
 	if contentType == "" {
 		return true
@@ -152,7 +156,7 @@ func isJSONType(contentType string) bool {
 	return media == "text/plain" || media == "application/json" || media == "text/json" || strings.HasSuffix(media, "+json")
 }
 
-// describeJSONError says what is wrong with JSON in the words of its author, not of our types.
+// describeJSONError describes err in terms of the JSON document instead of Go types.
 func describeJSONError(err error) string {
 	if t := (*json.UnmarshalTypeError)(nil); errors.As(err, &t) {
 		where := "the value"
@@ -164,10 +168,10 @@ func describeJSONError(err error) string {
 	return err.Error()
 }
 
-// Int is an integer as clients send it: 2, 2.0 or "2" (watched on 4.0.7).
+// Int is an integer in any form that Pulsar 4.0.7 accepts: 2, 2.0 or "2".
 type Int int64
 
-// UnmarshalJSON refuses what is no whole number within 64 bits. null leaves it as it is.
+// UnmarshalJSON accepts whole numbers that fit in an int64. null leaves n unchanged.
 func (n *Int) UnmarshalJSON(data []byte) error {
 	s := string(bytes.TrimSpace(data))
 	if s == "null" {
@@ -182,7 +186,7 @@ func (n *Int) UnmarshalJSON(data []byte) error {
 	}
 	f, err := strconv.ParseFloat(s, 64)
 	if err != nil || f != math.Trunc(f) || math.Abs(f) >= 1<<63 {
-		return errors.New("a whole number is expected")
+		return errors.New("expected an integer")
 	}
 	*n = Int(f)
 	return nil
@@ -190,7 +194,7 @@ func (n *Int) UnmarshalJSON(data []byte) error {
 
 // InvalidBody returns the 400 error for a body that failed to unmarshal with err.
 func InvalidBody(err error) error {
-	return Errorf(http.StatusBadRequest, "Body is not what is expected here: %s", describeJSONError(err))
+	return Errorf(http.StatusBadRequest, "Body is invalid: %s", describeJSONError(err))
 }
 
 // DecodeValue reads a JSON body that must be present, and applies CoerceScalars to it.
@@ -206,17 +210,18 @@ func DecodeValue(r *http.Request) (json.RawMessage, error) {
 	return CoerceScalars(raw), nil
 }
 
+// TxnID returns the transaction in the path wildcards {most} and {least}, or a 412 error.
 func TxnID(r *http.Request) (id edge.TxnID, err error) {
 	if id.Most, err = strconv.ParseUint(r.PathValue("most"), 10, 64); err == nil {
 		id.Least, err = strconv.ParseUint(r.PathValue("least"), 10, 64)
 	}
 	if err != nil {
-		return id, Errorf(http.StatusPreconditionFailed, "A transaction is named by two numbers")
+		return id, Errorf(http.StatusPreconditionFailed, "A transaction ID must be two unsigned integers")
 	}
 	return id, nil
 }
 
-// SplitHostPort takes an address apart that may lack its port.
+// SplitHostPort is like net.SplitHostPort, but returns an empty port if address has none.
 func SplitHostPort(address string) (host, port string) {
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {
@@ -226,7 +231,7 @@ func SplitHostPort(address string) (host, port string) {
 }
 
 // CoerceScalars converts strings that spell an integer or a boolean, as Pulsar does, and writes
-// whole numbers as integers. It converts a value, or the members of an object.
+// whole numbers as integers. It converts a single value, or the fields of an object.
 func CoerceScalars(raw json.RawMessage) json.RawMessage {
 	var members map[string]json.RawMessage
 	if json.Unmarshal(raw, &members) != nil || members == nil {
@@ -235,7 +240,7 @@ func CoerceScalars(raw json.RawMessage) json.RawMessage {
 	for name, member := range members {
 		members[name] = coerceScalar(member)
 	}
-	object, _ := Marshal(members) // every member is valid JSON
+	object, _ := Marshal(members) // every field is valid JSON
 	return object
 }
 
@@ -252,10 +257,10 @@ func coerceScalar(raw json.RawMessage) json.RawMessage {
 	return raw
 }
 
-// propertyValue is a property's value; numbers and booleans are kept as text.
+// propertyValue is the value of a property. Numbers and booleans are converted to text.
 type propertyValue string
 
-// UnmarshalJSON refuses lists and objects.
+// UnmarshalJSON rejects arrays and objects.
 func (v *propertyValue) UnmarshalJSON(data []byte) error {
 	var text string
 	if json.Unmarshal(data, &text) == nil {
@@ -263,13 +268,14 @@ func (v *propertyValue) UnmarshalJSON(data []byte) error {
 		return nil
 	}
 	if data[0] == '{' || data[0] == '[' {
-		return errors.New("a property is a string")
+		return errors.New("a property value must be a string")
 	}
 	*v = propertyValue(data)
 	return nil
 }
 
-// DecodeProperties reads a body of properties, none if there is no body.
+// DecodeProperties reads a body that is an object of properties. Without a body, it returns an
+// empty map.
 func DecodeProperties(r *http.Request) (map[string]string, error) {
 	var in map[string]propertyValue
 	if _, err := DecodeBody(r, &in); err != nil {

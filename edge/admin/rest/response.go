@@ -9,15 +9,14 @@ import (
 	"time"
 )
 
-// Text is an answer that is no JSON value although it is called so, as Pulsar does with
-// "ok", versions and bundle ranges.
+// Text is a Handler value that is sent verbatim, although with the content type of JSON. Pulsar
+// sends "ok", versions and bundle ranges that way.
 type Text string
 
-// Empty answers 200 without a body and without a content type: a value that is unset
-// (protocol 5.1).
+// Empty is a Handler value for status 200 without a body or a content type, which is how Pulsar
+// reports an unset value.
 type Empty struct{}
 
-// statusResponse answers with another status than 200.
 type statusResponse struct {
 	status int
 	body   any
@@ -26,7 +25,7 @@ type statusResponse struct {
 // WithStatus returns a Handler value that answers with body and a status other than 200.
 func WithStatus(status int, body any) any { return statusResponse{status, body} }
 
-// writeResponse answers a request that went well: nil is 204, everything else 200 and JSON.
+// writeResponse writes the value of a Handler. If it returns an error, it has written nothing.
 func writeResponse(w http.ResponseWriter, value any) error {
 	status := http.StatusOK
 	if s, ok := value.(statusResponse); ok {
@@ -58,7 +57,7 @@ func writeResponse(w http.ResponseWriter, value any) error {
 	return nil
 }
 
-// Marshal is json.Marshal with < > & as they are: reasons and names hold them.
+// Marshal is like json.Marshal, but does not escape <, > and &, which occur in reasons and names.
 func Marshal(value any) ([]byte, error) {
 	var buf bytes.Buffer
 	enc := json.NewEncoder(&buf)
@@ -69,7 +68,8 @@ func Marshal(value any) ([]byte, error) {
 	return bytes.TrimSuffix(buf.Bytes(), []byte("\n")), nil
 }
 
-// WriteBody sends a body. That the client is gone by then is nobody's error.
+// WriteBody writes a complete response. It ignores write errors, which mean that the client has
+// disconnected.
 func WriteBody(w http.ResponseWriter, status int, kind string, body []byte) {
 	w.Header().Set("Content-Type", kind)
 	w.Header().Set("Content-Length", strconv.Itoa(len(body)))
@@ -77,24 +77,25 @@ func WriteBody(w http.ResponseWriter, status int, kind string, body []byte) {
 	_, _ = w.Write(body)
 }
 
-// ErrorBody is the body of every refusal.
+// ErrorBody is the body of every error response.
 type ErrorBody struct {
 	Reason string `json:"reason"`
 }
 
-// FormatMillis is milliseconds since 1970 as text; 0, never, is the epoch itself.
+// FormatMillis is like FormatTime for Unix milliseconds.
 func FormatMillis(ms int64) string { return FormatTime(time.UnixMilli(ms)) }
 
+// FormatTime formats t as RFC 3339 in UTC.
 func FormatTime(t time.Time) string { return t.UTC().Format(time.RFC3339Nano) }
 
-// Binary is an entry as it is answered.
+// Binary is a Handler value that is sent as application/octet-stream with additional headers.
 type Binary struct {
 	Header  http.Header
 	Body    []byte
-	Release func() // if not nil, must be called once the body has been written
+	Release func() // if not nil, called once Body has been written
 }
 
-// NonNil is the slice itself, or an empty one for nil, which JSON would write as null.
+// NonNil returns s, or an empty slice if s is nil and would be encoded as null.
 func NonNil[T any](s []T) []T {
 	if s == nil {
 		return []T{}
@@ -102,7 +103,7 @@ func NonNil[T any](s []T) []T {
 	return s
 }
 
-// NonNilMap is the map itself, or an empty one for nil, which JSON would write as null.
+// NonNilMap returns m, or an empty map if m is nil and would be encoded as null.
 func NonNilMap(m map[string]string) map[string]string {
 	if m == nil {
 		return map[string]string{}

@@ -23,8 +23,8 @@ func newRequestSlots() requestSlots {
 	return requestSlots{make(chan struct{}, 1), make(chan struct{}, concurrentReads)}
 }
 
-// acquire waits for the request's turn, or returns the error of its context. The caller must
-// call leave when the response is written. Lookups and health checks never wait.
+// acquire blocks until r may run, or returns the error of its context. The caller must call release
+// when the response is written. Lookups and health checks never wait.
 func (a requestSlots) acquire(r *http.Request) (release func(), err error) {
 	var slots chan struct{}
 	switch {

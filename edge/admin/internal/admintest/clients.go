@@ -13,20 +13,22 @@ import (
 
 var peer = inproc.Peer{Addr: "127.0.0.1:57704", ClientVersion: "Pulsar-Go-v0.19.0"}
 
-// Receiver takes what comes and tells how much there was.
+// Receiver records the deliveries to a consumer.
 type Receiver struct {
 	inproc.Discard
 
 	mu         sync.Mutex
 	Deliveries []edge.Delivery
 	wanted     int
-	full       chan struct{} // closed when wanted deliveries are there
+	full       chan struct{} // closed when wanted deliveries have arrived
 }
 
 func newReceiver(wanted int) *Receiver { return &Receiver{wanted: wanted, full: make(chan struct{})} }
 
+// WritableBytes implements edge.Receiver.
 func (c *Receiver) WritableBytes() int { return 1 << 20 }
 
+// Deliver implements edge.Receiver.
 func (c *Receiver) Deliver(d edge.Delivery) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -37,7 +39,6 @@ func (c *Receiver) Deliver(d edge.Delivery) {
 	}
 }
 
-// topicName parses a name that is right.
 func topicName(t testing.TB, s string) edge.TopicName {
 	t.Helper()
 	name, err := edge.ParseTopicName(s)
@@ -47,7 +48,7 @@ func topicName(t testing.TB, s string) edge.TopicName {
 	return name
 }
 
-// OpenTopic creates a topic.
+// OpenTopic opens a topic, creating it if necessary.
 func OpenTopic(t testing.TB, s *Server, name string) *topic.Topic {
 	t.Helper()
 	topic, err := s.Broker.Open(context.Background(), topicName(t, name), true)
@@ -57,7 +58,8 @@ func OpenTopic(t testing.TB, s *Server, name string) *topic.Topic {
 	return topic
 }
 
-// Produce publishes messages through a new producer and waits until they are stored.
+// Produce publishes one entry for each element of data through a new producer, and waits until they
+// are stored. If batch is positive, each entry claims to be a batch of that many messages.
 func Produce(t testing.TB, topic *topic.Topic, name string, batch int32, data ...string) *topic.Producer {
 	t.Helper()
 	p, err := topic.AddProducer(context.Background(), edge.ProducerOptions{
@@ -80,7 +82,7 @@ func Produce(t testing.TB, topic *topic.Topic, name string, batch int32, data ..
 	return p
 }
 
-// Subscribe joins with permits for all messages and waits for the wanted number of entries.
+// Subscribe adds a consumer with 1000 permits and waits until it has received wanted entries.
 func Subscribe(t testing.TB, topic *topic.Topic, o edge.SubscribeOptions, wanted int) (*topic.Consumer, *Receiver) {
 	t.Helper()
 	o.AutoSubscribe, o.Epoch = true, -1
@@ -96,7 +98,8 @@ func Subscribe(t testing.TB, topic *topic.Topic, o edge.SubscribeOptions, wanted
 	return c, r
 }
 
-// AttachClients brings clients of every kind to a topic: names and counts as in testdata.
+// AttachClients adds a producer, consumers of every subscription type and a reader. Their names and
+// numbers are those of the statistics that were recorded from Pulsar.
 func AttachClients(t *testing.T, topic *topic.Topic) {
 	Produce(t, topic, "maker", 0, "one", "two", "three", "four")
 	properties := map[string]string{"made-by": "hold"}

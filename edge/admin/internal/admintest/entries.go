@@ -12,7 +12,7 @@ import (
 	"wayside/wire/pulsarpb"
 )
 
-// Entry makes what a producer sends.
+// Entry returns an entry as a producer sends it. If change is not nil, it edits the metadata.
 func Entry(t *testing.T, payload []byte, change func(*pulsarpb.MessageMetadata)) string {
 	t.Helper()
 	meta := &pulsarpb.MessageMetadata{
@@ -28,10 +28,12 @@ func Entry(t *testing.T, payload []byte, change func(*pulsarpb.MessageMetadata))
 	return string(data)
 }
 
+// Property returns a message property.
 func Property(k, v string) *pulsarpb.KeyValue {
 	return &pulsarpb.KeyValue{Key: proto.String(k), Value: proto.String(v)}
 }
 
+// Zlib compresses plain.
 func Zlib(t *testing.T, plain []byte) []byte {
 	t.Helper()
 	var b bytes.Buffer
@@ -45,7 +47,7 @@ func Zlib(t *testing.T, plain []byte) []byte {
 	return b.Bytes()
 }
 
-// Batch is the inner framing of two messages.
+// Batch returns the payload of a batch of the two messages "first" and "second".
 func Batch(t *testing.T) []byte {
 	t.Helper()
 	var batch []byte

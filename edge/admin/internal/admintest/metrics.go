@@ -10,7 +10,7 @@ import (
 	"github.com/prometheus/common/expfmt"
 )
 
-// Scrape reads /metrics as Prometheus does.
+// Scrape requests /metrics and parses the response.
 func Scrape(t testing.TB, s *Server) map[string]*dto.MetricFamily {
 	t.Helper()
 	got := Do(s, http.MethodGet, "/metrics", "", "")
@@ -25,7 +25,8 @@ func Scrape(t testing.TB, s *Server) map[string]*dto.MetricFamily {
 	return families
 }
 
-// MetricValue finds the metric whose labels have the given values, "name=value".
+// MetricValue returns the value of the first series that has all the labels, each given as
+// "name=value".
 func MetricValue(f *dto.MetricFamily, want ...string) (float64, bool) {
 metrics:
 	for _, m := range f.GetMetric() {

@@ -29,8 +29,8 @@ type Server struct {
 	Options admin.Options
 }
 
-// NewServer makes a server, not listening, on a broker with a store in memory. Tests may
-// change the options.
+// NewServer returns a server that does not listen, and the store of its broker. The functions in
+// change edit the options.
 func NewServer(t testing.TB, change ...func(*admin.Options, *broker.Options)) (*Server, *edgetest.MemStore) {
 	t.Helper()
 	store := edgetest.NewMemStore()
@@ -61,7 +61,8 @@ func NewServer(t testing.TB, change ...func(*admin.Options, *broker.Options)) (*
 	return &Server{Server: s, Broker: o.Broker, Options: o}, store
 }
 
-// Do sends one request the way a client does that named the broker broker.test:8080.
+// Do sends a request with the Host header broker.test:8080. For a non-empty body, contentType
+// defaults to JSON.
 func Do(h http.Handler, method, path, kind, body string) *httptest.ResponseRecorder {
 	r := httptest.NewRequest(method, "http://broker.test:8080"+path, strings.NewReader(body))
 	if kind == "" && body != "" {
@@ -75,13 +76,13 @@ func Do(h http.Handler, method, path, kind, body string) *httptest.ResponseRecor
 	return w
 }
 
-// Get gets a path that has to be answered with 200.
+// Get returns the response body of a GET, and fails the test unless the status is 200.
 func Get(t testing.TB, s *Server, path string) []byte {
 	t.Helper()
 	return MustDo(t, s, http.MethodGet, path, "", http.StatusOK)
 }
 
-// MustDo sends a request that has to be answered with a status.
+// MustDo returns the response body of a request, and fails the test unless it has the given status.
 func MustDo(t testing.TB, s *Server, method, path, body string, status int) []byte {
 	t.Helper()
 	got := Do(s, method, path, "", body)
@@ -91,6 +92,7 @@ func MustDo(t testing.TB, s *Server, method, path, body string, status int) []by
 	return got.Body.Bytes()
 }
 
+// IsErrorBody reports whether body is an object whose only field is a non-empty reason.
 func IsErrorBody(body []byte) bool {
 	var r map[string]string
 	return json.Unmarshal(body, &r) == nil && len(r) == 1 && r["reason"] != ""

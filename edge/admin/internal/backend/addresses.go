@@ -17,18 +17,18 @@ type Listeners struct {
 	Advertised, AdvertisedTLS string
 }
 
-// Addresses are where a client that sent a request finds this broker.
+// Addresses are the URLs under which one client reaches this broker.
 type Addresses struct {
-	host       string // without port, an IPv6 address without brackets
-	httpPort   string // by which the client came
-	otherPort  string // of HTTP with TLS for who came without, and the reverse; "" for none
-	pulsarPort string // "" without a plain Pulsar listener
-	secure     bool   // the client came by TLS
+	host       string // without a port, and without brackets for IPv6
+	httpPort   string // the port of the request
+	otherPort  string // the port of the other HTTP listener; "" if there is none
+	pulsarPort string // "" if there is no plaintext Pulsar listener
+	secure     bool   // the request used TLS
 	listeners  *Listeners
 }
 
-// Addresses takes the host from the request, so that the client stays on an address
-// that it can reach, unless another one is advertised.
+// Addresses returns the addresses for the client of r. Unless an address is advertised, they use
+// the host of the request, which the client is known to reach.
 func (b *Backend) Addresses(r *http.Request) Addresses {
 	a := Addresses{secure: r.TLS != nil, listeners: &b.listeners}
 	other := b.listeners.TLSListener
@@ -69,7 +69,7 @@ func (a Addresses) join(port string) string {
 	return net.JoinHostPort(a.host, port)
 }
 
-// PulsarURL is the plain URL, or the advertised one.
+// PulsarURL returns the pulsar:// URL, or "" if there is none.
 func (a Addresses) PulsarURL() string {
 	if strings.HasPrefix(a.listeners.Advertised, "pulsar://") {
 		return a.listeners.Advertised
@@ -80,6 +80,7 @@ func (a Addresses) PulsarURL() string {
 	return "pulsar://" + a.join(a.pulsarPort)
 }
 
+// PulsarTLSURL returns the pulsar+ssl:// URL, or "" if there is none.
 func (a Addresses) PulsarTLSURL() string {
 	if a.listeners.AdvertisedTLS != "" || a.listeners.PulsarTLSPort == 0 {
 		return a.listeners.AdvertisedTLS
@@ -87,7 +88,7 @@ func (a Addresses) PulsarTLSURL() string {
 	return "pulsar+ssl://" + a.join(strconv.Itoa(a.listeners.PulsarTLSPort))
 }
 
-// HTTPURL is the URL by which the client came.
+// HTTPURL returns the URL of the listener that received the request.
 func (a Addresses) HTTPURL() string {
 	if a.secure {
 		return a.HTTPSURL()
@@ -95,11 +96,13 @@ func (a Addresses) HTTPURL() string {
 	return a.PlainHTTPURL()
 }
 
+// PlainHTTPURL returns the http:// URL, or "" if there is none.
 func (a Addresses) PlainHTTPURL() string { return a.url("http://", !a.secure) }
 
+// HTTPSURL returns the https:// URL, or "" if there is none.
 func (a Addresses) HTTPSURL() string { return a.url("https://", a.secure) }
 
-// url is that of one of the two listeners, "" if it is not there.
+// url returns the URL of the HTTP listener that received the request, or of the other one.
 func (a Addresses) url(scheme string, came bool) string {
 	switch {
 	case came:
@@ -110,7 +113,7 @@ func (a Addresses) url(scheme string, came bool) string {
 	return ""
 }
 
-// BrokerID is host and port by which the client came, Pulsar's name of a broker.
+// BrokerID returns Pulsar's ID of a broker, which is its HTTP host and port.
 func (b *Backend) BrokerID(r *http.Request) string {
 	a := b.Addresses(r)
 	return a.join(a.httpPort)

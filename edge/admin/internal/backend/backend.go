@@ -1,5 +1,5 @@
 // Package backend holds what the handlers of the admin listener share: the broker, the
-// Addresses under which clients reach it, and the operations on topics and namespaces that
+// addresses under which clients reach it, and the operations on topics and namespaces that
 // several groups of endpoints need.
 //
 // Two properties of the broker shape these operations. A name can denote a partitioned topic,

@@ -12,7 +12,7 @@ import (
 	"wayside/edge/admin/rest"
 )
 
-// ExistingNamespace is the namespace that a path names, if it exists.
+// ExistingNamespace returns the namespace in the path of r, or a 404 error if it does not exist.
 func (b *Backend) ExistingNamespace(r *http.Request) (string, error) {
 	ns, err := rest.NamespaceName(r)
 	if err != nil {
@@ -27,15 +27,17 @@ func (b *Backend) ExistingNamespace(r *http.Request) (string, error) {
 	return ns, nil
 }
 
-// defaultBundles is what Pulsar gives a namespace that asks for nothing.
+// defaultBundles is Pulsar's default number of bundles in a namespace.
 const defaultBundles = 4
 
+// Bundles are the hash ranges by which Pulsar assigns a namespace's topics to brokers. Here they
+// are only reported, because one broker owns every topic.
 type Bundles struct {
 	Boundaries []string `json:"boundaries"`
 	Number     int      `json:"numBundles"`
 }
 
-// divide cuts the range of hashes into n bundles of equal size.
+// splitBundles divides the 32-bit hash range into n bundles of equal size.
 func divide(n int) Bundles {
 	b := Bundles{Number: n, Boundaries: make([]string, 0, n+1)}
 	step := (uint64(1) << 32) / uint64(n)
@@ -56,14 +58,14 @@ func (b *Backend) NamespaceBundles(namespace string) (Bundles, error) {
 	return divide(cmp.Or(stored.Bundles.NumBundles, defaultBundles)), nil
 }
 
-// TopicBundle is where the reference puts a topic among the bundles of its namespace: by the
-// CRC-32 of its name.
+// TopicBundle returns the range of the bundle that contains a topic. As in Pulsar, that depends on
+// the CRC-32 of its name.
 func (b *Backend) TopicBundle(name edge.TopicName) (string, error) {
 	all, err := b.NamespaceBundles(name.NamespaceName())
 	if err != nil {
 		return "", err
 	}
 	ends := all.Boundaries
-	i, _ := slices.BinarySearch(ends[1:len(ends)-1], fmt.Sprintf("0x%08x/", crc32.ChecksumIEEE([]byte(name.String())))) // "/": behind an equal one
+	i, _ := slices.BinarySearch(ends[1:len(ends)-1], fmt.Sprintf("0x%08x/", crc32.ChecksumIEEE([]byte(name.String())))) // the "/" sorts the hash after an equal boundary
 	return ends[i] + "_" + ends[i+1], nil
 }

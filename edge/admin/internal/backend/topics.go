@@ -11,15 +11,16 @@ import (
 	"wayside/edge/topic"
 )
 
-// attempts bounds how often a topic is asked for anew that is unloaded under our hands.
+// maxAttempts bounds the calls that WithTopic makes while a topic keeps being unloaded.
 const attempts = 5
 
-// WithTopic opens an existing topic and does something with it; if it is unloaded
-// meanwhile, again with the one that then is open.
+// WithTopic loads an existing topic and calls fn with it. If fn returns edge.ErrUnloaded, it loads
+// the topic again and repeats the call.
 func (b *Backend) WithTopic(ctx context.Context, name edge.TopicName, do func(*topic.Topic) error) error {
 	return b.WithTopicOrCreate(ctx, name, false, do)
 }
 
+// WithTopicOrCreate is like WithTopic, but creates a missing topic if create is true.
 func (b *Backend) WithTopicOrCreate(ctx context.Context, name edge.TopicName, create bool, do func(*topic.Topic) error) error {
 	var err error
 	for range attempts {
@@ -34,7 +35,7 @@ func (b *Backend) WithTopicOrCreate(ctx context.Context, name edge.TopicName, cr
 	return err
 }
 
-// Expand lists what a name stands for: its partitions, or the topic itself.
+// Expand returns the partitions of a partitioned topic, or else name itself.
 func (b *Backend) Expand(name edge.TopicName) []edge.TopicName {
 	n, ok := b.Broker.Catalog().Partitions(name)
 	if !ok {
@@ -47,8 +48,8 @@ func (b *Backend) Expand(name edge.TopicName) []edge.TopicName {
 	return names
 }
 
-// ForEachPartition does something to the subscription on every topic that a name stands for, up to
-// the first failure.
+// ForEachPartition calls WithTopic for each name in Expand(name) and stops at the first error,
+// which it rewords for the subscription.
 func (b *Backend) ForEachPartition(r *http.Request, name edge.TopicName, subscription string, do func(*topic.Topic) error) error {
 	for _, n := range b.Expand(name) {
 		if err := b.WithTopic(r.Context(), n, do); err != nil {
@@ -58,7 +59,7 @@ func (b *Backend) ForEachPartition(r *http.Request, name edge.TopicName, subscri
 	return nil
 }
 
-// CheckTopicExists refuses topics that there are not.
+// CheckTopicExists returns edge.ErrTopicNotFound unless name is a topic or a partitioned topic.
 func (b *Backend) CheckTopicExists(name edge.TopicName) error {
 	if _, ok := b.Broker.Catalog().Partitions(name); !ok && !b.Broker.Exists(name) {
 		return edge.ErrTopicNotFound
@@ -66,12 +67,13 @@ func (b *Backend) CheckTopicExists(name edge.TopicName) error {
 	return nil
 }
 
-// IsGone reports whether what was to be changed went away meanwhile.
+// IsGone reports whether err means that the topic or subscription no longer exists.
 func IsGone(err error) bool {
 	return errors.Is(err, edge.ErrTopicNotFound) || errors.Is(err, edge.ErrSubscriptionNotFound)
 }
 
-// ClearBacklog acknowledges everything of one subscription, or for "" of all but the uplink'b.
+// ClearBacklog acknowledges all messages of the subscription named only. If only is "", it does so
+// for every subscription except the uplink's.
 func ClearBacklog(ctx context.Context, t *topic.Topic, only string) error {
 	for _, sub := range t.Subscriptions() {
 		if only != "" && sub != only || only == "" && t.Reserved(sub) {
@@ -84,8 +86,8 @@ func ClearBacklog(ctx context.Context, t *topic.Topic, only string) error {
 	return nil
 }
 
-// VisibleNames are the full names of a domain, of both for "". Topics that the broker keeps
-// for itself are left out.
+// VisibleNames returns the full names of the topics in a domain, or in both if domain is "". It
+// omits system topics, whose names start with "__".
 func VisibleNames(names []edge.TopicName, domain string) []string {
 	full := make([]string, 0, len(names))
 	for _, n := range names {
@@ -96,8 +98,8 @@ func VisibleNames(names []edge.TopicName, domain string) []string {
 	return full
 }
 
-// NthPosition is the n-th entry from an end, n ≥ 1, or the last one in that direction; false
-// if there is none.
+// NthPosition returns the position of the n-th entry from the start or the end, for n >= 1. If
+// there are fewer entries, it returns the one at the other end. It returns false if there are none.
 func NthPosition(spans edge.LedgerList, n int64, fromStart bool) (edge.Position, bool) {
 	total, _, _ := spans.Totals()
 	if total == 0 {

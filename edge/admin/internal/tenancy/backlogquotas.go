@@ -9,15 +9,14 @@ import (
 	"wayside/edge/catalog"
 )
 
-// The two kinds of backlog quotas.
+// The types of backlog quota.
 const (
 	quotaOfSize = "destination_storage"
 	quotaOfAge  = "message_age"
 )
 
-// backlogRoutes: the backlog quotas of namespaces and topics. The kind stands in the
-// query, and is that of size without one; GET lists both. An older name of the size is
-// "limit", which answers repeat.
+// backlogQuotaRoutes registers the backlog quotas of namespaces and topics. The parameter
+// backlogQuotaType selects the type and defaults to size. GET returns both types.
 func (s *policyService) backlogRoutes(rt *rest.Router) {
 	const ns = " /admin/v2/namespaces/{tenant}/{namespace}/"
 	rt.Handle("GET"+ns+"backlogQuotaMap", rest.TenantAdmin, func(q *http.Request) (any, error) {
@@ -44,7 +43,7 @@ func (s *policyService) backlogRoutes(rt *rest.Router) {
 	}
 }
 
-// quota is one as it is answered.
+// backlogQuota is the JSON form of a quota. Limit is the deprecated name of Size.
 type quota struct {
 	Limit  int64  `json:"limit"`
 	Size   int64  `json:"limitSize"`
@@ -79,8 +78,8 @@ func (s *policyService) topicQuotas(q *http.Request, name edge.TopicName) (any, 
 	return m, nil
 }
 
-// changeQuota sets or removes the quota that a request names, by a function that changes
-// the rules in question.
+// changeQuota sets or removes the quota that the request selects. It calls update to edit the
+// policies of the namespace or topic.
 func (s *policyService) changeQuota(q *http.Request, by func(func(*catalog.Policies) error) error) error {
 	field, err := quotaField(q.URL.Query().Get("backlogQuotaType"))
 	if err != nil {
@@ -107,11 +106,10 @@ func quotaField(kind string) (func(*catalog.Policies) **catalog.BacklogQuota, er
 	case quotaOfAge:
 		return func(p *catalog.Policies) **catalog.BacklogQuota { return &p.BacklogAge }, nil
 	default:
-		return nil, rest.Errorf(http.StatusNotFound, "There is no backlog quota type %q", kind)
+		return nil, rest.Errorf(http.StatusNotFound, "Unknown backlog quota type %q", kind)
 	}
 }
 
-// quotaOf reads one.
 func quotaOf(data []byte) (*catalog.BacklogQuota, error) {
 	var in struct {
 		Limit, LimitSize, LimitTime *int64
@@ -126,7 +124,7 @@ func quotaOf(data []byte) (*catalog.BacklogQuota, error) {
 		return nil, rest.Errorf(http.StatusBadRequest, "Backlog quota needs a policy: %s, %s or %s", catalog.QuotaHold, catalog.QuotaFail, catalog.QuotaEvict)
 	}
 	out := &catalog.BacklogQuota{Policy: in.Policy}
-	for _, v := range []*int64{in.Limit, in.LimitSize} { // the newer name counts
+	for _, v := range []*int64{in.Limit, in.LimitSize} { // limitSize takes precedence
 		if v != nil && (out.Size == 0 || *v != 0) {
 			out.Size = *v
 		}

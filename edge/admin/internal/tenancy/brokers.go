@@ -9,14 +9,12 @@ import (
 	"wayside/edge/catalog"
 )
 
-// pulsarVersion is the Pulsar whose API this is, for tools that compare versions.
+// pulsarVersion is the Pulsar release whose API this broker implements. Some tools check it.
 const pulsarVersion = "4.0.7"
 
-// brokerRoutes: the list of brokers, which is this one under any cluster's name, the
-// leader and the version (protocol 5.2, captures curl-brokers). Brokers name themselves
-// by host and HTTP port; here that is how the client reached it. configuration/runtime
-// tells those of Pulsar's settings that this broker has too, as text; pulsar-admin looks
-// for the cluster's name there.
+// brokerRoutes registers the broker list, the leader, the version and the configuration. This
+// broker is the only member of any cluster name. configuration/runtime returns the Pulsar settings
+// that have an equivalent here; pulsar-admin reads the cluster name from it.
 func (s *clusterService) brokerRoutes(rt *rest.Router) {
 	rt.Handle("GET /admin/v2/brokers", rest.Superuser, s.listBrokers)
 	rt.Handle("GET /admin/v2/brokers/{cluster}", rest.Superuser, s.listBrokers)
@@ -29,7 +27,7 @@ func (s *clusterService) brokerRoutes(rt *rest.Router) {
 	rt.Handle("GET /admin/v2/brokers/version", rest.Authenticated, func(*http.Request) (any, error) { return rest.Text(pulsarVersion), nil })
 }
 
-// elsewhere are Pulsar's paths beside the clusters' names that do not exist here.
+// unimplementedBrokerPaths are Pulsar endpoints that would otherwise match brokers/{cluster}.
 var elsewhere = []string{"internal-configuration", "backlog-quota-check", "shutdown"}
 
 func (s *clusterService) listBrokers(r *http.Request) (any, error) {
@@ -65,7 +63,7 @@ func (s *clusterService) runtimeConfiguration(*http.Request) (any, error) {
 // These are the settings that can be changed over HTTP. All others come from the configuration file.
 const (
 	autoSubscriptions = "allowAutoSubscriptionCreation"
-	// unshedNamespaces accepts any value, because a single broker never sheds load.
+	// sheddingExclusions accepts any value, because a single broker never sheds load.
 	unshedNamespaces = "loadBalancerSheddingExcludedNamespaces"
 )
 
@@ -79,7 +77,7 @@ func (s *clusterService) changedSettings(*http.Request) (any, error) {
 	return all, nil
 }
 
-// changeSetting sets it, or takes it back without a value.
+// updateSetting sets a dynamic setting, or resets it if the path has no value.
 func (s *clusterService) changeSetting(r *http.Request) (any, error) {
 	name := r.PathValue("name")
 	if name != autoSubscriptions && name != unshedNamespaces {
@@ -98,9 +96,9 @@ func (s *clusterService) changeSetting(r *http.Request) (any, error) {
 		case err == nil:
 			p.AutoSubscriptions = &catalog.AutoSubscriptions{Allow: allow}
 		case s.ignoreUnsupported:
-			s.Log.Warn("a value is kept that has no effect", "setting", autoSubscriptions)
+			s.Log.Warn("stored a setting value that has no effect", "setting", autoSubscriptions)
 		default:
-			return rest.Errorf(http.StatusPreconditionFailed, "%s is true or false", autoSubscriptions)
+			return rest.Errorf(http.StatusPreconditionFailed, "%s must be true or false", autoSubscriptions)
 		}
 		data, err := rest.Marshal(value)
 		note(p, name, data)

@@ -7,9 +7,9 @@ import (
 	"wayside/edge/admin/rest"
 )
 
-// clusterRoutes: the one cluster of this broker. Others cannot be declared, since
-// nothing would replicate to them; set-up scripts that declare the cluster itself are
-// told that it is there (409), which they expect.
+// clusterRoutes registers the endpoints of the only cluster. No other cluster can be created,
+// because nothing would replicate to it. Creating this cluster fails with 409, which setup scripts
+// expect.
 func (s *clusterService) clusterRoutes(rt *rest.Router) {
 	rt.Handle("GET /admin/v2/clusters", rest.Authenticated, func(*http.Request) (any, error) { return []string{s.Cluster}, nil })
 	rt.Handle("GET /admin/v2/clusters/{cluster}", rest.Superuser, s.getCluster)
@@ -24,7 +24,7 @@ func (s *clusterService) clusterRoutes(rt *rest.Router) {
 	})
 }
 
-// clusterData is what Pulsar tells of a cluster, without its TLS settings for clients.
+// clusterData is Pulsar's ClusterData without the TLS settings for clients.
 type clusterData struct {
 	ServiceURL            string `json:"serviceUrl"`
 	ServiceURLTLS         string `json:"serviceUrlTls,omitempty"`
@@ -55,10 +55,10 @@ func (s *clusterService) putCluster(r *http.Request) (any, error) {
 	if r.PathValue("cluster") == s.Cluster {
 		return nil, rest.Errorf(http.StatusConflict, "Cluster already exists")
 	}
-	return nil, rest.Errorf(http.StatusPreconditionFailed, "This broker is a cluster of its own, %s, and knows no other", s.Cluster)
+	return nil, rest.Errorf(http.StatusPreconditionFailed, "This broker is the only member of cluster %s and supports no other cluster", s.Cluster)
 }
 
-// strangers are the clusters of a list that are not this one.
+// otherClusters returns the elements of clusters that are not this broker's cluster.
 func (s *service) strangers(clusters []string) []string {
 	return slices.DeleteFunc(slices.Clone(clusters), func(c string) bool { return c == s.Cluster })
 }

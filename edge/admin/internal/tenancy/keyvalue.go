@@ -7,12 +7,12 @@ import (
 	"wayside/edge/admin/rest"
 )
 
-// A KEY_VALUE schema is stored as it comes over the binary protocol: for key and value
-// each a length of four bytes, big-endian, and so many bytes of their schema. Over HTTP
-// it is an object with members key and value, each an object for a structured schema
-// and a string for another one (captures curl-schemas).
+// A KEY_VALUE schema is stored in the form of the binary protocol: the key schema and the value
+// schema, each prefixed with its length as a big-endian uint32. Over HTTP it is an object with the
+// fields key and value. Each is an object for a structured schema and a string otherwise.
 
-// joined makes the stored form of the object, or false if it is none.
+// encodeKeyValue converts the HTTP form to the stored form. It returns false if text is not an
+// object.
 func joined(text string) ([]byte, bool) {
 	var parts struct {
 		Key   json.RawMessage `json:"key"`
@@ -30,11 +30,11 @@ func joined(text string) ([]byte, bool) {
 	return data, true
 }
 
-// schemaPart is one half's schema: the text of a string, the definition inside of an
-// object that describes one, or the object that is one.
+// partDefinition returns the definition of a key or value schema. part is a string, an object with
+// the definition in its schema field, or the definition itself.
 func schemaPart(part json.RawMessage) []byte {
 	var text string
-	if len(part) == 0 || json.Unmarshal(part, &text) == nil { // null is an empty string
+	if len(part) == 0 || json.Unmarshal(part, &text) == nil { // null counts as ""
 		return []byte(text)
 	}
 	var described struct {
@@ -47,7 +47,7 @@ func schemaPart(part json.RawMessage) []byte {
 	return part
 }
 
-// joinedText is the object that stands for the stored form.
+// decodeKeyValue converts the stored form to the HTTP form.
 func joinedText(data []byte) string {
 	object := struct {
 		Key   json.RawMessage `json:"key"`
@@ -56,13 +56,14 @@ func joinedText(data []byte) string {
 	object.Key, data = takePart(data)
 	object.Value, _ = takePart(data)
 	text, err := rest.Marshal(object)
-	if err != nil { // both parts are JSON already
+	if err != nil { // unreachable: both parts are valid JSON
 		return ""
 	}
 	return string(text)
 }
 
-// takePart cuts one half off and writes it as JSON. What is cut short counts as empty.
+// cutPart returns the first length-prefixed schema as JSON, and the remaining data. A truncated
+// schema counts as empty.
 func takePart(data []byte) (part json.RawMessage, r []byte) {
 	empty := json.RawMessage(`""`)
 	if len(data) < 4 {
@@ -78,7 +79,7 @@ func takePart(data []byte) (part json.RawMessage, r []byte) {
 		return json.RawMessage(schema), r
 	}
 	quoted, err := rest.Marshal(string(schema))
-	if err != nil { // a string always has its JSON
+	if err != nil { // unreachable: a string is always encodable
 		return empty, r
 	}
 	return quoted, r

@@ -13,12 +13,11 @@ import (
 	"wayside/edge/catalog"
 )
 
-// maxBundles bounds the number that a namespace may be created with: its answers list
-// the boundaries of each.
+// maxBundles bounds the bundles of a namespace, because responses list every boundary.
 const maxBundles = 1024
 
-// policies is a namespace's policies object as 4.0.7 writes it (captures
-// curl-namespaces). What no path here can set has its unset value.
+// namespacePolicies is the policies object of a namespace, as Pulsar 4.0.7 encodes it. Unsupported
+// policies have their unset value.
 type policies struct {
 	Auth                    authPolicies      `json:"auth_policies"`
 	ReplicationClusters     []string          `json:"replication_clusters"`
@@ -44,10 +43,10 @@ type policies struct {
 	SubscriptionTypes       []string          `json:"subscription_types_enabled"`
 	Properties              map[string]string `json:"properties"`
 	Migrated                bool              `json:"migrated"`
-	set                                       // what is not set is left out
+	set
 }
 
-// set are the rules that have no unset value in the object.
+// optionalPolicies are the fields of namespacePolicies that are omitted when unset.
 type set struct {
 	Retention                *catalog.Retention         `json:"retention_policies,omitempty"`
 	TTL                      *int64                     `json:"message_ttl_in_seconds,omitempty"`
@@ -68,14 +67,15 @@ type set struct {
 	SnapshotInterval         any                        `json:"deduplicationSnapshotIntervalSeconds,omitempty"`
 }
 
-// authPolicies are the grants (permissions.go).
+// authPolicies holds the permissions of a namespace, its topics and its subscriptions.
 type authPolicies struct {
 	Namespace    catalog.Permissions            `json:"namespace_auth"`
 	Destination  map[string]catalog.Permissions `json:"destination_auth"`
 	Subscription map[string][]string            `json:"subscription_auth_roles"`
 }
 
-// kept is what a creation may set; it is stored with the namespace.
+// namespaceData holds the fields of the policies object that the core does not interpret. It is
+// stored with the namespace as JSON.
 type kept struct {
 	ReplicationClusters []string          `json:"replication_clusters,omitempty"`
 	Bundles             *keptBundles      `json:"bundles,omitempty"`
@@ -86,11 +86,11 @@ type keptBundles struct {
 	Number rest.Int `json:"numBundles"`
 }
 
-// keptNames are the members of kept.
+// namespaceDataFields are the JSON fields of namespaceData.
 var keptNames = []string{"replication_clusters", "bundles", "properties"}
 
-// enforced are the members of Pulsar's policies object that stand for behaviour which
-// this broker does not have; anything else that is unknown is ignored as Pulsar does.
+// unsupportedFields are the fields of the policies object that request features this broker lacks.
+// As in Pulsar, unknown fields are ignored.
 var enforced = []string{
 	"allowed_clusters", "antiAffinityGroup",
 	"clusterDispatchRate",
@@ -100,10 +100,9 @@ var enforced = []string{
 	"resource_group_name", "subscription_auth_mode",
 }
 
-// policiesIn reads the body of a creation and returns what is to be stored, nil for
-// nothing, and the rules among it. Members that are null or at their default count as
-// absent (clients send all of them); any other that cannot be enforced is refused rather
-// than forgotten.
+// decodeNamespace reads the body that creates a namespace. It returns the encoded namespaceData,
+// which is nil without a body, and the policies. Fields that are null or have their default count
+// as absent, because clients send all fields. Any other value of an unsupported field is an error.
 func (s *policyService) policiesIn(r *http.Request) ([]byte, *catalog.Policies, error) {
 	rules := &catalog.Policies{}
 	var members map[string]json.RawMessage
@@ -123,7 +122,7 @@ func (s *policyService) policiesIn(r *http.Request) ([]byte, *catalog.Policies, 
 	return kept, rules, err
 }
 
-// rulesIn picks the rules out of the members of a policies object.
+// parsePolicies sets policies from the fields of a policies object.
 func (s *policyService) rulesIn(members map[string]json.RawMessage, rules *catalog.Policies) error {
 	for _, r := range s.rules() {
 		data := members[r.member]
@@ -146,14 +145,14 @@ func (s *policyService) rulesIn(members map[string]json.RawMessage, rules *catal
 	}
 	var auth authPolicies
 	if data := members["auth_policies"]; data != nil && json.Unmarshal(data, &auth) != nil {
-		return rest.Errorf(http.StatusBadRequest, "auth_policies is not an object of permissions")
+		return rest.Errorf(http.StatusBadRequest, "auth_policies must be an object of permissions")
 	}
 	if err := grantsIn(&auth, rules); err != nil {
 		return err
 	}
 	var quotas map[string]json.RawMessage
 	if data := members["backlog_quota_map"]; data != nil && json.Unmarshal(data, &quotas) != nil {
-		return rest.Errorf(http.StatusBadRequest, "backlog_quota_map is not an object")
+		return rest.Errorf(http.StatusBadRequest, "backlog_quota_map must be an object")
 	}
 	for kind, data := range quotas {
 		field, err := quotaField(kind)
@@ -167,18 +166,19 @@ func (s *policyService) rulesIn(members map[string]json.RawMessage, rules *catal
 	return nil
 }
 
-// atMostZero knows how clients write a number that they do not set.
+// isNonPositive reports whether data is a number <= 0, which clients send for an unset policy.
 func atMostZero(data []byte) bool {
 	n, err := strconv.ParseFloat(string(data), 64)
 	return err == nil && n <= 0
 }
 
-// keep checks and re-writes the members that are stored.
+// encodeNamespaceData validates and encodes the fields of namespaceData. It deletes all other keys
+// from fields.
 func (s *policyService) keep(tenant string, members map[string]json.RawMessage) ([]byte, error) {
 	maps.DeleteFunc(members, func(name string, _ json.RawMessage) bool { return !slices.Contains(keptNames, name) })
 	raw, err := rest.Marshal(members)
 	if err != nil {
-		return nil, fmt.Errorf("write policies: %w", err)
+		return nil, fmt.Errorf("encode policies: %w", err)
 	}
 	var k kept
 	if err := json.Unmarshal(raw, &k); err != nil {
@@ -188,12 +188,12 @@ func (s *policyService) keep(tenant string, members map[string]json.RawMessage) 
 		return nil, rest.Errorf(http.StatusForbidden, "Cluster [%s] is not in the list of allowed clusters list for tenant [%s]", others[0], tenant)
 	}
 	if k.Bundles != nil && (k.Bundles.Number < 0 || k.Bundles.Number > maxBundles) {
-		return nil, rest.Errorf(http.StatusPreconditionFailed, "Number of bundles has to be from 1 to %d", maxBundles)
+		return nil, rest.Errorf(http.StatusPreconditionFailed, "Number of bundles must be from 1 to %d", maxBundles)
 	}
 	return rest.Marshal(k)
 }
 
-// policiesOf is the object that describes a namespace with what was stored for it.
+// policiesObject returns the policies object of a namespace. The caller sets Auth and Bundles.
 func (s *policyService) policiesOf(stored []byte, rules *catalog.Policies) (policies, error) {
 	var k kept
 	if err := json.Unmarshal(stored, &k); err != nil {
@@ -234,7 +234,7 @@ func (s *policyService) policiesOf(stored []byte, rules *catalog.Policies) (poli
 	return p, nil
 }
 
-// byCluster is an object with a rate for the one cluster, if there is one.
+// byCluster returns a map from the cluster name to r, which is empty if r is nil.
 func byCluster[T any](s *policyService, r *T) map[string]any {
 	if r == nil {
 		return map[string]any{}
@@ -242,14 +242,14 @@ func byCluster[T any](s *policyService, r *T) map[string]any {
 	return map[string]any{s.Cluster: r}
 }
 
-// isDefault reports whether a member's value says nothing.
+// isDefault reports whether value is equivalent to an unset policy.
 func isDefault(value json.RawMessage) bool {
 	var v any
 	return json.Unmarshal(value, &v) == nil && saysNothing(v)
 }
 
-// saysNothing is true for null, false, "", "None", 0, −1 (Pulsar's "no limit") and for
-// lists and objects of nothing else.
+// isUnsetValue reports whether v is null, false, "", "None", 0, -1 (Pulsar's "no limit"), or an
+// array or object of only such values.
 func saysNothing(v any) bool {
 	switch v := v.(type) {
 	case nil:

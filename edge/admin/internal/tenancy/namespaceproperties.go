@@ -10,7 +10,8 @@ import (
 	"wayside/edge/admin/rest"
 )
 
-// namespacePropertyRoutes: PUT adds to what is there, as for a topic.
+// namespacePropertyRoutes registers the properties of namespaces. PUT merges into the existing
+// ones.
 func (s *namespaceService) namespacePropertyRoutes(rt *rest.Router) {
 	const ns = " /admin/v2/namespaces/{tenant}/{namespace}/"
 	rt.Handle("GET"+ns+"properties", rest.TenantAdmin, func(r *http.Request) (any, error) {
@@ -35,7 +36,8 @@ func (s *namespaceService) namespacePropertyRoutes(rt *rest.Router) {
 	rt.Handle("DELETE"+ns+"property/{key}", rest.TenantAdmin, s.namespaceProperty(func(have map[string]string, key string) { delete(have, key) }))
 }
 
-// namespaceProperty answers the value that one had, bare as the reference does.
+// namespaceProperty returns a handler that applies change, if not nil, to one property. It answers
+// with the previous value, unquoted as in Pulsar.
 func (s *namespaceService) namespaceProperty(change func(map[string]string, string)) rest.Handler {
 	return func(r *http.Request) (any, error) {
 		key := r.PathValue("key")
@@ -51,8 +53,7 @@ func (s *namespaceService) namespaceProperty(change func(map[string]string, stri
 	}
 }
 
-// changeNamespaceProperties lets change, if not nil, edit what is noted with a namespace,
-// and answers what is noted.
+// updateProperties applies change, if not nil, to the properties of a namespace and returns them.
 func (s *namespaceService) changeNamespaceProperties(r *http.Request, change func(map[string]string)) (map[string]string, error) {
 	ns, err := s.ExistingNamespace(r)
 	if err != nil {
@@ -61,7 +62,7 @@ func (s *namespaceService) changeNamespaceProperties(r *http.Request, change fun
 	var k kept
 	read := func(stored []byte) error {
 		if err := json.Unmarshal(stored, &k); err != nil {
-			return fmt.Errorf("read what is stored of %s: %w", ns, err)
+			return fmt.Errorf("read stored data of namespace %s: %w", ns, err)
 		}
 		k.Properties = rest.NonNilMap(k.Properties)
 		return nil

@@ -13,10 +13,8 @@ import (
 	"wayside/edge/topic"
 )
 
-// namespaceRoutes: lists, creation, deletion, policies as read, topics of a namespace,
-// and what is done to all its topics at once (protocol 5.2, captures curl-namespaces).
-// Forced deletion is switched off, as in Pulsar. The rules that
-// it obeys stand in rules.go.
+// namespaceRoutes registers the life cycle of namespaces and the operations on all of their topics.
+// Forced deletion is disabled, as it is by default in Pulsar.
 func (s *namespaceService) namespaceRoutes(rt *rest.Router) {
 	rt.Handle("GET /admin/v2/namespaces/{tenant}", rest.TenantAdmin, s.listNamespaces)
 	const ns = " /admin/v2/namespaces/{tenant}/{namespace}"
@@ -96,8 +94,8 @@ func (s *namespaceService) deleteNamespace(r *http.Request) (any, error) {
 	return nil, rest.Reword(err, edge.ErrNotEmpty, "Cannot delete non empty namespace")
 }
 
-// namespaceTopics lists by mode: PERSISTENT, which is the default, NON_PERSISTENT, ALL.
-// Every partition has its own name.
+// namespaceTopics lists topics by mode: PERSISTENT (the default), NON_PERSISTENT or ALL. It lists
+// each partition separately.
 func (s *namespaceService) namespaceTopics(r *http.Request) (any, error) {
 	ns, err := s.ExistingNamespace(r)
 	if err != nil {
@@ -111,7 +109,7 @@ func (s *namespaceService) namespaceTopics(r *http.Request) (any, error) {
 	case "ALL":
 		return backend.VisibleNames(s.Broker.Names(ns), ""), nil
 	default:
-		return nil, rest.Errorf(http.StatusNotFound, "There is no mode %q", mode)
+		return nil, rest.Errorf(http.StatusNotFound, "Unknown mode %q", mode)
 	}
 }
 
@@ -131,8 +129,8 @@ func (s *namespaceService) unloadNamespace(r *http.Request) (any, error) {
 	return nil, nil
 }
 
-// clearNamespace acknowledges everything of one subscription name, or of all but the uplink's,
-// on every topic. What is not there is no error, as in a missing namespace on 4.0.7.
+// clearNamespaceBacklog clears the backlog of one subscription, or of all except the uplink's, on
+// every topic. As in Pulsar 4.0.7, a missing namespace or subscription is not an error.
 func (s *namespaceService) clearNamespace(r *http.Request) (any, error) {
 	ns, err := rest.NamespaceName(r)
 	if err != nil {
@@ -148,8 +146,8 @@ func (s *namespaceService) clearNamespace(r *http.Request) (any, error) {
 	return nil, nil
 }
 
-// unsubscribeNamespace deletes a subscription on every topic that has it, up to the
-// first one where it has consumers.
+// unsubscribeNamespace deletes a subscription from every topic that has it. It stops at the first
+// topic where the subscription has consumers.
 func (s *namespaceService) unsubscribeNamespace(r *http.Request) (any, error) {
 	ns, err := rest.NamespaceName(r)
 	if err != nil {

@@ -1,6 +1,7 @@
 package tenancy
 
 import (
+	"maps"
 	"net/http"
 	"slices"
 
@@ -9,10 +10,9 @@ import (
 	"wayside/edge/catalog"
 )
 
-// permissionRoutes: what roles may do in a namespace, on a topic and with a subscription
-// (protocol 5.2, captures curl-permissions). A change holds at once, for connected clients
-// too. POST replaces the role's list; words that are none are dropped. A topic tells the
-// rights of its namespace too.
+// permissionRoutes registers the permissions on namespaces, topics and subscriptions. A change
+// applies immediately, also to connected clients. POST replaces the actions of a role and drops
+// unknown ones. GET on a topic includes the permissions on its namespace.
 func (s *policyService) permissionRoutes(rt *rest.Router) {
 	const ns = " /admin/v2/namespaces/{tenant}/{namespace}/permissions"
 	rt.Handle("GET"+ns, rest.TenantAdmin, func(r *http.Request) (any, error) {
@@ -32,7 +32,8 @@ func (s *policyService) permissionRoutes(rt *rest.Router) {
 	rt.HandleTopic("DELETE", "/permissions/{role}", rest.TenantAdmin, s.grantTopic)
 }
 
-// actions are Pulsar's words for rights. All but the first two are kept and mean nothing here.
+// actions are the actions that Pulsar knows. All are stored, but only produce and consume have an
+// effect.
 var actions = []catalog.Action{catalog.Produce, catalog.Consume, "functions", "sources", "sinks", "packages"}
 
 func permissionsOf(p *catalog.Policies) catalog.Permissions {
@@ -64,13 +65,14 @@ func (s *policyService) grantTopic(r *http.Request, name edge.TopicName) (any, e
 	return nil, s.grant(r, name.String())
 }
 
-// grant sets, or takes, what a role may do with a namespace or topic.
+// grant sets or, for DELETE, revokes the actions of a role on scope, which is a namespace or a
+// topic.
 func (s *policyService) grant(r *http.Request, of string) error {
 	var rights []catalog.Action
 	if r.Method == http.MethodPost {
 		present, err := rest.DecodeBody(r, &rights)
 		if err != nil || !present {
-			return rest.Errorf(http.StatusBadRequest, `The body has to be a list such as ["produce","consume"]`)
+			return rest.Errorf(http.StatusBadRequest, `Body must be a list of actions, such as ["produce","consume"]`)
 		}
 	}
 	rights = slices.DeleteFunc(rest.NonNil(rights), func(a catalog.Action) bool { return !slices.Contains(actions, a) })
@@ -80,13 +82,12 @@ func (s *policyService) grant(r *http.Request, of string) error {
 	})
 }
 
-// with is a copy of a map with one entry set, or taken out; nil for an empty one.
+// withEntry returns a copy of old in which name is set to value, or deleted if remove is true. It
+// returns nil instead of an empty map.
 func with[M ~map[string]V, V any](old *M, name string, value V, out bool) *M {
 	next := M{}
 	if old != nil {
-		for k, v := range *old {
-			next[k] = v
-		}
+		maps.Copy(next, *old)
 	}
 	if next[name] = value; out {
 		delete(next, name)
@@ -97,8 +98,8 @@ func with[M ~map[string]V, V any](old *M, name string, value V, out bool) *M {
 	return &next
 }
 
-// grantSubscription sets the roles that a subscription is for, or takes one away. Without any
-// it is for all who may consume.
+// grantSubscription sets the roles that may use a subscription, or removes one of them. A
+// subscription without roles is open to every role that may consume.
 func (s *policyService) grantSubscription(r *http.Request) (any, error) {
 	ns, err := s.ExistingNamespace(r)
 	if err != nil {
@@ -112,7 +113,7 @@ func (s *policyService) grantSubscription(r *http.Request) (any, error) {
 	if r.Method == http.MethodPost {
 		present, err := rest.DecodeBody(r, &roles)
 		if err != nil || !present {
-			return nil, rest.Errorf(http.StatusBadRequest, "The body has to be a list of roles")
+			return nil, rest.Errorf(http.StatusBadRequest, "Body must be a list of roles")
 		}
 	}
 	return nil, s.Broker.UpdatePolicies(r.Context(), ns, func(p *catalog.Policies) error {
@@ -141,16 +142,15 @@ func (s *policyService) topicPermissions(_ *http.Request, name edge.TopicName) (
 	return all, nil
 }
 
-// authPoliciesOf is the part of a namespace's policies object that tells all of this.
 func (s *policyService) authPoliciesOf(ns string) authPolicies {
 	c := s.Broker.Catalog()
 	return authPolicies{permissionsOf(c.Policies(ns)), c.TopicPermissions(ns), subscriptionRoles(c.Policies(ns))}
 }
 
-// grantsIn takes over what a namespace is created with.
+// applyAuthPolicies copies the permissions with which a namespace is created to policies.
 func grantsIn(auth *authPolicies, rules *catalog.Policies) error {
 	if len(auth.Destination) > 0 {
-		return rest.Errorf(http.StatusPreconditionFailed, "Permissions on topics cannot be set before there are any")
+		return rest.Errorf(http.StatusPreconditionFailed, "Topic permissions cannot be set when a namespace is created")
 	}
 	if len(auth.Namespace) > 0 {
 		rules.Permissions = &auth.Namespace

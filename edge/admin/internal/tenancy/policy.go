@@ -13,26 +13,26 @@ import (
 	"wayside/edge/catalog"
 )
 
-// rule is one policy that can be set for namespaces or topics (protocol 5.2, captures
-// curl-namespace-policies and curl-topic-policies).
+// policy describes the endpoints of one policy of namespaces, topics or both.
 type rule struct {
-	namespace, topic string // last parts of its paths, "" where there is none
-	member           string // its name in a namespace's policies object
-	byCluster        bool   // where it is an object by cluster
-	verb             string // that sets it
-	namespaceVerb    string // that sets it for a namespace
-	bare             int    // what GET answers for an unset one of a topic: 200 or 204, both without a body
+	namespace, topic string // the path suffixes; "" if the policy does not exist at that level
+	member           string // the field in the namespace's policies object
+	byCluster        bool   // that field maps cluster names to values
+	verb             string // the HTTP method that sets it on a topic
+	namespaceVerb    string // the HTTP method that sets it on a namespace
+	bare             int    // the status of a bodiless GET response for an unset topic policy: 200 or 204
 	get              func(*catalog.Policies) any
 	set              func(*catalog.Policies, []byte) error
 	unset            func(*catalog.Policies)
-	usual            any  // what holds where nothing is set, nil for nothing to tell
-	blank            any  // what GET answers for an unset one, nil for no body
-	bodiless         bool // set without a body it is unset
-	plain            bool // its value is bare text
-	lasting          bool // of a namespace it cannot be deleted
+	usual            any  // the value that applies if the policy is unset; nil if there is none
+	blank            any  // the GET response if the policy is unset; nil for no body
+	bodiless         bool // setting the policy without a body unsets it
+	plain            bool // the body is plain text, not JSON
+	lasting          bool // the namespace policy has no DELETE endpoint
 }
 
-// ruleOf makes a rule of one field. check says why a value is refused.
+// newPolicy returns the policy that is stored in one field of catalog.Policies. check validates a
+// new value and may normalize it.
 func ruleOf[T any](namespace, topic, member string, field func(*catalog.Policies) **T, check func(*T) error, usual any) rule {
 	return rule{
 		namespace: namespace, topic: topic, member: member, verb: http.MethodPost, namespaceVerb: http.MethodPost, bare: http.StatusOK, usual: usual,
@@ -57,52 +57,44 @@ func ruleOf[T any](namespace, topic, member string, field func(*catalog.Policies
 	}
 }
 
-// answering changes what GET answers for an unset one.
 func (r rule) answering(status int) rule {
 	r.bare = status
 	return r
 }
 
-// or changes what holds where nothing is set.
 func (r rule) or(usual any) rule {
 	r.usual = usual
 	return r
 }
 
-// showing changes what GET answers where nothing is set.
 func (r rule) showing(blank any) rule {
 	r.blank = blank
 	return r
 }
 
-// orNothing says that setting nothing unsets it.
 func (r rule) orNothing() rule {
 	r.bodiless = true
 	return r
 }
 
-// forGood says that a namespace's is changed and never deleted.
 func (r rule) forGood() rule {
 	r.lasting = true
 	return r
 }
 
-// putOnNamespaces says that it is set for namespaces by PUT.
 func (r rule) putOnNamespaces() rule {
 	r.namespaceVerb = http.MethodPut
 	return r
 }
 
-// byClusters says that the policies object has one for each cluster.
 func (r rule) byClusters() rule {
 	r.byCluster = true
 	return r
 }
 
-// anything takes every value.
 func anything[T any](*T) error { return nil }
 
-// atMost is a rule about how many there may be: 0, no limit, and what is above.
+// limitPolicy returns a policy that is a maximum count, where 0 means no limit.
 func atMost(namespace, topic, member string, field func(*catalog.Policies) **int64) rule {
 	return ruleOf(namespace, topic, member, field, func(n *int64) error {
 		if *n < 0 {
@@ -112,7 +104,7 @@ func atMost(namespace, topic, member string, field func(*catalog.Policies) **int
 	}, 0)
 }
 
-// ruleRoutes: all of them, but for the quotas, which have a shape of their own.
+// policyRoutes registers the endpoints of every row of the policy table.
 func (s *policyService) ruleRoutes(rt *rest.Router) {
 	rt.HandlePersistentTopic("DELETE", "/policies", rest.TenantAdmin, s.dropRules)
 	const ns = " /admin/v2/namespaces/{tenant}/{namespace}/"
@@ -124,7 +116,7 @@ func (s *policyService) ruleRoutes(rt *rest.Router) {
 				rt.Handle("DELETE"+ns+r.namespace, rest.TenantAdmin, func(q *http.Request) (any, error) { return s.dropNamespaceRule(q, r) })
 			}
 		}
-		if r.namespace == "offloadPolicies" { // Pulsar deletes this policy at a path of its own
+		if r.namespace == "offloadPolicies" { // Pulsar uses a separate path to delete this policy
 			rt.Handle("DELETE"+ns+"removeOffloadPolicies", rest.TenantAdmin, func(q *http.Request) (any, error) { return s.dropNamespaceRule(q, r) })
 		}
 		if r.topic != "" {
@@ -133,7 +125,7 @@ func (s *policyService) ruleRoutes(rt *rest.Router) {
 	}
 }
 
-// dropRules unsets all of a topic's own, but leaves who may do what.
+// deleteTopicPolicies unsets all policies of a topic except its permissions.
 func (s *policyService) dropRules(q *http.Request, name edge.TopicName) (any, error) {
 	return nil, s.changeTopicRule(q, name, func(p *catalog.Policies) error {
 		*p = catalog.Policies{Permissions: p.Permissions, SubscriptionRoles: p.SubscriptionRoles}
@@ -141,8 +133,8 @@ func (s *policyService) dropRules(q *http.Request, name edge.TopicName) (any, er
 	})
 }
 
-// value reads the body of a request that sets something, nil if nothing is to be set.
-// Numbers and booleans may come as strings.
+// decodePolicyBody returns the JSON value that a request sets, or nil if it unsets the policy.
+// Numbers and booleans may be quoted.
 func value(q *http.Request, r rule) ([]byte, error) {
 	if r.plain {
 		data, err := io.ReadAll(q.Body)
@@ -187,9 +179,9 @@ func (s *policyService) setNamespaceRule(q *http.Request, r rule) (any, error) {
 	return nil, s.changeRules(q, ns, func(p *catalog.Policies) error { return r.change(p, data) })
 }
 
-// change sets it, or unsets it without data.
+// apply sets the policy to data, or unsets it if data is nil or an empty list.
 func (r rule) change(p *catalog.Policies, data []byte) error {
-	if data == nil || string(bytes.Join(bytes.Fields(data), nil)) == "[]" { // an empty list says nothing
+	if data == nil || string(bytes.Join(bytes.Fields(data), nil)) == "[]" {
 		r.unset(p)
 		return nil
 	}
@@ -204,8 +196,8 @@ func (s *policyService) dropNamespaceRule(q *http.Request, r rule) (any, error) 
 	return nil, s.changeRules(q, ns, func(p *catalog.Policies) error { r.unset(p); return nil })
 }
 
-// changeRules changes what is set for a namespace or topic, and refuses what makes no
-// sense together.
+// updatePolicies applies change to the policies of scope, which is a namespace or a topic. It
+// rejects a result whose retention size does not exceed its backlog quota.
 func (s *policyService) changeRules(q *http.Request, of string, change func(*catalog.Policies) error) error {
 	return s.Broker.UpdatePolicies(q.Context(), of, func(p *catalog.Policies) error {
 		before := *p
@@ -236,18 +228,20 @@ func (s *policyService) topicRule(rt *rest.Router, r rule) {
 	})
 }
 
-// topicValue is value, but for the one that comes in the query.
+// decodeTopicPolicy is like decodePolicyBody, but prefers a query parameter with the name of the
+// policy. Pulsar's clients send messageTTL that way.
 func topicValue(q *http.Request, r rule) ([]byte, error) {
 	if text := q.URL.Query().Get(r.topic); text != "" {
 		if _, err := strconv.ParseInt(text, 10, 64); err != nil {
-			return nil, rest.Errorf(http.StatusNotFound, "%q is no number", text)
+			return nil, rest.Errorf(http.StatusNotFound, "%q is not a number", text)
 		}
 		return []byte(text), nil
 	}
 	return value(q, r)
 }
 
-// ruled is the base name of a topic that exists and may have rules of its own.
+// checkPolicyTarget returns an error if name does not exist or is a partition. Partitions use the
+// policies of their partitioned topic.
 func (s *policyService) ruled(name edge.TopicName) error {
 	_, partitioned := s.Broker.Catalog().Partitions(name)
 	base, index := name.Partition()

@@ -10,7 +10,8 @@ import (
 	"wayside/edge/catalog"
 )
 
-// rules are those that this broker obeys, and the moot ones.
+// policyTable returns all policies that have the generic endpoints. Each row starts with the
+// namespace path, the topic path and the field in the policies object.
 func (s *policyService) rules() []rule {
 	return append(s.mootRules(),
 		ruleOf("retention", "retention", "retention_policies", func(p *catalog.Policies) **catalog.Retention { return &p.Retention }, retention, catalog.Retention{}),
@@ -56,7 +57,7 @@ func retention(r *catalog.Retention) error {
 	case r.Minutes < -1 || r.MiB < -1:
 		return rest.Errorf(http.StatusBadRequest, "Invalid retention policy: time limit and size limit must be >= -1")
 	case (r.Minutes == 0) != (r.MiB == 0):
-		return rest.Errorf(http.StatusBadRequest, "Invalid retention policy: to keep nothing both limits have to be 0, and -1 is no limit")
+		return rest.Errorf(http.StatusBadRequest, "Invalid retention policy: either both limits or neither must be 0; use -1 for no limit")
 	}
 	return nil
 }
@@ -64,7 +65,7 @@ func retention(r *catalog.Retention) error {
 func inactiveTopics(p *catalog.InactiveTopics) error {
 	switch {
 	case p.Mode != catalog.InactiveUnsubscribed && p.Mode != catalog.InactiveCaughtUp:
-		return rest.Errorf(http.StatusBadRequest, "inactiveTopicDeleteMode has to be %s or %s", catalog.InactiveUnsubscribed, catalog.InactiveCaughtUp)
+		return rest.Errorf(http.StatusBadRequest, "inactiveTopicDeleteMode must be %s or %s", catalog.InactiveUnsubscribed, catalog.InactiveCaughtUp)
 	case p.Seconds < 1:
 		return rest.Errorf(http.StatusPreconditionFailed, "maxInactiveDurationSeconds must be 1 or more")
 	}
@@ -93,7 +94,7 @@ func timeToLive(seconds *int64) error {
 }
 
 func dispatchRate(r *catalog.DispatchRate) error {
-	r.Period = min(max(r.Period, 1), math.MaxInt32) // as a duration it must not overflow
+	r.Period = min(max(r.Period, 1), math.MaxInt32) // so that it fits in a time.Duration
 	return nil
 }
 
@@ -102,11 +103,12 @@ func subscribeRate(r *catalog.SubscribeRate) error {
 	return nil
 }
 
-// subscriptionTypes takes names of types, each once. No name at all enables all types.
+// checkSubscriptionTypes also sorts the names and removes duplicates. An empty list enables all
+// types.
 func subscriptionTypes(names *[]string) error {
 	for _, name := range *names {
 		if !slices.Contains([]string{edge.Exclusive.String(), edge.Shared.String(), edge.Failover.String(), edge.KeyShared.String()}, name) {
-			return rest.Errorf(http.StatusBadRequest, "Subscription type %q is not known", name)
+			return rest.Errorf(http.StatusBadRequest, "Unknown subscription type %q", name)
 		}
 	}
 	slices.Sort(*names)
@@ -114,7 +116,6 @@ func subscriptionTypes(names *[]string) error {
 	return nil
 }
 
-// messageSize is at most the broker's own limit.
 func (s *policyService) messageSize(n *int64) error {
 	if *n < 0 || *n > int64(s.Broker.Options().MaxMessageSize) {
 		return rest.Errorf(http.StatusPreconditionFailed, "topic-level maxMessageSize must be greater than or equal to 0 and must be smaller than that in the broker-level")
@@ -122,7 +123,7 @@ func (s *policyService) messageSize(n *int64) error {
 	return nil
 }
 
-// maxAutoPartitions is the reference's own bound.
+// maxAutoPartitions bounds the partitions of an automatically created topic.
 const maxAutoPartitions = 1024
 
 func autoTopics(a *catalog.AutoTopics) error {

@@ -10,10 +10,9 @@ import (
 	"wayside/edge/schema"
 )
 
-// schemaPolicyRoutes: which schemas may follow which, and who may bring them (protocol 5.2,
-// captures curl-namespace-policies and curl-topic-policies). Unlike other policies those of
-// a namespace always have a value and cannot be removed; an unknown strategy counts as
-// UNDEFINED, as in Pulsar.
+// schemaPolicyRoutes registers the policies for schema compatibility, validation and automatic
+// updates. Unlike other namespace policies, these always have a value and cannot be deleted. As in
+// Pulsar, an unknown strategy counts as UNDEFINED.
 func (s *policyService) schemaPolicyRoutes(rt *rest.Router) {
 	const ns = " /admin/v2/namespaces/{tenant}/{namespace}/"
 	strategy := func(p *catalog.Policies) **string { return &p.SchemaStrategy }
@@ -37,7 +36,8 @@ func (s *policyService) schemaPolicyRoutes(rt *rest.Router) {
 	rt.HandleTopic("POST", "/schemaValidationEnforced", rest.TenantAdmin, s.setTopicEnforced)
 }
 
-// namespacePolicy answers a policy of a namespace, or what stands for none.
+// getSchemaPolicy returns a handler that answers with a namespace policy, or with fallback if it is
+// unset.
 func namespacePolicy[T any](s *policyService, field func(*catalog.Policies) **T, usual any) rest.Handler {
 	return func(r *http.Request) (any, error) {
 		ns, err := s.ExistingNamespace(r)
@@ -51,7 +51,8 @@ func namespacePolicy[T any](s *policyService, field func(*catalog.Policies) **T,
 	}
 }
 
-// setNamespacePolicy keeps what clean makes of a value, nil for nothing.
+// setSchemaPolicy returns a handler that sets a namespace policy to the result of normalize. A nil
+// result unsets it.
 func setNamespacePolicy[T any](s *policyService, field func(*catalog.Policies) **T, clean func(*T) *T) rest.Handler {
 	return func(r *http.Request) (any, error) {
 		ns, err := s.ExistingNamespace(r)
@@ -152,7 +153,7 @@ func (s *policyService) setTopicEnforced(r *http.Request, name edge.TopicName) (
 	return nil, s.changeSchemaPolicy(r, name, func(p *catalog.Policies) { p.SchemaEnforced = value })
 }
 
-// schemaPoliciesIn picks the policies out of the members of a namespace's object.
+// parseSchemaPolicies sets the schema policies in p from the fields of a policies object.
 func schemaPoliciesIn(members map[string]json.RawMessage, p *catalog.Policies) error {
 	var in struct {
 		Strategy   *string `json:"schema_compatibility_strategy"`
@@ -180,7 +181,7 @@ func schemaPoliciesIn(members map[string]json.RawMessage, p *catalog.Policies) e
 	return nil
 }
 
-// showSchemaPolicies sets the members that tell of schemas.
+// formatSchemaPolicies sets the schema fields of object. autoUpdate is the broker's default.
 func showSchemaPolicies(object *policies, p *catalog.Policies, autoUpdate bool) {
 	object.SchemaCompatibility, object.SchemaAutoUpdate = edge.StrategyUndefined.String(), p.SchemaAutoUpdateStrategy
 	if p.SchemaStrategy != nil {

@@ -10,10 +10,9 @@ import (
 	"wayside/edge/admin/rest"
 )
 
-// schemaRoutes: read, upload and delete a topic's schema (protocol 5.2 and 3.15,
-// captures curl-schemas). The topic need not exist; partitions have the schema of their
-// base name. Versions count from 0; a deletion is a version too, and later uploads count
-// on. An identical schema gets the version that it has; one that may not follow is 409.
+// schemaRoutes registers the schema registry. The topic need not exist, and partitions share the
+// schema of their partitioned topic. Versions start at 0, and a deletion uses up a version.
+// Uploading an existing schema returns its version; an incompatible one fails with 409.
 func (s *schemaService) schemaRoutes(rt *rest.Router) {
 	const topic = " /admin/v2/schemas/{tenant}/{namespace}/{topic}"
 	rt.Handle("GET"+topic+"/schema", rest.Lookup, s.getSchema)
@@ -28,11 +27,11 @@ func (s *schemaService) schemaRoutes(rt *rest.Router) {
 
 const keyValue = "KEY_VALUE"
 
-// schemaData is a schema version as it is read.
+// schemaData is the JSON form of one schema version.
 type schemaData struct {
 	Version    int64             `json:"version"`
 	Type       string            `json:"type"`
-	Timestamp  int64             `json:"timestamp"` // ms since 1970
+	Timestamp  int64             `json:"timestamp"` // Unix milliseconds
 	Data       string            `json:"data"`
 	Properties map[string]string `json:"properties"`
 }
@@ -54,7 +53,7 @@ func dataOf(schema edge.Schema, version int64) schemaData {
 	return d
 }
 
-// schemaTopic is the topic whose schema a path means.
+// schemaTopic returns the topic in the path of r, without a partition suffix.
 func schemaTopic(r *http.Request) (edge.TopicName, error) {
 	name, err := rest.TopicName(r)
 	base, _ := name.Partition()
@@ -82,7 +81,7 @@ func (s *schemaService) getSchema(r *http.Request) (any, error) {
 	return dataOf(schema, version), nil
 }
 
-// listSchemas tells all versions since the last deletion, as Pulsar does.
+// listSchemas returns all versions since the last deletion, as Pulsar does.
 func (s *schemaService) listSchemas(r *http.Request) (any, error) {
 	name, err := schemaTopic(r)
 	if err != nil {
@@ -101,7 +100,8 @@ func (s *schemaService) listSchemas(r *http.Request) (any, error) {
 	return all, nil
 }
 
-// schemaPlace says where a version is stored. Here all of a topic's are in one place.
+// schemaLocator is Pulsar's position of a schema version. Here the ledger is always 0 and the entry
+// is the version.
 type schemaPlace struct {
 	Ledger  int64 `json:"ledgerId"`
 	Entry   int64 `json:"entryId"`
@@ -130,14 +130,13 @@ func (s *schemaService) schemaMetadata(r *http.Request) (any, error) {
 	return all, nil
 }
 
-// upload is the body of an upload.
+// schemaUpload is the request body that carries a schema.
 type upload struct {
 	Type       string            `json:"type"`
 	Schema     *string           `json:"schema"`
 	Properties map[string]string `json:"properties"`
 }
 
-// schemaIn reads an upload.
 func schemaIn(r *http.Request, name edge.TopicName) (edge.Schema, error) {
 	var up upload
 	present, err := rest.DecodeBody(r, &up)
@@ -145,7 +144,7 @@ func schemaIn(r *http.Request, name edge.TopicName) (edge.Schema, error) {
 	case err != nil:
 		return edge.Schema{}, err
 	case !present || up.Schema == nil || up.Type == "":
-		return edge.Schema{}, rest.Errorf(http.StatusBadRequest, "A schema has type, schema and properties")
+		return edge.Schema{}, rest.Errorf(http.StatusBadRequest, "Body needs the fields type and schema")
 	}
 	number, ok := edge.SchemaTypeNumber(up.Type)
 	if !ok {
@@ -165,7 +164,6 @@ func schemaIn(r *http.Request, name edge.TopicName) (edge.Schema, error) {
 	return schema, nil
 }
 
-// version is a number in an answer.
 type version struct {
 	Version int64 `json:"version"`
 }
@@ -191,8 +189,8 @@ func (s *schemaService) postSchema(r *http.Request) (any, error) {
 	}{version{v}}, nil
 }
 
-// deleteSchema answers the number of the deletion's own version, −1 by force, after
-// which the count begins anew.
+// deleteSchema returns the version of the deletion. With force it removes the history, so that
+// versions start at 0 again, and returns -1.
 func (s *schemaService) deleteSchema(r *http.Request) (any, error) {
 	name, err := schemaTopic(r)
 	if err != nil {
@@ -208,7 +206,7 @@ func (s *schemaService) deleteSchema(r *http.Request) (any, error) {
 	return version{v}, nil
 }
 
-// schemaVersion answers which version a definition has, −1 for none.
+// schemaVersion returns the version of a definition, or -1 if it is not registered.
 func (s *schemaService) schemaVersion(r *http.Request) (any, error) {
 	name, err := schemaTopic(r)
 	if err != nil {
@@ -222,8 +220,8 @@ func (s *schemaService) schemaVersion(r *http.Request) (any, error) {
 	return version{v}, err
 }
 
-// schemaCompatibility says whether an upload would be taken, with 202 as Pulsar does. One
-// that would not is no failure here, while Pulsar answers 500.
+// schemaCompatibility reports whether an upload would succeed, with status 202 as in Pulsar. An
+// incompatible schema also gets 202, whereas Pulsar answers 500.
 func (s *schemaService) schemaCompatibility(r *http.Request) (any, error) {
 	name, err := schemaTopic(r)
 	if err != nil {
@@ -242,7 +240,7 @@ func (s *schemaService) schemaCompatibility(r *http.Request) (any, error) {
 	}{s.Broker.Schemas().Policy(name).Strategy.String(), err == nil}), nil
 }
 
-// ofSchema tells what the core found wrong with a schema.
+// schemaError passes the details of an invalid or incompatible schema on to the client.
 func ofSchema(err error) error {
 	for _, sentinel := range []error{edge.ErrInvalidSchema, edge.ErrIncompatibleSchema} {
 		err = rest.Reword(err, sentinel, "%s", strings.TrimPrefix(err.Error(), sentinel.Error()+": "))

@@ -10,8 +10,8 @@ import (
 	"wayside/edge/catalog"
 )
 
-// tenantRoutes: GET lists and reads, PUT creates, POST changes, DELETE removes
-// (protocol 5.2, captures curl-tenants). Forced deletion is switched off, as in Pulsar.
+// tenantRoutes registers the life cycle of tenants: PUT creates and POST updates. Forced deletion
+// is disabled, as it is by default in Pulsar.
 func (s *namespaceService) tenantRoutes(rt *rest.Router) {
 	rt.Handle("GET /admin/v2/tenants", rest.Superuser, func(*http.Request) (any, error) { return s.Broker.Catalog().Tenants(), nil })
 	rt.Handle("GET /admin/v2/tenants/{tenant}", rest.TenantAdmin, s.getTenant)
@@ -20,7 +20,7 @@ func (s *namespaceService) tenantRoutes(rt *rest.Router) {
 	rt.Handle("DELETE /admin/v2/tenants/{tenant}", rest.Superuser, s.deleteTenant)
 }
 
-// tenantData is a tenant as it is read and written.
+// tenantData is Pulsar's TenantInfo.
 type tenantData struct {
 	AdminRoles      []string `json:"adminRoles"`
 	AllowedClusters []string `json:"allowedClusters"`
@@ -31,7 +31,7 @@ func (s *namespaceService) getTenant(r *http.Request) (any, error) {
 	if !ok {
 		return nil, edge.ErrTenantNotFound
 	}
-	if len(t.AllowedClusters) == 0 { // made without an administrator
+	if len(t.AllowedClusters) == 0 { // the broker created the tenant itself
 		t.AllowedClusters = []string{s.Cluster}
 	}
 	return tenantData{rest.NonNil(t.AdminRoles), t.AllowedClusters}, nil
@@ -64,7 +64,7 @@ func (s *namespaceService) postTenant(r *http.Request) (any, error) {
 	return nil, s.Broker.RunDetached(r.Context(), func(ctx context.Context) error { return s.Broker.UpdateTenant(ctx, name, t) })
 }
 
-// tenantIn reads the body, which has to allow this cluster and no other.
+// decodeTenant reads the request body, which must allow this cluster and no other.
 func (s *namespaceService) tenantIn(r *http.Request) (catalog.Tenant, error) {
 	var t tenantData
 	present, err := rest.DecodeBody(r, &t)

@@ -10,24 +10,25 @@ import (
 	"wayside/edge/catalog"
 )
 
-// mootPolicy is the policy of something that this broker does not have. A value that asks for
-// what is so anyway is taken; all else is refused rather than forgotten, but see Options.KeepMoot.
+// unsupportedPolicy describes a policy for a feature that this broker lacks. A default value, or
+// one that the broker satisfies anyway, is accepted. Any other value fails with 501, unless the
+// policy is ignorable and the server is configured to ignore such policies.
 type mootPolicy struct {
 	namespace, topic string
-	member           string // of a namespace's policies object, if it is told there
+	member           string // the field in the namespace's policies object, if it appears there
 	blank, usual     any
-	put              bool                   // sets a namespace's
-	bareText         bool                   // its value has no quotes
-	placing          bool                   // it says where a cluster puts data, which no client notices
-	holds            func(data []byte) bool // a value is so anyway, and is told back; nil for none
+	put              bool                   // PUT instead of POST sets it on a namespace
+	bareText         bool                   // the body is plain text, not JSON
+	placing          bool                   // it only decides where a cluster places data, which clients cannot observe
+	holds            func(data []byte) bool // reports whether the broker satisfies a value anyway; may be nil
 }
 
-// moots are the policies of storage nodes, tiers, load balancing, plugins, and roles as prefixes
-// of subscriptions.
+// unsupportedPolicies concern BookKeeper, tiered storage, load balancing, plugins and subscription
+// name prefixes.
 var moots = [...]mootPolicy{
 	{namespace: "antiAffinity", bareText: true},
 	{namespace: "deduplicationSnapshotInterval", topic: "deduplicationSnapshotInterval", member: "deduplicationSnapshotIntervalSeconds", holds: anyInterval},
-	{namespace: "dispatcherPauseOnAckStatePersistent", topic: "dispatcherPauseOnAckStatePersistent", blank: false}, // it always does so
+	{namespace: "dispatcherPauseOnAckStatePersistent", topic: "dispatcherPauseOnAckStatePersistent", blank: false}, // the broker always behaves this way
 	{namespace: "entryFilters", topic: "entryFilters"},
 	{namespace: "offloadDeletionLagMs", put: true, placing: true},
 	{namespace: "offloadPolicies", topic: "offloadPolicies", placing: true},
@@ -40,19 +41,20 @@ var moots = [...]mootPolicy{
 	{topic: "shadowTopics"},
 }
 
-// anyInterval is kept: producers' sequences are saved with each commit.
+// isPositiveInterval accepts any snapshot interval, because producer sequence IDs are saved with
+// every commit.
 func anyInterval(data []byte) bool {
 	var seconds int32
 	return json.Unmarshal(data, &seconds) == nil && seconds > 0
 }
 
-// oneCopy is what there is of each entry, synced before its receipt.
+// isSingleCopy accepts the persistence of one copy of each entry, synced before its receipt.
 func oneCopy(data []byte) bool {
 	var p struct{ BookkeeperEnsemble, BookkeeperWriteQuorum, BookkeeperAckQuorum int }
 	return json.Unmarshal(data, &p) == nil && p.BookkeeperEnsemble == 1 && p.BookkeeperWriteQuorum == 1 && p.BookkeeperAckQuorum == 1
 }
 
-// mootRules are these, and the lists of clusters.
+// unsupportedPolicyTable returns the rows for unsupportedPolicies and for the lists of clusters.
 func (s *policyService) mootRules() []rule {
 	own := []string{s.Cluster}
 	all := []rule{
@@ -76,11 +78,11 @@ func (s *policyService) mootRule(m *mootPolicy) rule {
 			switch {
 			case m.holds != nil && m.holds(data):
 			case m.placing && s.ignoreUnsupported:
-				s.Log.Warn("a policy is kept that has no effect here", "policy", name)
+				s.Log.Warn("stored a policy that has no effect", "policy", name)
 			case isDefault(data):
 				data = nil
 			default:
-				return rest.Errorf(http.StatusNotImplemented, "Policy %s cannot be enforced by this broker, so it is not kept", name)
+				return rest.Errorf(http.StatusNotImplemented, "Policy %s cannot be enforced by this broker", name)
 			}
 			note(p, name, data)
 			return nil
@@ -93,13 +95,14 @@ func (s *policyService) mootRule(m *mootPolicy) rule {
 	return r
 }
 
-// ownCluster is a list of clusters, in which there can be only this one.
+// clusterListPolicy returns a policy whose value is a list of clusters that contains no other than
+// this one.
 func (s *policyService) ownCluster(m *mootPolicy) rule {
 	r := s.mootRule(m)
 	r.set = func(p *catalog.Policies, data []byte) error {
 		var clusters []string
 		if json.Unmarshal(data, &clusters) != nil {
-			return rest.Errorf(http.StatusBadRequest, "A list of clusters is expected")
+			return rest.Errorf(http.StatusBadRequest, "Body must be a list of clusters")
 		}
 		if others := s.strangers(clusters); len(others) > 0 {
 			return rest.Errorf(http.StatusForbidden, "Invalid cluster id: %s", others[0])
@@ -112,7 +115,8 @@ func (s *policyService) ownCluster(m *mootPolicy) rule {
 	return r
 }
 
-// noted is the JSON that is told back under a name, nil for none.
+// opaqueValue returns the JSON that was stored for a policy that the core does not interpret, or
+// nil.
 func noted(p *catalog.Policies, name string) any {
 	if p.Noted == nil || (*p.Noted)[name] == "" {
 		return nil
@@ -120,7 +124,8 @@ func noted(p *catalog.Policies, name string) any {
 	return json.RawMessage((*p.Noted)[name])
 }
 
-// note sets it, or takes it away without data.
+// setOpaqueValue stores data for such a policy, or deletes it if data is nil. It copies the map,
+// which is shared.
 func note(p *catalog.Policies, name string, data []byte) {
 	all := map[string]string{}
 	if p.Noted != nil {

@@ -9,17 +9,16 @@ import (
 	"wayside/edge/topic"
 )
 
-// inspectRoutes: where a time is in a topic, and what a backlog holds (protocol 5.2, captures
-// curl-subscriptions and curl-topics). Sizes are exact here, where the reference estimates
-// them by the average.
+// backlogRoutes registers the search by time and the analysis of backlogs. Sizes are exact, whereas
+// Pulsar estimates them from the average entry size.
 func (s *messageService) inspectRoutes(rt *rest.Router) {
 	rt.HandleTopic("GET", "/messageid/{timestamp}", rest.Consume, s.messageAt)
 	rt.HandleTopic("PUT", "/backlogSize", rest.Consume, s.backlogSize)
 	rt.HandleSubscription("POST", "/analyzeBacklog", rest.Subscribe, s.analyze)
 }
 
-// messageAt is the first message that was published at a time or later. Past the end it is
-// the one to come.
+// messageIDByTime returns the first message published at or after a time. If there is none, it
+// returns the ID that the next message will get.
 func (s *messageService) messageAt(r *http.Request, name edge.TopicName) (any, error) {
 	if _, ok := s.Broker.Catalog().Partitions(name); ok {
 		return nil, rest.Errorf(http.StatusMethodNotAllowed,
@@ -27,7 +26,7 @@ func (s *messageService) messageAt(r *http.Request, name edge.TopicName) (any, e
 	}
 	ms, err := strconv.ParseInt(r.PathValue("timestamp"), 10, 64)
 	if err != nil {
-		return nil, rest.Errorf(http.StatusNotFound, "%q is no timestamp", r.PathValue("timestamp"))
+		return nil, rest.Errorf(http.StatusNotFound, "%q is not a timestamp", r.PathValue("timestamp"))
 	}
 	var id messageID
 	err = s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
@@ -38,7 +37,7 @@ func (s *messageService) messageAt(r *http.Request, name edge.TopicName) (any, e
 	return id, err
 }
 
-// backlogSize is how many bytes are stored behind a message.
+// backlogSize returns the number of bytes stored after a message.
 func (s *messageService) backlogSize(r *http.Request, name edge.TopicName) (any, error) {
 	if _, ok := s.Broker.Catalog().Partitions(name); ok {
 		return nil, rest.Errorf(http.StatusMethodNotAllowed, "calculate backlog size is not allowed for partitioned-topic")

@@ -9,15 +9,15 @@ import (
 	"wayside/edge/topic"
 )
 
-// compactionRoutes: PUT has a topic compacted, or all partitions of one, without waiting
-// for it; 409 while that goes on. GET tells how it stands since the topic was loaded. On
-// a partitioned topic that is asked of its partitions (watched on 4.0.7: 404).
+// compactionRoutes registers topic compaction. PUT starts it without waiting, and fails with 409
+// while it runs. GET returns the status since the topic was loaded. As in Pulsar 4.0.7, GET fails
+// with 404 on a partitioned topic, so clients must query each partition.
 func (s *topicService) compactionRoutes(rt *rest.Router) {
 	rt.HandleTopic("PUT", "/compaction", rest.TenantAdmin, s.compact)
 	rt.HandleTopic("GET", "/compaction", rest.TenantAdmin, s.compactionStatus)
 }
 
-// longRunning is how Pulsar tells of what goes on by itself.
+// taskStatus is Pulsar's LongRunningProcessStatus.
 type longRunning struct {
 	Status string `json:"status"` // NOT_RUN, RUNNING, SUCCESS or ERROR
 	Error  string `json:"lastError"`

@@ -10,12 +10,11 @@ import (
 	"wayside/edge/topic"
 )
 
-// expiryRoutes: letting messages expire by request, by age or up to an id, of one
-// subscription or of all, and skipping some (protocol 5.2, captures curl-subscriptions).
-// On a partitioned topic all partitions take part, except in what goes by an id or by a
-// number. Where there is nothing to expire the answer is 409, of several subscriptions
-// for the first that has nothing; what others have has expired then. What waits for the
-// uplink expires only by its subscription's own name.
+// expiryRoutes registers the endpoints that expire messages by age or position, or skip them.
+//
+// If there is nothing to expire, the status is 409. A request for all subscriptions reports the
+// first such subscription and still expires the messages of the others. It skips the uplink's
+// subscriptions, whose messages expire only if a request names the subscription.
 func (s *subscriptionService) expiryRoutes(rt *rest.Router) {
 	rt.HandleSubscription("POST", "/expireMessages/{seconds}", rest.ManageSubscription, s.expire)
 	rt.HandleSubscription("POST", "/expireMessages", rest.ManageSubscription, s.expireUpTo)
@@ -42,12 +41,12 @@ func (s *subscriptionService) expire(r *http.Request, name edge.TopicName, subsc
 func secondsOf(r *http.Request) (int64, error) {
 	seconds, err := strconv.ParseInt(r.PathValue("seconds"), 10, 32)
 	if err != nil {
-		return 0, rest.Errorf(http.StatusNotFound, "%q is no number of seconds", r.PathValue("seconds"))
+		return 0, rest.Errorf(http.StatusNotFound, "%q is not a number of seconds", r.PathValue("seconds"))
 	}
 	return seconds, nil
 }
 
-// notIssued is what Pulsar says where there is nothing to expire.
+// expiryError replaces edge.ErrNothingToExpire with Pulsar's text. by is "timestamp" or "position".
 func notIssued(err error, by string, name edge.TopicName, subscription string) error {
 	if !errors.Is(err, edge.ErrNothingToExpire) {
 		return err
@@ -71,7 +70,7 @@ func (s *subscriptionService) expireUpTo(r *http.Request, name edge.TopicName, s
 		return nil, err
 	}
 	if !present {
-		return nil, rest.Errorf(http.StatusBadRequest, "A message id is expected")
+		return nil, rest.Errorf(http.StatusBadRequest, "Body must be a message ID")
 	}
 	upTo := at.position
 	if at.excluded {
@@ -117,7 +116,7 @@ func (s *subscriptionService) skip(r *http.Request, name edge.TopicName, subscri
 	}
 	n, err := strconv.ParseInt(r.PathValue("n"), 10, 32)
 	if err != nil {
-		return nil, rest.Errorf(http.StatusNotFound, "%q is no number of messages", r.PathValue("n"))
+		return nil, rest.Errorf(http.StatusNotFound, "%q is not a number of messages", r.PathValue("n"))
 	}
 	return nil, s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
 		return t.Skip(r.Context(), subscription, int(n))

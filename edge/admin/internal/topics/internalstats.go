@@ -10,18 +10,17 @@ import (
 	"wayside/edge/admin/rest"
 )
 
-// Internal statistics describe a topic's ledgers and cursors (protocol 5.2, captures
-// curl-stats). What Pulsar says of the storage nodes below has its idle value. As there,
-// the open ledger counts 0 entries in the list of ledgers; currentLedger… tells them.
-
+// internalStats describes the ledgers and cursors of a topic. Fields that concern BookKeeper have
+// their idle values. As in Pulsar, the open ledger appears in Ledgers with 0 entries, and
+// CurrentEntries and CurrentSize describe it.
 type internalStats struct {
-	EntriesAdded      int64                  `json:"entriesAddedCounter"` // ever, for the life of the topic
+	EntriesAdded      int64                  `json:"entriesAddedCounter"` // since the topic was created
 	Entries           int64                  `json:"numberOfEntries"`
 	Size              int64                  `json:"totalSize"`
 	CurrentEntries    int64                  `json:"currentLedgerEntries"`
 	CurrentSize       int64                  `json:"currentLedgerSize"`
 	LastLedgerCreated string                 `json:"lastLedgerCreatedTimestamp"`
-	WaitingCursors    int                    `json:"waitingCursorsCount"` // that have read everything and have consumers
+	WaitingCursors    int                    `json:"waitingCursorsCount"` // cursors that have consumers and have read everything
 	PendingAdds       int                    `json:"pendingAddEntriesCount"`
 	LastConfirmed     string                 `json:"lastConfirmedEntry"` // "ledger:entry"
 	State             string                 `json:"state"`
@@ -44,13 +43,13 @@ type cursorStats struct {
 	Read              string            `json:"readPosition"`
 	WaitingRead       bool              `json:"waitingReadOp"`
 	PendingReads      int               `json:"pendingReadOps"`
-	Consumed          int64             `json:"messagesConsumedCounter"` // entries acknowledged of those that are or were there
+	Consumed          int64             `json:"messagesConsumedCounter"` // acknowledged entries, including trimmed ones
 	Ledger            int64             `json:"cursorLedger"`
 	LedgerLast        int64             `json:"cursorLedgerLastEntry"`
-	Individually      string            `json:"individuallyDeletedMessages"` // ranges, open below and closed above
+	Individually      string            `json:"individuallyDeletedMessages"` // see formatAckedRanges
 	LastSwitch        string            `json:"lastLedgerSwitchTimestamp"`
 	State             string            `json:"state"`
-	Active            bool              `json:"active"` // it has consumers
+	Active            bool              `json:"active"` // the subscription has consumers
 	SinceFirstUnacked int64             `json:"numberOfEntriesSinceFirstNotAckedMessage"`
 	Ranges            int               `json:"totalNonContiguousDeletedMessagesRange"`
 	PendingRead       bool              `json:"subscriptionHavePendingRead"`
@@ -157,10 +156,12 @@ func cursorOf(spans edge.LedgerList, sub edge.SubscriptionStats) cursorStats {
 	}
 }
 
-// maxHoles bounds how many ranges are written out; their number is told beside.
+// maxAckedRanges bounds the ranges that a response lists. Their total number is reported
+// separately.
 const maxHoles = 1000
 
-// holes writes acknowledged ranges as Pulsar does: "[(5:1..5:3],(5:6..5:7]]".
+// formatAckedRanges formats individually acknowledged ranges as Pulsar does, open below and closed
+// above: "[(5:1..5:3],(5:6..5:7]]".
 func holes(runs []edge.EntryRange) string {
 	var b strings.Builder
 	b.WriteByte('[')

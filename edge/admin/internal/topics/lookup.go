@@ -7,12 +7,11 @@ import (
 	"wayside/edge/admin/rest"
 )
 
-// lookupRoutes: GET /lookup/v2/topic/{domain}/{tenant}/{namespace}/{topic} is asked by
-// clients with an http:// service URL (protocol 5.2, captures curl-lookup). The answer
-// is always this broker. 404 for a missing namespace, for a partition beyond the count,
-// and, unlike LOOKUP of the binary protocol, for a missing topic where topics are not
-// created by themselves. Listener names are ignored. Below it /bundle tells a bundle
-// that exists in this answer alone.
+// lookupRoutes registers topic lookup, which clients with an http:// service URL use. The result is
+// always this broker, and listener names are ignored.
+//
+// The status is 404 for a missing namespace or a partition index out of range. Unlike LOOKUP in the
+// binary protocol, it is also 404 for a missing topic if automatic creation is disabled.
 func (s *topicService) lookupRoutes(rt *rest.Router) {
 	for _, domain := range []string{edge.Persistent, edge.NonPersistent} {
 		path := "GET /lookup/v2/topic/" + domain + "/{tenant}/{namespace}/{topic}"
@@ -21,8 +20,7 @@ func (s *topicService) lookupRoutes(rt *rest.Router) {
 	}
 }
 
-// lookupData names the addresses, as Pulsar 4.0.7 does: the two TLS ones are absent
-// without TLS, the last one is always there and empty.
+// lookupData is the lookup result of Pulsar 4.0.7. BrokerURLSSL is deprecated and always empty.
 type lookupData struct {
 	BrokerURL    string `json:"brokerUrl"`
 	BrokerURLTLS string `json:"brokerUrlTls,omitempty"`

@@ -16,12 +16,13 @@ import (
 	"wayside/wire"
 )
 
-// messageRoutes: single entries, to be looked at (protocol 5.2, captures
-// curl-subscriptions): the n-th unacknowledged one of a subscription from 1, one by its
-// id, and the n-th from either end of the topic. The body is the payload, uncompressed; a
-// batch comes whole in its inner framing, and clients unpack it; what is encrypted stays
-// so. All else is in headers. Nothing is acknowledged, and what does not exist is 404; but a
-// subscription that is not there has the whole topic before it (the reference makes it then).
+// messageRoutes registers the endpoints that return a single entry without acknowledging it: the
+// n-th unacknowledged entry of a subscription, counted from 1, an entry by ID, and the n-th entry
+// from either end of the topic.
+//
+// The body is the uncompressed payload, and the metadata is in headers. A batch is returned whole
+// for the client to split, and an encrypted payload is returned as it is. A missing subscription
+// behaves as if it started at the earliest entry; Pulsar would create it.
 func (s *messageService) messageRoutes(rt *rest.Router) {
 	rt.HandleSubscription("GET", "/position/{n}", rest.Subscribe, s.peek)
 	rt.HandleTopic("GET", "/ledger/{ledger}/entry/{entry}", rest.Consume, s.messageByID)
@@ -59,8 +60,8 @@ func (s *messageService) messageByID(r *http.Request, name edge.TopicName) (any,
 	})
 }
 
-// examine counts from the end unless initialPosition=earliest; what is beyond the other
-// end is the entry there.
+// examine returns the n-th entry from the end, or from the start with initialPosition=earliest. If
+// there are fewer entries, it returns the one at the other end.
 func (s *messageService) examine(r *http.Request, name edge.TopicName) (any, error) {
 	if _, ok := s.Broker.Catalog().Partitions(name); ok {
 		return nil, rest.Errorf(http.StatusMethodNotAllowed,
@@ -87,7 +88,7 @@ const (
 	// largeBody is the size above which a response keeps other requests from reading
 	// entries until it has been written.
 	largeBody = 64 << 10
-	// maxPropertyHeader is the most bytes of properties that are returned in a header.
+	// maxPropertyHeader bounds the size in bytes of the properties that are returned in a header.
 	maxPropertyHeader = 128 << 10
 )
 
@@ -118,7 +119,7 @@ func (s *messageService) entry(r *http.Request, name edge.TopicName, find func(*
 	return m, err
 }
 
-// setTxnHeaders sets what pulsar-admin goes by to leave out what consumers are not given.
+// setTxnHeaders sets the headers by which pulsar-admin hides entries that consumers do not receive.
 func setTxnHeaders(m *rest.Binary, t *topic.Topic, e *edge.Entry) {
 	aborted := t.Aborted(e.Position, &e.Meta)
 	m.Header.Set("X-Pulsar-txn-aborted", strconv.FormatBool(aborted))
@@ -128,7 +129,7 @@ func setTxnHeaders(m *rest.Binary, t *topic.Topic, e *edge.Entry) {
 	}
 }
 
-// opened reads an entry's header and decompresses its payload to at most limit bytes.
+// decodeEntry returns the response for an entry. It decompresses at most limit bytes.
 func opened(e *edge.Entry, limit int) (rest.Binary, error) {
 	m, err := wire.ParseMessage(e.Data)
 	if err != nil {
@@ -158,10 +159,10 @@ func opened(e *edge.Entry, limit int) (rest.Binary, error) {
 }
 
 func unreadable(err error) error {
-	return &rest.Error{Status: http.StatusUnprocessableEntity, Reason: "Message cannot be opened", Cause: err}
+	return &rest.Error{Status: http.StatusUnprocessableEntity, Reason: "Message cannot be decoded", Cause: err}
 }
 
-// headersOf says what Pulsar says of an entry, but for its properties.
+// metadataHeaders returns Pulsar's headers for an entry, except for its properties.
 func headersOf(e *edge.Entry, m *wire.Message) http.Header {
 	h := http.Header{}
 	set := func(name, value string) { h.Set("X-Pulsar-"+name, printable(value)) }
@@ -186,7 +187,7 @@ func headersOf(e *edge.Entry, m *wire.Message) http.Header {
 	return h
 }
 
-// setPropertyHeader sets the properties' header, one JSON object in ASCII.
+// setPropertyHeader sets the header that holds all properties as one JSON object.
 func setPropertyHeader(m *rest.Binary, properties []wire.Property) {
 	if len(properties) == 0 {
 		return
@@ -196,13 +197,14 @@ func setPropertyHeader(m *rest.Binary, properties []wire.Property) {
 		object[string(p.Key)] = string(p.Value)
 	}
 	text, err := rest.Marshal(object)
-	if err != nil { // a map of strings
+	if err != nil { // unreachable: strings are always encodable
 		return
 	}
-	m.Header["X-Pulsar-PROPERTY"] = []string{ascii(string(text))} // pulsar-admin knows no other spelling
+	m.Header["X-Pulsar-PROPERTY"] = []string{ascii(string(text))} // pulsar-admin requires this capitalization
 }
 
-// ascii writes what is beyond ASCII as JSON's escapes, since headers have no encoding.
+// escapeNonASCII replaces non-ASCII characters with JSON escapes, because headers have no defined
+// encoding.
 func ascii(text string) string {
 	var b strings.Builder
 	for _, r := range text {
@@ -219,7 +221,7 @@ func ascii(text string) string {
 	return b.String()
 }
 
-// printable takes control characters out of a header's value.
+// replaceControls replaces control characters, which a header value must not contain, with spaces.
 func printable(text string) string {
 	return strings.Map(func(r rune) rune {
 		if r < ' ' || r == 0x7f {

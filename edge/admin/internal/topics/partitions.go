@@ -12,11 +12,9 @@ import (
 	"wayside/edge/broker"
 )
 
-// partitionRoutes: metadata of partitioned topics (protocol 5.2, captures curl-topics).
-// The number comes bare, or in an object with the media type of Pulsar's own clients;
-// both are taken whatever the type says. checkAllowAutoCreation=true, sent by clients
-// with http:// service URLs, answers 0 for a missing topic where topics are created by
-// themselves. The number only grows; the same number again is fine.
+// partitionRoutes registers the life cycle of partitioned topics. The number of partitions cannot
+// decrease. Clients with an http:// service URL send checkAllowAutoCreation=true, for which a
+// missing topic has 0 partitions if automatic creation is enabled.
 func (s *topicService) partitionRoutes(rt *rest.Router) {
 	rt.HandleTopic("GET", "/partitions", rest.Lookup, s.getPartitions)
 	rt.HandleTopic("PUT", "/partitions", rest.TenantAdmin, s.createPartitions)
@@ -25,8 +23,7 @@ func (s *topicService) partitionRoutes(rt *rest.Router) {
 	rt.HandleTopic("POST", "/createMissedPartitions", rest.TenantAdmin, s.createMissed)
 }
 
-// partitionMetadata answers the question how many partitions a topic has, 0 for a plain
-// one.
+// partitionMetadata is Pulsar's PartitionedTopicMetadata. A non-partitioned topic has 0 partitions.
 type partitionMetadata struct {
 	Partitions int               `json:"partitions"`
 	Deleted    bool              `json:"deleted"`
@@ -58,13 +55,14 @@ func (s *topicService) getPartitions(r *http.Request, name edge.TopicName) (any,
 	return metadataOf(s.Broker, name, n)
 }
 
-// partitionCount is a body with a number of partitions in either form.
+// partitionCount is a request body with a number of partitions.
 type partitionCount struct {
 	n          rest.Int
 	properties map[string]string
 }
 
-// UnmarshalJSON takes the object or the bare number.
+// UnmarshalJSON accepts a bare number or the object that Pulsar's clients send, whatever the media
+// type.
 func (c *partitionCount) UnmarshalJSON(data []byte) error {
 	if len(data) == 0 || data[0] != '{' {
 		return c.n.UnmarshalJSON(data)
@@ -116,7 +114,7 @@ func (s *topicService) updatePartitions(r *http.Request, name edge.TopicName) (a
 	}
 	err := s.Broker.UpdatePartitions(r.Context(), name, int(count.n))
 	if errors.Is(err, edge.ErrBadRequest) {
-		return nil, rest.Errorf(http.StatusUnprocessableEntity, "Desired partitions %d are too many or fewer than there are", count.n)
+		return nil, rest.Errorf(http.StatusUnprocessableEntity, "Desired partitions %d exceed the limit or are fewer than the current partitions", count.n)
 	}
 	return nil, err
 }
@@ -140,7 +138,7 @@ func (s *topicService) deletePartitions(r *http.Request, name edge.TopicName) (a
 	return nil, rest.Reword(err, edge.ErrTopicInUse, "Topic has %d connected producers/consumers", n)
 }
 
-// createMissed makes partitions anew that were deleted one by one.
+// createMissedPartitions re-creates partitions that were deleted individually.
 func (s *topicService) createMissed(r *http.Request, name edge.TopicName) (any, error) {
 	n, ok := s.Broker.Catalog().Partitions(name)
 	if !ok {

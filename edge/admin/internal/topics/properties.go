@@ -9,10 +9,9 @@ import (
 	"wayside/edge/topic"
 )
 
-// propertyRoutes: what administrators note with a topic (protocol 5.2, captures
-// curl-topics). PUT adds to what is there, DELETE removes one key. A partitioned topic
-// has some of its own, which its partitions do not share. Subscriptions, here on every
-// partition, and namespaces have some too.
+// propertyRoutes registers the properties of topics and subscriptions. On a topic, PUT merges and
+// DELETE removes one key. The properties of a partitioned topic are separate from those of its
+// partitions. Those of a subscription are set on every partition.
 func (s *topicService) propertyRoutes(rt *rest.Router) {
 	rt.HandleTopic("GET", "/properties", rest.TenantAdmin, s.getProperties)
 	rt.HandleTopic("PUT", "/properties", rest.TenantAdmin, s.putProperties)
@@ -30,7 +29,7 @@ func (s *topicService) subscriptionProperties(r *http.Request, name edge.TopicNa
 	})
 }
 
-// putSubscriptionProperties replaces them all.
+// putSubscriptionProperties replaces all properties.
 func (s *topicService) putSubscriptionProperties(r *http.Request, name edge.TopicName, subscription string) (any, error) {
 	properties, err := rest.DecodeProperties(r)
 	if err != nil {

@@ -12,10 +12,9 @@ import (
 	"wayside/edge/topic"
 )
 
-// statsRoutes: what a topic, or all partitions of one together, is doing (protocol 5.2
-// and 5.3, captures curl-stats). A topic that is not loaded is loaded for it. Of the
-// query, subscriptionBacklogSize, getEarliestTimeInBacklog (which reads), excludePublishers
-// and excludeConsumers are obeyed; backlogs are exact in any case.
+// statsRoutes registers topic statistics, which load the topic. The supported parameters are
+// subscriptionBacklogSize, getEarliestTimeInBacklog (which reads entries), excludePublishers,
+// excludeConsumers and perPartition. Backlogs are always exact.
 func (s *statsService) statsRoutes(rt *rest.Router) {
 	rt.HandleTopic("GET", "/stats", rest.Lookup, s.getStats)
 	rt.HandleTopic("GET", "/partitioned-stats", rest.Lookup, s.getPartitionedStats)
@@ -23,7 +22,7 @@ func (s *statsService) statsRoutes(rt *rest.Router) {
 	rt.HandleTopic("GET", "/partitioned-internalStats", rest.Lookup, s.getPartitionedInternalStats)
 }
 
-// statsOptions are what the query asks for.
+// statsOptions select the optional parts of a response.
 type statsOptions struct {
 	backlogSize bool
 	publishers  bool
@@ -66,7 +65,7 @@ func (s *statsService) getStats(r *http.Request, name edge.TopicName) (any, erro
 	return view, err
 }
 
-// judgeQuota tells how a topic that has a backlog quota stands by it.
+// addQuotaStats sets the fields that exist only for a topic with a backlog quota.
 func (s *statsService) judgeQuota(r *http.Request, name edge.TopicName, view *topicStats) error {
 	if !name.IsPersistent() || view.QuotaSize < 0 && view.QuotaTime < 0 {
 		return nil
@@ -78,8 +77,8 @@ func (s *statsService) judgeQuota(r *http.Request, name edge.TopicName, view *to
 	})
 }
 
-// findEarliest tells when the first message was published that waits, for a subscription and
-// for any.
+// addEarliestTimes sets the publish time of the oldest unacknowledged message for each subscription
+// and for the topic.
 func (s *statsService) findEarliest(r *http.Request, name edge.TopicName, view *topicStats) error {
 	return s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
 		for sub, stats := range view.Subscriptions {
@@ -100,7 +99,7 @@ func (s *statsService) findEarliest(r *http.Request, name edge.TopicName, view *
 	})
 }
 
-// topicStats asks the broker; the base name of a partitioned topic has none of its own.
+// topicStats returns the statistics of a non-partitioned topic or of a partition.
 func (s *statsService) topicStats(r *http.Request, name edge.TopicName) (edge.TopicStats, error) {
 	if _, ok := s.Broker.Catalog().Partitions(name); ok {
 		return edge.TopicStats{}, edge.ErrTopicNotFound
@@ -118,8 +117,7 @@ func deduplication(on bool) string {
 	return "Disabled"
 }
 
-// getPartitionedStats adds the partitions up. Those that were deleted on their own are
-// left out.
+// getPartitionedStats returns the sum over the partitions, skipping deleted ones.
 func (s *statsService) getPartitionedStats(r *http.Request, name edge.TopicName) (any, error) {
 	n, err := s.partitioned(name)
 	if err != nil {
@@ -127,7 +125,7 @@ func (s *statsService) getPartitionedStats(r *http.Request, name edge.TopicName)
 	}
 	options, budget, perPartition := statsOptionsOf(r), s.newStatsBudget(), rest.BoolParamOr(r, "perPartition", true)
 	sum := statsOf(edge.TopicStats{Epoch: -1, QuotaSize: -1, QuotaTime: -1}, options)
-	sum.OldestAge = 0 // as the reference has it
+	sum.OldestAge = 0 // as in Pulsar
 	metadata, err := metadataOf(s.Broker, name, n)
 	if err != nil {
 		return nil, err
@@ -141,7 +139,7 @@ func (s *statsService) getPartitionedStats(r *http.Request, name edge.TopicName)
 		if err != nil {
 			return nil, rest.TopicError(err, partition)
 		}
-		if !perPartition { // only the sum is kept; its clients are bounded by their own charges
+		if !perPartition { // only the sum is retained, and the memory limit already bounds its clients
 			budget = s.newStatsBudget()
 		}
 		if err := budget.take(&stats, options); err != nil {
@@ -160,7 +158,7 @@ func (s *statsService) getPartitionedStats(r *http.Request, name edge.TopicName)
 	return whole, nil
 }
 
-// partitioned is the number of partitions of a topic that has some.
+// partitionCount returns the number of partitions, or a 404 error if name is not partitioned.
 func (s *statsService) partitioned(name edge.TopicName) (int, error) {
 	if !s.Broker.Catalog().HasNamespace(name.NamespaceName()) {
 		return 0, edge.ErrNamespaceNotFound
@@ -172,7 +170,7 @@ func (s *statsService) partitioned(name edge.TopicName) (int, error) {
 	return n, nil
 }
 
-// statsOf is a topic's snapshot in Pulsar's shape.
+// newTopicStats converts a snapshot to Pulsar's form.
 func statsOf(t edge.TopicStats, o statsOptions) topicStats {
 	v := topicStats{
 		RateIn:        rate(t.RateIn),
@@ -200,7 +198,7 @@ func statsOf(t edge.TopicStats, o statsOptions) topicStats {
 	}
 	if !t.Name.IsPersistent() && t.Name.Local != "" {
 		v.DropRate = new(rate(t.DropRate))
-		v.QuotaSize, v.QuotaTime, v.OldestAge = 0, 0, 0 // as the reference has it
+		v.QuotaSize, v.QuotaTime, v.OldestAge = 0, 0, 0 // as in Pulsar
 	}
 	if t.Epoch >= 0 {
 		v.TopicEpoch = &t.Epoch
@@ -327,7 +325,8 @@ func consumerOf(c edge.ConsumerStats) consumerStats {
 	return v
 }
 
-// countMessages replaces the backlogs in view, which count entries as Pulsar's do, with messages.
+// countMessages replaces the backlogs in view, which count entries as in Pulsar, with numbers of
+// messages.
 func (s *statsService) countMessages(ctx context.Context, name edge.TopicName, view *topicStats) error {
 	return s.WithTopic(ctx, name, func(t *topic.Topic) error {
 		ctx, cancel := context.WithTimeout(ctx, backend.CountTimeout)

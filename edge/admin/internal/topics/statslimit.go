@@ -24,7 +24,7 @@ func (s *statsService) newStatsBudget() statsBudget {
 	return statsBudget(s.Broker.Memory().Limit() / 5)
 }
 
-// take charges the statistics of one topic, or refuses the request if they do not fit.
+// charge subtracts the statistics of one topic, and returns an error if they do not fit.
 func (b *statsBudget) take(t *edge.TopicStats, o statsOptions) error {
 	n := topicStatsBytes + textCopies*(int64(len(t.Name.Local))+memory.PropertiesBytes(t.Properties))
 	for i := range t.Publishers {

@@ -2,9 +2,8 @@ package topics
 
 import "wayside/edge/admin/rest"
 
-// addPublishers adds the producers of one more partition to a sum, the first to the first
-// and so on: every partition may have given a producer another name, so that names tell
-// nothing, and the sum has none (watched on 4.0.7).
+// addPublishers adds the producers of a partition to sum by position. A producer can have a
+// different name on each partition, so the sum has no names, as in Pulsar 4.0.7.
 func addPublishers(sum, more []publisherStats) []publisherStats {
 	for i, p := range more {
 		if i == len(sum) {
@@ -18,9 +17,9 @@ func addPublishers(sum, more []publisherStats) []publisherStats {
 	return sum
 }
 
-// addConsumers adds the consumers of one more partition to a sum, those of one name in the
-// order in which they stand: a client names its consumers of all partitions alike. What
-// belongs to one connection or moment is left out (watched on 4.0.7).
+// addConsumers adds the consumers of a partition to sum by name, because a client uses one name on
+// all partitions. Consumers with equal names are matched in order. As in Pulsar 4.0.7, the sum
+// omits timestamps and the fields of a connection.
 func addConsumers(sum, more []consumerStats) []consumerStats {
 	places := make(map[string][]int, len(sum))
 	for i, c := range sum {

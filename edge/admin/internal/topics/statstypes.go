@@ -6,10 +6,9 @@ import (
 	"strings"
 )
 
-// The stats objects, complete and in the order of 4.0.7 (protocol 5.3). Members without
-// a comment say what they count; those marked "always" belong to features that this
-// broker lacks, or are not measured, and always have the value of a topic that does
-// not use them. Times are ms since 1970, 0 for never.
+// The statistics types have all fields of Pulsar 4.0.7, in the same order. Fields marked "unused"
+// are not measured or belong to features that this broker lacks; they keep their zero value. Times
+// are Unix milliseconds, and 0 means never.
 
 type topicStats struct {
 	RateIn              rate                         `json:"msgRateIn"`
@@ -18,42 +17,42 @@ type topicStats struct {
 	ThroughputOut       rate                         `json:"msgThroughputOut"`
 	BytesIn             int64                        `json:"bytesInCounter"`
 	MessagesIn          int64                        `json:"msgInCounter"`
-	SystemBytesIn       int64                        `json:"systemTopicBytesInCounter"` // always
+	SystemBytesIn       int64                        `json:"systemTopicBytesInCounter"` // unused
 	BytesOut            int64                        `json:"bytesOutCounter"`
 	MessagesOut         int64                        `json:"msgOutCounter"`
-	InternalBytesOut    int64                        `json:"bytesOutInternalCounter"` // always
+	InternalBytesOut    int64                        `json:"bytesOutInternalCounter"` // unused
 	AverageSize         rate                         `json:"averageMsgSize"`
-	ChunkPublished      bool                         `json:"msgChunkPublished"` // always
+	ChunkPublished      bool                         `json:"msgChunkPublished"` // unused
 	StorageSize         int64                        `json:"storageSize"`
 	BacklogSize         int64                        `json:"backlogSize"`
-	QuotaSize           int64                        `json:"backlogQuotaLimitSize"`          // −1 for none
-	QuotaTime           int64                        `json:"backlogQuotaLimitTime"`          // seconds, −1 for none
-	OldestAge           int64                        `json:"oldestBacklogMessageAgeSeconds"` // −1 without a quota
+	QuotaSize           int64                        `json:"backlogQuotaLimitSize"`          // -1 if there is no quota
+	QuotaTime           int64                        `json:"backlogQuotaLimitTime"`          // seconds; -1 if there is no quota
+	OldestAge           int64                        `json:"oldestBacklogMessageAgeSeconds"` // -1 if there is no quota
 	RateLimited         int64                        `json:"publishRateLimitedTimes"`
-	EarliestTime        int64                        `json:"earliestMsgPublishTimeInBacklogs"` // 0 unless asked for
-	OffloadedSize       int64                        `json:"offloadedStorageSize"`             // always
-	OffloadLedger       int64                        `json:"lastOffloadLedgerId"`              // always
-	OffloadSuccess      int64                        `json:"lastOffloadSuccessTimeStamp"`      // always
-	OffloadFailure      int64                        `json:"lastOffloadFailureTimeStamp"`      // always
-	TxnOngoing          int64                        `json:"ongoingTxnCount"`                  // always
-	TxnAborted          int64                        `json:"abortedTxnCount"`                  // always
-	TxnCommitted        int64                        `json:"committedTxnCount"`                // always
+	EarliestTime        int64                        `json:"earliestMsgPublishTimeInBacklogs"` // 0 unless requested
+	OffloadedSize       int64                        `json:"offloadedStorageSize"`             // unused
+	OffloadLedger       int64                        `json:"lastOffloadLedgerId"`              // unused
+	OffloadSuccess      int64                        `json:"lastOffloadSuccessTimeStamp"`      // unused
+	OffloadFailure      int64                        `json:"lastOffloadFailureTimeStamp"`      // unused
+	TxnOngoing          int64                        `json:"ongoingTxnCount"`
+	TxnAborted          int64                        `json:"abortedTxnCount"`
+	TxnCommitted        int64                        `json:"committedTxnCount"`
 	Publishers          []publisherStats             `json:"publishers"`
 	WaitingOwners       int                          `json:"waitingPublishers"`
 	Subscriptions       map[string]subscriptionStats `json:"subscriptions"`
-	Replication         struct{}                     `json:"replication"` // always
+	Replication         struct{}                     `json:"replication"` // unused
 	DeduplicationStatus string                       `json:"deduplicationStatus,omitempty"`
 	TopicEpoch          *int64                       `json:"topicEpoch,omitempty"`
 	HoleRanges          int                          `json:"nonContiguousDeletedMessagesRanges"`
-	HoleBytes           int64                        `json:"nonContiguousDeletedMessagesRangesSerializedSize"` // always
-	DelayedBytes        int64                        `json:"delayedMessageIndexSizeInBytes"`                   // always
+	HoleBytes           int64                        `json:"nonContiguousDeletedMessagesRangesSerializedSize"` // unused
+	DelayedBytes        int64                        `json:"delayedMessageIndexSizeInBytes"`                   // unused
 	Compaction          compactionStats              `json:"compaction"`
 	OwnerBroker         string                       `json:"ownerBroker,omitempty"`
-	Created             int64                        `json:"topicCreationTimeStamp,omitempty"` // this and the next as in 4.1
+	Created             int64                        `json:"topicCreationTimeStamp,omitempty"` // this field and the next are from Pulsar 4.1
 	LastPublish         int64                        `json:"lastPublishTimeStamp,omitempty"`
-	QuotaVerdict        string                       `json:"backlogQuotaVerdict,omitempty"` // this and the next are our own, with a quota
+	QuotaVerdict        string                       `json:"backlogQuotaVerdict,omitempty"` // this field and the next are Wayside's; set if there is a quota
 	QuotaCheck          *int64                       `json:"backlogQuotaNextCheckSeconds,omitempty"`
-	DropRate            *rate                        `json:"msgDropRate,omitempty"` // of a non-persistent topic alone
+	DropRate            *rate                        `json:"msgDropRate,omitempty"` // non-persistent topics only
 }
 
 type compactionStats struct {
@@ -63,7 +62,7 @@ type compactionStats struct {
 	Duration  int64 `json:"lastCompactionDurationTimeInMills"`
 }
 
-// partitionedStats is the sum over the partitions, without owner and deduplication.
+// partitionedStats is the sum over the partitions. It has no owner and no deduplication status.
 type partitionedStats struct {
 	topicStats
 	Metadata   partitionMetadata     `json:"metadata"`
@@ -71,13 +70,13 @@ type partitionedStats struct {
 }
 
 type publisherStats struct {
-	AccessMode    string            `json:"accessMode,omitempty"` // this and what lies below Partial: absent in a sum
+	AccessMode    string            `json:"accessMode,omitempty"` // a sum omits this field and those after Partial
 	RateIn        rate              `json:"msgRateIn"`
 	ThroughputIn  rate              `json:"msgThroughputIn"`
 	AverageSize   rate              `json:"averageMsgSize"`
-	ChunkedRate   rate              `json:"chunkedMessageRate"` // always
+	ChunkedRate   rate              `json:"chunkedMessageRate"` // unused
 	ID            uint64            `json:"producerId"`
-	Partial       bool              `json:"supportsPartialProducer"` // always
+	Partial       bool              `json:"supportsPartialProducer"` // unused
 	Name          string            `json:"producerName,omitempty"`
 	Address       string            `json:"address,omitempty"` // "/ip:port"
 	Connected     string            `json:"connectedSince,omitempty"`
@@ -91,19 +90,19 @@ type subscriptionStats struct {
 	BytesOut      int64           `json:"bytesOutCounter"`
 	MessagesOut   int64           `json:"msgOutCounter"`
 	RateRedeliver rate            `json:"msgRateRedeliver"`
-	AckRate       rate            `json:"messageAckRate"`                  // always
-	ChunkedRate   rate            `json:"chunkedMessageRate"`              // always
+	AckRate       rate            `json:"messageAckRate"`                  // unused
+	ChunkedRate   rate            `json:"chunkedMessageRate"`              // unused
 	Backlog       int64           `json:"msgBacklog"`                      // entries
-	BacklogSize   int64           `json:"backlogSize"`                     // bytes, −1 if not asked for
-	EarliestTime  int64           `json:"earliestMsgPublishTimeInBacklog"` // the same
+	BacklogSize   int64           `json:"backlogSize"`                     // bytes; -1 unless requested
+	EarliestTime  int64           `json:"earliestMsgPublishTimeInBacklog"` // 0 unless requested
 	NoDelayed     int64           `json:"msgBacklogNoDelayed"`
 	Blocked       bool            `json:"blockedSubscriptionOnUnackedMsgs"`
 	Delayed       int64           `json:"msgDelayed"`
 	Replay        int64           `json:"msgInReplay"`
 	Unacked       int64           `json:"unackedMessages"` // 0 for Exclusive and Failover
-	Type          string          `json:"type"`            // "None" if no consumer came since the topic was loaded
+	Type          string          `json:"type"`            // "None" until a consumer attaches to the loaded topic
 	Active        string          `json:"activeConsumerName,omitempty"`
-	RateExpired   rate            `json:"msgRateExpired"` // always
+	RateExpired   rate            `json:"msgRateExpired"` // unused
 	TotalExpired  int64           `json:"totalMsgExpired"`
 	LastExpire    int64           `json:"lastExpireTimestamp"`
 	LastFlow      int64           `json:"lastConsumedFlowTimestamp"`
@@ -112,27 +111,27 @@ type subscriptionStats struct {
 	LastMoved     int64           `json:"lastMarkDeleteAdvancedTimestamp"`
 	Consumers     []consumerStats `json:"consumers"`
 	IsDurable     bool            `json:"isDurable"`
-	IsReplicated  bool            `json:"isReplicated"` // always
+	IsReplicated  bool            `json:"isReplicated"` // unused
 	OutOfOrder    bool            `json:"allowOutOfOrderDelivery"`
 	KeySharedMode string          `json:"keySharedMode,omitempty"`
-	AfterMark     struct{}        `json:"consumersAfterMarkDeletePosition"` // always
+	AfterMark     struct{}        `json:"consumersAfterMarkDeletePosition"` // unused
 	draining
 	HoleRanges   int               `json:"nonContiguousDeletedMessagesRanges"`
-	HoleBytes    int64             `json:"nonContiguousDeletedMessagesRangesSerializedSize"` // always
-	DelayedBytes int64             `json:"delayedMessageIndexSizeInBytes"`                   // always
+	HoleBytes    int64             `json:"nonContiguousDeletedMessagesRangesSerializedSize"` // unused
+	DelayedBytes int64             `json:"delayedMessageIndexSizeInBytes"`                   // unused
 	Properties   map[string]string `json:"subscriptionProperties"`
-	filtered                       // always
-	throttled                      // always
+	filtered                       // unused
+	throttled                      // unused
 	Durable      bool              `json:"durable"`
-	Replicated   bool              `json:"replicated"` // always
+	Replicated   bool              `json:"replicated"` // unused
 
-	DropRate *rate `json:"msgDropRate,omitempty"` // on a non-persistent topic alone
+	DropRate *rate `json:"msgDropRate,omitempty"` // non-persistent topics only
 
-	// Paused says why nothing new is dispatched, absent if it is. Pulsar has no such member.
+	// Paused is the reason why dispatch is paused, if it is. Pulsar has no such field.
 	Paused string `json:"waysidePaused,omitempty"`
 }
 
-// draining is always zero: a key goes to its new consumer when the old one is done.
+// drainingStats is always zero, because these counters are not measured.
 type draining struct {
 	Count   int64 `json:"drainingHashesCount"`
 	Cleared int64 `json:"drainingHashesClearedTotal"`
@@ -161,30 +160,29 @@ type consumerStats struct {
 	BytesOut      int64  `json:"bytesOutCounter"`
 	MessagesOut   int64  `json:"msgOutCounter"`
 	RateRedeliver rate   `json:"msgRateRedeliver"`
-	AckRate       rate   `json:"messageAckRate"`     // always
-	ChunkedRate   rate   `json:"chunkedMessageRate"` // always
+	AckRate       rate   `json:"messageAckRate"`     // unused
+	ChunkedRate   rate   `json:"chunkedMessageRate"` // unused
 	Name          string `json:"consumerName"`
-	Permits       int64  `json:"availablePermits"` // below 0 after a large batch
+	Permits       int64  `json:"availablePermits"` // can be negative after a large batch
 	Unacked       int64  `json:"unackedMessages"`
-	PerEntry      int64  `json:"avgMessagesPerEntry"` // always
+	PerEntry      int64  `json:"avgMessagesPerEntry"` // unused
 	Blocked       bool   `json:"blockedConsumerOnUnackedMsgs"`
 	draining
-	DrainingHashes   *[]struct{}       `json:"drainingHashes,omitempty"` // Key_Shared alone; always empty
-	Address          string            `json:"address,omitempty"`        // "/ip:port"; absent in a sum, as are the next two and the metadata
+	DrainingHashes   *[]struct{}       `json:"drainingHashes,omitempty"` // Key_Shared only; always empty
+	Address          string            `json:"address,omitempty"`        // "/ip:port"; a sum omits this field, the next two and Metadata
 	Connected        string            `json:"connectedSince,omitempty"`
 	ClientVersion    *string           `json:"clientVersion,omitempty"`
 	LastAcked        int64             `json:"lastAckedTimestamp"`
 	LastConsumed     int64             `json:"lastConsumedTimestamp"`
 	LastFlow         int64             `json:"lastConsumedFlowTimestamp"`
-	KeyRanges        [][2]int          `json:"keyHashRangeArrays,omitempty"` // Key_Shared alone; both ends included
+	KeyRanges        [][2]int          `json:"keyHashRangeArrays,omitempty"` // Key_Shared only; inclusive ranges
 	Metadata         map[string]string `json:"metadata,omitzero"`
 	LastAckedTime    string            `json:"lastAckedTime"`
 	LastConsumedTime string            `json:"lastConsumedTime"`
 }
 
-// add puts another topic's figures on top, as Pulsar adds partitions up: a client with a
-// producer or consumer on each of them counts once, and the type of a subscription is that
-// of the last partition that knows one.
+// add adds the statistics of a partition as Pulsar does. A client that is connected to every
+// partition counts once, and a subscription has the type of the last partition that knows one.
 func (t *topicStats) add(o *topicStats) {
 	t.RateIn += o.RateIn
 	t.ThroughputIn += o.ThroughputIn
@@ -240,11 +238,11 @@ func (s *subscriptionStats) add(o *subscriptionStats) {
 	}
 }
 
-// rate is a number per second. It always has a decimal point, as Pulsar's have: typed
-// clients tell 0.0 from 0.
+// rate is a number per second. Its JSON always has a decimal point, as Pulsar's does, because typed
+// clients distinguish 0.0 from 0.
 type rate float64
 
-// MarshalJSON writes infinities and the like, which JSON lacks, as 0.0.
+// MarshalJSON encodes NaN and infinities, which JSON cannot represent, as 0.0.
 func (r rate) MarshalJSON() ([]byte, error) {
 	f := float64(r)
 	if math.IsNaN(f) || math.IsInf(f, 0) {

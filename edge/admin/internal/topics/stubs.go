@@ -10,8 +10,8 @@ import (
 	"wayside/edge/topic"
 )
 
-// absentRoutes: what is asked about things that a single broker does not have. It answers
-// that there are none, as the reference does where nobody has made any.
+// stubRoutes registers endpoints for features that this broker lacks: offloading, shadow topics and
+// replicated subscriptions. They answer as Pulsar does when the feature is not in use.
 func (s *topicService) absentRoutes(rt *rest.Router) {
 	rt.HandlePersistentTopic("GET", "/offload", rest.TenantAdmin, func(_ *http.Request, name edge.TopicName) (any, error) {
 		if !s.Broker.Exists(name) {

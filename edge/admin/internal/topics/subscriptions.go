@@ -14,12 +14,9 @@ import (
 	"wayside/edge/topic"
 )
 
-// subscriptionRoutes: lists, creation, deletion, and moving of subscriptions (protocol
-// 5.2, captures curl-subscriptions). On a partitioned topic all partitions take part,
-// except in a reset to a message id, which belongs to one ledger. A creation makes a
-// missing topic where topics are created by themselves. A reset has the effect of SEEK:
-// any time and any id is taken, consumers are sent away and come back; skip_all leaves
-// them where they are.
+// subscriptionRoutes registers the life cycle of subscriptions and cursor resets. Creating a
+// subscription also creates its topic if automatic creation is enabled. A reset works like SEEK: it
+// accepts any time or ID, and it disconnects the consumers. skip_all leaves them connected.
 func (s *subscriptionService) subscriptionRoutes(rt *rest.Router) {
 	rt.HandleTopic("GET", "/subscriptions", rest.Consume, s.listSubscriptions)
 	rt.HandleSubscription("PUT", "", rest.ManageSubscription, s.createSubscription)
@@ -44,15 +41,15 @@ func (s *subscriptionService) listSubscriptions(r *http.Request, name edge.Topic
 	return slices.Compact(names), nil
 }
 
-// place is where a subscription is created or moved to: an id, or in words.
+// resetPosition is the position in a request body at which a subscription starts.
 type place struct {
 	position edge.Position
-	excluded bool              // the entry at position is not wanted any more
-	batch    bool              // inside of a batch
+	excluded bool              // start after position
+	batch    bool              // the ID is that of a message in a batch
 	notes    map[string]string // properties of a new subscription
 }
 
-// UnmarshalJSON takes the object of Pulsar's clients, "earliest" or "latest".
+// UnmarshalJSON accepts "earliest", "latest" or the message ID object of Pulsar's clients.
 func (p *place) UnmarshalJSON(data []byte) error {
 	var word string
 	if json.Unmarshal(data, &word) == nil {
@@ -62,7 +59,7 @@ func (p *place) UnmarshalJSON(data []byte) error {
 		case "latest":
 			p.position = edge.Latest
 		default:
-			return errors.New(`a position is an object, "earliest" or "latest"`)
+			return errors.New(`a position must be a message ID object, "earliest" or "latest"`)
 		}
 		return nil
 	}
@@ -77,7 +74,7 @@ func (p *place) UnmarshalJSON(data []byte) error {
 		return err
 	}
 	p.position = edge.Position{Ledger: int64(id.Ledger), Entry: int64(id.Entry)}
-	if p.position.Ledger == math.MaxInt64 { // old clients cut the entry id off
+	if p.position.Ledger == math.MaxInt64 { // old clients truncate the entry ID of "latest"
 		p.position = edge.Latest
 	}
 	p.excluded, p.notes = id.Excluded, id.Properties
@@ -85,7 +82,8 @@ func (p *place) UnmarshalJSON(data []byte) error {
 	return nil
 }
 
-// next is the first entry that is wanted. A batch of which a part is excluded is wanted.
+// firstEntry returns the first entry to deliver. Excluding one message of a batch does not exclude
+// its entry.
 func (p place) next() edge.Position {
 	if p.excluded && !p.batch && p.position != edge.Latest && p.position != edge.Earliest {
 		return p.position.Next()
@@ -107,7 +105,7 @@ func (s *subscriptionService) createSubscription(r *http.Request, name edge.Topi
 			return t.CreateSubscriptionWith(r.Context(), subscription, at.next(), at.notes)
 		})
 		err = rest.Reword(err, edge.ErrExists, "Subscription already exists for topic")
-		if errors.Is(err, edge.ErrNotAllowed) && n.IsPersistent() { // it is one too many
+		if errors.Is(err, edge.ErrNotAllowed) && n.IsPersistent() { // the topic has reached its subscription limit
 			err = rest.Errorf(http.StatusConflict, "Exceed the maximum number of subscriptions of the topic: %s", n)
 		}
 		if errors.Is(err, edge.ErrTopicNotFound) && !create {
@@ -143,7 +141,7 @@ func (s *subscriptionService) deleteSubscription(r *http.Request, name edge.Topi
 func (s *subscriptionService) resetToTime(r *http.Request, name edge.TopicName, subscription string) (any, error) {
 	ms, err := strconv.ParseInt(r.PathValue("timestamp"), 10, 64)
 	if err != nil {
-		return nil, rest.Errorf(http.StatusNotFound, "%q is no timestamp", r.PathValue("timestamp"))
+		return nil, rest.Errorf(http.StatusNotFound, "%q is not a timestamp", r.PathValue("timestamp"))
 	}
 	return nil, s.reset(r, name, subscription, edge.SeekTarget{Time: ms, ByTime: true})
 }
@@ -158,7 +156,7 @@ func (s *subscriptionService) resetToID(r *http.Request, name edge.TopicName, su
 		return nil, err
 	}
 	if !present {
-		return nil, rest.Errorf(http.StatusBadRequest, "A message id is expected")
+		return nil, rest.Errorf(http.StatusBadRequest, "Body must be a message ID")
 	}
 	return nil, s.reset(r, name, subscription, edge.SeekTarget{Position: to.next()})
 }
@@ -169,7 +167,6 @@ func (s *subscriptionService) skipAll(r *http.Request, name edge.TopicName, subs
 	})
 }
 
-// reset moves the subscription on the topic or on all of its partitions.
 func (s *subscriptionService) reset(r *http.Request, name edge.TopicName, subscription string, to edge.SeekTarget) error {
 	return s.ForEachPartition(r, name, subscription, func(t *topic.Topic) error {
 		return t.ResetSubscription(r.Context(), subscription, to)

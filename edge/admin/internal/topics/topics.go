@@ -13,12 +13,11 @@ import (
 	"wayside/edge/topic"
 )
 
-// topicRoutes: lists of a domain, creation, deletion, unloading and termination of plain
-// topics and single partitions (protocol 5.2, captures curl-topics). A name that ends
-// like a partition's is created only where partition metadata promises it. Idle
-// subscriptions and their backlog do not hinder a deletion, clients do unless forced.
-// The deletion takes the schema along. Non-persistent topics cannot be terminated, nor
-// trimmed. A trim reaches the open ledger too, which the reference leaves alone.
+// topicRoutes registers the life cycle of non-partitioned topics and single partitions.
+//
+// Connected clients prevent a deletion unless it is forced; idle subscriptions and their backlogs
+// do not. A deletion also removes the schema. Non-persistent topics cannot be terminated or
+// trimmed. Unlike in Pulsar, a trim includes the open ledger.
 func (s *topicService) topicRoutes(rt *rest.Router) {
 	for _, domain := range []string{edge.Persistent, edge.NonPersistent} {
 		ns := " /admin/v2/" + domain + "/{tenant}/{namespace}"
@@ -35,15 +34,15 @@ func (s *topicService) topicRoutes(rt *rest.Router) {
 	rt.HandleTopic("GET", "/lastMessageId", rest.Consume, s.lastMessageID)
 }
 
-// messageID is an id as Pulsar's HTTP side writes it.
+// messageID is the JSON form of a message ID in Pulsar's admin API.
 type messageID struct {
 	Ledger     int64 `json:"ledgerId"`
 	Entry      int64 `json:"entryId"`
 	Partition  int   `json:"partitionIndex"`
-	BatchIndex int   `json:"batchIndex"` // −1 for an entry that is no batch
-	BatchSize  int   `json:"batchSize"`  // 0: never told here
+	BatchIndex int   `json:"batchIndex"` // -1 if the entry is not a batch
+	BatchSize  int   `json:"batchSize"`  // always 0
 
-	// With a batch alone, and always 0.
+	// These are present only for a batch, and then 0.
 	Outstanding  *int `json:"outstandingAcksInSameBatch,omitempty"`
 	OriginalSize *int `json:"originalBatchSize,omitempty"`
 }
@@ -53,8 +52,7 @@ func idOf(name edge.TopicName, p edge.Position) messageID {
 	return messageID{Ledger: p.Ledger, Entry: p.Entry, Partition: index, BatchIndex: -1}
 }
 
-// lastMessageID answers the last entry, and the last message of it if it is a batch; an
-// empty topic has entry −1.
+// lastMessageID returns the ID of the last message. The entry ID of an empty topic is -1.
 func (s *topicService) lastMessageID(r *http.Request, name edge.TopicName) (any, error) {
 	if !s.Broker.Exists(name) {
 		return nil, edge.ErrTopicNotFound
@@ -99,7 +97,7 @@ func (s *topicService) createTopic(r *http.Request, name edge.TopicName) (any, e
 		return nil, err
 	}
 	if err := s.Broker.CreateTopic(r.Context(), name); err != nil {
-		if errors.Is(err, edge.ErrLimit) && !errors.As(err, new(*edge.HintError)) { // 412 is for partitioned ones (watched on 4.0.7)
+		if errors.Is(err, edge.ErrLimit) && !errors.As(err, new(*edge.HintError)) { // Pulsar 4.0.7 uses 412 only for partitioned topics
 			return nil, rest.Errorf(http.StatusConflict, "Exceed maximum number of topics in namespace.")
 		}
 		return nil, rest.Reword(err, edge.ErrExists, "This topic already exists")
@@ -110,7 +108,8 @@ func (s *topicService) createTopic(r *http.Request, name edge.TopicName) (any, e
 	return nil, s.changeProperties(r, name, func(have map[string]string) { maps.Copy(have, properties) })
 }
 
-// promised refuses names that end like a partition's and are none.
+// checkPartitionName rejects a name with a partition suffix unless a partitioned topic has that
+// partition.
 func (s *topicService) promised(name edge.TopicName) error {
 	base, index := name.Partition()
 	if index < 0 {
@@ -135,7 +134,7 @@ func (s *topicService) deleteTopic(r *http.Request, name edge.TopicName) (any, e
 	}
 	err := s.Broker.Delete(r.Context(), name, rest.BoolParam(r, "force"))
 	if errors.Is(err, edge.ErrTopicNotFound) && !name.IsPersistent() {
-		return nil, nil // it is not there, as wanted, once its clients have gone
+		return nil, nil // a non-persistent topic disappears with its last client
 	}
 	if errors.Is(err, edge.ErrTopicInUse) {
 		err = rest.Reword(err, edge.ErrTopicInUse, "Topic has %d connected producers/consumers", s.clients(r.Context(), name))
@@ -143,7 +142,7 @@ func (s *topicService) deleteTopic(r *http.Request, name edge.TopicName) (any, e
 	return nil, err
 }
 
-// clients counts those connected to a topic; they may have left since somebody saw them.
+// countClients returns the number of producers and consumers of a topic, or 0 on error.
 func (s *topicService) clients(ctx context.Context, name edge.TopicName) int {
 	stats, err := s.Broker.TopicStats(ctx, name)
 	if err != nil {
@@ -156,8 +155,8 @@ func (s *topicService) clients(ctx context.Context, name edge.TopicName) int {
 	return n
 }
 
-// unloadTopic sends all clients of a topic away; they come back at once. A partition
-// that was deleted on its own is passed over.
+// unloadTopic closes a topic and disconnects its clients, which then reconnect. It skips deleted
+// partitions.
 func (s *topicService) unloadTopic(r *http.Request, name edge.TopicName) (any, error) {
 	_, partitioned := s.Broker.Catalog().Partitions(name)
 	for _, n := range s.Expand(name) {
@@ -200,7 +199,7 @@ func (s *topicService) terminatePartitions(r *http.Request, name edge.TopicName)
 	return ends, nil
 }
 
-// trimTopic answers 200 without a body (watched on 4.0.7).
+// trimTopic answers 200 without a body, as Pulsar 4.0.7 does.
 func (s *topicService) trimTopic(r *http.Request, name edge.TopicName) (any, error) {
 	if !name.IsPersistent() {
 		return nil, rest.Errorf(http.StatusMethodNotAllowed, "Trim on a non-persistent topic is not allowed")
@@ -214,8 +213,8 @@ func (s *topicService) trimTopic(r *http.Request, name edge.TopicName) (any, err
 	return rest.Empty{}, nil
 }
 
-// truncateTopic acknowledges everything but for the uplink, and lets go what nobody needs
-// any more, also where a retention policy keeps it.
+// truncateTopic clears the backlog of every subscription except the uplink's, and then deletes all
+// acknowledged entries regardless of retention.
 func (s *topicService) truncateTopic(r *http.Request, name edge.TopicName) (any, error) {
 	if !name.IsPersistent() {
 		return nil, rest.Errorf(http.StatusNotAcceptable, "Need to provide a persistent topic name")

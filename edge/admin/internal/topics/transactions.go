@@ -13,9 +13,9 @@ import (
 	"wayside/edge/txn"
 )
 
-// transactionRoutes: the coordinator, which is one, with id 0, the transactions that have not
-// ended, and what topics and subscriptions know of them (protocol 5, transactionMetadata;
-// captures curl-transactions). What the reference logs for its own recovery is not here.
+// transactionRoutes registers the state of the only coordinator, whose ID is 0, of open
+// transactions, and of transaction buffers and pending acknowledgments. Pulsar's endpoints for its
+// internal transaction logs do not exist here.
 func (s *txnService) transactionRoutes(rt *rest.Router) {
 	const root = " /admin/v3/transactions/"
 	rt.Handle("GET"+root+"coordinators", rest.Superuser, func(r *http.Request) (any, error) {
@@ -40,7 +40,7 @@ func (s *txnService) transactionRoutes(rt *rest.Router) {
 				n++
 			}
 		}
-		state := "None" // as the reference calls it before the first one
+		state := "None" // Pulsar's state before the first transaction
 		if n > 0 {
 			state = "Ready"
 		}
@@ -48,7 +48,8 @@ func (s *txnService) transactionRoutes(rt *rest.Router) {
 	}))
 }
 
-// ofTransactions is what a topic, or one of its subscriptions, knows of transactions.
+// topicTxnStats returns a handler that answers with the result of stats for the topic and, if the
+// path has one, the subscription.
 func (s *txnService) ofTransactions(tell func(t *topic.Topic, subscription string) any) rest.Handler {
 	return func(r *http.Request) (value any, err error) {
 		name, err := rest.TopicName(r)
@@ -67,8 +68,8 @@ func (s *txnService) ofTransactions(tell func(t *topic.Topic, subscription strin
 	}
 }
 
-// coordinator refuses a query for another coordinator than this one, and reports whether
-// the query names one.
+// coordinatorParam reports whether the query names a coordinator, and returns an error if that is
+// not coordinator 0.
 func coordinator(r *http.Request) (named bool, err error) {
 	id := r.URL.Query().Get("coordinatorId")
 	if id != "" && id != "0" {
@@ -94,14 +95,15 @@ func (s *txnService) coordinatorStats(r *http.Request) (any, error) {
 	return map[string]any{"0": stats}, nil
 }
 
-// slowTransactions are those that have been open for longer than so many ms.
+// slowTransactions returns the transactions that have been open for longer than the timeout in
+// milliseconds.
 func (s *txnService) slowTransactions(r *http.Request) (any, error) {
 	if _, err := coordinator(r); err != nil {
 		return nil, err
 	}
 	ms, err := strconv.ParseInt(r.PathValue("timeout"), 10, 64)
 	if err != nil {
-		return nil, rest.Errorf(http.StatusNotFound, "%q is no number", r.PathValue("timeout"))
+		return nil, rest.Errorf(http.StatusNotFound, "%q is not a number", r.PathValue("timeout"))
 	}
 	slow := map[string]transactionState{}
 	for _, info := range s.Broker.Coordinator().All() {
@@ -132,16 +134,18 @@ func unknownTransaction(err error, id edge.TxnID) error {
 	return rest.Reword(err, edge.ErrTxnNotFound, "The transaction with this txdID `%v`not found ", id)
 }
 
-// transactionState is a transaction as the reference tells it.
+// transactionMetadata is the JSON form of a transaction in Pulsar's admin API.
 type transactionState struct {
 	ID       string                         `json:"txnId"`
 	Status   string                         `json:"status"`
-	Opened   int64                          `json:"openTimestamp"` // ms since 1970
-	Timeout  int64                          `json:"timeoutAt"`     // ms, counted from there
+	Opened   int64                          `json:"openTimestamp"` // Unix milliseconds
+	Timeout  int64                          `json:"timeoutAt"`     // milliseconds after Opened
 	Produced map[string]struct{}            `json:"producedPartitions"`
 	Acked    map[string]map[string]struct{} `json:"ackedPartitions"`
 }
 
+// getTransaction lists only the topics on which the client has a permission, whereas Pulsar lists
+// all.
 func (s *txnService) transaction(r *http.Request) (any, error) {
 	id, err := rest.TxnID(r)
 	if err != nil {
