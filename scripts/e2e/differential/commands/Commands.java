@@ -41,7 +41,7 @@ public final class Commands {
         {"\\b\\d+:(-?\\d+)(:-?\\d+)*\\b", "LEDGER:$1"},
         {"(\"(msgRate|msgThroughput|averageMsgSize|messageAckRate)\\w*\" : )[0-9.E-]+", "$1RATE"},
         {"(\"backlogSize\" : )[1-9]\\d*", "$1SIZE"},
-        {"(\"(cursorLedger|cursorLedgerLastEntry|lastMarkDeleteAdvancedTimestamp)\" : )(-?\\d+|TIME)", "$1ITS OWN"},
+        {"(\"(cursorLedger|cursorLedgerLastEntry|lastMarkDeleteAdvancedTimestamp)\" : )(-?\\d+|TIME)", "$1VARIES"},
     };
 
     private final PulsarAdminTool admin;
@@ -149,9 +149,9 @@ public final class Commands {
         System.exit(bad > 0 ? 1 : 0);
     }
 
-    /** Lists have no order that means something, but for messages, which the tools number. */
+    /** Sorts the lines, because list order is unspecified. Messages keep their order, since the tools number them. */
     private static List<String> sorted(String output) {
-        /** Sorts the lines, because list order is unspecified. Messages keep their order, since the tools number them. */
+        return output.lines().map(l -> l.replaceAll(",$", "")).sorted().toList();
     }
 
     private static void printDifference(String broker, String output, String other) {
