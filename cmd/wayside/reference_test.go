@@ -174,11 +174,11 @@ func metricsReference() string {
 func describeMetric(families []*metrics.Family) string {
 	f := slices.MaxFunc(families, func(a, b *metrics.Family) int { return len(a.Labels) - len(b.Labels) })
 	metricType := "gauge"
-	if f.Counts {
+	if f.Counter {
 		metricType = "counter"
 	}
 	var labels []string
-	if !f.Plain {
+	if !f.NoCluster {
 		labels = append(labels, "cluster")
 	}
 	for _, label := range f.Labels {

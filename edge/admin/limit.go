@@ -16,29 +16,29 @@ import (
 // newLimitListener returns a listener that has at most n open connections. HTTP authenticates each
 // request and never a connection, so every connection stays subject to eviction. At the limit, the
 // oldest one without a complete request is evicted first.
-func limit(l net.Listener, n int, complaints *listener.LogLimiter) net.Listener {
-	open, end := context.WithCancel(context.Background())
-	return &limited{l, listener.NewAdmission(n, complaints), open, end, make(chan struct{}, unreleasedPerSeat*max(n, 1))}
+func newLimitListener(l net.Listener, n int, logLimiter *listener.LogLimiter) net.Listener {
+	ctx, cancel := context.WithCancel(context.Background())
+	return &limitListener{l, listener.NewAdmission(n, logLimiter), ctx, cancel, make(chan struct{}, unreleasedFactor*max(n, 1))}
 }
 
 // unreleasedFactor bounds the connections that net/http still holds, as a multiple of the limit. It
 // can keep an evicted connection's goroutine and buffers for half a second.
-const unreleasedPerSeat = 3
+const unreleasedFactor = 3
 
-type limited struct {
+type limitListener struct {
 	net.Listener
-	lobby *listener.Admission
-	open  context.Context // canceled by Close, which unblocks Accept
-	end   context.CancelFunc
+	admission *listener.Admission
+	ctx       context.Context // canceled by Close, which unblocks Accept
+	cancel    context.CancelFunc
 
 	unreleased chan struct{} // semaphore of accepted connections that the server has not closed
 }
 
 // Accept blocks until a connection is admitted.
-func (l *limited) Accept() (net.Conn, error) {
+func (l *limitListener) Accept() (net.Conn, error) {
 	select {
 	case l.unreleased <- struct{}{}:
-	case <-l.open.Done():
+	case <-l.ctx.Done():
 		return nil, net.ErrClosed
 	}
 	for {
@@ -49,9 +49,9 @@ func (l *limited) Accept() (net.Conn, error) {
 		}
 		conn := &httpConn{Conn: c}
 		conn.closed, conn.markClosed = context.WithCancel(context.Background())
-		if leave := l.lobby.Enter(l.open, conn); leave != nil {
-			return &counted{conn, sync.OnceFunc(func() {
-				leave()
+		if release := l.admission.Enter(l.ctx, conn); release != nil {
+			return &limitConn{conn, sync.OnceFunc(func() {
+				release()
 				<-l.unreleased
 			})}, nil
 		}
@@ -59,20 +59,20 @@ func (l *limited) Accept() (net.Conn, error) {
 }
 
 // Close closes the listener and unblocks Accept.
-func (l *limited) Close() error {
-	defer l.end()
+func (l *limitListener) Close() error {
+	defer l.cancel()
 	return l.Listener.Close()
 }
 
 // limitConn releases its slot when it is closed.
-type counted struct {
+type limitConn struct {
 	*httpConn
-	leave func()
+	release func()
 }
 
 // Close may be called more than once, and concurrently.
-func (c *counted) Close() error {
-	defer c.leave()
+func (c *limitConn) Close() error {
+	defer c.release()
 	return c.httpConn.Close()
 }
 
@@ -102,7 +102,7 @@ func connContext(ctx context.Context, conn net.Conn) context.Context {
 	if secure, ok := conn.(*tls.Conn); ok {
 		conn = secure.NetConn()
 	}
-	c, ok := conn.(*counted)
+	c, ok := conn.(*limitConn)
 	if !ok {
 		return ctx
 	}
@@ -149,7 +149,7 @@ func (b trackedBody) Read(p []byte) (int, error) {
 const browserConnections = 6
 
 // countConn implements http.Server.ConnState.
-func (s *Server) count(_ net.Conn, state http.ConnState) {
+func (s *Server) countConn(_ net.Conn, state http.ConnState) {
 	switch state {
 	case http.StateNew:
 		s.open.Add(1)

@@ -16,7 +16,7 @@ func TestConnectionsAreLimited(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	l := limit(inner, 2, &listener.LogLimiter{Log: slog.New(slog.DiscardHandler)})
+	l := newLimitListener(inner, 2, &listener.LogLimiter{Log: slog.New(slog.DiscardHandler)})
 	accepted, ended := make(chan net.Conn), make(chan struct{})
 	go func() {
 		defer close(ended)
@@ -54,7 +54,7 @@ func TestLimitedListener(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	l := limit(inner, 1, &listener.LogLimiter{Log: DefaultOptions().Logger})
+	l := newLimitListener(inner, 1, &listener.LogLimiter{Log: DefaultOptions().Logger})
 	dial := func() {
 		c, err := net.Dial("tcp", inner.Addr().String())
 		if err != nil {

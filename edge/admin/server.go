@@ -55,7 +55,7 @@ func New(o Options) (*Server, error) {
 		Handler:           s,
 		BaseContext:       func(net.Listener) context.Context { return base },
 		ConnContext:       connContext,
-		ConnState:         s.count,
+		ConnState:         s.countConn,
 		ReadHeaderTimeout: o.HeaderTimeout,
 		ReadTimeout:       o.ReadTimeout,
 		WriteTimeout:      o.ReadTimeout + o.RequestTimeout + o.HeaderTimeout,
@@ -106,24 +106,24 @@ func (s *Server) Serve(ctx context.Context) error {
 		_ = s.http.Close()
 	})
 	defer stop()
-	ended := make(chan error, 2)
+	done := make(chan error, 2)
 	n := 0
 	serve := func(l net.Listener) {
 		n++
-		go func() { ended <- s.http.Serve(l) }()
+		go func() { done <- s.http.Serve(l) }()
 	}
 	if s.opts.Listener != nil {
-		serve(limit(s.opts.Listener, s.opts.Connections, &s.logLimiter))
+		serve(newLimitListener(s.opts.Listener, s.opts.Connections, &s.logLimiter))
 	}
 	if s.opts.TLSListener != nil {
-		serve(s.opts.Secure(limit(s.opts.TLSListener, s.opts.Connections, &s.logLimiter)))
+		serve(s.opts.Secure(newLimitListener(s.opts.TLSListener, s.opts.Connections, &s.logLimiter)))
 	}
-	err := <-ended
+	err := <-done
 	if !errors.Is(err, http.ErrServerClosed) {
 		_ = s.http.Close() // stop the other listener too
 	}
 	for range n - 1 {
-		<-ended
+		<-done
 	}
 	if errors.Is(err, http.ErrServerClosed) {
 		return nil

@@ -15,16 +15,16 @@ const AccessPath = "/admin/v2/wayside/access"
 // Access describes the client's permissions, so that the dashboard offers only actions that will
 // succeed.
 type Access struct {
-	Asked   bool   `json:"asked"`   // authorization is enabled
-	Role    string `json:"role"`    // "" if authentication is disabled
-	Super   bool   `json:"super"`   // the role is a superuser
-	Produce bool   `json:"produce"` // the role may publish to the topic
-	Consume bool   `json:"consume"` // the role may consume from the topic
+	Enabled   bool   `json:"asked"`   // authorization is enabled
+	Role      string `json:"role"`    // "" if authentication is disabled
+	Superuser bool   `json:"super"`   // the role is a superuser
+	Produce   bool   `json:"produce"` // the role may publish to the topic
+	Consume   bool   `json:"consume"` // the role may consume from the topic
 }
 
-func (s *service) access(r *http.Request) (any, error) {
+func (s *service) getAccess(r *http.Request) (any, error) {
 	role := rest.Role(r)
-	a := Access{Asked: s.Broker.Options().Authorize, Role: role, Super: s.Broker.Authorizer().IsSuperuser(role)}
+	a := Access{Enabled: s.Broker.Options().Authorize, Role: role, Superuser: s.Broker.Authorizer().IsSuperuser(role)}
 	if topic := r.URL.Query().Get("topic"); topic != "" {
 		name, err := edge.ParseTopicName(topic)
 		if err != nil {

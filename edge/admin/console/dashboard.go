@@ -24,7 +24,7 @@ var dashboardTypes = map[string]string{
 }
 
 // contentSecurityPolicy restricts the page to files and requests of its own origin.
-const dashboardPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
+const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 
 // dashboardRoutes registers the dashboard's files and the endpoints that only it uses.
@@ -32,9 +32,9 @@ func (s *service) dashboardRoutes(rt *rest.Router) {
 	files := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { serveFile(rt, w, r) })
 	rt.HandlePublic("GET /{$}", files)
 	rt.HandlePublic("GET /dashboard/{file}", files)
-	rt.Handle("GET "+AccessPath, rest.Authenticated, s.access)
+	rt.Handle("GET "+AccessPath, rest.Authenticated, s.getAccess)
 	rt.Handle("GET "+TopicPagePath, rest.Authenticated, s.topicPage)
-	rt.HandlePersistentTopic("GET", "/wayside/messages", rest.Consume, s.recent)
+	rt.HandlePersistentTopic("GET", "/wayside/messages", rest.Consume, s.recentMessages)
 	rt.HandlePersistentTopic("POST", "/wayside/messages", rest.Produce, s.publish)
 }
 
@@ -46,7 +46,7 @@ func serveFile(rt *rest.Router, w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	h := w.Header()
-	h.Set("Content-Security-Policy", dashboardPolicy)
+	h.Set("Content-Security-Policy", contentSecurityPolicy)
 	h.Set("X-Content-Type-Options", "nosniff")
 	h.Set("Referrer-Policy", "no-referrer")
 	// The files are small, and without caching an upgrade takes effect immediately.

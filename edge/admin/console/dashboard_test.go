@@ -184,7 +184,7 @@ func TestLastMessagesOfABatch(t *testing.T) {
 func TestAccessWithoutRoles(t *testing.T) {
 	server, _ := admintest.NewServer(t)
 	var got console.Access
-	if err := json.Unmarshal(admintest.Get(t, server, console.AccessPath+"?topic=t"), &got); err != nil || got != (console.Access{Super: true, Produce: true, Consume: true}) {
+	if err := json.Unmarshal(admintest.Get(t, server, console.AccessPath+"?topic=t"), &got); err != nil || got != (console.Access{Superuser: true, Produce: true, Consume: true}) {
 		t.Errorf("%+v, %v", got, err)
 	}
 	admintest.MustDo(t, server, http.MethodGet, console.AccessPath+"?topic=a/b", "", http.StatusPreconditionFailed)

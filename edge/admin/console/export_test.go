@@ -10,6 +10,6 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // These limits are exported for the external tests.
 const (
-	MaxRecentMessages = recentMessages
-	MaxRecentPayload  = recentShown
+	MaxRecentMessages = maxRecentMessages
+	MaxRecentPayload  = maxPlainPayload
 )

@@ -10,7 +10,7 @@ import (
 )
 
 // SubscriptionLag is the backlog of one subscription.
-type LagReport struct {
+type SubscriptionLag struct {
 	Topic        string `json:"topic"`
 	Subscription string `json:"subscription"`
 	Backlog      int64  `json:"backlog"` // messages
@@ -21,25 +21,25 @@ type LagReport struct {
 
 // lags returns the subscriptions with the largest backlogs on those of the topics that are loaded.
 // It returns at most Options.StatusTopics.
-func (s *service) lags(topics []TopicReport) []LagReport {
-	named := map[string]bool{}
+func (s *service) lags(topics []TopicStatus) []SubscriptionLag {
+	listed := map[string]bool{}
 	for i := range topics {
-		named[topics[i].Name] = true
+		listed[topics[i].Name] = true
 	}
-	all, open := []LagReport{}, map[string]*topic.Topic{}
+	all, open := []SubscriptionLag{}, map[string]*topic.Topic{}
 	for _, t := range s.Broker.OpenTopics() {
 		topic := t.Name().String()
-		if !named[topic] {
+		if !listed[topic] {
 			continue
 		}
 		open[topic] = t
 		for name, sub := range t.Stats().Subscriptions {
 			if sub.Backlog > 0 {
-				all = append(all, LagReport{topic, name, sub.Backlog, sub.BacklogBytes, sub.MsgOut, len(sub.Consumers)})
+				all = append(all, SubscriptionLag{topic, name, sub.Backlog, sub.BacklogBytes, sub.MsgOut, len(sub.Consumers)})
 			}
 		}
 	}
-	slices.SortFunc(all, func(a, b LagReport) int {
+	slices.SortFunc(all, func(a, b SubscriptionLag) int {
 		return cmp.Or(cmp.Compare(b.BacklogBytes, a.BacklogBytes), cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Subscription, b.Subscription))
 	})
 	all = all[:min(len(all), max(s.opts.StatusTopics, 0))]

@@ -11,14 +11,14 @@ import (
 )
 
 // publishRequest is a text message to publish. The server's body limit bounds its size.
-type Publication struct {
+type publishRequest struct {
 	Payload *string `json:"payload"` // required
 	Key     string  `json:"key"`     // optional
 }
 
 // publish stores a test message and returns its ID once it is durable.
 func (s *service) publish(r *http.Request, name edge.TopicName) (any, error) {
-	var p Publication
+	var p publishRequest
 	err := rest.DecodeStrict(r, &p, "payload", "key")
 	if err == nil && p.Payload == nil {
 		err = rest.Errorf(http.StatusBadRequest, "Body needs a payload, as in {\"payload\": \"hello\"}")

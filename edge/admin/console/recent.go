@@ -17,11 +17,11 @@ import (
 
 // Limits of a response with recent messages. Sizes are in bytes.
 const (
-	recentMessages = 20       // number of messages
-	recentShown    = 2 << 10  // payload of a message without a schema
-	recentDecoded  = 16 << 10 // payload of a message with a schema, which the page can decode only in full
-	recentRead     = 8 << 20  // entry data read for one response, uncompressed
-	recentText     = 1 << 10  // each of the key, the producer name, and all properties together
+	maxRecentMessages = 20       // number of messages
+	maxPlainPayload   = 2 << 10  // payload of a message without a schema
+	maxSchemaPayload  = 16 << 10 // payload of a message with a schema, which the page can decode only in full
+	maxRecentRead     = 8 << 20  // entry data read for one response, uncompressed
+	maxTextField      = 1 << 10  // each of the key, the producer name, and all properties together
 )
 
 // RecentMessage is one of the newest messages of a topic. Long fields are truncated.
@@ -37,20 +37,20 @@ type RecentMessage struct {
 	Problem    string            `json:"problem,omitempty"` // why Payload is missing
 }
 
-// recentMessages returns the newest messages that are visible to consumers, newest first.
-func (s *service) recent(r *http.Request, name edge.TopicName) (any, error) {
-	release, err := s.LockEntries(r.Context())
+// maxRecentMessages returns the newest messages that are visible to consumers, newest first.
+func (s *service) recentMessages(r *http.Request, name edge.TopicName) (any, error) {
+	unlock, err := s.LockEntries(r.Context())
 	if err != nil {
 		return nil, err
 	}
-	defer release()
+	defer unlock()
 	list := []RecentMessage{}
 	err = s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
 		list = list[:0]
-		spans, read := t.Ledgers(), 0
-		total, _, _ := spans.Totals()
-		for n := int64(1); n <= min(total, 10*recentMessages) && len(list) < recentMessages && read < recentRead; n++ {
-			p, _ := backend.NthPosition(spans, n, false)
+		ledgers, read := t.Ledgers(), 0
+		total, _, _ := ledgers.Totals()
+		for n := int64(1); n <= min(total, 10*maxRecentMessages) && len(list) < maxRecentMessages && read < maxRecentRead; n++ {
+			p, _ := backend.NthPosition(ledgers, n, false)
 			e, err := t.Entry(r.Context(), p)
 			if err != nil {
 				return err
@@ -64,7 +64,7 @@ func (s *service) recent(r *http.Request, name edge.TopicName) (any, error) {
 				list = append(list, RecentMessage{ID: e.Position.String(), Problem: "the entry is corrupt"})
 				continue
 			}
-			list = append(list, lastOf(&e, &m, s.Broker.Options().MaxUncompressedSize, recentMessages-len(list))...)
+			list = append(list, newestInEntry(&e, &m, s.Broker.Options().MaxUncompressedSize, maxRecentMessages-len(list))...)
 			if m.Compression != pulsarpb.CompressionType_NONE && uint64(m.UncompressedSize) <= uint64(s.Broker.Options().MaxUncompressedSize) {
 				read += int(m.UncompressedSize)
 			}
@@ -76,52 +76,52 @@ func (s *service) recent(r *http.Request, name edge.TopicName) (any, error) {
 
 // newestInEntry returns the last count messages of an entry, newest first. It decompresses at most
 // limit bytes. For an entry that cannot be decoded, it returns one message with a Problem.
-func lastOf(e *edge.Entry, m *wire.Message, limit, most int) []RecentMessage {
-	common := RecentMessage{ID: e.Position.String(), Published: rest.FormatMillis(m.PublishTime), Producer: prefix(m.ProducerName, recentText), Key: prefix(m.PartitionKey, recentText), Size: len(m.Payload)}
-	shown := recentShown
+func newestInEntry(e *edge.Entry, m *wire.Message, limit, count int) []RecentMessage {
+	base := RecentMessage{ID: e.Position.String(), Published: rest.FormatMillis(m.PublishTime), Producer: prefix(m.ProducerName, maxTextField), Key: prefix(m.PartitionKey, maxTextField), Size: len(m.Payload)}
+	maxPayload := maxPlainPayload
 	if len(m.SchemaVersion) == 8 {
-		common.Schema, shown = new(binary.BigEndian.Uint64(m.SchemaVersion)), recentDecoded
+		base.Schema, maxPayload = new(binary.BigEndian.Uint64(m.SchemaVersion)), maxSchemaPayload
 	}
 	var list []RecentMessage
 	err := wire.Unpack(e.Data, limit, func(single wire.SingleMessage) error {
-		if m.Batch && single.Index < int(m.NumMessages)-most {
+		if m.Batch && single.Index < int(m.NumMessages)-count {
 			return nil
 		}
-		one := common
+		msg := base
 		if m.Batch {
-			one.ID += ":" + strconv.Itoa(single.Index)
+			msg.ID += ":" + strconv.Itoa(single.Index)
 		}
-		one.Key, one.Size = prefix(single.Key, recentText), len(single.Payload)
-		one.Payload = slices.Clone(single.Payload[:min(len(single.Payload), shown)])
+		msg.Key, msg.Size = prefix(single.Key, maxTextField), len(single.Payload)
+		msg.Payload = slices.Clone(single.Payload[:min(len(single.Payload), maxPayload)])
 		if len(single.Properties) > 0 {
-			one.Properties = map[string]string{}
-			room := recentText
+			msg.Properties = map[string]string{}
+			remaining := maxTextField
 			for _, p := range single.Properties {
-				name := prefix(p.Key, room)
-				value := prefix(p.Value, room-len(name))
-				one.Properties[name] = value
-				if room -= 1 + len(name) + len(value); room <= 0 {
+				name := prefix(p.Key, remaining)
+				value := prefix(p.Value, remaining-len(name))
+				msg.Properties[name] = value
+				if remaining -= 1 + len(name) + len(value); remaining <= 0 {
 					break
 				}
 			}
 		}
-		list = append(list, one)
+		list = append(list, msg)
 		return nil
 	})
 	switch {
 	case m.EncryptionKeys > 0:
-		common.Problem = "the message is end-to-end encrypted"
+		base.Problem = "the message is end-to-end encrypted"
 	case m.IsChunk():
-		common.Problem = "the entry is one chunk of a larger message"
+		base.Problem = "the entry is one chunk of a larger message"
 	case errors.Is(err, wire.ErrTooLarge):
-		common.Problem = "the entry is too large to decode within limits.memory"
+		base.Problem = "the entry is too large to decode within limits.memory"
 	case err != nil:
-		common.Problem = "the entry cannot be decoded"
+		base.Problem = "the entry cannot be decoded"
 	default:
 		slices.Reverse(list)
 		return list
 	}
-	return []RecentMessage{common}
+	return []RecentMessage{base}
 }
 
 // prefix returns at most the first n bytes of b.

@@ -27,9 +27,9 @@ type Status struct {
 	UptimeSeconds int64  `json:"uptimeSeconds"` // of the admin server
 	health.Report
 
-	Topics TopicSummary `json:"topics"`
-	Disk   DiskSummary  `json:"disk"`
-	Memory MemoryReport `json:"memory"`
+	Topics TopicTotals  `json:"topics"`
+	Disk   DiskStatus   `json:"disk"`
+	Memory MemoryStatus `json:"memory"`
 
 	Sections Sections `json:"sections,omitzero"`
 }
@@ -56,27 +56,27 @@ type DataDirStatus struct {
 }
 
 // TopicTotals holds sums over all topics and lists those with the largest backlogs.
-type TopicSummary struct {
-	Count         int           `json:"count"`
-	Open          int           `json:"open"`
-	Producers     int           `json:"producers"`
-	Consumers     int           `json:"consumers"` // excluding the uplink's
-	Subscriptions int           `json:"subscriptions"`
-	Clients       int           `json:"clients"` // Pulsar connections; -1 if unknown
-	RateIn        float64       `json:"rateIn"`  // messages per second, averaged over one to two minutes
-	RateOut       float64       `json:"rateOut"`
-	MessagesIn    int64         `json:"messagesIn"`
-	BytesIn       int64         `json:"bytesIn"`
-	MessagesOut   int64         `json:"messagesOut"`
-	BytesOut      int64         `json:"bytesOut"`
-	BacklogBytes  int64         `json:"backlogBytes"` // not yet acknowledged by every subscription
-	Largest       []TopicReport `json:"largest"`      // the largest backlog first; bounded
-	Left          int           `json:"left"`         // topics with a backlog that Largest omits
-	Lags          []LagReport   `json:"lags"`         // subscriptions of the topics in Largest, the largest backlog first; bounded
+type TopicTotals struct {
+	Count         int               `json:"count"`
+	Open          int               `json:"open"`
+	Producers     int               `json:"producers"`
+	Consumers     int               `json:"consumers"` // excluding the uplink's
+	Subscriptions int               `json:"subscriptions"`
+	Clients       int               `json:"clients"` // Pulsar connections; -1 if unknown
+	RateIn        float64           `json:"rateIn"`  // messages per second, averaged over one to two minutes
+	RateOut       float64           `json:"rateOut"`
+	MessagesIn    int64             `json:"messagesIn"`
+	BytesIn       int64             `json:"bytesIn"`
+	MessagesOut   int64             `json:"messagesOut"`
+	BytesOut      int64             `json:"bytesOut"`
+	BacklogBytes  int64             `json:"backlogBytes"` // not yet acknowledged by every subscription
+	Largest       []TopicStatus     `json:"largest"`      // the largest backlog first; bounded
+	Omitted       int               `json:"left"`         // topics with a backlog that Largest omits
+	Lags          []SubscriptionLag `json:"lags"`         // subscriptions of the topics in Largest, the largest backlog first; bounded
 }
 
 // TopicStatus describes the stored data of one topic.
-type TopicReport struct {
+type TopicStatus struct {
 	Name          string `json:"name"`
 	Entries       int64  `json:"entries"`
 	StoredBytes   int64  `json:"storedBytes"`
@@ -86,15 +86,15 @@ type TopicReport struct {
 }
 
 // DiskStatus describes the store.
-type DiskSummary struct {
-	LiveBytes int64    `json:"liveBytes"` // the data that counts toward Quota
-	Quota     int64    `json:"quota"`     // 0 means no limit
-	FileBytes int64    `json:"fileBytes"` // the size of the store's files
-	FileLimit int64    `json:"fileLimit"` // 0 means no limit
-	Commits   int64    `json:"commits"`
-	Syncs     int64    `json:"syncs"`
-	Failure   string   `json:"failure,omitempty"` // why publishes are rejected
-	Remarks   []string `json:"remarks"`           // repairs made when the store was opened
+type DiskStatus struct {
+	LiveBytes     int64    `json:"liveBytes"` // the data that counts toward Quota
+	Quota         int64    `json:"quota"`     // 0 means no limit
+	FileBytes     int64    `json:"fileBytes"` // the size of the store's files
+	FileLimit     int64    `json:"fileLimit"` // 0 means no limit
+	Commits       int64    `json:"commits"`
+	Syncs         int64    `json:"syncs"`
+	Failure       string   `json:"failure,omitempty"` // why publishes are rejected
+	RecoveryNotes []string `json:"remarks"`           // repairs made when the store was opened
 
 	// The storage damage found since startup; see edge.Damage.
 	LostMessages  int64            `json:"lostMessages"`
@@ -105,11 +105,11 @@ type DiskSummary struct {
 }
 
 // MemoryStatus describes the memory of the process.
-type MemoryReport struct {
-	Heap   uint64        `json:"heap"`   // heap objects, including garbage that is not yet swept
-	Stacks uint64        `json:"stacks"` // goroutine stacks
-	System uint64        `json:"system"` // all memory mapped by the Go runtime
-	Shares []ShareReport `json:"shares"`
+type MemoryStatus struct {
+	Heap   uint64       `json:"heap"`   // heap objects, including garbage that is not yet swept
+	Stacks uint64       `json:"stacks"` // goroutine stacks
+	System uint64       `json:"system"` // all memory mapped by the Go runtime
+	Shares []PoolStatus `json:"shares"`
 
 	// EvictedProducerNames counts the unused producer names whose deduplication state was
 	// dropped because of a limit, since the start.
@@ -117,7 +117,7 @@ type MemoryReport struct {
 }
 
 // PoolStatus is the use of one part of the memory limit.
-type ShareReport struct {
+type PoolStatus struct {
 	Name  string `json:"name"`
 	Used  int64  `json:"used"`
 	Limit int64  `json:"limit"`
@@ -136,9 +136,9 @@ func (s *service) status() Status {
 		Clock:         stats.Clock.Reason,
 		UptimeSeconds: int64(time.Since(s.started) / time.Second),
 		Report:        s.opts.Health(),
-		Topics:        s.topicSummary(stats),
-		Disk:          diskSummary(stats.Store),
-		Memory:        s.memoryReport(),
+		Topics:        s.topicTotals(stats),
+		Disk:          diskStatus(stats.Store),
+		Memory:        s.memoryStatus(),
 	}
 	status.Memory.EvictedProducerNames = stats.EvictedProducerNames
 	if s.opts.Sections != nil {
@@ -147,63 +147,63 @@ func (s *service) status() Status {
 	return status
 }
 
-func (s *service) topicSummary(stats broker.Stats) TopicSummary {
-	records := s.Broker.Summaries()
-	sum := TopicSummary{
-		Count:     len(records),
+func (s *service) topicTotals(stats broker.Stats) TopicTotals {
+	summaries := s.Broker.Summaries()
+	sum := TopicTotals{
+		Count:     len(summaries),
 		Open:      stats.Open,
 		Producers: stats.Producers - stats.OwnProducers,
 		Consumers: stats.Consumers - stats.ReservedConsumers,
 		Clients:   s.opts.Clients(),
 		RateIn:    stats.RateIn,
 		RateOut:   stats.RateOut,
-		Largest:   []TopicReport{},
+		Largest:   []TopicStatus{},
 
 		MessagesIn: stats.MsgIn, BytesIn: stats.BytesIn, MessagesOut: stats.MsgOut, BytesOut: stats.BytesOut,
 	}
-	behind := make([]edge.TopicSummary, 0, len(records))
-	for _, record := range records {
-		sum.Subscriptions += record.Subscriptions
-		sum.BacklogBytes += record.BacklogBytes
-		if record.BacklogBytes > 0 {
-			behind = append(behind, record)
+	backlogged := make([]edge.TopicSummary, 0, len(summaries))
+	for _, summary := range summaries {
+		sum.Subscriptions += summary.Subscriptions
+		sum.BacklogBytes += summary.BacklogBytes
+		if summary.BacklogBytes > 0 {
+			backlogged = append(backlogged, summary)
 		}
 	}
-	slices.SortFunc(behind, func(a, b edge.TopicSummary) int {
+	slices.SortFunc(backlogged, func(a, b edge.TopicSummary) int {
 		return cmp.Or(cmp.Compare(b.BacklogBytes, a.BacklogBytes), cmp.Compare(a.Name.String(), b.Name.String()))
 	})
-	named := min(len(behind), max(s.opts.StatusTopics, 0))
-	for _, record := range behind[:named] {
-		sum.Largest = append(sum.Largest, reportOf(record))
+	listed := min(len(backlogged), max(s.opts.StatusTopics, 0))
+	for _, summary := range backlogged[:listed] {
+		sum.Largest = append(sum.Largest, topicStatus(summary))
 	}
-	sum.Left = len(behind) - named
+	sum.Omitted = len(backlogged) - listed
 	sum.Lags = s.lags(sum.Largest)
 	return sum
 }
 
-func reportOf(record edge.TopicSummary) TopicReport {
-	t := TopicReport{
-		Name:          record.Name.String(),
-		Entries:       record.Entries,
-		StoredBytes:   record.Bytes,
-		BacklogBytes:  record.BacklogBytes,
-		Subscriptions: record.Subscriptions,
+func topicStatus(summary edge.TopicSummary) TopicStatus {
+	t := TopicStatus{
+		Name:          summary.Name.String(),
+		Entries:       summary.Entries,
+		StoredBytes:   summary.Bytes,
+		BacklogBytes:  summary.BacklogBytes,
+		Subscriptions: summary.Subscriptions,
 	}
-	if record.LastAppend > 0 {
-		t.LastAppend = rest.FormatMillis(record.LastAppend)
+	if summary.LastAppend > 0 {
+		t.LastAppend = rest.FormatMillis(summary.LastAppend)
 	}
 	return t
 }
 
-func diskSummary(store edge.StoreStats) DiskSummary {
-	d := DiskSummary{
-		LiveBytes: store.BacklogBytes,
-		Quota:     store.Quota,
-		FileBytes: store.FileBytes,
-		FileLimit: store.FileLimit,
-		Commits:   store.Commits,
-		Syncs:     store.Syncs,
-		Remarks:   rest.NonNil(store.RecoveryNotes),
+func diskStatus(store edge.StoreStats) DiskStatus {
+	d := DiskStatus{
+		LiveBytes:     store.BacklogBytes,
+		Quota:         store.Quota,
+		FileBytes:     store.FileBytes,
+		FileLimit:     store.FileLimit,
+		Commits:       store.Commits,
+		Syncs:         store.Syncs,
+		RecoveryNotes: rest.NonNil(store.RecoveryNotes),
 
 		LostMessages:  store.Damage.Messages,
 		LostEntries:   store.Damage.Entries,
@@ -224,19 +224,19 @@ var memoryMetrics = [...]string{
 	"/memory/classes/total:bytes",
 }
 
-func (s *service) memoryReport() MemoryReport {
+func (s *service) memoryStatus() MemoryStatus {
 	var samples [len(memoryMetrics)]metrics.Sample
 	for i, name := range memoryMetrics {
 		samples[i].Name = name
 	}
 	metrics.Read(samples[:])
-	report := MemoryReport{
+	report := MemoryStatus{
 		Heap:   samples[0].Value.Uint64(),
 		Stacks: samples[1].Value.Uint64(),
 		System: samples[2].Value.Uint64(),
 	}
 	for _, u := range s.MemoryUsage() {
-		report.Shares = append(report.Shares, ShareReport(u))
+		report.Shares = append(report.Shares, PoolStatus(u))
 	}
 	return report
 }

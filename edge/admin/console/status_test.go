@@ -39,7 +39,7 @@ func TestStatus(t *testing.T) {
 		t.Errorf("head is wrong: %+v", got)
 	}
 	topics := got.Topics
-	if topics.Count != 4 || topics.Open != 4 || topics.Subscriptions != 4 || topics.BacklogBytes != 51 || topics.Left != 1 || topics.Clients != -1 {
+	if topics.Count != 4 || topics.Open != 4 || topics.Subscriptions != 4 || topics.BacklogBytes != 51 || topics.Omitted != 1 || topics.Clients != -1 {
 		t.Errorf("topics are %+v", topics)
 	}
 	var names []string
@@ -49,10 +49,10 @@ func TestStatus(t *testing.T) {
 	if fmt.Sprint(names) != "[large30 middle20]" {
 		t.Errorf("largest are %v", names)
 	}
-	if l := topics.Lags; len(l) != 2 || l[0] != (console.LagReport{Topic: "persistent://public/default/large", Subscription: "s", Backlog: 1, BacklogBytes: 30}) {
+	if l := topics.Lags; len(l) != 2 || l[0] != (console.SubscriptionLag{Topic: "persistent://public/default/large", Subscription: "s", Backlog: 1, BacklogBytes: 30}) {
 		t.Errorf("lags are %+v", l)
 	}
-	if got.Disk.LiveBytes != 51 || got.Disk.Commits == 0 || got.Disk.Remarks == nil {
+	if got.Disk.LiveBytes != 51 || got.Disk.Commits == 0 || got.Disk.RecoveryNotes == nil {
 		t.Errorf("disk is %+v", got.Disk)
 	}
 	if len(got.Memory.Shares) != 9 || got.Memory.Heap == 0 || got.Memory.System < got.Memory.Heap {

@@ -18,7 +18,7 @@ import (
 // name, from is the offset, and sort is in, out, backlog or stored. The default order is by name.
 const TopicPagePath = "/admin/v2/wayside/topics"
 
-const topicsOnPage = 20
+const topicPageSize = 20
 
 // TopicPage is one page of the topics on which the client may produce or consume.
 type TopicPage struct {
@@ -66,15 +66,15 @@ func (s *service) topicPage(r *http.Request) (any, error) {
 		from = 0
 	}
 	rows, open := s.topicRows(rest.Role(r), strings.ToLower(q.Get("search")))
-	rated := by == "in" || by == "out"
-	if rated { // other orders need live statistics only for the rows of the page
-		look(rows, open)
+	byRate := by == "in" || by == "out"
+	if byRate { // other orders need live statistics only for the rows of the page
+		addLiveStats(rows, open)
 	}
 	slices.SortFunc(rows, func(a, b TopicRow) int { return a.compare(&b, by) })
-	page := TopicPage{Total: len(rows), From: min(from, max(len(rows)-1, 0)/topicsOnPage*topicsOnPage)}
-	page.Topics = rows[page.From:min(page.From+topicsOnPage, len(rows))]
-	if !rated {
-		look(page.Topics, open)
+	page := TopicPage{Total: len(rows), From: min(from, max(len(rows)-1, 0)/topicPageSize*topicPageSize)}
+	page.Topics = rows[page.From:min(page.From+topicPageSize, len(rows))]
+	if !byRate {
+		addLiveStats(page.Topics, open)
 	}
 	return page, nil
 }
@@ -83,18 +83,18 @@ func (s *service) topicPage(r *http.Request) (any, error) {
 // summaries. Non-persistent topics have no summary. It also returns the loaded topics.
 func (s *service) topicRows(role, search string) ([]TopicRow, map[edge.TopicName]*topic.Topic) {
 	rows, open := []TopicRow{}, map[edge.TopicName]*topic.Topic{}
-	add := func(record edge.TopicSummary) {
-		name := record.Name.String()
-		if !strings.Contains(strings.ToLower(name), search) || s.Broker.Authorizer().Allow(role, "", record.Name, catalog.Produce, catalog.Consume) != nil {
+	add := func(summary edge.TopicSummary) {
+		name := summary.Name.String()
+		if !strings.Contains(strings.ToLower(name), search) || s.Broker.Authorizer().Allow(role, "", summary.Name, catalog.Produce, catalog.Consume) != nil {
 			return
 		}
 		rows = append(rows, TopicRow{
-			Name: name, Backlog: backend.EstimateBacklog(&record), BacklogBytes: record.BacklogBytes, StoredBytes: record.Bytes, Subscriptions: record.Subscriptions,
-			LastAppend: reportOf(record).LastAppend, name: record.Name,
+			Name: name, Backlog: backend.EstimateBacklog(&summary), BacklogBytes: summary.BacklogBytes, StoredBytes: summary.Bytes, Subscriptions: summary.Subscriptions,
+			LastAppend: topicStatus(summary).LastAppend, name: summary.Name,
 		})
 	}
-	for _, record := range s.Broker.Summaries() {
-		add(record)
+	for _, summary := range s.Broker.Summaries() {
+		add(summary)
 	}
 	for _, t := range s.Broker.OpenTopics() {
 		open[t.Name()] = t
@@ -106,7 +106,7 @@ func (s *service) topicRows(role, search string) ([]TopicRow, map[edge.TopicName
 }
 
 // addLiveStats updates the rows of loaded topics from their statistics.
-func look(rows []TopicRow, open map[edge.TopicName]*topic.Topic) {
+func addLiveStats(rows []TopicRow, open map[edge.TopicName]*topic.Topic) {
 	for i := range rows {
 		row := &rows[i]
 		t, loaded := open[row.name]

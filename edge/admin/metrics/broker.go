@@ -12,82 +12,82 @@ import (
 
 // brokerCollector reports the metrics of the broker core.
 type brokerCollector struct {
-	backend *backend.Backend
-	opts    Options
-	made    map[string]*Family
-	topics  topicFamilies
+	backend  *backend.Backend
+	opts     Options
+	families map[string]*Family
+	topics   topicFamilies
 }
 
 // brokerMetrics are the broker's metrics that have a single series.
-var brokerFamilies = []struct {
+var brokerMetrics = []struct {
 	counts bool
 	name   string
 	help   string
-	value  func(*brokerNow) float64
+	value  func(*brokerSample) float64
 }{
-	{false, "pulsar_broker_topics_count", "Number of topics, counting each partition.", func(c *brokerNow) float64 { return float64(c.stats.Topics) }},
-	{false, "pulsar_broker_subscriptions_count", "Number of subscriptions on all topics.", func(c *brokerNow) float64 { return float64(c.stats.Subscriptions) }},
-	{false, "pulsar_broker_producers_count", "Number of connected producers.", func(c *brokerNow) float64 { return float64(c.stats.Producers) }},
-	{false, "pulsar_broker_consumers_count", "Number of connected consumers.", func(c *brokerNow) float64 { return float64(c.stats.Consumers) }},
-	{false, "pulsar_broker_rate_in", "Messages published per second.", func(c *brokerNow) float64 { return c.stats.RateIn }},
-	{false, "pulsar_broker_rate_out", "Messages dispatched per second.", func(c *brokerNow) float64 { return c.stats.RateOut }},
-	{false, "pulsar_broker_throughput_in", "Bytes published per second.", func(c *brokerNow) float64 { return c.stats.ThroughputIn }},
-	{false, "pulsar_broker_throughput_out", "Bytes dispatched per second.", func(c *brokerNow) float64 { return c.stats.ThroughputOut }},
-	{false, "pulsar_broker_storage_size", "Bytes stored for all topics.", func(c *brokerNow) float64 { return c.stored }},
-	{false, "pulsar_broker_storage_logical_size", "Bytes stored for all topics.", func(c *brokerNow) float64 { return c.stored }},
+	{false, "pulsar_broker_topics_count", "Number of topics, counting each partition.", func(c *brokerSample) float64 { return float64(c.stats.Topics) }},
+	{false, "pulsar_broker_subscriptions_count", "Number of subscriptions on all topics.", func(c *brokerSample) float64 { return float64(c.stats.Subscriptions) }},
+	{false, "pulsar_broker_producers_count", "Number of connected producers.", func(c *brokerSample) float64 { return float64(c.stats.Producers) }},
+	{false, "pulsar_broker_consumers_count", "Number of connected consumers.", func(c *brokerSample) float64 { return float64(c.stats.Consumers) }},
+	{false, "pulsar_broker_rate_in", "Messages published per second.", func(c *brokerSample) float64 { return c.stats.RateIn }},
+	{false, "pulsar_broker_rate_out", "Messages dispatched per second.", func(c *brokerSample) float64 { return c.stats.RateOut }},
+	{false, "pulsar_broker_throughput_in", "Bytes published per second.", func(c *brokerSample) float64 { return c.stats.ThroughputIn }},
+	{false, "pulsar_broker_throughput_out", "Bytes dispatched per second.", func(c *brokerSample) float64 { return c.stats.ThroughputOut }},
+	{false, "pulsar_broker_storage_size", "Bytes stored for all topics.", func(c *brokerSample) float64 { return c.stored }},
+	{false, "pulsar_broker_storage_logical_size", "Bytes stored for all topics.", func(c *brokerSample) float64 { return c.stored }},
 
-	{false, "wayside_topics_open", "Number of loaded topics.", func(c *brokerNow) float64 { return float64(c.stats.Open) }},
-	{false, "wayside_healthy", "1 if the broker is healthy, 0 if it is degraded; see wayside_health_problem.", func(c *brokerNow) float64 { return oneIf(c.health.Healthy) }},
-	{false, "wayside_ready", "1 if the broker accepts publishes, 0 if not.", func(c *brokerNow) float64 { return oneIf(c.health.Ready) }},
-	{true, "wayside_producer_names_evicted_total", "Unused producer names whose deduplication state was evicted because of a limit.", func(c *brokerNow) float64 { return float64(c.stats.EvictedProducerNames) }},
-	{true, "wayside_memory_refusals_total", "Objects and acknowledgments rejected because of limits.memory.", func(c *brokerNow) float64 { return float64(c.stats.MemoryRefusals) }},
-	{true, "wayside_messages_in_total", "Messages published.", func(c *brokerNow) float64 { return float64(c.stats.MsgIn) }},
-	{true, "wayside_bytes_in_total", "Bytes published.", func(c *brokerNow) float64 { return float64(c.stats.BytesIn) }},
-	{true, "wayside_messages_out_total", "Messages dispatched.", func(c *brokerNow) float64 { return float64(c.stats.MsgOut) }},
-	{true, "wayside_bytes_out_total", "Bytes dispatched.", func(c *brokerNow) float64 { return float64(c.stats.BytesOut) }},
-	{true, "wayside_lost_ranges_total", "Ranges of entries found to be missing or corrupt.", func(c *brokerNow) float64 { return float64(c.stats.Lost) }},
-	{true, "wayside_store_lost_messages_total", "Stored messages found to be lost to storage damage.", func(c *brokerNow) float64 { return float64(c.stats.Store.Damage.Messages) }},
-	{true, "wayside_store_lost_metadata_total", "Metadata records found to be lost to storage damage.", func(c *brokerNow) float64 { return float64(c.stats.Store.Damage.Metadata) }},
-	{false, "wayside_store_loss_uncounted", "1 if storage damage may have lost more messages than could be counted.", func(c *brokerNow) float64 { return oneIf(c.stats.Store.Damage.Uncounted) }},
-	{false, "wayside_store_commit_discarded", "1 if an incomplete last commit was discarded at startup, which is normal after a power cut.", func(c *brokerNow) float64 { return oneIf(c.stats.Store.Damage.TornCommit) }},
-	{true, "wayside_duplicates_total", "Messages dropped by deduplication.", func(c *brokerNow) float64 { return float64(c.stats.Duplicates) }},
-	{true, "wayside_dropped_entries_total", "Entries dropped because of a backlog quota or a full store.", func(c *brokerNow) float64 { return float64(c.stats.Dropped) }},
+	{false, "wayside_topics_open", "Number of loaded topics.", func(c *brokerSample) float64 { return float64(c.stats.Open) }},
+	{false, "wayside_healthy", "1 if the broker is healthy, 0 if it is degraded; see wayside_health_problem.", func(c *brokerSample) float64 { return oneIf(c.health.Healthy) }},
+	{false, "wayside_ready", "1 if the broker accepts publishes, 0 if not.", func(c *brokerSample) float64 { return oneIf(c.health.Ready) }},
+	{true, "wayside_producer_names_evicted_total", "Unused producer names whose deduplication state was evicted because of a limit.", func(c *brokerSample) float64 { return float64(c.stats.EvictedProducerNames) }},
+	{true, "wayside_memory_refusals_total", "Objects and acknowledgments rejected because of limits.memory.", func(c *brokerSample) float64 { return float64(c.stats.MemoryRefusals) }},
+	{true, "wayside_messages_in_total", "Messages published.", func(c *brokerSample) float64 { return float64(c.stats.MsgIn) }},
+	{true, "wayside_bytes_in_total", "Bytes published.", func(c *brokerSample) float64 { return float64(c.stats.BytesIn) }},
+	{true, "wayside_messages_out_total", "Messages dispatched.", func(c *brokerSample) float64 { return float64(c.stats.MsgOut) }},
+	{true, "wayside_bytes_out_total", "Bytes dispatched.", func(c *brokerSample) float64 { return float64(c.stats.BytesOut) }},
+	{true, "wayside_lost_ranges_total", "Ranges of entries found to be missing or corrupt.", func(c *brokerSample) float64 { return float64(c.stats.Lost) }},
+	{true, "wayside_store_lost_messages_total", "Stored messages found to be lost to storage damage.", func(c *brokerSample) float64 { return float64(c.stats.Store.Damage.Messages) }},
+	{true, "wayside_store_lost_metadata_total", "Metadata records found to be lost to storage damage.", func(c *brokerSample) float64 { return float64(c.stats.Store.Damage.Metadata) }},
+	{false, "wayside_store_loss_uncounted", "1 if storage damage may have lost more messages than could be counted.", func(c *brokerSample) float64 { return oneIf(c.stats.Store.Damage.Uncounted) }},
+	{false, "wayside_store_commit_discarded", "1 if an incomplete last commit was discarded at startup, which is normal after a power cut.", func(c *brokerSample) float64 { return oneIf(c.stats.Store.Damage.TornCommit) }},
+	{true, "wayside_duplicates_total", "Messages dropped by deduplication.", func(c *brokerSample) float64 { return float64(c.stats.Duplicates) }},
+	{true, "wayside_dropped_entries_total", "Entries dropped because of a backlog quota or a full store.", func(c *brokerSample) float64 { return float64(c.stats.Dropped) }},
 
-	{false, "wayside_clock_trusted", "1 if the wall clock is trusted, 0 if not; wayside status shows the reason.", func(c *brokerNow) float64 { return oneIf(c.stats.Clock.Trusted) }},
-	{false, "wayside_clock_behind_seconds", "Seconds by which the wall clock is earlier than the latest recorded time.", func(c *brokerNow) float64 { return c.stats.Clock.Behind.Seconds() }},
-	{true, "wayside_clock_steps_total", "Steps of the wall clock.", func(c *brokerNow) float64 { return float64(c.stats.Clock.Steps) }},
-	{false, "wayside_clock_last_step_seconds", "Size of the latest wall clock step in seconds; negative if the clock moved backward.", func(c *brokerNow) float64 { return c.stats.Clock.LastStep.Seconds() }},
+	{false, "wayside_clock_trusted", "1 if the wall clock is trusted, 0 if not; wayside status shows the reason.", func(c *brokerSample) float64 { return oneIf(c.stats.Clock.Trusted) }},
+	{false, "wayside_clock_behind_seconds", "Seconds by which the wall clock is earlier than the latest recorded time.", func(c *brokerSample) float64 { return c.stats.Clock.Behind.Seconds() }},
+	{true, "wayside_clock_steps_total", "Steps of the wall clock.", func(c *brokerSample) float64 { return float64(c.stats.Clock.Steps) }},
+	{false, "wayside_clock_last_step_seconds", "Size of the latest wall clock step in seconds; negative if the clock moved backward.", func(c *brokerSample) float64 { return c.stats.Clock.LastStep.Seconds() }},
 
-	{false, "wayside_store_live_bytes", "Bytes that count toward the storage quota: unacknowledged or retained data.", func(c *brokerNow) float64 { return float64(c.stats.Store.BacklogBytes) }},
-	{false, "wayside_store_quota_bytes", "Storage quota in bytes; 0 means no limit.", func(c *brokerNow) float64 { return float64(c.stats.Store.Quota) }},
-	{false, "wayside_store_file_bytes", "Total size of the store's files in bytes.", func(c *brokerNow) float64 { return float64(c.stats.Store.FileBytes) }},
-	{false, "wayside_store_file_limit_bytes", "Limit on the total size of the store's files in bytes; 0 means no limit.", func(c *brokerNow) float64 { return float64(c.stats.Store.FileLimit) }},
-	{false, "wayside_store_recovery_notes", "Number of recovery events at startup, such as damage found or files reset; wayside status lists them.", func(c *brokerNow) float64 { return float64(len(c.stats.Store.RecoveryNotes)) }},
-	{true, "wayside_store_commits_total", "Commits of the store.", func(c *brokerNow) float64 { return float64(c.stats.Store.Commits) }},
-	{true, "wayside_store_syncs_total", "Syncs of the store to disk.", func(c *brokerNow) float64 { return float64(c.stats.Store.Syncs) }},
-	{true, "wayside_store_written_bytes_total", "Bytes of entries committed.", func(c *brokerNow) float64 { return float64(c.stats.Store.WrittenData) }},
+	{false, "wayside_store_live_bytes", "Bytes that count toward the storage quota: unacknowledged or retained data.", func(c *brokerSample) float64 { return float64(c.stats.Store.BacklogBytes) }},
+	{false, "wayside_store_quota_bytes", "Storage quota in bytes; 0 means no limit.", func(c *brokerSample) float64 { return float64(c.stats.Store.Quota) }},
+	{false, "wayside_store_file_bytes", "Total size of the store's files in bytes.", func(c *brokerSample) float64 { return float64(c.stats.Store.FileBytes) }},
+	{false, "wayside_store_file_limit_bytes", "Limit on the total size of the store's files in bytes; 0 means no limit.", func(c *brokerSample) float64 { return float64(c.stats.Store.FileLimit) }},
+	{false, "wayside_store_recovery_notes", "Number of recovery events at startup, such as damage found or files reset; wayside status lists them.", func(c *brokerSample) float64 { return float64(len(c.stats.Store.RecoveryNotes)) }},
+	{true, "wayside_store_commits_total", "Commits of the store.", func(c *brokerSample) float64 { return float64(c.stats.Store.Commits) }},
+	{true, "wayside_store_syncs_total", "Syncs of the store to disk.", func(c *brokerSample) float64 { return float64(c.stats.Store.Syncs) }},
+	{true, "wayside_store_written_bytes_total", "Bytes of entries committed.", func(c *brokerSample) float64 { return float64(c.stats.Store.WrittenData) }},
 }
 
 // brokerSample is the snapshot of the broker that one scrape reports.
-type brokerNow struct {
-	stats   broker.Stats
-	records []edge.TopicSummary
-	stored  float64
-	health  health.Report
+type brokerSample struct {
+	stats     broker.Stats
+	summaries []edge.TopicSummary
+	stored    float64
+	health    health.Report
 }
 
 func newBrokerCollector(b *backend.Backend, opts Options) *brokerCollector {
-	c := &brokerCollector{backend: b, opts: opts, made: map[string]*Family{}, topics: newTopicFamilies()}
-	for _, f := range brokerFamilies {
-		c.made[f.name] = &Family{Name: f.name, Help: f.help, Counts: f.counts}
+	c := &brokerCollector{backend: b, opts: opts, families: map[string]*Family{}, topics: newTopicFamilies()}
+	for _, f := range brokerMetrics {
+		c.families[f.name] = &Family{Name: f.name, Help: f.help, Counter: f.counts}
 	}
-	c.made[versionInfo] = &Family{Name: versionInfo, Help: "Always 1; the version label is the Wayside version.", Labels: []string{"version"}}
-	c.made[healthProblem] = &Family{Name: healthProblem, Help: "1 for each current health problem.", Labels: []string{"code", "severity"}}
-	c.made[pausedNow] = &Family{Name: pausedNow, Help: "Number of subscriptions whose delivery is paused by a limit.", Labels: []string{"reason"}}
-	c.made[pausesTotal] = &Family{Name: pausesTotal, Help: "Times that a limit paused the delivery of a subscription.", Labels: []string{"reason"}, Counts: true}
-	c.made[connections] = &Family{Name: connections, Help: "Number of Pulsar client connections."}
-	c.made[memoryUsed] = &Family{Name: memoryUsed, Help: "Bytes in use in one share of the memory limit.", Labels: []string{"share"}}
-	c.made[memoryLimit] = &Family{Name: memoryLimit, Help: "Size of one share of the memory limit in bytes.", Labels: []string{"share"}}
+	c.families[versionInfo] = &Family{Name: versionInfo, Help: "Always 1; the version label is the Wayside version.", Labels: []string{"version"}}
+	c.families[healthProblem] = &Family{Name: healthProblem, Help: "1 for each current health problem.", Labels: []string{"code", "severity"}}
+	c.families[pausedCount] = &Family{Name: pausedCount, Help: "Number of subscriptions whose delivery is paused by a limit.", Labels: []string{"reason"}}
+	c.families[pausesTotal] = &Family{Name: pausesTotal, Help: "Times that a limit paused the delivery of a subscription.", Labels: []string{"reason"}, Counter: true}
+	c.families[connections] = &Family{Name: connections, Help: "Number of Pulsar client connections."}
+	c.families[memoryUsed] = &Family{Name: memoryUsed, Help: "Bytes in use in one share of the memory limit.", Labels: []string{"share"}}
+	c.families[memoryLimit] = &Family{Name: memoryLimit, Help: "Size of one share of the memory limit in bytes.", Labels: []string{"share"}}
 	return c
 }
 
@@ -96,7 +96,7 @@ const (
 	versionInfo   = "wayside_version_info"
 	healthProblem = "wayside_health_problem"
 	connections   = "wayside_connections"
-	pausedNow     = "wayside_subscriptions_paused"
+	pausedCount   = "wayside_subscriptions_paused"
 	pausesTotal   = "wayside_subscription_pauses_total"
 	memoryUsed    = "wayside_memory_share_used_bytes"
 	memoryLimit   = "wayside_memory_share_limit_bytes"
@@ -104,40 +104,40 @@ const (
 
 // collector returns c as a Collector.
 func (c *brokerCollector) collector() Collector {
-	all := slices.Collect(maps.Values(c.made))
+	all := slices.Collect(maps.Values(c.families))
 	all = slices.Concat(all, []*Family{c.topics.count}, c.topics.topic, c.topics.namespace, c.topics.subscriptions)
 	return Collector{all, c.collect}
 }
 
 // collect reports a snapshot of the broker. It loads no topic.
 func (c *brokerCollector) collect(out *Scrape) {
-	now := brokerNow{stats: c.backend.Broker.Stats(), records: c.backend.Broker.Summaries(), health: c.opts.Health()}
+	snapshot := brokerSample{stats: c.backend.Broker.Stats(), summaries: c.backend.Broker.Summaries(), health: c.opts.Health()}
 	reported := map[string]bool{}
-	for _, p := range now.health.Problems {
+	for _, p := range snapshot.health.Problems {
 		if !reported[p.Code] {
 			reported[p.Code] = true
-			out.Put(c.made[healthProblem], 1, p.Code, string(p.Severity))
+			out.Put(c.families[healthProblem], 1, p.Code, string(p.Severity))
 		}
 	}
-	for _, record := range now.records {
-		now.stored += float64(record.Bytes)
+	for _, summary := range snapshot.summaries {
+		snapshot.stored += float64(summary.Bytes)
 	}
-	for _, f := range brokerFamilies {
-		out.Put(c.made[f.name], f.value(&now))
+	for _, f := range brokerMetrics {
+		out.Put(c.families[f.name], f.value(&snapshot))
 	}
-	out.Put(c.made[versionInfo], 1, c.opts.Version)
+	out.Put(c.families[versionInfo], 1, c.opts.Version)
 	if n := c.opts.Clients(); n >= 0 {
-		out.Put(c.made[connections], float64(n))
+		out.Put(c.families[connections], float64(n))
 	}
 	for _, u := range c.backend.MemoryUsage() {
-		out.Put(c.made[memoryUsed], float64(u.Used), u.Name)
-		out.Put(c.made[memoryLimit], float64(u.Limit), u.Name)
+		out.Put(c.families[memoryUsed], float64(u.Used), u.Name)
+		out.Put(c.families[memoryLimit], float64(u.Limit), u.Name)
 	}
 	for reason := edge.NotPaused + 1; reason < edge.PauseReasons; reason++ {
-		out.Put(c.made[pausedNow], float64(now.stats.Paused[reason]), reason.Label())
-		out.Put(c.made[pausesTotal], float64(now.stats.Pauses[reason]), reason.Label())
+		out.Put(c.families[pausedCount], float64(snapshot.stats.Paused[reason]), reason.Label())
+		out.Put(c.families[pausesTotal], float64(snapshot.stats.Pauses[reason]), reason.Label())
 	}
-	c.collectTopics(out, &now)
+	c.collectTopics(out, &snapshot)
 }
 
 // BuiltinFamilies describes the metrics that every server exposes, apart from those of the

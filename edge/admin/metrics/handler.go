@@ -57,17 +57,17 @@ func NewHandler(b *backend.Backend, opts Options) (http.Handler, error) {
 }
 
 // scrapeLog logs the errors of promhttp, rate limited.
-type scrapeLog struct{ complaints *listener.LogLimiter }
+type scrapeLog struct{ limiter *listener.LogLimiter }
 
 // Println implements promhttp.Logger.
 func (l scrapeLog) Println(v ...any) {
-	l.complaints.Warn("metrics", "metrics scrape is incomplete", "err", fmt.Sprintf("%.500s", fmt.Sprint(v...)))
+	l.limiter.Warn("metrics", "metrics scrape is incomplete", "err", fmt.Sprintf("%.500s", fmt.Sprint(v...)))
 }
 
 // gcCollector reports the garbage collector's totals as plain counters.
 func gcCollector() Collector {
-	cycles := &Family{Name: "go_gc_cycles_total", Help: "Completed garbage collections.", Plain: true, Counts: true}
-	pauses := &Family{Name: "go_gc_pause_seconds_total", Help: "Time spent in garbage collection pauses.", Plain: true, Counts: true}
+	cycles := &Family{Name: "go_gc_cycles_total", Help: "Completed garbage collections.", NoCluster: true, Counter: true}
+	pauses := &Family{Name: "go_gc_pause_seconds_total", Help: "Time spent in garbage collection pauses.", NoCluster: true, Counter: true}
 	return Collector{[]*Family{cycles, pauses}, func(to *Scrape) {
 		var stats debug.GCStats
 		debug.ReadGCStats(&stats)

@@ -22,13 +22,13 @@ func TestMetricColumns(t *testing.T) {
 		}
 		seen[name] = true
 	}
-	for _, c := range brokerFamilies {
+	for _, c := range brokerMetrics {
 		note(c.name, c.help)
 	}
-	for _, c := range topicColumns {
+	for _, c := range topicMetrics {
 		note(c.name, c.help)
 	}
-	for _, c := range subscriptionColumns {
+	for _, c := range subscriptionMetrics {
 		note(c.name, c.help)
 	}
 	if len(slices.Collect(maps.Keys(seen))) < 40 {

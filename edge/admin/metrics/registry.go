@@ -14,13 +14,13 @@ import (
 // only in their labels.
 type Family struct {
 	Name, Help string
-	Counts     bool     // a counter, not a gauge
-	Plain      bool     // omit the cluster label
+	Counter    bool     // a counter, not a gauge
+	NoCluster  bool     // omit the cluster label
 	Labels     []string // label names other than cluster
 }
 
 func (f *Family) desc(cluster string) *prometheus.Desc {
-	if f.Plain {
+	if f.NoCluster {
 		return prometheus.NewDesc(f.Name, f.Help, f.Labels, nil)
 	}
 	return prometheus.NewDesc(f.Name, f.Help, f.Labels, prometheus.Labels{"cluster": cluster})
@@ -38,7 +38,7 @@ type Collector struct {
 const maxSeries = 500
 
 var omittedSeries = &Family{
-	Name: "wayside_metrics_omitted_series_total", Counts: true, Plain: true,
+	Name: "wayside_metrics_omitted_series_total", Counter: true, NoCluster: true,
 	Help: fmt.Sprintf("Series omitted from scrapes because a metric had more than %d.", maxSeries),
 }
 
@@ -49,7 +49,7 @@ func NewRegistry(cluster string, collectors ...Collector) (*prometheus.Registry,
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(omitted)
 	for _, c := range collectors {
-		if err := registry.Register(&registered{c, cluster, omitted}); err != nil {
+		if err := registry.Register(&collectorAdapter{c, cluster, omitted}); err != nil {
 			return nil, err
 		}
 	}
@@ -57,14 +57,14 @@ func NewRegistry(cluster string, collectors ...Collector) (*prometheus.Registry,
 }
 
 // collectorAdapter adapts a Collector to prometheus.Collector.
-type registered struct {
+type collectorAdapter struct {
 	source  Collector
 	cluster string
 	omitted prometheus.Counter
 }
 
 // Describe sends one descriptor per name, because the registry allows only one label set for each.
-func (r *registered) Describe(out chan<- *prometheus.Desc) {
+func (r *collectorAdapter) Describe(out chan<- *prometheus.Desc) {
 	seen := map[string]bool{}
 	for _, f := range r.source.Families {
 		if !seen[f.Name] {
@@ -75,7 +75,7 @@ func (r *registered) Describe(out chan<- *prometheus.Desc) {
 }
 
 // Collect runs on a goroutine of the registry, where net/http cannot recover a panic.
-func (r *registered) Collect(out chan<- prometheus.Metric) {
+func (r *collectorAdapter) Collect(out chan<- prometheus.Metric) {
 	defer func() {
 		if p := recover(); p != nil {
 			err := fmt.Errorf("collector panicked: %v", p)
@@ -87,7 +87,7 @@ func (r *registered) Collect(out chan<- prometheus.Metric) {
 
 // Scrape receives the values of one Collect call. It is not safe for concurrent use.
 type Scrape struct {
-	owner    *registered
+	owner    *collectorAdapter
 	out      chan<- prometheus.Metric
 	families map[*Family]*scrapedFamily
 
@@ -115,7 +115,7 @@ func (s *Scrape) Put(f *Family, value float64, labels ...string) {
 		s.owner.omitted.Inc()
 		return
 	}
-	if s.last == nil || s.last.Plain != f.Plain || !slices.Equal(s.last.Labels, f.Labels) || !slices.Equal(s.values, labels) {
+	if s.last == nil || s.last.NoCluster != f.NoCluster || !slices.Equal(s.last.Labels, f.Labels) || !slices.Equal(s.values, labels) {
 		valid := slices.Clone(labels)
 		for i, v := range valid {
 			if !utf8.ValidString(v) {
@@ -124,7 +124,7 @@ func (s *Scrape) Put(f *Family, value float64, labels ...string) {
 		}
 		s.last, s.values, s.pairs = f, append(s.values[:0], labels...), prometheus.MakeLabelPairs(family.desc, valid)
 	}
-	s.out <- &sample{family.desc, s.pairs, value, f.Counts}
+	s.out <- &sample{family.desc, s.pairs, value, f.Counter}
 }
 
 // sample is a constant prometheus.Metric with shared labels.

@@ -16,7 +16,7 @@ import (
 // and no clients.
 
 // topicSample holds the values of one topic, or their sum over a namespace.
-type topicFigures struct {
+type topicSample struct {
 	topics, subscriptions       int
 	producers, consumers        int
 	rateIn, rateOut             float64
@@ -26,7 +26,7 @@ type topicFigures struct {
 	backlog                     int64 // entries
 }
 
-func (f *topicFigures) add(o *topicFigures) {
+func (f *topicSample) add(o *topicSample) {
 	f.topics += o.topics
 	f.subscriptions += o.subscriptions
 	f.producers += o.producers
@@ -43,28 +43,28 @@ func (f *topicFigures) add(o *topicFigures) {
 }
 
 // topicMetrics are the metrics that exist per topic or per namespace.
-var topicColumns = []struct {
+var topicMetrics = []struct {
 	name  string
 	help  string
-	value func(*topicFigures) float64
+	value func(*topicSample) float64
 }{
-	{"pulsar_subscriptions_count", "Number of subscriptions.", func(f *topicFigures) float64 { return float64(f.subscriptions) }},
-	{"pulsar_producers_count", "Number of connected producers.", func(f *topicFigures) float64 { return float64(f.producers) }},
-	{"pulsar_consumers_count", "Number of connected consumers.", func(f *topicFigures) float64 { return float64(f.consumers) }},
-	{"pulsar_rate_in", "Messages published per second.", func(f *topicFigures) float64 { return f.rateIn }},
-	{"pulsar_rate_out", "Messages dispatched per second.", func(f *topicFigures) float64 { return f.rateOut }},
-	{"pulsar_throughput_in", "Bytes published per second.", func(f *topicFigures) float64 { return f.throughputIn }},
-	{"pulsar_throughput_out", "Bytes dispatched per second.", func(f *topicFigures) float64 { return f.throughputOut }},
-	{"pulsar_in_messages_total", "Messages published since the process started.", func(f *topicFigures) float64 { return float64(f.messagesIn) }},
-	{"pulsar_in_bytes_total", "Bytes published since the process started.", func(f *topicFigures) float64 { return float64(f.bytesIn) }},
-	{"pulsar_storage_size", "Bytes stored.", func(f *topicFigures) float64 { return float64(f.stored) }},
-	{"pulsar_storage_logical_size", "Bytes stored.", func(f *topicFigures) float64 { return float64(f.stored) }},
-	{"pulsar_storage_backlog_size", "Bytes that the slowest subscription has not acknowledged.", func(f *topicFigures) float64 { return float64(f.backlogBytes) }},
-	{"pulsar_msg_backlog", "Unacknowledged entries, summed over all subscriptions; estimated for an unloaded topic.", func(f *topicFigures) float64 { return float64(f.backlog) }},
+	{"pulsar_subscriptions_count", "Number of subscriptions.", func(f *topicSample) float64 { return float64(f.subscriptions) }},
+	{"pulsar_producers_count", "Number of connected producers.", func(f *topicSample) float64 { return float64(f.producers) }},
+	{"pulsar_consumers_count", "Number of connected consumers.", func(f *topicSample) float64 { return float64(f.consumers) }},
+	{"pulsar_rate_in", "Messages published per second.", func(f *topicSample) float64 { return f.rateIn }},
+	{"pulsar_rate_out", "Messages dispatched per second.", func(f *topicSample) float64 { return f.rateOut }},
+	{"pulsar_throughput_in", "Bytes published per second.", func(f *topicSample) float64 { return f.throughputIn }},
+	{"pulsar_throughput_out", "Bytes dispatched per second.", func(f *topicSample) float64 { return f.throughputOut }},
+	{"pulsar_in_messages_total", "Messages published since the process started.", func(f *topicSample) float64 { return float64(f.messagesIn) }},
+	{"pulsar_in_bytes_total", "Bytes published since the process started.", func(f *topicSample) float64 { return float64(f.bytesIn) }},
+	{"pulsar_storage_size", "Bytes stored.", func(f *topicSample) float64 { return float64(f.stored) }},
+	{"pulsar_storage_logical_size", "Bytes stored.", func(f *topicSample) float64 { return float64(f.stored) }},
+	{"pulsar_storage_backlog_size", "Bytes that the slowest subscription has not acknowledged.", func(f *topicSample) float64 { return float64(f.backlogBytes) }},
+	{"pulsar_msg_backlog", "Unacknowledged entries, summed over all subscriptions; estimated for an unloaded topic.", func(f *topicSample) float64 { return float64(f.backlog) }},
 }
 
 // subscriptionMetrics are the metrics that exist per subscription.
-var subscriptionColumns = []struct {
+var subscriptionMetrics = []struct {
 	name  string
 	help  string
 	value func(*edge.SubscriptionStats) float64
@@ -103,53 +103,53 @@ type topicFamilies struct {
 
 func newTopicFamilies() topicFamilies {
 	f := topicFamilies{count: &Family{Name: "pulsar_topics_count", Help: "Number of topics, counting each partition.", Labels: []string{"namespace"}}}
-	for _, c := range topicColumns {
+	for _, c := range topicMetrics {
 		f.topic = append(f.topic, &Family{Name: c.name, Help: c.help, Labels: []string{"namespace", "topic"}})
 		f.namespace = append(f.namespace, &Family{Name: c.name, Help: c.help, Labels: []string{"namespace"}})
 	}
-	for _, c := range subscriptionColumns {
+	for _, c := range subscriptionMetrics {
 		f.subscriptions = append(f.subscriptions, &Family{Name: c.name, Help: c.help, Labels: []string{"namespace", "topic", "subscription"}})
 	}
 	return f
 }
 
 // collectTopics reports each topic, or the sums per namespace if there are too many topics.
-func (c *brokerCollector) collectTopics(out *Scrape, now *brokerNow) {
-	sums := map[string]*topicFigures{}
-	single := len(now.records) <= c.opts.MaxTopics
-	perSubscription := single && now.stats.Subscriptions <= c.opts.MaxSubscriptions
+func (c *brokerCollector) collectTopics(out *Scrape, snapshot *brokerSample) {
+	sums := map[string]*topicSample{}
+	perTopic := len(snapshot.summaries) <= c.opts.MaxTopics
+	perSubscription := perTopic && snapshot.stats.Subscriptions <= c.opts.MaxSubscriptions
 	open := map[edge.TopicName]*topic.Topic{}
 	for _, t := range c.backend.Broker.OpenTopics() {
 		open[t.Name()] = t
 	}
-	for i := range now.records { // one topic's snapshot at a time, to bound memory
-		record := &now.records[i]
-		ns, figures := record.Name.NamespaceName(), figuresOf(record)
-		if t := open[record.Name]; t != nil {
+	for i := range snapshot.summaries { // one topic's snapshot at a time, to bound memory
+		summary := &snapshot.summaries[i]
+		ns, values := summary.Name.NamespaceName(), sampleUnloaded(summary)
+		if t := open[summary.Name]; t != nil {
 			stats := t.Stats()
-			figures = figuresOfOpen(&stats)
+			values = sampleLoaded(&stats)
 			if perSubscription {
-				c.collectSubscriptions(out, ns, record.Name.String(), stats.Subscriptions)
+				c.collectSubscriptions(out, ns, summary.Name.String(), stats.Subscriptions)
 			}
 		} else {
-			totals := c.backend.Broker.Totals(record.Name)
-			figures.messagesIn, figures.bytesIn = totals.MsgIn, totals.BytesIn
+			totals := c.backend.Broker.Totals(summary.Name)
+			values.messagesIn, values.bytesIn = totals.MsgIn, totals.BytesIn
 			if perSubscription {
-				c.collectSubscriptionTotals(out, ns, record.Name.String(), totals.Subscriptions)
+				c.collectSubscriptionTotals(out, ns, summary.Name.String(), totals.Subscriptions)
 			}
 		}
 		if sums[ns] == nil {
-			sums[ns] = &topicFigures{}
+			sums[ns] = &topicSample{}
 		}
-		sums[ns].add(&figures)
-		if single {
-			name := record.Name.String()
-			for j, column := range topicColumns {
-				out.Put(c.topics.topic[j], column.value(&figures), ns, name)
+		sums[ns].add(&values)
+		if perTopic {
+			name := summary.Name.String()
+			for j, metric := range topicMetrics {
+				out.Put(c.topics.topic[j], metric.value(&values), ns, name)
 			}
 		}
 	}
-	c.collectSums(out, sums, single)
+	c.collectSums(out, sums, perTopic)
 }
 
 func (c *brokerCollector) collectSubscriptions(out *Scrape, ns, topic string, subs map[string]edge.SubscriptionStats) {
@@ -158,8 +158,8 @@ func (c *brokerCollector) collectSubscriptions(out *Scrape, ns, topic string, su
 		if !stats.Durable { // each reader has a new random name
 			continue
 		}
-		for j, column := range subscriptionColumns {
-			out.Put(c.topics.subscriptions[j], column.value(&stats), ns, topic, name)
+		for j, metric := range subscriptionMetrics {
+			out.Put(c.topics.subscriptions[j], metric.value(&stats), ns, topic, name)
 		}
 	}
 }
@@ -168,39 +168,39 @@ func (c *brokerCollector) collectSubscriptions(out *Scrape, ns, topic string, su
 func (c *brokerCollector) collectSubscriptionTotals(out *Scrape, ns, topic string, subs []topic.SubscriptionTotals) {
 	for _, sub := range subs {
 		stats := edge.SubscriptionStats{MsgOut: sub.MsgOut, BytesOut: sub.BytesOut}
-		for j, column := range subscriptionColumns {
-			if strings.HasSuffix(column.name, "_total") {
-				out.Put(c.topics.subscriptions[j], column.value(&stats), ns, topic, sub.Name)
+		for j, metric := range subscriptionMetrics {
+			if strings.HasSuffix(metric.name, "_total") {
+				out.Put(c.topics.subscriptions[j], metric.value(&stats), ns, topic, sub.Name)
 			}
 		}
 	}
 }
 
-func (c *brokerCollector) collectSums(out *Scrape, sums map[string]*topicFigures, single bool) {
+func (c *brokerCollector) collectSums(out *Scrape, sums map[string]*topicSample, perTopic bool) {
 	for _, ns := range slices.Sorted(maps.Keys(sums)) {
-		figures := sums[ns]
-		out.Put(c.topics.count, float64(figures.topics), ns)
-		if single {
+		values := sums[ns]
+		out.Put(c.topics.count, float64(values.topics), ns)
+		if perTopic {
 			continue
 		}
-		for j, column := range topicColumns {
-			out.Put(c.topics.namespace[j], column.value(figures), ns)
+		for j, metric := range topicMetrics {
+			out.Put(c.topics.namespace[j], metric.value(values), ns)
 		}
 	}
 }
 
-func figuresOf(record *edge.TopicSummary) topicFigures {
-	return topicFigures{
+func sampleUnloaded(summary *edge.TopicSummary) topicSample {
+	return topicSample{
 		topics:        1,
-		subscriptions: record.Subscriptions,
-		stored:        record.Bytes,
-		backlogBytes:  record.BacklogBytes,
-		backlog:       backend.EstimateBacklog(record),
+		subscriptions: summary.Subscriptions,
+		stored:        summary.Bytes,
+		backlogBytes:  summary.BacklogBytes,
+		backlog:       backend.EstimateBacklog(summary),
 	}
 }
 
-func figuresOfOpen(stats *edge.TopicStats) topicFigures {
-	f := topicFigures{
+func sampleLoaded(stats *edge.TopicStats) topicSample {
+	f := topicSample{
 		topics:        1,
 		subscriptions: len(stats.Subscriptions),
 		producers:     len(stats.Publishers),

@@ -86,14 +86,14 @@ type Error struct {
 	Cause  error // logged but not sent; may be nil
 }
 
-func (r *Error) Error() string {
-	if r.Cause == nil {
-		return r.Reason
+func (e *Error) Error() string {
+	if e.Cause == nil {
+		return e.Reason
 	}
-	return r.Reason + ": " + r.Cause.Error()
+	return e.Reason + ": " + e.Cause.Error()
 }
 
-func (r *Error) Unwrap() error { return r.Cause }
+func (e *Error) Unwrap() error { return e.Cause }
 
 // Errors that several routes return.
 var (
@@ -109,20 +109,20 @@ func Errorf(status int, format string, args ...any) error {
 // asError returns the *Error in the chain of err, or else derives one from errorMappings. The hint
 // of an edge.HintError replaces the default reason.
 func asError(err error) *Error {
-	if r := (*Error)(nil); errors.As(err, &r) {
-		return r
+	if e := (*Error)(nil); errors.As(err, &e) {
+		return e
 	}
-	v := mappingFor(err)
-	if w := (*edge.HintError)(nil); errors.As(err, &w) {
-		v.reason = w.Hint
+	m := mappingFor(err)
+	if hint := (*edge.HintError)(nil); errors.As(err, &hint) {
+		m.reason = hint.Hint
 	}
-	return &Error{Status: v.status, Reason: v.reason, Cause: err}
+	return &Error{Status: m.status, Reason: m.reason, Cause: err}
 }
 
 func mappingFor(err error) errorMapping {
-	for _, v := range errorMappings {
-		if errors.Is(err, v.err) {
-			return v
+	for _, m := range errorMappings {
+		if errors.Is(err, m.err) {
+			return m
 		}
 	}
 	return internalError
@@ -131,7 +131,7 @@ func mappingFor(err error) errorMapping {
 // Reword returns an *Error with the status of sentinel and a formatted reason, if err matches
 // sentinel and is not an *Error yet. Otherwise it returns err, which may be nil.
 func Reword(err, sentinel error, format string, args ...any) error {
-	if r := (*Error)(nil); errors.As(err, &r) || !errors.Is(err, sentinel) {
+	if e := (*Error)(nil); errors.As(err, &e) || !errors.Is(err, sentinel) {
 		return err
 	}
 	return &Error{Status: mappingFor(sentinel).status, Reason: fmt.Sprintf(format, args...), Cause: err}

@@ -109,11 +109,11 @@ func DecodeStrict(r *http.Request, value any, allowed ...string) error {
 	if present, err := DecodeBody(r, &raw); err != nil || !present {
 		return err
 	}
-	var members map[string]json.RawMessage
-	if err := cmp.Or(json.Unmarshal(raw, &members), json.Unmarshal(raw, value)); err != nil {
+	var fields map[string]json.RawMessage
+	if err := cmp.Or(json.Unmarshal(raw, &fields), json.Unmarshal(raw, value)); err != nil {
 		return InvalidBody(err)
 	}
-	for _, name := range slices.Sorted(maps.Keys(members)) {
+	for _, name := range slices.Sorted(maps.Keys(fields)) {
 		if !slices.Contains(allowed, name) {
 			return Errorf(http.StatusBadRequest, "Body has the unknown field %.64q; this endpoint accepts %q", name, allowed)
 		}
@@ -127,15 +127,15 @@ func UnmarshalKnown[T any](data []byte, value *T) error {
 	if err := json.Unmarshal(data, value); err != nil {
 		return err
 	}
-	var members map[string]json.RawMessage
-	kind := reflect.TypeFor[T]()
-	if kind.Kind() != reflect.Struct || json.Unmarshal(data, &members) != nil || len(members) == 0 {
+	var fields map[string]json.RawMessage
+	typ := reflect.TypeFor[T]()
+	if typ.Kind() != reflect.Struct || json.Unmarshal(data, &fields) != nil || len(fields) == 0 {
 		return nil
 	}
-	for field := range kind.Fields() {
-		known, _, _ := strings.Cut(field.Tag.Get("json"), ",")
-		for name := range members {
-			if strings.EqualFold(name, cmp.Or(known, field.Name)) {
+	for field := range typ.Fields() {
+		tag, _, _ := strings.Cut(field.Tag.Get("json"), ",")
+		for name := range fields {
+			if strings.EqualFold(name, cmp.Or(tag, field.Name)) {
 				return nil
 			}
 		}
@@ -233,14 +233,14 @@ func SplitHostPort(address string) (host, port string) {
 // CoerceScalars converts strings that spell an integer or a boolean, as Pulsar does, and writes
 // whole numbers as integers. It converts a single value, or the fields of an object.
 func CoerceScalars(raw json.RawMessage) json.RawMessage {
-	var members map[string]json.RawMessage
-	if json.Unmarshal(raw, &members) != nil || members == nil {
+	var fields map[string]json.RawMessage
+	if json.Unmarshal(raw, &fields) != nil || fields == nil {
 		return coerceScalar(raw)
 	}
-	for name, member := range members {
-		members[name] = coerceScalar(member)
+	for name, field := range fields {
+		fields[name] = coerceScalar(field)
 	}
-	object, _ := Marshal(members) // every field is valid JSON
+	object, _ := Marshal(fields) // every field is valid JSON
 	return object
 }
 

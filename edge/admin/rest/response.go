@@ -70,8 +70,8 @@ func Marshal(value any) ([]byte, error) {
 
 // WriteBody writes a complete response. It ignores write errors, which mean that the client has
 // disconnected.
-func WriteBody(w http.ResponseWriter, status int, kind string, body []byte) {
-	w.Header().Set("Content-Type", kind)
+func WriteBody(w http.ResponseWriter, status int, contentType string, body []byte) {
+	w.Header().Set("Content-Type", contentType)
 	w.Header().Set("Content-Length", strconv.Itoa(len(body)))
 	w.WriteHeader(status)
 	_, _ = w.Write(body)

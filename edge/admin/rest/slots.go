@@ -25,13 +25,13 @@ func newRequestSlots() requestSlots {
 
 // acquire blocks until r may run, or returns the error of its context. The caller must call release
 // when the response is written. Lookups and health checks never wait.
-func (a requestSlots) acquire(r *http.Request) (release func(), err error) {
+func (s requestSlots) acquire(r *http.Request) (release func(), err error) {
 	var slots chan struct{}
 	switch {
 	case r.ContentLength < 0 || r.ContentLength > smallBody:
-		slots = a.bodies
+		slots = s.bodies
 	case isRead(r) && !isCheapRead(r.URL.Path):
-		slots = a.reads
+		slots = s.reads
 	default:
 		return func() {}, nil
 	}

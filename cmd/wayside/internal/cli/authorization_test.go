@@ -450,9 +450,9 @@ func TestDashboardReflectsRolePermissions(t *testing.T) {
 		"maker": {1, console.Access{Produce: true}},
 		"taker": {1, console.Access{Consume: true}},
 		"boss":  {1, console.Access{Produce: true, Consume: true}},
-		"root":  {1, console.Access{Produce: true, Consume: true, Super: true}},
+		"root":  {1, console.Access{Produce: true, Consume: true, Superuser: true}},
 	} {
-		want.access.Asked, want.access.Role = true, role
+		want.access.Enabled, want.access.Role = true, role
 		var page console.TopicPage
 		status, text := g.request(role, "GET "+console.TopicPagePath)
 		if err := json.Unmarshal([]byte(text), &page); err != nil || status != 200 || page.Total != want.topics || len(page.Topics) != want.topics {

@@ -103,7 +103,7 @@ func (p printer) problems(problems edge.Problems) {
 	}
 }
 
-func (p printer) clients(t console.TopicSummary) {
+func (p printer) clients(t console.TopicTotals) {
 	clients := ""
 	if t.Clients >= 0 {
 		clients = units.Count(t.Clients, "connection") + ", "
@@ -139,17 +139,17 @@ func (p printer) dataDir(d *console.DataDirStatus) {
 	}
 }
 
-func (p printer) backlog(t console.TopicSummary) {
+func (p printer) backlog(t console.TopicTotals) {
 	p.line("backlog", "%s", units.HumanBytes(t.BacklogBytes))
 	for _, topic := range t.Largest {
 		p.line("", "%10s  %s, %s", units.HumanBytes(topic.BacklogBytes), topic.Name, units.Count(topic.Subscriptions, "subscription"))
 	}
-	if t.Left > 0 {
-		p.line("", "and %s more", units.Count(t.Left, "topic"))
+	if t.Omitted > 0 {
+		p.line("", "and %s more", units.Count(t.Omitted, "topic"))
 	}
 }
 
-func (p printer) disk(d console.DiskSummary) {
+func (p printer) disk(d console.DiskStatus) {
 	quota := ""
 	if d.Quota > 0 {
 		quota = fmt.Sprintf(" of %s quota (%.0f %%)", units.HumanBytes(d.Quota), 100*float64(d.LiveBytes)/float64(d.Quota))

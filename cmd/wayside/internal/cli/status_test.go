@@ -145,7 +145,7 @@ func TestLagsCountMessagesNotBatches(t *testing.T) {
 	}
 	run(t, "", "consume", "t", "-s", "local", "-n", "103", "--url", b.url).want(t, exit.OK, anything, "")
 	var s struct {
-		Topics   console.TopicSummary
+		Topics   console.TopicTotals
 		Sections struct{ Uplink api.Status }
 	}
 	cmdtest.Eventually(t, "the uplink counts its backlog", func() bool {

@@ -104,8 +104,8 @@ func (l *snapshot) lines(before *snapshot, width, height int) []string {
 		w.line("", "%s", l.fetchError)
 	}
 	w.header(l.url, &l.status)
-	w.line("in", "%s", l.rate(before, func(t *console.TopicSummary) (int64, int64) { return t.MessagesIn, t.BytesIn }))
-	w.line("out", "%s", l.rate(before, func(t *console.TopicSummary) (int64, int64) { return t.MessagesOut, t.BytesOut }))
+	w.line("in", "%s", l.rate(before, func(t *console.TopicTotals) (int64, int64) { return t.MessagesIn, t.BytesIn }))
+	w.line("out", "%s", l.rate(before, func(t *console.TopicTotals) (int64, int64) { return t.MessagesOut, t.BytesOut }))
 	w.clients(l.status.Topics)
 	w.disk(l.status.Disk)
 	if up := l.status.Sections.Uplink; up != nil {
@@ -114,7 +114,7 @@ func (l *snapshot) lines(before *snapshot, width, height int) []string {
 			w.line("", "%s", text)
 		}
 	}
-	w.line("backlog", "%s in %s", units.HumanBytes(l.status.Topics.BacklogBytes), units.Count(len(l.status.Topics.Largest)+l.status.Topics.Left, "topic"))
+	w.line("backlog", "%s in %s", units.HumanBytes(l.status.Topics.BacklogBytes), units.Count(len(l.status.Topics.Largest)+l.status.Topics.Omitted, "topic"))
 	if len(l.status.Topics.Lags) > 0 {
 		tty.Table(w, "", l.lagRows(before))
 	}
@@ -129,7 +129,7 @@ func (l *snapshot) lines(before *snapshot, width, height int) []string {
 }
 
 // rate is what was counted since the look before, per second.
-func (l *snapshot) rate(before *snapshot, of func(*console.TopicSummary) (messages, bytes int64)) string {
+func (l *snapshot) rate(before *snapshot, of func(*console.TopicTotals) (messages, bytes int64)) string {
 	messages, bytes := of(&l.status.Topics)
 	if before == nil || l.time.Sub(before.time) <= 0 {
 		return fmt.Sprintf("%d messages since the start (%s)", messages, units.HumanBytes(bytes))

@@ -13,7 +13,7 @@ import (
 )
 
 var certificateExpiry = &metrics.Family{
-	Name: "wayside_certificate_expiry_timestamp_seconds", Help: "When the certificate that clients are shown ends, seconds since 1970.", Plain: true,
+	Name: "wayside_certificate_expiry_timestamp_seconds", Help: "When the certificate that clients are shown ends, seconds since 1970.", NoCluster: true,
 }
 
 func (s *server) certificateCollector() metrics.Collector {

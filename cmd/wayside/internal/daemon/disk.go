@@ -39,7 +39,7 @@ func forecastWear(r *console.DataDirStatus, written int64, up time.Duration, tbw
 
 var (
 	diskFree     = &metrics.Family{Name: "wayside_disk_free_bytes", Help: "Room on the data directory's file system."}
-	diskWritten  = &metrics.Family{Name: "wayside_disk_written_bytes_total", Help: "Written to its device by all programs.", Counts: true}
+	diskWritten  = &metrics.Family{Name: "wayside_disk_written_bytes_total", Help: "Written to its device by all programs.", Counter: true}
 	diskFlashTBW = &metrics.Family{Name: "wayside_disk_flash_tbw_bytes", Help: "What that device bears in its life."}
 	diskWarnings = &metrics.Family{Name: "wayside_disk_warnings", Help: "Things about the data directory that may lose data; status names them."}
 )

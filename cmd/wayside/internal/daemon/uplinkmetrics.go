@@ -84,8 +84,8 @@ func newUplinkMetrics(status func() uplink.Status) metrics.Collector {
 	m, all := &uplinkMetrics{status: status}, metrics.Collector{}
 	for _, c := range uplinkTopicMetrics {
 		f := uplinkFamily{
-			perTopic:     &metrics.Family{Name: c.name, Help: c.help, Counts: c.counts, Labels: []string{"namespace", "remote_cluster", "route", "topic"}},
-			perNamespace: &metrics.Family{Name: c.name, Help: c.help, Counts: c.counts, Labels: []string{"namespace", "remote_cluster", "route"}},
+			perTopic:     &metrics.Family{Name: c.name, Help: c.help, Counter: c.counts, Labels: []string{"namespace", "remote_cluster", "route", "topic"}},
+			perNamespace: &metrics.Family{Name: c.name, Help: c.help, Counter: c.counts, Labels: []string{"namespace", "remote_cluster", "route"}},
 			value:        c.value, useMax: c.oldest,
 		}
 		m.families = append(m.families, f)
@@ -188,7 +188,7 @@ func newLinkMetrics() linkMetrics {
 	m := linkMetrics{state: &metrics.Family{Name: "wayside_uplink_state", Help: "Always 1. reason is none, unreachable, refused, paused, restricted or local; the status has the details.", Labels: []string{"reason", "remote_cluster", "state"}}}
 	m.deferred = &metrics.Family{Name: "wayside_uplink_deferred_topics", Help: "Routed topics that are not forwarded because limits.memory has no room for them.", Labels: []string{"remote_cluster"}}
 	for _, c := range dataCapMetrics {
-		m.dataCap = append(m.dataCap, &metrics.Family{Name: c.name, Help: c.help, Counts: c.counts, Labels: []string{"remote_cluster"}})
+		m.dataCap = append(m.dataCap, &metrics.Family{Name: c.name, Help: c.help, Counter: c.counts, Labels: []string{"remote_cluster"}})
 	}
 	return m
 }
@@ -208,7 +208,7 @@ func (m *linkMetrics) collect(to *metrics.Scrape, st *uplink.Status) {
 // missingFamily counts them by reason, for each namespace and route.
 func missingFamily() *metrics.Family {
 	return &metrics.Family{
-		Name: "wayside_uplink_missing_total", Help: "Messages that the cloud will never get.", Counts: true,
+		Name: "wayside_uplink_missing_total", Help: "Messages that the cloud will never get.", Counter: true,
 		Labels: []string{"namespace", "remote_cluster", "route", "reason"},
 	}
 }
@@ -244,7 +244,7 @@ type downlinkFamily struct {
 
 func downlinkFamilies() []downlinkFamily {
 	family := func(name, help string, counts bool, value func(*api.DownlinkStatus) float64) downlinkFamily {
-		return downlinkFamily{&metrics.Family{Name: name, Help: help, Counts: counts, Labels: []string{"from", "remote_cluster", "topic"}}, value}
+		return downlinkFamily{&metrics.Family{Name: name, Help: help, Counter: counts, Labels: []string{"from", "remote_cluster", "topic"}}, value}
 	}
 	return []downlinkFamily{
 		family("wayside_downlink_connected", "1 while the cloud topic is being read.", false, func(d *api.DownlinkStatus) float64 { return oneIf(d.State == api.Connected) }),

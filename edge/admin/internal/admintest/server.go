@@ -34,12 +34,12 @@ type Server struct {
 func NewServer(t testing.TB, change ...func(*admin.Options, *broker.Options)) (*Server, *edgetest.MemStore) {
 	t.Helper()
 	store := edgetest.NewMemStore()
-	o, eo := admin.DefaultOptions(), broker.DefaultOptions()
+	o, brokerOpts := admin.DefaultOptions(), broker.DefaultOptions()
 	o.KnownHost = func(string) bool { return true }
 	for _, c := range change {
-		c(&o, &eo)
+		c(&o, &brokerOpts)
 	}
-	broker, err := broker.New(store, eo)
+	broker, err := broker.New(store, brokerOpts)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -63,13 +63,13 @@ func NewServer(t testing.TB, change ...func(*admin.Options, *broker.Options)) (*
 
 // Do sends a request with the Host header broker.test:8080. For a non-empty body, contentType
 // defaults to JSON.
-func Do(h http.Handler, method, path, kind, body string) *httptest.ResponseRecorder {
+func Do(h http.Handler, method, path, contentType, body string) *httptest.ResponseRecorder {
 	r := httptest.NewRequest(method, "http://broker.test:8080"+path, strings.NewReader(body))
-	if kind == "" && body != "" {
-		kind = "application/json"
+	if contentType == "" && body != "" {
+		contentType = "application/json"
 	}
-	if kind != "" {
-		r.Header.Set("Content-Type", kind)
+	if contentType != "" {
+		r.Header.Set("Content-Type", contentType)
 	}
 	w := httptest.NewRecorder()
 	h.ServeHTTP(w, r)

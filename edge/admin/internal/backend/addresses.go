@@ -103,9 +103,9 @@ func (a Addresses) PlainHTTPURL() string { return a.url("http://", !a.secure) }
 func (a Addresses) HTTPSURL() string { return a.url("https://", a.secure) }
 
 // url returns the URL of the HTTP listener that received the request, or of the other one.
-func (a Addresses) url(scheme string, came bool) string {
+func (a Addresses) url(scheme string, current bool) string {
 	switch {
-	case came:
+	case current:
 		return scheme + a.join(a.httpPort)
 	case a.otherPort != "":
 		return scheme + a.join(a.otherPort)

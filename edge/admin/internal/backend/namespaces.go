@@ -38,7 +38,7 @@ type Bundles struct {
 }
 
 // splitBundles divides the 32-bit hash range into n bundles of equal size.
-func divide(n int) Bundles {
+func splitBundles(n int) Bundles {
 	b := Bundles{Number: n, Boundaries: make([]string, 0, n+1)}
 	step := (uint64(1) << 32) / uint64(n)
 	for i := range n {
@@ -55,7 +55,7 @@ func (b *Backend) NamespaceBundles(namespace string) (Bundles, error) {
 	if err := json.Unmarshal(data, &stored); err != nil {
 		return Bundles{}, fmt.Errorf("read stored policies: %w", err)
 	}
-	return divide(cmp.Or(stored.Bundles.NumBundles, defaultBundles)), nil
+	return splitBundles(cmp.Or(stored.Bundles.NumBundles, defaultBundles)), nil
 }
 
 // TopicBundle returns the range of the bundle that contains a topic. As in Pulsar, that depends on
@@ -65,7 +65,7 @@ func (b *Backend) TopicBundle(name edge.TopicName) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	ends := all.Boundaries
-	i, _ := slices.BinarySearch(ends[1:len(ends)-1], fmt.Sprintf("0x%08x/", crc32.ChecksumIEEE([]byte(name.String())))) // the "/" sorts the hash after an equal boundary
-	return ends[i] + "_" + ends[i+1], nil
+	boundaries := all.Boundaries
+	i, _ := slices.BinarySearch(boundaries[1:len(boundaries)-1], fmt.Sprintf("0x%08x/", crc32.ChecksumIEEE([]byte(name.String())))) // the "/" sorts the hash after an equal boundary
+	return boundaries[i] + "_" + boundaries[i+1], nil
 }

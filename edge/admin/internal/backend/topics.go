@@ -12,23 +12,23 @@ import (
 )
 
 // maxAttempts bounds the calls that WithTopic makes while a topic keeps being unloaded.
-const attempts = 5
+const maxAttempts = 5
 
 // WithTopic loads an existing topic and calls fn with it. If fn returns edge.ErrUnloaded, it loads
 // the topic again and repeats the call.
-func (b *Backend) WithTopic(ctx context.Context, name edge.TopicName, do func(*topic.Topic) error) error {
-	return b.WithTopicOrCreate(ctx, name, false, do)
+func (b *Backend) WithTopic(ctx context.Context, name edge.TopicName, fn func(*topic.Topic) error) error {
+	return b.WithTopicOrCreate(ctx, name, false, fn)
 }
 
 // WithTopicOrCreate is like WithTopic, but creates a missing topic if create is true.
-func (b *Backend) WithTopicOrCreate(ctx context.Context, name edge.TopicName, create bool, do func(*topic.Topic) error) error {
+func (b *Backend) WithTopicOrCreate(ctx context.Context, name edge.TopicName, create bool, fn func(*topic.Topic) error) error {
 	var err error
-	for range attempts {
+	for range maxAttempts {
 		var t *topic.Topic
 		if t, err = b.Broker.Open(ctx, name, create); err != nil {
 			return err
 		}
-		if err = do(t); !errors.Is(err, edge.ErrUnloaded) {
+		if err = fn(t); !errors.Is(err, edge.ErrUnloaded) {
 			return err
 		}
 	}
@@ -50,9 +50,9 @@ func (b *Backend) Expand(name edge.TopicName) []edge.TopicName {
 
 // ForEachPartition calls WithTopic for each name in Expand(name) and stops at the first error,
 // which it rewords for the subscription.
-func (b *Backend) ForEachPartition(r *http.Request, name edge.TopicName, subscription string, do func(*topic.Topic) error) error {
+func (b *Backend) ForEachPartition(r *http.Request, name edge.TopicName, subscription string, fn func(*topic.Topic) error) error {
 	for _, n := range b.Expand(name) {
-		if err := b.WithTopic(r.Context(), n, do); err != nil {
+		if err := b.WithTopic(r.Context(), n, fn); err != nil {
 			return rest.SubscriptionError(err, n, subscription)
 		}
 	}
@@ -100,8 +100,8 @@ func VisibleNames(names []edge.TopicName, domain string) []string {
 
 // NthPosition returns the position of the n-th entry from the start or the end, for n >= 1. If
 // there are fewer entries, it returns the one at the other end. It returns false if there are none.
-func NthPosition(spans edge.LedgerList, n int64, fromStart bool) (edge.Position, bool) {
-	total, _, _ := spans.Totals()
+func NthPosition(ledgers edge.LedgerList, n int64, fromStart bool) (edge.Position, bool) {
+	total, _, _ := ledgers.Totals()
 	if total == 0 {
 		return edge.Position{}, false
 	}
@@ -109,12 +109,12 @@ func NthPosition(spans edge.LedgerList, n int64, fromStart bool) (edge.Position,
 	if !fromStart {
 		before = total - min(n, total)
 	}
-	for i := range spans.Len() {
-		span := spans.At(i)
-		if before < span.Entries() {
-			return edge.Position{Ledger: span.Ledger, Entry: span.First + before}, true
+	for i := range ledgers.Len() {
+		ledger := ledgers.At(i)
+		if before < ledger.Entries() {
+			return edge.Position{Ledger: ledger.Ledger, Entry: ledger.First + before}, true
 		}
-		before -= span.Entries()
+		before -= ledger.Entries()
 	}
 	return edge.Position{}, false
 }

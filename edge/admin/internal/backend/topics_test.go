@@ -8,7 +8,7 @@ import (
 
 // The n-th entry, over several ledgers of which one is empty and one lost its head.
 func TestNthOf(t *testing.T) {
-	spans := edge.LedgerList{
+	ledgers := edge.LedgerList{
 		Closed: []edge.LedgerInfo{
 			{Ledger: 1, First: 2, Last: 3, EntriesBefore: 2},
 			{Ledger: 5, First: 0, Last: -1, EntriesBefore: 4},
@@ -23,7 +23,7 @@ func TestNthOf(t *testing.T) {
 		{1, true, "1:2"}, {2, true, "1:3"}, {3, true, "6:0"}, {4, true, "6:1"}, {5, true, "6:1"},
 		{1, false, "6:1"}, {2, false, "6:0"}, {3, false, "1:3"}, {4, false, "1:2"}, {9, false, "1:2"},
 	} {
-		if p, ok := NthPosition(spans, test.n, test.fromStart); !ok || p.String() != test.want {
+		if p, ok := NthPosition(ledgers, test.n, test.fromStart); !ok || p.String() != test.want {
 			t.Errorf("%d from start %v: %v, %v, want %s", test.n, test.fromStart, p, ok, test.want)
 		}
 	}

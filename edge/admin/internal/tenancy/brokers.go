@@ -20,18 +20,18 @@ func (s *clusterService) brokerRoutes(rt *rest.Router) {
 	rt.Handle("GET /admin/v2/brokers/{cluster}", rest.Superuser, s.listBrokers)
 	rt.Handle("GET /admin/v2/brokers/leaderBroker", rest.Superuser, s.leaderBroker)
 	rt.Handle("GET /admin/v2/brokers/configuration/runtime", rest.Superuser, s.runtimeConfiguration)
-	rt.Handle("GET /admin/v2/brokers/configuration", rest.Superuser, func(*http.Request) (any, error) { return []string{autoSubscriptions, unshedNamespaces}, nil })
-	rt.Handle("GET /admin/v2/brokers/configuration/values", rest.Superuser, s.changedSettings)
-	rt.Handle("POST /admin/v2/brokers/configuration/{name}/{value}", rest.Superuser, s.changeSetting)
-	rt.Handle("DELETE /admin/v2/brokers/configuration/{name}", rest.Superuser, s.changeSetting)
+	rt.Handle("GET /admin/v2/brokers/configuration", rest.Superuser, func(*http.Request) (any, error) { return []string{autoSubscriptions, sheddingExclusions}, nil })
+	rt.Handle("GET /admin/v2/brokers/configuration/values", rest.Superuser, s.dynamicSettings)
+	rt.Handle("POST /admin/v2/brokers/configuration/{name}/{value}", rest.Superuser, s.updateSetting)
+	rt.Handle("DELETE /admin/v2/brokers/configuration/{name}", rest.Superuser, s.updateSetting)
 	rt.Handle("GET /admin/v2/brokers/version", rest.Authenticated, func(*http.Request) (any, error) { return rest.Text(pulsarVersion), nil })
 }
 
 // unimplementedBrokerPaths are Pulsar endpoints that would otherwise match brokers/{cluster}.
-var elsewhere = []string{"internal-configuration", "backlog-quota-check", "shutdown"}
+var unimplementedBrokerPaths = []string{"internal-configuration", "backlog-quota-check", "shutdown"}
 
 func (s *clusterService) listBrokers(r *http.Request) (any, error) {
-	if slices.Contains(elsewhere, r.PathValue("cluster")) {
+	if slices.Contains(unimplementedBrokerPaths, r.PathValue("cluster")) {
 		return nil, rest.ErrNotFound
 	}
 	return []string{s.BrokerID(r)}, nil
@@ -46,9 +46,9 @@ func (s *clusterService) leaderBroker(r *http.Request) (any, error) {
 
 func (s *clusterService) runtimeConfiguration(*http.Request) (any, error) {
 	o := s.Broker.Options()
-	rule := s.Broker.Catalog().Policies(catalog.BrokerScope).AutoSubscriptions
+	auto := s.Broker.Catalog().Policies(catalog.BrokerScope).AutoSubscriptions
 	return map[string]string{
-		autoSubscriptions:                   strconv.FormatBool(rule == nil || rule.Allow),
+		autoSubscriptions:                   strconv.FormatBool(auto == nil || auto.Allow),
 		"clusterName":                       s.Cluster,
 		"maxMessageSize":                    strconv.Itoa(o.MaxMessageSize),
 		"allowAutoTopicCreation":            strconv.FormatBool(o.AutoCreate),
@@ -64,13 +64,13 @@ func (s *clusterService) runtimeConfiguration(*http.Request) (any, error) {
 const (
 	autoSubscriptions = "allowAutoSubscriptionCreation"
 	// sheddingExclusions accepts any value, because a single broker never sheds load.
-	unshedNamespaces = "loadBalancerSheddingExcludedNamespaces"
+	sheddingExclusions = "loadBalancerSheddingExcludedNamespaces"
 )
 
-func (s *clusterService) changedSettings(*http.Request) (any, error) {
+func (s *clusterService) dynamicSettings(*http.Request) (any, error) {
 	all := map[string]any{}
-	for _, name := range []string{autoSubscriptions, unshedNamespaces} {
-		if value := noted(s.Broker.Catalog().Policies(catalog.BrokerScope), name); value != nil {
+	for _, name := range []string{autoSubscriptions, sheddingExclusions} {
+		if value := opaqueValue(s.Broker.Catalog().Policies(catalog.BrokerScope), name); value != nil {
 			all[name] = value
 		}
 	}
@@ -78,9 +78,9 @@ func (s *clusterService) changedSettings(*http.Request) (any, error) {
 }
 
 // updateSetting sets a dynamic setting, or resets it if the path has no value.
-func (s *clusterService) changeSetting(r *http.Request) (any, error) {
+func (s *clusterService) updateSetting(r *http.Request) (any, error) {
 	name := r.PathValue("name")
-	if name != autoSubscriptions && name != unshedNamespaces {
+	if name != autoSubscriptions && name != sheddingExclusions {
 		return nil, rest.Errorf(http.StatusPreconditionFailed, "Can't update non-dynamic configuration")
 	}
 	value := r.PathValue("value")
@@ -90,9 +90,9 @@ func (s *clusterService) changeSetting(r *http.Request) (any, error) {
 			if name == autoSubscriptions {
 				p.AutoSubscriptions = nil
 			}
-			note(p, name, nil)
+			setOpaqueValue(p, name, nil)
 			return nil
-		case name == unshedNamespaces:
+		case name == sheddingExclusions:
 		case err == nil:
 			p.AutoSubscriptions = &catalog.AutoSubscriptions{Allow: allow}
 		case s.ignoreUnsupported:
@@ -101,7 +101,7 @@ func (s *clusterService) changeSetting(r *http.Request) (any, error) {
 			return rest.Errorf(http.StatusPreconditionFailed, "%s must be true or false", autoSubscriptions)
 		}
 		data, err := rest.Marshal(value)
-		note(p, name, data)
+		setOpaqueValue(p, name, data)
 		return err
 	})
 }

@@ -59,6 +59,6 @@ func (s *clusterService) putCluster(r *http.Request) (any, error) {
 }
 
 // otherClusters returns the elements of clusters that are not this broker's cluster.
-func (s *service) strangers(clusters []string) []string {
+func (s *service) otherClusters(clusters []string) []string {
 	return slices.DeleteFunc(slices.Clone(clusters), func(c string) bool { return c == s.Cluster })
 }

@@ -13,7 +13,7 @@ import (
 
 // encodeKeyValue converts the HTTP form to the stored form. It returns false if text is not an
 // object.
-func joined(text string) ([]byte, bool) {
+func encodeKeyValue(text string) ([]byte, bool) {
 	var parts struct {
 		Key   json.RawMessage `json:"key"`
 		Value json.RawMessage `json:"value"`
@@ -23,7 +23,7 @@ func joined(text string) ([]byte, bool) {
 	}
 	var data []byte
 	for _, part := range []json.RawMessage{parts.Key, parts.Value} {
-		schema := schemaPart(part)
+		schema := partDefinition(part)
 		data = binary.BigEndian.AppendUint32(data, uint32(len(schema)))
 		data = append(data, schema...)
 	}
@@ -32,7 +32,7 @@ func joined(text string) ([]byte, bool) {
 
 // partDefinition returns the definition of a key or value schema. part is a string, an object with
 // the definition in its schema field, or the definition itself.
-func schemaPart(part json.RawMessage) []byte {
+func partDefinition(part json.RawMessage) []byte {
 	var text string
 	if len(part) == 0 || json.Unmarshal(part, &text) == nil { // null counts as ""
 		return []byte(text)
@@ -48,13 +48,13 @@ func schemaPart(part json.RawMessage) []byte {
 }
 
 // decodeKeyValue converts the stored form to the HTTP form.
-func joinedText(data []byte) string {
+func decodeKeyValue(data []byte) string {
 	object := struct {
 		Key   json.RawMessage `json:"key"`
 		Value json.RawMessage `json:"value"`
 	}{}
-	object.Key, data = takePart(data)
-	object.Value, _ = takePart(data)
+	object.Key, data = cutPart(data)
+	object.Value, _ = cutPart(data)
 	text, err := rest.Marshal(object)
 	if err != nil { // unreachable: both parts are valid JSON
 		return ""
@@ -64,7 +64,7 @@ func joinedText(data []byte) string {
 
 // cutPart returns the first length-prefixed schema as JSON, and the remaining data. A truncated
 // schema counts as empty.
-func takePart(data []byte) (part json.RawMessage, r []byte) {
+func cutPart(data []byte) (part json.RawMessage, remainder []byte) {
 	empty := json.RawMessage(`""`)
 	if len(data) < 4 {
 		return empty, nil
@@ -74,13 +74,13 @@ func takePart(data []byte) (part json.RawMessage, r []byte) {
 	if n > uint64(len(data)) {
 		return empty, nil
 	}
-	schema, r := data[:n], data[n:]
+	schema, remainder := data[:n], data[n:]
 	if len(schema) > 0 && schema[0] == '{' && json.Valid(schema) {
-		return json.RawMessage(schema), r
+		return json.RawMessage(schema), remainder
 	}
 	quoted, err := rest.Marshal(string(schema))
 	if err != nil { // unreachable: a string is always encodable
-		return empty, r
+		return empty, remainder
 	}
-	return quoted, r
+	return quoted, remainder
 }

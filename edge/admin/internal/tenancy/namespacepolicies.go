@@ -18,36 +18,36 @@ const maxBundles = 1024
 
 // namespacePolicies is the policies object of a namespace, as Pulsar 4.0.7 encodes it. Unsupported
 // policies have their unset value.
-type policies struct {
-	Auth                    authPolicies      `json:"auth_policies"`
-	ReplicationClusters     []string          `json:"replication_clusters"`
-	AllowedClusters         []string          `json:"allowed_clusters"`
-	Bundles                 backend.Bundles   `json:"bundles"`
-	BacklogQuota            map[string]quota  `json:"backlog_quota_map"`
-	ClusterDispatchRate     struct{}          `json:"clusterDispatchRate"`
-	TopicDispatchRate       map[string]any    `json:"topicDispatchRate"`
-	SubscriptionDispatch    map[string]any    `json:"subscriptionDispatchRate"`
-	ReplicatorDispatchRate  map[string]any    `json:"replicatorDispatchRate"`
-	ClusterSubscribeRate    map[string]any    `json:"clusterSubscribeRate"`
-	PublishMaxMessageRate   map[string]any    `json:"publishMaxMessageRate"`
-	LatencyStatsSampleRate  struct{}          `json:"latency_stats_sample_rate"`
-	Deleted                 bool              `json:"deleted"`
-	EncryptionRequired      bool              `json:"encryption_required"`
-	SubscriptionAuthMode    string            `json:"subscription_auth_mode"`
-	OffloadThreshold        int64             `json:"offload_threshold"`
-	OffloadThresholdSeconds int64             `json:"offload_threshold_in_seconds"`
-	SchemaAutoUpdate        *string           `json:"schema_auto_update_compatibility_strategy,omitempty"`
-	SchemaCompatibility     string            `json:"schema_compatibility_strategy"`
-	AllowAutoUpdateSchema   bool              `json:"is_allow_auto_update_schema"`
-	SchemaEnforced          bool              `json:"schema_validation_enforced"`
-	SubscriptionTypes       []string          `json:"subscription_types_enabled"`
-	Properties              map[string]string `json:"properties"`
-	Migrated                bool              `json:"migrated"`
-	set
+type namespacePolicies struct {
+	Auth                    authPolicies            `json:"auth_policies"`
+	ReplicationClusters     []string                `json:"replication_clusters"`
+	AllowedClusters         []string                `json:"allowed_clusters"`
+	Bundles                 backend.Bundles         `json:"bundles"`
+	BacklogQuota            map[string]backlogQuota `json:"backlog_quota_map"`
+	ClusterDispatchRate     struct{}                `json:"clusterDispatchRate"`
+	TopicDispatchRate       map[string]any          `json:"topicDispatchRate"`
+	SubscriptionDispatch    map[string]any          `json:"subscriptionDispatchRate"`
+	ReplicatorDispatchRate  map[string]any          `json:"replicatorDispatchRate"`
+	ClusterSubscribeRate    map[string]any          `json:"clusterSubscribeRate"`
+	PublishMaxMessageRate   map[string]any          `json:"publishMaxMessageRate"`
+	LatencyStatsSampleRate  struct{}                `json:"latency_stats_sample_rate"`
+	Deleted                 bool                    `json:"deleted"`
+	EncryptionRequired      bool                    `json:"encryption_required"`
+	SubscriptionAuthMode    string                  `json:"subscription_auth_mode"`
+	OffloadThreshold        int64                   `json:"offload_threshold"`
+	OffloadThresholdSeconds int64                   `json:"offload_threshold_in_seconds"`
+	SchemaAutoUpdate        *string                 `json:"schema_auto_update_compatibility_strategy,omitempty"`
+	SchemaCompatibility     string                  `json:"schema_compatibility_strategy"`
+	AllowAutoUpdateSchema   bool                    `json:"is_allow_auto_update_schema"`
+	SchemaEnforced          bool                    `json:"schema_validation_enforced"`
+	SubscriptionTypes       []string                `json:"subscription_types_enabled"`
+	Properties              map[string]string       `json:"properties"`
+	Migrated                bool                    `json:"migrated"`
+	optionalPolicies
 }
 
 // optionalPolicies are the fields of namespacePolicies that are omitted when unset.
-type set struct {
+type optionalPolicies struct {
 	Retention                *catalog.Retention         `json:"retention_policies,omitempty"`
 	TTL                      *int64                     `json:"message_ttl_in_seconds,omitempty"`
 	Deduplication            *bool                      `json:"deduplicationEnabled,omitempty"`
@@ -76,22 +76,22 @@ type authPolicies struct {
 
 // namespaceData holds the fields of the policies object that the core does not interpret. It is
 // stored with the namespace as JSON.
-type kept struct {
+type namespaceData struct {
 	ReplicationClusters []string          `json:"replication_clusters,omitempty"`
-	Bundles             *keptBundles      `json:"bundles,omitempty"`
+	Bundles             *bundleCount      `json:"bundles,omitempty"`
 	Properties          map[string]string `json:"properties,omitempty"`
 }
 
-type keptBundles struct {
+type bundleCount struct {
 	Number rest.Int `json:"numBundles"`
 }
 
 // namespaceDataFields are the JSON fields of namespaceData.
-var keptNames = []string{"replication_clusters", "bundles", "properties"}
+var namespaceDataFields = []string{"replication_clusters", "bundles", "properties"}
 
 // unsupportedFields are the fields of the policies object that request features this broker lacks.
 // As in Pulsar, unknown fields are ignored.
-var enforced = []string{
+var unsupportedFields = []string{
 	"allowed_clusters", "antiAffinityGroup",
 	"clusterDispatchRate",
 	"dispatcherPauseOnAckStatePersistentEnabled", "entryFilters",
@@ -103,55 +103,55 @@ var enforced = []string{
 // decodeNamespace reads the body that creates a namespace. It returns the encoded namespaceData,
 // which is nil without a body, and the policies. Fields that are null or have their default count
 // as absent, because clients send all fields. Any other value of an unsupported field is an error.
-func (s *policyService) policiesIn(r *http.Request) ([]byte, *catalog.Policies, error) {
+func (s *policyService) decodeNamespace(r *http.Request) ([]byte, *catalog.Policies, error) {
 	rules := &catalog.Policies{}
-	var members map[string]json.RawMessage
-	present, err := rest.DecodeBody(r, &members)
+	var fields map[string]json.RawMessage
+	present, err := rest.DecodeBody(r, &fields)
 	if err != nil || !present {
 		return nil, rules, err
 	}
-	for _, name := range enforced {
-		if value, ok := members[name]; ok && !isDefault(value) {
+	for _, name := range unsupportedFields {
+		if value, ok := fields[name]; ok && !isDefault(value) {
 			return nil, nil, rest.Errorf(http.StatusPreconditionFailed, "Policy %s cannot be enforced by this broker", name)
 		}
 	}
-	if err := s.rulesIn(members, rules); err != nil {
+	if err := s.parsePolicies(fields, rules); err != nil {
 		return nil, nil, err
 	}
-	kept, err := s.keep(r.PathValue("tenant"), members)
-	return kept, rules, err
+	data, err := s.encodeNamespaceData(r.PathValue("tenant"), fields)
+	return data, rules, err
 }
 
 // parsePolicies sets policies from the fields of a policies object.
-func (s *policyService) rulesIn(members map[string]json.RawMessage, rules *catalog.Policies) error {
-	for _, r := range s.rules() {
-		data := members[r.member]
+func (s *policyService) parsePolicies(fields map[string]json.RawMessage, rules *catalog.Policies) error {
+	for _, r := range s.policyTable() {
+		data := fields[r.field]
 		if r.byCluster && data != nil {
-			var each map[string]json.RawMessage
-			if err := json.Unmarshal(data, &each); err != nil {
+			var perCluster map[string]json.RawMessage
+			if err := json.Unmarshal(data, &perCluster); err != nil {
 				return rest.InvalidBody(err)
 			}
-			data = each[s.Cluster]
+			data = perCluster[s.Cluster]
 		}
-		if data == nil || string(data) == "null" || string(data) == "false" && r.lasting || atMostZero(data) {
+		if data == nil || string(data) == "null" || string(data) == "false" && r.noDelete || isNonPositive(data) {
 			continue
 		}
-		if err := r.change(rules, data); err != nil {
+		if err := r.apply(rules, data); err != nil {
 			return err
 		}
 	}
-	if err := schemaPoliciesIn(members, rules); err != nil {
+	if err := parseSchemaPolicies(fields, rules); err != nil {
 		return err
 	}
 	var auth authPolicies
-	if data := members["auth_policies"]; data != nil && json.Unmarshal(data, &auth) != nil {
+	if data := fields["auth_policies"]; data != nil && json.Unmarshal(data, &auth) != nil {
 		return rest.Errorf(http.StatusBadRequest, "auth_policies must be an object of permissions")
 	}
-	if err := grantsIn(&auth, rules); err != nil {
+	if err := applyAuthPolicies(&auth, rules); err != nil {
 		return err
 	}
 	var quotas map[string]json.RawMessage
-	if data := members["backlog_quota_map"]; data != nil && json.Unmarshal(data, &quotas) != nil {
+	if data := fields["backlog_quota_map"]; data != nil && json.Unmarshal(data, &quotas) != nil {
 		return rest.Errorf(http.StatusBadRequest, "backlog_quota_map must be an object")
 	}
 	for kind, data := range quotas {
@@ -159,7 +159,7 @@ func (s *policyService) rulesIn(members map[string]json.RawMessage, rules *catal
 		if err != nil {
 			return err
 		}
-		if *field(rules), err = quotaOf(data); err != nil {
+		if *field(rules), err = parseQuota(data); err != nil {
 			return err
 		}
 	}
@@ -167,24 +167,24 @@ func (s *policyService) rulesIn(members map[string]json.RawMessage, rules *catal
 }
 
 // isNonPositive reports whether data is a number <= 0, which clients send for an unset policy.
-func atMostZero(data []byte) bool {
+func isNonPositive(data []byte) bool {
 	n, err := strconv.ParseFloat(string(data), 64)
 	return err == nil && n <= 0
 }
 
 // encodeNamespaceData validates and encodes the fields of namespaceData. It deletes all other keys
 // from fields.
-func (s *policyService) keep(tenant string, members map[string]json.RawMessage) ([]byte, error) {
-	maps.DeleteFunc(members, func(name string, _ json.RawMessage) bool { return !slices.Contains(keptNames, name) })
-	raw, err := rest.Marshal(members)
+func (s *policyService) encodeNamespaceData(tenant string, fields map[string]json.RawMessage) ([]byte, error) {
+	maps.DeleteFunc(fields, func(name string, _ json.RawMessage) bool { return !slices.Contains(namespaceDataFields, name) })
+	raw, err := rest.Marshal(fields)
 	if err != nil {
 		return nil, fmt.Errorf("encode policies: %w", err)
 	}
-	var k kept
+	var k namespaceData
 	if err := json.Unmarshal(raw, &k); err != nil {
 		return nil, rest.InvalidBody(err)
 	}
-	if others := s.strangers(k.ReplicationClusters); len(others) > 0 {
+	if others := s.otherClusters(k.ReplicationClusters); len(others) > 0 {
 		return nil, rest.Errorf(http.StatusForbidden, "Cluster [%s] is not in the list of allowed clusters list for tenant [%s]", others[0], tenant)
 	}
 	if k.Bundles != nil && (k.Bundles.Number < 0 || k.Bundles.Number > maxBundles) {
@@ -194,12 +194,12 @@ func (s *policyService) keep(tenant string, members map[string]json.RawMessage) 
 }
 
 // policiesObject returns the policies object of a namespace. The caller sets Auth and Bundles.
-func (s *policyService) policiesOf(stored []byte, rules *catalog.Policies) (policies, error) {
-	var k kept
+func (s *policyService) policiesObject(stored []byte, rules *catalog.Policies) (namespacePolicies, error) {
+	var k namespaceData
 	if err := json.Unmarshal(stored, &k); err != nil {
-		return policies{}, fmt.Errorf("read stored policies: %w", err)
+		return namespacePolicies{}, fmt.Errorf("read stored policies: %w", err)
 	}
-	p := policies{
+	p := namespacePolicies{
 		ReplicationClusters:     k.ReplicationClusters,
 		AllowedClusters:         []string{},
 		SubscriptionAuthMode:    "None",
@@ -208,23 +208,23 @@ func (s *policyService) policiesOf(stored []byte, rules *catalog.Policies) (poli
 		EncryptionRequired:      rules.EncryptionRequired != nil && *rules.EncryptionRequired,
 		SubscriptionTypes:       []string{},
 		Properties:              k.Properties,
-		BacklogQuota:            quotas(rules),
+		BacklogQuota:            quotaMap(rules),
 		TopicDispatchRate:       byCluster(s, rules.DispatchRate),
 		SubscriptionDispatch:    byCluster(s, rules.SubscriptionRate),
 		ReplicatorDispatchRate:  byCluster(s, rules.ReplicatorRate),
 		ClusterSubscribeRate:    byCluster(s, rules.SubscribeRate),
 		PublishMaxMessageRate:   byCluster(s, rules.PublishRate),
-		set: set{
+		optionalPolicies: optionalPolicies{
 			rules.Retention, rules.TTL, rules.Deduplication, rules.Producers, rules.Consumers,
 			rules.ConsumersPerSubscription, rules.Subscriptions, rules.UnackedPerConsumer, rules.UnackedPerSubscription,
 			rules.DelayedDelivery, rules.Topics, rules.AutoTopics, rules.AutoSubscriptions, rules.InactiveTopics, rules.SubscriptionExpiry,
-			noted(rules, "persistence"), noted(rules, "deduplicationSnapshotInterval"),
+			opaqueValue(rules, "persistence"), opaqueValue(rules, "deduplicationSnapshotInterval"),
 		},
 	}
 	if rules.SubscriptionTypes != nil {
 		p.SubscriptionTypes = *rules.SubscriptionTypes
 	}
-	showSchemaPolicies(&p, rules, s.Broker.Options().SchemaAutoUpdate)
+	formatSchemaPolicies(&p, rules, s.Broker.Options().SchemaAutoUpdate)
 	if p.Properties == nil {
 		p.Properties = map[string]string{}
 	}
@@ -245,12 +245,12 @@ func byCluster[T any](s *policyService, r *T) map[string]any {
 // isDefault reports whether value is equivalent to an unset policy.
 func isDefault(value json.RawMessage) bool {
 	var v any
-	return json.Unmarshal(value, &v) == nil && saysNothing(v)
+	return json.Unmarshal(value, &v) == nil && isUnsetValue(v)
 }
 
 // isUnsetValue reports whether v is null, false, "", "None", 0, -1 (Pulsar's "no limit"), or an
 // array or object of only such values.
-func saysNothing(v any) bool {
+func isUnsetValue(v any) bool {
 	switch v := v.(type) {
 	case nil:
 		return true
@@ -261,10 +261,10 @@ func saysNothing(v any) bool {
 	case float64:
 		return v == 0 || v == -1
 	case []any:
-		return !slices.ContainsFunc(v, func(e any) bool { return !saysNothing(e) })
+		return !slices.ContainsFunc(v, func(e any) bool { return !isUnsetValue(e) })
 	case map[string]any:
 		for _, e := range v {
-			if !saysNothing(e) {
+			if !isUnsetValue(e) {
 				return false
 			}
 		}

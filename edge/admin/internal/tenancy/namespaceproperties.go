@@ -15,25 +15,25 @@ import (
 func (s *namespaceService) namespacePropertyRoutes(rt *rest.Router) {
 	const ns = " /admin/v2/namespaces/{tenant}/{namespace}/"
 	rt.Handle("GET"+ns+"properties", rest.TenantAdmin, func(r *http.Request) (any, error) {
-		return s.changeNamespaceProperties(r, nil)
+		return s.updateProperties(r, nil)
 	})
 	rt.Handle("PUT"+ns+"properties", rest.TenantAdmin, func(r *http.Request) (any, error) {
 		properties, err := rest.DecodeProperties(r)
 		if err == nil {
-			_, err = s.changeNamespaceProperties(r, func(have map[string]string) { maps.Copy(have, properties) })
+			_, err = s.updateProperties(r, func(current map[string]string) { maps.Copy(current, properties) })
 		}
 		return nil, err
 	})
 	rt.Handle("DELETE"+ns+"properties", rest.TenantAdmin, func(r *http.Request) (any, error) {
-		_, err := s.changeNamespaceProperties(r, func(have map[string]string) { clear(have) })
+		_, err := s.updateProperties(r, func(current map[string]string) { clear(current) })
 		return nil, err
 	})
 	rt.Handle("PUT"+ns+"property/{key}/{value}", rest.TenantAdmin, func(r *http.Request) (any, error) {
-		_, err := s.changeNamespaceProperties(r, func(have map[string]string) { have[r.PathValue("key")] = r.PathValue("value") })
+		_, err := s.updateProperties(r, func(current map[string]string) { current[r.PathValue("key")] = r.PathValue("value") })
 		return nil, err
 	})
 	rt.Handle("GET"+ns+"property/{key}", rest.TenantAdmin, s.namespaceProperty(nil))
-	rt.Handle("DELETE"+ns+"property/{key}", rest.TenantAdmin, s.namespaceProperty(func(have map[string]string, key string) { delete(have, key) }))
+	rt.Handle("DELETE"+ns+"property/{key}", rest.TenantAdmin, s.namespaceProperty(func(current map[string]string, key string) { delete(current, key) }))
 }
 
 // namespaceProperty returns a handler that applies change, if not nil, to one property. It answers
@@ -41,10 +41,10 @@ func (s *namespaceService) namespacePropertyRoutes(rt *rest.Router) {
 func (s *namespaceService) namespaceProperty(change func(map[string]string, string)) rest.Handler {
 	return func(r *http.Request) (any, error) {
 		key := r.PathValue("key")
-		had, err := s.changeNamespaceProperties(r, nil)
-		value, ok := had[key]
+		previous, err := s.updateProperties(r, nil)
+		value, ok := previous[key]
 		if err == nil && ok && change != nil {
-			_, err = s.changeNamespaceProperties(r, func(have map[string]string) { change(have, key) })
+			_, err = s.updateProperties(r, func(current map[string]string) { change(current, key) })
 		}
 		if !ok {
 			return rest.Empty{}, err
@@ -54,12 +54,12 @@ func (s *namespaceService) namespaceProperty(change func(map[string]string, stri
 }
 
 // updateProperties applies change, if not nil, to the properties of a namespace and returns them.
-func (s *namespaceService) changeNamespaceProperties(r *http.Request, change func(map[string]string)) (map[string]string, error) {
+func (s *namespaceService) updateProperties(r *http.Request, change func(map[string]string)) (map[string]string, error) {
 	ns, err := s.ExistingNamespace(r)
 	if err != nil {
 		return nil, err
 	}
-	var k kept
+	var k namespaceData
 	read := func(stored []byte) error {
 		if err := json.Unmarshal(stored, &k); err != nil {
 			return fmt.Errorf("read stored data of namespace %s: %w", ns, err)

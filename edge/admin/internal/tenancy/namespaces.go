@@ -25,8 +25,8 @@ func (s *namespaceService) namespaceRoutes(rt *rest.Router) {
 	rt.Handle("GET"+ns+"/bundles", rest.TenantAdmin, s.namespaceBundles)
 	rt.Handle("PUT"+ns+"/unload", rest.Superuser, s.unloadNamespace)
 	rt.Handle("PUT"+ns+"/{bundle}/unload", rest.Superuser, s.unloadNamespace)
-	rt.Handle("POST"+ns+"/clearBacklog", rest.TenantAdmin, s.clearNamespace)
-	rt.Handle("POST"+ns+"/clearBacklog/{subscription}", rest.TenantAdmin, s.clearNamespace)
+	rt.Handle("POST"+ns+"/clearBacklog", rest.TenantAdmin, s.clearNamespaceBacklog)
+	rt.Handle("POST"+ns+"/clearBacklog/{subscription}", rest.TenantAdmin, s.clearNamespaceBacklog)
 	rt.Handle("POST"+ns+"/unsubscribe/{subscription}", rest.TenantAdmin, s.unsubscribeNamespace)
 }
 
@@ -47,11 +47,11 @@ func (s *namespaceService) getNamespace(r *http.Request) (any, error) {
 	if !ok {
 		return nil, rest.Errorf(http.StatusNotFound, "Namespace does not exist")
 	}
-	p, err := s.policies.policiesOf(raw, s.Broker.Catalog().Policies(ns))
+	p, err := s.policies.policiesObject(raw, s.Broker.Catalog().Policies(ns))
 	if err != nil {
 		return nil, err
 	}
-	p.Auth = s.policies.authPoliciesOf(ns)
+	p.Auth = s.policies.authPolicies(ns)
 	p.Bundles, err = s.NamespaceBundles(ns)
 	return p, err
 }
@@ -69,7 +69,7 @@ func (s *namespaceService) putNamespace(r *http.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	raw, rules, err := s.policies.policiesIn(r)
+	raw, rules, err := s.policies.decodeNamespace(r)
 	if err != nil {
 		return nil, err
 	}
@@ -77,7 +77,7 @@ func (s *namespaceService) putNamespace(r *http.Request) (any, error) {
 		if err := s.Broker.Catalog().CreateNamespace(ctx, ns, raw); err != nil {
 			return rest.Reword(err, edge.ErrExists, "Namespace already exists")
 		}
-		return s.policies.changeRules(r.WithContext(ctx), ns, func(p *catalog.Policies) error { *p = *rules; return nil })
+		return s.policies.updatePolicies(r.WithContext(ctx), ns, func(p *catalog.Policies) error { *p = *rules; return nil })
 	})
 }
 
@@ -131,7 +131,7 @@ func (s *namespaceService) unloadNamespace(r *http.Request) (any, error) {
 
 // clearNamespaceBacklog clears the backlog of one subscription, or of all except the uplink's, on
 // every topic. As in Pulsar 4.0.7, a missing namespace or subscription is not an error.
-func (s *namespaceService) clearNamespace(r *http.Request) (any, error) {
+func (s *namespaceService) clearNamespaceBacklog(r *http.Request) (any, error) {
 	ns, err := rest.NamespaceName(r)
 	if err != nil {
 		return nil, err

@@ -16,14 +16,14 @@ import (
 func (s *policyService) permissionRoutes(rt *rest.Router) {
 	const ns = " /admin/v2/namespaces/{tenant}/{namespace}/permissions"
 	rt.Handle("GET"+ns, rest.TenantAdmin, func(r *http.Request) (any, error) {
-		of, err := s.ExistingNamespace(r)
-		return permissionsOf(s.Broker.Catalog().Policies(of)), err
+		scope, err := s.ExistingNamespace(r)
+		return permissionsOf(s.Broker.Catalog().Policies(scope)), err
 	})
 	rt.Handle("POST"+ns+"/{role}", rest.TenantAdmin, s.grantNamespace)
 	rt.Handle("DELETE"+ns+"/{role}", rest.TenantAdmin, s.grantNamespace)
 	rt.Handle("GET"+ns+"/subscription", rest.TenantAdmin, func(r *http.Request) (any, error) {
-		of, err := s.ExistingNamespace(r)
-		return subscriptionRoles(s.Broker.Catalog().Policies(of)), err
+		scope, err := s.ExistingNamespace(r)
+		return subscriptionRoles(s.Broker.Catalog().Policies(scope)), err
 	})
 	rt.Handle("POST"+ns+"/subscription/{subscription}", rest.TenantAdmin, s.grantSubscription)
 	rt.Handle("DELETE"+ns+"/{subscription}/{role}", rest.TenantAdmin, s.grantSubscription)
@@ -59,7 +59,7 @@ func (s *policyService) grantNamespace(r *http.Request) (any, error) {
 }
 
 func (s *policyService) grantTopic(r *http.Request, name edge.TopicName) (any, error) {
-	if err := s.ruled(name); err != nil {
+	if err := s.checkPolicyTarget(name); err != nil {
 		return nil, err
 	}
 	return nil, s.grant(r, name.String())
@@ -67,29 +67,29 @@ func (s *policyService) grantTopic(r *http.Request, name edge.TopicName) (any, e
 
 // grant sets or, for DELETE, revokes the actions of a role on scope, which is a namespace or a
 // topic.
-func (s *policyService) grant(r *http.Request, of string) error {
-	var rights []catalog.Action
+func (s *policyService) grant(r *http.Request, scope string) error {
+	var granted []catalog.Action
 	if r.Method == http.MethodPost {
-		present, err := rest.DecodeBody(r, &rights)
+		present, err := rest.DecodeBody(r, &granted)
 		if err != nil || !present {
 			return rest.Errorf(http.StatusBadRequest, `Body must be a list of actions, such as ["produce","consume"]`)
 		}
 	}
-	rights = slices.DeleteFunc(rest.NonNil(rights), func(a catalog.Action) bool { return !slices.Contains(actions, a) })
-	return s.Broker.UpdatePolicies(r.Context(), of, func(p *catalog.Policies) error {
-		p.Permissions = with(p.Permissions, r.PathValue("role"), rights, r.Method == http.MethodDelete)
+	granted = slices.DeleteFunc(rest.NonNil(granted), func(a catalog.Action) bool { return !slices.Contains(actions, a) })
+	return s.Broker.UpdatePolicies(r.Context(), scope, func(p *catalog.Policies) error {
+		p.Permissions = withEntry(p.Permissions, r.PathValue("role"), granted, r.Method == http.MethodDelete)
 		return nil
 	})
 }
 
 // withEntry returns a copy of old in which name is set to value, or deleted if remove is true. It
 // returns nil instead of an empty map.
-func with[M ~map[string]V, V any](old *M, name string, value V, out bool) *M {
+func withEntry[M ~map[string]V, V any](old *M, name string, value V, remove bool) *M {
 	next := M{}
 	if old != nil {
 		maps.Copy(next, *old)
 	}
-	if next[name] = value; out {
+	if next[name] = value; remove {
 		delete(next, name)
 	}
 	if len(next) == 0 {
@@ -120,19 +120,19 @@ func (s *policyService) grantSubscription(r *http.Request) (any, error) {
 		if r.Method == http.MethodDelete {
 			roles = slices.DeleteFunc(slices.Clone(subscriptionRoles(p)[sub]), func(role string) bool { return role == r.PathValue("role") })
 		}
-		p.SubscriptionRoles = with(p.SubscriptionRoles, sub, roles, len(roles) == 0)
+		p.SubscriptionRoles = withEntry(p.SubscriptionRoles, sub, roles, len(roles) == 0)
 		return nil
 	})
 }
 
 func (s *policyService) topicPermissions(_ *http.Request, name edge.TopicName) (any, error) {
-	if err := s.ruled(name); err != nil {
+	if err := s.checkPolicyTarget(name); err != nil {
 		return nil, err
 	}
 	all := catalog.Permissions{}
-	for _, of := range []string{name.NamespaceName(), name.String()} {
-		for role, rights := range permissionsOf(s.Broker.Catalog().Policies(of)) {
-			for _, a := range rights {
+	for _, scope := range []string{name.NamespaceName(), name.String()} {
+		for role, granted := range permissionsOf(s.Broker.Catalog().Policies(scope)) {
+			for _, a := range granted {
 				if !slices.Contains(all[role], a) {
 					all[role] = append(all[role][:len(all[role]):len(all[role])], a)
 				}
@@ -142,13 +142,13 @@ func (s *policyService) topicPermissions(_ *http.Request, name edge.TopicName) (
 	return all, nil
 }
 
-func (s *policyService) authPoliciesOf(ns string) authPolicies {
+func (s *policyService) authPolicies(ns string) authPolicies {
 	c := s.Broker.Catalog()
 	return authPolicies{permissionsOf(c.Policies(ns)), c.TopicPermissions(ns), subscriptionRoles(c.Policies(ns))}
 }
 
 // applyAuthPolicies copies the permissions with which a namespace is created to policies.
-func grantsIn(auth *authPolicies, rules *catalog.Policies) error {
+func applyAuthPolicies(auth *authPolicies, rules *catalog.Policies) error {
 	if len(auth.Destination) > 0 {
 		return rest.Errorf(http.StatusPreconditionFailed, "Topic permissions cannot be set when a namespace is created")
 	}

@@ -14,28 +14,28 @@ import (
 )
 
 // policy describes the endpoints of one policy of namespaces, topics or both.
-type rule struct {
+type policy struct {
 	namespace, topic string // the path suffixes; "" if the policy does not exist at that level
-	member           string // the field in the namespace's policies object
+	field            string // the field in the namespace's policies object
 	byCluster        bool   // that field maps cluster names to values
-	verb             string // the HTTP method that sets it on a topic
-	namespaceVerb    string // the HTTP method that sets it on a namespace
-	bare             int    // the status of a bodiless GET response for an unset topic policy: 200 or 204
+	topicMethod      string // the HTTP method that sets it on a topic
+	namespaceMethod  string // the HTTP method that sets it on a namespace
+	unsetStatus      int    // the status of a bodiless GET response for an unset topic policy: 200 or 204
 	get              func(*catalog.Policies) any
 	set              func(*catalog.Policies, []byte) error
 	unset            func(*catalog.Policies)
-	usual            any  // the value that applies if the policy is unset; nil if there is none
-	blank            any  // the GET response if the policy is unset; nil for no body
-	bodiless         bool // setting the policy without a body unsets it
-	plain            bool // the body is plain text, not JSON
-	lasting          bool // the namespace policy has no DELETE endpoint
+	defaultValue     any  // the value that applies if the policy is unset; nil if there is none
+	unsetValue       any  // the GET response if the policy is unset; nil for no body
+	emptyUnsets      bool // setting the policy without a body unsets it
+	plainText        bool // the body is plain text, not JSON
+	noDelete         bool // the namespace policy has no DELETE endpoint
 }
 
 // newPolicy returns the policy that is stored in one field of catalog.Policies. check validates a
 // new value and may normalize it.
-func ruleOf[T any](namespace, topic, member string, field func(*catalog.Policies) **T, check func(*T) error, usual any) rule {
-	return rule{
-		namespace: namespace, topic: topic, member: member, verb: http.MethodPost, namespaceVerb: http.MethodPost, bare: http.StatusOK, usual: usual,
+func newPolicy[T any](namespace, topic, jsonField string, field func(*catalog.Policies) **T, check func(*T) error, defaultValue any) policy {
+	return policy{
+		namespace: namespace, topic: topic, field: jsonField, topicMethod: http.MethodPost, namespaceMethod: http.MethodPost, unsetStatus: http.StatusOK, defaultValue: defaultValue,
 		get: func(p *catalog.Policies) any {
 			if v := *field(p); v != nil {
 				return v
@@ -57,46 +57,46 @@ func ruleOf[T any](namespace, topic, member string, field func(*catalog.Policies
 	}
 }
 
-func (r rule) answering(status int) rule {
-	r.bare = status
+func (r policy) withUnsetStatus(status int) policy {
+	r.unsetStatus = status
 	return r
 }
 
-func (r rule) or(usual any) rule {
-	r.usual = usual
+func (r policy) withDefault(value any) policy {
+	r.defaultValue = value
 	return r
 }
 
-func (r rule) showing(blank any) rule {
-	r.blank = blank
+func (r policy) withUnsetValue(value any) policy {
+	r.unsetValue = value
 	return r
 }
 
-func (r rule) orNothing() rule {
-	r.bodiless = true
+func (r policy) unsetOnEmptyBody() policy {
+	r.emptyUnsets = true
 	return r
 }
 
-func (r rule) forGood() rule {
-	r.lasting = true
+func (r policy) withoutDelete() policy {
+	r.noDelete = true
 	return r
 }
 
-func (r rule) putOnNamespaces() rule {
-	r.namespaceVerb = http.MethodPut
+func (r policy) withNamespacePut() policy {
+	r.namespaceMethod = http.MethodPut
 	return r
 }
 
-func (r rule) byClusters() rule {
+func (r policy) keyedByCluster() policy {
 	r.byCluster = true
 	return r
 }
 
-func anything[T any](*T) error { return nil }
+func acceptAny[T any](*T) error { return nil }
 
 // limitPolicy returns a policy that is a maximum count, where 0 means no limit.
-func atMost(namespace, topic, member string, field func(*catalog.Policies) **int64) rule {
-	return ruleOf(namespace, topic, member, field, func(n *int64) error {
+func limitPolicy(namespace, topic, jsonField string, field func(*catalog.Policies) **int64) policy {
+	return newPolicy(namespace, topic, jsonField, field, func(n *int64) error {
 		if *n < 0 {
 			return rest.Errorf(http.StatusPreconditionFailed, "%s must be 0 or more", cmp.Or(topic, namespace))
 		}
@@ -105,29 +105,29 @@ func atMost(namespace, topic, member string, field func(*catalog.Policies) **int
 }
 
 // policyRoutes registers the endpoints of every row of the policy table.
-func (s *policyService) ruleRoutes(rt *rest.Router) {
-	rt.HandlePersistentTopic("DELETE", "/policies", rest.TenantAdmin, s.dropRules)
+func (s *policyService) policyRoutes(rt *rest.Router) {
+	rt.HandlePersistentTopic("DELETE", "/policies", rest.TenantAdmin, s.deleteTopicPolicies)
 	const ns = " /admin/v2/namespaces/{tenant}/{namespace}/"
-	for _, r := range s.rules() {
+	for _, r := range s.policyTable() {
 		if r.namespace != "" {
-			rt.Handle("GET"+ns+r.namespace, rest.TenantAdmin, func(q *http.Request) (any, error) { return s.getRule(q, r) })
-			rt.Handle(r.namespaceVerb+ns+r.namespace, rest.TenantAdmin, func(q *http.Request) (any, error) { return s.setNamespaceRule(q, r) })
-			if !r.lasting {
-				rt.Handle("DELETE"+ns+r.namespace, rest.TenantAdmin, func(q *http.Request) (any, error) { return s.dropNamespaceRule(q, r) })
+			rt.Handle("GET"+ns+r.namespace, rest.TenantAdmin, func(q *http.Request) (any, error) { return s.getNamespacePolicy(q, r) })
+			rt.Handle(r.namespaceMethod+ns+r.namespace, rest.TenantAdmin, func(q *http.Request) (any, error) { return s.setNamespacePolicy(q, r) })
+			if !r.noDelete {
+				rt.Handle("DELETE"+ns+r.namespace, rest.TenantAdmin, func(q *http.Request) (any, error) { return s.deleteNamespacePolicy(q, r) })
 			}
 		}
 		if r.namespace == "offloadPolicies" { // Pulsar uses a separate path to delete this policy
-			rt.Handle("DELETE"+ns+"removeOffloadPolicies", rest.TenantAdmin, func(q *http.Request) (any, error) { return s.dropNamespaceRule(q, r) })
+			rt.Handle("DELETE"+ns+"removeOffloadPolicies", rest.TenantAdmin, func(q *http.Request) (any, error) { return s.deleteNamespacePolicy(q, r) })
 		}
 		if r.topic != "" {
-			s.topicRule(rt, r)
+			s.topicPolicyRoutes(rt, r)
 		}
 	}
 }
 
 // deleteTopicPolicies unsets all policies of a topic except its permissions.
-func (s *policyService) dropRules(q *http.Request, name edge.TopicName) (any, error) {
-	return nil, s.changeTopicRule(q, name, func(p *catalog.Policies) error {
+func (s *policyService) deleteTopicPolicies(q *http.Request, name edge.TopicName) (any, error) {
+	return nil, s.updateTopicPolicies(q, name, func(p *catalog.Policies) error {
 		*p = catalog.Policies{Permissions: p.Permissions, SubscriptionRoles: p.SubscriptionRoles}
 		return nil
 	})
@@ -135,8 +135,8 @@ func (s *policyService) dropRules(q *http.Request, name edge.TopicName) (any, er
 
 // decodePolicyBody returns the JSON value that a request sets, or nil if it unsets the policy.
 // Numbers and booleans may be quoted.
-func value(q *http.Request, r rule) ([]byte, error) {
-	if r.plain {
+func decodePolicyBody(q *http.Request, r policy) ([]byte, error) {
+	if r.plainText {
 		data, err := io.ReadAll(q.Body)
 		if err != nil {
 			return nil, rest.Errorf(http.StatusBadRequest, "Body could not be read")
@@ -144,13 +144,13 @@ func value(q *http.Request, r rule) ([]byte, error) {
 		return rest.Marshal(string(data))
 	}
 	data, err := rest.DecodeValue(q)
-	if r.bodiless && errors.Is(err, rest.ErrEmptyBody) {
+	if r.emptyUnsets && errors.Is(err, rest.ErrEmptyBody) {
 		return nil, nil
 	}
 	return data, err
 }
 
-func (s *policyService) getRule(q *http.Request, r rule) (any, error) {
+func (s *policyService) getNamespacePolicy(q *http.Request, r policy) (any, error) {
 	ns, err := s.ExistingNamespace(q)
 	if err != nil {
 		return nil, err
@@ -159,28 +159,28 @@ func (s *policyService) getRule(q *http.Request, r rule) (any, error) {
 		return v, nil
 	}
 	switch {
-	case r.blank != nil:
-		return r.blank, nil
-	case r.topic == "" && r.usual != nil:
-		return r.usual, nil
+	case r.unsetValue != nil:
+		return r.unsetValue, nil
+	case r.topic == "" && r.defaultValue != nil:
+		return r.defaultValue, nil
 	}
 	return rest.Empty{}, nil
 }
 
-func (s *policyService) setNamespaceRule(q *http.Request, r rule) (any, error) {
+func (s *policyService) setNamespacePolicy(q *http.Request, r policy) (any, error) {
 	ns, err := s.ExistingNamespace(q)
 	if err != nil {
 		return nil, err
 	}
-	data, err := value(q, r)
+	data, err := decodePolicyBody(q, r)
 	if err != nil {
 		return nil, err
 	}
-	return nil, s.changeRules(q, ns, func(p *catalog.Policies) error { return r.change(p, data) })
+	return nil, s.updatePolicies(q, ns, func(p *catalog.Policies) error { return r.apply(p, data) })
 }
 
 // apply sets the policy to data, or unsets it if data is nil or an empty list.
-func (r rule) change(p *catalog.Policies, data []byte) error {
+func (r policy) apply(p *catalog.Policies, data []byte) error {
 	if data == nil || string(bytes.Join(bytes.Fields(data), nil)) == "[]" {
 		r.unset(p)
 		return nil
@@ -188,18 +188,18 @@ func (r rule) change(p *catalog.Policies, data []byte) error {
 	return r.set(p, data)
 }
 
-func (s *policyService) dropNamespaceRule(q *http.Request, r rule) (any, error) {
+func (s *policyService) deleteNamespacePolicy(q *http.Request, r policy) (any, error) {
 	ns, err := s.ExistingNamespace(q)
 	if err != nil {
 		return nil, err
 	}
-	return nil, s.changeRules(q, ns, func(p *catalog.Policies) error { r.unset(p); return nil })
+	return nil, s.updatePolicies(q, ns, func(p *catalog.Policies) error { r.unset(p); return nil })
 }
 
 // updatePolicies applies change to the policies of scope, which is a namespace or a topic. It
 // rejects a result whose retention size does not exceed its backlog quota.
-func (s *policyService) changeRules(q *http.Request, of string, change func(*catalog.Policies) error) error {
-	return s.Broker.UpdatePolicies(q.Context(), of, func(p *catalog.Policies) error {
+func (s *policyService) updatePolicies(q *http.Request, scope string, change func(*catalog.Policies) error) error {
+	return s.Broker.UpdatePolicies(q.Context(), scope, func(p *catalog.Policies) error {
 		before := *p
 		if err := change(p); err != nil {
 			return err
@@ -214,35 +214,35 @@ func (s *policyService) changeRules(q *http.Request, of string, change func(*cat
 	})
 }
 
-func (s *policyService) topicRule(rt *rest.Router, r rule) {
-	rt.HandleTopic("GET", "/"+r.topic, rest.TenantAdmin, func(q *http.Request, name edge.TopicName) (any, error) { return s.getTopicRule(q, name, r) })
-	rt.HandleTopic(r.verb, "/"+r.topic, rest.TenantAdmin, func(q *http.Request, name edge.TopicName) (any, error) {
-		data, err := topicValue(q, r)
+func (s *policyService) topicPolicyRoutes(rt *rest.Router, r policy) {
+	rt.HandleTopic("GET", "/"+r.topic, rest.TenantAdmin, func(q *http.Request, name edge.TopicName) (any, error) { return s.getTopicPolicy(q, name, r) })
+	rt.HandleTopic(r.topicMethod, "/"+r.topic, rest.TenantAdmin, func(q *http.Request, name edge.TopicName) (any, error) {
+		data, err := decodeTopicPolicy(q, r)
 		if err != nil {
 			return nil, err
 		}
-		return nil, s.changeTopicRule(q, name, func(p *catalog.Policies) error { return r.change(p, data) })
+		return nil, s.updateTopicPolicies(q, name, func(p *catalog.Policies) error { return r.apply(p, data) })
 	})
 	rt.HandleTopic("DELETE", "/"+r.topic, rest.TenantAdmin, func(q *http.Request, name edge.TopicName) (any, error) {
-		return nil, s.changeTopicRule(q, name, func(p *catalog.Policies) error { r.unset(p); return nil })
+		return nil, s.updateTopicPolicies(q, name, func(p *catalog.Policies) error { r.unset(p); return nil })
 	})
 }
 
 // decodeTopicPolicy is like decodePolicyBody, but prefers a query parameter with the name of the
 // policy. Pulsar's clients send messageTTL that way.
-func topicValue(q *http.Request, r rule) ([]byte, error) {
+func decodeTopicPolicy(q *http.Request, r policy) ([]byte, error) {
 	if text := q.URL.Query().Get(r.topic); text != "" {
 		if _, err := strconv.ParseInt(text, 10, 64); err != nil {
 			return nil, rest.Errorf(http.StatusNotFound, "%q is not a number", text)
 		}
 		return []byte(text), nil
 	}
-	return value(q, r)
+	return decodePolicyBody(q, r)
 }
 
 // checkPolicyTarget returns an error if name does not exist or is a partition. Partitions use the
 // policies of their partitioned topic.
-func (s *policyService) ruled(name edge.TopicName) error {
+func (s *policyService) checkPolicyTarget(name edge.TopicName) error {
 	_, partitioned := s.Broker.Catalog().Partitions(name)
 	base, index := name.Partition()
 	if index >= 0 {
@@ -256,8 +256,8 @@ func (s *policyService) ruled(name edge.TopicName) error {
 	return nil
 }
 
-func (s *policyService) getTopicRule(q *http.Request, name edge.TopicName, r rule) (any, error) {
-	if err := s.ruled(name); err != nil {
+func (s *policyService) getTopicPolicy(q *http.Request, name edge.TopicName, r policy) (any, error) {
+	if err := s.checkPolicyTarget(name); err != nil {
 		return nil, err
 	}
 	rules := s.Broker.Catalog().Policies(name.String())
@@ -268,19 +268,19 @@ func (s *policyService) getTopicRule(q *http.Request, name edge.TopicName, r rul
 	switch {
 	case v != nil:
 		return v, nil
-	case rest.BoolParam(q, "applied") && r.usual != nil:
-		return r.usual, nil
-	case r.blank != nil:
-		return r.blank, nil
-	case r.bare == http.StatusNoContent:
+	case rest.BoolParam(q, "applied") && r.defaultValue != nil:
+		return r.defaultValue, nil
+	case r.unsetValue != nil:
+		return r.unsetValue, nil
+	case r.unsetStatus == http.StatusNoContent:
 		return nil, nil
 	}
 	return rest.Empty{}, nil
 }
 
-func (s *policyService) changeTopicRule(q *http.Request, name edge.TopicName, change func(*catalog.Policies) error) error {
-	if err := s.ruled(name); err != nil {
+func (s *policyService) updateTopicPolicies(q *http.Request, name edge.TopicName, change func(*catalog.Policies) error) error {
+	if err := s.checkPolicyTarget(name); err != nil {
 		return err
 	}
-	return s.changeRules(q, name.String(), change)
+	return s.updatePolicies(q, name.String(), change)
 }

@@ -32,8 +32,8 @@ func Register(rt *rest.Router, b *backend.Backend, ignoreUnsupported bool) {
 	clusters.brokerRoutes(rt)
 
 	policies := &policyService{shared}
-	policies.ruleRoutes(rt)
-	policies.backlogRoutes(rt)
+	policies.policyRoutes(rt)
+	policies.backlogQuotaRoutes(rt)
 	policies.permissionRoutes(rt)
 	policies.schemaPolicyRoutes(rt)
 

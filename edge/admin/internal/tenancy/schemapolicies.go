@@ -16,29 +16,29 @@ import (
 func (s *policyService) schemaPolicyRoutes(rt *rest.Router) {
 	const ns = " /admin/v2/namespaces/{tenant}/{namespace}/"
 	strategy := func(p *catalog.Policies) **string { return &p.SchemaStrategy }
-	older := func(p *catalog.Policies) **string { return &p.SchemaAutoUpdateStrategy }
-	rt.Handle("GET"+ns+"schemaCompatibilityStrategy", rest.TenantAdmin, namespacePolicy(s, strategy, edge.StrategyUndefined.String()))
-	rt.Handle("PUT"+ns+"schemaCompatibilityStrategy", rest.TenantAdmin, setNamespacePolicy(s, strategy, knownStrategy))
-	rt.Handle("GET"+ns+"schemaAutoUpdateCompatibilityStrategy", rest.TenantAdmin, namespacePolicy(s, older, nil))
-	rt.Handle("PUT"+ns+"schemaAutoUpdateCompatibilityStrategy", rest.TenantAdmin, setNamespacePolicy(s, older, knownAutoUpdate))
+	autoUpdateStrategy := func(p *catalog.Policies) **string { return &p.SchemaAutoUpdateStrategy }
+	rt.Handle("GET"+ns+"schemaCompatibilityStrategy", rest.TenantAdmin, getSchemaPolicy(s, strategy, edge.StrategyUndefined.String()))
+	rt.Handle("PUT"+ns+"schemaCompatibilityStrategy", rest.TenantAdmin, setSchemaPolicy(s, strategy, knownStrategy))
+	rt.Handle("GET"+ns+"schemaAutoUpdateCompatibilityStrategy", rest.TenantAdmin, getSchemaPolicy(s, autoUpdateStrategy, nil))
+	rt.Handle("PUT"+ns+"schemaAutoUpdateCompatibilityStrategy", rest.TenantAdmin, setSchemaPolicy(s, autoUpdateStrategy, knownAutoUpdate))
 	for name, field := range map[string]func(*catalog.Policies) **bool{
 		"schemaValidationEnforced": func(p *catalog.Policies) **bool { return &p.SchemaEnforced },
 		"isAllowAutoUpdateSchema":  func(p *catalog.Policies) **bool { return &p.SchemaAutoUpdate },
 	} {
-		usual := name == "isAllowAutoUpdateSchema" && s.Broker.Options().SchemaAutoUpdate
-		rt.Handle("GET"+ns+name, rest.TenantAdmin, namespacePolicy(s, field, usual))
-		rt.Handle("POST"+ns+name, rest.TenantAdmin, setNamespacePolicy(s, field, func(v *bool) *bool { return v }))
+		fallback := name == "isAllowAutoUpdateSchema" && s.Broker.Options().SchemaAutoUpdate
+		rt.Handle("GET"+ns+name, rest.TenantAdmin, getSchemaPolicy(s, field, fallback))
+		rt.Handle("POST"+ns+name, rest.TenantAdmin, setSchemaPolicy(s, field, func(v *bool) *bool { return v }))
 	}
 	rt.HandleTopic("GET", "/schemaCompatibilityStrategy", rest.TenantAdmin, s.topicStrategy)
 	rt.HandleTopic("PUT", "/schemaCompatibilityStrategy", rest.TenantAdmin, s.setTopicStrategy)
-	rt.HandleTopic("DELETE", "/schemaCompatibilityStrategy", rest.TenantAdmin, s.dropTopicStrategy)
+	rt.HandleTopic("DELETE", "/schemaCompatibilityStrategy", rest.TenantAdmin, s.deleteTopicStrategy)
 	rt.HandleTopic("GET", "/schemaValidationEnforced", rest.TenantAdmin, s.topicEnforced)
 	rt.HandleTopic("POST", "/schemaValidationEnforced", rest.TenantAdmin, s.setTopicEnforced)
 }
 
 // getSchemaPolicy returns a handler that answers with a namespace policy, or with fallback if it is
 // unset.
-func namespacePolicy[T any](s *policyService, field func(*catalog.Policies) **T, usual any) rest.Handler {
+func getSchemaPolicy[T any](s *policyService, field func(*catalog.Policies) **T, fallback any) rest.Handler {
 	return func(r *http.Request) (any, error) {
 		ns, err := s.ExistingNamespace(r)
 		if err != nil {
@@ -47,19 +47,19 @@ func namespacePolicy[T any](s *policyService, field func(*catalog.Policies) **T,
 		if v := *field(s.Broker.Catalog().Policies(ns)); v != nil {
 			return *v, nil
 		}
-		return usual, nil
+		return fallback, nil
 	}
 }
 
 // setSchemaPolicy returns a handler that sets a namespace policy to the result of normalize. A nil
 // result unsets it.
-func setNamespacePolicy[T any](s *policyService, field func(*catalog.Policies) **T, clean func(*T) *T) rest.Handler {
+func setSchemaPolicy[T any](s *policyService, field func(*catalog.Policies) **T, normalize func(*T) *T) rest.Handler {
 	return func(r *http.Request) (any, error) {
 		ns, err := s.ExistingNamespace(r)
 		if err != nil {
 			return nil, err
 		}
-		value, err := policyIn(r, clean)
+		value, err := decodeSchemaPolicy(r, normalize)
 		if err != nil {
 			return nil, err
 		}
@@ -70,7 +70,7 @@ func setNamespacePolicy[T any](s *policyService, field func(*catalog.Policies) *
 	}
 }
 
-func policyIn[T any](r *http.Request, clean func(*T) *T) (*T, error) {
+func decodeSchemaPolicy[T any](r *http.Request, normalize func(*T) *T) (*T, error) {
 	var raw json.RawMessage
 	value := new(T)
 	present, err := rest.DecodeBody(r, &raw)
@@ -83,7 +83,7 @@ func policyIn[T any](r *http.Request, clean func(*T) *T) (*T, error) {
 	if err := json.Unmarshal(rest.CoerceScalars(raw), value); err != nil {
 		return nil, rest.InvalidBody(err)
 	}
-	return clean(value), nil
+	return normalize(value), nil
 }
 
 func knownStrategy(name *string) *string {
@@ -126,14 +126,14 @@ func (s *policyService) changeSchemaPolicy(r *http.Request, name edge.TopicName,
 }
 
 func (s *policyService) setTopicStrategy(r *http.Request, name edge.TopicName) (any, error) {
-	value, err := policyIn(r, knownStrategy)
+	value, err := decodeSchemaPolicy(r, knownStrategy)
 	if err != nil {
 		return nil, err
 	}
 	return nil, s.changeSchemaPolicy(r, name, func(p *catalog.Policies) { p.SchemaStrategy = value })
 }
 
-func (s *policyService) dropTopicStrategy(r *http.Request, name edge.TopicName) (any, error) {
+func (s *policyService) deleteTopicStrategy(r *http.Request, name edge.TopicName) (any, error) {
 	return nil, s.changeSchemaPolicy(r, name, func(p *catalog.Policies) { p.SchemaStrategy = nil })
 }
 
@@ -146,7 +146,7 @@ func (s *policyService) topicEnforced(r *http.Request, name edge.TopicName) (any
 }
 
 func (s *policyService) setTopicEnforced(r *http.Request, name edge.TopicName) (any, error) {
-	value, err := policyIn(r, func(v *bool) *bool { return v })
+	value, err := decodeSchemaPolicy(r, func(v *bool) *bool { return v })
 	if err != nil {
 		return nil, err
 	}
@@ -154,14 +154,14 @@ func (s *policyService) setTopicEnforced(r *http.Request, name edge.TopicName) (
 }
 
 // parseSchemaPolicies sets the schema policies in p from the fields of a policies object.
-func schemaPoliciesIn(members map[string]json.RawMessage, p *catalog.Policies) error {
+func parseSchemaPolicies(fields map[string]json.RawMessage, p *catalog.Policies) error {
 	var in struct {
 		Strategy   *string `json:"schema_compatibility_strategy"`
 		Older      *string `json:"schema_auto_update_compatibility_strategy"`
 		AutoUpdate *bool   `json:"is_allow_auto_update_schema"`
 		Enforced   *bool   `json:"schema_validation_enforced"`
 	}
-	raw, err := rest.Marshal(members)
+	raw, err := rest.Marshal(fields)
 	if err == nil {
 		err = json.Unmarshal(raw, &in)
 	}
@@ -182,7 +182,7 @@ func schemaPoliciesIn(members map[string]json.RawMessage, p *catalog.Policies) e
 }
 
 // formatSchemaPolicies sets the schema fields of object. autoUpdate is the broker's default.
-func showSchemaPolicies(object *policies, p *catalog.Policies, autoUpdate bool) {
+func formatSchemaPolicies(object *namespacePolicies, p *catalog.Policies, autoUpdate bool) {
 	object.SchemaCompatibility, object.SchemaAutoUpdate = edge.StrategyUndefined.String(), p.SchemaAutoUpdateStrategy
 	if p.SchemaStrategy != nil {
 		object.SchemaCompatibility = *p.SchemaStrategy

@@ -36,7 +36,7 @@ type schemaData struct {
 	Properties map[string]string `json:"properties"`
 }
 
-func dataOf(schema edge.Schema, version int64) schemaData {
+func newSchemaData(schema edge.Schema, version int64) schemaData {
 	d := schemaData{
 		Version:    version,
 		Type:       edge.SchemaTypeName(schema.Type),
@@ -45,7 +45,7 @@ func dataOf(schema edge.Schema, version int64) schemaData {
 		Properties: schema.Properties,
 	}
 	if d.Type == keyValue {
-		d.Data = joinedText(schema.Data)
+		d.Data = decodeKeyValue(schema.Data)
 	}
 	if d.Properties == nil {
 		d.Properties = map[string]string{}
@@ -78,7 +78,7 @@ func (s *schemaService) getSchema(r *http.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	return dataOf(schema, version), nil
+	return newSchemaData(schema, version), nil
 }
 
 // listSchemas returns all versions since the last deletion, as Pulsar does.
@@ -95,14 +95,14 @@ func (s *schemaService) listSchemas(r *http.Request) (any, error) {
 		Responses []schemaData `json:"getSchemaResponses"`
 	}{[]schemaData{}}
 	for i, schema := range live {
-		all.Responses = append(all.Responses, dataOf(schema, first+int64(i)))
+		all.Responses = append(all.Responses, newSchemaData(schema, first+int64(i)))
 	}
 	return all, nil
 }
 
 // schemaLocator is Pulsar's position of a schema version. Here the ledger is always 0 and the entry
 // is the version.
-type schemaPlace struct {
+type schemaLocator struct {
 	Ledger  int64 `json:"ledgerId"`
 	Entry   int64 `json:"entryId"`
 	Version int64 `json:"version"`
@@ -121,24 +121,24 @@ func (s *schemaService) schemaMetadata(r *http.Request) (any, error) {
 		return nil, err
 	}
 	all := struct {
-		Info  schemaPlace   `json:"info"`
-		Index []schemaPlace `json:"index"`
-	}{Info: schemaPlace{0, last, last}}
+		Info  schemaLocator   `json:"info"`
+		Index []schemaLocator `json:"index"`
+	}{Info: schemaLocator{0, last, last}}
 	for v := range last + 1 {
-		all.Index = append(all.Index, schemaPlace{0, v, v})
+		all.Index = append(all.Index, schemaLocator{0, v, v})
 	}
 	return all, nil
 }
 
 // schemaUpload is the request body that carries a schema.
-type upload struct {
+type schemaUpload struct {
 	Type       string            `json:"type"`
 	Schema     *string           `json:"schema"`
 	Properties map[string]string `json:"properties"`
 }
 
-func schemaIn(r *http.Request, name edge.TopicName) (edge.Schema, error) {
-	var up upload
+func decodeSchema(r *http.Request, name edge.TopicName) (edge.Schema, error) {
+	var up schemaUpload
 	present, err := rest.DecodeBody(r, &up)
 	switch {
 	case err != nil:
@@ -157,14 +157,14 @@ func schemaIn(r *http.Request, name edge.TopicName) (edge.Schema, error) {
 		Properties: up.Properties,
 	}
 	if up.Type == keyValue {
-		if schema.Data, ok = joined(*up.Schema); !ok {
+		if schema.Data, ok = encodeKeyValue(*up.Schema); !ok {
 			return edge.Schema{}, rest.Errorf(http.StatusUnprocessableEntity, "Invalid schema definition data for %s schema", up.Type)
 		}
 	}
 	return schema, nil
 }
 
-type version struct {
+type versionResponse struct {
 	Version int64 `json:"version"`
 }
 
@@ -176,17 +176,17 @@ func (s *schemaService) postSchema(r *http.Request) (any, error) {
 	if !s.Broker.Catalog().HasNamespace(name.NamespaceName()) {
 		return nil, rest.Errorf(http.StatusNotFound, "Namespace does not exist")
 	}
-	schema, err := schemaIn(r, name)
+	schema, err := decodeSchema(r, name)
 	if err != nil {
 		return nil, err
 	}
 	v, err := s.Broker.Schemas().Register(r.Context(), name, schema, true)
 	if err != nil {
-		return nil, ofSchema(err)
+		return nil, schemaError(err)
 	}
 	return struct {
-		Version version `json:"version"`
-	}{version{v}}, nil
+		Version versionResponse `json:"version"`
+	}{versionResponse{v}}, nil
 }
 
 // deleteSchema returns the version of the deletion. With force it removes the history, so that
@@ -197,13 +197,13 @@ func (s *schemaService) deleteSchema(r *http.Request) (any, error) {
 		return nil, err
 	}
 	if rest.BoolParam(r, "force") {
-		return version{-1}, s.Broker.Schemas().Purge(r.Context(), name)
+		return versionResponse{-1}, s.Broker.Schemas().Purge(r.Context(), name)
 	}
 	v, err := s.Broker.Schemas().Delete(r.Context(), name)
 	if err != nil {
 		return nil, err
 	}
-	return version{v}, nil
+	return versionResponse{v}, nil
 }
 
 // schemaVersion returns the version of a definition, or -1 if it is not registered.
@@ -212,12 +212,12 @@ func (s *schemaService) schemaVersion(r *http.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	schema, err := schemaIn(r, name)
+	schema, err := decodeSchema(r, name)
 	if err != nil {
 		return nil, err
 	}
 	v, err := s.Broker.Schemas().Version(r.Context(), name, &schema)
-	return version{v}, err
+	return versionResponse{v}, err
 }
 
 // schemaCompatibility reports whether an upload would succeed, with status 202 as in Pulsar. An
@@ -227,12 +227,12 @@ func (s *schemaService) schemaCompatibility(r *http.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	schema, err := schemaIn(r, name)
+	schema, err := decodeSchema(r, name)
 	if err == nil {
 		err = s.Broker.Schemas().CheckUpload(r.Context(), name, &schema)
 	}
 	if err != nil && !errors.Is(err, edge.ErrIncompatibleSchema) {
-		return nil, ofSchema(err)
+		return nil, schemaError(err)
 	}
 	return rest.WithStatus(http.StatusAccepted, struct {
 		Strategy   string `json:"schemaCompatibilityStrategy"`
@@ -241,7 +241,7 @@ func (s *schemaService) schemaCompatibility(r *http.Request) (any, error) {
 }
 
 // schemaError passes the details of an invalid or incompatible schema on to the client.
-func ofSchema(err error) error {
+func schemaError(err error) error {
 	for _, sentinel := range []error{edge.ErrInvalidSchema, edge.ErrIncompatibleSchema} {
 		err = rest.Reword(err, sentinel, "%s", strings.TrimPrefix(err.Error(), sentinel.Error()+": "))
 	}

@@ -42,7 +42,7 @@ func (s *namespaceService) putTenant(r *http.Request) (any, error) {
 	if !edge.ValidPart(name) {
 		return nil, rest.Errorf(http.StatusPreconditionFailed, "Tenant name is not valid")
 	}
-	t, err := s.tenantIn(r)
+	t, err := s.decodeTenant(r)
 	if err != nil {
 		return nil, err
 	}
@@ -53,7 +53,7 @@ func (s *namespaceService) putTenant(r *http.Request) (any, error) {
 }
 
 func (s *namespaceService) postTenant(r *http.Request) (any, error) {
-	t, err := s.tenantIn(r)
+	t, err := s.decodeTenant(r)
 	if err != nil {
 		return nil, err
 	}
@@ -65,24 +65,24 @@ func (s *namespaceService) postTenant(r *http.Request) (any, error) {
 }
 
 // decodeTenant reads the request body, which must allow this cluster and no other.
-func (s *namespaceService) tenantIn(r *http.Request) (catalog.Tenant, error) {
+func (s *namespaceService) decodeTenant(r *http.Request) (catalog.Tenant, error) {
 	var t tenantData
 	present, err := rest.DecodeBody(r, &t)
-	why := ""
+	problem := ""
 	switch {
 	case err != nil:
 		return catalog.Tenant{}, err
 	case !present:
-		why = "TenantInfo is null"
+		problem = "TenantInfo is null"
 	case t.AllowedClusters == nil:
-		why = "Clusters cannot be null"
+		problem = "Clusters cannot be null"
 	case len(t.AllowedClusters) == 0 || strings.TrimSpace(strings.Join(t.AllowedClusters, "")) == "":
-		why = "Clusters cannot be empty or blank"
-	case len(s.strangers(t.AllowedClusters)) > 0:
-		why = "Clusters do not exist"
+		problem = "Clusters cannot be empty or blank"
+	case len(s.otherClusters(t.AllowedClusters)) > 0:
+		problem = "Clusters do not exist"
 	}
-	if why != "" {
-		return catalog.Tenant{}, rest.Errorf(http.StatusPreconditionFailed, "%s", why)
+	if problem != "" {
+		return catalog.Tenant{}, rest.Errorf(http.StatusPreconditionFailed, "%s", problem)
 	}
 	return catalog.Tenant{AdminRoles: rest.NonNil(t.AdminRoles), AllowedClusters: t.AllowedClusters}, nil
 }

@@ -11,15 +11,15 @@ import (
 
 // backlogRoutes registers the search by time and the analysis of backlogs. Sizes are exact, whereas
 // Pulsar estimates them from the average entry size.
-func (s *messageService) inspectRoutes(rt *rest.Router) {
-	rt.HandleTopic("GET", "/messageid/{timestamp}", rest.Consume, s.messageAt)
+func (s *messageService) backlogRoutes(rt *rest.Router) {
+	rt.HandleTopic("GET", "/messageid/{timestamp}", rest.Consume, s.messageIDByTime)
 	rt.HandleTopic("PUT", "/backlogSize", rest.Consume, s.backlogSize)
-	rt.HandleSubscription("POST", "/analyzeBacklog", rest.Subscribe, s.analyze)
+	rt.HandleSubscription("POST", "/analyzeBacklog", rest.Subscribe, s.analyzeBacklog)
 }
 
 // messageIDByTime returns the first message published at or after a time. If there is none, it
 // returns the ID that the next message will get.
-func (s *messageService) messageAt(r *http.Request, name edge.TopicName) (any, error) {
+func (s *messageService) messageIDByTime(r *http.Request, name edge.TopicName) (any, error) {
 	if _, ok := s.Broker.Catalog().Partitions(name); ok {
 		return nil, rest.Errorf(http.StatusMethodNotAllowed,
 			"Get message ID by timestamp on a partitioned topic is not allowed, please try do it on specific topic partition")
@@ -31,7 +31,7 @@ func (s *messageService) messageAt(r *http.Request, name edge.TopicName) (any, e
 	var id messageID
 	err = s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
 		p, err := t.Since(ms)
-		id = idOf(name, p)
+		id = newMessageID(name, p)
 		return err
 	})
 	return id, err
@@ -42,20 +42,20 @@ func (s *messageService) backlogSize(r *http.Request, name edge.TopicName) (any,
 	if _, ok := s.Broker.Catalog().Partitions(name); ok {
 		return nil, rest.Errorf(http.StatusMethodNotAllowed, "calculate backlog size is not allowed for partitioned-topic")
 	}
-	at := place{position: edge.Earliest}
+	at := resetPosition{position: edge.Earliest}
 	if _, err := rest.DecodeBody(r, &at); err != nil {
 		return nil, err
 	}
 	var bytes int64
 	err := s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
-		spans := t.Ledgers()
-		bytes = spans.BytesBetween(edge.Max(at.position, spans.Start().Before()), spans.End())
+		ledgers := t.Ledgers()
+		bytes = ledgers.BytesBetween(edge.Max(at.position, ledgers.Start().Before()), ledgers.End())
 		return nil
 	})
 	return bytes, err
 }
 
-func (s *messageService) analyze(r *http.Request, name edge.TopicName, subscription string) (any, error) {
+func (s *messageService) analyzeBacklog(r *http.Request, name edge.TopicName, subscription string) (any, error) {
 	if _, ok := s.Broker.Catalog().Partitions(name); ok {
 		return nil, rest.Errorf(http.StatusMethodNotAllowed, "Analyze backlog on a partitioned topic is not allowed")
 	}
@@ -64,13 +64,13 @@ func (s *messageService) analyze(r *http.Request, name edge.TopicName, subscript
 		b, err = t.Analyze(r.Context(), subscription)
 		return err
 	})
-	answer := map[string]any{
+	response := map[string]any{
 		"entries": b.Entries, "filterAcceptedEntries": b.Entries, "filterRejectedEntries": 0, "filterRescheduledEntries": 0,
 		"messages": b.Messages, "filterAcceptedMessages": b.Messages, "filterRejectedMessages": 0, "filterRescheduledMessages": 0,
 		"aborted": b.Cut,
 	}
 	if b.Entries > 0 {
-		answer["firstMessageId"], answer["lastMessageId"] = b.First.String(), b.Last.String()
+		response["firstMessageId"], response["lastMessageId"] = b.First.String(), b.Last.String()
 	}
-	return answer, err
+	return response, err
 }

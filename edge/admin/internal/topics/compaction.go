@@ -18,7 +18,7 @@ func (s *topicService) compactionRoutes(rt *rest.Router) {
 }
 
 // taskStatus is Pulsar's LongRunningProcessStatus.
-type longRunning struct {
+type taskStatus struct {
 	Status string `json:"status"` // NOT_RUN, RUNNING, SUCCESS or ERROR
 	Error  string `json:"lastError"`
 }
@@ -40,25 +40,25 @@ func (s *topicService) compactionStatus(r *http.Request, name edge.TopicName) (a
 	if _, ok := s.Broker.Catalog().Partitions(name); ok {
 		return nil, edge.ErrTopicNotFound
 	}
-	var answer longRunning
+	var response taskStatus
 	err := s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
 		st := t.Compaction()
 		switch {
 		case st.Running:
-			answer.Status = "RUNNING"
+			response.Status = "RUNNING"
 		case st.Err != nil:
-			answer = longRunning{"ERROR", st.Err.Error()}
+			response = taskStatus{"ERROR", st.Err.Error()}
 		case st.Ran:
-			answer.Status = "SUCCESS"
+			response.Status = "SUCCESS"
 		default:
-			answer.Status = "NOT_RUN"
+			response.Status = "NOT_RUN"
 		}
 		return nil
 	})
-	return answer, err
+	return response, err
 }
 
-func compactionOf(st edge.CompactionStatus) compactionStats {
+func newCompactionStats(st edge.CompactionStatus) compactionStats {
 	return compactionStats{
 		Removed: st.Removed, Succeeded: st.Succeeded, Failed: st.Failed, Duration: st.Took.Milliseconds(),
 	}

@@ -23,7 +23,7 @@ func (s *subscriptionService) expiryRoutes(rt *rest.Router) {
 }
 
 func (s *subscriptionService) expire(r *http.Request, name edge.TopicName, subscription string) (any, error) {
-	seconds, err := secondsOf(r)
+	seconds, err := secondsParam(r)
 	if err != nil {
 		return nil, err
 	}
@@ -32,13 +32,13 @@ func (s *subscriptionService) expire(r *http.Request, name edge.TopicName, subsc
 			return t.Expire(r.Context(), subscription, seconds)
 		})
 		if err != nil {
-			return nil, rest.SubscriptionError(notIssued(err, "timestamp", n, subscription), n, subscription)
+			return nil, rest.SubscriptionError(expiryError(err, "timestamp", n, subscription), n, subscription)
 		}
 	}
 	return nil, nil
 }
 
-func secondsOf(r *http.Request) (int64, error) {
+func secondsParam(r *http.Request) (int64, error) {
 	seconds, err := strconv.ParseInt(r.PathValue("seconds"), 10, 32)
 	if err != nil {
 		return 0, rest.Errorf(http.StatusNotFound, "%q is not a number of seconds", r.PathValue("seconds"))
@@ -47,24 +47,24 @@ func secondsOf(r *http.Request) (int64, error) {
 }
 
 // expiryError replaces edge.ErrNothingToExpire with Pulsar's text. by is "timestamp" or "position".
-func notIssued(err error, by string, name edge.TopicName, subscription string) error {
+func expiryError(err error, by string, name edge.TopicName, subscription string) error {
 	if !errors.Is(err, edge.ErrNothingToExpire) {
 		return err
 	}
-	why := "subscription almost catch  up. If it's performed on a partitioned topic operation might succeeded on" +
+	detail := "subscription almost catch  up. If it's performed on a partitioned topic operation might succeeded on" +
 		" other partitions, please check stats of individual partition."
 	if by == "position" {
-		why = "invalid message position provided."
+		detail = "invalid message position provided."
 	}
 	return rest.Errorf(http.StatusConflict, "Expire message by %s not issued on topic %s for subscription %s due to ongoing message expiration"+
-		" not finished or %s", by, name, subscription, why)
+		" not finished or %s", by, name, subscription, detail)
 }
 
 func (s *subscriptionService) expireUpTo(r *http.Request, name edge.TopicName, subscription string) (any, error) {
 	if _, ok := s.Broker.Catalog().Partitions(name); ok {
 		return nil, rest.Errorf(http.StatusMethodNotAllowed, "Expire message at position is not supported for partitioned-topic")
 	}
-	var at place
+	var at resetPosition
 	present, err := rest.DecodeBody(r, &at)
 	if err != nil {
 		return nil, err
@@ -79,29 +79,29 @@ func (s *subscriptionService) expireUpTo(r *http.Request, name edge.TopicName, s
 	err = s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
 		return t.ExpireUpTo(r.Context(), subscription, upTo)
 	})
-	return nil, notIssued(err, "position", name, subscription)
+	return nil, expiryError(err, "position", name, subscription)
 }
 
 func (s *subscriptionService) expireAll(r *http.Request, name edge.TopicName) (any, error) {
-	seconds, err := secondsOf(r)
+	seconds, err := secondsParam(r)
 	if err != nil {
 		return nil, err
 	}
 	for _, n := range s.Expand(name) {
-		var refused error
+		var nothingExpired error
 		err := s.WithTopic(r.Context(), n, func(t *topic.Topic) error {
 			for _, sub := range t.Subscriptions() {
 				if t.ExemptFromTTL(sub) || sub == edge.CompactionSubscription || s.Broker.Authorizer().AllowManage(rest.Role(r), n, sub) != nil {
 					continue
 				}
 				err := t.Expire(r.Context(), sub, seconds)
-				if errors.Is(err, edge.ErrNothingToExpire) && refused == nil {
-					refused = notIssued(err, "timestamp", n, sub)
-				} else if err != nil && refused == nil {
+				if errors.Is(err, edge.ErrNothingToExpire) && nothingExpired == nil {
+					nothingExpired = expiryError(err, "timestamp", n, sub)
+				} else if err != nil && nothingExpired == nil {
 					return err
 				}
 			}
-			return refused
+			return nothingExpired
 		})
 		if err != nil {
 			return nil, rest.TopicError(err, n)

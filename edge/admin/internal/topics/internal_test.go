@@ -28,11 +28,11 @@ func TestPlaceNext(t *testing.T) {
 		`{"ledgerId":9223372036854775807,"entryId":-1}`:                edge.Latest,
 		`"earliest"`: edge.Earliest,
 	} {
-		var p place
+		var p resetPosition
 		if err := json.Unmarshal([]byte(body), &p); err != nil {
 			t.Fatal(err)
 		}
-		if got := p.next(); got != want {
+		if got := p.firstEntry(); got != want {
 			t.Errorf("%s begins at %v, want %v", body, got, want)
 		}
 	}
@@ -40,12 +40,12 @@ func TestPlaceNext(t *testing.T) {
 
 // However many holes a cursor has, so many are written out.
 func TestHolesAreBounded(t *testing.T) {
-	runs := make([]edge.EntryRange, maxHoles+1)
+	runs := make([]edge.EntryRange, maxAckedRanges+1)
 	for i := range runs {
 		runs[i] = edge.EntryRange{Ledger: 1, First: int64(2*i + 1), Last: int64(2*i + 1)}
 	}
-	if n := strings.Count(holes(runs), "("); n != maxHoles {
-		t.Errorf("%d holes, want %d", n, maxHoles)
+	if n := strings.Count(formatAckedRanges(runs), "("); n != maxAckedRanges {
+		t.Errorf("%d holes, want %d", n, maxAckedRanges)
 	}
 }
 

@@ -46,7 +46,7 @@ type cursorStats struct {
 	Consumed          int64             `json:"messagesConsumedCounter"` // acknowledged entries, including trimmed ones
 	Ledger            int64             `json:"cursorLedger"`
 	LedgerLast        int64             `json:"cursorLedgerLastEntry"`
-	Individually      string            `json:"individuallyDeletedMessages"` // see formatAckedRanges
+	IndividuallyAcked string            `json:"individuallyDeletedMessages"` // see formatAckedRanges
 	LastSwitch        string            `json:"lastLedgerSwitchTimestamp"`
 	State             string            `json:"state"`
 	Active            bool              `json:"active"` // the subscription has consumers
@@ -63,22 +63,22 @@ func (s *statsService) getInternalStats(r *http.Request, name edge.TopicName) (a
 		return nil, err
 	}
 	budget := s.newStatsBudget()
-	if err := budget.take(&stats, statsOptions{}); err != nil {
+	if err := budget.charge(&stats, statsOptions{}); err != nil {
 		return nil, err
 	}
-	return internalOf(stats), nil
+	return newInternalStats(stats), nil
 }
 
 func (s *statsService) getPartitionedInternalStats(r *http.Request, name edge.TopicName) (any, error) {
-	n, err := s.partitioned(name)
+	n, err := s.partitionCount(name)
 	if err != nil {
 		return nil, err
 	}
-	metadata, err := metadataOf(s.Broker, name, n)
+	metadata, err := newPartitionMetadata(s.Broker, name, n)
 	if err != nil {
 		return nil, err
 	}
-	whole := struct {
+	response := struct {
 		Metadata   partitionMetadata        `json:"metadata"`
 		Partitions map[string]internalStats `json:"partitions"`
 	}{metadata, map[string]internalStats{}}
@@ -86,19 +86,19 @@ func (s *statsService) getPartitionedInternalStats(r *http.Request, name edge.To
 	for _, partition := range s.Expand(name) {
 		stats, err := s.topicStats(r, partition)
 		if err == nil {
-			err = budget.take(&stats, statsOptions{})
+			err = budget.charge(&stats, statsOptions{})
 		}
 		if err != nil && !backend.IsGone(err) {
 			return nil, rest.TopicError(err, partition)
 		}
 		if err == nil {
-			whole.Partitions[partition.String()] = internalOf(stats)
+			response.Partitions[partition.String()] = newInternalStats(stats)
 		}
 	}
-	return whole, nil
+	return response, nil
 }
 
-func internalOf(t edge.TopicStats) internalStats {
+func newInternalStats(t edge.TopicStats) internalStats {
 	entries, _, size := t.Ledgers.Totals()
 	last := t.Ledgers.End()
 	v := internalStats{
@@ -121,12 +121,12 @@ func internalOf(t edge.TopicStats) internalStats {
 	if t.Terminated {
 		v.State = "Terminated"
 	}
-	for _, span := range t.Ledgers.Closed {
-		v.Ledgers = append(v.Ledgers, ledgerInfo{ID: span.Ledger, Entries: span.Entries(), Size: span.Bytes})
+	for _, ledger := range t.Ledgers.Closed {
+		v.Ledgers = append(v.Ledgers, ledgerInfo{ID: ledger.Ledger, Entries: ledger.Entries(), Size: ledger.Bytes})
 	}
 	v.Ledgers = append(v.Ledgers, ledgerInfo{ID: t.Ledgers.Open.Ledger})
 	for name, sub := range t.Subscriptions {
-		c := cursorOf(t.Ledgers, sub)
+		c := newCursorStats(t.Ledgers, sub)
 		if c.WaitingRead {
 			v.WaitingCursors++
 		}
@@ -135,21 +135,21 @@ func internalOf(t edge.TopicStats) internalStats {
 	return v
 }
 
-func cursorOf(spans edge.LedgerList, sub edge.SubscriptionStats) cursorStats {
-	end, read := spans.End(), edge.Max(sub.Read, sub.MarkDelete.Next())
+func newCursorStats(ledgers edge.LedgerList, sub edge.SubscriptionStats) cursorStats {
+	end, read := ledgers.End(), edge.Max(sub.Read, sub.MarkDelete.Next())
 	waiting := len(sub.Consumers) > 0 && end.Less(read)
 	return cursorStats{
 		MarkDelete:        sub.MarkDelete.String(),
 		Read:              read.String(),
 		WaitingRead:       waiting,
-		Consumed:          max(0, spans.EntriesUpTo(end)-sub.Backlog),
+		Consumed:          max(0, ledgers.EntriesUpTo(end)-sub.Backlog),
 		Ledger:            -1,
 		LedgerLast:        -1,
-		Individually:      holes(sub.Holes),
+		IndividuallyAcked: formatAckedRanges(sub.Holes),
 		LastSwitch:        rest.FormatMillis(0),
 		State:             "Open",
 		Active:            len(sub.Consumers) > 0,
-		SinceFirstUnacked: spans.EntriesBetween(sub.MarkDelete, read.Before()),
+		SinceFirstUnacked: ledgers.EntriesBetween(sub.MarkDelete, read.Before()),
 		Ranges:            len(sub.Holes),
 		PendingRead:       waiting,
 		Properties:        map[string]string{},
@@ -158,21 +158,21 @@ func cursorOf(spans edge.LedgerList, sub edge.SubscriptionStats) cursorStats {
 
 // maxAckedRanges bounds the ranges that a response lists. Their total number is reported
 // separately.
-const maxHoles = 1000
+const maxAckedRanges = 1000
 
 // formatAckedRanges formats individually acknowledged ranges as Pulsar does, open below and closed
 // above: "[(5:1..5:3],(5:6..5:7]]".
-func holes(runs []edge.EntryRange) string {
+func formatAckedRanges(ranges []edge.EntryRange) string {
 	var b strings.Builder
 	b.WriteByte('[')
-	for i, run := range runs {
-		if i == maxHoles {
+	for i, r := range ranges {
+		if i == maxAckedRanges {
 			break
 		}
 		if i > 0 {
 			b.WriteByte(',')
 		}
-		fmt.Fprintf(&b, "(%d:%d..%d:%d]", run.Ledger, run.First-1, run.Ledger, run.Last)
+		fmt.Fprintf(&b, "(%d:%d..%d:%d]", r.Ledger, r.First-1, r.Ledger, r.Last)
 	}
 	b.WriteByte(']')
 	return b.String()

@@ -16,7 +16,7 @@ func (s *topicService) lookupRoutes(rt *rest.Router) {
 	for _, domain := range []string{edge.Persistent, edge.NonPersistent} {
 		path := "GET /lookup/v2/topic/" + domain + "/{tenant}/{namespace}/{topic}"
 		rt.Handle(path, rest.Lookup, s.lookup)
-		rt.Handle(path+"/bundle", rest.Lookup, s.bundleOf)
+		rt.Handle(path+"/bundle", rest.Lookup, s.lookupBundle)
 	}
 }
 
@@ -55,7 +55,7 @@ func (s *topicService) lookup(r *http.Request) (any, error) {
 	}, nil
 }
 
-func (s *topicService) bundleOf(r *http.Request) (any, error) {
+func (s *topicService) lookupBundle(r *http.Request) (any, error) {
 	name, err := rest.TopicName(r)
 	if err != nil {
 		return nil, err

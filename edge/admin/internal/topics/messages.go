@@ -37,7 +37,7 @@ func (s *messageService) peek(r *http.Request, name edge.TopicName, subscription
 	if err != nil {
 		return nil, edge.ErrMessageNotFound
 	}
-	return s.entry(r, name, func(t *topic.Topic) (edge.Entry, error) {
+	return s.serveEntry(r, name, func(t *topic.Topic) (edge.Entry, error) {
 		e, err := t.Peek(r.Context(), subscription, int(n))
 		total, _, _ := t.Ledgers().Totals()
 		if errors.Is(err, edge.ErrSubscriptionNotFound) && 0 < n && n <= total {
@@ -54,7 +54,7 @@ func (s *messageService) messageByID(r *http.Request, name edge.TopicName) (any,
 	if err1 != nil || err2 != nil {
 		return nil, edge.ErrMessageNotFound
 	}
-	return s.entry(r, name, func(t *topic.Topic) (edge.Entry, error) {
+	return s.serveEntry(r, name, func(t *topic.Topic) (edge.Entry, error) {
 		e, err := t.Entry(r.Context(), edge.Position{Ledger: ledger, Entry: entry})
 		return e, rest.Reword(err, edge.ErrMessageNotFound, "Message id not found")
 	})
@@ -75,7 +75,7 @@ func (s *messageService) examine(r *http.Request, name edge.TopicName) (any, err
 			return nil, edge.ErrMessageNotFound
 		}
 	}
-	return s.entry(r, name, func(t *topic.Topic) (edge.Entry, error) {
+	return s.serveEntry(r, name, func(t *topic.Topic) (edge.Entry, error) {
 		p, ok := backend.NthPosition(t.Ledgers(), max(n, 1), query.Get("initialPosition") == "earliest")
 		if !ok {
 			return edge.Entry{}, rest.Errorf(http.StatusPreconditionFailed, "Could not examine messages due to the total message is zero")
@@ -92,7 +92,7 @@ const (
 	maxPropertyHeader = 128 << 10
 )
 
-func (s *messageService) entry(r *http.Request, name edge.TopicName, find func(*topic.Topic) (edge.Entry, error)) (any, error) {
+func (s *messageService) serveEntry(r *http.Request, name edge.TopicName, find func(*topic.Topic) (edge.Entry, error)) (any, error) {
 	if !name.IsPersistent() {
 		return nil, edge.ErrTopicNotFound
 	}
@@ -104,7 +104,7 @@ func (s *messageService) entry(r *http.Request, name edge.TopicName, find func(*
 	err = s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
 		e, err := find(t)
 		if err == nil {
-			m, err = opened(&e, s.Broker.Options().MaxUncompressedSize)
+			m, err = decodeEntry(&e, s.Broker.Options().MaxUncompressedSize)
 		}
 		if err == nil {
 			setTxnHeaders(&m, t, &e)
@@ -130,12 +130,12 @@ func setTxnHeaders(m *rest.Binary, t *topic.Topic, e *edge.Entry) {
 }
 
 // decodeEntry returns the response for an entry. It decompresses at most limit bytes.
-func opened(e *edge.Entry, limit int) (rest.Binary, error) {
+func decodeEntry(e *edge.Entry, limit int) (rest.Binary, error) {
 	m, err := wire.ParseMessage(e.Data)
 	if err != nil {
-		return rest.Binary{}, unreadable(err)
+		return rest.Binary{}, decodeError(err)
 	}
-	out := rest.Binary{Header: headersOf(e, &m), Body: m.Payload}
+	out := rest.Binary{Header: metadataHeaders(e, &m), Body: m.Payload}
 	if m.EncryptionKeys > 0 {
 		return out, nil
 	}
@@ -143,7 +143,7 @@ func opened(e *edge.Entry, limit int) (rest.Binary, error) {
 	defer u.Close()
 	it, err := u.Iterate(&m, limit)
 	if err != nil {
-		return rest.Binary{}, unreadable(err)
+		return rest.Binary{}, decodeError(err)
 	}
 	it.Next()
 	size := 0
@@ -158,14 +158,14 @@ func opened(e *edge.Entry, limit int) (rest.Binary, error) {
 	return out, nil
 }
 
-func unreadable(err error) error {
+func decodeError(err error) error {
 	return &rest.Error{Status: http.StatusUnprocessableEntity, Reason: "Message cannot be decoded", Cause: err}
 }
 
 // metadataHeaders returns Pulsar's headers for an entry, except for its properties.
-func headersOf(e *edge.Entry, m *wire.Message) http.Header {
+func metadataHeaders(e *edge.Entry, m *wire.Message) http.Header {
 	h := http.Header{}
-	set := func(name, value string) { h.Set("X-Pulsar-"+name, printable(value)) }
+	set := func(name, value string) { h.Set("X-Pulsar-"+name, replaceControls(value)) }
 	set("Message-ID", e.Position.String())
 	set("publish-time", rest.FormatMillis(m.PublishTime))
 	set("producer-name", string(m.ProducerName))
@@ -200,12 +200,12 @@ func setPropertyHeader(m *rest.Binary, properties []wire.Property) {
 	if err != nil { // unreachable: strings are always encodable
 		return
 	}
-	m.Header["X-Pulsar-PROPERTY"] = []string{ascii(string(text))} // pulsar-admin requires this capitalization
+	m.Header["X-Pulsar-PROPERTY"] = []string{escapeNonASCII(string(text))} // pulsar-admin requires this capitalization
 }
 
 // escapeNonASCII replaces non-ASCII characters with JSON escapes, because headers have no defined
 // encoding.
-func ascii(text string) string {
+func escapeNonASCII(text string) string {
 	var b strings.Builder
 	for _, r := range text {
 		switch {
@@ -222,7 +222,7 @@ func ascii(text string) string {
 }
 
 // replaceControls replaces control characters, which a header value must not contain, with spaces.
-func printable(text string) string {
+func replaceControls(text string) string {
 	return strings.Map(func(r rune) rune {
 		if r < ' ' || r == 0x7f {
 			return ' '

@@ -78,8 +78,8 @@ func TestMessages(t *testing.T) {
 			t.Errorf("%s: %d %q, want %d %q", test.rest, got.Code, got.Body, test.status, test.body)
 		}
 		for name, want := range test.header {
-			if have := strings.Join(got.Header()["X-Pulsar-"+name], "|"); have != want { // in this very spelling
-				t.Errorf("%s: %s is %q, want %q", test.rest, name, have, want)
+			if current := strings.Join(got.Header()["X-Pulsar-"+name], "|"); current != want { // in this very spelling
+				t.Errorf("%s: %s is %q, want %q", test.rest, name, current, want)
 			}
 		}
 		var properties map[string]string
@@ -103,8 +103,8 @@ func TestMessagesElsewhere(t *testing.T) {
 		"p-partition-0/subscription/s/position/1": `404 {"reason":"Message not found"}`,
 	} {
 		got := admintest.Do(server, http.MethodGet, "/admin/v2/persistent/public/default/"+path, "", "")
-		if have := strings.TrimSpace(fmt.Sprint(got.Code, " ", got.Body)); have != want {
-			t.Errorf("%s: %s, want %s", path, have, want)
+		if current := strings.TrimSpace(fmt.Sprint(got.Code, " ", got.Body)); current != want {
+			t.Errorf("%s: %s, want %s", path, current, want)
 		}
 	}
 }

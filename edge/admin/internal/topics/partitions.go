@@ -20,7 +20,7 @@ func (s *topicService) partitionRoutes(rt *rest.Router) {
 	rt.HandleTopic("PUT", "/partitions", rest.TenantAdmin, s.createPartitions)
 	rt.HandleTopic("POST", "/partitions", rest.TenantAdmin, s.updatePartitions)
 	rt.HandleTopic("DELETE", "/partitions", rest.TenantAdmin, s.deletePartitions)
-	rt.HandleTopic("POST", "/createMissedPartitions", rest.TenantAdmin, s.createMissed)
+	rt.HandleTopic("POST", "/createMissedPartitions", rest.TenantAdmin, s.createMissedPartitions)
 }
 
 // partitionMetadata is Pulsar's PartitionedTopicMetadata. A non-partitioned topic has 0 partitions.
@@ -30,7 +30,7 @@ type partitionMetadata struct {
 	Properties map[string]string `json:"properties,omitzero"`
 }
 
-func metadataOf(b *broker.Broker, name edge.TopicName, n int) (partitionMetadata, error) {
+func newPartitionMetadata(b *broker.Broker, name edge.TopicName, n int) (partitionMetadata, error) {
 	m := partitionMetadata{Partitions: n}
 	var err error
 	if n > 0 {
@@ -52,7 +52,7 @@ func (s *topicService) getPartitions(r *http.Request, name edge.TopicName) (any,
 	if err != nil {
 		return nil, err
 	}
-	return metadataOf(s.Broker, name, n)
+	return newPartitionMetadata(s.Broker, name, n)
 }
 
 // partitionCount is a request body with a number of partitions.
@@ -94,7 +94,7 @@ func (s *topicService) createPartitions(r *http.Request, name edge.TopicName) (a
 		return nil, rest.Errorf(http.StatusNotAcceptable, "Number of partitions %d is too large", count.n)
 	}
 	if err == nil && len(count.properties) > 0 {
-		err = s.Broker.Catalog().UpdatePartitionProperties(r.Context(), name, func(have map[string]string) { maps.Copy(have, count.properties) })
+		err = s.Broker.Catalog().UpdatePartitionProperties(r.Context(), name, func(current map[string]string) { maps.Copy(current, count.properties) })
 	}
 	return nil, rest.Reword(err, edge.ErrExists, "This topic already exists")
 }
@@ -104,13 +104,13 @@ func (s *topicService) updatePartitions(r *http.Request, name edge.TopicName) (a
 	if _, err := rest.DecodeBody(r, &count); err != nil {
 		return nil, err
 	}
-	have, ok := s.Broker.Catalog().Partitions(name)
+	current, ok := s.Broker.Catalog().Partitions(name)
 	switch {
 	case !ok:
 		return nil, rest.Errorf(http.StatusConflict, "Topic %s is not the partitioned topic.", name)
-	case int64(count.n) < int64(have):
+	case int64(count.n) < int64(current):
 		return nil, rest.Errorf(http.StatusUnprocessableEntity,
-			"Desired partitions %d can't be less than the current partitions %d.", count.n, have)
+			"Desired partitions %d can't be less than the current partitions %d.", count.n, current)
 	}
 	err := s.Broker.UpdatePartitions(r.Context(), name, int(count.n))
 	if errors.Is(err, edge.ErrBadRequest) {
@@ -133,13 +133,13 @@ func (s *topicService) deletePartitions(r *http.Request, name edge.TopicName) (a
 	}
 	n := 0
 	for _, partition := range s.Expand(name) {
-		n += s.clients(r.Context(), partition)
+		n += s.countClients(r.Context(), partition)
 	}
 	return nil, rest.Reword(err, edge.ErrTopicInUse, "Topic has %d connected producers/consumers", n)
 }
 
 // createMissedPartitions re-creates partitions that were deleted individually.
-func (s *topicService) createMissed(r *http.Request, name edge.TopicName) (any, error) {
+func (s *topicService) createMissedPartitions(r *http.Request, name edge.TopicName) (any, error) {
 	n, ok := s.Broker.Catalog().Partitions(name)
 	if !ok {
 		return nil, rest.Errorf(http.StatusNotFound, "Topic %s not found", name)

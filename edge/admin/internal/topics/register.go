@@ -22,7 +22,7 @@ func Register(rt *rest.Router, b *backend.Backend) {
 	topics.propertyRoutes(rt)
 	topics.compactionRoutes(rt)
 	topics.lookupRoutes(rt)
-	topics.absentRoutes(rt)
+	topics.stubRoutes(rt)
 
 	subscriptions := &subscriptionService{b}
 	subscriptions.subscriptionRoutes(rt)
@@ -30,7 +30,7 @@ func Register(rt *rest.Router, b *backend.Backend) {
 
 	messages := &messageService{b}
 	messages.messageRoutes(rt)
-	messages.inspectRoutes(rt)
+	messages.backlogRoutes(rt)
 
 	(&statsService{b}).statsRoutes(rt)
 	(&txnService{b}).transactionRoutes(rt)

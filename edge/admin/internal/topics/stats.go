@@ -29,7 +29,7 @@ type statsOptions struct {
 	consumers   bool
 }
 
-func statsOptionsOf(r *http.Request) statsOptions {
+func parseStatsOptions(r *http.Request) statsOptions {
 	return statsOptions{
 		backlogSize: rest.BoolParamOr(r, "subscriptionBacklogSize", true),
 		publishers:  !rest.BoolParam(r, "excludePublishers"),
@@ -42,14 +42,14 @@ func (s *statsService) getStats(r *http.Request, name edge.TopicName) (any, erro
 	if err != nil {
 		return nil, err
 	}
-	options, budget := statsOptionsOf(r), s.newStatsBudget()
-	if err := budget.take(&stats, options); err != nil {
+	options, budget := parseStatsOptions(r), s.newStatsBudget()
+	if err := budget.charge(&stats, options); err != nil {
 		return nil, err
 	}
-	view := statsOf(stats, options)
+	view := newTopicStats(stats, options)
 	view.OwnerBroker = s.BrokerID(r)
 	if rest.BoolParam(r, "getEarliestTimeInBacklog") {
-		if err := s.findEarliest(r, name, &view); err != nil {
+		if err := s.addEarliestTimes(r, name, &view); err != nil {
 			return nil, err
 		}
 	}
@@ -59,14 +59,14 @@ func (s *statsService) getStats(r *http.Request, name edge.TopicName) (any, erro
 		}
 	}
 	if name.IsPersistent() {
-		view.DeduplicationStatus = deduplication(stats.Deduplication)
+		view.DeduplicationStatus = deduplicationStatus(stats.Deduplication)
 	}
-	err = s.judgeQuota(r, name, &view)
+	err = s.addQuotaStats(r, name, &view)
 	return view, err
 }
 
 // addQuotaStats sets the fields that exist only for a topic with a backlog quota.
-func (s *statsService) judgeQuota(r *http.Request, name edge.TopicName, view *topicStats) error {
+func (s *statsService) addQuotaStats(r *http.Request, name edge.TopicName, view *topicStats) error {
 	if !name.IsPersistent() || view.QuotaSize < 0 && view.QuotaTime < 0 {
 		return nil
 	}
@@ -79,7 +79,7 @@ func (s *statsService) judgeQuota(r *http.Request, name edge.TopicName, view *to
 
 // addEarliestTimes sets the publish time of the oldest unacknowledged message for each subscription
 // and for the topic.
-func (s *statsService) findEarliest(r *http.Request, name edge.TopicName, view *topicStats) error {
+func (s *statsService) addEarliestTimes(r *http.Request, name edge.TopicName, view *topicStats) error {
 	return s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
 		for sub, stats := range view.Subscriptions {
 			if stats.Backlog == 0 || !stats.Durable {
@@ -110,7 +110,7 @@ func (s *statsService) topicStats(r *http.Request, name edge.TopicName) (edge.To
 	return s.Broker.TopicStats(r.Context(), name)
 }
 
-func deduplication(on bool) string {
+func deduplicationStatus(on bool) string {
 	if on {
 		return "Enabled"
 	}
@@ -119,18 +119,18 @@ func deduplication(on bool) string {
 
 // getPartitionedStats returns the sum over the partitions, skipping deleted ones.
 func (s *statsService) getPartitionedStats(r *http.Request, name edge.TopicName) (any, error) {
-	n, err := s.partitioned(name)
+	n, err := s.partitionCount(name)
 	if err != nil {
 		return nil, err
 	}
-	options, budget, perPartition := statsOptionsOf(r), s.newStatsBudget(), rest.BoolParamOr(r, "perPartition", true)
-	sum := statsOf(edge.TopicStats{Epoch: -1, QuotaSize: -1, QuotaTime: -1}, options)
+	options, budget, perPartition := parseStatsOptions(r), s.newStatsBudget(), rest.BoolParamOr(r, "perPartition", true)
+	sum := newTopicStats(edge.TopicStats{Epoch: -1, QuotaSize: -1, QuotaTime: -1}, options)
 	sum.OldestAge = 0 // as in Pulsar
-	metadata, err := metadataOf(s.Broker, name, n)
+	metadata, err := newPartitionMetadata(s.Broker, name, n)
 	if err != nil {
 		return nil, err
 	}
-	whole := partitionedStats{Metadata: metadata, Partitions: map[string]topicStats{}}
+	response := partitionedStats{Metadata: metadata, Partitions: map[string]topicStats{}}
 	for _, partition := range s.Expand(name) {
 		stats, err := s.topicStats(r, partition)
 		if backend.IsGone(err) {
@@ -142,24 +142,24 @@ func (s *statsService) getPartitionedStats(r *http.Request, name edge.TopicName)
 		if !perPartition { // only the sum is retained, and the memory limit already bounds its clients
 			budget = s.newStatsBudget()
 		}
-		if err := budget.take(&stats, options); err != nil {
+		if err := budget.charge(&stats, options); err != nil {
 			return nil, err
 		}
-		view := statsOf(stats, options)
+		view := newTopicStats(stats, options)
 		sum.add(&view)
 		sum.Created, sum.LastPublish = cmp.Or(sum.Created, view.Created), max(sum.LastPublish, view.LastPublish)
 		if perPartition {
 			view.OwnerBroker = s.BrokerID(r)
-			view.DeduplicationStatus = deduplication(stats.Deduplication)
-			whole.Partitions[partition.String()] = view
+			view.DeduplicationStatus = deduplicationStatus(stats.Deduplication)
+			response.Partitions[partition.String()] = view
 		}
 	}
-	whole.topicStats = sum
-	return whole, nil
+	response.topicStats = sum
+	return response, nil
 }
 
 // partitionCount returns the number of partitions, or a 404 error if name is not partitioned.
-func (s *statsService) partitioned(name edge.TopicName) (int, error) {
+func (s *statsService) partitionCount(name edge.TopicName) (int, error) {
 	if !s.Broker.Catalog().HasNamespace(name.NamespaceName()) {
 		return 0, edge.ErrNamespaceNotFound
 	}
@@ -171,29 +171,29 @@ func (s *statsService) partitioned(name edge.TopicName) (int, error) {
 }
 
 // newTopicStats converts a snapshot to Pulsar's form.
-func statsOf(t edge.TopicStats, o statsOptions) topicStats {
+func newTopicStats(t edge.TopicStats, o statsOptions) topicStats {
 	v := topicStats{
-		RateIn:        rate(t.RateIn),
-		ThroughputIn:  rate(t.ThroughputIn),
-		RateOut:       rate(t.RateOut),
-		ThroughputOut: rate(t.ThroughputOut),
-		BytesIn:       t.BytesIn,
-		MessagesIn:    t.MsgIn,
-		BytesOut:      t.BytesOut,
-		MessagesOut:   t.MsgOut,
-		AverageSize:   rate(perMessage(t.ThroughputIn, t.RateIn)),
-		StorageSize:   t.StorageSize,
-		BacklogSize:   t.BacklogSize,
-		QuotaSize:     t.QuotaSize,
-		QuotaTime:     t.QuotaTime,
-		OldestAge:     -1,
-		Created:       t.Created,
-		LastPublish:   t.LastPublish,
-		Compaction:    compactionOf(t.Compaction),
-		Publishers:    []publisherStats{},
-		WaitingOwners: t.Waiting,
-		RateLimited:   t.RateLimited,
-		TxnOngoing:    t.Transactions, TxnCommitted: t.Committed, TxnAborted: t.Aborted,
+		RateIn:            rate(t.RateIn),
+		ThroughputIn:      rate(t.ThroughputIn),
+		RateOut:           rate(t.RateOut),
+		ThroughputOut:     rate(t.ThroughputOut),
+		BytesIn:           t.BytesIn,
+		MessagesIn:        t.MsgIn,
+		BytesOut:          t.BytesOut,
+		MessagesOut:       t.MsgOut,
+		AverageSize:       rate(averageSize(t.ThroughputIn, t.RateIn)),
+		StorageSize:       t.StorageSize,
+		BacklogSize:       t.BacklogSize,
+		QuotaSize:         t.QuotaSize,
+		QuotaTime:         t.QuotaTime,
+		OldestAge:         -1,
+		Created:           t.Created,
+		LastPublish:       t.LastPublish,
+		Compaction:        newCompactionStats(t.Compaction),
+		Publishers:        []publisherStats{},
+		WaitingPublishers: t.Waiting,
+		RateLimited:       t.RateLimited,
+		TxnOngoing:        t.Transactions, TxnCommitted: t.Committed, TxnAborted: t.Aborted,
 		Subscriptions: make(map[string]subscriptionStats, len(t.Subscriptions)),
 	}
 	if !t.Name.IsPersistent() && t.Name.Local != "" {
@@ -205,33 +205,33 @@ func statsOf(t edge.TopicStats, o statsOptions) topicStats {
 	}
 	for _, p := range t.Publishers {
 		if o.publishers {
-			v.Publishers = append(v.Publishers, publisherOf(p))
+			v.Publishers = append(v.Publishers, newPublisherStats(p))
 		}
 	}
 	for name, sub := range t.Subscriptions {
-		view := subscriptionOfStats(sub, o)
+		view := newSubscriptionStats(sub, o)
 		if v.DropRate != nil {
 			view.DropRate = new(rate(sub.DropRate))
 		}
 		v.Subscriptions[name] = view
-		v.HoleRanges += view.HoleRanges
+		v.AckedRanges += view.AckedRanges
 	}
 	return v
 }
 
-func perMessage(throughput, messages float64) float64 {
+func averageSize(throughput, messages float64) float64 {
 	if messages == 0 {
 		return 0
 	}
 	return throughput / messages
 }
 
-func publisherOf(p edge.ProducerStats) publisherStats {
+func newPublisherStats(p edge.ProducerStats) publisherStats {
 	return publisherStats{
 		AccessMode:    p.Access.String(),
 		RateIn:        rate(p.RateIn),
 		ThroughputIn:  rate(p.ThroughputIn),
-		AverageSize:   rate(perMessage(p.ThroughputIn, p.RateIn)),
+		AverageSize:   rate(averageSize(p.ThroughputIn, p.RateIn)),
 		ID:            p.ID,
 		Name:          p.Name,
 		Address:       "/" + p.Address,
@@ -241,7 +241,7 @@ func publisherOf(p edge.ProducerStats) publisherStats {
 	}
 }
 
-func subscriptionOfStats(sub edge.SubscriptionStats, o statsOptions) subscriptionStats {
+func newSubscriptionStats(sub edge.SubscriptionStats, o statsOptions) subscriptionStats {
 	v := subscriptionStats{
 		RateOut:       rate(sub.RateOut),
 		ThroughputOut: rate(sub.ThroughputOut),
@@ -266,7 +266,7 @@ func subscriptionOfStats(sub edge.SubscriptionStats, o statsOptions) subscriptio
 		IsDurable:     sub.Durable,
 		Durable:       sub.Durable,
 		OutOfOrder:    sub.OutOfOrder,
-		HoleRanges:    len(sub.Holes),
+		AckedRanges:   len(sub.Holes),
 		Properties:    rest.NonNilMap(sub.Properties),
 		Paused:        sub.Paused,
 	}
@@ -282,7 +282,7 @@ func subscriptionOfStats(sub edge.SubscriptionStats, o statsOptions) subscriptio
 	for _, c := range sub.Consumers {
 		v.RateRedeliver += rate(c.RateRedeliver)
 		if o.consumers {
-			v.Consumers = append(v.Consumers, consumerOf(c))
+			v.Consumers = append(v.Consumers, newConsumerStats(c))
 		}
 	}
 	return v
@@ -295,7 +295,7 @@ func keySharedMode(sticky bool) string {
 	return "AUTO_SPLIT"
 }
 
-func consumerOf(c edge.ConsumerStats) consumerStats {
+func newConsumerStats(c edge.ConsumerStats) consumerStats {
 	v := consumerStats{
 		RateOut:          rate(c.RateOut),
 		ThroughputOut:    rate(c.ThroughputOut),

@@ -83,8 +83,8 @@ func TestPartitionedStatsCountAClientOnce(t *testing.T) {
 		admintest.Produce(t, topic, fmt.Sprintf("up-%d", i), 0)
 	}
 	var got topics.TopicStats
-	answer := admintest.Get(t, server, "/admin/v2/persistent/public/default/p/partitioned-stats?perPartition=false")
-	if err := json.Unmarshal(answer, &got); err != nil {
+	response := admintest.Get(t, server, "/admin/v2/persistent/public/default/p/partitioned-stats?perPartition=false")
+	if err := json.Unmarshal(response, &got); err != nil {
 		t.Fatal(err)
 	}
 	seen := ""
@@ -95,8 +95,8 @@ func TestPartitionedStatsCountAClientOnce(t *testing.T) {
 		t.Errorf("consumers %q, want %q, and %d producers, want 2", seen, want, len(got.Publishers))
 	}
 	for _, member := range []string{"address", "connectedSince", "clientVersion", `"metadata":{}`, "producerName", "accessMode"} {
-		if strings.Contains(string(answer), member) {
-			t.Errorf("%q of one connection is in the sum: %s", member, answer)
+		if strings.Contains(string(response), member) {
+			t.Errorf("%q of one connection is in the sum: %s", member, response)
 		}
 	}
 }
@@ -126,7 +126,7 @@ func TestStatsValues(t *testing.T) {
 		"backlog":           s.Backlog == 1,
 		"messages out":      s.MessagesOut == 10,
 		"unacked":           s.Unacked == 5,
-		"holes":             s.HoleRanges == 1 && got.HoleRanges == 1,
+		"holes":             s.AckedRanges == 1 && got.AckedRanges == 1,
 		"last ack":          s.LastAcked > 0,
 		"consumer":          len(s.Consumers) == 1 && s.Consumers[0].Name == "c" && s.Consumers[0].Permits == 990 && s.Consumers[0].Unacked == 5,
 		"consumer's ack":    len(s.Consumers) == 1 && s.Consumers[0].LastAckedTime > "2020",
@@ -163,13 +163,13 @@ func compact(t testing.TB, file string) string {
 // sameMembers compares names and order of all members, with names that are data left out.
 func sameMembers(t *testing.T, file string, got []byte) {
 	t.Helper()
-	want, have := members(t, []byte(compact(t, file))), members(t, got)
+	want, current := members(t, []byte(compact(t, file))), members(t, got)
 	delete(want, "/cursors/pulsar.dedup") // deduplication needs no cursor here
 	for path, names := range want {
-		if have[path] == "" {
+		if current[path] == "" {
 			t.Errorf("%s: nothing at %s", file, path)
-		} else if have[path] != names {
-			t.Errorf("%s: at %s\n got %s\nwant %s", file, path, have[path], names)
+		} else if current[path] != names {
+			t.Errorf("%s: at %s\n got %s\nwant %s", file, path, current[path], names)
 		}
 	}
 }

@@ -25,7 +25,7 @@ func (s *statsService) newStatsBudget() statsBudget {
 }
 
 // charge subtracts the statistics of one topic, and returns an error if they do not fit.
-func (b *statsBudget) take(t *edge.TopicStats, o statsOptions) error {
+func (b *statsBudget) charge(t *edge.TopicStats, o statsOptions) error {
 	n := topicStatsBytes + textCopies*(int64(len(t.Name.Local))+memory.PropertiesBytes(t.Properties))
 	for i := range t.Publishers {
 		if p := &t.Publishers[i]; o.publishers {

@@ -12,7 +12,7 @@ func addPublishers(sum, more []publisherStats) []publisherStats {
 		s := &sum[i]
 		s.RateIn += p.RateIn
 		s.ThroughputIn += p.ThroughputIn
-		s.AverageSize = rate(perMessage(float64(s.ThroughputIn), float64(s.RateIn)))
+		s.AverageSize = rate(averageSize(float64(s.ThroughputIn), float64(s.RateIn)))
 	}
 	return sum
 }
@@ -21,14 +21,14 @@ func addPublishers(sum, more []publisherStats) []publisherStats {
 // all partitions. Consumers with equal names are matched in order. As in Pulsar 4.0.7, the sum
 // omits timestamps and the fields of a connection.
 func addConsumers(sum, more []consumerStats) []consumerStats {
-	places := make(map[string][]int, len(sum))
+	unmatched := make(map[string][]int, len(sum))
 	for i, c := range sum {
-		places[c.Name] = append(places[c.Name], i)
+		unmatched[c.Name] = append(unmatched[c.Name], i)
 	}
 	for _, c := range more {
 		i := len(sum)
-		if p := places[c.Name]; len(p) > 0 {
-			i, places[c.Name] = p[0], p[1:]
+		if p := unmatched[c.Name]; len(p) > 0 {
+			i, unmatched[c.Name] = p[0], p[1:]
 		} else {
 			sum = append(sum, consumerStats{Name: c.Name, LastAckedTime: rest.FormatMillis(0), LastConsumedTime: rest.FormatMillis(0)})
 		}

@@ -38,13 +38,13 @@ type topicStats struct {
 	TxnAborted          int64                        `json:"abortedTxnCount"`
 	TxnCommitted        int64                        `json:"committedTxnCount"`
 	Publishers          []publisherStats             `json:"publishers"`
-	WaitingOwners       int                          `json:"waitingPublishers"`
+	WaitingPublishers   int                          `json:"waitingPublishers"`
 	Subscriptions       map[string]subscriptionStats `json:"subscriptions"`
 	Replication         struct{}                     `json:"replication"` // unused
 	DeduplicationStatus string                       `json:"deduplicationStatus,omitempty"`
 	TopicEpoch          *int64                       `json:"topicEpoch,omitempty"`
-	HoleRanges          int                          `json:"nonContiguousDeletedMessagesRanges"`
-	HoleBytes           int64                        `json:"nonContiguousDeletedMessagesRangesSerializedSize"` // unused
+	AckedRanges         int                          `json:"nonContiguousDeletedMessagesRanges"`
+	AckedRangesBytes    int64                        `json:"nonContiguousDeletedMessagesRangesSerializedSize"` // unused
 	DelayedBytes        int64                        `json:"delayedMessageIndexSizeInBytes"`                   // unused
 	Compaction          compactionStats              `json:"compaction"`
 	OwnerBroker         string                       `json:"ownerBroker,omitempty"`
@@ -115,15 +115,15 @@ type subscriptionStats struct {
 	OutOfOrder    bool            `json:"allowOutOfOrderDelivery"`
 	KeySharedMode string          `json:"keySharedMode,omitempty"`
 	AfterMark     struct{}        `json:"consumersAfterMarkDeletePosition"` // unused
-	draining
-	HoleRanges   int               `json:"nonContiguousDeletedMessagesRanges"`
-	HoleBytes    int64             `json:"nonContiguousDeletedMessagesRangesSerializedSize"` // unused
-	DelayedBytes int64             `json:"delayedMessageIndexSizeInBytes"`                   // unused
-	Properties   map[string]string `json:"subscriptionProperties"`
-	filtered                       // unused
-	throttled                      // unused
-	Durable      bool              `json:"durable"`
-	Replicated   bool              `json:"replicated"` // unused
+	drainingStats
+	AckedRanges      int               `json:"nonContiguousDeletedMessagesRanges"`
+	AckedRangesBytes int64             `json:"nonContiguousDeletedMessagesRangesSerializedSize"` // unused
+	DelayedBytes     int64             `json:"delayedMessageIndexSizeInBytes"`                   // unused
+	Properties       map[string]string `json:"subscriptionProperties"`
+	filterStats                        // unused
+	throttleStats                      // unused
+	Durable          bool              `json:"durable"`
+	Replicated       bool              `json:"replicated"` // unused
 
 	DropRate *rate `json:"msgDropRate,omitempty"` // non-persistent topics only
 
@@ -132,20 +132,20 @@ type subscriptionStats struct {
 }
 
 // drainingStats is always zero, because these counters are not measured.
-type draining struct {
+type drainingStats struct {
 	Count   int64 `json:"drainingHashesCount"`
 	Cleared int64 `json:"drainingHashesClearedTotal"`
 	Unacked int64 `json:"drainingHashesUnackedMessages"`
 }
 
-type filtered struct {
+type filterStats struct {
 	Processed   int64 `json:"filterProcessedMsgCount"`
 	Accepted    int64 `json:"filterAcceptedMsgCount"`
 	Rejected    int64 `json:"filterRejectedMsgCount"`
 	Rescheduled int64 `json:"filterRescheduledMsgCount"`
 }
 
-type throttled struct {
+type throttleStats struct {
 	MessagesSubscription int64 `json:"dispatchThrottledMsgEventsBySubscriptionLimit"`
 	BytesSubscription    int64 `json:"dispatchThrottledBytesEventsBySubscriptionLimit"`
 	MessagesTopic        int64 `json:"dispatchThrottledMsgEventsByTopicLimit"`
@@ -167,7 +167,7 @@ type consumerStats struct {
 	Unacked       int64  `json:"unackedMessages"`
 	PerEntry      int64  `json:"avgMessagesPerEntry"` // unused
 	Blocked       bool   `json:"blockedConsumerOnUnackedMsgs"`
-	draining
+	drainingStats
 	DrainingHashes   *[]struct{}       `json:"drainingHashes,omitempty"` // Key_Shared only; always empty
 	Address          string            `json:"address,omitempty"`        // "/ip:port"; a sum omits this field, the next two and Metadata
 	Connected        string            `json:"connectedSince,omitempty"`
@@ -192,13 +192,13 @@ func (t *topicStats) add(o *topicStats) {
 	t.MessagesIn += o.MessagesIn
 	t.BytesOut += o.BytesOut
 	t.MessagesOut += o.MessagesOut
-	t.AverageSize = rate(perMessage(float64(t.ThroughputIn), float64(t.RateIn)))
+	t.AverageSize = rate(averageSize(float64(t.ThroughputIn), float64(t.RateIn)))
 	t.StorageSize += o.StorageSize
 	t.BacklogSize += o.BacklogSize
 	t.Publishers = addPublishers(t.Publishers, o.Publishers)
-	t.WaitingOwners += o.WaitingOwners
+	t.WaitingPublishers += o.WaitingPublishers
 	t.RateLimited += o.RateLimited
-	t.HoleRanges += o.HoleRanges
+	t.AckedRanges += o.AckedRanges
 	for name, sub := range o.Subscriptions {
 		sum, ok := t.Subscriptions[name]
 		if ok {
@@ -228,7 +228,7 @@ func (s *subscriptionStats) add(o *subscriptionStats) {
 	s.LastConsumed = max(s.LastConsumed, o.LastConsumed)
 	s.LastAcked = max(s.LastAcked, o.LastAcked)
 	s.LastMoved = max(s.LastMoved, o.LastMoved)
-	s.HoleRanges += o.HoleRanges
+	s.AckedRanges += o.AckedRanges
 	s.Consumers = addConsumers(s.Consumers, o.Consumers)
 	if o.Type != "None" {
 		s.Type, s.KeySharedMode, s.OutOfOrder = o.Type, o.KeySharedMode, o.OutOfOrder

@@ -12,7 +12,7 @@ import (
 
 // stubRoutes registers endpoints for features that this broker lacks: offloading, shadow topics and
 // replicated subscriptions. They answer as Pulsar does when the feature is not in use.
-func (s *topicService) absentRoutes(rt *rest.Router) {
+func (s *topicService) stubRoutes(rt *rest.Router) {
 	rt.HandlePersistentTopic("GET", "/offload", rest.TenantAdmin, func(_ *http.Request, name edge.TopicName) (any, error) {
 		if !s.Broker.Exists(name) {
 			return nil, edge.ErrTopicNotFound

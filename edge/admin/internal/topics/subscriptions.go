@@ -42,15 +42,15 @@ func (s *subscriptionService) listSubscriptions(r *http.Request, name edge.Topic
 }
 
 // resetPosition is the position in a request body at which a subscription starts.
-type place struct {
-	position edge.Position
-	excluded bool              // start after position
-	batch    bool              // the ID is that of a message in a batch
-	notes    map[string]string // properties of a new subscription
+type resetPosition struct {
+	position   edge.Position
+	excluded   bool              // start after position
+	batch      bool              // the ID is that of a message in a batch
+	properties map[string]string // properties of a new subscription
 }
 
 // UnmarshalJSON accepts "earliest", "latest" or the message ID object of Pulsar's clients.
-func (p *place) UnmarshalJSON(data []byte) error {
+func (p *resetPosition) UnmarshalJSON(data []byte) error {
 	var word string
 	if json.Unmarshal(data, &word) == nil {
 		switch word {
@@ -77,14 +77,14 @@ func (p *place) UnmarshalJSON(data []byte) error {
 	if p.position.Ledger == math.MaxInt64 { // old clients truncate the entry ID of "latest"
 		p.position = edge.Latest
 	}
-	p.excluded, p.notes = id.Excluded, id.Properties
+	p.excluded, p.properties = id.Excluded, id.Properties
 	p.batch = id.BatchIndex != nil && *id.BatchIndex >= 0
 	return nil
 }
 
 // firstEntry returns the first entry to deliver. Excluding one message of a batch does not exclude
 // its entry.
-func (p place) next() edge.Position {
+func (p resetPosition) firstEntry() edge.Position {
 	if p.excluded && !p.batch && p.position != edge.Latest && p.position != edge.Earliest {
 		return p.position.Next()
 	}
@@ -95,14 +95,14 @@ func (s *subscriptionService) createSubscription(r *http.Request, name edge.Topi
 	if err := s.Broker.Authorizer().AllowConsume(rest.Role(r), name, subscription); err != nil {
 		return nil, err
 	}
-	at := place{position: edge.Latest}
+	at := resetPosition{position: edge.Latest}
 	if _, err := rest.DecodeBody(r, &at); err != nil {
 		return nil, err
 	}
 	create := s.Broker.AutoCreates(name)
 	for _, n := range s.Expand(name) {
 		err := s.WithTopicOrCreate(r.Context(), n, create, func(t *topic.Topic) error {
-			return t.CreateSubscriptionWith(r.Context(), subscription, at.next(), at.notes)
+			return t.CreateSubscriptionWith(r.Context(), subscription, at.firstEntry(), at.properties)
 		})
 		err = rest.Reword(err, edge.ErrExists, "Subscription already exists for topic")
 		if errors.Is(err, edge.ErrNotAllowed) && n.IsPersistent() { // the topic has reached its subscription limit
@@ -150,7 +150,7 @@ func (s *subscriptionService) resetToID(r *http.Request, name edge.TopicName, su
 	if _, ok := s.Broker.Catalog().Partitions(name); ok {
 		return nil, rest.Errorf(http.StatusMethodNotAllowed, "Reset-cursor at position is not allowed for partitioned-topic")
 	}
-	var to place
+	var to resetPosition
 	present, err := rest.DecodeBody(r, &to)
 	if err != nil {
 		return nil, err
@@ -158,7 +158,7 @@ func (s *subscriptionService) resetToID(r *http.Request, name edge.TopicName, su
 	if !present {
 		return nil, rest.Errorf(http.StatusBadRequest, "Body must be a message ID")
 	}
-	return nil, s.reset(r, name, subscription, edge.SeekTarget{Position: to.next()})
+	return nil, s.reset(r, name, subscription, edge.SeekTarget{Position: to.firstEntry()})
 }
 
 func (s *subscriptionService) skipAll(r *http.Request, name edge.TopicName, subscription string) (any, error) {

@@ -75,8 +75,8 @@ func TestExpiryAndSkips(t *testing.T) {
 		if strings.Contains(x.path, "/read/") || strings.Contains(x.part, "subscription read") {
 			sub = "read"
 		}
-		if have := topic.Stats().Subscriptions[sub].Backlog; have != x.left {
-			t.Errorf("%s: backlog of %s is %d, want %d", x.path, sub, have, x.left)
+		if current := topic.Stats().Subscriptions[sub].Backlog; current != x.left {
+			t.Errorf("%s: backlog of %s is %d, want %d", x.path, sub, current, x.left)
 		}
 	}
 	if st := topic.Stats().Subscriptions["read"]; st.Expired != 6 || st.LastExpire == 0 {

@@ -47,7 +47,7 @@ type messageID struct {
 	OriginalSize *int `json:"originalBatchSize,omitempty"`
 }
 
-func idOf(name edge.TopicName, p edge.Position) messageID {
+func newMessageID(name edge.TopicName, p edge.Position) messageID {
 	_, index := name.Partition()
 	return messageID{Ledger: p.Ledger, Entry: p.Entry, Partition: index, BatchIndex: -1}
 }
@@ -63,7 +63,7 @@ func (s *topicService) lastMessageID(r *http.Request, name edge.TopicName) (any,
 	var id messageID
 	err := s.WithTopic(r.Context(), name, func(t *topic.Topic) error {
 		last := t.LastID()
-		id = idOf(name, last.Last)
+		id = newMessageID(name, last.Last)
 		if last.Batch {
 			zero := 0
 			id.BatchIndex, id.Outstanding, id.OriginalSize = int(last.Messages)-1, &zero, &zero
@@ -93,7 +93,7 @@ func (s *topicService) createTopic(r *http.Request, name edge.TopicName) (any, e
 	if err != nil {
 		return nil, err
 	}
-	if err := s.promised(name); err != nil {
+	if err := s.checkPartitionName(name); err != nil {
 		return nil, err
 	}
 	if err := s.Broker.CreateTopic(r.Context(), name); err != nil {
@@ -105,12 +105,12 @@ func (s *topicService) createTopic(r *http.Request, name edge.TopicName) (any, e
 	if len(properties) == 0 {
 		return nil, nil
 	}
-	return nil, s.changeProperties(r, name, func(have map[string]string) { maps.Copy(have, properties) })
+	return nil, s.changeProperties(r, name, func(current map[string]string) { maps.Copy(current, properties) })
 }
 
 // checkPartitionName rejects a name with a partition suffix unless a partitioned topic has that
 // partition.
-func (s *topicService) promised(name edge.TopicName) error {
+func (s *topicService) checkPartitionName(name edge.TopicName) error {
 	base, index := name.Partition()
 	if index < 0 {
 		return nil
@@ -137,13 +137,13 @@ func (s *topicService) deleteTopic(r *http.Request, name edge.TopicName) (any, e
 		return nil, nil // a non-persistent topic disappears with its last client
 	}
 	if errors.Is(err, edge.ErrTopicInUse) {
-		err = rest.Reword(err, edge.ErrTopicInUse, "Topic has %d connected producers/consumers", s.clients(r.Context(), name))
+		err = rest.Reword(err, edge.ErrTopicInUse, "Topic has %d connected producers/consumers", s.countClients(r.Context(), name))
 	}
 	return nil, err
 }
 
 // countClients returns the number of producers and consumers of a topic, or 0 on error.
-func (s *topicService) clients(ctx context.Context, name edge.TopicName) int {
+func (s *topicService) countClients(ctx context.Context, name edge.TopicName) int {
 	stats, err := s.Broker.TopicStats(ctx, name)
 	if err != nil {
 		return 0
@@ -179,7 +179,7 @@ func (s *topicService) terminateTopic(r *http.Request, name edge.TopicName) (any
 	if err != nil {
 		return nil, err
 	}
-	return idOf(name, last), nil
+	return newMessageID(name, last), nil
 }
 
 func (s *topicService) terminatePartitions(r *http.Request, name edge.TopicName) (any, error) {
@@ -188,15 +188,15 @@ func (s *topicService) terminatePartitions(r *http.Request, name edge.TopicName)
 		return nil, rest.Errorf(http.StatusMethodNotAllowed,
 			"Termination of a non-partitioned topic is not allowed using partitioned-terminate, please use terminate commands")
 	}
-	ends := make(map[int]messageID, n)
+	lastIDs := make(map[int]messageID, n)
 	for i, partition := range s.Expand(name) {
 		last, err := s.Broker.Terminate(r.Context(), partition)
 		if err != nil {
 			return nil, rest.TopicError(err, partition)
 		}
-		ends[i] = messageID{Ledger: last.Ledger, Entry: last.Entry, Partition: -1, BatchIndex: -1}
+		lastIDs[i] = messageID{Ledger: last.Ledger, Entry: last.Entry, Partition: -1, BatchIndex: -1}
 	}
-	return ends, nil
+	return lastIDs, nil
 }
 
 // trimTopic answers 200 without a body, as Pulsar 4.0.7 does.

@@ -23,17 +23,17 @@ func (s *txnService) transactionRoutes(rt *rest.Router) {
 	})
 	rt.Handle("GET"+root+"coordinatorStats", rest.Superuser, s.coordinatorStats)
 	rt.Handle("GET"+root+"slowTransactions/{timeout}", rest.Superuser, s.slowTransactions)
-	rt.Handle("GET"+root+"transactionMetadata/{most}/{least}", rest.Authenticated, s.transaction)
+	rt.Handle("GET"+root+"transactionMetadata/{most}/{least}", rest.Authenticated, s.getTransaction)
 	rt.Handle("POST"+root+"abortTransaction/{most}/{least}", rest.TxnOwner, s.abortTransaction)
-	const to = "/{tenant}/{namespace}/{topic}"
-	rt.Handle("GET"+root+"transactionBufferStats"+to, rest.TenantAdmin, s.ofTransactions(func(t *topic.Topic, _ string) any {
+	const topicPath = "/{tenant}/{namespace}/{topic}"
+	rt.Handle("GET"+root+"transactionBufferStats"+topicPath, rest.TenantAdmin, s.topicTxnStats(func(t *topic.Topic, _ string) any {
 		stats := t.Stats()
 		return map[string]any{
 			"state": "Ready", "maxReadPosition": t.Readable().String(), "ongoingTxnSize": stats.Transactions,
 			"totalAbortedTransactions": stats.Aborted,
 		}
 	}))
-	rt.Handle("GET"+root+"pendingAckStats"+to+"/{subscription}", rest.TenantAdmin, s.ofTransactions(func(t *topic.Topic, sub string) any {
+	rt.Handle("GET"+root+"pendingAckStats"+topicPath+"/{subscription}", rest.TenantAdmin, s.topicTxnStats(func(t *topic.Topic, sub string) any {
 		n := 0
 		for _, info := range s.Broker.Coordinator().All() {
 			if slices.Contains(info.Subscriptions, txn.Member{Topic: t.Name().String(), Subscription: sub}) {
@@ -50,7 +50,7 @@ func (s *txnService) transactionRoutes(rt *rest.Router) {
 
 // topicTxnStats returns a handler that answers with the result of stats for the topic and, if the
 // path has one, the subscription.
-func (s *txnService) ofTransactions(tell func(t *topic.Topic, subscription string) any) rest.Handler {
+func (s *txnService) topicTxnStats(stats func(t *topic.Topic, subscription string) any) rest.Handler {
 	return func(r *http.Request) (value any, err error) {
 		name, err := rest.TopicName(r)
 		if err != nil {
@@ -61,7 +61,7 @@ func (s *txnService) ofTransactions(tell func(t *topic.Topic, subscription strin
 			if sub != "" && !slices.Contains(t.Subscriptions(), sub) {
 				return edge.ErrSubscriptionNotFound
 			}
-			value = tell(t, sub)
+			value = stats(t, sub)
 			return nil
 		})
 		return value, rest.SubscriptionError(err, name, sub)
@@ -70,7 +70,7 @@ func (s *txnService) ofTransactions(tell func(t *topic.Topic, subscription strin
 
 // coordinatorParam reports whether the query names a coordinator, and returns an error if that is
 // not coordinator 0.
-func coordinator(r *http.Request) (named bool, err error) {
+func coordinatorParam(r *http.Request) (named bool, err error) {
 	id := r.URL.Query().Get("coordinatorId")
 	if id != "" && id != "0" {
 		return true, rest.Errorf(http.StatusNotFound, "Transaction coordinator not found! coordinator id : %s", id)
@@ -79,7 +79,7 @@ func coordinator(r *http.Request) (named bool, err error) {
 }
 
 func (s *txnService) coordinatorStats(r *http.Request) (any, error) {
-	named, err := coordinator(r)
+	named, err := coordinatorParam(r)
 	if err != nil {
 		return nil, err
 	}
@@ -98,17 +98,17 @@ func (s *txnService) coordinatorStats(r *http.Request) (any, error) {
 // slowTransactions returns the transactions that have been open for longer than the timeout in
 // milliseconds.
 func (s *txnService) slowTransactions(r *http.Request) (any, error) {
-	if _, err := coordinator(r); err != nil {
+	if _, err := coordinatorParam(r); err != nil {
 		return nil, err
 	}
 	ms, err := strconv.ParseInt(r.PathValue("timeout"), 10, 64)
 	if err != nil {
 		return nil, rest.Errorf(http.StatusNotFound, "%q is not a number", r.PathValue("timeout"))
 	}
-	slow := map[string]transactionState{}
+	slow := map[string]transactionMetadata{}
 	for _, info := range s.Broker.Coordinator().All() {
 		if s.Broker.Options().Clock().Sub(info.Opened).Milliseconds() > ms {
-			slow[info.ID.String()] = stateOf(&info)
+			slow[info.ID.String()] = newTransactionMetadata(&info)
 		}
 	}
 	return slow, nil
@@ -123,19 +123,19 @@ func (s *txnService) abortTransaction(r *http.Request) (any, error) {
 	s.Broker.Coordinator().End(id, false, func(err error) { ended <- err })
 	select {
 	case err = <-ended:
-		return nil, unknownTransaction(err, id)
+		return nil, transactionError(err, id)
 	case <-r.Context().Done():
 		return nil, r.Context().Err()
 	}
 }
 
-func unknownTransaction(err error, id edge.TxnID) error {
+func transactionError(err error, id edge.TxnID) error {
 	err = rest.Reword(err, edge.ErrTxnCoordinator, "Transaction coordinator with id %d not found!", id.Most)
 	return rest.Reword(err, edge.ErrTxnNotFound, "The transaction with this txdID `%v`not found ", id)
 }
 
 // transactionMetadata is the JSON form of a transaction in Pulsar's admin API.
-type transactionState struct {
+type transactionMetadata struct {
 	ID       string                         `json:"txnId"`
 	Status   string                         `json:"status"`
 	Opened   int64                          `json:"openTimestamp"` // Unix milliseconds
@@ -146,27 +146,27 @@ type transactionState struct {
 
 // getTransaction lists only the topics on which the client has a permission, whereas Pulsar lists
 // all.
-func (s *txnService) transaction(r *http.Request) (any, error) {
+func (s *txnService) getTransaction(r *http.Request) (any, error) {
 	id, err := rest.TxnID(r)
 	if err != nil {
 		return nil, err
 	}
 	info, err := s.Broker.Coordinator().Info(id)
 	if err != nil {
-		return nil, unknownTransaction(err, id)
+		return nil, transactionError(err, id)
 	}
 	hidden := func(topic string) bool {
 		name, err := edge.ParseTopicName(topic)
 		return err != nil || s.Broker.Authorizer().Allow(rest.Role(r), "", name, catalog.Produce, catalog.Consume) != nil
 	}
-	state := stateOf(&info)
+	state := newTransactionMetadata(&info)
 	maps.DeleteFunc(state.Produced, func(topic string, _ struct{}) bool { return hidden(topic) })
 	maps.DeleteFunc(state.Acked, func(topic string, _ map[string]struct{}) bool { return hidden(topic) })
 	return state, nil
 }
 
-func stateOf(info *txn.Info) transactionState {
-	state := transactionState{
+func newTransactionMetadata(info *txn.Info) transactionMetadata {
+	state := transactionMetadata{
 		ID: info.ID.String(), Status: info.State.String(), Opened: info.Opened.UnixMilli(), Timeout: info.Timeout.Milliseconds(),
 		Produced: map[string]struct{}{}, Acked: map[string]map[string]struct{}{},
 	}
