@@ -15,6 +15,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"wayside/boltstore/journal"
+	"wayside/edge"
 )
 
 // A backup is a data directory of its own: main file, volumes, journal and ids as they
@@ -25,11 +26,8 @@ import (
 // topic gets a new birth id and ledger at the first start (rebirth), and ids that the
 // original cannot have handed out.
 
-// ErrTarget says that a backup cannot go where it was to go.
-var ErrTarget = errors.New("backup cannot go there")
-
-// ErrBackupBusy says that another backup is under way.
-var ErrBackupBusy = errors.New("another backup is under way")
+// errTarget says that a backup cannot go where it was to go.
+var errTarget = errors.New("backup cannot go there")
 
 // Progress is told how much of how much work is done: of a backup, bytes. It may be nil.
 type Progress = func(done, total int64)
@@ -59,7 +57,7 @@ const unfinishedSuffix = ".unfinished"
 
 // newBackup finds out whether a backup can go somewhere.
 func newBackup(ctx context.Context, dir, target string, rate int64, tell Progress) (*backup, error) {
-	refuse := func(why string) (*backup, error) { return nil, fmt.Errorf("%w: %s: %s", ErrTarget, target, why) }
+	refuse := func(why string) (*backup, error) { return nil, fmt.Errorf("%w: %s: %s", errTarget, target, why) }
 	if !filepath.IsAbs(target) || rate < 0 {
 		return refuse("write an absolute path, and no negative rate")
 	}
@@ -115,7 +113,7 @@ func (b *backup) fits() error {
 	}
 	free := int64(st.Bavail) * int64(st.Bsize) //nolint:unconvert // other types elsewhere
 	if need := b.pace.total + b.pace.total/64 + backupSlack; free < need {
-		return fmt.Errorf("%w: %s: %d bytes are free there and %d are needed", ErrTarget, b.target, free, need)
+		return fmt.Errorf("%w: %s: %d bytes are free there and %d are needed", errTarget, b.target, free, need)
 	}
 	return nil
 }
@@ -130,7 +128,7 @@ func (b *backup) make() (err error) {
 		return err
 	}
 	if err := os.Mkdir(b.temp, 0o750); err != nil {
-		return fmt.Errorf("%w: %w", ErrTarget, err)
+		return fmt.Errorf("%w: %w", errTarget, err)
 	}
 	if err = b.fill(); err == nil {
 		err = b.finish()
@@ -205,12 +203,7 @@ func (b *backup) rename() error {
 	if err := cut(path, high); err != nil {
 		return err
 	}
-	i, err := openIDs(b.temp, "", nil)
-	if err != nil {
-		return err
-	}
-	i.home.made = 1 // elsewhere
-	return errors.Join(i.write(lease, b.main), i.file.Close())
+	return initCopy(b.temp, lease, b.main)
 }
 
 // sound verifies that the newest state of a main file can be served.
@@ -220,16 +213,16 @@ func sound(path string) error {
 		return err
 	}
 	defer f.Close()
-	metas, i, err := servedState(onMedium{f: f})
+	metas, i, err := servedState(f, nil)
 	if err == nil && metas[i].txid != metas[0].txid {
-		err = errDamaged
+		err = edge.ErrCorrupt
 	}
 	return err
 }
 
 // finish gives the backup its name.
 func (b *backup) finish() error {
-	if err := journal.SyncDir(b.temp); err != nil {
+	if err := syncDir(b.temp); err != nil {
 		return err
 	}
 	if err := context.Cause(b.pace.ctx); err != nil {
@@ -239,14 +232,14 @@ func (b *backup) finish() error {
 	if err := syscall.Rename(b.temp, b.target); err != nil {
 		return fmt.Errorf("rename %s: %w", b.temp, err)
 	}
-	return journal.SyncDir(filepath.Dir(b.target))
+	return syncDir(filepath.Dir(b.target))
 }
 
 // Backup copies the directory of a stopped store to target, an absolute path of nothing
-// or of an empty directory, at most rate bytes a second, 0 for no limit. ErrTarget says
+// or of an empty directory, at most rate bytes a second, 0 for no limit. errTarget says
 // that it cannot go there, ErrSalvage that the directory is damaged.
 func (i *Inspection) Backup(ctx context.Context, target string, rate int64, tell Progress) error {
-	b, err := newBackup(ctx, i.s.opts.Path, target, rate, tell)
+	b, err := newBackup(ctx, i.dir, target, rate, tell)
 	if err != nil {
 		return err
 	}
@@ -254,12 +247,11 @@ func (i *Inspection) Backup(ctx context.Context, target string, rate int64, tell
 		return fmt.Errorf("back up store: %w: %v", ErrSalvage, i.findings)
 	}
 	s := i.s
-	b.main, b.lease = s.main.number, max(s.ids.end, s.ids.noted)
-	b.parts = append(b.parts, part{name: s.main.name(), from: i.tree.f, bytes: int64(i.tree.high) * pageSize})
+	b.addMain(i.main.number, i.lease, i.handle, i.tree.size(), nil)
 	if s.log != nil {
 		b.addJournal(s.log.Freeze(), nil)
 	}
-	if err := b.addVolumes(s); err != nil {
+	if err := b.addVolumes(i.meta.volumes); err != nil {
 		return errors.Join(err, b.letAll())
 	}
 	if err := b.make(); err != nil {
@@ -268,6 +260,15 @@ func (i *Inspection) Backup(ctx context.Context, target string, rate int64, tell
 	return nil
 }
 
+// addMain adds the first size bytes of the main file. Ledger IDs below lease may have been used.
+// release, unless nil, is called when from is no longer needed.
+func (b *backup) addMain(number uint64, lease int64, from io.ReaderAt, size int64, release func() error) {
+	b.main, b.lease = number, lease
+	b.parts = append(b.parts, part{name: fileName(number), from: from, bytes: size, let: release})
+}
+
+// addJournal adds the journal's segments and unpins them when they are copied. hurry, unless nil,
+// is called before each write: it reports whether to ignore the rate limit, or why to stop.
 func (b *backup) addJournal(pieces []journal.Piece, hurry func() (bool, error)) {
 	for _, p := range pieces {
 		b.parts = append(b.parts, part{name: p.Name, from: p, bytes: p.Bytes, hurry: hurry, let: func() error {
@@ -282,12 +283,12 @@ const maxBackupVolumes = 1024
 
 // addVolumes opens the listed volumes: whatever happens to their names, they can be read
 // until they are let go.
-func (b *backup) addVolumes(s *Store) error {
-	if len(s.volumes) > maxBackupVolumes {
-		return fmt.Errorf("back up store: %d volumes, at most %d: compact it first", len(s.volumes), maxBackupVolumes)
+func (b *backup) addVolumes(volumes map[uint64]*volume) error {
+	if len(volumes) > maxBackupVolumes {
+		return fmt.Errorf("back up store: %d volumes, at most %d: compact it first", len(volumes), maxBackupVolumes)
 	}
-	for _, v := range s.volumes {
-		f, err := os.Open(filepath.Join(s.opts.Path, v.name))
+	for _, v := range volumes {
+		f, err := os.Open(filepath.Join(b.dir, v.name))
 		if errors.Is(err, os.ErrNotExist) {
 			continue // lost before
 		}

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"fmt"
 	"io"
+
+	"wayside/edge"
 )
 
 // maxDepth bounds buckets in buckets and the height of their trees together.
@@ -23,10 +25,10 @@ type checker struct {
 // are in order. Values are not looked at; they have checksums of their own.
 func checkState(f io.ReaderAt, size int64, m metaPage) error {
 	if m.high > uint64(size/pageSize) {
-		return fmt.Errorf("file of %d bytes ends before page %d: %w", size, m.high, errDamaged)
+		return fmt.Errorf("file of %d bytes ends before page %d: %w", size, m.high, edge.ErrCorrupt)
 	}
 	if m.free != noFreeList {
-		return fmt.Errorf("state of before the file was made: %w", errDamaged)
+		return fmt.Errorf("state of before the file was made: %w", edge.ErrCorrupt)
 	}
 	c := checker{f: f, high: m.high, visited: make([]uint64, m.high/64+1)}
 	return c.page(m.root, nil, nil, 0)
@@ -35,7 +37,7 @@ func checkState(f io.ReaderAt, size int64, m metaPage) error {
 // checkContents verifies that a state holds the buckets without which nothing can be
 // served. The error is ErrFormat if it has another format.
 func checkContents(f io.ReaderAt, m metaPage) error {
-	t := &treeFile{f: f, high: m.high, root: m.root}
+	t := m.state(f)
 	format, err := readFormat(t)
 	if err == nil {
 		err = knownFormat(format)
@@ -75,7 +77,7 @@ func (c *checker) visit(p *page) error {
 // page checks a page whose keys have to lie in [low, high), and all below it.
 func (c *checker) page(id uint64, low, high []byte, depth int) error {
 	if depth >= maxDepth {
-		return fmt.Errorf("page %d lies too deep: %w", id, errDamaged)
+		return fmt.Errorf("page %d lies too deep: %w", id, edge.ErrCorrupt)
 	}
 	if depth == len(c.buffers) {
 		c.buffers = append(c.buffers, make([]byte, pageSize))
@@ -157,7 +159,7 @@ func (c *checker) leaf(p *page, i, depth int) error {
 func openCorrupt(f io.ReaderAt) (*treeFile, error) {
 	metas, _ := readMetas(f) // openTree returns the error
 	for _, m := range metas {
-		t := &treeFile{f: f, high: m.high, root: m.root}
+		t := m.state(f)
 		if t.rootBucket().Bucket(bucketTopics).seek(nil).valid() {
 			return t, nil
 		}

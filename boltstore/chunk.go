@@ -126,7 +126,7 @@ func (v mapped) size() int { return len(v) }
 
 func (v mapped) read(room []byte, offset, n int) ([]byte, error) {
 	if n < 0 || offset < 0 || offset+n > len(v) {
-		return nil, errDamaged
+		return nil, edge.ErrCorrupt
 	}
 	if n <= min(len(room), wholeStride) { // memory brings a stride at once much faster than frame by frame
 		return append(room[:0], v[offset:offset+n]...), nil
@@ -148,35 +148,49 @@ type chunk struct {
 	room     []byte // to read into: frames that fit last only until the next is read; nil for none
 }
 
-// openChunk checks the header of a value found at a position.
+// openChunk verifies the header of a value that was found at a position.
 func openChunk(ledger, first int64, value chunkValue) (chunk, error) {
-	damaged := func(err error) (chunk, error) {
-		return chunk{}, fmt.Errorf("chunk %d:%d: %w", ledger, first, errors.Join(errDamaged, err))
+	c, head, err := readChunkHeader(value)
+	if n := len(head) - 4; err != nil || placedSum(ledger, first, head[:n]) != binary.LittleEndian.Uint32(head[n:]) {
+		return chunk{}, fmt.Errorf("chunk %d:%d: %w", ledger, first, errors.Join(edge.ErrCorrupt, err))
 	}
+	c.ledger, c.first = ledger, first
+	return c, nil
+}
+
+// peekChunk reads the header of a value whose position is unknown, and reports whether it is
+// plausible. If the header is intact, position equals placedSum(ledger, first, nil).
+func peekChunk(value chunkValue) (c chunk, position uint32, ok bool) {
+	c, head, err := readChunkHeader(value)
+	if err != nil {
+		return chunk{}, 0, false
+	}
+	n := len(head) - 4
+	return c, undoChecksum(binary.LittleEndian.Uint32(head[n:]), head[:n]), true
+}
+
+// readChunkHeader parses a header without verifying its checksum, and returns its bytes too.
+func readChunkHeader(value chunkValue) (chunk, []byte, error) {
 	head, err := value.read(nil, 0, chunkFixed)
-	if err != nil || head[0] != chunkVersion {
-		return damaged(err)
+	if err != nil {
+		return chunk{}, nil, err
 	}
 	c := chunk{
-		ledger: ledger, first: first, value: value,
+		value:    value,
 		count:    int(binary.LittleEndian.Uint32(head[4:])),
 		index:    binary.LittleEndian.Uint64(head[8:]),
 		messages: binary.LittleEndian.Uint64(head[16:]),
 		newest:   int64(binary.LittleEndian.Uint64(head[24:])),
 		length:   int(binary.LittleEndian.Uint32(head[32:])),
 	}
-	if c.count < 1 || c.count > maxChunkEntries {
-		return damaged(nil)
+	if head[0] != chunkVersion || c.count < 1 || c.count > maxChunkEntries || value.size() != c.start()+c.length {
+		return chunk{}, nil, edge.ErrCorrupt
 	}
 	if head, err = value.read(nil, 0, c.start()); err != nil {
-		return damaged(err)
+		return chunk{}, nil, err
 	}
-	sum := len(head) - 4
-	if placedSum(ledger, first, head[:sum]) != binary.LittleEndian.Uint32(head[sum:]) || value.size() != len(head)+c.length {
-		return damaged(nil)
-	}
-	c.marks = head[chunkFixed:sum]
-	return c, nil
+	c.marks = head[chunkFixed : len(head)-4]
+	return c, head, nil
 }
 
 // start is where the frames start in the value.
@@ -235,6 +249,9 @@ func (r *chunkReader) mark(i int) int {
 	}
 	return int(binary.LittleEndian.Uint32(r.marks[(i-1)*chunkMark:]))
 }
+
+// entry returns the ID of the entry that read would return next.
+func (r *chunkReader) entry() int64 { return r.first + int64(r.next) }
 
 // more reports whether the chunk has a next frame.
 func (r *chunkReader) more() bool { return r.next < r.count }
@@ -301,7 +318,7 @@ func (c *chunk) openInto(e *edge.Entry, f *frame) error {
 	e.Index = c.index + d.uvarint()
 	facts := d.text()
 	if d.bad || placedSum(c.ledger, f.entry, f.body) != f.sum {
-		return fmt.Errorf("entry %v: %w", e.Position, errDamaged)
+		return fmt.Errorf("entry %v: %w", e.Position, edge.ErrCorrupt)
 	}
 	e.Data = d.b
 	return decodeFacts(&e.Meta, facts)

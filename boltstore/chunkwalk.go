@@ -15,6 +15,8 @@ type chunkSource interface {
 	// seek goes to the last chunk whose key is not behind the entry, or the first.
 	seek(entry int64)
 	next()
+	// trusted reports whether the keys are known to be intact, so that seek cannot be misled.
+	trusted() bool
 	// at returns the key and value where the source stands, or false at the end.
 	at() (first int64, value chunkValue, ok bool)
 }
@@ -41,6 +43,8 @@ func (m *mappedChunks) seek(entry int64) {
 	}
 	m.key = k
 }
+
+func (m *mappedChunks) trusted() bool { return false }
 
 func (m *mappedChunks) next() { m.key, _ = m.cur.Next() }
 
@@ -69,6 +73,8 @@ func (p *plainChunks) seek(entry int64) {
 	}
 	p.cur = p.ledger.seek(key)
 }
+
+func (p *plainChunks) trusted() bool { return false }
 
 func (p *plainChunks) next() { p.cur.next() }
 
@@ -102,14 +108,14 @@ func (v plainValue) read(room []byte, offset, n int) ([]byte, error) {
 
 // viewLedger reads the chunks of a ledger in the file that holds it. It is
 // edge.ErrClosed when the ledger is not there any more, and errUnread when what fn has seen is void.
-func (s *Store) viewLedger(t *topic, number uint64, id int64, fn func(src chunkSource) error) error {
-	f, err := s.shelf.take(number)
+func (h *shelf) viewLedger(m *medium, number, topic uint64, id int64, fn func(src chunkSource) error) error {
+	f, err := h.take(number)
 	if err != nil {
 		return err
 	}
 	for {
-		if err := f.viewLedger(s.medium, t.key, id, fn); !errors.Is(err, errTurned) {
-			return s.medium.weigh(err)
+		if err := f.viewLedger(m, topic, id, fn); !errors.Is(err, errTurned) {
+			return m.weigh(err)
 		}
 	}
 }
@@ -140,7 +146,7 @@ func (f *file) viewLedger(m *medium, topic uint64, id int64, fn func(src chunkSo
 	})
 	if err != nil && errors.As(err, new(*misread)) {
 		f.faulted.Store(true)
-		if m != nil && !m.alone { // whatever others have proven of the page: what lies behind it is read the next time
+		if !m.isAlone() { // whatever others have proven of the page: what lies behind it is read the next time
 			return fmt.Errorf("%w: %s", errUnread, err.Error())
 		}
 	}
@@ -151,12 +157,12 @@ func (f *file) viewLedger(m *medium, topic uint64, id int64, fn func(src chunkSo
 // the part of the piece that it covers. Keys have no checksum, so only a chunk that opens is
 // trusted to tell where the walk is.
 func eachChunk(src chunkSource, piece edge.Range, visit func(c *chunk, covers edge.Range) error) error {
-	_, rewound := src.(*looseChunks) // the journal's index is in memory and cannot be corrupt
+	rewound := src.trusted()
 	next := piece.First
 	for src.seek(next.Entry); ; {
 		first, value, ok := src.at()
 		var c chunk
-		err := errDamaged
+		err := edge.ErrCorrupt
 		if ok {
 			c, err = openChunk(next.Ledger, first, value)
 		}

@@ -6,6 +6,8 @@ import (
 	"hash/crc32"
 
 	"go.etcd.io/bbolt"
+
+	"wayside/edge"
 )
 
 // castagnoli is computed by the processor on the machines that matter.
@@ -27,7 +29,7 @@ func seal(b []byte) []byte {
 func unseal(b []byte) ([]byte, error) {
 	n := len(b) - 4
 	if n < 0 || binary.LittleEndian.Uint32(b[n:]) != crc32.Checksum(b[:n], castagnoli) {
-		return nil, errDamaged
+		return nil, edge.ErrCorrupt
 	}
 	return b[:n], nil
 }
@@ -125,10 +127,10 @@ func (d *decoder) uint64() uint64 {
 	return binary.LittleEndian.Uint64(v)
 }
 
-// err is errDamaged if something did not fit or something is left.
+// err is edge.ErrCorrupt if something did not fit or something is left.
 func (d *decoder) err() error {
 	if d.bad || len(d.b) > 0 {
-		return errDamaged
+		return edge.ErrCorrupt
 	}
 	return nil
 }

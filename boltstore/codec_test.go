@@ -131,7 +131,6 @@ var decoders = map[string]func(b []byte) error{
 	"sequence": func(b []byte) error { _, err := decodeSequence(seal(b)); return err },
 	"volume":   func(b []byte) error { _, err := decodeVolume(1, seal(b)); return err },
 	"chunk":    func(b []byte) error { return walkChunk(b) },
-	"file":     func(b []byte) error { return checkBytes(b) },
 }
 
 func same(a, b any, err error) error {
@@ -143,7 +142,7 @@ func same(a, b any, err error) error {
 
 func decodePage(b []byte) error {
 	if len(b) == 0 {
-		return errDamaged
+		return edge.ErrCorrupt
 	}
 	s := edge.CursorState{}
 	d := decoder{b: b[1:]}
@@ -156,7 +155,7 @@ func decodePage(b []byte) error {
 func walkChunk(b []byte) error {
 	c := chunk{ledger: 1, first: 5}
 	if len(b) < 2 {
-		return errDamaged
+		return edge.ErrCorrupt
 	}
 	c.count = 1 + int(b[0])
 	marks := min((c.count-1)/chunkStride*chunkMark, len(b)-1)
@@ -182,12 +181,6 @@ func walkChunk(b []byte) error {
 	return nil
 }
 
-// checkBytes checks a file whose meta page is made right.
-func checkBytes(b []byte) error {
-	m := metaPage{root: 2, high: uint64(len(b) / pageSize)}
-	return checkState(bytes.NewReader(b), int64(len(b)), m)
-}
-
 func FuzzDecoders(f *testing.F) {
 	facts := edge.EntryMetadata{Messages: 1, Schema: []byte("s"), Chunk: edge.Chunk{UUID: "u", Total: 2}}
 	f.Add(appendFacts(nil, &facts))
@@ -197,7 +190,7 @@ func FuzzDecoders(f *testing.F) {
 	})
 	f.Add(v[:len(v)-4])
 	rec := record{}
-	enc := rec.encode(crashName("x"))
+	enc := rec.encode(edge.TopicName{Local: "x"})
 	f.Add(enc[:len(enc)-4])
 	q := storedSequence{}
 	f.Add(q.encode())
@@ -233,8 +226,8 @@ func FuzzCheckedFile(f *testing.F) {
 		if err := os.WriteFile(path, b, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		m, err := readMeta(bytes.NewReader(b), int64(newerMeta(b)))
-		if err != nil || checkState(bytes.NewReader(b), int64(len(b)), m) != nil {
+		metas, err := readMetas(bytes.NewReader(b))
+		if err != nil || checkState(bytes.NewReader(b), int64(len(b)), metas[0]) != nil {
 			return
 		}
 		db, err := openWritable(path, 0)

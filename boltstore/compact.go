@@ -121,7 +121,7 @@ func (s *Store) nextOf(c *compaction) *topic {
 // survey adds what a topic has in volumes.
 func (s *Store) survey(c *compaction, t *topic) error {
 	places, states, err := s.topicPlaces(t)
-	if errors.Is(err, errDamaged) || errors.Is(err, edge.ErrClosed) {
+	if errors.Is(err, edge.ErrCorrupt) || errors.Is(err, edge.ErrClosed) {
 		return nil
 	}
 	if err != nil {

@@ -212,11 +212,11 @@ func verifyCursors(led edge.Log, name string, w *crashTopic) error {
 		}
 		if x.n == 0 {
 			x.at = edge.Position{Ledger: state.MarkDelete.Ledger, Entry: -1} // where the topic began, or was trimmed
-			if floor := led.(*ledger).view.Load().floor; floor != (edge.Position{}) {
+			if floor := led.(*ledger).currentView().floor; floor != (edge.Position{}) {
 				x.at = floor
 			}
 		}
-		want := crashState(name+" "+cursor, x).AdvancedTo(led.(*ledger).view.Load().floor)
+		want := crashState(name+" "+cursor, x).AdvancedTo(led.(*ledger).currentView().floor)
 		if !sameState(state, want) {
 			return fmt.Errorf("cursor %s, version %d: %v, want %v", cursor, x.n, state, want)
 		}

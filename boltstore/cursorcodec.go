@@ -204,7 +204,7 @@ func decodeCursor(v []byte) (edge.CursorState, error) {
 	var s edge.CursorState
 	b, err := unseal(v)
 	if err != nil || len(b) == 0 || b[0] != cursorVersion {
-		return s, fmt.Errorf("cursor: %w", errDamaged)
+		return s, fmt.Errorf("cursor: %w", edge.ErrCorrupt)
 	}
 	d := decoder{b: b[1:]}
 	d.cursorHead(&s)
@@ -294,7 +294,7 @@ func sumPages(pages []cursorPage) (sum uint64) {
 func (p cursorPart) decode(s *edge.CursorState, kinds []byte, readHead func(*decoder)) error {
 	b, err := unseal(p.value)
 	if err != nil || len(b) == 0 || b[0] != cursorVersion && b[0] != cursorPaged {
-		return errDamaged
+		return edge.ErrCorrupt
 	}
 	d := decoder{b: b[1:]}
 	readHead(&d)
@@ -305,16 +305,16 @@ func (p cursorPart) decode(s *edge.CursorState, kinds []byte, readHead func(*dec
 		return d.err()
 	}
 	if n, sum := d.uvarint(), d.uint64(); d.err() != nil || n != uint64(len(p.pages)) || sum != sumPages(p.pages) {
-		return errDamaged
+		return edge.ErrCorrupt
 	}
 	for _, page := range p.pages {
 		v, err := unseal(page.value)
 		if err != nil || len(page.key) == 0 || !slices.Contains(kinds, page.key[0]) {
-			return errDamaged
+			return edge.ErrCorrupt
 		}
 		d := decoder{b: v}
 		if d.items(page.key[0], s); d.err() != nil {
-			return errDamaged
+			return edge.ErrCorrupt
 		}
 	}
 	return nil
@@ -419,7 +419,7 @@ func readPart[B bucketReader[B]](b B, topic uint64, bucket, key []byte) (p curso
 }
 
 // eachCursor visits the subscriptions in the bucket of a topic. A corrupt one comes with an
-// empty state and errDamaged, or with a partial state and errPendingLost.
+// empty state and edge.ErrCorrupt, or with a partial state and errPendingLost.
 func eachCursor[B bucketReader[B]](b B, topic uint64, visit func(name string, s edge.CursorState, err error)) error {
 	return forEach(lookupBucket(b, bucketCursors), func(k, _ []byte) {
 		s, err := readCursor(b, topic, k)

@@ -78,7 +78,7 @@ func eachNewestCursor[B bucketReader[B]](b B, topic uint64, newer map[string][]b
 // first entry, since delivering twice is better than losing, and none stands before
 // the floor.
 func (v *view) mend(s edge.CursorState, err error) edge.CursorState {
-	if errors.Is(err, errDamaged) {
+	if errors.Is(err, edge.ErrCorrupt) {
 		return edge.CursorState{MarkDelete: edge.Max(v.spans.Start(), v.floor)}
 	}
 	return s.AdvancedTo(v.floor)
@@ -98,7 +98,7 @@ func (l *ledger) Cursors() (map[string]edge.CursorState, error) {
 	states := map[string]edge.CursorState{}
 	damaged := map[string]error{}
 	err := l.store.eachState(l.topic, func(name string, s edge.CursorState, err error) {
-		states[name] = l.view.Load().mend(s, err)
+		states[name] = l.currentView().mend(s, err)
 		if err != nil {
 			damaged[name] = err
 		}

@@ -113,7 +113,7 @@ func look(t testing.TB, s *Store, stored map[string][]edge.Entry) (found int) {
 	t.Helper()
 	for name, entries := range stored {
 		l, err := s.OpenLog(crashName(name), nil)
-		if errors.Is(err, errDamaged) {
+		if errors.Is(err, edge.ErrCorrupt) {
 			continue // its own page, hit behind the store's back
 		}
 		if err != nil {
@@ -144,7 +144,7 @@ func look(t testing.TB, s *Store, stored map[string][]edge.Entry) (found int) {
 				break
 			}
 		}
-		if _, err := l.Cursors(); err != nil && !errors.Is(err, errDamaged) {
+		if _, err := l.Cursors(); err != nil && !errors.Is(err, edge.ErrCorrupt) {
 			t.Fatalf("cursors of %s: %v", name, err)
 		}
 		if err := l.Scan(edge.Range{First: edge.Earliest, Last: edge.Latest}, func(edge.Position, edge.EntryMetadata) bool { return true }); err != nil {
@@ -220,28 +220,28 @@ func TestDamagedFile(t *testing.T) {
 // makes a file with: what such a state leads to is not what was committed.
 func withFreeList(b []byte) []byte {
 	for slot := range 2 {
-		m := b[slot*pageSize+pageHeader:]
-		native.PutUint64(m[32:], 2)
+		m := b[slot*pageSize+boltPageHeader:]
+		binary.NativeEndian.PutUint64(m[32:], 2)
 		h := fnv.New64a()
 		h.Write(m[:56])
-		native.PutUint64(m[56:], h.Sum64())
+		binary.NativeEndian.PutUint64(m[56:], h.Sum64())
 	}
 	return b
 }
 
 func newerMeta(b []byte) int {
-	if native.Uint64(b[pageHeader+48:]) > native.Uint64(b[pageSize+pageHeader+48:]) {
+	if binary.NativeEndian.Uint64(b[boltPageHeader+48:]) > binary.NativeEndian.Uint64(b[pageSize+boltPageHeader+48:]) {
 		return 0
 	}
 	return 1
 }
 
 func rootPage(b []byte) int {
-	return int(native.Uint64(b[newerMeta(b)*pageSize+pageHeader+16:]))
+	return int(binary.NativeEndian.Uint64(b[newerMeta(b)*pageSize+boltPageHeader+16:]))
 }
 
 func usedPages(b []byte) int {
-	return int(native.Uint64(b[newerMeta(b)*pageSize+pageHeader+40:]))
+	return int(binary.NativeEndian.Uint64(b[newerMeta(b)*pageSize+boltPageHeader+40:]))
 }
 
 // TestBirthAfterDamage gives topics new birth ids when it cannot be proven that the
@@ -315,11 +315,11 @@ func TestUnknownFormat(t *testing.T) {
 	template(t, o)
 	edit(t, mainPath(t, o.Path), func(b []byte) []byte {
 		for slot := range 2 {
-			m := b[slot*pageSize+pageHeader:]
-			native.PutUint32(m[4:], metaVersion+1)
+			m := b[slot*pageSize+boltPageHeader:]
+			binary.NativeEndian.PutUint32(m[4:], 3)
 			h := fnv.New64a()
 			h.Write(m[:56])
-			native.PutUint64(m[56:], h.Sum64())
+			binary.NativeEndian.PutUint64(m[56:], h.Sum64())
 		}
 		return b
 	})
@@ -437,3 +437,9 @@ func TestOlderFormatIsRefusedUntouched(t *testing.T) {
 		})
 	}
 }
+
+// Sizes in the pages of a bbolt file, in bytes.
+const (
+	boltPageHeader = 16
+	boltElement    = 16
+)

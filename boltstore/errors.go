@@ -1,14 +1,14 @@
 package boltstore
 
-import (
-	"errors"
+import "errors"
 
-	"wayside/edge"
+var (
+	// ErrLocked reports that another process, or another Store, has the directory open.
+	ErrLocked = errLocked
+	// ErrFormat reports a directory in an unsupported on-disk format. It has not been changed.
+	ErrFormat = errFormat
+	// ErrTarget reports a backup target that cannot be used.
+	ErrTarget = errTarget
+	// ErrBackupBusy reports that another backup is in progress.
+	ErrBackupBusy = errors.New("another backup is under way")
 )
-
-// ErrLocked says that another process, or another store of this one, has the
-// directory open.
-var ErrLocked = errors.New("data directory is in use")
-
-// errDamaged marks bytes that are not what was written.
-var errDamaged = edge.ErrCorrupt

@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"wayside/boltstore/journal"
+	"wayside/edge"
 )
 
 // failure is why changes are refused, and when a repair is tried next.
@@ -43,7 +43,7 @@ func (s *Store) setFailure(err error) {
 // was removed is gone with the process, so nothing of that may be confirmed; what it
 // holds stays readable until then, and so it is not closed for a repair.
 func (s *Store) present() error {
-	removed, err := journal.Removed(s.space.grower)
+	removed, err := unlinked(s.space.grower)
 	if err != nil {
 		return fmt.Errorf("main file: %w", err)
 	}
@@ -102,15 +102,7 @@ func (s *Store) repair() error {
 		}
 	}
 	// The file stays open for readers until the device has accepted a write.
-	s.main.mu.Lock()
-	err := s.takeBack(s.main.path)
-	if err == nil {
-		if err := s.main.closeLocked(); err != nil {
-			s.logger().Warn("closing the failed main file", "error", err)
-		}
-	}
-	s.main.mu.Unlock()
-	if err != nil {
+	if err := s.main.revert(s.confirmed, s.logger()); err != nil {
 		return err
 	}
 	if err := s.mountMain(s.main); err != nil {
@@ -122,9 +114,9 @@ func (s *Store) repair() error {
 	return nil
 }
 
-// takeBack makes the confirmed state of a file its newest and proves that the disk
+// takeBack makes the state with a transaction ID of a file its newest and proves that the disk
 // takes writes again.
-func (s *Store) takeBack(path string) error {
+func takeBack(path string, txid uint64) error {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
 		return err
@@ -137,16 +129,16 @@ func (s *Store) takeBack(path string) error {
 	var good *metaPage
 	for slot := range int64(2) {
 		m, err := readMeta(f, slot)
-		if err == nil && m.txid == s.confirmed {
+		if err == nil && m.txid == txid {
 			good = &m
-		} else if err == nil && m.txid > s.confirmed {
+		} else if err == nil && m.txid > txid {
 			if err := crossOut(f, slot); err != nil {
 				return err
 			}
 		}
 	}
 	if good == nil {
-		return fmt.Errorf("%s has lost its last confirmed state: %w", filepath.Base(path), errDamaged)
+		return fmt.Errorf("%s has lost its last confirmed state: %w", filepath.Base(path), edge.ErrCorrupt)
 	}
 	if _, err := f.WriteAt(good.raw[:], good.slot*pageSize); err != nil {
 		return err

@@ -87,7 +87,7 @@ func TestFailedSync(t *testing.T) {
 	}{
 		{"nothing is in the file", func(tx *bbolt.Tx) error { return errors.Join(syscall.EIO, tx.Rollback()) }, syscall.EIO},
 		{"all is in the file", func(tx *bbolt.Tx) error { return errors.Join(syscall.EIO, tx.Commit()) }, syscall.EIO},
-		{"a panic on the way", func(*bbolt.Tx) error { panic("no page") }, errDamaged},
+		{"a panic on the way", func(*bbolt.Tx) error { panic("no page") }, edge.ErrCorrupt},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { testFailedSync(t, c.commit, c.cause) })

@@ -3,6 +3,7 @@ package boltstore
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"runtime/debug"
@@ -15,6 +16,8 @@ import (
 
 	"go.etcd.io/bbolt"
 	berrors "go.etcd.io/bbolt/errors"
+
+	"wayside/edge"
 )
 
 const (
@@ -79,13 +82,13 @@ func protect(fn func() error) (err error) {
 		switch p := recover().(type) {
 		case nil:
 		case interface{ Addr() uintptr }:
-			err = &misread{p.Addr() / pageSize, "a page of the main file cannot be read"}
+			err = &misread{page: p.Addr() / pageSize, cause: "a page of the main file cannot be read"}
 		default:
-			err = fmt.Errorf("%w: %v", errDamaged, p)
+			err = fmt.Errorf("%w: %v", edge.ErrCorrupt, p)
 		}
 	}()
 	if err = fn(); errors.Is(err, berrors.ErrIncompatibleValue) { // a value where a bucket was, or the other way round
-		err = fmt.Errorf("%w: %w", errDamaged, err)
+		err = fmt.Errorf("%w: %w", edge.ErrCorrupt, err)
 	}
 	return err
 }
@@ -99,7 +102,7 @@ func protectIn(tx *bbolt.Tx, fn func() error) error {
 	}
 	var r *misread
 	if errors.As(err, &r) && r.page-tx.DB().Info().Data/pageSize >= uintptr(tx.Size()/pageSize) {
-		return fmt.Errorf("a page points out of the main file: %w", errDamaged)
+		return fmt.Errorf("a page points out of the main file: %w", edge.ErrCorrupt)
 	}
 	return err
 }
@@ -135,9 +138,8 @@ func (f *file) plain(m *medium, fn func(t *treeFile, w *witness) error) error {
 		}
 		if f.tree != nil {
 			defer f.mu.RUnlock()
-			t, w := *f.tree, witness{m: m, from: onMedium{m, f.f}}
-			t.f, t.metDamage = &w, false
-			return w.outcome(fn(&t, &w))
+			w := m.witness(m.reader(f.f))
+			return w.outcome(fn(f.tree.withReader(w), w))
 		}
 		f.mu.RUnlock()
 		if err := f.openPlain(m); err != nil {
@@ -153,9 +155,9 @@ func (f *file) besideMap(m *medium, tx *bbolt.Tx, fn func(t *treeFile) error) er
 		return fmt.Errorf("open %s: %w", f.name(), err)
 	}
 	defer h.Close()
-	w := witness{m: m, from: onMedium{m, h}}
+	w := m.witness(m.reader(h))
 	root := uint64(tx.Cursor().Bucket().Root())
-	return w.outcome(fn(&treeFile{f: &w, high: uint64(tx.Size() / pageSize), root: root}))
+	return w.outcome(fn(newTree(w, root, uint64(tx.Size()/pageSize))))
 }
 
 // holdMetas keeps the two meta pages of the map in memory. bbolt reads them under its locks, which a card
@@ -174,13 +176,12 @@ func (f *file) openPlain(m *medium) error {
 	if err != nil {
 		return fmt.Errorf("open %s: %w", f.name(), err)
 	}
-	w := witness{m: m, from: onMedium{m, h}}
-	t, err := openTree(&w)
+	w := m.witness(m.reader(h))
+	t, err := openTree(w)
 	if err = w.outcome(err); err != nil {
 		return fmt.Errorf("open %s: %w", f.name(), errors.Join(err, h.Close()))
 	}
-	f.f, f.tree, f.orphans = h, t, new(orphanIndex)
-	f.open.Store(true)
+	f.adopt(h, t)
 	return nil
 }
 
@@ -249,4 +250,31 @@ func openWritable(path string, mapSize int64) (*bbolt.DB, error) {
 			mapSize = 0
 		}
 	}
+}
+
+// revert discards all transactions after txid and closes the file. If that fails, the file stays
+// open for readers.
+func (f *file) revert(txid uint64, logger *slog.Logger) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if err := takeBack(f.path, txid); err != nil {
+		return err
+	}
+	if err := f.closeLocked(); err != nil {
+		logger.Warn("closing the failed main file", "error", err)
+	}
+	return nil
+}
+
+// newFile returns a closed file that takes size bytes on disk.
+func newFile(number uint64, path string, size int64) *file {
+	f := &file{number: number, path: path}
+	f.size.Store(size)
+	return f
+}
+
+// adopt makes f read the state t of the open file h, and close h in the end.
+func (f *file) adopt(h *os.File, t *treeFile) {
+	f.f, f.tree, f.orphans = h, t, new(orphanIndex)
+	f.open.Store(true)
 }

@@ -196,7 +196,7 @@ func (s *Store) readLoose(t *topic, most int, wanted func(*looseChunk) bool) (fi
 			}
 			return m.add(&opened)
 		})
-		if errors.Is(err, errDamaged) {
+		if errors.Is(err, edge.ErrCorrupt) {
 			s.logger().Error("entries are damaged in the journal and lost", "topic", t.name.String(), "entry", edge.Position{Ledger: c.ledger, Entry: c.first}.String(), "count", c.count)
 			continue
 		}

@@ -62,7 +62,7 @@ func (s *Store) Backup(ctx context.Context, target string, rate int64, tell Prog
 	if err != nil {
 		return err
 	}
-	err = s.freeze(b)
+	err = s.freeze(ctx, b)
 	if err == nil {
 		err = b.make()
 	}
@@ -75,11 +75,10 @@ func (s *Store) Backup(ctx context.Context, target string, rate int64, tell Prog
 }
 
 // freeze has the committer note what belongs to the backup.
-func (s *Store) freeze(b *backup) error {
+func (s *Store) freeze(ctx context.Context, b *backup) error {
 	f := &freeze{b: b, done: make(chan error, 1)}
 	s.freezing.Store(f)
 	s.queue.signal()
-	ctx := b.pace.ctx
 	select {
 	case err := <-f.done:
 		return err
@@ -149,12 +148,11 @@ func (s *Store) hold(b *backup) (err error) {
 			err = errors.Join(err, b.letAll())
 		}
 	}()
-	b.main, b.lease = s.main.number, s.ids.end
 	b.addJournal(s.log.Freeze(), s.hurryJournal) // first: it is wanted again
 	if err := s.holdMain(b); err != nil {
 		return err
 	}
-	return b.addVolumes(s)
+	return b.addVolumes(s.volumes)
 }
 
 // holdMain copies the main file in the directory: the target's disk may be slow.
@@ -164,10 +162,8 @@ func (s *Store) holdMain(b *backup) error {
 	if err != nil {
 		return err
 	}
-	b.parts = append(b.parts, part{name: s.main.name(), from: f, bytes: s.space.high, let: func() error {
-		return errors.Join(f.Close(), os.Remove(path))
-	}})
-	_, err = io.CopyBuffer(struct{ io.Writer }{f}, io.NewSectionReader(s.space.grower, 0, s.space.high), make([]byte, pacePiece))
+	b.addMain(s.main.number, s.ids.end, f, s.space.high, func() error { return errors.Join(f.Close(), os.Remove(path)) })
+	_, err = io.CopyBuffer(struct{ io.Writer }{f}, io.NewSectionReader(s.space.grower, 0, s.space.high), make([]byte, 256<<10))
 	return err
 }
 

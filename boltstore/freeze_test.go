@@ -159,7 +159,7 @@ func TestBackupHoldsJournalInBounds(t *testing.T) {
 	mustAppend(t, l, numbered(0, 50)...)
 	b, err := newBackup(t.Context(), o.Path, filepath.Join(t.TempDir(), "b"), 0, nil)
 	if err == nil {
-		err = s.freeze(b)
+		err = s.freeze(t.Context(), b)
 	}
 	if err != nil {
 		t.Fatal(err)

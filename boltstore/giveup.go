@@ -10,6 +10,7 @@ import (
 // forgetTopic drops the journal state of a deleted topic. The caller holds topicsMu.
 func (s *Store) forgetTopic(t *topic) {
 	delete(s.unsaved, t)
+	delete(s.logs, t)
 	s.tighten(t, len(t.loose))
 	if t.bad != nil {
 		s.quarantined.Add(-1)
@@ -22,7 +23,7 @@ func (s *Store) sparing(apply func(g *group, at **topic) error) error {
 	for {
 		var at *topic
 		err := s.change(func(g *group) error { return apply(g, &at) })
-		if at == nil || !errors.Is(err, errDamaged) {
+		if at == nil || !errors.Is(err, edge.ErrCorrupt) {
 			return err
 		}
 		s.giveUp(at, err)

@@ -64,14 +64,12 @@ func decodeHome(b []byte) (h home) {
 // the directory is a copy, whose original may have gone on. A copy on a full disk waits for its
 // next start with that.
 func (s *Store) leaveHome() error {
-	here, damaged := s.ids.home, s.doubtful
-	s.copied = !s.opts.hooks.settled && s.ids.last.moved(here)
-	if s.copied {
-		s.doubtful = true
-		s.ids.free += apart()
-		s.ids.end = s.ids.free
-		s.ids.home = s.ids.last // until it is done
+	damaged := s.doubtful
+	var commit func()
+	if !s.opts.hooks.settled {
+		commit, s.copied = s.ids.detachCopy()
 	}
+	s.doubtful = damaged || s.copied
 	var err error
 	if s.doubtful {
 		if err = s.fileAll(); err == nil {
@@ -82,7 +80,7 @@ func (s *Store) leaveHome() error {
 	case !s.copied:
 		return err
 	case err == nil:
-		s.ids.home = here
+		commit()
 		s.logger().Warn("data directory is a copy: its topics go on under new ids, so that nothing takes it for the original", "path", s.opts.Path)
 	case damaged || !isFull(err):
 		return err

@@ -23,7 +23,7 @@ func TestCopiesAreNoticed(t *testing.T) {
 			for _, r := range s.Summaries() {
 				ids[r.Name] = r.IncarnationID
 			}
-			end = s.ids.free
+			end = s.ids.end
 			if n := look(t, s, stored); n != 123 {
 				t.Errorf("%s: %d entries", form, n)
 			}
@@ -65,6 +65,9 @@ func TestCopiesAreNoticed(t *testing.T) {
 		moved.Medium = "cid 2"
 		other("the image on another card", moved)
 	}
+}
+
+func TestFingerprintIgnoresTimeZones(t *testing.T) {
 	h := home{made: 1e18}
 	if h.moved(home{made: 1e18 + int64(2*time.Hour)}) || !h.moved(home{made: 1e18 + 1}) || h.moved(home{}) {
 		t.Error("a time zone is a copy, or a copy none")

@@ -24,14 +24,13 @@ const idMagic = 0x73646977 // "wids"
 
 // ids hands out ledger ids, each once in the life of a directory.
 type ids struct {
-	file  *os.File
-	turn  int64 // number of the next write, names the slot
-	main  uint64
-	free  int64 // next id
-	end   int64 // ids below it are leased
-	noted int64 // the lease that the main file has
-	home  home  // where the directory is, and is noted to be
-	last  home  // where it was when this was noted last
+	file *os.File
+	turn int64 // number of the next write, names the slot
+	main uint64
+	free int64 // next id
+	end  int64 // ids below it are leased
+	home home  // where the directory is, and is noted to be
+	last home  // where it was when this was noted last
 }
 
 // openIDs opens or makes the side file. What it cannot read counts as not noted.
@@ -116,3 +115,53 @@ func (i *ids) next() (int64, error) {
 	i.free++
 	return i.free - 1, nil
 }
+
+// close closes the file.
+func (i *ids) close() error { return i.file.Close() }
+
+// readIDs reads the ID file of a directory without changing it. intact reports whether it has a
+// readable note. The error is os.ErrNotExist if there is no such file.
+func readIDs(dir string) (lease int64, main uint64, intact bool, err error) {
+	f, err := os.Open(filepath.Join(dir, idsName))
+	if err != nil {
+		return 0, 0, false, err
+	}
+	defer f.Close()
+	i := ids{file: f}
+	err = i.read(nil)
+	return i.end, i.main, i.turn > 0, err
+}
+
+// initCopy writes the ID file of a backup, so that its first start recognizes it as a copy.
+func initCopy(dir string, lease int64, main uint64) error {
+	i, err := openIDs(dir, "", nil)
+	if err != nil {
+		return err
+	}
+	i.home.made = 1 // no file was created at that time
+	return errors.Join(i.write(lease, main), i.close())
+}
+
+// setMain records the number of the main file and the directory's fingerprint, if either has changed.
+func (i *ids) setMain(main uint64) error {
+	if i.main == main && i.last == i.home {
+		return nil
+	}
+	return i.write(i.end, main)
+}
+
+// detachCopy reports whether the directory is a copy of the one in which the file was last
+// written. If so, it skips the IDs that the original may hand out. The directory remains a copy
+// for later starts until commit is called.
+func (i *ids) detachCopy() (commit func(), copied bool) {
+	here := i.home
+	if !i.last.moved(here) {
+		return nil, false
+	}
+	i.free += apart()
+	i.end, i.home = i.free, i.last
+	return func() { i.home = here }, true
+}
+
+// renewBirth returns a new incarnation ID of the same lineage. It is odd: see edge.Restored.
+func renewBirth(id uint64) uint64 { return id>>familyBits<<familyBits | newBirth()>>familyBits | 1 }

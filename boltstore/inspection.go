@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 	"syscall"
-	"time"
 
 	"wayside/boltstore/journal"
 	"wayside/edge"
@@ -24,17 +23,23 @@ type Inspection struct {
 	// Progress, if set, counts the entries that Check has read.
 	Progress Progress
 
+	dir      string
 	s        *Store // without committer
 	lock     *os.File
 	names    []os.DirEntry
+	meta     storeMeta
+	lease    int64  // ledger IDs below it may have been used
+	lastMain uint64 // number of the main file, according to the ID file
+	main     *file
+	handle   *os.File  // of main
 	tree     *treeFile // of the main file, nil if nothing of it can be read
 	findings []Finding // of opening
 	damaged  map[uint64]bool
 	aside    []string
 }
 
-// Inspect opens a directory for reading. ErrLocked says that somebody has it,
-// ErrNoStore that nothing is there, ErrFormat that another version wrote it.
+// Inspect opens a data directory for reading. It returns boltstore.ErrLocked if a broker is
+// using it, ErrNoStore if it holds no store, and boltstore.ErrFormat if it has another format.
 func Inspect(dir string) (*Inspection, error) {
 	if _, err := os.Stat(dir); err != nil {
 		return nil, fmt.Errorf("inspect store: %w", err)
@@ -44,13 +49,7 @@ func Inspect(dir string) (*Inspection, error) {
 		return nil, fmt.Errorf("inspect store: %w", err)
 	}
 	names, err := os.ReadDir(dir)
-	o := DefaultOptions()
-	o.Path = dir
-	i := &Inspection{lock: lock, names: names, damaged: map[uint64]bool{}, s: &Store{
-		opts: o, shelf: newShelf(), ids: &ids{}, started: time.Now(),
-		unsaved: map[*topic]*unsaved{}, loosened: map[*topic]struct{}{}, ends: map[uint64]uint64{},
-		topics: map[edge.TopicName]*topic{}, volumes: map[uint64]*volume{},
-	}}
+	i := &Inspection{dir: dir, lock: lock, names: names, damaged: map[uint64]bool{}, s: newTable(nil)}
 	if err == nil {
 		err = i.open()
 	}
@@ -71,7 +70,7 @@ func shareDir(dir string) (*os.File, error) {
 		return nil, err
 	}
 	if err = syscall.Flock(int(f.Fd()), syscall.LOCK_SH|syscall.LOCK_NB); err == syscall.EWOULDBLOCK {
-		err = fmt.Errorf("%s: %w", dir, ErrLocked)
+		err = fmt.Errorf("%s: %w", dir, errLocked)
 	}
 	if err != nil {
 		return nil, errors.Join(err, f.Close())
@@ -135,40 +134,51 @@ func (i *Inspection) open() error {
 }
 
 // readIDs reads the side file and reports whether it is there.
-func (i *Inspection) readIDs() (bool, error) {
-	f, err := os.Open(filepath.Join(i.s.opts.Path, idsName))
-	if err != nil {
-		return false, nil
+func (i *Inspection) readIDs() (there bool, err error) {
+	var intact bool
+	if i.lease, i.lastMain, intact, err = readIDs(i.dir); errors.Is(err, errFormat) {
+		return true, err
 	}
-	i.s.ids.file = f
-	err = i.s.ids.read(nil)
-	i.s.ids.file = nil
-	if i.s.ids.turn == 0 {
+	if err == nil && !intact {
 		i.find(Finding{What: "the notes about ids cannot be read", To: idsName, Do: "nothing, the next start writes them anew"})
 	}
-	return f.Close() == nil, err
+	return err == nil, nil
+}
+
+// mainDamaged reports whether a start would set the main file aside and salvage it.
+func (i *Inspection) mainDamaged() bool { return i.main != nil && i.damaged[i.main.number] }
+
+// Scan calls visit with the position and metadata of each readable entry of a topic, in order,
+// until visit returns false.
+func (i *Inspection) Scan(name edge.TopicName, visit func(edge.Position, edge.EntryMetadata) bool) error {
+	t := i.s.topics[name]
+	if t == nil {
+		return nil
+	}
+	return i.picture(t).led.Scan(edge.Range{First: edge.Earliest, Last: edge.Latest}, visit)
 }
 
 // openMain opens the file that a start would serve, or salvage.
 func (i *Inspection) openMain(files []uint64) error {
 	if len(files) == 0 {
-		i.find(Finding{What: "there is no data file", To: i.s.opts.Path, Do: "put it back from a backup: a start would begin with an empty store", Mends: true})
+		i.find(Finding{What: "there is no data file", To: i.dir, Do: "put it back from a backup: a start would begin with an empty store", Mends: true})
 		return nil
 	}
 	number := files[len(files)-1]
-	f, err := os.Open(i.s.path(number))
+	f, err := os.Open(filepath.Join(i.dir, fileName(number)))
 	if err != nil {
 		return err
 	}
-	file := &file{number: number, path: i.s.path(number), f: f}
-	i.s.main = file
+	file := newFile(number, f.Name(), 0)
+	defer func() { file.adopt(f, i.tree) }()
+	i.main, i.handle = file, f
 	i.s.shelf.put(file, true)
 	if st, err := f.Stat(); err == nil {
 		file.size.Store(st.Size())
 	}
-	metas, at, err := servedState(onMedium{f: f})
+	metas, at, err := servedState(f, nil)
 	switch {
-	case errors.Is(err, ErrFormat):
+	case errors.Is(err, errFormat):
 		return err
 	case err != nil:
 		i.damaged[number] = true
@@ -176,34 +186,29 @@ func (i *Inspection) openMain(files []uint64) error {
 		if i.tree, err = openCorrupt(f); err != nil {
 			return nil // nothing of it can be read
 		}
-		left := rescueFactor * i.tree.high
-		i.tree.left = &left
+		i.tree.limitReads()
 	default:
 		m := metas[at]
-		i.tree = &treeFile{f: f, high: m.high, root: m.root}
+		i.tree = m.state(f)
 		if notNewest(metas, at) {
 			i.find(Finding{What: "one of the two last states of the main file is damaged, the other is served", To: file.name(), Do: doSalvage, Mends: true})
 		}
 	}
-	if main := i.s.ids.main; number < main {
+	if main := i.lastMain; number < main {
 		i.find(Finding{What: "a newer data file is missing, an older one is served", To: fileName(main), Do: "put it back if you have it, or " + doSalvage, Mends: true})
 	}
-	file.tree, file.orphans = i.tree, new(orphanIndex)
-	file.open.Store(true)
 	return nil
 }
 
 func (i *Inspection) loadMeta() {
-	s := i.s
-	meta, _ := readStoreMeta(i.tree.rootBucket().Bucket(bucketMeta)) // openMain has reported corrupt pages
-	s.format, s.uptimeBase, s.settled, s.ids.noted, s.volumes = meta.version, meta.uptime, meta.settled, meta.lease, meta.volumes
-	for _, n := range meta.corrupt {
+	i.meta, _ = readStoreMeta(i.tree.rootBucket().Bucket(bucketMeta)) // openMain has reported corrupt pages
+	for _, n := range i.meta.corrupt {
 		i.find(Finding{What: "the count of a volume's ledgers is damaged", To: fileName(n), Do: "nothing, its file stays for good"})
 	}
 }
 
 func (i *Inspection) loadRecords() {
-	used := int64(0)
+	i.lease = max(i.lease, i.meta.lease, 1)
 	_ = forEach(i.tree.rootBucket().Bucket(bucketRecords), func(k, v []byte) { // openMain has reported corrupt pages
 		n, ok := keyNumber(k)
 		if !ok {
@@ -215,16 +220,15 @@ func (i *Inspection) loadRecords() {
 			return
 		}
 		i.s.topics[name] = &topic{key: n, name: name, rec: rec}
-		used = max(used, rec.open.span.Ledger+1)
+		i.lease = max(i.lease, rec.open.span.Ledger+1)
 	})
-	i.s.ids.start(max(used, i.s.ids.noted))
 }
 
 // findVolumes puts the listed volumes on the shelf.
 func (i *Inspection) findVolumes(files []uint64) {
 	s := i.s
-	for n, v := range s.volumes {
-		f := &file{number: n, path: filepath.Join(s.opts.Path, v.name)}
+	for n, v := range i.meta.volumes {
+		f := &file{number: n, path: filepath.Join(i.dir, v.name)}
 		st, err := os.Stat(f.path)
 		if err != nil {
 			i.find(Finding{What: "a volume is missing", To: fmt.Sprintf("%s with %d ledgers", v.name, v.ledgers), Do: "put it back if you have it, what lies in it is lost without"})
@@ -234,7 +238,7 @@ func (i *Inspection) findVolumes(files []uint64) {
 		s.shelf.put(f, false)
 	}
 	for _, n := range files {
-		if n < s.main.number && s.volumes[n] == nil {
+		if n < i.main.number && i.meta.volumes[n] == nil {
 			i.find(Finding{What: "a volume is not needed any more", To: fileName(n), Do: "nothing, the next start deletes it", Note: true})
 		}
 	}
@@ -243,26 +247,28 @@ func (i *Inspection) findVolumes(files []uint64) {
 // readJournal replays what the main file does not know, in memory.
 func (i *Inspection) readJournal() error {
 	s := i.s
-	if there, err := journal.Exists(s.opts.Path); err != nil || !there {
-		if s.settled > 0 && err == nil {
-			i.find(Finding{What: "the journal is missing", To: s.opts.Path, Do: "put its files (journal-*.seg) back if you have them, what lay in it is lost without"})
+	if there, err := journal.Exists(i.dir); err != nil || !there {
+		if i.meta.settled > 0 && err == nil {
+			i.find(Finding{What: "the journal is missing", To: i.dir, Do: "put its files (journal-*.seg) back if you have them, what lay in it is lost without"})
 		}
 		return err
 	}
 	o := journal.DefaultOptions()
-	o.Dir, o.Logger, o.ReadOnly = s.opts.Path, slog.New(slog.DiscardHandler), true
+	o.Dir, o.Logger, o.ReadOnly = i.dir, slog.New(slog.DiscardHandler), true
 	var err error
 	if s.log, err = journal.Open(o); err != nil {
 		return err
 	}
-	if err := s.replay(); err != nil {
+	result, err := s.replayJournal(replayOptions{settled: i.meta.settled, uptime: i.meta.uptime, logger: o.Logger})
+	if err != nil {
 		return err
 	}
+	i.lease = max(i.lease, result.nextLedger)
 	for _, text := range s.log.Damage() {
 		i.find(Finding{What: "the journal is damaged", To: text, Do: doNothing, Mends: true})
 	}
-	for _, text := range s.remarks {
-		i.find(Finding{What: "the journal is damaged", To: text, Do: doSalvage, Mends: true})
+	for _, gap := range result.gaps {
+		i.find(Finding{What: "the journal is damaged", To: fmt.Sprintf("the journal has lost %s: what they brought is missing", gap), Do: doSalvage, Mends: true})
 	}
 	return nil
 }

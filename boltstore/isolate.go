@@ -2,6 +2,8 @@ package boltstore
 
 import (
 	"errors"
+
+	"wayside/edge"
 )
 
 // isolate keeps one topic whose pages are damaged from failing the others of its
@@ -9,7 +11,7 @@ import (
 // next start has looked at the file. It reports whether the group can be tried again.
 func (g *group) isolate(err error) bool {
 	t := g.current
-	if t == nil || t.bad != nil || !errors.Is(err, errDamaged) {
+	if t == nil || t.bad != nil || !errors.Is(err, edge.ErrCorrupt) {
 		return false
 	}
 	g.store.giveUp(t, err)

@@ -1,30 +1,11 @@
 package boltstore
 
 import (
-	"encoding/binary"
 	"fmt"
 	"slices"
 
 	"wayside/boltstore/journal"
 	"wayside/edge"
-)
-
-// A group of what happens all the time, appends and states of cursors, goes to the
-// journal: one write and one sync. It is a list of records behind the time of the group:
-//
-//	time(8) records
-//	record: kind(1) topic(uvarint) birth(8) length(4) body
-//
-// What it changes is kept in memory until it is brought into the main file (settle.go).
-const (
-	recordChunk  = 1 // ledger and first entry, varints, flags (replaying.go), and a chunk's value
-	recordRoll   = 2 // the place that is closed, sealed behind its length, and the id of the next, a varint
-	recordCursor = 3 // name and state
-	recordGone   = 4 // name of a cursor that was deleted
-	recordBig    = 5 // name of a cursor whose state is in the main file
-	recordForget = 6 // producers' names, none for all
-	recordTopic  = 7 // what a topic is called (rebuilding.go)
-	recordEnd    = 8 // a topic was deleted, nothing more
 )
 
 // groupHead is what stands before the records: room for the journal's own head, the time.
@@ -44,18 +25,12 @@ func (g *group) beginPayload() {
 	// The sizes exclude the headers of records. Without spare room for those, append would copy the payload.
 	g.store.resetArena(g.appends + g.appends/64 + g.others + groupHead + journal.Padding)
 	b := append(g.store.arena[:0], make([]byte, journal.FrameHead)...)
-	g.store.arena = binary.LittleEndian.AppendUint64(b, uint64(g.now))
+	g.store.arena = appendRecordTime(b, g.now)
 }
 
 // record appends one to the payload. body appends its body.
 func (g *group) record(kind byte, w *touch, body func(b []byte) []byte) {
-	b := append(g.store.arena, kind)
-	b = binary.AppendUvarint(b, w.topic.key)
-	b = binary.LittleEndian.AppendUint64(b, w.rec.birth)
-	at := len(b)
-	b = body(append(b, 0, 0, 0, 0))
-	binary.LittleEndian.PutUint32(b[at:], uint32(len(b)-at-4))
-	g.store.arena = b
+	g.store.arena = appendChange(g.store.arena, kind, w.topic.key, w.rec.birth, body)
 }
 
 // journalGroup makes a group durable by the journal.
@@ -103,8 +78,7 @@ func (g *group) recordChunk(w *touch) {
 		first, index := ops[0].at, ops[0].n
 		var at int
 		g.record(recordChunk, w, func(b []byte) []byte {
-			b = binary.AppendVarint(b, first.Ledger)
-			b = appendFlags(binary.AppendVarint(b, first.Entry), ops)
+			b = appendChunkPrefix(b, first, len(ops), func(i int) byte { return flagsOf(ops[i]) })
 			at = len(b)
 			return appendChunk(b, first, index, len(ops), func(i int) (*edge.EntryMetadata, []byte) { return &ops[i].m.Meta, ops[i].m.Data })
 		})
@@ -118,9 +92,7 @@ func (g *group) recordChunk(w *touch) {
 
 // recordRoll notes that the open ledger was closed.
 func (g *group) recordRoll(w *touch, old place, next int64) {
-	g.record(recordRoll, w, func(b []byte) []byte {
-		return binary.AppendVarint(appendText(b, old.encode()), next)
-	})
+	g.record(recordRoll, w, func(b []byte) []byte { return appendRoll(b, &old, next) })
 	w.events = append(w.events, func(u *unsaved) { u.closed = append(u.closed, old) })
 }
 
@@ -130,27 +102,22 @@ func (g *group) recordCursor(c cursorWrite) {
 	switch {
 	case c.state == nil:
 		w.unmark(name)
-		g.record(recordGone, w, func(b []byte) []byte { return appendText(b, name) })
+		g.record(recordGone, w, func(b []byte) []byte { return appendCursorChange(b, name, nil) })
 		w.events = append(w.events, func(u *unsaved) { u.cursor(name, nil) })
 	case c.value == nil:
 		w.mark(mark{name, c.state.MarkDelete, true})
-		g.record(recordBig, w, func(b []byte) []byte { return appendText(b, name) })
+		g.record(recordBig, w, func(b []byte) []byte { return appendCursorChange(b, name, nil) })
 		w.events = append(w.events, func(u *unsaved) { delete(u.cursors, name) })
 	default:
 		w.mark(mark{name, c.state.MarkDelete, len(c.value) > cursorInline})
-		g.record(recordCursor, w, func(b []byte) []byte { return appendText(appendText(b, name), c.value) })
+		g.record(recordCursor, w, func(b []byte) []byte { return appendCursorChange(b, name, c.value) })
 		w.events = append(w.events, func(u *unsaved) { u.cursor(name, c.value) })
 	}
 }
 
 // recordForget notes that producers' names are forgotten, all for nil.
 func (g *group) recordForget(w *touch, names []string) {
-	g.record(recordForget, w, func(b []byte) []byte {
-		for _, name := range names {
-			b = appendText(b, name)
-		}
-		return b
-	})
+	g.record(recordForget, w, func(b []byte) []byte { return appendProducers(b, names) })
 	w.events = append(w.events, func(u *unsaved) { u.forget(names) })
 }
 
@@ -210,11 +177,7 @@ func (g *group) place(at journal.Place) {
 // keep notes in memory what the main file does not know yet. It is a part of publish.
 func (g *group) keep(w *touch) {
 	s := g.store
-	if len(w.chunks) > 0 {
-		s.loose += len(w.chunks)
-		w.topic.loose = append(w.topic.loose, w.chunks...)
-		s.loosened[w.topic] = struct{}{}
-	}
+	s.loosen(w.topic, w.chunks...)
 	if len(w.events)+len(w.chunks) == 0 {
 		return
 	}
@@ -237,5 +200,24 @@ func (s *Store) tighten(t *topic, n int) {
 	if t.loose = slices.Clone(t.loose[n:]); len(t.loose) == 0 {
 		t.loose = nil
 		delete(s.loosened, t)
+	}
+}
+
+func flagsOf(op *appendOp) (f byte) {
+	if op.m.Sequenced && op.m.Meta.Producer != "" {
+		f = flagSequenced
+		if op.m.Generated {
+			f |= flagGenerated
+		}
+	}
+	return f
+}
+
+// loosen adds chunks that lie in the journal to a topic.
+func (s *Store) loosen(t *topic, chunks ...looseChunk) {
+	if len(chunks) > 0 {
+		s.loose += len(chunks)
+		t.loose = append(t.loose, chunks...)
+		s.loosened[t] = struct{}{}
 	}
 }

@@ -8,16 +8,18 @@ import (
 
 	"go.etcd.io/bbolt"
 	berrors "go.etcd.io/bbolt/errors"
+
+	"wayside/edge"
 )
 
 // formatNumber is the only on-disk format that this build reads and writes.
 const formatNumber = 4
 
-// ErrFormat reports a data directory in an unsupported on-disk format. The directory has not
+// errFormat reports a data directory in an unsupported on-disk format. The directory has not
 // been changed.
-var ErrFormat = errors.New("unsupported store format")
+var errFormat = errors.New("unsupported store format")
 
-// knownFormat returns ErrFormat, with advice, unless version is supported. A version of 0
+// knownFormat returns errFormat, with advice, unless version is supported. A version of 0
 // stands for one of those that did not record their number in every file.
 func knownFormat(version int64) error {
 	if version == formatNumber {
@@ -27,7 +29,7 @@ func knownFormat(version int64) error {
 	if version != 0 {
 		found = fmt.Sprint("format ", version)
 	}
-	return fmt.Errorf("%w: found %s, this build needs format %d; drain the data directory with the build that wrote it, then start with an empty one", ErrFormat, found, formatNumber)
+	return fmt.Errorf("%w: found %s, this build needs format %d; drain the data directory with the build that wrote it, then start with an empty one", errFormat, found, formatNumber)
 }
 
 // Top-level buckets. Numbers in keys are 8 bytes, big endian, so that they sort.
@@ -203,7 +205,7 @@ func makeTopicBucket(tx *bbolt.Tx, n uint64) (*bbolt.Bucket, error) {
 func unshareTopics(tx *bbolt.Tx) error {
 	b := tx.Bucket(bucketTopics)
 	if b == nil {
-		return fmt.Errorf("no topics bucket: %w", errDamaged)
+		return fmt.Errorf("no topics bucket: %w", edge.ErrCorrupt)
 	}
 	return b.SetSequence(uint64(tx.ID()))
 }

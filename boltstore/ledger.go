@@ -9,9 +9,8 @@ import (
 
 // ledger is an open topic; it implements edge.Log.
 type ledger struct {
+	reader
 	store *Store
-	topic *topic
-	view  atomic.Pointer[view]
 
 	// Guarded by the queue's lock.
 	dirty   map[string]func() edge.CursorState
@@ -47,7 +46,7 @@ type mark struct {
 }
 
 // Ledgers implements edge.Log.
-func (l *ledger) Ledgers() edge.LedgerList { return l.view.Load().spans }
+func (l *reader) Ledgers() edge.LedgerList { return l.view.Load().spans }
 
 // IncarnationID implements edge.Log.
 func (l *ledger) IncarnationID() string {
@@ -57,7 +56,7 @@ func (l *ledger) IncarnationID() string {
 }
 
 // setView builds the view for a list of closed ledgers and the record.
-func (l *ledger) setView(closed []place, rec *record) {
+func (l *reader) setView(closed []place, rec *record) {
 	v := &view{
 		spans: edge.LedgerList{Closed: make([]edge.LedgerInfo, len(closed)), Open: rec.open.span},
 		where: make([]where, len(closed)), open: rec.open.where, floor: rec.floor,
@@ -70,7 +69,7 @@ func (l *ledger) setView(closed []place, rec *record) {
 }
 
 // advanceView replaces what appending changes.
-func (l *ledger) advanceView(rec *record) {
+func (l *reader) advanceView(rec *record) {
 	v := *l.view.Load()
 	v.spans.Open, v.open = rec.open.span, rec.open.where
 	v.filed, v.loose = rec.filed, l.topic.loose
@@ -97,4 +96,34 @@ func slowest(marks []mark) (p edge.Position) {
 		}
 	}
 	return p
+}
+
+// reader reads the durable entries of one topic. It is safe for concurrent use.
+type reader struct {
+	table *Store
+	topic *topic
+	view  atomic.Pointer[view]
+}
+
+// init prepares r to read t, whose closed ledgers and metadata are given.
+func (l *reader) init(table *Store, t *topic, closed []place, rec *record) {
+	l.table, l.topic = table, t
+	l.setView(closed, rec)
+}
+
+// currentView returns what is durable now.
+func (l *reader) currentView() *view { return l.view.Load() }
+
+// newLedger returns a log for t, which is not registered as open.
+func (s *Store) newLedger(t *topic, closed []place, rec *record) *ledger {
+	l := &ledger{store: s}
+	l.init(s, t, closed, rec)
+	return l
+}
+
+// Read implements edge.Reader.
+func (l *ledger) Read(want []edge.Range, maxEntries, maxBytes int) (edge.ReadResult, error) {
+	result, missing, err := l.read(want, maxEntries, maxBytes)
+	l.countMissing(missing)
+	return result, err
 }

@@ -53,7 +53,7 @@ func (op *openOp) apply(g *group) error {
 		g.refuse(op, t.bad)
 		return nil
 	}
-	if t.led != nil && !t.led.closed {
+	if g.store.isOpen(t) {
 		g.refuse(op, edge.ErrExists)
 		return nil
 	}
@@ -94,7 +94,7 @@ func (g *group) create(op *openOp) error {
 	t := &topic{key: s.nextTopic, name: op.name}
 	s.nextTopic++
 	if topicBucket(g.tx, t.key) != nil {
-		return fmt.Errorf("topic number %d is in use: %w", t.key, errDamaged)
+		return fmt.Errorf("topic number %d is in use: %w", t.key, edge.ErrCorrupt)
 	}
 	if _, err := makeTopicBucket(g.tx, t.key); err != nil {
 		return err
@@ -102,8 +102,7 @@ func (g *group) create(op *openOp) error {
 	w := g.touch(t)
 	w.rec.birth = newBirth()
 	w.rec.open = place{span: edge.LedgerInfo{Ledger: id, Last: -1, Created: g.now}}
-	led := &ledger{store: s, topic: t}
-	led.setView(nil, &w.rec)
+	led := s.newLedger(t, nil, &w.rec)
 	w.led, op.led = led, led
 	g.created[op.name] = t
 	g.setLedger(t, led)
@@ -120,7 +119,7 @@ func (g *group) create(op *openOp) error {
 func (g *group) setLedger(t *topic, led *ledger) {
 	s := g.store
 	s.topicsMu.Lock()
-	t.led = led
+	s.logs[t] = led
 	s.topicsMu.Unlock()
 	if w := g.byTopic[t]; w != nil {
 		w.led = led
@@ -128,7 +127,7 @@ func (g *group) setLedger(t *topic, led *ledger) {
 	g.undo = append(g.undo, func() {
 		led.closed = true
 		s.topicsMu.Lock()
-		t.led = nil
+		delete(s.logs, t)
 		s.topicsMu.Unlock()
 	})
 }
@@ -151,7 +150,6 @@ func (g *group) load(t *topic) (*ledger, error) {
 	if err != nil {
 		return nil, err
 	}
-	led := &ledger{store: g.store, topic: t}
 	if err := g.saveTopic(t); err != nil {
 		return nil, err
 	}
@@ -162,8 +160,8 @@ func (g *group) load(t *topic) (*ledger, error) {
 	if len(closed) < rec.closed && g.store.serving {
 		g.store.lostMetadata(t, "ledger list, which the next start rebuilds")
 	}
-	led.setView(closed, rec)
-	led.marks, err = loadMarks(b, t.key, led.view.Load())
+	led := g.store.newLedger(t, closed, rec)
+	led.marks, err = loadMarks(b, t.key, led.currentView())
 	return led, err
 }
 
@@ -173,11 +171,10 @@ func (s *Store) loadLedger(t *topic) (*ledger, error) {
 	if err != nil {
 		return nil, err
 	}
-	led := &ledger{store: s, topic: t}
-	led.setView(closed, &t.rec)
+	led := s.newLedger(t, closed, &t.rec)
 	err = s.eachState(t, func(name string, c edge.CursorState, err error) {
 		i, _ := findMark(led.marks, name)
-		led.marks = slices.Insert(led.marks, i, mark{name: name, at: led.view.Load().mend(c, err).MarkDelete})
+		led.marks = slices.Insert(led.marks, i, mark{name: name, at: led.currentView().mend(c, err).MarkDelete})
 	})
 	return led, err
 }
@@ -208,7 +205,7 @@ func (s *Store) appendUnsavedPlaces(closed []place, t *topic) []place {
 func (op *openOp) openReadOnly(cause error) error {
 	s := op.s
 	t := s.topics[op.name]
-	if t == nil || t.bad != nil || t.led != nil && !t.led.closed {
+	if t == nil || t.bad != nil || s.isOpen(t) {
 		return cause
 	}
 	led, err := s.loadLedger(t)
@@ -217,7 +214,7 @@ func (op *openOp) openReadOnly(cause error) error {
 	}
 	s.topicsMu.Lock()
 	defer s.topicsMu.Unlock()
-	op.led, t.led = led, led
+	op.led, s.logs[t] = led, led
 	return nil
 }
 
@@ -249,8 +246,8 @@ func (l *ledger) shut() {
 	s := l.store
 	s.topicsMu.Lock()
 	defer s.topicsMu.Unlock()
-	if l.topic.led == l {
-		l.topic.led = nil
+	if s.logs[l.topic] == l {
+		delete(s.logs, l.topic)
 	}
 }
 
@@ -271,8 +268,8 @@ func (op *deleteOp) size() int        { return pageSize }
 func (op *deleteOp) finish(err error) { answer(op.done, err) }
 
 func (op *deleteOp) admit(g *group) error {
-	if t := g.store.topics[op.name]; t != nil && t.led != nil {
-		t.led.closed = true
+	if l := g.store.logs[g.store.topics[op.name]]; l != nil {
+		l.closed = true
 	}
 	g.needs = true
 	return nil
@@ -318,4 +315,10 @@ func (g *group) allPlaces(w *touch) ([]place, error) {
 	}
 	places, _, err := readPlaces(b, w.topic.key)
 	return append(places, w.rec.open), err
+}
+
+// isOpen reports whether t has a log that has not been closed. Only the committer may call it.
+func (s *Store) isOpen(t *topic) bool {
+	l := s.logs[t]
+	return l != nil && !l.closed
 }

@@ -34,7 +34,7 @@ type looseChunks struct {
 	log    *journal.Log
 	pin    *journal.Pinned
 	pinned uint64
-	reads  witness // of pin
+	reads  *witness // of pin
 	i      int
 	err    error
 }
@@ -44,7 +44,7 @@ type looseChunks struct {
 func (s *Store) viewLoose(loose []looseChunk, id int64, fn func(src chunkSource) error) error {
 	from, _ := slices.BinarySearchFunc(loose, id, func(c looseChunk, id int64) int { return cmp.Compare(c.ledger, id) })
 	to, _ := slices.BinarySearchFunc(loose, id+1, func(c looseChunk, id int64) int { return cmp.Compare(c.ledger, id) })
-	src := &looseChunks{chunks: loose[from:to], log: s.log, reads: witness{m: s.medium}}
+	src := &looseChunks{chunks: loose[from:to], log: s.log, reads: s.medium.witness(nil)}
 	defer src.let()
 	err := fn(src)
 	if src.err != nil {
@@ -68,6 +68,8 @@ func (l *looseChunks) seek(entry int64) {
 	l.i = i
 }
 
+func (l *looseChunks) trusted() bool { return true } // its index is in memory
+
 func (l *looseChunks) next() { l.i++ }
 
 func (l *looseChunks) at() (int64, chunkValue, bool) {
@@ -81,9 +83,10 @@ func (l *looseChunks) at() (int64, chunkValue, bool) {
 			l.err = errSettled
 			return 0, nil, false
 		}
-		l.pinned, l.reads.from = c.segment, l.pin
+		l.pinned = c.segment
+		l.reads.reset(l.pin)
 	}
-	return c.first, &looseValue{pin: &l.reads, offset: c.offset, length: int(c.length)}, true
+	return c.first, &looseValue{pin: l.reads, offset: c.offset, length: int(c.length)}, true
 }
 
 // looseValue is a chunk's value in the journal.
@@ -101,7 +104,7 @@ func (v *looseValue) size() int { return v.length }
 
 func (v *looseValue) read(room []byte, offset, n int) ([]byte, error) {
 	if n < 0 || offset < 0 || offset+n > v.length {
-		return nil, errDamaged
+		return nil, edge.ErrCorrupt
 	}
 	if v.all != nil {
 		return v.all[offset : offset+n], nil
@@ -134,15 +137,14 @@ func (v *view) parts(piece edge.Range) iter.Seq[edge.Range] {
 }
 
 // viewPiece reads chunks of a piece that lies whole in the files, or whole in the journal.
-func (l *ledger) viewPiece(v *view, i int, piece edge.Range, fn func(src chunkSource) error) error {
+func (l *reader) viewPiece(v *view, i int, piece edge.Range, fn func(src chunkSource) error) error {
 	if piece.First.Less(v.filed) {
-		return l.store.viewLedger(l.topic, v.file(i), piece.First.Ledger, fn)
+		return l.table.viewLedger(l.topic, v.file(i), piece.First.Ledger, fn)
 	}
-	return l.store.viewLoose(v.loose, piece.First.Ledger, fn)
+	return l.table.viewLoose(v.loose, piece.First.Ledger, fn)
 }
 
-// readAll reads the whole value into memory of its size.
-func (v *looseValue) readAll(b []byte) error {
-	_, err := v.pin.ReadAt(b, v.offset)
-	return err
+// viewLedger reads the chunks of a ledger of t in a file.
+func (s *Store) viewLedger(t *topic, file uint64, id int64, fn func(src chunkSource) error) error {
+	return s.shelf.viewLedger(s.medium, file, t.key, id, fn)
 }

@@ -40,15 +40,14 @@ type ledgerLoss struct {
 	topic   edge.TopicName
 	lost    amount       // without earlier
 	earlier amount       // what earlier runs have reported
-	missing []edge.Range // ascending; the last of maxMissingRanges covers all further ones
+	missing []edge.Range // ascending; the last may cover intact entries too
 }
 
 // amount is a number of entries and of the messages in them.
 type amount struct{ entries, messages int64 }
 
 const (
-	maxMissingRanges = 256
-	maxLostMetadata  = 1000
+	maxLostMetadata = 1000
 )
 
 // noteUncounted records that messages may be lost that cannot be counted.
@@ -145,12 +144,14 @@ func (l *ledger) countMissing(missing []edge.Range) {
 func (l *ledger) audit(id int64) error {
 	s := l.store
 	for {
-		v := l.view.Load()
+		v := l.currentView()
 		i, ok := v.index(id)
 		if !ok {
 			return nil // trimmed
 		}
-		loss, err := l.findMissing(v, i)
+		loss := &ledgerLoss{topic: l.topic.name}
+		var err error
+		loss.missing, loss.lost, err = l.findMissing(v, i)
 		var reclaimed amount
 		if err == nil && len(loss.missing) > 0 {
 			err = s.viewTopic(l.topic, func(b *bbolt.Bucket) error {
@@ -158,12 +159,12 @@ func (l *ledger) audit(id int64) error {
 				return nil
 			})
 		}
-		switch now := l.view.Load(); {
+		switch now := l.currentView(); {
 		case v.relocated(now, id) || errors.Is(err, errSettled) && v != now:
 			continue
 		case l.stale():
 			return nil
-		case err != nil && !errors.Is(err, errDamaged):
+		case err != nil && !errors.Is(err, edge.ErrCorrupt):
 			return err
 		case len(loss.missing) == 0:
 			return nil
@@ -184,41 +185,7 @@ func (l *ledger) stale() bool {
 	s := l.store
 	s.topicsMu.RLock()
 	defer s.topicsMu.RUnlock()
-	return s.serving && (s.topics[l.topic.name] != l.topic || l.topic.led != l)
-}
-
-// findMissing returns what cannot be read of ledger i of v.
-func (l *ledger) findMissing(v *view, i int) (*ledgerLoss, error) {
-	span := v.spans.At(i)
-	loss := &ledgerLoss{topic: l.topic.name, lost: amount{span.Entries(), span.Messages}}
-	next := span.Start().Next()
-	missingBefore := func(p edge.Position) {
-		switch n := len(loss.missing); {
-		case !next.Less(p):
-		case n == maxMissingRanges:
-			loss.missing[n-1].Last = p.Before()
-		default:
-			loss.missing = append(loss.missing, edge.Range{First: next, Last: p.Before()})
-		}
-		next = p.Next()
-	}
-	for part := range v.parts(edge.Range{First: next, Last: span.End()}) {
-		err := l.viewPiece(v, i, part, func(src chunkSource) error {
-			return eachChunk(src, part, func(c *chunk, covers edge.Range) error {
-				return c.eachEntry(covers, func(e *edge.Entry) error {
-					missingBefore(e.Position)
-					loss.lost.entries--
-					loss.lost.messages -= int64(e.Meta.Messages)
-					return nil
-				})
-			})
-		})
-		if err != nil && !errors.Is(err, errDamaged) && !errors.Is(err, edge.ErrClosed) {
-			return nil, err
-		}
-	}
-	missingBefore(span.End().Next())
-	return loss, nil
+	return s.serving && (s.topics[l.topic.name] != l.topic || s.logs[l.topic] != l)
 }
 
 // index returns the position of a ledger in v.spans.

@@ -7,8 +7,6 @@ import (
 	"path/filepath"
 
 	"go.etcd.io/bbolt"
-
-	"wayside/boltstore/journal"
 )
 
 // createMain makes an empty main file.
@@ -27,7 +25,7 @@ func (s *Store) makeMain(number uint64, fill func(db *bbolt.DB) error) error {
 	if err != nil {
 		return fmt.Errorf("create main file: %w", errors.Join(err, removeIfThere(temp)))
 	}
-	return journal.SyncDir(s.opts.Path)
+	return syncDir(s.opts.Path)
 }
 
 func (s *Store) writeMain(temp string, fill func(db *bbolt.DB) error) error {
@@ -114,12 +112,7 @@ func (s *Store) openMain(number uint64, rebirth bool) error {
 	if err := s.leaveHome(); err != nil {
 		return err
 	}
-	if s.ids.main != number || s.ids.last != s.ids.home {
-		if err := s.ids.write(s.ids.end, number); err != nil {
-			return err
-		}
-	}
-	return nil
+	return s.ids.setMain(number)
 }
 
 // mountMain opens a file for writing and measures it.
@@ -180,7 +173,7 @@ func (s *Store) loadMain(tx *bbolt.Tx) error {
 		return err
 	}
 	s.uptimeBase, s.uptimeNoted = meta.uptime, meta.uptime
-	s.ids.noted, s.settled, s.reborn, s.volumes = meta.lease, meta.settled, !meta.renew, meta.volumes
+	s.leaseNoted, s.settled, s.reborn, s.volumes = meta.lease, meta.settled, !meta.renew, meta.volumes
 	if err := s.loadDead(tx); err != nil {
 		return err
 	}

@@ -12,6 +12,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"wayside/edge"
 )
 
 // medium tells a bad sector from a card that is away for a while: after a drop of the voltage, or a reset of
@@ -35,6 +37,8 @@ type medium struct {
 }
 
 const (
+	// ioPage is the unit in which unreadable data is skipped, in bytes.
+	ioPage = 4096
 	// mediumPatience is how long a file fails before it has damage. Who is alone waits a sixth of it, for
 	// all places together.
 	mediumPatience = 30 * time.Second
@@ -58,7 +62,7 @@ type misread struct {
 }
 
 func (m *misread) Error() string { return m.cause }
-func (m *misread) Unwrap() error { return errDamaged }
+func (m *misread) Unwrap() error { return edge.ErrCorrupt }
 
 // suspect is a file, or a page of the map, that has failed while the card answered.
 type suspect struct {
@@ -71,19 +75,37 @@ func (s *suspect) proven(patience time.Duration) bool {
 	return s.failures >= mediumFailures && s.last.Sub(s.first) >= patience
 }
 
-func newMedium(dir string, h hooks) *medium {
-	m := &medium{dir: dir, patience: cmp.Or(h.patience, mediumPatience), read: h.read, alone: true}
-	if m.read == nil {
-		m.read = (*os.File).ReadAt
+// newMedium returns a retrier, in blocking mode, for the files in dir. A timeout of 0 selects the
+// default. read replaces (*os.File).ReadAt unless it is nil.
+func newMedium(dir string, timeout time.Duration, read func(*os.File, []byte, int64) (int, error)) *medium {
+	if read == nil {
+		read = (*os.File).ReadAt
 	}
-	return m
+	return &medium{dir: dir, patience: cmp.Or(timeout, mediumPatience), read: read, alone: true}
 }
+
+// setAlone selects blocking mode, for a single caller that cannot retry by itself.
+func (m *medium) setAlone(alone bool) { m.alone = alone }
+
+// isAlone reports whether m is in blocking mode. A nil retrier is.
+func (m *medium) isAlone() bool { return m == nil || m.alone }
+
+// awayErr returns the error that made m give up on the device in blocking mode, or nil.
+func (m *medium) awayErr() error { return m.away }
+
+// reader returns f as an io.ReaderAt that reads through m.
+func (m *medium) reader(f *os.File) io.ReaderAt { return onMedium{m, f} }
+
+// witness returns a reader of from for a single traversal.
+func (m *medium) witness(from io.ReaderAt) *witness { return &witness{m: m, from: from} }
 
 // answers reports whether the card itself, not the system's cache, gives the first page of any of some files,
 // or has nothing to give.
 func (m *medium) answers() bool {
 	names, failed := os.ReadDir(m.dir)
-	names = slices.DeleteFunc(names, func(e os.DirEntry) bool { return e.Name() != idsName && !strings.HasPrefix(e.Name(), filePrefix) })
+	names = slices.DeleteFunc(names, func(e os.DirEntry) bool {
+		return e.Name() == lockName || !strings.HasPrefix(e.Name(), "wayside") // keep the data files and the ID file
+	})
 	for _, e := range names[max(0, len(names)-mediumProbes):] {
 		n, err := m.probe(e.Name(), syscall.O_DIRECT)
 		if errors.Is(err, syscall.EINVAL) { // on such a file system time alone decides
@@ -105,7 +127,7 @@ func (m *medium) probe(name string, flag int) (int, error) {
 		return 0, err
 	}
 	defer f.Close()
-	return m.read(f, make([]byte, pageSize), 0) // the heap aligns that size
+	return m.read(f, make([]byte, ioPage), 0) // the heap aligns that size
 }
 
 // absent is errUnread if the card is away. Who is alone asks before he gives something up for a cause.
@@ -198,7 +220,7 @@ type witness struct {
 
 // ReadAt goes on behind a bad page. Behind each further one it leaves twice as much out: a read that fails may take seconds.
 func (w *witness) ReadAt(b []byte, at int64) (done int, err error) {
-	for skip := int64(pageSize); done < len(b); skip *= 2 {
+	for skip := int64(ioPage); done < len(b); skip *= 2 {
 		n, err := w.twice(b[done:], at+int64(done))
 		if w.unread != nil {
 			return 0, w.unread
@@ -207,7 +229,7 @@ func (w *witness) ReadAt(b []byte, at int64) (done int, err error) {
 			clear(b[done:]) // a truncated file is damage too; a retry would not bring its end back
 			return len(b), nil
 		}
-		next := int(min((at+int64(done))/pageSize*pageSize+skip-at, int64(len(b))))
+		next := int(min((at+int64(done))/ioPage*ioPage+skip-at, int64(len(b))))
 		clear(b[done:next])
 		done = next
 	}
@@ -229,3 +251,9 @@ func (w *witness) twice(b []byte, at int64) (n int, err error) {
 
 // outcome is that of the walk, unless something was not read.
 func (w *witness) outcome(walk error) error { return cmp.Or(w.unread, walk) }
+
+// err returns the transient error that invalidates the traversal, or nil.
+func (w *witness) err() error { return w.unread }
+
+// reset makes w read from another source within the same traversal.
+func (w *witness) reset(from io.ReaderAt) { w.from = from }

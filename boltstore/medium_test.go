@@ -176,7 +176,7 @@ func TestABadSectorIsPassedInTheEnd(t *testing.T) {
 }
 
 func TestMoreSuspectsThanAreWatchedAllHaveTheirTurn(t *testing.T) {
-	m, now, left := newMedium("", hooks{}), time.Now(), map[uintptr]bool{}
+	m, now, left := newMedium("", 0, nil), time.Now(), map[uintptr]bool{}
 	for at := range uintptr(3 * maxSuspects) {
 		left[at] = true
 	}
@@ -245,7 +245,7 @@ func badSectorInTheMainFile(t *testing.T, failures int) {
 		t.Fatal(errno)
 	}
 	for range failures {
-		_ = s.medium.weigh(&misread{page / pageSize, "a page of the main file cannot be read"})
+		_ = s.medium.weigh(&misread{page: page / pageSize, cause: "a page of the main file cannot be read"})
 	}
 	b, err := l.Read(all, 1000, 8<<20)
 	for try := 0; errors.Is(err, errUnread) && try < 2*mediumFailures; try++ {

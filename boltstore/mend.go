@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"path/filepath"
 	"strings"
 	"time"
@@ -25,10 +26,10 @@ func Salvage(dir string, logger *slog.Logger, tell Progress) (out Salvaged, err 
 	mends := false
 	o, err := maintenance(dir, logger, func(i *Inspection) error {
 		mends = len(i.Mendable()) > 0
-		if i.s.main == nil || !i.damaged[i.s.main.number] {
+		if !i.mainDamaged() {
 			return nil
 		}
-		kept, err := i.keepJournal()
+		kept, err := keepJournal(dir)
 		if len(kept) > 0 {
 			out.Remarks = append(out.Remarks, fmt.Sprintf("%d files of the journal are copied beside it, as *%s*", len(kept), asideMark))
 		}
@@ -66,18 +67,19 @@ const maxLeft = 1000
 
 // keepJournal copies the files of the journal under names that no start looks at: what
 // they hold of topics whose names are lost goes with the first start.
-func (i *Inspection) keepJournal() (names []string, err error) {
+func keepJournal(dir string) (names []string, err error) {
 	mark := asideMark + time.Now().UTC().Format("20060102T150405")
-	for _, e := range i.names {
+	list, err := os.ReadDir(dir)
+	for _, e := range list {
 		if !strings.HasSuffix(e.Name(), ".seg") {
 			continue
 		}
 		name := e.Name() + mark
-		to := filepath.Join(i.s.opts.Path, name)
-		if err := copyWhole(filepath.Join(i.s.opts.Path, e.Name()), to); err != nil {
+		to := filepath.Join(dir, name)
+		if err := copyWhole(filepath.Join(dir, e.Name()), to); err != nil {
 			return names, errors.Join(fmt.Errorf("keep a copy of the journal: %w", err), removeIfThere(to))
 		}
 		names = append(names, name)
 	}
-	return names, nil
+	return names, err
 }

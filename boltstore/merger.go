@@ -37,8 +37,9 @@ func (m *merger) add(c *chunk) error {
 func (m *merger) copy(c *chunk) error {
 	m.flush()
 	value := m.room(c.value.size())
-	err := c.value.(*looseValue).readAll(value)
+	read, err := c.value.read(value, 0, len(value))
 	if err == nil {
+		copy(value, read) // short values are cached, and not read into value
 		m.put(c, value)
 	}
 	return err

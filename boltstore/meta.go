@@ -99,7 +99,7 @@ func decodeNumber(v []byte) (int64, error) {
 // writeMeta brings the numbers that have moved into a transaction.
 func (s *Store) writeMeta(tx *bbolt.Tx) error {
 	b := tx.Bucket(bucketMeta)
-	if s.ids.end != s.ids.noted {
+	if s.ids.end != s.leaseNoted {
 		if err := putNumber(b, metaLease, s.ids.end); err != nil {
 			return err
 		}
@@ -112,7 +112,7 @@ func (s *Store) writeMeta(tx *bbolt.Tx) error {
 
 // notedMeta remembers what a durable commit holds of them.
 func (s *Store) notedMeta() {
-	s.ids.noted = s.ids.end
+	s.leaseNoted = s.ids.end
 	if up := s.uptime(); up >= s.uptimeNoted+uptimeStep {
 		s.uptimeNoted = up
 	}

@@ -199,7 +199,7 @@ func (s *Store) readChunks(m *mover) (chunks []storedChunk, next int64, dead amo
 	switch {
 	case errors.Is(err, errStop):
 		return chunks, next, dead, false, nil
-	case errors.Is(err, errDamaged) || errors.Is(err, edge.ErrClosed):
+	case errors.Is(err, edge.ErrCorrupt) || errors.Is(err, edge.ErrClosed):
 		s.logger().Warn("part of a ledger cannot be moved and is lost", "ledger", m.id, "error", err)
 		err = nil
 	}

@@ -12,7 +12,6 @@ import (
 	"strings"
 	"time"
 
-	"wayside/boltstore/journal"
 	"wayside/edge"
 )
 
@@ -45,17 +44,18 @@ func prepare(o Options) (*Store, error) {
 		opts: o, lock: lock, queue: newQueue(), shelf: newShelf(), started: time.Now(),
 		closing: make(chan struct{}), done: make(chan struct{}),
 		unsaved: map[*topic]*unsaved{}, loosened: map[*topic]struct{}{}, ends: map[uint64]uint64{},
-		topics: map[edge.TopicName]*topic{}, volumes: map[uint64]*volume{}, stuck: map[uint64]bool{},
-		nextTopic: 1, compactPause: cmp.Or(o.hooks.pause, compactPause), medium: newMedium(o.Path, o.hooks),
+		topics: map[edge.TopicName]*topic{}, logs: map[*topic]*ledger{}, volumes: map[uint64]*volume{}, stuck: map[uint64]bool{},
+		nextTopic: 1, compactPause: cmp.Or(o.hooks.pause, compactPause), medium: newMedium(o.Path, o.hooks.patience, o.hooks.read),
 	}
 	if err = s.openFiles(); err == nil {
-		err = s.medium.away
+		err = s.medium.awayErr()
 	}
 	s.tellRemarks()
 	if err != nil {
 		return nil, fmt.Errorf("store: %w", errors.Join(err, s.closeFiles()))
 	}
-	s.serving, s.medium.alone, s.recovery = true, false, recovery{}
+	s.serving, s.recovery = true, recovery{}
+	s.medium.setAlone(false)
 	return s, nil
 }
 
@@ -66,7 +66,7 @@ func makeDir(dir string) error {
 	if err := os.MkdirAll(dir, 0o750); err != nil {
 		return err
 	}
-	return journal.SyncDir(filepath.Dir(dir))
+	return syncDir(filepath.Dir(dir))
 }
 
 // closeFiles closes whatever has been opened.
@@ -79,7 +79,7 @@ func (s *Store) closeFiles() error {
 		err = errors.Join(err, s.space.grower.Close())
 	}
 	if s.ids != nil {
-		err = errors.Join(err, s.ids.file.Close())
+		err = errors.Join(err, s.ids.close())
 	}
 	return errors.Join(err, s.lock.Close())
 }
@@ -136,10 +136,10 @@ func (s *Store) tryMain(number uint64, dir *directory) (served bool, err error) 
 			s.loss.noteUncounted()
 		}
 		return true, s.openMain(number, rebirth)
-	case errors.Is(err, ErrFormat) || errors.Is(err, fs.ErrPermission):
+	case errors.Is(err, errFormat) || errors.Is(err, fs.ErrPermission):
 		return false, err
 	case s.medium.absent(err) != nil:
-		return false, s.medium.away
+		return false, s.medium.awayErr()
 	}
 	s.remark(fmt.Sprintf("%s cannot be served: %v", fileName(number), err))
 	name, err := s.setAside(number)
@@ -150,8 +150,8 @@ func (s *Store) tryMain(number uint64, dir *directory) (served bool, err error) 
 	next := dir.next
 	dir.next++
 	if ok, err := s.salvage(name, next); err != nil || !ok {
-		if s.medium.away != nil { // the next start tries anew
-			err = errors.Join(s.medium.away, os.Rename(filepath.Join(s.opts.Path, name), s.path(number)))
+		if s.medium.awayErr() != nil { // the next start tries anew
+			err = errors.Join(s.medium.awayErr(), os.Rename(filepath.Join(s.opts.Path, name), s.path(number)))
 		}
 		return false, err
 	}
@@ -207,7 +207,7 @@ func (s *Store) checkFile(number uint64) (older bool, err error) {
 		return false, err
 	}
 	defer f.Close()
-	metas, i, err := servedState(onMedium{s.medium, f})
+	metas, i, err := servedState(f, s.medium)
 	if err != nil {
 		return false, err
 	}
@@ -219,19 +219,22 @@ func (s *Store) checkFile(number uint64) (older bool, err error) {
 
 // servedState finds the newest state of a file that can be served, among those whose
 // meta pages can be read.
-func servedState(f onMedium) (metas []metaPage, i int, err error) {
-	st, err := f.f.Stat()
+func servedState(file *os.File, m *medium) (metas []metaPage, i int, err error) {
+	f := m.reader(file)
+	st, err := file.Stat()
 	if err != nil {
 		return nil, 0, err
 	}
-	if metas, err = readMetas(f); err != nil {
+	if metas, err = readMetas(f); errors.Is(err, errForeign) {
+		return nil, 0, fmt.Errorf("%w: %w", errFormat, err)
+	} else if err != nil {
 		return nil, 0, err
 	}
 	for i, m := range metas {
 		if err = checkState(f, st.Size(), m); err == nil {
 			err = checkContents(f, m)
 		}
-		if err == nil || errors.Is(err, ErrFormat) {
+		if err == nil || errors.Is(err, errFormat) {
 			return metas, i, err
 		}
 	}
@@ -248,7 +251,7 @@ func readMetas(f io.ReaderAt) (metas []metaPage, err error) {
 	for slot := range int64(2) {
 		m, err := readMeta(f, slot)
 		if errors.Is(err, errForeign) {
-			return nil, fmt.Errorf("%w: %w", ErrFormat, err)
+			return nil, err
 		}
 		if err != nil {
 			errs = append(errs, err)
@@ -291,5 +294,5 @@ func (s *Store) setAside(number uint64) (name string, err error) {
 		return "", fmt.Errorf("set %s aside: %w", fileName(number), err)
 	}
 	s.remark(fmt.Sprintf("%s is set aside as %s", fileName(number), name))
-	return name, journal.SyncDir(s.opts.Path)
+	return name, syncDir(s.opts.Path)
 }

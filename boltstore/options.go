@@ -86,10 +86,6 @@ func DefaultOptions() Options {
 const (
 	is32bit = math.MaxInt == math.MaxInt32
 
-	// pageSize is fixed, so that a store can be moved between machines whose kernels
-	// have other page sizes.
-	pageSize = 4096
-
 	// minFileLimit leaves room for a reserve and some data in front of it.
 	minFileLimit = 2 << 20
 

@@ -2,7 +2,6 @@ package boltstore
 
 import (
 	"cmp"
-	"encoding/binary"
 	"hash/crc32"
 	"maps"
 	"slices"
@@ -43,14 +42,14 @@ func (x *orphanIndex) of(t *treeFile, id int64, reachable *plainChunks, w *witne
 	defer x.mu.Unlock()
 	if !x.scanned {
 		all := scanOrphans(t, w)
-		if w.unread != nil {
+		if w.err() != nil {
 			return nil
 		}
 		x.scanned, x.all, x.ledgers = true, all, map[int64][]orphan{}
 	}
 	list, ok := x.ledgers[id]
 	if !ok {
-		if list = attribute(x.all, id, reachable); w.unread == nil {
+		if list = attribute(x.all, id, reachable); w.err() == nil {
 			x.ledgers[id] = list
 		}
 	}
@@ -94,26 +93,19 @@ func attribute(all []orphan, id int64, reachable *plainChunks) []orphan {
 
 // scanOrphans returns the chunks in the unreachable pages of a file, free pages included.
 func scanOrphans(t *treeFile, w *witness) (all []orphan) {
-	pages := checker{f: t.f, high: t.high, visited: make([]uint64, t.high/64+1)}
-	pages.markReachable(t.root, 0)
 	seen := map[orphan]bool{} // free pages hold many copies of a leaf
-	for id := uint64(2); id < t.high && w.unread == nil; id++ {
-		if pages.visited[id/64]&(1<<(id%64)) != 0 {
-			continue
+	for id := range t.unreachableLeaves() {
+		if w.err() != nil {
+			break
 		}
-		p, err := t.load(treeBucket{page: id})
-		if err != nil || p.flags != flagLeaf {
-			continue
-		}
-		src := plainChunks{cur: &treeCursor{t: t, stack: []treeLevel{{page: p}}}}
-		for i := 0; i < p.count && len(all) < maxOrphans; i++ {
-			src.cur.stack[0].i = i
+		src := plainChunks{cur: t.bucketAt(id).seek(nil)}
+		for ; src.cur.valid() && len(all) < maxOrphans; src.next() {
 			o := orphan{first: -1, keyed: src.cur.isBucket()}
 			var value chunkValue = plainValue{src.cur}
 			if o.keyed {
 				o.first, value, _ = src.at()
 			}
-			if (o.keyed || string(p.key(i)) == string(keyValue)) && o.readHeader(value) && !seen[o] {
+			if (o.keyed || src.cur.at(keyValue)) && o.readHeader(value) && !seen[o] {
 				seen[o] = true
 				o.page = id
 				all = append(all, o)
@@ -143,21 +135,9 @@ func (c *checker) markReachable(id uint64, depth int) {
 
 // readHeader fills in o from a value, and reports whether that has the form of a chunk.
 func (o *orphan) readHeader(value chunkValue) bool {
-	head, err := value.read(nil, 0, chunkFixed)
-	if err != nil || head[0] != chunkVersion {
-		return false
-	}
-	c := chunk{count: int(binary.LittleEndian.Uint32(head[4:]))}
-	if c.count < 1 || c.count > maxChunkEntries || value.size() != c.start()+int(binary.LittleEndian.Uint32(head[32:])) {
-		return false
-	}
-	if head, err = value.read(nil, 0, c.start()); err != nil {
-		return false
-	}
-	o.count, o.index, o.messages = int32(c.count), binary.LittleEndian.Uint64(head[8:]), binary.LittleEndian.Uint64(head[16:])
-	n := len(head) - 4
-	o.position = undoChecksum(binary.LittleEndian.Uint32(head[n:]), head[:n])
-	return true
+	c, position, ok := peekChunk(value)
+	o.count, o.index, o.messages, o.position = int32(c.count), c.index, c.messages, position
+	return ok
 }
 
 // undoChecksum is the inverse of crc32.Update: it returns the checksum before b was added.
@@ -196,7 +176,7 @@ func (f *file) viewVolume(t *treeFile, w *witness, topic uint64, id int64, fn fu
 
 // loadIfDamaged loads the orphans once a page has been unreadable, and reports whether it just did.
 func (v *volumeChunks) loadIfDamaged() bool {
-	if v.load == nil || !v.t.metDamage {
+	if v.load == nil || !v.t.skippedPages() {
 		return false
 	}
 	v.orphans, v.load = v.load(), nil
@@ -233,6 +213,8 @@ func (v *volumeChunks) seek(entry int64) {
 		}
 	}
 }
+
+func (v *volumeChunks) trusted() bool { return false }
 
 func (v *volumeChunks) next() {
 	if v.atOrphan() {

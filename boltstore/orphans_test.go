@@ -2,6 +2,7 @@ package boltstore
 
 import (
 	"bytes"
+	"encoding/binary"
 	"fmt"
 	"os"
 	"testing"
@@ -38,13 +39,14 @@ func TestDamagedIndexPageLosesNoEntries(t *testing.T) {
 	})
 	file, err := os.ReadFile(mainPath(t, o.Path))
 	must(t, err)
-	p, err := readPage(bytes.NewReader(file), branch, uint64(len(file)/pageSize), make([]byte, pageSize))
-	if err != nil || p.flags != flagBranch || p.count < 2 {
-		t.Fatalf("the ledger's root has flags %d and %d elements: %v", p.flags, p.count, err)
+	p := file[branch*pageSize:]
+	flags, count := binary.NativeEndian.Uint16(p[8:]), int(binary.NativeEndian.Uint16(p[10:]))
+	if flags != 1 || count < 2 {
+		t.Fatalf("the ledger's root has flags %d and %d elements, want a branch page", flags, count)
 	}
 	pages := map[string]uint64{"topics": topicsPage, "topic": topicPage, "blocks": blocksPage, "branch": branch}
-	for i := range p.count {
-		_, _, _, _, pages[fmt.Sprint("leaf ", i)] = p.element(i)
+	for i := range count {
+		pages[fmt.Sprint("leaf ", i)] = binary.NativeEndian.Uint64(p[boltPageHeader+i*boltElement+8:])
 	}
 	for name, id := range pages {
 		t.Run(name, func(t *testing.T) {

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"hash/fnv"
 	"io"
+
+	"wayside/edge"
 )
 
 // bbolt's file format as far as a check by plain reads needs it (v1.5.0,
@@ -31,6 +33,9 @@ const (
 	// is not written. The empty state that bbolt begins a file with has one.
 	noFreeList = 1<<64 - 1
 )
+
+// pageSize is fixed, so that files can be moved between machines with different page sizes.
+const pageSize = 4096
 
 // native is the byte order of the machine, in which bbolt writes.
 var native = binary.NativeEndian
@@ -60,7 +65,7 @@ func readMeta(f io.ReaderAt, slot int64) (metaPage, error) {
 	h := fnv.New64a()
 	h.Write(b[:metaSize-8])
 	if native.Uint32(b) != metaMagic || native.Uint64(b[56:]) != h.Sum64() {
-		return m, fmt.Errorf("meta page %d: %w", slot, errDamaged)
+		return m, fmt.Errorf("meta page %d: %w", slot, edge.ErrCorrupt)
 	}
 	m.version, m.page = native.Uint32(b[4:]), native.Uint32(b[8:])
 	m.root, m.free, m.high, m.txid = native.Uint64(b[16:]), native.Uint64(b[32:]), native.Uint64(b[40:]), native.Uint64(b[48:])
@@ -80,7 +85,7 @@ type page struct {
 }
 
 // maxPage bounds what is read of one page: a value of the largest entry with room.
-const maxPage = maxEntry + 1<<20
+const maxPage = 513 << 20
 
 // readPage reads a page so far that all its keys are there, into buf if that is large
 // enough, and verifies that every element lies inside it.
@@ -128,7 +133,7 @@ func inlinePage(b []byte) (page, error) {
 }
 
 func (p *page) damaged(what string) error {
-	return fmt.Errorf("page %d %s: %w", p.id, what, errDamaged)
+	return fmt.Errorf("page %d %s: %w", p.id, what, edge.ErrCorrupt)
 }
 
 // extend reads on up to an offset in the page.

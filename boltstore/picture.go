@@ -18,7 +18,7 @@ func (i *Inspection) sorted() []*topic {
 // picture is a topic as a start would load it.
 type picture struct {
 	bucket  *treeBucket // nil if it is unreachable
-	led     *ledger
+	led     *reader
 	cursors map[string]edge.CursorState
 	broken  map[string]error // by subscription
 	err     error            // why it could not all be read
@@ -35,16 +35,16 @@ func (i *Inspection) picture(t *topic) picture {
 	}
 	closed, corrupt, err := readPlaces(p.bucket, t.key)
 	if p.err = errors.Join(p.err, err); corrupt > 0 {
-		p.err = errors.Join(p.err, fmt.Errorf("metadata of %d ledgers: %w", corrupt, errDamaged))
+		p.err = errors.Join(p.err, fmt.Errorf("metadata of %d ledgers: %w", corrupt, edge.ErrCorrupt))
 	}
-	p.led = &ledger{store: i.s, topic: t}
-	p.led.setView(i.s.appendUnsavedPlaces(closed, t), &t.rec)
+	p.led = new(reader)
+	p.led.init(i.s, t, i.s.appendUnsavedPlaces(closed, t), &t.rec)
 	var marks []mark
 	err = eachNewestCursor(p.bucket, t.key, i.s.unsavedCursors(t), func(name string, c edge.CursorState, err error) {
 		if err != nil {
 			p.broken[name] = err
 		}
-		p.cursors[name] = p.led.view.Load().mend(c, err)
+		p.cursors[name] = p.led.currentView().mend(c, err)
 		marks = append(marks, mark{name: name, at: p.cursors[name].MarkDelete})
 	})
 	p.err = errors.Join(p.err, err)

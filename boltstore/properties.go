@@ -54,7 +54,7 @@ func (l *ledger) Properties() (value []byte, err error) {
 		value, err = readProperties(b, l.topic.key)
 		return err
 	})
-	if err = l.store.medium.weigh(err); errors.Is(err, errDamaged) {
+	if err = l.store.medium.weigh(err); errors.Is(err, edge.ErrCorrupt) {
 		l.store.lostMetadata(l.topic, "properties")
 	}
 	if err != nil {

@@ -11,7 +11,7 @@ import (
 
 // reading is one call of Read on its way through ranges, ledgers and chunks.
 type reading struct {
-	l          *ledger
+	l          *reader
 	v          *view
 	batch      edge.ReadResult
 	missing    []edge.Range // the part of batch.Lost that was not trimmed
@@ -32,13 +32,13 @@ const readRoom = max(wholeStride, 136<<10)
 // errStop ends a walk early.
 var errStop = errors.New("stop")
 
-// Read implements edge.Log.
-func (l *ledger) Read(want []edge.Range, maxEntries, maxBytes int) (edge.ReadResult, error) {
-	room, ok := l.store.rooms.Get().(*[readRoom]byte)
+// read is like edge.Reader.Read. It also returns the lost ranges that were not trimmed.
+func (l *reader) read(want []edge.Range, maxEntries, maxBytes int) (_ edge.ReadResult, missing []edge.Range, _ error) {
+	room, ok := l.table.rooms.Get().(*[readRoom]byte)
 	if !ok {
 		room = new([readRoom]byte)
 	}
-	defer l.store.rooms.Put(room)
+	defer l.table.rooms.Put(room)
 	for {
 		r := reading{l: l, v: l.view.Load(), maxEntries: maxEntries, maxBytes: maxBytes, room: room[:]}
 		r.batch.Entries = make([]edge.Entry, 0, expect(want, maxEntries))
@@ -50,16 +50,15 @@ func (l *ledger) Read(want []edge.Range, maxEntries, maxBytes int) (edge.ReadRes
 			err = edge.ErrClosed // nobody tells this ledger any more
 		}
 		if err != nil {
-			return edge.ReadResult{}, fmt.Errorf("read %s: %w", l.topic.name, err)
+			return edge.ReadResult{}, nil, fmt.Errorf("read %s: %w", l.topic.name, err)
 		}
 		if slices.ContainsFunc(r.missing, func(w edge.Range) bool { return r.v.relocated(l.view.Load(), w.First.Ledger) }) {
 			continue // the entries were moved during the read, not lost
 		}
-		l.countMissing(r.missing)
 		if len(r.batch.Entries) == 0 {
 			r.batch.Entries = nil
 		}
-		return r.batch, nil
+		return r.batch, r.missing, nil
 	}
 }
 
@@ -183,7 +182,7 @@ func (r *reading) ledger(i int, piece edge.Range) error {
 	switch {
 	case errors.Is(err, errStop) || err == nil && r.full():
 		return errStop
-	case err != nil && !errors.Is(err, errDamaged) && !errors.Is(err, edge.ErrClosed):
+	case err != nil && !errors.Is(err, edge.ErrCorrupt) && !errors.Is(err, edge.ErrClosed):
 		return err
 	}
 	if !piece.Last.Less(next) {
@@ -200,7 +199,7 @@ func (r *reading) chunk(c *chunk, next *edge.Position, last edge.Position) error
 		if r.full() {
 			return errStop
 		}
-		if at := c.first + int64(walk.next); at > next.Entry { // it has passed damage, perhaps on its way here
+		if at := walk.entry(); at > next.Entry { // it has passed damage, perhaps on its way here
 			upTo := edge.Position{Ledger: last.Ledger, Entry: min(at-1, last.Entry)}
 			r.lose(edge.Range{First: *next, Last: upTo})
 			*next = upTo.Next()

@@ -1,7 +1,6 @@
 package boltstore
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"maps"
@@ -22,9 +21,6 @@ import (
 // Its body is the four parts of the name, the open ledger, and names and mark-deletes of
 // cursors, as far as maxTold allows.
 
-// maxTold bounds what is told of a topic's cursors, bytes.
-const maxTold = 8 << 10
-
 // tellTopics adds to the payload what its segment does not tell yet.
 func (g *group) tellTopics() {
 	s := g.store
@@ -42,19 +38,11 @@ const toldBytes = 256
 
 // tell appends the body of a recordTopic.
 func (w *touch) tell(b []byte) []byte {
-	b = appendPlace(appendName(b, w.topic.name), &w.topic.rec.open)
-	if w.led == nil {
-		return b
+	var marks []mark
+	if w.led != nil {
+		marks = w.led.marks
 	}
-	from := len(b)
-	for _, m := range w.led.marks {
-		if len(b)-from > maxTold {
-			break
-		}
-		b = appendText(b, m.name)
-		b = binary.AppendVarint(binary.AppendVarint(b, m.at.Ledger), m.at.Entry)
-	}
-	return b
+	return appendTopicHeader(b, w.topic.name, &w.topic.rec.open, marks)
 }
 
 // tellDeleted tells which topics the group has deleted, before anybody is answered.
@@ -101,7 +89,8 @@ func (r *rebuilding) group(g journal.Group) error {
 	if g.Rotten {
 		return nil
 	}
-	return eachRecord(g, func(kind byte, key, birth uint64, body decoder, _ int64) {
+	return eachChange(g.Data, func(c change) {
+		kind, key, birth := c.kind, c.topic, c.birth
 		r.next = max(r.next, key+1)
 		if kind == recordEnd {
 			r.ended[key] = birth
@@ -110,8 +99,8 @@ func (r *rebuilding) group(g journal.Group) error {
 		if kind != recordTopic || r.known[key] || r.told[key] != nil {
 			return
 		}
-		name, open, marks := body.topicHeader()
-		if body.bad {
+		name, open, marks, ok := c.topicHeader()
+		if !ok {
 			return
 		}
 		t := toldTopic{topic{key: key, name: name}, marks}
@@ -119,15 +108,6 @@ func (r *rebuilding) group(g journal.Group) error {
 		t.rec.birth = birth
 		r.told[key] = &t
 	})
-}
-
-// topicHeader reads the body of a recordTopic.
-func (d *decoder) topicHeader() (name edge.TopicName, open place, marks []mark) {
-	name, open = d.name(), d.place()
-	for len(d.b) > 0 && !d.bad {
-		marks = append(marks, mark{name: string(d.text()), at: d.position()})
-	}
-	return name, open, marks
 }
 
 // recordFromJournal returns the record of a topic of which only the open ledger is known.

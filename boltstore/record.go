@@ -90,7 +90,7 @@ func (r *record) encode(name edge.TopicName) []byte {
 func decodeRecord(v []byte) (edge.TopicName, record, error) {
 	b, err := unseal(v)
 	if err != nil || len(b) == 0 || b[0] != recordVersion {
-		return edge.TopicName{}, record{}, fmt.Errorf("topic record: %w", errDamaged)
+		return edge.TopicName{}, record{}, fmt.Errorf("topic record: %w", edge.ErrCorrupt)
 	}
 	d := decoder{b: b[1:]}
 	name := d.name()

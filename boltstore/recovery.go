@@ -38,7 +38,7 @@ type recovery struct {
 func (s *Store) loadRecords(tx *bbolt.Tx) error {
 	r := &s.recovery
 	parts := map[string]string{}
-	used, recorded := s.ids.noted, map[uint64]bool{}
+	used, recorded := s.leaseNoted, map[uint64]bool{}
 	add := func(n uint64, name edge.TopicName, rec record) *topic {
 		for _, part := range []*string{&name.Domain, &name.Tenant, &name.Namespace} {
 			*part = shared(parts, *part)
@@ -104,7 +104,7 @@ func misplacedRecord(tx *bbolt.Tx, n uint64, name edge.TopicName, known *topic) 
 // recordCopy reads the copy of a record from the bucket of topic n, which may be nil.
 func recordCopy(b *bbolt.Bucket, n uint64) (edge.TopicName, record, error) {
 	if b == nil {
-		return edge.TopicName{}, record{}, errDamaged
+		return edge.TopicName{}, record{}, edge.ErrCorrupt
 	}
 	return decodeRecord(unbind(n, keyRecord, b.Get(keyRecord)))
 }
@@ -170,7 +170,7 @@ func (s *Store) repairTopics() error {
 func (r *recovery) checkCursors(t *topic, b *bbolt.Bucket) {
 	intact, corrupt := map[string]bool{}, false
 	if b != nil {
-		corrupt = eachCursor(b, t.key, func(name string, _ edge.CursorState, err error) { intact[name] = !errors.Is(err, errDamaged) }) != nil
+		corrupt = eachCursor(b, t.key, func(name string, _ edge.CursorState, err error) { intact[name] = !errors.Is(err, edge.ErrCorrupt) }) != nil
 	}
 	for _, ok := range intact {
 		corrupt = corrupt || !ok
@@ -243,7 +243,7 @@ func (s *Store) rejoinLedgers() error {
 		if err != nil {
 			return err
 		}
-		id, v := t.loose[0].ledger, l.view.Load()
+		id, v := t.loose[0].ledger, l.currentView()
 		i, ok := v.index(id)
 		if !ok || v.file(i) == noFile || v.file(i) == s.main.number {
 			continue
@@ -273,7 +273,7 @@ func (s *Store) auditRecent() error {
 		if err != nil {
 			return err
 		}
-		v := l.view.Load()
+		v := l.currentView()
 		for i := range v.spans.Len() {
 			if n := v.file(i); n == s.main.number || n == s.recovery.formerMain || s.shelf.get(n) == nil {
 				if err := l.audit(v.spans.At(i).Ledger); err != nil {

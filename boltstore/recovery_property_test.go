@@ -317,9 +317,8 @@ func checkedPositions(t *testing.T, dir string) (readable []edge.Position) {
 	defer i.Close()
 	sum, err := i.Check(func(Finding) {})
 	must(t, err)
-	for _, topic := range i.sorted() {
-		l := i.picture(topic).led
-		must(t, l.Scan(edge.Range{First: edge.Earliest, Last: edge.Latest}, func(p edge.Position, _ edge.EntryMetadata) bool {
+	for _, topic := range i.Summary().Topics {
+		must(t, i.Scan(topic.Name, func(p edge.Position, _ edge.EntryMetadata) bool {
 			readable = append(readable, p)
 			return true
 		}))

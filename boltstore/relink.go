@@ -150,7 +150,7 @@ func (s *Store) findLedgers(t *topic, listed []place, files []*file) (map[int64]
 				err = f.viewVolume(tree, w, t.key, id, func(src chunkSource) error {
 					return eachChunk(src, wholeLedger(id), l.add)
 				})
-				if err != nil && !errors.Is(err, errDamaged) {
+				if err != nil && !errors.Is(err, edge.ErrCorrupt) {
 					return err
 				}
 				// After an interrupted move, two files have chunks of the same ledger.
@@ -267,9 +267,7 @@ func (s *Store) putPlaces(t *topic, list []place, files []*file) error {
 			if f.number != s.main.number && slices.ContainsFunc(list, func(p place) bool { return p.file == f.number }) {
 				g.left[f.number] = &volume{number: f.number, name: f.name(), ledgers: unknownLedgers}
 				if s.shelf.get(f.number) == nil {
-					volume := &file{number: f.number, path: f.path}
-					volume.size.Store(f.size.Load())
-					s.shelf.put(volume, false)
+					s.shelf.put(newFile(f.number, f.path, f.size.Load()), false)
 				}
 			}
 		}

@@ -1,8 +1,8 @@
 package boltstore
 
 import (
-	"encoding/binary"
 	"fmt"
+	"log/slog"
 	"math"
 
 	"wayside/boltstore/journal"
@@ -120,31 +120,20 @@ func (s *Store) releaseFiled() error {
 	return s.log.Release(list[len(list)-1])
 }
 
-// replaying is the journal on its way into memory.
-type replaying struct {
-	s      *Store
-	topics map[uint64]*topic
-	now    int64 // time of the last intact group, ms since 1970
-}
-
+// replay brings the journal into the table, and notes what is missing from it.
 func (s *Store) replay() error {
-	r := replaying{s: s, topics: map[uint64]*topic{}}
-	for _, t := range s.topics {
-		r.topics[t.key] = t
-	}
-	gaps, err := s.log.Replay(s.settled, r.group)
+	result, err := s.replayJournal(replayOptions{settled: s.settled, uptime: s.uptimeBase, intactCursors: s.recovery.intactCursors, logger: s.logger()})
 	if err != nil {
 		return err
 	}
-	for _, gap := range gaps {
+	for _, gap := range result.gaps {
 		s.remark(fmt.Sprintf("the journal has lost %s: what they brought is missing", gap))
 		s.doubtful = true
 		s.loss.noteUncounted()
 	}
-	for t := range s.recovery.intactCursors {
-		if s.topics[t.name] == t {
-			s.unsavedOf(t) // saving recounts its cursors
-		}
+	s.recovery.suspect = s.recovery.suspect || result.corrupt
+	if result.nextLedger > 0 {
+		s.ids.start(result.nextLedger)
 	}
 	s.active = 0
 	for _, t := range s.topics {
@@ -153,118 +142,100 @@ func (s *Store) replay() error {
 	return nil
 }
 
+// replayOptions describe the main file that the journal is replayed over.
+type replayOptions struct {
+	settled uint64 // the last record whose state is in the main file
+	uptime  int64  // the store's uptime in seconds, which dates producer sequences
+	// intactCursors holds, for each topic with lost or corrupt cursors, the names of the others.
+	// If it is not empty, all records are applied, to restore as many cursors as possible.
+	intactCursors map[*topic]map[string]bool
+	logger        *slog.Logger
+}
+
+// replayResult is what a replay has found besides the state of topics.
+type replayResult struct {
+	gaps       []journal.Gap // records that are missing
+	corrupt    bool          // corrupt data was skipped
+	nextLedger int64         // above all ledger IDs that only the journal knows; 0 if there are none
+}
+
+// replaying applies journal records to a table.
+type replaying struct {
+	s      *Store
+	opts   replayOptions
+	result replayResult
+	topics map[uint64]*topic
+	now    int64 // time of the last intact group, ms since 1970
+}
+
+// replayJournal applies the journal to the topics that were loaded from the main file. It changes no file.
+func (s *Store) replayJournal(o replayOptions) (result replayResult, err error) {
+	r := replaying{s: s, opts: o, topics: map[uint64]*topic{}}
+	for _, t := range s.topics {
+		r.topics[t.key] = t
+	}
+	if r.result.gaps, err = s.log.Replay(o.settled, r.group); err != nil {
+		return result, err
+	}
+	for t := range o.intactCursors {
+		if s.topics[t.name] == t {
+			s.unsavedOf(t) // saving recounts its cursors
+		}
+	}
+	return r.result, nil
+}
+
 func (r *replaying) group(g journal.Group) error {
+	// If cursors were lost, the main file does not know what the settled groups hold.
+	fresh := g.Rotten || g.Commit > r.opts.settled || len(r.opts.intactCursors) > 0
+	apply := func(c change) {
+		if t := r.topics[c.topic]; t != nil && sameFamily(t.rec.birth, c.birth) { // else it was deleted
+			r.apply(t, c, fresh, g.At)
+		}
+	}
 	if g.Rotten {
-		r.s.recovery.suspect = true
-		r.carve(g)
+		r.result.corrupt = true
+		carveChunks(g.Data, apply)
 		return nil
 	}
 	r.s.ends[g.At.Segment] = g.Commit
-	r.now = timeOf(g)
-	// If cursors were lost, the main file does not know what the settled groups hold.
-	fresh := g.Commit > r.s.settled || len(r.s.recovery.intactCursors) > 0
-	err := eachRecord(g, func(kind byte, key, birth uint64, body decoder, offset int64) {
-		if t := r.topic(key, birth); t != nil {
-			at := g.At
-			at.Offset += offset
-			r.record(kind, t, body, fresh, at, r.now)
-		}
-	})
-	if err != nil {
-		r.s.logger().Error("a group of the journal cannot be understood", "commit", g.Commit)
+	r.now = recordTime(g.Data)
+	if err := eachChange(g.Data, apply); err != nil {
+		r.opts.logger.Error("a group of the journal cannot be understood", "commit", g.Commit)
 	}
 	return nil
 }
 
-// topic returns the topic that a record belongs to, or nil if it was deleted.
-func (r *replaying) topic(key, birth uint64) *topic {
-	if t := r.topics[key]; t != nil && sameFamily(t.rec.birth, birth) {
-		return t
-	}
-	return nil
-}
-
-// carve searches damaged journal data for chunk records. They are the only records with
-// checksums of their own, so they can be trusted wherever they are found.
-func (r *replaying) carve(g journal.Group) {
-	for i := 0; i < len(g.Data); i++ {
-		if g.Data[i] != recordChunk {
-			continue
-		}
-		d := decoder{b: g.Data[i+1:]}
-		t := r.topic(d.uvarint(), d.uint64())
-		n := d.take(4)
-		if t == nil || d.bad {
-			continue
-		}
-		at := g.At
-		at.Offset += int64(len(g.Data) - len(d.b))
-		if body := d.take(int(binary.LittleEndian.Uint32(n) & math.MaxInt32)); !d.bad {
-			r.chunk(t, decoder{b: body}, true, at, r.now)
-		}
-	}
-}
-
-// timeOf is when a group was written, ms since 1970.
-func timeOf(g journal.Group) int64 {
-	d := decoder{b: g.Data}
-	return int64(d.uint64())
-}
-
-// eachRecord visits the records of a group, with the offset of each one's body in it.
-func eachRecord(g journal.Group, visit func(kind byte, key, birth uint64, body decoder, offset int64)) error {
-	d := decoder{b: g.Data}
-	d.uint64()
-	for len(d.b) > 0 && !d.bad {
-		kind := d.take(1)
-		key, birth := d.uvarint(), d.uint64()
-		n := d.take(4)
-		if d.bad {
-			break
-		}
-		if body := d.take(int(binary.LittleEndian.Uint32(n))); !d.bad {
-			visit(kind[0], key, birth, decoder{b: body}, int64(len(g.Data)-len(d.b)-len(body)))
-		}
-	}
-	return d.err()
-}
-
-// record applies one record. One that the main file knows counts only for its chunk.
-func (r *replaying) record(kind byte, t *topic, d decoder, fresh bool, at journal.Place, now int64) {
-	if kind == recordChunk {
-		r.chunk(t, d, fresh, at, now)
+// apply applies one change of the record at an offset. If the main file knows it, only its chunk counts.
+func (r *replaying) apply(t *topic, c change, fresh bool, at journal.Place) {
+	if c.kind == recordChunk {
+		r.chunk(t, c, fresh, at)
 		return
 	}
 	if !fresh {
 		return
 	}
 	u := r.s.unsavedOf(t)
-	switch kind {
+	switch c.kind {
 	case recordRoll:
-		place, err := decodePlace(d.text())
-		if next := d.varint(); err == nil && !d.bad {
-			r.roll(t, place, next, now)
+		if closed, next, ok := c.roll(); ok {
+			r.roll(t, closed, next, r.now)
 		}
 	case recordTopic:
-		if _, open, marks := d.topicHeader(); !d.bad {
+		if _, open, marks, ok := c.topicHeader(); ok {
 			r.catchUp(t, open)
 			r.restoreCursors(t, marks)
 		}
-	case recordCursor:
-		name, value := string(d.text()), d.text()
-		if !d.bad {
-			u.cursor(name, append([]byte(nil), value...))
+	case recordCursor, recordGone:
+		if name, state, ok := c.cursor(); ok {
+			u.cursor(name, state)
 		}
-	case recordGone:
-		u.cursor(string(d.text()), nil)
 	case recordBig:
-		delete(u.cursors, string(d.text()))
-	case recordForget:
-		var names []string
-		for len(d.b) > 0 && !d.bad {
-			names = append(names, string(d.text()))
+		if name, _, ok := c.cursor(); ok {
+			delete(u.cursors, name)
 		}
-		u.forget(names)
+	case recordForget:
+		u.forget(c.producers())
 	}
 }
 
@@ -290,13 +261,13 @@ func (r *replaying) catchUp(t *topic, to place) {
 			t.rec.tail = open.span.End()
 		}
 		*open, open.file = to, noFile
-		r.s.ids.start(to.span.Ledger + 1)
+		r.result.nextLedger = max(r.result.nextLedger, to.span.Ledger+1)
 	}
 }
 
 // restoreCursors recreates cursors that the main file has lost, at their recorded positions.
 func (r *replaying) restoreCursors(t *topic, marks []mark) {
-	intact, lost := r.s.recovery.intactCursors[t]
+	intact, lost := r.opts.intactCursors[t]
 	u := r.s.unsavedOf(t)
 	for _, m := range marks {
 		if _, newer := u.cursors[m.name]; lost && !intact[m.name] && !newer {
@@ -307,42 +278,29 @@ func (r *replaying) restoreCursors(t *topic, marks []mark) {
 }
 
 // chunk notes where a chunk lies, and what its entries changed.
-func (r *replaying) chunk(t *topic, d decoder, fresh bool, at journal.Place, now int64) {
-	whole := len(d.b)
-	ledger, first := d.varint(), d.varint()
-	flags := d.take(1)
-	if d.bad {
+func (r *replaying) chunk(t *topic, in change, fresh bool, at journal.Place) {
+	c, flags, err := in.chunk()
+	if err != nil {
+		r.opts.logger.Error("entries in the journal are damaged and lost", "topic", t.name.String(), "error", err)
 		return
 	}
-	var each []byte
-	if flags[0] == mixedFlags {
-		each = d.text()
-	}
-	value := d.b
-	c, err := openChunk(ledger, first, mapped(value))
-	if d.bad || err != nil {
-		r.s.logger().Error("entries in the journal are damaged and lost", "topic", t.name.String(), "entry", edge.Position{Ledger: ledger, Entry: first}.String(), "error", err)
-		return
-	}
-	if n := len(t.loose); n > 0 && !t.loose[n-1].last().Less(edge.Position{Ledger: ledger, Entry: first}) {
+	if n := len(t.loose); n > 0 && !t.loose[n-1].last().Less(edge.Position{Ledger: c.ledger, Entry: c.first}) {
 		return // carved from an earlier use of the segment
 	}
 	l := looseChunk{
-		ledger: ledger, first: first, count: int32(c.count),
-		segment: at.Segment, offset: at.Offset + int64(whole-len(value)), length: int32(len(value)),
+		ledger: c.ledger, first: c.first, count: int32(c.count),
+		segment: at.Segment, offset: at.Offset + in.offset + int64(len(in.body)-c.value.size()), length: int32(c.value.size()),
 	}
 	if rec := &t.rec; !l.last().Less(rec.filed) && rec.floor.Less(l.last()) {
-		t.loose = append(t.loose, l)
-		r.s.loose++
-		r.s.loosened[t] = struct{}{}
+		r.s.loosen(t, l)
 	}
 	if fresh {
-		r.entries(t, &c, flags[0], each, now)
+		r.entries(t, &c, flags, r.now)
 	}
 }
 
 // entries counts those of a chunk.
-func (r *replaying) entries(t *topic, c *chunk, flags byte, each []byte, now int64) {
+func (r *replaying) entries(t *topic, c *chunk, flags []byte, now int64) {
 	u := r.s.unsavedOf(t)
 	open := &t.rec.open
 	if c.ledger > open.span.Ledger {
@@ -372,11 +330,8 @@ func (r *replaying) entries(t *topic, c *chunk, flags byte, each []byte, now int
 			open.span.LastTime = e.Meta.PublishTime
 			open.newest = max(open.newest, e.Meta.PublishTime)
 		}
-		if i < len(each) {
-			flags = each[i]
-		}
-		if flags&flagSequenced != 0 {
-			u.note(&e.Meta, flags&flagGenerated != 0, r.s.uptimeBase)
+		if flag := flags[min(i, len(flags)-1)]; flag&flagSequenced != 0 {
+			u.note(&e.Meta, flag&flagGenerated != 0, r.opts.uptime)
 		}
 	}
 	if grows {
@@ -384,36 +339,4 @@ func (r *replaying) entries(t *topic, c *chunk, flags byte, each []byte, now int
 		open.span.Messages = int64(c.index+c.messages) - open.span.MessagesBefore
 		t.rec.lastAppend = now
 	}
-}
-
-// Flags of the entries of a chunk in the journal: one byte for all if they are the same,
-// or mixedFlags and one for each, behind their number.
-const (
-	flagSequenced = 1
-	flagGenerated = 2
-	mixedFlags    = 0xff
-)
-
-func flagsOf(op *appendOp) (f byte) {
-	if op.m.Sequenced && op.m.Meta.Producer != "" {
-		f = flagSequenced
-		if op.m.Generated {
-			f |= flagGenerated
-		}
-	}
-	return f
-}
-
-func appendFlags(b []byte, ops []*appendOp) []byte {
-	f := flagsOf(ops[0])
-	for _, op := range ops[1:] {
-		if flagsOf(op) != f {
-			b = binary.AppendUvarint(append(b, mixedFlags), uint64(len(ops)))
-			for _, op := range ops {
-				b = append(b, flagsOf(op))
-			}
-			return b
-		}
-	}
-	return append(b, f)
 }

@@ -58,7 +58,7 @@ func rot(r *rand.Rand, b []byte) []byte {
 				page[i] = byte(r.Uint32())
 			}
 		case 2:
-			page[r.IntN(pageHeader+3*pageElement)] = byte(r.Uint32())
+			page[r.IntN(boltPageHeader+3*boltElement)] = byte(r.Uint32())
 		case 3:
 			page[r.IntN(pageSize)] ^= 1 << r.IntN(8)
 		case 4:

@@ -21,75 +21,81 @@ func (s *Store) salvage(name string, next uint64) (bool, error) {
 		return false, err
 	}
 	defer f.Close()
-	t, err := openCorrupt(onMedium{s.medium, f})
+	t, err := openCorrupt(s.medium.reader(f))
 	if err != nil {
 		return false, nil // not even its root can be read
 	}
-	left := rescueFactor * t.high
-	t.left = &left
-	r := rescue{s: s, t: t, held: map[uint64]*volume{}}
-	if err := r.findFiles(); err != nil {
+	t.limitReads()
+	held, err := s.volumeCandidates()
+	if err != nil {
 		return false, err
 	}
-	if !r.meta() {
+	if format, err := readFormat(t); err == nil && knownFormat(format) != nil {
 		return false, nil
 	}
-	if err := s.makeMain(next, func(db *bbolt.DB) error {
-		err := r.run(db)
-		return errors.Join(err, s.medium.away)
-	}); err != nil {
+	meta, _ := readStoreMeta(t.rootBucket().Bucket(bucketMeta)) // whatever is readable
+	s.ids.end, s.uptimeBase, s.settled = max(s.ids.end, meta.lease), meta.uptime, meta.settled
+	var report rescueReport
+	err = s.makeMain(next, func(db *bbolt.DB) (err error) {
+		if report, err = rescueFile(db, t); err == nil {
+			err = db.Update(func(tx *bbolt.Tx) error { return s.carryMeta(tx, held) })
+		}
+		return errors.Join(err, s.medium.awayErr())
+	})
+	if report.lostValues {
+		s.remark("an unknown number of namespaces, policies, schemas or transactions is lost")
+		s.loss.noteMetadata("values")
+	}
+	if report.lostTopics {
+		s.loss.noteUncounted()
+	}
+	if err != nil {
 		return false, err
 	}
-	if r.kept == 0 {
+	if report.topics == 0 {
 		return false, os.Remove(s.path(next))
 	}
 	s.bereft = true
-	s.remark(fmt.Sprintf("%d topics were salvaged from %s", r.kept, name))
+	s.remark(fmt.Sprintf("%d topics were salvaged from %s", report.topics, name))
 	return true, nil
 }
 
-// rescue copies everything but entries from a damaged file, as far as it can be read. The
-// stages in recovery.go then repair the copy.
-type rescue struct {
-	s    *Store
-	t    *treeFile
-	held map[uint64]*volume // files that may hold ledgers, by number
-	kept int                // topics
-	torn bool               // copy has skipped a page
-}
-
-// findFiles lists what may serve as a volume, the damaged file too.
-func (r *rescue) findFiles() error {
-	names, err := os.ReadDir(r.s.opts.Path)
-	if err != nil {
-		return err
-	}
+// volumeCandidates lists the files that may serve as volumes, the damaged one too.
+func (s *Store) volumeCandidates() ([]*volume, error) {
+	names, err := os.ReadDir(s.opts.Path)
+	held := map[uint64]*volume{}
 	for _, e := range names {
 		if n, _, ok := parseFileName(e.Name()); ok {
-			r.held[n] = &volume{number: n, name: e.Name(), ledgers: unknownLedgers}
+			held[n] = &volume{number: n, name: e.Name(), ledgers: unknownLedgers}
 		}
 	}
-	return nil
+	return slices.Collect(maps.Values(held)), err
 }
 
-// rescueFactor bounds the pages that a rescue reads, as a multiple of what a sound file
-// would take, and rescueDepth the buckets in buckets: a damaged tree may lead in circles.
-const (
-	rescueFactor = 16
-	rescueDepth  = 8
-)
-
-// meta takes the store's numbers as far as they can be read, and reports whether the
-// file may be one of this format.
-func (r *rescue) meta() bool {
-	format, err := readFormat(r.t)
-	if err == nil && knownFormat(format) != nil {
-		return false
-	}
-	meta, _ := readStoreMeta(r.t.rootBucket().Bucket(bucketMeta)) // whatever is readable
-	r.s.ids.end, r.s.uptimeBase, r.s.settled = max(r.s.ids.end, meta.lease), meta.uptime, meta.settled
-	return true
+// rescueReport is the outcome of rescueFile.
+type rescueReport struct {
+	topics     int  // number of topics that were copied
+	lostValues bool // an unknown number of catalog values is lost
+	lostTopics bool // topics may be lost without a trace
 }
+
+// rescueFile copies everything but blocks from a corrupt file into the new main file dst, as far as it
+// is readable, and marks dst as needing new incarnation IDs. Errors are those of dst.
+func rescueFile(dst *bbolt.DB, src *treeFile) (rescueReport, error) {
+	r := rescue{t: src}
+	err := r.run(dst)
+	return r.report, err
+}
+
+// rescue is the state of rescueFile.
+type rescue struct {
+	t      *treeFile
+	report rescueReport
+	torn   bool // copy has skipped a page
+}
+
+// rescueDepth bounds the nesting of buckets, which may form a cycle in a corrupt file.
+const rescueDepth = 8
 
 // run fills a new main file. Its errors are those of the new file.
 func (r *rescue) run(db *bbolt.DB) error {
@@ -100,10 +106,7 @@ func (r *rescue) run(db *bbolt.DB) error {
 		if !allValues {
 			allMirror, err2 = r.copyRoot(tx, bucketValues, bucketMirror)
 		}
-		if !allMirror {
-			r.s.remark("an unknown number of namespaces, policies, schemas or transactions is lost")
-			r.s.loss.noteMetadata("values")
-		}
+		r.report.lostValues = !allMirror
 		_, err3 := r.copyRoot(tx, bucketMirror, bucketMirror)
 		_, err4 := r.copyRoot(tx, bucketLarge, bucketLarge)
 		return errors.Join(err1, err2, err3, err4)
@@ -130,15 +133,12 @@ func (r *rescue) run(db *bbolt.DB) error {
 	if err != nil {
 		return err
 	}
-	if !allRecords && (unreachable != nil || c.damage != nil) {
-		r.s.loss.noteUncounted() // a topic may have lost both its record and its bucket
+	if !allRecords && (unreachable != nil || c.err() != nil) {
+		r.report.lostTopics = true // a topic may have lost both its record and its bucket
 	}
 	return db.Update(func(tx *bbolt.Tx) error {
-		r.kept = max(r.kept, tx.Bucket(bucketRecords).Stats().KeyN)
-		if err := putNumber(tx.Bucket(bucketMeta), metaRebirth, 1); err != nil {
-			return err
-		}
-		return r.s.carryMeta(tx, slices.Collect(maps.Values(r.held)))
+		r.report.topics = max(r.report.topics, tx.Bucket(bucketRecords).Stats().KeyN)
+		return putNumber(tx.Bucket(bucketMeta), metaRebirth, 1)
 	})
 }
 
@@ -174,10 +174,10 @@ func (r *rescue) topic(tx *bbolt.Tx, c *treeCursor) error {
 		return err
 	}
 	if _, _, err := recordCopy(to, n); err != nil && !recorded {
-		r.s.loss.noteUncounted()
+		r.report.lostTopics = true
 		return tx.Bucket(bucketTopics).DeleteBucket(key)
 	}
-	r.kept++
+	r.report.topics++
 	return nil
 }
 
@@ -193,7 +193,7 @@ func (r *rescue) copy(to *bbolt.Bucket, from *treeBucket, skip []byte, depth int
 		return nil
 	}
 	c := from.seek(nil)
-	defer func() { r.torn = r.torn || c.damage != nil }()
+	defer func() { r.torn = r.torn || c.err() != nil }()
 	for ; c.valid(); c.next() {
 		k := c.key()
 		if len(k) > bbolt.MaxKeySize {
@@ -278,7 +278,7 @@ func (g *group) rebear(t *topic) error {
 	if err != nil {
 		return err
 	}
-	w.rec.birth = w.rec.birth>>familyBits<<familyBits | newBirth()>>familyBits | 1 // see edge.Restored
+	w.rec.birth = renewBirth(w.rec.birth)
 	if w.rec.open.span.Entries() > 0 {
 		return g.roll(w)
 	}

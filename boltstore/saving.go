@@ -74,7 +74,7 @@ func (g *group) save(t *topic) error {
 		return nil
 	}
 	w, err := g.touchAny(t)
-	if err == nil && t.led == nil { // nobody has counted its cursors
+	if err == nil && g.store.logs[t] == nil { // nobody has counted its cursors
 		w.marks, w.marked = w.led.marks, true
 	}
 	return err

@@ -17,13 +17,13 @@ type scanned struct {
 }
 
 // Scan implements edge.Log. It collects in pieces, so that visit may take its time.
-func (l *ledger) Scan(want edge.Range, visit func(edge.Position, edge.EntryMetadata) bool) error {
+func (l *reader) Scan(want edge.Range, visit func(edge.Position, edge.EntryMetadata) bool) error {
 	return l.scan(want, math.MinInt64, visit)
 }
 
 // Find implements edge.Log. Ledgers and chunks whose latest publish time lies
 // before the one sought are passed over.
-func (l *ledger) Find(from edge.Position, publish int64) (edge.Position, bool, error) {
+func (l *reader) Find(from edge.Position, publish int64) (edge.Position, bool, error) {
 	var found edge.Position
 	ok := false
 	err := l.scan(edge.Range{First: from, Last: edge.Latest}, publish, func(p edge.Position, f edge.EntryMetadata) bool {
@@ -34,7 +34,7 @@ func (l *ledger) Find(from edge.Position, publish int64) (edge.Position, bool, e
 }
 
 // scan visits entries, but for those in ledgers and chunks without one as new as newest.
-func (l *ledger) scan(want edge.Range, newest int64, visit func(edge.Position, edge.EntryMetadata) bool) error {
+func (l *reader) scan(want edge.Range, newest int64, visit func(edge.Position, edge.EntryMetadata) bool) error {
 	next := want.First
 	for !want.Last.Less(next) {
 		piece, after, err := l.collect(edge.Range{First: next, Last: want.Last}, newest)
@@ -56,7 +56,7 @@ func (l *ledger) scan(want edge.Range, newest int64, visit func(edge.Position, e
 
 // collect gathers one piece of a scan and tells where to go on; the zero position
 // means the end.
-func (l *ledger) collect(want edge.Range, newest int64) (piece []scanned, after edge.Position, err error) {
+func (l *reader) collect(want edge.Range, newest int64) (piece []scanned, after edge.Position, err error) {
 	v := l.view.Load()
 	for i := range v.spans.Len() {
 		whole, ok := v.clip(i, want)
@@ -68,7 +68,7 @@ func (l *ledger) collect(want edge.Range, newest int64) (piece []scanned, after 
 			switch {
 			case errors.Is(err, errSettled) && v != l.view.Load(), v.relocated(l.view.Load(), part.First.Ledger):
 				return l.collect(want, newest) // with a view that knows
-			case errors.Is(err, errDamaged), errors.Is(err, edge.ErrClosed), errors.Is(err, errSettled):
+			case errors.Is(err, edge.ErrCorrupt), errors.Is(err, edge.ErrClosed), errors.Is(err, errSettled):
 				err = nil
 			case errors.Is(err, errStop):
 				return piece, piece[len(piece)-1].at.Next(), nil
@@ -89,7 +89,7 @@ func (v *view) newest(i int) int64 {
 	return v.where[i].newest
 }
 
-func (l *ledger) collectLedger(v *view, i int, part edge.Range, newest int64) (piece []scanned, err error) {
+func (l *reader) collectLedger(v *view, i int, part edge.Range, newest int64) (piece []scanned, err error) {
 	err = l.viewPiece(v, i, part, func(src chunkSource) error {
 		return eachChunk(src, part, func(c *chunk, covers edge.Range) error {
 			if c.newest < newest {
@@ -104,4 +104,41 @@ func (l *ledger) collectLedger(v *view, i int, part edge.Range, newest int64) (p
 		})
 	})
 	return piece, err
+}
+
+// maxMissingRanges bounds the result of findMissing. The last range covers all further ones.
+const maxMissingRanges = 256
+
+// findMissing returns what cannot be read of ledger i of v.
+func (l *reader) findMissing(v *view, i int) (missing []edge.Range, lost amount, err error) {
+	span := v.spans.At(i)
+	lost = amount{span.Entries(), span.Messages}
+	next := span.Start().Next()
+	missingBefore := func(p edge.Position) {
+		switch n := len(missing); {
+		case !next.Less(p):
+		case n == maxMissingRanges:
+			missing[n-1].Last = p.Before()
+		default:
+			missing = append(missing, edge.Range{First: next, Last: p.Before()})
+		}
+		next = p.Next()
+	}
+	for part := range v.parts(edge.Range{First: next, Last: span.End()}) {
+		err := l.viewPiece(v, i, part, func(src chunkSource) error {
+			return eachChunk(src, part, func(c *chunk, covers edge.Range) error {
+				return c.eachEntry(covers, func(e *edge.Entry) error {
+					missingBefore(e.Position)
+					lost.entries--
+					lost.messages -= int64(e.Meta.Messages)
+					return nil
+				})
+			})
+		})
+		if err != nil && !errors.Is(err, edge.ErrCorrupt) && !errors.Is(err, edge.ErrClosed) {
+			return nil, amount{}, err
+		}
+	}
+	missingBefore(span.End().Next())
+	return missing, lost, nil
 }

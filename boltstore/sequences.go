@@ -37,7 +37,7 @@ func (q *storedSequence) encode() []byte {
 func decodeSequence(v []byte) (storedSequence, error) {
 	b, err := unseal(v)
 	if err != nil || len(b) == 0 {
-		return storedSequence{}, fmt.Errorf("sequence: %w", errDamaged)
+		return storedSequence{}, fmt.Errorf("sequence: %w", edge.ErrCorrupt)
 	}
 	d := decoder{b: b[1:]}
 	q := storedSequence{}
@@ -106,7 +106,7 @@ type namedSequence struct {
 // first.
 func forgettable(all []namedSequence) []namedSequence {
 	slices.SortFunc(all, func(a, b namedSequence) int {
-		return cmp.Or(cmp.Compare(b2i(b.Generated), b2i(a.Generated)), cmp.Compare(a.used, b.used), strings.Compare(a.name, b.name))
+		return cmp.Or(cmp.Compare(bit(b.Generated, 1), bit(a.Generated, 1)), cmp.Compare(a.used, b.used), strings.Compare(a.name, b.name))
 	})
 	return all[:min(len(all), len(all)-edge.MaxSequences+evictSequences)]
 }

@@ -277,7 +277,7 @@ func (w *smallTopic) compare(s *Store, name string) (missing int, unnamed []stri
 		return len(w.entries), []string{"topic " + name}, nil
 	}
 	l, err := s.OpenLog(crashName(name), nil)
-	if errors.Is(err, edge.ErrStorage) || errors.Is(err, errDamaged) {
+	if errors.Is(err, edge.ErrStorage) || errors.Is(err, edge.ErrCorrupt) {
 		return len(w.entries), nil, nil // who asks is told
 	} else if err != nil {
 		return 0, nil, err
@@ -329,7 +329,7 @@ func (w *smallTopic) compareState(l edge.Log) (unnamed []string) {
 func (small *smallStore) goOn(s *Store) error {
 	for name, w := range small.topics {
 		l, err := s.OpenLog(crashName(name), nil)
-		if errors.Is(err, edge.ErrStorage) || errors.Is(err, errDamaged) {
+		if errors.Is(err, edge.ErrStorage) || errors.Is(err, edge.ErrCorrupt) {
 			continue
 		}
 		if err != nil {

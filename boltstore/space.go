@@ -157,12 +157,16 @@ func (s *Store) cutTail(keep int64) bool {
 	return true
 }
 
-// extend gives a file blocks of its own from its end up to an offset. It writes zeros only
-// where the file system cannot allocate.
 func (s *Store) extend(f *os.File, from, to int64) error {
 	if grow := s.opts.hooks.grow; grow != nil {
 		return grow(f, to)
 	}
+	return allocate(f, from, to)
+}
+
+// allocate extends f from its end, from, to the offset to. It writes zeros only if the file
+// system does not support fallocate.
+func allocate(f *os.File, from, to int64) error {
 	if from < to {
 		if err := syscall.Fallocate(int(f.Fd()), 0, from, to-from); !errors.Is(err, errors.ErrUnsupported) {
 			return err
@@ -203,13 +207,13 @@ func (s *Store) fileBytes() int64 { return s.main.size.Load() + s.volumeBytes() 
 
 // growth is how much the files may still grow, as limit and disk stand.
 func (s *Store) growth() int64 {
-	return max(0, min(s.opts.FileLimit-s.shelf.bytes()-s.journalShare(), s.diskFree()))
+	return max(0, min(s.opts.FileLimit-s.shelf.bytes()-s.journalShare(), diskFree(s.opts.Path)))
 }
 
 // diskFree is what the disk has for this process, without end if it does not say.
-func (s *Store) diskFree() int64 {
+func diskFree(dir string) int64 {
 	var st syscall.Statfs_t
-	if syscall.Statfs(s.opts.Path, &st) != nil {
+	if syscall.Statfs(dir, &st) != nil {
 		return math.MaxInt64
 	}
 	return int64(st.Bavail) * int64(st.Bsize) //nolint:unconvert // other types elsewhere

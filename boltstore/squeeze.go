@@ -44,7 +44,7 @@ func Compact(ctx context.Context, dir string, keepAcked bool, logger *slog.Logge
 	if err != nil {
 		return c, fmt.Errorf("compact store: %w", err)
 	}
-	s.medium.alone = true
+	s.medium.setAlone(true)
 	err = s.removeJournal()
 	files := len(s.volumes)
 	if err == nil && !keepAcked && len(s.loss.values) == 0 { // a corrupt value may be a retention policy
@@ -79,9 +79,10 @@ func maintenance(dir string, logger *slog.Logger, look func(i *Inspection) error
 	if err != nil {
 		return o, err
 	}
-	err = look(i)
+	names, err := os.ReadDir(dir)
+	err = errors.Join(err, look(i))
 	sum := int64(0)
-	for _, e := range i.names {
+	for _, e := range names {
 		if info, err := e.Info(); err == nil {
 			sum += info.Size()
 		}

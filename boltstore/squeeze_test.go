@@ -234,7 +234,7 @@ func TestSalvageStopped(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, m := range m {
-			b[int64(m.root)*pageSize+pageHeader+8] = 0xff
+			b[int64(m.root)*pageSize+boltPageHeader+8] = 0xff
 		}
 		return b
 	})

@@ -36,6 +36,7 @@ type Store struct {
 	topicsMu sync.RWMutex // guards topics, what it says of each topic, unsaved and retains
 	topics   map[edge.TopicName]*topic
 	unsaved  map[*topic]*unsaved       // what the journal has of topics and the main file has not
+	logs     map[*topic]*ledger        // the open topics
 	retains  func(edge.TopicName) bool // nil as long as nobody has told
 
 	live        atomic.Int64 // bytes
@@ -53,7 +54,6 @@ type Store struct {
 	// The committer's own.
 	main         *file
 	recovery     recovery
-	format       int64 // of the main file, as it was opened
 	space        space
 	ids          *ids
 	volumes      map[uint64]*volume
@@ -71,6 +71,7 @@ type Store struct {
 	hopeless     bool   // a failure that only a restart ends
 	serving      bool   // opening has ended: remarks are not changed any more
 	uptimeBase   int64
+	leaseNoted   int64 // the lease that the main file has
 	uptimeNoted  int64
 	compaction   *compaction     // nil when none is under way
 	stuck        map[uint64]bool // volumes that cannot be moved
@@ -198,4 +199,12 @@ func (s *Store) viewTopic(t *topic, fn func(b *bbolt.Bucket) error) error {
 		}
 		return fn(b)
 	})
+}
+
+// newTable returns an empty table whose files are read through m, which may be nil.
+func newTable(m *medium) *Store {
+	return &Store{
+		shelf: newShelf(), medium: m, topics: map[edge.TopicName]*topic{},
+		unsaved: map[*topic]*unsaved{}, loosened: map[*topic]struct{}{}, ends: map[uint64]uint64{},
+	}
 }

@@ -41,7 +41,7 @@ func newPendingSet(topic edge.TopicName, subscription string, s edge.CursorState
 
 // Summary reads what a status would show.
 func (i *Inspection) Summary() Summary {
-	sum := Summary{Format: i.s.format, Volumes: len(i.s.volumes), Findings: i.findings}
+	sum := Summary{Format: i.meta.version, Volumes: len(i.meta.volumes), Findings: i.findings}
 	for _, e := range i.names {
 		info, err := e.Info()
 		if err != nil {

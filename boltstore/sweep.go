@@ -5,6 +5,8 @@ import (
 	"errors"
 
 	"go.etcd.io/bbolt"
+
+	"wayside/edge"
 )
 
 // What a trim or a deletion crosses off is noted in the bucket of the dead, under
@@ -37,7 +39,7 @@ func (s *Store) sweep() error {
 	if err != nil || !more {
 		s.sweeping = false
 		err = joinRollback(s.medium.weigh(err), tx)
-		if errors.Is(err, errDamaged) {
+		if errors.Is(err, edge.ErrCorrupt) {
 			return errors.Join(err, s.forgetDead())
 		}
 		return err

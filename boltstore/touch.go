@@ -33,7 +33,7 @@ func (g *group) touch(t *topic) *touch {
 	if w := g.byTopic[t]; w != nil {
 		return w
 	}
-	w := &touch{topic: t, led: t.led, rec: t.rec}
+	w := &touch{topic: t, led: g.store.logs[t], rec: t.rec}
 	g.byTopic[t] = w
 	g.touched = append(g.touched, w)
 	g.changed = true
@@ -45,7 +45,7 @@ func (w *touch) closedPlaces() []place {
 	if w.moved {
 		return w.closed
 	}
-	v := w.led.view.Load()
+	v := w.led.currentView()
 	list := make([]place, len(v.where), len(v.where)+1)
 	for i := range list {
 		list[i] = v.place(i)
@@ -78,7 +78,7 @@ func (g *group) bucket(t *topic) (*bbolt.Bucket, error) {
 	g.current = t
 	b := topicBucket(g.tx, t.key)
 	if b == nil {
-		return nil, fmt.Errorf("topic %s has no bucket: %w", t.name, errDamaged)
+		return nil, fmt.Errorf("topic %s has no bucket: %w", t.name, edge.ErrCorrupt)
 	}
 	return b, nil
 }
@@ -142,7 +142,7 @@ func (w *touch) liveBytes() int64 {
 			spans.Closed = append(spans.Closed, w.closed[i].span)
 		}
 	} else {
-		spans.Closed = w.led.view.Load().spans.Closed
+		spans.Closed = w.led.currentView().spans.Closed
 	}
 	return spans.BytesBetween(w.rec.slowest, spans.End())
 }
@@ -160,7 +160,7 @@ func (w *touch) activeNow() int64 {
 
 // show replaces what readers of the open ledger see.
 func (w *touch) show() {
-	if w.led == nil || w.deleted || w.topic.led != w.led {
+	if w.led == nil || w.deleted || w.led.store.logs[w.topic] != w.led {
 		return
 	}
 	if w.marked {

@@ -5,7 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"iter"
 	"sort"
+
+	"wayside/edge"
 )
 
 // treeFile reads a bbolt file by plain reads: volumes, which nobody writes, and files
@@ -37,7 +40,7 @@ func openTree(f io.ReaderAt) (*treeFile, error) {
 		return nil, err
 	}
 	for _, m := range metas {
-		t := &treeFile{f: f, high: m.high, root: m.root}
+		t := m.state(f)
 		if _, err = t.load(treeBucket{page: t.root}); err == nil {
 			return t, nil
 		}
@@ -88,7 +91,7 @@ func (b *treeBucket) seek(key []byte) *treeCursor {
 func (c *treeCursor) push(b treeBucket, key []byte) bool {
 	for {
 		if len(c.stack) >= maxDepth || *c.budget == 0 {
-			c.damage = fmt.Errorf("tree is too large: %w", errDamaged)
+			c.damage = fmt.Errorf("tree is too large: %w", edge.ErrCorrupt)
 			return len(c.stack) > 0
 		}
 		*c.budget--
@@ -188,7 +191,7 @@ func (c *treeCursor) read(room []byte, offset, n int) ([]byte, error) {
 func (c *treeCursor) value(most int) ([]byte, error) {
 	n := c.valueSize()
 	if n > most {
-		return nil, fmt.Errorf("value of %d bytes: %w", n, errDamaged)
+		return nil, fmt.Errorf("value of %d bytes: %w", n, edge.ErrCorrupt)
 	}
 	return c.read(nil, 0, n)
 }
@@ -197,7 +200,7 @@ func (c *treeCursor) value(most int) ([]byte, error) {
 func (c *treeCursor) bucket() (*treeBucket, error) {
 	n := c.valueSize()
 	if !c.isBucket() || n < bucketHeader || n > bucketHeader+pageSize {
-		return nil, fmt.Errorf("bucket: %w", errDamaged)
+		return nil, fmt.Errorf("bucket: %w", edge.ErrCorrupt)
 	}
 	v, err := c.read(nil, 0, n)
 	if err != nil {
@@ -209,14 +212,14 @@ func (c *treeCursor) bucket() (*treeBucket, error) {
 	return &treeBucket{t: c.t, inline: v[bucketHeader:]}, nil
 }
 
-// find goes to the bucket under a path of keys. Its error is errDamaged also when
+// find goes to the bucket under a path of keys. Its error is edge.ErrCorrupt also when
 // there is none.
 func (t *treeFile) find(path ...[]byte) (*treeBucket, error) {
 	b := t.rootBucket()
 	for _, key := range path {
 		c := b.seek(key)
 		if !c.at(key) {
-			return nil, errors.Join(c.damage, fmt.Errorf("no bucket %q: %w", key, errDamaged))
+			return nil, errors.Join(c.damage, fmt.Errorf("no bucket %q: %w", key, edge.ErrCorrupt))
 		}
 		var err error
 		if b, err = c.bucket(); err != nil {
@@ -277,3 +280,49 @@ func (b *treeBucket) ForEach(fn func(k, v []byte) error) error {
 
 // maxRescued bounds the values that are read whole: the largest that is written but for chunks.
 const maxRescued = 2 << 20
+
+// newTree returns the state of a file whose root is at a page, and which has high pages in use.
+func newTree(f io.ReaderAt, root, high uint64) *treeFile {
+	return &treeFile{f: f, root: root, high: high}
+}
+
+// state returns the state of a file that a meta page describes.
+func (m *metaPage) state(f io.ReaderAt) *treeFile { return newTree(f, m.root, m.high) }
+
+// withReader returns a copy of t that reads through f and has not met corruption yet.
+func (t *treeFile) withReader(f io.ReaderAt) *treeFile {
+	return &treeFile{f: f, root: t.root, high: t.high, left: t.left}
+}
+
+// limitReads bounds the pages that all traversals together may read to a multiple of the file's
+// size. It is for corrupt files, whose buckets may form a cycle.
+func (t *treeFile) limitReads() {
+	left := 16 * t.high
+	t.left = &left
+}
+
+// size returns the size of the pages in use, in bytes.
+func (t *treeFile) size() int64 { return int64(t.high) * pageSize }
+
+// skippedPages reports whether a cursor has skipped an unreadable page.
+func (t *treeFile) skippedPages() bool { return t.metDamage }
+
+// err describes the pages that the cursor has skipped. It is nil if there are none.
+func (c *treeCursor) err() error { return c.damage }
+
+// unreachableLeaves scans the file for leaf pages that the root does not lead to, including free
+// pages. bucketAt reads them.
+func (t *treeFile) unreachableLeaves() iter.Seq[uint64] {
+	return func(yield func(uint64) bool) {
+		pages := checker{f: t.f, high: t.high, visited: make([]uint64, t.high/64+1)}
+		pages.markReachable(t.root, 0)
+		for id := uint64(2); id < t.high; id++ {
+			if pages.visited[id/64]&(1<<(id%64)) != 0 {
+				continue
+			}
+			if p, err := t.load(treeBucket{page: id}); err == nil && p.flags == flagLeaf && !yield(id) {
+				return
+			}
+		}
+	}
+}

@@ -28,7 +28,7 @@ func (op *trimOp) admit(g *group) error {
 func (op *trimOp) apply(g *group) error {
 	w := g.byTopic[op.l.topic]
 	if w == nil {
-		if v := op.l.view.Load(); len(v.where) == 0 || !v.spans.Closed[0].End().Less(op.before) {
+		if v := op.l.currentView(); len(v.where) == 0 || !v.spans.Closed[0].End().Less(op.before) {
 			return nil
 		}
 		w = g.touch(op.l.topic)

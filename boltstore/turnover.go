@@ -10,7 +10,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
-	"wayside/boltstore/journal"
+	"wayside/edge"
 )
 
 const (
@@ -73,7 +73,7 @@ func (s *Store) turnOver() error {
 // turnBack takes a new main file away that could not be opened. If that fails too, two
 // files would both be the main one: nothing is changed any more until a restart.
 func (s *Store) turnBack(f *file, cause error) error {
-	err := errors.Join(f.close(), os.Remove(f.path), journal.SyncDir(s.opts.Path))
+	err := errors.Join(f.close(), os.Remove(f.path), syncDir(s.opts.Path))
 	if err == nil {
 		err = s.openGrower(s.main)
 	}
@@ -194,7 +194,7 @@ func (c *carrier) topic(tx, old *bbolt.Tx, key []byte) error {
 	}
 	from := topicBucket(old, n)
 	if from == nil {
-		return fmt.Errorf("topic without a bucket: %w", errDamaged)
+		return fmt.Errorf("topic without a bucket: %w", edge.ErrCorrupt)
 	}
 	to, err := tx.Bucket(bucketTopics).CreateBucket(key)
 	if err != nil {
@@ -217,7 +217,7 @@ func (c *carrier) topic(tx, old *bbolt.Tx, key []byte) error {
 func putRecord(tx *bbolt.Tx, n uint64, value []byte) error {
 	topic := topicBucket(tx, n)
 	if topic == nil {
-		return fmt.Errorf("topic %d has no bucket: %w", n, errDamaged)
+		return fmt.Errorf("topic %d has no bucket: %w", n, edge.ErrCorrupt)
 	}
 	if err := putBound(topic, n, keyRecord, value); err != nil {
 		return err

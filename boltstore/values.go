@@ -78,7 +78,7 @@ func readValue[B bucketReader[B]](root B, key, v []byte) ([]byte, error) {
 		raw, err = unseal(unbind(0, key, getValue(root.Bucket(bucketMirror), key)))
 	}
 	if err != nil || len(raw) == 0 {
-		return nil, errDamaged
+		return nil, edge.ErrCorrupt
 	}
 	if raw[0] == valueLarge {
 		return unseal(unbind(0, key, getValue(lookupBucket(root, bucketLarge, key), keyValue)))

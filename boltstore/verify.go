@@ -45,7 +45,7 @@ func (i *Inspection) Check(tell func(Finding)) (Checked, error) {
 
 // isVolume reports whether a file serves as a volume.
 func (i *Inspection) isVolume(name string) bool {
-	for _, v := range i.s.volumes {
+	for _, v := range i.meta.volumes {
 		if v.name == name {
 			return true
 		}
@@ -77,8 +77,8 @@ func (v *verifier) find(f Finding) {
 
 // volumes walks the pages of every volume but for those known to be damaged.
 func (v *verifier) volumes() error {
-	for n, held := range v.i.s.volumes {
-		f, err := os.Open(filepath.Join(v.i.s.opts.Path, held.name))
+	for n, held := range v.i.meta.volumes {
+		f, err := os.Open(filepath.Join(v.i.dir, held.name))
 		if errors.Is(err, os.ErrNotExist) {
 			v.i.damaged[n] = true
 			continue // it was told
@@ -86,7 +86,7 @@ func (v *verifier) volumes() error {
 		if err != nil {
 			return err
 		}
-		_, _, err = servedState(onMedium{f: f})
+		_, _, err = servedState(f, nil)
 		if cerr := f.Close(); cerr != nil {
 			return cerr
 		}
@@ -120,7 +120,7 @@ func (v *verifier) topic(t *topic) {
 	p := v.i.picture(t)
 	if p.err != nil {
 		f := Finding{What: "a topic cannot be read as a whole", To: fmt.Sprintf("%s, %v", name, p.err), Do: doNothing}
-		f.Mends = v.i.damaged[v.i.s.main.number]
+		f.Mends = v.i.mainDamaged()
 		v.find(f)
 	}
 	for cursor, err := range p.broken {
@@ -139,7 +139,7 @@ func (v *verifier) topic(t *topic) {
 		replaced := string(getValue(lookupBucket(p.bucket, bucketProps), keyValue)) == lostProperties
 		v.find(Finding{What: "the properties of a topic are damaged", To: name, Do: "set them again", Note: replaced})
 	}
-	w := p.led.view.Load()
+	w := p.led.currentView()
 	for n := range w.spans.Len() {
 		span := w.spans.At(n)
 		if span.Entries() == 0 {
@@ -190,7 +190,7 @@ func (e *stretch) gap(upTo edge.Position) {
 	}
 	hole := edge.Range{First: e.next, Last: upTo.Before()}
 	e.next = upTo
-	loose := !hole.First.Less(e.p.led.view.Load().filed)
+	loose := !hole.First.Less(e.p.led.currentView().filed)
 	if e.rotten || loose || !e.reclaimed || e.v.i.damaged[e.file] {
 		e.lose(hole)
 		return
@@ -203,7 +203,7 @@ func (e *stretch) chunk(c *chunk, covers edge.Range) {
 	for e.next.Entry <= covers.Last.Entry && walk.more() {
 		f, ok := walk.read()
 		if !ok {
-			upTo := edge.Position{Ledger: c.ledger, Entry: min(c.first+int64(walk.next), covers.Last.Entry+1)}
+			upTo := edge.Position{Ledger: c.ledger, Entry: min(walk.entry(), covers.Last.Entry+1)}
 			e.lose(edge.Range{First: e.next, Last: upTo.Before()})
 			e.next = upTo
 			continue

@@ -99,8 +99,7 @@ func (s *Store) tidyVolumes(sound bool) error {
 			s.remark(fmt.Sprintf("volume %s is missing, its ledgers are lost: %v", v.name, err))
 			continue // it stays listed until its last ledger is trimmed
 		}
-		f := &file{number: number, path: path}
-		f.size.Store(st.Size())
+		f := newFile(number, path, st.Size())
 		s.shelf.put(f, false)
 	}
 	dir, err := s.listFiles()
@@ -143,8 +142,7 @@ func (s *Store) tidyUnlisted(numbers []uint64, sound bool) error {
 		if err != nil {
 			return fmt.Errorf("list volume: %w", err)
 		}
-		f := &file{number: n, path: s.path(n)}
-		f.size.Store(st.Size())
+		f := newFile(n, s.path(n), st.Size())
 		s.volumes[n] = v
 		s.shelf.put(f, false)
 	}

@@ -292,7 +292,7 @@ func (l *Log) put(b []byte) error {
 
 // present makes sure that the segment still has a name.
 func (l *Log) present() error {
-	removed, err := Removed(l.current.file)
+	removed, err := vfsUnlinked(l.current.file)
 	if removed {
 		err = fmt.Errorf("%s was removed while it was in use", filepath.Base(l.current.file.Name()))
 	}

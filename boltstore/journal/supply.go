@@ -152,7 +152,7 @@ func (s *segment) mount(dir, path string) error {
 	if err := os.Rename(path, name); err != nil {
 		return err
 	}
-	return SyncDir(dir)
+	return vfsSyncDir(dir)
 }
 
 // blank is a file of so many bytes, all of them written: a spare, if one is large enough.
@@ -273,16 +273,4 @@ func (p *supply) close() error {
 	err := p.ready.file.Close()
 	p.ready = nil
 	return err
-}
-
-// SyncDir makes the names in a directory durable.
-func SyncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	if err := errors.Join(d.Sync(), d.Close()); err != nil {
-		return fmt.Errorf("sync %s: %w", dir, err)
-	}
-	return nil
 }
