@@ -86,7 +86,7 @@ func (g *group) rollIfDue(w *touch, size int64) error {
 		open.file = noFile
 		return nil
 	}
-	full := open.span.Entries() >= g.store.opts.LedgerEntries || open.span.Bytes+size > g.store.ledgerBytes()
+	full := open.span.Entries() >= g.store.opts.LedgerEntries || open.span.Bytes+size > g.store.committer.ledgerBytes()
 	if !full && (open.file == g.store.main.number || open.file == noFile) {
 		return nil
 	}
@@ -95,8 +95,8 @@ func (g *group) rollIfDue(w *touch, size int64) error {
 
 // ledgerBytes is where a ledger is closed: a quarter
 // of what the broker's quota leaves to each active topic, never more than the option.
-func (s *Store) ledgerBytes() int64 {
-	limit := min(s.opts.LedgerBytes, s.opts.Quota/(4*max(1, s.active)))
+func (c *committer) ledgerBytes() int64 {
+	limit := min(c.store.opts.LedgerBytes, c.store.opts.Quota/(4*max(1, c.store.active)))
 	return max(limit, minLedgerBytes)
 }
 

@@ -246,10 +246,9 @@ func (i *Inspection) Backup(ctx context.Context, target string, rate int64, tell
 	if list := i.Mendable(); len(list) > 0 || i.tree == nil {
 		return fmt.Errorf("back up store: %w: %v", ErrSalvage, i.findings)
 	}
-	s := i.s
 	b.addMain(i.main.number, i.lease, i.handle, i.tree.size(), nil)
-	if s.log != nil {
-		b.addJournal(s.log.Freeze(), nil)
+	if i.table.log != nil {
+		b.addJournal(i.table.log.Freeze(), nil)
 	}
 	if err := b.addVolumes(i.meta.volumes); err != nil {
 		return errors.Join(err, b.letAll())

@@ -35,62 +35,73 @@ type compaction struct {
 	upTo   uint64 // of a stopped store: files up to it are looked at, 0 for a running one
 }
 
+// reclaimer frees the space of deleted ledgers and, when space is short, of acknowledged entries.
+type reclaimer struct {
+	store *Store
+
+	sweeping     bool
+	compaction   *compaction     // nil when none is under way
+	stuck        map[uint64]bool // volumes that cannot be moved
+	compactAfter time.Time
+	compactPause time.Duration
+}
+
 // pressed reports whether files take so much that space has to be won back.
-func (s *Store) pressed() bool {
-	files := s.shelf.bytes()
-	limit := min(s.opts.FileLimit-s.opts.journalReserve(), files+s.growth())
-	return files-s.space.tail()-s.space.free > limit/4*3
+func (r *reclaimer) pressed() bool {
+	files := r.store.table.shelf.bytes()
+	limit := min(r.store.opts.FileLimit-r.store.opts.journalReserve(), files+r.store.allocator.growth())
+	return files-r.store.allocator.space.tail()-r.store.allocator.space.free > limit/4*3
 }
 
 // compactStep does one step and reports whether it did.
-func (s *Store) compactStep() bool {
-	c := s.compaction
+func (r *reclaimer) compactStep() bool {
+	c := r.compaction
 	if c == nil {
-		if time.Now().Before(s.compactAfter) || !s.pressed() {
+		if time.Now().Before(r.compactAfter) || !r.pressed() {
 			return false
 		}
 		c = &compaction{live: map[uint64]int64{}}
-		s.compaction = c
-		s.walk(c)
+		r.compaction = c
+		r.walk(c)
 	}
-	more, err := s.compact(c)
+	more, err := r.compact(c)
 	if err != nil && !errors.Is(err, edge.ErrStoreFull) {
-		s.logger().Warn("winning back space failed", "error", err)
+		r.store.logger().Warn("winning back space failed", "error", err)
 	}
 	if err != nil || !more {
-		s.compaction = nil
-		s.compactAfter = time.Now()
+		r.compaction = nil
+		r.compactAfter = time.Now()
 		if err != nil || !c.gained {
-			s.compactAfter = s.compactAfter.Add(s.compactPause)
+			r.compactAfter = r.compactAfter.Add(r.compactPause)
 		}
 	}
 	return true
 }
 
 // hurry brings the next pass on, because appends find no space.
-func (s *Store) hurry() {
-	if soon := time.Now().Add(min(compactHurry, s.compactPause)); soon.Before(s.compactAfter) {
-		s.compactAfter = soon
+func (r *reclaimer) hurry() {
+	if soon := time.Now().Add(min(compactHurry, r.compactPause)); soon.Before(r.compactAfter) {
+		r.compactAfter = soon
 	}
 }
 
 // compact does a step of the present stage; more is false at the end of the pass.
-func (s *Store) compact(c *compaction) (more bool, err error) {
+func (r *reclaimer) compact(c *compaction) (more bool, err error) {
 	switch {
 	case c.move != nil:
-		more, err = s.moveStep(c)
+		more, err = r.moveStep(c)
 		c.gained = true
 		return more, err
 	case c.thin:
-		return s.thinStep(c)
+		return r.thinStep(c)
 	}
 	for range surveyTopics {
-		t := s.nextOf(c)
+		t := r.nextOf(c)
 		if t == nil {
-			s.choose(c)
+			r.choose(c)
 			return c.move != nil || c.thin, nil
 		}
-		if err := s.survey(c, t); err != nil {
+		if err := r.survey(c, t); err != nil {
 			return false, err
 		}
 	}
@@ -98,20 +109,20 @@ func (s *Store) compact(c *compaction) (more bool, err error) {
 }
 
 // walk starts a stage at the first topic.
-func (s *Store) walk(c *compaction) {
-	c.byKey = make(map[uint64]*topic, len(s.topics))
-	for _, t := range s.topics {
+func (r *reclaimer) walk(c *compaction) {
+	c.byKey = make(map[uint64]*topic, len(r.store.table.topics))
+	for _, t := range r.store.table.topics {
 		c.byKey[t.key] = t
 	}
 	c.keys = slices.Sorted(maps.Keys(c.byKey))
 }
 
 // nextOf is the next topic that still exists, or nil at the end.
-func (s *Store) nextOf(c *compaction) *topic {
+func (r *reclaimer) nextOf(c *compaction) *topic {
 	for len(c.keys) > 0 {
 		t := c.byKey[c.keys[0]]
 		c.keys = c.keys[1:]
-		if s.topics[t.name] == t {
+		if r.store.table.topics[t.name] == t {
 			return t
 		}
 	}
@@ -119,8 +130,8 @@ func (s *Store) nextOf(c *compaction) *topic {
 }
 
 // survey adds what a topic has in volumes.
-func (s *Store) survey(c *compaction, t *topic) error {
-	places, states, err := s.topicPlaces(t)
+func (r *reclaimer) survey(c *compaction, t *topic) error {
+	places, states, err := r.topicPlaces(t)
 	if errors.Is(err, edge.ErrCorrupt) || errors.Is(err, edge.ErrClosed) {
 		return nil
 	}
@@ -129,7 +140,7 @@ func (s *Store) survey(c *compaction, t *topic) error {
 	}
 	w := newWanted(states)
 	for _, p := range append(places, t.rec.open) {
-		if (p.file != s.main.number || c.upTo > 0) && p.span.Entries() > 0 {
+		if (p.file != r.store.main.number || c.upTo > 0) && p.span.Entries() > 0 {
 			c.live[p.file] += p.span.Bytes * w.entries(p.span) / p.span.Entries()
 		}
 	}
@@ -137,20 +148,20 @@ func (s *Store) survey(c *compaction, t *topic) error {
 }
 
 // choose ends the survey: with the volume to move, or else with thinning.
-func (s *Store) choose(c *compaction) {
+func (r *reclaimer) choose(c *compaction) {
 	var best *volume
-	for _, v := range s.volumes {
-		f := s.shelf.get(v.number)
-		if f == nil || s.stuck[v.number] || !c.worth(v.number, c.live[v.number], f.size.Load()) {
+	for _, v := range r.store.volumes {
+		f := r.store.table.shelf.get(v.number)
+		if f == nil || r.stuck[v.number] || !c.worth(v.number, c.live[v.number], f.size.Load()) {
 			continue
 		}
 		if best == nil || c.live[v.number] < c.live[best.number] {
 			best = v
 		}
 	}
-	s.walk(c)
+	r.walk(c)
 	pressed := c.upTo == 0
-	if best == nil || pressed && s.space.available()-s.space.reserve < c.live[best.number]+c.live[best.number]/4 {
+	if best == nil || pressed && r.store.allocator.space.available()-r.store.allocator.space.reserve < c.live[best.number]+c.live[best.number]/4 {
 		c.thin = pressed
 		return
 	}
@@ -166,18 +177,18 @@ func (c *compaction) worth(number uint64, live, size int64) bool {
 }
 
 // topicPlaces reads a topic's closed ledgers and, unless all of it has to stay, its cursors.
-func (s *Store) topicPlaces(t *topic) (places []place, states []edge.CursorState, err error) {
-	err = s.viewTopic(t, func(b *bbolt.Bucket) error {
+func (r *reclaimer) topicPlaces(t *topic) (places []place, states []edge.CursorState, err error) {
+	err = r.store.table.viewTopic(t, func(b *bbolt.Bucket) error {
 		places, _, err = readPlaces(b, t.key)
 		return err
 	})
 	if err != nil {
 		return nil, nil, err
 	}
-	if s.keeps(t.name) {
+	if r.store.keeps(t.name) {
 		return places, nil, nil
 	}
-	err = s.eachState(t, func(_ string, c edge.CursorState, err error) {
+	err = r.store.table.eachState(t, func(_ string, c edge.CursorState, err error) {
 		if err != nil {
 			c = edge.CursorState{} // wants everything
 		}

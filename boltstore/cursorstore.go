@@ -53,9 +53,9 @@ func (w *touch) unmark(name string) {
 
 // eachState visits the states of a topic's cursors, those that only the journal has and
 // the others from the main file.
-func (s *Store) eachState(t *topic, visit func(name string, c edge.CursorState, err error)) error {
-	newer := s.unsavedCursors(t) // before the file is read
-	return s.viewTopic(t, func(b *bbolt.Bucket) error { return eachNewestCursor(b, t.key, newer, visit) })
+func (tb *table) eachState(t *topic, visit func(name string, c edge.CursorState, err error)) error {
+	newer := tb.unsavedCursors(t) // before the file is read
+	return tb.viewTopic(t, func(b *bbolt.Bucket) error { return eachNewestCursor(b, t.key, newer, visit) })
 }
 
 // eachNewestCursor is like eachCursor, but prefers the encoded states in newer, which come from
@@ -97,7 +97,7 @@ func loadMarks(topic *bbolt.Bucket, key uint64, v *view) (marks []mark, err erro
 func (l *ledger) Cursors() (map[string]edge.CursorState, error) {
 	states := map[string]edge.CursorState{}
 	damaged := map[string]error{}
-	err := l.store.eachState(l.topic, func(name string, s edge.CursorState, err error) {
+	err := l.store.table.eachState(l.topic, func(name string, s edge.CursorState, err error) {
 		states[name] = l.currentView().mend(s, err)
 		if err != nil {
 			damaged[name] = err

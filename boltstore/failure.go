@@ -26,68 +26,68 @@ const (
 )
 
 // failure returns why changes are refused, or nil.
-func (s *Store) failure() error {
-	if f := s.failing.Load(); f != nil {
+func (c *committer) failure() error {
+	if f := c.failing.Load(); f != nil {
 		return f.err
 	}
 	return nil
 }
 
 // setFailure refuses changes from now on. Reads go on.
-func (s *Store) setFailure(err error) {
-	s.failing.Store(&failure{err: err, next: time.Now().Add(repairPause), pause: repairPause})
-	s.logger().Error("store refuses changes until its file is repaired", "error", err)
+func (c *committer) setFailure(err error) {
+	c.failing.Store(&failure{err: err, next: time.Now().Add(repairPause), pause: repairPause})
+	c.store.logger().Error("store refuses changes until its file is repaired", "error", err)
 }
 
 // present makes sure that the main file still has a name. What is written to one that
 // was removed is gone with the process, so nothing of that may be confirmed; what it
 // holds stays readable until then, and so it is not closed for a repair.
-func (s *Store) present() error {
-	removed, err := unlinked(s.space.grower)
+func (c *committer) present() error {
+	removed, err := unlinked(c.store.allocator.space.grower)
 	if err != nil {
 		return fmt.Errorf("main file: %w", err)
 	}
 	if !removed {
 		return nil
 	}
-	return s.failUntilRestart(fmt.Errorf("%s was removed while it was in use", s.main.path))
+	return c.failUntilRestart(fmt.Errorf("%s was removed while it was in use", c.store.main.path))
 }
 
 // failUntilRestart refuses all changes from now on and returns err. Pulse fails too, so that
 // a service manager's watchdog restarts the process.
-func (s *Store) failUntilRestart(err error) error {
-	s.hopeless = true
-	s.failing.Store(&failure{err: err})
-	s.logger().Error("store refuses changes until a restart", "error", err)
+func (c *committer) failUntilRestart(err error) error {
+	c.hopeless = true
+	c.failing.Store(&failure{err: err})
+	c.store.logger().Error("store refuses changes until a restart", "error", err)
 	return err
 }
 
 // retryIn tells how long to wait for the next repair.
-func (s *Store) retryIn() (time.Duration, bool) {
-	f := s.failing.Load()
-	if f == nil || s.hopeless {
+func (c *committer) retryIn() (time.Duration, bool) {
+	f := c.failing.Load()
+	if f == nil || c.hopeless {
 		return 0, false
 	}
 	return max(0, time.Until(f.next)), true
 }
 
 // repairIfDue tries to bring a failed main file back, and reports whether it is.
-func (s *Store) repairIfDue() bool {
-	f := s.failing.Load()
-	if time.Now().Before(f.next) || s.hopeless {
+func (c *committer) repairIfDue() bool {
+	f := c.failing.Load()
+	if time.Now().Before(f.next) || c.hopeless {
 		return false
 	}
-	err := s.repair()
+	err := c.repair()
 	if err == nil {
-		s.failing.Store(nil)
-		s.logger().Info("store is repaired")
+		c.failing.Store(nil)
+		c.store.logger().Info("store is repaired")
 		return true
 	}
 	if f.pause == repairPause { // the first attempt
-		s.logger().Warn("failed to repair the store; retrying", "error", err)
+		c.store.logger().Warn("failed to repair the store; retrying", "error", err)
 	}
 	pause := min(2*f.pause, repairPauseMax)
-	s.failing.Store(&failure{err: f.err, next: time.Now().Add(pause), pause: pause})
+	c.failing.Store(&failure{err: f.err, next: time.Now().Add(pause), pause: pause})
 	return false
 }
 
@@ -95,21 +95,21 @@ func (s *Store) repairIfDue() bool {
 // confirmed, checks it and opens it anew. The pages of that state have not been
 // written since, so what the system may have dropped of the failed transaction does
 // not matter; nothing of it is called good.
-func (s *Store) repair() error {
-	if hook := s.opts.hooks.reopen; hook != nil {
+func (c *committer) repair() error {
+	if hook := c.store.opts.hooks.reopen; hook != nil {
 		if err := hook(); err != nil {
 			return err
 		}
 	}
 	// The file stays open for readers until the device has accepted a write.
-	if err := s.main.revert(s.confirmed, s.logger()); err != nil {
+	if err := c.store.main.revert(c.confirmed, c.store.logger()); err != nil {
 		return err
 	}
-	if err := s.mountMain(s.main); err != nil {
+	if err := c.store.allocator.mountMain(c.store.main); err != nil {
 		return err
 	}
-	if s.log.Failed() != nil {
-		return s.startLog()
+	if c.store.table.log.Failed() != nil {
+		return c.store.checkpointer.startLog()
 	}
 	return nil
 }

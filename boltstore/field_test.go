@@ -92,7 +92,7 @@ func TestFieldES03AFileBeyondTheMapIsRefusedInWords(t *testing.T) {
 	o.Quota, o.FileLimit = 8<<30, 16<<30
 	s := mustOpen(t, o)
 	mustAppend(t, mustLedger(t, s, "a"), "one")
-	if limit := s.mainLimit(); is32bit && limit > 1<<30 {
+	if limit := s.allocator.mainLimit(); is32bit && limit > 1<<30 {
 		t.Errorf("a main file may take %d bytes", limit)
 	}
 	if err := s.Close(); err != nil {

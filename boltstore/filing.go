@@ -16,41 +16,41 @@ const noFile = 0
 
 // fileStep files some of the oldest segment's chunks, or gives the segment back when
 // none are left. It reports whether there was something to do.
-func (s *Store) fileStep() (bool, error) {
-	segments := s.log.Segments()
+func (cp *checkpointer) fileStep() (bool, error) {
+	segments := cp.store.table.log.Segments()
 	if len(segments) < 2 {
 		return false, nil
 	}
 	oldest := segments[0]
-	if end, ok := s.ends[oldest]; ok && end > s.settled {
-		if t := s.unsavedQuarantined(); t != nil {
-			return false, s.blockedBy(t)
+	if end, ok := cp.store.table.ends[oldest]; ok && end > cp.settled {
+		if t := cp.store.table.unsavedQuarantined(); t != nil {
+			return false, cp.store.committer.blockedBy(t)
 		}
-		return true, s.saveStep()
+		return true, cp.saveStep()
 	}
-	batch := s.looseTopics(oldest)
+	batch := cp.store.table.looseTopics(oldest)
 	if i := slices.IndexFunc(batch, func(t *topic) bool { return t.bad != nil }); i >= 0 {
-		return false, s.blockedBy(batch[i])
+		return false, cp.store.committer.blockedBy(batch[i])
 	}
 	if len(batch) == 0 {
-		if s.filedAt == s.confirmed {
-			if err := s.commitAgain(); err != nil {
+		if cp.filedAt == cp.store.committer.confirmed {
+			if err := cp.store.committer.commitAgain(); err != nil {
 				return false, err
 			}
 		}
-		if err := s.log.Release(oldest + 1); err != nil || s.log.Segments()[0] == oldest {
+		if err := cp.store.table.log.Release(oldest + 1); err != nil || cp.store.table.log.Segments()[0] == oldest {
 			return false, err // somebody reads it
 		}
-		delete(s.ends, oldest)
-		s.filing = nil
+		delete(cp.store.table.ends, oldest)
+		cp.filing = nil
 		return true, nil
 	}
-	return true, s.file(batch, oldest)
+	return true, cp.file(batch, oldest)
 }
 
 // looseTopics are some topics with loose chunks in segments up to one.
-func (s *Store) looseTopics(upTo uint64) (batch []*topic) {
-	for t := range s.loosened {
+func (tb *table) looseTopics(upTo uint64) (batch []*topic) {
+	for t := range tb.loosened {
 		if t.loose[0].segment > upTo {
 			continue
 		}
@@ -62,12 +62,12 @@ func (s *Store) looseTopics(upTo uint64) (batch []*topic) {
 }
 
 // file moves chunks of some topics that lie in segments up to one into the main file.
-func (s *Store) file(batch []*topic, upTo uint64) error {
+func (cp *checkpointer) file(batch []*topic, upTo uint64) error {
 	var moves []filing
 	bytes := 0
-	s.clearFiling()
+	cp.clearFiling()
 	for _, t := range batch {
-		f, err := s.readLoose(t, fileBytes-bytes, func(c *looseChunk) bool { return c.segment <= upTo })
+		f, err := cp.readLoose(t, fileBytes-bytes, func(c *looseChunk) bool { return c.segment <= upTo })
 		defer f.release()
 		if err != nil {
 			return err
@@ -77,17 +77,17 @@ func (s *Store) file(batch []*topic, upTo uint64) error {
 			break
 		}
 	}
-	if err := s.turnOverIfDue(int64(bytes)); err != nil || s.turning {
+	if err := cp.store.allocator.turnOverIfDue(int64(bytes)); err != nil || cp.turning {
 		return err
 	}
-	return s.fileThese(moves, bytes)
+	return cp.fileThese(moves, bytes)
 }
 
-func (s *Store) fileThese(moves []filing, bytes int) error {
-	if err := s.makeRoom(int64(bytes), int64(len(moves))); err != nil {
+func (cp *checkpointer) fileThese(moves []filing, bytes int) error {
+	if err := cp.store.allocator.makeRoom(int64(bytes), int64(len(moves))); err != nil {
 		return err
 	}
-	err := s.sparing(func(g *group, at **topic) error {
+	err := cp.store.committer.sparing(func(g *group, at **topic) error {
 		for i := range moves {
 			if *at = moves[i].t; (*at).bad != nil {
 				continue
@@ -102,15 +102,15 @@ func (s *Store) fileThese(moves []filing, bytes int) error {
 	if err != nil {
 		return fmt.Errorf("move entries from the journal: %w", err)
 	}
-	s.filedAt = s.confirmed
+	cp.filedAt = cp.store.committer.confirmed
 	return nil
 }
 
 // clearFiling frees the values of the last transaction for use by the next. Large ones,
 // of a large message, are given back.
-func (s *Store) clearFiling() {
-	if s.filing = s.filing[:0]; cap(s.filing) == 0 || cap(s.filing) > 2*s.opts.GroupBytes {
-		s.filing = make([]byte, 0, fileBytes+fileBytes/8)
+func (cp *checkpointer) clearFiling() {
+	if cp.filing = cp.filing[:0]; cap(cp.filing) == 0 || cap(cp.filing) > 2*cp.store.opts.GroupBytes {
+		cp.filing = make([]byte, 0, fileBytes+fileBytes/8)
 	}
 }
 
@@ -134,8 +134,8 @@ func (f *filing) release() {
 // mapLoose maps the value of c from the journal until f is released. bbolt copies each value
 // into pages on the heap, and two copies of a large message do not fit into the memory limit.
 // If it reports false, the caller reads the value instead, which also handles damage.
-func (s *Store) mapLoose(f *filing, c *looseChunk) (value []byte, ok bool) {
-	pin := s.log.Pin(c.segment)
+func (cp *checkpointer) mapLoose(f *filing, c *looseChunk) (value []byte, ok bool) {
+	pin := cp.store.table.log.Pin(c.segment)
 	if pin == nil {
 		return nil, false
 	}
@@ -146,7 +146,7 @@ func (s *Store) mapLoose(f *filing, c *looseChunk) (value []byte, ok bool) {
 	}
 	f.unmaps = append(f.unmaps, func() {
 		if err := unmap(); err != nil {
-			s.logger().Warn("failed to unmap a journal segment", "segment", c.segment, "error", err)
+			cp.store.logger().Warn("failed to unmap a journal segment", "segment", c.segment, "error", err)
 		}
 		pin.Unpin()
 	})
@@ -160,10 +160,10 @@ type filedChunk struct {
 
 // readLoose reads the first loose chunks of a topic that are wanted, about so many bytes,
 // and puts small ones together. The caller must release the result, also after an error.
-func (s *Store) readLoose(t *topic, most int, wanted func(*looseChunk) bool) (filing, error) {
+func (cp *checkpointer) readLoose(t *topic, most int, wanted func(*looseChunk) bool) (filing, error) {
 	f := filing{t: t}
-	m := merger{arena: s.filing}
-	defer func() { s.filing = m.arena }()
+	m := merger{arena: cp.filing}
+	defer func() { cp.filing = m.arena }()
 	for i := range t.loose {
 		c := &t.loose[i]
 		if !wanted(c) || f.n > 0 && f.bytes+int(c.length) > most {
@@ -175,7 +175,7 @@ func (s *Store) readLoose(t *topic, most int, wanted func(*looseChunk) bool) (fi
 		if !t.rec.floor.Less(c.last()) {
 			continue // trimmed
 		}
-		err := s.viewLoose(t.loose[i:i+1], c.ledger, func(src chunkSource) error {
+		err := cp.store.table.viewLoose(t.loose[i:i+1], c.ledger, func(src chunkSource) error {
 			src.seek(c.first)
 			_, value, ok := src.at()
 			if !ok {
@@ -186,7 +186,7 @@ func (s *Store) readLoose(t *topic, most int, wanted func(*looseChunk) bool) (fi
 				return err
 			}
 			if c.length > memory.Large {
-				if value, ok := s.mapLoose(&f, c); ok {
+				if value, ok := cp.mapLoose(&f, c); ok {
 					m.put(&opened, value)
 					return nil
 				}
@@ -197,7 +197,7 @@ func (s *Store) readLoose(t *topic, most int, wanted func(*looseChunk) bool) (fi
 			return m.add(&opened)
 		})
 		if errors.Is(err, edge.ErrCorrupt) {
-			s.logger().Error("entries are damaged in the journal and lost", "topic", t.name.String(), "entry", edge.Position{Ledger: c.ledger, Entry: c.first}.String(), "count", c.count)
+			cp.store.logger().Error("entries are damaged in the journal and lost", "topic", t.name.String(), "entry", edge.Position{Ledger: c.ledger, Entry: c.first}.String(), "count", c.count)
 			continue
 		}
 		if err != nil {
@@ -254,8 +254,8 @@ func (g *group) settleIn(w *touch, b *bbolt.Bucket, ledger int64, main uint64) e
 
 // partial is a topic with a ledger of which a part lies in the main file and another is
 // loose, or nil.
-func (s *Store) partial() *topic {
-	for t := range s.loosened {
+func (tb *table) partial() *topic {
+	for t := range tb.loosened {
 		if first := t.loose[0]; t.rec.filed.Ledger == first.ledger && t.rec.filed.Entry > 0 {
 			return t
 		}
@@ -265,31 +265,31 @@ func (s *Store) partial() *topic {
 
 // finishStep brings some more of the ledgers in that lie partly in the main file, so that
 // it can turn over. It reports false when there are none.
-func (s *Store) finishStep() (bool, error) {
-	t := s.partial()
+func (cp *checkpointer) finishStep() (bool, error) {
+	t := cp.store.table.partial()
 	if t == nil {
-		s.turning = false
+		cp.turning = false
 		return false, nil
 	}
 	if t.bad != nil {
-		return false, s.blockedBy(t)
+		return false, cp.store.committer.blockedBy(t)
 	}
 	if id := t.loose[0].ledger; id == t.rec.open.span.Ledger {
-		if err := s.rollAway(t); err != nil {
+		if err := cp.store.reclaimer.rollAway(t); err != nil {
 			return true, err
 		}
 	}
-	return true, s.fileLedger(t)
+	return true, cp.fileLedger(t)
 }
 
 // fileLedger files chunks of the ledger of a topic's first.
-func (s *Store) fileLedger(t *topic) error {
-	s.clearFiling()
+func (cp *checkpointer) fileLedger(t *topic) error {
+	cp.clearFiling()
 	id := t.loose[0].ledger
-	f, err := s.readLoose(t, fileBytes, func(c *looseChunk) bool { return c.ledger == id })
+	f, err := cp.readLoose(t, fileBytes, func(c *looseChunk) bool { return c.ledger == id })
 	defer f.release()
 	if err != nil {
 		return err
 	}
-	return s.fileThese([]filing{f}, f.bytes)
+	return cp.fileThese([]filing{f}, f.bytes)
 }

@@ -8,6 +8,8 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"sync"
+	"sync/atomic"
 
 	"wayside/edge"
 )
@@ -31,13 +33,21 @@ const (
 	frozenName = filePrefix + "frozen" + tempSuffix
 )
 
+// snapshotter pins a consistent set of files for a backup of a running store.
+type snapshotter struct {
+	store *Store
+
+	freezing atomic.Pointer[freeze] // asked for, and not yet answered
+	backing  sync.Mutex             // held as long as a backup is made
+}
+
 // Backup copies the store as it stands to target, as Inspection.Backup does. ErrBackupBusy
 // says that another one is under way.
 func (s *Store) Backup(ctx context.Context, target string, rate int64, tell Progress) error {
-	if !s.backing.TryLock() {
+	if !s.snapshotter.backing.TryLock() {
 		return ErrBackupBusy
 	}
-	defer s.backing.Unlock()
+	defer s.snapshotter.backing.Unlock()
 	select {
 	case <-s.closing:
 		return edge.ErrClosing
@@ -62,7 +72,7 @@ func (s *Store) Backup(ctx context.Context, target string, rate int64, tell Prog
 	if err != nil {
 		return err
 	}
-	err = s.freeze(ctx, b)
+	err = s.snapshotter.freeze(ctx, b)
 	if err == nil {
 		err = b.make()
 	}
@@ -75,15 +85,15 @@ func (s *Store) Backup(ctx context.Context, target string, rate int64, tell Prog
 }
 
 // freeze has the committer note what belongs to the backup.
-func (s *Store) freeze(ctx context.Context, b *backup) error {
+func (s *snapshotter) freeze(ctx context.Context, b *backup) error {
 	f := &freeze{b: b, done: make(chan error, 1)}
 	s.freezing.Store(f)
-	s.queue.signal()
+	s.store.queue.signal()
 	select {
 	case err := <-f.done:
 		return err
 	case <-ctx.Done():
-	case <-s.done:
+	case <-s.store.done:
 	}
 	if s.freezing.CompareAndSwap(f, nil) {
 		return errors.Join(context.Cause(ctx), edge.ErrClosing)
@@ -92,7 +102,7 @@ func (s *Store) freeze(ctx context.Context, b *backup) error {
 }
 
 // freezeStep does one step towards what is asked, and reports whether there was one.
-func (s *Store) freezeStep() bool {
+func (s *snapshotter) freezeStep() bool {
 	f := s.freezing.Load()
 	if f == nil {
 		return false
@@ -112,67 +122,67 @@ func (s *Store) freezeStep() bool {
 }
 
 // smallEnough is what the main file may have in use for one step.
-func (s *Store) smallEnough() int64 {
-	return cmp.Or(s.opts.hooks.small, smallMain) + int64(len(s.topics))*turnTopicBytes
+func (s *snapshotter) smallEnough() int64 {
+	return cmp.Or(s.store.opts.hooks.small, smallMain) + int64(len(s.store.table.topics))*turnTopicBytes
 }
 
 // shrinkMain makes a main file that is too large a volume, after what belongs to its
 // ledgers has come in from the journal.
-func (s *Store) shrinkMain() (ready bool, err error) {
-	if s.space.high <= s.smallEnough() {
+func (s *snapshotter) shrinkMain() (ready bool, err error) {
+	if s.store.allocator.space.high <= s.smallEnough() {
 		return true, nil
 	}
-	if c := s.compaction; c != nil && c.move != nil && c.move.after > 0 {
-		s.compactStep() // the ledger that is being moved comes in first
+	if c := s.store.reclaimer.compaction; c != nil && c.move != nil && c.move.after > 0 {
+		s.store.reclaimer.compactStep() // the ledger that is being moved comes in first
 		return false, nil
 	}
-	if s.partial() != nil {
-		s.turning = true
-		_, err := s.finishStep()
+	if s.store.table.partial() != nil {
+		s.store.checkpointer.turning = true
+		_, err := s.store.checkpointer.finishStep()
 		return false, err
 	}
-	was := s.main.number
-	if err := s.turnOver(); err != nil {
+	was := s.store.main.number
+	if err := s.store.allocator.turnOver(); err != nil {
 		return false, err
 	}
-	if s.main.number == was || s.space.high > s.smallEnough() {
+	if s.store.main.number == was || s.store.allocator.space.high > s.smallEnough() {
 		return false, fmt.Errorf("%w: the main file cannot be made small enough to be held still", edge.ErrStoreFull)
 	}
 	return true, nil
 }
 
 // hold notes the files of a backup as they stand.
-func (s *Store) hold(b *backup) (err error) {
+func (s *snapshotter) hold(b *backup) (err error) {
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, b.letAll())
 		}
 	}()
-	b.addJournal(s.log.Freeze(), s.hurryJournal) // first: it is wanted again
+	b.addJournal(s.store.table.log.Freeze(), s.hurryJournal) // first: it is wanted again
 	if err := s.holdMain(b); err != nil {
 		return err
 	}
-	return b.addVolumes(s.volumes)
+	return b.addVolumes(s.store.volumes)
 }
 
 // holdMain copies the main file in the directory: the target's disk may be slow.
-func (s *Store) holdMain(b *backup) error {
-	path := filepath.Join(s.opts.Path, frozenName)
+func (s *snapshotter) holdMain(b *backup) error {
+	path := filepath.Join(s.store.opts.Path, frozenName)
 	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
 	}
-	b.addMain(s.main.number, s.ids.end, f, s.space.high, func() error { return errors.Join(f.Close(), os.Remove(path)) })
-	_, err = io.CopyBuffer(struct{ io.Writer }{f}, io.NewSectionReader(s.space.grower, 0, s.space.high), make([]byte, 256<<10))
+	b.addMain(s.store.main.number, s.store.ids.end, f, s.store.allocator.space.high, func() error { return errors.Join(f.Close(), os.Remove(path)) })
+	_, err = io.CopyBuffer(struct{ io.Writer }{f}, io.NewSectionReader(s.store.allocator.space.grower, 0, s.store.allocator.space.high), make([]byte, 256<<10))
 	return err
 }
 
 // hurryJournal lets a backup copy the journal without regard to its rate while segments
 // have to go, and fails it before appends find no room: it is what holds them.
-func (s *Store) hurryJournal() (now bool, err error) {
-	used := s.log.Used()
-	if used > s.opts.JournalBytes+s.opts.JournalSegment {
+func (s *snapshotter) hurryJournal() (now bool, err error) {
+	used := s.store.table.log.Used()
+	if used > s.store.opts.JournalBytes+s.store.opts.JournalSegment {
 		return true, errors.New("the journal was needed again before it was copied: the target is slower than what is published, name another")
 	}
-	return used > s.opts.JournalBytes, nil
+	return used > s.store.opts.JournalBytes, nil
 }

@@ -159,7 +159,7 @@ func TestBackupHoldsJournalInBounds(t *testing.T) {
 	mustAppend(t, l, numbered(0, 50)...)
 	b, err := newBackup(t.Context(), o.Path, filepath.Join(t.TempDir(), "b"), 0, nil)
 	if err == nil {
-		err = s.freeze(t.Context(), b)
+		err = s.snapshotter.freeze(t.Context(), b)
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -167,7 +167,7 @@ func TestBackupHoldsJournalInBounds(t *testing.T) {
 	failed := false
 	for range 2000 {
 		mustAppend(t, l, strings.Repeat("x", 1000))
-		if _, err := s.hurryJournal(); err != nil {
+		if _, err := s.snapshotter.hurryJournal(); err != nil {
 			failed = true
 			break
 		}
@@ -181,7 +181,7 @@ func TestBackupHoldsJournalInBounds(t *testing.T) {
 	for range 300 {
 		mustAppend(t, l, strings.Repeat("x", 1000))
 	}
-	if _, err := s.hurryJournal(); err != nil {
+	if _, err := s.snapshotter.hurryJournal(); err != nil {
 		t.Error(err)
 	}
 }

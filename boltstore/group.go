@@ -45,12 +45,12 @@ type group struct {
 	undo     []func()                  // run when it has failed
 }
 
-func (s *Store) newGroup(ops []operation, saves []dirtyCursor) *group {
+func (c *committer) newGroup(ops []operation, saves []dirtyCursor) *group {
 	return &group{
-		store: s, ops: ops, errs: make([]error, len(ops)), late: saves,
+		store: c.store, ops: ops, errs: make([]error, len(ops)), late: saves,
 		journal: len(ops) > 0 && journals(ops[0]) || len(ops) == 0 && len(saves) > 0,
 		byTopic: map[*topic]*touch{}, created: map[edge.TopicName]*topic{},
-		now: s.opts.Clock().UnixMilli(),
+		now: c.store.opts.Clock().UnixMilli(),
 	}
 }
 
@@ -64,10 +64,10 @@ func (g *group) run() {
 		g.askCursors()
 		began := time.Now()
 		if err = g.write(); g.appended > 0 && g.store.opts.CommitDelay == 0 {
-			g.store.company.committed(g.appended, g.store.queue.inLine(), began, time.Now())
+			g.store.committer.company.committed(g.appended, g.store.queue.inLine(), began, time.Now())
 		}
 	}
-	g.store.dropLargeArena()
+	g.store.committer.dropLargeArena()
 	if err != nil {
 		g.failed(err)
 	}
@@ -110,19 +110,19 @@ func (g *group) space() error {
 	if !g.needs && len(g.cursors) == 0 {
 		return nil
 	}
-	if err := g.store.failure(); err != nil {
+	if err := g.store.committer.failure(); err != nil {
 		return err
 	}
-	if err := g.store.present(); err != nil {
+	if err := g.store.committer.present(); err != nil {
 		return err
 	}
 	if g.journal {
-		if g.full = g.store.journalRoom(g.appends); g.full != nil {
-			g.store.hurry()
+		if g.full = g.store.checkpointer.journalRoom(g.appends); g.full != nil {
+			g.store.reclaimer.hurry()
 		}
 		return nil
 	}
-	g.store.makeTail(int64(g.others))
+	g.store.allocator.makeTail(int64(g.others))
 	return nil
 }
 
@@ -210,13 +210,13 @@ func (g *group) write() error {
 // enlarge makes the file larger after a transaction that took more than was expected
 // of it. It reports whether the group can be tried again.
 func (g *group) enlarge(err error) bool {
-	p := &g.store.space
+	p := &g.store.allocator.space
 	if !errors.Is(err, errNoPiece) || g.enlarged >= maxEnlarge {
 		return false
 	}
 	g.enlarged++
 	size := p.written + max(p.step, int64(g.others))<<g.enlarged
-	if err := g.store.growTo(min(size, g.store.mainLimit())); err != nil || p.tail() < p.step {
+	if err := g.store.allocator.growTo(min(size, g.store.allocator.mainLimit())); err != nil || p.tail() < p.step {
 		return false
 	}
 	g.restart()
@@ -230,12 +230,12 @@ func (g *group) attempt() error {
 	if err := g.begin(); err != nil {
 		return err
 	}
-	err := g.store.medium.weigh(protectIn(g.tx, g.apply))
+	err := g.store.table.medium.weigh(protectIn(g.tx, g.apply))
 	if err != nil || !g.changed {
 		return joinRollback(err, g.tx)
 	}
 	g.current = nil
-	if err := g.store.commit(g.tx); err != nil {
+	if err := g.store.committer.commit(g.tx); err != nil {
 		return err
 	}
 	g.publish()
@@ -251,17 +251,17 @@ func (g *group) begin() (err error) {
 }
 
 // resetArena prepares the buffer for a journal record of about expected bytes.
-func (s *Store) resetArena(expected int) {
-	if expected > cap(s.arena) {
+func (c *committer) resetArena(expected int) {
+	if expected > cap(c.arena) {
 		memory.MakeRoom(expected)
 	}
-	s.arena = slices.Grow(s.arena[:0], expected)
+	c.arena = slices.Grow(c.arena[:0], expected)
 }
 
 // dropLargeArena releases an arena that has grown for a large message.
-func (s *Store) dropLargeArena() {
-	if cap(s.arena) > 2*s.opts.GroupBytes {
-		s.arena = nil
+func (c *committer) dropLargeArena() {
+	if cap(c.arena) > 2*c.store.opts.GroupBytes {
+		c.arena = nil
 	}
 }
 
@@ -291,7 +291,7 @@ func (g *group) apply() error {
 		return err
 	}
 	if g.changed {
-		return g.store.writeMeta(g.tx)
+		return g.store.committer.writeMeta(g.tx)
 	}
 	return nil
 }
@@ -299,25 +299,25 @@ func (g *group) apply() error {
 // publish shows the durable state to everybody.
 func (g *group) publish() {
 	s := g.store
-	s.topicsMu.Lock()
+	s.table.topicsMu.Lock()
 	for _, t := range g.touched {
-		was := s.topics[t.topic.name] == t.topic
+		was := s.table.topics[t.topic.name] == t.topic
 		s.active += t.activeNow() - b2i(was && t.topic.rec.open.span.Entries() > 0)
 		s.live.Add(t.liveNow() - t.topic.rec.live*b2i(was))
 		t.topic.rec = t.rec
 		g.keep(t)
 		if t.tight > 0 {
-			s.tighten(t.topic, t.tight)
+			s.table.tighten(t.topic, t.tight)
 		}
 		switch {
 		case t.deleted:
-			delete(s.topics, t.topic.name)
-			s.forgetTopic(t.topic)
-		case s.topics[t.topic.name] != t.topic:
-			s.topics[t.topic.name] = t.topic
+			delete(s.table.topics, t.topic.name)
+			s.committer.forgetTopic(t.topic)
+		case s.table.topics[t.topic.name] != t.topic:
+			s.table.topics[t.topic.name] = t.topic
 		}
 	}
-	s.topicsMu.Unlock()
+	s.table.topicsMu.Unlock()
 	for _, t := range g.touched {
 		t.show()
 	}

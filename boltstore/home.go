@@ -63,30 +63,30 @@ func decodeHome(b []byte) (h home) {
 // leaveHome gives topics new ids where the old ones may not go on: something may be missing, or
 // the directory is a copy, whose original may have gone on. A copy on a full disk waits for its
 // next start with that.
-func (s *Store) leaveHome() error {
-	damaged := s.doubtful
+func (rc *recovery) leaveHome() error {
+	damaged := rc.store.doubtful
 	var commit func()
-	if !s.opts.hooks.settled {
-		commit, s.copied = s.ids.detachCopy()
+	if !rc.store.opts.hooks.settled {
+		commit, rc.store.copied = rc.store.ids.detachCopy()
 	}
-	s.doubtful = damaged || s.copied
+	rc.store.doubtful = damaged || rc.store.copied
 	var err error
-	if s.doubtful {
-		if err = s.fileAll(); err == nil {
-			err = s.rebirth()
+	if rc.store.doubtful {
+		if err = rc.store.checkpointer.fileAll(); err == nil {
+			err = rc.rebirth()
 		}
 	}
 	switch {
-	case !s.copied:
+	case !rc.store.copied:
 		return err
 	case err == nil:
 		commit()
-		s.logger().Warn("data directory is a copy: its topics go on under new ids, so that nothing takes it for the original", "path", s.opts.Path)
+		rc.store.logger().Warn("data directory is a copy: its topics go on under new ids, so that nothing takes it for the original", "path", rc.store.opts.Path)
 	case damaged || !isFull(err):
 		return err
 	default:
-		s.copied = false
-		s.logger().Warn("data directory is a copy, and goes on under the ids of the original: the disk is too full for new ones", "path", s.opts.Path)
+		rc.store.copied = false
+		rc.store.logger().Warn("data directory is a copy, and goes on under the ids of the original: the disk is too full for new ones", "path", rc.store.opts.Path)
 	}
 	return nil
 }

@@ -24,7 +24,7 @@ type Inspection struct {
 	Progress Progress
 
 	dir      string
-	s        *Store // without committer
+	table    *table
 	lock     *os.File
 	names    []os.DirEntry
 	meta     storeMeta
@@ -49,7 +49,7 @@ func Inspect(dir string) (*Inspection, error) {
 		return nil, fmt.Errorf("inspect store: %w", err)
 	}
 	names, err := os.ReadDir(dir)
-	i := &Inspection{dir: dir, lock: lock, names: names, damaged: map[uint64]bool{}, s: newTable(nil)}
+	i := &Inspection{dir: dir, lock: lock, names: names, damaged: map[uint64]bool{}, table: newTable(nil)}
 	if err == nil {
 		err = i.open()
 	}
@@ -80,9 +80,9 @@ func shareDir(dir string) (*os.File, error) {
 
 // Close ends the inspection.
 func (i *Inspection) Close() error {
-	err := i.s.shelf.closeAll()
-	if i.s.log != nil {
-		err = errors.Join(err, i.s.log.Close())
+	err := i.table.shelf.closeAll()
+	if i.table.log != nil {
+		err = errors.Join(err, i.table.log.Close())
 	}
 	if i.lock != nil {
 		err = errors.Join(err, i.lock.Close())
@@ -151,7 +151,7 @@ func (i *Inspection) mainDamaged() bool { return i.main != nil && i.damaged[i.ma
 // Scan calls visit with the position and metadata of each readable entry of a topic, in order,
 // until visit returns false.
 func (i *Inspection) Scan(name edge.TopicName, visit func(edge.Position, edge.EntryMetadata) bool) error {
-	t := i.s.topics[name]
+	t := i.table.topics[name]
 	if t == nil {
 		return nil
 	}
@@ -172,7 +172,7 @@ func (i *Inspection) openMain(files []uint64) error {
 	file := newFile(number, f.Name(), 0)
 	defer func() { file.adopt(f, i.tree) }()
 	i.main, i.handle = file, f
-	i.s.shelf.put(file, true)
+	i.table.shelf.put(file, true)
 	if st, err := f.Stat(); err == nil {
 		file.size.Store(st.Size())
 	}
@@ -219,14 +219,13 @@ func (i *Inspection) loadRecords() {
 			i.find(Finding{What: "a topic's record is damaged", To: fmt.Sprintf("topic number %d", n), Do: doSalvage, Mends: true})
 			return
 		}
-		i.s.topics[name] = &topic{key: n, name: name, rec: rec}
+		i.table.topics[name] = &topic{key: n, name: name, rec: rec}
 		i.lease = max(i.lease, rec.open.span.Ledger+1)
 	})
 }
 
 // findVolumes puts the listed volumes on the shelf.
 func (i *Inspection) findVolumes(files []uint64) {
-	s := i.s
 	for n, v := range i.meta.volumes {
 		f := &file{number: n, path: filepath.Join(i.dir, v.name)}
 		st, err := os.Stat(f.path)
@@ -235,7 +234,7 @@ func (i *Inspection) findVolumes(files []uint64) {
 			continue
 		}
 		f.size.Store(st.Size())
-		s.shelf.put(f, false)
+		i.table.shelf.put(f, false)
 	}
 	for _, n := range files {
 		if n < i.main.number && i.meta.volumes[n] == nil {
@@ -246,7 +245,6 @@ func (i *Inspection) findVolumes(files []uint64) {
 
 // readJournal replays what the main file does not know, in memory.
 func (i *Inspection) readJournal() error {
-	s := i.s
 	if there, err := journal.Exists(i.dir); err != nil || !there {
 		if i.meta.settled > 0 && err == nil {
 			i.find(Finding{What: "the journal is missing", To: i.dir, Do: "put its files (journal-*.seg) back if you have them, what lay in it is lost without"})
@@ -256,15 +254,15 @@ func (i *Inspection) readJournal() error {
 	o := journal.DefaultOptions()
 	o.Dir, o.Logger, o.ReadOnly = i.dir, slog.New(slog.DiscardHandler), true
 	var err error
-	if s.log, err = journal.Open(o); err != nil {
+	if i.table.log, err = journal.Open(o); err != nil {
 		return err
 	}
-	result, err := s.replayJournal(replayOptions{settled: i.meta.settled, uptime: i.meta.uptime, logger: o.Logger})
+	result, err := i.table.replayJournal(replayOptions{settled: i.meta.settled, uptime: i.meta.uptime, logger: o.Logger})
 	if err != nil {
 		return err
 	}
 	i.lease = max(i.lease, result.nextLedger)
-	for _, text := range s.log.Damage() {
+	for _, text := range i.table.log.Damage() {
 		i.find(Finding{What: "the journal is damaged", To: text, Do: doNothing, Mends: true})
 	}
 	for _, gap := range result.gaps {

@@ -14,7 +14,7 @@ func (g *group) isolate(err error) bool {
 	if t == nil || t.bad != nil || !errors.Is(err, edge.ErrCorrupt) {
 		return false
 	}
-	g.store.giveUp(t, err)
+	g.store.committer.giveUp(t, err)
 	for i, op := range g.ops {
 		if g.errs[i] == nil && concerns(op, t) {
 			g.errs[i] = t.bad

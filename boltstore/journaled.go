@@ -23,14 +23,14 @@ func journals(op operation) bool {
 // beginPayload starts the payload of a group.
 func (g *group) beginPayload() {
 	// The sizes exclude the headers of records. Without spare room for those, append would copy the payload.
-	g.store.resetArena(g.appends + g.appends/64 + g.others + groupHead + journal.Padding)
-	b := append(g.store.arena[:0], make([]byte, journal.FrameHead)...)
-	g.store.arena = appendRecordTime(b, g.now)
+	g.store.committer.resetArena(g.appends + g.appends/64 + g.others + groupHead + journal.Padding)
+	b := append(g.store.committer.arena[:0], make([]byte, journal.FrameHead)...)
+	g.store.committer.arena = appendRecordTime(b, g.now)
 }
 
 // record appends one to the payload. body appends its body.
 func (g *group) record(kind byte, w *touch, body func(b []byte) []byte) {
-	g.store.arena = appendChange(g.store.arena, kind, w.topic.key, w.rec.birth, body)
+	g.store.committer.arena = appendChange(g.store.committer.arena, kind, w.topic.key, w.rec.birth, body)
 }
 
 // journalGroup makes a group durable by the journal.
@@ -50,21 +50,21 @@ func (g *group) journalGroup() error {
 		g.recordChunk(w)
 		w.rec.live = w.liveBytes()
 	}
-	if len(s.arena) == groupHead {
+	if len(s.committer.arena) == groupHead {
 		g.publish() // nothing that has to be kept
 		return nil
 	}
 	g.tellTopics()
-	at, number, err := s.log.Append(s.arena)
+	at, number, err := s.table.log.Append(s.committer.arena)
 	if err != nil {
-		if s.log.Failed() != nil {
-			s.setFailure(err)
+		if s.table.log.Failed() != nil {
+			s.committer.setFailure(err)
 		}
 		return err
 	}
 	s.commits.Add(1)
 	s.syncs.Add(1)
-	s.noteCommit(at, number, len(s.arena))
+	s.checkpointer.noteCommit(at, number, len(s.committer.arena))
 	g.place(at)
 	g.publish()
 	return nil
@@ -84,7 +84,7 @@ func (g *group) recordChunk(w *touch) {
 		})
 		w.chunks = append(w.chunks, looseChunk{
 			ledger: first.Ledger, first: first.Entry, count: int32(len(ops)),
-			offset: int64(at - journal.FrameHead), length: int32(len(g.store.arena) - at),
+			offset: int64(at - journal.FrameHead), length: int32(len(g.store.committer.arena) - at),
 		})
 	}
 	w.pending = nil
@@ -139,8 +139,8 @@ func (g *group) fileBigCursors() error {
 	if len(big) == 0 {
 		return nil
 	}
-	g.store.makeTail(int64(len(big)) * bigCursor)
-	err := g.store.change(func(f *group) error {
+	g.store.allocator.makeTail(int64(len(big)) * bigCursor)
+	err := g.store.committer.change(func(f *group) error {
 		for _, c := range big {
 			if _, err := f.touchAny(c.led.topic); err != nil {
 				return err
@@ -162,7 +162,7 @@ const bigCursor = 64 << 10
 
 // place notes where a group lies.
 func (g *group) place(at journal.Place) {
-	g.store.telling = at.Segment
+	g.store.committer.telling = at.Segment
 	for _, w := range g.touched {
 		if w.told {
 			w.topic.told = at.Segment
@@ -177,12 +177,12 @@ func (g *group) place(at journal.Place) {
 // keep notes in memory what the main file does not know yet. It is a part of publish.
 func (g *group) keep(w *touch) {
 	s := g.store
-	s.loosen(w.topic, w.chunks...)
+	s.table.loosen(w.topic, w.chunks...)
 	if len(w.events)+len(w.chunks) == 0 {
 		return
 	}
-	u := s.unsavedOf(w.topic)
-	defer func(before int) { s.freshMemory += u.bytes - before }(u.bytes)
+	u := s.table.unsavedOf(w.topic)
+	defer func(before int) { s.checkpointer.freshMemory += u.bytes - before }(u.bytes)
 	for _, event := range w.events {
 		event(u)
 	}
@@ -195,11 +195,11 @@ func (g *group) keep(w *touch) {
 }
 
 // tighten removes the first n of a topic's loose chunks.
-func (s *Store) tighten(t *topic, n int) {
-	s.loose -= n
+func (tb *table) tighten(t *topic, n int) {
+	tb.loose -= n
 	if t.loose = slices.Clone(t.loose[n:]); len(t.loose) == 0 {
 		t.loose = nil
-		delete(s.loosened, t)
+		delete(tb.loosened, t)
 	}
 }
 
@@ -214,10 +214,10 @@ func flagsOf(op *appendOp) (f byte) {
 }
 
 // loosen adds chunks that lie in the journal to a topic.
-func (s *Store) loosen(t *topic, chunks ...looseChunk) {
+func (tb *table) loosen(t *topic, chunks ...looseChunk) {
 	if len(chunks) > 0 {
-		s.loose += len(chunks)
+		tb.loose += len(chunks)
 		t.loose = append(t.loose, chunks...)
-		s.loosened[t] = struct{}{}
+		tb.loosened[t] = struct{}{}
 	}
 }

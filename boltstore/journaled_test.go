@@ -125,8 +125,8 @@ func TestWhatIsTrimmedInTimeIsWrittenOnce(t *testing.T) {
 	}
 	s = reopened(t, s, o)
 	found := 0
-	if err := s.viewMain(func(tx *bbolt.Tx) error {
-		return forEach(topicBucket(tx, s.topics[crashName("a")].key).Bucket(bucketBlocks), func(_, _ []byte) { found++ })
+	if err := s.table.viewMain(func(tx *bbolt.Tx) error {
+		return forEach(topicBucket(tx, s.table.topics[crashName("a")].key).Bucket(bucketBlocks), func(_, _ []byte) { found++ })
 	}); err != nil {
 		t.Fatal(err)
 	}

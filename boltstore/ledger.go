@@ -50,8 +50,8 @@ func (l *reader) Ledgers() edge.LedgerList { return l.view.Load().spans }
 
 // IncarnationID implements edge.Log.
 func (l *ledger) IncarnationID() string {
-	l.store.topicsMu.RLock()
-	defer l.store.topicsMu.RUnlock()
+	l.store.table.topicsMu.RLock()
+	defer l.store.table.topicsMu.RUnlock()
 	return l.topic.rec.birthID()
 }
 
@@ -100,13 +100,13 @@ func slowest(marks []mark) (p edge.Position) {
 
 // reader reads the durable entries of one topic. It is safe for concurrent use.
 type reader struct {
-	table *Store
+	table *table
 	topic *topic
 	view  atomic.Pointer[view]
 }
 
 // init prepares r to read t, whose closed ledgers and metadata are given.
-func (l *reader) init(table *Store, t *topic, closed []place, rec *record) {
+func (l *reader) init(table *table, t *topic, closed []place, rec *record) {
 	l.table, l.topic = table, t
 	l.setView(closed, rec)
 }
@@ -117,7 +117,7 @@ func (l *reader) currentView() *view { return l.view.Load() }
 // newLedger returns a log for t, which is not registered as open.
 func (s *Store) newLedger(t *topic, closed []place, rec *record) *ledger {
 	l := &ledger{store: s}
-	l.init(s, t, closed, rec)
+	l.init(s.table, t, closed, rec)
 	return l
 }
 

@@ -81,7 +81,7 @@ func (g *group) find(name edge.TopicName) *topic {
 	if t, ok := g.created[name]; ok {
 		return t
 	}
-	return g.store.topics[name]
+	return g.store.table.topics[name]
 }
 
 // create makes a topic with its bucket, its first ledger and the reserved cursors.
@@ -118,17 +118,17 @@ func (g *group) create(op *openOp) error {
 // setLedger makes led the open one of a topic, and takes it back if the group fails.
 func (g *group) setLedger(t *topic, led *ledger) {
 	s := g.store
-	s.topicsMu.Lock()
+	s.table.topicsMu.Lock()
 	s.logs[t] = led
-	s.topicsMu.Unlock()
+	s.table.topicsMu.Unlock()
 	if w := g.byTopic[t]; w != nil {
 		w.led = led
 	}
 	g.undo = append(g.undo, func() {
 		led.closed = true
-		s.topicsMu.Lock()
+		s.table.topicsMu.Lock()
 		delete(s.logs, t)
-		s.topicsMu.Unlock()
+		s.table.topicsMu.Unlock()
 	})
 }
 
@@ -167,12 +167,12 @@ func (g *group) load(t *topic) (*ledger, error) {
 
 // loadLedger is like load, but writes nothing. Only the committer may call it.
 func (s *Store) loadLedger(t *topic) (*ledger, error) {
-	closed, err := s.closedPlacesOf(t)
+	closed, err := s.table.closedPlacesOf(t)
 	if err != nil {
 		return nil, err
 	}
 	led := s.newLedger(t, closed, &t.rec)
-	err = s.eachState(t, func(name string, c edge.CursorState, err error) {
+	err = s.table.eachState(t, func(name string, c edge.CursorState, err error) {
 		i, _ := findMark(led.marks, name)
 		led.marks = slices.Insert(led.marks, i, mark{name: name, at: led.currentView().mend(c, err).MarkDelete})
 	})
@@ -180,17 +180,17 @@ func (s *Store) loadLedger(t *topic) (*ledger, error) {
 }
 
 // closedPlacesOf lists the closed ledgers of t, including those that only the journal knows.
-func (s *Store) closedPlacesOf(t *topic) (closed []place, err error) {
-	err = s.viewTopic(t, func(b *bbolt.Bucket) error {
+func (tb *table) closedPlacesOf(t *topic) (closed []place, err error) {
+	err = tb.viewTopic(t, func(b *bbolt.Bucket) error {
 		closed, _, err = readPlaces(b, t.key)
 		return err
 	})
-	return s.appendUnsavedPlaces(closed, t), err
+	return tb.appendUnsavedPlaces(closed, t), err
 }
 
 // appendUnsavedPlaces appends the closed ledgers of t that only the journal knows.
-func (s *Store) appendUnsavedPlaces(closed []place, t *topic) []place {
-	if u := s.unsaved[t]; u != nil {
+func (tb *table) appendUnsavedPlaces(closed []place, t *topic) []place {
+	if u := tb.unsaved[t]; u != nil {
 		for _, p := range u.closed {
 			if t.rec.floor.Less(p.span.End()) {
 				closed = append(closed, p)
@@ -204,7 +204,7 @@ func (s *Store) appendUnsavedPlaces(closed []place, t *topic) []place {
 // existing topic stays readable while the storage device refuses writes.
 func (op *openOp) openReadOnly(cause error) error {
 	s := op.s
-	t := s.topics[op.name]
+	t := s.table.topics[op.name]
 	if t == nil || t.bad != nil || s.isOpen(t) {
 		return cause
 	}
@@ -212,8 +212,8 @@ func (op *openOp) openReadOnly(cause error) error {
 	if err != nil {
 		return errors.Join(cause, err)
 	}
-	s.topicsMu.Lock()
-	defer s.topicsMu.Unlock()
+	s.table.topicsMu.Lock()
+	defer s.table.topicsMu.Unlock()
 	op.led, s.logs[t] = led, led
 	return nil
 }
@@ -244,8 +244,8 @@ func (op *closeOp) finish(err error) {
 // shut forgets a closed ledger, so that its topic can be opened again.
 func (l *ledger) shut() {
 	s := l.store
-	s.topicsMu.Lock()
-	defer s.topicsMu.Unlock()
+	s.table.topicsMu.Lock()
+	defer s.table.topicsMu.Unlock()
 	if s.logs[l.topic] == l {
 		delete(s.logs, l.topic)
 	}
@@ -268,7 +268,7 @@ func (op *deleteOp) size() int        { return pageSize }
 func (op *deleteOp) finish(err error) { answer(op.done, err) }
 
 func (op *deleteOp) admit(g *group) error {
-	if l := g.store.logs[g.store.topics[op.name]]; l != nil {
+	if l := g.store.logs[g.store.table.topics[op.name]]; l != nil {
 		l.closed = true
 	}
 	g.needs = true

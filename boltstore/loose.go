@@ -41,10 +41,10 @@ type looseChunks struct {
 
 // viewLoose reads the loose chunks of a ledger. It is errSettled when one of them is not
 // loose any more, and errUnread when what fn has seen is void.
-func (s *Store) viewLoose(loose []looseChunk, id int64, fn func(src chunkSource) error) error {
+func (tb *table) viewLoose(loose []looseChunk, id int64, fn func(src chunkSource) error) error {
 	from, _ := slices.BinarySearchFunc(loose, id, func(c looseChunk, id int64) int { return cmp.Compare(c.ledger, id) })
 	to, _ := slices.BinarySearchFunc(loose, id+1, func(c looseChunk, id int64) int { return cmp.Compare(c.ledger, id) })
-	src := &looseChunks{chunks: loose[from:to], log: s.log, reads: s.medium.witness(nil)}
+	src := &looseChunks{chunks: loose[from:to], log: tb.log, reads: tb.medium.witness(nil)}
 	defer src.let()
 	err := fn(src)
 	if src.err != nil {
@@ -145,6 +145,6 @@ func (l *reader) viewPiece(v *view, i int, piece edge.Range, fn func(src chunkSo
 }
 
 // viewLedger reads the chunks of a ledger of t in a file.
-func (s *Store) viewLedger(t *topic, file uint64, id int64, fn func(src chunkSource) error) error {
-	return s.shelf.viewLedger(s.medium, file, t.key, id, fn)
+func (tb *table) viewLedger(t *topic, file uint64, id int64, fn func(src chunkSource) error) error {
+	return tb.shelf.viewLedger(tb.medium, file, t.key, id, fn)
 }

@@ -154,7 +154,7 @@ func (l *ledger) audit(id int64) error {
 		loss.missing, loss.lost, err = l.findMissing(v, i)
 		var reclaimed amount
 		if err == nil && len(loss.missing) > 0 {
-			err = s.viewTopic(l.topic, func(b *bbolt.Bucket) error {
+			err = s.table.viewTopic(l.topic, func(b *bbolt.Bucket) error {
 				reclaimed, loss.earlier = getAmount(b, l.topic.key, reclaimedKey(id)), getAmount(b, l.topic.key, lostKey(id))
 				return nil
 			})
@@ -183,9 +183,9 @@ func (l *ledger) audit(id int64) error {
 // its topic deleted. Entries that it cannot find may then have been moved or swept.
 func (l *ledger) stale() bool {
 	s := l.store
-	s.topicsMu.RLock()
-	defer s.topicsMu.RUnlock()
-	return s.serving && (s.topics[l.topic.name] != l.topic || s.logs[l.topic] != l)
+	s.table.topicsMu.RLock()
+	defer s.table.topicsMu.RUnlock()
+	return s.serving && (s.table.topics[l.topic.name] != l.topic || s.logs[l.topic] != l)
 }
 
 // index returns the position of a ledger in v.spans.

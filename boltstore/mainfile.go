@@ -10,25 +10,25 @@ import (
 )
 
 // createMain makes an empty main file.
-func (s *Store) createMain(number uint64) error {
-	return s.makeMain(number, func(*bbolt.DB) error { return nil })
+func (a *allocator) createMain(number uint64) error {
+	return a.makeMain(number, func(*bbolt.DB) error { return nil })
 }
 
 // makeMain makes a main file under a temporary name, lets fill bring in what it
 // starts with, syncs it and gives it its name. A crash leaves nothing of it or all.
-func (s *Store) makeMain(number uint64, fill func(db *bbolt.DB) error) error {
-	temp := s.path(number) + tempSuffix
-	err := s.writeMain(temp, fill)
+func (a *allocator) makeMain(number uint64, fill func(db *bbolt.DB) error) error {
+	temp := a.store.path(number) + tempSuffix
+	err := a.writeMain(temp, fill)
 	if err == nil {
-		err = os.Rename(temp, s.path(number))
+		err = os.Rename(temp, a.store.path(number))
 	}
 	if err != nil {
 		return fmt.Errorf("create main file: %w", errors.Join(err, removeIfThere(temp)))
 	}
-	return syncDir(s.opts.Path)
+	return syncDir(a.store.opts.Path)
 }
 
-func (s *Store) writeMain(temp string, fill func(db *bbolt.DB) error) error {
+func (a *allocator) writeMain(temp string, fill func(db *bbolt.DB) error) error {
 	db, err := openWritable(temp, 0)
 	if err != nil {
 		return err
@@ -48,7 +48,7 @@ func (s *Store) writeMain(temp string, fill func(db *bbolt.DB) error) error {
 	if err = errors.Join(err, db.Close()); err != nil {
 		return err
 	}
-	return s.finishMain(temp)
+	return a.finishMain(temp)
 }
 
 // startBytes is the least size of a main file in service. Below the size of its own
@@ -59,7 +59,7 @@ const startBytes = allocSize
 const maxMapped = 1 << 30
 
 // finishMain extends a new file up to the size that it starts with, and syncs all of it.
-func (s *Store) finishMain(temp string) error {
+func (a *allocator) finishMain(temp string) error {
 	f, err := os.OpenFile(temp, os.O_RDWR, 0)
 	if err != nil {
 		return err
@@ -69,8 +69,8 @@ func (s *Store) finishMain(temp string) error {
 		return errors.Join(err, f.Close())
 	}
 	high := int64(metas[0].high) * pageSize
-	p := s.opts.space()
-	err = s.extend(f, high, max(high, startBytes)+p.reserve+p.step)
+	p := a.store.opts.space()
+	err = a.extend(f, high, max(high, startBytes)+p.reserve+p.step)
 	if err == nil {
 		err = f.Sync()
 	}
@@ -87,42 +87,42 @@ func removeIfThere(path string) error {
 // openMain opens a checked file as the main file and loads what it says of topics.
 // With rebirth it cannot be proven that it holds all that was confirmed: every topic
 // then gets a new ledger and a new birth id.
-func (s *Store) openMain(number uint64, rebirth bool) error {
-	f := &file{number: number, path: s.path(number)}
-	if err := s.mountMain(f); err != nil {
+func (rc *recovery) openMain(number uint64, rebirth bool) error {
+	f := &file{number: number, path: rc.store.path(number)}
+	if err := rc.store.allocator.mountMain(f); err != nil {
 		return err
 	}
-	s.shelf.put(f, true)
-	if err := f.view(s.loadMain); err != nil {
+	rc.store.table.shelf.put(f, true)
+	if err := f.view(rc.loadMain); err != nil {
 		return err
 	}
-	s.doubtful = rebirth || !s.reborn
-	if err := errors.Join(s.repairTopics(), s.repairValues()); err != nil {
+	rc.store.doubtful = rebirth || !rc.reborn
+	if err := errors.Join(rc.repairTopics(), rc.repairValues()); err != nil {
 		return err
 	}
-	if err := s.openJournal(); err != nil {
+	if err := rc.openJournal(); err != nil {
 		return err
 	}
-	if err := s.tidyVolumes(!rebirth); err != nil {
+	if err := rc.tidyVolumes(!rebirth); err != nil {
 		return err
 	}
-	if err := s.recoverLedgers(); err != nil {
+	if err := rc.recoverLedgers(); err != nil {
 		return err
 	}
-	if err := s.leaveHome(); err != nil {
+	if err := rc.leaveHome(); err != nil {
 		return err
 	}
-	return s.ids.setMain(number)
+	return rc.store.ids.setMain(number)
 }
 
 // mountMain opens a file for writing and measures it.
-func (s *Store) mountMain(f *file) error {
+func (a *allocator) mountMain(f *file) error {
 	if st, err := os.Stat(f.path); is32bit && err == nil && st.Size() > maxMapped {
 		return fmt.Errorf("%s is too large for a machine of 32 bits: %d bytes, at most %d; run wayside store compact on one of 64", filepath.Base(f.path), st.Size(), maxMapped)
 	}
-	mapSize := s.opts.FileLimit
+	mapSize := a.store.opts.FileLimit
 	if is32bit {
-		mapSize = 2 * s.opts.VolumeBytes
+		mapSize = 2 * a.store.opts.VolumeBytes
 	}
 	db, err := openWritable(f.path, mapSize)
 	if err != nil {
@@ -131,22 +131,22 @@ func (s *Store) mountMain(f *file) error {
 	if err := f.mount(db); err != nil {
 		return err
 	}
-	if err := s.openGrower(f); err != nil {
+	if err := a.openGrower(f); err != nil {
 		return err
 	}
-	s.main = f
-	db.MaxSize = int(s.space.written) + allocSize
-	if err := s.growTo(startBytes); err != nil && !isFull(err) {
+	a.store.main = f
+	db.MaxSize = int(a.space.written) + allocSize
+	if err := a.growTo(startBytes); err != nil && !isFull(err) {
 		return err
 	}
-	if s.confirmed, err = newestState(s.space.grower); err != nil {
+	if a.store.committer.confirmed, err = newestState(a.space.grower); err != nil {
 		return err
 	}
-	return s.measure()
+	return a.measure()
 }
 
 // openGrower opens the file a second time, for extending it.
-func (s *Store) openGrower(f *file) error {
+func (a *allocator) openGrower(f *file) error {
 	g, err := os.OpenFile(f.path, os.O_RDWR, 0)
 	if err != nil {
 		return err
@@ -155,38 +155,38 @@ func (s *Store) openGrower(f *file) error {
 	if err != nil {
 		return errors.Join(err, g.Close())
 	}
-	if s.space.grower != nil {
-		if err := s.space.grower.Close(); err != nil {
+	if a.space.grower != nil {
+		if err := a.space.grower.Close(); err != nil {
 			return errors.Join(err, g.Close())
 		}
 	}
-	s.space = s.opts.space()
-	s.space.grower, s.space.written = g, st.Size()/pageSize*pageSize
+	a.space = a.store.opts.space()
+	a.space.grower, a.space.written = g, st.Size()/pageSize*pageSize
 	f.size.Store(st.Size())
 	return nil
 }
 
 // loadMain reads the store's numbers, its volumes and the records of all topics.
-func (s *Store) loadMain(tx *bbolt.Tx) error {
+func (rc *recovery) loadMain(tx *bbolt.Tx) error {
 	meta, err := readStoreMeta(tx.Bucket(bucketMeta))
 	if err != nil {
 		return err
 	}
-	s.uptimeBase, s.uptimeNoted = meta.uptime, meta.uptime
-	s.leaseNoted, s.settled, s.reborn, s.volumes = meta.lease, meta.settled, !meta.renew, meta.volumes
-	if err := s.loadDead(tx); err != nil {
+	rc.store.uptimeBase, rc.store.committer.uptimeNoted = meta.uptime, meta.uptime
+	rc.store.committer.leaseNoted, rc.store.checkpointer.settled, rc.reborn, rc.store.volumes = meta.lease, meta.settled, !meta.renew, meta.volumes
+	if err := rc.loadDead(tx); err != nil {
 		return err
 	}
-	return s.loadRecords(tx)
+	return rc.loadRecords(tx)
 }
 
 // loadDead sees to it that what waits to be swept goes, and that no new topic gets the
 // number of one whose bucket is still there.
-func (s *Store) loadDead(tx *bbolt.Tx) error {
+func (rc *recovery) loadDead(tx *bbolt.Tx) error {
 	return tx.Bucket(bucketDead).ForEach(func(path, _ []byte) error {
-		s.sweeping = true
+		rc.store.reclaimer.sweeping = true
 		if n, ok := keyNumber(path[:min(len(path), 8)]); ok {
-			s.nextTopic = max(s.nextTopic, n+1)
+			rc.store.nextTopic = max(rc.store.nextTopic, n+1)
 		}
 		return nil
 	})

@@ -53,7 +53,7 @@ func TestACardThatIsAwayLosesNothing(t *testing.T) {
 		"scan": func() error { return l.Scan(all, func(edge.Position, edge.EntryMetadata) bool { return true }) },
 	} {
 		for after := int64(0); ; after++ {
-			must(t, s.shelf.get(1).close()) // a volume is opened by reads, too
+			must(t, s.table.shelf.get(1).close()) // a volume is opened by reads, too
 			card.set(after, 1+after%2*forGood)
 			err := read()
 			if card.after.Load() >= 0 && after > 10 {
@@ -74,14 +74,14 @@ func TestNothingIsMovedThatWasNotRead(t *testing.T) {
 	o.hooks.patience = time.Nanosecond // time alone proves nothing
 	s, err := prepare(o)
 	must(t, err)
-	a := s.topics[crashName("a")]
+	a := s.table.topics[crashName("a")]
 	card.set(0, forGood)
 	for range 2 * mediumFailures {
-		if err := s.fileLedger(a); !errors.Is(err, errUnread) {
+		if err := s.checkpointer.fileLedger(a); !errors.Is(err, errUnread) {
 			t.Errorf("out of the journal: %v", err)
 		}
 		m := &mover{volume: 1, topic: a, id: stored[0].Position.Ledger, into: s.main.number, live: newWanted(nil)}
-		if err := s.moveChunks(m); !errors.Is(err, errUnread) {
+		if err := s.reclaimer.moveChunks(m); !errors.Is(err, errUnread) {
 			t.Errorf("out of a volume: %v", err)
 		}
 	}
@@ -98,9 +98,9 @@ func TestAFaultInTheMapIsNoDamageAtOnce(t *testing.T) {
 	must(t, s.Close())
 	s, err := prepare(o)
 	must(t, err)
-	a, whole := s.topics[crashName("a")], onDisk(t, o.Path)[fileName(1)]
+	a, whole := s.table.topics[crashName("a")], onDisk(t, o.Path)[fileName(1)]
 	must(t, os.Truncate(s.main.path, 2*pageSize))
-	if err := s.viewLedger(a, 1, stored[0].Position.Ledger, nil); !errors.Is(err, errUnread) {
+	if err := s.table.viewLedger(a, 1, stored[0].Position.Ledger, nil); !errors.Is(err, errUnread) {
 		t.Errorf("reading: %v", err)
 	}
 	change := func(g *group, at **topic) (err error) {
@@ -110,11 +110,11 @@ func TestAFaultInTheMapIsNoDamageAtOnce(t *testing.T) {
 		}
 		return err
 	}
-	if err := s.sparing(change); !errors.Is(err, errUnread) || a.bad != nil {
+	if err := s.committer.sparing(change); !errors.Is(err, errUnread) || a.bad != nil {
 		t.Errorf("changing: %v; the topic: %v", err, a.bad)
 	}
 	must(t, os.WriteFile(s.main.path, whole, 0o600))
-	must(t, s.sparing(change))
+	must(t, s.committer.sparing(change))
 	must(t, s.closeFiles())
 }
 
@@ -136,7 +136,7 @@ func TestStartOnACardThatIsAway(t *testing.T) {
 		s, err = prepare(o)
 		must(t, err)
 		card.set(0, 0)
-		go s.run()
+		go s.committer.run()
 		wantEntries(t, mustLedger(t, s, "a"), stored)
 		must(t, s.Close())
 		if len(s.remarks) > 0 || after > 1000 {
@@ -210,7 +210,7 @@ func TestUnreadableFilesStopNothing(t *testing.T) {
 	must(t, err)
 	bad = ".seg"
 	for range mediumFailures {
-		err = s.fileAll()
+		err = s.checkpointer.fileAll()
 	}
 	must(t, errors.Join(err, s.closeFiles()))
 }
@@ -226,7 +226,7 @@ func badSectorInTheMainFile(t *testing.T, failures int) {
 	o := testOptions(t)
 	s := mustOpen(t, o)
 	stored := fillBytes(t, mustLedger(t, s, "a", "c"), 500<<10)
-	must(t, errors.Join(onCommitter(s, s.fileAll), s.Close()))
+	must(t, errors.Join(onCommitter(s, s.checkpointer.fileAll), s.Close()))
 	whole := onDisk(t, o.Path)[fileName(1)]
 	bad := int64(strings.Index(string(whole), string(stored[20].Data))) + 5000
 	o.hooks.patience = time.Nanosecond
@@ -245,7 +245,7 @@ func badSectorInTheMainFile(t *testing.T, failures int) {
 		t.Fatal(errno)
 	}
 	for range failures {
-		_ = s.medium.weigh(&misread{page: page / pageSize, cause: "a page of the main file cannot be read"})
+		_ = s.table.medium.weigh(&misread{page: page / pageSize, cause: "a page of the main file cannot be read"})
 	}
 	b, err := l.Read(all, 1000, 8<<20)
 	for try := 0; errors.Is(err, errUnread) && try < 2*mediumFailures; try++ {

@@ -97,23 +97,23 @@ func decodeNumber(v []byte) (int64, error) {
 }
 
 // writeMeta brings the numbers that have moved into a transaction.
-func (s *Store) writeMeta(tx *bbolt.Tx) error {
+func (c *committer) writeMeta(tx *bbolt.Tx) error {
 	b := tx.Bucket(bucketMeta)
-	if s.ids.end != s.leaseNoted {
-		if err := putNumber(b, metaLease, s.ids.end); err != nil {
+	if c.store.ids.end != c.leaseNoted {
+		if err := putNumber(b, metaLease, c.store.ids.end); err != nil {
 			return err
 		}
 	}
-	if up := s.uptime(); up >= s.uptimeNoted+uptimeStep {
+	if up := c.store.uptime(); up >= c.uptimeNoted+uptimeStep {
 		return putNumber(b, metaUptime, up)
 	}
 	return nil
 }
 
 // notedMeta remembers what a durable commit holds of them.
-func (s *Store) notedMeta() {
-	s.leaseNoted = s.ids.end
-	if up := s.uptime(); up >= s.uptimeNoted+uptimeStep {
-		s.uptimeNoted = up
+func (c *committer) notedMeta() {
+	c.leaseNoted = c.store.ids.end
+	if up := c.store.uptime(); up >= c.uptimeNoted+uptimeStep {
+		c.uptimeNoted = up
 	}
 }

@@ -38,9 +38,9 @@ func intactValue(key, stored []byte) bool {
 
 // repairValues restores corrupt values from the mirror, brings the mirror up to date, and
 // notes the keys that have no intact copy.
-func (s *Store) repairValues() error {
+func (rc *recovery) repairValues() error {
 	var restorable []string
-	err := s.change(func(g *group) error {
+	err := rc.store.committer.change(func(g *group) error {
 		values := g.tx.Bucket(bucketValues)
 		mirror, err := ensureBucket(rootBucket(g.tx), bucketMirror)
 		if err != nil {
@@ -62,10 +62,10 @@ func (s *Store) repairValues() error {
 		return nil
 	})
 	if len(restorable) > 0 {
-		s.remark(fmt.Sprintf("%d values were restored from their copies", len(restorable)))
+		rc.store.remark(fmt.Sprintf("%d values were restored from their copies", len(restorable)))
 	}
 	if err == nil || isFull(err) {
-		err = s.viewMain(func(tx *bbolt.Tx) error { return s.noteLostValues(tx, restorable) })
+		err = rc.store.table.viewMain(func(tx *bbolt.Tx) error { return rc.noteLostValues(tx, restorable) })
 	}
 	if err != nil {
 		return fmt.Errorf("repair values: %w", err)
@@ -75,10 +75,10 @@ func (s *Store) repairValues() error {
 
 // noteLostValues notes the keys that ScanValues skips: those without an intact copy, and those
 // of restorable that are still missing because their repair was not committed.
-func (s *Store) noteLostValues(tx *bbolt.Tx, restorable []string) error {
+func (rc *recovery) noteLostValues(tx *bbolt.Tx, restorable []string) error {
 	note := func(key string) {
-		s.loss.values = append(s.loss.values, key)
-		s.loss.noteMetadata("value " + key)
+		rc.store.loss.values = append(rc.store.loss.values, key)
+		rc.store.loss.noteMetadata("value " + key)
 	}
 	values := tx.Bucket(bucketValues)
 	for _, key := range restorable {

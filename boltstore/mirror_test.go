@@ -19,7 +19,7 @@ func TestCorruptValuesOnAFullDisk(t *testing.T) {
 		must(t, await(func(done func(error)) { s.PutValue(key, []byte("value"), done) }))
 	}
 	must(t, onCommitter(s, func() error {
-		return s.change(func(g *group) error {
+		return s.committer.change(func(g *group) error {
 			g.changed = true
 			values := g.tx.Bucket(bucketValues)
 			return errors.Join(

@@ -23,21 +23,21 @@ type mover struct {
 }
 
 // moveStep does one step of moving a volume; more is false at its end.
-func (s *Store) moveStep(c *compaction) (more bool, err error) {
+func (r *reclaimer) moveStep(c *compaction) (more bool, err error) {
 	m := c.move
 	for range surveyTopics {
 		if m.id != 0 {
-			return true, s.moveChunks(m)
+			return true, r.moveChunks(m)
 		}
 		if m.topic == nil {
-			if m.topic = s.nextOf(c); m.topic == nil {
-				if s.volumes[m.volume] != nil {
-					s.stuck[m.volume] = true // its count is off: it stays
+			if m.topic = r.nextOf(c); m.topic == nil {
+				if r.store.volumes[m.volume] != nil {
+					r.stuck[m.volume] = true // its count is off: it stays
 				}
 				return false, nil
 			}
 		}
-		if err := s.pickLedger(m); err != nil {
+		if err := r.pickLedger(m); err != nil {
 			return false, err
 		}
 	}
@@ -45,18 +45,18 @@ func (s *Store) moveStep(c *compaction) (more bool, err error) {
 }
 
 // pickLedger finds a ledger of the topic that lies in the volume, or ends the topic.
-func (s *Store) pickLedger(m *mover) error {
+func (r *reclaimer) pickLedger(m *mover) error {
 	t := m.topic
 	if t.rec.open.file == m.volume && t.rec.open.span.Entries() > 0 {
-		return s.rollAway(t)
+		return r.rollAway(t)
 	}
-	places, states, err := s.topicPlaces(t)
+	places, states, err := r.topicPlaces(t)
 	if err != nil {
 		return err
 	}
 	for _, p := range places {
 		if p.file == m.volume {
-			m.id, m.after, m.live, m.into = p.span.Ledger, 0, newWanted(states), s.main.number
+			m.id, m.after, m.live, m.into = p.span.Ledger, 0, newWanted(states), r.store.main.number
 			m.dead = amount{}
 			return nil
 		}
@@ -66,8 +66,8 @@ func (s *Store) pickLedger(m *mover) error {
 }
 
 // rollAway closes a topic's open ledger because of the file that it lies in.
-func (s *Store) rollAway(t *topic) error {
-	return s.change(func(g *group) error {
+func (r *reclaimer) rollAway(t *topic) error {
+	return r.store.committer.change(func(g *group) error {
 		w, err := g.touchAny(t)
 		if err != nil {
 			return err
@@ -77,8 +77,8 @@ func (s *Store) rollAway(t *topic) error {
 }
 
 // change makes one transaction of the committer's own.
-func (s *Store) change(apply func(g *group) error) error {
-	g := s.newGroup(nil, nil)
+func (c *committer) change(apply func(g *group) error) error {
+	g := c.newGroup(nil, nil)
 	if err := g.begin(); err != nil {
 		return err
 	}
@@ -89,9 +89,9 @@ func (s *Store) change(apply func(g *group) error) error {
 		return g.apply()
 	})
 	if err != nil || !g.changed {
-		return joinRollback(s.medium.weigh(err), g.tx)
+		return joinRollback(c.store.table.medium.weigh(err), g.tx)
 	}
-	if err := s.commit(g.tx); err != nil {
+	if err := c.commit(g.tx); err != nil {
 		return err
 	}
 	g.publish()
@@ -118,8 +118,8 @@ func (g *group) touchAny(t *topic) (*touch, error) {
 
 // moveChunks copies some chunks of the ledger under way into the main file. With the
 // last of them the topic's list names the main file as the ledger's place.
-func (s *Store) moveChunks(m *mover) error {
-	chunks, next, dead, done, err := s.readChunks(m)
+func (r *reclaimer) moveChunks(m *mover) error {
+	chunks, next, dead, done, err := r.readChunks(m)
 	if err != nil {
 		return err
 	}
@@ -127,14 +127,14 @@ func (s *Store) moveChunks(m *mover) error {
 	for _, c := range chunks {
 		size += len(c.value) + pageSize
 	}
-	if err := s.makeRoom(int64(size), 1); err != nil {
+	if err := r.store.allocator.makeRoom(int64(size), 1); err != nil {
 		return err
 	}
-	if m.into != s.main.number {
+	if m.into != r.store.main.number {
 		m.id = 0 // its file turned over: again, into the new one
 		return nil
 	}
-	err = s.change(func(g *group) error {
+	err = r.store.committer.change(func(g *group) error {
 		b, err := g.bucket(m.topic)
 		if err != nil {
 			return err
@@ -170,11 +170,11 @@ type storedChunk struct {
 
 // readChunks copies the next chunks that a cursor still needs out of the volume. It returns
 // the entry to continue at, and the acknowledged chunks that it skipped on the way.
-func (s *Store) readChunks(m *mover) (chunks []storedChunk, next int64, dead amount, done bool, err error) {
+func (r *reclaimer) readChunks(m *mover) (chunks []storedChunk, next int64, dead amount, done bool, err error) {
 	size := 0
 	rest := wholeLedger(m.id)
 	rest.First.Entry = m.after
-	err = s.viewLedger(m.topic, m.volume, m.id, func(src chunkSource) error {
+	err = r.store.table.viewLedger(m.topic, m.volume, m.id, func(src chunkSource) error {
 		return eachChunk(src, rest, func(c *chunk, _ edge.Range) error {
 			switch {
 			case m.live.dead(c):
@@ -200,7 +200,7 @@ func (s *Store) readChunks(m *mover) (chunks []storedChunk, next int64, dead amo
 	case errors.Is(err, errStop):
 		return chunks, next, dead, false, nil
 	case errors.Is(err, edge.ErrCorrupt) || errors.Is(err, edge.ErrClosed):
-		s.logger().Warn("part of a ledger cannot be moved and is lost", "ledger", m.id, "error", err)
+		r.store.logger().Warn("part of a ledger cannot be moved and is lost", "ledger", m.id, "error", err)
 		err = nil
 	}
 	return chunks, 0, dead, true, err

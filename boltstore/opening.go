@@ -10,9 +10,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"time"
-
-	"wayside/edge"
 )
 
 // Open takes a directory, makes it if need be, and starts the committer. ErrLocked
@@ -23,7 +20,7 @@ func Open(o Options) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	go s.run()
+	go s.committer.run()
 	return s, nil
 }
 
@@ -40,22 +37,17 @@ func prepare(o Options) (*Store, error) {
 	if err != nil {
 		return nil, fmt.Errorf("store: %w", err)
 	}
-	s := &Store{
-		opts: o, lock: lock, queue: newQueue(), shelf: newShelf(), started: time.Now(),
-		closing: make(chan struct{}), done: make(chan struct{}),
-		unsaved: map[*topic]*unsaved{}, loosened: map[*topic]struct{}{}, ends: map[uint64]uint64{},
-		topics: map[edge.TopicName]*topic{}, logs: map[*topic]*ledger{}, volumes: map[uint64]*volume{}, stuck: map[uint64]bool{},
-		nextTopic: 1, compactPause: cmp.Or(o.hooks.pause, compactPause), medium: newMedium(o.Path, o.hooks.patience, o.hooks.read),
+	s := newStore(o, lock)
+	if err = s.recovery.openFiles(); err == nil {
+		err = s.table.medium.awayErr()
 	}
-	if err = s.openFiles(); err == nil {
-		err = s.medium.awayErr()
-	}
-	s.tellRemarks()
+	s.recovery.tellRemarks()
 	if err != nil {
 		return nil, fmt.Errorf("store: %w", errors.Join(err, s.closeFiles()))
 	}
-	s.serving, s.recovery = true, recovery{}
-	s.medium.setAlone(false)
+	s.serving = true
+	s.recovery = recovery{store: s} // frees its lists
+	s.table.medium.setAlone(false)
 	return s, nil
 }
 
@@ -71,12 +63,12 @@ func makeDir(dir string) error {
 
 // closeFiles closes whatever has been opened.
 func (s *Store) closeFiles() error {
-	err := s.shelf.closeAll()
-	if s.log != nil {
-		err = errors.Join(err, s.log.Close())
+	err := s.table.shelf.closeAll()
+	if s.table.log != nil {
+		err = errors.Join(err, s.table.log.Close())
 	}
-	if s.space.grower != nil {
-		err = errors.Join(err, s.space.grower.Close())
+	if s.allocator.space.grower != nil {
+		err = errors.Join(err, s.allocator.space.grower.Close())
 	}
 	if s.ids != nil {
 		err = errors.Join(err, s.ids.close())
@@ -92,71 +84,71 @@ type directory struct {
 
 // openFiles brings a main file into service: the newest that can be served. Files
 // that cannot are set aside, and topics salvaged from them.
-func (s *Store) openFiles() (err error) {
+func (rc *recovery) openFiles() (err error) {
 	// The ID file comes first: it has the format number, and nothing has been changed yet.
-	if s.ids, err = openIDs(s.opts.Path, s.opts.Medium, s.medium); err != nil {
+	if rc.store.ids, err = openIDs(rc.store.opts.Path, rc.store.opts.Medium, rc.store.table.medium); err != nil {
 		return err
 	}
-	dir, err := s.listFiles()
+	dir, err := rc.listFiles()
 	if err != nil {
 		return err
 	}
-	dir.next = max(dir.next, s.ids.main+1)
+	dir.next = max(dir.next, rc.store.ids.main+1)
 	for _, number := range slices.Backward(dir.files) {
-		served, err := s.tryMain(number, &dir)
+		served, err := rc.tryMain(number, &dir)
 		if err != nil || served {
 			return err
 		}
 	}
-	if s.ids.main > 0 {
-		s.remark("no data file can be served, the store starts empty")
-		s.loss.noteUncounted()
+	if rc.store.ids.main > 0 {
+		rc.store.remark("no data file can be served, the store starts empty")
+		rc.store.loss.noteUncounted()
 	}
-	s.bereft = true
-	if err := s.createMain(dir.next); err != nil {
+	rc.bereft = true
+	if err := rc.store.allocator.createMain(dir.next); err != nil {
 		return err
 	}
-	return s.openMain(dir.next, len(dir.files) > 0 || s.ids.main > 0)
+	return rc.openMain(dir.next, len(dir.files) > 0 || rc.store.ids.main > 0)
 }
 
 // tryMain takes a file as the main file if it can be served, or else what can be
 // salvaged from it.
-func (s *Store) tryMain(number uint64, dir *directory) (served bool, err error) {
-	older, err := s.checkFile(number)
+func (rc *recovery) tryMain(number uint64, dir *directory) (served bool, err error) {
+	older, err := rc.checkFile(number)
 	switch {
 	case err == nil:
 		rebirth := older
 		if older {
-			s.remark(fmt.Sprintf("%s: one of its two last states is damaged, the other is served", fileName(number)))
-			s.bereft = true // the lost commit may have created a topic
+			rc.store.remark(fmt.Sprintf("%s: one of its two last states is damaged, the other is served", fileName(number)))
+			rc.bereft = true // the lost commit may have created a topic
 		}
-		if number < s.ids.main {
-			s.remark(fmt.Sprintf("%s is missing, the older %s is served", fileName(s.ids.main), fileName(number)))
-			rebirth, s.bereft = true, true
-			s.loss.noteUncounted()
+		if number < rc.store.ids.main {
+			rc.store.remark(fmt.Sprintf("%s is missing, the older %s is served", fileName(rc.store.ids.main), fileName(number)))
+			rebirth, rc.bereft = true, true
+			rc.store.loss.noteUncounted()
 		}
-		return true, s.openMain(number, rebirth)
+		return true, rc.openMain(number, rebirth)
 	case errors.Is(err, errFormat) || errors.Is(err, fs.ErrPermission):
 		return false, err
-	case s.medium.absent(err) != nil:
-		return false, s.medium.awayErr()
+	case rc.store.table.medium.absent(err) != nil:
+		return false, rc.store.table.medium.awayErr()
 	}
-	s.remark(fmt.Sprintf("%s cannot be served: %v", fileName(number), err))
-	name, err := s.setAside(number)
+	rc.store.remark(fmt.Sprintf("%s cannot be served: %v", fileName(number), err))
+	name, err := rc.setAside(number)
 	if err != nil {
 		return false, err
 	}
-	s.ids.main = max(s.ids.main, number) // noted or not: an older file is not the whole truth
+	rc.store.ids.main = max(rc.store.ids.main, number) // noted or not: an older file is not the whole truth
 	next := dir.next
 	dir.next++
-	if ok, err := s.salvage(name, next); err != nil || !ok {
-		if s.medium.awayErr() != nil { // the next start tries anew
-			err = errors.Join(s.medium.awayErr(), os.Rename(filepath.Join(s.opts.Path, name), s.path(number)))
+	if ok, err := rc.salvage(name, next); err != nil || !ok {
+		if rc.store.table.medium.awayErr() != nil { // the next start tries anew
+			err = errors.Join(rc.store.table.medium.awayErr(), os.Rename(filepath.Join(rc.store.opts.Path, name), rc.store.path(number)))
 		}
 		return false, err
 	}
-	s.recovery.formerMain = number
-	return true, s.openMain(next, true)
+	rc.formerMain = number
+	return true, rc.openMain(next, true)
 }
 
 // remark notes what happened to the files, for stats and the log.
@@ -164,22 +156,22 @@ func (s *Store) remark(text string) { s.remarks = append(s.remarks, text) }
 
 // tellRemarks logs what happened to the files, in one line: it is one event to whoever
 // looks after the device.
-func (s *Store) tellRemarks() {
-	if len(s.remarks) > 0 {
-		s.logger().Error("store damaged", "remark", strings.ReplaceAll(strings.Join(s.remarks, "; "), "\n", ", "))
+func (rc *recovery) tellRemarks() {
+	if len(rc.store.remarks) > 0 {
+		rc.store.logger().Error("store damaged", "remark", strings.ReplaceAll(strings.Join(rc.store.remarks, "; "), "\n", ", "))
 	}
 }
 
 // listFiles returns the store's files in order, and removes what an interrupted
 // creation left.
-func (s *Store) listFiles() (dir directory, err error) {
-	names, err := os.ReadDir(s.opts.Path)
+func (rc *recovery) listFiles() (dir directory, err error) {
+	names, err := os.ReadDir(rc.store.opts.Path)
 	if err != nil {
 		return dir, err
 	}
 	for _, e := range names {
 		if strings.HasPrefix(e.Name(), filePrefix) && strings.HasSuffix(e.Name(), tempSuffix) {
-			if err := os.Remove(filepath.Join(s.opts.Path, e.Name())); err != nil {
+			if err := os.Remove(filepath.Join(rc.store.opts.Path, e.Name())); err != nil {
 				return dir, fmt.Errorf("remove unfinished file: %w", err)
 			}
 			continue
@@ -201,13 +193,13 @@ func (s *Store) path(number uint64) string { return filepath.Join(s.opts.Path, f
 
 // checkFile checks a main file before bbolt maps it. When only the older of its two
 // states is sound the newer one is crossed out and older is true.
-func (s *Store) checkFile(number uint64) (older bool, err error) {
-	f, err := os.OpenFile(s.path(number), os.O_RDWR, 0)
+func (rc *recovery) checkFile(number uint64) (older bool, err error) {
+	f, err := os.OpenFile(rc.store.path(number), os.O_RDWR, 0)
 	if err != nil {
 		return false, err
 	}
 	defer f.Close()
-	metas, i, err := servedState(f, s.medium)
+	metas, i, err := servedState(f, rc.store.table.medium)
 	if err != nil {
 		return false, err
 	}
@@ -287,12 +279,12 @@ func crossOut(f *os.File, slot int64) error {
 }
 
 // setAside renames a file that cannot be served. It is never deleted.
-func (s *Store) setAside(number uint64) (name string, err error) {
+func (rc *recovery) setAside(number uint64) (name string, err error) {
 	stem := strings.TrimSuffix(fileName(number), fileSuffix)
-	name = stem + asideMark + s.opts.Clock().UTC().Format("20060102T150405") + fileSuffix
-	if err := os.Rename(s.path(number), filepath.Join(s.opts.Path, name)); err != nil {
+	name = stem + asideMark + rc.store.opts.Clock().UTC().Format("20060102T150405") + fileSuffix
+	if err := os.Rename(rc.store.path(number), filepath.Join(rc.store.opts.Path, name)); err != nil {
 		return "", fmt.Errorf("set %s aside: %w", fileName(number), err)
 	}
-	s.remark(fmt.Sprintf("%s is set aside as %s", fileName(number), name))
-	return name, syncDir(s.opts.Path)
+	rc.store.remark(fmt.Sprintf("%s is set aside as %s", fileName(number), name))
+	return name, syncDir(rc.store.opts.Path)
 }

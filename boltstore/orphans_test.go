@@ -23,7 +23,7 @@ func TestDamagedIndexPageLosesNoEntries(t *testing.T) {
 		l := mustLedger(t, s, topic, "sub")
 		for i := range 120 { // two leaves below a branch page
 			stored[topic] = append(stored[topic], mustAppend(t, l, fmt.Sprintf("%s%1200d", topic, i))...)
-			must(t, onCommitter(s, s.fileAll)) // one chunk for each append
+			must(t, onCommitter(s, s.checkpointer.fileAll)) // one chunk for each append
 		}
 	}
 	must(t, s.Close())

@@ -12,7 +12,7 @@ import (
 
 // sorted are the topics by name.
 func (i *Inspection) sorted() []*topic {
-	return slices.SortedFunc(maps.Values(i.s.topics), func(a, b *topic) int { return cmp.Compare(a.name.String(), b.name.String()) })
+	return slices.SortedFunc(maps.Values(i.table.topics), func(a, b *topic) int { return cmp.Compare(a.name.String(), b.name.String()) })
 }
 
 // picture is a topic as a start would load it.
@@ -38,9 +38,9 @@ func (i *Inspection) picture(t *topic) picture {
 		p.err = errors.Join(p.err, fmt.Errorf("metadata of %d ledgers: %w", corrupt, edge.ErrCorrupt))
 	}
 	p.led = new(reader)
-	p.led.init(i.s, t, i.s.appendUnsavedPlaces(closed, t), &t.rec)
+	p.led.init(i.table, t, i.table.appendUnsavedPlaces(closed, t), &t.rec)
 	var marks []mark
-	err = eachNewestCursor(p.bucket, t.key, i.s.unsavedCursors(t), func(name string, c edge.CursorState, err error) {
+	err = eachNewestCursor(p.bucket, t.key, i.table.unsavedCursors(t), func(name string, c edge.CursorState, err error) {
 		if err != nil {
 			p.broken[name] = err
 		}

@@ -50,11 +50,11 @@ func (op *propertiesOp) apply(g *group) error {
 
 // Properties implements edge.Log.
 func (l *ledger) Properties() (value []byte, err error) {
-	err = l.store.viewTopic(l.topic, func(b *bbolt.Bucket) error {
+	err = l.store.table.viewTopic(l.topic, func(b *bbolt.Bucket) error {
 		value, err = readProperties(b, l.topic.key)
 		return err
 	})
-	if err = l.store.medium.weigh(err); errors.Is(err, edge.ErrCorrupt) {
+	if err = l.store.table.medium.weigh(err); errors.Is(err, edge.ErrCorrupt) {
 		l.store.lostMetadata(l.topic, "properties")
 	}
 	if err != nil {

@@ -13,8 +13,8 @@ func (op *pulseOp) apply(*group) error { return nil }
 func (op *pulseOp) finish(err error)   { op.done(err) }
 
 func (op *pulseOp) admit(g *group) error {
-	if g.store.hopeless {
-		return g.store.failure()
+	if g.store.committer.hopeless {
+		return g.store.committer.failure()
 	}
 	return nil
 }

@@ -24,9 +24,9 @@ import (
 // tellTopics adds to the payload what its segment does not tell yet.
 func (g *group) tellTopics() {
 	s := g.store
-	turns := s.log.Left() < int64(len(s.arena)+toldBytes*len(g.touched))
+	turns := s.table.log.Left() < int64(len(s.committer.arena)+toldBytes*len(g.touched))
 	for _, w := range g.touched {
-		if turns || s.telling == 0 || w.topic.told != s.telling {
+		if turns || s.committer.telling == 0 || w.topic.told != s.committer.telling {
 			g.record(recordTopic, w, w.tell)
 			w.told = true
 		}
@@ -57,17 +57,17 @@ func (g *group) tellDeleted() {
 			g.record(recordEnd, w, func(b []byte) []byte { return b })
 		}
 	}
-	at, number, err := s.log.Append(s.arena)
+	at, number, err := s.table.log.Append(s.committer.arena)
 	if err != nil {
 		s.logger().Warn("a deletion is not in the journal: the topic would come back if the main file were lost", "error", err)
-		if s.log.Failed() != nil {
-			s.setFailure(err)
+		if s.table.log.Failed() != nil {
+			s.committer.setFailure(err)
 		}
 		return
 	}
 	s.syncs.Add(1)
-	s.noteCommit(at, number, len(s.arena))
-	s.telling = at.Segment
+	s.checkpointer.noteCommit(at, number, len(s.committer.arena))
+	s.committer.telling = at.Segment
 }
 
 // toldTopic is what the journal tells of one that the main file does not know.
@@ -118,20 +118,20 @@ func recordFromJournal(open place) record {
 }
 
 // rebuild makes topics anew that the main file has lost and the journal knows.
-func (s *Store) rebuild() error {
+func (rc *recovery) rebuild() error {
 	r := rebuilding{known: map[uint64]bool{}, told: map[uint64]*toldTopic{}, ended: map[uint64]uint64{}}
-	for _, t := range s.topics {
+	for _, t := range rc.store.table.topics {
 		r.known[t.key] = true
 	}
-	if _, err := s.log.Replay(0, r.group); err != nil {
+	if _, err := rc.store.table.log.Replay(0, r.group); err != nil {
 		return err
 	}
-	s.nextTopic = max(s.nextTopic, r.next)
-	if err := s.endAgain(r.ended); err != nil {
+	rc.store.nextTopic = max(rc.store.nextTopic, r.next)
+	if err := rc.endAgain(r.ended); err != nil {
 		return fmt.Errorf("delete topics again: %w", err)
 	}
 	names := map[edge.TopicName]bool{}
-	for name := range s.topics {
+	for name := range rc.store.table.topics {
 		names[name] = true
 	}
 	keys := slices.Sorted(maps.Keys(r.told))
@@ -144,28 +144,28 @@ func (s *Store) rebuild() error {
 		}
 	}
 	for batch := range slices.Chunk(list, turnTopics) {
-		if err := s.makeTold(batch); err != nil {
+		if err := rc.makeTold(batch); err != nil {
 			return fmt.Errorf("rebuild topics from the journal: %w", err)
 		}
 	}
 	if len(list) > 0 {
-		s.remark(fmt.Sprintf("%d topics were rebuilt from the journal, without what was in the lost file", len(list)))
+		rc.store.remark(fmt.Sprintf("%d topics were rebuilt from the journal, without what was in the lost file", len(list)))
 	}
 	return nil
 }
 
 // endAgain deletes topics that an older main file still has.
-func (s *Store) endAgain(ended map[uint64]uint64) error {
+func (rc *recovery) endAgain(ended map[uint64]uint64) error {
 	var list []*topic
-	for _, t := range s.topics {
+	for _, t := range rc.store.table.topics {
 		if birth, ok := ended[t.key]; ok && sameFamily(birth, t.rec.birth) {
 			list = append(list, t)
 		}
 	}
 	for batch := range slices.Chunk(list, turnTopics) {
-		err := s.change(func(g *group) error {
+		err := rc.store.committer.change(func(g *group) error {
 			for _, t := range batch {
-				if err := (&deleteOp{s: s, name: t.name}).apply(g); err != nil {
+				if err := (&deleteOp{s: rc.store, name: t.name}).apply(g); err != nil {
 					return err
 				}
 			}
@@ -179,12 +179,12 @@ func (s *Store) endAgain(ended map[uint64]uint64) error {
 }
 
 // makeTold writes topics into the main file.
-func (s *Store) makeTold(batch []*toldTopic) error {
-	s.makeTail(int64(len(batch)) * cursorBytes)
-	err := s.change(func(g *group) error {
+func (rc *recovery) makeTold(batch []*toldTopic) error {
+	rc.store.allocator.makeTail(int64(len(batch)) * cursorBytes)
+	err := rc.store.committer.change(func(g *group) error {
 		g.changed = true
 		for _, t := range batch {
-			if err := s.putTold(g.tx, t); err != nil {
+			if err := rc.putTold(g.tx, t); err != nil {
 				return err
 			}
 		}
@@ -195,14 +195,14 @@ func (s *Store) makeTold(batch []*toldTopic) error {
 		return err
 	}
 	for _, t := range batch {
-		s.topics[t.name] = &t.topic
-		s.ids.start(t.rec.open.span.Ledger + 1)
-		s.recovery.intactCursors[&t.topic] = nil
+		rc.store.table.topics[t.name] = &t.topic
+		rc.store.ids.start(t.rec.open.span.Ledger + 1)
+		rc.intactCursors[&t.topic] = nil
 	}
 	return nil
 }
 
-func (s *Store) putTold(tx *bbolt.Tx, t *toldTopic) error {
+func (rc *recovery) putTold(tx *bbolt.Tx, t *toldTopic) error {
 	if b := topicBucket(tx, t.key); b != nil { // only the record was lost
 		places, _, err := readPlaces(b, t.key)
 		for _, p := range slices.Backward(places) {
@@ -217,7 +217,7 @@ func (s *Store) putTold(tx *bbolt.Tx, t *toldTopic) error {
 		}
 	}
 	t.rec.cursors = len(t.marks)
-	if err := s.completeTopic(tx, &t.topic); err != nil {
+	if err := rc.completeTopic(tx, &t.topic); err != nil {
 		return err
 	}
 	for _, m := range t.marks {

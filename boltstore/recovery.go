@@ -21,8 +21,10 @@ import (
 //  4. rejoinLedgers moves ledgers that continue in the journal into the main file.
 //  5. If any stage found damage, auditRecent counts the loss (loss.go).
 
-// recovery is the state that the stages share. It is used only while the store opens.
+// recovery loads and repairs the files. It is used only while the store opens.
 type recovery struct {
+	store *Store
+
 	staleRecords [][]byte // keys in the records bucket that are corrupt or misplaced
 	restored     []*topic // topics whose record was read from its copy
 	// intactCursors holds, for each topic with lost or corrupt cursors, the names of the
@@ -31,30 +33,31 @@ type recovery struct {
 	wantCursors   map[*topic]int // number of cursors that such a topic had
 	suspect       bool           // a journal group or a ledger is incomplete
 	formerMain    uint64         // number of the file that was salvaged, 0 for none
+	reborn        bool           // no giving of new birth ids was interrupted
+	bereft        bool           // the main file has been lost, or records in it
 }
 
 // loadRecords fills the table of topics from the records and, where a record is missing or
 // corrupt, from the copy in the topic's bucket.
-func (s *Store) loadRecords(tx *bbolt.Tx) error {
-	r := &s.recovery
+func (rc *recovery) loadRecords(tx *bbolt.Tx) error {
 	parts := map[string]string{}
-	used, recorded := s.leaseNoted, map[uint64]bool{}
+	used, recorded := rc.store.committer.leaseNoted, map[uint64]bool{}
 	add := func(n uint64, name edge.TopicName, rec record) *topic {
 		for _, part := range []*string{&name.Domain, &name.Tenant, &name.Namespace} {
 			*part = shared(parts, *part)
 		}
-		s.topics[name] = &topic{key: n, name: name, rec: rec}
+		rc.store.table.topics[name] = &topic{key: n, name: name, rec: rec}
 		used, recorded[n] = max(used, rec.open.span.Ledger+1), true
-		return s.topics[name]
+		return rc.store.table.topics[name]
 	}
 	err := tx.Bucket(bucketRecords).ForEach(func(k, v []byte) error {
 		n, ok := keyNumber(k)
 		name, rec, err := decodeRecord(v)
-		if ok && err == nil && !misplacedRecord(tx, n, name, s.topics[name]) {
+		if ok && err == nil && !misplacedRecord(tx, n, name, rc.store.table.topics[name]) {
 			add(n, name, rec)
-			s.nextTopic = max(s.nextTopic, n+1)
+			rc.store.nextTopic = max(rc.store.nextTopic, n+1)
 		} else {
-			r.staleRecords = append(r.staleRecords, bytes.Clone(k))
+			rc.staleRecords = append(rc.staleRecords, bytes.Clone(k))
 		}
 		return nil
 	})
@@ -65,30 +68,30 @@ func (s *Store) loadRecords(tx *bbolt.Tx) error {
 		if !ok || recorded[n] || hasKey(tx.Bucket(bucketDead), k) {
 			continue
 		}
-		s.nextTopic = max(s.nextTopic, n+1)
+		rc.store.nextTopic = max(rc.store.nextTopic, n+1)
 		name, rec, err := recordCopy(topicBucket(tx, n), n)
-		other := s.topics[name]
+		other := rc.store.table.topics[name]
 		if err != nil || other != nil && topicBucket(tx, other.key) != nil {
 			lost++
 			continue
 		}
 		if other != nil { // the same record under a corrupt key
-			r.staleRecords = append(r.staleRecords, number(other.key))
+			rc.staleRecords = append(rc.staleRecords, number(other.key))
 		}
-		r.restored = append(r.restored, add(n, name, rec))
+		rc.restored = append(rc.restored, add(n, name, rec))
 	}
-	s.ids.start(used)
-	for _, t := range s.topics {
-		s.live.Add(t.rec.live)
-		s.active += b2i(t.rec.open.span.Entries() > 0)
+	rc.store.ids.start(used)
+	for _, t := range rc.store.table.topics {
+		rc.store.live.Add(t.rec.live)
+		rc.store.active += b2i(t.rec.open.span.Entries() > 0)
 	}
-	if len(r.restored) > 0 {
-		s.remark(fmt.Sprintf("%d topic records were restored from their copies", len(r.restored)))
+	if len(rc.restored) > 0 {
+		rc.store.remark(fmt.Sprintf("%d topic records were restored from their copies", len(rc.restored)))
 	}
-	if lost = max(lost, len(r.staleRecords)-len(r.restored)); lost > 0 {
-		s.remark(fmt.Sprintf("%d topics have damaged records and are lost", lost))
-		s.loss.noteUncounted()
-		s.bereft = true
+	if lost = max(lost, len(rc.staleRecords)-len(rc.restored)); lost > 0 {
+		rc.store.remark(fmt.Sprintf("%d topics have damaged records and are lost", lost))
+		rc.store.loss.noteUncounted()
+		rc.bereft = true
 	}
 	return err
 }
@@ -115,15 +118,14 @@ func hasKey(b *bbolt.Bucket, key []byte) bool {
 }
 
 // repairTopics gives every topic a complete bucket and both copies of its record.
-func (s *Store) repairTopics() error {
-	r := &s.recovery
-	r.intactCursors, r.wantCursors = map[*topic]map[string]bool{}, map[*topic]int{}
-	todo := slices.Clone(r.restored)
+func (rc *recovery) repairTopics() error {
+	rc.intactCursors, rc.wantCursors = map[*topic]map[string]bool{}, map[*topic]int{}
+	todo := slices.Clone(rc.restored)
 	incomplete := 0
-	err := s.main.view(func(tx *bbolt.Tx) error {
-		for _, t := range s.topics {
+	err := rc.store.main.view(func(tx *bbolt.Tx) error {
+		for _, t := range rc.store.table.topics {
 			b := topicBucket(tx, t.key)
-			r.checkCursors(t, b)
+			rc.checkCursors(t, b)
 			missing := b == nil || b.Bucket(bucketLedgers) == nil || b.Bucket(bucketCursors) == nil || b.Bucket(bucketProps) == nil ||
 				b.Bucket(bucketSequences) == nil && t.rec.sequences > 0
 			if missing {
@@ -136,12 +138,12 @@ func (s *Store) repairTopics() error {
 		return nil
 	})
 	if incomplete > 0 {
-		s.remark(fmt.Sprintf("%d topics have damaged metadata", incomplete))
+		rc.store.remark(fmt.Sprintf("%d topics have damaged metadata", incomplete))
 	}
-	if err == nil && len(r.staleRecords) > 0 {
-		err = s.change(func(g *group) (err error) {
+	if err == nil && len(rc.staleRecords) > 0 {
+		err = rc.store.committer.change(func(g *group) (err error) {
 			g.changed = true
-			for _, k := range r.staleRecords {
+			for _, k := range rc.staleRecords {
 				err = errors.Join(err, g.tx.Bucket(bucketRecords).Delete(k))
 			}
 			return err
@@ -151,11 +153,11 @@ func (s *Store) repairTopics() error {
 		if err != nil {
 			break
 		}
-		s.makeTail(int64(len(batch)) * cursorBytes)
-		err = s.change(func(g *group) (err error) {
+		rc.store.allocator.makeTail(int64(len(batch)) * cursorBytes)
+		err = rc.store.committer.change(func(g *group) (err error) {
 			g.changed = true
 			for _, t := range batch {
-				err = errors.Join(err, s.completeTopic(g.tx, t))
+				err = errors.Join(err, rc.completeTopic(g.tx, t))
 			}
 			return err
 		})
@@ -167,7 +169,7 @@ func (s *Store) repairTopics() error {
 }
 
 // checkCursors notes whether cursors of t are lost or corrupt. b may be nil.
-func (r *recovery) checkCursors(t *topic, b *bbolt.Bucket) {
+func (rc *recovery) checkCursors(t *topic, b *bbolt.Bucket) {
 	intact, corrupt := map[string]bool{}, false
 	if b != nil {
 		corrupt = eachCursor(b, t.key, func(name string, _ edge.CursorState, err error) { intact[name] = !errors.Is(err, edge.ErrCorrupt) }) != nil
@@ -176,7 +178,7 @@ func (r *recovery) checkCursors(t *topic, b *bbolt.Bucket) {
 		corrupt = corrupt || !ok
 	}
 	if corrupt || len(intact) < t.rec.cursors {
-		r.intactCursors[t], r.wantCursors[t] = intact, t.rec.cursors
+		rc.intactCursors[t], rc.wantCursors[t] = intact, t.rec.cursors
 	}
 }
 
@@ -184,13 +186,13 @@ func (r *recovery) checkCursors(t *topic, b *bbolt.Bucket) {
 const lostProperties = "\x00"
 
 // completeTopic creates what is missing of a topic's bucket and writes its record.
-func (s *Store) completeTopic(tx *bbolt.Tx, t *topic) error {
+func (rc *recovery) completeTopic(tx *bbolt.Tx, t *topic) error {
 	b, err := ensureBucket(rootBucket(tx), bucketTopics, number(t.key))
 	if err != nil {
 		return err
 	}
 	if b.Bucket(bucketSequences) == nil && t.rec.sequences > 0 {
-		s.lostMetadata(t, "producer sequences")
+		rc.store.lostMetadata(t, "producer sequences")
 		t.rec.sequences = 0
 	}
 	propertiesLost := b.Bucket(bucketProps) == nil
@@ -214,47 +216,47 @@ func (s *Store) lostMetadata(t *topic, what string) {
 }
 
 // recoverLedgers runs the stages that follow the replay of the journal.
-func (s *Store) recoverLedgers() error {
-	for t, want := range s.recovery.wantCursors {
-		if s.topics[t.name] == t && t.rec.cursors < want {
-			s.lostMetadata(t, fmt.Sprintf("%d subscriptions", want-t.rec.cursors))
+func (rc *recovery) recoverLedgers() error {
+	for t, want := range rc.wantCursors {
+		if rc.store.table.topics[t.name] == t && t.rec.cursors < want {
+			rc.store.lostMetadata(t, fmt.Sprintf("%d subscriptions", want-t.rec.cursors))
 		}
 	}
-	if err := s.relinkLedgers(); err != nil {
+	if err := rc.relinkLedgers(); err != nil {
 		return fmt.Errorf("restore ledger metadata: %w", err)
 	}
-	if err := s.recountVolumes(); err != nil && !isFull(err) {
+	if err := rc.recountVolumes(); err != nil && !isFull(err) {
 		return fmt.Errorf("count the ledgers of volumes: %w", err)
 	}
-	if err := s.rejoinLedgers(); err != nil {
+	if err := rc.rejoinLedgers(); err != nil {
 		return fmt.Errorf("move salvaged ledgers: %w", err)
 	}
-	if s.recovery.suspect || len(s.remarks) > 0 {
-		return s.auditRecent()
+	if rc.suspect || len(rc.store.remarks) > 0 {
+		return rc.auditRecent()
 	}
 	return nil
 }
 
 // rejoinLedgers restores the invariant that a ledger with chunks in the journal lies in the
 // main file or in no file. Salvage breaks it by turning the main file into a volume.
-func (s *Store) rejoinLedgers() error {
-	for t := range s.loosened {
-		l, err := s.loadLedger(t)
+func (rc *recovery) rejoinLedgers() error {
+	for t := range rc.store.table.loosened {
+		l, err := rc.store.loadLedger(t)
 		if err != nil {
 			return err
 		}
 		id, v := t.loose[0].ledger, l.currentView()
 		i, ok := v.index(id)
-		if !ok || v.file(i) == noFile || v.file(i) == s.main.number {
+		if !ok || v.file(i) == noFile || v.file(i) == rc.store.main.number {
 			continue
 		}
 		if id == t.rec.open.span.Ledger {
-			if err := s.rollAway(t); err != nil {
+			if err := rc.store.reclaimer.rollAway(t); err != nil {
 				return err
 			}
 		}
-		for m := (&mover{volume: v.file(i), topic: t, id: id, into: s.main.number, live: &wanted{}}); m.id != 0; {
-			if err := s.moveChunks(m); err != nil {
+		for m := (&mover{volume: v.file(i), topic: t, id: id, into: rc.store.main.number, live: &wanted{}}); m.id != 0; {
+			if err := rc.store.reclaimer.moveChunks(m); err != nil {
 				return err
 			}
 		}
@@ -264,18 +266,18 @@ func (s *Store) rejoinLedgers() error {
 
 // auditRecent counts the loss in the main file, in the journal and in missing volumes. It
 // leaves intact volumes to their readers, which bounds the time that a start takes.
-func (s *Store) auditRecent() error {
-	for _, t := range s.topics {
+func (rc *recovery) auditRecent() error {
+	for _, t := range rc.store.table.topics {
 		if t.bad != nil {
 			continue
 		}
-		l, err := s.loadLedger(t)
+		l, err := rc.store.loadLedger(t)
 		if err != nil {
 			return err
 		}
 		v := l.currentView()
 		for i := range v.spans.Len() {
-			if n := v.file(i); n == s.main.number || n == s.recovery.formerMain || s.shelf.get(n) == nil {
+			if n := v.file(i); n == rc.store.main.number || n == rc.formerMain || rc.store.table.shelf.get(n) == nil {
 				if err := l.audit(v.spans.At(i).Ledger); err != nil {
 					return fmt.Errorf("count lost messages of %s: %w", t.name, err)
 				}

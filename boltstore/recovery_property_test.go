@@ -112,7 +112,7 @@ func buildImage(t *testing.T, r *rand.Rand, killed bool) *storeImage {
 		}
 	}
 	if killed {
-		must(t, onCommitter(s, func() error { return errors.Join(s.log.Prepare(), image.readFiles()) }))
+		must(t, onCommitter(s, func() error { return errors.Join(s.table.log.Prepare(), image.readFiles()) }))
 	}
 	must(t, s.Close())
 	if !killed {
@@ -123,12 +123,12 @@ func buildImage(t *testing.T, r *rand.Rand, killed bool) *storeImage {
 
 // forceTurnover makes the main file a volume, whatever its size.
 func forceTurnover(s *Store) error {
-	for s.partial() != nil {
-		if _, err := s.finishStep(); err != nil {
+	for s.table.partial() != nil {
+		if _, err := s.checkpointer.finishStep(); err != nil {
 			return err
 		}
 	}
-	return s.turnOver()
+	return s.allocator.turnOver()
 }
 
 func (image *storeImage) appendBurst(t *testing.T, r *rand.Rand, topic string, l edge.Log) {

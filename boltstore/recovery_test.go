@@ -32,10 +32,10 @@ func spreadStore(t *testing.T) Options {
 		}
 	}
 	must(t, onCommitter(s, func() (err error) {
-		for did := true; did && err == nil && s.fileDue(); {
-			did, err = s.fileStep()
+		for did := true; did && err == nil && s.checkpointer.fileDue(); {
+			did, err = s.checkpointer.fileStep()
 		}
-		if s.partial() == nil {
+		if s.table.partial() == nil {
 			return errors.New("no ledger lies in both the main file and the journal")
 		}
 		return err
@@ -183,7 +183,7 @@ func TestReclaimedEntriesAreNoDamage(t *testing.T) {
 	l := mustLedger(t, s, "a")
 	state := edge.CursorState{MarkDelete: l.Ledgers().Closed[0].End().Before()}
 	must(t, await(func(done func(error)) { l.SaveCursor("sub", func() edge.CursorState { return state }, done) }))
-	must(t, onCommitter(s, func() error { _, err := s.thin(l.(*ledger).topic); return err }))
+	must(t, onCommitter(s, func() error { _, err := s.reclaimer.thin(l.(*ledger).topic); return err }))
 	_, lost, err := collectServed(l)
 	if d := s.Stats().Damage; err != nil || len(lost) == 0 || d.Messages != 0 {
 		t.Errorf("missing ranges %v, damage %+v: %v", lost, d, err)
@@ -195,7 +195,7 @@ func TestMissingJournalTailIsReported(t *testing.T) {
 	o := testOptions(t)
 	s := mustOpen(t, o)
 	mustAppend(t, mustLedger(t, s, "a", "sub"), "one", "two")
-	must(t, onCommitter(s, s.log.Prepare))
+	must(t, onCommitter(s, s.table.log.Prepare))
 	for name, damage := range map[string]func(string) error{
 		"removed":   os.Remove,
 		"truncated": func(path string) error { return os.Truncate(path, pageSize+48) },
@@ -216,7 +216,7 @@ func TestQuarantineKeepsJournalEntries(t *testing.T) {
 	good, bad := mustLedger(t, s, "good", "sub"), mustLedger(t, s, "bad", "sub")
 	mustAppend(t, bad, "one", "two")
 	var page int64
-	must(t, s.viewTopic(bad.(*ledger).topic, func(b *bbolt.Bucket) error { page = int64(b.Root()); return nil }))
+	must(t, s.table.viewTopic(bad.(*ledger).topic, func(b *bbolt.Bucket) error { page = int64(b.Root()); return nil }))
 	f, err := os.OpenFile(mainPath(t, o.Path), os.O_RDWR, 0)
 	must(t, err)
 	_, err = f.WriteAt(make([]byte, pageSize), page*pageSize)
@@ -264,7 +264,7 @@ func TestTopicOpensWhileWritesFail(t *testing.T) {
 	// A repair that cannot open the main file for writing must leave it readable.
 	path := mainPath(t, o.Path)
 	must(t, os.Rename(path, path+".hidden"))
-	if err := onCommitter(s, s.repair); err == nil {
+	if err := onCommitter(s, s.committer.repair); err == nil {
 		t.Fatal("the repair succeeded")
 	}
 

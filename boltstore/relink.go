@@ -18,7 +18,7 @@ import (
 // chunks stands for the rest: readers get it as lost, and the uplink reports it as a gap.
 
 // relinkLedgers repairs the ledger list of every topic that has a hole.
-func (s *Store) relinkLedgers() (err error) {
+func (rc *recovery) relinkLedgers() (err error) {
 	var files []*file
 	defer func() {
 		for _, f := range files {
@@ -26,27 +26,27 @@ func (s *Store) relinkLedgers() (err error) {
 		}
 	}()
 	repaired := 0
-	for _, t := range s.topics {
+	for _, t := range rc.store.table.topics {
 		if t.bad != nil {
 			continue
 		}
-		closed, err := s.closedPlacesOf(t)
+		closed, err := rc.store.table.closedPlacesOf(t)
 		if err != nil {
 			return err
 		}
 		listed := append(closed, t.rec.open)
-		s.recovery.suspect = s.recovery.suspect || journalIncomplete(t, listed)
+		rc.suspect = rc.suspect || journalIncomplete(t, listed)
 		if contiguous(t.rec.first, listed) {
 			continue
 		}
 		if files == nil {
-			if files, err = s.dataFiles(); err != nil {
+			if files, err = rc.dataFiles(); err != nil {
 				return err
 			}
 		}
-		found, err := s.findLedgers(t, listed, files)
+		found, err := rc.findLedgers(t, listed, files)
 		if err == nil {
-			err = s.putPlaces(t, fillHoles(&t.rec, listed, found), files)
+			err = rc.putPlaces(t, fillHoles(&t.rec, listed, found), files)
 		}
 		if err != nil {
 			return err
@@ -54,7 +54,7 @@ func (s *Store) relinkLedgers() (err error) {
 		repaired++
 	}
 	if repaired > 0 {
-		s.remark(fmt.Sprintf("the ledger lists of %d topics were rebuilt", repaired))
+		rc.store.remark(fmt.Sprintf("the ledger lists of %d topics were rebuilt", repaired))
 	}
 	return nil
 }
@@ -86,18 +86,18 @@ func contiguous(at sums, places []place) bool {
 
 // dataFiles returns handles for plain reads of all bbolt files, including those that are not
 // listed as volumes. The caller closes them.
-func (s *Store) dataFiles() ([]*file, error) {
-	list, err := os.ReadDir(s.opts.Path)
+func (rc *recovery) dataFiles() ([]*file, error) {
+	list, err := os.ReadDir(rc.store.opts.Path)
 	if err != nil {
 		return nil, err
 	}
 	var files []*file
 	for _, e := range list {
 		n, _, ok := parseFileName(e.Name())
-		if listed := s.shelf.get(n); !ok || listed != nil && listed.name() != e.Name() {
+		if listed := rc.store.table.shelf.get(n); !ok || listed != nil && listed.name() != e.Name() {
 			continue
 		}
-		f := &file{number: n, path: filepath.Join(s.opts.Path, e.Name())}
+		f := &file{number: n, path: filepath.Join(rc.store.opts.Path, e.Name())}
 		if info, err := e.Info(); err == nil {
 			f.size.Store(info.Size())
 		}
@@ -129,13 +129,13 @@ func wholeLedger(id int64) edge.Range {
 }
 
 // findLedgers searches files and the journal for ledgers of t that are neither listed nor trimmed.
-func (s *Store) findLedgers(t *topic, listed []place, files []*file) (map[int64]*foundLedger, error) {
+func (rc *recovery) findLedgers(t *topic, listed []place, files []*file) (map[int64]*foundLedger, error) {
 	found := map[int64]*foundLedger{}
 	unlisted := func(id int64) bool {
 		return id > t.rec.floor.Ledger && !slices.ContainsFunc(listed, func(p place) bool { return p.span.Ledger == id })
 	}
 	for _, f := range files {
-		err := f.plain(s.medium, func(tree *treeFile, w *witness) error {
+		err := f.plain(rc.store.table.medium, func(tree *treeFile, w *witness) error {
 			b, err := tree.find(bucketTopics, number(t.key), bucketBlocks)
 			if err != nil || belongsToOther(tree, t) {
 				return err
@@ -175,7 +175,7 @@ func (s *Store) findLedgers(t *topic, listed []place, files []*file) (map[int64]
 		if found[c.ledger] == nil {
 			found[c.ledger] = &foundLedger{file: noFile}
 		}
-		err := s.viewLoose(t.loose[i:i+1], c.ledger, func(src chunkSource) error {
+		err := rc.store.table.viewLoose(t.loose[i:i+1], c.ledger, func(src chunkSource) error {
 			return eachChunk(src, wholeLedger(c.ledger), found[c.ledger].add)
 		})
 		if err != nil {
@@ -244,9 +244,9 @@ func fillHoles(rec *record, listed []place, found map[int64]*foundLedger) (list 
 }
 
 // putPlaces replaces the ledger list of t. The last place is the open ledger.
-func (s *Store) putPlaces(t *topic, list []place, files []*file) error {
-	s.makeTail(int64(len(list)) * pageSize)
-	return s.change(func(g *group) error {
+func (rc *recovery) putPlaces(t *topic, list []place, files []*file) error {
+	rc.store.allocator.makeTail(int64(len(list)) * pageSize)
+	return rc.store.committer.change(func(g *group) error {
 		w, err := g.touchAny(t)
 		if err != nil {
 			return err
@@ -264,10 +264,10 @@ func (s *Store) putPlaces(t *topic, list []place, files []*file) error {
 		}
 		g.left = map[uint64]*volume{}
 		for _, f := range files {
-			if f.number != s.main.number && slices.ContainsFunc(list, func(p place) bool { return p.file == f.number }) {
+			if f.number != rc.store.main.number && slices.ContainsFunc(list, func(p place) bool { return p.file == f.number }) {
 				g.left[f.number] = &volume{number: f.number, name: f.name(), ledgers: unknownLedgers}
-				if s.shelf.get(f.number) == nil {
-					s.shelf.put(newFile(f.number, f.path, f.size.Load()), false)
+				if rc.store.table.shelf.get(f.number) == nil {
+					rc.store.table.shelf.put(newFile(f.number, f.path, f.size.Load()), false)
 				}
 			}
 		}
@@ -277,25 +277,25 @@ func (s *Store) putPlaces(t *topic, list []place, files []*file) error {
 
 // recountVolumes recomputes the ledger counts of all volumes after damage. A count that is
 // too high would keep a volume forever.
-func (s *Store) recountVolumes() error {
-	counted, needed := map[uint64]*volume{}, len(s.remarks) > 0
-	for n, v := range s.volumes {
+func (rc *recovery) recountVolumes() error {
+	counted, needed := map[uint64]*volume{}, len(rc.store.remarks) > 0
+	for n, v := range rc.store.volumes {
 		counted[n] = &volume{number: n, name: v.name}
 		needed = needed || v.ledgers > unknownLedgers/2
 	}
 	if !needed || len(counted) == 0 {
 		return nil
 	}
-	s.countLedgers(counted)
+	rc.countLedgers(counted)
 	for n, v := range counted {
-		if v.ledgers == 0 && s.loss.uncounted && v.name == fileName(n) && s.shelf.get(n) != nil {
+		if v.ledgers == 0 && rc.store.loss.uncounted && v.name == fileName(n) && rc.store.table.shelf.get(n) != nil {
 			// The file may hold entries of a topic whose record is lost.
-			if _, err := s.setAside(n); err != nil {
+			if _, err := rc.setAside(n); err != nil {
 				return err
 			}
 		}
 	}
-	return s.change(func(g *group) error {
+	return rc.store.committer.change(func(g *group) error {
 		g.changed, g.left = true, counted
 		return nil
 	})

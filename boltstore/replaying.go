@@ -10,49 +10,49 @@ import (
 )
 
 // openJournal replays what the main file does not know, and saves it.
-func (s *Store) openJournal() error {
+func (rc *recovery) openJournal() error {
 	o := journal.DefaultOptions()
-	o.Dir, o.Logger, o.SegmentBytes = s.opts.Path, s.opts.Logger, s.opts.JournalSegment
-	o.Sync = s.opts.hooks.sync
+	o.Dir, o.Logger, o.SegmentBytes = rc.store.opts.Path, rc.store.opts.Logger, rc.store.opts.JournalSegment
+	o.Sync = rc.store.opts.hooks.sync
 	var err error
-	o.Read = s.medium.readAt
-	if s.log, err = journal.Open(o); err != nil {
+	o.Read = rc.store.table.medium.readAt
+	if rc.store.table.log, err = journal.Open(o); err != nil {
 		return err
 	}
-	for _, what := range s.log.Damage() {
-		s.remark("journal: " + what)
-		s.doubtful = true
+	for _, what := range rc.store.table.log.Damage() {
+		rc.store.remark("journal: " + what)
+		rc.store.doubtful = true
 	}
-	if s.log.EndLost() {
-		s.loss.noteUncounted()
+	if rc.store.table.log.EndLost() {
+		rc.store.loss.noteUncounted()
 	}
-	if s.bereft {
-		if err := s.rebuild(); err != nil {
+	if rc.bereft {
+		if err := rc.rebuild(); err != nil {
 			return err
 		}
 	}
-	if err := s.replay(); err != nil {
+	if err := rc.replay(); err != nil {
 		return err
 	}
-	if s.log.Torn() {
-		s.loss.tornCommit = true
-		s.logger().Info("discarded an incomplete last commit of the journal, which is normal after a power cut", "commit", s.log.Next())
+	if rc.store.table.log.Torn() {
+		rc.store.loss.tornCommit = true
+		rc.store.logger().Info("discarded an incomplete last commit of the journal, which is normal after a power cut", "commit", rc.store.table.log.Next())
 	}
-	if err := s.startLog(); isFull(err) {
-		s.logger().Warn("disk is full: all is served, nothing is taken until there is space", "error", err)
+	if err := rc.store.checkpointer.startLog(); isFull(err) {
+		rc.store.logger().Warn("disk is full: all is served, nothing is taken until there is space", "error", err)
 	} else if err != nil {
 		return err
 	}
-	if err := s.saveReplayed(); !isFull(err) {
+	if err := rc.store.checkpointer.saveReplayed(); !isFull(err) {
 		return err
 	}
 	return nil // it is in memory, and saved when there is space
 }
 
 // saveReplayed saves until the main file knows every commit of the journal.
-func (s *Store) saveReplayed() error {
-	for len(s.unsaved) > 0 || s.saving != nil || s.settled+1 < s.log.Next() {
-		if err := s.saveStep(); err != nil {
+func (cp *checkpointer) saveReplayed() error {
+	for len(cp.store.table.unsaved) > 0 || cp.saving != nil || cp.settled+1 < cp.store.table.log.Next() {
+		if err := cp.saveStep(); err != nil {
 			return err
 		}
 	}
@@ -61,44 +61,44 @@ func (s *Store) saveReplayed() error {
 
 // startLog goes on in a new segment of the journal, for which a full disk is given back all
 // but what a commit takes.
-func (s *Store) startLog() error {
-	err := s.log.Start()
-	if isFull(err) && s.cutTail(commitPages*pageSize) {
-		err = s.log.Start()
+func (cp *checkpointer) startLog() error {
+	err := cp.store.table.log.Start()
+	if isFull(err) && cp.store.allocator.cutTail(commitPages*pageSize) {
+		err = cp.store.table.log.Start()
 	}
 	return err
 }
 
 // fileAll empties the journal.
-func (s *Store) fileAll() error {
-	for len(s.loosened) > 0 {
-		if s.turning {
-			if _, err := s.finishStep(); err != nil {
+func (cp *checkpointer) fileAll() error {
+	for len(cp.store.table.loosened) > 0 {
+		if cp.turning {
+			if _, err := cp.finishStep(); err != nil {
 				return err
 			}
 			continue
 		}
-		if err := s.file(s.looseTopics(math.MaxUint64), math.MaxUint64); err != nil {
+		if err := cp.file(cp.store.table.looseTopics(math.MaxUint64), math.MaxUint64); err != nil {
 			return err
 		}
 	}
-	return s.releaseFiled()
+	return cp.releaseFiled()
 }
 
 // removeJournal moves the journal's contents into the main file and deletes its files. The
 // store accepts no appends or cursor changes afterwards.
-func (s *Store) removeJournal() error {
-	if err := s.saveReplayed(); err != nil {
+func (cp *checkpointer) removeJournal() error {
+	if err := cp.saveReplayed(); err != nil {
 		return err
 	}
-	if err := s.fileAll(); err != nil {
+	if err := cp.fileAll(); err != nil {
 		return err
 	}
-	if err := s.log.Remove(); err != nil {
+	if err := cp.store.table.log.Remove(); err != nil {
 		return err
 	}
-	s.settled = 0
-	return s.change(func(g *group) error {
+	cp.settled = 0
+	return cp.store.committer.change(func(g *group) error {
 		g.changed = true
 		return g.tx.Bucket(bucketMeta).Delete(metaSettled)
 	})
@@ -106,38 +106,38 @@ func (s *Store) removeJournal() error {
 
 // releaseFiled gives back all segments but the current one, when the main file knows all
 // that is in them: the next start need not meet what is damaged there.
-func (s *Store) releaseFiled() error {
-	list := s.log.Segments()
-	if len(list) == 0 || len(s.unsaved) > 0 || s.saving != nil || s.settled+1 < s.log.Next() || s.failure() != nil {
+func (cp *checkpointer) releaseFiled() error {
+	list := cp.store.table.log.Segments()
+	if len(list) == 0 || len(cp.store.table.unsaved) > 0 || cp.saving != nil || cp.settled+1 < cp.store.table.log.Next() || cp.store.committer.failure() != nil {
 		return nil
 	}
-	if err := s.commitAgain(); err != nil {
+	if err := cp.store.committer.commitAgain(); err != nil {
 		return err
 	}
 	for _, number := range list[:len(list)-1] {
-		delete(s.ends, number)
+		delete(cp.store.table.ends, number)
 	}
-	return s.log.Release(list[len(list)-1])
+	return cp.store.table.log.Release(list[len(list)-1])
 }
 
 // replay brings the journal into the table, and notes what is missing from it.
-func (s *Store) replay() error {
-	result, err := s.replayJournal(replayOptions{settled: s.settled, uptime: s.uptimeBase, intactCursors: s.recovery.intactCursors, logger: s.logger()})
+func (rc *recovery) replay() error {
+	result, err := rc.store.table.replayJournal(replayOptions{settled: rc.store.checkpointer.settled, uptime: rc.store.uptimeBase, intactCursors: rc.intactCursors, logger: rc.store.logger()})
 	if err != nil {
 		return err
 	}
 	for _, gap := range result.gaps {
-		s.remark(fmt.Sprintf("the journal has lost %s: what they brought is missing", gap))
-		s.doubtful = true
-		s.loss.noteUncounted()
+		rc.store.remark(fmt.Sprintf("the journal has lost %s: what they brought is missing", gap))
+		rc.store.doubtful = true
+		rc.store.loss.noteUncounted()
 	}
-	s.recovery.suspect = s.recovery.suspect || result.corrupt
+	rc.suspect = rc.suspect || result.corrupt
 	if result.nextLedger > 0 {
-		s.ids.start(result.nextLedger)
+		rc.store.ids.start(result.nextLedger)
 	}
-	s.active = 0
-	for _, t := range s.topics {
-		s.active += b2i(t.rec.open.span.Entries() > 0)
+	rc.store.active = 0
+	for _, t := range rc.store.table.topics {
+		rc.store.active += b2i(t.rec.open.span.Entries() > 0)
 	}
 	return nil
 }
@@ -161,7 +161,7 @@ type replayResult struct {
 
 // replaying applies journal records to a table.
 type replaying struct {
-	s      *Store
+	table  *table
 	opts   replayOptions
 	result replayResult
 	topics map[uint64]*topic
@@ -169,17 +169,17 @@ type replaying struct {
 }
 
 // replayJournal applies the journal to the topics that were loaded from the main file. It changes no file.
-func (s *Store) replayJournal(o replayOptions) (result replayResult, err error) {
-	r := replaying{s: s, opts: o, topics: map[uint64]*topic{}}
-	for _, t := range s.topics {
+func (tb *table) replayJournal(o replayOptions) (result replayResult, err error) {
+	r := replaying{table: tb, opts: o, topics: map[uint64]*topic{}}
+	for _, t := range tb.topics {
 		r.topics[t.key] = t
 	}
-	if r.result.gaps, err = s.log.Replay(o.settled, r.group); err != nil {
+	if r.result.gaps, err = tb.log.Replay(o.settled, r.group); err != nil {
 		return result, err
 	}
 	for t := range o.intactCursors {
-		if s.topics[t.name] == t {
-			s.unsavedOf(t) // saving recounts its cursors
+		if tb.topics[t.name] == t {
+			tb.unsavedOf(t) // saving recounts its cursors
 		}
 	}
 	return r.result, nil
@@ -198,7 +198,7 @@ func (r *replaying) group(g journal.Group) error {
 		carveChunks(g.Data, apply)
 		return nil
 	}
-	r.s.ends[g.At.Segment] = g.Commit
+	r.table.ends[g.At.Segment] = g.Commit
 	r.now = recordTime(g.Data)
 	if err := eachChange(g.Data, apply); err != nil {
 		r.opts.logger.Error("a group of the journal cannot be understood", "commit", g.Commit)
@@ -215,7 +215,7 @@ func (r *replaying) apply(t *topic, c change, fresh bool, at journal.Place) {
 	if !fresh {
 		return
 	}
-	u := r.s.unsavedOf(t)
+	u := r.table.unsavedOf(t)
 	switch c.kind {
 	case recordRoll:
 		if closed, next, ok := c.roll(); ok {
@@ -255,7 +255,7 @@ func (r *replaying) catchUp(t *topic, to place) {
 		open.span, open.newest = to.span, to.newest
 	case to.span.Ledger > open.span.Ledger:
 		if open.span.Entries() > 0 {
-			u := r.s.unsavedOf(t)
+			u := r.table.unsavedOf(t)
 			u.closed = append(u.closed, *open)
 			t.rec.closed++
 			t.rec.tail = open.span.End()
@@ -268,7 +268,7 @@ func (r *replaying) catchUp(t *topic, to place) {
 // restoreCursors recreates cursors that the main file has lost, at their recorded positions.
 func (r *replaying) restoreCursors(t *topic, marks []mark) {
 	intact, lost := r.opts.intactCursors[t]
-	u := r.s.unsavedOf(t)
+	u := r.table.unsavedOf(t)
 	for _, m := range marks {
 		if _, newer := u.cursors[m.name]; lost && !intact[m.name] && !newer {
 			value, _ := encodeCursor(&edge.CursorState{MarkDelete: m.at})
@@ -292,7 +292,7 @@ func (r *replaying) chunk(t *topic, in change, fresh bool, at journal.Place) {
 		segment: at.Segment, offset: at.Offset + in.offset + int64(len(in.body)-c.value.size()), length: int32(c.value.size()),
 	}
 	if rec := &t.rec; !l.last().Less(rec.filed) && rec.floor.Less(l.last()) {
-		r.s.loosen(t, l)
+		r.table.loosen(t, l)
 	}
 	if fresh {
 		r.entries(t, &c, flags, r.now)
@@ -301,7 +301,7 @@ func (r *replaying) chunk(t *topic, in change, fresh bool, at journal.Place) {
 
 // entries counts those of a chunk.
 func (r *replaying) entries(t *topic, c *chunk, flags []byte, now int64) {
-	u := r.s.unsavedOf(t)
+	u := r.table.unsavedOf(t)
 	open := &t.rec.open
 	if c.ledger > open.span.Ledger {
 		// The roll record is lost. Assume one message for each entry in between.

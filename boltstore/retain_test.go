@@ -19,7 +19,7 @@ func winBack(t *testing.T, o Options, keeps func(edge.TopicName) bool) {
 		s.Retain(keeps)
 	}
 	steps := 0
-	for s.chore() {
+	for s.committer.chore() {
 		steps++
 	}
 	t.Log(steps, "steps")

@@ -115,7 +115,7 @@ func TestDamagedTopicStandsAlone(t *testing.T) {
 	mustAppend(t, good, "one")
 	mustAppend(t, bad, "one")
 	root := uint64(0)
-	err := s.viewMain(func(tx *bbolt.Tx) error {
+	err := s.table.viewMain(func(tx *bbolt.Tx) error {
 		root = uint64(topicBucket(tx, bad.(*ledger).topic.key).Root())
 		return nil
 	})
@@ -130,7 +130,7 @@ func TestDamagedTopicStandsAlone(t *testing.T) {
 	if _, err := f.WriteAt(make([]byte, pageSize), int64(root)*pageSize); err != nil {
 		t.Fatal(err)
 	}
-	must(t, onCommitter(s, s.saveStep)) // appends alone do not touch the main file
+	must(t, onCommitter(s, s.checkpointer.saveStep)) // appends alone do not touch the main file
 	q := s.queue
 	done := make(chan error, 4)
 	q.mu.Lock()

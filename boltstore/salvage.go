@@ -15,18 +15,18 @@ import (
 // salvage makes a new main file of what can be read from one that was set aside. The
 // entries stay where they are: the file serves as a volume under its new name. It
 // reports false when nothing can be had from it.
-func (s *Store) salvage(name string, next uint64) (bool, error) {
-	f, err := os.Open(filepath.Join(s.opts.Path, name))
+func (rc *recovery) salvage(name string, next uint64) (bool, error) {
+	f, err := os.Open(filepath.Join(rc.store.opts.Path, name))
 	if err != nil {
 		return false, err
 	}
 	defer f.Close()
-	t, err := openCorrupt(s.medium.reader(f))
+	t, err := openCorrupt(rc.store.table.medium.reader(f))
 	if err != nil {
 		return false, nil // not even its root can be read
 	}
 	t.limitReads()
-	held, err := s.volumeCandidates()
+	held, err := rc.volumeCandidates()
 	if err != nil {
 		return false, err
 	}
@@ -34,35 +34,35 @@ func (s *Store) salvage(name string, next uint64) (bool, error) {
 		return false, nil
 	}
 	meta, _ := readStoreMeta(t.rootBucket().Bucket(bucketMeta)) // whatever is readable
-	s.ids.end, s.uptimeBase, s.settled = max(s.ids.end, meta.lease), meta.uptime, meta.settled
+	rc.store.ids.end, rc.store.uptimeBase, rc.store.checkpointer.settled = max(rc.store.ids.end, meta.lease), meta.uptime, meta.settled
 	var report rescueReport
-	err = s.makeMain(next, func(db *bbolt.DB) (err error) {
+	err = rc.store.allocator.makeMain(next, func(db *bbolt.DB) (err error) {
 		if report, err = rescueFile(db, t); err == nil {
-			err = db.Update(func(tx *bbolt.Tx) error { return s.carryMeta(tx, held) })
+			err = db.Update(func(tx *bbolt.Tx) error { return rc.store.allocator.carryMeta(tx, held) })
 		}
-		return errors.Join(err, s.medium.awayErr())
+		return errors.Join(err, rc.store.table.medium.awayErr())
 	})
 	if report.lostValues {
-		s.remark("an unknown number of namespaces, policies, schemas or transactions is lost")
-		s.loss.noteMetadata("values")
+		rc.store.remark("an unknown number of namespaces, policies, schemas or transactions is lost")
+		rc.store.loss.noteMetadata("values")
 	}
 	if report.lostTopics {
-		s.loss.noteUncounted()
+		rc.store.loss.noteUncounted()
 	}
 	if err != nil {
 		return false, err
 	}
 	if report.topics == 0 {
-		return false, os.Remove(s.path(next))
+		return false, os.Remove(rc.store.path(next))
 	}
-	s.bereft = true
-	s.remark(fmt.Sprintf("%d topics were salvaged from %s", report.topics, name))
+	rc.bereft = true
+	rc.store.remark(fmt.Sprintf("%d topics were salvaged from %s", report.topics, name))
 	return true, nil
 }
 
 // volumeCandidates lists the files that may serve as volumes, the damaged one too.
-func (s *Store) volumeCandidates() ([]*volume, error) {
-	names, err := os.ReadDir(s.opts.Path)
+func (rc *recovery) volumeCandidates() ([]*volume, error) {
+	names, err := os.ReadDir(rc.store.opts.Path)
 	held := map[uint64]*volume{}
 	for _, e := range names {
 		if n, _, ok := parseFileName(e.Name()); ok {
@@ -232,19 +232,19 @@ func (r *rescue) copyElement(to *bbolt.Bucket, c *treeCursor, k []byte, depth in
 // rebirth gives every topic a new ledger and a new birth id, so that no id or index
 // that a lost state had handed out is used again. What a crash interrupts is done
 // again at the next start.
-func (s *Store) rebirth() error {
-	all := slices.Collect(maps.Values(s.topics))
-	err := s.change(func(g *group) error {
+func (rc *recovery) rebirth() error {
+	all := slices.Collect(maps.Values(rc.store.table.topics))
+	err := rc.store.committer.change(func(g *group) error {
 		g.changed = true
 		return putNumber(g.tx.Bucket(bucketMeta), metaRebirth, 1)
 	})
 	for batch := range slices.Chunk(all, turnTopics) {
 		if err == nil {
-			err = s.rebear(batch)
+			err = rc.rebear(batch)
 		}
 	}
 	if err == nil {
-		err = s.change(func(g *group) error {
+		err = rc.store.committer.change(func(g *group) error {
 			g.changed = true
 			return g.tx.Bucket(bucketMeta).Delete(metaRebirth)
 		})
@@ -257,8 +257,8 @@ func (s *Store) rebirth() error {
 
 // rebear does so for some topics in one transaction. A topic that is damaged stays as
 // it is, and takes no changes.
-func (s *Store) rebear(batch []*topic) error {
-	return s.sparing(func(g *group, at **topic) error {
+func (rc *recovery) rebear(batch []*topic) error {
+	return rc.store.committer.sparing(func(g *group, at **topic) error {
 		for _, t := range batch {
 			if t.bad != nil {
 				continue

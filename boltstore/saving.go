@@ -16,38 +16,38 @@ type saving struct {
 }
 
 // noteCommit counts what a commit brought to the journal.
-func (s *Store) noteCommit(at journal.Place, number uint64, bytes int) {
-	if s.fresh == 0 {
-		s.since = time.Now()
+func (cp *checkpointer) noteCommit(at journal.Place, number uint64, bytes int) {
+	if cp.fresh == 0 {
+		cp.since = time.Now()
 	}
-	s.fresh += int64(bytes)
-	s.ends[at.Segment] = number
+	cp.fresh += int64(bytes)
+	cp.store.table.ends[at.Segment] = number
 }
 
 // saveStep saves some topics. The step after the last of them notes how far the main
 // file knows everything.
-func (s *Store) saveStep() error {
-	if s.saving == nil {
-		s.saving = &saving{upTo: s.log.Next() - 1}
-		for t := range s.unsaved {
-			s.saving.topics = append(s.saving.topics, t)
+func (cp *checkpointer) saveStep() error {
+	if cp.saving == nil {
+		cp.saving = &saving{upTo: cp.store.table.log.Next() - 1}
+		for t := range cp.store.table.unsaved {
+			cp.saving.topics = append(cp.saving.topics, t)
 		}
-		s.fresh, s.freshMemory = 0, 0
+		cp.fresh, cp.freshMemory = 0, 0
 	}
-	v := s.saving
+	v := cp.saving
 	n := min(len(v.topics), saveTopics)
 	batch := v.topics[:n]
 	last := n == len(v.topics)
-	s.makeTail(int64(n) * cursorBytes)
-	err := s.sparing(func(g *group, at **topic) error {
+	cp.store.allocator.makeTail(int64(n) * cursorBytes)
+	err := cp.store.committer.sparing(func(g *group, at **topic) error {
 		for _, *at = range batch {
 			if err := g.save(*at); err != nil {
 				return err
 			}
 		}
 		*at = nil
-		if s.unsavedQuarantined() != nil {
-			v.upTo = s.settled // the next start has to replay what follows
+		if cp.store.table.unsavedQuarantined() != nil {
+			v.upTo = cp.settled // the next start has to replay what follows
 		}
 		if !last {
 			return nil
@@ -56,21 +56,21 @@ func (s *Store) saveStep() error {
 		return putNumber(g.tx.Bucket(bucketMeta), metaSettled, int64(v.upTo))
 	})
 	if err != nil {
-		s.saving = nil
-		s.fresh = max(s.fresh, 1)
+		cp.saving = nil
+		cp.fresh = max(cp.fresh, 1)
 		return fmt.Errorf("save state of topics: %w", err)
 	}
 	v.topics = v.topics[n:]
 	if last {
-		s.settled, s.saving = v.upTo, nil
-		s.arena = nil // so that an idle store does not keep the memory of a burst
+		cp.settled, cp.saving = v.upTo, nil
+		cp.store.committer.arena = nil // so that an idle store does not keep the memory of a burst
 	}
 	return nil
 }
 
 // save brings a topic's record up to date, and all that saveTopic does.
 func (g *group) save(t *topic) error {
-	if g.store.topics[t.name] != t || t.bad != nil {
+	if g.store.table.topics[t.name] != t || t.bad != nil {
 		return nil
 	}
 	w, err := g.touchAny(t)
@@ -84,7 +84,7 @@ func (g *group) save(t *topic) error {
 // its chunks, into a transaction.
 func (g *group) saveTopic(t *topic) error {
 	s := g.store
-	u := s.unsaved[t]
+	u := s.table.unsaved[t]
 	if u == nil || g.saved[t] {
 		return nil
 	}
@@ -113,9 +113,9 @@ func (g *group) saveTopic(t *topic) error {
 		return err
 	}
 	g.after = append(g.after, func() {
-		s.topicsMu.Lock()
-		defer s.topicsMu.Unlock()
-		delete(s.unsaved, t)
+		s.table.topicsMu.Lock()
+		defer s.table.topicsMu.Unlock()
+		delete(s.table.unsaved, t)
 	})
 	return nil
 }

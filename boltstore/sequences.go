@@ -113,10 +113,10 @@ func forgettable(all []namedSequence) []namedSequence {
 
 // Sequences implements edge.Log.
 func (l *ledger) Sequences() (map[string]edge.SequenceState, error) {
-	newer := l.store.unsavedSequences(l.topic) // before the file is read
+	newer := l.store.table.unsavedSequences(l.topic) // before the file is read
 	stored := map[string]storedSequence{}
 	damaged := 0
-	err := l.store.viewTopic(l.topic, func(b *bbolt.Bucket) error {
+	err := l.store.table.viewTopic(l.topic, func(b *bbolt.Bucket) error {
 		return eachSequence(b, l.topic.key, func(name string, q storedSequence, err error) {
 			if err != nil {
 				damaged++

@@ -27,49 +27,65 @@ const (
 	wholeBytes  = 16 << 10
 )
 
+// checkpointer moves what the journal holds into the main file, so that segments can be recycled.
+type checkpointer struct {
+	store *Store
+
+	settled     uint64    // commits up to it are saved
+	fresh       int64     // bytes of the journal that are not saved
+	freshMemory int       // bytes by which unsaved has grown since the last saving began
+	since       time.Time // of the first of them
+	saving      *saving   // nil when none is under way
+	filing      []byte    // values that are moved
+	filedAt     uint64    // the last bbolt transaction that moved chunks out of the journal
+	turning     bool      // the main file is to turn over
+	pause       time.Time // until then nothing is settled, after a failure
+	refill      time.Time // until then no segment is made for acknowledgements alone
+}
+
 // saveDue reports whether it is time to save.
-func (s *Store) saveDue() bool {
-	return s.fresh >= saveBytes || s.fresh > 0 && time.Since(s.since) >= saveAfter || len(s.unsaved) >= maxUnsaved || s.freshMemory >= saveMemory
+func (cp *checkpointer) saveDue() bool {
+	return cp.fresh >= saveBytes || cp.fresh > 0 && time.Since(cp.since) >= saveAfter || len(cp.store.table.unsaved) >= maxUnsaved || cp.freshMemory >= saveMemory
 }
 
 // saveIn is how long it is until then, negative for ever. After a failure of the store it
 // comes with the repair.
-func (s *Store) saveIn() time.Duration {
-	if s.fresh == 0 || s.failure() != nil {
+func (cp *checkpointer) saveIn() time.Duration {
+	if cp.fresh == 0 || cp.store.committer.failure() != nil {
 		return -1
 	}
-	return max(0, saveAfter-time.Since(s.since), time.Until(s.pause))
+	return max(0, saveAfter-time.Since(cp.since), time.Until(cp.pause))
 }
 
 // fileDue reports whether chunks have to leave the journal.
-func (s *Store) fileDue() bool {
-	return s.log.Used() > s.opts.JournalBytes || s.loose > maxLoose
+func (cp *checkpointer) fileDue() bool {
+	return cp.store.table.log.Used() > cp.store.opts.JournalBytes || cp.store.table.loose > maxLoose
 }
 
 // pushed reports whether settling cannot wait until the store is quiet.
-func (s *Store) pushed() bool {
-	return s.turning || s.saving != nil || s.fresh >= 2*saveBytes || s.freshMemory >= saveMemory || s.fileDue()
+func (cp *checkpointer) pushed() bool {
+	return cp.turning || cp.saving != nil || cp.fresh >= 2*saveBytes || cp.freshMemory >= saveMemory || cp.fileDue()
 }
 
 // settleStep does one step of saving or filing, if one is due, and reports whether it did.
-func (s *Store) settleStep() (did bool) {
-	if s.failure() != nil || time.Now().Before(s.pause) {
+func (cp *checkpointer) settleStep() (did bool) {
+	if cp.store.committer.failure() != nil || time.Now().Before(cp.pause) {
 		return false
 	}
 	var err error
-	if s.turning {
-		did, err = s.finishStep()
+	if cp.turning {
+		did, err = cp.finishStep()
 	}
 	switch {
 	case did || err != nil:
-	case s.saving != nil || s.saveDue():
-		did, err = true, s.saveStep()
-	case s.fileDue():
-		did, err = s.fileStep()
+	case cp.saving != nil || cp.saveDue():
+		did, err = true, cp.saveStep()
+	case cp.fileDue():
+		did, err = cp.fileStep()
 	}
 	if err != nil {
-		s.pause = time.Now().Add(settlePause)
-		s.logger().Warn("bringing the journal into the files failed", "error", err)
+		cp.pause = time.Now().Add(settlePause)
+		cp.store.logger().Warn("bringing the journal into the files failed", "error", err)
 		return false
 	}
 	return did
@@ -79,16 +95,16 @@ func (s *Store) settleStep() (did bool) {
 const settlePause = time.Second
 
 // saveAll leaves nothing for a replay.
-func (s *Store) saveAll() {
-	if s.failure() != nil {
+func (cp *checkpointer) saveAll() {
+	if cp.store.committer.failure() != nil {
 		return
 	}
-	for len(s.unsaved) > 0 || s.saving != nil {
-		if err := s.saveStep(); err != nil {
-			s.logger().Warn("state stays in the journal", "error", err)
+	for len(cp.store.table.unsaved) > 0 || cp.saving != nil {
+		if err := cp.saveStep(); err != nil {
+			cp.store.logger().Warn("state stays in the journal", "error", err)
 			return
 		}
-		if s.saving == nil && s.unsavedQuarantined() != nil {
+		if cp.saving == nil && cp.store.table.unsavedQuarantined() != nil {
 			return
 		}
 	}
@@ -96,14 +112,14 @@ func (s *Store) saveAll() {
 
 // roomAhead sees to it that appends leave acknowledgements some room even if the disk
 // gives no further segment.
-func (s *Store) roomAhead(appends int) error {
-	reserve := s.opts.JournalSegment / 8
-	if s.log.Room() >= int64(appends)+reserve {
+func (cp *checkpointer) roomAhead(appends int) error {
+	reserve := cp.store.opts.JournalSegment / 8
+	if cp.store.table.log.Room() >= int64(appends)+reserve {
 		return nil
 	}
-	err := s.log.Prepare()
-	for i := 0; i < sweepsWhenFull && isFull(err) && s.giveWay(); i++ {
-		err = s.log.Prepare()
+	err := cp.store.table.log.Prepare()
+	for i := 0; i < sweepsWhenFull && isFull(err) && cp.giveWay(); i++ {
+		err = cp.store.table.log.Prepare()
 	}
 	if isFull(err) {
 		return fmt.Errorf("%w: no room for another segment of the journal: %w", edge.ErrStoreFull, err)
@@ -114,50 +130,50 @@ func (s *Store) roomAhead(appends int) error {
 // giveWay gives something of the disk back for another segment: what the main file has
 // written ahead, or what the oldest segment takes once nothing in it is needed. It reports
 // whether it did some of that.
-func (s *Store) giveWay() bool {
-	if s.cutTail(s.space.step) {
+func (cp *checkpointer) giveWay() bool {
+	if cp.store.allocator.cutTail(cp.store.allocator.space.step) {
 		return true
 	}
-	did, err := s.fileStep()
+	did, err := cp.fileStep()
 	return did && err == nil
 }
 
 // refillReserve sees to it that acknowledgements go on in a full store to which nobody
 // appends: once half of their reserve is used up, another segment is made for them.
-func (s *Store) refillReserve() {
-	if s.log.Room() >= s.opts.JournalSegment/16 || time.Now().Before(s.refill) {
+func (cp *checkpointer) refillReserve() {
+	if cp.store.table.log.Room() >= cp.store.opts.JournalSegment/16 || time.Now().Before(cp.refill) {
 		return
 	}
-	if s.roomAhead(0) != nil {
-		s.refill = time.Now().Add(fullBackoff)
+	if cp.roomAhead(0) != nil {
+		cp.refill = time.Now().Add(fullBackoff)
 	}
 }
 
 // journalRoom says why appends have no room in the journal.
-func (s *Store) journalRoom(appends int) error {
+func (cp *checkpointer) journalRoom(appends int) error {
 	if appends == 0 {
-		s.refillReserve()
+		cp.refillReserve()
 		return nil
 	}
-	if err := s.roomAhead(appends); err != nil {
+	if err := cp.roomAhead(appends); err != nil {
 		return err
 	}
-	limit := s.opts.JournalBytes + 2*max(s.opts.JournalSegment, int64(appends))
+	limit := cp.store.opts.JournalBytes + 2*max(cp.store.opts.JournalSegment, int64(appends))
 	for range sweepsWhenFull {
-		if s.log.Used() <= limit {
+		if cp.store.table.log.Used() <= limit {
 			return nil
 		}
-		if !s.settleStep() {
+		if !cp.settleStep() {
 			break
 		}
 	}
 	// What is only behind, or has its oldest segment in a reader's hands, catches up.
-	if s.failure() == nil && !time.Now().Before(s.pause) {
+	if cp.store.committer.failure() == nil && !time.Now().Before(cp.pause) {
 		limit *= 2
 	}
 	// A single oversized segment can be released only after an append has started the next.
-	if s.log.Used() <= limit || len(s.log.Segments()) == 1 {
+	if cp.store.table.log.Used() <= limit || len(cp.store.table.log.Segments()) == 1 {
 		return nil
 	}
-	return fmt.Errorf("%w: the journal takes %d bytes and cannot be brought into the files", edge.ErrStoreFull, s.log.Used())
+	return fmt.Errorf("%w: the journal takes %d bytes and cannot be brought into the files", edge.ErrStoreFull, cp.store.table.log.Used())
 }

@@ -106,7 +106,9 @@ func newSmallStore(t *testing.T) *smallStore {
 	small := &smallStore{o: o, files: map[string][]byte{}, topics: map[string]*smallTopic{}, values: map[string][]byte{}}
 	s := mustOpen(t, o)
 	small.fill(t, s, 0)
-	must(t, onCommitter(s, func() error { return errors.Join(s.saveStep(), s.fileAll(), s.turnOver()) }))
+	must(t, onCommitter(s, func() error {
+		return errors.Join(s.checkpointer.saveStep(), s.checkpointer.fileAll(), s.allocator.turnOver())
+	}))
 	small.fill(t, s, 1)
 	if err := s.Close(); err != nil {
 		t.Fatal(err)

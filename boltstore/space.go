@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"os"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -32,33 +33,42 @@ type space struct {
 	grower  *os.File // the main file, for extending it
 }
 
+// allocator manages the main file: it allocates disk space ahead of commits, and rotates the
+// file into a read-only volume when it is full.
+type allocator struct {
+	store *Store
+
+	spare atomic.Int64 // bytes that appends find in the main file as it is
+	space space
+}
+
 func (p *space) tail() int64      { return p.written - p.high }
 func (p *space) available() int64 { return p.tail() + p.free }
 
 // measure takes the main file's state after a transaction.
-func (s *Store) measure() error {
-	s.main.holdMetas() // the map may be a new one
-	tx, err := s.main.db.Begin(false)
+func (a *allocator) measure() error {
+	a.store.main.holdMetas() // the map may be a new one
+	tx, err := a.store.main.db.Begin(false)
 	if err != nil {
 		return err
 	}
-	s.space.high = tx.Size()
+	a.space.high = tx.Size()
 	if err := tx.Rollback(); err != nil {
 		return err
 	}
-	st := s.main.db.Stats()
-	s.space.free = int64(st.FreePageN+st.PendingPageN) * pageSize
-	s.spare.Store(s.space.available() - s.space.reserve)
+	st := a.store.main.db.Stats()
+	a.space.free = int64(st.FreePageN+st.PendingPageN) * pageSize
+	a.spare.Store(a.space.available() - a.space.reserve)
 	return nil
 }
 
 // mainLimit is how large the main file may become. It has to fit into the map, which
 // is short on 32-bit machines.
-func (s *Store) mainLimit() int64 {
-	limit := s.opts.FileLimit - s.volumeBytes() - s.journalShare()
-	if !s.serving && (s.doubtful || len(s.remarks) > 0) {
+func (a *allocator) mainLimit() int64 {
+	limit := a.store.opts.FileLimit - a.volumeBytes() - a.journalShare()
+	if !a.store.serving && (a.store.doubtful || len(a.store.remarks) > 0) {
 		// A salvaged file counts as a volume. Recovery must not fail for lack of room beside it.
-		limit = s.opts.FileLimit + s.journalBytes()
+		limit = a.store.opts.FileLimit + a.journalBytes()
 	}
 	if is32bit {
 		return min(limit, 512<<20)
@@ -77,43 +87,43 @@ func (p *space) fits(need int64, growable bool) bool {
 
 // makeRoom has as much written space as appends of that many bytes to that many topics
 // need, or returns edge.ErrStoreFull.
-func (s *Store) makeRoom(bytes, topics int64) error {
+func (a *allocator) makeRoom(bytes, topics int64) error {
 	need := bytes + bytes/16 + (commitPages+topicPages*topics)*pageSize
-	if err := s.turnOverIfDue(need); err != nil {
+	if err := a.turnOverIfDue(need); err != nil {
 		return err
 	}
-	p := &s.space
+	p := &a.space
 	if p.fits(need, true) {
 		return nil
 	}
 	want := p.high + max(need, need+p.reserve-p.free) + p.step
-	limit := s.mainLimit()
-	err := s.growTo(min(want, limit))
+	limit := a.mainLimit()
+	err := a.growTo(min(want, limit))
 	if p.fits(need, want <= limit && err == nil) {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	return fmt.Errorf("%w: files take %d of %d bytes", edge.ErrStoreFull, s.fileBytes(), s.opts.FileLimit)
+	return fmt.Errorf("%w: files take %d of %d bytes", edge.ErrStoreFull, a.fileBytes(), a.store.opts.FileLimit)
 }
 
 // makeTail grows the file, if it can, when what is not an append may not find pieces
 // large enough. It needs no success: then the reserve has to do.
-func (s *Store) makeTail(bytes int64) {
-	p := &s.space
+func (a *allocator) makeTail(bytes int64) {
+	p := &a.space
 	need := bytes + commitPages*pageSize
 	if p.tail() >= need || p.free >= p.reserve+2*need {
 		return
 	}
-	if err := s.growTo(min(p.high+need+p.step, s.mainLimit())); err != nil {
-		s.logger().Debug("main file does not grow", "error", err)
+	if err := a.growTo(min(p.high+need+p.step, a.mainLimit())); err != nil {
+		a.store.logger().Debug("main file does not grow", "error", err)
 	}
 }
 
 // growTo extends the main file up to a size.
-func (s *Store) growTo(size int64) error {
-	p := &s.space
+func (a *allocator) growTo(size int64) error {
+	p := &a.space
 	size = size / pageSize * pageSize
 	if size <= p.written {
 		return nil
@@ -126,12 +136,12 @@ func (s *Store) growTo(size int64) error {
 	} else {
 		p.written = max(p.written, st.Size()/pageSize*pageSize) // never over what is there
 	}
-	err := s.extend(p.grower, p.written, size)
+	err := a.extend(p.grower, p.written, size)
 	if st, serr := p.grower.Stat(); serr == nil {
 		p.written = st.Size() / pageSize * pageSize
 	}
-	s.main.size.Store(p.written)
-	s.main.db.MaxSize = int(p.written) + allocSize
+	a.store.main.size.Store(p.written)
+	a.store.main.db.MaxSize = int(p.written) + allocSize
 	if err == nil {
 		return nil
 	}
@@ -144,21 +154,21 @@ func (s *Store) growTo(size int64) error {
 
 // cutTail gives back what the main file has written ahead, but for so many bytes. The map
 // and bbolt never look behind the pages in use.
-func (s *Store) cutTail(keep int64) bool {
-	p := &s.space
+func (a *allocator) cutTail(keep int64) bool {
+	p := &a.space
 	size := max(p.high+keep, startBytes)
 	if p.written <= size || p.grower.Truncate(size) != nil {
 		return false
 	}
 	p.written = size
-	s.main.size.Store(size)
-	s.main.db.MaxSize = int(size) + allocSize
+	a.store.main.size.Store(size)
+	a.store.main.db.MaxSize = int(size) + allocSize
 	p.retry = time.Now().Add(fullBackoff)
 	return true
 }
 
-func (s *Store) extend(f *os.File, from, to int64) error {
-	if grow := s.opts.hooks.grow; grow != nil {
+func (a *allocator) extend(f *os.File, from, to int64) error {
+	if grow := a.store.opts.hooks.grow; grow != nil {
 		return grow(f, to)
 	}
 	return allocate(f, from, to)
@@ -190,24 +200,26 @@ func isFull(err error) bool {
 
 // writeAhead grows the file by a step when little written space is left in front of
 // a file that has been growing. It reports whether it did.
-func (s *Store) writeAhead() bool {
-	p := &s.space
+func (a *allocator) writeAhead() bool {
+	p := &a.space
 	if p.tail() >= 2*p.step || p.free > p.step || time.Now().Before(p.retry) {
 		return false
 	}
-	size := min(p.written+p.step, s.mainLimit(), s.opts.VolumeBytes+s.opts.VolumeBytes/4)
+	size := min(p.written+p.step, a.mainLimit(), a.store.opts.VolumeBytes+a.store.opts.VolumeBytes/4)
 	if size <= p.written {
 		return false
 	}
-	return s.growTo(size) == nil
+	return a.growTo(size) == nil
 }
 
 // fileBytes is what all files take.
-func (s *Store) fileBytes() int64 { return s.main.size.Load() + s.volumeBytes() + s.journalBytes() }
+func (a *allocator) fileBytes() int64 {
+	return a.store.main.size.Load() + a.volumeBytes() + a.journalBytes()
+}
 
 // growth is how much the files may still grow, as limit and disk stand.
-func (s *Store) growth() int64 {
-	return max(0, min(s.opts.FileLimit-s.shelf.bytes()-s.journalShare(), diskFree(s.opts.Path)))
+func (a *allocator) growth() int64 {
+	return max(0, min(a.store.opts.FileLimit-a.store.table.shelf.bytes()-a.journalShare(), diskFree(a.store.opts.Path)))
 }
 
 // diskFree is what the disk has for this process, without end if it does not say.
@@ -220,11 +232,11 @@ func diskFree(dir string) int64 {
 }
 
 // journalShare is the number of bytes of the file limit that the other files cannot use.
-func (s *Store) journalShare() int64 { return max(s.journalBytes(), s.opts.journalReserve()) }
+func (a *allocator) journalShare() int64 { return max(a.journalBytes(), a.store.opts.journalReserve()) }
 
-func (s *Store) journalBytes() int64 {
-	if s.log == nil {
+func (a *allocator) journalBytes() int64 {
+	if a.store.table.log == nil {
 		return 0
 	}
-	return s.log.Bytes()
+	return a.store.table.log.Bytes()
 }

@@ -44,18 +44,18 @@ func Compact(ctx context.Context, dir string, keepAcked bool, logger *slog.Logge
 	if err != nil {
 		return c, fmt.Errorf("compact store: %w", err)
 	}
-	s.medium.setAlone(true)
-	err = s.removeJournal()
+	s.table.medium.setAlone(true)
+	err = s.checkpointer.removeJournal()
 	files := len(s.volumes)
 	if err == nil && !keepAcked && len(s.loss.values) == 0 { // a corrupt value may be a retention policy
 		s.retains, err = catalog.LoadRetention(s)
 	}
 	if err == nil {
-		err = s.squeeze(ctx, tell)
+		err = s.reclaimer.squeeze(ctx, tell)
 	}
 	c.Freed = max(0, files-len(s.volumes))
-	path, high := s.main.path, s.space.high
-	err = errors.Join(err, s.shelf.closeAll())
+	path, high := s.main.path, s.allocator.space.high
+	err = errors.Join(err, s.table.shelf.closeAll())
 	if err == nil {
 		err = cut(path, high)
 	}
@@ -107,40 +107,40 @@ func cut(path string, high int64) error {
 }
 
 // squeeze runs the winning back of space to its end.
-func (s *Store) squeeze(ctx context.Context, tell Progress) error {
-	if err := s.sweepAll(ctx); err != nil {
+func (r *reclaimer) squeeze(ctx context.Context, tell Progress) error {
+	if err := r.sweepAll(ctx); err != nil {
 		return err
 	}
-	upTo := s.main.number
-	if err := s.setApart(ctx, upTo); err != nil {
+	upTo := r.store.main.number
+	if err := r.setApart(ctx, upTo); err != nil {
 		return err
 	}
 	var total int64
 	for moved := true; moved; {
-		c := s.look(upTo)
+		c := r.look(upTo)
 		for more, stepped := true, int64(0); more; {
 			if err := ctx.Err(); err != nil {
 				return err
 			}
 			var err error
-			s.compaction = c
-			if more, err = s.compact(c); err != nil {
+			r.compaction = c
+			if more, err = r.compact(c); err != nil {
 				return err
 			}
 			if moved = c.move != nil; moved && tell != nil {
-				left := s.toMove(c, stepped)
+				left := r.toMove(c, stepped)
 				total, stepped = max(total, left), stepped+moveBytes
 				tell(total-left, total)
 			}
 		}
 	}
-	return s.sweepAll(ctx)
+	return r.sweepAll(ctx)
 }
 
 // toMove is what lives in volumes that are worth a move, less what the present move has done.
-func (s *Store) toMove(c *compaction, done int64) (bytes int64) {
-	for _, v := range s.volumes {
-		switch f, live := s.shelf.get(v.number), c.live[v.number]; {
+func (r *reclaimer) toMove(c *compaction, done int64) (bytes int64) {
+	for _, v := range r.store.volumes {
+		switch f, live := r.store.table.shelf.get(v.number), c.live[v.number]; {
 		case v.number == c.move.volume:
 			bytes += max(live-done, 0)
 		case f != nil && c.worth(v.number, live, f.size.Load()):
@@ -151,37 +151,37 @@ func (s *Store) toMove(c *compaction, done int64) (bytes int64) {
 }
 
 // look starts a pass of a stopped store.
-func (s *Store) look(upTo uint64) *compaction {
+func (r *reclaimer) look(upTo uint64) *compaction {
 	c := &compaction{live: map[uint64]int64{}, upTo: upTo}
-	s.walk(c)
+	r.walk(c)
 	return c
 }
 
 // setApart turns the main file over if that and a move leave less than it takes.
-func (s *Store) setApart(ctx context.Context, main uint64) error {
-	c := s.look(main)
-	for t := s.nextOf(c); t != nil; t = s.nextOf(c) {
-		if err := errors.Join(ctx.Err(), s.survey(c, t)); err != nil {
+func (r *reclaimer) setApart(ctx context.Context, main uint64) error {
+	c := r.look(main)
+	for t := r.nextOf(c); t != nil; t = r.nextOf(c) {
+		if err := errors.Join(ctx.Err(), r.survey(c, t)); err != nil {
 			return err
 		}
 	}
-	rest := c.live[main] + c.live[main]/8 + int64(len(s.topics))*turnTopicBytes
-	if gain := s.space.high - rest; gain < max(1<<20, s.space.high/8) {
+	rest := c.live[main] + c.live[main]/8 + int64(len(r.store.table.topics))*turnTopicBytes
+	if gain := r.store.allocator.space.high - rest; gain < max(1<<20, r.store.allocator.space.high/8) {
 		return nil
 	}
-	if err := s.turnOver(); err != nil {
+	if err := r.store.allocator.turnOver(); err != nil {
 		return err
 	}
-	if s.main.number == main {
+	if r.store.main.number == main {
 		return fmt.Errorf("%w: a new main file has no room", edge.ErrStoreFull)
 	}
 	return nil
 }
 
 // sweepAll gives back all that was crossed off.
-func (s *Store) sweepAll(ctx context.Context) error {
-	for s.sweeping {
-		if err := errors.Join(ctx.Err(), s.sweep()); err != nil {
+func (r *reclaimer) sweepAll(ctx context.Context) error {
+	for r.sweeping {
+		if err := errors.Join(ctx.Err(), r.sweep()); err != nil {
 			return err
 		}
 	}

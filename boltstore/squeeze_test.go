@@ -137,9 +137,9 @@ func TestMoveOverTurn(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	must(t, s.removeJournal())
+	must(t, s.checkpointer.removeJournal())
 	before := s.main.number
-	err = s.squeeze(t.Context(), nil)
+	err = s.reclaimer.squeeze(t.Context(), nil)
 	turns := s.main.number - before
 	if err := errors.Join(err, s.closeFiles()); err != nil {
 		t.Fatal(err)

@@ -18,91 +18,73 @@ import (
 	"wayside/edge"
 )
 
-// Store is an edge.Store in bbolt files. It owns its directory until Close.
+// Store implements edge.Store with a journal and bbolt files. It owns its directory until Close.
 type Store struct {
-	opts   Options
-	lock   *os.File
-	queue  *queue
-	shelf  *shelf
-	medium *medium
-	rooms  sync.Pool // of *[readRoom]byte, to read into
-
+	opts    Options
+	lock    *os.File
+	queue   *queue
 	started time.Time
-	closing chan struct{} // closed when Close was called
-	done    chan struct{} // closed when the committer has ended
-	remarks []string      // what happened to the files at opening
+	closing chan struct{} // closed when Close is called
+	done    chan struct{} // closed when the committer has exited
 
-	log      *journal.Log // nil until the main file is open
-	topicsMu sync.RWMutex // guards topics, what it says of each topic, unsaved and retains
-	topics   map[edge.TopicName]*topic
-	unsaved  map[*topic]*unsaved       // what the journal has of topics and the main file has not
-	logs     map[*topic]*ledger        // the open topics
-	retains  func(edge.TopicName) bool // nil as long as nobody has told
+	// The table's mutex also guards logs and retains.
+	table   *table
+	logs    map[*topic]*ledger        // the open topics
+	retains func(edge.TopicName) bool // nil until Retain is called
 
-	live        atomic.Int64 // bytes
+	// Statistics.
+	live        atomic.Int64 // backlog in bytes
 	commits     atomic.Int64
 	syncs       atomic.Int64
 	written     atomic.Int64 // bytes of entries
-	spare       atomic.Int64 // bytes that appends find in the main file as it is
+	quarantined atomic.Int64 // number of quarantined topics
 	loss        lossTable
-	quarantined atomic.Int64 // number of topics with topic.bad set
-	failing     atomic.Pointer[failure]
 
-	freezing atomic.Pointer[freeze] // asked for, and not yet answered
-	backing  sync.Mutex             // held as long as a backup is made
+	// Set while the store opens, and constant afterwards.
+	remarks    []string // recovery notes
+	copied     bool     // the directory is a copy that has not been opened here before
+	doubtful   bool     // confirmed commits may be lost, so IDs must not continue from the files
+	serving    bool     // opening has finished
+	uptimeBase int64    // uptime of earlier runs, in seconds
 
-	// The committer's own.
-	main         *file
+	// Owned by the committer's goroutine.
+	main      *file
+	volumes   map[uint64]*volume
+	ids       *ids
+	nextTopic uint64
+	active    int64 // number of topics whose open ledger has entries
+
+	committer    committer
+	checkpointer checkpointer
+	allocator    allocator
+	reclaimer    reclaimer
+	snapshotter  snapshotter
 	recovery     recovery
-	space        space
-	ids          *ids
-	volumes      map[uint64]*volume
-	nextTopic    uint64
-	active       int64 // topics whose open ledger has entries
-	confirmed    uint64
-	groups       int
-	company      company
-	sweeping     bool
-	copied       bool   // the directory is a copy that had not been started here
-	reborn       bool   // no giving of new birth ids was interrupted
-	bereft       bool   // the main file has been lost, or records in it
-	telling      uint64 // segment of the last group, 0 before the first
-	doubtful     bool   // not all that was confirmed need be there: ids may not go on from here
-	hopeless     bool   // a failure that only a restart ends
-	serving      bool   // opening has ended: remarks are not changed any more
-	uptimeBase   int64
-	leaseNoted   int64 // the lease that the main file has
-	uptimeNoted  int64
-	compaction   *compaction     // nil when none is under way
-	stuck        map[uint64]bool // volumes that cannot be moved
-	compactAfter time.Time
-	compactPause time.Duration
-	arena        []byte // values of the transaction under way
+}
 
+// table is the in-memory index of all topics, and the files that their entries are read from.
+type table struct {
+	shelf    *shelf
+	medium   *medium
+	rooms    sync.Pool    // of *[readRoom]byte, to read into
+	log      *journal.Log // nil until the main file is open
+	topicsMu sync.RWMutex // guards topics, what it says of each topic, unsaved and retains
+	topics   map[edge.TopicName]*topic
+	unsaved  map[*topic]*unsaved // what the journal has of topics and the main file has not
 	// Of the journal.
-	loosened    map[*topic]struct{} // topics with loose chunks
-	loose       int                 // these, in all
-	settled     uint64              // commits up to it are saved
-	ends        map[uint64]uint64   // the last commit of each segment
-	fresh       int64               // bytes of the journal that are not saved
-	freshMemory int                 // bytes by which unsaved has grown since the last saving began
-	since       time.Time           // of the first of them
-	saving      *saving             // nil when none is under way
-	filing      []byte              // values that are moved
-	filedAt     uint64              // the last bbolt transaction that moved chunks out of the journal
-	turning     bool                // the main file is to turn over
-	pause       time.Time           // until then nothing is settled, after a failure
-	refill      time.Time           // until then no segment is made for acknowledgements alone
+	loosened map[*topic]struct{} // topics with loose chunks
+	loose    int                 // these, in all
+	ends     map[uint64]uint64   // the last commit of each segment
 }
 
 // Summaries implements edge.Store.
 func (s *Store) Summaries() []edge.TopicSummary {
-	s.topicsMu.RLock()
-	list := make([]edge.TopicSummary, 0, len(s.topics))
-	for _, t := range s.topics {
+	s.table.topicsMu.RLock()
+	list := make([]edge.TopicSummary, 0, len(s.table.topics))
+	for _, t := range s.table.topics {
 		list = append(list, t.record())
 	}
-	s.topicsMu.RUnlock()
+	s.table.topicsMu.RUnlock()
 	slices.SortFunc(list, func(a, b edge.TopicSummary) int {
 		x, y := a.Name, b.Name
 		return cmp.Or(strings.Compare(x.Domain, y.Domain), strings.Compare(x.Tenant, y.Tenant),
@@ -113,16 +95,16 @@ func (s *Store) Summaries() []edge.TopicSummary {
 
 // Retain implements edge.Store.
 func (s *Store) Retain(keeps func(edge.TopicName) bool) {
-	s.topicsMu.Lock()
-	defer s.topicsMu.Unlock()
+	s.table.topicsMu.Lock()
+	defer s.table.topicsMu.Unlock()
 	s.retains = keeps
 }
 
 // keeps reports whether what is acknowledged of a topic has to stay.
 func (s *Store) keeps(name edge.TopicName) bool {
-	s.topicsMu.RLock()
+	s.table.topicsMu.RLock()
 	retains := s.retains
-	s.topicsMu.RUnlock()
+	s.table.topicsMu.RUnlock()
 	return retains == nil || retains(name)
 }
 
@@ -130,14 +112,14 @@ func (s *Store) keeps(name edge.TopicName) bool {
 func (s *Store) Stats() edge.StoreStats {
 	st := edge.StoreStats{
 		BacklogBytes:  s.live.Load(),
-		FileBytes:     s.shelf.bytes() + s.journalBytes(),
+		FileBytes:     s.table.shelf.bytes() + s.allocator.journalBytes(),
 		Quota:         s.opts.Quota,
 		FileLimit:     s.opts.FileLimit,
-		FreeBytes:     max(0, s.growth()+s.spare.Load()),
+		FreeBytes:     max(0, s.allocator.growth()+s.allocator.spare.Load()),
 		Commits:       s.commits.Load(),
 		Syncs:         s.syncs.Load(),
 		WrittenData:   s.written.Load(),
-		Failed:        s.failure(),
+		Failed:        s.committer.failure(),
 		RecoveryNotes: slices.Clone(s.remarks),
 		Damage:        s.loss.report(),
 	}
@@ -151,10 +133,10 @@ func (s *Store) Close() error {
 		close(s.closing)
 	}
 	<-s.done
-	s.backing.Lock() // none begins any more, since it is closing
-	defer s.backing.Unlock()
-	s.topicsMu.Lock()
-	defer s.topicsMu.Unlock()
+	s.snapshotter.backing.Lock() // none begins any more, since it is closing
+	defer s.snapshotter.backing.Unlock()
+	s.table.topicsMu.Lock()
+	defer s.table.topicsMu.Unlock()
 	if s.lock == nil {
 		return nil
 	}
@@ -177,22 +159,22 @@ func (s *Store) uptime() int64 { return s.uptimeBase + int64(time.Since(s.starte
 
 // viewMain reads the main file. While that is closed for a repair it cannot be read
 // this way.
-func (s *Store) viewMain(fn func(tx *bbolt.Tx) error) error {
+func (tb *table) viewMain(fn func(tx *bbolt.Tx) error) error {
 	for {
-		f := s.shelf.mainFile()
+		f := tb.shelf.mainFile()
 		err := f.view(fn)
 		switch {
 		case !errors.Is(err, errTurned):
 			return err
-		case f == s.shelf.mainFile():
+		case f == tb.shelf.mainFile():
 			return fmt.Errorf("%w: main file is being repaired", edge.ErrStorage)
 		}
 	}
 }
 
 // viewTopic reads a topic's bucket in the main file.
-func (s *Store) viewTopic(t *topic, fn func(b *bbolt.Bucket) error) error {
-	return s.viewMain(func(tx *bbolt.Tx) error {
+func (tb *table) viewTopic(t *topic, fn func(b *bbolt.Bucket) error) error {
+	return tb.viewMain(func(tx *bbolt.Tx) error {
 		b := topicBucket(tx, t.key)
 		if b == nil {
 			return fmt.Errorf("topic %s: %w", t.name, edge.ErrClosed)
@@ -202,9 +184,22 @@ func (s *Store) viewTopic(t *topic, fn func(b *bbolt.Bucket) error) error {
 }
 
 // newTable returns an empty table whose files are read through m, which may be nil.
-func newTable(m *medium) *Store {
-	return &Store{
+func newTable(m *medium) *table {
+	return &table{
 		shelf: newShelf(), medium: m, topics: map[edge.TopicName]*topic{},
 		unsaved: map[*topic]*unsaved{}, loosened: map[*topic]struct{}{}, ends: map[uint64]uint64{},
 	}
+}
+
+// newStore returns a store that has the directory's lock, but no open files.
+func newStore(o Options, lock *os.File) *Store {
+	s := &Store{
+		opts: o, lock: lock, queue: newQueue(), started: time.Now(),
+		table:   newTable(newMedium(o.Path, o.hooks.patience, o.hooks.read)),
+		closing: make(chan struct{}), done: make(chan struct{}),
+		logs: map[*topic]*ledger{}, volumes: map[uint64]*volume{}, nextTopic: 1,
+	}
+	s.committer.store, s.checkpointer.store, s.allocator.store, s.snapshotter.store, s.recovery.store = s, s, s, s, s
+	s.reclaimer = reclaimer{store: s, stuck: map[uint64]bool{}, compactPause: cmp.Or(o.hooks.pause, compactPause)}
+	return s
 }

@@ -86,7 +86,7 @@ func drainJournal(t testing.TB, o Options) {
 	t.Helper()
 	s, err := prepare(o)
 	must(t, err)
-	must(t, errors.Join(s.removeJournal(), s.closeFiles()))
+	must(t, errors.Join(s.checkpointer.removeJournal(), s.closeFiles()))
 }
 
 // TestContractTinyJournal moves entries into the main file and into volumes all the time.

@@ -20,14 +20,14 @@ const sweepChunks = 1000
 // bury notes a path for the sweeper.
 func (g *group) bury(path []byte) error {
 	g.changed = true
-	g.after = append(g.after, func() { g.store.sweeping = true })
+	g.after = append(g.after, func() { g.store.reclaimer.sweeping = true })
 	return g.tx.Bucket(bucketDead).Put(path, []byte{})
 }
 
 // sweep gives back one step of pages in a transaction of its own. The store stops
 // sweeping when nothing is left.
-func (s *Store) sweep() error {
-	tx, err := s.main.db.Begin(true)
+func (r *reclaimer) sweep() error {
+	tx, err := r.store.main.db.Begin(true)
 	if err != nil {
 		return err
 	}
@@ -37,27 +37,27 @@ func (s *Store) sweep() error {
 		return err
 	})
 	if err != nil || !more {
-		s.sweeping = false
-		err = joinRollback(s.medium.weigh(err), tx)
+		r.sweeping = false
+		err = joinRollback(r.store.table.medium.weigh(err), tx)
 		if errors.Is(err, edge.ErrCorrupt) {
-			return errors.Join(err, s.forgetDead())
+			return errors.Join(err, r.forgetDead())
 		}
 		return err
 	}
-	return s.commit(tx)
+	return r.store.committer.commit(tx)
 }
 
 // forgetDead gives up the first dead bucket, which cannot be walked: its pages stay
 // taken, and those behind it in line come up.
-func (s *Store) forgetDead() error {
-	return s.change(func(g *group) error {
+func (r *reclaimer) forgetDead() error {
+	return r.store.committer.change(func(g *group) error {
 		dead := g.tx.Bucket(bucketDead)
 		path, _ := dead.Cursor().First()
 		if path == nil {
 			return nil
 		}
 		g.changed = true
-		g.after = append(g.after, func() { s.sweeping = true })
+		g.after = append(g.after, func() { r.sweeping = true })
 		return dead.Delete(bytes.Clone(path))
 	})
 }

@@ -80,16 +80,16 @@ func covered(c *edge.CursorState, s edge.LedgerInfo) (n int64) {
 
 // thinStep deletes dead chunks of a topic's closed ledgers in the main file, up to a
 // bound. It reports false when a pass over all topics has ended.
-func (s *Store) thinStep(c *compaction) (more bool, err error) {
+func (r *reclaimer) thinStep(c *compaction) (more bool, err error) {
 	for range surveyTopics {
-		t := s.nextOf(c)
+		t := r.nextOf(c)
 		if t == nil {
 			return false, nil
 		}
 		if t.rec.closed == 0 || t.rec.cursors == 0 {
 			continue
 		}
-		found, err := s.thin(t)
+		found, err := r.thin(t)
 		if c.gained = c.gained || found; found || err != nil {
 			return true, err
 		}
@@ -99,21 +99,21 @@ func (s *Store) thinStep(c *compaction) (more bool, err error) {
 
 // thin deletes dead chunks of a topic in one transaction; when the bound is met the
 // topic comes up again in the next pass.
-func (s *Store) thin(t *topic) (found bool, err error) {
-	places, states, err := s.topicPlaces(t)
+func (r *reclaimer) thin(t *topic) (found bool, err error) {
+	places, states, err := r.topicPlaces(t)
 	if err != nil {
 		return false, err
 	}
 	live := newWanted(states)
 	for _, p := range places {
-		if p.file != s.main.number || len(live.states) == 0 {
+		if p.file != r.store.main.number || len(live.states) == 0 {
 			continue
 		}
-		keys, dead, err := s.deadChunks(t, p.span.Ledger, live)
+		keys, dead, err := r.deadChunks(t, p.span.Ledger, live)
 		if err != nil || len(keys) == 0 {
 			continue
 		}
-		return true, s.change(func(g *group) error {
+		return true, r.store.committer.change(func(g *group) error {
 			b, err := g.bucket(t)
 			if err != nil {
 				return err
@@ -130,8 +130,8 @@ func (s *Store) thin(t *topic) (found bool, err error) {
 }
 
 // deadChunks lists at most sweepChunks dead chunks of a ledger.
-func (s *Store) deadChunks(t *topic, id int64, live *wanted) (keys [][]byte, dead amount, err error) {
-	err = s.viewLedger(t, s.main.number, id, func(src chunkSource) error {
+func (r *reclaimer) deadChunks(t *topic, id int64, live *wanted) (keys [][]byte, dead amount, err error) {
+	err = r.store.table.viewLedger(t, r.store.main.number, id, func(src chunkSource) error {
 		for src.seek(0); len(keys) < sweepChunks; src.next() {
 			first, value, ok := src.at()
 			if !ok {

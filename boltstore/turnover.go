@@ -23,23 +23,23 @@ const (
 
 // turnOverIfDue turns the main file over when the next appends would make it larger
 // than a volume is to be and it is full of data that lives.
-func (s *Store) turnOverIfDue(need int64) error {
-	p := &s.space
-	size := s.opts.VolumeBytes
+func (a *allocator) turnOverIfDue(need int64) error {
+	p := &a.space
+	size := a.store.opts.VolumeBytes
 	if p.high+need <= size || p.free >= size/4 && p.high+need <= size+size/4 || p.free >= size/2 {
 		return nil
 	}
-	if s.shelf.bytes()-p.tail()+s.mainStart() > s.opts.FileLimit-s.opts.journalReserve() {
+	if a.store.table.shelf.bytes()-p.tail()+a.mainStart() > a.store.opts.FileLimit-a.store.opts.journalReserve() {
 		return nil
 	}
-	if c := s.compaction; c != nil && c.move != nil && c.move.after > 0 {
+	if c := a.store.reclaimer.compaction; c != nil && c.move != nil && c.move.after > 0 {
 		return nil // a ledger lies in one file
 	}
-	if s.partial() != nil {
-		s.turning = true // first what belongs to its ledgers comes in
+	if a.store.table.partial() != nil {
+		a.store.checkpointer.turning = true // first what belongs to its ledgers comes in
 		return nil
 	}
-	if err := s.turnOver(); err != nil {
+	if err := a.turnOver(); err != nil {
 		return fmt.Errorf("turn main file over: %w", err)
 	}
 	return nil
@@ -47,47 +47,47 @@ func (s *Store) turnOverIfDue(need int64) error {
 
 // turnOver makes the main file a read-only volume. A new main file starts with all
 // that is not entries; its rename is the moment at which it counts.
-func (s *Store) turnOver() error {
-	old := s.main
+func (a *allocator) turnOver() error {
+	old := a.store.main
 	next := old.number + 1
 	c := carrier{from: old, held: volume{number: old.number, name: old.name()}}
-	err := s.makeMain(next, func(db *bbolt.DB) error { return s.carry(&c, db) })
+	err := a.makeMain(next, func(db *bbolt.DB) error { return a.carry(&c, db) })
 	if err != nil {
 		if isFull(err) {
 			return nil // goes on in the old one as long as that has room
 		}
 		return err
 	}
-	high := s.space.high
-	f := &file{number: next, path: s.path(next)}
-	if err := s.mountMain(f); err != nil {
-		return s.turnBack(f, err)
+	high := a.space.high
+	f := &file{number: next, path: a.store.path(next)}
+	if err := a.mountMain(f); err != nil {
+		return a.turnBack(f, err)
 	}
-	s.volumes[old.number] = &c.held
-	s.sweeping, s.compaction = false, nil
-	s.shelf.put(f, true)
-	s.logger().Info("main file becomes a volume, a new one takes its place", "volume", fileName(old.number), "main", fileName(next))
-	return errors.Join(s.retire(old, high), s.ids.write(s.ids.end, next), s.dropIfEmpty(s.volumes[old.number]))
+	a.store.volumes[old.number] = &c.held
+	a.store.reclaimer.sweeping, a.store.reclaimer.compaction = false, nil
+	a.store.table.shelf.put(f, true)
+	a.store.logger().Info("main file becomes a volume, a new one takes its place", "volume", fileName(old.number), "main", fileName(next))
+	return errors.Join(a.retire(old, high), a.store.ids.write(a.store.ids.end, next), a.store.reclaimer.dropIfEmpty(a.store.volumes[old.number]))
 }
 
 // turnBack takes a new main file away that could not be opened. If that fails too, two
 // files would both be the main one: nothing is changed any more until a restart.
-func (s *Store) turnBack(f *file, cause error) error {
-	err := errors.Join(f.close(), os.Remove(f.path), syncDir(s.opts.Path))
+func (a *allocator) turnBack(f *file, cause error) error {
+	err := errors.Join(f.close(), os.Remove(f.path), syncDir(a.store.opts.Path))
 	if err == nil {
-		err = s.openGrower(s.main)
+		err = a.openGrower(a.store.main)
 	}
 	if err != nil {
 		cause = errors.Join(cause, err)
-		s.setFailure(cause)
-		s.hopeless = true
+		a.store.committer.setFailure(cause)
+		a.store.committer.hopeless = true
 	}
 	return cause
 }
 
 // retire closes the writing handle of what is a volume now, and gives the space
 // behind its last page back. The next reader opens it read-only.
-func (s *Store) retire(f *file, high int64) error {
+func (a *allocator) retire(f *file, high int64) error {
 	if err := f.close(); err != nil {
 		return fmt.Errorf("close volume: %w", err)
 	}
@@ -105,7 +105,7 @@ type carrier struct {
 }
 
 // carry fills a new main file.
-func (s *Store) carry(c *carrier, db *bbolt.DB) error {
+func (a *allocator) carry(c *carrier, db *bbolt.DB) error {
 	if err := c.values(db); err != nil {
 		return err
 	}
@@ -120,12 +120,12 @@ func (s *Store) carry(c *carrier, db *bbolt.DB) error {
 		}
 		keys = keys[n:]
 	}
-	list := append(slices.Collect(maps.Values(s.volumes)), &c.held)
-	return db.Update(func(tx *bbolt.Tx) error { return s.carryMeta(tx, list) })
+	list := append(slices.Collect(maps.Values(a.store.volumes)), &c.held)
+	return db.Update(func(tx *bbolt.Tx) error { return a.carryMeta(tx, list) })
 }
 
 // carryMeta writes the store's numbers and the volumes that hold something.
-func (s *Store) carryMeta(tx *bbolt.Tx, volumes []*volume) error {
+func (a *allocator) carryMeta(tx *bbolt.Tx, volumes []*volume) error {
 	meta := tx.Bucket(bucketMeta)
 	for _, v := range volumes {
 		if v.ledgers <= 0 {
@@ -135,15 +135,15 @@ func (s *Store) carryMeta(tx *bbolt.Tx, volumes []*volume) error {
 			return err
 		}
 	}
-	if err := putNumber(meta, metaUptime, s.uptime()); err != nil {
+	if err := putNumber(meta, metaUptime, a.store.uptime()); err != nil {
 		return err
 	}
-	if s.settled > 0 {
-		if err := putNumber(meta, metaSettled, int64(s.settled)); err != nil {
+	if a.store.checkpointer.settled > 0 {
+		if err := putNumber(meta, metaSettled, int64(a.store.checkpointer.settled)); err != nil {
 			return err
 		}
 	}
-	return errors.Join(putNumber(meta, metaLease, s.ids.end), unshareTopics(tx))
+	return errors.Join(putNumber(meta, metaLease, a.store.ids.end), unshareTopics(tx))
 }
 
 // values copies the broker's small values.
@@ -254,6 +254,6 @@ func copyKey(to, from *bbolt.Bucket, k, v []byte) error {
 }
 
 // mainStart is what a new main file takes before anything is stored in it.
-func (s *Store) mainStart() int64 {
-	return int64(len(s.topics))*turnTopicBytes + s.space.reserve + s.space.step + startBytes
+func (a *allocator) mainStart() int64 {
+	return int64(len(a.store.table.topics))*turnTopicBytes + a.space.reserve + a.space.step + startBytes
 }

@@ -20,11 +20,11 @@ type unsaved struct {
 // unsavedEntryBytes is the memory of a map entry of unsaved, without its strings.
 const unsavedEntryBytes = 128
 
-func (s *Store) unsavedOf(t *topic) *unsaved {
-	u := s.unsaved[t]
+func (tb *table) unsavedOf(t *topic) *unsaved {
+	u := tb.unsaved[t]
 	if u == nil {
 		u = &unsaved{}
-		s.unsaved[t] = u
+		tb.unsaved[t] = u
 	}
 	return u
 }
@@ -75,10 +75,10 @@ func (u *unsaved) forget(names []string) {
 
 // unsavedCursors copies the states that the main file does not know. Any goroutine may
 // call it.
-func (s *Store) unsavedCursors(t *topic) map[string][]byte {
-	s.topicsMu.RLock()
-	defer s.topicsMu.RUnlock()
-	if u := s.unsaved[t]; u != nil {
+func (tb *table) unsavedCursors(t *topic) map[string][]byte {
+	tb.topicsMu.RLock()
+	defer tb.topicsMu.RUnlock()
+	if u := tb.unsaved[t]; u != nil {
 		return maps.Clone(u.cursors)
 	}
 	return nil
@@ -86,10 +86,10 @@ func (s *Store) unsavedCursors(t *topic) map[string][]byte {
 
 // unsavedSequences copies what the main file does not know of sequences. Any goroutine
 // may call it.
-func (s *Store) unsavedSequences(t *topic) unsaved {
-	s.topicsMu.RLock()
-	defer s.topicsMu.RUnlock()
-	if u := s.unsaved[t]; u != nil {
+func (tb *table) unsavedSequences(t *topic) unsaved {
+	tb.topicsMu.RLock()
+	defer tb.topicsMu.RUnlock()
+	if u := tb.unsaved[t]; u != nil {
 		return unsaved{sequences: maps.Clone(u.sequences), dropped: maps.Clone(u.dropped), forgotten: u.forgotten}
 	}
 	return unsaved{}

@@ -99,7 +99,7 @@ func (s *Store) ScanValues(prefix string, visit func(key string, value []byte) b
 	for more {
 		var piece []pair
 		var damaged []string
-		err := s.viewMain(func(tx *bbolt.Tx) error {
+		err := s.table.viewMain(func(tx *bbolt.Tx) error {
 			piece, damaged, more = piece[:0], nil, false
 			size := 0
 			c := tx.Bucket(bucketValues).Cursor()

@@ -20,7 +20,9 @@ func (v *volume) count(p *place) {
 }
 
 // volumeBytes is what the volumes take on disk.
-func (s *Store) volumeBytes() int64 { return s.shelf.bytes() - s.main.size.Load() }
+func (a *allocator) volumeBytes() int64 {
+	return a.store.table.shelf.bytes() - a.store.main.size.Load()
+}
 
 // leaveVolume takes a ledger that goes out of its volume's count. The volume's file
 // goes with its last ledger, once the commit that says so is durable.
@@ -56,7 +58,7 @@ func (g *group) flushVolumes() error {
 		}
 		g.after = append(g.after, func() {
 			g.store.volumes[number] = v
-			if err := g.store.dropIfEmpty(v); err != nil {
+			if err := g.store.reclaimer.dropIfEmpty(v); err != nil {
 				g.store.logger().Warn("empty volume stays", "error", err)
 			}
 		})
@@ -66,18 +68,18 @@ func (g *group) flushVolumes() error {
 
 // dropIfEmpty deletes the file of a volume that no topic has a ledger in. One that
 // was set aside is only left alone.
-func (s *Store) dropIfEmpty(v *volume) error {
+func (r *reclaimer) dropIfEmpty(v *volume) error {
 	if v.ledgers > 0 {
 		return nil
 	}
-	delete(s.volumes, v.number)
-	if s.shelf.get(v.number) == nil {
+	delete(r.store.volumes, v.number)
+	if r.store.table.shelf.get(v.number) == nil {
 		return nil
 	}
-	if err := s.commitAgain(); err != nil {
+	if err := r.store.committer.commitAgain(); err != nil {
 		return err
 	}
-	f := s.shelf.remove(v.number)
+	f := r.store.table.shelf.remove(v.number)
 	err := f.close()
 	if strings.Contains(v.name, asideMark) {
 		return err
@@ -88,53 +90,53 @@ func (s *Store) dropIfEmpty(v *volume) error {
 // tidyVolumes puts the listed volumes on the shelf. What is listed and not there is
 // lost; what is there, older than the main file and not listed was left by a crash
 // behind its last trim, and goes if the main file is known to be sound.
-func (s *Store) tidyVolumes(sound bool) error {
-	for number, v := range s.volumes {
-		path := filepath.Join(s.opts.Path, v.name)
+func (rc *recovery) tidyVolumes(sound bool) error {
+	for number, v := range rc.store.volumes {
+		path := filepath.Join(rc.store.opts.Path, v.name)
 		st, err := os.Stat(path)
 		if err != nil {
-			if away := s.medium.absent(err); away != nil {
+			if away := rc.store.table.medium.absent(err); away != nil {
 				return away
 			}
-			s.remark(fmt.Sprintf("volume %s is missing, its ledgers are lost: %v", v.name, err))
+			rc.store.remark(fmt.Sprintf("volume %s is missing, its ledgers are lost: %v", v.name, err))
 			continue // it stays listed until its last ledger is trimmed
 		}
 		f := newFile(number, path, st.Size())
-		s.shelf.put(f, false)
+		rc.store.table.shelf.put(f, false)
 	}
-	dir, err := s.listFiles()
+	dir, err := rc.listFiles()
 	if err != nil {
 		return err
 	}
-	unlisted := slices.DeleteFunc(dir.files, func(n uint64) bool { return n >= s.main.number || s.volumes[n] != nil })
-	return s.tidyUnlisted(unlisted, sound)
+	unlisted := slices.DeleteFunc(dir.files, func(n uint64) bool { return n >= rc.store.main.number || rc.store.volumes[n] != nil })
+	return rc.tidyUnlisted(unlisted, sound)
 }
 
 // tidyUnlisted lists files again that topics have ledgers in: the list was damaged, or is
 // that of an older main file. The others are deleted if the main file is sound.
-func (s *Store) tidyUnlisted(numbers []uint64, sound bool) error {
+func (rc *recovery) tidyUnlisted(numbers []uint64, sound bool) error {
 	found := map[uint64]*volume{}
 	for _, n := range numbers {
 		found[n] = &volume{number: n, name: fileName(n)}
 	}
 	if len(found) > 0 {
-		s.countLedgers(found)
+		rc.countLedgers(found)
 	}
 	for n, v := range found {
 		if v.ledgers == 0 && !sound {
 			continue
 		}
 		if v.ledgers == 0 {
-			if err := os.Remove(s.path(n)); err != nil {
+			if err := os.Remove(rc.store.path(n)); err != nil {
 				return fmt.Errorf("remove empty volume: %w", err)
 			}
 			continue
 		}
-		s.remark(fmt.Sprintf("%s is not in the list of volumes, though topics need it", v.name))
-		s.doubtful = true // the list may be as old as the rest of the main file
-		st, err := os.Stat(s.path(n))
+		rc.store.remark(fmt.Sprintf("%s is not in the list of volumes, though topics need it", v.name))
+		rc.store.doubtful = true // the list may be as old as the rest of the main file
+		st, err := os.Stat(rc.store.path(n))
 		if err == nil {
-			err = s.change(func(g *group) error {
+			err = rc.store.committer.change(func(g *group) error {
 				g.changed = true
 				return g.tx.Bucket(bucketMeta).Put(volumeKey(n), v.encode())
 			})
@@ -142,19 +144,19 @@ func (s *Store) tidyUnlisted(numbers []uint64, sound bool) error {
 		if err != nil {
 			return fmt.Errorf("list volume: %w", err)
 		}
-		f := newFile(n, s.path(n), st.Size())
-		s.volumes[n] = v
-		s.shelf.put(f, false)
+		f := newFile(n, rc.store.path(n), st.Size())
+		rc.store.volumes[n] = v
+		rc.store.table.shelf.put(f, false)
 	}
 	return nil
 }
 
 // countLedgers counts what topics have in files. Of a topic whose ledgers are not all
 // known some may lie in any.
-func (s *Store) countLedgers(files map[uint64]*volume) {
-	for _, t := range s.topics {
+func (rc *recovery) countLedgers(files map[uint64]*volume) {
+	for _, t := range rc.store.table.topics {
 		var places []place
-		err := s.main.view(func(tx *bbolt.Tx) (err error) {
+		err := rc.store.main.view(func(tx *bbolt.Tx) (err error) {
 			if b := topicBucket(tx, t.key); b != nil {
 				places, _, err = readPlaces(b, t.key)
 			}

@@ -104,10 +104,10 @@ func TestTurnOver(t *testing.T) {
 		t.Fatalf("%v are left when nothing is stored", n)
 	}
 	must(t, onCommitter(s, func() error {
-		if err := s.log.Prepare(); err != nil { // so that the journal's size is stable
+		if err := s.table.log.Prepare(); err != nil { // so that the journal's size is stable
 			return err
 		}
-		if got, want := s.Stats().FileBytes, fileSize(t, o.Path)+s.log.Bytes(); got != want {
+		if got, want := s.Stats().FileBytes, fileSize(t, o.Path)+s.table.log.Bytes(); got != want {
 			return fmt.Errorf("files take %d bytes, the stats say %d", want, got)
 		}
 		return nil
@@ -151,8 +151,8 @@ func TestFileLimit(t *testing.T) {
 					t.Fatalf("round %d: in a full store: %v", round, err)
 				}
 				must(t, onCommitter(s, func() error {
-					s.pause = time.Time{} // skip the backoff of the journal's transfer to the main file
-					return s.sweepAll(t.Context())
+					s.checkpointer.pause = time.Time{} // skip the backoff of the journal's transfer to the main file
+					return s.reclaimer.sweepAll(t.Context())
 				}))
 				// What is acknowledged may go before its ledger does, when space is short.
 				stored = slices.DeleteFunc(stored, func(e edge.Entry) bool { return !keep.Position.Less(e.Position) })
