@@ -37,7 +37,7 @@ type backup struct {
 	dir    string // that is copied
 	target string
 	temp   string
-	pace   pace
+	copier throttledCopier
 	main   uint64
 	lease  int64
 	parts  []part
@@ -45,18 +45,18 @@ type backup struct {
 
 // part is a file, or its beginning.
 type part struct {
-	name  string
-	from  io.ReaderAt
-	bytes int64
-	hurry func() (bool, error)
-	let   func() error // once it is copied or given up
+	name    string
+	from    io.ReaderAt
+	bytes   int64
+	urgent  func() (bool, error)
+	release func() error // once it is copied or given up
 }
 
 // unfinishedSuffix ends the name of a directory that is being filled.
 const unfinishedSuffix = ".unfinished"
 
 // newBackup finds out whether a backup can go somewhere.
-func newBackup(ctx context.Context, dir, target string, rate int64, tell Progress) (*backup, error) {
+func newBackup(ctx context.Context, dir, target string, rate int64, progress Progress) (*backup, error) {
 	refuse := func(why string) (*backup, error) { return nil, fmt.Errorf("%w: %s: %s", errTarget, target, why) }
 	if !filepath.IsAbs(target) || rate < 0 {
 		return refuse("write an absolute path, and no negative rate")
@@ -80,17 +80,17 @@ func newBackup(ctx context.Context, dir, target string, rate int64, tell Progres
 		return refuse("it is not empty, name a new directory")
 	} else if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return refuse("it is no directory that can be read, name a new one")
-	} else if err == nil && mountPoint(clean) {
+	} else if err == nil && isMountPoint(clean) {
 		return refuse("it is where a file system is mounted, name a directory in it")
 	}
-	b := &backup{dir: dir, target: clean, temp: clean + unfinishedSuffix, pace: pace{ctx: ctx, rate: rate, tell: tell}}
+	b := &backup{dir: dir, target: clean, temp: clean + unfinishedSuffix, copier: throttledCopier{ctx: ctx, rate: rate, progress: progress}}
 	if _, err := os.Lstat(b.temp); err == nil {
 		return refuse(b.temp + " is left of a backup that did not end, or is still made: remove it")
 	}
 	return b, nil
 }
 
-func mountPoint(dir string) bool {
+func isMountPoint(dir string) bool {
 	a, err := os.Stat(dir)
 	b, perr := os.Stat(filepath.Dir(dir))
 	if err != nil || perr != nil {
@@ -101,10 +101,10 @@ func mountPoint(dir string) bool {
 	return ok && yok && x.Dev != y.Dev
 }
 
-// fits verifies that the target's disk has the space.
-func (b *backup) fits() error {
+// checkSpace verifies that the target's disk has the space.
+func (b *backup) checkSpace() error {
 	for _, p := range b.parts {
-		b.pace.total += p.bytes
+		b.copier.total += p.bytes
 	}
 	var st syscall.Statfs_t
 	parent := filepath.Dir(b.target)
@@ -112,25 +112,25 @@ func (b *backup) fits() error {
 		return err
 	}
 	free := int64(st.Bavail) * int64(st.Bsize) //nolint:unconvert // other types elsewhere
-	if need := b.pace.total + b.pace.total/64 + backupSlack; free < need {
+	if need := b.copier.total + b.copier.total/64 + spaceMargin; free < need {
 		return fmt.Errorf("%w: %s: %d bytes are free there and %d are needed", errTarget, b.target, free, need)
 	}
 	return nil
 }
 
-// backupSlack is left to the target's disk beside what is copied.
-const backupSlack = 4 << 20
+// spaceMargin is left to the target's disk beside what is copied.
+const spaceMargin = 4 << 20
 
-// make copies everything. What it leaves is a whole backup or nothing.
-func (b *backup) make() (err error) {
-	defer func() { err = errors.Join(err, b.letAll()) }()
-	if err := b.fits(); err != nil {
+// write copies everything. What it leaves is a whole backup or nothing.
+func (b *backup) write() (err error) {
+	defer func() { err = errors.Join(err, b.release()) }()
+	if err := b.checkSpace(); err != nil {
 		return err
 	}
 	if err := os.Mkdir(b.temp, 0o750); err != nil {
 		return fmt.Errorf("%w: %w", errTarget, err)
 	}
-	if err = b.fill(); err == nil {
+	if err = b.copyParts(); err == nil {
 		err = b.finish()
 	}
 	if err != nil {
@@ -139,47 +139,47 @@ func (b *backup) make() (err error) {
 	return nil
 }
 
-func (b *backup) letAll() (err error) {
+func (b *backup) release() (err error) {
 	for _, p := range b.parts {
-		if p.let != nil {
-			err = errors.Join(err, p.let())
+		if p.release != nil {
+			err = errors.Join(err, p.release())
 		}
 	}
 	b.parts = nil
 	return err
 }
 
-func (b *backup) fill() error {
+func (b *backup) copyParts() error {
 	for i := range b.parts {
 		p := &b.parts[i]
-		err := b.pace.copy(filepath.Join(b.temp, p.name), p.from, p.bytes, p.hurry)
-		if p.let != nil {
-			err = errors.Join(err, p.let())
-			p.let = nil
+		err := b.copier.copy(filepath.Join(b.temp, p.name), p.from, p.bytes, p.urgent)
+		if p.release != nil {
+			err = errors.Join(err, p.release())
+			p.release = nil
 		}
 		if err != nil {
 			return err
 		}
 	}
-	return b.rename()
+	return b.assignIdentity()
 }
 
-// jump is by how much the ids of a backup lie above those of the original, at least. What
+// minIDGap is by how much the ids of a backup lie above those of the original, at least. What
 // is added at random keeps two backups of one moment apart.
-const jump = 1 << 20
+const minIDGap = 1 << 20
 
-// apart is a distance of them.
-func apart() int64 {
+// randomIDGap is a distance of them.
+func randomIDGap() int64 {
 	var random [4]byte
 	rand.Read(random[:]) //nolint:errcheck // never fails
-	return jump + int64(binary.LittleEndian.Uint32(random[:])>>1)
+	return minIDGap + int64(binary.LittleEndian.Uint32(random[:])>>1)
 }
 
-// rename makes the copy a store of its own.
-func (b *backup) rename() error {
-	lease := b.lease + apart()
+// assignIdentity makes the copy a store of its own.
+func (b *backup) assignIdentity() error {
+	lease := b.lease + randomIDGap()
 	path := filepath.Join(b.temp, fileName(b.main))
-	if err := sound(path); err != nil {
+	if err := verifyMain(path); err != nil {
 		return fmt.Errorf("the copy of the main file is not sound: %w", err)
 	}
 	db, err := openWritable(path, 0)
@@ -189,7 +189,7 @@ func (b *backup) rename() error {
 	high := int64(0)
 	err = db.Update(func(tx *bbolt.Tx) error {
 		meta := tx.Bucket(bucketMeta)
-		return errors.Join(putNumber(meta, metaRebirth, 1), putNumber(meta, metaLease, lease))
+		return errors.Join(putNumber(meta, keyRenewIncarnations, 1), putNumber(meta, keyLease, lease))
 	})
 	if err == nil {
 		err = db.View(func(tx *bbolt.Tx) error {
@@ -200,21 +200,21 @@ func (b *backup) rename() error {
 	if err = errors.Join(err, db.Close()); err != nil {
 		return err
 	}
-	if err := cut(path, high); err != nil {
+	if err := truncateAndSync(path, high); err != nil {
 		return err
 	}
 	return initCopy(b.temp, lease, b.main)
 }
 
-// sound verifies that the newest state of a main file can be served.
-func sound(path string) error {
+// verifyMain verifies that the newest state of a main file can be served.
+func verifyMain(path string) error {
 	f, err := os.Open(path)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	metas, i, err := servedState(f, nil)
-	if err == nil && metas[i].txid != metas[0].txid {
+	metas, i, err := newestIntactState(f, nil)
+	if err == nil && metas[i].txID != metas[0].txID {
 		err = edge.ErrCorrupt
 	}
 	return err
@@ -225,7 +225,7 @@ func (b *backup) finish() error {
 	if err := syncDir(b.temp); err != nil {
 		return err
 	}
-	if err := context.Cause(b.pace.ctx); err != nil {
+	if err := context.Cause(b.copier.ctx); err != nil {
 		return err
 	}
 	// A directory takes the place of an empty one.
@@ -238,8 +238,8 @@ func (b *backup) finish() error {
 // Backup copies the directory of a stopped store to target, an absolute path of nothing
 // or of an empty directory, at most rate bytes a second, 0 for no limit. errTarget says
 // that it cannot go there, ErrSalvage that the directory is damaged.
-func (i *Inspection) Backup(ctx context.Context, target string, rate int64, tell Progress) error {
-	b, err := newBackup(ctx, i.dir, target, rate, tell)
+func (i *Inspection) Backup(ctx context.Context, target string, rate int64, progress Progress) error {
+	b, err := newBackup(ctx, i.dir, target, rate, progress)
 	if err != nil {
 		return err
 	}
@@ -247,13 +247,13 @@ func (i *Inspection) Backup(ctx context.Context, target string, rate int64, tell
 		return fmt.Errorf("back up store: %w: %v", ErrSalvage, i.findings)
 	}
 	b.addMain(i.main.number, i.lease, i.handle, i.tree.size(), nil)
-	if i.table.log != nil {
-		b.addJournal(i.table.log.Freeze(), nil)
+	if i.table.journal != nil {
+		b.addJournal(i.table.journal.Snapshot(), nil)
 	}
 	if err := b.addVolumes(i.meta.volumes); err != nil {
-		return errors.Join(err, b.letAll())
+		return errors.Join(err, b.release())
 	}
-	if err := b.make(); err != nil {
+	if err := b.write(); err != nil {
 		return fmt.Errorf("back up store: %w", err)
 	}
 	return nil
@@ -263,14 +263,14 @@ func (i *Inspection) Backup(ctx context.Context, target string, rate int64, tell
 // release, unless nil, is called when from is no longer needed.
 func (b *backup) addMain(number uint64, lease int64, from io.ReaderAt, size int64, release func() error) {
 	b.main, b.lease = number, lease
-	b.parts = append(b.parts, part{name: fileName(number), from: from, bytes: size, let: release})
+	b.parts = append(b.parts, part{name: fileName(number), from: from, bytes: size, release: release})
 }
 
 // addJournal adds the journal's segments and unpins them when they are copied. hurry, unless nil,
 // is called before each write: it reports whether to ignore the rate limit, or why to stop.
-func (b *backup) addJournal(pieces []journal.Piece, hurry func() (bool, error)) {
+func (b *backup) addJournal(pieces []journal.SegmentSnapshot, hurry func() (bool, error)) {
 	for _, p := range pieces {
-		b.parts = append(b.parts, part{name: p.Name, from: p, bytes: p.Bytes, hurry: hurry, let: func() error {
+		b.parts = append(b.parts, part{name: p.Name, from: p, bytes: p.Bytes, urgent: hurry, release: func() error {
 			p.Unpin()
 			return nil
 		}})
@@ -282,7 +282,7 @@ const maxBackupVolumes = 1024
 
 // addVolumes opens the listed volumes: whatever happens to their names, they can be read
 // until they are let go.
-func (b *backup) addVolumes(volumes map[uint64]*volume) error {
+func (b *backup) addVolumes(volumes map[uint64]*volumeMeta) error {
 	if len(volumes) > maxBackupVolumes {
 		return fmt.Errorf("back up store: %d volumes, at most %d: compact it first", len(volumes), maxBackupVolumes)
 	}
@@ -298,7 +298,7 @@ func (b *backup) addVolumes(volumes map[uint64]*volume) error {
 		if err != nil {
 			return errors.Join(err, f.Close())
 		}
-		b.parts = append(b.parts, part{name: v.name, from: f, bytes: st.Size(), let: f.Close})
+		b.parts = append(b.parts, part{name: v.name, from: f, bytes: st.Size(), release: f.Close})
 	}
 	return nil
 }

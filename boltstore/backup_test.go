@@ -13,13 +13,13 @@ import (
 )
 
 // backedUp makes a backup of a stopped store.
-func backedUp(ctx context.Context, t testing.TB, dir, target string, tell Progress) error {
+func backedUp(ctx context.Context, t testing.TB, dir, target string, progress Progress) error {
 	t.Helper()
 	i, err := Inspect(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return errors.Join(i.Backup(ctx, target, 0, tell), i.Close())
+	return errors.Join(i.Backup(ctx, target, 0, progress), i.Close())
 }
 
 // A backup holds all that the original does, serves beside it and is not taken for it.
@@ -53,7 +53,7 @@ func TestBackupStopped(t *testing.T) {
 				t.Fatal(err)
 			}
 			x, y := mustAppend(t, here, "x")[0], mustAppend(t, there, "y")[0]
-			if y.Position.Ledger < x.Position.Ledger+jump/2 || y.Index != x.Index {
+			if y.Position.Ledger < x.Position.Ledger+minIDGap/2 || y.Index != x.Index {
 				t.Errorf("%s: original goes on at %v, backup at %v", form, x, y)
 			}
 			states, err := there.Cursors()
@@ -121,7 +121,7 @@ func TestBackupRefuses(t *testing.T) {
 // Volumes come along.
 func TestBackupVolumes(t *testing.T) {
 	o := testOptions(t)
-	o.VolumeBytes, o.GroupBytes = 1<<20, 64<<10
+	o.VolumeBytes, o.BatchBytes = 1<<20, 64<<10
 	s := mustOpen(t, o)
 	entries := fillBytes(t, mustLedger(t, s, "a", "c"), 4<<20)
 	if err := s.Close(); err != nil {

@@ -57,7 +57,7 @@ func benchAppend(b *testing.B, group, size int, steady bool) {
 			l.Trim(edge.Latest, func(error) {})
 		}
 		start := time.Now()
-		if err := appendTogether(l.(*ledger), m, group); err != nil {
+		if err := appendTogether(l.(*topicLog), m, group); err != nil {
 			b.Fatal(err)
 		}
 		mine = append(mine, time.Since(start))
@@ -115,7 +115,7 @@ func warm(b *testing.B, l edge.Log) {
 
 // appendTogether puts a group in line as one, so that it is committed as one, and waits for
 // the answers.
-func appendTogether(l *ledger, m edge.Message, n int) (err error) {
+func appendTogether(l *topicLog, m edge.Message, n int) (err error) {
 	answered := make(chan struct{})
 	done := func(_ edge.Entry, e error) {
 		err = errors.Join(err, e)
@@ -126,7 +126,7 @@ func appendTogether(l *ledger, m edge.Message, n int) (err error) {
 	q := l.store.queue
 	q.mu.Lock()
 	for range n {
-		q.putLocked(&appendOp{l: l, m: m, done: done})
+		q.putLocked(&appendOp{topicLog: l, msg: m, done: done})
 	}
 	q.mu.Unlock()
 	q.signal()

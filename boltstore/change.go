@@ -14,14 +14,14 @@ import (
 //
 // The kinds of changes, with their bodies:
 const (
-	recordChunk  = 1 // ledger ID, first entry ID, flags, block
-	recordRoll   = 2 // metadata of the closed ledger, ID of the next
-	recordCursor = 3 // subscription, state
-	recordGone   = 4 // subscription that was deleted
-	recordBig    = 5 // subscription whose state was written to the main file
-	recordForget = 6 // names of producers to forget; none means all
-	recordTopic  = 7 // topic name, open ledger, mark-delete positions
-	recordEnd    = 8 // nothing: the topic was deleted
+	changeBlock         = 1 // ledger ID, first entry ID, flags, block
+	changeRoll          = 2 // metadata of the closed ledger, ID of the next
+	changeCursor        = 3 // subscription, state
+	changeDeleteCursor  = 4 // subscription that was deleted
+	changeLargeCursor   = 5 // subscription whose state was written to the main file
+	changeDropProducers = 6 // names of producers to forget; none means all
+	changeTopicHeader   = 7 // topic name, open ledger, mark-delete positions
+	changeDeleteTopic   = 8 // nothing: the topic was deleted
 )
 
 // Deduplication flags of the entries of a block in the journal. One byte applies to all
@@ -32,16 +32,16 @@ const (
 	mixedFlags    = 0xff
 )
 
-// maxTold bounds the cursors in a topic header, in bytes.
-const maxTold = 8 << 10
+// maxHeaderCursors bounds the cursors in a topic header, in bytes.
+const maxHeaderCursors = 8 << 10
 
 // change is one change in a journal record. Its methods decode the body.
 type change struct {
-	kind   byte
-	topic  uint64
-	birth  uint64 // the topic's incarnation ID
-	offset int64  // of the body in the record's payload
-	body   []byte
+	kind        byte
+	topic       uint64
+	incarnation uint64 // the topic's incarnation ID
+	offset      int64  // of the body in the record's payload
+	body        []byte
 }
 
 // appendRecordTime starts the payload of a journal record. now is in Unix milliseconds.
@@ -68,7 +68,7 @@ func appendChange(b []byte, kind byte, topic, incarnation uint64, body func(b []
 // parseChange parses the change that starts at an offset in data.
 func parseChange(data []byte, at int) (c change, ok bool) {
 	d := decoder{b: data[at+1:]}
-	c = change{kind: data[at], topic: d.uvarint(), birth: d.uint64()}
+	c = change{kind: data[at], topic: d.uvarint(), incarnation: d.uint64()}
 	n := d.take(4)
 	if d.bad {
 		return c, false
@@ -94,11 +94,11 @@ func eachChange(payload []byte, visit func(change)) error {
 	return nil
 }
 
-// carveChunks searches corrupt journal data for changes that may hold a block. Blocks are the only
+// carveBlocks searches corrupt journal data for changes that may hold a block. Blocks are the only
 // bodies with checksums of their own, so they can be trusted wherever they are found.
-func carveChunks(data []byte, visit func(change)) {
+func carveBlocks(data []byte, visit func(change)) {
 	for at, kind := range data {
-		if kind != recordChunk {
+		if kind != changeBlock {
 			continue
 		}
 		if c, ok := parseChange(data, at); ok {
@@ -107,9 +107,9 @@ func carveChunks(data []byte, visit func(change)) {
 	}
 }
 
-// appendChunkPrefix appends the part of a recordChunk body that precedes the block. flags returns
+// appendBlockPrefix appends the part of a journalBlocks body that precedes the block. flags returns
 // the flags of each of its n entries.
-func appendChunkPrefix(b []byte, first edge.Position, n int, flags func(i int) byte) []byte {
+func appendBlockPrefix(b []byte, first edge.Position, n int, flags func(i int) byte) []byte {
 	b = appendPosition(b, first)
 	for i := 1; i < n; i++ {
 		if flags(i) != flags(0) {
@@ -123,39 +123,39 @@ func appendChunkPrefix(b []byte, first edge.Position, n int, flags func(i int) b
 	return append(b, flags(0))
 }
 
-// chunk decodes a recordChunk. The block is the end of the body. flags has one byte for all entries,
+// block decodes a journalBlocks. The block is the end of the body. flags has one byte for all entries,
 // or one for each.
-func (c change) chunk() (block chunk, flags []byte, err error) {
+func (c change) block() (b block, flags []byte, err error) {
 	d := decoder{b: c.body}
 	first := d.position()
 	if flags = d.take(1); !d.bad && flags[0] == mixedFlags {
-		flags = d.text()
+		flags = d.bytes()
 	}
 	if d.bad || len(flags) == 0 {
-		return chunk{}, nil, edge.ErrCorrupt
+		return block{}, nil, edge.ErrCorrupt
 	}
-	block, err = openChunk(first.Ledger, first.Entry, mapped(d.b))
-	return block, flags, err
+	b, err = openBlock(first.Ledger, first.Entry, mmapValue(d.b))
+	return b, flags, err
 }
 
-// appendRoll appends the body of a recordRoll.
-func appendRoll(b []byte, closed *place, next int64) []byte {
-	return binary.AppendVarint(appendText(b, closed.encode()), next)
+// appendRoll appends the body of a journalRoll.
+func appendRoll(b []byte, closed *ledgerMeta, next int64) []byte {
+	return binary.AppendVarint(appendBytes(b, closed.encode()), next)
 }
 
-// roll decodes a recordRoll.
-func (c change) roll() (closed place, next int64, ok bool) {
+// roll decodes a journalRoll.
+func (c change) roll() (closed ledgerMeta, next int64, ok bool) {
 	d := decoder{b: c.body}
-	closed, err := decodePlace(d.text())
+	closed, err := decodeLedgerMeta(d.bytes())
 	next = d.varint()
 	return closed, next, err == nil && !d.bad
 }
 
-// appendCursorChange appends the body of a recordCursor, or of a recordGone or recordBig if state
+// appendCursorChange appends the body of a changeCursor, or of a changeDeleteCursor or changeLargeCursor if state
 // is nil. state comes from encodeCursor.
 func appendCursorChange(b []byte, name string, state []byte) []byte {
-	if b = appendText(b, name); state != nil {
-		b = appendText(b, state)
+	if b = appendBytes(b, name); state != nil {
+		b = appendBytes(b, state)
 	}
 	return b
 }
@@ -163,47 +163,47 @@ func appendCursorChange(b []byte, name string, state []byte) []byte {
 // cursor decodes what appendCursorChange wrote. The state is a copy.
 func (c change) cursor() (name string, state []byte, ok bool) {
 	d := decoder{b: c.body}
-	if name = string(d.text()); c.kind == recordCursor {
-		state = bytes.Clone(d.text())
+	if name = string(d.bytes()); c.kind == changeCursor {
+		state = bytes.Clone(d.bytes())
 	}
 	return name, state, !d.bad
 }
 
-// appendProducers appends the body of a recordForget.
+// appendProducers appends the body of a changeDropProducers.
 func appendProducers(b []byte, names []string) []byte {
 	for _, name := range names {
-		b = appendText(b, name)
+		b = appendBytes(b, name)
 	}
 	return b
 }
 
-// producers decodes a recordForget.
+// producers decodes a changeDropProducers.
 func (c change) producers() (names []string) {
 	for d := (decoder{b: c.body}); len(d.b) > 0; {
-		names = append(names, string(d.text()))
+		names = append(names, string(d.bytes()))
 	}
 	return names
 }
 
-// appendTopicHeader appends the body of a recordTopic, with as many marks as maxTold allows.
-func appendTopicHeader(b []byte, name edge.TopicName, open *place, marks []mark) []byte {
-	b = appendPlace(appendName(b, name), open)
-	limit := len(b) + maxTold
+// appendTopicHeader appends the body of a changeTopicHeader, with as many marks as maxHeaderCursors allows.
+func appendTopicHeader(b []byte, name edge.TopicName, open *ledgerMeta, marks []cursorMark) []byte {
+	b = appendLedgerMeta(appendTopicName(b, name), open)
+	limit := len(b) + maxHeaderCursors
 	for _, m := range marks {
 		if len(b) > limit {
 			break
 		}
-		b = appendPosition(appendText(b, m.name), m.at)
+		b = appendPosition(appendBytes(b, m.name), m.markDelete)
 	}
 	return b
 }
 
-// topicHeader decodes a recordTopic.
-func (c change) topicHeader() (name edge.TopicName, open place, marks []mark, ok bool) {
+// topicHeader decodes a changeTopicHeader.
+func (c change) topicHeader() (name edge.TopicName, open ledgerMeta, marks []cursorMark, ok bool) {
 	d := decoder{b: c.body}
-	name, open = d.name(), d.place()
+	name, open = d.topicName(), d.ledgerMeta()
 	for len(d.b) > 0 {
-		marks = append(marks, mark{name: string(d.text()), at: d.position()})
+		marks = append(marks, cursorMark{name: string(d.bytes()), markDelete: d.position()})
 	}
 	return name, open, marks, !d.bad
 }

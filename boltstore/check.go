@@ -14,23 +14,23 @@ const maxDepth = 64
 // checker walks all pages of one state of a file by plain reads, as bbolt does at
 // opening with pointers into its map, where a bad page ends the process.
 type checker struct {
-	f       io.ReaderAt
-	high    uint64
-	visited []uint64 // a bit per page
-	buffers [][]byte // one page per depth: keys of parents bound those of children
+	f         io.ReaderAt
+	highWater uint64
+	visited   []uint64 // a bit per page
+	buffers   [][]byte // one page per depth: keys of parents bound those of children
 }
 
 // checkState verifies the headers of all branch and leaf pages that a meta page leads
 // to: that they are what they say, lie in the file, are met once, and that their keys
 // are in order. Values are not looked at; they have checksums of their own.
 func checkState(f io.ReaderAt, size int64, m metaPage) error {
-	if m.high > uint64(size/pageSize) {
-		return fmt.Errorf("file of %d bytes ends before page %d: %w", size, m.high, edge.ErrCorrupt)
+	if m.highWater > uint64(size/pageSize) {
+		return fmt.Errorf("file of %d bytes ends before page %d: %w", size, m.highWater, edge.ErrCorrupt)
 	}
-	if m.free != noFreeList {
+	if m.freelist != noFreeList {
 		return fmt.Errorf("state of before the file was made: %w", edge.ErrCorrupt)
 	}
-	c := checker{f: f, high: m.high, visited: make([]uint64, m.high/64+1)}
+	c := checker{f: f, highWater: m.highWater, visited: make([]uint64, m.highWater/64+1)}
 	return c.page(m.root, nil, nil, 0)
 }
 
@@ -38,11 +38,11 @@ func checkState(f io.ReaderAt, size int64, m metaPage) error {
 // served. The error is ErrFormat if it has another format.
 func checkContents(f io.ReaderAt, m metaPage) error {
 	t := m.state(f)
-	format, err := readFormat(t)
+	format, err := readVersion(t)
 	if err == nil {
-		err = knownFormat(format)
+		err = checkVersion(format)
 	}
-	for _, name := range [][]byte{bucketTopics, bucketRecords, bucketValues, bucketLarge, bucketDead} {
+	for _, name := range [][]byte{bucketTopics, bucketTopicMeta, bucketCatalog, bucketCatalogLarge, bucketDeleted} {
 		if err == nil {
 			_, err = t.find(name)
 		}
@@ -50,13 +50,13 @@ func checkContents(f io.ReaderAt, m metaPage) error {
 	return err
 }
 
-// readFormat returns the number of a file's on-disk format.
-func readFormat(t *treeFile) (int64, error) {
+// readVersion returns the number of a file's on-disk format.
+func readVersion(t *treeFile) (int64, error) {
 	b, err := t.find(bucketMeta)
 	if err != nil {
 		return 0, err
 	}
-	n, err := decodeNumber(b.Get(metaFormat))
+	n, err := decodeNumber(b.Get(keyFormat))
 	if err != nil {
 		return 0, fmt.Errorf("no format number: %w", err)
 	}
@@ -67,7 +67,7 @@ func readFormat(t *treeFile) (int64, error) {
 func (c *checker) visit(p *page) error {
 	for id := p.id; id < p.id+uint64(p.size/pageSize); id++ {
 		if c.visited[id/64]&(1<<(id%64)) != 0 {
-			return p.damaged("is used twice")
+			return p.corruptf("is used twice")
 		}
 		c.visited[id/64] |= 1 << (id % 64)
 	}
@@ -82,14 +82,14 @@ func (c *checker) page(id uint64, low, high []byte, depth int) error {
 	if depth == len(c.buffers) {
 		c.buffers = append(c.buffers, make([]byte, pageSize))
 	}
-	p, err := readPage(c.f, id, c.high, c.buffers[depth])
+	p, err := readPage(c.f, id, c.highWater, c.buffers[depth])
 	if err != nil {
 		return err
 	}
 	if err := c.visit(&p); err != nil {
 		return err
 	}
-	if err := p.order(low, high); err != nil {
+	if err := p.checkOrder(low, high); err != nil {
 		return err
 	}
 	for i := range p.count {
@@ -105,10 +105,10 @@ func (c *checker) page(id uint64, low, high []byte, depth int) error {
 	return nil
 }
 
-// order verifies that keys rise and lie between those of the parent.
-func (p *page) order(low, high []byte) error {
+// checkOrder verifies that keys rise and lie between those of the parent.
+func (p *page) checkOrder(low, high []byte) error {
 	if p.flags == flagBranch && p.count == 0 {
-		return p.damaged("is an empty branch")
+		return p.corruptf("is an empty branch")
 	}
 	before := low
 	for i := range p.count {
@@ -116,7 +116,7 @@ func (p *page) order(low, high []byte) error {
 		key := p.b[from:to]
 		n := bytes.Compare(before, key)
 		if n > 0 || n == 0 && i > 0 || high != nil && bytes.Compare(key, high) >= 0 {
-			return p.damaged("has keys out of order")
+			return p.corruptf("has keys out of order")
 		}
 		before = key
 	}
@@ -139,19 +139,19 @@ func (c *checker) leaf(p *page, i, depth int) error {
 		return nil
 	}
 	if end-value < bucketHeader {
-		return p.damaged("has a bucket without a header")
+		return p.corruptf("has a bucket without a header")
 	}
 	if root := native.Uint64(p.b[value:]); root != 0 {
 		return c.page(root, nil, nil, depth+1)
 	}
 	if end > uint64(len(p.b)) {
-		return p.damaged("has an inline bucket without a page")
+		return p.corruptf("has an inline bucket without a page")
 	}
 	in, err := inlinePage(p.b[value+bucketHeader : end])
 	if err != nil {
 		return fmt.Errorf("page %d: %w", p.id, err)
 	}
-	return in.order(nil, nil)
+	return in.checkOrder(nil, nil)
 }
 
 // openCorrupt opens a file of which no state can be served. It prefers the newest state in which

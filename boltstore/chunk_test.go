@@ -22,7 +22,7 @@ func TestChunkSurvives(t *testing.T) {
 		for i := range rapid.IntRange(1, 70).Draw(t, "n") {
 			f := edge.EntryMetadata{Messages: rapid.Int32Range(1, 1000).Draw(t, "messages"), Producer: "p", PublishTime: int64(i)}
 			if i%7 == 0 {
-				f = drawFacts(t)
+				f = drawEntryMeta(t)
 				f.Messages = 1
 			}
 			entries = append(entries, edge.Entry{
@@ -31,16 +31,16 @@ func TestChunkSurvives(t *testing.T) {
 			})
 			next += uint64(f.Messages)
 		}
-		v := appendChunk([]byte("before"), p, index, len(entries), func(i int) (*edge.EntryMetadata, []byte) { return &entries[i].Meta, entries[i].Data })[6:]
-		c, err := openChunk(p.Ledger, p.Entry, mapped(v))
-		if err != nil || c.last() != entries[len(entries)-1].Position.Entry || c.messages != next-index {
+		v := appendBlock([]byte("before"), p, index, len(entries), func(i int) (*edge.EntryMetadata, []byte) { return &entries[i].Meta, entries[i].Data })[6:]
+		c, err := openBlock(p.Ledger, p.Entry, mmapValue(v))
+		if err != nil || c.lastEntry() != entries[len(entries)-1].Position.Entry || c.messages != next-index {
 			t.Fatalf("opened as %+v (%v)", c, err)
 		}
 		from := rapid.IntRange(0, len(entries)-1).Draw(t, "from")
-		walk := c.at(p.Entry + int64(from))
+		walk := c.framesFrom(p.Entry + int64(from))
 		for _, want := range entries[from:] {
-			f, ok := walk.read()
-			got, err := c.open(f)
+			f, ok := walk.readFrame()
+			got, err := c.decode(f)
 			if !ok || err != nil || !reflect.DeepEqual(got, want) {
 				t.Fatalf("entry %+v came back as %+v (%v)", want, got, err)
 			}
@@ -48,7 +48,7 @@ func TestChunkSurvives(t *testing.T) {
 		if walk.more() {
 			t.Fatal("there are more")
 		}
-		if _, err := openChunk(p.Ledger, p.Entry+1, mapped(v)); err == nil {
+		if _, err := openBlock(p.Ledger, p.Entry+1, mmapValue(v)); err == nil {
 			t.Fatal("a chunk in a wrong place is not seen")
 		}
 	})
@@ -58,7 +58,7 @@ func TestChunkSurvives(t *testing.T) {
 // the next mark, and none comes back changed.
 func TestDamagedChunk(t *testing.T) {
 	t.Run("read by strides", func(t *testing.T) { damageChunk(t, 0) })
-	t.Run("read by frames", func(t *testing.T) { damageChunk(t, wholeStride/chunkStride) })
+	t.Run("read by frames", func(t *testing.T) { damageChunk(t, maxStrideRead/blockStride) })
 }
 
 func damageChunk(t *testing.T, padding int) {
@@ -66,15 +66,15 @@ func damageChunk(t *testing.T, padding int) {
 	entry := func(i int) (*edge.EntryMetadata, []byte) {
 		return &edge.EntryMetadata{Messages: 1, Producer: "p", SequenceID: int64(i)}, fmt.Appendf(nil, "data %d%*s", i, padding, "")
 	}
-	clean := appendChunk(nil, edge.Position{Ledger: 3, Entry: 10}, 100, n, entry)
-	head := chunkFixed + 2*chunkMark + 4
+	clean := appendBlock(nil, edge.Position{Ledger: 3, Entry: 10}, 100, n, entry)
+	head := blockHeaderSize + 2*offsetSize + 4
 	for i := range clean {
 		if bytes.HasPrefix(clean[i:], []byte("   ")) { // of padding the end will do
 			continue
 		}
 		v := bytes.Clone(clean)
 		v[i] ^= 0xff
-		c, err := openChunk(3, 10, mapped(v))
+		c, err := openBlock(3, 10, mmapValue(v))
 		if (err != nil) != (i < head) {
 			t.Fatalf("byte %d: open says %v", i, err)
 		}
@@ -82,12 +82,12 @@ func damageChunk(t *testing.T, padding int) {
 			continue
 		}
 		good := 0
-		for walk := c.at(10); walk.more(); {
-			f, ok := walk.read()
+		for walk := c.framesFrom(10); walk.more(); {
+			f, ok := walk.readFrame()
 			if !ok {
 				continue
 			}
-			if e, err := c.open(f); err == nil {
+			if e, err := c.decode(f); err == nil {
 				k := int(e.Position.Entry - 10)
 				if want, data := entry(k); e.Index != uint64(100+k) || e.Meta.SequenceID != want.SequenceID || !bytes.Equal(e.Data, data) {
 					t.Fatalf("byte %d: entry %d came back as %+v", i, k, e)
@@ -95,7 +95,7 @@ func damageChunk(t *testing.T, padding int) {
 				good++
 			}
 		}
-		if good < n-chunkStride || good == n {
+		if good < n-blockStride || good == n {
 			t.Fatalf("byte %d: %d of %d entries are left", i, good, n)
 		}
 	}
@@ -104,30 +104,30 @@ func damageChunk(t *testing.T, padding int) {
 // A read that begins behind a damaged length names what that hides, and ends where it was to end.
 func TestAReadBehindDamageNamesWhatIsLost(t *testing.T) {
 	at := func(entry int64) edge.Position { return edge.Position{Ledger: 3, Entry: entry} }
-	v := appendChunk(nil, at(0), 0, 40, func(int) (*edge.EntryMetadata, []byte) { return &edge.EntryMetadata{Messages: 1}, []byte("m") })
-	c, err := openChunk(3, 0, mapped(v))
+	v := appendBlock(nil, at(0), 0, 40, func(int) (*edge.EntryMetadata, []byte) { return &edge.EntryMetadata{Messages: 1}, []byte("m") })
+	c, err := openBlock(3, 0, mmapValue(v))
 	if err != nil {
 		t.Fatal(err)
 	}
-	v[c.start()+3] ^= 0xff
-	r, next := reading{maxEntries: 100, maxBytes: 1 << 20}, at(7)
-	if err := r.chunk(&c, &next, at(17)); err != nil {
+	v[c.framesOffset()+3] ^= 0xff
+	r, next := readState{maxEntries: 100, maxBytes: 1 << 20}, at(7)
+	if err := r.readBlock(&c, &next, at(17)); err != nil {
 		t.Fatal(err)
 	}
-	if b := r.batch; !reflect.DeepEqual(b.Lost, []edge.Range{{First: at(7), Last: at(15)}}) || len(b.Entries) != 2 || b.Entries[0].Position != at(16) {
+	if b := r.result; !reflect.DeepEqual(b.Lost, []edge.Range{{First: at(7), Last: at(15)}}) || len(b.Entries) != 2 || b.Entries[0].Position != at(16) {
 		t.Errorf("%d entries, lost %v", len(b.Entries), b.Lost)
 	}
 }
 
 // metered is a value that counts what is read of it.
 type metered struct {
-	mapped
+	mmapValue
 	bytes int
 }
 
-func (v *metered) read(room []byte, offset, n int) ([]byte, error) {
+func (v *metered) slice(buf []byte, offset, n int) ([]byte, error) {
 	v.bytes += n
-	return v.mapped.read(room, offset, n)
+	return v.mmapValue.slice(buf, offset, n)
 }
 
 // One of many large entries costs its own bytes, not those of its neighbours.
@@ -136,16 +136,16 @@ func TestALargeEntryIsReadAlone(t *testing.T) {
 	entry := func(i int) (*edge.EntryMetadata, []byte) {
 		return &edge.EntryMetadata{Messages: 1}, bytes.Repeat([]byte{byte(i)}, size)
 	}
-	all := appendChunk(nil, edge.Position{Ledger: 3}, 0, n, entry)
+	all := appendBlock(nil, edge.Position{Ledger: 3}, 0, n, entry)
 	for i := range n {
-		v := &metered{mapped: all}
-		c, err := openChunk(3, 0, v)
+		v := &metered{mmapValue: all}
+		c, err := openBlock(3, 0, v)
 		if err != nil {
 			t.Fatal(err)
 		}
-		walk := c.at(int64(i))
-		f, _ := walk.read()
-		e, err := c.open(f)
+		walk := c.framesFrom(int64(i))
+		f, _ := walk.readFrame()
+		e, err := c.decode(f)
 		if _, want := entry(i); err != nil || !bytes.Equal(e.Data, want) || v.bytes > size+1000 {
 			t.Errorf("entry %d: %d bytes read, %v", i, v.bytes, err)
 		}
@@ -156,18 +156,18 @@ func TestALargeEntryIsReadAlone(t *testing.T) {
 func TestPlacedSumIsThatOfPlaceAndBytes(t *testing.T) {
 	for _, p := range [][2]int64{{0, 0}, {1, 2}, {0x0102030405060708, -1}} {
 		all := binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(nil, uint64(p[0])), uint64(p[1]))
-		if got, want := placedSum(p[0], p[1], []byte("entry")), crc32.Checksum(append(all, "entry"...), castagnoli); got != want {
+		if got, want := positionCRC(p[0], p[1], []byte("entry")), crc32.Checksum(append(all, "entry"...), castagnoli); got != want {
 			t.Errorf("at %v: %08x, want %08x", p, got, want)
 		}
 	}
 }
 
 // copied is a value that is read as those in volumes and in the journal are.
-type copied struct{ mapped }
+type copied struct{ mmapValue }
 
-func (v copied) read(room []byte, offset, n int) ([]byte, error) {
-	b, err := v.mapped.read(nil, offset, n)
-	return append(within(room, len(b))[:0], b...), err
+func (v copied) slice(buf []byte, offset, n int) ([]byte, error) {
+	b, err := v.mmapValue.slice(nil, offset, n)
+	return append(readBuffer(buf, len(b))[:0], b...), err
 }
 
 // The room that strides are read into is used again: nothing that a read returns lies in it, nor in the map.
@@ -175,32 +175,32 @@ func TestEntriesOutliveTheRoomOfTheirRead(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow: reads 132 large chunks")
 	}
-	sizes := []int{100, wholeStride / 4} // strides that are read whole, and frame by frame
+	sizes := []int{100, maxStrideRead / 4} // strides that are read whole, and frame by frame
 	for short := range 64 {
-		sizes = append(sizes, wholeStride-short) // frames that just fit the room, and just do not
+		sizes = append(sizes, maxStrideRead-short) // frames that just fit the room, and just do not
 	}
 	for k, size := range append(sizes, sizes...) {
 		entry := func(i int) (*edge.EntryMetadata, []byte) {
 			return &edge.EntryMetadata{Messages: 1, Producer: "p", Schema: []byte{byte(i)}}, bytes.Repeat([]byte{byte(i)}, size)
 		}
 		next := edge.Position{Ledger: 3}
-		stored := mapped(appendChunk(nil, next, 0, 40, entry))
-		value := chunkValue(stored)
+		stored := mmapValue(appendBlock(nil, next, 0, 40, entry))
+		value := blockValue(stored)
 		if k < len(sizes) {
 			value = copied{stored}
 		}
-		c, err := openChunk(3, 0, value)
-		r := reading{maxEntries: 100, maxBytes: 4 << 20, room: make([]byte, wholeStride)}
+		c, err := openBlock(3, 0, value)
+		r := readState{maxEntries: 100, maxBytes: 4 << 20, buffer: make([]byte, maxStrideRead)}
 		if err == nil {
-			err = r.chunk(&c, &next, edge.Position{Ledger: 3, Entry: 39})
+			err = r.readBlock(&c, &next, edge.Position{Ledger: 3, Entry: 39})
 		}
-		if err != nil || len(r.batch.Entries) != 40 {
-			t.Fatalf("%d entries, %v", len(r.batch.Entries), err)
+		if err != nil || len(r.result.Entries) != 40 {
+			t.Fatalf("%d entries, %v", len(r.result.Entries), err)
 		}
-		clear(r.room)
+		clear(r.buffer)
 		clear(stored)
-		for i, e := range r.batch.Entries {
-			if facts, data := entry(i); !reflect.DeepEqual(&e.Meta, facts) || !bytes.Equal(e.Data, data) {
+		for i, e := range r.result.Entries {
+			if meta, data := entry(i); !reflect.DeepEqual(&e.Meta, meta) || !bytes.Equal(e.Data, data) {
 				t.Errorf("entry %d of %d bytes has changed", i, size)
 			}
 		}

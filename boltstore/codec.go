@@ -13,20 +13,20 @@ import (
 // castagnoli is computed by the processor on the machines that matter.
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// maxText bounds every string and byte field read from a value, before it is used.
-const maxText = 1 << 20
+// maxBytesField bounds every string and byte field read from a value, before it is used.
+const maxBytesField = 1 << 20
 
-func appendText[T string | []byte](b []byte, s T) []byte {
+func appendBytes[T string | []byte](b []byte, s T) []byte {
 	b = binary.AppendUvarint(b, uint64(len(s)))
 	return append(b, s...)
 }
 
-// seal appends the checksum of a value; unseal takes it off again.
-func seal(b []byte) []byte {
+// appendCRC appends the checksum of a value; unseal takes it off again.
+func appendCRC(b []byte) []byte {
 	return binary.LittleEndian.AppendUint32(b, crc32.Checksum(b, castagnoli))
 }
 
-func unseal(b []byte) ([]byte, error) {
+func checkCRC(b []byte) ([]byte, error) {
 	n := len(b) - 4
 	if n < 0 || binary.LittleEndian.Uint32(b[n:]) != crc32.Checksum(b[:n], castagnoli) {
 		return nil, edge.ErrCorrupt
@@ -34,26 +34,26 @@ func unseal(b []byte) ([]byte, error) {
 	return b[:n], nil
 }
 
-// bind makes a sealed value one of a key in a topic's bucket, so that it is seen when it is
+// keyCRC makes a sealed value one of a key in a topic's bucket, so that it is seen when it is
 // met elsewhere: on a page of another topic, or under a key that is damaged. unbind takes
 // that off again; of a value that belongs elsewhere it leaves one whose seal is broken.
 // What belongs to no topic is bound to number 0.
-func bind(topic uint64, key, sealed []byte) []byte {
+func keyCRC(topic uint64, key, sealed []byte) []byte {
 	b := bytes.Clone(sealed)
 	at := b[len(b)-4:]
-	binary.LittleEndian.PutUint32(at, binary.LittleEndian.Uint32(at)^crc32.Checksum(append(number(topic), key...), castagnoli))
+	binary.LittleEndian.PutUint32(at, binary.LittleEndian.Uint32(at)^crc32.Checksum(append(numberKey(topic), key...), castagnoli))
 	return b
 }
 
-func putBound(b *bbolt.Bucket, topic uint64, key, sealed []byte) error {
-	return b.Put(key, bind(topic, key, sealed))
+func putKeyed(b *bbolt.Bucket, topic uint64, key, sealed []byte) error {
+	return b.Put(key, keyCRC(topic, key, sealed))
 }
 
-func unbind(topic uint64, key, v []byte) []byte {
+func unkeyCRC(topic uint64, key, v []byte) []byte {
 	if len(v) < 4 {
 		return v
 	}
-	return bind(topic, key, v)
+	return keyCRC(topic, key, v)
 }
 
 // decoder reads the fields of a value. After the first that does not fit it is bad
@@ -99,10 +99,10 @@ func (d *decoder) count(size int) int {
 	return int(n)
 }
 
-// text reads a length and that many bytes, which stay shared with the value.
-func (d *decoder) text() []byte {
+// bytes reads a length and that many bytes, which stay shared with the value.
+func (d *decoder) bytes() []byte {
 	n := d.uvarint()
-	if n > maxText || n > uint64(len(d.b)) {
+	if n > maxBytesField || n > uint64(len(d.b)) {
 		d.fail()
 		return nil
 	}

@@ -14,8 +14,8 @@ import (
 	"wayside/edge"
 )
 
-// drawFacts makes any facts.
-func drawFacts(t *rapid.T) edge.EntryMetadata {
+// drawEntryMeta makes any facts.
+func drawEntryMeta(t *rapid.T) edge.EntryMetadata {
 	text := rapid.StringN(0, 20, 60)
 	raw := rapid.SliceOfN(rapid.Byte(), 0, 300)
 	maybe := func(name string) []byte {
@@ -46,13 +46,13 @@ func drawFacts(t *rapid.T) edge.EntryMetadata {
 
 func TestFactsSurvive(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		f := drawFacts(t)
-		b := appendFacts(nil, &f)
+		f := drawEntryMeta(t)
+		b := appendEntryMeta(nil, &f)
 		var got edge.EntryMetadata
-		if err := decodeFacts(&got, b); err != nil || !reflect.DeepEqual(got, f) {
+		if err := decodeEntryMeta(&got, b); err != nil || !reflect.DeepEqual(got, f) {
 			t.Fatalf("%+v\ncame back as %+v (%v)", f, got, err)
 		}
-		if again := appendFacts(nil, &got); !bytes.Equal(again, b) {
+		if again := appendEntryMeta(nil, &got); !bytes.Equal(again, b) {
 			t.Fatalf("written again as %x, was %x", again, b)
 		}
 	})
@@ -68,7 +68,7 @@ func TestFactsFormat(t *testing.T) {
 	}
 	const want = "0501700204" + "03ac02d00f02" + "0a0700000000000000" +
 		"0103020475" + "020108" + "031001000000000000000200000000000000" + "040110" + "050109" + "060314160c"
-	got := fmt.Sprintf("%x", appendFacts(nil, &f))
+	got := fmt.Sprintf("%x", appendEntryMeta(nil, &f))
 	if got != want {
 		t.Fatalf("facts are written as\n%s, the format is\n%s", got, want)
 	}
@@ -103,14 +103,14 @@ func TestCursorPagesAreStable(t *testing.T) {
 var decoders = map[string]func(b []byte) error{
 	"facts": func(b []byte) error {
 		var f, g edge.EntryMetadata
-		if err := decodeFacts(&f, b); err != nil {
+		if err := decodeEntryMeta(&f, b); err != nil {
 			return err
 		}
-		err := decodeFacts(&g, appendFacts(nil, &f))
+		err := decodeEntryMeta(&g, appendEntryMeta(nil, &f))
 		return same(f, g, err)
 	},
 	"cursor": func(b []byte) error {
-		s, err := decodeCursor(seal(b))
+		s, err := decodeCursor(appendCRC(b))
 		if err != nil {
 			return err
 		}
@@ -123,13 +123,13 @@ var decoders = map[string]func(b []byte) error{
 	},
 	"head": func(b []byte) error {
 		var s edge.CursorState
-		return cursorPart{value: seal(b)}.decode(&s, pendingLists, func(d *decoder) { d.cursorHead(&s) })
+		return cursorPart{value: appendCRC(b)}.decode(&s, pendingLists, func(d *decoder) { d.cursorHeader(&s) })
 	},
 	"page":     func(b []byte) error { return decodePage(b) },
-	"record":   func(b []byte) error { _, _, err := decodeRecord(seal(b)); return err },
-	"place":    func(b []byte) error { _, err := decodePlace(seal(b)); return err },
-	"sequence": func(b []byte) error { _, err := decodeSequence(seal(b)); return err },
-	"volume":   func(b []byte) error { _, err := decodeVolume(1, seal(b)); return err },
+	"record":   func(b []byte) error { _, _, err := decodeTopicMeta(appendCRC(b)); return err },
+	"place":    func(b []byte) error { _, err := decodeLedgerMeta(appendCRC(b)); return err },
+	"sequence": func(b []byte) error { _, err := decodeProducer(appendCRC(b)); return err },
+	"volume":   func(b []byte) error { _, err := decodeVolume(1, appendCRC(b)); return err },
 	"chunk":    func(b []byte) error { return walkChunk(b) },
 }
 
@@ -153,24 +153,24 @@ func decodePage(b []byte) error {
 // walkChunk opens a value whose header sums are made right, so that what lies behind
 // them is reached.
 func walkChunk(b []byte) error {
-	c := chunk{ledger: 1, first: 5}
+	c := block{ledger: 1, firstEntry: 5}
 	if len(b) < 2 {
 		return edge.ErrCorrupt
 	}
 	c.count = 1 + int(b[0])
-	marks := min((c.count-1)/chunkStride*chunkMark, len(b)-1)
-	if marks < (c.count-1)/chunkStride*chunkMark {
-		_, err := openChunk(1, 5, mapped(b))
+	marks := min((c.count-1)/blockStride*offsetSize, len(b)-1)
+	if marks < (c.count-1)/blockStride*offsetSize {
+		_, err := openBlock(1, 5, mmapValue(b))
 		return err
 	}
-	c.marks = b[1 : 1+marks]
-	v := append(make([]byte, c.start()), b[1+marks:]...)
-	c.value, c.length = mapped(v), len(v)-c.start()
-	for walk := c.at(5 + int64(b[1])%int64(c.count)); walk.more(); {
+	c.offsets = b[1 : 1+marks]
+	v := append(make([]byte, c.framesOffset()), b[1+marks:]...)
+	c.value, c.length = mmapValue(v), len(v)-c.framesOffset()
+	for walk := c.framesFrom(5 + int64(b[1])%int64(c.count)); walk.more(); {
 		before := walk.next
-		if f, ok := walk.read(); ok {
-			f.sum = placedSum(1, f.entry, f.body)
-			if _, err := c.open(f); err != nil {
+		if f, ok := walk.readFrame(); ok {
+			f.crc = positionCRC(1, f.entry, f.body)
+			if _, err := c.decode(f); err != nil {
 				continue
 			}
 		}
@@ -182,19 +182,19 @@ func walkChunk(b []byte) error {
 }
 
 func FuzzDecoders(f *testing.F) {
-	facts := edge.EntryMetadata{Messages: 1, Schema: []byte("s"), Chunk: edge.Chunk{UUID: "u", Total: 2}}
-	f.Add(appendFacts(nil, &facts))
+	meta := edge.EntryMetadata{Messages: 1, Schema: []byte("s"), Chunk: edge.Chunk{UUID: "u", Total: 2}}
+	f.Add(appendEntryMeta(nil, &meta))
 	v, _ := encodeCursor(&edge.CursorState{
 		IndividuallyAcked: []edge.EntryRange{{Ledger: 1, First: 2, Last: 3}}, AckSets: []edge.BatchAckSet{{Words: []uint64{1}}},
 		RedeliveryCounts: []edge.RedeliveryCount{{Count: 1}}, Properties: map[string]string{"a": "b"},
 	})
 	f.Add(v[:len(v)-4])
-	rec := record{}
+	rec := topicMeta{}
 	enc := rec.encode(edge.TopicName{Local: "x"})
 	f.Add(enc[:len(enc)-4])
-	q := storedSequence{}
+	q := producerState{}
 	f.Add(q.encode())
-	f.Add(append([]byte{3}, appendChunk(nil, edge.Position{Ledger: 1, Entry: 5}, 0, 3, func(int) (*edge.EntryMetadata, []byte) { return &facts, []byte("d") })...))
+	f.Add(append([]byte{3}, appendBlock(nil, edge.Position{Ledger: 1, Entry: 5}, 0, 3, func(int) (*edge.EntryMetadata, []byte) { return &meta, []byte("d") })...))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		for _, decode := range decoders {
 			_ = decode(b) // an error is an answer

@@ -13,9 +13,9 @@ import (
 	"wayside/edge"
 )
 
-// choreEvery is how many commits of a busy store pass between two steps of what is
+// backgroundStepInterval is how many commits of a busy store pass between two steps of what is
 // done beside: giving back pages, writing ahead, moving ledgers out of volumes.
-const choreEvery = 8
+const backgroundStepInterval = 8
 
 // committer takes batches from the queue and makes them durable. Its goroutine is the only one
 // that changes files; the other parts of a Store run in steps between its commits.
@@ -23,14 +23,14 @@ type committer struct {
 	store *Store
 
 	failing     atomic.Pointer[failure]
-	confirmed   uint64
-	groups      int
-	company     company
-	telling     uint64 // segment of the last group, 0 before the first
-	hopeless    bool   // a failure that only a restart ends
-	leaseNoted  int64  // the lease that the main file has
-	uptimeNoted int64
-	arena       []byte // values of the transaction under way
+	lastTxID    uint64
+	batches     int
+	delay       groupCommitDelay
+	lastSegment uint64 // segment of the last group, 0 before the first
+	fatal       bool   // a failure that only a restart ends
+	savedLease  int64  // the lease that the main file has
+	savedUptime int64
+	payload     []byte // values of the transaction under way
 }
 
 // run is the committer: the only goroutine that changes files. It ends when the queue
@@ -41,50 +41,50 @@ func (c *committer) run() {
 		work, save, closed := c.store.queue.next(c.store.opts.SaveInterval)
 		switch {
 		case work || save == 0 || closed && save > 0:
-			if wait := c.forCompany(); wait > 0 {
+			if wait := c.groupDelay(); wait > 0 {
 				c.sleep(wait)
 			} else {
-				c.commitGroup()
+				c.commitNext()
 			}
 		case closed:
-			c.store.checkpointer.saveAll()
+			c.store.checkpointer.checkpointAll()
 			return
-		case c.chore():
+		case c.backgroundStep():
 		default:
-			c.rest(save)
+			c.idle(save)
 		}
 	}
 }
 
-// forCompany is how long the line still waits for publishers that are about to come back.
-func (c *committer) forCompany() time.Duration {
-	inLine, ripe := c.store.queue.expect(c.company.expected, c.store.opts.GroupBytes)
-	return c.company.wait(inLine, ripe, time.Now())
+// groupDelay is how long the line still waits for publishers that are about to come back.
+func (c *committer) groupDelay() time.Duration {
+	inLine, ripe := c.store.queue.setWakeThreshold(c.delay.expected, c.store.opts.BatchBytes)
+	return c.delay.wait(inLine, ripe, time.Now())
 }
 
-// commitGroup takes one group through.
-func (c *committer) commitGroup() {
+// commitNext takes one group through.
+func (c *committer) commitNext() {
 	if d := c.store.opts.CommitDelay; d > 0 {
-		c.gather(d)
+		c.waitCommitDelay(d)
 	}
-	ops, saves := c.store.queue.take(c.store.opts.GroupBytes, c.store.opts.SaveInterval)
-	if len(saves) > 0 && len(ops) > 0 && !journals(ops[0]) {
-		c.newGroup(nil, saves).run() // cursors go to the journal, these operations do not
+	ops, saves := c.store.queue.take(c.store.opts.BatchBytes, c.store.opts.SaveInterval)
+	if len(saves) > 0 && len(ops) > 0 && !isJournaled(ops[0]) {
+		c.newBatch(nil, saves).run() // cursors go to the journal, these operations do not
 		saves = nil
 	}
-	c.newGroup(ops, saves).run()
+	c.newBatch(ops, saves).run()
 	clear(ops)        // the line shares the array, and would keep what is done
 	runtime.Gosched() // the answers are written before anything else is done here
-	if c.store.checkpointer.pushed() {
-		c.store.checkpointer.settleStep()
+	if c.store.checkpointer.urgent() {
+		c.store.checkpointer.step()
 	}
-	if c.groups++; c.groups%choreEvery == 0 {
-		c.chore()
+	if c.batches++; c.batches%backgroundStepInterval == 0 {
+		c.backgroundStep()
 	}
 }
 
-// gather lets a group grow for the commit delay.
-func (c *committer) gather(d time.Duration) {
+// waitCommitDelay lets a group grow for the commit delay.
+func (c *committer) waitCommitDelay(d time.Duration) {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {
@@ -93,13 +93,13 @@ func (c *committer) gather(d time.Duration) {
 	}
 }
 
-// rest waits for work, for the next save (none if negative), or for a retry.
-func (c *committer) rest(save time.Duration) {
+// idle waits for work, for the next save (none if negative), or for a retry.
+func (c *committer) idle(save time.Duration) {
 	wait := save
 	if retry, ok := c.retryIn(); ok && (wait < 0 || retry < wait) {
 		wait = retry
 	}
-	if due := c.store.checkpointer.saveIn(); due >= 0 && (wait < 0 || due < wait) {
+	if due := c.store.checkpointer.nextCheckpointIn(); due >= 0 && (wait < 0 || due < wait) {
 		wait = due
 	}
 	c.sleep(wait)
@@ -119,25 +119,25 @@ func (c *committer) sleep(most time.Duration) {
 	}
 }
 
-// chore does one bounded step of what waits beside commits, and reports whether
+// backgroundStep does one bounded step of what waits beside commits, and reports whether
 // there was one.
-func (c *committer) chore() bool {
+func (c *committer) backgroundStep() bool {
 	switch {
 	case c.failure() != nil:
 		return c.repairIfDue()
-	case c.store.snapshotter.freezeStep():
+	case c.store.snapshotter.step():
 		return true
-	case c.store.checkpointer.settleStep():
+	case c.store.checkpointer.step():
 		return true
-	case c.store.reclaimer.sweeping:
-		if err := c.store.reclaimer.sweep(); err != nil {
+	case c.store.reclaimer.purging:
+		if err := c.store.reclaimer.purge(); err != nil {
 			c.store.logger().Warn("giving back pages failed", "error", err)
 		}
 		return true
-	case c.store.allocator.writeAhead():
+	case c.store.allocator.preallocate():
 		return true
 	}
-	return c.store.reclaimer.compactStep()
+	return c.store.reclaimer.step()
 }
 
 // commit makes a transaction durable. After an error that leaves the file's state in
@@ -148,7 +148,7 @@ func (c *committer) commit(tx *bbolt.Tx) error {
 	if hook := c.store.opts.hooks.commit; hook != nil {
 		commit = func() error { return hook(tx) }
 	}
-	err := protect(func() error {
+	err := catchFaults(func() error {
 		if err := unshareTopics(tx); err != nil {
 			return err
 		}
@@ -158,35 +158,35 @@ func (c *committer) commit(tx *bbolt.Tx) error {
 		err = joinRollback(err, tx) // a panic left it open
 	}
 	if err == nil {
-		c.confirmed = uint64(id)
+		c.lastTxID = uint64(id)
 		c.store.commits.Add(1)
 		c.store.syncs.Add(syncsPerCommit)
-		c.notedMeta()
+		c.markMetaSaved()
 		return c.store.allocator.measure()
 	}
 	if errors.Is(err, berrors.ErrMaxSizeReached) {
-		return errors.Join(errNoPiece, c.store.allocator.measure())
+		return errors.Join(errNoContiguousSpace, c.store.allocator.measure())
 	}
 	err = fmt.Errorf("commit: %w", err)
 	c.setFailure(err)
 	return err
 }
 
-// errNoPiece says that a transaction did not fit into the file. Nothing was written.
-var errNoPiece = fmt.Errorf("%w: no piece large enough", edge.ErrStoreFull)
+// errNoContiguousSpace says that a transaction did not fit into the file. Nothing was written.
+var errNoContiguousSpace = fmt.Errorf("%w: no piece large enough", edge.ErrStoreFull)
 
 // syncsPerCommit is what bbolt does: the pages, then the meta page that names them.
 const syncsPerCommit = 2
 
-// commitAgain commits a transaction that changes nothing. bbolt keeps two states, and a
-// start falls back to the older one if the newer is damaged. After commitAgain neither
+// commitEmpty commits a transaction that changes nothing. bbolt keeps two states, and a
+// start falls back to the older one if the newer is damaged. After commitEmpty neither
 // refers to a journal segment or a volume that the previous commit has made obsolete.
-func (c *committer) commitAgain() error {
-	c.store.allocator.makeTail(0)
-	err := c.change(func(g *group) error {
+func (c *committer) commitEmpty() error {
+	c.store.allocator.tryReserve(0)
+	err := c.update(func(g *commitBatch) error {
 		g.changed = true
 		// The write gives the new state a root page of its own.
-		return putNumber(g.tx.Bucket(bucketMeta), metaLease, c.store.ids.end)
+		return putNumber(g.tx.Bucket(bucketMeta), keyLease, c.store.ids.leaseEnd)
 	})
 	if isFull(err) {
 		return nil // the caller is about to free space

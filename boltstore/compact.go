@@ -16,90 +16,90 @@ import (
 // cursor still wants; its ledgers are moved into the main file, and what nobody wants
 // is left behind (move.go). When no volume is worth it, the closed ledgers of the
 // main file are thinned (thin.go). All goes in steps between commits: surveyTopics
-// topics, or a transaction of at most moveBytes.
+// topics, or a transaction of at most relocateBytes.
 const (
-	moveBytes    = 1 << 20
-	surveyTopics = 256
-	compactPause = 10 * time.Second // after a pass that could do nothing more
-	compactHurry = time.Second      // the same while appends are refused
+	relocateBytes     = 1 << 20
+	surveyTopics      = 256
+	gcBackoff         = 10 * time.Second // after a pass that could do nothing more
+	gcBackoffWhenFull = time.Second      // the same while appends are refused
 )
 
-// compaction is one pass under way.
-type compaction struct {
-	byKey  map[uint64]*topic
-	keys   []uint64         // topics that the present stage has still to look at
-	live   map[uint64]int64 // bytes by volume that some cursor wants, at most
-	move   *mover
-	thin   bool // the last stage
-	gained bool
-	upTo   uint64 // of a stopped store: files up to it are looked at, 0 for a running one
+// gcPass is one pass under way.
+type gcPass struct {
+	byKey      map[uint64]*topic
+	keys       []uint64         // topics that the present stage has still to look at
+	live       map[uint64]int64 // bytes by volume that some cursor wants, at most
+	relocation *relocation
+	inPlace    bool // the last stage
+	freed      bool
+	upTo       uint64 // of a stopped store: files up to it are looked at, 0 for a running one
 }
 
 // reclaimer frees the space of deleted ledgers and, when space is short, of acknowledged entries.
 type reclaimer struct {
 	store *Store
 
-	sweeping     bool
-	compaction   *compaction     // nil when none is under way
-	stuck        map[uint64]bool // volumes that cannot be moved
-	compactAfter time.Time
-	compactPause time.Duration
+	purging  bool
+	pass     *gcPass         // nil when none is under way
+	stuck    map[uint64]bool // volumes that cannot be moved
+	nextPass time.Time
+	backoff  time.Duration
 }
 
-// pressed reports whether files take so much that space has to be won back.
-func (r *reclaimer) pressed() bool {
-	files := r.store.table.shelf.bytes()
-	limit := min(r.store.opts.FileLimit-r.store.opts.journalReserve(), files+r.store.allocator.growth())
+// spaceIsShort reports whether files take so much that space has to be won back.
+func (r *reclaimer) spaceIsShort() bool {
+	files := r.store.table.files.diskBytes()
+	limit := min(r.store.opts.FileLimit-r.store.opts.journalReserve(), files+r.store.allocator.growthLimit())
 	return files-r.store.allocator.space.tail()-r.store.allocator.space.free > limit/4*3
 }
 
-// compactStep does one step and reports whether it did.
-func (r *reclaimer) compactStep() bool {
-	c := r.compaction
+// step does one step and reports whether it did.
+func (r *reclaimer) step() bool {
+	c := r.pass
 	if c == nil {
-		if time.Now().Before(r.compactAfter) || !r.pressed() {
+		if time.Now().Before(r.nextPass) || !r.spaceIsShort() {
 			return false
 		}
-		c = &compaction{live: map[uint64]int64{}}
-		r.compaction = c
-		r.walk(c)
+		c = &gcPass{live: map[uint64]int64{}}
+		r.pass = c
+		r.startStage(c)
 	}
-	more, err := r.compact(c)
+	more, err := r.advance(c)
 	if err != nil && !errors.Is(err, edge.ErrStoreFull) {
 		r.store.logger().Warn("winning back space failed", "error", err)
 	}
 	if err != nil || !more {
-		r.compaction = nil
-		r.compactAfter = time.Now()
-		if err != nil || !c.gained {
-			r.compactAfter = r.compactAfter.Add(r.compactPause)
+		r.pass = nil
+		r.nextPass = time.Now()
+		if err != nil || !c.freed {
+			r.nextPass = r.nextPass.Add(r.backoff)
 		}
 	}
 	return true
 }
 
-// hurry brings the next pass on, because appends find no space.
-func (r *reclaimer) hurry() {
-	if soon := time.Now().Add(min(compactHurry, r.compactPause)); soon.Before(r.compactAfter) {
-		r.compactAfter = soon
+// expedite brings the next pass on, because appends find no space.
+func (r *reclaimer) expedite() {
+	if soon := time.Now().Add(min(gcBackoffWhenFull, r.backoff)); soon.Before(r.nextPass) {
+		r.nextPass = soon
 	}
 }
 
-// compact does a step of the present stage; more is false at the end of the pass.
-func (r *reclaimer) compact(c *compaction) (more bool, err error) {
+// advance does a step of the present stage; more is false at the end of the pass.
+func (r *reclaimer) advance(c *gcPass) (more bool, err error) {
 	switch {
-	case c.move != nil:
-		more, err = r.moveStep(c)
-		c.gained = true
+	case c.relocation != nil:
+		more, err = r.relocateStep(c)
+		c.freed = true
 		return more, err
-	case c.thin:
-		return r.thinStep(c)
+	case c.inPlace:
+		return r.deleteDeadStep(c)
 	}
 	for range surveyTopics {
-		t := r.nextOf(c)
+		t := r.nextTopic(c)
 		if t == nil {
-			r.choose(c)
-			return c.move != nil || c.thin, nil
+			r.chooseVolume(c)
+			return c.relocation != nil || c.inPlace, nil
 		}
 		if err := r.survey(c, t); err != nil {
 			return false, err
@@ -108,17 +108,17 @@ func (r *reclaimer) compact(c *compaction) (more bool, err error) {
 	return true, nil
 }
 
-// walk starts a stage at the first topic.
-func (r *reclaimer) walk(c *compaction) {
+// startStage starts a stage at the first topic.
+func (r *reclaimer) startStage(c *gcPass) {
 	c.byKey = make(map[uint64]*topic, len(r.store.table.topics))
 	for _, t := range r.store.table.topics {
-		c.byKey[t.key] = t
+		c.byKey[t.number] = t
 	}
 	c.keys = slices.Sorted(maps.Keys(c.byKey))
 }
 
-// nextOf is the next topic that still exists, or nil at the end.
-func (r *reclaimer) nextOf(c *compaction) *topic {
+// nextTopic is the next topic that still exists, or nil at the end.
+func (r *reclaimer) nextTopic(c *gcPass) *topic {
 	for len(c.keys) > 0 {
 		t := c.byKey[c.keys[0]]
 		c.keys = c.keys[1:]
@@ -130,69 +130,69 @@ func (r *reclaimer) nextOf(c *compaction) *topic {
 }
 
 // survey adds what a topic has in volumes.
-func (r *reclaimer) survey(c *compaction, t *topic) error {
-	places, states, err := r.topicPlaces(t)
+func (r *reclaimer) survey(c *gcPass, t *topic) error {
+	ledgers, states, err := r.ledgersAndCursors(t)
 	if errors.Is(err, edge.ErrCorrupt) || errors.Is(err, edge.ErrClosed) {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	w := newWanted(states)
-	for _, p := range append(places, t.rec.open) {
-		if (p.file != r.store.main.number || c.upTo > 0) && p.span.Entries() > 0 {
-			c.live[p.file] += p.span.Bytes * w.entries(p.span) / p.span.Entries()
+	w := newLiveSet(states)
+	for _, p := range append(ledgers, t.meta.open) {
+		if (p.file != r.store.main.number || c.upTo > 0) && p.info.Entries() > 0 {
+			c.live[p.file] += p.info.Bytes * w.liveEntries(p.info) / p.info.Entries()
 		}
 	}
 	return nil
 }
 
-// choose ends the survey: with the volume to move, or else with thinning.
-func (r *reclaimer) choose(c *compaction) {
-	var best *volume
+// chooseVolume ends the survey: with the volume to move, or else with thinning.
+func (r *reclaimer) chooseVolume(c *gcPass) {
+	var best *volumeMeta
 	for _, v := range r.store.volumes {
-		f := r.store.table.shelf.get(v.number)
-		if f == nil || r.stuck[v.number] || !c.worth(v.number, c.live[v.number], f.size.Load()) {
+		f := r.store.table.files.get(v.number)
+		if f == nil || r.stuck[v.number] || !c.worthRelocating(v.number, c.live[v.number], f.size.Load()) {
 			continue
 		}
 		if best == nil || c.live[v.number] < c.live[best.number] {
 			best = v
 		}
 	}
-	r.walk(c)
+	r.startStage(c)
 	pressed := c.upTo == 0
 	if best == nil || pressed && r.store.allocator.space.available()-r.store.allocator.space.reserve < c.live[best.number]+c.live[best.number]/4 {
-		c.thin = pressed
+		c.inPlace = pressed
 		return
 	}
-	c.move = &mover{volume: best.number}
+	c.relocation = &relocation{volume: best.number}
 }
 
-// worth reports whether a volume with so much that lives is worth a move.
-func (c *compaction) worth(number uint64, live, size int64) bool {
+// worthRelocating reports whether a volume with so much that lives is worth a move.
+func (c *gcPass) worthRelocating(number uint64, live, size int64) bool {
 	if c.upTo > 0 {
 		return number <= c.upTo && live+live/8 <= size/8*7
 	}
 	return live <= size/2
 }
 
-// topicPlaces reads a topic's closed ledgers and, unless all of it has to stay, its cursors.
-func (r *reclaimer) topicPlaces(t *topic) (places []place, states []edge.CursorState, err error) {
+// ledgersAndCursors reads a topic's closed ledgers and, unless all of it has to stay, its cursors.
+func (r *reclaimer) ledgersAndCursors(t *topic) (ledgers []ledgerMeta, states []edge.CursorState, err error) {
 	err = r.store.table.viewTopic(t, func(b *bbolt.Bucket) error {
-		places, _, err = readPlaces(b, t.key)
+		ledgers, _, err = readLedgers(b, t.number)
 		return err
 	})
 	if err != nil {
 		return nil, nil, err
 	}
-	if r.store.keeps(t.name) {
-		return places, nil, nil
+	if r.store.retainsAcked(t.name) {
+		return ledgers, nil, nil
 	}
-	err = r.store.table.eachState(t, func(_ string, c edge.CursorState, err error) {
+	err = r.store.table.eachCursor(t, func(_ string, c edge.CursorState, err error) {
 		if err != nil {
 			c = edge.CursorState{} // wants everything
 		}
 		states = append(states, c)
 	})
-	return places, states, err
+	return ledgers, states, err
 }

@@ -69,7 +69,7 @@ func crashOptions(dir string) Options {
 	o.VolumeBytes = 1 << 20
 	o.LedgerEntries = 300
 	o.SaveInterval = 20 * time.Millisecond
-	o.hooks.settled = true
+	o.hooks.ignoreCopy = true
 	o.JournalBytes = 256 << 10 // a few small segments
 	o.Logger = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))
 	return o
@@ -114,15 +114,15 @@ func crashRound(t *testing.T, dir string, known *crashKnown, life time.Duration)
 	}
 }
 
-func readAllEntries(t testing.TB, led edge.Log) (all []edge.Entry) {
+func readAllEntries(t testing.TB, log edge.Log) (all []edge.Entry) {
 	t.Helper()
-	return readEntries(t, led, led.Ledgers().Start())
+	return readEntries(t, log, log.Ledgers().Start())
 }
 
 // readEntries reads all from a position on.
-func readEntries(t testing.TB, led edge.Log, next edge.Position) []edge.Entry {
+func readEntries(t testing.TB, log edge.Log, next edge.Position) []edge.Entry {
 	t.Helper()
-	all, err := collectEntries(led, next)
+	all, err := collectEntries(log, next)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -63,7 +63,7 @@ type worker struct {
 	last    edge.Position // confirmed
 	seq     int64
 	version uint64
-	cursors map[string]*atomic.Pointer[version]
+	cursors map[string]*atomic.Pointer[stateVersion]
 }
 
 // firstVersion is above all versions of earlier lives.
@@ -73,10 +73,10 @@ func firstVersion() uint64 { return uint64(time.Now().UnixMicro()) }
 func crashWorker(s *Store, name string, seed uint64, turns chan<- struct{}) {
 	w := &worker{
 		s: s, name: name, r: rand.New(rand.NewPCG(seed, uint64(os.Getpid()))), version: firstVersion(),
-		cursors: map[string]*atomic.Pointer[version]{},
+		cursors: map[string]*atomic.Pointer[stateVersion]{},
 	}
 	for _, c := range crashCursors {
-		w.cursors[c] = new(atomic.Pointer[version])
+		w.cursors[c] = new(atomic.Pointer[stateVersion])
 	}
 	w.open()
 	for {
@@ -140,13 +140,13 @@ func (w *worker) wait(call func(func(error))) {
 }
 
 func (w *worker) open() {
-	led, err := w.s.OpenLog(crashName(w.name), []string{crashCursors[0], "keep"})
+	log, err := w.s.OpenLog(crashName(w.name), []string{crashCursors[0], "keep"})
 	if err != nil {
 		fail(err)
 	}
-	w.led, w.birth = led, led.IncarnationID()
-	w.last = led.Ledgers().End()
-	states, err := led.Sequences()
+	w.led, w.birth = log, log.IncarnationID()
+	w.last = log.Ledgers().End()
+	states, err := log.Sequences()
 	if err != nil {
 		fail(err)
 	}
@@ -176,7 +176,7 @@ func (w *worker) publish(n int) {
 }
 
 // ask says what a cursor is to become.
-func (w *worker) ask(what string, x version) (cursor string) {
+func (w *worker) ask(what string, x stateVersion) (cursor string) {
 	cursor = crashCursors[w.r.IntN(len(crashCursors))]
 	w.version++
 	x.n = w.version
@@ -189,7 +189,7 @@ func (w *worker) ask(what string, x version) (cursor string) {
 
 // save moves a cursor, half the time without waiting.
 func (w *worker) save(at edge.Position) {
-	cursor := w.ask("ask:", version{at: at})
+	cursor := w.ask("ask:", stateVersion{at: at})
 	n, now := w.version, w.cursors[cursor]
 	state := func() edge.CursorState { return crashState(w.name+" "+cursor, *now.Load()) }
 	if w.r.IntN(2) == 0 {
@@ -209,7 +209,7 @@ func (w *worker) earlier() edge.Position {
 
 // drop deletes a cursor.
 func (w *worker) drop() {
-	cursor := w.ask("drop:", version{gone: true})
+	cursor := w.ask("drop:", stateVersion{gone: true})
 	w.wait(func(done func(error)) { w.led.DeleteCursor(cursor, done) })
 	w.say("saved:"+cursor, edge.Position{}, w.version, 0)
 }

@@ -12,7 +12,7 @@ import (
 // crashKnown is what the child said of its store, over all rounds.
 type crashKnown struct {
 	topics   map[string]*crashTopic
-	values   map[string]*versions
+	values   map[string]*stateVersions
 	used     map[edge.Position]string // by what, in all topics that there ever were
 	receipts int
 }
@@ -22,13 +22,13 @@ type crashTopic struct {
 	birth    string
 	entries  []edge.Entry // confirmed, or seen after a crash
 	trimmed  edge.Position
-	cursors  map[string]*versions
-	props    *versions
+	cursors  map[string]*stateVersions
+	props    *stateVersions
 	deleting bool
 }
 
 func newKnown() *crashKnown {
-	return &crashKnown{topics: map[string]*crashTopic{}, values: map[string]*versions{}, used: map[edge.Position]string{}}
+	return &crashKnown{topics: map[string]*crashTopic{}, values: map[string]*stateVersions{}, used: map[edge.Position]string{}}
 }
 
 // clone is for a look at what might have happened: what is known stays as it is.
@@ -42,21 +42,21 @@ func (k *crashKnown) clone() *crashKnown {
 	return c
 }
 
-func newCrashTopic(birth string) *crashTopic {
-	w := &crashTopic{birth: birth, cursors: map[string]*versions{}, props: &versions{[]version{{gone: true}}}}
+func newCrashTopic(incarnation string) *crashTopic {
+	w := &crashTopic{birth: incarnation, cursors: map[string]*stateVersions{}, props: &stateVersions{[]stateVersion{{gone: true}}}}
 	for i, name := range crashCursors {
-		w.cursors[name] = &versions{[]version{{gone: i > 0}}}
+		w.cursors[name] = &stateVersions{[]stateVersion{{gone: i > 0}}}
 	}
 	return w
 }
 
 // note notes one line: what it is and of what, topic, birth id, and numbers.
 func (k *crashKnown) note(line string) error {
-	var what, name, birth string
+	var what, name, incarnation string
 	var p edge.Position
 	var n uint64
 	var seq int64
-	if _, err := fmt.Sscan(line, &what, &name, &birth, &p.Ledger, &p.Entry, &n, &seq); err != nil {
+	if _, err := fmt.Sscan(line, &what, &name, &incarnation, &p.Ledger, &p.Entry, &n, &seq); err != nil {
 		return fmt.Errorf("line %q: %v", line, err)
 	}
 	what, of, _ := strings.Cut(what, ":")
@@ -64,8 +64,8 @@ func (k *crashKnown) note(line string) error {
 		return nil
 	}
 	w := k.topics[name]
-	if w == nil || what == "birth" && w.birth != birth {
-		w = newCrashTopic(birth)
+	if w == nil || what == "birth" && w.birth != incarnation {
+		w = newCrashTopic(incarnation)
 		k.topics[name] = w
 	}
 	switch what {
@@ -76,13 +76,13 @@ func (k *crashKnown) note(line string) error {
 		k.receipts++
 		return k.use(name, w, e)
 	case "ask":
-		w.cursors[of].ask(version{n: n, at: p})
+		w.cursors[of].ask(stateVersion{n: n, at: p})
 	case "drop":
-		w.cursors[of].ask(version{n: n, gone: true})
+		w.cursors[of].ask(stateVersion{n: n, gone: true})
 	case "saved":
 		w.cursors[of].confirm(n)
 	case "property":
-		w.props.ask(version{n: n})
+		w.props.ask(stateVersion{n: n})
 	case "propertied":
 		w.props.confirm(n)
 	case "trim":
@@ -90,7 +90,7 @@ func (k *crashKnown) note(line string) error {
 	case "delete":
 		w.deleting = true
 	case "deleted":
-		*w = crashTopic{cursors: map[string]*versions{}, props: &versions{}}
+		*w = crashTopic{cursors: map[string]*stateVersions{}, props: &stateVersions{}}
 	default:
 		return fmt.Errorf("line %q", line)
 	}
@@ -100,13 +100,13 @@ func (k *crashKnown) note(line string) error {
 func (k *crashKnown) noteValue(what, key string, n uint64) bool {
 	v := k.values[key]
 	if v == nil {
-		v = &versions{[]version{{gone: true}}}
+		v = &stateVersions{[]stateVersion{{gone: true}}}
 	}
 	switch what {
 	case "put":
-		v.ask(version{n: n})
+		v.ask(stateVersion{n: n})
 	case "unset":
-		v.ask(version{n: n, gone: true})
+		v.ask(stateVersion{n: n, gone: true})
 	case "put-done":
 		v.confirm(n)
 	default:
@@ -145,24 +145,24 @@ func (k *crashKnown) verifyTopic(s *Store, name string, w *crashTopic) error {
 		k.topics[name] = newCrashTopic("")
 		return nil
 	}
-	led, err := s.OpenLog(crashName(name), nil)
+	log, err := s.OpenLog(crashName(name), nil)
 	if err != nil {
 		return err
 	}
-	if led.IncarnationID() != w.birth {
-		*w = *newCrashTopic(led.IncarnationID()) // created, but not told of any more
+	if log.IncarnationID() != w.birth {
+		*w = *newCrashTopic(log.IncarnationID()) // created, but not told of any more
 	}
 	w.deleting = false
 	for _, step := range []func(edge.Log, string, *crashTopic) error{k.verifyEntries, verifyCursors, verifyProperties, verifySequence} {
-		if err := step(led, name, w); err != nil {
+		if err := step(log, name, w); err != nil {
 			return err
 		}
 	}
-	return await(led.Close)
+	return await(log.Close)
 }
 
-func (k *crashKnown) verifyEntries(led edge.Log, name string, w *crashTopic) error {
-	got, err := collectEntries(led, led.Ledgers().Start())
+func (k *crashKnown) verifyEntries(log edge.Log, name string, w *crashTopic) error {
+	got, err := collectEntries(log, log.Ledgers().Start())
 	if err != nil {
 		return err
 	}
@@ -183,7 +183,7 @@ func (k *crashKnown) verifyEntries(led edge.Log, name string, w *crashTopic) err
 	for _, e := range w.entries {
 		g, ok := at[e.Position]
 		switch {
-		case !ok && e.Position.Less(w.trimmed) && !led.Ledgers().Start().Less(e.Position):
+		case !ok && e.Position.Less(w.trimmed) && !log.Ledgers().Start().Less(e.Position):
 		case !ok:
 			return fmt.Errorf("confirmed entry %v is gone", e.Position)
 		case g.Index != e.Index || g.Meta.SequenceID != e.Meta.SequenceID:
@@ -196,8 +196,8 @@ func (k *crashKnown) verifyEntries(led edge.Log, name string, w *crashTopic) err
 
 // verifyCursors wants each cursor as one of those that were asked for since the last that
 // was confirmed, with all that it holds: not behind, and never ahead.
-func verifyCursors(led edge.Log, name string, w *crashTopic) error {
-	states, err := led.Cursors()
+func verifyCursors(log edge.Log, name string, w *crashTopic) error {
+	states, err := log.Cursors()
 	if err != nil {
 		return err
 	}
@@ -212,11 +212,11 @@ func verifyCursors(led edge.Log, name string, w *crashTopic) error {
 		}
 		if x.n == 0 {
 			x.at = edge.Position{Ledger: state.MarkDelete.Ledger, Entry: -1} // where the topic began, or was trimmed
-			if floor := led.(*ledger).currentView().floor; floor != (edge.Position{}) {
+			if floor := log.(*topicLog).currentView().lastTrimmed; floor != (edge.Position{}) {
 				x.at = floor
 			}
 		}
-		want := crashState(name+" "+cursor, x).AdvancedTo(led.(*ledger).currentView().floor)
+		want := crashState(name+" "+cursor, x).AdvancedTo(log.(*topicLog).currentView().lastTrimmed)
 		if !sameState(state, want) {
 			return fmt.Errorf("cursor %s, version %d: %v, want %v", cursor, x.n, state, want)
 		}
@@ -224,8 +224,8 @@ func verifyCursors(led edge.Log, name string, w *crashTopic) error {
 	return nil
 }
 
-func verifyProperties(led edge.Log, name string, w *crashTopic) error {
-	value, err := led.Properties()
+func verifyProperties(log edge.Log, name string, w *crashTopic) error {
+	value, err := log.Properties()
 	if err != nil {
 		return err
 	}
@@ -235,8 +235,8 @@ func verifyProperties(led edge.Log, name string, w *crashTopic) error {
 	return nil
 }
 
-func verifySequence(led edge.Log, _ string, w *crashTopic) error {
-	sequences, err := led.Sequences()
+func verifySequence(log edge.Log, _ string, w *crashTopic) error {
+	sequences, err := log.Sequences()
 	if err != nil {
 		return err
 	}
@@ -267,24 +267,24 @@ func (k *crashKnown) verifyValues(s *Store) error {
 // goOn appends to every topic and to a new one, and wants positions that were never used.
 func (k *crashKnown) goOn(s *Store) error {
 	for _, name := range append(slices.Sorted(maps.Keys(k.topics)), "fresh") {
-		led, err := s.OpenLog(crashName(name), crashCursors[:1])
+		log, err := s.OpenLog(crashName(name), crashCursors[:1])
 		if err != nil {
 			return err
 		}
 		w := k.topics[name]
-		if w == nil || w.birth != led.IncarnationID() {
-			w = newCrashTopic(led.IncarnationID())
+		if w == nil || w.birth != log.IncarnationID() {
+			w = newCrashTopic(log.IncarnationID())
 			k.topics[name] = w
 		}
 		seq := int64(0)
 		if n := len(w.entries); n > 0 {
 			seq = w.entries[n-1].Meta.SequenceID + 1
-		} else if states, err := led.Sequences(); err != nil {
+		} else if states, err := log.Sequences(); err != nil {
 			return err
 		} else if q, ok := states["p"]; ok {
 			seq = q.Highest + 1
 		}
-		e, err := appendCrash(led, name, seq)
+		e, err := appendCrash(log, name, seq)
 		if err != nil {
 			return err
 		}
@@ -292,20 +292,20 @@ func (k *crashKnown) goOn(s *Store) error {
 			return fmt.Errorf("%s: position %v was used for %q", name, e.Position, was)
 		}
 		w.entries = append(w.entries, e)
-		if err := await(led.Close); err != nil {
+		if err := await(log.Close); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func appendCrash(led edge.Log, name string, seq int64) (edge.Entry, error) {
+func appendCrash(log edge.Log, name string, seq int64) (edge.Entry, error) {
 	type outcome struct {
 		e   edge.Entry
 		err error
 	}
 	done := make(chan outcome, 1)
-	led.Append(crashMessage(name, seq), func(e edge.Entry, err error) { done <- outcome{e, err} })
+	log.Append(crashMessage(name, seq), func(e edge.Entry, err error) { done <- outcome{e, err} })
 	o := <-done
 	return o.e, o.err
 }
@@ -319,9 +319,9 @@ func crashMessage(name string, seq int64) edge.Message {
 }
 
 // collectEntries reads all from a position on, and wants nothing lost.
-func collectEntries(led edge.Log, next edge.Position) (all []edge.Entry, err error) {
+func collectEntries(log edge.Log, next edge.Position) (all []edge.Entry, err error) {
 	for {
-		b, err := led.Read([]edge.Range{{First: next, Last: edge.Latest}}, 500, 1<<20)
+		b, err := log.Read([]edge.Range{{First: next, Last: edge.Latest}}, 500, 1<<20)
 		if err != nil {
 			return nil, err
 		}

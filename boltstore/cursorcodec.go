@@ -16,15 +16,15 @@ import (
 
 // The state of a subscription consists of a header and four ascending lists. The journal stores
 // it as one value. A data file stores it in two parts: the cursor (header and acknowledged
-// ranges) and the pending set (the other lists). A part above cursorInline is split into pages,
+// ranges) and the pending set (the other lists). A part above maxInlineCursor is split into pages,
 // so that a change in a long list rewrites only the page that it falls into.
 const (
-	cursorVersion = 1 // first byte of a value that contains its lists
-	cursorPaged   = 2 // first byte of a value whose lists are in pages
+	cursorInlineKind = 1 // first byte of a value that contains its lists
+	cursorPagedKind  = 2 // first byte of a value whose lists are in pages
 
-	cursorInline = 2 << 10
-	pageMin      = 16 << 10
-	pageMax      = 64 << 10
+	maxInlineCursor = 2 << 10
+	minCursorPage   = 16 << 10
+	maxCursorPage   = 64 << 10
 
 	// maxJournalDelivered bounds the delivered ranges in a journal record, in bytes.
 	maxJournalDelivered = 64 << 10
@@ -32,36 +32,36 @@ const (
 
 // The lists of a subscription. The kind is also the first byte of a page's key.
 const (
-	pageHoles = iota + 1
-	pageDelivered
-	pageRests
-	pageCounts
+	listAcked = iota + 1
+	listDelivered
+	listAckSets
+	listRedeliveries
 )
 
 var (
-	cursorLists  = []byte{pageHoles}
-	pendingLists = []byte{pageDelivered, pageRests, pageCounts}
+	cursorLists  = []byte{listAcked}
+	pendingLists = []byte{listDelivered, listAckSets, listRedeliveries}
 )
 
-func appendCursorHead(b []byte, s *edge.CursorState) []byte {
+func appendCursorHeader(b []byte, s *edge.CursorState) []byte {
 	b = appendPosition(b, s.MarkDelete)
 	b = binary.AppendUvarint(b, uint64(len(s.Properties)))
 	for _, k := range slices.Sorted(maps.Keys(s.Properties)) {
-		b = appendText(appendText(b, k), s.Properties[k])
+		b = appendBytes(appendBytes(b, k), s.Properties[k])
 	}
-	return appendText(b, s.Attachment)
+	return appendBytes(b, s.Attachment)
 }
 
-func (d *decoder) cursorHead(s *edge.CursorState) {
+func (d *decoder) cursorHeader(s *edge.CursorState) {
 	s.MarkDelete = d.position()
 	if n := d.count(2); n > 0 {
 		s.Properties = make(map[string]string, n)
 		for range n {
-			k := string(d.text())
-			s.Properties[k] = string(d.text())
+			k := string(d.bytes())
+			s.Properties[k] = string(d.bytes())
 		}
 	}
-	if plan := d.text(); len(plan) > 0 {
+	if plan := d.bytes(); len(plan) > 0 {
 		s.Attachment = slices.Clone(plan)
 	}
 }
@@ -74,8 +74,8 @@ func (d *decoder) position() edge.Position {
 	return edge.Position{Ledger: d.varint(), Entry: d.varint()}
 }
 
-// step writes a position as the distance from the one before it.
-func step(b []byte, from, to edge.Position) []byte {
+// appendPositionDelta writes a position as the distance from the one before it.
+func appendPositionDelta(b []byte, from, to edge.Position) []byte {
 	b = binary.AppendVarint(b, to.Ledger-from.Ledger)
 	if to.Ledger != from.Ledger {
 		from.Entry = 0
@@ -83,7 +83,7 @@ func step(b []byte, from, to edge.Position) []byte {
 	return binary.AppendVarint(b, to.Entry-from.Entry)
 }
 
-func (d *decoder) step(from edge.Position) edge.Position {
+func (d *decoder) positionDelta(from edge.Position) edge.Position {
 	to := edge.Position{Ledger: from.Ledger + d.varint()}
 	if to.Ledger == from.Ledger {
 		to.Entry = from.Entry
@@ -102,11 +102,11 @@ type cursorItems struct {
 // itemsOf returns the list of s of one kind.
 func itemsOf(s *edge.CursorState, kind byte) cursorItems {
 	switch kind {
-	case pageHoles:
+	case listAcked:
 		return rangeItems(s.IndividuallyAcked)
-	case pageDelivered:
+	case listDelivered:
 		return rangeItems(s.Delivered)
-	case pageRests:
+	case listAckSets:
 		return cursorItems{len(s.AckSets),
 			func(i int) edge.Position { return s.AckSets[i].Position },
 			func(b []byte, i int) []byte {
@@ -147,7 +147,7 @@ func (c *cursorItems) appendItems(b []byte, from, to int) []byte {
 	var last edge.Position
 	for i := from; i < to; i++ {
 		p := c.at(i)
-		b = c.put(step(b, last, p), i)
+		b = c.put(appendPositionDelta(b, last, p), i)
 		last = p
 	}
 	return b
@@ -161,15 +161,15 @@ func (d *decoder) items(kind byte, s *edge.CursorState) {
 	n := d.count(minItem)
 	var p edge.Position
 	for range n {
-		p = d.step(p)
+		p = d.positionDelta(p)
 		switch kind {
-		case pageHoles:
+		case listAcked:
 			s.IndividuallyAcked = append(s.IndividuallyAcked, edge.EntryRange{Ledger: p.Ledger, First: p.Entry, Last: p.Entry + int64(d.uvarint())})
-		case pageDelivered:
+		case listDelivered:
 			s.Delivered = append(s.Delivered, edge.EntryRange{Ledger: p.Ledger, First: p.Entry, Last: p.Entry + int64(d.uvarint())})
-		case pageRests:
+		case listAckSets:
 			s.AckSets = append(s.AckSets, edge.BatchAckSet{Position: p, Words: d.words()})
-		case pageCounts:
+		case listRedeliveries:
 			s.RedeliveryCounts = append(s.RedeliveryCounts, edge.RedeliveryCount{Position: p, Count: uint32(d.uvarint())})
 		}
 		if d.bad {
@@ -190,25 +190,25 @@ func (d *decoder) words() []uint64 {
 // be written to the main file. Delivered ranges have a separate, higher limit, so that they do
 // not cost a transaction.
 func encodeCursor(s *edge.CursorState) (value []byte, fits bool) {
-	b := appendCursorHead(append(make([]byte, 0, 128), cursorVersion), s)
-	if b, fits = appendLists(b, s, []byte{pageHoles, pageRests, pageCounts}, cursorInline); fits {
-		b, fits = appendLists(b, s, []byte{pageDelivered}, len(b)+maxJournalDelivered)
+	b := appendCursorHeader(append(make([]byte, 0, 128), cursorInlineKind), s)
+	if b, fits = appendLists(b, s, []byte{listAcked, listAckSets, listRedeliveries}, maxInlineCursor); fits {
+		b, fits = appendLists(b, s, []byte{listDelivered}, len(b)+maxJournalDelivered)
 	}
 	if !fits {
 		return nil, false
 	}
-	return seal(b), true
+	return appendCRC(b), true
 }
 
 func decodeCursor(v []byte) (edge.CursorState, error) {
 	var s edge.CursorState
-	b, err := unseal(v)
-	if err != nil || len(b) == 0 || b[0] != cursorVersion {
+	b, err := checkCRC(v)
+	if err != nil || len(b) == 0 || b[0] != cursorInlineKind {
 		return s, fmt.Errorf("cursor: %w", edge.ErrCorrupt)
 	}
 	d := decoder{b: b[1:]}
-	d.cursorHead(&s)
-	for _, kind := range []byte{pageHoles, pageRests, pageCounts, pageDelivered} {
+	d.cursorHeader(&s)
+	for _, kind := range []byte{listAcked, listAckSets, listRedeliveries, listDelivered} {
 		d.items(kind, &s)
 	}
 	if err := d.err(); err != nil {
@@ -230,31 +230,31 @@ func encodePages(s *edge.CursorState, kinds []byte) (pages []cursorPage) {
 		c := itemsOf(s, kind)
 		for from := 0; from < c.n; {
 			to, size := from, 0
-			for to < c.n && size < pageMax {
-				size += c.weigh(to)
+			for to < c.n && size < maxCursorPage {
+				size += c.itemSize(to)
 				to++
-				if size >= pageMin && cutBehind(c.at(to-1)) {
+				if size >= minCursorPage && isPageBoundary(c.at(to-1)) {
 					break
 				}
 			}
 			p := c.at(from)
 			key := binary.BigEndian.AppendUint64([]byte{kind}, uint64(p.Ledger))
 			key = binary.BigEndian.AppendUint64(key, uint64(p.Entry))
-			pages = append(pages, cursorPage{key, seal(c.appendItems(nil, from, to))})
+			pages = append(pages, cursorPage{key, appendCRC(c.appendItems(nil, from, to))})
 			from = to
 		}
 	}
 	return pages
 }
 
-// weigh is about what an item takes in a page.
-func (c *cursorItems) weigh(i int) int {
+// itemSize is about what an item takes in a page.
+func (c *cursorItems) itemSize(i int) int {
 	var buf [64]byte
 	return 3 + len(c.put(buf[:0], i))
 }
 
-// cutBehind is true for one position in 512, always the same ones.
-func cutBehind(p edge.Position) bool {
+// isPageBoundary is true for one position in 512, always the same ones.
+func isPageBoundary(p edge.Position) bool {
 	return (uint64(p.Ledger)*31+uint64(p.Entry))*0x9e3779b97f4a7c15>>55 == 0
 }
 
@@ -267,12 +267,12 @@ type cursorPart struct {
 // encodePart encodes a header and some lists of s. The value of a paged part contains the
 // number of pages and a sum of their checksums, which proves that they are complete.
 func encodePart(head []byte, s *edge.CursorState, kinds []byte) cursorPart {
-	if b, fits := appendLists(append([]byte{cursorVersion}, head...), s, kinds, cursorInline); fits {
-		return cursorPart{value: seal(b)}
+	if b, fits := appendLists(append([]byte{cursorInlineKind}, head...), s, kinds, maxInlineCursor); fits {
+		return cursorPart{value: appendCRC(b)}
 	}
 	pages := encodePages(s, kinds)
-	b := binary.AppendUvarint(append([]byte{cursorPaged}, head...), uint64(len(pages)))
-	return cursorPart{seal(binary.LittleEndian.AppendUint64(b, sumPages(pages))), pages}
+	b := binary.AppendUvarint(append([]byte{cursorPagedKind}, head...), uint64(len(pages)))
+	return cursorPart{appendCRC(binary.LittleEndian.AppendUint64(b, sumPages(pages))), pages}
 }
 
 // fingerprint identifies the content of p. It is 0 only for a part that does not exist.
@@ -292,13 +292,13 @@ func sumPages(pages []cursorPage) (sum uint64) {
 
 // decode adds the lists of p to s. readHead reads the header.
 func (p cursorPart) decode(s *edge.CursorState, kinds []byte, readHead func(*decoder)) error {
-	b, err := unseal(p.value)
-	if err != nil || len(b) == 0 || b[0] != cursorVersion && b[0] != cursorPaged {
+	b, err := checkCRC(p.value)
+	if err != nil || len(b) == 0 || b[0] != cursorInlineKind && b[0] != cursorPagedKind {
 		return edge.ErrCorrupt
 	}
 	d := decoder{b: b[1:]}
 	readHead(&d)
-	if b[0] == cursorVersion {
+	if b[0] == cursorInlineKind {
 		for _, kind := range kinds {
 			d.items(kind, s)
 		}
@@ -308,7 +308,7 @@ func (p cursorPart) decode(s *edge.CursorState, kinds []byte, readHead func(*dec
 		return edge.ErrCorrupt
 	}
 	for _, page := range p.pages {
-		v, err := unseal(page.value)
+		v, err := checkCRC(page.value)
 		if err != nil || len(page.key) == 0 || !slices.Contains(kinds, page.key[0]) {
 			return edge.ErrCorrupt
 		}
@@ -341,7 +341,7 @@ func putCursor(b *bbolt.Bucket, topic uint64, name string, s *edge.CursorState) 
 	if len(s.Delivered)+len(s.AckSets)+len(s.RedeliveryCounts) > 0 {
 		pending = encodePart(nil, s, pendingLists)
 	}
-	cursor := encodePart(binary.AppendUvarint(appendCursorHead(nil, s), pending.fingerprint()), s, cursorLists)
+	cursor := encodePart(binary.AppendUvarint(appendCursorHeader(nil, s), pending.fingerprint()), s, cursorLists)
 	if err := putPart(b, topic, bucketPending, cursorKey(name), pending); err != nil {
 		return err
 	}
@@ -363,7 +363,7 @@ func putPart(b *bbolt.Bucket, topic uint64, bucket, key []byte, p cursorPart) er
 		if err := deleteKey(b, key); err != nil || p.value == nil {
 			return err
 		}
-		return b.Put(key, bind(topic, slices.Concat(bucket, key), p.value))
+		return b.Put(key, keyCRC(topic, slices.Concat(bucket, key), p.value))
 	}
 	if b, err = ensureBucket(b, key); err != nil {
 		return err
@@ -371,7 +371,7 @@ func putPart(b *bbolt.Bucket, topic uint64, bucket, key []byte, p cursorPart) er
 	if err := putPages(b, p.pages); err != nil {
 		return err
 	}
-	return b.Put(keyHead, bind(topic, slices.Concat(bucket, key), p.value))
+	return b.Put(keyHead, keyCRC(topic, slices.Concat(bucket, key), p.value))
 }
 
 // putPages writes the pages that have changed, each in a bucket of its own, and deletes those
@@ -414,7 +414,7 @@ func readPart[B bucketReader[B]](b B, topic uint64, bucket, key []byte) (p curso
 			}
 		})
 	}
-	p.value = unbind(topic, slices.Concat(bucket, key), p.value)
+	p.value = unkeyCRC(topic, slices.Concat(bucket, key), p.value)
 	return p
 }
 
@@ -430,7 +430,7 @@ func eachCursor[B bucketReader[B]](b B, topic uint64, visit func(name string, s 
 func readCursor[B bucketReader[B]](b B, topic uint64, key []byte) (s edge.CursorState, err error) {
 	var fingerprint uint64
 	err = readPart(b, topic, bucketCursors, key).decode(&s, cursorLists, func(d *decoder) {
-		d.cursorHead(&s)
+		d.cursorHeader(&s)
 		fingerprint = d.uvarint()
 	})
 	if err != nil {

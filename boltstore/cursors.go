@@ -6,20 +6,20 @@ import (
 
 // cursorWrite is what a group does to one cursor in the end: a new state, or none.
 type cursorWrite struct {
-	led   *ledger
-	name  string
-	ask   func() edge.CursorState
-	state *edge.CursorState
-	value []byte // the state as the journal takes it; nil for one that is too large
+	log      *topicLog
+	name     string
+	getState func() edge.CursorState
+	state    *edge.CursorState
+	value    []byte // the state as the journal takes it; nil for one that is too large
 }
 
-// noteSave lets the group write a cursor; only its last fate in the group counts.
-func (g *group) noteSave(l *ledger, name string, ask func() edge.CursorState) {
-	g.noteCursor(cursorWrite{led: l, name: name, ask: ask})
+// addCursorSave lets the group write a cursor; only its last fate in the group counts.
+func (g *commitBatch) addCursorSave(l *topicLog, name string, ask func() edge.CursorState) {
+	g.addCursorWrite(cursorWrite{log: l, name: name, getState: ask})
 }
 
-func (g *group) noteCursor(c cursorWrite) {
-	id := cursorID{c.led, c.name}
+func (g *commitBatch) addCursorWrite(c cursorWrite) {
+	id := cursorID{c.log, c.name}
 	if i, ok := g.cursorAt[id]; ok {
 		g.cursors[i] = c
 		return
@@ -32,15 +32,15 @@ func (g *group) noteCursor(c cursorWrite) {
 }
 
 type cursorID struct {
-	led  *ledger
+	log  *topicLog
 	name string
 }
 
-// askCursors asks every cursor once for its state. No lock and no transaction is held.
-func (g *group) askCursors() {
+// collectCursors asks every cursor once for its state. No lock and no transaction is held.
+func (g *commitBatch) collectCursors() {
 	for i := range g.cursors {
-		if c := &g.cursors[i]; c.ask != nil {
-			s := c.ask()
+		if c := &g.cursors[i]; c.getState != nil {
+			s := c.getState()
 			c.state = &s
 		}
 	}
@@ -51,14 +51,14 @@ const cursorWeight = 256
 
 // saveCursorOp is a save whose caller waits for it.
 type saveCursorOp struct {
-	l     *ledger
-	name  string
-	state func() edge.CursorState
-	done  func(error)
+	topicLog *topicLog
+	name     string
+	state    func() edge.CursorState
+	done     func(error)
 }
 
 // SaveCursor implements edge.Log.
-func (l *ledger) SaveCursor(name string, state func() edge.CursorState, done func(error)) {
+func (l *topicLog) SaveCursor(name string, state func() edge.CursorState, done func(error)) {
 	if done == nil {
 		l.store.queue.markDirty(l, name, state)
 		return
@@ -66,40 +66,40 @@ func (l *ledger) SaveCursor(name string, state func() edge.CursorState, done fun
 	l.store.queue.put(&saveCursorOp{l, name, state, done})
 }
 
-func (op *saveCursorOp) ledger() *ledger    { return op.l }
-func (op *saveCursorOp) size() int          { return cursorWeight }
-func (op *saveCursorOp) apply(*group) error { return nil }
-func (op *saveCursorOp) finish(err error)   { answer(op.done, err) }
+func (op *saveCursorOp) log() *topicLog           { return op.topicLog }
+func (op *saveCursorOp) size() int                { return cursorWeight }
+func (op *saveCursorOp) apply(*commitBatch) error { return nil }
+func (op *saveCursorOp) finish(err error)         { callDone(op.done, err) }
 
-func (op *saveCursorOp) admit(g *group) error {
-	if err := op.l.usable("save cursor"); err != nil {
+func (op *saveCursorOp) prepare(g *commitBatch) error {
+	if err := op.topicLog.checkUsable("save cursor"); err != nil {
 		return err
 	}
-	g.noteSave(op.l, op.name, op.state)
+	g.addCursorSave(op.topicLog, op.name, op.state)
 	return nil
 }
 
 // deleteCursorOp removes a cursor.
 type deleteCursorOp struct {
-	l    *ledger
-	name string
-	done func(error)
+	topicLog *topicLog
+	name     string
+	done     func(error)
 }
 
 // DeleteCursor implements edge.Log.
-func (l *ledger) DeleteCursor(name string, done func(error)) {
+func (l *topicLog) DeleteCursor(name string, done func(error)) {
 	l.store.queue.putDelete(&deleteCursorOp{l, name, done})
 }
 
-func (op *deleteCursorOp) ledger() *ledger    { return op.l }
-func (op *deleteCursorOp) size() int          { return cursorWeight }
-func (op *deleteCursorOp) apply(*group) error { return nil }
-func (op *deleteCursorOp) finish(err error)   { answer(op.done, err) }
+func (op *deleteCursorOp) log() *topicLog           { return op.topicLog }
+func (op *deleteCursorOp) size() int                { return cursorWeight }
+func (op *deleteCursorOp) apply(*commitBatch) error { return nil }
+func (op *deleteCursorOp) finish(err error)         { callDone(op.done, err) }
 
-func (op *deleteCursorOp) admit(g *group) error {
-	if err := op.l.usable("delete cursor"); err != nil {
+func (op *deleteCursorOp) prepare(g *commitBatch) error {
+	if err := op.topicLog.checkUsable("delete cursor"); err != nil {
 		return err
 	}
-	g.noteCursor(cursorWrite{led: op.l, name: op.name})
+	g.addCursorWrite(cursorWrite{log: op.topicLog, name: op.name})
 	return nil
 }

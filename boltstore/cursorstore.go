@@ -11,8 +11,8 @@ import (
 )
 
 // writeCursor saves or deletes one cursor in the transaction.
-func (g *group) writeCursor(c cursorWrite) error {
-	w := g.touch(c.led.topic)
+func (g *commitBatch) writeCursor(c cursorWrite) error {
+	w := g.delta(c.log.topic)
 	if w.deleted {
 		return nil
 	}
@@ -21,12 +21,12 @@ func (g *group) writeCursor(c cursorWrite) error {
 		return err
 	}
 	if c.state == nil {
-		w.unmark(c.name)
+		w.deleteMark(c.name)
 		err = deleteCursor(b, c.name)
 	} else {
 		_, fits := encodeCursor(c.state)
-		err = putCursor(b, w.topic.key, c.name, c.state)
-		w.mark(mark{c.name, c.state.MarkDelete, !fits})
+		err = putCursor(b, w.topic.number, c.name, c.state)
+		w.setMark(cursorMark{c.name, c.state.MarkDelete, !fits})
 	}
 	if err != nil {
 		return fmt.Errorf("cursor %q of %s: %w", c.name, w.topic.name, err)
@@ -34,9 +34,9 @@ func (g *group) writeCursor(c cursorWrite) error {
 	return nil
 }
 
-func (w *touch) mark(m mark) {
+func (w *topicDelta) setMark(m cursorMark) {
 	marks := w.cursorMarks()
-	i, ok := findMark(marks, m.name)
+	i, ok := findCursorMark(marks, m.name)
 	if !ok {
 		marks = slices.Insert(marks, i, m)
 	}
@@ -44,18 +44,18 @@ func (w *touch) mark(m mark) {
 	w.marks = marks
 }
 
-func (w *touch) unmark(name string) {
+func (w *topicDelta) deleteMark(name string) {
 	marks := w.cursorMarks()
-	if i, ok := findMark(marks, name); ok {
+	if i, ok := findCursorMark(marks, name); ok {
 		w.marks = slices.Delete(marks, i, i+1)
 	}
 }
 
-// eachState visits the states of a topic's cursors, those that only the journal has and
+// eachCursor visits the states of a topic's cursors, those that only the journal has and
 // the others from the main file.
-func (tb *table) eachState(t *topic, visit func(name string, c edge.CursorState, err error)) error {
-	newer := tb.unsavedCursors(t) // before the file is read
-	return tb.viewTopic(t, func(b *bbolt.Bucket) error { return eachNewestCursor(b, t.key, newer, visit) })
+func (tb *table) eachCursor(t *topic, visit func(name string, c edge.CursorState, err error)) error {
+	newer := tb.dirtyCursors(t) // before the file is read
+	return tb.viewTopic(t, func(b *bbolt.Bucket) error { return eachNewestCursor(b, t.number, newer, visit) })
 }
 
 // eachNewestCursor is like eachCursor, but prefers the encoded states in newer, which come from
@@ -74,31 +74,31 @@ func eachNewestCursor[B bucketReader[B]](b B, topic uint64, newer map[string][]b
 	})
 }
 
-// mend makes a state that was read usable: a damaged one starts again at the topic's
+// usableCursor makes a state that was read usable: a damaged one starts again at the topic's
 // first entry, since delivering twice is better than losing, and none stands before
 // the floor.
-func (v *view) mend(s edge.CursorState, err error) edge.CursorState {
+func (v *view) usableCursor(s edge.CursorState, err error) edge.CursorState {
 	if errors.Is(err, edge.ErrCorrupt) {
-		return edge.CursorState{MarkDelete: edge.Max(v.spans.Start(), v.floor)}
+		return edge.CursorState{MarkDelete: edge.Max(v.ledgers.Start(), v.lastTrimmed)}
 	}
-	return s.AdvancedTo(v.floor)
+	return s.AdvancedTo(v.lastTrimmed)
 }
 
 // loadMarks reads where a topic's cursors stand.
-func loadMarks(topic *bbolt.Bucket, key uint64, v *view) (marks []mark, err error) {
+func loadMarks(topic *bbolt.Bucket, key uint64, v *view) (marks []cursorMark, err error) {
 	err = eachCursor(topic, key, func(name string, s edge.CursorState, err error) {
-		i, _ := findMark(marks, name)
-		marks = slices.Insert(marks, i, mark{name: name, at: v.mend(s, err).MarkDelete})
+		i, _ := findCursorMark(marks, name)
+		marks = slices.Insert(marks, i, cursorMark{name: name, markDelete: v.usableCursor(s, err).MarkDelete})
 	})
 	return marks, err
 }
 
 // Cursors implements edge.Log.
-func (l *ledger) Cursors() (map[string]edge.CursorState, error) {
+func (l *topicLog) Cursors() (map[string]edge.CursorState, error) {
 	states := map[string]edge.CursorState{}
 	damaged := map[string]error{}
-	err := l.store.table.eachState(l.topic, func(name string, s edge.CursorState, err error) {
-		states[name] = l.currentView().mend(s, err)
+	err := l.store.table.eachCursor(l.topic, func(name string, s edge.CursorState, err error) {
+		states[name] = l.currentView().usableCursor(s, err)
 		if err != nil {
 			damaged[name] = err
 		}
@@ -107,7 +107,7 @@ func (l *ledger) Cursors() (map[string]edge.CursorState, error) {
 		return nil, fmt.Errorf("cursors of %s: %w", l.topic.name, err)
 	}
 	for name, err := range damaged {
-		l.store.loss.noteMetadata(l.topic.name.String() + " subscription " + name)
+		l.store.loss.addMetadata(l.topic.name.String() + " subscription " + name)
 		if errors.Is(err, errPendingLost) {
 			l.store.logger().Error("pending set is corrupt; acknowledged parts of batches will be redelivered", "topic", l.topic.name.String(), "subscription", name)
 			continue

@@ -196,7 +196,7 @@ func TestDamagedFile(t *testing.T) {
 			if found := inspect(t, s, stored); found < c.keeps {
 				t.Errorf("%d entries are left, want %d", found, c.keeps)
 			}
-			aside, _ := filepath.Glob(filepath.Join(o.Path, "*"+asideMark+"*"))
+			aside, _ := filepath.Glob(filepath.Join(o.Path, "*"+setAsideMark+"*"))
 			if got := len(aside) > 0; got != c.aside {
 				t.Fatalf("set aside: %v, want %v", got, c.aside)
 			}
@@ -306,9 +306,9 @@ func TestDamagedEntry(t *testing.T) {
 func TestUnknownFormat(t *testing.T) {
 	o := spreadOptions(t)
 	template(t, o)
-	stored := func(n int64) []byte { return append(bytes.Clone(metaFormat), seal(binary.AppendVarint(nil, n))...) }
+	stored := func(n int64) []byte { return append(bytes.Clone(keyFormat), appendCRC(binary.AppendVarint(nil, n))...) }
 	edit(t, mainPath(t, o.Path), func(b []byte) []byte {
-		return bytes.ReplaceAll(b, stored(formatNumber), stored(formatNumber+1))
+		return bytes.ReplaceAll(b, stored(version), stored(version+1))
 	})
 	refuses(t, o)
 	o.Path = t.TempDir()
@@ -357,9 +357,9 @@ func TestLocked(t *testing.T) {
 func TestIDsOutliveFiles(t *testing.T) {
 	for name, lose := range map[string]func(dir string) error{
 		"main file": func(dir string) error { return os.Remove(filepath.Join(dir, fileName(1))) },
-		"side file": func(dir string) error { return os.Remove(filepath.Join(dir, idsName)) },
+		"side file": func(dir string) error { return os.Remove(filepath.Join(dir, idFileName)) },
 		"a slot": func(dir string) error {
-			f, err := os.OpenFile(filepath.Join(dir, idsName), os.O_RDWR, 0)
+			f, err := os.OpenFile(filepath.Join(dir, idFileName), os.O_RDWR, 0)
 			if err != nil {
 				return err
 			}
@@ -373,7 +373,7 @@ func TestIDsOutliveFiles(t *testing.T) {
 			for range 4 {
 				s := mustOpen(t, o)
 				l := mustLedger(t, s, "a")
-				for range idLease / 3 {
+				for range leaseSize / 3 {
 					l.Append(edge.Message{Data: []byte("x")}, func(edge.Entry, error) {})
 					l.Roll(nil)
 				}
@@ -400,7 +400,7 @@ func TestOlderFormatIsRefusedUntouched(t *testing.T) {
 		t.Run(state, func(t *testing.T) {
 			o := testOptions(t)
 			write := func(name string, b []byte) { must(t, os.WriteFile(filepath.Join(o.Path, name), b, 0o600)) }
-			write(lockName, nil)
+			write(lockFileName, nil)
 			db, err := openWritable(filepath.Join(o.Path, fileName(1)), 0)
 			must(t, err)
 			must(t, errors.Join(db.Update(func(tx *bbolt.Tx) error {
@@ -415,9 +415,9 @@ func TestOlderFormatIsRefusedUntouched(t *testing.T) {
 				note = binary.LittleEndian.AppendUint64(note, n)
 			}
 			if state != "empty ID file" {
-				copy(ids[pageSize:], seal(note))
+				copy(ids[pageSize:], appendCRC(note))
 			}
-			write(idsName, ids)
+			write(idFileName, ids)
 			if state == "corrupt main file" {
 				write(fileName(1), make([]byte, 4*pageSize))
 			}

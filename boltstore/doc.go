@@ -35,7 +35,7 @@
 // never meets a full disk (space.go).
 //
 // Who holds what: the committer alone owns the write transaction, the ids, the list of
-// volumes and all that is marked so in Store. Store.topicsMu guards the table of
+// volumes and all that is marked so in Store. Store.mu guards the table of
 // topics for readers, the queue's lock the line and the dirty cursors; neither is held
 // while something is read, written or called. An open ledger's readers take its view,
 // which is replaced when a commit is durable.

@@ -9,11 +9,11 @@ import (
 
 // Bits of the first field of stored facts.
 const (
-	factBatch = 1 << iota
-	factEncrypted
-	factInTxn
-	factDownlink
-	factChunkSequenced
+	flagBatch = 1 << iota
+	flagEncrypted
+	flagInTxn
+	flagDownlink
+	flagChunkSequenced
 )
 
 // Tags of the fields that most entries lack. A new field gets a new tag; readers skip
@@ -24,16 +24,16 @@ const (
 	tagTxn
 	tagDeliverAt
 	tagSchema
-	tagOrigin
+	tagSource
 )
 
-// maxFacts bounds what is stored of an entry beside its bytes.
-const maxFacts = 256 << 10
+// maxEntryMetaSize bounds what is stored of an entry beside its bytes.
+const maxEntryMetaSize = 256 << 10
 
-// appendFacts writes the fixed fields, and the tagged ones that are set.
-func appendFacts(b []byte, f *edge.EntryMetadata) []byte {
-	b = binary.AppendUvarint(b, factFlags(f))
-	b = appendText(b, f.Producer)
+// appendEntryMeta writes the fixed fields, and the tagged ones that are set.
+func appendEntryMeta(b []byte, f *edge.EntryMetadata) []byte {
+	b = binary.AppendUvarint(b, entryFlags(f))
+	b = appendBytes(b, f.Producer)
 	b = binary.AppendVarint(b, f.SequenceID)
 	b = binary.AppendVarint(b, f.HighestSequenceID-f.SequenceID)
 	b = binary.AppendUvarint(b, uint64(max(f.Messages, 1)))
@@ -45,9 +45,9 @@ func appendFacts(b []byte, f *edge.EntryMetadata) []byte {
 	return appendTagged(b, f)
 }
 
-func factFlags(f *edge.EntryMetadata) uint64 {
-	return bit(f.Batch, factBatch) | bit(f.Encrypted, factEncrypted) | bit(f.InTxn, factInTxn) | bit(f.Downlink, factDownlink) |
-		bit(f.Chunk.Sequenced, factChunkSequenced)
+func entryFlags(f *edge.EntryMetadata) uint64 {
+	return bit(f.Batch, flagBatch) | bit(f.Encrypted, flagEncrypted) | bit(f.InTxn, flagInTxn) | bit(f.Downlink, flagDownlink) |
+		bit(f.Chunk.Sequenced, flagChunkSequenced)
 }
 
 func bit(set bool, mask uint64) uint64 {
@@ -79,23 +79,23 @@ func appendTagged(b []byte, f *edge.EntryMetadata) []byte {
 	}
 	if f.Source != nil {
 		v := appendPosition(field[:0], f.Source.Position)
-		b = appendTag(b, tagOrigin, binary.AppendUvarint(v, f.Source.Index))
+		b = appendTag(b, tagSource, binary.AppendUvarint(v, f.Source.Index))
 	}
 	return b
 }
 
 func appendTag(b []byte, tag uint64, value []byte) []byte {
-	return appendText(binary.AppendUvarint(b, tag), value)
+	return appendBytes(binary.AppendUvarint(b, tag), value)
 }
 
-// decodeFacts reads what appendFacts wrote into empty facts, which share nothing with b.
-func decodeFacts(f *edge.EntryMetadata, b []byte) error {
+// decodeEntryMeta reads what appendEntryMeta wrote into empty facts, which share nothing with b.
+func decodeEntryMeta(f *edge.EntryMetadata, b []byte) error {
 	d := decoder{b: b}
 	flags := d.uvarint()
-	f.Batch = flags&factBatch != 0
-	f.Encrypted, f.InTxn = flags&factEncrypted != 0, flags&factInTxn != 0
-	f.Downlink, f.Chunk.Sequenced = flags&factDownlink != 0, flags&factChunkSequenced != 0
-	f.Producer = string(d.text())
+	f.Batch = flags&flagBatch != 0
+	f.Encrypted, f.InTxn = flags&flagEncrypted != 0, flags&flagInTxn != 0
+	f.Downlink, f.Chunk.Sequenced = flags&flagDownlink != 0, flags&flagChunkSequenced != 0
+	f.Producer = string(d.bytes())
 	f.SequenceID = d.varint()
 	f.HighestSequenceID = f.SequenceID + d.varint()
 	f.Messages = int32(d.uvarint())
@@ -119,7 +119,7 @@ func decodeFacts(f *edge.EntryMetadata, b []byte) error {
 // tagged reads one tagged field; one that is unknown is skipped.
 func (d *decoder) tagged(f *edge.EntryMetadata) {
 	tag := d.uvarint()
-	v := decoder{b: d.text()}
+	v := decoder{b: d.bytes()}
 	if d.bad {
 		return
 	}
@@ -134,8 +134,8 @@ func (d *decoder) tagged(f *edge.EntryMetadata) {
 	case tagDeliverAt:
 		f.DeliverAt = v.varint()
 	case tagSchema:
-		f.Schema = cloneSet(v.b)
-	case tagOrigin:
+		f.Schema = cloneNonNil(v.b)
+	case tagSource:
 		f.Source = &edge.SourcePosition{Position: v.position(), Index: v.uvarint()}
 	}
 	if v.bad {
@@ -143,5 +143,5 @@ func (d *decoder) tagged(f *edge.EntryMetadata) {
 	}
 }
 
-// cloneSet copies bytes that were there, if only as none: nil means absent.
-func cloneSet(b []byte) []byte { return append(make([]byte, 0, len(b)), b...) }
+// cloneNonNil copies bytes that were there, if only as none: nil means absent.
+func cloneNonNil(b []byte) []byte { return append(make([]byte, 0, len(b)), b...) }

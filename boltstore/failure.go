@@ -12,17 +12,17 @@ import (
 
 // failure is why changes are refused, and when a repair is tried next.
 type failure struct {
-	err   error
-	next  time.Time
-	pause time.Duration
+	err     error
+	next    time.Time
+	backoff time.Duration
 }
 
 const (
-	// repairPause is the pause before the first try, which doubles up to the second.
+	// minRepairBackoff is the pause before the first try, which doubles up to the second.
 	// A failed commit has cost bbolt a walk of its whole file, so the first is no
 	// shorter than this.
-	repairPause    = time.Second
-	repairPauseMax = 30 * time.Second
+	minRepairBackoff = time.Second
+	maxRepairBackoff = 30 * time.Second
 )
 
 // failure returns why changes are refused, or nil.
@@ -35,15 +35,15 @@ func (c *committer) failure() error {
 
 // setFailure refuses changes from now on. Reads go on.
 func (c *committer) setFailure(err error) {
-	c.failing.Store(&failure{err: err, next: time.Now().Add(repairPause), pause: repairPause})
+	c.failing.Store(&failure{err: err, next: time.Now().Add(minRepairBackoff), backoff: minRepairBackoff})
 	c.store.logger().Error("store refuses changes until its file is repaired", "error", err)
 }
 
-// present makes sure that the main file still has a name. What is written to one that
+// checkNotUnlinked makes sure that the main file still has a name. What is written to one that
 // was removed is gone with the process, so nothing of that may be confirmed; what it
 // holds stays readable until then, and so it is not closed for a repair.
-func (c *committer) present() error {
-	removed, err := unlinked(c.store.allocator.space.grower)
+func (c *committer) checkNotUnlinked() error {
+	removed, err := isUnlinked(c.store.allocator.space.handle)
 	if err != nil {
 		return fmt.Errorf("main file: %w", err)
 	}
@@ -56,7 +56,7 @@ func (c *committer) present() error {
 // failUntilRestart refuses all changes from now on and returns err. Pulse fails too, so that
 // a service manager's watchdog restarts the process.
 func (c *committer) failUntilRestart(err error) error {
-	c.hopeless = true
+	c.fatal = true
 	c.failing.Store(&failure{err: err})
 	c.store.logger().Error("store refuses changes until a restart", "error", err)
 	return err
@@ -65,7 +65,7 @@ func (c *committer) failUntilRestart(err error) error {
 // retryIn tells how long to wait for the next repair.
 func (c *committer) retryIn() (time.Duration, bool) {
 	f := c.failing.Load()
-	if f == nil || c.hopeless {
+	if f == nil || c.fatal {
 		return 0, false
 	}
 	return max(0, time.Until(f.next)), true
@@ -74,7 +74,7 @@ func (c *committer) retryIn() (time.Duration, bool) {
 // repairIfDue tries to bring a failed main file back, and reports whether it is.
 func (c *committer) repairIfDue() bool {
 	f := c.failing.Load()
-	if time.Now().Before(f.next) || c.hopeless {
+	if time.Now().Before(f.next) || c.fatal {
 		return false
 	}
 	err := c.repair()
@@ -83,11 +83,11 @@ func (c *committer) repairIfDue() bool {
 		c.store.logger().Info("store is repaired")
 		return true
 	}
-	if f.pause == repairPause { // the first attempt
+	if f.backoff == minRepairBackoff { // the first attempt
 		c.store.logger().Warn("failed to repair the store; retrying", "error", err)
 	}
-	pause := min(2*f.pause, repairPauseMax)
-	c.failing.Store(&failure{err: f.err, next: time.Now().Add(pause), pause: pause})
+	pause := min(2*f.backoff, maxRepairBackoff)
+	c.failing.Store(&failure{err: f.err, next: time.Now().Add(pause), backoff: pause})
 	return false
 }
 
@@ -102,21 +102,21 @@ func (c *committer) repair() error {
 		}
 	}
 	// The file stays open for readers until the device has accepted a write.
-	if err := c.store.main.revert(c.confirmed, c.store.logger()); err != nil {
+	if err := c.store.main.revert(c.lastTxID, c.store.logger()); err != nil {
 		return err
 	}
-	if err := c.store.allocator.mountMain(c.store.main); err != nil {
+	if err := c.store.allocator.openMain(c.store.main); err != nil {
 		return err
 	}
-	if c.store.table.log.Failed() != nil {
-		return c.store.checkpointer.startLog()
+	if c.store.table.journal.Failed() != nil {
+		return c.store.checkpointer.startJournal()
 	}
 	return nil
 }
 
-// takeBack makes the state with a transaction ID of a file its newest and proves that the disk
+// revertTo makes the state with a transaction ID of a file its newest and proves that the disk
 // takes writes again.
-func takeBack(path string, txid uint64) error {
+func revertTo(path string, txid uint64) error {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
 		return err
@@ -129,10 +129,10 @@ func takeBack(path string, txid uint64) error {
 	var good *metaPage
 	for slot := range int64(2) {
 		m, err := readMeta(f, slot)
-		if err == nil && m.txid == txid {
+		if err == nil && m.txID == txid {
 			good = &m
-		} else if err == nil && m.txid > txid {
-			if err := crossOut(f, slot); err != nil {
+		} else if err == nil && m.txID > txid {
+			if err := invalidateMeta(f, slot); err != nil {
 				return err
 			}
 		}
@@ -151,5 +151,5 @@ func takeBack(path string, txid uint64) error {
 
 // joinRollback ends a transaction that failed before its commit.
 func joinRollback(err error, tx interface{ Rollback() error }) error {
-	return errors.Join(err, protect(tx.Rollback))
+	return errors.Join(err, catchFaults(tx.Rollback))
 }

@@ -124,7 +124,7 @@ func testFailedSync(t *testing.T, commit func(tx *bbolt.Tx) error, cause error) 
 	state := func() edge.CursorState { return edge.CursorState{MarkDelete: first[0].Position} }
 	l.SaveCursor("c", state, nil)
 
-	time.Sleep(repairPause + 2*o.SaveInterval) // fake time
+	time.Sleep(minRepairBackoff + 2*o.SaveInterval) // fake time
 	if err := s.Stats().Failed; err != nil {
 		t.Fatalf("not repaired: %v", err)
 	}
@@ -185,7 +185,7 @@ func TestRepairTriesAgain(t *testing.T) {
 		}
 		cause := s.Stats().Failed.Error()
 		for want := int64(1); want < 4; want++ {
-			time.Sleep(repairPause << (want - 1)) // fake time
+			time.Sleep(minRepairBackoff << (want - 1)) // fake time
 			synctest.Wait()
 			if s.Stats().Failed == nil || tries.Load() != want {
 				t.Fatalf("try %d: %v", tries.Load(), s.Stats().Failed)
@@ -195,7 +195,7 @@ func TestRepairTriesAgain(t *testing.T) {
 			}
 			wantTexts(t, l, "one")
 		}
-		time.Sleep(repairPause << 3)
+		time.Sleep(minRepairBackoff << 3)
 		synctest.Wait()
 		if err := errors.Join(s.Stats().Failed, await(l.Recover)); err != nil {
 			t.Fatal(err)

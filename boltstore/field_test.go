@@ -112,7 +112,7 @@ func TestFieldES03AFileBeyondTheMapIsRefusedInWords(t *testing.T) {
 		return
 	}
 	t.Log(err)
-	if aside, _ := filepath.Glob(filepath.Join(o.Path, "*"+asideMark+"*")); len(aside) > 0 || !strings.Contains(err.Error(), "too large") {
+	if aside, _ := filepath.Glob(filepath.Join(o.Path, "*"+setAsideMark+"*")); len(aside) > 0 || !strings.Contains(err.Error(), "too large") {
 		t.Errorf("%v, set aside %q", err, aside)
 	}
 }

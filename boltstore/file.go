@@ -21,10 +21,10 @@ import (
 )
 
 const (
-	filePrefix = "wayside-"
-	fileSuffix = ".db"
-	tempSuffix = ".tmp"
-	asideMark  = ".damaged-" // in the names of files that were set aside, before the time
+	filePrefix   = "wayside-"
+	fileSuffix   = ".db"
+	tempSuffix   = ".tmp"
+	setAsideMark = ".damaged-" // in the names of files that were set aside, before the time
 
 	// allocSize is bbolt's own step of growth. It never grows a file here, but keeps
 	// that much distance from its size limit.
@@ -38,11 +38,11 @@ const (
 // volume, open for plain reads. Readers hold mu shared while they read; opening and
 // closing takes it alone.
 type file struct {
-	number uint64
-	path   string
-	size   atomic.Int64 // bytes on disk
-	used   atomic.Int64 // time of the last read, for closing the idlest
-	open   atomic.Bool  // whether tree is set
+	number   uint64
+	path     string
+	size     atomic.Int64 // bytes on disk
+	lastRead atomic.Int64 // time of the last read, for closing the idlest
+	isOpen   atomic.Bool  // whether tree is set
 	// faulted says that a page of the map could not be read. That ends a walk, whereas plain reads go on
 	// behind a bad sector: entries are read by these from then on.
 	faulted atomic.Bool
@@ -68,21 +68,21 @@ func parseFileName(name string) (number uint64, aside, ok bool) {
 	if digits, ok = strings.CutSuffix(digits, fileSuffix); !ok {
 		return 0, false, false
 	}
-	digits, _, aside = strings.Cut(digits, asideMark)
+	digits, _, aside = strings.Cut(digits, setAsideMark)
 	n, err := strconv.ParseUint(digits, 10, 63)
 	return n, aside, err == nil && n > 0
 }
 
 func (f *file) name() string { return filepath.Base(f.path) }
 
-// protect runs fn and turns a panic, or a fault in the mapped file, into an error.
-func protect(fn func() error) (err error) {
+// catchFaults runs fn and turns a panic, or a fault in the mapped file, into an error.
+func catchFaults(fn func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		switch p := recover().(type) {
 		case nil:
 		case interface{ Addr() uintptr }:
-			err = &misread{page: p.Addr() / pageSize, cause: "a page of the main file cannot be read"}
+			err = &readError{page: p.Addr() / pageSize, cause: "a page of the main file cannot be read"}
 		default:
 			err = fmt.Errorf("%w: %v", edge.ErrCorrupt, p)
 		}
@@ -93,22 +93,22 @@ func protect(fn func() error) (err error) {
 	return err
 }
 
-// protectIn is protect within a transaction. A fault outside of its pages is none of the disk: a damaged page
+// catchTxFaults is protect within a transaction. A fault outside of its pages is none of the disk: a damaged page
 // has pointed there.
-func protectIn(tx *bbolt.Tx, fn func() error) error {
-	err := protect(fn)
+func catchTxFaults(tx *bbolt.Tx, fn func() error) error {
+	err := catchFaults(fn)
 	if err == nil {
 		return nil
 	}
-	var r *misread
+	var r *readError
 	if errors.As(err, &r) && r.page-tx.DB().Info().Data/pageSize >= uintptr(tx.Size()/pageSize) {
 		return fmt.Errorf("a page points out of the main file: %w", edge.ErrCorrupt)
 	}
 	return err
 }
 
-// mapped reports whether the file is open through bbolt.
-func (f *file) mapped() bool {
+// isMapped reports whether the file is open through bbolt.
+func (f *file) isMapped() bool {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
 	return f.db != nil
@@ -120,53 +120,53 @@ func (f *file) view(fn func(tx *bbolt.Tx) error) error {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
 	if f.db == nil {
-		return errTurned
+		return errRoleChanged
 	}
-	return protect(func() error {
-		return f.db.View(func(tx *bbolt.Tx) error { return protectIn(tx, func() error { return fn(tx) }) })
+	return catchFaults(func() error {
+		return f.db.View(func(tx *bbolt.Tx) error { return catchTxFaults(tx, func() error { return fn(tx) }) })
 	})
 }
 
-// plain runs fn on a file that is not mapped, and opens it if need be.
-func (f *file) plain(m *medium, fn func(t *treeFile, w *witness) error) error {
-	f.used.Store(time.Now().UnixNano())
+// pread runs fn on a file that is not mapped, and opens it if need be.
+func (f *file) pread(m *readRetrier, fn func(t *treeFile, w *tolerantReader) error) error {
+	f.lastRead.Store(time.Now().UnixNano())
 	for {
 		f.mu.RLock()
 		if f.db != nil {
 			f.mu.RUnlock()
-			return errTurned
+			return errRoleChanged
 		}
 		if f.tree != nil {
 			defer f.mu.RUnlock()
-			w := m.witness(m.reader(f.f))
-			return w.outcome(fn(f.tree.withReader(w), w))
+			w := m.tolerant(m.reader(f.f))
+			return w.result(fn(f.tree.withReader(w), w))
 		}
 		f.mu.RUnlock()
-		if err := f.openPlain(m); err != nil {
+		if err := f.openPread(m); err != nil {
 			return err
 		}
 	}
 }
 
-// besideMap runs fn on the main file by plain reads. The transaction keeps its pages from being used again.
-func (f *file) besideMap(m *medium, tx *bbolt.Tx, fn func(t *treeFile) error) error {
+// preadTx runs fn on the main file by plain reads. The transaction keeps its pages from being used again.
+func (f *file) preadTx(m *readRetrier, tx *bbolt.Tx, fn func(t *treeFile) error) error {
 	h, err := os.Open(f.path)
 	if err != nil {
 		return fmt.Errorf("open %s: %w", f.name(), err)
 	}
 	defer h.Close()
-	w := m.witness(m.reader(h))
+	w := m.tolerant(m.reader(h))
 	root := uint64(tx.Cursor().Bucket().Root())
-	return w.outcome(fn(newTree(w, root, uint64(tx.Size()/pageSize))))
+	return w.result(fn(newTree(w, root, uint64(tx.Size()/pageSize))))
 }
 
-// holdMetas keeps the two meta pages of the map in memory. bbolt reads them under its locks, which a card
+// lockMetaPages keeps the two meta pages of the map in memory. bbolt reads them under its locks, which a card
 // that does not give them back would leave locked for ever. Where that is not allowed it goes without.
-func (f *file) holdMetas() {
+func (f *file) lockMetaPages() {
 	_, _, _ = syscall.Syscall(syscall.SYS_MLOCK, f.db.Info().Data, 2*pageSize, 0)
 }
 
-func (f *file) openPlain(m *medium) error {
+func (f *file) openPread(m *readRetrier) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.db != nil || f.tree != nil {
@@ -176,9 +176,9 @@ func (f *file) openPlain(m *medium) error {
 	if err != nil {
 		return fmt.Errorf("open %s: %w", f.name(), err)
 	}
-	w := m.witness(m.reader(h))
+	w := m.tolerant(m.reader(h))
 	t, err := openTree(w)
-	if err = w.outcome(err); err != nil {
+	if err = w.result(err); err != nil {
 		return fmt.Errorf("open %s: %w", f.name(), errors.Join(err, h.Close()))
 	}
 	f.adopt(h, t)
@@ -209,13 +209,13 @@ func (f *file) closeLocked() (err error) {
 	if f.f != nil {
 		err = errors.Join(err, f.f.Close())
 		f.f, f.tree, f.orphans = nil, nil, nil
-		f.open.Store(false)
+		f.isOpen.Store(false)
 	}
 	return err
 }
 
-// mount makes a bbolt handle the file's own. A plain one is closed.
-func (f *file) mount(db *bbolt.DB) error {
+// setDB makes a bbolt handle the file's own. A plain one is closed.
+func (f *file) setDB(db *bbolt.DB) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	err := f.closeLocked()
@@ -229,7 +229,7 @@ func (f *file) mount(db *bbolt.DB) error {
 func openWritable(path string, mapSize int64) (*bbolt.DB, error) {
 	for {
 		var db *bbolt.DB
-		err := protect(func() (err error) {
+		err := catchFaults(func() (err error) {
 			db, err = bbolt.Open(path, 0o600, &bbolt.Options{
 				Timeout:         flockWait,
 				NoFreelistSync:  true,
@@ -257,7 +257,7 @@ func openWritable(path string, mapSize int64) (*bbolt.DB, error) {
 func (f *file) revert(txid uint64, logger *slog.Logger) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if err := takeBack(f.path, txid); err != nil {
+	if err := revertTo(f.path, txid); err != nil {
 		return err
 	}
 	if err := f.closeLocked(); err != nil {
@@ -276,5 +276,5 @@ func newFile(number uint64, path string, size int64) *file {
 // adopt makes f read the state t of the open file h, and close h in the end.
 func (f *file) adopt(h *os.File, t *treeFile) {
 	f.f, f.tree, f.orphans = h, t, new(orphanIndex)
-	f.open.Store(true)
+	f.isOpen.Store(true)
 }

@@ -17,7 +17,7 @@ type Finding struct {
 func (f Finding) String() string { return strings.Join([]string{f.What, f.To, f.Do}, ": ") }
 
 const (
-	doSalvage = "run wayside store repair, or start the broker, which does the same"
-	doNothing = "nothing to do, what cannot be read is lost and the rest is served"
-	doSkipped = "nothing to do, they are lost and subscriptions skip them"
+	adviceRepair  = "run wayside store repair, or start the broker, which does the same"
+	adviceNothing = "nothing to do, what cannot be read is lost and the rest is served"
+	adviceSkipped = "nothing to do, they are lost and subscriptions skip them"
 )

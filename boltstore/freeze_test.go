@@ -18,8 +18,8 @@ import (
 func TestBackupRunning(t *testing.T) {
 	for form, o := range storeForms(t) {
 		o.JournalBytes, o.JournalSegment = 256<<10, 64<<10 // a smaller one is recycled before it is copied
-		o.GroupBytes, o.LedgerBytes = 64<<10, 128<<10
-		o.hooks.small = 64 << 10
+		o.BatchBytes, o.LedgerBytes = 64<<10, 128<<10
+		o.hooks.maxSnapshotMain = 64 << 10
 		s := mustOpen(t, o)
 		names := []string{"a", "b", "c"}
 		var ledgers []edge.Log
@@ -128,10 +128,10 @@ func TestBackupRunningGivenUp(t *testing.T) {
 	defer cancel()
 	for _, end := range []func(){cancel, func() { go s.Close() }} {
 		under := make(chan struct{})
-		tell := sync.OnceFunc(func() { close(under) })
+		progress := sync.OnceFunc(func() { close(under) })
 		done := make(chan error, 1)
 		go func() {
-			done <- s.Backup(ctx, filepath.Join(dir, "b"), 1, func(int64, int64) { tell() })
+			done <- s.Backup(ctx, filepath.Join(dir, "b"), 1, func(int64, int64) { progress() })
 		}()
 		<-under
 		if err := s.Backup(t.Context(), filepath.Join(dir, "c"), 0, nil); !errors.Is(err, ErrBackupBusy) {
@@ -159,7 +159,7 @@ func TestBackupHoldsJournalInBounds(t *testing.T) {
 	mustAppend(t, l, numbered(0, 50)...)
 	b, err := newBackup(t.Context(), o.Path, filepath.Join(t.TempDir(), "b"), 0, nil)
 	if err == nil {
-		err = s.snapshotter.freeze(t.Context(), b)
+		err = s.snapshotter.take(t.Context(), b)
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -167,7 +167,7 @@ func TestBackupHoldsJournalInBounds(t *testing.T) {
 	failed := false
 	for range 2000 {
 		mustAppend(t, l, strings.Repeat("x", 1000))
-		if _, err := s.snapshotter.hurryJournal(); err != nil {
+		if _, err := s.snapshotter.journalUrgent(); err != nil {
 			failed = true
 			break
 		}
@@ -175,13 +175,13 @@ func TestBackupHoldsJournalInBounds(t *testing.T) {
 	if !failed {
 		t.Error("the journal grows without an end")
 	}
-	if err := b.letAll(); err != nil {
+	if err := b.release(); err != nil {
 		t.Fatal(err)
 	}
 	for range 300 {
 		mustAppend(t, l, strings.Repeat("x", 1000))
 	}
-	if _, err := s.snapshotter.hurryJournal(); err != nil {
+	if _, err := s.snapshotter.journalUrgent(); err != nil {
 		t.Error(err)
 	}
 }

@@ -49,8 +49,8 @@ func TestRestartsOnAFullDisk(t *testing.T) {
 	edgetest.OnSmallDisk(t, 16<<20, func(t *testing.T, dir string) {
 		o := testOptions(t)
 		o.Path, o.FileLimit = dir, 16<<20
-		o.hooks.settled = false // what is put back here is a copy
-		o.JournalBytes, o.JournalSegment, o.GroupBytes = 2<<20, 512<<10, 256<<10
+		o.hooks.ignoreCopy = false // what is put back here is a copy
+		o.JournalBytes, o.JournalSegment, o.BatchBytes = 2<<20, 512<<10, 256<<10
 		s, err := Open(o)
 		if err != nil {
 			t.Fatal(err)
@@ -117,7 +117,7 @@ func TestAcknowledgingOnAFullDisk(t *testing.T) {
 	edgetest.OnSmallDisk(t, 16<<20, func(t *testing.T, dir string) {
 		o := testOptions(t)
 		o.Path, o.FileLimit = dir, 16<<20
-		o.JournalBytes, o.JournalSegment, o.GroupBytes = 8<<20, 512<<10, 256<<10
+		o.JournalBytes, o.JournalSegment, o.BatchBytes = 8<<20, 512<<10, 256<<10
 		o.LedgerBytes = 256 << 10
 		s := mustOpen(t, o)
 		l := mustLedger(t, s, "a", "c")

@@ -7,51 +7,51 @@ import (
 	"wayside/edge"
 )
 
-// forgetTopic drops the journal state of a deleted topic. The caller holds topicsMu.
+// forgetTopic drops the journal state of a deleted topic. The caller holds mu.
 func (c *committer) forgetTopic(t *topic) {
-	delete(c.store.table.unsaved, t)
+	delete(c.store.table.dirty, t)
 	delete(c.store.logs, t)
-	c.store.table.tighten(t, len(t.loose))
-	if t.bad != nil {
+	c.store.table.dropJournalRefs(t, len(t.journalRefs))
+	if t.quarantineErr != nil {
 		c.store.quarantined.Add(-1)
 	}
 }
 
-// sparing makes a transaction on several topics. One whose pages are damaged, at says
+// updateSkippingCorrupt makes a transaction on several topics. One whose pages are damaged, at says
 // which is worked on, is given up, and it is tried again without that one.
-func (c *committer) sparing(apply func(g *group, at **topic) error) error {
+func (c *committer) updateSkippingCorrupt(apply func(g *commitBatch, at **topic) error) error {
 	for {
 		var at *topic
-		err := c.change(func(g *group) error { return apply(g, &at) })
+		err := c.update(func(g *commitBatch) error { return apply(g, &at) })
 		if at == nil || !errors.Is(err, edge.ErrCorrupt) {
 			return err
 		}
-		c.giveUp(at, err)
+		c.quarantine(at, err)
 	}
 }
 
-// giveUp quarantines a topic whose pages are damaged: it refuses changes until the next start
+// quarantine quarantines a topic whose pages are damaged: it refuses changes until the next start
 // has repaired the file. Its entries and cursors stay in the journal, and stay readable.
-func (c *committer) giveUp(t *topic, cause error) {
-	t.bad = fmt.Errorf("%w: topic %s: %w", edge.ErrStorage, t.name, cause)
+func (c *committer) quarantine(t *topic, cause error) {
+	t.quarantineErr = fmt.Errorf("%w: topic %s: %w", edge.ErrStorage, t.name, cause)
 	c.store.quarantined.Add(1)
 	if c.store.serving {
 		c.store.logger().Error("topic is damaged and refuses writes; restart the broker to repair it", "topic", t.name.String(), "error", cause)
 		return
 	}
 	// Recovery itself has failed on this topic, so another start would not free the journal.
-	c.store.remark(t.bad.Error())
-	c.store.loss.noteUncounted()
-	c.store.table.topicsMu.Lock()
-	defer c.store.table.topicsMu.Unlock()
-	delete(c.store.table.unsaved, t)
-	c.store.table.tighten(t, len(t.loose))
+	c.store.addRecoveryNote(t.quarantineErr.Error())
+	c.store.loss.addUncounted()
+	c.store.table.mu.Lock()
+	defer c.store.table.mu.Unlock()
+	delete(c.store.table.dirty, t)
+	c.store.table.dropJournalRefs(t, len(t.journalRefs))
 }
 
-// unsavedQuarantined returns a quarantined topic whose state is only in the journal, or nil.
-func (tb *table) unsavedQuarantined() *topic {
-	for t := range tb.unsaved {
-		if t.bad != nil {
+// dirtyQuarantined returns a quarantined topic whose state is only in the journal, or nil.
+func (tb *table) dirtyQuarantined() *topic {
+	for t := range tb.dirty {
+		if t.quarantineErr != nil {
 			return t
 		}
 	}
@@ -61,5 +61,5 @@ func (tb *table) unsavedQuarantined() *topic {
 // blockedBy stops the store, because it cannot make room without dropping what the journal
 // holds of the quarantined topic t.
 func (c *committer) blockedBy(t *topic) error {
-	return c.failUntilRestart(fmt.Errorf("the journal is full and holds data of a damaged topic; restart the broker to repair it: %w", t.bad))
+	return c.failUntilRestart(fmt.Errorf("the journal is full and holds data of a damaged topic; restart the broker to repair it: %w", t.quarantineErr))
 }

@@ -12,150 +12,150 @@ import (
 	"wayside/edge/memory"
 )
 
-// group is the operations of one transaction and what they make of the topics they
+// commitBatch is the operations of one transaction and what they make of the topics they
 // touch. Until the commit is durable nothing outside the group is changed.
-type group struct {
+type commitBatch struct {
 	store *Store
 	tx    *bbolt.Tx
 	ops   []operation
 	errs  []error // why an operation alone was refused
 
-	touched []*touch
-	byTopic map[*topic]*touch
-	cursors []cursorWrite
-	late    []dirtyCursor
-	now     int64 // ms since 1970
+	deltas      []*topicDelta
+	byTopic     map[*topic]*topicDelta
+	cursors     []cursorWrite
+	piggybacked []dirtyCursor
+	now         int64 // ms since 1970
 
-	appended int   // appends that were admitted
-	appends  int   // bytes that these add to files, with overhead
-	others   int   // the same of all else
-	data     int64 // bytes of entries
-	saved    map[*topic]bool
-	full     error  // why appends find no space
-	enlarged int    // times
-	needs    bool   // a transaction is needed
-	current  *topic // whose bucket is being worked on
-	changed  bool   // and has changed something
-	journal  bool   // it goes to the journal, not to the main file
+	appends      int   // appends that were admitted
+	appendBytes  int   // bytes that these add to files, with overhead
+	otherBytes   int   // the same of all else
+	dataBytes    int64 // bytes of entries
+	checkpointed map[*topic]bool
+	errNoSpace   error  // why appends find no space
+	enlarged     int    // times
+	needsCommit  bool   // a transaction is needed
+	current      *topic // whose bucket is being worked on
+	changed      bool   // and has changed something
+	journaled    bool   // it goes to the journal, not to the main file
 
-	cursorAt map[cursorID]int          // index in cursors
-	created  map[edge.TopicName]*topic // nil for deleted ones
-	left     map[uint64]*volume        // volumes as the group leaves them
-	after    []func()                  // run once the commit is durable, before anybody is answered
-	undo     []func()                  // run when it has failed
+	cursorAt  map[cursorID]int          // index in cursors
+	created   map[edge.TopicName]*topic // nil for deleted ones
+	volumes   map[uint64]*volumeMeta    // volumes as the group leaves them
+	onCommit  []func()                  // run once the commit is durable, before anybody is answered
+	onFailure []func()                  // run when it has failed
 }
 
-func (c *committer) newGroup(ops []operation, saves []dirtyCursor) *group {
-	return &group{
-		store: c.store, ops: ops, errs: make([]error, len(ops)), late: saves,
-		journal: len(ops) > 0 && journals(ops[0]) || len(ops) == 0 && len(saves) > 0,
-		byTopic: map[*topic]*touch{}, created: map[edge.TopicName]*topic{},
+func (c *committer) newBatch(ops []operation, saves []dirtyCursor) *commitBatch {
+	return &commitBatch{
+		store: c.store, ops: ops, errs: make([]error, len(ops)), piggybacked: saves,
+		journaled: len(ops) > 0 && isJournaled(ops[0]) || len(ops) == 0 && len(saves) > 0,
+		byTopic:   map[*topic]*topicDelta{}, created: map[edge.TopicName]*topic{},
 		now: c.store.opts.Clock().UnixMilli(),
 	}
 }
 
 // run takes the group from line to disk and answers everybody. What goes wrong is
 // told to the callers.
-func (g *group) run() {
-	g.admit()
-	err := g.space()
+func (g *commitBatch) run() {
+	g.prepare()
+	err := g.reserveSpace()
 	if err == nil {
-		g.settle()
-		g.askCursors()
+		g.propagateFailures()
+		g.collectCursors()
 		began := time.Now()
-		if err = g.write(); g.appended > 0 && g.store.opts.CommitDelay == 0 {
-			g.store.committer.company.committed(g.appended, g.store.queue.inLine(), began, time.Now())
+		if err = g.write(); g.appends > 0 && g.store.opts.CommitDelay == 0 {
+			g.store.committer.delay.committed(g.appends, g.store.queue.queuedAppends(), began, time.Now())
 		}
 	}
-	g.store.committer.dropLargeArena()
+	g.store.committer.dropLargePayload()
 	if err != nil {
-		g.failed(err)
+		g.fail(err)
 	}
 	for i, op := range g.ops {
 		op.finish(g.errs[i])
 	}
 }
 
-func (g *group) admit() {
-	g.late = slices.DeleteFunc(g.late, func(d dirtyCursor) bool { return d.ledger.closed })
+func (g *commitBatch) prepare() {
+	g.piggybacked = slices.DeleteFunc(g.piggybacked, func(d dirtyCursor) bool { return d.log.closed })
 	for i, op := range g.ops {
-		if g.errs[i] = op.admit(g); g.errs[i] == nil {
-			g.weigh(op)
+		if g.errs[i] = op.prepare(g); g.errs[i] == nil {
+			g.addSize(op)
 		}
 	}
-	for _, d := range g.late {
-		g.noteSave(d.ledger, d.name, d.state)
+	for _, d := range g.piggybacked {
+		g.addCursorSave(d.log, d.name, d.state)
 	}
 }
 
-// weigh counts what an operation adds to the file.
-func (g *group) weigh(op operation) {
+// addSize counts what an operation adds to the file.
+func (g *commitBatch) addSize(op operation) {
 	if _, ok := op.(*appendOp); ok {
-		g.appends += op.size()
-		g.appended++
+		g.appendBytes += op.size()
+		g.appends++
 	} else {
-		g.others += op.size()
+		g.otherBytes += op.size()
 	}
 }
 
 // cursorBytes is what a cursor is expected to take with the path to it.
 const cursorBytes = 2 * pageSize
 
-// sweepsWhenFull is how many steps of giving pages back a group waits for before its
+// maxStepsWhenFull is how many steps of giving pages back a group waits for before its
 // appends are refused.
-const sweepsWhenFull = 16
+const maxStepsWhenFull = 16
 
-// space makes room for the group, or refuses its appends. All else may use the reserve.
-func (g *group) space() error {
-	if !g.needs && len(g.cursors) == 0 {
+// reserveSpace makes room for the group, or refuses its appends. All else may use the reserve.
+func (g *commitBatch) reserveSpace() error {
+	if !g.needsCommit && len(g.cursors) == 0 {
 		return nil
 	}
 	if err := g.store.committer.failure(); err != nil {
 		return err
 	}
-	if err := g.store.committer.present(); err != nil {
+	if err := g.store.committer.checkNotUnlinked(); err != nil {
 		return err
 	}
-	if g.journal {
-		if g.full = g.store.checkpointer.journalRoom(g.appends); g.full != nil {
-			g.store.reclaimer.hurry()
+	if g.journaled {
+		if g.errNoSpace = g.store.checkpointer.reserveJournal(g.appendBytes); g.errNoSpace != nil {
+			g.store.reclaimer.expedite()
 		}
 		return nil
 	}
-	g.store.allocator.makeTail(int64(g.others))
+	g.store.allocator.tryReserve(int64(g.otherBytes))
 	return nil
 }
 
-// settle decides in order which appends are tried, and what barriers say: behind a
+// propagateFailures decides in order which appends are tried, and what barriers say: behind a
 // failed one all fail, up to the next Recover.
-func (g *group) settle() {
+func (g *commitBatch) propagateFailures() {
 	for i, op := range g.ops {
 		if g.errs[i] != nil {
 			continue
 		}
 		switch op := op.(type) {
 		case *appendOp:
-			g.errs[i] = op.l.failed
-			if g.errs[i] == nil && g.full != nil {
-				g.errs[i] = fmt.Errorf("append to %s: %w", op.l.topic.name, g.full)
-				op.l.fail(g.full)
+			g.errs[i] = op.topicLog.failed
+			if g.errs[i] == nil && g.errNoSpace != nil {
+				g.errs[i] = fmt.Errorf("append to %s: %w", op.topicLog.topic.name, g.errNoSpace)
+				op.topicLog.fail(g.errNoSpace)
 			}
 		case *barrierOp:
 			if op.recover {
-				op.l.failed = nil
+				op.topicLog.failed = nil
 			}
-			g.errs[i] = op.l.failed
+			g.errs[i] = op.topicLog.failed
 		}
 	}
 }
 
 // fail makes the appends that follow fail too.
-func (l *ledger) fail(cause error) {
+func (l *topicLog) fail(cause error) {
 	l.failed = fmt.Errorf("%w: %w", edge.ErrLogFailed, cause)
 }
 
-// failed gives every operation the error of the transaction that it was part of.
-func (g *group) failed(cause error) {
+// fail gives every operation the error of the transaction that it was part of.
+func (g *commitBatch) fail(cause error) {
 	switch {
 	case errors.Is(cause, edge.ErrStoreFull):
 	case isFull(cause):
@@ -163,7 +163,7 @@ func (g *group) failed(cause error) {
 	default:
 		cause = fmt.Errorf("%w: %w", edge.ErrStorage, cause)
 	}
-	for _, undo := range g.undo {
+	for _, undo := range g.onFailure {
 		undo()
 	}
 	for i, op := range g.ops {
@@ -173,11 +173,11 @@ func (g *group) failed(cause error) {
 		switch op := op.(type) {
 		case *appendOp:
 			g.errs[i] = cause
-			op.l.fail(cause)
+			op.topicLog.fail(cause)
 		case *barrierOp:
-			g.errs[i] = op.l.failed
+			g.errs[i] = op.topicLog.failed
 			if op.recover {
-				g.errs[i], op.l.failed = nil, nil
+				g.errs[i], op.topicLog.failed = nil, nil
 			}
 		case *openOp:
 			g.errs[i] = op.openReadOnly(cause)
@@ -185,52 +185,52 @@ func (g *group) failed(cause error) {
 			g.errs[i] = cause
 		}
 	}
-	g.store.queue.putBack(g.late)
+	g.store.queue.requeue(g.piggybacked)
 }
 
 // write makes the changes and commits them.
-func (g *group) write() error {
-	if !g.needs && len(g.cursors) == 0 {
+func (g *commitBatch) write() error {
+	if !g.needsCommit && len(g.cursors) == 0 {
 		return nil
 	}
 	if why := g.store.opts.hooks.refuse; why != nil && why.Load() != nil {
 		return *why.Load()
 	}
-	if g.journal {
-		return g.journalGroup()
+	if g.journaled {
+		return g.writeJournal()
 	}
 	for {
 		err := g.attempt()
-		if err == nil || !g.isolate(err) && !g.enlarge(err) {
+		if err == nil || !g.quarantineAndRetry(err) && !g.growAndRetry(err) {
 			return err
 		}
 	}
 }
 
-// enlarge makes the file larger after a transaction that took more than was expected
+// growAndRetry makes the file larger after a transaction that took more than was expected
 // of it. It reports whether the group can be tried again.
-func (g *group) enlarge(err error) bool {
+func (g *commitBatch) growAndRetry(err error) bool {
 	p := &g.store.allocator.space
-	if !errors.Is(err, errNoPiece) || g.enlarged >= maxEnlarge {
+	if !errors.Is(err, errNoContiguousSpace) || g.enlarged >= maxGrowRetries {
 		return false
 	}
 	g.enlarged++
-	size := p.written + max(p.step, int64(g.others))<<g.enlarged
+	size := p.size + max(p.step, int64(g.otherBytes))<<g.enlarged
 	if err := g.store.allocator.growTo(min(size, g.store.allocator.mainLimit())); err != nil || p.tail() < p.step {
 		return false
 	}
-	g.restart()
+	g.reset()
 	return true
 }
 
-// maxEnlarge is how often a group is tried again in a larger file.
-const maxEnlarge = 4
+// maxGrowRetries is how often a group is tried again in a larger file.
+const maxGrowRetries = 4
 
-func (g *group) attempt() error {
+func (g *commitBatch) attempt() error {
 	if err := g.begin(); err != nil {
 		return err
 	}
-	err := g.store.table.medium.weigh(protectIn(g.tx, g.apply))
+	err := g.store.table.retrier.classify(catchTxFaults(g.tx, g.apply))
 	if err != nil || !g.changed {
 		return joinRollback(err, g.tx)
 	}
@@ -242,7 +242,7 @@ func (g *group) attempt() error {
 	return nil
 }
 
-func (g *group) begin() (err error) {
+func (g *commitBatch) begin() (err error) {
 	g.tx, err = g.store.main.db.Begin(true)
 	if err != nil {
 		return fmt.Errorf("begin: %w", err)
@@ -250,23 +250,23 @@ func (g *group) begin() (err error) {
 	return nil
 }
 
-// resetArena prepares the buffer for a journal record of about expected bytes.
-func (c *committer) resetArena(expected int) {
-	if expected > cap(c.arena) {
+// resetPayload prepares the buffer for a journal record of about expected bytes.
+func (c *committer) resetPayload(expected int) {
+	if expected > cap(c.payload) {
 		memory.MakeRoom(expected)
 	}
-	c.arena = slices.Grow(c.arena[:0], expected)
+	c.payload = slices.Grow(c.payload[:0], expected)
 }
 
-// dropLargeArena releases an arena that has grown for a large message.
-func (c *committer) dropLargeArena() {
-	if cap(c.arena) > 2*c.store.opts.GroupBytes {
-		c.arena = nil
+// dropLargePayload releases an arena that has grown for a large message.
+func (c *committer) dropLargePayload() {
+	if cap(c.payload) > 2*c.store.opts.BatchBytes {
+		c.payload = nil
 	}
 }
 
 // applyAll lets the operations that were not refused make their changes.
-func (g *group) applyAll() error {
+func (g *commitBatch) applyAll() error {
 	for i, op := range g.ops {
 		if g.errs[i] != nil {
 			continue
@@ -278,16 +278,16 @@ func (g *group) applyAll() error {
 	return nil
 }
 
-func (g *group) apply() error {
+func (g *commitBatch) apply() error {
 	if err := g.applyAll(); err != nil {
 		return err
 	}
-	for _, t := range g.touched {
-		if err := g.flush(t); err != nil {
+	for _, t := range g.deltas {
+		if err := g.writeDelta(t); err != nil {
 			return err
 		}
 	}
-	if err := g.flushVolumes(); err != nil {
+	if err := g.writeVolumes(); err != nil {
 		return err
 	}
 	if g.changed {
@@ -297,17 +297,17 @@ func (g *group) apply() error {
 }
 
 // publish shows the durable state to everybody.
-func (g *group) publish() {
+func (g *commitBatch) publish() {
 	s := g.store
-	s.table.topicsMu.Lock()
-	for _, t := range g.touched {
+	s.table.mu.Lock()
+	for _, t := range g.deltas {
 		was := s.table.topics[t.topic.name] == t.topic
-		s.active += t.activeNow() - b2i(was && t.topic.rec.open.span.Entries() > 0)
-		s.live.Add(t.liveNow() - t.topic.rec.live*b2i(was))
-		t.topic.rec = t.rec
-		g.keep(t)
-		if t.tight > 0 {
-			s.table.tighten(t.topic, t.tight)
+		s.activeTopics += t.activeAfter() - boolToInt(was && t.topic.meta.open.info.Entries() > 0)
+		s.backlogBytes.Add(t.backlogAfter() - t.topic.meta.backlogBytes*boolToInt(was))
+		t.topic.meta = t.meta
+		g.applyToDirty(t)
+		if t.flushedRefs > 0 {
+			s.table.dropJournalRefs(t.topic, t.flushedRefs)
 		}
 		switch {
 		case t.deleted:
@@ -317,20 +317,20 @@ func (g *group) publish() {
 			s.table.topics[t.topic.name] = t.topic
 		}
 	}
-	s.table.topicsMu.Unlock()
-	for _, t := range g.touched {
-		t.show()
+	s.table.mu.Unlock()
+	for _, t := range g.deltas {
+		t.publishView()
 	}
-	s.written.Add(g.data)
-	for _, fn := range g.after {
+	s.written.Add(g.dataBytes)
+	for _, fn := range g.onCommit {
 		fn()
 	}
-	if slices.ContainsFunc(g.touched, func(w *touch) bool { return w.deleted }) {
-		g.tellDeleted()
+	if slices.ContainsFunc(g.deltas, func(w *topicDelta) bool { return w.deleted }) {
+		g.journalDeletions()
 	}
 }
 
-func b2i(b bool) int64 {
+func boolToInt(b bool) int64 {
 	if b {
 		return 1
 	}

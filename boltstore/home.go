@@ -10,70 +10,70 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// home tells where a data directory is: when its side file was made there, which no copy takes
+// dirFingerprint tells where a data directory is: when its side file was made there, which no copy takes
 // along, and on which medium, which an image of a whole card does not. What is not known is 0.
-type home struct {
-	made   int64 // ns since 1970
-	medium uint32
+type dirFingerprint struct {
+	created int64 // ns since 1970
+	device  uint32
 }
 
-// homeAt is where a note of it lies in a slot of the side file.
+// fingerprintOffset is where a note of it lies in a slot of the side file.
 const (
-	homeAt    = 64
-	homeBytes = 16
+	fingerprintOffset = 64
+	fingerprintSize   = 16
 )
 
-// homeOf asks the file system.
-func homeOf(f *os.File, medium string) home {
-	var h home
+// fingerprintOf asks the file system.
+func fingerprintOf(f *os.File, medium string) dirFingerprint {
+	var h dirFingerprint
 	if medium != "" {
-		h.medium = max(crc32.ChecksumIEEE([]byte(medium)), 1)
+		h.device = max(crc32.ChecksumIEEE([]byte(medium)), 1)
 	}
 	var st unix.Statx_t
 	if err := unix.Statx(int(f.Fd()), "", unix.AT_EMPTY_PATH, unix.STATX_BTIME, &st); err == nil && st.Mask&unix.STATX_BTIME != 0 {
-		h.made = st.Btime.Sec*int64(time.Second) + int64(st.Btime.Nsec)
+		h.created = st.Btime.Sec*int64(time.Second) + int64(st.Btime.Nsec)
 	}
 	return h
 }
 
-// moved reports whether a directory that was at home there is a copy here. File systems that keep
+// differs reports whether a directory that was at home there is a copy here. File systems that keep
 // local time move theirs with the time zone, by quarters of an hour.
-func (h home) moved(here home) bool {
-	return h.made != 0 && here.made != 0 && (here.made-h.made)%int64(15*time.Minute) != 0 ||
-		h.medium != 0 && here.medium != 0 && h.medium != here.medium
+func (h dirFingerprint) differs(here dirFingerprint) bool {
+	return h.created != 0 && here.created != 0 && (here.created-h.created)%int64(15*time.Minute) != 0 ||
+		h.device != 0 && here.device != 0 && h.device != here.device
 }
 
 // or takes from another what is not known.
-func (h home) or(other home) home {
-	return home{cmp.Or(h.made, other.made), cmp.Or(h.medium, other.medium)}
+func (h dirFingerprint) or(other dirFingerprint) dirFingerprint {
+	return dirFingerprint{cmp.Or(h.created, other.created), cmp.Or(h.device, other.device)}
 }
 
-func (h home) encode() []byte {
-	return seal(binary.LittleEndian.AppendUint32(binary.LittleEndian.AppendUint64(nil, uint64(h.made)), h.medium))
+func (h dirFingerprint) encode() []byte {
+	return appendCRC(binary.LittleEndian.AppendUint32(binary.LittleEndian.AppendUint64(nil, uint64(h.created)), h.device))
 }
 
-// decodeHome reads a note; one that is not there is of no home.
-func decodeHome(b []byte) (h home) {
-	if v, err := unseal(b); err == nil {
-		h = home{int64(binary.LittleEndian.Uint64(v)), binary.LittleEndian.Uint32(v[8:])}
+// decodeFingerprint reads a note; one that is not there is of no home.
+func decodeFingerprint(b []byte) (h dirFingerprint) {
+	if v, err := checkCRC(b); err == nil {
+		h = dirFingerprint{int64(binary.LittleEndian.Uint64(v)), binary.LittleEndian.Uint32(v[8:])}
 	}
 	return h
 }
 
-// leaveHome gives topics new ids where the old ones may not go on: something may be missing, or
+// renewIdentity gives topics new ids where the old ones may not go on: something may be missing, or
 // the directory is a copy, whose original may have gone on. A copy on a full disk waits for its
 // next start with that.
-func (rc *recovery) leaveHome() error {
-	damaged := rc.store.doubtful
+func (rc *recovery) renewIdentity() error {
+	damaged := rc.store.mayHaveLostCommits
 	var commit func()
-	if !rc.store.opts.hooks.settled {
+	if !rc.store.opts.hooks.ignoreCopy {
 		commit, rc.store.copied = rc.store.ids.detachCopy()
 	}
-	rc.store.doubtful = damaged || rc.store.copied
+	rc.store.mayHaveLostCommits = damaged || rc.store.copied
 	var err error
-	if rc.store.doubtful {
-		if err = rc.store.checkpointer.fileAll(); err == nil {
-			err = rc.rebirth()
+	if rc.store.mayHaveLostCommits {
+		if err = rc.store.checkpointer.flushAll(); err == nil {
+			err = rc.renewIncarnations()
 		}
 	}
 	switch {

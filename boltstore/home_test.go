@@ -15,7 +15,7 @@ import (
 func TestCopiesAreNoticed(t *testing.T) {
 	for form, o := range storeForms(t) {
 		stored := template(t, o)
-		o.Medium, o.hooks.settled = "cid 1", false
+		o.DeviceID, o.hooks.ignoreCopy = "cid 1", false
 		births := func(o Options) (ids map[edge.TopicName]string, end int64, copied bool) {
 			s := mustOpen(t, o)
 			defer s.Close()
@@ -23,7 +23,7 @@ func TestCopiesAreNoticed(t *testing.T) {
 			for _, r := range s.Summaries() {
 				ids[r.Name] = r.IncarnationID
 			}
-			end = s.ids.end
+			end = s.ids.leaseEnd
 			if n := look(t, s, stored); n != 123 {
 				t.Errorf("%s: %d entries", form, n)
 			}
@@ -50,7 +50,7 @@ func TestCopiesAreNoticed(t *testing.T) {
 					t.Errorf("%s: %s: %s goes on as %s, was %s", form, how, name, id, first[name])
 				}
 			}
-			if end < last+jump {
+			if end < last+minIDGap {
 				t.Errorf("%s: %s: ledgers from %d on follow %d", form, how, end, last)
 			}
 			if _, _, copied := births(o); copied {
@@ -62,14 +62,14 @@ func TestCopiesAreNoticed(t *testing.T) {
 			t.Fatalf("%v: %s", err, out)
 		}
 		other("cp -a", copied)
-		moved.Medium = "cid 2"
+		moved.DeviceID = "cid 2"
 		other("the image on another card", moved)
 	}
 }
 
 func TestFingerprintIgnoresTimeZones(t *testing.T) {
-	h := home{made: 1e18}
-	if h.moved(home{made: 1e18 + int64(2*time.Hour)}) || !h.moved(home{made: 1e18 + 1}) || h.moved(home{}) {
+	h := dirFingerprint{created: 1e18}
+	if h.differs(dirFingerprint{created: 1e18 + int64(2*time.Hour)}) || !h.differs(dirFingerprint{created: 1e18 + 1}) || h.differs(dirFingerprint{}) {
 		t.Error("a time zone is a copy, or a copy none")
 	}
 }

@@ -34,8 +34,8 @@ type Inspection struct {
 	handle   *os.File  // of main
 	tree     *treeFile // of the main file, nil if nothing of it can be read
 	findings []Finding // of opening
-	damaged  map[uint64]bool
-	aside    []string
+	corrupt  map[uint64]bool
+	setAside []string
 }
 
 // Inspect opens a data directory for reading. It returns boltstore.ErrLocked if a broker is
@@ -44,12 +44,12 @@ func Inspect(dir string) (*Inspection, error) {
 	if _, err := os.Stat(dir); err != nil {
 		return nil, fmt.Errorf("inspect store: %w", err)
 	}
-	lock, err := shareDir(dir)
+	lock, err := lockDirShared(dir)
 	if err != nil {
 		return nil, fmt.Errorf("inspect store: %w", err)
 	}
 	names, err := os.ReadDir(dir)
-	i := &Inspection{dir: dir, lock: lock, names: names, damaged: map[uint64]bool{}, table: newTable(nil)}
+	i := &Inspection{dir: dir, lock: lock, names: names, corrupt: map[uint64]bool{}, table: newTable(nil)}
 	if err == nil {
 		err = i.open()
 	}
@@ -59,10 +59,10 @@ func Inspect(dir string) (*Inspection, error) {
 	return i, nil
 }
 
-// shareDir takes the directory for reading. One that never had a lock file is taken as it
+// lockDirShared takes the directory for reading. One that never had a lock file is taken as it
 // is: none is made.
-func shareDir(dir string) (*os.File, error) {
-	f, err := os.Open(filepath.Join(dir, lockName))
+func lockDirShared(dir string) (*os.File, error) {
+	f, err := os.Open(filepath.Join(dir, lockFileName))
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, nil
 	}
@@ -80,9 +80,9 @@ func shareDir(dir string) (*os.File, error) {
 
 // Close ends the inspection.
 func (i *Inspection) Close() error {
-	err := i.table.shelf.closeAll()
-	if i.table.log != nil {
-		err = errors.Join(err, i.table.log.Close())
+	err := i.table.files.closeAll()
+	if i.table.journal != nil {
+		err = errors.Join(err, i.table.journal.Close())
 	}
 	if i.lock != nil {
 		err = errors.Join(err, i.lock.Close())
@@ -90,7 +90,7 @@ func (i *Inspection) Close() error {
 	return err
 }
 
-func (i *Inspection) find(f Finding) { i.findings = append(i.findings, f) }
+func (i *Inspection) addFinding(f Finding) { i.findings = append(i.findings, f) }
 
 // Mendable are the findings at opening that salvaging does something about.
 func (i *Inspection) Mendable() (list []Finding) {
@@ -110,7 +110,7 @@ func (i *Inspection) open() error {
 		n, aside, ok := parseFileName(e.Name())
 		switch {
 		case ok && aside:
-			i.aside = append(i.aside, e.Name())
+			i.setAside = append(i.setAside, e.Name())
 		case ok:
 			files = append(files, n)
 		}
@@ -120,7 +120,7 @@ func (i *Inspection) open() error {
 	if err != nil {
 		return err
 	}
-	if len(files)+len(i.aside) == 0 && !segments && !noted {
+	if len(files)+len(i.setAside) == 0 && !segments && !noted {
 		return ErrNoStore
 	}
 	slices.Sort(files)
@@ -128,7 +128,7 @@ func (i *Inspection) open() error {
 		return err
 	}
 	i.loadMeta()
-	i.loadRecords()
+	i.loadTopics()
 	i.findVolumes(files)
 	return i.readJournal()
 }
@@ -140,13 +140,13 @@ func (i *Inspection) readIDs() (there bool, err error) {
 		return true, err
 	}
 	if err == nil && !intact {
-		i.find(Finding{What: "the notes about ids cannot be read", To: idsName, Do: "nothing, the next start writes them anew"})
+		i.addFinding(Finding{What: "the notes about ids cannot be read", To: idFileName, Do: "nothing, the next start writes them anew"})
 	}
 	return err == nil, nil
 }
 
-// mainDamaged reports whether a start would set the main file aside and salvage it.
-func (i *Inspection) mainDamaged() bool { return i.main != nil && i.damaged[i.main.number] }
+// mainFileCorrupt reports whether a start would set the main file aside and salvage it.
+func (i *Inspection) mainFileCorrupt() bool { return i.main != nil && i.corrupt[i.main.number] }
 
 // Scan calls visit with the position and metadata of each readable entry of a topic, in order,
 // until visit returns false.
@@ -155,13 +155,13 @@ func (i *Inspection) Scan(name edge.TopicName, visit func(edge.Position, edge.En
 	if t == nil {
 		return nil
 	}
-	return i.picture(t).led.Scan(edge.Range{First: edge.Earliest, Last: edge.Latest}, visit)
+	return i.loadTopic(t).reader.Scan(edge.Range{First: edge.Earliest, Last: edge.Latest}, visit)
 }
 
 // openMain opens the file that a start would serve, or salvage.
 func (i *Inspection) openMain(files []uint64) error {
 	if len(files) == 0 {
-		i.find(Finding{What: "there is no data file", To: i.dir, Do: "put it back from a backup: a start would begin with an empty store", Mends: true})
+		i.addFinding(Finding{What: "there is no data file", To: i.dir, Do: "put it back from a backup: a start would begin with an empty store", Mends: true})
 		return nil
 	}
 	number := files[len(files)-1]
@@ -172,17 +172,17 @@ func (i *Inspection) openMain(files []uint64) error {
 	file := newFile(number, f.Name(), 0)
 	defer func() { file.adopt(f, i.tree) }()
 	i.main, i.handle = file, f
-	i.table.shelf.put(file, true)
+	i.table.files.put(file, true)
 	if st, err := f.Stat(); err == nil {
 		file.size.Store(st.Size())
 	}
-	metas, at, err := servedState(f, nil)
+	metas, at, err := newestIntactState(f, nil)
 	switch {
 	case errors.Is(err, errFormat):
 		return err
 	case err != nil:
-		i.damaged[number] = true
-		i.find(Finding{What: "the main file cannot be served", To: fmt.Sprintf("%s, %v", file.name(), err), Do: doSalvage, Mends: true})
+		i.corrupt[number] = true
+		i.addFinding(Finding{What: "the main file cannot be served", To: fmt.Sprintf("%s, %v", file.name(), err), Do: adviceRepair, Mends: true})
 		if i.tree, err = openCorrupt(f); err != nil {
 			return nil // nothing of it can be read
 		}
@@ -190,12 +190,12 @@ func (i *Inspection) openMain(files []uint64) error {
 	default:
 		m := metas[at]
 		i.tree = m.state(f)
-		if notNewest(metas, at) {
-			i.find(Finding{What: "one of the two last states of the main file is damaged, the other is served", To: file.name(), Do: doSalvage, Mends: true})
+		if mayHaveLostState(metas, at) {
+			i.addFinding(Finding{What: "one of the two last states of the main file is damaged, the other is served", To: file.name(), Do: adviceRepair, Mends: true})
 		}
 	}
 	if main := i.lastMain; number < main {
-		i.find(Finding{What: "a newer data file is missing, an older one is served", To: fileName(main), Do: "put it back if you have it, or " + doSalvage, Mends: true})
+		i.addFinding(Finding{What: "a newer data file is missing, an older one is served", To: fileName(main), Do: "put it back if you have it, or " + adviceRepair, Mends: true})
 	}
 	return nil
 }
@@ -203,24 +203,24 @@ func (i *Inspection) openMain(files []uint64) error {
 func (i *Inspection) loadMeta() {
 	i.meta, _ = readStoreMeta(i.tree.rootBucket().Bucket(bucketMeta)) // openMain has reported corrupt pages
 	for _, n := range i.meta.corrupt {
-		i.find(Finding{What: "the count of a volume's ledgers is damaged", To: fileName(n), Do: "nothing, its file stays for good"})
+		i.addFinding(Finding{What: "the count of a volume's ledgers is damaged", To: fileName(n), Do: "nothing, its file stays for good"})
 	}
 }
 
-func (i *Inspection) loadRecords() {
+func (i *Inspection) loadTopics() {
 	i.lease = max(i.lease, i.meta.lease, 1)
-	_ = forEach(i.tree.rootBucket().Bucket(bucketRecords), func(k, v []byte) { // openMain has reported corrupt pages
-		n, ok := keyNumber(k)
+	_ = forEach(i.tree.rootBucket().Bucket(bucketTopicMeta), func(k, v []byte) { // openMain has reported corrupt pages
+		n, ok := parseNumberKey(k)
 		if !ok {
 			return
 		}
-		name, rec, err := decodeRecord(v)
+		name, meta, err := decodeTopicMeta(v)
 		if err != nil {
-			i.find(Finding{What: "a topic's record is damaged", To: fmt.Sprintf("topic number %d", n), Do: doSalvage, Mends: true})
+			i.addFinding(Finding{What: "a topic's record is damaged", To: fmt.Sprintf("topic number %d", n), Do: adviceRepair, Mends: true})
 			return
 		}
-		i.table.topics[name] = &topic{key: n, name: name, rec: rec}
-		i.lease = max(i.lease, rec.open.span.Ledger+1)
+		i.table.topics[name] = &topic{number: n, name: name, meta: meta}
+		i.lease = max(i.lease, meta.open.info.Ledger+1)
 	})
 }
 
@@ -230,15 +230,15 @@ func (i *Inspection) findVolumes(files []uint64) {
 		f := &file{number: n, path: filepath.Join(i.dir, v.name)}
 		st, err := os.Stat(f.path)
 		if err != nil {
-			i.find(Finding{What: "a volume is missing", To: fmt.Sprintf("%s with %d ledgers", v.name, v.ledgers), Do: "put it back if you have it, what lies in it is lost without"})
+			i.addFinding(Finding{What: "a volume is missing", To: fmt.Sprintf("%s with %d ledgers", v.name, v.ledgers), Do: "put it back if you have it, what lies in it is lost without"})
 			continue
 		}
 		f.size.Store(st.Size())
-		i.table.shelf.put(f, false)
+		i.table.files.put(f, false)
 	}
 	for _, n := range files {
 		if n < i.main.number && i.meta.volumes[n] == nil {
-			i.find(Finding{What: "a volume is not needed any more", To: fileName(n), Do: "nothing, the next start deletes it", Note: true})
+			i.addFinding(Finding{What: "a volume is not needed any more", To: fileName(n), Do: "nothing, the next start deletes it", Note: true})
 		}
 	}
 }
@@ -246,27 +246,27 @@ func (i *Inspection) findVolumes(files []uint64) {
 // readJournal replays what the main file does not know, in memory.
 func (i *Inspection) readJournal() error {
 	if there, err := journal.Exists(i.dir); err != nil || !there {
-		if i.meta.settled > 0 && err == nil {
-			i.find(Finding{What: "the journal is missing", To: i.dir, Do: "put its files (journal-*.seg) back if you have them, what lay in it is lost without"})
+		if i.meta.checkpoint > 0 && err == nil {
+			i.addFinding(Finding{What: "the journal is missing", To: i.dir, Do: "put its files (journal-*.seg) back if you have them, what lay in it is lost without"})
 		}
 		return err
 	}
 	o := journal.DefaultOptions()
 	o.Dir, o.Logger, o.ReadOnly = i.dir, slog.New(slog.DiscardHandler), true
 	var err error
-	if i.table.log, err = journal.Open(o); err != nil {
+	if i.table.journal, err = journal.Open(o); err != nil {
 		return err
 	}
-	result, err := i.table.replayJournal(replayOptions{settled: i.meta.settled, uptime: i.meta.uptime, logger: o.Logger})
+	result, err := i.table.replay(replayOptions{checkpoint: i.meta.checkpoint, uptime: i.meta.uptime, logger: o.Logger})
 	if err != nil {
 		return err
 	}
 	i.lease = max(i.lease, result.nextLedger)
-	for _, text := range i.table.log.Damage() {
-		i.find(Finding{What: "the journal is damaged", To: text, Do: doNothing, Mends: true})
+	for _, text := range i.table.journal.Damage() {
+		i.addFinding(Finding{What: "the journal is damaged", To: text, Do: adviceNothing, Mends: true})
 	}
 	for _, gap := range result.gaps {
-		i.find(Finding{What: "the journal is damaged", To: fmt.Sprintf("the journal has lost %s: what they brought is missing", gap), Do: doSalvage, Mends: true})
+		i.addFinding(Finding{What: "the journal is damaged", To: fmt.Sprintf("the journal has lost %s: what they brought is missing", gap), Do: adviceRepair, Mends: true})
 	}
 	return nil
 }

@@ -76,7 +76,7 @@ func TestSoundDirectories(t *testing.T) {
 			t.Fatal(err)
 		}
 		s := mustOpen(t, o)
-		if st := s.Stats(); got.Entries != 123 || got.LiveBytes != st.BacklogBytes || got.Format != formatNumber || len(got.Findings) > 0 {
+		if st := s.Stats(); got.Entries != 123 || got.LiveBytes != st.BacklogBytes || got.Format != version || len(got.Findings) > 0 {
 			t.Errorf("%s: %+v, the store says %+v", form, got, st)
 		}
 		for n, r := range s.Summaries() {

@@ -8,34 +8,34 @@ import (
 	"wayside/edge"
 )
 
-// groupHead is what stands before the records: room for the journal's own head, the time.
-const groupHead = journal.FrameHead + 8
+// payloadHeaderSize is what stands before the records: room for the journal's own head, the time.
+const payloadHeaderSize = journal.FrameHeaderSize + 8
 
-// journals reports whether operations of this kind go to the journal.
-func journals(op operation) bool {
+// isJournaled reports whether operations of this kind go to the journal.
+func isJournaled(op operation) bool {
 	switch op.(type) {
-	case *appendOp, *barrierOp, *saveCursorOp, *deleteCursorOp, *closeOp, *rollOp, *dropSequencesOp:
+	case *appendOp, *barrierOp, *saveCursorOp, *deleteCursorOp, *closeOp, *rollOp, *dropProducersOp:
 		return true
 	}
 	return false
 }
 
 // beginPayload starts the payload of a group.
-func (g *group) beginPayload() {
+func (g *commitBatch) beginPayload() {
 	// The sizes exclude the headers of records. Without spare room for those, append would copy the payload.
-	g.store.committer.resetArena(g.appends + g.appends/64 + g.others + groupHead + journal.Padding)
-	b := append(g.store.committer.arena[:0], make([]byte, journal.FrameHead)...)
-	g.store.committer.arena = appendRecordTime(b, g.now)
+	g.store.committer.resetPayload(g.appendBytes + g.appendBytes/64 + g.otherBytes + payloadHeaderSize + journal.Padding)
+	b := append(g.store.committer.payload[:0], make([]byte, journal.FrameHeaderSize)...)
+	g.store.committer.payload = appendRecordTime(b, g.now)
 }
 
-// record appends one to the payload. body appends its body.
-func (g *group) record(kind byte, w *touch, body func(b []byte) []byte) {
-	g.store.committer.arena = appendChange(g.store.committer.arena, kind, w.topic.key, w.rec.birth, body)
+// appendChange appends one to the payload. body appends its body.
+func (g *commitBatch) appendChange(kind byte, w *topicDelta, body func(b []byte) []byte) {
+	g.store.committer.payload = appendChange(g.store.committer.payload, kind, w.topic.number, w.meta.incarnation, body)
 }
 
-// journalGroup makes a group durable by the journal.
-func (g *group) journalGroup() error {
-	if err := g.fileBigCursors(); err != nil {
+// writeJournal makes a group durable by the journal.
+func (g *commitBatch) writeJournal() error {
+	if err := g.writeLargeCursors(); err != nil {
 		return err
 	}
 	g.beginPayload()
@@ -44,86 +44,86 @@ func (g *group) journalGroup() error {
 	}
 	s := g.store
 	for _, c := range g.cursors {
-		g.recordCursor(c)
+		g.journalCursor(c)
 	}
-	for _, w := range g.touched {
-		g.recordChunk(w)
-		w.rec.live = w.liveBytes()
+	for _, w := range g.deltas {
+		g.journalBlocks(w)
+		w.meta.backlogBytes = w.backlogBytes()
 	}
-	if len(s.committer.arena) == groupHead {
+	if len(s.committer.payload) == payloadHeaderSize {
 		g.publish() // nothing that has to be kept
 		return nil
 	}
-	g.tellTopics()
-	at, number, err := s.table.log.Append(s.committer.arena)
+	g.journalTopicHeaders()
+	at, number, err := s.table.journal.Append(s.committer.payload)
 	if err != nil {
-		if s.table.log.Failed() != nil {
+		if s.table.journal.Failed() != nil {
 			s.committer.setFailure(err)
 		}
 		return err
 	}
 	s.commits.Add(1)
 	s.syncs.Add(1)
-	s.checkpointer.noteCommit(at, number, len(s.committer.arena))
-	g.place(at)
+	s.checkpointer.onJournalAppend(at, number, len(s.committer.payload))
+	g.setJournalOffset(at)
 	g.publish()
 	return nil
 }
 
-// recordChunk moves the pending appends of a topic into the payload.
-func (g *group) recordChunk(w *touch) {
+// journalBlocks moves the pending appends of a topic into the payload.
+func (g *commitBatch) journalBlocks(w *topicDelta) {
 	for len(w.pending) > 0 {
-		ops := w.pending[:min(len(w.pending), maxChunkEntries)]
+		ops := w.pending[:min(len(w.pending), maxBlockEntries)]
 		w.pending = w.pending[len(ops):]
-		first, index := ops[0].at, ops[0].n
+		first, index := ops[0].position, ops[0].index
 		var at int
-		g.record(recordChunk, w, func(b []byte) []byte {
-			b = appendChunkPrefix(b, first, len(ops), func(i int) byte { return flagsOf(ops[i]) })
+		g.appendChange(changeBlock, w, func(b []byte) []byte {
+			b = appendBlockPrefix(b, first, len(ops), func(i int) byte { return flagsOf(ops[i]) })
 			at = len(b)
-			return appendChunk(b, first, index, len(ops), func(i int) (*edge.EntryMetadata, []byte) { return &ops[i].m.Meta, ops[i].m.Data })
+			return appendBlock(b, first, index, len(ops), func(i int) (*edge.EntryMetadata, []byte) { return &ops[i].msg.Meta, ops[i].msg.Data })
 		})
-		w.chunks = append(w.chunks, looseChunk{
+		w.journalRefs = append(w.journalRefs, journalRef{
 			ledger: first.Ledger, first: first.Entry, count: int32(len(ops)),
-			offset: int64(at - journal.FrameHead), length: int32(len(g.store.committer.arena) - at),
+			offset: int64(at - journal.FrameHeaderSize), length: int32(len(g.store.committer.payload) - at),
 		})
 	}
 	w.pending = nil
 }
 
-// recordRoll notes that the open ledger was closed.
-func (g *group) recordRoll(w *touch, old place, next int64) {
-	g.record(recordRoll, w, func(b []byte) []byte { return appendRoll(b, &old, next) })
-	w.events = append(w.events, func(u *unsaved) { u.closed = append(u.closed, old) })
+// journalRoll notes that the open ledger was closed.
+func (g *commitBatch) journalRoll(w *topicDelta, old ledgerMeta, next int64) {
+	g.appendChange(changeRoll, w, func(b []byte) []byte { return appendRoll(b, &old, next) })
+	w.dirtyUpdates = append(w.dirtyUpdates, func(u *dirtyState) { u.closed = append(u.closed, old) })
 }
 
-func (g *group) recordCursor(c cursorWrite) {
-	w := g.touch(c.led.topic)
+func (g *commitBatch) journalCursor(c cursorWrite) {
+	w := g.delta(c.log.topic)
 	name := c.name
 	switch {
 	case c.state == nil:
-		w.unmark(name)
-		g.record(recordGone, w, func(b []byte) []byte { return appendCursorChange(b, name, nil) })
-		w.events = append(w.events, func(u *unsaved) { u.cursor(name, nil) })
+		w.deleteMark(name)
+		g.appendChange(changeDeleteCursor, w, func(b []byte) []byte { return appendCursorChange(b, name, nil) })
+		w.dirtyUpdates = append(w.dirtyUpdates, func(u *dirtyState) { u.setCursor(name, nil) })
 	case c.value == nil:
-		w.mark(mark{name, c.state.MarkDelete, true})
-		g.record(recordBig, w, func(b []byte) []byte { return appendCursorChange(b, name, nil) })
-		w.events = append(w.events, func(u *unsaved) { delete(u.cursors, name) })
+		w.setMark(cursorMark{name, c.state.MarkDelete, true})
+		g.appendChange(changeLargeCursor, w, func(b []byte) []byte { return appendCursorChange(b, name, nil) })
+		w.dirtyUpdates = append(w.dirtyUpdates, func(u *dirtyState) { delete(u.cursors, name) })
 	default:
-		w.mark(mark{name, c.state.MarkDelete, len(c.value) > cursorInline})
-		g.record(recordCursor, w, func(b []byte) []byte { return appendCursorChange(b, name, c.value) })
-		w.events = append(w.events, func(u *unsaved) { u.cursor(name, c.value) })
+		w.setMark(cursorMark{name, c.state.MarkDelete, len(c.value) > maxInlineCursor})
+		g.appendChange(changeCursor, w, func(b []byte) []byte { return appendCursorChange(b, name, c.value) })
+		w.dirtyUpdates = append(w.dirtyUpdates, func(u *dirtyState) { u.setCursor(name, c.value) })
 	}
 }
 
-// recordForget notes that producers' names are forgotten, all for nil.
-func (g *group) recordForget(w *touch, names []string) {
-	g.record(recordForget, w, func(b []byte) []byte { return appendProducers(b, names) })
-	w.events = append(w.events, func(u *unsaved) { u.forget(names) })
+// journalDropProducers notes that producers' names are forgotten, all for nil.
+func (g *commitBatch) journalDropProducers(w *topicDelta, names []string) {
+	g.appendChange(changeDropProducers, w, func(b []byte) []byte { return appendProducers(b, names) })
+	w.dirtyUpdates = append(w.dirtyUpdates, func(u *dirtyState) { u.dropProducers(names) })
 }
 
-// fileBigCursors writes states that are too large for the journal into the main file
+// writeLargeCursors writes states that are too large for the journal into the main file
 // first, so that a record can say that they are there.
-func (g *group) fileBigCursors() error {
+func (g *commitBatch) writeLargeCursors() error {
 	var big []cursorWrite
 	for i := range g.cursors {
 		c := &g.cursors[i]
@@ -139,10 +139,10 @@ func (g *group) fileBigCursors() error {
 	if len(big) == 0 {
 		return nil
 	}
-	g.store.allocator.makeTail(int64(len(big)) * bigCursor)
-	err := g.store.committer.change(func(f *group) error {
+	g.store.allocator.tryReserve(int64(len(big)) * largeCursorBytes)
+	err := g.store.committer.update(func(f *commitBatch) error {
 		for _, c := range big {
-			if _, err := f.touchAny(c.led.topic); err != nil {
+			if _, err := f.loadDelta(c.log.topic); err != nil {
 				return err
 			}
 			if err := f.writeCursor(c); err != nil {
@@ -157,67 +157,67 @@ func (g *group) fileBigCursors() error {
 	return nil
 }
 
-// bigCursor is about what a state in pages changes in a file.
-const bigCursor = 64 << 10
+// largeCursorBytes is about what a state in pages changes in a file.
+const largeCursorBytes = 64 << 10
 
-// place notes where a group lies.
-func (g *group) place(at journal.Place) {
-	g.store.committer.telling = at.Segment
-	for _, w := range g.touched {
-		if w.told {
-			w.topic.told = at.Segment
+// setJournalOffset notes where a group lies.
+func (g *commitBatch) setJournalOffset(at journal.Offset) {
+	g.store.committer.lastSegment = at.Segment
+	for _, w := range g.deltas {
+		if w.hasHeader {
+			w.topic.headerSegment = at.Segment
 		}
-		for i := range w.chunks {
-			w.chunks[i].segment = at.Segment
-			w.chunks[i].offset += at.Offset
+		for i := range w.journalRefs {
+			w.journalRefs[i].segment = at.Segment
+			w.journalRefs[i].offset += at.Pos
 		}
 	}
 }
 
-// keep notes in memory what the main file does not know yet. It is a part of publish.
-func (g *group) keep(w *touch) {
+// applyToDirty notes in memory what the main file does not know yet. It is a part of publish.
+func (g *commitBatch) applyToDirty(w *topicDelta) {
 	s := g.store
-	s.table.loosen(w.topic, w.chunks...)
-	if len(w.events)+len(w.chunks) == 0 {
+	s.table.addJournalRefs(w.topic, w.journalRefs...)
+	if len(w.dirtyUpdates)+len(w.journalRefs) == 0 {
 		return
 	}
-	u := s.table.unsavedOf(w.topic)
-	defer func(before int) { s.checkpointer.freshMemory += u.bytes - before }(u.bytes)
-	for _, event := range w.events {
+	u := s.table.dirtyOf(w.topic)
+	defer func(before int) { s.checkpointer.dirtyMemory += u.bytes - before }(u.bytes)
+	for _, event := range w.dirtyUpdates {
 		event(u)
 	}
 	uptime := s.uptime()
 	for _, ops := range w.sequenced { // of names that were forgotten, those behind it
 		for _, op := range ops {
-			u.note(&op.m.Meta, op.m.Generated, uptime)
+			u.advanceProducer(&op.msg.Meta, op.msg.Generated, uptime)
 		}
 	}
 }
 
-// tighten removes the first n of a topic's loose chunks.
-func (tb *table) tighten(t *topic, n int) {
-	tb.loose -= n
-	if t.loose = slices.Clone(t.loose[n:]); len(t.loose) == 0 {
-		t.loose = nil
-		delete(tb.loosened, t)
+// dropJournalRefs removes the first n of a topic's loose chunks.
+func (tb *table) dropJournalRefs(t *topic, n int) {
+	tb.journalBlocks -= n
+	if t.journalRefs = slices.Clone(t.journalRefs[n:]); len(t.journalRefs) == 0 {
+		t.journalRefs = nil
+		delete(tb.unflushed, t)
 	}
 }
 
 func flagsOf(op *appendOp) (f byte) {
-	if op.m.Sequenced && op.m.Meta.Producer != "" {
+	if op.msg.Sequenced && op.msg.Meta.Producer != "" {
 		f = flagSequenced
-		if op.m.Generated {
+		if op.msg.Generated {
 			f |= flagGenerated
 		}
 	}
 	return f
 }
 
-// loosen adds chunks that lie in the journal to a topic.
-func (tb *table) loosen(t *topic, chunks ...looseChunk) {
-	if len(chunks) > 0 {
-		tb.loose += len(chunks)
-		t.loose = append(t.loose, chunks...)
-		tb.loosened[t] = struct{}{}
+// addJournalRefs adds chunks that lie in the journal to a topic.
+func (tb *table) addJournalRefs(t *topic, blocks ...journalRef) {
+	if len(blocks) > 0 {
+		tb.journalBlocks += len(blocks)
+		t.journalRefs = append(t.journalRefs, blocks...)
+		tb.unflushed[t] = struct{}{}
 	}
 }

@@ -126,7 +126,7 @@ func TestWhatIsTrimmedInTimeIsWrittenOnce(t *testing.T) {
 	s = reopened(t, s, o)
 	found := 0
 	if err := s.table.viewMain(func(tx *bbolt.Tx) error {
-		return forEach(topicBucket(tx, s.table.topics[crashName("a")].key).Bucket(bucketBlocks), func(_, _ []byte) { found++ })
+		return forEach(topicBucket(tx, s.table.topics[crashName("a")].number).Bucket(bucketBlocks), func(_, _ []byte) { found++ })
 	}); err != nil {
 		t.Fatal(err)
 	}
@@ -189,7 +189,7 @@ func TestNumbersOfDeadTopicsAreNotGivenAgain(t *testing.T) {
 		if _, err := makeTopicBucket(tx, dead); err != nil {
 			return err
 		}
-		return tx.Bucket(bucketDead).Put(number(dead), []byte{})
+		return tx.Bucket(bucketDeleted).Put(numberKey(dead), []byte{})
 	})
 	if err := errors.Join(err, db.Close()); err != nil {
 		t.Fatal(err)

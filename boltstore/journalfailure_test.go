@@ -42,7 +42,7 @@ func testJournalSyncFails(t *testing.T) {
 	}
 	wantTexts(t, l, "one")
 	broken.Store(false)
-	time.Sleep(2 * repairPause) // fake time
+	time.Sleep(2 * minRepairBackoff) // fake time
 	if err := s.Stats().Failed; err != nil {
 		t.Fatalf("not repaired: %v", err)
 	}
@@ -73,12 +73,12 @@ func TestSavingFailsInPauses(t *testing.T) {
 		l := mustLedger(t, s, "a", "c")
 		mustAppend(t, l, "one")
 		broken.Store(true)
-		time.Sleep(saveAfter + 30*time.Second)
+		time.Sleep(checkpointInterval + 30*time.Second)
 		if n := tries.Load(); n == 0 || n > 40 {
 			t.Errorf("%d tries in half a minute", n)
 		}
 		broken.Store(false)
-		time.Sleep(2 * repairPauseMax)
+		time.Sleep(2 * maxRepairBackoff)
 		if err := s.Stats().Failed; err != nil {
 			t.Error(err)
 		}
@@ -95,7 +95,7 @@ func TestTopicWithoutBucketIsRestored(t *testing.T) {
 		mustAppend(t, mustLedger(t, s, name, "c"), numbered(0, 20)...)
 	}
 	o.Path = copyDir(t, o.Path)
-	editMain(t, o, func(tx *bbolt.Tx) error { return tx.Bucket(bucketTopics).DeleteBucket(number(1)) })
+	editMain(t, o, func(tx *bbolt.Tx) error { return tx.Bucket(bucketTopics).DeleteBucket(numberKey(1)) })
 	s = mustOpen(t, o)
 	if st := s.Stats(); len(st.RecoveryNotes) != 1 || st.Damage.Messages != 0 {
 		t.Errorf("remarks %q, damage %+v", st.RecoveryNotes, st.Damage)
@@ -151,7 +151,7 @@ func TestNoPositionTwiceBehindALossInTheJournal(t *testing.T) {
 	mustAppend(t, b, "first of b")
 	lost := mustAppend(t, b, "lost of b")[0]
 	mustAppend(t, a, "behind it")
-	birth := b.IncarnationID()
+	incarnation := b.IncarnationID()
 	o.Path = copyDir(t, o.Path) // as a crash would leave it
 	edit(t, filepath.Join(o.Path, "journal-000001.seg"), func(file []byte) []byte {
 		file[bytes.Index(file, []byte("lost of b"))] ^= 1
@@ -163,8 +163,8 @@ func TestNoPositionTwiceBehindALossInTheJournal(t *testing.T) {
 	}
 	wantTexts(t, mustLedger(t, s, "a"), "behind it")
 	b = mustLedger(t, s, "b")
-	if e := mustAppend(t, b, "new")[0]; e.Position == lost.Position || b.IncarnationID() == birth {
-		t.Errorf("%v again, birth id %s was %s", e.Position, b.IncarnationID(), birth)
+	if e := mustAppend(t, b, "new")[0]; e.Position == lost.Position || b.IncarnationID() == incarnation {
+		t.Errorf("%v again, birth id %s was %s", e.Position, b.IncarnationID(), incarnation)
 	}
 	batch, err := b.Read([]edge.Range{{First: edge.Earliest, Last: edge.Latest}}, 10, 1<<20)
 	if err != nil || len(batch.Entries) != 2 || len(batch.Lost) != 1 || batch.Lost[0].First != lost.Position {

@@ -53,7 +53,7 @@ func TestRotInALargeStore(t *testing.T) {
 func newLargeStore(t *testing.T, mib int) *smallStore {
 	t.Helper()
 	o := testOptions(t)
-	o.Quota, o.VolumeBytes, o.GroupBytes = 1<<30, 1<<20, 64<<10
+	o.Quota, o.VolumeBytes, o.BatchBytes = 1<<30, 1<<20, 64<<10
 	o.JournalBytes, o.JournalSegment = 256<<10, 64<<10
 	large := &smallStore{o: o, files: map[string][]byte{}, topics: map[string]*smallTopic{}}
 	s := mustOpen(t, o)
@@ -87,7 +87,7 @@ func newLargeStore(t *testing.T, mib int) *smallStore {
 			err = rerr
 		}
 		large.files[filepath.Base(path)] = b
-		volumes += int(b2i(strings.HasSuffix(path, fileSuffix)))
+		volumes += int(boolToInt(strings.HasSuffix(path, fileSuffix)))
 	}
 	if err != nil || volumes < 3 {
 		t.Fatalf("%d files: %v", volumes, err)

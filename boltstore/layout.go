@@ -12,24 +12,24 @@ import (
 	"wayside/edge"
 )
 
-// formatNumber is the only on-disk format that this build reads and writes.
-const formatNumber = 4
+// version is the only on-disk format that this build reads and writes.
+const version = 4
 
 // errFormat reports a data directory in an unsupported on-disk format. The directory has not
 // been changed.
 var errFormat = errors.New("unsupported store format")
 
-// knownFormat returns errFormat, with advice, unless version is supported. A version of 0
+// checkVersion returns errFormat, with advice, unless version is supported. A version of 0
 // stands for one of those that did not record their number in every file.
-func knownFormat(version int64) error {
-	if version == formatNumber {
+func checkVersion(v int64) error {
+	if v == version {
 		return nil
 	}
 	found := "an older format"
-	if version != 0 {
-		found = fmt.Sprint("format ", version)
+	if v != 0 {
+		found = fmt.Sprint("format ", v)
 	}
-	return fmt.Errorf("%w: found %s, this build needs format %d; drain the data directory with the build that wrote it, then start with an empty one", errFormat, found, formatNumber)
+	return fmt.Errorf("%w: found %s, this build needs format %d; drain the data directory with the build that wrote it, then start with an empty one", errFormat, found, version)
 }
 
 // Top-level buckets. Numbers in keys are 8 bytes, big endian, so that they sort.
@@ -37,41 +37,41 @@ func knownFormat(version int64) error {
 // The redundant copies are siblings rather than children of one bucket, so that no single
 // page leads to both.
 var (
-	bucketMeta    = []byte("meta")           // store-wide values, under the keys below
-	bucketValues  = []byte("catalog")        // key → value of edge.KV
-	bucketMirror  = []byte("catalog-mirror") // a second copy of catalog
-	bucketLarge   = []byte("catalog-large")  // key/value: catalog values above 1 KiB
-	bucketTopics  = []byte("topics")         // topic number → the topic's bucket
-	bucketRecords = []byte("topic-meta")     // topic number → topic metadata
-	bucketDead    = []byte("deleted")        // topic number [ledger ID] → nothing: buckets to purge
+	bucketMeta          = []byte("meta")           // store-wide values, under the keys below
+	bucketCatalog       = []byte("catalog")        // key → value of edge.KV
+	bucketCatalogMirror = []byte("catalog-mirror") // a second copy of catalog
+	bucketCatalogLarge  = []byte("catalog-large")  // key/value: catalog values above 1 KiB
+	bucketTopics        = []byte("topics")         // topic number → the topic's bucket
+	bucketTopicMeta     = []byte("topic-meta")     // topic number → topic metadata
+	bucketDeleted       = []byte("deleted")        // topic number [topicLog ID] → nothing: buckets to purge
 )
 
 // rootBuckets lists the buckets of every data file.
-var rootBuckets = [][]byte{bucketMeta, bucketValues, bucketMirror, bucketLarge, bucketTopics, bucketRecords, bucketDead}
+var rootBuckets = [][]byte{bucketMeta, bucketCatalog, bucketCatalogMirror, bucketCatalogLarge, bucketTopics, bucketTopicMeta, bucketDeleted}
 
 // Keys in the meta bucket.
 var (
-	metaFormat   = []byte("format")             // the on-disk format
-	metaLease    = []byte("ledger-id-lease")    // ledger IDs below it may have been used
-	metaUptime   = []byte("uptime")             // seconds that brokers have run on this store
-	metaSettled  = []byte("checkpoint")         // last journal record whose state is in this file
-	metaRebirth  = []byte("renew-incarnations") // present until all topics have new incarnation IDs
-	prefixVolume = []byte("volume/")            // followed by a file number → volume metadata
+	keyFormat            = []byte("format")             // the on-disk format
+	keyLease             = []byte("ledger-id-lease")    // ledger IDs below it may have been used
+	keyUptime            = []byte("uptime")             // seconds that brokers have run on this store
+	keyCheckpoint        = []byte("checkpoint")         // last journal record whose state is in this file
+	keyRenewIncarnations = []byte("renew-incarnations") // present until all topics have new incarnation IDs
+	prefixVolume         = []byte("volume/")            // followed by a file number → volume metadata
 )
 
 // Contents of topics/<n>.
 var (
-	keyRecord       = []byte("meta")       // a second copy of the topic metadata
-	bucketLedgers   = []byte("ledgers")    // ledger ID → metadata of a closed ledger
-	bucketBlocks    = []byte("blocks")     // ledger ID/first entry ID/value → block of entries
-	bucketCursors   = []byte("cursors")    // subscription → mark-delete position, acknowledged ranges
-	bucketPending   = []byte("pending")    // subscription → delivered ranges, ack sets, redelivery counts
-	bucketSequences = []byte("producers")  // producer name → deduplication state
-	bucketProps     = []byte("properties") // value → the topic's properties
+	keyTopicMeta     = []byte("meta")       // a second copy of the topic metadata
+	bucketLedgers    = []byte("ledgers")    // ledger ID → metadata of a closed ledger
+	bucketBlocks     = []byte("blocks")     // ledger ID/first entry ID/value → block of entries
+	bucketCursors    = []byte("cursors")    // subscription → mark-delete position, acknowledged ranges
+	bucketPending    = []byte("pending")    // subscription → delivered ranges, ack sets, redelivery counts
+	bucketProducers  = []byte("producers")  // producer name → deduplication state
+	bucketProperties = []byte("properties") // value → the topic's properties
 )
 
 // topicSubBuckets lists the buckets that every topic has. The blocks bucket is created on demand.
-var topicSubBuckets = [][]byte{bucketLedgers, bucketCursors, bucketPending, bucketSequences, bucketProps}
+var topicSubBuckets = [][]byte{bucketLedgers, bucketCursors, bucketPending, bucketProducers, bucketProperties}
 
 // Suffixes of keys in the ledgers bucket, after the ledger ID.
 const (
@@ -90,20 +90,20 @@ var (
 // appendFill packs buckets whose keys only rise.
 const appendFill = 1.0
 
-// number returns the key for a topic number, a file number or an entry ID.
-func number(n uint64) []byte { return binary.BigEndian.AppendUint64(nil, n) }
+// numberKey returns the key for a topic number, a file number or an entry ID.
+func numberKey(n uint64) []byte { return binary.BigEndian.AppendUint64(nil, n) }
 
 // ledgerKey returns the key of a ledger in the ledgers and blocks buckets.
-func ledgerKey(id int64) []byte { return number(uint64(id)) }
+func ledgerKey(id int64) []byte { return numberKey(uint64(id)) }
 
 func lostKey(id int64) []byte { return append(ledgerKey(id), suffixLost...) }
 
 func reclaimedKey(id int64) []byte { return append(ledgerKey(id), suffixReclaimed...) }
 
-func volumeKey(n uint64) []byte { return slices.Concat(prefixVolume, number(n)) }
+func volumeKey(n uint64) []byte { return slices.Concat(prefixVolume, numberKey(n)) }
 
-// keyNumber is the inverse of number.
-func keyNumber(key []byte) (uint64, bool) {
+// parseNumberKey is the inverse of number.
+func parseNumberKey(key []byte) (uint64, bool) {
 	if len(key) != 8 {
 		return 0, false
 	}
@@ -156,7 +156,7 @@ func rootBucket(tx *bbolt.Tx) *bbolt.Bucket { return tx.Cursor().Bucket() }
 
 // topicBucket returns the bucket of topic n, or nil.
 func topicBucket(tx *bbolt.Tx, n uint64) *bbolt.Bucket {
-	return lookupBucket(tx.Bucket(bucketTopics), number(n))
+	return lookupBucket(tx.Bucket(bucketTopics), numberKey(n))
 }
 
 // ensureBucket returns the bucket at a path below b, and creates what is missing of the path.
@@ -190,7 +190,7 @@ func deleteKey(b *bbolt.Bucket, key []byte) error {
 
 // makeTopicBucket creates what is missing of the bucket of topic n.
 func makeTopicBucket(tx *bbolt.Tx, n uint64) (*bbolt.Bucket, error) {
-	b, err := ensureBucket(rootBucket(tx), bucketTopics, number(n))
+	b, err := ensureBucket(rootBucket(tx), bucketTopics, numberKey(n))
 	for _, key := range topicSubBuckets {
 		if err == nil {
 			_, err = ensureBucket(b, key)
@@ -212,5 +212,5 @@ func unshareTopics(tx *bbolt.Tx) error {
 
 // blocksPath returns the path from the root to the bucket with the blocks of a ledger.
 func blocksPath(topic uint64, ledger int64) [][]byte {
-	return [][]byte{bucketTopics, number(topic), bucketBlocks, ledgerKey(ledger)}
+	return [][]byte{bucketTopics, numberKey(topic), bucketBlocks, ledgerKey(ledger)}
 }

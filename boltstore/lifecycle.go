@@ -14,10 +14,10 @@ import (
 
 // openOp opens a topic's ledger, in line behind what may still be on its way to it.
 type openOp struct {
-	s        *Store
+	store    *Store
 	name     edge.TopicName
 	reserved []string
-	led      *ledger
+	opened   *topicLog
 	done     chan error // capacity 1
 }
 
@@ -27,48 +27,48 @@ const openBytes = 4 * pageSize
 
 // OpenLog implements edge.Store. It waits for its place in line.
 func (s *Store) OpenLog(name edge.TopicName, reserved []string) (edge.Log, error) {
-	op := &openOp{s: s, name: name, reserved: reserved, done: make(chan error, 1)}
+	op := &openOp{store: s, name: name, reserved: reserved, done: make(chan error, 1)}
 	s.queue.put(op)
 	if err := <-op.done; err != nil {
 		return nil, fmt.Errorf("open ledger %s: %w", name, err)
 	}
-	return op.led, nil
+	return op.opened, nil
 }
 
-func (op *openOp) ledger() *ledger  { return nil }
+func (op *openOp) log() *topicLog   { return nil }
 func (op *openOp) size() int        { return openBytes }
 func (op *openOp) finish(err error) { op.done <- err }
 
-func (op *openOp) admit(g *group) error {
-	g.needs = true
+func (op *openOp) prepare(g *commitBatch) error {
+	g.needsCommit = true
 	return nil
 }
 
-func (op *openOp) apply(g *group) error {
+func (op *openOp) apply(g *commitBatch) error {
 	t := g.find(op.name)
 	if t == nil {
 		return g.create(op)
 	}
-	if t.bad != nil {
-		g.refuse(op, t.bad)
+	if t.quarantineErr != nil {
+		g.reject(op, t.quarantineErr)
 		return nil
 	}
 	if g.store.isOpen(t) {
-		g.refuse(op, edge.ErrExists)
+		g.reject(op, edge.ErrExists)
 		return nil
 	}
-	led, err := g.load(t)
+	log, err := g.loadLog(t)
 	if err != nil {
-		g.refuse(op, err)
+		g.reject(op, err)
 		return nil
 	}
-	op.led = led
-	g.setLedger(t, led)
+	op.opened = log
+	g.registerLog(t, log)
 	return nil
 }
 
-// refuse gives one operation an error of its own while the group goes on.
-func (g *group) refuse(op operation, err error) {
+// reject gives one operation an error of its own while the group goes on.
+func (g *commitBatch) reject(op operation, err error) {
 	for i := range g.ops {
 		if g.ops[i] == op {
 			g.errs[i] = err
@@ -77,7 +77,7 @@ func (g *group) refuse(op operation, err error) {
 }
 
 // find looks a topic up, with what the group has created and deleted.
-func (g *group) find(name edge.TopicName) *topic {
+func (g *commitBatch) find(name edge.TopicName) *topic {
 	if t, ok := g.created[name]; ok {
 		return t
 	}
@@ -85,114 +85,114 @@ func (g *group) find(name edge.TopicName) *topic {
 }
 
 // create makes a topic with its bucket, its first ledger and the reserved cursors.
-func (g *group) create(op *openOp) error {
+func (g *commitBatch) create(op *openOp) error {
 	s := g.store
 	id, err := s.ids.next()
 	if err != nil {
 		return err
 	}
-	t := &topic{key: s.nextTopic, name: op.name}
+	t := &topic{number: s.nextTopic, name: op.name}
 	s.nextTopic++
-	if topicBucket(g.tx, t.key) != nil {
-		return fmt.Errorf("topic number %d is in use: %w", t.key, edge.ErrCorrupt)
+	if topicBucket(g.tx, t.number) != nil {
+		return fmt.Errorf("topic number %d is in use: %w", t.number, edge.ErrCorrupt)
 	}
-	if _, err := makeTopicBucket(g.tx, t.key); err != nil {
+	if _, err := makeTopicBucket(g.tx, t.number); err != nil {
 		return err
 	}
-	w := g.touch(t)
-	w.rec.birth = newBirth()
-	w.rec.open = place{span: edge.LedgerInfo{Ledger: id, Last: -1, Created: g.now}}
-	led := s.newLedger(t, nil, &w.rec)
-	w.led, op.led = led, led
+	w := g.delta(t)
+	w.meta.incarnation = newIncarnation()
+	w.meta.open = ledgerMeta{info: edge.LedgerInfo{Ledger: id, Last: -1, Created: g.now}}
+	log := s.newLog(t, nil, &w.meta)
+	w.log, op.opened = log, log
 	g.created[op.name] = t
-	g.setLedger(t, led)
+	g.registerLog(t, log)
 	for _, name := range op.reserved {
-		state := edge.CursorState{MarkDelete: w.rec.open.span.Start()}
-		if err := g.writeCursor(cursorWrite{led: led, name: name, state: &state}); err != nil {
+		state := edge.CursorState{MarkDelete: w.meta.open.info.Start()}
+		if err := g.writeCursor(cursorWrite{log: log, name: name, state: &state}); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// setLedger makes led the open one of a topic, and takes it back if the group fails.
-func (g *group) setLedger(t *topic, led *ledger) {
+// registerLog makes led the open one of a topic, and takes it back if the group fails.
+func (g *commitBatch) registerLog(t *topic, log *topicLog) {
 	s := g.store
-	s.table.topicsMu.Lock()
-	s.logs[t] = led
-	s.table.topicsMu.Unlock()
+	s.table.mu.Lock()
+	s.logs[t] = log
+	s.table.mu.Unlock()
 	if w := g.byTopic[t]; w != nil {
-		w.led = led
+		w.log = log
 	}
-	g.undo = append(g.undo, func() {
-		led.closed = true
-		s.table.topicsMu.Lock()
+	g.onFailure = append(g.onFailure, func() {
+		log.closed = true
+		s.table.mu.Lock()
 		delete(s.logs, t)
-		s.table.topicsMu.Unlock()
+		s.table.mu.Unlock()
 	})
 }
 
-// newBirth is random, so that no disk has had it before, and even: see edge.Restored.
-func newBirth() uint64 {
+// newIncarnation is random, so that no disk has had it before, and even: see edge.Restored.
+func newIncarnation() uint64 {
 	var b [8]byte
 	rand.Read(b[:])
 	return binary.LittleEndian.Uint64(b[:]) &^ 1
 }
 
-// load reads what an open ledger keeps in memory: its closed ledgers and where its
+// loadLog reads what an open ledger keeps in memory: its closed ledgers and where its
 // cursors stand.
-func (g *group) load(t *topic) (*ledger, error) {
-	rec := &t.rec
+func (g *commitBatch) loadLog(t *topic) (*topicLog, error) {
+	meta := &t.meta
 	if w := g.byTopic[t]; w != nil {
-		rec = &w.rec
+		meta = &w.meta
 	}
 	b, err := g.bucket(t)
 	if err != nil {
 		return nil, err
 	}
-	if err := g.saveTopic(t); err != nil {
+	if err := g.writeDirtyState(t); err != nil {
 		return nil, err
 	}
-	closed, _, err := readPlaces(b, t.key)
+	closed, _, err := readLedgers(b, t.number)
 	if err != nil {
 		return nil, err
 	}
-	if len(closed) < rec.closed && g.store.serving {
+	if len(closed) < meta.closedLedgers && g.store.serving {
 		g.store.lostMetadata(t, "ledger list, which the next start rebuilds")
 	}
-	led := g.store.newLedger(t, closed, rec)
-	led.marks, err = loadMarks(b, t.key, led.currentView())
-	return led, err
+	log := g.store.newLog(t, closed, meta)
+	log.marks, err = loadMarks(b, t.number, log.currentView())
+	return log, err
 }
 
-// loadLedger is like load, but writes nothing. Only the committer may call it.
-func (s *Store) loadLedger(t *topic) (*ledger, error) {
-	closed, err := s.table.closedPlacesOf(t)
+// loadLog is like load, but writes nothing. Only the committer may call it.
+func (s *Store) loadLog(t *topic) (*topicLog, error) {
+	closed, err := s.table.closedLedgers(t)
 	if err != nil {
 		return nil, err
 	}
-	led := s.newLedger(t, closed, &t.rec)
-	err = s.table.eachState(t, func(name string, c edge.CursorState, err error) {
-		i, _ := findMark(led.marks, name)
-		led.marks = slices.Insert(led.marks, i, mark{name: name, at: led.currentView().mend(c, err).MarkDelete})
+	log := s.newLog(t, closed, &t.meta)
+	err = s.table.eachCursor(t, func(name string, c edge.CursorState, err error) {
+		i, _ := findCursorMark(log.marks, name)
+		log.marks = slices.Insert(log.marks, i, cursorMark{name: name, markDelete: log.currentView().usableCursor(c, err).MarkDelete})
 	})
-	return led, err
+	return log, err
 }
 
-// closedPlacesOf lists the closed ledgers of t, including those that only the journal knows.
-func (tb *table) closedPlacesOf(t *topic) (closed []place, err error) {
+// closedLedgers lists the closed ledgers of t, including those that only the journal knows.
+func (tb *table) closedLedgers(t *topic) (closed []ledgerMeta, err error) {
 	err = tb.viewTopic(t, func(b *bbolt.Bucket) error {
-		closed, _, err = readPlaces(b, t.key)
+		closed, _, err = readLedgers(b, t.number)
 		return err
 	})
-	return tb.appendUnsavedPlaces(closed, t), err
+	return tb.appendDirtyLedgers(closed, t), err
 }
 
-// appendUnsavedPlaces appends the closed ledgers of t that only the journal knows.
-func (tb *table) appendUnsavedPlaces(closed []place, t *topic) []place {
-	if u := tb.unsaved[t]; u != nil {
+// appendDirtyLedgers appends the closed ledgers of t that only the journal knows.
+func (tb *table) appendDirtyLedgers(closed []ledgerMeta, t *topic) []ledgerMeta {
+	if u := tb.dirty[t]; u != nil {
 		for _, p := range u.closed {
-			if t.rec.floor.Less(p.span.End()) {
+			if t.meta.lastTrimmed.Less(p.info.End()) {
 				closed = append(closed, p)
 			}
 		}
@@ -203,49 +203,49 @@ func (tb *table) appendUnsavedPlaces(closed []place, t *topic) []place {
 // openReadOnly completes op without a commit, after its group has failed with cause. An
 // existing topic stays readable while the storage device refuses writes.
 func (op *openOp) openReadOnly(cause error) error {
-	s := op.s
+	s := op.store
 	t := s.table.topics[op.name]
-	if t == nil || t.bad != nil || s.isOpen(t) {
+	if t == nil || t.quarantineErr != nil || s.isOpen(t) {
 		return cause
 	}
-	led, err := s.loadLedger(t)
+	log, err := s.loadLog(t)
 	if err != nil {
 		return errors.Join(cause, err)
 	}
-	s.table.topicsMu.Lock()
-	defer s.table.topicsMu.Unlock()
-	op.led, s.logs[t] = led, led
+	s.table.mu.Lock()
+	defer s.table.mu.Unlock()
+	op.opened, s.logs[t] = log, log
 	return nil
 }
 
 // closeOp lets an open ledger go, behind its last dirty cursors.
 type closeOp struct {
-	l    *ledger
-	done func(error)
+	topicLog *topicLog
+	done     func(error)
 }
 
 // Close implements edge.Log.
-func (l *ledger) Close(done func(error)) { l.store.queue.put(&closeOp{l, done}) }
+func (l *topicLog) Close(done func(error)) { l.store.queue.put(&closeOp{l, done}) }
 
-func (op *closeOp) ledger() *ledger    { return op.l }
-func (op *closeOp) size() int          { return 0 }
-func (op *closeOp) apply(*group) error { return nil }
+func (op *closeOp) log() *topicLog           { return op.topicLog }
+func (op *closeOp) size() int                { return 0 }
+func (op *closeOp) apply(*commitBatch) error { return nil }
 
-func (op *closeOp) admit(g *group) error {
-	op.l.closed = true
+func (op *closeOp) prepare(g *commitBatch) error {
+	op.topicLog.closed = true
 	return nil
 }
 
 func (op *closeOp) finish(err error) {
-	op.l.shut()
-	answer(op.done, err)
+	op.topicLog.unregister()
+	callDone(op.done, err)
 }
 
-// shut forgets a closed ledger, so that its topic can be opened again.
-func (l *ledger) shut() {
+// unregister forgets a closed ledger, so that its topic can be opened again.
+func (l *topicLog) unregister() {
 	s := l.store
-	s.table.topicsMu.Lock()
-	defer s.table.topicsMu.Unlock()
+	s.table.mu.Lock()
+	defer s.table.mu.Unlock()
 	if s.logs[l.topic] == l {
 		delete(s.logs, l.topic)
 	}
@@ -253,9 +253,9 @@ func (l *ledger) shut() {
 
 // deleteOp removes a topic.
 type deleteOp struct {
-	s    *Store
-	name edge.TopicName
-	done func(error)
+	store *Store
+	name  edge.TopicName
+	done  func(error)
 }
 
 // DeleteLog implements edge.Store.
@@ -263,58 +263,58 @@ func (s *Store) DeleteLog(name edge.TopicName, done func(error)) {
 	s.queue.put(&deleteOp{s, name, done})
 }
 
-func (op *deleteOp) ledger() *ledger  { return nil }
+func (op *deleteOp) log() *topicLog   { return nil }
 func (op *deleteOp) size() int        { return pageSize }
-func (op *deleteOp) finish(err error) { answer(op.done, err) }
+func (op *deleteOp) finish(err error) { callDone(op.done, err) }
 
-func (op *deleteOp) admit(g *group) error {
+func (op *deleteOp) prepare(g *commitBatch) error {
 	if l := g.store.logs[g.store.table.topics[op.name]]; l != nil {
 		l.closed = true
 	}
-	g.needs = true
+	g.needsCommit = true
 	return nil
 }
 
-func (op *deleteOp) apply(g *group) error {
+func (op *deleteOp) apply(g *commitBatch) error {
 	t := g.find(op.name)
 	if t == nil {
 		return nil
 	}
-	w := g.touch(t)
+	w := g.delta(t)
 	w.deleted = true
 	g.created[op.name] = nil
-	places, err := g.allPlaces(w)
+	ledgers, err := g.allLedgers(w)
 	if err != nil {
 		return err
 	}
-	for _, p := range places {
-		if err := g.leaveVolume(&p); err != nil {
+	for _, p := range ledgers {
+		if err := g.removeFromVolume(&p); err != nil {
 			return err
 		}
 	}
-	if err := g.tx.Bucket(bucketRecords).Delete(number(t.key)); err != nil {
+	if err := g.tx.Bucket(bucketTopicMeta).Delete(numberKey(t.number)); err != nil {
 		return err
 	}
-	if t.bad == nil { // without this, recovery could restore the topic
-		if err := topicBucket(g.tx, t.key).Delete(keyRecord); err != nil {
+	if t.quarantineErr == nil { // without this, recovery could restore the topic
+		if err := topicBucket(g.tx, t.number).Delete(keyTopicMeta); err != nil {
 			return err
 		}
 	}
-	return g.bury(number(t.key))
+	return g.markDeleted(numberKey(t.number))
 }
 
-// allPlaces lists a topic's ledgers with the open one. A damaged topic's are not
+// allLedgers lists a topic's ledgers with the open one. A damaged topic's are not
 // known: its volumes then keep a count that is too high, and stay.
-func (g *group) allPlaces(w *touch) ([]place, error) {
-	if w.topic.bad != nil {
+func (g *commitBatch) allLedgers(w *topicDelta) ([]ledgerMeta, error) {
+	if w.topic.quarantineErr != nil {
 		return nil, nil
 	}
 	b, err := g.bucket(w.topic)
 	if err != nil {
 		return nil, err
 	}
-	places, _, err := readPlaces(b, w.topic.key)
-	return append(places, w.rec.open), err
+	ledgers, _, err := readLedgers(b, w.topic.number)
+	return append(ledgers, w.meta.open), err
 }
 
 // isOpen reports whether t has a log that has not been closed. Only the committer may call it.

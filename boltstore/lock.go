@@ -10,12 +10,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-const lockName = "wayside.lock"
+const lockFileName = "wayside.lock"
 
 // lockDir takes the directory for this store, or fails at once with errLocked. The
 // lock ends with the process, however it ends.
 func lockDir(dir string) (*os.File, error) {
-	f, err := os.OpenFile(filepath.Join(dir, lockName), os.O_RDWR|os.O_CREATE, 0o600)
+	f, err := os.OpenFile(filepath.Join(dir, lockFileName), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("open lock file: %w", err)
 	}
@@ -45,11 +45,11 @@ func syncDir(dir string) error {
 	return nil
 }
 
-// unlinked reports whether an open file has no name any more: what is written to it is gone
+// isUnlinked reports whether an open file has no name any more: what is written to it is gone
 // with the process. It asks for nothing else: who asks for the times of a file has the
 // kernel note the next write's exactly (since 6.13), and a file system without a journal
 // then writes that note with every sync, which is a page and a wait more for each commit.
-func unlinked(f *os.File) (bool, error) {
+func isUnlinked(f *os.File) (bool, error) {
 	var st unix.Statx_t
 	err := unix.Statx(int(f.Fd()), "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, unix.STATX_NLINK, &st)
 	if err == nil && st.Mask&unix.STATX_NLINK != 0 {

@@ -10,8 +10,8 @@ import (
 	"wayside/edge"
 )
 
-// looseChunk says where in the journal a chunk lies that is not in the files yet.
-type looseChunk struct {
+// journalRef says where in the journal a chunk lies that is not in the files yet.
+type journalRef struct {
 	ledger  int64
 	first   int64
 	segment uint64
@@ -20,96 +20,96 @@ type looseChunk struct {
 	count   int32
 }
 
-func (c *looseChunk) last() edge.Position {
+func (c *journalRef) last() edge.Position {
 	return edge.Position{Ledger: c.ledger, Entry: c.first + int64(c.count) - 1}
 }
 
-// errSettled says that what was loose when a reader looked is in the files by now, or
+// errFlushed says that what was loose when a reader looked is in the files by now, or
 // gone.
-var errSettled = errors.New("chunk has left the journal")
+var errFlushed = errors.New("chunk has left the journal")
 
-// looseChunks are the loose ones of one ledger.
-type looseChunks struct {
-	chunks []looseChunk
+// journalIter are the loose ones of one ledger.
+type journalIter struct {
+	refs   []journalRef
 	log    *journal.Log
-	pin    *journal.Pinned
+	pin    *journal.SegmentRef
 	pinned uint64
-	reads  *witness // of pin
+	reads  *tolerantReader // of pin
 	i      int
 	err    error
 }
 
-// viewLoose reads the loose chunks of a ledger. It is errSettled when one of them is not
-// loose any more, and errUnread when what fn has seen is void.
-func (tb *table) viewLoose(loose []looseChunk, id int64, fn func(src chunkSource) error) error {
-	from, _ := slices.BinarySearchFunc(loose, id, func(c looseChunk, id int64) int { return cmp.Compare(c.ledger, id) })
-	to, _ := slices.BinarySearchFunc(loose, id+1, func(c looseChunk, id int64) int { return cmp.Compare(c.ledger, id) })
-	src := &looseChunks{chunks: loose[from:to], log: tb.log, reads: tb.medium.witness(nil)}
-	defer src.let()
+// viewJournal reads the loose chunks of a ledger. It is errFlushed when one of them is not
+// loose any more, and errTransientRead when what fn has seen is void.
+func (tb *table) viewJournal(refs []journalRef, id int64, fn func(src blockIter) error) error {
+	from, _ := slices.BinarySearchFunc(refs, id, func(c journalRef, id int64) int { return cmp.Compare(c.ledger, id) })
+	to, _ := slices.BinarySearchFunc(refs, id+1, func(c journalRef, id int64) int { return cmp.Compare(c.ledger, id) })
+	src := &journalIter{refs: refs[from:to], log: tb.journal, reads: tb.retrier.tolerant(nil)}
+	defer src.release()
 	err := fn(src)
 	if src.err != nil {
 		return src.err
 	}
-	return src.reads.outcome(err)
+	return src.reads.result(err)
 }
 
-func (l *looseChunks) let() {
+func (l *journalIter) release() {
 	if l.pin != nil {
 		l.pin.Unpin()
 		l.pin = nil
 	}
 }
 
-func (l *looseChunks) seek(entry int64) {
-	i, found := slices.BinarySearchFunc(l.chunks, entry, func(c looseChunk, entry int64) int { return cmp.Compare(c.first, entry) })
+func (l *journalIter) seekEntry(entry int64) {
+	i, found := slices.BinarySearchFunc(l.refs, entry, func(c journalRef, entry int64) int { return cmp.Compare(c.first, entry) })
 	if !found {
 		i = max(i-1, 0)
 	}
 	l.i = i
 }
 
-func (l *looseChunks) trusted() bool { return true } // its index is in memory
+func (l *journalIter) trusted() bool { return true } // its index is in memory
 
-func (l *looseChunks) next() { l.i++ }
+func (l *journalIter) next() { l.i++ }
 
-func (l *looseChunks) at() (int64, chunkValue, bool) {
-	if l.err != nil || l.i >= len(l.chunks) {
+func (l *journalIter) current() (int64, blockValue, bool) {
+	if l.err != nil || l.i >= len(l.refs) {
 		return 0, nil, false
 	}
-	c := &l.chunks[l.i]
+	c := &l.refs[l.i]
 	if l.pin == nil || l.pinned != c.segment {
-		l.let()
+		l.release()
 		if l.pin = l.log.Pin(c.segment); l.pin == nil {
-			l.err = errSettled
+			l.err = errFlushed
 			return 0, nil, false
 		}
 		l.pinned = c.segment
 		l.reads.reset(l.pin)
 	}
-	return c.first, &looseValue{pin: l.reads, offset: c.offset, length: int(c.length)}, true
+	return c.first, &journalValue{pin: l.reads, offset: c.offset, length: int(c.length)}, true
 }
 
-// looseValue is a chunk's value in the journal.
-type looseValue struct {
-	pin    *witness
+// journalValue is a chunk's value in the journal.
+type journalValue struct {
+	pin    *tolerantReader
 	offset int64
 	length int
 	all    []byte // if it is short, once something of it was read
 }
 
-// shortValue is a value that is read as a whole.
-const shortValue = 32 << 10
+// maxCachedValue is a value that is read as a whole.
+const maxCachedValue = 32 << 10
 
-func (v *looseValue) size() int { return v.length }
+func (v *journalValue) size() int { return v.length }
 
-func (v *looseValue) read(room []byte, offset, n int) ([]byte, error) {
+func (v *journalValue) slice(buf []byte, offset, n int) ([]byte, error) {
 	if n < 0 || offset < 0 || offset+n > v.length {
 		return nil, edge.ErrCorrupt
 	}
 	if v.all != nil {
 		return v.all[offset : offset+n], nil
 	}
-	if v.length <= shortValue {
+	if v.length <= maxCachedValue {
 		all := make([]byte, v.length)
 		if _, err := v.pin.ReadAt(all, v.offset); err != nil {
 			return nil, err
@@ -117,34 +117,34 @@ func (v *looseValue) read(room []byte, offset, n int) ([]byte, error) {
 		v.all = all
 		return v.all[offset : offset+n], nil
 	}
-	b := within(room, n)
+	b := readBuffer(buf, n)
 	_, err := v.pin.ReadAt(b, v.offset+int64(offset))
 	return b, err
 }
 
-// parts are what of a piece of a ledger lies in the files, and what is loose.
-func (v *view) parts(piece edge.Range) iter.Seq[edge.Range] {
-	filed, loose := piece, piece
-	filed.Last = edge.Min(filed.Last, v.filed.Before())
-	loose.First = edge.Max(loose.First, v.filed)
+// splitAtFlushed are what of a piece of a ledger lies in the files, and what is loose.
+func (v *view) splitAtFlushed(piece edge.Range) iter.Seq[edge.Range] {
+	filed, refs := piece, piece
+	filed.Last = edge.Min(filed.Last, v.flushedTo.Before())
+	refs.First = edge.Max(refs.First, v.flushedTo)
 	return func(yield func(edge.Range) bool) {
 		if filed.Empty() || yield(filed) {
-			if !loose.Empty() {
-				yield(loose)
+			if !refs.Empty() {
+				yield(refs)
 			}
 		}
 	}
 }
 
-// viewPiece reads chunks of a piece that lies whole in the files, or whole in the journal.
-func (l *reader) viewPiece(v *view, i int, piece edge.Range, fn func(src chunkSource) error) error {
-	if piece.First.Less(v.filed) {
+// viewBlocks reads chunks of a piece that lies whole in the files, or whole in the journal.
+func (l *reader) viewBlocks(v *view, i int, piece edge.Range, fn func(src blockIter) error) error {
+	if piece.First.Less(v.flushedTo) {
 		return l.table.viewLedger(l.topic, v.file(i), piece.First.Ledger, fn)
 	}
-	return l.table.viewLoose(v.loose, piece.First.Ledger, fn)
+	return l.table.viewJournal(v.journalRefs, piece.First.Ledger, fn)
 }
 
 // viewLedger reads the chunks of a ledger of t in a file.
-func (tb *table) viewLedger(t *topic, file uint64, id int64, fn func(src chunkSource) error) error {
-	return tb.shelf.viewLedger(tb.medium, file, t.key, id, fn)
+func (tb *table) viewLedger(t *topic, file uint64, id int64, fn func(src blockIter) error) error {
+	return tb.files.viewLedger(tb.retrier, file, t.number, id, fn)
 }

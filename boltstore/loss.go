@@ -38,27 +38,27 @@ type ledgerID struct {
 // ledgerLoss is the result of a ledger's audit.
 type ledgerLoss struct {
 	topic   edge.TopicName
-	lost    amount       // without earlier
-	earlier amount       // what earlier runs have reported
+	lost    count        // without earlier
+	earlier count        // what earlier runs have reported
 	missing []edge.Range // ascending; the last may cover intact entries too
 }
 
-// amount is a number of entries and of the messages in them.
-type amount struct{ entries, messages int64 }
+// count is a number of entries and of the messages in them.
+type count struct{ entries, messages int64 }
 
 const (
 	maxLostMetadata = 1000
 )
 
-// noteUncounted records that messages may be lost that cannot be counted.
-func (t *lossTable) noteUncounted() {
+// addUncounted records that messages may be lost that cannot be counted.
+func (t *lossTable) addUncounted() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.uncounted = true
 }
 
-// noteMetadata counts lost metadata, once for each description.
-func (t *lossTable) noteMetadata(what string) {
+// addMetadata counts lost metadata, once for each description.
+func (t *lossTable) addMetadata(what string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.metadata == nil {
@@ -85,12 +85,12 @@ func (t *lossTable) put(id ledgerID, l ledgerLoss) (grown bool) {
 	if t.ledgers == nil {
 		t.ledgers = map[ledgerID]*ledgerLoss{}
 	}
-	var old amount
+	var old count
 	if before := t.ledgers[id]; before != nil {
 		old, l.earlier = before.lost, before.earlier
 	}
 	l.lost = l.lost.minus(l.earlier)
-	l.lost = amount{max(l.lost.entries, old.entries), max(l.lost.messages, old.messages)}
+	l.lost = count{max(l.lost.entries, old.entries), max(l.lost.messages, old.messages)}
 	t.ledgers[id] = &l
 	return l.lost != old
 }
@@ -99,7 +99,7 @@ func (t *lossTable) put(id ledgerID, l ledgerLoss) (grown bool) {
 func (t *lossTable) trimmed(id ledgerID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if l := t.ledgers[id]; l != nil && l.lost == (amount{}) {
+	if l := t.ledgers[id]; l != nil && l.lost == (count{}) {
 		delete(t.ledgers, id)
 	} else if l != nil {
 		l.missing = nil
@@ -112,7 +112,7 @@ func (t *lossTable) report() edge.Damage {
 	d := edge.Damage{Uncounted: t.uncounted, TornCommit: t.tornCommit, Metadata: int64(len(t.metadata)), Values: slices.Clone(t.values)}
 	topics := map[edge.TopicName]edge.TopicLoss{}
 	for _, l := range t.ledgers {
-		if l.lost != (amount{}) {
+		if l.lost != (count{}) {
 			sum := topics[l.topic]
 			topics[l.topic] = edge.TopicLoss{Topic: l.topic.String(), Messages: sum.Messages + l.lost.messages, Entries: sum.Entries + l.lost.entries}
 			d.Messages += l.lost.messages
@@ -128,20 +128,20 @@ func (t *lossTable) report() edge.Damage {
 
 // countMissing audits the ledgers of ranges that a read could not return. It blocks while
 // it reads them.
-func (l *ledger) countMissing(missing []edge.Range) {
+func (l *topicLog) countMissing(missing []edge.Range) {
 	for _, r := range missing {
-		if l.store.loss.covers(ledgerID{l.topic.key, r.First.Ledger}, r) {
+		if l.store.loss.covers(ledgerID{l.topic.number, r.First.Ledger}, r) {
 			continue
 		}
 		if err := l.audit(r.First.Ledger); err != nil {
-			l.store.loss.noteUncounted()
+			l.store.loss.addUncounted()
 			l.store.logger().Error("failed to count lost messages", "topic", l.topic.name.String(), "ledger", r.First.Ledger, "error", err)
 		}
 	}
 }
 
 // audit reads a whole ledger and records how much of it is lost.
-func (l *ledger) audit(id int64) error {
+func (l *topicLog) audit(id int64) error {
 	s := l.store
 	for {
 		v := l.currentView()
@@ -152,15 +152,15 @@ func (l *ledger) audit(id int64) error {
 		loss := &ledgerLoss{topic: l.topic.name}
 		var err error
 		loss.missing, loss.lost, err = l.findMissing(v, i)
-		var reclaimed amount
+		var reclaimed count
 		if err == nil && len(loss.missing) > 0 {
 			err = s.table.viewTopic(l.topic, func(b *bbolt.Bucket) error {
-				reclaimed, loss.earlier = getAmount(b, l.topic.key, reclaimedKey(id)), getAmount(b, l.topic.key, lostKey(id))
+				reclaimed, loss.earlier = getCount(b, l.topic.number, reclaimedKey(id)), getCount(b, l.topic.number, lostKey(id))
 				return nil
 			})
 		}
 		switch now := l.currentView(); {
-		case v.relocated(now, id) || errors.Is(err, errSettled) && v != now:
+		case v.relocated(now, id) || errors.Is(err, errFlushed) && v != now:
 			continue
 		case l.stale():
 			return nil
@@ -170,7 +170,7 @@ func (l *ledger) audit(id int64) error {
 			return nil
 		}
 		loss.lost = loss.lost.minus(reclaimed)
-		if s.loss.put(ledgerID{l.topic.key, id}, *loss) {
+		if s.loss.put(ledgerID{l.topic.number, id}, *loss) {
 			s.queue.put(&lossOp{l.topic, id, loss.lost})
 			s.logger().Error("stored messages are damaged and lost", "topic", l.topic.name.String(), "ledger", id,
 				"messages", loss.lost.messages, "entries", loss.lost.entries)
@@ -181,19 +181,19 @@ func (l *ledger) audit(id int64) error {
 
 // stale reports whether l's view is no longer kept up to date, because it was closed or
 // its topic deleted. Entries that it cannot find may then have been moved or swept.
-func (l *ledger) stale() bool {
+func (l *topicLog) stale() bool {
 	s := l.store
-	s.table.topicsMu.RLock()
-	defer s.table.topicsMu.RUnlock()
+	s.table.mu.RLock()
+	defer s.table.mu.RUnlock()
 	return s.serving && (s.table.topics[l.topic.name] != l.topic || s.logs[l.topic] != l)
 }
 
 // index returns the position of a ledger in v.spans.
 func (v *view) index(id int64) (int, bool) {
-	if id == v.spans.Open.Ledger {
-		return len(v.spans.Closed), true
+	if id == v.ledgers.Open.Ledger {
+		return len(v.ledgers.Closed), true
 	}
-	return slices.BinarySearchFunc(v.spans.Closed, id, func(s edge.LedgerInfo, id int64) int { return cmp.Compare(s.Ledger, id) })
+	return slices.BinarySearchFunc(v.ledgers.Closed, id, func(s edge.LedgerInfo, id int64) int { return cmp.Compare(s.Ledger, id) })
 }
 
 // relocated reports whether a ledger of v has been trimmed or moved to another file in a newer view.
@@ -208,21 +208,21 @@ func (v *view) relocated(newer *view, id int64) bool {
 type lossOp struct {
 	topic *topic
 	id    int64
-	lost  amount
+	lost  count
 }
 
-func (op *lossOp) ledger() *ledger { return nil }
-func (op *lossOp) size() int       { return pageSize }
-func (op *lossOp) finish(error)    {}
+func (op *lossOp) log() *topicLog { return nil }
+func (op *lossOp) size() int      { return pageSize }
+func (op *lossOp) finish(error)   {}
 
-func (op *lossOp) admit(g *group) error {
-	g.needs = true
+func (op *lossOp) prepare(g *commitBatch) error {
+	g.needsCommit = true
 	return nil
 }
 
-func (op *lossOp) apply(g *group) error {
+func (op *lossOp) apply(g *commitBatch) error {
 	t := op.topic
-	if g.find(t.name) != t || t.bad != nil || op.id <= t.rec.floor.Ledger {
+	if g.find(t.name) != t || t.quarantineErr != nil || op.id <= t.meta.lastTrimmed.Ledger {
 		return nil
 	}
 	b, err := g.bucket(t)
@@ -230,37 +230,37 @@ func (op *lossOp) apply(g *group) error {
 		return err
 	}
 	g.changed = true
-	return putAmount(b, t.key, lostKey(op.id), op.lost)
+	return putCount(b, t.number, lostKey(op.id), op.lost)
 }
 
-// getAmount reads an amount from a topic's bucket. One that is missing or corrupt is zero.
-func getAmount(b *bbolt.Bucket, topic uint64, key []byte) amount {
-	v, err := unseal(unbind(topic, key, getValue(b.Bucket(bucketLedgers), key)))
+// getCount reads an amount from a topic's bucket. One that is missing or corrupt is zero.
+func getCount(b *bbolt.Bucket, topic uint64, key []byte) count {
+	v, err := checkCRC(unkeyCRC(topic, key, getValue(b.Bucket(bucketLedgers), key)))
 	if err != nil {
-		return amount{}
+		return count{}
 	}
 	d := decoder{b: v}
-	return amount{d.varint(), d.varint()}
+	return count{d.varint(), d.varint()}
 }
 
-func putAmount(b *bbolt.Bucket, topic uint64, key []byte, a amount) error {
+func putCount(b *bbolt.Bucket, topic uint64, key []byte, a count) error {
 	ledgers, err := ensureBucket(b, bucketLedgers)
 	if err != nil {
 		return err
 	}
-	return putBound(ledgers, topic, key, seal(binary.AppendVarint(binary.AppendVarint(nil, a.entries), a.messages)))
+	return putKeyed(ledgers, topic, key, appendCRC(binary.AppendVarint(binary.AppendVarint(nil, a.entries), a.messages)))
 }
 
-func (a amount) plus(b amount) amount  { return amount{a.entries + b.entries, a.messages + b.messages} }
-func (a amount) minus(b amount) amount { return amount{a.entries - b.entries, a.messages - b.messages} }
+func (a count) plus(b count) count  { return count{a.entries + b.entries, a.messages + b.messages} }
+func (a count) minus(b count) count { return count{a.entries - b.entries, a.messages - b.messages} }
 
 // addReclaimed records the deletion of acknowledged chunks, so that an audit does not
 // mistake them for a loss.
-func addReclaimed(b *bbolt.Bucket, topic uint64, id int64, more amount) error {
-	if more == (amount{}) {
+func addReclaimed(b *bbolt.Bucket, topic uint64, id int64, more count) error {
+	if more == (count{}) {
 		return nil
 	}
-	return putAmount(b, topic, reclaimedKey(id), getAmount(b, topic, reclaimedKey(id)).plus(more))
+	return putCount(b, topic, reclaimedKey(id), getCount(b, topic, reclaimedKey(id)).plus(more))
 }
 
-func (c *chunk) amount() amount { return amount{int64(c.count), int64(c.messages)} }
+func (c *block) totals() count { return count{int64(c.count), int64(c.messages)} }

@@ -36,7 +36,7 @@ func TestLyingCard(t *testing.T) {
 		d.lies = lieDepth
 		total.ids = round%2 == 1
 		if total.ids {
-			d.honest = idsName
+			d.honest = idFileName
 		}
 		if _, err := cutRecord(rand.New(rand.NewPCG(seed, round)), recordChild(t), n, d, total.look); err != nil {
 			t.Fatal(err)
@@ -67,9 +67,9 @@ func (l *lies) look(dir string, known *crashKnown) error {
 		return errors.Join(err, named)
 	}
 	l.Cuts++
-	l.Named += int(b2i(named != nil))
-	l.Losing += int(b2i(missing > 0))
-	l.Silent += int(b2i(missing > 0 && named == nil))
+	l.Named += int(boolToInt(named != nil))
+	l.Losing += int(boolToInt(missing > 0))
+	l.Silent += int(boolToInt(missing > 0 && named == nil))
 	if reused := known.reused(s); reused != nil {
 		l.Reused++
 		if doubt := s.Stats().RecoveryNotes; len(lasting(doubt)) > 0 && l.ids {
@@ -114,19 +114,19 @@ func (k *crashKnown) verifyServed(s *Store) (missing int, err error) {
 	for _, r := range s.Summaries() {
 		name := r.Name.Local
 		there[name] = true
-		led, err := s.OpenLog(r.Name, nil)
+		log, err := s.OpenLog(r.Name, nil)
 		if err != nil {
 			if errors.Is(err, edge.ErrStorage) {
 				continue // given up, and named
 			}
 			return 0, fmt.Errorf("%s: %w", name, err)
 		}
-		n, err := k.verifyTopicServed(led, name)
+		n, err := k.verifyTopicServed(log, name)
 		missing += n
 		if errors.Is(err, errUntold) {
 			untold, err = fmt.Errorf("%s: %w", name, err), nil
 		}
-		if err := errors.Join(err, await(led.Close)); err != nil {
+		if err := errors.Join(err, await(log.Close)); err != nil {
 			return 0, fmt.Errorf("%s: %w", name, err)
 		}
 	}
@@ -144,14 +144,14 @@ func (k *crashKnown) verifyServed(s *Store) (missing int, err error) {
 	return missing, errors.Join(err, untold)
 }
 
-func (k *crashKnown) verifyTopicServed(led edge.Log, name string) (missing int, err error) {
-	got, lost, err := collectServed(led)
+func (k *crashKnown) verifyTopicServed(log edge.Log, name string) (missing int, err error) {
+	got, lost, err := collectServed(log)
 	if err != nil {
 		return 0, err
 	}
 	for _, e := range got {
 		if string(e.Data) != crashData(name, e.Meta.SequenceID) {
-			return 0, fmt.Errorf("entry %v has other data: %.40q, was %q; %v", e.Position, e.Data, k.used[e.Position], led.Ledgers())
+			return 0, fmt.Errorf("entry %v has other data: %.40q, was %q; %v", e.Position, e.Data, k.used[e.Position], log.Ledgers())
 		}
 		if was := strings.Fields(k.used[e.Position]); len(was) > 0 && (was[0] != name || was[2] != fmt.Sprint(e.Meta.SequenceID)) {
 			return 0, fmt.Errorf("entry %v is %d, was %v", e.Position, e.Meta.SequenceID, was)
@@ -159,9 +159,9 @@ func (k *crashKnown) verifyTopicServed(led edge.Log, name string) (missing int, 
 	}
 	var untold error
 	if w := k.topics[name]; w != nil && !w.deleting {
-		missing, untold = w.missing(led, got, lost)
+		missing, untold = w.missing(log, got, lost)
 	}
-	states, err := led.Cursors()
+	states, err := log.Cursors()
 	if err != nil {
 		return missing, err
 	}
@@ -170,7 +170,7 @@ func (k *crashKnown) verifyTopicServed(led edge.Log, name string) (missing int, 
 			return missing, fmt.Errorf("cursor %s is that of %s", cursor, of)
 		}
 	}
-	if value, err := led.Properties(); err == nil && value != nil && crashValueVersion(name, value) == 0 {
+	if value, err := log.Properties(); err == nil && value != nil && crashValueVersion(name, value) == 0 {
 		return missing, fmt.Errorf("properties are not its own: %.40q", value)
 	}
 	return missing, untold
@@ -178,12 +178,12 @@ func (k *crashKnown) verifyTopicServed(led edge.Log, name string) (missing int, 
 
 // missing counts confirmed entries that are not served. Those before the topic's end have
 // to be among what is lost.
-func (w *crashTopic) missing(led edge.Log, got []edge.Entry, lost []edge.Range) (n int, err error) {
+func (w *crashTopic) missing(log edge.Log, got []edge.Entry, lost []edge.Range) (n int, err error) {
 	at := map[edge.Position]bool{}
 	for _, e := range got {
 		at[e.Position] = true
 	}
-	end := led.Ledgers().End()
+	end := log.Ledgers().End()
 	for _, e := range w.entries {
 		if at[e.Position] || e.Position.Less(w.trimmed) {
 			continue
@@ -204,10 +204,10 @@ func (w *crashTopic) missing(led edge.Log, got []edge.Entry, lost []edge.Range) 
 var errUntold = errors.New("an entry is missing, and not among what is lost")
 
 // collectServed reads all that is there, and what is told of what is not.
-func collectServed(led edge.Log) (all []edge.Entry, lost []edge.Range, err error) {
+func collectServed(log edge.Log) (all []edge.Entry, lost []edge.Range, err error) {
 	next := edge.Earliest
 	for {
-		b, err := led.Read([]edge.Range{{First: next, Last: edge.Latest}}, 500, 1<<20)
+		b, err := log.Read([]edge.Range{{First: next, Last: edge.Latest}}, 500, 1<<20)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -231,18 +231,18 @@ func collectServed(led edge.Log) (all []edge.Entry, lost []edge.Range, err error
 // reused appends to all topics and is an error if a position was used before.
 func (k *crashKnown) reused(s *Store) error {
 	for name := range k.topics {
-		led, err := s.OpenLog(crashName(name), nil)
+		log, err := s.OpenLog(crashName(name), nil)
 		if err != nil {
 			continue
 		}
-		e, err := appendCrash(led, name, 1<<20)
+		e, err := appendCrash(log, name, 1<<20)
 		if err == nil {
 			if was, ok := k.used[e.Position]; ok {
 				err = fmt.Errorf("%s: position %v was used for %q", name, e.Position, was)
 			}
-			k.used[e.Position] = fmt.Sprint(name, " ", led.IncarnationID(), " ", int64(1<<20))
+			k.used[e.Position] = fmt.Sprint(name, " ", log.IncarnationID(), " ", int64(1<<20))
 		}
-		if err := errors.Join(err, await(led.Close)); err != nil {
+		if err := errors.Join(err, await(log.Close)); err != nil {
 			return err
 		}
 	}

@@ -11,19 +11,19 @@ import (
 
 // createMain makes an empty main file.
 func (a *allocator) createMain(number uint64) error {
-	return a.makeMain(number, func(*bbolt.DB) error { return nil })
+	return a.buildMain(number, func(*bbolt.DB) error { return nil })
 }
 
-// makeMain makes a main file under a temporary name, lets fill bring in what it
+// buildMain makes a main file under a temporary name, lets fill bring in what it
 // starts with, syncs it and gives it its name. A crash leaves nothing of it or all.
-func (a *allocator) makeMain(number uint64, fill func(db *bbolt.DB) error) error {
+func (a *allocator) buildMain(number uint64, fill func(db *bbolt.DB) error) error {
 	temp := a.store.path(number) + tempSuffix
 	err := a.writeMain(temp, fill)
 	if err == nil {
 		err = os.Rename(temp, a.store.path(number))
 	}
 	if err != nil {
-		return fmt.Errorf("create main file: %w", errors.Join(err, removeIfThere(temp)))
+		return fmt.Errorf("create main file: %w", errors.Join(err, removeIfExists(temp)))
 	}
 	return syncDir(a.store.opts.Path)
 }
@@ -40,7 +40,7 @@ func (a *allocator) writeMain(temp string, fill func(db *bbolt.DB) error) error 
 				return err
 			}
 		}
-		return putNumber(tx.Bucket(bucketMeta), metaFormat, formatNumber)
+		return putNumber(tx.Bucket(bucketMeta), keyFormat, version)
 	})
 	if err == nil {
 		err = fill(db)
@@ -51,9 +51,9 @@ func (a *allocator) writeMain(temp string, fill func(db *bbolt.DB) error) error 
 	return a.finishMain(temp)
 }
 
-// startBytes is the least size of a main file in service. Below the size of its own
+// minMainBytes is the least size of a main file in service. Below the size of its own
 // steps bbolt would grow a file by itself.
-const startBytes = allocSize
+const minMainBytes = allocSize
 
 // maxMapped is what of a file can be mapped for certain on a machine of 32 bits.
 const maxMapped = 1 << 30
@@ -68,16 +68,16 @@ func (a *allocator) finishMain(temp string) error {
 	if err != nil {
 		return errors.Join(err, f.Close())
 	}
-	high := int64(metas[0].high) * pageSize
+	high := int64(metas[0].highWater) * pageSize
 	p := a.store.opts.space()
-	err = a.extend(f, high, max(high, startBytes)+p.reserve+p.step)
+	err = a.extend(f, high, max(high, minMainBytes)+p.reserve+p.step)
 	if err == nil {
 		err = f.Sync()
 	}
 	return errors.Join(err, f.Close())
 }
 
-func removeIfThere(path string) error {
+func removeIfExists(path string) error {
 	if err := os.Remove(path); !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
@@ -87,36 +87,36 @@ func removeIfThere(path string) error {
 // openMain opens a checked file as the main file and loads what it says of topics.
 // With rebirth it cannot be proven that it holds all that was confirmed: every topic
 // then gets a new ledger and a new birth id.
-func (rc *recovery) openMain(number uint64, rebirth bool) error {
+func (rc *recovery) openMain(number uint64, renew bool) error {
 	f := &file{number: number, path: rc.store.path(number)}
-	if err := rc.store.allocator.mountMain(f); err != nil {
+	if err := rc.store.allocator.openMain(f); err != nil {
 		return err
 	}
-	rc.store.table.shelf.put(f, true)
+	rc.store.table.files.put(f, true)
 	if err := f.view(rc.loadMain); err != nil {
 		return err
 	}
-	rc.store.doubtful = rebirth || !rc.reborn
-	if err := errors.Join(rc.repairTopics(), rc.repairValues()); err != nil {
+	rc.store.mayHaveLostCommits = renew || !rc.incarnationsValid
+	if err := errors.Join(rc.repairTopics(), rc.repairCatalog()); err != nil {
 		return err
 	}
 	if err := rc.openJournal(); err != nil {
 		return err
 	}
-	if err := rc.tidyVolumes(!rebirth); err != nil {
+	if err := rc.openVolumes(!renew); err != nil {
 		return err
 	}
 	if err := rc.recoverLedgers(); err != nil {
 		return err
 	}
-	if err := rc.leaveHome(); err != nil {
+	if err := rc.renewIdentity(); err != nil {
 		return err
 	}
-	return rc.store.ids.setMain(number)
+	return rc.store.ids.setMainFile(number)
 }
 
-// mountMain opens a file for writing and measures it.
-func (a *allocator) mountMain(f *file) error {
+// openMain opens a file for writing and measures it.
+func (a *allocator) openMain(f *file) error {
 	if st, err := os.Stat(f.path); is32bit && err == nil && st.Size() > maxMapped {
 		return fmt.Errorf("%s is too large for a machine of 32 bits: %d bytes, at most %d; run wayside store compact on one of 64", filepath.Base(f.path), st.Size(), maxMapped)
 	}
@@ -128,25 +128,25 @@ func (a *allocator) mountMain(f *file) error {
 	if err != nil {
 		return fmt.Errorf("open %s: %w", filepath.Base(f.path), err)
 	}
-	if err := f.mount(db); err != nil {
+	if err := f.setDB(db); err != nil {
 		return err
 	}
-	if err := a.openGrower(f); err != nil {
+	if err := a.openHandle(f); err != nil {
 		return err
 	}
 	a.store.main = f
-	db.MaxSize = int(a.space.written) + allocSize
-	if err := a.growTo(startBytes); err != nil && !isFull(err) {
+	db.MaxSize = int(a.space.size) + allocSize
+	if err := a.growTo(minMainBytes); err != nil && !isFull(err) {
 		return err
 	}
-	if a.store.committer.confirmed, err = newestState(a.space.grower); err != nil {
+	if a.store.committer.lastTxID, err = newestTxID(a.space.handle); err != nil {
 		return err
 	}
 	return a.measure()
 }
 
-// openGrower opens the file a second time, for extending it.
-func (a *allocator) openGrower(f *file) error {
+// openHandle opens the file a second time, for extending it.
+func (a *allocator) openHandle(f *file) error {
 	g, err := os.OpenFile(f.path, os.O_RDWR, 0)
 	if err != nil {
 		return err
@@ -155,13 +155,13 @@ func (a *allocator) openGrower(f *file) error {
 	if err != nil {
 		return errors.Join(err, g.Close())
 	}
-	if a.space.grower != nil {
-		if err := a.space.grower.Close(); err != nil {
+	if a.space.handle != nil {
+		if err := a.space.handle.Close(); err != nil {
 			return errors.Join(err, g.Close())
 		}
 	}
 	a.space = a.store.opts.space()
-	a.space.grower, a.space.written = g, st.Size()/pageSize*pageSize
+	a.space.handle, a.space.size = g, st.Size()/pageSize*pageSize
 	f.size.Store(st.Size())
 	return nil
 }
@@ -172,28 +172,28 @@ func (rc *recovery) loadMain(tx *bbolt.Tx) error {
 	if err != nil {
 		return err
 	}
-	rc.store.uptimeBase, rc.store.committer.uptimeNoted = meta.uptime, meta.uptime
-	rc.store.committer.leaseNoted, rc.store.checkpointer.settled, rc.reborn, rc.store.volumes = meta.lease, meta.settled, !meta.renew, meta.volumes
-	if err := rc.loadDead(tx); err != nil {
+	rc.store.uptimeBase, rc.store.committer.savedUptime = meta.uptime, meta.uptime
+	rc.store.committer.savedLease, rc.store.checkpointer.lsn, rc.incarnationsValid, rc.store.volumes = meta.lease, meta.checkpoint, !meta.renew, meta.volumes
+	if err := rc.loadDeleted(tx); err != nil {
 		return err
 	}
-	return rc.loadRecords(tx)
+	return rc.loadTopics(tx)
 }
 
-// loadDead sees to it that what waits to be swept goes, and that no new topic gets the
+// loadDeleted sees to it that what waits to be swept goes, and that no new topic gets the
 // number of one whose bucket is still there.
-func (rc *recovery) loadDead(tx *bbolt.Tx) error {
-	return tx.Bucket(bucketDead).ForEach(func(path, _ []byte) error {
-		rc.store.reclaimer.sweeping = true
-		if n, ok := keyNumber(path[:min(len(path), 8)]); ok {
+func (rc *recovery) loadDeleted(tx *bbolt.Tx) error {
+	return tx.Bucket(bucketDeleted).ForEach(func(path, _ []byte) error {
+		rc.store.reclaimer.purging = true
+		if n, ok := parseNumberKey(path[:min(len(path), 8)]); ok {
 			rc.store.nextTopic = max(rc.store.nextTopic, n+1)
 		}
 		return nil
 	})
 }
 
-// shared returns the one copy of a text that all topics use.
-func shared(texts map[string]string, text string) string {
+// intern returns the one copy of a text that all topics use.
+func intern(texts map[string]string, text string) string {
 	if t, ok := texts[text]; ok {
 		return t
 	}

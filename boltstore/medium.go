@@ -16,97 +16,99 @@ import (
 	"wayside/edge"
 )
 
-// medium tells a bad sector from a card that is away for a while: after a drop of the voltage, or a reset of
+// readRetrier tells a bad sector from a card that is away for a while: after a drop of the voltage, or a reset of
 // its bus. Both fail reads alike, but what is damaged is passed over for good. So a read that fails is only
 // an error, and whoever wanted it comes again, until its file has failed for some time while the card has
 // answered elsewhere. From then on a place in it is damaged that fails twice between such answers.
 //
 // nil takes every failed read for damage: it is for those who change nothing.
-type medium struct {
-	dir      string
-	patience time.Duration
-	read     func(f *os.File, b []byte, at int64) (int, error)
+type readRetrier struct {
+	dir     string
+	timeout time.Duration
+	read    func(f *os.File, b []byte, at int64) (int, error)
 
 	// Of the opening and of Compact, which have one goroutine and cannot come again.
-	alone  bool
-	waited time.Duration
-	away   error // once it is, for all that follows
+	blocking   bool
+	waited     time.Duration
+	offlineErr error // once it is, for all that follows
 
-	mu       sync.Mutex
-	suspects []suspect // at most maxSuspects
+	mu      sync.Mutex
+	failing []failingFile // at most maxFailingFiles
 }
 
 const (
 	// ioPage is the unit in which unreadable data is skipped, in bytes.
 	ioPage = 4096
-	// mediumPatience is how long a file fails before it has damage. Who is alone waits a sixth of it, for
+	// defaultReadTimeout is how long a file fails before it has damage. Who is alone waits a sixth of it, for
 	// all places together.
-	mediumPatience = 30 * time.Second
-	// mediumFailures is how often it does so at least.
-	mediumFailures = 5
-	// mediumProbes is how many files are asked whether the card answers.
-	mediumProbes = 4
-	// suspectLife is after how long one is forgotten that nobody has failed to read.
-	suspectLife = 15 * time.Minute
-	// maxSuspects bounds those that are watched. Others wait for their turn.
-	maxSuspects = 64
+	defaultReadTimeout = 30 * time.Second
+	// minReadFailures is how often it does so at least.
+	minReadFailures = 5
+	// probeFiles is how many files are asked whether the card answers.
+	probeFiles = 4
+	// failingFileTTL is after how long one is forgotten that nobody has failed to read.
+	failingFileTTL = 15 * time.Minute
+	// maxFailingFiles bounds those that are watched. Others wait for their turn.
+	maxFailingFiles = 64
 )
 
-// errUnread says that something cannot be read now, and may be whole.
-var errUnread = errors.New("the disk does not give what it holds, which is not given up yet")
+// errTransientRead says that something cannot be read now, and may be whole.
+var errTransientRead = errors.New("the disk does not give what it holds, which is not given up yet")
 
-// misread is a read that the system has failed. It is damage to whoever does not weigh it.
-type misread struct {
+// readError is a read that the system has failed. It is damage to whoever does not weigh it.
+type readError struct {
 	page  uintptr // of a fault in the map, which cannot be tried twice; else 0
 	cause string  // names the file
 }
 
-func (m *misread) Error() string { return m.cause }
-func (m *misread) Unwrap() error { return edge.ErrCorrupt }
+func (m *readError) Error() string { return m.cause }
+func (m *readError) Unwrap() error { return edge.ErrCorrupt }
 
-// suspect is a file, or a page of the map, that has failed while the card answered.
-type suspect struct {
-	misread
+// failingFile is a file, or a page of the map, that has failed while the card answered.
+type failingFile struct {
+	readError
 	first, last time.Time
 	failures    int
 }
 
-func (s *suspect) proven(patience time.Duration) bool {
-	return s.failures >= mediumFailures && s.last.Sub(s.first) >= patience
+func (s *failingFile) permanent(patience time.Duration) bool {
+	return s.failures >= minReadFailures && s.last.Sub(s.first) >= patience
 }
 
-// newMedium returns a retrier, in blocking mode, for the files in dir. A timeout of 0 selects the
+// newReadRetrier returns a retrier, in blocking mode, for the files in dir. A timeout of 0 selects the
 // default. read replaces (*os.File).ReadAt unless it is nil.
-func newMedium(dir string, timeout time.Duration, read func(*os.File, []byte, int64) (int, error)) *medium {
+func newReadRetrier(dir string, timeout time.Duration, read func(*os.File, []byte, int64) (int, error)) *readRetrier {
 	if read == nil {
 		read = (*os.File).ReadAt
 	}
-	return &medium{dir: dir, patience: cmp.Or(timeout, mediumPatience), read: read, alone: true}
+	return &readRetrier{dir: dir, timeout: cmp.Or(timeout, defaultReadTimeout), read: read, blocking: true}
 }
 
-// setAlone selects blocking mode, for a single caller that cannot retry by itself.
-func (m *medium) setAlone(alone bool) { m.alone = alone }
+// setBlocking selects blocking mode, for a single caller that cannot retry by itself.
+func (m *readRetrier) setBlocking(alone bool) { m.blocking = alone }
 
-// isAlone reports whether m is in blocking mode. A nil retrier is.
-func (m *medium) isAlone() bool { return m == nil || m.alone }
+// isBlocking reports whether m is in blocking mode. A nil retrier is.
+func (m *readRetrier) isBlocking() bool { return m == nil || m.blocking }
 
-// awayErr returns the error that made m give up on the device in blocking mode, or nil.
-func (m *medium) awayErr() error { return m.away }
+// offline returns the error that made m give up on the device in blocking mode, or nil.
+func (m *readRetrier) offline() error { return m.offlineErr }
 
 // reader returns f as an io.ReaderAt that reads through m.
-func (m *medium) reader(f *os.File) io.ReaderAt { return onMedium{m, f} }
+func (m *readRetrier) reader(f *os.File) io.ReaderAt { return retryReader{m, f} }
 
-// witness returns a reader of from for a single traversal.
-func (m *medium) witness(from io.ReaderAt) *witness { return &witness{m: m, from: from} }
+// tolerant returns a reader of from for a single traversal.
+func (m *readRetrier) tolerant(from io.ReaderAt) *tolerantReader {
+	return &tolerantReader{m: m, from: from}
+}
 
-// answers reports whether the card itself, not the system's cache, gives the first page of any of some files,
+// deviceResponds reports whether the card itself, not the system's cache, gives the first page of any of some files,
 // or has nothing to give.
-func (m *medium) answers() bool {
+func (m *readRetrier) deviceResponds() bool {
 	names, failed := os.ReadDir(m.dir)
 	names = slices.DeleteFunc(names, func(e os.DirEntry) bool {
-		return e.Name() == lockName || !strings.HasPrefix(e.Name(), "wayside") // keep the data files and the ID file
+		return e.Name() == lockFileName || !strings.HasPrefix(e.Name(), "wayside") // keep the data files and the ID file
 	})
-	for _, e := range names[max(0, len(names)-mediumProbes):] {
+	for _, e := range names[max(0, len(names)-probeFiles):] {
 		n, err := m.probe(e.Name(), syscall.O_DIRECT)
 		if errors.Is(err, syscall.EINVAL) { // on such a file system time alone decides
 			n, err = m.probe(e.Name(), 0)
@@ -114,14 +116,14 @@ func (m *medium) answers() bool {
 		if n > 0 {
 			return true
 		}
-		if refused(err) {
+		if readFailed(err) {
 			failed = err
 		}
 	}
 	return failed == nil
 }
 
-func (m *medium) probe(name string, flag int) (int, error) {
+func (m *readRetrier) probe(name string, flag int) (int, error) {
 	f, err := os.OpenFile(filepath.Join(m.dir, name), flag, 0)
 	if err != nil {
 		return 0, err
@@ -130,102 +132,102 @@ func (m *medium) probe(name string, flag int) (int, error) {
 	return m.read(f, make([]byte, ioPage), 0) // the heap aligns that size
 }
 
-// absent is errUnread if the card is away. Who is alone asks before he gives something up for a cause.
-func (m *medium) absent(cause error) error {
-	if m.away == nil && !m.answers() {
-		m.away = fmt.Errorf("%w: %s", errUnread, cause.Error())
+// checkOffline is errTransientRead if the card is away. Who is alone asks before he gives something up for a cause.
+func (m *readRetrier) checkOffline(cause error) error {
+	if m.offlineErr == nil && !m.deviceResponds() {
+		m.offlineErr = fmt.Errorf("%w: %s", errTransientRead, cause.Error())
 	}
-	return m.away
+	return m.offlineErr
 }
 
-// refused reports whether a read has failed by more than the end of its file.
-func refused(err error) bool { return err != nil && !errors.Is(err, io.EOF) }
+// readFailed reports whether a read has failed by more than the end of its file.
+func readFailed(err error) bool { return err != nil && !errors.Is(err, io.EOF) }
 
-// weigh returns an error as it is, unless it is a misread that has not proven to be damage: then errUnread.
-func (m *medium) weigh(err error) error {
+// classify returns an error as it is, unless it is a misread that has not proven to be damage: then errTransientRead.
+func (m *readRetrier) classify(err error) error {
 	if err == nil || m == nil {
 		return err
 	}
-	var r *misread
+	var r *readError
 	switch {
 	case !errors.As(err, &r):
 		return err
-	case m.alone:
-		return cmp.Or(m.absent(r), err)
-	case m.lasts(*r, m.answers(), time.Now()):
+	case m.blocking:
+		return cmp.Or(m.checkOffline(r), err)
+	case m.recordFailure(*r, m.deviceResponds(), time.Now()):
 		return err
 	}
-	return fmt.Errorf("%w: %s", errUnread, r.cause)
+	return fmt.Errorf("%w: %s", errTransientRead, r.cause)
 }
 
-// lasts notes a failure, and reports whether what failed has had its time.
-func (m *medium) lasts(r misread, answers bool, now time.Time) bool {
+// recordFailure notes a failure, and reports whether what failed has had its time.
+func (m *readRetrier) recordFailure(r readError, answers bool, now time.Time) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if !answers {
-		m.suspects = nil
+		m.failing = nil
 		return false
 	}
-	m.suspects = slices.DeleteFunc(m.suspects, func(s suspect) bool { return now.Sub(s.last) > suspectLife })
-	for i := range m.suspects {
-		if s := &m.suspects[i]; s.misread == r {
+	m.failing = slices.DeleteFunc(m.failing, func(s failingFile) bool { return now.Sub(s.last) > failingFileTTL })
+	for i := range m.failing {
+		if s := &m.failing[i]; s.readError == r {
 			s.last, s.failures = now, s.failures+1
-			return s.proven(m.patience)
+			return s.permanent(m.timeout)
 		}
 	}
-	if len(m.suspects) == maxSuspects {
-		m.suspects = slices.DeleteFunc(m.suspects, func(s suspect) bool { return s.proven(m.patience) })
+	if len(m.failing) == maxFailingFiles {
+		m.failing = slices.DeleteFunc(m.failing, func(s failingFile) bool { return s.permanent(m.timeout) })
 	}
-	if len(m.suspects) < maxSuspects {
-		m.suspects = append(m.suspects, suspect{r, now, now, 1})
+	if len(m.failing) < maxFailingFiles {
+		m.failing = append(m.failing, failingFile{r, now, now, 1})
 	}
 	return false
 }
 
-// readAt reads from a file. Who is alone waits for a place that fails, and has errUnread if the whole
+// readAt reads from a file. Who is alone waits for a place that fails, and has errTransientRead if the whole
 // card does then.
-func (m *medium) readAt(f *os.File, b []byte, at int64) (int, error) {
+func (m *readRetrier) readAt(f *os.File, b []byte, at int64) (int, error) {
 	if m == nil {
 		return f.ReadAt(b, at)
 	}
-	for m.away == nil {
+	for m.offlineErr == nil {
 		n, err := m.read(f, b, at)
-		switch pause := m.patience / 300; {
-		case !refused(err) || !m.alone:
+		switch pause := m.timeout / 300; {
+		case !readFailed(err) || !m.blocking:
 			return n, err
-		case m.waited < m.patience/6:
+		case m.waited < m.timeout/6:
 			m.waited += pause
 			time.Sleep(pause)
-		case m.absent(err) == nil:
+		case m.checkOffline(err) == nil:
 			return m.read(f, b, at) // it may just have come back
 		}
 	}
-	return 0, m.away
+	return 0, m.offlineErr
 }
 
-// onMedium is a file that is read so.
-type onMedium struct {
-	m *medium
+// retryReader is a file that is read so.
+type retryReader struct {
+	m *readRetrier
 	f *os.File
 }
 
-func (o onMedium) ReadAt(b []byte, at int64) (int, error) { return o.m.readAt(o.f, b, at) }
+func (o retryReader) ReadAt(b []byte, at int64) (int, error) { return o.m.readAt(o.f, b, at) }
 
-// witness reads for one walk, which passes over whatever fails. Damage reads as zeros, which checksums show.
-type witness struct {
-	m      *medium
-	from   io.ReaderAt
-	unread error // if set, nothing of the walk may be believed
+// tolerantReader reads for one walk, which passes over whatever fails. Damage reads as zeros, which checksums show.
+type tolerantReader struct {
+	m         *readRetrier
+	from      io.ReaderAt
+	transient error // if set, nothing of the walk may be believed
 }
 
 // ReadAt goes on behind a bad page. Behind each further one it leaves twice as much out: a read that fails may take seconds.
-func (w *witness) ReadAt(b []byte, at int64) (done int, err error) {
+func (w *tolerantReader) ReadAt(b []byte, at int64) (done int, err error) {
 	for skip := int64(ioPage); done < len(b); skip *= 2 {
-		n, err := w.twice(b[done:], at+int64(done))
-		if w.unread != nil {
-			return 0, w.unread
+		n, err := w.readTwice(b[done:], at+int64(done))
+		if w.transient != nil {
+			return 0, w.transient
 		}
-		if done += n; !refused(err) {
+		if done += n; !readFailed(err) {
 			clear(b[done:]) // a truncated file is damage too; a retry would not bring its end back
 			return len(b), nil
 		}
@@ -236,24 +238,24 @@ func (w *witness) ReadAt(b []byte, at int64) (done int, err error) {
 	return done, nil
 }
 
-// twice reads, and once more if that fails. Unless unread is set then, what it fails at is damage.
-func (w *witness) twice(b []byte, at int64) (n int, err error) {
-	for try := 0; try < 2 && w.unread == nil; try++ {
-		if n, err = w.from.ReadAt(b, at); !refused(err) {
+// readTwice reads, and once more if that fails. Unless unread is set then, what it fails at is damage.
+func (w *tolerantReader) readTwice(b []byte, at int64) (n int, err error) {
+	for try := 0; try < 2 && w.transient == nil; try++ {
+		if n, err = w.from.ReadAt(b, at); !readFailed(err) {
 			return n, err
 		}
-		if err := w.m.weigh(&misread{cause: err.Error()}); errors.Is(err, errUnread) {
-			w.unread = err
+		if err := w.m.classify(&readError{cause: err.Error()}); errors.Is(err, errTransientRead) {
+			w.transient = err
 		}
 	}
 	return n, err
 }
 
-// outcome is that of the walk, unless something was not read.
-func (w *witness) outcome(walk error) error { return cmp.Or(w.unread, walk) }
+// result is that of the walk, unless something was not read.
+func (w *tolerantReader) result(walk error) error { return cmp.Or(w.transient, walk) }
 
 // err returns the transient error that invalidates the traversal, or nil.
-func (w *witness) err() error { return w.unread }
+func (w *tolerantReader) err() error { return w.transient }
 
 // reset makes w read from another source within the same traversal.
-func (w *witness) reset(from io.ReaderAt) { w.from = from }
+func (w *tolerantReader) reset(from io.ReaderAt) { w.from = from }

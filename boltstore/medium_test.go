@@ -44,7 +44,7 @@ func onCard(t *testing.T) (Options, *shakyCard, []edge.Entry) {
 func TestACardThatIsAwayLosesNothing(t *testing.T) {
 	o, card, stored := onCard(t)
 	o.JournalBytes = 8 << 20 // nobody else reads
-	o.hooks.patience = time.Hour
+	o.hooks.readTimeout = time.Hour
 	s := mustOpen(t, o)
 	l := mustLedger(t, s, "a")
 	all := edge.Range{First: stored[0].Position, Last: edge.Latest}
@@ -53,14 +53,14 @@ func TestACardThatIsAwayLosesNothing(t *testing.T) {
 		"scan": func() error { return l.Scan(all, func(edge.Position, edge.EntryMetadata) bool { return true }) },
 	} {
 		for after := int64(0); ; after++ {
-			must(t, s.table.shelf.get(1).close()) // a volume is opened by reads, too
+			must(t, s.table.files.get(1).close()) // a volume is opened by reads, too
 			card.set(after, 1+after%2*forGood)
 			err := read()
 			if card.after.Load() >= 0 && after > 10 {
 				must(t, err)
 				break
 			}
-			if !errors.Is(err, errUnread) {
+			if !errors.Is(err, errTransientRead) {
 				t.Fatalf("%s, failing after %d: %v", name, after, err)
 			}
 		}
@@ -71,17 +71,17 @@ func TestACardThatIsAwayLosesNothing(t *testing.T) {
 
 func TestNothingIsMovedThatWasNotRead(t *testing.T) {
 	o, card, stored := onCard(t)
-	o.hooks.patience = time.Nanosecond // time alone proves nothing
+	o.hooks.readTimeout = time.Nanosecond // time alone proves nothing
 	s, err := prepare(o)
 	must(t, err)
 	a := s.table.topics[crashName("a")]
 	card.set(0, forGood)
-	for range 2 * mediumFailures {
-		if err := s.checkpointer.fileLedger(a); !errors.Is(err, errUnread) {
+	for range 2 * minReadFailures {
+		if err := s.checkpointer.flushLedger(a); !errors.Is(err, errTransientRead) {
 			t.Errorf("out of the journal: %v", err)
 		}
-		m := &mover{volume: 1, topic: a, id: stored[0].Position.Ledger, into: s.main.number, live: newWanted(nil)}
-		if err := s.reclaimer.moveChunks(m); !errors.Is(err, errUnread) {
+		m := &relocation{volume: 1, topic: a, ledger: stored[0].Position.Ledger, target: s.main.number, live: newLiveSet(nil)}
+		if err := s.reclaimer.relocateBlocks(m); !errors.Is(err, errTransientRead) {
 			t.Errorf("out of a volume: %v", err)
 		}
 	}
@@ -100,28 +100,28 @@ func TestAFaultInTheMapIsNoDamageAtOnce(t *testing.T) {
 	must(t, err)
 	a, whole := s.table.topics[crashName("a")], onDisk(t, o.Path)[fileName(1)]
 	must(t, os.Truncate(s.main.path, 2*pageSize))
-	if err := s.table.viewLedger(a, 1, stored[0].Position.Ledger, nil); !errors.Is(err, errUnread) {
+	if err := s.table.viewLedger(a, 1, stored[0].Position.Ledger, nil); !errors.Is(err, errTransientRead) {
 		t.Errorf("reading: %v", err)
 	}
-	change := func(g *group, at **topic) (err error) {
-		if a.bad == nil {
+	change := func(g *commitBatch, at **topic) (err error) {
+		if a.quarantineErr == nil {
 			*at = a
 			_, err = g.bucket(a)
 		}
 		return err
 	}
-	if err := s.committer.sparing(change); !errors.Is(err, errUnread) || a.bad != nil {
-		t.Errorf("changing: %v; the topic: %v", err, a.bad)
+	if err := s.committer.updateSkippingCorrupt(change); !errors.Is(err, errTransientRead) || a.quarantineErr != nil {
+		t.Errorf("changing: %v; the topic: %v", err, a.quarantineErr)
 	}
 	must(t, os.WriteFile(s.main.path, whole, 0o600))
-	must(t, s.committer.sparing(change))
+	must(t, s.committer.updateSkippingCorrupt(change))
 	must(t, s.closeFiles())
 }
 
 // A start waits for a card that is back soon, and else fails without a change.
 func TestStartOnACardThatIsAway(t *testing.T) {
 	o, card, stored := onCard(t)
-	o.hooks.patience = time.Millisecond
+	o.hooks.readTimeout = time.Millisecond
 	for after := int64(0); ; after++ {
 		card.set(after, forGood)
 		s, err := prepare(o)
@@ -129,7 +129,7 @@ func TestStartOnACardThatIsAway(t *testing.T) {
 			must(t, s.closeFiles())
 			return
 		}
-		if !errors.Is(err, errUnread) {
+		if !errors.Is(err, errTransientRead) {
 			t.Fatalf("away after %d reads: %v", after, err)
 		}
 		card.set(after, 5)
@@ -139,8 +139,8 @@ func TestStartOnACardThatIsAway(t *testing.T) {
 		go s.committer.run()
 		wantEntries(t, mustLedger(t, s, "a"), stored)
 		must(t, s.Close())
-		if len(s.remarks) > 0 || after > 1000 {
-			t.Fatalf("after %d reads: %q", after, s.remarks)
+		if len(s.recoveryNotes) > 0 || after > 1000 {
+			t.Fatalf("after %d reads: %q", after, s.recoveryNotes)
 		}
 	}
 }
@@ -150,7 +150,7 @@ func TestABadSectorIsPassedInTheEnd(t *testing.T) {
 	o, card, stored := onCard(t)
 	o.JournalBytes = 8 << 20 // nobody else reads
 	bad := int64(strings.Index(string(onDisk(t, o.Path)[fileName(1)]), string(stored[20].Data))) + 5000
-	o.hooks.patience = time.Nanosecond
+	o.hooks.readTimeout = time.Nanosecond
 	o.hooks.read = func(f *os.File, b []byte, at int64) (int, error) {
 		if filepath.Base(f.Name()) == fileName(1) && at <= bad && bad < at+int64(len(b)) {
 			n, _ := f.ReadAt(b[:bad-at], at)
@@ -163,8 +163,8 @@ func TestABadSectorIsPassedInTheEnd(t *testing.T) {
 	}
 	l := mustLedger(t, mustOpen(t, o), "a")
 	all := []edge.Range{{First: stored[0].Position, Last: edge.Latest}}
-	for range mediumFailures - 1 {
-		if _, err := l.Read(all, 1000, 8<<20); !errors.Is(err, errUnread) {
+	for range minReadFailures - 1 {
+		if _, err := l.Read(all, 1000, 8<<20); !errors.Is(err, errTransientRead) {
 			t.Fatalf("at first: %v", err)
 		}
 	}
@@ -176,18 +176,18 @@ func TestABadSectorIsPassedInTheEnd(t *testing.T) {
 }
 
 func TestMoreSuspectsThanAreWatchedAllHaveTheirTurn(t *testing.T) {
-	m, now, left := newMedium("", 0, nil), time.Now(), map[uintptr]bool{}
-	for at := range uintptr(3 * maxSuspects) {
+	m, now, left := newReadRetrier("", 0, nil), time.Now(), map[uintptr]bool{}
+	for at := range uintptr(3 * maxFailingFiles) {
 		left[at] = true
 	}
-	for passed := time.Duration(0); passed < 4*mediumPatience; passed += time.Second {
+	for passed := time.Duration(0); passed < 4*defaultReadTimeout; passed += time.Second {
 		for at := range left {
-			if m.lasts(misread{page: at}, true, now.Add(passed)) {
+			if m.recordFailure(readError{page: at}, true, now.Add(passed)) {
 				delete(left, at)
 			}
 		}
-		if len(m.suspects) > maxSuspects || passed < mediumPatience && len(left) < 3*maxSuspects {
-			t.Fatalf("after %v: %d are watched, %d left", passed, len(m.suspects), len(left))
+		if len(m.failing) > maxFailingFiles || passed < defaultReadTimeout && len(left) < 3*maxFailingFiles {
+			t.Fatalf("after %v: %d are watched, %d left", passed, len(m.failing), len(left))
 		}
 	}
 	if len(left) > 0 {
@@ -199,7 +199,7 @@ func TestMoreSuspectsThanAreWatchedAllHaveTheirTurn(t *testing.T) {
 func TestUnreadableFilesStopNothing(t *testing.T) {
 	o, _, _ := onCard(t)
 	bad := ".ids"
-	o.hooks.patience = time.Microsecond
+	o.hooks.readTimeout = time.Microsecond
 	o.hooks.read = func(f *os.File, b []byte, at int64) (int, error) {
 		if strings.HasSuffix(f.Name(), bad) {
 			return 0, syscall.EIO
@@ -209,8 +209,8 @@ func TestUnreadableFilesStopNothing(t *testing.T) {
 	s, err := prepare(o)
 	must(t, err)
 	bad = ".seg"
-	for range mediumFailures {
-		err = s.checkpointer.fileAll()
+	for range minReadFailures {
+		err = s.checkpointer.flushAll()
 	}
 	must(t, errors.Join(err, s.closeFiles()))
 }
@@ -218,7 +218,7 @@ func TestUnreadableFilesStopNothing(t *testing.T) {
 // In the main file too: its map is not used for entries any more once a page of it has failed.
 func TestABadSectorInTheMainFileCostsItsEntriesAlone(t *testing.T) {
 	t.Run("a reader meets it first", func(t *testing.T) { badSectorInTheMainFile(t, 0) })
-	t.Run("commits have proven it before", func(t *testing.T) { badSectorInTheMainFile(t, mediumFailures) })
+	t.Run("commits have proven it before", func(t *testing.T) { badSectorInTheMainFile(t, minReadFailures) })
 }
 
 // badSectorInTheMainFile reads over a page that has failed so often already.
@@ -226,10 +226,10 @@ func badSectorInTheMainFile(t *testing.T, failures int) {
 	o := testOptions(t)
 	s := mustOpen(t, o)
 	stored := fillBytes(t, mustLedger(t, s, "a", "c"), 500<<10)
-	must(t, errors.Join(onCommitter(s, s.checkpointer.fileAll), s.Close()))
+	must(t, errors.Join(onCommitter(s, s.checkpointer.flushAll), s.Close()))
 	whole := onDisk(t, o.Path)[fileName(1)]
 	bad := int64(strings.Index(string(whole), string(stored[20].Data))) + 5000
-	o.hooks.patience = time.Nanosecond
+	o.hooks.readTimeout = time.Nanosecond
 	o.hooks.read = func(f *os.File, b []byte, at int64) (int, error) {
 		if len(b) > pageSize && at <= bad && bad < at+int64(len(b)) {
 			n, _ := f.ReadAt(b[:bad-at], at)
@@ -245,10 +245,10 @@ func badSectorInTheMainFile(t *testing.T, failures int) {
 		t.Fatal(errno)
 	}
 	for range failures {
-		_ = s.table.medium.weigh(&misread{page: page / pageSize, cause: "a page of the main file cannot be read"})
+		_ = s.table.retrier.classify(&readError{page: page / pageSize, cause: "a page of the main file cannot be read"})
 	}
 	b, err := l.Read(all, 1000, 8<<20)
-	for try := 0; errors.Is(err, errUnread) && try < 2*mediumFailures; try++ {
+	for try := 0; errors.Is(err, errTransientRead) && try < 2*minReadFailures; try++ {
 		b, err = l.Read(all, 1000, 8<<20)
 	}
 	if err != nil || len(b.Lost) != 1 || b.Lost[0].First != stored[20].Position || len(b.Entries) != len(stored)-1 {

@@ -22,16 +22,16 @@ type Salvaged struct {
 // journal is replayed. A directory that is not damaged so is left as it is. Copies of the
 // journal's files stay beside those that are set aside. tell counts the entries of the
 // check at the end; how long the mending before it takes is not known.
-func Salvage(dir string, logger *slog.Logger, tell Progress) (out Salvaged, err error) {
+func Salvage(dir string, logger *slog.Logger, progress Progress) (out Salvaged, err error) {
 	mends := false
-	o, err := maintenance(dir, logger, func(i *Inspection) error {
+	o, err := offlineOptions(dir, logger, func(i *Inspection) error {
 		mends = len(i.Mendable()) > 0
-		if !i.mainDamaged() {
+		if !i.mainFileCorrupt() {
 			return nil
 		}
 		kept, err := keepJournal(dir)
 		if len(kept) > 0 {
-			out.Remarks = append(out.Remarks, fmt.Sprintf("%d files of the journal are copied beside it, as *%s*", len(kept), asideMark))
+			out.Remarks = append(out.Remarks, fmt.Sprintf("%d files of the journal are copied beside it, as *%s*", len(kept), setAsideMark))
 		}
 		return err
 	})
@@ -40,7 +40,7 @@ func Salvage(dir string, logger *slog.Logger, tell Progress) (out Salvaged, err 
 		// Without the committer the loss is not marked as reported, so the broker reports it too.
 		if s, err = prepare(o); err == nil {
 			err = s.closeFiles()
-			out.Remarks = append(out.Remarks, s.remarks...)
+			out.Remarks = append(out.Remarks, s.recoveryNotes...)
 			for _, loss := range s.loss.report().Topics {
 				out.Remarks = append(out.Remarks, fmt.Sprintf("%d messages of %s are lost", loss.Messages, loss.Topic))
 			}
@@ -53,22 +53,22 @@ func Salvage(dir string, logger *slog.Logger, tell Progress) (out Salvaged, err 
 	if err != nil {
 		return out, fmt.Errorf("check what was salvaged: %w", err)
 	}
-	i.Progress = tell
+	i.Progress = progress
 	out.Checked, err = i.Check(func(f Finding) {
-		if !f.Note && len(out.Left) < maxLeft {
+		if !f.Note && len(out.Left) < maxRemaining {
 			out.Left = append(out.Left, f)
 		}
 	})
 	return out, errors.Join(err, i.Close())
 }
 
-// maxLeft bounds the findings that are kept.
-const maxLeft = 1000
+// maxRemaining bounds the findings that are kept.
+const maxRemaining = 1000
 
 // keepJournal copies the files of the journal under names that no start looks at: what
 // they hold of topics whose names are lost goes with the first start.
 func keepJournal(dir string) (names []string, err error) {
-	mark := asideMark + time.Now().UTC().Format("20060102T150405")
+	mark := setAsideMark + time.Now().UTC().Format("20060102T150405")
 	list, err := os.ReadDir(dir)
 	for _, e := range list {
 		if !strings.HasSuffix(e.Name(), ".seg") {
@@ -76,8 +76,8 @@ func keepJournal(dir string) (names []string, err error) {
 		}
 		name := e.Name() + mark
 		to := filepath.Join(dir, name)
-		if err := copyWhole(filepath.Join(dir, e.Name()), to); err != nil {
-			return names, errors.Join(fmt.Errorf("keep a copy of the journal: %w", err), removeIfThere(to))
+		if err := copyFile(filepath.Join(dir, e.Name()), to); err != nil {
+			return names, errors.Join(fmt.Errorf("keep a copy of the journal: %w", err), removeIfExists(to))
 		}
 		names = append(names, name)
 	}

@@ -5,26 +5,26 @@ import (
 	"wayside/edge/memory"
 )
 
-// merger puts chunks that follow each other together.
-type merger struct {
-	out     []filedChunk
-	arena   []byte // values; what does not fit gets memory of its own
+// blockMerger puts chunks that follow each other together.
+type blockMerger struct {
+	out     []flushedBlock
+	buf     []byte // values; what does not fit gets memory of its own
 	entries []edge.Entry
 	bytes   int
 }
 
-func (m *merger) add(c *chunk) error {
-	walk := c.at(c.first)
+func (m *blockMerger) add(c *block) error {
+	walk := c.framesFrom(c.firstEntry)
 	for walk.more() {
-		f, ok := walk.read()
+		f, ok := walk.readFrame()
 		if !ok {
 			continue
 		}
-		e, err := c.open(f)
+		e, err := c.decode(f)
 		if err != nil {
 			continue
 		}
-		if n := len(m.entries); n > 0 && (m.entries[n-1].Position.Next() != e.Position || m.entries[n-1].LastIndex()+1 != e.Index || m.bytes >= mergedBytes) {
+		if n := len(m.entries); n > 0 && (m.entries[n-1].Position.Next() != e.Position || m.entries[n-1].LastIndex()+1 != e.Index || m.bytes >= maxMergedBlock) {
 			m.flush()
 		}
 		m.entries = append(m.entries, e)
@@ -34,10 +34,10 @@ func (m *merger) add(c *chunk) error {
 }
 
 // copy takes a chunk as it is. What in it is rotten stays so: readers see it.
-func (m *merger) copy(c *chunk) error {
+func (m *blockMerger) copy(c *block) error {
 	m.flush()
-	value := m.room(c.value.size())
-	read, err := c.value.read(value, 0, len(value))
+	value := m.alloc(c.value.size())
+	read, err := c.value.slice(value, 0, len(value))
 	if err == nil {
 		copy(value, read) // short values are cached, and not read into value
 		m.put(c, value)
@@ -46,45 +46,45 @@ func (m *merger) copy(c *chunk) error {
 }
 
 // put adds c unchanged. value is its encoding, and is not copied.
-func (m *merger) put(c *chunk, value []byte) {
+func (m *blockMerger) put(c *block, value []byte) {
 	m.flush()
-	m.out = append(m.out, filedChunk{c.ledger, storedChunk{c.first, c.last(), value}})
+	m.out = append(m.out, flushedBlock{c.ledger, rawBlock{c.firstEntry, c.lastEntry(), value}})
 }
 
-// room is memory for a value: of the arena, unless that is used up.
-func (m *merger) room(n int) []byte {
-	start := len(m.arena)
+// alloc is memory for a value: of the arena, unless that is used up.
+func (m *blockMerger) alloc(n int) []byte {
+	start := len(m.buf)
 	switch {
-	case start+n <= cap(m.arena):
+	case start+n <= cap(m.buf):
 	case start == 0 && n <= memory.Large:
-		m.arena = make([]byte, 0, n) // the next one is as large
+		m.buf = make([]byte, 0, n) // the next one is as large
 	default:
 		memory.MakeRoom(n)
 		return make([]byte, n)
 	}
-	m.arena = m.arena[:start+n]
-	return m.arena[start : start+n : start+n]
+	m.buf = m.buf[:start+n]
+	return m.buf[start : start+n : start+n]
 }
 
-func (m *merger) flush() {
+func (m *blockMerger) flush() {
 	if len(m.entries) == 0 {
 		return
 	}
 	first := &m.entries[0]
-	start := len(m.arena)
-	value := appendChunk(m.arena, first.Position, first.Index, len(m.entries), func(i int) (*edge.EntryMetadata, []byte) {
+	start := len(m.buf)
+	value := appendBlock(m.buf, first.Position, first.Index, len(m.entries), func(i int) (*edge.EntryMetadata, []byte) {
 		return &m.entries[i].Meta, m.entries[i].Data
 	})
-	if cap(value) == cap(m.arena) {
-		m.arena = value
+	if cap(value) == cap(m.buf) {
+		m.buf = value
 	}
 	value = value[start:len(value):len(value)]
 	last := m.entries[len(m.entries)-1].Position.Entry
-	m.out = append(m.out, filedChunk{first.Position.Ledger, storedChunk{first.Position.Entry, last, value}})
+	m.out = append(m.out, flushedBlock{first.Position.Ledger, rawBlock{first.Position.Entry, last, value}})
 	m.entries, m.bytes = m.entries[:0], 0
 }
 
-func (m *merger) end() []filedChunk {
+func (m *blockMerger) finish() []flushedBlock {
 	m.flush()
 	return m.out
 }

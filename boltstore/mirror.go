@@ -12,17 +12,17 @@ import (
 // hold all namespaces, partition counts, policies and open transactions, and the loss of
 // these would make intact messages unreachable or delete them.
 
-// putValue writes a sealed value and its copy, or deletes both if sealed is nil.
-func putValue(tx *bbolt.Tx, key, sealed []byte) error {
-	mirror, err := ensureBucket(rootBucket(tx), bucketMirror)
+// putCatalogValue writes a sealed value and its copy, or deletes both if sealed is nil.
+func putCatalogValue(tx *bbolt.Tx, key, sealed []byte) error {
+	mirror, err := ensureBucket(rootBucket(tx), bucketCatalogMirror)
 	if err != nil {
 		return err
 	}
-	for _, b := range []*bbolt.Bucket{tx.Bucket(bucketValues), mirror} {
+	for _, b := range []*bbolt.Bucket{tx.Bucket(bucketCatalog), mirror} {
 		if sealed == nil {
 			err = b.Delete(key)
 		} else {
-			err = putBound(b, 0, key, sealed)
+			err = putKeyed(b, 0, key, sealed)
 		}
 		if err != nil {
 			return err
@@ -31,30 +31,30 @@ func putValue(tx *bbolt.Tx, key, sealed []byte) error {
 	return nil
 }
 
-func intactValue(key, stored []byte) bool {
-	_, err := unseal(unbind(0, key, stored))
+func catalogValueIntact(key, stored []byte) bool {
+	_, err := checkCRC(unkeyCRC(0, key, stored))
 	return err == nil
 }
 
-// repairValues restores corrupt values from the mirror, brings the mirror up to date, and
+// repairCatalog restores corrupt values from the mirror, brings the mirror up to date, and
 // notes the keys that have no intact copy.
-func (rc *recovery) repairValues() error {
+func (rc *recovery) repairCatalog() error {
 	var restorable []string
-	err := rc.store.committer.change(func(g *group) error {
-		values := g.tx.Bucket(bucketValues)
-		mirror, err := ensureBucket(rootBucket(g.tx), bucketMirror)
+	err := rc.store.committer.update(func(g *commitBatch) error {
+		values := g.tx.Bucket(bucketCatalog)
+		mirror, err := ensureBucket(rootBucket(g.tx), bucketCatalogMirror)
 		if err != nil {
 			return err
 		}
-		fixes := valueFixes(values, mirror)
+		fixes := catalogFixes(values, mirror)
 		for key, stored := range fixes {
 			if !bytes.Equal(values.Get([]byte(key)), stored) && stored != nil {
 				restorable = append(restorable, key)
 			}
 			if stored != nil {
-				stored = unbind(0, []byte(key), bytes.Clone(stored))
+				stored = unkeyCRC(0, []byte(key), bytes.Clone(stored))
 			}
-			if err := putValue(g.tx, []byte(key), stored); err != nil {
+			if err := putCatalogValue(g.tx, []byte(key), stored); err != nil {
 				return err
 			}
 		}
@@ -62,7 +62,7 @@ func (rc *recovery) repairValues() error {
 		return nil
 	})
 	if len(restorable) > 0 {
-		rc.store.remark(fmt.Sprintf("%d values were restored from their copies", len(restorable)))
+		rc.store.addRecoveryNote(fmt.Sprintf("%d values were restored from their copies", len(restorable)))
 	}
 	if err == nil || isFull(err) {
 		err = rc.store.table.viewMain(func(tx *bbolt.Tx) error { return rc.noteLostValues(tx, restorable) })
@@ -78,32 +78,32 @@ func (rc *recovery) repairValues() error {
 func (rc *recovery) noteLostValues(tx *bbolt.Tx, restorable []string) error {
 	note := func(key string) {
 		rc.store.loss.values = append(rc.store.loss.values, key)
-		rc.store.loss.noteMetadata("value " + key)
+		rc.store.loss.addMetadata("value " + key)
 	}
-	values := tx.Bucket(bucketValues)
+	values := tx.Bucket(bucketCatalog)
 	for _, key := range restorable {
 		if values.Get([]byte(key)) == nil {
 			note(key)
 		}
 	}
 	return values.ForEach(func(k, v []byte) error {
-		if _, err := readValue(rootBucket(tx), k, v); err != nil {
+		if _, err := readCatalogValue(rootBucket(tx), k, v); err != nil {
 			note(string(k))
 		}
 		return nil
 	})
 }
 
-// valueFixes returns the stored form that both buckets should have for each key on which they
+// catalogFixes returns the stored form that both buckets should have for each key on which they
 // differ, or nil for a key that should be deleted.
-func valueFixes(values, mirror *bbolt.Bucket) map[string][]byte {
+func catalogFixes(values, mirror *bbolt.Bucket) map[string][]byte {
 	fixes := map[string][]byte{}
 	corrupt := map[string]string{} // keys by stored form
 	for k, v := range pairs(values) {
 		switch other := mirror.Get(k); {
-		case !intactValue(k, v) && intactValue(k, other):
+		case !catalogValueIntact(k, v) && catalogValueIntact(k, other):
 			fixes[string(k)] = other
-		case !intactValue(k, v):
+		case !catalogValueIntact(k, v):
 			corrupt[string(v)] = string(k)
 		case !bytes.Equal(v, other):
 			fixes[string(k)] = v
@@ -114,7 +114,7 @@ func valueFixes(values, mirror *bbolt.Bucket) map[string][]byte {
 		if values.Get(k) == nil {
 			fixes[string(k)] = nil
 		}
-		if !intactValue(k, v) || len(corrupt) == 0 {
+		if !catalogValueIntact(k, v) || len(corrupt) == 0 {
 			continue
 		}
 		if values.Get(k) == nil {

@@ -19,19 +19,19 @@ func TestCorruptValuesOnAFullDisk(t *testing.T) {
 		must(t, await(func(done func(error)) { s.PutValue(key, []byte("value"), done) }))
 	}
 	must(t, onCommitter(s, func() error {
-		return s.committer.change(func(g *group) error {
+		return s.committer.update(func(g *commitBatch) error {
 			g.changed = true
-			values := g.tx.Bucket(bucketValues)
+			values := g.tx.Bucket(bucketCatalog)
 			return errors.Join(
 				corruptValue(values, []byte("one copy")),
-				corruptValue(values, []byte("both copies")), corruptValue(g.tx.Bucket(bucketMirror), []byte("both copies")),
+				corruptValue(values, []byte("both copies")), corruptValue(g.tx.Bucket(bucketCatalogMirror), []byte("both copies")),
 				values.Put([]byte("kez"), bytes.Clone(values.Get([]byte("key")))), values.Delete([]byte("key")))
 		})
 	}))
 	must(t, s.Close())
 
 	o.hooks.commit = func(tx *bbolt.Tx) error {
-		if tx.Bucket(bucketValues).Get([]byte("key")) != nil { // the repair
+		if tx.Bucket(bucketCatalog).Get([]byte("key")) != nil { // the repair
 			return berrors.ErrMaxSizeReached
 		}
 		return tx.Commit()

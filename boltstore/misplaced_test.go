@@ -62,7 +62,7 @@ func TestStateOfAnotherTopic(t *testing.T) {
 	drainJournal(t, o)
 	editMain(t, o, func(tx *bbolt.Tx) error {
 		topics := topicBuckets(tx)
-		for _, bucket := range [][]byte{bucketCursors, bucketProps, bucketSequences} {
+		for _, bucket := range [][]byte{bucketCursors, bucketProperties, bucketProducers} {
 			k, v := topics[0].Bucket(bucket).Cursor().First()
 			if err := topics[1].Bucket(bucket).Put(bytes.Clone(k), bytes.Clone(v)); err != nil {
 				return err
@@ -137,7 +137,7 @@ func TestAVolumeThatIsNotListed(t *testing.T) {
 func TestATopicWithoutARecord(t *testing.T) {
 	o := spreadOptions(t)
 	template(t, o)
-	editMain(t, o, func(tx *bbolt.Tx) error { return tx.Bucket(bucketRecords).Delete(number(3)) })
+	editMain(t, o, func(tx *bbolt.Tx) error { return tx.Bucket(bucketTopicMeta).Delete(numberKey(3)) })
 	s := mustOpen(t, o)
 	if r := s.Stats().RecoveryNotes; len(r) != 1 {
 		t.Errorf("remarks %q", r)

@@ -11,26 +11,26 @@ import (
 	"wayside/edge/memory"
 )
 
-// mover is a volume being moved into the main file.
-type mover struct {
-	volume uint64
-	topic  *topic
-	id     int64 // ledger under way, 0 for none
-	after  int64 // entries before it have been copied
-	into   uint64
-	live   *wanted
-	dead   amount // acknowledged chunks before after, which were not copied
+// relocation is a volume being moved into the main file.
+type relocation struct {
+	volume    uint64
+	topic     *topic
+	ledger    int64 // ledger under way, 0 for none
+	nextEntry int64 // entries before it have been copied
+	target    uint64
+	live      *liveSet
+	dead      count // acknowledged chunks before after, which were not copied
 }
 
-// moveStep does one step of moving a volume; more is false at its end.
-func (r *reclaimer) moveStep(c *compaction) (more bool, err error) {
-	m := c.move
+// relocateStep does one step of moving a volume; more is false at its end.
+func (r *reclaimer) relocateStep(c *gcPass) (more bool, err error) {
+	m := c.relocation
 	for range surveyTopics {
-		if m.id != 0 {
-			return true, r.moveChunks(m)
+		if m.ledger != 0 {
+			return true, r.relocateBlocks(m)
 		}
 		if m.topic == nil {
-			if m.topic = r.nextOf(c); m.topic == nil {
+			if m.topic = r.nextTopic(c); m.topic == nil {
 				if r.store.volumes[m.volume] != nil {
 					r.stuck[m.volume] = true // its count is off: it stays
 				}
@@ -45,19 +45,19 @@ func (r *reclaimer) moveStep(c *compaction) (more bool, err error) {
 }
 
 // pickLedger finds a ledger of the topic that lies in the volume, or ends the topic.
-func (r *reclaimer) pickLedger(m *mover) error {
+func (r *reclaimer) pickLedger(m *relocation) error {
 	t := m.topic
-	if t.rec.open.file == m.volume && t.rec.open.span.Entries() > 0 {
-		return r.rollAway(t)
+	if t.meta.open.file == m.volume && t.meta.open.info.Entries() > 0 {
+		return r.forceRoll(t)
 	}
-	places, states, err := r.topicPlaces(t)
+	ledgers, states, err := r.ledgersAndCursors(t)
 	if err != nil {
 		return err
 	}
-	for _, p := range places {
+	for _, p := range ledgers {
 		if p.file == m.volume {
-			m.id, m.after, m.live, m.into = p.span.Ledger, 0, newWanted(states), r.store.main.number
-			m.dead = amount{}
+			m.ledger, m.nextEntry, m.live, m.target = p.info.Ledger, 0, newLiveSet(states), r.store.main.number
+			m.dead = count{}
 			return nil
 		}
 	}
@@ -65,10 +65,10 @@ func (r *reclaimer) pickLedger(m *mover) error {
 	return nil
 }
 
-// rollAway closes a topic's open ledger because of the file that it lies in.
-func (r *reclaimer) rollAway(t *topic) error {
-	return r.store.committer.change(func(g *group) error {
-		w, err := g.touchAny(t)
+// forceRoll closes a topic's open ledger because of the file that it lies in.
+func (r *reclaimer) forceRoll(t *topic) error {
+	return r.store.committer.update(func(g *commitBatch) error {
+		w, err := g.loadDelta(t)
 		if err != nil {
 			return err
 		}
@@ -76,20 +76,20 @@ func (r *reclaimer) rollAway(t *topic) error {
 	})
 }
 
-// change makes one transaction of the committer's own.
-func (c *committer) change(apply func(g *group) error) error {
-	g := c.newGroup(nil, nil)
+// update makes one transaction of the committer's own.
+func (c *committer) update(apply func(g *commitBatch) error) error {
+	g := c.newBatch(nil, nil)
 	if err := g.begin(); err != nil {
 		return err
 	}
-	err := protectIn(g.tx, func() error {
+	err := catchTxFaults(g.tx, func() error {
 		if err := apply(g); err != nil {
 			return err
 		}
 		return g.apply()
 	})
 	if err != nil || !g.changed {
-		return joinRollback(c.store.table.medium.weigh(err), g.tx)
+		return joinRollback(c.store.table.retrier.classify(err), g.tx)
 	}
 	if err := c.commit(g.tx); err != nil {
 		return err
@@ -98,122 +98,122 @@ func (c *committer) change(apply func(g *group) error) error {
 	return nil
 }
 
-// touchAny is touch for a topic that may not be open: it is then given what an open
+// loadDelta is touch for a topic that may not be open: it is then given what an open
 // one has in memory for the length of the group. What the journal knows of it is saved,
 // or would be saved later over what the group does.
-func (g *group) touchAny(t *topic) (*touch, error) {
-	w := g.touch(t)
-	if err := g.saveTopic(t); err != nil {
+func (g *commitBatch) loadDelta(t *topic) (*topicDelta, error) {
+	w := g.delta(t)
+	if err := g.writeDirtyState(t); err != nil {
 		return nil, err
 	}
-	if w.led == nil {
-		led, err := g.load(t)
+	if w.log == nil {
+		log, err := g.loadLog(t)
 		if err != nil {
 			return nil, err
 		}
-		w.led = led
+		w.log = log
 	}
 	return w, nil
 }
 
-// moveChunks copies some chunks of the ledger under way into the main file. With the
+// relocateBlocks copies some chunks of the ledger under way into the main file. With the
 // last of them the topic's list names the main file as the ledger's place.
-func (r *reclaimer) moveChunks(m *mover) error {
-	chunks, next, dead, done, err := r.readChunks(m)
+func (r *reclaimer) relocateBlocks(m *relocation) error {
+	blocks, next, dead, done, err := r.readLiveBlocks(m)
 	if err != nil {
 		return err
 	}
 	size := 0
-	for _, c := range chunks {
+	for _, c := range blocks {
 		size += len(c.value) + pageSize
 	}
-	if err := r.store.allocator.makeRoom(int64(size), 1); err != nil {
+	if err := r.store.allocator.reserve(int64(size), 1); err != nil {
 		return err
 	}
-	if m.into != r.store.main.number {
-		m.id = 0 // its file turned over: again, into the new one
+	if m.target != r.store.main.number {
+		m.ledger = 0 // its file turned over: again, into the new one
 		return nil
 	}
-	err = r.store.committer.change(func(g *group) error {
+	err = r.store.committer.update(func(g *commitBatch) error {
 		b, err := g.bucket(m.topic)
 		if err != nil {
 			return err
 		}
-		if getValue(b.Bucket(bucketLedgers), ledgerKey(m.id)) == nil {
+		if getValue(b.Bucket(bucketLedgers), ledgerKey(m.ledger)) == nil {
 			done = true // trimmed meanwhile
 			return nil
 		}
-		if err := putChunks(b, m.id, chunks); err != nil {
+		if err := putBlocks(b, m.ledger, blocks); err != nil {
 			return err
 		}
 		g.changed = true
 		if done {
-			return errors.Join(addReclaimed(b, m.topic.key, m.id, m.dead.plus(dead)), g.relocate(m.topic, m.id))
+			return errors.Join(addReclaimed(b, m.topic.number, m.ledger, m.dead.plus(dead)), g.relocate(m.topic, m.ledger))
 		}
 		return nil
 	})
 	if err != nil {
-		return fmt.Errorf("move ledger %d: %w", m.id, err)
+		return fmt.Errorf("move ledger %d: %w", m.ledger, err)
 	}
 	if done {
-		m.id = 0
+		m.ledger = 0
 	} else {
-		m.after, m.dead = next, m.dead.plus(dead)
+		m.nextEntry, m.dead = next, m.dead.plus(dead)
 	}
 	return nil
 }
 
-type storedChunk struct {
+type rawBlock struct {
 	first, last int64
 	value       []byte
 }
 
-// readChunks copies the next chunks that a cursor still needs out of the volume. It returns
+// readLiveBlocks copies the next chunks that a cursor still needs out of the volume. It returns
 // the entry to continue at, and the acknowledged chunks that it skipped on the way.
-func (r *reclaimer) readChunks(m *mover) (chunks []storedChunk, next int64, dead amount, done bool, err error) {
+func (r *reclaimer) readLiveBlocks(m *relocation) (blocks []rawBlock, next int64, dead count, done bool, err error) {
 	size := 0
-	rest := wholeLedger(m.id)
-	rest.First.Entry = m.after
-	err = r.store.table.viewLedger(m.topic, m.volume, m.id, func(src chunkSource) error {
-		return eachChunk(src, rest, func(c *chunk, _ edge.Range) error {
+	rest := wholeLedger(m.ledger)
+	rest.First.Entry = m.nextEntry
+	err = r.store.table.viewLedger(m.topic, m.volume, m.ledger, func(src blockIter) error {
+		return eachBlock(src, rest, func(c *block, _ edge.Range) error {
 			switch {
-			case m.live.dead(c):
-				dead = dead.plus(c.amount())
+			case m.live.isDead(c):
+				dead = dead.plus(c.totals())
 				return nil
-			case size > 0 && size+c.value.size() > moveBytes:
-				next = c.first
+			case size > 0 && size+c.value.size() > relocateBytes:
+				next = c.firstEntry
 				return errStop
 			}
-			v, err := c.value.read(nil, 0, c.value.size())
+			v, err := c.value.slice(nil, 0, c.value.size())
 			if err != nil {
 				return err
 			}
-			if _, borrowed := c.value.(mapped); borrowed || len(v) <= memory.Large {
+			if _, borrowed := c.value.(mmapValue); borrowed || len(v) <= memory.Large {
 				v = slices.Clone(v) // a large value that was read has a buffer of its own already
 			}
-			chunks = append(chunks, storedChunk{c.first, c.last(), v})
+			blocks = append(blocks, rawBlock{c.firstEntry, c.lastEntry(), v})
 			size += len(v)
 			return nil
 		})
 	})
 	switch {
 	case errors.Is(err, errStop):
-		return chunks, next, dead, false, nil
+		return blocks, next, dead, false, nil
 	case errors.Is(err, edge.ErrCorrupt) || errors.Is(err, edge.ErrClosed):
-		r.store.logger().Warn("part of a ledger cannot be moved and is lost", "ledger", m.id, "error", err)
+		r.store.logger().Warn("part of a ledger cannot be moved and is lost", "ledger", m.ledger, "error", err)
 		err = nil
 	}
-	return chunks, 0, dead, true, err
+	return blocks, 0, dead, true, err
 }
 
-func putChunks(topic *bbolt.Bucket, id int64, chunks []storedChunk) error {
-	led, err := ensureBucket(topic, bucketBlocks, ledgerKey(id))
+func putBlocks(topic *bbolt.Bucket, id int64, blocks []rawBlock) error {
+	log, err := ensureBucket(topic, bucketBlocks, ledgerKey(id))
 	if err != nil {
 		return err
 	}
-	led.FillPercent = appendFill
-	for _, c := range chunks {
-		b, err := ensureBucket(led, number(uint64(c.first)))
+	log.FillPercent = appendFill
+	for _, c := range blocks {
+		b, err := ensureBucket(log, numberKey(uint64(c.first)))
 		if err != nil {
 			return err
 		}
@@ -227,18 +227,18 @@ func putChunks(topic *bbolt.Bucket, id int64, chunks []storedChunk) error {
 }
 
 // relocate notes that a closed ledger lies in the main file now.
-func (g *group) relocate(t *topic, id int64) error {
-	w, err := g.touchAny(t)
+func (g *commitBatch) relocate(t *topic, id int64) error {
+	w, err := g.loadDelta(t)
 	if err != nil {
 		return err
 	}
-	list := w.closedPlaces()
+	list := w.closedLedgers()
 	for i := range list {
 		p := &list[i]
-		if p.span.Ledger != id {
+		if p.info.Ledger != id {
 			continue
 		}
-		if err := g.leaveVolume(p); err != nil {
+		if err := g.removeFromVolume(p); err != nil {
 			return err
 		}
 		p.file = g.store.main.number
@@ -246,7 +246,7 @@ func (g *group) relocate(t *topic, id int64) error {
 		if err != nil {
 			return err
 		}
-		if err := putPlace(b, t.key, p); err != nil {
+		if err := putLedger(b, t.number, p); err != nil {
 			return err
 		}
 	}

@@ -39,15 +39,15 @@ func prepare(o Options) (*Store, error) {
 	}
 	s := newStore(o, lock)
 	if err = s.recovery.openFiles(); err == nil {
-		err = s.table.medium.awayErr()
+		err = s.table.retrier.offline()
 	}
-	s.recovery.tellRemarks()
+	s.recovery.logNotes()
 	if err != nil {
 		return nil, fmt.Errorf("store: %w", errors.Join(err, s.closeFiles()))
 	}
 	s.serving = true
 	s.recovery = recovery{store: s} // frees its lists
-	s.table.medium.setAlone(false)
+	s.table.retrier.setBlocking(false)
 	return s, nil
 }
 
@@ -63,12 +63,12 @@ func makeDir(dir string) error {
 
 // closeFiles closes whatever has been opened.
 func (s *Store) closeFiles() error {
-	err := s.table.shelf.closeAll()
-	if s.table.log != nil {
-		err = errors.Join(err, s.table.log.Close())
+	err := s.table.files.closeAll()
+	if s.table.journal != nil {
+		err = errors.Join(err, s.table.journal.Close())
 	}
-	if s.allocator.space.grower != nil {
-		err = errors.Join(err, s.allocator.space.grower.Close())
+	if s.allocator.space.handle != nil {
+		err = errors.Join(err, s.allocator.space.handle.Close())
 	}
 	if s.ids != nil {
 		err = errors.Join(err, s.ids.close())
@@ -86,29 +86,29 @@ type directory struct {
 // that cannot are set aside, and topics salvaged from them.
 func (rc *recovery) openFiles() (err error) {
 	// The ID file comes first: it has the format number, and nothing has been changed yet.
-	if rc.store.ids, err = openIDs(rc.store.opts.Path, rc.store.opts.Medium, rc.store.table.medium); err != nil {
+	if rc.store.ids, err = openIDs(rc.store.opts.Path, rc.store.opts.DeviceID, rc.store.table.retrier); err != nil {
 		return err
 	}
 	dir, err := rc.listFiles()
 	if err != nil {
 		return err
 	}
-	dir.next = max(dir.next, rc.store.ids.main+1)
+	dir.next = max(dir.next, rc.store.ids.mainFile+1)
 	for _, number := range slices.Backward(dir.files) {
 		served, err := rc.tryMain(number, &dir)
 		if err != nil || served {
 			return err
 		}
 	}
-	if rc.store.ids.main > 0 {
-		rc.store.remark("no data file can be served, the store starts empty")
-		rc.store.loss.noteUncounted()
+	if rc.store.ids.mainFile > 0 {
+		rc.store.addRecoveryNote("no data file can be served, the store starts empty")
+		rc.store.loss.addUncounted()
 	}
-	rc.bereft = true
+	rc.metadataLost = true
 	if err := rc.store.allocator.createMain(dir.next); err != nil {
 		return err
 	}
-	return rc.openMain(dir.next, len(dir.files) > 0 || rc.store.ids.main > 0)
+	return rc.openMain(dir.next, len(dir.files) > 0 || rc.store.ids.mainFile > 0)
 }
 
 // tryMain takes a file as the main file if it can be served, or else what can be
@@ -117,33 +117,33 @@ func (rc *recovery) tryMain(number uint64, dir *directory) (served bool, err err
 	older, err := rc.checkFile(number)
 	switch {
 	case err == nil:
-		rebirth := older
+		renew := older
 		if older {
-			rc.store.remark(fmt.Sprintf("%s: one of its two last states is damaged, the other is served", fileName(number)))
-			rc.bereft = true // the lost commit may have created a topic
+			rc.store.addRecoveryNote(fmt.Sprintf("%s: one of its two last states is damaged, the other is served", fileName(number)))
+			rc.metadataLost = true // the lost commit may have created a topic
 		}
-		if number < rc.store.ids.main {
-			rc.store.remark(fmt.Sprintf("%s is missing, the older %s is served", fileName(rc.store.ids.main), fileName(number)))
-			rebirth, rc.bereft = true, true
-			rc.store.loss.noteUncounted()
+		if number < rc.store.ids.mainFile {
+			rc.store.addRecoveryNote(fmt.Sprintf("%s is missing, the older %s is served", fileName(rc.store.ids.mainFile), fileName(number)))
+			renew, rc.metadataLost = true, true
+			rc.store.loss.addUncounted()
 		}
-		return true, rc.openMain(number, rebirth)
+		return true, rc.openMain(number, renew)
 	case errors.Is(err, errFormat) || errors.Is(err, fs.ErrPermission):
 		return false, err
-	case rc.store.table.medium.absent(err) != nil:
-		return false, rc.store.table.medium.awayErr()
+	case rc.store.table.retrier.checkOffline(err) != nil:
+		return false, rc.store.table.retrier.offline()
 	}
-	rc.store.remark(fmt.Sprintf("%s cannot be served: %v", fileName(number), err))
+	rc.store.addRecoveryNote(fmt.Sprintf("%s cannot be served: %v", fileName(number), err))
 	name, err := rc.setAside(number)
 	if err != nil {
 		return false, err
 	}
-	rc.store.ids.main = max(rc.store.ids.main, number) // noted or not: an older file is not the whole truth
+	rc.store.ids.mainFile = max(rc.store.ids.mainFile, number) // noted or not: an older file is not the whole truth
 	next := dir.next
 	dir.next++
 	if ok, err := rc.salvage(name, next); err != nil || !ok {
-		if rc.store.table.medium.awayErr() != nil { // the next start tries anew
-			err = errors.Join(rc.store.table.medium.awayErr(), os.Rename(filepath.Join(rc.store.opts.Path, name), rc.store.path(number)))
+		if rc.store.table.retrier.offline() != nil { // the next start tries anew
+			err = errors.Join(rc.store.table.retrier.offline(), os.Rename(filepath.Join(rc.store.opts.Path, name), rc.store.path(number)))
 		}
 		return false, err
 	}
@@ -151,14 +151,14 @@ func (rc *recovery) tryMain(number uint64, dir *directory) (served bool, err err
 	return true, rc.openMain(next, true)
 }
 
-// remark notes what happened to the files, for stats and the log.
-func (s *Store) remark(text string) { s.remarks = append(s.remarks, text) }
+// addRecoveryNote notes what happened to the files, for stats and the log.
+func (s *Store) addRecoveryNote(text string) { s.recoveryNotes = append(s.recoveryNotes, text) }
 
-// tellRemarks logs what happened to the files, in one line: it is one event to whoever
+// logNotes logs what happened to the files, in one line: it is one event to whoever
 // looks after the device.
-func (rc *recovery) tellRemarks() {
-	if len(rc.store.remarks) > 0 {
-		rc.store.logger().Error("store damaged", "remark", strings.ReplaceAll(strings.Join(rc.store.remarks, "; "), "\n", ", "))
+func (rc *recovery) logNotes() {
+	if len(rc.store.recoveryNotes) > 0 {
+		rc.store.logger().Error("store damaged", "remark", strings.ReplaceAll(strings.Join(rc.store.recoveryNotes, "; "), "\n", ", "))
 	}
 }
 
@@ -199,25 +199,25 @@ func (rc *recovery) checkFile(number uint64) (older bool, err error) {
 		return false, err
 	}
 	defer f.Close()
-	metas, i, err := servedState(f, rc.store.table.medium)
+	metas, i, err := newestIntactState(f, rc.store.table.retrier)
 	if err != nil {
 		return false, err
 	}
 	if i > 0 {
-		err = crossOut(f, metas[0].slot)
+		err = invalidateMeta(f, metas[0].slot)
 	}
-	return notNewest(metas, i), err
+	return mayHaveLostState(metas, i), err
 }
 
-// servedState finds the newest state of a file that can be served, among those whose
+// newestIntactState finds the newest state of a file that can be served, among those whose
 // meta pages can be read.
-func servedState(file *os.File, m *medium) (metas []metaPage, i int, err error) {
+func newestIntactState(file *os.File, m *readRetrier) (metas []metaPage, i int, err error) {
 	f := m.reader(file)
 	st, err := file.Stat()
 	if err != nil {
 		return nil, 0, err
 	}
-	if metas, err = readMetas(f); errors.Is(err, errForeign) {
+	if metas, err = readMetas(f); errors.Is(err, errUnsupportedVersion) {
 		return nil, 0, fmt.Errorf("%w: %w", errFormat, err)
 	} else if err != nil {
 		return nil, 0, err
@@ -233,16 +233,16 @@ func servedState(file *os.File, m *medium) (metas []metaPage, i int, err error) 
 	return metas, 0, err
 }
 
-// notNewest reports whether a newer state than the one served was lost: a meta page that
+// mayHaveLostState reports whether a newer state than the one served was lost: a meta page that
 // cannot be read may have named one.
-func notNewest(metas []metaPage, i int) bool { return i > 0 || len(metas) == 1 }
+func mayHaveLostState(metas []metaPage, i int) bool { return i > 0 || len(metas) == 1 }
 
 // readMetas returns the meta pages that can be read, the newer first.
 func readMetas(f io.ReaderAt) (metas []metaPage, err error) {
 	var errs []error
 	for slot := range int64(2) {
 		m, err := readMeta(f, slot)
-		if errors.Is(err, errForeign) {
+		if errors.Is(err, errUnsupportedVersion) {
 			return nil, err
 		}
 		if err != nil {
@@ -254,21 +254,21 @@ func readMetas(f io.ReaderAt) (metas []metaPage, err error) {
 	if len(metas) == 0 {
 		return nil, errors.Join(errs...)
 	}
-	slices.SortFunc(metas, func(a, b metaPage) int { return cmp.Compare(b.txid, a.txid) })
+	slices.SortFunc(metas, func(a, b metaPage) int { return cmp.Compare(b.txID, a.txID) })
 	return metas, nil
 }
 
-// newestState is the number of the transaction that a file's newest state is of.
-func newestState(f *os.File) (uint64, error) {
+// newestTxID is the number of the transaction that a file's newest state is of.
+func newestTxID(f *os.File) (uint64, error) {
 	metas, err := readMetas(f)
 	if err != nil {
 		return 0, err
 	}
-	return metas[0].txid, nil
+	return metas[0].txID, nil
 }
 
-// crossOut makes a meta page invalid, so that the other one counts.
-func crossOut(f *os.File, slot int64) error {
+// invalidateMeta makes a meta page invalid, so that the other one counts.
+func invalidateMeta(f *os.File, slot int64) error {
 	if _, err := f.WriteAt(make([]byte, pageHeader+metaSize), slot*pageSize); err != nil {
 		return fmt.Errorf("cross out meta page %d: %w", slot, err)
 	}
@@ -281,10 +281,10 @@ func crossOut(f *os.File, slot int64) error {
 // setAside renames a file that cannot be served. It is never deleted.
 func (rc *recovery) setAside(number uint64) (name string, err error) {
 	stem := strings.TrimSuffix(fileName(number), fileSuffix)
-	name = stem + asideMark + rc.store.opts.Clock().UTC().Format("20060102T150405") + fileSuffix
+	name = stem + setAsideMark + rc.store.opts.Clock().UTC().Format("20060102T150405") + fileSuffix
 	if err := os.Rename(rc.store.path(number), filepath.Join(rc.store.opts.Path, name)); err != nil {
 		return "", fmt.Errorf("set %s aside: %w", fileName(number), err)
 	}
-	rc.store.remark(fmt.Sprintf("%s is set aside as %s", fileName(number), name))
+	rc.store.addRecoveryNote(fmt.Sprintf("%s is set aside as %s", fileName(number), name))
 	return name, syncDir(rc.store.opts.Path)
 }

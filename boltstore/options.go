@@ -14,10 +14,10 @@ import (
 
 // Options configure a Store. DefaultOptions fills in all but Path.
 type Options struct {
-	Path   string           // directory, made if it does not exist
-	Medium string           // what names the card or disk that it is on, "" if that is not known
-	Clock  func() time.Time // wall clock of times kept in the store
-	Logger *slog.Logger
+	Path     string           // directory, made if it does not exist
+	DeviceID string           // what names the card or disk that it is on, "" if that is not known
+	Clock    func() time.Time // wall clock of times kept in the store
+	Logger   *slog.Logger
 
 	// Quota is what live bytes are held against: data that some cursor has not
 	// acknowledged. The store states it in its stats and sizes ledgers by it; whom to
@@ -27,8 +27,8 @@ type Options struct {
 	// Appends beyond it fail with edge.ErrStoreFull.
 	FileLimit int64
 
-	// GroupBytes caps the data of one transaction, unless one message is larger.
-	GroupBytes int
+	// BatchBytes caps the data of one transaction, unless one message is larger.
+	BatchBytes int
 	// CommitDelay lets a group gather for that long before it is written. 0 commits
 	// at once, and gathers only while a sync runs or those come back whom the last has answered.
 	CommitDelay time.Duration
@@ -52,16 +52,16 @@ type Options struct {
 
 // hooks let tests of this package stand in for a bad disk. Nil functions do nothing.
 type hooks struct {
-	refuse   *atomic.Pointer[error]                            // why groups fail before anything is written
-	commit   func(tx *bbolt.Tx) error                          // instead of tx.Commit
-	grow     func(f *os.File, to int64) error                  // instead of extending it up to that size
-	reopen   func() error                                      // before a failed main file is opened anew
-	sync     func(f *os.File) error                            // instead of fdatasync of the journal
-	read     func(f *os.File, b []byte, at int64) (int, error) // instead of f.ReadAt
-	patience time.Duration                                     // instead of mediumPatience, unless 0
-	pause    time.Duration                                     // instead of compactPause, unless 0
-	settled  bool                                              // a copied directory is taken for the original, as after a power cut
-	small    int64                                             // instead of smallMain, unless 0
+	refuse          *atomic.Pointer[error]                            // why groups fail before anything is written
+	commit          func(tx *bbolt.Tx) error                          // instead of tx.Commit
+	grow            func(f *os.File, to int64) error                  // instead of extending it up to that size
+	reopen          func() error                                      // before a failed main file is opened anew
+	sync            func(f *os.File) error                            // instead of fdatasync of the journal
+	read            func(f *os.File, b []byte, at int64) (int, error) // instead of f.ReadAt
+	readTimeout     time.Duration                                     // instead of defaultReadTimeout, unless 0
+	gcBackoff       time.Duration                                     // instead of backoff, unless 0
+	ignoreCopy      bool                                              // a copied directory is taken for the original, as after a power cut
+	maxSnapshotMain int64                                             // instead of maxSnapshotMain, unless 0
 }
 
 // DefaultOptions are the values of an installation that configures nothing.
@@ -74,7 +74,7 @@ func DefaultOptions() Options {
 		Clock:         time.Now,
 		Logger:        slog.New(slog.DiscardHandler),
 		Quota:         1 << 30,
-		GroupBytes:    1 << 20,
+		BatchBytes:    1 << 20,
 		SaveInterval:  time.Second,
 		VolumeBytes:   volume,
 		JournalBytes:  16 << 20,
@@ -96,8 +96,8 @@ const (
 	// small beside what it holds.
 	minJournalSegment = 64 << 10
 
-	// maxGroupBytes bounds what one transaction holds in memory.
-	maxGroupBytes = 64 << 20
+	// maxBatchBytes bounds what one transaction holds in memory.
+	maxBatchBytes = 64 << 20
 )
 
 // withLimits checks the options and fills in what follows from others.
@@ -114,8 +114,8 @@ func (o Options) withLimits() (Options, error) {
 		return o, fmt.Errorf("store: quota of %d bytes", o.Quota)
 	case o.FileLimit < minFileLimit:
 		return o, fmt.Errorf("store: file limit of %d bytes, at least %d", o.FileLimit, minFileLimit)
-	case o.GroupBytes < pageSize || o.GroupBytes > maxGroupBytes:
-		return o, fmt.Errorf("store: groups of %d bytes", o.GroupBytes)
+	case o.BatchBytes < pageSize || o.BatchBytes > maxBatchBytes:
+		return o, fmt.Errorf("store: groups of %d bytes", o.BatchBytes)
 	case o.CommitDelay < 0 || o.SaveInterval <= 0:
 		return o, errors.New("store: negative delay or no save interval")
 	case o.VolumeBytes < 1<<20 || o.LedgerEntries < 1 || o.LedgerBytes < 1:

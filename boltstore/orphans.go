@@ -23,7 +23,7 @@ type orphan struct {
 	first           int64  // ID of its first entry; -1 if page is its own and it is not attributed
 	index, messages uint64
 	count           int32
-	position        uint32 // placedSum of its ledger and first entry
+	position        uint32 // positionCRC of its ledger and first entry
 	keyed           bool   // page holds its key
 }
 
@@ -37,7 +37,7 @@ type orphanIndex struct {
 
 // of returns the orphans of a ledger. reachable walks its other chunks. The first call blocks
 // while it scans the file. Nothing is cached if w reports a transient read error.
-func (x *orphanIndex) of(t *treeFile, id int64, reachable *plainChunks, w *witness) []orphan {
+func (x *orphanIndex) of(t *treeFile, id int64, reachable *preadIter, w *tolerantReader) []orphan {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if !x.scanned {
@@ -49,28 +49,28 @@ func (x *orphanIndex) of(t *treeFile, id int64, reachable *plainChunks, w *witne
 	}
 	list, ok := x.ledgers[id]
 	if !ok {
-		if list = attribute(x.all, id, reachable); w.err() == nil {
+		if list = attributeOrphans(x.all, id, reachable); w.err() == nil {
 			x.ledgers[id] = list
 		}
 	}
 	return list
 }
 
-// attribute selects the orphans that belong to a ledger and do not duplicate a reachable chunk.
-func attribute(all []orphan, id int64, reachable *plainChunks) []orphan {
+// attributeOrphans selects the orphans that belong to a ledger and do not duplicate a reachable chunk.
+func attributeOrphans(all []orphan, id int64, reachable *preadIter) []orphan {
 	entryAt := map[uint64]int64{} // entry IDs at chunk boundaries, by message index
 	known, found := map[int64]bool{}, map[int64]orphan{}
 	note := func(first, count int64, index, messages uint64) {
 		known[first], entryAt[index], entryAt[index+messages] = true, first, first+count
 	}
-	for reachable.seek(0); reachable.cur.valid(); reachable.next() {
-		first, value, _ := reachable.at()
-		if c, err := openChunk(id, first, value); err == nil {
-			note(first, int64(c.count), c.index, c.messages)
+	for reachable.seekEntry(0); reachable.cur.valid(); reachable.next() {
+		first, value, _ := reachable.current()
+		if c, err := openBlock(id, first, value); err == nil {
+			note(first, int64(c.count), c.firstIndex, c.messages)
 		}
 	}
 	try := func(o orphan, first int64) {
-		if first >= 0 && placedSum(id, first, nil) == o.position && !known[first] {
+		if first >= 0 && positionCRC(id, first, nil) == o.position && !known[first] {
 			o.first = first
 			found[first] = o
 			note(first, int64(o.count), o.index, o.messages)
@@ -92,18 +92,18 @@ func attribute(all []orphan, id int64, reachable *plainChunks) []orphan {
 }
 
 // scanOrphans returns the chunks in the unreachable pages of a file, free pages included.
-func scanOrphans(t *treeFile, w *witness) (all []orphan) {
+func scanOrphans(t *treeFile, w *tolerantReader) (all []orphan) {
 	seen := map[orphan]bool{} // free pages hold many copies of a leaf
 	for id := range t.unreachableLeaves() {
 		if w.err() != nil {
 			break
 		}
-		src := plainChunks{cur: t.bucketAt(id).seek(nil)}
+		src := preadIter{cur: t.bucketAt(id).seek(nil)}
 		for ; src.cur.valid() && len(all) < maxOrphans; src.next() {
 			o := orphan{first: -1, keyed: src.cur.isBucket()}
-			var value chunkValue = plainValue{src.cur}
+			var value blockValue = preadValue{src.cur}
 			if o.keyed {
-				o.first, value, _ = src.at()
+				o.first, value, _ = src.current()
 			}
 			if (o.keyed || src.cur.at(keyValue)) && o.readHeader(value) && !seen[o] {
 				seen[o] = true
@@ -118,7 +118,7 @@ func scanOrphans(t *treeFile, w *witness) (all []orphan) {
 
 // markReachable visits a page and all pages below it, and skips those that are damaged.
 func (c *checker) markReachable(id uint64, depth int) {
-	p, err := readPage(c.f, id, c.high, make([]byte, pageSize))
+	p, err := readPage(c.f, id, c.highWater, make([]byte, pageSize))
 	if err != nil || depth >= maxDepth || c.visit(&p) != nil {
 		return
 	}
@@ -134,14 +134,14 @@ func (c *checker) markReachable(id uint64, depth int) {
 }
 
 // readHeader fills in o from a value, and reports whether that has the form of a chunk.
-func (o *orphan) readHeader(value chunkValue) bool {
-	c, position, ok := peekChunk(value)
-	o.count, o.index, o.messages, o.position = int32(c.count), c.index, c.messages, position
+func (o *orphan) readHeader(value blockValue) bool {
+	c, position, ok := peekBlock(value)
+	o.count, o.index, o.messages, o.position = int32(c.count), c.firstIndex, c.messages, position
 	return ok
 }
 
-// undoChecksum is the inverse of crc32.Update: it returns the checksum before b was added.
-func undoChecksum(sum uint32, b []byte) uint32 {
+// undoCRC is the inverse of crc32.Update: it returns the checksum before b was added.
+func undoCRC(sum uint32, b []byte) uint32 {
 	sum = ^sum
 	for _, c := range slices.Backward(b) {
 		for range 8 {
@@ -153,21 +153,21 @@ func undoChecksum(sum uint32, b []byte) uint32 {
 	return ^sum
 }
 
-// volumeChunks walks a ledger in a read-only file. From the first damaged page on, it merges
+// volumeIter walks a ledger in a read-only file. From the first damaged page on, it merges
 // the ledger's orphans with the chunks that are reachable.
-type volumeChunks struct {
+type volumeIter struct {
 	t       *treeFile
-	tree    plainChunks
+	tree    preadIter
 	load    func() []orphan // nil once it has been called
 	orphans []orphan
 	i       int // the next orphan
 }
 
 // viewVolume runs fn on the chunks of a ledger in a read-only file.
-func (f *file) viewVolume(t *treeFile, w *witness, topic uint64, id int64, fn func(src chunkSource) error) error {
+func (f *file) viewVolume(t *treeFile, w *tolerantReader, topic uint64, id int64, fn func(src blockIter) error) error {
 	ledger, err := t.find(blocksPath(topic, id)...)
-	v := &volumeChunks{t: t, tree: plainChunks{ledger: ledger}}
-	v.load = func() []orphan { return f.orphans.of(t, id, &plainChunks{ledger: ledger}, w) }
+	v := &volumeIter{t: t, tree: preadIter{ledger: ledger}}
+	v.load = func() []orphan { return f.orphans.of(t, id, &preadIter{ledger: ledger}, w) }
 	if v.loadIfDamaged(); err != nil && len(v.orphans) == 0 {
 		return err
 	}
@@ -175,7 +175,7 @@ func (f *file) viewVolume(t *treeFile, w *witness, topic uint64, id int64, fn fu
 }
 
 // loadIfDamaged loads the orphans once a page has been unreadable, and reports whether it just did.
-func (v *volumeChunks) loadIfDamaged() bool {
+func (v *volumeIter) loadIfDamaged() bool {
 	if v.load == nil || !v.t.skippedPages() {
 		return false
 	}
@@ -184,27 +184,27 @@ func (v *volumeChunks) loadIfDamaged() bool {
 }
 
 // after returns the index of the first orphan that starts after an entry.
-func (v *volumeChunks) after(entry int64) int {
+func (v *volumeIter) after(entry int64) int {
 	i, _ := slices.BinarySearchFunc(v.orphans, entry+1, func(o orphan, e int64) int { return cmp.Compare(o.first, e) })
 	return i
 }
 
 // key returns the key of the current reachable chunk.
-func (v *volumeChunks) key() (first int64, ok bool) {
+func (v *volumeIter) key() (first int64, ok bool) {
 	if !v.tree.cur.valid() {
 		return 0, false
 	}
-	n, _ := keyNumber(v.tree.cur.key())
+	n, _ := parseNumberKey(v.tree.cur.key())
 	return int64(n), true
 }
 
-func (v *volumeChunks) atOrphan() bool {
+func (v *volumeIter) atOrphan() bool {
 	first, ok := v.key()
 	return v.i < len(v.orphans) && (!ok || v.orphans[v.i].first < first)
 }
 
-func (v *volumeChunks) seek(entry int64) {
-	v.tree.seek(entry)
+func (v *volumeIter) seekEntry(entry int64) {
+	v.tree.seekEntry(entry)
 	v.loadIfDamaged()
 	if v.i = v.after(entry); v.i > 0 && entry < v.orphans[v.i-1].first+int64(v.orphans[v.i-1].count) {
 		v.i--
@@ -214,9 +214,9 @@ func (v *volumeChunks) seek(entry int64) {
 	}
 }
 
-func (v *volumeChunks) trusted() bool { return false }
+func (v *volumeIter) trusted() bool { return false }
 
-func (v *volumeChunks) next() {
+func (v *volumeIter) next() {
 	if v.atOrphan() {
 		v.i++
 		return
@@ -227,18 +227,18 @@ func (v *volumeChunks) next() {
 	}
 }
 
-func (v *volumeChunks) at() (int64, chunkValue, bool) {
+func (v *volumeIter) current() (int64, blockValue, bool) {
 	if !v.atOrphan() {
-		return v.tree.at()
+		return v.tree.current()
 	}
 	o, t := v.orphans[v.i], v.t
 	if o.keyed {
-		leaf := plainChunks{cur: t.bucketAt(o.page).seek(number(uint64(o.first)))}
-		if _, value, ok := leaf.at(); ok {
+		leaf := preadIter{cur: t.bucketAt(o.page).seek(numberKey(uint64(o.first)))}
+		if _, value, ok := leaf.current(); ok {
 			return o.first, value, true
 		}
 	} else if c := t.bucketAt(o.page).seek(keyValue); c.valid() {
-		return o.first, plainValue{c}, true
+		return o.first, preadValue{c}, true
 	}
-	return o.first, mapped(nil), true
+	return o.first, mmapValue(nil), true
 }

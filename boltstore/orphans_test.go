@@ -23,7 +23,7 @@ func TestDamagedIndexPageLosesNoEntries(t *testing.T) {
 		l := mustLedger(t, s, topic, "sub")
 		for i := range 120 { // two leaves below a branch page
 			stored[topic] = append(stored[topic], mustAppend(t, l, fmt.Sprintf("%s%1200d", topic, i))...)
-			must(t, onCommitter(s, s.checkpointer.fileAll)) // one chunk for each append
+			must(t, onCommitter(s, s.checkpointer.flushAll)) // one chunk for each append
 		}
 	}
 	must(t, s.Close())
@@ -73,9 +73,9 @@ func TestDamagedIndexPageLosesNoEntries(t *testing.T) {
 }
 
 func TestLossBeforeARelinkedLedgerGetsAPlaceholder(t *testing.T) {
-	open := place{span: edge.LedgerInfo{Ledger: 9, Last: -1, MessagesBefore: 30, EntriesBefore: 30}}
-	list := fillHoles(&record{}, []place{open}, map[int64]*foundLedger{5: {file: 1, entries: 10, last: 9, begin: 20, end: 30}})
-	if len(list) != 3 || list[0].file != noFile || list[0].span.Messages != 20 || list[1].span.Messages != 10 {
+	open := ledgerMeta{info: edge.LedgerInfo{Ledger: 9, Last: -1, MessagesBefore: 30, EntriesBefore: 30}}
+	list := rebuildLedgerList(&topicMeta{}, []ledgerMeta{open}, map[int64]*foundLedger{5: {file: 1, entries: 10, last: 9, begin: 20, end: 30}})
+	if len(list) != 3 || list[0].file != noFile || list[0].info.Messages != 20 || list[1].info.Messages != 10 {
 		t.Errorf("ledgers %+v, want a placeholder of 20 messages before the found ledger of 10", list)
 	}
 }

@@ -9,33 +9,33 @@ import (
 	"time"
 )
 
-// pace copies files no faster than a rate.
-type pace struct {
-	ctx   context.Context
-	rate  int64 // bytes per second, 0 for none
-	tell  func(done, total int64)
-	total int64
-	done  int64
-	began time.Time
-	freed int64 // bytes that were copied without a wait
+// throttledCopier copies files no faster than a rate.
+type throttledCopier struct {
+	ctx         context.Context
+	rate        int64 // bytes per second, 0 for none
+	progress    func(done, total int64)
+	total       int64
+	done        int64
+	began       time.Time
+	unthrottled int64 // bytes that were copied without a wait
 }
 
 const (
-	pacePiece = 256 << 10
-	// paceSync bounds what is written and not on the disk: a sync of all at the end would
+	copyBufferSize = 256 << 10
+	// syncInterval bounds what is written and not on the disk: a sync of all at the end would
 	// hold up everybody else's.
-	paceSync = 4 << 20
+	syncInterval = 4 << 20
 )
 
 // copy writes n bytes of a file to a new one and syncs it. hurry says before every piece
 // whether the rate does not count, or why it has to stop; it may be nil.
-func (p *pace) copy(to string, from io.ReaderAt, n int64, hurry func() (bool, error)) (err error) {
+func (p *throttledCopier) copy(to string, from io.ReaderAt, n int64, hurry func() (bool, error)) (err error) {
 	f, err := os.OpenFile(to, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, f.Close()) }()
-	buf := make([]byte, min(pacePiece, max(n, 1)))
+	buf := make([]byte, min(copyBufferSize, max(n, 1)))
 	for at := int64(0); at < n; {
 		now := false
 		if hurry != nil {
@@ -53,7 +53,7 @@ func (p *pace) copy(to string, from io.ReaderAt, n int64, hurry func() (bool, er
 		if _, err := f.WriteAt(piece, at); err != nil {
 			return err
 		}
-		if at += int64(len(piece)); at%paceSync == 0 {
+		if at += int64(len(piece)); at%syncInterval == 0 {
 			if err := f.Sync(); err != nil {
 				return err
 			}
@@ -63,7 +63,7 @@ func (p *pace) copy(to string, from io.ReaderAt, n int64, hurry func() (bool, er
 }
 
 // wait lets time pass until n more bytes are within the rate.
-func (p *pace) wait(n int64, now bool) error {
+func (p *throttledCopier) wait(n int64, now bool) error {
 	if err := p.ctx.Err(); err != nil {
 		return context.Cause(p.ctx)
 	}
@@ -71,16 +71,16 @@ func (p *pace) wait(n int64, now bool) error {
 		p.began = time.Now()
 	}
 	p.done += n
-	if p.tell != nil {
-		p.tell(p.done, p.total)
+	if p.progress != nil {
+		p.progress(p.done, p.total)
 	}
 	if now {
-		p.freed += n
+		p.unthrottled += n
 	}
 	if p.rate <= 0 || now {
 		return nil
 	}
-	due := time.Duration(float64(p.done-p.freed) / float64(p.rate) * float64(time.Second))
+	due := time.Duration(float64(p.done-p.unthrottled) / float64(p.rate) * float64(time.Second))
 	t := time.NewTimer(due - time.Since(p.began))
 	defer t.Stop()
 	select {
@@ -91,8 +91,8 @@ func (p *pace) wait(n int64, now bool) error {
 	}
 }
 
-// copyWhole copies a file beside others.
-func copyWhole(from, to string) error {
+// copyFile copies a file beside others.
+func copyFile(from, to string) error {
 	f, err := os.Open(from)
 	if err != nil {
 		return err
@@ -102,6 +102,6 @@ func copyWhole(from, to string) error {
 	if err != nil {
 		return err
 	}
-	p := pace{ctx: context.Background()}
+	p := throttledCopier{ctx: context.Background()}
 	return p.copy(to, f, st.Size(), nil)
 }

@@ -42,18 +42,18 @@ var native = binary.NativeEndian
 
 // metaPage is one of the two pages at a file's start that name a state of it.
 type metaPage struct {
-	slot    int64
-	version uint32
-	page    uint32
-	root    uint64
-	free    uint64 // page of a written free list
-	high    uint64 // pages from there on were never used
-	txid    uint64
-	raw     [pageHeader + metaSize]byte
+	slot      int64
+	version   uint32
+	pageSize  uint32
+	root      uint64
+	freelist  uint64 // page of a written free list
+	highWater uint64 // pages from there on were never used
+	txID      uint64
+	raw       [pageHeader + metaSize]byte
 }
 
-// errForeign says that a file is sound but written by another version of bbolt.
-var errForeign = errors.New("written by another version of bbolt")
+// errUnsupportedVersion says that a file is sound but written by another version of bbolt.
+var errUnsupportedVersion = errors.New("written by another version of bbolt")
 
 // readMeta reads and verifies a meta page.
 func readMeta(f io.ReaderAt, slot int64) (metaPage, error) {
@@ -67,10 +67,10 @@ func readMeta(f io.ReaderAt, slot int64) (metaPage, error) {
 	if native.Uint32(b) != metaMagic || native.Uint64(b[56:]) != h.Sum64() {
 		return m, fmt.Errorf("meta page %d: %w", slot, edge.ErrCorrupt)
 	}
-	m.version, m.page = native.Uint32(b[4:]), native.Uint32(b[8:])
-	m.root, m.free, m.high, m.txid = native.Uint64(b[16:]), native.Uint64(b[32:]), native.Uint64(b[40:]), native.Uint64(b[48:])
-	if m.version != metaVersion || m.page != pageSize {
-		return m, fmt.Errorf("meta page %d: %w", slot, errForeign)
+	m.version, m.pageSize = native.Uint32(b[4:]), native.Uint32(b[8:])
+	m.root, m.freelist, m.highWater, m.txID = native.Uint64(b[16:]), native.Uint64(b[32:]), native.Uint64(b[40:]), native.Uint64(b[48:])
+	if m.version != metaVersion || m.pageSize != pageSize {
+		return m, fmt.Errorf("meta page %d: %w", slot, errUnsupportedVersion)
 	}
 	return m, nil
 }
@@ -92,7 +92,7 @@ const maxPage = 513 << 20
 func readPage(f io.ReaderAt, id, high uint64, buf []byte) (page, error) {
 	p := page{id: id, b: buf[:pageSize]}
 	if id < 2 || id >= high {
-		return p, p.damaged("out of the file")
+		return p, p.corruptf("out of the file")
 	}
 	if _, err := f.ReadAt(p.b, int64(id)*pageSize); err != nil {
 		return p, fmt.Errorf("page %d: %w", id, err)
@@ -101,11 +101,11 @@ func readPage(f io.ReaderAt, id, high uint64, buf []byte) (page, error) {
 	overflow := uint64(native.Uint32(p.b[12:]))
 	switch {
 	case native.Uint64(p.b) != id:
-		return p, p.damaged("calls itself something else")
+		return p, p.corruptf("calls itself something else")
 	case p.flags != flagBranch && p.flags != flagLeaf:
-		return p, p.damaged("is no branch and no leaf")
+		return p, p.corruptf("is no branch and no leaf")
 	case overflow >= high-id || (overflow+1)*pageSize > maxPage:
-		return p, p.damaged("reaches beyond the file")
+		return p, p.corruptf("reaches beyond the file")
 	}
 	p.size = int(overflow+1) * pageSize
 	if err := p.extend(f, pageHeader+p.count*pageElement); err != nil {
@@ -122,24 +122,24 @@ func readPage(f io.ReaderAt, id, high uint64, buf []byte) (page, error) {
 func inlinePage(b []byte) (page, error) {
 	p := page{size: len(b), b: b}
 	if len(b) < pageHeader {
-		return p, p.damaged("is too short for a bucket")
+		return p, p.corruptf("is too short for a bucket")
 	}
 	p.flags, p.count = native.Uint16(b[8:]), int(native.Uint16(b[10:]))
 	if p.flags != flagLeaf || pageHeader+p.count*pageElement > len(b) {
-		return p, p.damaged("is no leaf")
+		return p, p.corruptf("is no leaf")
 	}
 	_, err := p.keysEnd()
 	return p, err
 }
 
-func (p *page) damaged(what string) error {
+func (p *page) corruptf(what string) error {
 	return fmt.Errorf("page %d %s: %w", p.id, what, edge.ErrCorrupt)
 }
 
 // extend reads on up to an offset in the page.
 func (p *page) extend(f io.ReaderAt, end int) error {
 	if end > p.size {
-		return p.damaged("has more elements than room")
+		return p.corruptf("has more elements than room")
 	}
 	if end <= len(p.b) {
 		return nil
@@ -174,7 +174,7 @@ func (p *page) keysEnd() (int, error) {
 	for i := range p.count {
 		key, value, end, flags, _ := p.element(i)
 		if end > uint64(p.size) || value == key || key < uint64(pageHeader+p.count*pageElement) {
-			return 0, p.damaged("has an element outside")
+			return 0, p.corruptf("has an element outside")
 		}
 		last = max(last, value)
 		if flags&flagBucket != 0 {

@@ -7,7 +7,7 @@ import (
 
 // checkBytes checks a file whose meta page is made right.
 func checkBytes(b []byte) error {
-	m := metaPage{root: 2, free: noFreeList, high: uint64(len(b) / pageSize)}
+	m := metaPage{root: 2, freelist: noFreeList, highWater: uint64(len(b) / pageSize)}
 	return checkState(bytes.NewReader(b), int64(len(b)), m)
 }
 

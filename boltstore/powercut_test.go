@@ -28,11 +28,11 @@ func TestPowerCut(t *testing.T) {
 	for round := uint64(0); cuts > 0; round++ {
 		n := min(cuts, perRecord)
 		cuts -= n
-		rec := recordChild(t)
-		if _, err := cutRecord(rand.New(rand.NewPCG(seed, round)), rec, n, newDisk(), startAfterCut); err != nil {
+		meta := recordChild(t)
+		if _, err := cutRecord(rand.New(rand.NewPCG(seed, round)), meta, n, newDisk(), startAfterCut); err != nil {
 			t.Fatal(err)
 		}
-		t.Logf("%d cuts in %d events, %d names given", n, len(rec.events), rec.count(eventRename))
+		t.Logf("%d cuts in %d events, %d names given", n, len(meta.events), meta.count(eventRename))
 	}
 }
 
@@ -61,12 +61,12 @@ func recordChild(t *testing.T) *recording {
 
 // cutRecord cuts at n moments in the order of the record and shows look what is left, and
 // what was said by then. It returns the first error of look, and how many cuts there were.
-func cutRecord(r *rand.Rand, rec *recording, n int, disk *disk, look func(dir string, known *crashKnown) error) (cuts int, err error) {
+func cutRecord(r *rand.Rand, meta *recording, n int, disk *disk, look func(dir string, known *crashKnown) error) (cuts int, err error) {
 	known := newKnown()
 	next := 0
-	for _, cut := range moments(r, rec, n) {
+	for _, cut := range moments(r, meta, n) {
 		for ; next < cut; next++ {
-			ev := rec.events[next]
+			ev := meta.events[next]
 			if ev.kind != eventSay {
 				disk.apply(ev)
 			} else if line := string(ev.data); line != "open\n" {
@@ -84,7 +84,7 @@ func cutRecord(r *rand.Rand, rec *recording, n int, disk *disk, look func(dir st
 			err = look(dir, known.clone())
 		}
 		if err = errors.Join(err, os.RemoveAll(dir)); err != nil {
-			return cuts, fmt.Errorf("cut at %d of %d: %w", cut, len(rec.events), err)
+			return cuts, fmt.Errorf("cut at %d of %d: %w", cut, len(meta.events), err)
 		}
 	}
 	if known.receipts == 0 {
@@ -94,9 +94,9 @@ func cutRecord(r *rand.Rand, rec *recording, n int, disk *disk, look func(dir st
 }
 
 // count counts events of a kind.
-func (rec *recording) count(kind eventKind) (n int) {
-	for _, ev := range rec.events {
-		n += int(b2i(ev.kind == kind))
+func (meta *recording) count(kind eventKind) (n int) {
+	for _, ev := range meta.events {
+		n += int(boolToInt(ev.kind == kind))
 	}
 	return n
 }
@@ -104,9 +104,9 @@ func (rec *recording) count(kind eventKind) (n int) {
 // moments chooses where to cut: a quarter of them soon behind a main file's name, where it
 // is made or turned over, a quarter soon behind any new name, a quarter where a meta page
 // has been written and is not synced, the others anywhere.
-func moments(r *rand.Rand, rec *recording, n int) []int {
+func moments(r *rand.Rand, meta *recording, n int) []int {
 	var mains, names, metas []int
-	for i, ev := range rec.events {
+	for i, ev := range meta.events {
 		switch {
 		case ev.ofMeta():
 			metas = append(metas, i+1)
@@ -120,13 +120,13 @@ func moments(r *rand.Rand, rec *recording, n int) []int {
 	const soon = 12
 	at := make([]int, n)
 	for i := range at {
-		at[i] = r.IntN(len(rec.events) + 1)
+		at[i] = r.IntN(len(meta.events) + 1)
 		switch list := [][]int{mains, names, metas, nil}[i%4]; {
 		case len(list) == 0:
 		case i%4 == 2:
 			at[i] = list[r.IntN(len(list))]
 		default:
-			at[i] = min(list[r.IntN(len(list))]+r.IntN(soon), len(rec.events))
+			at[i] = min(list[r.IntN(len(list))]+r.IntN(soon), len(meta.events))
 		}
 	}
 	slices.Sort(at)

@@ -29,14 +29,14 @@ func ofMain(ev event) bool { return ev.kind == eventSync && strings.HasSuffix(ev
 // TestPowerCutFindsWhatIsBroken leaves some syncs out of the record of a store, and wants
 // the power cuts of TestPowerCut to find what that breaks, within 100 of them.
 func TestPowerCutFindsWhatIsBroken(t *testing.T) {
-	rec := recordChild(t)
+	meta := recordChild(t)
 	for _, c := range leftOut {
 		t.Run(c.name, func(t *testing.T) {
-			broken := rec.without(c.left)
-			if n := len(rec.events) - len(broken.events); n == 0 {
+			broken := meta.without(c.left)
+			if n := len(meta.events) - len(broken.events); n == 0 {
 				t.Fatal("there is no such sync")
 			} else {
-				t.Logf("%d syncs are left out of %d events", n, len(rec.events))
+				t.Logf("%d syncs are left out of %d events", n, len(meta.events))
 			}
 			seed := uint64(envNumber("WAYSIDE_POWER_SEED", 1))
 			cuts, err := cutRecord(rand.New(rand.NewPCG(seed, 3)), broken, 100, newDisk(), startAfterCut)

@@ -12,31 +12,31 @@ import (
 
 // propertiesOp sets a topic's own small state.
 type propertiesOp struct {
-	l     *ledger
-	value []byte
-	done  func(error)
+	topicLog *topicLog
+	value    []byte
+	done     func(error)
 }
 
 // SetProperties implements edge.Log.
-func (l *ledger) SetProperties(value []byte, done func(error)) {
+func (l *topicLog) SetProperties(value []byte, done func(error)) {
 	l.store.queue.put(&propertiesOp{l, slices.Clone(value), done})
 }
 
-func (op *propertiesOp) ledger() *ledger  { return op.l }
+func (op *propertiesOp) log() *topicLog   { return op.topicLog }
 func (op *propertiesOp) size() int        { return len(op.value) }
-func (op *propertiesOp) finish(err error) { answer(op.done, err) }
+func (op *propertiesOp) finish(err error) { callDone(op.done, err) }
 
-func (op *propertiesOp) admit(g *group) error {
+func (op *propertiesOp) prepare(g *commitBatch) error {
 	if len(op.value) > edge.MaxProperties {
-		return fmt.Errorf("properties of %s, %d bytes: %w", op.l.topic.name, len(op.value), edge.ErrBadRequest)
+		return fmt.Errorf("properties of %s, %d bytes: %w", op.topicLog.topic.name, len(op.value), edge.ErrBadRequest)
 	}
-	g.needs = true
-	return op.l.usable("set properties")
+	g.needsCommit = true
+	return op.topicLog.checkUsable("set properties")
 }
 
-func (op *propertiesOp) apply(g *group) error {
-	g.touch(op.l.topic)
-	b, err := g.sub(op.l.topic, bucketProps)
+func (op *propertiesOp) apply(g *commitBatch) error {
+	g.delta(op.topicLog.topic)
+	b, err := g.subBucket(op.topicLog.topic, bucketProperties)
 	if err != nil {
 		return err
 	}
@@ -45,16 +45,16 @@ func (op *propertiesOp) apply(g *group) error {
 			return err
 		}
 	}
-	return putBound(b, op.l.topic.key, keyValue, seal(slices.Clone(op.value)))
+	return putKeyed(b, op.topicLog.topic.number, keyValue, appendCRC(slices.Clone(op.value)))
 }
 
 // Properties implements edge.Log.
-func (l *ledger) Properties() (value []byte, err error) {
+func (l *topicLog) Properties() (value []byte, err error) {
 	err = l.store.table.viewTopic(l.topic, func(b *bbolt.Bucket) error {
-		value, err = readProperties(b, l.topic.key)
+		value, err = readProperties(b, l.topic.number)
 		return err
 	})
-	if err = l.store.table.medium.weigh(err); errors.Is(err, edge.ErrCorrupt) {
+	if err = l.store.table.retrier.classify(err); errors.Is(err, edge.ErrCorrupt) {
 		l.store.lostMetadata(l.topic, "properties")
 	}
 	if err != nil {
@@ -68,7 +68,7 @@ func (l *ledger) Properties() (value []byte, err error) {
 func readProperties[B bucketReader[B]](b B, topic uint64) ([]byte, error) {
 	var sealed []byte
 	found := false
-	err := forEach(lookupBucket(b, bucketProps), func(_, v []byte) {
+	err := forEach(lookupBucket(b, bucketProperties), func(_, v []byte) {
 		if !found {
 			sealed, found = v, true
 		}
@@ -76,5 +76,5 @@ func readProperties[B bucketReader[B]](b B, topic uint64) ([]byte, error) {
 	if !found {
 		return nil, err
 	}
-	return unseal(unbind(topic, keyValue, sealed))
+	return checkCRC(unkeyCRC(topic, keyValue, sealed))
 }

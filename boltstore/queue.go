@@ -10,23 +10,23 @@ import (
 // operation is one call in the store's line. The committer runs its steps; those of
 // all operations of a group come in call order.
 type operation interface {
-	// ledger is the open topic that it belongs to, or nil.
-	ledger() *ledger
+	// log is the open topic that it belongs to, or nil.
+	log() *topicLog
 	// size is what it adds to the group's data, bytes.
 	size() int
-	// admit refuses it, or prepares it, before there is a transaction.
-	admit(g *group) error
+	// prepare refuses it, or prepares it, before there is a transaction.
+	prepare(g *commitBatch) error
 	// apply changes the transaction. An error fails the whole group.
-	apply(g *group) error
+	apply(g *commitBatch) error
 	// finish answers the caller, after the commit.
 	finish(err error)
 }
 
 // dirtyCursor is a cursor that waits to be written.
 type dirtyCursor struct {
-	ledger *ledger
-	name   string
-	state  func() edge.CursorState
+	log   *topicLog
+	name  string
+	state func() edge.CursorState
 }
 
 // queue is the line of operations, and the cursors that wait for the save interval.
@@ -34,39 +34,39 @@ type dirtyCursor struct {
 type queue struct {
 	wake chan struct{} // capacity 1
 
-	mu     sync.Mutex // guards what follows, and the dirty sets of all ledgers
-	ops    []operation
-	seen   map[*ledger]bool // scratch of prefix
-	taken  uint64           // operations taken so far: the order number of ops[0]
-	late   []lateLedger
-	closed bool
+	mu        sync.Mutex // guards what follows, and the dirty sets of all ledgers
+	ops       []operation
+	seen      map[*topicLog]bool // scratch of prefix
+	taken     uint64             // operations taken so far: the order number of ops[0]
+	dirtyLogs []dirtyLog
+	closed    bool
 
-	appends  int // of ops
-	bytes    int // of these
-	expected int // appends in line below which one wakes nobody
-	enough   int // bytes of them from which it does
+	appends     int // of ops
+	bytes       int // of these
+	wakeAppends int // appends in line below which one wakes nobody
+	wakeBytes   int // bytes of them from which it does
 }
 
-// lateLedger is a ledger with dirty cursors and when the first became so.
-type lateLedger struct {
-	ledger *ledger
-	since  time.Time
+// dirtyLog is a ledger with dirty cursors and when the first became so.
+type dirtyLog struct {
+	log   *topicLog
+	since time.Time
 }
 
-// maxGroupTopics bounds the topics of one group: each costs a few pages of its own,
+// maxBatchTopics bounds the topics of one group: each costs a few pages of its own,
 // however little is appended to it.
-const maxGroupTopics = 256
+const maxBatchTopics = 256
 
-// maxLateCursors bounds the cursors that one group takes because their interval has
+// maxOverdueCursors bounds the cursors that one group takes because their interval has
 // passed, so that ten thousand of them do not become one long commit.
-const maxLateCursors = 256
+const maxOverdueCursors = 256
 
-// maxRiders is how many dirty cursors of a topic ride with every commit of it. More wait
+// maxPiggybacked is how many dirty cursors of a topic ride with every commit of it. More wait
 // for their interval: with a hundred subscriptions they would be most of what is written.
-const maxRiders = 4
+const maxPiggybacked = 4
 
 func newQueue() *queue {
-	return &queue{wake: make(chan struct{}, 1), seen: map[*ledger]bool{}}
+	return &queue{wake: make(chan struct{}, 1), seen: map[*topicLog]bool{}}
 }
 
 func (q *queue) signal() {
@@ -81,7 +81,7 @@ func (q *queue) put(op operation) {
 	q.mu.Lock()
 	if !q.closed {
 		q.putLocked(op)
-		wake := q.appends >= q.expected || q.ripeLocked()
+		wake := q.appends >= q.wakeAppends || q.readyLocked()
 		q.mu.Unlock()
 		if wake {
 			q.signal()
@@ -106,20 +106,22 @@ func (q *queue) countLocked(op operation, sign int) {
 	}
 }
 
-// expect lets appends wake nobody until so many, or so many bytes, are in line, or the next group
+// setWakeThreshold lets appends wake nobody until so many, or so many bytes, are in line, or the next group
 // is taken. It tells how many are, and whether the line is ripe without more.
-func (q *queue) expect(appends, bytes int) (inLine int, ripe bool) {
+func (q *queue) setWakeThreshold(appends, bytes int) (inLine int, ripe bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.expected, q.enough = appends, bytes
-	return q.appends, q.ripeLocked()
+	q.wakeAppends, q.wakeBytes = appends, bytes
+	return q.appends, q.readyLocked()
 }
 
-// ripeLocked reports whether the line has a whole group, or something that is not an append.
-func (q *queue) ripeLocked() bool { return q.bytes >= q.enough || q.appends < len(q.ops) || q.closed }
+// readyLocked reports whether the line has a whole group, or something that is not an append.
+func (q *queue) readyLocked() bool {
+	return q.bytes >= q.wakeBytes || q.appends < len(q.ops) || q.closed
+}
 
-// inLine counts the appends that wait.
-func (q *queue) inLine() int {
+// queuedAppends counts the appends that wait.
+func (q *queue) queuedAppends() int {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return q.appends
@@ -134,7 +136,7 @@ func (q *queue) putDelete(op *deleteCursorOp) {
 		go op.finish(edge.ErrClosing)
 		return
 	}
-	l := op.l
+	l := op.topicLog
 	delete(l.dirty, op.name)
 	if l.deletes == nil {
 		l.deletes = map[string]uint64{}
@@ -146,7 +148,7 @@ func (q *queue) putDelete(op *deleteCursorOp) {
 }
 
 // markDirty notes a cursor to be written within the save interval.
-func (q *queue) markDirty(l *ledger, name string, state func() edge.CursorState) {
+func (q *queue) markDirty(l *topicLog, name string, state func() edge.CursorState) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.closed {
@@ -156,10 +158,10 @@ func (q *queue) markDirty(l *ledger, name string, state func() edge.CursorState)
 		l.dirty = map[string]func() edge.CursorState{}
 	}
 	l.dirty[name] = state
-	if !l.late {
-		l.late = true
-		q.late = append(q.late, lateLedger{l, time.Now()})
-		if len(q.late) == 1 {
+	if !l.queuedDirty {
+		l.queuedDirty = true
+		q.dirtyLogs = append(q.dirtyLogs, dirtyLog{l, time.Now()})
+		if len(q.dirtyLogs) == 1 {
 			q.signal()
 		}
 	}
@@ -170,31 +172,31 @@ func (q *queue) markDirty(l *ledger, name string, state func() edge.CursorState)
 func (q *queue) take(maxBytes int, interval time.Duration) (ops []operation, saves []dirtyCursor) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	n := q.prefix(maxBytes)
+	n := q.batchLen(maxBytes)
 	ops = q.ops[:n:n]
 	q.ops = q.ops[n:]
 	if len(q.ops) == 0 {
 		q.ops = nil
 	}
 	q.taken += uint64(n)
-	q.expected = 0
+	q.wakeAppends = 0
 	for _, op := range ops {
 		q.countLocked(op, -1)
-		last := lastChance(op)
-		if l := op.ledger(); l != nil && len(l.dirty) > 0 && (last || !l.heavy && len(l.dirty) <= maxRiders) {
+		last := flushesCursors(op)
+		if l := op.log(); l != nil && len(l.dirty) > 0 && (last || !l.largeCursors && len(l.dirty) <= maxPiggybacked) {
 			saves = q.takeDirty(l, saves)
 		}
 	}
-	return ops, q.takeLate(interval, saves)
+	return ops, q.takeOverdue(interval, saves)
 }
 
-// prefix is the number of operations that make the next group.
-func (q *queue) prefix(maxBytes int) int {
+// batchLen is the number of operations that make the next group.
+func (q *queue) batchLen(maxBytes int) int {
 	bytes := 0
-	var last *ledger
+	var last *topicLog
 	clear(q.seen)
 	for n, op := range q.ops {
-		if n > 0 && journals(op) != journals(q.ops[0]) {
+		if n > 0 && isJournaled(op) != isJournaled(q.ops[0]) {
 			return n
 		}
 		size := op.size()
@@ -202,11 +204,11 @@ func (q *queue) prefix(maxBytes int) int {
 			return n
 		}
 		bytes += size
-		l := op.ledger()
+		l := op.log()
 		if l == nil || l == last {
 			continue
 		}
-		if last = l; !q.seen[l] && len(q.seen) == maxGroupTopics {
+		if last = l; !q.seen[l] && len(q.seen) == maxBatchTopics {
 			return n
 		}
 		q.seen[l] = true
@@ -214,8 +216,8 @@ func (q *queue) prefix(maxBytes int) int {
 	return len(q.ops)
 }
 
-// lastChance tells operations that have to take all of a topic's dirty cursors along.
-func lastChance(op operation) bool {
+// flushesCursors tells operations that have to take all of a topic's dirty cursors along.
+func flushesCursors(op operation) bool {
 	switch op.(type) {
 	case *closeOp, *trimOp:
 		return true
@@ -223,18 +225,18 @@ func lastChance(op operation) bool {
 	return false
 }
 
-func (q *queue) takeLate(interval time.Duration, saves []dirtyCursor) []dirtyCursor {
-	for len(q.late) > 0 && len(saves) < maxLateCursors {
-		l := q.late[0].ledger
-		if len(l.dirty) > 0 && !q.closed && time.Since(q.late[0].since) < interval {
+func (q *queue) takeOverdue(interval time.Duration, saves []dirtyCursor) []dirtyCursor {
+	for len(q.dirtyLogs) > 0 && len(saves) < maxOverdueCursors {
+		l := q.dirtyLogs[0].log
+		if len(l.dirty) > 0 && !q.closed && time.Since(q.dirtyLogs[0].since) < interval {
 			break
 		}
-		q.late = q.late[1:]
-		l.late = false
+		q.dirtyLogs = q.dirtyLogs[1:]
+		l.queuedDirty = false
 		saves = q.takeDirty(l, saves)
 		if len(l.dirty) > 0 { // held back by a deletion in line
-			l.late = true
-			q.late = append(q.late, lateLedger{l, time.Now()})
+			l.queuedDirty = true
+			q.dirtyLogs = append(q.dirtyLogs, dirtyLog{l, time.Now()})
 			break
 		}
 	}
@@ -243,7 +245,7 @@ func (q *queue) takeLate(interval time.Duration, saves []dirtyCursor) []dirtyCur
 
 // takeDirty moves a ledger's dirty cursors to saves, but for those whose deletion is
 // still in line.
-func (q *queue) takeDirty(l *ledger, saves []dirtyCursor) []dirtyCursor {
+func (q *queue) takeDirty(l *topicLog, saves []dirtyCursor) []dirtyCursor {
 	for name, order := range l.deletes {
 		if order < q.taken {
 			delete(l.deletes, name)
@@ -259,25 +261,25 @@ func (q *queue) takeDirty(l *ledger, saves []dirtyCursor) []dirtyCursor {
 	return saves
 }
 
-// putBack makes cursors dirty again whose write failed, unless they have been saved
+// requeue makes cursors dirty again whose write failed, unless they have been saved
 // or deleted meanwhile.
-func (q *queue) putBack(saves []dirtyCursor) {
+func (q *queue) requeue(saves []dirtyCursor) {
 	for _, d := range saves {
 		q.mu.Lock()
-		_, newer := d.ledger.dirty[d.name]
-		_, deleted := d.ledger.deletes[d.name]
+		_, newer := d.log.dirty[d.name]
+		_, deleted := d.log.deletes[d.name]
 		q.mu.Unlock()
 		if !newer && !deleted {
-			q.markDirty(d.ledger, d.name, d.state)
+			q.markDirty(d.log, d.name, d.state)
 		}
 	}
 }
 
-// weigh notes whether a ledger's cursors are too large to ride with every commit.
-func (q *queue) weigh(l *ledger, heavy bool) {
+// setLargeCursors notes whether a ledger's cursors are too large to ride with every commit.
+func (q *queue) setLargeCursors(l *topicLog, heavy bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	l.heavy = heavy
+	l.largeCursors = heavy
 }
 
 // next tells what the committer has to wait for: nothing (work is there), the time
@@ -286,8 +288,8 @@ func (q *queue) next(interval time.Duration) (work bool, save time.Duration, clo
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	save = -1
-	if len(q.late) > 0 {
-		save = max(0, interval-time.Since(q.late[0].since))
+	if len(q.dirtyLogs) > 0 {
+		save = max(0, interval-time.Since(q.dirtyLogs[0].since))
 	}
 	return len(q.ops) > 0, save, q.closed
 }

@@ -9,41 +9,41 @@ import (
 	"wayside/edge/memory"
 )
 
-// reading is one call of Read on its way through ranges, ledgers and chunks.
-type reading struct {
+// readState is one call of Read on its way through ranges, ledgers and chunks.
+type readState struct {
 	l          *reader
 	v          *view
-	batch      edge.ReadResult
+	result     edge.ReadResult
 	missing    []edge.Range // the part of batch.Lost that was not trimmed
 	maxEntries int
 	maxBytes   int
 	bytes      int
-	looked     int    // frames inspected, sound or not
-	room       []byte // for strides and frames
+	framesSeen int    // frames inspected, sound or not
+	buffer     []byte // for strides and frames
 }
 
-// maxLooked bounds the frames that one call inspects, so that a damaged stretch does
+// maxFramesPerRead bounds the frames that one call inspects, so that a damaged stretch does
 // not make a transaction long.
-const maxLooked = 20_000
+const maxFramesPerRead = 20_000
 
-// readRoom holds a stride that is read whole, or the frame of a batch as large as clients make them by default.
-const readRoom = max(wholeStride, 136<<10)
+// readBufferSize holds a stride that is read whole, or the frame of a batch as large as clients make them by default.
+const readBufferSize = max(maxStrideRead, 136<<10)
 
 // errStop ends a walk early.
 var errStop = errors.New("stop")
 
-// read is like edge.Reader.Read. It also returns the lost ranges that were not trimmed.
-func (l *reader) read(want []edge.Range, maxEntries, maxBytes int) (_ edge.ReadResult, missing []edge.Range, _ error) {
-	room, ok := l.table.rooms.Get().(*[readRoom]byte)
+// readEntries is like edge.Reader.Read. It also returns the lost ranges that were not trimmed.
+func (l *reader) readEntries(want []edge.Range, maxEntries, maxBytes int) (_ edge.ReadResult, missing []edge.Range, _ error) {
+	buf, ok := l.table.buffers.Get().(*[readBufferSize]byte)
 	if !ok {
-		room = new([readRoom]byte)
+		buf = new([readBufferSize]byte)
 	}
-	defer l.table.rooms.Put(room)
+	defer l.table.buffers.Put(buf)
 	for {
-		r := reading{l: l, v: l.view.Load(), maxEntries: maxEntries, maxBytes: maxBytes, room: room[:]}
-		r.batch.Entries = make([]edge.Entry, 0, expect(want, maxEntries))
-		err := r.spans(want)
-		if errors.Is(err, errSettled) {
+		r := readState{l: l, v: l.view.Load(), maxEntries: maxEntries, maxBytes: maxBytes, buffer: buf[:]}
+		r.result.Entries = make([]edge.Entry, 0, expectedEntries(want, maxEntries))
+		err := r.readRanges(want)
+		if errors.Is(err, errFlushed) {
 			if r.v != l.view.Load() {
 				continue // with a view that knows
 			}
@@ -55,16 +55,16 @@ func (l *reader) read(want []edge.Range, maxEntries, maxBytes int) (_ edge.ReadR
 		if slices.ContainsFunc(r.missing, func(w edge.Range) bool { return r.v.relocated(l.view.Load(), w.First.Ledger) }) {
 			continue // the entries were moved during the read, not lost
 		}
-		if len(r.batch.Entries) == 0 {
-			r.batch.Entries = nil
+		if len(r.result.Entries) == 0 {
+			r.result.Entries = nil
 		}
-		return r.batch, r.missing, nil
+		return r.result, r.missing, nil
 	}
 }
 
-func (r *reading) spans(want []edge.Range) error {
+func (r *readState) readRanges(want []edge.Range) error {
 	for _, w := range want {
-		if err := r.span(w); errors.Is(err, errStop) {
+		if err := r.readRange(w); errors.Is(err, errStop) {
 			return nil
 		} else if err != nil {
 			return err
@@ -73,9 +73,9 @@ func (r *reading) spans(want []edge.Range) error {
 	return nil
 }
 
-// expect is how many entries a read may return, as far as that can be told from the
+// expectedEntries is how many entries a read may return, as far as that can be told from the
 // ranges, and no more than a batch usually has.
-func expect(want []edge.Range, maxEntries int) int {
+func expectedEntries(want []edge.Range, maxEntries int) int {
 	const usual = 256
 	n := int64(0)
 	for _, w := range want {
@@ -88,26 +88,26 @@ func expect(want []edge.Range, maxEntries int) int {
 }
 
 // full reports whether the next entry is one too many.
-func (r *reading) full() bool {
-	n := len(r.batch.Entries)
-	return n >= r.maxEntries || n > 0 && r.bytes >= r.maxBytes || r.looked > maxLooked
+func (r *readState) full() bool {
+	n := len(r.result.Entries)
+	return n >= r.maxEntries || n > 0 && r.bytes >= r.maxBytes || r.framesSeen > maxFramesPerRead
 }
 
-// span reads one wanted range.
-func (r *reading) span(w edge.Range) error {
-	if lost := r.v.gone(w); !lost.Empty() {
-		r.batch.Lost = appendRange(r.batch.Lost, lost)
+// readRange reads one wanted range.
+func (r *readState) readRange(w edge.Range) error {
+	if lost := r.v.trimmedPart(w); !lost.Empty() {
+		r.result.Lost = appendRange(r.result.Lost, lost)
 	}
-	for i := range r.v.spans.Len() {
+	for i := range r.v.ledgers.Len() {
 		piece, ok := r.v.clip(i, w)
 		if !ok {
 			continue
 		}
-		for part := range r.v.parts(piece) {
+		for part := range r.v.splitAtFlushed(piece) {
 			if r.full() {
 				return errStop
 			}
-			if err := r.ledger(i, part); err != nil {
+			if err := r.readLedger(i, part); err != nil {
 				return err
 			}
 		}
@@ -115,19 +115,19 @@ func (r *reading) span(w edge.Range) error {
 	return nil
 }
 
-// gone is the part of a range that does not exist any more: what was trimmed, or,
+// trimmedPart is the part of a range that does not exist any more: what was trimmed, or,
 // inside one closed ledger, what is not in it.
-func (v *view) gone(w edge.Range) edge.Range {
+func (v *view) trimmedPart(w edge.Range) edge.Range {
 	none := edge.Range{Last: edge.Earliest}
-	if w.Empty() || w.First.Ledger < 1 || !w.First.Less(v.spans.Open.Start()) {
+	if w.Empty() || w.First.Ledger < 1 || !w.First.Less(v.ledgers.Open.Start()) {
 		return none
 	}
 	if w.First.Ledger != w.Last.Ledger {
-		w.Last = edge.Min(w.Last, v.floor)
+		w.Last = edge.Min(w.Last, v.lastTrimmed)
 		return w
 	}
-	for i := range v.spans.Closed {
-		if s := &v.spans.Closed[i]; s.Ledger == w.First.Ledger {
+	for i := range v.ledgers.Closed {
+		if s := &v.ledgers.Closed[i]; s.Ledger == w.First.Ledger {
 			w.First.Entry = max(w.First.Entry, s.Last+1)
 		}
 	}
@@ -136,7 +136,7 @@ func (v *view) gone(w edge.Range) edge.Range {
 
 // clip is the part of a range that lies in ledger i.
 func (v *view) clip(i int, w edge.Range) (edge.Range, bool) {
-	s := v.spans.At(i)
+	s := v.ledgers.At(i)
 	piece := edge.Range{
 		First: edge.Max(w.First, edge.Position{Ledger: s.Ledger, Entry: s.First}),
 		Last:  edge.Min(w.Last, s.End()),
@@ -146,15 +146,15 @@ func (v *view) clip(i int, w edge.Range) (edge.Range, bool) {
 
 // file is the number of the file that holds ledger i.
 func (v *view) file(i int) uint64 {
-	if i == len(v.where) {
+	if i == len(v.locations) {
 		return v.open.file
 	}
-	return v.where[i].file
+	return v.locations[i].file
 }
 
-// lose reports entries of a listed ledger that cannot be read.
-func (r *reading) lose(w edge.Range) {
-	r.batch.Lost, r.missing = appendRange(r.batch.Lost, w), appendRange(r.missing, w)
+// addLost reports entries of a listed ledger that cannot be read.
+func (r *readState) addLost(w edge.Range) {
+	r.result.Lost, r.missing = appendRange(r.result.Lost, w), appendRange(r.missing, w)
 }
 
 // appendRange appends w to list, or extends the last range if w follows it directly.
@@ -166,17 +166,17 @@ func appendRange(list []edge.Range, w edge.Range) []edge.Range {
 	return append(list, w)
 }
 
-// ledger reads a piece of one ledger in one transaction. Whatever of it cannot be
+// readLedger reads a piece of one ledger in one transaction. Whatever of it cannot be
 // read is lost.
-func (r *reading) ledger(i int, piece edge.Range) error {
+func (r *readState) readLedger(i int, piece edge.Range) error {
 	next := piece.First
-	err := r.l.viewPiece(r.v, i, piece, func(src chunkSource) error {
-		return eachChunk(src, piece, func(c *chunk, covers edge.Range) error {
+	err := r.l.viewBlocks(r.v, i, piece, func(src blockIter) error {
+		return eachBlock(src, piece, func(c *block, covers edge.Range) error {
 			if next.Less(covers.First) {
-				r.lose(edge.Range{First: next, Last: covers.First.Before()})
+				r.addLost(edge.Range{First: next, Last: covers.First.Before()})
 			}
 			next = covers.First
-			return r.chunk(c, &next, covers.Last)
+			return r.readBlock(c, &next, covers.Last)
 		})
 	})
 	switch {
@@ -186,47 +186,47 @@ func (r *reading) ledger(i int, piece edge.Range) error {
 		return err
 	}
 	if !piece.Last.Less(next) {
-		r.lose(edge.Range{First: next, Last: piece.Last})
+		r.addLost(edge.Range{First: next, Last: piece.Last})
 	}
 	return nil
 }
 
-// chunk copies entries of a chunk from next to last and moves next along.
-func (r *reading) chunk(c *chunk, next *edge.Position, last edge.Position) error {
-	c.room = r.room
-	walk := c.at(next.Entry)
+// readBlock copies entries of a chunk from next to last and moves next along.
+func (r *readState) readBlock(c *block, next *edge.Position, last edge.Position) error {
+	c.buffer = r.buffer
+	walk := c.framesFrom(next.Entry)
 	for next.Entry <= last.Entry {
 		if r.full() {
 			return errStop
 		}
-		if at := walk.entry(); at > next.Entry { // it has passed damage, perhaps on its way here
+		if at := walk.nextEntry(); at > next.Entry { // it has passed damage, perhaps on its way here
 			upTo := edge.Position{Ledger: last.Ledger, Entry: min(at-1, last.Entry)}
-			r.lose(edge.Range{First: *next, Last: upTo})
+			r.addLost(edge.Range{First: *next, Last: upTo})
 			*next = upTo.Next()
 			continue
 		}
 		if !walk.more() {
 			break
 		}
-		r.looked++
-		f, ok := walk.read()
+		r.framesSeen++
+		f, ok := walk.readFrame()
 		if !ok {
 			continue
 		}
-		longer := append(r.batch.Entries, edge.Entry{}) // it counts when it is whole: a page that cannot be read ends all this
+		longer := append(r.result.Entries, edge.Entry{}) // it counts when it is whole: a page that cannot be read ends all this
 		e := &longer[len(longer)-1]
-		err := c.openInto(e, &f)
+		err := c.decodeInto(e, &f)
 		*next = next.Next()
 		if err != nil {
-			*e, r.batch.Entries = edge.Entry{}, longer[:len(longer)-1]
-			r.lose(edge.Range{First: next.Before(), Last: next.Before()})
+			*e, r.result.Entries = edge.Entry{}, longer[:len(longer)-1]
+			r.addLost(edge.Range{First: next.Before(), Last: next.Before()})
 			continue
 		}
-		if _, borrowed := c.value.(mapped); borrowed || !f.alone {
+		if _, borrowed := c.value.(mmapValue); borrowed || !f.ownsBody {
 			memory.MakeRoom(len(e.Data))
 			e.Data = append(make([]byte, 0, len(e.Data)), e.Data...)
 		}
-		r.batch.Entries = longer
+		r.result.Entries = longer
 		r.bytes += len(e.Data)
 	}
 	return nil

@@ -140,7 +140,7 @@ func TestRebuiltWithoutItsBeginning(t *testing.T) {
 func TestWhatWasDeletedStaysGone(t *testing.T) {
 	for what, older := range map[string]bool{"no file": false, "an older file": true} {
 		o := testOptions(t)
-		o.JournalBytes, o.GroupBytes, o.VolumeBytes = 4<<20, 64<<10, 1<<20
+		o.JournalBytes, o.BatchBytes, o.VolumeBytes = 4<<20, 64<<10, 1<<20
 		s := mustOpen(t, o)
 		for _, name := range []string{"stays", "gone", "again"} {
 			mustAppend(t, mustLedger(t, s, name, "c"), "old")

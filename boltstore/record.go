@@ -9,59 +9,59 @@ import (
 	"wayside/edge"
 )
 
-// record is the durable summary of a topic, written with each commit that touches
+// topicMeta is the durable summary of a topic, written with each commit that touches
 // it and kept in memory for every topic.
-type record struct {
-	birth uint64
-	open  place         // the open ledger; it and the sums in it outlive all entries
-	first sums          // before the first entry that is stored
-	floor edge.Position // last position that was trimmed; the zero value if none
-	filed edge.Position // entries before it lie in the files, the others in the journal
+type topicMeta struct {
+	incarnation   uint64
+	open          ledgerMeta    // the open ledger; it and the sums in it outlive all entries
+	trimmedTotals totals        // before the first entry that is stored
+	lastTrimmed   edge.Position // last position that was trimmed; the zero value if none
+	flushedTo     edge.Position // entries before it lie in the files, the others in the journal
 
-	closed     int           // ledgers beside the open one
-	tail       edge.Position // last entry of these
-	cursors    int
-	sequences  int
-	slowest    edge.Position // least mark-delete, meaningless without cursors
-	live       int64
-	lastAppend int64 // ms since 1970
+	closedLedgers int           // ledgers beside the open one
+	lastClosed    edge.Position // last entry of these
+	cursors       int
+	producers     int
+	slowest       edge.Position // least mark-delete, meaningless without cursors
+	backlogBytes  int64
+	lastAppend    int64 // ms since 1970
 }
 
-// sums count what was stored before a point in the life of a birth id.
-type sums struct{ entries, messages, bytes int64 }
+// totals count what was stored before a point in the life of a birth id.
+type totals struct{ entries, messages, bytes int64 }
 
-// place is a ledger with what the store alone knows of it.
-type place struct {
-	span edge.LedgerInfo
-	where
+// ledgerMeta is a ledger with what the store alone knows of it.
+type ledgerMeta struct {
+	info edge.LedgerInfo
+	location
 }
 
-type where struct {
-	file   uint64 // number of the file that holds its entries
-	newest int64  // latest publish time in it
+type location struct {
+	file           uint64 // number of the file that holds its entries
+	maxPublishTime int64  // latest publish time in it
 }
 
-const recordVersion = 2
+const topicMetaVersion = 2
 
-// before returns the sums up to the ledger's first entry.
-func (p *place) before() sums {
-	return sums{p.span.EntriesBefore, p.span.MessagesBefore, p.span.BytesBefore}
+// totalsBefore returns the sums up to the ledger's first entry.
+func (p *ledgerMeta) totalsBefore() totals {
+	return totals{p.info.EntriesBefore, p.info.MessagesBefore, p.info.BytesBefore}
 }
 
-// behind is the sums behind a ledger.
-func (p *place) behind() sums {
-	return sums{
-		p.span.EntriesBefore + p.span.Entries(),
-		p.span.MessagesBefore + p.span.Messages,
-		p.span.BytesBefore + p.span.Bytes,
+// totalsAfter is the sums behind a ledger.
+func (p *ledgerMeta) totalsAfter() totals {
+	return totals{
+		p.info.EntriesBefore + p.info.Entries(),
+		p.info.MessagesBefore + p.info.Messages,
+		p.info.BytesBefore + p.info.Bytes,
 	}
 }
 
-// following is the ledger that comes behind a closed one.
-func (p *place) following(id, created int64) place {
-	b := p.behind()
-	return place{
-		span: edge.LedgerInfo{
+// next is the ledger that comes behind a closed one.
+func (p *ledgerMeta) next(id, created int64) ledgerMeta {
+	b := p.totalsAfter()
+	return ledgerMeta{
+		info: edge.LedgerInfo{
 			Ledger: id, Last: -1, Created: created,
 			EntriesBefore: b.entries, MessagesBefore: b.messages, BytesBefore: b.bytes,
 		},
@@ -69,102 +69,102 @@ func (p *place) following(id, created int64) place {
 }
 
 // stored counts what is stored now.
-func (r *record) stored() (entries, bytes int64) {
-	end := r.open.behind()
-	return end.entries - r.first.entries, end.bytes - r.first.bytes
+func (r *topicMeta) stored() (entries, bytes int64) {
+	end := r.open.totalsAfter()
+	return end.entries - r.trimmedTotals.entries, end.bytes - r.trimmedTotals.bytes
 }
 
-func (r *record) encode(name edge.TopicName) []byte {
-	b := appendName(append(make([]byte, 0, 192), recordVersion), name)
-	b = binary.LittleEndian.AppendUint64(b, r.birth)
-	b = appendPlace(b, &r.open)
+func (r *topicMeta) encode(name edge.TopicName) []byte {
+	b := appendTopicName(append(make([]byte, 0, 192), topicMetaVersion), name)
+	b = binary.LittleEndian.AppendUint64(b, r.incarnation)
+	b = appendLedgerMeta(b, &r.open)
 	for _, v := range []int64{
-		r.first.entries, r.first.messages, r.first.bytes, r.floor.Ledger, r.floor.Entry,
-		int64(r.closed), r.tail.Ledger, r.tail.Entry, int64(r.cursors), int64(r.sequences), r.slowest.Ledger, r.slowest.Entry, r.live, r.lastAppend, r.filed.Ledger, r.filed.Entry,
+		r.trimmedTotals.entries, r.trimmedTotals.messages, r.trimmedTotals.bytes, r.lastTrimmed.Ledger, r.lastTrimmed.Entry,
+		int64(r.closedLedgers), r.lastClosed.Ledger, r.lastClosed.Entry, int64(r.cursors), int64(r.producers), r.slowest.Ledger, r.slowest.Entry, r.backlogBytes, r.lastAppend, r.flushedTo.Ledger, r.flushedTo.Entry,
 	} {
 		b = binary.AppendVarint(b, v)
 	}
-	return seal(b)
+	return appendCRC(b)
 }
 
-func decodeRecord(v []byte) (edge.TopicName, record, error) {
-	b, err := unseal(v)
-	if err != nil || len(b) == 0 || b[0] != recordVersion {
-		return edge.TopicName{}, record{}, fmt.Errorf("topic record: %w", edge.ErrCorrupt)
+func decodeTopicMeta(v []byte) (edge.TopicName, topicMeta, error) {
+	b, err := checkCRC(v)
+	if err != nil || len(b) == 0 || b[0] != topicMetaVersion {
+		return edge.TopicName{}, topicMeta{}, fmt.Errorf("topic record: %w", edge.ErrCorrupt)
 	}
 	d := decoder{b: b[1:]}
-	name := d.name()
-	r := record{birth: d.uint64(), open: d.place()}
-	r.first = sums{d.varint(), d.varint(), d.varint()}
-	r.floor = edge.Position{Ledger: d.varint(), Entry: d.varint()}
-	r.closed, r.tail = int(d.varint()), edge.Position{Ledger: d.varint(), Entry: d.varint()}
-	r.cursors, r.sequences = int(d.varint()), int(d.varint())
+	name := d.topicName()
+	r := topicMeta{incarnation: d.uint64(), open: d.ledgerMeta()}
+	r.trimmedTotals = totals{d.varint(), d.varint(), d.varint()}
+	r.lastTrimmed = edge.Position{Ledger: d.varint(), Entry: d.varint()}
+	r.closedLedgers, r.lastClosed = int(d.varint()), edge.Position{Ledger: d.varint(), Entry: d.varint()}
+	r.cursors, r.producers = int(d.varint()), int(d.varint())
 	r.slowest = edge.Position{Ledger: d.varint(), Entry: d.varint()}
-	r.live, r.lastAppend = d.varint(), d.varint()
-	r.filed = d.position()
+	r.backlogBytes, r.lastAppend = d.varint(), d.varint()
+	r.flushedTo = d.position()
 	if err := d.err(); err != nil {
-		return edge.TopicName{}, record{}, fmt.Errorf("topic record: %w", err)
+		return edge.TopicName{}, topicMeta{}, fmt.Errorf("topic record: %w", err)
 	}
 	return name, r, nil
 }
 
-func appendName(b []byte, name edge.TopicName) []byte {
+func appendTopicName(b []byte, name edge.TopicName) []byte {
 	for _, part := range []string{name.Domain, name.Tenant, name.Namespace, name.Local} {
-		b = appendText(b, part)
+		b = appendBytes(b, part)
 	}
 	return b
 }
 
-func (d *decoder) name() edge.TopicName {
+func (d *decoder) topicName() edge.TopicName {
 	return edge.TopicName{
-		Domain: string(d.text()), Tenant: string(d.text()), Namespace: string(d.text()), Local: string(d.text()),
+		Domain: string(d.bytes()), Tenant: string(d.bytes()), Namespace: string(d.bytes()), Local: string(d.bytes()),
 	}
 }
 
-func appendPlace(b []byte, p *place) []byte {
+func appendLedgerMeta(b []byte, p *ledgerMeta) []byte {
 	for _, v := range []int64{
-		p.span.Ledger, p.span.First, p.span.Last, p.span.EntriesBefore, p.span.MessagesBefore, p.span.BytesBefore,
-		p.span.Messages, p.span.Bytes, p.span.Created, p.span.LastTime, p.newest, int64(p.file),
+		p.info.Ledger, p.info.First, p.info.Last, p.info.EntriesBefore, p.info.MessagesBefore, p.info.BytesBefore,
+		p.info.Messages, p.info.Bytes, p.info.Created, p.info.LastTime, p.maxPublishTime, int64(p.file),
 	} {
 		b = binary.AppendVarint(b, v)
 	}
 	return b
 }
 
-func (d *decoder) place() place {
-	p := place{span: edge.LedgerInfo{
+func (d *decoder) ledgerMeta() ledgerMeta {
+	p := ledgerMeta{info: edge.LedgerInfo{
 		Ledger: d.varint(), First: d.varint(), Last: d.varint(),
 		EntriesBefore: d.varint(), MessagesBefore: d.varint(), BytesBefore: d.varint(),
 		Messages: d.varint(), Bytes: d.varint(), Created: d.varint(), LastTime: d.varint(),
 	}}
-	p.where = where{newest: d.varint(), file: uint64(d.varint())}
+	p.location = location{maxPublishTime: d.varint(), file: uint64(d.varint())}
 	return p
 }
 
 // encode writes a closed ledger's place.
-func (p *place) encode() []byte { return seal(appendPlace(make([]byte, 0, 64), p)) }
+func (p *ledgerMeta) encode() []byte { return appendCRC(appendLedgerMeta(make([]byte, 0, 64), p)) }
 
-func decodePlace(v []byte) (place, error) {
-	b, err := unseal(v)
+func decodeLedgerMeta(v []byte) (ledgerMeta, error) {
+	b, err := checkCRC(v)
 	if err != nil {
-		return place{}, fmt.Errorf("ledger: %w", err)
+		return ledgerMeta{}, fmt.Errorf("ledger: %w", err)
 	}
 	d := decoder{b: b}
-	p := d.place()
+	p := d.ledgerMeta()
 	if err := d.err(); err != nil {
-		return place{}, fmt.Errorf("ledger: %w", err)
+		return ledgerMeta{}, fmt.Errorf("ledger: %w", err)
 	}
 	return p, nil
 }
 
-// readPlaces reads the closed ledgers from the bucket of a topic. It leaves out those whose
+// readLedgers reads the closed ledgers from the bucket of a topic. It leaves out those whose
 // metadata is corrupt, and returns their number.
-func readPlaces[B bucketReader[B]](b B, topic uint64) (list []place, corrupt int, err error) {
+func readLedgers[B bucketReader[B]](b B, topic uint64) (list []ledgerMeta, corrupt int, err error) {
 	err = forEach(lookupBucket(b, bucketLedgers), func(k, v []byte) {
-		if _, ok := keyNumber(k); !ok {
+		if _, ok := parseNumberKey(k); !ok {
 			return
 		}
-		if p, err := decodePlace(unbind(topic, k, v)); err == nil {
+		if p, err := decodeLedgerMeta(unkeyCRC(topic, k, v)); err == nil {
 			list = append(list, p)
 		} else {
 			corrupt++
@@ -173,11 +173,11 @@ func readPlaces[B bucketReader[B]](b B, topic uint64) (list []place, corrupt int
 	return list, corrupt, err
 }
 
-// putPlace writes the metadata of a closed ledger into the bucket of a topic.
-func putPlace(b *bbolt.Bucket, topic uint64, p *place) error {
+// putLedger writes the metadata of a closed ledger into the bucket of a topic.
+func putLedger(b *bbolt.Bucket, topic uint64, p *ledgerMeta) error {
 	ledgers, err := ensureBucket(b, bucketLedgers)
 	if err != nil {
 		return err
 	}
-	return putBound(ledgers, topic, ledgerKey(p.span.Ledger), p.encode())
+	return putKeyed(ledgers, topic, ledgerKey(p.info.Ledger), p.encode())
 }

@@ -112,7 +112,7 @@ func buildImage(t *testing.T, r *rand.Rand, killed bool) *storeImage {
 		}
 	}
 	if killed {
-		must(t, onCommitter(s, func() error { return errors.Join(s.table.log.Prepare(), image.readFiles()) }))
+		must(t, onCommitter(s, func() error { return errors.Join(s.table.journal.Prepare(), image.readFiles()) }))
 	}
 	must(t, s.Close())
 	if !killed {
@@ -123,12 +123,12 @@ func buildImage(t *testing.T, r *rand.Rand, killed bool) *storeImage {
 
 // forceTurnover makes the main file a volume, whatever its size.
 func forceTurnover(s *Store) error {
-	for s.table.partial() != nil {
-		if _, err := s.checkpointer.finishStep(); err != nil {
+	for s.table.partlyFlushed() != nil {
+		if _, err := s.checkpointer.flushPartialStep(); err != nil {
 			return err
 		}
 	}
-	return s.allocator.turnOver()
+	return s.allocator.rotate()
 }
 
 func (image *storeImage) appendBurst(t *testing.T, r *rand.Rand, topic string, l edge.Log) {
@@ -151,7 +151,7 @@ func (image *storeImage) readFiles() error {
 	image.files = map[string][]byte{}
 	list, err := os.ReadDir(image.options.Path)
 	for _, e := range list {
-		if e.Name() == lockName || strings.HasPrefix(e.Name(), "spare-") {
+		if e.Name() == lockFileName || strings.HasPrefix(e.Name(), "spare-") {
 			continue
 		}
 		b, rerr := os.ReadFile(filepath.Join(image.options.Path, e.Name()))
@@ -294,7 +294,7 @@ func (image *storeImage) journalOverwritten(files map[string][]byte) bool {
 	for name, b := range image.files {
 		changed := len(b) - len(files[name])
 		for i, c := range files[name] {
-			changed += int(b2i(c != b[i]))
+			changed += int(boolToInt(c != b[i]))
 		}
 		if strings.HasPrefix(name, "journal-") && changed > 1 {
 			return true

@@ -28,14 +28,14 @@ func spreadStore(t *testing.T) Options {
 	}
 	for i := range 30 {
 		for _, l := range ledgers {
-			must(t, appendTogether(l.(*ledger), edge.Message{Data: fmt.Appendf(nil, "%1000d", i), Meta: edge.EntryMetadata{Messages: 2}}, 4))
+			must(t, appendTogether(l.(*topicLog), edge.Message{Data: fmt.Appendf(nil, "%1000d", i), Meta: edge.EntryMetadata{Messages: 2}}, 4))
 		}
 	}
 	must(t, onCommitter(s, func() (err error) {
-		for did := true; did && err == nil && s.checkpointer.fileDue(); {
-			did, err = s.checkpointer.fileStep()
+		for did := true; did && err == nil && s.checkpointer.flushDue(); {
+			did, err = s.checkpointer.flushStep()
 		}
-		if s.table.partial() == nil {
+		if s.table.partlyFlushed() == nil {
 			return errors.New("no ledger lies in both the main file and the journal")
 		}
 		return err
@@ -92,13 +92,13 @@ func TestRecoveryKeepsReadableEntries(t *testing.T) {
 		}, 0, 0},
 		"page of a topic's blocks": {func(t *testing.T, o Options) { fillPage(t, o, blocksOfA) }, 0, 0},
 		"page of a topic":          {func(t *testing.T, o Options) { fillPage(t, o, topicA) }, 80, 80},
-		"topic record":             {damage: inMain(func(tx *bbolt.Tx) error { return corruptValue(tx.Bucket(bucketRecords), number(1)) })},
+		"topic record":             {damage: inMain(func(tx *bbolt.Tx) error { return corruptValue(tx.Bucket(bucketTopicMeta), numberKey(1)) })},
 		"ledger metadata": {damage: inMain(func(tx *bbolt.Tx) error {
 			ledgers := topicA(tx).Bucket(bucketLedgers)
 			return corruptValue(ledgers, firstKey(ledgers))
 		})},
 		"ledger list":   {damage: inMain(func(tx *bbolt.Tx) error { return topicA(tx).DeleteBucket(bucketLedgers) })},
-		"catalog value": {damage: inMain(func(tx *bbolt.Tx) error { return corruptValue(tx.Bucket(bucketValues), []byte("key")) })},
+		"catalog value": {damage: inMain(func(tx *bbolt.Tx) error { return corruptValue(tx.Bucket(bucketCatalog), []byte("key")) })},
 		"subscriptions replaced by a value": {damage: inMain(func(tx *bbolt.Tx) error {
 			return errors.Join(topicA(tx).DeleteBucket(bucketCursors), topicA(tx).Put(bucketCursors, []byte("value")))
 		})},
@@ -183,7 +183,7 @@ func TestReclaimedEntriesAreNoDamage(t *testing.T) {
 	l := mustLedger(t, s, "a")
 	state := edge.CursorState{MarkDelete: l.Ledgers().Closed[0].End().Before()}
 	must(t, await(func(done func(error)) { l.SaveCursor("sub", func() edge.CursorState { return state }, done) }))
-	must(t, onCommitter(s, func() error { _, err := s.reclaimer.thin(l.(*ledger).topic); return err }))
+	must(t, onCommitter(s, func() error { _, err := s.reclaimer.deleteDeadBlocks(l.(*topicLog).topic); return err }))
 	_, lost, err := collectServed(l)
 	if d := s.Stats().Damage; err != nil || len(lost) == 0 || d.Messages != 0 {
 		t.Errorf("missing ranges %v, damage %+v: %v", lost, d, err)
@@ -195,7 +195,7 @@ func TestMissingJournalTailIsReported(t *testing.T) {
 	o := testOptions(t)
 	s := mustOpen(t, o)
 	mustAppend(t, mustLedger(t, s, "a", "sub"), "one", "two")
-	must(t, onCommitter(s, s.table.log.Prepare))
+	must(t, onCommitter(s, s.table.journal.Prepare))
 	for name, damage := range map[string]func(string) error{
 		"removed":   os.Remove,
 		"truncated": func(path string) error { return os.Truncate(path, pageSize+48) },
@@ -216,7 +216,7 @@ func TestQuarantineKeepsJournalEntries(t *testing.T) {
 	good, bad := mustLedger(t, s, "good", "sub"), mustLedger(t, s, "bad", "sub")
 	mustAppend(t, bad, "one", "two")
 	var page int64
-	must(t, s.table.viewTopic(bad.(*ledger).topic, func(b *bbolt.Bucket) error { page = int64(b.Root()); return nil }))
+	must(t, s.table.viewTopic(bad.(*topicLog).topic, func(b *bbolt.Bucket) error { page = int64(b.Root()); return nil }))
 	f, err := os.OpenFile(mainPath(t, o.Path), os.O_RDWR, 0)
 	must(t, err)
 	_, err = f.WriteAt(make([]byte, pageSize), page*pageSize)

@@ -27,16 +27,16 @@ func (rc *recovery) relinkLedgers() (err error) {
 	}()
 	repaired := 0
 	for _, t := range rc.store.table.topics {
-		if t.bad != nil {
+		if t.quarantineErr != nil {
 			continue
 		}
-		closed, err := rc.store.table.closedPlacesOf(t)
+		closed, err := rc.store.table.closedLedgers(t)
 		if err != nil {
 			return err
 		}
-		listed := append(closed, t.rec.open)
-		rc.suspect = rc.suspect || journalIncomplete(t, listed)
-		if contiguous(t.rec.first, listed) {
+		listed := append(closed, t.meta.open)
+		rc.needsAudit = rc.needsAudit || journalIncomplete(t, listed)
+		if contiguous(t.meta.trimmedTotals, listed) {
 			continue
 		}
 		if files == nil {
@@ -46,7 +46,7 @@ func (rc *recovery) relinkLedgers() (err error) {
 		}
 		found, err := rc.findLedgers(t, listed, files)
 		if err == nil {
-			err = rc.putPlaces(t, fillHoles(&t.rec, listed, found), files)
+			err = rc.replaceLedgers(t, rebuildLedgerList(&t.meta, listed, found), files)
 		}
 		if err != nil {
 			return err
@@ -54,32 +54,32 @@ func (rc *recovery) relinkLedgers() (err error) {
 		repaired++
 	}
 	if repaired > 0 {
-		rc.store.remark(fmt.Sprintf("the ledger lists of %d topics were rebuilt", repaired))
+		rc.store.addRecoveryNote(fmt.Sprintf("the ledger lists of %d topics were rebuilt", repaired))
 	}
 	return nil
 }
 
 // journalIncomplete reports whether entries of t that belong in the journal are missing there.
-func journalIncomplete(t *topic, places []place) bool {
+func journalIncomplete(t *topic, ledgers []ledgerMeta) bool {
 	missing := int64(0)
-	for _, p := range places {
-		if first := edge.Max(p.span.Start().Next(), t.rec.filed); first.Ledger == p.span.Ledger {
-			missing += max(0, p.span.Last-first.Entry+1)
+	for _, p := range ledgers {
+		if first := edge.Max(p.info.Start().Next(), t.meta.flushedTo); first.Ledger == p.info.Ledger {
+			missing += max(0, p.info.Last-first.Entry+1)
 		}
 	}
-	for _, c := range t.loose {
+	for _, c := range t.journalRefs {
 		missing -= int64(c.count)
 	}
 	return missing > 0
 }
 
 // contiguous reports whether each ledger starts where the one before it ends.
-func contiguous(at sums, places []place) bool {
-	for _, p := range places {
-		if p.before() != at {
+func contiguous(at totals, ledgers []ledgerMeta) bool {
+	for _, p := range ledgers {
+		if p.totalsBefore() != at {
 			return false
 		}
-		at = p.behind()
+		at = p.totalsAfter()
 	}
 	return true
 }
@@ -94,7 +94,7 @@ func (rc *recovery) dataFiles() ([]*file, error) {
 	var files []*file
 	for _, e := range list {
 		n, _, ok := parseFileName(e.Name())
-		if listed := rc.store.table.shelf.get(n); !ok || listed != nil && listed.name() != e.Name() {
+		if listed := rc.store.table.files.get(n); !ok || listed != nil && listed.name() != e.Name() {
 			continue
 		}
 		f := &file{number: n, path: filepath.Join(rc.store.opts.Path, e.Name())}
@@ -115,12 +115,12 @@ type foundLedger struct {
 	newest     int64 // publish time
 }
 
-func (f *foundLedger) add(c *chunk, _ edge.Range) error {
+func (f *foundLedger) add(c *block, _ edge.Range) error {
 	if f.entries == 0 {
-		f.begin = int64(c.index)
+		f.begin = int64(c.firstIndex)
 	}
 	f.entries += int64(c.count)
-	f.last, f.end, f.newest = c.last(), int64(c.index+c.messages), max(f.newest, c.newest)
+	f.last, f.end, f.newest = c.lastEntry(), int64(c.firstIndex+c.messages), max(f.newest, c.maxPublishTime)
 	return nil
 }
 
@@ -129,26 +129,26 @@ func wholeLedger(id int64) edge.Range {
 }
 
 // findLedgers searches files and the journal for ledgers of t that are neither listed nor trimmed.
-func (rc *recovery) findLedgers(t *topic, listed []place, files []*file) (map[int64]*foundLedger, error) {
+func (rc *recovery) findLedgers(t *topic, listed []ledgerMeta, files []*file) (map[int64]*foundLedger, error) {
 	found := map[int64]*foundLedger{}
 	unlisted := func(id int64) bool {
-		return id > t.rec.floor.Ledger && !slices.ContainsFunc(listed, func(p place) bool { return p.span.Ledger == id })
+		return id > t.meta.lastTrimmed.Ledger && !slices.ContainsFunc(listed, func(p ledgerMeta) bool { return p.info.Ledger == id })
 	}
 	for _, f := range files {
-		err := f.plain(rc.store.table.medium, func(tree *treeFile, w *witness) error {
-			b, err := tree.find(bucketTopics, number(t.key), bucketBlocks)
+		err := f.pread(rc.store.table.retrier, func(tree *treeFile, w *tolerantReader) error {
+			b, err := tree.find(bucketTopics, numberKey(t.number), bucketBlocks)
 			if err != nil || belongsToOther(tree, t) {
 				return err
 			}
 			for c := b.seek(nil); c.valid(); c.next() {
-				n, ok := keyNumber(c.key())
+				n, ok := parseNumberKey(c.key())
 				_, err := c.bucket()
 				id, l := int64(n), &foundLedger{file: f.number}
 				if !ok || err != nil || !unlisted(id) {
 					continue
 				}
-				err = f.viewVolume(tree, w, t.key, id, func(src chunkSource) error {
-					return eachChunk(src, wholeLedger(id), l.add)
+				err = f.viewVolume(tree, w, t.number, id, func(src blockIter) error {
+					return eachBlock(src, wholeLedger(id), l.add)
 				})
 				if err != nil && !errors.Is(err, edge.ErrCorrupt) {
 					return err
@@ -160,7 +160,7 @@ func (rc *recovery) findLedgers(t *topic, listed []place, files []*file) (map[in
 			}
 			return nil
 		})
-		if errors.Is(err, errUnread) {
+		if errors.Is(err, errTransientRead) {
 			return nil, err
 		}
 		// The handle caches the file's root, which the next commit may replace.
@@ -168,15 +168,15 @@ func (rc *recovery) findLedgers(t *topic, listed []place, files []*file) (map[in
 			return nil, err
 		}
 	}
-	for i, c := range t.loose {
+	for i, c := range t.journalRefs {
 		if !unlisted(c.ledger) {
 			continue
 		}
 		if found[c.ledger] == nil {
 			found[c.ledger] = &foundLedger{file: noFile}
 		}
-		err := rc.store.table.viewLoose(t.loose[i:i+1], c.ledger, func(src chunkSource) error {
-			return eachChunk(src, wholeLedger(c.ledger), found[c.ledger].add)
+		err := rc.store.table.viewJournal(t.journalRefs[i:i+1], c.ledger, func(src blockIter) error {
+			return eachBlock(src, wholeLedger(c.ledger), found[c.ledger].add)
 		})
 		if err != nil {
 			return nil, err
@@ -187,30 +187,30 @@ func (rc *recovery) findLedgers(t *topic, listed []place, files []*file) (map[in
 
 // belongsToOther reports whether a file used t's number for a topic that was deleted since.
 func belongsToOther(tree *treeFile, t *topic) bool {
-	_, rec, err := decodeRecord(getValue(tree.rootBucket().Bucket(bucketRecords), number(t.key)))
-	return err == nil && !sameFamily(rec.birth, t.rec.birth)
+	_, meta, err := decodeTopicMeta(getValue(tree.rootBucket().Bucket(bucketTopicMeta), numberKey(t.number)))
+	return err == nil && !sameLineage(meta.incarnation, t.meta.incarnation)
 }
 
-// fillHoles returns a contiguous list of the listed ledgers, the found ones that fit between
+// rebuildLedgerList returns a contiguous list of the listed ledgers, the found ones that fit between
 // them, and placeholders. Message indexes stay as they are. Entry and byte sums are
 // recomputed, because those of a hole may be estimates.
-func fillHoles(rec *record, listed []place, found map[int64]*foundLedger) (list []place) {
-	at, previous := rec.first, rec.floor.Ledger
-	add := func(p place) {
-		p.span.EntriesBefore, p.span.BytesBefore = at.entries, at.bytes
-		p.span.Messages += p.span.MessagesBefore - at.messages
-		p.span.MessagesBefore = at.messages
-		list, at, previous = append(list, p), p.behind(), p.span.Ledger
+func rebuildLedgerList(meta *topicMeta, listed []ledgerMeta, found map[int64]*foundLedger) (list []ledgerMeta) {
+	at, previous := meta.trimmedTotals, meta.lastTrimmed.Ledger
+	add := func(p ledgerMeta) {
+		p.info.EntriesBefore, p.info.BytesBefore = at.entries, at.bytes
+		p.info.Messages += p.info.MessagesBefore - at.messages
+		p.info.MessagesBefore = at.messages
+		list, at, previous = append(list, p), p.totalsAfter(), p.info.Ledger
 	}
 	ids := slices.Sorted(maps.Keys(found))
 	for _, next := range listed {
-		end := next.before()
+		end := next.totalsBefore()
 		// filler is a ledger that reaches from at to the message index upTo.
-		filler := func(id, last, upTo int64, w where) place {
+		filler := func(id, last, upTo int64, w location) ledgerMeta {
 			share := float64(upTo-at.messages) / float64(end.messages-at.messages)
-			return place{edge.LedgerInfo{
+			return ledgerMeta{edge.LedgerInfo{
 				Ledger: id, Last: last, MessagesBefore: at.messages, Messages: upTo - at.messages,
-				Bytes: int64(share * float64(max(end.bytes-at.bytes, 0))), Created: next.span.Created, LastTime: w.newest,
+				Bytes: int64(share * float64(max(end.bytes-at.bytes, 0))), Created: next.info.Created, LastTime: w.maxPublishTime,
 			}, w}
 		}
 		// lose accounts for the messages from at to the index upTo, where the ledger following starts.
@@ -222,32 +222,32 @@ func fillHoles(rec *record, listed []place, found map[int64]*foundLedger) (list 
 			entries := min(max(end.entries-at.entries, 1), messages)
 			// The placeholder takes the highest free ID, so that no cursor is past it by accident.
 			if id := following - 1; id > previous {
-				add(filler(id, entries-1, upTo, where{noFile, next.span.Created}))
+				add(filler(id, entries-1, upTo, location{noFile, next.info.Created}))
 			} else if n := len(list); n > 0 {
-				list[n-1].span.Last += entries
-				list[n-1].span.Messages += messages
-				at = list[n-1].behind()
+				list[n-1].info.Last += entries
+				list[n-1].info.Messages += messages
+				at = list[n-1].totalsAfter()
 			}
 		}
 		for _, id := range ids {
-			if f := found[id]; previous < id && id < next.span.Ledger && f.entries > 0 && at.messages <= f.begin && f.end <= end.messages {
+			if f := found[id]; previous < id && id < next.info.Ledger && f.entries > 0 && at.messages <= f.begin && f.end <= end.messages {
 				if f.entries == f.last+1 { // no read of this ledger would notice the loss before it
 					lose(f.begin, id)
 				}
-				add(filler(id, f.last, f.end, where{f.file, f.newest}))
+				add(filler(id, f.last, f.end, location{f.file, f.newest}))
 			}
 		}
-		lose(end.messages, next.span.Ledger)
+		lose(end.messages, next.info.Ledger)
 		add(next)
 	}
 	return list
 }
 
-// putPlaces replaces the ledger list of t. The last place is the open ledger.
-func (rc *recovery) putPlaces(t *topic, list []place, files []*file) error {
-	rc.store.allocator.makeTail(int64(len(list)) * pageSize)
-	return rc.store.committer.change(func(g *group) error {
-		w, err := g.touchAny(t)
+// replaceLedgers replaces the ledger list of t. The last place is the open ledger.
+func (rc *recovery) replaceLedgers(t *topic, list []ledgerMeta, files []*file) error {
+	rc.store.allocator.tryReserve(int64(len(list)) * pageSize)
+	return rc.store.committer.update(func(g *commitBatch) error {
+		w, err := g.loadDelta(t)
 		if err != nil {
 			return err
 		}
@@ -255,19 +255,19 @@ func (rc *recovery) putPlaces(t *topic, list []place, files []*file) error {
 		if err != nil {
 			return err
 		}
-		w.rec.open = list[len(list)-1]
+		w.meta.open = list[len(list)-1]
 		w.setClosed(list[:len(list)-1])
 		for _, p := range w.closed {
-			if err := putPlace(b, t.key, &p); err != nil {
+			if err := putLedger(b, t.number, &p); err != nil {
 				return err
 			}
 		}
-		g.left = map[uint64]*volume{}
+		g.volumes = map[uint64]*volumeMeta{}
 		for _, f := range files {
-			if f.number != rc.store.main.number && slices.ContainsFunc(list, func(p place) bool { return p.file == f.number }) {
-				g.left[f.number] = &volume{number: f.number, name: f.name(), ledgers: unknownLedgers}
-				if rc.store.table.shelf.get(f.number) == nil {
-					rc.store.table.shelf.put(newFile(f.number, f.path, f.size.Load()), false)
+			if f.number != rc.store.main.number && slices.ContainsFunc(list, func(p ledgerMeta) bool { return p.file == f.number }) {
+				g.volumes[f.number] = &volumeMeta{number: f.number, name: f.name(), ledgers: unknownLedgers}
+				if rc.store.table.files.get(f.number) == nil {
+					rc.store.table.files.put(newFile(f.number, f.path, f.size.Load()), false)
 				}
 			}
 		}
@@ -278,9 +278,9 @@ func (rc *recovery) putPlaces(t *topic, list []place, files []*file) error {
 // recountVolumes recomputes the ledger counts of all volumes after damage. A count that is
 // too high would keep a volume forever.
 func (rc *recovery) recountVolumes() error {
-	counted, needed := map[uint64]*volume{}, len(rc.store.remarks) > 0
+	counted, needed := map[uint64]*volumeMeta{}, len(rc.store.recoveryNotes) > 0
 	for n, v := range rc.store.volumes {
-		counted[n] = &volume{number: n, name: v.name}
+		counted[n] = &volumeMeta{number: n, name: v.name}
 		needed = needed || v.ledgers > unknownLedgers/2
 	}
 	if !needed || len(counted) == 0 {
@@ -288,15 +288,15 @@ func (rc *recovery) recountVolumes() error {
 	}
 	rc.countLedgers(counted)
 	for n, v := range counted {
-		if v.ledgers == 0 && rc.store.loss.uncounted && v.name == fileName(n) && rc.store.table.shelf.get(n) != nil {
+		if v.ledgers == 0 && rc.store.loss.uncounted && v.name == fileName(n) && rc.store.table.files.get(n) != nil {
 			// The file may hold entries of a topic whose record is lost.
 			if _, err := rc.setAside(n); err != nil {
 				return err
 			}
 		}
 	}
-	return rc.store.committer.change(func(g *group) error {
-		g.changed, g.left = true, counted
+	return rc.store.committer.update(func(g *commitBatch) error {
+		g.changed, g.volumes = true, counted
 		return nil
 	})
 }

@@ -15,18 +15,18 @@ func (rc *recovery) openJournal() error {
 	o.Dir, o.Logger, o.SegmentBytes = rc.store.opts.Path, rc.store.opts.Logger, rc.store.opts.JournalSegment
 	o.Sync = rc.store.opts.hooks.sync
 	var err error
-	o.Read = rc.store.table.medium.readAt
-	if rc.store.table.log, err = journal.Open(o); err != nil {
+	o.Read = rc.store.table.retrier.readAt
+	if rc.store.table.journal, err = journal.Open(o); err != nil {
 		return err
 	}
-	for _, what := range rc.store.table.log.Damage() {
-		rc.store.remark("journal: " + what)
-		rc.store.doubtful = true
+	for _, what := range rc.store.table.journal.Damage() {
+		rc.store.addRecoveryNote("journal: " + what)
+		rc.store.mayHaveLostCommits = true
 	}
-	if rc.store.table.log.EndLost() {
-		rc.store.loss.noteUncounted()
+	if rc.store.table.journal.EndLost() {
+		rc.store.loss.addUncounted()
 	}
-	if rc.bereft {
+	if rc.metadataLost {
 		if err := rc.rebuild(); err != nil {
 			return err
 		}
@@ -34,118 +34,118 @@ func (rc *recovery) openJournal() error {
 	if err := rc.replay(); err != nil {
 		return err
 	}
-	if rc.store.table.log.Torn() {
+	if rc.store.table.journal.Torn() {
 		rc.store.loss.tornCommit = true
-		rc.store.logger().Info("discarded an incomplete last commit of the journal, which is normal after a power cut", "commit", rc.store.table.log.Next())
+		rc.store.logger().Info("discarded an incomplete last commit of the journal, which is normal after a power cut", "commit", rc.store.table.journal.NextLSN())
 	}
-	if err := rc.store.checkpointer.startLog(); isFull(err) {
+	if err := rc.store.checkpointer.startJournal(); isFull(err) {
 		rc.store.logger().Warn("disk is full: all is served, nothing is taken until there is space", "error", err)
 	} else if err != nil {
 		return err
 	}
-	if err := rc.store.checkpointer.saveReplayed(); !isFull(err) {
+	if err := rc.store.checkpointer.checkpointReplayed(); !isFull(err) {
 		return err
 	}
 	return nil // it is in memory, and saved when there is space
 }
 
-// saveReplayed saves until the main file knows every commit of the journal.
-func (cp *checkpointer) saveReplayed() error {
-	for len(cp.store.table.unsaved) > 0 || cp.saving != nil || cp.settled+1 < cp.store.table.log.Next() {
-		if err := cp.saveStep(); err != nil {
+// checkpointReplayed saves until the main file knows every commit of the journal.
+func (cp *checkpointer) checkpointReplayed() error {
+	for len(cp.store.table.dirty) > 0 || cp.running != nil || cp.lsn+1 < cp.store.table.journal.NextLSN() {
+		if err := cp.checkpointStep(); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// startLog goes on in a new segment of the journal, for which a full disk is given back all
+// startJournal goes on in a new segment of the journal, for which a full disk is given back all
 // but what a commit takes.
-func (cp *checkpointer) startLog() error {
-	err := cp.store.table.log.Start()
-	if isFull(err) && cp.store.allocator.cutTail(commitPages*pageSize) {
-		err = cp.store.table.log.Start()
+func (cp *checkpointer) startJournal() error {
+	err := cp.store.table.journal.Start()
+	if isFull(err) && cp.store.allocator.shrink(commitPages*pageSize) {
+		err = cp.store.table.journal.Start()
 	}
 	return err
 }
 
-// fileAll empties the journal.
-func (cp *checkpointer) fileAll() error {
-	for len(cp.store.table.loosened) > 0 {
-		if cp.turning {
-			if _, err := cp.finishStep(); err != nil {
+// flushAll empties the journal.
+func (cp *checkpointer) flushAll() error {
+	for len(cp.store.table.unflushed) > 0 {
+		if cp.rotationPending {
+			if _, err := cp.flushPartialStep(); err != nil {
 				return err
 			}
 			continue
 		}
-		if err := cp.file(cp.store.table.looseTopics(math.MaxUint64), math.MaxUint64); err != nil {
+		if err := cp.flushTopics(cp.store.table.unflushedTopics(math.MaxUint64), math.MaxUint64); err != nil {
 			return err
 		}
 	}
-	return cp.releaseFiled()
+	return cp.releaseFlushed()
 }
 
 // removeJournal moves the journal's contents into the main file and deletes its files. The
 // store accepts no appends or cursor changes afterwards.
 func (cp *checkpointer) removeJournal() error {
-	if err := cp.saveReplayed(); err != nil {
+	if err := cp.checkpointReplayed(); err != nil {
 		return err
 	}
-	if err := cp.fileAll(); err != nil {
+	if err := cp.flushAll(); err != nil {
 		return err
 	}
-	if err := cp.store.table.log.Remove(); err != nil {
+	if err := cp.store.table.journal.Remove(); err != nil {
 		return err
 	}
-	cp.settled = 0
-	return cp.store.committer.change(func(g *group) error {
+	cp.lsn = 0
+	return cp.store.committer.update(func(g *commitBatch) error {
 		g.changed = true
-		return g.tx.Bucket(bucketMeta).Delete(metaSettled)
+		return g.tx.Bucket(bucketMeta).Delete(keyCheckpoint)
 	})
 }
 
-// releaseFiled gives back all segments but the current one, when the main file knows all
+// releaseFlushed gives back all segments but the current one, when the main file knows all
 // that is in them: the next start need not meet what is damaged there.
-func (cp *checkpointer) releaseFiled() error {
-	list := cp.store.table.log.Segments()
-	if len(list) == 0 || len(cp.store.table.unsaved) > 0 || cp.saving != nil || cp.settled+1 < cp.store.table.log.Next() || cp.store.committer.failure() != nil {
+func (cp *checkpointer) releaseFlushed() error {
+	list := cp.store.table.journal.Segments()
+	if len(list) == 0 || len(cp.store.table.dirty) > 0 || cp.running != nil || cp.lsn+1 < cp.store.table.journal.NextLSN() || cp.store.committer.failure() != nil {
 		return nil
 	}
-	if err := cp.store.committer.commitAgain(); err != nil {
+	if err := cp.store.committer.commitEmpty(); err != nil {
 		return err
 	}
 	for _, number := range list[:len(list)-1] {
-		delete(cp.store.table.ends, number)
+		delete(cp.store.table.lastLSN, number)
 	}
-	return cp.store.table.log.Release(list[len(list)-1])
+	return cp.store.table.journal.Release(list[len(list)-1])
 }
 
 // replay brings the journal into the table, and notes what is missing from it.
 func (rc *recovery) replay() error {
-	result, err := rc.store.table.replayJournal(replayOptions{settled: rc.store.checkpointer.settled, uptime: rc.store.uptimeBase, intactCursors: rc.intactCursors, logger: rc.store.logger()})
+	result, err := rc.store.table.replay(replayOptions{checkpoint: rc.store.checkpointer.lsn, uptime: rc.store.uptimeBase, intactCursors: rc.intactCursors, logger: rc.store.logger()})
 	if err != nil {
 		return err
 	}
 	for _, gap := range result.gaps {
-		rc.store.remark(fmt.Sprintf("the journal has lost %s: what they brought is missing", gap))
-		rc.store.doubtful = true
-		rc.store.loss.noteUncounted()
+		rc.store.addRecoveryNote(fmt.Sprintf("the journal has lost %s: what they brought is missing", gap))
+		rc.store.mayHaveLostCommits = true
+		rc.store.loss.addUncounted()
 	}
-	rc.suspect = rc.suspect || result.corrupt
+	rc.needsAudit = rc.needsAudit || result.corrupt
 	if result.nextLedger > 0 {
-		rc.store.ids.start(result.nextLedger)
+		rc.store.ids.skipTo(result.nextLedger)
 	}
-	rc.store.active = 0
+	rc.store.activeTopics = 0
 	for _, t := range rc.store.table.topics {
-		rc.store.active += b2i(t.rec.open.span.Entries() > 0)
+		rc.store.activeTopics += boolToInt(t.meta.open.info.Entries() > 0)
 	}
 	return nil
 }
 
 // replayOptions describe the main file that the journal is replayed over.
 type replayOptions struct {
-	settled uint64 // the last record whose state is in the main file
-	uptime  int64  // the store's uptime in seconds, which dates producer sequences
+	checkpoint uint64 // the last record whose state is in the main file
+	uptime     int64  // the store's uptime in seconds, which dates producer sequences
 	// intactCursors holds, for each topic with lost or corrupt cursors, the names of the others.
 	// If it is not empty, all records are applied, to restore as many cursors as possible.
 	intactCursors map[*topic]map[string]bool
@@ -159,8 +159,8 @@ type replayResult struct {
 	nextLedger int64         // above all ledger IDs that only the journal knows; 0 if there are none
 }
 
-// replaying applies journal records to a table.
-type replaying struct {
+// replayer applies journal records to a table.
+type replayer struct {
 	table  *table
 	opts   replayOptions
 	result replayResult
@@ -168,175 +168,175 @@ type replaying struct {
 	now    int64 // time of the last intact group, ms since 1970
 }
 
-// replayJournal applies the journal to the topics that were loaded from the main file. It changes no file.
-func (tb *table) replayJournal(o replayOptions) (result replayResult, err error) {
-	r := replaying{table: tb, opts: o, topics: map[uint64]*topic{}}
+// replay applies the journal to the topics that were loaded from the main file. It changes no file.
+func (tb *table) replay(o replayOptions) (result replayResult, err error) {
+	r := replayer{table: tb, opts: o, topics: map[uint64]*topic{}}
 	for _, t := range tb.topics {
-		r.topics[t.key] = t
+		r.topics[t.number] = t
 	}
-	if r.result.gaps, err = tb.log.Replay(o.settled, r.group); err != nil {
+	if r.result.gaps, err = tb.journal.Replay(o.checkpoint, r.record); err != nil {
 		return result, err
 	}
 	for t := range o.intactCursors {
 		if tb.topics[t.name] == t {
-			tb.unsavedOf(t) // saving recounts its cursors
+			tb.dirtyOf(t) // saving recounts its cursors
 		}
 	}
 	return r.result, nil
 }
 
-func (r *replaying) group(g journal.Group) error {
+func (r *replayer) record(g journal.Record) error {
 	// If cursors were lost, the main file does not know what the settled groups hold.
-	fresh := g.Rotten || g.Commit > r.opts.settled || len(r.opts.intactCursors) > 0
+	fresh := g.Corrupt || g.LSN > r.opts.checkpoint || len(r.opts.intactCursors) > 0
 	apply := func(c change) {
-		if t := r.topics[c.topic]; t != nil && sameFamily(t.rec.birth, c.birth) { // else it was deleted
+		if t := r.topics[c.topic]; t != nil && sameLineage(t.meta.incarnation, c.incarnation) { // else it was deleted
 			r.apply(t, c, fresh, g.At)
 		}
 	}
-	if g.Rotten {
+	if g.Corrupt {
 		r.result.corrupt = true
-		carveChunks(g.Data, apply)
+		carveBlocks(g.Data, apply)
 		return nil
 	}
-	r.table.ends[g.At.Segment] = g.Commit
+	r.table.lastLSN[g.At.Segment] = g.LSN
 	r.now = recordTime(g.Data)
 	if err := eachChange(g.Data, apply); err != nil {
-		r.opts.logger.Error("a group of the journal cannot be understood", "commit", g.Commit)
+		r.opts.logger.Error("a group of the journal cannot be understood", "commit", g.LSN)
 	}
 	return nil
 }
 
 // apply applies one change of the record at an offset. If the main file knows it, only its chunk counts.
-func (r *replaying) apply(t *topic, c change, fresh bool, at journal.Place) {
-	if c.kind == recordChunk {
-		r.chunk(t, c, fresh, at)
+func (r *replayer) apply(t *topic, c change, fresh bool, at journal.Offset) {
+	if c.kind == changeBlock {
+		r.applyBlock(t, c, fresh, at)
 		return
 	}
 	if !fresh {
 		return
 	}
-	u := r.table.unsavedOf(t)
+	u := r.table.dirtyOf(t)
 	switch c.kind {
-	case recordRoll:
+	case changeRoll:
 		if closed, next, ok := c.roll(); ok {
 			r.roll(t, closed, next, r.now)
 		}
-	case recordTopic:
+	case changeTopicHeader:
 		if _, open, marks, ok := c.topicHeader(); ok {
 			r.catchUp(t, open)
 			r.restoreCursors(t, marks)
 		}
-	case recordCursor, recordGone:
+	case changeCursor, changeDeleteCursor:
 		if name, state, ok := c.cursor(); ok {
-			u.cursor(name, state)
+			u.setCursor(name, state)
 		}
-	case recordBig:
+	case changeLargeCursor:
 		if name, _, ok := c.cursor(); ok {
 			delete(u.cursors, name)
 		}
-	case recordForget:
-		u.forget(c.producers())
+	case changeDropProducers:
+		u.dropProducers(c.producers())
 	}
 }
 
 // roll closes a topic's open ledger, if the main file does not know that.
-func (r *replaying) roll(t *topic, old place, next, now int64) {
-	if r.catchUp(t, old); t.rec.open.span.Ledger == old.span.Ledger {
-		r.catchUp(t, old.following(next, now))
+func (r *replayer) roll(t *topic, old ledgerMeta, next, now int64) {
+	if r.catchUp(t, old); t.meta.open.info.Ledger == old.info.Ledger {
+		r.catchUp(t, old.next(next, now))
 	}
 }
 
 // catchUp advances t to a state of its open ledger that the journal has recorded. If groups
 // before that are lost, it leaves a hole in the indexes, which relinkLedgers fills.
-func (r *replaying) catchUp(t *topic, to place) {
-	open := &t.rec.open
+func (r *replayer) catchUp(t *topic, to ledgerMeta) {
+	open := &t.meta.open
 	switch {
-	case to.span.Ledger == open.span.Ledger && to.span.Last >= open.span.Last && to.span.Entries() > 0:
-		open.span, open.newest = to.span, to.newest
-	case to.span.Ledger > open.span.Ledger:
-		if open.span.Entries() > 0 {
-			u := r.table.unsavedOf(t)
+	case to.info.Ledger == open.info.Ledger && to.info.Last >= open.info.Last && to.info.Entries() > 0:
+		open.info, open.maxPublishTime = to.info, to.maxPublishTime
+	case to.info.Ledger > open.info.Ledger:
+		if open.info.Entries() > 0 {
+			u := r.table.dirtyOf(t)
 			u.closed = append(u.closed, *open)
-			t.rec.closed++
-			t.rec.tail = open.span.End()
+			t.meta.closedLedgers++
+			t.meta.lastClosed = open.info.End()
 		}
 		*open, open.file = to, noFile
-		r.result.nextLedger = max(r.result.nextLedger, to.span.Ledger+1)
+		r.result.nextLedger = max(r.result.nextLedger, to.info.Ledger+1)
 	}
 }
 
 // restoreCursors recreates cursors that the main file has lost, at their recorded positions.
-func (r *replaying) restoreCursors(t *topic, marks []mark) {
+func (r *replayer) restoreCursors(t *topic, marks []cursorMark) {
 	intact, lost := r.opts.intactCursors[t]
-	u := r.table.unsavedOf(t)
+	u := r.table.dirtyOf(t)
 	for _, m := range marks {
 		if _, newer := u.cursors[m.name]; lost && !intact[m.name] && !newer {
-			value, _ := encodeCursor(&edge.CursorState{MarkDelete: m.at})
-			u.cursor(m.name, value)
+			value, _ := encodeCursor(&edge.CursorState{MarkDelete: m.markDelete})
+			u.setCursor(m.name, value)
 		}
 	}
 }
 
-// chunk notes where a chunk lies, and what its entries changed.
-func (r *replaying) chunk(t *topic, in change, fresh bool, at journal.Place) {
-	c, flags, err := in.chunk()
+// applyBlock notes where a chunk lies, and what its entries changed.
+func (r *replayer) applyBlock(t *topic, in change, fresh bool, at journal.Offset) {
+	c, flags, err := in.block()
 	if err != nil {
 		r.opts.logger.Error("entries in the journal are damaged and lost", "topic", t.name.String(), "error", err)
 		return
 	}
-	if n := len(t.loose); n > 0 && !t.loose[n-1].last().Less(edge.Position{Ledger: c.ledger, Entry: c.first}) {
+	if n := len(t.journalRefs); n > 0 && !t.journalRefs[n-1].last().Less(edge.Position{Ledger: c.ledger, Entry: c.firstEntry}) {
 		return // carved from an earlier use of the segment
 	}
-	l := looseChunk{
-		ledger: c.ledger, first: c.first, count: int32(c.count),
-		segment: at.Segment, offset: at.Offset + in.offset + int64(len(in.body)-c.value.size()), length: int32(c.value.size()),
+	l := journalRef{
+		ledger: c.ledger, first: c.firstEntry, count: int32(c.count),
+		segment: at.Segment, offset: at.Pos + in.offset + int64(len(in.body)-c.value.size()), length: int32(c.value.size()),
 	}
-	if rec := &t.rec; !l.last().Less(rec.filed) && rec.floor.Less(l.last()) {
-		r.table.loosen(t, l)
+	if meta := &t.meta; !l.last().Less(meta.flushedTo) && meta.lastTrimmed.Less(l.last()) {
+		r.table.addJournalRefs(t, l)
 	}
 	if fresh {
-		r.entries(t, &c, flags, r.now)
+		r.applyEntries(t, &c, flags, r.now)
 	}
 }
 
-// entries counts those of a chunk.
-func (r *replaying) entries(t *topic, c *chunk, flags []byte, now int64) {
-	u := r.table.unsavedOf(t)
-	open := &t.rec.open
-	if c.ledger > open.span.Ledger {
+// applyEntries counts those of a chunk.
+func (r *replayer) applyEntries(t *topic, c *block, flags []byte, now int64) {
+	u := r.table.dirtyOf(t)
+	open := &t.meta.open
+	if c.ledger > open.info.Ledger {
 		// The roll record is lost. Assume one message for each entry in between.
-		next := open.following(c.ledger, now)
-		skipped := max(int64(c.index)-c.first-next.span.MessagesBefore, 0)
-		next.span.MessagesBefore += skipped
-		next.span.EntriesBefore += skipped
+		next := open.next(c.ledger, now)
+		skipped := max(int64(c.firstIndex)-c.firstEntry-next.info.MessagesBefore, 0)
+		next.info.MessagesBefore += skipped
+		next.info.EntriesBefore += skipped
 		r.catchUp(t, next)
 	}
-	grows := c.ledger == open.span.Ledger && c.last() > open.span.Last
-	if grows && open.span.Entries() == 0 {
-		open.newest = math.MinInt64
+	grows := c.ledger == open.info.Ledger && c.lastEntry() > open.info.Last
+	if grows && open.info.Entries() == 0 {
+		open.maxPublishTime = math.MinInt64
 	}
-	walk := c.at(c.first)
+	walk := c.framesFrom(c.firstEntry)
 	for i := 0; walk.more(); i++ {
-		f, ok := walk.read()
+		f, ok := walk.readFrame()
 		if !ok {
 			continue
 		}
-		e, err := c.open(f)
+		e, err := c.decode(f)
 		if err != nil {
 			continue
 		}
-		if grows && f.entry > open.span.Last {
-			open.span.Bytes += int64(len(e.Data))
-			open.span.LastTime = e.Meta.PublishTime
-			open.newest = max(open.newest, e.Meta.PublishTime)
+		if grows && f.entry > open.info.Last {
+			open.info.Bytes += int64(len(e.Data))
+			open.info.LastTime = e.Meta.PublishTime
+			open.maxPublishTime = max(open.maxPublishTime, e.Meta.PublishTime)
 		}
 		if flag := flags[min(i, len(flags)-1)]; flag&flagSequenced != 0 {
-			u.note(&e.Meta, flag&flagGenerated != 0, r.opts.uptime)
+			u.advanceProducer(&e.Meta, flag&flagGenerated != 0, r.opts.uptime)
 		}
 	}
 	if grows {
-		open.span.Last = c.last()
-		open.span.Messages = int64(c.index+c.messages) - open.span.MessagesBefore
-		t.rec.lastAppend = now
+		open.info.Last = c.lastEntry()
+		open.info.Messages = int64(c.firstIndex+c.messages) - open.info.MessagesBefore
+		t.meta.lastAppend = now
 	}
 }

@@ -19,7 +19,7 @@ func winBack(t *testing.T, o Options, keeps func(edge.TopicName) bool) {
 		s.Retain(keeps)
 	}
 	steps := 0
-	for s.committer.chore() {
+	for s.committer.backgroundStep() {
 		steps++
 	}
 	t.Log(steps, "steps")

@@ -116,7 +116,7 @@ func TestDamagedTopicStandsAlone(t *testing.T) {
 	mustAppend(t, bad, "one")
 	root := uint64(0)
 	err := s.table.viewMain(func(tx *bbolt.Tx) error {
-		root = uint64(topicBucket(tx, bad.(*ledger).topic.key).Root())
+		root = uint64(topicBucket(tx, bad.(*topicLog).topic.number).Root())
 		return nil
 	})
 	if err != nil || root == 0 {
@@ -130,12 +130,12 @@ func TestDamagedTopicStandsAlone(t *testing.T) {
 	if _, err := f.WriteAt(make([]byte, pageSize), int64(root)*pageSize); err != nil {
 		t.Fatal(err)
 	}
-	must(t, onCommitter(s, s.checkpointer.saveStep)) // appends alone do not touch the main file
+	must(t, onCommitter(s, s.checkpointer.checkpointStep)) // appends alone do not touch the main file
 	q := s.queue
 	done := make(chan error, 4)
 	q.mu.Lock()
 	for _, l := range []edge.Log{good, bad, good, bad} {
-		q.putLocked(&appendOp{l: l.(*ledger), m: edge.Message{Data: []byte("two")}, done: func(_ edge.Entry, err error) { done <- err }})
+		q.putLocked(&appendOp{topicLog: l.(*topicLog), msg: edge.Message{Data: []byte("two")}, done: func(_ edge.Entry, err error) { done <- err }})
 	}
 	q.mu.Unlock()
 	q.signal()

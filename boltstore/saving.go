@@ -9,118 +9,118 @@ import (
 	"wayside/edge"
 )
 
-// saving is one under way.
-type saving struct {
+// checkpoint is one under way.
+type checkpoint struct {
 	upTo   uint64
 	topics []*topic
 }
 
-// noteCommit counts what a commit brought to the journal.
-func (cp *checkpointer) noteCommit(at journal.Place, number uint64, bytes int) {
-	if cp.fresh == 0 {
-		cp.since = time.Now()
+// onJournalAppend counts what a commit brought to the journal.
+func (cp *checkpointer) onJournalAppend(at journal.Offset, number uint64, bytes int) {
+	if cp.dirtyBytes == 0 {
+		cp.dirtySince = time.Now()
 	}
-	cp.fresh += int64(bytes)
-	cp.store.table.ends[at.Segment] = number
+	cp.dirtyBytes += int64(bytes)
+	cp.store.table.lastLSN[at.Segment] = number
 }
 
-// saveStep saves some topics. The step after the last of them notes how far the main
+// checkpointStep saves some topics. The step after the last of them notes how far the main
 // file knows everything.
-func (cp *checkpointer) saveStep() error {
-	if cp.saving == nil {
-		cp.saving = &saving{upTo: cp.store.table.log.Next() - 1}
-		for t := range cp.store.table.unsaved {
-			cp.saving.topics = append(cp.saving.topics, t)
+func (cp *checkpointer) checkpointStep() error {
+	if cp.running == nil {
+		cp.running = &checkpoint{upTo: cp.store.table.journal.NextLSN() - 1}
+		for t := range cp.store.table.dirty {
+			cp.running.topics = append(cp.running.topics, t)
 		}
-		cp.fresh, cp.freshMemory = 0, 0
+		cp.dirtyBytes, cp.dirtyMemory = 0, 0
 	}
-	v := cp.saving
-	n := min(len(v.topics), saveTopics)
+	v := cp.running
+	n := min(len(v.topics), checkpointTopics)
 	batch := v.topics[:n]
 	last := n == len(v.topics)
-	cp.store.allocator.makeTail(int64(n) * cursorBytes)
-	err := cp.store.committer.sparing(func(g *group, at **topic) error {
+	cp.store.allocator.tryReserve(int64(n) * cursorBytes)
+	err := cp.store.committer.updateSkippingCorrupt(func(g *commitBatch, at **topic) error {
 		for _, *at = range batch {
-			if err := g.save(*at); err != nil {
+			if err := g.checkpointTopic(*at); err != nil {
 				return err
 			}
 		}
 		*at = nil
-		if cp.store.table.unsavedQuarantined() != nil {
-			v.upTo = cp.settled // the next start has to replay what follows
+		if cp.store.table.dirtyQuarantined() != nil {
+			v.upTo = cp.lsn // the next start has to replay what follows
 		}
 		if !last {
 			return nil
 		}
 		g.changed = true
-		return putNumber(g.tx.Bucket(bucketMeta), metaSettled, int64(v.upTo))
+		return putNumber(g.tx.Bucket(bucketMeta), keyCheckpoint, int64(v.upTo))
 	})
 	if err != nil {
-		cp.saving = nil
-		cp.fresh = max(cp.fresh, 1)
+		cp.running = nil
+		cp.dirtyBytes = max(cp.dirtyBytes, 1)
 		return fmt.Errorf("save state of topics: %w", err)
 	}
 	v.topics = v.topics[n:]
 	if last {
-		cp.settled, cp.saving = v.upTo, nil
-		cp.store.committer.arena = nil // so that an idle store does not keep the memory of a burst
+		cp.lsn, cp.running = v.upTo, nil
+		cp.store.committer.payload = nil // so that an idle store does not keep the memory of a burst
 	}
 	return nil
 }
 
-// save brings a topic's record up to date, and all that saveTopic does.
-func (g *group) save(t *topic) error {
-	if g.store.table.topics[t.name] != t || t.bad != nil {
+// checkpointTopic brings a topic's record up to date, and all that writeDirtyState does.
+func (g *commitBatch) checkpointTopic(t *topic) error {
+	if g.store.table.topics[t.name] != t || t.quarantineErr != nil {
 		return nil
 	}
-	w, err := g.touchAny(t)
+	w, err := g.loadDelta(t)
 	if err == nil && g.store.logs[t] == nil { // nobody has counted its cursors
-		w.marks, w.marked = w.led.marks, true
+		w.marks, w.marksChanged = w.log.marks, true
 	}
 	return err
 }
 
-// saveTopic writes what the main file does not know of a topic, but for its record and
+// writeDirtyState writes what the main file does not know of a topic, but for its record and
 // its chunks, into a transaction.
-func (g *group) saveTopic(t *topic) error {
+func (g *commitBatch) writeDirtyState(t *topic) error {
 	s := g.store
-	u := s.table.unsaved[t]
-	if u == nil || g.saved[t] {
+	u := s.table.dirty[t]
+	if u == nil || g.checkpointed[t] {
 		return nil
 	}
 	b, err := g.bucket(t)
 	if err != nil {
 		return err
 	}
-	w := g.touch(t)
+	w := g.delta(t)
 	for i := range u.closed {
 		p := &u.closed[i]
-		if !w.rec.floor.Less(p.span.End()) {
+		if !w.meta.lastTrimmed.Less(p.info.End()) {
 			continue // trimmed
 		}
-		if err := putPlace(b, t.key, p); err != nil {
+		if err := putLedger(b, t.number, p); err != nil {
 			return err
 		}
 	}
-	if err := g.saveCursors(t, u); err != nil {
+	if err := g.writeDirtyCursors(t, u); err != nil {
 		return err
 	}
-	if g.saved == nil {
-		g.saved = map[*topic]bool{}
+	if g.checkpointed == nil {
+		g.checkpointed = map[*topic]bool{}
 	}
-	g.saved[t] = true
-	if err := g.saveSequences(w, u); err != nil {
+	g.checkpointed[t] = true
+	if err := g.writeDirtyProducers(w, u); err != nil {
 		return err
 	}
-	g.after = append(g.after, func() {
-		s.table.topicsMu.Lock()
-		defer s.table.topicsMu.Unlock()
-		delete(s.table.unsaved, t)
+	g.onCommit = append(g.onCommit, func() {
+		s.table.mu.Lock()
+		defer s.table.mu.Unlock()
+		delete(s.table.dirty, t)
 	})
 	return nil
 }
 
-func (g *group) saveCursors(t *topic, u *unsaved) error {
+func (g *commitBatch) writeDirtyCursors(t *topic, u *dirtyState) error {
 	b, err := g.bucket(t)
 	if err == nil { // reads the topic's page, so that corruption in it is attributed to t
 		_, err = ensureBucket(b, bucketCursors)
@@ -133,7 +133,7 @@ func (g *group) saveCursors(t *topic, u *unsaved) error {
 		if value == nil {
 			err = deleteCursor(b, name)
 		} else if state, err = decodeCursor(value); err == nil {
-			err = putCursor(b, t.key, name, &state)
+			err = putCursor(b, t.number, name, &state)
 		}
 		if err != nil {
 			return fmt.Errorf("cursor %q of %s: %w", name, t.name, err)
@@ -142,34 +142,34 @@ func (g *group) saveCursors(t *topic, u *unsaved) error {
 	return nil
 }
 
-func (g *group) saveSequences(w *touch, u *unsaved) error {
-	if !u.forgotten && len(u.dropped)+len(u.sequences) == 0 {
+func (g *commitBatch) writeDirtyProducers(w *topicDelta, u *dirtyState) error {
+	if !u.droppedAll && len(u.dropped)+len(u.producers) == 0 {
 		return nil
 	}
-	if u.forgotten {
-		if err := g.dropSequences(w); err != nil {
+	if u.droppedAll {
+		if err := g.dropAllProducers(w); err != nil {
 			return err
 		}
 	}
-	b, err := g.sub(w.topic, bucketSequences)
+	b, err := g.subBucket(w.topic, bucketProducers)
 	if err == nil {
-		err = dropNames(w, b, maps.Keys(u.dropped))
+		err = dropProducers(w, b, maps.Keys(u.dropped))
 	}
 	if err != nil {
 		return err
 	}
-	for name, q := range u.sequences {
+	for name, q := range u.producers {
 		if v := b.Get([]byte(name)); v == nil {
-			w.rec.sequences++
-		} else if old, err := decodeSequence(unbind(w.topic.key, []byte(name), v)); err == nil {
+			w.meta.producers++
+		} else if old, err := decodeProducer(unkeyCRC(w.topic.number, []byte(name), v)); err == nil {
 			q.Highest = max(q.Highest, old.Highest)
 		}
-		if err := putBound(b, w.topic.key, []byte(name), q.encode()); err != nil {
+		if err := putKeyed(b, w.topic.number, []byte(name), q.encode()); err != nil {
 			return fmt.Errorf("sequence of %s: %w", w.topic.name, err)
 		}
 	}
-	if w.rec.sequences > edge.MaxSequences {
-		return g.evictSequences(w, b)
+	if w.meta.producers > edge.MaxSequences {
+		return g.evictProducers(w, b)
 	}
 	return nil
 }

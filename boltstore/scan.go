@@ -8,12 +8,12 @@ import (
 	"wayside/edge"
 )
 
-// scanFacts is the number of entries that one piece of a scan collects.
-const scanFacts = 512
+// scanBatch is the number of entries that one piece of a scan collects.
+const scanBatch = 512
 
 type scanned struct {
-	at    edge.Position
-	facts edge.EntryMetadata
+	at   edge.Position
+	meta edge.EntryMetadata
 }
 
 // Scan implements edge.Log. It collects in pieces, so that visit may take its time.
@@ -42,7 +42,7 @@ func (l *reader) scan(want edge.Range, newest int64, visit func(edge.Position, e
 			return fmt.Errorf("scan %s: %w", l.topic.name, err)
 		}
 		for i := range piece {
-			if !visit(piece[i].at, piece[i].facts) {
+			if !visit(piece[i].at, piece[i].meta) {
 				return nil
 			}
 		}
@@ -58,17 +58,17 @@ func (l *reader) scan(want edge.Range, newest int64, visit func(edge.Position, e
 // means the end.
 func (l *reader) collect(want edge.Range, newest int64) (piece []scanned, after edge.Position, err error) {
 	v := l.view.Load()
-	for i := range v.spans.Len() {
+	for i := range v.ledgers.Len() {
 		whole, ok := v.clip(i, want)
-		if !ok || v.newest(i) < newest {
+		if !ok || v.maxPublishTime(i) < newest {
 			continue
 		}
-		for part := range v.parts(whole) {
+		for part := range v.splitAtFlushed(whole) {
 			piece, err = l.collectLedger(v, i, part, newest)
 			switch {
-			case errors.Is(err, errSettled) && v != l.view.Load(), v.relocated(l.view.Load(), part.First.Ledger):
+			case errors.Is(err, errFlushed) && v != l.view.Load(), v.relocated(l.view.Load(), part.First.Ledger):
 				return l.collect(want, newest) // with a view that knows
-			case errors.Is(err, edge.ErrCorrupt), errors.Is(err, edge.ErrClosed), errors.Is(err, errSettled):
+			case errors.Is(err, edge.ErrCorrupt), errors.Is(err, edge.ErrClosed), errors.Is(err, errFlushed):
 				err = nil
 			case errors.Is(err, errStop):
 				return piece, piece[len(piece)-1].at.Next(), nil
@@ -81,22 +81,22 @@ func (l *reader) collect(want edge.Range, newest int64) (piece []scanned, after 
 	return nil, edge.Position{}, nil
 }
 
-// newest is the latest publish time in ledger i.
-func (v *view) newest(i int) int64 {
-	if i == len(v.where) {
-		return v.open.newest
+// maxPublishTime is the latest publish time in ledger i.
+func (v *view) maxPublishTime(i int) int64 {
+	if i == len(v.locations) {
+		return v.open.maxPublishTime
 	}
-	return v.where[i].newest
+	return v.locations[i].maxPublishTime
 }
 
 func (l *reader) collectLedger(v *view, i int, part edge.Range, newest int64) (piece []scanned, err error) {
-	err = l.viewPiece(v, i, part, func(src chunkSource) error {
-		return eachChunk(src, part, func(c *chunk, covers edge.Range) error {
-			if c.newest < newest {
+	err = l.viewBlocks(v, i, part, func(src blockIter) error {
+		return eachBlock(src, part, func(c *block, covers edge.Range) error {
+			if c.maxPublishTime < newest {
 				return nil
 			}
 			return c.eachEntry(covers, func(e *edge.Entry) error {
-				if piece = append(piece, scanned{e.Position, e.Meta}); len(piece) >= scanFacts {
+				if piece = append(piece, scanned{e.Position, e.Meta}); len(piece) >= scanBatch {
 					return errStop
 				}
 				return nil
@@ -110,9 +110,9 @@ func (l *reader) collectLedger(v *view, i int, part edge.Range, newest int64) (p
 const maxMissingRanges = 256
 
 // findMissing returns what cannot be read of ledger i of v.
-func (l *reader) findMissing(v *view, i int) (missing []edge.Range, lost amount, err error) {
-	span := v.spans.At(i)
-	lost = amount{span.Entries(), span.Messages}
+func (l *reader) findMissing(v *view, i int) (missing []edge.Range, lost count, err error) {
+	span := v.ledgers.At(i)
+	lost = count{span.Entries(), span.Messages}
 	next := span.Start().Next()
 	missingBefore := func(p edge.Position) {
 		switch n := len(missing); {
@@ -124,9 +124,9 @@ func (l *reader) findMissing(v *view, i int) (missing []edge.Range, lost amount,
 		}
 		next = p.Next()
 	}
-	for part := range v.parts(edge.Range{First: next, Last: span.End()}) {
-		err := l.viewPiece(v, i, part, func(src chunkSource) error {
-			return eachChunk(src, part, func(c *chunk, covers edge.Range) error {
+	for part := range v.splitAtFlushed(edge.Range{First: next, Last: span.End()}) {
+		err := l.viewBlocks(v, i, part, func(src blockIter) error {
+			return eachBlock(src, part, func(c *block, covers edge.Range) error {
 				return c.eachEntry(covers, func(e *edge.Entry) error {
 					missingBefore(e.Position)
 					lost.entries--
@@ -136,7 +136,7 @@ func (l *reader) findMissing(v *view, i int) (missing []edge.Range, lost amount,
 			})
 		})
 		if err != nil && !errors.Is(err, edge.ErrCorrupt) && !errors.Is(err, edge.ErrClosed) {
-			return nil, amount{}, err
+			return nil, count{}, err
 		}
 	}
 	missingBefore(span.End().Next())

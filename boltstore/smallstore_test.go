@@ -76,8 +76,8 @@ func (sum *rotSum) add(t *testing.T, small *smallStore, name string, bad []byte,
 		sum.Faults++
 	}
 	sum.Trials++
-	sum.Named += int(b2i(len(named) > 0))
-	sum.Losing += int(b2i(missing > 0))
+	sum.Named += int(boolToInt(len(named) > 0))
+	sum.Losing += int(boolToInt(missing > 0))
 	sum.Worst = max(sum.Worst, missing)
 	sum.Slowest = max(sum.Slowest, took)
 }
@@ -107,7 +107,7 @@ func newSmallStore(t *testing.T) *smallStore {
 	s := mustOpen(t, o)
 	small.fill(t, s, 0)
 	must(t, onCommitter(s, func() error {
-		return errors.Join(s.checkpointer.saveStep(), s.checkpointer.fileAll(), s.allocator.turnOver())
+		return errors.Join(s.checkpointer.checkpointStep(), s.checkpointer.flushAll(), s.allocator.rotate())
 	}))
 	small.fill(t, s, 1)
 	if err := s.Close(); err != nil {
@@ -186,7 +186,7 @@ func (small *smallStore) fill(t *testing.T, s *Store, part int) {
 			}
 		}
 		for i, cursor := range crashCursors {
-			state := crashState(name+" "+cursor, version{n: uint64(100*part + i + 1), at: at})
+			state := crashState(name+" "+cursor, stateVersion{n: uint64(100*part + i + 1), at: at})
 			call(func(done func(error)) { l.SaveCursor(cursor, func() edge.CursorState { return state }, done) })
 		}
 		if part == 0 {
@@ -194,7 +194,7 @@ func (small *smallStore) fill(t *testing.T, s *Store, part int) {
 			call(func(done func(error)) { s.PutValue("small "+name, []byte("value of "+name), done) })
 		}
 		if part == 0 && name == "a" {
-			call(func(done func(error)) { s.PutValue("large", bytes.Repeat([]byte(name), smallValue+1), done) })
+			call(func(done func(error)) { s.PutValue("large", bytes.Repeat([]byte(name), maxInlineValue+1), done) })
 		}
 		call(l.Close)
 	}

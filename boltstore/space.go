@@ -24,13 +24,13 @@ const (
 
 // space is what the committer knows of the main file's room, bytes.
 type space struct {
-	written int64 // size of the file, all of it written
-	high    int64 // the pages up to there have been used
+	size    int64 // size of the file, all of it written
+	used    int64 // the pages up to there have been used
 	free    int64 // of these, given back
 	reserve int64 // left to everything but appends
 	step    int64 // by which the file grows
-	retry   time.Time
-	grower  *os.File // the main file, for extending it
+	retryAt time.Time
+	handle  *os.File // the main file, for extending it
 }
 
 // allocator manages the main file: it allocates disk space ahead of commits, and rotates the
@@ -38,27 +38,27 @@ type space struct {
 type allocator struct {
 	store *Store
 
-	spare atomic.Int64 // bytes that appends find in the main file as it is
-	space space
+	availableBytes atomic.Int64 // bytes that appends find in the main file as it is
+	space          space
 }
 
-func (p *space) tail() int64      { return p.written - p.high }
+func (p *space) tail() int64      { return p.size - p.used }
 func (p *space) available() int64 { return p.tail() + p.free }
 
 // measure takes the main file's state after a transaction.
 func (a *allocator) measure() error {
-	a.store.main.holdMetas() // the map may be a new one
+	a.store.main.lockMetaPages() // the map may be a new one
 	tx, err := a.store.main.db.Begin(false)
 	if err != nil {
 		return err
 	}
-	a.space.high = tx.Size()
+	a.space.used = tx.Size()
 	if err := tx.Rollback(); err != nil {
 		return err
 	}
 	st := a.store.main.db.Stats()
 	a.space.free = int64(st.FreePageN+st.PendingPageN) * pageSize
-	a.spare.Store(a.space.available() - a.space.reserve)
+	a.availableBytes.Store(a.space.available() - a.space.reserve)
 	return nil
 }
 
@@ -66,7 +66,7 @@ func (a *allocator) measure() error {
 // is short on 32-bit machines.
 func (a *allocator) mainLimit() int64 {
 	limit := a.store.opts.FileLimit - a.volumeBytes() - a.journalShare()
-	if !a.store.serving && (a.store.doubtful || len(a.store.remarks) > 0) {
+	if !a.store.serving && (a.store.mayHaveLostCommits || len(a.store.recoveryNotes) > 0) {
 		// A salvaged file counts as a volume. Recovery must not fail for lack of room beside it.
 		limit = a.store.opts.FileLimit + a.journalBytes()
 	}
@@ -85,18 +85,18 @@ func (p *space) fits(need int64, growable bool) bool {
 	return p.tail() >= need || !growable && p.free >= 2*need
 }
 
-// makeRoom has as much written space as appends of that many bytes to that many topics
+// reserve has as much written space as appends of that many bytes to that many topics
 // need, or returns edge.ErrStoreFull.
-func (a *allocator) makeRoom(bytes, topics int64) error {
+func (a *allocator) reserve(bytes, topics int64) error {
 	need := bytes + bytes/16 + (commitPages+topicPages*topics)*pageSize
-	if err := a.turnOverIfDue(need); err != nil {
+	if err := a.rotateIfDue(need); err != nil {
 		return err
 	}
 	p := &a.space
 	if p.fits(need, true) {
 		return nil
 	}
-	want := p.high + max(need, need+p.reserve-p.free) + p.step
+	want := p.used + max(need, need+p.reserve-p.free) + p.step
 	limit := a.mainLimit()
 	err := a.growTo(min(want, limit))
 	if p.fits(need, want <= limit && err == nil) {
@@ -108,15 +108,15 @@ func (a *allocator) makeRoom(bytes, topics int64) error {
 	return fmt.Errorf("%w: files take %d of %d bytes", edge.ErrStoreFull, a.fileBytes(), a.store.opts.FileLimit)
 }
 
-// makeTail grows the file, if it can, when what is not an append may not find pieces
+// tryReserve grows the file, if it can, when what is not an append may not find pieces
 // large enough. It needs no success: then the reserve has to do.
-func (a *allocator) makeTail(bytes int64) {
+func (a *allocator) tryReserve(bytes int64) {
 	p := &a.space
 	need := bytes + commitPages*pageSize
 	if p.tail() >= need || p.free >= p.reserve+2*need {
 		return
 	}
-	if err := a.growTo(min(p.high+need+p.step, a.mainLimit())); err != nil {
+	if err := a.growTo(min(p.used+need+p.step, a.mainLimit())); err != nil {
 		a.store.logger().Debug("main file does not grow", "error", err)
 	}
 }
@@ -125,45 +125,45 @@ func (a *allocator) makeTail(bytes int64) {
 func (a *allocator) growTo(size int64) error {
 	p := &a.space
 	size = size / pageSize * pageSize
-	if size <= p.written {
+	if size <= p.size {
 		return nil
 	}
-	if time.Now().Before(p.retry) {
+	if time.Now().Before(p.retryAt) {
 		return fmt.Errorf("%w: the disk is full", edge.ErrStoreFull)
 	}
-	if st, err := p.grower.Stat(); err != nil {
+	if st, err := p.handle.Stat(); err != nil {
 		return fmt.Errorf("grow main file: %w", err)
 	} else {
-		p.written = max(p.written, st.Size()/pageSize*pageSize) // never over what is there
+		p.size = max(p.size, st.Size()/pageSize*pageSize) // never over what is there
 	}
-	err := a.extend(p.grower, p.written, size)
-	if st, serr := p.grower.Stat(); serr == nil {
-		p.written = st.Size() / pageSize * pageSize
+	err := a.extend(p.handle, p.size, size)
+	if st, serr := p.handle.Stat(); serr == nil {
+		p.size = st.Size() / pageSize * pageSize
 	}
-	a.store.main.size.Store(p.written)
-	a.store.main.db.MaxSize = int(p.written) + allocSize
+	a.store.main.size.Store(p.size)
+	a.store.main.db.MaxSize = int(p.size) + allocSize
 	if err == nil {
 		return nil
 	}
-	p.retry = time.Now().Add(fullBackoff)
+	p.retryAt = time.Now().Add(fullBackoff)
 	if isFull(err) {
 		return fmt.Errorf("%w: %w", edge.ErrStoreFull, err)
 	}
 	return fmt.Errorf("grow main file: %w", err)
 }
 
-// cutTail gives back what the main file has written ahead, but for so many bytes. The map
+// shrink gives back what the main file has written ahead, but for so many bytes. The map
 // and bbolt never look behind the pages in use.
-func (a *allocator) cutTail(keep int64) bool {
+func (a *allocator) shrink(keep int64) bool {
 	p := &a.space
-	size := max(p.high+keep, startBytes)
-	if p.written <= size || p.grower.Truncate(size) != nil {
+	size := max(p.used+keep, minMainBytes)
+	if p.size <= size || p.handle.Truncate(size) != nil {
 		return false
 	}
-	p.written = size
+	p.size = size
 	a.store.main.size.Store(size)
 	a.store.main.db.MaxSize = int(size) + allocSize
-	p.retry = time.Now().Add(fullBackoff)
+	p.retryAt = time.Now().Add(fullBackoff)
 	return true
 }
 
@@ -198,28 +198,28 @@ func isFull(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || errors.Is(err, edge.ErrStoreFull)
 }
 
-// writeAhead grows the file by a step when little written space is left in front of
+// preallocate grows the file by a step when little written space is left in front of
 // a file that has been growing. It reports whether it did.
-func (a *allocator) writeAhead() bool {
+func (a *allocator) preallocate() bool {
 	p := &a.space
-	if p.tail() >= 2*p.step || p.free > p.step || time.Now().Before(p.retry) {
+	if p.tail() >= 2*p.step || p.free > p.step || time.Now().Before(p.retryAt) {
 		return false
 	}
-	size := min(p.written+p.step, a.mainLimit(), a.store.opts.VolumeBytes+a.store.opts.VolumeBytes/4)
-	if size <= p.written {
+	size := min(p.size+p.step, a.mainLimit(), a.store.opts.VolumeBytes+a.store.opts.VolumeBytes/4)
+	if size <= p.size {
 		return false
 	}
 	return a.growTo(size) == nil
 }
 
-// fileBytes is what all files take.
+// flushBytes is what all files take.
 func (a *allocator) fileBytes() int64 {
 	return a.store.main.size.Load() + a.volumeBytes() + a.journalBytes()
 }
 
-// growth is how much the files may still grow, as limit and disk stand.
-func (a *allocator) growth() int64 {
-	return max(0, min(a.store.opts.FileLimit-a.store.table.shelf.bytes()-a.journalShare(), diskFree(a.store.opts.Path)))
+// growthLimit is how much the files may still grow, as limit and disk stand.
+func (a *allocator) growthLimit() int64 {
+	return max(0, min(a.store.opts.FileLimit-a.store.table.files.diskBytes()-a.journalShare(), diskFree(a.store.opts.Path)))
 }
 
 // diskFree is what the disk has for this process, without end if it does not say.
@@ -235,8 +235,8 @@ func diskFree(dir string) int64 {
 func (a *allocator) journalShare() int64 { return max(a.journalBytes(), a.store.opts.journalReserve()) }
 
 func (a *allocator) journalBytes() int64 {
-	if a.store.table.log == nil {
+	if a.store.table.journal == nil {
 		return 0
 	}
-	return a.store.table.log.Bytes()
+	return a.store.table.journal.DiskBytes()
 }

@@ -27,8 +27,8 @@ type Compacted struct {
 // a crash or the end of ctx leaves a directory as good as it was. The journal's content goes
 // into the files. tell counts the bytes that are moved, about.
 // edge.ErrStoreFull says that the disk had no room for the next step.
-func Compact(ctx context.Context, dir string, keepAcked bool, logger *slog.Logger, tell Progress) (c Compacted, err error) {
-	o, err := maintenance(dir, logger, func(i *Inspection) error {
+func Compact(ctx context.Context, dir string, keepAcked bool, logger *slog.Logger, progress Progress) (c Compacted, err error) {
+	o, err := offlineOptions(dir, logger, func(i *Inspection) error {
 		if list := i.Mendable(); len(list) > 0 {
 			return fmt.Errorf("%w: %v", ErrSalvage, list[0])
 		}
@@ -44,20 +44,20 @@ func Compact(ctx context.Context, dir string, keepAcked bool, logger *slog.Logge
 	if err != nil {
 		return c, fmt.Errorf("compact store: %w", err)
 	}
-	s.table.medium.setAlone(true)
+	s.table.retrier.setBlocking(true)
 	err = s.checkpointer.removeJournal()
 	files := len(s.volumes)
 	if err == nil && !keepAcked && len(s.loss.values) == 0 { // a corrupt value may be a retention policy
 		s.retains, err = catalog.LoadRetention(s)
 	}
 	if err == nil {
-		err = s.reclaimer.squeeze(ctx, tell)
+		err = s.reclaimer.defragment(ctx, progress)
 	}
 	c.Freed = max(0, files-len(s.volumes))
-	path, high := s.main.path, s.allocator.space.high
-	err = errors.Join(err, s.table.shelf.closeAll())
+	path, high := s.main.path, s.allocator.space.used
+	err = errors.Join(err, s.table.files.closeAll())
 	if err == nil {
-		err = cut(path, high)
+		err = truncateAndSync(path, high)
 	}
 	err = errors.Join(err, s.closeFiles())
 	if i, ierr := Inspect(dir); ierr == nil {
@@ -70,9 +70,9 @@ func Compact(ctx context.Context, dir string, keepAcked bool, logger *slog.Logge
 	return c, nil
 }
 
-// maintenance are the options to open a stopped store with for work on it: no limit but
+// offlineOptions are the options to open a stopped store with for work on it: no limit but
 // the disk's, and the journal as it is. look sees the directory before.
-func maintenance(dir string, logger *slog.Logger, look func(i *Inspection) error) (Options, error) {
+func offlineOptions(dir string, logger *slog.Logger, look func(i *Inspection) error) (Options, error) {
 	o := DefaultOptions()
 	o.Path, o.Logger = dir, logger
 	i, err := Inspect(dir)
@@ -93,8 +93,8 @@ func maintenance(dir string, logger *slog.Logger, look func(i *Inspection) error
 	return o, errors.Join(err, i.Close())
 }
 
-// cut gives the space behind a closed file's last page back.
-func cut(path string, high int64) error {
+// truncateAndSync gives the space behind a closed file's last page back.
+func truncateAndSync(path string, high int64) error {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
 		return err
@@ -106,70 +106,70 @@ func cut(path string, high int64) error {
 	return errors.Join(err, f.Close())
 }
 
-// squeeze runs the winning back of space to its end.
-func (r *reclaimer) squeeze(ctx context.Context, tell Progress) error {
-	if err := r.sweepAll(ctx); err != nil {
+// defragment runs the winning back of space to its end.
+func (r *reclaimer) defragment(ctx context.Context, progress Progress) error {
+	if err := r.purgeAll(ctx); err != nil {
 		return err
 	}
 	upTo := r.store.main.number
-	if err := r.setApart(ctx, upTo); err != nil {
+	if err := r.rotateIfSparse(ctx, upTo); err != nil {
 		return err
 	}
 	var total int64
 	for moved := true; moved; {
-		c := r.look(upTo)
+		c := r.newOfflinePass(upTo)
 		for more, stepped := true, int64(0); more; {
 			if err := ctx.Err(); err != nil {
 				return err
 			}
 			var err error
-			r.compaction = c
-			if more, err = r.compact(c); err != nil {
+			r.pass = c
+			if more, err = r.advance(c); err != nil {
 				return err
 			}
-			if moved = c.move != nil; moved && tell != nil {
-				left := r.toMove(c, stepped)
-				total, stepped = max(total, left), stepped+moveBytes
-				tell(total-left, total)
+			if moved = c.relocation != nil; moved && progress != nil {
+				left := r.bytesToRelocate(c, stepped)
+				total, stepped = max(total, left), stepped+relocateBytes
+				progress(total-left, total)
 			}
 		}
 	}
-	return r.sweepAll(ctx)
+	return r.purgeAll(ctx)
 }
 
-// toMove is what lives in volumes that are worth a move, less what the present move has done.
-func (r *reclaimer) toMove(c *compaction, done int64) (bytes int64) {
+// bytesToRelocate is what lives in volumes that are worth a move, less what the present move has done.
+func (r *reclaimer) bytesToRelocate(c *gcPass, done int64) (bytes int64) {
 	for _, v := range r.store.volumes {
-		switch f, live := r.store.table.shelf.get(v.number), c.live[v.number]; {
-		case v.number == c.move.volume:
+		switch f, live := r.store.table.files.get(v.number), c.live[v.number]; {
+		case v.number == c.relocation.volume:
 			bytes += max(live-done, 0)
-		case f != nil && c.worth(v.number, live, f.size.Load()):
+		case f != nil && c.worthRelocating(v.number, live, f.size.Load()):
 			bytes += live
 		}
 	}
 	return bytes
 }
 
-// look starts a pass of a stopped store.
-func (r *reclaimer) look(upTo uint64) *compaction {
-	c := &compaction{live: map[uint64]int64{}, upTo: upTo}
-	r.walk(c)
+// newOfflinePass starts a pass of a stopped store.
+func (r *reclaimer) newOfflinePass(upTo uint64) *gcPass {
+	c := &gcPass{live: map[uint64]int64{}, upTo: upTo}
+	r.startStage(c)
 	return c
 }
 
-// setApart turns the main file over if that and a move leave less than it takes.
-func (r *reclaimer) setApart(ctx context.Context, main uint64) error {
-	c := r.look(main)
-	for t := r.nextOf(c); t != nil; t = r.nextOf(c) {
+// rotateIfSparse turns the main file over if that and a move leave less than it takes.
+func (r *reclaimer) rotateIfSparse(ctx context.Context, main uint64) error {
+	c := r.newOfflinePass(main)
+	for t := r.nextTopic(c); t != nil; t = r.nextTopic(c) {
 		if err := errors.Join(ctx.Err(), r.survey(c, t)); err != nil {
 			return err
 		}
 	}
-	rest := c.live[main] + c.live[main]/8 + int64(len(r.store.table.topics))*turnTopicBytes
-	if gain := r.store.allocator.space.high - rest; gain < max(1<<20, r.store.allocator.space.high/8) {
+	rest := c.live[main] + c.live[main]/8 + int64(len(r.store.table.topics))*bytesPerTopic
+	if gain := r.store.allocator.space.used - rest; gain < max(1<<20, r.store.allocator.space.used/8) {
 		return nil
 	}
-	if err := r.store.allocator.turnOver(); err != nil {
+	if err := r.store.allocator.rotate(); err != nil {
 		return err
 	}
 	if r.store.main.number == main {
@@ -178,10 +178,10 @@ func (r *reclaimer) setApart(ctx context.Context, main uint64) error {
 	return nil
 }
 
-// sweepAll gives back all that was crossed off.
-func (r *reclaimer) sweepAll(ctx context.Context) error {
-	for r.sweeping {
-		if err := errors.Join(ctx.Err(), r.sweep()); err != nil {
+// purgeAll gives back all that was crossed off.
+func (r *reclaimer) purgeAll(ctx context.Context) error {
+	for r.purging {
+		if err := errors.Join(ctx.Err(), r.purge()); err != nil {
 			return err
 		}
 	}

@@ -18,7 +18,7 @@ var quiet = slog.New(slog.DiscardHandler)
 // The other has acknowledged all but every tenth of its entries, ten in a row.
 func wasteful(t testing.TB, o Options, bytes int) (kept []edge.Entry, wanted map[edge.Position]bool) {
 	t.Helper()
-	o.GroupBytes = 64 << 10
+	o.BatchBytes = 64 << 10
 	s, err := Open(o)
 	if err != nil {
 		t.Fatal(err)
@@ -99,11 +99,11 @@ func TestCompactStopped(t *testing.T) {
 			if err != nil || !keep && far == 0 || far > all {
 				t.Fatalf("%v, told %d of %d", err, far, all)
 			}
-			room := int64(7 << 18) // a tenth of 6 MiB in chunks that hold others too
+			buf := int64(7 << 18) // a tenth of 6 MiB in chunks that hold others too
 			if keep {
-				room = 8 << 20
+				buf = 8 << 20
 			}
-			if c.After > room || c.Before < 8<<20 || c.After != fileSize(t, o.Path) {
+			if c.After > buf || c.Before < 8<<20 || c.After != fileSize(t, o.Path) {
 				t.Errorf("%s, keep %v: %+v, files take %d", form, keep, c, fileSize(t, o.Path))
 			}
 			if sum, found := checked(t, o.Path); sum.Damaged > 0 {
@@ -139,7 +139,7 @@ func TestMoveOverTurn(t *testing.T) {
 	}
 	must(t, s.checkpointer.removeJournal())
 	before := s.main.number
-	err = s.reclaimer.squeeze(t.Context(), nil)
+	err = s.reclaimer.defragment(t.Context(), nil)
 	turns := s.main.number - before
 	if err := errors.Join(err, s.closeFiles()); err != nil {
 		t.Fatal(err)
@@ -262,7 +262,7 @@ func TestSalvageStopped(t *testing.T) {
 	}
 	copies := 0
 	for _, e := range names {
-		if strings.Contains(e.Name(), ".seg"+asideMark) {
+		if strings.Contains(e.Name(), ".seg"+setAsideMark) {
 			copies++
 		}
 	}

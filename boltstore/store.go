@@ -29,30 +29,30 @@ type Store struct {
 
 	// The table's mutex also guards logs and retains.
 	table   *table
-	logs    map[*topic]*ledger        // the open topics
+	logs    map[*topic]*topicLog      // the open topics
 	retains func(edge.TopicName) bool // nil until Retain is called
 
 	// Statistics.
-	live        atomic.Int64 // backlog in bytes
-	commits     atomic.Int64
-	syncs       atomic.Int64
-	written     atomic.Int64 // bytes of entries
-	quarantined atomic.Int64 // number of quarantined topics
-	loss        lossTable
+	backlogBytes atomic.Int64 // backlog in bytes
+	commits      atomic.Int64
+	syncs        atomic.Int64
+	written      atomic.Int64 // bytes of entries
+	quarantined  atomic.Int64 // number of quarantined topics
+	loss         lossTable
 
 	// Set while the store opens, and constant afterwards.
-	remarks    []string // recovery notes
-	copied     bool     // the directory is a copy that has not been opened here before
-	doubtful   bool     // confirmed commits may be lost, so IDs must not continue from the files
-	serving    bool     // opening has finished
-	uptimeBase int64    // uptime of earlier runs, in seconds
+	recoveryNotes      []string // recovery notes
+	copied             bool     // the directory is a copy that has not been opened here before
+	mayHaveLostCommits bool     // confirmed commits may be lost, so IDs must not continue from the files
+	serving            bool     // opening has finished
+	uptimeBase         int64    // uptime of earlier runs, in seconds
 
 	// Owned by the committer's goroutine.
-	main      *file
-	volumes   map[uint64]*volume
-	ids       *ids
-	nextTopic uint64
-	active    int64 // number of topics whose open ledger has entries
+	main         *file
+	volumes      map[uint64]*volumeMeta
+	ids          *idAllocator
+	nextTopic    uint64
+	activeTopics int64 // number of topics whose open ledger has entries
 
 	committer    committer
 	checkpointer checkpointer
@@ -64,27 +64,27 @@ type Store struct {
 
 // table is the in-memory index of all topics, and the files that their entries are read from.
 type table struct {
-	shelf    *shelf
-	medium   *medium
-	rooms    sync.Pool    // of *[readRoom]byte, to read into
-	log      *journal.Log // nil until the main file is open
-	topicsMu sync.RWMutex // guards topics, what it says of each topic, unsaved and retains
-	topics   map[edge.TopicName]*topic
-	unsaved  map[*topic]*unsaved // what the journal has of topics and the main file has not
+	files   *fileSet
+	retrier *readRetrier
+	buffers sync.Pool    // of *[readBufferSize]byte, to read into
+	journal *journal.Log // nil until the main file is open
+	mu      sync.RWMutex // guards topics, what it says of each topic, unsaved and retains
+	topics  map[edge.TopicName]*topic
+	dirty   map[*topic]*dirtyState // what the journal has of topics and the main file has not
 	// Of the journal.
-	loosened map[*topic]struct{} // topics with loose chunks
-	loose    int                 // these, in all
-	ends     map[uint64]uint64   // the last commit of each segment
+	unflushed     map[*topic]struct{} // topics with loose chunks
+	journalBlocks int                 // these, in all
+	lastLSN       map[uint64]uint64   // the last commit of each segment
 }
 
 // Summaries implements edge.Store.
 func (s *Store) Summaries() []edge.TopicSummary {
-	s.table.topicsMu.RLock()
+	s.table.mu.RLock()
 	list := make([]edge.TopicSummary, 0, len(s.table.topics))
 	for _, t := range s.table.topics {
-		list = append(list, t.record())
+		list = append(list, t.summary())
 	}
-	s.table.topicsMu.RUnlock()
+	s.table.mu.RUnlock()
 	slices.SortFunc(list, func(a, b edge.TopicSummary) int {
 		x, y := a.Name, b.Name
 		return cmp.Or(strings.Compare(x.Domain, y.Domain), strings.Compare(x.Tenant, y.Tenant),
@@ -95,32 +95,32 @@ func (s *Store) Summaries() []edge.TopicSummary {
 
 // Retain implements edge.Store.
 func (s *Store) Retain(keeps func(edge.TopicName) bool) {
-	s.table.topicsMu.Lock()
-	defer s.table.topicsMu.Unlock()
+	s.table.mu.Lock()
+	defer s.table.mu.Unlock()
 	s.retains = keeps
 }
 
-// keeps reports whether what is acknowledged of a topic has to stay.
-func (s *Store) keeps(name edge.TopicName) bool {
-	s.table.topicsMu.RLock()
+// retainsAcked reports whether what is acknowledged of a topic has to stay.
+func (s *Store) retainsAcked(name edge.TopicName) bool {
+	s.table.mu.RLock()
 	retains := s.retains
-	s.table.topicsMu.RUnlock()
+	s.table.mu.RUnlock()
 	return retains == nil || retains(name)
 }
 
 // Stats implements edge.Store.
 func (s *Store) Stats() edge.StoreStats {
 	st := edge.StoreStats{
-		BacklogBytes:  s.live.Load(),
-		FileBytes:     s.table.shelf.bytes() + s.allocator.journalBytes(),
+		BacklogBytes:  s.backlogBytes.Load(),
+		FileBytes:     s.table.files.diskBytes() + s.allocator.journalBytes(),
 		Quota:         s.opts.Quota,
 		FileLimit:     s.opts.FileLimit,
-		FreeBytes:     max(0, s.allocator.growth()+s.allocator.spare.Load()),
+		FreeBytes:     max(0, s.allocator.growthLimit()+s.allocator.availableBytes.Load()),
 		Commits:       s.commits.Load(),
 		Syncs:         s.syncs.Load(),
 		WrittenData:   s.written.Load(),
 		Failed:        s.committer.failure(),
-		RecoveryNotes: slices.Clone(s.remarks),
+		RecoveryNotes: slices.Clone(s.recoveryNotes),
 		Damage:        s.loss.report(),
 	}
 	st.Damage.Quarantined = int(s.quarantined.Load())
@@ -133,10 +133,10 @@ func (s *Store) Close() error {
 		close(s.closing)
 	}
 	<-s.done
-	s.snapshotter.backing.Lock() // none begins any more, since it is closing
-	defer s.snapshotter.backing.Unlock()
-	s.table.topicsMu.Lock()
-	defer s.table.topicsMu.Unlock()
+	s.snapshotter.mu.Lock() // none begins any more, since it is closing
+	defer s.snapshotter.mu.Unlock()
+	s.table.mu.Lock()
+	defer s.table.mu.Unlock()
 	if s.lock == nil {
 		return nil
 	}
@@ -161,12 +161,12 @@ func (s *Store) uptime() int64 { return s.uptimeBase + int64(time.Since(s.starte
 // this way.
 func (tb *table) viewMain(fn func(tx *bbolt.Tx) error) error {
 	for {
-		f := tb.shelf.mainFile()
+		f := tb.files.mainFile()
 		err := f.view(fn)
 		switch {
-		case !errors.Is(err, errTurned):
+		case !errors.Is(err, errRoleChanged):
 			return err
-		case f == tb.shelf.mainFile():
+		case f == tb.files.mainFile():
 			return fmt.Errorf("%w: main file is being repaired", edge.ErrStorage)
 		}
 	}
@@ -175,7 +175,7 @@ func (tb *table) viewMain(fn func(tx *bbolt.Tx) error) error {
 // viewTopic reads a topic's bucket in the main file.
 func (tb *table) viewTopic(t *topic, fn func(b *bbolt.Bucket) error) error {
 	return tb.viewMain(func(tx *bbolt.Tx) error {
-		b := topicBucket(tx, t.key)
+		b := topicBucket(tx, t.number)
 		if b == nil {
 			return fmt.Errorf("topic %s: %w", t.name, edge.ErrClosed)
 		}
@@ -184,10 +184,10 @@ func (tb *table) viewTopic(t *topic, fn func(b *bbolt.Bucket) error) error {
 }
 
 // newTable returns an empty table whose files are read through m, which may be nil.
-func newTable(m *medium) *table {
+func newTable(m *readRetrier) *table {
 	return &table{
-		shelf: newShelf(), medium: m, topics: map[edge.TopicName]*topic{},
-		unsaved: map[*topic]*unsaved{}, loosened: map[*topic]struct{}{}, ends: map[uint64]uint64{},
+		files: newFileSet(), retrier: m, topics: map[edge.TopicName]*topic{},
+		dirty: map[*topic]*dirtyState{}, unflushed: map[*topic]struct{}{}, lastLSN: map[uint64]uint64{},
 	}
 }
 
@@ -195,11 +195,11 @@ func newTable(m *medium) *table {
 func newStore(o Options, lock *os.File) *Store {
 	s := &Store{
 		opts: o, lock: lock, queue: newQueue(), started: time.Now(),
-		table:   newTable(newMedium(o.Path, o.hooks.patience, o.hooks.read)),
+		table:   newTable(newReadRetrier(o.Path, o.hooks.readTimeout, o.hooks.read)),
 		closing: make(chan struct{}), done: make(chan struct{}),
-		logs: map[*topic]*ledger{}, volumes: map[uint64]*volume{}, nextTopic: 1,
+		logs: map[*topic]*topicLog{}, volumes: map[uint64]*volumeMeta{}, nextTopic: 1,
 	}
 	s.committer.store, s.checkpointer.store, s.allocator.store, s.snapshotter.store, s.recovery.store = s, s, s, s, s
-	s.reclaimer = reclaimer{store: s, stuck: map[uint64]bool{}, compactPause: cmp.Or(o.hooks.pause, compactPause)}
+	s.reclaimer = reclaimer{store: s, stuck: map[uint64]bool{}, backoff: cmp.Or(o.hooks.gcBackoff, gcBackoff)}
 	return s
 }

@@ -17,7 +17,7 @@ func testOptions(t testing.TB) Options {
 	o.Quota = 64 << 20
 	o.LedgerEntries = rollAfter
 	o.JournalBytes, o.JournalSegment = 256<<10, 64<<10
-	o.hooks.refuse, o.hooks.settled = new(atomic.Pointer[error]), true
+	o.hooks.refuse, o.hooks.ignoreCopy = new(atomic.Pointer[error]), true
 	return o
 }
 
@@ -67,7 +67,7 @@ func TestContractSmallJournal(t *testing.T) {
 	edgetest.TestStore(t, harness(func(o *Options) {
 		o.JournalBytes, o.JournalSegment = 128<<10, 64<<10
 		o.VolumeBytes = 1 << 20
-		o.GroupBytes = 64 << 10
+		o.BatchBytes = 64 << 10
 	}))
 }
 
@@ -94,6 +94,6 @@ func TestContractTinyJournal(t *testing.T) {
 	edgetest.TestStore(t, harness(func(o *Options) {
 		o.JournalBytes, o.JournalSegment = 16<<10, 16<<10
 		o.VolumeBytes = 1 << 20
-		o.GroupBytes = 64 << 10
+		o.BatchBytes = 64 << 10
 	}))
 }

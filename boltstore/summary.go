@@ -56,8 +56,8 @@ func (i *Inspection) Summary() Summary {
 			sum.JournalBytes += info.Size()
 		}
 	}
-	for _, t := range i.sorted() {
-		p := i.picture(t)
+	for _, t := range i.sortedTopics() {
+		p := i.loadTopic(t)
 		for _, name := range slices.Sorted(maps.Keys(p.cursors)) {
 			if set := newPendingSet(t.name, name, p.cursors[name]); set.Ranges+set.PartialBatches+set.Redelivered > 0 {
 				sum.Pending = append(sum.Pending, set)
@@ -66,7 +66,7 @@ func (i *Inspection) Summary() Summary {
 		if p.err != nil {
 			sum.Findings = append(sum.Findings, Finding{What: "a topic cannot be read as a whole", To: t.name.String(), Do: "run wayside store check"})
 		}
-		r := t.record()
+		r := t.summary()
 		sum.Topics = append(sum.Topics, r)
 		sum.Entries += r.Entries
 		sum.LiveBytes += r.BacklogBytes

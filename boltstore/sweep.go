@@ -11,61 +11,61 @@ import (
 
 // What a trim or a deletion crosses off is noted in the bucket of the dead, under
 // the path of the bucket to delete: a topic's key, or a topic's and a ledger's. The
-// committer gives the pages back between commits, in steps of sweepChunks, so that
+// committer gives the pages back between commits, in steps of purgeBlocks, so that
 // no transaction becomes long. What a crash interrupts goes on after the restart.
 
-// sweepChunks is the number of chunks that one step gives back: a few milliseconds.
-const sweepChunks = 1000
+// purgeBlocks is the number of chunks that one step gives back: a few milliseconds.
+const purgeBlocks = 1000
 
-// bury notes a path for the sweeper.
-func (g *group) bury(path []byte) error {
+// markDeleted notes a path for the sweeper.
+func (g *commitBatch) markDeleted(path []byte) error {
 	g.changed = true
-	g.after = append(g.after, func() { g.store.reclaimer.sweeping = true })
-	return g.tx.Bucket(bucketDead).Put(path, []byte{})
+	g.onCommit = append(g.onCommit, func() { g.store.reclaimer.purging = true })
+	return g.tx.Bucket(bucketDeleted).Put(path, []byte{})
 }
 
-// sweep gives back one step of pages in a transaction of its own. The store stops
+// purge gives back one step of pages in a transaction of its own. The store stops
 // sweeping when nothing is left.
-func (r *reclaimer) sweep() error {
+func (r *reclaimer) purge() error {
 	tx, err := r.store.main.db.Begin(true)
 	if err != nil {
 		return err
 	}
 	more := false
-	err = protectIn(tx, func() (err error) {
-		more, err = sweepStep(tx, sweepChunks)
+	err = catchTxFaults(tx, func() (err error) {
+		more, err = purgeStep(tx, purgeBlocks)
 		return err
 	})
 	if err != nil || !more {
-		r.sweeping = false
-		err = joinRollback(r.store.table.medium.weigh(err), tx)
+		r.purging = false
+		err = joinRollback(r.store.table.retrier.classify(err), tx)
 		if errors.Is(err, edge.ErrCorrupt) {
-			return errors.Join(err, r.forgetDead())
+			return errors.Join(err, r.skipDeleted())
 		}
 		return err
 	}
 	return r.store.committer.commit(tx)
 }
 
-// forgetDead gives up the first dead bucket, which cannot be walked: its pages stay
+// skipDeleted gives up the first dead bucket, which cannot be walked: its pages stay
 // taken, and those behind it in line come up.
-func (r *reclaimer) forgetDead() error {
-	return r.store.committer.change(func(g *group) error {
-		dead := g.tx.Bucket(bucketDead)
+func (r *reclaimer) skipDeleted() error {
+	return r.store.committer.update(func(g *commitBatch) error {
+		dead := g.tx.Bucket(bucketDeleted)
 		path, _ := dead.Cursor().First()
 		if path == nil {
 			return nil
 		}
 		g.changed = true
-		g.after = append(g.after, func() { r.sweeping = true })
+		g.onCommit = append(g.onCommit, func() { r.purging = true })
 		return dead.Delete(bytes.Clone(path))
 	})
 }
 
-// sweepStep deletes at most budget chunks of the first dead bucket, and the bucket
+// purgeStep deletes at most budget chunks of the first dead bucket, and the bucket
 // itself with the last. It reports whether there was one.
-func sweepStep(tx *bbolt.Tx, budget int) (bool, error) {
-	dead := tx.Bucket(bucketDead)
+func purgeStep(tx *bbolt.Tx, budget int) (bool, error) {
+	dead := tx.Bucket(bucketDeleted)
 	path, _ := dead.Cursor().First()
 	if path == nil {
 		return false, nil
@@ -79,9 +79,9 @@ func sweepStep(tx *bbolt.Tx, budget int) (bool, error) {
 	var done bool
 	var err error
 	if len(path) == keyLen {
-		done, err = sweepTopic(tx, topic.Bucket(bucketBlocks), path, budget)
+		done, err = purgeTopic(tx, topic.Bucket(bucketBlocks), path, budget)
 	} else {
-		_, done, err = sweepLedger(topic.Bucket(bucketBlocks), path[keyLen:], budget)
+		_, done, err = purgeLedger(topic.Bucket(bucketBlocks), path[keyLen:], budget)
 	}
 	if err != nil || !done {
 		return true, err
@@ -89,14 +89,14 @@ func sweepStep(tx *bbolt.Tx, budget int) (bool, error) {
 	return true, dead.Delete(path)
 }
 
-// sweepTopic deletes the ledgers in blocks, which may be nil, one by one, and then the topic.
-func sweepTopic(tx *bbolt.Tx, blocks *bbolt.Bucket, key []byte, budget int) (bool, error) {
+// purgeTopic deletes the ledgers in blocks, which may be nil, one by one, and then the topic.
+func purgeTopic(tx *bbolt.Tx, blocks *bbolt.Bucket, key []byte, budget int) (bool, error) {
 	for blocks != nil {
 		k, _ := blocks.Cursor().First()
 		if k == nil {
 			break
 		}
-		left, done, err := sweepLedger(blocks, bytes.Clone(k), budget)
+		left, done, err := purgeLedger(blocks, bytes.Clone(k), budget)
 		if err != nil || !done {
 			return false, err
 		}
@@ -105,16 +105,16 @@ func sweepTopic(tx *bbolt.Tx, blocks *bbolt.Bucket, key []byte, budget int) (boo
 	return true, tx.Bucket(bucketTopics).DeleteBucket(key)
 }
 
-// sweepLedger deletes chunks of a ledger, and the ledger when none are left. It
+// purgeLedger deletes chunks of a ledger, and the ledger when none are left. It
 // returns the rest of the budget. Keys are collected before anything is deleted: a
 // cursor skips when its bucket changes.
-func sweepLedger(blocks *bbolt.Bucket, key []byte, budget int) (int, bool, error) {
-	led := lookupBucket(blocks, key)
-	if led == nil {
+func purgeLedger(blocks *bbolt.Bucket, key []byte, budget int) (int, bool, error) {
+	log := lookupBucket(blocks, key)
+	if log == nil {
 		return budget, true, deleteKey(blocks, key)
 	}
 	var keys [][]byte
-	c := led.Cursor()
+	c := log.Cursor()
 	k, _ := c.First()
 	for ; k != nil && len(keys) < budget; k, _ = c.Next() {
 		keys = append(keys, bytes.Clone(k))
@@ -122,5 +122,5 @@ func sweepLedger(blocks *bbolt.Bucket, key []byte, budget int) (int, bool, error
 	if k == nil {
 		return budget - len(keys), true, blocks.DeleteBucket(key)
 	}
-	return 0, false, deleteBuckets(led, keys)
+	return 0, false, deleteBuckets(log, keys)
 }

@@ -10,34 +10,34 @@ import (
 	"wayside/edge"
 )
 
-// wanted knows which entries of a topic some cursor has not acknowledged.
-type wanted struct {
+// liveSet knows which entries of a topic some cursor has not acknowledged.
+type liveSet struct {
 	states []edge.CursorState
 }
 
-// maxWanted bounds the cursors that thinning looks at; a topic with more is left alone.
-const maxWanted = 256
+// maxCursors bounds the cursors that thinning looks at; a topic with more is left alone.
+const maxCursors = 256
 
-func newWanted(states []edge.CursorState) *wanted {
-	if len(states) == 0 || len(states) > maxWanted {
-		return &wanted{}
+func newLiveSet(states []edge.CursorState) *liveSet {
+	if len(states) == 0 || len(states) > maxCursors {
+		return &liveSet{}
 	}
-	return &wanted{states}
+	return &liveSet{states}
 }
 
-// dead reports whether every cursor has acknowledged all entries of a chunk. Without
+// isDead reports whether every cursor has acknowledged all entries of a chunk. Without
 // a cursor nothing is dead: somebody keeps it for a reason not known here.
-func (w *wanted) dead(c *chunk) bool {
+func (w *liveSet) isDead(c *block) bool {
 	for i := range w.states {
-		if !acknowledged(&w.states[i], c.ledger, c.first, c.last()) {
+		if !isAcked(&w.states[i], c.ledger, c.firstEntry, c.lastEntry()) {
 			return false
 		}
 	}
 	return len(w.states) > 0
 }
 
-// acknowledged reports whether a state covers a run of entries.
-func acknowledged(s *edge.CursorState, ledger, first, last int64) bool {
+// isAcked reports whether a state covers a run of entries.
+func isAcked(s *edge.CursorState, ledger, first, last int64) bool {
 	if !s.MarkDelete.Less(edge.Position{Ledger: ledger, Entry: last}) {
 		return true
 	}
@@ -50,19 +50,19 @@ func acknowledged(s *edge.CursorState, ledger, first, last int64) bool {
 	return i < len(s.IndividuallyAcked) && s.IndividuallyAcked[i].Ledger == ledger && s.IndividuallyAcked[i].First <= first && last <= s.IndividuallyAcked[i].Last
 }
 
-// entries counts, at most, those of a ledger that some cursor wants.
-func (w *wanted) entries(s edge.LedgerInfo) (n int64) {
+// liveEntries counts, at most, those of a ledger that some cursor wants.
+func (w *liveSet) liveEntries(s edge.LedgerInfo) (n int64) {
 	if len(w.states) == 0 {
 		return s.Entries()
 	}
 	for i := range w.states {
-		n += s.Entries() - covered(&w.states[i], s)
+		n += s.Entries() - ackedEntries(&w.states[i], s)
 	}
 	return min(n, s.Entries())
 }
 
-// covered counts the entries of a ledger that a state has acknowledged.
-func covered(c *edge.CursorState, s edge.LedgerInfo) (n int64) {
+// ackedEntries counts the entries of a ledger that a state has acknowledged.
+func ackedEntries(c *edge.CursorState, s edge.LedgerInfo) (n int64) {
 	first := s.First
 	switch {
 	case c.MarkDelete.Ledger > s.Ledger:
@@ -78,68 +78,68 @@ func covered(c *edge.CursorState, s edge.LedgerInfo) (n int64) {
 	return n
 }
 
-// thinStep deletes dead chunks of a topic's closed ledgers in the main file, up to a
+// deleteDeadStep deletes dead chunks of a topic's closed ledgers in the main file, up to a
 // bound. It reports false when a pass over all topics has ended.
-func (r *reclaimer) thinStep(c *compaction) (more bool, err error) {
+func (r *reclaimer) deleteDeadStep(c *gcPass) (more bool, err error) {
 	for range surveyTopics {
-		t := r.nextOf(c)
+		t := r.nextTopic(c)
 		if t == nil {
 			return false, nil
 		}
-		if t.rec.closed == 0 || t.rec.cursors == 0 {
+		if t.meta.closedLedgers == 0 || t.meta.cursors == 0 {
 			continue
 		}
-		found, err := r.thin(t)
-		if c.gained = c.gained || found; found || err != nil {
+		found, err := r.deleteDeadBlocks(t)
+		if c.freed = c.freed || found; found || err != nil {
 			return true, err
 		}
 	}
 	return true, nil
 }
 
-// thin deletes dead chunks of a topic in one transaction; when the bound is met the
+// deleteDeadBlocks deletes dead chunks of a topic in one transaction; when the bound is met the
 // topic comes up again in the next pass.
-func (r *reclaimer) thin(t *topic) (found bool, err error) {
-	places, states, err := r.topicPlaces(t)
+func (r *reclaimer) deleteDeadBlocks(t *topic) (found bool, err error) {
+	ledgers, states, err := r.ledgersAndCursors(t)
 	if err != nil {
 		return false, err
 	}
-	live := newWanted(states)
-	for _, p := range places {
+	live := newLiveSet(states)
+	for _, p := range ledgers {
 		if p.file != r.store.main.number || len(live.states) == 0 {
 			continue
 		}
-		keys, dead, err := r.deadChunks(t, p.span.Ledger, live)
+		keys, dead, err := r.deadBlocks(t, p.info.Ledger, live)
 		if err != nil || len(keys) == 0 {
 			continue
 		}
-		return true, r.store.committer.change(func(g *group) error {
+		return true, r.store.committer.update(func(g *commitBatch) error {
 			b, err := g.bucket(t)
 			if err != nil {
 				return err
 			}
-			led := lookupBucket(b, bucketBlocks, ledgerKey(p.span.Ledger))
-			if led == nil {
+			log := lookupBucket(b, bucketBlocks, ledgerKey(p.info.Ledger))
+			if log == nil {
 				return nil
 			}
 			g.changed = true
-			return errors.Join(deleteBuckets(led, keys), addReclaimed(b, t.key, p.span.Ledger, dead))
+			return errors.Join(deleteBuckets(log, keys), addReclaimed(b, t.number, p.info.Ledger, dead))
 		})
 	}
 	return false, nil
 }
 
-// deadChunks lists at most sweepChunks dead chunks of a ledger.
-func (r *reclaimer) deadChunks(t *topic, id int64, live *wanted) (keys [][]byte, dead amount, err error) {
-	err = r.store.table.viewLedger(t, r.store.main.number, id, func(src chunkSource) error {
-		for src.seek(0); len(keys) < sweepChunks; src.next() {
-			first, value, ok := src.at()
+// deadBlocks lists at most purgeBlocks dead chunks of a ledger.
+func (r *reclaimer) deadBlocks(t *topic, id int64, live *liveSet) (keys [][]byte, dead count, err error) {
+	err = r.store.table.viewLedger(t, r.store.main.number, id, func(src blockIter) error {
+		for src.seekEntry(0); len(keys) < purgeBlocks; src.next() {
+			first, value, ok := src.current()
 			if !ok {
 				return nil
 			}
-			if c, err := openChunk(id, first, value); err == nil && live.dead(&c) {
-				keys = append(keys, number(uint64(first)))
-				dead = dead.plus(c.amount())
+			if c, err := openBlock(id, first, value); err == nil && live.isDead(&c) {
+				keys = append(keys, numberKey(uint64(first)))
+				dead = dead.plus(c.totals())
 			}
 		}
 		return nil

@@ -9,74 +9,74 @@ import (
 	"wayside/edge"
 )
 
-// touch is a topic as the group under way will leave it.
-type touch struct {
-	topic     *topic
-	led       *ledger // nil when the topic is not open
-	rec       record
-	pending   []*appendOp            // behind the last chunk that was written
-	closed    []place                // all closed ledgers, once they changed
-	moved     bool                   // closed is meant
-	marks     []mark                 // all cursors, once they changed
-	marked    bool                   // marks is meant
-	sequenced map[string][]*appendOp // appends by producer name, for its sequence
-	chunks    []looseChunk           // in the group's payload
-	tight     int                    // loose chunks, from the first, that are not loose any more
-	events    []func(*unsaved)       // what the main file will have to be told
-	deleted   bool
-	told      bool // by the payload
+// topicDelta is a topic as the group under way will leave it.
+type topicDelta struct {
+	topic         *topic
+	log           *topicLog // nil when the topic is not open
+	meta          topicMeta
+	pending       []*appendOp            // behind the last chunk that was written
+	closed        []ledgerMeta           // all closed ledgers, once they changed
+	closedChanged bool                   // closed is meant
+	marks         []cursorMark           // all cursors, once they changed
+	marksChanged  bool                   // marks is meant
+	sequenced     map[string][]*appendOp // appends by producer name, for its sequence
+	journalRefs   []journalRef           // in the group's payload
+	flushedRefs   int                    // loose chunks, from the first, that are not loose any more
+	dirtyUpdates  []func(*dirtyState)    // what the main file will have to be told
+	deleted       bool
+	hasHeader     bool // by the payload
 }
 
-// touch returns the group's picture of a topic.
-func (g *group) touch(t *topic) *touch {
+// delta returns the group's picture of a topic.
+func (g *commitBatch) delta(t *topic) *topicDelta {
 	g.current = t
 	if w := g.byTopic[t]; w != nil {
 		return w
 	}
-	w := &touch{topic: t, led: g.store.logs[t], rec: t.rec}
+	w := &topicDelta{topic: t, log: g.store.logs[t], meta: t.meta}
 	g.byTopic[t] = w
-	g.touched = append(g.touched, w)
+	g.deltas = append(g.deltas, w)
 	g.changed = true
 	return w
 }
 
-// closedPlaces lists the closed ledgers as the group has them by now, as a copy.
-func (w *touch) closedPlaces() []place {
-	if w.moved {
+// closedLedgers lists the closed ledgers as the group has them by now, as a copy.
+func (w *topicDelta) closedLedgers() []ledgerMeta {
+	if w.closedChanged {
 		return w.closed
 	}
-	v := w.led.currentView()
-	list := make([]place, len(v.where), len(v.where)+1)
+	v := w.log.currentView()
+	list := make([]ledgerMeta, len(v.locations), len(v.locations)+1)
 	for i := range list {
-		list[i] = v.place(i)
+		list[i] = v.closedLedger(i)
 	}
 	return list
 }
 
-func (w *touch) setClosed(list []place) {
-	w.closed, w.moved = list, true
-	w.rec.closed = len(list)
-	w.rec.first = sums{w.rec.open.span.EntriesBefore, w.rec.open.span.MessagesBefore, w.rec.open.span.BytesBefore}
-	w.rec.tail = edge.Position{}
+func (w *topicDelta) setClosed(list []ledgerMeta) {
+	w.closed, w.closedChanged = list, true
+	w.meta.closedLedgers = len(list)
+	w.meta.trimmedTotals = totals{w.meta.open.info.EntriesBefore, w.meta.open.info.MessagesBefore, w.meta.open.info.BytesBefore}
+	w.meta.lastClosed = edge.Position{}
 	if len(list) > 0 {
-		s := list[0].span
-		w.rec.first = sums{s.EntriesBefore, s.MessagesBefore, s.BytesBefore}
-		w.rec.tail = list[len(list)-1].span.End()
+		s := list[0].info
+		w.meta.trimmedTotals = totals{s.EntriesBefore, s.MessagesBefore, s.BytesBefore}
+		w.meta.lastClosed = list[len(list)-1].info.End()
 	}
 }
 
 // cursorMarks lists the cursors' marks as the group has them by now, as a copy.
-func (w *touch) cursorMarks() []mark {
-	if !w.marked {
-		w.marks, w.marked = slices.Clone(w.led.marks), true
+func (w *topicDelta) cursorMarks() []cursorMark {
+	if !w.marksChanged {
+		w.marks, w.marksChanged = slices.Clone(w.log.marks), true
 	}
 	return w.marks
 }
 
 // bucket is the topic's, which exists.
-func (g *group) bucket(t *topic) (*bbolt.Bucket, error) {
+func (g *commitBatch) bucket(t *topic) (*bbolt.Bucket, error) {
 	g.current = t
-	b := topicBucket(g.tx, t.key)
+	b := topicBucket(g.tx, t.number)
 	if b == nil {
 		return nil, fmt.Errorf("topic %s has no bucket: %w", t.name, edge.ErrCorrupt)
 	}
@@ -84,92 +84,92 @@ func (g *group) bucket(t *topic) (*bbolt.Bucket, error) {
 }
 
 // roll closes the open ledger and starts another.
-func (g *group) roll(w *touch) error {
-	g.recordChunk(w)
-	old := w.rec.open
+func (g *commitBatch) roll(w *topicDelta) error {
+	g.journalBlocks(w)
+	old := w.meta.open
 	id, err := g.store.ids.next()
 	if err != nil {
 		return err
 	}
-	list := append(w.closedPlaces(), old)
-	w.rec.open = old.following(id, g.now)
+	list := append(w.closedLedgers(), old)
+	w.meta.open = old.next(id, g.now)
 	w.setClosed(list)
-	if g.journal {
-		g.recordRoll(w, old, id)
+	if g.journaled {
+		g.journalRoll(w, old, id)
 		return nil
 	}
 	b, err := g.bucket(w.topic)
 	if err != nil {
 		return err
 	}
-	return putPlace(b, w.topic.key, &old)
+	return putLedger(b, w.topic.number, &old)
 }
 
-// flush writes what the group has gathered for a topic.
-func (g *group) flush(w *touch) error {
+// writeDelta writes what the group has gathered for a topic.
+func (g *commitBatch) writeDelta(w *topicDelta) error {
 	if w.deleted {
 		return nil
 	}
 	g.current = w.topic
-	if err := g.saveTopic(w.topic); err != nil { // what the record counts on
+	if err := g.writeDirtyState(w.topic); err != nil { // what the record counts on
 		return err
 	}
-	w.rec.live = w.liveBytes()
-	return g.putRecord(w)
+	w.meta.backlogBytes = w.backlogBytes()
+	return g.writeTopicMeta(w)
 }
 
-func (g *group) putRecord(w *touch) error {
-	return putRecord(g.tx, w.topic.key, w.rec.encode(w.topic.name))
+func (g *commitBatch) writeTopicMeta(w *topicDelta) error {
+	return putTopicMeta(g.tx, w.topic.number, w.meta.encode(w.topic.name))
 }
 
-// recordFill leaves records room to grow in their page.
-const recordFill = 0.9
+// topicMetaFill leaves records room to grow in their page.
+const topicMetaFill = 0.9
 
-// liveBytes are those behind the slowest cursor; without a cursor there are none.
-func (w *touch) liveBytes() int64 {
-	if w.marked {
-		w.rec.cursors, w.rec.slowest = len(w.marks), slowest(w.marks)
+// backlogBytes are those behind the slowest cursor; without a cursor there are none.
+func (w *topicDelta) backlogBytes() int64 {
+	if w.marksChanged {
+		w.meta.cursors, w.meta.slowest = len(w.marks), slowestMark(w.marks)
 	}
 	switch {
-	case w.rec.cursors == 0:
+	case w.meta.cursors == 0:
 		return 0
-	case w.led == nil:
-		return w.rec.live
+	case w.log == nil:
+		return w.meta.backlogBytes
 	}
-	spans := edge.LedgerList{Open: w.rec.open.span}
-	if w.moved {
+	spans := edge.LedgerList{Open: w.meta.open.info}
+	if w.closedChanged {
 		for i := range w.closed {
-			spans.Closed = append(spans.Closed, w.closed[i].span)
+			spans.Closed = append(spans.Closed, w.closed[i].info)
 		}
 	} else {
-		spans.Closed = w.led.currentView().spans.Closed
+		spans.Closed = w.log.currentView().ledgers.Closed
 	}
-	return spans.BytesBetween(w.rec.slowest, spans.End())
+	return spans.BytesBetween(w.meta.slowest, spans.End())
 }
 
-func (w *touch) liveNow() int64 {
+func (w *topicDelta) backlogAfter() int64 {
 	if w.deleted {
 		return 0
 	}
-	return w.rec.live
+	return w.meta.backlogBytes
 }
 
-func (w *touch) activeNow() int64 {
-	return b2i(!w.deleted && w.rec.open.span.Entries() > 0)
+func (w *topicDelta) activeAfter() int64 {
+	return boolToInt(!w.deleted && w.meta.open.info.Entries() > 0)
 }
 
-// show replaces what readers of the open ledger see.
-func (w *touch) show() {
-	if w.led == nil || w.deleted || w.led.store.logs[w.topic] != w.led {
+// publishView replaces what readers of the open ledger see.
+func (w *topicDelta) publishView() {
+	if w.log == nil || w.deleted || w.log.store.logs[w.topic] != w.log {
 		return
 	}
-	if w.marked {
-		w.led.marks = w.marks
-		w.led.store.queue.weigh(w.led, slices.ContainsFunc(w.marks, func(m mark) bool { return m.large }))
+	if w.marksChanged {
+		w.log.marks = w.marks
+		w.log.store.queue.setLargeCursors(w.log, slices.ContainsFunc(w.marks, func(m cursorMark) bool { return m.large }))
 	}
-	if w.moved {
-		w.led.setView(w.closed, &w.rec)
+	if w.closedChanged {
+		w.log.setView(w.closed, &w.meta)
 	} else {
-		w.led.advanceView(&w.rec)
+		w.log.advanceView(&w.meta)
 	}
 }

@@ -16,14 +16,14 @@ import (
 // an error and no signal, and a damaged page costs what lies below it and no more:
 // depth and number of pages of every walk are bounded.
 type treeFile struct {
-	f    io.ReaderAt
-	high uint64
-	root uint64 // page of the top-level bucket
-	// left is the number of pages that all walks together may still read, nil for
+	f         io.ReaderAt
+	highWater uint64
+	root      uint64 // page of the top-level bucket
+	// pageBudget is the number of pages that all walks together may still read, nil for
 	// no such bound; then each has its own.
-	left *uint64
-	// metDamage reports that a cursor has skipped an unreadable page.
-	metDamage bool
+	pageBudget *uint64
+	// skipped reports that a cursor has skipped an unreadable page.
+	skipped bool
 }
 
 // treeBucket is a bucket by its root page, or inline by the bytes of its page.
@@ -52,19 +52,19 @@ func (t *treeFile) load(b treeBucket) (page, error) {
 	if b.page == 0 {
 		return inlinePage(b.inline)
 	}
-	return readPage(t.f, b.page, t.high, make([]byte, pageSize))
+	return readPage(t.f, b.page, t.highWater, make([]byte, pageSize))
 }
 
 // treeCursor walks the elements of a bucket in order. Pages that cannot be read are
 // passed over and remembered as damage.
 type treeCursor struct {
-	t      *treeFile
-	stack  []treeLevel
-	budget *uint64 // pages that the walk may still read
-	damage error
+	t       *treeFile
+	stack   []cursorLevel
+	budget  *uint64 // pages that the walk may still read
+	skipErr error
 }
 
-type treeLevel struct {
+type cursorLevel struct {
 	page
 	i int
 }
@@ -76,32 +76,32 @@ func (b *treeBucket) seek(key []byte) *treeCursor {
 		return &treeCursor{}
 	}
 	t := b.t
-	c := &treeCursor{t: t, budget: t.left}
+	c := &treeCursor{t: t, budget: t.pageBudget}
 	if c.budget == nil {
-		own := t.high
+		own := t.highWater
 		c.budget = &own
 	}
-	if c.push(*b, key) {
-		c.settle()
+	if c.descend(*b, key) {
+		c.advanceToElement()
 	}
 	return c
 }
 
-// push goes down to the leaf below a bucket or a child that key belongs to.
-func (c *treeCursor) push(b treeBucket, key []byte) bool {
+// descend goes down to the leaf below a bucket or a child that key belongs to.
+func (c *treeCursor) descend(b treeBucket, key []byte) bool {
 	for {
 		if len(c.stack) >= maxDepth || *c.budget == 0 {
-			c.damage = fmt.Errorf("tree is too large: %w", edge.ErrCorrupt)
+			c.skipErr = fmt.Errorf("tree is too large: %w", edge.ErrCorrupt)
 			return len(c.stack) > 0
 		}
 		*c.budget--
 		p, err := c.t.load(b)
 		if err != nil {
-			c.damage, c.t.metDamage = errors.Join(c.damage, err), true
+			c.skipErr, c.t.skipped = errors.Join(c.skipErr, err), true
 			return len(c.stack) > 0
 		}
 		i := sort.Search(p.count, func(i int) bool { return bytes.Compare(p.key(i), key) > 0 })
-		c.stack = append(c.stack, treeLevel{p, max(0, i-1)})
+		c.stack = append(c.stack, cursorLevel{p, max(0, i-1)})
 		if p.flags == flagLeaf || p.count == 0 {
 			return true
 		}
@@ -110,9 +110,9 @@ func (c *treeCursor) push(b treeBucket, key []byte) bool {
 	}
 }
 
-// settle moves on from the end of a leaf, or from a branch whose child could not be
+// advanceToElement moves on from the end of a leaf, or from a branch whose child could not be
 // read, to the next element there is.
-func (c *treeCursor) settle() {
+func (c *treeCursor) advanceToElement() {
 	for len(c.stack) > 0 {
 		top := &c.stack[len(c.stack)-1]
 		if top.flags == flagLeaf && top.i < top.count {
@@ -130,14 +130,14 @@ func (c *treeCursor) settle() {
 			c.stack = nil
 			return
 		}
-		c.push(treeBucket{page: child}, nil)
+		c.descend(treeBucket{page: child}, nil)
 	}
 }
 
 func (c *treeCursor) next() {
 	if c.valid() {
 		c.stack[len(c.stack)-1].i++
-		c.settle()
+		c.advanceToElement()
 	}
 }
 
@@ -168,15 +168,15 @@ func (c *treeCursor) valueSize() int {
 	return int(to - from)
 }
 
-// read copies a part of the element's value, into room if that is large enough.
-func (c *treeCursor) read(room []byte, offset, n int) ([]byte, error) {
+// readValueAt copies a part of the element's value, into room if that is large enough.
+func (c *treeCursor) readValueAt(buf []byte, offset, n int) ([]byte, error) {
 	top := &c.stack[len(c.stack)-1]
 	_, from, to, _, _ := top.element(top.i)
 	if offset < 0 || n < 0 || uint64(offset)+uint64(n) > to-from {
-		return nil, top.damaged("has a value that is too short")
+		return nil, top.corruptf("has a value that is too short")
 	}
 	from += uint64(offset)
-	b := within(room, n)
+	b := readBuffer(buf, n)
 	if from+uint64(n) <= uint64(len(top.b)) {
 		copy(b, top.b[from:])
 		return b, nil
@@ -193,7 +193,7 @@ func (c *treeCursor) value(most int) ([]byte, error) {
 	if n > most {
 		return nil, fmt.Errorf("value of %d bytes: %w", n, edge.ErrCorrupt)
 	}
-	return c.read(nil, 0, n)
+	return c.readValueAt(nil, 0, n)
 }
 
 // bucket is the nested bucket of the element.
@@ -202,7 +202,7 @@ func (c *treeCursor) bucket() (*treeBucket, error) {
 	if !c.isBucket() || n < bucketHeader || n > bucketHeader+pageSize {
 		return nil, fmt.Errorf("bucket: %w", edge.ErrCorrupt)
 	}
-	v, err := c.read(nil, 0, n)
+	v, err := c.readValueAt(nil, 0, n)
 	if err != nil {
 		return nil, err
 	}
@@ -219,7 +219,7 @@ func (t *treeFile) find(path ...[]byte) (*treeBucket, error) {
 	for _, key := range path {
 		c := b.seek(key)
 		if !c.at(key) {
-			return nil, errors.Join(c.damage, fmt.Errorf("no bucket %q: %w", key, edge.ErrCorrupt))
+			return nil, errors.Join(c.skipErr, fmt.Errorf("no bucket %q: %w", key, edge.ErrCorrupt))
 		}
 		var err error
 		if b, err = c.bucket(); err != nil {
@@ -239,13 +239,13 @@ func (t *treeFile) rootBucket() *treeBucket { return t.bucketAt(t.root) }
 func (t *treeFile) bucketAt(page uint64) *treeBucket { return &treeBucket{t: t, page: page} }
 
 // Get returns a copy of the value for key. It returns nil if the key is missing, unreadable or
-// that of a nested bucket, or if the value is longer than maxRescued.
+// that of a nested bucket, or if the value is longer than maxValueSize.
 func (b *treeBucket) Get(key []byte) []byte {
 	c := b.seek(key)
 	if !c.at(key) || c.isBucket() {
 		return nil
 	}
-	v, _ := c.value(maxRescued)
+	v, _ := c.value(maxValueSize)
 	return v
 }
 
@@ -267,7 +267,7 @@ func (b *treeBucket) ForEach(fn func(k, v []byte) error) error {
 	for ; c.valid(); c.next() {
 		var v []byte
 		if !c.isBucket() {
-			if v, _ = c.value(maxRescued); v == nil {
+			if v, _ = c.value(maxValueSize); v == nil {
 				v = []byte{}
 			}
 		}
@@ -275,48 +275,48 @@ func (b *treeBucket) ForEach(fn func(k, v []byte) error) error {
 			return err
 		}
 	}
-	return c.damage
+	return c.skipErr
 }
 
-// maxRescued bounds the values that are read whole: the largest that is written but for chunks.
-const maxRescued = 2 << 20
+// maxValueSize bounds the values that are read whole: the largest that is written but for chunks.
+const maxValueSize = 2 << 20
 
 // newTree returns the state of a file whose root is at a page, and which has high pages in use.
 func newTree(f io.ReaderAt, root, high uint64) *treeFile {
-	return &treeFile{f: f, root: root, high: high}
+	return &treeFile{f: f, root: root, highWater: high}
 }
 
 // state returns the state of a file that a meta page describes.
-func (m *metaPage) state(f io.ReaderAt) *treeFile { return newTree(f, m.root, m.high) }
+func (m *metaPage) state(f io.ReaderAt) *treeFile { return newTree(f, m.root, m.highWater) }
 
 // withReader returns a copy of t that reads through f and has not met corruption yet.
 func (t *treeFile) withReader(f io.ReaderAt) *treeFile {
-	return &treeFile{f: f, root: t.root, high: t.high, left: t.left}
+	return &treeFile{f: f, root: t.root, highWater: t.highWater, pageBudget: t.pageBudget}
 }
 
 // limitReads bounds the pages that all traversals together may read to a multiple of the file's
 // size. It is for corrupt files, whose buckets may form a cycle.
 func (t *treeFile) limitReads() {
-	left := 16 * t.high
-	t.left = &left
+	left := 16 * t.highWater
+	t.pageBudget = &left
 }
 
 // size returns the size of the pages in use, in bytes.
-func (t *treeFile) size() int64 { return int64(t.high) * pageSize }
+func (t *treeFile) size() int64 { return int64(t.highWater) * pageSize }
 
 // skippedPages reports whether a cursor has skipped an unreadable page.
-func (t *treeFile) skippedPages() bool { return t.metDamage }
+func (t *treeFile) skippedPages() bool { return t.skipped }
 
 // err describes the pages that the cursor has skipped. It is nil if there are none.
-func (c *treeCursor) err() error { return c.damage }
+func (c *treeCursor) err() error { return c.skipErr }
 
 // unreachableLeaves scans the file for leaf pages that the root does not lead to, including free
 // pages. bucketAt reads them.
 func (t *treeFile) unreachableLeaves() iter.Seq[uint64] {
 	return func(yield func(uint64) bool) {
-		pages := checker{f: t.f, high: t.high, visited: make([]uint64, t.high/64+1)}
+		pages := checker{f: t.f, highWater: t.highWater, visited: make([]uint64, t.highWater/64+1)}
 		pages.markReachable(t.root, 0)
-		for id := uint64(2); id < t.high; id++ {
+		for id := uint64(2); id < t.highWater; id++ {
 			if pages.visited[id/64]&(1<<(id%64)) != 0 {
 				continue
 			}

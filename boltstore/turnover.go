@@ -14,80 +14,80 @@ import (
 )
 
 const (
-	// turnTopics is the number of topics that one transaction carries over.
-	turnTopics = 200
+	// topicsPerTx is the number of topics that one transaction carries over.
+	topicsPerTx = 200
 
-	// turnTopicBytes is what a topic is expected to take in a new main file.
-	turnTopicBytes = 2 << 10
+	// bytesPerTopic is what a topic is expected to take in a new main file.
+	bytesPerTopic = 2 << 10
 )
 
-// turnOverIfDue turns the main file over when the next appends would make it larger
+// rotateIfDue turns the main file over when the next appends would make it larger
 // than a volume is to be and it is full of data that lives.
-func (a *allocator) turnOverIfDue(need int64) error {
+func (a *allocator) rotateIfDue(need int64) error {
 	p := &a.space
 	size := a.store.opts.VolumeBytes
-	if p.high+need <= size || p.free >= size/4 && p.high+need <= size+size/4 || p.free >= size/2 {
+	if p.used+need <= size || p.free >= size/4 && p.used+need <= size+size/4 || p.free >= size/2 {
 		return nil
 	}
-	if a.store.table.shelf.bytes()-p.tail()+a.mainStart() > a.store.opts.FileLimit-a.store.opts.journalReserve() {
+	if a.store.table.files.diskBytes()-p.tail()+a.newMainBytes() > a.store.opts.FileLimit-a.store.opts.journalReserve() {
 		return nil
 	}
-	if c := a.store.reclaimer.compaction; c != nil && c.move != nil && c.move.after > 0 {
+	if c := a.store.reclaimer.pass; c != nil && c.relocation != nil && c.relocation.nextEntry > 0 {
 		return nil // a ledger lies in one file
 	}
-	if a.store.table.partial() != nil {
-		a.store.checkpointer.turning = true // first what belongs to its ledgers comes in
+	if a.store.table.partlyFlushed() != nil {
+		a.store.checkpointer.rotationPending = true // first what belongs to its ledgers comes in
 		return nil
 	}
-	if err := a.turnOver(); err != nil {
+	if err := a.rotate(); err != nil {
 		return fmt.Errorf("turn main file over: %w", err)
 	}
 	return nil
 }
 
-// turnOver makes the main file a read-only volume. A new main file starts with all
+// rotate makes the main file a read-only volume. A new main file starts with all
 // that is not entries; its rename is the moment at which it counts.
-func (a *allocator) turnOver() error {
+func (a *allocator) rotate() error {
 	old := a.store.main
 	next := old.number + 1
-	c := carrier{from: old, held: volume{number: old.number, name: old.name()}}
-	err := a.makeMain(next, func(db *bbolt.DB) error { return a.carry(&c, db) })
+	c := metadataCopier{from: old, volume: volumeMeta{number: old.number, name: old.name()}}
+	err := a.buildMain(next, func(db *bbolt.DB) error { return a.copyMetadata(&c, db) })
 	if err != nil {
 		if isFull(err) {
 			return nil // goes on in the old one as long as that has room
 		}
 		return err
 	}
-	high := a.space.high
+	high := a.space.used
 	f := &file{number: next, path: a.store.path(next)}
-	if err := a.mountMain(f); err != nil {
-		return a.turnBack(f, err)
+	if err := a.openMain(f); err != nil {
+		return a.abortRotation(f, err)
 	}
-	a.store.volumes[old.number] = &c.held
-	a.store.reclaimer.sweeping, a.store.reclaimer.compaction = false, nil
-	a.store.table.shelf.put(f, true)
+	a.store.volumes[old.number] = &c.volume
+	a.store.reclaimer.purging, a.store.reclaimer.pass = false, nil
+	a.store.table.files.put(f, true)
 	a.store.logger().Info("main file becomes a volume, a new one takes its place", "volume", fileName(old.number), "main", fileName(next))
-	return errors.Join(a.retire(old, high), a.store.ids.write(a.store.ids.end, next), a.store.reclaimer.dropIfEmpty(a.store.volumes[old.number]))
+	return errors.Join(a.closeAsVolume(old, high), a.store.ids.write(a.store.ids.leaseEnd, next), a.store.reclaimer.dropIfEmpty(a.store.volumes[old.number]))
 }
 
-// turnBack takes a new main file away that could not be opened. If that fails too, two
+// abortRotation takes a new main file away that could not be opened. If that fails too, two
 // files would both be the main one: nothing is changed any more until a restart.
-func (a *allocator) turnBack(f *file, cause error) error {
+func (a *allocator) abortRotation(f *file, cause error) error {
 	err := errors.Join(f.close(), os.Remove(f.path), syncDir(a.store.opts.Path))
 	if err == nil {
-		err = a.openGrower(a.store.main)
+		err = a.openHandle(a.store.main)
 	}
 	if err != nil {
 		cause = errors.Join(cause, err)
 		a.store.committer.setFailure(cause)
-		a.store.committer.hopeless = true
+		a.store.committer.fatal = true
 	}
 	return cause
 }
 
-// retire closes the writing handle of what is a volume now, and gives the space
+// closeAsVolume closes the writing handle of what is a volume now, and gives the space
 // behind its last page back. The next reader opens it read-only.
-func (a *allocator) retire(f *file, high int64) error {
+func (a *allocator) closeAsVolume(f *file, high int64) error {
 	if err := f.close(); err != nil {
 		return fmt.Errorf("close volume: %w", err)
 	}
@@ -98,15 +98,15 @@ func (a *allocator) retire(f *file, high int64) error {
 	return nil
 }
 
-// carrier carries what is not entries from the main file into the one that follows.
-type carrier struct {
-	from *file
-	held volume // what from will be
+// metadataCopier carries what is not entries from the main file into the one that follows.
+type metadataCopier struct {
+	from   *file
+	volume volumeMeta // what from will be
 }
 
-// carry fills a new main file.
-func (a *allocator) carry(c *carrier, db *bbolt.DB) error {
-	if err := c.values(db); err != nil {
+// copyMetadata fills a new main file.
+func (a *allocator) copyMetadata(c *metadataCopier, db *bbolt.DB) error {
+	if err := c.copyCatalog(db); err != nil {
 		return err
 	}
 	keys, err := c.topicKeys()
@@ -114,18 +114,18 @@ func (a *allocator) carry(c *carrier, db *bbolt.DB) error {
 		return err
 	}
 	for len(keys) > 0 {
-		n := min(len(keys), turnTopics)
-		if err := c.topics(db, keys[:n]); err != nil {
+		n := min(len(keys), topicsPerTx)
+		if err := c.copyTopics(db, keys[:n]); err != nil {
 			return err
 		}
 		keys = keys[n:]
 	}
-	list := append(slices.Collect(maps.Values(a.store.volumes)), &c.held)
-	return db.Update(func(tx *bbolt.Tx) error { return a.carryMeta(tx, list) })
+	list := append(slices.Collect(maps.Values(a.store.volumes)), &c.volume)
+	return db.Update(func(tx *bbolt.Tx) error { return a.writeStoreMeta(tx, list) })
 }
 
-// carryMeta writes the store's numbers and the volumes that hold something.
-func (a *allocator) carryMeta(tx *bbolt.Tx, volumes []*volume) error {
+// writeStoreMeta writes the store's numbers and the volumes that hold something.
+func (a *allocator) writeStoreMeta(tx *bbolt.Tx, volumes []*volumeMeta) error {
 	meta := tx.Bucket(bucketMeta)
 	for _, v := range volumes {
 		if v.ledgers <= 0 {
@@ -135,33 +135,33 @@ func (a *allocator) carryMeta(tx *bbolt.Tx, volumes []*volume) error {
 			return err
 		}
 	}
-	if err := putNumber(meta, metaUptime, a.store.uptime()); err != nil {
+	if err := putNumber(meta, keyUptime, a.store.uptime()); err != nil {
 		return err
 	}
-	if a.store.checkpointer.settled > 0 {
-		if err := putNumber(meta, metaSettled, int64(a.store.checkpointer.settled)); err != nil {
+	if a.store.checkpointer.lsn > 0 {
+		if err := putNumber(meta, keyCheckpoint, int64(a.store.checkpointer.lsn)); err != nil {
 			return err
 		}
 	}
-	return errors.Join(putNumber(meta, metaLease, a.store.ids.end), unshareTopics(tx))
+	return errors.Join(putNumber(meta, keyLease, a.store.ids.leaseEnd), unshareTopics(tx))
 }
 
-// values copies the broker's small values.
-func (c *carrier) values(db *bbolt.DB) error {
+// copyCatalog copies the broker's small values.
+func (c *metadataCopier) copyCatalog(db *bbolt.DB) error {
 	return db.Update(func(tx *bbolt.Tx) error {
 		return c.from.view(func(old *bbolt.Tx) error {
-			if err := copyBucket(tx.Bucket(bucketLarge), old.Bucket(bucketLarge)); err != nil {
+			if err := copyBucket(tx.Bucket(bucketCatalogLarge), old.Bucket(bucketCatalogLarge)); err != nil {
 				return err
 			}
-			return errors.Join(copyBucket(tx.Bucket(bucketValues), old.Bucket(bucketValues)),
-				copyBucket(tx.Bucket(bucketMirror), old.Bucket(bucketValues)))
+			return errors.Join(copyBucket(tx.Bucket(bucketCatalog), old.Bucket(bucketCatalog)),
+				copyBucket(tx.Bucket(bucketCatalogMirror), old.Bucket(bucketCatalog)))
 		})
 	})
 }
 
-func (c *carrier) topicKeys() (keys [][]byte, err error) {
+func (c *metadataCopier) topicKeys() (keys [][]byte, err error) {
 	err = c.from.view(func(old *bbolt.Tx) error {
-		return old.Bucket(bucketRecords).ForEach(func(k, _ []byte) error {
+		return old.Bucket(bucketTopicMeta).ForEach(func(k, _ []byte) error {
 			keys = append(keys, bytes.Clone(k))
 			return nil
 		})
@@ -169,12 +169,12 @@ func (c *carrier) topicKeys() (keys [][]byte, err error) {
 	return keys, err
 }
 
-// topics copies some topics in one transaction.
-func (c *carrier) topics(db *bbolt.DB, keys [][]byte) error {
+// copyTopics copies some topics in one transaction.
+func (c *metadataCopier) copyTopics(db *bbolt.DB, keys [][]byte) error {
 	return db.Update(func(tx *bbolt.Tx) error {
 		return c.from.view(func(old *bbolt.Tx) error {
 			for _, k := range keys {
-				if err := c.topic(tx, old, k); err != nil {
+				if err := c.copyTopic(tx, old, k); err != nil {
 					return err
 				}
 			}
@@ -183,12 +183,12 @@ func (c *carrier) topics(db *bbolt.DB, keys [][]byte) error {
 	})
 }
 
-// topic copies one topic's record, and its bucket without the entries. A record that
+// copyTopic copies one topic's record, and its bucket without the entries. A record that
 // is damaged has been reported when it was loaded, and ends here.
-func (c *carrier) topic(tx, old *bbolt.Tx, key []byte) error {
-	v := old.Bucket(bucketRecords).Get(key)
-	_, rec, err := decodeRecord(v)
-	n, ok := keyNumber(key)
+func (c *metadataCopier) copyTopic(tx, old *bbolt.Tx, key []byte) error {
+	v := old.Bucket(bucketTopicMeta).Get(key)
+	_, meta, err := decodeTopicMeta(v)
+	n, ok := parseNumberKey(key)
 	if err != nil || !ok {
 		return nil
 	}
@@ -203,28 +203,28 @@ func (c *carrier) topic(tx, old *bbolt.Tx, key []byte) error {
 	if err := copyTopic(to, from); err != nil {
 		return err
 	}
-	places, _, err := readPlaces(from, n)
+	ledgers, _, err := readLedgers(from, n)
 	if err != nil {
 		return err
 	}
-	for _, p := range append(places, rec.open) {
-		c.held.count(&p)
+	for _, p := range append(ledgers, meta.open) {
+		c.volume.addLedger(&p)
 	}
-	return putRecord(tx, n, bytes.Clone(v))
+	return putTopicMeta(tx, n, bytes.Clone(v))
 }
 
-// putRecord writes the record of topic n and its copy. The topic's bucket must exist.
-func putRecord(tx *bbolt.Tx, n uint64, value []byte) error {
+// putTopicMeta writes the record of topic n and its copy. The topic's bucket must exist.
+func putTopicMeta(tx *bbolt.Tx, n uint64, value []byte) error {
 	topic := topicBucket(tx, n)
 	if topic == nil {
 		return fmt.Errorf("topic %d has no bucket: %w", n, edge.ErrCorrupt)
 	}
-	if err := putBound(topic, n, keyRecord, value); err != nil {
+	if err := putKeyed(topic, n, keyTopicMeta, value); err != nil {
 		return err
 	}
-	b := tx.Bucket(bucketRecords)
-	b.FillPercent = recordFill
-	return b.Put(number(n), value)
+	b := tx.Bucket(bucketTopicMeta)
+	b.FillPercent = topicMetaFill
+	return b.Put(numberKey(n), value)
 }
 
 // copyTopic copies a topic's bucket but for its ledgers.
@@ -253,7 +253,7 @@ func copyKey(to, from *bbolt.Bucket, k, v []byte) error {
 	return copyBucket(sub, from.Bucket(k))
 }
 
-// mainStart is what a new main file takes before anything is stored in it.
-func (a *allocator) mainStart() int64 {
-	return int64(len(a.store.table.topics))*turnTopicBytes + a.space.reserve + a.space.step + startBytes
+// newMainBytes is what a new main file takes before anything is stored in it.
+func (a *allocator) newMainBytes() int64 {
+	return int64(len(a.store.table.topics))*bytesPerTopic + a.space.reserve + a.space.step + minMainBytes
 }

@@ -19,10 +19,10 @@ type Checked struct {
 
 // Check reads everything and tells what is not as it should be, in no special order. An
 // error says that it could not go on.
-func (i *Inspection) Check(tell func(Finding)) (Checked, error) {
-	v := verifier{i: i, tell: tell}
+func (i *Inspection) Check(progress func(Finding)) (Checked, error) {
+	v := verifier{i: i, report: progress}
 	for _, f := range i.findings {
-		v.find(f)
+		v.add(f)
 	}
 	if i.tree == nil {
 		return v.sum, nil
@@ -32,12 +32,12 @@ func (i *Inspection) Check(tell func(Finding)) (Checked, error) {
 	}
 	v.values()
 	v.total = i.Summary().Entries
-	for _, t := range i.sorted() {
+	for _, t := range i.sortedTopics() {
 		v.topic(t)
 	}
-	for _, name := range i.aside {
+	for _, name := range i.setAside {
 		if !i.isVolume(name) {
-			v.find(Finding{What: "a damaged file was set aside", To: name, Do: "delete it when nothing in it is missed any more", Note: true})
+			v.add(Finding{What: "a damaged file was set aside", To: name, Do: "delete it when nothing in it is missed any more", Note: true})
 		}
 	}
 	return v.sum, nil
@@ -55,10 +55,10 @@ func (i *Inspection) isVolume(name string) bool {
 
 // verifier is one check under way.
 type verifier struct {
-	i     *Inspection
-	tell  func(Finding)
-	sum   Checked
-	total int64 // entries
+	i      *Inspection
+	report func(Finding)
+	sum    Checked
+	total  int64 // entries
 }
 
 // count notes an entry that was read.
@@ -68,11 +68,11 @@ func (v *verifier) count() {
 	}
 }
 
-func (v *verifier) find(f Finding) {
+func (v *verifier) add(f Finding) {
 	if !f.Note {
 		v.sum.Damaged++
 	}
-	v.tell(f)
+	v.report(f)
 }
 
 // volumes walks the pages of every volume but for those known to be damaged.
@@ -80,24 +80,24 @@ func (v *verifier) volumes() error {
 	for n, held := range v.i.meta.volumes {
 		f, err := os.Open(filepath.Join(v.i.dir, held.name))
 		if errors.Is(err, os.ErrNotExist) {
-			v.i.damaged[n] = true
+			v.i.corrupt[n] = true
 			continue // it was told
 		}
 		if err != nil {
 			return err
 		}
-		_, _, err = servedState(f, nil)
+		_, _, err = newestIntactState(f, nil)
 		if cerr := f.Close(); cerr != nil {
 			return cerr
 		}
 		if err == nil {
 			continue
 		}
-		v.i.damaged[n] = true
-		if strings.Contains(held.name, asideMark) {
-			v.find(Finding{What: "a damaged file serves as a volume", To: held.name, Do: "nothing, it goes with its last ledger", Note: true})
+		v.i.corrupt[n] = true
+		if strings.Contains(held.name, setAsideMark) {
+			v.add(Finding{What: "a damaged file serves as a volume", To: held.name, Do: "nothing, it goes with its last ledger", Note: true})
 		} else {
-			v.find(Finding{What: "a volume is damaged", To: fmt.Sprintf("%s, %v", held.name, err), Do: doNothing})
+			v.add(Finding{What: "a volume is damaged", To: fmt.Sprintf("%s, %v", held.name, err), Do: adviceNothing})
 		}
 	}
 	return nil
@@ -106,9 +106,9 @@ func (v *verifier) volumes() error {
 // values verifies the broker's small values.
 func (v *verifier) values() {
 	root := v.i.tree.rootBucket()
-	_ = forEach(root.Bucket(bucketValues), func(k, stored []byte) { // corrupt pages have been reported
-		if _, err := readValue(root, k, stored); err != nil || !intactValue(k, stored) {
-			v.find(Finding{What: "a value of the broker is damaged", To: fmt.Sprintf("%q", k), Do: "start the broker: it restores the value from its copy, or logs what to set again"})
+	_ = forEach(root.Bucket(bucketCatalog), func(k, stored []byte) { // corrupt pages have been reported
+		if _, err := readCatalogValue(root, k, stored); err != nil || !catalogValueIntact(k, stored) {
+			v.add(Finding{What: "a value of the broker is damaged", To: fmt.Sprintf("%q", k), Do: "start the broker: it restores the value from its copy, or logs what to set again"})
 		}
 	})
 }
@@ -117,102 +117,102 @@ func (v *verifier) values() {
 func (v *verifier) topic(t *topic) {
 	v.sum.Topics++
 	name := "topic " + t.name.String()
-	p := v.i.picture(t)
+	p := v.i.loadTopic(t)
 	if p.err != nil {
-		f := Finding{What: "a topic cannot be read as a whole", To: fmt.Sprintf("%s, %v", name, p.err), Do: doNothing}
-		f.Mends = v.i.mainDamaged()
-		v.find(f)
+		f := Finding{What: "a topic cannot be read as a whole", To: fmt.Sprintf("%s, %v", name, p.err), Do: adviceNothing}
+		f.Mends = v.i.mainFileCorrupt()
+		v.add(f)
 	}
-	for cursor, err := range p.broken {
+	for cursor, err := range p.corrupt {
 		f := Finding{What: "the state of a subscription is damaged", To: fmt.Sprintf("%s, subscription %s", name, cursor), Do: "nothing, it starts again at the first message"}
 		if errors.Is(err, errPendingLost) {
 			f.What, f.Do = "the pending set of a subscription is damaged", "nothing, acknowledged parts of batches are redelivered"
 		}
-		v.find(f)
+		v.add(f)
 	}
-	_ = eachSequence(p.bucket, t.key, func(producer string, _ storedSequence, err error) { // corrupt pages have been reported
+	_ = eachProducer(p.bucket, t.number, func(producer string, _ producerState, err error) { // corrupt pages have been reported
 		if err != nil {
-			v.find(Finding{What: "the last sequence of a producer is damaged", To: fmt.Sprintf("%s, producer %s", name, producer), Do: "nothing, what it sends again may be stored twice once"})
+			v.add(Finding{What: "the last sequence of a producer is damaged", To: fmt.Sprintf("%s, producer %s", name, producer), Do: "nothing, what it sends again may be stored twice once"})
 		}
 	})
-	if _, err := readProperties(p.bucket, t.key); err != nil {
-		replaced := string(getValue(lookupBucket(p.bucket, bucketProps), keyValue)) == lostProperties
-		v.find(Finding{What: "the properties of a topic are damaged", To: name, Do: "set them again", Note: replaced})
+	if _, err := readProperties(p.bucket, t.number); err != nil {
+		replaced := string(getValue(lookupBucket(p.bucket, bucketProperties), keyValue)) == lostProperties
+		v.add(Finding{What: "the properties of a topic are damaged", To: name, Do: "set them again", Note: replaced})
 	}
-	w := p.led.currentView()
-	for n := range w.spans.Len() {
-		span := w.spans.At(n)
+	w := p.reader.currentView()
+	for n := range w.ledgers.Len() {
+		span := w.ledgers.At(n)
 		if span.Entries() == 0 {
 			continue
 		}
 		whole := edge.Range{First: span.Start().Next(), Last: span.End()}
 		whole.First.Entry = span.First
 		reclaimed := getValue(lookupBucket(p.bucket, bucketLedgers), reclaimedKey(span.Ledger)) != nil
-		for part := range w.parts(whole) {
-			e := stretch{v: v, name: name, p: &p, part: part, reclaimed: reclaimed, file: w.file(n)}
+		for part := range w.splitAtFlushed(whole) {
+			e := rangeCheck{v: v, name: name, state: &p, part: part, reclaimed: reclaimed, file: w.file(n)}
 			e.walk(w, n)
 		}
 	}
 }
 
-// stretch is a piece of a ledger that lies whole in a file or whole in the journal.
-type stretch struct {
-	v         *verifier
-	name      string
-	p         *picture
-	part      edge.Range
-	reclaimed bool // acknowledged chunks were deleted from the ledger
-	file      uint64
-	rotten    bool       // the ledger's bucket cannot be read
-	lost      edge.Range // not told yet
-	next      edge.Position
+// rangeCheck is a piece of a ledger that lies whole in a file or whole in the journal.
+type rangeCheck struct {
+	v          *verifier
+	name       string
+	state      *topicState
+	part       edge.Range
+	reclaimed  bool // acknowledged chunks were deleted from the ledger
+	file       uint64
+	unreadable bool       // the ledger's bucket cannot be read
+	lost       edge.Range // not told yet
+	next       edge.Position
 }
 
 // walk reads every entry of it.
-func (e *stretch) walk(w *view, n int) {
+func (e *rangeCheck) walk(w *view, n int) {
 	e.next, e.lost = e.part.First, edge.Range{Last: edge.Earliest}
-	err := e.p.led.viewPiece(w, n, e.part, func(src chunkSource) error {
-		return eachChunk(src, e.part, func(c *chunk, covers edge.Range) error {
+	err := e.state.reader.viewBlocks(w, n, e.part, func(src blockIter) error {
+		return eachBlock(src, e.part, func(c *block, covers edge.Range) error {
 			e.gap(covers.First)
-			e.chunk(c, covers)
+			e.checkBlock(c, covers)
 			return nil
 		})
 	})
-	e.rotten = err != nil
+	e.unreadable = err != nil
 	e.gap(e.part.Last.Next())
-	e.tell()
+	e.reportLost()
 }
 
 // gap tells what lies before a position and was not met.
-func (e *stretch) gap(upTo edge.Position) {
+func (e *rangeCheck) gap(upTo edge.Position) {
 	if !e.next.Less(upTo) {
 		return
 	}
 	hole := edge.Range{First: e.next, Last: upTo.Before()}
 	e.next = upTo
-	loose := !hole.First.Less(e.p.led.currentView().filed)
-	if e.rotten || loose || !e.reclaimed || e.v.i.damaged[e.file] {
-		e.lose(hole)
+	refs := !hole.First.Less(e.state.reader.currentView().flushedTo)
+	if e.unreadable || refs || !e.reclaimed || e.v.i.corrupt[e.file] {
+		e.addLost(hole)
 		return
 	}
-	e.v.find(Finding{What: "entries are not there", To: e.where(hole), Do: "nothing, their space was won back when every subscription had acknowledged them, or they were lost before", Note: true})
+	e.v.add(Finding{What: "entries are not there", To: e.describe(hole), Do: "nothing, their space was won back when every subscription had acknowledged them, or they were lost before", Note: true})
 }
 
-func (e *stretch) chunk(c *chunk, covers edge.Range) {
-	walk := c.at(covers.First.Entry)
+func (e *rangeCheck) checkBlock(c *block, covers edge.Range) {
+	walk := c.framesFrom(covers.First.Entry)
 	for e.next.Entry <= covers.Last.Entry && walk.more() {
-		f, ok := walk.read()
+		f, ok := walk.readFrame()
 		if !ok {
-			upTo := edge.Position{Ledger: c.ledger, Entry: min(walk.entry(), covers.Last.Entry+1)}
-			e.lose(edge.Range{First: e.next, Last: upTo.Before()})
+			upTo := edge.Position{Ledger: c.ledger, Entry: min(walk.nextEntry(), covers.Last.Entry+1)}
+			e.addLost(edge.Range{First: e.next, Last: upTo.Before()})
 			e.next = upTo
 			continue
 		}
 		if f.entry < e.next.Entry {
 			continue
 		}
-		if _, err := c.open(f); err != nil {
-			e.lose(edge.Range{First: e.next, Last: e.next})
+		if _, err := c.decode(f); err != nil {
+			e.addLost(edge.Range{First: e.next, Last: e.next})
 		} else {
 			e.v.count()
 		}
@@ -220,24 +220,24 @@ func (e *stretch) chunk(c *chunk, covers edge.Range) {
 	}
 }
 
-// lose puts runs together before they are told.
-func (e *stretch) lose(r edge.Range) {
+// addLost puts runs together before they are told.
+func (e *rangeCheck) addLost(r edge.Range) {
 	if !e.lost.Empty() && e.lost.Last.Next() == r.First {
 		e.lost.Last = r.Last
 		return
 	}
-	e.tell()
+	e.reportLost()
 	e.lost = r
 }
 
-func (e *stretch) tell() {
+func (e *rangeCheck) reportLost() {
 	if e.lost.Empty() {
 		return
 	}
-	e.v.find(Finding{What: "entries are damaged", To: e.where(e.lost), Do: doSkipped})
+	e.v.add(Finding{What: "entries are damaged", To: e.describe(e.lost), Do: adviceSkipped})
 	e.lost = edge.Range{Last: edge.Earliest}
 }
 
-func (e *stretch) where(r edge.Range) string {
+func (e *rangeCheck) describe(r edge.Range) string {
 	return fmt.Sprintf("%s, ledger %d, entries %d to %d", e.name, r.First.Ledger, r.First.Entry, r.Last.Entry)
 }

@@ -11,41 +11,41 @@ import (
 	"wayside/edge"
 )
 
-// version is what something small is to become: a cursor, a topic's properties, a
+// stateVersion is what something small is to become: a cursor, a topic's properties, a
 // value. Its number says what it holds; later ones have higher numbers, over all lives
 // of the child.
-type version struct {
+type stateVersion struct {
 	n    uint64
 	at   edge.Position // of a cursor
 	gone bool
 }
 
-// versions are those of one thing that may be found after a crash: the last that was
+// stateVersions are those of one thing that may be found after a crash: the last that was
 // confirmed, and all that were asked for since.
-type versions struct{ asked []version }
+type stateVersions struct{ asked []stateVersion }
 
-func (v *versions) ask(x version) { v.asked = append(v.asked, x) }
+func (v *stateVersions) ask(x stateVersion) { v.asked = append(v.asked, x) }
 
 // confirm says that n, or a later one, is durable.
-func (v *versions) confirm(n uint64) {
-	i := slices.IndexFunc(v.asked, func(x version) bool { return x.n == n })
+func (v *stateVersions) confirm(n uint64) {
+	i := slices.IndexFunc(v.asked, func(x stateVersion) bool { return x.n == n })
 	v.asked = v.asked[max(i, 0):]
 }
 
 // found takes what was found as the one that counts from now on.
-func (v *versions) found(n uint64, gone bool) (version, error) {
+func (v *stateVersions) found(n uint64, gone bool) (stateVersion, error) {
 	for _, x := range v.asked {
 		if x.gone == gone && (gone || x.n == n) {
-			v.asked = []version{x}
+			v.asked = []stateVersion{x}
 			return x, nil
 		}
 	}
-	return version{}, fmt.Errorf("version %d (gone: %t) is none of those since the last confirmed: %v", n, gone, v.asked)
+	return stateVersion{}, fmt.Errorf("version %d (gone: %t) is none of those since the last confirmed: %v", n, gone, v.asked)
 }
 
-func (v *versions) clone() *versions { return &versions{slices.Clone(v.asked)} }
+func (v *stateVersions) clone() *stateVersions { return &stateVersions{slices.Clone(v.asked)} }
 
-func cloneVersions(all map[string]*versions) map[string]*versions {
+func cloneVersions(all map[string]*stateVersions) map[string]*stateVersions {
 	all = maps.Clone(all)
 	for k, v := range all {
 		all[k] = v.clone()
@@ -57,7 +57,7 @@ func cloneVersions(all map[string]*versions) map[string]*versions {
 var crashCursors = []string{"c", "d"}
 
 // crashState is a version of a cursor. Few are so large that they lie in pages.
-func crashState(of string, x version) edge.CursorState {
+func crashState(of string, x stateVersion) edge.CursorState {
 	s := edge.CursorState{MarkDelete: x.at}
 	if x.n == 0 {
 		return s // as it was made
@@ -103,7 +103,7 @@ func crashVersion(s *edge.CursorState) uint64 {
 // crashValue is a version of a value, or of a topic's properties. Some lie in a bucket of
 // their own.
 func crashValue(of string, n uint64) []byte {
-	return fmt.Appendf(nil, "%s %d %*s", of, n, int(n%5)*smallValue/2, "")
+	return fmt.Appendf(nil, "%s %d %*s", of, n, int(n%5)*maxInlineValue/2, "")
 }
 
 // crashValueVersion reads the number of a value's version, 0 if it is none of of's.

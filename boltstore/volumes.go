@@ -11,43 +11,43 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// count adds a ledger that lies in the volume.
-func (v *volume) count(p *place) {
-	if p.file == v.number && p.span.Entries() > 0 {
+// addLedger adds a ledger that lies in the volume.
+func (v *volumeMeta) addLedger(p *ledgerMeta) {
+	if p.file == v.number && p.info.Entries() > 0 {
 		v.ledgers++
-		v.bytes += p.span.Bytes
+		v.bytes += p.info.Bytes
 	}
 }
 
 // volumeBytes is what the volumes take on disk.
 func (a *allocator) volumeBytes() int64 {
-	return a.store.table.shelf.bytes() - a.store.main.size.Load()
+	return a.store.table.files.diskBytes() - a.store.main.size.Load()
 }
 
-// leaveVolume takes a ledger that goes out of its volume's count. The volume's file
+// removeFromVolume takes a ledger that goes out of its volume's count. The volume's file
 // goes with its last ledger, once the commit that says so is durable.
-func (g *group) leaveVolume(p *place) error {
+func (g *commitBatch) removeFromVolume(p *ledgerMeta) error {
 	v := g.store.volumes[p.file]
-	if v == nil || p.span.Entries() == 0 {
+	if v == nil || p.info.Entries() == 0 {
 		return nil
 	}
-	if g.left == nil {
-		g.left = map[uint64]*volume{}
+	if g.volumes == nil {
+		g.volumes = map[uint64]*volumeMeta{}
 	}
-	after := g.left[p.file]
+	after := g.volumes[p.file]
 	if after == nil {
-		after = &volume{number: v.number, name: v.name, ledgers: v.ledgers, bytes: v.bytes}
-		g.left[p.file] = after
+		after = &volumeMeta{number: v.number, name: v.name, ledgers: v.ledgers, bytes: v.bytes}
+		g.volumes[p.file] = after
 	}
 	after.ledgers--
-	after.bytes -= p.span.Bytes
+	after.bytes -= p.info.Bytes
 	return nil
 }
 
-// flushVolumes writes the counts that the group changed.
-func (g *group) flushVolumes() error {
+// writeVolumes writes the counts that the group changed.
+func (g *commitBatch) writeVolumes() error {
 	meta := g.tx.Bucket(bucketMeta)
-	for number, v := range g.left {
+	for number, v := range g.volumes {
 		key := volumeKey(number)
 		if v.ledgers <= 0 {
 			if err := meta.Delete(key); err != nil {
@@ -56,7 +56,7 @@ func (g *group) flushVolumes() error {
 		} else if err := meta.Put(key, v.encode()); err != nil {
 			return err
 		}
-		g.after = append(g.after, func() {
+		g.onCommit = append(g.onCommit, func() {
 			g.store.volumes[number] = v
 			if err := g.store.reclaimer.dropIfEmpty(v); err != nil {
 				g.store.logger().Warn("empty volume stays", "error", err)
@@ -68,56 +68,56 @@ func (g *group) flushVolumes() error {
 
 // dropIfEmpty deletes the file of a volume that no topic has a ledger in. One that
 // was set aside is only left alone.
-func (r *reclaimer) dropIfEmpty(v *volume) error {
+func (r *reclaimer) dropIfEmpty(v *volumeMeta) error {
 	if v.ledgers > 0 {
 		return nil
 	}
 	delete(r.store.volumes, v.number)
-	if r.store.table.shelf.get(v.number) == nil {
+	if r.store.table.files.get(v.number) == nil {
 		return nil
 	}
-	if err := r.store.committer.commitAgain(); err != nil {
+	if err := r.store.committer.commitEmpty(); err != nil {
 		return err
 	}
-	f := r.store.table.shelf.remove(v.number)
+	f := r.store.table.files.remove(v.number)
 	err := f.close()
-	if strings.Contains(v.name, asideMark) {
+	if strings.Contains(v.name, setAsideMark) {
 		return err
 	}
-	return errors.Join(err, removeIfThere(f.path))
+	return errors.Join(err, removeIfExists(f.path))
 }
 
-// tidyVolumes puts the listed volumes on the shelf. What is listed and not there is
+// openVolumes puts the listed volumes on the shelf. What is listed and not there is
 // lost; what is there, older than the main file and not listed was left by a crash
 // behind its last trim, and goes if the main file is known to be sound.
-func (rc *recovery) tidyVolumes(sound bool) error {
+func (rc *recovery) openVolumes(sound bool) error {
 	for number, v := range rc.store.volumes {
 		path := filepath.Join(rc.store.opts.Path, v.name)
 		st, err := os.Stat(path)
 		if err != nil {
-			if away := rc.store.table.medium.absent(err); away != nil {
+			if away := rc.store.table.retrier.checkOffline(err); away != nil {
 				return away
 			}
-			rc.store.remark(fmt.Sprintf("volume %s is missing, its ledgers are lost: %v", v.name, err))
+			rc.store.addRecoveryNote(fmt.Sprintf("volume %s is missing, its ledgers are lost: %v", v.name, err))
 			continue // it stays listed until its last ledger is trimmed
 		}
 		f := newFile(number, path, st.Size())
-		rc.store.table.shelf.put(f, false)
+		rc.store.table.files.put(f, false)
 	}
 	dir, err := rc.listFiles()
 	if err != nil {
 		return err
 	}
 	unlisted := slices.DeleteFunc(dir.files, func(n uint64) bool { return n >= rc.store.main.number || rc.store.volumes[n] != nil })
-	return rc.tidyUnlisted(unlisted, sound)
+	return rc.resolveUnlisted(unlisted, sound)
 }
 
-// tidyUnlisted lists files again that topics have ledgers in: the list was damaged, or is
+// resolveUnlisted lists files again that topics have ledgers in: the list was damaged, or is
 // that of an older main file. The others are deleted if the main file is sound.
-func (rc *recovery) tidyUnlisted(numbers []uint64, sound bool) error {
-	found := map[uint64]*volume{}
+func (rc *recovery) resolveUnlisted(numbers []uint64, sound bool) error {
+	found := map[uint64]*volumeMeta{}
 	for _, n := range numbers {
-		found[n] = &volume{number: n, name: fileName(n)}
+		found[n] = &volumeMeta{number: n, name: fileName(n)}
 	}
 	if len(found) > 0 {
 		rc.countLedgers(found)
@@ -132,11 +132,11 @@ func (rc *recovery) tidyUnlisted(numbers []uint64, sound bool) error {
 			}
 			continue
 		}
-		rc.store.remark(fmt.Sprintf("%s is not in the list of volumes, though topics need it", v.name))
-		rc.store.doubtful = true // the list may be as old as the rest of the main file
+		rc.store.addRecoveryNote(fmt.Sprintf("%s is not in the list of volumes, though topics need it", v.name))
+		rc.store.mayHaveLostCommits = true // the list may be as old as the rest of the main file
 		st, err := os.Stat(rc.store.path(n))
 		if err == nil {
-			err = rc.store.committer.change(func(g *group) error {
+			err = rc.store.committer.update(func(g *commitBatch) error {
 				g.changed = true
 				return g.tx.Bucket(bucketMeta).Put(volumeKey(n), v.encode())
 			})
@@ -146,27 +146,27 @@ func (rc *recovery) tidyUnlisted(numbers []uint64, sound bool) error {
 		}
 		f := newFile(n, rc.store.path(n), st.Size())
 		rc.store.volumes[n] = v
-		rc.store.table.shelf.put(f, false)
+		rc.store.table.files.put(f, false)
 	}
 	return nil
 }
 
 // countLedgers counts what topics have in files. Of a topic whose ledgers are not all
 // known some may lie in any.
-func (rc *recovery) countLedgers(files map[uint64]*volume) {
+func (rc *recovery) countLedgers(files map[uint64]*volumeMeta) {
 	for _, t := range rc.store.table.topics {
-		var places []place
+		var ledgers []ledgerMeta
 		err := rc.store.main.view(func(tx *bbolt.Tx) (err error) {
-			if b := topicBucket(tx, t.key); b != nil {
-				places, _, err = readPlaces(b, t.key)
+			if b := topicBucket(tx, t.number); b != nil {
+				ledgers, _, err = readLedgers(b, t.number)
 			}
 			return err
 		})
 		for _, v := range files {
-			for _, p := range append(places, t.rec.open) {
-				v.count(&p)
+			for _, p := range append(ledgers, t.meta.open) {
+				v.addLedger(&p)
 			}
-			if err != nil || len(places) < t.rec.closed {
+			if err != nil || len(ledgers) < t.meta.closedLedgers {
 				v.ledgers = unknownLedgers
 			}
 		}

@@ -16,7 +16,7 @@ import (
 func volumeOptions(t testing.TB) Options {
 	o := testOptions(t)
 	o.VolumeBytes = 1 << 20
-	o.GroupBytes = 128 << 10
+	o.BatchBytes = 128 << 10
 	o.LedgerBytes = 256 << 10
 	return o
 }
@@ -104,10 +104,10 @@ func TestTurnOver(t *testing.T) {
 		t.Fatalf("%v are left when nothing is stored", n)
 	}
 	must(t, onCommitter(s, func() error {
-		if err := s.table.log.Prepare(); err != nil { // so that the journal's size is stable
+		if err := s.table.journal.Prepare(); err != nil { // so that the journal's size is stable
 			return err
 		}
-		if got, want := s.Stats().FileBytes, fileSize(t, o.Path)+s.table.log.Bytes(); got != want {
+		if got, want := s.Stats().FileBytes, fileSize(t, o.Path)+s.table.journal.DiskBytes(); got != want {
 			return fmt.Errorf("files take %d bytes, the stats say %d", want, got)
 		}
 		return nil
@@ -151,8 +151,8 @@ func TestFileLimit(t *testing.T) {
 					t.Fatalf("round %d: in a full store: %v", round, err)
 				}
 				must(t, onCommitter(s, func() error {
-					s.checkpointer.pause = time.Time{} // skip the backoff of the journal's transfer to the main file
-					return s.reclaimer.sweepAll(t.Context())
+					s.checkpointer.retryAt = time.Time{} // skip the backoff of the journal's transfer to the main file
+					return s.reclaimer.purgeAll(t.Context())
 				}))
 				// What is acknowledged may go before its ledger does, when space is short.
 				stored = slices.DeleteFunc(stored, func(e edge.Entry) bool { return !keep.Position.Less(e.Position) })
@@ -188,7 +188,7 @@ func TestPinnedSpace(t *testing.T) {
 	o := volumeOptions(t)
 	o.FileLimit = 8 << 20
 	o.LedgerEntries = 20
-	o.hooks.pause = time.Millisecond
+	o.hooks.gcBackoff = time.Millisecond
 	s := mustOpen(t, o)
 	s.Retain(nothing)
 	l := mustLedger(t, s, "a", "c")
@@ -276,7 +276,7 @@ func TestStaleMain(t *testing.T) {
 	o := volumeOptions(t)
 	s := mustOpen(t, o)
 	entries := fillBytes(t, mustLedger(t, s, "a", "c"), 5<<20)
-	birth := s.Summaries()[0].IncarnationID
+	incarnation := s.Summaries()[0].IncarnationID
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -284,7 +284,7 @@ func TestStaleMain(t *testing.T) {
 		t.Fatal(err)
 	}
 	s = mustOpen(t, o)
-	if len(s.Stats().RecoveryNotes) == 0 || s.Summaries()[0].IncarnationID == birth {
+	if len(s.Stats().RecoveryNotes) == 0 || s.Summaries()[0].IncarnationID == incarnation {
 		t.Errorf("remarks %v", s.Stats().RecoveryNotes)
 	}
 	if found := inspect(t, s, map[string][]edge.Entry{"a": entries}); found < len(entries)/2 {
@@ -303,13 +303,13 @@ func TestStaleMainBehindOneThatIsSetAside(t *testing.T) {
 	o := volumeOptions(t)
 	s := mustOpen(t, o)
 	entries := fillBytes(t, mustLedger(t, s, "a", "c"), 100<<10)
-	birth := s.Summaries()[0].IncarnationID
+	incarnation := s.Summaries()[0].IncarnationID
 	must(t, s.Close())
 	must(t, os.WriteFile(s.path(2), make([]byte, 4*pageSize), 0o600))
 	s = mustOpen(t, o)
 	l := mustLedger(t, s, "a")
 	wantEntries(t, l, entries)
-	if e := fillBytes(t, l, 1)[0]; s.Summaries()[0].IncarnationID == birth || e.Position.Ledger == entries[0].Position.Ledger {
+	if e := fillBytes(t, l, 1)[0]; s.Summaries()[0].IncarnationID == incarnation || e.Position.Ledger == entries[0].Position.Ledger {
 		t.Errorf("goes on at %v, as if nothing could be missing", e.Position)
 	}
 }

@@ -69,7 +69,7 @@ func TestWhatFailedNeverComesBack(t *testing.T) {
 func newFullRig(t *testing.T) (r *rig, full *atomic.Bool) {
 	full = &atomic.Bool{}
 	r = newRig(t, func(o *Options) {
-		o.Spares = 0
+		o.MaxRecycled = 0
 		o.hooks.make = func() error {
 			if full.Load() {
 				return syscall.ENOSPC
@@ -166,7 +166,7 @@ func TestACutTearsOnlyWhatWasUnderWay(t *testing.T) {
 			}
 			cut = true
 			payload := text(-1, rnd.IntN(8000))
-			next := r.log.Next()
+			next := r.log.NextLSN()
 			r.try(payload) //nolint:errcheck // the power is gone
 			cut = false
 			seen, gaps := r.open(0)
@@ -188,7 +188,7 @@ func TestStartsOnAFullDisk(t *testing.T) {
 		rnd := rand.New(rand.NewPCG(seed, 3))
 		cut, full := false, false
 		r := newRig(t, func(o *Options) {
-			o.SegmentBytes, o.Spares = 128<<10, 0
+			o.SegmentBytes, o.MaxRecycled = 128<<10, 0
 			o.hooks.make = func() error {
 				if full {
 					return syscall.ENOSPC

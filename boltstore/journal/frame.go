@@ -13,73 +13,73 @@ import (
 // crc covers all that follows it. length counts the payload; zeros fill it up to a
 // multiple of 8.
 const (
-	// FrameHead is what a frame takes before its payload, bytes.
-	FrameHead = 32
+	// FrameHeaderSize is what a frame takes before its payload, bytes.
+	FrameHeaderSize = 32
 
 	frameAlign = 8
 )
 
 // Kinds of frames.
 const (
-	kindGroup = 1
-	kindLink  = 2
+	kindRecord = 1
+	kindLink   = 2
 )
 
-// linkBytes is the payload of a link: number and end of the segment before, both zero
+// linkSize is the payload of a link: number and end of the segment before, both zero
 // for the first.
-const linkBytes = 16
+const linkSize = 16
 
-// frameBytes is what a frame with a payload of n bytes takes.
-func frameBytes(n int) int64 { return (int64(n) + FrameHead + frameAlign - 1) &^ (frameAlign - 1) }
+// frameSize is what a frame with a payload of n bytes takes.
+func frameSize(n int) int64 { return (int64(n) + FrameHeaderSize + frameAlign - 1) &^ (frameAlign - 1) }
 
 // frame is a frame's head.
 type frame struct {
-	sum    uint32
+	crc    uint32
 	length int
-	commit uint64
+	lsn    uint64
 	kind   byte
 }
 
-// seal fills in the head of a frame, whose payload starts at FrameHead.
-func seal(b []byte, mark, commit uint64, kind byte) {
-	clear(b[:FrameHead])
-	binary.LittleEndian.PutUint64(b, mark)
-	binary.LittleEndian.PutUint32(b[12:], uint32(len(b)-FrameHead))
-	binary.LittleEndian.PutUint64(b[16:], commit)
+// finishFrame fills in the head of a frame, whose payload starts at FrameHeaderSize.
+func finishFrame(b []byte, salt, lsn uint64, kind byte) {
+	clear(b[:FrameHeaderSize])
+	binary.LittleEndian.PutUint64(b, salt)
+	binary.LittleEndian.PutUint32(b[12:], uint32(len(b)-FrameHeaderSize))
+	binary.LittleEndian.PutUint64(b[16:], lsn)
 	b[24] = kind
 	binary.LittleEndian.PutUint32(b[8:], crc32.Checksum(b[12:], castagnoli))
 }
 
 // parseFrame reads a head that has to bear the mark. room is what there is for the frame.
-func parseFrame(b []byte, mark uint64, room int64) (frame, bool) {
+func parseFrame(b []byte, salt uint64, room int64) (frame, bool) {
 	f := frame{
-		sum:    binary.LittleEndian.Uint32(b[8:]),
+		crc:    binary.LittleEndian.Uint32(b[8:]),
 		length: int(binary.LittleEndian.Uint32(b[12:])),
-		commit: binary.LittleEndian.Uint64(b[16:]),
+		lsn:    binary.LittleEndian.Uint64(b[16:]),
 		kind:   b[24],
 	}
-	ok := binary.LittleEndian.Uint64(b) == mark && f.length >= 0 && frameBytes(f.length) <= room && (f.kind == kindGroup || f.kind == kindLink && f.length == linkBytes)
+	ok := binary.LittleEndian.Uint64(b) == salt && f.length >= 0 && frameSize(f.length) <= room && (f.kind == kindRecord || f.kind == kindLink && f.length == linkSize)
 	return f, ok
 }
 
-// sound reports whether a whole frame, head and payload, is as it was written.
-func (f frame) sound(b []byte) bool {
-	return crc32.Checksum(b[12:FrameHead+f.length], castagnoli) == f.sum
+// verify reports whether a whole frame, head and payload, is as it was written.
+func (f frame) verify(b []byte) bool {
+	return crc32.Checksum(b[12:FrameHeaderSize+f.length], castagnoli) == f.crc
 }
 
 // link says where the log ends before a segment.
 type link struct {
-	before uint64 // number of a segment
-	end    int64  // offset in it
+	prev uint64 // number of a segment
+	end  int64  // offset in it
 }
 
 // appendLink appends the frame of a link to a buffer that is a multiple of 8 long.
-func appendLink(b []byte, mark, commit uint64, l link) []byte {
+func appendLink(b []byte, salt, lsn uint64, l link) []byte {
 	start := len(b)
-	b = append(b, make([]byte, FrameHead)...)
-	b = binary.LittleEndian.AppendUint64(b, l.before)
+	b = append(b, make([]byte, FrameHeaderSize)...)
+	b = binary.LittleEndian.AppendUint64(b, l.prev)
 	b = binary.LittleEndian.AppendUint64(b, uint64(l.end))
-	seal(b[start:], mark, commit, kindLink)
+	finishFrame(b[start:], salt, lsn, kindLink)
 	return b
 }
 
@@ -88,14 +88,14 @@ func parseLink(payload []byte) link {
 }
 
 // readLink reads the link that a segment starts with. Without one it is not in use.
-func (s *segment) readLink() (l link, commit uint64, err error) {
-	var b [FrameHead + linkBytes]byte
-	if err := s.read(b[:], headBytes); err != nil {
+func (s *segment) readLink() (l link, lsn uint64, err error) {
+	var b [FrameHeaderSize + linkSize]byte
+	if err := s.read(b[:], segmentHeaderSize); err != nil {
 		return link{}, 0, fmt.Errorf("link: %w", err)
 	}
-	f, ok := parseFrame(b[:], s.mark, s.size-headBytes)
-	if !ok || f.kind != kindLink || !f.sound(b[:]) {
-		return link{}, 0, fmt.Errorf("segment %d has no link: %w", s.number, ErrDamaged)
+	f, ok := parseFrame(b[:], s.salt, s.size-segmentHeaderSize)
+	if !ok || f.kind != kindLink || !f.verify(b[:]) {
+		return link{}, 0, fmt.Errorf("segment %d has no link: %w", s.number, ErrCorrupt)
 	}
-	return parseLink(b[FrameHead:]), f.commit, nil
+	return parseLink(b[FrameHeaderSize:]), f.lsn, nil
 }

@@ -57,12 +57,12 @@ func (r *rig) open(done uint64) (seen map[uint64][]byte, gaps []Gap) {
 	r.log = l
 	seen = map[uint64][]byte{}
 	last := uint64(0)
-	gaps, err = l.Replay(done, func(g Group) error {
-		if g.Commit <= last {
-			r.t.Fatalf("commit %d behind %d", g.Commit, last)
+	gaps, err = l.Replay(done, func(g Record) error {
+		if g.LSN <= last {
+			r.t.Fatalf("commit %d behind %d", g.LSN, last)
 		}
-		last = g.Commit
-		seen[g.Commit] = bytes.Clone(g.Data)
+		last = g.LSN
+		seen[g.LSN] = bytes.Clone(g.Data)
 		r.readsAs(g.At, g.Data)
 		return nil
 	})
@@ -76,7 +76,7 @@ func (r *rig) open(done uint64) (seen map[uint64][]byte, gaps []Gap) {
 }
 
 // readsAs wants a group's bytes where it lies.
-func (r *rig) readsAs(at Place, want []byte) {
+func (r *rig) readsAs(at Offset, want []byte) {
 	r.t.Helper()
 	pin := r.log.Pin(at.Segment)
 	if pin == nil {
@@ -84,7 +84,7 @@ func (r *rig) readsAs(at Place, want []byte) {
 	}
 	defer pin.Unpin()
 	got := make([]byte, len(want))
-	if _, err := pin.ReadAt(got, at.Offset); err != nil || !bytes.Equal(got, want) {
+	if _, err := pin.ReadAt(got, at.Pos); err != nil || !bytes.Equal(got, want) {
 		r.t.Fatalf("%v reads otherwise: %v", at, err)
 	}
 }
@@ -111,15 +111,15 @@ func (r *rig) compare(seen map[uint64][]byte) {
 	}
 }
 
-func (r *rig) try(payload []byte) (Place, error) {
-	at, n, err := r.log.Append(append(make([]byte, FrameHead), payload...))
+func (r *rig) try(payload []byte) (Offset, error) {
+	at, n, err := r.log.Append(append(make([]byte, FrameHeaderSize), payload...))
 	if err == nil {
 		r.told[n], r.where[n] = payload, at.Segment
 	}
 	return at, err
 }
 
-func (r *rig) add(payload []byte) Place {
+func (r *rig) add(payload []byte) Offset {
 	r.t.Helper()
 	at, err := r.try(payload)
 	if err != nil {
@@ -159,7 +159,7 @@ func TestALargeGroupHasASegmentOfItsOwn(t *testing.T) {
 	if err := r.log.Release(r.log.Segments()[len(r.log.Segments())-1]); err != nil {
 		t.Fatal(err)
 	}
-	if n := r.log.Bytes(); n > 4*minSegment {
+	if n := r.log.DiskBytes(); n > 4*minSegment {
 		t.Errorf("%d bytes are kept of it", n)
 	}
 }
@@ -187,7 +187,7 @@ func TestGroupsOfAllSizes(t *testing.T) {
 				}
 			}
 			if rnd.IntN(20) == 0 {
-				seen, gaps := r.open(r.log.Next() - 1)
+				seen, gaps := r.open(r.log.NextLSN() - 1)
 				if len(gaps) > 0 {
 					t.Fatalf("seed %d: %v", seed, gaps)
 				}
@@ -210,7 +210,7 @@ func TestReleasedSegmentsAreUsedAgain(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if n := r.log.Bytes(); n > 6*minSegment {
+	if n := r.log.DiskBytes(); n > 6*minSegment {
 		t.Errorf("%d bytes on disk", n)
 	}
 	files, _ := os.ReadDir(r.opts.Dir)
@@ -234,7 +234,7 @@ func TestAPinnedSegmentStays(t *testing.T) {
 	r := newRig(t, nil)
 	first := r.add(text(1, 1000))
 	pin := r.log.Pin(first.Segment)
-	var last Place
+	var last Offset
 	for i := range 100 {
 		last = r.add(text(i, 1000))
 	}
@@ -242,7 +242,7 @@ func TestAPinnedSegmentStays(t *testing.T) {
 		t.Fatal(err)
 	}
 	got := make([]byte, 1000)
-	if _, err := pin.ReadAt(got, first.Offset); err != nil || !bytes.Equal(got, text(1, 1000)) {
+	if _, err := pin.ReadAt(got, first.Pos); err != nil || !bytes.Equal(got, text(1, 1000)) {
 		t.Errorf("read: %v", err)
 	}
 	pin.Unpin()

@@ -15,17 +15,17 @@ import (
 // Log is a journal. Open, Replay, Start, Append, Restart, Release and Close are for one
 // goroutine, its owner; Pin and Bytes are for all.
 type Log struct {
-	opts   Options
-	supply *supply
+	opts     Options
+	prealloc *preallocator
 
 	// the owner's
 	current *segment
-	at      int64  // end of what is durable in it
-	commit  uint64 // of the next group
+	offset  int64  // end of what is durable in it
+	nextLSN uint64 // of the next group
 	failed  error  // why nothing is appended before Restart
-	links   []byte // scratch
+	linkBuf []byte // scratch
 	damage  []string
-	newest  extent // the newest segment in use, according to the unused ones
+	newest  segmentID // the newest segment in use, according to the unused ones
 	endLost bool
 	torn    bool
 
@@ -33,10 +33,10 @@ type Log struct {
 	segments []*segment // in use, in order; the last is current once it has started
 }
 
-// Place is where a group lies.
-type Place struct {
+// Offset is where a group lies.
+type Offset struct {
 	Segment uint64
-	Offset  int64 // of its payload
+	Pos     int64 // of its payload
 }
 
 // Open takes the files of a directory. What they hold is to be replayed before Start.
@@ -50,56 +50,56 @@ func Open(o Options) (*Log, error) {
 	if o.Sync == nil {
 		o.Sync = func(f *os.File) error { return syscall.Fdatasync(int(f.Fd())) }
 	}
-	l := &Log{opts: o, commit: 1}
-	spares, highest, err := l.take()
+	l := &Log{opts: o, nextLSN: 1}
+	recycled, highest, err := l.scanDir()
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("open journal: %w", err), l.closeSegments())
 	}
 	if !o.ReadOnly {
-		l.supply = newSupply(o, spares, highest)
+		l.prealloc = newPreallocator(o, recycled, highest)
 	}
 	return l, nil
 }
 
-// take sorts the files of the directory into segments and spares. highest is the highest
+// scanDir sorts the files of the directory into segments and spares. highest is the highest
 // number that a segment has.
-func (l *Log) take() (spares []spare, highest uint64, err error) {
+func (l *Log) scanDir() (recycled []recycledFile, highest uint64, err error) {
 	names, err := os.ReadDir(l.opts.Dir)
 	if err != nil {
 		return nil, 0, err
 	}
 	for _, e := range names {
 		path := filepath.Join(l.opts.Dir, e.Name())
-		number, isSegment := numberOf(e.Name(), segmentPrefix)
-		_, isSpare := numberOf(e.Name(), sparePrefix)
+		number, isSegment := parseFileNumber(e.Name(), segmentPrefix)
+		_, isRecycled := parseFileNumber(e.Name(), recycledPrefix)
 		switch {
-		case strings.HasSuffix(e.Name(), unfinished) && !l.opts.ReadOnly:
+		case strings.HasSuffix(e.Name(), tempSuffix) && !l.opts.ReadOnly:
 			err = os.Remove(path)
 		case isSegment:
 			highest = max(highest, number)
-			isSpare, err = l.admit(path, number)
+			isRecycled, err = l.openFile(path, number)
 		}
 		if err != nil {
 			return nil, 0, err
 		}
-		if isSpare {
+		if isRecycled {
 			info, err := e.Info()
 			if err != nil {
 				return nil, 0, err
 			}
-			spares = append(spares, spare{path, info.Size()})
+			recycled = append(recycled, recycledFile{path, info.Size()})
 		}
 	}
 	slices.SortFunc(l.segments, func(a, b *segment) int { return cmp.Compare(a.number, b.number) })
 	l.checkEnd()
-	return spares, highest, nil
+	return recycled, highest, nil
 }
 
 // checkEnd notes whether the newest segment is missing or truncated.
 func (l *Log) checkEnd() {
-	var last extent
+	var last segmentID
 	if n := len(l.segments); n > 0 {
-		last = extent{l.segments[n-1].number, l.segments[n-1].size}
+		last = segmentID{l.segments[n-1].number, l.segments[n-1].size}
 	}
 	l.endLost = last.number < l.newest.number || last.number == l.newest.number && last.size < l.newest.size
 	name := segmentName(l.newest.number)
@@ -111,12 +111,12 @@ func (l *Log) checkEnd() {
 // EndLost reports whether Open found that an unknown number of the last commits may be lost.
 func (l *Log) EndLost() bool { return l.endLost }
 
-// admit opens a file as a segment if it is one in use. A spare was made ready and not
+// openFile opens a file as a segment if it is one in use. A spare was made ready and not
 // used, or is on its way to its next use.
-func (l *Log) admit(path string, number uint64) (isSpare bool, err error) {
+func (l *Log) openFile(path string, number uint64) (isRecycled bool, err error) {
 	s, err := openSegment(path, number, &l.opts)
 	switch {
-	case errors.Is(err, ErrDamaged):
+	case errors.Is(err, ErrCorrupt):
 		return false, l.setAside(path, err)
 	case err != nil:
 		return false, err
@@ -128,7 +128,7 @@ func (l *Log) admit(path string, number uint64) (isSpare bool, err error) {
 	if s.previous.number > l.newest.number {
 		l.newest = s.previous
 	}
-	return true, errors.Join(s.unread, s.file.Close())
+	return true, errors.Join(s.readErr, s.file.Close())
 }
 
 // inUse reports whether a segment holds part of the log. A cut in its first write leaves
@@ -138,10 +138,10 @@ func (l *Log) inUse(s *segment) bool {
 	if err == nil {
 		return true
 	}
-	at, found := s.search(headBytes, s.size)
+	at, found := s.findFrame(segmentHeaderSize, s.size)
 	if found {
 		l.damage = append(l.damage, fmt.Sprintf("%s has lost its beginning, the next group lies at %d", filepath.Base(s.file.Name()), at))
-		s.unlinked = true
+		s.linkLost = true
 	}
 	return found
 }
@@ -165,13 +165,13 @@ func (l *Log) Damage() []string { return l.damage }
 // that is durable. On a full disk it goes on in the last one; if that is full too the next
 // Append tries again. After other errors Restart has to.
 func (l *Log) Start() error {
-	err := l.follow(frameBytes(0))
+	err := l.switchSegment(frameSize(0))
 	if errors.Is(err, syscall.ENOSPC) && l.resume() {
 		return nil
 	}
 	if err == nil {
-		l.links = appendLink(l.links[:0], l.current.mark, l.commit, l.linkTo())
-		err = l.put(l.links)
+		l.linkBuf = appendLink(l.linkBuf[:0], l.current.salt, l.nextLSN, l.endOfLog())
+		err = l.writeAndSync(l.linkBuf)
 	}
 	if err != nil {
 		err = fmt.Errorf("start journal: %w", err)
@@ -180,7 +180,7 @@ func (l *Log) Start() error {
 		}
 		return err
 	}
-	l.join(l.current)
+	l.addSegment(l.current)
 	l.failed = nil
 	return nil
 }
@@ -192,15 +192,15 @@ func (l *Log) resume() bool {
 		return false
 	}
 	s := l.segments[len(l.segments)-1]
-	if s.unlinked || s.size-s.end < 2*pageBytes || l.opts.Sync(s.file) != nil {
+	if s.linkLost || s.size-s.end < 2*pageSize || l.opts.Sync(s.file) != nil {
 		return false
 	}
-	l.current, l.at = s, s.end
+	l.current, l.offset = s, s.end
 	return true
 }
 
-// linkTo names the end of the log before the current segment.
-func (l *Log) linkTo() link {
+// endOfLog names the end of the log before the current segment.
+func (l *Log) endOfLog() link {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if n := len(l.segments); n > 0 {
@@ -211,87 +211,87 @@ func (l *Log) linkTo() link {
 }
 
 // Append writes a group and returns where it lies when it is durable. The payload is
-// what stands in buf behind FrameHead bytes, which the log fills in; buf is the caller's
+// what stands in buf behind FrameHeaderSize bytes, which the log fills in; buf is the caller's
 // again, and is not copied if it has Padding bytes of capacity to spare. After an error
 // nothing of the group counts; if Failed says so nothing can be appended before Restart.
 // Number is that of the commit.
-func (l *Log) Append(buf []byte) (at Place, number uint64, err error) {
+func (l *Log) Append(buf []byte) (at Offset, number uint64, err error) {
 	if l.failed != nil {
-		return Place{}, 0, l.failed
+		return Offset{}, 0, l.failed
 	}
 	if l.current == nil {
 		if err := l.Start(); err != nil {
-			return Place{}, 0, err
+			return Offset{}, 0, err
 		}
 	}
-	if len(buf)-FrameHead > MaxGroup {
-		return Place{}, 0, fmt.Errorf("journal: group of %d bytes", len(buf)-FrameHead)
+	if len(buf)-FrameHeaderSize > MaxRecord {
+		return Offset{}, 0, fmt.Errorf("journal: group of %d bytes", len(buf)-FrameHeaderSize)
 	}
 	if at, err = l.append(buf); err != nil {
 		err = fmt.Errorf("append to journal: %w", err)
 		if !errors.Is(err, errNoSegment) {
 			l.failed = err
 		}
-		return Place{}, 0, err
+		return Offset{}, 0, err
 	}
-	l.commit++
-	return at, l.commit - 1, nil
+	l.nextLSN++
+	return at, l.nextLSN - 1, nil
 }
 
-func (l *Log) append(buf []byte) (Place, error) {
-	need := frameBytes(len(buf) - FrameHead)
-	if at := place(l.at, need, l.current.size); at+need <= l.current.size {
-		l.at = at
-		seal(buf, l.current.mark, l.commit, kindGroup)
-		return Place{l.current.number, at + FrameHead}, l.put(buf)
+func (l *Log) append(buf []byte) (Offset, error) {
+	need := frameSize(len(buf) - FrameHeaderSize)
+	if at := frameOffset(l.offset, need, l.current.size); at+need <= l.current.size {
+		l.offset = at
+		finishFrame(buf, l.current.salt, l.nextLSN, kindRecord)
+		return Offset{l.current.number, at + FrameHeaderSize}, l.writeAndSync(buf)
 	}
-	end := link{l.current.number, l.at}
-	if err := l.follow(need); err != nil {
-		return Place{}, err
+	end := link{l.current.number, l.offset}
+	if err := l.switchSegment(need); err != nil {
+		return Offset{}, err
 	}
 	// Link and group are one write: a crash leaves both, or the log ends before them.
 	s := l.current
-	seal(buf, s.mark, l.commit, kindGroup)
-	l.links = appendLink(l.links[:0], s.mark, l.commit, end)
-	at := Place{s.number, l.at + frameBytes(linkBytes) + FrameHead}
-	both := slices.Insert(buf, 0, l.links...) // in place if there is room: a group can be several MiB
-	err := l.put(both)
-	copy(buf, both[len(l.links):])
+	finishFrame(buf, s.salt, l.nextLSN, kindRecord)
+	l.linkBuf = appendLink(l.linkBuf[:0], s.salt, l.nextLSN, end)
+	at := Offset{s.number, l.offset + frameSize(linkSize) + FrameHeaderSize}
+	both := slices.Insert(buf, 0, l.linkBuf...) // in place if there is room: a group can be several MiB
+	err := l.writeAndSync(both)
+	copy(buf, both[len(l.linkBuf):])
 	if err != nil {
-		return Place{}, err
+		return Offset{}, err
 	}
-	l.join(s)
+	l.addSegment(s)
 	return at, nil
 }
 
-// put writes frames behind what is durable, and syncs them.
-func (l *Log) put(b []byte) error {
+// writeAndSync writes frames behind what is durable, and syncs them.
+func (l *Log) writeAndSync(b []byte) error {
 	s := l.current
-	end := l.at + frameBytes(len(b)-FrameHead)
-	b = fill(b, l.at)
-	if err := l.present(); err != nil {
+	end := l.offset + frameSize(len(b)-FrameHeaderSize)
+	b = padToPage(b, l.offset)
+	if err := l.checkNotUnlinked(); err != nil {
 		return err
 	}
 	if hook := l.opts.hooks.write; hook != nil {
-		if err := hook(s.file, b, l.at); err != nil {
+		if err := hook(s.file, b, l.offset); err != nil {
 			return err
 		}
 	}
-	if _, err := s.file.WriteAt(b, l.at); err != nil {
+	if _, err := s.file.WriteAt(b, l.offset); err != nil {
 		return err
 	}
 	if err := l.opts.Sync(s.file); err != nil {
 		return fmt.Errorf("sync %s: %w", filepath.Base(s.file.Name()), err)
 	}
-	l.at = end
+	l.offset = end
 	l.mu.Lock()
-	s.end = l.at
+	s.end = l.offset
 	l.mu.Unlock()
 	return nil
 }
 
-// present makes sure that the segment still has a name.
-func (l *Log) present() error {
+// checkNotUnlinked makes sure that the segment still has a name.
+func (l *Log) checkNotUnlinked() error {
 	removed, err := vfsUnlinked(l.current.file)
 	if removed {
 		err = fmt.Errorf("%s was removed while it was in use", filepath.Base(l.current.file.Name()))
@@ -299,27 +299,27 @@ func (l *Log) present() error {
 	return err
 }
 
-// follow makes a new segment with so much room the current one.
-func (l *Log) follow(need int64) error {
-	need += headBytes + frameBytes(linkBytes)
-	s, err := l.supply.get(need)
+// switchSegment makes a new segment with so much room the current one.
+func (l *Log) switchSegment(need int64) error {
+	need += segmentHeaderSize + frameSize(linkSize)
+	s, err := l.prealloc.get(need)
 	if err != nil {
 		return fmt.Errorf("%w: %w", errNoSegment, err)
 	}
 	failed := l.current
-	l.current, l.at = s, headBytes
+	l.current, l.offset = s, segmentHeaderSize
 	if failed != nil && failed.end == 0 { // it was never joined, and tries on a bad disk are many
-		return l.supply.takeBack(failed)
+		return l.prealloc.recycle(failed)
 	}
 	return nil
 }
 
-// join takes the current segment into the log.
-func (l *Log) join(s *segment) {
+// addSegment takes the current segment into the log.
+func (l *Log) addSegment(s *segment) {
 	l.mu.Lock()
 	l.segments = append(l.segments, s)
 	l.mu.Unlock()
-	l.supply.joined(s)
+	l.prealloc.onSegmentAdded(s)
 }
 
 // Restart ends the state after a failed Append: it goes on in a new segment, whose link
@@ -332,32 +332,32 @@ var errNoSegment = errors.New("no new segment")
 // Failed says why nothing is appended before Restart, nil if there is nothing.
 func (l *Log) Failed() error { return l.failed }
 
-// Room is how much more fits into what is ready: the current segment and the one that is
+// Available is how much more fits into what is ready: the current segment and the one that is
 // to follow.
-func (l *Log) Room() int64 {
+func (l *Log) Available() int64 {
 	if l.current == nil {
 		return 0
 	}
-	return l.current.size - l.at + l.supply.ahead()
+	return l.current.size - l.offset + l.prealloc.readyBytes()
 }
 
-// Left is how much more fits into the current segment.
-func (l *Log) Left() int64 {
+// SegmentAvailable is how much more fits into the current segment.
+func (l *Log) SegmentAvailable() int64 {
 	if l.current == nil {
 		return 0
 	}
-	return l.current.size - l.at
+	return l.current.size - l.offset
 }
 
-// Next is the number of the next commit.
-func (l *Log) Next() uint64 { return l.commit }
+// NextLSN is the number of the next commit.
+func (l *Log) NextLSN() uint64 { return l.nextLSN }
 
 // Close closes all files. Nothing is pinned any more.
 func (l *Log) Close() error {
-	if l.supply == nil {
+	if l.prealloc == nil {
 		return l.closeSegments()
 	}
-	err := errors.Join(l.supply.close(), l.closeSegments())
+	err := errors.Join(l.prealloc.close(), l.closeSegments())
 	if s := l.current; s != nil && s.end == 0 {
 		err = errors.Join(err, s.file.Close())
 	}
@@ -375,7 +375,7 @@ func (l *Log) closeSegments() (err error) {
 }
 
 // Prepare makes the segment ready that is to follow, if it is not.
-func (l *Log) Prepare() error { return l.supply.prepare() }
+func (l *Log) Prepare() error { return l.prealloc.prepare() }
 
 // Exists reports whether a directory holds a journal.
 func Exists(dir string) (bool, error) {
@@ -384,7 +384,7 @@ func Exists(dir string) (bool, error) {
 		return false, err
 	}
 	for _, e := range names {
-		if _, ok := numberOf(e.Name(), segmentPrefix); ok {
+		if _, ok := parseFileNumber(e.Name(), segmentPrefix); ok {
 			return true, nil
 		}
 	}
@@ -397,9 +397,9 @@ func (l *Log) Remove() error {
 	names, listed := os.ReadDir(l.opts.Dir)
 	err = errors.Join(err, listed)
 	for _, e := range names {
-		_, isSegment := numberOf(e.Name(), segmentPrefix)
-		_, isSpare := numberOf(e.Name(), sparePrefix)
-		if isSegment || isSpare {
+		_, isSegment := parseFileNumber(e.Name(), segmentPrefix)
+		_, isRecycled := parseFileNumber(e.Name(), recycledPrefix)
+		if isSegment || isRecycled {
 			err = errors.Join(err, os.Remove(filepath.Join(l.opts.Dir, e.Name())))
 		}
 	}

@@ -14,8 +14,8 @@ type Options struct {
 	// SegmentBytes is what a segment takes on disk. A group that needs more gets a
 	// segment of its own.
 	SegmentBytes int64
-	// Spares is how many segments are kept to be used again.
-	Spares int
+	// MaxRecycled is how many segments are kept to be used again.
+	MaxRecycled int
 
 	// ReadOnly leaves the directory as it is: Open, Replay, Pin and Close only.
 	ReadOnly bool
@@ -35,22 +35,22 @@ type hooks struct {
 
 // DefaultOptions are the values of an installation that configures nothing.
 func DefaultOptions() Options {
-	return Options{Logger: slog.New(slog.DiscardHandler), SegmentBytes: 16 << 20, Spares: 1}
+	return Options{Logger: slog.New(slog.DiscardHandler), SegmentBytes: 16 << 20, MaxRecycled: 1}
 }
 
 // minSegment leaves room for something behind head and link.
 const minSegment = 16 << 10
 
-// MaxGroup bounds the payload of one group, bytes.
-const MaxGroup = 1 << 30
+// MaxRecord bounds the payload of one group, bytes.
+const MaxRecord = 1 << 30
 
 func (o Options) check() error {
 	switch {
 	case o.Dir == "" || o.Logger == nil:
 		return errors.New("journal: no directory or no logger")
-	case o.SegmentBytes < minSegment || o.SegmentBytes > MaxGroup || o.SegmentBytes%headBytes != 0:
+	case o.SegmentBytes < minSegment || o.SegmentBytes > MaxRecord || o.SegmentBytes%segmentHeaderSize != 0:
 		return fmt.Errorf("journal: segments of %d bytes", o.SegmentBytes)
-	case o.Spares < 0:
+	case o.MaxRecycled < 0:
 		return errors.New("journal: negative number of spares")
 	}
 	return nil

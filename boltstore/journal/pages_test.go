@@ -14,16 +14,16 @@ func TestWritesAreWholePages(t *testing.T) {
 	r := newRig(t, func(o *Options) {
 		o.hooks.write = func(f *os.File, b []byte, at int64) error {
 			if segment != f.Name() {
-				segment, fresh = f.Name(), headBytes
+				segment, fresh = f.Name(), segmentHeaderSize
 			}
 			end := at + int64(len(b))
-			if pages := (pageUp(end) - at/pageBytes*pageBytes) / pageBytes; at != headBytes && pages > 1 {
+			if pages := (roundUpToPage(end) - at/pageSize*pageSize) / pageSize; at != segmentHeaderSize && pages > 1 {
 				t.Errorf("a write at %d touches %d pages", at, pages)
 			}
-			if end > fresh && end%pageBytes != 0 {
+			if end > fresh && end%pageSize != 0 {
 				t.Errorf("a write from %d to %d leaves a part of a new page", at, end)
 			}
-			fresh = max(fresh, pageUp(end))
+			fresh = max(fresh, roundUpToPage(end))
 			return nil
 		}
 	})

@@ -10,26 +10,26 @@ import (
 
 // Pin keeps a segment from being given back until it is unpinned. It returns nil when
 // the segment is gone. Any goroutine may call it.
-func (l *Log) Pin(number uint64) *Pinned {
+func (l *Log) Pin(number uint64) *SegmentRef {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, s := range l.segments {
 		if s.number == number {
 			s.pins++
-			return &Pinned{l, s}
+			return &SegmentRef{l, s}
 		}
 	}
 	return nil
 }
 
-// Pinned is a segment that is read.
-type Pinned struct {
+// SegmentRef is a segment that is read.
+type SegmentRef struct {
 	log *Log
 	seg *segment
 }
 
 // ReadAt reads what is durable. What is behind the end of a file that was cut reads as zeros.
-func (p *Pinned) ReadAt(b []byte, at int64) (int, error) {
+func (p *SegmentRef) ReadAt(b []byte, at int64) (int, error) {
 	n, err := p.seg.readAt(p.seg.file, b, at)
 	if errors.Is(err, io.EOF) {
 		clear(b[n:])
@@ -41,7 +41,7 @@ func (p *Pinned) ReadAt(b []byte, at int64) (int, error) {
 // Map maps n durable bytes at offset at into memory, read-only. It reads them first and fails
 // if any is unreadable, because a failed read through a mapping is a fault. The caller must
 // keep the segment pinned while it uses data, and then call unmap once.
-func (p *Pinned) Map(at int64, n int) (data []byte, unmap func() error, err error) {
+func (p *SegmentRef) Map(at int64, n int) (data []byte, unmap func() error, err error) {
 	piece := make([]byte, 64<<10)
 	for done := 0; done < n; done += len(piece) {
 		if _, err := p.seg.readAt(p.seg.file, piece[:min(len(piece), n-done)], at+int64(done)); err != nil {
@@ -57,7 +57,7 @@ func (p *Pinned) Map(at int64, n int) (data []byte, unmap func() error, err erro
 }
 
 // Unpin ends it. It is called once.
-func (p *Pinned) Unpin() {
+func (p *SegmentRef) Unpin() {
 	p.log.mu.Lock()
 	defer p.log.mu.Unlock()
 	p.seg.pins--
@@ -75,7 +75,7 @@ func (l *Log) Release(before uint64) error {
 	l.mu.Unlock()
 	var err error
 	for _, s := range free {
-		err = errors.Join(err, l.supply.takeBack(s))
+		err = errors.Join(err, l.prealloc.recycle(s))
 	}
 	return err
 }
@@ -91,8 +91,8 @@ func (l *Log) Segments() []uint64 {
 	return list
 }
 
-// Used is what the segments in use take on disk. Any goroutine may call it.
-func (l *Log) Used() (n int64) {
+// UsedBytes is what the segments in use take on disk. Any goroutine may call it.
+func (l *Log) UsedBytes() (n int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, s := range l.segments {
@@ -101,8 +101,8 @@ func (l *Log) Used() (n int64) {
 	return n
 }
 
-// Bytes is what all files take on disk. Any goroutine may call it.
-func (l *Log) Bytes() int64 { return l.Used() + l.supply.bytes() }
+// DiskBytes is what all files take on disk. Any goroutine may call it.
+func (l *Log) DiskBytes() int64 { return l.UsedBytes() + l.prealloc.diskBytes() }
 
 // read is for the opening. What a bad sector hides, and what is behind the end of a
 // file that was cut, reads as zeros: it is damage, which the checksums show.
@@ -115,26 +115,26 @@ func (s *segment) read(p []byte, at int64) error {
 	if errors.Is(err, io.EOF) || errors.Is(err, syscall.EIO) {
 		return nil
 	}
-	s.unread = err
+	s.readErr = err
 	return err
 }
 
-// Piece is a segment as it stood when it was frozen: what counts of it are its first
+// SegmentSnapshot is a segment as it stood when it was frozen: what counts of it are its first
 // bytes.
-type Piece struct {
-	*Pinned
+type SegmentSnapshot struct {
+	*SegmentRef
 	Name  string // of its file
 	Bytes int64
 }
 
-// Freeze pins all segments in use. The owner calls it, or somebody while nothing is
+// Snapshot pins all segments in use. The owner calls it, or somebody while nothing is
 // appended; each piece is unpinned by itself.
-func (l *Log) Freeze() (list []Piece) {
+func (l *Log) Snapshot() (list []SegmentSnapshot) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, s := range l.segments {
 		s.pins++
-		list = append(list, Piece{&Pinned{l, s}, segmentName(s.number), min(s.end, s.size)})
+		list = append(list, SegmentSnapshot{&SegmentRef{l, s}, segmentName(s.number), min(s.end, s.size)})
 	}
 	return list
 }

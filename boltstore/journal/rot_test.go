@@ -37,7 +37,7 @@ func TestEveryByteMayRot(t *testing.T) {
 		}
 		for at := 0; at < len(good); at += step {
 			if at == 64 {
-				at = headBytes // nothing looks at the rest of the head
+				at = segmentHeaderSize // nothing looks at the rest of the head
 			}
 			trial := copyDir(t, dir)
 			bad := slices.Clone(good)
@@ -63,17 +63,17 @@ func rotten(t *testing.T, r *rig, dir string, groups uint64, what string) {
 	}
 	defer l.Close() //nolint:errcheck // shown by the leak check
 	seen := map[uint64]bool{}
-	gaps, err := l.Replay(0, func(g Group) error {
-		if g.Rotten {
-			if was := r.told[g.Commit]; len(g.Data) < len(was) {
-				t.Fatalf("%s: the damaged stretch of commit %d has %d bytes, the group had %d", what, g.Commit, len(g.Data), len(was))
+	gaps, err := l.Replay(0, func(g Record) error {
+		if g.Corrupt {
+			if was := r.told[g.LSN]; len(g.Data) < len(was) {
+				t.Fatalf("%s: the damaged stretch of commit %d has %d bytes, the group had %d", what, g.LSN, len(g.Data), len(was))
 			}
 			return nil
 		}
-		if !bytes.Equal(g.Data, r.told[g.Commit]) {
-			t.Fatalf("%s: commit %d is another", what, g.Commit)
+		if !bytes.Equal(g.Data, r.told[g.LSN]) {
+			t.Fatalf("%s: commit %d is another", what, g.LSN)
 		}
-		seen[g.Commit] = true
+		seen[g.LSN] = true
 		return nil
 	})
 	if err != nil {
@@ -100,10 +100,10 @@ func TestTheHeadOfAnEarlierUse(t *testing.T) {
 		}
 		last := r.log.segments[len(r.log.segments)-1]
 		lost := 0
-		earlier := segment{number: last.number - 3, mark: newMark()}
-		bad := earlier.head()
+		earlier := segment{number: last.number - 3, salt: newSalt()}
+		bad := earlier.encodeHeader()
 		if !linked {
-			bad = appendLink(bad, earlier.mark, 1, link{})
+			bad = appendLink(bad, earlier.salt, 1, link{})
 			for _, number := range r.where {
 				lost += map[bool]int{true: 1}[number == last.number]
 			}

@@ -22,91 +22,93 @@ import (
 // line names the segment that was in use when this one was prepared. It shows the loss of the
 // newest segment, which no link refers to.
 const (
-	headBytes    = 4096
-	headUsed     = 36
-	headExtended = headUsed + 20
-	headVersion  = 2
+	segmentHeaderSize = 4096
+	headerBaseSize    = 36
+	headerFullSize    = headerBaseSize + 20
+	segmentVersion    = 2
 )
 
-var headMagic = []byte("waysegmt")
+var segmentMagic = []byte("waysegmt")
 
-// ErrDamaged marks bytes that are not what was written.
-var ErrDamaged = errors.New("journal is damaged")
+// ErrCorrupt marks bytes that are not what was written.
+var ErrCorrupt = errors.New("journal is damaged")
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 const (
-	segmentPrefix = "journal-"
-	sparePrefix   = "spare-"
-	suffix        = ".seg"
-	unfinished    = suffix + ".new" // a file that is being made
+	segmentPrefix  = "journal-"
+	recycledPrefix = "spare-"
+	segmentSuffix  = ".seg"
+	tempSuffix     = segmentSuffix + ".new" // a file that is being made
 )
 
 // segment is one file of the log.
 type segment struct {
 	number   uint64
-	mark     uint64
+	salt     uint64
 	file     *os.File
 	readAt   func(*os.File, []byte, int64) (int, error)
-	size     int64  // of the file, all of it written
-	end      int64  // of what counts in it, 0 before it is in use
-	pins     int    // readers; guarded by Log.mu
-	unlinked bool   // has lost its link
-	followed bool   // the next segment's link gives its end
-	previous extent // the segment that was in use when this one was prepared
-	unread   error  // has ended a read at the opening: what was not found in it may be there
+	size     int64     // of the file, all of it written
+	end      int64     // of what counts in it, 0 before it is in use
+	pins     int       // readers; guarded by Log.mu
+	linkLost bool      // has lost its link
+	endKnown bool      // the next segment's link gives its end
+	previous segmentID // the segment that was in use when this one was prepared
+	readErr  error     // has ended a read at the opening: what was not found in it may be there
 }
 
-// extent identifies a segment and the size of its file.
-type extent struct {
+// segmentID identifies a segment and the size of its file.
+type segmentID struct {
 	number uint64
 	size   int64
 }
 
-func segmentName(number uint64) string { return fmt.Sprintf("%s%06d%s", segmentPrefix, number, suffix) }
+func segmentName(number uint64) string {
+	return fmt.Sprintf("%s%06d%s", segmentPrefix, number, segmentSuffix)
+}
 
-// numberOf is the number in a file's name.
-func numberOf(name, prefix string) (uint64, bool) {
+// parseFileNumber is the number in a file's name.
+func parseFileNumber(name, prefix string) (uint64, bool) {
 	digits, ok := strings.CutPrefix(name, prefix)
 	if !ok {
 		return 0, false
 	}
-	if digits, ok = strings.CutSuffix(digits, suffix); !ok {
+	if digits, ok = strings.CutSuffix(digits, segmentSuffix); !ok {
 		return 0, false
 	}
 	n, err := strconv.ParseUint(digits, 10, 64)
 	return n, err == nil
 }
 
-// newMark is random: whoever writes payloads cannot know it.
-func newMark() (mark uint64) {
+// newSalt is random: whoever writes payloads cannot know it.
+func newSalt() (salt uint64) {
 	var b [8]byte
-	for mark == 0 {
+	for salt == 0 {
 		rand.Read(b[:]) //nolint:errcheck // never fails
-		mark = binary.LittleEndian.Uint64(b[:])
+		salt = binary.LittleEndian.Uint64(b[:])
 	}
-	return mark
+	return salt
 }
 
-// head is the head page of a segment.
-func (s *segment) head() []byte {
-	b := append(make([]byte, 0, headBytes), headMagic...)
-	b = binary.LittleEndian.AppendUint32(b, headVersion)
+// encodeHeader is the head page of a segment.
+func (s *segment) encodeHeader() []byte {
+	b := append(make([]byte, 0, segmentHeaderSize), segmentMagic...)
+	b = binary.LittleEndian.AppendUint32(b, segmentVersion)
 	b = binary.LittleEndian.AppendUint32(b, 0)
 	b = binary.LittleEndian.AppendUint64(b, s.number)
-	b = binary.LittleEndian.AppendUint64(b, s.mark)
+	b = binary.LittleEndian.AppendUint64(b, s.salt)
 	b = binary.LittleEndian.AppendUint32(b, crc32.Checksum(b, castagnoli))
 	b = binary.LittleEndian.AppendUint64(b, s.previous.number)
 	b = binary.LittleEndian.AppendUint64(b, uint64(s.previous.size))
-	b = binary.LittleEndian.AppendUint32(b, crc32.Checksum(b[headUsed:], castagnoli))
-	return b[:headBytes]
+	b = binary.LittleEndian.AppendUint32(b, crc32.Checksum(b[headerBaseSize:], castagnoli))
+	return b[:segmentHeaderSize]
 }
 
-// errForeign is the head of a segment in another format.
-var errForeign = errors.New("unsupported journal format")
+// errUnsupported is the head of a segment in another format.
+var errUnsupported = errors.New("unsupported journal format")
 
 // openSegment opens a file as a segment. One with a rotten head is rescued if it is in use.
-// Otherwise it is ErrDamaged.
+// Otherwise it is ErrCorrupt.
 func openSegment(path string, number uint64, o *Options) (*segment, error) {
 	flag := os.O_RDWR
 	if o.ReadOnly {
@@ -120,16 +122,16 @@ func openSegment(path string, number uint64, o *Options) (*segment, error) {
 	st, err := f.Stat()
 	if err == nil {
 		s.size = st.Size()
-		err = s.readHead()
+		err = s.readHeader()
 	}
 	if err == nil && s.number < number { // it is written before the name is given
-		err = fmt.Errorf("head of an earlier use: %w", ErrDamaged)
+		err = fmt.Errorf("head of an earlier use: %w", ErrCorrupt)
 	}
-	if errors.Is(err, ErrDamaged) && s.rescue(number) {
+	if errors.Is(err, ErrCorrupt) && s.recoverHeader(number) {
 		err = nil
 	}
-	if s.unread != nil {
-		err = s.unread
+	if s.readErr != nil {
+		err = s.readErr
 	}
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("%s: %w", filepath.Base(path), err), f.Close())
@@ -137,39 +139,39 @@ func openSegment(path string, number uint64, o *Options) (*segment, error) {
 	return s, nil
 }
 
-func (s *segment) readHead() error {
-	var b [headExtended]byte
+func (s *segment) readHeader() error {
+	var b [headerFullSize]byte
 	if err := s.read(b[:], 0); err != nil {
 		return err
 	}
-	sum := binary.LittleEndian.Uint32(b[headUsed-4:])
-	if !bytes.Equal(b[:8], headMagic) || sum != crc32.Checksum(b[:headUsed-4], castagnoli) {
-		return fmt.Errorf("head: %w", ErrDamaged)
+	sum := binary.LittleEndian.Uint32(b[headerBaseSize-4:])
+	if !bytes.Equal(b[:8], segmentMagic) || sum != crc32.Checksum(b[:headerBaseSize-4], castagnoli) {
+		return fmt.Errorf("head: %w", ErrCorrupt)
 	}
-	if v := binary.LittleEndian.Uint32(b[8:]); v != headVersion {
-		return fmt.Errorf("version %d: %w", v, errForeign)
+	if v := binary.LittleEndian.Uint32(b[8:]); v != segmentVersion {
+		return fmt.Errorf("version %d: %w", v, errUnsupported)
 	}
-	s.number, s.mark = binary.LittleEndian.Uint64(b[16:]), binary.LittleEndian.Uint64(b[24:])
-	if ext := b[headUsed:]; binary.LittleEndian.Uint32(ext[16:]) == crc32.Checksum(ext[:16], castagnoli) {
-		s.previous = extent{binary.LittleEndian.Uint64(ext), int64(binary.LittleEndian.Uint64(ext[8:]))}
+	s.number, s.salt = binary.LittleEndian.Uint64(b[16:]), binary.LittleEndian.Uint64(b[24:])
+	if ext := b[headerBaseSize:]; binary.LittleEndian.Uint32(ext[16:]) == crc32.Checksum(ext[:16], castagnoli) {
+		s.previous = segmentID{binary.LittleEndian.Uint64(ext), int64(binary.LittleEndian.Uint64(ext[8:]))}
 	}
 	return nil
 }
 
-// rescue replaces a damaged head. It takes the number from the file's name, and the mark from
+// recoverHeader replaces a damaged head. It takes the number from the file's name, and the mark from
 // the first intact frame.
-func (s *segment) rescue(number uint64) bool {
-	earlier := s.mark
+func (s *segment) recoverHeader(number uint64) bool {
+	earlier := s.salt
 	s.number = number
 	buf := make([]byte, 64<<10)
-	for from := int64(headBytes); from < s.size; from += int64(len(buf) - FrameHead) {
+	for from := int64(segmentHeaderSize); from < s.size; from += int64(len(buf) - FrameHeaderSize) {
 		if s.read(buf, from) != nil {
 			return false
 		}
-		for i := 0; i+FrameHead < len(buf); i += frameAlign {
-			s.mark = binary.LittleEndian.Uint64(buf[i:])
-			if _, ok := parseFrame(buf[i:], s.mark, s.size-from-int64(i)); ok && s.probe(from+int64(i), s.size) {
-				return s.mark != earlier
+		for i := 0; i+FrameHeaderSize < len(buf); i += frameAlign {
+			s.salt = binary.LittleEndian.Uint64(buf[i:])
+			if _, ok := parseFrame(buf[i:], s.salt, s.size-from-int64(i)); ok && s.hasFrameAt(from+int64(i), s.size) {
+				return s.salt != earlier
 			}
 		}
 	}

@@ -33,7 +33,7 @@ func (s *server) openStore() error {
 
 func (s *server) storeOptions() boltstore.Options {
 	o := boltstore.DefaultOptions()
-	o.Path, o.Logger, o.Medium = s.dataDir.Path, s.log, host.DeviceSerial(s.dataDir.Path)
+	o.Path, o.Logger, o.DeviceID = s.dataDir.Path, s.log, host.DeviceSerial(s.dataDir.Path)
 	o.Quota, o.FileLimit = s.Storage.Quota, s.FileLimit()
 	if s.dataDir.Capacity > 0 { // reserves are parts of what there can be
 		o.FileLimit = min(o.FileLimit, s.dataDir.Capacity)
