@@ -46,7 +46,7 @@ func keyCRC(topic uint64, key, sealed []byte) []byte {
 }
 
 func putKeyed(b *bbolt.Bucket, topic uint64, key, sealed []byte) error {
-	return b.Put(key, keyCRC(topic, key, sealed))
+	return putValue(b, key, keyCRC(topic, key, sealed))
 }
 
 func unkeyCRC(topic uint64, key, v []byte) []byte {

@@ -363,7 +363,7 @@ func putPart(b *bbolt.Bucket, topic uint64, bucket, key []byte, p cursorPart) er
 		if err := deleteKey(b, key); err != nil || p.value == nil {
 			return err
 		}
-		return b.Put(key, keyCRC(topic, slices.Concat(bucket, key), p.value))
+		return putValue(b, key, keyCRC(topic, slices.Concat(bucket, key), p.value))
 	}
 	if b, err = ensureBucket(b, key); err != nil {
 		return err
@@ -371,7 +371,7 @@ func putPart(b *bbolt.Bucket, topic uint64, bucket, key []byte, p cursorPart) er
 	if err := putPages(b, p.pages); err != nil {
 		return err
 	}
-	return b.Put(keyHead, keyCRC(topic, slices.Concat(bucket, key), p.value))
+	return putValue(b, keyHead, keyCRC(topic, slices.Concat(bucket, key), p.value))
 }
 
 // putPages writes the pages that have changed, each in a bucket of its own, and deletes those
@@ -390,7 +390,7 @@ func putPages(b *bbolt.Bucket, pages []cursorPage) error {
 		if err != nil {
 			return err
 		}
-		if err := page.Put(keyValue, p.value); err != nil {
+		if err := putValue(page, keyValue, p.value); err != nil {
 			return err
 		}
 	}

@@ -177,6 +177,17 @@ func ensureBucket(b *bbolt.Bucket, path ...[]byte) (*bbolt.Bucket, error) {
 	return b, nil
 }
 
+// putValue is like b.Put, but replaces a bucket that corruption has left in place of the value.
+func putValue(b *bbolt.Bucket, key, value []byte) error {
+	err := b.Put(key, value)
+	if errors.Is(err, berrors.ErrIncompatibleValue) {
+		if err = b.DeleteBucket(key); err == nil {
+			err = b.Put(key, value)
+		}
+	}
+	return err
+}
+
 // deleteKey deletes a value or a nested bucket. b may be nil.
 func deleteKey(b *bbolt.Bucket, key []byte) error {
 	switch {

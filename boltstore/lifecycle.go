@@ -292,11 +292,11 @@ func (op *deleteOp) apply(g *commitBatch) error {
 			return err
 		}
 	}
-	if err := g.tx.Bucket(bucketTopicMeta).Delete(numberKey(t.number)); err != nil {
+	if err := deleteKey(g.tx.Bucket(bucketTopicMeta), numberKey(t.number)); err != nil {
 		return err
 	}
 	if t.quarantineErr == nil { // without this, recovery could restore the topic
-		if err := topicBucket(g.tx, t.number).Delete(keyTopicMeta); err != nil {
+		if err := deleteKey(topicBucket(g.tx, t.number), keyTopicMeta); err != nil {
 			return err
 		}
 	}

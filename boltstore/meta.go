@@ -38,7 +38,7 @@ func decodeVolume(number uint64, value []byte) (volumeMeta, error) {
 }
 
 func putNumber(b *bbolt.Bucket, key []byte, n int64) error {
-	return b.Put(key, appendCRC(binary.AppendVarint(nil, n)))
+	return putValue(b, key, appendCRC(binary.AppendVarint(nil, n)))
 }
 
 // getNumber reads a number. One that is missing or corrupt is 0.

@@ -20,7 +20,7 @@ func putCatalogValue(tx *bbolt.Tx, key, sealed []byte) error {
 	}
 	for _, b := range []*bbolt.Bucket{tx.Bucket(bucketCatalog), mirror} {
 		if sealed == nil {
-			err = b.Delete(key)
+			err = deleteKey(b, key)
 		} else {
 			err = putKeyed(b, 0, key, sealed)
 		}

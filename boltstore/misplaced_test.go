@@ -2,6 +2,7 @@ package boltstore
 
 import (
 	"bytes"
+	"errors"
 	"os"
 	"testing"
 
@@ -143,4 +144,18 @@ func TestATopicWithoutARecord(t *testing.T) {
 		t.Errorf("remarks %q", r)
 	}
 	mustAppend(t, mustLedger(t, s, "d"), "one")
+}
+
+// A stale page can leave buckets where the topic metadata and its copy belong.
+func TestBucketsInPlaceOfTopicMetadataAreReplaced(t *testing.T) {
+	o := spreadOptions(t)
+	stored := template(t, o)
+	editMain(t, o, func(tx *bbolt.Tx) error {
+		_, err1 := ensureBucket(tx.Bucket(bucketTopicMeta), numberKey(1))
+		_, err2 := ensureBucket(topicBucket(tx, 2), keyTopicMeta)
+		return errors.Join(err1, err2)
+	})
+	if n := look(t, mustOpen(t, o), stored); n != 123 {
+		t.Errorf("%d of 123 entries are served", n)
+	}
 }

@@ -219,7 +219,7 @@ func putBlocks(topic *bbolt.Bucket, id int64, blocks []rawBlock) error {
 		}
 		b.FillPercent = appendFill
 		memory.MakeRoom(len(c.value)) // the commit copies it into pages
-		if err := b.Put(keyValue, c.value); err != nil {
+		if err := putValue(b, keyValue, c.value); err != nil {
 			return err
 		}
 	}

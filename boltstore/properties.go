@@ -41,7 +41,7 @@ func (op *propertiesOp) apply(g *commitBatch) error {
 		return err
 	}
 	if k, _ := b.Cursor().First(); k != nil && string(k) != string(keyValue) { // a corrupt key
-		if err := b.Delete(k); err != nil {
+		if err := deleteKey(b, k); err != nil {
 			return err
 		}
 	}

@@ -189,7 +189,7 @@ func (rc *recovery) createFromJournal(batch []*journalTopic) error {
 			}
 		}
 		// A crash must not keep the next start from replaying these topics in full.
-		return g.tx.Bucket(bucketMeta).Delete(keyCheckpoint)
+		return deleteKey(g.tx.Bucket(bucketMeta), keyCheckpoint)
 	})
 	if err != nil {
 		return err

@@ -144,7 +144,7 @@ func (rc *recovery) repairTopics() error {
 		err = rc.store.committer.update(func(g *commitBatch) (err error) {
 			g.changed = true
 			for _, k := range rc.staleKeys {
-				err = errors.Join(err, g.tx.Bucket(bucketTopicMeta).Delete(k))
+				err = errors.Join(err, deleteKey(g.tx.Bucket(bucketTopicMeta), k))
 			}
 			return err
 		})
@@ -202,7 +202,7 @@ func (rc *recovery) completeTopic(tx *bbolt.Tx, t *topic) error {
 	if propertiesLost {
 		// An invalid value makes Properties fail, so that the core rebuilds the list of
 		// aborted transactions instead of assuming that it is empty.
-		if err := b.Bucket(bucketProperties).Put(keyValue, []byte(lostProperties)); err != nil {
+		if err := putValue(b.Bucket(bucketProperties), keyValue, []byte(lostProperties)); err != nil {
 			return err
 		}
 	}

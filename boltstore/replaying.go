@@ -100,7 +100,7 @@ func (cp *checkpointer) removeJournal() error {
 	cp.lsn = 0
 	return cp.store.committer.update(func(g *commitBatch) error {
 		g.changed = true
-		return g.tx.Bucket(bucketMeta).Delete(keyCheckpoint)
+		return deleteKey(g.tx.Bucket(bucketMeta), keyCheckpoint)
 	})
 }
 

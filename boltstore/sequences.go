@@ -89,7 +89,7 @@ func (g *commitBatch) evictProducers(w *topicDelta, b *bbolt.Bucket) error {
 	}
 	gone := producersToEvict(all)
 	for _, q := range gone {
-		if err := b.Delete([]byte(q.name)); err != nil {
+		if err := deleteKey(b, []byte(q.name)); err != nil {
 			return err
 		}
 	}
@@ -193,7 +193,7 @@ func dropProducers(w *topicDelta, b *bbolt.Bucket, names iter.Seq[string]) error
 			continue
 		}
 		w.meta.producers--
-		if err := b.Delete([]byte(name)); err != nil {
+		if err := deleteKey(b, []byte(name)); err != nil {
 			return err
 		}
 	}

@@ -21,7 +21,7 @@ const purgeBlocks = 1000
 func (g *commitBatch) markDeleted(path []byte) error {
 	g.changed = true
 	g.onCommit = append(g.onCommit, func() { g.store.reclaimer.purging = true })
-	return g.tx.Bucket(bucketDeleted).Put(path, []byte{})
+	return putValue(g.tx.Bucket(bucketDeleted), path, []byte{})
 }
 
 // purge gives back one step of pages in a transaction of its own. The store stops
@@ -58,7 +58,7 @@ func (r *reclaimer) skipDeleted() error {
 		}
 		g.changed = true
 		g.onCommit = append(g.onCommit, func() { r.purging = true })
-		return dead.Delete(bytes.Clone(path))
+		return deleteKey(dead, bytes.Clone(path))
 	})
 }
 
@@ -74,7 +74,7 @@ func purgeStep(tx *bbolt.Tx, budget int) (bool, error) {
 	const keyLen = 8
 	topic := lookupBucket(tx.Bucket(bucketTopics), path[:min(keyLen, len(path))])
 	if topic == nil || len(path) != keyLen && len(path) != 2*keyLen {
-		return true, dead.Delete(path)
+		return true, deleteKey(dead, path)
 	}
 	var done bool
 	var err error
@@ -86,7 +86,7 @@ func purgeStep(tx *bbolt.Tx, budget int) (bool, error) {
 	if err != nil || !done {
 		return true, err
 	}
-	return true, dead.Delete(path)
+	return true, deleteKey(dead, path)
 }
 
 // purgeTopic deletes the ledgers in blocks, which may be nil, one by one, and then the topic.

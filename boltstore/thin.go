@@ -149,7 +149,7 @@ func (r *reclaimer) deadBlocks(t *topic, id int64, live *liveSet) (keys [][]byte
 
 func deleteBuckets(b *bbolt.Bucket, keys [][]byte) error {
 	for _, k := range keys {
-		if err := b.DeleteBucket(k); err != nil {
+		if err := deleteKey(b, k); err != nil {
 			return err
 		}
 	}

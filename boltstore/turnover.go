@@ -131,7 +131,7 @@ func (a *allocator) writeStoreMeta(tx *bbolt.Tx, volumes []*volumeMeta) error {
 		if v.ledgers <= 0 {
 			continue
 		}
-		if err := meta.Put(volumeKey(v.number), v.encode()); err != nil {
+		if err := putValue(meta, volumeKey(v.number), v.encode()); err != nil {
 			return err
 		}
 	}
@@ -224,7 +224,7 @@ func putTopicMeta(tx *bbolt.Tx, n uint64, value []byte) error {
 	}
 	b := tx.Bucket(bucketTopicMeta)
 	b.FillPercent = topicMetaFill
-	return b.Put(numberKey(n), value)
+	return putValue(b, numberKey(n), value)
 }
 
 // copyTopic copies a topic's bucket but for its ledgers.

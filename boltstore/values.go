@@ -64,7 +64,7 @@ func (op *valueOp) apply(g *commitBatch) error {
 	if err != nil {
 		return err
 	}
-	if err := b.Put(keyValue, keyCRC(0, key, appendCRC(slices.Clone(op.value)))); err != nil {
+	if err := putValue(b, keyValue, keyCRC(0, key, appendCRC(slices.Clone(op.value)))); err != nil {
 		return err
 	}
 	return putCatalogValue(g.tx, key, appendCRC([]byte{valueLarge}))

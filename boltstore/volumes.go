@@ -50,10 +50,10 @@ func (g *commitBatch) writeVolumes() error {
 	for number, v := range g.volumes {
 		key := volumeKey(number)
 		if v.ledgers <= 0 {
-			if err := meta.Delete(key); err != nil {
+			if err := deleteKey(meta, key); err != nil {
 				return err
 			}
-		} else if err := meta.Put(key, v.encode()); err != nil {
+		} else if err := putValue(meta, key, v.encode()); err != nil {
 			return err
 		}
 		g.onCommit = append(g.onCommit, func() {
@@ -138,7 +138,7 @@ func (rc *recovery) resolveUnlisted(numbers []uint64, sound bool) error {
 		if err == nil {
 			err = rc.store.committer.update(func(g *commitBatch) error {
 				g.changed = true
-				return g.tx.Bucket(bucketMeta).Put(volumeKey(n), v.encode())
+				return putValue(g.tx.Bucket(bucketMeta), volumeKey(n), v.encode())
 			})
 		}
 		if err != nil {
