@@ -237,14 +237,14 @@ func (b *backup) finish() error {
 
 // Backup copies the directory of a stopped store to target, an absolute path of nothing
 // or of an empty directory, at most rate bytes a second, 0 for no limit. errTarget says
-// that it cannot go there, ErrSalvage that the directory is damaged.
+// that it cannot go there, ErrNeedsRepair that the directory is damaged.
 func (i *Inspection) Backup(ctx context.Context, target string, rate int64, progress Progress) error {
 	b, err := newBackup(ctx, i.dir, target, rate, progress)
 	if err != nil {
 		return err
 	}
-	if list := i.Mendable(); len(list) > 0 || i.tree == nil {
-		return fmt.Errorf("back up store: %w: %v", ErrSalvage, i.findings)
+	if list := i.Repairable(); len(list) > 0 || i.tree == nil {
+		return fmt.Errorf("back up store: %w: %v", ErrNeedsRepair, i.findings)
 	}
 	b.addMain(i.main.number, i.lease, i.handle, i.tree.size(), nil)
 	if i.table.journal != nil {

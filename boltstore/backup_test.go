@@ -34,7 +34,7 @@ func TestBackupStopped(t *testing.T) {
 		if !maps.Equal(before, contents(t, o.Path)) {
 			t.Error("the backup has changed the original")
 		}
-		if sum, found := checked(t, target); sum.Damaged > 0 || sum.Entries != 123 {
+		if sum, found := checked(t, target); sum.Problems > 0 || sum.Entries != 123 {
 			t.Errorf("%s: %+v %v", form, sum, found)
 		}
 		s, b := mustOpen(t, o), mustOpen(t, withPath(o, target))
@@ -104,7 +104,7 @@ func TestBackupRefuses(t *testing.T) {
 		t.Errorf("%v is left, %v", names, err)
 	}
 	edit(t, mainPath(t, o.Path), func(b []byte) []byte { clear(b[:2*pageSize]); return b })
-	if err := backedUp(t.Context(), t, o.Path, filepath.Join(dir, "b"), nil); !errors.Is(err, ErrSalvage) {
+	if err := backedUp(t.Context(), t, o.Path, filepath.Join(dir, "b"), nil); !errors.Is(err, ErrNeedsRepair) {
 		t.Error(err)
 	}
 	empty := filepath.Join(dir, "empty")

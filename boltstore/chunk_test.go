@@ -109,7 +109,8 @@ func TestAReadBehindDamageNamesWhatIsLost(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	v[c.framesOffset()+3] ^= 0xff
+	first, _ := new(c.framesFrom(0)).readFrame()
+	v[len(v)-40*(8+len(first.body))+3] ^= 0xff // the length in the first frame's 8-byte header
 	r, next := readState{maxEntries: 100, maxBytes: 1 << 20}, at(7)
 	if err := r.readBlock(&c, &next, at(17)); err != nil {
 		t.Fatal(err)

@@ -425,7 +425,7 @@ func TestOlderFormatIsRefusedUntouched(t *testing.T) {
 			before := contents(t, o.Path)
 			_, openErr := Open(o)
 			_, inspectErr := Inspect(o.Path)
-			_, repairErr := Salvage(o.Path, quiet, nil)
+			_, repairErr := Repair(o.Path, quiet, nil)
 			for _, err := range []error{openErr, inspectErr, repairErr} {
 				if !errors.Is(err, ErrFormat) || !strings.Contains(err.Error(), "with the build that wrote it") {
 					t.Errorf("got %v, want ErrFormat with advice", err)

@@ -80,7 +80,7 @@ func TestFieldDF03OutagesDoNotGrowTheFiles(t *testing.T) {
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if c, err := Compact(t.Context(), o.Path, false, quiet, nil); err != nil || c.After > 2<<20 {
+	if c, err := Defragment(t.Context(), o.Path, false, quiet, nil); err != nil || c.After > 2<<20 {
 		t.Errorf("compacted: %+v, %v", c, err)
 	}
 }

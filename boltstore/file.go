@@ -25,7 +25,9 @@ const (
 	fileSuffix   = ".db"
 	tempSuffix   = ".tmp"
 	setAsideMark = ".damaged-" // in the names of files that were set aside, before the time
+)
 
+const (
 	// allocSize is bbolt's own step of growth. It never grows a file here, but keeps
 	// that much distance from its size limit.
 	allocSize = 1 << 20

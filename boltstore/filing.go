@@ -28,7 +28,7 @@ func (cp *checkpointer) flushStep() (bool, error) {
 		}
 		return true, cp.checkpointStep()
 	}
-	batch := cp.store.table.unflushedTopics(oldest)
+	batch := cp.store.table.unflushedTopics(oldest, flushTopics)
 	if i := slices.IndexFunc(batch, func(t *topic) bool { return t.quarantineErr != nil }); i >= 0 {
 		return false, cp.store.committer.blockedBy(batch[i])
 	}
@@ -49,12 +49,12 @@ func (cp *checkpointer) flushStep() (bool, error) {
 }
 
 // unflushedTopics are some topics with loose chunks in segments up to one.
-func (tb *table) unflushedTopics(upTo uint64) (batch []*topic) {
+func (tb *table) unflushedTopics(upTo uint64, limit int) (batch []*topic) {
 	for t := range tb.unflushed {
 		if t.journalRefs[0].segment > upTo {
 			continue
 		}
-		if batch = append(batch, t); len(batch) == flushTopics {
+		if batch = append(batch, t); len(batch) == limit {
 			break
 		}
 	}

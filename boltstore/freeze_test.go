@@ -84,7 +84,7 @@ func TestBackupRunning(t *testing.T) {
 // verifyMoment opens a backup and returns how many entries in turn it has.
 func verifyMoment(t *testing.T, o Options, names []string) (total int) {
 	t.Helper()
-	if sum, found := checked(t, o.Path); sum.Damaged > 0 {
+	if sum, found := checked(t, o.Path); sum.Problems > 0 {
 		t.Errorf("%+v %v", sum, found)
 	}
 	s := mustOpen(t, o)

@@ -92,10 +92,10 @@ func (i *Inspection) Close() error {
 
 func (i *Inspection) addFinding(f Finding) { i.findings = append(i.findings, f) }
 
-// Mendable are the findings at opening that salvaging does something about.
-func (i *Inspection) Mendable() (list []Finding) {
+// Repairable are the findings at opening that salvaging does something about.
+func (i *Inspection) Repairable() (list []Finding) {
 	for _, f := range i.findings {
-		if f.Mends {
+		if f.Repairable {
 			list = append(list, f)
 		}
 	}
@@ -140,7 +140,7 @@ func (i *Inspection) readIDs() (there bool, err error) {
 		return true, err
 	}
 	if err == nil && !intact {
-		i.addFinding(Finding{What: "the notes about ids cannot be read", To: idFileName, Do: "nothing, the next start writes them anew"})
+		i.addFinding(Finding{Problem: "the notes about ids cannot be read", Subject: idFileName, Advice: "nothing, the next start writes them anew"})
 	}
 	return err == nil, nil
 }
@@ -161,7 +161,7 @@ func (i *Inspection) Scan(name edge.TopicName, visit func(edge.Position, edge.En
 // openMain opens the file that a start would serve, or salvage.
 func (i *Inspection) openMain(files []uint64) error {
 	if len(files) == 0 {
-		i.addFinding(Finding{What: "there is no data file", To: i.dir, Do: "put it back from a backup: a start would begin with an empty store", Mends: true})
+		i.addFinding(Finding{Problem: "there is no data file", Subject: i.dir, Advice: "put it back from a backup: a start would begin with an empty store", Repairable: true})
 		return nil
 	}
 	number := files[len(files)-1]
@@ -182,7 +182,7 @@ func (i *Inspection) openMain(files []uint64) error {
 		return err
 	case err != nil:
 		i.corrupt[number] = true
-		i.addFinding(Finding{What: "the main file cannot be served", To: fmt.Sprintf("%s, %v", file.name(), err), Do: adviceRepair, Mends: true})
+		i.addFinding(Finding{Problem: "the main file cannot be served", Subject: fmt.Sprintf("%s, %v", file.name(), err), Advice: adviceRepair, Repairable: true})
 		if i.tree, err = openCorrupt(f); err != nil {
 			return nil // nothing of it can be read
 		}
@@ -191,11 +191,11 @@ func (i *Inspection) openMain(files []uint64) error {
 		m := metas[at]
 		i.tree = m.state(f)
 		if mayHaveLostState(metas, at) {
-			i.addFinding(Finding{What: "one of the two last states of the main file is damaged, the other is served", To: file.name(), Do: adviceRepair, Mends: true})
+			i.addFinding(Finding{Problem: "one of the two last states of the main file is damaged, the other is served", Subject: file.name(), Advice: adviceRepair, Repairable: true})
 		}
 	}
 	if main := i.lastMain; number < main {
-		i.addFinding(Finding{What: "a newer data file is missing, an older one is served", To: fileName(main), Do: "put it back if you have it, or " + adviceRepair, Mends: true})
+		i.addFinding(Finding{Problem: "a newer data file is missing, an older one is served", Subject: fileName(main), Advice: "put it back if you have it, or " + adviceRepair, Repairable: true})
 	}
 	return nil
 }
@@ -203,7 +203,7 @@ func (i *Inspection) openMain(files []uint64) error {
 func (i *Inspection) loadMeta() {
 	i.meta, _ = readStoreMeta(i.tree.rootBucket().Bucket(bucketMeta)) // openMain has reported corrupt pages
 	for _, n := range i.meta.corrupt {
-		i.addFinding(Finding{What: "the count of a volume's ledgers is damaged", To: fileName(n), Do: "nothing, its file stays for good"})
+		i.addFinding(Finding{Problem: "the count of a volume's ledgers is damaged", Subject: fileName(n), Advice: "nothing, its file stays for good"})
 	}
 }
 
@@ -216,7 +216,7 @@ func (i *Inspection) loadTopics() {
 		}
 		name, meta, err := decodeTopicMeta(v)
 		if err != nil {
-			i.addFinding(Finding{What: "a topic's record is damaged", To: fmt.Sprintf("topic number %d", n), Do: adviceRepair, Mends: true})
+			i.addFinding(Finding{Problem: "a topic's record is damaged", Subject: fmt.Sprintf("topic number %d", n), Advice: adviceRepair, Repairable: true})
 			return
 		}
 		i.table.topics[name] = &topic{number: n, name: name, meta: meta}
@@ -230,7 +230,7 @@ func (i *Inspection) findVolumes(files []uint64) {
 		f := &file{number: n, path: filepath.Join(i.dir, v.name)}
 		st, err := os.Stat(f.path)
 		if err != nil {
-			i.addFinding(Finding{What: "a volume is missing", To: fmt.Sprintf("%s with %d ledgers", v.name, v.ledgers), Do: "put it back if you have it, what lies in it is lost without"})
+			i.addFinding(Finding{Problem: "a volume is missing", Subject: fmt.Sprintf("%s with %d ledgers", v.name, v.ledgers), Advice: "put it back if you have it, what lies in it is lost without"})
 			continue
 		}
 		f.size.Store(st.Size())
@@ -238,7 +238,7 @@ func (i *Inspection) findVolumes(files []uint64) {
 	}
 	for _, n := range files {
 		if n < i.main.number && i.meta.volumes[n] == nil {
-			i.addFinding(Finding{What: "a volume is not needed any more", To: fileName(n), Do: "nothing, the next start deletes it", Note: true})
+			i.addFinding(Finding{Problem: "a volume is not needed any more", Subject: fileName(n), Advice: "nothing, the next start deletes it", Note: true})
 		}
 	}
 }
@@ -247,7 +247,7 @@ func (i *Inspection) findVolumes(files []uint64) {
 func (i *Inspection) readJournal() error {
 	if there, err := journal.Exists(i.dir); err != nil || !there {
 		if i.meta.checkpoint > 0 && err == nil {
-			i.addFinding(Finding{What: "the journal is missing", To: i.dir, Do: "put its files (journal-*.seg) back if you have them, what lay in it is lost without"})
+			i.addFinding(Finding{Problem: "the journal is missing", Subject: i.dir, Advice: "put its files (journal-*.seg) back if you have them, what lay in it is lost without"})
 		}
 		return err
 	}
@@ -263,10 +263,10 @@ func (i *Inspection) readJournal() error {
 	}
 	i.lease = max(i.lease, result.nextLedger)
 	for _, text := range i.table.journal.Damage() {
-		i.addFinding(Finding{What: "the journal is damaged", To: text, Do: adviceNothing, Mends: true})
+		i.addFinding(Finding{Problem: "the journal is damaged", Subject: text, Advice: adviceNothing, Repairable: true})
 	}
 	for _, gap := range result.gaps {
-		i.addFinding(Finding{What: "the journal is damaged", To: fmt.Sprintf("the journal has lost %s: what they brought is missing", gap), Do: adviceRepair, Mends: true})
+		i.addFinding(Finding{Problem: "the journal is damaged", Subject: fmt.Sprintf("the journal has lost %s: what they brought is missing", gap), Advice: adviceRepair, Repairable: true})
 	}
 	return nil
 }

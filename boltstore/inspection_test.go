@@ -35,7 +35,7 @@ func contents(t testing.TB, dir string) map[string]string {
 }
 
 // checked checks a directory, which has to stay as it is.
-func checked(t testing.TB, dir string) (Checked, []Finding) {
+func checked(t testing.TB, dir string) (CheckReport, []Finding) {
 	t.Helper()
 	before := contents(t, dir)
 	i, err := Inspect(dir)
@@ -64,7 +64,7 @@ func TestSoundDirectories(t *testing.T) {
 	for form, o := range storeForms(t) {
 		stored := template(t, o)
 		sum, found := checked(t, o.Path)
-		if sum.Damaged != 0 || len(found) > 0 || sum.Topics != 3 || sum.Entries != 123 {
+		if sum.Problems != 0 || len(found) > 0 || sum.Topics != 3 || sum.Entries != 123 {
 			t.Errorf("%s: %+v %v", form, sum, found)
 		}
 		i, err := Inspect(o.Path)
@@ -107,7 +107,7 @@ func TestInspectKilled(t *testing.T) {
 	}
 	dir := copyDir(t, o.Path)
 	sum, found := checked(t, dir)
-	if sum.Damaged != 0 || sum.Entries != 30 {
+	if sum.Problems != 0 || sum.Entries != 30 {
 		t.Errorf("%+v %v", sum, found)
 	}
 	i, err := Inspect(dir)
@@ -162,7 +162,7 @@ func TestCheckNamesEntries(t *testing.T) {
 			continue // it lies in the journal, whose frames TestCheckMissesNothing hits
 		}
 		sum, found := checked(t, o.Path)
-		if sum.Damaged != 1 || !strings.Contains(found[0].String(), "/b, ledger ") || !strings.Contains(found[0].String(), "entries 7 to 7") || sum.Entries != 122 {
+		if sum.Problems != 1 || !strings.Contains(found[0].String(), "/b, ledger ") || !strings.Contains(found[0].String(), "entries 7 to 7") || sum.Entries != 122 {
 			t.Errorf("%s: %+v %v", form, sum, found)
 		}
 	}
@@ -203,15 +203,15 @@ func TestCheckMissesNothing(t *testing.T) {
 			if err := s.Close(); err != nil {
 				t.Fatal(err)
 			}
-			if sum.Damaged == 0 && (len(remarks) > 0 || there != 123) {
+			if sum.Problems == 0 && (len(remarks) > 0 || there != 123) {
 				t.Fatalf("%s: found nothing, a start says %v and has %d entries", what, remarks, there)
 			}
-			if sum.Damaged > 0 {
+			if sum.Problems > 0 {
 				found++
 			}
 			mends := false
 			for _, f := range list {
-				mends = mends || f.Mends
+				mends = mends || f.Repairable
 			}
 			if len(remarks) > 0 && !mends {
 				t.Fatalf("%s: found %v, a start says %v", what, list, remarks)

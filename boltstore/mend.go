@@ -10,28 +10,28 @@ import (
 	"time"
 )
 
-// Salvaged is what salvaging a directory did.
-type Salvaged struct {
-	Remarks []string  // what happened to the files
-	Left    []Finding // what a check says behind it, notes left out
-	Checked Checked
+// RepairReport is what salvaging a directory did.
+type RepairReport struct {
+	Notes     []string  // what happened to the files
+	Remaining []Finding // what a check says behind it, notes left out
+	Check     CheckReport
 }
 
-// Salvage does with the directory of a stopped store what a start does with a damaged
+// Repair does with the directory of a stopped store what a start does with a damaged
 // one: files that cannot be served are set aside, what can be read of them is kept, the
 // journal is replayed. A directory that is not damaged so is left as it is. Copies of the
 // journal's files stay beside those that are set aside. tell counts the entries of the
 // check at the end; how long the mending before it takes is not known.
-func Salvage(dir string, logger *slog.Logger, progress Progress) (out Salvaged, err error) {
+func Repair(dir string, logger *slog.Logger, progress Progress) (out RepairReport, err error) {
 	mends := false
 	o, err := offlineOptions(dir, logger, func(i *Inspection) error {
-		mends = len(i.Mendable()) > 0
+		mends = len(i.Repairable()) > 0
 		if !i.mainFileCorrupt() {
 			return nil
 		}
 		kept, err := keepJournal(dir)
 		if len(kept) > 0 {
-			out.Remarks = append(out.Remarks, fmt.Sprintf("%d files of the journal are copied beside it, as *%s*", len(kept), setAsideMark))
+			out.Notes = append(out.Notes, fmt.Sprintf("%d files of the journal are copied beside it, as *%s*", len(kept), setAsideMark))
 		}
 		return err
 	})
@@ -40,9 +40,9 @@ func Salvage(dir string, logger *slog.Logger, progress Progress) (out Salvaged, 
 		// Without the committer the loss is not marked as reported, so the broker reports it too.
 		if s, err = prepare(o); err == nil {
 			err = s.closeFiles()
-			out.Remarks = append(out.Remarks, s.recoveryNotes...)
+			out.Notes = append(out.Notes, s.recoveryNotes...)
 			for _, loss := range s.loss.report().Topics {
-				out.Remarks = append(out.Remarks, fmt.Sprintf("%d messages of %s are lost", loss.Messages, loss.Topic))
+				out.Notes = append(out.Notes, fmt.Sprintf("%d messages of %s are lost", loss.Messages, loss.Topic))
 			}
 		}
 	}
@@ -54,9 +54,9 @@ func Salvage(dir string, logger *slog.Logger, progress Progress) (out Salvaged, 
 		return out, fmt.Errorf("check what was salvaged: %w", err)
 	}
 	i.Progress = progress
-	out.Checked, err = i.Check(func(f Finding) {
-		if !f.Note && len(out.Left) < maxRemaining {
-			out.Left = append(out.Left, f)
+	out.Check, err = i.Check(func(f Finding) {
+		if !f.Note && len(out.Remaining) < maxRemaining {
+			out.Remaining = append(out.Remaining, f)
 		}
 	})
 	return out, errors.Join(err, i.Close())

@@ -78,7 +78,7 @@ func (cp *checkpointer) flushAll() error {
 			}
 			continue
 		}
-		if err := cp.flushTopics(cp.store.table.unflushedTopics(math.MaxUint64), math.MaxUint64); err != nil {
+		if err := cp.flushTopics(cp.store.table.unflushedTopics(math.MaxUint64, flushTopics), math.MaxUint64); err != nil {
 			return err
 		}
 	}

@@ -78,7 +78,7 @@ func TestCompactLeavesWhatRetentionKeeps(t *testing.T) {
 		}))
 		must(t, b.Close(t.Context()))
 		must(t, s.Close())
-		if _, err := Compact(t.Context(), o.Path, false, quiet, nil); err != nil {
+		if _, err := Defragment(t.Context(), o.Path, false, quiet, nil); err != nil {
 			t.Fatal(err)
 		}
 		s = mustOpen(t, o)
@@ -100,7 +100,7 @@ func TestCompactLeavesWhatTheConfigurationKeeps(t *testing.T) {
 		must(t, err)
 		must(t, b.Close(t.Context()))
 		must(t, s.Close())
-		_, err = Compact(t.Context(), o.Path, false, quiet, nil)
+		_, err = Defragment(t.Context(), o.Path, false, quiet, nil)
 		must(t, err)
 		s = mustOpen(t, o)
 		if n := verifyKept(t, s, kept, wanted); (n == len(kept)) != (retention != nil) {

@@ -94,6 +94,9 @@ type salvager struct {
 	incomplete bool // copy has skipped a page
 }
 
+// salvageBatch is the number of topics that one transaction copies.
+const salvageBatch = 200
+
 // maxBucketDepth bounds the nesting of buckets, which may form a cycle in a corrupt file.
 const maxBucketDepth = 8
 
@@ -121,7 +124,7 @@ func (r *salvager) run(db *bbolt.DB) error {
 	c := topics.seek(nil)
 	for err == nil && c.valid() {
 		err = db.Update(func(tx *bbolt.Tx) error {
-			for n := 0; c.valid() && n < topicsPerTx; n++ {
+			for n := 0; c.valid() && n < salvageBatch; n++ {
 				if err := r.topic(tx, c); err != nil {
 					return err
 				}

@@ -11,26 +11,26 @@ import (
 	"wayside/edge/catalog"
 )
 
-// ErrSalvage says that a directory is damaged in a way that has to be salvaged first.
-var ErrSalvage = errors.New("data directory is damaged")
+// ErrNeedsRepair says that a directory is damaged in a way that has to be salvaged first.
+var ErrNeedsRepair = errors.New("data directory is damaged")
 
-// Compacted is what compacting a directory did, bytes.
-type Compacted struct {
+// DefragReport is what compacting a directory did, bytes.
+type DefragReport struct {
 	Before, After int64 // of files
 	Live          int64
 	Freed         int // files that are gone
 }
 
-// Compact wins all the space back in the directory of a stopped store that can be had:
+// Defragment wins all the space back in the directory of a stopped store that can be had:
 // what no ledger lists any more, and what every subscription has acknowledged and no
 // retention policy keeps, unless keepAcked is set. It goes in the steps of a running store:
 // a crash or the end of ctx leaves a directory as good as it was. The journal's content goes
 // into the files. tell counts the bytes that are moved, about.
 // edge.ErrStoreFull says that the disk had no room for the next step.
-func Compact(ctx context.Context, dir string, keepAcked bool, logger *slog.Logger, progress Progress) (c Compacted, err error) {
+func Defragment(ctx context.Context, dir string, keepAcked bool, logger *slog.Logger, progress Progress) (c DefragReport, err error) {
 	o, err := offlineOptions(dir, logger, func(i *Inspection) error {
-		if list := i.Mendable(); len(list) > 0 {
-			return fmt.Errorf("%w: %v", ErrSalvage, list[0])
+		if list := i.Repairable(); len(list) > 0 {
+			return fmt.Errorf("%w: %v", ErrNeedsRepair, list[0])
 		}
 		sum := i.Summary()
 		c.Before, c.Live = sum.FileBytes, sum.LiveBytes

@@ -95,7 +95,7 @@ func TestCompactStopped(t *testing.T) {
 			o := withPath(o, t.TempDir())
 			kept, wanted := wasteful(t, o, 6<<20)
 			var far, all int64
-			c, err := Compact(t.Context(), o.Path, keep, quiet, func(done, total int64) { far, all = done, total })
+			c, err := Defragment(t.Context(), o.Path, keep, quiet, func(done, total int64) { far, all = done, total })
 			if err != nil || !keep && far == 0 || far > all {
 				t.Fatalf("%v, told %d of %d", err, far, all)
 			}
@@ -106,7 +106,7 @@ func TestCompactStopped(t *testing.T) {
 			if c.After > buf || c.Before < 8<<20 || c.After != fileSize(t, o.Path) {
 				t.Errorf("%s, keep %v: %+v, files take %d", form, keep, c, fileSize(t, o.Path))
 			}
-			if sum, found := checked(t, o.Path); sum.Damaged > 0 {
+			if sum, found := checked(t, o.Path); sum.Problems > 0 {
 				t.Errorf("%s: %+v %v", form, sum, found)
 			}
 			s := mustOpen(t, o)
@@ -119,7 +119,7 @@ func TestCompactStopped(t *testing.T) {
 			if err := s.Close(); err != nil {
 				t.Fatal(err)
 			}
-			again, err := Compact(t.Context(), o.Path, keep, quiet, nil)
+			again, err := Defragment(t.Context(), o.Path, keep, quiet, nil)
 			if err != nil || again.After > c.After+64<<10 {
 				t.Errorf("again: %+v, %v", again, err)
 			}
@@ -172,7 +172,7 @@ func TestCompactInParts(t *testing.T) {
 	kept, wanted := wasteful(t, o, 4<<20)
 	stops := 0
 	for left := 0; ; left += 2 {
-		_, err := Compact(&counted{t.Context(), left}, o.Path, true, quiet, nil)
+		_, err := Defragment(&counted{t.Context(), left}, o.Path, true, quiet, nil)
 		if err != nil && !errors.Is(err, context.Canceled) {
 			t.Fatal(err)
 		}
@@ -198,10 +198,10 @@ func TestCompactRefuses(t *testing.T) {
 	o := testOptions(t)
 	template(t, o)
 	s := mustOpen(t, o)
-	if _, err := Compact(t.Context(), o.Path, false, quiet, nil); !errors.Is(err, ErrLocked) {
+	if _, err := Defragment(t.Context(), o.Path, false, quiet, nil); !errors.Is(err, ErrLocked) {
 		t.Error(err)
 	}
-	if _, err := Salvage(o.Path, quiet, nil); !errors.Is(err, ErrLocked) {
+	if _, err := Repair(o.Path, quiet, nil); !errors.Is(err, ErrLocked) {
 		t.Error(err)
 	}
 	if err := s.Close(); err != nil {
@@ -209,7 +209,7 @@ func TestCompactRefuses(t *testing.T) {
 	}
 	edit(t, mainPath(t, o.Path), func(b []byte) []byte { clear(b[:2*pageSize]); return b })
 	before := contents(t, o.Path)
-	if _, err := Compact(t.Context(), o.Path, false, quiet, nil); !errors.Is(err, ErrSalvage) {
+	if _, err := Defragment(t.Context(), o.Path, false, quiet, nil); !errors.Is(err, ErrNeedsRepair) {
 		t.Error(err)
 	}
 	if !maps.Equal(before, contents(t, o.Path)) {
@@ -221,7 +221,7 @@ func TestSalvageStopped(t *testing.T) {
 	o := testOptions(t)
 	stored := template(t, o)
 	before := contents(t, o.Path)
-	if out, err := Salvage(o.Path, quiet, nil); err != nil || len(out.Remarks)+len(out.Left) > 0 || out.Checked.Entries != 123 {
+	if out, err := Repair(o.Path, quiet, nil); err != nil || len(out.Notes)+len(out.Remaining) > 0 || out.Check.Entries != 123 {
 		t.Errorf("%+v, %v", out, err)
 	}
 	if !maps.Equal(before, contents(t, o.Path)) {
@@ -238,18 +238,18 @@ func TestSalvageStopped(t *testing.T) {
 		}
 		return b
 	})
-	out, err := Salvage(o.Path, quiet, nil)
+	out, err := Repair(o.Path, quiet, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	text := strings.Join(out.Remarks, "\n")
+	text := strings.Join(out.Notes, "\n")
 	for _, want := range []string{"cannot be served", "is set aside as wayside-", "copied beside"} {
 		if !strings.Contains(text, want) {
 			t.Errorf("remarks lack %q: %s", want, text)
 		}
 	}
-	if sum, found := checked(t, o.Path); sum.Damaged != len(out.Left) {
-		t.Errorf("%+v %v, told %v", sum, found, out.Left)
+	if sum, found := checked(t, o.Path); sum.Problems != len(out.Remaining) {
+		t.Errorf("%+v %v, told %v", sum, found, out.Remaining)
 	}
 	s := mustOpen(t, o)
 	if r := s.Stats().RecoveryNotes; len(r) > 0 {

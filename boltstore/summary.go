@@ -64,7 +64,7 @@ func (i *Inspection) Summary() Summary {
 			}
 		}
 		if p.err != nil {
-			sum.Findings = append(sum.Findings, Finding{What: "a topic cannot be read as a whole", To: t.name.String(), Do: "run wayside store check"})
+			sum.Findings = append(sum.Findings, Finding{Problem: "a topic cannot be read as a whole", Subject: t.name.String(), Advice: "run wayside store check"})
 		}
 		r := t.summary()
 		sum.Topics = append(sum.Topics, r)

@@ -10,16 +10,16 @@ import (
 	"wayside/edge"
 )
 
-// Checked counts what a check has read.
-type Checked struct {
-	Topics  int
-	Entries int64
-	Damaged int // findings that are no notes
+// CheckReport counts what a check has read.
+type CheckReport struct {
+	Topics   int
+	Entries  int64
+	Problems int // findings that are no notes
 }
 
 // Check reads everything and tells what is not as it should be, in no special order. An
 // error says that it could not go on.
-func (i *Inspection) Check(progress func(Finding)) (Checked, error) {
+func (i *Inspection) Check(progress func(Finding)) (CheckReport, error) {
 	v := verifier{i: i, report: progress}
 	for _, f := range i.findings {
 		v.add(f)
@@ -37,7 +37,7 @@ func (i *Inspection) Check(progress func(Finding)) (Checked, error) {
 	}
 	for _, name := range i.setAside {
 		if !i.isVolume(name) {
-			v.add(Finding{What: "a damaged file was set aside", To: name, Do: "delete it when nothing in it is missed any more", Note: true})
+			v.add(Finding{Problem: "a damaged file was set aside", Subject: name, Advice: "delete it when nothing in it is missed any more", Note: true})
 		}
 	}
 	return v.sum, nil
@@ -57,7 +57,7 @@ func (i *Inspection) isVolume(name string) bool {
 type verifier struct {
 	i      *Inspection
 	report func(Finding)
-	sum    Checked
+	sum    CheckReport
 	total  int64 // entries
 }
 
@@ -70,7 +70,7 @@ func (v *verifier) count() {
 
 func (v *verifier) add(f Finding) {
 	if !f.Note {
-		v.sum.Damaged++
+		v.sum.Problems++
 	}
 	v.report(f)
 }
@@ -95,9 +95,9 @@ func (v *verifier) volumes() error {
 		}
 		v.i.corrupt[n] = true
 		if strings.Contains(held.name, setAsideMark) {
-			v.add(Finding{What: "a damaged file serves as a volume", To: held.name, Do: "nothing, it goes with its last ledger", Note: true})
+			v.add(Finding{Problem: "a damaged file serves as a volume", Subject: held.name, Advice: "nothing, it goes with its last ledger", Note: true})
 		} else {
-			v.add(Finding{What: "a volume is damaged", To: fmt.Sprintf("%s, %v", held.name, err), Do: adviceNothing})
+			v.add(Finding{Problem: "a volume is damaged", Subject: fmt.Sprintf("%s, %v", held.name, err), Advice: adviceNothing})
 		}
 	}
 	return nil
@@ -108,7 +108,7 @@ func (v *verifier) values() {
 	root := v.i.tree.rootBucket()
 	_ = forEach(root.Bucket(bucketCatalog), func(k, stored []byte) { // corrupt pages have been reported
 		if _, err := readCatalogValue(root, k, stored); err != nil || !catalogValueIntact(k, stored) {
-			v.add(Finding{What: "a value of the broker is damaged", To: fmt.Sprintf("%q", k), Do: "start the broker: it restores the value from its copy, or logs what to set again"})
+			v.add(Finding{Problem: "a value of the broker is damaged", Subject: fmt.Sprintf("%q", k), Advice: "start the broker: it restores the value from its copy, or logs what to set again"})
 		}
 	})
 }
@@ -119,25 +119,25 @@ func (v *verifier) topic(t *topic) {
 	name := "topic " + t.name.String()
 	p := v.i.loadTopic(t)
 	if p.err != nil {
-		f := Finding{What: "a topic cannot be read as a whole", To: fmt.Sprintf("%s, %v", name, p.err), Do: adviceNothing}
-		f.Mends = v.i.mainFileCorrupt()
+		f := Finding{Problem: "a topic cannot be read as a whole", Subject: fmt.Sprintf("%s, %v", name, p.err), Advice: adviceNothing}
+		f.Repairable = v.i.mainFileCorrupt()
 		v.add(f)
 	}
 	for cursor, err := range p.corrupt {
-		f := Finding{What: "the state of a subscription is damaged", To: fmt.Sprintf("%s, subscription %s", name, cursor), Do: "nothing, it starts again at the first message"}
+		f := Finding{Problem: "the state of a subscription is damaged", Subject: fmt.Sprintf("%s, subscription %s", name, cursor), Advice: "nothing, it starts again at the first message"}
 		if errors.Is(err, errPendingLost) {
-			f.What, f.Do = "the pending set of a subscription is damaged", "nothing, acknowledged parts of batches are redelivered"
+			f.Problem, f.Advice = "the pending set of a subscription is damaged", "nothing, acknowledged parts of batches are redelivered"
 		}
 		v.add(f)
 	}
 	_ = eachProducer(p.bucket, t.number, func(producer string, _ producerState, err error) { // corrupt pages have been reported
 		if err != nil {
-			v.add(Finding{What: "the last sequence of a producer is damaged", To: fmt.Sprintf("%s, producer %s", name, producer), Do: "nothing, what it sends again may be stored twice once"})
+			v.add(Finding{Problem: "the last sequence of a producer is damaged", Subject: fmt.Sprintf("%s, producer %s", name, producer), Advice: "nothing, what it sends again may be stored twice once"})
 		}
 	})
 	if _, err := readProperties(p.bucket, t.number); err != nil {
 		replaced := string(getValue(lookupBucket(p.bucket, bucketProperties), keyValue)) == lostProperties
-		v.add(Finding{What: "the properties of a topic are damaged", To: name, Do: "set them again", Note: replaced})
+		v.add(Finding{Problem: "the properties of a topic are damaged", Subject: name, Advice: "set them again", Note: replaced})
 	}
 	w := p.reader.currentView()
 	for n := range w.ledgers.Len() {
@@ -195,7 +195,7 @@ func (e *rangeCheck) gap(upTo edge.Position) {
 		e.addLost(hole)
 		return
 	}
-	e.v.add(Finding{What: "entries are not there", To: e.describe(hole), Do: "nothing, their space was won back when every subscription had acknowledged them, or they were lost before", Note: true})
+	e.v.add(Finding{Problem: "entries are not there", Subject: e.describe(hole), Advice: "nothing, their space was won back when every subscription had acknowledged them, or they were lost before", Note: true})
 }
 
 func (e *rangeCheck) checkBlock(c *block, covers edge.Range) {
@@ -234,7 +234,7 @@ func (e *rangeCheck) reportLost() {
 	if e.lost.Empty() {
 		return
 	}
-	e.v.add(Finding{What: "entries are damaged", To: e.describe(e.lost), Do: adviceSkipped})
+	e.v.add(Finding{Problem: "entries are damaged", Subject: e.describe(e.lost), Advice: adviceSkipped})
 	e.lost = edge.Range{Last: edge.Earliest}
 }
 

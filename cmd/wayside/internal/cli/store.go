@@ -162,8 +162,8 @@ func (a *App) storeCheckCommand() *cobra.Command {
 				return d.StoreError("cannot check the data directory", err)
 			}
 			read := fmt.Sprintf("%s, %s read", units.Count(sum.Topics, "topic"), units.Count(sum.Entries, "entry"))
-			if sum.Damaged > 0 {
-				return exit.New(exit.Failure, "data directory is damaged", d.Path, fmt.Sprintf("%s, %s", units.Count(sum.Damaged, "finding"), read))
+			if sum.Problems > 0 {
+				return exit.New(exit.Failure, "data directory is damaged", d.Path, fmt.Sprintf("%s, %s", units.Count(sum.Problems, "finding"), read))
 			}
 			fmt.Fprintf(a.Stdout, "%s: sound, %s\n", d.Path, read)
 			return nil
@@ -184,9 +184,9 @@ func (a *App) storeRepairCommand() *cobra.Command {
 				return err
 			}
 			bar := tty.StartProgress(a.Stderr, "repair")
-			out, err := boltstore.Salvage(d.Path, slog.New(slog.DiscardHandler), bar.Set)
+			out, err := boltstore.Repair(d.Path, slog.New(slog.DiscardHandler), bar.Set)
 			bar.Stop()
-			for _, r := range out.Remarks {
+			for _, r := range out.Notes {
 				fmt.Fprintln(a.Stdout, tty.Escape(r))
 			}
 			if err != nil {
@@ -198,11 +198,11 @@ func (a *App) storeRepairCommand() *cobra.Command {
 }
 
 // printRepairResult says what is left. What is lost and cannot be mended is no reason to fail.
-func printRepairResult(w io.Writer, path string, out *boltstore.Salvaged) error {
+func printRepairResult(w io.Writer, path string, out *boltstore.RepairReport) error {
 	broken := 0
-	for _, f := range out.Left {
+	for _, f := range out.Remaining {
 		fmt.Fprintln(w, "lost:", f)
-		if f.Mends {
+		if f.Repairable {
 			broken++
 		}
 	}
@@ -210,12 +210,12 @@ func printRepairResult(w io.Writer, path string, out *boltstore.Salvaged) error 
 		return exit.New(exit.Failure, "data directory is still damaged", path, units.Count(broken, "finding")+" as told; restore it from a backup")
 	}
 	what := "is whole"
-	if len(out.Left) > 0 {
+	if len(out.Remaining) > 0 {
 		what = "can be served without what is lost"
-	} else if len(out.Remarks) == 0 {
+	} else if len(out.Notes) == 0 {
 		what = "had nothing to repair"
 	}
-	fmt.Fprintf(w, "%s: %s, %s, %s\n", path, what, units.Count(out.Checked.Topics, "topic"), units.Count(out.Checked.Entries, "entry"))
+	fmt.Fprintf(w, "%s: %s, %s, %s\n", path, what, units.Count(out.Check.Topics, "topic"), units.Count(out.Check.Entries, "entry"))
 	return nil
 }
 
@@ -239,7 +239,7 @@ func (a *App) storeCompactCommand() *cobra.Command {
 		ctx, cancel := a.signalContext(c.Context())
 		defer cancel()
 		bar := tty.StartProgress(a.Stderr, "compact")
-		r, err := boltstore.Compact(ctx, d.Path, keep, slog.New(slog.DiscardHandler), bar.Set)
+		r, err := boltstore.Defragment(ctx, d.Path, keep, slog.New(slog.DiscardHandler), bar.Set)
 		bar.Stop()
 		if err != nil {
 			return d.StoreError("cannot compact the data directory", err)

@@ -42,8 +42,8 @@ func (d *doctor) checkStore(ctx context.Context) {
 		return
 	}
 	if size := directorySize(dir.Path); size > maxVerifiedStore {
-		for _, f := range i.Mendable() {
-			d.report(Fail, "store", f.What+": "+f.To, f.Do)
+		for _, f := range i.Repairable() {
+			d.report(Fail, "store", f.Problem+": "+f.Subject, f.Advice)
 		}
 		_ = i.Close() // nothing was written
 		d.report(Note, "store", "only the metadata of "+units.HumanBytes(size)+" was verified", "to verify every message, run: wayside store check "+dir.Path)
@@ -53,15 +53,15 @@ func (d *doctor) checkStore(ctx context.Context) {
 	sum, err := i.Check(func(f boltstore.Finding) {
 		if !f.Note && shown < maxStoreFindings {
 			shown++
-			d.report(Fail, "store", f.What+": "+f.To, f.Do)
+			d.report(Fail, "store", f.Problem+": "+f.Subject, f.Advice)
 		}
 	})
 	switch err = errors.Join(err, i.Close()); {
 	case err != nil:
 		d.report(Fail, "store", dir.StoreError("cannot check the data directory", err).Error(), "")
-	case sum.Damaged > shown:
-		d.report(Fail, "store", units.Count(sum.Damaged-shown, "more finding"), "run: wayside store check "+dir.Path)
-	case sum.Damaged == 0:
+	case sum.Problems > shown:
+		d.report(Fail, "store", units.Count(sum.Problems-shown, "more finding"), "run: wayside store check "+dir.Path)
+	case sum.Problems == 0:
 		d.report(OK, "store", fmt.Sprintf("%s and %s verified", units.Count(sum.Topics, "topic"), units.Count(sum.Entries, "entry")), "")
 	}
 }

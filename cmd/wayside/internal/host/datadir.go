@@ -296,7 +296,7 @@ func (d *DataDir) StoreError(what string, err error) error {
 		what, advice = "data directory was written by another version", "drain it with the build that wrote it, then start with an empty directory"
 	case errors.Is(err, os.ErrPermission):
 		advice += "; its files belong to somebody else, do this as that user"
-	case errors.Is(err, boltstore.ErrSalvage):
+	case errors.Is(err, boltstore.ErrNeedsRepair):
 		advice += "; run wayside store repair first"
 	case errors.Is(err, edge.ErrStoreFull):
 		advice += "; make room on its disk and run this again, nothing is lost"
