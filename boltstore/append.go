@@ -3,6 +3,7 @@ package boltstore
 import (
 	"fmt"
 
+	"wayside/boltstore/internal/format"
 	"wayside/edge"
 )
 
@@ -33,35 +34,32 @@ func (op *appendOp) size() int {
 func (op *appendOp) prepare(g *commitBatch) error {
 	size := op.size()
 	switch {
-	case op.topicLog.closed || op.topicLog.topic.quarantineErr != nil:
+	case op.topicLog.closed || op.topicLog.Topic.QuarantineErr != nil:
 		return op.topicLog.checkUsable("append")
-	case size-len(op.msg.Data) > maxEntryMetaSize || len(op.msg.Data) > maxEntrySize:
-		return fmt.Errorf("append to %s: %w", op.topicLog.topic.name, edge.ErrBadRequest)
+	case size-len(op.msg.Data) > format.MaxEntryMetaSize || len(op.msg.Data) > format.MaxEntrySize:
+		return fmt.Errorf("append to %s: %w", op.topicLog.Topic.Name, edge.ErrBadRequest)
 	}
 	g.needsCommit = true
 	return nil
 }
 
-// maxEntrySize bounds one entry, far above what a broker accepts.
-const maxEntrySize = 1 << 30 / 2
-
 func (op *appendOp) apply(g *commitBatch) error {
-	w := g.delta(op.topicLog.topic)
+	w := g.delta(op.topicLog.Topic)
 	if err := g.rollIfDue(w, int64(len(op.msg.Data))); err != nil {
 		return err
 	}
-	s := &w.meta.open.info
+	s := &w.meta.Open.Info
 	op.position, op.index = s.End().Next(), uint64(s.MessagesBefore+s.Messages)
 	w.pending = append(w.pending, op)
 	f := &op.msg.Meta
-	if s.Entries() == 0 || f.PublishTime > w.meta.open.maxPublishTime {
-		w.meta.open.maxPublishTime = f.PublishTime
+	if s.Entries() == 0 || f.PublishTime > w.meta.Open.MaxPublishTime {
+		w.meta.Open.MaxPublishTime = f.PublishTime
 	}
 	s.Last++
 	s.Messages += int64(max(f.Messages, 1))
 	s.Bytes += int64(len(op.msg.Data))
 	s.LastTime = f.PublishTime
-	w.meta.lastAppend = g.now
+	w.meta.LastAppend = g.now
 	g.dataBytes += int64(len(op.msg.Data))
 	if op.msg.Sequenced && f.Producer != "" {
 		w.addSequenced(op)
@@ -81,13 +79,13 @@ func (op *appendOp) finish(err error) {
 // rollIfDue closes the open ledger when the next entry does not belong into it: it is
 // full, or it lies in a file that is not written any more.
 func (g *commitBatch) rollIfDue(w *topicDelta, size int64) error {
-	open := &w.meta.open
-	if open.info.Entries() == 0 {
-		open.file = noFile
+	open := &w.meta.Open
+	if open.Info.Entries() == 0 {
+		open.File = format.NoFile
 		return nil
 	}
-	full := open.info.Entries() >= g.store.opts.LedgerEntries || open.info.Bytes+size > g.store.committer.ledgerBytes()
-	if !full && (open.file == g.store.main.number || open.file == noFile) {
+	full := open.Info.Entries() >= g.store.opts.LedgerEntries || open.Info.Bytes+size > g.store.committer.ledgerBytes()
+	if !full && (open.File == g.store.main.Number || open.File == format.NoFile) {
 		return nil
 	}
 	return g.roll(w)

@@ -9,13 +9,17 @@ import (
 	"slices"
 	"testing"
 
+	"wayside/boltstore/fsck"
+	"wayside/boltstore/internal/backup"
+	"wayside/boltstore/internal/boltfile"
+	"wayside/boltstore/internal/identity"
 	"wayside/edge"
 )
 
 // backedUp makes a backup of a stopped store.
-func backedUp(ctx context.Context, t testing.TB, dir, target string, progress Progress) error {
+func backedUp(ctx context.Context, t testing.TB, dir, target string, progress backup.Progress) error {
 	t.Helper()
-	i, err := Inspect(dir)
+	i, err := fsck.Inspect(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -53,7 +57,7 @@ func TestBackupStopped(t *testing.T) {
 				t.Fatal(err)
 			}
 			x, y := mustAppend(t, here, "x")[0], mustAppend(t, there, "y")[0]
-			if y.Position.Ledger < x.Position.Ledger+minIDGap/2 || y.Index != x.Index {
+			if y.Position.Ledger < x.Position.Ledger+identity.MinIDGap/2 || y.Index != x.Index {
 				t.Errorf("%s: original goes on at %v, backup at %v", form, x, y)
 			}
 			states, err := there.Cursors()
@@ -70,7 +74,7 @@ func TestBackupRefuses(t *testing.T) {
 	template(t, o)
 	dir := t.TempDir()
 	full := filepath.Join(dir, "full")
-	if err := errors.Join(os.Mkdir(full, 0o700), os.WriteFile(filepath.Join(full, "x"), nil, 0o600), os.Mkdir(filepath.Join(dir, "busy"+unfinishedSuffix), 0o700)); err != nil {
+	if err := errors.Join(os.Mkdir(full, 0o700), os.WriteFile(filepath.Join(full, "x"), nil, 0o600), os.Mkdir(filepath.Join(dir, "busy"+backup.UnfinishedSuffix), 0o700)); err != nil {
 		t.Fatal(err)
 	}
 	if err := os.Symlink(o.Path, filepath.Join(dir, "link")); err != nil {
@@ -103,8 +107,8 @@ func TestBackupRefuses(t *testing.T) {
 	if err != nil || len(names) != 3 {
 		t.Errorf("%v is left, %v", names, err)
 	}
-	edit(t, mainPath(t, o.Path), func(b []byte) []byte { clear(b[:2*pageSize]); return b })
-	if err := backedUp(t.Context(), t, o.Path, filepath.Join(dir, "b"), nil); !errors.Is(err, ErrNeedsRepair) {
+	edit(t, mainPath(t, o.Path), func(b []byte) []byte { clear(b[:2*boltfile.PageSize]); return b })
+	if err := backedUp(t.Context(), t, o.Path, filepath.Join(dir, "b"), nil); !errors.Is(err, fsck.ErrNeedsRepair) {
 		t.Error(err)
 	}
 	empty := filepath.Join(dir, "empty")

@@ -23,18 +23,22 @@ func (l *topicLog) Recover(done func(error)) {
 	l.store.queue.put(&barrierOp{topicLog: l, recover: true, done: done})
 }
 
-func (op *barrierOp) log() *topicLog             { return op.topicLog }
-func (op *barrierOp) size() int                  { return 0 }
+func (op *barrierOp) log() *topicLog { return op.topicLog }
+
+func (op *barrierOp) size() int { return 0 }
+
 func (op *barrierOp) prepare(*commitBatch) error { return op.topicLog.checkUsable("barrier") }
-func (op *barrierOp) apply(*commitBatch) error   { return nil }
-func (op *barrierOp) finish(err error)           { callDone(op.done, err) }
+
+func (op *barrierOp) apply(*commitBatch) error { return nil }
+
+func (op *barrierOp) finish(err error) { callDone(op.done, err) }
 
 // checkUsable is ErrGone for a ledger that was closed, or says why its topic is unusable.
 func (l *topicLog) checkUsable(step string) error {
 	if l.closed {
-		return fmt.Errorf("%s on %s: %w", step, l.topic.name, edge.ErrClosed)
+		return fmt.Errorf("%s on %s: %w", step, l.Topic.Name, edge.ErrClosed)
 	}
-	return l.topic.quarantineErr
+	return l.Topic.QuarantineErr
 }
 
 func callDone(done func(error), err error) {

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"wayside/boltstore/internal/boltfile"
 	"wayside/edge"
 )
 
@@ -177,8 +178,8 @@ func (l *limit) write() time.Duration {
 		l.b.Fatal(err)
 	}
 	took := time.Since(start)
-	first, last := l.at/pageSize, (l.at+int64(len(l.data))-1)/pageSize
-	l.written += (last - first + 1) * pageSize
+	first, last := l.at/boltfile.PageSize, (l.at+int64(len(l.data))-1)/boltfile.PageSize
+	l.written += (last - first + 1) * boltfile.PageSize
 	l.at += int64(len(l.data))
 	return took
 }

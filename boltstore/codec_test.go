@@ -3,204 +3,12 @@ package boltstore
 import (
 	"bytes"
 	"errors"
-	"fmt"
 	"os"
 	"path/filepath"
-	"reflect"
 	"testing"
 
-	"pgregory.net/rapid"
-
-	"wayside/edge"
+	"wayside/boltstore/internal/boltfile"
 )
-
-// drawEntryMeta makes any facts.
-func drawEntryMeta(t *rapid.T) edge.EntryMetadata {
-	text := rapid.StringN(0, 20, 60)
-	raw := rapid.SliceOfN(rapid.Byte(), 0, 300)
-	maybe := func(name string) []byte {
-		if rapid.Bool().Draw(t, name) {
-			return raw.Draw(t, name)
-		}
-		return nil
-	}
-	n := rapid.Int64()
-	f := edge.EntryMetadata{
-		Producer: text.Draw(t, "producer"), SequenceID: n.Draw(t, "sequence"), HighestSequenceID: n.Draw(t, "highest"),
-		Messages: rapid.Int32Range(1, 1<<31-1).Draw(t, "messages"), Batch: rapid.Bool().Draw(t, "batch"),
-		KeyHash: rapid.Uint16().Draw(t, "slot"), Encrypted: rapid.Bool().Draw(t, "encrypted"),
-		Marker: rapid.Int32().Draw(t, "marker"), InTxn: rapid.Bool().Draw(t, "txn"),
-		Txn:         edge.TxnID{Most: rapid.Uint64().Draw(t, "most"), Least: rapid.Uint64().Draw(t, "least")},
-		PublishTime: n.Draw(t, "publish"), DeliverAt: n.Draw(t, "deliver"),
-		ReceiveTime: n.Draw(t, "receive"), ReceiveMono: n.Draw(t, "mono"), Boot: rapid.Uint64().Draw(t, "boot"),
-		Schema: maybe("schema"),
-	}
-	if rapid.Bool().Draw(t, "chunk") {
-		f.Chunk = edge.Chunk{UUID: text.Draw(t, "uuid"), ID: rapid.Int32().Draw(t, "id"), Total: rapid.Int32Min(1).Draw(t, "of")}
-	}
-	if rapid.Bool().Draw(t, "copy") {
-		f.Source = &edge.SourcePosition{Position: edge.Position{Ledger: n.Draw(t, "ledger"), Entry: n.Draw(t, "entry")}, Index: rapid.Uint64().Draw(t, "index")}
-	}
-	return f
-}
-
-func TestFactsSurvive(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
-		f := drawEntryMeta(t)
-		b := appendEntryMeta(nil, &f)
-		var got edge.EntryMetadata
-		if err := decodeEntryMeta(&got, b); err != nil || !reflect.DeepEqual(got, f) {
-			t.Fatalf("%+v\ncame back as %+v (%v)", f, got, err)
-		}
-		if again := appendEntryMeta(nil, &got); !bytes.Equal(again, b) {
-			t.Fatalf("written again as %x, was %x", again, b)
-		}
-	})
-}
-
-// TestFactsFormat pins the encoding: a change needs a new format number.
-func TestFactsFormat(t *testing.T) {
-	f := edge.EntryMetadata{
-		Producer: "p", SequenceID: 1, HighestSequenceID: 3, Messages: 3, Batch: true, KeyHash: 300,
-		PublishTime: 1000, ReceiveTime: 1001, ReceiveMono: 5, Boot: 7, Chunk: edge.Chunk{UUID: "u", ID: 1, Total: 2},
-		Marker: 4, InTxn: true, Txn: edge.TxnID{Most: 1, Least: 2}, DeliverAt: 8, Schema: []byte{9},
-		Source: &edge.SourcePosition{Position: edge.Position{Ledger: 10, Entry: 11}, Index: 12},
-	}
-	const want = "0501700204" + "03ac02d00f02" + "0a0700000000000000" +
-		"0103020475" + "020108" + "031001000000000000000200000000000000" + "040110" + "050109" + "060314160c"
-	got := fmt.Sprintf("%x", appendEntryMeta(nil, &f))
-	if got != want {
-		t.Fatalf("facts are written as\n%s, the format is\n%s", got, want)
-	}
-}
-
-func TestCursorPagesAreStable(t *testing.T) {
-	s := edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: 5}}
-	for i := range int64(60_000) {
-		s.IndividuallyAcked = append(s.IndividuallyAcked, edge.EntryRange{Ledger: 7, First: 10 + i*3, Last: 10 + i*3 + i%2})
-	}
-	before := map[string]string{}
-	for _, p := range encodePages(&s, cursorLists) {
-		before[string(p.key)] = string(p.value)
-	}
-	if len(before) < 4 {
-		t.Fatalf("%d pages", len(before))
-	}
-	s.IndividuallyAcked = append(append([]edge.EntryRange(nil), s.IndividuallyAcked[:30_000]...), s.IndividuallyAcked[30_002:]...)
-	changed := 0
-	for _, p := range encodePages(&s, cursorLists) {
-		if before[string(p.key)] != string(p.value) {
-			changed++
-		}
-	}
-	if changed == 0 || changed > 2 {
-		t.Fatalf("%d of %d pages changed with two holes", changed, len(before))
-	}
-}
-
-// decoders are fed anything: they answer or refuse, without a panic and without
-// memory beyond the input's size, and what they accept is written back the same.
-var decoders = map[string]func(b []byte) error{
-	"facts": func(b []byte) error {
-		var f, g edge.EntryMetadata
-		if err := decodeEntryMeta(&f, b); err != nil {
-			return err
-		}
-		err := decodeEntryMeta(&g, appendEntryMeta(nil, &f))
-		return same(f, g, err)
-	},
-	"cursor": func(b []byte) error {
-		s, err := decodeCursor(appendCRC(b))
-		if err != nil {
-			return err
-		}
-		v, fits := encodeCursor(&s)
-		if !fits {
-			return nil
-		}
-		u, err := decodeCursor(v)
-		return same(s, u, err)
-	},
-	"head": func(b []byte) error {
-		var s edge.CursorState
-		return cursorPart{value: appendCRC(b)}.decode(&s, pendingLists, func(d *decoder) { d.cursorHeader(&s) })
-	},
-	"page":     func(b []byte) error { return decodePage(b) },
-	"record":   func(b []byte) error { _, _, err := decodeTopicMeta(appendCRC(b)); return err },
-	"place":    func(b []byte) error { _, err := decodeLedgerMeta(appendCRC(b)); return err },
-	"sequence": func(b []byte) error { _, err := decodeProducer(appendCRC(b)); return err },
-	"volume":   func(b []byte) error { _, err := decodeVolume(1, appendCRC(b)); return err },
-	"chunk":    func(b []byte) error { return walkChunk(b) },
-}
-
-func same(a, b any, err error) error {
-	if err != nil || !reflect.DeepEqual(a, b) {
-		panic(fmt.Sprintf("%+v came back as %+v (%v)", a, b, err))
-	}
-	return nil
-}
-
-func decodePage(b []byte) error {
-	if len(b) == 0 {
-		return edge.ErrCorrupt
-	}
-	s := edge.CursorState{}
-	d := decoder{b: b[1:]}
-	d.items(b[0], &s)
-	return d.err()
-}
-
-// walkChunk opens a value whose header sums are made right, so that what lies behind
-// them is reached.
-func walkChunk(b []byte) error {
-	c := block{ledger: 1, firstEntry: 5}
-	if len(b) < 2 {
-		return edge.ErrCorrupt
-	}
-	c.count = 1 + int(b[0])
-	marks := min((c.count-1)/blockStride*offsetSize, len(b)-1)
-	if marks < (c.count-1)/blockStride*offsetSize {
-		_, err := openBlock(1, 5, mmapValue(b))
-		return err
-	}
-	c.offsets = b[1 : 1+marks]
-	v := append(make([]byte, c.framesOffset()), b[1+marks:]...)
-	c.value, c.length = mmapValue(v), len(v)-c.framesOffset()
-	for walk := c.framesFrom(5 + int64(b[1])%int64(c.count)); walk.more(); {
-		before := walk.next
-		if f, ok := walk.readFrame(); ok {
-			f.crc = positionCRC(1, f.entry, f.body)
-			if _, err := c.decode(f); err != nil {
-				continue
-			}
-		}
-		if walk.next <= before {
-			panic("the walk stands still")
-		}
-	}
-	return nil
-}
-
-func FuzzDecoders(f *testing.F) {
-	meta := edge.EntryMetadata{Messages: 1, Schema: []byte("s"), Chunk: edge.Chunk{UUID: "u", Total: 2}}
-	f.Add(appendEntryMeta(nil, &meta))
-	v, _ := encodeCursor(&edge.CursorState{
-		IndividuallyAcked: []edge.EntryRange{{Ledger: 1, First: 2, Last: 3}}, AckSets: []edge.BatchAckSet{{Words: []uint64{1}}},
-		RedeliveryCounts: []edge.RedeliveryCount{{Count: 1}}, Properties: map[string]string{"a": "b"},
-	})
-	f.Add(v[:len(v)-4])
-	rec := topicMeta{}
-	enc := rec.encode(edge.TopicName{Local: "x"})
-	f.Add(enc[:len(enc)-4])
-	q := producerState{}
-	f.Add(q.encode())
-	f.Add(append([]byte{3}, appendBlock(nil, edge.Position{Ledger: 1, Entry: 5}, 0, 3, func(int) (*edge.EntryMetadata, []byte) { return &meta, []byte("d") })...))
-	f.Fuzz(func(t *testing.T, b []byte) {
-		for _, decode := range decoders {
-			_ = decode(b) // an error is an answer
-		}
-	})
-}
 
 // FuzzCheckedFile changes a sound file: what the check accepts, bbolt and the store
 // must be able to open and read.
@@ -216,21 +24,21 @@ func FuzzCheckedFile(f *testing.F) {
 	if err != nil {
 		f.Fatal(err)
 	}
-	clean = clean[:usedPages(clean)*pageSize]
-	f.Add(uint32(2*pageSize), []byte{0})
-	f.Add(uint32(5*pageSize+16), []byte{1, 2, 3, 4})
+	clean = clean[:usedPages(clean)*boltfile.PageSize]
+	f.Add(uint32(2*boltfile.PageSize), []byte{0})
+	f.Add(uint32(5*boltfile.PageSize+16), []byte{1, 2, 3, 4})
 	path := filepath.Join(f.TempDir(), "file")
 	f.Fuzz(func(t *testing.T, at uint32, change []byte) {
 		b := bytes.Clone(clean)
-		copy(b[2*pageSize+int(at)%(len(b)-2*pageSize):], change)
+		copy(b[2*boltfile.PageSize+int(at)%(len(b)-2*boltfile.PageSize):], change)
 		if err := os.WriteFile(path, b, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		metas, err := readMetas(bytes.NewReader(b))
-		if err != nil || checkState(bytes.NewReader(b), int64(len(b)), metas[0]) != nil {
+		metas, err := boltfile.ReadMetas(bytes.NewReader(b))
+		if err != nil || boltfile.CheckState(bytes.NewReader(b), int64(len(b)), metas[0]) != nil {
 			return
 		}
-		db, err := openWritable(path, 0)
+		db, err := boltfile.OpenWritable(path, 0)
 		if err != nil {
 			t.Fatalf("the check accepts what bbolt refuses: %v", err)
 		}

@@ -10,6 +10,9 @@ import (
 	"go.etcd.io/bbolt"
 	berrors "go.etcd.io/bbolt/errors"
 
+	"wayside/boltstore/internal/boltfile"
+	"wayside/boltstore/internal/format"
+	"wayside/boltstore/internal/vfs"
 	"wayside/edge"
 )
 
@@ -148,8 +151,8 @@ func (c *committer) commit(tx *bbolt.Tx) error {
 	if hook := c.store.opts.hooks.commit; hook != nil {
 		commit = func() error { return hook(tx) }
 	}
-	err := catchFaults(func() error {
-		if err := unshareTopics(tx); err != nil {
+	err := boltfile.CatchFaults(func() error {
+		if err := format.UnshareTopics(tx); err != nil {
 			return err
 		}
 		return commit()
@@ -186,9 +189,9 @@ func (c *committer) commitEmpty() error {
 	err := c.update(func(g *commitBatch) error {
 		g.changed = true
 		// The write gives the new state a root page of its own.
-		return putNumber(g.tx.Bucket(bucketMeta), keyLease, c.store.ids.leaseEnd)
+		return format.PutNumber(g.tx.Bucket(format.BucketMeta), format.KeyLease, c.store.ids.LeaseEnd)
 	})
-	if isFull(err) {
+	if vfs.IsFull(err) {
 		return nil // the caller is about to free space
 	}
 	return err

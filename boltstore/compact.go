@@ -8,6 +8,9 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"wayside/boltstore/internal/format"
+	"wayside/boltstore/internal/gcplan"
+	"wayside/boltstore/internal/index"
 	"wayside/edge"
 )
 
@@ -26,7 +29,7 @@ const (
 
 // gcPass is one pass under way.
 type gcPass struct {
-	byKey      map[uint64]*topic
+	byKey      map[uint64]*index.Topic
 	keys       []uint64         // topics that the present stage has still to look at
 	live       map[uint64]int64 // bytes by volume that some cursor wants, at most
 	relocation *relocation
@@ -48,7 +51,7 @@ type reclaimer struct {
 
 // spaceIsShort reports whether files take so much that space has to be won back.
 func (r *reclaimer) spaceIsShort() bool {
-	files := r.store.table.files.diskBytes()
+	files := r.store.table.Files.DiskBytes()
 	limit := min(r.store.opts.FileLimit-r.store.opts.journalReserve(), files+r.store.allocator.growthLimit())
 	return files-r.store.allocator.space.tail()-r.store.allocator.space.free > limit/4*3
 }
@@ -110,19 +113,19 @@ func (r *reclaimer) advance(c *gcPass) (more bool, err error) {
 
 // startStage starts a stage at the first topic.
 func (r *reclaimer) startStage(c *gcPass) {
-	c.byKey = make(map[uint64]*topic, len(r.store.table.topics))
-	for _, t := range r.store.table.topics {
-		c.byKey[t.number] = t
+	c.byKey = make(map[uint64]*index.Topic, len(r.store.table.Topics))
+	for _, t := range r.store.table.Topics {
+		c.byKey[t.Number] = t
 	}
 	c.keys = slices.Sorted(maps.Keys(c.byKey))
 }
 
 // nextTopic is the next topic that still exists, or nil at the end.
-func (r *reclaimer) nextTopic(c *gcPass) *topic {
+func (r *reclaimer) nextTopic(c *gcPass) *index.Topic {
 	for len(c.keys) > 0 {
 		t := c.byKey[c.keys[0]]
 		c.keys = c.keys[1:]
-		if r.store.table.topics[t.name] == t {
+		if r.store.table.Topics[t.Name] == t {
 			return t
 		}
 	}
@@ -130,7 +133,7 @@ func (r *reclaimer) nextTopic(c *gcPass) *topic {
 }
 
 // survey adds what a topic has in volumes.
-func (r *reclaimer) survey(c *gcPass, t *topic) error {
+func (r *reclaimer) survey(c *gcPass, t *index.Topic) error {
 	ledgers, states, err := r.ledgersAndCursors(t)
 	if errors.Is(err, edge.ErrCorrupt) || errors.Is(err, edge.ErrClosed) {
 		return nil
@@ -138,10 +141,10 @@ func (r *reclaimer) survey(c *gcPass, t *topic) error {
 	if err != nil {
 		return err
 	}
-	w := newLiveSet(states)
-	for _, p := range append(ledgers, t.meta.open) {
-		if (p.file != r.store.main.number || c.upTo > 0) && p.info.Entries() > 0 {
-			c.live[p.file] += p.info.Bytes * w.liveEntries(p.info) / p.info.Entries()
+	w := gcplan.NewLiveSet(states)
+	for _, p := range append(ledgers, t.Meta.Open) {
+		if (p.File != r.store.main.Number || c.upTo > 0) && p.Info.Entries() > 0 {
+			c.live[p.File] += p.Info.Bytes * w.LiveEntries(p.Info) / p.Info.Entries()
 		}
 	}
 	return nil
@@ -149,23 +152,23 @@ func (r *reclaimer) survey(c *gcPass, t *topic) error {
 
 // chooseVolume ends the survey: with the volume to move, or else with thinning.
 func (r *reclaimer) chooseVolume(c *gcPass) {
-	var best *volumeMeta
+	var best *format.VolumeMeta
 	for _, v := range r.store.volumes {
-		f := r.store.table.files.get(v.number)
-		if f == nil || r.stuck[v.number] || !c.worthRelocating(v.number, c.live[v.number], f.size.Load()) {
+		f := r.store.table.Files.Get(v.Number)
+		if f == nil || r.stuck[v.Number] || !c.worthRelocating(v.Number, c.live[v.Number], f.Size.Load()) {
 			continue
 		}
-		if best == nil || c.live[v.number] < c.live[best.number] {
+		if best == nil || c.live[v.Number] < c.live[best.Number] {
 			best = v
 		}
 	}
 	r.startStage(c)
 	pressed := c.upTo == 0
-	if best == nil || pressed && r.store.allocator.space.available()-r.store.allocator.space.reserve < c.live[best.number]+c.live[best.number]/4 {
+	if best == nil || pressed && r.store.allocator.space.available()-r.store.allocator.space.reserve < c.live[best.Number]+c.live[best.Number]/4 {
 		c.inPlace = pressed
 		return
 	}
-	c.relocation = &relocation{volume: best.number}
+	c.relocation = &relocation{volume: best.Number}
 }
 
 // worthRelocating reports whether a volume with so much that lives is worth a move.
@@ -177,18 +180,18 @@ func (c *gcPass) worthRelocating(number uint64, live, size int64) bool {
 }
 
 // ledgersAndCursors reads a topic's closed ledgers and, unless all of it has to stay, its cursors.
-func (r *reclaimer) ledgersAndCursors(t *topic) (ledgers []ledgerMeta, states []edge.CursorState, err error) {
-	err = r.store.table.viewTopic(t, func(b *bbolt.Bucket) error {
-		ledgers, _, err = readLedgers(b, t.number)
+func (r *reclaimer) ledgersAndCursors(t *index.Topic) (ledgers []format.LedgerMeta, states []edge.CursorState, err error) {
+	err = r.store.table.ViewTopic(t, func(b *bbolt.Bucket) error {
+		ledgers, _, err = format.ReadLedgers(b, t.Number)
 		return err
 	})
 	if err != nil {
 		return nil, nil, err
 	}
-	if r.store.retainsAcked(t.name) {
+	if r.store.retainsAcked(t.Name) {
 		return ledgers, nil, nil
 	}
-	err = r.store.table.eachCursor(t, func(_ string, c edge.CursorState, err error) {
+	err = r.store.table.EachCursor(t, func(_ string, c edge.CursorState, err error) {
 		if err != nil {
 			c = edge.CursorState{} // wants everything
 		}

@@ -119,7 +119,7 @@ func readAllEntries(t testing.TB, log edge.Log) (all []edge.Entry) {
 	return readEntries(t, log, log.Ledgers().Start())
 }
 
-// readEntries reads all from a position on.
+// ReadEntries reads all from a position on.
 func readEntries(t testing.TB, log edge.Log, next edge.Position) []edge.Entry {
 	t.Helper()
 	all, err := collectEntries(log, next)

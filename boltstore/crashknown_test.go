@@ -212,11 +212,11 @@ func verifyCursors(log edge.Log, name string, w *crashTopic) error {
 		}
 		if x.n == 0 {
 			x.at = edge.Position{Ledger: state.MarkDelete.Ledger, Entry: -1} // where the topic began, or was trimmed
-			if floor := log.(*topicLog).currentView().lastTrimmed; floor != (edge.Position{}) {
+			if floor := log.(*topicLog).CurrentView().LastTrimmed; floor != (edge.Position{}) {
 				x.at = floor
 			}
 		}
-		want := crashState(name+" "+cursor, x).AdvancedTo(log.(*topicLog).currentView().lastTrimmed)
+		want := crashState(name+" "+cursor, x).AdvancedTo(log.(*topicLog).CurrentView().LastTrimmed)
 		if !sameState(state, want) {
 			return fmt.Errorf("cursor %s, version %d: %v, want %v", cursor, x.n, state, want)
 		}

@@ -11,6 +11,8 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"wayside/boltstore/fsck"
+	"wayside/boltstore/internal/format"
 	"wayside/edge"
 )
 
@@ -185,10 +187,10 @@ func TestPendingSetIsSavedWithItsCursor(t *testing.T) {
 		killed := copyDir(t, o.Path)
 		must(t, s.Close())
 		for _, dir := range []string{killed, o.Path} {
-			i, err := Inspect(dir)
+			i, err := fsck.Inspect(dir)
 			must(t, err)
-			set := PendingSet{Topic: crashName("a"), Subscription: "sub", Entries: 2 * ranges, Ranges: int(ranges), PartialBatches: 1, Redelivered: 1}
-			if got := i.Summary().Pending; !slices.Equal(got, []PendingSet{set}) {
+			set := fsck.PendingSet{Topic: crashName("a"), Subscription: "sub", Entries: 2 * ranges, Ranges: int(ranges), PartialBatches: 1, Redelivered: 1}
+			if got := i.Summary().Pending; !slices.Equal(got, []fsck.PendingSet{set}) {
 				t.Errorf("pending sets are %+v, want %+v", got, set)
 			}
 			must(t, i.Close())
@@ -204,7 +206,9 @@ func TestLostPendingSetKeepsTheCursor(t *testing.T) {
 	s := mustOpen(t, o)
 	saveCursor(t, mustLedger(t, s, "a"), "sub", pendingState(5))
 	must(t, s.Close())
-	editMain(t, o, func(tx *bbolt.Tx) error { return corruptValue(topicBucket(tx, 1).Bucket(bucketPending), []byte("sub")) })
+	editMain(t, o, func(tx *bbolt.Tx) error {
+		return corruptValue(format.TopicBucket(tx, 1).Bucket(format.BucketPending), []byte("sub"))
+	})
 	s = mustOpen(t, o)
 	got, err := mustLedger(t, s, "a").Cursors()
 	if d := s.Stats().Damage; err != nil || !sameState(got["sub"], holes(3)) || d.Metadata != 1 {
@@ -219,7 +223,7 @@ func TestBucketInPlaceOfACursorIsReplaced(t *testing.T) {
 	mustLedger(t, s, "a")
 	must(t, s.Close())
 	editMain(t, o, func(tx *bbolt.Tx) error {
-		_, err := ensureBucket(topicBucket(tx, 1), bucketCursors, []byte("catalog"), []byte("nested"))
+		_, err := format.EnsureBucket(format.TopicBucket(tx, 1), format.BucketCursors, []byte("catalog"), []byte("nested"))
 		return err
 	})
 	s = mustOpen(t, o)

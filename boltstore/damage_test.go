@@ -15,6 +15,11 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"wayside/boltstore/fsck"
+	"wayside/boltstore/internal/boltfile"
+	"wayside/boltstore/internal/format"
+	"wayside/boltstore/internal/identity"
+	"wayside/boltstore/internal/vfs"
 	"wayside/edge"
 )
 
@@ -74,7 +79,7 @@ func copyDir(t testing.TB, from string) (dir string) {
 // mainPath is the newest data file of a directory.
 func mainPath(t testing.TB, dir string) string {
 	t.Helper()
-	paths, err := filepath.Glob(filepath.Join(dir, filePrefix+"*"+fileSuffix))
+	paths, err := filepath.Glob(filepath.Join(dir, format.FilePrefix+"*"+format.FileSuffix))
 	if err != nil || len(paths) == 0 {
 		t.Fatalf("no data file: %v", err)
 	}
@@ -175,13 +180,13 @@ func TestDamagedFile(t *testing.T) {
 	}{
 		{"zeros", func(b []byte) []byte { return make([]byte, len(b)) }, 0, true, true},
 		{"empty", func(b []byte) []byte { return nil }, 0, true, true},
-		{"half", func(b []byte) []byte { return b[:usedPages(b)/2*pageSize] }, 0, true, true},
+		{"half", func(b []byte) []byte { return b[:usedPages(b)/2*boltfile.PageSize] }, 0, true, true},
 		{"foreign bytes", func(b []byte) []byte { return []byte(strings.Repeat("not a store ", 2000)) }, 0, true, true},
-		{"newer meta page torn", func(b []byte) []byte { b[newerMeta(b)*pageSize+40] ^= 1; return b }, all - 3, false, true},
-		{"older meta page torn", func(b []byte) []byte { b[(1-newerMeta(b))*pageSize+40] ^= 1; return b }, all, false, true},
-		{"both meta pages torn", func(b []byte) []byte { b[40] ^= 1; b[pageSize+40] ^= 1; return b }, 0, true, true},
+		{"newer meta page torn", func(b []byte) []byte { b[newerMeta(b)*boltfile.PageSize+40] ^= 1; return b }, all - 3, false, true},
+		{"older meta page torn", func(b []byte) []byte { b[(1-newerMeta(b))*boltfile.PageSize+40] ^= 1; return b }, all, false, true},
+		{"both meta pages torn", func(b []byte) []byte { b[40] ^= 1; b[boltfile.PageSize+40] ^= 1; return b }, 0, true, true},
 		{"a written free list", withFreeList, all, true, true},
-		{"root page gone", func(b []byte) []byte { clear(b[rootPage(b)*pageSize:][:pageSize]); return b }, all - 3, false, true},
+		{"root page gone", func(b []byte) []byte { clear(b[rootPage(b)*boltfile.PageSize:][:boltfile.PageSize]); return b }, all - 3, false, true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			o := o
@@ -196,7 +201,7 @@ func TestDamagedFile(t *testing.T) {
 			if found := inspect(t, s, stored); found < c.keeps {
 				t.Errorf("%d entries are left, want %d", found, c.keeps)
 			}
-			aside, _ := filepath.Glob(filepath.Join(o.Path, "*"+setAsideMark+"*"))
+			aside, _ := filepath.Glob(filepath.Join(o.Path, "*"+format.SetAsideMark+"*"))
 			if got := len(aside) > 0; got != c.aside {
 				t.Fatalf("set aside: %v, want %v", got, c.aside)
 			}
@@ -220,7 +225,7 @@ func TestDamagedFile(t *testing.T) {
 // makes a file with: what such a state leads to is not what was committed.
 func withFreeList(b []byte) []byte {
 	for slot := range 2 {
-		m := b[slot*pageSize+boltPageHeader:]
+		m := b[slot*boltfile.PageSize+boltPageHeader:]
 		binary.NativeEndian.PutUint64(m[32:], 2)
 		h := fnv.New64a()
 		h.Write(m[:56])
@@ -230,18 +235,18 @@ func withFreeList(b []byte) []byte {
 }
 
 func newerMeta(b []byte) int {
-	if binary.NativeEndian.Uint64(b[boltPageHeader+48:]) > binary.NativeEndian.Uint64(b[pageSize+boltPageHeader+48:]) {
+	if binary.NativeEndian.Uint64(b[boltPageHeader+48:]) > binary.NativeEndian.Uint64(b[boltfile.PageSize+boltPageHeader+48:]) {
 		return 0
 	}
 	return 1
 }
 
 func rootPage(b []byte) int {
-	return int(binary.NativeEndian.Uint64(b[newerMeta(b)*pageSize+boltPageHeader+16:]))
+	return int(binary.NativeEndian.Uint64(b[newerMeta(b)*boltfile.PageSize+boltPageHeader+16:]))
 }
 
 func usedPages(b []byte) int {
-	return int(binary.NativeEndian.Uint64(b[newerMeta(b)*pageSize+boltPageHeader+40:]))
+	return int(binary.NativeEndian.Uint64(b[newerMeta(b)*boltfile.PageSize+boltPageHeader+40:]))
 }
 
 // TestBirthAfterDamage gives topics new birth ids when it cannot be proven that the
@@ -258,7 +263,7 @@ func TestBirthAfterDamage(t *testing.T) {
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
-	edit(t, mainPath(t, o.Path), func(b []byte) []byte { b[newerMeta(b)*pageSize+40] ^= 1; return b })
+	edit(t, mainPath(t, o.Path), func(b []byte) []byte { b[newerMeta(b)*boltfile.PageSize+40] ^= 1; return b })
 	s = mustOpen(t, o)
 	for i, r := range s.Summaries() {
 		if r.IncarnationID == before[i].IncarnationID {
@@ -306,16 +311,18 @@ func TestDamagedEntry(t *testing.T) {
 func TestUnknownFormat(t *testing.T) {
 	o := spreadOptions(t)
 	template(t, o)
-	stored := func(n int64) []byte { return append(bytes.Clone(keyFormat), appendCRC(binary.AppendVarint(nil, n))...) }
+	stored := func(n int64) []byte {
+		return append(bytes.Clone(format.KeyFormat), format.AppendCRC(binary.AppendVarint(nil, n))...)
+	}
 	edit(t, mainPath(t, o.Path), func(b []byte) []byte {
-		return bytes.ReplaceAll(b, stored(version), stored(version+1))
+		return bytes.ReplaceAll(b, stored(format.Version), stored(format.Version+1))
 	})
 	refuses(t, o)
 	o.Path = t.TempDir()
 	template(t, o)
 	edit(t, mainPath(t, o.Path), func(b []byte) []byte {
 		for slot := range 2 {
-			m := b[slot*pageSize+boltPageHeader:]
+			m := b[slot*boltfile.PageSize+boltPageHeader:]
 			binary.NativeEndian.PutUint32(m[4:], 3)
 			h := fnv.New64a()
 			h.Write(m[:56])
@@ -356,10 +363,10 @@ func TestLocked(t *testing.T) {
 // TestIDsOutliveFiles loses each of the two notes of used ids.
 func TestIDsOutliveFiles(t *testing.T) {
 	for name, lose := range map[string]func(dir string) error{
-		"main file": func(dir string) error { return os.Remove(filepath.Join(dir, fileName(1))) },
-		"side file": func(dir string) error { return os.Remove(filepath.Join(dir, idFileName)) },
+		"main file": func(dir string) error { return os.Remove(filepath.Join(dir, format.FileName(1))) },
+		"side file": func(dir string) error { return os.Remove(filepath.Join(dir, identity.FileName)) },
 		"a slot": func(dir string) error {
-			f, err := os.OpenFile(filepath.Join(dir, idFileName), os.O_RDWR, 0)
+			f, err := os.OpenFile(filepath.Join(dir, identity.FileName), os.O_RDWR, 0)
 			if err != nil {
 				return err
 			}
@@ -373,7 +380,7 @@ func TestIDsOutliveFiles(t *testing.T) {
 			for range 4 {
 				s := mustOpen(t, o)
 				l := mustLedger(t, s, "a")
-				for range leaseSize / 3 {
+				for range identity.LeaseSize / 3 {
 					l.Append(edge.Message{Data: []byte("x")}, func(edge.Entry, error) {})
 					l.Roll(nil)
 				}
@@ -400,31 +407,31 @@ func TestOlderFormatIsRefusedUntouched(t *testing.T) {
 		t.Run(state, func(t *testing.T) {
 			o := testOptions(t)
 			write := func(name string, b []byte) { must(t, os.WriteFile(filepath.Join(o.Path, name), b, 0o600)) }
-			write(lockFileName, nil)
-			db, err := openWritable(filepath.Join(o.Path, fileName(1)), 0)
+			write(vfs.LockFileName, nil)
+			db, err := boltfile.OpenWritable(filepath.Join(o.Path, format.FileName(1)), 0)
 			must(t, err)
 			must(t, errors.Join(db.Update(func(tx *bbolt.Tx) error {
 				for _, name := range []string{"meta", "records", "values", "mirror", "large", "dead"} {
 					_, err := tx.CreateBucket([]byte(name))
 					must(t, err)
 				}
-				return putNumber(tx.Bucket([]byte("meta")), []byte("format"), 3)
+				return format.PutNumber(tx.Bucket([]byte("meta")), []byte("format"), 3)
 			}), db.Close()))
-			ids, note := make([]byte, 2*pageSize), []byte(nil)
+			ids, note := make([]byte, 2*boltfile.PageSize), []byte(nil)
 			for _, n := range []uint64{0x73646977, 1, 1001, 1} { // magic, write count, lease, main file
 				note = binary.LittleEndian.AppendUint64(note, n)
 			}
 			if state != "empty ID file" {
-				copy(ids[pageSize:], appendCRC(note))
+				copy(ids[boltfile.PageSize:], format.AppendCRC(note))
 			}
-			write(idFileName, ids)
+			write(identity.FileName, ids)
 			if state == "corrupt main file" {
-				write(fileName(1), make([]byte, 4*pageSize))
+				write(format.FileName(1), make([]byte, 4*boltfile.PageSize))
 			}
 
 			before := contents(t, o.Path)
 			_, openErr := Open(o)
-			_, inspectErr := Inspect(o.Path)
+			_, inspectErr := fsck.Inspect(o.Path)
 			_, repairErr := Repair(o.Path, quiet, nil)
 			for _, err := range []error{openErr, inspectErr, repairErr} {
 				if !errors.Is(err, ErrFormat) || !strings.Contains(err.Error(), "with the build that wrote it") {

@@ -7,6 +7,8 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+
+	"wayside/boltstore/internal/boltfile"
 )
 
 // disk is what a recorded child has written: to files, some of it synced, and to
@@ -109,7 +111,7 @@ func (f *diskFile) kept(r *rand.Rand) []byte {
 		case !lost || ev.kind == eventTruncate:
 			b = ev.on(b)
 		case r.IntN(2) == 0:
-			b = ev.torn(r, b, pageSize)
+			b = ev.torn(r, b, boltfile.PageSize)
 		}
 	}
 	return b

@@ -1,14 +1,20 @@
 package boltstore
 
-import "errors"
+import (
+	"errors"
+
+	"wayside/boltstore/internal/backup"
+	"wayside/boltstore/internal/format"
+	"wayside/boltstore/internal/vfs"
+)
 
 var (
 	// ErrLocked reports that another process, or another Store, has the directory open.
-	ErrLocked = errLocked
+	ErrLocked = vfs.ErrLocked
 	// ErrFormat reports a directory in an unsupported on-disk format. It has not been changed.
-	ErrFormat = errFormat
+	ErrFormat = format.ErrFormat
 	// ErrTarget reports a backup target that cannot be used.
-	ErrTarget = errTarget
+	ErrTarget = backup.ErrTarget
 	// ErrBackupBusy reports that another backup is in progress.
 	ErrBackupBusy = errors.New("another backup is under way")
 )

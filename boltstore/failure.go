@@ -3,11 +3,10 @@ package boltstore
 import (
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
 	"time"
 
-	"wayside/edge"
+	"wayside/boltstore/internal/boltfile"
+	"wayside/boltstore/internal/vfs"
 )
 
 // failure is why changes are refused, and when a repair is tried next.
@@ -43,14 +42,14 @@ func (c *committer) setFailure(err error) {
 // was removed is gone with the process, so nothing of that may be confirmed; what it
 // holds stays readable until then, and so it is not closed for a repair.
 func (c *committer) checkNotUnlinked() error {
-	removed, err := isUnlinked(c.store.allocator.space.handle)
+	removed, err := vfs.IsUnlinked(c.store.allocator.space.handle)
 	if err != nil {
 		return fmt.Errorf("main file: %w", err)
 	}
 	if !removed {
 		return nil
 	}
-	return c.failUntilRestart(fmt.Errorf("%s was removed while it was in use", c.store.main.path))
+	return c.failUntilRestart(fmt.Errorf("%s was removed while it was in use", c.store.main.Path))
 }
 
 // failUntilRestart refuses all changes from now on and returns err. Pulse fails too, so that
@@ -102,54 +101,19 @@ func (c *committer) repair() error {
 		}
 	}
 	// The file stays open for readers until the device has accepted a write.
-	if err := c.store.main.revert(c.lastTxID, c.store.logger()); err != nil {
+	if err := c.store.main.Revert(c.lastTxID, c.store.logger()); err != nil {
 		return err
 	}
 	if err := c.store.allocator.openMain(c.store.main); err != nil {
 		return err
 	}
-	if c.store.table.journal.Failed() != nil {
+	if c.store.table.Journal.Failed() != nil {
 		return c.store.checkpointer.startJournal()
 	}
 	return nil
 }
 
-// revertTo makes the state with a transaction ID of a file its newest and proves that the disk
-// takes writes again.
-func revertTo(path string, txid uint64) error {
-	f, err := os.OpenFile(path, os.O_RDWR, 0)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	st, err := f.Stat()
-	if err != nil {
-		return err
-	}
-	var good *metaPage
-	for slot := range int64(2) {
-		m, err := readMeta(f, slot)
-		if err == nil && m.txID == txid {
-			good = &m
-		} else if err == nil && m.txID > txid {
-			if err := invalidateMeta(f, slot); err != nil {
-				return err
-			}
-		}
-	}
-	if good == nil {
-		return fmt.Errorf("%s has lost its last confirmed state: %w", filepath.Base(path), edge.ErrCorrupt)
-	}
-	if _, err := f.WriteAt(good.raw[:], good.slot*pageSize); err != nil {
-		return err
-	}
-	if err := f.Sync(); err != nil {
-		return err
-	}
-	return checkState(f, st.Size(), *good)
-}
-
 // joinRollback ends a transaction that failed before its commit.
 func joinRollback(err error, tx interface{ Rollback() error }) error {
-	return errors.Join(err, catchFaults(tx.Rollback))
+	return errors.Join(err, boltfile.CatchFaults(tx.Rollback))
 }

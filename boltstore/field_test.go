@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"wayside/boltstore/internal/format"
 	"wayside/edge"
 )
 
@@ -112,7 +113,7 @@ func TestFieldES03AFileBeyondTheMapIsRefusedInWords(t *testing.T) {
 		return
 	}
 	t.Log(err)
-	if aside, _ := filepath.Glob(filepath.Join(o.Path, "*"+setAsideMark+"*")); len(aside) > 0 || !strings.Contains(err.Error(), "too large") {
+	if aside, _ := filepath.Glob(filepath.Join(o.Path, "*"+format.SetAsideMark+"*")); len(aside) > 0 || !strings.Contains(err.Error(), "too large") {
 		t.Errorf("%v, set aside %q", err, aside)
 	}
 }

@@ -7,29 +7,29 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"wayside/boltstore/internal/format"
+	"wayside/boltstore/internal/index"
+	"wayside/boltstore/internal/volume"
 	"wayside/edge"
 	"wayside/edge/memory"
 )
 
-// noFile is the place of a ledger none of whose entries are in a file.
-const noFile = 0
-
 // flushStep files some of the oldest segment's chunks, or gives the segment back when
 // none are left. It reports whether there was something to do.
 func (cp *checkpointer) flushStep() (bool, error) {
-	segments := cp.store.table.journal.Segments()
+	segments := cp.store.table.Journal.Segments()
 	if len(segments) < 2 {
 		return false, nil
 	}
 	oldest := segments[0]
-	if end, ok := cp.store.table.lastLSN[oldest]; ok && end > cp.lsn {
-		if t := cp.store.table.dirtyQuarantined(); t != nil {
+	if end, ok := cp.store.table.LastLSN[oldest]; ok && end > cp.lsn {
+		if t := cp.store.table.DirtyQuarantined(); t != nil {
 			return false, cp.store.committer.blockedBy(t)
 		}
 		return true, cp.checkpointStep()
 	}
-	batch := cp.store.table.unflushedTopics(oldest, flushTopics)
-	if i := slices.IndexFunc(batch, func(t *topic) bool { return t.quarantineErr != nil }); i >= 0 {
+	batch := cp.store.table.UnflushedTopics(oldest, flushTopics)
+	if i := slices.IndexFunc(batch, func(t *index.Topic) bool { return t.QuarantineErr != nil }); i >= 0 {
 		return false, cp.store.committer.blockedBy(batch[i])
 	}
 	if len(batch) == 0 {
@@ -38,36 +38,23 @@ func (cp *checkpointer) flushStep() (bool, error) {
 				return false, err
 			}
 		}
-		if err := cp.store.table.journal.Release(oldest + 1); err != nil || cp.store.table.journal.Segments()[0] == oldest {
+		if err := cp.store.table.Journal.Release(oldest + 1); err != nil || cp.store.table.Journal.Segments()[0] == oldest {
 			return false, err // somebody reads it
 		}
-		delete(cp.store.table.lastLSN, oldest)
+		delete(cp.store.table.LastLSN, oldest)
 		cp.flushBuf = nil
 		return true, nil
 	}
 	return true, cp.flushTopics(batch, oldest)
 }
 
-// unflushedTopics are some topics with loose chunks in segments up to one.
-func (tb *table) unflushedTopics(upTo uint64, limit int) (batch []*topic) {
-	for t := range tb.unflushed {
-		if t.journalRefs[0].segment > upTo {
-			continue
-		}
-		if batch = append(batch, t); len(batch) == limit {
-			break
-		}
-	}
-	return batch
-}
-
 // flushTopics moves chunks of some topics that lie in segments up to one into the main file.
-func (cp *checkpointer) flushTopics(batch []*topic, upTo uint64) error {
+func (cp *checkpointer) flushTopics(batch []*index.Topic, upTo uint64) error {
 	var moves []flush
 	bytes := 0
 	cp.resetFlushBuf()
 	for _, t := range batch {
-		f, err := cp.readBlocks(t, flushBytes-bytes, func(c *journalRef) bool { return c.segment <= upTo })
+		f, err := cp.readBlocks(t, flushBytes-bytes, func(c *index.JournalRef) bool { return c.Segment <= upTo })
 		defer f.release()
 		if err != nil {
 			return err
@@ -87,9 +74,9 @@ func (cp *checkpointer) writeFlushes(moves []flush, bytes int) error {
 	if err := cp.store.allocator.reserve(int64(bytes), int64(len(moves))); err != nil {
 		return err
 	}
-	err := cp.store.committer.updateSkippingCorrupt(func(g *commitBatch, at **topic) error {
+	err := cp.store.committer.updateSkippingCorrupt(func(g *commitBatch, at **index.Topic) error {
 		for i := range moves {
-			if *at = moves[i].topic; (*at).quarantineErr != nil {
+			if *at = moves[i].topic; (*at).QuarantineErr != nil {
 				continue
 			}
 			if err := g.flushBlocks(&moves[i]); err != nil {
@@ -116,7 +103,7 @@ func (cp *checkpointer) resetFlushBuf() {
 
 // flush is what of one topic is moved.
 type flush struct {
-	topic  *topic
+	topic  *index.Topic
 	refs   int // loose chunks that it stands for
 	blocks []flushedBlock
 	bytes  int
@@ -134,19 +121,19 @@ func (f *flush) release() {
 // mapBlock maps the value of c from the journal until f is released. bbolt copies each value
 // into pages on the heap, and two copies of a large message do not fit into the memory limit.
 // If it reports false, the caller reads the value instead, which also handles damage.
-func (cp *checkpointer) mapBlock(f *flush, c *journalRef) (value []byte, ok bool) {
-	pin := cp.store.table.journal.Pin(c.segment)
+func (cp *checkpointer) mapBlock(f *flush, c *index.JournalRef) (value []byte, ok bool) {
+	pin := cp.store.table.Journal.Pin(c.Segment)
 	if pin == nil {
 		return nil, false
 	}
-	value, unmap, err := pin.Map(c.offset, int(c.length))
+	value, unmap, err := pin.Map(c.Offset, int(c.Length))
 	if err != nil {
 		pin.Unpin()
 		return nil, false
 	}
 	f.unmaps = append(f.unmaps, func() {
 		if err := unmap(); err != nil {
-			cp.store.logger().Warn("failed to unmap a journal segment", "segment", c.segment, "error", err)
+			cp.store.logger().Warn("failed to unmap a journal segment", "segment", c.Segment, "error", err)
 		}
 		pin.Unpin()
 	})
@@ -155,49 +142,49 @@ func (cp *checkpointer) mapBlock(f *flush, c *journalRef) (value []byte, ok bool
 
 type flushedBlock struct {
 	ledger int64
-	rawBlock
+	format.RawBlock
 }
 
 // readBlocks reads the first loose chunks of a topic that are wanted, about so many bytes,
 // and puts small ones together. The caller must release the result, also after an error.
-func (cp *checkpointer) readBlocks(t *topic, most int, wanted func(*journalRef) bool) (flush, error) {
+func (cp *checkpointer) readBlocks(t *index.Topic, most int, wanted func(*index.JournalRef) bool) (flush, error) {
 	f := flush{topic: t}
 	m := blockMerger{buf: cp.flushBuf}
 	defer func() { cp.flushBuf = m.buf }()
-	for i := range t.journalRefs {
-		c := &t.journalRefs[i]
-		if !wanted(c) || f.refs > 0 && f.bytes+int(c.length) > most {
+	for i := range t.JournalRefs {
+		c := &t.JournalRefs[i]
+		if !wanted(c) || f.refs > 0 && f.bytes+int(c.Length) > most {
 			break
 		}
 		f.refs++
-		f.bytes += int(c.length)
-		f.last = c.last()
-		if !t.meta.lastTrimmed.Less(c.last()) {
+		f.bytes += int(c.Length)
+		f.last = c.Last()
+		if !t.Meta.LastTrimmed.Less(c.Last()) {
 			continue // trimmed
 		}
-		err := cp.store.table.viewJournal(t.journalRefs[i:i+1], c.ledger, func(src blockIter) error {
-			src.seekEntry(c.first)
-			_, value, ok := src.current()
+		err := cp.store.table.ViewJournal(t.JournalRefs[i:i+1], c.Ledger, func(src volume.BlockIter) error {
+			src.SeekEntry(c.First)
+			_, value, ok := src.Current()
 			if !ok {
-				return errFlushed
+				return index.ErrFlushed
 			}
-			opened, err := openBlock(c.ledger, c.first, value)
+			opened, err := format.OpenBlock(c.Ledger, c.First, value)
 			if err != nil {
 				return err
 			}
-			if c.length > memory.Large {
+			if c.Length > memory.Large {
 				if value, ok := cp.mapBlock(&f, c); ok {
 					m.put(&opened, value)
 					return nil
 				}
 			}
-			if c.length >= minUnmergedBlock {
+			if c.Length >= minUnmergedBlock {
 				return m.copy(&opened)
 			}
 			return m.add(&opened)
 		})
 		if errors.Is(err, edge.ErrCorrupt) {
-			cp.store.logger().Error("entries are damaged in the journal and lost", "topic", t.name.String(), "entry", edge.Position{Ledger: c.ledger, Entry: c.first}.String(), "count", c.count)
+			cp.store.logger().Error("entries are damaged in the journal and lost", "topic", t.Name.String(), "entry", edge.Position{Ledger: c.Ledger, Entry: c.First}.String(), "count", c.Count)
 			continue
 		}
 		if err != nil {
@@ -211,7 +198,7 @@ func (cp *checkpointer) readBlocks(t *topic, most int, wanted func(*journalRef) 
 // flushBlocks puts what was read into the transaction. A ledger whose first entries these are
 // lies in the main file from now on.
 func (g *commitBatch) flushBlocks(f *flush) error {
-	t, main := f.topic, g.store.main.number
+	t, main := f.topic, g.store.main.Number
 	w, err := g.loadDelta(t)
 	if err != nil {
 		return err
@@ -222,59 +209,48 @@ func (g *commitBatch) flushBlocks(f *flush) error {
 	}
 	for i := range f.blocks {
 		c := &f.blocks[i]
-		if err := putBlocks(b, c.ledger, []rawBlock{c.rawBlock}); err != nil {
+		if err := format.PutBlocks(b, c.ledger, []format.RawBlock{c.RawBlock}); err != nil {
 			return err
 		}
 		if err := g.assignFile(w, b, c.ledger, main); err != nil {
 			return err
 		}
 	}
-	w.meta.flushedTo = edge.Max(w.meta.flushedTo, f.last.Next())
+	w.meta.FlushedTo = edge.Max(w.meta.FlushedTo, f.last.Next())
 	w.flushedRefs = f.refs
 	return nil
 }
 
 // assignFile notes the file of a ledger that had none.
 func (g *commitBatch) assignFile(w *topicDelta, b *bbolt.Bucket, ledger int64, main uint64) error {
-	if w.meta.open.info.Ledger == ledger {
-		if w.meta.open.file == noFile {
-			w.meta.open.file = main
+	if w.meta.Open.Info.Ledger == ledger {
+		if w.meta.Open.File == format.NoFile {
+			w.meta.Open.File = main
 		}
 		return nil
 	}
 	list := w.closedLedgers()
-	i := slices.IndexFunc(list, func(p ledgerMeta) bool { return p.info.Ledger == ledger })
-	if i < 0 || list[i].file != noFile {
+	i := slices.IndexFunc(list, func(p format.LedgerMeta) bool { return p.Info.Ledger == ledger })
+	if i < 0 || list[i].File != format.NoFile {
 		return nil
 	}
-	list[i].file = main
+	list[i].File = main
 	w.setClosed(list)
-	return putLedger(b, w.topic.number, &list[i])
-}
-
-// partlyFlushed is a topic with a ledger of which a part lies in the main file and another is
-// loose, or nil.
-func (tb *table) partlyFlushed() *topic {
-	for t := range tb.unflushed {
-		if first := t.journalRefs[0]; t.meta.flushedTo.Ledger == first.ledger && t.meta.flushedTo.Entry > 0 {
-			return t
-		}
-	}
-	return nil
+	return format.PutLedger(b, w.topic.Number, &list[i])
 }
 
 // flushPartialStep brings some more of the ledgers in that lie partly in the main file, so that
 // it can turn over. It reports false when there are none.
 func (cp *checkpointer) flushPartialStep() (bool, error) {
-	t := cp.store.table.partlyFlushed()
+	t := cp.store.table.PartlyFlushed()
 	if t == nil {
 		cp.rotationPending = false
 		return false, nil
 	}
-	if t.quarantineErr != nil {
+	if t.QuarantineErr != nil {
 		return false, cp.store.committer.blockedBy(t)
 	}
-	if id := t.journalRefs[0].ledger; id == t.meta.open.info.Ledger {
+	if id := t.JournalRefs[0].Ledger; id == t.Meta.Open.Info.Ledger {
 		if err := cp.store.reclaimer.forceRoll(t); err != nil {
 			return true, err
 		}
@@ -283,10 +259,10 @@ func (cp *checkpointer) flushPartialStep() (bool, error) {
 }
 
 // flushLedger files chunks of the ledger of a topic's first.
-func (cp *checkpointer) flushLedger(t *topic) error {
+func (cp *checkpointer) flushLedger(t *index.Topic) error {
 	cp.resetFlushBuf()
-	id := t.journalRefs[0].ledger
-	f, err := cp.readBlocks(t, flushBytes, func(c *journalRef) bool { return c.ledger == id })
+	id := t.JournalRefs[0].Ledger
+	f, err := cp.readBlocks(t, flushBytes, func(c *index.JournalRef) bool { return c.Ledger == id })
 	defer f.release()
 	if err != nil {
 		return err

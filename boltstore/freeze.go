@@ -11,6 +11,8 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"wayside/boltstore/internal/backup"
+	"wayside/boltstore/internal/format"
 	"wayside/edge"
 )
 
@@ -21,7 +23,7 @@ import (
 
 // snapshotRequest is asked of the committer.
 type snapshotRequest struct {
-	b    *backup
+	b    *backup.Backup
 	done chan error // capacity 1
 }
 
@@ -30,7 +32,7 @@ const (
 	// its topics take.
 	maxSnapshotMain = 8 << 20
 	// snapshotFileName is the copy of the main file in the directory, which a start removes.
-	snapshotFileName = filePrefix + "frozen" + tempSuffix
+	snapshotFileName = format.FilePrefix + "frozen" + format.TempSuffix
 )
 
 // snapshotter pins a consistent set of files for a backup of a running store.
@@ -43,7 +45,7 @@ type snapshotter struct {
 
 // Backup copies the store as it stands to target, as Inspection.Backup does. ErrBackupBusy
 // says that another one is under way.
-func (s *Store) Backup(ctx context.Context, target string, rate int64, progress Progress) error {
+func (s *Store) Backup(ctx context.Context, target string, rate int64, progress backup.Progress) error {
 	if !s.snapshotter.mu.TryLock() {
 		return ErrBackupBusy
 	}
@@ -68,15 +70,15 @@ func (s *Store) Backup(ctx context.Context, target string, rate int64, progress 
 		cancel(nil)
 		<-watched
 	}()
-	b, err := newBackup(ctx, s.opts.Path, target, rate, progress)
+	b, err := backup.New(ctx, s.opts.Path, target, rate, progress)
 	if err != nil {
 		return err
 	}
 	err = s.snapshotter.take(ctx, b)
 	if err == nil {
-		err = b.write()
+		err = b.Write()
 	}
-	err = errors.Join(err, b.release())
+	err = errors.Join(err, b.Release())
 	s.queue.signal() // the journal's segments can go
 	if err != nil {
 		return fmt.Errorf("back up store: %w", err)
@@ -85,7 +87,7 @@ func (s *Store) Backup(ctx context.Context, target string, rate int64, progress 
 }
 
 // take has the committer note what belongs to the backup.
-func (s *snapshotter) take(ctx context.Context, b *backup) error {
+func (s *snapshotter) take(ctx context.Context, b *backup.Backup) error {
 	f := &snapshotRequest{b: b, done: make(chan error, 1)}
 	s.request.Store(f)
 	s.store.queue.signal()
@@ -123,7 +125,7 @@ func (s *snapshotter) step() bool {
 
 // maxMainBytes is what the main file may have in use for one step.
 func (s *snapshotter) maxMainBytes() int64 {
-	return cmp.Or(s.store.opts.hooks.maxSnapshotMain, maxSnapshotMain) + int64(len(s.store.table.topics))*bytesPerTopic
+	return cmp.Or(s.store.opts.hooks.maxSnapshotMain, maxSnapshotMain) + int64(len(s.store.table.Topics))*bytesPerTopic
 }
 
 // shrinkMain makes a main file that is too large a volume, after what belongs to its
@@ -136,43 +138,43 @@ func (s *snapshotter) shrinkMain() (ready bool, err error) {
 		s.store.reclaimer.step() // the ledger that is being moved comes in first
 		return false, nil
 	}
-	if s.store.table.partlyFlushed() != nil {
+	if s.store.table.PartlyFlushed() != nil {
 		s.store.checkpointer.rotationPending = true
 		_, err := s.store.checkpointer.flushPartialStep()
 		return false, err
 	}
-	was := s.store.main.number
+	was := s.store.main.Number
 	if err := s.store.allocator.rotate(); err != nil {
 		return false, err
 	}
-	if s.store.main.number == was || s.store.allocator.space.used > s.maxMainBytes() {
+	if s.store.main.Number == was || s.store.allocator.space.used > s.maxMainBytes() {
 		return false, fmt.Errorf("%w: the main file cannot be made small enough to be held still", edge.ErrStoreFull)
 	}
 	return true, nil
 }
 
 // pinFiles notes the files of a backup as they stand.
-func (s *snapshotter) pinFiles(b *backup) (err error) {
+func (s *snapshotter) pinFiles(b *backup.Backup) (err error) {
 	defer func() {
 		if err != nil {
-			err = errors.Join(err, b.release())
+			err = errors.Join(err, b.Release())
 		}
 	}()
-	b.addJournal(s.store.table.journal.Snapshot(), s.journalUrgent) // first: it is wanted again
+	b.AddJournal(s.store.table.Journal.Snapshot(), s.journalUrgent) // first: it is wanted again
 	if err := s.copyMain(b); err != nil {
 		return err
 	}
-	return b.addVolumes(s.store.volumes)
+	return b.AddVolumes(s.store.volumes)
 }
 
 // copyMain copies the main file in the directory: the target's disk may be slow.
-func (s *snapshotter) copyMain(b *backup) error {
+func (s *snapshotter) copyMain(b *backup.Backup) error {
 	path := filepath.Join(s.store.opts.Path, snapshotFileName)
 	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
 	}
-	b.addMain(s.store.main.number, s.store.ids.leaseEnd, f, s.store.allocator.space.used, func() error { return errors.Join(f.Close(), os.Remove(path)) })
+	b.AddMain(s.store.main.Number, s.store.ids.LeaseEnd, f, s.store.allocator.space.used, func() error { return errors.Join(f.Close(), os.Remove(path)) })
 	_, err = io.CopyBuffer(struct{ io.Writer }{f}, io.NewSectionReader(s.store.allocator.space.handle, 0, s.store.allocator.space.used), make([]byte, 256<<10))
 	return err
 }
@@ -180,7 +182,7 @@ func (s *snapshotter) copyMain(b *backup) error {
 // journalUrgent lets a backup copy the journal without regard to its rate while segments
 // have to go, and fails it before appends find no room: it is what holds them.
 func (s *snapshotter) journalUrgent() (now bool, err error) {
-	used := s.store.table.journal.UsedBytes()
+	used := s.store.table.Journal.UsedBytes()
 	if used > s.store.opts.JournalBytes+s.store.opts.JournalSegment {
 		return true, errors.New("the journal was needed again before it was copied: the target is slower than what is published, name another")
 	}

@@ -10,6 +10,8 @@ import (
 	"sync"
 	"testing"
 
+	"wayside/boltstore/internal/backup"
+	"wayside/boltstore/internal/format"
 	"wayside/edge"
 )
 
@@ -74,7 +76,7 @@ func TestBackupRunning(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, e := range left {
-			if strings.HasSuffix(e.Name(), tempSuffix) {
+			if strings.HasSuffix(e.Name(), format.TempSuffix) {
 				t.Errorf("%s is left", e.Name())
 			}
 		}
@@ -157,7 +159,7 @@ func TestBackupHoldsJournalInBounds(t *testing.T) {
 	s := mustOpen(t, o)
 	l := mustLedger(t, s, "a", "c")
 	mustAppend(t, l, numbered(0, 50)...)
-	b, err := newBackup(t.Context(), o.Path, filepath.Join(t.TempDir(), "b"), 0, nil)
+	b, err := backup.New(t.Context(), o.Path, filepath.Join(t.TempDir(), "b"), 0, nil)
 	if err == nil {
 		err = s.snapshotter.take(t.Context(), b)
 	}
@@ -175,7 +177,7 @@ func TestBackupHoldsJournalInBounds(t *testing.T) {
 	if !failed {
 		t.Error("the journal grows without an end")
 	}
-	if err := b.release(); err != nil {
+	if err := b.Release(); err != nil {
 		t.Fatal(err)
 	}
 	for range 300 {

@@ -8,6 +8,10 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"wayside/boltstore/internal/boltfile"
+	"wayside/boltstore/internal/format"
+	"wayside/boltstore/internal/index"
+	"wayside/boltstore/internal/vfs"
 	"wayside/edge"
 	"wayside/edge/memory"
 )
@@ -21,7 +25,7 @@ type commitBatch struct {
 	errs  []error // why an operation alone was refused
 
 	deltas      []*topicDelta
-	byTopic     map[*topic]*topicDelta
+	byTopic     map[*index.Topic]*topicDelta
 	cursors     []cursorWrite
 	piggybacked []dirtyCursor
 	now         int64 // ms since 1970
@@ -30,26 +34,26 @@ type commitBatch struct {
 	appendBytes  int   // bytes that these add to files, with overhead
 	otherBytes   int   // the same of all else
 	dataBytes    int64 // bytes of entries
-	checkpointed map[*topic]bool
-	errNoSpace   error  // why appends find no space
-	enlarged     int    // times
-	needsCommit  bool   // a transaction is needed
-	current      *topic // whose bucket is being worked on
-	changed      bool   // and has changed something
-	journaled    bool   // it goes to the journal, not to the main file
+	checkpointed map[*index.Topic]bool
+	errNoSpace   error        // why appends find no space
+	enlarged     int          // times
+	needsCommit  bool         // a transaction is needed
+	current      *index.Topic // whose bucket is being worked on
+	changed      bool         // and has changed something
+	journaled    bool         // it goes to the journal, not to the main file
 
-	cursorAt  map[cursorID]int          // index in cursors
-	created   map[edge.TopicName]*topic // nil for deleted ones
-	volumes   map[uint64]*volumeMeta    // volumes as the group leaves them
-	onCommit  []func()                  // run once the commit is durable, before anybody is answered
-	onFailure []func()                  // run when it has failed
+	cursorAt  map[cursorID]int                // index in cursors
+	created   map[edge.TopicName]*index.Topic // nil for deleted ones
+	volumes   map[uint64]*format.VolumeMeta   // volumes as the group leaves them
+	onCommit  []func()                        // run once the commit is durable, before anybody is answered
+	onFailure []func()                        // run when it has failed
 }
 
 func (c *committer) newBatch(ops []operation, saves []dirtyCursor) *commitBatch {
 	return &commitBatch{
 		store: c.store, ops: ops, errs: make([]error, len(ops)), piggybacked: saves,
 		journaled: len(ops) > 0 && isJournaled(ops[0]) || len(ops) == 0 && len(saves) > 0,
-		byTopic:   map[*topic]*topicDelta{}, created: map[edge.TopicName]*topic{},
+		byTopic:   map[*index.Topic]*topicDelta{}, created: map[edge.TopicName]*index.Topic{},
 		now: c.store.opts.Clock().UnixMilli(),
 	}
 }
@@ -99,7 +103,7 @@ func (g *commitBatch) addSize(op operation) {
 }
 
 // cursorBytes is what a cursor is expected to take with the path to it.
-const cursorBytes = 2 * pageSize
+const cursorBytes = 2 * boltfile.PageSize
 
 // maxStepsWhenFull is how many steps of giving pages back a group waits for before its
 // appends are refused.
@@ -137,7 +141,7 @@ func (g *commitBatch) propagateFailures() {
 		case *appendOp:
 			g.errs[i] = op.topicLog.failed
 			if g.errs[i] == nil && g.errNoSpace != nil {
-				g.errs[i] = fmt.Errorf("append to %s: %w", op.topicLog.topic.name, g.errNoSpace)
+				g.errs[i] = fmt.Errorf("append to %s: %w", op.topicLog.Topic.Name, g.errNoSpace)
 				op.topicLog.fail(g.errNoSpace)
 			}
 		case *barrierOp:
@@ -158,7 +162,7 @@ func (l *topicLog) fail(cause error) {
 func (g *commitBatch) fail(cause error) {
 	switch {
 	case errors.Is(cause, edge.ErrStoreFull):
-	case isFull(cause):
+	case vfs.IsFull(cause):
 		cause = fmt.Errorf("%w: %w", edge.ErrStoreFull, cause)
 	default:
 		cause = fmt.Errorf("%w: %w", edge.ErrStorage, cause)
@@ -230,7 +234,7 @@ func (g *commitBatch) attempt() error {
 	if err := g.begin(); err != nil {
 		return err
 	}
-	err := g.store.table.retrier.classify(catchTxFaults(g.tx, g.apply))
+	err := g.store.table.Retrier.Classify(boltfile.CatchTxFaults(g.tx, g.apply))
 	if err != nil || !g.changed {
 		return joinRollback(err, g.tx)
 	}
@@ -243,7 +247,7 @@ func (g *commitBatch) attempt() error {
 }
 
 func (g *commitBatch) begin() (err error) {
-	g.tx, err = g.store.main.db.Begin(true)
+	g.tx, err = g.store.main.DB.Begin(true)
 	if err != nil {
 		return fmt.Errorf("begin: %w", err)
 	}
@@ -299,25 +303,25 @@ func (g *commitBatch) apply() error {
 // publish shows the durable state to everybody.
 func (g *commitBatch) publish() {
 	s := g.store
-	s.table.mu.Lock()
+	s.table.Mu.Lock()
 	for _, t := range g.deltas {
-		was := s.table.topics[t.topic.name] == t.topic
-		s.activeTopics += t.activeAfter() - boolToInt(was && t.topic.meta.open.info.Entries() > 0)
-		s.backlogBytes.Add(t.backlogAfter() - t.topic.meta.backlogBytes*boolToInt(was))
-		t.topic.meta = t.meta
+		was := s.table.Topics[t.topic.Name] == t.topic
+		s.activeTopics += t.activeAfter() - boolToInt(was && t.topic.Meta.Open.Info.Entries() > 0)
+		s.backlogBytes.Add(t.backlogAfter() - t.topic.Meta.BacklogBytes*boolToInt(was))
+		t.topic.Meta = t.meta
 		g.applyToDirty(t)
 		if t.flushedRefs > 0 {
-			s.table.dropJournalRefs(t.topic, t.flushedRefs)
+			s.table.DropJournalRefs(t.topic, t.flushedRefs)
 		}
 		switch {
 		case t.deleted:
-			delete(s.table.topics, t.topic.name)
+			delete(s.table.Topics, t.topic.Name)
 			s.committer.forgetTopic(t.topic)
-		case s.table.topics[t.topic.name] != t.topic:
-			s.table.topics[t.topic.name] = t.topic
+		case s.table.Topics[t.topic.Name] != t.topic:
+			s.table.Topics[t.topic.Name] = t.topic
 		}
 	}
-	s.table.mu.Unlock()
+	s.table.Mu.Unlock()
 	for _, t := range g.deltas {
 		t.publishView()
 	}

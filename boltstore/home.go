@@ -1,64 +1,6 @@
 package boltstore
 
-import (
-	"cmp"
-	"encoding/binary"
-	"hash/crc32"
-	"os"
-	"time"
-
-	"golang.org/x/sys/unix"
-)
-
-// dirFingerprint tells where a data directory is: when its side file was made there, which no copy takes
-// along, and on which medium, which an image of a whole card does not. What is not known is 0.
-type dirFingerprint struct {
-	created int64 // ns since 1970
-	device  uint32
-}
-
-// fingerprintOffset is where a note of it lies in a slot of the side file.
-const (
-	fingerprintOffset = 64
-	fingerprintSize   = 16
-)
-
-// fingerprintOf asks the file system.
-func fingerprintOf(f *os.File, medium string) dirFingerprint {
-	var h dirFingerprint
-	if medium != "" {
-		h.device = max(crc32.ChecksumIEEE([]byte(medium)), 1)
-	}
-	var st unix.Statx_t
-	if err := unix.Statx(int(f.Fd()), "", unix.AT_EMPTY_PATH, unix.STATX_BTIME, &st); err == nil && st.Mask&unix.STATX_BTIME != 0 {
-		h.created = st.Btime.Sec*int64(time.Second) + int64(st.Btime.Nsec)
-	}
-	return h
-}
-
-// differs reports whether a directory that was at home there is a copy here. File systems that keep
-// local time move theirs with the time zone, by quarters of an hour.
-func (h dirFingerprint) differs(here dirFingerprint) bool {
-	return h.created != 0 && here.created != 0 && (here.created-h.created)%int64(15*time.Minute) != 0 ||
-		h.device != 0 && here.device != 0 && h.device != here.device
-}
-
-// or takes from another what is not known.
-func (h dirFingerprint) or(other dirFingerprint) dirFingerprint {
-	return dirFingerprint{cmp.Or(h.created, other.created), cmp.Or(h.device, other.device)}
-}
-
-func (h dirFingerprint) encode() []byte {
-	return appendCRC(binary.LittleEndian.AppendUint32(binary.LittleEndian.AppendUint64(nil, uint64(h.created)), h.device))
-}
-
-// decodeFingerprint reads a note; one that is not there is of no home.
-func decodeFingerprint(b []byte) (h dirFingerprint) {
-	if v, err := checkCRC(b); err == nil {
-		h = dirFingerprint{int64(binary.LittleEndian.Uint64(v)), binary.LittleEndian.Uint32(v[8:])}
-	}
-	return h
-}
+import "wayside/boltstore/internal/vfs"
 
 // renewIdentity gives topics new ids where the old ones may not go on: something may be missing, or
 // the directory is a copy, whose original may have gone on. A copy on a full disk waits for its
@@ -67,7 +9,7 @@ func (rc *recovery) renewIdentity() error {
 	damaged := rc.store.mayHaveLostCommits
 	var commit func()
 	if !rc.store.opts.hooks.ignoreCopy {
-		commit, rc.store.copied = rc.store.ids.detachCopy()
+		commit, rc.store.copied = rc.store.ids.DetachCopy()
 	}
 	rc.store.mayHaveLostCommits = damaged || rc.store.copied
 	var err error
@@ -82,7 +24,7 @@ func (rc *recovery) renewIdentity() error {
 	case err == nil:
 		commit()
 		rc.store.logger().Warn("data directory is a copy: its topics go on under new ids, so that nothing takes it for the original", "path", rc.store.opts.Path)
-	case damaged || !isFull(err):
+	case damaged || !vfs.IsFull(err):
 		return err
 	default:
 		rc.store.copied = false

@@ -5,8 +5,8 @@ import (
 	"os"
 	"os/exec"
 	"testing"
-	"time"
 
+	"wayside/boltstore/internal/identity"
 	"wayside/edge"
 )
 
@@ -23,7 +23,7 @@ func TestCopiesAreNoticed(t *testing.T) {
 			for _, r := range s.Summaries() {
 				ids[r.Name] = r.IncarnationID
 			}
-			end = s.ids.leaseEnd
+			end = s.ids.LeaseEnd
 			if n := look(t, s, stored); n != 123 {
 				t.Errorf("%s: %d entries", form, n)
 			}
@@ -50,7 +50,7 @@ func TestCopiesAreNoticed(t *testing.T) {
 					t.Errorf("%s: %s: %s goes on as %s, was %s", form, how, name, id, first[name])
 				}
 			}
-			if end < last+minIDGap {
+			if end < last+identity.MinIDGap {
 				t.Errorf("%s: %s: ledgers from %d on follow %d", form, how, end, last)
 			}
 			if _, _, copied := births(o); copied {
@@ -64,12 +64,5 @@ func TestCopiesAreNoticed(t *testing.T) {
 		other("cp -a", copied)
 		moved.DeviceID = "cid 2"
 		other("the image on another card", moved)
-	}
-}
-
-func TestFingerprintIgnoresTimeZones(t *testing.T) {
-	h := dirFingerprint{created: 1e18}
-	if h.differs(dirFingerprint{created: 1e18 + int64(2*time.Hour)}) || !h.differs(dirFingerprint{created: 1e18 + 1}) || h.differs(dirFingerprint{}) {
-		t.Error("a time zone is a copy, or a copy none")
 	}
 }

@@ -12,6 +12,8 @@ import (
 	"strings"
 	"testing"
 
+	"wayside/boltstore/fsck"
+	"wayside/boltstore/internal/format"
 	"wayside/edge"
 )
 
@@ -35,15 +37,15 @@ func contents(t testing.TB, dir string) map[string]string {
 }
 
 // checked checks a directory, which has to stay as it is.
-func checked(t testing.TB, dir string) (CheckReport, []Finding) {
+func checked(t testing.TB, dir string) (fsck.CheckReport, []fsck.Finding) {
 	t.Helper()
 	before := contents(t, dir)
-	i, err := Inspect(dir)
+	i, err := fsck.Inspect(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
-	var found []Finding
-	sum, err := i.Check(func(f Finding) { found = append(found, f) })
+	var found []fsck.Finding
+	sum, err := i.Check(func(f fsck.Finding) { found = append(found, f) })
 	if err := errors.Join(err, i.Close()); err != nil {
 		t.Fatal(err)
 	}
@@ -67,7 +69,7 @@ func TestSoundDirectories(t *testing.T) {
 		if sum.Problems != 0 || len(found) > 0 || sum.Topics != 3 || sum.Entries != 123 {
 			t.Errorf("%s: %+v %v", form, sum, found)
 		}
-		i, err := Inspect(o.Path)
+		i, err := fsck.Inspect(o.Path)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -76,7 +78,7 @@ func TestSoundDirectories(t *testing.T) {
 			t.Fatal(err)
 		}
 		s := mustOpen(t, o)
-		if st := s.Stats(); got.Entries != 123 || got.LiveBytes != st.BacklogBytes || got.Format != version || len(got.Findings) > 0 {
+		if st := s.Stats(); got.Entries != 123 || got.LiveBytes != st.BacklogBytes || got.Format != format.Version || len(got.Findings) > 0 {
 			t.Errorf("%s: %+v, the store says %+v", form, got, st)
 		}
 		for n, r := range s.Summaries() {
@@ -110,7 +112,7 @@ func TestInspectKilled(t *testing.T) {
 	if sum.Problems != 0 || sum.Entries != 30 {
 		t.Errorf("%+v %v", sum, found)
 	}
-	i, err := Inspect(dir)
+	i, err := fsck.Inspect(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -118,7 +120,7 @@ func TestInspectKilled(t *testing.T) {
 	if got, st := i.Summary(), s.Stats(); got.LiveBytes != st.BacklogBytes || got.Topics[0] != s.Summaries()[0] {
 		t.Errorf("%+v, the store says %+v", got, s.Summaries()[0])
 	}
-	if _, err := Inspect(o.Path); !errors.Is(err, ErrLocked) {
+	if _, err := fsck.Inspect(o.Path); !errors.Is(err, ErrLocked) {
 		t.Errorf("a directory in use: %v", err)
 	}
 	if _, err := Open(Options(withPath(o, dir))); !errors.Is(err, ErrLocked) {
@@ -132,10 +134,10 @@ func withPath(o Options, dir string) Options {
 }
 
 func TestInspectNothing(t *testing.T) {
-	if _, err := Inspect(t.TempDir()); !errors.Is(err, ErrNoStore) {
+	if _, err := fsck.Inspect(t.TempDir()); !errors.Is(err, fsck.ErrNoStore) {
 		t.Error(err)
 	}
-	if _, err := Inspect(filepath.Join(t.TempDir(), "x")); !errors.Is(err, fs.ErrNotExist) {
+	if _, err := fsck.Inspect(filepath.Join(t.TempDir(), "x")); !errors.Is(err, fs.ErrNotExist) {
 		t.Error(err)
 	}
 }

@@ -3,6 +3,7 @@ package boltstore
 import (
 	"errors"
 
+	"wayside/boltstore/internal/index"
 	"wayside/edge"
 )
 
@@ -11,13 +12,13 @@ import (
 // next start has looked at the file. It reports whether the group can be tried again.
 func (g *commitBatch) quarantineAndRetry(err error) bool {
 	t := g.current
-	if t == nil || t.quarantineErr != nil || !errors.Is(err, edge.ErrCorrupt) {
+	if t == nil || t.QuarantineErr != nil || !errors.Is(err, edge.ErrCorrupt) {
 		return false
 	}
 	g.store.committer.quarantine(t, err)
 	for i, op := range g.ops {
 		if g.errs[i] == nil && isOnTopic(op, t) {
-			g.errs[i] = t.quarantineErr
+			g.errs[i] = t.QuarantineErr
 		}
 	}
 	g.reset()
@@ -25,15 +26,15 @@ func (g *commitBatch) quarantineAndRetry(err error) bool {
 }
 
 // isOnTopic reports whether an operation is one on a topic.
-func isOnTopic(op operation, t *topic) bool {
+func isOnTopic(op operation, t *index.Topic) bool {
 	switch op := op.(type) {
 	case *openOp:
-		return op.name == t.name
+		return op.name == t.Name
 	case *deleteOp:
-		return op.name == t.name
+		return op.name == t.Name
 	}
 	l := op.log()
-	return l != nil && l.topic == t
+	return l != nil && l.Topic == t
 }
 
 // reset forgets what a failed attempt has made of the group.

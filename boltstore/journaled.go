@@ -2,9 +2,10 @@ package boltstore
 
 import (
 	"fmt"
-	"slices"
 
-	"wayside/boltstore/journal"
+	"wayside/boltstore/internal/format"
+	"wayside/boltstore/internal/index"
+	"wayside/boltstore/internal/journal"
 	"wayside/edge"
 )
 
@@ -25,12 +26,12 @@ func (g *commitBatch) beginPayload() {
 	// The sizes exclude the headers of records. Without spare room for those, append would copy the payload.
 	g.store.committer.resetPayload(g.appendBytes + g.appendBytes/64 + g.otherBytes + payloadHeaderSize + journal.Padding)
 	b := append(g.store.committer.payload[:0], make([]byte, journal.FrameHeaderSize)...)
-	g.store.committer.payload = appendRecordTime(b, g.now)
+	g.store.committer.payload = format.AppendRecordTime(b, g.now)
 }
 
-// appendChange appends one to the payload. body appends its body.
+// AppendChange appends one to the payload. body appends its body.
 func (g *commitBatch) appendChange(kind byte, w *topicDelta, body func(b []byte) []byte) {
-	g.store.committer.payload = appendChange(g.store.committer.payload, kind, w.topic.number, w.meta.incarnation, body)
+	g.store.committer.payload = format.AppendChange(g.store.committer.payload, kind, w.topic.Number, w.meta.Incarnation, body)
 }
 
 // writeJournal makes a group durable by the journal.
@@ -48,16 +49,16 @@ func (g *commitBatch) writeJournal() error {
 	}
 	for _, w := range g.deltas {
 		g.journalBlocks(w)
-		w.meta.backlogBytes = w.backlogBytes()
+		w.meta.BacklogBytes = w.backlogBytes()
 	}
 	if len(s.committer.payload) == payloadHeaderSize {
 		g.publish() // nothing that has to be kept
 		return nil
 	}
 	g.journalTopicHeaders()
-	at, number, err := s.table.journal.Append(s.committer.payload)
+	at, number, err := s.table.Journal.Append(s.committer.payload)
 	if err != nil {
-		if s.table.journal.Failed() != nil {
+		if s.table.Journal.Failed() != nil {
 			s.committer.setFailure(err)
 		}
 		return err
@@ -70,55 +71,55 @@ func (g *commitBatch) writeJournal() error {
 	return nil
 }
 
-// journalBlocks moves the pending appends of a topic into the payload.
+// JournalBlocks moves the pending appends of a topic into the payload.
 func (g *commitBatch) journalBlocks(w *topicDelta) {
 	for len(w.pending) > 0 {
-		ops := w.pending[:min(len(w.pending), maxBlockEntries)]
+		ops := w.pending[:min(len(w.pending), format.MaxBlockEntries)]
 		w.pending = w.pending[len(ops):]
-		first, index := ops[0].position, ops[0].index
+		first, in := ops[0].position, ops[0].index
 		var at int
-		g.appendChange(changeBlock, w, func(b []byte) []byte {
-			b = appendBlockPrefix(b, first, len(ops), func(i int) byte { return flagsOf(ops[i]) })
+		g.appendChange(format.ChangeBlock, w, func(b []byte) []byte {
+			b = format.AppendBlockPrefix(b, first, len(ops), func(i int) byte { return flagsOf(ops[i]) })
 			at = len(b)
-			return appendBlock(b, first, index, len(ops), func(i int) (*edge.EntryMetadata, []byte) { return &ops[i].msg.Meta, ops[i].msg.Data })
+			return format.AppendBlock(b, first, in, len(ops), func(i int) (*edge.EntryMetadata, []byte) { return &ops[i].msg.Meta, ops[i].msg.Data })
 		})
-		w.journalRefs = append(w.journalRefs, journalRef{
-			ledger: first.Ledger, first: first.Entry, count: int32(len(ops)),
-			offset: int64(at - journal.FrameHeaderSize), length: int32(len(g.store.committer.payload) - at),
+		w.journalRefs = append(w.journalRefs, index.JournalRef{
+			Ledger: first.Ledger, First: first.Entry, Count: int32(len(ops)),
+			Offset: int64(at - journal.FrameHeaderSize), Length: int32(len(g.store.committer.payload) - at),
 		})
 	}
 	w.pending = nil
 }
 
 // journalRoll notes that the open ledger was closed.
-func (g *commitBatch) journalRoll(w *topicDelta, old ledgerMeta, next int64) {
-	g.appendChange(changeRoll, w, func(b []byte) []byte { return appendRoll(b, &old, next) })
-	w.dirtyUpdates = append(w.dirtyUpdates, func(u *dirtyState) { u.closed = append(u.closed, old) })
+func (g *commitBatch) journalRoll(w *topicDelta, old format.LedgerMeta, next int64) {
+	g.appendChange(format.ChangeRoll, w, func(b []byte) []byte { return format.AppendRoll(b, &old, next) })
+	w.dirtyUpdates = append(w.dirtyUpdates, func(u *index.DirtyState) { u.Closed = append(u.Closed, old) })
 }
 
 func (g *commitBatch) journalCursor(c cursorWrite) {
-	w := g.delta(c.log.topic)
+	w := g.delta(c.log.Topic)
 	name := c.name
 	switch {
 	case c.state == nil:
 		w.deleteMark(name)
-		g.appendChange(changeDeleteCursor, w, func(b []byte) []byte { return appendCursorChange(b, name, nil) })
-		w.dirtyUpdates = append(w.dirtyUpdates, func(u *dirtyState) { u.setCursor(name, nil) })
+		g.appendChange(format.ChangeDeleteCursor, w, func(b []byte) []byte { return format.AppendCursorChange(b, name, nil) })
+		w.dirtyUpdates = append(w.dirtyUpdates, func(u *index.DirtyState) { u.SetCursor(name, nil) })
 	case c.value == nil:
-		w.setMark(cursorMark{name, c.state.MarkDelete, true})
-		g.appendChange(changeLargeCursor, w, func(b []byte) []byte { return appendCursorChange(b, name, nil) })
-		w.dirtyUpdates = append(w.dirtyUpdates, func(u *dirtyState) { delete(u.cursors, name) })
+		w.setMark(format.CursorMark{name, c.state.MarkDelete, true})
+		g.appendChange(format.ChangeLargeCursor, w, func(b []byte) []byte { return format.AppendCursorChange(b, name, nil) })
+		w.dirtyUpdates = append(w.dirtyUpdates, func(u *index.DirtyState) { delete(u.Cursors, name) })
 	default:
-		w.setMark(cursorMark{name, c.state.MarkDelete, len(c.value) > maxInlineCursor})
-		g.appendChange(changeCursor, w, func(b []byte) []byte { return appendCursorChange(b, name, c.value) })
-		w.dirtyUpdates = append(w.dirtyUpdates, func(u *dirtyState) { u.setCursor(name, c.value) })
+		w.setMark(format.CursorMark{name, c.state.MarkDelete, len(c.value) > format.MaxInlineCursor})
+		g.appendChange(format.ChangeCursor, w, func(b []byte) []byte { return format.AppendCursorChange(b, name, c.value) })
+		w.dirtyUpdates = append(w.dirtyUpdates, func(u *index.DirtyState) { u.SetCursor(name, c.value) })
 	}
 }
 
 // journalDropProducers notes that producers' names are forgotten, all for nil.
 func (g *commitBatch) journalDropProducers(w *topicDelta, names []string) {
-	g.appendChange(changeDropProducers, w, func(b []byte) []byte { return appendProducers(b, names) })
-	w.dirtyUpdates = append(w.dirtyUpdates, func(u *dirtyState) { u.dropProducers(names) })
+	g.appendChange(format.ChangeDropProducers, w, func(b []byte) []byte { return format.AppendProducers(b, names) })
+	w.dirtyUpdates = append(w.dirtyUpdates, func(u *index.DirtyState) { u.DropProducers(names) })
 }
 
 // writeLargeCursors writes states that are too large for the journal into the main file
@@ -130,7 +131,7 @@ func (g *commitBatch) writeLargeCursors() error {
 		if c.state == nil {
 			continue
 		}
-		if value, fits := encodeCursor(c.state); fits {
+		if value, fits := format.EncodeCursor(c.state); fits {
 			c.value = value
 		} else {
 			big = append(big, *c)
@@ -142,7 +143,7 @@ func (g *commitBatch) writeLargeCursors() error {
 	g.store.allocator.tryReserve(int64(len(big)) * largeCursorBytes)
 	err := g.store.committer.update(func(f *commitBatch) error {
 		for _, c := range big {
-			if _, err := f.loadDelta(c.log.topic); err != nil {
+			if _, err := f.loadDelta(c.log.Topic); err != nil {
 				return err
 			}
 			if err := f.writeCursor(c); err != nil {
@@ -165,11 +166,11 @@ func (g *commitBatch) setJournalOffset(at journal.Offset) {
 	g.store.committer.lastSegment = at.Segment
 	for _, w := range g.deltas {
 		if w.hasHeader {
-			w.topic.headerSegment = at.Segment
+			w.topic.HeaderSegment = at.Segment
 		}
 		for i := range w.journalRefs {
-			w.journalRefs[i].segment = at.Segment
-			w.journalRefs[i].offset += at.Pos
+			w.journalRefs[i].Segment = at.Segment
+			w.journalRefs[i].Offset += at.Pos
 		}
 	}
 }
@@ -177,47 +178,29 @@ func (g *commitBatch) setJournalOffset(at journal.Offset) {
 // applyToDirty notes in memory what the main file does not know yet. It is a part of publish.
 func (g *commitBatch) applyToDirty(w *topicDelta) {
 	s := g.store
-	s.table.addJournalRefs(w.topic, w.journalRefs...)
+	s.table.AddJournalRefs(w.topic, w.journalRefs...)
 	if len(w.dirtyUpdates)+len(w.journalRefs) == 0 {
 		return
 	}
-	u := s.table.dirtyOf(w.topic)
-	defer func(before int) { s.checkpointer.dirtyMemory += u.bytes - before }(u.bytes)
+	u := s.table.DirtyOf(w.topic)
+	defer func(before int) { s.checkpointer.dirtyMemory += u.Bytes - before }(u.Bytes)
 	for _, event := range w.dirtyUpdates {
 		event(u)
 	}
 	uptime := s.uptime()
 	for _, ops := range w.sequenced { // of names that were forgotten, those behind it
 		for _, op := range ops {
-			u.advanceProducer(&op.msg.Meta, op.msg.Generated, uptime)
+			u.AdvanceProducer(&op.msg.Meta, op.msg.Generated, uptime)
 		}
-	}
-}
-
-// dropJournalRefs removes the first n of a topic's loose chunks.
-func (tb *table) dropJournalRefs(t *topic, n int) {
-	tb.journalBlocks -= n
-	if t.journalRefs = slices.Clone(t.journalRefs[n:]); len(t.journalRefs) == 0 {
-		t.journalRefs = nil
-		delete(tb.unflushed, t)
 	}
 }
 
 func flagsOf(op *appendOp) (f byte) {
 	if op.msg.Sequenced && op.msg.Meta.Producer != "" {
-		f = flagSequenced
+		f = format.FlagSequenced
 		if op.msg.Generated {
-			f |= flagGenerated
+			f |= format.FlagGenerated
 		}
 	}
 	return f
-}
-
-// addJournalRefs adds chunks that lie in the journal to a topic.
-func (tb *table) addJournalRefs(t *topic, blocks ...journalRef) {
-	if len(blocks) > 0 {
-		tb.journalBlocks += len(blocks)
-		t.journalRefs = append(t.journalRefs, blocks...)
-		tb.unflushed[t] = struct{}{}
-	}
 }

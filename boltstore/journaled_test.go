@@ -10,6 +10,8 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"wayside/boltstore/internal/boltfile"
+	"wayside/boltstore/internal/format"
 	"wayside/edge"
 )
 
@@ -70,7 +72,7 @@ func TestReadersMeetFiling(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if s.main.number == 1 && !raced {
+	if s.main.Number == 1 && !raced {
 		t.Error("the main file never turned over: little was tested")
 	}
 	if err := readWhole(l); err != nil {
@@ -125,8 +127,8 @@ func TestWhatIsTrimmedInTimeIsWrittenOnce(t *testing.T) {
 	}
 	s = reopened(t, s, o)
 	found := 0
-	if err := s.table.viewMain(func(tx *bbolt.Tx) error {
-		return forEach(topicBucket(tx, s.table.topics[crashName("a")].number).Bucket(bucketBlocks), func(_, _ []byte) { found++ })
+	if err := s.table.ViewMain(func(tx *bbolt.Tx) error {
+		return format.ForEach(format.TopicBucket(tx, s.table.Topics[crashName("a")].Number).Bucket(format.BucketBlocks), func(_, _ []byte) { found++ })
 	}); err != nil {
 		t.Fatal(err)
 	}
@@ -181,15 +183,15 @@ func TestNumbersOfDeadTopicsAreNotGivenAgain(t *testing.T) {
 		t.Fatal(err)
 	}
 	const dead = 5
-	db, err := openWritable(filepath.Join(o.Path, fileName(1)), 0)
+	db, err := boltfile.OpenWritable(filepath.Join(o.Path, format.FileName(1)), 0)
 	if err != nil {
 		t.Fatal(err)
 	}
 	err = db.Update(func(tx *bbolt.Tx) error {
-		if _, err := makeTopicBucket(tx, dead); err != nil {
+		if _, err := format.MakeTopicBucket(tx, dead); err != nil {
 			return err
 		}
-		return tx.Bucket(bucketDeleted).Put(numberKey(dead), []byte{})
+		return tx.Bucket(format.BucketDeleted).Put(format.NumberKey(dead), []byte{})
 	})
 	if err := errors.Join(err, db.Close()); err != nil {
 		t.Fatal(err)

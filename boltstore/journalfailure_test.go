@@ -14,6 +14,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"wayside/boltstore/internal/format"
 	"wayside/edge"
 )
 
@@ -95,7 +96,7 @@ func TestTopicWithoutBucketIsRestored(t *testing.T) {
 		mustAppend(t, mustLedger(t, s, name, "c"), numbered(0, 20)...)
 	}
 	o.Path = copyDir(t, o.Path)
-	editMain(t, o, func(tx *bbolt.Tx) error { return tx.Bucket(bucketTopics).DeleteBucket(numberKey(1)) })
+	editMain(t, o, func(tx *bbolt.Tx) error { return tx.Bucket(format.BucketTopics).DeleteBucket(format.NumberKey(1)) })
 	s = mustOpen(t, o)
 	if st := s.Stats(); len(st.RecoveryNotes) != 1 || st.Damage.Messages != 0 {
 		t.Errorf("remarks %q, damage %+v", st.RecoveryNotes, st.Damage)

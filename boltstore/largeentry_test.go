@@ -22,7 +22,7 @@ func TestLargeEntriesAreCopiedOncePerFile(t *testing.T) {
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
 	last := mustAppend(t, l, want...)[entries-1].Position // its segment stays in the journal
-	for end := time.Now().Add(time.Minute); l.(*topicLog).currentView().flushedTo.Less(last); time.Sleep(time.Millisecond) {
+	for end := time.Now().Add(time.Minute); l.(*topicLog).CurrentView().FlushedTo.Less(last); time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatal("the entries were not moved to the main file")
 		}

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 
+	"wayside/boltstore/internal/boltfile"
+	"wayside/boltstore/internal/format"
 	"wayside/edge"
 )
 
@@ -22,25 +24,25 @@ func TestRotInALargeStore(t *testing.T) {
 	for range envNumber("WAYSIDE_ROT_ROUNDS", 40) {
 		name := names[r.IntN(len(names))]
 		bad := bytes.Clone(large.files[name])
-		if len(bad) < pageSize {
+		if len(bad) < boltfile.PageSize {
 			continue
 		}
-		at := r.IntN(len(bad)/pageSize) * pageSize
-		page, what := bad[at:][:pageSize], fmt.Sprint("page ", at/pageSize)
+		at := r.IntN(len(bad)/boltfile.PageSize) * boltfile.PageSize
+		page, what := bad[at:][:boltfile.PageSize], fmt.Sprint("page ", at/boltfile.PageSize)
 		switch r.IntN(4) {
 		case 0:
 			clear(page)
 			what += " cleared"
 		case 1:
-			from := r.IntN(len(bad)/pageSize) * pageSize
+			from := r.IntN(len(bad)/boltfile.PageSize) * boltfile.PageSize
 			copy(page, large.files[name][from:])
-			what += fmt.Sprint(" from ", from/pageSize)
+			what += fmt.Sprint(" from ", from/boltfile.PageSize)
 		case 2: // where elements are
 			i := r.IntN(256)
 			page[i] ^= 1 << r.IntN(8)
 			what += fmt.Sprint(" byte ", i)
 		default:
-			i := r.IntN(pageSize)
+			i := r.IntN(boltfile.PageSize)
 			page[i] ^= 1 << r.IntN(8)
 			what += fmt.Sprint(" byte ", i)
 		}
@@ -87,7 +89,7 @@ func newLargeStore(t *testing.T, mib int) *smallStore {
 			err = rerr
 		}
 		large.files[filepath.Base(path)] = b
-		volumes += int(boolToInt(strings.HasSuffix(path, fileSuffix)))
+		volumes += int(boolToInt(strings.HasSuffix(path, format.FileSuffix)))
 	}
 	if err != nil || volumes < 3 {
 		t.Fatalf("%d files: %v", volumes, err)

@@ -1,14 +1,14 @@
 package boltstore
 
 import (
-	"crypto/rand"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"slices"
 
-	"go.etcd.io/bbolt"
-
+	"wayside/boltstore/internal/boltfile"
+	"wayside/boltstore/internal/format"
+	"wayside/boltstore/internal/identity"
+	"wayside/boltstore/internal/index"
 	"wayside/edge"
 )
 
@@ -23,7 +23,7 @@ type openOp struct {
 
 // openBytes counts for a topic's opening in its group, as if it were created: a group
 // then holds so many that its transaction stays small.
-const openBytes = 4 * pageSize
+const openBytes = 4 * boltfile.PageSize
 
 // OpenLog implements edge.Store. It waits for its place in line.
 func (s *Store) OpenLog(name edge.TopicName, reserved []string) (edge.Log, error) {
@@ -35,8 +35,10 @@ func (s *Store) OpenLog(name edge.TopicName, reserved []string) (edge.Log, error
 	return op.opened, nil
 }
 
-func (op *openOp) log() *topicLog   { return nil }
-func (op *openOp) size() int        { return openBytes }
+func (op *openOp) log() *topicLog { return nil }
+
+func (op *openOp) size() int { return openBytes }
+
 func (op *openOp) finish(err error) { op.done <- err }
 
 func (op *openOp) prepare(g *commitBatch) error {
@@ -49,8 +51,8 @@ func (op *openOp) apply(g *commitBatch) error {
 	if t == nil {
 		return g.create(op)
 	}
-	if t.quarantineErr != nil {
-		g.reject(op, t.quarantineErr)
+	if t.QuarantineErr != nil {
+		g.reject(op, t.QuarantineErr)
 		return nil
 	}
 	if g.store.isOpen(t) {
@@ -77,37 +79,37 @@ func (g *commitBatch) reject(op operation, err error) {
 }
 
 // find looks a topic up, with what the group has created and deleted.
-func (g *commitBatch) find(name edge.TopicName) *topic {
+func (g *commitBatch) find(name edge.TopicName) *index.Topic {
 	if t, ok := g.created[name]; ok {
 		return t
 	}
-	return g.store.table.topics[name]
+	return g.store.table.Topics[name]
 }
 
 // create makes a topic with its bucket, its first ledger and the reserved cursors.
 func (g *commitBatch) create(op *openOp) error {
 	s := g.store
-	id, err := s.ids.next()
+	id, err := s.ids.Next()
 	if err != nil {
 		return err
 	}
-	t := &topic{number: s.nextTopic, name: op.name}
+	t := &index.Topic{Number: s.nextTopic, Name: op.name}
 	s.nextTopic++
-	if topicBucket(g.tx, t.number) != nil {
-		return fmt.Errorf("topic number %d is in use: %w", t.number, edge.ErrCorrupt)
+	if format.TopicBucket(g.tx, t.Number) != nil {
+		return fmt.Errorf("topic number %d is in use: %w", t.Number, edge.ErrCorrupt)
 	}
-	if _, err := makeTopicBucket(g.tx, t.number); err != nil {
+	if _, err := format.MakeTopicBucket(g.tx, t.Number); err != nil {
 		return err
 	}
 	w := g.delta(t)
-	w.meta.incarnation = newIncarnation()
-	w.meta.open = ledgerMeta{info: edge.LedgerInfo{Ledger: id, Last: -1, Created: g.now}}
+	w.meta.Incarnation = identity.NewIncarnation()
+	w.meta.Open = format.LedgerMeta{Info: edge.LedgerInfo{Ledger: id, Last: -1, Created: g.now}}
 	log := s.newLog(t, nil, &w.meta)
 	w.log, op.opened = log, log
 	g.created[op.name] = t
 	g.registerLog(t, log)
 	for _, name := range op.reserved {
-		state := edge.CursorState{MarkDelete: w.meta.open.info.Start()}
+		state := edge.CursorState{MarkDelete: w.meta.Open.Info.Start()}
 		if err := g.writeCursor(cursorWrite{log: log, name: name, state: &state}); err != nil {
 			return err
 		}
@@ -116,33 +118,26 @@ func (g *commitBatch) create(op *openOp) error {
 }
 
 // registerLog makes led the open one of a topic, and takes it back if the group fails.
-func (g *commitBatch) registerLog(t *topic, log *topicLog) {
+func (g *commitBatch) registerLog(t *index.Topic, log *topicLog) {
 	s := g.store
-	s.table.mu.Lock()
+	s.table.Mu.Lock()
 	s.logs[t] = log
-	s.table.mu.Unlock()
+	s.table.Mu.Unlock()
 	if w := g.byTopic[t]; w != nil {
 		w.log = log
 	}
 	g.onFailure = append(g.onFailure, func() {
 		log.closed = true
-		s.table.mu.Lock()
+		s.table.Mu.Lock()
 		delete(s.logs, t)
-		s.table.mu.Unlock()
+		s.table.Mu.Unlock()
 	})
-}
-
-// newIncarnation is random, so that no disk has had it before, and even: see edge.Restored.
-func newIncarnation() uint64 {
-	var b [8]byte
-	rand.Read(b[:])
-	return binary.LittleEndian.Uint64(b[:]) &^ 1
 }
 
 // loadLog reads what an open ledger keeps in memory: its closed ledgers and where its
 // cursors stand.
-func (g *commitBatch) loadLog(t *topic) (*topicLog, error) {
-	meta := &t.meta
+func (g *commitBatch) loadLog(t *index.Topic) (*topicLog, error) {
+	meta := &t.Meta
 	if w := g.byTopic[t]; w != nil {
 		meta = &w.meta
 	}
@@ -153,67 +148,46 @@ func (g *commitBatch) loadLog(t *topic) (*topicLog, error) {
 	if err := g.writeDirtyState(t); err != nil {
 		return nil, err
 	}
-	closed, _, err := readLedgers(b, t.number)
+	closed, _, err := format.ReadLedgers(b, t.Number)
 	if err != nil {
 		return nil, err
 	}
-	if len(closed) < meta.closedLedgers && g.store.serving {
+	if len(closed) < meta.ClosedLedgers && g.store.serving {
 		g.store.lostMetadata(t, "ledger list, which the next start rebuilds")
 	}
 	log := g.store.newLog(t, closed, meta)
-	log.marks, err = loadMarks(b, t.number, log.currentView())
+	log.marks, err = loadMarks(b, t.Number, log.CurrentView())
 	return log, err
 }
 
 // loadLog is like load, but writes nothing. Only the committer may call it.
-func (s *Store) loadLog(t *topic) (*topicLog, error) {
-	closed, err := s.table.closedLedgers(t)
+func (s *Store) loadLog(t *index.Topic) (*topicLog, error) {
+	closed, err := s.table.ClosedLedgers(t)
 	if err != nil {
 		return nil, err
 	}
-	log := s.newLog(t, closed, &t.meta)
-	err = s.table.eachCursor(t, func(name string, c edge.CursorState, err error) {
-		i, _ := findCursorMark(log.marks, name)
-		log.marks = slices.Insert(log.marks, i, cursorMark{name: name, markDelete: log.currentView().usableCursor(c, err).MarkDelete})
+	log := s.newLog(t, closed, &t.Meta)
+	err = s.table.EachCursor(t, func(name string, c edge.CursorState, err error) {
+		i, _ := format.FindCursorMark(log.marks, name)
+		log.marks = slices.Insert(log.marks, i, format.CursorMark{Name: name, MarkDelete: log.CurrentView().UsableCursor(c, err).MarkDelete})
 	})
 	return log, err
-}
-
-// closedLedgers lists the closed ledgers of t, including those that only the journal knows.
-func (tb *table) closedLedgers(t *topic) (closed []ledgerMeta, err error) {
-	err = tb.viewTopic(t, func(b *bbolt.Bucket) error {
-		closed, _, err = readLedgers(b, t.number)
-		return err
-	})
-	return tb.appendDirtyLedgers(closed, t), err
-}
-
-// appendDirtyLedgers appends the closed ledgers of t that only the journal knows.
-func (tb *table) appendDirtyLedgers(closed []ledgerMeta, t *topic) []ledgerMeta {
-	if u := tb.dirty[t]; u != nil {
-		for _, p := range u.closed {
-			if t.meta.lastTrimmed.Less(p.info.End()) {
-				closed = append(closed, p)
-			}
-		}
-	}
-	return closed
 }
 
 // openReadOnly completes op without a commit, after its group has failed with cause. An
 // existing topic stays readable while the storage device refuses writes.
 func (op *openOp) openReadOnly(cause error) error {
 	s := op.store
-	t := s.table.topics[op.name]
-	if t == nil || t.quarantineErr != nil || s.isOpen(t) {
+	t := s.table.Topics[op.name]
+	if t == nil || t.QuarantineErr != nil || s.isOpen(t) {
 		return cause
 	}
 	log, err := s.loadLog(t)
 	if err != nil {
 		return errors.Join(cause, err)
 	}
-	s.table.mu.Lock()
-	defer s.table.mu.Unlock()
+	s.table.Mu.Lock()
+	defer s.table.Mu.Unlock()
 	op.opened, s.logs[t] = log, log
 	return nil
 }
@@ -227,8 +201,10 @@ type closeOp struct {
 // Close implements edge.Log.
 func (l *topicLog) Close(done func(error)) { l.store.queue.put(&closeOp{l, done}) }
 
-func (op *closeOp) log() *topicLog           { return op.topicLog }
-func (op *closeOp) size() int                { return 0 }
+func (op *closeOp) log() *topicLog { return op.topicLog }
+
+func (op *closeOp) size() int { return 0 }
+
 func (op *closeOp) apply(*commitBatch) error { return nil }
 
 func (op *closeOp) prepare(g *commitBatch) error {
@@ -244,10 +220,10 @@ func (op *closeOp) finish(err error) {
 // unregister forgets a closed ledger, so that its topic can be opened again.
 func (l *topicLog) unregister() {
 	s := l.store
-	s.table.mu.Lock()
-	defer s.table.mu.Unlock()
-	if s.logs[l.topic] == l {
-		delete(s.logs, l.topic)
+	s.table.Mu.Lock()
+	defer s.table.Mu.Unlock()
+	if s.logs[l.Topic] == l {
+		delete(s.logs, l.Topic)
 	}
 }
 
@@ -263,12 +239,14 @@ func (s *Store) DeleteLog(name edge.TopicName, done func(error)) {
 	s.queue.put(&deleteOp{s, name, done})
 }
 
-func (op *deleteOp) log() *topicLog   { return nil }
-func (op *deleteOp) size() int        { return pageSize }
+func (op *deleteOp) log() *topicLog { return nil }
+
+func (op *deleteOp) size() int { return boltfile.PageSize }
+
 func (op *deleteOp) finish(err error) { callDone(op.done, err) }
 
 func (op *deleteOp) prepare(g *commitBatch) error {
-	if l := g.store.logs[g.store.table.topics[op.name]]; l != nil {
+	if l := g.store.logs[g.store.table.Topics[op.name]]; l != nil {
 		l.closed = true
 	}
 	g.needsCommit = true
@@ -292,33 +270,33 @@ func (op *deleteOp) apply(g *commitBatch) error {
 			return err
 		}
 	}
-	if err := deleteKey(g.tx.Bucket(bucketTopicMeta), numberKey(t.number)); err != nil {
+	if err := format.DeleteKey(g.tx.Bucket(format.BucketTopicMeta), format.NumberKey(t.Number)); err != nil {
 		return err
 	}
-	if t.quarantineErr == nil { // without this, recovery could restore the topic
-		if err := deleteKey(topicBucket(g.tx, t.number), keyTopicMeta); err != nil {
+	if t.QuarantineErr == nil { // without this, recovery could restore the topic
+		if err := format.DeleteKey(format.TopicBucket(g.tx, t.Number), format.KeyTopicMeta); err != nil {
 			return err
 		}
 	}
-	return g.markDeleted(numberKey(t.number))
+	return g.markDeleted(format.NumberKey(t.Number))
 }
 
 // allLedgers lists a topic's ledgers with the open one. A damaged topic's are not
 // known: its volumes then keep a count that is too high, and stay.
-func (g *commitBatch) allLedgers(w *topicDelta) ([]ledgerMeta, error) {
-	if w.topic.quarantineErr != nil {
+func (g *commitBatch) allLedgers(w *topicDelta) ([]format.LedgerMeta, error) {
+	if w.topic.QuarantineErr != nil {
 		return nil, nil
 	}
 	b, err := g.bucket(w.topic)
 	if err != nil {
 		return nil, err
 	}
-	ledgers, _, err := readLedgers(b, w.topic.number)
-	return append(ledgers, w.meta.open), err
+	ledgers, _, err := format.ReadLedgers(b, w.topic.Number)
+	return append(ledgers, w.meta.Open), err
 }
 
 // isOpen reports whether t has a log that has not been closed. Only the committer may call it.
-func (s *Store) isOpen(t *topic) bool {
+func (s *Store) isOpen(t *index.Topic) bool {
 	l := s.logs[t]
 	return l != nil && !l.closed
 }

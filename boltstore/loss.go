@@ -2,7 +2,6 @@ package boltstore
 
 import (
 	"cmp"
-	"encoding/binary"
 	"errors"
 	"maps"
 	"slices"
@@ -11,6 +10,9 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"wayside/boltstore/internal/boltfile"
+	"wayside/boltstore/internal/format"
+	"wayside/boltstore/internal/index"
 	"wayside/edge"
 )
 
@@ -38,13 +40,10 @@ type ledgerID struct {
 // ledgerLoss is the result of a ledger's audit.
 type ledgerLoss struct {
 	topic   edge.TopicName
-	lost    count        // without earlier
-	earlier count        // what earlier runs have reported
-	missing []edge.Range // ascending; the last may cover intact entries too
+	lost    format.Amount // without earlier
+	earlier format.Amount // what earlier runs have reported
+	missing []edge.Range  // ascending; the last may cover intact entries too
 }
-
-// count is a number of entries and of the messages in them.
-type count struct{ entries, messages int64 }
 
 const (
 	maxLostMetadata = 1000
@@ -85,12 +84,12 @@ func (t *lossTable) put(id ledgerID, l ledgerLoss) (grown bool) {
 	if t.ledgers == nil {
 		t.ledgers = map[ledgerID]*ledgerLoss{}
 	}
-	var old count
+	var old format.Amount
 	if before := t.ledgers[id]; before != nil {
 		old, l.earlier = before.lost, before.earlier
 	}
-	l.lost = l.lost.minus(l.earlier)
-	l.lost = count{max(l.lost.entries, old.entries), max(l.lost.messages, old.messages)}
+	l.lost = l.lost.Minus(l.earlier)
+	l.lost = format.Amount{max(l.lost.Entries, old.Entries), max(l.lost.Messages, old.Messages)}
 	t.ledgers[id] = &l
 	return l.lost != old
 }
@@ -99,7 +98,7 @@ func (t *lossTable) put(id ledgerID, l ledgerLoss) (grown bool) {
 func (t *lossTable) trimmed(id ledgerID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if l := t.ledgers[id]; l != nil && l.lost == (count{}) {
+	if l := t.ledgers[id]; l != nil && l.lost == (format.Amount{}) {
 		delete(t.ledgers, id)
 	} else if l != nil {
 		l.missing = nil
@@ -112,11 +111,11 @@ func (t *lossTable) report() edge.Damage {
 	d := edge.Damage{Uncounted: t.uncounted, TornCommit: t.tornCommit, Metadata: int64(len(t.metadata)), Values: slices.Clone(t.values)}
 	topics := map[edge.TopicName]edge.TopicLoss{}
 	for _, l := range t.ledgers {
-		if l.lost != (count{}) {
+		if l.lost != (format.Amount{}) {
 			sum := topics[l.topic]
-			topics[l.topic] = edge.TopicLoss{Topic: l.topic.String(), Messages: sum.Messages + l.lost.messages, Entries: sum.Entries + l.lost.entries}
-			d.Messages += l.lost.messages
-			d.Entries += l.lost.entries
+			topics[l.topic] = edge.TopicLoss{Topic: l.topic.String(), Messages: sum.Messages + l.lost.Messages, Entries: sum.Entries + l.lost.Entries}
+			d.Messages += l.lost.Messages
+			d.Entries += l.lost.Entries
 		}
 	}
 	d.Topics = slices.SortedFunc(maps.Values(topics), func(a, b edge.TopicLoss) int {
@@ -130,12 +129,12 @@ func (t *lossTable) report() edge.Damage {
 // it reads them.
 func (l *topicLog) countMissing(missing []edge.Range) {
 	for _, r := range missing {
-		if l.store.loss.covers(ledgerID{l.topic.number, r.First.Ledger}, r) {
+		if l.store.loss.covers(ledgerID{l.Topic.Number, r.First.Ledger}, r) {
 			continue
 		}
 		if err := l.audit(r.First.Ledger); err != nil {
 			l.store.loss.addUncounted()
-			l.store.logger().Error("failed to count lost messages", "topic", l.topic.name.String(), "ledger", r.First.Ledger, "error", err)
+			l.store.logger().Error("failed to count lost messages", "topic", l.Topic.Name.String(), "ledger", r.First.Ledger, "error", err)
 		}
 	}
 }
@@ -144,23 +143,23 @@ func (l *topicLog) countMissing(missing []edge.Range) {
 func (l *topicLog) audit(id int64) error {
 	s := l.store
 	for {
-		v := l.currentView()
-		i, ok := v.index(id)
+		v := l.CurrentView()
+		i, ok := v.Index(id)
 		if !ok {
 			return nil // trimmed
 		}
-		loss := &ledgerLoss{topic: l.topic.name}
+		loss := &ledgerLoss{topic: l.Topic.Name}
 		var err error
-		loss.missing, loss.lost, err = l.findMissing(v, i)
-		var reclaimed count
+		loss.missing, loss.lost, err = l.FindMissing(v, i)
+		var reclaimed format.Amount
 		if err == nil && len(loss.missing) > 0 {
-			err = s.table.viewTopic(l.topic, func(b *bbolt.Bucket) error {
-				reclaimed, loss.earlier = getCount(b, l.topic.number, reclaimedKey(id)), getCount(b, l.topic.number, lostKey(id))
+			err = s.table.ViewTopic(l.Topic, func(b *bbolt.Bucket) error {
+				reclaimed, loss.earlier = format.GetAmount(b, l.Topic.Number, format.ReclaimedKey(id)), format.GetAmount(b, l.Topic.Number, format.LostKey(id))
 				return nil
 			})
 		}
-		switch now := l.currentView(); {
-		case v.relocated(now, id) || errors.Is(err, errFlushed) && v != now:
+		switch now := l.CurrentView(); {
+		case v.Relocated(now, id) || errors.Is(err, index.ErrFlushed) && v != now:
 			continue
 		case l.stale():
 			return nil
@@ -169,11 +168,11 @@ func (l *topicLog) audit(id int64) error {
 		case len(loss.missing) == 0:
 			return nil
 		}
-		loss.lost = loss.lost.minus(reclaimed)
-		if s.loss.put(ledgerID{l.topic.number, id}, *loss) {
-			s.queue.put(&lossOp{l.topic, id, loss.lost})
-			s.logger().Error("stored messages are damaged and lost", "topic", l.topic.name.String(), "ledger", id,
-				"messages", loss.lost.messages, "entries", loss.lost.entries)
+		loss.lost = loss.lost.Minus(reclaimed)
+		if s.loss.put(ledgerID{l.Topic.Number, id}, *loss) {
+			s.queue.put(&lossOp{l.Topic, id, loss.lost})
+			s.logger().Error("stored messages are damaged and lost", "topic", l.Topic.Name.String(), "ledger", id,
+				"messages", loss.lost.Messages, "entries", loss.lost.Entries)
 		}
 		return nil
 	}
@@ -183,37 +182,24 @@ func (l *topicLog) audit(id int64) error {
 // its topic deleted. Entries that it cannot find may then have been moved or swept.
 func (l *topicLog) stale() bool {
 	s := l.store
-	s.table.mu.RLock()
-	defer s.table.mu.RUnlock()
-	return s.serving && (s.table.topics[l.topic.name] != l.topic || s.logs[l.topic] != l)
-}
-
-// index returns the position of a ledger in v.spans.
-func (v *view) index(id int64) (int, bool) {
-	if id == v.ledgers.Open.Ledger {
-		return len(v.ledgers.Closed), true
-	}
-	return slices.BinarySearchFunc(v.ledgers.Closed, id, func(s edge.LedgerInfo, id int64) int { return cmp.Compare(s.Ledger, id) })
-}
-
-// relocated reports whether a ledger of v has been trimmed or moved to another file in a newer view.
-func (v *view) relocated(newer *view, id int64) bool {
-	i, _ := v.index(id)
-	j, ok := newer.index(id)
-	return !ok || v.file(i) != newer.file(j)
+	s.table.Mu.RLock()
+	defer s.table.Mu.RUnlock()
+	return s.serving && (s.table.Topics[l.Topic.Name] != l.Topic || s.logs[l.Topic] != l)
 }
 
 // lossOp stores how much of a ledger has been reported as lost. If it fails, the next run
 // reports the loss again.
 type lossOp struct {
-	topic *topic
+	topic *index.Topic
 	id    int64
-	lost  count
+	lost  format.Amount
 }
 
 func (op *lossOp) log() *topicLog { return nil }
-func (op *lossOp) size() int      { return pageSize }
-func (op *lossOp) finish(error)   {}
+
+func (op *lossOp) size() int { return boltfile.PageSize }
+
+func (op *lossOp) finish(error) {}
 
 func (op *lossOp) prepare(g *commitBatch) error {
 	g.needsCommit = true
@@ -222,7 +208,7 @@ func (op *lossOp) prepare(g *commitBatch) error {
 
 func (op *lossOp) apply(g *commitBatch) error {
 	t := op.topic
-	if g.find(t.name) != t || t.quarantineErr != nil || op.id <= t.meta.lastTrimmed.Ledger {
+	if g.find(t.Name) != t || t.QuarantineErr != nil || op.id <= t.Meta.LastTrimmed.Ledger {
 		return nil
 	}
 	b, err := g.bucket(t)
@@ -230,37 +216,5 @@ func (op *lossOp) apply(g *commitBatch) error {
 		return err
 	}
 	g.changed = true
-	return putCount(b, t.number, lostKey(op.id), op.lost)
+	return format.PutAmount(b, t.Number, format.LostKey(op.id), op.lost)
 }
-
-// getCount reads an amount from a topic's bucket. One that is missing or corrupt is zero.
-func getCount(b *bbolt.Bucket, topic uint64, key []byte) count {
-	v, err := checkCRC(unkeyCRC(topic, key, getValue(b.Bucket(bucketLedgers), key)))
-	if err != nil {
-		return count{}
-	}
-	d := decoder{b: v}
-	return count{d.varint(), d.varint()}
-}
-
-func putCount(b *bbolt.Bucket, topic uint64, key []byte, a count) error {
-	ledgers, err := ensureBucket(b, bucketLedgers)
-	if err != nil {
-		return err
-	}
-	return putKeyed(ledgers, topic, key, appendCRC(binary.AppendVarint(binary.AppendVarint(nil, a.entries), a.messages)))
-}
-
-func (a count) plus(b count) count  { return count{a.entries + b.entries, a.messages + b.messages} }
-func (a count) minus(b count) count { return count{a.entries - b.entries, a.messages - b.messages} }
-
-// addReclaimed records the deletion of acknowledged chunks, so that an audit does not
-// mistake them for a loss.
-func addReclaimed(b *bbolt.Bucket, topic uint64, id int64, more count) error {
-	if more == (count{}) {
-		return nil
-	}
-	return putCount(b, topic, reclaimedKey(id), getCount(b, topic, reclaimedKey(id)).plus(more))
-}
-
-func (c *block) totals() count { return count{int64(c.count), int64(c.messages)} }

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"wayside/boltstore/internal/identity"
 	"wayside/edge"
 )
 
@@ -36,7 +37,7 @@ func TestLyingCard(t *testing.T) {
 		d.lies = lieDepth
 		total.ids = round%2 == 1
 		if total.ids {
-			d.honest = idFileName
+			d.honest = identity.FileName
 		}
 		if _, err := cutRecord(rand.New(rand.NewPCG(seed, round)), recordChild(t), n, d, total.look); err != nil {
 			t.Fatal(err)

@@ -7,6 +7,11 @@ import (
 	"path/filepath"
 
 	"go.etcd.io/bbolt"
+
+	"wayside/boltstore/internal/boltfile"
+	"wayside/boltstore/internal/format"
+	"wayside/boltstore/internal/vfs"
+	"wayside/boltstore/internal/volume"
 )
 
 // createMain makes an empty main file.
@@ -17,30 +22,30 @@ func (a *allocator) createMain(number uint64) error {
 // buildMain makes a main file under a temporary name, lets fill bring in what it
 // starts with, syncs it and gives it its name. A crash leaves nothing of it or all.
 func (a *allocator) buildMain(number uint64, fill func(db *bbolt.DB) error) error {
-	temp := a.store.path(number) + tempSuffix
+	temp := a.store.path(number) + format.TempSuffix
 	err := a.writeMain(temp, fill)
 	if err == nil {
 		err = os.Rename(temp, a.store.path(number))
 	}
 	if err != nil {
-		return fmt.Errorf("create main file: %w", errors.Join(err, removeIfExists(temp)))
+		return fmt.Errorf("create main file: %w", errors.Join(err, vfs.RemoveIfExists(temp)))
 	}
-	return syncDir(a.store.opts.Path)
+	return vfs.SyncDir(a.store.opts.Path)
 }
 
 func (a *allocator) writeMain(temp string, fill func(db *bbolt.DB) error) error {
-	db, err := openWritable(temp, 0)
+	db, err := boltfile.OpenWritable(temp, 0)
 	if err != nil {
 		return err
 	}
 	db.NoSync = true // one sync at the end makes all of it durable
 	err = db.Update(func(tx *bbolt.Tx) error {
-		for _, name := range rootBuckets {
+		for _, name := range format.RootBuckets {
 			if _, err := tx.CreateBucket(name); err != nil {
 				return err
 			}
 		}
-		return putNumber(tx.Bucket(bucketMeta), keyFormat, version)
+		return format.PutNumber(tx.Bucket(format.BucketMeta), format.KeyFormat, format.Version)
 	})
 	if err == nil {
 		err = fill(db)
@@ -53,7 +58,7 @@ func (a *allocator) writeMain(temp string, fill func(db *bbolt.DB) error) error 
 
 // minMainBytes is the least size of a main file in service. Below the size of its own
 // steps bbolt would grow a file by itself.
-const minMainBytes = allocSize
+const minMainBytes = boltfile.AllocSize
 
 // maxMapped is what of a file can be mapped for certain on a machine of 32 bits.
 const maxMapped = 1 << 30
@@ -64,11 +69,11 @@ func (a *allocator) finishMain(temp string) error {
 	if err != nil {
 		return err
 	}
-	metas, err := readMetas(f)
+	metas, err := boltfile.ReadMetas(f)
 	if err != nil {
 		return errors.Join(err, f.Close())
 	}
-	high := int64(metas[0].highWater) * pageSize
+	high := int64(metas[0].HighWater) * boltfile.PageSize
 	p := a.store.opts.space()
 	err = a.extend(f, high, max(high, minMainBytes)+p.reserve+p.step)
 	if err == nil {
@@ -77,23 +82,16 @@ func (a *allocator) finishMain(temp string) error {
 	return errors.Join(err, f.Close())
 }
 
-func removeIfExists(path string) error {
-	if err := os.Remove(path); !errors.Is(err, os.ErrNotExist) {
-		return err
-	}
-	return nil
-}
-
 // openMain opens a checked file as the main file and loads what it says of topics.
 // With rebirth it cannot be proven that it holds all that was confirmed: every topic
 // then gets a new ledger and a new birth id.
 func (rc *recovery) openMain(number uint64, renew bool) error {
-	f := &file{number: number, path: rc.store.path(number)}
+	f := &volume.File{Number: number, Path: rc.store.path(number)}
 	if err := rc.store.allocator.openMain(f); err != nil {
 		return err
 	}
-	rc.store.table.files.put(f, true)
-	if err := f.view(rc.loadMain); err != nil {
+	rc.store.table.Files.Put(f, true)
+	if err := f.View(rc.loadMain); err != nil {
 		return err
 	}
 	rc.store.mayHaveLostCommits = renew || !rc.incarnationsValid
@@ -112,42 +110,42 @@ func (rc *recovery) openMain(number uint64, renew bool) error {
 	if err := rc.renewIdentity(); err != nil {
 		return err
 	}
-	return rc.store.ids.setMainFile(number)
+	return rc.store.ids.SetMainFile(number)
 }
 
 // openMain opens a file for writing and measures it.
-func (a *allocator) openMain(f *file) error {
-	if st, err := os.Stat(f.path); is32bit && err == nil && st.Size() > maxMapped {
-		return fmt.Errorf("%s is too large for a machine of 32 bits: %d bytes, at most %d; run wayside store compact on one of 64", filepath.Base(f.path), st.Size(), maxMapped)
+func (a *allocator) openMain(f *volume.File) error {
+	if st, err := os.Stat(f.Path); is32bit && err == nil && st.Size() > maxMapped {
+		return fmt.Errorf("%s is too large for a machine of 32 bits: %d bytes, at most %d; run wayside store compact on one of 64", filepath.Base(f.Path), st.Size(), maxMapped)
 	}
 	mapSize := a.store.opts.FileLimit
 	if is32bit {
 		mapSize = 2 * a.store.opts.VolumeBytes
 	}
-	db, err := openWritable(f.path, mapSize)
+	db, err := boltfile.OpenWritable(f.Path, mapSize)
 	if err != nil {
-		return fmt.Errorf("open %s: %w", filepath.Base(f.path), err)
+		return fmt.Errorf("open %s: %w", filepath.Base(f.Path), err)
 	}
-	if err := f.setDB(db); err != nil {
+	if err := f.SetDB(db); err != nil {
 		return err
 	}
 	if err := a.openHandle(f); err != nil {
 		return err
 	}
 	a.store.main = f
-	db.MaxSize = int(a.space.size) + allocSize
-	if err := a.growTo(minMainBytes); err != nil && !isFull(err) {
+	db.MaxSize = int(a.space.size) + boltfile.AllocSize
+	if err := a.growTo(minMainBytes); err != nil && !vfs.IsFull(err) {
 		return err
 	}
-	if a.store.committer.lastTxID, err = newestTxID(a.space.handle); err != nil {
+	if a.store.committer.lastTxID, err = boltfile.NewestTxID(a.space.handle); err != nil {
 		return err
 	}
 	return a.measure()
 }
 
 // openHandle opens the file a second time, for extending it.
-func (a *allocator) openHandle(f *file) error {
-	g, err := os.OpenFile(f.path, os.O_RDWR, 0)
+func (a *allocator) openHandle(f *volume.File) error {
+	g, err := os.OpenFile(f.Path, os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
@@ -161,19 +159,19 @@ func (a *allocator) openHandle(f *file) error {
 		}
 	}
 	a.space = a.store.opts.space()
-	a.space.handle, a.space.size = g, st.Size()/pageSize*pageSize
-	f.size.Store(st.Size())
+	a.space.handle, a.space.size = g, st.Size()/boltfile.PageSize*boltfile.PageSize
+	f.Size.Store(st.Size())
 	return nil
 }
 
 // loadMain reads the store's numbers, its volumes and the records of all topics.
 func (rc *recovery) loadMain(tx *bbolt.Tx) error {
-	meta, err := readStoreMeta(tx.Bucket(bucketMeta))
+	meta, err := format.ReadStoreMeta(tx.Bucket(format.BucketMeta))
 	if err != nil {
 		return err
 	}
-	rc.store.uptimeBase, rc.store.committer.savedUptime = meta.uptime, meta.uptime
-	rc.store.committer.savedLease, rc.store.checkpointer.lsn, rc.incarnationsValid, rc.store.volumes = meta.lease, meta.checkpoint, !meta.renew, meta.volumes
+	rc.store.uptimeBase, rc.store.committer.savedUptime = meta.Uptime, meta.Uptime
+	rc.store.committer.savedLease, rc.store.checkpointer.lsn, rc.incarnationsValid, rc.store.volumes = meta.Lease, meta.Checkpoint, !meta.Renew, meta.Volumes
 	if err := rc.loadDeleted(tx); err != nil {
 		return err
 	}
@@ -183,9 +181,9 @@ func (rc *recovery) loadMain(tx *bbolt.Tx) error {
 // loadDeleted sees to it that what waits to be swept goes, and that no new topic gets the
 // number of one whose bucket is still there.
 func (rc *recovery) loadDeleted(tx *bbolt.Tx) error {
-	return tx.Bucket(bucketDeleted).ForEach(func(path, _ []byte) error {
+	return tx.Bucket(format.BucketDeleted).ForEach(func(path, _ []byte) error {
 		rc.store.reclaimer.purging = true
-		if n, ok := parseNumberKey(path[:min(len(path), 8)]); ok {
+		if n, ok := format.ParseNumberKey(path[:min(len(path), 8)]); ok {
 			rc.store.nextTopic = max(rc.store.nextTopic, n+1)
 		}
 		return nil

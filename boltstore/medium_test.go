@@ -10,6 +10,11 @@ import (
 	"testing"
 	"time"
 
+	"wayside/boltstore/internal/boltfile"
+	"wayside/boltstore/internal/format"
+	"wayside/boltstore/internal/gcplan"
+	"wayside/boltstore/internal/index"
+	"wayside/boltstore/internal/vfs"
 	"wayside/edge"
 )
 
@@ -53,14 +58,14 @@ func TestACardThatIsAwayLosesNothing(t *testing.T) {
 		"scan": func() error { return l.Scan(all, func(edge.Position, edge.EntryMetadata) bool { return true }) },
 	} {
 		for after := int64(0); ; after++ {
-			must(t, s.table.files.get(1).close()) // a volume is opened by reads, too
+			must(t, s.table.Files.Get(1).Close()) // a volume is opened by reads, too
 			card.set(after, 1+after%2*forGood)
 			err := read()
 			if card.after.Load() >= 0 && after > 10 {
 				must(t, err)
 				break
 			}
-			if !errors.Is(err, errTransientRead) {
+			if !errors.Is(err, vfs.ErrTransientRead) {
 				t.Fatalf("%s, failing after %d: %v", name, after, err)
 			}
 		}
@@ -74,14 +79,14 @@ func TestNothingIsMovedThatWasNotRead(t *testing.T) {
 	o.hooks.readTimeout = time.Nanosecond // time alone proves nothing
 	s, err := prepare(o)
 	must(t, err)
-	a := s.table.topics[crashName("a")]
+	a := s.table.Topics[crashName("a")]
 	card.set(0, forGood)
-	for range 2 * minReadFailures {
-		if err := s.checkpointer.flushLedger(a); !errors.Is(err, errTransientRead) {
+	for range 2 * vfs.MinReadFailures {
+		if err := s.checkpointer.flushLedger(a); !errors.Is(err, vfs.ErrTransientRead) {
 			t.Errorf("out of the journal: %v", err)
 		}
-		m := &relocation{volume: 1, topic: a, ledger: stored[0].Position.Ledger, target: s.main.number, live: newLiveSet(nil)}
-		if err := s.reclaimer.relocateBlocks(m); !errors.Is(err, errTransientRead) {
+		m := &relocation{volume: 1, topic: a, ledger: stored[0].Position.Ledger, target: s.main.Number, live: gcplan.NewLiveSet(nil)}
+		if err := s.reclaimer.relocateBlocks(m); !errors.Is(err, vfs.ErrTransientRead) {
 			t.Errorf("out of a volume: %v", err)
 		}
 	}
@@ -98,22 +103,22 @@ func TestAFaultInTheMapIsNoDamageAtOnce(t *testing.T) {
 	must(t, s.Close())
 	s, err := prepare(o)
 	must(t, err)
-	a, whole := s.table.topics[crashName("a")], onDisk(t, o.Path)[fileName(1)]
-	must(t, os.Truncate(s.main.path, 2*pageSize))
-	if err := s.table.viewLedger(a, 1, stored[0].Position.Ledger, nil); !errors.Is(err, errTransientRead) {
+	a, whole := s.table.Topics[crashName("a")], onDisk(t, o.Path)[format.FileName(1)]
+	must(t, os.Truncate(s.main.Path, 2*boltfile.PageSize))
+	if err := s.table.ViewLedger(a, 1, stored[0].Position.Ledger, nil); !errors.Is(err, vfs.ErrTransientRead) {
 		t.Errorf("reading: %v", err)
 	}
-	change := func(g *commitBatch, at **topic) (err error) {
-		if a.quarantineErr == nil {
+	change := func(g *commitBatch, at **index.Topic) (err error) {
+		if a.QuarantineErr == nil {
 			*at = a
 			_, err = g.bucket(a)
 		}
 		return err
 	}
-	if err := s.committer.updateSkippingCorrupt(change); !errors.Is(err, errTransientRead) || a.quarantineErr != nil {
-		t.Errorf("changing: %v; the topic: %v", err, a.quarantineErr)
+	if err := s.committer.updateSkippingCorrupt(change); !errors.Is(err, vfs.ErrTransientRead) || a.QuarantineErr != nil {
+		t.Errorf("changing: %v; the topic: %v", err, a.QuarantineErr)
 	}
-	must(t, os.WriteFile(s.main.path, whole, 0o600))
+	must(t, os.WriteFile(s.main.Path, whole, 0o600))
 	must(t, s.committer.updateSkippingCorrupt(change))
 	must(t, s.closeFiles())
 }
@@ -129,7 +134,7 @@ func TestStartOnACardThatIsAway(t *testing.T) {
 			must(t, s.closeFiles())
 			return
 		}
-		if !errors.Is(err, errTransientRead) {
+		if !errors.Is(err, vfs.ErrTransientRead) {
 			t.Fatalf("away after %d reads: %v", after, err)
 		}
 		card.set(after, 5)
@@ -149,22 +154,22 @@ func TestStartOnACardThatIsAway(t *testing.T) {
 func TestABadSectorIsPassedInTheEnd(t *testing.T) {
 	o, card, stored := onCard(t)
 	o.JournalBytes = 8 << 20 // nobody else reads
-	bad := int64(strings.Index(string(onDisk(t, o.Path)[fileName(1)]), string(stored[20].Data))) + 5000
+	bad := int64(strings.Index(string(onDisk(t, o.Path)[format.FileName(1)]), string(stored[20].Data))) + 5000
 	o.hooks.readTimeout = time.Nanosecond
 	o.hooks.read = func(f *os.File, b []byte, at int64) (int, error) {
-		if filepath.Base(f.Name()) == fileName(1) && at <= bad && bad < at+int64(len(b)) {
+		if filepath.Base(f.Name()) == format.FileName(1) && at <= bad && bad < at+int64(len(b)) {
 			n, _ := f.ReadAt(b[:bad-at], at)
 			return n, &os.PathError{Op: "read", Path: f.Name(), Err: syscall.EIO}
 		}
-		if filepath.Base(f.Name()) == fileName(1) && len(b) > pageSize {
+		if filepath.Base(f.Name()) == format.FileName(1) && len(b) > boltfile.PageSize {
 			return card.read(f, b, at)
 		}
 		return f.ReadAt(b, at)
 	}
 	l := mustLedger(t, mustOpen(t, o), "a")
 	all := []edge.Range{{First: stored[0].Position, Last: edge.Latest}}
-	for range minReadFailures - 1 {
-		if _, err := l.Read(all, 1000, 8<<20); !errors.Is(err, errTransientRead) {
+	for range vfs.MinReadFailures - 1 {
+		if _, err := l.Read(all, 1000, 8<<20); !errors.Is(err, vfs.ErrTransientRead) {
 			t.Fatalf("at first: %v", err)
 		}
 	}
@@ -172,26 +177,6 @@ func TestABadSectorIsPassedInTheEnd(t *testing.T) {
 	b, err := l.Read(all, 1000, 8<<20)
 	if err != nil || len(b.Lost) != 1 || b.Lost[0].First != stored[20].Position || len(b.Entries) != len(stored)-1 {
 		t.Errorf("%d entries of %d, lost %v: %v", len(b.Entries), len(stored), b.Lost, err)
-	}
-}
-
-func TestMoreSuspectsThanAreWatchedAllHaveTheirTurn(t *testing.T) {
-	m, now, left := newReadRetrier("", 0, nil), time.Now(), map[uintptr]bool{}
-	for at := range uintptr(3 * maxFailingFiles) {
-		left[at] = true
-	}
-	for passed := time.Duration(0); passed < 4*defaultReadTimeout; passed += time.Second {
-		for at := range left {
-			if m.recordFailure(readError{page: at}, true, now.Add(passed)) {
-				delete(left, at)
-			}
-		}
-		if len(m.failing) > maxFailingFiles || passed < defaultReadTimeout && len(left) < 3*maxFailingFiles {
-			t.Fatalf("after %v: %d are watched, %d left", passed, len(m.failing), len(left))
-		}
-	}
-	if len(left) > 0 {
-		t.Errorf("%d are still waited for", len(left))
 	}
 }
 
@@ -209,7 +194,7 @@ func TestUnreadableFilesStopNothing(t *testing.T) {
 	s, err := prepare(o)
 	must(t, err)
 	bad = ".seg"
-	for range minReadFailures {
+	for range vfs.MinReadFailures {
 		err = s.checkpointer.flushAll()
 	}
 	must(t, errors.Join(err, s.closeFiles()))
@@ -218,7 +203,7 @@ func TestUnreadableFilesStopNothing(t *testing.T) {
 // In the main file too: its map is not used for entries any more once a page of it has failed.
 func TestABadSectorInTheMainFileCostsItsEntriesAlone(t *testing.T) {
 	t.Run("a reader meets it first", func(t *testing.T) { badSectorInTheMainFile(t, 0) })
-	t.Run("commits have proven it before", func(t *testing.T) { badSectorInTheMainFile(t, minReadFailures) })
+	t.Run("commits have proven it before", func(t *testing.T) { badSectorInTheMainFile(t, vfs.MinReadFailures) })
 }
 
 // badSectorInTheMainFile reads over a page that has failed so often already.
@@ -227,11 +212,11 @@ func badSectorInTheMainFile(t *testing.T, failures int) {
 	s := mustOpen(t, o)
 	stored := fillBytes(t, mustLedger(t, s, "a", "c"), 500<<10)
 	must(t, errors.Join(onCommitter(s, s.checkpointer.flushAll), s.Close()))
-	whole := onDisk(t, o.Path)[fileName(1)]
+	whole := onDisk(t, o.Path)[format.FileName(1)]
 	bad := int64(strings.Index(string(whole), string(stored[20].Data))) + 5000
 	o.hooks.readTimeout = time.Nanosecond
 	o.hooks.read = func(f *os.File, b []byte, at int64) (int, error) {
-		if len(b) > pageSize && at <= bad && bad < at+int64(len(b)) {
+		if len(b) > boltfile.PageSize && at <= bad && bad < at+int64(len(b)) {
 			n, _ := f.ReadAt(b[:bad-at], at)
 			return n, &os.PathError{Op: "read", Path: f.Name(), Err: syscall.EIO}
 		}
@@ -240,15 +225,15 @@ func badSectorInTheMainFile(t *testing.T, failures int) {
 	s = mustOpen(t, o)
 	l := mustLedger(t, s, "a")
 	all := []edge.Range{{First: stored[0].Position, Last: edge.Latest}}
-	page := s.main.db.Info().Data + uintptr(bad&^int64(os.Getpagesize()-1))
+	page := s.main.DB.Info().Data + uintptr(bad&^int64(os.Getpagesize()-1))
 	if _, _, errno := syscall.Syscall(syscall.SYS_MPROTECT, page, 1, syscall.PROT_NONE); errno != 0 { // it is a signal now
 		t.Fatal(errno)
 	}
 	for range failures {
-		_ = s.table.retrier.classify(&readError{page: page / pageSize, cause: "a page of the main file cannot be read"})
+		_ = s.table.Retrier.Classify(&vfs.ReadError{Page: page / boltfile.PageSize, Cause: "a page of the main file cannot be read"})
 	}
 	b, err := l.Read(all, 1000, 8<<20)
-	for try := 0; errors.Is(err, errTransientRead) && try < 2*minReadFailures; try++ {
+	for try := 0; errors.Is(err, vfs.ErrTransientRead) && try < 2*vfs.MinReadFailures; try++ {
 		b, err = l.Read(all, 1000, 8<<20)
 	}
 	if err != nil || len(b.Lost) != 1 || b.Lost[0].First != stored[20].Position || len(b.Entries) != len(stored)-1 {
@@ -258,13 +243,13 @@ func badSectorInTheMainFile(t *testing.T, failures int) {
 
 // Memory that is short does not take them: the card need not give them again.
 func TestMetaPagesStayInMemory(t *testing.T) {
-	probe := make([]byte, pageSize)
+	probe := make([]byte, boltfile.PageSize)
 	if err := errors.Join(syscall.Mlock(probe), syscall.Munlock(probe)); err != nil {
 		t.Skip("this process may keep nothing in memory: ", err)
 	}
 	s := mustOpen(t, testOptions(t))
 	mustAppend(t, mustLedger(t, s, "a"), "reading")
-	if _, _, errno := syscall.Syscall(syscall.SYS_MADVISE, s.main.db.Info().Data, 2*pageSize, syscall.MADV_DONTNEED); errno != syscall.EINVAL {
+	if _, _, errno := syscall.Syscall(syscall.SYS_MADVISE, s.main.DB.Info().Data, 2*boltfile.PageSize, syscall.MADV_DONTNEED); errno != syscall.EINVAL {
 		t.Errorf("letting them go: %v", errno)
 	}
 }

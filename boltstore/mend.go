@@ -8,13 +8,18 @@ import (
 	"path/filepath"
 	"strings"
 	"time"
+
+	"wayside/boltstore/fsck"
+	"wayside/boltstore/internal/backup"
+	"wayside/boltstore/internal/format"
+	"wayside/boltstore/internal/vfs"
 )
 
 // RepairReport is what salvaging a directory did.
 type RepairReport struct {
-	Notes     []string  // what happened to the files
-	Remaining []Finding // what a check says behind it, notes left out
-	Check     CheckReport
+	Notes     []string       // what happened to the files
+	Remaining []fsck.Finding // what a check says behind it, notes left out
+	Check     fsck.CheckReport
 }
 
 // Repair does with the directory of a stopped store what a start does with a damaged
@@ -22,16 +27,16 @@ type RepairReport struct {
 // journal is replayed. A directory that is not damaged so is left as it is. Copies of the
 // journal's files stay beside those that are set aside. tell counts the entries of the
 // check at the end; how long the mending before it takes is not known.
-func Repair(dir string, logger *slog.Logger, progress Progress) (out RepairReport, err error) {
+func Repair(dir string, logger *slog.Logger, progress backup.Progress) (out RepairReport, err error) {
 	mends := false
-	o, err := offlineOptions(dir, logger, func(i *Inspection) error {
+	o, err := offlineOptions(dir, logger, func(i *fsck.Inspection) error {
 		mends = len(i.Repairable()) > 0
-		if !i.mainFileCorrupt() {
+		if !i.MainFileCorrupt() {
 			return nil
 		}
 		kept, err := keepJournal(dir)
 		if len(kept) > 0 {
-			out.Notes = append(out.Notes, fmt.Sprintf("%d files of the journal are copied beside it, as *%s*", len(kept), setAsideMark))
+			out.Notes = append(out.Notes, fmt.Sprintf("%d files of the journal are copied beside it, as *%s*", len(kept), format.SetAsideMark))
 		}
 		return err
 	})
@@ -49,12 +54,12 @@ func Repair(dir string, logger *slog.Logger, progress Progress) (out RepairRepor
 	if err != nil {
 		return out, fmt.Errorf("salvage store: %w", err)
 	}
-	i, err := Inspect(dir)
+	i, err := fsck.Inspect(dir)
 	if err != nil {
 		return out, fmt.Errorf("check what was salvaged: %w", err)
 	}
 	i.Progress = progress
-	out.Check, err = i.Check(func(f Finding) {
+	out.Check, err = i.Check(func(f fsck.Finding) {
 		if !f.Note && len(out.Remaining) < maxRemaining {
 			out.Remaining = append(out.Remaining, f)
 		}
@@ -68,7 +73,7 @@ const maxRemaining = 1000
 // keepJournal copies the files of the journal under names that no start looks at: what
 // they hold of topics whose names are lost goes with the first start.
 func keepJournal(dir string) (names []string, err error) {
-	mark := setAsideMark + time.Now().UTC().Format("20060102T150405")
+	mark := format.SetAsideMark + time.Now().UTC().Format("20060102T150405")
 	list, err := os.ReadDir(dir)
 	for _, e := range list {
 		if !strings.HasSuffix(e.Name(), ".seg") {
@@ -76,8 +81,8 @@ func keepJournal(dir string) (names []string, err error) {
 		}
 		name := e.Name() + mark
 		to := filepath.Join(dir, name)
-		if err := copyFile(filepath.Join(dir, e.Name()), to); err != nil {
-			return names, errors.Join(fmt.Errorf("keep a copy of the journal: %w", err), removeIfExists(to))
+		if err := backup.CopyFile(filepath.Join(dir, e.Name()), to); err != nil {
+			return names, errors.Join(fmt.Errorf("keep a copy of the journal: %w", err), vfs.RemoveIfExists(to))
 		}
 		names = append(names, name)
 	}

@@ -1,6 +1,7 @@
 package boltstore
 
 import (
+	"wayside/boltstore/internal/format"
 	"wayside/edge"
 	"wayside/edge/memory"
 )
@@ -13,14 +14,14 @@ type blockMerger struct {
 	bytes   int
 }
 
-func (m *blockMerger) add(c *block) error {
-	walk := c.framesFrom(c.firstEntry)
-	for walk.more() {
-		f, ok := walk.readFrame()
+func (m *blockMerger) add(c *format.Block) error {
+	walk := c.FramesFrom(c.FirstEntry)
+	for walk.More() {
+		f, ok := walk.ReadFrame()
 		if !ok {
 			continue
 		}
-		e, err := c.decode(f)
+		e, err := c.Decode(f)
 		if err != nil {
 			continue
 		}
@@ -34,10 +35,10 @@ func (m *blockMerger) add(c *block) error {
 }
 
 // copy takes a chunk as it is. What in it is rotten stays so: readers see it.
-func (m *blockMerger) copy(c *block) error {
+func (m *blockMerger) copy(c *format.Block) error {
 	m.flush()
-	value := m.alloc(c.value.size())
-	read, err := c.value.slice(value, 0, len(value))
+	value := m.alloc(c.Value.Size())
+	read, err := c.Value.Slice(value, 0, len(value))
 	if err == nil {
 		copy(value, read) // short values are cached, and not read into value
 		m.put(c, value)
@@ -46,9 +47,9 @@ func (m *blockMerger) copy(c *block) error {
 }
 
 // put adds c unchanged. value is its encoding, and is not copied.
-func (m *blockMerger) put(c *block, value []byte) {
+func (m *blockMerger) put(c *format.Block, value []byte) {
 	m.flush()
-	m.out = append(m.out, flushedBlock{c.ledger, rawBlock{c.firstEntry, c.lastEntry(), value}})
+	m.out = append(m.out, flushedBlock{c.Ledger, format.RawBlock{FirstEntry: c.FirstEntry, Value: value}})
 }
 
 // alloc is memory for a value: of the arena, unless that is used up.
@@ -72,15 +73,14 @@ func (m *blockMerger) flush() {
 	}
 	first := &m.entries[0]
 	start := len(m.buf)
-	value := appendBlock(m.buf, first.Position, first.Index, len(m.entries), func(i int) (*edge.EntryMetadata, []byte) {
+	value := format.AppendBlock(m.buf, first.Position, first.Index, len(m.entries), func(i int) (*edge.EntryMetadata, []byte) {
 		return &m.entries[i].Meta, m.entries[i].Data
 	})
 	if cap(value) == cap(m.buf) {
 		m.buf = value
 	}
 	value = value[start:len(value):len(value)]
-	last := m.entries[len(m.entries)-1].Position.Entry
-	m.out = append(m.out, flushedBlock{first.Position.Ledger, rawBlock{first.Position.Entry, last, value}})
+	m.out = append(m.out, flushedBlock{first.Position.Ledger, format.RawBlock{FirstEntry: first.Position.Entry, Value: value}})
 	m.entries, m.bytes = m.entries[:0], 0
 }
 

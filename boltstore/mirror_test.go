@@ -9,6 +9,8 @@ import (
 
 	"go.etcd.io/bbolt"
 	berrors "go.etcd.io/bbolt/errors"
+
+	"wayside/boltstore/internal/format"
 )
 
 // TestCorruptValuesOnAFullDisk opens a store that has no space to commit their repair.
@@ -21,17 +23,17 @@ func TestCorruptValuesOnAFullDisk(t *testing.T) {
 	must(t, onCommitter(s, func() error {
 		return s.committer.update(func(g *commitBatch) error {
 			g.changed = true
-			values := g.tx.Bucket(bucketCatalog)
+			values := g.tx.Bucket(format.BucketCatalog)
 			return errors.Join(
 				corruptValue(values, []byte("one copy")),
-				corruptValue(values, []byte("both copies")), corruptValue(g.tx.Bucket(bucketCatalogMirror), []byte("both copies")),
+				corruptValue(values, []byte("both copies")), corruptValue(g.tx.Bucket(format.BucketCatalogMirror), []byte("both copies")),
 				values.Put([]byte("kez"), bytes.Clone(values.Get([]byte("key")))), values.Delete([]byte("key")))
 		})
 	}))
 	must(t, s.Close())
 
 	o.hooks.commit = func(tx *bbolt.Tx) error {
-		if tx.Bucket(bucketCatalog).Get([]byte("key")) != nil { // the repair
+		if tx.Bucket(format.BucketCatalog).Get([]byte("key")) != nil { // the repair
 			return berrors.ErrMaxSizeReached
 		}
 		return tx.Commit()

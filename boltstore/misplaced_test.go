@@ -8,13 +8,15 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"wayside/boltstore/internal/boltfile"
+	"wayside/boltstore/internal/format"
 	"wayside/edge"
 )
 
 // editMain changes a closed store's main file through bbolt.
 func editMain(t *testing.T, o Options, change func(tx *bbolt.Tx) error) {
 	t.Helper()
-	db, err := openWritable(mainPath(t, o.Path), 0)
+	db, err := boltfile.OpenWritable(mainPath(t, o.Path), 0)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -29,7 +31,7 @@ func editMain(t *testing.T, o Options, change func(tx *bbolt.Tx) error) {
 // topicBuckets are those of the topics of template, in order of their creation.
 func topicBuckets(tx *bbolt.Tx) (list []*bbolt.Bucket) {
 	for n := range uint64(3) {
-		list = append(list, topicBucket(tx, n+1))
+		list = append(list, format.TopicBucket(tx, n+1))
 	}
 	return list
 }
@@ -63,7 +65,7 @@ func TestStateOfAnotherTopic(t *testing.T) {
 	drainJournal(t, o)
 	editMain(t, o, func(tx *bbolt.Tx) error {
 		topics := topicBuckets(tx)
-		for _, bucket := range [][]byte{bucketCursors, bucketProperties, bucketProducers} {
+		for _, bucket := range [][]byte{format.BucketCursors, format.BucketProperties, format.BucketProducers} {
 			k, v := topics[0].Bucket(bucket).Cursor().First()
 			if err := topics[1].Bucket(bucket).Put(bytes.Clone(k), bytes.Clone(v)); err != nil {
 				return err
@@ -99,11 +101,11 @@ func TestAValueWhereABucketWas(t *testing.T) {
 	}
 	o.Path = copyDir(t, o.Path) // as a crash leaves it: the start has something to save
 	editMain(t, o, func(tx *bbolt.Tx) error {
-		b := topicBucket(tx, 1)
-		if err := b.DeleteBucket(bucketCursors); err != nil {
+		b := format.TopicBucket(tx, 1)
+		if err := b.DeleteBucket(format.BucketCursors); err != nil {
 			return err
 		}
-		return b.Put(bucketCursors, []byte("value"))
+		return b.Put(format.BucketCursors, []byte("value"))
 	})
 	s = mustOpen(t, o)
 	if r := s.Stats().RecoveryNotes; len(r) != 1 {
@@ -124,7 +126,7 @@ func TestAVolumeThatIsNotListed(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	editMain(t, o, func(tx *bbolt.Tx) error { return tx.Bucket(bucketMeta).Delete(volumeKey(1)) })
+	editMain(t, o, func(tx *bbolt.Tx) error { return tx.Bucket(format.BucketMeta).Delete(format.VolumeKey(1)) })
 	missing, named, err := small.open(o.Path)
 	if err != nil || missing > 0 || len(named) == 0 {
 		t.Errorf("%d entries are missing, named %q: %v", missing, named, err)
@@ -138,7 +140,7 @@ func TestAVolumeThatIsNotListed(t *testing.T) {
 func TestATopicWithoutARecord(t *testing.T) {
 	o := spreadOptions(t)
 	template(t, o)
-	editMain(t, o, func(tx *bbolt.Tx) error { return tx.Bucket(bucketTopicMeta).Delete(numberKey(3)) })
+	editMain(t, o, func(tx *bbolt.Tx) error { return tx.Bucket(format.BucketTopicMeta).Delete(format.NumberKey(3)) })
 	s := mustOpen(t, o)
 	if r := s.Stats().RecoveryNotes; len(r) != 1 {
 		t.Errorf("remarks %q", r)
@@ -151,8 +153,8 @@ func TestBucketsInPlaceOfTopicMetadataAreReplaced(t *testing.T) {
 	o := spreadOptions(t)
 	stored := template(t, o)
 	editMain(t, o, func(tx *bbolt.Tx) error {
-		_, err1 := ensureBucket(tx.Bucket(bucketTopicMeta), numberKey(1))
-		_, err2 := ensureBucket(topicBucket(tx, 2), keyTopicMeta)
+		_, err1 := format.EnsureBucket(tx.Bucket(format.BucketTopicMeta), format.NumberKey(1))
+		_, err2 := format.EnsureBucket(format.TopicBucket(tx, 2), format.KeyTopicMeta)
 		return errors.Join(err1, err2)
 	})
 	if n := look(t, mustOpen(t, o), stored); n != 123 {

@@ -5,8 +5,11 @@ import (
 	"fmt"
 	"slices"
 
-	"go.etcd.io/bbolt"
-
+	"wayside/boltstore/internal/boltfile"
+	"wayside/boltstore/internal/format"
+	"wayside/boltstore/internal/gcplan"
+	"wayside/boltstore/internal/index"
+	"wayside/boltstore/internal/volume"
 	"wayside/edge"
 	"wayside/edge/memory"
 )
@@ -14,12 +17,12 @@ import (
 // relocation is a volume being moved into the main file.
 type relocation struct {
 	volume    uint64
-	topic     *topic
+	topic     *index.Topic
 	ledger    int64 // ledger under way, 0 for none
 	nextEntry int64 // entries before it have been copied
 	target    uint64
-	live      *liveSet
-	dead      count // acknowledged chunks before after, which were not copied
+	live      *gcplan.LiveSet
+	dead      format.Amount // acknowledged chunks before after, which were not copied
 }
 
 // relocateStep does one step of moving a volume; more is false at its end.
@@ -47,7 +50,7 @@ func (r *reclaimer) relocateStep(c *gcPass) (more bool, err error) {
 // pickLedger finds a ledger of the topic that lies in the volume, or ends the topic.
 func (r *reclaimer) pickLedger(m *relocation) error {
 	t := m.topic
-	if t.meta.open.file == m.volume && t.meta.open.info.Entries() > 0 {
+	if t.Meta.Open.File == m.volume && t.Meta.Open.Info.Entries() > 0 {
 		return r.forceRoll(t)
 	}
 	ledgers, states, err := r.ledgersAndCursors(t)
@@ -55,9 +58,9 @@ func (r *reclaimer) pickLedger(m *relocation) error {
 		return err
 	}
 	for _, p := range ledgers {
-		if p.file == m.volume {
-			m.ledger, m.nextEntry, m.live, m.target = p.info.Ledger, 0, newLiveSet(states), r.store.main.number
-			m.dead = count{}
+		if p.File == m.volume {
+			m.ledger, m.nextEntry, m.live, m.target = p.Info.Ledger, 0, gcplan.NewLiveSet(states), r.store.main.Number
+			m.dead = format.Amount{}
 			return nil
 		}
 	}
@@ -66,7 +69,7 @@ func (r *reclaimer) pickLedger(m *relocation) error {
 }
 
 // forceRoll closes a topic's open ledger because of the file that it lies in.
-func (r *reclaimer) forceRoll(t *topic) error {
+func (r *reclaimer) forceRoll(t *index.Topic) error {
 	return r.store.committer.update(func(g *commitBatch) error {
 		w, err := g.loadDelta(t)
 		if err != nil {
@@ -82,14 +85,14 @@ func (c *committer) update(apply func(g *commitBatch) error) error {
 	if err := g.begin(); err != nil {
 		return err
 	}
-	err := catchTxFaults(g.tx, func() error {
+	err := boltfile.CatchTxFaults(g.tx, func() error {
 		if err := apply(g); err != nil {
 			return err
 		}
 		return g.apply()
 	})
 	if err != nil || !g.changed {
-		return joinRollback(c.store.table.retrier.classify(err), g.tx)
+		return joinRollback(c.store.table.Retrier.Classify(err), g.tx)
 	}
 	if err := c.commit(g.tx); err != nil {
 		return err
@@ -101,7 +104,7 @@ func (c *committer) update(apply func(g *commitBatch) error) error {
 // loadDelta is touch for a topic that may not be open: it is then given what an open
 // one has in memory for the length of the group. What the journal knows of it is saved,
 // or would be saved later over what the group does.
-func (g *commitBatch) loadDelta(t *topic) (*topicDelta, error) {
+func (g *commitBatch) loadDelta(t *index.Topic) (*topicDelta, error) {
 	w := g.delta(t)
 	if err := g.writeDirtyState(t); err != nil {
 		return nil, err
@@ -125,12 +128,12 @@ func (r *reclaimer) relocateBlocks(m *relocation) error {
 	}
 	size := 0
 	for _, c := range blocks {
-		size += len(c.value) + pageSize
+		size += len(c.Value) + boltfile.PageSize
 	}
 	if err := r.store.allocator.reserve(int64(size), 1); err != nil {
 		return err
 	}
-	if m.target != r.store.main.number {
+	if m.target != r.store.main.Number {
 		m.ledger = 0 // its file turned over: again, into the new one
 		return nil
 	}
@@ -139,16 +142,16 @@ func (r *reclaimer) relocateBlocks(m *relocation) error {
 		if err != nil {
 			return err
 		}
-		if getValue(b.Bucket(bucketLedgers), ledgerKey(m.ledger)) == nil {
+		if format.GetValue(b.Bucket(format.BucketLedgers), format.LedgerKey(m.ledger)) == nil {
 			done = true // trimmed meanwhile
 			return nil
 		}
-		if err := putBlocks(b, m.ledger, blocks); err != nil {
+		if err := format.PutBlocks(b, m.ledger, blocks); err != nil {
 			return err
 		}
 		g.changed = true
 		if done {
-			return errors.Join(addReclaimed(b, m.topic.number, m.ledger, m.dead.plus(dead)), g.relocate(m.topic, m.ledger))
+			return errors.Join(format.AddReclaimed(b, m.topic.Number, m.ledger, m.dead.Plus(dead)), g.relocate(m.topic, m.ledger))
 		}
 		return nil
 	})
@@ -158,46 +161,41 @@ func (r *reclaimer) relocateBlocks(m *relocation) error {
 	if done {
 		m.ledger = 0
 	} else {
-		m.nextEntry, m.dead = next, m.dead.plus(dead)
+		m.nextEntry, m.dead = next, m.dead.Plus(dead)
 	}
 	return nil
 }
 
-type rawBlock struct {
-	first, last int64
-	value       []byte
-}
-
 // readLiveBlocks copies the next chunks that a cursor still needs out of the volume. It returns
 // the entry to continue at, and the acknowledged chunks that it skipped on the way.
-func (r *reclaimer) readLiveBlocks(m *relocation) (blocks []rawBlock, next int64, dead count, done bool, err error) {
+func (r *reclaimer) readLiveBlocks(m *relocation) (blocks []format.RawBlock, next int64, dead format.Amount, done bool, err error) {
 	size := 0
 	rest := wholeLedger(m.ledger)
 	rest.First.Entry = m.nextEntry
-	err = r.store.table.viewLedger(m.topic, m.volume, m.ledger, func(src blockIter) error {
-		return eachBlock(src, rest, func(c *block, _ edge.Range) error {
+	err = r.store.table.ViewLedger(m.topic, m.volume, m.ledger, func(src volume.BlockIter) error {
+		return volume.EachBlock(src, rest, func(c *format.Block, _ edge.Range) error {
 			switch {
-			case m.live.isDead(c):
-				dead = dead.plus(c.totals())
+			case m.live.IsDead(c):
+				dead = dead.Plus(c.Totals())
 				return nil
-			case size > 0 && size+c.value.size() > relocateBytes:
-				next = c.firstEntry
-				return errStop
+			case size > 0 && size+c.Value.Size() > relocateBytes:
+				next = c.FirstEntry
+				return index.ErrStop
 			}
-			v, err := c.value.slice(nil, 0, c.value.size())
+			v, err := c.Value.Slice(nil, 0, c.Value.Size())
 			if err != nil {
 				return err
 			}
-			if _, borrowed := c.value.(mmapValue); borrowed || len(v) <= memory.Large {
+			if _, borrowed := c.Value.(format.BytesValue); borrowed || len(v) <= memory.Large {
 				v = slices.Clone(v) // a large value that was read has a buffer of its own already
 			}
-			blocks = append(blocks, rawBlock{c.firstEntry, c.lastEntry(), v})
+			blocks = append(blocks, format.RawBlock{FirstEntry: c.FirstEntry, Value: v})
 			size += len(v)
 			return nil
 		})
 	})
 	switch {
-	case errors.Is(err, errStop):
+	case errors.Is(err, index.ErrStop):
 		return blocks, next, dead, false, nil
 	case errors.Is(err, edge.ErrCorrupt) || errors.Is(err, edge.ErrClosed):
 		r.store.logger().Warn("part of a ledger cannot be moved and is lost", "ledger", m.ledger, "error", err)
@@ -206,28 +204,8 @@ func (r *reclaimer) readLiveBlocks(m *relocation) (blocks []rawBlock, next int64
 	return blocks, 0, dead, true, err
 }
 
-func putBlocks(topic *bbolt.Bucket, id int64, blocks []rawBlock) error {
-	log, err := ensureBucket(topic, bucketBlocks, ledgerKey(id))
-	if err != nil {
-		return err
-	}
-	log.FillPercent = appendFill
-	for _, c := range blocks {
-		b, err := ensureBucket(log, numberKey(uint64(c.first)))
-		if err != nil {
-			return err
-		}
-		b.FillPercent = appendFill
-		memory.MakeRoom(len(c.value)) // the commit copies it into pages
-		if err := putValue(b, keyValue, c.value); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
 // relocate notes that a closed ledger lies in the main file now.
-func (g *commitBatch) relocate(t *topic, id int64) error {
+func (g *commitBatch) relocate(t *index.Topic, id int64) error {
 	w, err := g.loadDelta(t)
 	if err != nil {
 		return err
@@ -235,18 +213,18 @@ func (g *commitBatch) relocate(t *topic, id int64) error {
 	list := w.closedLedgers()
 	for i := range list {
 		p := &list[i]
-		if p.info.Ledger != id {
+		if p.Info.Ledger != id {
 			continue
 		}
 		if err := g.removeFromVolume(p); err != nil {
 			return err
 		}
-		p.file = g.store.main.number
+		p.File = g.store.main.Number
 		b, err := g.bucket(t)
 		if err != nil {
 			return err
 		}
-		if err := putLedger(b, t.number, p); err != nil {
+		if err := format.PutLedger(b, t.Number, p); err != nil {
 			return err
 		}
 	}

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"go.etcd.io/bbolt"
+
+	"wayside/boltstore/internal/boltfile"
 )
 
 // Options configure a Store. DefaultOptions fills in all but Path.
@@ -114,7 +116,7 @@ func (o Options) withLimits() (Options, error) {
 		return o, fmt.Errorf("store: quota of %d bytes", o.Quota)
 	case o.FileLimit < minFileLimit:
 		return o, fmt.Errorf("store: file limit of %d bytes, at least %d", o.FileLimit, minFileLimit)
-	case o.BatchBytes < pageSize || o.BatchBytes > maxBatchBytes:
+	case o.BatchBytes < boltfile.PageSize || o.BatchBytes > maxBatchBytes:
 		return o, fmt.Errorf("store: groups of %d bytes", o.BatchBytes)
 	case o.CommitDelay < 0 || o.SaveInterval <= 0:
 		return o, errors.New("store: negative delay or no save interval")
@@ -122,9 +124,9 @@ func (o Options) withLimits() (Options, error) {
 		return o, errors.New("store: volumes under 1 MiB, or ledgers without size")
 	}
 	if o.JournalSegment == 0 {
-		o.JournalSegment = min(max(o.JournalBytes/4/pageSize*pageSize, minJournalSegment), 16<<20)
+		o.JournalSegment = min(max(o.JournalBytes/4/boltfile.PageSize*boltfile.PageSize, minJournalSegment), 16<<20)
 	}
-	if o.JournalBytes <= 0 || o.JournalSegment < 0 || o.JournalSegment%pageSize != 0 {
+	if o.JournalBytes <= 0 || o.JournalSegment < 0 || o.JournalSegment%boltfile.PageSize != 0 {
 		return o, fmt.Errorf("store: journal of %d bytes in segments of %d", o.JournalBytes, o.JournalSegment)
 	}
 	o.SaveInterval += o.CommitDelay // so that cursors ride with the group that waits
@@ -146,7 +148,7 @@ func (o Options) journalReserve() int64 {
 // disk or the limit is full, and the step of growth.
 func (o Options) space() space {
 	return space{
-		reserve: min(max(o.FileLimit/32, 256<<10), 16<<20) / pageSize * pageSize,
-		step:    min(max(o.FileLimit/64, 64<<10), 2<<20) / pageSize * pageSize,
+		reserve: min(max(o.FileLimit/32, 256<<10), 16<<20) / boltfile.PageSize * boltfile.PageSize,
+		step:    min(max(o.FileLimit/64, 64<<10), 2<<20) / boltfile.PageSize * boltfile.PageSize,
 	}
 }

@@ -9,6 +9,8 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"wayside/boltstore/internal/boltfile"
+	"wayside/boltstore/internal/format"
 	"wayside/edge"
 )
 
@@ -30,16 +32,16 @@ func TestDamagedIndexPageLosesNoEntries(t *testing.T) {
 	drainJournal(t, o)
 	var topicsPage, topicPage, blocksPage, branch uint64
 	editMain(t, o, func(tx *bbolt.Tx) error {
-		must(t, unshareTopics(tx)) // as every commit of the store does
-		b := topicBucket(tx, 1)
-		blocks := b.Bucket(bucketBlocks)
-		topicsPage, topicPage = uint64(tx.Bucket(bucketTopics).Root()), uint64(b.Root())
+		must(t, format.UnshareTopics(tx)) // as every commit of the store does
+		b := format.TopicBucket(tx, 1)
+		blocks := b.Bucket(format.BucketBlocks)
+		topicsPage, topicPage = uint64(tx.Bucket(format.BucketTopics).Root()), uint64(b.Root())
 		blocksPage, branch = uint64(blocks.Root()), uint64(blocks.Bucket(firstKey(blocks)).Root())
 		return nil
 	})
 	file, err := os.ReadFile(mainPath(t, o.Path))
 	must(t, err)
-	p := file[branch*pageSize:]
+	p := file[branch*boltfile.PageSize:]
 	flags, count := binary.NativeEndian.Uint16(p[8:]), int(binary.NativeEndian.Uint16(p[10:]))
 	if flags != 1 || count < 2 {
 		t.Fatalf("the ledger's root has flags %d and %d elements, want a branch page", flags, count)
@@ -52,7 +54,7 @@ func TestDamagedIndexPageLosesNoEntries(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			o := withPath(o, copyDir(t, o.Path))
 			edit(t, mainPath(t, o.Path), func(b []byte) []byte {
-				copy(b[id*pageSize:], bytes.Repeat([]byte{0xFF}, pageSize))
+				copy(b[id*boltfile.PageSize:], bytes.Repeat([]byte{0xFF}, boltfile.PageSize))
 				return b
 			})
 			for range 2 {
@@ -69,13 +71,5 @@ func TestDamagedIndexPageLosesNoEntries(t *testing.T) {
 				must(t, s.Close())
 			}
 		})
-	}
-}
-
-func TestLossBeforeARelinkedLedgerGetsAPlaceholder(t *testing.T) {
-	open := ledgerMeta{info: edge.LedgerInfo{Ledger: 9, Last: -1, MessagesBefore: 30, EntriesBefore: 30}}
-	list := rebuildLedgerList(&topicMeta{}, []ledgerMeta{open}, map[int64]*foundLedger{5: {file: 1, entries: 10, last: 9, begin: 20, end: 30}})
-	if len(list) != 3 || list[0].file != noFile || list[0].info.Messages != 20 || list[1].info.Messages != 10 {
-		t.Errorf("ledgers %+v, want a placeholder of 20 messages before the found ledger of 10", list)
 	}
 }

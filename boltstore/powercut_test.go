@@ -14,6 +14,9 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"wayside/boltstore/internal/boltfile"
+	"wayside/boltstore/internal/format"
 )
 
 // TestPowerCut records every write of a working child with strace and cuts the power
@@ -110,7 +113,7 @@ func moments(r *rand.Rand, meta *recording, n int) []int {
 		switch {
 		case ev.ofMeta():
 			metas = append(metas, i+1)
-		case ev.kind == eventRename && strings.HasSuffix(ev.to, fileSuffix):
+		case ev.kind == eventRename && strings.HasSuffix(ev.to, format.FileSuffix):
 			mains = append(mains, i)
 		}
 		if ev.kind == eventRename {
@@ -135,7 +138,7 @@ func moments(r *rand.Rand, meta *recording, n int) []int {
 
 // ofMeta tells writes of a main file's meta pages.
 func (ev event) ofMeta() bool {
-	return ev.kind == eventWrite && strings.HasSuffix(ev.name, fileSuffix) && ev.offset < 2*pageSize
+	return ev.kind == eventWrite && strings.HasSuffix(ev.name, format.FileSuffix) && ev.offset < 2*boltfile.PageSize
 }
 
 // startAfterCut wants a store that starts as if nothing had happened, holds what was
@@ -175,8 +178,10 @@ type listener struct {
 }
 
 func (l *listener) Enabled(_ context.Context, level slog.Level) bool { return level >= slog.LevelError }
-func (l *listener) WithAttrs([]slog.Attr) slog.Handler               { return l }
-func (l *listener) WithGroup(string) slog.Handler                    { return l }
+
+func (l *listener) WithAttrs([]slog.Attr) slog.Handler { return l }
+
+func (l *listener) WithGroup(string) slog.Handler { return l }
 
 func (l *listener) Handle(_ context.Context, r slog.Record) error {
 	l.mu.Lock()

@@ -4,6 +4,8 @@ import (
 	"math/rand/v2"
 	"strings"
 	"testing"
+
+	"wayside/boltstore/internal/format"
 )
 
 // leftOut are syncs that a broken store would leave out, by what breaks without them.
@@ -20,11 +22,13 @@ var leftOut = []struct {
 	{"meta pages of the main file", func(ev event, meta bool) bool { return ofMain(ev) && meta }},
 	{"directory", func(ev event, _ bool) bool { return ev.kind == eventSyncDir }},
 	{"files before they get their names", func(ev event, _ bool) bool {
-		return ev.kind == eventSync && strings.HasSuffix(ev.name, tempSuffix)
+		return ev.kind == eventSync && strings.HasSuffix(ev.name, format.TempSuffix)
 	}},
 }
 
-func ofMain(ev event) bool { return ev.kind == eventSync && strings.HasSuffix(ev.name, fileSuffix) }
+func ofMain(ev event) bool {
+	return ev.kind == eventSync && strings.HasSuffix(ev.name, format.FileSuffix)
+}
 
 // TestPowerCutFindsWhatIsBroken leaves some syncs out of the record of a store, and wants
 // the power cuts of TestPowerCut to find what that breaks, within 100 of them.

@@ -45,7 +45,7 @@ func TestPulse(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	if err := os.Remove(s.main.path); err != nil {
+	if err := os.Remove(s.main.Path); err != nil {
 		t.Fatal(err)
 	}
 	if err := await(func(done func(error)) { s.PutValue("k", []byte("w"), done) }); !errors.Is(err, edge.ErrStorage) {

@@ -8,13 +8,16 @@ import (
 
 	"go.etcd.io/bbolt"
 
-	"wayside/boltstore/journal"
+	"wayside/boltstore/internal/format"
+	"wayside/boltstore/internal/identity"
+	"wayside/boltstore/internal/index"
+	"wayside/boltstore/internal/journal"
 	"wayside/edge"
 )
 
 // Every segment of the journal tells the names of the topics that it has records of, so
 // that topics whose main file was lost come back with what the journal has of them:
-// changeTopicHeader is told once in a segment, with the topic as it stood before that group.
+// ChangeTopicHeader is told once in a segment, with the topic as it stood before that group.
 // Entries that lay in the lost file are lost, and acknowledgements that were only there are
 // forgotten. Deletions are told too, or what was deleted not long ago would come back.
 //
@@ -24,10 +27,10 @@ import (
 // journalTopicHeaders adds to the payload what its segment does not tell yet.
 func (g *commitBatch) journalTopicHeaders() {
 	s := g.store
-	turns := s.table.journal.SegmentAvailable() < int64(len(s.committer.payload)+topicHeaderBytes*len(g.deltas))
+	turns := s.table.Journal.SegmentAvailable() < int64(len(s.committer.payload)+topicHeaderBytes*len(g.deltas))
 	for _, w := range g.deltas {
-		if turns || s.committer.lastSegment == 0 || w.topic.headerSegment != s.committer.lastSegment {
-			g.appendChange(changeTopicHeader, w, w.appendHeader)
+		if turns || s.committer.lastSegment == 0 || w.topic.HeaderSegment != s.committer.lastSegment {
+			g.appendChange(format.ChangeTopicHeader, w, w.appendHeader)
 			w.hasHeader = true
 		}
 	}
@@ -36,13 +39,13 @@ func (g *commitBatch) journalTopicHeaders() {
 // topicHeaderBytes is about what is told of a topic.
 const topicHeaderBytes = 256
 
-// appendHeader appends the body of a changeTopicHeader.
+// appendHeader appends the body of a ChangeTopicHeader.
 func (w *topicDelta) appendHeader(b []byte) []byte {
-	var marks []cursorMark
+	var marks []format.CursorMark
 	if w.log != nil {
 		marks = w.log.marks
 	}
-	return appendTopicHeader(b, w.topic.name, &w.topic.meta.open, marks)
+	return format.AppendTopicHeader(b, w.topic.Name, &w.topic.Meta.Open, marks)
 }
 
 // journalDeletions tells which topics the group has deleted, before anybody is answered.
@@ -54,13 +57,13 @@ func (g *commitBatch) journalDeletions() {
 	g.beginPayload()
 	for _, w := range g.deltas {
 		if w.deleted {
-			g.appendChange(changeDeleteTopic, w, func(b []byte) []byte { return b })
+			g.appendChange(format.ChangeDeleteTopic, w, func(b []byte) []byte { return b })
 		}
 	}
-	at, number, err := s.table.journal.Append(s.committer.payload)
+	at, number, err := s.table.Journal.Append(s.committer.payload)
 	if err != nil {
 		s.logger().Warn("a deletion is not in the journal: the topic would come back if the main file were lost", "error", err)
-		if s.table.journal.Failed() != nil {
+		if s.table.Journal.Failed() != nil {
 			s.committer.setFailure(err)
 		}
 		return
@@ -72,8 +75,8 @@ func (g *commitBatch) journalDeletions() {
 
 // journalTopic is what the journal tells of one that the main file does not know.
 type journalTopic struct {
-	topic
-	marks []cursorMark
+	index.Topic
+	marks []format.CursorMark
 }
 
 // rebuilder gathers topics that the main file has lost.
@@ -89,41 +92,41 @@ func (r *rebuilder) record(g journal.Record) error {
 	if g.Corrupt {
 		return nil
 	}
-	return eachChange(g.Data, func(c change) {
-		kind, key, incarnation := c.kind, c.topic, c.incarnation
+	return format.EachChange(g.Data, func(c format.Change) {
+		kind, key, incarnation := c.Kind, c.Topic, c.Incarnation
 		r.next = max(r.next, key+1)
-		if kind == changeDeleteTopic {
+		if kind == format.ChangeDeleteTopic {
 			r.deleted[key] = incarnation
 			delete(r.found, key)
 		}
-		if kind != changeTopicHeader || r.known[key] || r.found[key] != nil {
+		if kind != format.ChangeTopicHeader || r.known[key] || r.found[key] != nil {
 			return
 		}
-		name, open, marks, ok := c.topicHeader()
+		name, open, marks, ok := c.TopicHeader()
 		if !ok {
 			return
 		}
-		t := journalTopic{topic{number: key, name: name}, marks}
-		t.meta = metaFromJournal(open)
-		t.meta.incarnation = incarnation
+		t := journalTopic{index.Topic{Number: key, Name: name}, marks}
+		t.Meta = metaFromJournal(open)
+		t.Meta.Incarnation = incarnation
 		r.found[key] = &t
 	})
 }
 
 // metaFromJournal returns the record of a topic of which only the open ledger is known.
 // The ledger keeps its span, so that readers get the entries outside the journal as lost.
-func metaFromJournal(open ledgerMeta) topicMeta {
-	open.file = noFile
-	return topicMeta{open: open, trimmedTotals: open.totalsBefore(), flushedTo: open.info.Start().Next()}
+func metaFromJournal(open format.LedgerMeta) format.TopicMeta {
+	open.File = format.NoFile
+	return format.TopicMeta{Open: open, TrimmedTotals: open.TotalsBefore(), FlushedTo: open.Info.Start().Next()}
 }
 
 // rebuild makes topics anew that the main file has lost and the journal knows.
 func (rc *recovery) rebuild() error {
 	r := rebuilder{known: map[uint64]bool{}, found: map[uint64]*journalTopic{}, deleted: map[uint64]uint64{}}
-	for _, t := range rc.store.table.topics {
-		r.known[t.number] = true
+	for _, t := range rc.store.table.Topics {
+		r.known[t.Number] = true
 	}
-	if _, err := rc.store.table.journal.Replay(0, r.record); err != nil {
+	if _, err := rc.store.table.Journal.Replay(0, r.record); err != nil {
 		return err
 	}
 	rc.store.nextTopic = max(rc.store.nextTopic, r.next)
@@ -131,15 +134,15 @@ func (rc *recovery) rebuild() error {
 		return fmt.Errorf("delete topics again: %w", err)
 	}
 	names := map[edge.TopicName]bool{}
-	for name := range rc.store.table.topics {
+	for name := range rc.store.table.Topics {
 		names[name] = true
 	}
 	keys := slices.Sorted(maps.Keys(r.found))
 	slices.Reverse(keys) // of topics with one name the newest counts
 	var list []*journalTopic
 	for _, key := range keys {
-		if t := r.found[key]; !names[t.name] {
-			names[t.name] = true
+		if t := r.found[key]; !names[t.Name] {
+			names[t.Name] = true
 			list = append(list, t)
 		}
 	}
@@ -156,16 +159,16 @@ func (rc *recovery) rebuild() error {
 
 // redoDeletions deletes topics that an older main file still has.
 func (rc *recovery) redoDeletions(ended map[uint64]uint64) error {
-	var list []*topic
-	for _, t := range rc.store.table.topics {
-		if incarnation, ok := ended[t.number]; ok && sameLineage(incarnation, t.meta.incarnation) {
+	var list []*index.Topic
+	for _, t := range rc.store.table.Topics {
+		if incarnation, ok := ended[t.Number]; ok && identity.SameLineage(incarnation, t.Meta.Incarnation) {
 			list = append(list, t)
 		}
 	}
 	for batch := range slices.Chunk(list, topicsPerTx) {
 		err := rc.store.committer.update(func(g *commitBatch) error {
 			for _, t := range batch {
-				if err := (&deleteOp{store: rc.store, name: t.name}).apply(g); err != nil {
+				if err := (&deleteOp{store: rc.store, name: t.Name}).apply(g); err != nil {
 					return err
 				}
 			}
@@ -189,39 +192,39 @@ func (rc *recovery) createFromJournal(batch []*journalTopic) error {
 			}
 		}
 		// A crash must not keep the next start from replaying these topics in full.
-		return deleteKey(g.tx.Bucket(bucketMeta), keyCheckpoint)
+		return format.DeleteKey(g.tx.Bucket(format.BucketMeta), format.KeyCheckpoint)
 	})
 	if err != nil {
 		return err
 	}
 	for _, t := range batch {
-		rc.store.table.topics[t.name] = &t.topic
-		rc.store.ids.skipTo(t.meta.open.info.Ledger + 1)
-		rc.intactCursors[&t.topic] = nil
+		rc.store.table.Topics[t.Name] = &t.Topic
+		rc.store.ids.SkipTo(t.Meta.Open.Info.Ledger + 1)
+		rc.intactCursors[&t.Topic] = nil
 	}
 	return nil
 }
 
 func (rc *recovery) putFromJournal(tx *bbolt.Tx, t *journalTopic) error {
-	if b := topicBucket(tx, t.number); b != nil { // only the record was lost
-		ledgers, _, err := readLedgers(b, t.number)
+	if b := format.TopicBucket(tx, t.Number); b != nil { // only the record was lost
+		ledgers, _, err := format.ReadLedgers(b, t.Number)
 		for _, p := range slices.Backward(ledgers) {
-			if p.info.Ledger >= t.meta.open.info.Ledger {
-				err = errors.Join(err, deleteKey(b.Bucket(bucketLedgers), ledgerKey(p.info.Ledger))) // the replay adds it again
+			if p.Info.Ledger >= t.Meta.Open.Info.Ledger {
+				err = errors.Join(err, format.DeleteKey(b.Bucket(format.BucketLedgers), format.LedgerKey(p.Info.Ledger))) // the replay adds it again
 			} else {
-				t.meta.closedLedgers, t.meta.trimmedTotals, t.meta.lastClosed = t.meta.closedLedgers+1, p.totalsBefore(), edge.Max(t.meta.lastClosed, p.info.End())
+				t.Meta.ClosedLedgers, t.Meta.TrimmedTotals, t.Meta.LastClosed = t.Meta.ClosedLedgers+1, p.TotalsBefore(), edge.Max(t.Meta.LastClosed, p.Info.End())
 			}
 		}
 		if err != nil {
 			return err
 		}
 	}
-	t.meta.cursors = len(t.marks)
-	if err := rc.completeTopic(tx, &t.topic); err != nil {
+	t.Meta.Cursors = len(t.marks)
+	if err := rc.completeTopic(tx, &t.Topic); err != nil {
 		return err
 	}
 	for _, m := range t.marks {
-		if err := putCursor(topicBucket(tx, t.number), t.number, m.name, &edge.CursorState{MarkDelete: m.markDelete}); err != nil {
+		if err := format.PutCursor(format.TopicBucket(tx, t.Number), t.Number, m.Name, &edge.CursorState{MarkDelete: m.MarkDelete}); err != nil {
 			return err
 		}
 	}

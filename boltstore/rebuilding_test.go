@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"wayside/boltstore/internal/boltfile"
 	"wayside/edge"
 )
 
@@ -44,7 +45,7 @@ func TestLostMainFile(t *testing.T) {
 				case "zeros":
 					edit(t, path, func(b []byte) []byte { return make([]byte, len(b)) })
 				case "cut":
-					edit(t, path, func(b []byte) []byte { return b[:pageSize] })
+					edit(t, path, func(b []byte) []byte { return b[:boltfile.PageSize] })
 				default:
 					must(t, os.Remove(path))
 				}

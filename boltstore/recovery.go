@@ -8,6 +8,10 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"wayside/boltstore/internal/format"
+	"wayside/boltstore/internal/gcplan"
+	"wayside/boltstore/internal/index"
+	"wayside/boltstore/internal/vfs"
 	"wayside/edge"
 )
 
@@ -25,16 +29,16 @@ import (
 type recovery struct {
 	store *Store
 
-	staleKeys [][]byte // keys in the records bucket that are corrupt or misplaced
-	restored  []*topic // topics whose record was read from its copy
-	// intactCursors holds, for each topic with lost or corrupt cursors, the names of the
+	staleKeys [][]byte       // keys in the records bucket that are corrupt or misplaced
+	restored  []*index.Topic // topics whose record was read from its copy
+	// IntactCursors holds, for each topic with lost or corrupt cursors, the names of the
 	// others. The whole journal is then replayed, to restore as many as possible.
-	intactCursors     map[*topic]map[string]bool
-	wantCursors       map[*topic]int // number of cursors that such a topic had
-	needsAudit        bool           // a journal group or a ledger is incomplete
-	formerMain        uint64         // number of the file that was salvaged, 0 for none
-	incarnationsValid bool           // no giving of new birth ids was interrupted
-	metadataLost      bool           // the main file has been lost, or records in it
+	intactCursors     map[*index.Topic]map[string]bool
+	wantCursors       map[*index.Topic]int // number of cursors that such a topic had
+	needsAudit        bool                 // a journal group or a ledger is incomplete
+	formerMain        uint64               // number of the file that was salvaged, 0 for none
+	incarnationsValid bool                 // no giving of new birth ids was interrupted
+	metadataLost      bool                 // the main file has been lost, or records in it
 }
 
 // loadTopics fills the table of topics from the records and, where a record is missing or
@@ -42,18 +46,18 @@ type recovery struct {
 func (rc *recovery) loadTopics(tx *bbolt.Tx) error {
 	parts := map[string]string{}
 	used, recorded := rc.store.committer.savedLease, map[uint64]bool{}
-	add := func(n uint64, name edge.TopicName, meta topicMeta) *topic {
+	add := func(n uint64, name edge.TopicName, meta format.TopicMeta) *index.Topic {
 		for _, part := range []*string{&name.Domain, &name.Tenant, &name.Namespace} {
 			*part = intern(parts, *part)
 		}
-		rc.store.table.topics[name] = &topic{number: n, name: name, meta: meta}
-		used, recorded[n] = max(used, meta.open.info.Ledger+1), true
-		return rc.store.table.topics[name]
+		rc.store.table.Topics[name] = &index.Topic{Number: n, Name: name, Meta: meta}
+		used, recorded[n] = max(used, meta.Open.Info.Ledger+1), true
+		return rc.store.table.Topics[name]
 	}
-	err := tx.Bucket(bucketTopicMeta).ForEach(func(k, v []byte) error {
-		n, ok := parseNumberKey(k)
-		name, meta, err := decodeTopicMeta(v)
-		if ok && err == nil && !misplacedTopicMeta(tx, n, name, rc.store.table.topics[name]) {
+	err := tx.Bucket(format.BucketTopicMeta).ForEach(func(k, v []byte) error {
+		n, ok := format.ParseNumberKey(k)
+		name, meta, err := format.DecodeTopicMeta(v)
+		if ok && err == nil && !misplacedTopicMeta(tx, n, name, rc.store.table.Topics[name]) {
 			add(n, name, meta)
 			rc.store.nextTopic = max(rc.store.nextTopic, n+1)
 		} else {
@@ -62,28 +66,28 @@ func (rc *recovery) loadTopics(tx *bbolt.Tx) error {
 		return nil
 	})
 	lost := 0
-	c := tx.Bucket(bucketTopics).Cursor()
+	c := tx.Bucket(format.BucketTopics).Cursor()
 	for k, _ := c.First(); k != nil; k, _ = c.Next() {
-		n, ok := parseNumberKey(k)
-		if !ok || recorded[n] || hasKey(tx.Bucket(bucketDeleted), k) {
+		n, ok := format.ParseNumberKey(k)
+		if !ok || recorded[n] || hasKey(tx.Bucket(format.BucketDeleted), k) {
 			continue
 		}
 		rc.store.nextTopic = max(rc.store.nextTopic, n+1)
-		name, meta, err := readTopicMetaCopy(topicBucket(tx, n), n)
-		other := rc.store.table.topics[name]
-		if err != nil || other != nil && topicBucket(tx, other.number) != nil {
+		name, meta, err := format.ReadTopicMetaCopy(format.TopicBucket(tx, n), n)
+		other := rc.store.table.Topics[name]
+		if err != nil || other != nil && format.TopicBucket(tx, other.Number) != nil {
 			lost++
 			continue
 		}
 		if other != nil { // the same record under a corrupt key
-			rc.staleKeys = append(rc.staleKeys, numberKey(other.number))
+			rc.staleKeys = append(rc.staleKeys, format.NumberKey(other.Number))
 		}
 		rc.restored = append(rc.restored, add(n, name, meta))
 	}
-	rc.store.ids.skipTo(used)
-	for _, t := range rc.store.table.topics {
-		rc.store.backlogBytes.Add(t.meta.backlogBytes)
-		rc.store.activeTopics += boolToInt(t.meta.open.info.Entries() > 0)
+	rc.store.ids.SkipTo(used)
+	for _, t := range rc.store.table.Topics {
+		rc.store.backlogBytes.Add(t.Meta.BacklogBytes)
+		rc.store.activeTopics += boolToInt(t.Meta.Open.Info.Entries() > 0)
 	}
 	if len(rc.restored) > 0 {
 		rc.store.addRecoveryNote(fmt.Sprintf("%d topic records were restored from their copies", len(rc.restored)))
@@ -98,18 +102,10 @@ func (rc *recovery) loadTopics(tx *bbolt.Tx) error {
 
 // misplacedTopicMeta reports whether an intact record lies under a corrupt key: the key is that
 // of another topic, or it has no bucket while the same name is known already.
-func misplacedTopicMeta(tx *bbolt.Tx, n uint64, name edge.TopicName, known *topic) bool {
-	b := topicBucket(tx, n)
-	owner, _, err := readTopicMetaCopy(b, n)
+func misplacedTopicMeta(tx *bbolt.Tx, n uint64, name edge.TopicName, known *index.Topic) bool {
+	b := format.TopicBucket(tx, n)
+	owner, _, err := format.ReadTopicMetaCopy(b, n)
 	return err == nil && owner != name || b == nil && known != nil
-}
-
-// readTopicMetaCopy reads the copy of a record from the bucket of topic n, which may be nil.
-func readTopicMetaCopy(b *bbolt.Bucket, n uint64) (edge.TopicName, topicMeta, error) {
-	if b == nil {
-		return edge.TopicName{}, topicMeta{}, edge.ErrCorrupt
-	}
-	return decodeTopicMeta(unkeyCRC(n, keyTopicMeta, b.Get(keyTopicMeta)))
 }
 
 func hasKey(b *bbolt.Bucket, key []byte) bool {
@@ -119,19 +115,19 @@ func hasKey(b *bbolt.Bucket, key []byte) bool {
 
 // repairTopics gives every topic a complete bucket and both copies of its record.
 func (rc *recovery) repairTopics() error {
-	rc.intactCursors, rc.wantCursors = map[*topic]map[string]bool{}, map[*topic]int{}
+	rc.intactCursors, rc.wantCursors = map[*index.Topic]map[string]bool{}, map[*index.Topic]int{}
 	todo := slices.Clone(rc.restored)
 	incomplete := 0
-	err := rc.store.main.view(func(tx *bbolt.Tx) error {
-		for _, t := range rc.store.table.topics {
-			b := topicBucket(tx, t.number)
+	err := rc.store.main.View(func(tx *bbolt.Tx) error {
+		for _, t := range rc.store.table.Topics {
+			b := format.TopicBucket(tx, t.Number)
 			rc.checkCursors(t, b)
-			missing := b == nil || b.Bucket(bucketLedgers) == nil || b.Bucket(bucketCursors) == nil || b.Bucket(bucketProperties) == nil ||
-				b.Bucket(bucketProducers) == nil && t.meta.producers > 0
+			missing := b == nil || b.Bucket(format.BucketLedgers) == nil || b.Bucket(format.BucketCursors) == nil || b.Bucket(format.BucketProperties) == nil ||
+				b.Bucket(format.BucketProducers) == nil && t.Meta.Producers > 0
 			if missing {
 				incomplete++
 			}
-			if _, _, err := readTopicMetaCopy(b, t.number); missing || err != nil {
+			if _, _, err := format.ReadTopicMetaCopy(b, t.Number); missing || err != nil {
 				todo = append(todo, t)
 			}
 		}
@@ -144,7 +140,7 @@ func (rc *recovery) repairTopics() error {
 		err = rc.store.committer.update(func(g *commitBatch) (err error) {
 			g.changed = true
 			for _, k := range rc.staleKeys {
-				err = errors.Join(err, deleteKey(g.tx.Bucket(bucketTopicMeta), k))
+				err = errors.Join(err, format.DeleteKey(g.tx.Bucket(format.BucketTopicMeta), k))
 			}
 			return err
 		})
@@ -162,70 +158,67 @@ func (rc *recovery) repairTopics() error {
 			return err
 		})
 	}
-	if err != nil && !isFull(err) { // on a full disk the next start tries again
+	if err != nil && !vfs.IsFull(err) { // on a full disk the next start tries again
 		return fmt.Errorf("repair topics: %w", err)
 	}
 	return nil
 }
 
 // checkCursors notes whether cursors of t are lost or corrupt. b may be nil.
-func (rc *recovery) checkCursors(t *topic, b *bbolt.Bucket) {
+func (rc *recovery) checkCursors(t *index.Topic, b *bbolt.Bucket) {
 	intact, corrupt := map[string]bool{}, false
 	if b != nil {
-		corrupt = eachCursor(b, t.number, func(name string, _ edge.CursorState, err error) { intact[name] = !errors.Is(err, edge.ErrCorrupt) }) != nil
+		corrupt = format.EachCursor(b, t.Number, func(name string, _ edge.CursorState, err error) { intact[name] = !errors.Is(err, edge.ErrCorrupt) }) != nil
 	}
 	for _, ok := range intact {
 		corrupt = corrupt || !ok
 	}
-	if corrupt || len(intact) < t.meta.cursors {
-		rc.intactCursors[t], rc.wantCursors[t] = intact, t.meta.cursors
+	if corrupt || len(intact) < t.Meta.Cursors {
+		rc.intactCursors[t], rc.wantCursors[t] = intact, t.Meta.Cursors
 	}
 }
 
-// lostProperties replaces properties that recovery has lost. It is too short to have a checksum.
-const lostProperties = "\x00"
-
 // completeTopic creates what is missing of a topic's bucket and writes its record.
-func (rc *recovery) completeTopic(tx *bbolt.Tx, t *topic) error {
-	b, err := ensureBucket(rootBucket(tx), bucketTopics, numberKey(t.number))
+func (rc *recovery) completeTopic(tx *bbolt.Tx, t *index.Topic) error {
+	b, err := format.EnsureBucket(format.RootBucket(tx), format.BucketTopics, format.NumberKey(t.Number))
 	if err != nil {
 		return err
 	}
-	if b.Bucket(bucketProducers) == nil && t.meta.producers > 0 {
+	if b.Bucket(format.BucketProducers) == nil && t.Meta.Producers > 0 {
 		rc.store.lostMetadata(t, "producer sequences")
-		t.meta.producers = 0
+		t.Meta.Producers = 0
 	}
-	propertiesLost := b.Bucket(bucketProperties) == nil
-	if _, err := makeTopicBucket(tx, t.number); err != nil {
+	propertiesLost := b.Bucket(format.BucketProperties) == nil
+	if _, err := format.MakeTopicBucket(tx, t.Number); err != nil {
 		return err
 	}
 	if propertiesLost {
 		// An invalid value makes Properties fail, so that the core rebuilds the list of
 		// aborted transactions instead of assuming that it is empty.
-		if err := putValue(b.Bucket(bucketProperties), keyValue, []byte(lostProperties)); err != nil {
+		if err := format.PutValue(b.Bucket(format.BucketProperties), format.KeyValue, []byte(format.LostProperties)); err != nil {
 			return err
 		}
 	}
-	return putTopicMeta(tx, t.number, t.meta.encode(t.name))
+	return format.PutTopicMeta(tx, t.Number, t.Meta.Encode(t.Name))
 }
 
 // lostMetadata logs and counts the loss of a part of a topic's state.
-func (s *Store) lostMetadata(t *topic, what string) {
-	s.loss.addMetadata(t.name.String() + " " + what)
-	s.logger().Error("topic metadata is damaged and lost", "topic", t.name.String(), "metadata", what)
+func (s *Store) lostMetadata(t *index.Topic, what string) {
+	s.loss.addMetadata(t.Name.String() + " " + what)
+	s.logger().Error("topic metadata is damaged and lost", "topic", t.Name.String(), "metadata", what)
 }
 
 // recoverLedgers runs the stages that follow the replay of the journal.
 func (rc *recovery) recoverLedgers() error {
 	for t, want := range rc.wantCursors {
-		if rc.store.table.topics[t.name] == t && t.meta.cursors < want {
-			rc.store.lostMetadata(t, fmt.Sprintf("%d subscriptions", want-t.meta.cursors))
+		if rc.store.table.Topics[t.Name] == t && t.Meta.Cursors < want {
+			rc.store.lostMetadata(t, fmt.Sprintf("%d subscriptions", want-t.Meta.Cursors))
 		}
 	}
 	if err := rc.relinkLedgers(); err != nil {
 		return fmt.Errorf("restore ledger metadata: %w", err)
 	}
-	if err := rc.recountVolumes(); err != nil && !isFull(err) {
+	if err := rc.recountVolumes(); err != nil && !vfs.IsFull(err) {
 		return fmt.Errorf("count the ledgers of volumes: %w", err)
 	}
 	if err := rc.rejoinLedgers(); err != nil {
@@ -240,22 +233,22 @@ func (rc *recovery) recoverLedgers() error {
 // rejoinLedgers restores the invariant that a ledger with chunks in the journal lies in the
 // main file or in no file. Salvage breaks it by turning the main file into a volume.
 func (rc *recovery) rejoinLedgers() error {
-	for t := range rc.store.table.unflushed {
+	for t := range rc.store.table.Unflushed {
 		l, err := rc.store.loadLog(t)
 		if err != nil {
 			return err
 		}
-		id, v := t.journalRefs[0].ledger, l.currentView()
-		i, ok := v.index(id)
-		if !ok || v.file(i) == noFile || v.file(i) == rc.store.main.number {
+		id, v := t.JournalRefs[0].Ledger, l.CurrentView()
+		i, ok := v.Index(id)
+		if !ok || v.File(i) == format.NoFile || v.File(i) == rc.store.main.Number {
 			continue
 		}
-		if id == t.meta.open.info.Ledger {
+		if id == t.Meta.Open.Info.Ledger {
 			if err := rc.store.reclaimer.forceRoll(t); err != nil {
 				return err
 			}
 		}
-		for m := (&relocation{volume: v.file(i), topic: t, ledger: id, target: rc.store.main.number, live: &liveSet{}}); m.ledger != 0; {
+		for m := (&relocation{volume: v.File(i), topic: t, ledger: id, target: rc.store.main.Number, live: &gcplan.LiveSet{}}); m.ledger != 0; {
 			if err := rc.store.reclaimer.relocateBlocks(m); err != nil {
 				return err
 			}
@@ -267,19 +260,19 @@ func (rc *recovery) rejoinLedgers() error {
 // auditRecent counts the loss in the main file, in the journal and in missing volumes. It
 // leaves intact volumes to their readers, which bounds the time that a start takes.
 func (rc *recovery) auditRecent() error {
-	for _, t := range rc.store.table.topics {
-		if t.quarantineErr != nil {
+	for _, t := range rc.store.table.Topics {
+		if t.QuarantineErr != nil {
 			continue
 		}
 		l, err := rc.store.loadLog(t)
 		if err != nil {
 			return err
 		}
-		v := l.currentView()
-		for i := range v.ledgers.Len() {
-			if n := v.file(i); n == rc.store.main.number || n == rc.formerMain || rc.store.table.files.get(n) == nil {
-				if err := l.audit(v.ledgers.At(i).Ledger); err != nil {
-					return fmt.Errorf("count lost messages of %s: %w", t.name, err)
+		v := l.CurrentView()
+		for i := range v.Ledgers.Len() {
+			if n := v.File(i); n == rc.store.main.Number || n == rc.formerMain || rc.store.table.Files.Get(n) == nil {
+				if err := l.audit(v.Ledgers.At(i).Ledger); err != nil {
+					return fmt.Errorf("count lost messages of %s: %w", t.Name, err)
 				}
 			}
 		}

@@ -12,6 +12,10 @@ import (
 	"strings"
 	"testing"
 
+	"wayside/boltstore/fsck"
+	"wayside/boltstore/internal/boltfile"
+	"wayside/boltstore/internal/format"
+	"wayside/boltstore/internal/vfs"
 	"wayside/edge"
 )
 
@@ -112,7 +116,7 @@ func buildImage(t *testing.T, r *rand.Rand, killed bool) *storeImage {
 		}
 	}
 	if killed {
-		must(t, onCommitter(s, func() error { return errors.Join(s.table.journal.Prepare(), image.readFiles()) }))
+		must(t, onCommitter(s, func() error { return errors.Join(s.table.Journal.Prepare(), image.readFiles()) }))
 	}
 	must(t, s.Close())
 	if !killed {
@@ -123,7 +127,7 @@ func buildImage(t *testing.T, r *rand.Rand, killed bool) *storeImage {
 
 // forceTurnover makes the main file a volume, whatever its size.
 func forceTurnover(s *Store) error {
-	for s.table.partlyFlushed() != nil {
+	for s.table.PartlyFlushed() != nil {
 		if _, err := s.checkpointer.flushPartialStep(); err != nil {
 			return err
 		}
@@ -151,12 +155,12 @@ func (image *storeImage) readFiles() error {
 	image.files = map[string][]byte{}
 	list, err := os.ReadDir(image.options.Path)
 	for _, e := range list {
-		if e.Name() == lockFileName || strings.HasPrefix(e.Name(), "spare-") {
+		if e.Name() == vfs.LockFileName || strings.HasPrefix(e.Name(), "spare-") {
 			continue
 		}
 		b, rerr := os.ReadFile(filepath.Join(image.options.Path, e.Name()))
-		if rerr == nil && strings.HasSuffix(e.Name(), fileSuffix) {
-			b = b[:usedPages(b)*pageSize] // so that faults hit pages in use
+		if rerr == nil && strings.HasSuffix(e.Name(), format.FileSuffix) {
+			b = b[:usedPages(b)*boltfile.PageSize] // so that faults hit pages in use
 		}
 		image.files[e.Name()], err = b, errors.Join(err, rerr)
 	}
@@ -172,17 +176,17 @@ func injectFault(r *rand.Rand, files map[string][]byte) string {
 	}
 	b := bytes.Clone(files[name])
 	kind := r.IntN(16)
-	if kind == 0 || len(b) < pageSize {
+	if kind == 0 || len(b) < boltfile.PageSize {
 		delete(files, name)
 		return name + " deleted"
 	}
 	files[name] = b
-	at := r.IntN(len(b)/pageSize) * pageSize
-	pages := b[at:min(len(b), at+pageSize*(1+r.IntN(4)/3*r.IntN(4)))]
+	at := r.IntN(len(b)/boltfile.PageSize) * boltfile.PageSize
+	pages := b[at:min(len(b), at+boltfile.PageSize*(1+r.IntN(4)/3*r.IntN(4)))]
 	var what string
 	switch {
 	case kind == 1:
-		at += r.IntN(2) * r.IntN(pageSize)
+		at += r.IntN(2) * r.IntN(boltfile.PageSize)
 		files[name], what = b[:at], "truncated"
 	case kind < 5:
 		what = fmt.Sprint(copy(pages, bytes.Repeat([]byte{0xFF}, len(pages))), " bytes filled with 0xFF")
@@ -194,7 +198,7 @@ func injectFault(r *rand.Rand, files map[string][]byte) string {
 		}
 		what = fmt.Sprint(len(pages), " random bytes")
 	default:
-		at += r.IntN([]int{64, 512, pageSize}[r.IntN(3)]) // headers and keys lie at the start of a page
+		at += r.IntN([]int{64, 512, boltfile.PageSize}[r.IntN(3)]) // headers and keys lie at the start of a page
 		b[at] ^= 1 << r.IntN(8)
 		what = "bit flipped"
 	}
@@ -312,10 +316,10 @@ func (image *storeImage) lostBookkeeping(files map[string][]byte) bool {
 
 // checkedPositions returns the entries that Check reads successfully.
 func checkedPositions(t *testing.T, dir string) (readable []edge.Position) {
-	i, err := Inspect(dir)
+	i, err := fsck.Inspect(dir)
 	must(t, err)
 	defer i.Close()
-	sum, err := i.Check(func(Finding) {})
+	sum, err := i.Check(func(fsck.Finding) {})
 	must(t, err)
 	for _, topic := range i.Summary().Topics {
 		must(t, i.Scan(topic.Name, func(p edge.Position, _ edge.EntryMetadata) bool {

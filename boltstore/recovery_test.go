@@ -13,6 +13,8 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"wayside/boltstore/internal/boltfile"
+	"wayside/boltstore/internal/format"
 	"wayside/edge"
 )
 
@@ -35,7 +37,7 @@ func spreadStore(t *testing.T) Options {
 		for did := true; did && err == nil && s.checkpointer.flushDue(); {
 			did, err = s.checkpointer.flushStep()
 		}
-		if s.table.partlyFlushed() == nil {
+		if s.table.PartlyFlushed() == nil {
 			return errors.New("no ledger lies in both the main file and the journal")
 		}
 		return err
@@ -57,7 +59,7 @@ func fillPage(t *testing.T, o Options, bucket func(tx *bbolt.Tx) *bbolt.Bucket) 
 		t.Fatal("the bucket has no page of its own")
 	}
 	edit(t, mainPath(t, o.Path), func(b []byte) []byte {
-		copy(b[page*pageSize:], bytes.Repeat([]byte{0xFF}, pageSize))
+		copy(b[page*boltfile.PageSize:], bytes.Repeat([]byte{0xFF}, boltfile.PageSize))
 		return b
 	})
 }
@@ -78,8 +80,8 @@ func firstKey(b *bbolt.Bucket) []byte {
 // themselves unreachable may be lost, and the start reports their number.
 func TestRecoveryKeepsReadableEntries(t *testing.T) {
 	clean := spreadStore(t)
-	topicA := func(tx *bbolt.Tx) *bbolt.Bucket { return topicBucket(tx, 1) }
-	blocksOfA := func(tx *bbolt.Tx) *bbolt.Bucket { return topicA(tx).Bucket(bucketBlocks) }
+	topicA := func(tx *bbolt.Tx) *bbolt.Bucket { return format.TopicBucket(tx, 1) }
+	blocksOfA := func(tx *bbolt.Tx) *bbolt.Bucket { return topicA(tx).Bucket(format.BucketBlocks) }
 	inMain := func(change func(tx *bbolt.Tx) error) func(*testing.T, Options) {
 		return func(t *testing.T, o Options) { editMain(t, o, change) }
 	}
@@ -92,19 +94,19 @@ func TestRecoveryKeepsReadableEntries(t *testing.T) {
 		}, 0, 0},
 		"page of a topic's blocks": {func(t *testing.T, o Options) { fillPage(t, o, blocksOfA) }, 0, 0},
 		"page of a topic":          {func(t *testing.T, o Options) { fillPage(t, o, topicA) }, 80, 80},
-		"topic record":             {damage: inMain(func(tx *bbolt.Tx) error { return corruptValue(tx.Bucket(bucketTopicMeta), numberKey(1)) })},
+		"topic record":             {damage: inMain(func(tx *bbolt.Tx) error { return corruptValue(tx.Bucket(format.BucketTopicMeta), format.NumberKey(1)) })},
 		"ledger metadata": {damage: inMain(func(tx *bbolt.Tx) error {
-			ledgers := topicA(tx).Bucket(bucketLedgers)
+			ledgers := topicA(tx).Bucket(format.BucketLedgers)
 			return corruptValue(ledgers, firstKey(ledgers))
 		})},
-		"ledger list":   {damage: inMain(func(tx *bbolt.Tx) error { return topicA(tx).DeleteBucket(bucketLedgers) })},
-		"catalog value": {damage: inMain(func(tx *bbolt.Tx) error { return corruptValue(tx.Bucket(bucketCatalog), []byte("key")) })},
+		"ledger list":   {damage: inMain(func(tx *bbolt.Tx) error { return topicA(tx).DeleteBucket(format.BucketLedgers) })},
+		"catalog value": {damage: inMain(func(tx *bbolt.Tx) error { return corruptValue(tx.Bucket(format.BucketCatalog), []byte("key")) })},
 		"subscriptions replaced by a value": {damage: inMain(func(tx *bbolt.Tx) error {
-			return errors.Join(topicA(tx).DeleteBucket(bucketCursors), topicA(tx).Put(bucketCursors, []byte("value")))
+			return errors.Join(topicA(tx).DeleteBucket(format.BucketCursors), topicA(tx).Put(format.BucketCursors, []byte("value")))
 		})},
 		"first two pages of a journal segment": {func(t *testing.T, o Options) {
 			segments, _ := filepath.Glob(filepath.Join(o.Path, "journal-*"))
-			edit(t, segments[0], func(b []byte) []byte { clear(b[:pageSize+48]); return b })
+			edit(t, segments[0], func(b []byte) []byte { clear(b[:boltfile.PageSize+48]); return b })
 		}, 0, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -167,7 +169,7 @@ func TestTruncatedVolumeIsSkipped(t *testing.T) {
 	o := spreadStore(t)
 	s := mustOpen(t, o)
 	must(t, errors.Join(onCommitter(s, func() error { return forceTurnover(s) }), s.Close()))
-	must(t, os.Truncate(filepath.Join(o.Path, fileName(1)), 2*pageSize))
+	must(t, os.Truncate(filepath.Join(o.Path, format.FileName(1)), 2*boltfile.PageSize))
 	s = mustOpen(t, o)
 	entries, _, err := collectServed(mustLedger(t, s, "a"))
 	if d := s.Stats().Damage; err != nil || d.Entries == 0 || d.Entries != int64(120-len(entries)) {
@@ -183,7 +185,7 @@ func TestReclaimedEntriesAreNoDamage(t *testing.T) {
 	l := mustLedger(t, s, "a")
 	state := edge.CursorState{MarkDelete: l.Ledgers().Closed[0].End().Before()}
 	must(t, await(func(done func(error)) { l.SaveCursor("sub", func() edge.CursorState { return state }, done) }))
-	must(t, onCommitter(s, func() error { _, err := s.reclaimer.deleteDeadBlocks(l.(*topicLog).topic); return err }))
+	must(t, onCommitter(s, func() error { _, err := s.reclaimer.deleteDeadBlocks(l.(*topicLog).Topic); return err }))
 	_, lost, err := collectServed(l)
 	if d := s.Stats().Damage; err != nil || len(lost) == 0 || d.Messages != 0 {
 		t.Errorf("missing ranges %v, damage %+v: %v", lost, d, err)
@@ -195,10 +197,10 @@ func TestMissingJournalTailIsReported(t *testing.T) {
 	o := testOptions(t)
 	s := mustOpen(t, o)
 	mustAppend(t, mustLedger(t, s, "a", "sub"), "one", "two")
-	must(t, onCommitter(s, s.table.journal.Prepare))
+	must(t, onCommitter(s, s.table.Journal.Prepare))
 	for name, damage := range map[string]func(string) error{
 		"removed":   os.Remove,
-		"truncated": func(path string) error { return os.Truncate(path, pageSize+48) },
+		"truncated": func(path string) error { return os.Truncate(path, boltfile.PageSize+48) },
 	} {
 		dir := copyDir(t, o.Path)
 		must(t, damage(filepath.Join(dir, "journal-000001.seg")))
@@ -216,10 +218,10 @@ func TestQuarantineKeepsJournalEntries(t *testing.T) {
 	good, bad := mustLedger(t, s, "good", "sub"), mustLedger(t, s, "bad", "sub")
 	mustAppend(t, bad, "one", "two")
 	var page int64
-	must(t, s.table.viewTopic(bad.(*topicLog).topic, func(b *bbolt.Bucket) error { page = int64(b.Root()); return nil }))
+	must(t, s.table.ViewTopic(bad.(*topicLog).Topic, func(b *bbolt.Bucket) error { page = int64(b.Root()); return nil }))
 	f, err := os.OpenFile(mainPath(t, o.Path), os.O_RDWR, 0)
 	must(t, err)
-	_, err = f.WriteAt(make([]byte, pageSize), page*pageSize)
+	_, err = f.WriteAt(make([]byte, boltfile.PageSize), page*boltfile.PageSize)
 	must(t, errors.Join(err, f.Close()))
 
 	// The journal cannot be recycled without dropping the topic's entries, so it fills up.

@@ -10,6 +10,8 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"wayside/boltstore/internal/boltfile"
+	"wayside/boltstore/internal/format"
 	"wayside/edge"
 )
 
@@ -49,7 +51,7 @@ func TestRottenPages(t *testing.T) {
 func rot(r *rand.Rand, b []byte) []byte {
 	used := usedPages(b)
 	for range 1 + r.IntN(4) {
-		page := b[(2+r.IntN(used-2))*pageSize:][:pageSize]
+		page := b[(2+r.IntN(used-2))*boltfile.PageSize:][:boltfile.PageSize]
 		switch r.IntN(5) {
 		case 0:
 			clear(page)
@@ -60,9 +62,9 @@ func rot(r *rand.Rand, b []byte) []byte {
 		case 2:
 			page[r.IntN(boltPageHeader+3*boltElement)] = byte(r.Uint32())
 		case 3:
-			page[r.IntN(pageSize)] ^= 1 << r.IntN(8)
+			page[r.IntN(boltfile.PageSize)] ^= 1 << r.IntN(8)
 		case 4:
-			copy(page, b[(2+r.IntN(used-2))*pageSize:][:pageSize])
+			copy(page, b[(2+r.IntN(used-2))*boltfile.PageSize:][:boltfile.PageSize])
 		}
 	}
 	return b
@@ -91,9 +93,9 @@ func TestRottenWhileOpen(t *testing.T) {
 			t.Fatal(err)
 		}
 		changed := rot(r, bytes.Clone(b))
-		for i := 2 * pageSize; i < len(b); i += pageSize {
-			if !bytes.Equal(b[i:i+pageSize], changed[i:i+pageSize]) {
-				if _, err := f.WriteAt(changed[i:i+pageSize], int64(i)); err != nil {
+		for i := 2 * boltfile.PageSize; i < len(b); i += boltfile.PageSize {
+			if !bytes.Equal(b[i:i+boltfile.PageSize], changed[i:i+boltfile.PageSize]) {
+				if _, err := f.WriteAt(changed[i:i+boltfile.PageSize], int64(i)); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -115,8 +117,8 @@ func TestDamagedTopicStandsAlone(t *testing.T) {
 	mustAppend(t, good, "one")
 	mustAppend(t, bad, "one")
 	root := uint64(0)
-	err := s.table.viewMain(func(tx *bbolt.Tx) error {
-		root = uint64(topicBucket(tx, bad.(*topicLog).topic.number).Root())
+	err := s.table.ViewMain(func(tx *bbolt.Tx) error {
+		root = uint64(format.TopicBucket(tx, bad.(*topicLog).Topic.Number).Root())
 		return nil
 	})
 	if err != nil || root == 0 {
@@ -127,7 +129,7 @@ func TestDamagedTopicStandsAlone(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	if _, err := f.WriteAt(make([]byte, pageSize), int64(root)*pageSize); err != nil {
+	if _, err := f.WriteAt(make([]byte, boltfile.PageSize), int64(root)*boltfile.PageSize); err != nil {
 		t.Fatal(err)
 	}
 	must(t, onCommitter(s, s.checkpointer.checkpointStep)) // appends alone do not touch the main file

@@ -5,14 +5,16 @@ import (
 	"maps"
 	"time"
 
-	"wayside/boltstore/journal"
+	"wayside/boltstore/internal/format"
+	"wayside/boltstore/internal/index"
+	"wayside/boltstore/internal/journal"
 	"wayside/edge"
 )
 
 // checkpoint is one under way.
 type checkpoint struct {
 	upTo   uint64
-	topics []*topic
+	topics []*index.Topic
 }
 
 // onJournalAppend counts what a commit brought to the journal.
@@ -21,15 +23,15 @@ func (cp *checkpointer) onJournalAppend(at journal.Offset, number uint64, bytes 
 		cp.dirtySince = time.Now()
 	}
 	cp.dirtyBytes += int64(bytes)
-	cp.store.table.lastLSN[at.Segment] = number
+	cp.store.table.LastLSN[at.Segment] = number
 }
 
 // checkpointStep saves some topics. The step after the last of them notes how far the main
 // file knows everything.
 func (cp *checkpointer) checkpointStep() error {
 	if cp.running == nil {
-		cp.running = &checkpoint{upTo: cp.store.table.journal.NextLSN() - 1}
-		for t := range cp.store.table.dirty {
+		cp.running = &checkpoint{upTo: cp.store.table.Journal.NextLSN() - 1}
+		for t := range cp.store.table.Dirty {
 			cp.running.topics = append(cp.running.topics, t)
 		}
 		cp.dirtyBytes, cp.dirtyMemory = 0, 0
@@ -39,21 +41,21 @@ func (cp *checkpointer) checkpointStep() error {
 	batch := v.topics[:n]
 	last := n == len(v.topics)
 	cp.store.allocator.tryReserve(int64(n) * cursorBytes)
-	err := cp.store.committer.updateSkippingCorrupt(func(g *commitBatch, at **topic) error {
+	err := cp.store.committer.updateSkippingCorrupt(func(g *commitBatch, at **index.Topic) error {
 		for _, *at = range batch {
 			if err := g.checkpointTopic(*at); err != nil {
 				return err
 			}
 		}
 		*at = nil
-		if cp.store.table.dirtyQuarantined() != nil {
+		if cp.store.table.DirtyQuarantined() != nil {
 			v.upTo = cp.lsn // the next start has to replay what follows
 		}
 		if !last {
 			return nil
 		}
 		g.changed = true
-		return putNumber(g.tx.Bucket(bucketMeta), keyCheckpoint, int64(v.upTo))
+		return format.PutNumber(g.tx.Bucket(format.BucketMeta), format.KeyCheckpoint, int64(v.upTo))
 	})
 	if err != nil {
 		cp.running = nil
@@ -69,8 +71,8 @@ func (cp *checkpointer) checkpointStep() error {
 }
 
 // checkpointTopic brings a topic's record up to date, and all that writeDirtyState does.
-func (g *commitBatch) checkpointTopic(t *topic) error {
-	if g.store.table.topics[t.name] != t || t.quarantineErr != nil {
+func (g *commitBatch) checkpointTopic(t *index.Topic) error {
+	if g.store.table.Topics[t.Name] != t || t.QuarantineErr != nil {
 		return nil
 	}
 	w, err := g.loadDelta(t)
@@ -82,9 +84,9 @@ func (g *commitBatch) checkpointTopic(t *topic) error {
 
 // writeDirtyState writes what the main file does not know of a topic, but for its record and
 // its chunks, into a transaction.
-func (g *commitBatch) writeDirtyState(t *topic) error {
+func (g *commitBatch) writeDirtyState(t *index.Topic) error {
 	s := g.store
-	u := s.table.dirty[t]
+	u := s.table.Dirty[t]
 	if u == nil || g.checkpointed[t] {
 		return nil
 	}
@@ -93,12 +95,12 @@ func (g *commitBatch) writeDirtyState(t *topic) error {
 		return err
 	}
 	w := g.delta(t)
-	for i := range u.closed {
-		p := &u.closed[i]
-		if !w.meta.lastTrimmed.Less(p.info.End()) {
+	for i := range u.Closed {
+		p := &u.Closed[i]
+		if !w.meta.LastTrimmed.Less(p.Info.End()) {
 			continue // trimmed
 		}
-		if err := putLedger(b, t.number, p); err != nil {
+		if err := format.PutLedger(b, t.Number, p); err != nil {
 			return err
 		}
 	}
@@ -106,69 +108,69 @@ func (g *commitBatch) writeDirtyState(t *topic) error {
 		return err
 	}
 	if g.checkpointed == nil {
-		g.checkpointed = map[*topic]bool{}
+		g.checkpointed = map[*index.Topic]bool{}
 	}
 	g.checkpointed[t] = true
 	if err := g.writeDirtyProducers(w, u); err != nil {
 		return err
 	}
 	g.onCommit = append(g.onCommit, func() {
-		s.table.mu.Lock()
-		defer s.table.mu.Unlock()
-		delete(s.table.dirty, t)
+		s.table.Mu.Lock()
+		defer s.table.Mu.Unlock()
+		delete(s.table.Dirty, t)
 	})
 	return nil
 }
 
-func (g *commitBatch) writeDirtyCursors(t *topic, u *dirtyState) error {
+func (g *commitBatch) writeDirtyCursors(t *index.Topic, u *index.DirtyState) error {
 	b, err := g.bucket(t)
 	if err == nil { // reads the topic's page, so that corruption in it is attributed to t
-		_, err = ensureBucket(b, bucketCursors)
+		_, err = format.EnsureBucket(b, format.BucketCursors)
 	}
 	if err != nil {
 		return err
 	}
-	for name, value := range u.cursors {
+	for name, value := range u.Cursors {
 		var state edge.CursorState
 		if value == nil {
-			err = deleteCursor(b, name)
-		} else if state, err = decodeCursor(value); err == nil {
-			err = putCursor(b, t.number, name, &state)
+			err = format.DeleteCursor(b, name)
+		} else if state, err = format.DecodeCursor(value); err == nil {
+			err = format.PutCursor(b, t.Number, name, &state)
 		}
 		if err != nil {
-			return fmt.Errorf("cursor %q of %s: %w", name, t.name, err)
+			return fmt.Errorf("cursor %q of %s: %w", name, t.Name, err)
 		}
 	}
 	return nil
 }
 
-func (g *commitBatch) writeDirtyProducers(w *topicDelta, u *dirtyState) error {
-	if !u.droppedAll && len(u.dropped)+len(u.producers) == 0 {
+func (g *commitBatch) writeDirtyProducers(w *topicDelta, u *index.DirtyState) error {
+	if !u.DroppedAll && len(u.Dropped)+len(u.Producers) == 0 {
 		return nil
 	}
-	if u.droppedAll {
+	if u.DroppedAll {
 		if err := g.dropAllProducers(w); err != nil {
 			return err
 		}
 	}
-	b, err := g.subBucket(w.topic, bucketProducers)
+	b, err := g.subBucket(w.topic, format.BucketProducers)
 	if err == nil {
-		err = dropProducers(w, b, maps.Keys(u.dropped))
+		err = dropProducers(w, b, maps.Keys(u.Dropped))
 	}
 	if err != nil {
 		return err
 	}
-	for name, q := range u.producers {
+	for name, q := range u.Producers {
 		if v := b.Get([]byte(name)); v == nil {
-			w.meta.producers++
-		} else if old, err := decodeProducer(unkeyCRC(w.topic.number, []byte(name), v)); err == nil {
+			w.meta.Producers++
+		} else if old, err := format.DecodeProducer(format.UnkeyCRC(w.topic.Number, []byte(name), v)); err == nil {
 			q.Highest = max(q.Highest, old.Highest)
 		}
-		if err := putKeyed(b, w.topic.number, []byte(name), q.encode()); err != nil {
-			return fmt.Errorf("sequence of %s: %w", w.topic.name, err)
+		if err := format.PutKeyed(b, w.topic.Number, []byte(name), q.Encode()); err != nil {
+			return fmt.Errorf("sequence of %s: %w", w.topic.Name, err)
 		}
 	}
-	if w.meta.producers > edge.MaxSequences {
+	if w.meta.Producers > edge.MaxSequences {
 		return g.evictProducers(w, b)
 	}
 	return nil

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"time"
 
+	"wayside/boltstore/internal/vfs"
 	"wayside/edge"
 )
 
@@ -45,7 +46,7 @@ type checkpointer struct {
 
 // checkpointDue reports whether it is time to save.
 func (cp *checkpointer) checkpointDue() bool {
-	return cp.dirtyBytes >= checkpointBytes || cp.dirtyBytes > 0 && time.Since(cp.dirtySince) >= checkpointInterval || len(cp.store.table.dirty) >= maxDirtyTopics || cp.dirtyMemory >= checkpointMemory
+	return cp.dirtyBytes >= checkpointBytes || cp.dirtyBytes > 0 && time.Since(cp.dirtySince) >= checkpointInterval || len(cp.store.table.Dirty) >= maxDirtyTopics || cp.dirtyMemory >= checkpointMemory
 }
 
 // nextCheckpointIn is how long it is until then, negative for ever. After a failure of the store it
@@ -59,7 +60,7 @@ func (cp *checkpointer) nextCheckpointIn() time.Duration {
 
 // flushDue reports whether chunks have to leave the journal.
 func (cp *checkpointer) flushDue() bool {
-	return cp.store.table.journal.UsedBytes() > cp.store.opts.JournalBytes || cp.store.table.journalBlocks > maxJournalBlocks
+	return cp.store.table.Journal.UsedBytes() > cp.store.opts.JournalBytes || cp.store.table.JournalBlocks > maxJournalBlocks
 }
 
 // urgent reports whether settling cannot wait until the store is quiet.
@@ -99,12 +100,12 @@ func (cp *checkpointer) checkpointAll() {
 	if cp.store.committer.failure() != nil {
 		return
 	}
-	for len(cp.store.table.dirty) > 0 || cp.running != nil {
+	for len(cp.store.table.Dirty) > 0 || cp.running != nil {
 		if err := cp.checkpointStep(); err != nil {
 			cp.store.logger().Warn("state stays in the journal", "error", err)
 			return
 		}
-		if cp.running == nil && cp.store.table.dirtyQuarantined() != nil {
+		if cp.running == nil && cp.store.table.DirtyQuarantined() != nil {
 			return
 		}
 	}
@@ -114,14 +115,14 @@ func (cp *checkpointer) checkpointAll() {
 // gives no further segment.
 func (cp *checkpointer) prepareSegment(appends int) error {
 	reserve := cp.store.opts.JournalSegment / 8
-	if cp.store.table.journal.Available() >= int64(appends)+reserve {
+	if cp.store.table.Journal.Available() >= int64(appends)+reserve {
 		return nil
 	}
-	err := cp.store.table.journal.Prepare()
-	for i := 0; i < maxStepsWhenFull && isFull(err) && cp.freeDiskSpace(); i++ {
-		err = cp.store.table.journal.Prepare()
+	err := cp.store.table.Journal.Prepare()
+	for i := 0; i < maxStepsWhenFull && vfs.IsFull(err) && cp.freeDiskSpace(); i++ {
+		err = cp.store.table.Journal.Prepare()
 	}
-	if isFull(err) {
+	if vfs.IsFull(err) {
 		return fmt.Errorf("%w: no room for another segment of the journal: %w", edge.ErrStoreFull, err)
 	}
 	return nil
@@ -141,7 +142,7 @@ func (cp *checkpointer) freeDiskSpace() bool {
 // refillReserve sees to it that acknowledgements go on in a full store to which nobody
 // appends: once half of their reserve is used up, another segment is made for them.
 func (cp *checkpointer) refillReserve() {
-	if cp.store.table.journal.Available() >= cp.store.opts.JournalSegment/16 || time.Now().Before(cp.refillAt) {
+	if cp.store.table.Journal.Available() >= cp.store.opts.JournalSegment/16 || time.Now().Before(cp.refillAt) {
 		return
 	}
 	if cp.prepareSegment(0) != nil {
@@ -160,7 +161,7 @@ func (cp *checkpointer) reserveJournal(appends int) error {
 	}
 	limit := cp.store.opts.JournalBytes + 2*max(cp.store.opts.JournalSegment, int64(appends))
 	for range maxStepsWhenFull {
-		if cp.store.table.journal.UsedBytes() <= limit {
+		if cp.store.table.Journal.UsedBytes() <= limit {
 			return nil
 		}
 		if !cp.step() {
@@ -172,8 +173,8 @@ func (cp *checkpointer) reserveJournal(appends int) error {
 		limit *= 2
 	}
 	// A single oversized segment can be released only after an append has started the next.
-	if cp.store.table.journal.UsedBytes() <= limit || len(cp.store.table.journal.Segments()) == 1 {
+	if cp.store.table.Journal.UsedBytes() <= limit || len(cp.store.table.Journal.Segments()) == 1 {
 		return nil
 	}
-	return fmt.Errorf("%w: the journal takes %d bytes and cannot be brought into the files", edge.ErrStoreFull, cp.store.table.journal.UsedBytes())
+	return fmt.Errorf("%w: the journal takes %d bytes and cannot be brought into the files", edge.ErrStoreFull, cp.store.table.Journal.UsedBytes())
 }

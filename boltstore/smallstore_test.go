@@ -12,6 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"wayside/boltstore/internal/boltfile"
+	"wayside/boltstore/internal/format"
 	"wayside/edge"
 )
 
@@ -33,10 +35,10 @@ func TestEveryByteOfASmallStore(t *testing.T) {
 			bad[at] ^= 1 << (at % 8)
 			sum.add(t, small, name, bad, fmt.Sprintf("byte %d", at))
 		}
-		for at := 0; at < len(b); at += pageSize {
+		for at := 0; at < len(b); at += boltfile.PageSize {
 			bad := bytes.Clone(b)
-			clear(bad[at:min(at+pageSize, len(b))])
-			sum.add(t, small, name, bad, fmt.Sprintf("page %d", at/pageSize))
+			clear(bad[at:min(at+boltfile.PageSize, len(b))])
+			sum.add(t, small, name, bad, fmt.Sprintf("page %d", at/boltfile.PageSize))
 		}
 		t.Logf("%s, %d bytes: %+v of %d entries", name, len(b), sum, small.entries())
 	}
@@ -127,7 +129,7 @@ func newSmallStore(t *testing.T) *smallStore {
 		}
 		b, err := os.ReadFile(path)
 		if path == mainPath(t, o.Path) {
-			b = b[:usedPages(b)*pageSize]
+			b = b[:usedPages(b)*boltfile.PageSize]
 		}
 		small.files[d.Name()] = b
 		total += len(b)
@@ -194,7 +196,7 @@ func (small *smallStore) fill(t *testing.T, s *Store, part int) {
 			call(func(done func(error)) { s.PutValue("small "+name, []byte("value of "+name), done) })
 		}
 		if part == 0 && name == "a" {
-			call(func(done func(error)) { s.PutValue("large", bytes.Repeat([]byte(name), maxInlineValue+1), done) })
+			call(func(done func(error)) { s.PutValue("large", bytes.Repeat([]byte(name), format.MaxInlineValue+1), done) })
 		}
 		call(l.Close)
 	}

@@ -1,14 +1,13 @@
 package boltstore
 
 import (
-	"errors"
 	"fmt"
-	"math"
 	"os"
 	"sync/atomic"
-	"syscall"
 	"time"
 
+	"wayside/boltstore/internal/boltfile"
+	"wayside/boltstore/internal/vfs"
 	"wayside/edge"
 )
 
@@ -42,13 +41,14 @@ type allocator struct {
 	space          space
 }
 
-func (p *space) tail() int64      { return p.size - p.used }
+func (p *space) tail() int64 { return p.size - p.used }
+
 func (p *space) available() int64 { return p.tail() + p.free }
 
 // measure takes the main file's state after a transaction.
 func (a *allocator) measure() error {
-	a.store.main.lockMetaPages() // the map may be a new one
-	tx, err := a.store.main.db.Begin(false)
+	a.store.main.LockMetaPages() // the map may be a new one
+	tx, err := a.store.main.DB.Begin(false)
 	if err != nil {
 		return err
 	}
@@ -56,8 +56,8 @@ func (a *allocator) measure() error {
 	if err := tx.Rollback(); err != nil {
 		return err
 	}
-	st := a.store.main.db.Stats()
-	a.space.free = int64(st.FreePageN+st.PendingPageN) * pageSize
+	st := a.store.main.DB.Stats()
+	a.space.free = int64(st.FreePageN+st.PendingPageN) * boltfile.PageSize
 	a.availableBytes.Store(a.space.available() - a.space.reserve)
 	return nil
 }
@@ -88,7 +88,7 @@ func (p *space) fits(need int64, growable bool) bool {
 // reserve has as much written space as appends of that many bytes to that many topics
 // need, or returns edge.ErrStoreFull.
 func (a *allocator) reserve(bytes, topics int64) error {
-	need := bytes + bytes/16 + (commitPages+topicPages*topics)*pageSize
+	need := bytes + bytes/16 + (commitPages+topicPages*topics)*boltfile.PageSize
 	if err := a.rotateIfDue(need); err != nil {
 		return err
 	}
@@ -112,7 +112,7 @@ func (a *allocator) reserve(bytes, topics int64) error {
 // large enough. It needs no success: then the reserve has to do.
 func (a *allocator) tryReserve(bytes int64) {
 	p := &a.space
-	need := bytes + commitPages*pageSize
+	need := bytes + commitPages*boltfile.PageSize
 	if p.tail() >= need || p.free >= p.reserve+2*need {
 		return
 	}
@@ -124,7 +124,7 @@ func (a *allocator) tryReserve(bytes int64) {
 // growTo extends the main file up to a size.
 func (a *allocator) growTo(size int64) error {
 	p := &a.space
-	size = size / pageSize * pageSize
+	size = size / boltfile.PageSize * boltfile.PageSize
 	if size <= p.size {
 		return nil
 	}
@@ -134,19 +134,19 @@ func (a *allocator) growTo(size int64) error {
 	if st, err := p.handle.Stat(); err != nil {
 		return fmt.Errorf("grow main file: %w", err)
 	} else {
-		p.size = max(p.size, st.Size()/pageSize*pageSize) // never over what is there
+		p.size = max(p.size, st.Size()/boltfile.PageSize*boltfile.PageSize) // never over what is there
 	}
 	err := a.extend(p.handle, p.size, size)
 	if st, serr := p.handle.Stat(); serr == nil {
-		p.size = st.Size() / pageSize * pageSize
+		p.size = st.Size() / boltfile.PageSize * boltfile.PageSize
 	}
-	a.store.main.size.Store(p.size)
-	a.store.main.db.MaxSize = int(p.size) + allocSize
+	a.store.main.Size.Store(p.size)
+	a.store.main.DB.MaxSize = int(p.size) + boltfile.AllocSize
 	if err == nil {
 		return nil
 	}
 	p.retryAt = time.Now().Add(fullBackoff)
-	if isFull(err) {
+	if vfs.IsFull(err) {
 		return fmt.Errorf("%w: %w", edge.ErrStoreFull, err)
 	}
 	return fmt.Errorf("grow main file: %w", err)
@@ -161,8 +161,8 @@ func (a *allocator) shrink(keep int64) bool {
 		return false
 	}
 	p.size = size
-	a.store.main.size.Store(size)
-	a.store.main.db.MaxSize = int(size) + allocSize
+	a.store.main.Size.Store(size)
+	a.store.main.DB.MaxSize = int(size) + boltfile.AllocSize
 	p.retryAt = time.Now().Add(fullBackoff)
 	return true
 }
@@ -171,31 +171,7 @@ func (a *allocator) extend(f *os.File, from, to int64) error {
 	if grow := a.store.opts.hooks.grow; grow != nil {
 		return grow(f, to)
 	}
-	return allocate(f, from, to)
-}
-
-// allocate extends f from its end, from, to the offset to. It writes zeros only if the file
-// system does not support fallocate.
-func allocate(f *os.File, from, to int64) error {
-	if from < to {
-		if err := syscall.Fallocate(int(f.Fd()), 0, from, to-from); !errors.Is(err, errors.ErrUnsupported) {
-			return err
-		}
-	}
-	zeros := make([]byte, 256<<10)
-	for from < to {
-		n := min(to-from, int64(len(zeros)))
-		if _, err := f.WriteAt(zeros[:n], from); err != nil {
-			return err
-		}
-		from += n
-	}
-	return nil
-}
-
-// isFull tells errors of a full disk from those of a broken one.
-func isFull(err error) bool {
-	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || errors.Is(err, edge.ErrStoreFull)
+	return vfs.Allocate(f, from, to)
 }
 
 // preallocate grows the file by a step when little written space is left in front of
@@ -214,29 +190,20 @@ func (a *allocator) preallocate() bool {
 
 // flushBytes is what all files take.
 func (a *allocator) fileBytes() int64 {
-	return a.store.main.size.Load() + a.volumeBytes() + a.journalBytes()
+	return a.store.main.Size.Load() + a.volumeBytes() + a.journalBytes()
 }
 
 // growthLimit is how much the files may still grow, as limit and disk stand.
 func (a *allocator) growthLimit() int64 {
-	return max(0, min(a.store.opts.FileLimit-a.store.table.files.diskBytes()-a.journalShare(), diskFree(a.store.opts.Path)))
-}
-
-// diskFree is what the disk has for this process, without end if it does not say.
-func diskFree(dir string) int64 {
-	var st syscall.Statfs_t
-	if syscall.Statfs(dir, &st) != nil {
-		return math.MaxInt64
-	}
-	return int64(st.Bavail) * int64(st.Bsize) //nolint:unconvert // other types elsewhere
+	return max(0, min(a.store.opts.FileLimit-a.store.table.Files.DiskBytes()-a.journalShare(), vfs.DiskFree(a.store.opts.Path)))
 }
 
 // journalShare is the number of bytes of the file limit that the other files cannot use.
 func (a *allocator) journalShare() int64 { return max(a.journalBytes(), a.store.opts.journalReserve()) }
 
 func (a *allocator) journalBytes() int64 {
-	if a.store.table.journal == nil {
+	if a.store.table.Journal == nil {
 		return 0
 	}
-	return a.store.table.journal.DiskBytes()
+	return a.store.table.Journal.DiskBytes()
 }

@@ -7,12 +7,12 @@ import (
 	"log/slog"
 	"os"
 
+	"wayside/boltstore/fsck"
+	"wayside/boltstore/internal/backup"
+	"wayside/boltstore/internal/vfs"
 	"wayside/edge"
 	"wayside/edge/catalog"
 )
-
-// ErrNeedsRepair says that a directory is damaged in a way that has to be salvaged first.
-var ErrNeedsRepair = errors.New("data directory is damaged")
 
 // DefragReport is what compacting a directory did, bytes.
 type DefragReport struct {
@@ -27,10 +27,10 @@ type DefragReport struct {
 // a crash or the end of ctx leaves a directory as good as it was. The journal's content goes
 // into the files. tell counts the bytes that are moved, about.
 // edge.ErrStoreFull says that the disk had no room for the next step.
-func Defragment(ctx context.Context, dir string, keepAcked bool, logger *slog.Logger, progress Progress) (c DefragReport, err error) {
-	o, err := offlineOptions(dir, logger, func(i *Inspection) error {
+func Defragment(ctx context.Context, dir string, keepAcked bool, logger *slog.Logger, progress backup.Progress) (c DefragReport, err error) {
+	o, err := offlineOptions(dir, logger, func(i *fsck.Inspection) error {
 		if list := i.Repairable(); len(list) > 0 {
-			return fmt.Errorf("%w: %v", ErrNeedsRepair, list[0])
+			return fmt.Errorf("%w: %v", fsck.ErrNeedsRepair, list[0])
 		}
 		sum := i.Summary()
 		c.Before, c.Live = sum.FileBytes, sum.LiveBytes
@@ -44,7 +44,7 @@ func Defragment(ctx context.Context, dir string, keepAcked bool, logger *slog.Lo
 	if err != nil {
 		return c, fmt.Errorf("compact store: %w", err)
 	}
-	s.table.retrier.setBlocking(true)
+	s.table.Retrier.SetBlocking(true)
 	err = s.checkpointer.removeJournal()
 	files := len(s.volumes)
 	if err == nil && !keepAcked && len(s.loss.values) == 0 { // a corrupt value may be a retention policy
@@ -54,13 +54,13 @@ func Defragment(ctx context.Context, dir string, keepAcked bool, logger *slog.Lo
 		err = s.reclaimer.defragment(ctx, progress)
 	}
 	c.Freed = max(0, files-len(s.volumes))
-	path, high := s.main.path, s.allocator.space.used
-	err = errors.Join(err, s.table.files.closeAll())
+	path, high := s.main.Path, s.allocator.space.used
+	err = errors.Join(err, s.table.Files.CloseAll())
 	if err == nil {
-		err = truncateAndSync(path, high)
+		err = vfs.TruncateAndSync(path, high)
 	}
 	err = errors.Join(err, s.closeFiles())
-	if i, ierr := Inspect(dir); ierr == nil {
+	if i, ierr := fsck.Inspect(dir); ierr == nil {
 		c.After = i.Summary().FileBytes
 		err = errors.Join(err, i.Close())
 	}
@@ -72,10 +72,10 @@ func Defragment(ctx context.Context, dir string, keepAcked bool, logger *slog.Lo
 
 // offlineOptions are the options to open a stopped store with for work on it: no limit but
 // the disk's, and the journal as it is. look sees the directory before.
-func offlineOptions(dir string, logger *slog.Logger, look func(i *Inspection) error) (Options, error) {
+func offlineOptions(dir string, logger *slog.Logger, look func(i *fsck.Inspection) error) (Options, error) {
 	o := DefaultOptions()
 	o.Path, o.Logger = dir, logger
-	i, err := Inspect(dir)
+	i, err := fsck.Inspect(dir)
 	if err != nil {
 		return o, err
 	}
@@ -93,25 +93,12 @@ func offlineOptions(dir string, logger *slog.Logger, look func(i *Inspection) er
 	return o, errors.Join(err, i.Close())
 }
 
-// truncateAndSync gives the space behind a closed file's last page back.
-func truncateAndSync(path string, high int64) error {
-	f, err := os.OpenFile(path, os.O_RDWR, 0)
-	if err != nil {
-		return err
-	}
-	err = f.Truncate(high)
-	if err == nil {
-		err = f.Sync()
-	}
-	return errors.Join(err, f.Close())
-}
-
 // defragment runs the winning back of space to its end.
-func (r *reclaimer) defragment(ctx context.Context, progress Progress) error {
+func (r *reclaimer) defragment(ctx context.Context, progress backup.Progress) error {
 	if err := r.purgeAll(ctx); err != nil {
 		return err
 	}
-	upTo := r.store.main.number
+	upTo := r.store.main.Number
 	if err := r.rotateIfSparse(ctx, upTo); err != nil {
 		return err
 	}
@@ -140,10 +127,10 @@ func (r *reclaimer) defragment(ctx context.Context, progress Progress) error {
 // bytesToRelocate is what lives in volumes that are worth a move, less what the present move has done.
 func (r *reclaimer) bytesToRelocate(c *gcPass, done int64) (bytes int64) {
 	for _, v := range r.store.volumes {
-		switch f, live := r.store.table.files.get(v.number), c.live[v.number]; {
-		case v.number == c.relocation.volume:
+		switch f, live := r.store.table.Files.Get(v.Number), c.live[v.Number]; {
+		case v.Number == c.relocation.volume:
 			bytes += max(live-done, 0)
-		case f != nil && c.worthRelocating(v.number, live, f.size.Load()):
+		case f != nil && c.worthRelocating(v.Number, live, f.Size.Load()):
 			bytes += live
 		}
 	}
@@ -165,14 +152,14 @@ func (r *reclaimer) rotateIfSparse(ctx context.Context, main uint64) error {
 			return err
 		}
 	}
-	rest := c.live[main] + c.live[main]/8 + int64(len(r.store.table.topics))*bytesPerTopic
+	rest := c.live[main] + c.live[main]/8 + int64(len(r.store.table.Topics))*bytesPerTopic
 	if gain := r.store.allocator.space.used - rest; gain < max(1<<20, r.store.allocator.space.used/8) {
 		return nil
 	}
 	if err := r.store.allocator.rotate(); err != nil {
 		return err
 	}
-	if r.store.main.number == main {
+	if r.store.main.Number == main {
 		return fmt.Errorf("%w: a new main file has no room", edge.ErrStoreFull)
 	}
 	return nil

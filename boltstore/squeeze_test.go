@@ -9,6 +9,9 @@ import (
 	"strings"
 	"testing"
 
+	"wayside/boltstore/fsck"
+	"wayside/boltstore/internal/boltfile"
+	"wayside/boltstore/internal/format"
 	"wayside/edge"
 )
 
@@ -138,9 +141,9 @@ func TestMoveOverTurn(t *testing.T) {
 		t.Fatal(err)
 	}
 	must(t, s.checkpointer.removeJournal())
-	before := s.main.number
+	before := s.main.Number
 	err = s.reclaimer.defragment(t.Context(), nil)
-	turns := s.main.number - before
+	turns := s.main.Number - before
 	if err := errors.Join(err, s.closeFiles()); err != nil {
 		t.Fatal(err)
 	}
@@ -207,9 +210,9 @@ func TestCompactRefuses(t *testing.T) {
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
-	edit(t, mainPath(t, o.Path), func(b []byte) []byte { clear(b[:2*pageSize]); return b })
+	edit(t, mainPath(t, o.Path), func(b []byte) []byte { clear(b[:2*boltfile.PageSize]); return b })
 	before := contents(t, o.Path)
-	if _, err := Defragment(t.Context(), o.Path, false, quiet, nil); !errors.Is(err, ErrNeedsRepair) {
+	if _, err := Defragment(t.Context(), o.Path, false, quiet, nil); !errors.Is(err, fsck.ErrNeedsRepair) {
 		t.Error(err)
 	}
 	if !maps.Equal(before, contents(t, o.Path)) {
@@ -229,12 +232,12 @@ func TestSalvageStopped(t *testing.T) {
 	}
 	// Both states lose the root, the topics' pages stay.
 	edit(t, mainPath(t, o.Path), func(b []byte) []byte {
-		m, err := readMetas(strings.NewReader(string(b)))
+		m, err := boltfile.ReadMetas(strings.NewReader(string(b)))
 		if err != nil {
 			t.Fatal(err)
 		}
 		for _, m := range m {
-			b[int64(m.root)*pageSize+boltPageHeader+8] = 0xff
+			b[int64(m.Root)*boltfile.PageSize+boltPageHeader+8] = 0xff
 		}
 		return b
 	})
@@ -262,7 +265,7 @@ func TestSalvageStopped(t *testing.T) {
 	}
 	copies := 0
 	for _, e := range names {
-		if strings.Contains(e.Name(), ".seg"+setAsideMark) {
+		if strings.Contains(e.Name(), ".seg"+format.SetAsideMark) {
 			copies++
 		}
 	}

@@ -2,19 +2,19 @@ package boltstore
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"log/slog"
 	"os"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
-	"go.etcd.io/bbolt"
-
-	"wayside/boltstore/journal"
+	"wayside/boltstore/internal/format"
+	"wayside/boltstore/internal/identity"
+	"wayside/boltstore/internal/index"
+	"wayside/boltstore/internal/vfs"
+	"wayside/boltstore/internal/volume"
 	"wayside/edge"
 )
 
@@ -28,9 +28,9 @@ type Store struct {
 	done    chan struct{} // closed when the committer has exited
 
 	// The table's mutex also guards logs and retains.
-	table   *table
-	logs    map[*topic]*topicLog      // the open topics
-	retains func(edge.TopicName) bool // nil until Retain is called
+	table   *index.Table
+	logs    map[*index.Topic]*topicLog // the open topics
+	retains func(edge.TopicName) bool  // nil until Retain is called
 
 	// Statistics.
 	backlogBytes atomic.Int64 // backlog in bytes
@@ -48,9 +48,9 @@ type Store struct {
 	uptimeBase         int64    // uptime of earlier runs, in seconds
 
 	// Owned by the committer's goroutine.
-	main         *file
-	volumes      map[uint64]*volumeMeta
-	ids          *idAllocator
+	main         *volume.File
+	volumes      map[uint64]*format.VolumeMeta
+	ids          *identity.Allocator
 	nextTopic    uint64
 	activeTopics int64 // number of topics whose open ledger has entries
 
@@ -62,29 +62,14 @@ type Store struct {
 	recovery     recovery
 }
 
-// table is the in-memory index of all topics, and the files that their entries are read from.
-type table struct {
-	files   *fileSet
-	retrier *readRetrier
-	buffers sync.Pool    // of *[readBufferSize]byte, to read into
-	journal *journal.Log // nil until the main file is open
-	mu      sync.RWMutex // guards topics, what it says of each topic, unsaved and retains
-	topics  map[edge.TopicName]*topic
-	dirty   map[*topic]*dirtyState // what the journal has of topics and the main file has not
-	// Of the journal.
-	unflushed     map[*topic]struct{} // topics with loose chunks
-	journalBlocks int                 // these, in all
-	lastLSN       map[uint64]uint64   // the last commit of each segment
-}
-
 // Summaries implements edge.Store.
 func (s *Store) Summaries() []edge.TopicSummary {
-	s.table.mu.RLock()
-	list := make([]edge.TopicSummary, 0, len(s.table.topics))
-	for _, t := range s.table.topics {
-		list = append(list, t.summary())
+	s.table.Mu.RLock()
+	list := make([]edge.TopicSummary, 0, len(s.table.Topics))
+	for _, t := range s.table.Topics {
+		list = append(list, t.Summary())
 	}
-	s.table.mu.RUnlock()
+	s.table.Mu.RUnlock()
 	slices.SortFunc(list, func(a, b edge.TopicSummary) int {
 		x, y := a.Name, b.Name
 		return cmp.Or(strings.Compare(x.Domain, y.Domain), strings.Compare(x.Tenant, y.Tenant),
@@ -95,16 +80,16 @@ func (s *Store) Summaries() []edge.TopicSummary {
 
 // Retain implements edge.Store.
 func (s *Store) Retain(keeps func(edge.TopicName) bool) {
-	s.table.mu.Lock()
-	defer s.table.mu.Unlock()
+	s.table.Mu.Lock()
+	defer s.table.Mu.Unlock()
 	s.retains = keeps
 }
 
 // retainsAcked reports whether what is acknowledged of a topic has to stay.
 func (s *Store) retainsAcked(name edge.TopicName) bool {
-	s.table.mu.RLock()
+	s.table.Mu.RLock()
 	retains := s.retains
-	s.table.mu.RUnlock()
+	s.table.Mu.RUnlock()
 	return retains == nil || retains(name)
 }
 
@@ -112,7 +97,7 @@ func (s *Store) retainsAcked(name edge.TopicName) bool {
 func (s *Store) Stats() edge.StoreStats {
 	st := edge.StoreStats{
 		BacklogBytes:  s.backlogBytes.Load(),
-		FileBytes:     s.table.files.diskBytes() + s.allocator.journalBytes(),
+		FileBytes:     s.table.Files.DiskBytes() + s.allocator.journalBytes(),
 		Quota:         s.opts.Quota,
 		FileLimit:     s.opts.FileLimit,
 		FreeBytes:     max(0, s.allocator.growthLimit()+s.allocator.availableBytes.Load()),
@@ -135,8 +120,8 @@ func (s *Store) Close() error {
 	<-s.done
 	s.snapshotter.mu.Lock() // none begins any more, since it is closing
 	defer s.snapshotter.mu.Unlock()
-	s.table.mu.Lock()
-	defer s.table.mu.Unlock()
+	s.table.Mu.Lock()
+	defer s.table.Mu.Unlock()
 	if s.lock == nil {
 		return nil
 	}
@@ -157,47 +142,13 @@ func (s *Store) logger() *slog.Logger { return s.opts.Logger }
 // uptime counts the seconds that brokers have run on this store.
 func (s *Store) uptime() int64 { return s.uptimeBase + int64(time.Since(s.started)/time.Second) }
 
-// viewMain reads the main file. While that is closed for a repair it cannot be read
-// this way.
-func (tb *table) viewMain(fn func(tx *bbolt.Tx) error) error {
-	for {
-		f := tb.files.mainFile()
-		err := f.view(fn)
-		switch {
-		case !errors.Is(err, errRoleChanged):
-			return err
-		case f == tb.files.mainFile():
-			return fmt.Errorf("%w: main file is being repaired", edge.ErrStorage)
-		}
-	}
-}
-
-// viewTopic reads a topic's bucket in the main file.
-func (tb *table) viewTopic(t *topic, fn func(b *bbolt.Bucket) error) error {
-	return tb.viewMain(func(tx *bbolt.Tx) error {
-		b := topicBucket(tx, t.number)
-		if b == nil {
-			return fmt.Errorf("topic %s: %w", t.name, edge.ErrClosed)
-		}
-		return fn(b)
-	})
-}
-
-// newTable returns an empty table whose files are read through m, which may be nil.
-func newTable(m *readRetrier) *table {
-	return &table{
-		files: newFileSet(), retrier: m, topics: map[edge.TopicName]*topic{},
-		dirty: map[*topic]*dirtyState{}, unflushed: map[*topic]struct{}{}, lastLSN: map[uint64]uint64{},
-	}
-}
-
 // newStore returns a store that has the directory's lock, but no open files.
 func newStore(o Options, lock *os.File) *Store {
 	s := &Store{
 		opts: o, lock: lock, queue: newQueue(), started: time.Now(),
-		table:   newTable(newReadRetrier(o.Path, o.hooks.readTimeout, o.hooks.read)),
+		table:   index.NewTable(vfs.NewReadRetrier(o.Path, o.hooks.readTimeout, o.hooks.read)),
 		closing: make(chan struct{}), done: make(chan struct{}),
-		logs: map[*topic]*topicLog{}, volumes: map[uint64]*volumeMeta{}, nextTopic: 1,
+		logs: map[*index.Topic]*topicLog{}, volumes: map[uint64]*format.VolumeMeta{}, nextTopic: 1,
 	}
 	s.committer.store, s.checkpointer.store, s.allocator.store, s.snapshotter.store, s.recovery.store = s, s, s, s, s
 	s.reclaimer = reclaimer{store: s, stuck: map[uint64]bool{}, backoff: cmp.Or(o.hooks.gcBackoff, gcBackoff)}

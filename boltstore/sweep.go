@@ -6,6 +6,8 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"wayside/boltstore/internal/boltfile"
+	"wayside/boltstore/internal/format"
 	"wayside/edge"
 )
 
@@ -21,24 +23,24 @@ const purgeBlocks = 1000
 func (g *commitBatch) markDeleted(path []byte) error {
 	g.changed = true
 	g.onCommit = append(g.onCommit, func() { g.store.reclaimer.purging = true })
-	return putValue(g.tx.Bucket(bucketDeleted), path, []byte{})
+	return format.PutValue(g.tx.Bucket(format.BucketDeleted), path, []byte{})
 }
 
 // purge gives back one step of pages in a transaction of its own. The store stops
 // sweeping when nothing is left.
 func (r *reclaimer) purge() error {
-	tx, err := r.store.main.db.Begin(true)
+	tx, err := r.store.main.DB.Begin(true)
 	if err != nil {
 		return err
 	}
 	more := false
-	err = catchTxFaults(tx, func() (err error) {
+	err = boltfile.CatchTxFaults(tx, func() (err error) {
 		more, err = purgeStep(tx, purgeBlocks)
 		return err
 	})
 	if err != nil || !more {
 		r.purging = false
-		err = joinRollback(r.store.table.retrier.classify(err), tx)
+		err = joinRollback(r.store.table.Retrier.Classify(err), tx)
 		if errors.Is(err, edge.ErrCorrupt) {
 			return errors.Join(err, r.skipDeleted())
 		}
@@ -51,42 +53,42 @@ func (r *reclaimer) purge() error {
 // taken, and those behind it in line come up.
 func (r *reclaimer) skipDeleted() error {
 	return r.store.committer.update(func(g *commitBatch) error {
-		dead := g.tx.Bucket(bucketDeleted)
+		dead := g.tx.Bucket(format.BucketDeleted)
 		path, _ := dead.Cursor().First()
 		if path == nil {
 			return nil
 		}
 		g.changed = true
 		g.onCommit = append(g.onCommit, func() { r.purging = true })
-		return deleteKey(dead, bytes.Clone(path))
+		return format.DeleteKey(dead, bytes.Clone(path))
 	})
 }
 
 // purgeStep deletes at most budget chunks of the first dead bucket, and the bucket
 // itself with the last. It reports whether there was one.
 func purgeStep(tx *bbolt.Tx, budget int) (bool, error) {
-	dead := tx.Bucket(bucketDeleted)
+	dead := tx.Bucket(format.BucketDeleted)
 	path, _ := dead.Cursor().First()
 	if path == nil {
 		return false, nil
 	}
 	path = bytes.Clone(path)
 	const keyLen = 8
-	topic := lookupBucket(tx.Bucket(bucketTopics), path[:min(keyLen, len(path))])
+	topic := format.LookupBucket(tx.Bucket(format.BucketTopics), path[:min(keyLen, len(path))])
 	if topic == nil || len(path) != keyLen && len(path) != 2*keyLen {
-		return true, deleteKey(dead, path)
+		return true, format.DeleteKey(dead, path)
 	}
 	var done bool
 	var err error
 	if len(path) == keyLen {
-		done, err = purgeTopic(tx, topic.Bucket(bucketBlocks), path, budget)
+		done, err = purgeTopic(tx, topic.Bucket(format.BucketBlocks), path, budget)
 	} else {
-		_, done, err = purgeLedger(topic.Bucket(bucketBlocks), path[keyLen:], budget)
+		_, done, err = purgeLedger(topic.Bucket(format.BucketBlocks), path[keyLen:], budget)
 	}
 	if err != nil || !done {
 		return true, err
 	}
-	return true, deleteKey(dead, path)
+	return true, format.DeleteKey(dead, path)
 }
 
 // purgeTopic deletes the ledgers in blocks, which may be nil, one by one, and then the topic.
@@ -102,16 +104,16 @@ func purgeTopic(tx *bbolt.Tx, blocks *bbolt.Bucket, key []byte, budget int) (boo
 		}
 		budget = left
 	}
-	return true, tx.Bucket(bucketTopics).DeleteBucket(key)
+	return true, tx.Bucket(format.BucketTopics).DeleteBucket(key)
 }
 
 // purgeLedger deletes chunks of a ledger, and the ledger when none are left. It
 // returns the rest of the budget. Keys are collected before anything is deleted: a
 // cursor skips when its bucket changes.
 func purgeLedger(blocks *bbolt.Bucket, key []byte, budget int) (int, bool, error) {
-	log := lookupBucket(blocks, key)
+	log := format.LookupBucket(blocks, key)
 	if log == nil {
-		return budget, true, deleteKey(blocks, key)
+		return budget, true, format.DeleteKey(blocks, key)
 	}
 	var keys [][]byte
 	c := log.Cursor()

@@ -1,6 +1,10 @@
 package boltstore
 
-import "wayside/edge"
+import (
+	"wayside/boltstore/internal/boltfile"
+	"wayside/boltstore/internal/format"
+	"wayside/edge"
+)
 
 // trimOp crosses off closed ledgers that lie before a position.
 type trimOp struct {
@@ -14,8 +18,10 @@ func (l *topicLog) Trim(before edge.Position, done func(error)) {
 	l.store.queue.put(&trimOp{l, before, done})
 }
 
-func (op *trimOp) log() *topicLog   { return op.topicLog }
-func (op *trimOp) size() int        { return pageSize }
+func (op *trimOp) log() *topicLog { return op.topicLog }
+
+func (op *trimOp) size() int { return boltfile.PageSize }
+
 func (op *trimOp) finish(err error) { callDone(op.done, err) }
 
 func (op *trimOp) prepare(g *commitBatch) error {
@@ -26,16 +32,16 @@ func (op *trimOp) prepare(g *commitBatch) error {
 // apply takes the ledgers out of the topic's list. Their pages are given back later,
 // in small steps.
 func (op *trimOp) apply(g *commitBatch) error {
-	w := g.byTopic[op.topicLog.topic]
+	w := g.byTopic[op.topicLog.Topic]
 	if w == nil {
-		if v := op.topicLog.currentView(); len(v.locations) == 0 || !v.ledgers.Closed[0].End().Less(op.before) {
+		if v := op.topicLog.CurrentView(); len(v.Locations) == 0 || !v.Ledgers.Closed[0].End().Less(op.before) {
 			return nil
 		}
-		w = g.delta(op.topicLog.topic)
+		w = g.delta(op.topicLog.Topic)
 	}
 	list := w.closedLedgers()
 	n := 0
-	for n < len(list) && list[n].info.End().Less(op.before) {
+	for n < len(list) && list[n].Info.End().Less(op.before) {
 		n++
 	}
 	if n == 0 {
@@ -46,9 +52,9 @@ func (op *trimOp) apply(g *commitBatch) error {
 			return err
 		}
 	}
-	w.meta.lastTrimmed = list[n-1].info.End()
-	w.meta.flushedTo = edge.Max(w.meta.flushedTo, w.meta.lastTrimmed.Next())
-	for w.flushedRefs = 0; w.flushedRefs < len(w.topic.journalRefs) && !w.meta.lastTrimmed.Less(w.topic.journalRefs[w.flushedRefs].last()); {
+	w.meta.LastTrimmed = list[n-1].Info.End()
+	w.meta.FlushedTo = edge.Max(w.meta.FlushedTo, w.meta.LastTrimmed.Next())
+	for w.flushedRefs = 0; w.flushedRefs < len(w.topic.JournalRefs) && !w.meta.LastTrimmed.Less(w.topic.JournalRefs[w.flushedRefs].Last()); {
 		w.flushedRefs++
 	}
 	w.setClosed(list[n:])
@@ -56,27 +62,27 @@ func (op *trimOp) apply(g *commitBatch) error {
 }
 
 // dropLedger takes one closed ledger out of a topic's bucket.
-func (g *commitBatch) dropLedger(w *topicDelta, p *ledgerMeta) error {
+func (g *commitBatch) dropLedger(w *topicDelta, p *format.LedgerMeta) error {
 	b, err := g.bucket(w.topic)
 	if err != nil {
 		return err
 	}
-	for _, key := range [][]byte{ledgerKey(p.info.Ledger), reclaimedKey(p.info.Ledger), lostKey(p.info.Ledger)} {
-		if err := deleteKey(b.Bucket(bucketLedgers), key); err != nil {
+	for _, key := range [][]byte{format.LedgerKey(p.Info.Ledger), format.ReclaimedKey(p.Info.Ledger), format.LostKey(p.Info.Ledger)} {
+		if err := format.DeleteKey(b.Bucket(format.BucketLedgers), key); err != nil {
 			return err
 		}
 	}
-	id := ledgerID{w.topic.number, p.info.Ledger}
+	id := ledgerID{w.topic.Number, p.Info.Ledger}
 	g.onCommit = append(g.onCommit, func() { g.store.loss.trimmed(id) })
-	if p.file != g.store.main.number {
+	if p.File != g.store.main.Number {
 		if err := g.removeFromVolume(p); err != nil {
 			return err
 		}
-		if lookupBucket(b, bucketBlocks, ledgerKey(p.info.Ledger)) == nil {
+		if format.LookupBucket(b, format.BucketBlocks, format.LedgerKey(p.Info.Ledger)) == nil {
 			return nil
 		} // or else it was on its way out of the volume
 	}
-	return g.markDeleted(append(numberKey(w.topic.number), ledgerKey(p.info.Ledger)...))
+	return g.markDeleted(append(format.NumberKey(w.topic.Number), format.LedgerKey(p.Info.Ledger)...))
 }
 
 // rollOp closes the open ledger.
@@ -88,8 +94,10 @@ type rollOp struct {
 // Roll implements edge.Log.
 func (l *topicLog) Roll(done func(error)) { l.store.queue.put(&rollOp{l, done}) }
 
-func (op *rollOp) log() *topicLog   { return op.topicLog }
-func (op *rollOp) size() int        { return pageSize }
+func (op *rollOp) log() *topicLog { return op.topicLog }
+
+func (op *rollOp) size() int { return boltfile.PageSize }
+
 func (op *rollOp) finish(err error) { callDone(op.done, err) }
 
 func (op *rollOp) prepare(g *commitBatch) error {
@@ -98,14 +106,14 @@ func (op *rollOp) prepare(g *commitBatch) error {
 }
 
 func (op *rollOp) apply(g *commitBatch) error {
-	w := g.byTopic[op.topicLog.topic]
+	w := g.byTopic[op.topicLog.Topic]
 	if w == nil {
-		if op.topicLog.topic.meta.open.info.Entries() == 0 {
+		if op.topicLog.Topic.Meta.Open.Info.Entries() == 0 {
 			return nil
 		}
-		w = g.delta(op.topicLog.topic)
+		w = g.delta(op.topicLog.Topic)
 	}
-	if w.meta.open.info.Entries() == 0 {
+	if w.meta.Open.Info.Entries() == 0 {
 		return nil
 	}
 	return g.roll(w)

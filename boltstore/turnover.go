@@ -10,6 +10,9 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"wayside/boltstore/internal/format"
+	"wayside/boltstore/internal/vfs"
+	"wayside/boltstore/internal/volume"
 	"wayside/edge"
 )
 
@@ -29,13 +32,13 @@ func (a *allocator) rotateIfDue(need int64) error {
 	if p.used+need <= size || p.free >= size/4 && p.used+need <= size+size/4 || p.free >= size/2 {
 		return nil
 	}
-	if a.store.table.files.diskBytes()-p.tail()+a.newMainBytes() > a.store.opts.FileLimit-a.store.opts.journalReserve() {
+	if a.store.table.Files.DiskBytes()-p.tail()+a.newMainBytes() > a.store.opts.FileLimit-a.store.opts.journalReserve() {
 		return nil
 	}
 	if c := a.store.reclaimer.pass; c != nil && c.relocation != nil && c.relocation.nextEntry > 0 {
 		return nil // a ledger lies in one file
 	}
-	if a.store.table.partlyFlushed() != nil {
+	if a.store.table.PartlyFlushed() != nil {
 		a.store.checkpointer.rotationPending = true // first what belongs to its ledgers comes in
 		return nil
 	}
@@ -49,31 +52,31 @@ func (a *allocator) rotateIfDue(need int64) error {
 // that is not entries; its rename is the moment at which it counts.
 func (a *allocator) rotate() error {
 	old := a.store.main
-	next := old.number + 1
-	c := metadataCopier{from: old, volume: volumeMeta{number: old.number, name: old.name()}}
+	next := old.Number + 1
+	c := metadataCopier{from: old, volume: format.VolumeMeta{Number: old.Number, Name: old.Name()}}
 	err := a.buildMain(next, func(db *bbolt.DB) error { return a.copyMetadata(&c, db) })
 	if err != nil {
-		if isFull(err) {
+		if vfs.IsFull(err) {
 			return nil // goes on in the old one as long as that has room
 		}
 		return err
 	}
 	high := a.space.used
-	f := &file{number: next, path: a.store.path(next)}
+	f := &volume.File{Number: next, Path: a.store.path(next)}
 	if err := a.openMain(f); err != nil {
 		return a.abortRotation(f, err)
 	}
-	a.store.volumes[old.number] = &c.volume
+	a.store.volumes[old.Number] = &c.volume
 	a.store.reclaimer.purging, a.store.reclaimer.pass = false, nil
-	a.store.table.files.put(f, true)
-	a.store.logger().Info("main file becomes a volume, a new one takes its place", "volume", fileName(old.number), "main", fileName(next))
-	return errors.Join(a.closeAsVolume(old, high), a.store.ids.write(a.store.ids.leaseEnd, next), a.store.reclaimer.dropIfEmpty(a.store.volumes[old.number]))
+	a.store.table.Files.Put(f, true)
+	a.store.logger().Info("main file becomes a volume, a new one takes its place", "volume", format.FileName(old.Number), "main", format.FileName(next))
+	return errors.Join(a.closeAsVolume(old, high), a.store.ids.Write(a.store.ids.LeaseEnd, next), a.store.reclaimer.dropIfEmpty(a.store.volumes[old.Number]))
 }
 
 // abortRotation takes a new main file away that could not be opened. If that fails too, two
 // files would both be the main one: nothing is changed any more until a restart.
-func (a *allocator) abortRotation(f *file, cause error) error {
-	err := errors.Join(f.close(), os.Remove(f.path), syncDir(a.store.opts.Path))
+func (a *allocator) abortRotation(f *volume.File, cause error) error {
+	err := errors.Join(f.Close(), os.Remove(f.Path), vfs.SyncDir(a.store.opts.Path))
 	if err == nil {
 		err = a.openHandle(a.store.main)
 	}
@@ -87,21 +90,21 @@ func (a *allocator) abortRotation(f *file, cause error) error {
 
 // closeAsVolume closes the writing handle of what is a volume now, and gives the space
 // behind its last page back. The next reader opens it read-only.
-func (a *allocator) closeAsVolume(f *file, high int64) error {
-	if err := f.close(); err != nil {
+func (a *allocator) closeAsVolume(f *volume.File, high int64) error {
+	if err := f.Close(); err != nil {
 		return fmt.Errorf("close volume: %w", err)
 	}
-	if err := os.Truncate(f.path, high); err != nil {
+	if err := os.Truncate(f.Path, high); err != nil {
 		return fmt.Errorf("cut volume: %w", err)
 	}
-	f.size.Store(high)
+	f.Size.Store(high)
 	return nil
 }
 
 // metadataCopier carries what is not entries from the main file into the one that follows.
 type metadataCopier struct {
-	from   *file
-	volume volumeMeta // what from will be
+	from   *volume.File
+	volume format.VolumeMeta // what from will be
 }
 
 // copyMetadata fills a new main file.
@@ -125,43 +128,43 @@ func (a *allocator) copyMetadata(c *metadataCopier, db *bbolt.DB) error {
 }
 
 // writeStoreMeta writes the store's numbers and the volumes that hold something.
-func (a *allocator) writeStoreMeta(tx *bbolt.Tx, volumes []*volumeMeta) error {
-	meta := tx.Bucket(bucketMeta)
+func (a *allocator) writeStoreMeta(tx *bbolt.Tx, volumes []*format.VolumeMeta) error {
+	meta := tx.Bucket(format.BucketMeta)
 	for _, v := range volumes {
-		if v.ledgers <= 0 {
+		if v.Ledgers <= 0 {
 			continue
 		}
-		if err := putValue(meta, volumeKey(v.number), v.encode()); err != nil {
+		if err := format.PutValue(meta, format.VolumeKey(v.Number), v.Encode()); err != nil {
 			return err
 		}
 	}
-	if err := putNumber(meta, keyUptime, a.store.uptime()); err != nil {
+	if err := format.PutNumber(meta, format.KeyUptime, a.store.uptime()); err != nil {
 		return err
 	}
 	if a.store.checkpointer.lsn > 0 {
-		if err := putNumber(meta, keyCheckpoint, int64(a.store.checkpointer.lsn)); err != nil {
+		if err := format.PutNumber(meta, format.KeyCheckpoint, int64(a.store.checkpointer.lsn)); err != nil {
 			return err
 		}
 	}
-	return errors.Join(putNumber(meta, keyLease, a.store.ids.leaseEnd), unshareTopics(tx))
+	return errors.Join(format.PutNumber(meta, format.KeyLease, a.store.ids.LeaseEnd), format.UnshareTopics(tx))
 }
 
 // copyCatalog copies the broker's small values.
 func (c *metadataCopier) copyCatalog(db *bbolt.DB) error {
 	return db.Update(func(tx *bbolt.Tx) error {
-		return c.from.view(func(old *bbolt.Tx) error {
-			if err := copyBucket(tx.Bucket(bucketCatalogLarge), old.Bucket(bucketCatalogLarge)); err != nil {
+		return c.from.View(func(old *bbolt.Tx) error {
+			if err := copyBucket(tx.Bucket(format.BucketCatalogLarge), old.Bucket(format.BucketCatalogLarge)); err != nil {
 				return err
 			}
-			return errors.Join(copyBucket(tx.Bucket(bucketCatalog), old.Bucket(bucketCatalog)),
-				copyBucket(tx.Bucket(bucketCatalogMirror), old.Bucket(bucketCatalog)))
+			return errors.Join(copyBucket(tx.Bucket(format.BucketCatalog), old.Bucket(format.BucketCatalog)),
+				copyBucket(tx.Bucket(format.BucketCatalogMirror), old.Bucket(format.BucketCatalog)))
 		})
 	})
 }
 
 func (c *metadataCopier) topicKeys() (keys [][]byte, err error) {
-	err = c.from.view(func(old *bbolt.Tx) error {
-		return old.Bucket(bucketTopicMeta).ForEach(func(k, _ []byte) error {
+	err = c.from.View(func(old *bbolt.Tx) error {
+		return old.Bucket(format.BucketTopicMeta).ForEach(func(k, _ []byte) error {
 			keys = append(keys, bytes.Clone(k))
 			return nil
 		})
@@ -172,7 +175,7 @@ func (c *metadataCopier) topicKeys() (keys [][]byte, err error) {
 // copyTopics copies some topics in one transaction.
 func (c *metadataCopier) copyTopics(db *bbolt.DB, keys [][]byte) error {
 	return db.Update(func(tx *bbolt.Tx) error {
-		return c.from.view(func(old *bbolt.Tx) error {
+		return c.from.View(func(old *bbolt.Tx) error {
 			for _, k := range keys {
 				if err := c.copyTopic(tx, old, k); err != nil {
 					return err
@@ -186,51 +189,37 @@ func (c *metadataCopier) copyTopics(db *bbolt.DB, keys [][]byte) error {
 // copyTopic copies one topic's record, and its bucket without the entries. A record that
 // is damaged has been reported when it was loaded, and ends here.
 func (c *metadataCopier) copyTopic(tx, old *bbolt.Tx, key []byte) error {
-	v := old.Bucket(bucketTopicMeta).Get(key)
-	_, meta, err := decodeTopicMeta(v)
-	n, ok := parseNumberKey(key)
+	v := old.Bucket(format.BucketTopicMeta).Get(key)
+	_, meta, err := format.DecodeTopicMeta(v)
+	n, ok := format.ParseNumberKey(key)
 	if err != nil || !ok {
 		return nil
 	}
-	from := topicBucket(old, n)
+	from := format.TopicBucket(old, n)
 	if from == nil {
 		return fmt.Errorf("topic without a bucket: %w", edge.ErrCorrupt)
 	}
-	to, err := tx.Bucket(bucketTopics).CreateBucket(key)
+	to, err := tx.Bucket(format.BucketTopics).CreateBucket(key)
 	if err != nil {
 		return err
 	}
 	if err := copyTopic(to, from); err != nil {
 		return err
 	}
-	ledgers, _, err := readLedgers(from, n)
+	ledgers, _, err := format.ReadLedgers(from, n)
 	if err != nil {
 		return err
 	}
-	for _, p := range append(ledgers, meta.open) {
-		c.volume.addLedger(&p)
+	for _, p := range append(ledgers, meta.Open) {
+		c.volume.AddLedger(&p)
 	}
-	return putTopicMeta(tx, n, bytes.Clone(v))
-}
-
-// putTopicMeta writes the record of topic n and its copy. The topic's bucket must exist.
-func putTopicMeta(tx *bbolt.Tx, n uint64, value []byte) error {
-	topic := topicBucket(tx, n)
-	if topic == nil {
-		return fmt.Errorf("topic %d has no bucket: %w", n, edge.ErrCorrupt)
-	}
-	if err := putKeyed(topic, n, keyTopicMeta, value); err != nil {
-		return err
-	}
-	b := tx.Bucket(bucketTopicMeta)
-	b.FillPercent = topicMetaFill
-	return putValue(b, numberKey(n), value)
+	return format.PutTopicMeta(tx, n, bytes.Clone(v))
 }
 
 // copyTopic copies a topic's bucket but for its ledgers.
 func copyTopic(to, from *bbolt.Bucket) error {
 	return from.ForEach(func(k, v []byte) error {
-		if bytes.Equal(k, bucketBlocks) {
+		if bytes.Equal(k, format.BucketBlocks) {
 			return nil
 		}
 		return copyKey(to, from, k, v)
@@ -255,5 +244,5 @@ func copyKey(to, from *bbolt.Bucket, k, v []byte) error {
 
 // newMainBytes is what a new main file takes before anything is stored in it.
 func (a *allocator) newMainBytes() int64 {
-	return int64(len(a.store.table.topics))*bytesPerTopic + a.space.reserve + a.space.step + minMainBytes
+	return int64(len(a.store.table.Topics))*bytesPerTopic + a.space.reserve + a.space.step + minMainBytes
 }

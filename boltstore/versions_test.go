@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 
+	"wayside/boltstore/internal/format"
 	"wayside/edge"
 )
 
@@ -103,7 +104,7 @@ func crashVersion(s *edge.CursorState) uint64 {
 // crashValue is a version of a value, or of a topic's properties. Some lie in a bucket of
 // their own.
 func crashValue(of string, n uint64) []byte {
-	return fmt.Appendf(nil, "%s %d %*s", of, n, int(n%5)*maxInlineValue/2, "")
+	return fmt.Appendf(nil, "%s %d %*s", of, n, int(n%5)*format.MaxInlineValue/2, "")
 }
 
 // crashValueVersion reads the number of a value's version, 0 if it is none of of's.

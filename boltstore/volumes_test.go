@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"wayside/boltstore/internal/boltfile"
+	"wayside/boltstore/internal/format"
 	"wayside/edge"
 )
 
@@ -23,7 +25,7 @@ func volumeOptions(t testing.TB) Options {
 
 func dataFiles(t testing.TB, dir string) (names []string) {
 	t.Helper()
-	paths, err := filepath.Glob(filepath.Join(dir, filePrefix+"*"+fileSuffix))
+	paths, err := filepath.Glob(filepath.Join(dir, format.FilePrefix+"*"+format.FileSuffix))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -104,10 +106,10 @@ func TestTurnOver(t *testing.T) {
 		t.Fatalf("%v are left when nothing is stored", n)
 	}
 	must(t, onCommitter(s, func() error {
-		if err := s.table.journal.Prepare(); err != nil { // so that the journal's size is stable
+		if err := s.table.Journal.Prepare(); err != nil { // so that the journal's size is stable
 			return err
 		}
-		if got, want := s.Stats().FileBytes, fileSize(t, o.Path)+s.table.journal.DiskBytes(); got != want {
+		if got, want := s.Stats().FileBytes, fileSize(t, o.Path)+s.table.Journal.DiskBytes(); got != want {
 			return fmt.Errorf("files take %d bytes, the stats say %d", want, got)
 		}
 		return nil
@@ -305,7 +307,7 @@ func TestStaleMainBehindOneThatIsSetAside(t *testing.T) {
 	entries := fillBytes(t, mustLedger(t, s, "a", "c"), 100<<10)
 	incarnation := s.Summaries()[0].IncarnationID
 	must(t, s.Close())
-	must(t, os.WriteFile(s.path(2), make([]byte, 4*pageSize), 0o600))
+	must(t, os.WriteFile(s.path(2), make([]byte, 4*boltfile.PageSize), 0o600))
 	s = mustOpen(t, o)
 	l := mustLedger(t, s, "a")
 	wantEntries(t, l, entries)

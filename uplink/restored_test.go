@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"wayside/boltstore"
+	"wayside/boltstore/fsck"
 	"wayside/uplink/internal/shard"
 	"wayside/wire/pulsarpb"
 )
@@ -14,7 +14,7 @@ import (
 func backUp(t *testing.T, dir string) (target string) {
 	t.Helper()
 	target = filepath.Join(t.TempDir(), "backup")
-	i, err := boltstore.Inspect(dir)
+	i, err := fsck.Inspect(dir)
 	if err != nil {
 		t.Fatal(err)
 	}

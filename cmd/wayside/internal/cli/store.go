@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"wayside/boltstore"
+	"wayside/boltstore/fsck"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/cmd/wayside/internal/host"
 	"wayside/cmd/wayside/internal/tty"
@@ -27,12 +28,12 @@ func (a *App) storeCommand() *cobra.Command {
 }
 
 // inspect reads a stopped directory.
-func inspectStore(path, running string) (host.DataDir, *boltstore.Inspection, error) {
+func inspectStore(path, running string) (host.DataDir, *fsck.Inspection, error) {
 	d, err := host.UnusedDataDir(path, running)
 	if err != nil {
 		return d, nil, err
 	}
-	i, err := boltstore.Inspect(path)
+	i, err := fsck.Inspect(path)
 	if err != nil {
 		return d, nil, d.StoreError("cannot read the data directory", err)
 	}
@@ -107,7 +108,7 @@ func (a *App) storeStatCommand() *cobra.Command {
 	return c
 }
 
-func newStoreReport(path string, s boltstore.Summary, n int) *storeReport {
+func newStoreReport(path string, s fsck.Summary, n int) *storeReport {
 	r := &storeReport{
 		Path: path, Format: s.Format, Topics: len(s.Topics), Entries: s.Entries, LiveBytes: s.LiveBytes,
 		FileBytes: s.FileBytes, JournalBytes: s.JournalBytes, Volumes: s.Volumes, Remarks: []string{}, Largest: []storeTopicReport{},
@@ -157,7 +158,7 @@ func (a *App) storeCheckCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			sum, err := i.Check(func(f boltstore.Finding) { fmt.Fprintln(a.Stdout, tty.Escape(f.String())) })
+			sum, err := i.Check(func(f fsck.Finding) { fmt.Fprintln(a.Stdout, tty.Escape(f.String())) })
 			if err = errors.Join(err, i.Close()); err != nil {
 				return d.StoreError("cannot check the data directory", err)
 			}

@@ -9,6 +9,7 @@ import (
 	"net/http"
 
 	"wayside/boltstore"
+	"wayside/boltstore/fsck"
 	"wayside/cmd/wayside/internal/adminclient"
 	"wayside/cmd/wayside/internal/host"
 	"wayside/cmd/wayside/internal/units"
@@ -30,9 +31,9 @@ func (d *doctor) checkStore(ctx context.Context) {
 	if err != nil || !dir.Exists { // reported by directory
 		return
 	}
-	i, err := boltstore.Inspect(dir.Path)
+	i, err := fsck.Inspect(dir.Path)
 	switch {
-	case errors.Is(err, boltstore.ErrNoStore):
+	case errors.Is(err, fsck.ErrNoStore):
 		return
 	case errors.Is(err, boltstore.ErrLocked):
 		d.checkRunningBroker(ctx)
@@ -50,7 +51,7 @@ func (d *doctor) checkStore(ctx context.Context) {
 		return
 	}
 	shown := 0
-	sum, err := i.Check(func(f boltstore.Finding) {
+	sum, err := i.Check(func(f fsck.Finding) {
 		if !f.Note && shown < maxStoreFindings {
 			shown++
 			d.report(Fail, "store", f.Problem+": "+f.Subject, f.Advice)

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"wayside/boltstore"
+	"wayside/boltstore/fsck"
 	"wayside/cmd/wayside/internal/exit"
 	"wayside/edge"
 )
@@ -290,13 +291,13 @@ func (d *DataDir) StoreError(what string, err error) error {
 	switch {
 	case errors.Is(err, boltstore.ErrLocked):
 		return d.InUseError("")
-	case errors.Is(err, boltstore.ErrNoStore):
+	case errors.Is(err, fsck.ErrNoStore):
 		what, advice = "no data directory of a Wayside", "name the one that storage.path or --data has"
 	case errors.Is(err, boltstore.ErrFormat):
 		what, advice = "data directory was written by another version", "drain it with the build that wrote it, then start with an empty directory"
 	case errors.Is(err, os.ErrPermission):
 		advice += "; its files belong to somebody else, do this as that user"
-	case errors.Is(err, boltstore.ErrNeedsRepair):
+	case errors.Is(err, fsck.ErrNeedsRepair):
 		advice += "; run wayside store repair first"
 	case errors.Is(err, edge.ErrStoreFull):
 		advice += "; make room on its disk and run this again, nothing is lost"

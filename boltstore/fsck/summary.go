@@ -1,0 +1,76 @@
+package fsck
+
+import (
+	"maps"
+	"slices"
+	"strings"
+
+	"wayside/boltstore/internal/format"
+	"wayside/edge"
+)
+
+// Summary is what a data directory holds.
+type Summary struct {
+	Format       int64
+	Topics       []edge.TopicSummary // by name
+	Pending      []PendingSet        // those that are not empty, by topic and subscription
+	Entries      int64
+	LiveBytes    int64 // that some subscription has not acknowledged
+	FileBytes    int64 // of all files, the journal's too
+	JournalBytes int64
+	Volumes      int
+	Findings     []Finding // of opening: Check finds more
+}
+
+// PendingSet summarizes the pending set of a subscription as it was last saved.
+type PendingSet struct {
+	Topic          edge.TopicName
+	Subscription   string
+	Entries        int64 // delivered but unacknowledged
+	Ranges         int   // that these entries form
+	PartialBatches int   // batches of which some messages are acknowledged
+	Redelivered    int   // entries that have a redelivery count
+}
+
+func newPendingSet(topic edge.TopicName, subscription string, s edge.CursorState) PendingSet {
+	set := PendingSet{Topic: topic, Subscription: subscription, Ranges: len(s.Delivered), PartialBatches: len(s.AckSets), Redelivered: len(s.RedeliveryCounts)}
+	for _, r := range s.Delivered {
+		set.Entries += r.Last - r.First + 1
+	}
+	return set
+}
+
+// Summary reads what a status would show.
+func (i *Inspection) Summary() Summary {
+	sum := Summary{Format: i.meta.Version, Volumes: len(i.meta.Volumes), Findings: i.findings}
+	for _, e := range i.names {
+		info, err := e.Info()
+		if err != nil {
+			continue
+		}
+		_, _, data := format.ParseFileName(e.Name())
+		journal := strings.HasSuffix(e.Name(), ".seg")
+		if data || journal {
+			sum.FileBytes += info.Size()
+		}
+		if journal {
+			sum.JournalBytes += info.Size()
+		}
+	}
+	for _, t := range i.sortedTopics() {
+		p := i.loadTopic(t)
+		for _, name := range slices.Sorted(maps.Keys(p.cursors)) {
+			if set := newPendingSet(t.Name, name, p.cursors[name]); set.Ranges+set.PartialBatches+set.Redelivered > 0 {
+				sum.Pending = append(sum.Pending, set)
+			}
+		}
+		if p.err != nil {
+			sum.Findings = append(sum.Findings, Finding{Problem: "a topic cannot be read as a whole", Subject: t.Name.String(), Advice: "run wayside store check"})
+		}
+		r := t.Summary()
+		sum.Topics = append(sum.Topics, r)
+		sum.Entries += r.Entries
+		sum.LiveBytes += r.BacklogBytes
+	}
+	return sum
+}

@@ -1,0 +1,18 @@
+package boltfile
+
+import (
+	"bytes"
+	"testing"
+)
+
+// checkBytes checks a file whose meta page is made right.
+func checkBytes(b []byte) error {
+	m := MetaPage{Root: 2, freelist: noFreeList, HighWater: uint64(len(b) / PageSize)}
+	return CheckState(bytes.NewReader(b), int64(len(b)), m)
+}
+
+// FuzzCheck feeds arbitrary pages to the checker, which must not panic.
+func FuzzCheck(f *testing.F) {
+	f.Add(make([]byte, 3*PageSize))
+	f.Fuzz(func(_ *testing.T, b []byte) { _ = checkBytes(b) })
+}

@@ -1,0 +1,329 @@
+package boltfile
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"iter"
+	"sort"
+
+	"wayside/boltstore/internal/vfs"
+	"wayside/edge"
+)
+
+// File reads a bbolt file by plain reads: volumes, which nobody writes, and files
+// that were set aside. Unlike a map it costs no address space, an unreadable sector is
+// an error and no signal, and a damaged page costs what lies below it and no more:
+// depth and number of pages of every walk are bounded.
+type File struct {
+	f         io.ReaderAt
+	highWater uint64
+	root      uint64 // page of the top-level bucket
+	// pageBudget is the number of pages that all walks together may still read, nil for
+	// no such bound; then each has its own.
+	pageBudget *uint64
+	// skipped reports that a cursor has skipped an unreadable page.
+	skipped bool
+}
+
+// Bucket is a bucket by its root page, or inline by the bytes of its page.
+type Bucket struct {
+	t      *File
+	page   uint64
+	inline []byte
+}
+
+// Open takes the newest state whose root can be read.
+func Open(f io.ReaderAt) (*File, error) {
+	metas, err := ReadMetas(f)
+	if err != nil {
+		return nil, err
+	}
+	for _, m := range metas {
+		t := m.State(f)
+		if _, err = t.load(Bucket{page: t.root}); err == nil {
+			return t, nil
+		}
+	}
+	return nil, err
+}
+
+func (t *File) load(b Bucket) (page, error) {
+	if b.page == 0 {
+		return inlinePage(b.inline)
+	}
+	return readPage(t.f, b.page, t.highWater, make([]byte, PageSize))
+}
+
+// Cursor walks the elements of a bucket in order. Pages that cannot be read are
+// passed over and remembered as damage.
+type Cursor struct {
+	t       *File
+	stack   []cursorLevel
+	budget  *uint64 // pages that the walk may still read
+	skipErr error
+}
+
+type cursorLevel struct {
+	page
+	i int
+}
+
+// Seek starts a walk at the last element whose key is not behind key, or at the first.
+// A nil bucket is empty.
+func (b *Bucket) Seek(key []byte) *Cursor {
+	if b == nil {
+		return &Cursor{}
+	}
+	t := b.t
+	c := &Cursor{t: t, budget: t.pageBudget}
+	if c.budget == nil {
+		own := t.highWater
+		c.budget = &own
+	}
+	if c.descend(*b, key) {
+		c.advanceToElement()
+	}
+	return c
+}
+
+// descend goes down to the leaf below a bucket or a child that key belongs to.
+func (c *Cursor) descend(b Bucket, key []byte) bool {
+	for {
+		if len(c.stack) >= maxDepth || *c.budget == 0 {
+			c.skipErr = fmt.Errorf("tree is too large: %w", edge.ErrCorrupt)
+			return len(c.stack) > 0
+		}
+		*c.budget--
+		p, err := c.t.load(b)
+		if err != nil {
+			c.skipErr, c.t.skipped = errors.Join(c.skipErr, err), true
+			return len(c.stack) > 0
+		}
+		i := sort.Search(p.count, func(i int) bool { return bytes.Compare(p.key(i), key) > 0 })
+		c.stack = append(c.stack, cursorLevel{p, max(0, i-1)})
+		if p.flags == flagLeaf || p.count == 0 {
+			return true
+		}
+		_, _, _, _, child := p.element(max(0, i-1))
+		b = Bucket{page: child}
+	}
+}
+
+// advanceToElement moves on from the end of a leaf, or from a branch whose child could not be
+// read, to the next element there is.
+func (c *Cursor) advanceToElement() {
+	for len(c.stack) > 0 {
+		top := &c.stack[len(c.stack)-1]
+		if top.flags == flagLeaf && top.i < top.count {
+			return
+		}
+		if top.flags == flagBranch {
+			top.i++
+		}
+		if top.flags == flagLeaf || top.i >= top.count {
+			c.stack = c.stack[:len(c.stack)-1]
+			continue
+		}
+		_, _, _, _, child := top.element(top.i)
+		if *c.budget == 0 {
+			c.stack = nil
+			return
+		}
+		c.descend(Bucket{page: child}, nil)
+	}
+}
+
+func (c *Cursor) Next() {
+	if c.Valid() {
+		c.stack[len(c.stack)-1].i++
+		c.advanceToElement()
+	}
+}
+
+// Valid reports whether the cursor stands at an element.
+func (c *Cursor) Valid() bool { return len(c.stack) > 0 }
+
+func (c *Cursor) Key() []byte {
+	top := &c.stack[len(c.stack)-1]
+	return top.page.key(top.i)
+}
+
+func (p *page) key(i int) []byte {
+	from, to, _, _, _ := p.element(i)
+	return p.b[from:to]
+}
+
+// IsBucket reports whether the element is a nested bucket.
+func (c *Cursor) IsBucket() bool {
+	top := &c.stack[len(c.stack)-1]
+	_, _, _, flags, _ := top.element(top.i)
+	return flags&flagBucket != 0
+}
+
+// ValueSize is the length of the element's value.
+func (c *Cursor) ValueSize() int {
+	top := &c.stack[len(c.stack)-1]
+	_, from, to, _, _ := top.element(top.i)
+	return int(to - from)
+}
+
+// ReadValueAt copies a part of the element's value, into room if that is large enough.
+func (c *Cursor) ReadValueAt(buf []byte, offset, n int) ([]byte, error) {
+	top := &c.stack[len(c.stack)-1]
+	_, from, to, _, _ := top.element(top.i)
+	if offset < 0 || n < 0 || uint64(offset)+uint64(n) > to-from {
+		return nil, top.corruptf("has a value that is too short")
+	}
+	from += uint64(offset)
+	b := vfs.ReadBuffer(buf, n)
+	if from+uint64(n) <= uint64(len(top.b)) {
+		copy(b, top.b[from:])
+		return b, nil
+	}
+	if _, err := c.t.f.ReadAt(b, int64(top.id)*PageSize+int64(from)); err != nil {
+		return nil, fmt.Errorf("page %d: %w", top.id, err)
+	}
+	return b, nil
+}
+
+// Value copies the element's value, if it is no longer than most bytes.
+func (c *Cursor) Value(most int) ([]byte, error) {
+	n := c.ValueSize()
+	if n > most {
+		return nil, fmt.Errorf("value of %d bytes: %w", n, edge.ErrCorrupt)
+	}
+	return c.ReadValueAt(nil, 0, n)
+}
+
+// Bucket is the nested bucket of the element.
+func (c *Cursor) Bucket() (*Bucket, error) {
+	n := c.ValueSize()
+	if !c.IsBucket() || n < bucketHeader || n > bucketHeader+PageSize {
+		return nil, fmt.Errorf("bucket: %w", edge.ErrCorrupt)
+	}
+	v, err := c.ReadValueAt(nil, 0, n)
+	if err != nil {
+		return nil, err
+	}
+	if root := native.Uint64(v); root != 0 {
+		return c.t.BucketAt(root), nil
+	}
+	return &Bucket{t: c.t, inline: v[bucketHeader:]}, nil
+}
+
+// Find goes to the bucket under a path of keys. Its error is edge.ErrCorrupt also when
+// there is none.
+func (t *File) Find(path ...[]byte) (*Bucket, error) {
+	b := t.RootBucket()
+	for _, key := range path {
+		c := b.Seek(key)
+		if !c.At(key) {
+			return nil, errors.Join(c.skipErr, fmt.Errorf("no bucket %q: %w", key, edge.ErrCorrupt))
+		}
+		var err error
+		if b, err = c.Bucket(); err != nil {
+			return nil, err
+		}
+	}
+	return b, nil
+}
+
+// At reports whether the cursor is at key.
+func (c *Cursor) At(key []byte) bool { return c.Valid() && bytes.Equal(c.Key(), key) }
+
+// RootBucket returns the bucket that holds the top-level buckets.
+func (t *File) RootBucket() *Bucket { return t.BucketAt(t.root) }
+
+// BucketAt returns the bucket whose tree starts at a page, which need not be reachable.
+func (t *File) BucketAt(page uint64) *Bucket { return &Bucket{t: t, page: page} }
+
+// Get returns a copy of the value for key. It returns nil if the key is missing, unreadable or
+// that of a nested bucket, or if the value is longer than MaxValueSize.
+func (b *Bucket) Get(key []byte) []byte {
+	c := b.Seek(key)
+	if !c.At(key) || c.IsBucket() {
+		return nil
+	}
+	v, _ := c.Value(MaxValueSize)
+	return v
+}
+
+// Bucket returns the nested bucket for key, or nil if it is missing or unreadable.
+func (b *Bucket) Bucket(key []byte) *Bucket {
+	c := b.Seek(key)
+	if !c.At(key) {
+		return nil
+	}
+	nested, _ := c.Bucket()
+	return nested
+}
+
+// ForEach calls fn for each readable key, in order. The value is nil for a nested bucket, and
+// empty if it cannot be read. ForEach returns the first error of fn, or else an error that
+// describes the pages that it has skipped.
+func (b *Bucket) ForEach(fn func(k, v []byte) error) error {
+	c := b.Seek(nil)
+	for ; c.Valid(); c.Next() {
+		var v []byte
+		if !c.IsBucket() {
+			if v, _ = c.Value(MaxValueSize); v == nil {
+				v = []byte{}
+			}
+		}
+		if err := fn(c.Key(), v); err != nil {
+			return err
+		}
+	}
+	return c.skipErr
+}
+
+// MaxValueSize bounds the values that are read whole: the largest that is written but for chunks.
+const MaxValueSize = 2 << 20
+
+// NewFile returns the state of a file whose root is at a page, and which has high pages in use.
+func NewFile(f io.ReaderAt, root, high uint64) *File {
+	return &File{f: f, root: root, highWater: high}
+}
+
+// State returns the state of a file that a meta page describes.
+func (m *MetaPage) State(f io.ReaderAt) *File { return NewFile(f, m.Root, m.HighWater) }
+
+// WithReader returns a copy of t that reads through f and has not met corruption yet.
+func (t *File) WithReader(f io.ReaderAt) *File {
+	return &File{f: f, root: t.root, highWater: t.highWater, pageBudget: t.pageBudget}
+}
+
+// LimitReads bounds the pages that all traversals together may read to a multiple of the file's
+// size. It is for corrupt files, whose buckets may form a cycle.
+func (t *File) LimitReads() {
+	left := 16 * t.highWater
+	t.pageBudget = &left
+}
+
+// Size returns the size of the pages in use, in bytes.
+func (t *File) Size() int64 { return int64(t.highWater) * PageSize }
+
+// SkippedPages reports whether a cursor has skipped an unreadable page.
+func (t *File) SkippedPages() bool { return t.skipped }
+
+// Err describes the pages that the cursor has skipped. It is nil if there are none.
+func (c *Cursor) Err() error { return c.skipErr }
+
+// UnreachableLeaves scans the file for leaf pages that the root does not lead to, including free
+// pages. BucketAt reads them.
+func (t *File) UnreachableLeaves() iter.Seq[uint64] {
+	return func(yield func(uint64) bool) {
+		pages := checker{f: t.f, highWater: t.highWater, visited: make([]uint64, t.highWater/64+1)}
+		pages.markReachable(t.root, 0)
+		for id := uint64(2); id < t.highWater; id++ {
+			if pages.visited[id/64]&(1<<(id%64)) != 0 {
+				continue
+			}
+			if p, err := t.load(Bucket{page: id}); err == nil && p.flags == flagLeaf && !yield(id) {
+				return
+			}
+		}
+	}
+}

@@ -1,0 +1,145 @@
+package format
+
+import (
+	"bytes"
+	"encoding/binary"
+	"fmt"
+	"hash/crc32"
+	"reflect"
+	"testing"
+
+	"pgregory.net/rapid"
+
+	"wayside/edge"
+)
+
+func TestChunkSurvives(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		var entries []edge.Entry
+		p := edge.Position{Ledger: rapid.Int64Min(1).Draw(t, "ledger"), Entry: rapid.Int64Range(0, 1<<40).Draw(t, "entry")}
+		index := rapid.Uint64Max(1<<60).Draw(t, "index")
+		next := index
+		for i := range rapid.IntRange(1, 70).Draw(t, "n") {
+			f := edge.EntryMetadata{Messages: rapid.Int32Range(1, 1000).Draw(t, "messages"), Producer: "p", PublishTime: int64(i)}
+			if i%7 == 0 {
+				f = drawEntryMeta(t)
+				f.Messages = 1
+			}
+			entries = append(entries, edge.Entry{
+				Position: edge.Position{Ledger: p.Ledger, Entry: p.Entry + int64(i)}, Index: next, Meta: f,
+				Data: rapid.SliceOfN(rapid.Byte(), 0, 100).Draw(t, "data"),
+			})
+			next += uint64(f.Messages)
+		}
+		v := AppendBlock([]byte("before"), p, index, len(entries), func(i int) (*edge.EntryMetadata, []byte) { return &entries[i].Meta, entries[i].Data })[6:]
+		c, err := OpenBlock(p.Ledger, p.Entry, BytesValue(v))
+		if err != nil || c.LastEntry() != entries[len(entries)-1].Position.Entry || c.Messages != next-index {
+			t.Fatalf("opened as %+v (%v)", c, err)
+		}
+		from := rapid.IntRange(0, len(entries)-1).Draw(t, "from")
+		walk := c.FramesFrom(p.Entry + int64(from))
+		for _, want := range entries[from:] {
+			f, ok := walk.ReadFrame()
+			got, err := c.Decode(f)
+			if !ok || err != nil || !reflect.DeepEqual(got, want) {
+				t.Fatalf("entry %+v came back as %+v (%v)", want, got, err)
+			}
+		}
+		if walk.More() {
+			t.Fatal("there are more")
+		}
+		if _, err := OpenBlock(p.Ledger, p.Entry+1, BytesValue(v)); err == nil {
+			t.Fatal("a chunk in a wrong place is not seen")
+		}
+	})
+}
+
+// TestDamagedChunk damages each byte of a chunk: it costs at most the entries up to
+// the next mark, and none comes back changed.
+func TestDamagedChunk(t *testing.T) {
+	t.Run("read by strides", func(t *testing.T) { damageChunk(t, 0) })
+	t.Run("read by frames", func(t *testing.T) { damageChunk(t, MaxStrideRead/blockStride) })
+}
+
+func damageChunk(t *testing.T, padding int) {
+	const n = 40
+	entry := func(i int) (*edge.EntryMetadata, []byte) {
+		return &edge.EntryMetadata{Messages: 1, Producer: "p", SequenceID: int64(i)}, fmt.Appendf(nil, "data %d%*s", i, padding, "")
+	}
+	clean := AppendBlock(nil, edge.Position{Ledger: 3, Entry: 10}, 100, n, entry)
+	head := blockHeaderSize + 2*offsetSize + 4
+	for i := range clean {
+		if bytes.HasPrefix(clean[i:], []byte("   ")) { // of padding the end will do
+			continue
+		}
+		v := bytes.Clone(clean)
+		v[i] ^= 0xff
+		c, err := OpenBlock(3, 10, BytesValue(v))
+		if (err != nil) != (i < head) {
+			t.Fatalf("byte %d: open says %v", i, err)
+		}
+		if err != nil {
+			continue
+		}
+		good := 0
+		for walk := c.FramesFrom(10); walk.More(); {
+			f, ok := walk.ReadFrame()
+			if !ok {
+				continue
+			}
+			if e, err := c.Decode(f); err == nil {
+				k := int(e.Position.Entry - 10)
+				if want, data := entry(k); e.Index != uint64(100+k) || e.Meta.SequenceID != want.SequenceID || !bytes.Equal(e.Data, data) {
+					t.Fatalf("byte %d: entry %d came back as %+v", i, k, e)
+				}
+				good++
+			}
+		}
+		if good < n-blockStride || good == n {
+			t.Fatalf("byte %d: %d of %d entries are left", i, good, n)
+		}
+	}
+}
+
+// metered is a value that counts what is read of it.
+type metered struct {
+	BytesValue
+	bytes int
+}
+
+func (v *metered) Slice(buf []byte, offset, n int) ([]byte, error) {
+	v.bytes += n
+	return v.BytesValue.Slice(buf, offset, n)
+}
+
+// One of many large entries costs its own bytes, not those of its neighbours.
+func TestALargeEntryIsReadAlone(t *testing.T) {
+	const n, size = 20, 50_000
+	entry := func(i int) (*edge.EntryMetadata, []byte) {
+		return &edge.EntryMetadata{Messages: 1}, bytes.Repeat([]byte{byte(i)}, size)
+	}
+	all := AppendBlock(nil, edge.Position{Ledger: 3}, 0, n, entry)
+	for i := range n {
+		v := &metered{BytesValue: all}
+		c, err := OpenBlock(3, 0, v)
+		if err != nil {
+			t.Fatal(err)
+		}
+		walk := c.FramesFrom(int64(i))
+		f, _ := walk.ReadFrame()
+		e, err := c.Decode(f)
+		if _, want := entry(i); err != nil || !bytes.Equal(e.Data, want) || v.bytes > size+1000 {
+			t.Errorf("entry %d: %d bytes read, %v", i, v.bytes, err)
+		}
+	}
+}
+
+// Stores in the field have these sums.
+func TestPlacedSumIsThatOfPlaceAndBytes(t *testing.T) {
+	for _, p := range [][2]int64{{0, 0}, {1, 2}, {0x0102030405060708, -1}} {
+		all := binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(nil, uint64(p[0])), uint64(p[1]))
+		if got, want := PositionCRC(p[0], p[1], []byte("entry")), crc32.Checksum(append(all, "entry"...), castagnoli); got != want {
+			t.Errorf("at %v: %08x, want %08x", p, got, want)
+		}
+	}
+}

@@ -1,0 +1,209 @@
+package format
+
+import (
+	"bytes"
+	"encoding/binary"
+	"math"
+
+	"wayside/edge"
+)
+
+// The payload of a journal record is a timestamp, followed by changes to topics:
+//
+//	time(8) { kind(1) topic(uvarint) incarnation(8) length(4) body }...
+//
+// The kinds of changes, with their bodies:
+const (
+	ChangeBlock         = 1 // ledger ID, first entry ID, flags, block
+	ChangeRoll          = 2 // metadata of the closed ledger, ID of the next
+	ChangeCursor        = 3 // subscription, state
+	ChangeDeleteCursor  = 4 // subscription that was deleted
+	ChangeLargeCursor   = 5 // subscription whose state was written to the main file
+	ChangeDropProducers = 6 // names of producers to forget; none means all
+	ChangeTopicHeader   = 7 // topic name, open ledger, mark-delete positions
+	ChangeDeleteTopic   = 8 // nothing: the topic was deleted
+)
+
+// Deduplication flags of the entries of a block in the journal. One byte applies to all
+// entries, unless it is mixedFlags and is followed by a byte for each.
+const (
+	FlagSequenced = 1 // the entry advances its producer's sequence
+	FlagGenerated = 2 // the broker generated the producer's name
+	mixedFlags    = 0xff
+)
+
+// maxHeaderCursors bounds the cursors in a topic header, in bytes.
+const maxHeaderCursors = 8 << 10
+
+// Change is one change in a journal record. Its methods decode the body.
+type Change struct {
+	Kind        byte
+	Topic       uint64
+	Incarnation uint64 // the topic's incarnation ID
+	Offset      int64  // of the body in the record's payload
+	Body        []byte
+}
+
+// AppendRecordTime starts the payload of a journal record. now is in Unix milliseconds.
+func AppendRecordTime(b []byte, now int64) []byte {
+	return binary.LittleEndian.AppendUint64(b, uint64(now))
+}
+
+// RecordTime is the inverse of AppendRecordTime.
+func RecordTime(payload []byte) int64 {
+	d := decoder{b: payload}
+	return int64(d.uint64())
+}
+
+// AppendChange appends a change whose body is appended by body.
+func AppendChange(b []byte, kind byte, topic, incarnation uint64, body func(b []byte) []byte) []byte {
+	b = binary.AppendUvarint(append(b, kind), topic)
+	b = binary.LittleEndian.AppendUint64(b, incarnation)
+	at := len(b)
+	b = body(append(b, 0, 0, 0, 0))
+	binary.LittleEndian.PutUint32(b[at:], uint32(len(b)-at-4))
+	return b
+}
+
+// parseChange parses the change that starts at an offset in data.
+func parseChange(data []byte, at int) (c Change, ok bool) {
+	d := decoder{b: data[at+1:]}
+	c = Change{Kind: data[at], Topic: d.uvarint(), Incarnation: d.uint64()}
+	n := d.take(4)
+	if d.bad {
+		return c, false
+	}
+	c.Offset = int64(len(data) - len(d.b))
+	c.Body = d.take(int(binary.LittleEndian.Uint32(n) & math.MaxInt32))
+	return c, !d.bad
+}
+
+// EachChange visits the changes in the payload of a journal record.
+func EachChange(payload []byte, visit func(Change)) error {
+	for at := 8; at != len(payload); {
+		if at > len(payload) {
+			return edge.ErrCorrupt
+		}
+		c, ok := parseChange(payload, at)
+		if !ok {
+			return edge.ErrCorrupt
+		}
+		visit(c)
+		at = int(c.Offset) + len(c.Body)
+	}
+	return nil
+}
+
+// CarveBlocks searches corrupt journal data for changes that may hold a block. Blocks are the only
+// bodies with checksums of their own, so they can be trusted wherever they are found.
+func CarveBlocks(data []byte, visit func(Change)) {
+	for at, kind := range data {
+		if kind != ChangeBlock {
+			continue
+		}
+		if c, ok := parseChange(data, at); ok {
+			visit(c)
+		}
+	}
+}
+
+// AppendBlockPrefix appends the part of a JournalBlocks body that precedes the block. flags returns
+// the flags of each of its n entries.
+func AppendBlockPrefix(b []byte, first edge.Position, n int, flags func(i int) byte) []byte {
+	b = appendPosition(b, first)
+	for i := 1; i < n; i++ {
+		if flags(i) != flags(0) {
+			b = binary.AppendUvarint(append(b, mixedFlags), uint64(n))
+			for j := range n {
+				b = append(b, flags(j))
+			}
+			return b
+		}
+	}
+	return append(b, flags(0))
+}
+
+// Block decodes a JournalBlocks. The block is the end of the body. flags has one byte for all entries,
+// or one for each.
+func (c Change) Block() (b Block, flags []byte, err error) {
+	d := decoder{b: c.Body}
+	first := d.position()
+	if flags = d.take(1); !d.bad && flags[0] == mixedFlags {
+		flags = d.bytes()
+	}
+	if d.bad || len(flags) == 0 {
+		return Block{}, nil, edge.ErrCorrupt
+	}
+	b, err = OpenBlock(first.Ledger, first.Entry, BytesValue(d.b))
+	return b, flags, err
+}
+
+// AppendRoll appends the body of a journalRoll.
+func AppendRoll(b []byte, closed *LedgerMeta, next int64) []byte {
+	return binary.AppendVarint(appendBytes(b, closed.encode()), next)
+}
+
+// Roll decodes a journalRoll.
+func (c Change) Roll() (closed LedgerMeta, next int64, ok bool) {
+	d := decoder{b: c.Body}
+	closed, err := decodeLedgerMeta(d.bytes())
+	next = d.varint()
+	return closed, next, err == nil && !d.bad
+}
+
+// AppendCursorChange appends the body of a ChangeCursor, or of a ChangeDeleteCursor or ChangeLargeCursor if state
+// is nil. state comes from EncodeCursor.
+func AppendCursorChange(b []byte, name string, state []byte) []byte {
+	if b = appendBytes(b, name); state != nil {
+		b = appendBytes(b, state)
+	}
+	return b
+}
+
+// Cursor decodes what AppendCursorChange wrote. The state is a copy.
+func (c Change) Cursor() (name string, state []byte, ok bool) {
+	d := decoder{b: c.Body}
+	if name = string(d.bytes()); c.Kind == ChangeCursor {
+		state = bytes.Clone(d.bytes())
+	}
+	return name, state, !d.bad
+}
+
+// AppendProducers appends the body of a ChangeDropProducers.
+func AppendProducers(b []byte, names []string) []byte {
+	for _, name := range names {
+		b = appendBytes(b, name)
+	}
+	return b
+}
+
+// Producers decodes a ChangeDropProducers.
+func (c Change) Producers() (names []string) {
+	for d := (decoder{b: c.Body}); len(d.b) > 0; {
+		names = append(names, string(d.bytes()))
+	}
+	return names
+}
+
+// AppendTopicHeader appends the body of a ChangeTopicHeader, with as many marks as maxHeaderCursors allows.
+func AppendTopicHeader(b []byte, name edge.TopicName, open *LedgerMeta, marks []CursorMark) []byte {
+	b = appendLedgerMeta(appendTopicName(b, name), open)
+	limit := len(b) + maxHeaderCursors
+	for _, m := range marks {
+		if len(b) > limit {
+			break
+		}
+		b = appendPosition(appendBytes(b, m.Name), m.MarkDelete)
+	}
+	return b
+}
+
+// TopicHeader decodes a ChangeTopicHeader.
+func (c Change) TopicHeader() (name edge.TopicName, open LedgerMeta, marks []CursorMark, ok bool) {
+	d := decoder{b: c.Body}
+	name, open = d.topicName(), d.ledgerMeta()
+	for len(d.b) > 0 {
+		marks = append(marks, CursorMark{Name: string(d.bytes()), MarkDelete: d.position()})
+	}
+	return name, open, marks, !d.bad
+}

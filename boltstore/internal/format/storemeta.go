@@ -1,0 +1,102 @@
+package format
+
+import (
+	"bytes"
+	"encoding/binary"
+	"fmt"
+
+	"go.etcd.io/bbolt"
+)
+
+// VolumeMeta is a read-only file that holds ledgers.
+type VolumeMeta struct {
+	Number  uint64
+	Ledgers int64  // that are still listed by some topic
+	Bytes   int64  // of entries in these
+	Name    string // of the file in the directory
+}
+
+// UnknownLedgers is the count of a volume whose own is damaged: it stays.
+const UnknownLedgers = 1 << 40
+
+func (v *VolumeMeta) Encode() []byte {
+	b := binary.AppendVarint(binary.AppendVarint(nil, v.Ledgers), v.Bytes)
+	return AppendCRC(appendBytes(b, v.Name))
+}
+
+func decodeVolume(number uint64, value []byte) (VolumeMeta, error) {
+	b, err := CheckCRC(value)
+	if err != nil {
+		return VolumeMeta{}, fmt.Errorf("volume %d: %w", number, err)
+	}
+	d := decoder{b: b}
+	v := VolumeMeta{Number: number, Ledgers: d.varint(), Bytes: d.varint(), Name: string(d.bytes())}
+	return v, d.err()
+}
+
+func PutNumber(b *bbolt.Bucket, key []byte, n int64) error {
+	return PutValue(b, key, AppendCRC(binary.AppendVarint(nil, n)))
+}
+
+// getNumber reads a number. One that is missing or corrupt is 0.
+func getNumber[B BucketReader[B]](b B, key []byte) int64 {
+	n, err := DecodeNumber(GetValue(b, key))
+	if err != nil {
+		return 0
+	}
+	return n
+}
+
+// StoreMeta is the content of the meta bucket.
+type StoreMeta struct {
+	Version    int64
+	Lease      int64  // ledger IDs below it may have been used
+	Uptime     int64  // in seconds
+	Checkpoint uint64 // last journal record whose state is in the file
+	Renew      bool   // all topics need new incarnation IDs
+	Volumes    map[uint64]*VolumeMeta
+	Corrupt    []uint64 // volumes whose metadata is corrupt; they count as holding UnknownLedgers
+}
+
+// ReadStoreMeta reads the meta bucket, which may be nil. Missing and corrupt numbers are 0.
+func ReadStoreMeta[B BucketReader[B]](b B) (StoreMeta, error) {
+	m := StoreMeta{
+		Version:    getNumber(b, KeyFormat),
+		Lease:      getNumber(b, KeyLease),
+		Uptime:     getNumber(b, KeyUptime),
+		Checkpoint: uint64(getNumber(b, KeyCheckpoint)),
+		Renew:      GetValue(b, KeyRenewIncarnations) != nil,
+		Volumes:    map[uint64]*VolumeMeta{},
+	}
+	err := ForEach(b, func(k, value []byte) {
+		k, isVolume := bytes.CutPrefix(k, prefixVolume)
+		n, ok := ParseNumberKey(k)
+		if !isVolume || !ok {
+			return
+		}
+		v, err := decodeVolume(n, value)
+		if err != nil {
+			v, m.Corrupt = VolumeMeta{Number: n, Ledgers: UnknownLedgers, Name: FileName(n)}, append(m.Corrupt, n)
+		}
+		m.Volumes[n] = &v
+	})
+	return m, err
+}
+
+func DecodeNumber(v []byte) (int64, error) {
+	b, err := CheckCRC(v)
+	if err != nil {
+		return 0, err
+	}
+	d := decoder{b: b}
+	n := d.varint()
+	return n, d.err()
+}
+
+// AddLedger adds a ledger that lies in the volume.
+func (v *VolumeMeta) AddLedger(p *LedgerMeta) {
+	if p.File == v.Number && p.Info.Entries() > 0 {
+		v.Ledgers++
+		v.Bytes += p.Info.Bytes
+	}
+}

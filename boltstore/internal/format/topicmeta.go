@@ -1,0 +1,275 @@
+package format
+
+import (
+	"encoding/binary"
+	"fmt"
+
+	"go.etcd.io/bbolt"
+
+	"wayside/edge"
+)
+
+// TopicMeta is the durable summary of a topic, written with each commit that touches
+// it and kept in memory for every topic.
+type TopicMeta struct {
+	Incarnation   uint64
+	Open          LedgerMeta    // the open ledger; it and the sums in it outlive all entries
+	TrimmedTotals Totals        // before the first entry that is stored
+	LastTrimmed   edge.Position // last position that was trimmed; the zero value if none
+	FlushedTo     edge.Position // entries before it lie in the files, the others in the journal
+
+	ClosedLedgers int           // ledgers beside the open one
+	LastClosed    edge.Position // last entry of these
+	Cursors       int
+	Producers     int
+	Slowest       edge.Position // least mark-delete, meaningless without cursors
+	BacklogBytes  int64
+	LastAppend    int64 // ms since 1970
+}
+
+// Totals count what was stored before a point in the life of a birth id.
+type Totals struct{ Entries, Messages, Bytes int64 }
+
+// LedgerMeta is a ledger with what the store alone knows of it.
+type LedgerMeta struct {
+	Info edge.LedgerInfo
+	Location
+}
+
+type Location struct {
+	File           uint64 // number of the file that holds its entries
+	MaxPublishTime int64  // latest publish time in it
+}
+
+const topicMetaVersion = 2
+
+// TotalsBefore returns the sums up to the ledger's first entry.
+func (p *LedgerMeta) TotalsBefore() Totals {
+	return Totals{p.Info.EntriesBefore, p.Info.MessagesBefore, p.Info.BytesBefore}
+}
+
+// TotalsAfter is the sums behind a ledger.
+func (p *LedgerMeta) TotalsAfter() Totals {
+	return Totals{
+		p.Info.EntriesBefore + p.Info.Entries(),
+		p.Info.MessagesBefore + p.Info.Messages,
+		p.Info.BytesBefore + p.Info.Bytes,
+	}
+}
+
+// Next is the ledger that comes behind a closed one.
+func (p *LedgerMeta) Next(id, created int64) LedgerMeta {
+	b := p.TotalsAfter()
+	return LedgerMeta{
+		Info: edge.LedgerInfo{
+			Ledger: id, Last: -1, Created: created,
+			EntriesBefore: b.Entries, MessagesBefore: b.Messages, BytesBefore: b.Bytes,
+		},
+	}
+}
+
+// Stored counts what is stored now.
+func (r *TopicMeta) Stored() (entries, bytes int64) {
+	end := r.Open.TotalsAfter()
+	return end.Entries - r.TrimmedTotals.Entries, end.Bytes - r.TrimmedTotals.Bytes
+}
+
+func (r *TopicMeta) Encode(name edge.TopicName) []byte {
+	b := appendTopicName(append(make([]byte, 0, 192), topicMetaVersion), name)
+	b = binary.LittleEndian.AppendUint64(b, r.Incarnation)
+	b = appendLedgerMeta(b, &r.Open)
+	for _, v := range []int64{
+		r.TrimmedTotals.Entries, r.TrimmedTotals.Messages, r.TrimmedTotals.Bytes, r.LastTrimmed.Ledger, r.LastTrimmed.Entry,
+		int64(r.ClosedLedgers), r.LastClosed.Ledger, r.LastClosed.Entry, int64(r.Cursors), int64(r.Producers), r.Slowest.Ledger, r.Slowest.Entry, r.BacklogBytes, r.LastAppend, r.FlushedTo.Ledger, r.FlushedTo.Entry,
+	} {
+		b = binary.AppendVarint(b, v)
+	}
+	return AppendCRC(b)
+}
+
+func DecodeTopicMeta(v []byte) (edge.TopicName, TopicMeta, error) {
+	b, err := CheckCRC(v)
+	if err != nil || len(b) == 0 || b[0] != topicMetaVersion {
+		return edge.TopicName{}, TopicMeta{}, fmt.Errorf("topic record: %w", edge.ErrCorrupt)
+	}
+	d := decoder{b: b[1:]}
+	name := d.topicName()
+	r := TopicMeta{Incarnation: d.uint64(), Open: d.ledgerMeta()}
+	r.TrimmedTotals = Totals{d.varint(), d.varint(), d.varint()}
+	r.LastTrimmed = edge.Position{Ledger: d.varint(), Entry: d.varint()}
+	r.ClosedLedgers, r.LastClosed = int(d.varint()), edge.Position{Ledger: d.varint(), Entry: d.varint()}
+	r.Cursors, r.Producers = int(d.varint()), int(d.varint())
+	r.Slowest = edge.Position{Ledger: d.varint(), Entry: d.varint()}
+	r.BacklogBytes, r.LastAppend = d.varint(), d.varint()
+	r.FlushedTo = d.position()
+	if err := d.err(); err != nil {
+		return edge.TopicName{}, TopicMeta{}, fmt.Errorf("topic record: %w", err)
+	}
+	return name, r, nil
+}
+
+func appendTopicName(b []byte, name edge.TopicName) []byte {
+	for _, part := range []string{name.Domain, name.Tenant, name.Namespace, name.Local} {
+		b = appendBytes(b, part)
+	}
+	return b
+}
+
+func (d *decoder) topicName() edge.TopicName {
+	return edge.TopicName{
+		Domain: string(d.bytes()), Tenant: string(d.bytes()), Namespace: string(d.bytes()), Local: string(d.bytes()),
+	}
+}
+
+func appendLedgerMeta(b []byte, p *LedgerMeta) []byte {
+	for _, v := range []int64{
+		p.Info.Ledger, p.Info.First, p.Info.Last, p.Info.EntriesBefore, p.Info.MessagesBefore, p.Info.BytesBefore,
+		p.Info.Messages, p.Info.Bytes, p.Info.Created, p.Info.LastTime, p.MaxPublishTime, int64(p.File),
+	} {
+		b = binary.AppendVarint(b, v)
+	}
+	return b
+}
+
+func (d *decoder) ledgerMeta() LedgerMeta {
+	p := LedgerMeta{Info: edge.LedgerInfo{
+		Ledger: d.varint(), First: d.varint(), Last: d.varint(),
+		EntriesBefore: d.varint(), MessagesBefore: d.varint(), BytesBefore: d.varint(),
+		Messages: d.varint(), Bytes: d.varint(), Created: d.varint(), LastTime: d.varint(),
+	}}
+	p.Location = Location{MaxPublishTime: d.varint(), File: uint64(d.varint())}
+	return p
+}
+
+// encode writes a closed ledger's place.
+func (p *LedgerMeta) encode() []byte { return AppendCRC(appendLedgerMeta(make([]byte, 0, 64), p)) }
+
+func decodeLedgerMeta(v []byte) (LedgerMeta, error) {
+	b, err := CheckCRC(v)
+	if err != nil {
+		return LedgerMeta{}, fmt.Errorf("ledger: %w", err)
+	}
+	d := decoder{b: b}
+	p := d.ledgerMeta()
+	if err := d.err(); err != nil {
+		return LedgerMeta{}, fmt.Errorf("ledger: %w", err)
+	}
+	return p, nil
+}
+
+// ReadLedgers reads the closed ledgers from the bucket of a topic. It leaves out those whose
+// metadata is corrupt, and returns their number.
+func ReadLedgers[B BucketReader[B]](b B, topic uint64) (list []LedgerMeta, corrupt int, err error) {
+	err = ForEach(LookupBucket(b, BucketLedgers), func(k, v []byte) {
+		if _, ok := ParseNumberKey(k); !ok {
+			return
+		}
+		if p, err := decodeLedgerMeta(UnkeyCRC(topic, k, v)); err == nil {
+			list = append(list, p)
+		} else {
+			corrupt++
+		}
+	})
+	return list, corrupt, err
+}
+
+// PutLedger writes the metadata of a closed ledger into the bucket of a topic.
+func PutLedger(b *bbolt.Bucket, topic uint64, p *LedgerMeta) error {
+	ledgers, err := EnsureBucket(b, BucketLedgers)
+	if err != nil {
+		return err
+	}
+	return PutKeyed(ledgers, topic, LedgerKey(p.Info.Ledger), p.encode())
+}
+
+// NoFile is the place of a ledger none of whose entries are in a file.
+const NoFile = 0
+
+// IncarnationID is the birth id's text.
+func (r *TopicMeta) IncarnationID() string { return fmt.Sprintf("%016x", r.Incarnation) }
+
+// End is the last entry's position, or the one before the first to come.
+func (r *TopicMeta) End() edge.Position {
+	if r.Open.Info.Entries() > 0 || r.ClosedLedgers == 0 {
+		return r.Open.Info.End()
+	}
+	return r.LastClosed
+}
+
+// PutTopicMeta writes the record of topic n and its copy. The topic's bucket must exist.
+func PutTopicMeta(tx *bbolt.Tx, n uint64, value []byte) error {
+	topic := TopicBucket(tx, n)
+	if topic == nil {
+		return fmt.Errorf("topic %d has no bucket: %w", n, edge.ErrCorrupt)
+	}
+	if err := PutKeyed(topic, n, KeyTopicMeta, value); err != nil {
+		return err
+	}
+	b := tx.Bucket(BucketTopicMeta)
+	b.FillPercent = topicMetaFill
+	return PutValue(b, NumberKey(n), value)
+}
+
+// topicMetaFill leaves records room to grow in their page.
+const topicMetaFill = 0.9
+
+// ReadTopicMetaCopy reads the copy of a record from the bucket of topic n, which may be nil.
+func ReadTopicMetaCopy(b *bbolt.Bucket, n uint64) (edge.TopicName, TopicMeta, error) {
+	if b == nil {
+		return edge.TopicName{}, TopicMeta{}, edge.ErrCorrupt
+	}
+	return DecodeTopicMeta(UnkeyCRC(n, KeyTopicMeta, b.Get(KeyTopicMeta)))
+}
+
+// LostProperties replaces properties that recovery has lost. It is too short to have a checksum.
+const LostProperties = "\x00"
+
+// ReadProperties returns the properties in the bucket of a topic, or nil if there are none. It
+// finds them under a corrupt key too.
+func ReadProperties[B BucketReader[B]](b B, topic uint64) ([]byte, error) {
+	var sealed []byte
+	found := false
+	err := ForEach(LookupBucket(b, BucketProperties), func(_, v []byte) {
+		if !found {
+			sealed, found = v, true
+		}
+	})
+	if !found {
+		return nil, err
+	}
+	return CheckCRC(UnkeyCRC(topic, KeyValue, sealed))
+}
+
+// Amount is a number of entries and of the messages in them.
+type Amount struct{ Entries, Messages int64 }
+
+// GetAmount reads an amount from a topic's bucket. One that is missing or corrupt is zero.
+func GetAmount(b *bbolt.Bucket, topic uint64, key []byte) Amount {
+	v, err := CheckCRC(UnkeyCRC(topic, key, GetValue(b.Bucket(BucketLedgers), key)))
+	if err != nil {
+		return Amount{}
+	}
+	d := decoder{b: v}
+	return Amount{d.varint(), d.varint()}
+}
+
+func PutAmount(b *bbolt.Bucket, topic uint64, key []byte, a Amount) error {
+	ledgers, err := EnsureBucket(b, BucketLedgers)
+	if err != nil {
+		return err
+	}
+	return PutKeyed(ledgers, topic, key, AppendCRC(binary.AppendVarint(binary.AppendVarint(nil, a.Entries), a.Messages)))
+}
+
+func (a Amount) Plus(b Amount) Amount { return Amount{a.Entries + b.Entries, a.Messages + b.Messages} }
+
+func (a Amount) Minus(b Amount) Amount { return Amount{a.Entries - b.Entries, a.Messages - b.Messages} }
+
+// AddReclaimed records the deletion of acknowledged chunks, so that an audit does not
+// mistake them for a loss.
+func AddReclaimed(b *bbolt.Bucket, topic uint64, id int64, more Amount) error {
+	if more == (Amount{}) {
+		return nil
+	}
+	return PutAmount(b, topic, ReclaimedKey(id), GetAmount(b, topic, ReclaimedKey(id)).Plus(more))
+}

@@ -1,0 +1,367 @@
+package index
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"sync/atomic"
+
+	"wayside/boltstore/internal/format"
+	"wayside/boltstore/internal/volume"
+	"wayside/edge"
+	"wayside/edge/memory"
+)
+
+// Ledgers implements edge.Log.
+func (l *Reader) Ledgers() edge.LedgerList { return l.view.Load().Ledgers }
+
+// SetView builds the view for a list of closed ledgers and the record.
+func (l *Reader) SetView(closed []format.LedgerMeta, meta *format.TopicMeta) {
+	v := &View{
+		Ledgers:   edge.LedgerList{Closed: make([]edge.LedgerInfo, len(closed)), Open: meta.Open.Info},
+		Locations: make([]format.Location, len(closed)), open: meta.Open.Location, LastTrimmed: meta.LastTrimmed,
+		FlushedTo: meta.FlushedTo, journalRefs: l.Topic.JournalRefs,
+	}
+	for i := range closed {
+		v.Ledgers.Closed[i], v.Locations[i] = closed[i].Info, closed[i].Location
+	}
+	l.view.Store(v)
+}
+
+// AdvanceView replaces what appending changes.
+func (l *Reader) AdvanceView(meta *format.TopicMeta) {
+	v := *l.view.Load()
+	v.Ledgers.Open, v.open = meta.Open.Info, meta.Open.Location
+	v.FlushedTo, v.journalRefs = meta.FlushedTo, l.Topic.JournalRefs
+	l.view.Store(&v)
+}
+
+// Reader reads the durable entries of one topic. It is safe for concurrent use.
+type Reader struct {
+	table *Table
+	Topic *Topic
+	view  atomic.Pointer[View]
+}
+
+// Init prepares r to read t, whose closed ledgers and metadata are given.
+func (l *Reader) Init(table *Table, t *Topic, closed []format.LedgerMeta, meta *format.TopicMeta) {
+	l.table, l.Topic = table, t
+	l.SetView(closed, meta)
+}
+
+// CurrentView returns what is durable now.
+func (l *Reader) CurrentView() *View { return l.view.Load() }
+
+// readState is one call of Read on its way through ranges, ledgers and chunks.
+type readState struct {
+	l          *Reader
+	v          *View
+	result     edge.ReadResult
+	missing    []edge.Range // the part of batch.Lost that was not trimmed
+	maxEntries int
+	maxBytes   int
+	bytes      int
+	framesSeen int    // frames inspected, sound or not
+	buffer     []byte // for strides and frames
+}
+
+// maxFramesPerRead bounds the frames that one call inspects, so that a damaged stretch does
+// not make a transaction long.
+const maxFramesPerRead = 20_000
+
+// readBufferSize holds a stride that is read whole, or the frame of a batch as large as clients make them by default.
+const readBufferSize = max(format.MaxStrideRead, 136<<10)
+
+// ErrStop ends a walk early.
+var ErrStop = errors.New("stop")
+
+// ReadEntries is like edge.Reader.Read. It also returns the lost ranges that were not trimmed.
+func (l *Reader) ReadEntries(want []edge.Range, maxEntries, maxBytes int) (_ edge.ReadResult, missing []edge.Range, _ error) {
+	buf, ok := l.table.buffers.Get().(*[readBufferSize]byte)
+	if !ok {
+		buf = new([readBufferSize]byte)
+	}
+	defer l.table.buffers.Put(buf)
+	for {
+		r := readState{l: l, v: l.view.Load(), maxEntries: maxEntries, maxBytes: maxBytes, buffer: buf[:]}
+		r.result.Entries = make([]edge.Entry, 0, expectedEntries(want, maxEntries))
+		err := r.readRanges(want)
+		if errors.Is(err, ErrFlushed) {
+			if r.v != l.view.Load() {
+				continue // with a view that knows
+			}
+			err = edge.ErrClosed // nobody tells this ledger any more
+		}
+		if err != nil {
+			return edge.ReadResult{}, nil, fmt.Errorf("read %s: %w", l.Topic.Name, err)
+		}
+		if slices.ContainsFunc(r.missing, func(w edge.Range) bool { return r.v.Relocated(l.view.Load(), w.First.Ledger) }) {
+			continue // the entries were moved during the read, not lost
+		}
+		if len(r.result.Entries) == 0 {
+			r.result.Entries = nil
+		}
+		return r.result, r.missing, nil
+	}
+}
+
+func (r *readState) readRanges(want []edge.Range) error {
+	for _, w := range want {
+		if err := r.readRange(w); errors.Is(err, ErrStop) {
+			return nil
+		} else if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// expectedEntries is how many entries a read may return, as far as that can be told from the
+// ranges, and no more than a batch usually has.
+func expectedEntries(want []edge.Range, maxEntries int) int {
+	const usual = 256
+	n := int64(0)
+	for _, w := range want {
+		if w.First.Ledger != w.Last.Ledger {
+			return min(maxEntries, usual)
+		}
+		n += max(0, w.Last.Entry-w.First.Entry+1)
+	}
+	return int(min(n, int64(maxEntries), usual))
+}
+
+// full reports whether the next entry is one too many.
+func (r *readState) full() bool {
+	n := len(r.result.Entries)
+	return n >= r.maxEntries || n > 0 && r.bytes >= r.maxBytes || r.framesSeen > maxFramesPerRead
+}
+
+// readRange reads one wanted range.
+func (r *readState) readRange(w edge.Range) error {
+	if lost := r.v.trimmedPart(w); !lost.Empty() {
+		r.result.Lost = appendRange(r.result.Lost, lost)
+	}
+	for i := range r.v.Ledgers.Len() {
+		piece, ok := r.v.clip(i, w)
+		if !ok {
+			continue
+		}
+		for part := range r.v.SplitAtFlushed(piece) {
+			if r.full() {
+				return ErrStop
+			}
+			if err := r.readLedger(i, part); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// addLost reports entries of a listed ledger that cannot be read.
+func (r *readState) addLost(w edge.Range) {
+	r.result.Lost, r.missing = appendRange(r.result.Lost, w), appendRange(r.missing, w)
+}
+
+// appendRange appends w to list, or extends the last range if w follows it directly.
+func appendRange(list []edge.Range, w edge.Range) []edge.Range {
+	if n := len(list); n > 0 && list[n-1].Last.Next() == w.First {
+		list[n-1].Last = w.Last
+		return list
+	}
+	return append(list, w)
+}
+
+// readLedger reads a piece of one ledger in one transaction. Whatever of it cannot be
+// read is lost.
+func (r *readState) readLedger(i int, piece edge.Range) error {
+	next := piece.First
+	err := r.l.ViewBlocks(r.v, i, piece, func(src volume.BlockIter) error {
+		return volume.EachBlock(src, piece, func(c *format.Block, covers edge.Range) error {
+			if next.Less(covers.First) {
+				r.addLost(edge.Range{First: next, Last: covers.First.Before()})
+			}
+			next = covers.First
+			return r.readBlock(c, &next, covers.Last)
+		})
+	})
+	switch {
+	case errors.Is(err, ErrStop) || err == nil && r.full():
+		return ErrStop
+	case err != nil && !errors.Is(err, edge.ErrCorrupt) && !errors.Is(err, edge.ErrClosed):
+		return err
+	}
+	if !piece.Last.Less(next) {
+		r.addLost(edge.Range{First: next, Last: piece.Last})
+	}
+	return nil
+}
+
+// readBlock copies entries of a chunk from next to last and moves next along.
+func (r *readState) readBlock(c *format.Block, next *edge.Position, last edge.Position) error {
+	c.Buffer = r.buffer
+	walk := c.FramesFrom(next.Entry)
+	for next.Entry <= last.Entry {
+		if r.full() {
+			return ErrStop
+		}
+		if at := walk.NextEntry(); at > next.Entry { // it has passed damage, perhaps on its way here
+			upTo := edge.Position{Ledger: last.Ledger, Entry: min(at-1, last.Entry)}
+			r.addLost(edge.Range{First: *next, Last: upTo})
+			*next = upTo.Next()
+			continue
+		}
+		if !walk.More() {
+			break
+		}
+		r.framesSeen++
+		f, ok := walk.ReadFrame()
+		if !ok {
+			continue
+		}
+		longer := append(r.result.Entries, edge.Entry{}) // it counts when it is whole: a page that cannot be read ends all this
+		e := &longer[len(longer)-1]
+		err := c.DecodeInto(e, &f)
+		*next = next.Next()
+		if err != nil {
+			*e, r.result.Entries = edge.Entry{}, longer[:len(longer)-1]
+			r.addLost(edge.Range{First: next.Before(), Last: next.Before()})
+			continue
+		}
+		if _, borrowed := c.Value.(format.BytesValue); borrowed || !f.OwnsBody {
+			memory.MakeRoom(len(e.Data))
+			e.Data = append(make([]byte, 0, len(e.Data)), e.Data...)
+		}
+		r.result.Entries = longer
+		r.bytes += len(e.Data)
+	}
+	return nil
+}
+
+// scanBatch is the number of entries that one piece of a scan collects.
+const scanBatch = 512
+
+type scanned struct {
+	at   edge.Position
+	meta edge.EntryMetadata
+}
+
+// Scan implements edge.Log. It collects in pieces, so that visit may take its time.
+func (l *Reader) Scan(want edge.Range, visit func(edge.Position, edge.EntryMetadata) bool) error {
+	return l.scan(want, math.MinInt64, visit)
+}
+
+// Find implements edge.Log. Ledgers and chunks whose latest publish time lies
+// before the one sought are passed over.
+func (l *Reader) Find(from edge.Position, publish int64) (edge.Position, bool, error) {
+	var found edge.Position
+	ok := false
+	err := l.scan(edge.Range{First: from, Last: edge.Latest}, publish, func(p edge.Position, f edge.EntryMetadata) bool {
+		found, ok = p, f.PublishTime >= publish
+		return !ok
+	})
+	return found, ok, err
+}
+
+// scan visits entries, but for those in ledgers and chunks without one as new as newest.
+func (l *Reader) scan(want edge.Range, newest int64, visit func(edge.Position, edge.EntryMetadata) bool) error {
+	next := want.First
+	for !want.Last.Less(next) {
+		piece, after, err := l.collect(edge.Range{First: next, Last: want.Last}, newest)
+		if err != nil {
+			return fmt.Errorf("scan %s: %w", l.Topic.Name, err)
+		}
+		for i := range piece {
+			if !visit(piece[i].at, piece[i].meta) {
+				return nil
+			}
+		}
+		if after == (edge.Position{}) {
+			return nil
+		}
+		next = after
+	}
+	return nil
+}
+
+// collect gathers one piece of a scan and tells where to go on; the zero position
+// means the end.
+func (l *Reader) collect(want edge.Range, newest int64) (piece []scanned, after edge.Position, err error) {
+	v := l.view.Load()
+	for i := range v.Ledgers.Len() {
+		whole, ok := v.clip(i, want)
+		if !ok || v.maxPublishTime(i) < newest {
+			continue
+		}
+		for part := range v.SplitAtFlushed(whole) {
+			piece, err = l.collectLedger(v, i, part, newest)
+			switch {
+			case errors.Is(err, ErrFlushed) && v != l.view.Load(), v.Relocated(l.view.Load(), part.First.Ledger):
+				return l.collect(want, newest) // with a view that knows
+			case errors.Is(err, edge.ErrCorrupt), errors.Is(err, edge.ErrClosed), errors.Is(err, ErrFlushed):
+				err = nil
+			case errors.Is(err, ErrStop):
+				return piece, piece[len(piece)-1].at.Next(), nil
+			}
+			if err != nil || len(piece) > 0 {
+				return piece, part.Last.Next(), err
+			}
+		}
+	}
+	return nil, edge.Position{}, nil
+}
+
+func (l *Reader) collectLedger(v *View, i int, part edge.Range, newest int64) (piece []scanned, err error) {
+	err = l.ViewBlocks(v, i, part, func(src volume.BlockIter) error {
+		return volume.EachBlock(src, part, func(c *format.Block, covers edge.Range) error {
+			if c.MaxPublishTime < newest {
+				return nil
+			}
+			return c.EachEntry(covers, func(e *edge.Entry) error {
+				if piece = append(piece, scanned{e.Position, e.Meta}); len(piece) >= scanBatch {
+					return ErrStop
+				}
+				return nil
+			})
+		})
+	})
+	return piece, err
+}
+
+// maxMissingRanges bounds the result of FindMissing. The last range covers all further ones.
+const maxMissingRanges = 256
+
+// FindMissing returns what cannot be read of ledger i of v.
+func (l *Reader) FindMissing(v *View, i int) (missing []edge.Range, lost format.Amount, err error) {
+	span := v.Ledgers.At(i)
+	lost = format.Amount{span.Entries(), span.Messages}
+	next := span.Start().Next()
+	missingBefore := func(p edge.Position) {
+		switch n := len(missing); {
+		case !next.Less(p):
+		case n == maxMissingRanges:
+			missing[n-1].Last = p.Before()
+		default:
+			missing = append(missing, edge.Range{First: next, Last: p.Before()})
+		}
+		next = p.Next()
+	}
+	for part := range v.SplitAtFlushed(edge.Range{First: next, Last: span.End()}) {
+		err := l.ViewBlocks(v, i, part, func(src volume.BlockIter) error {
+			return volume.EachBlock(src, part, func(c *format.Block, covers edge.Range) error {
+				return c.EachEntry(covers, func(e *edge.Entry) error {
+					missingBefore(e.Position)
+					lost.Entries--
+					lost.Messages -= int64(e.Meta.Messages)
+					return nil
+				})
+			})
+		})
+		if err != nil && !errors.Is(err, edge.ErrCorrupt) && !errors.Is(err, edge.ErrClosed) {
+			return nil, format.Amount{}, err
+		}
+	}
+	missingBefore(span.End().Next())
+	return missing, lost, nil
+}

@@ -1,0 +1,75 @@
+package index
+
+import (
+	"bytes"
+	"reflect"
+	"testing"
+
+	"wayside/boltstore/internal/format"
+	"wayside/boltstore/internal/vfs"
+	"wayside/edge"
+)
+
+// A read that begins behind a damaged length names what that hides, and ends where it was to end.
+func TestAReadBehindDamageNamesWhatIsLost(t *testing.T) {
+	at := func(entry int64) edge.Position { return edge.Position{Ledger: 3, Entry: entry} }
+	v := format.AppendBlock(nil, at(0), 0, 40, func(int) (*edge.EntryMetadata, []byte) { return &edge.EntryMetadata{Messages: 1}, []byte("m") })
+	c, err := format.OpenBlock(3, 0, format.BytesValue(v))
+	if err != nil {
+		t.Fatal(err)
+	}
+	first, _ := new(c.FramesFrom(0)).ReadFrame()
+	v[len(v)-40*(8+len(first.Body))+3] ^= 0xff // the length in the first frame's 8-byte header
+	r, next := readState{maxEntries: 100, maxBytes: 1 << 20}, at(7)
+	if err := r.readBlock(&c, &next, at(17)); err != nil {
+		t.Fatal(err)
+	}
+	if b := r.result; !reflect.DeepEqual(b.Lost, []edge.Range{{First: at(7), Last: at(15)}}) || len(b.Entries) != 2 || b.Entries[0].Position != at(16) {
+		t.Errorf("%d entries, lost %v", len(b.Entries), b.Lost)
+	}
+}
+
+// copied is a value that is read as those in volumes and in the journal are.
+type copied struct{ format.BytesValue }
+
+func (v copied) Slice(buf []byte, offset, n int) ([]byte, error) {
+	b, err := v.BytesValue.Slice(nil, offset, n)
+	return append(vfs.ReadBuffer(buf, len(b))[:0], b...), err
+}
+
+// The room that strides are read into is used again: nothing that a read returns lies in it, nor in the map.
+func TestEntriesOutliveTheRoomOfTheirRead(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow: reads 132 large chunks")
+	}
+	sizes := []int{100, format.MaxStrideRead / 4} // strides that are read whole, and frame by frame
+	for short := range 64 {
+		sizes = append(sizes, format.MaxStrideRead-short) // frames that just fit the room, and just do not
+	}
+	for k, size := range append(sizes, sizes...) {
+		entry := func(i int) (*edge.EntryMetadata, []byte) {
+			return &edge.EntryMetadata{Messages: 1, Producer: "p", Schema: []byte{byte(i)}}, bytes.Repeat([]byte{byte(i)}, size)
+		}
+		next := edge.Position{Ledger: 3}
+		stored := format.BytesValue(format.AppendBlock(nil, next, 0, 40, entry))
+		value := format.BlockValue(stored)
+		if k < len(sizes) {
+			value = copied{stored}
+		}
+		c, err := format.OpenBlock(3, 0, value)
+		r := readState{maxEntries: 100, maxBytes: 4 << 20, buffer: make([]byte, format.MaxStrideRead)}
+		if err == nil {
+			err = r.readBlock(&c, &next, edge.Position{Ledger: 3, Entry: 39})
+		}
+		if err != nil || len(r.result.Entries) != 40 {
+			t.Fatalf("%d entries, %v", len(r.result.Entries), err)
+		}
+		clear(r.buffer)
+		clear(stored)
+		for i, e := range r.result.Entries {
+			if meta, data := entry(i); !reflect.DeepEqual(&e.Meta, meta) || !bytes.Equal(e.Data, data) {
+				t.Errorf("entry %d of %d bytes has changed", i, size)
+			}
+		}
+	}
+}

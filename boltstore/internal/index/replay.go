@@ -1,0 +1,210 @@
+package index
+
+import (
+	"log/slog"
+	"math"
+
+	"wayside/boltstore/internal/format"
+	"wayside/boltstore/internal/identity"
+	"wayside/boltstore/internal/journal"
+	"wayside/edge"
+)
+
+// ReplayOptions describe the main file that the journal is replayed over.
+type ReplayOptions struct {
+	Checkpoint uint64 // the last record whose state is in the main file
+	Uptime     int64  // the store's uptime in seconds, which dates producer sequences
+	// IntactCursors holds, for each topic with lost or corrupt cursors, the names of the others.
+	// If it is not empty, all records are applied, to restore as many cursors as possible.
+	IntactCursors map[*Topic]map[string]bool
+	Logger        *slog.Logger
+}
+
+// ReplayResult is what a replay has found besides the state of topics.
+type ReplayResult struct {
+	Gaps       []journal.Gap // records that are missing
+	Corrupt    bool          // corrupt data was skipped
+	NextLedger int64         // above all ledger IDs that only the journal knows; 0 if there are none
+}
+
+// replayer applies journal records to a table.
+type replayer struct {
+	table  *Table
+	opts   ReplayOptions
+	result ReplayResult
+	topics map[uint64]*Topic
+	now    int64 // time of the last intact group, ms since 1970
+}
+
+// Replay applies the journal to the topics that were loaded from the main file. It changes no file.
+func (tb *Table) Replay(o ReplayOptions) (result ReplayResult, err error) {
+	r := replayer{table: tb, opts: o, topics: map[uint64]*Topic{}}
+	for _, t := range tb.Topics {
+		r.topics[t.Number] = t
+	}
+	if r.result.Gaps, err = tb.Journal.Replay(o.Checkpoint, r.record); err != nil {
+		return result, err
+	}
+	for t := range o.IntactCursors {
+		if tb.Topics[t.Name] == t {
+			tb.DirtyOf(t) // saving recounts its cursors
+		}
+	}
+	return r.result, nil
+}
+
+func (r *replayer) record(g journal.Record) error {
+	// If cursors were lost, the main file does not know what the settled groups hold.
+	fresh := g.Corrupt || g.LSN > r.opts.Checkpoint || len(r.opts.IntactCursors) > 0
+	apply := func(c format.Change) {
+		if t := r.topics[c.Topic]; t != nil && identity.SameLineage(t.Meta.Incarnation, c.Incarnation) { // else it was deleted
+			r.apply(t, c, fresh, g.At)
+		}
+	}
+	if g.Corrupt {
+		r.result.Corrupt = true
+		format.CarveBlocks(g.Data, apply)
+		return nil
+	}
+	r.table.LastLSN[g.At.Segment] = g.LSN
+	r.now = format.RecordTime(g.Data)
+	if err := format.EachChange(g.Data, apply); err != nil {
+		r.opts.Logger.Error("a group of the journal cannot be understood", "commit", g.LSN)
+	}
+	return nil
+}
+
+// apply applies one change of the record at an offset. If the main file knows it, only its chunk counts.
+func (r *replayer) apply(t *Topic, c format.Change, fresh bool, at journal.Offset) {
+	if c.Kind == format.ChangeBlock {
+		r.applyBlock(t, c, fresh, at)
+		return
+	}
+	if !fresh {
+		return
+	}
+	u := r.table.DirtyOf(t)
+	switch c.Kind {
+	case format.ChangeRoll:
+		if closed, next, ok := c.Roll(); ok {
+			r.roll(t, closed, next, r.now)
+		}
+	case format.ChangeTopicHeader:
+		if _, open, marks, ok := c.TopicHeader(); ok {
+			r.catchUp(t, open)
+			r.restoreCursors(t, marks)
+		}
+	case format.ChangeCursor, format.ChangeDeleteCursor:
+		if name, state, ok := c.Cursor(); ok {
+			u.SetCursor(name, state)
+		}
+	case format.ChangeLargeCursor:
+		if name, _, ok := c.Cursor(); ok {
+			delete(u.Cursors, name)
+		}
+	case format.ChangeDropProducers:
+		u.DropProducers(c.Producers())
+	}
+}
+
+// roll closes a topic's open ledger, if the main file does not know that.
+func (r *replayer) roll(t *Topic, old format.LedgerMeta, next, now int64) {
+	if r.catchUp(t, old); t.Meta.Open.Info.Ledger == old.Info.Ledger {
+		r.catchUp(t, old.Next(next, now))
+	}
+}
+
+// catchUp advances t to a state of its open ledger that the journal has recorded. If groups
+// before that are lost, it leaves a hole in the indexes, which relinkLedgers fills.
+func (r *replayer) catchUp(t *Topic, to format.LedgerMeta) {
+	open := &t.Meta.Open
+	switch {
+	case to.Info.Ledger == open.Info.Ledger && to.Info.Last >= open.Info.Last && to.Info.Entries() > 0:
+		open.Info, open.MaxPublishTime = to.Info, to.MaxPublishTime
+	case to.Info.Ledger > open.Info.Ledger:
+		if open.Info.Entries() > 0 {
+			u := r.table.DirtyOf(t)
+			u.Closed = append(u.Closed, *open)
+			t.Meta.ClosedLedgers++
+			t.Meta.LastClosed = open.Info.End()
+		}
+		*open, open.File = to, format.NoFile
+		r.result.NextLedger = max(r.result.NextLedger, to.Info.Ledger+1)
+	}
+}
+
+// restoreCursors recreates cursors that the main file has lost, at their recorded positions.
+func (r *replayer) restoreCursors(t *Topic, marks []format.CursorMark) {
+	intact, lost := r.opts.IntactCursors[t]
+	u := r.table.DirtyOf(t)
+	for _, m := range marks {
+		if _, newer := u.Cursors[m.Name]; lost && !intact[m.Name] && !newer {
+			value, _ := format.EncodeCursor(&edge.CursorState{MarkDelete: m.MarkDelete})
+			u.SetCursor(m.Name, value)
+		}
+	}
+}
+
+// applyBlock notes where a chunk lies, and what its entries changed.
+func (r *replayer) applyBlock(t *Topic, in format.Change, fresh bool, at journal.Offset) {
+	c, flags, err := in.Block()
+	if err != nil {
+		r.opts.Logger.Error("entries in the journal are damaged and lost", "topic", t.Name.String(), "error", err)
+		return
+	}
+	if n := len(t.JournalRefs); n > 0 && !t.JournalRefs[n-1].Last().Less(edge.Position{Ledger: c.Ledger, Entry: c.FirstEntry}) {
+		return // carved from an earlier use of the segment
+	}
+	l := JournalRef{
+		Ledger: c.Ledger, First: c.FirstEntry, Count: int32(c.Count),
+		Segment: at.Segment, Offset: at.Pos + in.Offset + int64(len(in.Body)-c.Value.Size()), Length: int32(c.Value.Size()),
+	}
+	if meta := &t.Meta; !l.Last().Less(meta.FlushedTo) && meta.LastTrimmed.Less(l.Last()) {
+		r.table.AddJournalRefs(t, l)
+	}
+	if fresh {
+		r.applyEntries(t, &c, flags, r.now)
+	}
+}
+
+// applyEntries counts those of a chunk.
+func (r *replayer) applyEntries(t *Topic, c *format.Block, flags []byte, now int64) {
+	u := r.table.DirtyOf(t)
+	open := &t.Meta.Open
+	if c.Ledger > open.Info.Ledger {
+		// The roll record is lost. Assume one message for each entry in between.
+		next := open.Next(c.Ledger, now)
+		skipped := max(int64(c.FirstIndex)-c.FirstEntry-next.Info.MessagesBefore, 0)
+		next.Info.MessagesBefore += skipped
+		next.Info.EntriesBefore += skipped
+		r.catchUp(t, next)
+	}
+	grows := c.Ledger == open.Info.Ledger && c.LastEntry() > open.Info.Last
+	if grows && open.Info.Entries() == 0 {
+		open.MaxPublishTime = math.MinInt64
+	}
+	walk := c.FramesFrom(c.FirstEntry)
+	for i := 0; walk.More(); i++ {
+		f, ok := walk.ReadFrame()
+		if !ok {
+			continue
+		}
+		e, err := c.Decode(f)
+		if err != nil {
+			continue
+		}
+		if grows && f.Entry > open.Info.Last {
+			open.Info.Bytes += int64(len(e.Data))
+			open.Info.LastTime = e.Meta.PublishTime
+			open.MaxPublishTime = max(open.MaxPublishTime, e.Meta.PublishTime)
+		}
+		if flag := flags[min(i, len(flags)-1)]; flag&format.FlagSequenced != 0 {
+			u.AdvanceProducer(&e.Meta, flag&format.FlagGenerated != 0, r.opts.Uptime)
+		}
+	}
+	if grows {
+		open.Info.Last = c.LastEntry()
+		open.Info.Messages = int64(c.FirstIndex+c.Messages) - open.Info.MessagesBefore
+		t.Meta.LastAppend = now
+	}
+}

@@ -1,0 +1,171 @@
+package salvage
+
+import (
+	"bytes"
+	"errors"
+
+	"go.etcd.io/bbolt"
+
+	"wayside/boltstore/internal/boltfile"
+	"wayside/boltstore/internal/format"
+)
+
+// Report is the outcome of Copy.
+type Report struct {
+	Topics      int  // number of topics that were copied
+	LostCatalog bool // an unknown number of catalog values is lost
+	LostTopics  bool // topics may be lost without a trace
+}
+
+// Copy copies everything but blocks from a corrupt file into the new main file dst, as far as it
+// is readable, and marks dst as needing new incarnation IDs. Errors are those of dst.
+func Copy(dst *bbolt.DB, src *boltfile.File) (Report, error) {
+	r := salvager{t: src}
+	err := r.run(dst)
+	return r.report, err
+}
+
+// salvager is the state of Copy.
+type salvager struct {
+	t          *boltfile.File
+	report     Report
+	incomplete bool // copy has skipped a page
+}
+
+// salvageBatch is the number of topics that one transaction copies.
+const salvageBatch = 200
+
+// maxBucketDepth bounds the nesting of buckets, which may form a cycle in a corrupt file.
+const maxBucketDepth = 8
+
+// run fills a new main file. Its errors are those of the new file.
+func (r *salvager) run(db *bbolt.DB) error {
+	var allRecords bool
+	err := db.Update(func(tx *bbolt.Tx) error {
+		allValues, err1 := r.copyRoot(tx, format.BucketCatalog, format.BucketCatalog)
+		allMirror, err2 := true, error(nil)
+		if !allValues {
+			allMirror, err2 = r.copyRoot(tx, format.BucketCatalog, format.BucketCatalogMirror)
+		}
+		r.report.LostCatalog = !allMirror
+		_, err3 := r.copyRoot(tx, format.BucketCatalogMirror, format.BucketCatalogMirror)
+		_, err4 := r.copyRoot(tx, format.BucketCatalogLarge, format.BucketCatalogLarge)
+		return errors.Join(err1, err2, err3, err4)
+	})
+	if err == nil {
+		err = db.Update(func(tx *bbolt.Tx) (err error) {
+			allRecords, err = r.copyRoot(tx, format.BucketTopicMeta, format.BucketTopicMeta)
+			return err
+		})
+	}
+	topics, unreachable := r.t.Find(format.BucketTopics)
+	c := topics.Seek(nil)
+	for err == nil && c.Valid() {
+		err = db.Update(func(tx *bbolt.Tx) error {
+			for n := 0; c.Valid() && n < salvageBatch; n++ {
+				if err := r.topic(tx, c); err != nil {
+					return err
+				}
+				c.Next()
+			}
+			return nil
+		})
+	}
+	if err != nil {
+		return err
+	}
+	if !allRecords && (unreachable != nil || c.Err() != nil) {
+		r.report.LostTopics = true // a topic may have lost both its record and its bucket
+	}
+	return db.Update(func(tx *bbolt.Tx) error {
+		r.report.Topics = max(r.report.Topics, tx.Bucket(format.BucketTopicMeta).Stats().KeyN)
+		return format.PutNumber(tx.Bucket(format.BucketMeta), format.KeyRenewIncarnations, 1)
+	})
+}
+
+// copyRoot adds the keys of a top-level bucket of the damaged file to one of the new file, and
+// reports whether it could read them all.
+func (r *salvager) copyRoot(tx *bbolt.Tx, to, from []byte) (complete bool, err error) {
+	b, err := r.t.Find(from)
+	if err != nil {
+		return false, nil
+	}
+	r.incomplete = false
+	err = r.copy(tx.Bucket(to), b, nil, 1)
+	return !r.incomplete, err
+}
+
+// topic copies the bucket that c points to, if it is that of a topic that was not deleted.
+func (r *salvager) topic(tx *bbolt.Tx, c *boltfile.Cursor) error {
+	key := c.Key()
+	n, ok := format.ParseNumberKey(key)
+	from, err := c.Bucket()
+	if !ok || err != nil || format.TopicBucket(tx, n) != nil {
+		return nil
+	}
+	recorded := tx.Bucket(format.BucketTopicMeta).Get(format.NumberKey(n)) != nil
+	if !recorded && r.isDeleted(key) {
+		return nil
+	}
+	to, err := tx.Bucket(format.BucketTopics).CreateBucket(key)
+	if err != nil {
+		return err
+	}
+	if err := r.copy(to, from, format.BucketBlocks, 1); err != nil {
+		return err
+	}
+	if _, _, err := format.ReadTopicMetaCopy(to, n); err != nil && !recorded {
+		r.report.LostTopics = true
+		return tx.Bucket(format.BucketTopics).DeleteBucket(key)
+	}
+	r.report.Topics++
+	return nil
+}
+
+// isDeleted reports whether a topic's bucket was waiting to be swept.
+func (r *salvager) isDeleted(key []byte) bool {
+	return r.t.RootBucket().Bucket(format.BucketDeleted).Seek(key).At(key)
+}
+
+// copy copies what can be read of a bucket, but for the key skip. An
+// error is one of the new file.
+func (r *salvager) copy(to *bbolt.Bucket, from *boltfile.Bucket, skip []byte, depth int) error {
+	if depth > maxBucketDepth {
+		return nil
+	}
+	c := from.Seek(nil)
+	defer func() { r.incomplete = r.incomplete || c.Err() != nil }()
+	for ; c.Valid(); c.Next() {
+		k := c.Key()
+		if len(k) > bbolt.MaxKeySize {
+			continue
+		}
+		if bytes.Equal(k, skip) || to.Get(k) != nil || to.Bucket(k) != nil {
+			continue
+		}
+		if err := r.copyElement(to, c, k, depth); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (r *salvager) copyElement(to *bbolt.Bucket, c *boltfile.Cursor, k []byte, depth int) error {
+	if !c.IsBucket() {
+		v, err := c.Value(boltfile.MaxValueSize)
+		if err != nil {
+			r.incomplete = true
+			return nil
+		}
+		return to.Put(k, v)
+	}
+	sub, err := c.Bucket()
+	if err != nil {
+		return nil
+	}
+	b, err := to.CreateBucket(k)
+	if err != nil {
+		return err
+	}
+	return r.copy(b, sub, nil, depth+1)
+}

@@ -1,0 +1,90 @@
+package salvage
+
+import (
+	"maps"
+	"slices"
+
+	"wayside/boltstore/internal/format"
+	"wayside/edge"
+)
+
+// Contiguous reports whether each ledger starts where the one before it ends.
+func Contiguous(at format.Totals, ledgers []format.LedgerMeta) bool {
+	for _, p := range ledgers {
+		if p.TotalsBefore() != at {
+			return false
+		}
+		at = p.TotalsAfter()
+	}
+	return true
+}
+
+// FoundLedger describes the chunks of an unlisted ledger.
+type FoundLedger struct {
+	File       uint64
+	Entries    int64 // in the chunks that were found
+	last       int64 // ID of the last of these entries
+	begin, end int64 // index of the first message found, and the one after the last
+	newest     int64 // publish time
+}
+
+func (f *FoundLedger) Add(c *format.Block, _ edge.Range) error {
+	if f.Entries == 0 {
+		f.begin = int64(c.FirstIndex)
+	}
+	f.Entries += int64(c.Count)
+	f.last, f.end, f.newest = c.LastEntry(), int64(c.FirstIndex+c.Messages), max(f.newest, c.MaxPublishTime)
+	return nil
+}
+
+// RebuildLedgerList returns a contiguous list of the listed ledgers, the found ones that fit between
+// them, and placeholders. Message indexes stay as they are. Entry and byte sums are
+// recomputed, because those of a hole may be estimates.
+func RebuildLedgerList(meta *format.TopicMeta, listed []format.LedgerMeta, found map[int64]*FoundLedger) (list []format.LedgerMeta) {
+	at, previous := meta.TrimmedTotals, meta.LastTrimmed.Ledger
+	add := func(p format.LedgerMeta) {
+		p.Info.EntriesBefore, p.Info.BytesBefore = at.Entries, at.Bytes
+		p.Info.Messages += p.Info.MessagesBefore - at.Messages
+		p.Info.MessagesBefore = at.Messages
+		list, at, previous = append(list, p), p.TotalsAfter(), p.Info.Ledger
+	}
+	ids := slices.Sorted(maps.Keys(found))
+	for _, next := range listed {
+		end := next.TotalsBefore()
+		// filler is a ledger that reaches from at to the message index upTo.
+		filler := func(id, last, upTo int64, w format.Location) format.LedgerMeta {
+			share := float64(upTo-at.Messages) / float64(end.Messages-at.Messages)
+			return format.LedgerMeta{edge.LedgerInfo{
+				Ledger: id, Last: last, MessagesBefore: at.Messages, Messages: upTo - at.Messages,
+				Bytes: int64(share * float64(max(end.Bytes-at.Bytes, 0))), Created: next.Info.Created, LastTime: w.MaxPublishTime,
+			}, w}
+		}
+		// lose accounts for the messages from at to the index upTo, where the ledger following starts.
+		lose := func(upTo, following int64) {
+			messages := upTo - at.Messages
+			if messages <= 0 {
+				return
+			}
+			entries := min(max(end.Entries-at.Entries, 1), messages)
+			// The placeholder takes the highest free ID, so that no cursor is past it by accident.
+			if id := following - 1; id > previous {
+				add(filler(id, entries-1, upTo, format.Location{format.NoFile, next.Info.Created}))
+			} else if n := len(list); n > 0 {
+				list[n-1].Info.Last += entries
+				list[n-1].Info.Messages += messages
+				at = list[n-1].TotalsAfter()
+			}
+		}
+		for _, id := range ids {
+			if f := found[id]; previous < id && id < next.Info.Ledger && f.Entries > 0 && at.Messages <= f.begin && f.end <= end.Messages {
+				if f.Entries == f.last+1 { // no read of this ledger would notice the loss before it
+					lose(f.begin, id)
+				}
+				add(filler(id, f.last, f.end, format.Location{f.File, f.newest}))
+			}
+		}
+		lose(end.Messages, next.Info.Ledger)
+		add(next)
+	}
+	return list
+}

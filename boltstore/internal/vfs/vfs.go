@@ -1,0 +1,159 @@
+package vfs
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"os"
+	"path/filepath"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+
+	"wayside/edge"
+	"wayside/edge/memory"
+)
+
+const LockFileName = "wayside.lock"
+
+// LockDir takes the directory for this store, or fails at once with ErrLocked. The
+// lock ends with the process, however it ends.
+func LockDir(dir string) (*os.File, error) {
+	f, err := os.OpenFile(filepath.Join(dir, LockFileName), os.O_RDWR|os.O_CREATE, 0o600)
+	if err != nil {
+		return nil, fmt.Errorf("open lock file: %w", err)
+	}
+	err = syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
+	if err == nil {
+		return f, nil
+	}
+	f.Close()
+	if err == syscall.EWOULDBLOCK {
+		return nil, fmt.Errorf("%s: %w", dir, ErrLocked)
+	}
+	return nil, fmt.Errorf("lock %s: %w", dir, err)
+}
+
+// ErrLocked reports a directory that is locked by another process or another store.
+var ErrLocked = errors.New("data directory is in use")
+
+// SyncDir makes the names in a directory durable.
+func SyncDir(dir string) error {
+	d, err := os.Open(dir)
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(d.Sync(), d.Close()); err != nil {
+		return fmt.Errorf("sync %s: %w", dir, err)
+	}
+	return nil
+}
+
+// IsUnlinked reports whether an open file has no name any more: what is written to it is gone
+// with the process. It asks for nothing else: who asks for the times of a file has the
+// kernel note the next write's exactly (since 6.13), and a file system without a journal
+// then writes that note with every sync, which is a page and a wait more for each commit.
+func IsUnlinked(f *os.File) (bool, error) {
+	var st unix.Statx_t
+	err := unix.Statx(int(f.Fd()), "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, unix.STATX_NLINK, &st)
+	if err == nil && st.Mask&unix.STATX_NLINK != 0 {
+		return st.Nlink == 0, nil
+	}
+	var old unix.Stat_t // a kernel before 4.11
+	if err := unix.Fstat(int(f.Fd()), &old); err != nil {
+		return false, fmt.Errorf("look at %s: %w", f.Name(), err)
+	}
+	return old.Nlink == 0, nil
+}
+
+// LockDirShared takes the directory for reading. One that never had a lock file is taken as it
+// is: none is made.
+func LockDirShared(dir string) (*os.File, error) {
+	f, err := os.Open(filepath.Join(dir, LockFileName))
+	if errors.Is(err, os.ErrNotExist) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	if err = syscall.Flock(int(f.Fd()), syscall.LOCK_SH|syscall.LOCK_NB); err == syscall.EWOULDBLOCK {
+		err = fmt.Errorf("%s: %w", dir, ErrLocked)
+	}
+	if err != nil {
+		return nil, errors.Join(err, f.Close())
+	}
+	return f, nil
+}
+
+func RemoveIfExists(path string) error {
+	if err := os.Remove(path); !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
+// TruncateAndSync gives the space behind a closed file's last page back.
+func TruncateAndSync(path string, high int64) error {
+	f, err := os.OpenFile(path, os.O_RDWR, 0)
+	if err != nil {
+		return err
+	}
+	err = f.Truncate(high)
+	if err == nil {
+		err = f.Sync()
+	}
+	return errors.Join(err, f.Close())
+}
+
+// Allocate extends f from its end, from, to the offset to. It writes zeros only if the file
+// system does not support fallocate.
+func Allocate(f *os.File, from, to int64) error {
+	if from < to {
+		if err := syscall.Fallocate(int(f.Fd()), 0, from, to-from); !errors.Is(err, errors.ErrUnsupported) {
+			return err
+		}
+	}
+	zeros := make([]byte, 256<<10)
+	for from < to {
+		n := min(to-from, int64(len(zeros)))
+		if _, err := f.WriteAt(zeros[:n], from); err != nil {
+			return err
+		}
+		from += n
+	}
+	return nil
+}
+
+// IsFull tells errors of a full disk from those of a broken one.
+func IsFull(err error) bool {
+	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || errors.Is(err, edge.ErrStoreFull)
+}
+
+// DiskFree is what the disk has for this process, without end if it does not say.
+func DiskFree(dir string) int64 {
+	var st syscall.Statfs_t
+	if syscall.Statfs(dir, &st) != nil {
+		return math.MaxInt64
+	}
+	return int64(st.Bavail) * int64(st.Bsize) //nolint:unconvert // other types elsewhere
+}
+
+func IsMountPoint(dir string) bool {
+	a, err := os.Stat(dir)
+	b, perr := os.Stat(filepath.Dir(dir))
+	if err != nil || perr != nil {
+		return false
+	}
+	x, ok := a.Sys().(*syscall.Stat_t)
+	y, yok := b.Sys().(*syscall.Stat_t)
+	return ok && yok && x.Dev != y.Dev
+}
+
+// ReadBuffer is n bytes to read into: those of room, if it has so many.
+func ReadBuffer(buf []byte, n int) []byte {
+	if n > len(buf) {
+		memory.MakeRoom(n)
+		return make([]byte, n)
+	}
+	return buf[:n]
+}

@@ -1,0 +1,183 @@
+package volume
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"go.etcd.io/bbolt"
+
+	"wayside/boltstore/internal/boltfile"
+	"wayside/boltstore/internal/vfs"
+)
+
+// File is one bbolt file of the store: the main file, open through bbolt, or a
+// volume, open for plain reads. Readers hold mu shared while they read; opening and
+// closing takes it alone.
+type File struct {
+	Number   uint64
+	Path     string
+	Size     atomic.Int64 // bytes on disk
+	lastRead atomic.Int64 // time of the last read, for closing the idlest
+	isOpen   atomic.Bool  // whether tree is set
+	// faulted says that a page of the map could not be read. That ends a walk, whereas plain reads go on
+	// behind a bad sector: entries are read by these from then on.
+	faulted atomic.Bool
+
+	mu      sync.RWMutex
+	DB      *bbolt.DB      // set in the main file
+	tree    *boltfile.File // set in a volume that is open
+	f       *os.File       // under tree
+	orphans *orphanIndex   // set with tree
+}
+
+func (f *File) Name() string { return filepath.Base(f.Path) }
+
+// isMapped reports whether the file is open through bbolt.
+func (f *File) isMapped() bool {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	return f.DB != nil
+}
+
+// View runs fn in a read transaction of the main file. What fn reads is valid only
+// inside it.
+func (f *File) View(fn func(tx *bbolt.Tx) error) error {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	if f.DB == nil {
+		return ErrRoleChanged
+	}
+	return boltfile.CatchFaults(func() error {
+		return f.DB.View(func(tx *bbolt.Tx) error { return boltfile.CatchTxFaults(tx, func() error { return fn(tx) }) })
+	})
+}
+
+// Pread runs fn on a file that is not mapped, and opens it if need be.
+func (f *File) Pread(m *vfs.ReadRetrier, fn func(t *boltfile.File, w *vfs.TolerantReader) error) error {
+	f.lastRead.Store(time.Now().UnixNano())
+	for {
+		f.mu.RLock()
+		if f.DB != nil {
+			f.mu.RUnlock()
+			return ErrRoleChanged
+		}
+		if f.tree != nil {
+			defer f.mu.RUnlock()
+			w := m.Tolerant(m.Reader(f.f))
+			return w.Result(fn(f.tree.WithReader(w), w))
+		}
+		f.mu.RUnlock()
+		if err := f.openPread(m); err != nil {
+			return err
+		}
+	}
+}
+
+// preadTx runs fn on the main file by plain reads. The transaction keeps its pages from being used again.
+func (f *File) preadTx(m *vfs.ReadRetrier, tx *bbolt.Tx, fn func(t *boltfile.File) error) error {
+	h, err := os.Open(f.Path)
+	if err != nil {
+		return fmt.Errorf("open %s: %w", f.Name(), err)
+	}
+	defer h.Close()
+	w := m.Tolerant(m.Reader(h))
+	root := uint64(tx.Cursor().Bucket().Root())
+	return w.Result(fn(boltfile.NewFile(w, root, uint64(tx.Size()/boltfile.PageSize))))
+}
+
+// LockMetaPages keeps the two meta pages of the map in memory. bbolt reads them under its locks, which a card
+// that does not give them back would leave locked for ever. Where that is not allowed it goes without.
+func (f *File) LockMetaPages() {
+	_, _, _ = syscall.Syscall(syscall.SYS_MLOCK, f.DB.Info().Data, 2*boltfile.PageSize, 0)
+}
+
+func (f *File) openPread(m *vfs.ReadRetrier) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.DB != nil || f.tree != nil {
+		return nil
+	}
+	h, err := os.Open(f.Path)
+	if err != nil {
+		return fmt.Errorf("open %s: %w", f.Name(), err)
+	}
+	w := m.Tolerant(m.Reader(h))
+	t, err := boltfile.Open(w)
+	if err = w.Result(err); err != nil {
+		return fmt.Errorf("open %s: %w", f.Name(), errors.Join(err, h.Close()))
+	}
+	f.Adopt(h, t)
+	return nil
+}
+
+// Close closes the file once no reader is left.
+func (f *File) Close() error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.closeLocked()
+}
+
+// closeIdle closes the file unless somebody reads.
+func (f *File) closeIdle() bool {
+	if !f.mu.TryLock() {
+		return false
+	}
+	defer f.mu.Unlock()
+	return f.closeLocked() == nil
+}
+
+func (f *File) closeLocked() (err error) {
+	if f.DB != nil {
+		err = f.DB.Close()
+		f.DB = nil
+	}
+	if f.f != nil {
+		err = errors.Join(err, f.f.Close())
+		f.f, f.tree, f.orphans = nil, nil, nil
+		f.isOpen.Store(false)
+	}
+	return err
+}
+
+// SetDB makes a bbolt handle the file's own. A plain one is closed.
+func (f *File) SetDB(db *bbolt.DB) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	err := f.closeLocked()
+	f.DB = db
+	return err
+}
+
+// Revert discards all transactions after txid and closes the file. If that fails, the file stays
+// open for readers.
+func (f *File) Revert(txid uint64, logger *slog.Logger) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if err := boltfile.RevertTo(f.Path, txid); err != nil {
+		return err
+	}
+	if err := f.closeLocked(); err != nil {
+		logger.Warn("closing the failed main file", "error", err)
+	}
+	return nil
+}
+
+// NewFile returns a closed file that takes size bytes on disk.
+func NewFile(number uint64, path string, size int64) *File {
+	f := &File{Number: number, Path: path}
+	f.Size.Store(size)
+	return f
+}
+
+// Adopt makes f read the state t of the open file h, and close h in the end.
+func (f *File) Adopt(h *os.File, t *boltfile.File) {
+	f.f, f.tree, f.orphans = h, t, new(orphanIndex)
+	f.isOpen.Store(true)
+}
