@@ -98,34 +98,34 @@ func (c *Charge) Release() { c.Set(0) }
 
 // FitsClients reports whether clients may use n more bytes: if objects stay within their limit,
 // or if what is neither pinned nor exempt stays within an eighth of it.
-func (b *Limiter) FitsClients(n, exempt int64) bool {
-	used, limit := b.objects.Usage()
-	return used+n <= max(limit, b.pinned.used.Load()+exempt+limit/8)
+func (l *Limiter) FitsClients(n, exempt int64) bool {
+	used, limit := l.objects.Usage()
+	return used+n <= max(limit, l.pinned.used.Load()+exempt+limit/8)
 }
 
 // NewTopicAccount returns the account of one loaded topic, which may use three eighths of Objects.
-func (b *Limiter) NewTopicAccount() *Account {
-	a := &Account{limit: b.objects.limit / 8 * 3, purpose: "the subscriptions, acknowledgements and producer names of one topic"}
-	a.parent.Store(&b.objects)
+func (l *Limiter) NewTopicAccount() *Account {
+	a := &Account{limit: l.objects.limit / 8 * 3, purpose: "the subscriptions, acknowledgements and producer names of one topic"}
+	a.parent.Store(&l.objects)
 	return a
 }
 
 // Pin moves an account from NewTopicAccount below Pinned. It cannot be moved back.
-func (b *Limiter) Pin(a *Account) {
+func (l *Limiter) Pin(a *Account) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.parent.Swap(&b.pinned) != &b.pinned {
-		b.pinned.used.Add(a.used.Load()) // Objects includes it already
+	if a.parent.Swap(&l.pinned) != &l.pinned {
+		l.pinned.used.Add(a.used.Load()) // Objects includes it already
 	}
 }
 
 // IsPinned reports whether Pin was called for a.
-func (b *Limiter) IsPinned(a *Account) bool { return a.parent.Load() == &b.pinned }
+func (l *Limiter) IsPinned(a *Account) bool { return a.parent.Load() == &l.pinned }
 
 // FitsForwarding reports whether the uplink may keep another stored topic loaded, with n bytes
 // of its own state. Forwarding and Pinned may exceed their limits by 1/32 for that, so that
 // topics which were created within the limits are forwarded, also after a restart.
-func (b *Limiter) FitsForwarding(n int64) bool {
+func (l *Limiter) FitsForwarding(n int64) bool {
 	fits := func(a *Account) bool { return a.used.Load()+n <= a.limit+a.limit/32 }
-	return fits(&b.forwarding) && fits(&b.pinned)
+	return fits(&l.forwarding) && fits(&l.pinned)
 }

@@ -38,7 +38,7 @@ type poolState struct {
 	limit   int64
 	used    int64
 	large   int64     // of used, what large grants hold
-	waiting []*waiter // first come, first served; but see admit
+	waiters []*waiter // first come, first served; but see admit
 }
 
 type waiter struct {
@@ -51,43 +51,43 @@ type waiter struct {
 // Objects may use five eighths of limit. What they use beyond the fixed cost is
 // borrowed from the shares of publishes, reads and tail.
 func NewLimiter(limit int64) *Limiter {
-	b := &Limiter{limit: limit}
+	l := &Limiter{limit: limit}
 	rest := limit - limit/4
 	for s, part := range [numPools]int64{4, 4, 2, 1, 3} {
-		b.pools[s].limit = rest * part / 14
+		l.pools[s].limit = rest * part / 14
 	}
-	b.objects.limit, b.objects.purpose = limit/8*5, "connections, producers, consumers and loaded topics"
-	b.metadata.limit, b.metadata.purpose = b.objects.limit/8*3, "topics, namespaces, policies and open transactions"
-	b.forwarding.limit, b.forwarding.purpose = limit/4, "topics with an uplink route"
-	b.pinned.limit, b.pinned.purpose = b.objects.limit/8*7, "metadata, routed topics and their subscriptions"
-	b.pinned.parent.Store(&b.objects)
-	b.metadata.parent.Store(&b.pinned)
-	b.forwarding.parent.Store(&b.pinned)
+	l.objects.limit, l.objects.purpose = limit/8*5, "connections, producers, consumers and loaded topics"
+	l.metadata.limit, l.metadata.purpose = l.objects.limit/8*3, "topics, namespaces, policies and open transactions"
+	l.forwarding.limit, l.forwarding.purpose = limit/4, "topics with an uplink route"
+	l.pinned.limit, l.pinned.purpose = l.objects.limit/8*7, "metadata, routed topics and their subscriptions"
+	l.pinned.parent.Store(&l.objects)
+	l.metadata.parent.Store(&l.pinned)
+	l.forwarding.parent.Store(&l.pinned)
 	for _, s := range []Pool{PoolPublish, PoolRead, PoolCache} {
-		b.pools[s].objects = &b.objects
+		l.pools[s].objects = &l.objects
 	}
-	return b
+	return l
 }
 
 // Limit is the memory limit that the budget was made with, in bytes.
-func (b *Limiter) Limit() int64 { return b.limit }
+func (l *Limiter) Limit() int64 { return l.limit }
 
 // Objects is the account of all objects that clients create.
-func (b *Limiter) Objects() *Account { return &b.objects }
+func (l *Limiter) Objects() *Account { return &l.objects }
 
 // Pinned is the part of Objects that stays in memory when all clients have left: Metadata,
 // Forwarding, and the topics that the broker's own producers and consumers keep loaded.
-func (b *Limiter) Pinned() *Account { return &b.pinned }
+func (l *Limiter) Pinned() *Account { return &l.pinned }
 
 // Metadata is the part of Objects that holds topic records, the catalog and open transactions.
-func (b *Limiter) Metadata() *Account { return &b.metadata }
+func (l *Limiter) Metadata() *Account { return &l.metadata }
 
 // Forwarding is the part of Objects that the uplink holds for routed topics.
-func (b *Limiter) Forwarding() *Account { return &b.forwarding }
+func (l *Limiter) Forwarding() *Account { return &l.forwarding }
 
-// lent is how much of the share objects have borrowed: nothing while they use up to a third
+// borrowed is how much of the share objects have borrowed: nothing while they use up to a third
 // of their limit, rising to seven eighths of the share at their limit.
-func (st *poolState) lent() int64 {
+func (st *poolState) borrowed() int64 {
 	if st.objects == nil {
 		return 0
 	}
@@ -99,10 +99,10 @@ func (st *poolState) lent() int64 {
 }
 
 // UnderPressure reports whether objects have borrowed more than half of the share.
-func (b *Limiter) UnderPressure(s Pool) bool { return b.pools[s].lent() > b.pools[s].limit/2 }
+func (l *Limiter) UnderPressure(s Pool) bool { return l.pools[s].borrowed() > l.pools[s].limit/2 }
 
 // IsLarge reports whether a request for n bytes counts as large: more than a quarter of the pool.
-func (b *Limiter) IsLarge(s Pool, n int64) bool { return b.pools[s].isLarge(n) }
+func (l *Limiter) IsLarge(s Pool, n int64) bool { return l.pools[s].isLarge(n) }
 
 // Lease is memory that somebody holds. The zero value holds nothing.
 type Lease struct {
@@ -112,91 +112,91 @@ type Lease struct {
 }
 
 // Bytes is what the grant holds.
-func (g Lease) Bytes() int64 { return g.n }
+func (lease Lease) Bytes() int64 { return lease.n }
 
 // Release gives the memory back. It is called once for each grant.
-func (g Lease) Release() {
-	if g.pool != nil && g.n > 0 {
-		g.pool.give(g.n, g.large)
+func (lease Lease) Release() {
+	if lease.pool != nil && lease.n > 0 {
+		lease.pool.release(lease.n, lease.large)
 	}
 }
 
 // Split takes n bytes out of the grant, which shrinks by them, into one of their
 // own. n may be larger than the grant: the share is then overdrawn by the
 // difference until it comes back, at most by one entry per reader.
-func (g *Lease) Split(n int64) Lease {
-	if g.pool == nil {
+func (lease *Lease) Split(n int64) Lease {
+	if lease.pool == nil {
 		return Lease{}
 	}
-	g.GrowTo(n)
-	g.n -= n
-	return Lease{g.pool, n, g.large}
+	lease.GrowTo(n)
+	lease.n -= n
+	return Lease{lease.pool, n, lease.large}
 }
 
 // GrowTo makes the grant as large as what is there already: the share is overdrawn by
 // what it lacked.
-func (g *Lease) GrowTo(n int64) {
-	if g.pool == nil || n <= g.n {
+func (lease *Lease) GrowTo(n int64) {
+	if lease.pool == nil || n <= lease.n {
 		return
 	}
-	g.pool.mu.Lock()
-	g.pool.add(n-g.n, g.large)
-	g.pool.mu.Unlock()
-	g.n = n
+	lease.pool.mu.Lock()
+	lease.pool.add(n-lease.n, lease.large)
+	lease.pool.mu.Unlock()
+	lease.n = n
 }
 
 // Acquire waits until n bytes of the share are free and takes them. A wish larger than
 // the whole share is granted when the share is unused, so that the largest message
 // still passes a small broker. Large ones, of more than a quarter, leave a quarter to
 // others, and do not keep those from it that come behind.
-func (b *Limiter) Acquire(ctx context.Context, s Pool, n int64) (Lease, error) {
-	st := &b.pools[s]
+func (l *Limiter) Acquire(ctx context.Context, s Pool, n int64) (Lease, error) {
+	st := &l.pools[s]
 	st.mu.Lock()
-	if st.next(n) {
+	if st.canGrantNow(n) {
 		defer st.mu.Unlock()
-		return st.take(n), nil
+		return st.acquire(n), nil
 	}
 	w := &waiter{n: n, ready: make(chan struct{})}
-	st.waiting = append(st.waiting, w)
+	st.waiters = append(st.waiters, w)
 	st.mu.Unlock()
 	select {
 	case <-w.ready:
 		return Lease{st, n, st.isLarge(n)}, nil
 	case <-ctx.Done():
-		return Lease{}, st.abandon(w, ctx.Err())
+		return Lease{}, st.cancelWait(w, ctx.Err())
 	}
 }
 
 // TryAcquire takes n bytes if they are free now and nobody waits for them, as Take sees it.
-func (b *Limiter) TryAcquire(s Pool, n int64) (Lease, bool) {
-	st := &b.pools[s]
+func (l *Limiter) TryAcquire(s Pool, n int64) (Lease, bool) {
+	st := &l.pools[s]
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	if !st.next(n) {
+	if !st.canGrantNow(n) {
 		return Lease{}, false
 	}
-	return st.take(n), true
+	return st.acquire(n), true
 }
 
 // ForceAcquire takes n bytes whatever is free, for somebody who is alone in that and cannot give anything back without them.
-func (b *Limiter) ForceAcquire(s Pool, n int64) Lease {
-	g := Lease{pool: &b.pools[s]}
-	g.GrowTo(n)
-	return g
+func (l *Limiter) ForceAcquire(s Pool, n int64) Lease {
+	lease := Lease{pool: &l.pools[s]}
+	lease.GrowTo(n)
+	return lease
 }
 
 // Contended reports whether somebody waits for the share. Whoever holds some of it
 // and makes no use of it should give it up.
-func (b *Limiter) Contended(s Pool) bool {
-	st := &b.pools[s]
+func (l *Limiter) Contended(s Pool) bool {
+	st := &l.pools[s]
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	return len(st.waiting) > 0
+	return len(st.waiters) > 0
 }
 
 // Usage returns what is taken of a share and what it has in all, in bytes.
-func (b *Limiter) Usage(s Pool) (used, limit int64) {
-	st := &b.pools[s]
+func (l *Limiter) Usage(s Pool) (used, limit int64) {
+	st := &l.pools[s]
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	return st.used, st.limit
@@ -205,32 +205,32 @@ func (b *Limiter) Usage(s Pool) (used, limit int64) {
 func (st *poolState) isLarge(n int64) bool { return n > st.limit/4 }
 
 func (st *poolState) fits(n int64) bool {
-	limit := st.limit - st.lent()
+	limit := st.limit - st.borrowed()
 	if st.isLarge(n) {
 		limit = limit / 4 * 3
 	}
 	return st.used+n <= limit || st.used == 0
 }
 
-// next reports whether a wish is the next to be granted, and fits.
-func (st *poolState) next(n int64) bool {
-	for _, w := range st.waiting {
-		if st.isLarge(n) || !st.passable(w) {
+// canGrantNow reports whether a wish is the next to be granted, and fits.
+func (st *poolState) canGrantNow(n int64) bool {
+	for _, w := range st.waiters {
+		if st.isLarge(n) || !st.canOvertake(w) {
 			return false
 		}
 	}
 	return st.fits(n)
 }
 
-// passable reports whether small wishes may pass one that waits: a large one while
+// canOvertake reports whether small wishes may pass one that waits: a large one while
 // another large one is held. Where it is slow to come back, others would wait for
 // nothing; when it has, what is large and first in line is waited for.
-func (st *poolState) passable(w *waiter) bool { return st.large > 0 && st.isLarge(w.n) }
+func (st *poolState) canOvertake(w *waiter) bool { return st.large > 0 && st.isLarge(w.n) }
 
-func (st *poolState) take(n int64) Lease {
-	g := Lease{st, n, st.isLarge(n)}
-	st.add(n, g.large)
-	return g
+func (st *poolState) acquire(n int64) Lease {
+	lease := Lease{st, n, st.isLarge(n)}
+	st.add(n, lease.large)
+	return lease
 }
 
 // add counts n bytes more, or less, as taken.
@@ -241,25 +241,25 @@ func (st *poolState) add(n int64, large bool) {
 	}
 }
 
-func (st *poolState) give(n int64, large bool) {
+func (st *poolState) release(n int64, large bool) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	st.add(-n, large)
-	st.admit()
+	st.wakeWaiters()
 }
 
-// admit wakes those first in line that fit, and small ones behind large ones that may be
+// wakeWaiters wakes those first in line that fit, and small ones behind large ones that may be
 // passed. The lock is held.
-func (st *poolState) admit() {
+func (st *poolState) wakeWaiters() {
 	passed := 0
-	for passed < len(st.waiting) {
-		w := st.waiting[passed]
+	for passed < len(st.waiters) {
+		w := st.waiters[passed]
 		switch {
 		case st.fits(w.n) && (passed == 0 || !st.isLarge(w.n)):
-			st.waiting = slices.Delete(st.waiting, passed, passed+1)
-			st.take(w.n)
+			st.waiters = slices.Delete(st.waiters, passed, passed+1)
+			st.acquire(w.n)
 			close(w.ready)
-		case st.passable(w):
+		case st.canOvertake(w):
 			passed++
 		default:
 			return
@@ -267,46 +267,46 @@ func (st *poolState) admit() {
 	}
 }
 
-// abandon takes a waiter out of the line; if it was served meanwhile its bytes go back.
-func (st *poolState) abandon(w *waiter, cause error) error {
+// cancelWait takes a waiter out of the line; if it was served meanwhile its bytes go back.
+func (st *poolState) cancelWait(w *waiter, cause error) error {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	for i, v := range st.waiting {
+	for i, v := range st.waiters {
 		if v == w {
-			st.waiting = append(st.waiting[:i], st.waiting[i+1:]...)
-			st.admit()
+			st.waiters = append(st.waiters[:i], st.waiters[i+1:]...)
+			st.wakeWaiters()
 			return fmt.Errorf("wait for memory: %w", cause)
 		}
 	}
 	st.add(-w.n, st.isLarge(w.n))
-	st.admit()
+	st.wakeWaiters()
 	return fmt.Errorf("wait for memory: %w", cause)
 }
 
 // Join adds another grant of the same share to g; o is used up by that.
-func (g *Lease) Join(o Lease) {
-	if g.pool == nil {
-		*g = o
+func (lease *Lease) Join(o Lease) {
+	if lease.pool == nil {
+		*lease = o
 		return
 	}
-	if o.pool != nil && g.large != o.large { // together they count as large
-		small := g
-		if g.large {
+	if o.pool != nil && lease.large != o.large { // together they count as large
+		small := lease
+		if lease.large {
 			small = &o
 		}
-		g.pool.mu.Lock()
-		g.pool.large += small.n
-		g.pool.mu.Unlock()
-		g.large = true
+		lease.pool.mu.Lock()
+		lease.pool.large += small.n
+		lease.pool.mu.Unlock()
+		lease.large = true
 	}
-	g.n += o.n
+	lease.n += o.n
 }
 
 // JoinOrRelease adds another grant to g, so that both are released at once. One of another share or kind is released now.
-func (g *Lease) JoinOrRelease(o Lease) {
-	if g.pool != nil && (g.pool != o.pool || g.large != o.large) {
+func (lease *Lease) JoinOrRelease(o Lease) {
+	if lease.pool != nil && (lease.pool != o.pool || lease.large != o.large) {
 		o.Release()
 		return
 	}
-	g.Join(o)
+	lease.Join(o)
 }

@@ -8,77 +8,77 @@ import (
 )
 
 // used returns what is taken of the publish share.
-func used(b *Limiter) int64 {
-	n, _ := b.Usage(PoolPublish)
+func used(l *Limiter) int64 {
+	n, _ := l.Usage(PoolPublish)
 	return n
 }
 
-func mustTake(t *testing.T, b *Limiter, n int64) Lease {
+func mustAcquire(t *testing.T, l *Limiter, n int64) Lease {
 	t.Helper()
-	g, err := b.Acquire(t.Context(), PoolPublish, n)
-	if err != nil || g.Bytes() != n {
-		t.Fatalf("take %d: %d, %v", n, g.Bytes(), err)
+	lease, err := l.Acquire(t.Context(), PoolPublish, n)
+	if err != nil || lease.Bytes() != n {
+		t.Fatalf("take %d: %d, %v", n, lease.Bytes(), err)
 	}
-	return g
+	return lease
 }
 
-func TestBudgetShares(t *testing.T) {
-	b := NewLimiter(5600)
+func TestPoolSizes(t *testing.T) {
+	l := NewLimiter(5600)
 	for s, want := range map[Pool]int64{PoolPublish: 1200, PoolRead: 1200, PoolSubscription: 600, PoolCache: 300, PoolUplink: 900} {
-		if used, limit := b.Usage(s); used != 0 || limit != want {
+		if used, limit := l.Usage(s); used != 0 || limit != want {
 			t.Errorf("share %d: %d of %d, want 0 of %d", s, used, limit, want)
 		}
 	}
-	mustTake(t, b, 1200).Release()
-	g := mustTake(t, b, 1000)
-	if _, ok := b.TryAcquire(PoolPublish, 201); ok {
+	mustAcquire(t, l, 1200).Release()
+	lease := mustAcquire(t, l, 1000)
+	if _, ok := l.TryAcquire(PoolPublish, 201); ok {
 		t.Error("more than is free was given")
 	}
-	if _, ok := b.TryAcquire(PoolRead, 1200); !ok {
+	if _, ok := l.TryAcquire(PoolRead, 1200); !ok {
 		t.Error("another share is not free")
 	}
-	h, ok := b.TryAcquire(PoolPublish, 200)
-	if !ok || used(b) != 1200 {
-		t.Errorf("the rest: %v, %d used", ok, used(b))
+	h, ok := l.TryAcquire(PoolPublish, 200)
+	if !ok || used(l) != 1200 {
+		t.Errorf("the rest: %v, %d used", ok, used(l))
 	}
-	g.Release()
+	lease.Release()
 	h.Release()
-	if used(b) != 0 {
-		t.Errorf("%d used after all came back", used(b))
+	if used(l) != 0 {
+		t.Errorf("%d used after all came back", used(l))
 	}
 	(Lease{}).Release()
 }
 
-func TestBudgetLargerThanTheShare(t *testing.T) {
-	b := NewLimiter(5600)
-	g := mustTake(t, b, 5000)
-	if _, ok := b.TryAcquire(PoolPublish, 1); ok {
+func TestAcquireLargerThanPool(t *testing.T) {
+	l := NewLimiter(5600)
+	lease := mustAcquire(t, l, 5000)
+	if _, ok := l.TryAcquire(PoolPublish, 1); ok {
 		t.Error("given beside an oversized one")
 	}
-	g.Release()
-	small := mustTake(t, b, 1)
-	if _, ok := b.TryAcquire(PoolPublish, 5000); ok {
+	lease.Release()
+	small := mustAcquire(t, l, 1)
+	if _, ok := l.TryAcquire(PoolPublish, 5000); ok {
 		t.Error("an oversized one was given beside another")
 	}
 	small.Release()
 }
 
-func TestGrantSplit(t *testing.T) {
-	b := NewLimiter(5600)
-	g := mustTake(t, b, 1000)
-	part := g.Split(300)
-	if g.Bytes() != 700 || part.Bytes() != 300 || used(b) != 1000 {
-		t.Errorf("%d and %d, %d used", g.Bytes(), part.Bytes(), used(b))
+func TestLeaseSplit(t *testing.T) {
+	l := NewLimiter(5600)
+	lease := mustAcquire(t, l, 1000)
+	part := lease.Split(300)
+	if lease.Bytes() != 700 || part.Bytes() != 300 || used(l) != 1000 {
+		t.Errorf("%d and %d, %d used", lease.Bytes(), part.Bytes(), used(l))
 	}
-	large := g.Split(900) // more than is left: overdrawn
-	if g.Bytes() != 0 || large.Bytes() != 900 || used(b) != 1200 {
-		t.Errorf("%d and %d, %d used", g.Bytes(), large.Bytes(), used(b))
+	large := lease.Split(900) // more than is left: overdrawn
+	if lease.Bytes() != 0 || large.Bytes() != 900 || used(l) != 1200 {
+		t.Errorf("%d and %d, %d used", lease.Bytes(), large.Bytes(), used(l))
 	}
-	g.Release()
+	lease.Release()
 	part.Release()
 	large.Release()
-	if used(b) != 0 {
-		t.Errorf("%d used after all came back", used(b))
+	if used(l) != 0 {
+		t.Errorf("%d used after all came back", used(l))
 	}
 	var none Lease
 	if none.Split(5).Bytes() != 0 {
@@ -87,16 +87,16 @@ func TestGrantSplit(t *testing.T) {
 }
 
 // The first in line is served first, also when a later one would fit.
-func TestBudgetFirstComeFirstServed(t *testing.T) {
+func TestAcquireIsFIFO(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := NewLimiter(5600)
-		held := mustTake(t, b, 300)
-		more := mustTake(t, b, 300)
-		held.Join(mustTake(t, b, 300))
+		l := NewLimiter(5600)
+		held := mustAcquire(t, l, 300)
+		more := mustAcquire(t, l, 300)
+		held.Join(mustAcquire(t, l, 300))
 		held.Join(more)
 		wait := func(n int64) chan Lease {
 			got := make(chan Lease, 1)
-			go func() { g, _ := b.Acquire(t.Context(), PoolPublish, n); got <- g }()
+			go func() { lease, _ := l.Acquire(t.Context(), PoolPublish, n); got <- lease }()
 			synctest.Wait()
 			return got
 		}
@@ -104,65 +104,65 @@ func TestBudgetFirstComeFirstServed(t *testing.T) {
 		if len(first)+len(second) > 0 {
 			t.Fatal("somebody overtook the large one, though no other is held")
 		}
-		if _, ok := b.TryAcquire(PoolPublish, 1); ok {
+		if _, ok := l.TryAcquire(PoolPublish, 1); ok {
 			t.Fatal("TryTake overtook")
 		}
 		held.Release()
 		synctest.Wait()
-		if len(first) != 1 || len(second) != 0 || used(b) != 1100 {
-			t.Fatalf("%d first and %d second served, %d used", len(first), len(second), used(b))
+		if len(first) != 1 || len(second) != 0 || used(l) != 1100 {
+			t.Fatalf("%d first and %d second served, %d used", len(first), len(second), used(l))
 		}
 		(<-first).Release()
 		(<-second).Release()
-		if used(b) != 0 {
-			t.Errorf("%d used after all came back", used(b))
+		if used(l) != 0 {
+			t.Errorf("%d used after all came back", used(l))
 		}
 	})
 }
 
 // Whoever gives up waiting lets those behind it go on, and leaves nothing taken.
-func TestBudgetGivingUp(t *testing.T) {
+func TestAcquireCanceled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := NewLimiter(5600)
-		held := mustTake(t, b, 1000)
+		l := NewLimiter(5600)
+		held := mustAcquire(t, l, 1000)
 		ctx, cancel := context.WithCancel(t.Context())
 		gaveUp := make(chan error, 1)
 		go func() {
-			_, err := b.Acquire(ctx, PoolPublish, 1100)
+			_, err := l.Acquire(ctx, PoolPublish, 1100)
 			gaveUp <- err
 		}()
 		synctest.Wait()
 		behind := make(chan Lease, 1)
-		go func() { g, _ := b.Acquire(t.Context(), PoolPublish, 200); behind <- g }()
+		go func() { lease, _ := l.Acquire(t.Context(), PoolPublish, 200); behind <- lease }()
 		synctest.Wait()
 		cancel()
 		if err := <-gaveUp; !errors.Is(err, context.Canceled) {
 			t.Errorf("the one who gave up got %v", err)
 		}
-		if g := <-behind; g.Bytes() != 200 || used(b) != 1200 {
-			t.Errorf("the one behind got %d, %d used", g.Bytes(), used(b))
+		if lease := <-behind; lease.Bytes() != 200 || used(l) != 1200 {
+			t.Errorf("the one behind got %d, %d used", lease.Bytes(), used(l))
 		} else {
-			g.Release()
+			lease.Release()
 		}
 		held.Release()
-		if used(b) != 0 {
-			t.Errorf("%d used after all came back", used(b))
+		if used(l) != 0 {
+			t.Errorf("%d used after all came back", used(l))
 		}
 	})
 }
 
 // A grant that arrives together with the end of waiting is not lost.
-func TestBudgetServedWhileGivingUp(t *testing.T) {
+func TestAcquireCanceledWhileGranted(t *testing.T) {
 	for range 200 {
 		synctest.Test(t, func(t *testing.T) {
-			b := NewLimiter(5600)
-			held := mustTake(t, b, 1200)
+			l := NewLimiter(5600)
+			held := mustAcquire(t, l, 1200)
 			ctx, cancel := context.WithCancel(t.Context())
 			done := make(chan struct{})
 			go func() {
 				defer close(done)
-				if g, err := b.Acquire(ctx, PoolPublish, 1200); err == nil {
-					g.Release()
+				if lease, err := l.Acquire(ctx, PoolPublish, 1200); err == nil {
+					lease.Release()
 				}
 			}()
 			synctest.Wait()
@@ -170,8 +170,8 @@ func TestBudgetServedWhileGivingUp(t *testing.T) {
 			go cancel()
 			<-done
 			synctest.Wait()
-			if used(b) != 0 {
-				t.Fatalf("%d used after all came back", used(b))
+			if used(l) != 0 {
+				t.Fatalf("%d used after all came back", used(l))
 			}
 		})
 	}
@@ -179,29 +179,29 @@ func TestBudgetServedWhileGivingUp(t *testing.T) {
 
 // While a large grant is held, large wishes that wait do not keep small ones from what is
 // left; they keep their own order, and when it is back nobody passes them any more.
-func TestBudgetSmallPassLarge(t *testing.T) {
+func TestSmallRequestsOvertakeLarge(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := NewLimiter(5600)
+		l := NewLimiter(5600)
 		wait := func(n int64) chan Lease {
 			got := make(chan Lease, 1)
-			go func() { g, _ := b.Acquire(t.Context(), PoolPublish, n); got <- g }()
+			go func() { lease, _ := l.Acquire(t.Context(), PoolPublish, n); got <- lease }()
 			synctest.Wait()
 			return got
 		}
-		held := mustTake(t, b, 800)
+		held := mustAcquire(t, l, 800)
 		first, second, third := wait(700), wait(310), wait(200)
 		if len(first)+len(second) > 0 || len(third) != 1 {
 			t.Fatalf("%d, %d and %d served, want the small one", len(first), len(second), len(third))
 		}
-		small, ok := b.TryAcquire(PoolPublish, 200)
+		small, ok := l.TryAcquire(PoolPublish, 200)
 		if !ok {
 			t.Fatal("TryTake of a small one was refused")
 		}
-		if _, ok := b.TryAcquire(PoolPublish, 301); ok {
+		if _, ok := l.TryAcquire(PoolPublish, 301); ok {
 			t.Fatal("TryTake of a large one overtook")
 		}
 		fourth := wait(100)
-		if len(fourth) != 0 || !b.Contended(PoolPublish) {
+		if len(fourth) != 0 || !l.Contended(PoolPublish) {
 			t.Fatal("more than there is was given")
 		}
 		small.Release()
@@ -217,7 +217,7 @@ func TestBudgetSmallPassLarge(t *testing.T) {
 		if synctest.Wait(); len(first)+len(second) != 0 {
 			t.Fatal("a large one did not leave a quarter")
 		}
-		if _, ok := b.TryAcquire(PoolPublish, 1); ok {
+		if _, ok := l.TryAcquire(PoolPublish, 1); ok {
 			t.Fatal("a small one passed a large one though no other was held")
 		}
 		(<-third).Release()
@@ -227,43 +227,43 @@ func TestBudgetSmallPassLarge(t *testing.T) {
 		(<-first).Release()
 		(<-fourth).Release()
 		(<-second).Release()
-		if used(b) != 0 || b.pools[PoolPublish].large != 0 {
-			t.Errorf("%d used, %d large, after all came back", used(b), b.pools[PoolPublish].large)
+		if used(l) != 0 || l.pools[PoolPublish].large != 0 {
+			t.Errorf("%d used, %d large, after all came back", used(l), l.pools[PoolPublish].large)
 		}
 	})
 }
 
 // Memory that was taken as small and as large counts as large once it is together.
-func TestGrantJoin(t *testing.T) {
-	b := NewLimiter(5600)
+func TestLeaseJoin(t *testing.T) {
+	l := NewLimiter(5600)
 	for _, sizes := range [][2]int64{{100, 500}, {500, 100}, {100, 100}, {0, 500}} {
-		var g Lease
+		var lease Lease
 		for _, n := range sizes {
 			if n > 0 {
-				g.Join(mustTake(t, b, n))
+				lease.Join(mustAcquire(t, l, n))
 			}
 		}
-		g.Join(Lease{})
-		if g.Bytes() != sizes[0]+sizes[1] {
-			t.Errorf("%v make %d", sizes, g.Bytes())
+		lease.Join(Lease{})
+		if lease.Bytes() != sizes[0]+sizes[1] {
+			t.Errorf("%v make %d", sizes, lease.Bytes())
 		}
-		g.Release()
-		if used(b) != 0 || b.pools[PoolPublish].large != 0 {
-			t.Errorf("%v: %d used, %d large, after all came back", sizes, used(b), b.pools[PoolPublish].large)
+		lease.Release()
+		if used(l) != 0 || l.pools[PoolPublish].large != 0 {
+			t.Errorf("%v: %d used, %d large, after all came back", sizes, used(l), l.pools[PoolPublish].large)
 		}
 	}
 }
 
 // Whatever is gathered, each share has all back in the end, and no more.
-func TestGrantGather(t *testing.T) {
-	b := NewLimiter(32 << 20)
+func TestLeaseJoinOrRelease(t *testing.T) {
+	l := NewLimiter(32 << 20)
 	var all Lease
 	for _, wish := range []struct {
 		share Pool
 		n     int64
 	}{{PoolUplink, 0}, {PoolUplink, 100}, {PoolRead, 200}, {PoolUplink, 2 << 20}, {PoolUplink, 300}} {
-		g, _ := b.TryAcquire(wish.share, wish.n)
-		all.JoinOrRelease(g)
+		lease, _ := l.TryAcquire(wish.share, wish.n)
+		all.JoinOrRelease(lease)
 		all.JoinOrRelease(Lease{})
 	}
 	if all.Bytes() != 400 {
@@ -271,27 +271,27 @@ func TestGrantGather(t *testing.T) {
 	}
 	all.Release()
 	for s := range numPools {
-		if st := &b.pools[s]; st.used != 0 || st.large != 0 {
+		if st := &l.pools[s]; st.used != 0 || st.large != 0 {
 			t.Errorf("share %d: %d bytes are used, %d by large ones", s, st.used, st.large)
 		}
 	}
 }
 
-func TestObjectsBorrowFromBufferShares(t *testing.T) {
-	b := NewLimiter(32 << 20)
+func TestObjectsBorrowFromPools(t *testing.T) {
+	l := NewLimiter(32 << 20)
 	takeAll := func() (n int) {
 		for ; ; n++ {
-			g, ok := b.TryAcquire(PoolPublish, 256<<10)
+			lease, ok := l.TryAcquire(PoolPublish, 256<<10)
 			if !ok {
 				return n
 			}
-			defer g.Release()
+			defer lease.Release()
 		}
 	}
 	if got := takeAll(); got != 27 {
 		t.Errorf("%d publishes of 256 KiB fit without objects, want 27", got)
 	}
-	b.objects.Add(b.objects.limit)
+	l.objects.Add(l.objects.limit)
 	if got := takeAll(); got != 3 {
 		t.Errorf("%d publishes of 256 KiB fit with objects at their limit, want 3", got)
 	}

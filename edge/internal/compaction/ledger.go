@@ -198,9 +198,9 @@ func (c *Ledger) Close(done func(error)) {
 // ReadHint is where a reader goes on in a compacted form, so that it need not
 // look for its place each time.
 type ReadHint struct {
-	ledger *Ledger
-	from   edge.Position // in the topic
-	at     edge.Position // of the first copy that is not before it
+	ledger  *Ledger
+	from    edge.Position // in the topic
+	copyPos edge.Position // of the first copy that is not before it
 }
 
 // Read returns copies from a position of the topic on, under their own positions and
@@ -215,7 +215,7 @@ func (c *Ledger) Read(from edge.Position, hint *ReadHint, maxEntries, maxBytes i
 	if stored, _, _ := l.Ledgers().Totals(); stored < c.state.Entries && c.requestRepair() {
 		return nil, edge.Position{}, ErrRepairPending
 	}
-	at := hint.at
+	at := hint.copyPos
 	if hint.ledger != c || hint.from != from {
 		if at, err = findCopy(l, from); err != nil {
 			return nil, edge.Position{}, err
@@ -287,8 +287,8 @@ func findCopy(l edge.Log, from edge.Position) (edge.Position, error) {
 		p, ok := ledgers.Nth(start, int64(i)+1)
 		found := true
 		if ok && failed == nil {
-			failed = l.Scan(edge.Range{p, p}, func(_ edge.Position, f edge.EntryMetadata) bool {
-				found = f.Source == nil || !f.Source.Position.Less(from)
+			failed = l.Scan(edge.Range{First: p, Last: p}, func(_ edge.Position, meta edge.EntryMetadata) bool {
+				found = meta.Source == nil || !meta.Source.Position.Less(from)
 				return false
 			})
 		}
@@ -316,9 +316,9 @@ func (c *Ledger) FindByTime(ms int64) (at edge.Position, ok bool, err error) {
 		return edge.Position{}, false, err
 	}
 	ok = false
-	err = l.Scan(edge.Range{p, p}, func(_ edge.Position, f edge.EntryMetadata) bool {
-		if f.Source != nil {
-			at, ok = f.Source.Position, true
+	err = l.Scan(edge.Range{First: p, Last: p}, func(_ edge.Position, meta edge.EntryMetadata) bool {
+		if meta.Source != nil {
+			at, ok = meta.Source.Position, true
 		}
 		return false
 	})

@@ -34,7 +34,7 @@ func (r *run) repairIfDamaged() error {
 	}
 	defer old.unpin()
 	var intact int64
-	_, err = r.forEach(l, edge.Range{l.Ledgers().Start().Next(), l.Ledgers().End()}, func(*edge.Entry) (bool, error) {
+	_, err = r.forEach(l, edge.Range{First: l.Ledgers().Start().Next(), Last: l.Ledgers().End()}, func(*edge.Entry) (bool, error) {
 		intact++
 		return true, nil
 	})
@@ -68,18 +68,18 @@ func (r *run) repairIfDamaged() error {
 func (r *run) rebuild(old edge.Log, w *writer) error {
 	horizon := w.state.Horizon
 	from := r.c.topic.Log().Ledgers().Start().Next()
-	if err := r.copyRange(old, w, edge.Range{edge.Earliest, from.Before()}); err != nil {
+	if err := r.copyRange(old, w, edge.Range{First: edge.Earliest, Last: from.Before()}); err != nil {
 		return err
 	}
 	for !horizon.Less(from) {
 		r.index.clear()
 		r.openChunked = map[uint64]struct{}{}
-		last, err := r.buildIndex(edge.Range{from, horizon}, true)
+		last, err := r.buildIndex(edge.Range{First: from, Last: horizon}, true)
 		if err == nil {
-			_, err = r.buildIndex(edge.Range{last.Next(), horizon}, false)
+			_, err = r.buildIndex(edge.Range{First: last.Next(), Last: horizon}, false)
 		}
 		if err == nil {
-			err = r.merge(old, w, edge.Range{from, last})
+			err = r.merge(old, w, edge.Range{First: from, Last: last})
 		}
 		if err != nil {
 			return err
@@ -100,10 +100,10 @@ func (r *run) merge(old edge.Log, w *writer, part edge.Range) error {
 				return false, nil
 			}
 			part.First = e.Position.Next()
-			return true, r.copy(w, e, true)
+			return true, r.copyEntry(w, e, true)
 		})
 		if err == nil {
-			err = r.copyRange(old, w, edge.Range{part.First, resume.Before()})
+			err = r.copyRange(old, w, edge.Range{First: part.First, Last: resume.Before()})
 		}
 		if err != nil {
 			return err
@@ -122,7 +122,7 @@ func (r *run) copyRange(old edge.Log, w *writer, origins edge.Range) error {
 	if err != nil {
 		return err
 	}
-	_, err = r.forEach(old, edge.Range{first, old.Ledgers().End()}, func(e *edge.Entry) (bool, error) {
+	_, err = r.forEach(old, edge.Range{First: first, Last: old.Ledgers().End()}, func(e *edge.Entry) (bool, error) {
 		own := toSourcePositions([]edge.Entry{*e}, origins.First)
 		switch {
 		case len(own) == 0:
@@ -130,7 +130,7 @@ func (r *run) copyRange(old edge.Log, w *writer, origins edge.Range) error {
 		case origins.Last.Less(own[0].Position):
 			return false, nil
 		}
-		return true, r.copy(w, &own[0], false)
+		return true, r.copyEntry(w, &own[0], false)
 	})
 	return err
 }

@@ -80,7 +80,7 @@ func (r *run) compactAll() error {
 // round compacts a piece. It returns false when there is nothing left.
 func (r *run) round(target edge.Position) (more bool, err error) {
 	old := r.c.current.Load()
-	dirty := edge.Range{r.c.topic.Log().Ledgers().Start().Next(), target}
+	dirty := edge.Range{First: r.c.topic.Log().Ledgers().Start().Next(), Last: target}
 	if old != nil {
 		dirty.First = edge.Max(dirty.First, old.state.Horizon.Next())
 	}
@@ -160,25 +160,25 @@ func (r *run) scanChunks(old *Ledger) error {
 	}
 	defer old.unpin()
 	ledgers := l.Ledgers()
-	return l.Scan(edge.Range{ledgers.Start().Next(), ledgers.End()}, func(_ edge.Position, f edge.EntryMetadata) bool {
-		r.trackChunk(&f)
+	return l.Scan(edge.Range{First: ledgers.Start().Next(), Last: ledgers.End()}, func(_ edge.Position, meta edge.EntryMetadata) bool {
+		r.trackChunk(&meta)
 		return true
 	})
 }
 
 // trackChunk notes which chunked messages are under way.
-func (r *run) trackChunk(f *edge.EntryMetadata) {
+func (r *run) trackChunk(meta *edge.EntryMetadata) {
 	switch {
-	case !f.Chunk.IsChunk():
-	case f.Chunk.Last():
-		delete(r.openChunked, r.chunkedID(f))
+	case !meta.Chunk.IsChunk():
+	case meta.Chunk.Last():
+		delete(r.openChunked, r.chunkedID(meta))
 	case len(r.openChunked) < maxOpenChunked:
-		r.openChunked[r.chunkedID(f)] = struct{}{}
+		r.openChunked[r.chunkedID(meta)] = struct{}{}
 	}
 }
 
-func (r *run) chunkedID(f *edge.EntryMetadata) uint64 {
-	return maphash.String(r.chunkSeed, f.Chunk.UUID) | chunkedBit
+func (r *run) chunkedID(meta *edge.EntryMetadata) uint64 {
+	return maphash.String(r.chunkSeed, meta.Chunk.UUID) | chunkedBit
 }
 
 // messageID tells a message, or all of a chunked one, from the others.
@@ -202,12 +202,12 @@ func (r *run) isInvisible(e *edge.Entry) bool {
 // updates the keys that the table already has.
 func (r *run) buildIndex(dirty edge.Range, addKeys bool) (edge.Position, error) {
 	return r.forEach(r.c.topic.Log(), dirty, func(e *edge.Entry) (bool, error) {
-		f := &e.Meta
-		r.trackChunk(f)
+		meta := &e.Meta
+		r.trackChunk(meta)
 		switch {
-		case r.isInvisible(e) || f.Chunk.IsChunk() && !f.Chunk.Last() || exceedsIndex(e):
+		case r.isInvisible(e) || meta.Chunk.IsChunk() && !meta.Chunk.Last() || exceedsIndex(e):
 			return true, nil
-		case addKeys && !r.index.hasRoom(int(f.Messages)):
+		case addKeys && !r.index.hasRoom(int(meta.Messages)):
 			return false, nil
 		}
 		_ = r.c.svc.cfg.Codec.Keys(e.Data, func(k edge.MessageKey) { // what cannot be opened voids nothing
@@ -233,7 +233,7 @@ func (r *run) write(old *Ledger, dirty edge.Range) error {
 		err = r.copyOld(old, w)
 	}
 	if err == nil {
-		_, err = r.forEach(r.c.topic.Log(), dirty, func(e *edge.Entry) (bool, error) { return true, r.copy(w, e, true) })
+		_, err = r.forEach(r.c.topic.Log(), dirty, func(e *edge.Entry) (bool, error) { return true, r.copyEntry(w, e, true) })
 	}
 	return r.commit(w, err)
 }
@@ -258,13 +258,13 @@ func (r *run) copyOld(old *Ledger, w *writer) error {
 	defer old.unpin()
 	ledgers := l.Ledgers()
 	missing := old.state.Entries
-	_, err = r.forEach(l, edge.Range{ledgers.Start().Next(), ledgers.End()}, func(e *edge.Entry) (bool, error) {
+	_, err = r.forEach(l, edge.Range{First: ledgers.Start().Next(), Last: ledgers.End()}, func(e *edge.Entry) (bool, error) {
 		missing--
 		own := []edge.Entry{*e}
 		if own = toSourcePositions(own, edge.Earliest); len(own) == 0 {
 			return true, nil
 		}
-		return true, r.copy(w, &own[0], false)
+		return true, r.copyEntry(w, &own[0], false)
 	})
 	if err == nil && missing > 0 { // since repairIfDamaged
 		return fmt.Errorf("%w: %d compacted entries became unreadable; compact again to repair them", edge.ErrStorage, missing)
@@ -272,9 +272,9 @@ func (r *run) copyOld(old *Ledger, w *writer) error {
 	return err
 }
 
-// copy writes what is left of an entry. fresh says that it comes from behind the old
+// copyEntry writes what is left of an entry. fresh says that it comes from behind the old
 // horizon: then its keys are in the table.
-func (r *run) copy(w *writer, e *edge.Entry, fresh bool) error {
+func (r *run) copyEntry(w *writer, e *edge.Entry, fresh bool) error {
 	if r.isInvisible(e) {
 		return nil
 	}

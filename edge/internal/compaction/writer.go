@@ -83,9 +83,9 @@ func (w *writer) append(ctx context.Context, e *edge.Entry, data []byte, last in
 		w.state.First = e.Position
 	}
 	w.state.Last, w.state.LastIndex = e.Position, last
-	f := e.Meta
-	f.Source = &edge.SourcePosition{e.Position, e.Index}
-	w.log.Append(edge.Message{Meta: f, Data: data, Lease: lease}, func(_ edge.Entry, err error) {
+	meta := e.Meta
+	meta.Source = &edge.SourcePosition{Position: e.Position, Index: e.Index}
+	w.log.Append(edge.Message{Meta: meta, Data: data, Lease: lease}, func(_ edge.Entry, err error) {
 		w.recordError(err)
 		<-w.inFlight
 	})

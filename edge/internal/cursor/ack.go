@@ -55,7 +55,7 @@ func (c *Cursor) Ack(s edge.LedgerList, p edge.Position, ackSet []uint64) AckRes
 		out.Moved = true
 		return out
 	}
-	c.dropEntryState(edge.Range{p, p})
+	c.dropEntryState(edge.Range{First: p, Last: p})
 	c.individuallyAcked.Add(p)
 	return out
 }
@@ -141,9 +141,9 @@ func (c *Cursor) Reset(s edge.LedgerList, next edge.Position, ackSet []uint64) {
 func (c *Cursor) AdvanceToTrimmed(s edge.LedgerList) {
 	c.setMarkDelete(edge.Max(c.markDelete, s.Start()))
 	for i := 0; i+1 < s.Len(); i++ {
-		c.prune(s, edge.Range{s.At(i).End(), s.At(i + 1).Start()})
+		c.prune(s, edge.Range{First: s.At(i).End(), Last: s.At(i + 1).Start()})
 	}
-	c.prune(s, edge.Range{s.Open.End(), edge.Latest})
+	c.prune(s, edge.Range{First: s.Open.End(), Last: edge.Latest})
 	c.skipAcked(s)
 }
 
@@ -192,7 +192,7 @@ func (c *Cursor) setAckSet(p edge.Position, words []uint64) {
 		r.Words = words
 		return
 	}
-	c.ackSets.Insert(at, edge.BatchAckSet{p, words})
+	c.ackSets.Insert(at, edge.BatchAckSet{Position: p, Words: words})
 }
 
 // dropEntryState drops rests and counts of the entries in r.
@@ -204,7 +204,7 @@ func (c *Cursor) dropEntryState(r edge.Range) {
 		c.ackSetWords -= len(c.ackSets.At(at).Words)
 		c.ackSets.Remove(at)
 	}
-	for at := c.countIndex(r.First); ; at = c.countIndex(r.First) {
+	for at := c.redeliveryCountIndex(r.First); ; at = c.redeliveryCountIndex(r.First) {
 		if n := c.redeliveryCounts.At(at); n == nil || r.Last.Less(n.Position) {
 			break
 		}

@@ -45,7 +45,7 @@ func New(state edge.CursorState, s edge.LedgerList) *Cursor {
 		}
 	}
 	for _, n := range state.RedeliveryCounts {
-		c.setCount(n.Position, n.Count)
+		c.setRedeliveryCount(n.Position, n.Count)
 	}
 	c.AdvanceToTrimmed(s)
 	return c
@@ -114,13 +114,13 @@ func (c *Cursor) Unacked(s edge.LedgerList, from edge.Position, maxRanges int) (
 		}
 		if start := acked.Start(); p.Less(start) {
 			last, _ := s.AtOrBefore(start.Before())
-			out = append(out, edge.Range{p, last})
+			out = append(out, edge.Range{First: p, Last: last})
 		}
 		p, ok = s.After(acked.End())
 	}
 	if ok && len(out) < maxRanges {
 		last, _ := s.Last()
-		out = append(out, edge.Range{p, last})
+		out = append(out, edge.Range{First: p, Last: last})
 	}
 	return out
 }
@@ -143,7 +143,7 @@ func (c *Cursor) BacklogBytes(s edge.LedgerList) int64 {
 
 // RedeliveryCount is how often the entry at p was given back.
 func (c *Cursor) RedeliveryCount(p edge.Position) uint32 {
-	if n := c.redeliveryCounts.At(c.countIndex(p)); n != nil && n.Position == p {
+	if n := c.redeliveryCounts.At(c.redeliveryCountIndex(p)); n != nil && n.Position == p {
 		return n.Count
 	}
 	return 0
@@ -156,7 +156,7 @@ func (c *Cursor) IncRedeliveryCount(p edge.Position) uint32 {
 		return 0
 	}
 	n := c.RedeliveryCount(p) + 1
-	c.setCount(p, n)
+	c.setRedeliveryCount(p, n)
 	return n
 }
 
@@ -165,16 +165,16 @@ func (c *Cursor) ClearRedeliveryCounts() {
 	c.redeliveryCounts = rangeset.BlockList[edge.RedeliveryCount]{}
 }
 
-func (c *Cursor) countIndex(p edge.Position) rangeset.Index {
+func (c *Cursor) redeliveryCountIndex(p edge.Position) rangeset.Index {
 	return c.redeliveryCounts.Search(func(n *edge.RedeliveryCount) bool { return !n.Position.Less(p) })
 }
 
-func (c *Cursor) setCount(p edge.Position, count uint32) {
-	at := c.countIndex(p)
+func (c *Cursor) setRedeliveryCount(p edge.Position, count uint32) {
+	at := c.redeliveryCountIndex(p)
 	if n := c.redeliveryCounts.At(at); n != nil && n.Position == p {
 		n.Count = count
 	} else if c.redeliveryCounts.Len() < maxRedeliveryCounts {
-		c.redeliveryCounts.Insert(at, edge.RedeliveryCount{p, count})
+		c.redeliveryCounts.Insert(at, edge.RedeliveryCount{Position: p, Count: count})
 	}
 }
 

@@ -11,23 +11,23 @@ import (
 
 func TestAckCrossesLedgerBoundaries(t *testing.T) {
 	s := ledgertest.ModelOf(2, 2, 2).Ledgers
-	c := New(edge.CursorState{MarkDelete: edge.Position{1, -1}}, s)
+	c := New(edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: -1}}, s)
 	for _, step := range []struct {
 		p    edge.Position
 		want AckResult
 		mark edge.Position
 	}{
-		{edge.Position{1, 1}, AckResult{Complete: true, Changed: true, Freed: -1}, edge.Position{1, -1}},
-		{edge.Position{1, 1}, AckResult{}, edge.Position{1, -1}},
-		{edge.Position{2, 0}, AckResult{Complete: true, Changed: true, Freed: -1}, edge.Position{1, -1}},
-		{edge.Position{1, 0}, AckResult{Complete: true, Changed: true, Moved: true, Freed: -1}, edge.Position{2, 0}},
-		{edge.Position{1, 0}, AckResult{}, edge.Position{2, 0}},
-		{edge.Position{2, -1}, AckResult{}, edge.Position{2, 0}},
-		{edge.Position{2, 2}, AckResult{}, edge.Position{2, 0}},
-		{edge.Position{9, 0}, AckResult{}, edge.Position{2, 0}},
-		{edge.Latest, AckResult{}, edge.Position{2, 0}},
-		{edge.Earliest, AckResult{}, edge.Position{2, 0}},
-		{edge.Position{2, 1}, AckResult{Complete: true, Changed: true, Moved: true, Freed: -1}, edge.Position{2, 1}},
+		{edge.Position{Ledger: 1, Entry: 1}, AckResult{Complete: true, Changed: true, Freed: -1}, edge.Position{Ledger: 1, Entry: -1}},
+		{edge.Position{Ledger: 1, Entry: 1}, AckResult{}, edge.Position{Ledger: 1, Entry: -1}},
+		{edge.Position{Ledger: 2, Entry: 0}, AckResult{Complete: true, Changed: true, Freed: -1}, edge.Position{Ledger: 1, Entry: -1}},
+		{edge.Position{Ledger: 1, Entry: 0}, AckResult{Complete: true, Changed: true, Moved: true, Freed: -1}, edge.Position{Ledger: 2, Entry: 0}},
+		{edge.Position{Ledger: 1, Entry: 0}, AckResult{}, edge.Position{Ledger: 2, Entry: 0}},
+		{edge.Position{Ledger: 2, Entry: -1}, AckResult{}, edge.Position{Ledger: 2, Entry: 0}},
+		{edge.Position{Ledger: 2, Entry: 2}, AckResult{}, edge.Position{Ledger: 2, Entry: 0}},
+		{edge.Position{Ledger: 9, Entry: 0}, AckResult{}, edge.Position{Ledger: 2, Entry: 0}},
+		{edge.Latest, AckResult{}, edge.Position{Ledger: 2, Entry: 0}},
+		{edge.Earliest, AckResult{}, edge.Position{Ledger: 2, Entry: 0}},
+		{edge.Position{Ledger: 2, Entry: 1}, AckResult{Complete: true, Changed: true, Moved: true, Freed: -1}, edge.Position{Ledger: 2, Entry: 1}},
 	} {
 		if got := c.Ack(s, step.p, nil); got != step.want || c.MarkDelete() != step.mark {
 			t.Errorf("Ack(%v) = %+v and mark-delete %v, want %+v and %v", step.p, got, c.MarkDelete(), step.want, step.mark)
@@ -42,8 +42,8 @@ func TestAckCrossesLedgerBoundaries(t *testing.T) {
 // batch of 70 with only message 69 left has [0, 32].
 func TestAckPartOfBatch(t *testing.T) {
 	s := ledgertest.ModelOf(3).Ledgers
-	p := edge.Position{1, 1}
-	c := New(edge.CursorState{MarkDelete: edge.Position{1, -1}}, s)
+	p := edge.Position{Ledger: 1, Entry: 1}
+	c := New(edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: -1}}, s)
 	for i, step := range []struct {
 		rest []uint64
 		want AckResult
@@ -62,17 +62,17 @@ func TestAckPartOfBatch(t *testing.T) {
 		}
 	}
 	long := []uint64{0, 32}
-	if got := c.Ack(s, edge.Position{1, 2}, long); got.FreedOf(70) != 69 || !slices.Equal(c.AckSet(edge.Position{1, 2}), long) {
-		t.Errorf("of 70 messages %d were freed, rest %x", got.FreedOf(70), c.AckSet(edge.Position{1, 2}))
+	if got := c.Ack(s, edge.Position{Ledger: 1, Entry: 2}, long); got.FreedOf(70) != 69 || !slices.Equal(c.AckSet(edge.Position{Ledger: 1, Entry: 2}), long) {
+		t.Errorf("of 70 messages %d were freed, rest %x", got.FreedOf(70), c.AckSet(edge.Position{Ledger: 1, Entry: 2}))
 	}
 	long[1] = 0
-	if c.AckSet(edge.Position{1, 2})[1] != 32 {
+	if c.AckSet(edge.Position{Ledger: 1, Entry: 2})[1] != 32 {
 		t.Error("the cursor kept the caller's slice")
 	}
-	if got := c.Ack(s, edge.Position{1, 2}, nil); got.FreedOf(70) != 1 || c.AckSet(edge.Position{1, 2}) != nil {
-		t.Errorf("the whole entry freed %d, rest %x", got.FreedOf(70), c.AckSet(edge.Position{1, 2}))
+	if got := c.Ack(s, edge.Position{Ledger: 1, Entry: 2}, nil); got.FreedOf(70) != 1 || c.AckSet(edge.Position{Ledger: 1, Entry: 2}) != nil {
+		t.Errorf("the whole entry freed %d, rest %x", got.FreedOf(70), c.AckSet(edge.Position{Ledger: 1, Entry: 2}))
 	}
-	if got := c.Ack(s, edge.Position{1, 0}, []uint64{}); !got.Complete || got.FreedOf(10) != 10 || c.MarkDelete() != (edge.Position{1, 2}) {
+	if got := c.Ack(s, edge.Position{Ledger: 1, Entry: 0}, []uint64{}); !got.Complete || got.FreedOf(10) != 10 || c.MarkDelete() != (edge.Position{Ledger: 1, Entry: 2}) {
 		t.Errorf("an empty rest: %+v, mark-delete %v", got, c.MarkDelete())
 	}
 }
@@ -86,33 +86,33 @@ func TestAckCumulative(t *testing.T) {
 		mark    edge.Position
 		left    []uint64
 	}{
-		{"an entry", edge.Position{1, 3}, nil, true, edge.Position{1, 3}, nil},
-		{"up to a hole", edge.Position{1, 4}, nil, true, edge.Position{1, 5}, nil},
-		{"a hole itself", edge.Position{1, 5}, nil, true, edge.Position{1, 5}, nil},
-		{"at the mark", edge.Position{1, 1}, nil, false, edge.Position{1, 1}, nil},
-		{"backwards", edge.Position{1, 0}, nil, false, edge.Position{1, 1}, nil},
-		{"before the next ledger", edge.Position{2, -1}, nil, true, edge.Position{1, 9}, nil},
-		{"behind a ledger's end", edge.Position{1, 77}, nil, true, edge.Position{1, 9}, nil},
-		{"the end", edge.Position{2, 9}, nil, true, edge.Position{2, 9}, nil},
-		{"beyond the end", edge.Position{7, 0}, nil, true, edge.Position{2, 9}, nil},
-		{"latest", edge.Latest, nil, true, edge.Position{2, 9}, nil},
-		{"earliest", edge.Earliest, nil, false, edge.Position{1, 1}, nil},
-		{"part of a batch", edge.Position{1, 7}, []uint64{12}, true, edge.Position{1, 6}, []uint64{12}},
-		{"part of the next one", edge.Position{1, 2}, []uint64{12}, true, edge.Position{1, 1}, []uint64{12}},
-		{"part of a ledger's first", edge.Position{2, 0}, []uint64{12}, true, edge.Position{1, 9}, []uint64{12}},
-		{"more of a part", edge.Position{1, 8}, []uint64{6}, true, edge.Position{1, 7}, []uint64{2}},
-		{"the last of a part", edge.Position{1, 8}, []uint64{4}, true, edge.Position{1, 8}, nil},
-		{"part of an acknowledged one", edge.Position{1, 5}, []uint64{12}, true, edge.Position{1, 5}, nil},
-		{"part of one behind", edge.Position{1, 1}, []uint64{12}, false, edge.Position{1, 1}, nil},
-		{"nothing of a batch left", edge.Position{1, 7}, []uint64{0, 0}, true, edge.Position{1, 7}, nil},
-		{"part of none", edge.Position{7, 0}, []uint64{12}, true, edge.Position{2, 9}, nil},
+		{"an entry", edge.Position{Ledger: 1, Entry: 3}, nil, true, edge.Position{Ledger: 1, Entry: 3}, nil},
+		{"up to a hole", edge.Position{Ledger: 1, Entry: 4}, nil, true, edge.Position{Ledger: 1, Entry: 5}, nil},
+		{"a hole itself", edge.Position{Ledger: 1, Entry: 5}, nil, true, edge.Position{Ledger: 1, Entry: 5}, nil},
+		{"at the mark", edge.Position{Ledger: 1, Entry: 1}, nil, false, edge.Position{Ledger: 1, Entry: 1}, nil},
+		{"backwards", edge.Position{Ledger: 1, Entry: 0}, nil, false, edge.Position{Ledger: 1, Entry: 1}, nil},
+		{"before the next ledger", edge.Position{Ledger: 2, Entry: -1}, nil, true, edge.Position{Ledger: 1, Entry: 9}, nil},
+		{"behind a ledger's end", edge.Position{Ledger: 1, Entry: 77}, nil, true, edge.Position{Ledger: 1, Entry: 9}, nil},
+		{"the end", edge.Position{Ledger: 2, Entry: 9}, nil, true, edge.Position{Ledger: 2, Entry: 9}, nil},
+		{"beyond the end", edge.Position{Ledger: 7, Entry: 0}, nil, true, edge.Position{Ledger: 2, Entry: 9}, nil},
+		{"latest", edge.Latest, nil, true, edge.Position{Ledger: 2, Entry: 9}, nil},
+		{"earliest", edge.Earliest, nil, false, edge.Position{Ledger: 1, Entry: 1}, nil},
+		{"part of a batch", edge.Position{Ledger: 1, Entry: 7}, []uint64{12}, true, edge.Position{Ledger: 1, Entry: 6}, []uint64{12}},
+		{"part of the next one", edge.Position{Ledger: 1, Entry: 2}, []uint64{12}, true, edge.Position{Ledger: 1, Entry: 1}, []uint64{12}},
+		{"part of a ledger's first", edge.Position{Ledger: 2, Entry: 0}, []uint64{12}, true, edge.Position{Ledger: 1, Entry: 9}, []uint64{12}},
+		{"more of a part", edge.Position{Ledger: 1, Entry: 8}, []uint64{6}, true, edge.Position{Ledger: 1, Entry: 7}, []uint64{2}},
+		{"the last of a part", edge.Position{Ledger: 1, Entry: 8}, []uint64{4}, true, edge.Position{Ledger: 1, Entry: 8}, nil},
+		{"part of an acknowledged one", edge.Position{Ledger: 1, Entry: 5}, []uint64{12}, true, edge.Position{Ledger: 1, Entry: 5}, nil},
+		{"part of one behind", edge.Position{Ledger: 1, Entry: 1}, []uint64{12}, false, edge.Position{Ledger: 1, Entry: 1}, nil},
+		{"nothing of a batch left", edge.Position{Ledger: 1, Entry: 7}, []uint64{0, 0}, true, edge.Position{Ledger: 1, Entry: 7}, nil},
+		{"part of none", edge.Position{Ledger: 7, Entry: 0}, []uint64{12}, true, edge.Position{Ledger: 2, Entry: 9}, nil},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			s := ledgertest.ModelOf(10, 10).Ledgers
 			cursor := New(edge.CursorState{
-				MarkDelete:        edge.Position{1, 1},
+				MarkDelete:        edge.Position{Ledger: 1, Entry: 1},
 				IndividuallyAcked: []edge.EntryRange{{1, 5, 5}},
-				AckSets:           []edge.BatchAckSet{{edge.Position{1, 8}, []uint64{3}}},
+				AckSets:           []edge.BatchAckSet{{edge.Position{Ledger: 1, Entry: 8}, []uint64{3}}},
 			}, s)
 			changed := cursor.AckCumulative(s, c.p, c.rest)
 			if changed != c.changed || cursor.MarkDelete() != c.mark {
@@ -134,23 +134,23 @@ func TestCursorReset(t *testing.T) {
 		first edge.Position // unacknowledged, zero for none
 		left  []uint64
 	}{
-		{"an entry", edge.Position{1, 3}, nil, edge.Position{1, 2}, edge.Position{1, 3}, nil},
-		{"a ledger's first", edge.Position{2, 0}, nil, edge.Position{2, -1}, edge.Position{2, 0}, nil},
-		{"earliest", edge.Earliest, nil, edge.Position{1, -1}, edge.Position{1, 0}, nil},
-		{"latest", edge.Latest, nil, edge.Position{2, 4}, edge.Position{}, nil},
-		{"behind the last", edge.Position{2, 5}, nil, edge.Position{2, 4}, edge.Position{}, nil},
-		{"none in its ledger", edge.Position{1, 50}, nil, edge.Position{2, -1}, edge.Position{2, 0}, nil},
-		{"into a batch", edge.Position{1, 3}, []uint64{6}, edge.Position{1, 2}, edge.Position{1, 3}, []uint64{6}},
-		{"into a batch that is not there", edge.Position{1, 50}, []uint64{6}, edge.Position{2, -1}, edge.Position{2, 0}, nil},
-		{"with an empty rest", edge.Position{1, 3}, []uint64{0}, edge.Position{1, 2}, edge.Position{1, 3}, nil},
+		{"an entry", edge.Position{Ledger: 1, Entry: 3}, nil, edge.Position{Ledger: 1, Entry: 2}, edge.Position{Ledger: 1, Entry: 3}, nil},
+		{"a ledger's first", edge.Position{Ledger: 2, Entry: 0}, nil, edge.Position{Ledger: 2, Entry: -1}, edge.Position{Ledger: 2, Entry: 0}, nil},
+		{"earliest", edge.Earliest, nil, edge.Position{Ledger: 1, Entry: -1}, edge.Position{Ledger: 1, Entry: 0}, nil},
+		{"latest", edge.Latest, nil, edge.Position{Ledger: 2, Entry: 4}, edge.Position{}, nil},
+		{"behind the last", edge.Position{Ledger: 2, Entry: 5}, nil, edge.Position{Ledger: 2, Entry: 4}, edge.Position{}, nil},
+		{"none in its ledger", edge.Position{Ledger: 1, Entry: 50}, nil, edge.Position{Ledger: 2, Entry: -1}, edge.Position{Ledger: 2, Entry: 0}, nil},
+		{"into a batch", edge.Position{Ledger: 1, Entry: 3}, []uint64{6}, edge.Position{Ledger: 1, Entry: 2}, edge.Position{Ledger: 1, Entry: 3}, []uint64{6}},
+		{"into a batch that is not there", edge.Position{Ledger: 1, Entry: 50}, []uint64{6}, edge.Position{Ledger: 2, Entry: -1}, edge.Position{Ledger: 2, Entry: 0}, nil},
+		{"with an empty rest", edge.Position{Ledger: 1, Entry: 3}, []uint64{0}, edge.Position{Ledger: 1, Entry: 2}, edge.Position{Ledger: 1, Entry: 3}, nil},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			s := ledgertest.ModelOf(5, 5).Ledgers
 			cursor := New(edge.CursorState{
-				MarkDelete:        edge.Position{1, 3},
+				MarkDelete:        edge.Position{Ledger: 1, Entry: 3},
 				IndividuallyAcked: []edge.EntryRange{{2, 1, 1}},
-				AckSets:           []edge.BatchAckSet{{edge.Position{2, 2}, []uint64{3}}},
-				RedeliveryCounts:  []edge.RedeliveryCount{{edge.Position{2, 3}, 4}},
+				AckSets:           []edge.BatchAckSet{{edge.Position{Ledger: 2, Entry: 2}, []uint64{3}}},
+				RedeliveryCounts:  []edge.RedeliveryCount{{edge.Position{Ledger: 2, Entry: 3}, 4}},
 			}, s)
 			cursor.Reset(s, c.next, c.rest)
 			first, ok := cursor.FirstUnacked(s)
@@ -175,58 +175,58 @@ func TestNewClampsStateToLedgers(t *testing.T) {
 	topic.DropLedger(0)
 	ackSet := []uint64{3}
 	state := edge.CursorState{
-		MarkDelete:        edge.Position{1, 2},
+		MarkDelete:        edge.Position{Ledger: 1, Entry: 2},
 		IndividuallyAcked: []edge.EntryRange{{1, 4, 4}, {2, 0, 1}, {2, 3, 9}, {3, 1, 2}, {4, 2, 3}, {4, 7, 9}, {5, 0, 0}},
-		AckSets:           []edge.BatchAckSet{{edge.Position{1, 3}, ackSet}, {edge.Position{2, 1}, ackSet}, {edge.Position{2, 2}, ackSet}, {edge.Position{3, 0}, ackSet}, {edge.Position{4, 0}, []uint64{0}}, {edge.Position{9, 0}, ackSet}},
-		RedeliveryCounts:  []edge.RedeliveryCount{{edge.Position{1, 3}, 1}, {edge.Position{2, 2}, 2}, {edge.Position{3, 0}, 3}, {edge.Position{9, 0}, 4}},
+		AckSets:           []edge.BatchAckSet{{edge.Position{Ledger: 1, Entry: 3}, ackSet}, {edge.Position{Ledger: 2, Entry: 1}, ackSet}, {edge.Position{Ledger: 2, Entry: 2}, ackSet}, {edge.Position{Ledger: 3, Entry: 0}, ackSet}, {edge.Position{Ledger: 4, Entry: 0}, []uint64{0}}, {edge.Position{Ledger: 9, Entry: 0}, ackSet}},
+		RedeliveryCounts:  []edge.RedeliveryCount{{edge.Position{Ledger: 1, Entry: 3}, 1}, {edge.Position{Ledger: 2, Entry: 2}, 2}, {edge.Position{Ledger: 3, Entry: 0}, 3}, {edge.Position{Ledger: 9, Entry: 0}, 4}},
 		Properties:        map[string]string{"a": "b"},
 		Attachment:        []byte("plan"),
 	}
 	want := edge.CursorState{
-		MarkDelete:        edge.Position{2, 1},
+		MarkDelete:        edge.Position{Ledger: 2, Entry: 1},
 		IndividuallyAcked: []edge.EntryRange{{2, 3, 4}, {4, 2, 3}},
-		AckSets:           []edge.BatchAckSet{{edge.Position{2, 2}, ackSet}},
-		RedeliveryCounts:  []edge.RedeliveryCount{{edge.Position{2, 2}, 2}},
+		AckSets:           []edge.BatchAckSet{{edge.Position{Ledger: 2, Entry: 2}, ackSet}},
+		RedeliveryCounts:  []edge.RedeliveryCount{{edge.Position{Ledger: 2, Entry: 2}, 2}},
 		Properties:        map[string]string{"a": "b"},
 		Attachment:        []byte("plan"),
 	}
 	if got := New(state, topic.Ledgers).State(); !reflect.DeepEqual(got, want) {
 		t.Errorf("state %+v, want %+v", got, want)
 	}
-	beyond := New(edge.CursorState{MarkDelete: edge.Position{8, 3}}, topic.Ledgers)
+	beyond := New(edge.CursorState{MarkDelete: edge.Position{Ledger: 8, Entry: 3}}, topic.Ledgers)
 	if beyond.MarkDelete() != topic.Ledgers.End() {
 		t.Errorf("mark-delete %v beyond the end %v", beyond.MarkDelete(), topic.Ledgers.End())
 	}
 	topic.Roll()
-	open := New(edge.CursorState{MarkDelete: edge.Position{5, -1}}, topic.Ledgers)
-	if open.MarkDelete() != (edge.Position{5, -1}) {
+	open := New(edge.CursorState{MarkDelete: edge.Position{Ledger: 5, Entry: -1}}, topic.Ledgers)
+	if open.MarkDelete() != (edge.Position{Ledger: 5, Entry: -1}) {
 		t.Errorf("mark-delete %v moved back from the start of an empty ledger", open.MarkDelete())
 	}
 }
 
 func TestCursorStateIsACopy(t *testing.T) {
 	s := ledgertest.ModelOf(10).Ledgers
-	c := New(edge.CursorState{MarkDelete: edge.Position{1, -1}}, s)
+	c := New(edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: -1}}, s)
 	c.SetProperties(map[string]string{"k": "v"})
 	c.SetAttachment([]byte("one"))
-	c.Ack(s, edge.Position{1, 2}, nil)
-	c.Ack(s, edge.Position{1, 4}, []uint64{7})
-	c.IncRedeliveryCount(edge.Position{1, 5})
+	c.Ack(s, edge.Position{Ledger: 1, Entry: 2}, nil)
+	c.Ack(s, edge.Position{Ledger: 1, Entry: 4}, []uint64{7})
+	c.IncRedeliveryCount(edge.Position{Ledger: 1, Entry: 5})
 	before := c.State()
 	want := edge.CursorState{
-		MarkDelete:        edge.Position{1, -1},
+		MarkDelete:        edge.Position{Ledger: 1, Entry: -1},
 		IndividuallyAcked: []edge.EntryRange{{1, 2, 2}},
-		AckSets:           []edge.BatchAckSet{{edge.Position{1, 4}, []uint64{7}}},
-		RedeliveryCounts:  []edge.RedeliveryCount{{edge.Position{1, 5}, 1}},
+		AckSets:           []edge.BatchAckSet{{edge.Position{Ledger: 1, Entry: 4}, []uint64{7}}},
+		RedeliveryCounts:  []edge.RedeliveryCount{{edge.Position{Ledger: 1, Entry: 5}, 1}},
 		Properties:        map[string]string{"k": "v"},
 		Attachment:        []byte("one"),
 	}
-	c.Ack(s, edge.Position{1, 3}, nil)
-	c.Ack(s, edge.Position{1, 4}, []uint64{3})
-	c.IncRedeliveryCount(edge.Position{1, 5})
+	c.Ack(s, edge.Position{Ledger: 1, Entry: 3}, nil)
+	c.Ack(s, edge.Position{Ledger: 1, Entry: 4}, []uint64{3})
+	c.IncRedeliveryCount(edge.Position{Ledger: 1, Entry: 5})
 	c.SetAttachment([]byte("two"))
 	c.SetProperties(map[string]string{"k": "w"})
-	c.AckCumulative(s, edge.Position{1, 4}, nil)
+	c.AckCumulative(s, edge.Position{Ledger: 1, Entry: 4}, nil)
 	if !reflect.DeepEqual(before, want) {
 		t.Errorf("state became %+v, want %+v", before, want)
 	}
@@ -237,8 +237,8 @@ func TestCursorStateIsACopy(t *testing.T) {
 
 func TestRedeliveryCounts(t *testing.T) {
 	s := ledgertest.ModelOf(10).Ledgers
-	c := New(edge.CursorState{MarkDelete: edge.Position{1, 1}, IndividuallyAcked: []edge.EntryRange{{1, 8, 8}}}, s)
-	p := edge.Position{1, 5}
+	c := New(edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: 1}, IndividuallyAcked: []edge.EntryRange{{1, 8, 8}}}, s)
+	p := edge.Position{Ledger: 1, Entry: 5}
 	if c.RedeliveryCount(p) != 0 || c.IncRedeliveryCount(p) != 1 || c.IncRedeliveryCount(p) != 2 || c.RedeliveryCount(p) != 2 {
 		t.Errorf("count of %v is %d after two", p, c.RedeliveryCount(p))
 	}
@@ -248,29 +248,29 @@ func TestRedeliveryCounts(t *testing.T) {
 		}
 	}
 	c.Ack(s, p, nil)
-	c.IncRedeliveryCount(edge.Position{1, 3})
-	c.IncRedeliveryCount(edge.Position{1, 6})
-	c.AckCumulative(s, edge.Position{1, 4}, nil)
-	if want := []edge.RedeliveryCount{{edge.Position{1, 6}, 1}}; !slices.Equal(c.State().RedeliveryCounts, want) {
+	c.IncRedeliveryCount(edge.Position{Ledger: 1, Entry: 3})
+	c.IncRedeliveryCount(edge.Position{Ledger: 1, Entry: 6})
+	c.AckCumulative(s, edge.Position{Ledger: 1, Entry: 4}, nil)
+	if want := []edge.RedeliveryCount{{edge.Position{Ledger: 1, Entry: 6}, 1}}; !slices.Equal(c.State().RedeliveryCounts, want) {
 		t.Errorf("counts %v, want %v", c.State().RedeliveryCounts, want)
 	}
 	c.ClearRedeliveryCounts()
-	if c.RedeliveryCount(edge.Position{1, 6}) != 0 {
+	if c.RedeliveryCount(edge.Position{Ledger: 1, Entry: 6}) != 0 {
 		t.Error("counts are left")
 	}
 }
 
 func TestAckLost(t *testing.T) {
 	topic := ledgertest.ModelOf(5, 5, 5)
-	c := New(edge.CursorState{MarkDelete: edge.Position{1, 0}, AckSets: []edge.BatchAckSet{{edge.Position{2, 1}, []uint64{1}}}}, topic.Ledgers)
-	c.IncRedeliveryCount(edge.Position{3, 0})
-	c.AckLost(topic.Ledgers, []edge.Range{{edge.Position{3, 0}, edge.Position{3, 1}}, {edge.Position{1, 3}, edge.Position{2, 2}}, {edge.Earliest, edge.Position{1, 0}}, {edge.Position{8, 0}, edge.Latest}})
-	want := edge.CursorState{MarkDelete: edge.Position{1, 0}, IndividuallyAcked: []edge.EntryRange{{1, 3, 4}, {2, 0, 2}, {3, 0, 1}}}
+	c := New(edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: 0}, AckSets: []edge.BatchAckSet{{edge.Position{Ledger: 2, Entry: 1}, []uint64{1}}}}, topic.Ledgers)
+	c.IncRedeliveryCount(edge.Position{Ledger: 3, Entry: 0})
+	c.AckLost(topic.Ledgers, []edge.Range{{edge.Position{Ledger: 3, Entry: 0}, edge.Position{Ledger: 3, Entry: 1}}, {edge.Position{Ledger: 1, Entry: 3}, edge.Position{Ledger: 2, Entry: 2}}, {edge.Earliest, edge.Position{Ledger: 1, Entry: 0}}, {edge.Position{Ledger: 8, Entry: 0}, edge.Latest}})
+	want := edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: 0}, IndividuallyAcked: []edge.EntryRange{{1, 3, 4}, {2, 0, 2}, {3, 0, 1}}}
 	if got := c.State(); !reflect.DeepEqual(got, want) {
 		t.Errorf("state %+v, want %+v", got, want)
 	}
-	c.AckLost(topic.Ledgers, []edge.Range{{edge.Earliest, edge.Position{1, 2}}})
-	if c.MarkDelete() != (edge.Position{2, 2}) {
+	c.AckLost(topic.Ledgers, []edge.Range{{edge.Earliest, edge.Position{Ledger: 1, Entry: 2}}})
+	if c.MarkDelete() != (edge.Position{Ledger: 2, Entry: 2}) {
 		t.Errorf("mark-delete %v, want 2:2", c.MarkDelete())
 	}
 	c.AckLost(topic.Ledgers, []edge.Range{{edge.Earliest, edge.Latest}})
@@ -282,9 +282,9 @@ func TestAckLost(t *testing.T) {
 // Questions may come between a loss and Follow.
 func TestCursorBeforeAdvanceToTrimmed(t *testing.T) {
 	topic := ledgertest.ModelOf(5, 5, 5)
-	c := New(edge.CursorState{MarkDelete: edge.Position{1, 4}, IndividuallyAcked: []edge.EntryRange{{2, 2, 2}, {3, 0, 1}}}, topic.Ledgers)
+	c := New(edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: 4}, IndividuallyAcked: []edge.EntryRange{{2, 2, 2}, {3, 0, 1}}}, topic.Ledgers)
 	topic.DropLedger(1)
-	want := edge.Range{edge.Position{3, 2}, edge.Position{3, 4}}
+	want := edge.Range{First: edge.Position{Ledger: 3, Entry: 2}, Last: edge.Position{Ledger: 3, Entry: 4}}
 	for _, when := range []string{"before", "after"} {
 		if p, ok := c.FirstUnacked(topic.Ledgers); p != want.First || !ok {
 			t.Errorf("%s Follow the first is %v, %v", when, p, ok)
@@ -294,24 +294,24 @@ func TestCursorBeforeAdvanceToTrimmed(t *testing.T) {
 		}
 		c.AdvanceToTrimmed(topic.Ledgers)
 	}
-	if c.MarkDelete() != (edge.Position{3, 1}) || c.Backlog(topic.Ledgers) != 3 {
+	if c.MarkDelete() != (edge.Position{Ledger: 3, Entry: 1}) || c.Backlog(topic.Ledgers) != 3 {
 		t.Errorf("mark-delete %v, backlog %d", c.MarkDelete(), c.Backlog(topic.Ledgers))
 	}
 }
 
 func TestCursorCountsTheWordsOfItsAckSets(t *testing.T) {
 	s := ledgertest.ModelOf(10).Ledgers
-	c := New(edge.CursorState{MarkDelete: edge.Position{1, -1}}, s)
+	c := New(edge.CursorState{MarkDelete: edge.Position{Ledger: 1, Entry: -1}}, s)
 	for i := range int64(4) {
-		c.Ack(s, edge.Position{1, i}, []uint64{1, 1, 1})
+		c.Ack(s, edge.Position{Ledger: 1, Entry: i}, []uint64{1, 1, 1})
 	}
-	c.Ack(s, edge.Position{1, 3}, []uint64{1})   // shortens one
-	c.Ack(s, edge.Position{1, 2}, nil)           // removes one
-	c.AckCumulative(s, edge.Position{1, 0}, nil) // passes one
+	c.Ack(s, edge.Position{Ledger: 1, Entry: 3}, []uint64{1})   // shortens one
+	c.Ack(s, edge.Position{Ledger: 1, Entry: 2}, nil)           // removes one
+	c.AckCumulative(s, edge.Position{Ledger: 1, Entry: 0}, nil) // passes one
 	if c.ackSetWords != 4 {
 		t.Errorf("counted %d words, want 4", c.ackSetWords)
 	}
-	c.AckCumulative(s, edge.Position{1, 9}, nil)
+	c.AckCumulative(s, edge.Position{Ledger: 1, Entry: 9}, nil)
 	if n := c.MemoryBytes(); n != 0 {
 		t.Errorf("a cursor without backlog takes %d bytes, want 0", n)
 	}

@@ -111,7 +111,7 @@ func TestCursorAgainstModel(t *testing.T) {
 				mark = c.MarkDelete()
 			},
 			"lost": func(r *rapid.T) {
-				lost := edge.Range{topic.DrawPosition(r), topic.DrawPosition(r)}
+				lost := edge.Range{First: topic.DrawPosition(r), Last: topic.DrawPosition(r)}
 				c.AckLost(topic.Ledgers, []edge.Range{lost})
 				for _, p := range topic.Stored {
 					if lost.Contains(p) {
@@ -230,7 +230,7 @@ func BenchmarkCursorAckInOrder(b *testing.B) {
 	s.Open.Last = int64(b.N)
 	c := New(edge.CursorState{MarkDelete: s.Start()}, s)
 	for i := range int64(b.N) {
-		c.Ack(s, edge.Position{1, i}, nil)
+		c.Ack(s, edge.Position{Ledger: 1, Entry: i}, nil)
 	}
 }
 
@@ -242,6 +242,6 @@ func BenchmarkCursorAckShuffled(b *testing.B) {
 	s.Open.Last = int64(b.N) + window
 	c := New(edge.CursorState{MarkDelete: s.Start()}, s)
 	for i := range b.N {
-		c.Ack(s, edge.Position{1, int64(i/window*window + order[i%window])}, nil)
+		c.Ack(s, edge.Position{Ledger: 1, Entry: int64(i/window*window + order[i%window])}, nil)
 	}
 }

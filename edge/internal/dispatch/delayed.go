@@ -12,8 +12,8 @@ import (
 // are is Delayed's matter.
 
 // queueDue moves delayed entries whose time has come to those that are served first.
-func (d *Shared) queueDue(v *Bounds) {
-	for _, p := range d.delayed.Due(v.DueMillis, MaxReadEntries) {
+func (d *Shared) queueDue(bounds *Bounds) {
+	for _, p := range d.delayed.Due(bounds.DueMillis, MaxReadEntries) {
 		if !d.cursor.Acked(p) {
 			d.requeue(p, d.delayedHashes[p])
 		}
@@ -49,13 +49,13 @@ func (d *Shared) delayedLimit() int {
 const maxDelayWait = time.Minute
 
 // nextDue is when the next delayed entry wants to go.
-func (d *Shared) nextDue(v *Bounds) time.Time {
+func (d *Shared) nextDue(bounds *Bounds) time.Time {
 	due, ok := d.delayed.Next()
 	if !ok {
 		return time.Time{}
 	}
-	wait := min(max(due-v.DueMillis, 1), maxDelayWait.Milliseconds()) // the wall clock may be set, too
-	return v.Now.Add(time.Duration(wait) * time.Millisecond)
+	wait := min(max(due-bounds.DueMillis, 1), maxDelayWait.Milliseconds()) // the wall clock may be set, too
+	return bounds.Now.Add(time.Duration(wait) * time.Millisecond)
 }
 
 // RestoreDelayed takes a delayed entry in again that a scan came upon.

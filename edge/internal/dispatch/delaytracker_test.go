@@ -17,9 +17,9 @@ func TestDelayTrackerReturnsPositionOrder(t *testing.T) {
 	for p, due := range map[edge.Position]int64{{1, 4}: 30, {1, 1}: 50, {2, 0}: 10, {1, 7}: 20, {1, 9}: 20} {
 		d.Add(p, due)
 	}
-	d.Add(edge.Position{1, 7}, 40) // once more: the later word counts
-	d.Remove(edge.Position{1, 9})
-	d.Remove(edge.Position{1, 9})
+	d.Add(edge.Position{Ledger: 1, Entry: 7}, 40) // once more: the later word counts
+	d.Remove(edge.Position{Ledger: 1, Entry: 9})
+	d.Remove(edge.Position{Ledger: 1, Entry: 9})
 	if due, ok := d.Next(); due != 10 || !ok || d.Len() != 4 {
 		t.Errorf("next %d %v, %d held", due, ok, d.Len())
 	}
@@ -32,7 +32,7 @@ func TestDelayTrackerReturnsPositionOrder(t *testing.T) {
 	if got, want := d.Due(60, 9), []edge.Position{{1, 1}, {1, 7}}; !slices.Equal(got, want) || d.Len() != 0 {
 		t.Errorf("the others: %v, want %v", got, want)
 	}
-	d.Add(edge.Position{1, 1}, 5)
+	d.Add(edge.Position{Ledger: 1, Entry: 1}, 5)
 	d.AddOverflow(3, 6)
 	d.Clear()
 	if _, ok := d.Next(); ok || d.Len() != 0 {
@@ -43,10 +43,10 @@ func TestDelayTrackerReturnsPositionOrder(t *testing.T) {
 func TestDelayTrackerOverflow(t *testing.T) {
 	var d delayTracker
 	for i := range int64(maxDelayed) {
-		d.Add(edge.Position{1, i}, 1000+i)
+		d.Add(edge.Position{Ledger: 1, Entry: i}, 1000+i)
 	}
-	d.Add(edge.Position{2, 0}, 500_000) // too late to be held
-	d.Add(edge.Position{3, 0}, 10)      // sooner than all: the latest has to go
+	d.Add(edge.Position{Ledger: 2, Entry: 0}, 500_000) // too late to be held
+	d.Add(edge.Position{Ledger: 3, Entry: 0}, 10)      // sooner than all: the latest has to go
 	if d.Len() != maxDelayed {
 		t.Fatalf("%d held", d.Len())
 	}
@@ -67,7 +67,7 @@ func TestDelayTrackerOverflow(t *testing.T) {
 	if got := d.LedgersToScan(); !slices.Equal(got, []int64{1}) {
 		t.Errorf("refill of %v, want ledger 1 again", got)
 	}
-	d.Add(edge.Position{1, maxDelayed - 1}, 1000+maxDelayed-1)
+	d.Add(edge.Position{Ledger: 1, Entry: maxDelayed - 1}, 1000+maxDelayed-1)
 	if got := d.LedgersToScan(); got != nil {
 		t.Errorf("refill of %v while a sooner one is held", got)
 	}
@@ -78,7 +78,7 @@ func TestDelayTrackerEqualDueTimes(t *testing.T) {
 	var d delayTracker
 	waiting := map[edge.Position]int64{}
 	for i := range int64(2*maxDelayed + 5) {
-		waiting[edge.Position{1, i}] = 7
+		waiting[edge.Position{Ledger: 1, Entry: i}] = 7
 	}
 	for p, due := range waiting {
 		d.Add(p, due)
@@ -127,7 +127,7 @@ func TestDelayTrackerAgainstMap(t *testing.T) {
 		var now, next int64
 		for range 5 {
 			for range []int{10, maxDelayed / 2, maxDelayed}[rnd.IntN(3)] {
-				p := edge.Position{1 + next/4000, next % 4000}
+				p := edge.Position{Ledger: 1 + next/4000, Entry: next % 4000}
 				next++
 				waiting[p] = now + rnd.Int64N(1000)
 				d.Add(p, waiting[p])

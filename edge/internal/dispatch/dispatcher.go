@@ -92,8 +92,8 @@ type Bounds struct {
 }
 
 // EntriesFor returns how many entries to read for the given number of permits.
-func (v *Bounds) EntriesFor(permits int) int {
-	n := math.Ceil(float64(permits) / max(v.MessagesPerEntry, 1))
+func (bounds *Bounds) EntriesFor(permits int) int {
+	n := math.Ceil(float64(permits) / max(bounds.MessagesPerEntry, 1))
 	return int(min(max(n, 1), MaxReadEntries))
 }
 
@@ -139,16 +139,16 @@ func (d *base) deleteConsumer(c *Consumer) {
 }
 
 // unread returns the unacknowledged ranges between from and the read limit.
-func (d *base) unread(v *Bounds, from edge.Position) []edge.Range {
-	if v.Limit.Less(from) {
+func (d *base) unread(bounds *Bounds, from edge.Position) []edge.Range {
+	if bounds.Limit.Less(from) {
 		return nil
 	}
-	ranges := d.cursor.Unacked(v.Ledgers, from, MaxReadRanges)
+	ranges := d.cursor.Unacked(bounds.Ledgers, from, MaxReadRanges)
 	for i := range ranges {
-		if v.Limit.Less(ranges[i].First) {
+		if bounds.Limit.Less(ranges[i].First) {
 			return ranges[:i]
 		}
-		ranges[i].Last = edge.Min(ranges[i].Last, v.Limit)
+		ranges[i].Last = edge.Min(ranges[i].Last, bounds.Limit)
 	}
 	return ranges
 }
@@ -156,11 +156,11 @@ func (d *base) unread(v *Bounds, from edge.Position) []edge.Range {
 // pausedByAckMemory reports whether new entries must wait because acknowledged ranges have used up
 // their memory. Entries that fill the first hole still pass, one read at a time: the next read is
 // allowed once all of the previous one is acknowledged.
-func (d *base) pausedByAckMemory(v *Bounds, read edge.Position) bool {
+func (d *base) pausedByAckMemory(bounds *Bounds, read edge.Position) bool {
 	if !d.host.AckMemoryFull() {
 		return false
 	}
-	p, ok := d.cursor.FirstUnacked(v.Ledgers)
+	p, ok := d.cursor.FirstUnacked(bounds.Ledgers)
 	return !ok || p.Less(read)
 }
 

@@ -50,7 +50,7 @@ func (e *rangeConflict[C]) Unwrap() error { return edge.ErrHashRangeConflict }
 func (o *hashRangeSelector[C]) addAutoSplit(c C) error {
 	o.sticky = false
 	if len(o.owned) == 0 {
-		o.owned = []ownedRange[C]{{edge.HashRange{0, hashRangeSize}, c}}
+		o.owned = []ownedRange[C]{{edge.HashRange{First: 0, Last: hashRangeSize}, c}}
 		return nil
 	}
 	biggest, size, lower := 0, 0, 0
@@ -65,7 +65,7 @@ func (o *hashRangeSelector[C]) addAutoSplit(c C) error {
 		return rangeError("No range is left to be split.")
 	}
 	r := &o.owned[biggest]
-	half := ownedRange[C]{edge.HashRange{r.First, r.Last - size/2}, c}
+	half := ownedRange[C]{edge.HashRange{First: r.First, Last: r.Last - size/2}, c}
 	r.First = half.Last + 1
 	o.owned = slices.Insert(o.owned, biggest, half)
 	return nil

@@ -132,7 +132,7 @@ func TestAutoSplitAgainstModel(t *testing.T) {
 func TestAutoSplitRunsOutOfRanges(t *testing.T) {
 	var o hashRangeSelector[int]
 	for keyHash := range hashRangeSize + 1 {
-		o.owned = append(o.owned, ownedRange[int]{edge.HashRange{keyHash, keyHash}, keyHash})
+		o.owned = append(o.owned, ownedRange[int]{edge.HashRange{First: keyHash, Last: keyHash}, keyHash})
 	}
 	if err := o.addAutoSplit(-1); !errors.Is(err, edge.ErrHashRangeConflict) {
 		t.Errorf("ranges of one slot were split: %v", err)
@@ -211,7 +211,7 @@ func TestStickyRangesAreBounded(t *testing.T) {
 	var o hashRangeSelector[int]
 	var many []edge.HashRange
 	for i := range 300_000 {
-		many = append(many, edge.HashRange{i % 70_000, i%70_000 + i%2})
+		many = append(many, edge.HashRange{First: i % 70_000, Last: i%70_000 + i%2})
 	}
 	if err := o.addSticky(1, many); err != nil || len(o.owned) > hashRangeSize {
 		t.Errorf("%d ranges kept, %v", len(o.owned), err)

@@ -42,7 +42,7 @@ func (k *keySharedState) addConsumer(c *Consumer) error {
 	err := k.selector.addSticky(c, c.opts.Ranges)
 	var conflict *rangeConflict[*Consumer]
 	if errors.As(err, &conflict) {
-		return &edge.InUseError{edge.ErrHashRangeConflict, "Range conflict with consumer " + conflict.holder.opts.Consumer, conflict.holder.peer}
+		return &edge.InUseError{Err: edge.ErrHashRangeConflict, Resource: "Range conflict with consumer " + conflict.holder.opts.Consumer, Holder: conflict.holder.peer}
 	}
 	return err
 }
@@ -154,7 +154,7 @@ func (k *keySharedState) nextRedeliveries(queue *rangeset.Set, n int) []edge.Ran
 		if last := len(picked) - 1; last >= 0 && picked[last].Last.Next() == p {
 			picked[last].Last = p
 		} else {
-			picked = append(picked, edge.Range{p, p})
+			picked = append(picked, edge.Range{First: p, Last: p})
 		}
 	}
 	clear(k.blockedHashes)

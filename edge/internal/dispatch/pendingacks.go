@@ -70,7 +70,7 @@ func (d *Shared) Acked(p edge.Position, out cursor.AckResult) {
 		d.reduceUnacked(h.consumer, freed)
 	case out.Complete:
 		d.dequeue(p)
-		d.chunks.drop(edge.Range{p, p})
+		d.chunks.drop(edge.Range{First: p, Last: p})
 		d.delayed.Remove(p)
 		delete(d.delayedHashes, p)
 	}

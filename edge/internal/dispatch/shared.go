@@ -103,7 +103,7 @@ func (d *Shared) Unblocked() bool {
 	return was
 }
 
-func (d *Shared) Plan(v *Bounds) Plan {
+func (d *Shared) Plan(bounds *Bounds) Plan {
 	d.releaseMemory()
 	d.turnRemaining = 0 // every read begins with the next consumer, as in the reference
 	permits, blocked := 0, false
@@ -115,21 +115,21 @@ func (d *Shared) Plan(v *Bounds) Plan {
 			blocked = true
 		}
 	}
-	d.queueDue(v)
-	p := Plan{ScanLedgers: d.delayed.LedgersToScan(), WakeAt: d.nextDue(v), IgnoreAppends: permits == 0}
+	d.queueDue(bounds)
+	p := Plan{ScanLedgers: d.delayed.LedgersToScan(), WakeAt: d.nextDue(bounds), IgnoreAppends: permits == 0}
 	if permits == 0 && blocked {
 		p.Paused = edge.PausedConsumerUnacked
 	}
 	if permits == 0 || len(p.ScanLedgers) > 0 {
 		return p
 	}
-	p.MaxEntries = v.EntriesFor(permits)
+	p.MaxEntries = bounds.EntriesFor(permits)
 	if p.Ranges = d.nextRedeliveries(p.MaxEntries); len(p.Ranges) > 0 {
 		p.redelivery = true
 		return p
 	}
-	if p.Paused = d.pauseReason(v); p.Paused == edge.NotPaused {
-		p.Ranges = d.unread(v, d.readPos)
+	if p.Paused = d.pauseReason(bounds); p.Paused == edge.NotPaused {
+		p.Ranges = d.unread(bounds, d.readPos)
 	}
 	if len(p.Ranges) > 0 {
 		d.limitToMemory(&p)
@@ -162,12 +162,12 @@ func (d *Shared) nextRedeliveries(n int) []edge.Range {
 }
 
 // pauseReason says why new entries have to wait, if they do.
-func (d *Shared) pauseReason(v *Bounds) edge.PauseReason {
+func (d *Shared) pauseReason(bounds *Bounds) edge.PauseReason {
 	waiting := int(d.redeliveries.Len()) + d.chunks.numDeferred()
 	switch {
 	case d.blocked:
 		return edge.PausedSubscriptionUnacked
-	case d.pausedByAckMemory(v, d.readPos):
+	case d.pausedByAckMemory(bounds, d.readPos):
 		return edge.PausedAckMemory
 	case waiting >= maxQueued || waiting >= maxQueuedPerConsumer*len(d.consumers):
 		return edge.PausedReplayLimit
@@ -175,12 +175,12 @@ func (d *Shared) pauseReason(v *Bounds) edge.PauseReason {
 	return edge.NotPaused
 }
 
-func (d *Shared) Offer(v *Bounds, p *Plan, e *edge.Entry, lease *memory.Lease) bool {
+func (d *Shared) Offer(bounds *Bounds, p *Plan, e *edge.Entry, lease *memory.Lease) bool {
 	at := e.Position
 	if p.redelivery && !d.redeliveries.Contains(at) {
 		return true // acknowledged or taken meanwhile
 	}
-	if due := DueTime(&e.Meta, v.ReceivedAt); due > v.DueMillis && !p.redelivery {
+	if due := DueTime(&e.Meta, bounds.ReceivedAt); due > bounds.DueMillis && !p.redelivery {
 		p.Progressed, d.readPos = true, at.Next()
 		d.delay(at, e.Meta.KeyHash, due)
 		return true
@@ -198,7 +198,7 @@ func (d *Shared) Offer(v *Bounds, p *Plan, e *edge.Entry, lease *memory.Lease) b
 	} else {
 		d.readPos = at.Next()
 	}
-	d.deliver(v, c, e, lease)
+	d.deliver(bounds, c, e, lease)
 	return true
 }
 
@@ -225,7 +225,7 @@ func (d *Shared) setAside(p *Plan, e *edge.Entry, owner *Consumer) bool {
 }
 
 // deliver gives an entry to a consumer and remembers that it holds it.
-func (d *Shared) deliver(v *Bounds, c *Consumer, e *edge.Entry, lease *memory.Lease) {
+func (d *Shared) deliver(bounds *Bounds, c *Consumer, e *edge.Entry, lease *memory.Lease) {
 	ackSet := d.host.AckSet(e.Position)
 	messages := UnackedMessages(e, ackSet)
 	d.pending[e.Position] = pendingAck{c, int32(messages), e.Meta.KeyHash}
@@ -235,7 +235,7 @@ func (d *Shared) deliver(v *Bounds, c *Consumer, e *edge.Entry, lease *memory.Le
 	}
 	d.unacked += messages
 	c.unacked += messages
-	c.sink.Deliver(v, e, ackSet, d.cursor.RedeliveryCount(e.Position), lease)
+	c.sink.Deliver(bounds, e, ackSet, d.cursor.RedeliveryCount(e.Position), lease)
 	perConsumer, perSubscription := d.host.UnackedLimits()
 	if perConsumer > 0 && c.unacked >= perConsumer {
 		c.blocked = true

@@ -116,9 +116,9 @@ func (d *SingleActive) activate(c *Consumer) {
 	}
 }
 
-func (d *SingleActive) Plan(v *Bounds) Plan {
+func (d *SingleActive) Plan(bounds *Bounds) Plan {
 	if d.successor != nil {
-		if v.Now.Before(d.switchAt) {
+		if bounds.Now.Before(d.switchAt) {
 			return Plan{WakeAt: d.switchAt, IgnoreAppends: true}
 		}
 		d.activate(d.successor)
@@ -127,23 +127,23 @@ func (d *SingleActive) Plan(v *Bounds) Plan {
 	if c == nil || !c.ready() {
 		return Plan{IgnoreAppends: true}
 	}
-	if h := v.CompactionHorizon; h != nil && c.opts.ReadCompacted && !h.Less(d.readPos) {
-		return Plan{Compacted: true, Ranges: []edge.Range{{d.readPos, *h}}, MaxEntries: v.EntriesFor(c.permits)}
+	if h := bounds.CompactionHorizon; h != nil && c.opts.ReadCompacted && !h.Less(d.readPos) {
+		return Plan{Compacted: true, Ranges: []edge.Range{{d.readPos, *h}}, MaxEntries: bounds.EntriesFor(c.permits)}
 	}
-	if d.pausedByAckMemory(v, d.readPos) {
+	if d.pausedByAckMemory(bounds, d.readPos) {
 		return Plan{Paused: edge.PausedAckMemory}
 	}
-	return Plan{Ranges: d.unread(v, d.readPos), MaxEntries: v.EntriesFor(c.permits), writableBytes: c.sink.WritableBytes()}
+	return Plan{Ranges: d.unread(bounds, d.readPos), MaxEntries: bounds.EntriesFor(c.permits), writableBytes: c.sink.WritableBytes()}
 }
 
-func (d *SingleActive) Offer(v *Bounds, p *Plan, e *edge.Entry, lease *memory.Lease) bool {
+func (d *SingleActive) Offer(bounds *Bounds, p *Plan, e *edge.Entry, lease *memory.Lease) bool {
 	c := d.active
 	if c == nil || !c.ready() {
 		return false
 	}
 	p.Progressed, d.readPos, d.deliveredEnd = true, e.Position.Next(), e.LastIndex()+1
 	ackSet := d.host.AckSet(e.Position)
-	c.sink.Deliver(v, e, ackSet, 0, lease)
+	c.sink.Deliver(bounds, e, ackSet, 0, lease)
 	return true
 }
 

@@ -42,7 +42,7 @@ func (r *Set) Add(p edge.Position) bool {
 	case joins:
 		next.First = p.Entry
 	default:
-		r.list.Insert(at, edge.EntryRange{p.Ledger, p.Entry, p.Entry})
+		r.list.Insert(at, edge.EntryRange{Ledger: p.Ledger, First: p.Entry, Last: p.Entry})
 	}
 	return true
 }
@@ -86,7 +86,7 @@ func (r *Set) Remove(p edge.Position) bool {
 	case rng.Last == p.Entry:
 		rng.Last--
 	default:
-		head := edge.EntryRange{rng.Ledger, rng.First, p.Entry - 1}
+		head := edge.EntryRange{Ledger: rng.Ledger, First: rng.First, Last: p.Entry - 1}
 		rng.First = p.Entry + 1
 		r.list.Insert(at, head)
 	}
@@ -134,10 +134,10 @@ func (r *Set) RemoveRange(gone edge.Range) {
 		r.n -= old.Len()
 		r.list.Remove(at)
 		if old.Start().Less(gone.First) {
-			r.AddRange(edge.EntryRange{old.Ledger, old.First, gone.First.Entry - 1})
+			r.AddRange(edge.EntryRange{Ledger: old.Ledger, First: old.First, Last: gone.First.Entry - 1})
 		}
 		if gone.Last.Less(old.End()) {
-			r.AddRange(edge.EntryRange{old.Ledger, gone.Last.Entry + 1, old.Last})
+			r.AddRange(edge.EntryRange{Ledger: old.Ledger, First: gone.Last.Entry + 1, Last: old.Last})
 			return
 		}
 	}
@@ -214,7 +214,7 @@ func Positions(r *Set) iter.Seq[edge.Position] {
 	return func(yield func(edge.Position) bool) {
 		for rng := range r.From(edge.Position{}) {
 			for e := rng.First; e <= rng.Last; e++ {
-				if !yield(edge.Position{rng.Ledger, e}) {
+				if !yield(edge.Position{Ledger: rng.Ledger, Entry: e}) {
 					return
 				}
 			}

@@ -24,7 +24,7 @@ func checkSet(t interface{ Fatalf(string, ...any) }, r *Set, want map[edge.Posit
 		}
 		before = &rng
 		for e := rng.First; e <= rng.Last; e++ {
-			got = append(got, edge.Position{rng.Ledger, e})
+			got = append(got, edge.Position{Ledger: rng.Ledger, Entry: e})
 		}
 	}
 	if wanted := slices.SortedFunc(maps.Keys(want), edge.Position.Compare); !slices.Equal(got, wanted) {
@@ -45,7 +45,7 @@ func checkSet(t interface{ Fatalf(string, ...any) }, r *Set, want map[edge.Posit
 
 func drawRange(r *rapid.T, entries int64) edge.EntryRange {
 	first := rapid.Int64Range(0, entries).Draw(r, "first")
-	return edge.EntryRange{rapid.Int64Range(1, 3).Draw(r, "ledger"), first, first + rapid.Int64Range(-1, entries/2).Draw(r, "more")}
+	return edge.EntryRange{Ledger: rapid.Int64Range(1, 3).Draw(r, "ledger"), First: first, Last: first + rapid.Int64Range(-1, entries/2).Draw(r, "more")}
 }
 
 func TestSetAgainstMap(t *testing.T) {
@@ -68,7 +68,7 @@ func TestSetAgainstMap(t *testing.T) {
 				rng := drawRange(r, 20)
 				runs.AddRange(rng)
 				for e := rng.First; e <= rng.Last; e++ {
-					want[edge.Position{rng.Ledger, e}] = true
+					want[edge.Position{Ledger: rng.Ledger, Entry: e}] = true
 				}
 			},
 			"remove": func(r *rapid.T) {
@@ -84,7 +84,7 @@ func TestSetAgainstMap(t *testing.T) {
 				removed(func(q edge.Position) bool { return !p.Less(q) })
 			},
 			"remove range": func(r *rapid.T) {
-				gone := edge.Range{position(r), position(r)}
+				gone := edge.Range{First: position(r), Last: position(r)}
 				runs.RemoveRange(gone)
 				removed(gone.Contains)
 			},
@@ -137,7 +137,7 @@ func TestSetWithManyBlocks(t *testing.T) {
 	rnd := rand.New(rand.NewPCG(1, 2))
 	var runs Set
 	want := map[edge.Position]bool{}
-	position := func() edge.Position { return edge.Position{1 + rnd.Int64N(2), rnd.Int64N(6000)} }
+	position := func() edge.Position { return edge.Position{Ledger: 1 + rnd.Int64N(2), Entry: rnd.Int64N(6000)} }
 	steps := []func(){
 		func() { p := position(); runs.Add(p); want[p] = true },
 		func() { p := position(); runs.Remove(p); delete(want, p) },
@@ -151,7 +151,7 @@ func TestSetWithManyBlocks(t *testing.T) {
 		if round == 6 && len(runs.list.blocks) < 4 {
 			t.Fatalf("%d runs in %d blocks: nothing was split", runs.NumRanges(), len(runs.list.blocks))
 		}
-		p := edge.Position{1, int64(round) * 100}
+		p := edge.Position{Ledger: 1, Entry: int64(round) * 100}
 		runs.RemoveUpTo(p)
 		maps.DeleteFunc(want, func(q edge.Position, _ bool) bool { return !p.Less(q) })
 		checkSet(t, &runs, want)
@@ -167,11 +167,11 @@ func TestSetFreesMemory(t *testing.T) {
 	var runs Set
 	const n = 100_000
 	for i := range int64(n) {
-		runs.Add(edge.Position{1, 2 * i})
+		runs.Add(edge.Position{Ledger: 1, Entry: 2 * i})
 	}
 	for i := range int64(n) {
 		if i%1000 != 0 {
-			runs.Remove(edge.Position{1, 2 * i})
+			runs.Remove(edge.Position{Ledger: 1, Entry: 2 * i})
 		}
 	}
 	room := 0
@@ -186,7 +186,7 @@ func TestSetFreesMemory(t *testing.T) {
 func BenchmarkSetAppend(b *testing.B) {
 	var runs Set
 	for i := range int64(b.N) {
-		runs.Add(edge.Position{1, 2 * i}) // a run of its own each
+		runs.Add(edge.Position{Ledger: 1, Entry: 2 * i}) // a run of its own each
 		if runs.NumRanges() == 200_000 {
 			runs.Clear()
 		}
@@ -202,9 +202,9 @@ func BenchmarkSetRemoveRandom(b *testing.B) {
 	for i := range b.N {
 		if i%n == 0 {
 			runs.Clear()
-			runs.AddRange(edge.EntryRange{1, 0, n - 1})
+			runs.AddRange(edge.EntryRange{Ledger: 1, First: 0, Last: n - 1})
 		}
-		runs.Remove(edge.Position{1, int64(order[i%n])})
+		runs.Remove(edge.Position{Ledger: 1, Entry: int64(order[i%n])})
 	}
 }
 
@@ -216,7 +216,7 @@ func BenchmarkSetAddRandom(b *testing.B) {
 		if i%n == 0 {
 			runs.Clear()
 		}
-		runs.Add(edge.Position{1, int64(order[i%n])})
+		runs.Add(edge.Position{Ledger: 1, Entry: int64(order[i%n])})
 	}
 }
 
@@ -224,11 +224,11 @@ func BenchmarkSetContains(b *testing.B) {
 	var runs Set
 	const maxHoles = 10_000
 	for i := range int64(maxHoles) {
-		runs.Add(edge.Position{1, 2 * i})
+		runs.Add(edge.Position{Ledger: 1, Entry: 2 * i})
 	}
 	i := int64(0)
 	for b.Loop() {
-		runs.Contains(edge.Position{1, i * 7919 % (2 * maxHoles)})
+		runs.Contains(edge.Position{Ledger: 1, Entry: i * 7919 % (2 * maxHoles)})
 		i++
 	}
 }
