@@ -76,7 +76,7 @@ func (p *planner) group(rest []item, count int) int {
 	for n < len(rest) && n < count {
 		it := &rest[n]
 		bytes += it.size
-		if it.alone || it.park != "" || p.isThere(it) || it.group != rest[0].group || n > 0 && bytes > p.set.hardBytes {
+		if it.alone || it.park != "" || p.recovery.isThere(it) || it.group != rest[0].group || n > 0 && bytes > p.set.hardBytes {
 			break
 		}
 		n++

@@ -128,13 +128,13 @@ func TestWideBatchesAreOpenWhenTheSettingsShrink(t *testing.T) {
 
 // However wide the window, a plan can be read again, and a batch of unlike messages stays near its aim.
 func TestBatchesOfAWideWindow(t *testing.T) {
-	o := Options{BatchMessages: 1000, BatchBytes: 128 << 10, WindowMessages: 32_000, WindowBytes: 4 << 20}
+	const batchBytes = 128 << 10
 	for what, itemAt := range map[string]func(i int) item{
 		"pairs with a schema": func(i int) item { return item{size: 10, schema: true, group: fmt.Sprint(i / 2)} },
 		"large ones":          func(int) item { return item{size: 26 << 10} },
 	} {
 		p := waitingPlanner(0)
-		p.set = o.sizes()
+		p.set = newLimits(1000, batchBytes, 32_000, 4<<20)
 		p.opened(identity{"edge", "cloud", 100}, noSequence, false)
 		for i := range 3 * maxSegments {
 			it := itemAt(i)
@@ -147,7 +147,7 @@ func TestBatchesOfAWideWindow(t *testing.T) {
 		if _, err := decodePlan(p.plan.encode()); err != nil {
 			t.Errorf("%s: %v", what, err)
 		}
-		if bytes := p.widest() * itemAt(0).size; bytes > 2*o.BatchBytes {
+		if bytes := p.widest() * itemAt(0).size; bytes > 2*batchBytes {
 			t.Errorf("%s: a batch of %d bytes", what, bytes)
 		}
 	}
@@ -159,12 +159,12 @@ func waitingPlanner(messages int) *planner {
 	p.load(plan{last: place{1, 0}}, "edge", "cloud")
 	p.opened(identity{"edge", "cloud", 10}, noSequence, false)
 	p.largest = sendSize{10, 100, 10}
-	p.read(messages)
+	addMessages(p, messages)
 	return p
 }
 
-// read adds so many messages to the line.
-func (p *planner) read(messages int) {
+// addMessages adds so many messages to the line.
+func addMessages(p *planner, messages int) {
 	next := p.plan.next + uint64(len(p.window.items)-p.window.head)
 	for i := range uint64(messages) {
 		p.window.add(&item{first: next + i, last: next + i, size: 10})

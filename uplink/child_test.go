@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"math"
 	"net"
 	"os"
 	"os/exec"
@@ -16,6 +17,7 @@ import (
 	"go.uber.org/goleak"
 
 	"wayside/boltstore"
+	"wayside/edge"
 	"wayside/edge/broker"
 	"wayside/edge/memory"
 	"wayside/edge/pulsar"
@@ -70,7 +72,7 @@ func (c *childConfig) now() time.Time {
 // childOptions are the uplink's with all times scaled down.
 func (c *childConfig) options() Options {
 	o := DefaultOptions()
-	o.URL, o.Listener, o.Routes, o.EdgeID, o.fault = c.URL, c.Listener, c.Routes, "edge-under-test", c.Fault
+	o.URL, o.Listener, o.Routes, o.EdgeID = c.URL, c.Listener, c.Routes, "edge-under-test"
 	o.Downlinks = c.Downlinks
 	if c.Messages > 0 {
 		o.BatchMessages, o.BatchBytes = c.Messages, c.Bytes
@@ -116,7 +118,11 @@ func runChild(config string) error {
 	if c.Quota > 0 {
 		bo.WhenFull, bo.MaintenanceInterval = broker.FullDropOldest, 50*time.Millisecond
 	}
-	broker, err := broker.New(store, bo)
+	var disk edge.Store = store
+	if c.Fault {
+		disk = planlessStore{store}
+	}
+	broker, err := broker.New(disk, bo)
 	if err != nil {
 		return err
 	}
@@ -200,4 +206,31 @@ func (k *child) kill() error {
 func (k *child) stop() error {
 	k.stdin.Close()
 	return <-k.ended
+}
+
+// planlessStore loses the open segments of every plan that it loads. The tests must notice that.
+type planlessStore struct{ edge.Store }
+
+type planlessLog struct{ edge.Log }
+
+func (s planlessStore) OpenLog(name edge.TopicName, reserved []string) (edge.Log, error) {
+	l, err := s.Store.OpenLog(name, reserved)
+	if err != nil {
+		return nil, err
+	}
+	return planlessLog{l}, nil
+}
+
+func (l planlessLog) Cursors() (map[string]edge.CursorState, error) {
+	cursors, err := l.Log.Cursors()
+	for name, state := range cursors {
+		if p, err := decodePlan(state.Attachment); err == nil && len(state.Attachment) > 0 {
+			next := p.next
+			p.settle(math.MaxInt64)
+			p.next = next
+			state.Attachment = p.encode()
+			cursors[name] = state
+		}
+	}
+	return cursors, err
 }

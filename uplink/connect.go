@@ -49,7 +49,7 @@ func (f *forwarder) connect(by identity, now time.Time) bool {
 		f.wait(now, f.up.o.BackoffMax, api.Waiting, why)
 		return false
 	}
-	if !f.acquireSlot() {
+	if !f.slot.acquireSlot() {
 		return false
 	}
 	ok, pause, changed := f.up.link.Breaker.Allow(now)
@@ -105,11 +105,11 @@ func (f *forwarder) onOpened(e *event, now time.Time) {
 		return
 	}
 	f.session, f.used, f.busy, f.bloated = s, now, time.Time{}, false
-	f.beginTurn(now)
+	f.slot.beginTurn(now)
 	f.watchdog.Start(now)
 	away, known := f.up.broker.Clock().Since(f.line.plan.contact)
 	f.line.opened(e.by, s.LastSequenceID, !known || away >= f.up.o.DedupWindow)
-	if f.line.nameTaken() {
+	if f.line.recovery.nameTaken() {
 		f.conflict(uint64(s.LastSequenceID), now)
 		return
 	}
@@ -141,7 +141,7 @@ func (f *forwarder) partitioned(n int, now time.Time) {
 
 // OpenFailed sorts out why no producer could be created.
 func (f *forwarder) openFailed(err error, since, now time.Time) {
-	f.releaseSlot() // other topics may be on a cloud broker that is reachable
+	f.slot.releaseSlot() // other topics may be on a cloud broker that is reachable
 	state, reason, most := f.up.link.OpenFailed(err, since, now)
 	if name, _ := remote.ParseServerError(err.Error()); name != "ProducerBusy" || f.seat == nil {
 		f.busy = time.Time{}

@@ -73,9 +73,9 @@ func (f *forwarder) unpack(now time.Time) (some bool) {
 func (f *forwarder) wantsMessages() bool {
 	w, most := &f.line.window, f.up.o.WindowMessages
 	switch {
-	case w.empty(), f.line.starved && w.items[len(w.items)-1].last < f.line.wanted:
+	case w.empty(), f.line.starved && w.newest().last < f.line.wanted:
 		return true
-	case f.decoding.held != nil && (f.session == nil || !f.decoding.charged || len(w.items)-w.head >= most):
+	case f.decoding.held != nil && (f.session == nil || !f.decoding.charged || len(w.all()) >= most):
 		return false
 	}
 	return w.bytes < f.windowBytes()
@@ -175,7 +175,7 @@ func (f *forwarder) nextItems(d *edge.Delivery) []item {
 		if acked || s.CompactedOut || d.Entry.Index+uint64(i) < f.line.plan.next {
 			continue
 		}
-		items = append(items, item{held: f.decoding.held})
+		items = append(items, item{msg: message{held: f.decoding.held}})
 		f.fill(&items[len(items)-1], &d.Entry, s)
 	}
 	f.opened = items
@@ -193,7 +193,7 @@ func (f *forwarder) enterStep(e *edge.Entry, items []item) {
 			publish: owner.publish, receive: owner.receive, mono: owner.mono, boot: owner.boot, producer: owner.producer,
 		}
 		for i := range items {
-			items[i].held = h
+			items[i].msg.held = h
 			f.line.window.add(&items[i])
 		}
 		f.decoding.permits -= len(items)
@@ -206,7 +206,7 @@ func (f *forwarder) finishEntry(e *edge.Entry, items []item, now time.Time) {
 	h, permits := f.decoding.held, f.decoding.permits
 	f.decoding = decoding{}
 	if w := &f.line.window; len(items) == 0 && !w.empty() {
-		if last := w.items[len(w.items)-1].held; last.position == h.position { // an earlier step still uses the memory
+		if last := w.newest().msg.held; last.position == h.position { // an earlier step still uses the memory
 			last.grant, last.more, last.oversized = h.grant, h.more, h.oversized
 			h.grant, h.more, h.oversized = memory.Lease{}, memory.Lease{}, nil
 		}

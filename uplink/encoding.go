@@ -29,19 +29,19 @@ type producerConfig struct {
 
 // suits reports whether a producer with this configuration can send it.
 func (c *producerConfig) suits(it *item) bool {
-	return c.Encoding == it.encoding && (c.schema == nil || it.msg.schema != nil)
+	return c.Encoding == it.msg.encoding && (c.schema == nil || it.msg.schema != nil)
 }
 
 // configure chooses the configuration of the next producer for the first unsent message.
 func (f *forwarder) configure() producerConfig {
 	var c producerConfig
 	if rest := f.line.window.unsent(); len(rest) > 0 {
-		c.Encoding = rest[0].encoding
+		c.Encoding = rest[0].msg.encoding
 		if f.schemas.required {
 			c.schema = rest[0].msg.schema
 		}
 	}
-	f.line.config = c
+	f.config = c
 	c.Compression = cmp.Or(c.Compression, remote.Codec(f.route.Compression))
 	return c
 }
@@ -66,7 +66,7 @@ func (f *forwarder) storedItem(h *held, e *edge.Entry, m *wire.Message, reason s
 	if err != nil {
 		return h.whole(e, "its metadata is malformed: "+err.Error())
 	}
-	items := []item{{held: h, park: reason, msg: message{format: storedFormat(&meta)}}}
+	items := []item{{park: reason, msg: message{held: h, format: storedFormat(&meta)}}}
 	f.fill(&items[0], e, &s)
 	return items
 }

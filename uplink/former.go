@@ -24,6 +24,8 @@ const maxFroms = 16
 
 // former knows all routes that there were since they were last forgotten.
 type former struct {
+	u *Uplink // its mu guards the other fields
+
 	froms  map[string][]string // by name
 	found  []api.OrphanedRoute // at the last look
 	at     time.Time           // of the last look, zero to look again
@@ -52,23 +54,23 @@ func loadFormer(values edge.KV) (f former, err error) {
 }
 
 // note keeps the routes that there are now.
-func (u *Uplink) note() {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	u.former.at = time.Time{}
-	for _, r := range u.table.Load().Routes {
-		froms := u.former.froms[r.Name]
+func (o *former) note() {
+	o.u.mu.Lock()
+	defer o.u.mu.Unlock()
+	o.at = time.Time{}
+	for _, r := range o.u.table.Load().Routes {
+		froms := o.froms[r.Name]
 		if slices.Contains(froms, r.From) {
 			continue
 		}
 		froms = append(slices.Clone(froms), r.From)
 		froms = froms[max(0, len(froms)-maxFroms):]
-		u.former.froms[r.Name] = froms
-		if u.o.Store != nil {
+		o.froms[r.Name] = froms
+		if o.u.o.Store != nil {
 			name := r.Name
-			u.o.Store.PutValue(routeKey+name, []byte(strings.Join(froms, "\n")), func(err error) {
+			o.u.o.Store.PutValue(routeKey+name, []byte(strings.Join(froms, "\n")), func(err error) {
 				if err != nil {
-					u.o.Logger.Warn("a route cannot be noted: once it is gone nobody tells what it holds", "route", name, "error", err)
+					o.u.o.Logger.Warn("a route cannot be noted: once it is gone nobody tells what it holds", "route", name, "error", err)
 				}
 			})
 		}
@@ -80,13 +82,13 @@ func (u *Uplink) note() {
 func (u *Uplink) OrphanedRoutes() []api.OrphanedRoute {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	names := u.formerLocked()
+	names := u.former.formerLocked()
 	if len(names) == 0 {
 		return nil
 	}
 	if !u.former.asking && !u.ended && !u.ending() && u.broker != nil && (u.former.at.IsZero() || time.Since(u.former.at) > formerLook) {
 		u.former.asking = true
-		u.wg.Go(func() { u.survey(names) })
+		u.wg.Go(func() { u.former.survey(names) })
 	}
 	var all []api.OrphanedRoute
 	for _, r := range u.former.found {
@@ -97,9 +99,9 @@ func (u *Uplink) OrphanedRoutes() []api.OrphanedRoute {
 	return all
 }
 
-func (u *Uplink) formerLocked() (names []string) {
-	t := u.table.Load()
-	for name := range u.former.froms {
+func (o *former) formerLocked() (names []string) {
+	t := o.u.table.Load()
+	for name := range o.froms {
 		if t.Lookup(name) == nil {
 			names = append(names, name)
 		}
@@ -109,46 +111,46 @@ func (u *Uplink) formerLocked() (names []string) {
 }
 
 // survey looks what former routes hold. One that holds nothing is forgotten.
-func (u *Uplink) survey(names []string) {
+func (o *former) survey(names []string) {
 	at := time.Now()
 	var found []api.OrphanedRoute
 	for _, name := range names {
-		r, err := u.each(u.run, name, nil)
+		r, err := o.each(o.u.run, name, nil)
 		switch {
 		case err != nil:
-			u.o.Logger.Debug("what a former route holds is not known", "route", name, "error", err)
+			o.u.o.Logger.Debug("what a former route holds is not known", "route", name, "error", err)
 		case r.Topics > 0:
 			found = append(found, r)
 		default:
-			if err := u.unnote(u.run, name); err != nil {
-				u.o.Logger.Warn("a former route cannot be forgotten", "route", name, "error", err)
+			if err := o.unnote(o.u.run, name); err != nil {
+				o.u.o.Logger.Warn("a former route cannot be forgotten", "route", name, "error", err)
 			}
 		}
 	}
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	u.former.asking = false
-	u.former.found, u.former.at = found, at
+	o.u.mu.Lock()
+	defer o.u.mu.Unlock()
+	o.asking = false
+	o.found, o.at = found, at
 }
 
 // each adds up what a route's cursors hold, and does something about each.
-func (u *Uplink) each(ctx context.Context, name string, do func(*topic.Topic, string) error) (api.OrphanedRoute, error) {
+func (o *former) each(ctx context.Context, name string, do func(*topic.Topic, string) error) (api.OrphanedRoute, error) {
 	r := api.OrphanedRoute{Name: name}
 	var patterns []route.Pattern
-	u.mu.Lock()
-	froms := u.former.froms[name]
-	u.mu.Unlock()
+	o.u.mu.Lock()
+	froms := o.froms[name]
+	o.u.mu.Unlock()
 	for _, from := range froms {
 		if p, err := route.ParsePattern(from); err == nil {
 			patterns = append(patterns, p)
 		}
 	}
 	subscription := route.SubscriptionPrefix + name
-	for _, topic := range u.broker.Names("") {
+	for _, topic := range o.u.broker.Names("") {
 		if !topic.IsPersistent() || !slices.ContainsFunc(patterns, func(p route.Pattern) bool { _, ok := p.Match(topic); return ok }) {
 			continue
 		}
-		t, err := u.broker.Open(ctx, topic, false)
+		t, err := o.u.broker.Open(ctx, topic, false)
 		if errors.Is(err, edge.ErrTopicNotFound) {
 			continue
 		}
@@ -183,7 +185,7 @@ func (u *Uplink) DeleteOrphanedRoute(ctx context.Context, name string) (r api.Or
 	err = u.attended(ctx, func(ctx context.Context) error {
 		u.mu.Lock()
 		_, known := u.former.froms[name]
-		names := u.formerLocked()
+		names := u.former.formerLocked()
 		u.mu.Unlock()
 		switch {
 		case u.table.Load().Lookup(name) != nil:
@@ -191,10 +193,10 @@ func (u *Uplink) DeleteOrphanedRoute(ctx context.Context, name string) (r api.Or
 		case !known:
 			return api.RequestErrorf("no former route %s is known: there are %s", name, orNone(names))
 		}
-		for u.leaving(name) && wait(ctx, leaveLook) { // it gives up by itself after a while
+		for u.former.leaving(name) && wait(ctx, leaveLook) { // it gives up by itself after a while
 		}
 		var err error
-		r, err = u.each(ctx, name, func(t *topic.Topic, subscription string) error {
+		r, err = u.former.each(ctx, name, func(t *topic.Topic, subscription string) error {
 			err := t.DropReserved(ctx, subscription)
 			switch {
 			case errors.Is(err, edge.ErrSubscriptionNotFound):
@@ -208,7 +210,7 @@ func (u *Uplink) DeleteOrphanedRoute(ctx context.Context, name string) (r api.Or
 			return err
 		}
 		u.o.Logger.Info("former uplink route forgotten", "route", name, "topics", r.Topics, "messages", r.Messages, "bytes", r.Bytes)
-		return u.unnote(ctx, name)
+		return u.former.unnote(ctx, name)
 	})
 	return r, err
 }
@@ -217,30 +219,30 @@ func (u *Uplink) DeleteOrphanedRoute(ctx context.Context, name string) (r api.Or
 const leaveLook = 20 * time.Millisecond
 
 // leaving reports whether a former route still holds some of its topics.
-func (u *Uplink) leaving(route string) bool {
-	return slices.ContainsFunc(u.forwarders(), func(f *forwarder) bool { return f.route.Name == route })
+func (o *former) leaving(route string) bool {
+	return slices.ContainsFunc(o.u.forwarders(), func(f *forwarder) bool { return f.route.Name == route })
 }
 
 // unnote forgets what is kept of a route beside its cursors, unless it has come back.
-func (u *Uplink) unnote(ctx context.Context, name string) error {
-	if u.table.Load().Lookup(name) != nil {
+func (o *former) unnote(ctx context.Context, name string) error {
+	if o.u.table.Load().Lookup(name) != nil {
 		return nil
 	}
 	for _, key := range []string{routeKey, pauseKey} {
-		if err := u.keep(ctx, key+name, nil); err != nil {
+		if err := o.u.keep(ctx, key+name, nil); err != nil {
 			return err
 		}
 	}
-	u.mu.Lock()
-	delete(u.former.froms, name)
-	delete(u.pauses, name)
-	for key, s := range u.spreads {
+	o.u.mu.Lock()
+	delete(o.froms, name)
+	delete(o.u.pauses, name)
+	for key, s := range o.u.spreads {
 		if key.route == name {
-			u.deleteSpread(key, s)
-			delete(u.spreads, key)
+			o.u.deleteSpread(key, s)
+			delete(o.u.spreads, key)
 		}
 	}
-	u.mu.Unlock()
-	u.note() // one of its name may have come meanwhile
+	o.u.mu.Unlock()
+	o.note() // one of its name may have come meanwhile
 	return nil
 }

@@ -79,6 +79,7 @@ type forwarder struct {
 	session   *remote.Producer
 	earlier   *remote.ClosingProducer // the one before, perhaps still closing
 	bloated   bool                    // the producer has sent a message larger than largeBatchBuffer in a batch
+	config    producerConfig          // of the producer that is open or being opened
 	opening   bool
 	back      flow.Backoff
 	ration    flow.ReconnectLimiter // of producers that ended
@@ -240,7 +241,8 @@ func (f *forwarder) memoryBytes() int64 {
 
 func newForwarder(u *Uplink, r *route.Rule, key line, sp *shard.Assignment, target, parkOn edge.TopicName) *forwarder {
 	name := key.topic
-	f := &forwarder{up: u, route: r, name: name, target: target, parkOn: parkOn, strand: key.strand, spread: sp}
+	f := &forwarder{up: u, route: r, name: name, target: target, parkOn: parkOn}
+	f.strand, f.spread = key.strand, sp
 	f.inbox.wake = make(chan struct{}, 1)
 	f.run, f.cancel = context.WithCancel(u.run)
 	f.stop, f.cut = u.run.Done(), u.cut
@@ -300,12 +302,10 @@ func (f *forwarder) seated(a *attachment) {
 			"topic", f.name.String(), "route", f.route.Name, "error", err)
 		stored = plan{epoch: uint64(f.up.o.Clock().Unix())}
 	}
-	if f.up.o.fault {
-		stored.open = nil
-	}
 	birth := f.topic.IncarnationID()
 	f.birth = birth
-	f.line = planner{set: f.up.o.sizes(), afford: f.maySend, name: func(epoch uint64) string {
+	f.config = producerConfig{}
+	f.line = planner{set: newLimits(f.up.o.BatchMessages, f.up.o.BatchBytes, f.up.o.WindowMessages, f.up.o.WindowBytes), afford: f.maySend, suits: f.config.suits, name: func(epoch uint64) string {
 		return route.ProducerName(f.up.o.EdgeID, f.name.String(), birth, f.route.Name+f.strand.Suffix(), epoch)
 	}, trace: func(it *item) trace {
 		if it.msg.precompressed {
@@ -315,8 +315,8 @@ func (f *forwarder) seated(a *attachment) {
 	}}
 	f.spread.SetIncarnation(birth)
 	f.line.load(stored, f.up.o.EdgeID, f.firstTarget(&stored))
-	f.line.exists(nextIndex(f.topic))
-	f.line.born(birth, edge.Restored(birth), nextIndex(f.topic))
+	f.line.recovery.exists(nextIndex(f.topic))
+	f.line.recovery.born(birth, edge.Restored(birth), nextIndex(f.topic))
 	f.spread.Commit(f.strand, f.line.plan.next)
 	f.seen, f.skipped, f.skipAt = 0, 0, time.Time{}
 	f.tidy()
@@ -332,7 +332,7 @@ func (f *forwarder) unseated() {
 	f.dropPacked()
 	w := &f.line.window
 	for !w.empty() {
-		h := w.items[w.head].held
+		h := w.oldest().msg.held
 		w.pop()
 		if h.left--; h.left == 0 {
 			f.drop(h)

@@ -338,7 +338,7 @@ func TestProvenance(t *testing.T) {
 func TestSchemas(t *testing.T) {
 	r := newRig(t, nil)
 	name, _ := edge.ParseTopicName("in-a")
-	if _, err := r.broker.Schemas().Register(r.context(), name, edge.Schema{Name: "s", Type: 2, Data: []byte(`{"type":"record"}`)}, false); err != nil {
+	if _, err := r.broker.Schemas().Register(r.context(), name, edge.Schema{Name: "s", Type: 2, Data: []byte(`{"type":"record","name":"r","fields":[]}`)}, false); err != nil {
 		t.Fatal(err)
 	}
 	version := make([]byte, 8)
@@ -351,7 +351,7 @@ func TestSchemas(t *testing.T) {
 		}
 	}
 	r.cloud.set(func() {
-		if s := r.cloud.schemas; len(s) == 0 || string(s[0].GetSchemaData()) != `{"type":"record"}` || s[0].GetType() != pulsarpb.Schema_Json {
+		if s := r.cloud.schemas; len(s) == 0 || string(s[0].GetSchemaData()) != `{"type":"record","name":"r","fields":[]}` || s[0].GetType() != pulsarpb.Schema_Json {
 			t.Errorf("%v", s)
 		}
 	})

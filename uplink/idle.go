@@ -28,7 +28,7 @@ func (f *forwarder) look(now time.Time) {
 		return
 	}
 	if w := &f.line.window; w.unanswered > 0 && !f.line.parking {
-		f.watchdog.Start(flow.Later(f.watchdog.Since, f.up.flight.LastAckBefore(w.items[w.head].send)))
+		f.watchdog.Start(flow.Later(f.watchdog.Since, f.up.flight.LastAckBefore(w.oldest().msg.send)))
 		if !now.Before(f.alarmAt(now)) {
 			f.alarm(now)
 			return

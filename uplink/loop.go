@@ -27,7 +27,7 @@ func (f *forwarder) loop() {
 		} else {
 			f.look(now)
 			f.work(now)
-			f.schedule(f.looked)
+			f.slot.schedule(f.looked)
 		}
 		if queued && !f.queued {
 			f.up.flight.Leave(f.inbox.wake)
@@ -38,7 +38,7 @@ func (f *forwarder) loop() {
 		}
 		gone := f.gone
 		if gone {
-			f.leavePool()
+			f.slot.leavePool()
 		}
 		if f.resting() && f.inbox.rest() { // from here on everything may be another goroutine's
 			f.leave(gone)
@@ -297,9 +297,9 @@ func (f *forwarder) settle() {
 		if it.late {
 			f.counts.reordered.Add(1)
 		}
-		if it.held.left--; it.held.left == 0 {
-			f.through, f.upTo = it.held.through, &f.through
-			gone.take(it.held)
+		if it.msg.held.left--; it.msg.held.left == 0 {
+			f.through, f.upTo = it.msg.held.through, &f.through
+			gone.take(it.msg.held)
 		}
 	})
 	f.drop(&gone)
@@ -329,14 +329,4 @@ func (f *forwarder) ask() {
 }
 
 // encode is the plan as it is stored.
-func (f *forwarder) encode() []byte {
-	if f.line.plan.until == 0 {
-		f.line.plan.birth = f.birth
-	}
-	if f.up.o.fault {
-		bare := f.line.plan
-		bare.open = nil
-		return bare.encode()
-	}
-	return f.line.plan.encode()
-}
+func (f *forwarder) encode() []byte { return f.line.plan.encodeFor(f.birth) }

@@ -16,6 +16,10 @@ import (
 // message is what goes to the cloud, or to the parking topic. Its bytes are shared
 // with the entry, or were made when the entry was decompressed.
 type message struct {
+	held     *held           // the entry that it is from
+	encoding remote.Encoding // that its producer must have
+	send     uint64          // end of its last send in the shared window; 0 before the first
+
 	payload    []byte
 	properties []wire.Property
 	key        []byte
@@ -109,7 +113,7 @@ func (m *message) size() int {
 func (h *held) whole(e *edge.Entry, reason string) []item {
 	kept := *e
 	h.entry = &kept
-	return []item{{first: e.Index, last: e.LastIndex(), size: len(e.Data), park: reason, whole: true, held: h}}
+	return []item{{first: e.Index, last: e.LastIndex(), size: len(e.Data), park: reason, whole: true, msg: message{held: h}}}
 }
 
 // fill makes it the item of message s of the entry that is being decoded. It works in place
@@ -144,9 +148,9 @@ func (f *forwarder) fill(it *item, e *edge.Entry, s *wire.SingleMessage) {
 	it.alone = unbatched || m.recompress || m.format != nil
 	switch {
 	case m.encrypted():
-		it.encoding, it.schema = remote.EncryptedEncoding(m.format), e.Meta.Batch
+		it.msg.encoding, it.schema = remote.EncryptedEncoding(m.format), e.Meta.Batch
 	case m.recompress && f.route.Compression != CompressionZstd:
-		it.encoding.Compression = remote.CodecZstd
+		it.msg.encoding.Compression = remote.CodecZstd
 	}
 	if schema, ok := m.schema.(*pass); ok && schema.refusal != "" && f.looked.Sub(schema.refusedAt) < schemaRefusalTTL {
 		it.park = schema.refusal
@@ -183,7 +187,7 @@ func (f *forwarder) properties(it *item) map[string]string {
 		}
 	}
 	if f.route.Provenance == ProvenanceFull {
-		h := it.held
+		h := it.msg.held
 		entry := h.position.String()
 		if m.part >= 0 {
 			entry += ":" + strconv.Itoa(int(m.part))

@@ -1,7 +1,6 @@
 package uplink
 
 import (
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -155,14 +154,14 @@ func (w *modelWorld) act() {
 	case doOpen:
 		w.client = &modelClient{by: s.by}
 		w.p.opened(s.by, w.cloud.highestOf(s.by.producer), w.p.plan.contact.Up != w.era*1000)
-		if w.p.nameTaken() {
+		if w.p.recovery.nameTaken() {
 			w.conflicts++
 		}
 		if !w.p.recovery.needed {
 			w.p.plan.contact.Up = w.era * 1000
 		}
 	case doReadBack:
-		w.client.question = w.p.question()
+		w.client.question = w.p.recovery.question()
 	case doSave:
 		w.save, w.saveAck = w.p.plan.encode(), w.acked
 	case doSend:
@@ -184,7 +183,7 @@ func (w *modelWorld) readBack() {
 	from, err := max(int(s.last.entry)-1, 0), error(nil)
 	if w.unreadable && w.rng.IntN(2) == 0 {
 		if from += w.rng.IntN(6); w.rng.IntN(2) == 0 {
-			from, err = len(w.cloud.entries), errors.New("server error: AuthorizationError: denied")
+			from, err = len(w.cloud.entries), errReadDenied
 		}
 	}
 	for _, f := range w.cloud.entries[min(from, len(w.cloud.entries)):] {
@@ -202,7 +201,7 @@ func (w *modelWorld) readBack() {
 	if a.err != nil {
 		panic(a.err)
 	}
-	w.p.found(a.there, a.why == "")
+	w.p.recovery.found(a.there, a.why == "")
 	w.p.plan.contact.Up = w.era * 1000
 }
 

@@ -99,9 +99,6 @@ type Options struct {
 
 	// Store keep what a person has paused, and which routes there were; nil keeps nothing.
 	Store edge.KV
-
-	// fault is set by tests that must be caught: no plan is kept.
-	fault bool
 }
 
 type (
@@ -233,14 +230,6 @@ func (o *Options) check() error {
 	}
 	wrong(ways > 1, "auth: %d ways at once", ways)
 	return errors.Join(errs...)
-}
-
-// sizes are the planner's bounds.
-func (o *Options) sizes() sizes {
-	return sizes{
-		count: o.BatchMessages, batchBytes: o.BatchBytes, hardBytes: min(o.WindowBytes, max(2*o.BatchBytes, usualBytes)),
-		singles: o.BatchMessages, flying: o.WindowMessages, step: uint64(o.WindowMessages),
-	}
 }
 
 // grace is how long a stop waits for goroutines once it no longer waits for receipts.

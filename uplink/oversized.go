@@ -126,5 +126,5 @@ func (f *forwarder) yieldOversized(now time.Time) {
 	if f.session != nil {
 		f.endSession()
 	}
-	f.suspend(now)
+	f.slot.suspend(now)
 }

@@ -32,7 +32,7 @@ func (p *parker) park(it *item) {
 	data, err := p.entry(it, name)
 	if m := &it.msg; err == nil && !it.whole && !m.recompress && len(m.payload) > precompressAbove {
 		m.payload = data[len(data)-len(m.payload):] // one copy less while the store makes its own
-		it.detach()
+		it.msg.detach()
 	}
 	f.up.wg.Go(func() {
 		if err == nil {
@@ -61,7 +61,7 @@ func (p *parker) leave() {
 // entry is what is parked: a message by itself; an entry whole, with its own header if
 // a client can still read it, or as the payload of a new one if nobody can.
 func (p *parker) entry(it *item, name string) ([]byte, error) {
-	e := it.held.entry
+	e := it.msg.held.entry
 	meta := &pulsarpb.MessageMetadata{}
 	payload := it.msg.payload
 	switch {
@@ -137,7 +137,7 @@ func (p *parker) reason(it *item) []*pulsarpb.KeyValue {
 		local.Property(dlq.PropertyPrefix+"reason", it.park),
 		local.Property(dlq.PropertyPrefix+"topic", p.f.name.String()),
 		local.Property(dlq.PropertyPrefix+"target", p.f.line.plan.target),
-		local.Property(dlq.PropertyPrefix+"entry", it.held.position.String()),
+		local.Property(dlq.PropertyPrefix+"entry", it.msg.held.position.String()),
 		local.Property(dlq.PropertyPrefix+"index", strconv.FormatUint(it.first, 10)),
 		local.Property(dlq.PropertyPrefix+"messages", strconv.FormatUint(it.last-it.first+1, 10)),
 		local.Property(dlq.PropertyPrefix+"route", p.f.route.Name),

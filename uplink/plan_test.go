@@ -141,7 +141,7 @@ func TestWhatWasFoundDoesNotGoAgain(t *testing.T) {
 	for i := range uint64(3) {
 		p.window.add(&item{first: i, last: i, size: 1})
 	}
-	p.found(map[uint64]sighting{1: {}, 2: {}}, true)
+	p.recovery.found(map[uint64]sighting{1: {}, 2: {}}, true)
 	for range 2 {
 		var sent []uint64
 		for range 20 {

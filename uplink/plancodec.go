@@ -192,3 +192,11 @@ func (r *planReader) past(p *plan) {
 	p.contact.Boot, r.b = binary.LittleEndian.Uint64(r.b), r.b[8:]
 	p.last = place{int64(r.number(maxIndex)), int64(r.number(maxIndex))}
 }
+
+// encodeFor returns the stored form of the plan of a topic with the given incarnation ID.
+func (p *plan) encodeFor(incarnation string) []byte {
+	if p.until == 0 { // otherwise the older ID must survive a restart, to show that there is a rival
+		p.birth = incarnation
+	}
+	return p.encode()
+}

@@ -20,6 +20,7 @@ type planner struct {
 	set    sizes
 	name   func(epoch uint64) string    // producer name of an epoch
 	afford func(bytes, frames int) bool // whether so much may be sent now; nil for always
+	suits  func(*item) bool             // whether the open producer can send an item; nil for always
 	plan   plan
 	window window
 
@@ -28,21 +29,20 @@ type planner struct {
 
 	trace    func(*item) trace
 	recovery recovery
-	largest  sendSize       // of the session's sends
-	session  *identity      // of the open producer, nil without one
-	config   producerConfig // of that producer
-	family   string         // schema type that the session has used
-	batches  bool           // what is unanswered are batches, not singles
-	open     int            // messages in a full batch that waits for the next message
-	closing  bool           // flushed
-	parking  bool           // the head is on its way to the parking topic
-	hold     bool           // nothing new is sent
-	linger   bool           // an open batch is all that is left: more may come that closes it
-	patient  bool           // it was waited for long enough
-	starved  bool           // a planned batch waits for messages of which the core has more
-	wanted   uint64         // its last index
-	dirty    bool           // the plan has to be synced
-	saving   bool           // a sync is under way
+	largest  sendSize  // of the session's sends
+	session  *identity // of the open producer, nil without one
+	family   string    // schema type that the session has used
+	batches  bool      // what is unanswered are batches, not singles
+	open     int       // messages in a full batch that waits for the next message
+	closing  bool      // flushed
+	parking  bool      // the head is on its way to the parking topic
+	hold     bool      // nothing new is sent
+	linger   bool      // an open batch is all that is left: more may come that closes it
+	patient  bool      // it was waited for long enough
+	starved  bool      // a planned batch waits for messages of which the core has more
+	wanted   uint64    // its last index
+	dirty    bool      // the plan has to be synced
+	saving   bool      // a sync is under way
 
 	thronged bool // so many others wait for the link that a batch which stayed open would leave out of its turn
 }
@@ -57,14 +57,23 @@ type sizes struct {
 	step       uint64 // how far the mark of singles is raised ahead
 }
 
+// newLimits returns the limits for batches of at most batchMessages that aim at batchBytes, in a
+// window of the given size.
+func newLimits(batchMessages, batchBytes, windowMessages, windowBytes int) sizes {
+	return sizes{
+		count: batchMessages, batchBytes: batchBytes, hardBytes: min(windowBytes, max(2*batchBytes, 192<<10)),
+		singles: batchMessages, flying: windowMessages, step: uint64(windowMessages),
+	}
+}
+
 // sendSize measures a send. Its size on the wire depends on all three figures.
 type sendSize struct {
 	messages, bytes int
 	longest         int // bytes of the largest message
 }
 
-// grown returns s, raised where a send of items exceeds it.
-func (s sendSize) grown(items []item) sendSize {
+// grow returns s, raised where a send of items exceeds it.
+func grow(s sendSize, items []item) sendSize {
 	s.messages, s.bytes = max(s.messages, len(items)), max(s.bytes, bytesOf(items))
 	for i := range items {
 		s.longest = max(s.longest, items[i].size)
@@ -102,7 +111,7 @@ func (p *planner) next() step {
 	if p.dirty && !p.saving && p.session != nil {
 		return p.startSave()
 	}
-	if p.pass() {
+	if p.recovery.pass() {
 		return step{do: doSettle}
 	}
 	switch rest := p.window.unsent(); {
@@ -178,7 +187,7 @@ func (p *planner) forward(it *item) step {
 		return p.plot(it)
 	case !p.fits(s, it):
 		return p.reopen(s.by)
-	case p.shadowed(it.first):
+	case p.recovery.shadowed(it.first):
 		p.renew()
 		return p.plot(it)
 	case s.batch:
@@ -200,7 +209,7 @@ func (p *planner) current() string {
 func (p *planner) fits(s *segment, it *item) bool {
 	return p.session != nil && p.session.producer == s.by.producer && p.session.target == s.by.target &&
 		(!s.batch || s.by.count <= p.session.count || s.last-s.first < uint64(p.session.count)) &&
-		(it.family == "" || p.family == "" || it.family == p.family) && p.config.suits(it)
+		(it.family == "" || p.family == "" || it.family == p.family) && (p.suits == nil || p.suits(it))
 }
 
 // reopen asks for another producer once nothing is unanswered.
@@ -225,7 +234,7 @@ func (p *planner) sendBatch(s *segment) step {
 		p.starved, p.wanted = p.window.unanswered == 0, s.last
 		return p.drain()
 	}
-	largest := p.largest.grown(p.window.unsent()[:n])
+	largest := grow(p.largest, p.window.unsent()[:n])
 	probe := largest != p.largest
 	if p.window.unanswered > 0 && (probe || p.window.unanswered+n > p.set.flying) || !p.pay(n, 1) {
 		return p.drain()
@@ -287,7 +296,7 @@ func (p *planner) sendSingles(s *segment) step {
 	// A message with a schema needs a batch of one, or its version is lost; then the
 	// batch has to be closed.
 	p.closing = last.schema || last.size > p.largest.longest
-	p.largest = p.largest.grown(p.window.items[p.window.sent-1 : p.window.sent])
+	p.largest = grow(p.largest, p.window.items[p.window.sent-1:p.window.sent])
 	return step{do: doSend, n: n, flush: last.schema}
 }
 
@@ -297,7 +306,7 @@ func (p *planner) loose(s *segment) int {
 	n := 0
 	for rest := p.window.unsent(); n < len(rest); {
 		it := &rest[n]
-		if it.first >= s.durable || it.park != "" || p.isThere(it) || !p.fits(s, it) || p.window.unanswered+n >= p.set.singles {
+		if it.first >= s.durable || it.park != "" || p.recovery.isThere(it) || !p.fits(s, it) || p.window.unanswered+n >= p.set.singles {
 			break
 		}
 		if probe := it.size > p.largest.longest; probe || it.schema {

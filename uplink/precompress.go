@@ -36,14 +36,13 @@ func (f *forwarder) precompress(it *item, stored []byte, sizeHint int) {
 	m.sum = traceOf(string(m.key), m.payload, 0).sum
 	m.format = &pulsarpb.MessageMetadata{Compression: pulsarpb.CompressionType_ZSTD.Enum(), UncompressedSize: proto.Uint32(uint32(len(m.payload)))}
 	m.payload, m.recompress, m.precompressed = stored, false, true
-	it.encoding = remote.Encoding{Compression: remote.CodecZstd, Precompressed: true}
-	it.detach()
+	it.msg.encoding = remote.Encoding{Compression: remote.CodecZstd, Precompressed: true}
+	it.msg.detach()
 }
 
 // detach copies the key and the properties of a message whose payload was replaced, so that they
 // do not keep the stored or the decompressed entry in memory.
-func (it *item) detach() {
-	m := &it.msg
+func (m *message) detach() {
 	m.key, m.ordering = bytes.Clone(m.key), bytes.Clone(m.ordering)
 	for i := range m.properties {
 		p := &m.properties[i]

@@ -6,7 +6,7 @@ package uplink
 // open may have left. The epoch rises when the old names would mislead: another
 // device or another target.
 func (p *planner) load(stored plan, edgeID, target string) {
-	p.plan = stored
+	p.plan, p.recovery.p = stored, p
 	if stored.edge != edgeID || stored.target != target {
 		if stored.edge != "" {
 			p.plan.epoch++
@@ -21,7 +21,7 @@ func (p *planner) aim(target string) {
 	if p.plan.target != target {
 		p.plan.target, p.plan.last = target, place{}
 		rival, until := p.plan.rival, p.plan.until
-		p.forget()
+		p.recovery.forget()
 		for i := range p.window.items {
 			p.window.items[i].found = false
 		}
@@ -37,7 +37,7 @@ func (p *planner) aim(target string) {
 // would be dropped as a duplicate.
 func (p *planner) begin(entryFirst, entryLast uint64) (setBack bool) {
 	if entryLast < p.plan.next {
-		p.forget()
+		p.recovery.forget()
 		p.renew()
 		p.plan.next = entryFirst
 		return true
@@ -68,7 +68,7 @@ func (p *planner) loosen(s *segment) {
 func (p *planner) opened(by identity, highest int64, expired bool) {
 	p.session, p.family, p.largest = &by, "", sendSize{}
 	p.recovery.highest, p.recovery.verified = highest, false
-	p.recovery.needed = p.needsReadBack(expired)
+	p.recovery.needed = p.recovery.needsReadBack(expired)
 }
 
 // lost is told that the producer is gone, whatever the reason. All that was unanswered

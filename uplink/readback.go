@@ -68,7 +68,7 @@ type scan struct {
 // visit evaluates the next entry and reports whether more are needed.
 func (s *scan) visit(at place, entry []byte) bool {
 	s.anchored = s.anchored || at == s.last
-	s.read += perMessage + len(entry)
+	s.read += entryCost + len(entry)
 	if m, err := wire.ParseMessage(entry); err == nil {
 		own := slices.Contains(s.names, string(m.ProducerName))
 		if own { // bounded by the windows that were sent, whatever the settings were then
@@ -149,7 +149,7 @@ func (s *scan) record(index uint64, t trace) {
 func (s *scan) result(err error) finding {
 	f := finding{there: s.there}
 	switch {
-	case err != nil && (remote.Classify(err) == remote.ClassCredentials || strings.Contains(err.Error(), "AuthorizationError")):
+	case errors.Is(err, errReadDenied):
 		f.why = "the cloud does not allow reading the topic; grant this role the consume permission"
 	case err != nil:
 		f.err = err
@@ -181,20 +181,20 @@ func (u *Uplink) ask(ctx context.Context, q *question) finding {
 	}
 	ctx, cancel := context.WithTimeout(ctx, readReceipts*u.o.ReceiptTimeout)
 	defer cancel()
-	s := &scan{question: q, decode: u.entries.Open, there: map[uint64]sighting{}}
+	s := newScan(q, u.entries.Open)
 	visit := func(at remote.MessageID, entry []byte) bool { return s.visit(place{at.Ledger, at.Entry}, entry) }
-	return s.result(u.link.ReadTail(ctx, u.entries, q.topic, remote.MessageID{Ledger: q.last.ledger, Entry: q.last.entry}, visit))
+	return s.result(markDenied(u.link.ReadTail(ctx, u.entries, q.topic, remote.MessageID{Ledger: q.last.ledger, Entry: q.last.entry}, visit)))
 }
 
 // question returns the read-back that the session needs. The caller sets birth and bytes.
-func (p *planner) question() *question {
+func (r *recovery) question() *question {
 	q := &question{
-		topic: p.session.target, last: p.plan.last, first: p.oldest(), from: p.plan.next, to: p.doubtEnd(),
-		ordered: p.plan.until == 0 || p.plan.last == place{}, names: p.names(), rival: p.plan.rival,
-		producer: p.session.producer, highest: noSequence,
+		topic: r.p.session.target, last: r.p.plan.last, first: r.oldest(), from: r.p.plan.next, to: r.doubtEnd(),
+		ordered: r.p.plan.until == 0 || r.p.plan.last == place{}, names: r.names(), rival: r.p.plan.rival,
+		producer: r.p.session.producer, highest: noSequence,
 	}
-	if p.recovery.highest >= p.sequenceID(q.first) {
-		q.highest = p.recovery.highest
+	if r.highest >= r.p.sequenceID(q.first) {
+		q.highest = r.highest
 	}
 	return q
 }
@@ -202,7 +202,7 @@ func (p *planner) question() *question {
 // readBack starts a read-back. The session stays open meanwhile: while it holds the producer
 // name, no earlier connection can add entries under that name.
 func (f *forwarder) readBack() {
-	s, q := f.session, f.line.question()
+	s, q := f.session, f.line.recovery.question()
 	q.bytes = readWindows * flow.MaxGrowth * f.up.o.WindowBytes
 	if f.route.Provenance != ProvenanceNone {
 		q.birth = f.birth
@@ -226,12 +226,31 @@ func (f *forwarder) learn(a *finding, now time.Time) {
 	}
 	f.asked = 0
 	log := f.up.o.Logger.With("topic", f.name.String(), "route", f.route.Name,
-		"from", f.line.plan.next, "to", f.line.doubtEnd()-1, "found", len(a.there))
-	f.line.found(a.there, a.why == "")
+		"from", f.line.plan.next, "to", f.line.recovery.doubtEnd()-1, "found", len(a.there))
+	f.line.recovery.found(a.there, a.why == "")
 	f.line.plan.contact = f.up.broker.Clock().Now()
 	if a.why == "" {
 		log.Info("read back the cloud topic; resending only the unconfirmed messages that are missing")
 		return
 	}
 	log.Warn("read-back is inconclusive; unconfirmed messages are delivered at least once", "reason", a.why)
+}
+
+// entryCost is what each entry adds to the bytes read.
+const entryCost = 64
+
+// errReadDenied means that the cloud does not permit reading the topic, so retrying is useless.
+var errReadDenied = errors.New("reading the cloud topic is denied")
+
+// newScan returns a scan for q. decode calls its second argument for each message of an entry.
+func newScan(q *question, decode func(*wire.Message, func(wire.Single) error) error) *scan {
+	return &scan{question: q, decode: decode, there: map[uint64]sighting{}}
+}
+
+// markDenied replaces an authentication or authorization error by errReadDenied.
+func markDenied(err error) error {
+	if err != nil && (remote.Classify(err) == remote.ClassCredentials || strings.Contains(err.Error(), "AuthorizationError")) {
+		return errReadDenied
+	}
+	return err
 }

@@ -101,7 +101,7 @@ func TestReadBackAfterRestoreDoesNotOverlookUndecodableEntries(t *testing.T) {
 
 func TestReadBackRetriesErrorsOtherThanDenial(t *testing.T) {
 	for code, final := range map[pulsarpb.ServerError]bool{pulsarpb.ServerError_AuthorizationError: true, pulsarpb.ServerError_MetadataError: false} {
-		if f := rivalScan(1, 1<<20).result(fmt.Errorf("server error: %v: no", code)); (f.err == nil) != final || (f.why != "") != final {
+		if f := newScan(&question{to: 1}, nil).result(markDenied(fmt.Errorf("server error: %v: no", code))); (f.err == nil) != final || (f.why != "") != final {
 			t.Errorf("%v: %+v", code, f)
 		}
 	}

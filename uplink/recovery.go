@@ -30,6 +30,8 @@ const maxDoubtEpochs = 1024
 
 // recovery is the planner's volatile knowledge of unconfirmed sends.
 type recovery struct {
+	p *planner // set by load
+
 	highest  int64               // highest sequence ID that the cloud reported for the session's name
 	there    map[uint64]sighting // messages found in the cloud and not yet skipped; nil before any read-back
 	ahead    uint64              // one past the highest index that this line is known to have stored
@@ -48,9 +50,9 @@ type sighting struct {
 
 // exists limits what an earlier process may have sent to the indexes below end, the index of the
 // topic's next message.
-func (p *planner) exists(end uint64) {
-	for i := range p.plan.open {
-		if s := &p.plan.open[i]; !s.batch {
+func (r *recovery) exists(end uint64) {
+	for i := range r.p.plan.open {
+		if s := &r.p.plan.open[i]; !s.batch {
 			s.earlier = min(s.earlier, end)
 			s.left = min(s.left, max(end, s.first))
 		}
@@ -59,12 +61,12 @@ func (p *planner) exists(end uint64) {
 
 // unconfirmedEnd returns one past the highest index that may have been sent under the names of
 // the open segments. It is at least plan.next.
-func (p *planner) unconfirmedEnd() uint64 {
-	end := p.plan.next
-	for _, s := range p.plan.open {
+func (r *recovery) unconfirmedEnd() uint64 {
+	end := r.p.plan.next
+	for _, s := range r.p.plan.open {
 		end = max(end, s.earlier)
 	}
-	for _, it := range p.window.items[p.window.head:] {
+	for _, it := range r.p.window.items[r.p.window.head:] {
 		if it.tried {
 			end = max(end, it.last+1)
 		}
@@ -73,7 +75,7 @@ func (p *planner) unconfirmedEnd() uint64 {
 }
 
 // doubtEnd returns one past the highest index that may be in the cloud, under any name.
-func (p *planner) doubtEnd() uint64 { return max(p.plan.until, p.unconfirmedEnd()) }
+func (r *recovery) doubtEnd() uint64 { return max(r.p.plan.until, r.unconfirmedEnd()) }
 
 // sequenceID returns the sequence ID of the send that carries the message at index.
 func (p *planner) sequenceID(index uint64) int64 {
@@ -84,114 +86,112 @@ func (p *planner) sequenceID(index uint64) int64 {
 }
 
 // oldest returns the index of the oldest message that is not settled.
-func (p *planner) oldest() uint64 {
-	if p.window.empty() {
-		return p.plan.next
+func (r *recovery) oldest() uint64 {
+	if r.p.window.empty() {
+		return r.p.plan.next
 	}
-	return p.window.items[p.window.head].first
+	return r.p.window.items[r.p.window.head].first
 }
 
 // nameTaken reports whether the cloud knows a sequence ID that was never sent under the
 // session's name: another device, or a newer copy of this store, has used the name.
-func (p *planner) nameTaken() bool { return p.recovery.highest >= int64(p.unconfirmedEnd()) }
+func (r *recovery) nameTaken() bool { return r.highest >= int64(r.unconfirmedEnd()) }
 
 // needsReadBack reports whether a new session must read the cloud topic before it sends. expired
 // means that the cloud may have dropped the deduplication state of an absent producer.
-func (p *planner) needsReadBack(expired bool) bool {
-	r := &p.recovery
+func (r *recovery) needsReadBack(expired bool) bool {
 	switch {
-	case r.unproven, p.plan.until > 0 && r.there == nil:
+	case r.unproven, r.p.plan.until > 0 && r.there == nil:
 		return true
-	case p.unconfirmedEnd() == p.plan.next:
+	case r.unconfirmedEnd() == r.p.plan.next:
 		return false
 	case r.highest == noSequence: // after a receipt, this means that deduplication is off or has forgotten
-		return expired || p.plan.last != place{}
+		return expired || r.p.plan.last != place{}
 	}
-	return r.highest > p.sequenceID(p.oldest())
+	return r.highest > r.p.sequenceID(r.oldest())
 }
 
 // found applies the result of a read-back. If it is not conclusive, messages that were not found
 // may be in the cloud too. Nothing is sent until the plan has recorded the result.
-func (p *planner) found(there map[uint64]sighting, conclusive bool) {
-	r, end := &p.recovery, p.storedEnd()
-	if p.plan.until == 0 {
-		p.plan.since = p.plan.epoch
+func (r *recovery) found(there map[uint64]sighting, conclusive bool) {
+	end := r.storedEnd()
+	if r.p.plan.until == 0 {
+		r.p.plan.since = r.p.plan.epoch
 	}
 	if r.there == nil {
 		r.there = make(map[uint64]sighting, len(there))
 	}
 	for i, s := range there {
-		s.repeated = i < p.plan.vague
+		s.repeated = i < r.p.plan.vague
 		r.there[i] = s
 		if s.trace == (trace{}) {
 			r.ahead = max(r.ahead, i+1)
 		}
 	}
-	p.plan.until = r.ahead
+	r.p.plan.until = r.ahead
 	for i := range r.there {
-		p.plan.until = max(p.plan.until, i+1)
+		r.p.plan.until = max(r.p.plan.until, i+1)
 	}
-	p.plan.settle(p.plan.next)
+	r.p.plan.settle(r.p.plan.next)
 	if !conclusive {
-		p.plan.vague = max(p.plan.vague, end)
+		r.p.plan.vague = max(r.p.plan.vague, end)
 	}
 	if r.unproven {
-		p.renew()
+		r.p.renew()
 	}
 	r.needed, r.reading, r.unproven, r.verified = false, false, false, true
-	for i := range p.plan.open {
-		s := &p.plan.open[i]
+	for i := range r.p.plan.open {
+		s := &r.p.plan.open[i]
 		s.durable, s.saving = s.first, 0
 	}
-	p.dirty = true
+	r.p.dirty = true
 }
 
 // storedEnd is doubtEnd, lowered to the end of the send that the cloud reports as its highest.
-func (p *planner) storedEnd() uint64 {
-	r := &p.recovery
+func (r *recovery) storedEnd() uint64 {
 	if r.highest == noSequence || r.unproven {
-		return p.doubtEnd()
+		return r.doubtEnd()
 	}
 	end := uint64(r.highest) + 1
-	if s := p.plan.find(end - 1); s != nil && s.batch {
+	if s := r.p.plan.find(end - 1); s != nil && s.batch {
 		end = s.last + 1
 	}
-	return max(end, p.plan.until)
+	return max(end, r.p.plan.until)
 }
 
 // shadowed reports whether the cloud would drop the message at index as a duplicate although the
 // read-back did not find it.
-func (p *planner) shadowed(index uint64) bool {
-	return p.recovery.verified && p.sequenceID(index) < p.recovery.highest
+func (r *recovery) shadowed(index uint64) bool {
+	return r.verified && r.p.sequenceID(index) < r.highest
 }
 
 // forget drops all doubt. It is for a change of target or cursor, after which earlier sends no
 // longer matter.
-func (p *planner) forget() {
-	p.recovery = recovery{highest: noSequence}
-	p.plan.until, p.plan.vague = 0, 0
+func (r *recovery) forget() {
+	r.reset()
+	r.p.plan.until, r.p.plan.vague = 0, 0
 }
 
 // contested gives up the producer name because another device or another copy of the store has
 // used it. The new epoch lies apart epochs ahead, so that the two do not meet again. Messages
 // below end, the index of the topic's next message, are skipped only if the cloud has an equal one.
-func (p *planner) contested(end, apart uint64) {
-	p.renew()
-	p.plan.epoch += apart
-	p.recovery = recovery{highest: noSequence}
-	p.plan.since, p.plan.until, p.plan.rival = p.plan.epoch, max(end, p.plan.next+1), true
+func (r *recovery) contested(end, apart uint64) {
+	r.p.renew()
+	r.p.plan.epoch += apart
+	r.reset()
+	r.p.plan.since, r.p.plan.until, r.p.plan.rival = r.p.plan.epoch, max(end, r.p.plan.next+1), true
 }
 
 // born records the topic's birth ID; end is the index of its next message. A topic that was
 // restored from a copy has a new ID, and its original may have sent the backlog since. The plan
 // shows that by its older ID, unless the copy was made before the first plan; then only restored
 // does.
-func (p *planner) born(birth string, restored bool, end uint64) {
-	if p.plan.birth != birth && (p.plan.birth != "" || restored) && p.plan.next < end && !p.plan.rival {
-		p.contested(end, 0)
+func (r *recovery) born(birth string, restored bool, end uint64) {
+	if r.p.plan.birth != birth && (r.p.plan.birth != "" || restored) && r.p.plan.next < end && !r.p.plan.rival {
+		r.contested(end, 0)
 	}
-	if p.plan.until == 0 || p.plan.birth == "" {
-		p.plan.birth = birth
+	if r.p.plan.until == 0 || r.p.plan.birth == "" {
+		r.p.plan.birth = birth
 	}
 }
 
@@ -216,45 +216,47 @@ func traceOf(key string, payload []byte, event int64) trace {
 }
 
 // isThere reports whether a read-back found the message in the cloud.
-func (p *planner) isThere(it *item) bool {
+func (r *recovery) isThere(it *item) bool {
 	if it.found { // skipped before its session ended, behind an unconfirmed send
 		return true
 	}
-	s, ok := p.recovery.there[it.first]
-	return ok && !it.whole && (s.trace == trace{} || s.trace.is(p.trace(it)))
+	s, ok := r.there[it.first]
+	return ok && !it.whole && (s.trace == trace{} || s.trace.is(r.p.trace(it)))
 }
 
 // pass skips the next messages that are already in the cloud, and reports whether there were any.
-func (p *planner) pass() (some bool) {
-	for !p.parking && p.window.sent < len(p.window.items) {
-		it := &p.window.items[p.window.sent]
-		if !p.isThere(it) {
+func (r *recovery) pass() (some bool) {
+	for !r.p.parking && r.p.window.sent < len(r.p.window.items) {
+		it := &r.p.window.items[r.p.window.sent]
+		if !r.isThere(it) {
 			return some
 		}
 		some = true
 		if !it.found {
-			s := p.recovery.there[it.first]
+			s := r.there[it.first]
 			it.found, it.late, it.repeated = true, s.late, s.repeated
-			delete(p.recovery.there, it.first)
+			delete(r.there, it.first)
 		}
-		p.window.send(1)
-		p.window.answer(it)
+		r.p.window.send(1)
+		r.p.window.answer(it)
 	}
 	return some
 }
 
 // names returns the producer names under which unconfirmed messages may have been sent.
-func (p *planner) names() []string {
+func (r *recovery) names() []string {
 	var all []string
-	for _, s := range p.plan.open {
+	for _, s := range r.p.plan.open {
 		all = append(all, s.by.producer)
 	}
 	epochs := uint64(0)
-	if p.plan.until > 0 {
-		epochs = min(p.plan.epoch-p.plan.since, maxDoubtEpochs)
+	if r.p.plan.until > 0 {
+		epochs = min(r.p.plan.epoch-r.p.plan.since, maxDoubtEpochs)
 	}
 	for back := range epochs + 1 {
-		all = append(all, p.name(p.plan.epoch-back))
+		all = append(all, r.p.name(r.p.plan.epoch-back))
 	}
 	return slices.Compact(all)
 }
+
+func (r *recovery) reset() { *r = recovery{p: r.p, highest: noSequence} }

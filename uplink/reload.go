@@ -34,7 +34,7 @@ func (u *Uplink) Reload(routes []Route, rateLimit int64) error {
 	for _, f := range ending {
 		f.retire()
 	}
-	u.note()
+	u.former.note()
 	u.SetRateLimit(rateLimit)
 	u.lookAgain()
 	if len(ending) == 0 { // who leaves a topic does not begin another try

@@ -66,7 +66,7 @@ func (f *forwarder) handleSchemaRequired(err error, now time.Time) bool {
 	if len(rest) == 0 || !remote.IsPermanentSchemaError(err.Error()) {
 		return false
 	}
-	switch used := f.line.config.schema; {
+	switch used := f.config.schema; {
 	case used != nil:
 		f.refuseSchema(used.(*pass), err.Error(), now)
 	case rest[0].msg.schema != nil:
@@ -88,7 +88,7 @@ func (f *forwarder) refuseSchema(schema *pass, answer string, now time.Time) {
 	schema.strikes, schema.refusedAt = 0, now
 	rest := f.line.window.unsent()
 	for i := range rest {
-		if it := &rest[i]; it.msg.schema == remote.Schema(schema) && it.park == "" && !f.line.isThere(it) {
+		if it := &rest[i]; it.msg.schema == remote.Schema(schema) && it.park == "" && !f.line.recovery.isThere(it) {
 			it.park = schema.refusal
 		}
 	}

@@ -58,7 +58,7 @@ func (f *forwarder) passed(p edge.Position, now time.Time) {
 		f.through, f.upTo = p, &f.through
 		f.skip(now)
 	} else {
-		last := w.items[len(w.items)-1].held
+		last := w.newest().msg.held
 		last.through = edge.Max(last.through, p)
 	}
 }
@@ -67,32 +67,32 @@ func (f *forwarder) passed(p edge.Position, now time.Time) {
 // not handed over: it ends unanswered like the others.
 func (f *forwarder) send(s *step, now time.Time) bool {
 	w := &f.line.window
-	from := w.sent - s.n
+	items := w.lastSent(s.n)
 	alone := w.unanswered == s.n
 	if alone {
 		f.watchdog.Start(now)
 	}
-	f.breadth.OnSend(w.items[from].first, alone, now)
+	f.breadth.OnSend(items[0].first, alone, now)
 	ctx, cancel := f.session.SendContext(f.up.o.ReceiptTimeout)
 	defer cancel()
-	if first := w.items[from].first; alone && first+1 < f.line.recovery.ahead && f.lateBelow != f.line.recovery.ahead {
+	if first := items[0].first; alone && first+1 < f.line.recovery.ahead && f.lateBelow != f.line.recovery.ahead {
 		f.lateBelow = f.line.recovery.ahead
 		f.up.o.Logger.Warn("the cloud refused a send and stored later ones; resending it out of order",
 			"topic", f.name.String(), "route", f.route.Name, "index", first, "stored_up_to", f.lateBelow-1)
 	}
-	f.lastSend = f.up.flight.OnSend(f.inbox.wake, bytesOf(w.items[from:w.sent]), now)
-	for i := from; i < w.sent; i++ {
-		f.lastSend += uint64(w.items[i].size)
-		w.items[i].send = f.lastSend
+	f.lastSend = f.up.flight.OnSend(f.inbox.wake, bytesOf(items), now)
+	for i := range items {
+		f.lastSend += uint64(items[i].size)
+		items[i].msg.send = f.lastSend
 	}
 	bytes, frames := 0, 1
-	for i := from; i < w.sent && !f.session.HasFailed(); i++ {
-		it := &w.items[i]
+	for i := 0; i < len(items) && !f.session.HasFailed(); i++ {
+		it := &items[i]
 		m := f.outgoing(it)
 		switch {
 		case !s.batch:
 			f.aside(it, &m)
-		case i == from:
+		case i == 0:
 			m.SequenceID = int64(s.id)
 		}
 		bytes += it.size
@@ -160,7 +160,7 @@ func (f *forwarder) onAnswer(e *event, now time.Time) {
 			f.breadth.OnAck(index, crowded, now)
 			sent, bytes = sent+1, bytes+int64(it.size)
 		}
-		f.fresh, f.landed = f.fresh+it.size, it.send
+		f.fresh, f.landed = f.fresh+it.size, it.msg.send
 	}
 	f.line.set.singles = min(f.breadth.Scale(f.up.o.BatchMessages), f.up.o.WindowMessages)
 	f.counts.sent.Add(sent)
@@ -184,7 +184,7 @@ func (f *forwarder) rivalled(now time.Time, how string, more ...any) {
 	f.up.o.Logger.Error(how+what+"; going on under a new name", append([]any{"topic", f.name.String(), "route", f.route.Name, "name", f.line.current()}, more...)...)
 	f.counts.conflicts.Add(1)
 	f.counts.rivals.Add(1)
-	f.line.contested(nextIndex(f.topic), rand.Uint64N(apart))
+	f.line.recovery.contested(nextIndex(f.topic), rand.Uint64N(apart))
 	f.wait(now, f.up.o.BackoffMax, api.BackingOff, how+what)
 }
 

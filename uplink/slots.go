@@ -37,6 +37,8 @@ const (
 
 // slot is a forwarder's part in the slotPool.
 type slot struct {
+	f *forwarder
+
 	state     atomic.Int32 // written with slotPool.mu held
 	suspended atomic.Bool  // the core must deliver nothing
 	weight    int          // while queued and until the first offer, guarded by slotPool.mu
@@ -71,7 +73,7 @@ func (p *slotPool) acquire(f *forwarder) bool {
 	if f.slot.state.Load() == slotNone {
 		f.slot.state.Store(slotQueued)
 		if f.turn.progress.IsZero() {
-			f.slot.weight = f.weight()
+			f.slot.weight = f.slot.currentWeight()
 			p.queue = append(p.queue, f)
 		} else { // slot holders may be waiting for its turn in the oversizedQueue to end
 			p.queue = slices.Insert(p.queue, 0, f)
@@ -142,86 +144,85 @@ func without(all []*forwarder, f *forwarder) []*forwarder {
 // wake makes the forwarder's goroutine run one more iteration, and starts it if necessary.
 func (f *forwarder) wake() { f.up.start(f, f.inbox.rouse()) }
 
-// weight is how many forwarders this one counts for, from 1 to the pool's limit. A
+// currentWeight is how many forwarders this one counts for, from 1 to the pool's limit. A
 // suspended one is judged by the last entry that it read.
-func (f *forwarder) weight() int {
-	bytes := max(f.holding.Load(), f.lastCost.Load()/copiesOfEntry)
-	return int(min(1+bytes/bytesPerWeight, int64(f.up.slots.limit)))
+func (s *slot) currentWeight() int {
+	bytes := max(s.f.holding.Load(), s.f.lastCost.Load()/copiesOfEntry)
+	return int(min(1+bytes/bytesPerWeight, int64(s.f.up.slots.limit)))
 }
 
 // acquireSlot reports whether the forwarder may open a producer, and queues it otherwise.
-func (f *forwarder) acquireSlot() bool {
-	if f.up.slots.acquire(f) {
+func (s *slot) acquireSlot() bool {
+	if s.f.up.slots.acquire(s.f) {
 		return true
 	}
-	f.gateWake = nil
-	f.up.slotsLogged.Do(func() {
-		f.up.o.Logger.Info("not all topics with a backlog fit into limits.memory at once; they take turns",
-			"max_producers", f.up.slots.limit)
+	s.f.gateWake = nil
+	s.f.up.slotsLogged.Do(func() {
+		s.f.up.o.Logger.Info("not all topics with a backlog fit into limits.memory at once; they take turns",
+			"max_producers", s.f.up.slots.limit)
 	})
 	return false
 }
 
 // beginTurn notes that a producer was opened. Further producers in the same slot share its turn.
-func (f *forwarder) beginTurn(now time.Time) {
-	if f.slot.turnEnd.IsZero() {
-		f.slot.turnEnd, f.slot.lastSend = now.Add(f.up.o.ProducerTurn), f.lastSend
+func (s *slot) beginTurn(now time.Time) {
+	if s.turnEnd.IsZero() {
+		s.turnEnd, s.lastSend = now.Add(s.f.up.o.ProducerTurn), s.f.lastSend
 	}
 }
 
 // releaseSlot gives up the forwarder's slot, or its place in the queue, and ends its turn.
-func (f *forwarder) releaseSlot() {
-	f.slot.turnEnd = time.Time{}
-	f.up.slots.release(f)
+func (s *slot) releaseSlot() {
+	s.turnEnd = time.Time{}
+	s.f.up.slots.release(s.f)
 }
 
 // schedule offers or releases the forwarder's slot, and suspends or resumes the
 // forwarder. It runs after each round of work.
-func (f *forwarder) schedule(now time.Time) {
-	s := &f.slot
-	if f.session != nil || f.opening {
-		f.setStandby(false)
-		hadTurn := !now.Before(s.turnEnd) && (f.lastSend != s.lastSend || f.lack != enough)
-		if willing := f.session != nil && (f.quiet() || hadTurn); willing != s.offered {
+func (s *slot) schedule(now time.Time) {
+	if s.f.session != nil || s.f.opening {
+		s.setStandby(false)
+		hadTurn := !now.Before(s.turnEnd) && (s.f.lastSend != s.lastSend || s.f.lack != enough)
+		if willing := s.f.session != nil && (s.f.quiet() || hadTurn); willing != s.offered {
 			s.offered = willing
-			f.up.slots.offer(f, willing)
+			s.f.up.slots.offer(s.f, willing)
 		}
 		return
 	}
 	if s.offered {
 		s.offered = false
-		f.up.slots.offer(f, false)
+		s.f.up.slots.offer(s.f, false)
 	}
-	hasEntries := !f.line.window.empty() || len(f.packed) > 0
+	hasEntries := !s.f.line.window.empty() || len(s.f.packed) > 0
 	if hasEntries {
 		s.readBy = time.Time{}
-	} else if f.quiet() {
-		f.freeBuffers()
+	} else if s.f.quiet() {
+		s.f.freeBuffers()
 	}
-	blocked := f.gone || f.held() || now.Before(f.retryAt)
+	blocked := s.f.gone || s.f.held() || now.Before(s.f.retryAt)
 	if s.state.Load() != slotNone && (blocked || !hasEntries && !s.suspended.Load() && !now.Before(s.readBy)) {
 		if s.state.Load() == slotYielding {
-			f.wake() // to queue again
+			s.f.wake() // to queue again
 		}
-		f.releaseSlot()
+		s.releaseSlot()
 	}
-	if !f.setStandby(hasEntries && s.state.Load() != slotHeld) && f.maySuspend() {
-		f.suspend(now)
+	if !s.setStandby(hasEntries && s.state.Load() != slotHeld) && s.maySuspend() {
+		s.suspend(now)
 	}
 	if s.suspended.Load() {
-		f.resume(now)
+		s.resume(now)
 	}
 }
 
 // setStandby sets whether the forwarder keeps entries without a slot. It returns
 // false if too many do so already.
-func (f *forwarder) setStandby(on bool) bool {
-	pool, s := &f.up.slots, &f.slot
+func (s *slot) setStandby(on bool) bool {
+	pool := &s.f.up.slots
 	if on == (s.standby > 0) {
 		return true
 	}
 	if on {
-		s.standby = f.weight()
+		s.standby = s.currentWeight()
 		if pool.standby.Add(int64(s.standby)) <= int64(pool.limit) {
 			return true
 		}
@@ -234,51 +235,50 @@ func (f *forwarder) setStandby(on bool) bool {
 // maySuspend reports whether the saved plan holds all that is known about the
 // forwarder's entries. Unconfirmed sends are in the plan, but the decision to
 // dead-letter a message is kept only in memory.
-func (f *forwarder) maySuspend() bool {
-	w := &f.line.window
-	return f.seat != nil && !f.parker.busy && !f.line.saving && !f.line.dirty &&
-		!slices.ContainsFunc(w.items[w.head:], func(it item) bool { return it.send != 0 && it.park != "" })
+func (s *slot) maySuspend() bool {
+	w := &s.f.line.window
+	return s.f.seat != nil && !s.f.parker.busy && !s.f.line.saving && !s.f.line.dirty &&
+		!slices.ContainsFunc(w.all(), func(it item) bool { return it.msg.send != 0 && it.park != "" })
 }
 
 // suspend drops the forwarder's entries. It closes the consumer as a clean stop
 // does and subscribes again, so the core delivers them anew after resume.
-func (f *forwarder) suspend(now time.Time) {
-	seat := f.seat
-	f.publish(now)
-	f.slot.suspended.Store(true)
-	f.line.plan.trim()
-	seat.consumer.SaveAttachment(f.encode(), f.line.plan.next, f.upTo, nil)
+func (s *slot) suspend(now time.Time) {
+	seat := s.f.seat
+	s.f.publish(now)
+	s.suspended.Store(true)
+	s.f.line.plan.trim()
+	seat.consumer.SaveAttachment(s.f.encode(), s.f.line.plan.next, s.f.upTo, nil)
 	seat.consumer.Close()
-	f.packed = append(f.packed, f.inbox.takeDeliveries()...)
-	f.onConsumerGone(&event{consumer: seat}, now)
-	f.freeBuffers()
-	f.mu.Lock()
-	f.report.seat = seat // Status still finds the backlog through it
-	f.mu.Unlock()
-	f.attach(now)
+	s.f.packed = append(s.f.packed, s.f.inbox.takeDeliveries()...)
+	s.f.onConsumerGone(&event{consumer: seat}, now)
+	s.f.freeBuffers()
+	s.f.mu.Lock()
+	s.f.report.seat = seat // Status still finds the backlog through it
+	s.f.mu.Unlock()
+	s.f.attach(now)
 }
 
 // freeBuffers releases what an empty window has grown to during a drain.
-func (f *forwarder) freeBuffers() { f.line.window, f.opened = window{}, nil }
+func (f *forwarder) freeBuffers() { f.line.window.free(); f.opened = nil }
 
 // resume lets the core deliver to a suspended forwarder again, if it may connect
 // and has a slot. Otherwise it arranges to be called again when that may be so.
-func (f *forwarder) resume(now time.Time) {
-	s := &f.slot
-	if f.seat == nil || f.held() {
+func (s *slot) resume(now time.Time) {
+	if s.f.seat == nil || s.f.held() {
 		return
 	}
-	if why := f.up.timeless(); why != "" && !now.Before(f.retryAt) {
-		f.wait(now, f.up.o.BackoffMax, api.Waiting, why)
-		f.releaseSlot()
+	if why := s.f.up.timeless(); why != "" && !now.Before(s.f.retryAt) {
+		s.f.wait(now, s.f.up.o.BackoffMax, api.Waiting, why)
+		s.releaseSlot()
 	}
 	s.stopRetry()
-	if now.Before(f.retryAt) {
-		s.retry = time.AfterFunc(f.retryAt.Sub(now), f.wake)
-	} else if f.acquireSlot() {
-		s.readBy = now.Add(f.up.o.ProducerTurn)
+	if now.Before(s.f.retryAt) {
+		s.retry = time.AfterFunc(s.f.retryAt.Sub(now), s.f.wake)
+	} else if s.acquireSlot() {
+		s.readBy = now.Add(s.f.up.o.ProducerTurn)
 		s.suspended.Store(false)
-		f.seat.consumer.Wake()
+		s.f.seat.consumer.Wake()
 	}
 }
 
@@ -290,19 +290,19 @@ func (s *slot) stopRetry() {
 }
 
 // leavePool releases everything that a forwarder holds in the pool when it ends.
-func (f *forwarder) leavePool() {
-	f.slot.stopRetry()
-	f.setStandby(false)
-	f.releaseSlot()
+func (s *slot) leavePool() {
+	s.stopRetry()
+	s.setStandby(false)
+	s.releaseSlot()
 }
 
 // describeQueued fills in the state of a topic that waits for a slot. While the
 // cloud is unreachable, that is the reason; the slots just happen to be taken.
-func (f *forwarder) describeQueued(t *TopicStatus) {
-	if t.Queued = f.slot.state.Load() == slotQueued; !t.Queued {
+func (s *slot) describeQueued(t *TopicStatus) {
+	if t.Queued = s.state.Load() == slotQueued; !t.Queued {
 		return
 	}
-	switch reason, refused, until := f.up.link.Breaker.State(); {
+	switch reason, refused, until := s.f.up.link.Breaker.State(); {
 	case reason != "" && refused:
 		t.State, t.Reason, t.RetrySeconds = api.Refused, reason, secondsUntil(until)
 	case reason != "":

@@ -153,7 +153,7 @@ func (f *forwarder) publish(now time.Time) {
 		r.oldest = 0
 	}
 	if w := &f.line.window; !w.empty() {
-		r.oldest = w.items[w.head].held.publish
+		r.oldest = w.oldest().msg.held.publish
 	}
 	if passed := now.Sub(r.lastAt); passed >= time.Second {
 		sent := f.counts.sentBytes.Load()
@@ -355,7 +355,7 @@ func (f *forwarder) status() TopicStatus {
 	for a := range t.AlteredBy {
 		t.AlteredBy[a] = c.alteredBy[a].Load()
 	}
-	f.describeQueued(&t)
+	f.slot.describeQueued(&t)
 	if lack(f.short.Load()) == thisMonth {
 		t.State, t.RetrySeconds, t.Reason = api.Waiting, 0, "the next message does not fit into what is left of the month's budget"
 		t.overBudget = true

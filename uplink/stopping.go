@@ -85,7 +85,7 @@ func (f *forwarder) onHanded(e *event, now time.Time) {
 // that nothing starts it any more. The cloud allows a producer's name but once: the next
 // one comes when this one's is free.
 func (f *forwarder) depart() {
-	f.leavePool()
+	f.slot.leavePool()
 	f.cancel()
 	late := f.inbox.take(mail{}).deliveries
 	for i := range late {

@@ -47,7 +47,7 @@ func (u *Uplink) eventOf(it *item) int64 {
 	if it.msg.event != 0 {
 		return tellable(it.msg.event)
 	}
-	return tellable(u.published(it.held))
+	return tellable(u.published(it.msg.held))
 }
 
 // tellable is the nearest time that the official client can tell, in ms since 1970: up to the year 2262. It counts in

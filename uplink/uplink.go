@@ -135,7 +135,7 @@ func (u *Uplink) Start(b *broker.Broker) {
 	u.deadLetters = dlq.NewQueue(b, func(name edge.TopicName) bool { return u.table.Load().IsDeadLetterTopic(name) }, u.o.MaxMessageSize, u.o.Logger)
 	u.down = u.pullerConfig()
 	u.link.Breaker.DelayAfterBoot(time.Duration(b.Clock().Now().Up)*time.Millisecond, time.Now())
-	u.note()
+	u.former.note()
 	u.dataCap.Start(b.Clock) // before anything leaves
 	u.wg.Go(func() { u.dataCap.Run(u.run) })
 	u.wg.Go(u.watch)

@@ -3,29 +3,24 @@ package uplink
 import (
 	"slices"
 	"sort"
-
-	"wayside/uplink/internal/remote"
 )
 
 // item is one place in the line: a message, or an entry that is parked whole.
 type item struct {
-	first, last uint64 // topic-wide index; they differ for an entry that is parked whole
-	size        int    // bytes in a batch, header included
-	alone       bool   // never shares a batch
-	group       string // messages of one batch have the same: schema version, ordering key
-	schema      bool   // by itself it goes as a batch of one, which keeps its schema version or its encrypted framing
-	family      string // schema type, of which a producer can use only one
-	park        string // why it does not go to the cloud; "" for all that do
-	whole       bool   // an entry as it is, not a message out of it
-	encoding    remote.Encoding
-	msg         message
-	held        *held
+	first, last uint64  // topic-wide index; they differ for an entry that is parked whole
+	size        int     // bytes in a batch, header included
+	alone       bool    // never shares a batch
+	group       string  // messages of one batch have the same: schema version, ordering key
+	schema      bool    // by itself it goes as a batch of one, which keeps its schema version or its encrypted framing
+	family      string  // schema type, of which a producer can use only one
+	park        string  // why it does not go to the cloud; "" for all that do
+	whole       bool    // an entry as it is, not a message out of it
+	msg         message // the caller's data; the planner does not look at it
 
-	send     uint64 // its last, as the link's flight counts
-	tried    bool   // an earlier send of it ended unanswered
-	found    bool   // in the cloud, by reading back
-	late     bool   // stored after a message with a higher index
-	repeated bool   // it may have been stored more than once
+	tried    bool // an earlier send of it ended unanswered
+	found    bool // in the cloud, by reading back
+	late     bool // stored after a message with a higher index
+	repeated bool // it may have been stored more than once
 	answered bool
 }
 
@@ -125,3 +120,18 @@ func (w *window) pop() {
 		w.items, w.head, w.sent = w.items[:0], 0, 0
 	}
 }
+
+// all returns the items that are not committed.
+func (w *window) all() []item { return w.items[w.head:] }
+
+// oldest returns the first item. The window must not be empty.
+func (w *window) oldest() *item { return &w.items[w.head] }
+
+// newest returns the last item. The window must not be empty.
+func (w *window) newest() *item { return &w.items[len(w.items)-1] }
+
+// lastSent returns the n items that were sent last.
+func (w *window) lastSent(n int) []item { return w.items[w.sent-n : w.sent] }
+
+// free releases the memory of an empty window.
+func (w *window) free() { *w = window{} }
