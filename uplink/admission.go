@@ -19,10 +19,10 @@ func deferredReason(n int) string {
 }
 
 // admits reports whether a topic has forwarders on a route already, or there is memory for them.
-func (u *Uplink) admits(key line) bool {
-	u.mu.Lock()
-	running, sp := u.lines[key] != nil, u.spreads[key]
-	u.mu.Unlock()
+func (a *admission) admits(key line) bool {
+	a.u.mu.Lock()
+	running, sp := a.u.lines[key] != nil, a.u.assignments.spreads[key]
+	a.u.mu.Unlock()
 	if running {
 		return true
 	}
@@ -30,55 +30,55 @@ func (u *Uplink) admits(key line) bool {
 	if sp != nil {
 		strands = len(sp.Shards())
 	}
-	return u.broker.Memory().FitsForwarding(int64(strands) * forwarderBytes)
+	return a.u.broker.Memory().FitsForwarding(int64(strands) * forwarderBytes)
 }
 
 // retain creates the subscription of a deferred topic in the background, unless that was done
 // before. After a failure the next call tries again.
-func (u *Uplink) retain(r *route.Rule, key line) {
-	u.mu.Lock()
-	known := u.retained[key]
-	u.retained[key] = true
-	u.mu.Unlock()
+func (a *admission) retain(r *route.Rule, key line) {
+	a.u.mu.Lock()
+	known := a.retained[key]
+	a.retained[key] = true
+	a.u.mu.Unlock()
 	if known {
 		return
 	}
 	select {
-	case u.attaches <- struct{}{}:
-	case <-u.run.Done():
+	case a.u.attaches <- struct{}{}:
+	case <-a.u.run.Done():
 		return
 	}
-	u.wg.Go(func() {
-		defer func() { <-u.attaches }()
-		t, err := u.broker.Open(u.run, key.topic, false)
+	a.u.wg.Go(func() {
+		defer func() { <-a.u.attaches }()
+		t, err := a.u.broker.Open(a.u.run, key.topic, false)
 		if err == nil {
-			err = t.CreateSubscription(u.run, r.UplinkSubscription(), edge.Earliest)
+			err = t.CreateSubscription(a.u.run, r.UplinkSubscription(), edge.Earliest)
 		}
-		if err == nil || errors.Is(err, edge.ErrExists) || u.ending() {
+		if err == nil || errors.Is(err, edge.ErrExists) || a.u.ending() {
 			return
 		}
-		u.mu.Lock()
-		delete(u.retained, key)
-		u.mu.Unlock()
+		a.u.mu.Lock()
+		delete(a.retained, key)
+		a.u.mu.Unlock()
 		if !errors.Is(err, edge.ErrUnloaded) && !errors.Is(err, edge.ErrTopicNotFound) {
-			u.o.Logger.Error("failed to create the uplink's subscription; retrying", "topic", key.topic.String(), "route", r.Name, "err", err)
+			a.u.o.Logger.Error("failed to create the uplink's subscription; retrying", "topic", key.topic.String(), "route", r.Name, "err", err)
 		}
 	})
 }
 
 // setDeferred records the number of deferred topics, and logs when there begin or cease to be any.
-func (u *Uplink) setDeferred(n int, first edge.TopicName) {
-	switch before := u.deferred.Swap(int64(n)); {
+func (a *admission) setDeferred(n int, first edge.TopicName) {
+	switch before := a.deferred.Swap(int64(n)); {
 	case n > 0 && before == 0:
-		u.o.Logger.Warn(deferredReason(n), "first_topic", first.String())
+		a.u.o.Logger.Warn(deferredReason(n), "first_topic", first.String())
 	case n == 0 && before > 0:
-		u.o.Logger.Info("all routed topics fit into limits.memory again")
-		u.forgetRetained()
+		a.u.o.Logger.Info("all routed topics fit into limits.memory again")
+		a.forgetRetained()
 	}
 }
 
-func (u *Uplink) forgetRetained() {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	u.retained = map[line]bool{}
+func (a *admission) forgetRetained() {
+	a.u.mu.Lock()
+	defer a.u.mu.Unlock()
+	a.retained = map[line]bool{}
 }

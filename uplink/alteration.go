@@ -60,15 +60,15 @@ func (s alterations) String() string {
 
 // countAltered counts a settled message that reached the cloud with alterations. It logs
 // the first message of each kind for a topic.
-func (f *forwarder) countAltered(it *item) {
+func (re *reporter) countAltered(it *item) {
 	if it.msg.altered == 0 || it.park != "" {
 		return
 	}
-	f.counts.altered.Add(1)
+	re.f.counts.altered.Add(1)
 	for a := range NumAlterations {
-		if it.msg.altered.has(a) && f.counts.alteredBy[a].Add(1) == 1 {
-			f.up.o.Logger.Warn("message could not be forwarded unchanged; it is marked with the property "+alteredProperty,
-				"topic", f.name.String(), "route", f.route.Name, "index", it.first, "alteration", a.String())
+		if it.msg.altered.has(a) && re.f.counts.alteredBy[a].Add(1) == 1 {
+			re.f.up.o.Logger.Warn("message could not be forwarded unchanged; it is marked with the property "+alteredProperty,
+				"topic", re.f.name.String(), "route", re.f.route.Name, "index", it.first, "alteration", a.String())
 		}
 	}
 }

@@ -2,13 +2,13 @@ package uplink
 
 // noteSuccess is called for each receipt. The first one after the start or after a
 // failure suggests that the cloud has recovered for other topics too.
-func (f *forwarder) noteSuccess() {
-	if f.confirmed {
+func (se *sender) noteSuccess() {
+	if se.confirmed {
 		return
 	}
-	f.confirmed = true
+	se.confirmed = true
 	select {
-	case f.up.succeeded <- struct{}{}:
+	case se.f.up.succeeded <- struct{}{}:
 	default:
 	}
 }

@@ -12,7 +12,7 @@ import (
 func (f *forwarder) do(s *step, now time.Time) bool {
 	switch s.do {
 	case doOpen:
-		return f.connect(s.by, now)
+		return f.sender.connect(s.by, now)
 	case doSave:
 		seat := f.seat
 		seat.consumer.SaveAttachment(f.encode(), f.line.plan.next, f.upTo, func(err error) {
@@ -20,11 +20,11 @@ func (f *forwarder) do(s *step, now time.Time) bool {
 		})
 		f.upTo = nil
 	case doSend:
-		return f.send(s, now)
+		return f.sender.send(s, now)
 	case doFlush:
-		f.session.Flush()
+		f.sender.session.Flush()
 	case doReadBack:
-		f.readBack()
+		f.sender.readBack()
 	case doSettle:
 		f.settle()
 	case doPark:
@@ -38,121 +38,121 @@ func (f *forwarder) do(s *step, now time.Time) bool {
 }
 
 // connect creates a producer in the background, if it may be tried now.
-func (f *forwarder) connect(by identity, now time.Time) bool {
-	if f.session != nil {
-		f.endSession() // another identity's turn
+func (se *sender) connect(by identity, now time.Time) bool {
+	if se.session != nil {
+		se.endSession() // another identity's turn
 	}
-	if f.opening || now.Before(f.retryAt) {
+	if se.opening || now.Before(se.f.retryAt) {
 		return false
 	}
-	if why := f.up.timeless(); why != "" {
-		f.wait(now, f.up.o.BackoffMax, api.Waiting, why)
+	if why := se.f.up.timeless(); why != "" {
+		se.f.wait(now, se.f.up.o.BackoffMax, api.Waiting, why)
 		return false
 	}
-	if !f.slot.acquireSlot() {
+	if !se.f.slot.acquireSlot() {
 		return false
 	}
-	ok, pause, changed := f.up.link.Breaker.Allow(now)
+	ok, pause, changed := se.f.up.link.Breaker.Allow(now)
 	if !ok {
-		f.gateWake, f.gateAt = changed, now.Add(pause)
-		f.setGated()
+		se.gateWake, se.gateAt = changed, now.Add(pause)
+		se.f.reporter.setGated()
 		return false
 	}
-	f.gateWake, f.opening = nil, true
-	f.set(api.Connecting, "")
-	before, known := f.earlier, f.spread.Partitions()
-	config := f.configure()
+	se.gateWake, se.opening = nil, true
+	se.f.reporter.set(api.Connecting, "")
+	before, known := se.earlier, se.f.sharder.spread.Partitions()
+	config := se.configure()
 	opts := remote.ProducerOptions{
 		Topic: by.target, Name: by.producer, BatchSize: by.count, Encoding: config.Encoding, Schema: config.schema,
-		MaxPending: max(f.up.o.WindowMessages, f.line.widest()),
+		MaxPending: max(se.f.up.o.WindowMessages, se.f.line.widest()),
 	}
-	f.up.wg.Go(func() {
-		before.AwaitClose(f.up.o.OperationTimeout)
+	se.f.up.wg.Go(func() {
+		before.AwaitClose(se.f.up.o.OperationTimeout)
 		var s *remote.Producer
-		n, err := f.counted(by.target)
-		if err == nil && n == known && !f.obsolete(by.target, n) {
-			s, err = f.up.link.OpenProducer(f.run, opts, f.postResult)
+		n, err := se.f.sharder.counted(by.target)
+		if err == nil && n == known && !se.f.sharder.obsolete(by.target, n) {
+			s, err = se.f.up.link.OpenProducer(se.f.run, opts, se.postResult)
 		}
-		f.post(event{what: sessionOpened, session: s, by: by, began: now, err: err, partitions: n})
+		se.f.post(event{what: sessionOpened, session: s, by: by, began: now, err: err, partitions: n})
 	})
 	return false
 }
 
-func (f *forwarder) onOpened(e *event, now time.Time) {
-	f.opening = false
+func (se *sender) onOpened(e *event, now time.Time) {
+	se.opening = false
 	s := e.session
 	if e.err != nil {
-		if !f.handleSchemaRequired(e.err, now) {
-			f.openFailed(e.err, e.began, now)
+		if !se.handleSchemaRequired(e.err, now) {
+			se.openFailed(e.err, e.began, now)
 		}
 		return
 	}
-	f.up.link.Breaker.OnConnected()
+	se.f.up.link.Breaker.OnConnected()
 	n, recounted := e.partitions, s == nil
 	if s != nil && s.Partitions() > 1 {
 		n, recounted = s.Partitions(), true
 		s.Close()
 	}
-	if s == nil && n == f.spread.Partitions() && !f.obsolete(e.by.target, n) {
+	if s == nil && n == se.f.sharder.spread.Partitions() && !se.f.sharder.obsolete(e.by.target, n) {
 		return // the new count became known during this attempt; the plan is still valid
 	}
 	if recounted {
-		f.partitioned(n, now)
+		se.partitioned(n, now)
 		return
 	}
-	if f.seat == nil || f.ending() {
+	if se.f.seat == nil || se.f.ending() {
 		s.Close()
 		return
 	}
-	f.session, f.used, f.busy, f.bloated = s, now, time.Time{}, false
-	f.slot.beginTurn(now)
-	f.watchdog.Start(now)
-	away, known := f.up.broker.Clock().Since(f.line.plan.contact)
-	f.line.opened(e.by, s.LastSequenceID, !known || away >= f.up.o.DedupWindow)
-	if f.line.recovery.nameTaken() {
-		f.conflict(uint64(s.LastSequenceID), now)
+	se.session, se.used, se.busy, se.bloated = s, now, time.Time{}, false
+	se.f.slot.beginTurn(now)
+	se.watchdog.Start(now)
+	away, known := se.f.up.broker.Clock().Since(se.f.line.plan.contact)
+	se.f.line.opened(e.by, s.LastSequenceID, !known || away >= se.f.up.o.DedupWindow)
+	if se.f.line.recovery.nameTaken() {
+		se.conflict(uint64(s.LastSequenceID), now)
 		return
 	}
-	if !f.line.recovery.needed {
-		f.line.plan.contact = f.up.broker.Clock().Now()
+	if !se.f.line.recovery.needed {
+		se.f.line.plan.contact = se.f.up.broker.Clock().Now()
 	}
-	f.open.Store(true)
-	f.seat.consumer.Wake()
-	f.pace = now.Add(lingering) // until the window shows whether there is a backlog
-	f.recountAt = now.Add(f.up.o.PartitionCheckInterval)
-	f.set(api.Connected, "")
-	f.divert()
+	se.f.open.Store(true)
+	se.f.seat.consumer.Wake()
+	se.pace = now.Add(lingering) // until the window shows whether there is a backlog
+	se.f.sharder.recountAt = now.Add(se.f.up.o.PartitionCheckInterval)
+	se.f.reporter.set(api.Connected, "")
+	se.f.sharder.divert()
 	if s.ConnectionLost() {
-		f.fail(remote.ClassUnreachable, "", now)
+		se.fail(remote.ClassUnreachable, "", now)
 	}
 }
 
 // partitioned deals with a target that has n partitions, which was not known.
-func (f *forwarder) partitioned(n int, now time.Time) {
+func (se *sender) partitioned(n int, now time.Time) {
 	switch {
-	case f.seat == nil || f.ending():
-	case n == f.spread.Partitions(): // the plan was made for another partition count
-		f.line.aim(f.physical(n).String())
-		f.line.renew()
+	case se.f.seat == nil || se.f.ending():
+	case n == se.f.sharder.spread.Partitions(): // the plan was made for another partition count
+		se.f.line.aim(se.f.sharder.physical(n).String())
+		se.f.line.renew()
 	default:
-		f.recount(n, now)
+		se.f.sharder.recount(n, now)
 	}
 }
 
 // OpenFailed sorts out why no producer could be created.
-func (f *forwarder) openFailed(err error, since, now time.Time) {
-	f.slot.releaseSlot() // other topics may be on a cloud broker that is reachable
-	state, reason, most := f.up.link.OpenFailed(err, since, now)
-	if name, _ := remote.ParseServerError(err.Error()); name != "ProducerBusy" || f.seat == nil {
-		f.busy = time.Time{}
-	} else if f.busy.IsZero() {
-		f.busy = now
-	} else if now.Sub(f.busy) > busyPings*f.up.o.KeepAlive {
-		f.busy = time.Time{}
-		f.rivalled(now, "somebody else is connected under this device's name")
+func (se *sender) openFailed(err error, since, now time.Time) {
+	se.f.slot.releaseSlot() // other topics may be on a cloud broker that is reachable
+	state, reason, most := se.f.up.link.OpenFailed(err, since, now)
+	if name, _ := remote.ParseServerError(err.Error()); name != "ProducerBusy" || se.f.seat == nil {
+		se.busy = time.Time{}
+	} else if se.busy.IsZero() {
+		se.busy = now
+	} else if now.Sub(se.busy) > busyPings*se.f.up.o.KeepAlive {
+		se.busy = time.Time{}
+		se.rivalled(now, "somebody else is connected under this device's name")
 		return
 	}
-	f.wait(now, most, state, reason)
+	se.f.wait(now, most, state, reason)
 }
 
 // busyPings is for how many of its own PINGs a connection that is dead holds a producer's name
@@ -165,59 +165,59 @@ func (f *forwarder) wait(now time.Time, most time.Duration, state api.State, rea
 	if most > 0 {
 		f.retryAt = now.Add(f.back.Next(most))
 	}
-	f.confirmed = false
-	f.set(state, reason)
+	f.sender.confirmed = false
+	f.reporter.set(state, reason)
 }
 
 // endSession lets the producer go. Everything that is unanswered has ended so.
-func (f *forwarder) endSession() {
-	f.settle()
-	f.open.Store(false)
-	f.unfeed()
-	if f.session.Disconnected() {
-		f.up.flight.OnLoss(f.lastSend)
+func (se *sender) endSession() {
+	se.f.settle()
+	se.f.open.Store(false)
+	se.f.unfeed()
+	if se.session.Disconnected() {
+		se.f.up.flight.OnLoss(se.lastSend)
 	}
-	f.earlier, f.session = f.session.Close(), nil
-	f.up.flight.Leave(f.inbox.wake)
-	f.line.lost()
-	f.breadth.Reset()
-	f.line.set.singles = f.up.o.BatchMessages
+	se.earlier, se.session = se.session.Close(), nil
+	se.f.up.flight.Leave(se.f.inbox.wake)
+	se.f.line.lost()
+	se.breadth.Reset()
+	se.f.line.set.singles = se.f.up.o.BatchMessages
 }
 
 // fail ends the session after trouble and decides about the pause: a session that
 // brought receipts is replaced soon, one that did not counts against the link unless
 // other topics fare better.
-func (f *forwarder) fail(kind remote.ErrorClass, reason string, now time.Time) {
-	if f.session == nil {
+func (se *sender) fail(kind remote.ErrorClass, reason string, now time.Time) {
+	if se.session == nil {
 		return
 	}
-	s := f.session
-	f.endSession()
+	s := se.session
+	se.endSession()
 	if reason == "" {
-		reason, _ = f.up.link.HintSince(s.OpenedAt)
+		reason, _ = se.f.up.link.HintSince(s.OpenedAt)
 	}
 	if reason == "" {
 		reason = "the connection has ended"
 	}
-	most := f.up.o.BackoffMax
+	most := se.f.up.o.BackoffMax
 	state := api.BackingOff
 	if kind == remote.ClassRefused || kind == remote.ClassCredentials {
-		most, state = f.up.o.RefusedBackoffMax, api.Refused
+		most, state = se.f.up.o.RefusedBackoffMax, api.Refused
 	}
-	if kind == remote.ClassUnreachable && f.up.link.Breaker.NoReceiptSince(s.OpenedAt) {
-		f.up.link.Breaker.OnFailure(now, s.OpenedAt, false, reason)
+	if kind == remote.ClassUnreachable && se.f.up.link.Breaker.NoReceiptSince(s.OpenedAt) {
+		se.f.up.link.Breaker.OnFailure(now, s.OpenedAt, false, reason)
 	}
-	f.counts.reconnects.Add(1)
-	f.ration.Record(now)
-	f.wait(now, most, state, reason)
-	f.retryAt = flow.Later(f.retryAt, now.Add(f.ration.Delay(now, f.up.o.BackoffMax)))
+	se.f.counts.reconnects.Add(1)
+	se.ration.Record(now)
+	se.f.wait(now, most, state, reason)
+	se.f.retryAt = flow.Later(se.f.retryAt, now.Add(se.ration.Delay(now, se.f.up.o.BackoffMax)))
 }
 
 // postResult passes a result of the producer to the forwarder's goroutine.
-func (f *forwarder) postResult(r remote.Result) {
+func (se *sender) postResult(r remote.Result) {
 	what := sessionAnswer
 	if r.Disconnected {
 		what = sessionLost
 	}
-	f.post(event{what: what, session: r.Producer, index: r.Index, before: r.Before, at: place{r.ID.Ledger, r.ID.Entry}, err: r.Err})
+	se.f.post(event{what: what, session: r.Producer, index: r.Index, before: r.Before, at: place{r.ID.Ledger, r.ID.Entry}, err: r.Err})
 }

@@ -33,16 +33,16 @@ func (c *producerConfig) suits(it *item) bool {
 }
 
 // configure chooses the configuration of the next producer for the first unsent message.
-func (f *forwarder) configure() producerConfig {
+func (se *sender) configure() producerConfig {
 	var c producerConfig
-	if rest := f.line.window.unsent(); len(rest) > 0 {
+	if rest := se.f.line.window.unsent(); len(rest) > 0 {
 		c.Encoding = rest[0].msg.encoding
-		if f.schemas.required {
+		if se.f.schemas.required {
 			c.schema = rest[0].msg.schema
 		}
 	}
-	f.config = c
-	c.Compression = cmp.Or(c.Compression, remote.Codec(f.route.Compression))
+	se.config = c
+	c.Compression = cmp.Or(c.Compression, remote.Codec(se.f.route.Compression))
 	return c
 }
 
@@ -57,7 +57,7 @@ func storedFormat(meta *pulsarpb.MessageMetadata) *pulsarpb.MessageMetadata {
 
 // storedItem returns the item for an entry of one message whose payload stays as stored. It is
 // dead-lettered if reason is not empty.
-func (f *forwarder) storedItem(h *held, e *edge.Entry, m *wire.Message, reason string) []item {
+func (r *reader) storedItem(h *held, e *edge.Entry, m *wire.Message, reason string) []item {
 	var meta pulsarpb.MessageMetadata
 	s, err := m.AsSingle()
 	if err == nil {
@@ -67,12 +67,12 @@ func (f *forwarder) storedItem(h *held, e *edge.Entry, m *wire.Message, reason s
 		return h.whole(e, "its metadata is malformed: "+err.Error())
 	}
 	items := []item{{park: reason, msg: message{held: h, format: storedFormat(&meta)}}}
-	f.fill(&items[0], e, &s)
+	r.fill(&items[0], e, &s)
 	return items
 }
 
 // encryptedItem returns the item for an end-to-end encrypted entry.
-func (f *forwarder) encryptedItem(h *held, e *edge.Entry, m *wire.Message) []item {
+func (r *reader) encryptedItem(h *held, e *edge.Entry, m *wire.Message) []item {
 	const limitation = "; the official client cannot forward that"
 	switch {
 	case e.Meta.Chunk.IsChunk():
@@ -81,10 +81,10 @@ func (f *forwarder) encryptedItem(h *held, e *edge.Entry, m *wire.Message) []ite
 		return h.whole(e, "it is an encrypted batch"+limitation+", so disable batching in the producer")
 	case pulsarpb.CompressionType_name[int32(m.Compression)] == "":
 		return h.whole(e, fmt.Sprintf("its compression type %d is unknown", m.Compression))
-	case f.exceedsMemory(m):
-		return f.storedItem(h, e, m, f.memoryReason(m))
+	case r.exceedsMemory(m):
+		return r.storedItem(h, e, m, r.memoryReason(m))
 	}
-	return f.storedItem(h, e, m, "")
+	return r.storedItem(h, e, m, "")
 }
 
 // encrypted reports whether the payload of m is ciphertext.

@@ -236,10 +236,10 @@ func (o *former) unnote(ctx context.Context, name string) error {
 	o.u.mu.Lock()
 	delete(o.froms, name)
 	delete(o.u.pauses, name)
-	for key, s := range o.u.spreads {
+	for key, s := range o.u.assignments.spreads {
 		if key.route == name {
-			o.u.deleteSpread(key, s)
-			delete(o.u.spreads, key)
+			o.u.assignments.deleteSpread(key, s)
+			delete(o.u.assignments.spreads, key)
 		}
 	}
 	o.u.mu.Unlock()

@@ -26,8 +26,6 @@ type forwarder struct {
 	route    *route.Rule
 	name     edge.TopicName
 	target   edge.TopicName // without partition, if it has some
-	strand   shard.ID
-	spread   *shard.Assignment
 	parkOn   edge.TopicName
 	inbox    inbox
 	slot     slot
@@ -53,60 +51,22 @@ type forwarder struct {
 	attachAt  time.Time // not before
 	gone      bool      // the topic exists no more
 
-	line      planner
-	packed    []edge.Delivery // not opened yet
-	opened    []item          // room to open entries in
-	decoding  decoding
-	turn      oversizedTurn
-	through   edge.Position  // what upTo points to
-	begun     bool           // the first entry since attaching is in the line
-	upTo      *edge.Position // settled and not handed to the core yet
-	flow      int            // permits to give back
-	roomier   bool           // something has left since the core was last asked for more
-	schemas   schemas
-	parker    parker
-	thirsty   time.Time     // when to look for memory again
-	seen      uint64        // every index below was opened, or is another strand's
-	reached   edge.Position // the last entry that was opened
-	arrived   int64         // its arrival time, ms since 1970
-	chunks    []*chunked    // messages of which not all is there
-	skipped   int           // entries of others since the core was last told
-	skipAt    time.Time     // when it is told at the latest, zero for never
-	recountAt time.Time     // when the target's partitions are counted again
-	done      atomic.Bool   // nothing is left for the strand, nor will be
-	confirmed bool          // a receipt has arrived since the start or the last failure
+	line    planner
+	through edge.Position  // what upTo points to
+	upTo    *edge.Position // settled and not handed to the core yet
+	flow    int            // permits to give back
+	roomier bool           // something has left since the core was last asked for more
+	schemas schemas
+	parker  parker
+	skipped int       // entries of others since the core was last told
+	skipAt  time.Time // when it is told at the latest, zero for never
 
-	session   *remote.Producer
-	earlier   *remote.ClosingProducer // the one before, perhaps still closing
-	bloated   bool                    // the producer has sent a message larger than largeBatchBuffer in a batch
-	config    producerConfig          // of the producer that is open or being opened
-	opening   bool
-	back      flow.Backoff
-	ration    flow.ReconnectLimiter // of producers that ended
-	retryAt   time.Time             // no producer before
-	urged     atomic.Bool           // by anybody, to forget that
-	gateWake  <-chan struct{}
-	gateAt    time.Time
-	pace      time.Time // no send before: rate limit
-	flushAt   time.Time // when the open batch is flushed, zero for not
-	saveAt    time.Time // when saving the plan is tried again, zero for not
-	parkSaid  time.Time // when a parked message was last logged
-	watchdog  flow.Watchdog
-	breadth   flow.AdaptiveWindow
-	busy      time.Time // since when another connection holds the producer's name, zero for not
-	asked     int       // how often in a row reading back has failed
-	lateBelow uint64    // recovery.ahead when a reordering was last logged
-	suspect   uint64    // sequence ID of the last send refused with NotAllowedError
-	strikes   int       // how often in a row
-	used      time.Time // last send or receipt
-	looked    time.Time // when it was last decided what is due
-	fresh     int       // bytes that receipts came for since the last look
-	landed    uint64    // the last of these sends, as the link's flight counts
-	lastSend  uint64    // and the last of all
-	queued    bool      // for its turn on the link, at the last decision
-	draining  bool      // it has had more than a trickle, and not sent all since
-	claimed   int64     // of the budget, for the send that is next
-	lack      lack      // of the budget, at the last decision
+	back    flow.Backoff
+	retryAt time.Time   // no producer before
+	urged   atomic.Bool // by anybody, to forget that
+	flushAt time.Time   // when the open batch is flushed, zero for not
+	saveAt  time.Time   // when saving the plan is tried again, zero for not
+	looked  time.Time   // when it was last decided what is due
 
 	giveUp  time.Time // when a retired one no longer waits for receipts, zero before it is retired
 	handing bool      // the last plan is being synced
@@ -115,8 +75,78 @@ type forwarder struct {
 	stop <-chan struct{} // nil once seen
 	cut  <-chan struct{} // nil once seen
 
-	mu     sync.Mutex
-	report report // guarded by mu
+	reader    reader
+	assembler assembler
+	sender    sender
+	sharder   sharder
+	reporter  reporter
+}
+
+type reporter struct {
+	f *forwarder
+
+	parkSaid time.Time // when a parked message was last logged
+	mu       sync.Mutex
+	report   report // guarded by mu
+}
+
+type sharder struct {
+	f *forwarder
+
+	strand    shard.ID
+	spread    *shard.Assignment
+	recountAt time.Time   // when the target's partitions are counted again
+	done      atomic.Bool // nothing is left for the strand, nor will be
+}
+
+type sender struct {
+	f *forwarder
+
+	confirmed bool // a receipt has arrived since the start or the last failure
+	session   *remote.Producer
+	earlier   *remote.ClosingProducer // the one before, perhaps still closing
+	bloated   bool                    // the producer has sent a message larger than largeBatchBuffer in a batch
+	config    producerConfig          // of the producer that is open or being opened
+	opening   bool
+	ration    flow.ReconnectLimiter // of producers that ended
+	gateWake  <-chan struct{}
+	gateAt    time.Time
+	pace      time.Time // no send before: rate limit
+	watchdog  flow.Watchdog
+	breadth   flow.AdaptiveWindow
+	busy      time.Time // since when another connection holds the producer's name, zero for not
+	asked     int       // how often in a row reading back has failed
+	lateBelow uint64    // recovery.ahead when a reordering was last logged
+	suspect   uint64    // sequence ID of the last send refused with NotAllowedError
+	strikes   int       // how often in a row
+	used      time.Time // last send or receipt
+	fresh     int       // bytes that receipts came for since the last look
+	landed    uint64    // the last of these sends, as the link's flight counts
+	lastSend  uint64    // and the last of all
+	queued    bool      // for its turn on the link, at the last decision
+	draining  bool      // it has had more than a trickle, and not sent all since
+	claimed   int64     // of the budget, for the send that is next
+	lack      lack      // of the budget, at the last decision
+}
+
+type assembler struct {
+	f *forwarder
+
+	chunks []*chunked // messages of which not all is there
+}
+
+type reader struct {
+	f *forwarder
+
+	packed   []edge.Delivery // not opened yet
+	opened   []item          // room to open entries in
+	decoding decoding
+	turn     oversizedTurn
+	begun    bool          // the first entry since attaching is in the line
+	thirsty  time.Time     // when to look for memory again
+	seen     uint64        // every index below was opened, or is another strand's
+	reached  edge.Position // the last entry that was opened
+	arrived  int64         // its arrival time, ms since 1970
 }
 
 // attachment is a forwarder's seat on its reserved subscription, from joining to
@@ -153,13 +183,13 @@ func (f *forwarder) room() int {
 		return 0
 	}
 	used, limit := f.up.broker.Memory().Usage(memory.PoolUplink)
-	window := f.windowBytes()
+	window := f.sender.windowBytes()
 	if used > limit/2 { // the rest is for topics that have little on their way
 		window = min(window, f.up.o.WindowBytes)
 	}
 	free := limit - used
 	if free < limit/4 { // for those that have not even a batch, and would send singly
-		window = min(window, 2*f.up.o.BatchBytes*f.spread.Width()) // of an entry each partition has its part
+		window = min(window, 2*f.up.o.BatchBytes*f.sharder.spread.Width()) // of an entry each partition has its part
 	}
 	if free < f.lastCost.Load() { // it would stay in the share of reads, beside this one
 		return 0
@@ -242,17 +272,17 @@ func (f *forwarder) memoryBytes() int64 {
 func newForwarder(u *Uplink, r *route.Rule, key line, sp *shard.Assignment, target, parkOn edge.TopicName) *forwarder {
 	name := key.topic
 	f := &forwarder{up: u, route: r, name: name, target: target, parkOn: parkOn}
-	f.strand, f.spread = key.strand, sp
+	f.sharder.strand, f.sharder.spread = key.strand, sp
 	f.inbox.wake = make(chan struct{}, 1)
 	f.run, f.cancel = context.WithCancel(u.run)
 	f.stop, f.cut = u.run.Done(), u.cut
 	f.back.Min = u.o.BackoffMin
-	f.ration = flow.ReconnectLimiter{Limit: u.o.ReconnectsPerMinute, Window: u.o.ReconnectWindow}
-	f.watchdog.Timeout = u.o.ReceiptTimeout
-	f.parker.f = f
+	f.sender.ration = flow.ReconnectLimiter{Limit: u.o.ReconnectsPerMinute, Window: u.o.ReconnectWindow}
+	f.sender.watchdog.Timeout = u.o.ReceiptTimeout
+	f.reader.f, f.assembler.f, f.sender.f, f.sharder.f, f.slot.f, f.parker.f, f.reporter.f = f, f, f, f, f, f, f
 	base, _ := name.Partition()
 	f.schemas = schemas{run: f.run, registry: u.broker.Schemas(), base: base}
-	f.set(api.Idle, "")
+	f.reporter.set(api.Idle, "")
 	return f
 }
 
@@ -294,7 +324,7 @@ func (a *attachment) join() error {
 func (f *forwarder) seated(a *attachment) {
 	f.attaching = false
 	f.take(a)
-	f.topic, f.begun = a.consumer.Topic(), false
+	f.topic, f.reader.begun = a.consumer.Topic(), false
 	stored, err := decodePlan(a.consumer.Attachment())
 	if err != nil {
 		// Which ids went under which name is not known: a name that was never used.
@@ -304,32 +334,32 @@ func (f *forwarder) seated(a *attachment) {
 	}
 	birth := f.topic.IncarnationID()
 	f.birth = birth
-	f.config = producerConfig{}
-	f.line = planner{set: newLimits(f.up.o.BatchMessages, f.up.o.BatchBytes, f.up.o.WindowMessages, f.up.o.WindowBytes), afford: f.maySend, suits: f.config.suits, name: func(epoch uint64) string {
-		return route.ProducerName(f.up.o.EdgeID, f.name.String(), birth, f.route.Name+f.strand.Suffix(), epoch)
+	f.sender.config = producerConfig{}
+	f.line = planner{set: newLimits(f.up.o.BatchMessages, f.up.o.BatchBytes, f.up.o.WindowMessages, f.up.o.WindowBytes), afford: f.sender.maySend, suits: f.sender.config.suits, name: func(epoch uint64) string {
+		return route.ProducerName(f.up.o.EdgeID, f.name.String(), birth, f.route.Name+f.sharder.strand.Suffix(), epoch)
 	}, trace: func(it *item) trace {
 		if it.msg.precompressed {
 			return trace{it.msg.sum, f.up.eventOf(it)}
 		}
 		return traceOf(string(it.msg.key), it.msg.payload, f.up.eventOf(it))
 	}}
-	f.spread.SetIncarnation(birth)
-	f.line.load(stored, f.up.o.EdgeID, f.firstTarget(&stored))
+	f.sharder.spread.SetIncarnation(birth)
+	f.line.load(stored, f.up.o.EdgeID, f.sharder.firstTarget(&stored))
 	f.line.recovery.exists(nextIndex(f.topic))
 	f.line.recovery.born(birth, edge.Restored(birth), nextIndex(f.topic))
-	f.spread.Commit(f.strand, f.line.plan.next)
-	f.seen, f.skipped, f.skipAt = 0, 0, time.Time{}
-	f.tidy()
+	f.sharder.spread.Commit(f.sharder.strand, f.line.plan.next)
+	f.reader.seen, f.skipped, f.skipAt = 0, 0, time.Time{}
+	f.sharder.tidy()
 	a.consumer.Flow(max(f.up.o.WindowMessages, f.line.widest()))
 }
 
 // unseated lets go of everything that came from a seat that is lost. What was in
 // flight is sent again when it comes again.
 func (f *forwarder) unseated() {
-	for len(f.chunks) > 0 {
-		f.dropChunked(0)
+	for len(f.assembler.chunks) > 0 {
+		f.assembler.dropChunked(0)
 	}
-	f.dropPacked()
+	f.reader.dropPacked()
 	w := &f.line.window
 	for !w.empty() {
 		h := w.oldest().msg.held
@@ -341,15 +371,15 @@ func (f *forwarder) unseated() {
 	f.take(nil)
 	f.unfeed()
 	f.upTo, f.flow, f.skipped, f.skipAt = nil, 0, 0, time.Time{}
-	f.saveAt, f.flushAt, f.thirsty = time.Time{}, time.Time{}, time.Time{}
+	f.saveAt, f.flushAt, f.reader.thirsty = time.Time{}, time.Time{}, time.Time{}
 }
 
 // take sets the seat, also for those who ask for status.
 func (f *forwarder) take(a *attachment) {
 	f.seat = a
-	f.mu.Lock()
-	f.report.seat = a
-	f.mu.Unlock()
+	f.reporter.mu.Lock()
+	f.reporter.report.seat = a
+	f.reporter.mu.Unlock()
 }
 
 func (f *forwarder) drop(h *held) {

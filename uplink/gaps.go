@@ -62,16 +62,16 @@ type teller struct {
 
 // tellOf tells of one cursor.
 func (t *teller) tellOf(f *forwarder) {
-	f.mu.Lock()
-	seat := f.report.seat
-	f.mu.Unlock()
+	f.reporter.mu.Lock()
+	seat := f.reporter.report.seat
+	f.reporter.mu.Unlock()
 	if seat == nil || !seat.consumer.HasGaps() || !t.may(f.route, f.target) {
 		return
 	}
-	topic, w := seat.consumer.Topic(), f.spread.Current()
-	r := gapRecord{Topic: f.name.String(), Birth: topic.IncarnationID(), Target: f.physical(f.spread.Partitions()).String()}
+	topic, w := seat.consumer.Topic(), f.sharder.spread.Current()
+	r := gapRecord{Topic: f.name.String(), Birth: topic.IncarnationID(), Target: f.sharder.physical(f.sharder.spread.Partitions()).String()}
 	for _, g := range seat.consumer.Gaps() {
-		if n := w.CountAtLeastOne(f.strand, g.First, g.Last+1); n > 0 && !t.tell(&r, f.target, f.subscription(), &g, n) {
+		if n := w.CountAtLeastOne(f.sharder.strand, g.First, g.Last+1); n > 0 && !t.tell(&r, f.target, f.subscription(), &g, n) {
 			return
 		}
 		seat.consumer.AckGap(g, nil)

@@ -15,8 +15,8 @@ func (f *forwarder) loop() {
 	var m mail
 	for {
 		now := time.Now()
-		queued := f.queued
-		f.looked, f.queued = now, false
+		queued := f.sender.queued
+		f.looked, f.sender.queued = now, false
 		m = f.inbox.take(m)
 		f.absorb(&m, now)
 		if f.ending() {
@@ -25,16 +25,16 @@ func (f *forwarder) loop() {
 				return
 			}
 		} else {
-			f.look(now)
+			f.sender.look(now)
 			f.work(now)
 			f.slot.schedule(f.looked)
 		}
-		if queued && !f.queued {
+		if queued && !f.sender.queued {
 			f.up.flight.Leave(f.inbox.wake)
 		}
-		f.publish(now)
+		f.reporter.publish(now)
 		if f.quiet() { // the room that a backlog has needed is not kept
-			m, f.packed = mail{}, nil
+			m, f.reader.packed = mail{}, nil
 		}
 		gone := f.gone
 		if gone {
@@ -53,30 +53,30 @@ func (f *forwarder) absorb(m *mail, now time.Time) {
 	if f.urged.Swap(false) {
 		f.retryAt = time.Time{}
 	}
-	if len(f.packed) == 0 {
-		f.packed, m.deliveries = m.deliveries, f.packed
+	if len(f.reader.packed) == 0 {
+		f.reader.packed, m.deliveries = m.deliveries, f.reader.packed
 	}
-	f.packed = append(f.packed, m.deliveries...)
+	f.reader.packed = append(f.reader.packed, m.deliveries...)
 	for i := range m.events {
 		f.happened(&m.events[i], now)
 	}
-	f.progress(now)
+	f.sender.progress(now)
 	f.settle()
 }
 
 // progress notes that receipts came.
-func (f *forwarder) progress(now time.Time) {
-	if f.fresh == 0 {
+func (se *sender) progress(now time.Time) {
+	if se.fresh == 0 {
 		return
 	}
-	f.watchdog.OnAck(now, f.fresh)
-	f.fresh, f.used = 0, now
-	f.line.plan.contact = f.up.broker.Clock().Now()
-	f.unfeed()
-	f.back.Reset()
-	f.noteSuccess()
-	f.up.link.Breaker.OnReceipt(now)
-	f.up.flight.OnAck(f.landed, now)
+	se.watchdog.OnAck(now, se.fresh)
+	se.fresh, se.used = 0, now
+	se.f.line.plan.contact = se.f.up.broker.Clock().Now()
+	se.f.unfeed()
+	se.f.back.Reset()
+	se.noteSuccess()
+	se.f.up.link.Breaker.OnReceipt(now)
+	se.f.up.flight.OnAck(se.landed, now)
 }
 
 func (f *forwarder) happened(e *event, now time.Time) {
@@ -86,26 +86,26 @@ func (f *forwarder) happened(e *event, now time.Time) {
 	case consumerGone:
 		f.onConsumerGone(e, now)
 	case sessionOpened:
-		f.onOpened(e, now)
+		f.sender.onOpened(e, now)
 	case sessionAnswer:
-		f.onAnswer(e, now)
+		f.sender.onAnswer(e, now)
 	case sessionLost:
-		if e.session == f.session {
-			f.fail(remote.ClassUnreachable, "", now)
+		if e.session == f.sender.session {
+			f.sender.fail(remote.ClassUnreachable, "", now)
 		}
 	case readBackDone:
-		if e.session == f.session {
-			f.learn(e.found, now)
+		if e.session == f.sender.session {
+			f.sender.learn(e.found, now)
 		}
 	case planSaved:
 		f.onSaved(e, now)
 	case itemParked:
 		f.onParked(e, now)
 	case chunksParked:
-		f.onChunksParked(e, now)
+		f.assembler.onChunksParked(e, now)
 	case recounted:
 		if e.consumer == f.seat {
-			f.onRecounted(e.partitions, now)
+			f.sharder.onRecounted(e.partitions, now)
 		}
 	case planHanded:
 		f.onHanded(e, now)
@@ -120,7 +120,7 @@ func (f *forwarder) onAttached(e *event, now time.Time) {
 	if e.err == nil {
 		f.seated(e.consumer)
 		if !f.slot.suspended.Load() {
-			f.set(api.Idle, "") // until there is something to send
+			f.reporter.set(api.Idle, "") // until there is something to send
 		}
 		return
 	}
@@ -130,7 +130,7 @@ func (f *forwarder) onAttached(e *event, now time.Time) {
 		f.gone = true
 	}
 	if !errors.Is(e.err, edge.ErrUnloaded) && !errors.Is(e.err, edge.ErrClosing) {
-		f.set(api.Waiting, e.err.Error())
+		f.reporter.set(api.Waiting, e.err.Error())
 	}
 }
 
@@ -140,8 +140,8 @@ func (f *forwarder) onConsumerGone(e *event, now time.Time) {
 	if e.consumer != f.seat {
 		return
 	}
-	if f.session != nil {
-		f.endSession()
+	if f.sender.session != nil {
+		f.sender.endSession()
 	}
 	f.parker.leave()
 	f.unseated()
@@ -159,7 +159,7 @@ func (f *forwarder) onSaved(e *event, now time.Time) {
 		f.line.saved()
 	default:
 		f.saveAt = now.Add(saveRetry)
-		f.set(api.Waiting, "the plan cannot be saved: "+e.err.Error())
+		f.reporter.set(api.Waiting, "the plan cannot be saved: "+e.err.Error())
 	}
 }
 
@@ -170,8 +170,8 @@ func (f *forwarder) saveAgain(now time.Time) {
 	}
 	f.saveAt = time.Time{}
 	f.line.unsaved()
-	if f.session != nil {
-		f.set(api.Connected, "")
+	if f.sender.session != nil {
+		f.reporter.set(api.Connected, "")
 	}
 }
 
@@ -182,25 +182,25 @@ func (f *forwarder) onParked(e *event, now time.Time) {
 		return
 	}
 	if e.err == nil {
-		f.sayParked(f.line.aside(), now)
+		f.reporter.sayParked(f.line.aside(), now)
 		f.line.parked()
 		return
 	}
 	f.line.unparked()
 	f.retryAt = now.Add(f.back.Next(f.up.o.BackoffMax))
-	f.set(api.Waiting, "a message has to be parked, which fails: "+e.err.Error())
+	f.reporter.set(api.Waiting, "a message has to be parked, which fails: "+e.err.Error())
 }
 
 // sayParked counts a message that is set aside. Of many in a row the first in a minute
 // is logged.
-func (f *forwarder) sayParked(it *item, now time.Time) {
-	n := f.counts.parked.Add(1)
-	if !f.parkSaid.IsZero() && now.Sub(f.parkSaid) < time.Minute {
+func (re *reporter) sayParked(it *item, now time.Time) {
+	n := re.f.counts.parked.Add(1)
+	if !re.parkSaid.IsZero() && now.Sub(re.parkSaid) < time.Minute {
 		return
 	}
-	f.parkSaid = now
-	f.up.o.Logger.Warn("a message cannot go to the cloud and is set aside", "topic", f.name.String(),
-		"index", it.first, "reason", it.park, "on", f.parkOn.String(), "so_far", n)
+	re.parkSaid = now
+	re.f.up.o.Logger.Warn("a message cannot go to the cloud and is set aside", "topic", re.f.name.String(),
+		"index", it.first, "reason", it.park, "on", re.f.parkOn.String(), "so_far", n)
 }
 
 // work does what the planner says until it has nothing to say.
@@ -211,23 +211,23 @@ func (f *forwarder) work(now time.Time) {
 	}
 	f.saveAgain(now)
 	if f.repace.Swap(false) {
-		f.pace = now.Add(f.paceNow(now))
+		f.sender.pace = now.Add(f.sender.paceNow(now))
 	}
 	for f.line.ready() && f.step() { // what a receipt has made room for does not wait for what was read
 	}
-	f.unpack(now)
-	f.giveChunksUp(now)
-	f.recountSometimes(now)
+	f.reader.unpack(now)
+	f.assembler.giveChunksUp(now)
+	f.sharder.recountSometimes(now)
 	for f.step() {
 	}
 	now = f.looked
-	f.short.Store(int32(f.lack))
+	f.short.Store(int32(f.sender.lack))
 	f.settle()
 	f.ask()
-	if f.spread.Prunable() {
-		f.alter(nil, "")
+	if f.sharder.spread.Prunable() {
+		f.sharder.alter(nil, "")
 	}
-	if f.surplus() && !f.done.Swap(true) {
+	if f.sharder.surplus() && !f.sharder.done.Swap(true) {
 		f.retire()
 	}
 	f.rest()
@@ -238,18 +238,18 @@ func (f *forwarder) work(now time.Time) {
 		f.flushAt = now.Add(lingering)
 	}
 	f.feed(now)
-	f.yieldOversized(now)
-	if f.decoding.held != nil && f.line.window.empty() { // no receipt will prompt the next step
-		f.thirsty = now
+	f.reader.yieldOversized(now)
+	if f.reader.decoding.held != nil && f.line.window.empty() { // no receipt will prompt the next step
+		f.reader.thirsty = now
 	}
 }
 
 // feed has the core bring the rest of a planned batch.
 func (f *forwarder) feed(now time.Time) {
-	if f.line.starved && f.session != nil {
+	if f.line.starved && f.sender.session != nil {
 		f.starved.Store(f.line.wanted + 1)
 		f.up.fed.CompareAndSwap(nil, f)
-		f.thirsty = now.Add(memoryRetry)
+		f.reader.thirsty = now.Add(memoryRetry)
 		f.seat.consumer.Wake()
 		return
 	}
@@ -262,11 +262,11 @@ func (f *forwarder) feed(now time.Time) {
 // step does what the planner says next, and reports whether it is worth asking again.
 func (f *forwarder) step() bool {
 	now := f.looked
-	f.line.hold, f.lack = f.held() || now.Before(f.pace), enough
+	f.line.hold, f.sender.lack = f.held() || now.Before(f.sender.pace), enough
 	f.line.patient = !f.flushAt.IsZero() && !now.Before(f.flushAt)
 	s := f.line.next()
 	if s.do == doWait {
-		return f.line.starved && f.unpack(now)
+		return f.line.starved && f.reader.unpack(now)
 	}
 	if !f.do(&s, now) {
 		return false
@@ -287,7 +287,7 @@ func (f *forwarder) settle() {
 	var gone held // all together
 	moved := f.line.settle(func(it *item) {
 		f.flow += int(it.last - it.first + 1)
-		f.countAltered(it)
+		f.reporter.countAltered(it)
 		if it.found {
 			f.counts.duplicates.Add(1)
 		}
@@ -304,14 +304,14 @@ func (f *forwarder) settle() {
 	})
 	f.drop(&gone)
 	if f.line.window.empty() && !f.line.parking {
-		f.line.plan.settle(f.seen)
+		f.line.plan.settle(f.reader.seen)
 	}
-	f.draining = f.draining && len(f.line.window.unsent()) > 0
+	f.sender.draining = f.sender.draining && len(f.line.window.unsent()) > 0
 	skipped := f.upTo != nil
 	if moved || f.tellSkipped() {
 		f.seat.consumer.SaveAttachment(f.encode(), f.line.plan.next, f.upTo, nil)
 		f.upTo, f.skipped, f.skipAt = nil, 0, time.Time{}
-		f.spread.Commit(f.strand, f.line.plan.next)
+		f.sharder.spread.Commit(f.sharder.strand, f.line.plan.next)
 	}
 	f.roomier = f.roomier || moved || skipped
 }

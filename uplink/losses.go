@@ -72,9 +72,9 @@ func (u *Uplink) TopicDeleted(name edge.TopicName, totals topic.Totals) {
 }
 
 // savedMissing returns the losses of a forwarder that is not attached to its topic.
-func (f *forwarder) savedMissing() (missing [edge.NumDropReasons]int64) {
-	for _, sub := range f.up.broker.Totals(f.name).Subscriptions {
-		if sub.Name == f.subscription() {
+func (re *reporter) savedMissing() (missing [edge.NumDropReasons]int64) {
+	for _, sub := range re.f.up.broker.Totals(re.f.name).Subscriptions {
+		if sub.Name == re.f.subscription() {
 			return sub.Missing
 		}
 	}

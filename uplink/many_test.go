@@ -50,7 +50,7 @@ func TestFiveHundredTopics(t *testing.T) {
 	took, worked := time.Since(begin), cpuTime()-worked
 	r.cloud.until(t, "all to rest", func() bool {
 		for _, f := range r.up.forwarders() {
-			if f.status().State != api.Idle {
+			if f.reporter.status().State != api.Idle {
 				return false
 			}
 		}

@@ -58,12 +58,12 @@ type held struct {
 	apart     bool          // a chunk: it is held beside the line
 }
 
-func (f *forwarder) hold(d *edge.Delivery) *held {
+func (r *reader) hold(d *edge.Delivery) *held {
 	h := new(held)
 	h.position, h.through, h.publish = d.Entry.Position, d.Entry.Position, d.Entry.Meta.PublishTime
 	h.grant, h.bytes = d.Lease, int64(len(d.Entry.Data))
 	h.receive, h.mono, h.boot = d.Entry.Meta.ReceiveTime, d.Entry.Meta.ReceiveMono, d.Entry.Meta.Boot
-	if f.route.Provenance == ProvenanceFull {
+	if r.f.route.Provenance == ProvenanceFull {
 		h.producer = d.Entry.Meta.Producer
 	}
 	return h
@@ -118,8 +118,8 @@ func (h *held) whole(e *edge.Entry, reason string) []item {
 
 // fill makes it the item of message s of the entry that is being decoded. It works in place
 // because items are large.
-func (f *forwarder) fill(it *item, e *edge.Entry, s *wire.SingleMessage) {
-	m, header := &it.msg, &f.decoding.header
+func (r *reader) fill(it *item, e *edge.Entry, s *wire.SingleMessage) {
+	m, header := &it.msg, &r.decoding.header
 	m.payload, m.null, m.properties = s.Payload, s.NullValue, append([]wire.Property(nil), s.Properties...)
 	m.event, m.deliverAt, m.sequence, m.part = s.EventTime, max(e.Meta.DeliverAt, 0), s.SequenceID, -1
 	m.schema, m.replicateTo, m.altered = header.schema.object, header.replicateTo, header.altered
@@ -136,23 +136,23 @@ func (f *forwarder) fill(it *item, e *edge.Entry, s *wire.SingleMessage) {
 	it.first = e.Index + uint64(s.Index)
 	it.last, it.size = it.first, m.size()
 	it.group, it.family = header.schema.group, header.schema.family
-	if !f.route.MixOrderingKeys {
+	if !r.f.route.MixOrderingKeys {
 		it.group += "\x00" + string(m.ordering)
 	}
 
 	// The client writes a schema version only into a batch, and a delivery time or a list of
 	// clusters only into a single.
 	unbatched := m.deliverAt != 0 || m.replicateTo != nil
-	tooLargeForBatch := m.format != nil || m.recompress && len(m.payload) > f.up.o.MaxMessageSize
+	tooLargeForBatch := m.format != nil || m.recompress && len(m.payload) > r.f.up.o.MaxMessageSize
 	it.schema = m.schema != nil && !unbatched && !tooLargeForBatch
 	it.alone = unbatched || m.recompress || m.format != nil
 	switch {
 	case m.encrypted():
 		it.msg.encoding, it.schema = remote.EncryptedEncoding(m.format), e.Meta.Batch
-	case m.recompress && f.route.Compression != CompressionZstd:
+	case m.recompress && r.f.route.Compression != CompressionZstd:
 		it.msg.encoding.Compression = remote.CodecZstd
 	}
-	if schema, ok := m.schema.(*pass); ok && schema.refusal != "" && f.looked.Sub(schema.refusedAt) < schemaRefusalTTL {
+	if schema, ok := m.schema.(*pass); ok && schema.refusal != "" && r.f.looked.Sub(schema.refusedAt) < schemaRefusalTTL {
 		it.park = schema.refusal
 	}
 
@@ -162,7 +162,7 @@ func (f *forwarder) fill(it *item, e *edge.Entry, s *wire.SingleMessage) {
 	m.altered.addIf(s.HasKey && !s.NullKey && len(s.Key) == 0 || s.HasOrderingKey && len(s.OrderingKey) == 0, AlteredEmptyKey)
 	m.altered.addIf(tellable(m.event) != m.event, AlteredEventTime)
 	m.altered.addIf(tellable(m.deliverAt) != m.deliverAt, AlteredDeliverAt)
-	f.precompress(it, header.zstdPayload, len(e.Data))
+	r.precompress(it, header.zstdPayload, len(e.Data))
 }
 
 // originProperty tells of a message which it is: the birth id of its topic, and its index.
@@ -170,9 +170,9 @@ const originProperty = "wayside"
 
 // properties returns the producer's properties and those that the uplink adds.
 // It completes the message's alterations.
-func (f *forwarder) properties(it *item) map[string]string {
+func (se *sender) properties(it *item) map[string]string {
 	m := &it.msg
-	if len(m.properties) == 0 && m.altered == 0 && f.route.Provenance == ProvenanceNone {
+	if len(m.properties) == 0 && m.altered == 0 && se.f.route.Provenance == ProvenanceNone {
 		return nil
 	}
 	all := map[string]string{}
@@ -180,20 +180,20 @@ func (f *forwarder) properties(it *item) map[string]string {
 		all[string(p.Key)] = string(p.Value)
 	}
 	m.altered.addIf(len(all) < len(m.properties), AlteredDuplicateProperty)
-	if f.route.Provenance != ProvenanceNone {
-		m.setProperty(all, originProperty, f.birth+":"+strconv.FormatUint(it.first, 10))
-		if f.route.Order == OrderLiveFirst {
-			m.setProperty(all, "wayside.lane", strconv.Itoa(f.strand.Lane))
+	if se.f.route.Provenance != ProvenanceNone {
+		m.setProperty(all, originProperty, se.f.birth+":"+strconv.FormatUint(it.first, 10))
+		if se.f.route.Order == OrderLiveFirst {
+			m.setProperty(all, "wayside.lane", strconv.Itoa(se.f.sharder.strand.Lane))
 		}
 	}
-	if f.route.Provenance == ProvenanceFull {
+	if se.f.route.Provenance == ProvenanceFull {
 		h := it.msg.held
 		entry := h.position.String()
 		if m.part >= 0 {
 			entry += ":" + strconv.Itoa(int(m.part))
 		}
-		m.setProperty(all, "wayside.edge", f.up.o.EdgeID)
-		m.setProperty(all, "wayside.topic", f.name.String())
+		m.setProperty(all, "wayside.edge", se.f.up.o.EdgeID)
+		m.setProperty(all, "wayside.topic", se.f.name.String())
 		m.setProperty(all, "wayside.entry", entry)
 		m.setProperty(all, "wayside.published", strconv.FormatInt(h.publish, 10))
 		m.setProperty(all, "wayside.producer", h.producer)
@@ -235,11 +235,11 @@ func unacked(d *edge.Delivery) int {
 
 // outgoing returns the message to send for it. The sequence ID is the topic-wide index, which
 // is the same after any restart.
-func (f *forwarder) outgoing(it *item) remote.Message {
+func (se *sender) outgoing(it *item) remote.Message {
 	m := &it.msg
 	out := remote.Message{
 		SequenceID: int64(it.first), Key: string(m.key), OrderingKey: string(m.ordering),
-		Properties: f.properties(it), EventTime: time.UnixMilli(f.up.eventOf(it)),
+		Properties: se.properties(it), EventTime: time.UnixMilli(se.f.up.eventOf(it)),
 		Schema: m.schema, ReplicationClusters: m.replicateTo,
 	}
 	out.SetPayload(m.payload, m.null, m.passthroughFormat())

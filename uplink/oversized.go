@@ -25,8 +25,8 @@ const oversizedRetry = time.Second
 func (q *oversizedQueue) enter(f *forwarder) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if !f.turn.queued {
-		f.turn.queued = true
+	if !f.reader.turn.queued {
+		f.reader.turn.queued = true
 		q.forwarders = append(q.forwarders, f)
 	}
 	return q.forwarders[0] == f
@@ -35,10 +35,10 @@ func (q *oversizedQueue) enter(f *forwarder) bool {
 // leave removes f, if it is queued, and wakes the next forwarder. It must be called on the
 // goroutine of f.
 func (q *oversizedQueue) leave(f *forwarder) {
-	if !f.turn.queued {
+	if !f.reader.turn.queued {
 		return
 	}
-	f.turn = oversizedTurn{}
+	f.reader.turn = oversizedTurn{}
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	i := slices.Index(q.forwarders, f)
@@ -62,69 +62,69 @@ type oversizedTurn struct {
 
 // takeMemory charges the memory that an entry needs beyond its stored bytes when it is decompressed or
 // assembled from chunks, or takes a turn in the oversizedQueue. It returns false if the entry has to wait.
-func (f *forwarder) takeMemory(h *held, e *edge.Entry, m *wire.Message, now time.Time) bool {
+func (r *reader) takeMemory(h *held, e *edge.Entry, m *wire.Message, now time.Time) bool {
 	more := int64(0)
-	if m.Compression != 0 && !f.exceedsMemory(m) {
+	if m.Compression != 0 && !r.exceedsMemory(m) {
 		more = max(int64(m.UncompressedSize)-int64(len(m.Payload)), 0)
 	}
 	if c := e.Meta.Chunk; c.IsChunk() {
 		if !c.Last() {
 			return true
 		}
-		more += int64(min(max(int(m.TotalChunkSize), 0), f.largestChunked()))
+		more += int64(min(max(int(m.TotalChunkSize), 0), r.f.assembler.largestChunked()))
 	}
 	// The pool admits any size while it is unused, which must not make a second oversized entry.
-	_, pool := f.up.broker.Memory().Usage(memory.PoolUplink)
+	_, pool := r.f.up.broker.Memory().Usage(memory.PoolUplink)
 	fits := copiesOfEntry*(int64(len(e.Data))+more) <= pool
 	if fits && more == 0 {
 		return true
 	}
 	var g memory.Lease
 	ok := false
-	if fed := f.line.starved && f.up.fed.Load() == f; fits || fed {
-		g, ok = f.grant(copiesOfEntry*more, fed)
+	if fed := r.f.line.starved && r.f.up.fed.Load() == r.f; fits || fed {
+		g, ok = r.f.grant(copiesOfEntry*more, fed)
 	}
 	switch {
 	case ok:
-		if f.turn.progress.IsZero() {
-			f.up.oversized.leave(f)
+		if r.turn.progress.IsZero() {
+			r.f.up.oversized.leave(r.f)
 		}
-	case !f.line.window.empty():
-		f.thirsty = now.Add(memoryRetry)
+	case !r.f.line.window.empty():
+		r.thirsty = now.Add(memoryRetry)
 		return false
-	case !f.up.oversized.enter(f):
-		f.thirsty = now.Add(oversizedRetry)
+	case !r.f.up.oversized.enter(r.f):
+		r.thirsty = now.Add(oversizedRetry)
 		return false
 	default:
-		h.oversized, f.turn.progress, f.turn.next = f, now, f.line.plan.next
+		h.oversized, r.turn.progress, r.turn.next = r.f, now, r.f.line.plan.next
 	}
 	h.more = g
 	h.bytes += more
-	f.count(more)
+	r.f.count(more)
 	return true
 }
 
 // yieldOversized releases an oversized entry that makes no progress while other topics wait
 // for their turn, for example because the cloud refuses this topic or its route is paused.
 // The forwarder subscribes again and rereads the entry.
-func (f *forwarder) yieldOversized(now time.Time) {
-	t := &f.turn
+func (r *reader) yieldOversized(now time.Time) {
+	t := &r.turn
 	if t.progress.IsZero() {
 		return
 	}
-	if t.next != f.line.plan.next {
-		t.progress, t.next = now, f.line.plan.next
+	if t.next != r.f.line.plan.next {
+		t.progress, t.next = now, r.f.line.plan.next
 	}
-	if f.thirsty.IsZero() {
-		f.thirsty = now.Add(min(oversizedRetry, f.up.o.ReceiptTimeout))
+	if r.thirsty.IsZero() {
+		r.thirsty = now.Add(min(oversizedRetry, r.f.up.o.ReceiptTimeout))
 	}
-	busy := f.line.window.unanswered > 0 || f.opening || f.line.saving || f.parker.busy
-	if busy || now.Sub(t.progress) < f.up.o.ReceiptTimeout || !f.up.oversized.contended() {
+	busy := r.f.line.window.unanswered > 0 || r.f.sender.opening || r.f.line.saving || r.f.parker.busy
+	if busy || now.Sub(t.progress) < r.f.up.o.ReceiptTimeout || !r.f.up.oversized.contended() {
 		return
 	}
-	f.up.o.Logger.Debug("releasing a large entry so that another topic can use the memory", "topic", f.name.String(), "route", f.route.Name)
-	if f.session != nil {
-		f.endSession()
+	r.f.up.o.Logger.Debug("releasing a large entry so that another topic can use the memory", "topic", r.f.name.String(), "route", r.f.route.Name)
+	if r.f.sender.session != nil {
+		r.f.sender.endSession()
 	}
-	f.slot.suspend(now)
+	r.f.slot.suspend(now)
 }

@@ -48,7 +48,7 @@ func (p *parker) park(it *item) {
 
 // name identifies the source and the birth of its ledger: sequences are indexes in it.
 func (p *parker) name() string {
-	return route.ProducerName(p.f.up.o.EdgeID, p.f.name.String(), p.f.topic.IncarnationID(), p.f.route.Name+".dlq"+p.f.strand.Suffix(), 0)
+	return route.ProducerName(p.f.up.o.EdgeID, p.f.name.String(), p.f.topic.IncarnationID(), p.f.route.Name+".dlq"+p.f.sharder.strand.Suffix(), 0)
 }
 
 // leave gives the producer up, now or when what is on its way has ended.
@@ -105,7 +105,7 @@ func decodable(data []byte) bool {
 // describe carries a single message's header over, with what it needs to be sent again.
 func (p *parker) describe(meta *pulsarpb.MessageMetadata, it *item) {
 	m := &it.msg
-	for key, value := range p.f.properties(it) { // as the cloud would have them
+	for key, value := range p.f.sender.properties(it) { // as the cloud would have them
 		meta.Properties = append(meta.Properties, local.Property(key, value))
 	}
 	if len(m.key) > 0 {

@@ -176,10 +176,10 @@ func (f *forwarder) rest() {
 	if !f.held() {
 		return
 	}
-	f.gateWake = nil
-	if f.session != nil && f.line.window.unanswered == 0 && !f.line.saving {
-		f.endSession()
+	f.sender.gateWake = nil
+	if f.sender.session != nil && f.line.window.unanswered == 0 && !f.line.saving {
+		f.sender.endSession()
 		f.parker.leave()
-		f.set(api.Idle, "")
+		f.reporter.set(api.Idle, "")
 	}
 }

@@ -19,13 +19,13 @@ const precompressAbove = 1 << 20
 // form, so that the decompressed copy can be freed. Sends and dead letters use that form as it is.
 // stored is the entry's payload if that is a zstd frame of this message alone, and nil otherwise.
 // sizeHint is the expected compressed size in bytes.
-func (f *forwarder) precompress(it *item, stored []byte, sizeHint int) {
+func (r *reader) precompress(it *item, stored []byte, sizeHint int) {
 	m := &it.msg
 	if !m.recompress || it.schema || len(m.payload) <= precompressAbove {
 		return
 	}
 	if stored == nil {
-		encoder, err := f.up.link.ZstdEncoder()
+		encoder, err := r.f.up.link.ZstdEncoder()
 		if err != nil {
 			return // the client compresses it
 		}

@@ -50,8 +50,8 @@ func (u *Uplink) repace() {
 }
 
 // takePace counts bytes that were sent and returns how long nothing more may follow.
-func (f *forwarder) takePace(bytes int, now time.Time) time.Duration {
-	return max(pace(f.up.limiter, bytes, now), pace(f.limiter, bytes, now))
+func (se *sender) takePace(bytes int, now time.Time) time.Duration {
+	return max(pace(se.f.up.limiter, bytes, now), pace(se.f.limiter, bytes, now))
 }
 
 func pace(l *rate.Limiter, bytes int, now time.Time) time.Duration {
@@ -65,9 +65,9 @@ func pace(l *rate.Limiter, bytes int, now time.Time) time.Duration {
 }
 
 // paceNow is how long nothing may be sent by what was sent before.
-func (f *forwarder) paceNow(now time.Time) time.Duration {
+func (se *sender) paceNow(now time.Time) time.Duration {
 	longest := time.Duration(0)
-	for _, l := range []*rate.Limiter{f.up.limiter, f.limiter} {
+	for _, l := range []*rate.Limiter{se.f.up.limiter, se.f.limiter} {
 		if limit := l.Limit(); limit != rate.Inf {
 			if owed := -l.TokensAt(now); owed > 0 {
 				longest = max(longest, time.Duration(owed/float64(limit)*float64(time.Second)))

@@ -201,34 +201,34 @@ func (r *recovery) question() *question {
 
 // readBack starts a read-back. The session stays open meanwhile: while it holds the producer
 // name, no earlier connection can add entries under that name.
-func (f *forwarder) readBack() {
-	s, q := f.session, f.line.recovery.question()
-	q.bytes = readWindows * flow.MaxGrowth * f.up.o.WindowBytes
-	if f.route.Provenance != ProvenanceNone {
-		q.birth = f.birth
+func (se *sender) readBack() {
+	s, q := se.session, se.f.line.recovery.question()
+	q.bytes = readWindows * flow.MaxGrowth * se.f.up.o.WindowBytes
+	if se.f.route.Provenance != ProvenanceNone {
+		q.birth = se.f.birth
 	}
-	f.up.wg.Go(func() {
-		f.post(event{what: readBackDone, session: s, found: new(f.up.ask(s.ConnContext(), q))})
+	se.f.up.wg.Go(func() {
+		se.f.post(event{what: readBackDone, session: s, found: new(se.f.up.ask(s.ConnContext(), q))})
 	})
 }
 
 // learn applies the result of a read-back, or ends the session to retry it.
-func (f *forwarder) learn(a *finding, now time.Time) {
-	if f.session.ConnectionLost() { // sessionLost follows; this does not count as an attempt
+func (se *sender) learn(a *finding, now time.Time) {
+	if se.session.ConnectionLost() { // sessionLost follows; this does not count as an attempt
 		return
 	}
 	if a.err != nil {
-		a.why = "failed to read the cloud topic: " + f.up.link.Redact(a.err.Error())
-		if f.asked++; f.asked < readTries {
-			f.fail(remote.ClassUnreachable, a.why, now)
+		a.why = "failed to read the cloud topic: " + se.f.up.link.Redact(a.err.Error())
+		if se.asked++; se.asked < readTries {
+			se.fail(remote.ClassUnreachable, a.why, now)
 			return
 		}
 	}
-	f.asked = 0
-	log := f.up.o.Logger.With("topic", f.name.String(), "route", f.route.Name,
-		"from", f.line.plan.next, "to", f.line.recovery.doubtEnd()-1, "found", len(a.there))
-	f.line.recovery.found(a.there, a.why == "")
-	f.line.plan.contact = f.up.broker.Clock().Now()
+	se.asked = 0
+	log := se.f.up.o.Logger.With("topic", se.f.name.String(), "route", se.f.route.Name,
+		"from", se.f.line.plan.next, "to", se.f.line.recovery.doubtEnd()-1, "found", len(a.there))
+	se.f.line.recovery.found(a.there, a.why == "")
+	se.f.line.plan.contact = se.f.up.broker.Clock().Now()
 	if a.why == "" {
 		log.Info("read back the cloud topic; resending only the unconfirmed messages that are missing")
 		return

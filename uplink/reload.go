@@ -51,9 +51,9 @@ func (u *Uplink) Reload(routes []Route, rateLimit int64) error {
 // It reports whether there were any.
 func (u *Uplink) urgeRefused() (found bool) {
 	for _, f := range u.forwarders() {
-		f.mu.Lock()
-		refused := f.report.state == api.Refused
-		f.mu.Unlock()
+		f.reporter.mu.Lock()
+		refused := f.reporter.report.state == api.Refused
+		f.reporter.mu.Unlock()
 		if refused {
 			f.urged.Store(true)
 			f.wake()

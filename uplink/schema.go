@@ -74,19 +74,19 @@ func (s *schemas) topicHasSchema() bool {
 
 // readSchema sets the schema of an entry in header. If the catalog cannot be read, it schedules
 // a retry and returns false.
-func (f *forwarder) readSchema(e *edge.Entry, header *entryHeader, now time.Time) bool {
+func (r *reader) readSchema(e *edge.Entry, header *entryHeader, now time.Time) bool {
 	var err error
-	if header.schema, err = f.schemas.find(e.Meta.Schema); err != nil {
-		f.schemas.unreadable, f.thirsty = true, now.Add(f.up.o.BackoffMin)
-		if f.run.Err() == nil {
-			f.set(api.Waiting, "failed to read the schema of the next message; retrying: "+err.Error())
+	if header.schema, err = r.f.schemas.find(e.Meta.Schema); err != nil {
+		r.f.schemas.unreadable, r.thirsty = true, now.Add(r.f.up.o.BackoffMin)
+		if r.f.run.Err() == nil {
+			r.f.reporter.set(api.Waiting, "failed to read the schema of the next message; retrying: "+err.Error())
 		}
 		return false
 	}
-	if f.schemas.unreadable {
-		f.schemas.unreadable = false
-		if f.session != nil {
-			f.set(api.Connected, "")
+	if r.f.schemas.unreadable {
+		r.f.schemas.unreadable = false
+		if r.f.sender.session != nil {
+			r.f.reporter.set(api.Connected, "")
 		}
 	}
 	return true

@@ -24,8 +24,8 @@ const (
 
 // handleUnsendable handles a send that the client rejected because of the message's schema. It
 // reports whether it did; otherwise the caller must classify the error.
-func (f *forwarder) handleUnsendable(e *event, now time.Time) bool {
-	it := f.line.window.at(e.index)
+func (se *sender) handleUnsendable(e *event, now time.Time) bool {
+	it := se.f.line.window.at(e.index)
 	if it == nil || it.msg.schema == nil {
 		return false
 	}
@@ -33,8 +33,8 @@ func (f *forwarder) handleUnsendable(e *event, now time.Time) bool {
 	if errors.Is(e.err, remote.ErrMessageTooLarge) && it.schema && it.msg.recompress {
 		it.schema = false
 		it.msg.altered.addIf(true, AlteredSchemaVersion)
-		f.precompress(it, nil, len(it.msg.payload))
-		f.endSession()
+		se.f.reader.precompress(it, nil, len(it.msg.payload))
+		se.endSession()
 		return true
 	}
 	if !errors.Is(e.err, remote.ErrSchema) {
@@ -46,49 +46,49 @@ func (f *forwarder) handleUnsendable(e *event, now time.Time) bool {
 	}
 	if !remote.IsPermanentSchemaError(text) {
 		if remote.IsTransientSchemaError(text) {
-			f.fail(remote.Classify(e.err), "failed to register a schema with the cloud: "+remote.FirstLine(text), now)
+			se.fail(remote.Classify(e.err), "failed to register a schema with the cloud: "+remote.FirstLine(text), now)
 			return true
 		}
 		if schema.strikes++; schema.strikes < schemaStrikes {
-			f.fail(remote.ClassUnreachable, "the cloud refused a schema: "+remote.FirstLine(text), now)
+			se.fail(remote.ClassUnreachable, "the cloud refused a schema: "+remote.FirstLine(text), now)
 			return true
 		}
 	}
-	f.endSession()
-	f.refuseSchema(schema, text, now)
+	se.endSession()
+	se.refuseSchema(schema, text, now)
 	return true
 }
 
 // handleSchemaRequired handles a producer that the cloud refused because of a schema, or because
 // the topic enforces schemas and the producer had none. It reports whether it did.
-func (f *forwarder) handleSchemaRequired(err error, now time.Time) bool {
-	rest := f.line.window.unsent()
+func (se *sender) handleSchemaRequired(err error, now time.Time) bool {
+	rest := se.f.line.window.unsent()
 	if len(rest) == 0 || !remote.IsPermanentSchemaError(err.Error()) {
 		return false
 	}
-	switch used := f.config.schema; {
+	switch used := se.config.schema; {
 	case used != nil:
-		f.refuseSchema(used.(*pass), err.Error(), now)
+		se.refuseSchema(used.(*pass), err.Error(), now)
 	case rest[0].msg.schema != nil:
-		f.schemas.required = true
-	case f.schemas.topicHasSchema():
+		se.f.schemas.required = true
+	case se.f.schemas.topicHasSchema():
 		rest[0].park = "it has no schema, and the cloud topic requires one"
 	default:
 		return false // no message of the topic can be sent, so it waits for the operator
 	}
-	f.up.link.Breaker.OnInconclusive()
+	se.f.up.link.Breaker.OnInconclusive()
 	return true
 }
 
 // refuseSchema dead-letters the unsent messages that have a schema, and those that follow within
 // schemaRefusalTTL.
-func (f *forwarder) refuseSchema(schema *pass, answer string, now time.Time) {
+func (se *sender) refuseSchema(schema *pass, answer string, now time.Time) {
 	answer = remote.FirstLine(answer)
 	schema.refusal = "the cloud refuses its schema: " + answer[:min(len(answer), maxSchemaReason)]
 	schema.strikes, schema.refusedAt = 0, now
-	rest := f.line.window.unsent()
+	rest := se.f.line.window.unsent()
 	for i := range rest {
-		if it := &rest[i]; it.msg.schema == remote.Schema(schema) && it.park == "" && !f.line.recovery.isThere(it) {
+		if it := &rest[i]; it.msg.schema == remote.Schema(schema) && it.park == "" && !se.f.line.recovery.isThere(it) {
 			it.park = schema.refusal
 		}
 	}

@@ -14,24 +14,24 @@ import (
 const maxStrikes = 3
 
 // sendFailed handles the first failure of a session, which ends it.
-func (f *forwarder) sendFailed(e *event, now time.Time) {
+func (se *sender) sendFailed(e *event, now time.Time) {
 	kind, reason := remote.Classify(e.err), remote.DescribeError(e.err, "")
 	tooLarge := remote.IsTooLarge(e.err)
 	if refusal, ok := errors.AsType[*remote.SendError](e.err); ok {
-		f.counts.refusals.Add(1)
-		kind, reason = f.judge(refusal)
+		se.f.counts.refusals.Add(1)
+		kind, reason = se.judge(refusal)
 	}
 	if kind != remote.ClassPoison {
-		f.fail(kind, reason, now)
+		se.fail(kind, reason, now)
 		return
 	}
-	f.up.flight.OnLoss(f.lastSend) // no receipt will free its share of the send window
-	f.endSession()
-	f.line.refused(e.index, reason, tooLarge)
+	se.f.up.flight.OnLoss(se.lastSend) // no receipt will free its share of the send window
+	se.endSession()
+	se.f.line.refused(e.index, reason, tooLarge)
 }
 
 // judge classifies a SEND_ERROR and describes it.
-func (f *forwarder) judge(e *remote.SendError) (kind remote.ErrorClass, reason string) {
+func (se *sender) judge(e *remote.SendError) (kind remote.ErrorClass, reason string) {
 	reason = fmt.Sprintf("the cloud refused a send with %v: %s", e.Code, e.Message)
 	switch {
 	case e.TooLarge():
@@ -40,12 +40,12 @@ func (f *forwarder) judge(e *remote.SendError) (kind remote.ErrorClass, reason s
 		return remote.ClassPoison, reason
 	case e.Code != pulsarpb.ServerError_NotAllowedError:
 		return remote.ClassifyServerError(e.Code.String()), reason
-	case f.suspect != e.Sequence:
-		f.suspect, f.strikes = e.Sequence, 0
+	case se.suspect != e.Sequence:
+		se.suspect, se.strikes = e.Sequence, 0
 	}
-	if f.strikes++; f.strikes < maxStrikes {
+	if se.strikes++; se.strikes < maxStrikes {
 		return remote.ClassRefused, reason
 	}
-	f.strikes = 0
+	se.strikes = 0
 	return remote.ClassPoison, reason
 }

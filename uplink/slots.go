@@ -72,7 +72,7 @@ func (p *slotPool) acquire(f *forwarder) bool {
 	defer p.mu.Unlock()
 	if f.slot.state.Load() == slotNone {
 		f.slot.state.Store(slotQueued)
-		if f.turn.progress.IsZero() {
+		if f.reader.turn.progress.IsZero() {
 			f.slot.weight = f.slot.currentWeight()
 			p.queue = append(p.queue, f)
 		} else { // slot holders may be waiting for its turn in the oversizedQueue to end
@@ -156,7 +156,7 @@ func (s *slot) acquireSlot() bool {
 	if s.f.up.slots.acquire(s.f) {
 		return true
 	}
-	s.f.gateWake = nil
+	s.f.sender.gateWake = nil
 	s.f.up.slotsLogged.Do(func() {
 		s.f.up.o.Logger.Info("not all topics with a backlog fit into limits.memory at once; they take turns",
 			"max_producers", s.f.up.slots.limit)
@@ -167,7 +167,7 @@ func (s *slot) acquireSlot() bool {
 // beginTurn notes that a producer was opened. Further producers in the same slot share its turn.
 func (s *slot) beginTurn(now time.Time) {
 	if s.turnEnd.IsZero() {
-		s.turnEnd, s.lastSend = now.Add(s.f.up.o.ProducerTurn), s.f.lastSend
+		s.turnEnd, s.lastSend = now.Add(s.f.up.o.ProducerTurn), s.f.sender.lastSend
 	}
 }
 
@@ -180,10 +180,10 @@ func (s *slot) releaseSlot() {
 // schedule offers or releases the forwarder's slot, and suspends or resumes the
 // forwarder. It runs after each round of work.
 func (s *slot) schedule(now time.Time) {
-	if s.f.session != nil || s.f.opening {
+	if s.f.sender.session != nil || s.f.sender.opening {
 		s.setStandby(false)
-		hadTurn := !now.Before(s.turnEnd) && (s.f.lastSend != s.lastSend || s.f.lack != enough)
-		if willing := s.f.session != nil && (s.f.quiet() || hadTurn); willing != s.offered {
+		hadTurn := !now.Before(s.turnEnd) && (s.f.sender.lastSend != s.lastSend || s.f.sender.lack != enough)
+		if willing := s.f.sender.session != nil && (s.f.quiet() || hadTurn); willing != s.offered {
 			s.offered = willing
 			s.f.up.slots.offer(s.f, willing)
 		}
@@ -193,7 +193,7 @@ func (s *slot) schedule(now time.Time) {
 		s.offered = false
 		s.f.up.slots.offer(s.f, false)
 	}
-	hasEntries := !s.f.line.window.empty() || len(s.f.packed) > 0
+	hasEntries := !s.f.line.window.empty() || len(s.f.reader.packed) > 0
 	if hasEntries {
 		s.readBy = time.Time{}
 	} else if s.f.quiet() {
@@ -245,22 +245,22 @@ func (s *slot) maySuspend() bool {
 // does and subscribes again, so the core delivers them anew after resume.
 func (s *slot) suspend(now time.Time) {
 	seat := s.f.seat
-	s.f.publish(now)
+	s.f.reporter.publish(now)
 	s.suspended.Store(true)
 	s.f.line.plan.trim()
 	seat.consumer.SaveAttachment(s.f.encode(), s.f.line.plan.next, s.f.upTo, nil)
 	seat.consumer.Close()
-	s.f.packed = append(s.f.packed, s.f.inbox.takeDeliveries()...)
+	s.f.reader.packed = append(s.f.reader.packed, s.f.inbox.takeDeliveries()...)
 	s.f.onConsumerGone(&event{consumer: seat}, now)
 	s.f.freeBuffers()
-	s.f.mu.Lock()
-	s.f.report.seat = seat // Status still finds the backlog through it
-	s.f.mu.Unlock()
+	s.f.reporter.mu.Lock()
+	s.f.reporter.report.seat = seat // Status still finds the backlog through it
+	s.f.reporter.mu.Unlock()
 	s.f.attach(now)
 }
 
 // freeBuffers releases what an empty window has grown to during a drain.
-func (f *forwarder) freeBuffers() { f.line.window.free(); f.opened = nil }
+func (f *forwarder) freeBuffers() { f.line.window.free(); f.reader.opened = nil }
 
 // resume lets the core deliver to a suspended forwarder again, if it may connect
 // and has a slot. Otherwise it arranges to be called again when that may be so.

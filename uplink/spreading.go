@@ -48,13 +48,13 @@ func loadSpreads(o *Options) (map[line]*shard.Assignment, error) {
 }
 
 // spreadOf is how a topic goes on a route to a target.
-func (u *Uplink) spreadOf(key line, target edge.TopicName) *shard.Assignment {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	s := u.spreads[key]
+func (a *assignmentStore) spreadOf(key line, target edge.TopicName) *shard.Assignment {
+	a.u.mu.Lock()
+	defer a.u.mu.Unlock()
+	s := a.spreads[key]
 	if s == nil {
 		s = shard.NewAssignment(target.String())
-		u.spreads[key] = s
+		a.spreads[key] = s
 	}
 	s.SetTarget(target.String())
 	return s
@@ -67,10 +67,10 @@ func nextIndex(t *topic.Topic) uint64 {
 }
 
 // subscribeStrands makes the cursors of a stretch, if they are not there.
-func (u *Uplink) subscribeStrands(t *topic.Topic, r *route.Rule, st shard.Range, at edge.Position) error {
+func (a *assignmentStore) subscribeStrands(t *topic.Topic, r *route.Rule, st shard.Range, at edge.Position) error {
 	for k := range st.Width() {
 		name := r.UplinkSubscription() + shard.ID{st.Lane, k}.Suffix()
-		if err := t.CreateSubscription(u.run, name, at); err != nil && !errors.Is(err, edge.ErrExists) {
+		if err := t.CreateSubscription(a.u.run, name, at); err != nil && !errors.Is(err, edge.ErrExists) {
 			return err
 		}
 	}
@@ -79,17 +79,17 @@ func (u *Uplink) subscribeStrands(t *topic.Topic, r *route.Rule, st shard.Range,
 
 // keepSpread makes a spread durable, however often that has to be tried: whether it is
 // there after a failure nobody knows. It returns false when the uplink ends before.
-func (u *Uplink) keepSpread(key line, s *shard.Assignment) bool {
+func (a *assignmentStore) keepSpread(key line, s *shard.Assignment) bool {
 	for {
-		err := u.keep(u.run, spreadKey+key.route+"/"+key.topic.String(), s.Encode())
+		err := a.u.keep(a.u.run, spreadKey+key.route+"/"+key.topic.String(), s.Encode())
 		if err == nil {
 			return true
 		}
-		if u.run.Err() != nil {
+		if a.u.run.Err() != nil {
 			return false
 		}
-		u.o.Logger.Error("it cannot be kept how a topic is spread, trying again", "topic", key.topic.String(), "route", key.route, "error", err)
-		if !wait(u.run, saveRetry) {
+		a.u.o.Logger.Error("it cannot be kept how a topic is spread, trying again", "topic", key.topic.String(), "route", key.route, "error", err)
+		if !wait(a.u.run, saveRetry) {
 			return false
 		}
 	}
@@ -108,17 +108,17 @@ func wait(ctx context.Context, d time.Duration) bool {
 }
 
 // turn divides what is not settled, when the last strand has left.
-func (u *Uplink) turn(key line, r *route.Rule, s *shard.Assignment) {
-	defer u.lookAgain()
-	for !u.divide(key, r, s) {
-		if !wait(u.run, attachRetry) {
+func (a *assignmentStore) turn(key line, r *route.Rule, s *shard.Assignment) {
+	defer a.u.lookAgain()
+	for !a.divide(key, r, s) {
+		if !wait(a.u.run, attachRetry) {
 			return
 		}
 	}
 }
 
-func (u *Uplink) divide(key line, r *route.Rule, s *shard.Assignment) bool {
-	t, err := u.broker.Open(u.run, key.topic, false)
+func (a *assignmentStore) divide(key line, r *route.Rule, s *shard.Assignment) bool {
+	t, err := a.u.broker.Open(a.u.run, key.topic, false)
 	if errors.Is(err, edge.ErrTopicNotFound) {
 		s.FinishRepartition(nil)
 		return true
@@ -129,14 +129,14 @@ func (u *Uplink) divide(key line, r *route.Rule, s *shard.Assignment) bool {
 	}
 	for i := range w {
 		if err == nil {
-			err = u.subscribeStrands(t, r, w[i], edge.Earliest)
+			err = a.subscribeStrands(t, r, w[i], edge.Earliest)
 		}
 	}
 	if err == nil {
-		err = u.keep(u.run, spreadKey+key.route+"/"+key.topic.String(), value)
+		err = a.u.keep(a.u.run, spreadKey+key.route+"/"+key.topic.String(), value)
 	}
 	if err != nil {
-		u.o.Logger.Warn("a topic cannot be divided by the cloud's partitions, trying again",
+		a.u.o.Logger.Warn("a topic cannot be divided by the cloud's partitions, trying again",
 			"topic", key.topic.String(), "route", key.route, "error", err)
 		return false
 	}
@@ -145,8 +145,8 @@ func (u *Uplink) divide(key line, r *route.Rule, s *shard.Assignment) bool {
 }
 
 // deleteSpread removes what is stored of a topic that is gone.
-func (u *Uplink) deleteSpread(key line, s *shard.Assignment) {
-	if s.MarkDeleted() && u.o.Store != nil {
-		u.o.Store.PutValue(spreadKey+key.route+"/"+key.topic.String(), nil, func(error) {}) // else its birth tells
+func (a *assignmentStore) deleteSpread(key line, s *shard.Assignment) {
+	if s.MarkDeleted() && a.u.o.Store != nil {
+		a.u.o.Store.PutValue(spreadKey+key.route+"/"+key.topic.String(), nil, func(error) {}) // else its birth tells
 	}
 }

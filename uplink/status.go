@@ -104,59 +104,59 @@ type TopicStatus struct {
 }
 
 // set notes a change of state.
-func (f *forwarder) set(state api.State, reason string) {
-	f.mu.Lock()
-	old := f.report
+func (re *reporter) set(state api.State, reason string) {
+	re.mu.Lock()
+	old := re.report
 	if state == api.Connecting && old.state != api.Idle {
-		f.mu.Unlock()
+		re.mu.Unlock()
 		return // of trouble more is known, and another producer of a connected topic is no news
 	}
 	if old.state != state {
-		f.report.since = f.up.o.Clock()
+		re.report.since = re.f.up.o.Clock()
 	}
-	f.report.state, f.report.reason = state, reason
-	f.report.until = time.Time{}
+	re.report.state, re.report.reason = state, reason
+	re.report.until = time.Time{}
 	if state.Failing() {
-		_, _, gated := f.up.link.Breaker.State()
-		f.report.until = flow.Later(f.retryAt, gated)
+		_, _, gated := re.f.up.link.Breaker.State()
+		re.report.until = flow.Later(re.f.retryAt, gated)
 	}
-	again := max(0, time.Until(f.report.until)).Round(time.Second)
-	f.mu.Unlock()
-	f.up.stateChanged(state, old.state, f.name, reason,
-		"topic", f.name.String(), "route", f.route.Name, "target", f.target.String(), "retry_in", again.String())
+	again := max(0, time.Until(re.report.until)).Round(time.Second)
+	re.mu.Unlock()
+	re.f.up.stateChanged(state, old.state, re.f.name, reason,
+		"topic", re.f.name.String(), "route", re.f.route.Name, "target", re.f.target.String(), "retry_in", again.String())
 }
 
 // setGated tells why a topic waits for the link.
-func (f *forwarder) setGated() {
-	reason, refused, until := f.up.link.Breaker.State()
+func (re *reporter) setGated() {
+	reason, refused, until := re.f.up.link.Breaker.State()
 	if reason == "" { // another topic is the first to try
-		f.set(api.Connecting, "")
+		re.set(api.Connecting, "")
 		return
 	}
 	state := api.BackingOff
 	if refused {
 		state = api.Refused
 	}
-	f.set(state, reason)
-	f.mu.Lock()
-	f.report.until = until
-	f.mu.Unlock()
+	re.set(state, reason)
+	re.mu.Lock()
+	re.report.until = until
+	re.mu.Unlock()
 }
 
 // publish refreshes what others may read.
-func (f *forwarder) publish(now time.Time) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	r := &f.report
-	r.next, r.reordered, r.repeated = f.line.plan.next, f.line.plan.reordered, f.line.plan.repeated
-	if !f.slot.suspended.Load() {
+func (re *reporter) publish(now time.Time) {
+	re.mu.Lock()
+	defer re.mu.Unlock()
+	r := &re.report
+	r.next, r.reordered, r.repeated = re.f.line.plan.next, re.f.line.plan.reordered, re.f.line.plan.repeated
+	if !re.f.slot.suspended.Load() {
 		r.oldest = 0
 	}
-	if w := &f.line.window; !w.empty() {
+	if w := &re.f.line.window; !w.empty() {
 		r.oldest = w.oldest().msg.held.publish
 	}
 	if passed := now.Sub(r.lastAt); passed >= time.Second {
-		sent := f.counts.sentBytes.Load()
+		sent := re.f.counts.sentBytes.Load()
 		if !r.lastAt.IsZero() {
 			r.rate = float64(sent-r.last) / passed.Seconds()
 		}
@@ -204,7 +204,7 @@ func (u *Uplink) Status() Status {
 			st.State, st.Reason, st.Since = d.State, d.Reason, d.Since.Time
 		}
 	}
-	if st.Deferred = int(u.deferred.Load()); st.Deferred > 0 && gravity(st.State) < gravity(api.Paused) {
+	if st.Deferred = int(u.admission.deferred.Load()); st.Deferred > 0 && gravity(st.State) < gravity(api.Paused) {
 		st.State, st.Reason, st.Since = api.Waiting, deferredReason(st.Deferred), time.Time{}
 	}
 	slices.SortFunc(st.Topics, func(a, b TopicStatus) int {
@@ -276,7 +276,7 @@ func (u *Uplink) topicStatus() []TopicStatus {
 	all := slices.Grow([]TopicStatus(nil), len(forwarders))
 	at := make(map[line]int, len(forwarders))
 	for _, f := range forwarders {
-		t := f.status()
+		t := f.reporter.status()
 		i, known := at[f.key()]
 		if !known {
 			at[f.key()] = len(all)
@@ -311,37 +311,37 @@ func (t *TopicStatus) join(other *TopicStatus) {
 
 // waits is what of a cursor's backlog is the strand's. The cursor counts entries, of which each may be a batch;
 // next is the first index that is not settled.
-func (f *forwarder) waits(t *topic.Topic, sub *edge.SubscriptionStats, next uint64) (messages, bytes int64) {
+func (re *reporter) waits(t *topic.Topic, sub *edge.SubscriptionStats, next uint64) (messages, bytes int64) {
 	spans := t.Ledgers()
 	// Entries that are acknowledged out of turn, and those that have come since, are taken for one message each.
 	all := spans.MessagesBehind(sub.MarkDelete, int64(max(next, sub.BehindGaps))) - (spans.EntriesBetween(sub.MarkDelete, spans.End()) - sub.Backlog)
 	if sub.Backlog == 0 || all <= 0 {
 		return 0, 0
 	}
-	if f.spread.Unsharded() {
+	if re.f.sharder.spread.Unsharded() {
 		return all, sub.BacklogBytes
 	}
-	messages = min(all, int64(f.spread.Remaining(f.strand, nextIndex(t))))
+	messages = min(all, int64(re.f.sharder.spread.Remaining(re.f.sharder.strand, nextIndex(t))))
 	return messages, int64(float64(sub.BacklogBytes) / float64(all) * float64(messages))
 }
 
-func (f *forwarder) status() TopicStatus {
-	f.mu.Lock()
-	r := f.report
-	f.mu.Unlock()
+func (re *reporter) status() TopicStatus {
+	re.mu.Lock()
+	r := re.report
+	re.mu.Unlock()
 	var sub edge.SubscriptionStats
 	var backlog, backlogBytes int64 // before the counters, so that what has left the backlog is counted
 	if r.seat != nil {
 		topic := r.seat.consumer.Topic()
-		sub = topic.Stats().Subscriptions[f.subscription()]
-		backlog, backlogBytes = f.waits(topic, &sub, r.next)
+		sub = topic.Stats().Subscriptions[re.f.subscription()]
+		backlog, backlogBytes = re.waits(topic, &sub, r.next)
 	} else {
-		sub.Missing = f.savedMissing()
+		sub.Missing = re.savedMissing()
 	}
-	c := f.counts
+	c := re.f.counts
 	t := TopicStatus{
 		TopicStatus: api.TopicStatus{
-			Route: f.route.Name, Topic: f.name.String(), Target: f.target.String(),
+			Route: re.f.route.Name, Topic: re.f.name.String(), Target: re.f.target.String(),
 			State: r.state, Since: api.NewTime(r.since), RetrySeconds: secondsUntil(r.until), Reason: r.reason,
 			Backlog: backlog, BacklogBytes: backlogBytes,
 			Sent: c.sent.Load(), SentBytes: c.sentBytes.Load(), Handed: c.handed.Load(), Duplicates: c.duplicates.Load(),
@@ -355,13 +355,13 @@ func (f *forwarder) status() TopicStatus {
 	for a := range t.AlteredBy {
 		t.AlteredBy[a] = c.alteredBy[a].Load()
 	}
-	f.slot.describeQueued(&t)
-	if lack(f.short.Load()) == thisMonth {
+	re.f.slot.describeQueued(&t)
+	if lack(re.f.short.Load()) == thisMonth {
 		t.State, t.RetrySeconds, t.Reason = api.Waiting, 0, "the next message does not fit into what is left of the month's budget"
 		t.overBudget = true
 	}
 	if r.oldest > 0 {
-		t.OldestAge = max(0, f.up.o.Clock().Sub(time.UnixMilli(r.oldest)).Seconds())
+		t.OldestAge = max(0, re.f.up.o.Clock().Sub(time.UnixMilli(r.oldest)).Seconds())
 	}
 	if time.Since(r.lastAt) < 5*time.Second {
 		t.Rate = r.rate

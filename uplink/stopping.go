@@ -27,7 +27,7 @@ func (f *forwarder) finish(now time.Time) bool {
 	if late {
 		f.cancel()
 	}
-	if f.seat != nil && f.session != nil && !late {
+	if f.seat != nil && f.sender.session != nil && !late {
 		f.line.hold = true
 		for s := f.line.next(); s.do == doSave || s.do == doFlush; s = f.line.next() {
 			f.do(&s, now)
@@ -36,11 +36,11 @@ func (f *forwarder) finish(now time.Time) bool {
 			return false
 		}
 	}
-	if f.opening || f.attaching || f.parker.busy {
+	if f.sender.opening || f.attaching || f.parker.busy {
 		return false
 	}
-	if f.session != nil {
-		f.endSession()
+	if f.sender.session != nil {
+		f.sender.endSession()
 	}
 	f.parker.leave()
 	f.line.plan.trim()
@@ -77,7 +77,7 @@ func (f *forwarder) onHanded(e *event, now time.Time) {
 	f.handing, f.handed = false, e.err == nil
 	if e.err != nil {
 		f.saveAt = now.Add(saveRetry)
-		f.set(api.Waiting, "the plan cannot be saved: "+e.err.Error())
+		f.reporter.set(api.Waiting, "the plan cannot be saved: "+e.err.Error())
 	}
 }
 
@@ -93,9 +93,9 @@ func (f *forwarder) depart() {
 		f.count(-int64(len(late[i].Entry.Data)))
 	}
 	if f.retired.Load() && !f.up.ending() {
-		f.earlier.AwaitClose(f.up.o.OperationTimeout)
-		if f.done.Load() {
-			f.removeCursor(f.topic, f.subscription())
+		f.sender.earlier.AwaitClose(f.up.o.OperationTimeout)
+		if f.sharder.done.Load() {
+			f.sharder.removeCursor(f.topic, f.subscription())
 		}
 		f.up.forget(f, false)
 	}

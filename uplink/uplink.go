@@ -51,8 +51,7 @@ type Uplink struct {
 	attaches chan struct{} // bounds how many topics are opened at once
 	again    chan struct{} // capacity one: a forwarder has ended with its topic
 
-	hurry    sync.Once
-	deferred atomic.Int64 // topics that wait for memory; see admission.go
+	hurry sync.Once
 
 	slots       slotPool
 	slotsLogged sync.Once     // that topics have to wait for a slot
@@ -62,16 +61,29 @@ type Uplink struct {
 
 	retrying chan struct{} // capacity one: a parked message is being sent again
 
-	mu       sync.Mutex
-	lines    map[line]*forwarder
-	totals   map[line]*counts           // of topics on routes that are there, or will be again
-	spreads  map[line]*shard.Assignment // likewise
-	limits   map[string]*rate.Limiter   // of each route
-	retained map[line]bool              // deferred topics whose subscription exists or is being created
-	pauses   pauseSet
-	former   former
-	untold   string // why the cloud cannot be told of gaps, "" if it can
-	ended    bool   // nothing is started any more
+	mu          sync.Mutex
+	lines       map[line]*forwarder
+	totals      map[line]*counts         // of topics on routes that are there, or will be again
+	limits      map[string]*rate.Limiter // of each route
+	pauses      pauseSet
+	former      former
+	untold      string // why the cloud cannot be told of gaps, "" if it can
+	ended       bool   // nothing is started any more
+	admission   admission
+	assignments assignmentStore
+}
+
+type assignmentStore struct {
+	u *Uplink
+
+	spreads map[line]*shard.Assignment // likewise
+}
+
+type admission struct {
+	u *Uplink
+
+	deferred atomic.Int64  // topics that wait for memory; see admission.go
+	retained map[line]bool // deferred topics whose subscription exists or is being created
 }
 
 // line is one strand of a topic on a route. Without a strand it stands for all of them.
@@ -99,7 +111,7 @@ func New(o Options) (*Uplink, error) {
 		wg: newGroup(), attaches: make(chan struct{}, concurrentAttaches), again: make(chan struct{}, 1), retrying: make(chan struct{}, 1),
 		succeeded: make(chan struct{}, 1)}
 	u.readBacks = make(chan struct{}, maxReadBacks)
-	u.retained = map[line]bool{}
+	u.admission.retained = map[line]bool{}
 	u.slots.limit = o.MaxProducers
 	u.table.Store(t)
 	if u.pauses, err = loadPauses(o.Store); err != nil {
@@ -108,12 +120,13 @@ func New(o Options) (*Uplink, error) {
 	if u.former, err = loadFormer(o.Store); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
-	if u.spreads, err = loadSpreads(&u.o); err != nil {
+	if u.assignments.spreads, err = loadSpreads(&u.o); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
 	if u.dataCap, err = u.newDataCap(len(t.Downlinks)); err != nil {
 		return nil, fmt.Errorf("uplink: %w", err)
 	}
+	u.admission.u, u.assignments.u, u.former.u = u, u, u
 	u.run, u.stop = context.WithCancel(context.Background())
 	u.limiter = rate.NewLimiter(rate.Inf, o.WindowBytes)
 	u.SetRateLimit(o.RateLimit)
@@ -156,14 +169,14 @@ func (u *Uplink) watch() {
 	for {
 		if current := u.table.Load(); current != t {
 			t = current
-			u.forgetRetained() // a route may have been forgotten and added again
+			u.admission.forgetRetained() // a route may have been forgotten and added again
 		}
 		var deferred int
 		var first edge.TopicName
 		for _, name := range u.broker.Names("") {
 			for _, r := range t.Match(name) {
-				if key := (line{route: r.Name, topic: name}); !u.admits(key) {
-					u.retain(r, key)
+				if key := (line{route: r.Name, topic: name}); !u.admission.admits(key) {
+					u.admission.retain(r, key)
 					deferred, first = deferred+1, cmp.Or(first, name)
 				} else if !u.forward(t, r, name) {
 					return
@@ -173,7 +186,7 @@ func (u *Uplink) watch() {
 				return
 			}
 		}
-		u.setDeferred(deferred, first)
+		u.admission.setDeferred(deferred, first)
 		var retry <-chan time.Time
 		if deferred > 0 { // nothing signals that memory is free
 			retry = time.After(u.o.BackoffMax)
@@ -193,7 +206,7 @@ func (u *Uplink) watch() {
 func (u *Uplink) forward(t *route.Table, r *route.Rule, name edge.TopicName) bool {
 	key := line{route: r.Name, topic: name}
 	u.mu.Lock()
-	f, sp := u.lines[key], u.spreads[key]
+	f, sp := u.lines[key], u.assignments.spreads[key]
 	u.mu.Unlock()
 	if f != nil && sp.Unsharded() {
 		return u.run.Err() == nil
@@ -203,7 +216,7 @@ func (u *Uplink) forward(t *route.Table, r *route.Rule, name edge.TopicName) boo
 		u.o.Logger.Error("a topic cannot be forwarded", "topic", name.String(), "error", err)
 		return true
 	}
-	sp = u.spreadOf(key, to)
+	sp = u.assignments.spreadOf(key, to)
 	for _, key.strand = range sp.Shards() {
 		if !u.begin(t, key, func() *forwarder { return newForwarder(u, r, key, sp, to, park) }) {
 			return false
@@ -261,14 +274,14 @@ func (u *Uplink) enter(t *route.Table, key line, f *forwarder) bool {
 func (u *Uplink) forget(f *forwarder, gone bool) {
 	f.cancel()
 	all := f.key()
-	key := line{all.route, all.topic, f.strand}
+	key := line{all.route, all.topic, f.sharder.strand}
 	u.mu.Lock()
 	if u.lines[key] == f {
 		delete(u.lines, key)
 		f.memory.Release()
 		if gone {
 			delete(u.totals, all)
-			delete(u.spreads, all)
+			delete(u.assignments.spreads, all)
 		}
 	}
 	left := 0
@@ -279,9 +292,9 @@ func (u *Uplink) forget(f *forwarder, gone bool) {
 	}
 	u.mu.Unlock()
 	if gone {
-		u.deleteSpread(all, f.spread)
-	} else if left == 0 && f.spread.Repartitioning() && !u.ending() {
-		u.wg.Go(func() { u.turn(all, f.route, f.spread) })
+		u.assignments.deleteSpread(all, f.sharder.spread)
+	} else if left == 0 && f.sharder.spread.Repartitioning() && !u.ending() {
+		u.wg.Go(func() { u.assignments.turn(all, f.route, f.sharder.spread) })
 		return
 	}
 	u.lookAgain()
